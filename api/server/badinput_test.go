@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"authd/api"
-	"authd/api/server"
+	"authd/api/server/domains"
 	"authd/api/server/servertest"
 )
 
@@ -217,7 +217,7 @@ func TestBodyBoundsAre413(t *testing.T) {
 		size int
 	}{
 		"any":    {"/v1/tenants", api.MaxBody + 1},
-		"import": {"/v1/import", server.MaxImportBody + 1},
+		"import": {"/v1/import", domains.MaxImportBody + 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := h.in(t)

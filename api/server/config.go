@@ -8,17 +8,17 @@ import (
 	"runtime"
 	"time"
 
+	"authd/api/server/domains"
 	"authd/api/server/events"
 	"authd/api/server/listen"
 	"authd/api/server/nodes"
+	"authd/api/server/setup"
 	"authd/cluster"
 	"authd/cluster/dnscheck"
-	"authd/cluster/fairqueue"
 	"authd/cluster/journal"
 	"authd/cluster/leader"
 	"authd/cluster/material"
 	"authd/cluster/state"
-	secrets "authd/cluster/state/nodes"
 	"authd/cluster/usage"
 	"authd/keys"
 	"authd/words"
@@ -59,16 +59,9 @@ var _ Reads = (*journal.Reads)(nil)
 
 // Material is what the API needs of a *material.Maker; see there for the contracts.
 type Material interface {
-	NewID() (state.ID, error)
-	NewDomainID(n zone.Name, tenant string) (state.ID, error)
-	Proves(id state.ID, n zone.Name, tenant string) material.Proof
-	FirstKeys(ctx context.Context, of fairqueue.Flow, id state.ID, mode keys.RingMode, algorithms []keys.Algorithm) (active, standby []keys.Material, err error)
-	NextKeys(ctx context.Context, of fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error)
-	Import(t state.ID, id uint32, selector string, p *keys.Pair) (keys.Material, error)
+	domains.Material
+	setup.Material
 	OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error)
-	DerivedKey(purpose string) ([32]byte, error)
-	OpenSecret(name string) ([]byte, error)
-	SealSecret(name string, plain []byte) (secrets.Secret, error)
 }
 
 var _ Material = (*material.Maker)(nil)
@@ -82,33 +75,24 @@ var _ Signatures = (*keys.Signatures)(nil)
 
 // Usage is what the API needs of a *usage.Record; see there for the contracts.
 type Usage interface {
+	domains.Usage
 	HandedOut(id state.ID, key uint32, to usage.Signer)
 	Signed(id state.ID, key uint32, by usage.Signer)
 	SignedBy(ctx context.Context, token string, made int64) (list []usage.SignedFor, unheard []string)
 	Dropped(id state.ID, key uint32, by usage.Signer)
-	KeyUse(ctx context.Context, id state.ID, ids ...uint32) map[uint32]usage.KeyUse
 	NoteSigner(s usage.Signer, current int64)
 	Signers(ctx context.Context) (list []usage.SignerState, unheard []string)
-	FleetSigners(ctx context.Context, id state.ID) (usage.FleetSigners, bool)
 }
 
 var _ Usage = (*usage.Record)(nil)
 
 // Leader is what the API needs of a *leader.Leader; see there for the contracts.
 type Leader interface {
-	Waiting(ctx context.Context, id state.ID) []leader.PropagationWait
+	domains.Leader
 	PropagationWaits() []leader.PropagationWait
 	EndedUses(ctx context.Context) ([]leader.EndedUse, bool)
-	LastDNSCheck(ctx context.Context, id state.ID) (leader.DNSCheckState, bool)
-	LastDNSChecks(ctx context.Context, ids []state.ID) []leader.DNSCheckState
-	Doubted(ctx context.Context) []state.ID
-	CheckDNSSoon(ctx context.Context, id state.ID)
-	TellDNSCheck(ctx context.Context, report *dnscheck.Report, at int64)
-	ConfirmDNSChecks(ctx context.Context) (domains int, ok bool)
 	DNSCheckCounts() leader.DNSCheckCounts
-	CheckParent(ctx context.Context, apex zone.Name) leader.ParentCheck
 	NotServing(ctx context.Context, addresses []netip.Addr) (says []string)
-	Secondaries(ctx context.Context) ([]leader.SecondaryState, bool)
 	SecondaryStates() []leader.SecondaryState
 	Attempts(ctx context.Context, webhook string) ([]leader.Attempt, bool)
 }

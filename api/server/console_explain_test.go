@@ -15,8 +15,8 @@ import (
 // Somebody calls: "Why does mail from this address fail?"
 func TestSupportFindsWhyMailFromAnAddressFails(t *testing.T) {
 	h := newHouse(t)
-	h.signs("customer.example", "cname")
-	h.customer("globex", "waits.example", "cname")
+	h.SigningCustomer("customer.example", "cname")
+	h.Customer("globex", "waits.example", "cname")
 	desk := newDesk(h)
 	desk.signIn(h.Tokens["support"])
 	for address, want := range map[string][]string{
@@ -43,7 +43,7 @@ func TestSupportFindsWhyMailFromAnAddressFails(t *testing.T) {
 func TestTheHistorySaysThatDNSChangedADomain(t *testing.T) {
 	h := newHouse(t)
 	h.ChecksDNS(true)
-	d := h.customer("acme", "customer.example", "cname")
+	d := h.Customer("acme", "customer.example", "cname")
 	h.Points(d, "")
 	desk := newDesk(h)
 	desk.signIn(h.Tokens["support"])

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/api/server"
+	"authd/api/server/domains"
 	"authd/api/server/request"
 	"authd/api/server/servertest"
 	"authd/cluster/dnscheck"
@@ -86,7 +86,7 @@ func sameWords(a, b string) bool {
 func TestStaffWorkOnManyDomainsAtOnce(t *testing.T) {
 	h := newHouse(t)
 	h.mistakes()
-	h.mailServers()
+	h.AddMailServers()
 	desk := newDesk(h)
 	desk.signIn(h.Tokens["admin"])
 	over := desk.open("GET", "/", nil)
@@ -135,7 +135,7 @@ func TestCheckOfAListSaysWhichDomainsAreLeft(t *testing.T) {
 	h := newHouse(t)
 	h.mistakes()
 	acme, _ := h.Machine().Accounts().Tenant("acme")
-	for h.Handler.Limits().Pay(server.QuestionsOf, server.QuestionsForChange, acme, 1, false, h.Now) == 0 {
+	for h.Handler.Limits().Pay(domains.QuestionsOf, domains.QuestionsForChange, acme, 1, false, h.Now) == 0 {
 	}
 	desk := newDesk(h)
 	desk.signIn(h.Tokens["support"])

@@ -44,7 +44,7 @@ func (h *house) troubled() {
 	h.Helper()
 	h.troubles()
 	h.mistakes()
-	h.mailServers() // the others have been silent since
+	h.AddMailServers() // the others have been silent since
 	for _, name := range []string{"stopped.example", "refused.example"} {
 		h.Sees(h.Claim("globex", name, "cname"), state.Found)
 	}
@@ -106,13 +106,13 @@ func TestDomainsThatNeedAttentionAreCountedOnce(t *testing.T) {
 // Somebody who reads of one record fixes one, and calls again for each of the others.
 func TestExplainCountsAllRecordsThatNeedWork(t *testing.T) {
 	h := newHouse(t)
-	d := h.customer("acme", "customer.example", "cname")
+	d := h.Customer("acme", "customer.example", "cname")
 	for lacks, want := range map[string][2]string{
 		".":  {"4 more records need a change: k2._domainkey.customer.example, k3._domainkey.customer.example, k-bounce.customer.example, links.customer.example.", "how to fix all 5 records"},
 		"k1": {"", ""},
 	} {
 		h.Points(d, lacks)
-		if p := h.explained("customer.example").Problem; p == nil || !strings.Contains(p.Says, want[0]) || !strings.Contains(p.Do, want[1]) {
+		if p := h.Explain("customer.example").Problem; p == nil || !strings.Contains(p.Says, want[0]) || !strings.Contains(p.Do, want[1]) {
 			t.Errorf("without %q: %+v", lacks, p)
 		}
 	}
@@ -121,7 +121,7 @@ func TestExplainCountsAllRecordsThatNeedWork(t *testing.T) {
 // "0 of 5 records" is no good news.
 func TestOnlyGoodNewsIsGreen(t *testing.T) {
 	h := newHouse(t)
-	d := h.customer("acme", "customer.example", "cname")
+	d := h.Customer("acme", "customer.example", "cname")
 	receiver, _ := servertest.Receiver(t, http.StatusBadGateway)
 	hook := servertest.Read[api.MadeWebhook](h, h.Must(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+receiver+`"}`)).Webhook
 	desk := newDesk(h)
@@ -155,7 +155,7 @@ func TestWhatNobodyChecksIsNotCalledFound(t *testing.T) {
 	d := h.Claim("acme", "customer.example", "cname") // authd checks nothing in this house
 	h.Later(time.Hour)
 	h.Confirm(d.ID)
-	h.mailServers()
+	h.AddMailServers()
 	desk := newDesk(h)
 	desk.signIn(h.Tokens["admin"])
 	p := desk.open("GET", "/domains/"+d.ID, nil)
@@ -173,7 +173,7 @@ func TestWhatNobodyChecksIsNotCalledFound(t *testing.T) {
 // A page must not say that mail servers have keys of a domain, and another that none has fetched one.
 func TestAMailServerThatFollowsChangesNeedNotHaveKeys(t *testing.T) {
 	h := newHouse(t)
-	d := h.signs("customer.example", "cname")
+	d := h.SigningCustomer("customer.example", "cname")
 	for i := range h.MailServers {
 		h.MailServers[i].CurrentAt = h.Now.Unix()
 	}
@@ -213,14 +213,14 @@ func TestAPoolHasAPageForStaff(t *testing.T) {
 // If each domain's page says that mail fails, nothing else may say that all is well.
 func TestNoPageSaysThatAllIsWellIfNobodySigns(t *testing.T) {
 	h := newHouse(t)
-	d := h.signs("customer.example", "cname")
+	d := h.SigningCustomer("customer.example", "cname")
 	desk := newDesk(h)
 	desk.signIn(h.Tokens["admin"])
 	for name, play := range map[string]func(){
 		"no mail server": func() { h.MailServers = nil },
 		"one that is late": func() {
 			h.MailServers = nil
-			h.mailServers()
+			h.AddMailServers()
 			h.MailServers[0].CurrentAt = h.Now.Unix() - 3600
 			h.MailServers[0].SeenAt = h.Now.Unix() - 3600
 		},

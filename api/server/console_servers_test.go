@@ -2,12 +2,16 @@ package server_test
 
 import (
 	"net/http"
+	"net/netip"
 	"strings"
 	"testing"
 
 	"authd/api/server/servertest"
 	"authd/cluster/usage"
 )
+
+// kumo is a mail server.
+var kumo = usage.SignerAt("kumo", netip.MustParseAddr("192.0.2.7"))
 
 // A mail server with a name is shown with the key that it says it uses, though it has fetched the next one.
 func TestConsoleNamesMailServersThatUseAnOldKey(t *testing.T) {

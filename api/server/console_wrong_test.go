@@ -39,7 +39,7 @@ func (h *house) troubles() {
 	h.Helper()
 	well, silent, typo := h.Claim("acme", "well.example", "cname"), h.Claim("acme", "silent.example", "cname"), h.Claim("acme", "typo.example", "cname")
 	h.ChecksDNS(true)
-	h.mailServers()
+	h.AddMailServers()
 	h.Sees(well, state.Found)
 	h.Sees(silent, state.Found)
 	h.Sees(typo, state.Found, state.Unknown, state.Found)

@@ -22,18 +22,16 @@
 // handler.go has the way of each request, and logins.go counts those with a wrong token. Each subject is a type of its own, whose fields
 // say what it needs. subjects.go makes them, and so shows how they depend on each other. Package listen takes connections.
 //
-// By subject:
-//   - Domains: domains.go, add_domain.go, new_domain.go, domain.go (how one is shown), importer.go, overview.go,
-//     explain*.go (why mail fails).
-//   - DNS checks: dns_checks.go, preflight.go, questions.go.
-//   - Keys of one domain (rings): keys.go, key_page.go, key_waits.go, emergency.go, bring.go, needs_record.go.
-//   - Keys of many domains: rotations*.go.
-//   - Customers' pages: setup.go, snippet.go, visits.go, links.go, oneclick*.go, appearance.go.
-//   - Keys for mail servers and vendors: package signing.
-//   - Certificates for links: edges.go.
-//   - What domains share, and records: package platform.
-//   - What happened to a domain: timeline.go. To all: package events.
-//   - The cluster: health.go, metrics*.go. Package nodes has the nodes and their backups. Package tokens has access tokens.
+// The subjects, each a package:
+//   - domains: customers' domains, their DNS checks and keys, and why their mail fails.
+//   - setup: what customers see who add their records.
+//   - signing: keys for mail servers and vendors.
+//   - platform: what domains share, and records.
+//   - events: what happened, and webhooks.
+//   - nodes: the nodes and their backups.
+//   - tokens: access tokens.
+//
+// What concerns all subjects stays here: wrong.go has the list of what is wrong, health.go and metrics*.go show it to programs.
 //
 // Read cluster next.
 package server

@@ -13,10 +13,12 @@ import (
 
 	"authd/api"
 	"authd/api/dmarc/reports"
+	"authd/api/server/domains"
 	"authd/api/server/events"
 	"authd/api/server/listen"
 	"authd/api/server/nodes"
 	"authd/api/server/request"
+	"authd/api/server/setup"
 	"authd/api/server/signing"
 	"authd/cluster"
 	"authd/cluster/fairqueue"
@@ -36,20 +38,21 @@ type Handler struct {
 	logger  *slog.Logger
 	now     func() time.Time
 
-	routes   *request.Routes
-	pages    *setupPages     // whoever has a link to one is a customer
-	saves    *fairqueue.Room // of snapshots that are being saved
-	allowed  *request.Limits
-	walks    *request.Walks
-	logins   *logins
-	removals *removals
-	reports  *reports.API
-	metrics  *metrics
-	health   *health
-	wrongs   *wrongs
-	streams  *fairqueue.Room // of changes, with clients that follow them
-	ended    chan struct{}   // closed when the server stops
-	end      func()          // closes it
+	routes  *request.Routes
+	domains *domains.API
+	setup   *setup.API
+	words   *words.Catalog
+	saves   *fairqueue.Room // of snapshots that are being saved
+	allowed *request.Limits
+	walks   *request.Walks
+	logins  *logins
+	reports *reports.API
+	metrics *metrics
+	health  *health
+	wrongs  *wrongs
+	streams *fairqueue.Room // of changes, with clients that follow them
+	ended   chan struct{}   // closed when the server stops
+	end     func()          // closes it
 }
 
 // New makes the handler.
@@ -60,14 +63,14 @@ func New(c Config) (*Handler, error) {
 	allowed := request.NewLimits()
 	h := &Handler{
 		replica: c.Replica, uses: c.Usage, logger: c.Logger, now: c.Now,
-		saves: fairqueue.NewRoom(nodes.MaxSaves), allowed: allowed, logins: newLogins(), removals: newRemovals(),
+		saves: fairqueue.NewRoom(nodes.MaxSaves), allowed: allowed, logins: newLogins(), words: c.Words,
 		streams: fairqueue.NewRoom(events.MaxStreams), ended: make(chan struct{}),
 		health: &health{replica: c.Replica, ready: c.Ready, node: c.NodeID, version: c.Version, now: c.Now},
 	}
 	h.wrongs = &wrongs{replica: c.Replica, health: h.health, nodes: c.Members, signers: c.Usage.Signers, node: c.NodeID, now: c.Now}
 	h.health.wrongs = h.wrongs
 	h.routes = request.NewRoutes(request.RoutesConfig{Processors: c.Processors, BodyTime: c.BodyTime, Allowed: h.allowed, Refused: h.Refused, Now: c.Now, Logger: c.Logger})
-	h.metrics = newMetrics(&c, h.health, h.wrongs.measured, h.logins.refused, h.logins.admins, h.removals.total)
+	h.metrics = newMetrics(&c, h.health, h.wrongs.measured, h.logins.refused, h.logins.admins)
 	h.walks = &request.Walks{Turns: fairqueue.New(c.Processors), Refused: h.Refused}
 	h.end = sync.OnceFunc(func() { close(h.ended) })
 	subjects, err := h.subjects(&c)
@@ -85,7 +88,7 @@ func New(c Config) (*Handler, error) {
 func (h *Handler) Wrong() []cluster.Wrong { return h.health.wrong() }
 
 // Words are the languages of customers.
-func (h *Handler) Words() *words.Catalog { return h.pages.words }
+func (h *Handler) Words() *words.Catalog { return h.words }
 
 // WatchCertificate has /ready tell when a certificate ends, and why newer files are not used.
 func (h *Handler) WatchCertificate(state func() (end time.Time, fault error)) {
@@ -99,8 +102,10 @@ func (h *Handler) Reports() *reports.API { return h.reports }
 // for them. It may be called more than once.
 func (h *Handler) EndStreams() { h.end() }
 
-// Busy says whether something goes on that a reply has begun, such as the pre-flight of a set-up page.
-func (h *Handler) Busy() bool { return h.pages.visits.flights.Free() < h.pages.visits.flights.Limit() }
+// Domains, Setup and Limits are for tests that need more than requests.
+func (h *Handler) Domains() *domains.API   { return h.domains }
+func (h *Handler) Setup() *setup.API       { return h.setup }
+func (h *Handler) Limits() *request.Limits { return h.allowed }
 
 // ServeHTTP implements http.Handler.
 func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -162,8 +167,8 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // identify says who makes a request, by its token or its link to a set-up page.
 func (h *Handler) identify(m state.Machine, r *http.Request) (request.Identity, *request.Failure) {
-	if text := request.Secret(r); len(text) == linkLength && m.Founded() {
-		return h.pages.links.visitor(m, r, text)
+	if text := request.Secret(r); len(text) == setup.LinkLength && m.Founded() {
+		return h.setup.Visitor(m, r, text)
 	}
 	who, p := request.Identify(m, r, h.now())
 	if p == nil && who.Scope == accounts.ScopeSigner {

@@ -33,7 +33,7 @@ func innerHouse(t *testing.T) (h *house, d api.Domain, rotation string) {
 	}
 	d = h.Live("acme", "send.customer.example")
 	h.Live("globex", "send.globex.example")
-	h.Tokens["link"] = h.link(d.ID)
+	h.Tokens["link"] = h.Link(d.ID)
 	h.Must(http.StatusOK, "PUT", "/v1/domains/"+d.ID+"/records/held/A", `{"ttl":300,"values":["192.0.2.1"]}`)
 	h.Must(http.StatusOK, "PUT", "/v1/servers/copy", `{"addresses":["10.77.0.53"]}`)
 	h.Grant(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "rack 7", ChecksFrom: true})

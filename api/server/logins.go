@@ -7,6 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"authd/api/server/request"
+	"authd/api/server/setup"
 	"authd/cluster"
 	"authd/cluster/state"
 )
@@ -49,7 +50,7 @@ func (h *Handler) unauthorized(m state.Machine, r *http.Request) {
 		return
 	}
 	why, id := "there is no such token", ""
-	if len(text) == linkLength {
+	if len(text) == setup.LinkLength {
 		why = "there is no such set-up link, or it was revoked, or it has expired"
 	}
 	if t, ok := m.Accounts().TokenByHash(sha256.Sum256([]byte(text))); ok {

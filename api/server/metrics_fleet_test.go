@@ -30,7 +30,7 @@ func TestRotationsAreSeenInTheMetricsFromBeginToEnd(t *testing.T) {
 	r := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations",
 		`{"scope":{"all":true},"emergency":true,"compromised":"store","old":"revoke","canary":[50,100],"reason":"leaked"}`))
 	h.scraped(`authd_rotation_domains_left{kind="emergency",state="running"} 4`, `authd_rotation_domains_left{kind="planned",state="running"} 0`)
-	h.advance()
+	h.AdvanceRotations()
 	h.scraped(`authd_rotation_domains_left{kind="emergency",state="running"} 2`)
 	h.Must(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID, `{"state":"paused"}`)
 	h.scraped(`authd_rotation_domains_left{kind="emergency",state="paused"} 2`, `authd_rotation_domains_left{kind="emergency",state="running"} 0`)
@@ -50,7 +50,7 @@ func TestRotationsOfTenantsCallNobodyOut(t *testing.T) {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
 	h.scraped(`authd_rotation_domains_left{kind="emergency",state="running"} 0`)
-	h.advance()
+	h.AdvanceRotations()
 	h.Later(4 * time.Hour)
 	h.has()
 }

@@ -16,6 +16,7 @@ import (
 
 	"authd/api"
 	"authd/api/server"
+	"authd/api/server/domains"
 	"authd/api/server/servertest"
 	"authd/zone/probe"
 	"authd/zone/zonetest"
@@ -122,7 +123,7 @@ func joins(t *testing.T, zones customersDNS, domain, mode, language string) *new
 	c := &newcomer{desk: newDesk(h), dns: zones, domain: domain, mode: mode, language: language}
 	added := servertest.Read[api.AddedDomain](h, h.Must(http.StatusCreated, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","domain":%q,"mode":%q}`, domain, mode)))
 	h.Must(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
-	c.id, c.link = added.ID, h.link(added.ID)
+	c.id, c.link = added.ID, h.Link(added.ID)
 	h.Tokens["link"] = c.link
 	keys := func(r api.Record) bool { return r.Purpose == "dkim" } // a DNS check tells whether another company answers for these
 	c.agrees("the reply about the new domain", slices.DeleteFunc(slices.Clone(added.Records), keys), "")
@@ -152,13 +153,13 @@ func (c *newcomer) agrees(who string, records []api.Record, in string) {
 // compare has everybody say where the customer adds the records.
 func (c *newcomer) compare() api.Setup {
 	c.Helper()
-	s := c.house.page()
+	s := c.house.SetupPage()
 	c.agrees("the set-up page", s.Domain.Records, s.Zone)
 	d := servertest.Read[api.Domain](c.house, c.Must(http.StatusOK, "GET", "/v1/domains/"+c.id, ""))
 	c.agrees("the domain", d.Records, "")
 	before := servertest.Read[api.Preflight](c.house, c.Must(http.StatusOK, "GET", "/v1/preflight/"+c.domain+"?mode="+c.mode, ""))
 	c.agrees("the pre-flight", d.Records, before.Zone)
-	if o := c.oneClick(d); strings.Contains(o.Detail, "another company") != server.AnsweredElsewhere(&d) && !s.Domain.Done {
+	if o := c.OneClick(d); strings.Contains(o.Detail, "another company") != domains.AnsweredElsewhere(&d) && !s.Domain.Done {
 		c.Errorf("one click: %+v", o)
 	}
 	for _, format := range api.SnippetFormats {

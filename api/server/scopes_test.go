@@ -201,7 +201,7 @@ func (h *house) call(scope, method, path, body string) servertest.Answer {
 func TestEveryCallIsForItsScopesAlone(t *testing.T) {
 	h := newHouse(t)
 	d := h.Live("acme", "send.customer.example")
-	h.Tokens["link"] = h.link(h.Live("globex", "send.globex.example").ID) // the calls end the other
+	h.Tokens["link"] = h.Link(h.Live("globex", "send.globex.example").ID) // the calls end the other
 	calls := everyCall()
 	if missing, gone := slices.Sorted(maps.Keys(h.Handler.Routes().All())), slices.Sorted(maps.Keys(calls)); !slices.Equal(missing, gone) {
 		t.Fatalf("the API has\n%s\nthe table of scopes\n%s", strings.Join(missing, "\n"), strings.Join(gone, "\n"))

@@ -201,7 +201,7 @@ func TestNoTokenReadsOrChangesWhatBelongsToOthers(t *testing.T) {
 	for caller, made := range limited {
 		h.Tokens[caller] = h.Grant(made)
 	}
-	h.Tokens["a customer"], limited["a customer"] = h.link(own.ID), accounts.AccessToken{}
+	h.Tokens["a customer"], limited["a customer"] = h.Link(own.ID), accounts.AccessToken{}
 	// reads says what a caller learns by a request that is hidden from it.
 	reads := func(caller, method, at, body string) (learns string, a servertest.Answer) {
 		ctx, cancel := context.WithCancel(t.Context())

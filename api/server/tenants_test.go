@@ -88,12 +88,12 @@ func TestATenantsOwnTokenFillsItsDomainsUpToItsBound(t *testing.T) {
 func TestCustomersReadTheNameThatATenantHasNow(t *testing.T) {
 	h := newHouse(t)
 	h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"7731","domain":"bakery.example","mode":"cname"}`)
-	link := h.link("bakery.example")
+	link := h.Link("bakery.example")
 	for _, name := range []string{"", "Corner Bakery", "Bakery & Sons"} {
 		if name != "" {
 			h.Must(http.StatusOK, "PATCH", "/v1/tenants/7731", fmt.Sprintf(`{"name":%q}`, name))
 		}
-		if s := servertest.Read[api.Setup](h, h.visit(link)); s.Account != name {
+		if s := servertest.Read[api.Setup](h, h.Visit(link)); s.Account != name {
 			t.Errorf("customers read %q, not %q", s.Account, name)
 		}
 	}

@@ -90,8 +90,8 @@ func TestAllViewsSayTheSameOfADomainsMail(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := newHouse(t)
-			d := h.signs(domain, "cname")
-			secret := h.link(d.Domain)
+			d := h.SigningCustomer(domain, "cname")
+			secret := h.Link(d.Domain)
 			c.play(h)
 
 			got := h.DomainOf("admin", domain)
@@ -106,7 +106,7 @@ func TestAllViewsSayTheSameOfADomainsMail(t *testing.T) {
 			if m := servertest.Read[api.DomainList](h, h.Must(http.StatusOK, "GET", "/v1/domains?dns_checks=true", "")).Items[0].Mail; m == nil || m.State != c.state || m.Problem != nil && m.Problem.Code != c.code {
 				t.Errorf("the list says %+v", m)
 			}
-			if e := h.explained("x@" + domain); e.State != c.state || (e.Problem == nil) != (c.code == "") || e.Problem != nil && e.Problem.Code != c.code {
+			if e := h.Explain("x@" + domain); e.State != c.state || (e.Problem == nil) != (c.code == "") || e.Problem != nil && e.Problem.Code != c.code {
 				t.Errorf("explain says %s, %+v after %+v", e.State, e.Problem, e.Steps)
 			}
 			desk := newDesk(h)
@@ -120,7 +120,7 @@ func TestAllViewsSayTheSameOfADomainsMail(t *testing.T) {
 			if c.code == "tenant_suspended" {
 				return // the page says so
 			}
-			seen := h.visit(secret)
+			seen := h.Visit(secret)
 			if page := servertest.Read[api.Setup](h, seen); page.Sends != (c.state == api.MailReady) || strings.Contains(seen.Body.String(), "ses-eu") {
 				t.Errorf("the customer's page has %s", seen.Body)
 			}
@@ -135,7 +135,7 @@ func TestMissingRecordsAreToldWhateverTheirNames(t *testing.T) {
 		for _, checks := range []int{1, 2} {
 			h := newHouse(t)
 			h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"names":{"dkim":"`+names+`"}}`)
-			h.signs(domain, "cname")
+			h.SigningCustomer(domain, "cname")
 			if m := h.DomainOf("admin", domain).Mail; !m.Ready() {
 				t.Fatalf("%s: the API says %+v, %+v", names, m, m.Problem)
 			}
@@ -154,7 +154,7 @@ func TestMissingRecordsAreToldWhateverTheirNames(t *testing.T) {
 // Staff see a problem of the whole account once, and not at each of its domains.
 func TestTheOverviewShowsMailVendors(t *testing.T) {
 	h := newHouse(t)
-	h.signs("customer.example", "cname")
+	h.SigningCustomer("customer.example", "cname")
 	h.AtVendor("customer.example", "ses-eu", state.VendorReady, "")
 	desk := newDesk(h)
 	desk.signIn(h.Tokens["admin"])
@@ -180,7 +180,7 @@ func TestTheOverviewShowsMailVendors(t *testing.T) {
 // What a vendor says of the platform's account is no business of its tenants.
 func TestTenantsDoNotReadWhatAVendorSaysOfTheAccount(t *testing.T) {
 	h := newHouse(t)
-	h.signs("customer.example", "cname")
+	h.SigningCustomer("customer.example", "cname")
 	h.AtVendor("customer.example", "ses-eu", state.VendorWaiting, "")
 	h.Apply(state.NoteVendor{Name: "ses-eu", Account: &state.VendorAccount{Kind: "ses", Problem: api.AccountNoRight, Says: "User: arn:aws:iam::123456789012:user/authd is not authorized"}})
 	for scope, reads := range map[string]bool{"admin": true, "tenant:acme": false} {

@@ -13,6 +13,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
+	"authd/api/server/domains"
 	"authd/api/server/nodes"
 	"authd/api/server/request"
 	"authd/api/server/signing"
@@ -257,7 +258,7 @@ func ofTenants(m state.Machine) (list []api.Wrong) {
 	inUse := m.StateCount(state.Verified) + m.StateCount(state.Degraded)
 	for t := range m.Accounts().Tenants("") {
 		if n := t.Domains - t.Unproven; t.Suspended && n >= suspendedLeast && n*suspendedShare >= inUse {
-			list = append(list, api.Wrong{Cause: *suspended(t.ID, words.Count(n, "domain")), Of: t.ID, Urgency: api.Now})
+			list = append(list, api.Wrong{Cause: *domains.Suspended(t.ID, words.Count(n, "domain")), Of: t.ID, Urgency: api.Now})
 		}
 	}
 	return list

@@ -1,10 +1,12 @@
 package main
 
 import (
+	"go/ast"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -96,5 +98,39 @@ func TestWhatDocumentsNameExists(t *testing.T) {
 	}
 	if links < 50 || files < 30 {
 		t.Errorf("only %d links and %d files found: the test looks for the wrong thing", links, files)
+	}
+}
+
+// A command that names a test of another package runs nothing, and prints "ok".
+func TestCommandsOfDocumentsRunTests(t *testing.T) {
+	tests := map[string][]string{}
+	for _, s := range sources(t) {
+		for _, d := range s.file.Decls {
+			if f, ok := d.(*ast.FuncDecl); ok && s.test && f.Recv == nil {
+				tests[s.pkg] = append(tests[s.pkg], f.Name.Name)
+			}
+		}
+	}
+	command, in := regexp.MustCompile("go\\s+test [^`\n]*"), regexp.MustCompile(` \./([a-z/]+)`)
+	chosen := regexp.MustCompile(`-(?:run|bench) '?([A-Z][\w|]+)`)
+	found := 0
+	for _, path := range []string{"ARCHITECTURE.md", "CONTRIBUTING.md", "bench/README.md", "bench/RESULTS.md", "testdata/README.md"} {
+		text, err := os.ReadFile(filepath.Join(root, path))
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, line := range command.FindAllString(string(text), -1) {
+			pkg := in.FindStringSubmatch(line)
+			for _, m := range chosen.FindAllStringSubmatch(line, -1) {
+				for part := range strings.SplitSeq(m[1], "|") {
+					if found++; part != "XXX" && pkg != nil && !slices.ContainsFunc(tests[pkg[1]], func(name string) bool { return strings.Contains(name, part) }) {
+						t.Errorf("%s: %s: %s has no test with %s in its name", path, line, pkg[1], part)
+					}
+				}
+			}
+		}
+	}
+	if found < 30 {
+		t.Errorf("only %d commands found: the test looks for the wrong thing", found)
 	}
 }

@@ -72,7 +72,9 @@ var arrows = map[string][]string{
 	"api/server/events":           {"api", "api/server/request", "api/webhook", "cluster/fairqueue", "cluster/leader", "cluster/state", "zone"},
 	"api/server/signing":          {"api", "api/server/platform", "api/server/request", "cluster/dnscheck", "cluster/journal", "cluster/leader", "cluster/state", "cluster/usage", "keys", "zone"},
 	"api/server/tokens":           {"api", "api/server/request", "cluster/state"},
-	"api/server":                  {"api", "api/connect", "api/dmarc/reports", "api/server/events", "api/server/listen", "api/server/nodes", "api/server/platform", "api/server/request", "api/server/signing", "api/server/tokens", "api/webhook", "cluster", "cluster/dnscheck", "cluster/journal", "cluster/leader", "cluster/material", "cluster/state", "cluster/fairqueue", "cluster/usage", "keys", "words", "zone", "zone/probe"},
+	"api/server/domains":          {"api", "api/dmarc/reports", "api/server/platform", "api/server/request", "api/server/signing", "cluster", "cluster/dnscheck", "cluster/fairqueue", "cluster/leader", "cluster/material", "cluster/state", "cluster/usage", "keys", "words", "zone", "zone/probe"},
+	"api/server/setup":            {"api", "api/connect", "api/server/domains", "api/server/platform", "api/server/request", "cluster/fairqueue", "cluster/leader", "cluster/material", "cluster/state", "cluster/usage", "keys", "words", "zone"},
+	"api/server":                  {"api", "api/dmarc/reports", "api/server/domains", "api/server/setup", "api/server/events", "api/server/listen", "api/server/nodes", "api/server/platform", "api/server/request", "api/server/signing", "api/server/tokens", "api/webhook", "cluster", "cluster/dnscheck", "cluster/journal", "cluster/leader", "cluster/material", "cluster/state", "cluster/fairqueue", "cluster/usage", "keys", "words", "zone", "zone/probe"},
 	"api/pages":                   {"api", "api/sheet", "words"},
 	"cmd/authd":                   {"api", "api/sheet", "api/signed", "cluster/journal", "cluster/state", "cmd/authd/agent", "cmd/authd/node", "keys", "cmd/authd/survey", "zone", "zone/delegation"},
 	"cmd/authd/agent":             {"api", "cluster/fairqueue", "cmd/authd/tomlfile", "zone", "zone/transfer"},
@@ -100,7 +102,9 @@ var testArrows = map[string][]string{
 	"api/server/platform": {"api/server/listen", "cluster"},
 	"api/server/events":   {"api/server/listen", "cluster", "keys"},
 	"api/server/signing":  {"api/server/listen", "api/webhook", "cluster", "cluster/fairqueue"},
-	"api/server":          {"api/login", "api/pages", "api/sheet", "cmd/authd/survey"},
+	"api/server/domains":  {"api/sheet", "cmd/authd/survey"},
+	"api/server/setup":    {"zone/probe"},
+	"api/server":          {"api/connect", "api/login", "api/pages", "api/sheet"},
 	"cluster":             {"cluster/dnscheck", "cluster/fairqueue", "zone/probe"},
 	"cmd/authd":           {"cluster"}, // it reads backups
 
@@ -127,15 +131,15 @@ var rooms = []struct {
 	{"go.etcd.io/bbolt", []string{"cluster/disk"}},
 	{"github.com/cespare/xxhash", []string{"cluster/state", "cluster/state/accounts", "cluster/state/audit", "cluster/state/nodes", "cluster/state/rule"}},
 	{"github.com/fxamacker/cbor", []string{"cluster/state", "cluster/state/rule", "cluster", "cluster/leader", "cluster/link", "cluster/material", "cluster/usage"}},
-	{"github.com/danielgtaylor/huma", []string{"api/dmarc/reports", "api/server", "api/server/events", "api/server/nodes", "api/server/platform", "api/server/request", "api/server/signing", "api/server/tokens"}},
-	{"github.com/prometheus", []string{"api/dmarc/reports", "api/server"}},
+	{"github.com/danielgtaylor/huma", []string{"api/dmarc/reports", "api/server", "api/server/domains", "api/server/setup", "api/server/events", "api/server/nodes", "api/server/platform", "api/server/request", "api/server/signing", "api/server/tokens"}},
+	{"github.com/prometheus", []string{"api/dmarc/reports", "api/server", "api/server/domains"}},
 	{"github.com/prometheus/procfs", []string{"cmd/authd/node"}},
 	{"github.com/coreos/go-oidc", []string{"api/login"}},
 	{"github.com/alecthomas/kong", []string{"cmd/authd"}},
 	{"filippo.io/age", []string{"cmd/authd/node"}},
 	{"filippo.io/edwards25519", []string{"keys"}},
 	{"github.com/pelletier/go-toml", []string{"cmd/authd/node", "cmd/authd/tomlfile"}},
-	{"net/http", []string{"api", "api/connect", "api/dmarc/reports", "api/login", "api/pages", "api/server", "api/server/events", "api/server/listen", "api/server/nodes", "api/server/platform", "api/server/request", "api/server/signing", "api/server/tokens", "api/webhook", "cmd/authd", "cmd/authd/agent", "cmd/authd/node", "bench/chaos"}},
+	{"net/http", []string{"api", "api/connect", "api/dmarc/reports", "api/login", "api/pages", "api/server", "api/server/domains", "api/server/setup", "api/server/events", "api/server/listen", "api/server/nodes", "api/server/platform", "api/server/request", "api/server/signing", "api/server/tokens", "api/webhook", "cmd/authd", "cmd/authd/agent", "cmd/authd/node", "bench/chaos"}},
 	{"golang.org/x/net/publicsuffix", []string{"api/dmarc", "api/dmarc/reports", "api/server/request", "cmd/authd", "cmd/authd/survey"}},
 	{"github.com/go-json-experiment", []string{"api/server/request"}},
 	{"math/rand", nil},
@@ -350,7 +354,7 @@ func TestTheMachineMeetsNoClockNoEntropyNoDisk(t *testing.T) {
 
 // shown are the packages whose every exported name must have a user outside, tests included:
 // a wall is worth it when it hides more than it shows.
-var shown = []string{"cluster/disk", "cluster/journal", "cluster/leader", "cluster/link", "cluster/material", "cluster/fairqueue", "cluster/usage"}
+var shown = []string{"api/server/domains", "api/server/setup", "cluster/disk", "cluster/journal", "cluster/leader", "cluster/link", "cluster/material", "cluster/fairqueue", "cluster/usage"}
 
 // TestWallsShowWhatOthersUse looks for names alone, not for what they are of: one that another
 // package uses for something else passes.

@@ -162,7 +162,7 @@ func (h *House) Send(r *http.Request) Answer {
 	h.Helper()
 	w := httptest.NewRecorder()
 	h.Handler.ServeHTTP(w, r)
-	for began := time.Now(); h.Handler.Busy() && time.Since(began) < 200*time.Millisecond; { // with what asks the test's own DNS
+	for began := time.Now(); h.Handler.Setup().Busy() && time.Since(began) < 200*time.Millisecond; { // with what asks the test's own DNS
 		time.Sleep(100 * time.Microsecond)
 	}
 	out := Answer{ResponseRecorder: w}

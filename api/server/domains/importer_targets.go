@@ -1,0 +1,66 @@
+package domains
+
+import (
+	"slices"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/zone"
+)
+
+// Customers' CNAMEs may point to names that another provider answers. authd can't answer these, so the
+// domain gets new names, and the import says which records the customer must change.
+
+// splitTargets takes the targets that lie in no platform zone out of bound.
+func splitTargets(m state.Machine, bound *state.BoundTargets) (foreign state.BoundTargets) {
+	split := func(t, to *zone.Name) {
+		if *t != "" && !inPlatformZone(m, *t) {
+			*t, *to = "", *t
+		}
+	}
+	bound.Keys, foreign.Keys = slices.Clone(bound.Keys), make([]zone.Name, len(bound.Keys))
+	for i := range bound.Keys {
+		split(&bound.Keys[i], &foreign.Keys[i])
+	}
+	split(&bound.Bounce, &foreign.Bounce)
+	split(&bound.Click, &foreign.Click)
+	split(&bound.DMARC, &foreign.DMARC)
+	return foreign
+}
+
+func inPlatformZone(m state.Machine, n zone.Name) bool {
+	for ; n != zone.Root; n = n.Parent() {
+		if _, ok := m.Zones().Platform(n); ok {
+			return true
+		}
+	}
+	return false
+}
+
+// mustChange are the records that point to another provider's names.
+func mustChange(d *state.Domain, foreign state.BoundTargets, dry bool) (list []api.MovedRecord) {
+	for _, r := range d.CustomerRecords() {
+		var was zone.Name
+		switch r.Purpose {
+		case state.PurposeDKIM:
+			if r.Seen < len(foreign.Keys) {
+				was = foreign.Keys[r.Seen]
+			}
+		case state.PurposeBounce:
+			was = foreign.Bounce
+		case state.PurposeClick:
+			was = foreign.Click
+		case state.PurposeDMARC:
+			was = foreign.DMARC
+		}
+		if was == "" {
+			continue
+		}
+		c := api.MovedRecord{Name: r.Added().Host(), Type: r.Type, Was: was.String(), Value: r.Value}
+		if dry {
+			c.Value = "" // the ID in it means nothing
+		}
+		list = append(list, c)
+	}
+	return list
+}

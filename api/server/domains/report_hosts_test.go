@@ -1,0 +1,28 @@
+package domains_test
+
+import (
+	"net/http"
+	"testing"
+)
+
+// Receivers send no reports to a name of the platform that takes none.
+func TestPoliciesSendReportsToNoInventedNameOfThePlatform(t *testing.T) {
+	h := newHouse(t)
+	h.Must(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/in/MX", `{"values":["10 mx.p-dns.test."],"ttl":300}`)
+	d := h.Claim("acme", "send.customer.example", "cname")
+	for policy, status := range map[string]int{
+		"v=DMARC1; p=none; rua=mailto:a@shop.apps.p-dns.test":                           http.StatusUnprocessableEntity,
+		"v=DMARC1; p=none; rua=mailto:a@customer.example; ruf=mailto:a@Shop.P-DNS.test": http.StatusUnprocessableEntity,
+		"v=DMARC1; p=none; rua=mailto:a@in.p-dns.test,mailto:b@in.p-dns.test":           http.StatusOK,
+		"v=DMARC1; p=none; rua=mailto:a@customer.example":                               http.StatusOK,
+		"": http.StatusOK,
+	} {
+		if a := h.As("tenant:acme", "PATCH", "/v1/domains/"+d.ID, `{"dmarc":"`+policy+`"}`); a.Code != status || status != http.StatusOK && a.Problem.Field != "dmarc" {
+			t.Errorf("%s: %d %s", policy, a.Code, a.Body)
+		}
+		h.Must(status, "PATCH", "/v1/domains/"+d.ID, `{"dmarc":"`+policy+`"}`)
+	}
+	if a := h.As("tenant:acme", "POST", "/v1/domains", `{"tenant":"acme","domain":"other.example","mode":"cname","dmarc":"v=DMARC1; p=none; rua=mailto:a@shop.p-dns.test"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "dmarc" {
+		t.Errorf("%d %s", a.Code, a.Body)
+	}
+}

@@ -1,0 +1,48 @@
+package domains_test
+
+import (
+	"crypto/x509"
+	"fmt"
+	"net/http"
+	"reflect"
+	"strings"
+	"testing"
+
+	"authd/api"
+)
+
+// A domain may be there already when somebody asks for it again, and says more. Each field then changes something, or is refused by its name.
+func TestNothingSaidOfADomainIsIgnored(t *testing.T) {
+	h := newHouse(t)
+	der, err := x509.MarshalPKCS8PrivateKey(soundRSA(t, 2048))
+	key := pemOf(t, "PRIVATE KEY", der, err)
+	h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"customer.example"}`)
+	values := map[string]string{
+		"tenant_name": `"Acme Inc."`, "pool": `"ed"`, "labels": `{"tier":"gold"}`, "dmarc": `"v=DMARC1; p=reject"`,
+		"names": `{"bounce":"other"}`, "mode": `"delegated"`,
+		"keys": `[{"private_key":` + fmt.Sprintf("%q", key) + `}]`, "signs_up_to": `"customer.example"`,
+	}
+	elsewhere := map[string]string{ // what other tests are about
+		"tenant": "", "from": "", "domain": "", "override": "a permission", "targets": "these need names that nobody else has",
+	}
+	for f := range reflect.TypeFor[api.NewDomain]().Fields() {
+		name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
+		value := values[name]
+		if _, ok := elsewhere[name]; ok {
+			continue
+		}
+		if value == "" {
+			t.Errorf("say here what a request may say of %s", name)
+			continue
+		}
+		before := h.Replica.Machine().Index()
+		a := h.Ask("POST", "/v1/domains", `{"tenant":"acme","from":"customer.example","`+name+`":`+value+`}`)
+		switch {
+		case a.Code >= 400 && strings.HasPrefix(a.Problem.Field, name):
+		case a.Code == http.StatusOK && name == "tenant_name" && h.Replica.Machine().Index() > before && strings.Contains(h.Must(http.StatusOK, "GET", "/v1/tenants/acme", "").Body.String(), "Acme Inc."):
+		case a.Code == http.StatusCreated && name == "mode":
+		default:
+			t.Errorf("%s is ignored: %d %s", name, a.Code, a.Body)
+		}
+	}
+}
