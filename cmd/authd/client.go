@@ -78,7 +78,7 @@ func newSession(a *node.Console, f *clientFlags) (*session, error) {
 func explain(err error) string {
 	p, ok := errors.AsType[*api.Problem](err)
 	if !ok {
-		return err.Error()
+		return plainChoice(err.Error())
 	}
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s (%d", cmp.Or(p.Detail, p.Title), p.Status)

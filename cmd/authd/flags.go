@@ -1,6 +1,7 @@
 package main
 
 import (
+	"regexp"
 	"slices"
 	"strings"
 
@@ -41,4 +42,21 @@ func checkFlags(parsed *kong.Context) error {
 		}
 	}
 	return nil
+}
+
+// wrongChoice is how kong refuses a value that is not in a flag's list. The list ends with "" if the flag may be left out.
+var wrongChoice = regexp.MustCompile(`^(\S+) must be one of "(.*?)"(?:,"")? but got (".*")$`)
+
+// plainChoice rewrites that refusal. It leaves all other messages as they are.
+func plainChoice(message string) string {
+	m := wrongChoice.FindStringSubmatch(message)
+	if m == nil {
+		return message
+	}
+	values := strings.Split(m[2], `","`)
+	choice := values[len(values)-1]
+	if len(values) > 1 {
+		choice = strings.Join(values[:len(values)-1], ", ") + " or " + choice
+	}
+	return m[1] + " must be " + choice + ", not " + m[3]
 }
