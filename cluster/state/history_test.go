@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -20,7 +21,7 @@ import (
 	"authd/zone"
 )
 
-var update = flag.Bool("update", false, "write the newest snapshot and logs of testdata/history anew; only before the release that has them")
+var update = flag.Bool("update", false, "write the snapshot and logs of the next release into testdata/history")
 
 const history = "../../testdata/history"
 
@@ -29,8 +30,13 @@ const history = "../../testdata/history"
 // release adds a pair of files; none is ever changed.
 func TestOldSnapshotsAndLogsOpen(t *testing.T) {
 	if *update {
-		writeHistory(t, filepath.Join(history, "state-1"))
-		writeDrawn(t, filepath.Join(history, "state-1.log"), filepath.Join(history, "drawn-1.gz"))
+		released, err := filepath.Glob(history + "/../releases/v*")
+		if err != nil {
+			t.Fatal(err)
+		}
+		next := strconv.Itoa(len(released) + 1)
+		writeHistory(t, filepath.Join(history, "state-"+next))
+		writeDrawn(t, filepath.Join(history, "state-"+next+".log"), filepath.Join(history, "drawn-"+next+".gz"))
 	}
 	snapshots, err := filepath.Glob(filepath.Join(history, "state-*.snapshot"))
 	if err != nil || len(snapshots) == 0 {

@@ -3,7 +3,9 @@ package events_test
 import (
 	"bytes"
 	"encoding/json"
+	"fmt"
 	"os"
+	"path/filepath"
 	"reflect"
 	"slices"
 	"strings"
@@ -20,7 +22,11 @@ import (
 // lists and the schemas in the OpenAPI document must be the same, because strangers program
 // against the document.
 func TestEventsAreAsTheDocumentHasThem(t *testing.T) {
-	file, err := os.Open("../../../testdata/history/state-1.snapshot")
+	all, err := filepath.Glob("../../../testdata/history/state-*.snapshot")
+	if err != nil {
+		t.Fatal(err)
+	}
+	file, err := os.Open(fmt.Sprintf("../../../testdata/history/state-%d.snapshot", len(all)))
 	if err != nil {
 		t.Fatal(err)
 	}
