@@ -55,3 +55,24 @@ func TestPoolWarnsOfADelegationThatItsVendorRefuses(t *testing.T) {
 		}
 	}
 }
+
+// Without a vendor, the mail hosts of a pool also get the replies to delegated names. The vendor's hosts would lose them.
+func TestPoolLeavesAVendorOnlyWithoutItsMailHosts(t *testing.T) {
+	const bounces, own = `{"preference":10,"host":"feedback-smtp.eu-central-1.amazonses.com."}`, `{"preference":20,"host":"mx1.p-dns.test."}`
+	h := newHouse(t)
+	for _, c := range []struct {
+		had, change string
+		refused     bool
+	}{
+		{bounces, `{"vendor":""}`, true},
+		{bounces, `{"vendor":"","mx":[` + own + `,` + bounces + `]}`, true},
+		{bounces, `{"vendor":"","mx":[{"preference":10,"host":"mx.elsewhere.example."}]}`, false},
+		{bounces, `{"vendor":"","replies":"mx1.p-dns.test"}`, false},
+		{own, `{"vendor":""}`, false},
+	} {
+		h.Must(http.StatusOK, "PATCH", "/v1/pools/leaves", `{"vendor":"ses","replies":"","mx":[`+c.had+`]}`)
+		if a := h.Ask("PATCH", "/v1/pools/leaves", c.change); (a.Code != http.StatusOK) != c.refused || c.refused && a.Problem.Field != "mx" {
+			t.Errorf("%s: %d %s", c.change, a.Code, a.Body)
+		}
+	}
+}

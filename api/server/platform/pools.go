@@ -146,6 +146,9 @@ func (h *pools) patchPool(ctx context.Context, in *struct {
 		return nil, err
 	}
 	if there {
+		if err := checkLeftHosts(req.Machine, p, wants); err != nil {
+			return nil, err
+		}
 		req.Condition.Exists = true
 		if slices.Equal(was.Tenants, wants.Tenants) { // a long list would not fit into the log twice
 			was.Tenants, wants.Tenants = nil, nil
@@ -161,6 +164,21 @@ func (h *pools) patchPool(ctx context.Context, in *struct {
 		out.Body.Warnings = append(out.Body.Warnings, unsure...)
 	}
 	return out, err
+}
+
+// checkLeftHosts refuses a pool that loses its mail vendor and keeps the vendor's mail hosts. They take only bounces, and would become the
+// MX of all delegated names. A host in a platform zone is not the vendor's.
+func checkLeftHosts(m state.Machine, was *zones.Pool, wants zones.PoolSpec) error {
+	if was.Vendor == "" || wants.Replies != "" {
+		return nil
+	}
+	for _, mx := range wants.RepliesTo() {
+		if at, _ := standing(m, mx.Host); at == hostElsewhere && slices.ContainsFunc(was.MX, func(old zone.MX) bool { return old.Host == mx.Host }) {
+			return request.Invalid("mx", "%s takes the bounces of the mail vendor %s, and would get all replies to delegated names: "+
+				"name your own mail hosts, or a host for replies: authd pool set %s --vendor none --mx '10 HOST'", mx.Host.Host(), was.Vendor, was.ID)
+		}
+	}
+	return nil
 }
 
 func poolOf(m state.Machine, id string) (*poolReply, error) {
