@@ -84,13 +84,22 @@ func (c *poolMoveCmd) Run(s *session) error {
 	}
 }
 
-// movedFrom is the label of a domain that came into its pool with this command. It has the pool before.
+// movedFrom is the label of a domain that came into its pool with this command. It lists the pools before, the latest first.
 const movedFrom = "moved-from"
+
+// movesKept is how many moves can be undone. A label has room for four of the longest IDs of pools.
+const movesKept = 4
+
+// cameFrom says whether the last move of a domain began in a pool.
+func cameFrom(d *api.Domain, pool string) bool {
+	last, _, _ := strings.Cut(d.Labels[movedFrom], " ")
+	return last == pool
+}
 
 // goesBack says whether domains came from the other pool. Then those that were here before stay.
 func (c *poolMoveCmd) goesBack(s *session) (bool, error) {
 	for d, err := range s.api.Domains(s.Ctx, api.DomainFilter{Pool: c.From}) {
-		if err != nil || d.Labels[movedFrom] == c.To {
+		if err != nil || cameFrom(&d, c.To) {
 			return err == nil, err
 		}
 	}
@@ -105,8 +114,13 @@ func (c *poolMoveCmd) move(s *session, id string, back bool) error {
 	}
 	labels := map[string]string{}
 	maps.Copy(labels, d.Labels)
-	if delete(labels, movedFrom); !back {
-		labels[movedFrom] = c.From
+	switch before := strings.Fields(labels[movedFrom]); {
+	case !back:
+		labels[movedFrom] = strings.Join(append([]string{c.From}, before[:min(len(before), movesKept-1)]...), " ")
+	case len(before) > 1:
+		labels[movedFrom] = strings.Join(before[1:], " ")
+	default:
+		delete(labels, movedFrom)
 	}
 	_, err = s.api.ChangeDomain(s.Ctx, id, api.DomainPatch{Pool: &c.To, Labels: &labels}, api.Because("moved from "+c.From+" to "+c.To), api.IfUnchanged(d.ETag))
 	return err
@@ -115,9 +129,7 @@ func (c *poolMoveCmd) move(s *session, id string, back bool) error {
 // finish says what is still to do.
 func (c *poolMoveCmd) finish(s *session, vendor string, moved int, m *movers) error {
 	if len(m.fail) > 0 {
-		for _, text := range m.fail[:min(len(m.fail), askFrom)] {
-			fmt.Fprintln(s.Stderr, text)
-		}
+		fmt.Fprintln(s.Stderr, strings.Join(m.fail, "\n"))
 		return fmt.Errorf("%d domains have moved to %s, and %d stay in %s until somebody helps. Then type the command again", moved, c.To, len(m.fail), c.From)
 	}
 	next := ""
@@ -173,7 +185,7 @@ func (c *poolMoveCmd) whoMoves(s *session, from, to *api.Pool, back bool) (out m
 		at := slices.IndexFunc(d.Vendors, func(v api.DomainVendor) bool { return slices.Contains(out.senders, v.Name) })
 		switch {
 		case d.State == "leaving":
-		case back && d.Labels[movedFrom] != to.ID:
+		case back && !cameFrom(&d, to.ID):
 			out.others++
 		case to.OwnFrom && !from.OwnFrom && d.Domain == "send."+d.Registrable: // whose customer typed the registered domain
 			out.fail = append(out.fail, fmt.Sprintf("%s: %s refuses mail From: %s for it, so the customer has to add CNAMEs: authd add %s --tenant %s --pool %s. If they write as %s: authd domain set %s --pool %s",
