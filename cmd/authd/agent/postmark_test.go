@@ -264,6 +264,30 @@ func TestAPlatformComesBackToPostmark(t *testing.T) {
 	})
 }
 
+// Staff deleted a domain at Postmark, because its key was stolen. authd publishes the next key only when caches have forgotten that one.
+func TestDomainIsNotReadyWhileItsNextKeyAtPostmarkWaits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const domain = "cname.example"
+		p := startPostmark(t)
+		dir := filepath.Join(t.TempDir(), "postmark")
+		stop := p.agent(dir, domain)
+		sleep(time.Minute)
+		p.want(domain, api.VendorReady, "")
+		stop()
+		p.open()
+		clear(p.dns)
+		p.refuses = &api.Problem{Status: http.StatusConflict, Code: api.CodeTooEarly, Detail: "the slot is not free yet"}
+		defer p.agent(dir, domain)()
+		sleep(soonestReady + 65*time.Minute)
+		p.want(domain, api.VendorFailed, "the slot is not free yet")
+		p.mu.Lock()
+		p.refuses = nil
+		p.mu.Unlock()
+		sleep(refusedCheck)
+		p.want(domain, api.VendorReady, "")
+	})
+}
+
 // A customer leaves Postmark before it has found the key's record. authd forgets the vendor, and removes the key only if it knows of it.
 func TestKeysThatPostmarkNeverFoundAreKnown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

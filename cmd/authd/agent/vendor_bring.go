@@ -18,6 +18,9 @@ func (q *vendorQueue) bring(ctx context.Context, d *vendorDomain, in *queued) er
 		return err
 	}
 	d.Known = true
+	if d.ready() && !now.signs { // also if authd does not publish the records yet
+		d.State, d.Since = stateWaiting, time.Now()
+	}
 	if err := q.publishFor(ctx, d.Domain, &now); err != nil {
 		return err
 	}
