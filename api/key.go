@@ -29,7 +29,7 @@ type Key struct {
 
 // NewKey is a private key that the operator brings.
 type NewKey struct {
-	Selector   string      `json:"selector,omitempty" maxLength:"63" doc:"The key's selector, in delegated mode. Left out: a new one. In CNAME mode authd chooses it."`
+	Selector   string      `json:"selector,omitempty" maxLength:"63" doc:"The key's selector, in delegated mode. Left out: a new one. In CNAME mode authd chooses it, except for the public key of a mail vendor: that goes behind *._domainkey, and may have 1024 bits."`
 	PrivateKey PrivateText `json:"private_key" maxLength:"16384" doc:"As private_key of bring-key. Stored sealed."`
 }
 

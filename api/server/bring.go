@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"net/http"
+	"slices"
 	"strings"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -95,6 +96,10 @@ func readKey(b api.BroughtKey, d *state.Domain) (k foreign, err error) {
 		if k.public, err = keys.ParsePublic(b.Public); err != nil {
 			return k, request.Invalid("public", "%s", err)
 		}
+		if d.Mode == zone.CNAME && b.Selector != "" { // a mail vendor chose it, and the key's size too
+			k.selector, err = wildcardSlot(d, b.Selector)
+			return k, err
+		}
 		if err := k.public.CheckNew(); err != nil {
 			return k, request.Invalid("public", "%s", err)
 		}
@@ -111,6 +116,16 @@ func readKey(b api.BroughtKey, d *state.Domain) (k foreign, err error) {
 		}
 	}
 	return k, nil
+}
+
+// wildcardSlot is the slot in which receivers find a selector that has no record of its own.
+func wildcardSlot(d *state.Domain, selector string) (string, error) {
+	for _, r := range d.CustomerRecords() {
+		if r.Wildcard && !slices.Contains(d.Names.DKIM, selector) {
+			return d.SlotLabel(r), nil
+		}
+	}
+	return "", request.Invalid("selector", "receivers don't find %q through *._domainkey.%s: leave the selector out, and authd chooses one", request.Bounded(selector), d.Name.Host())
 }
 
 // placed seals a key for where the domain's ring would put it.

@@ -17,7 +17,7 @@ type keyImportCmd struct {
 	Domain   string `arg:"" help:"Domain or its ID."`
 	File     string `arg:"" help:"File with the key, as the tool that made it wrote it; - for standard input."`
 	Public   bool   `help:"The file has a public key: its DNS record, its p= value, or PEM. The private key signs elsewhere."`
-	Selector string `help:"The selector, in delegated mode (default: a new one; --public needs it)."`
+	Selector string `help:"The selector, in delegated mode (default: a new one; --public needs it). In mode cname: that of a mail vendor's public key."`
 	Reason   string `help:"Why, for the audit."`
 }
 
@@ -31,6 +31,7 @@ cloud consoles show it, or a JSON document from authd key fetch.
 
 With --public, the file has a public key whose private key signs elsewhere. authd publishes it, and does not
 sign with it. In mode cname it takes one of the three selectors, and you rotate by hand until it is revoked.
+If a mail vendor chose the selector, give it with --selector. Then the key goes behind *._domainkey.
 
     authd key import send.customer.example old-provider.pem --selector s1
     authd key import customer.example elsewhere.txt --public --reason "helpdesk signs by itself"

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"authd/api"
 	"authd/api/server/servertest"
@@ -157,10 +158,70 @@ func TestTheKeyOfAMailVendorIsBehindTheWildcard(t *testing.T) {
 	if n := vendors("standby"); n != 1 {
 		t.Errorf("after the vendor made another key, %d are there", n)
 	}
+
+	// The key was stolen. Staff delete the domain at the vendor, and the agent adds it again, with another key.
+	next := keystest.Pair(61).Payload()
+	again, stolen := strings.Replace(postmarkWants(24), postmarkKey(), next, 1), h.At
+	for h.As("vendor", "PUT", path, again).Code != http.StatusNoContent {
+		if text := h.behindWildcard(d); !strings.HasSuffix(text, "p=") || h.At-stolen > 2*3600 {
+			t.Fatalf("%d seconds after the vendor forgot its key, receivers find %q", h.At-stolen, text)
+		}
+		h.Later(time.Minute)
+		h.removesRevoked(d)
+	}
+	if text, minutes := h.behindWildcard(d), (h.At-stolen)/60; text != next || minutes != 65 {
+		t.Errorf("after %d minutes, receivers find %q. docs/vendors.md says 65", minutes, text)
+	}
+
 	h.As("vendor", "POST", atPostmark+"in-use", `{"items":[],"account":{"kind":"postmark"}}`)
 	h.Must(http.StatusNoContent, "DELETE", path, "")
 	if n := vendors("revoked"); n != 1 {
 		t.Errorf("after the platform left the vendor, %d keys are revoked", n)
+	}
+}
+
+// behindWildcard is the text that receivers find through a customer's *._domainkey.
+func (h *house) behindWildcard(d api.Domain) string {
+	at := slices.IndexFunc(d.Records, func(r api.Record) bool { return strings.HasPrefix(r.Name, "*.") })
+	text, _ := h.Named(d.Domain).Branch.Text(servertest.MustName(d.Records[at].Value))
+	return text
+}
+
+// removesRevoked does what the leader does when a revoked key has left all caches.
+func (h *house) removesRevoked(d api.Domain) {
+	at := h.Named(d.Domain)
+	pool, _ := h.Machine().Zones().Pool(at.Pool)
+	for _, p := range at.Ring().Plan(pool.Policy) {
+		if p.Kind == keys.StepRemove && p.Due <= h.At {
+			h.Apply(state.StepKey{Domain: at.ID, Step: p.Step})
+		}
+	}
+}
+
+// Resend and Brevo have no agent. Staff import the key as docs/vendors.md says. It has 1,024 bits.
+func TestStaffPutTheKeyOfAMailVendorBehindTheWildcard(t *testing.T) {
+	h := newHouse(t)
+	d := servertest.Read[api.Domain](h, h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"shop@customer.example"}`))
+	h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"other.example","names":{"dkim":["s1","s2","s3"]}}`)
+	imports := func(code int, domain, public, selector string) {
+		t.Helper()
+		h.Must(code, "POST", "/v1/domains/"+domain+"/keys", servertest.JSONText(t, api.BroughtKey{Public: public, Selector: selector}))
+	}
+	resend, brevo := strings.TrimPrefix(postmarkKey(), "k=rsa;"), keystest.Pair(61).Payload()
+	own, _, _ := strings.Cut(d.Records[0].Name, ".")
+	imports(http.StatusUnprocessableEntity, d.ID, resend, own)
+	imports(http.StatusUnprocessableEntity, "other.example", resend, "resend") // it has no wildcard
+	imports(http.StatusCreated, d.ID, resend, "resend")
+	if text := h.behindWildcard(d); text != "v=DKIM1; k=rsa; "+resend {
+		t.Errorf("receivers find %q for Resend", text)
+	}
+
+	h.Must(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/"+h.Named(d.Domain).Names.DKIM[2]+"/revoke", `{"reason":"we left Resend"}`)
+	h.Later(65 * time.Minute)
+	h.removesRevoked(d)
+	imports(http.StatusCreated, d.ID, brevo, "mail")
+	if text := h.behindWildcard(d); text != brevo {
+		t.Errorf("receivers find %q for Brevo", text)
 	}
 }
 
