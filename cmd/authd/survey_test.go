@@ -78,6 +78,10 @@ func TestSurveySaysWhatAStolenKeyCosts(t *testing.T) {
 	if code != exitPartly || !strings.HasPrefix(out, want) || !strings.Contains(complaints, "line 5: domain: missing\n") {
 		t.Errorf("exit status %d\n%s%s", code, out, complaints)
 	}
+	shown := typedIn(t, "../../README.md", "authd")[1]
+	if missing := lacks(out, strings.Replace(shown.prints, "c95.example, c96.example, ", "", 1)); missing != "" || !strings.Contains(shown.command, "survey") {
+		t.Errorf("%s does not print what README.md shows: %s", shown.command, missing)
+	}
 	text, err := os.ReadFile(written)
 	if want := "tenant,domain,mode,targets,key_file,selector\nacme,acme.example,cname,mk1=mk1.acme.dkim.mailer.test;mk1-2," + key + ",mk1\n"; err != nil || string(text) != want {
 		t.Errorf("%v\n%s", err, text)
