@@ -19,6 +19,8 @@ type Customers struct {
 	Server string
 	// Aliases are the customer's CNAMEs, by name.
 	Aliases map[string]string
+	// MX is the mail host of all names; empty: there is none.
+	MX zone.Name
 	// Texts are the TXT records of names; nil: there are none.
 	Texts func(name string) []string
 	// Ends: nobody answers where the CNAMEs lead.
@@ -45,6 +47,9 @@ func (p *Customers) Trace(_ context.Context, r probe.Request) ([]probe.Trace, er
 			for _, n := range p.NS {
 				v.Outcome, v.Records = probe.Records, append(v.Records, probe.RR{Type: q.Type, Name: n, Value: n.String()})
 			}
+		}
+		if q.Type == zone.TypeMX && p.MX != "" {
+			v.Outcome, v.Records = probe.Records, []probe.RR{{Type: q.Type, Name: p.MX, Value: "10 " + p.MX.String()}}
 		}
 		if q.Type == zone.TypeTXT && p.Texts != nil {
 			for _, text := range p.Texts(q.Name.Host()) {
