@@ -1,6 +1,7 @@
 package server_test
 
 import (
+	"bytes"
 	"crypto/rand"
 	"crypto/rsa"
 	"crypto/x509"
@@ -16,6 +17,7 @@ import (
 	"testing/fstest"
 	"time"
 
+	"github.com/emersion/go-msgauth/dkim"
 	"github.com/miekg/dns"
 
 	"authd/api"
@@ -165,8 +167,11 @@ func (l *surveyLab) moveIn(list string, count int) {
 		}
 		return texts
 	}
-	for _, item := range read.Items {
+	for i, item := range read.Items {
 		h.verifies(item.Domain)
+		if i < len(surveyKinds) { // each kind that moves is among them
+			h.sendsVerifiedMail(item.Domain)
+		}
 		n, err := zone.ParseHost(item.Domain)
 		if err != nil {
 			l.Fatal(err)
@@ -178,6 +183,28 @@ func (l *surveyLab) moveIn(list string, count int) {
 				l.Errorf("%s signs with %s, and receivers find %v", item.Domain, key.Payload, records)
 			}
 		}
+	}
+}
+
+// sendsVerifiedMail signs a message with the key that a mail server gets, and verifies it with the customer's DNS.
+func (h *house) sendsVerifiedMail(domain string) {
+	h.Helper()
+	given := h.Signing("signer", "/v1/dkim/"+domain).Selectors[0]
+	pair, err := keys.ParsePrivate(string(given.Key))
+	if err != nil {
+		h.Fatal(err)
+	}
+	var signed bytes.Buffer
+	message := strings.NewReader("From: support@" + domain + "\r\nSubject: Hello\r\n\r\nHello\r\n")
+	if err := dkim.Sign(&signed, message, &dkim.SignOptions{Domain: given.Domain, Selector: given.Selector, Signer: pair.Signer()}); err != nil {
+		h.Fatal(err)
+	}
+	results, err := dkim.VerifyWithOptions(&signed, &dkim.VerifyOptions{LookupTXT: func(name string) ([]string, error) { return h.DNS.Texts(name), nil }})
+	if err != nil {
+		h.Fatal(err)
+	}
+	if results[0].Err != nil || results[0].Domain != domain {
+		h.Errorf("mail from %s: %+v", domain, results[0])
 	}
 }
 

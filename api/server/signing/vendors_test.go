@@ -69,6 +69,24 @@ func TestDomainSaysHowItStandsAtMailVendors(t *testing.T) {
 	}
 }
 
+// After a move, the old vendor's report is the last event of a domain. It must not look as if the domain's mail had ended.
+func TestLastEventOfAMoveSaysWhereMailGoesNow(t *testing.T) {
+	h := newHouse(t)
+	d := h.Live("acme", "mail.customer.example")
+	for _, vendor := range []string{atSES, "/v1/signers/mailgun-eu/in-use"} {
+		h.As("signer", "POST", vendor, says(d.Domain, "ready", "", d.Keys[0].Selector))
+	}
+	h.Must(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"pool":"both"}`)
+	h.As("signer", "POST", atSES, fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[]}]}`, d.Domain))
+	last := ""
+	for e := range h.Machine().Audit().After(0) {
+		last = e.Type + " " + string(e.Data)
+	}
+	if want := `domain.vendor_changed {"vendor":"ses-eu","state":"removed","ready_at":["mailgun-eu"]}`; last != want {
+		t.Errorf("the last event is %s, want %s", last, want)
+	}
+}
+
 // An agent that lost its disk hears what it said before. A stolen key may be replaced at its own selector, so the sum says which key
 // the vendor has.
 func TestAgentHearsWhichKeysItsVendorHas(t *testing.T) {
