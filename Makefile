@@ -117,6 +117,9 @@ unit:
 	$(GO) test -race -short -timeout 15m -skip '^(TestScripts|TestTheFirstTenMinutes)$$' ./...
 	$(GO) -C deploy/release test -short ./...
 
+# Tests and the linker make much garbage, and keep little. They are a sixth faster if it is collected less often.
+test test-all unit: export GOGC ?= 300
+
 # The longest package begins first. Many tests wait, so there are more of them at once than processors. With CI=true, months in
 # simulated time, large fleets and bench/chaos are part of it too, and it takes longer.
 test:

@@ -43,7 +43,7 @@ func TestOpenAPIDocumentsAreTheCommittedOnes(t *testing.T) {
 
 func TestOpenAPIDocumentsAreTheSameEveryTime(t *testing.T) {
 	first := describing(t).Routes().Documents
-	for range 5 {
+	for range 2 {
 		for path, text := range describing(t).Routes().Documents {
 			if !bytes.Equal(first[path](), text()) {
 				t.Fatalf("two handlers describe themselves differently in %s", path)

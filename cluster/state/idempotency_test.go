@@ -3,6 +3,7 @@ package state
 import (
 	"bytes"
 	"fmt"
+	"os"
 	"testing"
 
 	"authd/cluster/state/accounts"
@@ -59,6 +60,9 @@ func TestKeyIsForgottenAfterAnHour(t *testing.T) {
 }
 
 func TestResultsAreBoundedAndExpire(t *testing.T) {
+	if testing.Short() && os.Getenv("CI") != "true" {
+		t.Skip("it has 200,000 results: make test-all runs it")
+	}
 	m, index := newWorld(t).m, uint64(100)
 	apply := func(at int64, n, from int) {
 		for n > 0 {

@@ -2,6 +2,7 @@ package state
 
 import (
 	"fmt"
+	"os"
 	"strings"
 	"testing"
 
@@ -51,6 +52,9 @@ func TestOnlyHostsWhoseRecordWasFoundLeadLinks(t *testing.T) {
 
 // Somebody has many names below one registered domain. The CA's limits are for all customers of the platform.
 func TestNewLinkHostsBelowOneDomainHaveAPace(t *testing.T) {
+	if testing.Short() && os.Getenv("CI") != "true" {
+		t.Skip("it has 20,000 claims: make test-all runs it")
+	}
 	w := unverified(t)
 	prove := func(n uint64, domain string) *Domain {
 		t.Helper()

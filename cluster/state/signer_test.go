@@ -123,9 +123,11 @@ func TestMailWaitsForTheRecordsOfADomainAndForNothingElse(t *testing.T) {
 // Nobody looks at all domains below com to find out that none of them signs for it.
 func TestMailFromAPublicSuffixWaitsForNobody(t *testing.T) {
 	w := unverified(t)
+	var many []Entry
 	for i := range uint64(manyBelow + 1) {
-		w.must(domainOf(tok(i+10), fmt.Sprintf("customer%d.test", i), zone.CNAME, "acme"))
+		many = append(many, Entry{At: w.at, Command: domainOf(tok(i+10), fmt.Sprintf("customer%d.test", i), zone.CNAME, "acme")})
 	}
+	w.all(many)
 	w.requireUnsigned("test", by("acme"), NoSigner)
 	w.requireUnsigned("nobodys.test", by("acme"), NoSigner)
 	w.requireUnsigned("customer7.test", by("acme"), Awaited)

@@ -104,7 +104,7 @@ type snapshotMachine struct {
 // WriteSnapshot writes the snapshot format: versioned, checksummed, the same bytes
 // for the same machine.
 func (m Machine) WriteSnapshot(w io.Writer) error {
-	i := &snapshotWriter{w: bufio.NewWriterSize(w, 64<<10), frame: make([]byte, 0, frameAim+frameAim/8)}
+	i := &snapshotWriter{w: bufio.NewWriterSize(w, 64<<10)}
 	i.head(m.StorageVersion().snapshotHeader())
 	i.machine(m.tables())
 	i.end()

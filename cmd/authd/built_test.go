@@ -39,7 +39,7 @@ func build(t *testing.T) (binary string) {
 	links.Lock()
 	defer links.Unlock()
 	if !links.done[shared] {
-		if out, err := exec.Command("go", "build", "-o", shared, ".").CombinedOutput(); err != nil {
+		if out, err := exec.Command("go", "build", "-ldflags=-w", "-o", shared, ".").CombinedOutput(); err != nil {
 			t.Fatalf("building authd: %v\n%s", err, out)
 		}
 		if links.done == nil {

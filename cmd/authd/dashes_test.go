@@ -24,22 +24,28 @@ func TestValuesOfEveryCommandMayBeginWithADash(t *testing.T) {
 	t.Setenv("AUTHD_TOKEN", "x")
 	a := &node.Console{Ctx: t.Context(), Stdin: strings.NewReader(""), Stdout: io.Discard, Stderr: io.Discard}
 	tested := 0
-	try := func(leaf int, texts []string, value func(*kong.Node) *kong.Value) {
-		parser := newParser(a, new(commands), func(int) { t.Error("it printed help") }) // one remembers which flags were set
-		command := parser.Model.Leaves(false)[leaf]
-		if v := value(command); takesText(v) {
-			for _, text := range texts {
-				readsAs(t, parser, command, v, text)
-				tested++
-			}
+	parser := newParser(a, new(commands), func(int) { t.Error("it printed help") })
+	try := func(command *kong.Node, v *kong.Value, texts []string) {
+		if !takesText(v) {
+			return
+		}
+		for _, f := range command.Flags {
+			f.Set = false // the parser remembers which flags were given
+		}
+		for _, p := range command.Positional {
+			p.Set = false
+		}
+		for _, text := range texts {
+			readsAs(t, parser, command, v, text)
+			tested++
 		}
 	}
-	for leaf, command := range newParser(a, new(commands), nil).Model.Leaves(false) {
-		for i := range command.Positional {
-			try(leaf, dashed, func(n *kong.Node) *kong.Value { return n.Positional[i] })
+	for _, command := range parser.Model.Leaves(false) {
+		for _, p := range command.Positional {
+			try(command, p, dashed)
 		}
-		for i := range command.Flags {
-			try(leaf, append(dashed, "-x", "--not-a-flag-of-it"), func(n *kong.Node) *kong.Value { return n.Flags[i].Value })
+		for _, f := range command.Flags {
+			try(command, f.Value, append(dashed, "-x", "--not-a-flag-of-it"))
 		}
 	}
 	if tested < 500 {

@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"syscall"
@@ -64,6 +65,8 @@ func TestHostileReportsChangeNoSum(t *testing.T) {
 
 // watchMemory notes the most memory that is in use until the result is called.
 func watchMemory(t *testing.T) (end func() uint64) {
+	was := debug.SetGCPercent(100) // garbage counts too, whatever GOGC says
+	t.Cleanup(func() { debug.SetGCPercent(was) })
 	ended, most := make(chan struct{}), make(chan uint64)
 	go func() {
 		high := uint64(0)

@@ -43,7 +43,7 @@ func TestDomainFromNothingToReadyAtMailgun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, _ := newMailgun(t)
 		delete(p.dns.txt, customer)
-		defer p.agent("one", filepath.Join(t.TempDir(), "mailgun"))()
+		defer p.agent("one", stateDir(t, "mailgun"))()
 		p.rotate(customer, "k1", false, true)
 		sleep(time.Minute)
 		p.wantSigned(customer, "")
@@ -69,7 +69,7 @@ func TestDomainFromNothingToReadyAtMailgun(t *testing.T) {
 func TestRotationsAtMailgunHaveNoGap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, f := newMailgun(t)
-		defer p.agent("one", filepath.Join(t.TempDir(), "mailgun"))()
+		defer p.agent("one", stateDir(t, "mailgun"))()
 		p.rotate(customer, "k0", false, false)
 		sleep(time.Hour)
 		f.with(func() {
@@ -96,7 +96,7 @@ func TestRotationsAtMailgunHaveNoGap(t *testing.T) {
 func TestSelectorIsUsedAgainAtMailgun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, f := newMailgun(t)
-		defer p.agent("one", filepath.Join(t.TempDir(), "mailgun"))()
+		defer p.agent("one", stateDir(t, "mailgun"))()
 		for _, key := range []string{"k1", "k2", "k1#2"} {
 			p.rotate(customer, key, false, false)
 			sleep(time.Hour)
@@ -114,7 +114,7 @@ func TestSelectorIsUsedAgainAtMailgun(t *testing.T) {
 func TestTwoActiveKeysAtMailgunMakeRoomForTheNext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, f := newMailgun(t)
-		dir := filepath.Join(t.TempDir(), "mailgun")
+		dir := stateDir(t, "mailgun")
 		stop := p.agent("one", dir)
 		for _, key := range []string{"k1", "k2"} {
 			p.rotate(customer, key, false, false)
@@ -139,7 +139,7 @@ func TestNextKeyWithoutRecordAtMailgun(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p, f := newMailgun(t)
 				f.silent = stolen // the documentation does not say which it is
-				defer p.agent("one", filepath.Join(t.TempDir(), "mailgun"))()
+				defer p.agent("one", stateDir(t, "mailgun"))()
 				p.rotate(customer, "k1", false, false)
 				sleep(time.Hour)
 				p.rotate(customer, "k2", stolen, true) // Mailgun does not find its record
@@ -168,7 +168,7 @@ func TestDomainThatSomebodyElseMadeAtMailgunStaysAsItIs(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p, f := newMailgun(t)
 				f.domains[region+" "+customer] = &mailgunFakeDomain{name: customer, keys: []*mailgunFakeKey{{selector: "smtp", key: parsedKey(t, customer, "smtp"), active: true}}}
-				defer p.agent("one", filepath.Join(t.TempDir(), "mailgun"))()
+				defer p.agent("one", stateDir(t, "mailgun"))()
 				p.rotate(customer, "k1", false, false)
 				sleep(24 * time.Hour)
 				want := "somebody else"
@@ -197,8 +197,8 @@ func TestAgentKilledAtAnyRequestToMailgun(t *testing.T) {
 func TestTwoAgentsAtMailgunDoNotFight(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, f := newMailgun(t)
-		defer p.agent("one", filepath.Join(t.TempDir(), "mailgun"))()
-		defer p.agent("two", filepath.Join(t.TempDir(), "mailgun"))()
+		defer p.agent("one", stateDir(t, "mailgun"))()
+		defer p.agent("two", stateDir(t, "mailgun"))()
 		for i := range 6 {
 			last := fmt.Sprint("k", i)
 			p.rotate(customer, last, i == 3, false)
@@ -219,11 +219,11 @@ func TestTwoAgentsAtMailgunDoNotFight(t *testing.T) {
 func TestDomainIsReadyAtTwoVendors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
-		defer p.agent("ses", filepath.Join(t.TempDir(), "ses"))()
+		defer p.agent("ses", stateDir(t, "ses"))()
 		p.rotate(customer, "k1", false, false)
 		sleep(time.Hour)
 		f := p.changeToMailgun()
-		defer p.agent("mailgun", filepath.Join(t.TempDir(), "mailgun"))()
+		defer p.agent("mailgun", stateDir(t, "mailgun"))()
 		for i := range 3 {
 			sleep(time.Hour)
 			want := fmt.Sprint("k", i+1)
@@ -241,7 +241,7 @@ func TestMailgunAwayAndQuotas(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, f := newMailgun(t)
 		f.quota = 1
-		defer p.agent("one", filepath.Join(t.TempDir(), "mailgun"))()
+		defer p.agent("one", stateDir(t, "mailgun"))()
 		p.rotate(customer, "k1", false, false)
 		for _, status := range []int{http.StatusBadGateway, http.StatusTooManyRequests, http.StatusUnauthorized} {
 			f.with(func() { f.status = status })

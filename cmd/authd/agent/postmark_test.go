@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -197,7 +196,7 @@ func (p *atPostmark) sends(domain string) {
 func TestPostmarkGetsItsRecordsAndSigns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := startPostmark(t)
-		dir := filepath.Join(t.TempDir(), "postmark")
+		dir := stateDir(t, "postmark")
 		stop := p.agent(dir, customer, "cname.example")
 		sleep(10 * time.Minute)
 		p.want(customer, api.VendorReady, "")
@@ -233,7 +232,7 @@ func TestPostmarkGetsItsRecordsAndSigns(t *testing.T) {
 		// An agent with an empty disk changes nothing.
 		stop()
 		before := len(p.at.Calls())
-		defer p.agent(filepath.Join(t.TempDir(), "new"), customer)()
+		defer p.agent(stateDir(t, "new"), customer)()
 		sleep(2 * readyCheck)
 		p.want(customer, api.VendorReady, "")
 		for _, c := range p.at.Calls()[before:] {
@@ -248,7 +247,7 @@ func TestPostmarkGetsItsRecordsAndSigns(t *testing.T) {
 func TestAPlatformComesBackToPostmark(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := startPostmark(t)
-		dir := filepath.Join(t.TempDir(), "postmark")
+		dir := stateDir(t, "postmark")
 		stop := p.agent(dir, customer)
 		sleep(time.Minute)
 		p.want(customer, api.VendorReady, "")
@@ -269,7 +268,7 @@ func TestDomainIsNotReadyWhileItsNextKeyAtPostmarkWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const domain = "cname.example"
 		p := startPostmark(t)
-		dir := filepath.Join(t.TempDir(), "postmark")
+		dir := stateDir(t, "postmark")
 		stop := p.agent(dir, domain)
 		sleep(time.Minute)
 		p.want(domain, api.VendorReady, "")
@@ -293,7 +292,7 @@ func TestKeysThatPostmarkNeverFoundAreKnown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := startPostmark(t)
 		p.blind = true
-		dir := filepath.Join(t.TempDir(), "postmark")
+		dir := stateDir(t, "postmark")
 		stop := p.agent(dir, customer)
 		sleep(time.Hour)
 		p.want(customer, api.VendorWaiting, "has not found")
@@ -312,7 +311,7 @@ func TestDomainsThatAreAtPostmarkAlready(t *testing.T) {
 		p := startPostmark(t)
 		p.at.Exists("mail.one.example", "")
 		p.at.Exists("mail.two.example", "bounces.mail.two.example")
-		defer p.agent(filepath.Join(t.TempDir(), "postmark"), "mail.one.example", "mail.two.example")()
+		defer p.agent(stateDir(t, "postmark"), "mail.one.example", "mail.two.example")()
 		sleep(10 * time.Minute)
 		for _, domain := range []string{"mail.one.example", "mail.two.example"} {
 			p.want(domain, api.VendorReady, "")
@@ -347,7 +346,7 @@ func TestPostmarkInTrouble(t *testing.T) {
 				for i := range 20 {
 					domains = append(domains, fmt.Sprintf("mail.customer%d.example", i))
 				}
-				dir := filepath.Join(t.TempDir(), "postmark")
+				dir := stateDir(t, "postmark")
 				p.agent(dir, domains[:10]...)()
 				stop := p.agent(dir, domains[:10]...)
 				sleep(10 * time.Minute)
@@ -380,7 +379,7 @@ func TestPostmarksKeysWaitForStaff(t *testing.T) {
 		for i := range 60 {
 			domains = append(domains, fmt.Sprintf("mail.customer%d.example", i))
 		}
-		defer p.agent(filepath.Join(t.TempDir(), "postmark"), domains...)()
+		defer p.agent(stateDir(t, "postmark"), domains...)()
 		sleep(time.Hour)
 		p.wantProblems("", api.AccountManyKeys)
 		if n := len(p.at.Calls()); n > 200 {

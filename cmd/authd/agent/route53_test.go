@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -295,6 +296,9 @@ func TestAFullZoneAtRoute53TakesChangesAndNoNewCustomers(t *testing.T) {
 
 // All keys of 10,000 customers are stolen. Each customer has three selectors.
 func TestAnEmergencyOfManyKeysAtRoute53(t *testing.T) {
+	if testing.Short() && os.Getenv("CI") != "true" {
+		t.Skip("it has 10,000 customers: make test-all runs it")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		const customers = 10_000
 		f, z := newRoute53(t), newPlatformZone()

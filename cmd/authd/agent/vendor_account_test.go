@@ -50,7 +50,7 @@ func TestProblemOfTheAccountIsToldOnce(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p := newPlatform(t)
 				p.bounce = ""
-				defer p.agent("one", filepath.Join(t.TempDir(), "ses"))()
+				defer p.agent("one", stateDir(t, "ses"))()
 				p.rotate(customer, "k1", false, false)
 				sleep(time.Hour)
 				p.wantAccount("one", "")
@@ -93,7 +93,7 @@ func TestRefusedAPIKeyAtMailgunIsAProblemOfTheAccount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, f := newMailgun(t)
 		f.with(func() { f.key = "key-0" }) // before the agent first asks
-		defer p.agent("one", filepath.Join(t.TempDir(), "mailgun"))()
+		defer p.agent("one", stateDir(t, "mailgun"))()
 		p.rotate(customer, "k1", false, false)
 		sleep(time.Hour)
 		p.wantStory("one", customer, waitsForTurn)
@@ -144,7 +144,7 @@ func TestSESStartsAgainWhenRecordsAreBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
 		p.bounce = ""
-		defer p.agent("one", filepath.Join(t.TempDir(), "ses"))()
+		defer p.agent("one", stateDir(t, "ses"))()
 		for i := range 30 {
 			p.rotate(nthDomain(i), "k1", false, false)
 		}
@@ -166,7 +166,7 @@ func TestAuthdHearsThatSESMissesARecord(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
 		p.bounce = ""
-		defer p.agent("one", filepath.Join(t.TempDir(), "ses"))()
+		defer p.agent("one", stateDir(t, "ses"))()
 		p.rotate(customer, "k1", false, false)
 		sleep(time.Hour)
 		alias := p.dns.cname["k1._domainkey."+customer]
@@ -195,7 +195,7 @@ func TestNewCustomerDoesNotWaitForAnImport(t *testing.T) {
 		const domains = 2000
 		p := newPlatform(t)
 		p.bounce = ""
-		defer p.agent("one", filepath.Join(t.TempDir(), "ses"))()
+		defer p.agent("one", stateDir(t, "ses"))()
 		for i := range domains {
 			p.rotate(nthDomain(i), "k1", false, false)
 		}
@@ -222,7 +222,7 @@ func TestHalfAMinuteBeforeANewKeyAuthdHearsIt(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p := newPlatform(t)
 				p.bounce = ""
-				defer p.agent("one", filepath.Join(t.TempDir(), "ses"))()
+				defer p.agent("one", stateDir(t, "ses"))()
 				p.rotate(customer, "k1", false, false)
 				sleep(time.Hour)
 				p.rotate(customer, "k2", stolen, false)

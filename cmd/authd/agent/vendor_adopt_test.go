@@ -3,7 +3,6 @@ package agent
 import (
 	"fmt"
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -39,7 +38,7 @@ func TestCustomersWithSESRecordsMoveToAuthdsKeys(t *testing.T) {
 		for i := range domains {
 			p.withSESRecords(nthDomain(i))
 		}
-		defer p.agent("one", filepath.Join(t.TempDir(), "ses"))()
+		defer p.agent("one", stateDir(t, "ses"))()
 		sleep(time.Hour)
 		waited := p.watchWaits("one")
 		unsigned, sent, gap := 0, 0, 0
@@ -94,7 +93,7 @@ func TestOnlyOneCustomerWithSESRecordsIsTriedFirst(t *testing.T) {
 		for i := range 20 {
 			p.withSESRecords(nthDomain(i))
 		}
-		defer p.agent("one", filepath.Join(t.TempDir(), "ses"))()
+		defer p.agent("one", stateDir(t, "ses"))()
 		for i := range 20 {
 			p.rotate(nthDomain(i), "k1", false, true)
 		}

@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -16,11 +15,11 @@ func TestDomainInTwoRegions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
 		p.bounce = ""
-		defer p.agent("frankfurt", filepath.Join(t.TempDir(), "frankfurt"))()
+		defer p.agent("frankfurt", stateDir(t, "frankfurt"))()
 		virginia := newSES(t, p.dns)
 		virginia.region = "us-east-1"
 		p.vendor = virginia.client()
-		defer p.agent("virginia", filepath.Join(t.TempDir(), "virginia"))()
+		defer p.agent("virginia", stateDir(t, "virginia"))()
 		p.rotate(customer, "k1", false, false)
 		sleep(time.Hour)
 		virginia.with(func() { virginia.down = true })
@@ -47,7 +46,7 @@ func TestTenantComesBackAfterASuspension(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p := newPlatform(t)
 				p.bounce = ""
-				defer p.agent("one", filepath.Join(t.TempDir(), "ses"))()
+				defer p.agent("one", stateDir(t, "ses"))()
 				p.rotate(customer, "k1", false, false)
 				sleep(time.Hour)
 				record := p.dns.txt["k1."+customer+".p-dns.test"]
@@ -88,7 +87,7 @@ func TestDomainLeavesAndComesBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
 		p.bounce = ""
-		dir := filepath.Join(t.TempDir(), "ses")
+		dir := stateDir(t, "ses")
 		stop := p.agent("one", dir)
 		p.rotate(customer, "k1", false, false)
 		sleep(time.Hour)
@@ -128,7 +127,7 @@ func TestDomainLeavesAndComesBack(t *testing.T) {
 func TestAnnouncementsThatAreLostAreMadeAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
-		defer p.agent("one", filepath.Join(t.TempDir(), "ses"))()
+		defer p.agent("one", stateDir(t, "ses"))()
 		p.rotate(customer, "k1", false, false)
 		sleep(time.Hour)
 		hears := func(reports bool) {

@@ -2,7 +2,6 @@ package agent
 
 import (
 	"fmt"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -32,7 +31,7 @@ func TestAgentWithAnEmptyDiskFindsItsDomainsReady(t *testing.T) {
 					const domains = 6
 					p := newPlatform(t)
 					p.bounce, p.ses.silent = "", silent
-					stop := p.agent("one", filepath.Join(t.TempDir(), "ses"))
+					stop := p.agent("one", stateDir(t, "ses"))
 					for i := range domains {
 						for _, key := range []string{"k1", "k2", "k1#2"}[:i%3+1] { // selectors are used again
 							p.rotate(nthDomain(i), key, false, false)
@@ -49,7 +48,7 @@ func TestAgentWithAnEmptyDiskFindsItsDomainsReady(t *testing.T) {
 					p.mu.Lock()
 					clear(p.story)
 					p.mu.Unlock()
-					defer p.agent(next, filepath.Join(t.TempDir(), "ses"))()
+					defer p.agent(next, stateDir(t, "ses"))()
 					sleep(time.Minute)
 					for i := range domains {
 						p.wantState(next, nthDomain(i), api.VendorReady, "")
@@ -74,7 +73,7 @@ func TestAgentWithAnEmptyDiskWritesWhatDiffers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
 		p.bounce = ""
-		stop := p.agent("one", filepath.Join(t.TempDir(), "ses"))
+		stop := p.agent("one", stateDir(t, "ses"))
 		keys := map[string]string{"same.example": "k1", "planned.example": "k2", "stolen.example": "k2", "slot.example": "k1#2"}
 		for domain := range keys {
 			p.rotate(domain, "k1", false, false)
@@ -87,7 +86,7 @@ func TestAgentWithAnEmptyDiskWritesWhatDiffers(t *testing.T) {
 			}
 		}
 		p.ses.with(func() { p.ses.calls = nil })
-		defer p.agent("one", filepath.Join(t.TempDir(), "ses"))()
+		defer p.agent("one", stateDir(t, "ses"))()
 		sleep(25 * time.Second)
 		p.wantKey("stolen.example", "k2")
 		p.wantKey("slot.example", "k1#2")
@@ -112,7 +111,7 @@ func TestNewRegionGetsDomainsThatAnotherOneHas(t *testing.T) {
 		const domains = 50
 		p := newPlatform(t)
 		p.bounce = ""
-		defer p.agent("frankfurt", filepath.Join(t.TempDir(), "frankfurt"))()
+		defer p.agent("frankfurt", stateDir(t, "frankfurt"))()
 		for i := range domains {
 			p.rotate(nthDomain(i), "k1", false, false)
 		}
@@ -120,7 +119,7 @@ func TestNewRegionGetsDomainsThatAnotherOneHas(t *testing.T) {
 		virginia := newSES(t, p.dns)
 		virginia.region = "us-east-1"
 		p.vendor = virginia.client()
-		defer p.agent("virginia", filepath.Join(t.TempDir(), "virginia"))()
+		defer p.agent("virginia", stateDir(t, "virginia"))()
 		sleep(10 * time.Second)
 		p.wantState("virginia", nthDomain(0), api.VendorWaiting, "")
 		sleep(10 * time.Minute)
@@ -155,7 +154,7 @@ func TestSESThatGivesUpAtOnceNeedsSomebody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
 		p.bounce = ""
-		defer p.agent("one", filepath.Join(t.TempDir(), "ses"))()
+		defer p.agent("one", stateDir(t, "ses"))()
 		p.rotate(customer, "k1", false, false)
 		sleep(time.Hour)
 		p.wantState("one", customer, api.VendorReady, "")

@@ -3,7 +3,6 @@ package agent
 import (
 	"fmt"
 	"os"
-	"path/filepath"
 	"strconv"
 	"testing"
 	"testing/synctest"
@@ -49,7 +48,7 @@ func manyNewKeysAtSES(t *testing.T, pause time.Duration, stolen bool) {
 	domains := manyDomains(t)
 	p := newPlatform(t)
 	p.bounce, p.ses.takes = "", 100*time.Millisecond
-	defer p.agent("one", filepath.Join(t.TempDir(), "ses"))()
+	defer p.agent("one", stateDir(t, "ses"))()
 	for i := range domains {
 		p.rotate(nthDomain(i), "k1", false, false)
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"maps"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -33,7 +32,7 @@ func newMove(t *testing.T) *move {
 	if os.Getenv("AUTHD_VENDOR_DOMAINS") != "" {
 		customers = min(manyDomains(t), 1000)
 	}
-	t.Cleanup(m.agent("ses", filepath.Join(t.TempDir(), "ses")))
+	t.Cleanup(m.agent("ses", stateDir(t, "ses")))
 	for i := range customers {
 		name := nthDomain(i)
 		if i%2 == 0 {
@@ -173,10 +172,10 @@ func TestCustomersMoveFromSESToMailgun(t *testing.T) {
 		"agent killed": func(m *move, stop func()) {
 			m.send(5*time.Minute, 5)
 			stop()
-			m.Cleanup(m.agent("mailgun", filepath.Join(m.TempDir(), "mailgun"))) // without the files of the first
+			m.Cleanup(m.agent("mailgun", stateDir(m, "mailgun"))) // without the files of the first
 		},
 		"two agents": func(m *move, _ func()) {
-			m.Cleanup(m.agent("mailgun-2", filepath.Join(m.TempDir(), "mailgun-2")))
+			m.Cleanup(m.agent("mailgun-2", stateDir(m, "mailgun-2")))
 		},
 		"vendor away": func(m *move, _ func()) {
 			m.send(time.Minute, 5)
@@ -191,7 +190,7 @@ func TestCustomersMoveFromSESToMailgun(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				m := newMove(t)
-				stop := m.agent("mailgun", filepath.Join(t.TempDir(), "mailgun"))
+				stop := m.agent("mailgun", stateDir(t, "mailgun"))
 				t.Cleanup(stop)
 				trouble(m, stop)
 				m.moved(name == "a tenth refused")

@@ -2,7 +2,6 @@ package agent
 
 import (
 	"fmt"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -36,7 +35,7 @@ func TestAuthdHearsHowADomainStands(t *testing.T) {
 				if name == "mailgun" {
 					p.changeToMailgun()
 				}
-				dir := filepath.Join(t.TempDir(), name)
+				dir := stateDir(t, name)
 				stop := p.agent("one", dir)
 				p.rotate(customer, "k1", false, false)
 				sleep(time.Hour)
@@ -62,7 +61,7 @@ func TestAuthdHearsHowADomainStands(t *testing.T) {
 func TestDomainStaysReadyDuringARotationAtMailgun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, _ := newMailgun(t)
-		defer p.agent("one", filepath.Join(t.TempDir(), "mailgun"))()
+		defer p.agent("one", stateDir(t, "mailgun"))()
 		p.rotate(customer, "k1", false, false)
 		sleep(time.Hour)
 		p.wantStory("one", customer, waitsForTurn, waitsForRecord, "ready: ")
@@ -79,7 +78,7 @@ func TestAuthdHearsWhichDomainsCannotSend(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
 		p.ses.quota = 1
-		defer p.agent("one", filepath.Join(t.TempDir(), "ses"))()
+		defer p.agent("one", stateDir(t, "ses"))()
 		p.rotate(customer, "k1", false, false)
 		sleep(time.Hour)
 		p.rotate("second.example", "k1", false, false)
@@ -101,7 +100,7 @@ func TestNoDomainWithAStolenKeyIsReady(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const domains = 300
 		p := newPlatform(t)
-		defer p.agent("one", filepath.Join(t.TempDir(), "ses"))()
+		defer p.agent("one", stateDir(t, "ses"))()
 		name := func(i int) string { return fmt.Sprintf("c%04d.example", i) }
 		for i := range domains {
 			p.rotate(name(i), "k1", false, false)

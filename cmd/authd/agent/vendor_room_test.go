@@ -2,7 +2,6 @@ package agent
 
 import (
 	"fmt"
-	"path/filepath"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -12,7 +11,7 @@ import (
 // Somebody has thousands of names below one domain. The account at the vendor must have room for other customers.
 func TestNamesOfOneDomainDoNotFillTheVendorsAccount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, dir := newPlatform(t), filepath.Join(t.TempDir(), "ses")
+		p, dir := newPlatform(t), stateDir(t, "ses")
 		p.room = 40
 		p.ses.with(func() { p.ses.quota = p.room })
 		stop := p.agent("one", dir)

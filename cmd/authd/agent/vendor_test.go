@@ -3,6 +3,7 @@ package agent
 import (
 	"fmt"
 	"net/http"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -19,7 +20,7 @@ const customer = "customer.example"
 func TestDomainFromNothingToReadyAtSES(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
-		defer p.agent("one", filepath.Join(t.TempDir(), "ses"))()
+		defer p.agent("one", stateDir(t, "ses"))()
 		p.rotate(customer, "k1", false, false)
 		time.Sleep(time.Minute)
 		p.wantSigned(customer, "")
@@ -46,7 +47,7 @@ func TestDomainFromNothingToReadyAtSES(t *testing.T) {
 func TestKeyInUseAtSESIsToldUntilTheNextOneIsFound(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
-		defer p.agent("one", filepath.Join(t.TempDir(), "ses"))()
+		defer p.agent("one", stateDir(t, "ses"))()
 		p.rotate(customer, "k1", false, false)
 		time.Sleep(time.Hour)
 		p.rotate(customer, "k2", false, false)
@@ -63,7 +64,7 @@ func TestOldKeyGoesBackToSESUnlessItWasStolen(t *testing.T) {
 		t.Run(fmt.Sprint("stolen ", stolen), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p := newPlatform(t)
-				defer p.agent("one", filepath.Join(t.TempDir(), "ses"))()
+				defer p.agent("one", stateDir(t, "ses"))()
 				p.rotate(customer, "k1", false, false)
 				time.Sleep(time.Hour)
 				p.rotate(customer, "k2", stolen, true) // SES does not find its record
@@ -95,7 +96,7 @@ func stolenKeyIsReplacedFirst(t *testing.T, next string) {
 	synctest.Test(t, func(t *testing.T) {
 		const domains = 100
 		p := newPlatform(t)
-		defer p.agent("one", filepath.Join(t.TempDir(), "ses"))()
+		defer p.agent("one", stateDir(t, "ses"))()
 		name := func(i int) string { return fmt.Sprintf("c%03d.example", i) }
 		for i := range domains {
 			p.rotate(name(i), "k1", false, false)
@@ -120,7 +121,7 @@ func stolenKeyIsReplacedFirst(t *testing.T, next string) {
 func TestManyNamesBelowOneDomainDoNotHoldUpOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
-		defer p.agent("one", filepath.Join(t.TempDir(), "ses"))()
+		defer p.agent("one", stateDir(t, "ses"))()
 		for i := range 500 {
 			p.rotate(fmt.Sprintf("a%03d.free.example", i), "k1", false, false)
 		}
@@ -134,12 +135,12 @@ func TestManyNamesBelowOneDomainDoNotHoldUpOthers(t *testing.T) {
 func TestAgentWithoutItsFilesInstallsTheKeyAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
-		stop := p.agent("one", filepath.Join(t.TempDir(), "ses"))
+		stop := p.agent("one", stateDir(t, "ses"))
 		p.rotate(customer, "k1", false, false)
 		time.Sleep(time.Hour)
 		stop()
 		p.rotate(customer, "k1#2", true, false)
-		defer p.agent("one", filepath.Join(t.TempDir(), "ses"))()
+		defer p.agent("one", stateDir(t, "ses"))()
 		time.Sleep(time.Hour)
 		p.wantKey(customer, "k1#2")
 		p.wantSigned(customer, "k1")
@@ -149,7 +150,7 @@ func TestAgentWithoutItsFilesInstallsTheKeyAgain(t *testing.T) {
 func TestStolenKeyStaysAwayWhenItsSlotHasAnother(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
-		defer p.agent("one", filepath.Join(t.TempDir(), "ses"))()
+		defer p.agent("one", stateDir(t, "ses"))()
 		p.rotate(customer, "k1", false, false)
 		time.Sleep(time.Hour)
 		p.rotate(customer, "k1#2", true, false)
@@ -173,7 +174,7 @@ func TestDomainThatSomebodyElseMadeAtSESStaysAsItIs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
 		p.ses.identities[customer] = &sesIdentity{easy: true}
-		defer p.agent("one", filepath.Join(t.TempDir(), "ses"))()
+		defer p.agent("one", stateDir(t, "ses"))()
 		p.rotate(customer, "k1", false, false)
 		time.Sleep(24 * time.Hour)
 		if d := p.state(customer); d.ready() || !strings.Contains(d.Reason, "somebody else") {
@@ -196,8 +197,8 @@ func (c httpClient) Do(r *http.Request) (*http.Response, error) { return c.to.Ro
 func TestTwoAgentsDoNotFight(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
-		defer p.agent("one", filepath.Join(t.TempDir(), "ses"))()
-		defer p.agent("two", filepath.Join(t.TempDir(), "ses"))()
+		defer p.agent("one", stateDir(t, "ses"))()
+		defer p.agent("two", stateDir(t, "ses"))()
 		for i := range 6 {
 			p.rotate(customer, fmt.Sprint("k", i), i == 3, false)
 			time.Sleep(3 * time.Hour)
@@ -221,7 +222,7 @@ func TestTwoAgentsDoNotFight(t *testing.T) {
 func TestOlderKeyOfAnotherAgentIsReplaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
-		defer p.agent("one", filepath.Join(t.TempDir(), "ses"))()
+		defer p.agent("one", stateDir(t, "ses"))()
 		p.rotate(customer, "k1", false, false)
 		time.Sleep(time.Hour)
 		p.rotate(customer, "k2", false, false)
@@ -241,7 +242,7 @@ func killedAtAnyCall(t *testing.T, times int, start func(*testing.T) (p *platfor
 	for last := range times {
 		synctest.Test(t, func(t *testing.T) {
 			p, with, before, lost := start(t)
-			dir, calls := filepath.Join(t.TempDir(), "vendor"), 0
+			dir, calls := stateDir(t, "vendor"), 0
 			stop := p.agent("one", dir)
 			with(func() {
 				*before = func() {
@@ -275,7 +276,7 @@ func TestSESAwayAndQuotas(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
 		p.ses.quota, p.ses.down = 1, true
-		defer p.agent("one", filepath.Join(t.TempDir(), "ses"))()
+		defer p.agent("one", stateDir(t, "ses"))()
 		p.rotate(customer, "k1", false, false)
 		time.Sleep(time.Hour)
 		p.ses.with(func() { p.ses.down = false })
@@ -293,4 +294,14 @@ func TestSESAwayAndQuotas(t *testing.T) {
 		p.wantSigned("second.example", "k1")
 		p.wantAccount("one", api.AccountFull, "")
 	})
+}
+
+// stateDir is a path for an agent's files. It is in memory if the machine allows that: in simulated days, an agent syncs them thousands of times.
+func stateDir(t testing.TB, name string) string {
+	dir, err := os.MkdirTemp("/dev/shm", "authd-test-")
+	if err != nil {
+		return filepath.Join(t.TempDir(), name)
+	}
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	return filepath.Join(dir, name)
 }

@@ -2,7 +2,6 @@ package agent
 
 import (
 	"fmt"
-	"path/filepath"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -21,7 +20,7 @@ func TestNobodyTakesTheVendorsTimeFromOthers(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p := newPlatform(t)
 				p.bounce = ""
-				defer p.agent("one", filepath.Join(t.TempDir(), "ses"))()
+				defer p.agent("one", stateDir(t, "ses"))()
 				for i := range names {
 					p.rotate(below(i), "k1", false, false)
 				}
