@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -208,42 +209,47 @@ func (r *race) killLeader() {
 // A writer's number in a pool is in the SPF mechanism that only this writer has.
 
 func mechanism(writer, number int) string {
-	return fmt.Sprintf("ip6:2001:db8:%x::%x", writer+1, number+1)
+	return fmt.Sprintf("%s%x", ofWriter(writer), number+1)
 }
 
-func numberOf(p *api.PoolSpec, writer int) (at, number int) {
-	for at, one := range p.SPF {
-		if rest, ok := strings.CutPrefix(one, fmt.Sprintf("ip6:2001:db8:%x::", writer+1)); ok {
-			number, err := strconv.ParseInt(rest, 16, 32)
+func ofWriter(writer int) string { return fmt.Sprintf("ip6:2001:db8:%x::", writer+1) }
+
+// numberOf is the highest number of a writer. After a write of unknown outcome, the writer may have two.
+func numberOf(p *api.PoolSpec, writer int) (number int) {
+	for _, one := range p.SPF {
+		if rest, ok := strings.CutPrefix(one, ofWriter(writer)); ok {
+			n, err := strconv.ParseInt(rest, 16, 32)
 			if err != nil {
 				panic(err) // it is another's form than mechanism's
 			}
-			return at, int(number) - 1
+			number = max(number, int(n)-1)
 		}
 	}
-	return -1, 0
+	return number
 }
 
-func raisePool(ctx context.Context, c *api.Client, o *raced, writer, _, now int) (based int, err error) {
-	tries := int64(0)
-	_, err = c.ChangePool(ctx, racedPool, func(p *api.PoolSpec) error {
-		tries++
-		var at int
-		if at, based = numberOf(p, writer); at >= 0 {
-			p.SPF[at] = mechanism(writer, now)
-		} else {
+// raisePool reads again while the pool lacks the writer's last change. A node answers from its own data, and may be behind for a
+// moment. A change that is lost never comes back.
+func raisePool(ctx context.Context, c *api.Client, _ *raced, writer, was, now int) (based int, err error) {
+	behind := errors.New("the node is behind")
+	for end := time.Now().Add(scriptWait); ; time.Sleep(scriptPoll) {
+		_, err = c.ChangePool(ctx, racedPool, func(p *api.PoolSpec) error {
+			if based = numberOf(p, writer); based < was && time.Now().Before(end) {
+				return behind
+			}
+			p.SPF = slices.DeleteFunc(p.SPF, func(one string) bool { return strings.HasPrefix(one, ofWriter(writer)) })
 			p.SPF = append(p.SPF, mechanism(writer, now))
+			return nil
+		})
+		if !errors.Is(err, behind) {
+			return based, err
 		}
-		return nil
-	})
-	o.stale.Add(max(tries-1, 0))
-	return based, err
+	}
 }
 
 func readPool(ctx context.Context, c *api.Client, writer int) (int, error) {
 	p, err := c.Pool(ctx, racedPool)
-	_, number := numberOf(&p.PoolSpec, writer)
-	return number, err
+	return numberOf(&p.PoolSpec, writer), err
 }
 
 // In the zone each writer has a record of its own.
