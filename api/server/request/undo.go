@@ -26,7 +26,8 @@ func (to *Routes) undoes(r *http.Request, pattern string, who Identity) func(bef
 	}
 	holder, _, records := strings.Cut(at, "/records")
 	if records { // a change of one record may remove others of its name
-		at, path = holder+"/records", path[:strings.Index(path, "/records")+len("/records")]
+		at = holder + "/records"
+		path = strings.Join(strings.Split(path, "/")[:strings.Count(at, "/")+1], "/")
 	}
 	item := to.API.OpenAPI().Paths[at]
 	if item == nil || item.Get == nil || item.Put == nil && item.Patch == nil {
