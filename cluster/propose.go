@@ -39,8 +39,9 @@ type Actor struct {
 	// Idempotency makes the commands happen once however often they are proposed; the
 	// zero value: each time.
 	Idempotency state.Idempotency
-	// Undo is the request that undoes the commands, for the event of the first one: a JSON object.
-	Undo []byte
+	// Undo is the request that undoes the commands, for the event of the command at UndoAt: a JSON object.
+	Undo   []byte
+	UndoAt int
 	// If is what the object of the command must be like; it is for one command alone.
 	If state.Condition
 }
@@ -55,7 +56,7 @@ func (n *Node) Propose(ctx context.Context, who Actor, commands ...state.Command
 		entries[i] = state.Entry{Actor: who.ID, Source: who.Source, Reason: who.Reason, Idempotency: who.Idempotency.At(i), If: who.If, Command: c}
 	}
 	if len(entries) > 0 {
-		entries[0].Undo = who.Undo
+		entries[who.UndoAt].Undo = who.Undo
 	}
 	batches, err := cut(entries)
 	if err != nil {

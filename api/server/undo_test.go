@@ -1,6 +1,7 @@
 package server_test
 
 import (
+	"fmt"
 	"net/http"
 	"strings"
 	"testing"
@@ -9,19 +10,24 @@ import (
 	"authd/api/server/servertest"
 )
 
-// undo sends the request that the last change with one has in its event.
-func (h *house) undo(what string) {
-	h.Helper()
+// lastUndo is the undo in the events of the last change; nil: they have none.
+func (h *house) lastUndo() *api.Undo {
 	for e := range h.Machine().Audit().Before(1<<62, "") {
-		event := api.Event(*e)
-		if u := event.Undo(); u != nil {
-			if a := h.Ask(u.Method, u.Path, string(u.Body)); a.Code >= 300 {
-				h.Errorf("%s: %s %s %s: %d %s", what, u.Method, u.Path, u.Body, a.Code, a.Body)
-			}
-			return
+		if event := api.Event(*e); e.Index == h.Machine().Index() && event.Undo() != nil {
+			return event.Undo()
 		}
 	}
-	h.Errorf("%s: no event says how to undo it", what)
+	return nil
+}
+
+// undo undoes the last change.
+func (h *house) undo(what string) {
+	h.Helper()
+	if u := h.lastUndo(); u == nil {
+		h.Errorf("%s: no event says how to undo it", what)
+	} else if a := h.Ask(u.Method, u.Path, string(u.Body)); a.Code >= 300 {
+		h.Errorf("%s: %s %s %s: %d %s", what, u.Method, u.Path, u.Body, a.Code, a.Body)
+	}
 }
 
 // differs shows where two texts begin to differ.
@@ -66,6 +72,7 @@ func TestEachChangeCanBeUndone(t *testing.T) {
 func TestRemovalsAndRecordsCanBeUndone(t *testing.T) {
 	h, called := fieldHouse(t)
 	domain := called("/v1/domains/DOMAIN")
+	h.Live("acme", "records.acme.example")
 	h.Must(http.StatusOK, "PUT", domain+"/records/shop/CNAME", `{"values":["shops.example."]}`)
 	h.Must(http.StatusOK, "PUT", domain+"/records/@/TXT", `{"values":["\"site-verification=123\""]}`)
 	h.Must(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/mx1/A", `{"values":["192.0.2.25"]}`)
@@ -76,6 +83,9 @@ func TestRemovalsAndRecordsCanBeUndone(t *testing.T) {
 		{"DELETE", domain + "/records/shop/CNAME", "", domain + "/records"},
 		{"PUT", domain + "/records/new/A", `{"values":["192.0.2.1"]}`, domain + "/records"},
 		{"PUT", domain + "/records/shop/A?only=true", `{"values":["192.0.2.1"]}`, domain + "/records"},
+		{"PUT", "/v1/domains/records.acme.example/records/www/A", `{"values":["192.0.2.1"]}`, "/v1/domains/records.acme.example/records"},
+		{"POST", "/v1/tokens", `{"scope":"read"}`, "/v1/tokens"},
+		{"POST", "/v1/webhooks", `{"url":"https://hooks.example/"}`, "/v1/webhooks"},
 		{"PATCH", "/v1/zones/p-dns.test/records/mx1/A", `{"add":["192.0.2.26"]}`, "/v1/zones/p-dns.test/records"},
 		{"DELETE", "/v1/pools/unused", "", "/v1/pools/unused"},
 		{"PATCH", "/v1/pools/new", `{"spf":["ip4:192.0.2.7"]}`, "/v1/pools/new"},
@@ -100,5 +110,58 @@ func TestRemovalsAndRecordsCanBeUndone(t *testing.T) {
 	h.Must(http.StatusOK, "DELETE", domain, "")
 	if h.undo("a removed domain"); strings.Contains(h.says(domain), `"state":"leaving"`) {
 		t.Error("the domain is still leaving")
+	}
+}
+
+// The request that adds a domain may add its tenant first. The undo is in the event of the domain all the same.
+func TestAnAddedDomainCanBeUndone(t *testing.T) {
+	h := newHouse(t)
+	for _, tenant := range []string{"acme", "newcomer"} {
+		path := h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"`+tenant+`","domain":"`+tenant+`.example","mode":"cname"}`).Header().Get("Location")
+		if e := servertest.Read[api.AuditPage](h, h.Ask("GET", "/v1/audit?type=domain.added&domain="+tenant+".example", "")).Items; len(e) != 1 || e[0].Undo() == nil {
+			t.Errorf("%s: no undo in %+v", tenant, e)
+		}
+		h.undo(tenant)
+		if a := h.Ask("GET", path, ""); a.Code != http.StatusNotFound && !strings.Contains(a.Body.String(), `"state":"leaving"`) {
+			t.Errorf("%s: after the undo: %s", tenant, a.Body)
+		}
+	}
+}
+
+// A paused rotation can go on. One that has ended cannot, so the log must not offer that.
+func TestOnlyThePauseOfARotationCanBeUndone(t *testing.T) {
+	h := newHouse(t)
+	h.Live("acme", "send.customer.example")
+	path := "/v1/rotations/" + servertest.Read[struct{ ID string }](h, h.Ask("POST", "/v1/rotations", `{"scope":{"all":true}}`)).ID
+	h.Must(http.StatusOK, "PATCH", path, `{"state":"paused"}`)
+	if h.undo("a pause"); !strings.Contains(h.says(path), `"state":"running"`) {
+		t.Errorf("after the undo of the pause: %s", h.says(path))
+	}
+	before := h.Data
+	for _, end := range []string{"aborted", "rolled_back"} {
+		h.Data = before
+		h.Must(http.StatusOK, "PATCH", path, `{"state":"`+end+`"}`)
+		if u := h.lastUndo(); u != nil {
+			t.Errorf("%s has the undo %s, which gets %d", end, u.Body, h.Ask(u.Method, u.Path, string(u.Body)).Code)
+		}
+	}
+}
+
+func TestAnUndoThatIsTooLongGetsAWarning(t *testing.T) {
+	h := newHouse(t)
+	const path = "/v1/zones/p-dns.test/records"
+	var all, none []string
+	for i := range 50 {
+		all = append(all, fmt.Sprintf(`{"name":"t%d","type":"TXT","ttl":300,"values":["%s"]}`, i, strings.Repeat("x", 200)))
+		none = append(none, fmt.Sprintf(`{"name":"t%d","type":"TXT","ttl":300,"values":[]}`, i))
+	}
+	change := func(items []string) (warning string) {
+		return h.Must(http.StatusOK, "PATCH", path, `{"items":[`+strings.Join(items, ",")+`]}`).Header().Get(api.WarningHeader)
+	}
+	if warning := change(all); warning != "" || h.lastUndo() == nil {
+		t.Errorf("records were added: warning %q, undo %v", warning, h.lastUndo())
+	}
+	if warning := change(none); !strings.Contains(warning, "cannot be undone") || h.lastUndo() != nil {
+		t.Errorf("10 kB of records were removed: warning %q, undo %v", warning, h.lastUndo())
 	}
 }

@@ -95,7 +95,7 @@ func (h *pools) registerTenants(to *request.Routes) {
 		Summary:     "Let one more tenant use a pool that is limited to some",
 		Description: "Send this for each customer who signs up. Nothing changes if the tenant is in the list already.",
 	}, request.Admin, func(ctx context.Context, in *poolTenantInput) (*struct{}, error) {
-		request.From(ctx).Undo = &api.Undo{Method: http.MethodDelete, Path: "/v1/pools/" + in.Pool + "/tenants/" + in.Tenant}
+		request.From(ctx).Undo = request.UndoByRemoving("/v1/pools/" + in.Pool + "/tenants/" + in.Tenant)
 		_, err := h.Write(ctx, in.Wait, in.Reason.Reason, zones.AdmitTenant{Pool: in.Pool, Tenant: in.Tenant})
 		return nil, err
 	})

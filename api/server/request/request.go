@@ -26,6 +26,10 @@ type Request struct {
 	findUndo func(before, after state.Machine) *api.Undo
 	// Undo is that request, where GET doesn't say it.
 	Undo *api.Undo
+	// UndoAt says which of several commands has the undo in its event.
+	UndoAt int
+	// Final is set if no request can undo the change, although GET says what was there before.
+	Final bool
 	// ForHistory is set if only the replicated data count, and nothing else is asked: see undo.go.
 	ForHistory bool
 	wrote      bool // a part of what it asks for is in the log

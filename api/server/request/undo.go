@@ -74,7 +74,7 @@ func (to *Routes) undoOf(item *huma.PathItem, path string, was, is map[string]an
 	}
 	switch {
 	case was == nil && item.Delete != nil:
-		return &api.Undo{Method: http.MethodDelete, Path: path}
+		return UndoByRemoving(path)
 	case was == nil, is == nil && !adds(op):
 		return nil
 	}
@@ -95,6 +95,9 @@ func (to *Routes) undoOf(item *huma.PathItem, path string, was, is map[string]an
 func UndoWith(method, path string, body any) *api.Undo {
 	return &api.Undo{Method: method, Path: path, Body: bytes.TrimSpace(Encode(body))}
 }
+
+// UndoByRemoving is the request that undoes the addition of an object.
+func UndoByRemoving(path string) *api.Undo { return &api.Undo{Method: http.MethodDelete, Path: path} }
 
 // differing are the fields of an object as they were that are otherwise now, and those that a request must have. takes is what the request may have.
 func (to *Routes) differing(was, is map[string]any, takes *huma.Schema) map[string]any {

@@ -68,9 +68,10 @@ func (wr *Writer) ProposeFor(ctx context.Context, who cluster.Actor, commands ..
 		return nil, 0, many
 	}
 	if undo != nil {
-		if text := bytes.TrimSpace(Encode(undo)); len(text) <= state.MaxUndo {
-			who.Undo = text
-		}
+		who.Undo, who.UndoAt = bytes.TrimSpace(Encode(undo)), req.UndoAt
+	}
+	if len(who.Undo) > state.MaxUndo {
+		who.Undo, broke = nil, append(broke, "this change cannot be undone: what it replaced is too long for the audit log")
 	}
 	bounded, cancel := context.WithTimeout(ctx, ProposeTime)
 	defer cancel()
@@ -104,7 +105,7 @@ func (wr *Writer) ProposeFor(ctx context.Context, who cluster.Actor, commands ..
 
 // undo is the request that undoes commands; nil: there is none.
 func (wr *Writer) undo(req *Request, commands []state.Command) *api.Undo {
-	if req.Undo != nil || req.findUndo == nil || req.wrote {
+	if req.Undo != nil || req.findUndo == nil || req.Final || req.wrote {
 		return req.Undo
 	}
 	m := wr.Replica.Machine()

@@ -98,6 +98,7 @@ func (h *API) addToken(ctx context.Context, in *struct {
 	}
 	secret := Mint(&access)
 	access.ID = req.NewID()
+	req.Undo = request.UndoByRemoving("/v1/tokens/" + access.ID)
 	results, err := h.WriteAll(ctx, in.Wait, in.Reason.Reason, accounts.AddAccessToken{Access: access})
 	made := api.MadeToken{Token: api.PrivateText(secret), Access: viewToken(&access)}
 	if late, ok := errors.AsType[*request.Failure](err); ok && late.Code == api.CodeNotServed {
