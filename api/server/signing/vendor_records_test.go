@@ -210,8 +210,8 @@ func TestMailVendorsTokenStaysInItsPools(t *testing.T) {
 	}
 }
 
-// Whoever stole the token can publish keys for some domains. Then staff hear of it, and the others are safe until staff say that it was meant.
-func TestUnusuallyManyNewKeysWaitForStaff(t *testing.T) {
+// Whoever stole the token can publish or remove keys for some domains. Then staff hear of it, and the others are safe until staff say that it was meant.
+func TestUnusuallyManyChangesOfKeysWaitForStaff(t *testing.T) {
 	h := newHouse(t)
 	name := func(i int) string { return fmt.Sprintf("mail.customer%d.example", i) }
 	for i := range signing.UsualKeys + 3 {
@@ -253,6 +253,26 @@ func TestUnusuallyManyNewKeysWaitForStaff(t *testing.T) {
 	}
 	if a := h.Ask("POST", "/v1/signers/nobody/allow", ""); a.Code != http.StatusNotFound {
 		t.Errorf("a vendor that nobody knows: %d", a.Code)
+	}
+
+	// The token removes keys no faster than it adds them. Each domain has a second key, because the last one always stays.
+	for i := range signing.UsualKeys + 1 {
+		h.As("vendor", "PUT", atPostmark+"records/"+name(i), postmarkWants(24))
+	}
+	h.Later(2 * signing.KeysDay)
+	remove := func(i int) int {
+		return h.As("vendor", "PUT", atPostmark+"records/"+name(i), `{"items":[{"name":"20261223093000pm._domainkey","type":"TXT"}]}`).Code
+	}
+	for i := range signing.UsualKeys {
+		if code := remove(i); code != http.StatusNoContent {
+			t.Fatalf("removal %d: %d", i, code)
+		}
+	}
+	if code := remove(signing.UsualKeys); code != http.StatusConflict || problem() != api.AccountManyKeys {
+		t.Errorf("one more removal: %d, and the account has the problem %q", code, problem())
+	}
+	if left := h.extraRecords(name(signing.UsualKeys)); !slices.Contains(left, "20261223093000pm._domainkey TXT") {
+		t.Errorf("the removal waits for staff, and the domain has only %q", left)
 	}
 }
 
