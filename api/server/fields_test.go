@@ -3,6 +3,7 @@ package server_test
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"net/http"
 	"reflect"
 	"regexp"
@@ -14,7 +15,7 @@ import (
 )
 
 // changeable are the objects whose fields can be changed one by one. The tests below find the fields by themselves: a new field needs no entry, and
-// a new object one.
+// a new object one. TestEveryPatchIsTried says so.
 var changeable = []struct {
 	method, path string
 	body         any
@@ -27,6 +28,40 @@ var changeable = []struct {
 	{"PATCH", "/v1/domains/DOMAIN", api.DomainPatch{}},
 	{"PATCH", "/v1/domains/PENDING", api.DomainPatch{}},
 	{"PUT", "/v1/servers/copy", api.ServerSpec{}},
+}
+
+// withoutPairs are the PATCHes that have no two fields to change at once, each with the reason.
+var withoutPairs = map[string]string{
+	"/v1/cluster/nodes/{id}":                     "it has one field",
+	"/v1/rotations/{id}":                         "it has one field",
+	"/v1/servers/{server}":                       "it has one field",
+	"/v1/cluster/storage-version":                "raise and pin contradict each other",
+	"/v1/domains/{domain}/records":               "it changes only the records that it names",
+	"/v1/zones/{zone}/records":                   "it changes only the records that it names",
+	"/v1/domains/{domain}/records/{name}/{type}": "it changes only the values that it names",
+	"/v1/zones/{zone}/records/{name}/{type}":     "it changes only the values that it names",
+}
+
+func TestEveryPatchIsTried(t *testing.T) {
+	routes := describing(t).Routes()
+	tried := map[string]bool{}
+	for _, c := range changeable {
+		pattern, _ := routes.Find(servertest.NewRequest(c.method, c.path, ""))
+		tried[pattern] = true
+	}
+	left := maps.Clone(withoutPairs)
+	for path, item := range routes.API.OpenAPI().Paths {
+		if item.Patch == nil {
+			continue
+		}
+		if why := withoutPairs[path]; tried["PATCH "+path] == (why != "") {
+			t.Errorf("PATCH %s belongs either in changeable or in withoutPairs", path)
+		}
+		delete(left, path)
+	}
+	if len(left) > 0 {
+		t.Errorf("the OpenAPI documents have no PATCH for %v", left)
+	}
 }
 
 // unchanged are the fields that the tests below can't change alone, each with the reason.
@@ -161,6 +196,8 @@ func TestChangesOfDifferentFieldsBothStay(t *testing.T) {
 				}
 			}
 		}
-		t.Logf("%s: %d fields, %d pairs", c.path, len(works), pairs)
+		if t.Logf("%s: %d fields, %d pairs", c.path, len(works), pairs); pairs == 0 {
+			t.Errorf("%s: no two changes were made at once", c.path)
+		}
 	}
 }
