@@ -36,7 +36,6 @@ type importPage struct {
 	Items   string // the good ones, for the second step; empty: there is nothing to add
 	Done    bool
 	Tenants []string // that are not there yet
-	Ignored []string // columns that mean nothing here
 	sheet.Outcome
 }
 
@@ -89,7 +88,7 @@ func (v *visit) checkFile() error {
 	case len(items) > maxImported:
 		return v.badFile(fmt.Errorf("the file has %s, and the console takes %s at once: cut the file, or use authd domain import", words.Count(len(items), "domain"), words.Number(maxImported)))
 	}
-	p := &importPage{Ignored: list.Ignored}
+	p := &importPage{}
 	if len(items) > 0 {
 		if p.Outcome, err = sheet.Check(v.ctx, v.Client, items, func(int) {}); err != nil {
 			return err

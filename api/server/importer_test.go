@@ -9,6 +9,7 @@ import (
 	"authd/api"
 	"authd/api/server"
 	"authd/api/server/servertest"
+	"authd/api/sheet"
 	"authd/cluster"
 	"authd/keys/keystest"
 )
@@ -257,5 +258,40 @@ func TestImportedDomainSaysWhenItsKeyIsExpected(t *testing.T) {
 	d := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "GET", "/v1/domains/late.example", ""))
 	if len(d.Keys) > 0 || d.KeysExpectedAt == nil || d.KeysExpectedAt.IsZero() {
 		t.Errorf("%d keys, expected at %v", len(d.Keys), d.KeysExpectedAt)
+	}
+}
+
+// The import says in what a domain differs from its line, and changes all of that if somebody asks for it.
+func TestImportChangesModePoolAndLabelsIfAsked(t *testing.T) {
+	h := newHouse(t)
+	h.ChecksDNS(true) // the mode of a verified domain stays
+	h.Claim("acme", "mail.customer.example", "cname")
+	client, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: h.Tokens["admin"], Transport: h.Handler.InProcess("192.0.2.1:1")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	differs := func() []sheet.Difference {
+		list, err := sheet.Read(strings.NewReader("tenant,domain,mode,pool,labels\nacme,mail.customer.example,delegated,both,tier=gold\n"), sheet.Options{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		out, err := sheet.Add(t.Context(), client, list.Items, func(int) {})
+		if err != nil || out.Exists() != 1 {
+			t.Fatalf("%+v, %v", out, err)
+		}
+		return out.Differs
+	}
+	var said []string
+	for _, d := range differs() {
+		said = append(said, d.Field+"="+d.Has)
+	}
+	if got := strings.Join(said, " "); got != "labels= mode=cname pool=default" {
+		t.Errorf("the import says that the domain has %s", got)
+	}
+	if err := sheet.Update(t.Context(), client, differs(), func(int) {}); err != nil {
+		t.Error(err)
+	}
+	if d := h.DomainOf("admin", "mail.customer.example"); d.Mode != "delegated" || d.Pool != "both" || d.Labels["tier"] != "gold" || len(differs()) > 0 {
+		t.Errorf("after the update: mode %s, pool %s, labels %v", d.Mode, d.Pool, d.Labels)
 	}
 }

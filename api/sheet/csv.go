@@ -1,6 +1,7 @@
 package sheet
 
 import (
+	"cmp"
 	"encoding/csv"
 	"errors"
 	"fmt"
@@ -17,14 +18,14 @@ type csvSheet struct {
 	required  []string // columns
 	separator rune
 	columns   []string // as fields has them; empty: it is ignored
-	ignored   []string // columns of somebody else's
+	unknown   []string // columns of somebody else's
 	key       func(file string) (string, error)
 }
 
 // readCSV reads RFC 4180 with a header line, and what spreadsheets make of it: other separators, rows that were
 // emptied, and rows without their last empty cells. A field ends with its line, since none may hold a line break: so a
 // stray quote spoils its own line and swallows no other.
-func readCSV(in io.Reader, required []string, key func(file string) (string, error), take func(row, error) error) (ignored []string, err error) {
+func readCSV(in io.Reader, required []string, key func(file string) (string, error), take func(row, error) error) (unknown []string, err error) {
 	sheet := csvSheet{required: required, key: key}
 	err = eachRow(in, func(n int, text string) error {
 		if sheet.columns == nil {
@@ -43,7 +44,7 @@ func readCSV(in io.Reader, required []string, key func(file string) (string, err
 	if err == nil && sheet.columns == nil {
 		err = errors.New("the file is empty: the first line must name the columns, such as " + strings.Join(required, ","))
 	}
-	return sheet.ignored, err
+	return sheet.unknown, err
 }
 
 // begin reads the header, and the line before it in which Excel names the separator.
@@ -66,7 +67,7 @@ func (s *csvSheet) begin(n int, text string) error {
 	for len(cells) > 1 && strings.TrimSpace(cells[len(cells)-1]) == "" {
 		cells = cells[:len(cells)-1]
 	}
-	s.columns, s.ignored, err = readHeader(n, cells, s.required)
+	s.columns, s.unknown, err = readHeader(n, cells, s.required)
 	return err
 }
 
@@ -90,9 +91,9 @@ var columnWords = map[string]string{
 	"domain_name": "domain", "sending_domain": "domain", "tags": "labels",
 }
 
-// readHeader says which columns are ours. The others belong to the list of whoever wrote it, and are left out. One that looks
-// like a misspelt column of ours is refused: without it, domains would be added otherwise than the file says.
-func readHeader(line int, cells, all []string) (columns, ignored []string, err error) {
+// readHeader says which columns are ours, and which are unknown. A column whose name begins with # is neither. One that looks like a
+// misspelt column of ours is refused.
+func readHeader(line int, cells, all []string) (columns, unknown []string, err error) {
 	names, seen := make([]string, len(cells)), map[string]bool{}
 	for i, cell := range cells {
 		names[i] = strings.NewReplacer(" ", "_", "-", "_").Replace(strings.ToLower(strings.TrimSpace(cell)))
@@ -111,7 +112,7 @@ func readHeader(line int, cells, all []string) (columns, ignored []string, err e
 		columns[i], seen[name] = name, true
 	}
 	for i, cell := range cells {
-		if cell = strings.TrimSpace(strings.ToValidUTF8(cell, "?")); columns[i] != "" || cell == "" {
+		if cell = strings.TrimSpace(strings.ToValidUTF8(cell, "?")); columns[i] != "" || strings.HasPrefix(cell, "#") {
 			continue
 		}
 		for name := range fields {
@@ -119,14 +120,14 @@ func readHeader(line int, cells, all []string) (columns, ignored []string, err e
 				return nil, nil, fmt.Errorf("line %d: unknown column %q: if it is %q, correct it; otherwise, rename or remove it", line, bounded(cell), name)
 			}
 		}
-		ignored = append(ignored, bounded(cell))
+		unknown = append(unknown, cmp.Or(bounded(cell), fmt.Sprintf("number %d", i+1)))
 	}
 	for _, required := range all {
 		if !seen[required] {
 			return nil, nil, fmt.Errorf("line %d: column %q is missing: the first line must name the columns, such as %s", line, required, strings.Join(all, ","))
 		}
 	}
-	return columns, ignored, nil
+	return columns, unknown, nil
 }
 
 // misspelt says whether a word is a name with one letter too many, one too few, another one, or two in the wrong order. The first

@@ -99,8 +99,6 @@ type List struct {
 	Items []api.ImportItem // in their order
 	// Bad are lines that are bad by themselves, or repeat another one.
 	Bad []Bad
-	// Ignored are columns of a CSV file that mean nothing here.
-	Ignored []string
 }
 
 // Read reads a whole file. The error is for one that cannot be read at all.
@@ -129,8 +127,11 @@ func Read(in io.Reader, o Options) (list List, err error) {
 	}
 	if o.Format == "ndjson" {
 		err = readNDJSON(buffered, take)
-	} else {
-		list.Ignored, err = readCSV(buffered, []string{"tenant", "domain"}, o.Key, take)
+		return list, err
+	}
+	unknown, err := readCSV(buffered, []string{"tenant", "domain"}, o.Key, take)
+	if err == nil && len(unknown) > 0 { // somebody may expect them to change something
+		return List{}, fmt.Errorf("unknown columns: %s. To leave a column out, put # before its name", strings.Join(unknown, ", "))
 	}
 	return list, err
 }

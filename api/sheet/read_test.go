@@ -226,20 +226,21 @@ func TestImportRefusesAFileItCannotRead(t *testing.T) {
 	}
 }
 
-// A platform's list of customers has more than we need. What is in the other columns spoils no line.
-func TestImportIgnoresTheOtherColumnsOfAList(t *testing.T) {
-	for name, c := range map[string]struct{ text, ignored string }{
-		"columns of others":      {"Code,Company,tenant,Since,domain,Domain 2,Plan\n7,Initech,acme,2024,a.example,b.example,gold\n", "Code|Company|Since|Domain 2|Plan"},
-		"another word for ours":  {"customer,tenant,domain,domain_name\nInitech Ltd,acme,a.example,x\n", "customer|domain_name"},
-		"a name in Latin-1":      {"tenant,domain,Stra\xdfe\nacme,a.example,K\xf6nigstr. 1\n", "Stra?e"},
-		"separators in a header": {"\"Plan, old\";tenant;domain\nx;acme;a.example\n", "Plan, old"},
-		"a column without name":  {"tenant,,domain\nacme,x,a.example\n", ""},
+// A platform's list of customers has more than we need. Its other columns are refused by name, until they are marked. Then they spoil no line.
+func TestImportRefusesUnknownColumnsByName(t *testing.T) {
+	for _, c := range []struct{ header, marked, row, unknown string }{
+		{"Code,Company,tenant,domain,Domain 2", "#Code,# Company,tenant,domain,#Domain 2", "7,Initech,acme,a.example,b.example", "Code, Company, Domain 2"},
+		{"customer,tenant,domain,domain_name", "#customer,tenant,domain,#domain_name", "Initech Ltd,acme,a.example,x", "customer, domain_name"},
+		{"tenant,domain,Stra\xdfe", "tenant,domain,#Stra\xdfe", "acme,a.example,K\xf6nigstr. 1", "Stra?e"},
+		{`"Plan, old";tenant;domain`, `"#Plan, old";tenant;domain`, "x;acme;a.example", "Plan, old"},
+		{"tenant,,domain", "tenant,#,domain", "acme,x,a.example", "number 2"},
 	} {
-		list, err := Read(strings.NewReader(c.text), noKeys)
-		if err != nil || len(list.Bad) > 0 || len(list.Items) != 1 || strings.Join(list.Ignored, "|") != c.ignored {
-			t.Errorf("%s: %+v, %v", name, list, err)
-		} else if r := list.Items[0]; r.Tenant != "acme" || r.Domain != "a.example" {
-			t.Errorf("%s: %+v", name, r)
+		if _, err := Read(strings.NewReader(c.header+"\n"+c.row), noKeys); err == nil || !strings.Contains(err.Error(), "unknown columns: "+c.unknown+".") {
+			t.Errorf("%s: %v", c.header, err)
+		}
+		list, err := Read(strings.NewReader(c.marked+"\n"+c.row), noKeys)
+		if err != nil || len(list.Bad) > 0 || len(list.Items) != 1 || list.Items[0].Tenant != "acme" || list.Items[0].Domain != "a.example" {
+			t.Errorf("%s: %+v, %v", c.marked, list, err)
 		}
 	}
 }

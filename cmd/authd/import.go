@@ -34,8 +34,8 @@ and changes nothing. Then the domains are added in batches. If that is interrupt
 again: it continues. Tenants that don't exist are added. Pools must exist. Domains that are there already stay as they are: the command
 lists what differs from the file, and changes it with --update.
 
-CSV columns, in any order. Files from spreadsheets may have semicolons or tabs between them. Your list may have more columns:
-the command names them, and does not use them.
+CSV columns, in any order. Files from spreadsheets may have semicolons or tabs between them. Other columns are refused.
+To leave a column out, put # before its name.
 
     tenant, domain    required
     mode              cname or delegated (default: as authd add does it)
@@ -98,9 +98,6 @@ func (c *domainImportCmd) Run(s *session) error {
 		return fmt.Errorf("reading %s: %w", c.File, err)
 	}
 	items, bad := list.Items, list.Bad
-	if len(list.Ignored) > 0 {
-		fmt.Fprintf(s.Stderr, "%s not used: %s\n", plural(len(list.Ignored), "column"), strings.Join(list.Ignored, ", "))
-	}
 	lines := len(items) + len(bad)
 	if c.CompareWith != "" {
 		if len(bad) > 0 && !c.SkipBad {
