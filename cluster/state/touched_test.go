@@ -32,7 +32,7 @@ func answersOf(m Machine, d *Domain) string {
 // Whatever a command is called: if one domain's mail or DNS answers are others than before, Touched has it. A new command needs no entry anywhere.
 func TestNoChangeReachesACustomerUnseen(t *testing.T) {
 	reached, alarms := map[string]int{}, map[string]int{}
-	rapid.Check(t, func(t *rapid.T) {
+	run := func(t *rapid.T) {
 		r := newRun(t)
 		for range batchesPerRun {
 			m, e := r.machines[0], r.g.entry(r.machines[0])
@@ -55,7 +55,14 @@ func TestNoChangeReachesACustomerUnseen(t *testing.T) {
 			}
 			r.apply([]Entry{e})
 		}
-	})
+	}
+	rounds := 4 // of rapid's 100 runs: 10,000 commands
+	if testing.Short() {
+		rounds = 1
+	}
+	for range rounds {
+		rapid.Check(t, run)
+	}
 	var list []string
 	for kind, n := range reached {
 		list = append(list, fmt.Sprint(kind, " ", n))
@@ -64,7 +71,7 @@ func TestNoChangeReachesACustomerUnseen(t *testing.T) {
 	t.Logf("reached: %s\nseen without another answer now: %v", strings.Join(list, ", "), alarms)
 }
 
-// A change of a pool, or of a tenant, reaches all its domains. To count them takes at most a second with 100,000 domains.
+// A change of a pool, or of a tenant, reaches all its domains. To count those of a pool may take at most a second with 100,000 domains.
 func BenchmarkTouched(b *testing.B) {
 	f := newFleet(b, 100_000)
 	p, _ := f.m.Zones().Pool("default")
