@@ -26,7 +26,8 @@ func (to *Routes) undoes(r *http.Request, pattern string, who Identity) func(bef
 	}
 	holder, _, records := strings.Cut(at, "/records")
 	if records { // a change of one record may remove others of its name
-		at, path = holder+"/records", path[:strings.Index(path, "/records")+len("/records")]
+		at = holder + "/records"
+		path = strings.Join(strings.Split(path, "/")[:strings.Count(at, "/")+1], "/")
 	}
 	item := to.API.OpenAPI().Paths[at]
 	if item == nil || item.Get == nil || item.Put == nil && item.Patch == nil {
@@ -73,7 +74,7 @@ func (to *Routes) undoOf(item *huma.PathItem, path string, was, is map[string]an
 	}
 	switch {
 	case was == nil && item.Delete != nil:
-		return &api.Undo{Method: http.MethodDelete, Path: path}
+		return UndoByRemoving(path)
 	case was == nil, is == nil && !adds(op):
 		return nil
 	}
@@ -94,6 +95,9 @@ func (to *Routes) undoOf(item *huma.PathItem, path string, was, is map[string]an
 func UndoWith(method, path string, body any) *api.Undo {
 	return &api.Undo{Method: method, Path: path, Body: bytes.TrimSpace(Encode(body))}
 }
+
+// UndoByRemoving is the request that undoes the addition of an object.
+func UndoByRemoving(path string) *api.Undo { return &api.Undo{Method: http.MethodDelete, Path: path} }
 
 // differing are the fields of an object as they were that are otherwise now, and those that a request must have. takes is what the request may have.
 func (to *Routes) differing(was, is map[string]any, takes *huma.Schema) map[string]any {
