@@ -122,6 +122,10 @@ func readKey(b api.BroughtKey, d *state.Domain) (k foreign, err error) {
 func wildcardSlot(d *state.Domain, selector string) (string, error) {
 	for _, r := range d.CustomerRecords() {
 		if r.Wildcard && !slices.Contains(d.Names.DKIM, selector) {
+			if k, used := d.Ring().BySelector(d.SlotLabel(r)); used && !k.PublicOnly && k.Stage == keys.Active {
+				return "", request.Problem(http.StatusConflict, api.CodeConflict, "selector",
+					"authd's own key signs behind *._domainkey now: authd rotate %s, and wait until the old key is revoked", d.Name.Host())
+			}
 			return d.SlotLabel(r), nil
 		}
 	}
