@@ -140,7 +140,11 @@ func askUndo(v *visit) (question, error) {
 		return question{}, err
 	}
 	q := question{Back: choice{"/audit", "Audit"}, Title: "Undo this change?", Button: "Undo it", Fields: []field{why(false)}}
-	q.Then = [][]piece{describeEvent(v.now, e), phrase("What was there before it comes back, whoever changed the same since.")}
+	effect := "The old values come back, even if somebody has changed them again since."
+	if u.Method == http.MethodDelete {
+		effect = "This removes what the change added, even if it is in use now."
+	}
+	q.Then = [][]piece{describeEvent(v.now, e), phrase(effect)}
 	if len(u.Body) > 0 {
 		q.Then = append(q.Then, phrase("The request is "+u.Method+" "+u.Path+" "+string(u.Body)))
 	}

@@ -149,9 +149,9 @@ func (v *visit) saveDomains() error {
 	}
 	var out bytes.Buffer
 	w := csv.NewWriter(&out)
-	columns := []string{"domain", "tenant", "pool", "mode", "state", "customer_must_change", "added", "id", "what_is_wrong"}
+	columns := []string{"domain", "tenant", "pool", "mode", "#state", "#customer_must_change", "#added", "#id", "#what_is_wrong"} // an import skips those with #
 	if withLinks {
-		columns = append(columns, "link")
+		columns = append(columns, "#link")
 	}
 	_ = w.Write(columns)
 	for i := range list {
