@@ -2,9 +2,10 @@ package api
 
 import "time"
 
-// Cut says that an event does not show all.
-type Cut struct {
-	Truncated bool `json:"truncated,omitempty" doc:"Long texts or lists are cut short here: a list has its first 4 elements. Read the object itself for the rest."`
+// AnyEvent has the fields that the data of any event can have.
+type AnyEvent struct {
+	Undo      *Undo `json:"undo,omitempty" doc:"The request that undoes the change. Absent: there is none."`
+	Truncated bool  `json:"truncated,omitempty" doc:"Long texts or lists are cut short here: a list has its first 4 elements. Read the object itself for the rest."`
 }
 
 // ClusterEvent is the data of cluster.* events.
@@ -17,20 +18,20 @@ type ClusterEvent struct {
 	ACME            string   `json:"acme,omitempty" example:"https://acme-v02.api.letsencrypt.org/directory" doc:"The CA of the public certificate."`
 	Node            string   `json:"node,omitempty" example:"node-1" doc:"The node that leads now, or that the cluster was recovered from."`
 	Lost            []string `json:"lost,omitempty" nullable:"false" doc:"Nodes that a recovery gave up."`
-	Cut
+	AnyEvent
 }
 
 // StorageVersionEvent is the data of cluster.storage_version_changed.
 type StorageVersionEvent struct {
 	StorageVersion uint16 `json:"storage_version" doc:"Programs that don't know this storage version can't read the data."`
 	Pinned         bool   `json:"pinned,omitempty" doc:"An operator keeps it as it is."`
-	Cut
+	AnyEvent
 }
 
 // SecretEvent is the data of cluster.secret_changed.
 type SecretEvent struct {
 	Name string `json:"name" example:"root" doc:"Which secret. root: nodes derive others from it, such as the key that signs set-up links."`
-	Cut
+	AnyEvent
 }
 
 // AppearanceEvent is the data of cluster.appearance_changed and tenant.appearance_changed: what Appearance has.
@@ -44,13 +45,13 @@ type AppearanceEvent struct {
 	Lead         string `json:"lead,omitempty"`
 	LeadLanguage string `json:"lead_language,omitempty"`
 	Address      string `json:"address,omitempty"`
-	Cut
+	AnyEvent
 }
 
 // LinkEvent is the data of domain.link_added and domain.links_revoked.
 type LinkEvent struct {
 	ExpiresAt *time.Time `json:"expires_at,omitempty" doc:"When the new link ends."`
-	Cut
+	AnyEvent
 }
 
 // NodeEvent is the data of node.* events.
@@ -60,7 +61,7 @@ type NodeEvent struct {
 	Voter     bool       `json:"voter,omitempty"`
 	API       []string   `json:"api,omitempty" nullable:"false" doc:"Addresses and names of its API."`
 	ExpiresAt *time.Time `json:"expires_at,omitempty" doc:"When the join token expires."`
-	Cut
+	AnyEvent
 }
 
 // ZoneEvent is the data of zone.* events.
@@ -68,14 +69,14 @@ type ZoneEvent struct {
 	Zone      string `json:"zone" example:"p-dns.test"`
 	Contact   string `json:"contact" example:"hostmaster.p-dns.test" doc:"As the SOA record has it."`
 	Customers bool   `json:"customers,omitempty" doc:"New customers get names in the zone."`
-	Cut
+	AnyEvent
 }
 
 // RecordsEvent is the data of zone.records_changed and domain.records_changed.
 type RecordsEvent struct {
 	Zone    string          `json:"zone,omitempty" example:"p-dns.test" doc:"The platform zone; absent for a domain."`
 	Records []ChangedRecord `json:"records,omitempty" nullable:"false" doc:"The records that were set or removed."`
-	Cut
+	AnyEvent
 }
 
 // ChangedRecord is the records of one name and type, as they are now.
@@ -90,7 +91,7 @@ type ChangedRecord struct {
 type NameServerEvent struct {
 	Label     string   `json:"label" example:"ns1"`
 	Addresses []string `json:"addresses" nullable:"false" example:"[\"192.0.2.53\"]"`
-	Cut
+	AnyEvent
 }
 
 // SecondaryEvent is the data of secondary.* events.
@@ -104,7 +105,7 @@ type SecondaryEvent struct {
 	Signs     bool       `json:"signs,omitempty" doc:"It signs the platform zones (DNSSEC)."`
 	Notify    []string   `json:"notify,omitempty" nullable:"false" doc:"Where it hears of changes, if not at its addresses."`
 	Next      []string   `json:"next,omitempty" nullable:"false" doc:"Other addresses to which it moves when it answers there."`
-	Cut
+	AnyEvent
 }
 
 // PoolEvent is the data of pool.* events. Durations are in seconds.
@@ -136,7 +137,7 @@ type PoolEvent struct {
 	RevokedFor    int64             `json:"revoked_for,omitempty"`
 	Quiet         int64             `json:"quiet,omitempty"`
 	EmergencyWait int64             `json:"emergency_wait,omitempty"`
-	Cut
+	AnyEvent
 }
 
 // TenantEvent is the data of tenant.* events.
@@ -149,7 +150,7 @@ type TenantEvent struct {
 	MaxChanges int      `json:"max_changes"`
 	Frames     []string `json:"frames,omitempty" nullable:"false" doc:"Origins whose pages may show the set-up pages of the tenant's customers."`
 	Language   string   `json:"language,omitempty" example:"de" doc:"The language of these pages; absent: that of each customer's browser."`
-	Cut
+	AnyEvent
 }
 
 // TokenEvent is the data of token.* events.
@@ -159,7 +160,7 @@ type TokenEvent struct {
 	Subnets   []string   `json:"subnets,omitempty" nullable:"false" doc:"Where it may be used from; absent: anywhere."`
 	ExpiresAt *time.Time `json:"expires_at,omitempty" doc:"Absent: never."`
 	Note      string     `json:"note,omitempty"`
-	Cut
+	AnyEvent
 }
 
 // WebhookEvent is the data of webhook.* events.
@@ -169,7 +170,7 @@ type WebhookEvent struct {
 	Types    []string `json:"types,omitempty" nullable:"false" example:"[\"domain.*\"]" doc:"Types of events that it gets; absent: all."`
 	After    uint64   `json:"after,omitempty" doc:"The last event up to which the receiver has all."`
 	Disabled string   `json:"disabled,omitempty" doc:"Why it gets no events."`
-	Cut
+	AnyEvent
 }
 
 // DomainEvent is the data of domain.* events.
@@ -187,7 +188,7 @@ type DomainEvent struct {
 	Labels       map[string]string `json:"labels,omitempty"`
 	SignsUpTo    string            `json:"signs_up_to,omitempty" doc:"The highest From: domain that the domain signs for."`
 	ReadyAt      []string          `json:"ready_at,omitempty" nullable:"false" example:"[\"ses-eu-west-1\"]" doc:"The mail vendors through which the domain's mail can be sent now."`
-	Cut
+	AnyEvent
 }
 
 // PoolTenantEvent is the data of pool.tenant_changed.
@@ -195,7 +196,7 @@ type PoolTenantEvent struct {
 	ID     string `json:"id" example:"ses" doc:"The pool."`
 	Tenant string `json:"tenant" example:"acme"`
 	Out    bool   `json:"out,omitempty" doc:"The tenant can no longer use the pool."`
-	Cut
+	AnyEvent
 }
 
 // VendorEvent is the data of domain.vendor_changed.
@@ -204,7 +205,7 @@ type VendorEvent struct {
 	State   string   `json:"state" enum:"ready,waiting,failed,removed" doc:"As vendors of the domain has it. removed: the vendor does not have the domain any more."`
 	Reason  string   `json:"reason,omitempty" doc:"Why the domain is not ready, for people."`
 	ReadyAt []string `json:"ready_at,omitempty" nullable:"false" example:"[\"ses-eu-west-1\"]" doc:"The mail vendors through which the domain's mail can be sent now."`
-	Cut
+	AnyEvent
 }
 
 // VendorAccountEvent is the data of vendor.changed.
@@ -212,13 +213,13 @@ type VendorAccountEvent struct {
 	Name    string `json:"name" example:"ses-eu-west-1"`
 	Problem string `json:"problem,omitempty" example:"access_key" doc:"As problem of the vendor has it. Absent: none any more."`
 	Says    string `json:"says,omitempty" doc:"What the vendor says of it."`
-	Cut
+	AnyEvent
 }
 
 // SignerEvent is the data of vendor.removed.
 type SignerEvent struct {
 	Name string `json:"name" example:"ses-eu-west-1"`
-	Cut
+	AnyEvent
 }
 
 // KeyEvent is the data of key.* events.
@@ -232,7 +233,7 @@ type KeyEvent struct {
 	Emergency    bool       `json:"emergency,omitempty" doc:"Somebody requested it in an emergency. Later events that follow from it do not have this field."`
 	Rotation     string     `json:"rotation,omitempty" doc:"ID of the rotation of many domains that did it."`
 	Missing      []string   `json:"missing,omitempty" nullable:"false" example:"[\"mailer2._domainkey.customer.example\"]" doc:"Of key.needs_record: names of records, of which the customer has to add one."`
-	Cut
+	AnyEvent
 }
 
 // MailEvent is the data of domain.mail_fails.
@@ -242,7 +243,7 @@ type MailEvent struct {
 	Receiver string `json:"receiver" example:"noreply-dmarc-support@google.com" doc:"Who says so. Its reports were right for three weeks."`
 	Passed   uint32 `json:"passed,omitempty" doc:"Messages with a valid signature of this key, in one report."`
 	Failed   uint32 `json:"failed" doc:"Messages whose signature was not valid, in the same report."`
-	Cut
+	AnyEvent
 }
 
 // RotationEvent is the data of rotation.* events.
@@ -261,5 +262,5 @@ type RotationEvent struct {
 	Direction   string `json:"direction" enum:"forward,rollback"`
 	Old         string `json:"old" enum:"retire,revoke,revoke_when_switched" doc:"What happens to the keys that are replaced."`
 	Compromised string `json:"compromised" enum:"key,store" doc:"What was stolen."`
-	Cut
+	AnyEvent
 }
