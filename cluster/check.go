@@ -79,11 +79,9 @@ const (
 	Unclear Verdict = "unclear"
 )
 
-// CheckCounts counts comparisons by what they came to.
+// CheckCounts counts the comparisons that found a difference.
 type CheckCounts struct {
-	Agreed, Diverged, Split, Unclear uint64
-	// Index is the place of the last one.
-	Index uint64
+	Diverged, Split uint64
 	// Alarm: writes are stopped until nodes agree.
 	Alarm bool
 	// Scrubs are how often the node read its whole memory again, Corrupt how often
@@ -182,7 +180,7 @@ func (n *Node) CheckState(ctx context.Context) (CheckReport, error) {
 	}
 }
 
-// CheckCounts are for the metrics.
+// CheckCounts tells tests what the checks have found so far.
 func (n *Node) CheckCounts() CheckCounts {
 	c := n.checker
 	c.mu.Lock()
@@ -341,7 +339,6 @@ func (c *checker) settle(r CheckReport) {
 	defer c.mu.Unlock()
 	switch r.Verdict {
 	case Agreed:
-		c.count.Agreed++
 		c.alarm, c.diverged = "", ""
 	case Diverged:
 		c.count.Diverged++
@@ -351,10 +348,7 @@ func (c *checker) settle(r CheckReport) {
 		c.count.Split++
 		c.alarm = fmt.Sprintf("state check at index %d: nodes differ and no majority agrees (%s): bring the missing nodes back; DNS keeps working", r.Index, r)
 		c.node.logger.Error("nodes differ and no majority agrees: writes are stopped", "index", r.Index, "sums", r.String())
-	case Unclear:
-		c.count.Unclear++
 	}
-	c.count.Index = r.Index
 	c.reports = append(c.reports, r)
 	c.reports = c.reports[max(0, len(c.reports)-keptSums):]
 	close(c.changed)

@@ -79,7 +79,7 @@ func TestADamagedEntryThatTheSnapshotCoversIsNotAskedFor(t *testing.T) {
 			t.Errorf("%s was fenced: %v", id, n.fence.err())
 		}
 	}
-	if leader.Stats().LogDamaged == 0 {
+	if damaged, _ := leader.disk.Log.Damages(); damaged == 0 {
 		t.Fatal("nobody asked for the damaged entry")
 	}
 	if k := wrongOf(leader, "log"); !strings.Contains(k, "damaged") {

@@ -69,7 +69,7 @@ func TestOldMembersCannotFormTheirClusterAgain(t *testing.T) {
 	if told := wrongOf(survivor, "epoch"); !strings.Contains(told, "before the cluster was recovered") {
 		t.Errorf("its operator reads %q", told)
 	}
-	if f := survivor.Stats(); f.Epoch != 1 || f.LinkRefused == 0 {
+	if f := survivor.Stats(); survivor.Machine().Epoch() != 1 || f.LinkRefused == 0 {
 		t.Errorf("figures: epoch %d, refused %d", f.Epoch, f.LinkRefused)
 	}
 	// It is for good: the node does not start again, not even with nobody there.

@@ -102,7 +102,7 @@ func TestLeaderWhoseDiskHangsIsReplaced(t *testing.T) {
 func wantFullNotHanging(t *testing.T, n *Node) {
 	t.Helper()
 	time.Sleep(n.tuning.stall + 10*time.Millisecond) // past which a write counts as hanging
-	if k := wrongOf(n, "log"); k != "" || n.Stats().Stalled {
+	if k := wrongOf(n, "log"); k != "" || n.stalled() {
 		t.Errorf("a full disk is called a hanging one: %+v", k)
 	}
 	if h := problemsOf(n); strings.Contains(h, "hangs") {

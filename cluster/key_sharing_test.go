@@ -52,7 +52,7 @@ func TestKeysOfALeakedStoreComeFromTheGeneratorsOfAllNodes(t *testing.T) {
 	startRotation(t, leader, state.RotationSpec{Scope: state.RotationScope{All: true}, Emergency: true, Store: true, Old: keys.ActionRevoke, Total: domains})
 	dead, alive := others[0], others[1]
 	eventually(t, "keys of all three", func() bool {
-		return own.Ready() == 0 && leader.Stats().Keys.Taken == 4 && sources[dead].Spare()+sources[alive].Spare() == 0
+		return own.Ready() == 0 && leader.Material.Counts().Taken == 4 && sources[dead].Spare()+sources[alive].Spare() == 0
 	})
 	c.kill(dead)
 	sources[alive].Lets(10)
@@ -63,7 +63,7 @@ func TestKeysOfALeakedStoreComeFromTheGeneratorsOfAllNodes(t *testing.T) {
 			return !ok
 		})
 	})
-	if f := leader.Stats().Keys; f.Taken < 6 || f.Refused != 0 {
+	if f := leader.Material.Counts(); f.Taken < 6 || f.Refused != 0 {
 		t.Errorf("figures of the leader: %+v", f)
 	}
 	seen := map[string]bool{}
@@ -127,10 +127,10 @@ func TestNodeThatGivesWrongKeysIsAskedNoMore(t *testing.T) {
 			t.Errorf("%v, %v", p, err)
 		}
 	}()
-	eventually(t, "a refusal", func() bool { return leader.Stats().Keys.Refused == 1 })
+	eventually(t, "a refusal", func() bool { return leader.Material.Counts().Refused == 1 })
 	sources[honest].Lets(10)
-	eventually(t, "the keys of the other", func() bool { return leader.Stats().Keys.Taken == 10 })
-	if f := leader.Stats().Keys; f.Refused != 1 {
+	eventually(t, "the keys of the other", func() bool { return leader.Material.Counts().Taken == 10 })
+	if f := leader.Material.Counts(); f.Refused != 1 {
 		t.Errorf("it is asked again: %+v", f)
 	}
 }

@@ -109,7 +109,6 @@ type Leader interface {
 	CheckParent(ctx context.Context, apex zone.Name) leader.ParentCheck
 	NotServing(ctx context.Context, addresses []netip.Addr) (says []string)
 	Secondaries(ctx context.Context) ([]leader.SecondaryState, bool)
-	SecondaryStates() []leader.SecondaryState
 	Attempts(ctx context.Context, webhook string) ([]leader.Attempt, bool)
 }
 

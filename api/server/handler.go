@@ -67,7 +67,7 @@ func New(c Config) (*Handler, error) {
 	h.wrongs = &wrongs{replica: c.Replica, health: h.health, nodes: c.Members, signers: c.Usage.Signers, node: c.NodeID, now: c.Now}
 	h.health.wrongs = h.wrongs
 	h.routes = request.NewRoutes(request.RoutesConfig{Processors: c.Processors, BodyTime: c.BodyTime, Allowed: h.allowed, Refused: h.Refused, Now: c.Now, Logger: c.Logger})
-	h.metrics = newMetrics(&c, h.health, h.wrongs.measured, h.logins.refused, h.logins.admins, h.removals.total)
+	h.metrics = newMetrics(&c, h.wrongs.measured, h.logins.refused, h.logins.admins, h.removals.total)
 	h.walks = &request.Walks{Turns: fairqueue.New(c.Processors), Refused: h.Refused}
 	h.end = sync.OnceFunc(func() { close(h.ended) })
 	subjects, err := h.subjects(&c)
@@ -104,7 +104,6 @@ func (h *Handler) Busy() bool { return h.pages.visits.flights.Free() < h.pages.v
 
 // ServeHTTP implements http.Handler.
 func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	began := time.Now()
 	m := h.replica.Machine()
 	out := request.NewReply(w, r)
 	head := out.Header()
@@ -121,7 +120,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		if fault := recover(); fault != nil {
 			h.recovered(out, r, fault)
 		}
-		h.metrics.request(pattern, out.Status, time.Since(began))
+		h.metrics.request(pattern, out.Status)
 	}()
 	if p := vet(r); p != nil {
 		p.Write(out)

@@ -120,17 +120,6 @@ func (h *health) report(what blocks) api.Health {
 // problem: whoever renews it has had two weeks and more by then.
 const apiCertificateWarning = 14 * 24 * time.Hour
 
-// certificateEnd is when the certificate ends that the API shows, where it has one
-// of its own.
-func (h *health) certificateEnd() (end time.Time, ok bool) {
-	c := h.certificate.Load()
-	if c == nil {
-		return end, false
-	}
-	end, _ = (*c)()
-	return end, true
-}
-
 // certificateProblem says what is wrong with the certificate that the API shows.
 func (h *health) certificateProblem() (code, says string) {
 	c := h.certificate.Load()

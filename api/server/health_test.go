@@ -2,7 +2,6 @@ package server_test
 
 import (
 	"crypto/tls"
-	"fmt"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -44,12 +43,9 @@ func TestReadyNamesWhatIsNotReady(t *testing.T) {
 
 func TestMetricsOfTheMechanisms(t *testing.T) {
 	h := newHouse(t)
-	h.Counters = cluster.Stats{Term: 7, CommitIndex: 41, Fenced: true, Waiting: 3, Disk: cluster.DiskState{Free: 5, Short: true}, Check: cluster.CheckCounts{Split: 2, Alarm: true}}
+	h.Counters = cluster.Stats{Disk: cluster.DiskState{Free: 5}, KeysReady: 3}
 	m := h.As("metrics", "GET", "/metrics", "").Body.String()
-	for _, line := range []string{
-		"authd_raft_term 7", "authd_raft_commit_index 41", "authd_proposals_waiting 3",
-		"authd_disk_free_bytes 5", `authd_state_checks_total{verdict="split"} 2`,
-	} {
+	for _, line := range []string{"authd_disk_free_bytes 5", "authd_keys_ready 3"} {
 		if !strings.Contains(m, "\n"+line+"\n") {
 			t.Errorf("no %s in\n%s", line, m)
 		}
@@ -107,9 +103,6 @@ func TestReadyTellsWhenTheAPIsCertificateEnds(t *testing.T) {
 	h.SetTime(end)
 	if k := check(http.StatusServiceUnavailable); !strings.HasPrefix(k, "api_certificate_ended: ") {
 		t.Error(k)
-	}
-	if line := fmt.Sprintf("authd_api_certificate_expiry_timestamp_seconds %v", float64(end.Unix())); !strings.Contains(h.As("metrics", "GET", "/metrics", "").Body.String(), line) {
-		t.Errorf("no metric %s", line)
 	}
 }
 

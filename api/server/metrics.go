@@ -36,23 +36,18 @@ var refusals = []string{
 // prefix only. No label has a customer's name: a million domains would be a
 // million series.
 type metrics struct {
-	requests  *prometheus.CounterVec
-	durations *prometheus.HistogramVec
-	refused   *prometheus.CounterVec
-	registry  *prometheus.Registry
-	serve     http.HandlerFunc
+	requests *prometheus.CounterVec
+	refused  *prometheus.CounterVec
+	registry *prometheus.Registry
+	serve    http.HandlerFunc
 }
 
 // newMetrics also shows counters that others have.
-func newMetrics(c *Config, health *health, wrong func() []api.Wrong, counters ...prometheus.Collector) *metrics {
+func newMetrics(c *Config, wrong func() []api.Wrong, counters ...prometheus.Collector) *metrics {
 	m := &metrics{
 		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "authd_api_requests_total", Help: "Requests to the API.",
 		}, []string{"route", "code"}),
-		durations: prometheus.NewHistogramVec(prometheus.HistogramOpts{
-			Name: "authd_api_request_duration_seconds", Help: "Time that requests to the API took.",
-			Buckets: []float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 5, 30},
-		}, []string{"route"}),
 	}
 	m.refused = prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "authd_api_refused_total", Help: "Connections closed and requests answered 429, by what there was too much of.",
@@ -61,7 +56,7 @@ func newMetrics(c *Config, health *health, wrong func() []api.Wrong, counters ..
 		m.refused.WithLabelValues(reason) // from the start, so that a first one is seen as a change
 	}
 	r := prometheus.NewRegistry()
-	r.MustRegister(m.requests, m.durations, m.refused, newCollector(c, health, wrong),
+	r.MustRegister(m.requests, m.refused, newCollector(c, wrong),
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	r.MustRegister(counters...)
 	m.registry = r
@@ -79,9 +74,8 @@ func (m *metrics) Register(to *request.Routes) {
 	}, request.Reader|request.Metrics, m.serve)
 }
 
-func (m *metrics) request(route string, status int, took time.Duration) {
+func (m *metrics) request(route string, status int) {
 	m.requests.WithLabelValues(route, strconv.Itoa(status)).Inc()
-	m.durations.WithLabelValues(route).Observe(took.Seconds())
 }
 
 // collector reads counters and gauges of the node when it is asked.
@@ -97,23 +91,21 @@ type collector struct {
 	queries, responses, outcomes, dropped, truncated *prometheus.Desc
 	overflowed                                       *prometheus.Desc
 	durations, limited, cookies, open, connections   *prometheus.Desc
-	index, leader, tenants, pools, build             *prometheus.Desc
-	certificate, oldest, is, shown, backup           *prometheus.Desc
+	index, leader, build                             *prometheus.Desc
+	certificate, oldest, is, backup                  *prometheus.Desc
 	backups                                          nodes.Backups
-	shownEnd                                         func() (end time.Time, ok bool)
 	version                                          string
 	stats                                            []nodeStat
 	fleet                                            fleet
-	secondaries                                      secondaryMetrics
 	dnsChecks                                        dnsCheckMetrics
 }
 
-func newCollector(c *Config, health *health, wrong func() []api.Wrong) *collector {
+func newCollector(c *Config, wrong func() []api.Wrong) *collector {
 	desc := func(name, help string, labels ...string) *prometheus.Desc {
 		return prometheus.NewDesc("authd_"+name, help, labels, nil)
 	}
 	return &collector{
-		replica: c.Replica, expiry: c.Certificates.Expiry, leading: c.Leader, node: c.NodeID, dns: c.DNSStats, version: c.Version, stats: nodeStats(), fleet: newFleet(), secondaries: newSecondaryMetrics(), dnsChecks: newDNSCheckMetrics(), now: c.Now, wrong: wrong,
+		replica: c.Replica, expiry: c.Certificates.Expiry, leading: c.Leader, node: c.NodeID, dns: c.DNSStats, version: c.Version, stats: nodeStats(), fleet: newFleet(), dnsChecks: newDNSCheckMetrics(), now: c.Now, wrong: wrong,
 		queries:   desc("dns_requests_total", "DNS queries.", "proto", "family", "type"),
 		responses: desc("dns_responses_total", "DNS responses.", "proto", "rcode"),
 		outcomes:  desc("dns_outcomes_total", "What look-ups came to.", "proto", "outcome"),
@@ -127,20 +119,15 @@ func newCollector(c *Config, health *health, wrong func() []api.Wrong) *collecto
 		open:      desc("dns_tcp_connections", "Open TCP connections."),
 		connections: desc("dns_tcp_connections_total",
 			"TCP connections: accepted, evicted for a newer one, refused.", "event"),
-		index:   desc("machine_index", "Log index of this node's state."),
-		leader:  desc("raft_leader", "1 where this node leads."),
-		tenants: desc("tenants", "Tenants."),
-		pools:   desc("pools", "Pools."),
+		index:  desc("machine_index", "Log index of this node's state."),
+		leader: desc("raft_leader", "1 where this node leads."),
 		certificate: desc("certificate_expiry_timestamp_seconds",
 			"When this node's certificate ends; it is renewed at two thirds of its life."),
-		shown: desc("api_certificate_expiry_timestamp_seconds",
-			"When the API's certificate ends, where it is not the node's own."),
-		shownEnd: health.certificateEnd,
-		backup:   desc("backup_timestamp_seconds", "When somebody last saved a backup through this node. Absent: that is not known."),
-		backups:  c.Backups,
-		is:       desc("wrong", "How many things are wrong, as authd status shows them. Each node gives what it knows of itself, and the leader the rest.", "code", "of", "urgency", "do"),
-		oldest:   desc("propagation_oldest_seconds", "On the leader: how long the key has waited that waits longest; 0 where none does."),
-		build:    desc("build_info", "The version running.", "version", "node"),
+		backup:  desc("backup_timestamp_seconds", "When somebody last saved a backup through this node. Absent: that is not known."),
+		backups: c.Backups,
+		is:      desc("wrong", "How many things are wrong, as authd status shows them. Each node gives what it knows of itself, and the leader the rest.", "code", "of", "urgency", "do"),
+		oldest:  desc("propagation_oldest_seconds", "On the leader: how long the key has waited that waits longest; 0 where none does."),
+		build:   desc("build_info", "The version running.", "version", "node"),
 	}
 }
 
@@ -149,7 +136,7 @@ func (c *collector) Describe(to chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{
 		c.queries, c.responses, c.outcomes, c.dropped, c.overflowed, c.truncated,
 		c.durations, c.limited, c.cookies, c.open, c.connections,
-		c.index, c.leader, c.tenants, c.pools, c.certificate, c.oldest, c.build, c.is, c.shown, c.backup,
+		c.index, c.leader, c.certificate, c.oldest, c.build, c.is, c.backup,
 	} {
 		to <- d
 	}
@@ -157,7 +144,6 @@ func (c *collector) Describe(to chan<- *prometheus.Desc) {
 		to <- f.desc
 	}
 	c.fleet.describe(to)
-	c.secondaries.describe(to)
 	to <- c.dnsChecks.checks
 }
 
@@ -167,22 +153,12 @@ func (c *collector) Collect(to chan<- prometheus.Metric) {
 		to <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
 	}
 	m := c.replica.Machine()
-	pools := 0
-	for range m.Zones().Pools() {
-		pools++
-	}
 	gauge(c.index, float64(m.Index()))
-	gauge(c.tenants, float64(m.Accounts().TenantCount()))
-	gauge(c.pools, float64(pools))
 	if end := c.expiry(); !end.IsZero() {
 		gauge(c.certificate, float64(end.Unix()))
 	}
-	if end, ok := c.shownEnd(); ok {
-		gauge(c.shown, float64(end.Unix()))
-	}
 	if c.backups != nil {
-		_, saved := c.backups.Last()
-		if !saved.IsZero() {
+		if saved, _ := c.backups.Last(); !saved.IsZero() {
 			gauge(c.backup, float64(saved.Unix()))
 		}
 	}
@@ -209,7 +185,6 @@ func (c *collector) Collect(to chan<- prometheus.Metric) {
 		to <- prometheus.MustNewConstMetric(f.desc, f.kind, f.read(stats))
 	}
 	c.fleet.collect(to, m)
-	c.secondaries.collect(to, c.leading.SecondaryStates(), c.now().Unix())
 	c.dnsChecks.collect(to, c.leading.DNSCheckCounts())
 	if c.dns != nil {
 		c.collectDNS(to, c.dns())

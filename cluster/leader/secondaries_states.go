@@ -100,8 +100,3 @@ func (s *secondaries) wrong() (list []cluster.Wrong) {
 func (l *Leader) Secondaries(ctx context.Context) (list []SecondaryState, ok bool) {
 	return askLeader[[]SecondaryState](ctx, l, question{Subject: subjectSecondaries})
 }
-
-// SecondaryStates are what this node knows as the leader, for metrics.
-func (l *Leader) SecondaryStates() []SecondaryState {
-	return askHere[[]SecondaryState](l, question{Subject: subjectSecondaries})
-}

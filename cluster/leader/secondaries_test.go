@@ -617,3 +617,8 @@ func texts(list []cluster.Wrong) (text string) {
 	}
 	return text
 }
+
+// SecondaryStates are what this node knows as the leader.
+func (l *Leader) SecondaryStates() []SecondaryState {
+	return askHere[[]SecondaryState](l, question{Subject: subjectSecondaries})
+}

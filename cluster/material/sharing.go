@@ -45,7 +45,7 @@ type sharing struct {
 	sealer *sealer
 	pool   keys.Shared // nil: the source shares nothing
 
-	given, taken, refused atomic.Uint64
+	taken, refused atomic.Uint64
 
 	// mu guards what follows.
 	mu            sync.Mutex
@@ -245,7 +245,6 @@ func (m *sharing) give(ctx context.Context, to string, most int) (list []sealedP
 			list = append(list, s)
 		}
 		if len(list) > 0 {
-			m.given.Add(uint64(len(list)))
 			return list, nil
 		}
 		select {

@@ -140,10 +140,6 @@ func TestRevokedKeyIsSaidToCountUntilEachSecondaryHasTheChange(t *testing.T) {
 	if !strings.Contains(r.Emergency.MailAtRisk, "do not reach the secondaries backup1") || r.Emergency.ExposureEndsAt != nil {
 		t.Errorf("the outcome does not name the secondary: %+v", r.Emergency)
 	}
-	metrics := h.Must(http.StatusOK, "GET", "/metrics", "").Body.String()
-	if !strings.Contains(metrics, `authd_secondary_lag_seconds{secondary="backup1",zone="p-dns.test"} `) {
-		t.Error("no metric says that it lags")
-	}
 	p, _ = h.Machine().Zones().Platform(apex)
 	h.Copies[0].Serial, h.Copies[0].BehindSince = p.Serial, 0
 	if len(waits()) != 0 {

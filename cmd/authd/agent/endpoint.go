@@ -36,7 +36,7 @@ type endpoint struct {
 	files []*files
 	mail  *mailFilter // nil: no mail server speaks the milter protocol
 
-	given, refused atomic.Uint64 // replies with keys, and those without for want of a node
+	refused atomic.Uint64 // replies without keys, because no node answered
 }
 
 // document of a domain, or of one of its selectors.
@@ -118,9 +118,6 @@ func (e *endpoint) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			e.fail(w, err)
 			return
 		}
-	}
-	if d.signs {
-		e.given.Add(1)
 	}
 	// RFC 9111 section 5.1
 	w.Header()["Age"] = []string{strconv.FormatInt(int64(age/time.Second), 10)}

@@ -148,7 +148,7 @@ func TestDocumentsInAllForms(t *testing.T) {
 			t.Errorf("GET %s: %s", path, body)
 		}
 	}
-	if body, _ := s.get(t, "/metrics", http.StatusOK); !strings.Contains(body, "\nauthd_agent_documents 2\n") {
+	if body, _ := s.get(t, "/metrics", http.StatusOK); !strings.Contains(body, "\nauthd_agent_refused_total 0\n") {
 		t.Error(body)
 	}
 }

@@ -4,28 +4,15 @@ import (
 	"fmt"
 	"net/http"
 	"strings"
-	"time"
 )
 
 // metrics shows numbers in the text format of Prometheus. There are few, so no library writes them.
 func (e *endpoint) metrics(w http.ResponseWriter) {
-	d := e.documents
-	now := d.now()
-	d.mu.RLock()
-	held := len(d.all)
-	var oldest time.Duration
-	for _, o := range d.all {
-		oldest = max(oldest, o.age(now, d.news))
-	}
-	d.mu.RUnlock()
 	var b strings.Builder
 	one := func(name, kind, help string, value any) {
 		fmt.Fprintf(&b, "# HELP %s %s\n# TYPE %s %s\n%s %v\n", name, help, name, kind, name, value)
 	}
-	one("authd_agent_documents", "gauge", "From: domains for which this agent has keys.", held)
-	one("authd_agent_oldest_seconds", "gauge", "Age of the oldest of these documents.", oldest.Seconds())
-	one("authd_agent_last_reply_timestamp_seconds", "gauge", "When a node last answered; 0: never.", d.nodes.answered.Load())
-	one("authd_agent_given_total", "counter", "Replies with keys.", e.given.Load())
+	one("authd_agent_last_reply_timestamp_seconds", "gauge", "When a node last answered; 0: never.", e.documents.nodes.answered.Load())
 	refused := e.refused.Load()
 	if e.mail != nil {
 		refused += e.mail.refused.Load()
