@@ -103,26 +103,29 @@ func explain(err error) string {
 	return strings.Replace(err.Error(), p.Error(), b.String(), 1)
 }
 
-// isDial says whether nobody was reached.
-func isDial(err error) bool {
-	failed, ok := errors.AsType[*net.OpError](err)
-	return ok && failed.Op == "dial"
+// hinted is an error to which a command has added what to do.
+type hinted struct {
+	error
+	hint string
 }
+
+func (h hinted) Unwrap() error { return h.error }
 
 // remedy says what to do about an error, where the error does not.
 func remedy(err error) string {
+	if h, ok := errors.AsType[hinted](err); ok {
+		return h.hint
+	}
+	network, _ := errors.AsType[*net.OpError](err)
+	socket := network != nil && network.Net == "unix"
 	switch {
 	case api.HasStatus(err, http.StatusUnauthorized):
 		return "give it with --token-file FILE or in AUTHD_TOKEN; authd dev writes both address and token to a file: . authd-dev/env\n" +
 			"  lost? as root on a node none is needed: --addr unix:/var/lib/authd-dns/api.sock (its data_dir)"
 	case api.HasStatus(err, http.StatusForbidden):
 		return "this token's scope does not reach that far: use one with scope admin, or ask its holder"
-	case api.HasStatus(err, http.StatusBadRequest) && strings.Contains(err.Error(), "HTTP request to an HTTPS server"):
+	case api.HasStatus(err, http.StatusBadRequest) && api.HasCode(err, ""): // Go's server refuses plain HTTP before authd gives a code
 		return "ask it over TLS: --addr https://…"
-	case api.HasStatus(err, http.StatusUnprocessableEntity) && strings.Contains(err.Error(), "a CNAME stands alone"):
-		return "with --only, set replaces the name's records of other types in the same step"
-	case api.HasStatus(err, http.StatusUnprocessableEntity) && strings.Contains(err.Error(), "say so with force"):
-		return "authd server set … --force"
 	case api.HasCode(err, api.CodeConfirm):
 		return "with authd domain remove, say it with --removes N; authd domain restore --by TOKEN --within 1h brings back what was removed by mistake"
 	case api.HasCode(err, api.CodeUnknown):
@@ -131,14 +134,8 @@ func remedy(err error) string {
 		return "which nodes are there, and who leads: authd status"
 	case errors.Is(err, syscall.EACCES):
 		return "the local socket is for the user that the node runs as, and root"
-	case strings.Contains(err.Error(), "asking the DNS listener"): // --compare-with
-		return "does a name server answer there? --compare-with names the old one, and --compare-node ours, with its port if that is not 53"
-	case strings.HasPrefix(err.Error(), "asking the resolver"):
-		return "name one that answers this machine: --resolver ADDRESS"
-	case strings.HasPrefix(err.Error(), "joining by way of") && isDial(err):
-		return "no node answers there. Start it, and let this machine in through its firewall: port 7301, TCP. Then type the same line again"
-	case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, syscall.ENOENT) && strings.Contains(err.Error(), "unix"):
-		if strings.Contains(err.Error(), strings.TrimPrefix(node.Socket, "unix:")) && node.IsNode() {
+	case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, syscall.ENOENT) && socket:
+		if socket && "unix:"+fmt.Sprint(network.Addr) == node.Socket && node.IsNode() {
 			return "the node on this machine does not run. Start it: systemctl start authd-dns. If it ends again, its log says why: journalctl -u authd-dns"
 		}
 		return "is a node running there? Give another with --addr or AUTHD_ADDR; authd dev writes its own to a file: . authd-dev/env"

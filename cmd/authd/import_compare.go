@@ -58,7 +58,7 @@ func (c *domainImportCmd) compare(s *session, rows []api.ImportItem) error {
 	defer client.Close()
 	differ, err := client.Compare(s.Ctx, old, own, questions)
 	if err != nil {
-		return err
+		return hinted{err, "does a name server answer there? --compare-with names the old one, and --compare-node ours, with its port if that is not 53"}
 	}
 	out := comparison{Compared: len(questions), Differences: []answersDiffer{}}
 	for _, d := range differ {

@@ -49,7 +49,7 @@ const (
 func (c *joinCmd) Run(a *node.Console) error {
 	joined, err := c.Files(a)
 	if err != nil {
-		return err
+		return joinError(err)
 	}
 	if c.NoStart {
 		_, err := fmt.Fprintf(a.Stdout, "%s has its files. Start it: authd serve --config %s\n", joined.ID, c.File())
@@ -72,6 +72,14 @@ func (c *joinCmd) Run(a *node.Console) error {
 	return c.settle(&session{Console: a, api: client}, &joined)
 }
 
+// joinError adds what to do if nobody was reached.
+func joinError(err error) error {
+	if failed, ok := errors.AsType[*net.OpError](err); ok && failed.Op == "dial" {
+		return hinted{err, "no node answers there. Start it, and let this machine in through its firewall: port 7301, TCP. Then type the same line again"}
+	}
+	return err
+}
+
 // settle waits until the node takes part, and says what that means.
 func (c *joinCmd) settle(s *session, joined *node.Joined) error {
 	all, err := c.await(s, joined.ID, joinTime, func(_ *api.Cluster, own api.Member) bool { return own.Healthy && own.Serving && !own.Joining })
@@ -90,15 +98,30 @@ func (c *joinCmd) settle(s *session, joined *node.Joined) error {
 		return nil // one is off, or never votes: authd status has more
 	}
 	which := fmt.Sprintf("any %s of the %s machines may fail", inWords(voters(&all)/2), inWords(len(all.Nodes)))
-	checks, err := parentsNow(s)
-	wrong := wrongParents(checks)
-	if err != nil || len(wrong) == 0 {
+	if !printParents(s) {
 		_, err = fmt.Fprintf(s.Stdout, "A%s now.\n", which[1:])
 		return err
 	}
-	printParents(s.Stdout, wrong)
 	_, err = fmt.Fprintf(s.Stdout, "When that is done, and the TTL of the old record is over, %s.\n", which)
 	return err
+}
+
+// parentPatience is how long the servers of a parent zone may take. The leader asks them too, with more patience.
+const parentPatience = 5 * time.Second
+
+// printParents says what to change in the parent zones, and whether there is anything. The leader needs two minutes to find that out.
+func printParents(s *session) (differ bool) {
+	zones, _ := collect(s.api.Zones(s.Ctx)) // after an error, authd status says it later
+	for _, z := range zones {
+		ctx, cancel := context.WithTimeout(s.Ctx, parentPatience)
+		c, _ := s.api.CheckZoneParent(ctx, z.Zone)
+		cancel()
+		for _, d := range c.Differences {
+			fmt.Fprintf(s.Stdout, "In the zone %s, %s is wrong: %s: %s\n", c.Parent, strings.TrimSuffix(d.Name, "."), d.Says, d.Do)
+			differ = true
+		}
+	}
+	return differ
 }
 
 // inWords writes small numbers as words.

@@ -12,7 +12,7 @@ import (
 func TestJoinBehindFirewallSaysWhatToOpen(t *testing.T) {
 	for _, cause := range []error{syscall.ETIMEDOUT, syscall.ECONNREFUSED} {
 		err := fmt.Errorf("joining by way of 192.0.2.11:7301: %w", &net.OpError{Op: "dial", Net: "tcp", Err: cause})
-		if said := remedy(err); !strings.Contains(said, "port 7301, TCP. Then type the same line again") {
+		if said := remedy(joinError(err)); !strings.Contains(said, "port 7301, TCP. Then type the same line again") {
 			t.Errorf("%v: %q", err, said)
 		}
 	}

@@ -1,13 +1,10 @@
 package main
 
 import (
-	"context"
 	"fmt"
 	"io"
 	"slices"
 	"strings"
-	"sync"
-	"time"
 
 	"authd/api"
 )
@@ -19,7 +16,7 @@ type statusCmd struct {
 }
 
 func (statusCmd) Help() string {
-	return `First comes what is wrong, the most urgent first, with what to do. Then come the nodes, and what is missing before you depend on them.
+	return `First comes what is wrong, the most urgent first, with what to do. Then come the nodes, and what is not urgent.
 The console, GET /v1/wrong and the alerts have the same list.
 
 A node that is not healthy did not answer within a second, or has left the cluster by itself. A node that is not serving does not answer
@@ -37,12 +34,11 @@ type clusterStatus struct {
 	Cluster        api.Cluster        `json:"cluster"`
 	KEK            api.KEKStatus      `json:"kek"`
 	StorageVersion api.StorageVersion `json:"storage_version"`
-	Parents        []api.ParentCheck  `json:"parents"` // of platform zones that resolvers don't find
 	Comparison     *api.StateCheck    `json:"comparison,omitempty"`
 }
 
 func (c *statusCmd) Run(s *session) error {
-	st := clusterStatus{Parents: []api.ParentCheck{}}
+	var st clusterStatus
 	list, err := s.api.Wrong(s.Ctx)
 	if err != nil {
 		return err
@@ -64,11 +60,6 @@ func (c *statusCmd) Run(s *session) error {
 		}
 		st.Comparison = &compared
 	}
-	checks, err := parentsNow(s)
-	if err != nil {
-		return err
-	}
-	st.Parents = wrongParents(checks)
 	if err := s.show(st, st.print); err != nil {
 		return err
 	}
@@ -92,50 +83,9 @@ func (st *clusterStatus) differs() bool {
 	return st.Comparison != nil && st.Comparison.Verdict != "agreed"
 }
 
-// parentPatience is how long the servers of a parent zone may take. The leader asks them too, with more patience.
-const parentPatience = 5 * time.Second
-
-// parentsNow compares all platform zones with the zones above.
-func parentsNow(s *session) ([]api.ParentCheck, error) {
-	zones, err := collect(s.api.Zones(s.Ctx))
-	if err != nil {
-		return nil, err
-	}
-	ctx, cancel := context.WithTimeout(s.Ctx, parentPatience)
-	defer cancel()
-	checks := make([]api.ParentCheck, len(zones))
-	var all sync.WaitGroup
-	for i, z := range zones {
-		all.Go(func() { checks[i], _ = s.api.CheckZoneParent(ctx, z.Zone) }) // the leader asks again, and then it is one of the problems
-	}
-	all.Wait()
-	return checks, nil
-}
-
-// wrongParents are the platform zones whose delegation in the zone above is missing or wrong.
-func wrongParents(checks []api.ParentCheck) []api.ParentCheck {
-	return slices.DeleteFunc(checks, func(c api.ParentCheck) bool { return len(c.Differences) == 0 })
-}
-
-// printParents says what to change in the zones above.
-func printParents(w io.Writer, wrong []api.ParentCheck) {
-	for _, c := range wrong {
-		if slices.ContainsFunc(c.Differences, func(d api.ParentDifference) bool { return d.Kind == "undelegated" }) {
-			fmt.Fprintf(w, "Nobody finds %s yet. Add these records to the zone %s:\n", c.Zone, c.Parent)
-			for _, r := range c.Want.Records {
-				printRecord(w, "  "+r.Name, r.Type, r.TTL, r.Values)
-			}
-			continue
-		}
-		for _, d := range c.Differences {
-			fmt.Fprintf(w, "In the zone %s, %s is wrong: %s: %s\n", c.Parent, strings.TrimSuffix(d.Name, "."), d.Says, d.Do)
-		}
-	}
-}
-
 func (st *clusterStatus) print(w io.Writer) {
 	now, soon := st.urgent(api.Now), st.urgent(api.Soon)
-	if len(now)+len(soon)+len(st.Parents) == 0 && !st.differs() {
+	if len(now)+len(soon) == 0 && !st.differs() {
 		fmt.Fprintln(w, "Nothing is wrong.")
 	}
 	printWrong(w, "Mail that worked fails, or will within a day:", now)
@@ -143,7 +93,6 @@ func (st *clusterStatus) print(w io.Writer) {
 	if st.differs() {
 		fmt.Fprintf(w, "It is not proven that all nodes have the same data (%s): docs/runbook.md says what to do.\n", st.Comparison.Verdict)
 	}
-	printParents(w, st.Parents)
 	fmt.Fprintln(w)
 	printNodes(w, &st.Cluster)
 	for _, n := range st.Cluster.Nodes {
@@ -165,7 +114,7 @@ func (st *clusterStatus) print(w io.Writer) {
 	if c := st.Comparison; c != nil && c.Verdict == "agreed" {
 		fmt.Fprintf(w, "All nodes have the same data, at index %d.\n", c.Index)
 	}
-	printWrong(w, "\nBefore you depend on it:", st.urgent(api.Later))
+	printWrong(w, "\nNot urgent:", st.urgent(api.Later))
 }
 
 func printWrong(w io.Writer, title string, list []api.Wrong) {

@@ -16,7 +16,7 @@ func TestStatusSaysHowUrgentSomethingIs(t *testing.T) {
 	var b strings.Builder
 	st.print(&b)
 	const want = "Mail that worked fails, or will within a day:\n  node-1: It is now. Do it.\nMail works. Look at this before it fails:\n  It is soon. Do it.\n"
-	if text := b.String(); !strings.HasPrefix(text, want) || !strings.HasSuffix(text, "\nBefore you depend on it:\n  It is later. Do it.\n") {
+	if text := b.String(); !strings.HasPrefix(text, want) || !strings.HasSuffix(text, "\nNot urgent:\n  It is later. Do it.\n") {
 		t.Error(text)
 	}
 	b.Reset()

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -81,7 +82,9 @@ func (c *surveyCmd) Run(a *node.Console) error {
 	config.Told = p.at
 	found, err := survey.Run(a.Ctx, config, list)
 	p.end()
-	if err != nil {
+	if errors.Is(err, survey.ErrResolver) {
+		return hinted{err, "name one that answers this machine: --resolver ADDRESS"}
+	} else if err != nil {
 		return err
 	}
 	if c.Write != "" {

@@ -54,7 +54,7 @@ func CheckAlone(list, sets []zone.RRset) *Refusal {
 		}
 		for _, o := range list {
 			if o.Owner == s.Owner && o.Type != s.Type && (o.Type == zone.TypeCNAME || s.Type == zone.TypeCNAME) {
-				return Invalid("type", "%s has %s records, and a CNAME stands alone (RFC 1034 section 3.6.2): replace all records of the name in one request, or remove those first", QuoteName(s.Owner), o.Type)
+				return Invalid("type", "%s has %s records, and a CNAME stands alone (RFC 1034 section 3.6.2): replace all records of the name in one request (authd record set --only), or remove those first", QuoteName(s.Owner), o.Type)
 			}
 		}
 	}

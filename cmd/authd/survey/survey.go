@@ -91,6 +91,9 @@ type Zone struct {
 	Customers int    `json:"customers"`
 }
 
+// ErrResolver is why no survey begins if the resolver does not answer.
+var ErrResolver = errors.New("asking the resolver for the root zone")
+
 // Run asks for the records of all customers.
 func Run(ctx context.Context, c Config, list []sheet.Customer) (*Report, error) {
 	c.prober.Resolvers, c.prober.Timeout = c.Resolvers, patience
@@ -100,7 +103,7 @@ func Run(ctx context.Context, c Config, list []sheet.Customer) (*Report, error) 
 	}
 	// Without a resolver, all customers would be unknown, and that would take long.
 	if _, err := prober.Lookup(ctx, zone.Question{Name: zone.Root, Type: zone.TypeSOA}); err != nil {
-		return nil, fmt.Errorf("asking the resolver for the root zone: %w", err)
+		return nil, fmt.Errorf("%w: %w", ErrResolver, err)
 	}
 	turn := time.NewTicker(time.Second / perSecond)
 	defer turn.Stop()
