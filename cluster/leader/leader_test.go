@@ -258,6 +258,28 @@ func TestTheLeaderSaysWhatOnlyItSees(t *testing.T) {
 		t.Errorf("after a machine was lost: %s", got)
 	}
 
+	// Behind NAT, no node may ever reach the public addresses. If the parent zone is right, nobody knows what that means.
+	view := zone.ParentView{Hosts: []zone.ParentHost{{Address: netip.MustParseAddr("192.0.2.53"), Unknown: "no reply"}}}
+	unreached := ParentCheck{Zone: apex, Status: parentSame}
+	unreached.resolves(n.Machine(), []zone.ParentServer{parentSays(t, "ns1=192.0.2.53")}, &view, now)
+	for want, differences := range map[string][]ParentDifference{"zone_unknown p-dns.test": nil, "parents p-dns.test": {{Kind: faultGlue, Name: apex}}} {
+		w.zones, unreached.Differences = map[zone.Name]*checkedParent{apex: {}}, differences
+		w.note(unreached, now)
+		w.note(unreached, now)
+		if got := codes(w.wrong(now)); got != want {
+			t.Errorf("never reached: %q, want %q", got, want)
+		}
+	}
+
+	// If a check that somebody asked for has reached them before, the machine notes that.
+	if notes := w.above(n.Machine()); len(notes) != 0 {
+		t.Errorf("never reached: %+v", notes)
+	}
+	w.reached.Store(apex, true)
+	if notes := w.above(n.Machine()); len(notes) != 1 || !notes[0].Found {
+		t.Errorf("reached once: %+v", notes)
+	}
+
 	// A zone that was never found is about to be delegated. One that was found is an alarm, unless another node finds it.
 	down := ParentCheck{Zone: apex, Status: parentDiffers, Down: "no server answers"}
 	for _, c := range []struct{ found, elsewhere, harm bool }{{false, false, false}, {true, false, true}, {true, true, false}} {

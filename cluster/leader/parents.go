@@ -66,6 +66,8 @@ type ParentCheck struct {
 	// Down is why resolvers cannot find the zone, and up that they can. Neither: that is not known.
 	Down string
 	up   bool
+	// unreached: the only reason for Down is that no address answered this node.
+	unreached bool
 	// elsewhere: another node finds the zone, so it may be only this node that does not.
 	elsewhere bool
 }
@@ -262,7 +264,11 @@ func (c *ParentCheck) lame(m state.Machine, hosts []zone.ParentHost) {
 func (l *Leader) CheckParent(ctx context.Context, apex zone.Name) ParentCheck {
 	check := l.checks.DoChan(string(apex), func() (any, error) {
 		// It goes on where the one who asked first has gone away: others wait for it.
-		return l.askParent(apex), nil
+		c := l.askParent(apex)
+		if t := l.term.Load(); t != nil && c.up {
+			t.parents.reached.Store(apex, true)
+		}
+		return c, nil
 	})
 	select {
 	case found := <-check:
@@ -298,6 +304,8 @@ func (l *Leader) askParent(apex zone.Name) ParentCheck {
 // parentChecks are the leader's checks of parents. Another leader begins anew, within half a minute.
 type parentChecks struct {
 	term *term
+	// reached has the zones that some check found, also one that somebody asked for, as "authd start" does.
+	reached sync.Map
 
 	mu    sync.Mutex // guards zones
 	zones map[zone.Name]*checkedParent
@@ -429,14 +437,17 @@ func (w *parentChecks) wrong(now time.Time) (list []cluster.Wrong) {
 		}
 		apex := p.Apex.Host()
 		list = append(list, w.addressless(m, p.Apex, z.last.Silent)...)
-		if z.health.downs >= downAfter && now.Sub(z.health.last) < healthKnown {
-			// A node behind NAT may never reach its own public addresses. So it counts if some node once did.
+		// A node behind NAT may never reach its own public addresses. So silence counts only if some node once did.
+		down := z.health.downs >= downAfter && now.Sub(z.health.last) < healthKnown
+		if down && (p.Found || !z.last.unreached) {
 			list = append(list, cluster.Wrong{Code: "zone_not_found", Of: apex, Harm: p.Found && !z.last.elsewhere, Says: "receivers do not find " + apex + ": " + z.last.Down})
 		} else if z.unknown != "" && now.Sub(z.silent) >= parentSilent {
 			list = append(list, cluster.Wrong{Code: "parents", Of: apex, Since: z.silent.Unix(), Says: fmt.Sprintf("no server of the parent zone of %s has answered for a day: %s", apex, z.unknown)})
 		} else if len(z.believed) > 0 {
 			d := z.believed[0]
 			list = append(list, cluster.Wrong{Code: "parents", Of: apex, Says: fmt.Sprintf("the parent zone of %s differs: %s: %s", apex, d.Name.Host(), d.Says)})
+		} else if down && !z.last.elsewhere {
+			list = append(list, cluster.Wrong{Code: "zone_unknown", Of: apex, Says: "nobody knows whether receivers find " + apex + ": no node has ever reached its public addresses. Behind NAT, that is normal"})
 		}
 	}
 	return list

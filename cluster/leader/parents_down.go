@@ -3,6 +3,7 @@ package leader
 import (
 	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"authd/cluster"
@@ -52,6 +53,7 @@ func (c *ParentCheck) resolves(m state.Machine, servers []zone.ParentServer, vie
 		c.Down = "its parent has a DS record, and the signatures of the zone have ended"
 	case len(view.Hosts) > 0:
 		c.Down = "no server of this cluster answers at the addresses that its parent gives"
+		c.unreached = !slices.ContainsFunc(view.Hosts, func(h zone.ParentHost) bool { return h.Unknown == "" })
 	}
 }
 

@@ -274,7 +274,8 @@ func (w *parentChecks) above(m state.Machine) (list []zones.NoteParent) {
 		}
 		_, others := uncovered(m, apex, z.last.Servers)
 		ds := slices.ContainsFunc(z.last.Servers, func(s zone.ParentServer) bool { return len(s.DS) > 0 })
-		note := zones.NoteParent{Apex: apex, DS: signs && ds, Covered: signs && m.Zones().Hidden() && !others, Found: z.last.up}
+		_, reached := w.reached.Load(apex)
+		note := zones.NoteParent{Apex: apex, DS: signs && ds, Covered: signs && m.Zones().Hidden() && !others, Found: z.last.up || reached}
 		if note.DS != p.DS || note.Covered != (p.CoveredAt != 0) || note.Found && !p.Found {
 			list = append(list, note)
 		}
