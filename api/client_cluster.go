@@ -107,8 +107,7 @@ func (c *Client) SaveSnapshot(ctx context.Context) (io.ReadCloser, error) {
 	return r.Body, nil
 }
 
-// SnapshotSaved states that a snapshot is whole, and where it belongs. Alerts tell of old backups, and of those that
-// were begun and not saved.
+// SnapshotSaved states that a snapshot is whole, and where it belongs. The list of what is wrong has backups that are old.
 func (c *Client) SnapshotSaved(ctx context.Context) error {
 	_, err := control[struct{}](ctx, c, http.MethodPost, v1("cluster", "snapshot", "saved"), nil)
 	return err

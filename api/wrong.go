@@ -20,7 +20,7 @@ type Wrong struct {
 	Cause
 	Of      string     `json:"of,omitempty" example:"node-3" doc:"The node, vendor, tenant, zone or other thing that it is about. Absent: the whole platform."`
 	Urgency string     `json:"urgency" enum:"now,soon,later" doc:"now: mail that worked fails, or will within a day. soon: mail works, and will fail on a day that is known, or if one thing more breaks. later: it never worked yet, so nobody depends on it."`
-	Since   *time.Time `json:"since,omitempty" doc:"Since when. Absent: that is not known."`
+	Since   *time.Time `json:"since,omitempty" doc:"Since when. If nobody knows when it began, this is when the node that answers first listed it. Only /health may lack it."`
 }
 
 // WrongList is all that is wrong.

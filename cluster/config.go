@@ -47,8 +47,9 @@ type Config struct {
 	Alone <-chan struct{}
 	// Release is the name of this program, such as v1.1.0, for messages; may be empty.
 	Release string
-	// LastBackup is when somebody last saved a backup through this node; zero: not known. nil: nobody remembers.
-	LastBackup func() time.Time
+	// LastBackup is when somebody last saved a backup through this node, and the oldest version of the key-encryption key that the backup
+	// needs; zero: not known. nil: nobody remembers.
+	LastBackup func() (time.Time, uint16)
 	// Logger takes what an operator must know.
 	Logger *slog.Logger
 	// Now is the clock of proposals.

@@ -156,6 +156,8 @@ type Status struct {
 	Wrong    []Wrong   // what it knows to be wrong
 	Release  string    // of its program; empty: it did not answer
 	BackupAt time.Time // when somebody last saved a backup through it; zero: not known
+	// BackupKEK is the oldest version of the key-encryption key that this backup needs.
+	BackupKEK uint16
 }
 
 // Status asks all nodes, for at most a second, how they are.
@@ -172,7 +174,7 @@ func (ms *Members) Status(ctx context.Context) []Status {
 			Healthy: ok && !r.Fenced, Serving: r.Serving, Applied: r.Applied, KEKs: r.KEKs, Wrong: r.Wrong, Release: r.Release,
 		}
 		if r.BackupAt > 0 {
-			all[i].BackupAt = time.Unix(r.BackupAt, 0)
+			all[i].BackupAt, all[i].BackupKEK = time.Unix(r.BackupAt, 0), r.BackupKEK
 		}
 	}
 	return all

@@ -96,6 +96,8 @@ type statusReply struct {
 	StorageVersionRises int64  `cbor:"74,keyasint,omitempty"`
 	// BackupAt is when somebody last saved a backup through it, in seconds since 1970; 0: not known.
 	BackupAt int64 `cbor:"75,keyasint,omitempty"`
+	// BackupKEK is the oldest version of the key-encryption key that this backup needs.
+	BackupKEK uint16 `cbor:"79,keyasint,omitempty"`
 
 	// asked and heard are the times by this node's clock between which it was said.
 	asked, answered time.Time
@@ -143,7 +145,8 @@ func (n *Node) status(peer string) statusReply {
 		r.Members = n.Members.all()
 	}
 	if n.c.LastBackup != nil {
-		r.BackupAt = max(0, n.c.LastBackup().Unix())
+		at, kek := n.c.LastBackup()
+		r.BackupAt, r.BackupKEK = max(0, at.Unix()), kek
 	}
 	return r
 }

@@ -2,6 +2,7 @@ package pages
 
 import (
 	"cmp"
+	"strings"
 
 	"authd/api"
 	"authd/words"
@@ -44,7 +45,9 @@ func nodeOf(n api.Member, c api.Cluster) nodeRow {
 var wrongMarks = map[string]badge{api.Now: {"bad", "Mail fails"}, api.Soon: {"warn", "Soon"}, api.Later: {"wait", "Later"}}
 
 // wrongPages are where staff see more of something, by its code.
-var wrongPages = map[string]string{"webhook": "/webhooks/", "emergency_waits": "/rotations/", "emergency_paused": "/rotations/", "tenant_suspended": "/tenants/"}
+var wrongPages = map[string]string{
+	"emergency_waits": "/rotations/", "rotation_paused": "/rotations/", "stolen_keys": "/rotations/", "webhook": "/webhooks/", "tenant_suspended": "/tenants/",
+}
 
 // wrong lists what is wrong with the platform.
 func (v *visit) wrong() ([]api.Wrong, error) {
@@ -61,7 +64,7 @@ func (v *visit) todosOf(wrong []api.Wrong) (list []todo) {
 		if w.Urgency != api.Later {
 			path := "/cluster"
 			if page := wrongPages[w.Code]; page != "" && (w.Code != "webhook" || v.changes()) { // others may not see webhooks
-				path = page + w.Of
+				path = strings.TrimSuffix(page+w.Of, "/")
 			}
 			list = append(list, todo{Mark: wrongMarks[w.Urgency], Name: cmp.Or(w.Of, "The platform"), Path: path, Text: w.Says + " " + w.Do, Button: "See it", To: path})
 		}

@@ -1,6 +1,7 @@
 package pages
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -22,7 +23,7 @@ type overviewPage struct {
 	Nodes     []nodeRow
 	Vendors   []vendorRow
 	Leader    string
-	Missing   []string    // what the cluster lacks before somebody depends on it
+	Missing   []string    // what is wrong, and not urgent
 	Steps     *firstSteps // of a fresh platform
 	Acts      bool
 	Audits    bool // the token may see what changed
@@ -97,14 +98,12 @@ func (v *visit) overview() error {
 		if r.BegunBy != "" && v.ownTenant() == "" {
 			continue // a tenant's own business
 		}
-		row := rotationOf(r, v.now)
 		if r.State == "running" || r.State == "paused" {
 			p.Running++
 		}
 		if len(p.Rotations) < 5 {
-			p.Rotations = append(p.Rotations, row)
+			p.Rotations = append(p.Rotations, rotationOf(r, v.now))
 		}
-		p.Todo = append(p.Todo, row.todo()...)
 	}
 	slices.SortStableFunc(p.Todo, func(a, b todo) int { return slices.Index(urgency, a.Mark.Class) - slices.Index(urgency, b.Mark.Class) })
 	p.Title, p.Text = headline(all.Domains, len(p.Todo)-len(all.Troubled))
@@ -183,17 +182,15 @@ type mailServerRow struct {
 // maxServers bounds the mail servers on the page.
 const maxServers = 100
 
-func mailServerOf(s api.SignerState, now time.Time) mailServerRow {
-	row := mailServerRow{SignerState: s, Seen: capital(when(now, s.SeenAt)), Mark: badge{"good", "Current"}}
-	switch {
-	case s.OldKeys > 0:
-		row.Mark, row.Says = badge{"warn", "Old keys"}, "It may sign with "+words.Count(s.OldKeys, "revoked key")+". Receivers refuse that mail."
-	case !s.TokenValid:
-		row.Mark, row.Says = badge{"warn", "No token"}, "Its token is not valid any more, so it gets no keys."
-	case s.CurrentAt == nil:
-		row.Mark, row.Says = badge{"", "On demand"}, "It asks for a key when it needs it."
-	default:
-		row.Says = "It knows the changes of keys until " + when(now, *s.CurrentAt) + "."
+// mailServerOf says how a mail server gets its keys. Only the list says whether something is wrong with it.
+func mailServerOf(s api.SignerState, wrong []api.Wrong, now time.Time) mailServerRow {
+	row := mailServerRow{SignerState: s, Seen: capital(when(now, s.SeenAt)), Mark: badge{"", "On demand"}, Says: "It asks for a key when it needs it."}
+	if s.CurrentAt != nil {
+		row.Mark, row.Says = badge{"", "Follows changes"}, "It knows the changes of keys until "+when(now, *s.CurrentAt)+"."
+	}
+	row.Mark, row.Says = standing(wrong, cmp.Or(s.Name, s.Address), row.Mark, row.Says)
+	if !s.TokenValid {
+		row.Says += " Its token is not valid any more."
 	}
 	return row
 }
@@ -278,7 +275,7 @@ func (v *visit) cluster() error {
 		return err
 	}
 	for _, s := range servers.Items[:min(len(servers.Items), maxServers)] {
-		p.Servers = append(p.Servers, mailServerOf(s, v.now))
+		p.Servers = append(p.Servers, mailServerOf(s, wrong, v.now))
 	}
 	p.Todo = v.todosOf(wrong)
 	p.Title = either(len(p.Todo) == 0, "All is well", words.Count(len(p.Todo), "thing")+either(len(p.Todo) == 1, " needs", " need")+" attention")

@@ -72,23 +72,6 @@ func scopePath(r api.FleetRotation) string {
 	return "/rotations/" + r.ID + "/domains"
 }
 
-// todo is what a rotation waits for.
-func (r rotationRow) todo() (list []todo) {
-	add := func(m badge, text string) {
-		list = append(list, todo{Mark: m, Name: r.Name, Path: r.Path, Text: text, Button: "See the rotation", To: r.Path})
-	}
-	if r.State == "paused" && r.Canary.ResumesAt == nil {
-		add(badge{"warn", "Paused"}, "The rotation starts no further domains until somebody resumes it.")
-	}
-	if r.Pasted > 0 {
-		add(badge{"bad", "Stolen key"}, words.Count(r.Pasted, "stolen key")+either(r.Pasted == 1, " is", " are")+" still in customers’ DNS. The customers have to delete them.")
-	}
-	if r.NeedsRecord > 0 {
-		add(badge{"warn", "Keys wait"}, words.Count(r.NeedsRecord, "domain")+either(r.NeedsRecord == 1, " waits", " wait")+" for a record that the customer has to add. They sign with the keys that they have.")
-	}
-	return list
-}
-
 type rotationsPage struct {
 	Rows []rotationRow
 	Acts bool

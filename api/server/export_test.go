@@ -40,6 +40,15 @@ var (
 	SealLink          = sealLink
 )
 
+// WrongSections has the section of the runbook for each code.
+func WrongSections() map[string]string {
+	all := map[string]string{}
+	for code, k := range wrongKinds {
+		all[code] = k.section
+	}
+	return all
+}
+
 func (h *Handler) Limits() *request.Limits { return h.allowed }
 
 func (h *Handler) Routes() *request.Routes { return h.routes }

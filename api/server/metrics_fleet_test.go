@@ -34,7 +34,7 @@ func TestRotationsAreSeenInTheMetricsFromBeginToEnd(t *testing.T) {
 	h.scraped(`authd_rotation_domains_left{kind="emergency",state="running"} 2`)
 	h.Must(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID, `{"state":"paused"}`)
 	h.scraped(`authd_rotation_domains_left{kind="emergency",state="paused"} 2`, `authd_rotation_domains_left{kind="emergency",state="running"} 0`)
-	h.has("soon emergency_paused " + r.ID)
+	h.has("soon rotation_paused " + r.ID)
 	h.Later(4 * time.Hour)
 	h.has("now emergency_waits " + r.ID)
 	h.Must(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID, `{"state":"aborted"}`)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"iter"
 	"net/http"
 	"slices"
 	"strings"
@@ -61,15 +62,15 @@ const (
 	blocksAPI
 )
 
-// wrongKinds has the code of everything that nodes say. No trouble of a single node is urgent: the others answer, and a node that is cut
+// wrongKinds has all codes, but for those that "authd check" also gives, and for tokens. No trouble of a single node is urgent: the others answer, and a node that is cut
 // off takes all others for dead. How many answer, only somebody outside can see: that is an alert of its own.
 var wrongKinds = map[string]wrongKind{
 	"dns":         {api.Soon, "Its log says more: journalctl -u authd-dns", "A node runs but does not answer DNS", blocksDNS, false},
 	"state":       {api.Soon, "Wait until it has caught up", "A node runs but does not answer DNS", blocksDNS | blocksAPI, false},
 	"member":      {api.Soon, "Add it again, or stop it for good", "A node runs but does not answer DNS", blocksDNS | blocksAPI, false},
 	"fence":       {api.Soon, "If no new process takes over, restart it: systemctl restart authd-dns", "A node is fenced off", blocksDNS | blocksAPI, false},
-	"node_off":    {api.Soon, "Once it runs again: authd node on NODE", "A node is lost", blocksDNS, false},
-	"node_silent": {api.Soon, "Start it: systemctl start authd-dns. If it runs, check the firewalls: all nodes must be able to connect to each other. If it stays off: authd node off NODE --reason \"...\"", "A node is lost", 0, false},
+	"node_off":    {api.Soon, "Once it runs again: authd node on NODE. If it never comes back: authd node remove NODE", "A node is lost", blocksDNS, false},
+	"node_silent": {api.Soon, "Start it: systemctl start authd-dns. If it runs, check the firewalls: all nodes must be able to connect to each other. If it stays off: authd node off NODE --reason \"...\". If it never comes back: authd node remove NODE", "A node is lost", 0, false},
 
 	"leader":                {api.Soon, "Start a majority of the nodes that vote. If they run, and have new addresses, name one: authd node moved NODE HOST:PORT", "Quorum is lost", 0, true},
 	"leader_unreachable":    {api.Soon, "Let all nodes connect to it: see the firewall, and link.advertise", "Quorum is lost", 0, false},
@@ -77,7 +78,7 @@ var wrongKinds = map[string]wrongKind{
 	"epoch":                 {api.Now, "Stop the nodes of the old cluster", "Quorum is lost", 0, true},
 	"log":                   {api.Soon, "Check the disk, and replace it", "A disk hangs", 0, false},
 	"disk":                  {api.Soon, "Free some space, or make the disk larger", "A disk is full", 0, false},
-	"state_check":           {api.Now, "authd status --compare says which node is wrong", "The state check found a difference", 0, false},
+	"state_check":           {api.Now, "This says which node is wrong: authd status --compare", "The state check found a difference", 0, false},
 	"memory":                {api.Soon, "Test the machine's memory", "The state check found a difference", 0, false},
 	"clock":                 {api.Soon, "Correct the clock", "A clock is wrong", 0, false},
 	"link":                  {api.Soon, "Correct authd.toml, and restart the node", "A configuration has no effect", 0, false},
@@ -93,9 +94,10 @@ var wrongKinds = map[string]wrongKind{
 	"key_usage":             {api.Soon, "See the disk", "A disk is full", 0, false},
 	"reads":                 {api.Soon, "See the disk", "A disk is full", 0, false},
 
-	"zone_not_found":   {api.Soon, "authd zone show NODE says what the parent zone must have", "The registrar has old addresses", 0, true},
+	"zone_not_found":   {api.Soon, "This says what the parent zone must have: authd zone show NODE", "The registrar has old addresses", 0, true},
+	"zone_unknown":     {api.Later, "Type this on a machine outside your network: authd check --outside NODE", "The registrar has old addresses", 0, true},
 	"server_address":   {api.Soon, "Give it the address of a node that runs: authd server set NODE ADDRESS", "The registrar has old addresses", 0, true},
-	"parents":          {api.Soon, "authd zone show NODE says which side to change", "The registrar has old addresses", 0, true},
+	"parents":          {api.Soon, "This says which side to change: authd zone show NODE", "The registrar has old addresses", 0, true},
 	"rotation":         {api.Soon, "Start what new keys wait for, or declare it off: authd node off, authd server off", "A rotation is stuck", 0, true},
 	"waits":            {api.Soon, "Wait for a day at most: then authd goes on with what is known. authd check DOMAIN says more", "A rotation is stuck", 0, true},
 	"no_dns":           {api.Soon, "Let it send DNS queries to the Internet, to port 53 over UDP and TCP", "New customers are not verified", 0, false},
@@ -105,6 +107,17 @@ var wrongKinds = map[string]wrongKind{
 	"mail_server_lags": {api.Soon, "Reload its keys: authd agent check says what is wrong there", "A mail server has old keys", 0, true},
 	"dns_checks_late":  {api.Soon, "See whether this node reaches customers' name servers, at port 53", "New customers are not verified", 0, true},
 	"revoked_keys":     {api.Now, "Reload its keys: authd agent check says what is wrong there", "A mail server has old keys", 0, true},
+
+	"machines":           {api.Later, "Add machines until there are three: authd node add ADDRESS", "A node is lost", 0, true},
+	"backup":             {api.Soon, "Save one: authd backup save FILE. If the nightly one fails, this says why: systemctl status authd-dns-backup", "Backup and restore", 0, true},
+	"backup_key":         {api.Soon, "Add the new version to the recovery file, and keep the old one there. When all keys have the new version: authd backup save FILE", "A new key-encryption key", 0, true},
+	"emergency_waits":    {api.Now, "This says what each waits for: authd rotation show --domains --outcome waiting NODE", "A rotation is stuck", 0, true},
+	"rotation_paused":    {api.Soon, "Continue it: authd rotation resume NODE", "A rotation is stuck", 0, true},
+	"stolen_keys":        {api.Soon, "Ask the customers to delete these TXT records: authd rotation show NODE", "A rotation is stuck", 0, true},
+	"keys_need_records":  {api.Later, "Ask the customers to add them: authd rotation show --domains --outcome waiting NODE", "A rotation is stuck", 0, true},
+	"new_key_fails":      {api.Soon, "This names all of them: authd list --mail-fails", "Mail with a new key fails", 0, true},
+	"webhook":            {api.Soon, "This says what the receiver answered: authd webhook show NODE", "What is wrong", 0, true},
+	"mail_server_silent": {api.Soon, "Start it, or its agent: authd agent check. If it is gone, authd forgets it within a week", "A mail server has old keys", 0, true},
 }
 
 const replaceCertificate = "Replace the files api.cert_file and api.key_file. The node reads them again by itself"
@@ -134,6 +147,43 @@ func known(w cluster.Wrong, node string) api.Wrong {
 	return api.Wrong{Cause: api.Cause{Code: w.Code, Says: words.Sentence(w.Says), Who: api.WhoOperator, Do: do}, Of: w.Of, Urgency: k.urgency, Since: request.MomentOrNil(w.Since)}
 }
 
+// entry is something that follows from the replicated data. since is 0 if it is not known.
+func entry(code, of string, since int64, format string, args ...any) api.Wrong {
+	return known(cluster.Wrong{Code: code, Of: of, Since: since, Says: fmt.Sprintf(format, args...)}, "")
+}
+
+const (
+	// maxNames is how many names an entry has of many domains or tenants with one cause.
+	maxNames = 3
+	// maxWalked bounds the search for these names: a scrape must not walk a million domains.
+	maxWalked = 10_000
+)
+
+// named counts things, and names the first ones: "12 domains (a.example, b.example, c.example, …)".
+func named(n int, what string, names []string) string {
+	if names = slices.Clone(names[:min(len(names), maxNames)]); len(names) == 0 {
+		return words.Count(n, what)
+	} else if n > len(names) {
+		names = append(names, "…")
+	}
+	return words.Count(n, what) + " (" + strings.Join(names, ", ") + ")"
+}
+
+// namedDomains is named for the n domains of a list that pass a test.
+func namedDomains(n int, all iter.Seq[*state.Domain], is func(*state.Domain) bool) string {
+	var names []string
+	walked := 0
+	for d := range all {
+		if is(d) {
+			names = append(names, d.Name.Host())
+		}
+		if walked++; len(names) == min(n, maxNames) || walked == maxWalked {
+			break
+		}
+	}
+	return named(n, "domain", names)
+}
+
 // behind says why this node may not know the newest domains. Empty: it knows them.
 func (h *wrongs) behind() string {
 	for _, w := range h.replica.Wrong() {
@@ -155,7 +205,7 @@ func (h *wrongs) here() (list []api.Wrong) {
 // list asks all nodes, which takes a second at most.
 func (h *wrongs) list(ctx context.Context) []api.Wrong {
 	m, all := h.replica.Machine(), h.nodes.Status(ctx)
-	list := slices.Concat(ofNodes(m, all, h.replica.Leader()), signing.WrongAccounts(m, h.now().Unix()), ofTenants(m), ofTokens(m, h.now()), ofWork(m, h.now().Unix()), lacking(all, h.now()), h.ofMailServers(ctx, m))
+	list := slices.Concat(ofNodes(m, all, h.replica.Leader()), signing.WrongAccounts(m, h.now().Unix()), ofTenants(m), ofTokens(m, h.now()), ofWork(m, h.now().Unix()), lacking(m, all, h.now()), h.ofMailServers(ctx, m))
 	seen := map[[2]string]bool{}
 	list = slices.DeleteFunc(list, func(w api.Wrong) bool {
 		key := [2]string{w.Code, w.Of}
@@ -169,6 +219,14 @@ func (h *wrongs) list(ctx context.Context) []api.Wrong {
 	})
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	for i := range list { // if nobody knows when it began, it dates from when this node first listed it
+		if w := &list[i]; w.Since == nil {
+			w.Since = request.MomentOrNil(h.now().Unix())
+			if at := slices.IndexFunc(h.last, func(o api.Wrong) bool { return o.Code == w.Code && o.Of == w.Of }); at >= 0 {
+				w.Since = h.last[at].Since
+			}
+		}
+	}
 	h.last, h.listed = list, h.now()
 	return list
 }
@@ -205,22 +263,19 @@ func (h *wrongs) measured() (list []api.Wrong) {
 }
 
 // lost says why receivers find no customer's records; nil: they do, as far as anybody knows.
-func (h *wrongs) lost(ctx context.Context) *api.Cause {
-	zones := 0
+func (h *wrongs) lost(ctx context.Context) (why *api.Cause) {
+	list := h.lately(ctx)
 	for p := range h.replica.Machine().Zones().Platforms() {
-		if !p.Own {
-			zones++
+		if p.Own {
+			continue // other customers' records do not point into it
 		}
-	}
-	var why *api.Cause
-	for _, w := range h.lately(ctx) {
-		if w.Code == "zone_not_found" && w.Urgency == api.Now {
-			why = &w.Cause
-			zones--
+		at := slices.IndexFunc(list, func(w api.Wrong) bool {
+			return w.Code == "zone_not_found" && w.Of == p.Apex.Host() && w.Urgency == api.Now
+		})
+		if at < 0 {
+			return nil // customers' records point into two zones, and one is enough
 		}
-	}
-	if zones > 0 {
-		return nil // customers' records lead into two zones, and one is enough
+		why = new(list[at].Cause)
 	}
 	return why
 }
@@ -240,11 +295,42 @@ func ofNodes(m state.Machine, all []cluster.Status, leader string) (list []api.W
 		}
 	}
 	for i := range list {
-		if w := &list[i]; w.Code == "node_silent" && m.Settings().VerificationOff { // authd dev runs it
+		w := &list[i]
+		if w.Code == "node_silent" || w.Code == "node_off" {
+			w.Says += votesWithout(m, all, w.Of)
+		}
+		if w.Code == "node_silent" && m.Settings().VerificationOff { // authd dev runs it
 			w.Do = "Start it again, as the demonstration says: authd serve --config DIR/" + w.Of + ".toml"
 		}
 	}
 	return list
+}
+
+// votesWithout says what it costs that a node is away, if it votes.
+func votesWithout(m state.Machine, all []cluster.Status, away string) string {
+	voters, answer, votes, next := 0, 0, false, ""
+	for _, s := range all {
+		if s.Voter {
+			voters++
+		}
+		switch {
+		case s.ID == away:
+			votes = s.Voter
+		case s.Healthy && s.Voter:
+			answer++
+		case s.Healthy && !m.Nodes().NeverVotes(s.ID):
+			next = cmp.Or(next, s.ID)
+		}
+	}
+	switch spare := answer - (voters/2 + 1); {
+	case !votes || spare < 0: // without a leader, nobody can remove it
+		return ""
+	case next != "":
+		return " If you remove it, " + next + " votes."
+	case spare == 0:
+		return " If one more voter fails, nothing can be changed. Add a machine before you remove this one."
+	}
+	return ""
 }
 
 // Platforms suspend spammers every day. Nobody means to suspend a tenth of all domains that are in use.
@@ -253,12 +339,24 @@ const (
 	suspendedLeast = 10
 )
 
+// ofTenants has an entry for each suspended tenant that has so many domains, and one for all others together.
 func ofTenants(m state.Machine) (list []api.Wrong) {
 	inUse := m.StateCount(state.Verified) + m.StateCount(state.Degraded)
+	many := func(n int) bool { return n >= suspendedLeast && n*suspendedShare >= inUse }
+	var others []string
+	sum := 0
 	for t := range m.Accounts().Tenants("") {
-		if n := t.Domains - t.Unproven; t.Suspended && n >= suspendedLeast && n*suspendedShare >= inUse {
-			list = append(list, api.Wrong{Cause: *suspended(t.ID, words.Count(n, "domain")), Of: t.ID, Urgency: api.Now})
+		if n := t.Domains - t.Unproven; t.Suspended && many(n) {
+			which := namedDomains(n, m.DomainsOf(t.ID, state.ID{}), func(d *state.Domain) bool { return d.State != state.Pending })
+			list = append(list, api.Wrong{Cause: *suspended(t.ID, which), Of: t.ID, Urgency: api.Now})
+		} else if t.Suspended && n > 0 {
+			others, sum = append(others, t.ID), sum+n
 		}
+	}
+	if many(sum) {
+		why := request.Cause("tenant_suspended", api.WhoOperator, "authd tenant list shows them. If one may send again: authd tenant set --no-suspended TENANT",
+			"%s are suspended, so nobody signs for %s.", named(len(others), "tenant", others), words.Count(sum, "domain"))
+		list = append(list, api.Wrong{Cause: *why, Urgency: api.Now})
 	}
 	return list
 }
@@ -269,24 +367,38 @@ const emergencyPatience = 3 * 60 * 60 // seconds
 // ofWork is what does not go on, or did harm. Tenants' own rotations and webhooks are their business.
 func ofWork(m state.Machine, now int64) (list []api.Wrong) {
 	for r := range m.Rotations().All() {
-		if id := r.ID.String(); r.By == "" && r.Emergency && !r.Drill && r.Waiting > 0 && now-r.StartedAt >= emergencyPatience {
-			list = append(list, api.Wrong{Of: id, Urgency: api.Now, Since: request.MomentOrNil(r.StartedAt), Cause: *request.Cause("emergency_waits", api.WhoOperator,
-				"This says what each waits for: authd rotation show --domains --outcome waiting "+id, "%s still sign with keys that were stolen.", words.Count(int(r.Waiting), "domain"))})
-		} else if r.By == "" && r.Emergency && r.State == state.RotationPaused {
-			list = append(list, api.Wrong{Of: id, Urgency: api.Soon, Since: request.MomentOrNil(r.StartedAt), Cause: *request.Cause("emergency_paused", api.WhoOperator,
-				"authd rotation resume "+id, "Somebody paused the emergency rotation %s.", id)})
+		if r.By == "" {
+			list = append(list, ofRotation(m, r, now)...)
 		}
 	}
 	for _, w := range m.Accounts().Webhooks() {
 		if is := w.State(); w.Tenant == "" && is != "ok" {
-			list = append(list, api.Wrong{Of: w.ID, Urgency: api.Soon, Since: request.MomentOrNil(max(w.FailingSince, w.DisabledAt)), Cause: *request.Cause("webhook", api.WhoOperator,
-				"authd webhook show "+w.ID+" says what the receiver answered.", "%s has rejected events. The webhook is %s.", w.URL, is)})
+			list = append(list, entry("webhook", w.ID, max(w.FailingSince, w.DisabledAt), "the receiver at %s has rejected events. The webhook is %s", w.URL, is))
 		}
 	}
 	const most = 1000
 	if n := m.CountMailFails(true, most); n > 0 {
-		list = append(list, api.Wrong{Urgency: api.Soon, Cause: *request.Cause("new_key_fails", api.WhoOperator, "authd list --mail-fails names them.",
-			"Receivers reject mail of %s since a new key signs.", words.Count(n, "domain"))})
+		which := namedDomains(n, m.WhoseMailFails(state.ID{}), func(d *state.Domain) bool { _, isNew, ok := m.MailFails(d); return ok && isNew })
+		list = append(list, entry("new_key_fails", "", 0, "receivers reject mail of %s since a new key signs", which))
+	}
+	return list
+}
+
+// ofRotation is what a rotation waits for.
+func ofRotation(m state.Machine, r *state.Rotation, now int64) (list []api.Wrong) {
+	id, all := r.ID.String(), m.InRotation(r, state.ID{}, new(int))
+	waits := func(d *state.Domain) bool { return r.Outcome(d) == state.OutcomeWaiting }
+	if r.Emergency && !r.Drill && r.Waiting > 0 && now-r.StartedAt >= emergencyPatience {
+		list = append(list, entry("emergency_waits", id, r.StartedAt, "stolen keys still sign for %s", namedDomains(int(r.Waiting), all, waits)))
+	} else if r.State == state.RotationPaused && (r.PausedAt == 0 || r.Pause == 0) { // otherwise, it continues by itself
+		list = append(list, entry("rotation_paused", id, r.PausedAt, "the rotation %s is paused, so it starts no further domains", id))
+	}
+	if r.Pasted > 0 {
+		list = append(list, entry("stolen_keys", id, r.StartedAt, "customers' DNS still has %s, so receivers believe the thief", words.Count(int(r.Pasted), "stolen key")))
+	}
+	if r.NeedsRecord > 0 {
+		which := namedDomains(int(r.NeedsRecord), all, func(d *state.Domain) bool { return waits(d) && len(d.Awaited(d.Ring())) > 0 })
+		list = append(list, entry("keys_need_records", id, r.StartedAt, "new keys wait for records that customers have to add, at %s. The old keys sign until then", which))
 	}
 	return list
 }
@@ -295,33 +407,27 @@ func ofWork(m state.Machine, now int64) (list []api.Wrong) {
 const backupAge = 30 * time.Hour
 
 // lacking is what to add before customers depend on the cluster.
-func lacking(all []cluster.Status, now time.Time) (list []api.Wrong) {
-	add := func(urgency, code, do, says string) {
-		list = append(list, api.Wrong{Cause: *request.Cause(code, api.WhoOperator, do, "%s", says), Urgency: urgency})
+func lacking(m state.Machine, all []cluster.Status, now time.Time) (list []api.Wrong) {
+	switch len(all) {
+	case 1:
+		list = append(list, entry("machines", "", 0, "this is one machine. While it is off, receivers cannot verify your customers' mail"))
+	case 2:
+		voter := all[max(0, slices.IndexFunc(all, func(s cluster.Status) bool { return s.Voter }))]
+		list = append(list, entry("machines", "", 0, "while %s is off, DNS works, but nothing can be changed", voter.ID))
 	}
-	switch votes := len(slices.DeleteFunc(slices.Clone(all), func(s cluster.Status) bool { return !s.Voter })); {
-	case len(all) == 1:
-		add(api.Later, "machines", "Add two more: authd node add ADDRESS", "This is one machine. While it is off, receivers cannot verify your customers' mail.")
-	case votes < 3 && len(all) < 3:
-		add(api.Later, "machines", "Add a third machine: authd node add ADDRESS", "While "+voterOf(all)+" is off, DNS works, but nothing can be changed.")
-	}
-	switch last := slices.MaxFunc(all, func(a, b cluster.Status) int { return a.BackupAt.Compare(b.BackupAt) }).BackupAt; {
-	case last.IsZero():
-		add(api.Later, "backup", "authd backup save FILE", "There is no backup.")
-	case now.Sub(last) >= backupAge:
-		add(api.Soon, "backup", "authd backup save FILE. systemctl status authd-dns-backup says why the nightly one failed.", "The last backup is of "+last.UTC().Format(time.DateOnly)+".")
+	switch last := slices.MaxFunc(all, func(a, b cluster.Status) int { return a.BackupAt.Compare(b.BackupAt) }); {
+	case last.BackupAt.IsZero(): // also if the node that saved them is lost
+		w := entry("backup", "", 0, "no node that runs knows of a backup")
+		if m.Settings().VerificationOff || m.StateCount(state.Verified)+m.StateCount(state.Degraded) == 0 {
+			w.Urgency = api.Later // no customer depends on it
+		}
+		list = append(list, w)
+	case now.Sub(last.BackupAt) >= backupAge:
+		list = append(list, entry("backup", "", last.BackupAt.Add(backupAge).Unix(), "the last backup is of %s", last.BackupAt.UTC().Format(time.DateOnly)))
+	case last.BackupKEK < m.KEKVersion():
+		list = append(list, entry("backup_key", "", 0, "the last backup needs version %d of the key-encryption key, and the next one needs version %d", last.BackupKEK, m.KEKVersion()))
 	}
 	return list
-}
-
-// voterOf is the node that votes, if only one does.
-func voterOf(all []cluster.Status) string {
-	for _, s := range all {
-		if s.Voter {
-			return s.ID
-		}
-	}
-	return "one of them"
 }
 
 // maxSilentServers bounds the mail servers that the list names.
@@ -333,8 +439,9 @@ func (h *wrongs) ofMailServers(ctx context.Context, m state.Machine) (list []api
 	for _, s := range signers {
 		if silent := h.now().Unix() - s.SeenAt; s.Signer.Tenant == "" && s.CurrentAt != 0 && silent > signing.ServerSilence && len(list) < maxSilentServers {
 			name := cmp.Or(s.Signer.Name, s.Signer.From())
-			list = append(list, api.Wrong{Of: name, Urgency: api.Soon, Since: request.MomentOrNil(s.SeenAt), Cause: *request.Cause("mail_server_silent", api.WhoMailAdmin,
-				"Start it, or its agent: authd agent check. If it is gone, authd forgets it within a week.", "The mail server %s has not asked for changes of keys since %s.", name, request.Moment(s.SeenAt).Format(time.RFC3339))})
+			w := entry("mail_server_silent", name, s.SeenAt, "the mail server %s has not asked for changes of keys since %s", name, request.Moment(s.SeenAt).Format(time.RFC3339))
+			w.Who = api.WhoMailAdmin
+			list = append(list, w)
 		}
 	}
 	for p := range m.Zones().Pools() {

@@ -60,6 +60,37 @@ func TestATenantThatIsSuspendedIsWrongIfItIsLarge(t *testing.T) {
 	h.has("now tenant_suspended acme")
 }
 
+// A zone that only the platform's own names are in is not in customers' records.
+func TestAZoneOfThePlatformAloneFailsNoCustomersMail(t *testing.T) {
+	h := newHouse(t)
+	h.Must(http.StatusOK, "PUT", "/v1/zones/own.test", `{"contact":"hostmaster@own.test","customers":false}`)
+	h.mailServers()
+	d := h.Live("acme", "send.customer.example")
+	h.Peers[0].Wrong = []cluster.Wrong{{Code: "zone_not_found", Of: "own.test", Harm: true, Says: "receivers do not find own.test"}}
+	h.has("now zone_not_found own.test")
+	if d := h.DomainOf("admin", d.ID); d.Mail.Problem != nil {
+		t.Errorf("%+v", d.Mail.Problem)
+	}
+}
+
+// Whoever asks twice hears the same beginning, until the entry has gone.
+func TestAnEntryDatesFromWhenItWasFirstListed(t *testing.T) {
+	h := newHouse(t)
+	full := []cluster.Wrong{{Code: "disk", Says: "1 MiB free"}}
+	for range 2 {
+		h.Peers[0].Wrong = full
+		began := h.Now
+		for range 2 {
+			if w := h.entry("disk"); w.Since == nil || !w.Since.Equal(began) {
+				t.Errorf("since %v, want %v", w.Since, began)
+			}
+			h.Later(time.Minute)
+		}
+		h.Peers[0].Wrong = nil
+		h.has()
+	}
+}
+
 // No receiver reaches a name server. Then no page and no command says that mail is all right.
 func TestMailIsNotReadyWhileNobodyReachesANameServer(t *testing.T) {
 	h := newHouse(t)

@@ -68,7 +68,7 @@ func (c *backupSaveCmd) Run(s *session) error {
 		}
 	}
 	if err := s.api.SnapshotSaved(s.Ctx); err != nil { // the file is good all the same
-		fmt.Fprintf(s.Stderr, "authd: warning: the node does not know of this backup, so the alerts for old and failed ones may fire: %v\n", err)
+		fmt.Fprintf(s.Stderr, "authd: warning: the node does not know of this backup, so it may say that the last one is old: %v\n", err)
 	}
 	_, err = fmt.Fprintf(s.Stdout, "%s: %d bytes, %s\n", c.File, size, summary)
 	return err

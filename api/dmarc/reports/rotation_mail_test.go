@@ -217,8 +217,8 @@ func TestReceiversSeeARotation(t *testing.T) {
 	if len(list.Items) != 1 || !strings.Contains(list.Items[0].Received.Says(), "mail with the new key "+p.signingKey(domains[spoilt]).Selector+" fails where it passed before, says noreply-dmarc-support@google.com") {
 		t.Errorf("listed: %+v", list.Items)
 	}
-	if !slices.Contains(p.ListWrong(), "soon new_key_fails") {
-		t.Error("the list does not have it")
+	if wrong := p.Must(http.StatusOK, "GET", "/v1/wrong", "").Body.String(); !slices.Contains(p.ListWrong(), "soon new_key_fails") || !strings.Contains(wrong, "1 domain ("+domains[spoilt]+")") {
+		t.Errorf("the list does not name the domain: %s", wrong)
 	}
 	for _, domain := range domains {
 		for _, k := range servertest.Read[api.Domain](p.house, p.Must(http.StatusOK, "GET", "/v1/domains/"+domain, "")).Keys {

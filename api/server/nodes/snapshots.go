@@ -29,12 +29,11 @@ type Snapshots interface {
 
 var _ Snapshots = (*cluster.Backups)(nil)
 
-// Backups remembers when somebody last began to save a backup, and when one was last saved. A time is zero if that is
-// not known.
+// Backups remembers when a backup was last saved, and the oldest version of the key-encryption key that it needs. Both are zero if
+// that is not known.
 type Backups interface {
-	Began(at time.Time) error
-	Saved(at time.Time) error
-	Last() (began, saved time.Time)
+	Saved(at time.Time, kek uint16) error
+	Last() (at time.Time, kek uint16)
 }
 
 func (h *API) registerSnapshots(to *request.Routes) {
@@ -49,12 +48,17 @@ func (h *API) registerSnapshots(to *request.Routes) {
 	request.Add(to, huma.Operation{
 		OperationID: "snapshot-saved", Method: http.MethodPost, Path: "/v1/cluster/snapshot/saved", Tags: tags,
 		Summary:     "State that a snapshot is whole, and where it belongs",
-		Description: "`authd_backup_timestamp_seconds` has the time of the last one. Alerts tell of old backups, and of those that were begun and not saved. `authd backup save` does it automatically.",
-	}, request.Backup, func(context.Context, *struct{}) (*struct{}, error) {
+		Description: "The list of what is wrong says if the last one is old, or needs a key-encryption key that was replaced. `authd backup save` does it automatically.",
+	}, request.Backup, func(ctx context.Context, _ *struct{}) (*struct{}, error) {
 		if h.Backups == nil {
 			return nil, nil
 		}
-		return nil, h.Backups.Saved(h.Now())
+		m := request.From(ctx).Machine
+		oldest := m.KEKVersion()
+		for version := range m.SealedUnder() {
+			oldest = min(oldest, version)
+		}
+		return nil, h.Backups.Saved(h.Now(), oldest)
 	})
 	to.AddRaw(huma.Operation{
 		OperationID: "restore-snapshot", Method: http.MethodPost, Path: "/v1/cluster/snapshot", Tags: tags, MaxBodyBytes: maxSnapshot,
@@ -82,11 +86,6 @@ func (h *API) saveSnapshot(w http.ResponseWriter, r *http.Request) {
 	}
 	defer h.Saves.Give(who.ID, 1)
 	h.Logger.Info("saving a snapshot of all there is", "token", who.ID, "from", who.Source)
-	if h.Backups != nil {
-		if err := h.Backups.Began(h.Now()); err != nil { // a full disk must not stop the backup
-			h.Logger.Warn("the alert for failed backups may not fire", "error", err)
-		}
-	}
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("Content-Disposition", `attachment; filename="authd.snapshot"`)
 	out := w.(*request.Reply)

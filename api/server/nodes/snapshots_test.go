@@ -15,16 +15,15 @@ func TestASavedBackupIsRemembered(t *testing.T) {
 	saved := &savedBackup{}
 	h.Configure(func(c *server.Config) { c.Backups = saved })
 	h.Must(http.StatusOK, "GET", "/v1/cluster/snapshot", "")
-	if !saved.began.Equal(h.Now) || !saved.at.IsZero() {
-		t.Errorf("begun at %s, and saved at %s before anybody has it on a disk", saved.began, saved.at)
+	if !saved.at.IsZero() {
+		t.Errorf("saved at %s before anybody has it on a disk", saved.at)
 	}
 	if a := h.As("backup", "POST", "/v1/cluster/snapshot/saved", ""); a.Code != http.StatusNoContent || !saved.at.Equal(h.Now) {
 		t.Errorf("%d %s, saved at %s", a.Code, a.Body, saved.at)
 	}
 }
 
-type savedBackup struct{ began, at time.Time }
+type savedBackup struct{ at time.Time }
 
-func (s *savedBackup) Began(at time.Time) error       { s.began = at; return nil }
-func (s *savedBackup) Saved(at time.Time) error       { s.at = at; return nil }
-func (s *savedBackup) Last() (began, saved time.Time) { return s.began, s.at }
+func (s *savedBackup) Saved(at time.Time, _ uint16) error { s.at = at; return nil }
+func (s *savedBackup) Last() (time.Time, uint16)          { return s.at, 1 }

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"net/netip"
 	"slices"
 	"sync"
@@ -27,16 +28,17 @@ import (
 // Replica is all of a node that the API needs, without Raft: it applies commands to the pure machine at once. Its methods are those of
 // the interfaces in server.Config. Its fields say what they answer, and remember what they were asked.
 type Replica struct {
-	Faults    []cluster.Wrong // what is wrong with this node
-	Counters  cluster.Stats
-	Mutex     sync.Mutex // guards what follows
-	Data      state.Machine
-	At        int64  // the cluster's time
-	Drawn     uint16 // how many IDs were made
-	minted    int
-	Actors    []cluster.Actor // who proposed something
-	Waited    []uint64        // the indexes that somebody waited for
-	Questions []zone.Question // of the last Wait
+	Faults     []cluster.Wrong // what is wrong with this node
+	Counters   cluster.Stats
+	OwnBackups bool       // Peers say which backups there are
+	Mutex      sync.Mutex // guards what follows
+	Data       state.Machine
+	At         int64  // the cluster's time
+	Drawn      uint16 // how many IDs were made
+	minted     int
+	Actors     []cluster.Actor // who proposed something
+	Waited     []uint64        // the indexes that somebody waited for
+	Questions  []zone.Question // of the last Wait
 
 	Shared bool // somebody got a join token that brings the key-encryption key
 
@@ -159,8 +161,6 @@ func (r *Replica) CheckParent(ctx context.Context, apex zone.Name) leader.Parent
 
 func (r *Replica) Secondaries(context.Context) ([]leader.SecondaryState, bool) { return r.Copies, true }
 
-func (r *Replica) SecondaryStates() []leader.SecondaryState { return r.Copies }
-
 func (r *Replica) ConfirmDNSChecks(context.Context) (int, bool) { return 3, true }
 
 func (r *Replica) DNSCheckCounts() leader.DNSCheckCounts { return leader.DNSCheckCounts{} }
@@ -276,7 +276,14 @@ func (r *Replica) Wait(_ context.Context, index uint64, questions ...zone.Questi
 	return r.NotServed
 }
 
-func (r *Replica) Status(context.Context) []cluster.Status { return r.Peers }
+// Status gives the first node a new backup, unless the test is about backups.
+func (r *Replica) Status(context.Context) []cluster.Status {
+	all := slices.Clone(r.Peers)
+	if !r.OwnBackups && len(all) > 0 {
+		all[0].BackupAt, all[0].BackupKEK = time.Unix(math.MaxUint32, 0), math.MaxUint16
+	}
+	return all
+}
 
 func (r *Replica) StorageVersion(context.Context) cluster.StorageVersionStatus {
 	return cluster.StorageVersionStatus{StorageVersion: r.Machine().StorageVersion(), Next: r.Machine().StorageVersion(), Pinned: r.Machine().StorageVersionPinned()}

@@ -404,7 +404,7 @@ func (s *process) openNode(keks keys.KEKStore, source keys.Source) (*cluster.Nod
 		Bootstrap: members, Identity: s.identity,
 		KEKs: keks, KEKText: func() ([]byte, error) { return os.ReadFile(s.config.Keys.KEKFile) }, Source: source,
 		Logger: s.logger, Now: s.now, Random: rand.Reader, Release: releaseName(),
-		LastBackup: func() time.Time { _, saved := (&backups{s.config.DataDir}).Last(); return saved },
+		LastBackup: (&backups{s.config.DataDir}).Last,
 	})
 }
 

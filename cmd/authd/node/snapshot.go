@@ -69,7 +69,7 @@ func (Inspect) Help() string {
 old, the exit status is 1. So a cron job on the machine that has the private key can watch the backups:
 
     authd backup check authd-2026-11-21.snapshot
-    authd backup check /srv/authd-backups --identity backup.key --max-age 30h
+    authd backup check /srv/authd-backups --identity backup.key --kek kek --max-age 30h
 `
 }
 
