@@ -70,7 +70,7 @@ func TestOldMembersCannotFormTheirClusterAgain(t *testing.T) {
 		t.Errorf("its operator reads %q", told)
 	}
 	if f := survivor.Stats(); survivor.Machine().Epoch() != 1 || f.LinkRefused == 0 {
-		t.Errorf("figures: epoch %d, refused %d", f.Epoch, f.LinkRefused)
+		t.Errorf("figures: epoch %d, refused %d", survivor.Machine().Epoch(), f.LinkRefused)
 	}
 	// It is for good: the node does not start again, not even with nobody there.
 	c.stop("node-1")

@@ -53,8 +53,8 @@ type DNSCheckCounts struct {
 	Refuted uint64 // bad news that the second check did not confirm
 	Unknown uint64 // nothing: nobody answered
 	Busy    uint64 // nothing: too many questions waited for the customer's name servers, so it is taken later
-	// Preserved is how many domains keep their state in spite of bad news, because too many had some at once.
-	Preserved int
+	// preserved is how many domains keep their state in spite of bad news, because too many had some at once.
+	preserved int
 	// Late is for how long the oldest waiting check has been overdue.
 	Late time.Duration
 }

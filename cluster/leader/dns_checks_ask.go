@@ -44,13 +44,13 @@ func (l *Leader) DNSCheckCounts() DNSCheckCounts {
 		now.Late = t.dnsChecks.lateness()
 		return now
 	}
-	before.Preserved = 0
+	before.preserved = 0
 	return before
 }
 
 // plus adds the counts of a later term.
 func (c DNSCheckCounts) plus(o DNSCheckCounts) DNSCheckCounts {
-	return DNSCheckCounts{c.Same + o.Same, c.Better + o.Better, c.Worse + o.Worse, c.Refuted + o.Refuted, c.Unknown + o.Unknown, c.Busy + o.Busy, o.Preserved, 0}
+	return DNSCheckCounts{c.Same + o.Same, c.Better + o.Better, c.Worse + o.Worse, c.Refuted + o.Refuted, c.Unknown + o.Unknown, c.Busy + o.Busy, o.preserved, 0}
 }
 
 func (c *dnsChecks) counted() DNSCheckCounts {
@@ -151,7 +151,7 @@ func (c *dnsChecks) believe() (domains int) {
 
 // problems are for the checks: of the customers' DNS, and of this node's resolvers.
 func (c *dnsChecks) problems() (customers, resolvers string) {
-	customers = c.selfPreservation.problem(c.counted().Preserved)
+	customers = c.selfPreservation.problem(c.counted().preserved)
 	if problem := c.resolvers.Load(); problem != nil && !c.term.Node.Machine().Settings().VerificationOff {
 		resolvers = *problem
 	}

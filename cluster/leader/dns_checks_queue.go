@@ -167,7 +167,7 @@ func (q *watch) drop(w *watched) {
 		q.awaited--
 	}
 	if w.bad != nil && w.bad.preserved {
-		q.counts.Preserved--
+		q.counts.preserved--
 	}
 	if last := q.results[w.id]; last != nil && !last.wrong() {
 		delete(q.results, w.id)
@@ -375,7 +375,7 @@ func (q *watch) record(id state.ID, found *DNSCheckState) {
 // note takes a finding in.
 func (q *watch) note(w *watched, f finding, now int64) {
 	if preserved := f.bad != nil && f.bad.preserved; preserved != (w.bad != nil && w.bad.preserved) {
-		q.counts.Preserved += map[bool]int{true: 1, false: -1}[preserved]
+		q.counts.preserved += map[bool]int{true: 1, false: -1}[preserved]
 	}
 	if w.bad != nil {
 		w.turn++ // so that one member that is wrong is not asked again and again

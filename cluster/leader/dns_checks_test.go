@@ -292,7 +292,7 @@ func TestSelfPreservationHoldsBadNewsOfManyDomains(t *testing.T) {
 		time.Sleep(2 * time.Hour)
 		bad := func() int { return len(ids) - p.Machine().StateCount(state.Verified) }
 		early := bad()
-		if preserved := p.leader.DNSCheckCounts().Preserved; early > 20 || preserved < 100-early {
+		if preserved := p.leader.DNSCheckCounts().preserved; early > 20 || preserved < 100-early {
 			t.Errorf("%d domains lost their state, %d are preserved", early, preserved)
 		}
 		if customers, _ := p.leader.term.Load().dnsChecks.problems(); customers == "" {
@@ -300,7 +300,7 @@ func TestSelfPreservationHoldsBadNewsOfManyDomains(t *testing.T) {
 		}
 		p.dns.set(func() { p.dns.blind = false })
 		time.Sleep(90 * time.Minute)
-		if c := p.leader.DNSCheckCounts(); bad() > 0 || c.Preserved > 0 {
+		if c := p.leader.DNSCheckCounts(); bad() > 0 || c.preserved > 0 {
 			t.Errorf("the records are back, %d domains are not verified, %+v", bad(), c)
 		}
 		p.dns.set(func() { p.dns.blind = true })
@@ -344,7 +344,7 @@ func TestOneTenantAloneHoldsUpNoNews(t *testing.T) {
 		if s := p.stateOf(other[0]); s != state.Degraded {
 			t.Errorf("the other tenant's domain is %s", s)
 		}
-		if preserved, bad := p.leader.DNSCheckCounts().Preserved, p.Machine().StateCount(state.Degraded); preserved != 0 || bad != len(flood)+1 {
+		if preserved, bad := p.leader.DNSCheckCounts().preserved, p.Machine().StateCount(state.Degraded); preserved != 0 || bad != len(flood)+1 {
 			t.Errorf("%d domains are preserved, %d are degraded", preserved, bad)
 		}
 	})
@@ -370,7 +370,7 @@ func TestNamesBelowOneRegisteredDomainHoldUpNoNews(t *testing.T) {
 		if s := p.stateOf(others[0]); s != state.Degraded {
 			t.Errorf("the other tenant's domain is %s", s)
 		}
-		if preserved := p.leader.DNSCheckCounts().Preserved; preserved != 0 {
+		if preserved := p.leader.DNSCheckCounts().preserved; preserved != 0 {
 			t.Errorf("%d domains are preserved", preserved)
 		}
 	})

@@ -241,7 +241,7 @@ func TestTheLeaderSaysWhatOnlyItSees(t *testing.T) {
 	mx := usage.Signer{Name: "mx-1"}
 	of.ended.using = []EndedUse{{Signer: mx, Keys: 1, Since: 1}}
 	of.certificate.why = "the CA does not answer"
-	of.dnsChecks.counts.Preserved = 5
+	of.dnsChecks.counts.preserved = 5
 	of.dnsChecks.known = map[state.ID]*watched{{1}: {due: now.Add(-time.Hour).Unix(), next: now.Unix()}}
 	if got, want := codes(append(l.Wrong(), lagging(map[usage.Signer]int{mx: 2})...)), "customer_dns, revoked_keys mx-1, dns_checks_late, public_certificate, mail_server_lags mx-1"; got != want {
 		t.Errorf("%s, want %s", got, want)

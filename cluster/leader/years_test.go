@@ -441,8 +441,8 @@ func (y *years) unrest() (list []fault) {
 	l := y.leader.term.Load().dnsChecks
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.awaited > 0 || l.counts.Preserved > 0 {
-		add("the leader waits for DNS checks", "%d awaited, %d preserved", l.awaited, l.counts.Preserved)
+	if l.awaited > 0 || l.counts.preserved > 0 {
+		add("the leader waits for DNS checks", "%d awaited, %d preserved", l.awaited, l.counts.preserved)
 	}
 	for id, w := range l.known {
 		if d, ok := m.Domain(id); ok && w.bad != nil {

@@ -132,7 +132,7 @@ func TestQuotesOfTheRunbookAreWhatTheProgramSays(t *testing.T) {
 func metricsSource(t *testing.T) string {
 	t.Helper()
 	var source strings.Builder
-	for _, path := range []string{"../../api/server/metrics.go", "../../api/server/metrics_node.go", "../../api/server/metrics_fleet.go", "../../api/server/logins.go", "../../api/server/removals.go", "../../api/server/metrics_secondaries.go", "agent/metrics.go", "check_listen.go"} {
+	for _, path := range []string{"../../api/server/metrics.go", "../../api/server/metrics_node.go", "../../api/server/metrics_fleet.go", "../../api/server/logins.go", "../../api/server/removals.go", "agent/metrics.go", "check_listen.go"} {
 		b, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
