@@ -354,7 +354,7 @@ func ofTenants(m state.Machine) (list []api.Wrong) {
 		}
 	}
 	if many(sum) {
-		why := request.Cause("tenant_suspended", api.WhoOperator, "authd tenant list shows them. If one may send again: authd tenant set --no-suspended TENANT",
+		why := request.Cause("tenant_suspended", api.WhoOperator, "If one of them may send again: authd tenant set --no-suspended TENANT",
 			"%s are suspended, so nobody signs for %s.", named(len(others), "tenant", others), words.Count(sum, "domain"))
 		list = append(list, api.Wrong{Cause: *why, Urgency: api.Now})
 	}
