@@ -93,7 +93,6 @@ type Leader interface {
 	EndedUses(ctx context.Context) ([]leader.EndedUse, bool)
 	DNSCheckCounts() leader.DNSCheckCounts
 	NotServing(ctx context.Context, addresses []netip.Addr) (says []string)
-	SecondaryStates() []leader.SecondaryState
 	Attempts(ctx context.Context, webhook string) ([]leader.Attempt, bool)
 }
 

@@ -18,6 +18,15 @@ const (
 	SuspendedLeast        = suspendedLeast
 )
 
+// WrongSections has the section of the runbook for each code.
+func WrongSections() map[string]string {
+	all := map[string]string{}
+	for code, k := range wrongKinds {
+		all[code] = k.section
+	}
+	return all
+}
+
 func (h *Handler) Routes() *request.Routes { return h.routes }
 
 func (h *Handler) Walks() *request.Walks { return h.walks }

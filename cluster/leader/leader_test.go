@@ -241,7 +241,7 @@ func TestTheLeaderSaysWhatOnlyItSees(t *testing.T) {
 	mx := usage.Signer{Name: "mx-1"}
 	of.ended.using = []EndedUse{{Signer: mx, Keys: 1, Since: 1}}
 	of.certificate.why = "the CA does not answer"
-	of.dnsChecks.counts.Preserved = 5
+	of.dnsChecks.counts.preserved = 5
 	of.dnsChecks.known = map[state.ID]*watched{{1}: {due: now.Add(-time.Hour).Unix(), next: now.Unix()}}
 	if got, want := codes(append(l.Wrong(), lagging(map[usage.Signer]int{mx: 2})...)), "customer_dns, revoked_keys mx-1, dns_checks_late, public_certificate, mail_server_lags mx-1"; got != want {
 		t.Errorf("%s, want %s", got, want)
@@ -256,6 +256,28 @@ func TestTheLeaderSaysWhatOnlyItSees(t *testing.T) {
 	n.address = "192.0.2.54:7301"
 	if got := codes(w.wrong(now)); got != "server_address ns1" {
 		t.Errorf("after a machine was lost: %s", got)
+	}
+
+	// Behind NAT, no node may ever reach the public addresses. If the parent zone is right, nobody knows what that means.
+	view := zone.ParentView{Hosts: []zone.ParentHost{{Address: netip.MustParseAddr("192.0.2.53"), Unknown: "no reply"}}}
+	unreached := ParentCheck{Zone: apex, Status: parentSame}
+	unreached.resolves(n.Machine(), []zone.ParentServer{parentSays(t, "ns1=192.0.2.53")}, &view, now)
+	for want, differences := range map[string][]ParentDifference{"zone_unknown p-dns.test": nil, "parents p-dns.test": {{Kind: faultGlue, Name: apex}}} {
+		w.zones, unreached.Differences = map[zone.Name]*checkedParent{apex: {}}, differences
+		w.note(unreached, now)
+		w.note(unreached, now)
+		if got := codes(w.wrong(now)); got != want {
+			t.Errorf("never reached: %q, want %q", got, want)
+		}
+	}
+
+	// If a check that somebody asked for has reached them before, the machine notes that.
+	if notes := w.above(n.Machine()); len(notes) != 0 {
+		t.Errorf("never reached: %+v", notes)
+	}
+	w.reached.Store(apex, true)
+	if notes := w.above(n.Machine()); len(notes) != 1 || !notes[0].Found {
+		t.Errorf("reached once: %+v", notes)
 	}
 
 	// A zone that was never found is about to be delegated. One that was found is an alarm, unless another node finds it.
