@@ -41,6 +41,8 @@ const (
 	silentAfter = time.Hour
 	// helpers is how many members are tried for a second check, until this node takes it.
 	helpers = 2
+	// elsewhereEvery says that another node repeats every fourth check of a domain that is not verified.
+	elsewhereEvery = 4
 	// maxHelps is how many checks a node takes for the leader at a time.
 	maxHelps = 64
 )
@@ -155,6 +157,7 @@ type visit struct {
 	bad    *badNews
 	turn   int
 	silent int64 // since when nobody answers; 0: somebody did
+	number int   // counts the checks of a domain in the queue, from 1
 }
 
 // check does one DNS check, and has what it found committed where that counts.
@@ -173,12 +176,39 @@ func (c *dnsChecks) check(v visit) {
 	default:
 		f = c.full(ctx, v)
 	}
+	if f.state != state.Verified && f.result != resultBusy && c.verifiedElsewhere(v) {
+		f = finding{result: resultBetter, state: state.Verified}
+	}
 	if f.state == state.Verified {
 		c.remind(v.domain.ID)
 	}
 	if c.term.ctx.Err() == nil {
 		c.settle(v, f)
 	}
+}
+
+// verifiedElsewhere has a domain verified if another node finds its records: this node's resolver may name the wrong servers. It asks one
+// node now and then, and all nodes in the last minutes of a pending domain.
+func (c *dnsChecks) verifiedElsewhere(v visit) bool {
+	asks := 0
+	switch d := v.domain; {
+	case d.State == state.Pending && time.Unix(d.GoneAt, 0).Sub(c.term.Now()) <= freshFor:
+		asks = len(c.term.Serving.Set())
+	case d.State != state.Verified && v.number > 0 && v.number%elsewhereEvery == 0:
+		asks = 1
+	}
+	for i := range asks {
+		news, saw := c.askHelper(c.term.ctx, v, v.number/elsewhereEvery+i)
+		d, ok := c.term.Node.Machine().Domain(v.domain.ID)
+		if !ok || !saw {
+			continue
+		}
+		if good, any := dnscheck.Better(d, news); any && d.StateAfter(good, c.term.Now().Unix()) == state.Verified {
+			_, done := c.propose(c.term.ctx, good)
+			return done
+		}
+	}
+	return false
 }
 
 // remind has the platform told if the next key is due soon and its customer has to add a record before.
@@ -398,14 +428,22 @@ func (c *dnsChecks) elsewhere(ctx context.Context, v visit) (news state.NoteDNSC
 		first, most = v.bad.confirmer, 1
 	}
 	for turn = first; turn < first+most; turn++ {
-		var r helpReply
-		asking, cancel := context.WithTimeout(ctx, checkTime)
-		ok := c.term.Node.AskHelper(asking, turn, helpRequest{Domain: v.domain.ID, Index: c.term.Node.Machine().Index()}, &r)
-		if cancel(); ok && !r.Silent {
-			return r.News, turn, true
+		if news, saw = c.askHelper(ctx, v, turn); saw {
+			break
 		}
 	}
-	return news, turn, false
+	return news, turn, saw
+}
+
+// askHelper is what the node whose turn it is sees in a customer's DNS.
+func (c *dnsChecks) askHelper(ctx context.Context, v visit, turn int) (news state.NoteDNSCheck, saw bool) {
+	ctx, cancel := context.WithTimeout(ctx, checkTime)
+	defer cancel()
+	var r helpReply
+	if !c.term.Node.AskHelper(ctx, turn, helpRequest{Domain: v.domain.ID, Index: c.term.Node.Machine().Index()}, &r) || r.Silent {
+		return news, false
+	}
+	return r.News, true
 }
 
 // ActorDNSChecks stands in the audit for what customers' DNS shows, whoever had authd check it.
@@ -464,7 +502,11 @@ func (l *Leader) helpCheck(ctx context.Context, ask helpRequest) (r helpReply, e
 // secondCheck checks a domain for the leader, which has advice for the customer already. If the
 // customer's servers disagree, they answer, and nothing is known. It fails if they are too busy.
 func secondCheck(ctx context.Context, ask dnscheck.Prober, m state.Machine, d *state.Domain) (helpReply, error) {
-	ctx, effort := probe.Begin(ctx, probe.Proven)
+	rank := probe.Proven
+	if d.ProvenAt == 0 { // anybody can add such domains
+		rank = probe.Claim
+	}
+	ctx, effort := probe.Begin(ctx, rank)
 	defer effort.End()
 	report, _ := dnscheck.Full(ctx, ask, m, d)
 	if effort.Busy() {

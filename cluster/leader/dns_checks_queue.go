@@ -85,7 +85,7 @@ type watched struct {
 	open   int64 // until when it is checked every minute
 	// awaited: a planned switch to another key waits for the next check.
 	awaited bool
-	tried   bool // the first check has ended
+	checks  int  // how many have ended
 	rest    bool // only the first check has found something
 	turn    int  // which member does the next second check
 	bad     *badNews
@@ -276,12 +276,12 @@ func (q *watch) fly(v visit, by int) {
 }
 
 func (q *watch) visit(w *watched, d *state.Domain, now time.Time) visit {
-	v := visit{domain: d, watched: w, bad: w.bad, turn: w.turn, silent: w.silent, rank: probe.Proven}
+	v := visit{domain: d, watched: w, bad: w.bad, turn: w.turn, silent: w.silent, number: w.checks + 1, rank: probe.Proven}
 	open := w.open >= now.Unix() // somebody wants to know about all records
-	v.first = d.State == state.Pending && !w.tried && !open
+	v.first = d.State == state.Pending && w.checks == 0 && !open
 	v.quick = !v.first && !w.rest && w.tries == 0 && !open && (w.awaited || q.results[w.id] != nil)
 	switch {
-	case w.rest, d.ProvenAt == 0 && w.tried && !open:
+	case w.rest, d.ProvenAt == 0 && w.checks > 0 && !open:
 		v.rank = probe.Rest
 	case d.ProvenAt == 0:
 		v.rank = probe.Claim
@@ -380,7 +380,7 @@ func (q *watch) note(w *watched, f finding, now int64) {
 	if w.bad != nil {
 		w.turn++ // so that one member that is wrong is not asked again and again
 	}
-	w.bad, w.rest, w.tried, w.due = f.bad, f.rest, true, 0
+	w.bad, w.rest, w.checks, w.due = f.bad, f.rest, w.checks+1, 0
 	if f.state != state.Pending && f.state != state.Lost {
 		q.waits(w, 0)
 	}

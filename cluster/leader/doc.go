@@ -11,9 +11,9 @@
 //
 // # Decisions
 //
-//   - Good news counts at once, bad news after a second check. A false "gone" could stop a customer's mail. So another node checks
-//     again ten minutes later. If the records of many customers disappear at the same time, authd suspects its own resolvers, and
-//     waits (self_preservation.go).
+//   - Good news counts at once and from any node, bad news after a second check. A false "gone" could stop a customer's mail. So another
+//     node checks again ten minutes later. If the records of many customers disappear at the same time, authd suspects its own resolvers,
+//     and waits (self_preservation.go).
 //   - The leader stores little about customers' DNS. It goes through all domains in the order of their random IDs, and the time of
 //     day determines its position. So a new leader continues at the same place, and only changes are written to the log
 //     (dns_checks_walk.go).
