@@ -97,7 +97,7 @@ var wrongKinds = map[string]wrongKind{
 	"server_address":   {api.Soon, "Give it the address of a node that runs: authd server set NODE ADDRESS", "The registrar has old addresses", 0, true},
 	"parents":          {api.Soon, "authd zone show NODE says which side to change", "The registrar has old addresses", 0, true},
 	"rotation":         {api.Soon, "Start what new keys wait for, or declare it off: authd node off, authd server off", "A rotation is stuck", 0, true},
-	"waits":            {api.Soon, "Wait for a day at most: then authd goes on with what is known. authd check DOMAIN says more", "A rotation is stuck", 0, true},
+	"waits":            {api.Soon, "Read the leader's log: journalctl -u authd-dns. If the wait has an end, authd then goes on with what is known", "A rotation is stuck", 0, true},
 	"no_dns":           {api.Soon, "Let it send DNS queries to the Internet, to port 53 over UDP and TCP", "New customers are not verified", 0, false},
 	"customer_dns":     {api.Soon, "Check the resolvers. If the records are really gone: authd domain gone", "Many customers' records are gone", 0, true},
 	"resolvers":        {api.Soon, "Give the nodes a resolver that checks DNSSEC", "The resolvers do not check DNSSEC", 0, true},

@@ -112,8 +112,8 @@ func (f *follower) copied(index uint64) bool {
 	if f.hasAt >= index {
 		return true
 	}
-	for _, z := range f.lacks {
-		if z.hadAt < index && (!f.alone(z) || f.term.Now().Sub(time.Unix(z.since, 0)) < secondaryLag) {
+	for apex, z := range f.lacks {
+		if z.hadAt < index && (!f.alone(z) || !f.term.over(apex.Host(), copiedZone, z.since)) {
 			return false
 		}
 	}

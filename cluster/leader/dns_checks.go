@@ -344,7 +344,10 @@ func (c *dnsChecks) silence(d *state.Domain, report *dnscheck.Report, silent, no
 	if news.SilentSince = d.SilentSince; news.SilentSince == 0 {
 		news.SilentSince = silent
 	}
-	if waits(d) || news.SilentSince == 0 || now-news.SilentSince < int64(silentAfter/time.Second) || !d.DNSCheckChanges(news, now) || !c.hosts.answer(servers, news.SilentSince, now) {
+	if waits(d) || news.SilentSince == 0 || now-news.SilentSince < int64(silentAfter/time.Second) || !d.DNSCheckChanges(news, now) {
+		return nil
+	}
+	if !c.hosts.answer(servers, c.term.over(d.Name.Host(), silentHost, news.SilentSince), now) {
 		return nil
 	}
 	return c.unconfirmed(d, news, now)
@@ -379,15 +382,14 @@ func (c *dnsChecks) confirm(ctx context.Context, v visit) finding {
 	case v.bad.news.SilentSince != 0:
 		return f
 	}
-	if alone && now-v.bad.since < int64(aloneAfter/time.Second) {
-		c.term.waits.note(d.Name.Host(), "another node that reaches its name servers", c.term.Now())
+	if alone && !c.term.over(d.Name.Host(), secondNode, v.bad.since) {
 		return finding{result: resultUnknown, state: d.State, bad: v.bad}
 	}
 	after := d.StateAfter(both, now)
 	if !d.DNSCheckChanges(both, now) || after != d.State && !silent && d.StateAfter(second, now) != after {
 		return f
 	}
-	if after != d.State && c.selfPreservation.holds(d.Tenant, v.bad.since, now) {
+	if after != d.State && c.selfPreservation.holds(d.Tenant, v.bad.since) && !c.term.over(d.Name.Host(), confirmedLoss, v.bad.since) {
 		waits := *v.bad
 		waits.preserved = true
 		return finding{state: d.State, bad: &waits}
@@ -402,9 +404,6 @@ func (c *dnsChecks) confirm(ctx context.Context, v visit) finding {
 	c.term.Logger.Info("records in a customer's DNS are gone, as two DNS checks found", "domain", d.Name.Host(), "id", d.ID, "state", after)
 	return finding{result: resultWorse, state: after}
 }
-
-// aloneAfter is how long this node must have seen bad news that no other node can judge, until it counts.
-const aloneAfter = 24 * time.Hour
 
 // second has another node do the second check. silent: nobody answered. busy: the check could not end. If no other node reaches the
 // customer's name servers, this one looks again. alone: there are others, so that may be this node's own trouble.

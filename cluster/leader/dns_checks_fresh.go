@@ -22,8 +22,6 @@ const (
 	SwitchChecks = queueRound
 	// freshFor is how long a check counts for the switch that waited for it.
 	freshFor = 10 * time.Minute
-	// freshMost is how long a step waits for a check that two nodes agree on. Then it goes on with what is confirmed.
-	freshMost = 24 * time.Hour
 	// maxAwaited is how many switches wait for checks at a time. The others come later, so that a new
 	// customer's check does not wait behind those of a large rotation.
 	maxAwaited = 4 * queueRound
@@ -111,15 +109,9 @@ func (r *rotator) mayStep(t state.Task) bool {
 	if !ok {
 		return true
 	}
-	switch {
-	case t.Expire && (d.State != state.Pending || r.term.Now().Sub(time.Unix(d.GoneAt, 0)) >= freshMost):
-		return true
-	case !t.Expire && (t.Step.Kind != keys.StepActivate || !m.Signs(d) || !d.Ring().SwitchCanWait(t.Step.Algorithm)):
-		return true
+	whom, waits := lastCheck, d.State == state.Pending
+	if !t.Expire {
+		whom, waits = agreedCheck, t.Step.Kind == keys.StepActivate && m.Signs(d) && d.Ring().SwitchCanWait(t.Step.Algorithm)
 	}
-	if r.term.dnsChecks.fresh(d) {
-		return true
-	}
-	now := r.term.Now()
-	return now.Sub(r.term.waits.note(d.Name.Host(), "a DNS check that two nodes agree on", now)) >= freshMost
+	return !waits || r.term.dnsChecks.fresh(d) || r.term.over(d.Name.Host(), whom, 0)
 }

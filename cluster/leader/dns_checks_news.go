@@ -101,8 +101,6 @@ type hosts struct {
 const (
 	// maxHosts bounds the servers that are remembered.
 	maxHosts = 10_000
-	// hostDead is after how long, in seconds, a silent host that answers for nobody else counts as dead.
-	hostDead = 3 * 24 * 3600
 	// hostAnswers is for how long an answer shows that a server works, in seconds.
 	hostAnswers = 2 * 3600
 )
@@ -162,9 +160,9 @@ func (h *hosts) want(servers []netip.Addr) {
 	}
 }
 
-// answer says whether one of the servers answers for others. If none is known, the question is whether
-// any server does, and after three days of silence too. since is when that began.
-func (h *hosts) answer(servers []netip.Addr, since, now int64) bool {
+// answer says whether one of the servers answers for others. If none is known, or if they count as dead,
+// the question is whether any server does.
+func (h *hosts) answer(servers []netip.Addr, dead bool, now int64) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, a := range servers {
@@ -172,7 +170,7 @@ func (h *hosts) answer(servers []netip.Addr, since, now int64) bool {
 			return true
 		}
 	}
-	return (len(servers) == 0 || now-since >= hostDead) && h.answered >= now-hostAnswers
+	return (len(servers) == 0 || dead) && h.answered >= now-hostAnswers
 }
 
 // addressIn is the address in "name/address", which may have a reason behind it.

@@ -32,7 +32,7 @@
 //     one that resolvers do not find.
 //   - secondaries.go tells secondaries of changes, and asks what they have. secondaries_join.go lets them into the NS records and out,
 //     and delegated.go has the zones of customers who delegated.
-//   - waits.go remembers what waits, and for what.
+//   - waits.go has all deadlines, and remembers what waits.
 //   - webhooks.go sends events to webhooks, webhooks_endpoint.go says which one is next, and when.
 //
 // Read cluster next: it replicates what is proposed here. cluster/state says what is due, and why.

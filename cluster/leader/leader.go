@@ -127,6 +127,8 @@ type Leader struct {
 	helps  chan struct{}        // one for each DNS check that this node does for the leader
 	counts DNSCheckCounts       // of the terms that ended; mu guards it
 	mu     sync.Mutex
+
+	deadlines map[awaited]deadline // never changed while it leads
 }
 
 var _ cluster.Leader = (*Leader)(nil)
@@ -157,7 +159,7 @@ func New(c Config) (*Leader, error) {
 	if c.Refused == 0 {
 		c.Refused = refusedRest
 	}
-	l := &Leader{c: c, helps: make(chan struct{}, maxHelps)}
+	l := &Leader{c: c, helps: make(chan struct{}, maxHelps), deadlines: deadlines()}
 	c.Node.Lead(l)
 	return l, nil
 }
@@ -374,9 +376,9 @@ func (l *Leader) Wrong() []cluster.Wrong {
 	add("rotation", strings.Join(t.rotator.problems(), "; "))
 	add("customer_dns", customers)
 	add("resolvers", resolvers)
-	list = slices.Concat(list, t.secondaries.wrong(), t.ended.wrong(), t.waits.wrong(t.Now()))
+	list = slices.Concat(list, t.secondaries.wrong(), t.ended.wrong(), t.waits.wrong(l.deadlines, t.Now().Unix()))
 	list = append(list, lagging(l.laggingSigners(t))...)
-	if since := t.dnsChecks.hosts.blindSince(); since != 0 && t.Now().Unix()-since >= int64(waitTold/2/time.Second) {
+	if since := t.dnsChecks.hosts.blindSince(); since != 0 && t.Now().Unix()-since >= waitTold/2 {
 		list = append(list, cluster.Wrong{Code: "no_dns", Since: since, Says: "this node reaches no customer's name server, and another node does"})
 	}
 	if late := t.dnsChecks.lateness(); late > checksLate {

@@ -120,7 +120,7 @@ func (b *propagation) goesOn(m state.Machine, t state.Task, waits map[string]str
 	}
 	ring := d.Ring()
 	k, ok := ring.ByID(t.Step.Key)
-	return strings.Join(names, ", "), ok && state.PastSecondaries(ring, k, b.term.Now().Unix()) && receiversSee(m, d, waits)
+	return strings.Join(names, ", "), ok && ring.PendingSwitch[k.Algorithm].Serious() && b.term.over(d.Name.Host(), emergencyCopy, k.CreatedAt) && receiversSee(m, d, waits)
 }
 
 // receiversSee says whether anybody whom resolvers ask answers a domain's new key. If the nodes are hidden, that is a secondary.

@@ -47,9 +47,6 @@ func (r *rotator) runFleet() {
 func (r *rotator) advanceAll() bool {
 	moved := false
 	for rotation := range r.term.Node.Machine().Rotations().All() {
-		if rotation.State == state.RotationRunning && rotation.Held() > 0 {
-			r.term.waits.note("rotation "+rotation.ID.String(), "domains that have not switched yet", r.term.Now())
-		}
 		if !r.fleetDue(rotation.ID) {
 			continue
 		}

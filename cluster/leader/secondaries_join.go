@@ -80,7 +80,7 @@ func (f *follower) refused() (list []zone.Name, answers bool) {
 		switch {
 		case z.answers():
 			answers = answers || apex != zone.Catalog
-		case apex == zone.Catalog || z.BehindSince == 0 || f.term.Now().Sub(time.Unix(z.BehindSince, 0)) < secondaryLag:
+		case apex == zone.Catalog || z.BehindSince == 0 || !f.term.over(apex.Host(), copiedPlatformZone, z.BehindSince):
 			return nil, false
 		default:
 			list = append(list, apex)

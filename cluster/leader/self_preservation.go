@@ -134,11 +134,11 @@ func (p *selfPreservation) registered(now int64) map[zone.Name]string {
 }
 
 // holds says whether bad news of a tenant's domain has to wait that a check first brought at a time.
-func (p *selfPreservation) holds(tenant string, since, now int64) bool {
+func (p *selfPreservation) holds(tenant string, since int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	othersWell := slices.ContainsFunc(p.well[:], func(w wellTenant) bool { return w.tenant != "" && w.tenant != tenant && w.at > since })
-	return since >= p.from && since <= p.until && since > p.confirmed && now < since+preserveTime && (p.wide || !othersWell)
+	return since >= p.from && since <= p.until && since > p.confirmed && (p.wide || !othersWell)
 }
 
 // confirm lets all news pass that came until now.

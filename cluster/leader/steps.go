@@ -314,7 +314,7 @@ func (r *rotator) proposeEach(tasks []state.Task, command func(state.Task) (stat
 		c, err := command(t)
 		if err != nil {
 			r.term.Logger.Warn("rotation step cannot be prepared", "id", t.Domain, "step", t.Step.Kind, "error", err)
-			r.postpone(t, r.term.Refused)
+			r.failed(t)
 			continue
 		}
 		of, commands = append(of, t), append(commands, c)
@@ -328,7 +328,7 @@ func (r *rotator) proposeEach(tasks []state.Task, command func(state.Task) (stat
 			if again(of[i], result.Refusal) {
 				back = append(back, of[i])
 			} else {
-				r.postpone(of[i], r.term.Refused)
+				r.failed(of[i])
 			}
 		}
 		did = did || result.Changed
@@ -348,6 +348,14 @@ func (r *rotator) sendFor(reason string, commands []state.Command) []state.Resul
 		r.term.Logger.Info("rotation steps not committed; they stay due", "steps", len(commands), "error", err)
 	}
 	return results
+}
+
+// failed has a step tried again later. No step can be left out, so this wait has no deadline.
+func (r *rotator) failed(t state.Task) {
+	if d, ok := r.term.Node.Machine().Domain(t.Domain); ok {
+		r.term.over(d.Name.Host(), failingStep, 0)
+	}
+	r.postpone(t, r.term.Refused)
 }
 
 // postpone keeps a task out of the next rounds, for a time.

@@ -9,15 +9,65 @@ import (
 	"time"
 
 	"authd/cluster"
+	"authd/cluster/state"
 )
 
-// If the leader puts off some work because it waits for something outside, it notes that here, each time. After an hour, the list of what is wrong
-// names the wait. The next leader begins to count anew. So if a wait must end on a certain day, that day is in the replicated data.
+// If the leader puts off some work because it waits for something outside, it asks term.over each time. That ends the wait at its deadline,
+// and after an hour the list of what is wrong names it. TestEveryWaitHasAnEnd in cmd/authd finds code that waits without asking.
+//
+// Only an emergency counts from a replicated time. The other waits begin again with each leader, on purpose. They are for the evidence that
+// one leader gathers, and a replicated time would be over before the first check after a restore or a long outage. A new leader often has
+// not got the old one's trouble, and otherwise the wait ends in the first term that lasts as long as the deadline.
+
+// awaited is what something waits for, as the end of the sentence "X waits for …".
+type awaited string
 
 const (
-	// waitTold is after how long somebody is told of a wait, and waitForgotten how long after it was last noted it has ended.
-	waitTold      = time.Hour
-	waitForgotten = 30 * time.Minute
+	agreedCheck        awaited = "a DNS check that two nodes agree on"
+	lastCheck          awaited = "a last DNS check"
+	secondNode         awaited = "another node that reaches its name servers"
+	silentHost         awaited = "name servers that answer for nobody"
+	confirmedLoss      awaited = "an operator to confirm that many records are gone"
+	copiedZone         awaited = "a new secondary to copy a delegated zone"
+	copiedPlatformZone awaited = "a new secondary to copy a platform zone"
+	emergencyCopy      awaited = "secondaries to answer the key of an emergency"
+	failingStep        awaited = "a step of its keys that fails each time"
+)
+
+// deadline is how a wait ends, and who tells of it.
+type deadline struct {
+	most time.Duration // then the leader goes on with what is confirmed; 0: only a person ends the wait
+	told bool          // something else than the entry "waits" tells of it
+}
+
+// deadlines has all waits. TestNoWaitLastsAsLongAsItsTrouble takes away each deadline in turn.
+func deadlines() map[awaited]deadline {
+	return map[awaited]deadline{
+		agreedCheck:        {most: 24 * time.Hour},
+		lastCheck:          {most: 24 * time.Hour},
+		secondNode:         {most: 24 * time.Hour},
+		silentHost:         {most: 3 * 24 * time.Hour, told: true},                // the domain is doubted
+		confirmedLoss:      {most: preserveTime * time.Second, told: true},        // customer_dns
+		copiedZone:         {most: secondaryLag, told: true},                      // secondary_behind
+		copiedPlatformZone: {most: secondaryLag, told: true},                      // secondary_behind
+		emergencyCopy:      {most: state.SecondaryTime * time.Second, told: true}, // rotation
+		failingStep:        {},
+	}
+}
+
+// over says whether what has waited long enough for whom. since is when the wait began, in seconds since 1970; 0: when the leader first asked.
+func (t *term) over(what string, whom awaited, since int64) bool {
+	end, now := t.leader.deadlines[whom], t.Now().Unix()
+	if !end.told {
+		since = t.waits.note(wait{what, whom}, cmp.Or(since, now), now)
+	}
+	return end.most != 0 && time.Duration(now-since)*time.Second >= end.most
+}
+
+const (
+	// waitTold is after how long somebody is told of a wait, and waitForgotten how long after it was last noted it has ended, in seconds.
+	waitTold      = 3600
+	waitForgotten = 1800
 	// maxWaits bounds the waits that are remembered, and maxToldWaits those that the list names.
 	maxWaits     = 10_000
 	maxToldWaits = 3
@@ -25,58 +75,59 @@ const (
 
 // wait is one thing that waits, such as a domain, and what for.
 type wait struct {
-	what, reason string
-	since, last  time.Time
+	what string
+	whom awaited
 }
 
 // waitList has what waits now.
 type waitList struct {
 	mu  sync.Mutex // guards all
-	all map[string]*wait
+	all map[wait]struct{ since, last int64 }
 }
 
-// note says that something is put off once more, and gives since when it waits.
-func (w *waitList) note(what, reason string, now time.Time) (since time.Time) {
+// note says that something is put off once more, and gives since when it waits. That is began if the wait is new.
+func (w *waitList) note(one wait, began, now int64) (since int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	one := w.all[what]
-	if one == nil || now.Sub(one.last) > waitForgotten {
-		if len(w.all) >= maxWaits {
-			w.forget(now)
-		}
-		if len(w.all) >= maxWaits {
-			return now
-		}
-		if one = (&wait{what: what, since: now}); w.all == nil {
-			w.all = make(map[string]*wait)
-		}
-		w.all[what] = one
-	}
-	one.reason, one.last = reason, now
-	return one.since
-}
-
-func (w *waitList) forget(now time.Time) {
-	for what, one := range w.all {
-		if now.Sub(one.last) > waitForgotten {
-			delete(w.all, what)
+	times, known := w.all[one]
+	if !known && len(w.all) >= maxWaits {
+		if w.forget(now); len(w.all) >= maxWaits {
+			return began
 		}
 	}
+	if now-times.last > waitForgotten || began < now {
+		times.since = began
+	}
+	if times.last = now; w.all == nil {
+		w.all = make(map[wait]struct{ since, last int64 })
+	}
+	w.all[one] = times
+	return times.since
 }
 
-// wrong names what has waited longest, for each reason.
-func (w *waitList) wrong(now time.Time) (list []cluster.Wrong) {
+func (w *waitList) forget(now int64) {
+	for one, times := range w.all {
+		if now-times.last > waitForgotten {
+			delete(w.all, one)
+		}
+	}
+}
+
+// wrong names what has waited longest, for each kind of wait.
+func (w *waitList) wrong(ends map[awaited]deadline, now int64) (list []cluster.Wrong) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.forget(now)
-	reasons := map[string][]*wait{}
-	for _, one := range w.all {
-		if now.Sub(one.since) >= waitTold {
-			reasons[one.reason] = append(reasons[one.reason], one)
+	kinds := map[awaited][]wait{}
+	for one, times := range w.all {
+		if times.last-times.since >= waitTold {
+			kinds[one.whom] = append(kinds[one.whom], one)
 		}
 	}
-	for reason, long := range reasons {
-		slices.SortFunc(long, func(a, b *wait) int { return cmp.Or(a.since.Compare(b.since), strings.Compare(a.what, b.what)) })
+	for whom, long := range kinds {
+		slices.SortFunc(long, func(a, b wait) int {
+			return cmp.Or(cmp.Compare(w.all[a].since, w.all[b].since), strings.Compare(a.what, b.what))
+		})
 		var names []string
 		for _, one := range long[:min(len(long), maxToldWaits)] {
 			names = append(names, one.what)
@@ -84,7 +135,11 @@ func (w *waitList) wrong(now time.Time) (list []cluster.Wrong) {
 		if more := len(long) - len(names); more > 0 {
 			names = append(names, fmt.Sprintf("%d more", more))
 		}
-		list = append(list, cluster.Wrong{Code: "waits", Of: reason, Since: long[0].since.Unix(), Says: strings.Join(names, ", ") + " waits for " + reason})
+		says := strings.Join(names, ", ") + " waits for " + string(whom)
+		if most := ends[whom].most; most != 0 {
+			says += fmt.Sprintf(", for %.0f hours at most", most.Hours())
+		}
+		list = append(list, cluster.Wrong{Code: "waits", Of: string(whom), Since: w.all[long[0]].since, Says: says})
 	}
 	slices.SortFunc(list, func(a, b cluster.Wrong) int { return strings.Compare(a.Of, b.Of) })
 	return list

@@ -265,7 +265,7 @@ func (l *life) secondariesAnswer(task Task, at int64) bool {
 		if !there || !s.has(d) || of.Off || !of.Asked() && s.need == 0 || s.up && s.answers(l, d.ID, k) {
 			continue
 		}
-		if !PastSecondaries(ring, k, at) {
+		if !ring.PendingSwitch[k.Algorithm].Serious() || at < k.CreatedAt+SecondaryTime {
 			return false
 		}
 		without = append(without, s.name)

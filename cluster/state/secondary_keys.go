@@ -1,9 +1,5 @@
 package state
 
-import (
-	"authd/keys"
-)
-
 // What secondaries mean for the keys of customers.
 
 // SecondaryTime is how long, in seconds, an emergency waits for secondaries to answer the new key. Whoever stole
@@ -19,10 +15,4 @@ func (m Machine) HidesQueries(d *Domain) bool {
 		}
 	}
 	return false
-}
-
-// PastSecondaries says whether an emergency has waited long enough for secondaries that do not answer its new
-// key, so that the key can sign without them.
-func PastSecondaries(r keys.Ring, k keys.Key, now int64) bool {
-	return r.PendingSwitch[k.Algorithm].Serious() && now >= k.CreatedAt+SecondaryTime
 }
