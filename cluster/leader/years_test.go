@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"os"
+	"runtime/debug"
 	"slices"
 	"strconv"
 	"strings"
@@ -11,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"authd/cluster"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/keys"
@@ -24,25 +26,24 @@ const (
 	residents = 12 // domains that there are
 )
 
-// Trouble, then a fortnight in which the platform is healthy, again and again, without an operator. Then nothing waits, each domain is what its
+// Trouble, then a month in which the platform is healthy, again and again, without an operator. Then nothing waits, each domain is what its
 // customer's DNS says, and what stayed wrong for long was told. AUTHD_YEARS=10 lets five seeds live for as many years.
 func TestYearsWithoutAnOperator(t *testing.T) {
 	days, seeds := 180, 1
 	if years, err := strconv.Atoi(os.Getenv("AUTHD_YEARS")); err == nil {
 		days, seeds = 365*years, 5
 	}
+	defer debug.SetGCPercent(debug.SetGCPercent(800)) // the heap is tiny, so the collector would run all the time
 	for seed := range seeds {
-		synctest.Test(t, func(t *testing.T) { live(t, uint64(seed+1), time.Duration(days)*day) })
+		t.Run(fmt.Sprint("seed", seed+1), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { live(t, uint64(seed+1), time.Duration(days)*day) })
+		})
 	}
 }
 
 func live(t *testing.T, seed uint64, life time.Duration) {
 	y := newYears(t, seed)
-	for range residents {
-		id := y.join()
-		d, _ := y.Machine().Domain(id)
-		y.edit(d, func(int) bool { return true })
-	}
+	y.settle(residents)
 	y.lead()
 	defer func() { y.fall() }()
 	began := time.Now()
@@ -58,13 +59,13 @@ func live(t *testing.T, seed uint64, life time.Duration) {
 	for episode := 1; time.Since(began) < life; episode++ {
 		y.trouble(episode)
 		y.heal()
-		time.Sleep(14 * day)
+		time.Sleep(30 * day)
 		for _, f := range y.unrest() {
-			t.Errorf("seed %d, episode %d: after a healthy fortnight, %s: %s", seed, episode, f.kind, f.what)
+			t.Errorf("seed %d, episode %d: after a healthy month, %s: %s", seed, episode, f.kind, f.what)
 		}
 		y.operator()
 	}
-	t.Logf("seed %d: %v", seed, y.count)
+	y.set(func() { t.Logf("seed %d: %v", seed, y.count) })
 }
 
 // trouble lets some days of it happen. Each hour, what has been wrong for long must have been told.
@@ -78,14 +79,14 @@ func (y *years) trouble(episode int) {
 		time.Sleep(hour)
 		now := map[string]time.Time{}
 		for _, f := range y.wrong() {
-			since, ok := wrong[f.what]
-			if !ok || f.domain != nil && !y.knowable() {
+			since, ok := wrong[f.kind+f.what]
+			if !ok || f.domain != nil && y.seeing() < 2 || f.domain == nil && since.Before(y.led) { // nobody can know, or a new leader counts anew
 				since = time.Now()
 			}
-			now[f.what] = since
+			now[f.kind+f.what] = since
 			if time.Since(since) > f.bound && !told[f.what] && !y.voice(f, since) {
 				told[f.what] = true
-				y.t.Errorf("episode %d: nobody was told for %s: %s: %s", episode, time.Since(since), f.kind, f.what)
+				y.t.Errorf("episode %d: nobody was told for %s: %s: %s. The list has %q", episode, time.Since(since), f.kind, f.what, codes(y.leader.Wrong()))
 			}
 		}
 		wrong = now
@@ -95,7 +96,11 @@ func (y *years) trouble(episode int) {
 // happen is one thing that happens.
 func (y *years) happen() {
 	d := y.any()
-	did := func(what string) { y.count[what]++ }
+	if d == nil {
+		y.settle(1)
+		return
+	}
+	did := y.note
 	tenant := fmt.Sprint("t", y.r.IntN(3))
 	id := state.ID{0: 0xff, 1: byte(y.r.Uint32()), 2: byte(y.r.Uint32()), 3: byte(y.r.Uint32())}
 	scope := state.RotationScope{Tenant: tenant}
@@ -103,22 +108,24 @@ func (y *years) happen() {
 		scope = state.RotationScope{All: true}
 	}
 	total := uint32(y.Machine().DomainCount())
-	switch y.r.IntN(24) {
+	switch y.r.IntN(29) {
 	case 0, 1:
 		did("records deleted")
-		y.edit(d, func(int) bool { return false })
+		y.edit(d, noRecord)
 	case 2:
 		did("records half there")
 		y.edit(d, func(i int) bool { return y.r.IntN(2) == 0 })
 	case 3, 4:
 		did("records added")
-		y.edit(d, func(int) bool { return true })
+		y.edit(d, everyRecord)
 	case 5:
 		did("zone dies or comes back")
-		y.set(func() { y.dead[zoneOf(d.Name)] = !y.dead[zoneOf(d.Name)] })
+		y.see(func() { y.dead[zoneOf(d.Name)] = !y.dead[zoneOf(d.Name)] })
 	case 6:
 		did("domain added")
-		y.join()
+		if d := y.join(); y.born%2 == 0 { // its customer adds the records in the last second
+			time.AfterFunc(time.Until(time.Unix(d.GoneAt, 0))-time.Second, func() { y.edit(d, everyRecord) })
+		}
 	case 7:
 		did("domain leaves")
 		y.apply("api", state.LeaveDomain{ID: d.ID})
@@ -129,13 +136,13 @@ func (y *years) happen() {
 		y.apply("api", accounts.PatchTenant{ID: tenant, Suspended: &is})
 	case 9, 10:
 		did("node silent or not")
-		y.set(func() { i := 1 + y.r.IntN(2); y.quiet[i] = !y.quiet[i] && !y.quiet[3-i] })
+		y.see(func() { i := 1 + y.r.IntN(2); y.quiet[i] = !y.quiet[i] && !y.quiet[3-i] })
 	case 11, 12:
 		did("node sees no DNS or does")
-		y.set(func() { i := y.r.IntN(3); y.blind[i] = !y.blind[i] })
+		y.see(func() { i := y.r.IntN(3); y.blind[i] = !y.blind[i] })
 	case 13:
 		did("resolver lies or not")
-		y.set(func() { i := y.r.IntN(3); y.lies[i] = !y.lies[i] })
+		y.see(func() { i := y.r.IntN(3); y.lies[i] = !y.lies[i] })
 	case 14:
 		did("another leader")
 		y.fall()
@@ -171,6 +178,28 @@ func (y *years) happen() {
 			did("backup restored")
 			y.restore()
 		}
+	case 24:
+		did("records moved to a wrong name")
+		y.mislead(d)
+	case 25:
+		did("secondary lags or not")
+		y.set(func() { y.lag = []time.Duration{0, 2 * time.Minute, hour}[y.r.IntN(3)] })
+	case 26:
+		did("key generator fails or not")
+		y.set(func() { y.noKeys = !y.noKeys && y.r.IntN(2) == 0 })
+	case 27:
+		if y.r.IntN(4) == 0 { // no command removes a tenant: a platform removes its domains, and suspends it
+			did("tenant removed")
+			for d := range y.Machine().Domains(state.ID{}) {
+				if d.Tenant == tenant {
+					y.apply("api", state.LeaveDomain{ID: d.ID})
+				}
+			}
+			y.apply("api", accounts.PatchTenant{ID: tenant, Suspended: new(true)})
+		}
+	case 28:
+		did("domain added with its records")
+		y.settle(1)
 	}
 }
 
@@ -183,12 +212,13 @@ func (y *years) restore() {
 	must(y.t, err)
 	next, _ := s.Finish(y.machine)
 	y.replace(next.WithIndex(y.machine.Index() + 1))
+	y.see(func() {}) // what the leader knew since the backup is lost
 }
 
 // heal repairs all that is the platform's, and some customers' DNS.
 func (y *years) heal() {
-	y.set(func() {
-		y.quiet, y.blind, y.lies, y.down, y.reject = [3]bool{}, [3]bool{}, [3]bool{}, false, ""
+	y.see(func() {
+		y.quiet, y.blind, y.lies, y.down, y.lag, y.reject, y.noKeys = [3]bool{}, [3]bool{}, [3]bool{}, false, 0, "", false
 	})
 	for i := range 3 {
 		no := false
@@ -205,20 +235,15 @@ func (y *years) operator() {
 	}
 	for d := range y.Machine().Domains(state.ID{}) {
 		if d.State != state.Verified {
-			y.set(func() { y.dead[zoneOf(d.Name)] = false })
+			y.see(func() { y.dead[zoneOf(d.Name)] = false })
 			if y.r.IntN(2) == 0 {
-				y.edit(d, func(int) bool { return true })
+				y.edit(d, everyRecord)
 			} else {
 				y.apply("api", state.LeaveDomain{ID: d.ID, Now: true})
 			}
 		}
 	}
-	for y.Machine().DomainCount() < residents {
-		id := y.join()
-		if d, ok := y.Machine().Domain(id); ok {
-			y.edit(d, func(int) bool { return true })
-		}
-	}
+	y.settle(residents - y.Machine().DomainCount())
 	time.Sleep(2 * 24 * hour)
 }
 
@@ -227,6 +252,7 @@ type fault struct {
 	kind, what string
 	domain     *state.Domain
 	bound      time.Duration // how long it may be so in silence
+	code       string        // of the entry that tells of it, besides "waits"; empty: none does
 }
 
 // truth is the state that a domain should have by its customer's DNS.
@@ -259,75 +285,47 @@ func (y *years) wrong() (list []fault) {
 			if dead {
 				bound = 5 * day // so long may a DNS host be down
 			}
-			list = append(list, fault{kind, d.Name.Host(), d, bound})
+			list = append(list, fault{kind, d.Name.Host(), d, bound, ""})
 		case (d.State == state.Degraded || d.State == state.Lost) && works:
-			list = append(list, fault{"a domain counts as " + d.State.String() + ", and all is there", d.Name.Host(), d, day + 2*hour})
+			list = append(list, fault{"a domain counts as " + d.State.String() + ", and all is there", d.Name.Host(), d, day + 2*hour, ""})
 		}
 	}
 	m := y.Machine()
-	for _, task := range m.DueAfter(state.Task{}, 1000, time.Now().Unix()-24*3600) {
-		if d, _ := m.Domain(task.Domain); !task.Expire && task.Step.Kind != keys.StepRevoke {
-			found, of, dead := y.truth(d)
-			list = append(list, fault{fmt.Sprintf("a step is a day late: %s at a domain that is %s (all records %t, dead %t)", task.Step.Kind, d.State, found == of, dead), d.Name.Host(), nil, 2 * hour})
+	for _, task := range m.DueAfter(state.Task{}, 1000, time.Now().Add(-hour).Unix()) {
+		d, _ := m.Domain(task.Domain)
+		late := fault{kind: "a step is late: " + task.Step.Kind.String(), what: d.Name.Host(), bound: 90 * time.Minute}
+		switch {
+		case task.Expire:
+			late.kind = "a domain ends late"
+		case task.Step.Kind == keys.StepRevoke: // due until mail servers and receivers let go of the key
+			continue
+		case task.Step.Kind == keys.StepConfirm:
+			late.code = "rotation"
+		case task.Step.Kind == keys.StepPublish && y.noKeys: // the keys are made in turn, so only the first domains are named
+			late.code = "waits " + string(failingStep)
 		}
-	}
-	if y.ended > 0 {
-		list = append(list, fault{"a domain ended, and all of its records were there", fmt.Sprint(y.ended), nil, 0})
+		list = append(list, late)
 	}
 	for r := range m.Rotations().All() {
-		if r.State == state.RotationRunning && (r.Waiting > 0 || !r.Walked) {
-			list = append(list, fault{"a rotation makes no progress", fmt.Sprintf("%s %d/%d waiting %d", r.ID, r.Stage, r.Begun, r.Waiting), nil, 24 * hour})
+		if r.State == state.RotationRunning && !r.Emergency && !y.goesOn(m, r) { // the API tells of emergencies
+			list = append(list, fault{kind: "a rotation waits, and none of its domains has a step to come", what: r.ID.String(), bound: hour})
 		}
 	}
 	return list
 }
 
-// The leader can't send DNS queries, and the other nodes can. A new customer is verified all the same, and the list names the trouble.
-func TestABlindLeaderVerifiesNewCustomers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		y := newYears(t, 1)
-		y.blind[0] = true
-		y.lead()
-		defer y.fall()
-		id := y.join()
-		d, _ := y.Machine().Domain(id)
-		y.edit(d, func(int) bool { return true })
-		time.Sleep(hour)
-		if d, _ := y.Machine().Domain(id); d.State != state.Verified {
-			t.Errorf("after an hour, it is %s", d.State)
+// goesOn says whether a rotation waits for a domain that has a step to come. If that step is late, it is a fault of its own.
+func (y *years) goesOn(m state.Machine, r *state.Rotation) bool {
+	for d := range m.Domains(state.ID{}) {
+		if r.Outcome(d) == state.OutcomeWaiting && d.DueAt != 0 {
+			return true
 		}
-		if said := codes(y.leader.Wrong()); !strings.Contains(said, "no_dns") {
-			t.Errorf("the list has %q", said)
-		}
-	})
-}
-
-// One node's resolver says that nothing is there. No healthy domain is ever degraded for that.
-func TestOneLyingResolverDegradesNobody(t *testing.T) {
-	for liar := range 3 {
-		synctest.Test(t, func(t *testing.T) {
-			y := newYears(t, 1)
-			for range residents {
-				id := y.join()
-				d, _ := y.Machine().Domain(id)
-				y.edit(d, func(int) bool { return true })
-			}
-			y.lead()
-			defer y.fall()
-			time.Sleep(2 * day)
-			y.set(func() { y.lies[liar] = true })
-			for range 10 * 24 {
-				time.Sleep(hour)
-				if n := y.Machine().StateCount(state.Verified); n != residents {
-					t.Fatalf("node-%d lies, and %d of %d domains are verified", liar+1, n, residents)
-				}
-			}
-		})
 	}
+	return false
 }
 
-// knowable says whether two nodes see what customers' DNS has. Otherwise, nobody can tell anybody.
-func (y *years) knowable() bool {
+// seeing is how many nodes see what customers' DNS has.
+func (y *years) seeing() int {
 	y.w.Lock()
 	defer y.w.Unlock()
 	see := 0
@@ -336,15 +334,17 @@ func (y *years) knowable() bool {
 			see++
 		}
 	}
-	return see >= 2
+	return see
 }
 
 // voice says whether anybody was told of it.
 func (y *years) voice(f fault, since time.Time) bool {
 	m := y.Machine()
 	for _, w := range y.leader.Wrong() {
-		switch {
-		case w.Code == "waits" && (f.domain == nil || strings.Contains(w.Says, f.domain.Name.Host())), f.domain == nil && w.Code == "rotation", f.domain != nil && (w.Code == "customer_dns" || w.Code == "resolvers" || w.Code == "no_dns"):
+		if codes([]cluster.Wrong{w}) == f.code || f.domain != nil && (w.Code == "customer_dns" || w.Code == "resolvers" || w.Code == "no_dns") {
+			return true
+		}
+		if w.Code == "waits" && y.waitsFor(f.what, awaited(w.Of)) {
 			return true
 		}
 	}
@@ -365,7 +365,16 @@ func (y *years) voice(f fault, since time.Time) bool {
 	return false
 }
 
-// unrest is what still waits, or does not fit, after a fortnight of health.
+// waitsFor says whether something is in an entry "waits", which has room for only three names.
+func (y *years) waitsFor(what string, whom awaited) bool {
+	w := &y.leader.term.Load().waits
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	times := w.all[wait{what, whom}]
+	return times.last-times.since >= waitTold
+}
+
+// unrest is what still waits, or does not fit, after a month of health.
 func (y *years) unrest() (list []fault) {
 	m, now := y.Machine(), time.Now().Unix()
 	add := func(kind, format string, args ...any) {
@@ -438,6 +447,13 @@ func (y *years) unrest() (list []fault) {
 			add("a secondary is behind", "%+v", s)
 		}
 	}
+	y.set(func() {
+		for apex, serial := range y.serve(m).serials {
+			if has := y.copies[apex]; (has == nil || has.serials[apex] != serial) && now-m.Time() > 60 { // else it is copying the last change
+				add("the secondary does not have what the nodes have", "%s", apex.Host())
+			}
+		}
+	})
 	l := y.leader.term.Load().dnsChecks
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -450,57 +466,4 @@ func (y *years) unrest() (list []fault) {
 		}
 	}
 	return list
-}
-
-// Some trouble lasts for ever. What waits for its end goes on all the same, at its deadline.
-func TestNoWaitLastsAsLongAsItsTrouble(t *testing.T) {
-	for what, c := range map[string]struct {
-		trouble func(*years, *state.Domain)
-		waits   func(*years, *state.Domain) bool
-	}{
-		"two nodes reach no customer, and one customer's records are gone": {func(y *years, d *state.Domain) {
-			y.set(func() { y.blind = [3]bool{1: true, 2: true} })
-			y.edit(d, func(int) bool { return false })
-		}, func(_ *years, d *state.Domain) bool { return d.State == state.Verified }},
-		"the leader reaches no customer, and one customer's records are gone": {func(y *years, d *state.Domain) {
-			y.set(func() { y.blind = [3]bool{true} })
-			y.edit(d, func(int) bool { return false })
-		}, func(_ *years, d *state.Domain) bool { return d.State == state.Verified }},
-		"the leader's resolver says that nothing is there, and keys are to rotate": {func(y *years, d *state.Domain) {
-			y.set(func() { y.lies = [3]bool{true} })
-			y.apply("api", state.StartRotation{ID: state.ID{0: 0xff}, RotationSpec: state.RotationSpec{
-				Scope: state.RotationScope{All: true}, Old: keys.ActionRetire, Total: residents, Canary: []uint8{100},
-			}})
-		}, func(y *years, _ *state.Domain) bool {
-			r, _ := y.Machine().Rotations().Get(state.ID{0: 0xff})
-			return !r.Ended()
-		}},
-		"a customer's own name servers are gone": {func(y *years, d *state.Domain) {
-			y.set(func() { y.dead[zoneOf(d.Name)] = true })
-		}, func(_ *years, d *state.Domain) bool { return d.State == state.Verified }},
-	} {
-		t.Run(what, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				y := newYears(t, 1)
-				var one state.ID
-				for range residents {
-					id := y.join()
-					d, _ := y.Machine().Domain(id)
-					y.edit(d, func(int) bool { return true })
-					if alone(zoneOf(d.Name)) {
-						one = id
-					}
-				}
-				y.lead()
-				defer func() { y.fall() }()
-				time.Sleep(3 * day)
-				d, _ := y.Machine().Domain(one)
-				c.trouble(y, d)
-				time.Sleep(7 * day)
-				if d, _ = y.Machine().Domain(one); c.waits(y, d) {
-					t.Errorf("after a week, it still waits: %s is %s, and the list has %+v", d.Name.Host(), d.State, y.leader.Wrong())
-				}
-			})
-		})
-	}
 }

@@ -38,26 +38,68 @@ type years struct {
 	leader    *Leader
 	end       context.CancelFunc
 	done      chan struct{}
+	led       time.Time // when the term began
 
 	news chan struct{} // closed at each change; fakeNode.mu guards it
 
-	w      sync.Mutex // guards what follows
-	leads  map[zone.Name][]zone.Name
-	cut    map[zone.Name]bool // they are name servers
-	dead   map[zone.Name]bool
-	quiet  [3]bool // nodes that do not answer the leader. The leader is 0
-	blind  [3]bool // nodes that reach no customer's name server
-	lies   [3]bool // nodes whose resolvers say that nothing is there
-	down   bool    // the secondary
+	w     sync.Mutex // guards what follows
+	leads map[zone.Name][]zone.Name
+	cut   map[zone.Name]bool // they are name servers
+	dead  map[zone.Name]bool
+	quiet [3]bool   // nodes that do not answer the leader. The leader is 0
+	blind [3]bool   // nodes that reach no customer's name server
+	lies  [3]bool   // nodes whose resolvers say that nothing is there
+	busy  zone.Name // whose name servers have no time for anybody
+	// gone is when a customer removed the record that pointed to a name, and unsure when the leader last could not know of such changes.
+	gone   map[zone.Name]time.Time
+	unsure time.Time
+	down   bool          // the secondary
+	lag    time.Duration // until it has copied a zone
 	reject zone.Name
-	copies map[zone.Name]uint32
+	copies map[zone.Name]*served // what it has of each zone
+	latest *served               // what the nodes have
+	noKeys bool                  // the key generator fails
 	backup state.Machine
 	born   int
 	count  map[string]int
+}
 
-	ended    int // domains that ended although all records were there
-	texted   map[bool]map[zone.Name]string
-	textedAt map[bool]uint64
+// served is what a machine has in DNS.
+type served struct {
+	index   uint64
+	serials map[zone.Name]uint32
+	texts   map[zone.Name]string // of keys
+}
+
+// serve gives what the nodes have in DNS. Call it with w.
+func (y *years) serve(m state.Machine) *served {
+	if y.latest != nil && y.latest.index >= m.Index() {
+		return y.latest
+	}
+	y.latest = &served{m.Index(), map[zone.Name]uint32{}, map[zone.Name]string{}}
+	for one := range m.Zones().Secondaries() {
+		for _, z := range slices.AppendSeq(m.DelegatedSince(state.Empty()), m.Zones().Followed(one)) {
+			y.latest.serials[z.Apex] = z.Serial
+		}
+	}
+	for d := range m.Domains(state.ID{}) {
+		for _, k := range d.Ring().Keys {
+			if name, err := d.KeyName(k); err == nil {
+				y.latest.texts[name] = k.Payload
+			}
+		}
+	}
+	return y.latest
+}
+
+// copyOf is the secondary's copy of the zone that has a name; nil: it has none. Call it with w.
+func (y *years) copyOf(name zone.Name) *served {
+	for ; name.Labels() > 1; name = name.Parent() {
+		if has := y.copies[name]; has != nil {
+			return has
+		}
+	}
+	return nil
 }
 
 // eyes are how one node sees the customers' DNS.
@@ -66,16 +108,19 @@ type eyes struct {
 	node int
 }
 
-func (e eyes) Trace(_ context.Context, r probe.Request) ([]probe.Trace, error) {
+func (e eyes) Trace(ctx context.Context, r probe.Request) ([]probe.Trace, error) {
 	e.w.Lock()
 	defer e.w.Unlock()
 	traces := make([]probe.Trace, len(r.Questions))
 	for i, q := range r.Questions {
 		t, z := &traces[i], zoneOf(q.Name)
 		t.Question, t.Zone = q, z
+		if z == e.busy {
+			probe.NoteBusy(ctx)
+		}
 		first := hostOf(z)
 		for server := first; server < first+2; server++ {
-			if e.dead[z] || e.blind[e.node] {
+			if e.dead[z] || z == e.busy || e.blind[e.node] {
 				t.Silent = append(t.Silent, serverName(server)+": no answer in time")
 				continue
 			}
@@ -90,6 +135,8 @@ func (e eyes) Trace(_ context.Context, r probe.Request) ([]probe.Trace, error) {
 					}
 				case e.cut[q.Name]:
 					v.Outcome = probe.NoData
+				case to[0] == astray:
+					v.Aliases = to[:1]
 				default:
 					v.Outcome, v.Aliases = probe.Ours, to[:1]
 				}
@@ -101,6 +148,9 @@ func (e eyes) Trace(_ context.Context, r probe.Request) ([]probe.Trace, error) {
 	}
 	return traces, nil
 }
+
+// astray is where customers point their records by mistake.
+var astray, _ = zone.ParseName("mail.elsewhere.test.")
 
 // hostOf are the servers of a zone. Two of three zones are at one large DNS host, the others have servers of their own.
 func hostOf(z zone.Name) int {
@@ -137,15 +187,75 @@ func (y *years) apply(who string, commands ...state.Command) []state.Result {
 	y.entries += len(commands)
 	for i, c := range commands {
 		if end, ok := c.(state.ExpireDomain); ok && results[i].Changed {
-			if d, ok := y.machine.Domain(end.ID); ok && d.State == state.Pending {
-				if found, of, dead := y.truth(d); found == of && !dead {
-					y.ended++
-				}
-			}
+			y.checkEnd(m, end.ID)
+		}
+	}
+	_, planned := commands[0].(state.StepKey)
+	for d := range m.Domains(state.ID{}) {
+		if old, ok := y.machine.Domain(d.ID); ok && m.Signs(d) && old.Branch != d.Branch {
+			y.checkSwitch(old, d, planned)
 		}
 	}
 	y.replace(m)
 	return results
+}
+
+// checkEnd fails if a pending domain ends although a node can see all its records. Call it with mu.
+func (y *years) checkEnd(after state.Machine, id state.ID) {
+	d, ok := y.machine.Domain(id)
+	if _, stays := after.Domain(id); !ok || stays || d.State != state.Pending {
+		return
+	}
+	y.note("pending domain ended")
+	if found, of, dead := y.truth(d); found == of && !dead && y.seeing() > 0 {
+		y.t.Errorf("%s: %s ended, and all of its records were there", today(), d.Name.Host())
+	}
+}
+
+// checkSwitch fails if a key begins to sign that a receiver cannot find, and if the leader could have known that. Call it with mu.
+func (y *years) checkSwitch(old, d *state.Domain, planned bool) {
+	was := old.Ring()
+	before, _ := was.Active(keys.RSA2048)
+	k, ok := d.Ring().Active(keys.RSA2048)
+	if !ok || k.ID == before.ID {
+		return
+	}
+	y.note("key began to sign")
+	name, err := d.KeyName(k)
+	must(y.t, err)
+	y.w.Lock()
+	defer y.w.Unlock()
+	if has := y.copyOf(name); has != nil && has.texts[name] != k.Payload && !was.PendingSwitch[k.Algorithm].Serious() {
+		y.t.Errorf("%s: %s signs with key %d, and the secondary does not have it", today(), d.Name.Host(), k.ID)
+	}
+	var gone time.Time
+	for _, r := range d.CustomerRecords() {
+		if r.Purpose == state.PurposeDelegation || r.Target == name {
+			if slices.Contains(y.leads[r.Owner], r.Target) {
+				return
+			}
+			gone = later(gone, y.gone[r.Target])
+		}
+	}
+	knows := 2 * day // by the daily check
+	if was.SwitchCanWait(k.Algorithm) && planned {
+		knows = 2 * freshFor
+	}
+	switch {
+	case d.Mode == zone.Delegated && was.PendingSwitch[k.Algorithm].Serious(): // nobody finds the stolen key either
+	case !gone.IsZero() && (y.dead[zoneOf(d.Name)] || y.blind != [3]bool{} || y.lies != [3]bool{} || time.Since(later(gone, y.unsure)) < knows):
+	default:
+		y.t.Errorf("%s: %s signs with key %d, and its record is gone since %s", today(), d.Name.Host(), k.ID, gone.UTC())
+	}
+}
+
+func today() string { return time.Now().UTC().Format(time.DateTime) }
+
+// note counts what happens.
+func (y *years) note(what string) {
+	y.w.Lock()
+	defer y.w.Unlock()
+	y.count[what]++
 }
 
 // replace has a new machine, and wakes who waits for it. Call it with mu.
@@ -230,6 +340,11 @@ func (y *years) NextKeys(_ context.Context, _ fairqueue.Flow, id state.ID, algor
 	if !ok {
 		return nil, errNoDomain
 	}
+	y.w.Lock()
+	defer y.w.Unlock()
+	if y.noKeys {
+		return nil, errors.New("the key generator fails")
+	}
 	place, err := d.Ring().Place(algorithms[0], time.Now().Unix())
 	if err != nil {
 		return nil, err
@@ -250,48 +365,33 @@ func (y *years) texts(_ context.Context, server string, names []zone.Name) ([]zo
 	if second && y.down {
 		return nil, errors.New("i/o timeout")
 	}
-	has := y.texted[second]
-	if has != nil && y.textedAt[second] == m.Index() && !second {
-		return tell(has, names), nil
-	}
-	has = map[zone.Name]string{}
-	for d := range m.Domains(state.ID{}) {
-		ring := d.Ring()
-		if second && d.Mode == zone.Delegated && (d.Name == y.reject || y.copies[d.Name] != serialAt(m, d.Name)) {
-			continue
-		}
-		for i := range ring.Keys {
-			if name, err := d.KeyName(ring.Keys[i]); err == nil {
-				has[name] = ring.Keys[i].Payload
-			}
-		}
-	}
-	y.texted[second], y.textedAt[second] = has, m.Index()
-	return tell(has, names), nil
-}
-
-func tell(has map[zone.Name]string, names []zone.Name) []zone.TextAnswer {
 	told := make([]zone.TextAnswer, len(names))
-	for i, n := range names {
-		if told[i].Text = has[n]; has[n] == "" {
+	for i, name := range names {
+		has := y.serve(m)
+		if second {
+			has = y.copyOf(name)
+		}
+		if has == nil || has.texts[name] == "" {
 			told[i].Problem = "NXDOMAIN"
+		} else {
+			told[i].Text = has.texts[name]
 		}
 	}
-	return told
+	return told, nil
 }
 
 func (y *years) notify(_ context.Context, _ *zones.Secondary, apex zone.Name) error {
+	m := y.Machine()
 	y.w.Lock()
 	defer y.w.Unlock()
 	if y.down {
 		return errors.New("no reply to NOTIFY")
 	}
-	if apex != y.reject {
-		time.AfterFunc(time.Second, func() {
-			now := serialAt(y.Machine(), apex)
+	if now := y.serve(m); apex != y.reject && now.serials[apex] != 0 {
+		time.AfterFunc(time.Second+y.lag, func() {
 			y.w.Lock()
 			defer y.w.Unlock()
-			if !y.down && apex != y.reject {
+			if has := y.copies[apex]; !y.down && apex != y.reject && (has == nil || int32(now.serials[apex]-has.serials[apex]) > 0) {
 				y.copies[apex] = now
 			}
 		})
@@ -305,18 +405,19 @@ func (y *years) serial(_ context.Context, _ netip.Addr, _ *zones.Secondary, apex
 	if y.down {
 		return 0, errors.New("no reply")
 	}
-	if y.copies[apex] == 0 {
+	if y.copies[apex] == nil {
 		return 0, errors.New("it has no such zone")
 	}
-	return y.copies[apex], nil
+	return y.copies[apex].serials[apex], nil
 }
 
 func newYears(t testing.TB, seed uint64) *years {
 	y := &years{fakeNode: &fakeNode{t: t, machine: state.Empty()}, t: t, r: mrand.New(mrand.NewPCG(seed, 0)), news: make(chan struct{}),
-		leads: map[zone.Name][]zone.Name{}, cut: map[zone.Name]bool{}, dead: map[zone.Name]bool{}, copies: map[zone.Name]uint32{}, count: map[string]int{}, texted: map[bool]map[zone.Name]string{}, textedAt: map[bool]uint64{}}
+		leads: map[zone.Name][]zone.Name{}, cut: map[zone.Name]bool{}, dead: map[zone.Name]bool{}, gone: map[zone.Name]time.Time{},
+		copies: map[zone.Name]*served{}, count: map[string]int{}}
 	config := func(i int) Config {
 		return Config{Node: y, Serving: y, Material: y, Usage: y, KEKs: keys.NewMemoryKEKs([32]byte{1}), Logger: slog.New(slog.NewTextHandler(io.Discard, nil)),
-			Now: time.Now, Random: rand.Reader, Customers: eyes{y, i}, Ask: y.texts, Notify: y.notify, Serial: y.serial, Sleep: idle, Refused: idle, Idle: idle}
+			Now: time.Now, Random: rand.Reader, Customers: eyes{y, i}, Ask: y.texts, Notify: y.notify, Serial: y.serial, Sleep: idle, Refused: 3 * idle, Idle: idle}
 	}
 	for i := range 3 {
 		l, err := New(config(i))
@@ -352,14 +453,14 @@ func (y *years) must(commands ...state.Command) {
 
 func (y *years) lead() {
 	ctx, end := context.WithCancel(context.Background())
-	y.end, y.done = end, make(chan struct{})
+	y.end, y.done, y.led = end, make(chan struct{}), time.Now()
 	go func() { defer close(y.done); y.leader.Lead(ctx) }()
 }
 
 func (y *years) fall() { y.end(); <-y.done }
 
 // join adds a domain whose customer has added nothing yet.
-func (y *years) join() state.ID {
+func (y *years) join() *state.Domain {
 	y.born++
 	var id state.ID
 	binary.BigEndian.PutUint64(id[:8], uint64(y.born)*0x9e3779b97f4a7c15)
@@ -371,9 +472,10 @@ func (y *years) join() state.ID {
 	name := parseName(y.t, fmt.Sprintf("send.c%d.test.", y.born))
 	r := y.apply("api", state.AddDomain{ID: id, Name: name, Mode: mode, Tenant: fmt.Sprint("t", y.r.IntN(3)), Pool: "default", Registrable: zoneOf(name), Paid: zoneOf(name)})
 	if r[0].Refusal != nil {
-		y.t.Errorf("a new domain is refused: %v", r[0].Refusal)
+		y.t.Fatalf("a new domain is refused: %v", r[0].Refusal)
 	}
-	return id
+	d, _ := y.Machine().Domain(id)
+	return d
 }
 
 // edit has a customer's DNS contain some of the records; each says which.
@@ -381,6 +483,11 @@ func (y *years) edit(d *state.Domain, has func(i int) bool) {
 	y.w.Lock()
 	defer y.w.Unlock()
 	records := d.CustomerRecords()
+	for _, r := range records {
+		if slices.Contains(y.leads[r.Owner], r.Target) {
+			y.gone[r.Target] = time.Now()
+		}
+	}
 	for _, r := range records {
 		delete(y.leads, r.Owner)
 	}
@@ -392,10 +499,38 @@ func (y *years) edit(d *state.Domain, has func(i int) bool) {
 	}
 }
 
+// settle adds domains whose customers have added all records.
+func (y *years) settle(count int) (list []*state.Domain) {
+	for range count {
+		d := y.join()
+		y.edit(d, everyRecord)
+		list = append(list, d)
+	}
+	return list
+}
+
+func everyRecord(int) bool { return true }
+func noRecord(int) bool    { return false }
+
+// mislead has a customer's records point to a wrong name.
+func (y *years) mislead(d *state.Domain) {
+	y.edit(d, noRecord)
+	y.set(func() {
+		for _, r := range d.CustomerRecords() {
+			y.leads[r.Owner] = []zone.Name{astray}
+		}
+	})
+}
+
 func (y *years) set(change func()) {
 	y.w.Lock()
 	defer y.w.Unlock()
 	change()
+}
+
+// see changes what nodes see of customers' DNS.
+func (y *years) see(change func()) {
+	y.set(func() { change(); y.unsure = time.Now() })
 }
 
 // any is one of the domains; nil: there is none.
