@@ -36,7 +36,7 @@ func TestMembersComeAndGoThroughFaultsForAMonth(t *testing.T) {
 			v.settle()
 		}
 		for time.Since(v.began) < whole {
-			for _, change := range []func(*rand.Rand){v.replaceTheDead, v.returnsAfterItsRemoval, v.wipedNodeJoinsAgain, v.leaderIsRemoved, v.anotherAnswersWithoutAVote} {
+			for _, change := range []func(*rand.Rand){v.replaceTheDead, v.joinsBeforeTheDeadIsRemoved, v.returnsAfterItsRemoval, v.wipedNodeJoinsAgain, v.leaderIsRemoved, v.anotherAnswersWithoutAVote} {
 				live(2*day, withRestores)
 				change(r)
 			}
@@ -46,6 +46,7 @@ func TestMembersComeAndGoThroughFaultsForAMonth(t *testing.T) {
 				t.Errorf("%s: since members last changed no key was activated", v.now())
 			}
 			v.wantNoneOverdue(changed)
+			v.wantNoWait()
 		}
 		for _, id := range v.ids() {
 			if left := time.Until(v.nodes[id].Certificates.Expiry()); left < CertificateLife/3-2*day {
@@ -53,6 +54,22 @@ func TestMembersComeAndGoThroughFaultsForAMonth(t *testing.T) {
 			}
 		}
 		t.Logf("%d certificates renewed, %d nodes let in", v.log.seen("certificate renewed"), v.log.seen("node let in"))
+	})
+}
+
+func TestANewNodeThatNeverCatchesUpIsTold(t *testing.T) {
+	inVirtualTime(t, calm(), func(t *testing.T, v *virtual) {
+		leader, fresh := v.waitLeader(), v.spare()
+		v.mayVote(leader, fresh)
+		must(t, leader.Members.Add(within(t, v.elected()), Member{ID: fresh, Address: v.member(fresh).Address}))
+		for _, told := range []bool{false, true} {
+			time.Sleep(catchUpTime * 2 / 3)
+			if says := wrongOf(leader, "waits"); strings.Contains(says, "authd node remove "+fresh) != told {
+				t.Errorf("%s: the leader says %q", v.now(), says)
+			}
+		}
+		v.remove(leader, fresh)
+		v.wantNoWait()
 	})
 }
 
@@ -79,6 +96,21 @@ func (v *virtual) wantNoneOverdue(changed time.Time) {
 			if until := time.Unix(k.RetiredUntil, 0); until.After(most) {
 				v.t.Errorf("%s: key %s of %s is retired since %s and until %s, at most until %s", v.now(), k.Selector, d.Name, time.Unix(k.RetiredAt, 0).UTC(), until.UTC(), most.UTC())
 			}
+		}
+	}
+}
+
+// wantNoWait fails if a node lacks its vote, if an invitation is open, or if anything else waits.
+func (v *virtual) wantNoWait() {
+	v.t.Helper()
+	v.allVote()
+	leader := v.waitLeader()
+	if says := wrongOf(leader, "waits") + wrongOf(leader, "rotation") + wrongOf(leader, "node_silent"); says != "" {
+		v.t.Errorf("%s: all nodes run, and the leader says: %s", v.now(), says)
+	}
+	for _, m := range leader.Members.all() {
+		if _, open := leader.Machine().Nodes().Invited(m.ID); open || !slices.Contains(v.ids(), m.ID) {
+			v.t.Errorf("%s: %s is still invited, or should be no member", v.now(), m.ID)
 		}
 	}
 }
@@ -202,6 +234,24 @@ func (v *virtual) replaceTheDead(r *rand.Rand) {
 		v.remove(leader, dead)
 		v.join(leader, leader.c.ID, fresh, true)
 	})
+	v.allVote()
+	v.wipe(dead)
+}
+
+// A node dies for good, and another host joins. It gets the vote, although the operator removes the dead one only hours later.
+func (v *virtual) joinsBeforeTheDeadIsRemoved(r *rand.Rand) {
+	dead, fresh := v.some(r), v.spare()
+	v.kill(dead)
+	v.part(dead, false)
+	v.count.faults++
+	leader := v.waitLeader()
+	v.join(leader, leader.c.ID, fresh, true)
+	v.allVote()
+	time.Sleep(3 * time.Hour)
+	if leader = v.waitLeader(); leader.Members.votes(dead) || !strings.Contains(wrongOf(leader, "node_silent"), dead) {
+		v.t.Errorf("%s: %s is dead, and votes: %t. The leader says: %s", v.now(), dead, leader.Members.votes(dead), problemsOf(leader))
+	}
+	v.remove(leader, dead)
 	v.allVote()
 	v.wipe(dead)
 }

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"time"
 
@@ -22,6 +23,25 @@ const promoteLag = 250
 func joins(m state.Machine, member Member) bool {
 	i, ok := m.Nodes().Invited(member.ID)
 	return ok && i.AdmittedAt != 0 && !member.Voter
+}
+
+// catchUpTime is how long a new node may take to catch up before somebody is told.
+const catchUpTime = time.Hour
+
+// lateNodes says, on the leader, which new nodes have not caught up for long. Only an operator ends that wait.
+func (ms *Members) lateNodes() (list []Wrong) {
+	if !ms.leadership.leads() {
+		return nil
+	}
+	m := ms.data.Machine()
+	for _, o := range ms.others() {
+		i, _ := m.Nodes().Invited(o.ID)
+		if _, off := m.Nodes().Off(o.ID); !off && joins(m, o) && ms.now().Sub(time.Unix(i.AdmittedAt, 0)) >= catchUpTime {
+			says := fmt.Sprintf("the cluster waits for the new node %s to catch up and to answer DNS. To give it up: authd node remove %s", o.ID, o.ID)
+			list = append(list, Wrong{Code: "waits", Of: o.ID, Since: i.AdmittedAt, Says: says})
+		}
+	}
+	return list
 }
 
 // keepVotes gives and takes votes on the leader, and ends the invitations of nodes that have caught up.

@@ -47,6 +47,7 @@ func (n *Node) Wrong() (list []Wrong) {
 	add("leader_unreachable", n.reachable.problem(cmp.Or(n.c.Advertise, n.c.Bind)))
 	list = append(list, n.Members.silentNodes()...)
 	list = append(list, n.offNodes()...)
+	list = append(list, n.Members.lateNodes()...)
 	_, at := n.disk.Log.Damages()
 	switch {
 	case n.stalled():

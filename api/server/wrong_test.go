@@ -37,6 +37,7 @@ func TestANodeThatIsOffIsOneThing(t *testing.T) {
 		"two are off":              {[]cluster.Status{node("node-1", true, silent("node-3")), node("node-2", false), node("node-3", false)}, []string{"soon node_silent node-3", "soon node_silent node-2"}},
 		"the leader reaches fewer": {[]cluster.Status{node("node-1", true, silent("node-3")), node("node-2", true), node("node-3", true)}, []string{"soon node_silent node-3"}},
 		"and a disk is full":       {[]cluster.Status{node("node-1", true, cluster.Wrong{Code: "disk", Says: "1 MiB free"}), node("node-2", true), node("node-3", false)}, []string{"soon disk node-1", "soon node_silent node-3"}},
+		"port 53 is closed":        {[]cluster.Status{node("node-1", true), node("node-2", true, cluster.Wrong{Code: "no_dns", Says: "x"}), node("node-3", true)}, []string{"soon no_dns node-2"}},
 		"two clusters":             {[]cluster.Status{node("node-1", true, cluster.Wrong{Code: "epoch", Says: "x"}), node("node-2", true, cluster.Wrong{Code: "epoch", Says: "x"})}, []string{"now epoch"}},
 	} {
 		h := newHouse(t)

@@ -5,6 +5,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"authd/api"
@@ -70,6 +71,10 @@ func printNodes(w io.Writer, c *api.Cluster) {
 			serving = "off"
 		}
 		row(w, n.ID, n.Address, role, healthy, serving, n.Applied, n.Release)
+	}
+	// The list of what is wrong tells of a second node, and of one that is lost.
+	if votes := voters(c); votes >= 3 && votes == len(c.Nodes)-1 && !slices.ContainsFunc(c.Nodes, func(n api.Member) bool { return !n.Healthy }) {
+		fmt.Fprintln(w, "One node waits for its vote until there is another machine, unless it was added with --no-vote.")
 	}
 }
 

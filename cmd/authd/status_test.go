@@ -25,3 +25,19 @@ func TestStatusSaysHowUrgentSomethingIs(t *testing.T) {
 		t.Error(b.String())
 	}
 }
+
+func TestStatusNamesABlindNodeAndSaysWhatAVoteWaitsFor(t *testing.T) {
+	var said strings.Builder
+	printWrong(&said, "Wrong:", []api.Wrong{{Cause: api.Cause{Code: "no_dns", Says: "This node reaches no customer's name server."}, Of: "node-2"}})
+	if !strings.Contains(said.String(), "node-2: ") {
+		t.Errorf("no node is named: %s", &said)
+	}
+	voter := api.Member{Voter: true, Healthy: true}
+	for i, fourth := range []api.Member{{Healthy: true}, {}, voter} {
+		said.Reset()
+		printNodes(&said, &api.Cluster{Nodes: []api.Member{voter, voter, voter, fourth}})
+		if strings.Contains(said.String(), "waits for its vote") != (i == 0) {
+			t.Errorf("the fourth node is %+v: %s", fourth, &said)
+		}
+	}
+}
