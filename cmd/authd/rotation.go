@@ -48,7 +48,7 @@ func (s *session) followRotation(id string) error {
 		p.at(r.Done)
 		if r.State != "running" {
 			p.end()
-			return s.show(r, func(w io.Writer) { printRotation(w, &r) })
+			return s.showRotation(&r)
 		}
 		select {
 		case <-time.After(followEvery):
@@ -113,7 +113,7 @@ func (c *rotationShowCmd) Run(s *session) error {
 		return s.show(items, func(w io.Writer) {
 			row(w, "DOMAIN", "TENANT", "OUTCOME", "READY", "WAITS FOR")
 			for _, o := range items {
-				row(w, o.Domain, o.Tenant, o.Outcome, when(o.ReadyAt), strings.TrimSpace(o.LeftOut+o.WaitsFor+" "+strings.Join(o.Records, " ")))
+				row(w, o.Domain, o.Tenant, o.Outcome, when(o.ReadyAt), whyNot(&o))
 			}
 		})
 	}
@@ -124,7 +124,47 @@ func (c *rotationShowCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.show(r, func(w io.Writer) { printRotation(w, &r) })
+	return s.showRotation(&r)
+}
+
+// maxLeftOut is how many domains are named that a rotation has ended without.
+const maxLeftOut = 10
+
+// showRotation prints a rotation. If it is done, it names the first domains that it has ended without.
+func (s *session) showRotation(r *api.FleetRotation) error {
+	var left []api.FleetOutcome
+	for _, of := range []struct {
+		outcome string
+		count   int
+	}{{"waiting", r.Waiting}, {"skipped", r.Skipped}} {
+		if s.json || r.State != "done" || r.Direction == "rollback" || of.count == 0 {
+			continue
+		}
+		found := 0
+		for o, err := range s.api.RotationDomains(s.Ctx, r.ID, of.outcome) {
+			if err != nil {
+				return err
+			}
+			left = append(left, o)
+			if found++; found == min(of.count, maxLeftOut) {
+				break
+			}
+		}
+	}
+	return s.show(r, func(w io.Writer) {
+		printRotation(w, r)
+		for _, o := range left {
+			row(w, "Not switched", strings.TrimSuffix(o.Domain+": "+whyNot(&o), ": "))
+		}
+		if more := r.Waiting + r.Skipped - len(left); len(left) >= maxLeftOut && more > 0 {
+			row(w, "Not switched", fmt.Sprintf("%d more: authd rotation show %s --domains", more, r.ID))
+		}
+	})
+}
+
+// whyNot says why a domain has not switched.
+func whyNot(o *api.FleetOutcome) string {
+	return strings.TrimSpace(o.LeftOut + o.WaitsFor + " " + strings.Join(o.Records, " "))
 }
 
 func printRotation(w io.Writer, r *api.FleetRotation) {
