@@ -1,6 +1,13 @@
 package agent
 
 import (
+	"io"
+	"log/slog"
+	"maps"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -84,5 +91,65 @@ func TestNodesSignTheMailOfAnAgentWithoutKeys(t *testing.T) {
 		if _, err := k.AtNodes("far.example", nil); err == nil {
 			t.Errorf("%+v is a public key", k)
 		}
+	}
+}
+
+// The agent is set up as docs/grow.md says: first the socket of the node beside it, then another node, which wants a token.
+func TestAMailServerWhoseOwnNodeIsOffSignsThroughTheOthers(t *testing.T) {
+	l, dir := startMilter(t, nil), t.TempDir()
+	node := func(name string) *httptest.Server {
+		s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if name == "other" && r.Header.Get("Authorization") != "Bearer authd_signer" {
+				w.WriteHeader(http.StatusUnauthorized)
+				return
+			}
+			r.URL.Host = name
+			reply, err := l.cluster.RoundTrip(r)
+			if err != nil {
+				t.Error(err)
+				return
+			}
+			maps.Copy(w.Header(), reply.Header)
+			w.WriteHeader(reply.StatusCode)
+			_, _ = io.Copy(w, reply.Body) // the agent says if something is missing
+		}))
+		t.Cleanup(s.Close)
+		return s
+	}
+	own, other := node("own"), node("other")
+	t.Chdir(dir) // the path of a socket must be short
+	own.Listener.Close()
+	var err error
+	if own.Listener, err = listen("unix:api.sock"); err != nil {
+		t.Fatal(err)
+	}
+	own.Start()
+	other.Start()
+	c := config{Nodes: []string{"unix:api.sock", other.URL}, TokenFile: filepath.Join(dir, "signer.token")}
+	if err := os.WriteFile(c.TokenFile, []byte("authd_signer\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	c.Milter.Listen = []string{l.address}
+	client, err := c.client()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if l.documents.nodes, err = newNodes(client, slog.New(slog.DiscardHandler)); err != nil {
+		t.Fatal(err)
+	}
+	defer l.documents.nodes.close()
+	for _, asked := range []string{"own", "other"} {
+		from := asked + ".customer.example" // the agent has no key for it yet
+		l.customer(t, from, keystest.Pair(1))
+		message, reply := l.deliver(t, local, header(from), "Thank you.\r\n")
+		if signers, err := l.verify(message); reply != "" || err != nil || len(signers) != 1 || signers[0] != from {
+			t.Errorf("%s: the reply is %q, and %v signed: %v", from, reply, signers, err)
+		}
+		l.cluster.mu.Lock()
+		if l.cluster.asked[asked] == 0 {
+			t.Errorf("%s: these nodes were asked: %v", from, l.cluster.asked)
+		}
+		l.cluster.mu.Unlock()
+		own.Close()
 	}
 }
