@@ -105,6 +105,9 @@ func TestLeadersFollowACustomersDNSWithAnotherNodesEyes(t *testing.T) {
 				t.Errorf("%s says that the last check was at %d, and the next is at %d", node, at, next)
 			}
 		}
+		if who := dns.askers(); len(who) != 3 {
+			t.Errorf("the leader finds no records, and only %v have checked", who)
+		}
 		d, _ := leader.Machine().Domain(id)
 		dns.delegate(d)
 		v.wait("the verified domain", 5*time.Minute, in(state.Verified))
