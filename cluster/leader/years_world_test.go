@@ -190,10 +190,9 @@ func (y *years) apply(who string, commands ...state.Command) []state.Result {
 			y.checkEnd(m, end.ID)
 		}
 	}
-	_, planned := commands[0].(state.StepKey)
 	for d := range m.Domains(state.ID{}) {
 		if old, ok := y.machine.Domain(d.ID); ok && m.Signs(d) && old.Branch != d.Branch {
-			y.checkSwitch(old, d, planned)
+			y.checkSwitch(old, d, commands[0])
 		}
 	}
 	y.replace(m)
@@ -213,7 +212,7 @@ func (y *years) checkEnd(after state.Machine, id state.ID) {
 }
 
 // checkSwitch fails if a key begins to sign that a receiver cannot find, and if the leader could have known that. Call it with mu.
-func (y *years) checkSwitch(old, d *state.Domain, planned bool) {
+func (y *years) checkSwitch(old, d *state.Domain, by state.Command) {
 	was := old.Ring()
 	before, _ := was.Active(keys.RSA2048)
 	k, ok := d.Ring().Active(keys.RSA2048)
@@ -238,14 +237,23 @@ func (y *years) checkSwitch(old, d *state.Domain, planned bool) {
 		}
 	}
 	knows := 2 * day // by the daily check
-	if was.SwitchCanWait(k.Algorithm) && planned {
-		knows = 2 * freshFor
+	stolen := was.PendingSwitch[k.Algorithm].Serious()
+	switch by := by.(type) {
+	case state.StepKey:
+		if was.SwitchCanWait(k.Algorithm) {
+			knows = 2 * freshFor
+		}
+	case state.RotateKeys:
+		stolen = by.To == state.ToNextInEmergency
+	case state.AdvanceRotation:
+		r, _ := y.machine.Rotations().Get(by.ID)
+		stolen = r.Emergency && !r.Drill
 	}
 	switch {
-	case d.Mode == zone.Delegated && was.PendingSwitch[k.Algorithm].Serious(): // nobody finds the stolen key either
+	case d.Mode == zone.Delegated && stolen: // nobody finds the stolen key either
 	case !gone.IsZero() && (y.dead[zoneOf(d.Name)] || y.blind != [3]bool{} || y.lies != [3]bool{} || time.Since(later(gone, y.unsure)) < knows):
 	default:
-		y.t.Errorf("%s: %s signs with key %d, and its record is gone since %s", today(), d.Name.Host(), k.ID, gone.UTC())
+		y.t.Errorf("%s: after %T, %s (%v, %s) signs with key %d, and its record is gone since %s", today(), by, d.Name.Host(), d.Mode, d.State, k.ID, gone.UTC())
 	}
 }
 
