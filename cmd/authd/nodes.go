@@ -74,7 +74,7 @@ func printNodes(w io.Writer, c *api.Cluster) {
 	}
 	// The list of what is wrong tells of a second node, and of one that is lost.
 	if votes := voters(c); votes >= 3 && votes == len(c.Nodes)-1 && !slices.ContainsFunc(c.Nodes, func(n api.Member) bool { return !n.Healthy }) {
-		fmt.Fprintln(w, "One node waits for its vote until there is another machine, unless it was added with --no-vote.")
+		fmt.Fprintln(w, "One node waits for its vote until there is another machine, unless it was added as one that never votes.")
 	}
 }
 
