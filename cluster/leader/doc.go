@@ -11,9 +11,9 @@
 //
 // # Decisions
 //
-//   - Good news counts at once, bad news after a second check. A false "gone" could stop a customer's mail. So another node checks
-//     again ten minutes later. If the records of many customers disappear at the same time, authd suspects its own resolvers, and
-//     waits (self_preservation.go).
+//   - Good news counts at once and from any node, bad news after a second check. A false "gone" could stop a customer's mail. So another
+//     node checks again ten minutes later. If the records of many customers disappear at the same time, authd suspects its own resolvers,
+//     and waits (self_preservation.go).
 //   - The leader stores little about customers' DNS. It goes through all domains in the order of their random IDs, and the time of
 //     day determines its position. So a new leader continues at the same place, and only changes are written to the log
 //     (dns_checks_walk.go).
@@ -32,7 +32,7 @@
 //     one that resolvers do not find.
 //   - secondaries.go tells secondaries of changes, and asks what they have. secondaries_join.go lets them into the NS records and out,
 //     and delegated.go has the zones of customers who delegated.
-//   - waits.go remembers what waits, and for what.
+//   - waits.go has all deadlines, and remembers what waits.
 //   - webhooks.go sends events to webhooks, webhooks_endpoint.go says which one is next, and when.
 //
 // Read cluster next: it replicates what is proposed here. cluster/state says what is due, and why.
