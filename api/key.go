@@ -75,7 +75,7 @@ type Emergency struct {
 	StillPasted    []string   `json:"still_pasted" nullable:"false" doc:"TXT records in the customer's DNS that have a stolen key. authd cannot change them. Until the customer deletes them, the thief can sign."`
 	SPFAligns      bool       `json:"spf_aligns" doc:"SPF passes for the From: domain, even while receivers cannot verify the signature."`
 	SignersOnOld   []Signer   `json:"signers_on_old" nullable:"false" doc:"Mail servers that may still sign with an old key: they have fetched it within signer_hold, and no newer one."`
-	Unheard        []string   `json:"unheard" nullable:"false" doc:"Nodes that did not say which mail servers fetched keys. So signers_on_old may not be complete."`
+	SilentNodes    []string   `json:"silent_nodes" nullable:"false" doc:"Nodes that did not say which mail servers fetched keys. So signers_on_old may not be complete."`
 	RevokedForSlot []string   `json:"revoked_for_slot" nullable:"false" doc:"Older keys that this request revoked, because all three selectors were in use."`
 }
 
@@ -103,7 +103,7 @@ type KeyPage struct {
 
 // KeyUse is what the serving nodes saw of a key.
 type KeyUse struct {
-	Unheard       []string    `json:"unheard" nullable:"false" doc:"Nodes that did not say what they saw. So the rest may not be complete, and no key is revoked by schedule."`
+	SilentNodes   []string    `json:"silent_nodes" nullable:"false" doc:"Nodes that did not say what they saw. So the rest may not be complete, and no key is revoked by schedule."`
 	CountedSince  *time.Time  `json:"counted_since" doc:"Since when the counts are whole; null where no node said."`
 	LastAsked     *time.Time  `json:"last_asked" doc:"Last query for its record. Counted while it is retired and while it is revoked."`
 	Asked         []DayCount  `json:"asked" nullable:"false" doc:"Queries a day (UTC), the latest first."`

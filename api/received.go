@@ -53,8 +53,8 @@ type KeyReceived struct {
 	Failed uint32    `json:"failed" doc:"Messages whose signature was not valid. A few are normal: mailing lists and forwarders change messages."`
 }
 
-// ReceivedSays is what receivers said of mail with the key, in one sentence. Empty: nothing yet.
-func (k *Key) ReceivedSays() string {
+// ReceivedText is what receivers said of mail with the key, in one sentence. Empty: nothing yet.
+func (k *Key) ReceivedText() string {
 	r := k.Received
 	if r == nil {
 		return ""

@@ -39,7 +39,7 @@ type FleetRotation struct {
 	MailAtRisk     string     `json:"mail_at_risk" doc:"Of an emergency: which mail fails DKIM, in words."`
 	SignersOnOld   []Signer   `json:"signers_on_old" doc:"In an emergency: mail servers that may still sign with an old key of any of its domains. Null in lists, and while it is not known."`
 	SignersAt      *time.Time `json:"signers_at" doc:"The time of signers_on_old. It is computed every few seconds at most."`
-	Unheard        []string   `json:"unheard" nullable:"false" doc:"Nodes that did not say which mail servers fetched keys. So signers_on_old may not be complete."`
+	SilentNodes    []string   `json:"silent_nodes" nullable:"false" doc:"Nodes that did not say which mail servers fetched keys. So signers_on_old may not be complete."`
 	ETA            *time.Time `json:"eta" doc:"When the last domain will have switched, about. If mail vendors still have old keys, it is when they expect to have the new ones; this is not in lists. Null when it has ended or is paused."`
 	Vendor         string     `json:"vendor,omitempty" example:"ses-eu-west-1" doc:"The mail vendor that decides eta. Absent: none."`
 }

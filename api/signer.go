@@ -210,7 +210,7 @@ type Vendor struct {
 type SignerList struct {
 	Items        []SignerState `json:"items" nullable:"false"`
 	Vendors      []Vendor      `json:"vendors" nullable:"false" doc:"The mail vendors. They are in the list until somebody has authd forget them."`
-	Unheard      []string      `json:"unheard" nullable:"false" doc:"Nodes that did not answer. A mail server may have asked them later than the list says."`
+	SilentNodes  []string      `json:"silent_nodes" nullable:"false" doc:"Nodes that did not answer. A mail server may have asked them later than the list says."`
 	OldKeysKnown bool          `json:"old_keys_known" doc:"false: no leader answered, so nobody knows old_keys."`
 }
 

@@ -55,8 +55,8 @@ type TokenList struct {
 // SignedMail is what nodes signed for a token with keys=nodes.
 type SignedMail struct {
 	Items []SignedDomain `json:"items" nullable:"false" doc:"The domain with the most signatures first."`
-	// Unheard are nodes.
-	Unheard []string `json:"unheard" nullable:"false" doc:"Nodes that do not answer, or may have lost counts after a crash: there may be more signatures. Nodes that were removed are not named, and their counts are gone."`
+	// SilentNodes are nodes.
+	SilentNodes []string `json:"silent_nodes" nullable:"false" doc:"Nodes that do not answer, or may have lost counts after a crash: there may be more signatures. Nodes that were removed are not named, and their counts are gone."`
 }
 
 // SignedDomain is how many signatures nodes made for a token with the keys of one domain.

@@ -41,7 +41,7 @@ func TestSignersOfAFleetAreFoundWhereverTheyFetched(t *testing.T) {
 		t.Helper()
 		eventually(t, fmt.Sprintf("%s to say that %q are on old keys", n.c.ID, want), func() bool { // it asks now and then
 			found, ok := n.Usage.FleetSigners(within(t, ample), id)
-			return ok && tokensOf(found.OnOld) == want && len(found.Unheard) == 0
+			return ok && tokensOf(found.OnOld) == want && len(found.SilentNodes) == 0
 		})
 	}
 	on(two, "moves-on stays-0 stays-1")
@@ -59,7 +59,7 @@ func TestSignersOfAFleetAreFoundWhereverTheyFetched(t *testing.T) {
 	c.kill("node-3")
 	eventually(t, "the word that node-3 did not answer", func() bool {
 		found, _ := one.Usage.FleetSigners(within(t, ample), id)
-		return strings.Join(found.Unheard, " ") == "node-3"
+		return strings.Join(found.SilentNodes, " ") == "node-3"
 	})
 	if _, known := one.Usage.FleetSigners(within(t, time.Second), state.ID{9}); known {
 		t.Error("an unknown rotation has signers")

@@ -116,7 +116,7 @@ func TestKeyAtAMailVendorRetiredUntilTheVendorHasTheNextOne(t *testing.T) {
 	c, clock, id, old := clusterWithRetiredKey(t)
 	leader := c.leader()
 	says := func(key uint32) {
-		_, index := settle(t, leader, state.NoteVendor{Name: "ses", Domains: []state.DomainAtVendor{{Domain: id, VendorSays: state.VendorSays{State: state.VendorReady, Keys: []uint32{key}}}}})
+		_, index := settle(t, leader, state.NoteVendor{Name: "ses", Domains: []state.DomainAtVendor{{Domain: id, VendorReport: state.VendorReport{State: state.VendorReady, Keys: []uint32{key}}}}})
 		c.waitAll(index)
 	}
 	says(old.ID)

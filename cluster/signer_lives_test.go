@@ -24,14 +24,14 @@ func TestMailServersAreGatheredFromAllNodes(t *testing.T) {
 	clock.add(time.Minute)
 	follower.Usage.NoteSigner(mx1, 0)
 	want := []usage.SignerState{{Signer: mx2, SignerLife: usage.SignerLife{SeenAt: began, FirstAt: began}}, {Signer: mx1, SignerLife: usage.SignerLife{SeenAt: began + 60, CurrentAt: began - 30, FirstAt: began}}}
-	if got, unheard := leader.Usage.Signers(within(t, ample)); !slices.Equal(got, want) || len(unheard) > 0 {
-		t.Errorf("%+v, want %+v; %v did not answer", got, want, unheard)
+	if got, silent := leader.Usage.Signers(within(t, ample)); !slices.Equal(got, want) || len(silent) > 0 {
+		t.Errorf("%+v, want %+v; %v did not answer", got, want, silent)
 	}
 	id := follower.c.ID
 	c.stop(id)
-	got, unheard := leader.Usage.Signers(within(t, ample))
-	if !slices.Equal(unheard, []string{id}) || len(got) != 2 || got[1].SeenAt != began {
-		t.Errorf("without %s: %+v, %v did not answer", id, got, unheard)
+	got, silent := leader.Usage.Signers(within(t, ample))
+	if !slices.Equal(silent, []string{id}) || len(got) != 2 || got[1].SeenAt != began {
+		t.Errorf("without %s: %+v, %v did not answer", id, got, silent)
 	}
 	c.start(id)
 	if got, _ := c.nodes[id].Usage.Signers(within(t, ample)); !slices.Equal(got, want) {

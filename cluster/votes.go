@@ -37,8 +37,8 @@ func (ms *Members) lateNodes() (list []Wrong) {
 	for _, o := range ms.others() {
 		i, _ := m.Nodes().Invited(o.ID)
 		if _, off := m.Nodes().Off(o.ID); !off && joins(m, o) && ms.now().Sub(time.Unix(i.AdmittedAt, 0)) >= catchUpTime {
-			says := fmt.Sprintf("the cluster waits for the new node %s to catch up and to answer DNS. To give it up: authd node remove %s", o.ID, o.ID)
-			list = append(list, Wrong{Code: "waits", Of: o.ID, Since: i.AdmittedAt, Says: says})
+			message := fmt.Sprintf("the cluster waits for the new node %s to catch up and to answer DNS. To give it up: authd node remove %s", o.ID, o.ID)
+			list = append(list, Wrong{Code: "waits", Of: o.ID, Since: i.AdmittedAt, Says: message})
 		}
 	}
 	return list

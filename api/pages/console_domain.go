@@ -265,7 +265,7 @@ func (v *visit) servers(d api.Domain, known names) (rows []serverRow, unsure str
 		if failed[i] != nil {
 			missing = append(missing, "some nodes")
 		}
-		missing = append(missing, page.Use.Unheard...)
+		missing = append(missing, page.Use.SilentNodes...)
 		if failed[i] != nil || page.Use.SignersUnsure {
 			unsure = "a node lost count, as after a crash"
 			later = later || d.Keys[i].Stage == "active"

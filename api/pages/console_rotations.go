@@ -123,7 +123,7 @@ func (v *visit) rotation() error {
 		rotationRow: rotationOf(r, v.now), Scope: choice{scopePath(r), capital(r.Of())}, By: known.of(r.Actor), Acts: v.changes(), Open: r.EndedAt == nil,
 		Old: map[string]string{"retire": "Stay for mail under way", "revoke": "Are revoked at once", "revoke_when_switched": "Are revoked when all mail servers have the next one"}[r.Old],
 	}
-	p.Title, p.Text = rotationSays(r, v.now)
+	p.Title, p.Text = rotationSummary(r, v.now)
 	p.Stages = stagesOf(r)
 	for _, c := range []struct {
 		n             int
@@ -155,8 +155,8 @@ func (v *visit) rotation() error {
 	return v.show("/rotations", "console-rotation", p)
 }
 
-// rotationSays is the headline, and what people fear.
-func rotationSays(r api.FleetRotation, now time.Time) (title, text string) {
+// rotationSummary is the headline, and what people fear.
+func rotationSummary(r api.FleetRotation, now time.Time) (title, text string) {
 	title = fmt.Sprintf("%s of %s %s a new key", words.Number(r.Switched), words.Count(r.Total, "domain"), either(r.Total == 1, "has", "have"))
 	if r.Direction == "rollback" {
 		title = fmt.Sprintf("%s of %s went back to the key before", words.Number(r.RolledBack), words.Count(r.Total, "domain"))

@@ -26,7 +26,7 @@ func stateOf(d api.Domain) badge {
 		return badge{"bad", "DNS broke"}
 	case d.State == "lost":
 		return badge{"bad", "Lost"}
-	case silentSince(&d) != nil, unheard(&d):
+	case silentSince(&d) != nil, dnsUnreachable(&d):
 		return badge{"warn", "No answer"}
 	case d.Mistaken:
 		return badge{"warn", "Mistake"}

@@ -20,8 +20,8 @@ func silentSince(d *api.Domain) *time.Time {
 	return d.DNSCheck.SilentSince
 }
 
-// unheard says whether the last DNS check got no answer for a domain that waits for its records. One such check is no news yet.
-func unheard(d *api.Domain) bool {
+// dnsUnreachable says whether the last DNS check got no answer for a domain that waits for its records. One such check is no news yet.
+func dnsUnreachable(d *api.Domain) bool {
 	return d.State == "pending" && slices.ContainsFunc(d.Records, func(r api.Record) bool {
 		return r.AdviceData != nil && r.AdviceData.Code == "servers-silent"
 	})
@@ -55,7 +55,7 @@ func wrongWith(d *api.Domain, now time.Time) string {
 	if d.Unresolvable {
 		return "The customer’s name servers have not answered for a day."
 	}
-	if unheard(d) {
+	if dnsUnreachable(d) {
 		return "The customer’s name servers do not answer."
 	}
 	if d.NeedsRecord != nil {

@@ -34,7 +34,7 @@ func TestBadInputIsRefusedAndChangesNothing(t *testing.T) {
 		request [3]string
 		status  int
 		field   string
-		says    string
+		message string
 	}{
 		"malformed JSON":                  {add(`{"domain":`), 400, "", "ends in the middle"},
 		"no body":                         {add(``), 400, "", "required"},
@@ -163,8 +163,8 @@ func TestBadInputIsRefusedAndChangesNothing(t *testing.T) {
 			before := h.Snapshot()
 			a := h.Ask(c.request[0], c.request[1], c.request[2])
 			p := a.Problem
-			if a.Code != c.status || p.Field != c.field || !strings.Contains(p.Detail, c.says) {
-				t.Errorf("%d, field %q: %s\nwant %d, field %q, …%s…", a.Code, p.Field, a.Body, c.status, c.field, c.says)
+			if a.Code != c.status || p.Field != c.field || !strings.Contains(p.Detail, c.message) {
+				t.Errorf("%d, field %q: %s\nwant %d, field %q, …%s…", a.Code, p.Field, a.Body, c.status, c.field, c.message)
 			}
 			if !bytes.Equal(before, h.Snapshot()) {
 				t.Error("something changed")

@@ -78,10 +78,10 @@ type Usage interface {
 	domains.Usage
 	HandedOut(id state.ID, key uint32, to usage.Signer)
 	Signed(id state.ID, key uint32, by usage.Signer)
-	SignedBy(ctx context.Context, token string, made int64) (list []usage.SignedFor, unheard []string)
+	SignedBy(ctx context.Context, token string, made int64) (list []usage.SignedFor, silent []string)
 	Dropped(id state.ID, key uint32, by usage.Signer)
 	NoteSigner(s usage.Signer, current int64)
-	Signers(ctx context.Context) (list []usage.SignerState, unheard []string)
+	Signers(ctx context.Context) (list []usage.SignerState, silent []string)
 }
 
 var _ Usage = (*usage.Record)(nil)
@@ -92,7 +92,7 @@ type Leader interface {
 	PropagationWaits() []leader.PropagationWait
 	EndedUses(ctx context.Context) ([]leader.EndedUse, bool)
 	DNSCheckCounts() leader.DNSCheckCounts
-	NotServing(ctx context.Context, addresses []netip.Addr) (says []string)
+	NotServing(ctx context.Context, addresses []netip.Addr) (message []string)
 	Attempts(ctx context.Context, webhook string) ([]leader.Attempt, bool)
 }
 

@@ -49,7 +49,7 @@ func (h *house) troubled() {
 		h.Sees(h.Claim("globex", name, "cname"), state.Found)
 	}
 	h.AtVendor("refused.example", "ses-eu", state.VendorFailed, "it has no room")
-	h.AgentSays("ses-eu", "")
+	h.AgentReports("ses-eu", "")
 	h.Must(http.StatusCreated, "POST", "/v1/tenants", `{"id":"initech","name":"Initech"}`)
 	h.Sees(h.Claim("initech", "suspended.example", "cname"), state.Found)
 	h.Must(http.StatusOK, "PATCH", "/v1/tenants/initech", `{"suspended":true}`)
@@ -67,10 +67,10 @@ func TestListsSayOfADomainWhatItsPageSays(t *testing.T) {
 		if len(marks) == 0 {
 			t.Errorf("%s lists nothing", path)
 		}
-		for name, says := range marks {
-			seen[says] = true
-			if own := mark(desk.open("GET", "/domains/"+h.Named(name).ID.String(), nil).all("h1")[0].Parent); says != own {
-				t.Errorf("%s says %q of %s, and its page says %q", path, says, name, own)
+		for name, message := range marks {
+			seen[message] = true
+			if own := mark(desk.open("GET", "/domains/"+h.Named(name).ID.String(), nil).all("h1")[0].Parent); message != own {
+				t.Errorf("%s says %q of %s, and its page says %q", path, message, name, own)
 			}
 		}
 	}
@@ -139,13 +139,13 @@ func TestOnlyGoodNewsIsGreen(t *testing.T) {
 			h.Points(d, "")
 		}
 		for path, action := range map[string]string{"/domains/" + d.ID: "/domains/" + d.ID + "/check", "/domains?tenant=acme": "/domains?tenant=acme"} {
-			if class, says := news(path, action, url.Values{"do": {"check"}}); says == "" || strings.Contains(class, "good") != good {
-				t.Errorf("%s, all records there: %t: %q looks %q", path, good, says, class)
+			if class, message := news(path, action, url.Values{"do": {"check"}}); message == "" || strings.Contains(class, "good") != good {
+				t.Errorf("%s, all records there: %t: %q looks %q", path, good, message, class)
 			}
 		}
 	}
-	if class, says := news("/webhooks/"+hook.ID, "/webhooks/"+hook.ID+"/test", nil); says == "" || strings.Contains(class, "good") {
-		t.Errorf("%q looks %q", says, class)
+	if class, message := news("/webhooks/"+hook.ID, "/webhooks/"+hook.ID+"/test", nil); message == "" || strings.Contains(class, "good") {
+		t.Errorf("%q looks %q", message, class)
 	}
 }
 

@@ -50,8 +50,8 @@ func TestConsoleSaysWhatNobodyKnowsAfterACrash(t *testing.T) {
 	desk.signIn(h.Tokens["admin"])
 	old := []usage.SignerSeen{{Signer: kumo, At: h.At - 60}}
 	for name, c := range map[string]struct {
-		uses        map[uint32]usage.KeyUse
-		says, never string
+		uses           map[uint32]usage.KeyUse
+		message, never string
 	}{
 		"nobody fetched a key":             {map[uint32]usage.KeyUse{1: {}, 2: {}}, "No mail server has fetched a key", "Nobody knows"},
 		"nobody is known to have":          {map[uint32]usage.KeyUse{1: {}, 2: {Unsure: true}}, "Nobody knows who fetched a key of this domain: a node lost count", "No mail server has fetched a key"},
@@ -61,8 +61,8 @@ func TestConsoleSaysWhatNobodyKnowsAfterACrash(t *testing.T) {
 		"the new key came after the crash": {map[uint32]usage.KeyUse{1: {Signers: old, Unsure: true}, 2: {}}, "Old key", "It may have a later key"},
 	} {
 		h.Uses = c.uses
-		if text := desk.open("GET", "/domains/"+d.ID, nil).text; !strings.Contains(text, c.says) || strings.Contains(text, c.never) {
-			t.Errorf("%s: want %q and no %q:\n%s", name, c.says, c.never, text)
+		if text := desk.open("GET", "/domains/"+d.ID, nil).text; !strings.Contains(text, c.message) || strings.Contains(text, c.never) {
+			t.Errorf("%s: want %q and no %q:\n%s", name, c.message, c.never, text)
 		}
 	}
 }

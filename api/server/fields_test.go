@@ -136,19 +136,19 @@ func fieldsOf(t reflect.Type, before, open, end string) (list []fieldOf) {
 
 var counters = regexp.MustCompile(`"serial":[0-9]+`)
 
-// says is what GET says at a path, without counters of changes.
-func (h *house) says(path string) string {
+// message is what GET says at a path, without counters of changes.
+func (h *house) message(path string) string {
 	h.Helper()
 	return counters.ReplaceAllString(h.Ask("GET", path, "").Body.String(), "")
 }
 
 // changes are requests that each change one field of an object: one for each field.
-func (h *house) changes(at string, body any, send func(string) servertest.Answer, says func() string) (list []string) {
+func (h *house) changes(at string, body any, send func(string) servertest.Answer, message func() string) (list []string) {
 	for _, field := range fieldsOf(reflect.TypeOf(body), "", "", "") {
-		n, before, was := len(list), h.Data, says()
+		n, before, was := len(list), h.Data, message()
 		for _, one := range field.requests {
 			a := send(one)
-			changed := a.Code == http.StatusOK && says() != was
+			changed := a.Code == http.StatusOK && message() != was
 			if h.Data = before; changed {
 				list = append(list, one)
 				break
@@ -176,9 +176,9 @@ func TestChangesOfDifferentFieldsBothStay(t *testing.T) {
 	for _, c := range changeable {
 		h, called := fieldHouse(t)
 		path := called(c.path)
-		says := func() string { return h.says(path) }
+		message := func() string { return h.message(path) }
 		send := func(body string) servertest.Answer { return h.Ask(c.method, path, h.whole(c.method, path, body)) }
-		works := h.changes(c.path, c.body, send, says)
+		works := h.changes(c.path, c.body, send, message)
 		pairs, before := 0, h.Data
 		for i, one := range works {
 			for _, other := range works[i+1:] {
@@ -189,8 +189,8 @@ func TestChangesOfDifferentFieldsBothStay(t *testing.T) {
 				}
 				pairs++
 				for _, again := range []string{one, other} {
-					now := says()
-					if send(again); says() != now {
+					now := message()
+					if send(again); message() != now {
 						t.Errorf("%s: %s beside %s: %s was lost", path, one, other, again)
 					}
 				}

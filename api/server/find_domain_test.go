@@ -20,8 +20,8 @@ func asPeopleWrite(name string) []string {
 
 // finds says whether a call found its domain, whatever it did with it.
 func finds(a servertest.Answer) bool {
-	says := a.Problem.Detail
-	return a.Code != http.StatusMovedPermanently && a.Problem.Code != api.CodeAmbiguous && !strings.Contains(says, "there is no domain") && !strings.Contains(says, "parsing host name")
+	message := a.Problem.Detail
+	return a.Code != http.StatusMovedPermanently && a.Problem.Code != api.CodeAmbiguous && !strings.Contains(message, "there is no domain") && !strings.Contains(message, "parsing host name")
 }
 
 // machines make these calls. They name a domain exactly, as DNS or a mail vendor has it.

@@ -71,8 +71,8 @@ func (h *health) wrong() (list []cluster.Wrong) {
 			list = append(list, cluster.Wrong{Code: "dns", Says: strings.Join(reasons, "; ")})
 		}
 	}
-	if code, says := h.certificateProblem(); says != "" {
-		list = append(list, cluster.Wrong{Code: code, Says: says})
+	if code, message := h.certificateProblem(); message != "" {
+		list = append(list, cluster.Wrong{Code: code, Says: message})
 	}
 	return list
 }
@@ -121,7 +121,7 @@ func (h *health) report(what blocks) api.Health {
 const apiCertificateWarning = 14 * 24 * time.Hour
 
 // certificateProblem says what is wrong with the certificate that the API shows.
-func (h *health) certificateProblem() (code, says string) {
+func (h *health) certificateProblem() (code, message string) {
 	c := h.certificate.Load()
 	if c == nil {
 		return "", ""

@@ -72,7 +72,7 @@ func TestReadyTellsWhenTheAPIsCertificateEnds(t *testing.T) {
 		t.Fatal(err)
 	}
 	end := own.Leaf.NotAfter
-	check := func(code int) (says string) {
+	check := func(code int) (message string) {
 		t.Helper()
 		a := h.As("read", "GET", "/ready?for=api", "")
 		if a.Code != code {
@@ -82,9 +82,9 @@ func TestReadyTellsWhenTheAPIsCertificateEnds(t *testing.T) {
 			t.Errorf("DNS: %d", a.Code)
 		}
 		for _, w := range servertest.Read[api.Health](h, a).Wrong {
-			says += w.Code + ": " + w.Says + " " + w.Do
+			message += w.Code + ": " + w.Says + " " + w.Do
 		}
-		return says
+		return message
 	}
 	h.SetTime(end.Add(-server.APICertificateWarning - time.Hour))
 	if k := check(http.StatusOK); k != "" {

@@ -50,7 +50,7 @@ func innerHouse(t *testing.T) (h *house, d api.Domain, rotation string) {
 		h.Waits = append(h.Waits, leader.PropagationWait{Domain: state.ID{}, Key: k.ID, Node: "fra-2", Since: h.At, Why: "10.77.0.2: timeout"})
 		h.Uses[k.ID] = usage.KeyUse{Missing: []string{"fra-2"}, HandedOut: h.At, Signers: []usage.SignerSeen{{Signer: server, At: h.At}, {Signer: byAddress, At: h.At}}}
 	}
-	h.Fleet = usage.FleetSigners{At: h.Now, OnOld: []usage.Signer{server, byAddress}, Unheard: []string{"fra-2"}}
+	h.Fleet = usage.FleetSigners{At: h.Now, OnOld: []usage.Signer{server, byAddress}, SilentNodes: []string{"fra-2"}}
 	h.MailServers = []usage.SignerState{{Signer: server, SignerLife: usage.SignerLife{SeenAt: h.At}}}
 	h.Ended = []leader.EndedUse{{Signer: server, Keys: 3, Since: h.At}}
 	h.Copies = []leader.SecondaryState{{Name: "copy", Zone: servertest.MustName("p-dns.test"), Problem: "10.77.0.53: refused"}}

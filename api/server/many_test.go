@@ -27,14 +27,14 @@ func TestChangesOfManyDomainsAreAskedAbout(t *testing.T) {
 	h.Must(http.StatusOK, "PUT", "/v1/servers/other", `{"addresses":["203.0.113.54"]}`) // not in the NS records yet
 	h.Apply(zones.NoteSecondary{Name: "copy", Listed: new(true)})
 	ends := func(domain string, is state.VendorState) state.DomainAtVendor {
-		return state.DomainAtVendor{Domain: h.Named(domain).ID, VendorSays: state.VendorSays{State: is}}
+		return state.DomainAtVendor{Domain: h.Named(domain).ID, VendorReport: state.VendorReport{State: is}}
 	}
 	h.Apply(state.NoteVendor{Name: "ses-eu", Domains: []state.DomainAtVendor{ends("c0.customer.example", state.VendorReady), ends("c1.customer.example", state.VendorWaiting)}})
 	const records = "/v1/zones/p-dns.test/records/"
 	for _, c := range []struct {
 		method, path, body string
 		domains            int // 0: it is made at once
-		says               string
+		message            string
 	}{
 		{"PATCH", "/v1/pools/default", `{"spf":["ip4:10.0.0.1"]}`, 3, "before: spf ip4:192.0.2.0/24"},
 		{"PATCH", "/v1/pools/default", `{"dmarc":"v=DMARC1; p=reject"}`, 3, "before: dmarc (none)"},
@@ -68,7 +68,7 @@ func TestChangesOfManyDomainsAreAskedAbout(t *testing.T) {
 		}
 		before := h.Snapshot()
 		a := h.when(api.AskHeader, fmt.Sprint(c.domains), c.method, c.path, c.body)
-		if a.Problem.Code != api.CodeMany || !strings.Contains(a.Problem.Detail, fmt.Sprintf("concerns %d domain", c.domains)) || !strings.Contains(a.Problem.Detail, c.says) {
+		if a.Problem.Code != api.CodeMany || !strings.Contains(a.Problem.Detail, fmt.Sprintf("concerns %d domain", c.domains)) || !strings.Contains(a.Problem.Detail, c.message) {
 			t.Errorf("%s: %d %s", what, a.Code, a.Body)
 		}
 		if string(h.Snapshot()) != string(before) {

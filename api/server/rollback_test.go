@@ -73,7 +73,7 @@ func TestStoreLeakedWhileAKeyIsRetired(t *testing.T) {
 	for old, c := range map[string]struct {
 		revoked int
 		exposed int64 // from now on
-		says    string
+		message string
 	}{
 		"revoke":               {2, 3600, "signed before they were retired fails DKIM from now on"},
 		"revoke_when_switched": {1, 600 + 3600, "emergency_wait of the pool"},
@@ -91,7 +91,7 @@ func TestStoreLeakedWhileAKeyIsRetired(t *testing.T) {
 		}
 		r := h.Rotate(d.ID, `{"emergency":true,"compromised":"store","old":"`+old+`","reason":"a backup was public"}`)
 		e := r.Emergency
-		if len(e.Revoked) != c.revoked || len(e.RevokedForSlot) != 0 || !strings.Contains(e.MailAtRisk, c.says) {
+		if len(e.Revoked) != c.revoked || len(e.RevokedForSlot) != 0 || !strings.Contains(e.MailAtRisk, c.message) {
 			t.Errorf("%s: %+v", old, e)
 		}
 		m := h.Replica.Machine()
@@ -164,9 +164,9 @@ func TestRotationsThatCannotBeAreRefusedWithTheRemedy(t *testing.T) {
 	h.Rotate(revoked.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`)
 	before := h.Snapshot()
 	for what, c := range map[string]struct {
-		path, body  string
-		code        int
-		field, says string
+		path, body     string
+		code           int
+		field, message string
 	}{
 		"rotate a suspended":         {suspended.ID + "/rotate", `{}`, 409, "domain", "resume it first"},
 		"roll back a suspended":      {suspended.ID + "/rotate", `{"back":true}`, 409, "domain", "resume it first"},
@@ -190,7 +190,7 @@ func TestRotationsThatCannotBeAreRefusedWithTheRemedy(t *testing.T) {
 		"revoke by force, why":       {fresh.ID + "/keys/k1/revoke", `{"force":true}`, 422, "reason", "missing"},
 	} {
 		a := h.Ask("POST", "/v1/domains/"+c.path, c.body)
-		if a.Code != c.code || a.Problem.Field != c.field || !strings.Contains(a.Problem.Detail, c.says) {
+		if a.Code != c.code || a.Problem.Field != c.field || !strings.Contains(a.Problem.Detail, c.message) {
 			t.Errorf("%s: %d %s", what, a.Code, a.Body)
 		}
 	}

@@ -49,11 +49,11 @@ func TestEachChangeCanBeUndone(t *testing.T) {
 	for _, c := range changeable {
 		h, called := fieldHouse(t)
 		path := called(c.path)
-		says := func() string { return h.says(path) }
+		message := func() string { return h.message(path) }
 		send := func(body string) servertest.Answer { return h.Ask(c.method, path, h.whole(c.method, path, body)) }
-		before, was := h.Data, says()
+		before, was := h.Data, message()
 	changes:
-		for _, one := range h.changes(c.path, c.body, send, says) {
+		for _, one := range h.changes(c.path, c.body, send, message) {
 			for begin := range stays {
 				if strings.HasPrefix(one, begin) {
 					continue changes
@@ -61,8 +61,8 @@ func TestEachChangeCanBeUndone(t *testing.T) {
 			}
 			h.Data = before
 			send(one)
-			if h.undo(path + " " + one); says() != was {
-				t.Errorf("%s: %s and its undo: %s", path, one, differs(was, says()))
+			if h.undo(path + " " + one); message() != was {
+				t.Errorf("%s: %s and its undo: %s", path, one, differs(was, message()))
 			}
 		}
 	}
@@ -96,19 +96,19 @@ func TestRemovalsAndRecordsCanBeUndone(t *testing.T) {
 		{"DELETE", "/v1/servers/ns3", "", "/v1/servers/ns3"},
 		{"PATCH", "/v1/servers/copy?reason=x", `{"off":true}`, "/v1/servers/copy"},
 	} {
-		was := h.says(c.reads)
+		was := h.message(c.reads)
 		r := servertest.NewRequest(c.method, c.path, c.body)
 		r.Header.Set("Authorization", "Bearer "+h.Tokens["admin"])
-		if a := h.Send(r); a.Code >= 300 || h.says(c.reads) == was {
+		if a := h.Send(r); a.Code >= 300 || h.message(c.reads) == was {
 			t.Errorf("%s %s changed nothing: %d %s", c.method, c.path, a.Code, a.Body)
 			continue
 		}
-		if h.undo(c.method + " " + c.path); h.says(c.reads) != was {
-			t.Errorf("%s %s and its undo: %s", c.method, c.path, differs(was, h.says(c.reads)))
+		if h.undo(c.method + " " + c.path); h.message(c.reads) != was {
+			t.Errorf("%s %s and its undo: %s", c.method, c.path, differs(was, h.message(c.reads)))
 		}
 	}
 	h.Must(http.StatusOK, "DELETE", domain, "")
-	if h.undo("a removed domain"); strings.Contains(h.says(domain), `"state":"leaving"`) {
+	if h.undo("a removed domain"); strings.Contains(h.message(domain), `"state":"leaving"`) {
 		t.Error("the domain is still leaving")
 	}
 }
@@ -134,8 +134,8 @@ func TestOnlyThePauseOfARotationCanBeUndone(t *testing.T) {
 	h.Live("acme", "send.customer.example")
 	path := "/v1/rotations/" + servertest.Read[struct{ ID string }](h, h.Ask("POST", "/v1/rotations", `{"scope":{"all":true}}`)).ID
 	h.Must(http.StatusOK, "PATCH", path, `{"state":"paused"}`)
-	if h.undo("a pause"); !strings.Contains(h.says(path), `"state":"running"`) {
-		t.Errorf("after the undo of the pause: %s", h.says(path))
+	if h.undo("a pause"); !strings.Contains(h.message(path), `"state":"running"`) {
+		t.Errorf("after the undo of the pause: %s", h.message(path))
 	}
 	before := h.Data
 	for _, end := range []string{"aborted", "rolled_back"} {

@@ -22,8 +22,8 @@ func TestAllViewsSayTheSameOfADomainsMail(t *testing.T) {
 		h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses","own_from":true}`)
 	}
 	for name, c := range map[string]struct {
-		play              func(h *house)
-		state, code, says string
+		play                 func(h *house)
+		state, code, message string
 	}{
 		"mail servers get the key":                    {func(h *house) {}, api.MailReady, "", "Mail servers"},
 		"nobody gets keys":                            {func(h *house) { h.MailServers = nil }, api.MailFailed, "no_mail_server", "in the last week"},
@@ -31,12 +31,12 @@ func TestAllViewsSayTheSameOfADomainsMail(t *testing.T) {
 		"a mail server that stopped to ask":           {func(h *house) { h.MailServers[0].CurrentAt = h.At; h.Later(time.Hour) }, api.MailUnknown, "mail_servers_silent", "since"},
 		"a mail server that asks for each":            {func(h *house) { h.Later(time.Hour) }, api.MailReady, "", ""},
 		"a vendor without an agent":                   {atSES, api.MailFailed, "no_agent", "no agent has reported"},
-		"an agent that has not come to it":            {func(h *house) { atSES(h); h.AgentSays("ses-eu", "") }, api.MailWaiting, "vendor_waiting", "does not know"},
-		"an agent that never came to it, off":         {func(h *house) { atSES(h); h.AgentSays("ses-eu", ""); h.Later(time.Hour) }, api.MailUnknown, "agent_silent", "silent since"},
-		"a new domain, and an agent that was stopped": {func(h *house) { atSES(h); h.AgentSays("ses-eu", api.AgentStopped) }, api.MailFailed, "vendor_account", "stopped its agent"},
+		"an agent that has not come to it":            {func(h *house) { atSES(h); h.AgentReports("ses-eu", "") }, api.MailWaiting, "vendor_waiting", "does not know"},
+		"an agent that never came to it, off":         {func(h *house) { atSES(h); h.AgentReports("ses-eu", ""); h.Later(time.Hour) }, api.MailUnknown, "agent_silent", "silent since"},
+		"a new domain, and an agent that was stopped": {func(h *house) { atSES(h); h.AgentReports("ses-eu", api.AgentStopped) }, api.MailFailed, "vendor_account", "stopped its agent"},
 		"a domain that is ready, and an agent that was stopped": {func(h *house) {
 			h.AtVendor(domain, "ses-eu", state.VendorReady, "")
-			h.AgentSays("ses-eu", api.AgentStopped)
+			h.AgentReports("ses-eu", api.AgentStopped)
 		}, api.MailReady, "", "ses-eu signs"},
 		"a vendor that waits":     {func(h *house) { h.AtVendor(domain, "ses-eu", state.VendorWaiting, "PENDING") }, api.MailWaiting, "vendor_waiting", "PENDING"},
 		"a vendor that is ready":  {func(h *house) { h.AtVendor(domain, "ses-eu", state.VendorReady, "") }, api.MailReady, "", "ses-eu signs"},
@@ -48,19 +48,19 @@ func TestAllViewsSayTheSameOfADomainsMail(t *testing.T) {
 		}, api.MailReady, "", "ses-us"},
 		"a new domain, and an expired access key": {func(h *house) {
 			h.AtVendor(domain, "ses-eu", state.VendorWaiting, "")
-			h.AgentSays("ses-eu", api.AccountKeyRefused)
+			h.AgentReports("ses-eu", api.AccountKeyRefused)
 		}, api.MailFailed, "vendor_account", "refuses the access key"},
 		"a domain that is ready, and an expired access key": {func(h *house) {
 			h.AtVendor(domain, "ses-eu", state.VendorReady, "")
-			h.AgentSays("ses-eu", api.AccountKeyRefused)
+			h.AgentReports("ses-eu", api.AccountKeyRefused)
 		}, api.MailReady, "", ""},
 		"a domain that is ready, and a suspended account": {func(h *house) {
 			h.AtVendor(domain, "ses-eu", state.VendorReady, "")
-			h.AgentSays("ses-eu", api.AccountSuspended)
+			h.AgentReports("ses-eu", api.AccountSuspended)
 		}, api.MailFailed, "vendor_account", "suspended the account"},
 		"a problem of a newer agent": {func(h *house) {
 			h.AtVendor(domain, "ses-eu", state.VendorWaiting, "")
-			h.AgentSays("ses-eu", "strike")
+			h.AgentReports("ses-eu", "strike")
 		}, api.MailFailed, "vendor_account", "strike"},
 		"a vendor in reserve": {func(h *house) {
 			h.AtVendor(domain, "ses-eu", state.VendorFailed, "")
@@ -97,8 +97,8 @@ func TestAllViewsSayTheSameOfADomainsMail(t *testing.T) {
 			got := h.DomainOf("admin", domain)
 			if m := got.Mail; m == nil || m.State != c.state || (m.Problem == nil) != (c.code == "") || m.Problem != nil && m.Problem.Code != c.code {
 				t.Fatalf("the API says %+v, %+v", m, m.Problem)
-			} else if said := m.Says; m.Problem == nil && !strings.Contains(said, c.says) || m.Problem != nil && !strings.Contains(m.Problem.Says, c.says) {
-				t.Errorf("the API says %+v, %+v, without %q", m, m.Problem, c.says)
+			} else if said := m.Says; m.Problem == nil && !strings.Contains(said, c.message) || m.Problem != nil && !strings.Contains(m.Problem.Says, c.message) {
+				t.Errorf("the API says %+v, %+v, without %q", m, m.Problem, c.message)
 			}
 			if c.code == "vendor_account" && slices.ContainsFunc(got.Vendors, func(v api.DomainVendor) bool { return v.State == api.VendorReady }) {
 				t.Errorf("a vendor that takes no mail is ready: %+v", got.Vendors)
@@ -113,8 +113,8 @@ func TestAllViewsSayTheSameOfADomainsMail(t *testing.T) {
 			desk.signIn(h.Tokens["admin"])
 			staff := desk.open("GET", "/domains/"+d.ID, nil)
 			if p := got.Mail.Problem; p != nil && c.code != "tenant_suspended" && c.code != "dns_silent" {
-				if says, _, _ := strings.Cut(p.Says, " 20"); !strings.Contains(staff.text, says) { // the console writes times as people do
-					t.Errorf("the console lacks %q: %s", says, staff.text)
+				if message, _, _ := strings.Cut(p.Says, " 20"); !strings.Contains(staff.text, message) { // the console writes times as people do
+					t.Errorf("the console lacks %q: %s", message, staff.text)
 				}
 			}
 			if c.code == "tenant_suspended" {
@@ -159,15 +159,15 @@ func TestTheOverviewShowsMailVendors(t *testing.T) {
 	desk := newDesk(h)
 	desk.signIn(h.Tokens["admin"])
 	for _, c := range []struct {
-		problem, title, says string
+		problem, title, message string
 	}{
 		{"", "Nothing needs attention", "Works"},
 		{api.AccountKeyRefused, "1 thing needs attention", "refuses the access key"},
 		{api.AgentStopped, "1 thing needs attention", "stopped its agent"},
 		{"strike", "1 thing needs attention", "strike"},
 	} {
-		h.AgentSays("ses-eu", c.problem)
-		if p := desk.open("GET", "/", nil); !strings.Contains(p.text, c.title) || !strings.Contains(p.text, "ses-eu 1 0 0") || !strings.Contains(p.text, c.says) {
+		h.AgentReports("ses-eu", c.problem)
+		if p := desk.open("GET", "/", nil); !strings.Contains(p.text, c.title) || !strings.Contains(p.text, "ses-eu 1 0 0") || !strings.Contains(p.text, c.message) {
 			t.Errorf("%q: %s", c.problem, p.text)
 		}
 	}

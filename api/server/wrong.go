@@ -37,7 +37,7 @@ type wrongs struct {
 	}
 	health  *health
 	nodes   nodes.Members
-	signers func(context.Context) (list []usage.SignerState, unheard []string)
+	signers func(context.Context) (list []usage.SignerState, silent []string)
 	node    string // this one
 	now     func() time.Time
 
@@ -436,7 +436,7 @@ const maxSilentServers = 5
 
 // ofMailServers names those of the platform that followed the changes of keys, and have stopped. If there is none at all, customers wait for one.
 func (h *wrongs) ofMailServers(ctx context.Context, m state.Machine) (list []api.Wrong) {
-	signers, unheard := h.signers(ctx)
+	signers, silent := h.signers(ctx)
 	for _, s := range signers {
 		if silent := h.now().Unix() - s.SeenAt; s.Signer.Tenant == "" && s.CurrentAt != 0 && silent > signing.ServerSilence && len(list) < maxSilentServers {
 			name := cmp.Or(s.Signer.Name, s.Signer.From())
@@ -446,7 +446,7 @@ func (h *wrongs) ofMailServers(ctx context.Context, m state.Machine) (list []api
 		}
 	}
 	for p := range m.Zones().Pools() {
-		if p.Vendor == "" && p.Domains() > 0 && len(signers)+len(unheard) == 0 {
+		if p.Vendor == "" && p.Domains() > 0 && len(signers)+len(silent) == 0 {
 			urgency := api.Later
 			if m.StateCount(state.Verified) > 0 {
 				urgency = api.Soon

@@ -21,8 +21,8 @@ import (
 
 // trouble brings an entry about. says is a regular expression for its sentence.
 type trouble struct {
-	code, urgency, says string
-	bring               func(*house)
+	code, urgency, message string
+	bring                  func(*house)
 }
 
 // troublesOfTheData are those that no node says: the list finds them itself.
@@ -107,8 +107,8 @@ func troublesOfTheData() []trouble {
 			h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses"}`)
 			h.Claim("acme", "a.example", "cname")
 		}},
-		{"agent_silent", api.Soon, `ses-eu has been silent`, func(h *house) { h.AgentSays("ses-eu", ""); h.Later(time.Hour) }},
-		{"vendor_account", api.Soon, `refuses the access key`, func(h *house) { h.AgentSays("ses-eu", api.AccountKeyRefused) }},
+		{"agent_silent", api.Soon, `ses-eu has been silent`, func(h *house) { h.AgentReports("ses-eu", ""); h.Later(time.Hour) }},
+		{"vendor_account", api.Soon, `refuses the access key`, func(h *house) { h.AgentReports("ses-eu", api.AccountKeyRefused) }},
 	}
 }
 
@@ -148,8 +148,8 @@ func TestEveryCodeIsExplainedAndTried(t *testing.T) {
 			c.bring(h)
 			h.ChecksDNS(true)
 			w := h.entry(c.code)
-			if !regexp.MustCompile(c.says).MatchString(w.Says) || c.urgency != "" && w.Urgency != c.urgency || w.Urgency == "" || w.Do == "" || w.Who == "" || w.Since == nil {
-				t.Errorf("%+v, want %s %s", w, c.urgency, c.says)
+			if !regexp.MustCompile(c.message).MatchString(w.Says) || c.urgency != "" && w.Urgency != c.urgency || w.Urgency == "" || w.Do == "" || w.Who == "" || w.Since == nil {
+				t.Errorf("%+v, want %s %s", w, c.urgency, c.message)
 			}
 			h.shownAlike(w)
 		})

@@ -23,8 +23,8 @@ func (h *house) has(want ...string) {
 
 // A node that is off is one thing, whoever says it. No node's silence is urgent: the one that says it may be cut off itself.
 func TestANodeThatIsOffIsOneThing(t *testing.T) {
-	node := func(id string, up bool, says ...cluster.Wrong) cluster.Status {
-		return cluster.Status{Member: cluster.Member{ID: id, Address: id + ":7301", Voter: true}, Healthy: up, Serving: up, Wrong: says}
+	node := func(id string, up bool, message ...cluster.Wrong) cluster.Status {
+		return cluster.Status{Member: cluster.Member{ID: id, Address: id + ":7301", Voter: true}, Healthy: up, Serving: up, Wrong: message}
 	}
 	silent := func(id string) cluster.Wrong {
 		return cluster.Wrong{Code: "node_silent", Of: id, Says: id + " does not answer"}

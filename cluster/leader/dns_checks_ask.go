@@ -24,7 +24,7 @@ func (l *Leader) CheckDNSSoon(ctx context.Context, id state.ID) {
 // TellDNSCheck tells the leader what this node found in a customer's DNS a moment ago. So all nodes show that, until the leader
 // has checked itself. If there is no leader, nothing happens.
 func (l *Leader) TellDNSCheck(ctx context.Context, report *dnscheck.Report, at int64) {
-	askLeader[struct{}](ctx, l, question{Domain: report.Domain.ID, Subject: subjectTold, Found: NewDNSCheckState(report, nil, at)})
+	askLeader[struct{}](ctx, l, question{Domain: report.Domain.ID, Subject: subjectCheckResult, Found: NewDNSCheckState(report, nil, at)})
 }
 
 // ConfirmDNSChecks tells the leader that an operator believes the bad news that waits because too many

@@ -22,8 +22,8 @@ const (
 	// maxEnded bounds the keys that the leader asks the nodes about. After an emergency of many domains, a mail server that
 	// lags has most of the old keys, so these are enough to find it.
 	maxEnded = 1000
-	// maxSaidSigners bounds the mail servers that a check names.
-	maxSaidSigners = 5
+	// maxNamedSigners bounds the mail servers that a check names.
+	maxNamedSigners = 5
 )
 
 // EndedUse says that a mail server may still sign with keys that were revoked, or that an emergency replaced. Receivers
@@ -183,7 +183,7 @@ func (e *endedKeys) found() []EndedUse {
 // wrong names the first of the mail servers that may sign with keys that ended.
 func (e *endedKeys) wrong() (list []cluster.Wrong) {
 	using := e.found()
-	for _, u := range using[:min(len(using), maxSaidSigners)] {
+	for _, u := range using[:min(len(using), maxNamedSigners)] {
 		name := cmp.Or(u.Signer.Name, u.Signer.From())
 		list = append(list, cluster.Wrong{Code: "revoked_keys", Of: name, Since: u.Since, Says: fmt.Sprintf("the mail server %s (token %s) may sign with revoked keys, and receivers refuse that mail", name, u.Signer.Token)})
 	}

@@ -65,7 +65,7 @@ var _ Material = (*material.Maker)(nil)
 type Usage interface {
 	UseAt(ctx context.Context, now int64, of []usage.KeyOf) []usage.KeyUse
 	Fetched(ctx context.Context, first, until int, since int64) []state.ID
-	Signers(ctx context.Context) (list []usage.SignerState, unheard []string)
+	Signers(ctx context.Context) (list []usage.SignerState, silent []string)
 }
 
 var _ Usage = (*usage.Record)(nil)
@@ -261,7 +261,7 @@ const (
 	subjectAttempts    subject = 4 // the last deliveries to a webhook
 	subjectSecondaries subject = 5 // what secondaries have
 	subjectEnded       subject = 6 // who may sign with keys that ended
-	subjectTold        subject = 7 // to remember what the asking node saw in the domain's DNS
+	subjectCheckResult subject = 7 // to remember what the asking node saw in the domain's DNS
 	subjectDNSChecks   subject = 8 // the last check of each of several domains
 	subjectDoubted     subject = 9 // verified domains with trouble that their state does not show
 )
@@ -287,7 +287,7 @@ func (t *term) answer(q question) any {
 	case subjectSoon:
 		t.dnsChecks.soon(q.Domain)
 		return struct{}{}
-	case subjectTold:
+	case subjectCheckResult:
 		t.dnsChecks.receive(q.Domain, q.Found)
 		return struct{}{}
 	case subjectDNSChecks:
@@ -378,7 +378,7 @@ func (l *Leader) Wrong() []cluster.Wrong {
 	add("resolvers", resolvers)
 	list = slices.Concat(list, t.secondaries.wrong(), t.ended.wrong(), t.waits.wrong(l.deadlines, t.Now().Unix()))
 	list = append(list, lagging(l.laggingSigners(t))...)
-	if since := t.dnsChecks.hosts.blindSince(); since != 0 && t.Now().Unix()-since >= waitTold/2 {
+	if since := t.dnsChecks.hosts.blindSince(); since != 0 && t.Now().Unix()-since >= listWaitsAfter/2 {
 		list = append(list, cluster.Wrong{Code: "no_dns", Since: since, Says: "this node reaches no customer's name server, and another node does"})
 	}
 	if late := t.dnsChecks.lateness(); late > checksLate {

@@ -63,7 +63,7 @@ func (r *rotator) retired(c confirmation) {
 	}
 	if len(asks) == 0 {
 		r.mu.Lock()
-		r.unheard = ""
+		r.silent = ""
 		r.mu.Unlock()
 		return
 	}
@@ -88,9 +88,9 @@ func (r *rotator) retired(c confirmation) {
 		ready = append(ready, t)
 	}
 	r.mu.Lock()
-	r.unheard = ""
+	r.silent = ""
 	if missing != "" {
-		r.unheard = fmt.Sprintf("%d retired keys wait: %s did not say whether they are still asked for", len(of)-len(ready), missing)
+		r.silent = fmt.Sprintf("%d retired keys wait: %s did not say whether they are still asked for", len(of)-len(ready), missing)
 	}
 	r.mu.Unlock()
 	r.propose(ready, func(t state.Task) (state.Command, error) {

@@ -73,7 +73,7 @@ type rotator struct {
 	// mu guards what follows.
 	mu      sync.Mutex
 	waiting string // what confirmations wait for; empty: nothing
-	unheard string // whose key usage is missing; empty: nobody's
+	silent  string // whose key usage is missing; empty: nobody's
 	lagging map[usage.KeyOf][]usage.SignerSeen
 	resting map[rest]time.Time
 }
@@ -434,7 +434,7 @@ func (r *rotator) problems() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var list []string
-	for _, p := range []string{r.waiting, r.unheard} {
+	for _, p := range []string{r.waiting, r.silent} {
 		if p != "" {
 			list = append(list, p)
 		}

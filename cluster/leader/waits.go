@@ -36,8 +36,8 @@ const (
 
 // deadline is how a wait ends, and who tells of it.
 type deadline struct {
-	most time.Duration // then the leader goes on with what is confirmed; 0: only a person ends the wait
-	told bool          // something else than the entry "waits" tells of it
+	most     time.Duration // then the leader goes on with what is confirmed; 0: only a person ends the wait
+	ownEntry bool          // something else than the entry "waits" tells of it
 }
 
 // deadlines has all waits. TestNoWaitLastsAsLongAsItsTrouble takes away each deadline in turn.
@@ -46,11 +46,11 @@ func deadlines() map[awaited]deadline {
 		agreedCheck:        {most: 24 * time.Hour},
 		lastCheck:          {most: 24 * time.Hour},
 		secondNode:         {most: 24 * time.Hour},
-		silentHost:         {most: 3 * 24 * time.Hour, told: true},                // the domain is doubted
-		confirmedLoss:      {most: preserveTime * time.Second, told: true},        // customer_dns
-		copiedZone:         {most: secondaryLag, told: true},                      // secondary_behind
-		copiedPlatformZone: {most: secondaryLag, told: true},                      // secondary_behind
-		emergencyCopy:      {most: state.SecondaryTime * time.Second, told: true}, // rotation
+		silentHost:         {most: 3 * 24 * time.Hour, ownEntry: true},                // the domain is doubted
+		confirmedLoss:      {most: preserveTime * time.Second, ownEntry: true},        // customer_dns
+		copiedZone:         {most: secondaryLag, ownEntry: true},                      // secondary_behind
+		copiedPlatformZone: {most: secondaryLag, ownEntry: true},                      // secondary_behind
+		emergencyCopy:      {most: state.SecondaryTime * time.Second, ownEntry: true}, // rotation
 		failingStep:        {},
 	}
 }
@@ -58,19 +58,19 @@ func deadlines() map[awaited]deadline {
 // over says whether what has waited long enough for whom. since is when the wait began, in seconds since 1970; 0: when the leader first asked.
 func (t *term) over(what string, whom awaited, since int64) bool {
 	end, now := t.leader.deadlines[whom], t.Now().Unix()
-	if !end.told {
+	if !end.ownEntry {
 		since = t.waits.note(wait{what, whom}, cmp.Or(since, now), now)
 	}
 	return end.most != 0 && time.Duration(now-since)*time.Second >= end.most
 }
 
 const (
-	// waitTold is after how long somebody is told of a wait, and waitForgotten how long after it was last noted it has ended, in seconds.
-	waitTold      = 3600
-	waitForgotten = 1800
-	// maxWaits bounds the waits that are remembered, and maxToldWaits those that the list names.
-	maxWaits     = 10_000
-	maxToldWaits = 3
+	// listWaitsAfter is after how long somebody is told of a wait, and waitForgotten how long after it was last noted it has ended, in seconds.
+	listWaitsAfter = 3600
+	waitForgotten  = 1800
+	// maxWaits bounds the waits that are remembered, and maxNamedWaits those that the list names.
+	maxWaits      = 10_000
+	maxNamedWaits = 3
 )
 
 // wait is one thing that waits, such as a domain, and what for.
@@ -120,7 +120,7 @@ func (w *waitList) wrong(ends map[awaited]deadline, now int64) (list []cluster.W
 	w.forget(now)
 	kinds := map[awaited][]wait{}
 	for one, times := range w.all {
-		if times.last-times.since >= waitTold {
+		if times.last-times.since >= listWaitsAfter {
 			kinds[one.whom] = append(kinds[one.whom], one)
 		}
 	}
@@ -129,17 +129,17 @@ func (w *waitList) wrong(ends map[awaited]deadline, now int64) (list []cluster.W
 			return cmp.Or(cmp.Compare(w.all[a].since, w.all[b].since), strings.Compare(a.what, b.what))
 		})
 		var names []string
-		for _, one := range long[:min(len(long), maxToldWaits)] {
+		for _, one := range long[:min(len(long), maxNamedWaits)] {
 			names = append(names, one.what)
 		}
 		if more := len(long) - len(names); more > 0 {
 			names = append(names, fmt.Sprintf("%d more", more))
 		}
-		says := strings.Join(names, ", ") + " waits for " + string(whom)
+		message := strings.Join(names, ", ") + " waits for " + string(whom)
 		if most := ends[whom].most; most != 0 {
-			says += fmt.Sprintf(", for %.0f hours at most", most.Hours())
+			message += fmt.Sprintf(", for %.0f hours at most", most.Hours())
 		}
-		list = append(list, cluster.Wrong{Code: "waits", Of: string(whom), Since: w.all[long[0]].since, Says: says})
+		list = append(list, cluster.Wrong{Code: "waits", Of: string(whom), Since: w.all[long[0]].since, Says: message})
 	}
 	slices.SortFunc(list, func(a, b cluster.Wrong) int { return strings.Compare(a.Of, b.Of) })
 	return list

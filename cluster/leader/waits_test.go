@@ -120,7 +120,7 @@ func TestNoWaitLastsAsLongAsItsTrouble(t *testing.T) {
 		}
 		for _, most := range []time.Duration{end.most, 0} {
 			t.Run(string(whom)+"/"+most.String(), func(t *testing.T) {
-				inYears(t, c.domains, func(y *years) { y.leader.deadlines[whom] = deadline{most, end.told} }, func(t *testing.T, y *years, list []*state.Domain) {
+				inYears(t, c.domains, func(y *years) { y.leader.deadlines[whom] = deadline{most, end.ownEntry} }, func(t *testing.T, y *years, list []*state.Domain) {
 					began := time.Now()
 					waits := c.trouble(y, list)
 					time.Sleep(c.ends - time.Since(began))
@@ -128,7 +128,7 @@ func TestNoWaitLastsAsLongAsItsTrouble(t *testing.T) {
 					if waits() != (most == 0) {
 						t.Errorf("after %s, it waits: %t. The list has %+v", c.ends, waits(), said)
 					}
-					if told := strings.Contains(codes(said), "waits "+string(whom)); most == 0 && told == end.told {
+					if told := strings.Contains(codes(said), "waits "+string(whom)); most == 0 && told == end.ownEntry {
 						t.Errorf("the list has %+v", said)
 					}
 				})

@@ -384,7 +384,7 @@ const noteLag = audit.MaxEvents / 10
 
 // worth is the webhook's place, if the next leader should know it.
 func (e *endpoint) worth() (p accounts.WebhookPlace, ok bool) {
-	p = accounts.WebhookPlace{ID: e.hook.ID, Revision: e.hook.Revision, After: e.place(), FailingSince: e.since, Told: e.knowsRestore}
+	p = accounts.WebhookPlace{ID: e.hook.ID, Revision: e.hook.Revision, After: e.place(), FailingSince: e.since, RestoreAnnounced: e.knowsRestore}
 	moved := p.After > e.hook.After && (e.delivered > e.hook.After || p.After-e.hook.After > noteLag)
 	return p, moved || p.FailingSince != e.hook.FailingSince || e.hook.Restored && e.knowsRestore
 }

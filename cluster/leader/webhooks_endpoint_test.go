@@ -326,7 +326,7 @@ func TestAReceiverIsToldWhatIsMissing(t *testing.T) {
 	}
 	r.now = r.now.Add(pauses[0])
 	r.answer(r.send()[0], 200)
-	if p, ok := r.worth(); !ok || !p.Told {
+	if p, ok := r.worth(); !ok || !p.RestoreAnnounced {
 		t.Errorf("to note: %+v %t", p, ok)
 	}
 	if list := r.send(); len(list) != 1 || list[0].Event == nil {

@@ -371,7 +371,7 @@ func (y *years) waitsFor(what string, whom awaited) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	times := w.all[wait{what, whom}]
-	return times.last-times.since >= waitTold
+	return times.last-times.since >= listWaitsAfter
 }
 
 // unrest is what still waits, or does not fit, after a month of health.

@@ -408,7 +408,7 @@ func (g *generator) vendor(m Machine) Command {
 	}
 	c := NoteVendor{Name: name}
 	for range rapid.IntRange(0, 3).Draw(g.t, "reported") {
-		says := VendorSays{State: VendorState(rapid.IntRange(0, 4).Draw(g.t, "state"))}
+		says := VendorReport{State: VendorState(rapid.IntRange(0, 4).Draw(g.t, "state"))}
 		if says.State != VendorGone || g.flag("gone with keys", 8) {
 			says.Reason = g.pick("reason", "", "PENDING", "a\nb")
 			says.Keys = rapid.SampledFrom([][]uint32{nil, {1}, {1, 2}, {2, 1}}).Draw(g.t, "keys there")

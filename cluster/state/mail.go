@@ -27,8 +27,8 @@ type Mail struct {
 	// FailsKey signs the mail that fails, from the day FailsSince to FailsUntil. All are 0 if Fails is.
 	FailsKey               uint32
 	FailsSince, FailsUntil int64
-	// Told is the newest key of which an event told that its mail fails.
-	Told uint32
+	// LastFailedKey is the newest key of which an event told that its mail fails.
+	LastFailedKey uint32
 	// counted has the reports that count already, countedSize bytes each: the end of the report's hash, and three bits of its last day.
 	counted string
 }
@@ -272,7 +272,7 @@ func (d *Domain) mail(c *codec) {
 		}
 	}
 	c.uint32(&m.Passes)
-	c.uint32(&m.Told)
+	c.uint32(&m.LastFailedKey)
 	if c.uint32(&m.Fails); m.Fails != 0 {
 		c.uint32(&m.FailsKey)
 		c.before(m.Until, &m.FailsSince)

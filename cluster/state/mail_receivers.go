@@ -70,10 +70,10 @@ func (m *Mail) addReport(reported *opinion, ring keys.Ring) (fails keys.Key) {
 		m.FailsSince = day
 	}
 	m.Fails, m.FailsKey, m.FailsUntil = m.Fails|reported.bit, fails.ID, max(m.FailsUntil, day)
-	if fails.ID <= m.Told {
+	if fails.ID <= m.LastFailedKey {
 		return keys.Key{}
 	}
-	m.Told = fails.ID
+	m.LastFailedKey = fails.ID
 	return fails
 }
 

@@ -57,7 +57,7 @@ func TestNewsIsAppliedAsProposed(t *testing.T) {
 		}
 		m := r.machines[0]
 		for range 20 {
-			r.g.at += rapid.SampledFrom([]int64{1, 60, heardWithin}).Draw(t, "later")
+			r.g.at += rapid.SampledFrom([]int64{1, 60, reportedWithin}).Draw(t, "later")
 			c := r.g.dnsCheck(m)
 			if r.g.flag("vendor", 2) {
 				c = r.g.vendor(m)

@@ -62,7 +62,7 @@ func variety() []Command {
 		accounts.PatchTenant{ID: "zeta", Suspended: new(true)},
 		accounts.AddAccessToken{Access: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeRead, Subnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}}},
 		zones.PutPool{ID: "default", Spec: fast}, // leaves a sweep behind
-		NoteVendor{Name: "ses-eu", Domains: []DomainAtVendor{{tok(1), ready(1)}, {tok(2), VendorSays{VendorWaiting, "PENDING", []uint32{1, 2}}}}, Queue: &VendorQueue{1, start + day}},
+		NoteVendor{Name: "ses-eu", Domains: []DomainAtVendor{{tok(1), ready(1)}, {tok(2), VendorReport{VendorWaiting, "PENDING", []uint32{1, 2}}}}, Queue: &VendorQueue{1, start + day}},
 		NoteVendor{Name: "mailgun", Domains: []DomainAtVendor{{tok(1), ready(1)}}},
 		DropVendor{"mailgun"}, // leaves its number behind
 		SetSettings{Settings: Settings{ClusterID: "test", VerificationOff: true, Settings: zones.Settings{Reports: name("reports.p-dns.test")}}},

@@ -15,7 +15,7 @@ type Vendor struct {
 	Number uint32 `cbor:"1,keyasint"` // never reused
 	// Name is what its agent calls itself.
 	Name string `cbor:"2,keyasint"`
-	// ReportedAt is when the agent last reported, to within heardWithin, in seconds since 1970, as all times here.
+	// ReportedAt is when the agent last reported, to within reportedWithin, in seconds since 1970, as all times here.
 	ReportedAt int64 `cbor:"3,keyasint"`
 	// Account is how the whole account stands, and AccountSince since when it has this problem, or has none.
 	Account      VendorAccount `cbor:"6,keyasint"`
@@ -63,15 +63,15 @@ func (s VendorState) String() string {
 	return [...]string{"removed", "ready", "waiting", "failed"}[s]
 }
 
-// VendorSays is what a vendor's agent says of a domain.
-type VendorSays struct {
+// VendorReport is what a vendor's agent says of a domain.
+type VendorReport struct {
 	State  VendorState `cbor:"2,keyasint,omitempty"`
 	Reason string      `cbor:"3,keyasint,omitempty"` // why it is not ready
 	// Keys are the IDs of the domain's keys that the vendor may sign with, rising.
 	Keys []uint32 `cbor:"4,keyasint,omitempty"`
 }
 
-func (s *VendorSays) equal(o *VendorSays) bool {
+func (s *VendorReport) equal(o *VendorReport) bool {
 	return s.State == o.State && s.Reason == o.Reason && slices.Equal(s.Keys, o.Keys)
 }
 
@@ -79,7 +79,7 @@ func (s *VendorSays) equal(o *VendorSays) bool {
 type AtVendor struct {
 	Vendor uint32 // its number
 	Since  int64  // since when the domain has this state there
-	VendorSays
+	VendorReport
 }
 
 const (
@@ -94,8 +94,8 @@ const (
 	maxVendorWord = 32
 	// maxVendorKeys bounds the keys of a domain that a vendor has. Usually it has one.
 	maxVendorKeys = 16
-	// heardWithin is for how many seconds a report without news is not written down.
-	heardWithin = 120
+	// reportedWithin is for how many seconds a report without news is not written down.
+	reportedWithin = 120
 	// doneAtMoves is by how many seconds the expected end of a queue must move before that is news.
 	doneAtMoves = 60
 )
@@ -115,7 +115,7 @@ type NoteVendor struct {
 // DomainAtVendor is how a domain stands at a vendor now.
 type DomainAtVendor struct {
 	Domain ID `cbor:"1,keyasint"`
-	VendorSays
+	VendorReport
 }
 
 func (NoteVendor) Code() rule.Code { return 55 }
@@ -173,7 +173,7 @@ func (d *Domain) placeOf(vendor uint32) (int, bool) {
 // VendorNews is what is new in a report that comes at a time. False: nothing is, so the log needs no entry. That the agent still
 // reports is news every two minutes. The machine does not decide that again: it would miss that the agent works.
 func (m Machine) VendorNews(c NoteVendor, at int64) (NoteVendor, bool) {
-	if v, known := m.Vendor(c.Name); known && c.Account != nil && *c.Account == v.Account && at < v.ReportedAt+heardWithin {
+	if v, known := m.Vendor(c.Name); known && c.Account != nil && *c.Account == v.Account && at < v.ReportedAt+reportedWithin {
 		c.Account = nil
 	}
 	return m.tables().vendorNews(c)
@@ -188,7 +188,7 @@ func (t *tables) vendorNews(c NoteVendor) (NoteVendor, bool) {
 	news := NoteVendor{Name: c.Name, Account: c.Account}
 	for i := range c.Domains {
 		if d, ok := t.find(c.Domains[i].Domain); ok {
-			if before := d.at(v); !before.equal(&c.Domains[i].VendorSays) {
+			if before := d.at(v); !before.equal(&c.Domains[i].VendorReport) {
 				news.Domains = append(news.Domains, c.Domains[i])
 			}
 		}
@@ -244,7 +244,7 @@ func (w domainRules) noteVendor(c NoteVendor) Result {
 	}
 	for i := range c.Domains {
 		old, _ := w.find(c.Domains[i].Domain)
-		w.setAtVendor(old, next.Number, c.Domains[i].VendorSays)
+		w.setAtVendor(old, next.Number, c.Domains[i].VendorReport)
 	}
 	return done
 }
@@ -259,7 +259,7 @@ func (w *writer) tellVendor(v *Vendor) {
 }
 
 // setAtVendor replaces what a domain says of one vendor. An event tells it, unless only the keys changed.
-func (w *writer) setAtVendor(old *Domain, vendor uint32, reported VendorSays) {
+func (w *writer) setAtVendor(old *Domain, vendor uint32, reported VendorReport) {
 	d, was, is := *old, AtVendor{}, AtVendor{vendor, w.time, reported}
 	i, found := old.placeOf(vendor)
 	if found {
@@ -328,7 +328,7 @@ func (a *VendorAccount) sound() bool {
 }
 
 // sound says whether the machine can have these values.
-func (s *VendorSays) sound() bool {
+func (s *VendorReport) sound() bool {
 	rising := slices.IsSorted(s.Keys) && len(slices.Compact(slices.Clone(s.Keys))) == len(s.Keys)
 	return s.State <= VendorFailed && len(s.Reason) <= MaxVendorReason && !rule.HasControl(s.Reason) && len(s.Keys) <= maxVendorKeys && rising
 }

@@ -10,10 +10,10 @@ import (
 	"authd/zone"
 )
 
-func ready(keys ...uint32) VendorSays { return VendorSays{State: VendorReady, Keys: keys} }
+func ready(keys ...uint32) VendorReport { return VendorReport{State: VendorReady, Keys: keys} }
 
 // report has a vendor say something of one domain.
-func reported(vendor string, id ID, says VendorSays) NoteVendor {
+func reported(vendor string, id ID, says VendorReport) NoteVendor {
 	return NoteVendor{Name: vendor, Domains: []DomainAtVendor{{id, says}}}
 }
 
@@ -30,11 +30,11 @@ func TestDomainsStandSomehowAtEachVendor(t *testing.T) {
 	w := newWorld(t)
 	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
 	w.must(domainOf(tok(2), "other.test", zone.CNAME, "acme"))
-	waits := VendorSays{VendorWaiting, "PENDING", []uint32{1}}
+	waits := VendorReport{VendorWaiting, "PENDING", []uint32{1}}
 	w.must(NoteVendor{Name: "ses", Domains: []DomainAtVendor{{tok(1), waits}, {tok(2), waits}, {tok(3), waits}}, Queue: &VendorQueue{2, start + 500}})
 	w.must(reported("mailgun", tok(1), ready(1)))
 	w.later(60)
-	w.must(reported("ses", tok(1), VendorSays{VendorWaiting, "HOST_NOT_FOUND", []uint32{1}})) // still waits, since the beginning
+	w.must(reported("ses", tok(1), VendorReport{VendorWaiting, "HOST_NOT_FOUND", []uint32{1}})) // still waits, since the beginning
 	w.must(reported("ses", tok(2), ready(1)))
 	if got := w.vendors(tok(1)); got != "ses waiting[1] HOST_NOT_FOUND0, mailgun ready[1] 0" {
 		t.Error(got)
@@ -48,7 +48,7 @@ func TestDomainsStandSomehowAtEachVendor(t *testing.T) {
 	}
 	w.checkIndexes()
 
-	w.must(reported("ses", tok(2), VendorSays{})) // it was deleted there
+	w.must(reported("ses", tok(2), VendorReport{})) // it was deleted there
 	if ses, _ = w.m.Vendor("ses"); ses.Domains != [...]int{0, 0, 1, 0} {
 		t.Errorf("%+v", ses)
 	}
@@ -83,7 +83,7 @@ func TestSameReportOfAVendorIsNoNews(t *testing.T) {
 	}
 	for what, c := range map[string]NoteVendor{
 		"a domain that ended":              reported("ses", tok(9), ready(1)),
-		"a vendor that never had a domain": reported("mailgun", tok(1), VendorSays{}),
+		"a vendor that never had a domain": reported("mailgun", tok(1), VendorReport{}),
 		"no queue where there was none":    {Name: "mailgun", Queue: &VendorQueue{DoneAt: start}},
 	} {
 		if news, is := w.m.VendorNews(c, w.m.Time()); is {
@@ -97,12 +97,12 @@ func TestReportsOfVendorsThatMakeNoSense(t *testing.T) {
 	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
 	long := strings.Repeat("x", MaxVendorReason+1)
 	for _, c := range []NoteVendor{
-		reported("ses", tok(1), VendorSays{State: VendorFailed + 1}),
-		reported("ses", tok(1), VendorSays{State: VendorFailed, Reason: long}),
-		reported("ses", tok(1), VendorSays{State: VendorFailed, Reason: "a\nb"}),
+		reported("ses", tok(1), VendorReport{State: VendorFailed + 1}),
+		reported("ses", tok(1), VendorReport{State: VendorFailed, Reason: long}),
+		reported("ses", tok(1), VendorReport{State: VendorFailed, Reason: "a\nb"}),
 		reported("ses", tok(1), ready(2, 1)),
 		reported("ses", tok(1), ready(1, 1)),
-		reported("ses", tok(1), VendorSays{Keys: []uint32{1}}),
+		reported("ses", tok(1), VendorReport{Keys: []uint32{1}}),
 		{Name: "ses", Domains: []DomainAtVendor{{tok(1), ready(1)}, {tok(1), ready(2)}}},
 		{Name: "ses", Domains: make([]DomainAtVendor, MaxVendorReport+1)},
 	} {
@@ -130,7 +130,7 @@ func TestForgottenVendorIsNotShown(t *testing.T) {
 		t.Errorf("%s", w.vendors(tok(1)))
 	}
 	w.checkIndexes()
-	w.must(reported("ses", tok(1), VendorSays{VendorFailed, "no such account", nil})) // it is another one, by another number
+	w.must(reported("ses", tok(1), VendorReport{VendorFailed, "no such account", nil})) // it is another one, by another number
 	if got := w.vendors(tok(1)); got != "mailgun ready[1] 0, ses failed[] no such account0" || len(w.domain(tok(1)).Vendors) != 2 {
 		t.Errorf("%s of %+v", got, w.domain(tok(1)).Vendors)
 	}
@@ -143,7 +143,7 @@ func TestDomainTakesItsVendorsToAnotherTenant(t *testing.T) {
 	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
 	w.must(reported("ses", tok(1), ready(1)))
 	w.must(MoveDomain{tok(1), "zeta"})
-	w.must(reported("ses", tok(1), VendorSays{VendorFailed, "refused", []uint32{1}}))
+	w.must(reported("ses", tok(1), VendorReport{VendorFailed, "refused", []uint32{1}}))
 	if got := w.vendors(tok(1)); got != "ses failed[1] refused0" {
 		t.Error(got)
 	}
@@ -170,7 +170,7 @@ func TestDomainReadyAtAVendorTakesFewBytes(t *testing.T) {
 	if more := len(after.meta) - len(before.meta); more > 16 {
 		t.Errorf("%d bytes", more)
 	}
-	w.must(reported("ses", tok(1), VendorSays{}))
+	w.must(reported("ses", tok(1), VendorReport{}))
 	if again, _ := w.m.tables().domains.Get(tok(1).key()); again != before || before.meta[len(ID{})] != 1 {
 		t.Error("at no vendor, its record is another than before")
 	}
@@ -203,7 +203,7 @@ func TestAccountAtAVendorHasAProblem(t *testing.T) {
 	if news, is := w.m.VendorNews(report("access_key", "expired since today"), w.m.Time()+60); is {
 		t.Errorf("the same a minute later is news: %+v", news)
 	}
-	if _, is := w.m.VendorNews(report("access_key", "expired since today"), w.m.Time()+heardWithin); !is {
+	if _, is := w.m.VendorNews(report("access_key", "expired since today"), w.m.Time()+reportedWithin); !is {
 		t.Error("nobody learns that the agent still reports")
 	}
 	if v, _ := w.m.Vendor("ses"); v.AccountSince != since || v.Account.Says != "expired since today" {

@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// maxHandedTold bounds the hand-outs of one reply, some 30 bytes each.
-	maxHandedTold = 1 << 16
+	// maxHandedRows bounds the hand-outs of one reply, some 30 bytes each.
+	maxHandedRows = 1 << 16
 	// handedAim is how many are to be in memory at a time.
 	handedAim = 4096
 	// handedFirst is how many shares are asked for at first; then as many as have
@@ -39,14 +39,14 @@ type handedAsk struct {
 }
 
 type handedReply struct {
-	Signers []Signer     `cbor:"1,keyasint"`
-	First   []int64      `cbor:"4,keyasint"` // the first request of each
-	Rows    []handedTold `cbor:"2,keyasint"`
-	Unsure  int64        `cbor:"3,keyasint"` // there may have been more until then
+	Signers []Signer    `cbor:"1,keyasint"`
+	First   []int64     `cbor:"4,keyasint"` // the first request of each
+	Rows    []handedRow `cbor:"2,keyasint"`
+	Unsure  int64       `cbor:"3,keyasint"` // there may have been more until then
 }
 
-// handedTold is a hand-out to a signer, by its place in the list.
-type handedTold struct {
+// handedRow is a hand-out to a signer, by its place in the list.
+type handedRow struct {
 	_       struct{} `cbor:",toarray"`
 	Domain  state.ID
 	Signer  int
@@ -80,7 +80,7 @@ func (e *Record) tellShare(share int, since int64, place map[uint32]int, r *hand
 			if h.At < since {
 				continue
 			}
-			if len(r.Rows) >= maxHandedTold {
+			if len(r.Rows) >= maxHandedRows {
 				r.Unsure = math.MaxInt64
 				return
 			}
@@ -90,7 +90,7 @@ func (e *Record) tellShare(share int, since int64, place map[uint32]int, r *hand
 				place[h.Signer] = i
 				r.Signers, r.First = append(r.Signers, e.signers.list[h.Signer]), append(r.First, e.signers.lives[h.Signer].FirstAt)
 			}
-			r.Rows = append(r.Rows, handedTold{Domain: id, Signer: i, Key: h.Key, At: h.At, Dropped: h.Dropped, Signed: h.Signed > 0})
+			r.Rows = append(r.Rows, handedRow{Domain: id, Signer: i, Key: h.Key, At: h.At, Dropped: h.Dropped, Signed: h.Signed > 0})
 		}
 	}
 }
@@ -99,8 +99,8 @@ func (e *Record) tellShare(share int, since int64, place map[uint32]int, r *hand
 type FleetSigners struct {
 	At    time.Time
 	OnOld []Signer // in order
-	// Unheard are nodes that did not say, or do not know, whom they gave keys to.
-	Unheard []string
+	// SilentNodes are nodes that did not say, or do not know, whom they gave keys to.
+	SilentNodes []string
 }
 
 // signersWalk is what is known of one rotation's signers, as of the last walk.
@@ -171,21 +171,21 @@ func (e *Record) walkSigners(w *signersWalk, m state.Machine, r *state.Rotation)
 // signersOn asks all nodes for what they handed out, some domains at a time.
 func (e *Record) signersOn(ctx context.Context, m state.Machine, r *state.Rotation) FleetSigners {
 	now := e.c.Now()
-	s := signerSearch{m: m, r: r, now: now.Unix(), on: make(map[Signer]bool), first: make(map[Signer]int64), unheard: make(map[string]bool)}
+	s := signerSearch{m: m, r: r, now: now.Unix(), on: make(map[Signer]bool), first: make(map[Signer]int64), silent: make(map[string]bool)}
 	for first, step := 0, handedFirst; first < handedShares && ctx.Err() == nil; {
 		until := min(first+step, handedShares)
 		rows := 0
 		ask := handedAsk{m.Index(), first, until, s.now - LongestHold(m)}
-		for id, by := range e.gatherHanded(ctx, ask, max(ask.Since, r.Oldest), s.first, s.unheard) {
+		for id, by := range e.gatherHanded(ctx, ask, max(ask.Since, r.Oldest), s.first, s.silent) {
 			s.weigh(id, by)
 			rows += len(by)
 		}
 		first, step = until, max(1, min(4*step, step*handedAim/max(rows, 1)))
 	}
 	if ctx.Err() != nil {
-		s.unheard[e.c.ID] = true // there was no time to ask for all
+		s.silent[e.c.ID] = true // there was no time to ask for all
 	}
-	return FleetSigners{At: now, OnOld: slices.SortedFunc(maps.Keys(s.on), Signer.Compare), Unheard: slices.Sorted(maps.Keys(s.unheard))}
+	return FleetSigners{At: now, OnOld: slices.SortedFunc(maps.Keys(s.on), Signer.Compare), SilentNodes: slices.Sorted(maps.Keys(s.silent))}
 }
 
 // LongestHold is for how long, in seconds, any mail server may use what it fetched.
@@ -199,18 +199,18 @@ func LongestHold(m state.Machine) int64 {
 
 // gatherHanded is what all nodes handed out of the domains in a range, by signer.
 // What a node lost before a time does not matter. first gets when each signer was first heard of.
-func (e *Record) gatherHanded(ctx context.Context, ask handedAsk, matters int64, first map[Signer]int64, unheard map[string]bool) map[state.ID]map[Signer][]handed {
+func (e *Record) gatherHanded(ctx context.Context, ask handedAsk, matters int64, first map[Signer]int64, silent map[string]bool) map[state.ID]map[Signer][]handed {
 	all := make(map[state.ID]map[Signer][]handed)
 	askAll(ctx, e, question{Handed: &ask}, func(node string, r handedReply, err error) {
 		if err != nil || r.Unsure > matters {
-			unheard[node] = true
+			silent[node] = true
 		}
 		for i, s := range r.Signers[:min(len(r.Signers), len(r.First))] {
 			first[s] = earlier(first[s], r.First[i])
 		}
 		for _, row := range r.Rows {
 			if row.Signer < 0 || row.Signer >= len(r.Signers) {
-				unheard[node] = true
+				silent[node] = true
 				continue
 			}
 			if all[row.Domain] == nil {
@@ -239,12 +239,12 @@ func (e *Record) Fetched(ctx context.Context, first, until int, since int64) []s
 
 // signerSearch looks for signers that are on the old key of any domain.
 type signerSearch struct {
-	m       state.Machine
-	r       *state.Rotation
-	now     int64
-	on      map[Signer]bool
-	first   map[Signer]int64 // when each was first heard of
-	unheard map[string]bool
+	m      state.Machine
+	r      *state.Rotation
+	now    int64
+	on     map[Signer]bool
+	first  map[Signer]int64 // when each was first heard of
+	silent map[string]bool
 }
 
 // weigh looks at what signers got of one domain. A ring is looked into only for a

@@ -12,9 +12,9 @@ import (
 const (
 	// MaxUses bounds the keys that nodes are asked about at once.
 	MaxUses = 256
-	// maxSignersTold bounds the signers of all keys of one call, at
+	// maxSignerRows bounds the signers of all keys of one call, at
 	// some 40 bytes each.
-	maxSignersTold = 1 << 16
+	maxSignerRows = 1 << 16
 )
 
 // keyAsk is a key that nodes are asked about.
@@ -37,11 +37,11 @@ type keysAsk struct {
 }
 
 type keysReply struct {
-	Keys []keyTold `cbor:"1,keyasint"`
+	Keys []keyRow `cbor:"1,keyasint"`
 }
 
-// keyTold is what one node knows of a key.
-type keyTold struct {
+// keyRow is what one node knows of a key.
+type keyRow struct {
 	Since     int64             `cbor:"1,keyasint"` // its count of queries is whole since
 	Last      int64             `cbor:"2,keyasint"` // last query; 0: none
 	Day       int64             `cbor:"3,keyasint"`
@@ -101,7 +101,7 @@ func (e *Record) tellKeys(ctx context.Context, a keysAsk) (keysReply, error) {
 		now = a.Now
 	}
 	var r keysReply
-	room := maxSignersTold
+	room := maxSignerRows
 	for _, k := range a.Keys[:min(len(a.Keys), MaxUses)] {
 		room = r.add(e.of(k, now), room)
 	}
@@ -111,7 +111,7 @@ func (e *Record) tellKeys(ctx context.Context, a keysAsk) (keysReply, error) {
 // add adds what is known of a key, and returns how many mail servers still fit into the reply. If
 // the key has more than that, add leaves them out and marks the key as unsure. That only delays
 // its revocation: the other keys are revoked first, and then there is room.
-func (r *keysReply) add(t keyTold, room int) int {
+func (r *keysReply) add(t keyRow, room int) int {
 	if len(t.Signers) > room {
 		t.Signers, t.Unsure = nil, true
 	}
@@ -120,11 +120,11 @@ func (r *keysReply) add(t keyTold, room int) int {
 }
 
 // of is what is known of one key.
-func (e *Record) of(k keyAsk, now int64) keyTold {
+func (e *Record) of(k keyAsk, now int64) keyRow {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	a := e.asked[k.Name].on(now / secondsOfDay)
-	t := keyTold{Since: e.since, Last: a.Last, Day: a.Day, Days: a.Days}
+	t := keyRow{Since: e.since, Last: a.Last, Day: a.Day, Days: a.Days}
 	for _, g := range e.gaps {
 		// Keys that stopped signing before From are not concerned: see gap.
 		if k.Retired != 0 && g.From <= k.Retired && k.Retired <= g.Until+clocksApart {
@@ -188,7 +188,7 @@ func (u *KeyUse) OnOld(hold, now int64) []SignerSeen {
 	return on
 }
 
-func (u *KeyUse) add(t keyTold) {
+func (u *KeyUse) add(t keyRow) {
 	u.Since, u.LastAsked = max(u.Since, t.Since), max(u.LastAsked, t.Last)
 	u.HandedOut, u.Unsure = max(u.HandedOut, t.HandedOut), u.Unsure || t.Unsure
 	a := asked{Day: u.Day, Days: u.Days}.on(t.Day)

@@ -15,15 +15,15 @@ import (
 
 func TestSignersOnTheOldKeyAreTold(t *testing.T) {
 	u := KeyUse{}
-	u.add(keyTold{Signers: []SignerSeen{{mtaOf("a"), 100, 0, 0}, {mtaOf("b"), 100, 0, 0}, {mtaOf("c"), 10, 0, 0}, {mtaOf("d"), 0, 120, 0}}})
-	u.add(keyTold{Signers: []SignerSeen{{mtaOf("b"), 0, 120, 0}, {mtaOf("d"), 90, 0, 0}}})
+	u.add(keyRow{Signers: []SignerSeen{{mtaOf("a"), 100, 0, 0}, {mtaOf("b"), 100, 0, 0}, {mtaOf("c"), 10, 0, 0}, {mtaOf("d"), 0, 120, 0}}})
+	u.add(keyRow{Signers: []SignerSeen{{mtaOf("b"), 0, 120, 0}, {mtaOf("d"), 90, 0, 0}}})
 	if on := seenOf(u.OnOld(50, 130)); on != "a" {
 		t.Errorf("on the old key: %q, want a alone: b and d have the next, c let go of it", on)
 	}
 	if e := u.Usage(50, 130); !e.Complete || e.Switched {
 		t.Errorf("%+v", e)
 	}
-	u.add(keyTold{Signers: []SignerSeen{{mtaOf("a"), 0, 125, 0}}})
+	u.add(keyRow{Signers: []SignerSeen{{mtaOf("a"), 0, 125, 0}}})
 	if e := u.Usage(50, 130); !e.Switched {
 		t.Errorf("all have the next: %+v", e)
 	}
@@ -61,8 +61,8 @@ func TestKeyUsageIsNoBetterThanWhatItRestsOn(t *testing.T) {
 		}
 	}
 	var u KeyUse
-	u.add(keyTold{Since: 7, Last: 5, HandedOut: 3, Unsure: true, Signers: []SignerSeen{{Signer: mtaOf("s"), At: 2}}})
-	u.add(keyTold{Since: 6, Last: 8, HandedOut: 1, Signers: []SignerSeen{{Signer: mtaOf("s"), Later: 4}}})
+	u.add(keyRow{Since: 7, Last: 5, HandedOut: 3, Unsure: true, Signers: []SignerSeen{{Signer: mtaOf("s"), At: 2}}})
+	u.add(keyRow{Since: 6, Last: 8, HandedOut: 1, Signers: []SignerSeen{{Signer: mtaOf("s"), Later: 4}}})
 	if u.Since != 7 || u.LastAsked != 8 || u.HandedOut != 3 || !u.Unsure || !slices.Equal(u.Signers, []SignerSeen{{Signer: mtaOf("s"), At: 2, Later: 4}}) {
 		t.Errorf("two nodes together: %+v", u)
 	}
@@ -73,7 +73,7 @@ func TestAKeyWithTooManySignersIsUnsureAlone(t *testing.T) {
 	var r keysReply
 	room := 3
 	for _, signers := range []int{2, 2, 1, 1, 0} {
-		room = r.add(keyTold{Signers: make([]SignerSeen, signers)}, room)
+		room = r.add(keyRow{Signers: make([]SignerSeen, signers)}, room)
 	}
 	var unsure []bool
 	for _, k := range r.Keys {
@@ -136,7 +136,7 @@ func TestLaterKeyIsOneOfTheSameAlgorithm(t *testing.T) {
 func TestMailVendorHasAKeyUntilItSaysOtherwise(t *testing.T) {
 	n, id := withDomain(t)
 	says := func(keys ...uint32) {
-		n.apply(state.NoteVendor{Name: "ses", Domains: []state.DomainAtVendor{{Domain: id, VendorSays: state.VendorSays{State: state.VendorReady, Keys: keys}}}})
+		n.apply(state.NoteVendor{Name: "ses", Domains: []state.DomainAtVendor{{Domain: id, VendorReport: state.VendorReport{State: state.VendorReady, Keys: keys}}}})
 	}
 	hold := keys.DefaultPolicy().Hold(n.at)
 	n.HandedOut(id, 1, Signer{Token: "a", Name: "ses"})

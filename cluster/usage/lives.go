@@ -45,13 +45,13 @@ func (e *Record) tellSigners() (r signersReply) {
 }
 
 // Signers asks every serving node which mail servers it has heard of in the last 70 days. A server that came with a new token
-// after its old one ended is there once. Unheard are nodes that did not
+// after its old one ended is there once. silent are nodes that did not
 // answer within a few seconds.
-func (e *Record) Signers(ctx context.Context) (list []SignerState, unheard []string) {
+func (e *Record) Signers(ctx context.Context) (list []SignerState, silent []string) {
 	all := make(map[Signer]SignerLife)
 	askAll(ctx, e, question{}, func(node string, r signersReply, err error) {
 		if err != nil || len(r.Signers) != len(r.Lives) {
-			unheard = append(unheard, node)
+			silent = append(silent, node)
 			return
 		}
 		for i, s := range r.Signers {
@@ -69,8 +69,8 @@ func (e *Record) Signers(ctx context.Context) (list []SignerState, unheard []str
 	for _, s := range slices.SortedFunc(maps.Keys(all), Signer.Compare) {
 		list = append(list, SignerState{s, all[s]})
 	}
-	slices.Sort(unheard)
-	return list, unheard
+	slices.Sort(silent)
+	return list, silent
 }
 
 // replacedSigners are the mail servers that have a newer token now, given when each was heard of. An emergency must not

@@ -201,13 +201,13 @@ func TestSignedMailIsCountedByToken(t *testing.T) {
 	n.HandedOut(state.ID{7}, 1, stolen)
 	must(t, n.Close(true))
 	n.open()
-	list, unheard := n.SignedBy(t.Context(), "stolen", began)
-	if want := []SignedFor{{Domain: other, Signatures: 3, At: began}, {Domain: one, Signatures: 2, At: began}}; !slices.Equal(list, want) || len(unheard) > 0 {
-		t.Errorf("signed was %v, not %v; unheard %v", list, want, unheard)
+	list, silent := n.SignedBy(t.Context(), "stolen", began)
+	if want := []SignedFor{{Domain: other, Signatures: 3, At: began}, {Domain: one, Signatures: 2, At: began}}; !slices.Equal(list, want) || len(silent) > 0 {
+		t.Errorf("signed was %v, not %v; unheard %v", list, want, silent)
 	}
 
 	// Whatever others do, the counts stay, and a lost disk is named.
-	for i := range maxSignedTold + 1 {
+	for i := range maxSignedRows + 1 {
 		n.HandedOut(state.ID{byte(i), byte(i >> 8), byte(i >> 16)}, 1, honest)
 	}
 	if list, _ := n.SignedBy(t.Context(), "stolen", 0); len(list) != 2 {
@@ -217,7 +217,7 @@ func TestSignedMailIsCountedByToken(t *testing.T) {
 	n.at += 60
 	n.open()
 	n.Signed(one, 1, stolen)
-	if _, unheard := n.SignedBy(t.Context(), "stolen", began); len(unheard) != 1 {
+	if _, silent := n.SignedBy(t.Context(), "stolen", began); len(silent) != 1 {
 		t.Error("nobody says that counts are lost")
 	}
 }

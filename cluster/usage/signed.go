@@ -10,8 +10,8 @@ import (
 	"authd/cluster/state"
 )
 
-// maxSignedTold bounds the domains of one reply, some 30 bytes each.
-const maxSignedTold = 1 << 16
+// maxSignedRows bounds the domains of one reply, some 30 bytes each.
+const maxSignedRows = 1 << 16
 
 // SignedFor is how many signatures nodes made for an access token with the keys of a domain, and when they made the last one.
 type SignedFor struct {
@@ -42,8 +42,8 @@ func (e *Record) tellSigned(ctx context.Context, a signedAsk) (r signedReply, er
 		e.signedIn(share, a.Token, &r)
 	}
 	slices.SortFunc(r.Rows, SignedFor.compare)
-	if len(r.Rows) > maxSignedTold {
-		r.Rows, r.Lost = r.Rows[:maxSignedTold], math.MaxInt64
+	if len(r.Rows) > maxSignedRows {
+		r.Rows, r.Lost = r.Rows[:maxSignedRows], math.MaxInt64
 	}
 	return r, nil
 }
@@ -70,7 +70,7 @@ func (e *Record) signedIn(share int, token string, r *signedReply) {
 
 // SignedBy says what all nodes signed for an access token whose mail servers have no keys. unheard are nodes that did not answer, or may have
 // lost counts since the token was made; 0: it is revoked, so since its first request.
-func (e *Record) SignedBy(ctx context.Context, token string, made int64) (list []SignedFor, unheard []string) {
+func (e *Record) SignedBy(ctx context.Context, token string, made int64) (list []SignedFor, silent []string) {
 	sums, lost := map[state.ID]SignedFor{}, map[string]int64{}
 	askAll(ctx, e, question{Signed: &signedAsk{e.c.Machine().Index(), token}}, func(node string, r signedReply, err error) {
 		if lost[node] = r.Lost; err != nil {
@@ -84,11 +84,11 @@ func (e *Record) SignedBy(ctx context.Context, token string, made int64) (list [
 	})
 	for node, until := range lost {
 		if until > cmp.Or(made, e.now()-usageKept) {
-			unheard = append(unheard, node)
+			silent = append(silent, node)
 		}
 	}
-	slices.Sort(unheard)
-	return slices.SortedFunc(maps.Values(sums), SignedFor.compare), unheard
+	slices.Sort(silent)
+	return slices.SortedFunc(maps.Values(sums), SignedFor.compare), silent
 }
 
 // compare puts the domain with the most signatures first.

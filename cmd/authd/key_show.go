@@ -40,15 +40,15 @@ func printKey(w io.Writer, k *api.KeyPage) {
 	row(w, "algorithm:", k.Algorithm)
 	row(w, "stage:", k.Stage)
 	row(w, "next:", strings.TrimSpace(k.Next+" "+when(k.DueAt)))
-	if received := k.ReceivedSays(); received != "" {
+	if received := k.ReceivedText(); received != "" {
 		row(w, "receivers:", received)
 	}
 	for _, one := range k.Waiting {
 		row(w, "waiting for:", waitName(&one)+": "+one.Why)
 	}
 	row(w, "safe to revoke:", safe+": "+k.Why)
-	if len(k.Use.Unheard) > 0 {
-		row(w, "not heard:", strings.Join(k.Use.Unheard, ", "))
+	if len(k.Use.SilentNodes) > 0 {
+		row(w, "not heard:", strings.Join(k.Use.SilentNodes, ", "))
 	}
 	row(w, "counted since:", when(k.Use.CountedSince))
 	row(w, "last asked:", orNever(when(k.Use.LastAsked)))
@@ -68,7 +68,7 @@ func printKey(w io.Writer, k *api.KeyPage) {
 		}
 		row(w, "", fmt.Sprintf("%s  %s, %s", signer.Signer, when(signer.At), later))
 	}
-	if k.Use.SignersUnsure && len(k.Use.Unheard) == 0 {
+	if k.Use.SignersUnsure && len(k.Use.SilentNodes) == 0 {
 		row(w, "", "others may have fetched it too: a node lost count, as after a crash")
 	}
 }

@@ -221,8 +221,8 @@ func signersOnOld(r *api.FleetRotation) string {
 	if len(r.SignersOnOld) > 0 {
 		text = signerNames(r.SignersOnOld)
 	}
-	if len(r.Unheard) > 0 {
-		text += "; not all is known of " + strings.Join(r.Unheard, ", ")
+	if len(r.SilentNodes) > 0 {
+		text += "; not all is known of " + strings.Join(r.SilentNodes, ", ")
 	}
 	return text
 }

@@ -226,3 +226,23 @@ func TestFilesHaveTodaysNames(t *testing.T) {
 		t.Errorf("%d files were looked at: %v", seen, err)
 	}
 }
+
+// A name such as "said" does not tell a reader what the value is. Says stays as the field for the sentence that people read, as in the API.
+func TestNoValueIsCalledAfterSpeech(t *testing.T) {
+	speech := map[string]bool{"said": true, "says": true, "heard": true, "unheard": true, "told": true}
+	for _, s := range sources(t) {
+		if s.test || strings.HasPrefix(s.pkg, "bench") {
+			continue
+		}
+		ast.Inspect(s.file, func(n ast.Node) bool {
+			if name, ok := n.(*ast.Ident); ok && name.Name != "Says" {
+				for _, word := range wordsOf(name.Name) {
+					if speech[word] {
+						t.Errorf("%s: %s: name what it is, and not that somebody %s it", s.fset.Position(n.Pos()), name.Name, word)
+					}
+				}
+			}
+			return true
+		})
+	}
+}

@@ -15,7 +15,7 @@ func printReceived(w io.Writer, d *api.Domain) {
 	}
 	fmt.Fprintf(w, "\nReceivers sent reports until %s:\n", day(d.Received.Until))
 	for i := range d.Keys {
-		if text := d.Keys[i].ReceivedSays(); text != "" {
+		if text := d.Keys[i].ReceivedText(); text != "" {
 			fmt.Fprintf(w, "  %s: %s\n", d.Keys[i].Selector, text)
 		}
 	}

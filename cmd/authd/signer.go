@@ -71,8 +71,8 @@ func (c *signerListCmd) signed(s *session) error {
 		for _, d := range all.Items {
 			row(w, d.Domain, d.Signatures, when(&d.LastAt), d.ID)
 		}
-		if len(all.Unheard) > 0 {
-			fmt.Fprintf(w, "There may be more: %s did not answer, or may have lost counts in a crash.\n", strings.Join(all.Unheard, ", "))
+		if len(all.SilentNodes) > 0 {
+			fmt.Fprintf(w, "There may be more: %s did not answer, or may have lost counts in a crash.\n", strings.Join(all.SilentNodes, ", "))
 		}
 	})
 }
@@ -97,8 +97,8 @@ func printSigners(w io.Writer, list api.SignerList) {
 		}
 		row(w, s.Signer.String(), token, s.SeenAt.UTC().Format(time.RFC3339), changes, old)
 	}
-	if len(list.Unheard) > 0 {
-		fmt.Fprintf(w, "%s did not answer, and may have heard of a mail server later\n", strings.Join(list.Unheard, ", "))
+	if len(list.SilentNodes) > 0 {
+		fmt.Fprintf(w, "%s did not answer, and may have heard of a mail server later\n", strings.Join(list.SilentNodes, ", "))
 	}
 	if len(list.Vendors) == 0 {
 		return

@@ -79,7 +79,7 @@ func (c *surveyCmd) Run(a *node.Console) error {
 		}
 	}
 	p := newProgress(a.Stderr, "asked for", len(list))
-	config.Told = p.at
+	config.Progress = p.at
 	found, err := survey.Run(a.Ctx, config, list)
 	p.end()
 	if errors.Is(err, survey.ErrResolver) {

@@ -80,7 +80,7 @@ func TestReportsAddUpForEachKey(t *testing.T) {
 	}
 	d = servertest.Read[api.Domain](h, h.Must(http.StatusOK, "GET", "/v1/domains/send.customer.test", ""))
 	for _, k := range d.Keys {
-		if says := k.ReceivedSays(); k.Selector == selector && (!strings.HasPrefix(says, "Since the switch on ") || !strings.HasSuffix(says, ", 100,000 messages passed and none failed.")) {
+		if says := k.ReceivedText(); k.Selector == selector && (!strings.HasPrefix(says, "Since the switch on ") || !strings.HasSuffix(says, ", 100,000 messages passed and none failed.")) {
 			t.Errorf("key %s: %q", k.Selector, says)
 		} else if k.Selector != selector && says != "" {
 			t.Errorf("a key that did not sign: %q", says)

@@ -111,7 +111,7 @@ func New(c Config) *API {
 	checks := &DNSChecks{Writer: w, leader: c.Leader, customers: c.Customers, allowed: c.Limits, now: c.Now}
 	rings := &rings{Writer: w, replica: c.Replica, material: c.Material, uses: c.Usage, leader: c.Leader, dnsChecks: checks, now: c.Now, confirmWait: c.ConfirmWait}
 	judge := &mailJudge{
-		rings: rings, signing: c.Signing, heard: c.Signing.Heard, expected: &firstKeys{c.Walks, c.Now}, wrong: c.Replica.Wrong, lost: c.Unreachable, now: c.Now,
+		rings: rings, signing: c.Signing, sightings: c.Signing.Sightings, expected: &firstKeys{c.Walks, c.Now}, wrong: c.Replica.Wrong, lost: c.Unreachable, now: c.Now,
 	}
 	return &API{
 		Writer: w, Walks: c.Walks, maker: maker, material: c.Material, dnsChecks: checks, rings: rings, judge: judge,

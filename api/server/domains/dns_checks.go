@@ -201,12 +201,12 @@ func advise(r *api.Record, m words.Message) {
 }
 
 // viewNotes gives the sentences, and the same as data.
-func viewNotes(notes []words.Message) (sentences []string, told []api.AdviceData) {
-	sentences, told = []string{}, []api.AdviceData{}
+func viewNotes(notes []words.Message) (sentences []string, data []api.AdviceData) {
+	sentences, data = []string{}, []api.AdviceData{}
 	for _, n := range notes {
-		sentences, told = append(sentences, n.Text), append(told, api.AdviceData{Code: n.Code, Values: n.Values})
+		sentences, data = append(sentences, n.Text), append(data, api.AdviceData{Code: n.Code, Values: n.Values})
 	}
-	return sentences, told
+	return sentences, data
 }
 
 // Last adds what the leader's last DNS check found for these records, and returns it.

@@ -47,7 +47,7 @@ func (h *rings) emergency(ctx context.Context, m state.Machine, d *state.Domain,
 func viewEmergency(m state.Machine, d *state.Domain, c *state.RotateKeys, replaced []state.ReplacedKey) *api.Emergency {
 	ring := d.Ring()
 	policy := m.Policy(d)
-	out := &api.Emergency{Active: []string{}, Old: []string{}, RevokedForSlot: []string{}, SignersOnOld: []api.Signer{}, Unheard: []string{}, Revoked: []string{}, Older: []string{}, OldBecomes: c.Old.String()}
+	out := &api.Emergency{Active: []string{}, Old: []string{}, RevokedForSlot: []string{}, SignersOnOld: []api.Signer{}, SilentNodes: []string{}, Revoked: []string{}, Older: []string{}, OldBecomes: c.Old.String()}
 	var ready, expected, exposed latest
 	var waits []string
 	mailRevoked := false
@@ -112,7 +112,7 @@ func (h *rings) signersOnOld(ctx context.Context, m state.Machine, d *state.Doma
 					out.SignersOnOld = append(out.SignersOnOld, signer)
 				}
 			}
-			out.Unheard = request.Merged(out.Unheard, request.From(ctx).Who.Nodes(use.Missing))
+			out.SilentNodes = request.Merged(out.SilentNodes, request.From(ctx).Who.Nodes(use.Missing))
 		}
 	}
 }

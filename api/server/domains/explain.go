@@ -89,12 +89,12 @@ func (h *explainer) explain(ctx context.Context, in *explainInput) (*struct{ Bod
 		{"answers", h.answers}, {"delegation", h.delegation}, {"policy", h.policy}, {"receivers", h.receivers}, {"message", h.message},
 	})
 	for _, step := range steps {
-		says, wrong := step.judge(ctx, w)
+		message, wrong := step.judge(ctx, w)
 		if wrong != nil {
-			says = wrong.Says
+			message = wrong.Says
 		}
-		if says != "" {
-			out.Steps = append(out.Steps, api.ExplainedStep{Step: step.name, OK: wrong == nil, Says: says})
+		if message != "" {
+			out.Steps = append(out.Steps, api.ExplainedStep{Step: step.name, OK: wrong == nil, Says: message})
 		}
 		if w.d != nil {
 			out.Domain, out.ID, out.Tenant = w.d.Name.Host(), w.d.ID.String(), w.d.Tenant

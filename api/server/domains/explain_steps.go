@@ -151,10 +151,10 @@ func (h *explainer) answers(ctx context.Context, w *way) (string, *api.Cause) {
 	}
 	bounded, cancel := context.WithTimeout(ctx, explainServed)
 	defer cancel()
-	says := "All nodes answer the key's record."
+	message := "All nodes answer the key's record."
 	if err := h.served(bounded, w.m.Index(), zone.Question{Name: name, Type: zone.TypeTXT}); err != nil {
 		// No key signs before all nodes had its record, and resolvers ask another node if one is silent.
-		says = fmt.Sprintf("Not every node has confirmed that it answers the key's record%s. Resolvers ask the others.", w.req.Who.Reason(" (authd status says what is wrong)"))
+		message = fmt.Sprintf("Not every node has confirmed that it answers the key's record%s. Resolvers ask the others.", w.req.Who.Reason(" (authd status says what is wrong)"))
 	}
 	view := slices.DeleteFunc(viewKeys(w.m, w.d, w.ring), func(v api.Key) bool { return v.ID != k.ID })
 	h.judge.rings.waitingSecondaries(ctx, w.m, w.d, view)
@@ -162,7 +162,7 @@ func (h *explainer) answers(ctx context.Context, w *way) (string, *api.Cause) {
 		one := view[0].Waiting[0]
 		return "", request.Cause("secondary_behind", api.WhoOperator, "authd server list says what is wrong with it.", "The %s does not have the key's record: %s.", one.Node, one.Why)
 	}
-	return says, nil
+	return message, nil
 }
 
 // delegation asks whether receivers reach name servers with the key: those of a platform zone to which the customer's records point.
@@ -183,9 +183,9 @@ func (h *explainer) delegation(ctx context.Context, w *way) (string, *api.Cause)
 		if !slices.ContainsFunc(names, func(n zone.Name) bool { return n.In(p.Apex) }) {
 			continue
 		}
-		says, wrong := h.reached(ctx, w, p)
+		message, wrong := h.reached(ctx, w, p)
 		if wrong == nil {
-			return says, nil
+			return message, nil
 		}
 		first = cmp.Or(first, wrong)
 	}
@@ -243,8 +243,8 @@ func (h *explainer) receivers(_ context.Context, w *way) (string, *api.Cause) {
 	signs := w.ring.Signing()[0].ID
 	for _, k := range viewKeys(w.m, w.d, w.ring) {
 		if k.ID == signs && k.Received != nil {
-			says := fmt.Sprintf("Receivers sent reports about the key %s. %s", k.Selector, k.ReceivedSays())
-			return strings.TrimSpace(says + " " + reports.Received(w.m, w.d).Says()), nil
+			message := fmt.Sprintf("Receivers sent reports about the key %s. %s", k.Selector, k.ReceivedText())
+			return strings.TrimSpace(message + " " + reports.Received(w.m, w.d).Says()), nil
 		}
 	}
 	return "", nil
@@ -257,9 +257,9 @@ func (h *explainer) message(_ context.Context, w *way) (string, *api.Cause) {
 	}
 	var first *api.Cause
 	for _, selector := range w.signedWith() {
-		says, wrong := w.messageKey(selector)
+		message, wrong := w.messageKey(selector)
 		if wrong == nil {
-			return says, nil
+			return message, nil
 		}
 		first = cmp.Or(first, wrong)
 	}
@@ -341,16 +341,16 @@ func (h *explainer) askForeign(ctx context.Context, w *way) {
 // foreignKey is about a message that none of authd's keys signed. Mail from before an import is such a message, and receivers can verify it
 // as long as the customer's DNS has the old key.
 func (w *way) foreignKey(selector string) (string, *api.Cause) {
-	says := fmt.Sprintf("The message is signed with the key %s. authd does not have this key", selector)
+	message := fmt.Sprintf("The message is signed with the key %s. authd does not have this key", selector)
 	record, asked := w.foreign[selector]
 	_, err := keys.ParseRecord(record)
 	switch {
 	case !asked:
-		return "", request.Cause("key_unknown", api.WhoMailAdmin, checkAgent, "%s.", says)
+		return "", request.Cause("key_unknown", api.WhoMailAdmin, checkAgent, "%s.", message)
 	case record == "":
-		return "", request.Cause("key_unknown", api.WhoMailAdmin, checkAgent, "%s, and DNS does not have it either, so receivers cannot verify the message.", says)
+		return "", request.Cause("key_unknown", api.WhoMailAdmin, checkAgent, "%s, and DNS does not have it either, so receivers cannot verify the message.", message)
 	case err != nil:
-		return "", request.Cause("key_unknown", api.WhoMailAdmin, checkAgent, "%s, and receivers cannot use its record in DNS: %s.", says, err)
+		return "", request.Cause("key_unknown", api.WhoMailAdmin, checkAgent, "%s, and receivers cannot use its record in DNS: %s.", message, err)
 	}
-	return says + ", but DNS has it. If the message is new, its mail server does not use authd's keys yet.", nil
+	return message + ", but DNS has it. If the message is new, its mail server does not use authd's keys yet.", nil
 }

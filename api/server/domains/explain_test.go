@@ -33,11 +33,11 @@ func (h *house) hasKey(selector, record string) {
 func TestExplainNamesTheCause(t *testing.T) {
 	const delegated, cname = "delegated", "cname"
 	for name, c := range map[string]struct {
-		ask  string
-		play func(h *house)
-		code string // empty: nothing is wrong
-		who  string
-		says string // a part of what is wrong and what to do
+		ask     string
+		play    func(h *house)
+		code    string // empty: nothing is wrong
+		who     string
+		message string // a part of what is wrong and what to do
 	}{
 		"all is well":             {"orders@customer.example", func(h *house) { h.SigningCustomer("send.customer.example", delegated) }, "", "", ""},
 		"all is well with CNAMEs": {"customer.example", func(h *house) { h.SigningCustomer("customer.example", cname) }, "", "", ""},
@@ -245,8 +245,8 @@ func TestExplainNamesTheCause(t *testing.T) {
 				return
 			}
 			p := got.Problem
-			if p == nil || p.Code != c.code || p.Who != c.who || !strings.Contains(p.Says+" "+p.Do, c.says) {
-				t.Errorf("got %+v after %+v, want %s for %s with %q", p, got.Steps, c.code, c.who, c.says)
+			if p == nil || p.Code != c.code || p.Who != c.who || !strings.Contains(p.Says+" "+p.Do, c.message) {
+				t.Errorf("got %+v after %+v, want %s for %s with %q", p, got.Steps, c.code, c.who, c.message)
 			}
 		})
 	}

@@ -26,19 +26,19 @@ import (
 // It knows what the last DNS check found, how the keys stand, and what mail servers and vendors' agents reported. What nobody
 // reported is not known, and that is an answer of its own: silence is never a yes.
 type mailJudge struct {
-	rings    *rings
-	signing  *signing.API
-	heard    func(context.Context) signing.Heard
-	expected *firstKeys // nil: it does not matter when a first key comes
-	wrong    func() []cluster.Wrong
-	lost     func(context.Context) *api.Cause // why receivers find no customer's records; nil: they do
-	now      func() time.Time
+	rings     *rings
+	signing   *signing.API
+	sightings func(context.Context) signing.Sightings
+	expected  *firstKeys // nil: it does not matter when a first key comes
+	wrong     func() []cluster.Wrong
+	lost      func(context.Context) *api.Cause // why receivers find no customer's records; nil: they do
+	now       func() time.Time
 }
 
 // step is one part of a message's way. says is what is so, and wrong what ends the way there.
 type step struct {
 	name  string
-	judge func(context.Context, *way) (says string, wrong *api.Cause)
+	judge func(context.Context, *way) (message string, wrong *api.Cause)
 }
 
 // steps are those that any view of a domain depends on.
@@ -52,14 +52,14 @@ func (h *mailJudge) mail(ctx context.Context, m state.Machine, d *state.Domain, 
 	if wrong := w.mayNot(d); wrong != nil {
 		return mailOf(w, "", wrong)
 	}
-	says := ""
+	message := ""
 	for _, s := range h.steps() {
 		var wrong *api.Cause
-		if says, wrong = s.judge(ctx, w); wrong != nil {
+		if message, wrong = s.judge(ctx, w); wrong != nil {
 			return mailOf(w, "", wrong)
 		}
 	}
-	return mailOf(w, says, nil)
+	return mailOf(w, message, nil)
 }
 
 // judgeAll adds to the domains of a list what the last DNS check found, and whether their mail works. The nodes are asked about mail
@@ -69,8 +69,8 @@ func (h *mailJudge) judgeAll(ctx context.Context, m state.Machine, list []api.Do
 	ctx, cancel := context.WithTimeout(ctx, adviceTime)
 	defer cancel()
 	one := *h
-	heard := sync.OnceValue(func() signing.Heard { return h.heard(ctx) })
-	one.heard, one.expected = func(context.Context) signing.Heard { return heard() }, nil
+	sightings := sync.OnceValue(func() signing.Sightings { return h.sightings(ctx) })
+	one.sightings, one.expected = func(context.Context) signing.Sightings { return sightings() }, nil
 	for i := range list {
 		id, _ := state.ParseID(list[i].ID) // we have written it
 		d, ok := m.Domain(id)
@@ -89,8 +89,8 @@ func (h *mailJudge) judgeAll(ctx context.Context, m state.Machine, list []api.Do
 var notKnown = []string{"dns_silent", "dns_unchecked", "agent_silent", "mail_servers_silent", "mail_servers_unknown", "zone_unknown"}
 
 // mailOf is the answer, given what is wrong; nil: nothing.
-func mailOf(w *way, says string, wrong *api.Cause) *api.Mail {
-	out := &api.Mail{State: api.MailFailed, Problem: wrong, Says: says, SeenAt: request.MomentOrNil(w.seenAt), Unchecked: w.d != nil && !w.m.Settings().Verifies(w.d)}
+func mailOf(w *way, message string, wrong *api.Cause) *api.Mail {
+	out := &api.Mail{State: api.MailFailed, Problem: wrong, Says: message, SeenAt: request.MomentOrNil(w.seenAt), Unchecked: w.d != nil && !w.m.Settings().Verifies(w.d)}
 	switch {
 	case wrong == nil:
 		out.State = api.MailReady
@@ -155,7 +155,7 @@ func (h *mailJudge) records(_ context.Context, w *way) (string, *api.Cause) {
 	case !counts:
 		return "", h.uncounted(w)
 	}
-	says := fmt.Sprintf("The customer's DNS has the records. The domain has been verified since %s.", request.Moment(w.d.ProvenAt).Format(time.DateOnly))
+	message := fmt.Sprintf("The customer's DNS has the records. The domain has been verified since %s.", request.Moment(w.d.ProvenAt).Format(time.DateOnly))
 	var missing []string
 	for _, r := range all {
 		if r.Status == state.Missing || r.Status == state.Wrong {
@@ -163,9 +163,9 @@ func (h *mailJudge) records(_ context.Context, w *way) (string, *api.Cause) {
 		}
 	}
 	if missing = slices.Compact(missing); len(missing) > 0 {
-		says += " It lacks " + strings.Join(missing, ", ") + ", which are for later keys, for bounces or for links: authd check " + w.d.Name.Host()
+		message += " It lacks " + strings.Join(missing, ", ") + ", which are for later keys, for bounces or for links: authd check " + w.d.Name.Host()
 	}
-	return says, nil
+	return message, nil
 }
 
 // notBegun says whether a customer goes on with the records of the mail vendor alone. Only for such customers does a pool at a vendor keep
@@ -332,11 +332,11 @@ func (h *mailJudge) key(ctx context.Context, w *way) (string, *api.Cause) {
 	if pool, ok := w.m.Zones().Pool(w.d.Pool); ok && signing.OwnKeys(pool.Vendor) {
 		return fmt.Sprintf("The mail vendor signs for %s with a key of its own. authd's key %s is ready, in case you change the vendor.", name, w.d.Selector(active[0])), nil
 	}
-	says := fmt.Sprintf("The key %s signs for %s", w.d.Selector(active[0]), name)
+	message := fmt.Sprintf("The key %s signs for %s", w.d.Selector(active[0]), name)
 	if w.m.Settings().Verifies(w.d) {
-		says += ", and receivers can find its record"
+		message += ", and receivers can find its record"
 	}
-	return says + ".", nil
+	return message + ".", nil
 }
 
 // noKey says what the first key waits for.

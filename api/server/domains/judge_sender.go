@@ -28,10 +28,10 @@ func (h *mailJudge) sender(ctx context.Context, w *way) (string, *api.Cause) {
 	if len(atVendors) == 0 && (pool == nil || pool.Vendor == "") {
 		return h.servers(ctx, w)
 	}
-	says, wrong := h.vendors(w, pool, atVendors)
+	message, wrong := h.vendors(w, pool, atVendors)
 	// A mail server may get the keys of all pools. That says nothing of a pool that sends through a vendor.
 	if wrong == nil || pool != nil && pool.Vendor != "" || !h.rings.signedByServer(ctx, w.m, w.d) {
-		return says, wrong
+		return message, wrong
 	}
 	w.seenAt = 0
 	return "Mail servers have the key of " + w.d.Name.Host() + ", so its mail needs no mail vendor.", nil
@@ -96,7 +96,7 @@ func notReady(v atVendor, name string) *api.Cause {
 // the platform's mail servers but that there are some.
 func (h *mailJudge) servers(ctx context.Context, w *way) (string, *api.Cause) {
 	now := h.now()
-	list := h.signing.Signers(ctx, h.heard(ctx), w.m, w.d)
+	list := h.signing.Signers(ctx, h.sightings(ctx), w.m, w.d)
 	valid, latest, silent, behind := 0, int64(0), int64(0), (*api.SignerState)(nil)
 	for i := range list.Items {
 		s := &list.Items[i]
@@ -125,7 +125,7 @@ func (h *mailJudge) servers(ctx context.Context, w *way) (string, *api.Cause) {
 		return "Mail servers can get the key.", nil
 	case valid > 0:
 		return fmt.Sprintf("Mail servers that can get the key: %d.", valid), nil
-	case len(list.Unheard) > 0:
+	case len(list.SilentNodes) > 0:
 		return "", request.Cause("mail_servers_unknown", api.WhoNobody, "Try again in a minute.", "Not every node could say which mail servers get keys.")
 	case silent > 0:
 		return "", request.Cause("mail_servers_silent", api.WhoMailAdmin, "Start the mail server, or its agent. authd signer list shows when each was last heard of.",

@@ -68,7 +68,7 @@ func (h *rings) showKey(ctx context.Context, in *struct {
 
 func viewUse(who request.Identity, u *usage.KeyUse) api.KeyUse {
 	out := api.KeyUse{
-		Unheard: append([]string{}, u.Missing...), CountedSince: request.MomentOrNil(u.Since), LastAsked: request.MomentOrNil(u.LastAsked),
+		SilentNodes: append([]string{}, u.Missing...), CountedSince: request.MomentOrNil(u.Since), LastAsked: request.MomentOrNil(u.LastAsked),
 		LastHandedOut: request.MomentOrNil(u.HandedOut), SignersUnsure: u.Unsure || len(u.Missing) > 0,
 		Asked: []api.DayCount{}, Signers: []api.KeySigner{},
 	}

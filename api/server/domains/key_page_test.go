@@ -85,7 +85,7 @@ func TestSignersAreNotedAndAnEmergencyNamesThoseOnTheOldKey(t *testing.T) {
 	h.Uses = map[uint32]usage.KeyUse{1: {Missing: []string{"node-2"}, Signers: []usage.SignerSeen{{Signer: kumo, At: h.At - 60}, {Signer: usage.Signer{Token: "gone"}, At: h.At - 10*86400}}}}
 	h.Confirm(d.ID)
 	e := h.Rotate(d.ID, `{"emergency":true,"reason":"leaked"}`).Emergency
-	if !slices.Equal(e.SignersOnOld, []api.Signer{{Token: "kumo", Address: "192.0.2.7"}}) || strings.Join(e.Unheard, " ") != "node-2" || e.OldBecomes != "revoke_when_switched" {
+	if !slices.Equal(e.SignersOnOld, []api.Signer{{Token: "kumo", Address: "192.0.2.7"}}) || strings.Join(e.SilentNodes, " ") != "node-2" || e.OldBecomes != "revoke_when_switched" {
 		t.Errorf("%+v", e)
 	}
 	if e.ExposureEndsAt == nil || e.ExposureEndsAt.Unix() != h.At+600+3600 || !strings.Contains(e.MailAtRisk, "emergency_wait") {

@@ -364,7 +364,7 @@ func viewRotation(m state.Machine, r *state.Rotation) api.FleetRotation {
 		Reason: r.Reason, Actor: r.Actor, BegunBy: r.By, StartedAt: request.Moment(r.StartedAt), EndedAt: request.MomentOrNil(r.EndedAt),
 		Total: int(max(r.Total, r.Begun)), Done: int(r.Begun - r.Waiting),
 		Switched: int(r.Switched), Waiting: int(r.Waiting), NeedsRecord: int(r.NeedsRecord), Pasted: int(r.Pasted), Skipped: int(r.Skipped), Dropped: int(r.Dropped),
-		RolledBack: int(r.Returned), NotBack: int(r.Kept), Unheard: []string{},
+		RolledBack: int(r.Returned), NotBack: int(r.Kept), SilentNodes: []string{},
 		Standbys: api.FleetRefill{Refilled: int(r.Refilled), Of: int(r.Refilled + r.Refilling)},
 		Canary:   api.FleetCanary{Stages: []int{}, Stage: int(r.Stage) + 1, PausedSince: request.MomentOrNil(r.PausedAt)},
 		ETA:      request.MomentOrNil(r.ETA(m.Time())),

@@ -70,7 +70,7 @@ func (h *rotations) fleetSigners(ctx context.Context, r *state.Rotation, out *ap
 		return
 	}
 	at := found.At.UTC().Truncate(time.Second)
-	out.SignersAt, out.SignersOnOld, out.Unheard = &at, []api.Signer{}, request.Merged(request.From(ctx).Who.Nodes(found.Unheard), nil)
+	out.SignersAt, out.SignersOnOld, out.SilentNodes = &at, []api.Signer{}, request.Merged(request.From(ctx).Who.Nodes(found.SilentNodes), nil)
 	for _, s := range found.OnOld {
 		if signer := request.From(ctx).Who.ViewSigner(s); !slices.Contains(out.SignersOnOld, signer) {
 			out.SignersOnOld = append(out.SignersOnOld, signer)

@@ -93,7 +93,7 @@ func TestEmergencyOfAFleetSaysWhatItComesTo(t *testing.T) {
 		for i := range 3 {
 			h.Confirm(h.Claim("acme", fmt.Sprintf("c%d.customer.example", i), "delegated").ID)
 		}
-		h.Fleet = usage.FleetSigners{At: time.Unix(h.At, 500), OnOld: []usage.Signer{{Token: "mta-1"}}, Unheard: []string{"node-2"}}
+		h.Fleet = usage.FleetSigners{At: time.Unix(h.At, 500), OnOld: []usage.Signer{{Token: "mta-1"}}, SilentNodes: []string{"node-2"}}
 		r := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"old":"`+old+`","canary":[34,100],"reason":"leaked"}`))
 		if r.ExposureEndsAt != nil || !strings.HasPrefix(r.MailAtRisk, "none: no domain has switched. Until they switch, 3 domains sign by the old key") {
 			t.Errorf("%s, at first: %v, %q", old, r.ExposureEndsAt, r.MailAtRisk)
@@ -108,8 +108,8 @@ func TestEmergencyOfAFleetSaysWhatItComesTo(t *testing.T) {
 		if r.ExposureEndsAt == nil || r.ExposureEndsAt.Unix() != h.At+want.after+keys.TTLLong || !strings.Contains(r.MailAtRisk, want.words) || strings.Contains(r.MailAtRisk, "Until") {
 			t.Errorf("%s: %v, %q", old, r.ExposureEndsAt, r.MailAtRisk)
 		}
-		if len(r.SignersOnOld) != 1 || r.SignersAt == nil || r.SignersAt.Unix() != h.At || len(r.Unheard) != 1 || r.Standbys.Of != 3 {
-			t.Errorf("%s: signers %v at %v, unheard %v, standbys %+v", old, r.SignersOnOld, r.SignersAt, r.Unheard, r.Standbys)
+		if len(r.SignersOnOld) != 1 || r.SignersAt == nil || r.SignersAt.Unix() != h.At || len(r.SilentNodes) != 1 || r.Standbys.Of != 3 {
+			t.Errorf("%s: signers %v at %v, unheard %v, standbys %+v", old, r.SignersOnOld, r.SignersAt, r.SilentNodes, r.Standbys)
 		}
 		h.Fleet.At = time.Time{}
 		if r = h.Rotation(r.ID); r.SignersOnOld != nil || r.SignersAt != nil {
@@ -265,9 +265,9 @@ func TestFleetRotationsThatCannotBeAreRefused(t *testing.T) {
 	h.Confirm(h.Claim("acme", "a.example", "cname").ID)
 	before := h.Snapshot()
 	for what, c := range map[string]struct {
-		body        string
-		code        int
-		field, says string
+		body           string
+		code           int
+		field, message string
 	}{
 		"no scope":             {`{"reason":"x"}`, 422, "scope", "missing"},
 		"an empty scope":       {`{"scope":{}}`, 422, "scope", "choose one"},
@@ -285,7 +285,7 @@ func TestFleetRotationsThatCannotBeAreRefused(t *testing.T) {
 		"a pause of words":     {`{"scope":{"all":true},"pause":"soon"}`, 422, "pause", "such as 1h"},
 		"a pause for ever":     {`{"scope":{"all":true},"pause":"9000h"}`, 422, "pause", "want 0 to"},
 	} {
-		if a := h.Ask("POST", "/v1/rotations", c.body); a.Code != c.code || a.Problem.Field != c.field || !strings.Contains(a.Problem.Detail, c.says) {
+		if a := h.Ask("POST", "/v1/rotations", c.body); a.Code != c.code || a.Problem.Field != c.field || !strings.Contains(a.Problem.Detail, c.message) {
 			t.Errorf("%s: %d %s", what, a.Code, a.Body)
 		}
 	}

@@ -124,9 +124,9 @@ func TestBadWebhooksAreRefused(t *testing.T) {
 	})
 	before := h.Snapshot()
 	for name, c := range map[string]struct {
-		body        string
-		status      int
-		field, says string
+		body           string
+		status         int
+		field, message string
 	}{
 		"no URL":               {`{}`, 422, "url", "missing"},
 		"plain HTTP":           {`{"url":"http://hooks.example/"}`, 422, "url", "https"},
@@ -138,7 +138,7 @@ func TestBadWebhooksAreRefused(t *testing.T) {
 		"an event that is not": {`{"url":"https://hooks.example/","after":99999}`, 422, "after", "99999"},
 	} {
 		a := h.Ask("POST", "/v1/webhooks", c.body)
-		if a.Code != c.status || a.Problem.Field != c.field || !strings.Contains(a.Problem.Detail, c.says) {
+		if a.Code != c.status || a.Problem.Field != c.field || !strings.Contains(a.Problem.Detail, c.message) {
 			t.Errorf("%s: %d %s", name, a.Code, a.Body)
 		}
 	}

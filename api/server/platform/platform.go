@@ -32,7 +32,7 @@ type API struct {
 // Leader is what the platform needs of a *leader.Leader; see there for the contracts.
 type Leader interface {
 	CheckParent(ctx context.Context, apex zone.Name) leader.ParentCheck
-	NotServing(ctx context.Context, addresses []netip.Addr) (says []string)
+	NotServing(ctx context.Context, addresses []netip.Addr) (message []string)
 	Secondaries(ctx context.Context) ([]leader.SecondaryState, bool)
 }
 

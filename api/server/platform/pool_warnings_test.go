@@ -18,7 +18,7 @@ func TestPoolWarnsOfHostsThatCannotTakeMail(t *testing.T) {
 	} {
 		h.Must(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/"+record[0], fmt.Sprintf(`{"ttl":300,"values":[%q]}`, record[1]))
 	}
-	for _, x := range []struct{ host, says string }{
+	for _, x := range []struct{ host, message string }{
 		{"mx1.p-dns.test.", ""}, {"six.p-dns.test.", ""}, {"ns1.p-dns.test.", ""},
 		{"mx.wild.p-dns.test.", ""}, {"a.b.wild.p-dns.test.", ""}, {"mx.cut.p-dns.test.", ""}, {"mx.elsewhere.example.", ""},
 		{"mx9.p-dns.test.", "mx[0].host: mx9.p-dns.test has no address in the platform zone p-dns.test"},
@@ -27,8 +27,8 @@ func TestPoolWarnsOfHostsThatCannotTakeMail(t *testing.T) {
 	} {
 		a := h.Must(http.StatusOK, "PATCH", "/v1/pools/tried", fmt.Sprintf(`{"spf":["ip4:192.0.2.0/24"],"mx":[{"preference":10,"host":%q}]}`, x.host))
 		got := strings.Join(servertest.Read[api.Pool](h, a).Warnings, "; ")
-		if x.says == "" && got != "" || !strings.Contains(got, x.says) {
-			t.Errorf("%s: warned %q, want %q", x.host, got, x.says)
+		if x.message == "" && got != "" || !strings.Contains(got, x.message) {
+			t.Errorf("%s: warned %q, want %q", x.host, got, x.message)
 		}
 	}
 	bare := `{"spf":["ip4:192.0.2.0/24"],"mx":[{"preference":10,"host":"mx1.p-dns.test."},{"preference":20,"host":"mx2.p-dns.test."}],"click":{"cname":"edge.p-dns.test."}}`

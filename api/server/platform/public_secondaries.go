@@ -44,13 +44,13 @@ func (ask askServers) lastThatAnswers(ctx context.Context, m state.Machine, name
 		return nil
 	}
 	delete(all, name)
-	var said []string
+	var warnings []string
 	for _, other := range slices.Sorted(maps.Keys(all)) {
 		silent := ask(ctx, all[other])
 		if len(silent) < len(all[other]) {
 			return nil
 		}
-		said = append(said, silent...)
+		warnings = append(warnings, silent...)
 	}
-	return request.Problem(http.StatusConflict, api.CodeConflict, "name", "%s is the only name server that answers resolvers for all customers: first repair another one. %s", name, strings.Join(said, "; "))
+	return request.Problem(http.StatusConflict, api.CodeConflict, "name", "%s is the only name server that answers resolvers for all customers: first repair another one. %s", name, strings.Join(warnings, "; "))
 }

@@ -15,7 +15,7 @@ import (
 func TestRecordsThatNobodyCanUseAreRefusedWithARemedy(t *testing.T) {
 	h := newHouse(t)
 	h.Live("acme", "send.customer.example")
-	for _, c := range []struct{ owner, kind, value, field, says string }{
+	for _, c := range []struct{ owner, kind, value, field, message string }{
 		{"w ww", "A", "192.0.2.7", "name", "leave it out"},
 		{"https://www", "A", "192.0.2.7", "name", "write www"},
 		{"www:443", "A", "192.0.2.7", "name", "write www"},
@@ -29,8 +29,8 @@ func TestRecordsThatNobodyCanUseAreRefusedWithARemedy(t *testing.T) {
 	} {
 		path := "/v1/domains/send.customer.example/records/" + url.PathEscape(c.owner) + "/" + c.kind
 		a := h.Ask("PUT", path, servertest.JSONText(t, api.RecordSpec{TTL: 300, Values: []string{c.value}}))
-		if p := servertest.Read[api.Problem](h, a); a.Code != http.StatusUnprocessableEntity || p.Field != c.field || !strings.Contains(p.Detail, c.says) {
-			t.Errorf("%q %s %q: %d, field %q: %s; want field %q, …%s…", c.owner, c.kind, c.value, a.Code, p.Field, p.Detail, c.field, c.says)
+		if p := servertest.Read[api.Problem](h, a); a.Code != http.StatusUnprocessableEntity || p.Field != c.field || !strings.Contains(p.Detail, c.message) {
+			t.Errorf("%q %s %q: %d, field %q: %s; want field %q, …%s…", c.owner, c.kind, c.value, a.Code, p.Field, p.Detail, c.field, c.message)
 		}
 	}
 }
@@ -79,7 +79,7 @@ func TestPastedTextIsReadAsItWasMeant(t *testing.T) {
 			t.Errorf("%q is stored as %q, want %s", value, got, want)
 		}
 	}
-	for value, says := range map[string]string{
+	for value, message := range map[string]string{
 		"one\ntwo":           "a line end inside",
 		`a\b`:                `write the text in quotes`,
 		`""v=spf1 -all""`:    "outside the quotes",
@@ -89,8 +89,8 @@ func TestPastedTextIsReadAsItWasMeant(t *testing.T) {
 		" \n":                "empty",
 	} {
 		a := h.Ask("PUT", "/v1/domains/send.customer.example/records/x/TXT", servertest.JSONText(t, api.RecordSpec{TTL: 300, Values: []string{value}}))
-		if p := servertest.Read[api.Problem](h, a); a.Code != http.StatusUnprocessableEntity || !strings.Contains(p.Detail, says) {
-			t.Errorf("%q: %d %s; want …%s…", value, a.Code, p.Detail, says)
+		if p := servertest.Read[api.Problem](h, a); a.Code != http.StatusUnprocessableEntity || !strings.Contains(p.Detail, message) {
+			t.Errorf("%q: %d %s; want …%s…", value, a.Code, p.Detail, message)
 		}
 	}
 }

@@ -180,8 +180,8 @@ func TestSignaturesDoNotEndBeforeTheDSRecord(t *testing.T) {
 	}
 	const end = `{"addresses":["203.0.113.53"],"signs":false}`
 	for _, c := range []struct {
-		above leader.ParentCheck
-		says  string
+		above   leader.ParentCheck
+		message string
 	}{
 		{leader.ParentCheck{Status: "same", Servers: []zone.ParentServer{{DS: []string{"1 13 2 AB"}}}}, "remove it at the registrar"},
 		{leader.ParentCheck{Status: "unknown", Detail: "no reply"}, "no reply"},
@@ -189,7 +189,7 @@ func TestSignaturesDoNotEndBeforeTheDSRecord(t *testing.T) {
 	} {
 		h.ParentZone = c.above
 		for _, a := range []servertest.Answer{h.Ask("PUT", "/v1/servers/signer1", end), h.Ask("DELETE", "/v1/servers/signer1", "")} {
-			if a.Code != http.StatusConflict || !strings.Contains(a.Body.String(), c.says) {
+			if a.Code != http.StatusConflict || !strings.Contains(a.Body.String(), c.message) {
 				t.Errorf("%+v: %d %s", c.above, a.Code, a.Body)
 			}
 		}
@@ -210,9 +210,9 @@ func TestHiddenNodesNeedSecondariesThatAnswer(t *testing.T) {
 		h.Must(http.StatusOK, "PUT", "/v1/servers/"+name, `{"addresses":["`+address+`"],"delegated":true}`)
 		h.Apply(zones.NoteSecondary{Name: name, Listed: new(true)})
 	}
-	refused := func(method, path, body, says string) {
+	refused := func(method, path, body, message string) {
 		t.Helper()
-		if a := h.Ask(method, path, body); a.Code != http.StatusConflict || !strings.Contains(a.Problem.Detail, says) {
+		if a := h.Ask(method, path, body); a.Code != http.StatusConflict || !strings.Contains(a.Problem.Detail, message) {
 			t.Errorf("%s %s: %d %s", method, path, a.Code, a.Body)
 		}
 	}

@@ -175,8 +175,8 @@ func (h *servers) answering(ctx context.Context, label string, all []netip.Addr)
 	if len(fresh) == 0 {
 		return nil
 	}
-	if says := h.ask(ctx, fresh); len(says) > 0 {
-		return request.Invalid("addresses", "%s: correct the address, or start what shall answer there; if you know that the address is right, say so with force (authd server set … --force)", strings.Join(says, "; "))
+	if message := h.ask(ctx, fresh); len(message) > 0 {
+		return request.Invalid("addresses", "%s: correct the address, or start what shall answer there; if you know that the address is right, say so with force (authd server set … --force)", strings.Join(message, "; "))
 	}
 	return nil
 }

@@ -56,12 +56,12 @@ func FindDomain(m state.Machine, who Identity, text string) (*state.Domain, erro
 	case 1:
 		return found[0], nil
 	}
-	var ids, said []string
+	var ids, choices []string
 	for _, d := range found[:min(len(found), maxMeant)] {
 		ids = append(ids, d.ID.String())
-		said = append(said, fmt.Sprintf("%s (%s of the tenant %s, %s)", d.ID, d.Name.Host(), d.Tenant, d.State))
+		choices = append(choices, fmt.Sprintf("%s (%s of the tenant %s, %s)", d.ID, d.Name.Host(), d.Tenant, d.State))
 	}
-	p := Problem(http.StatusConflict, api.CodeAmbiguous, "domain", "%s may be any of %d domains. Give the ID of the one that you mean: %s", n.Host(), len(found), strings.Join(said, ", "))
+	p := Problem(http.StatusConflict, api.CodeAmbiguous, "domain", "%s may be any of %d domains. Give the ID of the one that you mean: %s", n.Host(), len(found), strings.Join(choices, ", "))
 	p.Conflicts = ids
 	return nil, p
 }

@@ -21,8 +21,8 @@ import (
 const askDoc = "A number of domains. If the change concerns so many or more, it is not made. The answer is 409 with the code many_domains, and says what the change does. " +
 	"Without the header, every change is made at once. With it, the header " + api.WarningHeader + " of the answer says what a change broke."
 
-// maxSaid is how many events of a change the question has.
-const maxSaid = 10
+// maxDescribed is how many events of a change the question has.
+const maxDescribed = 10
 
 // askFirst refuses a change that concerns as many domains as the caller wants to be asked about. undo is the request that would undo it. broke is
 // what the change breaks, apart from what is in the reply.
@@ -41,27 +41,27 @@ func (wr *Writer) askFirst(req *Request, commands []state.Command, undo *api.Und
 	if len(touched) == 0 || len(touched) < from {
 		return broke, nil
 	}
-	var says []string
+	var message []string
 	seq, _ := m.Audit().Head()
 	for e := range after.Audit().After(seq) {
-		if len(says) == maxSaid {
+		if len(message) == maxDescribed {
 			break
 		}
 		text, event := "", api.Event(*e)
 		for _, word := range event.Words() {
 			text += word.Text
 		}
-		says = append(says, text)
+		message = append(message, text)
 	}
 	var was any
 	if undo != nil && json.Unmarshal(undo.Body, &was) == nil {
-		says = append(says, "before: "+plain(was))
+		message = append(message, "before: "+plain(was))
 	}
 	for _, text := range broke {
-		says = append(says, "warning: "+text)
+		message = append(message, "warning: "+text)
 	}
 	return nil, Problem(http.StatusConflict, api.CodeMany, "", "this concerns %s of %s:\n  %s",
-		Counted(uint32(len(touched)), "domain"), Counted(uint32(len(tenants)), "tenant"), strings.Join(says, "\n  "))
+		Counted(uint32(len(touched)), "domain"), Counted(uint32(len(tenants)), "tenant"), strings.Join(message, "\n  "))
 }
 
 // plain writes a value of JSON for people.

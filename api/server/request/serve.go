@@ -114,7 +114,7 @@ func withoutBody(r *http.Request, to route) *Failure {
 	if err != nil {
 		return Problem(http.StatusBadRequest, api.CodeMalformed, "", "the body could not be read")
 	}
-	if said := strings.TrimSpace(string(text)); said != "" && said != "{}" && said != "null" {
+	if body := strings.TrimSpace(string(text)); body != "" && body != "{}" && body != "null" {
 		return Invalid("", "this call takes no body. What it takes is in its address, such as ?name=value: "+seeDocuments)
 	}
 	return nil

@@ -51,7 +51,7 @@ func TestDecodeKeepsEachCharacter(t *testing.T) {
 }
 
 func TestDecodeRefuses(t *testing.T) {
-	for name, c := range map[string]struct{ text, field, says string }{
+	for name, c := range map[string]struct{ text, field, message string }{
 		"nothing":                      {``, "", "ends in the middle"},
 		"half a value":                 {`{"name":`, "", "ends in the middle"},
 		"not JSON":                     {`name=a`, "", "not JSON"},
@@ -90,8 +90,8 @@ func TestDecodeRefuses(t *testing.T) {
 				t.Fatal("taken")
 			}
 			field, rest, _ := cutField(err.Error())
-			if field != c.field || !strings.Contains(rest, c.says) {
-				t.Errorf("field %q, %q; want %q, …%s…", field, rest, c.field, c.says)
+			if field != c.field || !strings.Contains(rest, c.message) {
+				t.Errorf("field %q, %q; want %q, …%s…", field, rest, c.field, c.message)
 			}
 		})
 	}

@@ -42,7 +42,7 @@ func (to *Routes) undoes(r *http.Request, pattern string, who Identity) func(bef
 	if len(query) > 0 {
 		path += "?" + query.Encode()
 	}
-	says := func(m state.Machine) (out map[string]any) {
+	message := func(m state.Machine) (out map[string]any) {
 		req := &Request{Who: who, Machine: m, writer: NewRecorder(), ForHistory: true}
 		ask, err := http.NewRequestWithContext(req.in(r.Context()), http.MethodGet, path, nil)
 		if err != nil {
@@ -55,7 +55,7 @@ func (to *Routes) undoes(r *http.Request, pattern string, who Identity) func(bef
 		return out
 	}
 	return func(before, after state.Machine) *api.Undo {
-		was, is := says(before), says(after)
+		was, is := message(before), message(after)
 		if reflect.DeepEqual(was, is) {
 			return nil
 		}

@@ -71,11 +71,11 @@ func (h *House) Rotation(id string) api.FleetRotation {
 // AtVendor has a mail vendor's agent say how a domain stands there.
 func (h *House) AtVendor(domain, vendor string, is state.VendorState, reason string) {
 	h.Helper()
-	h.Apply(state.NoteVendor{Name: vendor, Domains: []state.DomainAtVendor{{Domain: h.Named(domain).ID, VendorSays: state.VendorSays{State: is, Reason: reason}}}})
+	h.Apply(state.NoteVendor{Name: vendor, Domains: []state.DomainAtVendor{{Domain: h.Named(domain).ID, VendorReport: state.VendorReport{State: is, Reason: reason}}}})
 }
 
-// AgentSays has a mail vendor's agent report how the whole account stands.
-func (h *House) AgentSays(vendor, problem string) {
+// AgentReports has a mail vendor's agent report how the whole account stands.
+func (h *House) AgentReports(vendor, problem string) {
 	h.Helper()
 	h.Apply(state.NoteVendor{Name: vendor, Account: &state.VendorAccount{Kind: "ses", Problem: problem}})
 }

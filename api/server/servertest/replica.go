@@ -144,13 +144,13 @@ func (r *Replica) TellDNSCheck(_ context.Context, report *dnscheck.Report, at in
 	r.LastCheck.Next = at + 60
 }
 
-func (r *Replica) NotServing(_ context.Context, addresses []netip.Addr) (says []string) {
+func (r *Replica) NotServing(_ context.Context, addresses []netip.Addr) (message []string) {
 	for _, a := range addresses {
 		if slices.Contains(r.Silent, a) {
-			says = append(says, "no name server answers at "+a.String())
+			message = append(message, "no name server answers at "+a.String())
 		}
 	}
-	return says
+	return message
 }
 
 func (r *Replica) CheckParent(ctx context.Context, apex zone.Name) leader.ParentCheck {
@@ -172,7 +172,7 @@ func (r *Replica) Signed(id state.ID, _ uint32, _ usage.Signer) {
 	r.Signatures[id]++
 }
 
-func (r *Replica) SignedBy(context.Context, string, int64) (list []usage.SignedFor, unheard []string) {
+func (r *Replica) SignedBy(context.Context, string, int64) (list []usage.SignedFor, silent []string) {
 	for id, n := range r.Signatures {
 		list = append(list, usage.SignedFor{Domain: id, Signatures: n, At: r.At})
 	}

@@ -167,20 +167,20 @@ func (h *oneClick) ask(ctx context.Context, a connect.Application) offer {
 		return offer{settings: s, detail: connect.ErrNone.Error()}
 	}
 	if err != nil {
-		return h.unheard(s, a, err)
+		return h.unreachable(s, a, err)
 	}
 	switch known, err := h.finder.Knows(ctx, s, a.Template); {
 	case err != nil:
-		return h.unheard(s, a, err)
+		return h.unreachable(s, a, err)
 	case !known:
 		return offer{settings: s, detail: fmt.Sprintf("%s does not have the template %s.%s", s.Name, a.Template.ProviderID, a.Template.ServiceID)}
 	}
 	return offer{settings: s, service: a.Template.ServiceID}
 }
 
-// unheard is an offer of a provider that could not be asked. Whoever edits a zone chooses whom a node asks. So the reason
+// unreachable is an offer of a provider that could not be asked. Whoever edits a zone chooses whom a node asks. So the reason
 // is for the operator alone: it may name what only nodes see.
-func (h *oneClick) unheard(s connect.Settings, a connect.Application, err error) offer {
+func (h *oneClick) unreachable(s connect.Settings, a connect.Application, err error) offer {
 	h.Logger.Info("a customer's DNS provider was not asked for one click", "zone", a.Domain, "error", err)
 	return offer{settings: s, detail: "the DNS provider gave no answer of Domain Connect that can be used"}
 }

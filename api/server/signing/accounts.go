@@ -104,13 +104,13 @@ func countAtVendor(v *state.Vendor, now int64) map[string]int {
 // unattended are the kinds of mail vendors that customers send through, and from which no agent has reported. A pool without
 // domains waits for nobody.
 func unattended(m state.Machine) (kinds []string) {
-	heard := map[string]bool{"": true}
+	hasAgent := map[string]bool{"": true}
 	for v := range m.Vendors() {
-		heard[v.Account.Kind] = true
+		hasAgent[v.Account.Kind] = true
 	}
 	for p := range m.Zones().Pools() {
-		if !heard[p.Vendor] && p.Domains() > 0 {
-			kinds, heard[p.Vendor] = append(kinds, p.Vendor), true
+		if !hasAgent[p.Vendor] && p.Domains() > 0 {
+			kinds, hasAgent[p.Vendor] = append(kinds, p.Vendor), true
 		}
 	}
 	return kinds

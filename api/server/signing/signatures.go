@@ -55,8 +55,8 @@ func (h *signatures) listSigned(ctx context.Context, in *struct {
 	if t, ok := m.Accounts().Token(in.ID); ok {
 		made = t.CreatedAt
 	}
-	list, unheard := h.uses.SignedBy(ctx, in.ID, made)
-	out := api.SignedMail{Items: make([]api.SignedDomain, 0, len(list)), Unheard: append([]string{}, unheard...)}
+	list, silent := h.uses.SignedBy(ctx, in.ID, made)
+	out := api.SignedMail{Items: make([]api.SignedDomain, 0, len(list)), SilentNodes: append([]string{}, silent...)}
 	for _, s := range list {
 		one := api.SignedDomain{ID: s.Domain.String(), Signatures: s.Signatures, LastAt: request.Moment(s.At)}
 		if d, ok := m.Domain(s.Domain); ok {

@@ -56,31 +56,31 @@ const ServerSilence int64 = 600
 const signersListed = 7 * 24 * time.Hour
 
 func (h *signers) listSigners(ctx context.Context, _ *struct{}) (*struct{ Body api.SignerList }, error) {
-	return &struct{ Body api.SignerList }{h.among(ctx, h.heard(ctx), func(s usage.Signer) bool { return s.Tenant == "" })}, nil
+	return &struct{ Body api.SignerList }{h.among(ctx, h.sightings(ctx), func(s usage.Signer) bool { return s.Tenant == "" })}, nil
 }
 
-// Heard is what the nodes have heard of all mail servers.
-type Heard struct {
+// Sightings are what the nodes have seen of all mail servers.
+type Sightings struct {
 	servers []usage.SignerState
-	unheard []string // nodes that did not say
+	silent  []string // nodes that did not say
 	ended   []leader.EndedUse
 	known   bool // the leader has said what ended
 }
 
-func (h *signers) heard(ctx context.Context) (out Heard) {
+func (h *signers) sightings(ctx context.Context) (out Sightings) {
 	ctx, cancel := context.WithTimeout(ctx, request.NodesTime)
 	defer cancel()
 	var both sync.WaitGroup
-	both.Go(func() { out.servers, out.unheard = h.uses.Signers(ctx) })
+	both.Go(func() { out.servers, out.silent = h.uses.Signers(ctx) })
 	both.Go(func() { out.ended, out.known = h.endedUses(ctx) })
 	both.Wait()
 	return out
 }
 
 // among lists the mail servers that somebody asks about.
-func (h *signers) among(ctx context.Context, all Heard, of func(usage.Signer) bool) api.SignerList {
+func (h *signers) among(ctx context.Context, all Sightings, of func(usage.Signer) bool) api.SignerList {
 	m := request.From(ctx).Machine
-	out := api.SignerList{Items: []api.SignerState{}, Vendors: listVendors(m, h.now().Unix()), Unheard: request.Merged(all.unheard, nil), OldKeysKnown: all.known}
+	out := api.SignerList{Items: []api.SignerState{}, Vendors: listVendors(m, h.now().Unix()), SilentNodes: request.Merged(all.silent, nil), OldKeysKnown: all.known}
 	for _, s := range all.servers {
 		if !of(s.Signer) {
 			continue

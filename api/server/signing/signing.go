@@ -61,9 +61,9 @@ type Usage interface {
 	HandedOut(id state.ID, key uint32, to usage.Signer)
 	Dropped(id state.ID, key uint32, by usage.Signer)
 	Signed(id state.ID, key uint32, by usage.Signer)
-	SignedBy(ctx context.Context, token string, made int64) (list []usage.SignedFor, unheard []string)
+	SignedBy(ctx context.Context, token string, made int64) (list []usage.SignedFor, silent []string)
 	NoteSigner(s usage.Signer, current int64)
-	Signers(ctx context.Context) (list []usage.SignerState, unheard []string)
+	Signers(ctx context.Context) (list []usage.SignerState, silent []string)
 }
 
 // Register adds the operations.
@@ -81,10 +81,10 @@ func (h *API) Register(to *request.Routes) {
 
 func (h *API) signers() *signers { return &signers{h.Writer, h.Usage, h.EndedUses, h.Now} }
 
-// Heard asks all nodes about mail servers.
-func (h *API) Heard(ctx context.Context) Heard { return h.signers().heard(ctx) }
+// Sightings asks all nodes about mail servers.
+func (h *API) Sightings(ctx context.Context) Sightings { return h.signers().sightings(ctx) }
 
 // Signers lists the mail servers that get the keys of a domain.
-func (h *API) Signers(ctx context.Context, all Heard, m state.Machine, d *state.Domain) api.SignerList {
+func (h *API) Signers(ctx context.Context, all Sightings, m state.Machine, d *state.Domain) api.SignerList {
 	return h.signers().among(ctx, all, func(s usage.Signer) bool { return mayGet(m, s, d) })
 }

@@ -125,10 +125,10 @@ func TestTheKeyOfAMailVendorIsBehindTheWildcard(t *testing.T) {
 	h.ChecksDNS(true)
 	d := servertest.Read[api.Domain](h, h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"shop@customer.example"}`))
 	path := atPostmark + "records/customer.example"
-	put := func(code int, body, says string) {
+	put := func(code int, body, message string) {
 		t.Helper()
-		if a := h.As("vendor", "PUT", path, body); a.Code != code || !strings.Contains(a.Problem.Detail, says) {
-			t.Errorf("%d %s, want %d and %q", a.Code, a.Body, code, says)
+		if a := h.As("vendor", "PUT", path, body); a.Code != code || !strings.Contains(a.Problem.Detail, message) {
+			t.Errorf("%d %s, want %d and %q", a.Code, a.Body, code, message)
 		}
 	}
 	h.Points(d, "*")
@@ -343,9 +343,9 @@ func TestRecordsOfAVendorThatWasLeftAreRemoved(t *testing.T) {
 	h.Live("acme", domain)
 	path := atPostmark + "records/" + domain
 	h.As("vendor", "PUT", path, postmarkWants(23))
-	says := `{"items":[{"domain":"` + domain + `","selectors":[],"vendor":{"state":"ready"}}],"account":{"kind":"postmark"}}`
-	h.As("vendor", "POST", atPostmark+"in-use", says)
-	h.As("vendor", "POST", "/v1/signers/second/in-use", says)
+	message := `{"items":[{"domain":"` + domain + `","selectors":[],"vendor":{"state":"ready"}}],"account":{"kind":"postmark"}}`
+	h.As("vendor", "POST", atPostmark+"in-use", message)
+	h.As("vendor", "POST", "/v1/signers/second/in-use", message)
 	if a := h.Ask("DELETE", path, ""); a.Code != http.StatusConflict {
 		t.Errorf("while another account there has the domain: %d", a.Code)
 	}

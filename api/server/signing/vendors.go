@@ -56,24 +56,24 @@ func (r *vendorReport) add(d *state.Domain, item *api.DomainInUse) {
 			return
 		}
 	}
-	says := state.VendorSays{Keys: keysNamed(d, item)}
+	reported := state.VendorReport{Keys: keysNamed(d, item)}
 	switch {
 	case item.Vendor != nil:
-		says.State, says.Reason = vendorStates[item.Vendor.State], plainReason(item.Vendor.Reason)
+		reported.State, reported.Reason = vendorStates[item.Vendor.State], plainReason(item.Vendor.Reason)
 	case len(item.Selectors) > 0:
-		says.State, says.Reason = before.State, before.Reason
+		reported.State, reported.Reason = before.State, before.Reason
 	}
 	same := func(o state.DomainAtVendor) bool { return o.Domain == d.ID }
-	r.Domains = append(slices.DeleteFunc(r.Domains, same), state.DomainAtVendor{Domain: d.ID, VendorSays: says})
+	r.Domains = append(slices.DeleteFunc(r.Domains, same), state.DomainAtVendor{Domain: d.ID, VendorReport: reported})
 }
 
-func (r *vendorReport) before(d *state.Domain) (says state.VendorSays) {
+func (r *vendorReport) before(d *state.Domain) (reported state.VendorReport) {
 	for v, at := range r.m.AtVendors(d) {
 		if v == r.vendor {
-			return at.VendorSays
+			return at.VendorReport
 		}
 	}
-	return says
+	return reported
 }
 
 // keysNamed are the keys that mail servers may have, and that a report names. A new key may have the selector of a stolen one, so

@@ -17,8 +17,8 @@ import (
 
 const atSES = "/v1/signers/ses-eu/in-use"
 
-// says is a report of one domain. It has all keys of the domain whose selectors are given.
-func says(domain, state, reason string, selectors ...string) string {
+// message is a report of one domain. It has all keys of the domain whose selectors are given.
+func message(domain, state, reason string, selectors ...string) string {
 	return fmt.Sprintf(`{"items":[{"domain":%q,"selectors":["%s"],"vendor":{"state":%q,"reason":%q}}]}`, domain, strings.Join(selectors, `","`), state, reason)
 }
 
@@ -27,10 +27,10 @@ func TestDomainSaysHowItStandsAtMailVendors(t *testing.T) {
 	d := h.Live("acme", "send.customer.example")
 	h.Live("acme", "send.other.example")
 	selector := d.Keys[0].Selector
-	h.As("signer", "POST", atSES, says(d.Domain, "waiting", "SES says\nPENDING", selector))
+	h.As("signer", "POST", atSES, message(d.Domain, "waiting", "SES says\nPENDING", selector))
 	before := h.Now.Unix()
 	h.Later(time.Hour)
-	a := h.As("signer", "POST", atSES, strings.TrimSuffix(says(d.Domain, "ready", "", selector), "}")+`,"queue":{"domains":3,"done_at":"2030-01-01T00:00:00Z"}}`)
+	a := h.As("signer", "POST", atSES, strings.TrimSuffix(message(d.Domain, "ready", "", selector), "}")+`,"queue":{"domains":3,"done_at":"2030-01-01T00:00:00Z"}}`)
 	if a.Code != http.StatusOK {
 		t.Fatal(a.Body)
 	}
@@ -42,7 +42,7 @@ func TestDomainSaysHowItStandsAtMailVendors(t *testing.T) {
 		t.Errorf("%+v", other.Vendors)
 	}
 	index := h.Machine().Index()
-	if h.As("signer", "POST", atSES, says(d.Domain, "ready", "", selector)); h.Machine().Index() != index {
+	if h.As("signer", "POST", atSES, message(d.Domain, "ready", "", selector)); h.Machine().Index() != index {
 		t.Error("the same report twice makes an entry in the log")
 	}
 	list := servertest.Read[api.SignerList](h, h.Must(http.StatusOK, "GET", "/v1/signers", "")).Vendors
@@ -74,7 +74,7 @@ func TestLastEventOfAMoveSaysWhereMailGoesNow(t *testing.T) {
 	h := newHouse(t)
 	d := h.Live("acme", "mail.customer.example")
 	for _, vendor := range []string{atSES, "/v1/signers/mailgun-eu/in-use"} {
-		h.As("signer", "POST", vendor, says(d.Domain, "ready", "", d.Keys[0].Selector))
+		h.As("signer", "POST", vendor, message(d.Domain, "ready", "", d.Keys[0].Selector))
 	}
 	h.Must(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"pool":"both"}`)
 	h.As("signer", "POST", atSES, fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[]}]}`, d.Domain))
@@ -102,7 +102,7 @@ func TestAgentHearsWhichKeysItsVendorHas(t *testing.T) {
 	}
 	signs := heard("signer").Selectors
 	for sum, keys := range map[string][]api.SigningSelector{signs[0].Sum: signs[:1], "another-key-sum1": {}} {
-		report := strings.Replace(says(d.Domain, "ready", "", signs[0].Selector), `"vendor"`, fmt.Sprintf(`"sums":[%q],"vendor"`, sum), 1)
+		report := strings.Replace(message(d.Domain, "ready", "", signs[0].Selector), `"vendor"`, fmt.Sprintf(`"sums":[%q],"vendor"`, sum), 1)
 		h.As("signer", "POST", atSES, report)
 		if at := heard("signer").AtVendors; len(at) != 1 || at[0].Name != "ses-eu" || at[0].State != api.VendorReady || !slices.Equal(at[0].Keys, keys) {
 			t.Errorf("with the sum %s: %+v, want the keys %+v", sum, at, keys)
@@ -120,7 +120,7 @@ func TestOnlyTheDomainThatSignsIsAtAVendor(t *testing.T) {
 	d := h.Live("acme", "send.customer.example")
 	h.ChecksDNS(true)
 	claim := h.Claim("globex", "send.customer.example", "cname")
-	report := says(d.Domain, "ready", "", d.Keys[0].Selector)
+	report := message(d.Domain, "ready", "", d.Keys[0].Selector)
 	h.As("signer", "POST", atSES, report)
 	if own, others := h.DomainOf("tenant:acme", d.ID), h.DomainOf("tenant:globex", claim.ID); len(own.Vendors) != 1 || others.Vendors != nil {
 		t.Errorf("%+v, and a claim of another tenant %+v", own.Vendors, others.Vendors)
@@ -136,7 +136,7 @@ func TestOnlyTheDomainThatSignsIsAtAVendor(t *testing.T) {
 func TestDomainIsNotReadyWhileReceiversRefuseItsKeys(t *testing.T) {
 	h := newHouse(t)
 	d := h.Live("acme", "send.customer.example")
-	h.As("signer", "POST", atSES, says(d.Domain, "ready", "", d.Keys[0].Selector))
+	h.As("signer", "POST", atSES, message(d.Domain, "ready", "", d.Keys[0].Selector))
 	for _, x := range []struct{ suspended, want string }{{"true", api.VendorFailed}, {"false", api.VendorReady}} {
 		h.Must(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":`+x.suspended+`}`)
 		if got := h.DomainOf("admin", d.Domain).Vendors; len(got) != 1 || got[0].State != x.want {
@@ -155,7 +155,7 @@ func TestLimitedTokensSpeakForTheirVendorsAlone(t *testing.T) {
 	}
 	h.AtVendor(own, "ses-eu", state.VendorReady, "")
 	h.AtVendor(other, "ses-eu", state.VendorReady, "")
-	h.AgentSays("ses-eu", "")
+	h.AgentReports("ses-eu", "")
 	limited := map[string]accounts.AccessToken{
 		"a tenant's own":                  {Scope: "tenant:acme"},
 		"one tenant's mail servers":       {Scope: accounts.ScopeSigner, Tenants: []string{"acme"}},
@@ -170,7 +170,7 @@ func TestLimitedTokensSpeakForTheirVendorsAlone(t *testing.T) {
 		for _, at := range []string{atSES, "/v1/signers/new/in-use"} {
 			for _, domain := range []string{own, other} {
 				for _, body := range []string{
-					says(domain, "failed", "call us", "x"), strings.TrimSuffix(says(domain, "ready", "", "x"), "}") + `,"account":{"kind":"ses"}}`,
+					message(domain, "failed", "call us", "x"), strings.TrimSuffix(message(domain, "ready", "", "x"), "}") + `,"account":{"kind":"ses"}}`,
 					`{"items":[],"account":{"kind":"ses","problem":"suspended"}}`, `{"items":[],"queue":{"domains":1,"done_at":"2030-01-01T00:00:00Z"}}`,
 				} {
 					if a := h.As("limited", "POST", at, body); a.Code != http.StatusForbidden || a.Problem.Field == "" {
@@ -189,7 +189,7 @@ func TestLimitedTokensSpeakForTheirVendorsAlone(t *testing.T) {
 	}
 
 	h.Tokens["limited"] = h.Grant(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"ses"}, ChecksFrom: true})
-	ready := strings.TrimSuffix(says(own, "ready", "", "x"), "}") + `,"account":{"kind":"ses"}}`
+	ready := strings.TrimSuffix(message(own, "ready", "", "x"), "}") + `,"account":{"kind":"ses"}}`
 	if a := h.As("limited", "POST", "/v1/signers/ses-us/in-use", ready); a.Code != http.StatusOK || !strings.Contains(a.Body.String(), own) {
 		t.Errorf("the agent of a pool at SES says something of another pool's domain: %d %s", a.Code, a.Body)
 	}
@@ -213,10 +213,10 @@ func TestReportsOfMailVendorsThatMakeNoSense(t *testing.T) {
 	h := newHouse(t)
 	d := h.Live("acme", "send.customer.example").Domain
 	for what, c := range map[string]struct{ path, body, field string }{
-		"no such state":     {atSES, says(d, "perhaps", "", "x"), "items[0].vendor.state"},
+		"no such state":     {atSES, message(d, "perhaps", "", "x"), "items[0].vendor.state"},
 		"no state":          {atSES, fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[],"vendor":{}}]}`, d), "items[0].vendor.state"},
-		"a very long story": {atSES, says(d, "failed", strings.Repeat("x", 301), "x"), "items[0].vendor.reason"},
-		"a name with a /":   {"/v1/signers/ses%2Feu/in-use", says(d, "ready", "", "x"), "name"},
+		"a very long story": {atSES, message(d, "failed", strings.Repeat("x", 301), "x"), "items[0].vendor.reason"},
+		"a name with a /":   {"/v1/signers/ses%2Feu/in-use", message(d, "ready", "", "x"), "name"},
 		"a negative queue":  {atSES, `{"items":[],"queue":{"domains":-1,"done_at":"2030-01-01T00:00:00Z"}}`, "queue.domains"},
 	} {
 		if a := h.As("signer", "POST", c.path, c.body); a.Code != http.StatusUnprocessableEntity || !strings.Contains(a.Problem.Field, c.field) {
@@ -224,7 +224,7 @@ func TestReportsOfMailVendorsThatMakeNoSense(t *testing.T) {
 		}
 	}
 	// 300 characters may be more bytes than are kept.
-	if a := h.As("signer", "POST", atSES, says(d, "failed", strings.Repeat("é", 300), "x")); a.Code != http.StatusOK {
+	if a := h.As("signer", "POST", atSES, message(d, "failed", strings.Repeat("é", 300), "x")); a.Code != http.StatusOK {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
 	if got := h.DomainOf("admin", d).Vendors; len(got) != 1 || got[0].Reason != strings.Repeat("é", 150) {
@@ -259,7 +259,7 @@ func TestOldKeySaysWhichVendorHasIt(t *testing.T) {
 	h.Confirm(d.ID)
 	for _, k := range d.Keys {
 		if k.Stage == "active" {
-			h.As("signer", "POST", atSES, says(d.Domain, "ready", "", k.Selector))
+			h.As("signer", "POST", atSES, message(d.Domain, "ready", "", k.Selector))
 		}
 	}
 	h.Must(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"reason":"exercise"}`)

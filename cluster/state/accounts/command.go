@@ -92,13 +92,13 @@ type NoteDeliveries struct {
 
 func (NoteDeliveries) Code() rule.Code { return 36 }
 
-// WebhookPlace is how far one webhook of a Revision is. Told: its receiver knows that the state was restored.
+// WebhookPlace is how far one webhook of a Revision is. RestoreAnnounced: its receiver knows that the state was restored.
 type WebhookPlace struct {
-	ID           string `cbor:"1,keyasint"`
-	Revision     uint32 `cbor:"2,keyasint,omitempty"`
-	After        uint64 `cbor:"3,keyasint"`
-	FailingSince int64  `cbor:"4,keyasint,omitempty"`
-	Told         bool   `cbor:"5,keyasint,omitempty"`
+	ID               string `cbor:"1,keyasint"`
+	Revision         uint32 `cbor:"2,keyasint,omitempty"`
+	After            uint64 `cbor:"3,keyasint"`
+	FailingSince     int64  `cbor:"4,keyasint,omitempty"`
+	RestoreAnnounced bool   `cbor:"5,keyasint,omitempty"`
 }
 
 // SetAppearance replaces how the platform looks to its customers, or to those of one tenant.

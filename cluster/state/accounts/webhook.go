@@ -238,7 +238,7 @@ func (a *Accounts) NoteDeliveries(w rule.Writer, c NoteDeliveries) (changed bool
 			changed = true
 		}
 		h := &a.webhooks[i]
-		h.After, h.FailingSince, h.Restored = p.After, p.FailingSince, h.Restored && !p.Told
+		h.After, h.FailingSince, h.Restored = p.After, p.FailingSince, h.Restored && !p.RestoreAnnounced
 	}
 	return changed, nil
 }

@@ -77,7 +77,7 @@ func TestWebhooksOfManyAccountsLeaveRoom(t *testing.T) {
 // The leader notes late what it has delivered. That must not undo what a person said meanwhile.
 func TestAWebhooksPlaceMovesOn(t *testing.T) {
 	w := newWorld(t)
-	w.Told = make([]string, 10)
+	w.Events = make([]string, 10)
 	last := w.LastEvent()
 	w.Must(AddWebhook{Webhook{ID: "h1", URL: "https://hooks.example/", After: 2}})
 	require := func(after uint64, failing int64) {

@@ -21,8 +21,8 @@ func TestHeadsOfJournalsOnlyGrow(t *testing.T) {
 	if h, ok := w.n.ReadsHead("node-1"); !ok || h.Seq != 6 || h.At != w.At {
 		t.Errorf("%+v", h)
 	}
-	if len(w.Told) > 0 {
-		t.Errorf("they told %v", w.Told)
+	if len(w.Events) > 0 {
+		t.Errorf("they told %v", w.Events)
 	}
 	w.check()
 }

@@ -245,7 +245,7 @@ func (a *ahead) reportUnused(ctx context.Context) bool {
 		return true
 	}
 	var in api.KeysInUse
-	for _, domain := range domains[:min(len(domains), mostTold)] {
+	for _, domain := range domains[:min(len(domains), maxReportItems)] {
 		in.Items = append(in.Items, api.DomainInUse{Domain: domain, Selectors: []string{}})
 	}
 	if err := a.nodes.report(ctx, in); err != nil {

@@ -58,8 +58,8 @@ type files struct {
 type filesState struct {
 	// Next is the place in the feed up to which the files are complete.
 	Next string `json:"next"`
-	// Heard is when a node last said that the keys in From sign.
-	Heard time.Time `json:"heard"`
+	// LastReply is when a node last said that the keys in From sign.
+	LastReply time.Time `json:"last_reply"`
 	// Alone says that no node answers. There may be new domains that the agent has not heard of.
 	Alone bool `json:"alone,omitempty"`
 	// From are the domains in the tables.
@@ -171,7 +171,7 @@ func (f *files) take(ctx context.Context, part api.SigningChanges) error {
 		}
 	}
 	next := f.state.clone()
-	next.Next, next.Heard, next.Alone = part.Next, f.now(), false
+	next.Next, next.LastReply, next.Alone = part.Next, f.now(), false
 	due := f.compare(&next)
 	for from, item := range next.Owed {
 		if _, ok := changed[from]; !ok {
@@ -217,7 +217,7 @@ func (f *files) change(ctx context.Context, next *filesState, changed map[string
 			if len(old.Selectors) == 0 {
 				old = owed(from)
 			} else if old.Until.IsZero() {
-				old.Until = next.Heard
+				old.Until = next.LastReply
 			}
 			next.From[from] = old
 			f.logger.Warn("no node gives the keys of a domain", "from", from, "error", missing[from])
@@ -386,7 +386,7 @@ func (f *files) reportSelectors(ctx context.Context, from map[string]signer, cha
 			}
 		}
 	}
-	for some := range slices.Chunk(slices.Sorted(maps.Keys(used)), mostTold) {
+	for some := range slices.Chunk(slices.Sorted(maps.Keys(used)), maxReportItems) {
 		var in api.KeysInUse
 		for _, domain := range some {
 			selectors := slices.AppendSeq([]string{}, maps.Keys(used[domain])) // authd refuses null

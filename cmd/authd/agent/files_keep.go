@@ -41,7 +41,7 @@ func owed(from string) signer { return signer{SignedFrom: api.SignedFrom{From: f
 // too old or damaged leave the tables, and their mail waits, too.
 func (f *files) alone(ctx context.Context) error {
 	next := f.state.clone()
-	if next.Heard.IsZero() || !f.compare(&next) && next.Alone {
+	if next.LastReply.IsZero() || !f.compare(&next) && next.Alone {
 		return nil
 	}
 	next.Alone = true
@@ -65,7 +65,7 @@ func (f *files) compare(next *filesState) bool {
 		if len(s.Selectors) == 0 {
 			continue
 		}
-		at := next.Heard
+		at := next.LastReply
 		if !s.Until.IsZero() {
 			at = s.Until
 		}

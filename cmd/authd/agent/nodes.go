@@ -106,8 +106,8 @@ func (n *nodes) signing(ctx context.Context, q query) (api.Signing, error) {
 	})
 }
 
-// mostTold is of how many domains one report can tell.
-const mostTold = 1000
+// maxReportItems is of how many domains one report can tell.
+const maxReportItems = 1000
 
 // report tells authd which keys are in use.
 func (n *nodes) report(ctx context.Context, in api.KeysInUse) error {

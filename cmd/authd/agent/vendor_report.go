@@ -68,8 +68,8 @@ func (q *vendorQueue) tellNews(ctx context.Context) {
 	}
 	account := q.accountNow()
 	q.noteAccount(account)
-	items := q.unheard(now)
-	for some := range slices.Chunk(items, mostTold) {
+	items := q.unreported(now)
+	for some := range slices.Chunk(items, maxReportItems) {
 		if err := q.reportDomains(ctx, some...); err != nil {
 			q.tellLater(err)
 			return
@@ -80,8 +80,8 @@ func (q *vendorQueue) tellNews(ctx context.Context) {
 	}
 }
 
-// unheard is what authd has not heard of the domains.
-func (q *vendorQueue) unheard(now time.Time) (items []api.DomainInUse) {
+// unreported is what authd has not heard of the domains.
+func (q *vendorQueue) unreported(now time.Time) (items []api.DomainInUse) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if !q.whole {

@@ -20,8 +20,8 @@ var devStates = []struct {
 	{"proxied.example", []customerDNS{proxied}},
 	{"quoted.example", []customerDNS{keyInQuotes}},
 	{"silent.example", nil},
-	{"degraded.example", []customerDNS{asTold, deleted}},
-	{"lost.example", []customerDNS{asTold, anothers}},
+	{"degraded.example", []customerDNS{asInstructed, deleted}},
+	{"lost.example", []customerDNS{asInstructed, anothers}},
 }
 
 // Two more states come from the platform, and not from DNS.
@@ -33,7 +33,7 @@ var (
 // customerDNS is what a customer makes of the records that they must add. Another tenant's domain has others.
 type customerDNS func(records, others []api.Record) []api.Record
 
-func asTold(records, _ []api.Record) []api.Record { return records }
+func asInstructed(records, _ []api.Record) []api.Record { return records }
 
 func deleted(_, _ []api.Record) []api.Record { return nil }
 

@@ -37,8 +37,8 @@ const (
 type Config struct {
 	// Resolvers are asked. None: those of this machine.
 	Resolvers []netip.AddrPort
-	// Told hears how many customers are done. It may be nil.
-	Told func(done int)
+	// Progress hears how many customers are done. It may be nil.
+	Progress func(done int)
 
 	prober probe.Config // only tests fill it
 }
@@ -123,8 +123,8 @@ func Run(ctx context.Context, c Config, list []sheet.Customer) (*Report, error) 
 			})
 			mu.Lock()
 			defer mu.Unlock()
-			if done++; c.Told != nil {
-				c.Told(done)
+			if done++; c.Progress != nil {
+				c.Progress(done)
 			}
 			return ctx.Err()
 		})

@@ -14,10 +14,10 @@ type World struct {
 	// Apply calls the subject's rule for a command.
 	Apply func(w *World, command any) (changed bool, r *rule.Refusal)
 	// Sum changes with the subject's data; nil: they have none.
-	Sum  func() rule.Sum
-	At   int64    // seconds since 1970
-	Why  string   // the reason of commands
-	Told []string // types of events
+	Sum    func() rule.Sum
+	At     int64    // seconds since 1970
+	Why    string   // the reason of commands
+	Events []string // types of events
 }
 
 // Start is a time at which a world can begin.
@@ -33,10 +33,10 @@ func (w *World) StorageVersion() uint16 { return 1 }
 func (w *World) Reason() string { return w.Why }
 
 // LastEvent counts Told.
-func (w *World) LastEvent() uint64 { return uint64(len(w.Told)) }
+func (w *World) LastEvent() uint64 { return uint64(len(w.Events)) }
 
 // Tell keeps the type of an event.
-func (w *World) Tell(kind, _ string, _ *rule.Facts) { w.Told = append(w.Told, kind) }
+func (w *World) Tell(kind, _ string, _ *rule.Facts) { w.Events = append(w.Events, kind) }
 
 // Must applies a command that must not be refused, and says whether it changed anything.
 func (w *World) Must(command any) (changed bool) {
@@ -55,7 +55,7 @@ func (w *World) Refuse(command any, kind rule.Kind, field string, texts ...strin
 	if w.Sum != nil {
 		sum = w.Sum
 	}
-	events, before := len(w.Told), sum()
+	events, before := len(w.Events), sum()
 	changed, r := w.Apply(w, command)
 	if r == nil || r.Kind != kind || r.Field != field {
 		w.T.Fatalf("%+v: %+v, want kind %d and field %s", command, r, kind, field)
@@ -65,7 +65,7 @@ func (w *World) Refuse(command any, kind rule.Kind, field string, texts ...strin
 			w.T.Errorf("%q does not say %q", r.Message, text)
 		}
 	}
-	if changed || len(w.Told) != events || sum() != before {
+	if changed || len(w.Events) != events || sum() != before {
 		w.T.Errorf("%+v was refused, and left a trace", command)
 	}
 	return r
