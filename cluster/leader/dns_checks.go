@@ -187,25 +187,31 @@ func (c *dnsChecks) check(v visit) {
 	}
 }
 
-// verifiedElsewhere has a domain verified if another node finds its records: this node's resolver may name the wrong servers. It asks one
-// node now and then, and all nodes in the last minutes of a pending domain.
+// verifiedElsewhere has a domain verified if other nodes find its records: this node's resolver may name the wrong servers. For a pending
+// domain, one node is enough. It asks one now and then, and all in the domain's last minutes. For a domain whose records two nodes found
+// gone, it takes two: one node's resolver may still name the customer's old DNS host.
 func (c *dnsChecks) verifiedElsewhere(v visit) bool {
-	asks := 0
+	asks, needed := 0, 1
 	switch d := v.domain; {
 	case d.State == state.Pending && time.Unix(d.GoneAt, 0).Sub(c.term.Now()) <= freshFor:
 		asks = len(c.term.Serving.Set())
-	case d.State != state.Verified && v.number > 0 && v.number%elsewhereEvery == 0:
+	case d.State == state.Verified || v.number == 0 || v.number%elsewhereEvery != 0:
+	case d.State == state.Pending:
 		asks = 1
+	default:
+		asks, needed = 2, 2
 	}
-	for i := range asks {
+	for i := 0; asks-i >= needed; i++ {
 		news, saw := c.askHelper(c.term.ctx, v, v.number/elsewhereEvery+i)
 		d, ok := c.term.Node.Machine().Domain(v.domain.ID)
 		if !ok || !saw {
 			continue
 		}
 		if good, any := dnscheck.Better(d, news); any && d.StateAfter(good, c.term.Now().Unix()) == state.Verified {
-			_, done := c.propose(c.term.ctx, good)
-			return done
+			if needed--; needed == 0 {
+				_, done := c.propose(c.term.ctx, good)
+				return done
+			}
 		}
 	}
 	return false

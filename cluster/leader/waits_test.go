@@ -190,6 +190,22 @@ func TestABlindLeaderVerifiesNewCustomers(t *testing.T) {
 	}
 }
 
+// One node's resolver still finds records that are gone for the two others.
+func TestOneNodeBringsNoLostDomainBack(t *testing.T) {
+	inYears(t, 0, func(*years) {}, func(t *testing.T, y *years, _ []*state.Domain) {
+		d := y.settle(1)[0]
+		time.Sleep(hour)
+		y.edit(d, noRecord)
+		time.Sleep(5 * day)
+		y.see(func() { y.lies = [3]bool{true, false, true} })
+		y.edit(d, everyRecord)
+		time.Sleep(3 * day)
+		if is := y.stateOf(d); is != "lost" {
+			t.Errorf("one node of three sees its records, and it is %s", is)
+		}
+	})
+}
+
 // The customer adds the records in the last moment, and only one node sees them.
 func TestAllNodesTakeTheLastCheck(t *testing.T) {
 	for sees := range 3 {
