@@ -387,7 +387,7 @@ func ofWork(m state.Machine, now int64) (list []api.Wrong) {
 
 // ofRotation is what a rotation waits for.
 func ofRotation(m state.Machine, r *state.Rotation, now int64) (list []api.Wrong) {
-	id, all := r.ID.String(), m.InRotation(r, state.ID{}, new(int))
+	id, all := r.ID.String(), m.FirstInRotation(r, maxWalked)
 	waits := func(d *state.Domain) bool { return r.Outcome(d) == state.OutcomeWaiting }
 	if r.Emergency && !r.Drill && r.Waiting > 0 && now-r.StartedAt >= emergencyPatience {
 		list = append(list, entry("emergency_waits", id, r.StartedAt, "stolen keys still sign for %s", namedDomains(int(r.Waiting), all, waits)))

@@ -81,8 +81,9 @@ type wait struct {
 
 // waitList has what waits now.
 type waitList struct {
-	mu  sync.Mutex // guards all
-	all map[wait]struct{ since, last int64 }
+	mu     sync.Mutex // guards what follows
+	all    map[wait]struct{ since, last int64 }
+	tidied int64 // when a full list was last searched for waits that have ended
 }
 
 // note says that something is put off once more, and gives since when it waits. That is began if the wait is new.
@@ -91,7 +92,11 @@ func (w *waitList) note(one wait, began, now int64) (since int64) {
 	defer w.mu.Unlock()
 	times, known := w.all[one]
 	if !known && len(w.all) >= maxWaits {
-		if w.forget(now); len(w.all) >= maxWaits {
+		if now-w.tidied >= 60 {
+			w.tidied = now
+			w.forget(now)
+		}
+		if len(w.all) >= maxWaits {
 			return began
 		}
 	}

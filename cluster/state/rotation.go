@@ -262,6 +262,17 @@ func (m Machine) InRotation(r *Rotation, from ID, walked *int) iter.Seq[*Domain]
 	}
 }
 
+// FirstInRotation is InRotation among the first most domains of the fleet. So it takes little time, also if none of them is in the rotation.
+func (m Machine) FirstInRotation(r *Rotation, most int) iter.Seq[*Domain] {
+	return func(yield func(*Domain) bool) {
+		left := most
+		m.tables().inRotation(r, ID{}.key(), func(d *Domain, in bool) bool {
+			left--
+			return (!in || yield(d)) && left > 0
+		})
+	}
+}
+
 // inRotation walks the domains that may be in a rotation, and says which are.
 func (t *tables) inRotation(r *Rotation, from string, each func(d *Domain, in bool) bool) {
 	if len(r.Scope.Domains) > 0 {
