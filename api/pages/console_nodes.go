@@ -75,7 +75,7 @@ func (v *visit) todosOf(wrong []api.Wrong) (list []todo) {
 // standing is how a row of a table stands, if the list of what is wrong has it.
 func standing(wrong []api.Wrong, of string, mark badge, text string) (badge, string) {
 	for _, w := range wrong {
-		if w.Of == of {
+		if w.Of == of && of != "" {
 			return wrongMarks[w.Urgency], w.Says
 		}
 	}

@@ -101,6 +101,10 @@ func (v *visit) overview() error {
 		if r.State == "running" || r.State == "paused" {
 			p.Running++
 		}
+		if row := rotationOf(r, v.now); r.Pasted > 0 && v.ownTenant() != "" { // tenants can't read the list of what is wrong
+			text := "Your customers’ DNS still has " + words.Count(r.Pasted, "stolen key") + ". The customers have to delete them."
+			p.Todo = append(p.Todo, todo{Mark: badge{"bad", "Stolen key"}, Name: row.Name, Path: row.Path, Text: text, Button: "See the rotation", To: row.Path})
+		}
 		if len(p.Rotations) < 5 {
 			p.Rotations = append(p.Rotations, rotationOf(r, v.now))
 		}
@@ -182,11 +186,14 @@ type mailServerRow struct {
 // maxServers bounds the mail servers on the page.
 const maxServers = 100
 
-// mailServerOf says how a mail server gets its keys. Only the list says whether something is wrong with it.
+// mailServerOf says how a mail server gets its keys. The list says whether something is wrong with it.
 func mailServerOf(s api.SignerState, wrong []api.Wrong, now time.Time) mailServerRow {
 	row := mailServerRow{SignerState: s, Seen: capital(when(now, s.SeenAt)), Mark: badge{"", "On demand"}, Says: "It asks for a key when it needs it."}
 	if s.CurrentAt != nil {
 		row.Mark, row.Says = badge{"", "Follows changes"}, "It knows the changes of keys until "+when(now, *s.CurrentAt)+"."
+	}
+	if s.OldKeys > 0 { // the list names only the first few
+		row.Mark, row.Says = badge{"warn", "Old keys"}, "It may sign with "+words.Count(s.OldKeys, "revoked key")+". Receivers refuse that mail."
 	}
 	row.Mark, row.Says = standing(wrong, cmp.Or(s.Name, s.Address), row.Mark, row.Says)
 	if !s.TokenValid {

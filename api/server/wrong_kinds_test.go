@@ -207,3 +207,21 @@ func sources(t *testing.T, patterns ...string) string {
 	}
 	return all.String()
 }
+
+// Tenants can't read the list, so their overview says it itself.
+func TestATenantSeesThatAStolenKeyIsStillInDNS(t *testing.T) {
+	h := newHouse(t)
+	h.ChecksDNS(true)
+	h.Claim("acme", "one.example", "cname")
+	h.Saw("one.example", state.SeenRecord{Status: state.Found, Proves: true, Key: 1, Sum: 1})
+	h.Later(2 * time.Hour)
+	if a := h.As("tenant:acme", "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"old":"revoke","reason":"stolen"}`); a.Code != http.StatusAccepted {
+		t.Fatalf("%d %s", a.Code, a.Body)
+	}
+	h.AdvanceRotations()
+	desk := newDesk(h)
+	desk.signIn(h.Tokens["tenant:acme"])
+	if p := desk.open("GET", "/", nil); !strings.Contains(p.text, "still has 1 stolen key") {
+		t.Errorf("the overview: %s", p.text)
+	}
+}
