@@ -101,11 +101,10 @@ func (b *Backups) Restore(ctx context.Context, who Actor, r io.Reader, accept Ac
 
 // logSnapshot is a snapshot on its way into the log.
 type logSnapshot struct {
-	file    *os.File
-	size    int64
-	sum     [sha256.Size]byte
-	index   uint64 // its own
-	cluster string // whose it is
+	file  *os.File
+	size  int64
+	sum   [sha256.Size]byte
+	index uint64 // its own
 }
 
 // readSnapshot reads a snapshot whole, before anything is done with it, and writes it to a
@@ -144,7 +143,7 @@ func (b *Backups) readSnapshot(ctx context.Context, from io.Reader, accept Accep
 	if err != nil {
 		return nil, err
 	}
-	i := &logSnapshot{file: file, index: m.Index(), cluster: m.Settings().ClusterID}
+	i := &logSnapshot{file: file, index: m.Index()}
 	sum := sha256.New()
 	err = errors.Join(os.Remove(file.Name()), m.WriteSnapshot(io.MultiWriter(file, sum)))
 	if err == nil {

@@ -98,9 +98,6 @@ func (r Ring) slotFor(a Algorithm, wanted string, at int64) (uint8, error) {
 	return 0, &soonest
 }
 
-// InPlace says whether the next key of an algorithm replaces a stolen one in its own slot.
-func (r Ring) InPlace(a Algorithm) bool { return r.inPlace(a) >= 0 }
-
 // Place is where a ring puts its next key: what a private key is sealed for.
 type Place struct {
 	ID       uint32

@@ -85,7 +85,7 @@ func (c *dnsChecks) last(id state.ID) (s DNSCheckState) {
 			s.SilentSince = s.At
 		}
 	} else if w := c.known[id]; w != nil {
-		s.Next, s.Preserved = w.next, w.bad != nil && w.bad.preserved
+		s.Next = w.next
 		if s.At != 0 && len(s.Records) == 0 { // otherwise another node has got an answer since
 			s.SilentSince = w.silent
 		}

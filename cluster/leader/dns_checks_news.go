@@ -40,8 +40,6 @@ type DNSCheckState struct {
 	Silent []string `cbor:"3,keyasint"`
 	// Records are in the order of Domain.CustomerRecords; none if nobody answered.
 	Records []CheckedRecord `cbor:"4,keyasint"`
-	// Preserved: the domain keeps its state in spite of bad news, because too many domains had some at once.
-	Preserved bool `cbor:"5,keyasint"`
 	// Notes are about other records that cause trouble, and why a domain is refused what its records ask for.
 	Notes []words.Message `cbor:"6,keyasint,omitempty"`
 	// SilentSince is since when nobody answers for the domain, in seconds since 1970; 0: somebody does.

@@ -13,9 +13,6 @@ type Delta struct {
 	check     bool              // a CheckState was among the commands
 }
 
-// Checks says whether nodes compare their machines at this place in the log.
-func (d Delta) Checks() bool { return d.check }
-
 // Domains is how many domains changed.
 func (d Delta) Domains() int { return len(d.domains) }
 
