@@ -82,11 +82,8 @@ const (
 // CheckCounts counts the comparisons that found a difference.
 type CheckCounts struct {
 	Diverged, Split uint64
-	// Alarm: writes are stopped until nodes agree.
-	Alarm bool
-	// Scrubs are how often the node read its whole memory again, Corrupt how often
-	// that was not what had been written.
-	Scrubs, Corrupt uint64
+	// Scrubs are how often the node read its whole memory again.
+	Scrubs uint64
 }
 
 func newChecker(n *Node) *checker {
@@ -178,16 +175,6 @@ func (n *Node) CheckState(ctx context.Context) (CheckReport, error) {
 			return CheckReport{}, kindError{ErrUnknown, errors.New("node closed")}
 		}
 	}
-}
-
-// CheckCounts tells tests what the checks have found so far.
-func (n *Node) CheckCounts() CheckCounts {
-	c := n.checker
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	counts := c.count
-	counts.Alarm = c.alarm != ""
-	return counts
 }
 
 type sumAsk struct {

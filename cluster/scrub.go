@@ -46,7 +46,6 @@ func (c *checker) scrub() {
 		before := c.memory
 		c.memory = ""
 		if counted != kept {
-			c.count.Corrupt++
 			c.memory = fmt.Sprintf("the state in this node's memory is not what was written there (sum %016x, counted %016x at index %d): restart this node, which reads it anew, and test the machine's memory", uint64(kept), uint64(counted), m.Index())
 		}
 		now := c.memory

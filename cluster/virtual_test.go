@@ -460,7 +460,7 @@ func (v *virtual) settle() {
 	for id, n := range v.nodes {
 		wantNoDiff(v.t, n)
 		v.wantNoneRetiredLong(id, n)
-		if c := n.CheckCounts(); c.Diverged+c.Split > 0 || c.Alarm {
+		if c := n.CheckCounts(); c.Diverged+c.Split > 0 {
 			v.t.Errorf("%s: %s compared states: %+v", v.now(), id, c)
 		}
 		v.wantAnswers(id, n)
