@@ -5,7 +5,6 @@ import (
 	"math/bits"
 	"reflect"
 	"slices"
-	"strings"
 	"sync/atomic"
 )
 
@@ -170,53 +169,37 @@ func (t *Tree) ent(p *path, d int) bool {
 // Diff says where two trees differ, for tests: nil when every name has the same
 // answers in both.
 func (t *Tree) Diff(other *Tree) []string {
+	surplus := make(map[slot]int)
+	t.countSlots(surplus, 1)
+	other.countSlots(surplus, -1)
 	var out []string
-	mine, theirs := t.contents(), other.contents()
-	for key, branch := range mine {
-		if have, ok := theirs[key]; !ok {
-			out = append(out, key+": only in the first")
-		} else if have != branch {
-			out = append(out, key+": differs")
+	for at, n := range surplus {
+		if n == 0 {
+			continue
 		}
-	}
-	for key := range theirs {
-		if _, ok := mine[key]; !ok {
-			out = append(out, key+": only in the second")
+		names := []Name{Name(at.branch[1:])}
+		if !isENT(at.branch) {
+			names = at.branch.Anchors()
 		}
+		out = append(out, fmt.Sprintf("%v under %x: %+d in the first", names, at.hash, n))
 	}
 	slices.Sort(out)
 	return append(out, t.common.Load().diff(other.common.Load())...)
 }
 
-// contents are all slots, by anchor and number of branches that have it.
-func (t *Tree) contents() map[string]string {
-	found := make(map[string][]string)
+// countSlots adds a number to the count of each slot that has a branch.
+func (t *Tree) countSlots(counts map[slot]int, by int) {
 	for i := range t.shards {
 		s := t.shards[i].Load()
 		if s == nil {
 			continue
 		}
 		for _, at := range s.slots {
-			if at.branch == "" {
-				continue
-			}
-			names := []Name{Name(at.branch[1:])}
-			kind := "empty non-terminal"
-			if !isENT(at.branch) {
-				names, kind = at.branch.Anchors(), "anchor"
-			}
-			for _, n := range names {
-				key := fmt.Sprintf("%s %s under %x", kind, n, at.hash)
-				found[key] = append(found[key], string(at.branch))
+			if at.branch != "" {
+				counts[at] += by
 			}
 		}
 	}
-	out := make(map[string]string, len(found))
-	for key, branches := range found {
-		slices.Sort(branches)
-		out[key] = strings.Join(branches, "\x00\x00")
-	}
-	return out
 }
 
 func (c *common) diff(other *common) []string {
