@@ -26,17 +26,8 @@ func (id ID) String() string { return idText.EncodeToString(id[:]) }
 // included.
 func ParseID(text string) (ID, error) {
 	var id ID
-	if len(text) != IDLength {
-		return id, fmt.Errorf("reading ID %s: want %d characters of a-z and 2-7", rule.Quote(text), IDLength)
-	}
-	// The decoder skips line ends; an ID has none.
-	for i := range len(text) {
-		if text[i] < ' ' {
-			return id, fmt.Errorf("reading ID %s: want %d characters of a-z and 2-7", rule.Quote(text), IDLength)
-		}
-	}
-	raw, err := idText.DecodeString(text)
-	if err != nil {
+	raw, err := idText.DecodeString(text) // it skips line ends, so both lengths are checked
+	if err != nil || len(text) != IDLength || len(raw) != len(id) {
 		return id, fmt.Errorf("reading ID %s: want %d characters of a-z and 2-7", rule.Quote(text), IDLength)
 	}
 	copy(id[:], raw)
