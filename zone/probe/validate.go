@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
 
 	"github.com/miekg/dns"
@@ -26,27 +27,13 @@ func (p *Prober) Bogus(ctx context.Context, q zone.Question) (bool, error) {
 	if p.config.Stub.zone(q.Name) != "" {
 		return false, nil // resolvers do not know it
 	}
-	resolvers, err := p.Resolvers()
+	bogus, err := p.anyResolver(func(to netip.AddrPort) (bool, error) {
+		return p.bogusAt(ctx, call{to: to, name: q.Name, kind: uint16(q.Type), recurse: true})
+	})
 	if err != nil {
 		return false, fmt.Errorf("validating %s: %w", q, err)
 	}
-	var causes []error
-	answered := false
-	for i, to := range resolvers {
-		c := call{to: to, name: q.Name, kind: uint16(q.Type), recurse: true}
-		bogus, err := p.bogusAt(ctx, c)
-		if bogus {
-			return true, nil
-		}
-		if err != nil {
-			causes = append(causes, fmt.Errorf("resolver %d: %w", i+1, err))
-		}
-		answered = answered || err == nil
-	}
-	if answered {
-		return false, nil
-	}
-	return false, fmt.Errorf("validating %s: %w", q, join(causes))
+	return bogus, nil
 }
 
 // bogusAt asks one resolver: checking, without checking, and once more, because a failure may
@@ -72,24 +59,37 @@ func (p *Prober) bogusAt(ctx context.Context, c call) (bool, error) {
 // Validates says whether any resolver checks signatures: it says so of Config.Signed. It fails
 // where no resolver answers.
 func (p *Prober) Validates(ctx context.Context) (bool, error) {
-	resolvers, err := p.Resolvers()
+	validates, err := p.anyResolver(func(to netip.AddrPort) (bool, error) {
+		m, err := p.exchange(ctx, call{to: to, name: p.config.Signed, kind: dns.TypeSOA, recurse: true})
+		return err == nil && m.AuthenticatedData, err
+	})
 	if err != nil {
 		return false, fmt.Errorf("asking whether a resolver validates: %w", err)
 	}
+	return validates, nil
+}
+
+// anyResolver asks one resolver after the other, until one says yes. It fails if none answers.
+func (p *Prober) anyResolver(ask func(to netip.AddrPort) (bool, error)) (bool, error) {
+	resolvers, err := p.Resolvers()
+	if err != nil {
+		return false, err
+	}
+	if len(resolvers) == 0 {
+		return false, errors.New("no resolver is set")
+	}
 	var causes []error
-	answered := false
 	for i, to := range resolvers {
-		m, err := p.exchange(ctx, call{to: to, name: p.config.Signed, kind: dns.TypeSOA, recurse: true})
-		if err == nil && m.AuthenticatedData {
+		yes, err := ask(to)
+		if yes {
 			return true, nil
 		}
 		if err != nil {
 			causes = append(causes, fmt.Errorf("resolver %d: %w", i+1, err))
 		}
-		answered = answered || err == nil
 	}
-	if answered {
+	if len(causes) < len(resolvers) {
 		return false, nil
 	}
-	return false, fmt.Errorf("asking whether a resolver validates: %w", join(causes))
+	return false, join(causes)
 }
