@@ -21,6 +21,9 @@ import (
 // entry takes little time. If a node is started in the middle, it reads the pieces from the log
 // again. So no node makes a snapshot while a restore is open: a snapshot would clear the log.
 //
+// One step would stop all changes for too long: 3.5 s with 100,000 domains (see state.Restore). In two steps, the
+// restore of a million domains takes 3 min 14 s, and changes stop for at most 0.69 s (bench/RESULTS.md).
+//
 // We don't use the library's own restore. There the leader replaces its state first and the others
 // follow. For a while, the leader would answer with a state that may not last.
 //
