@@ -74,12 +74,6 @@ func (v *visit) checkFile() error {
 	defer f.Close()
 	list, err := sheet.Read(f, sheet.Options{Key: func(string) (string, error) { return "", errNoKeys }})
 	items, bad := list.Items, list.Bad
-	items = slices.DeleteFunc(items, func(i api.ImportItem) bool {
-		if len(i.Keys) > 0 { // NDJSON has the keys themselves
-			bad = append(bad, sheet.Bad{Line: i.Line, Reason: errNoKeys.Error()})
-		}
-		return len(i.Keys) > 0
-	})
 	switch {
 	case err != nil:
 		return v.badFile(err)

@@ -96,13 +96,8 @@ func TestANodeReadsFewFilesAtOnce(t *testing.T) {
 }
 
 func TestTheConsoleTakesNoPrivateKeys(t *testing.T) {
-	for name, text := range map[string]string{
-		"CSV":    "tenant,domain,key_file,selector\nacme,send.acme.example,private-words,s1\n",
-		"NDJSON": `{"tenant":"acme","domain":"send.acme.example","keys":[{"selector":"s1","private_key":"private-words"}]}`,
-	} {
-		page := sendFile(t, newFakeHandler(t, knows("admin")), text)
-		if !strings.Contains(page, "he console takes no keys: use authd domain import") || strings.Contains(page, "private-words") || !strings.Contains(page, "There is nothing to add") {
-			t.Errorf("%s: %s", name, page)
-		}
+	page := sendFile(t, newFakeHandler(t, knows("admin")), "tenant,domain,key_file,selector\nacme,send.acme.example,private-words,s1\n")
+	if !strings.Contains(page, "he console takes no keys: use authd domain import") || strings.Contains(page, "private-words") || !strings.Contains(page, "There is nothing to add") {
+		t.Error(page)
 	}
 }

@@ -4,14 +4,12 @@ import (
 	"bufio"
 	"bytes"
 	"encoding/binary"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"slices"
 	"strings"
 	"unicode/utf16"
-	"unicode/utf8"
 
 	"authd/api"
 	"authd/zone"
@@ -35,8 +33,7 @@ const (
 	maxRows = 2_000_000
 )
 
-// fields are the columns of a CSV file, in the order of the help; the members of an NDJSON object are those of the API
-// instead.
+// fields are the columns of a CSV file, in the order of the help.
 var fields = map[string]func(r *row, cell string, key func(file string) (string, error)) error{
 	"tenant":      plain(func(r *row) *string { return &r.item.Tenant }),
 	"domain":      plain(func(r *row) *string { return &r.item.Domain }),
@@ -88,8 +85,6 @@ func (r *row) key() *api.NewKey {
 
 // Options say how to read a file.
 type Options struct {
-	// Format is csv or ndjson. Empty: what the file looks like.
-	Format string
 	// Key reads a file that the column key_file names. Required.
 	Key func(file string) (string, error)
 }
@@ -107,9 +102,6 @@ func Read(in io.Reader, o Options) (list List, err error) {
 	if err != nil {
 		return list, err
 	}
-	if o.Format == "" {
-		o.Format = sniffFormat(buffered)
-	}
 	seen := map[string]int{}
 	take := func(r row, fault error) error {
 		if fault == nil {
@@ -124,10 +116,6 @@ func Read(in io.Reader, o Options) (list List, err error) {
 		}
 		list.Items = append(list.Items, r.item)
 		return nil
-	}
-	if o.Format == "ndjson" {
-		err = readNDJSON(buffered, take)
-		return list, err
 	}
 	unknown, err := readCSV(buffered, []string{"tenant", "domain"}, o.Key, take)
 	if err == nil && len(unknown) > 0 { // somebody may expect them to change something
@@ -160,23 +148,6 @@ func plainText(in *bufio.Reader) (*bufio.Reader, error) {
 		units[i] = order.Uint16(raw[2*i:])
 	}
 	return bufio.NewReader(strings.NewReader(string(utf16.Decode(units[1:])))), nil
-}
-
-// sniffFormat tells NDJSON, which begins with an object, from CSV.
-func sniffFormat(in *bufio.Reader) string {
-	for n := 1; ; n++ {
-		head, err := in.Peek(n)
-		if err != nil {
-			return "csv"
-		}
-		switch head[n-1] {
-		case ' ', '\t', '\r', '\n':
-		case '{':
-			return "ndjson"
-		default:
-			return "csv"
-		}
-	}
 }
 
 // check is what can be said of a row without the server.
@@ -241,29 +212,6 @@ func eachRow(in io.Reader, take func(n int, text string) error) error {
 		return fmt.Errorf("line %d: longer than %d bytes", n+1, maxLine)
 	}
 	return lines.Err()
-}
-
-// readNDJSON reads one JSON object a line, an item of the API's import.
-func readNDJSON(in io.Reader, take func(row, error) error) error {
-	return eachRow(in, func(n int, text string) error {
-		r := row{line: n}
-		return take(r, r.decode(text))
-	})
-}
-
-func (r *row) decode(text string) error {
-	if !utf8.ValidString(text) {
-		return errNotUTF8 // encoding/json would put something else in its place
-	}
-	d := json.NewDecoder(strings.NewReader(text))
-	d.DisallowUnknownFields()
-	if err := d.Decode(&r.item); err != nil {
-		return fmt.Errorf("not the JSON expected: %w", err)
-	}
-	if _, err := d.Token(); err != io.EOF {
-		return errors.New("something follows the JSON object: one a line")
-	}
-	return nil
 }
 
 // readLabels reads "tier=gold;region=eu-1".

@@ -23,7 +23,7 @@ func readAll(t *testing.T, text string) ([]api.ImportItem, []Bad) {
 	return list.Items, list.Bad
 }
 
-func TestImportTakesEitherFormatAlike(t *testing.T) {
+func TestImportMakesTheItemsOfTheAPI(t *testing.T) {
 	csvRows, bad := readAll(t, "domain,tenant,mode,labels,signs_up_to,targets\n"+
 		"send.a.example,acme,delegated,tier=gold; region=eu,a.example,\n"+
 		"b.example,acme,cname,,,s1=x.p-dns.test;s2=y.p-dns.test;bounce:em4=z.p-dns.test\n"+
@@ -32,15 +32,15 @@ func TestImportTakesEitherFormatAlike(t *testing.T) {
 	if len(bad) > 0 {
 		t.Fatal(bad)
 	}
-	jsonRows, bad := readAll(t, `
-{"tenant":"acme","domain":"send.a.example","mode":"delegated","labels":{"tier":"gold","region":"eu"},"signs_up_to":"a.example"}
-
-{"tenant":"acme","domain":"b.example","mode":"cname","names":{"dkim":["s1","s2"],"bounce":"em4"},"targets":{"keys":["x.p-dns.test","y.p-dns.test"],"bounce":"z.p-dns.test"}}
-{"tenant":"acme","domain":"c.example","mode":"cname","names":{"dkim":["s1","s2"]},"targets":{}}
+	var jsonRows []api.ImportItem
+	err := json.Unmarshal([]byte(`[
+{"tenant":"acme","domain":"send.a.example","mode":"delegated","labels":{"tier":"gold","region":"eu"},"signs_up_to":"a.example"},
+{"tenant":"acme","domain":"b.example","mode":"cname","names":{"dkim":["s1","s2"],"bounce":"em4"},"targets":{"keys":["x.p-dns.test","y.p-dns.test"],"bounce":"z.p-dns.test"}},
+{"tenant":"acme","domain":"c.example","mode":"cname","names":{"dkim":["s1","s2"]},"targets":{}},
 {"tenant":"acme","domain":"d.example","mode":"cname","names":{"dkim":["s1","s2"]},"targets":{"keys":["w.p-dns.test",""]}}
-`)
-	if len(bad) > 0 {
-		t.Fatal(bad)
+]`), &jsonRows)
+	if err != nil {
+		t.Fatal(err)
 	}
 	for i := range csvRows {
 		csvRows[i].Line, jsonRows[i].Line = 0, 0
@@ -97,23 +97,6 @@ func TestImportTellsEveryBadLine(t *testing.T) {
 	}
 }
 
-func TestImportTellsBadJSONLines(t *testing.T) {
-	rows, bad := readAll(t, `{"tenant":"acme","domain":"send.a.example"}
-{"tenant":"acme","domain":"send.b.example","colour":"red"}
-{"tenant":"acme","domain":7}
-{"tenant":"acme"} {"tenant":"globex"}
-not json
-`)
-	if len(rows) != 1 || len(bad) != 4 {
-		t.Fatalf("%d rows, bad lines %v", len(rows), bad)
-	}
-	for i, has := range []string{"colour", "number", "something follows", "not the JSON"} {
-		if bad[i].Line != i+2 || !strings.Contains(bad[i].Reason, has) {
-			t.Errorf("bad line %+v, not line %d with %q", bad[i], i+2, has)
-		}
-	}
-}
-
 // Spreadsheets write a byte order mark.
 func TestImportTakesAByteOrderMarkAndEachNameOnce(t *testing.T) {
 	rows, bad := readAll(t, "\ufefftenant,domain,mode\nacme,a.example,cname\nacme,a.example,delegated\nacme,a.example,cname\n")
@@ -144,7 +127,6 @@ func TestImportTakesWhatSpreadsheetsWrite(t *testing.T) {
 		"capitals":               "Tenant,Domain,Mode,Labels\nacme,A.Example,CNAME,city=Köln;tier=gold\n",
 		"other words":            "Customer ID,Domain Name,mode,Tags\nacme,a.example,cname,city=Köln;tier=gold\n",
 		"a domain as an address": "tenant,domain,mode,labels\nacme,https://a.example/login , Cname ,city=Köln;tier=gold\n",
-		"NDJSON with capitals":   `{"Tenant":"acme","DOMAIN":"info@A.example.","mode":"CNAME","labels":{"city":"Köln","tier":"gold"}}`,
 	} {
 		rows, bad := readAll(t, text)
 		if len(rows) != 1 || len(bad) != 0 {
@@ -161,16 +143,11 @@ func TestImportTakesWhatSpreadsheetsWrite(t *testing.T) {
 	}
 }
 
-// Behind the byte order mark the first column may be quoted, or the file may be NDJSON.
+// Behind the byte order mark the first column may be quoted.
 func TestImportTakesAByteOrderMarkBeforeAnything(t *testing.T) {
-	for _, text := range []string{
-		"\ufeff\"tenant\",\"domain\"\r\n\"acme\",\"send.a.example\"\r\n",
-		"\ufeff{\"tenant\":\"acme\",\"domain\":\"send.a.example\"}\n",
-	} {
-		rows, bad := readAll(t, text)
-		if len(rows) != 1 || len(bad) != 0 || rows[0].Tenant != "acme" || rows[0].Domain != "send.a.example" {
-			t.Errorf("%q: %+v, bad lines %+v", text, rows, bad)
-		}
+	rows, bad := readAll(t, "\ufeff\"tenant\",\"domain\"\r\n\"acme\",\"send.a.example\"\r\n")
+	if len(rows) != 1 || len(bad) != 0 || rows[0].Tenant != "acme" || rows[0].Domain != "send.a.example" {
+		t.Errorf("%+v, bad lines %+v", rows, bad)
 	}
 }
 
@@ -192,14 +169,9 @@ func TestImportStrayQuoteSpoilsItsOwnLineAlone(t *testing.T) {
 
 // What is not UTF-8 would reach the server as something else.
 func TestImportRefusesLinesThatAreNotUTF8(t *testing.T) {
-	for _, text := range []string{
-		"tenant,domain,labels\nacme,send.a.example,city=M\xfcnchen\n",
-		"\n" + `{"tenant":"acme","domain":"send.a.example","labels":{"city":"M` + "\xfc" + `nchen"}}` + "\n",
-	} {
-		rows, bad := readAll(t, text)
-		if len(rows) != 0 || len(bad) != 1 || bad[0].Line != 2 || !strings.Contains(bad[0].Reason, "save the file as UTF-8") {
-			t.Errorf("%q: %d rows, bad lines %+v", text, len(rows), bad)
-		}
+	rows, bad := readAll(t, "tenant,domain,labels\nacme,send.a.example,city=M\xfcnchen\n")
+	if len(rows) != 0 || len(bad) != 1 || bad[0].Line != 2 || !strings.Contains(bad[0].Reason, "save the file as UTF-8") {
+		t.Errorf("%d rows, bad lines %+v", len(rows), bad)
 	}
 }
 
@@ -264,7 +236,6 @@ func TestImportReadsTheKeysThatAFileNames(t *testing.T) {
 
 func FuzzReadImport(f *testing.F) {
 	f.Add("tenant,domain,mode,pool,labels\nacme,send.a.example,delegated,default,a=b\n")
-	f.Add(`{"tenant":"acme","domain":"send.a.example","mode":"cname"}`)
 	f.Add("tenant,domain\n\"a\nb\",c\n")
 	f.Add("\ufefftenant,domain,targets\na,b.example,k1=x;k2=y;k3=z\n")
 	f.Fuzz(func(t *testing.T, text string) {

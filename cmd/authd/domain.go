@@ -18,7 +18,7 @@ type domainCmd struct {
 	clientFlags
 
 	Set     domainSetCmd     `cmd:"" help:"Change a domain's tenant, pool, labels, DMARC policy or mode, or how far above its name it signs."`
-	Import  domainImportCmd  `cmd:"" help:"Claim many domains from a CSV or NDJSON file."`
+	Import  domainImportCmd  `cmd:"" help:"Claim many domains from a CSV file."`
 	Remove  domainRemoveCmd  `cmd:"" help:"Remove a domain. For 16 days it can be restored."`
 	Restore domainRestoreCmd `cmd:"" help:"Restore a domain that was removed less than 16 days ago."`
 	Recover domainRecoverCmd `cmd:"" help:"Make all domains again from your customers' DNS, if even the backups are lost."`

@@ -48,7 +48,7 @@ func (c *domainRecoverCmd) Run(s *session) error {
 	if err := s.patient(); err != nil {
 		return err
 	}
-	list, err := readSheet(s, c.File, "")
+	list, err := readSheet(s, c.File)
 	if err != nil {
 		return fmt.Errorf("reading %s: %w", c.File, err)
 	}

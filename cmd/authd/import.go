@@ -17,8 +17,7 @@ import (
 
 // domainImportCmd claims many domains from a file.
 type domainImportCmd struct {
-	File    string `arg:"" help:"CSV with a header line, or NDJSON; '-' reads standard input."`
-	Format  string `with:"compare-with," enum:"csv,ndjson," default:"" help:"csv or ndjson (default: what the file looks like)."`
+	File    string `arg:"" help:"CSV with a header line; '-' reads standard input."`
 	DryRun  bool   `help:"Only check the file, and change nothing."`
 	SkipBad bool   `help:"Import the good lines even if others are bad. authd doesn't sign mail from the domains on the bad lines."`
 
@@ -67,14 +66,12 @@ The import does not check the customers' DNS. authd does that a moment later: "a
 Before you switch a zone to authd, compare what the old name server and authd answer: --compare-with. The command
 fails if an answer differs.
 
-In NDJSON, each line is an object like an item of POST /v1/import (see /openapi-operators.json).
-
 Examples:
 
     authd domain import customers.csv --dry-run
     authd domain import customers.csv
     authd domain import customers.csv --compare-with 192.0.2.53
-    export-customers | authd domain import - --format ndjson
+    export-customers | authd domain import -
 `
 }
 
@@ -93,7 +90,7 @@ func (c *domainImportCmd) Run(s *session) error {
 	if err := s.patient(); err != nil {
 		return err
 	}
-	list, err := readSheet(s, c.File, c.Format)
+	list, err := readSheet(s, c.File)
 	if err != nil {
 		return fmt.Errorf("reading %s: %w", c.File, err)
 	}
@@ -222,7 +219,7 @@ func (c *domainImportCmd) report(s *session, t importTotals) error {
 }
 
 // readSheet reads a whole list; - is standard input. Key files are beside it.
-func readSheet(s *session, file, format string) (sheet.List, error) {
+func readSheet(s *session, file string) (sheet.List, error) {
 	dir, in := ".", s.Stdin
 	if file != "-" {
 		f, err := os.Open(file)
@@ -232,7 +229,7 @@ func readSheet(s *session, file, format string) (sheet.List, error) {
 		defer f.Close()
 		dir, in = filepath.Dir(file), f
 	}
-	return sheet.Read(in, sheet.Options{Format: format, Key: func(file string) (string, error) {
+	return sheet.Read(in, sheet.Options{Key: func(file string) (string, error) {
 		if !filepath.IsAbs(file) {
 			file = filepath.Join(dir, file)
 		}
