@@ -258,19 +258,6 @@ func get[T any](ctx context.Context, c *Client, path string) (T, error) {
 	return finish[T](ctx, c, newCall(http.MethodGet, path), nil)
 }
 
-// Document reads a document of one node as it is, for example /metrics.
-func (c *Client) Document(ctx context.Context, path string) ([]byte, error) {
-	r, err := c.open(ctx, newCall(http.MethodGet, path))
-	if err != nil {
-		return nil, err
-	}
-	defer r.Body.Close()
-	return io.ReadAll(io.LimitReader(r.Body, maxDocument))
-}
-
-// maxDocument bounds what Document reads.
-const maxDocument = 64 << 20
-
 // write makes a change and returns what the reply shows.
 func write[T any](ctx context.Context, c *Client, method, path string, body any, options []Option) (T, error) {
 	one, err := c.change(method, path, body, options)

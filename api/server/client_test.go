@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"reflect"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -40,7 +39,7 @@ func TestTheClientHasAMethodForEachCall(t *testing.T) {
 	methods := reflect.ValueOf(c)
 	for i := range methods.NumMethod() {
 		m := methods.Method(i)
-		if m.Type().NumIn() == 0 || slices.Contains([]string{"Document", "Undo"}, methods.Type().Method(i).Name) { // Close, and what asks for any path
+		if m.Type().NumIn() == 0 || methods.Type().Method(i).Name == "Undo" { // Close, and what asks for any path
 			continue
 		}
 		for _, of := range []api.RecordsOf{api.OfZone("p-dns.test"), api.OfDomain("send.acme.example")} {
