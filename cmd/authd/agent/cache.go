@@ -67,7 +67,7 @@ func openCache(dir, keyFile string, logger *slog.Logger) (*cache, error) {
 	if err != nil {
 		return nil, fmt.Errorf("opening cache_key_file: %w", err)
 	}
-	sealed, err := cipher.NewGCM(block)
+	sealed, err := cipher.NewGCMWithRandomNonce(block)
 	if err != nil {
 		return nil, fmt.Errorf("opening cache_key_file: %w", err)
 	}
@@ -186,17 +186,11 @@ func (c *cache) write(name string, v any) {
 
 // seal encrypts a text for one name. It counts only there, so nobody can give one domain the keys of another.
 func (c *cache) seal(name string, text []byte) []byte {
-	nonce := make([]byte, c.sealed.NonceSize())
-	_, _ = rand.Read(nonce) // never fails
-	return c.sealed.Seal(nonce, nonce, text, []byte(name))
+	return c.sealed.Seal(nil, nil, text, []byte(name))
 }
 
 func (c *cache) unseal(name string, text []byte) ([]byte, error) {
-	size := c.sealed.NonceSize()
-	if len(text) < size {
-		return nil, errors.New("too short")
-	}
-	return c.sealed.Open(nil, text[:size], text[size:], []byte(name))
+	return c.sealed.Open(nil, nil, text, []byte(name))
 }
 
 func (c *cache) open(name string, into any) error {

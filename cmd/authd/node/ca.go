@@ -10,7 +10,6 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
-	"math/big"
 	"os"
 	"path/filepath"
 	"time"
@@ -63,14 +62,16 @@ func newAuthority(certPath, keyPath, name string) error {
 	if err != nil {
 		return err
 	}
-	template, err := certificate(name, authorityLife)
-	if err != nil {
-		return err
+	now := time.Now()
+	template := &x509.Certificate{ // x509 chooses a random serial number
+		Subject:               pkix.Name{CommonName: name},
+		NotBefore:             now.Add(-clockSlack),
+		NotAfter:              now.Add(authorityLife),
+		IsCA:                  true,
+		BasicConstraintsValid: true,
+		MaxPathLenZero:        true,
+		KeyUsage:              x509.KeyUsageCertSign,
 	}
-	template.IsCA = true
-	template.BasicConstraintsValid = true
-	template.MaxPathLenZero = true
-	template.KeyUsage = x509.KeyUsageCertSign
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
 		return err
@@ -99,21 +100,6 @@ func (a *authority) issue(certPath, keyPath, id string, hosts []string) error {
 		return fmt.Errorf("certificate of %s: %w", id, err)
 	}
 	return nil
-}
-
-// certificate is a template with a random serial number.
-func certificate(name string, life time.Duration) (*x509.Certificate, error) {
-	serial, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 127))
-	if err != nil {
-		return nil, err
-	}
-	now := time.Now()
-	return &x509.Certificate{
-		SerialNumber: serial,
-		Subject:      pkix.Name{CommonName: name},
-		NotBefore:    now.Add(-clockSlack),
-		NotAfter:     now.Add(life),
-	}, nil
 }
 
 // writePair writes the key before the certificate: a pair whose certificate is

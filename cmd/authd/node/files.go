@@ -6,11 +6,12 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"net/netip"
 	"os"
 	"path/filepath"
-	"sort"
+	"slices"
 	"strings"
 
 	"github.com/pelletier/go-toml/v2"
@@ -139,12 +140,7 @@ func apiAddress(text string, port uint16) (netip.AddrPort, error) {
 }
 
 func (c *Files) ids() []string {
-	ids := make([]string, 0, len(c.Node))
-	for id := range c.Node {
-		ids = append(ids, id)
-	}
-	sort.Strings(ids)
-	return ids
+	return slices.Sorted(maps.Keys(c.Node))
 }
 
 // found reads DIR/cluster.toml or decides it: the nodes given are the founding
