@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"authd/api"
 	"authd/cluster/journal"
@@ -241,36 +240,5 @@ func TestAddedRemovedAndSwappedChangesAreFound(t *testing.T) {
 		if v, err := verified(t, lines); err == nil {
 			t.Errorf("%s: %+v", what, v)
 		}
-	}
-}
-
-func TestTimelineIsDrawn(t *testing.T) {
-	begin := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
-	at := func(days int) *time.Time { d := begin.AddDate(0, 0, days); return &d }
-	keys := []api.Key{
-		{Selector: "2601-old", Algorithm: "rsa2048", CreatedAt: begin, ActivatedAt: at(15), RetiredAt: at(30), RevokedAt: at(45)},
-		{Selector: "2601-new", Algorithm: "rsa2048", CreatedAt: *at(15), ActivatedAt: at(30)},
-		{Selector: "2603-next", Algorithm: "rsa2048", CreatedAt: *at(60)},
-	}
-	want := []string{
-		strings.Repeat(".", 14) + strings.Repeat("=", 15) + strings.Repeat("-", 15) + strings.Repeat("x", 16),
-		strings.Repeat(" ", 14) + strings.Repeat(".", 15) + strings.Repeat("=", 31),
-		strings.Repeat(" ", 59) + ".",
-	}
-	for i, k := range keys {
-		if got := drawKey(k, begin, *at(60)); got != want[i] {
-			t.Errorf("%s is drawn as\n|%s|, not\n|%s|", k.Selector, got, want[i])
-		}
-	}
-	var all bytes.Buffer
-	printTimeline(&all, api.Timeline{Domain: "send.customer.example", At: *at(60), Keys: keys, Changes: []api.Event{{Time: *at(30), Actor: "rotator", Type: "key.activated", Data: json.RawMessage(`{"selector":"2601-new"}`)}}})
-	for _, word := range []string{"send.customer.example", "2601-old", "rotator", "key 2601-new signs", "standby", "older changes"} {
-		if !strings.Contains(all.String(), word) {
-			t.Errorf("%q is not in\n%s", word, all.String())
-		}
-	}
-	// A domain with keys of this very second.
-	if got := drawKey(api.Key{CreatedAt: begin}, begin, begin); got != strings.Repeat(".", timelineWidth) {
-		t.Errorf("%q", got)
 	}
 }

@@ -24,7 +24,6 @@ type showCmd struct {
 	Language string `with:"link,records,paste" placeholder:"TAG" help:"With --link or --records: the language, such as de or pt-BR (default: that of the tenant)."`
 	OneClick bool   `alone:"" help:"Ask the customer's DNS provider whether it can add the records with one click, and print the link."`
 	Return   string `with:"one-click" placeholder:"URL" help:"With --one-click: where the customer comes back to, on a site of yours or of the tenant (authd tenant set --frame)."`
-	History  bool   `alone:"" help:"Draw the life of each key, and list all changes of the domain."`
 }
 
 func (showCmd) Help() string {
@@ -35,7 +34,6 @@ tenants have it, give the domain's ID instead.
     authd show send.customer.example
     authd show send.customer.example --link --expires 7d
     authd show send.customer.example --records zone >> customer.example.zone
-    authd show send.customer.example --history
 
 The stages of a key:
 
@@ -62,12 +60,6 @@ func (c *showCmd) Run(s *session) error {
 		return c.oneClick(s, name)
 	case c.Records != "" || c.Paste:
 		return c.records(s, name)
-	case c.History:
-		t, err := s.api.DomainTimeline(s.Ctx, name)
-		if err != nil {
-			return err
-		}
-		return s.show(t, func(w io.Writer) { printTimeline(w, t) })
 	}
 	d, err := s.api.Domain(s.Ctx, name, api.PublicKeys())
 	if err != nil {
