@@ -27,7 +27,7 @@ import (
 const (
 	millionCNAME     = 700_000
 	millionDelegated = 300_000
-	gcPercent        = 10 // [runtime] gc_percent for a cluster of this size
+	gcPercent        = 10 // about what a node chooses in a cluster of this size
 )
 
 // labMaterial is key material of production size that signs nothing.

@@ -47,9 +47,6 @@ words = "words"
 proxies = ["127.0.0.1/32"]
 [verify]
 timeout = "1s"
-[runtime]
-gc_percent = 100
-memory_limit = "1GiB"
 [audit]
 keep = "400d"
 max_size = "256MiB"

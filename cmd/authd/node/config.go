@@ -31,7 +31,6 @@ type nodeConfig struct {
 	Verify    verifyConfig    `toml:"verify"`
 	Webhooks  webhooksConfig  `toml:"webhooks"`
 	Bootstrap bootstrapConfig `toml:"bootstrap"`
-	Runtime   runtimeConfig   `toml:"runtime"`
 	Audit     auditConfig     `toml:"audit"`
 	Log       logConfig       `toml:"log"`
 }
@@ -122,14 +121,8 @@ type bootstrapConfig struct {
 }
 
 type memberConfig struct {
-	ID       string `toml:"id"`
-	Address  string `toml:"address"`
-	NonVoter bool   `toml:"non_voter"`
-}
-
-type runtimeConfig struct {
-	GCPercent   int      `toml:"gc_percent"`
-	MemoryLimit byteSize `toml:"memory_limit"`
+	ID      string `toml:"id"`
+	Address string `toml:"address"`
 }
 
 type auditConfig struct {

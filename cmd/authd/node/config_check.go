@@ -93,8 +93,6 @@ func (c *nodeConfig) checkNumbers() error {
 		return fmt.Errorf("audit.keep: %s is less than a day; \"\" keeps all", time.Duration(c.Audit.Keep))
 	case c.Audit.MaxSize != 0 && c.Audit.MaxSize < minAudit:
 		return fmt.Errorf("audit.max_size: %d bytes are less than 256MiB; \"\" keeps all", c.Audit.MaxSize)
-	case c.Runtime.GCPercent < 0:
-		return fmt.Errorf("runtime.gc_percent: %d is negative", c.Runtime.GCPercent)
 	}
 	limit := zone.RateLimit(c.DNS.RateLimit)
 	if err := limit.Check(); err != nil {

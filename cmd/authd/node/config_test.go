@@ -80,7 +80,7 @@ func TestConfigRefusals(t *testing.T) {
 		"no list":               {[]string{`["127.0.0.1:5301"]`, `"127.0.0.1:5301"`}, `dns.listen: cannot be a string, in: listen = "127.0.0.1:5301"`},
 		"not an address":        {[]string{`"127.0.0.1:5301"`, `"localhost:domain"`}, `FILE:9:11: dns.listen: invalid port "domain" parsing "localhost:domain", in: listen = ["localhost:domain"]`},
 		"not a duration":        {[]string{"[dns]\n", "[dns]\ncatch_up = \"soon\"\n"}, "FILE:9:12: dns.catch_up"},
-		"not a size":            {[]string{"[dns]\n", "[runtime]\nmemory_limit = \"3GB\"\n[dns]\n"}, "FILE:9:16: runtime.memory_limit"},
+		"not a size":            {[]string{"[dns]\n", "[audit]\nmax_size = \"3GB\"\n[dns]\n"}, "FILE:9:12: audit.max_size"},
 		"missing key":           {[]string{`id       = "node-1"`, ""}, "id: missing"},
 		"missing list":          {[]string{`listen = ["127.0.0.1:5301"]`, ""}, "dns.listen: missing"},
 		"bad id":                {[]string{`id       = "node-1"`, `id = "Node 1"`}, `id: "Node 1" may only have`},
@@ -117,7 +117,6 @@ func TestConfigRefusals(t *testing.T) {
 		"days without end":      {[]string{"[dns]\n", "[audit]\nkeep = \"99999999d\"\n[dns]\n"}, "up to 36500"},
 		"days without a unit":   {[]string{"[dns]\n", "[audit]\nkeep = \"400\"\n[dns]\n"}, "audit.keep: "},
 		"audit of a file":       {[]string{"[dns]\n", "[audit]\nmax_size = \"64MiB\"\n[dns]\n"}, "audit.max_size: 67108864 bytes are less than 256MiB"},
-		"negative garbage rate": {[]string{"[dns]\n", "[runtime]\ngc_percent = -1\n[dns]\n"}, "runtime.gc_percent: -1 is negative"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			file := goodConfig(t, c.edits...)
@@ -326,7 +325,7 @@ func FuzzParseConfig(f *testing.F) {
 	f.Add([]byte("id = \"node-1\"\n[dns]\nlisten = [\"127.0.0.1:53\"]\n"))
 	f.Add([]byte("[dns]\nlistne = 1\n"))
 	f.Add([]byte("[dns\n"))
-	f.Add([]byte("[runtime]\nmemory_limit = \"3GiB\"\n"))
+	f.Add([]byte("[audit]\nmax_size = \"3GiB\"\n"))
 	f.Fuzz(func(t *testing.T, text []byte) {
 		c, err := parseConfig("node.toml", text)
 		if (c == nil) == (err == nil) {

@@ -94,7 +94,6 @@ func (c *Serve) Run(a *Console) error {
 	if err := harden(); err != nil {
 		return err
 	}
-	config.Runtime.apply()
 	s := &process{
 		config: config, now: now, processors: spread(), logger: logger, staleOK: c.StaleOK, takeOver: c.TakeOver,
 		next: newHandover(c.Config, c.AskFD), over: make(chan error, 2), hasData: cluster.HasData(config.DataDir),
@@ -119,16 +118,6 @@ func whileOpen(ctx context.Context, pipe io.Reader) context.Context {
 		closed()
 	}()
 	return ctx
-}
-
-// apply sets up the garbage collector.
-func (c runtimeConfig) apply() {
-	if c.GCPercent > 0 {
-		debug.SetGCPercent(c.GCPercent)
-	}
-	if c.MemoryLimit > 0 {
-		debug.SetMemoryLimit(int64(c.MemoryLimit))
-	}
 }
 
 // process is a running node. Its fields are in the order in which start opens them.
@@ -219,9 +208,7 @@ func (s *process) serveUntil(ctx context.Context) error {
 // start builds the state from this node's own disk, then starts Raft and the API. DNS comes last,
 // when the node has caught up with its peers. Until then, the API says what the node waits for.
 func (s *process) start(ctx context.Context) error {
-	if s.config.Runtime.GCPercent == 0 {
-		s.tasks.Go(func() { tendCollector(ctx, func() bool { return s.dns.Load() == nil }) })
-	}
+	s.tasks.Go(func() { tendCollector(ctx, func() bool { return s.dns.Load() == nil }) })
 	keks, source, err := s.prepare()
 	if err != nil {
 		return err
@@ -391,7 +378,7 @@ func (s *process) startDNS(ctx context.Context) error {
 func (s *process) openNode(keks keys.KEKStore, source keys.Source) (*cluster.Node, error) {
 	members := make([]cluster.Member, 0, len(s.config.Bootstrap.Members))
 	for _, m := range s.config.Bootstrap.Members {
-		members = append(members, cluster.Member{ID: m.ID, Address: m.Address, Voter: !m.NonVoter})
+		members = append(members, cluster.Member{ID: m.ID, Address: m.Address, Voter: true})
 	}
 	var alone <-chan struct{}
 	if s.next.from != nil {
