@@ -67,7 +67,6 @@ type kekRotateCmd struct {
 
 	Version uint16 `required:"" help:"The version to use. Every node must have it."`
 	Reason  string `help:"Why, for the audit."`
-	NoWait  bool   `help:"Start, and do not wait for the end."`
 }
 
 func (kekRotateCmd) Help() string {
@@ -89,7 +88,7 @@ func (c *kekRotateCmd) Run(s *session) error {
 	}
 	bar := newProgress(s.Stderr, "sealed anew", w.Left)
 	total := w.Left
-	for w.Left > 0 && !c.NoWait {
+	for w.Left > 0 {
 		select {
 		case <-s.Ctx.Done():
 			return s.Ctx.Err()

@@ -88,7 +88,7 @@ const typedKey = "-----BEGIN PRIVATE KEY-----\nMC4CAQAwBQYDK2VwBCIEIJ1hsZ3v/Vpgu
 
 // typedElse are flags that do something only where more happens than here.
 var typedElse = map[string]string{
-	"--follow": "after a change, and none is made", "--no-wait": "the same", "--save": "the same", "server set --for": "the same", "domain import --update": "the same",
+	"--follow": "after a change, and none is made", "--save": "the same", "server set --for": "the same", "domain import --update": "the same",
 	"domain import --skip-bad": "with a bad line", "domain import --compare-node": "with targets", "domain recover --unproven": "with an ID in the customer's DNS",
 	"domain recover --dry-run": "the same", "backup restore --without-keys": "with a backup", "backup restore --unsealed": "the same",
 	"check --root": "with --listen, when Prometheus asks", "tenant set --reason": "with a tenant that was suspended",
