@@ -61,8 +61,8 @@ func NewVersioned(data any, created time.Time) Versioned {
 }
 
 // NewVaultReply puts a document into the envelope.
-func NewVaultReply(data any, warnings ...string) VaultReply[any] {
-	return VaultReply[any]{RequestID: vaultRequestID(), Data: data, Warnings: warnings}
+func NewVaultReply(data any) VaultReply[any] {
+	return VaultReply[any]{RequestID: vaultRequestID(), Data: data}
 }
 
 // vaultEnvelope is a reply without its request ID and its document.

@@ -16,7 +16,7 @@ import (
 
 // withoutMethod are operations that are for programs of others: Vault's clients, Prometheus, Caddy. ChangePool sends the PATCH
 // when it has read the pool.
-var withoutMethod = []string{"PATCH /v1/pools/{pool}", "GET /v1/dkim", "GET /v1/tenants/{tenant}/dkim", "GET /v1/tls/ask", "GET /metrics", "GET /openapi.json", "GET /openapi-operators.json"}
+var withoutMethod = []string{"PATCH /v1/pools/{pool}", "GET /v1/tenants/{tenant}/dkim", "GET /v1/tls/ask", "GET /metrics", "GET /openapi.json", "GET /openapi-operators.json"}
 
 // Each call of the API has a method of api.Client, and each method asks for a call that is
 // there.

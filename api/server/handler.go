@@ -138,7 +138,6 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		request.NoPath().Write(out)
 		return
 	}
-	signing.VaultList(r)
 	who, p := h.identify(m, r)
 	if asksToken(r) {
 		if p != nil {

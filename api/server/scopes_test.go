@@ -149,7 +149,6 @@ func everyCall() map[string]call {
 		"POST /v1/reports":                           {scopes: "signer"},
 		"POST /v1/signatures":                        {scopes: "signer"},
 		"GET /v1/tokens/{id}/signatures":             {scopes: "read"},
-		"GET /v1/dkim":                               {scopes: "signer tenant"},
 		"POST /v1/dns-checks/confirm":                {},
 		"GET /v1/tenants/{tenant}/dkim/{domain}":     {scopes: "signer tenant"},
 		"POST /v1/signers/{name}/in-use":             {scopes: "tenant signer vendor", body: `{"items":[]}`},

@@ -26,7 +26,6 @@ type keyRequest struct {
 
 // documents give mail servers the keys that sign now.
 type documents struct {
-	*request.Walks
 	replica  Replica
 	give     func(journal.KeyRead) error
 	openKey  func(*state.Domain, keys.Key) (*keys.Pair, error)

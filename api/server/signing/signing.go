@@ -69,7 +69,7 @@ type Usage interface {
 // Register adds the operations.
 func (h *API) Register(to *request.Routes) {
 	documents := &documents{
-		Walks: h.Walks, replica: h.Replica, give: h.Release, openKey: h.OpenKey, uses: h.Usage, behind: h.Behind, open: newOpenKeys(),
+		replica: h.Replica, give: h.Release, openKey: h.OpenKey, uses: h.Usage, behind: h.Behind, open: newOpenKeys(),
 		rewrites: &rewrites{Writer: h.Writer, keyed: h.Keyed, now: h.Now}, now: h.Now, logger: h.Writer.Logger,
 	}
 	documents.Register(to)

@@ -2,8 +2,6 @@ package signing
 
 import (
 	"net/http"
-	"net/url"
-	"strconv"
 	"strings"
 	"time"
 
@@ -16,7 +14,7 @@ import (
 	"authd/zone"
 )
 
-// Signing keys are at the paths of HashiCorp Vault's KV version 1, and can be listed. Below these paths, errors have Vault's shape too: a
+// Signing keys are at the paths of HashiCorp Vault's KV version 1. Below these paths, errors have Vault's shape too: a
 // client that looks for "errors" finds it. For clients that know only version 2, the agent beside the mail server has that
 // (cmd/authd/agent/endpoint.go).
 
@@ -29,17 +27,6 @@ func isVault(path string) bool {
 	}
 	rest, ok := strings.CutPrefix(path, vaultPath)
 	return ok && (rest == "" || rest[0] == '/')
-}
-
-// VaultList turns LIST, a method of Vault's alone, into the GET that means the
-// same.
-func VaultList(r *http.Request) {
-	if r.Method == "LIST" && isVault(r.URL.Path) {
-		r.Method = http.MethodGet
-		query := r.URL.Query()
-		query.Set("list", "true")
-		r.URL.RawQuery = query.Encode()
-	}
 }
 
 // WriteProblem sends a problem in the shape that the path's clients read. Vault
@@ -60,25 +47,18 @@ func WriteProblem(w http.ResponseWriter, path string, p *request.Failure) {
 }
 
 func (h *documents) registerVault(to *request.Routes) {
-	get := func(id, path, summary string, document *huma.Schema, handle http.HandlerFunc) {
-		to.AddRaw(huma.Operation{
-			OperationID: id, Method: http.MethodGet, Path: path, Tags: []string{"Signing"}, Summary: summary,
-			Responses: map[string]*huma.Response{
-				"200": {Description: "The document", Content: request.JSONContent(document)},
-				"403": {Description: "No token, or not for this", Content: request.JSONContent(to.Schema(api.VaultErrors{}))},
-				"404": {Description: "Nothing there", Content: request.JSONContent(to.Schema(api.VaultErrors{}))},
-			},
-		}, request.Signer|request.OwnTenant, handle)
-	}
-	get("list-signing", "/v1/dkim", "List the domains with signing keys (?list=true, or the method LIST; ?limit= and ?after= continue)", to.Schema(vaultReply{}), h.listed)
-	get("signing-key", "/v1/dkim/{domain}/{selector}", "One selector's key, while signers may use it (HashiCorp Vault KV version 1)", to.Schema(api.KeySecret{}),
-		func(w http.ResponseWriter, r *http.Request) {
-			h.document(w, r, r.PathValue("domain"), r.PathValue("selector"))
-		})
+	to.AddRaw(huma.Operation{
+		OperationID: "signing-key", Method: http.MethodGet, Path: "/v1/dkim/{domain}/{selector}", Tags: []string{"Signing"},
+		Summary: "One selector's key, while signers may use it (HashiCorp Vault KV version 1)",
+		Responses: map[string]*huma.Response{
+			"200": {Description: "The document", Content: request.JSONContent(to.Schema(api.KeySecret{}))},
+			"403": {Description: "No token, or not for this", Content: request.JSONContent(to.Schema(api.VaultErrors{}))},
+			"404": {Description: "Nothing there", Content: request.JSONContent(to.Schema(api.VaultErrors{}))},
+		},
+	}, request.Signer|request.OwnTenant, func(w http.ResponseWriter, r *http.Request) {
+		h.document(w, r, r.PathValue("domain"), r.PathValue("selector"))
+	})
 }
-
-// vaultReply gives the envelope around any document its name in openapi.json.
-type vaultReply api.VaultReply[any]
 
 // answered sends the reply to a question that was asked before, if it is still true. Each time, it is written down who gets
 // the keys.
@@ -170,90 +150,4 @@ func readable(d *state.Domain, ring keys.Ring, selector string, at int64) (keys.
 		return k, false
 	}
 	return k, k.Stage == keys.Active || k.Stage == keys.Retired && at < k.RetiredAt+int64(lateRead.Seconds())
-}
-
-// maxListed bounds one answer to LIST. Vault has no pages; limit and after are
-// those of OpenBao.
-const maxListed = 100_000
-
-// listed answers LIST with the domains that sign.
-func (h *documents) listed(w http.ResponseWriter, r *http.Request) {
-	query := r.URL.Query()
-	if query.Get("list") != "true" {
-		api.WriteVaultErrors(w, http.StatusMethodNotAllowed, "unsupported operation: add ?list=true, or use the method LIST")
-		return
-	}
-	limit, err := listLimit(query)
-	if err != nil {
-		api.WriteVaultErrors(w, http.StatusBadRequest, err.Error())
-		return
-	}
-	sender, ok := h.senderOf(w, r)
-	if !ok {
-		return
-	}
-	done, err := h.Walk(r.Context())
-	if err != nil {
-		w.Header().Set("Retry-After", "1")
-		api.WriteVaultErrors(w, http.StatusTooManyRequests, err.Error())
-		return
-	}
-	names, more, ok := listDomainsAfter(request.From(r.Context()).Machine, sender, query.Get("after"), limit)
-	done()
-	switch {
-	case !ok:
-		api.WriteVaultErrors(w, http.StatusBadRequest, "after is not a domain of this list")
-	case len(names) == 0:
-		api.WriteVaultErrors(w, http.StatusNotFound)
-	case more:
-		request.WriteJSON(w, http.StatusOK, api.NewVaultReply(map[string]any{"keys": names}, "there are more: continue with ?after="+names[len(names)-1]))
-	default:
-		request.WriteJSON(w, http.StatusOK, api.NewVaultReply(map[string]any{"keys": names}))
-	}
-}
-
-func listLimit(query url.Values) (int, error) {
-	text := query.Get("limit")
-	if text == "" {
-		return maxListed, nil
-	}
-	limit, err := strconv.Atoi(text)
-	if err != nil || limit < 1 || limit > maxListed {
-		return 0, request.Invalid("limit", "limit %q is not a number from 1 to %d", request.Bounded(text), maxListed)
-	}
-	return limit, nil
-}
-
-// listDomainsAfter lists domains that sign, in order of their IDs. A name that several
-// domains have is listed once, with the domain that signs for it: after is a name.
-func listDomainsAfter(m state.Machine, s state.Sender, after string, limit int) (names []string, more, ok bool) {
-	var start state.ID
-	if after != "" {
-		n, err := zone.ParseHost(after)
-		if err != nil {
-			return nil, false, false
-		}
-		d, _ := m.SignerFor(n, s)
-		if d == nil {
-			return nil, false, false
-		}
-		start = d.ID
-	}
-	all := m.Domains(start)
-	if len(s.Tenants) == 1 {
-		all = m.DomainsOf(s.Tenants[0], start)
-	}
-	for d := range all {
-		if after != "" && d.ID == start || !s.Allows(d) || !m.Signs(d) {
-			continue
-		}
-		if by, _ := m.SignerFor(d.Name, s); by == nil || by.ID != d.ID {
-			continue
-		}
-		if len(names) == limit {
-			return names, true, true
-		}
-		names = append(names, d.Name.Host())
-	}
-	return names, false, true
 }

@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -24,8 +23,7 @@ type vaultDoc struct {
 	LeaseDuration *int    `json:"lease_duration"`
 	Renewable     *bool   `json:"renewable"`
 	Data          struct {
-		Stage string   `json:"stage"`
-		Keys  []string `json:"keys"`
+		Stage string `json:"stage"`
 	} `json:"data"`
 	Errors []string `json:"errors"`
 }
@@ -73,69 +71,12 @@ func TestKVVersion1HasEveryMemberThatClientsNeed(t *testing.T) {
 	}
 }
 
-func TestVaultClientsListDomains(t *testing.T) {
-	h := newHouse(t)
-	h.Live("acme", "send.customer.example")
-	h.Claim("globex", "other.example", "cname")
-	h.ChecksDNS(true)
-	h.Claim("globex", "pending.example.test", "delegated")
-	want := []string{"other.example", "send.customer.example"}
-	for _, ask := range [][2]string{{"LIST", "/v1/dkim"}, {"GET", "/v1/dkim?list=true"}} {
-		status, doc := h.vault(ask[0], ask[1])
-		got := slices.Sorted(slices.Values(doc.Data.Keys))
-		if status != http.StatusOK || !slices.Equal(got, want) {
-			t.Errorf("%s %s: %d %v", ask[0], ask[1], status, got)
-		}
-	}
-	_, first := h.vault("GET", "/v1/dkim?list=true&limit=1")
-	_, rest := h.vault("GET", "/v1/dkim?list=true&limit=1&after="+first.Data.Keys[0])
-	if got := slices.Sorted(slices.Values(append(first.Data.Keys, rest.Data.Keys...))); !slices.Equal(got, want) {
-		t.Errorf("in pages: %v", got)
-	}
-	if a := h.As("tenant:globex", "GET", "/v1/dkim?list=true", ""); a.Code != http.StatusOK || !strings.Contains(a.Body.String(), "other.example") || strings.Contains(a.Body.String(), "customer") {
-		t.Errorf("a tenant lists %d %s", a.Code, a.Body)
-	}
-	for _, limit := range []string{"0", "-1", "100001", "x"} {
-		if status, _ := h.vault("GET", "/v1/dkim?list=true&limit="+limit); status != http.StatusBadRequest {
-			t.Errorf("limit %s: %d", limit, status)
-		}
-	}
-	if status, doc := h.vault("GET", "/v1/dkim/other.example/k1/more"); status != http.StatusNotFound {
-		t.Errorf("a path below a selector: %d %+v", status, doc.Data)
-	}
-	if status, doc := h.vault("LIST", "/v1/dkim/other.example/"); status == http.StatusOK {
-		t.Errorf("a selector without a name: %+v", doc.Data)
-	}
-}
-
-// A name with several domains is in the list once, or its pages would have no end.
-func TestVaultListsANameOfSeveralDomainsOnce(t *testing.T) {
-	h := newHouse(t)
-	h.Claim("acme", "shared.example", "cname")
-	h.Claim("globex", "shared.example", "cname")
-	h.Claim("globex", "other.example", "cname")
-	var got []string
-	after := ""
-	for range 4 {
-		status, page := h.vault("GET", "/v1/dkim?list=true&limit=1&after="+after)
-		if status != http.StatusOK {
-			break
-		}
-		got = append(got, page.Data.Keys...)
-		after = page.Data.Keys[0]
-	}
-	if slices.Sort(got); !slices.Equal(got, []string{"other.example", "shared.example"}) {
-		t.Errorf("in pages: %v", got)
-	}
-}
-
 // TestVaultErrorsHaveVaultsShape: never 5xx for what is not there.
 func TestVaultErrorsHaveVaultsShape(t *testing.T) {
 	h := newHouse(t)
 	d := h.Live("acme", "send.customer.example")
 	standby := servertest.Stages(d)["standby"][0]
 	for path, want := range map[string]int{
-		"/v1/dkim": http.StatusMethodNotAllowed, "/v1/dkim?list=true&limit=x": 400, "/v1/dkim?list=true&after=nobody.example": 400,
 		"/v1/dkim/nobody.example": 404, "/v1/dkim/No_Such..name": 404, "/v1/dkim/nobody.example/s1": 404,
 		"/v1/dkim/send.customer.example/nope":       404,
 		"/v1/dkim/send.customer.example/" + standby: 404, // it does not sign yet
@@ -203,7 +144,7 @@ func TestEveryReleaseIsNotedBeforeItLeaves(t *testing.T) {
 			}
 		}
 	}
-	for _, path := range []string{"/v1/dkim?list=true", "/v1/dkim/both.example/k2", "/v1/dkim/both.example/nope"} {
+	for _, path := range []string{"/v1/dkim/both.example/k2", "/v1/dkim/both.example/nope"} {
 		h.Reads = nil
 		h.vault("GET", path)
 		if len(h.Reads) > 0 {
