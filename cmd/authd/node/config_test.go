@@ -183,7 +183,7 @@ members = [{ id = "n1", address = "192.0.2.1" }, { id = "n2", address = "n2.p-dn
 	}
 	got := fmt.Sprintln(c.DNS.Listen, c.DNS.PeerAddress, c.API.Listen, c.Pages.Listen, c.Reports.Listen, c.Link.Listen, c.Link.Advertise, c.Verify.Resolvers, c.Bootstrap.Members)
 	const want = "[192.0.2.1:53 [2001:db8::1]:53 [2001:db8::2]:53 192.0.2.1:5301 192.0.2.1:0] 192.0.2.1:53 [192.0.2.1:8301] [[::1]:8311] [192.0.2.1:25] " +
-		"[2001:db8::1]:7301 n1.p-dns.test:7301 [9.9.9.9:53 [2620:fe::fe]:5353] [{n1 192.0.2.1:7301 false} {n2 n2.p-dns.test:7302 false}]"
+		"[2001:db8::1]:7301 n1.p-dns.test:7301 [9.9.9.9:53 [2620:fe::fe]:5353] [{n1 192.0.2.1:7301} {n2 n2.p-dns.test:7302}]"
 	if strings.Join(strings.Fields(got), " ") != want {
 		t.Errorf("got\n%s, want\n%s", got, want)
 	}
