@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"reflect"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -17,7 +16,7 @@ import (
 
 // withoutMethod are operations that are for programs of others: Vault's clients, Prometheus, Caddy. ChangePool sends the PATCH
 // when it has read the pool.
-var withoutMethod = []string{"PATCH /v1/pools/{pool}", "GET /v1/dkim", "GET /v1/tenants/{tenant}/dkim", "GET /v1/tls/ask", "GET /metrics", "GET /openapi.json", "GET /openapi-operators.json"}
+var withoutMethod = []string{"PATCH /v1/pools/{pool}", "GET /v1/tenants/{tenant}/dkim", "GET /v1/tls/ask", "GET /metrics", "GET /openapi.json", "GET /openapi-operators.json"}
 
 // Each call of the API has a method of api.Client, and each method asks for a call that is
 // there.
@@ -40,7 +39,7 @@ func TestTheClientHasAMethodForEachCall(t *testing.T) {
 	methods := reflect.ValueOf(c)
 	for i := range methods.NumMethod() {
 		m := methods.Method(i)
-		if m.Type().NumIn() == 0 || slices.Contains([]string{"Document", "Undo"}, methods.Type().Method(i).Name) { // Close, and what asks for any path
+		if m.Type().NumIn() == 0 || methods.Type().Method(i).Name == "Undo" { // Close, and what asks for any path
 			continue
 		}
 		for _, of := range []api.RecordsOf{api.OfZone("p-dns.test"), api.OfDomain("send.acme.example")} {

@@ -80,7 +80,7 @@ func TestConfigRefusals(t *testing.T) {
 		"no list":               {[]string{`["127.0.0.1:5301"]`, `"127.0.0.1:5301"`}, `dns.listen: cannot be a string, in: listen = "127.0.0.1:5301"`},
 		"not an address":        {[]string{`"127.0.0.1:5301"`, `"localhost:domain"`}, `FILE:9:11: dns.listen: invalid port "domain" parsing "localhost:domain", in: listen = ["localhost:domain"]`},
 		"not a duration":        {[]string{"[dns]\n", "[dns]\ncatch_up = \"soon\"\n"}, "FILE:9:12: dns.catch_up"},
-		"not a size":            {[]string{"[dns]\n", "[runtime]\nmemory_limit = \"3GB\"\n[dns]\n"}, "FILE:9:16: runtime.memory_limit"},
+		"not a size":            {[]string{"[dns]\n", "[audit]\nmax_size = \"3GB\"\n[dns]\n"}, "FILE:9:12: audit.max_size"},
 		"missing key":           {[]string{`id       = "node-1"`, ""}, "id: missing"},
 		"missing list":          {[]string{`listen = ["127.0.0.1:5301"]`, ""}, "dns.listen: missing"},
 		"bad id":                {[]string{`id       = "node-1"`, `id = "Node 1"`}, `id: "Node 1" may only have`},
@@ -117,7 +117,6 @@ func TestConfigRefusals(t *testing.T) {
 		"days without end":      {[]string{"[dns]\n", "[audit]\nkeep = \"99999999d\"\n[dns]\n"}, "up to 36500"},
 		"days without a unit":   {[]string{"[dns]\n", "[audit]\nkeep = \"400\"\n[dns]\n"}, "audit.keep: "},
 		"audit of a file":       {[]string{"[dns]\n", "[audit]\nmax_size = \"64MiB\"\n[dns]\n"}, "audit.max_size: 67108864 bytes are less than 256MiB"},
-		"negative garbage rate": {[]string{"[dns]\n", "[runtime]\ngc_percent = -1\n[dns]\n"}, "runtime.gc_percent: -1 is negative"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			file := goodConfig(t, c.edits...)
@@ -184,7 +183,7 @@ members = [{ id = "n1", address = "192.0.2.1" }, { id = "n2", address = "n2.p-dn
 	}
 	got := fmt.Sprintln(c.DNS.Listen, c.DNS.PeerAddress, c.API.Listen, c.Pages.Listen, c.Reports.Listen, c.Link.Listen, c.Link.Advertise, c.Verify.Resolvers, c.Bootstrap.Members)
 	const want = "[192.0.2.1:53 [2001:db8::1]:53 [2001:db8::2]:53 192.0.2.1:5301 192.0.2.1:0] 192.0.2.1:53 [192.0.2.1:8301] [[::1]:8311] [192.0.2.1:25] " +
-		"[2001:db8::1]:7301 n1.p-dns.test:7301 [9.9.9.9:53 [2620:fe::fe]:5353] [{n1 192.0.2.1:7301 false} {n2 n2.p-dns.test:7302 false}]"
+		"[2001:db8::1]:7301 n1.p-dns.test:7301 [9.9.9.9:53 [2620:fe::fe]:5353] [{n1 192.0.2.1:7301} {n2 n2.p-dns.test:7302}]"
 	if strings.Join(strings.Fields(got), " ") != want {
 		t.Errorf("got\n%s, want\n%s", got, want)
 	}
@@ -326,7 +325,7 @@ func FuzzParseConfig(f *testing.F) {
 	f.Add([]byte("id = \"node-1\"\n[dns]\nlisten = [\"127.0.0.1:53\"]\n"))
 	f.Add([]byte("[dns]\nlistne = 1\n"))
 	f.Add([]byte("[dns\n"))
-	f.Add([]byte("[runtime]\nmemory_limit = \"3GiB\"\n"))
+	f.Add([]byte("[audit]\nmax_size = \"3GiB\"\n"))
 	f.Fuzz(func(t *testing.T, text []byte) {
 		c, err := parseConfig("node.toml", text)
 		if (c == nil) == (err == nil) {
