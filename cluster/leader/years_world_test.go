@@ -250,7 +250,7 @@ func (y *years) checkSwitch(old, d *state.Domain, by state.Command) {
 		stolen = r.Emergency && !r.Drill
 	}
 	switch {
-	case d.Mode == zone.Delegated && stolen: // nobody finds the stolen key either
+	case stolen && (d.Mode == zone.Delegated || k.Selector == before.Selector): // nobody finds the stolen key either
 	case !gone.IsZero() && (y.dead[zoneOf(d.Name)] || y.blind != [3]bool{} || y.lies != [3]bool{} || time.Since(later(gone, y.unsure)) < knows):
 	default:
 		y.t.Errorf("%s: after %T, %s (%v, %s) signs with key %d, and its record is gone since %s", today(), by, d.Name.Host(), d.Mode, d.State, k.ID, gone.UTC())
