@@ -42,7 +42,6 @@ const (
 	cookieNew                     // a client that has not learnt our cookie yet
 	cookieGood                    // our cookie: the address is not forged
 	cookieBad                     // not ours, or too old
-	cookieStates
 )
 
 // cookieFits says whether a COOKIE option may be that long. Others are format

@@ -13,7 +13,7 @@ import "encoding/binary"
 // afterwards. What does not fit is cut down to header and question with TC;
 // additional records are dropped before that, without TC, other than glue
 // (RFC 9471 section 3.1). With room in dst it does not allocate.
-func appendAnswer(dst []byte, start int, q *query, a *answer, limit int) (out []byte, truncated bool) {
+func appendAnswer(dst []byte, start int, q *query, a *answer, limit int) []byte {
 	var w writer
 	w.out, w.start, w.limit, w.a = dst, start, start+limit, a
 	question := len(dst)
@@ -48,7 +48,7 @@ func appendAnswer(dst []byte, start int, q *query, a *answer, limit int) (out []
 	for i, n := range counts {
 		binary.BigEndian.PutUint16(h[countAnswer+2*i:], n)
 	}
-	return w.out, !fits
+	return w.out
 }
 
 // Flags in the third octet of a header (RFC 1035 section 4.1.1).

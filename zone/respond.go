@@ -123,7 +123,6 @@ func (r *Responder) reply(dst, message []byte, from *source) []byte {
 		return dst
 	}
 	cookie := r.secrets.judge(&r.cookie, q.cookie, from, r.unix)
-	r.tally[slotCookies+int(cookie)]++
 	if v == cookieOnly && cookie == cookieNone {
 		v = malformed // as a server without cookies has it
 	}
@@ -134,7 +133,6 @@ func (r *Responder) reply(dst, message []byte, from *source) []byte {
 			r.queries.note(r.answer.counted)
 		}
 		rcode = int(r.answer.rcode)
-		r.tally[slotOutcomes+int(r.answer.outcome)%outcomeSlots]++
 	} else if r.signed != nil {
 		if out, ok := r.hand(v, dst, message, from); ok {
 			return out
@@ -161,7 +159,6 @@ func (r *Responder) reply(dst, message []byte, from *source) []byte {
 	switch {
 	case cut && rcode == rcodeSuccess:
 		dst[start+2] |= flagTC
-		r.tally[slotTruncated]++
 	case v == genuine && !cut:
 		dst = r.appendSections(dst, start, limit)
 	}
@@ -186,12 +183,9 @@ func (r *Responder) appendSections(dst []byte, start, limit int) []byte {
 	if q.edns {
 		room -= r.optLength()
 	}
-	dst, truncated := appendAnswer(dst, start, q, a, room)
+	dst = appendAnswer(dst, start, q, a, room)
 	if a.minimal {
 		dst = appendHINFO(dst, start)
-	}
-	if truncated {
-		r.tally[slotTruncated]++
 	}
 	return dst
 }

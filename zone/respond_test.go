@@ -263,14 +263,15 @@ func TestReplyIsCutAtTheOctetPastItsLimit(t *testing.T) {
 			t.Fatalf("%s: outcome %d", c.name, a.outcome)
 		}
 		reply := func(limit int) ([]byte, bool) {
-			return appendAnswer(appendQuestion(make([]byte, 0, MaxTCP), q), 0, q, a, limit)
+			out := appendAnswer(appendQuestion(make([]byte, 0, MaxTCP), q), 0, q, a, limit)
+			return out, out[2]&flagTC != 0
 		}
 		whole, _ := reply(MaxTCP)
 		if exact, cut := reply(len(whole)); cut || len(exact) != len(whole) {
 			t.Errorf("%s %s: %d octets are cut at %d", c.name, c.t, len(whole), len(whole))
 		}
 		short, cut := reply(len(whole) - 1)
-		if !cut || len(short) != q.end || short[2]&flagTC == 0 {
+		if !cut || len(short) != q.end {
 			t.Errorf("%s %s: %d octets at a limit of %d, cut %v", c.name, c.t, len(short), len(whole)-1, cut)
 		}
 		for _, at := range []int{countAnswer, countAnswer + 2, countAdditional} {

@@ -259,7 +259,7 @@ func TestStatsCountWhatWasAnswered(t *testing.T) {
 	}
 	waitFor(t, func() bool {
 		got := s.Stats()
-		return got.Dropped == 1 && got.Truncated == 1 && got.Queries["tcp/ipv4/MX"] == 1 // the last of each socket
+		return got.Dropped == 1 && got.Responses["udp/NOERROR"] == 4 && got.Queries["tcp/ipv4/MX"] == 1 // the last of each socket
 	})
 	got := s.Stats()
 	for _, c := range []struct {
@@ -270,7 +270,7 @@ func TestStatsCountWhatWasAnswered(t *testing.T) {
 		{got.Queries, "udp/ipv4/TXT", 4}, {got.Queries, "udp/ipv6/AAAA", 1}, {got.Queries, "udp/ipv6/TXT", 1},
 		{got.Queries, "udp/ipv6/other", 1}, {got.Queries, "udp/ipv6/MX", 0},
 		{got.Responses, "udp/NOERROR", 4}, {got.Responses, "udp/NXDOMAIN", 1}, {got.Responses, "udp/BADVERS", 1}, {got.Responses, "udp/REFUSED", 1},
-		{got.Responses, "tcp/NOERROR", 1}, {got.Outcomes, "udp/Found", 4}, {got.Outcomes, "udp/NXDOMAIN", 1}, {got.Outcomes, "tcp/NoData", 1}, {got.Outcomes, "udp/Refused", 1},
+		{got.Responses, "tcp/NOERROR", 1},
 	} {
 		if value, ok := c.counted[c.key]; !ok || value != c.want {
 			t.Errorf("%s is %d, want %d", c.key, value, c.want)
@@ -322,7 +322,7 @@ func TestServerLimitsAndRecognisesItsClients(t *testing.T) {
 	}
 	defer s.Close(t.Context())
 	s.SetCookieSecrets(testSecrets)
-	for i, address := range s.Addresses() {
+	for _, address := range s.Addresses() {
 		conn := dial(t, "udp", address)
 		good := cookieOf(unpack(t, exchangeUDP(t, conn, ask(t, "short.p-dns.test.", dns.TypeTXT, edns(1232, cookieOption(clientCookie))))))
 		for range 20 {
@@ -334,12 +334,8 @@ func TestServerLimitsAndRecognisesItsClients(t *testing.T) {
 		if m := unpack(t, exchangeUDP(t, conn, ask(t, "key.p-dns.test.", dns.TypeTXT, edns(1232, cookieOption(good))))); len(m.Answer) != 1 || cookieOf(m) != good {
 			t.Errorf("%s: with our cookie %s", address, m)
 		}
-		waitFor(t, func() bool { return s.Stats().Cookies["good"] == uint64(i+1) })
 	}
-	got := s.Stats()
-	if got.Limited["answer"] < 20 || got.Truncated != got.Limited["answer"] || got.Cookies["client"] != 2 || got.Cookies["bad"] != 0 {
-		t.Errorf("limited %v truncated %d cookies %v", got.Limited, got.Truncated, got.Cookies)
-	}
+	waitFor(t, func() bool { return s.Stats().Limited["answer"] >= 20 })
 }
 
 func TestClosedServerIsSilentAndFreesItsPort(t *testing.T) {

@@ -10,15 +10,12 @@ import (
 type Stats struct {
 	Queries   map[string]uint64    // by "proto/family/type-group"
 	Responses map[string]uint64    // by "proto/rcode mnemonic"
-	Outcomes  map[string]uint64    // by "proto/Outcome"
 	Limited   map[string]uint64    // past a rate limit, by what was limited
-	Cookies   map[string]uint64    // queries by what their cookie was
 	Durations map[string]Durations // from batch in to batch out, by proto
 	Dropped   uint64               // datagrams that got no reply
 	// Overflowed are datagrams that the kernel dropped, since they came faster than they
 	// were answered and the socket was full.
 	Overflowed uint64
-	Truncated  uint64 // replies with TC, those past a limit among them
 
 	Connections ConnectionStats
 }
@@ -41,19 +38,15 @@ type Durations struct {
 // What a slot of a tally counts. Each worker counts into its own tally without
 // synchronisation and adds it to its counters once a batch.
 const (
-	slotTypes     = 0
-	slotRcodes    = slotTypes + typeGroups
-	slotOutcomes  = slotRcodes + rcodeSlots
-	slotLimited   = slotOutcomes + outcomeSlots
-	slotCookies   = slotLimited + limitSlots
-	slotDropped   = slotCookies + int(cookieStates)
-	slotTruncated = slotDropped + 1
-	slots         = slotTruncated + 1
+	slotTypes   = 0
+	slotRcodes  = slotTypes + typeGroups
+	slotLimited = slotRcodes + rcodeSlots
+	slotDropped = slotLimited + limitSlots
+	slots       = slotDropped + 1
 
-	typeGroups   = 12
-	rcodeSlots   = 24 // 0 to BADCOOKIE
-	outcomeSlots = 8
-	limitSlots   = int(limitClasses) + 1 // and the total of a prefix
+	typeGroups = 12
+	rcodeSlots = 24                    // 0 to BADCOOKIE
+	limitSlots = int(limitClasses) + 1 // and the total of a prefix
 )
 
 type tally [slots]uint32
@@ -138,29 +131,19 @@ func rcodeNames() [rcodeSlots]string {
 	}
 }
 
-func outcomeNames() [outcomeSlots]string {
-	return [outcomeSlots]string{
-		Found: "Found", Alias: "Alias", Referral: "Referral", NoData: "NoData", NXDomain: "NXDOMAIN", Refused: "Refused",
-	}
-}
-
 func limitNames() [limitSlots]string {
 	return [limitSlots]string{classAnswer: "answer", classNXDomain: "nxdomain", classError: "error", limitClasses: "total"}
 }
 
-func cookieNames() [cookieStates]string {
-	return [cookieStates]string{cookieNone: "none", cookieNew: "client", cookieGood: "good", cookieBad: "bad"}
-}
-
-// Stats reads the counters. Every group, response code and outcome is there, at
+// Stats reads the counters. Every group and response code is there, at
 // zero where it was never seen.
 func (s *Server) Stats() Stats {
 	merged := Stats{
-		Queries: map[string]uint64{}, Responses: map[string]uint64{}, Outcomes: map[string]uint64{},
-		Limited: map[string]uint64{}, Cookies: map[string]uint64{}, Durations: map[string]Durations{},
+		Queries: map[string]uint64{}, Responses: map[string]uint64{},
+		Limited: map[string]uint64{}, Durations: map[string]Durations{},
 		Connections: s.connectionStats(),
 	}
-	groups, rcodes, outcomes, limits, cookies := typeGroupNames(), rcodeNames(), outcomeNames(), limitNames(), cookieNames()
+	groups, rcodes, limits := typeGroupNames(), rcodeNames(), limitNames()
 	for _, w := range s.workers {
 		merged.Overflowed += overflowed(w.socket)
 	}
@@ -174,11 +157,8 @@ func (s *Server) Stats() Stats {
 		}
 		merge(merged.Queries, c.proto+"/"+c.family+"/", groups[:], slotTypes)
 		merge(merged.Responses, c.proto+"/", rcodes[:], slotRcodes)
-		merge(merged.Outcomes, c.proto+"/", outcomes[:], slotOutcomes)
 		merge(merged.Limited, "", limits[:], slotLimited)
-		merge(merged.Cookies, "", cookies[:], slotCookies)
 		merged.Dropped += c.slots[slotDropped].Load()
-		merged.Truncated += c.slots[slotTruncated].Load()
 		merged.Durations[c.proto] = c.addDurations(merged.Durations[c.proto])
 	}
 	return merged

@@ -88,16 +88,16 @@ type collector struct {
 	now     func() time.Time
 	wrong   func() []api.Wrong
 
-	queries, responses, outcomes, dropped, truncated *prometheus.Desc
-	overflowed                                       *prometheus.Desc
-	durations, limited, cookies, open, connections   *prometheus.Desc
-	index, leader, build                             *prometheus.Desc
-	certificate, oldest, is, backup                  *prometheus.Desc
-	backups                                          nodes.Backups
-	version                                          string
-	stats                                            []nodeStat
-	fleet                                            fleet
-	dnsChecks                                        dnsCheckMetrics
+	queries, responses              *prometheus.Desc
+	overflowed                      *prometheus.Desc
+	durations, limited              *prometheus.Desc
+	index, leader, build            *prometheus.Desc
+	certificate, oldest, is, backup *prometheus.Desc
+	backups                         nodes.Backups
+	version                         string
+	stats                           []nodeStat
+	fleet                           fleet
+	dnsChecks                       dnsCheckMetrics
 }
 
 func newCollector(c *Config, wrong func() []api.Wrong) *collector {
@@ -108,19 +108,12 @@ func newCollector(c *Config, wrong func() []api.Wrong) *collector {
 		replica: c.Replica, expiry: c.Certificates.Expiry, leading: c.Leader, node: c.NodeID, dns: c.DNSStats, version: c.Version, stats: nodeStats(), fleet: newFleet(), dnsChecks: newDNSCheckMetrics(), now: c.Now, wrong: wrong,
 		queries:   desc("dns_requests_total", "DNS queries.", "proto", "family", "type"),
 		responses: desc("dns_responses_total", "DNS responses.", "proto", "rcode"),
-		outcomes:  desc("dns_outcomes_total", "What look-ups came to.", "proto", "outcome"),
-		dropped:   desc("dns_dropped_total", "Datagrams that got no reply."),
 		overflowed: desc("dns_overflowed_total",
 			"UDP datagrams that the kernel dropped because they came faster than they were answered: a flood, or too few processors."),
-		truncated: desc("dns_truncated_total", "Responses cut to TC."),
 		durations: desc("dns_request_duration_seconds", "Time from reading the batch that a query came in to writing its replies.", "proto"),
 		limited:   desc("dns_rate_limited_total", "Responses past a rate limit: answers cut to TC, errors without options.", "limit"),
-		cookies:   desc("dns_cookies_total", "DNS queries by their cookie.", "cookie"),
-		open:      desc("dns_tcp_connections", "Open TCP connections."),
-		connections: desc("dns_tcp_connections_total",
-			"TCP connections: accepted, evicted for a newer one, refused.", "event"),
-		index:  desc("machine_index", "Log index of this node's state."),
-		leader: desc("raft_leader", "1 where this node leads."),
+		index:     desc("machine_index", "Log index of this node's state."),
+		leader:    desc("raft_leader", "1 where this node leads."),
 		certificate: desc("certificate_expiry_timestamp_seconds",
 			"When this node's certificate ends; it is renewed at two thirds of its life."),
 		backup:  desc("backup_timestamp_seconds", "When somebody last saved a backup through this node. Absent: that is not known."),
@@ -134,8 +127,8 @@ func newCollector(c *Config, wrong func() []api.Wrong) *collector {
 // Describe implements prometheus.Collector.
 func (c *collector) Describe(to chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{
-		c.queries, c.responses, c.outcomes, c.dropped, c.overflowed, c.truncated,
-		c.durations, c.limited, c.cookies, c.open, c.connections,
+		c.queries, c.responses, c.overflowed,
+		c.durations, c.limited,
 		c.index, c.leader, c.certificate, c.oldest, c.build, c.is, c.backup,
 	} {
 		to <- d
@@ -202,16 +195,8 @@ func (c *collector) collectDNS(to chan<- prometheus.Metric, s zone.Stats) {
 	}
 	counts(c.queries, s.Queries, 3)
 	counts(c.responses, s.Responses, 2)
-	counts(c.outcomes, s.Outcomes, 2)
 	counts(c.limited, s.Limited, 1)
-	counts(c.cookies, s.Cookies, 1)
-	count(c.dropped, s.Dropped)
 	count(c.overflowed, s.Overflowed)
-	count(c.truncated, s.Truncated)
-	to <- prometheus.MustNewConstMetric(c.open, prometheus.GaugeValue, float64(s.Connections.Open))
-	count(c.connections, s.Connections.Accepted, "accepted")
-	count(c.connections, s.Connections.Evicted, "evicted")
-	count(c.connections, s.Connections.Refused, "refused")
 	for proto, d := range s.Durations {
 		to <- histogram(c.durations, d, proto)
 	}

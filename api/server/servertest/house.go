@@ -71,7 +71,7 @@ func New(t *testing.T, changes ...func(*server.Config)) *House {
 		Webhooks: server.NewWebhooks(webhook.New([]netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}, time.Now), h.Replica.DerivedKey, time.Now),
 		Words:    AllWords(t),
 		DNSStats: func() zone.Stats {
-			return zone.Stats{Queries: map[string]uint64{"udp/ipv4/TXT": 3}, Responses: map[string]uint64{"udp/NOERROR": 3}, Outcomes: map[string]uint64{"udp/Found": 3},
+			return zone.Stats{Queries: map[string]uint64{"udp/ipv4/TXT": 3}, Responses: map[string]uint64{"udp/NOERROR": 3},
 				Limited: map[string]uint64{"answer": 1}, Durations: map[string]zone.Durations{"udp": {
 					Bounds: []time.Duration{2 * time.Microsecond, 4 * time.Microsecond}, Counts: []uint64{1, 1, 1}, Sum: 10 * time.Microsecond,
 				}}}
