@@ -4,7 +4,6 @@ import (
 	"net/http"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/prometheus/client_golang/prometheus"
@@ -12,7 +11,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"authd/api"
-	"authd/api/server/nodes"
 	"authd/api/server/request"
 	"authd/zone"
 )
@@ -56,7 +54,7 @@ func newMetrics(c *Config, wrong func() []api.Wrong, counters ...prometheus.Coll
 		m.refused.WithLabelValues(reason) // from the start, so that a first one is seen as a change
 	}
 	r := prometheus.NewRegistry()
-	r.MustRegister(m.requests, m.refused, newCollector(c, wrong),
+	r.MustRegister(m.requests, m.refused, &collector{*c, wrong},
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	r.MustRegister(counters...)
 	m.registry = r
@@ -80,125 +78,84 @@ func (m *metrics) request(route string, status int) {
 
 // collector reads counters and gauges of the node when it is asked.
 type collector struct {
-	replica Replica
-	expiry  func() time.Time // of this node's certificate
-	leading Leader
-	node    string
-	dns     func() zone.Stats
-	now     func() time.Time
-	wrong   func() []api.Wrong
-
-	queries, responses              *prometheus.Desc
-	overflowed                      *prometheus.Desc
-	durations, limited              *prometheus.Desc
-	index, leader, build            *prometheus.Desc
-	certificate, oldest, is, backup *prometheus.Desc
-	backups                         nodes.Backups
-	version                         string
-	stats                           []nodeStat
-	fleet                           fleet
-	dnsChecks                       dnsCheckMetrics
+	config Config
+	wrong  func() []api.Wrong
 }
 
-func newCollector(c *Config, wrong func() []api.Wrong) *collector {
-	desc := func(name, help string, labels ...string) *prometheus.Desc {
-		return prometheus.NewDesc("authd_"+name, help, labels, nil)
-	}
-	return &collector{
-		replica: c.Replica, expiry: c.Certificates.Expiry, leading: c.Leader, node: c.NodeID, dns: c.DNSStats, version: c.Version, stats: nodeStats(), fleet: newFleet(), dnsChecks: newDNSCheckMetrics(), now: c.Now, wrong: wrong,
-		queries:   desc("dns_requests_total", "DNS queries.", "proto", "family", "type"),
-		responses: desc("dns_responses_total", "DNS responses.", "proto", "rcode"),
-		overflowed: desc("dns_overflowed_total",
-			"UDP datagrams that the kernel dropped because they came faster than they were answered: a flood, or too few processors."),
-		durations: desc("dns_request_duration_seconds", "Time from reading the batch that a query came in to writing its replies.", "proto"),
-		limited:   desc("dns_rate_limited_total", "Responses past a rate limit: answers cut to TC, errors without options.", "limit"),
-		index:     desc("machine_index", "Log index of this node's state."),
-		leader:    desc("raft_leader", "1 where this node leads."),
-		certificate: desc("certificate_expiry_timestamp_seconds",
-			"When this node's certificate ends; it is renewed at two thirds of its life."),
-		backup:  desc("backup_timestamp_seconds", "When somebody last saved a backup through this node. Absent: that is not known."),
-		backups: c.Backups,
-		is:      desc("wrong", "How many things are wrong, as authd status shows them. Each node gives what it knows of itself, and the leader the rest.", "code", "of", "urgency", "do"),
-		oldest:  desc("propagation_oldest_seconds", "On the leader: how long the key has waited that waits longest; 0 where none does."),
-		build:   desc("build_info", "The version running.", "version", "node"),
-	}
-}
-
-// Describe implements prometheus.Collector.
-func (c *collector) Describe(to chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{
-		c.queries, c.responses, c.overflowed,
-		c.durations, c.limited,
-		c.index, c.leader, c.certificate, c.oldest, c.build, c.is, c.backup,
-	} {
-		to <- d
-	}
-	for _, f := range c.stats {
-		to <- f.desc
-	}
-	c.fleet.describe(to)
-	to <- c.dnsChecks.checks
-}
+// Describe implements prometheus.Collector. It announces no metric, so the registry checks each one when it is collected.
+func (*collector) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.
-func (c *collector) Collect(to chan<- prometheus.Metric) {
-	gauge := func(d *prometheus.Desc, v float64, labels ...string) {
-		to <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
+func (c *collector) Collect(metrics chan<- prometheus.Metric) {
+	to, of := scrape(metrics), &c.config
+	m := of.Replica.Machine()
+	to.gauge(metric("machine_index", "Log index of this node's state."), float64(m.Index()))
+	if end := of.Certificates.Expiry(); !end.IsZero() {
+		to.gauge(metric("certificate_expiry_timestamp_seconds", "When this node's certificate ends; it is renewed at two thirds of its life."), float64(end.Unix()))
 	}
-	m := c.replica.Machine()
-	gauge(c.index, float64(m.Index()))
-	if end := c.expiry(); !end.IsZero() {
-		gauge(c.certificate, float64(end.Unix()))
-	}
-	if c.backups != nil {
-		if saved, _ := c.backups.Last(); !saved.IsZero() {
-			gauge(c.backup, float64(saved.Unix()))
+	if of.Backups != nil {
+		if saved, _ := of.Backups.Last(); !saved.IsZero() {
+			to.gauge(metric("backup_timestamp_seconds", "When somebody last saved a backup through this node. Absent: that is not known."), float64(saved.Unix()))
 		}
 	}
-	gauge(c.build, 1, c.version, c.node)
-	wrong := map[[4]string]float64{} // Prometheus refuses all metrics of a node that has two with the same labels
-	for _, w := range c.wrong() {
-		wrong[[4]string{w.Code, w.Of, w.Urgency, w.Do}]++
-	}
-	for labels, n := range wrong {
-		gauge(c.is, n, labels[:]...)
-	}
-	since := c.now().Unix()
-	for _, w := range c.leading.PropagationWaits() {
-		since = min(since, w.Since)
-	}
-	gauge(c.oldest, float64(c.now().Unix()-since))
+	to.gauge(metric("build_info", "The version running.", "version", "node"), 1, of.Version, of.NodeID)
 	leads := 0.0
-	if c.node != "" && c.replica.Leader() == c.node {
+	if of.NodeID != "" && of.Replica.Leader() == of.NodeID {
 		leads = 1
 	}
-	gauge(c.leader, leads)
-	stats := c.replica.Stats()
-	for _, f := range c.stats {
-		to <- prometheus.MustNewConstMetric(f.desc, f.kind, f.read(stats))
-	}
-	c.fleet.collect(to, m)
-	c.dnsChecks.collect(to, c.leading.DNSCheckCounts())
-	if c.dns != nil {
-		c.collectDNS(to, c.dns())
+	to.gauge(metric("raft_leader", "1 where this node leads."), leads)
+	to.wrong(c.wrong())
+	to.node(of.Replica.Stats())
+	to.leader(of.Leader, of.Now().Unix())
+	to.fleet(m)
+	if of.DNSStats != nil {
+		to.dns(of.DNSStats())
 	}
 }
 
-func (c *collector) collectDNS(to chan<- prometheus.Metric, s zone.Stats) {
-	count := func(d *prometheus.Desc, v uint64, labels ...string) {
-		to <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, float64(v), labels...)
+// metric describes a metric. The name is without its prefix.
+func metric(name, help string, labels ...string) *prometheus.Desc {
+	return prometheus.NewDesc("authd_"+name, help, labels, nil)
+}
+
+// scrape takes the values of one request for the metrics.
+type scrape chan<- prometheus.Metric
+
+func (to scrape) gauge(d *prometheus.Desc, v float64, labels ...string) {
+	to <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
+}
+
+func (to scrape) counter(d *prometheus.Desc, v uint64, labels ...string) {
+	to <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, float64(v), labels...)
+}
+
+// counters takes counts by their labels, which have slashes between them.
+func (to scrape) counters(d *prometheus.Desc, of map[string]uint64) {
+	for labels, n := range of {
+		to.counter(d, n, strings.Split(labels, "/")...)
 	}
-	counts := func(d *prometheus.Desc, of map[string]uint64, labels int) {
-		for key, n := range of {
-			count(d, n, append(strings.SplitN(key, "/", labels), "", "", "")[:labels]...)
-		}
+}
+
+func (to scrape) wrong(list []api.Wrong) {
+	counts := map[[4]string]float64{} // Prometheus refuses all metrics of a node that has two with the same labels
+	for _, w := range list {
+		counts[[4]string{w.Code, w.Of, w.Urgency, w.Do}]++
 	}
-	counts(c.queries, s.Queries, 3)
-	counts(c.responses, s.Responses, 2)
-	counts(c.limited, s.Limited, 1)
-	count(c.overflowed, s.Overflowed)
+	d := metric("wrong", "How many things are wrong, as authd status shows them. Each node gives what it knows of itself, and the leader the rest.", "code", "of", "urgency", "do")
+	for labels, n := range counts {
+		to.gauge(d, n, labels[:]...)
+	}
+}
+
+func (to scrape) dns(s zone.Stats) {
+	to.counters(metric("dns_requests_total", "DNS queries.", "proto", "family", "type"), s.Queries)
+	to.counters(metric("dns_responses_total", "DNS responses.", "proto", "rcode"), s.Responses)
+	to.counters(metric("dns_rate_limited_total", "Responses past a rate limit: answers cut to TC, errors without options.", "limit"), s.Limited)
+	to.counter(metric("dns_overflowed_total",
+		"UDP datagrams that the kernel dropped because they came faster than they were answered: a flood, or too few processors."), s.Overflowed)
+	durations := metric("dns_request_duration_seconds", "Time from reading the batch that a query came in to writing its replies.", "proto")
 	for proto, d := range s.Durations {
-		to <- histogram(c.durations, d, proto)
+		to <- histogram(durations, d, proto)
 	}
 }
 

@@ -1,24 +1,6 @@
 package server
 
-import (
-	"github.com/prometheus/client_golang/prometheus"
-
-	"authd/cluster/state"
-)
-
-// fleet shows what is under way for many domains. All of it is read from counts that
-// the machine keeps, so that what a scrape costs does not follow the domains.
-type fleet struct{ left, domains *prometheus.Desc }
-
-func newFleet() fleet {
-	return fleet{
-		left: prometheus.NewDesc("authd_rotation_domains_left",
-			"Domains of rotations under way that are still before them: not begun, or not taken back. Rotations that tenants began are left out.", []string{"kind", "state"}, nil),
-		domains: prometheus.NewDesc("authd_domains", "Domains by state: what the customers' DNS shows.", []string{"state"}, nil),
-	}
-}
-
-func (f *fleet) describe(to chan<- *prometheus.Desc) { to <- f.left; to <- f.domains }
+import "authd/cluster/state"
 
 // rotationKinds are the kinds of rotations, as a label has them.
 var rotationKinds = [...]string{"planned", "drill", "emergency"}
@@ -41,11 +23,9 @@ func leftOf(r *state.Rotation) uint64 {
 	return uint64(r.Outstanding())
 }
 
-// collect shows the machine. Every series is there from the start, so that a first rotation is seen as a change.
-func (f *fleet) collect(to chan<- prometheus.Metric, m state.Machine) {
-	gauge := func(d *prometheus.Desc, v uint64, labels ...string) {
-		to <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, float64(v), labels...)
-	}
+// fleet takes what is under way for many domains. All of it is read from counts that the machine keeps, so that what a scrape costs does
+// not follow the domains. Every series is there from the start, so that a first rotation is seen as a change.
+func (to scrape) fleet(m state.Machine) {
 	var left [len(rotationKinds)][2]uint64 // running, paused
 	for r := range m.Rotations().All() {
 		if r.By == "" && !r.Ended() {
@@ -56,11 +36,14 @@ func (f *fleet) collect(to chan<- prometheus.Metric, m state.Machine) {
 			*at += leftOf(r)
 		}
 	}
+	rotations := metric("rotation_domains_left",
+		"Domains of rotations under way that are still before them: not begun, or not taken back. Rotations that tenants began are left out.", "kind", "state")
 	for kind, name := range rotationKinds {
-		gauge(f.left, left[kind][0], name, state.RotationRunning.String())
-		gauge(f.left, left[kind][1], name, state.RotationPaused.String())
+		to.gauge(rotations, float64(left[kind][0]), name, state.RotationRunning.String())
+		to.gauge(rotations, float64(left[kind][1]), name, state.RotationPaused.String())
 	}
+	domains := metric("domains", "Domains by state: what the customers' DNS shows.", "state")
 	for s := state.Pending; s <= state.Lost; s++ {
-		gauge(f.domains, uint64(m.StateCount(s)), s.String())
+		to.gauge(domains, float64(m.StateCount(s)), s.String())
 	}
 }
