@@ -168,7 +168,7 @@ func (p *domainPage) summary(now time.Time) string {
 	}
 	switch d.State {
 	case "pending":
-		return strings.TrimSpace(cmp.Or(wrongWith(d, now), "The customer has not added the records yet.") + " " + removal(d, now))
+		return strings.TrimSpace(cmp.Or(troubleWith(d, now), "The customer has not added the records yet.") + " " + removal(d, now))
 	case "lost":
 		return troubleWith(d, now) + " So mail is no longer signed. It is signed again when the records are right."
 	case "degraded":
@@ -184,7 +184,7 @@ func (p *domainPage) summary(now time.Time) string {
 		return "Its mail is no longer signed. You can restore it until " + when(now, *d.GoneAt) + "."
 	}
 	if silentSince(d) != nil {
-		return wrongWith(d, now) + " Receivers cannot check the mail while that lasts."
+		return troubleWith(d, now) + " Receivers cannot check the mail while that lasts."
 	}
 	if problem := timed(now, p.problem()); problem != "" {
 		return problem
@@ -195,7 +195,7 @@ func (p *domainPage) summary(now time.Time) string {
 	if received := d.Received.Says(); received != "" {
 		return received
 	}
-	wrong := wrongWith(d, now)
+	wrong := troubleWith(d, now)
 	switch n := lacks(*d); {
 	case d.NeedsRecord != nil:
 		return "The next key waits. The customer has to add the record of " + strings.Join(d.NeedsRecord.Records, " or ") + " first. The key that signs stays."

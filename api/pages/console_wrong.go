@@ -32,68 +32,44 @@ func doubted(r api.Record) bool {
 	return (r.Purpose == "dkim" || r.Purpose == "delegation") && (r.Status == "found" || r.Status == "unknown") && r.Fix != "" && r.Fix != "wait"
 }
 
-// troubleWith says why a domain's mail does not work, or what is wrong with its DNS; empty: nothing, or the customer has not begun.
-func troubleWith(d *api.Domain, now time.Time) string {
-	problem := wrongWith(d, now)
-	if suspended(d) || problem == "" && d.State == "verified" && d.Mail != nil && d.Mail.Problem != nil {
-		return timed(now, words.Sentence(d.Mail.Problem.Says))
-	}
-	if problem == "" && (d.State == "degraded" || d.State == "lost") {
-		return d.Broke()
-	}
-	if problem == "" && d.Mistaken {
-		return "The customer tried to add the records, but something is wrong. The set-up page says what."
-	}
-	return problem
+// begun says whether a customer's DNS has one of the records, or an attempt at one.
+func begun(d *api.Domain) bool {
+	return slices.ContainsFunc(d.Records, func(r api.Record) bool {
+		return r.Status == "found" || r.Status == "wrong" || r.Fix != "" && r.Fix != "add"
+	})
 }
 
-// wrongWith says what is wrong with a domain's DNS; empty: nothing, or the customer has not begun.
-func wrongWith(d *api.Domain, now time.Time) string {
-	if at := silentSince(d); at != nil {
+// troubleWith says why a domain's mail does not work, or what is wrong with its DNS; empty: nothing, or the customer has not begun.
+// If mail does not work, the sentence is that of the API.
+func troubleWith(d *api.Domain, now time.Time) string {
+	waits := d.State == "pending" && !begun(d)
+	switch at := silentSince(d); {
+	case suspended(d):
+	case at != nil:
 		return "The customer’s name servers have not answered since " + clockOrDay(now, *at) + "."
-	}
-	if d.Unresolvable {
-		return "The customer’s name servers have not answered for a day."
-	}
-	if dnsUnreachable(d) {
+	case d.Unresolvable, dnsUnreachable(d):
 		return "The customer’s name servers do not answer."
+	case waits && d.Mistaken:
+		return "The customer tried to add the records, but something is wrong. The set-up page says what."
+	case waits, d.State == "leaving":
+		return ""
+	}
+	if d.Mail != nil && d.Mail.Problem != nil {
+		return timed(now, words.Sentence(d.Mail.Problem.Says))
 	}
 	if d.NeedsRecord != nil {
 		return "The next key cannot sign before the customer adds the record of " + strings.Join(slices.Compact(d.NeedsRecord.Records), " or ") + "."
 	}
-	pasted := d.State == "verified" && hasPasted(d)
-	var missing, wrong []api.Record
-	for _, r := range d.Records {
+	for _, r := range d.Records { // mail works without these
 		switch {
 		case r.ForPaste(), r.SafeToRemove, r.Fix == "wait", r.Fix == "" && (r.Status == "found" || r.Status == "unknown"):
 		case r.Fix != "" && r.Fix != "add", r.Status == "wrong":
-			wrong = append(wrong, r)
-		case !pasted || r.Purpose == "bounce": // otherwise it is for a later key, or cannot be added
-			missing = append(missing, r)
+			return r.Host + ": " + whatIsWrong(&r)
+		case !hasPasted(d) || r.Purpose == "bounce": // otherwise it is for a later key, or cannot be added
+			return "The record of " + r.Name + " is missing."
 		}
 	}
-	if len(wrong) > 0 {
-		text := wrong[0].Host + ": " + whatIsWrong(&wrong[0])
-		if more := len(wrong) + len(missing) - 1; more > 0 {
-			text += " " + words.Count(more, "more record") + either(more == 1, " needs", " need") + " a change."
-		}
-		return text
-	}
-	switch n := len(missing); {
-	case n == 0, d.State == "pending" && n == len(d.Records):
-		return ""
-	case n == 1:
-		text := "The record of " + missing[0].Name + " is missing"
-		if at := missing[0].Since; at != nil {
-			text += " since " + clockOrDay(now, *at)
-		}
-		return text + "."
-	}
-	var names []string
-	for _, r := range missing {
-		names = append(names, r.Host)
-	}
-	return words.Count(len(missing), "record") + " are missing: " + listOf(slices.Compact(names)) + "." // NS records have the same name
+	return ""
 }
 
 // whatIsWrong is the first part of a record's advice. The second part is the remedy.

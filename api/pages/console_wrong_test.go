@@ -12,13 +12,14 @@ func TestWhatIsWrongIsSaidOnce(t *testing.T) {
 	}
 	silent := gone("links", "CNAME")
 	silent.Status, silent.Fix, silent.AdviceData = "unknown", "", &api.AdviceData{Code: "servers-silent"}
+	fails := &api.Mail{Problem: &api.Cause{Says: "The API says why."}}
 	for want, d := range map[string]api.Domain{
-		"2 records are missing: send.":               {State: "degraded", Records: []api.Record{gone("send", "NS"), gone("send", "NS")}},
-		"2 records are missing: k1 and links.":       {State: "degraded", Records: []api.Record{gone("k1", "CNAME"), gone("links", "CNAME")}},
-		"The customer’s name servers do not answer.": {State: "pending", Records: []api.Record{silent, silent}},
-		"": {State: "pending", Records: []api.Record{gone("send", "NS"), gone("send", "NS")}},
+		"The API says why.": {State: "degraded", Records: []api.Record{gone("send", "NS")}, Mail: fails},
+		"The record of links.initech.example is missing.": {State: "verified", Records: []api.Record{gone("links", "CNAME")}},
+		"The customer’s name servers do not answer.":      {State: "pending", Records: []api.Record{silent, silent}},
+		"": {State: "pending", Records: []api.Record{gone("send", "NS"), gone("send", "NS")}, Mail: fails},
 	} {
-		if got := wrongWith(&d, fakeNow); got != want {
+		if got := troubleWith(&d, fakeNow); got != want {
 			t.Errorf("%q, want %q", got, want)
 		}
 	}

@@ -107,7 +107,7 @@ func TestStaffWorkOnManyDomainsAtOnce(t *testing.T) {
 		h.Claim("acme", fmt.Sprintf("many%d.example", i), "cname")
 	}
 	links := strings.Split(strings.TrimSpace(desk.submit(list, "/domains?state=mistaken", url.Values{"do": {"links"}}).source), "\n")
-	if len(links) != 2 || !strings.Contains(links[1], "k1._domainkey: This record has the type TXT. 4 more records need a change.,https://console.example/s/") {
+	if len(links) != 2 || !strings.Contains(links[1], "k1._domainkey.wrong.example: This record has the type TXT. 4 more records need a change: ") || !strings.Contains(links[1], ",https://console.example/s/") {
 		t.Errorf("what is wrong, with links: %q", links)
 	}
 	links = strings.Split(strings.TrimSpace(desk.submit(desk.open("GET", "/domains?state=pending", nil), "/domains?state=pending", url.Values{"do": {"links"}}).source), "\n")

@@ -175,7 +175,7 @@ func TestWhoseDNSBrokeIsOneClickAway(t *testing.T) {
 			t.Errorf("%s: the overview does not lead there: %s", scope, over.text)
 		}
 		p := desk.open("GET", "/broken", nil)
-		if has := strings.Contains(p.text, "lacks.example") && strings.Contains(p.text, "DNS broke 5 records are missing"); has != (scope != "tenant:globex") || strings.Contains(p.text, "well.example") {
+		if has := strings.Contains(p.text, "lacks.example") && strings.Contains(p.text, "DNS broke The customer's DNS has no CNAME record at k"); has != (scope != "tenant:globex") || strings.Contains(p.text, "well.example") {
 			t.Errorf("%s: %s", scope, p.text)
 		}
 	}

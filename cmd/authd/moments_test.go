@@ -233,9 +233,6 @@ func (a *atSES) shownToStaff(d *api.Domain) error {
 	if d.Mail.Problem != nil {
 		says = d.Mail.Problem.Says
 	}
-	if missing := strings.Count(says, "._domainkey."); missing > 1 { // the console has a short sentence for several records
-		says = fmt.Sprintf("%d records are missing: mailer1-", len(d.Records))
-	}
 	for _, part := range utcTimes.Split(says, -1) { // the console has times in the browser's zone
 		if fine != d.Mail.Ready() || !strings.Contains(text, part) {
 			return fmt.Errorf("the console lacks %q: %s", part, text)
