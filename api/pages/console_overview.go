@@ -230,31 +230,15 @@ func (v *visit) cluster() error {
 		return err
 	}
 	p := clusterPage{Cluster: c}
-	answer, voters, healthy := 0, 0, 0
+	answer := 0
 	for _, n := range c.Nodes {
 		row := nodeOf(n, c)
 		p.Rows = append(p.Rows, row)
 		if n.Serving {
 			answer++
 		}
-		if n.Voter {
-			voters++
-			if n.Healthy {
-				healthy++
-			}
-		}
 	}
-	p.Text = fmt.Sprintf("%d of %s answer DNS. ", answer, words.Count(len(c.Nodes), "node"))
-	switch spare := healthy - (voters/2 + 1); {
-	case c.Leader == "" || spare < 0:
-		p.Text += "Nothing can be changed until a majority of the voters reach each other."
-	case spare == 0:
-		p.Text += "If one more node fails, nothing can be changed until it is back. DNS keeps working."
-	case spare == 1:
-		p.Text += "Any one may fail, and changes still go through."
-	default:
-		p.Text += fmt.Sprintf("Any %d may fail, and changes still go through.", spare)
-	}
+	p.Text = fmt.Sprintf("%d of %s answer DNS.", answer, words.Count(len(c.Nodes), "node"))
 	p.Zones, err = v.zones(false)
 	if err != nil {
 		return err
