@@ -169,15 +169,10 @@ func (c *poolMoveCmd) whoMoves(s *session, from, to *api.Pool, back bool) (out m
 	if out.senders, err = c.next(from, to, &list); err != nil {
 		return out, err
 	}
-	silent := false
-	var problems strings.Builder
-	for _, v := range list.Vendors {
-		if slices.Contains(out.senders, v.Name) {
-			printVendorProblem(&problems, &v)
-			silent = silent || v.Silent
-		}
+	if out.problem, err = s.wrongAt(out.senders); err != nil {
+		return out, err
 	}
-	out.problem = problems.String()
+	silent := slices.ContainsFunc(list.Vendors, func(v api.Vendor) bool { return v.Silent && slices.Contains(out.senders, v.Name) })
 	for d, err := range s.api.Domains(s.Ctx, api.DomainFilter{Pool: from.ID}) {
 		if err != nil {
 			return out, err

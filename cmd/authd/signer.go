@@ -57,7 +57,18 @@ func (c *signerListCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.show(list, func(w io.Writer) { printSigners(w, list) })
+	var vendors []string
+	for _, v := range list.Vendors {
+		vendors = append(vendors, v.Name)
+	}
+	wrong, err := s.wrongAt(vendors)
+	if err != nil {
+		return err
+	}
+	return s.show(list, func(w io.Writer) {
+		printSigners(w, list)
+		fmt.Fprint(w, wrong)
+	})
 }
 
 // signed lists what nodes signed for a token.
@@ -115,28 +126,14 @@ func printSigners(w io.Writer, list api.SignerList) {
 		}
 		row(w, v.Name, v.Ready, v.Waiting, v.Failed, v.Unknown, when(&v.ReportedAt), done)
 	}
-	for _, v := range list.Vendors {
-		printVendorProblem(w, &v)
-		if v.Silent || v.Account.Problem == api.AgentStopped {
-			fmt.Fprintf(w, "%s: %s\n", v.Name, api.LeaveVendor(v.Name))
-		}
-	}
 }
 
-// printVendorProblem says what is wrong with the account at a mail vendor, or with its agent.
-func printVendorProblem(w io.Writer, v *api.Vendor) {
-	if v.Silent {
-		fmt.Fprintf(w, "%s: its agent is silent, so nobody knows how its domains stand now\n", v.Name)
-	}
-	if v.Account.Problem == "" {
-		return
-	}
-	about, do := api.AccountProblem(v.Account.Problem)
-	quoted := ""
-	if v.Account.Says != "" {
-		quoted = ": " + strings.TrimRight(v.Account.Says, ". ")
-	}
-	fmt.Fprintf(w, "%s %s since %s (%s)%s. %s\n", v.Name, about, when(v.Since), v.Account.Problem, quoted, do)
+// wrongAt is what the list of what is wrong says of some mail vendors, in lines; empty: nothing.
+func (s *session) wrongAt(vendors []string) (string, error) {
+	list, err := s.api.Wrong(s.Ctx)
+	var text strings.Builder
+	printWrong(&text, "What is wrong:", slices.DeleteFunc(list.Items, func(w api.Wrong) bool { return !slices.Contains(vendors, w.Of) }))
+	return text.String(), err
 }
 
 type signerAllowCmd struct {
