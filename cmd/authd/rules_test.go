@@ -73,7 +73,7 @@ var arrows = map[string][]string{
 	"api/server/signing":          {"api", "api/server/platform", "api/server/request", "cluster/dnscheck", "cluster/journal", "cluster/leader", "cluster/state", "cluster/usage", "keys", "zone"},
 	"api/server/tokens":           {"api", "api/server/request", "cluster/state"},
 	"api/server/domains":          {"api", "api/dmarc/reports", "api/server/platform", "api/server/request", "api/server/signing", "cluster", "cluster/dnscheck", "cluster/fairqueue", "cluster/leader", "cluster/material", "cluster/state", "cluster/usage", "keys", "words", "zone", "zone/probe"},
-	"api/server/setup":            {"api", "api/connect", "api/server/domains", "api/server/platform", "api/server/request", "cluster/fairqueue", "cluster/leader", "cluster/material", "cluster/state", "cluster/usage", "keys", "words", "zone"},
+	"api/server/setup":            {"api", "api/connect", "api/server/domains", "api/server/platform", "api/server/request", "api/server/signing", "cluster/fairqueue", "cluster/leader", "cluster/material", "cluster/state", "cluster/usage", "keys", "words", "zone"},
 	"api/server":                  {"api", "api/dmarc/reports", "api/server/domains", "api/server/setup", "api/server/events", "api/server/listen", "api/server/nodes", "api/server/platform", "api/server/request", "api/server/signing", "api/server/tokens", "api/webhook", "cluster", "cluster/dnscheck", "cluster/journal", "cluster/leader", "cluster/material", "cluster/state", "cluster/fairqueue", "cluster/usage", "keys", "words", "zone", "zone/probe"},
 	"api/pages":                   {"api", "api/sheet", "words"},
 	"cmd/authd":                   {"api", "api/sheet", "api/signed", "cluster/journal", "cluster/state", "cmd/authd/agent", "cmd/authd/node", "keys", "cmd/authd/survey", "zone", "zone/delegation"},
@@ -417,8 +417,11 @@ func exported(f *ast.File) (names []*ast.Ident) {
 				case *ast.ValueSpec:
 					add(spec.Names...)
 				case *ast.TypeSpec:
-					add(spec.Name)
-					if s, ok := spec.Type.(*ast.StructType); ok && spec.Name.IsExported() {
+					s, ok := spec.Type.(*ast.StructType)
+					if !ok || slices.ContainsFunc(s.Fields.List, func(f *ast.Field) bool { return f.Tag == nil }) { // else huma needs its name
+						add(spec.Name)
+					}
+					if ok && spec.Name.IsExported() {
 						for _, field := range s.Fields.List {
 							if field.Tag == nil { // else an encoder reads it
 								add(field.Names...)
