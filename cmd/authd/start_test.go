@@ -102,7 +102,7 @@ stock = 1
 
 func TestANodeWithDataAnswersWhateverElseIsMissing(t *testing.T) {
 	long(t)
-	l := newStartLab(t)
+	l := newStartLab(t, "127.0.78.254")
 	for i, w := range troubles {
 		t.Run(strings.ReplaceAll(w.name, " ", "-"), func(t *testing.T) {
 			t.Parallel()
@@ -123,8 +123,8 @@ func TestANodeWithDataAnswersWhateverElseIsMissing(t *testing.T) {
 // What a reload cannot apply is said at once, by the command that systemd runs and by the node, which goes on as before.
 func TestAReloadSaysWhatItCannotApply(t *testing.T) {
 	long(t)
-	l := newStartLab(t)
 	const ip = "127.0.79.1"
+	l := newStartLab(t, ip)
 	l.write(l.dir, ip, "")
 	l.start(l.dir, "")
 	l.await(l.dir, ip, healthy)
@@ -179,10 +179,10 @@ func TestAReloadSaysWhatItCannotApply(t *testing.T) {
 	})
 }
 
-func newStartLab(t *testing.T) *startLab {
+// newStartLab founds a cluster of one node, and stops it. Tests run at once, so each has an address of its own.
+func newStartLab(t *testing.T, ip string) *startLab {
 	t.Helper()
 	l := &startLab{T: t, binary: build(t), dir: t.TempDir()}
-	const ip = "127.0.78.254"
 	l.shell(l.dir, ip, l.binary+` start --files made --node n1=127.0.0.1:27301 >/dev/null
 mv made/n1 node; mkdir -m 700 data run node/words; cp node/cert.pem node/pages.pem; (umask 077; echo secret >node/provider.secret)
 sed -n '/^\[bootstrap\]/,$p' node/authd.toml >bootstrap`)
