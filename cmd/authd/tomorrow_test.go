@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 )
 
@@ -123,16 +124,23 @@ func TestTomorrowsEditsFit(t *testing.T) { overlay(t, t.TempDir(), slices.Concat
 // replays it, one that got a snapshot, and one that was there agree.
 func TestTomorrowsRulesGiveAllNodesTheSameData(t *testing.T) {
 	long(t)
+	compiling.Lock()
+	defer compiling.Unlock()
 	c := exec.Command("go", "test", "-vet=off", "-overlay", overlay(t, t.TempDir(), tomorrow), "-run", "^TestSameLogSameMachine$", "../../cluster/state")
 	if out, err := c.CombinedOutput(); err != nil {
 		t.Errorf("%v\n%s", err, out)
 	}
 }
 
+// compiling lets one test at a time compile edited source. The next one finds the packages in Go's cache, which saves minutes.
+var compiling sync.Mutex
+
 // buildEdited builds a program from the source with edits.
 func buildEdited(t *testing.T, path string, edits []edit) {
 	t.Helper()
-	if out, err := exec.Command("go", "build", "-overlay", overlay(t, t.TempDir(), edits), "-o", path, ".").CombinedOutput(); err != nil {
+	compiling.Lock()
+	defer compiling.Unlock()
+	if out, err := exec.Command("go", "build", "-ldflags=-w", "-overlay", overlay(t, t.TempDir(), edits), "-o", path, ".").CombinedOutput(); err != nil {
 		t.Fatalf("building %s: %v\n%s", filepath.Base(path), err, out)
 	}
 }
