@@ -213,7 +213,9 @@ func TestATenantSeesThatAStolenKeyIsStillInDNS(t *testing.T) {
 	h := newHouse(t)
 	h.ChecksDNS(true)
 	h.Claim("acme", "one.example", "cname")
-	h.Saw("one.example", state.SeenRecord{Status: state.Found, Proves: true, Key: 1, Sum: 1})
+	h.Saw("one.example", state.SeenRecord{Status: state.Found, Proves: true, Key: 1, Sum: 1}, state.SeenRecord{Status: state.Found, Proves: true, Key: 2, Sum: 2})
+	h.Later(2 * time.Hour)
+	h.Confirm(h.Named("one.example").ID.String())
 	h.Later(2 * time.Hour)
 	if a := h.As("tenant:acme", "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"old":"revoke","reason":"stolen"}`); a.Code != http.StatusAccepted {
 		t.Fatalf("%d %s", a.Code, a.Body)
