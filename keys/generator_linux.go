@@ -18,7 +18,12 @@ import (
 func startYielding(child *exec.Cmd, nice int) error {
 	started := make(chan error)
 	go func() {
-		runtime.LockOSThread() // until the end, so that no other goroutine gets this thread
+		runtime.LockOSThread()            // until the end, so that no other goroutine gets this thread
+		if unix.Gettid() == os.Getpid() { // the main thread can't end, and it gets the signals: hold it while another thread does the work
+			defer runtime.UnlockOSThread()
+			started <- startYielding(child, nice)
+			return
+		}
 		if err := unix.Setpriority(unix.PRIO_PROCESS, 0, nice); err != nil {
 			started <- fmt.Errorf("lowering the priority: %w", err)
 			return

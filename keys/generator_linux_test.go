@@ -57,7 +57,7 @@ func generatorChild(what string, args []string) int {
 		return 1
 	case "generator-stubborn": // neither gives pairs nor goes
 		os.Stdout.Close()
-		select {}
+		time.Sleep(time.Hour) // without cgo, the runtime would end an empty select as a deadlock
 	case "generator-parent": // starts a key generator, tells its child's ID, and waits to be killed
 		m, err := StartGenerator(GeneratorConfig{Command: []string{args[0], "generator-real"}, Stock: 1, Logger: slog.New(slog.DiscardHandler)})
 		if err != nil {
@@ -67,7 +67,7 @@ func generatorChild(what string, args []string) int {
 			return 1
 		}
 		os.Stdout.WriteString("started " + children() + "\n")
-		select {}
+		time.Sleep(time.Hour) // without cgo, the runtime would end an empty select as a deadlock
 	}
 	return 0
 }
@@ -331,6 +331,20 @@ func TestGeneratorChildHasTheLowestPriority(t *testing.T) {
 		if priority, err := unix.Getpriority(unix.PRIO_PROCESS, id); err != nil || priority != 20-lowestPriority {
 			t.Errorf("thread %d has nice %d, %v", id, 20-priority, err)
 		}
+	}
+}
+
+// The main thread gets the signals, and ps shows its priority as that of the process.
+func TestStartingAChildLeavesTheMainThreadsPriority(t *testing.T) {
+	for range 20 {
+		child := exec.Command("/no/such/program")
+		if startYielding(child, lowestPriority) == nil {
+			t.Fatal("it started")
+		}
+	}
+	parent, _ := unix.Getpriority(unix.PRIO_PROCESS, os.Getppid())
+	if now, err := unix.Getpriority(unix.PRIO_PROCESS, os.Getpid()); err != nil || now != parent {
+		t.Errorf("the main thread has nice %d, and the parent process %d: %v", 20-now, 20-parent, err)
 	}
 }
 
