@@ -170,6 +170,9 @@ func (f *follower) checkDelegated(one *zones.Secondary) {
 
 // checkZone gives what the secondary lacks of a zone; the zero value: the zone is gone.
 func (f *follower) checkZone(one *zones.Secondary, apex zone.Name, z lacking) lacking {
+	if _, _, ok := f.seen.DelegatedZone(apex); !ok {
+		return lacking{} // the customer left, even if the secondary still has an old copy
+	}
 	if z.since == 0 || z.why != "" { // else it is news, of which the secondary was not told
 		serial, err := f.serial(one, apex)
 		switch {
@@ -180,9 +183,6 @@ func (f *follower) checkZone(one *zones.Secondary, apex zone.Name, z lacking) la
 		case err == nil:
 			z.why = fmt.Sprintf("it has serial %d, and the nodes have %d", serial, z.serial)
 		default:
-			if _, _, ok := f.seen.DelegatedZone(apex); !ok {
-				return lacking{} // the customer left
-			}
 			z.why = oneLine(err.Error())
 		}
 	}

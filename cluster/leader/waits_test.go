@@ -2,6 +2,7 @@ package leader
 
 import (
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -255,4 +256,21 @@ func TestOneLyingResolverDegradesNobody(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestNobodyWaitsForASecondarysCopyOfAZoneThatIsGone(t *testing.T) {
+	inYears(t, residents, func(*years) {}, func(t *testing.T, y *years, list []*state.Domain) {
+		d := list[slices.IndexFunc(list, func(d *state.Domain) bool { return d.Mode == zone.Delegated })]
+		y.set(func() { y.reject = d.Name })
+		y.must(state.PatchDomain{ID: d.ID, DMARC: new("v=DMARC1; p=none")})
+		y.must(state.LeaveDomain{ID: d.ID})
+		time.Sleep(hour)
+		if wrong := codes(y.leader.Wrong()); !strings.Contains(wrong, "secondary_behind") {
+			t.Errorf("the secondary refuses the zone, and the list has %q", wrong)
+		}
+		time.Sleep(17 * day)
+		if wrong := codes(y.leader.Wrong()); strings.Contains(wrong, "secondary_behind") {
+			t.Errorf("the zone is gone, and the list has %q", wrong)
+		}
+	})
 }
