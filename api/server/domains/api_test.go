@@ -14,6 +14,3 @@ func newHouse(t *testing.T, changes ...func(*server.Config)) *house {
 	t.Helper()
 	return &house{servertest.New(t, changes...)}
 }
-
-// in is the same house for a test within its test.
-func (h *house) in(t *testing.T) *house { return &house{h.House.In(t)} }
