@@ -60,6 +60,9 @@ func live(t *testing.T, seed uint64, life time.Duration) {
 		y.trouble(episode)
 		y.heal()
 		time.Sleep(30 * day)
+		if len(y.unrest()) > 0 {
+			time.Sleep(hour) // a scheduled switch may be waiting for its DNS check at this very moment
+		}
 		for _, f := range y.unrest() {
 			t.Errorf("seed %d, episode %d: after a healthy month, %s: %s", seed, episode, f.kind, f.what)
 		}

@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	mrand "math/rand/v2"
 	"net/netip"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -401,6 +402,9 @@ func (y *years) notify(_ context.Context, _ *zones.Secondary, apex zone.Name) er
 			defer y.w.Unlock()
 			if has := y.copies[apex]; !y.down && apex != y.reject && (has == nil || int32(now.serials[apex]-has.serials[apex]) > 0) {
 				y.copies[apex] = now
+				if apex == zone.Catalog { // it deletes the zones that have left the catalog (RFC 9432 section 5.3), but for the one that it is stuck with
+					maps.DeleteFunc(y.copies, func(name zone.Name, _ *served) bool { return now.serials[name] == 0 && name != y.reject })
+				}
 			}
 		})
 	}
