@@ -709,10 +709,13 @@ func (u *upgraded) tooOld() {
 		}
 		return nil
 	})
-	text, err := os.ReadFile(log)
-	if end := text[max(0, len(text)-500):]; err != nil || !bytes.Contains(end, []byte("install authd")) {
-		u.Errorf("its last words do not name the release (%v): %s", err, end)
-	}
+	u.until("last words that name the release", func() error { // they come after the file with the process ID is gone
+		text, err := os.ReadFile(log)
+		if end := text[max(0, len(text)-500):]; err != nil || !bytes.Contains(end, []byte("install authd")) {
+			return fmt.Errorf("the log ends so (%v): %s", err, end)
+		}
+		return nil
+	})
 	u.step("a node that is too old has stopped")
 }
 
