@@ -212,7 +212,7 @@ type VendorEvent struct {
 type VendorAccountEvent struct {
 	Name    string `json:"name" example:"ses-eu-west-1"`
 	Problem string `json:"problem,omitempty" example:"access_key" doc:"As problem of the vendor has it. Absent: none any more."`
-	Says    string `json:"says,omitempty" doc:"What the vendor says of it."`
+	Message string `json:"message,omitempty" doc:"What the vendor says of it."`
 	AnyEvent
 }
 

@@ -9,11 +9,11 @@ import (
 // EventType is one type of events.
 type EventType struct {
 	Name string
-	// Says is the event in a few words, as people read it. $name is a field of the data. Words in brackets are
+	// Message is the event in a few words, as people read it. $name is a field of the data. Words in brackets are
 	// left out if a field in them is absent. A flag adds no word of its own: "[$off, and is off]".
-	Says string
-	Doc  string // what happened, for those who write programs
-	Data any    // a zero value of what Event.Data decodes into
+	Message string
+	Doc     string // what happened, for those who write programs
+	Data    any    // a zero value of what Event.Data decodes into
 }
 
 // byWhat ends the words of all events of keys.
@@ -129,7 +129,7 @@ type EventWord struct {
 // Words says for people what happened. The domain, which Event has as a field, is not among them.
 func (e *Event) Words() (words []EventWord) {
 	var data map[string]any
-	template := typeOf(e.Type).Says
+	template := typeOf(e.Type).Message
 	if json.Unmarshal(e.Data, &data) != nil || template == "" { // of a newer server
 		return []EventWord{{e.Type + " " + string(e.Data), false}}
 	}

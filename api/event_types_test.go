@@ -11,10 +11,10 @@ import (
 func TestWordsOfEventsAreOfTheirData(t *testing.T) {
 	field, always := regexp.MustCompile(`\$[a-z_]+`), regexp.MustCompile(`\[[^]$]*\]`)
 	for _, k := range EventTypes() {
-		if k.Says == "" {
+		if k.Message == "" {
 			t.Errorf("%s: people read its JSON: say what happened", k.Name)
 		}
-		if words := always.FindString(k.Says); words != "" {
+		if words := always.FindString(k.Message); words != "" {
 			t.Errorf("%s: %s depends on no field, so it is always there", k.Name, words)
 		}
 		has := map[string]bool{"$tenant": true}
@@ -22,7 +22,7 @@ func TestWordsOfEventsAreOfTheirData(t *testing.T) {
 			name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
 			has["$"+name] = true
 		}
-		for _, name := range field.FindAllString(k.Says, -1) {
+		for _, name := range field.FindAllString(k.Message, -1) {
 			if !has[name] {
 				t.Errorf("%s: its data has no %s, or it is said twice", k.Name, name)
 			}

@@ -23,18 +23,18 @@ type Explanation struct {
 
 // ExplainedStep is one part of the way.
 type ExplainedStep struct {
-	Step string `json:"step" enum:"signer,bounces,records,key,sender,answers,delegation,policy,receivers,message" doc:"signer: which domain may sign. bounces: what receivers do if nothing takes bounces or replies. records: what the customer's DNS has. key: which key signs. sender: who signs the mail: mail servers, or a mail vendor. answers: what nodes and secondaries answer. delegation: whether resolvers find the platform zones. policy: the customer's DMARC record. receivers: how much mail with the key passed, by their reports. message: the signatures of a message that was sent."`
-	OK   bool   `json:"ok"`
-	Says string `json:"says"`
+	Step    string `json:"step" enum:"signer,bounces,records,key,sender,answers,delegation,policy,receivers,message" doc:"signer: which domain may sign. bounces: what receivers do if nothing takes bounces or replies. records: what the customer's DNS has. key: which key signs. sender: who signs the mail: mail servers, or a mail vendor. answers: what nodes and secondaries answer. delegation: whether resolvers find the platform zones. policy: the customer's DMARC record. receivers: how much mail with the key passed, by their reports. message: the signatures of a message that was sent."`
+	OK      bool   `json:"ok"`
+	Message string `json:"message"`
 }
 
 // Cause is why mail fails, and who can end that.
 type Cause struct {
-	Code  string     `json:"code" example:"record_missing" doc:"What is wrong, for programs. docs/runbook.md lists all codes."`
-	Says  string     `json:"says" doc:"What is wrong, in one sentence."`
-	Who   string     `json:"who" enum:"customer,operator,mail_admin,nobody" doc:"Who must do something. nobody: it passes without help."`
-	Do    string     `json:"do" doc:"What to do, in one sentence."`
-	Until *time.Time `json:"until,omitempty" doc:"When it passes, if that is known."`
+	Code    string     `json:"code" example:"record_missing" doc:"What is wrong, for programs. docs/runbook.md lists all codes."`
+	Message string     `json:"message" doc:"What is wrong, in one sentence."`
+	Who     string     `json:"who" enum:"customer,operator,mail_admin,nobody" doc:"Who must do something. nobody: it passes without help."`
+	Do      string     `json:"do" doc:"What to do, in one sentence."`
+	Until   *time.Time `json:"until,omitempty" doc:"When it passes, if that is known."`
 }
 
 // Who must do something about a Cause.

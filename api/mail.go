@@ -15,7 +15,7 @@ const (
 type Mail struct {
 	State   string `json:"state" enum:"ready,waiting,failed,unknown" doc:"ready: mail can be signed, and receivers can verify it. waiting: it has not begun yet. failed: somebody has to fix something. unknown: nobody can tell now, and problem says why. Silence is never ready."`
 	Problem *Cause `json:"problem" doc:"Why the domain is not ready, and who must do what. null: it is ready."`
-	Says    string `json:"says,omitempty" example:"Amazon SES signs with the key 2612-ku6ekc." doc:"Who signs the mail, if the domain is ready."`
+	Message string `json:"message,omitempty" example:"Amazon SES signs with the key 2612-ku6ekc." doc:"Who signs the mail, if the domain is ready."`
 	// Unchecked limits what ready means.
 	Unchecked bool       `json:"unchecked,omitempty" doc:"authd does not check this customer's DNS, because an operator switched that off. So the records count as found, and nobody knows whether receivers can verify the mail."`
 	SeenAt    *time.Time `json:"seen_at" doc:"When this was last seen to be so, if it depends on somebody who reports to authd. null: it depends only on authd's own data."`

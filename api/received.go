@@ -27,8 +27,8 @@ type MailFails struct {
 	Receivers []string  `json:"receivers" nullable:"false" example:"[\"noreply-dmarc-support@google.com\"]" doc:"From where the reports came."`
 }
 
-// Says is this in one sentence; empty: nothing fails.
-func (r *Received) Says() string {
+// Message is this in one sentence; empty: nothing fails.
+func (r *Received) Message() string {
 	if r == nil || r.MailFails == nil {
 		return ""
 	}

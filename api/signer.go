@@ -119,7 +119,7 @@ const (
 type VendorAccount struct {
 	Kind    string `json:"kind" maxLength:"32" pattern:"^[a-z0-9_-]*$" example:"ses" doc:"The vendor, as vendor of a pool has it."`
 	Problem string `json:"problem,omitempty" enum:"access_key,rights,suspended,sandbox,full,silent,stopped,many_keys" doc:"access_key: the vendor refuses the access key. rights: the access key lacks a right. suspended: the account may not send. sandbox: the account sends only to addresses that were confirmed there. full: it has no room for more domains. silent: the vendor does not answer. stopped: somebody stopped the agent. many_keys: the vendor wants unusually many new keys of its own in DNS, and they wait for staff. authd says that, and no agent. Absent: nothing is wrong."`
-	Says    string `json:"says,omitempty" maxLength:"300" doc:"What the vendor says of the problem."`
+	Message string `json:"message,omitempty" maxLength:"300" doc:"What the vendor says of the problem."`
 }
 
 // AccountProblem says what a problem of VendorAccount means, with the vendor as the subject, and what ends it.

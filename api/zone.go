@@ -76,8 +76,8 @@ type ParentServer struct {
 
 // ParentDifference is one thing to change at the registrar.
 type ParentDifference struct {
-	Kind string `json:"kind" enum:"ds,undelegated,lame,glue,missing,extra"`
-	Name string `json:"name" example:"ns1.p-dns.test." doc:"The name server, or the zone."`
-	Says string `json:"says" example:"the parent gives 192.0.2.9, authd has 192.0.2.53"`
-	Do   string `json:"do" example:"change its addresses to 192.0.2.53" doc:"What to enter at the registrar."`
+	Kind    string `json:"kind" enum:"ds,undelegated,lame,glue,missing,extra"`
+	Name    string `json:"name" example:"ns1.p-dns.test." doc:"The name server, or the zone."`
+	Message string `json:"message" example:"the parent gives 192.0.2.9, authd has 192.0.2.53"`
+	Do      string `json:"do" example:"change its addresses to 192.0.2.53" doc:"What to enter at the registrar."`
 }

@@ -163,7 +163,7 @@ func (n *Node) AskPeers(ctx context.Context) uint64 {
 	own := n.fsm.current().Index()
 	for id, r := range n.Members.ask(ctx, n.Members.others()) {
 		if r.Stranger && r.Applied >= own && n.Leader() == "" { // whom a leader speaks to is a member
-			n.logger.Error("not a member of the cluster any more: must not serve", "says", id)
+			n.logger.Error("not a member of the cluster any more: must not serve", "peer", id)
 			return Never
 		}
 		need = max(need, r.Applied)

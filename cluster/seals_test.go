@@ -24,7 +24,7 @@ func (v versions) Versions() []uint16 { return v.held }
 func problemsOf(n *Node) string {
 	text := ""
 	for _, w := range n.Wrong() {
-		text += w.Says + "\n"
+		text += w.Message + "\n"
 	}
 	return text
 }
@@ -33,7 +33,7 @@ func problemsOf(n *Node) string {
 func wrongOf(n *Node, code string) (says string) {
 	for _, w := range n.Wrong() {
 		if w.Code == code {
-			says += w.Says + "\n"
+			says += w.Message + "\n"
 		}
 	}
 	return says

@@ -93,7 +93,7 @@ func (ms *Members) silentNodes() (list []Wrong) {
 		if joins(m, o) || ms.silent.added[o.ID] && !ms.met.has(o.ID) {
 			text = fmt.Sprintf("%s was added, and has not answered at %s yet. If it votes, its vote is missing until then", o.ID, o.Address)
 		}
-		list = append(list, Wrong{Code: "node_silent", Of: o.ID, Since: since.Unix(), Says: text})
+		list = append(list, Wrong{Code: "node_silent", Of: o.ID, Since: since.Unix(), Message: text})
 	}
 	return list
 }

@@ -38,7 +38,7 @@ func (ms *Members) lateNodes() (list []Wrong) {
 		i, _ := m.Nodes().Invited(o.ID)
 		if _, off := m.Nodes().Off(o.ID); !off && joins(m, o) && ms.now().Sub(time.Unix(i.AdmittedAt, 0)) >= catchUpTime {
 			message := fmt.Sprintf("the cluster waits for the new node %s to catch up and to answer DNS. To give it up: authd node remove %s", o.ID, o.ID)
-			list = append(list, Wrong{Code: "waits", Of: o.ID, Since: i.AdmittedAt, Says: message})
+			list = append(list, Wrong{Code: "waits", Of: o.ID, Since: i.AdmittedAt, Message: message})
 		}
 	}
 	return list

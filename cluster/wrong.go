@@ -8,11 +8,11 @@ import (
 
 // Wrong is one thing that is wrong, as the node says it that found out. How urgent it is, and what to do, is in api/server/wrong.go, by the code.
 type Wrong struct {
-	Code  string `cbor:"1,keyasint"`
-	Of    string `cbor:"2,keyasint,omitempty"` // the node, zone or other thing that it is about; empty: the node that says it, or all
-	Says  string `cbor:"3,keyasint"`
-	Since int64  `cbor:"4,keyasint,omitempty"` // seconds since 1970; 0: not known
-	Harm  bool   `cbor:"5,keyasint,omitempty"` // mail that worked fails
+	Code    string `cbor:"1,keyasint"`
+	Of      string `cbor:"2,keyasint,omitempty"` // the node, zone or other thing that it is about; empty: the node that says it, or all
+	Message string `cbor:"3,keyasint"`
+	Since   int64  `cbor:"4,keyasint,omitempty"` // seconds since 1970; 0: not known
+	Harm    bool   `cbor:"5,keyasint,omitempty"` // mail that worked fails
 }
 
 // Wrong lists what this node knows to be wrong, always in the same order. To add something, add a line here; if only the
@@ -20,7 +20,7 @@ type Wrong struct {
 func (n *Node) Wrong() (list []Wrong) {
 	add := func(code, text string) {
 		if text != "" {
-			list = append(list, Wrong{Code: code, Says: text})
+			list = append(list, Wrong{Code: code, Message: text})
 		}
 	}
 	when := func(bad bool, format string, args ...any) string {
@@ -93,7 +93,7 @@ func (n *Node) wrongForPeers() []Wrong {
 		list = append(list, (*also)()...)
 	}
 	for i := range list {
-		text := &list[i].Says
+		text := &list[i].Message
 		*text = strings.ToValidUTF8((*text)[:min(len(*text), maxWrongText)], "")
 	}
 	return list
@@ -106,7 +106,7 @@ func (n *Node) offNodes() (list []Wrong) {
 		return nil
 	}
 	for _, o := range n.Machine().Nodes().OffNodes() {
-		list = append(list, Wrong{Code: "node_off", Of: o.ID, Since: o.Since, Says: fmt.Sprintf("%s is declared off, so no change waits for it: %s", o.ID, o.Reason)})
+		list = append(list, Wrong{Code: "node_off", Of: o.ID, Since: o.Since, Message: fmt.Sprintf("%s is declared off, so no change waits for it: %s", o.ID, o.Reason)})
 	}
 	return list
 }

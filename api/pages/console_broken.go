@@ -19,7 +19,7 @@ type brokenRow struct {
 	Path     string
 	Repaired *time.Time // nil: the domain's DNS has not been whole since
 	Mark     badge      // how the domain is now, as on all other pages
-	Says     string
+	Message  string
 }
 
 // maxBroken is how many parts of the audit the page reads, with a thousand changes each at most.
@@ -62,7 +62,7 @@ func (v *visit) brokenNow(rows []brokenRow) error {
 	}
 	for i := range rows {
 		if d := now[rows[i].ID]; d != nil {
-			rows[i].Mark, rows[i].Says = stateOf(*d), troubleWith(d, v.now)
+			rows[i].Mark, rows[i].Message = stateOf(*d), troubleWith(d, v.now)
 		} else {
 			rows[i].Mark = badge{"off", "Removed"}
 		}

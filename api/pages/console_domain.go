@@ -192,7 +192,7 @@ func (p *domainPage) summary(now time.Time) string {
 	if d.Mail != nil && d.Mail.Unchecked {
 		return "Mail can be signed. authd does not check this customer’s DNS, so nobody knows whether receivers can verify it."
 	}
-	if received := d.Received.Says(); received != "" {
+	if received := d.Received.Message(); received != "" {
 		return received
 	}
 	wrong := troubleWith(d, now)
@@ -226,7 +226,7 @@ func (p *domainPage) problem() string {
 	if p.Mail == nil || p.Mail.Problem == nil {
 		return ""
 	}
-	return words.Sentence(p.Mail.Problem.Says) + " " + words.Sentence(p.Mail.Problem.Do)
+	return words.Sentence(p.Mail.Problem.Message) + " " + words.Sentence(p.Mail.Problem.Do)
 }
 
 // removal says when a domain that waits for its customer ends; empty: it stays.

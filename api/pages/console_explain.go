@@ -46,11 +46,11 @@ func (v *visit) explain() error {
 		return err
 	}
 	for i := range explained.Steps {
-		explained.Steps[i].Says = timed(v.now, explained.Steps[i].Says)
+		explained.Steps[i].Message = timed(v.now, explained.Steps[i].Message)
 	}
 	p := explainPage{Explanation: explained, Title: "Mail from " + from + " can be signed", Path: "/domains/" + explained.ID}
 	if p.Problem != nil {
-		p.Problem.Says = timed(v.now, p.Problem.Says)
+		p.Problem.Message = timed(v.now, p.Problem.Message)
 		p.Title, p.Who = "Mail from "+from+" fails", whoMust[p.Problem.Who]
 		switch p.State {
 		case api.MailUnknown:

@@ -26,7 +26,7 @@ type keyRow struct {
 	Algorithm string // where the domain signs with several
 	Mark      badge
 	Bars      []bar
-	Says      string // the same for those who do not see it
+	Message   string // the same for those who do not see it
 	Next      string
 	Soon      bool // the next thing that happens
 	Over      bool
@@ -275,7 +275,7 @@ func (p *keyPicture) row(k drawnKey, now time.Time) keyRow {
 		}
 		out.Bars = append(out.Bars, b)
 	}
-	out.Says = cmp.Or(strings.Join(texts, ", "), "no dates in this picture")
+	out.Message = cmp.Or(strings.Join(texts, ", "), "no dates in this picture")
 	return out
 }
 

@@ -33,10 +33,10 @@ type domainsPage struct {
 
 type domainRow struct {
 	api.Domain
-	Path  string
-	Added string
-	Mark  badge
-	Says  string // what is wrong, and when the domain ends
+	Path    string
+	Added   string
+	Mark    badge
+	Message string // what is wrong, and when the domain ends
 }
 
 // choiceOf is a filter.

@@ -53,7 +53,7 @@ var wrongPages = map[string]string{
 func (v *visit) wrong() ([]api.Wrong, error) {
 	list, err := v.Client.Wrong(v.ctx)
 	for i := range list.Items {
-		list.Items[i].Says = timed(v.now, list.Items[i].Says)
+		list.Items[i].Message = timed(v.now, list.Items[i].Message)
 	}
 	return list.Items, err
 }
@@ -66,7 +66,7 @@ func (v *visit) todosOf(wrong []api.Wrong) (list []todo) {
 			if page := wrongPages[w.Code]; page != "" && (w.Code != "webhook" || v.changes()) { // others may not see webhooks
 				path = strings.TrimSuffix(page+w.Of, "/")
 			}
-			list = append(list, todo{Mark: wrongMarks[w.Urgency], Name: cmp.Or(w.Of, "The platform"), Path: path, Text: w.Says + " " + w.Do, Button: "See it", To: path})
+			list = append(list, todo{Mark: wrongMarks[w.Urgency], Name: cmp.Or(w.Of, "The platform"), Path: path, Text: w.Message + " " + w.Do, Button: "See it", To: path})
 		}
 	}
 	return list
@@ -76,7 +76,7 @@ func (v *visit) todosOf(wrong []api.Wrong) (list []todo) {
 func standing(wrong []api.Wrong, of string, mark badge, text string) (badge, string) {
 	for _, w := range wrong {
 		if w.Of == of && of != "" {
-			return wrongMarks[w.Urgency], w.Says
+			return wrongMarks[w.Urgency], w.Message
 		}
 	}
 	return mark, text

@@ -67,7 +67,7 @@ func (v *visit) overview() error {
 		}
 		for _, w := range wrong {
 			if w.Urgency == api.Later && !c.Settings.VerificationOff { // otherwise it is a demonstration
-				p.Missing = append(p.Missing, w.Says+" "+w.Do)
+				p.Missing = append(p.Missing, w.Message+" "+w.Do)
 			}
 		}
 		for _, n := range c.Nodes {
@@ -82,11 +82,11 @@ func (v *visit) overview() error {
 		}
 		for _, one := range servers.Vendors {
 			row := vendorRow{Vendor: one}
-			row.Mark, row.Says = badge{"good", "Works"}, "The agent reports, and the vendor takes keys."
+			row.Mark, row.Message = badge{"good", "Works"}, "The agent reports, and the vendor takes keys."
 			if one.Failed > 0 {
-				row.Mark, row.Says = badge{"warn", "Some fail"}, words.Count(one.Failed, "domain")+" cannot send there. The page of each says why."
+				row.Mark, row.Message = badge{"warn", "Some fail"}, words.Count(one.Failed, "domain")+" cannot send there. The page of each says why."
 			}
-			row.Mark, row.Says = standing(wrong, one.Name, row.Mark, row.Says)
+			row.Mark, row.Message = standing(wrong, one.Name, row.Mark, row.Message)
 			p.Vendors = append(p.Vendors, row)
 		}
 	}
@@ -145,8 +145,8 @@ func headline(domains api.DomainCounts, others int) (title, text string) {
 // vendorRow is an account at a mail vendor.
 type vendorRow struct {
 	api.Vendor
-	Mark badge
-	Says string
+	Mark    badge
+	Message string
 }
 
 // todoOf says what is wrong with a domain, and what to do.
@@ -179,8 +179,8 @@ type clusterPage struct {
 // mailServerRow is a mail server.
 type mailServerRow struct {
 	api.SignerState
-	Mark       badge
-	Seen, Says string
+	Mark          badge
+	Seen, Message string
 }
 
 // maxServers bounds the mail servers on the page.
@@ -188,16 +188,16 @@ const maxServers = 100
 
 // mailServerOf says how a mail server gets its keys. The list says whether something is wrong with it.
 func mailServerOf(s api.SignerState, wrong []api.Wrong, now time.Time) mailServerRow {
-	row := mailServerRow{SignerState: s, Seen: capital(when(now, s.SeenAt)), Mark: badge{"", "On demand"}, Says: "It asks for a key when it needs it."}
+	row := mailServerRow{SignerState: s, Seen: capital(when(now, s.SeenAt)), Mark: badge{"", "On demand"}, Message: "It asks for a key when it needs it."}
 	if s.CurrentAt != nil {
-		row.Mark, row.Says = badge{"", "Follows changes"}, "It knows the changes of keys until "+when(now, *s.CurrentAt)+"."
+		row.Mark, row.Message = badge{"", "Follows changes"}, "It knows the changes of keys until "+when(now, *s.CurrentAt)+"."
 	}
 	if s.OldKeys > 0 { // the list names only the first few
-		row.Mark, row.Says = badge{"warn", "Old keys"}, "It may sign with "+words.Count(s.OldKeys, "revoked key")+". Receivers refuse that mail."
+		row.Mark, row.Message = badge{"warn", "Old keys"}, "It may sign with "+words.Count(s.OldKeys, "revoked key")+". Receivers refuse that mail."
 	}
-	row.Mark, row.Says = standing(wrong, cmp.Or(s.Name, s.Address), row.Mark, row.Says)
+	row.Mark, row.Message = standing(wrong, cmp.Or(s.Name, s.Address), row.Mark, row.Message)
 	if !s.TokenValid {
-		row.Says += " Its token is not valid any more."
+		row.Message += " Its token is not valid any more."
 	}
 	return row
 }
@@ -205,8 +205,8 @@ func mailServerOf(s api.SignerState, wrong []api.Wrong, now time.Time) mailServe
 // secondaryRow is a name server that other software runs.
 type secondaryRow struct {
 	api.Secondary
-	Mark badge
-	Says string
+	Mark    badge
+	Message string
 }
 
 // secondaryOf says how a secondary is.
@@ -214,15 +214,15 @@ func secondaryOf(s api.Secondary, wrong []api.Wrong) secondaryRow {
 	row := secondaryRow{Secondary: s}
 	switch s.State {
 	case "new":
-		row.Mark, row.Says = badge{"wait", "New"}, "It has not answered all platform zones yet."
+		row.Mark, row.Message = badge{"wait", "New"}, "It has not answered all platform zones yet."
 	case "leaving":
-		row.Mark, row.Says = badge{"wait", "Leaving"}, "It must run until resolvers have forgotten it."
+		row.Mark, row.Message = badge{"wait", "Leaving"}, "It must run until resolvers have forgotten it."
 	case "off":
-		row.Mark, row.Says = badge{"off", "Off"}, "Nothing waits for it."
+		row.Mark, row.Message = badge{"off", "Off"}, "Nothing waits for it."
 	default:
-		row.Mark, row.Says = badge{"good", "Answers"}, "It has all changes."
+		row.Mark, row.Message = badge{"good", "Answers"}, "It has all changes."
 	}
-	row.Mark, row.Says = standing(wrong, s.Name, row.Mark, row.Says)
+	row.Mark, row.Message = standing(wrong, s.Name, row.Mark, row.Message)
 	return row
 }
 
@@ -344,8 +344,8 @@ func (z zoneRow) Mark() badge {
 	return badge{"wait", "Not known"}
 }
 
-// Says is what to do about a zone.
-func (z zoneRow) Says() string {
+// Message is what to do about a zone.
+func (z zoneRow) Message() string {
 	if z.Check == nil {
 		return "Nobody could be asked."
 	}

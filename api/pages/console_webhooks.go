@@ -10,18 +10,18 @@ import (
 // webhookRow is a webhook as the console shows it.
 type webhookRow struct {
 	api.Webhook
-	Path string
-	Mark badge
-	Says string
+	Path    string
+	Mark    badge
+	Message string
 }
 
 func (v *visit) webhookOf(w api.Webhook) webhookRow {
-	row := webhookRow{Webhook: w, Path: "/webhooks/" + w.ID, Mark: badge{"good", "Works"}, Says: "The receiver has all events up to number " + strconv.FormatUint(w.After, 10) + "."}
+	row := webhookRow{Webhook: w, Path: "/webhooks/" + w.ID, Mark: badge{"good", "Works"}, Message: "The receiver has all events up to number " + strconv.FormatUint(w.After, 10) + "."}
 	switch {
 	case w.Disabled != "":
-		row.Mark, row.Says = badge{"bad", "Disabled"}, "It gets no more events: "+w.Disabled+"."
+		row.Mark, row.Message = badge{"bad", "Disabled"}, "It gets no more events: "+w.Disabled+"."
 	case w.FailingSince != nil:
-		row.Mark, row.Says = badge{"warn", "Fails"}, "The receiver has rejected events since "+when(v.now, *w.FailingSince)+"."
+		row.Mark, row.Message = badge{"warn", "Fails"}, "The receiver has rejected events since "+when(v.now, *w.FailingSince)+"."
 	}
 	return row
 }

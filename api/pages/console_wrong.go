@@ -55,7 +55,7 @@ func troubleWith(d *api.Domain, now time.Time) string {
 		return ""
 	}
 	if d.Mail != nil && d.Mail.Problem != nil {
-		return timed(now, words.Sentence(d.Mail.Problem.Says))
+		return timed(now, words.Sentence(d.Mail.Problem.Message))
 	}
 	if d.NeedsRecord != nil {
 		return "The next key cannot sign before the customer adds the record of " + strings.Join(slices.Compact(d.NeedsRecord.Records), " or ") + "."

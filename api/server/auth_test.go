@@ -207,7 +207,7 @@ func TestTheListSaysThatTokensExpire(t *testing.T) {
 		text := ""
 		for _, w := range servertest.Read[api.WrongList](h, h.As("read", "GET", "/v1/wrong", "")).Items {
 			if w.Code == "token" {
-				text += w.Says + " " + w.Do + "\n"
+				text += w.Message + " " + w.Do + "\n"
 			}
 		}
 		return text

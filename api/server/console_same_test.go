@@ -112,7 +112,7 @@ func TestExplainCountsAllRecordsThatNeedWork(t *testing.T) {
 		"k1": {"", ""},
 	} {
 		h.Points(d, lacks)
-		if p := h.Explain("customer.example").Problem; p == nil || !strings.Contains(p.Says, want[0]) || !strings.Contains(p.Do, want[1]) {
+		if p := h.Explain("customer.example").Problem; p == nil || !strings.Contains(p.Message, want[0]) || !strings.Contains(p.Do, want[1]) {
 			t.Errorf("without %q: %+v", lacks, p)
 		}
 	}

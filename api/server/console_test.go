@@ -432,7 +432,7 @@ func TestConsoleSaysWhatAClusterLacks(t *testing.T) {
 	h.ChecksDNS(true)
 	var missing []string
 	for _, w := range servertest.Read[api.WrongList](h, h.Must(http.StatusOK, "GET", "/v1/wrong", "")).Items {
-		missing = append(missing, w.Says)
+		missing = append(missing, w.Message)
 	}
 	if len(missing) == 0 {
 		t.Fatal("the cluster lacks nothing")

@@ -68,11 +68,11 @@ func (h *health) showHealth(w http.ResponseWriter, r *http.Request) {
 func (h *health) wrong() (list []cluster.Wrong) {
 	if h.ready != nil {
 		if reasons := h.ready(); len(reasons) > 0 {
-			list = append(list, cluster.Wrong{Code: "dns", Says: strings.Join(reasons, "; ")})
+			list = append(list, cluster.Wrong{Code: "dns", Message: strings.Join(reasons, "; ")})
 		}
 	}
 	if code, message := h.certificateProblem(); message != "" {
-		list = append(list, cluster.Wrong{Code: code, Says: message})
+		list = append(list, cluster.Wrong{Code: code, Message: message})
 	}
 	return list
 }

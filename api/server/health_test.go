@@ -29,7 +29,7 @@ func TestReadyNamesWhatIsNotReady(t *testing.T) {
 	} {
 		h := newHouse(t)
 		if code != "" {
-			h.Faults = []cluster.Wrong{{Code: code, Says: "something"}}
+			h.Faults = []cluster.Wrong{{Code: code, Message: "something"}}
 		}
 		a := h.As("read", "GET", "/ready", "")
 		if out := servertest.Read[api.Health](h, a); a.Code != x.dns || out.Status != x.status || len(out.Wrong) != len(h.Faults) {
@@ -82,7 +82,7 @@ func TestReadyTellsWhenTheAPIsCertificateEnds(t *testing.T) {
 			t.Errorf("DNS: %d", a.Code)
 		}
 		for _, w := range servertest.Read[api.Health](h, a).Wrong {
-			message += w.Code + ": " + w.Says + " " + w.Do
+			message += w.Code + ": " + w.Message + " " + w.Do
 		}
 		return message
 	}
@@ -109,7 +109,7 @@ func TestReadyTellsWhenTheAPIsCertificateEnds(t *testing.T) {
 // A secondary may lack changes in two zones. Prometheus refuses all metrics of a node if two have the same labels.
 func TestMetricsCountWhatIsWrongTwice(t *testing.T) {
 	h := newHouse(t)
-	h.Faults = []cluster.Wrong{{Code: "secondary_behind", Of: "ns3", Says: "it lacks changes in p-dns.test"}, {Code: "secondary_behind", Of: "ns3", Says: "it lacks changes in p-dns.example"}}
+	h.Faults = []cluster.Wrong{{Code: "secondary_behind", Of: "ns3", Message: "it lacks changes in p-dns.test"}, {Code: "secondary_behind", Of: "ns3", Message: "it lacks changes in p-dns.example"}}
 	got := h.Must(http.StatusOK, "GET", "/metrics", "").Body.String()
 	if !regexp.MustCompile(`(?m)^authd_wrong\{code="secondary_behind",.*of="ns3",.*\} 2$`).MatchString(got) {
 		t.Errorf("it has not two: %s", got)

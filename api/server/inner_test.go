@@ -29,7 +29,7 @@ func innerHouse(t *testing.T) (h *house, d api.Domain, rotation string) {
 	h = newHouse(t, func(c *server.Config) { c.NodeID = "fra-1" })
 	h.Peers = []cluster.Status{{Member: cluster.Member{ID: "fra-1", Address: "10.77.0.1:7301", Voter: true}, Healthy: true, Serving: true}}
 	for _, name := range []string{"disk", "leader", "fence"} {
-		h.Faults = append(h.Faults, cluster.Wrong{Code: name, Says: "fra-2 at 10.77.0.2 has no room in /var/lib, and mx-inner waits"})
+		h.Faults = append(h.Faults, cluster.Wrong{Code: name, Message: "fra-2 at 10.77.0.2 has no room in /var/lib, and mx-inner waits"})
 	}
 	d = h.Live("acme", "send.customer.example")
 	h.Live("globex", "send.globex.example")

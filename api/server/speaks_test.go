@@ -146,7 +146,7 @@ func TestNoTokenReadsOrChangesWhatBelongsToOthers(t *testing.T) {
 	rotation := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"other"},"reason":"`+secret+`"}`))
 	hook := servertest.Read[api.MadeWebhook](h, h.Must(http.StatusCreated, "POST", "/v1/webhooks", `{"tenant":"other","url":"https://hooks.example/`+secret+`"}`)).Webhook
 	h.Grant(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"ses-other"}, ChecksFrom: true, Note: secret})
-	report := fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[%q],"vendor":{"state":"failed","reason":%q}}],"account":{"kind":"ses","problem":"sandbox","says":%q}}`, other.Domain, other.Keys[0].Selector, secret, secret)
+	report := fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[%q],"vendor":{"state":"failed","reason":%q}}],"account":{"kind":"ses","problem":"sandbox","message":%q}}`, other.Domain, other.Keys[0].Selector, secret, secret)
 	if a := h.As("signer", "POST", "/v1/signers/ses-eu/in-use", report); a.Code != http.StatusOK {
 		t.Fatal(a.Body)
 	}

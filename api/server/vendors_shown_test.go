@@ -97,7 +97,7 @@ func TestAllViewsSayTheSameOfADomainsMail(t *testing.T) {
 			got := h.DomainOf("admin", domain)
 			if m := got.Mail; m == nil || m.State != c.state || (m.Problem == nil) != (c.code == "") || m.Problem != nil && m.Problem.Code != c.code {
 				t.Fatalf("the API says %+v, %+v", m, m.Problem)
-			} else if said := m.Says; m.Problem == nil && !strings.Contains(said, c.message) || m.Problem != nil && !strings.Contains(m.Problem.Says, c.message) {
+			} else if said := m.Message; m.Problem == nil && !strings.Contains(said, c.message) || m.Problem != nil && !strings.Contains(m.Problem.Message, c.message) {
 				t.Errorf("the API says %+v, %+v, without %q", m, m.Problem, c.message)
 			}
 			if c.code == "vendor_account" && slices.ContainsFunc(got.Vendors, func(v api.DomainVendor) bool { return v.State == api.VendorReady }) {
@@ -113,7 +113,7 @@ func TestAllViewsSayTheSameOfADomainsMail(t *testing.T) {
 			desk.signIn(h.Tokens["admin"])
 			staff := desk.open("GET", "/domains/"+d.ID, nil)
 			if p := got.Mail.Problem; p != nil && c.code != "tenant_suspended" && c.code != "dns_silent" {
-				if message, _, _ := strings.Cut(p.Says, " 20"); !strings.Contains(staff.text, message) { // the console writes times as people do
+				if message, _, _ := strings.Cut(p.Message, " 20"); !strings.Contains(staff.text, message) { // the console writes times as people do
 					t.Errorf("the console lacks %q: %s", message, staff.text)
 				}
 			}
@@ -182,7 +182,7 @@ func TestTenantsDoNotReadWhatAVendorSaysOfTheAccount(t *testing.T) {
 	h := newHouse(t)
 	h.SigningCustomer("customer.example", "cname")
 	h.AtVendor("customer.example", "ses-eu", state.VendorWaiting, "")
-	h.Apply(state.NoteVendor{Name: "ses-eu", Account: &state.VendorAccount{Kind: "ses", Problem: api.AccountNoRight, Says: "User: arn:aws:iam::123456789012:user/authd is not authorized"}})
+	h.Apply(state.NoteVendor{Name: "ses-eu", Account: &state.VendorAccount{Kind: "ses", Problem: api.AccountNoRight, Message: "User: arn:aws:iam::123456789012:user/authd is not authorized"}})
 	for scope, reads := range map[string]bool{"admin": true, "tenant:acme": false} {
 		a := h.As(scope, "GET", "/v1/domains/customer.example", "")
 		if m := servertest.Read[api.Domain](h, a).Mail; m.Problem == nil || m.Problem.Code != "vendor_account" || strings.Contains(a.Body.String(), "123456789012") != reads {

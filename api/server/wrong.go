@@ -145,12 +145,12 @@ func known(w cluster.Wrong, node string) api.Wrong {
 		w.Of = node
 	}
 	do := words.Sentence(strings.ReplaceAll(k.do, "NODE", cmp.Or(w.Of, "NODE"))) + " docs/runbook.md: " + k.section + "."
-	return api.Wrong{Cause: api.Cause{Code: w.Code, Says: words.Sentence(w.Says), Who: api.WhoOperator, Do: do}, Of: w.Of, Urgency: k.urgency, Since: request.MomentOrNil(w.Since)}
+	return api.Wrong{Cause: api.Cause{Code: w.Code, Message: words.Sentence(w.Message), Who: api.WhoOperator, Do: do}, Of: w.Of, Urgency: k.urgency, Since: request.MomentOrNil(w.Since)}
 }
 
 // entry is something that follows from the replicated data. since is 0 if it is not known.
 func entry(code, of string, since int64, format string, args ...any) api.Wrong {
-	return known(cluster.Wrong{Code: code, Of: of, Since: since, Says: fmt.Sprintf(format, args...)}, "")
+	return known(cluster.Wrong{Code: code, Of: of, Since: since, Message: fmt.Sprintf(format, args...)}, "")
 }
 
 const (
@@ -189,7 +189,7 @@ func namedDomains(n int, all iter.Seq[*state.Domain], is func(*state.Domain) boo
 func (h *wrongs) behind() string {
 	for _, w := range h.replica.Wrong() {
 		if wrongKinds[w.Code].blocks&blocksAPI != 0 && w.Of == "" || w.Code == "leader" {
-			return w.Code + ": " + w.Says
+			return w.Code + ": " + w.Message
 		}
 	}
 	return ""
@@ -292,13 +292,13 @@ func ofNodes(m state.Machine, all []cluster.Status, leader string) (list []api.W
 	}
 	for _, s := range all {
 		if _, off := m.Nodes().Off(s.ID); !off && !s.Healthy && !s.Joining && len(s.Wrong) == 0 {
-			list = append(list, known(cluster.Wrong{Code: "node_silent", Of: s.ID, Says: fmt.Sprintf("%s does not answer at %s", s.ID, s.Address)}, ""))
+			list = append(list, known(cluster.Wrong{Code: "node_silent", Of: s.ID, Message: fmt.Sprintf("%s does not answer at %s", s.ID, s.Address)}, ""))
 		}
 	}
 	for i := range list {
 		w := &list[i]
 		if w.Code == "node_silent" || w.Code == "node_off" {
-			w.Says += votesWithout(m, all, w.Of)
+			w.Message += votesWithout(m, all, w.Of)
 		}
 		if w.Code == "node_silent" && m.Settings().VerificationOff { // authd dev runs it
 			w.Do = "Start it again, as the demonstration says: authd serve --config DIR/" + w.Of + ".toml"

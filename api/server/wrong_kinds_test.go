@@ -128,7 +128,7 @@ func TestEveryCodeIsExplainedAndTried(t *testing.T) {
 				t.Errorf("no test brings about %q", code)
 			}
 			troubles = append(troubles, trouble{code, "", `^It is broken\.`, func(h *house) {
-				h.Peers[0].Wrong = []cluster.Wrong{{Code: code, Says: "it is broken"}}
+				h.Peers[0].Wrong = []cluster.Wrong{{Code: code, Message: "it is broken"}}
 			}})
 		}
 	}
@@ -148,7 +148,7 @@ func TestEveryCodeIsExplainedAndTried(t *testing.T) {
 			c.bring(h)
 			h.ChecksDNS(true)
 			w := h.entry(c.code)
-			if !regexp.MustCompile(c.message).MatchString(w.Says) || c.urgency != "" && w.Urgency != c.urgency || w.Urgency == "" || w.Do == "" || w.Who == "" || w.Since == nil {
+			if !regexp.MustCompile(c.message).MatchString(w.Message) || c.urgency != "" && w.Urgency != c.urgency || w.Urgency == "" || w.Do == "" || w.Who == "" || w.Since == nil {
 				t.Errorf("%+v, want %s %s", w, c.urgency, c.message)
 			}
 			h.shownAlike(w)
@@ -176,7 +176,7 @@ func (h *house) shownAlike(w api.Wrong) {
 	desk := newDesk(h)
 	desk.signIn(h.Tokens["admin"])
 	overview := desk.open("GET", "/", nil)
-	for _, part := range regexp.MustCompile(`\S+T\S+Z`).Split(w.Says+" "+w.Do, -1) {
+	for _, part := range regexp.MustCompile(`\S+T\S+Z`).Split(w.Message+" "+w.Do, -1) {
 		if !strings.Contains(overview.text, part) {
 			h.Errorf("the console lacks %q: %s", part, overview.text)
 		}

@@ -27,7 +27,7 @@ func TestANodeThatIsOffIsOneThing(t *testing.T) {
 		return cluster.Status{Member: cluster.Member{ID: id, Address: id + ":7301", Voter: true}, Healthy: up, Serving: up, Wrong: message}
 	}
 	silent := func(id string) cluster.Wrong {
-		return cluster.Wrong{Code: "node_silent", Of: id, Says: id + " does not answer"}
+		return cluster.Wrong{Code: "node_silent", Of: id, Message: id + " does not answer"}
 	}
 	for name, c := range map[string]struct {
 		nodes []cluster.Status
@@ -36,9 +36,9 @@ func TestANodeThatIsOffIsOneThing(t *testing.T) {
 		"one is off":               {[]cluster.Status{node("node-1", true, silent("node-3")), node("node-2", true), node("node-3", false)}, []string{"soon node_silent node-3"}},
 		"two are off":              {[]cluster.Status{node("node-1", true, silent("node-3")), node("node-2", false), node("node-3", false)}, []string{"soon node_silent node-3", "soon node_silent node-2"}},
 		"the leader reaches fewer": {[]cluster.Status{node("node-1", true, silent("node-3")), node("node-2", true), node("node-3", true)}, []string{"soon node_silent node-3"}},
-		"and a disk is full":       {[]cluster.Status{node("node-1", true, cluster.Wrong{Code: "disk", Says: "1 MiB free"}), node("node-2", true), node("node-3", false)}, []string{"soon disk node-1", "soon node_silent node-3"}},
-		"port 53 is closed":        {[]cluster.Status{node("node-1", true), node("node-2", true, cluster.Wrong{Code: "no_dns", Says: "x"}), node("node-3", true)}, []string{"soon no_dns node-2"}},
-		"two clusters":             {[]cluster.Status{node("node-1", true, cluster.Wrong{Code: "epoch", Says: "x"}), node("node-2", true, cluster.Wrong{Code: "epoch", Says: "x"})}, []string{"now epoch"}},
+		"and a disk is full":       {[]cluster.Status{node("node-1", true, cluster.Wrong{Code: "disk", Message: "1 MiB free"}), node("node-2", true), node("node-3", false)}, []string{"soon disk node-1", "soon node_silent node-3"}},
+		"port 53 is closed":        {[]cluster.Status{node("node-1", true), node("node-2", true, cluster.Wrong{Code: "no_dns", Message: "x"}), node("node-3", true)}, []string{"soon no_dns node-2"}},
+		"two clusters":             {[]cluster.Status{node("node-1", true, cluster.Wrong{Code: "epoch", Message: "x"}), node("node-2", true, cluster.Wrong{Code: "epoch", Message: "x"})}, []string{"now epoch"}},
 	} {
 		h := newHouse(t)
 		h.Peers = c.nodes
@@ -67,7 +67,7 @@ func TestAZoneOfThePlatformAloneFailsNoCustomersMail(t *testing.T) {
 	h.Must(http.StatusOK, "PUT", "/v1/zones/own.test", `{"contact":"hostmaster@own.test","customers":false}`)
 	h.AddMailServers()
 	d := h.Live("acme", "send.customer.example")
-	h.Peers[0].Wrong = []cluster.Wrong{{Code: "zone_not_found", Of: "own.test", Harm: true, Says: "receivers do not find own.test"}}
+	h.Peers[0].Wrong = []cluster.Wrong{{Code: "zone_not_found", Of: "own.test", Harm: true, Message: "receivers do not find own.test"}}
 	h.has("now zone_not_found own.test")
 	if d := h.DomainOf("admin", d.ID); d.Mail.Problem != nil {
 		t.Errorf("%+v", d.Mail.Problem)
@@ -77,7 +77,7 @@ func TestAZoneOfThePlatformAloneFailsNoCustomersMail(t *testing.T) {
 // Whoever asks twice hears the same beginning, until the entry has gone.
 func TestAnEntryDatesFromWhenItWasFirstListed(t *testing.T) {
 	h := newHouse(t)
-	full := []cluster.Wrong{{Code: "disk", Says: "1 MiB free"}}
+	full := []cluster.Wrong{{Code: "disk", Message: "1 MiB free"}}
 	for range 2 {
 		h.Peers[0].Wrong = full
 		began := h.Now
@@ -98,7 +98,7 @@ func TestMailIsNotReadyWhileNobodyReachesANameServer(t *testing.T) {
 	h.Grant(accounts.AccessToken{Scope: accounts.ScopeSigner})
 	d := h.Live("acme", "send.customer.example")
 	for p := range h.Machine().Zones().Platforms() {
-		h.Peers[0].Wrong = append(h.Peers[0].Wrong, cluster.Wrong{Code: "zone_not_found", Of: p.Apex.Host(), Harm: true, Says: "receivers do not find " + p.Apex.Host()})
+		h.Peers[0].Wrong = append(h.Peers[0].Wrong, cluster.Wrong{Code: "zone_not_found", Of: p.Apex.Host(), Harm: true, Message: "receivers do not find " + p.Apex.Host()})
 	}
 	h.Later(time.Minute)
 	if d := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); d.Mail == nil || d.Mail.Problem == nil || d.Mail.Problem.Code != "zone_not_found" {

@@ -140,7 +140,7 @@ func (m *Message) broken(i int, record string, err error) *api.Cause {
 	if dkim.IsPermFail(err) || dkim.IsTempFail(err) || s.tags["l"] != "" {
 		return &api.Cause{
 			Code: CauseSignatureInvalid, Who: "mail_admin", Do: "See how the mail server is configured that made this signature: docs/signing.md.",
-			Says: fmt.Sprintf("Receivers cannot use the signature with the key %s: %s.", s.tags["s"], Reason(err)),
+			Message: fmt.Sprintf("Receivers cannot use the signature with the key %s: %s.", s.tags["s"], Reason(err)),
 		}
 	}
 	before, changes := *m, []string(nil)
@@ -159,8 +159,8 @@ func (m *Message) broken(i int, record string, err error) *api.Cause {
 	}
 	return &api.Cause{
 		Code: CauseMessageChanged, Who: "mail_admin",
-		Says: fmt.Sprintf("The message was changed after it was signed with the key %s: %s.", s.tags["s"], strings.Join(changes, ", and ")),
-		Do:   "Find out what changes mail on its way: a mailing list, a forwarder or a scanner. If it is yours, let the mail server sign after it.",
+		Message: fmt.Sprintf("The message was changed after it was signed with the key %s: %s.", s.tags["s"], strings.Join(changes, ", and ")),
+		Do:      "Find out what changes mail on its way: a mailing list, a forwarder or a scanner. If it is yours, let the mail server sign after it.",
 	}
 }
 

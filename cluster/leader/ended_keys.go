@@ -185,7 +185,7 @@ func (e *endedKeys) wrong() (list []cluster.Wrong) {
 	using := e.found()
 	for _, u := range using[:min(len(using), maxNamedSigners)] {
 		name := cmp.Or(u.Signer.Name, u.Signer.From())
-		list = append(list, cluster.Wrong{Code: "revoked_keys", Of: name, Since: u.Since, Says: fmt.Sprintf("the mail server %s (token %s) may sign with revoked keys, and receivers refuse that mail", name, u.Signer.Token)})
+		list = append(list, cluster.Wrong{Code: "revoked_keys", Of: name, Since: u.Since, Message: fmt.Sprintf("the mail server %s (token %s) may sign with revoked keys, and receivers refuse that mail", name, u.Signer.Token)})
 	}
 	return list
 }

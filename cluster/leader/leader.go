@@ -369,7 +369,7 @@ func (l *Leader) Wrong() []cluster.Wrong {
 	list := t.parents.wrong(t.Now())
 	add := func(code, text string) {
 		if text != "" {
-			list = append(list, cluster.Wrong{Code: code, Says: text})
+			list = append(list, cluster.Wrong{Code: code, Message: text})
 		}
 	}
 	customers, resolvers := t.dnsChecks.problems()
@@ -379,7 +379,7 @@ func (l *Leader) Wrong() []cluster.Wrong {
 	list = slices.Concat(list, t.secondaries.wrong(), t.ended.wrong(), t.waits.wrong(l.deadlines, t.Now().Unix()))
 	list = append(list, lagging(l.laggingSigners(t))...)
 	if since := t.dnsChecks.hosts.blindSince(); since != 0 && t.Now().Unix()-since >= listWaitsAfter/2 {
-		list = append(list, cluster.Wrong{Code: "no_dns", Since: since, Says: "this node reaches no customer's name server, and another node does"})
+		list = append(list, cluster.Wrong{Code: "no_dns", Since: since, Message: "this node reaches no customer's name server, and another node does"})
 	}
 	if late := t.dnsChecks.lateness(); late > checksLate {
 		add("dns_checks_late", fmt.Sprintf("DNS checks of new customers are %s late", late.Round(time.Minute)))

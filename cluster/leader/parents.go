@@ -80,10 +80,10 @@ type silentServer struct {
 
 // ParentDifference is one thing that a registrar must be told.
 type ParentDifference struct {
-	Kind string    // ds, undelegated, lame, glue, missing or extra
-	Name zone.Name // of the name server; the zone itself otherwise
-	Says string    // what the parent has, and what authd has
-	Do   string    // what to enter at the registrar
+	Kind    string    // ds, undelegated, lame, glue, missing or extra
+	Name    zone.Name // of the name server; the zone itself otherwise
+	Message string    // what the parent has, and what authd has
+	Do      string    // what to enter at the registrar
 }
 
 // Kinds of differences.
@@ -440,14 +440,14 @@ func (w *parentChecks) wrong(now time.Time) (list []cluster.Wrong) {
 		// A node behind NAT may never reach its own public addresses. So silence counts only if some node once did.
 		down := z.health.downs >= downAfter && now.Sub(z.health.last) < healthKnown
 		if down && (p.Found || !z.last.unreached) {
-			list = append(list, cluster.Wrong{Code: "zone_not_found", Of: apex, Harm: p.Found && !z.last.elsewhere, Says: "receivers do not find " + apex + ": " + z.last.Down})
+			list = append(list, cluster.Wrong{Code: "zone_not_found", Of: apex, Harm: p.Found && !z.last.elsewhere, Message: "receivers do not find " + apex + ": " + z.last.Down})
 		} else if z.unknown != "" && now.Sub(z.silent) >= parentSilent {
-			list = append(list, cluster.Wrong{Code: "parents", Of: apex, Since: z.silent.Unix(), Says: fmt.Sprintf("no server of the parent zone of %s has answered for a day: %s", apex, z.unknown)})
+			list = append(list, cluster.Wrong{Code: "parents", Of: apex, Since: z.silent.Unix(), Message: fmt.Sprintf("no server of the parent zone of %s has answered for a day: %s", apex, z.unknown)})
 		} else if len(z.believed) > 0 {
 			d := z.believed[0]
-			list = append(list, cluster.Wrong{Code: "parents", Of: apex, Says: fmt.Sprintf("the parent zone of %s differs: %s: %s", apex, d.Name.Host(), d.Says)})
+			list = append(list, cluster.Wrong{Code: "parents", Of: apex, Message: fmt.Sprintf("the parent zone of %s differs: %s: %s", apex, d.Name.Host(), d.Message)})
 		} else if down && !z.last.elsewhere {
-			list = append(list, cluster.Wrong{Code: "zone_unknown", Of: apex, Says: "nobody knows whether receivers find " + apex + ": no node has ever reached its public addresses. Behind NAT, that is normal"})
+			list = append(list, cluster.Wrong{Code: "zone_unknown", Of: apex, Message: "nobody knows whether receivers find " + apex + ": no node has ever reached its public addresses. Behind NAT, that is normal"})
 		}
 	}
 	return list
@@ -470,7 +470,7 @@ func (w *parentChecks) addressless(m state.Machine, apex zone.Name, silent []sil
 		}
 		if !slices.ContainsFunc(s.Addresses, answers) {
 			list = append(list, cluster.Wrong{Code: "server_address", Of: s.Label,
-				Says: fmt.Sprintf("%s.%s has the address %s, where nothing answers, so many look-ups are slow or fail", s.Label, apex.Host(), s.Addresses[0])})
+				Message: fmt.Sprintf("%s.%s has the address %s, where nothing answers, so many look-ups are slow or fail", s.Label, apex.Host(), s.Addresses[0])})
 		}
 	}
 	if !known {

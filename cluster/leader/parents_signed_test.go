@@ -105,7 +105,7 @@ func TestDSRecordsAreComparedWithTheKeysOfTheServerThatSigns(t *testing.T) {
 		got := c.zone.check(t)
 		text := got.Detail + strings.Join(got.Notes, "; ")
 		for _, d := range got.Differences {
-			text += d.Says + ": " + d.Do
+			text += d.Message + ": " + d.Do
 		}
 		if c.says == "" && text != "" {
 			t.Errorf("%s: %s", name, text)

@@ -96,7 +96,7 @@ func TestDelegationAndGlueAreComparedWithTheParent(t *testing.T) {
 			got := compareParent(n.Machine(), apex, zone.ParentView{Parent: parseName(t, "test."), Servers: c.servers, Hosts: c.hosts}, time.Now())
 			text := got.Detail + strings.Join(got.Notes, "; ")
 			for _, d := range got.Differences {
-				text += d.Says + ": " + d.Do
+				text += d.Message + ": " + d.Do
 			}
 			if got.Status != c.status || faults(got) != c.faults || !strings.Contains(text, c.says) {
 				t.Errorf("%s: %q: %s", got.Status, faults(got), text)
@@ -233,7 +233,7 @@ func TestParentIsBelievedAfterTwoChecksAndSilenceChangesNothing(t *testing.T) {
 	if s := check(stale, nil); s.Differences != 1 || s.Unknown {
 		t.Errorf("found twice: %+v", s)
 	}
-	if said := l.Wrong(); len(said) == 0 || said[0].Code != "parents" || !strings.Contains(said[0].Says, "192.0.2.9") {
+	if said := l.Wrong(); len(said) == 0 || said[0].Code != "parents" || !strings.Contains(said[0].Message, "192.0.2.9") {
 		t.Errorf("%+v", said)
 	}
 	if s := check("", errors.New("SERVFAIL")); s.Differences != 1 || !s.Unknown {

@@ -113,7 +113,7 @@ func (r *rotator) noteLagging(k usage.KeyOf, on []usage.SignerSeen) {
 func lagging(signers map[usage.Signer]int) (list []cluster.Wrong) {
 	for s, n := range signers {
 		name := cmp.Or(s.Name, s.From())
-		list = append(list, cluster.Wrong{Code: "mail_server_lags", Of: name, Says: fmt.Sprintf("the mail server %s still signs with %d old keys, so authd cannot revoke them", name, n)})
+		list = append(list, cluster.Wrong{Code: "mail_server_lags", Of: name, Message: fmt.Sprintf("the mail server %s still signs with %d old keys, so authd cannot revoke them", name, n)})
 	}
 	slices.SortFunc(list, func(a, b cluster.Wrong) int { return cmp.Compare(a.Of, b.Of) })
 	return list

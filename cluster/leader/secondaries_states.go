@@ -75,7 +75,7 @@ func (s *secondaries) asked(m state.Machine) (list []*zones.Secondary) {
 func (s *secondaries) wrong() (list []cluster.Wrong) {
 	m, now := s.term.Node.Machine(), s.term.Now()
 	add := func(of string, since int64, format string, about ...any) {
-		list = append(list, cluster.Wrong{Code: "secondary_behind", Of: of, Since: since, Says: fmt.Sprintf(format, about...)})
+		list = append(list, cluster.Wrong{Code: "secondary_behind", Of: of, Since: since, Message: fmt.Sprintf(format, about...)})
 	}
 	for _, one := range s.states() {
 		of, ok := m.Zones().Secondary(one.Name)

@@ -613,7 +613,7 @@ func addBackup() state.Command {
 // texts are what is wrong, in words.
 func texts(list []cluster.Wrong) (text string) {
 	for _, w := range list {
-		text += w.Code + ": " + w.Says + "\n"
+		text += w.Code + ": " + w.Message + "\n"
 	}
 	return text
 }

@@ -144,7 +144,7 @@ func (w *waitList) wrong(ends map[awaited]deadline, now int64) (list []cluster.W
 		if most := ends[whom].most; most != 0 {
 			message += fmt.Sprintf(", for %.0f hours at most", most.Hours())
 		}
-		list = append(list, cluster.Wrong{Code: "waits", Of: string(whom), Since: w.all[long[0]].since, Says: message})
+		list = append(list, cluster.Wrong{Code: "waits", Of: string(whom), Since: w.all[long[0]].since, Message: message})
 	}
 	slices.SortFunc(list, func(a, b cluster.Wrong) int { return strings.Compare(a.Of, b.Of) })
 	return list

@@ -140,7 +140,7 @@ func TestNoWaitLastsAsLongAsItsTrouble(t *testing.T) {
 
 func TestAStepThatFailsIsTold(t *testing.T) {
 	inYears(t, 1, func(y *years) { y.noKeys = true }, func(t *testing.T, y *years, _ []*state.Domain) {
-		if said := y.leader.Wrong(); len(said) != 1 || said[0].Says != "send.c1.test waits for a step of its keys that fails each time" {
+		if said := y.leader.Wrong(); len(said) != 1 || said[0].Message != "send.c1.test waits for a step of its keys that fails each time" {
 			t.Errorf("the list has %+v", said)
 		}
 		y.heal()

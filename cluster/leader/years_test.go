@@ -443,7 +443,7 @@ func (y *years) unrest() (list []fault) {
 		add("a key waits for "+w.Node, "since %s: %s", time.Unix(w.Since, 0).UTC(), w.Why)
 	}
 	for _, w := range y.leader.Wrong() {
-		add("the list has "+w.Code, "%s", w.Says)
+		add("the list has "+w.Code, "%s", w.Message)
 	}
 	for _, s := range y.leader.SecondaryStates() {
 		if s.BehindSince != 0 && now-s.BehindSince > 3600 {

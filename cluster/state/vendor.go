@@ -38,8 +38,8 @@ type VendorAccount struct {
 	Kind string `cbor:"1,keyasint,omitempty"`
 	// Problem is what keeps the account from working, as a word for programs; empty: nothing.
 	Problem string `cbor:"2,keyasint,omitempty"`
-	// Says is what the vendor says of it.
-	Says string `cbor:"3,keyasint,omitempty"`
+	// Message is what the vendor says of it.
+	Message string `cbor:"3,keyasint,omitempty"`
 }
 
 // VendorQueue is how many domains wait for a key at a vendor, and when the last of them is expected to be ready.
@@ -254,7 +254,7 @@ func (w *writer) tellVendor(v *Vendor) {
 	f := rule.NewFacts()
 	f.Text("name", v.Name)
 	f.Text("problem", v.Account.Problem)
-	f.Text("says", v.Account.Says)
+	f.Text("message", v.Account.Message)
 	w.Tell("vendor.changed", "", f)
 }
 
@@ -324,7 +324,7 @@ func (a *VendorAccount) sound() bool {
 	word := func(s string) bool {
 		return len(s) <= maxVendorWord && strings.Trim(s, "abcdefghijklmnopqrstuvwxyz0123456789_-") == ""
 	}
-	return word(a.Kind) && word(a.Problem) && len(a.Says) <= MaxVendorReason && !rule.HasControl(a.Says) && (a.Problem != "" || a.Says == "")
+	return word(a.Kind) && word(a.Problem) && len(a.Message) <= MaxVendorReason && !rule.HasControl(a.Message) && (a.Problem != "" || a.Message == "")
 }
 
 // sound says whether the machine can have these values.

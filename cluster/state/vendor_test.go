@@ -206,11 +206,11 @@ func TestAccountAtAVendorHasAProblem(t *testing.T) {
 	if _, is := w.m.VendorNews(report("access_key", "expired since today"), w.m.Time()+reportedWithin); !is {
 		t.Error("nobody learns that the agent still reports")
 	}
-	if v, _ := w.m.Vendor("ses"); v.AccountSince != since || v.Account.Says != "expired since today" {
+	if v, _ := w.m.Vendor("ses"); v.AccountSince != since || v.Account.Message != "expired since today" {
 		t.Errorf("%+v", v)
 	}
 	w.must(report("", ""))
-	if want := []string{`{"name":"ses","problem":"access_key","says":"expired"}`, `{"name":"ses"}`}; !slices.Equal(told(), want) {
+	if want := []string{`{"name":"ses","problem":"access_key","message":"expired"}`, `{"name":"ses"}`}; !slices.Equal(told(), want) {
 		t.Errorf("told %s", told())
 	}
 	for what, a := range map[string]VendorAccount{

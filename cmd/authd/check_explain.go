@@ -70,9 +70,9 @@ func verifies(message *signed.Message, found *api.Explanation) bool {
 	}
 	valid, text, wrong := message.Check(found.KeyRecords)
 	if wrong != nil {
-		found.State, found.Problem, text = api.MailFailed, wrong, wrong.Says
+		found.State, found.Problem, text = api.MailFailed, wrong, wrong.Message
 	}
-	found.Steps = append(found.Steps, api.ExplainedStep{Step: "message", OK: wrong == nil, Says: text})
+	found.Steps = append(found.Steps, api.ExplainedStep{Step: "message", OK: wrong == nil, Message: text})
 	return valid
 }
 
@@ -94,7 +94,7 @@ func (s *session) showMissing(id string, cause *api.Cause) error {
 func printExplanation(w io.Writer, found *api.Explanation, verified bool) {
 	p := found.Problem
 	for _, step := range found.Steps {
-		printStep(w, step.OK || p != nil && p.Code == api.CauseNotMoved, step.Says)
+		printStep(w, step.OK || p != nil && p.Code == api.CauseNotMoved, step.Message)
 	}
 	if p == nil && found.Unchecked {
 		fmt.Fprintf(w, "\nMail from %s can be signed. Nobody knows whether receivers can verify it: authd does not check the customer's DNS.\n", found.From)

@@ -82,7 +82,7 @@ func (e *exporter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	found, err := e.probe(r.Context(), name)
 	if err == nil && found.Result == delegation.Unknown {
-		err = errors.New(found.Problem.Says + " " + found.Problem.Do)
+		err = errors.New(found.Problem.Message + " " + found.Problem.Do)
 	}
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)

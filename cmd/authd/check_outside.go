@@ -45,7 +45,7 @@ func (c *checkCmd) outside(s *session) error {
 func probeText(found delegation.Report) string {
 	var b strings.Builder
 	for _, step := range found.Steps {
-		printStep(&b, step.OK, step.Says)
+		printStep(&b, step.OK, step.Message)
 	}
 	for _, note := range found.Notes {
 		fmt.Fprintf(&b, "note   %s\n", note)
@@ -56,7 +56,7 @@ func probeText(found delegation.Report) string {
 		return b.String()
 	}
 	if found.Result == delegation.Unknown {
-		fmt.Fprintf(&b, "%s\n", p.Says)
+		fmt.Fprintf(&b, "%s\n", p.Message)
 	}
 	who := map[string]string{
 		delegation.Owner:    "The manager of " + p.Zone + " at its registrar or DNS provider",

@@ -23,7 +23,7 @@ func scrape(e *exporter, target string) (status int, text string) {
 }
 
 func TestPrometheusGetsTheCauseOfAProblem(t *testing.T) {
-	old := delegation.Cause{Code: "glue_old", Who: delegation.Owner, Zone: "p-dns.test", Says: "Old.", Do: "Change it."}
+	old := delegation.Cause{Code: "glue_old", Who: delegation.Owner, Zone: "p-dns.test", Message: "Old.", Do: "Change it."}
 	e := newExporter(t.Context(), func(_ context.Context, name zone.Name) (delegation.Report, error) {
 		switch name.Host() {
 		case "good.test":
@@ -31,7 +31,7 @@ func TestPrometheusGetsTheCauseOfAProblem(t *testing.T) {
 		case "wrong.test":
 			return delegation.Report{Result: delegation.Wrong, Problem: &old}, nil
 		}
-		return delegation.Report{Result: delegation.Unknown, Problem: &delegation.Cause{Says: "No network.", Do: "Mend it."}}, nil
+		return delegation.Report{Result: delegation.Unknown, Problem: &delegation.Cause{Message: "No network.", Do: "Mend it."}}, nil
 	})
 	for target, want := range map[string]struct {
 		status int

@@ -254,11 +254,11 @@ func printMail(w io.Writer, m *api.Mail) {
 	switch {
 	case m == nil: // not asked for
 	case m.Ready():
-		fmt.Fprintf(w, "mail: ready. %s\n", m.Says)
+		fmt.Fprintf(w, "mail: ready. %s\n", m.Message)
 		if m.Unchecked {
 			fmt.Fprintln(w, "authd does not check the customer's DNS, so nobody knows whether receivers can verify the mail.")
 		}
 	default:
-		fmt.Fprintf(w, "mail: %s. %s\n%s\n", m.State, m.Problem.Says, whoMust(m.Problem))
+		fmt.Fprintf(w, "mail: %s. %s\n%s\n", m.State, m.Problem.Message, whoMust(m.Problem))
 	}
 }

@@ -117,7 +117,7 @@ func printParents(s *session) (differ bool) {
 		c, _ := s.api.CheckZoneParent(ctx, z.Zone)
 		cancel()
 		for _, d := range c.Differences {
-			fmt.Fprintf(s.Stdout, "In the zone %s, %s is wrong: %s: %s\n", c.Parent, strings.TrimSuffix(d.Name, "."), d.Says, d.Do)
+			fmt.Fprintf(s.Stdout, "In the zone %s, %s is wrong: %s: %s\n", c.Parent, strings.TrimSuffix(d.Name, "."), d.Message, d.Do)
 			differ = true
 		}
 	}

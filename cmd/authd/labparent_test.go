@@ -12,10 +12,10 @@ type parentReply struct {
 	Status      string `json:"status"`
 	Detail      string `json:"detail"`
 	Differences []struct {
-		Kind string `json:"kind"`
-		Name string `json:"name"`
-		Says string `json:"says"`
-		Do   string `json:"do"`
+		Kind    string `json:"kind"`
+		Name    string `json:"name"`
+		Message string `json:"message"`
+		Do      string `json:"do"`
 	} `json:"differences"`
 }
 

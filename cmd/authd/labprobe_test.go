@@ -14,9 +14,9 @@ import (
 type probed struct {
 	Result  string `json:"result"`
 	Problem struct {
-		Code string `json:"code"`
-		Zone string `json:"zone"`
-		Says string `json:"says"`
+		Code    string `json:"code"`
+		Zone    string `json:"zone"`
+		Message string `json:"message"`
 	} `json:"problem"`
 	Notes []string `json:"notes"`
 }

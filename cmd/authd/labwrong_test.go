@@ -263,7 +263,7 @@ func (w *troubled) shownAlike(code string) error {
 	if err != nil {
 		return err
 	}
-	text := one.Says + " " + one.Do
+	text := one.Message + " " + one.Do
 	if status, err := w.cli(1, "status"); err == nil || !strings.Contains(status, text) {
 		return fmt.Errorf("authd status (%v) lacks %q:\n%s", err, text, status)
 	}

@@ -62,5 +62,5 @@ func wrongWith(d *api.Domain) string {
 	if d.State == "leaving" || d.Mail == nil || d.Mail.Problem == nil || d.Mail.Problem.Code == api.CauseNotMoved {
 		return ""
 	}
-	return d.Mail.Problem.Says
+	return d.Mail.Problem.Message
 }

@@ -146,7 +146,7 @@ func (a *atSES) agreed(m *moment, domain string) {
 		if err != nil {
 			return err
 		}
-		if err := want.is(before.Mail.State, before.Mail.Problem, before.Mail.Says); err != nil {
+		if err := want.is(before.Mail.State, before.Mail.Problem, before.Mail.Message); err != nil {
 			return err
 		}
 		wrong := errors.Join(a.explained(domain, want), a.shownToCustomer(domain, want), a.shownToStaff(&before))
@@ -154,7 +154,7 @@ func (a *atSES) agreed(m *moment, domain string) {
 		if err != nil {
 			return err
 		}
-		if err := want.is(after.Mail.State, after.Mail.Problem, after.Mail.Says); err != nil {
+		if err := want.is(after.Mail.State, after.Mail.Problem, after.Mail.Message); err != nil {
 			return err // the answer changed while the others were asked
 		}
 		if wrong != nil {
@@ -168,7 +168,7 @@ func (a *atSES) agreed(m *moment, domain string) {
 func (want answer) is(state string, problem *api.Cause, says string) error {
 	code := ""
 	if problem != nil {
-		code, says = problem.Code, problem.Says
+		code, says = problem.Code, problem.Message
 	}
 	if state != want.state || code != want.code || !strings.Contains(says, want.says) {
 		return fmt.Errorf("%s %s: %q, and not %s %s: %q", state, code, says, want.state, want.code, want.says)
@@ -189,7 +189,7 @@ func (a *atSES) explained(domain string, want answer) error {
 	says := want.says
 	for _, step := range said.Steps {
 		if step.Step == "sender" && step.OK {
-			says = step.Says
+			says = step.Message
 		}
 	}
 	if err := want.is(said.State, said.Problem, says); err != nil {
@@ -231,7 +231,7 @@ func (a *atSES) shownToStaff(d *api.Domain) error {
 	}
 	says, fine := "", strings.Contains(text, "</h1> <p>Live ")
 	if d.Mail.Problem != nil {
-		says = d.Mail.Problem.Says
+		says = d.Mail.Problem.Message
 	}
 	for _, part := range utcTimes.Split(says, -1) { // the console has times in the browser's zone
 		if fine != d.Mail.Ready() || !strings.Contains(text, part) {
@@ -278,7 +278,7 @@ func (a *atSES) healthy(m *moment) error {
 func vendorTroubles(list api.WrongList) (said string) {
 	for _, w := range list.Items {
 		if slices.Contains([]string{"no_agent", "agent_silent", "vendor_account"}, w.Code) {
-			said += w.Says + "\n"
+			said += w.Message + "\n"
 		}
 	}
 	return said

@@ -227,7 +227,7 @@ func TestFilesHaveTodaysNames(t *testing.T) {
 	}
 }
 
-// A name such as "said" does not tell a reader what the value is. Says stays as the field for the sentence that people read, as in the API.
+// A name such as "said" does not tell a reader what the value is.
 func TestNoValueIsCalledAfterSpeech(t *testing.T) {
 	speech := map[string]bool{"said": true, "says": true, "heard": true, "unheard": true, "told": true}
 	for _, s := range sources(t) {
@@ -235,7 +235,7 @@ func TestNoValueIsCalledAfterSpeech(t *testing.T) {
 			continue
 		}
 		ast.Inspect(s.file, func(n ast.Node) bool {
-			if name, ok := n.(*ast.Ident); ok && name.Name != "Says" {
+			if name, ok := n.(*ast.Ident); ok {
 				for _, word := range wordsOf(name.Name) {
 					if speech[word] {
 						t.Errorf("%s: %s: name what it is, and not that somebody %s it", s.fset.Position(n.Pos()), name.Name, word)

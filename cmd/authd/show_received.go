@@ -19,7 +19,7 @@ func printReceived(w io.Writer, d *api.Domain) {
 			fmt.Fprintf(w, "  %s: %s\n", d.Keys[i].Selector, text)
 		}
 	}
-	if text := d.Received.Says(); text != "" {
+	if text := d.Received.Message(); text != "" {
 		fmt.Fprintf(w, "  %s\n", text)
 	}
 	if d.Received.Failed == 0 {

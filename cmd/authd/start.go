@@ -356,7 +356,7 @@ func complaints(c api.ParentCheck) (text string) {
 	}
 	for _, d := range c.Differences {
 		if d.Kind != "undelegated" {
-			text += fmt.Sprintf("  %s: %s: %s\n", strings.TrimSuffix(d.Name, "."), d.Says, d.Do)
+			text += fmt.Sprintf("  %s: %s: %s\n", strings.TrimSuffix(d.Name, "."), d.Message, d.Do)
 		}
 	}
 	return text

@@ -201,7 +201,7 @@ sed -n '/^\[bootstrap\]/,$p' node/authd.toml >bootstrap`)
 func healthy(h api.Health) string {
 	for _, w := range h.Wrong {
 		if w.Code != "resolvers" {
-			return w.Code + ": " + w.Says
+			return w.Code + ": " + w.Message
 		}
 	}
 	return ""
@@ -209,7 +209,7 @@ func healthy(h api.Health) string {
 
 func allWrong(h api.Health) (says string) {
 	for _, w := range h.Wrong {
-		says += w.Says + "; "
+		says += w.Message + "; "
 	}
 	return says
 }
@@ -298,7 +298,7 @@ func (l *startLab) meets(w trouble, ip string) {
 	l.start(dir, mounts)
 	l.await(dir, ip, func(h api.Health) string {
 		for _, c := range h.Wrong {
-			if c.Code == w.check && strings.Contains(c.Says, w.says) {
+			if c.Code == w.check && strings.Contains(c.Message, w.says) {
 				return ""
 			}
 		}

@@ -122,7 +122,7 @@ func printWrong(w io.Writer, title string, list []api.Wrong) {
 		fmt.Fprintln(w, title)
 	}
 	for _, one := range list {
-		text := one.Says
+		text := one.Message
 		if one.Of != "" && !strings.Contains(text, one.Of) {
 			text = one.Of + ": " + text
 		}

@@ -10,7 +10,7 @@ import (
 // What wakes people comes first, and what never worked is no problem.
 func TestStatusSaysHowUrgentSomethingIs(t *testing.T) {
 	one := func(urgency, of string) api.Wrong {
-		return api.Wrong{Cause: api.Cause{Says: "It is " + urgency + ".", Do: "Do it."}, Of: of, Urgency: urgency}
+		return api.Wrong{Cause: api.Cause{Message: "It is " + urgency + ".", Do: "Do it."}, Of: of, Urgency: urgency}
 	}
 	st := clusterStatus{Wrong: []api.Wrong{one(api.Now, "node-1"), one(api.Soon, ""), one(api.Later, "")}}
 	var b strings.Builder
@@ -28,7 +28,7 @@ func TestStatusSaysHowUrgentSomethingIs(t *testing.T) {
 
 func TestStatusNamesABlindNodeAndSaysWhatAVoteWaitsFor(t *testing.T) {
 	var said strings.Builder
-	printWrong(&said, "Wrong:", []api.Wrong{{Cause: api.Cause{Code: "no_dns", Says: "This node reaches no customer's name server."}, Of: "node-2"}})
+	printWrong(&said, "Wrong:", []api.Wrong{{Cause: api.Cause{Code: "no_dns", Message: "This node reaches no customer's name server."}, Of: "node-2"}})
 	if !strings.Contains(said.String(), "node-2: ") {
 		t.Errorf("no node is named: %s", &said)
 	}

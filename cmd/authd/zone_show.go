@@ -83,7 +83,7 @@ func printParent(w io.Writer, c api.ParentCheck) {
 		fmt.Fprintf(w, "%s: not compared: %s\n", c.Zone, c.Detail)
 	}
 	for _, d := range c.Differences {
-		fmt.Fprintf(w, "  %s: %s: %s\n", strings.TrimSuffix(d.Name, "."), d.Says, d.Do)
+		fmt.Fprintf(w, "  %s: %s: %s\n", strings.TrimSuffix(d.Name, "."), d.Message, d.Do)
 	}
 	if c.Detail != "" && (c.Status == "same" || c.Status == "differs") {
 		fmt.Fprintf(w, "DNSSEC: %s\n", c.Detail)

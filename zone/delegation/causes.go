@@ -16,11 +16,11 @@ const (
 
 // Cause is what is wrong, and who can end it.
 type Cause struct {
-	Code string `json:"code"` // for programs; docs/runbook.md lists them
-	Says string `json:"says"`
-	Who  string `json:"who"`
-	Zone string `json:"zone,omitempty"` // whose owner or operator that is
-	Do   string `json:"do"`
+	Code    string `json:"code"` // for programs; docs/runbook.md lists them
+	Message string `json:"message"`
+	Who     string `json:"who"`
+	Zone    string `json:"zone,omitempty"` // whose owner or operator that is
+	Do      string `json:"do"`
 	// Everybody: it keeps all receivers from an answer, or all that check DNSSEC.
 	Everybody bool `json:"everybody"`
 }

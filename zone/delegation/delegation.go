@@ -59,9 +59,9 @@ type Report struct {
 
 // Step is one part of the way.
 type Step struct {
-	Zone string `json:"zone"`
-	OK   bool   `json:"ok"`
-	Says string `json:"says"`
+	Zone    string `json:"zone"`
+	OK      bool   `json:"ok"`
+	Message string `json:"message"`
 }
 
 const (
@@ -254,6 +254,6 @@ func (w *walk) report(name zone.Name) Report {
 	}
 	worst := slices.MinFunc(w.found, func(a, b finding) int { return int(a.weight) - int(b.weight) })
 	r.Result, r.Problem = Wrong, &worst.Cause
-	r.Steps = append(r.Steps[:min(worst.after, len(r.Steps))], Step{worst.Zone, false, worst.Says})
+	r.Steps = append(r.Steps[:min(worst.after, len(r.Steps))], Step{worst.Zone, false, worst.Message})
 	return r
 }

@@ -158,7 +158,7 @@ func TestEachFaultIsNamed(t *testing.T) {
 					t.Errorf("took %s", took)
 				}
 				if testing.Verbose() && r.Problem != nil {
-					t.Logf("%.1f s: %s\n%s: %s", time.Since(began).Seconds(), r.Problem.Says, r.Problem.Who, r.Problem.Do)
+					t.Logf("%.1f s: %s\n%s: %s", time.Since(began).Seconds(), r.Problem.Message, r.Problem.Who, r.Problem.Do)
 				}
 			})
 		})

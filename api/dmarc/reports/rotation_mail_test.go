@@ -214,7 +214,7 @@ func TestReceiversSeeARotation(t *testing.T) {
 		t.Errorf("told on the day of the first reports: %v", told)
 	}
 	list := servertest.Read[api.DomainList](p.house, p.Must(http.StatusOK, "GET", "/v1/domains?mail_fails=true", ""))
-	if len(list.Items) != 1 || !strings.Contains(list.Items[0].Received.Says(), "mail with the new key "+p.signingKey(domains[spoilt]).Selector+" fails where it passed before, says noreply-dmarc-support@google.com") {
+	if len(list.Items) != 1 || !strings.Contains(list.Items[0].Received.Message(), "mail with the new key "+p.signingKey(domains[spoilt]).Selector+" fails where it passed before, says noreply-dmarc-support@google.com") {
 		t.Errorf("listed: %+v", list.Items)
 	}
 	if wrong := p.Must(http.StatusOK, "GET", "/v1/wrong", "").Body.String(); !slices.Contains(p.ListWrong(), "soon new_key_fails") || !strings.Contains(wrong, "1 domain ("+domains[spoilt]+")") {

@@ -91,10 +91,10 @@ func (h *explainer) explain(ctx context.Context, in *explainInput) (*struct{ Bod
 	for _, step := range steps {
 		message, wrong := step.judge(ctx, w)
 		if wrong != nil {
-			message = wrong.Says
+			message = wrong.Message
 		}
 		if message != "" {
-			out.Steps = append(out.Steps, api.ExplainedStep{Step: step.name, OK: wrong == nil, Says: message})
+			out.Steps = append(out.Steps, api.ExplainedStep{Step: step.name, OK: wrong == nil, Message: message})
 		}
 		if w.d != nil {
 			out.Domain, out.ID, out.Tenant = w.d.Name.Host(), w.d.ID.String(), w.d.Tenant

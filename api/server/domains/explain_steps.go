@@ -244,7 +244,7 @@ func (h *explainer) receivers(_ context.Context, w *way) (string, *api.Cause) {
 	for _, k := range viewKeys(w.m, w.d, w.ring) {
 		if k.ID == signs && k.Received != nil {
 			message := fmt.Sprintf("Receivers sent reports about the key %s. %s", k.Selector, k.ReceivedText())
-			return strings.TrimSpace(message + " " + reports.Received(w.m, w.d).Says()), nil
+			return strings.TrimSpace(message + " " + reports.Received(w.m, w.d).Message()), nil
 		}
 	}
 	return "", nil

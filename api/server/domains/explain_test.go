@@ -114,7 +114,7 @@ func TestExplainNamesTheCause(t *testing.T) {
 		"clocks that disagree": {"customer.example", func(h *house) {
 			h.Points(h.Customer("acme", "customer.example", cname), "")
 			h.verifies("customer.example")
-			h.Faults = []cluster.Wrong{{Code: "clock", Says: "behind by 40s"}}
+			h.Faults = []cluster.Wrong{{Code: "clock", Message: "behind by 40s"}}
 		}, "clock_wrong", api.WhoOperator, "behind by 40s"},
 		"a first key that waits for caches": {"customer.example", func(h *house) {
 			h.Points(h.Customer("acme", "customer.example", cname), "")
@@ -245,7 +245,7 @@ func TestExplainNamesTheCause(t *testing.T) {
 				return
 			}
 			p := got.Problem
-			if p == nil || p.Code != c.code || p.Who != c.who || !strings.Contains(p.Says+" "+p.Do, c.message) {
+			if p == nil || p.Code != c.code || p.Who != c.who || !strings.Contains(p.Message+" "+p.Do, c.message) {
 				t.Errorf("got %+v after %+v, want %s for %s with %q", p, got.Steps, c.code, c.who, c.message)
 			}
 		})
@@ -287,7 +287,7 @@ func TestTenantsAskOnlyAboutTheirOwnMail(t *testing.T) {
 	}
 	h.Points(h.Customer("acme", "new.example", "cname"), "")
 	h.verifies("new.example")
-	h.Faults = []cluster.Wrong{{Code: "clock", Says: "node-2 is behind by 40s"}}
+	h.Faults = []cluster.Wrong{{Code: "clock", Message: "node-2 is behind by 40s"}}
 	if a := h.As("tenant:acme", "GET", "/v1/explain/new.example", ""); strings.Contains(a.Body.String(), "node-2") || servertest.Read[api.Explanation](h, a).Problem.Code != "clock_wrong" {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}

@@ -90,7 +90,7 @@ var notKnown = []string{"dns_silent", "dns_unchecked", "agent_silent", "mail_ser
 
 // mailOf is the answer, given what is wrong; nil: nothing.
 func mailOf(w *way, message string, wrong *api.Cause) *api.Mail {
-	out := &api.Mail{State: api.MailFailed, Problem: wrong, Says: message, SeenAt: request.MomentOrNil(w.seenAt), Unchecked: w.d != nil && !w.m.Settings().Verifies(w.d)}
+	out := &api.Mail{State: api.MailFailed, Problem: wrong, Message: message, SeenAt: request.MomentOrNil(w.seenAt), Unchecked: w.d != nil && !w.m.Settings().Verifies(w.d)}
 	switch {
 	case wrong == nil:
 		out.State = api.MailReady
@@ -351,7 +351,7 @@ func (h *mailJudge) noKey(ctx context.Context, w *way) *api.Cause {
 	}
 	for _, is := range h.wrong() {
 		if is.Code == "clock" {
-			return request.Cause("clock_wrong", api.WhoOperator, "Correct the clock: docs/runbook.md, A clock is wrong.", "New keys of %s wait, because the clocks of the nodes disagree%s.", name, w.req.Who.Reason(": "+is.Says))
+			return request.Cause("clock_wrong", api.WhoOperator, "Correct the clock: docs/runbook.md, A clock is wrong.", "New keys of %s wait, because the clocks of the nodes disagree%s.", name, w.req.Who.Reason(": "+is.Message))
 		}
 	}
 	view := viewKeys(w.m, w.d, w.ring)
@@ -373,7 +373,7 @@ func (h *mailJudge) noKey(ctx context.Context, w *way) *api.Cause {
 	}
 	wrong := request.Cause("key_not_ready", api.WhoNobody, "Wait. authd lets a key sign when no cache can have an older answer.", "The first key of %s cannot sign yet.", name)
 	if w.d.VisibleAt() > w.m.Time() {
-		wrong.Says = fmt.Sprintf("The records of %s are there, but caches may deny them for some time: the customer's zone is signed with NSEC.", name)
+		wrong.Message = fmt.Sprintf("The records of %s are there, but caches may deny them for some time: the customer's zone is signed with NSEC.", name)
 	}
 	for _, k := range w.ring.Keys {
 		if at := w.ring.ReadyAt(k); k.Stage == keys.Standby && at != 0 {

@@ -232,7 +232,7 @@ func TestMailServersTellNotYetFromNever(t *testing.T) {
 	}
 
 	// The domain may be so new that this node has not heard of it.
-	for _, check := range []cluster.Wrong{{Code: "leader", Says: "no leader"}, {Code: "state", Says: "behind"}} {
+	for _, check := range []cluster.Wrong{{Code: "leader", Message: "no leader"}, {Code: "state", Message: "behind"}} {
 		h.Faults = []cluster.Wrong{check}
 		if a := h.As("signer", "GET", "/v1/dkim/nobody.example", ""); a.Code != http.StatusServiceUnavailable || a.Header().Get("Retry-After") == "" {
 			t.Errorf("%s: %d %s", check.Code, a.Code, a.Body)

@@ -68,7 +68,7 @@ func TestADelegationIsNeverAskedForWithoutWhatItEnds(t *testing.T) {
 				t.Errorf("%s, %s: want %q:\n%s", name, format, c.snippet, text)
 			}
 		}
-		if p := h.Explain("send.customer.example").Problem; p == nil || !strings.Contains(p.Says+" "+p.Do, c.why) || strings.Contains(p.Do, "preflight") || c.why == "" && strings.Contains(p.Do, "ends") {
+		if p := h.Explain("send.customer.example").Problem; p == nil || !strings.Contains(p.Message+" "+p.Do, c.why) || strings.Contains(p.Do, "preflight") || c.why == "" && strings.Contains(p.Do, "ends") {
 			t.Errorf("%s: want %q, got %+v", name, c.why, p)
 		}
 	}

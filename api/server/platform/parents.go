@@ -94,7 +94,7 @@ func viewParentCheck(c leader.ParentCheck) api.ParentCheck {
 		out.Silent = append(out.Silent, api.ParentNS{Name: s.Name.String(), Addresses: []string{s.Address.String()}})
 	}
 	for _, d := range c.Differences {
-		out.Differences = append(out.Differences, api.ParentDifference{Kind: d.Kind, Name: d.Name.String(), Says: d.Says, Do: d.Do})
+		out.Differences = append(out.Differences, api.ParentDifference{Kind: d.Kind, Name: d.Name.String(), Message: d.Message, Do: d.Do})
 	}
 	slices.Sort(out.Notes)
 	return out

@@ -24,7 +24,7 @@ func TestPlatformZoneIsShownBesideItsParent(t *testing.T) {
 			{Server: "a.nic.test./192.0.2.11", NS: []zone.Name{ns1}, Glue: []zone.Glue{{Name: ns1, Address: netip.MustParseAddr("192.0.2.9")}}, DS: []string{"1 13 2 AA"}},
 			{Server: "b.nic.test./192.0.2.12", Unknown: "i/o timeout"},
 		},
-		Differences: []leader.ParentDifference{{Kind: "glue", Name: ns1, Says: "old", Do: "change it"}},
+		Differences: []leader.ParentDifference{{Kind: "glue", Name: ns1, Message: "old", Do: "change it"}},
 	}
 	c := servertest.Read[api.ParentCheck](h, h.Must(http.StatusOK, "GET", "/v1/zones/p-dns.test/parent", ""))
 	if c.Zone != "p-dns.test" || c.Parent != "test" || c.Status != "differs" || len(c.Want.Records) < 2 || len(c.Servers) != 2 || c.Servers[1].Unknown == "" {
@@ -39,7 +39,7 @@ func TestPlatformZoneIsShownBesideItsParent(t *testing.T) {
 	if s := c.Servers[0]; !s.DS || !slices.Equal(s.DSRecords, []string{"1 13 2 AA"}) {
 		t.Errorf("%+v", s)
 	}
-	if want := []api.ParentDifference{{Kind: "glue", Name: "ns1.p-dns.test.", Says: "old", Do: "change it"}}; !reflect.DeepEqual(c.Differences, want) {
+	if want := []api.ParentDifference{{Kind: "glue", Name: "ns1.p-dns.test.", Message: "old", Do: "change it"}}; !reflect.DeepEqual(c.Differences, want) {
 		t.Errorf("%+v", c.Differences)
 	}
 	// Past the server's write timeout the client would get a closed connection.

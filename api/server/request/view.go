@@ -91,5 +91,5 @@ func Settings(s state.Settings) api.Settings {
 
 // Cause says what is wrong, who must do something about it, and what.
 func Cause(code, who, do, message string, about ...any) *api.Cause {
-	return &api.Cause{Code: code, Says: fmt.Sprintf(message, about...), Who: who, Do: do}
+	return &api.Cause{Code: code, Message: fmt.Sprintf(message, about...), Who: who, Do: do}
 }

@@ -362,7 +362,7 @@ func (h *House) Signing(scope, path string) api.Signing {
 func (h *House) ListWrong() (list []string) {
 	h.Helper()
 	for _, w := range Read[api.WrongList](h, h.Must(http.StatusOK, "GET", "/v1/wrong", "")).Items {
-		if w.Says == "" || w.Do == "" || w.Who == "" {
+		if w.Message == "" || w.Do == "" || w.Who == "" {
 			h.Errorf("nobody knows what to do: %+v", w)
 		}
 		if w.Urgency != api.Later && w.Code != "no_mail_server" {

@@ -51,9 +51,9 @@ func VendorTrouble(v *state.Vendor, is state.VendorState, domain string, now int
 	case why == nil || why.Code != "agent_silent" && is == state.VendorReady && !MayNotSend(v):
 		return nil
 	case why.Code == "agent_silent" && is == state.VendorReady:
-		why.Says = fmt.Sprintf("The mail vendor %s signed for %s when its agent last reported, at %s. Nobody knows whether it still does.", v.Name, domain, request.Moment(v.ReportedAt).Format(time.RFC3339))
+		why.Message = fmt.Sprintf("The mail vendor %s signed for %s when its agent last reported, at %s. Nobody knows whether it still does.", v.Name, domain, request.Moment(v.ReportedAt).Format(time.RFC3339))
 	case why.Code == "agent_silent":
-		why.Says += " So nobody knows whether the vendor signs for " + domain + "."
+		why.Message += " So nobody knows whether the vendor signs for " + domain + "."
 	}
 	return why
 }
@@ -73,8 +73,8 @@ func accountTrouble(v *state.Vendor, now int64, who request.Identity) *api.Cause
 		do += " " + api.LeaveVendor(v.Name)
 	}
 	words := ""
-	if v.Account.Says != "" {
-		words = who.Reason(": " + v.Account.Says) // it may name the platform's account
+	if v.Account.Message != "" {
+		words = who.Reason(": " + v.Account.Message) // it may name the platform's account
 	}
 	return request.Cause("vendor_account", api.WhoOperator, do, "The mail vendor %s %s%s.", v.Name, about, words)
 }

@@ -38,7 +38,7 @@ func newVendorReport(req *request.Request, name string, in *api.KeysInUse) *vend
 		} else if a.Problem == api.AccountManyKeys {
 			r.Account.Problem = ""
 		} else if a.Problem != "" {
-			r.Account.Says = plainReason(a.Says)
+			r.Account.Message = plainReason(a.Message)
 		}
 	}
 	return r

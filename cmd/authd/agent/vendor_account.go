@@ -159,7 +159,7 @@ func (q *vendorQueue) askAccount(ctx context.Context) {
 func (q *vendorQueue) accountNow() api.VendorAccount {
 	out := api.VendorAccount{Kind: q.format}
 	if p := q.account.worst(time.Now()); p != nil {
-		out.Problem, out.Says = p.problem, cut(p.text)
+		out.Problem, out.Message = p.problem, cut(p.text)
 	}
 	return out
 }
@@ -174,7 +174,7 @@ func (q *vendorQueue) noteAccount(now api.VendorAccount) {
 		q.logger.Info("the account at the mail vendor works again")
 		return
 	}
-	q.logger.Warn("the account at the mail vendor has a problem", "error", &accountError{now.Problem, now.Says})
+	q.logger.Warn("the account at the mail vendor has a problem", "error", &accountError{now.Problem, now.Message})
 	if q.account.closed == nil {
 		return
 	}

@@ -137,7 +137,7 @@ func (q *vendorQueue) tellStopped(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, stopTime)
 	defer cancel()
 	account := q.accountNow()
-	account.Problem, account.Says = api.AgentStopped, ""
+	account.Problem, account.Message = api.AgentStopped, ""
 	if err := q.report(ctx, api.KeysInUse{Items: []api.DomainInUse{}, Account: &account}); err != nil {
 		q.logger.Warn("authd does not know that this agent stops", "error", err)
 	}
