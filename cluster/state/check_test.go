@@ -245,8 +245,9 @@ func checkRotations(t failer, m Machine) {
 		if r.Begun != r.Waiting+r.Switched+r.Skipped+r.Dropped {
 			t.Fatalf("rotation %d began with %d domains, but %d wait, %d switched, %d were skipped, %d dropped", r.Number, r.Begun, r.Waiting, r.Switched, r.Skipped, r.Dropped)
 		}
-		if r.State == RotationDone && r.Waiting > 0 && !r.Back {
-			t.Fatalf("rotation %d is done, but %d domains wait", r.Number, r.Waiting)
+		// A planned rotation ends without the domains that wait for their customers: see Rotation.Held.
+		if r.State == RotationDone && r.Emergency && r.Waiting > 0 && !r.Back {
+			t.Fatalf("emergency %d is done, but %d domains wait", r.Number, r.Waiting)
 		}
 	}
 }
