@@ -146,10 +146,14 @@ func (c *rotateCmd) many(s *session) error {
 	if err != nil {
 		return err
 	}
-	if s.json || !c.follows(s) {
-		return s.print(r, "rotation %s of %s begun; expected to have switched all by %s\nauthd rotation show %s", r.ID, plural(r.Total, "domain"), when(r.ETA), r.ID)
+	begun := fmt.Sprintf("rotation %s of %s begun", r.ID, plural(r.Total, "domain"))
+	if r.ETA != nil { // a small rotation may be done already, or hold after its first stage
+		begun += "; all should have switched by " + when(r.ETA)
 	}
-	fmt.Fprintf(s.Stderr, "rotation %s of %s; expected to have switched all by %s\n", r.ID, plural(r.Total, "domain"), when(r.ETA))
+	if s.json || !c.follows(s) {
+		return s.print(r, "%s\nauthd rotation show %s", begun, r.ID)
+	}
+	fmt.Fprintln(s.Stderr, begun)
 	return s.followRotation(r.ID)
 }
 
