@@ -45,7 +45,7 @@ const apiPage = "../../docs/api.md"
 // is that of docs/api.md. A document may be valid and still have clients that nobody can use.
 func TestGeneratedClientsWork(t *testing.T) {
 	longAlone(t)
-	zonetest.Need(t, "node", filepath.Join(generators, "installed"), goGenerator)
+	zonetest.Need(t, "node", filepath.Join(generators, "installed"), goGenerator, "/usr/lib/python3/dist-packages/httpx/__init__.py")
 	dir := t.TempDir()
 	modules, err := filepath.Abs(filepath.Join(generators, "node_modules"))
 	if err == nil {
@@ -90,6 +90,7 @@ func TestGeneratedClientsWork(t *testing.T) {
 	run("openapi-typescript", document, "--output", "openapi.d.ts")
 	run("openapi-ts", "--input", document, "--output", "hey-api", "--client", "@hey-api/client-fetch")
 	run("tsc")
+	run("redocly", "generate-client", document, "--generator", "python", "--output", "authd.ts")
 	run(forGo, "-generate", "types,client", "-package", "main", "-o", "with-oapi-codegen/client.gen.go", document)
 	run("go", "-C", "with-oapi-codegen", "build", "-o", "built", ".")
 
@@ -107,6 +108,7 @@ func TestGeneratedClientsWork(t *testing.T) {
 	for program, wants := range map[string][]string{
 		"node built/with-openapi-fetch.js": {"CNAME *._domainkey.fetch.example", "link https://setup.acme.example/s/", "ready true", "removed"},
 		"node built/with-hey-api.js":       {"NS send.hey.example", "rotated"},
+		debianPython + " with-redocly.py":  {"NS send.python.example", "rotated"},
 		"with-oapi-codegen/built":          {"NS send.go.example", "rotated"},
 	} {
 		command := strings.Fields(program)
@@ -117,7 +119,10 @@ func TestGeneratedClientsWork(t *testing.T) {
 			}
 		}
 	}
-	missing := map[string]bool{"/hey domain.added": true, "/hey key.activated": true, "/go domain.added": true, "/go key.activated": true}
+	missing := map[string]bool{}
+	for _, receiver := range []string{"/hey", "/go", "/python"} {
+		missing[receiver+" domain.added"], missing[receiver+" key.activated"] = true, true
+	}
 	for late := time.After(scriptWait); len(missing) > 0; {
 		select {
 		case event := <-heard:
@@ -138,14 +143,14 @@ func newPlatform(t *testing.T) (token string) {
 	o.must("pool", "set", "default", "--spf", "ip4:192.0.2.0/24")
 	o.must("settings", "--address", "https://setup.acme.example")
 	// A domain's next key can sign at once only if it came with the domain, and a new node has no keys yet.
-	enough := regexp.MustCompile(`(?m)^authd_keys_ready ([4-9]|\d\d+)$`)
+	enough := regexp.MustCompile(`(?m)^authd_keys_ready ([89]|\d\d+)$`)
 	for until := time.Now().Add(scriptWait); ; time.Sleep(scriptPoll) {
 		metrics, err := exec.Command("curl", "-sS", "--cacert", filepath.Join(o.dir, "ca.pem"), "-H", "Authorization: Bearer "+o.token, "https://"+loopback(o.api)+"/metrics").Output()
 		if err == nil && enough.Match(metrics) {
 			break
 		}
 		if time.Now().After(until) {
-			t.Fatalf("the node has no keys for two domains: %v", err)
+			t.Fatalf("the node has no keys for four domains: %v", err)
 		}
 	}
 	token = filepath.Join(o.dir, "app.token")

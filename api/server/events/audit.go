@@ -45,7 +45,7 @@ func (h *auditLog) describeEvents(to *request.Routes) {
 	for _, t := range api.EventTypes() {
 		event.Properties["type"].Enum = append(event.Properties["type"].Enum, t.Name)
 		event.OneOf = append(event.OneOf, &huma.Schema{
-			Title: t.Name, Description: t.Doc,
+			Title: t.Name, Description: t.Doc, Required: []string{"type"},
 			Properties: map[string]*huma.Schema{"type": {Type: huma.TypeString, Enum: []any{t.Name}}, "data": to.Schema(t.Data)},
 		})
 	}

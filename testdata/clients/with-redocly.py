@@ -1,0 +1,15 @@
+# What a developer writes with the Python client of Redocly.
+import os
+
+from authd import Client, NewDomain, NewWebhook, Rotation
+
+client = Client(os.environ["AUTHD_ADDR"], auth={"bearer": os.environ["AUTHD_TOKEN"]})
+
+client.add_webhook(NewWebhook(url=os.environ["RECEIVER"] + "/python", types=["domain.*", "key.*"]))
+
+added = client.add_domain(NewDomain(tenant="python", from_="python.example", mode="delegated"))
+for record in added.records:
+    print(record.type, record.name, record.value)
+
+rotated = client.rotate_domain(added.id, Rotation())
+print("rotated", rotated.domain)
