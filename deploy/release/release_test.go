@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -336,4 +337,11 @@ func TestTheListOfContentsNamesEachModule(t *testing.T) {
 	if text := mustRead(t, r.file("sbom.cdx.json")); !bytes.Contains(text, []byte(`"pkg:golang/github.com/goreleaser/nfpm/v2@v2`)) {
 		t.Errorf("%s", text)
 	}
+}
+
+func Example_withoutAKey() {
+	if err := (release{}).sign(); err != nil {
+		fmt.Println(err)
+	}
+	// Output: These files are not signed. To sign them: make release SIGNING_KEY=FILE, with an SSH key.
 }
