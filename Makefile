@@ -47,7 +47,8 @@ S3 := github.com/versity/versitygw/cmd/versitygw@v1.8.0
 # Programs that tests run, each with its Debian package.
 PROGRAMS := dig:bind9-dnsutils named-checkzone:bind9-utils kzonecheck:knot-dnssecutils knotd:knot nsd:nsd unbound:unbound ip:iproute2 \
             promtool:prometheus nft:nftables haproxy:haproxy curl:curl openssl:openssl \
-            /usr/lib/python3/dist-packages/dkim/__init__.py:python3-dkim /usr/lib/python3/dist-packages/cryptography/__init__.py:python3-cryptography chromium:chromium npm:npm caddy:caddy opendkim:opendkim \
+            /usr/lib/python3/dist-packages/dkim/__init__.py:python3-dkim /usr/lib/python3/dist-packages/cryptography/__init__.py:python3-cryptography \
+            /usr/lib/python3/dist-packages/httpx/__init__.py:python3-httpx chromium:chromium npm:npm caddy:caddy opendkim:opendkim \
             named:bind9 dnsviz:dnsviz zonemaster-cli:zonemaster-cli pdns_server:pdns-server /usr/share/doc/pdns-backend-sqlite3/schema.sqlite3.sql:pdns-backend-sqlite3 sqlite3:sqlite3 \
             rpm:rpm skopeo:skopeo lintian:lintian debootstrap:debootstrap \
             /usr/share/keyrings/debian-archive-keyring.gpg:debian-archive-keyring age:age rclone:rclone glewlwyd:glewlwyd
@@ -101,16 +102,18 @@ notices:
 
 check: static unit
 
+# The packages that have other files with the tag lab.
+LABS = $(sort $(dir $(shell git grep -l '^//go:build.*lab' -- '*.go' | sed 's,^,./,')))
+
 static: $(TOOLS)/staticcheck-v0.8.2
 	@unformatted=$$(git ls-files '*.go' | xargs gofmt -l); \
 	  if [ -n "$$unformatted" ]; then echo "gofmt would change:"; echo "$$unformatted"; exit 1; fi
 	$(GO) vet ./...
-	$(GO) vet -tags lab ./...
+	$(GO) vet -tags lab $(LABS)
 	$(GO) -C deploy/release vet ./...
-	GOOS=darwin GOARCH=arm64 $(GO) build -o /dev/null ./cmd/authd
 	$(TOOLS)/staticcheck-v0.8.2 ./...
-	$(TOOLS)/staticcheck-v0.8.2 -tags lab ./...
-	$(GO) test -count=1 -run 'Imports|TheMachine|NoInit|LabFiles|LongFunctions|PackageDocuments|LogLines|MessagesName|HelpNames|DocumentsName|OldWords|TodaysNames' ./cmd/authd
+	$(TOOLS)/staticcheck-v0.8.2 -tags lab $(LABS)
+	$(GO) test -count=1 -run 'Imports|TheMachine|NoInit|LabFiles|LongFunctions|PackageDocuments|LogLines|MessagesName|HelpNames|DocumentsName|OldWords|TodaysNames|ForAMac' ./cmd/authd
 
 # What only starts the built program finds no races.
 unit:
@@ -119,6 +122,9 @@ unit:
 
 # Tests and the linker make much garbage, and keep little. They are a sixth faster if it is collected less often.
 test test-all unit: export GOGC ?= 300
+
+# Property tests draw the same cases in each run, so a change fails only by its own fault. RAPID_SEED=0 draws new ones, as go test does.
+test test-all unit: export RAPID_SEED ?= 1
 
 # The longest package begins first. Many tests wait, so there are more of them at once than processors. With CI=true, months in
 # simulated time, large fleets and bench/chaos are part of it too, and it takes longer.

@@ -11,7 +11,7 @@ import (
 // for dead. The figures are in docs/sizes.md.
 func TestNodesMayBeFarApart(t *testing.T) {
 	roundTrips := []time.Duration{160, 80, 40, 20, 2}
-	if testing.Short() {
+	if !testing.Verbose() { // the shorter ones only fill the table in docs/sizes.md
 		roundTrips = roundTrips[:1]
 	}
 	for _, roundTrip := range roundTrips {

@@ -75,7 +75,7 @@ func TestNodesRunAsTheManifestsForKubernetesSay(t *testing.T) {
 	l.run("ip", "link", "set", "lan", "up")
 	l.run("ip", "addr", "add", "10.0.0.1/24", "dev", "lan")
 	binary := filepath.Join(l.dir, "authd")
-	build := exec.Command("go", "build", "-buildvcs=false", "-o", binary, ".")
+	build := exec.Command("go", "build", "-buildvcs=false", "-ldflags=-w", "-o", binary, ".")
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)

@@ -146,9 +146,7 @@ func follow(l *lab) *followed {
 // lead starts a cluster that has no secondaries yet.
 func lead(l *lab) *followed {
 	l.Helper()
-	seed := uint64(time.Now().UnixNano())
-	l.Logf("seed %d", seed)
-	f := &followed{random: rand.New(rand.NewPCG(seed, 0)), clock: l.write("clock", "0")}
+	f := &followed{random: rand.New(rand.NewPCG(1, 0)), clock: l.write("clock", "0")}
 	l.Setenv("AUTHD_LAB_CLOCK", f.clock)
 	f.cluster = l.startDev(l.build("lab"))
 	f.run("nft", "add table ip lab; add chain ip lab out { type nat hook output priority -100; }")

@@ -72,7 +72,7 @@ func buildCommit(t *testing.T, path, commit string) {
 	if out, err := exec.Command("tar", "-xf", archive, "-C", source).CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
-	build := exec.Command("go", "build", "-o", path, "./cmd/authd")
+	build := exec.Command("go", "build", "-ldflags=-w", "-o", path, "./cmd/authd")
 	build.Dir = source
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("building %s: %v\n%s", filepath.Base(path), err, out)

@@ -85,7 +85,7 @@ func startBesideStrangers(t *testing.T) *besideStrangers {
 	t.Helper()
 	binary := filepath.Join(t.TempDir(), "authd")
 	makeKeysFast(t, filepath.Dir(binary), 1600) // an hour takes thousands of keys, and two tenants never have the same one
-	if out, err := exec.Command("go", "build", "-o", binary, ".").CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", "build", "-ldflags=-w", "-o", binary, ".").CombinedOutput(); err != nil {
 		t.Fatalf("building authd: %v\n%s", err, out)
 	}
 	hosts, mail, err := testPorts.take(1)

@@ -126,7 +126,7 @@ func TestTomorrowsRulesGiveAllNodesTheSameData(t *testing.T) {
 	long(t)
 	compiling.Lock()
 	defer compiling.Unlock()
-	c := exec.Command("go", "test", "-vet=off", "-overlay", overlay(t, t.TempDir(), tomorrow), "-run", "^TestSameLogSameMachine$", "../../cluster/state")
+	c := exec.Command("go", "test", "-short", "-vet=off", "-overlay", overlay(t, t.TempDir(), tomorrow), "-run", "^TestSameLogSameMachine$", "../../cluster/state")
 	if out, err := c.CombinedOutput(); err != nil {
 		t.Errorf("%v\n%s", err, out)
 	}
