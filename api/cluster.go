@@ -5,37 +5,37 @@ import "time"
 // Cluster is the cluster as this node sees it.
 type Cluster struct {
 	ID       string   `json:"id" doc:"Identifies the cluster permanently."`
-	Leader   string   `json:"leader" example:"node-1" doc:"Empty where there is none."`
+	Leader   string   `json:"leader" example:"node-1" doc:"Empty if there is no leader."`
 	Nodes    []Member `json:"nodes" nullable:"false"`
 	Settings Settings `json:"settings"`
-	Index    uint64   `json:"index" doc:"Of this node's state."`
+	Index    uint64   `json:"index" doc:"Index of this node's state."`
 	Domains  int      `json:"domains"`
-	Epoch    uint32   `json:"epoch" doc:"Rises when a new cluster is made from one node that is left. Nodes of an earlier epoch are refused."`
+	Epoch    uint32   `json:"epoch" doc:"Rises when a new cluster is made from one surviving node. Nodes of an earlier epoch are refused."`
 }
 
 // Member is one node.
 type Member struct {
 	ID      string `json:"id" example:"node-1"`
-	Address string `json:"address" example:"192.0.2.10:7301" doc:"Of the node link."`
+	Address string `json:"address" example:"192.0.2.10:7301" doc:"Address of the node link."`
 	Voter   bool   `json:"voter"`
 	Leader  bool   `json:"leader"`
 	Serving bool   `json:"serving" doc:"Its DNS listeners are open."`
-	Applied uint64 `json:"applied" doc:"Index of its state; 0 where it did not answer."`
-	Release string `json:"release,omitempty" example:"v1.0.0" doc:"Of its program. Absent: it did not answer."`
+	Applied uint64 `json:"applied" doc:"Index of its state; 0 if it did not answer."`
+	Release string `json:"release,omitempty" example:"v1.0.0" doc:"The release that it runs. Absent: it did not answer."`
 	Healthy bool   `json:"healthy" doc:"It answered within a second, and is not fenced off."`
 	Joining bool   `json:"joining,omitempty" doc:"The node has joined and has not caught up yet. If it is not healthy either, nobody has started it yet."`
 	// Off is nil if changes wait for the node.
-	Off *OffNode `json:"off,omitempty" doc:"An operator stated that the node is off, so no change waits for it. Absent: no operator did."`
+	Off *OffNode `json:"off,omitempty" doc:"An operator stated that the node is off, so no change waits for it. Absent: not declared off."`
 }
 
 // Settings are what all nodes must agree on and no other object holds.
 type Settings struct {
 	VerificationOff bool    `json:"verification_off" doc:"All records that customers must add count as found. Only authd dev switches verification off."`
-	Brand           string  `json:"brand,omitempty" maxLength:"20" example:"mailer" doc:"The platform's word. The names that customers add to their DNS begin with it. Empty: the first label of the first platform zone."`
+	Brand           string  `json:"brand,omitempty" maxLength:"20" example:"mailer" doc:"The platform's brand word. The names that customers add to their DNS begin with it. Empty: the first label of the first platform zone."`
 	RewriteBelow    string  `json:"rewrite_below,omitempty" maxLength:"253" example:"" doc:"A domain that you use for nothing else. Tenants send as names below it while their customers' domains cannot sign: see rewrite_from of the signing keys. It must be delegated and verified here. Empty: there is none."`
-	HiddenNodes     *bool   `json:"hidden_nodes,omitempty" doc:"Resolvers ask secondaries alone, and the nodes need no public addresses. Absent: no."`
-	Reports         *string `json:"reports,omitempty" maxLength:"253" example:"reports.p-dns.test" doc:"The host to which receivers send DMARC reports, in a platform zone. Nodes with [reports] in their configuration take its mail. Empty: there is none."`
-	ACME            *string `json:"acme,omitempty" maxLength:"500" example:"https://acme-v02.api.letsencrypt.org/directory" doc:"The ACME directory of the CA that issues the nodes' public certificate, for setup.ZONE and api.ZONE. Whoever sets it agrees to the CA's terms. Empty: there is no such certificate."`
+	HiddenNodes     *bool   `json:"hidden_nodes,omitempty" doc:"Resolvers query only secondaries, and the nodes need no public addresses. Absent: no."`
+	Reports         *string `json:"reports,omitempty" maxLength:"253" example:"reports.p-dns.test" doc:"The host to which receivers send DMARC reports, in a platform zone. Nodes with [reports] in their configuration receive its mail. Empty: there is none."`
+	ACME            *string `json:"acme,omitempty" maxLength:"500" example:"https://acme-v02.api.letsencrypt.org/directory" doc:"The ACME directory of the CA that issues the nodes' public certificate, for setup.ZONE and api.ZONE. By setting it, you agree to the CA's terms. Empty: there is no such certificate."`
 }
 
 // SettingsChange is the body of PATCH /v1/cluster/settings. nil: as it is.
@@ -56,12 +56,12 @@ type NewMember struct {
 
 // NewLeader is the body of POST /v1/cluster/leader.
 type NewLeader struct {
-	ID string `json:"id,omitempty" maxLength:"63" doc:"Who should lead; left out: the voter that is furthest."`
+	ID string `json:"id,omitempty" maxLength:"63" doc:"The new leader; left out: the most up-to-date voter."`
 }
 
 // StateCheck is what a comparison of the nodes' states found.
 type StateCheck struct {
-	Index   uint64    `json:"index" doc:"The place in the log at which the nodes were compared."`
+	Index   uint64    `json:"index" doc:"The log index at which the nodes were compared."`
 	Verdict string    `json:"verdict" enum:"agreed,diverged,split,unclear" doc:"diverged: most nodes agree, and the others replace their data. split: no majority agrees, and changes are stopped. unclear: too few nodes answered."`
 	Nodes   []NodeSum `json:"nodes" nullable:"false"`
 }
@@ -70,25 +70,25 @@ type StateCheck struct {
 type NodeSum struct {
 	ID    string `json:"id" example:"node-1"`
 	Sum   string `json:"sum" example:"3c9c6b1d6b0a2f11" doc:"The checksum of the node's data. Empty: it did not answer in time, or runs a release that computes it in another way."`
-	Right bool   `json:"right" doc:"A majority of the voters has the same."`
+	Right bool   `json:"right" doc:"A majority of the voters has the same checksum."`
 }
 
 // NewInvitation is the body of POST /v1/cluster/invitations.
 type NewInvitation struct {
 	ID      string   `json:"id,omitempty" maxLength:"63" example:"node-4" doc:"Left out: the name of the member at this address, or else a new one."`
-	Address string   `json:"address" minLength:"1" maxLength:"300" example:"192.0.2.14" doc:"The new machine, as the other nodes reach it. With a port, if its node link has another one than this node's."`
-	NoVote  bool     `json:"no_vote,omitempty" doc:"The node never gets a vote. Others get theirs in pairs, when they have caught up."`
-	API     []string `json:"api,omitempty" maxItems:"16" example:"[\"10.0.0.14\"]" doc:"More addresses and names of the node's API, if it has others than the host of address. The node's certificate names them."`
-	Life    string   `json:"life,omitempty" example:"1h" doc:"How long the token is good, at most 168h; left out: 1h."`
+	Address string   `json:"address" minLength:"1" maxLength:"300" example:"192.0.2.14" doc:"The new machine, as the other nodes reach it. Add a port if its node link's port differs from this node's."`
+	NoVote  bool     `json:"no_vote,omitempty" doc:"The node never gets a vote. Other nodes become voters in pairs, once they have caught up."`
+	API     []string `json:"api,omitempty" maxItems:"16" example:"[\"10.0.0.14\"]" doc:"Addresses and names of the node's API, besides the host in address. The node's certificate names them."`
+	Life    string   `json:"life,omitempty" example:"1h" doc:"How long the token is valid, at most 168h; left out: 1h."`
 }
 
 // MadeInvitation is its reply.
 type MadeInvitation struct {
 	ID        string      `json:"id" example:"node-4"`
 	Member    bool        `json:"member" doc:"The node is a member already. It only gets a new certificate."`
-	Peer      string      `json:"peer" example:"192.0.2.11:7301" doc:"Where the new node shows its token: the node link of this node."`
-	Token     PrivateText `json:"token" example:"K7Q2…" doc:"The secret. It is kept nowhere: only its hash is."`
-	BringsKEK bool        `json:"brings_kek" doc:"The new node also gets the key-encryption key. This is so for requests on a node's local socket. Otherwise, an operator copies the file kek."`
+	Peer      string      `json:"peer" example:"192.0.2.11:7301" doc:"Where the new node presents its token: the node link of this node."`
+	Token     PrivateText `json:"token" example:"K7Q2…" doc:"The secret. Only its hash is stored."`
+	BringsKEK bool        `json:"brings_kek" doc:"The new node also gets the key-encryption key. True for requests on a node's local socket. Otherwise, an operator copies the file kek."`
 	ExpiresAt string      `json:"expires_at" format:"date-time"`
 }
 
@@ -101,18 +101,18 @@ type NewAuthority struct {
 // OffNode says that changes do not wait for a node.
 type OffNode struct {
 	Since  time.Time `json:"since"`
-	Reason string    `json:"reason" doc:"How the operator knows that nobody asks the node."`
+	Reason string    `json:"reason" doc:"How the operator knows that the node gets no queries."`
 }
 
 // NodeChange is the body of PATCH /v1/cluster/nodes/{id}.
 type NodeChange struct {
-	Off bool `json:"off" doc:"true: nobody asks the node, so that no change waits for it. It needs a reason. false: the node answers again, and has all changes."`
+	Off bool `json:"off" doc:"true: the node gets no queries, so no change waits for it. It needs a reason. false: the node answers again, and has all changes."`
 }
 
 // StorageVersion is that of the replicated data. Programs that don't know it can't read the data.
 type StorageVersion struct {
 	StorageVersion uint16               `json:"storage_version"`
-	Pinned         bool                 `json:"pinned" doc:"An operator keeps it as it is."`
+	Pinned         bool                 `json:"pinned" doc:"An operator pinned the storage version."`
 	Next           uint16               `json:"next" doc:"The highest storage version that all nodes' programs know."`
 	Waits          string               `json:"waits,omitempty" doc:"What keeps the storage version from rising."`
 	RisesAt        *time.Time           `json:"rises_at,omitempty" doc:"When the leader raises it."`
@@ -128,15 +128,15 @@ type NodeStorageVersion struct {
 
 // StorageVersionChange is the body of PATCH /v1/cluster/storage-version.
 type StorageVersionChange struct {
-	Raise  bool   `json:"raise,omitempty" doc:"Raise it now to the highest storage version that all nodes know. Then there is no way back to an older program."`
-	Pin    *bool  `json:"pin,omitempty" doc:"true: it stays where it is. false: it rises when all nodes are upgraded."`
+	Raise  bool   `json:"raise,omitempty" doc:"Raise it now to the highest storage version that all nodes know. After that, you cannot downgrade."`
+	Pin    *bool  `json:"pin,omitempty" doc:"true: keep the storage version. false: it rises when all nodes are upgraded."`
 	Reason string `json:"reason,omitempty" maxLength:"500" doc:"Why, for the audit."`
 }
 
 // KEKStatus is how private keys are sealed.
 type KEKStatus struct {
 	Version uint16         `json:"version" doc:"Version of the key-encryption key to use. 0: nobody has chosen one yet."`
-	Sealed  map[string]int `json:"sealed" doc:"Number of private keys that each version encrypts, with that of the cluster's CA. A version that is not here may be removed from the nodes."`
+	Sealed  map[string]int `json:"sealed" doc:"Number of private keys that each version encrypts, including the cluster's CA key. A version that is not listed may be removed from the nodes."`
 	Left    int            `json:"left" doc:"Private keys that are not yet encrypted with the new version. authd continues by itself."`
 	Nodes   []KEKNode      `json:"nodes" nullable:"false"`
 }

@@ -16,26 +16,26 @@ type Domain struct {
 	Mode   string `json:"mode" enum:"delegated,cname"`
 	Pool   string `json:"pool" example:"default"`
 	ID     string `json:"id" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa" doc:"The domain's ID. It never changes, here or in DNS."`
-	State  string `json:"state" enum:"pending,verified,degraded,lost,leaving" doc:"pending: the customer has not added the records yet. verified: the customer's records point to authd. degraded: the records are gone, or nobody could be asked for a day. lost: the records have been gone for three days, or point to another tenant's domain. The domain signs no more. leaving: the domain was removed. You can restore it until gone_at."`
+	State  string `json:"state" enum:"pending,verified,degraded,lost,leaving" doc:"pending: the customer has not added the records yet. verified: the customer's records point to authd. degraded: the records are gone, or DNS has not answered for a day. lost: the records have been gone for three days, or point to another tenant's domain. The domain no longer signs. leaving: the domain was removed. You can restore it until gone_at."`
 	// UsableForSigning is about receivers, and not about what mail servers get.
 	UsableForSigning bool              `json:"usable_for_signing" doc:"Receivers can verify what is signed now: the record of the active key was found in the customer's DNS."`
 	SignsUpTo        string            `json:"signs_up_to" example:"customer.example" doc:"The highest From: domain that this domain signs for. It also signs for all names below its own. The customer's DNS decides how high it is."`
-	OwnFrom          bool              `json:"own_from,omitempty" doc:"The mail vendor of the pool refuses mail From: a name above this domain, although the domain could sign it. For that name, add a domain of its own."`
-	Mistaken         bool              `json:"mistaken,omitempty" doc:"The domain is pending, and its customer has to change something that they did, such as a record with a wrong name."`
+	OwnFrom          bool              `json:"own_from,omitempty" doc:"The pool's mail vendor refuses mail whose From: domain is above this one, although this domain could sign it. Add that name as a separate domain."`
+	Mistaken         bool              `json:"mistaken,omitempty" doc:"The domain is pending, and its customer has to correct a mistake, such as a record with a wrong name."`
 	Unresolvable     bool              `json:"unresolvable,omitempty" doc:"The domain is degraded, and the customer's name servers do not answer for it."`
-	Done             bool              `json:"done" doc:"The customer has nothing left to do: all records are there. The domain is verified earlier, because one record is enough for that."`
+	Done             bool              `json:"done" doc:"The customer has nothing left to do: all records exist. The domain may be verified earlier, because that takes only one record."`
 	Pastes           bool              `json:"pastes,omitempty" doc:"The customer cannot add CNAMEs, and has added a key as a TXT record instead. authd cannot change it, so the customer adds each next key too. Absent: authd asks for CNAMEs. That includes customers who had a TXT record before the import."`
 	Records          []Record          `json:"records" nullable:"false" doc:"What the customer must add to their own DNS, once."`
-	Names            *Names            `json:"names,omitempty" doc:"What the customer calls the names that lead here, in mode cname. Filled where one domain is shown, until it is first verified: so long, PATCH can change them."`
+	Names            *Names            `json:"names,omitempty" doc:"The customer's names that point to authd, in mode cname. Returned for a single domain until it is first verified. Until then, PATCH can change them."`
 	Notes            []string          `json:"notes,omitempty" doc:"Other records in the customer's DNS that cause trouble."`
 	NotesData        []AdviceData      `json:"notes_data,omitempty" doc:"The notes as data, in the same order."`
-	DNSCheck         *DNSCheck         `json:"dns_check,omitempty" doc:"When authd checked the customer's DNS. Filled where one domain is shown, and in a list with dns_checks=true. Absent if there is no leader, or if verification is off."`
+	DNSCheck         *DNSCheck         `json:"dns_check,omitempty" doc:"When authd checked the customer's DNS. Returned for a single domain, and in a list with dns_checks=true. Absent if there is no leader, or if verification is off."`
 	Keys             []Key             `json:"keys" nullable:"false"`
-	KeysExpectedAt   *time.Time        `json:"keys_expected_at,omitempty" doc:"When the first key is expected, after an import. Filled where one domain is shown. Absent: it is there."`
-	NeedsRecord      *NeededRecord     `json:"needs_record,omitempty" doc:"The next key cannot sign, because the customer's DNS does not point to it. It signs automatically when the customer has added a record. Absent: it does not wait for that, or it is due in more than a month."`
+	KeysExpectedAt   *time.Time        `json:"keys_expected_at,omitempty" doc:"When the first key is expected, after an import. Returned for a single domain. Absent: the key exists."`
+	NeedsRecord      *NeededRecord     `json:"needs_record,omitempty" doc:"The next key cannot sign, because the customer's DNS does not point to it. It signs automatically when the customer has added a record. Absent: no record is needed, or the key is due in more than a month."`
 	Received         *Received         `json:"received,omitempty" doc:"What receivers said of the domain's mail. Absent: nothing yet."`
-	Mail             *Mail             `json:"mail,omitempty" doc:"Whether the domain's mail can be sent, signed and verified now, and if not, who must do what. Filled where one domain is shown, and in a list with dns_checks=true."`
-	Vendors          []DomainVendor    `json:"vendors,omitempty" doc:"How the domain stands at each mail vendor, such as Amazon SES. Once it is ready at one, mail can be sent through it. Absent: it is at none."`
+	Mail             *Mail             `json:"mail,omitempty" doc:"Whether the domain's mail can be sent, signed and verified now, and if not, who must do what. Returned for a single domain, and in a list with dns_checks=true."`
+	Vendors          []DomainVendor    `json:"vendors,omitempty" doc:"The domain's state at each mail vendor, such as Amazon SES. Mail can be sent through any vendor where it is ready. Absent: no vendor has it."`
 	NotRotating      string            `json:"not_rotating,omitempty" doc:"Why keys do not rotate by schedule. Absent: they do."`
 	Labels           map[string]string `json:"labels"`
 	DMARC            string            `json:"dmarc"`
@@ -44,7 +44,7 @@ type Domain struct {
 	CreatedAt        time.Time         `json:"created_at"`
 	VerifiedAt       *time.Time        `json:"verified_at" doc:"When the customer's DNS first pointed to authd."`
 	RepliesLost      bool              `json:"replies_lost,omitempty" doc:"Nobody can reply to mail from this delegated name, because its pool has no mail host for replies: set replies of the pool."`
-	VisibleAt        *time.Time        `json:"visible_at,omitempty" doc:"Until when caches may deny the customer's new records, although they are there. No key signs before that. Absent: all receivers see the records, or none was found yet."`
+	VisibleAt        *time.Time        `json:"visible_at,omitempty" doc:"Until this time, caches may still report the customer's new records as missing. No key signs before then. Absent: all receivers see the records, or none was found yet."`
 	LeavingAt        *time.Time        `json:"leaving_at"`
 	RemovedBy        string            `json:"removed_by,omitempty" example:"4be0643f1d98573b" doc:"The token with which a leaving domain was removed. local: root on a node."`
 	GoneAt           *time.Time        `json:"gone_at" doc:"When authd deletes a pending or leaving domain. Null: it stays."`
@@ -118,14 +118,14 @@ func (d Domain) CompareNames(other Domain) int {
 // Record is one record that the customer must add, and what the customer's DNS has in its place.
 type Record struct {
 	Name       string      `json:"name" example:"mailer1-x7k2._domainkey.customer.example"`
-	OrName     string      `json:"or_name,omitempty" example:"mailer3-x7k2._domainkey.customer.example" doc:"For a name that begins with *: another one that does as well, if the customer's DNS provider refuses the first one, or if the customer has it already."`
-	Zone       string      `json:"zone" example:"customer.example" doc:"The DNS zone in whose settings the customer adds the record. Until the customer's name servers have answered, authd takes the registered domain for it."`
+	OrName     string      `json:"or_name,omitempty" example:"mailer3-x7k2._domainkey.customer.example" doc:"For a name that begins with *: an alternative, in case the customer's DNS provider refuses that name or the customer already uses it."`
+	Zone       string      `json:"zone" example:"customer.example" doc:"The DNS zone in whose settings the customer adds the record. Until the customer's name servers have answered, authd assumes the registered domain."`
 	Host       string      `json:"host" example:"mailer1-x7k2._domainkey" doc:"The name to enter in the settings of that zone."`
 	Type       string      `json:"type" example:"CNAME"`
 	Value      string      `json:"value"`
 	TTL        uint32      `json:"ttl"`
-	Purpose    string      `json:"purpose" enum:"delegation,dkim,bounce,click,mx,spf,dmarc" doc:"mx and spf: for the bounce host of a customer who pastes keys, and so cannot add an alias there either. authd does not say whether these are found: it judges the bounce host."`
-	Status     string      `json:"status" enum:"found,missing,wrong,unknown" doc:"found: a receiver who resolves this name gets what authd serves. missing: this record is not there; answer may have others of the name, such as a proxy's addresses. wrong: something else is there. unknown: nobody has checked yet, or nobody could be asked."`
+	Purpose    string      `json:"purpose" enum:"delegation,dkim,bounce,click,mx,spf,dmarc" doc:"mx and spf: for the bounce host of a customer who pastes keys, and so cannot add an alias there either. authd checks the bounce host as a whole, not each of these records."`
+	Status     string      `json:"status" enum:"found,missing,wrong,unknown" doc:"found: a receiver who resolves this name gets what authd serves. missing: the record does not exist; answer may list other records at the name, such as a proxy's addresses. wrong: something else is there. unknown: not checked yet, or DNS did not answer."`
 	Since      *time.Time  `json:"since" doc:"Since when it has this status."`
 	Answer     string      `json:"answer,omitempty" doc:"What the customer's DNS says now. Only where something is wrong."`
 	Advice     string      `json:"advice,omitempty" doc:"What is wrong, and what the customer should do. If it ends with a name or a value, nothing follows that."`
@@ -133,7 +133,7 @@ type Record struct {
 	AdviceData *AdviceData `json:"advice_data,omitempty" doc:"The advice as data, for sentences of your own."`
 	Fix        string      `json:"fix,omitempty" enum:"add,name,value,type,wait,other" doc:"What the customer has to change: the record's name, value or type. add: the record is not there. wait: it is there, but not all name servers have it yet. other: other records, as advice says."`
 
-	Text         string `json:"text,omitempty" doc:"For a customer who cannot add a CNAME: the value of a TXT record with the same name, instead. authd cannot change such a key. So the customer adds the next one for each rotation. Absent if there is no key at this selector now. Without keys=true, only customers who have pasted a key have it."`
+	Text         string `json:"text,omitempty" doc:"For a customer who cannot add a CNAME: the value of a TXT record with the same name, instead. authd cannot change such a key. So the customer adds a new one at each rotation. Absent if there is no key at this selector now. Without keys=true, only customers who have pasted a key have it."`
 	TextQuoted   string `json:"text_quoted,omitempty" doc:"The same as quoted strings, for DNS panels that take at most 255 characters."`
 	Pasted       bool   `json:"pasted,omitempty" doc:"The customer has pasted a key here, in place of the CNAME. authd cannot change it."`
 	SafeToRemove bool   `json:"safe_to_remove,omitempty" doc:"The customer can delete this TXT record: its key is not valid any more. After a theft, they must."`
@@ -174,7 +174,7 @@ type DNSCheck struct {
 	NextAt *time.Time `json:"next_at" doc:"The next one. A request to verify checks at once."`
 	Silent []string   `json:"silent,omitempty" doc:"Name servers that gave no answer, and why."`
 	// SilentSince is about all of them.
-	SilentSince *time.Time `json:"silent_since,omitempty" doc:"Since when no name server of the customer's answers for the domain. Absent: one did, at the last check."`
+	SilentSince *time.Time `json:"silent_since,omitempty" doc:"When the customer's name servers stopped answering for the domain. Absent: one answered the last check."`
 }
 
 // DomainList is one page of domains.
@@ -193,18 +193,18 @@ type AddedDomain struct {
 // NewDomain is the body of POST /v1/domains: a customer's domain, either as the customer typed it (From), or exactly (Domain and Mode).
 type NewDomain struct {
 	Tenant     string `json:"tenant,omitempty" maxLength:"63" example:"7731" doc:"The account at your platform that will send mail from the domain: the ID that your application has for it. If there is no tenant with this ID yet, it is added. A tenant's own token can leave it out."`
-	TenantName string `json:"tenant_name,omitempty" maxLength:"200" example:"Initech" doc:"The tenant's name. The set-up page tells the customer who wants to send. If nobody ever gives one, it says only that a customer of yours does."`
+	TenantName string `json:"tenant_name,omitempty" maxLength:"200" example:"Initech" doc:"The tenant's name. The set-up page tells the customer who wants to send. Without a name, the page says only that one of your customers does."`
 
-	From     string            `json:"from,omitempty" maxLength:"1024" example:"customer.example" doc:"What the customer typed: a domain, an e-mail address, or the address of a web page. The domain is what stands behind the @. Give either from or domain."`
+	From     string            `json:"from,omitempty" maxLength:"1024" example:"customer.example" doc:"What the customer typed: a domain, an e-mail address, or the address of a web page. The domain is the part after the @. Give either from or domain."`
 	Domain   string            `json:"domain,omitempty" maxLength:"1024" example:"send.customer.example" doc:"Exactly this domain, with a mode."`
 	Mode     string            `json:"mode,omitempty" enum:"delegated,cname" doc:"delegated: the customer adds NS records, and authd answers the whole zone. cname: the customer adds a few CNAMEs, and authd serves the names that they point to. Left out: as the pool says, usually cname. With from, a registered domain such as customer.example is delegated as send.customer.example."`
 	Pool     string            `json:"pool,omitempty" maxLength:"63" example:"default" doc:"Left out: the pool default."`
 	Labels   map[string]string `json:"labels,omitempty" maxProperties:"32"`
 	DMARC    string            `json:"dmarc,omitempty" maxLength:"1000" doc:"A policy of this domain's own. It also applies to the domain above a delegated one, if the customer added the DMARC record that authd offers."`
 	Override bool              `json:"override,omitempty" doc:"Allow the registrable domain itself in delegated mode. Needs scope admin."`
-	Names    *Names            `json:"names,omitempty" doc:"The customer's names that point to authd, in CNAME mode. What is left out begins with the platform's word, and ends with characters that no other name has."`
-	Targets  *NewTargets       `json:"targets,omitempty" doc:"Names in a platform zone to which the customer's CNAMEs lead already, in CNAME mode. Left out: new names. Needs scope admin."`
-	Keys     []NewKey          `json:"keys,omitempty" maxItems:"2" nullable:"false" doc:"Private keys that exist already, one for each algorithm. Left out: new keys. If an admin brings a key, mail is signed with it already: so the domain is verified until a DNS check says otherwise."`
+	Names    *Names            `json:"names,omitempty" doc:"The customer's names that point to authd, in CNAME mode. A name that you leave out begins with the platform's brand word and ends with a unique suffix."`
+	Targets  *NewTargets       `json:"targets,omitempty" doc:"Names in a platform zone that the customer's CNAMEs already point to, in CNAME mode. Left out: new names. Needs scope admin."`
+	Keys     []NewKey          `json:"keys,omitempty" maxItems:"2" nullable:"false" doc:"Private keys that exist already, one for each algorithm. Left out: new keys. A key from an admin is assumed to be in use, so the domain is verified until a DNS check says otherwise."`
 
 	SignsUpTo string `json:"signs_up_to,omitempty" maxLength:"1024" doc:"With keys from an admin: the highest From: domain that is signed with them. Left out: the domain itself."`
 }
@@ -231,8 +231,8 @@ type DomainPatch struct {
 	DMARC     *string            `json:"dmarc,omitempty" maxLength:"1000" doc:"Empty: no policy of its own."`
 	SignsUpTo *string            `json:"signs_up_to,omitempty" maxLength:"1024" doc:"Lowers the highest From: domain that this domain signs for. Empty: as high as the customer's DNS allows."`
 	Names     *Names             `json:"names,omitempty" doc:"Until the domain is first verified."`
-	Mode      *string            `json:"mode,omitempty" enum:"delegated,cname" doc:"Until the domain is first verified, and alone. The customer adds other records then, and names that somebody chose are those of the pool again. The ID stays."`
-	Tenant    *string            `json:"tenant,omitempty" minLength:"1" maxLength:"63" doc:"Who has the domain from now on. Alone, and with scope admin. Its names stay, and keys that the old tenant could read are replaced."`
+	Mode      *string            `json:"mode,omitempty" enum:"delegated,cname" doc:"Only until the domain is first verified, and with no other field. The customer then adds different records, and custom names revert to the pool's. The ID stays."`
+	Tenant    *string            `json:"tenant,omitempty" minLength:"1" maxLength:"63" doc:"The domain's new tenant. Needs scope admin, and no other field. The names stay, and keys that the old tenant could read are replaced."`
 }
 
 // Verification is what a check of the customer's DNS found. Each record has its status, what is there,

@@ -9,17 +9,17 @@ import (
 // /v1/events, a domain's timeline and the audit files of the nodes all have these events. An
 // event never holds a secret.
 type Event struct {
-	Seq      uint64          `json:"seq" doc:"The number of the event. The first is 1, and none is left out. To continue behind it, use it as after or Last-Event-ID."`
+	Seq      uint64          `json:"seq" doc:"The number of the event. Numbers start at 1 and have no gaps. To continue after this event, pass it as after or Last-Event-ID."`
 	Index    uint64          `json:"index" doc:"Index of the log entry that made the change. One entry may make several events."`
 	Time     time.Time       `json:"time" doc:"The cluster's time of the change."`
 	Type     string          `json:"type" example:"domain.added" doc:"What happened. New types will come: ignore those that you do not know."`
 	Domain   string          `json:"domain,omitempty" example:"send.customer.example" doc:"The domain concerned. Absent where the event is not about one."`
 	DomainID string          `json:"domain_id,omitempty" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa" doc:"The domain's ID: two tenants may have a domain of one name."`
-	Tenant   string          `json:"tenant,omitempty" example:"acme" doc:"Whose it is; absent: the platform's."`
-	Actor    string          `json:"actor" doc:"Who did it: the ID of an access token, local for who used a node's own socket, link: and a domain's ID for a customer on the set-up page. dns-checks: authd saw it in the customer's DNS. Others, such as rotator, are authd itself."`
+	Tenant   string          `json:"tenant,omitempty" example:"acme" doc:"The tenant concerned; absent: the platform."`
+	Actor    string          `json:"actor" doc:"Who made the change: an access token's ID, local (a node's own socket), or link: plus a domain's ID (a customer on the set-up page). dns-checks: authd saw it in the customer's DNS. Others, such as rotator, are authd itself."`
 	Source   string          `json:"source,omitempty" doc:"Address of the client."`
 	Reason   string          `json:"reason,omitempty" doc:"Why, as the actor gave it."`
-	Data     json.RawMessage `json:"data" doc:"What is so now. Its fields follow from the type. If the change can be undone, undo has the request for that: method, path and body. It brings back what was there before, and is left out if it is longer than 8192 bytes. A field that is absent is empty, false or 0."`
+	Data     json.RawMessage `json:"data" doc:"The state after the change. Its fields depend on the type. If the change can be undone, undo holds the request: method, path and body. It restores the previous values, and is left out if it is longer than 8192 bytes. A field that is absent is empty, false or 0."`
 	Hash     string          `json:"hash" doc:"SHA-256 of the hash before it and this event, in hex: authd log --verify."`
 }
 
@@ -27,7 +27,7 @@ type Event struct {
 // are those of all, whoever asks.
 type AuditPage struct {
 	Items []Event `json:"items" nullable:"false"`
-	Next  *uint64 `json:"next,omitempty" doc:"after of the next page, or before with latest; absent on the last."`
+	Next  *uint64 `json:"next,omitempty" doc:"For the next page, pass this as after (with latest: as before). Absent on the last page."`
 	First uint64  `json:"first" doc:"The oldest change that is remembered; older ones are in the nodes' audit files."`
 	Last  uint64  `json:"last" doc:"The newest change; 0: none yet."`
 	Base  string  `json:"base" doc:"The hash before the oldest change. Zeroes: it is the first change of all."`
@@ -39,7 +39,7 @@ type ReadsJournal struct {
 	Node    string    `json:"node" example:"node-1"`
 	Entries uint64    `json:"entries" doc:"First releases of a key to a token."`
 	Head    string    `json:"head" doc:"Hash of the last entry."`
-	Repeats uint64    `json:"repeats" doc:"Further releases of the same, counted alone."`
+	Repeats uint64    `json:"repeats" doc:"Repeat releases, which are only counted."`
 	At      time.Time `json:"at"`
 }
 
@@ -56,6 +56,6 @@ type Timeline struct {
 	Keys    []Key     `json:"keys" nullable:"false" doc:"Keys that the domain has, with the times of their stages and what is next."`
 	Changes []Event   `json:"changes" nullable:"false" doc:"What happened to the domain, oldest first."`
 	// Complete is false where the domain is older than what is remembered.
-	Complete bool `json:"complete" doc:"false: older changes are in the nodes' audit files alone."`
+	Complete bool `json:"complete" doc:"false: older changes are only in the nodes' audit files."`
 	Policy   DKIM `json:"policy" doc:"How the domain's keys rotate, as its pool says."`
 }

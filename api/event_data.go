@@ -13,7 +13,7 @@ type ClusterEvent struct {
 	ID              string   `json:"id,omitempty" doc:"Of the cluster."`
 	KEKVersion      uint16   `json:"kek_version,omitempty" doc:"Version of the key-encryption key."`
 	VerificationOff bool     `json:"verification_off,omitempty"`
-	HiddenNodes     bool     `json:"hidden_nodes,omitempty" doc:"Resolvers ask secondaries alone."`
+	HiddenNodes     bool     `json:"hidden_nodes,omitempty" doc:"Resolvers query only secondaries."`
 	Reports         string   `json:"reports,omitempty" doc:"The host that takes DMARC reports."`
 	ACME            string   `json:"acme,omitempty" example:"https://acme-v02.api.letsencrypt.org/directory" doc:"The CA of the public certificate."`
 	Node            string   `json:"node,omitempty" example:"node-1" doc:"The node that leads now, or that the cluster was recovered from."`
@@ -24,7 +24,7 @@ type ClusterEvent struct {
 // StorageVersionEvent is the data of cluster.storage_version_changed.
 type StorageVersionEvent struct {
 	StorageVersion uint16 `json:"storage_version" doc:"Programs that don't know this storage version can't read the data."`
-	Pinned         bool   `json:"pinned,omitempty" doc:"An operator keeps it as it is."`
+	Pinned         bool   `json:"pinned,omitempty" doc:"An operator pinned the storage version."`
 	AnyEvent
 }
 
@@ -50,14 +50,14 @@ type AppearanceEvent struct {
 
 // LinkEvent is the data of domain.link_added and domain.links_revoked.
 type LinkEvent struct {
-	ExpiresAt *time.Time `json:"expires_at,omitempty" doc:"When the new link ends."`
+	ExpiresAt *time.Time `json:"expires_at,omitempty" doc:"When the new link expires."`
 	AnyEvent
 }
 
 // NodeEvent is the data of node.* events.
 type NodeEvent struct {
 	ID        string     `json:"id" example:"node-4"`
-	Address   string     `json:"address,omitempty" example:"192.0.2.14:7301" doc:"Of the node link."`
+	Address   string     `json:"address,omitempty" example:"192.0.2.14:7301" doc:"Address of the node link."`
 	Voter     bool       `json:"voter,omitempty"`
 	API       []string   `json:"api,omitempty" nullable:"false" doc:"Addresses and names of its API."`
 	ExpiresAt *time.Time `json:"expires_at,omitempty" doc:"When the join token expires."`
@@ -67,7 +67,7 @@ type NodeEvent struct {
 // ZoneEvent is the data of zone.* events.
 type ZoneEvent struct {
 	Zone      string `json:"zone" example:"p-dns.test"`
-	Contact   string `json:"contact" example:"hostmaster.p-dns.test" doc:"As the SOA record has it."`
+	Contact   string `json:"contact" example:"hostmaster.p-dns.test" doc:"As written in the SOA record."`
 	Customers bool   `json:"customers,omitempty" doc:"New customers get names in the zone."`
 	AnyEvent
 }
@@ -99,12 +99,12 @@ type SecondaryEvent struct {
 	Name      string     `json:"name" example:"backup"`
 	Addresses []string   `json:"addresses" nullable:"false" example:"[\"203.0.113.53\"]"`
 	Listed    bool       `json:"listed,omitempty" doc:"It is in the NS records of the platform zones."`
-	LeavingAt *time.Time `json:"leaving_at,omitempty" doc:"Since when it is out of the NS records, to be removed."`
+	LeavingAt *time.Time `json:"leaving_at,omitempty" doc:"When it left the NS records, ahead of its removal."`
 	Off       bool       `json:"off,omitempty" doc:"An operator declared that it is off: nothing waits for it."`
-	Delegated bool       `json:"delegated,omitempty" doc:"It has the zones of customers who delegated too."`
+	Delegated bool       `json:"delegated,omitempty" doc:"It also serves the zones of delegated domains."`
 	Signs     bool       `json:"signs,omitempty" doc:"It signs the platform zones (DNSSEC)."`
-	Notify    []string   `json:"notify,omitempty" nullable:"false" doc:"Where it hears of changes, if not at its addresses."`
-	Next      []string   `json:"next,omitempty" nullable:"false" doc:"Other addresses to which it moves when it answers there."`
+	Notify    []string   `json:"notify,omitempty" nullable:"false" doc:"Where NOTIFY is sent, if not to its addresses."`
+	Next      []string   `json:"next,omitempty" nullable:"false" doc:"The addresses that it moves to once it answers there."`
 	AnyEvent
 }
 
@@ -122,7 +122,7 @@ type PoolEvent struct {
 	CAA           []string          `json:"caa,omitempty" nullable:"false" doc:"CAs that may issue certificates for the link hosts."`
 	DMARC         string            `json:"dmarc,omitempty"`
 	Vendor        string            `json:"vendor,omitempty" example:"ses" doc:"The mail vendor that sends for the pool; absent: the platform's own mail servers."`
-	OwnFrom       bool              `json:"own_from,omitempty" doc:"The vendor refuses mail From: a name above the domain that it knows."`
+	OwnFrom       bool              `json:"own_from,omitempty" doc:"The vendor refuses From: domains above the domain that it knows."`
 	Delegated     bool              `json:"delegated,omitempty" doc:"Customers delegate a name, and add no CNAMEs."`
 	AlsoSigns     string            `json:"also_signs,omitempty" doc:"A domain of the platform's own that signs all mail too."`
 	Labels        map[string]string `json:"labels,omitempty"`
@@ -166,9 +166,9 @@ type TokenEvent struct {
 // WebhookEvent is the data of webhook.* events.
 type WebhookEvent struct {
 	ID       string   `json:"id" example:"3f9a0c1211a5d0be"`
-	URL      string   `json:"url" example:"https://hooks.customer.example/authd" doc:"Without what follows a question mark."`
+	URL      string   `json:"url" example:"https://hooks.customer.example/authd" doc:"Without the query string."`
 	Types    []string `json:"types,omitempty" nullable:"false" example:"[\"domain.*\"]" doc:"Types of events that it gets; absent: all."`
-	After    uint64   `json:"after,omitempty" doc:"The last event up to which the receiver has all."`
+	After    uint64   `json:"after,omitempty" doc:"The receiver has all events up to this one."`
 	Disabled string   `json:"disabled,omitempty" doc:"Why it gets no events."`
 	AnyEvent
 }
@@ -202,7 +202,7 @@ type PoolTenantEvent struct {
 // VendorEvent is the data of domain.vendor_changed.
 type VendorEvent struct {
 	Vendor  string   `json:"vendor" example:"ses-eu-west-1"`
-	State   string   `json:"state" enum:"ready,waiting,failed,removed" doc:"As vendors of the domain has it. removed: the vendor does not have the domain any more."`
+	State   string   `json:"state" enum:"ready,waiting,failed,removed" doc:"Same as in the domain's vendors. removed: the vendor does not have the domain any more."`
 	Reason  string   `json:"reason,omitempty" doc:"Why the domain is not ready, for people."`
 	ReadyAt []string `json:"ready_at,omitempty" nullable:"false" example:"[\"ses-eu-west-1\"]" doc:"The mail vendors through which the domain's mail can be sent now."`
 	AnyEvent
@@ -211,7 +211,7 @@ type VendorEvent struct {
 // VendorAccountEvent is the data of vendor.changed.
 type VendorAccountEvent struct {
 	Name    string `json:"name" example:"ses-eu-west-1"`
-	Problem string `json:"problem,omitempty" example:"access_key" doc:"As problem of the vendor has it. Absent: none any more."`
+	Problem string `json:"problem,omitempty" example:"access_key" doc:"Same as the vendor's problem. Absent: it is resolved."`
 	Message string `json:"message,omitempty" doc:"What the vendor says of it."`
 	AnyEvent
 }
@@ -232,7 +232,7 @@ type KeyEvent struct {
 	RetiredUntil *time.Time `json:"retired_until,omitempty" doc:"The old key stays at least until then, because it was still in use."`
 	Emergency    bool       `json:"emergency,omitempty" doc:"Somebody requested it in an emergency. Later events that follow from it do not have this field."`
 	Rotation     string     `json:"rotation,omitempty" doc:"ID of the rotation of many domains that did it."`
-	Missing      []string   `json:"missing,omitempty" nullable:"false" example:"[\"mailer2._domainkey.customer.example\"]" doc:"Of key.needs_record: names of records, of which the customer has to add one."`
+	Missing      []string   `json:"missing,omitempty" nullable:"false" example:"[\"mailer2._domainkey.customer.example\"]" doc:"For key.needs_record: record names. The customer has to add one of them."`
 	AnyEvent
 }
 
@@ -240,7 +240,7 @@ type KeyEvent struct {
 type MailEvent struct {
 	Selector string `json:"selector" example:"2611-rhrzwr" doc:"The key that signs the mail that fails."`
 	NewKey   bool   `json:"new_key,omitempty" doc:"The key had signed for less than a week, and mail passed with the key before. Replace it: authd rotate. Within a day of the switch, authd rotate --back goes back to the other."`
-	Receiver string `json:"receiver" example:"noreply-dmarc-support@google.com" doc:"Who says so. Its reports were right for three weeks."`
+	Receiver string `json:"receiver" example:"noreply-dmarc-support@google.com" doc:"The receiver that reports it. Its reports were accurate for three weeks."`
 	Passed   uint32 `json:"passed,omitempty" doc:"Messages with a valid signature of this key, in one report."`
 	Failed   uint32 `json:"failed" doc:"Messages whose signature was not valid, in the same report."`
 	AnyEvent

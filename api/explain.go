@@ -14,8 +14,8 @@ type Explanation struct {
 	ID        string          `json:"domain_id,omitempty" doc:"ID of that domain."`
 	Tenant    string          `json:"tenant,omitempty" example:"acme" doc:"Whose domain that is."`
 	Steps     []ExplainedStep `json:"steps" nullable:"false" doc:"What was checked, in this order."`
-	State     string          `json:"state,omitempty" enum:"ready,waiting,failed,unknown" doc:"As mail of the domain has it. Absent: no domain here signs."`
-	Unchecked bool            `json:"unchecked,omitempty" doc:"As unchecked in mail of the domain."`
+	State     string          `json:"state,omitempty" enum:"ready,waiting,failed,unknown" doc:"Same as the domain's mail.state. Absent: no domain here signs."`
+	Unchecked bool            `json:"unchecked,omitempty" doc:"Same as the domain's mail.unchecked."`
 	Problem   *Cause          `json:"problem" doc:"What is wrong first. null: mail can be signed, and receivers can verify it. authd did not see the message itself, so that says nothing of its signature."`
 
 	KeyRecords map[string]string `json:"key_records,omitempty" doc:"With keys: the TXT record of each key that receivers find, by the key's name. With them, anybody can verify the message."`
@@ -30,11 +30,11 @@ type ExplainedStep struct {
 
 // Cause is why mail fails, and who can end that.
 type Cause struct {
-	Code    string     `json:"code" example:"record_missing" doc:"What is wrong, for programs. docs/runbook.md lists all codes."`
+	Code    string     `json:"code" example:"record_missing" doc:"Identifies the problem, for programs."`
 	Message string     `json:"message" doc:"What is wrong, in one sentence."`
-	Who     string     `json:"who" enum:"customer,operator,mail_admin,nobody" doc:"Who must do something. nobody: it passes without help."`
+	Who     string     `json:"who" enum:"customer,operator,mail_admin,nobody" doc:"Who must act. nobody: the problem resolves itself."`
 	Do      string     `json:"do" doc:"What to do, in one sentence."`
-	Until   *time.Time `json:"until,omitempty" doc:"When it passes, if that is known."`
+	Until   *time.Time `json:"until,omitempty" doc:"When the problem will end, if known."`
 }
 
 // Who must do something about a Cause.

@@ -4,10 +4,10 @@ package api
 // node's local socket, there is only what a load balancer needs: Status and Problems.
 type Health struct {
 	Status   string   `json:"status" enum:"ok,degraded,not ready"`
-	Node     string   `json:"node,omitempty" example:"node-1" doc:"This and all that follows but problems is for an operator's token, or the node's local socket."`
+	Node     string   `json:"node,omitempty" example:"node-1" doc:"This and the following fields, except problems, need an operator's token or the node's local socket."`
 	Version  string   `json:"version,omitempty"`
-	Leader   string   `json:"leader,omitempty" doc:"Absent where there is none: writes wait, DNS keeps working."`
+	Leader   string   `json:"leader,omitempty" doc:"Absent if there is no leader: writes wait, DNS keeps working."`
 	Index    uint64   `json:"index,omitempty"`
-	Problems []string `json:"problems" nullable:"false" example:"[\"fence\"]" doc:"The codes of what makes the node not ready: send it nothing."`
+	Problems []string `json:"problems" nullable:"false" example:"[\"fence\"]" doc:"Codes for why the node is not ready. Send it no traffic."`
 	Wrong    []Wrong  `json:"wrong,omitempty" doc:"All that is wrong with this node. /v1/wrong has what is wrong with the platform."`
 }

@@ -17,7 +17,7 @@ type ImportItem struct {
 
 // FoundIDs is what customers' DNS has of the IDs that their domains had.
 type FoundIDs struct {
-	Results []FoundID `json:"results" nullable:"false" doc:"One an item, in the same order."`
+	Results []FoundID `json:"results" nullable:"false" doc:"One per item, in the same order."`
 }
 
 // FoundID is what the DNS of one customer has.
@@ -32,7 +32,7 @@ type FoundID struct {
 
 // Imported is what became of an import.
 type Imported struct {
-	Results []ImportResult `json:"results" nullable:"false" doc:"One an item, in the same order."`
+	Results []ImportResult `json:"results" nullable:"false" doc:"One per item, in the same order."`
 	Added   int            `json:"added"`
 	Exists  int            `json:"exists"`
 	Refused int            `json:"refused"`
@@ -48,7 +48,7 @@ type ImportResult struct {
 	ID      string   `json:"id,omitempty"`
 	Problem *Problem `json:"problem,omitempty"`
 
-	Differs    map[string]string `json:"differs,omitempty" doc:"exists: the fields of the item that the domain does not have so, each with what it has. The import changes none of them."`
+	Differs    map[string]string `json:"differs,omitempty" doc:"exists: the item's fields that differ from the domain, each with the domain's value. The import changes none of them."`
 	MustChange []MovedRecord     `json:"must_change,omitempty" doc:"Records that the customer must change, because they point to names that authd does not serve."`
 }
 
@@ -56,8 +56,8 @@ type ImportResult struct {
 type MovedRecord struct {
 	Name  string `json:"name" example:"s1._domainkey.customer.example"`
 	Type  string `json:"type" example:"CNAME"`
-	Was   string `json:"was" example:"s1.u42.provider.example." doc:"Where it leads now."`
-	Value string `json:"value,omitempty" doc:"Where it must lead. Absent in a dry run."`
+	Was   string `json:"was" example:"s1.u42.provider.example." doc:"Where it points now."`
+	Value string `json:"value,omitempty" doc:"Where it must point. Absent in a dry run."`
 }
 
 const MaxBody = 1 << 20 // bytes

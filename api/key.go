@@ -12,11 +12,11 @@ type Key struct {
 	CreatedAt time.Time  `json:"created_at"`
 	ReadyAt   *time.Time `json:"ready_at" doc:"When it may become active."`
 	DueAt     *time.Time `json:"due_at" doc:"When its next step is due. For an old key after an emergency: when it is revoked at the latest."`
-	Next      string     `json:"next" doc:"Its next step; empty where it waits for another key's."`
-	Public    string     `json:"public,omitempty" doc:"The TXT record that publishes it. A domain has it only with keys=true."`
+	Next      string     `json:"next" doc:"Its next step; empty if it is waiting for another key."`
+	Public    string     `json:"public,omitempty" doc:"The TXT record that publishes it. In a domain, returned only with keys=true."`
 
 	// Waiting is filled where one domain or one key is shown.
-	Waiting []KeyWait `json:"waiting,omitempty" doc:"What the key's next step waits for. For a standby: nodes that do not answer with its record yet. For an old key: nodes that do not say whether it is in use, mail vendors that have it and, after an emergency, mail servers that have not fetched the next key. Absent if it waits for nothing."`
+	Waiting []KeyWait `json:"waiting,omitempty" doc:"What the key's next step waits for. For a standby: nodes that do not answer with its record yet. For an old key: nodes that have not reported whether it is in use, mail vendors that have it and, after an emergency, mail servers that have not fetched the next key. Absent if it waits for nothing."`
 
 	ActivatedAt *time.Time `json:"activated_at"`
 	RetiredAt   *time.Time `json:"retired_at"`
@@ -24,13 +24,13 @@ type Key struct {
 	Imported    bool       `json:"imported,omitempty"`
 	PublicOnly  bool       `json:"public_only,omitempty" doc:"The private key is elsewhere. authd only publishes the public key."`
 
-	Received *KeyReceived `json:"received,omitempty" doc:"What receivers said of mail with this key. Absent: nothing yet."`
+	Received *KeyReceived `json:"received,omitempty" doc:"What receivers reported about mail with this key. Absent: nothing yet."`
 }
 
 // NewKey is a private key that the operator brings.
 type NewKey struct {
-	Selector   string      `json:"selector,omitempty" maxLength:"63" doc:"The key's selector, in delegated mode. Left out: a new one. In CNAME mode authd chooses it, except for the public key of a mail vendor: that goes behind *._domainkey, and may have 1024 bits."`
-	PrivateKey PrivateText `json:"private_key" maxLength:"16384" doc:"As private_key of bring-key. Stored sealed."`
+	Selector   string      `json:"selector,omitempty" maxLength:"63" doc:"The key's selector, in delegated mode. Left out: a new one. In CNAME mode authd chooses it, except for the public key of a mail vendor: that key is served through *._domainkey, and may have 1024 bits."`
+	PrivateKey PrivateText `json:"private_key" maxLength:"16384" doc:"Same as private_key in bring-key. Stored sealed."`
 }
 
 // BroughtKey is the body of POST /v1/domains/{domain}/keys.
@@ -43,8 +43,8 @@ type BroughtKey struct {
 
 // Rotation is the body of POST /v1/domains/{domain}/rotate.
 type Rotation struct {
-	From        string `json:"from,omitempty" maxLength:"63" doc:"The selector that you saw signing. If another one signs already, nothing happens. Left out: all that sign now."`
-	Back        bool   `json:"back,omitempty" doc:"Let the key before sign again, within the pool's rollback window, and only while that key is retired: a revoked key never signs again. The newer key is retired then."`
+	From        string `json:"from,omitempty" maxLength:"63" doc:"The selector that you saw signing. If another key already signs, nothing happens. Left out: all active keys."`
+	Back        bool   `json:"back,omitempty" doc:"Let the previous key sign again, within the pool's rollback window, and only while that key is retired: a revoked key never signs again. The newer key is retired then."`
 	Emergency   bool   `json:"emergency,omitempty" doc:"The key was stolen. The next key signs as soon as it is ready. Needs a reason."`
 	Old         string `json:"old,omitempty" enum:"retire,revoke,revoke_when_switched" doc:"What happens to the old key in an emergency. revoke_when_switched, the default: it is revoked when all mail servers have the next key, after the pool's emergency_wait at the latest. revoke: it is revoked when the next key begins to sign. retire: it ends as in a normal rotation."`
 	Compromised string `json:"compromised,omitempty" enum:"key,store" doc:"What was stolen. key, the default: the active key. store: all keys, so the standby is revoked too, and a new key is made first. expected_at says when it signs."`
@@ -54,10 +54,10 @@ type Rotation struct {
 // Rotated is a domain after a rotation.
 type Rotated struct {
 	Signs        []string `json:"signs" nullable:"false" example:"[\"2612-jje2m2\"]" doc:"Selectors of the keys that sign now: one for each algorithm."`
-	Before       []string `json:"before" nullable:"false" example:"[\"2612-ku6ekc\"]" doc:"Selectors of the keys that signed before them. DNS has these until the last mail that they signed has arrived."`
-	CustomerMust []string `json:"customer_must" nullable:"false" doc:"Names of records of which the customer has to add one before the next key can sign. Empty: the customer has to do nothing."`
+	Before       []string `json:"before" nullable:"false" example:"[\"2612-ku6ekc\"]" doc:"Selectors of the keys that signed before them. These stay in DNS until the last mail that they signed has arrived."`
+	CustomerMust []string `json:"customer_must" nullable:"false" doc:"Record names. The customer has to add one of them before the next key can sign. Empty: the customer has to do nothing."`
 	Domain
-	Emergency *Emergency `json:"emergency,omitempty" doc:"What an emergency came to; absent after another rotation."`
+	Emergency *Emergency `json:"emergency,omitempty" doc:"The result of an emergency rotation; absent otherwise."`
 }
 
 // Emergency is what an emergency rotation did, and what is still to come.
@@ -69,8 +69,8 @@ type Emergency struct {
 	ReadyAt        *time.Time `json:"ready_at" doc:"When the switch will happen. Null: it is done, or the time is not known yet."`
 	ExpectedAt     *time.Time `json:"expected_at" doc:"When the switch will happen, if the next key is made and confirmed without delay. Null: it is done."`
 	Revoked        []string   `json:"revoked" nullable:"false" doc:"Other keys that this request revoked, because they were stolen too: the next keys and, with old: revoke, older keys that were still published."`
-	Older          []string   `json:"older" nullable:"false" doc:"Keys from before, which still verify mail that is under way. This request does not end them. If one may be stolen too, revoke it."`
-	ExposureEndsAt *time.Time `json:"exposure_ends_at" doc:"When no cache will have the old key any more. Until then, a thief's signature may verify. Null: not known yet."`
+	Older          []string   `json:"older" nullable:"false" doc:"Earlier keys that still verify mail in transit. This request does not revoke them. If one may be stolen too, revoke it."`
+	ExposureEndsAt *time.Time `json:"exposure_ends_at" doc:"When the old key will have expired from all caches. Until then, a thief's signature may verify. Null: not known yet."`
 	MailAtRisk     string     `json:"mail_at_risk" doc:"Which mail fails DKIM, in words."`
 	StillPasted    []string   `json:"still_pasted" nullable:"false" doc:"TXT records in the customer's DNS that have a stolen key. authd cannot change them. Until the customer deletes them, the thief can sign."`
 	SPFAligns      bool       `json:"spf_aligns" doc:"SPF passes for the From: domain, even while receivers cannot verify the signature."`
@@ -103,11 +103,11 @@ type KeyPage struct {
 
 // KeyUse is what the serving nodes saw of a key.
 type KeyUse struct {
-	SilentNodes   []string    `json:"silent_nodes" nullable:"false" doc:"Nodes that did not say what they saw. So the rest may not be complete, and no key is revoked by schedule."`
-	CountedSince  *time.Time  `json:"counted_since" doc:"Since when the counts are whole; null where no node said."`
+	SilentNodes   []string    `json:"silent_nodes" nullable:"false" doc:"Nodes that did not report their counts. So the other fields may be incomplete, and no key is revoked by schedule."`
+	CountedSince  *time.Time  `json:"counted_since" doc:"The counts are complete from this time on; null if no node answered."`
 	LastAsked     *time.Time  `json:"last_asked" doc:"Last query for its record. Counted while it is retired and while it is revoked."`
-	Asked         []DayCount  `json:"asked" nullable:"false" doc:"Queries a day (UTC), the latest first."`
-	LastHandedOut *time.Time  `json:"last_handed_out" doc:"When a mail server fetched the private key for the last time, or may have done so."`
+	Asked         []DayCount  `json:"asked" nullable:"false" doc:"Queries per day (UTC), the latest first."`
+	LastHandedOut *time.Time  `json:"last_handed_out" doc:"When a mail server last fetched the private key, or may have done so."`
 	Signers       []KeySigner `json:"signers" nullable:"false" doc:"The mail servers that it was given to."`
 	SignersUnsure bool        `json:"signers_unsure" doc:"Other mail servers may have fetched it too, because a node lost count."`
 }
@@ -132,7 +132,7 @@ func (s KeySigner) Uses() bool { return s.At != nil && (s.LaterAt == nil || s.At
 type KeyWait struct {
 	Node   string    `json:"node,omitempty" example:"node-3" doc:"A node, or a secondary. Tenants do not see the names of nodes."`
 	Signer *Signer   `json:"signer,omitempty"`
-	Since  time.Time `json:"since" doc:"Of a signer: when it last fetched the key."`
+	Since  time.Time `json:"since" doc:"For a signer: when it last fetched the key."`
 	Why    string    `json:"why"`
 }
 
@@ -140,7 +140,7 @@ type KeyWait struct {
 type Signer struct {
 	Name    string `json:"name,omitempty" example:"mx-1" doc:"What the mail server calls itself. It says which keys it signs with. Absent: authd goes by the keys that it fetched."`
 	Token   string `json:"token" doc:"Id of the access token. Empty: a mail server of the platform, which tenants do not see."`
-	Address string `json:"address" example:"192.0.2.25" doc:"The client address it comes from; of IPv6 its /64. Mail servers behind one address count as one, unless each has a token of its own. others: further addresses of the token, which are too many to tell apart. Empty: a node's own socket, or a mail server with a name."`
+	Address string `json:"address" example:"192.0.2.25" doc:"Its client address; for IPv6, the /64. Mail servers behind one address count as one, unless each has a token of its own. others: further addresses of the token, which are too many to tell apart. Empty: a node's own socket, or a mail server with a name."`
 }
 
 // String names a signer for people.

@@ -19,7 +19,7 @@ type Overview struct {
 type DomainCounts struct {
 	Total      int `json:"total"`
 	Pending    int `json:"pending"`
-	Mistaken   int `json:"mistaken" doc:"Pending domains whose customer has to change something that they did."`
+	Mistaken   int `json:"mistaken" doc:"Pending domains whose customer has to correct a mistake."`
 	WaitLong   int `json:"wait_long" doc:"Pending domains that have waited for their customer for more than a week, and that end after two. Counted among the 10,000 that wait longest."`
 	Verified   int `json:"verified"`
 	Degraded   int `json:"degraded"`
@@ -33,7 +33,7 @@ type DomainCounts struct {
 type Found struct {
 	Domains []Domain `json:"domains" nullable:"false"`
 	Tenants []Tenant `json:"tenants" nullable:"false"`
-	More    bool     `json:"more" doc:"There is more than this: look for a longer text."`
+	More    bool     `json:"more" doc:"There are more results: use a longer search text."`
 }
 
 // Overview reads the counts of domains, and those that need somebody.
@@ -85,7 +85,7 @@ func onePage[T any](ctx context.Context, c *Client, path string, query url.Value
 
 // AuditFilter says which changes are listed. What is empty does not matter.
 type AuditFilter struct {
-	Type  string // "key.*" for all that begin so
+	Type  string // "key.*" for all with that prefix
 	Actor string // the ID of an access token
 	// Domain is a name, also of domains that ended, or an ID.
 	Domain string

@@ -14,7 +14,7 @@ type Pool struct {
 // PoolSpec is what domains that send through one pool share.
 type PoolSpec struct {
 	SPF     []string          `json:"spf" required:"false" maxItems:"1000" nullable:"false" example:"[\"ip4:192.0.2.0/24\"]" doc:"Mechanisms: literal addresses, ip4: and ip6:, and include: for the SPF record of a mail vendor. Receivers do ten DNS look-ups for the whole record, so authd refuses more."`
-	SPFAll  string            `json:"spf_all" required:"false" example:"~all" doc:"How the SPF record ends; ~all where it is left out."`
+	SPFAll  string            `json:"spf_all" required:"false" example:"~all" doc:"How the SPF record ends; ~all if left out."`
 	MX      []MX              `json:"mx" required:"false" maxItems:"20" nullable:"false" doc:"Hosts that take bounces."`
 	Replies string            `json:"replies,omitempty" maxLength:"253" example:"mx.p-dns.test" doc:"The mail host that takes replies to mail from delegated names. Absent: those in mx. If a mail vendor sends for the pool, there is none then, because the vendor's hosts take only bounces. With CNAMEs, replies go to the customer's own mail hosts."`
 	Click   Click             `json:"click" required:"false" doc:"Link hosts: addresses, or one CNAME."`
@@ -27,10 +27,10 @@ type PoolSpec struct {
 
 	AlsoSigns string `json:"also_signs" required:"false" maxLength:"253" example:"" doc:"A domain of the platform's own that signs all mail of the pool too, so that complaints reach the platform. It must be verified here. Tokens that are limited to tenants don't get its key, unless they were made with also_signs. Empty: none."`
 
-	Tenants []string `json:"tenants" required:"false" maxItems:"50000" nullable:"false" example:"[\"acme\"]" doc:"The only tenants whose domains may come into the pool; empty: all tenants. To add or remove one: PUT or DELETE /v1/pools/{pool}/tenants/{tenant}. Domains that are in the pool when the list changes stay, and warnings names them."`
+	Tenants []string `json:"tenants" required:"false" maxItems:"50000" nullable:"false" example:"[\"acme\"]" doc:"The only tenants whose domains may join the pool; empty: all tenants. To add or remove one: PUT or DELETE /v1/pools/{pool}/tenants/{tenant}. Domains that are in the pool when the list changes stay, and warnings names them."`
 
 	Vendor    string `json:"vendor,omitempty" maxLength:"32" pattern:"^[a-z0-9_-]*$" example:"ses" doc:"The mail vendor that sends for the pool, as its agent calls it. Then a domain is ready when the vendor has its key. Absent: the platform's own mail servers send."`
-	OwnFrom   bool   `json:"own_from,omitempty" doc:"The vendor refuses mail From: a name above the domain that it knows, as Amazon SES does. So who delegates send.customer.example can't write as customer.example."`
+	OwnFrom   bool   `json:"own_from,omitempty" doc:"The vendor refuses mail From: a name above the domain that it knows, as Amazon SES does. So a customer who delegates send.customer.example can't send as customer.example."`
 	Delegated bool   `json:"delegated,omitempty" doc:"Customers who typed an address delegate a name, and add no CNAMEs: send.customer.example for customer.example. It applies to new domains. With own_from, that does not work."`
 
 	KeepPending *bool `json:"keep_pending,omitempty" doc:"true: domains whose customers have not added the records yet stay. Otherwise they end after 14 days. It needs tenants. Left out: as it was."`
@@ -39,7 +39,7 @@ type PoolSpec struct {
 // PoolChange is the body of PATCH /v1/pools/{pool}.
 type PoolChange struct {
 	PoolSpec
-	Was *PoolSpec `json:"was,omitempty" doc:"What you had read of the lists that you send. Then only the values change that you added or removed, whatever others did to the lists meanwhile."`
+	Was *PoolSpec `json:"was,omitempty" doc:"The lists as you last read them. Only your additions and removals are then applied, and changes by others are kept."`
 }
 
 // PoolNames are patterns for the names in customers' DNS, which authd ends with a few characters of each customer's own. What is left out
@@ -75,7 +75,7 @@ type DKIM struct {
 	Retire        string   `json:"retire" required:"false"`
 	RetireMax     string   `json:"retire_max" required:"false"`
 	RevokedFor    string   `json:"revoked_for" required:"false" doc:"How long DNS says that a revoked key is invalid, before its record is removed. In delegated mode."`
-	Quiet         string   `json:"quiet" required:"false" doc:"An old key is revoked when nobody has asked DNS for it for so long, or after retire_max."`
+	Quiet         string   `json:"quiet" required:"false" doc:"An old key is revoked after this long without a DNS query for it, or after retire_max."`
 	EmergencyWait string   `json:"emergency_wait" required:"false" example:"10m" doc:"After an emergency, the stolen key is revoked when all mail servers have the next one, and after this time at the latest."`
 }
 

@@ -11,7 +11,7 @@ type Preflight struct {
 	Domain      string   `json:"domain" example:"send.customer.example"`
 	Zone        string   `json:"zone" example:"customer.example" doc:"Where the customer adds records."`
 	NameServers []string `json:"name_servers" nullable:"false" doc:"Servers of that zone."`
-	Provider    string   `json:"provider,omitempty" example:"Gandi" doc:"Who runs these servers, if it is one of the commonest companies."`
+	Provider    string   `json:"provider,omitempty" example:"Gandi" doc:"The company that runs these servers, if it is a common one."`
 	FinalDot    bool     `json:"final_dot,omitempty" doc:"Their panel needs a dot at the end of each value that is a name."`
 	Panel       *Panel   `json:"panel,omitempty" doc:"What is known of their DNS settings."`
 	// InTheWay are records at names that ours would take, and below a name that would be delegated.

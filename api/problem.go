@@ -16,12 +16,12 @@ type Problem struct {
 	Code   string `json:"code" example:"invalid" doc:"Stable identifier of the kind of problem."`
 	Detail string `json:"detail" doc:"What is wrong, with the input, and the remedy where there is one."`
 	Field  string `json:"field,omitempty" example:"domain" doc:"The field, path or query parameter or header concerned."`
-	Reason string `json:"reason,omitempty" enum:"not_a_domain,public_suffix,whole_domain,mail_provider" doc:"Why a new domain's name is invalid, for a sentence of your own. not_a_domain: no mail can come from that name. public_suffix: it is nobody's own, such as co.uk. whole_domain: it would be delegated with all that it has; take a name below it, or the mode cname. mail_provider: it belongs to a mail provider such as gmail.com."`
+	Reason string `json:"reason,omitempty" enum:"not_a_domain,public_suffix,whole_domain,mail_provider" doc:"Why a new domain's name is invalid, for a sentence of your own. not_a_domain: no mail can come from that name. public_suffix: nobody owns it, such as co.uk. whole_domain: the entire domain would be delegated; use a name below it, or the mode cname. mail_provider: it belongs to a mail provider such as gmail.com."`
 	// Errors has every fault where a request has several.
 	Errors    []FieldError `json:"errors,omitempty" doc:"Every error, where there are several."`
 	Conflicts []string     `json:"conflicts,omitempty" doc:"IDs of the domains in the way."`
 	// CanAskForLink is set where the page of an expired link may have a button.
-	CanAskForLink bool       `json:"can_ask_for_link,omitempty" doc:"Of link_expired: POST /v1/setup/link asks for a new link, and a webhook takes the event domain.link_wanted."`
+	CanAskForLink bool       `json:"can_ask_for_link,omitempty" doc:"For link_expired: POST /v1/setup/link asks for a new link, and a webhook receives the event domain.link_wanted."`
 	ReadyAt       *time.Time `json:"ready_at,omitempty" doc:"When the same request can succeed, where that is known."`
 
 	// RetryAfter is how long the node asks to wait (RFC 9110 section 10.2.3). Client sets it.

@@ -10,7 +10,7 @@ import (
 
 // Received is what receivers said of a domain's mail in DMARC reports that were counted (POST /v1/reports).
 type Received struct {
-	Until time.Time `json:"until" doc:"The last day of which a report told."`
+	Until time.Time `json:"until" doc:"The last day that a report covers."`
 
 	Failed      uint32         `json:"failed" doc:"Messages that did not pass DMARC in the last weeks. Others may have sent them."`
 	FailedSince *time.Time     `json:"failed_since"`
@@ -24,7 +24,7 @@ type MailFails struct {
 	Since     time.Time `json:"since"`
 	Selector  string    `json:"selector" example:"2611-rhrzwr" doc:"The key that signs this mail."`
 	NewKey    bool      `json:"new_key" doc:"It had signed for less than a week, and mail passed with the key before."`
-	Receivers []string  `json:"receivers" nullable:"false" example:"[\"noreply-dmarc-support@google.com\"]" doc:"From where the reports came."`
+	Receivers []string  `json:"receivers" nullable:"false" example:"[\"noreply-dmarc-support@google.com\"]" doc:"Who sent the reports."`
 }
 
 // Message is this in one sentence; empty: nothing fails.
@@ -43,12 +43,12 @@ func (r *Received) Message() string {
 type FailedSource struct {
 	Address  string `json:"address" example:"203.0.113.9"`
 	Messages uint32 `json:"messages"`
-	Whose    string `json:"whose" enum:"platform,other,unknown" doc:"platform: the SPF record of the domain's pool has the address. other: it has not. unknown: the address may be a mail vendor's, or the pool has no addresses."`
+	Whose    string `json:"whose" enum:"platform,other,unknown" doc:"platform: the SPF record of the domain's pool has the address. other: it does not. unknown: the address may be a mail vendor's, or the pool has no addresses."`
 }
 
 // KeyReceived is how many messages with a key receivers counted.
 type KeyReceived struct {
-	Since  time.Time `json:"since" doc:"The first day of which a report told."`
+	Since  time.Time `json:"since" doc:"The first day that a report covers."`
 	Passed uint32    `json:"passed" doc:"Messages whose signature was valid."`
 	Failed uint32    `json:"failed" doc:"Messages whose signature was not valid. A few are normal: mailing lists and forwarders change messages."`
 }

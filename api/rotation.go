@@ -23,7 +23,7 @@ type FleetRotation struct {
 	StartedAt   time.Time   `json:"started_at"`
 	EndedAt     *time.Time  `json:"ended_at"`
 	Total       int         `json:"total" doc:"Domains in it; an estimate until all have been counted."`
-	Done        int         `json:"done" doc:"Domains for which nothing is waited for any more."`
+	Done        int         `json:"done" doc:"Domains that have nothing left to wait for."`
 	Switched    int         `json:"switched" doc:"Domains that sign with another key."`
 	Waiting     int         `json:"waiting" doc:"Domains that switch automatically once their next key is ready."`
 	NeedsRecord int         `json:"needs_record" doc:"Waiting domains whose customers have to add a DNS record first."`
@@ -36,17 +36,17 @@ type FleetRotation struct {
 	Canary      FleetCanary `json:"canary"`
 	// What an emergency comes to, as for one domain.
 	ExposureEndsAt *time.Time `json:"exposure_ends_at" doc:"In an emergency: when no cache will have an old key any more, as planned now. Until then, a thief's signature may verify. Null while domains still sign with old keys."`
-	MailAtRisk     string     `json:"mail_at_risk" doc:"Of an emergency: which mail fails DKIM, in words."`
+	MailAtRisk     string     `json:"mail_at_risk" doc:"In an emergency: which mail fails DKIM, in words."`
 	SignersOnOld   []Signer   `json:"signers_on_old" doc:"In an emergency: mail servers that may still sign with an old key of any of its domains. Null in lists, and while it is not known."`
 	SignersAt      *time.Time `json:"signers_at" doc:"The time of signers_on_old. It is computed every few seconds at most."`
 	SilentNodes    []string   `json:"silent_nodes" nullable:"false" doc:"Nodes that did not say which mail servers fetched keys. So signers_on_old may not be complete."`
-	ETA            *time.Time `json:"eta" doc:"When the last domain will have switched, about. If mail vendors still have old keys, it is when they expect to have the new ones; this is not in lists. Null when it has ended or is paused."`
+	ETA            *time.Time `json:"eta" doc:"Roughly when the last domain will have switched. If mail vendors still have old keys, it is when they expect to have the new ones; this is not in lists. Null when it has ended or is paused."`
 	Vendor         string     `json:"vendor,omitempty" example:"ses-eu-west-1" doc:"The mail vendor that decides eta. Absent: none."`
 }
 
 // RotationChange is the body of PATCH /v1/rotations/{id}.
 type RotationChange struct {
-	State string `json:"state" enum:"running,paused,aborted,rolled_back" doc:"paused: begin no further domain. Domains that wait for their next key switch all the same. running: go on, or begin the next stage, also where a stage still waits for some domains. aborted: end it. rolled_back: let the keys before sign again, within each pool's rollback window, never a revoked key, and only where the key that the rotation brought still signs. What only waits is withdrawn."`
+	State string `json:"state" enum:"running,paused,aborted,rolled_back" doc:"paused: begin no further domain. Domains that wait for their next key switch all the same. running: go on, or begin the next stage, also where a stage still waits for some domains. aborted: end it. rolled_back: let the keys before sign again, within each pool's rollback window, never a revoked key, and only where the key that the rotation brought still signs. Pending switches are canceled."`
 }
 
 // NewFleetRotation is the body of POST /v1/rotations.
@@ -102,12 +102,12 @@ type FleetOutcome struct {
 	ID       string     `json:"id"`
 	Tenant   string     `json:"tenant"`
 	Outcome  string     `json:"outcome" enum:"outstanding,waiting,switched,skipped,rolled_back,replaced_since" doc:"replaced_since: the rotation was rolled back, but the domain had been rotated again, so its key stays."`
-	WaitsFor string     `json:"waits_for,omitempty" doc:"customer_record_missing: the customer has to add one of records, so that the next key can sign. customer_record_still_there: the customer has to delete records, because they have the stolen key. Otherwise words."`
+	WaitsFor string     `json:"waits_for,omitempty" doc:"customer_record_missing: the customer has to add one of records, so that the next key can sign. customer_record_still_there: the customer has to delete records, because they have the stolen key. Otherwise free text."`
 	Records  []string   `json:"records,omitempty" nullable:"false" doc:"Names of records in the customer's DNS."`
 	ReadyAt  *time.Time `json:"ready_at,omitempty" doc:"When the wait ends, if that is known."`
 	LeftOut  string     `json:"left_out,omitempty" example:"its tenant is suspended" doc:"What keeps the domain out now, in words. It may have been something else then. Absent if nothing does."`
 
-	SPFAligns *bool `json:"spf_aligns,omitempty" doc:"Where the customer or caches are waited for: SPF passes for the From: domain meanwhile."`
+	SPFAligns *bool `json:"spf_aligns,omitempty" doc:"SPF passes for the From: domain while it waits for the customer or for caches."`
 }
 
 // FleetOutcomeList is one page of the domains of a rotation.

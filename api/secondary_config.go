@@ -101,12 +101,12 @@ func (c SecondaryConfig) check() error {
 	from := c.source()
 	for _, name := range append([]string{c.Key, c.Algorithm, from.Key}, c.Zones...) {
 		if !plainName(name) || c.Catalog != "" && !plainName(c.Catalog) {
-			return fmt.Errorf("%q is no name", name)
+			return fmt.Errorf("%q is not a name", name)
 		}
 	}
 	for _, a := range slices.Concat(c.Primaries, c.Followers, from.Addresses) {
 		if _, err := netip.ParseAddr(a); err != nil {
-			return fmt.Errorf("%q is no address", a)
+			return fmt.Errorf("%q is not an address", a)
 		}
 	}
 	for _, secret := range []PrivateText{c.Secret, from.Secret} {

@@ -79,12 +79,12 @@ func TestSecondaryConfigsNameEveryPrimaryAndZone(t *testing.T) {
 
 func TestSecondaryConfigRefusesWhatIsNoNameOrAddress(t *testing.T) {
 	for want, change := range map[string]func(*api.SecondaryConfig){
-		`"p-dns.test; };" is no name`:    func(c *api.SecondaryConfig) { c.Zones = []string{"p-dns.test; };"} },
-		`"192.0.2.53 # x" is no address`: func(c *api.SecondaryConfig) { c.Primaries = []string{"192.0.2.53 # x"} },
-		"the secret is not base64":       func(c *api.SecondaryConfig) { c.Secret = "a\nb" },
-		"there is no platform zone yet":  func(c *api.SecondaryConfig) { c.Zones = nil },
-		"no name server has an address":  func(c *api.SecondaryConfig) { c.Primaries = nil },
-		`"$(id)" is no name`:             func(c *api.SecondaryConfig) { c.Key = "$(id)" },
+		`"p-dns.test; };" is not a name`:     func(c *api.SecondaryConfig) { c.Zones = []string{"p-dns.test; };"} },
+		`"192.0.2.53 # x" is not an address`: func(c *api.SecondaryConfig) { c.Primaries = []string{"192.0.2.53 # x"} },
+		"the secret is not base64":           func(c *api.SecondaryConfig) { c.Secret = "a\nb" },
+		"there is no platform zone yet":      func(c *api.SecondaryConfig) { c.Zones = nil },
+		"no name server has an address":      func(c *api.SecondaryConfig) { c.Primaries = nil },
+		`"$(id)" is not a name`:              func(c *api.SecondaryConfig) { c.Key = "$(id)" },
 	} {
 		c := secondaryConfig()
 		change(&c)

@@ -12,15 +12,15 @@ type Appearance struct {
 
 	Name   string `json:"name" maxLength:"60" example:"Acme" doc:"The platform's name, as customers know it."`
 	Color  string `json:"color" pattern:"^#[0-9a-f]{6}$" example:"#1d56c9" doc:"Fills the main button. Text on it becomes white or black, whichever reads better."`
-	Logo   string `json:"logo,omitempty" maxLength:"50000" doc:"A data URL of a PNG or SVG, such as data:image/png;base64,… If it is twice as wide as high or wider, it stands in place of the name. Left out: the first letter of the name."`
+	Logo   string `json:"logo,omitempty" maxLength:"50000" doc:"A data URL of a PNG or SVG, such as data:image/png;base64,… If its width is at least twice its height, it replaces the name. Left out: the first letter of the name."`
 	Home   string `json:"home,omitempty" maxLength:"500" example:"https://acme.example/" doc:"The address that the logo links to."`
-	Return string `json:"return,omitempty" maxLength:"500" example:"https://app.acme.example/" doc:"Where customers go when all is set up. If it is the platform's, pages of this site may show the set-up pages of all tenants within them."`
+	Return string `json:"return,omitempty" maxLength:"500" example:"https://app.acme.example/" doc:"Where customers go when all is set up. In the platform's appearance, this site may also embed the set-up pages of all tenants."`
 	Help   string `json:"help,omitempty" maxLength:"500" example:"help@acme.example" doc:"An e-mail address, or the address of a page, for questions."`
 	Lead   string `json:"lead,omitempty" maxLength:"300" example:"Your newsletters and receipts then come from your own name." doc:"One sentence: what the customer gets."`
 	// LeadLanguage keeps a German sentence out of the Japanese page.
 	LeadLanguage string `json:"lead_language,omitempty" maxLength:"35" example:"en" doc:"The language of lead. Customers who read the page in another language see a sentence of authd instead."`
 	Address      string `json:"address,omitempty" maxLength:"500" example:"https://setup.acme.example" doc:"Where customers reach the pages. Set-up links begin with it."`
-	OfTenant     bool   `json:"of_tenant,omitempty" doc:"It is the tenant's own, which an admin gave it, and not the platform's."`
+	OfTenant     bool   `json:"of_tenant,omitempty" doc:"This is the tenant's own appearance, set by an admin, not the platform's."`
 }
 
 // AppearanceChange is the body of PATCH /v1/appearance and /v1/tenants/{tenant}/appearance. What is left out stays as it is.
@@ -53,9 +53,9 @@ type Link struct {
 type Setup struct {
 	Appearance Appearance `json:"appearance"`
 	Domain     Domain     `json:"domain" doc:"With the records to add, and what DNS has now."`
-	Account    string     `json:"account" example:"Initech" doc:"The name of the tenant that will send; empty if it has none. While domain.verified_at is null, nobody has proven that the tenant may use the domain. Then say that a customer of yours asks, and not you."`
+	Account    string     `json:"account" example:"Initech" doc:"The name of the tenant that will send; empty if it has none. While domain.verified_at is null, nobody has proven that the tenant may use the domain. In that case, say that the request is from your customer, not from you."`
 	// Other says that somebody else sends too. Whoever edits the DNS must know.
-	Other bool `json:"other,omitempty" doc:"Another account here sends from the same addresses. This is said once the domain is verified: before, nobody learns who else is a customer."`
+	Other bool `json:"other,omitempty" doc:"Another account here sends from the same addresses. Shown only once the domain is verified, so that strangers can't learn who is a customer."`
 	// Sends is all that customers need to know of the platform's mail servers and vendors.
 	Sends       bool       `json:"sends" doc:"The domain's mail can be sent, signed and verified now. false: not yet, or nobody knows. If done is true, tell the customer that they have nothing left to do, and not that mail works."`
 	SendsAs     string     `json:"sends_as" example:"initech.example" doc:"The account will send from addresses of this domain and of the names below it."`
@@ -67,7 +67,7 @@ type Setup struct {
 	Ways        []string   `json:"ways" nullable:"false" enum:"delegated,cname" doc:"How the customer may set it up. One way: there is no choice, because the domain has been verified, or is a registered domain itself, which nobody should delegate."`
 	Preflight   *Preflight `json:"preflight,omitempty" doc:"What is at the name now, and what would stop. Absent while it is not known."`
 	DMARCPolicy string     `json:"dmarc_policy,omitempty" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa.dmarc.p-dns.test" doc:"Customers without a DMARC record are offered a CNAME record that points to this name. Customers who undo the set-up delete it too."`
-	Frames      []string   `json:"frames,omitempty" example:"[\"https://app.acme.example\"]" doc:"Pages that may show this one within them."`
+	Frames      []string   `json:"frames,omitempty" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed this page."`
 	ExpiresAt   time.Time  `json:"expires_at" doc:"When the link ends."`
 }
 

@@ -14,8 +14,8 @@ import (
 // SigningChanges is a part of what mail servers follow: first all From: domains, then each change. The
 // rules for a program are in docs/signing.md.
 type SigningChanges struct {
-	Items    []SignedFrom `json:"items" nullable:"false" doc:"Each element is the whole truth about one From: domain, and replaces what was said of it before."`
-	Next     string       `json:"next" doc:"after of the next request, at any node. Save it with what you know."`
+	Items    []SignedFrom `json:"items" nullable:"false" doc:"Each item fully describes one From: domain, and replaces earlier items for it."`
+	Next     string       `json:"next" doc:"Pass this as after in the next request, to any node. Save it with the items."`
 	First    bool         `json:"first,omitempty" doc:"The list of all From: domains begins here. When it is complete, forget the domains that it does not have."`
 	Complete bool         `json:"complete" doc:"false: the list of all From: domains continues in the next reply."`
 }
@@ -32,10 +32,10 @@ type SignedFrom struct {
 	Tenant     string            `json:"tenant,omitempty" example:"acme" doc:"Only for mail that this tenant sends. Absent: your token need not name the tenant when it asks for keys."`
 	Domain     string            `json:"domain,omitempty" example:"send.customer.example" doc:"The customer's domain that signs. Absent: none signs any more."`
 	Delegated  bool              `json:"delegated,omitempty" doc:"The customer delegated Domain to authd. Then authd can publish the records of a mail vendor there."`
-	Registered string            `json:"registered,omitempty" doc:"The registered domain that From is in. Absent: it is From. A program with little room can share the room by this: accounts are free, and registered domains are not."`
+	Registered string            `json:"registered,omitempty" doc:"The registered domain that From is in. Absent: it is From. Use it to share limited capacity fairly: accounts are free, but registered domains cost money."`
 	Selectors  []SigningSelector `json:"selectors" nullable:"false" doc:"The keys that sign now, without their private keys. Empty: do not sign, and delete older keys."`
 	Replaced   []string          `json:"replaced,omitempty" nullable:"false" doc:"The sums of older keys of Domain that a planned rotation replaced, and whose signatures receivers still accept. If you sign with a key that is neither here nor in selectors, it may be stolen: change it before all others."`
-	AtVendors  []KeysAtVendor    `json:"at_vendors,omitempty" nullable:"false" doc:"What the agents of mail vendors said last of Domain. It is as old as this item. An agent that lost its disk continues from there. A tenant's own token does not get it."`
+	AtVendors  []KeysAtVendor    `json:"at_vendors,omitempty" nullable:"false" doc:"What the agents of mail vendors last reported about Domain. It is as old as this item. An agent that lost its disk continues from there. A tenant's own token does not get it."`
 	NoKey      string            `json:"no_key,omitempty" enum:"delay,refuse" doc:"Only without selectors. delay: the customer's DNS does not have the records yet. Delay mail From: this domain or a name below it, if no other item signs it. refuse: the tenant is suspended. Refuse mail From: this domain or a name below it, whatever other items say. Absent: forget the domain. Refuse mail that no item signs."`
 }
 
@@ -44,7 +44,7 @@ type SigningSelector struct {
 	Selector  string `json:"selector" example:"2611-rhrzwr"`
 	Domain    string `json:"domain" doc:"The d= of this signature."`
 	Algorithm string `json:"alg" enum:"rsa,ed25519"`
-	Sum       string `json:"sum" doc:"It tells the key from others that had the same selector: the first 16 characters of the base64url of the SHA-256 of the record's p=."`
+	Sum       string `json:"sum" doc:"Distinguishes the key from others that had the same selector: the first 16 characters of the base64url of the SHA-256 of the record's p=."`
 }
 
 // KeySum is SigningSelector.Sum of a key with this p= in its record.
@@ -97,10 +97,10 @@ const SignerHeader = "Authd-Signer"
 
 // KeysInUse says which keys a mail server signs with now: the body of POST /v1/signers/{name}/in-use.
 type KeysInUse struct {
-	Items []DomainInUse `json:"items" nullable:"false" maxItems:"1000" doc:"The domains that changed. Now and then, say all of them: a node may have lost count."`
+	Items []DomainInUse `json:"items" nullable:"false" maxItems:"1000" doc:"The domains that changed. Now and then, send all of them: a node may have lost count."`
 	Queue *VendorQueue  `json:"queue,omitempty" doc:"Only for a mail vendor: what is still to do there."`
 	// Account comes with each report of a vendor's agent, once a minute at least.
-	Account *VendorAccount `json:"account,omitempty" doc:"Only for a mail vendor: how the whole account stands. Report it once a minute, also without items: authd says that it does not know how domains stand if an agent is silent."`
+	Account *VendorAccount `json:"account,omitempty" doc:"Only for a mail vendor: the state of the whole account. Report it once a minute, even without items: if an agent is silent, its domains' state becomes unknown."`
 }
 
 // Values of VendorAccount.Problem.
@@ -117,8 +117,8 @@ const (
 
 // VendorAccount says how an account at a mail vendor stands, whatever its domains do.
 type VendorAccount struct {
-	Kind    string `json:"kind" maxLength:"32" pattern:"^[a-z0-9_-]*$" example:"ses" doc:"The vendor, as vendor of a pool has it."`
-	Problem string `json:"problem,omitempty" enum:"access_key,rights,suspended,sandbox,full,silent,stopped,many_keys" doc:"access_key: the vendor refuses the access key. rights: the access key lacks a right. suspended: the account may not send. sandbox: the account sends only to addresses that were confirmed there. full: it has no room for more domains. silent: the vendor does not answer. stopped: somebody stopped the agent. many_keys: the vendor wants unusually many new keys of its own in DNS, and they wait for staff. authd says that, and no agent. Absent: nothing is wrong."`
+	Kind    string `json:"kind" maxLength:"32" pattern:"^[a-z0-9_-]*$" example:"ses" doc:"The vendor, as in a pool's vendor field."`
+	Problem string `json:"problem,omitempty" enum:"access_key,rights,suspended,sandbox,full,silent,stopped,many_keys" doc:"access_key: the vendor refuses the access key. rights: the access key lacks a right. suspended: the account may not send. sandbox: the account sends only to addresses that were confirmed there. full: it has no room for more domains. silent: the vendor does not answer. stopped: somebody stopped the agent. many_keys: the vendor wants unusually many new keys of its own in DNS, and they wait for staff. authd sets this value, not an agent. Absent: nothing is wrong."`
 	Message string `json:"message,omitempty" maxLength:"300" doc:"What the vendor says of the problem."`
 }
 
@@ -168,7 +168,7 @@ type DomainInUse struct {
 	Domain    string    `json:"domain" maxLength:"254" example:"send.customer.example" doc:"The d= of the signatures."`
 	Selectors []string  `json:"selectors" nullable:"false" maxItems:"16" example:"[\"2611-rhrzwr\"]" doc:"All keys of the domain that the server signs with. Empty: none."`
 	Sums      []string  `json:"sums,omitempty" nullable:"false" maxItems:"16" doc:"The sum of each of these keys. Without it, a new key with the selector of an old one counts as in use too."`
-	Vendor    *AtVendor `json:"vendor,omitempty" doc:"Only for a mail vendor, such as Amazon SES: how the domain stands there. It needs an access token of the platform. While nodes are upgraded to this release, it is not kept. Absent, and selectors empty: the vendor does not have the domain any more."`
+	Vendor    *AtVendor `json:"vendor,omitempty" doc:"Only for a mail vendor, such as Amazon SES: the domain's state there. It needs an access token of the platform. While nodes are upgraded to this release, it is not kept. Absent, and selectors empty: the vendor does not have the domain any more."`
 }
 
 // Values of AtVendor.State.
@@ -197,13 +197,13 @@ type Vendor struct {
 	Ready      int          `json:"ready" doc:"How many domains are ready there."`
 	Waiting    int          `json:"waiting" doc:"How many will be, without anybody's help."`
 	Failed     int          `json:"failed" doc:"How many need somebody's help."`
-	Unknown    int          `json:"unknown" doc:"Of how many nobody knows it, because the agent is silent."`
+	Unknown    int          `json:"unknown" doc:"How many have an unknown state, because the agent is silent."`
 	Queue      *VendorQueue `json:"queue,omitempty" doc:"What is still to do there. Absent: nothing."`
 	ReportedAt time.Time    `json:"reported_at" doc:"When its agent last reported, to within two minutes."`
 	// Silent is decided by the node, so that all who show it agree.
-	Silent  bool          `json:"silent" doc:"The agent has not reported for five minutes, so nobody knows how the domains stand there now."`
-	Account VendorAccount `json:"account" doc:"How the whole account stands."`
-	Since   *time.Time    `json:"since" doc:"Since when the account has this problem, or has none. null: its agent has not said how it stands."`
+	Silent  bool          `json:"silent" doc:"The agent has not reported for five minutes, so the domains' state there is unknown."`
+	Account VendorAccount `json:"account" doc:"The state of the whole account."`
+	Since   *time.Time    `json:"since" doc:"Since when the account has this problem, or has none. null: its agent has not reported its state."`
 }
 
 // SignerList is all mail servers that the nodes have heard of.
@@ -220,7 +220,7 @@ type SignerState struct {
 	TokenNote  string     `json:"token_note,omitempty" doc:"The note of its access token."`
 	TokenValid bool       `json:"token_valid" doc:"false: its token was revoked or has expired, so it gets no keys."`
 	SeenAt     time.Time  `json:"seen_at" doc:"Its last request with a valid token."`
-	CurrentAt  *time.Time `json:"current_at" doc:"Until when it knows all changes of the keys that sign. null: it does not follow them, and asks for a key when it needs it."`
+	CurrentAt  *time.Time `json:"current_at" doc:"It knows all signing key changes up to this time. null: it does not follow them, and asks for a key when it needs it."`
 	OldKeys    int        `json:"old_keys" doc:"How many keys it may still sign with although they were revoked, or replaced in an emergency, more than two minutes ago. Receivers refuse that mail."`
 	OldSince   *time.Time `json:"old_since" doc:"When the first of these keys ended. null: there is none."`
 }
@@ -269,7 +269,7 @@ func (c *Client) AllowVendorKeys(ctx context.Context, name string, options ...Op
 
 // KeysInUseNoted is the reply to KeysInUse.
 type KeysInUseNoted struct {
-	Unknown []string `json:"unknown" nullable:"false" doc:"Domains that are not there any more, or that the token gets no keys of. The others were noted."`
+	Unknown []string `json:"unknown" nullable:"false" doc:"Domains that no longer exist, or whose keys the token does not get. The others were noted."`
 }
 
 // ReportInUse says which keys the mail server with the name Config.Signer signs with.

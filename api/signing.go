@@ -12,13 +12,13 @@ type Signing struct {
 
 	Unverifiable bool   `json:"unverifiable,omitempty" doc:"Receivers cannot verify the domain's signatures now: the customer's DNS does not have the record, or a stolen key was replaced at the same selector a moment ago, and caches still have it. Sign all the same: a failing signature does no more harm than none."`
 	Bounce       string `json:"bounce,omitempty" example:"bounce.send.customer.example" doc:"The host of the bounce address (MAIL FROM) to use now. It is the customer's if their record was found, otherwise the platform's. Absent: the domain is delegated, and its delegation was not found; use a host of your own."`
-	Link         string `json:"link,omitempty" example:"click.send.customer.example" doc:"The host of links to use now. Absent as bounce is."`
+	Link         string `json:"link,omitempty" example:"click.send.customer.example" doc:"The host of links to use now. Absent in the same case as bounce."`
 	SPFAligns    bool   `json:"spf_aligns" doc:"With that bounce host, SPF passes for the From: domain."`
 	DKIMAligns   bool   `json:"dkim_aligns" doc:"Receivers can verify the signature, and it is for the From: domain."`
 	Reason       string `json:"reason,omitempty" doc:"Why there is no key yet. Delay the message."`
 	// Replaced is for those who hand keys to a mail vendor.
 	Replaced    []string `json:"replaced,omitempty" nullable:"false" doc:"Older keys of the domain that a planned rotation replaced, and whose signatures receivers still accept. Each is the first 16 characters of the base64url of the SHA-256 of its pubkey. If a vendor does not accept the present key, it may go on with one of these. A key that an emergency replaced is never here."`
-	HoldSeconds int64    `json:"hold_seconds,omitempty" example:"86400" doc:"If no node answers, sign with these keys for so long at most (signer_hold of the pool)."`
+	HoldSeconds int64    `json:"hold_seconds,omitempty" example:"86400" doc:"If no node answers, sign with these keys for at most this long (signer_hold of the pool)."`
 	// RewriteFrom is the same document for a name below the platform's own domain.
 	RewriteFrom *Signing `json:"rewrite_from,omitempty" doc:"Neither DKIM nor SPF would align for the From: domain. So send as this domain instead: write an address in it into From:, and sign with its keys. Only if the cluster's settings have rewrite_below, and if the request says which tenant is sending."`
 }
@@ -42,7 +42,7 @@ type KeyDocument struct {
 
 // ToSign is the digest of a message, for a mail server without private keys.
 type ToSign struct {
-	Tenant   string `json:"tenant,omitempty" maxLength:"63" example:"acme" doc:"Who is sending. Left out: the token says it."`
+	Tenant   string `json:"tenant,omitempty" maxLength:"63" example:"acme" doc:"Who is sending. Left out: the token's tenant."`
 	From     string `json:"from" maxLength:"1024" example:"customer.example" doc:"The domain of the From: address."`
 	Domain   string `json:"domain" maxLength:"1024" example:"send.customer.example" doc:"The d= of the signature."`
 	Selector string `json:"selector" maxLength:"1024" example:"2611-rhrzwr"`

@@ -90,7 +90,7 @@ func (s Setup) lines(paste bool) ([]snippetLine, error) {
 		}
 		l.target = strings.TrimSuffix(l.target, ".")
 		if !plainName(l.name) || l.kind != "TXT" && !plainName(l.target) || strings.Trim(l.priority, "0123456789") != "" {
-			return nil, fmt.Errorf("%q %s %q is no record of a host name", r.Name, r.Type, r.Value)
+			return nil, fmt.Errorf("%q %s %q is not a record for a host name", r.Name, r.Type, r.Value)
 		}
 		if strings.ContainsFunc(l.text, func(c rune) bool { return c < ' ' || c > '~' || c == '"' || c == '\\' }) {
 			return nil, fmt.Errorf("the text %q has characters that DNS panels change", l.text)

@@ -14,7 +14,7 @@ type Tenant struct {
 	Bytes      int       `json:"bytes" doc:"Memory of its domains on each node, in bytes, without the first 8192 of each domain. 0 for most tenants."`
 	MaxBytes   int       `json:"max_bytes" doc:"The most memory that the tenant's own tokens can fill, in bytes. After that they get 409 with field tenant. Admins and imports have no limit."`
 	MaxChanges int       `json:"max_changes" doc:"The most changes that the tenant's own tokens can make in an hour, through each node. After that they get 429 (too_many)."`
-	Frames     []string  `json:"frames" nullable:"false" example:"[\"https://app.acme.example\"]" doc:"Origins whose pages may show the set-up pages of the tenant's customers within them."`
+	Frames     []string  `json:"frames" nullable:"false" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed the set-up pages of the tenant's customers."`
 	Language   string    `json:"language,omitempty" example:"de" doc:"The language of these pages, if a link has none of its own; absent: that of each customer's browser."`
 	CreatedAt  time.Time `json:"created_at"`
 }
@@ -38,12 +38,12 @@ type NewTenant struct {
 // TenantPatch is the body of PATCH /v1/tenants/{tenant}. What is left out stays.
 type TenantPatch struct {
 	Name       *string `json:"name,omitempty" minLength:"1" maxLength:"200" example:"Initech" doc:"The name that the tenant's customers read. If it is the ID, they read no name."`
-	Suspended  *bool   `json:"suspended,omitempty" doc:"Alone. true: the tenant's mail is no longer signed, and its domains get no links. DNS stays as it is. false: that ends."`
+	Suspended  *bool   `json:"suspended,omitempty" doc:"Send with no other field. true: the tenant's mail is no longer signed, and its domains get no links. DNS is unchanged. false: resume."`
 	MaxDomains *uint32 `json:"max_domains,omitempty" maximum:"20000000" example:"50000" doc:"The most domains that the tenant's own tokens can add. 0: the default, 10000. A lower number removes no domain. A new tenant has a tenth of the default, and a hundredth more with each registered domain in which a name was verified."`
-	MaxBytes   *uint32 `json:"max_bytes,omitempty" maximum:"1073741824" example:"67108864" doc:"The most memory that the tenant's own tokens can fill, in bytes, without the first 8192 of each domain. 0: the default, 16777216, of which a new tenant has a part, as of max_domains."`
-	MaxChanges *uint32 `json:"max_changes,omitempty" maximum:"3600000" example:"36000" doc:"Requests to change something, an hour, that the tenant's own tokens make through one node in the long run; 0: the default, 3600, of which a new tenant has a part, as of max_domains. They save up to three hours' worth, and make at most 20 a second, or a thousandth of this number if that is more."`
+	MaxBytes   *uint32 `json:"max_bytes,omitempty" maximum:"1073741824" example:"67108864" doc:"The most memory that the tenant's own tokens can fill, in bytes, without the first 8192 of each domain. 0: the default, 16777216. A new tenant gets part of it, as with max_domains."`
+	MaxChanges *uint32 `json:"max_changes,omitempty" maximum:"3600000" example:"36000" doc:"The sustained changes per hour that the tenant's own tokens can request through one node. 0: the default, 3600. A new tenant gets part of it, as with max_domains. Up to three hours' worth can be saved up. The peak rate is 20 a second, or a thousandth of this number if that is more."`
 
-	Frames *[]string `json:"frames,omitempty" maxItems:"10" example:"[\"https://app.acme.example\"]" doc:"Origins whose pages may show the set-up pages of the tenant's customers within them. Replaces all."`
+	Frames *[]string `json:"frames,omitempty" maxItems:"10" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed the set-up pages of the tenant's customers. Replaces the whole list."`
 
 	Language *string `json:"language,omitempty" maxLength:"35" example:"de" doc:"The language of the set-up pages of the tenant's customers, for links that are made from then on; empty: that of each customer's browser."`
 }

@@ -14,9 +14,9 @@ type Token struct {
 	Tenants    []string `json:"tenants,omitempty" doc:"A signer's token: the tenants whose keys it gets. Absent: all."`
 	Pools      []string `json:"pools,omitempty" doc:"A signer's token: the pools whose domains it gets keys of. Absent: all. A vendor's token: the pools in whose domains it publishes records."`
 	ChecksFrom bool     `json:"checks_from,omitempty" doc:"The mail servers with this token let each tenant use only the From: domains that authd lists for it."`
-	AlsoSigns  bool     `json:"also_signs,omitempty" doc:"A signer's token that is limited to tenants, and still gets the keys of your own domains that sign for a pool too."`
+	AlsoSigns  bool     `json:"also_signs,omitempty" doc:"This signer's token is limited to tenants, but still gets the keys of the pools' also_signs domains."`
 	Keys       string   `json:"keys,omitempty" enum:"nodes" doc:"nodes: a signer's token that reads no private keys. Nodes sign for it."`
-	Rate       uint32   `json:"rate,omitempty" doc:"With keys=nodes: how many signatures a minute each node makes for the token at most. A message has one for each algorithm."`
+	Rate       uint32   `json:"rate,omitempty" doc:"With keys=nodes: the most signatures per minute that each node makes for the token. A message has one for each algorithm."`
 }
 
 // ByAccount ends the note of a token that is made when somebody logs in.
@@ -24,7 +24,7 @@ const ByAccount = ", by their account"
 
 // NewToken is the body of POST /v1/tokens.
 type NewToken struct {
-	Scope        string     `json:"scope" maxLength:"80" pattern:"^(admin|app|support|read|signer|backup|edge|metrics|vendor:.*|tenant:.*)$" patternDescription:"admin, app, support, read, signer, backup, edge, metrics, vendor:<vendor> or tenant:<id>" example:"signer" doc:"admin, app (for your application: customers' domains, links, rotations and webhooks, and no nodes, tokens or private keys), support (which sees everything, checks customers' DNS and creates set-up links, and changes nothing else), read, signer, backup (which saves snapshots and does nothing else), edge (for web servers, which asks GET /v1/tls/ask and does nothing else), metrics (for Prometheus, which reads GET /metrics and does nothing else), vendor:postmark (for the agent of a mail vendor that signs with its own keys: it publishes the records that the vendor wants, and reads no private key) or tenant:<id>"`
+	Scope        string     `json:"scope" maxLength:"80" pattern:"^(admin|app|support|read|signer|backup|edge|metrics|vendor:.*|tenant:.*)$" patternDescription:"admin, app, support, read, signer, backup, edge, metrics, vendor:<vendor> or tenant:<id>" example:"signer" doc:"admin, app (for your application: customers' domains, links, rotations and webhooks, and no nodes, tokens or private keys), support (which sees everything, checks customers' DNS and creates set-up links, and changes nothing else), read, signer, backup (which saves snapshots and does nothing else), edge (for web servers: it calls GET /v1/tls/ask and does nothing else), metrics (for Prometheus: it reads GET /metrics and does nothing else), vendor:postmark (for the agent of a mail vendor that signs with its own keys: it publishes the records that the vendor wants, and reads no private key) or tenant:<id>"`
 	Subnets      []string   `json:"subnets,omitempty" maxItems:"32" nullable:"false" example:"[\"192.0.2.0/24\"]"`
 	ExpiresAt    *time.Time `json:"expires_at,omitempty" doc:"Left out: a token with scope admin expires after 90 days, and others never."`
 	NeverExpires bool       `json:"never_expires,omitempty" doc:"An admin token that is valid until it is revoked."`
@@ -33,14 +33,14 @@ type NewToken struct {
 	Tenants    []string `json:"tenants,omitempty" maxItems:"100" nullable:"false" doc:"Limit a signer's token to tenants."`
 	Pools      []string `json:"pools,omitempty" maxItems:"100" nullable:"false" doc:"Limit a signer's token to pools, for example to keep transactional and bulk mail apart. With scope vendor:postmark: the pools in whose domains it publishes records."`
 	ChecksFrom bool     `json:"checks_from,omitempty" doc:"You state that the mail servers with this signer's token let each tenant use only the From: domains that authd lists for it. Without this, a request has to name the sending tenant."`
-	AlsoSigns  bool     `json:"also_signs,omitempty" doc:"Give a signer's token that is limited to tenants the keys of your own domains, if a pool has also_signs. Whoever has them can sign as you. Tokens without such a limit always get them."`
+	AlsoSigns  bool     `json:"also_signs,omitempty" doc:"Let a tenant-limited signer's token get the keys of your own domains, if a pool has also_signs. Whoever has them can sign as you. Tokens without such a limit always get them."`
 	Keys       string   `json:"keys,omitempty" enum:"nodes" doc:"nodes: private keys stay on the nodes, which sign for the mail servers with this signer's token. Whoever steals such a mail server gets no key."`
-	Rate       uint32   `json:"rate,omitempty" example:"1000" doc:"With keys=nodes: how many signatures a minute each node makes for the token at most. A message has one for each algorithm. Left out: no limit."`
+	Rate       uint32   `json:"rate,omitempty" example:"1000" doc:"With keys=nodes: the most signatures per minute that each node makes for the token. A message has one for each algorithm. Left out: no limit."`
 }
 
 // MadeToken is a token with its secret.
 type MadeToken struct {
-	Token  PrivateText `json:"token" example:"authd_…" doc:"The secret. It is kept nowhere: only its hash is."`
+	Token  PrivateText `json:"token" example:"authd_…" doc:"The secret. Only its hash is stored."`
 	Access Token       `json:"access"`
 	// Warning stands in for an error, which would lose the secret of a token that is valid.
 	Warning string `json:"warning,omitempty" doc:"With wait=served: why some nodes may not know the token yet. The token is valid."`
@@ -54,7 +54,7 @@ type TokenList struct {
 
 // SignedMail is what nodes signed for a token with keys=nodes.
 type SignedMail struct {
-	Items []SignedDomain `json:"items" nullable:"false" doc:"The domain with the most signatures first."`
+	Items []SignedDomain `json:"items" nullable:"false" doc:"Sorted by signatures, highest first."`
 	// SilentNodes are nodes.
 	SilentNodes []string `json:"silent_nodes" nullable:"false" doc:"Nodes that do not answer, or may have lost counts after a crash: there may be more signatures. Nodes that were removed are not named, and their counts are gone."`
 }

@@ -2,22 +2,22 @@ package api
 
 import "time"
 
-// Webhook is an address that gets events, as Standard Webhooks 1.0.0 has it.
+// Webhook is an address that gets events, as specified by Standard Webhooks 1.0.0.
 type Webhook struct {
 	ID              string     `json:"id" example:"3f9a0c1211a5d0be"`
 	URL             string     `json:"url" example:"https://hooks.customer.example/authd"`
-	Tenant          string     `json:"tenant,omitempty" example:"acme" doc:"Whose events it gets; absent: all events of the cluster."`
-	Types           []string   `json:"types" nullable:"false" example:"[\"domain.*\",\"key.needs_record\"]" doc:"Types of events that it gets. domain.* stands for all that begin so. Empty: all types."`
+	Tenant          string     `json:"tenant,omitempty" example:"acme" doc:"The tenant whose events it gets; absent: all events of the cluster."`
+	Types           []string   `json:"types" nullable:"false" example:"[\"domain.*\",\"key.needs_record\"]" doc:"Types of events that it gets. domain.* matches all with that prefix. Empty: all types."`
 	Note            string     `json:"note"`
 	State           string     `json:"state" enum:"ok,failing,disabled"`
-	After           uint64     `json:"after" doc:"The last event up to which the receiver has all. Another domain's later events may have arrived too."`
-	FailingSince    *time.Time `json:"failing_since,omitempty" doc:"Since when the receiver does not take the next event. If it takes nothing for five days, the webhook is disabled."`
+	After           uint64     `json:"after" doc:"The receiver has all events up to this one. Another domain's later events may have arrived too."`
+	FailingSince    *time.Time `json:"failing_since,omitempty" doc:"When delivery of the next event began to fail. If the receiver accepts nothing for five days, the webhook is disabled."`
 	Disabled        string     `json:"disabled,omitempty" example:"the receiver says that it is gone (410)" doc:"Why it gets no events. Replay resumes it."`
 	DisabledAt      *time.Time `json:"disabled_at,omitempty"`
 	CreatedAt       time.Time  `json:"created_at"`
-	SecretRotatedAt *time.Time `json:"secret_rotated_at,omitempty" doc:"For a day after that, the former secret signs too."`
+	SecretRotatedAt *time.Time `json:"secret_rotated_at,omitempty" doc:"For a day after that, the previous secret also signs."`
 
-	Attempts []WebhookAttempt `json:"attempts,omitempty" nullable:"false" doc:"The last 20 tries, the newest first. Absent in lists, and if the leader remembers none: a new leader begins without."`
+	Attempts []WebhookAttempt `json:"attempts,omitempty" nullable:"false" doc:"The last 20 tries, the newest first. Absent in lists, and if the leader remembers none: a new leader starts with none."`
 }
 
 // WebhookList is one page of webhooks.
@@ -28,11 +28,11 @@ type WebhookList struct {
 
 // NewWebhook is the body of POST /v1/webhooks.
 type NewWebhook struct {
-	URL    string   `json:"url" minLength:"1" maxLength:"1000" example:"https://hooks.customer.example/authd" doc:"Where events are sent. It begins with https, and its host has a public address. The port is 443."`
+	URL    string   `json:"url" minLength:"1" maxLength:"1000" example:"https://hooks.customer.example/authd" doc:"Where events are sent. It must use https on port 443, and its host must have a public address."`
 	Tenant string   `json:"tenant,omitempty" maxLength:"63" example:"acme" doc:"Only this tenant's events. With a tenant's own token it may be left out."`
-	Types  []string `json:"types,omitempty" maxItems:"50" nullable:"false" example:"[\"domain.*\",\"key.needs_record\"]" doc:"Only events of these types. domain.* stands for all that begin so. Left out: all types."`
+	Types  []string `json:"types,omitempty" maxItems:"50" nullable:"false" example:"[\"domain.*\",\"key.needs_record\"]" doc:"Only events of these types. domain.* matches all with that prefix. Left out: all types."`
 	Note   string   `json:"note,omitempty" maxLength:"200"`
-	After  *uint64  `json:"after,omitempty" doc:"Begin behind this event. Left out: with the next one."`
+	After  *uint64  `json:"after,omitempty" doc:"Begin after this event. Left out: with the next one."`
 }
 
 // MadeWebhook is a webhook with its secret.
@@ -44,7 +44,7 @@ type MadeWebhook struct {
 // WebhookSecret is what a receiver verifies messages with.
 type WebhookSecret struct {
 	Secret      PrivateText `json:"secret" example:"whsec_…"`
-	FormerUntil *time.Time  `json:"former_until,omitempty" doc:"Until then, each message also has a signature by the former secret."`
+	FormerUntil *time.Time  `json:"former_until,omitempty" doc:"Until then, each message also has a signature from the previous secret."`
 }
 
 // WebhookAttempt is one try to deliver a message.
@@ -54,8 +54,8 @@ type WebhookAttempt struct {
 	Type    string    `json:"type" example:"domain.verified"`
 	Seq     uint64    `json:"seq,omitempty" doc:"Number of the event."`
 	Domain  string    `json:"domain,omitempty" example:"send.customer.example"`
-	OK      bool      `json:"ok" doc:"The receiver took it: its status was 200 to 299."`
-	Status  int       `json:"status,omitempty" example:"204" doc:"Of the reply; absent: there was none."`
+	OK      bool      `json:"ok" doc:"The receiver accepted it: its status was 200 to 299."`
+	Status  int       `json:"status,omitempty" example:"204" doc:"The reply's HTTP status; absent: no reply."`
 	Problem string    `json:"problem,omitempty" doc:"Why there was no reply."`
 	Reply   string    `json:"reply,omitempty" doc:"The first kilobyte of the reply's body."`
 	Seconds float64   `json:"seconds" example:"0.08" doc:"How long it took."`
@@ -78,16 +78,16 @@ type WebhookMessage struct {
 
 // WebhookData says what happened, and what is so now.
 type WebhookData struct {
-	Event  *Event  `json:"event,omitempty" doc:"The event, as GET /v1/events has it. seq is its number: of two messages about a domain, the one with the higher number is newer."`
+	Event  *Event  `json:"event,omitempty" doc:"The event, as GET /v1/events returns it. seq is its number: of two messages about a domain, the one with the higher number is newer."`
 	Domain *Domain `json:"domain,omitempty" doc:"The event's domain as it was when the message was sent. Absent if the domain is gone, or if the message would be longer than 20,000 bytes."`
 	// SetupURL is as secret as any set-up link.
-	SetupURL string        `json:"setup_url,omitempty" example:"https://setup.acme.example/s/…" doc:"Of domain.degraded, domain.lost, domain.link_wanted and key.needs_record: a page for the customer, with what is missing and how to add it. You can mail this link to them. It works for 30 days. Absent if the address of the pages is not set."`
-	Missed   *MissedEvents `json:"missed,omitempty" doc:"Of webhook.events_missed: read the state anew."`
+	SetupURL string        `json:"setup_url,omitempty" example:"https://setup.acme.example/s/…" doc:"For domain.degraded, domain.lost, domain.link_wanted and key.needs_record: a page for the customer, with what is missing and how to add it. You can mail this link to them. It works for 30 days. Absent if the address of the pages is not set."`
+	Missed   *MissedEvents `json:"missed,omitempty" doc:"For webhook.events_missed: read the state again."`
 }
 
 // MissedEvents are events that a receiver will not get, because the cluster no longer remembers them.
 type MissedEvents struct {
 	From     uint64 `json:"from,omitempty" doc:"Number of the first missing event."`
 	To       uint64 `json:"to" doc:"Number of the last one. The next message is about a later event."`
-	Restored bool   `json:"restored,omitempty" doc:"A backup replaced the state. Numbers of events begin anew behind to."`
+	Restored bool   `json:"restored,omitempty" doc:"A backup replaced the state. Event numbers restart after the value of to."`
 }

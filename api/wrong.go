@@ -9,7 +9,7 @@ import (
 const (
 	// Now: mail that worked fails, or will within a day. Only this wakes people.
 	Now = "now"
-	// Soon: mail works. It will fail on a day that is known, or if one thing more breaks.
+	// Soon: mail works. It will fail on a day that is known, or if one more thing breaks.
 	Soon = "soon"
 	// Later: it never worked yet, so nobody depends on it.
 	Later = "later"
@@ -19,7 +19,7 @@ const (
 type Wrong struct {
 	Cause
 	Of      string     `json:"of,omitempty" example:"node-3" doc:"The node, vendor, tenant, zone or other thing that it is about. Absent: the whole platform."`
-	Urgency string     `json:"urgency" enum:"now,soon,later" doc:"now: mail that worked fails, or will within a day. soon: mail works, and will fail on a day that is known, or if one thing more breaks. later: it never worked yet, so nobody depends on it."`
+	Urgency string     `json:"urgency" enum:"now,soon,later" doc:"now: mail that worked fails, or will within a day. soon: mail works, and will fail on a day that is known, or if one more thing breaks. later: it never worked yet, so nobody depends on it."`
 	Since   *time.Time `json:"since,omitempty" doc:"Since when. If nobody knows when it began, this is when the node that answers first listed it. Only /health may lack it."`
 }
 

@@ -14,8 +14,8 @@ type Zone struct {
 
 // ZoneSpec is the body of PUT /v1/zones/{zone}.
 type ZoneSpec struct {
-	Contact   string `json:"contact,omitempty" maxLength:"320" example:"hostmaster@p-dns.test" doc:"Mailbox in charge; hostmaster@ the zone where it is left out."`
-	Customers *bool  `json:"customers,omitempty" doc:"Whether new customers get names in the zone. They copy these into their DNS, and keep them permanently. Left out: a zone that is there stays as it is. Of new ones, the first two are for customers, and others are not, nor is a reverse zone."`
+	Contact   string `json:"contact,omitempty" maxLength:"320" example:"hostmaster@p-dns.test" doc:"Mailbox in charge; hostmaster@ the zone if left out."`
+	Customers *bool  `json:"customers,omitempty" doc:"Whether new customers get names in the zone. They copy these into their DNS, and keep them permanently. Left out: an existing zone is unchanged. The first two new zones are for customers; later zones and reverse zones are not."`
 }
 
 // ZoneList is one page of platform zones.
@@ -43,7 +43,7 @@ type NameServer struct {
 
 	Label     string   `json:"name"`
 	Addresses []string `json:"addresses"`
-	Names     []string `json:"names"` // one a platform zone
+	Names     []string `json:"names"` // one per platform zone
 }
 
 // NameServerSpec has the public addresses of a name server.
@@ -61,7 +61,7 @@ type ParentCheck struct {
 	Servers     []ParentServer     `json:"servers" nullable:"false" doc:"The parent's own servers, and what each says."`
 	Differences []ParentDifference `json:"differences" nullable:"false" doc:"The worst first."`
 	Notes       []string           `json:"notes" nullable:"false" doc:"What could not be seen from this node, and which keys wait because of the zone."`
-	Silent      []ParentNS         `json:"silent,omitempty" doc:"Name servers of authd's, with the addresses that gave no answer to this node. Others may reach them."`
+	Silent      []ParentNS         `json:"silent,omitempty" doc:"authd's name servers, with the addresses that gave no answer to this node. Others may reach them."`
 }
 
 // ParentServer is one server of a parent zone.
@@ -71,7 +71,7 @@ type ParentServer struct {
 	DS     bool       `json:"ds" doc:"It has a DS record."`
 	// DSRecords are their data.
 	DSRecords []string `json:"ds_records,omitempty" nullable:"false" example:"[\"12345 13 2 49FD46E6C4B45C55D4AC\"]" doc:"The DS records that it has."`
-	Unknown   string   `json:"unknown,omitempty" doc:"Why it said nothing that counts."`
+	Unknown   string   `json:"unknown,omitempty" doc:"Why it gave no usable answer."`
 }
 
 // ParentDifference is one thing to change at the registrar.

@@ -70,7 +70,7 @@ func TestRemovedNodeIsToldSoAndKeptOut(t *testing.T) {
 	if need := n.AskPeers(within(t, 5*time.Second)); need != Never {
 		t.Errorf("it may answer from %d on, with what it had when it was removed", need)
 	}
-	if h := problemsOf(n); !strings.Contains(h, "says that this node is no member") {
+	if h := problemsOf(n); !strings.Contains(h, "says that this node is not a member") {
 		t.Errorf("health %q", h)
 	}
 	var r statusReply

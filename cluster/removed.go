@@ -84,7 +84,7 @@ var errLeftOut = errors.New("this node's own log says that it was removed from t
 
 // errStranger is what a peer says that has all that this node has.
 func errStranger(peer string) error {
-	return fmt.Errorf("node %q, which has all that this node has, says that this node is no member of the cluster: add it again, or stop it for good", peer)
+	return fmt.Errorf("node %q, which is at least as up to date, says that this node is not a member of the cluster: add it again, or stop it for good", peer)
 }
 
 // isLeftOut says whether the members are known for sure and this node is none of them.

@@ -25,7 +25,7 @@ func TestRemovedNodeLearnsItWhileItRuns(t *testing.T) {
 		}
 		v.remove(leader, id)
 		must(t, v.write(v.waitLeader(), "after", time.Minute))
-		if why := v.believes(gone, 5*time.Minute); !strings.Contains(why, "no member of the cluster") && why != errLeftOut.Error() {
+		if why := v.believes(gone, 5*time.Minute); !strings.Contains(why, "not a member of the cluster") && why != errLeftOut.Error() {
 			t.Errorf("a node that was removed and runs: %q", why)
 		}
 		if wrongOf(gone, "member") == "" {

@@ -3,8 +3,8 @@
 groups:
   - name: authd
     rules:
-      # What authd knows is in one list, which "authd status" shows too. The window bridges a change of leader: the next one looks anew. It is
-      # shorter than the wait, so that one bad moment alerts nobody.
+      # These two alerts use the list that "authd status" shows. The window covers a leader change, when the checks restart. It is shorter
+      # than "for", so that one bad moment alerts nobody.
       - alert: AuthdMailFails
         expr: max by (code, of, do) (max_over_time(authd_wrong{urgency="now"}[3m])) > 0
         for: 5m
@@ -19,7 +19,7 @@ groups:
         annotations:
           summary: "mail works, but look at this before it fails: {{ $labels.code }} {{ $labels.of }}. {{ $labels.do }}"
           runbook: "What is wrong"
-      # What no node can say of itself: how many of them answer DNS.
+      # No single node can report how many nodes answer DNS.
       - alert: AuthdNodesLost
         expr: >-
           absent(up{job="authd"} == 1 unless on (instance) authd_wrong{code=~"dns|state|member"})
@@ -50,7 +50,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} will have too little free disk space within a day"
           runbook: "A disk is full"
-      # These three are of "authd check --outside", with job="authd-probe". It sees what receivers see, and does not trust the list above.
+      # These three come from "authd check --outside", with job="authd-probe". It sees what receivers see, and does not trust the list above.
       - alert: AuthdNobodyFinds
         expr: max by (instance, code, zone) (authd_probe_problem{receivers="all"}) > 0
         for: 5m
@@ -72,7 +72,7 @@ groups:
         annotations:
           summary: "authd check --outside cannot ask all name servers: its machine may have no Internet connection"
           runbook: "Receivers do not find a domain"
-      # These metrics are those of "authd agent", on the mail servers. An agent hears from a node every ten seconds. After
+      # These metrics come from "authd agent", on the mail servers. An agent hears from a node every ten seconds. After
       # an emergency, authd waits ten minutes for it. So the first alert comes sooner.
       - alert: AuthdAgentAlone
         expr: >-
@@ -89,7 +89,7 @@ groups:
         annotations:
           summary: "the agent on {{ $labels.instance }} has no valid keys: mail is delayed, or sent unsigned"
           runbook: "A mail server has old keys"
-      # What somebody did.
+      # Actions by people and programs.
       - alert: AuthdDomainsRemoved
         expr: sum(increase(authd_api_domains_removed_total[1h])) > 100
         labels: {severity: critical}

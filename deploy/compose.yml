@@ -6,7 +6,7 @@ x-node: &node
   image: authd:${AUTHD_VERSION:?set it to the version that "docker load" printed}
   # Resolvers reach the node at the machine's own addresses, and the node sees theirs.
   network_mode: host
-  # The node writes to its data alone, and has no rights on the machine.
+  # The node writes only its data, and has no privileges on the machine.
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]

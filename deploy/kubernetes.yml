@@ -40,7 +40,7 @@ spec:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
-        # So that a user without rights may open port 53.
+        # So that an unprivileged user may open port 53.
         sysctls: [{name: net.ipv4.ip_unprivileged_port_start, value: "53"}]
       affinity:
         podAntiAffinity:
@@ -94,7 +94,7 @@ spec:
   selector:
     matchLabels: {app: authd}
 ---
-# Secondaries copy the zones from these addresses. Each node needs one that stays.
+# Secondaries copy the zones from these addresses. Each node needs a fixed one.
 apiVersion: v1
 kind: Service
 metadata: {name: authd-0}

@@ -31,5 +31,5 @@ func CheckMailDomain(n Name) error {
 	case strings.HasPrefix(label, "_"):
 		return fmt.Errorf("%s is not a mail domain: names that begin with an underscore are for DNS records about %s: %s", n.Host(), above.Host(), instead)
 	}
-	return fmt.Errorf("%s is not a mail domain: mail addresses have no underscore behind the @ (RFC 5321 section 4.1.2): use another name, such as %s", n.Host(), strings.ReplaceAll(n.Host(), "_", "-"))
+	return fmt.Errorf("%s is not a mail domain: mail addresses have no underscore after the @ (RFC 5321 section 4.1.2): use another name, such as %s", n.Host(), strings.ReplaceAll(n.Host(), "_", "-"))
 }

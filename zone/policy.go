@@ -31,7 +31,7 @@ func CheckPolicy(text string) error {
 	for _, tag := range PolicyTags(text) {
 		name, value := tag[0], tag[1]
 		if name == "" || value == "" {
-			return fmt.Errorf("DMARC policy %s: write tags as name=value, apart by semicolons", quote(text))
+			return fmt.Errorf("DMARC policy %s: write tags as name=value, separated by semicolons", quote(text))
 		}
 		if seen[name] {
 			return fmt.Errorf("DMARC policy %s: tag %s is there twice", quote(text), quote(name))
@@ -93,7 +93,7 @@ func policyFault(name, value string) string {
 	case "fo":
 		for option := range strings.SplitSeq(value, ":") {
 			if fault := oneOf(strings.TrimSpace(option), "0", "1", "d", "s"); fault != "" {
-				return fault + ", several apart by colons"
+				return fault + ", several separated by colons"
 			}
 		}
 	case "rua", "ruf":

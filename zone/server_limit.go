@@ -63,7 +63,7 @@ func (c *RateLimit) Check() error {
 	}
 	for i, p := range c.Exempt {
 		if !p.IsValid() || p.Addr().Is4In6() || p != p.Masked() {
-			return fmt.Errorf("exempt[%d]: %s is not a prefix without bits behind its length: %s is", i, p, p.Masked())
+			return fmt.Errorf("exempt[%d]: %s has host bits set: write %s", i, p, p.Masked())
 		}
 	}
 	return nil

@@ -62,7 +62,7 @@ func checkSPFText(text string) error {
 		}
 	}
 	if lookups > maxIncludes {
-		return fmt.Errorf("SPF record: %d terms cost receivers a look-up each, and they do %d (RFC 7208 section 4.6.4): write addresses as ip4: and ip6: terms", lookups, maxIncludes)
+		return fmt.Errorf("SPF record: %d terms cost receivers a look-up each, and the limit is %d (RFC 7208 section 4.6.4): write addresses as ip4: and ip6: terms", lookups, maxIncludes)
 	}
 	return nil
 }

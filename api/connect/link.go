@@ -140,7 +140,7 @@ func publicKey(texts []string) (*rsa.PublicKey, error) {
 	}
 	key, ok := public.(*rsa.PublicKey)
 	if !ok {
-		return nil, errors.New("the key in DNS is no RSA key")
+		return nil, errors.New("the key in DNS is not an RSA key")
 	}
 	return key, nil
 }

@@ -137,7 +137,7 @@ func Records(t api.Template, domain, host string, values func(variable string) s
 func fill(text string, values func(string) string) (string, error) {
 	parts := strings.Split(text, "%")
 	if len(parts)%2 == 0 {
-		return "", fmt.Errorf("%q has a variable without an end", text)
+		return "", fmt.Errorf("%q has an unterminated variable", text)
 	}
 	for i := 1; i < len(parts); i += 2 {
 		value := values(parts[i])

@@ -89,7 +89,7 @@ func (p *parser) take(next tag, text []byte) error {
 			return fmt.Errorf("%w: it begins with <%s>", errNoReport, signed.Clean(name))
 		}
 		if len(p.open) == maxOpen {
-			return fmt.Errorf("more than %d elements within each other", maxOpen)
+			return fmt.Errorf("more than %d nested elements", maxOpen)
 		}
 		p.text = p.text[:0]
 		p.begin(name)
@@ -270,7 +270,7 @@ func moment(text string) (time.Time, error) {
 	seconds, _, _ := strings.Cut(text, ".")
 	n, err := strconv.ParseInt(seconds, 10, 64)
 	if err != nil || n <= 0 || n >= 1<<37 {
-		return time.Time{}, fmt.Errorf("%q is no time in seconds since 1970", text)
+		return time.Time{}, fmt.Errorf("%q is not a time in seconds since 1970", text)
 	}
 	return time.Unix(n, 0).UTC(), nil
 }

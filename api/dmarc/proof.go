@@ -89,7 +89,7 @@ func prove(ctx context.Context, raw []byte, txt LookupTXT) api.ReportSender {
 	}
 	message, err := mail.ReadMessage(bytes.NewReader(signed.Head(raw)))
 	if err != nil {
-		return api.ReportSender{Why: "it is no message: " + signed.Reason(err)}
+		return api.ReportSender{Why: "it is not a message: " + signed.Reason(err)}
 	}
 	address, err := signed.From(message.Header)
 	if err != nil {

@@ -36,7 +36,7 @@ func TestHostileReportsAreRefused(t *testing.T) {
 		"a long word":       {head + "<x>" + strings.Repeat("y", maxToken+1), "more than 64 KiB without a tag"},
 		"a long comment":    {head + "<!--" + strings.Repeat("<", maxToken+1), "more than 64 KiB without a tag"},
 		"too many tags":     {pack(head+strings.Repeat("<x/>", maxTags), "gzip"), "more than 4194304 tags"},
-		"deep elements":     {head + strings.Repeat("<x>", maxOpen), "more than 32 elements within each other"},
+		"deep elements":     {head + strings.Repeat("<x>", maxOpen), "more than 32 nested elements"},
 		"packed again":      {pack("x", "gzip", "gzip", "gzip", "gzip"), "packed more than 3 times"},
 		"many packed files": {"From: a@b.example\nContent-Type: multipart/mixed; boundary=b\n\n--b\n\n" + pack("<x/>", "gzip") + "\n--b\n\n" + pack(head+rest, "gzip") + "\n--b--\n", "the packed file is no DMARC aggregate report"},
 		"half a file":       {pack(head+oneRow+rest, "gzip")[:60], "unexpected EOF"},
@@ -44,8 +44,8 @@ func TestHostileReportsAreRefused(t *testing.T) {
 		"a password":        {string(locked), "has a password"},
 		"no domain":         {"<feedback></feedback>", "does not say which domain"},
 		"no days":           {"<feedback><policy_published><domain>a.example</domain></policy_published></feedback>", "does not say which days"},
-		"no time":           {strings.Replace(head, "1764547200", "yesterday", 1) + rest, `"yesterday" is no time`},
-		"a time long past":  {strings.Replace(head, "1764547200", "-5", 1) + rest, `"-5" is no time`},
+		"no time":           {strings.Replace(head, "1764547200", "yesterday", 1) + rest, `"yesterday" is not a time`},
+		"a time long past":  {strings.Replace(head, "1764547200", "-5", 1) + rest, `"-5" is not a time`},
 		"an end before":     {strings.Replace(head, "1764633599", "5", 1) + rest, "before it begins"},
 		"a web page":        {"<!DOCTYPE html><html>", "begins with <html>"},
 		"a text":            {"hello\nworld", "neither a message nor a report"},
@@ -91,7 +91,7 @@ func TestOnlyAValidSignatureOfTheSenderProvesAReport(t *testing.T) {
 		"more names than headers need":    {append([]byte("X: "+strings.Repeat(":", maxColons)+"\r\n"), sign(t, message("a@receiver.example"), "receiver.example")...), false, "very many"},
 		"empty lines that cost minutes":   {append(sign(t, message("a@receiver.example"), "receiver.example"), strings.Repeat("\n", maxLineEnds+1)...), false, "thousands of empty lines"},
 		"no sender":                       {[]byte(body), false, "0 From: headers"},
-		"two addresses":                   {message("a@receiver.example, b@receiver.example"), false, "has not one address"},
+		"two addresses":                   {message("a@receiver.example, b@receiver.example"), false, "does not have exactly one address"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			report, err := read(c.raw)

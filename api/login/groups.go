@@ -17,18 +17,18 @@ func (p *Provider) scopeOf(claims map[string]any) (scope string, err error) {
 	if leftOut(claims, claim) {
 		return "", fmt.Errorf("%w: the provider left out the claim %q, because the person is in too many groups. At Microsoft Entra, "+
 			"choose \"Groups assigned to the application\" at Token configuration, or use app roles and groups_claim = \"roles\"",
-			refusal("Your company's log-in did not tell your groups, because you are in too many. Ask the administrator of this console: the node's log says what to change."), claim)
+			refusal("Your company's log-in did not send your groups, because you are in too many. Ask the administrator of this console: the node's log says what to change."), claim)
 	}
 	value, there := claims[claim]
 	if !there {
 		return "", fmt.Errorf("%w: the provider sent no claim %q, but only %s. Have it send the person's groups, or set groups_claim or scopes",
-			refusal("Your company's log-in did not tell your groups. Ask the administrator of this console: the node's log says what to change."),
+			refusal("Your company's log-in did not send your groups. Ask the administrator of this console: the node's log says what to change."),
 			claim, list(slices.Sorted(maps.Keys(claims))))
 	}
 	groups, ok := namesIn(value)
 	if !ok {
-		return "", fmt.Errorf("%w: the claim %q is no list of names, but %.200q. Set groups_claim to one that is",
-			refusal("This console does not understand how your company's log-in tells your groups. Ask the administrator of this console: the node's log says what to change."),
+		return "", fmt.Errorf("%w: the claim %q is not a list of names, but %.200q. Set groups_claim to one that is",
+			refusal("This console does not understand how your company's log-in sends your groups. Ask the administrator of this console: the node's log says what to change."),
 			claim, fmt.Sprint(value))
 	}
 	for _, scope := range widest {

@@ -169,12 +169,12 @@ func TestGroupsOfManyProviders(t *testing.T) {
 		"Entra, roles of the application":          {tells: said{"hasgroups": true, "roles": list("dns-admins")}, claim: "roles", want: "admin"},
 		"groups only for those who ask again":      {tells: said{}, info: said{"groups": list("dns-admins")}, want: "admin"},
 		"one group is no list":                     {tells: said{"groups": "dns-admins"}, want: "admin"},
-		"no groups are sent": {tells: said{"email": "ada@acme.test"}, info: said{"name": "Ada"}, want: "did not tell your groups",
+		"no groups are sent": {tells: said{"email": "ada@acme.test"}, info: said{"name": "Ada"}, want: "did not send your groups",
 			log: `sent no claim "groups", but only "aud", "email", "exp", "iat", "iss", "name", "nonce", "sub"`},
-		"groups are numbers":                {tells: said{"groups": list(7)}, want: "does not understand", log: `the claim "groups" is no list of names, but "[7]"`},
+		"groups are numbers":                {tells: said{"groups": list(7)}, want: "does not understand", log: `the claim "groups" is not a list of names, but "[7]"`},
 		"null":                              {tells: said{"groups": nil}, want: "You are in no group. Ask"},
 		"a person without groups":           {tells: said{"groups": []any{}}, want: "You are in no group. Ask"},
-		"the answer is about somebody else": {tells: said{}, info: said{"groups": list("dns-admins"), "sub": "8"}, want: "did not tell your groups", log: "sent no claim"},
+		"the answer is about somebody else": {tells: said{}, info: said{"groups": list("dns-admins"), "sub": "8"}, want: "did not send your groups", log: "sent no claim"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := startProvider(t)

@@ -103,7 +103,7 @@ func askRotate(v *visit) (question, error) {
 		q.Title, q.Button = "Its key cannot change yet", ""
 		q.Then = [][]piece{phrase("The customer has to add the record of ", strings.Join(d.NeedsRecord.Records, " or "), " first."), phrase("Until then, the key that signs stays.")}
 	case len(next) == 0:
-		q.Title, q.Button = "Its next key is not there yet", ""
+		q.Title, q.Button = "Its next key does not exist yet", ""
 		q.Then = [][]piece{phrase("It is being created, or waits for a place in DNS. Try again in a few minutes.")}
 	case ready.IsZero() || ready.After(v.now):
 		q.Title, q.Button = "Its next key is not ready yet", ""

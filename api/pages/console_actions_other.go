@@ -74,7 +74,7 @@ func askDomain(v *visit) (question, error) {
 		Then: [][]piece{phrase("You get a link for the customer. They open it, and add a few DNS records, once.")},
 	}
 	q.Fields = []field{
-		{Name: "domain", Label: "Domain", Hint: "What stands behind the @ in the customer’s addresses", Example: "initech.example", Needed: true, Value: v.r.FormValue("domain")},
+		{Name: "domain", Label: "Domain", Hint: "The part after the @ in the customer’s addresses", Example: "initech.example", Needed: true, Value: v.r.FormValue("domain")},
 		{Name: "mode", Label: "The customer adds", Value: "cname", Options: []option{
 			{Value: "cname", Text: "Five CNAMEs", Hint: "For any name"},
 			{Value: "delegated", Text: "One delegation", Hint: "Of a name that is used for nothing else, such as send.initech.example"},

@@ -200,7 +200,7 @@ func (p *domainPage) summary(now time.Time) string {
 	case d.NeedsRecord != nil:
 		return "The next key waits. The customer has to add the record of " + strings.Join(d.NeedsRecord.Records, " or ") + " first. The key that signs stays."
 	case n > 0 && !p.Paste:
-		return "Mail can be signed. " + words.Count(n, "record") + " for the next keys " + either(n == 1, "is", "are") + " missing, so keys can hardly change."
+		return "Mail can be signed. " + words.Count(n, "record") + " for the next keys " + either(n == 1, "is", "are") + " missing, so rotation is limited."
 	case slices.ContainsFunc(d.Records, func(r api.Record) bool { return r.Doubtful() }):
 		return "Mail can be signed. The customer’s DNS has changed, and authd checks again before it acts. " + wrong
 	case wrong != "":

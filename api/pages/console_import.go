@@ -80,7 +80,7 @@ func (v *visit) checkFile() error {
 	case len(items)+len(bad) == 0:
 		return v.badFile(errors.New("the file has only a header: there are no domains below it"))
 	case len(items) > maxImported:
-		return v.badFile(fmt.Errorf("the file has %s, and the console takes %s at once: cut the file, or use authd domain import", words.Count(len(items), "domain"), words.Number(maxImported)))
+		return v.badFile(fmt.Errorf("the file has %s, and the console takes %s at once: split the file, or use authd domain import", words.Count(len(items), "domain"), words.Number(maxImported)))
 	}
 	p := &importPage{}
 	if len(items) > 0 {
@@ -167,7 +167,7 @@ func (v *visit) takeFile() (done func(), err error) {
 	// Not every writer (a test's) has deadlines to extend.
 	_, _ = c.SetReadDeadline(until), c.SetWriteDeadline(until)
 	if v.r.ContentLength > maxImport {
-		err = fmt.Errorf("the file is larger than %d MB: cut it, or use authd domain import", maxImport>>20)
+		err = fmt.Errorf("the file is larger than %d MB: split it, or use authd domain import", maxImport>>20)
 	} else {
 		select {
 		case v.h.imports <- struct{}{}:

@@ -39,7 +39,7 @@ func TestBadInputIsRefusedAndChangesNothing(t *testing.T) {
 		"malformed JSON":                  {add(`{"domain":`), 400, "", "ends in the middle"},
 		"no body":                         {add(``), 400, "", "required"},
 		"an array":                        {add(`[]`), 422, "", "object"},
-		"trailing data":                   {add(`{"domain":"a.example.test","mode":"cname"} 1`), 400, "", "behind"},
+		"trailing data":                   {add(`{"domain":"a.example.test","mode":"cname"} 1`), 400, "", "after the JSON"},
 		"a member twice":                  {add(`{"domain":"a.example.test","domain":"b.example.test","mode":"cname"}`), 400, "domain", "twice"},
 		"an unknown field":                {add(`{"domain":"a.example.test","mode":"cname","color":"red"}`), 422, "color", "unknown field"},
 		"another case of a field":         {add(`{"Domain":"a.example.test","mode":"cname"}`), 422, "Domain", "not a field"},

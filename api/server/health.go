@@ -42,7 +42,7 @@ func (h *health) Register(to *request.Routes) {
 		Summary:     "200 when this node may be sent queries, or with for=api requests to the API; 503 otherwise",
 		Description: forOperators,
 		Parameters: []*huma.Param{{
-			Name: "for", In: "query", Description: "What is to be sent: queries, where it is left out.",
+			Name: "for", In: "query", Description: "The kind of traffic to send. Default: DNS queries.",
 			Schema: &huma.Schema{Type: huma.TypeString, Enum: []any{"dns", "api"}},
 		}},
 		Responses: map[string]*huma.Response{
@@ -53,8 +53,8 @@ func (h *health) Register(to *request.Routes) {
 }
 
 // forOperators is the description of what answers everybody.
-const forOperators = "It answers everybody, as load balancers need it. What is wrong names nodes, addresses and mail servers. " +
-	"So only a token with scope admin or read gets that, and whoever asks on the node's local socket."
+const forOperators = "It answers everybody, as load balancers need it. The list of problems names nodes, addresses and mail servers. " +
+	"So only a token with scope admin or read gets it, or a client on the node's local socket."
 
 func (h *health) showHealth(w http.ResponseWriter, r *http.Request) {
 	if !request.From(r.Context()).Who.IsStaff() {

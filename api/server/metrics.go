@@ -48,7 +48,7 @@ func newMetrics(c *Config, wrong func() []api.Wrong, counters ...prometheus.Coll
 		}, []string{"route", "code"}),
 	}
 	m.refused = prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "authd_api_refused_total", Help: "Connections closed and requests answered 429, by what there was too much of.",
+		Name: "authd_api_refused_total", Help: "Connections closed and requests answered 429, by the limit that was exceeded.",
 	}, []string{"reason"})
 	for _, reason := range refusals {
 		m.refused.WithLabelValues(reason) // from the start, so that a first one is seen as a change

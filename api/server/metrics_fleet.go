@@ -37,7 +37,7 @@ func (to scrape) fleet(m state.Machine) {
 		}
 	}
 	rotations := metric("rotation_domains_left",
-		"Domains of rotations under way that are still before them: not begun, or not taken back. Rotations that tenants began are left out.", "kind", "state")
+		"Domains that unfinished rotations have yet to start or roll back. Rotations that tenants began are left out.", "kind", "state")
 	for kind, name := range rotationKinds {
 		to.gauge(rotations, float64(left[kind][0]), name, state.RotationRunning.String())
 		to.gauge(rotations, float64(left[kind][1]), name, state.RotationPaused.String())

@@ -4,7 +4,7 @@ import "authd/cluster"
 
 // node takes the figures of the node's mechanisms.
 func (to scrape) node(s cluster.Stats) {
-	to.gauge(metric("log_tail_entries", "Entries behind the last snapshot, which a start replays."), float64(s.TailEntries))
+	to.gauge(metric("log_tail_entries", "Entries after the last snapshot, replayed at startup."), float64(s.TailEntries))
 	to.gauge(metric("log_tail_bytes", "Size of these entries."), float64(s.TailBytes))
 	to.gauge(metric("disk_free_bytes", "Free space for the data directory."), float64(s.Disk.Free))
 	to.gauge(metric("disk_reserve_bytes", "Free space below which the node gives up leadership."), float64(s.Disk.Reserve))
@@ -19,7 +19,7 @@ func (to scrape) leader(l Leader, now int64) {
 	for _, w := range l.PropagationWaits() {
 		since = min(since, w.Since)
 	}
-	to.gauge(metric("propagation_oldest_seconds", "On the leader: how long the key has waited that waits longest; 0 where none does."), float64(now-since))
+	to.gauge(metric("propagation_oldest_seconds", "On the leader: the longest current wait of any key; 0 if no key is waiting."), float64(now-since))
 	c := l.DNSCheckCounts()
 	results := map[string]uint64{"same": c.Same, "better": c.Better, "worse": c.Worse, "refuted": c.Refuted, "unknown": c.Unknown, "busy": c.Busy}
 	to.counters(metric("dns_checks_total", "DNS checks of customers, by what they found; on the leader.", "result"), results)

@@ -99,8 +99,8 @@ var wrongKinds = map[string]wrongKind{
 	"zone_unknown":     {api.Later, "Type this on a machine outside your network: authd check --outside NODE", "The registrar has old addresses", 0, true},
 	"server_address":   {api.Soon, "Give it the address of a node that runs: authd server set NODE ADDRESS", "The registrar has old addresses", 0, true},
 	"parents":          {api.Soon, "This says which side to change: authd zone show NODE", "The registrar has old addresses", 0, true},
-	"rotation":         {api.Soon, "Start what new keys wait for, or declare it off: authd node off, authd server off", "A rotation is stuck", 0, true},
-	"waits":            {api.Soon, "Read the leader's log: journalctl -u authd-dns. If the wait has an end, authd then goes on with what is known", "A rotation is stuck", 0, true},
+	"rotation":         {api.Soon, "Start the server that new keys wait for, or declare it off: authd node off, authd server off", "A rotation is stuck", 0, true},
+	"waits":            {api.Soon, "Read the leader's log: journalctl -u authd-dns. If the wait has a time limit, authd then continues with what it knows", "A rotation is stuck", 0, true},
 	"no_dns":           {api.Soon, "Let it send DNS queries to the Internet, to port 53 over UDP and TCP", "New customers are not verified", 0, false},
 	"customer_dns":     {api.Soon, "Check the resolvers. If the records are really gone: authd domain gone", "Many customers' records are gone", 0, true},
 	"resolvers":        {api.Soon, "Give the nodes a resolver that checks DNSSEC", "The resolvers do not check DNSSEC", 0, true},
@@ -418,13 +418,13 @@ func lacking(m state.Machine, all []cluster.Status, now time.Time) (list []api.W
 	}
 	switch last := slices.MaxFunc(all, func(a, b cluster.Status) int { return a.BackupAt.Compare(b.BackupAt) }); {
 	case last.BackupAt.IsZero(): // also if the node that saved them is lost
-		w := entry("backup", "", 0, "no node that runs knows of a backup")
+		w := entry("backup", "", 0, "no running node knows of a backup")
 		if m.Settings().VerificationOff || m.StateCount(state.Verified)+m.StateCount(state.Degraded) == 0 {
 			w.Urgency = api.Later // no customer depends on it
 		}
 		list = append(list, w)
 	case now.Sub(last.BackupAt) >= backupAge:
-		list = append(list, entry("backup", "", last.BackupAt.Add(backupAge).Unix(), "the last backup is of %s", last.BackupAt.UTC().Format(time.DateOnly)))
+		list = append(list, entry("backup", "", last.BackupAt.Add(backupAge).Unix(), "the last backup is from %s", last.BackupAt.UTC().Format(time.DateOnly)))
 	case last.BackupKEK < m.KEKVersion():
 		list = append(list, entry("backup_key", "", 0, "the last backup needs version %d of the key-encryption key, and the next one needs version %d", last.BackupKEK, m.KEKVersion()))
 	}

@@ -62,9 +62,9 @@ func troublesOfTheData() []trouble {
 		{"node_silent", api.Soon, `node-3 does not answer at node-3:7301\. If you remove it, node-4 votes\.$`, func(h *house) {
 			h.Peers = append(h.Peers, member(2, true, true), member(3, true, false), member(4, false, true))
 		}},
-		{"backup", api.Later, `^No node that runs knows of a backup\.$`, func(h *house) { h.OwnBackups = true }},
-		{"backup", api.Soon, `^No node that runs knows of a backup\.$`, func(h *house) { h.OwnBackups = true; h.Live("acme", "send.a.example") }},
-		{"backup", api.Soon, `^The last backup is of 2027-01-14\.$`, func(h *house) { saved(h, 30*time.Hour) }},
+		{"backup", api.Later, `^No running node knows of a backup\.$`, func(h *house) { h.OwnBackups = true }},
+		{"backup", api.Soon, `^No running node knows of a backup\.$`, func(h *house) { h.OwnBackups = true; h.Live("acme", "send.a.example") }},
+		{"backup", api.Soon, `^The last backup is from 2027-01-14\.$`, func(h *house) { saved(h, 30*time.Hour) }},
 		{"backup_key", api.Soon, `needs version 1 of the key-encryption key, and the next one needs version 2\.$`, func(h *house) {
 			saved(h, 29*time.Hour)
 			h.Apply(state.SetKEK{Version: 2})

@@ -44,7 +44,7 @@ func ReadCustomers(in io.Reader) (list []Customer, bad []Bad, err error) {
 			return nil
 		}
 		if len(list) == maxRows {
-			return fmt.Errorf("more than %d lines: cut the file", maxRows)
+			return fmt.Errorf("more than %d lines: split the file", maxRows)
 		}
 		seen[c.Domain] = r.line
 		list = append(list, c)
@@ -72,7 +72,7 @@ func (r *row) customer() (c Customer, err error) {
 		c.Selectors = append(c.Selectors, selector)
 	}
 	if len(c.Selectors) > maxSelectors {
-		return c, fmt.Errorf("selector: there are %d: list those of today's keys, at most %d", len(c.Selectors), maxSelectors)
+		return c, fmt.Errorf("selector: there are %d: list only those of the current keys, at most %d", len(c.Selectors), maxSelectors)
 	}
 	return c, nil
 }

@@ -112,7 +112,7 @@ func Read(in io.Reader, o Options) (list List, err error) {
 			return nil
 		}
 		if len(list.Items) == maxRows {
-			return fmt.Errorf("more than %d lines: cut the file", maxRows)
+			return fmt.Errorf("more than %d lines: split the file", maxRows)
 		}
 		list.Items = append(list.Items, r.item)
 		return nil
@@ -130,7 +130,7 @@ func plainText(in *bufio.Reader) (*bufio.Reader, error) {
 	var order binary.ByteOrder = binary.LittleEndian
 	switch {
 	case bytes.HasPrefix(head, []byte("PK\x03")): // as .xlsx and .ods
-		return nil, errors.New("this is a spreadsheet, or another archive: save the list as CSV, and take that file")
+		return nil, errors.New("this is a spreadsheet or an archive: save the list as CSV, and use that file")
 	case string(head) == "\ufeff":
 		_, err := in.Discard(len(head))
 		return in, err
@@ -165,7 +165,7 @@ func (r *row) check(seen map[string]int) error {
 		return fmt.Errorf("mode: %q is neither delegated nor cname", bounded(r.item.Mode))
 	}
 	if len(r.item.Keys) > 0 && r.item.Keys[0].PrivateKey == "" {
-		return errors.New("selector: without a key_file it says nothing; leave it out")
+		return errors.New("selector: it has no effect without a key_file; leave it out")
 	}
 	key := r.item.Tenant + "\x00" + string(name)
 	if first, repeated := seen[key]; repeated {

@@ -68,7 +68,7 @@ func Update(ctx context.Context, c *api.Client, differs []Difference, progress f
 		case "signs_up_to":
 			p.SignsUpTo = &item.SignsUpTo
 		default:
-			failed = append(failed, fmt.Errorf("line %d: %s: it is settled when a domain is added", d.Line, d.Field))
+			failed = append(failed, fmt.Errorf("line %d: %s: it can be set only when a domain is added", d.Line, d.Field))
 			continue
 		}
 		if _, err := c.ChangeDomain(ctx, d.id, p); ctx.Err() != nil {

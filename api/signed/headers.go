@@ -66,7 +66,7 @@ func From(header mail.Header) (string, error) {
 	parser := mail.AddressParser{WordDecoder: &mime.WordDecoder{CharsetReader: anyCharset}}
 	list, err := parser.ParseList(all[0])
 	if err != nil || len(list) != 1 {
-		return "", fmt.Errorf("the From: header %q has not one address", Clean(all[0]))
+		return "", fmt.Errorf("the From: header %q does not have exactly one address", Clean(all[0]))
 	}
 	return strings.ToLower(Clean(list[0].Address)), nil
 }

@@ -139,7 +139,7 @@ func (m *Message) broken(i int, record string, err error) *api.Cause {
 	s := m.signatures[i]
 	if dkim.IsPermFail(err) || dkim.IsTempFail(err) || s.tags["l"] != "" {
 		return &api.Cause{
-			Code: CauseSignatureInvalid, Who: "mail_admin", Do: "See how the mail server is configured that made this signature: docs/signing.md.",
+			Code: CauseSignatureInvalid, Who: "mail_admin", Do: "Check the configuration of the mail server that made this signature: docs/signing.md.",
 			Message: fmt.Sprintf("Receivers cannot use the signature with the key %s: %s.", s.tags["s"], Reason(err)),
 		}
 	}

@@ -1,4 +1,4 @@
-// Package webhook posts signed messages to receivers, as Standard Webhooks 1.0.0 has it.
+// Package webhook posts signed messages to receivers, as specified by Standard Webhooks 1.0.0.
 //
 // Customers choose the addresses of receivers, and nodes stand in the platform's own network. So it connects to
 // public addresses alone, over HTTPS, and looks at the address when it connects: not before, because a name may
@@ -153,7 +153,7 @@ var errNotPublic = errors.New("the receiver's name has no public address: it mus
 func (s *Sender) CheckURL(text string) error {
 	u, err := url.Parse(text)
 	if err != nil || u.Hostname() == "" || u.Opaque != "" {
-		return errors.New("this is no URL such as https://hooks.example/authd")
+		return errors.New("this is not a URL such as https://hooks.example/authd")
 	}
 	inside := len(s.allow) > 0
 	address, literal := netip.ParseAddr(u.Hostname())

@@ -49,10 +49,10 @@ func TestURLsOfReceivers(t *testing.T) {
 		"https://hooks.example:8443/":       "port 8443",
 		"https://user:pw@hooks.example/":    "password",
 		"https://hooks.example/#part":       "after #",
-		"https:///path":                     "no URL",
-		"hooks.example":                     "no URL",
-		"https://[::1/":                     "no URL",
-		"":                                  "no URL",
+		"https:///path":                     "not a URL",
+		"hooks.example":                     "not a URL",
+		"https://[::1/":                     "not a URL",
+		"":                                  "not a URL",
 	} {
 		err := open.CheckURL(text)
 		if want == "" && err != nil || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {

@@ -250,7 +250,7 @@ func (c *ParentCheck) lame(m state.Machine, hosts []zone.ParentHost) {
 			}
 			if h.Unknown != "" {
 				c.Silent = append(c.Silent, silentServer{name, h.Address})
-				c.Notes = append(c.Notes, fmt.Sprintf("%s (%s) gave no answer to this node, and may all the same to others: %s", h.Address, name.Host(), oneLine(h.Unknown)))
+				c.Notes = append(c.Notes, fmt.Sprintf("%s (%s) gave no answer to this node, but may still answer others: %s", h.Address, name.Host(), oneLine(h.Unknown)))
 			} else if problem := stranger(m, c.Zone, h); problem != "" {
 				c.Differences = append(c.Differences, ParentDifference{faultLame, name, problem, "nothing at the registrar: see what answers there, or move the name with " + s.move})
 			}

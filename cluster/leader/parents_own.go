@@ -140,5 +140,5 @@ func (c *ParentCheck) side(m state.Machine, view *zone.ParentView, s delegatedHo
 		return fmt.Sprintf("nothing at the registrar: authd answers at %s, and not at %s, so authd has a wrong address: %s %s %s",
 			addressList(has), addressList(wrong), s.move, s.name.Label(), addressList(has))
 	}
-	return fmt.Sprintf("nothing at the registrar yet, because authd does not answer at %s: start what shall answer there, or correct the address with %s", addressList(wrong), s.move)
+	return fmt.Sprintf("nothing at the registrar yet, because authd does not answer at %s: start the server at that address, or correct the address with %s", addressList(wrong), s.move)
 }

@@ -118,7 +118,7 @@ func (c *ParentCheck) signed(m state.Machine, servers []zone.ParentServer, view 
 		} else if there > refused && !slices.ContainsFunc(servers, func(s zone.ParentServer) bool {
 			return slices.ContainsFunc(s.DS, func(ds string) bool { return keyOf(ds) == keyOf(right) })
 		}) {
-			c.Detail = "the zone gets another key. Keep the old one for two more days, and enter DS " + right + " in place of the old DS record"
+			c.Detail = "the zone's key is changing. Keep the old one for two more days, and enter DS " + right + " in place of the old DS record"
 		}
 	case there > refused:
 		find(faultDS, c.Zone, there-refused, "there is a DS record, and the nodes answer too, without signatures: resolvers that validate refuse their answers", "hide the nodes with authd settings --hidden-nodes, or remove the DS record")

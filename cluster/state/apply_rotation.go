@@ -198,10 +198,10 @@ func (h *keptRotations) add(number uint32, r *Rotation) {
 func (w keyRules) controlRotation(c ControlRotation) Result {
 	old, ok := w.rotations.Get(c.ID)
 	if !ok {
-		return refused(rule.NotFound("id", "no rotation %s: it never was, or %d others came after it", c.ID, MaxRotations))
+		return refused(rule.NotFound("id", "no rotation %s: it never existed, or %d newer ones replaced it", c.ID, MaxRotations))
 	}
 	next, result := *old, Result{ID: c.ID}
-	ended := rule.Conflict("id", "rotation %s is %s: nothing more of it is begun", c.ID, old.State)
+	ended := rule.Conflict("id", "rotation %s is %s: it starts no more domains", c.ID, old.State)
 	switch {
 	case c.Verb == RotationPause && old.Ended(), c.Verb == RotationResume && old.Ended():
 		result.Refusal = ended

@@ -41,9 +41,9 @@ func (t *tables) meets(c Condition, kind *command, of Command) *rule.Refusal {
 	now := kind.tag(t, of)
 	switch {
 	case now != 0 && c.Absent:
-		return rule.Stale(IfNoneField, "it is there already: read it, and change what is there")
+		return rule.Stale(IfNoneField, "it already exists: read it, then change it")
 	case now == 0 && (c.Exists || len(c.Tags) > 0) && kind.creates:
-		return rule.Stale(IfField, "it is not there, or not any more: read again what there is")
+		return rule.Stale(IfField, "it does not exist, or was removed: read the current state")
 	case now == 0 || len(c.Tags) == 0:
 		return nil
 	}

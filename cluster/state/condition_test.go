@@ -59,9 +59,9 @@ func TestWhoSawAnOlderVersionIsRefused(t *testing.T) {
 			if r := w.must(c.gone); r.Tag != 0 {
 				t.Errorf("what is gone has the tag %s", r.Tag)
 			}
-			w.refuse(c.second, rule.KindStale, IfField, "not there")
+			w.refuse(c.second, rule.KindStale, IfField, "does not exist")
 			w.who.If = Condition{Tags: []rule.Tag{second.Tag}}
-			w.refuse(c.second, rule.KindStale, IfField, "not there")
+			w.refuse(c.second, rule.KindStale, IfField, "does not exist")
 			w.who.If = Condition{Absent: true}
 			w.must(c.second)
 		})

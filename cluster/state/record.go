@@ -37,7 +37,7 @@ func (w *writer) roomIn(d *Domain) *rule.Refusal {
 	if more <= 0 || of.Bytes+more <= of.ByteLimit() {
 		return nil
 	}
-	return rule.Conflict("tenant", "the domains of tenant %s would take %d bytes past %d each, at most %d that its own tokens fill: remove records, labels or names to sign for, or ask the operator to raise the bound",
+	return rule.Conflict("tenant", "the domains of tenant %s would take %d bytes past %d each, at most %d with its own tokens: remove records, labels or names to sign for, or ask the operator to raise the limit",
 		rule.Quote(of.ID), of.Bytes+more, usualDomain, of.ByteLimit())
 }
 

@@ -14,7 +14,7 @@ import (
 // backupCmd is `authd backup`.
 type backupCmd struct {
 	Save    backupSaveCmd    `cmd:"" help:"Save a backup."`
-	Restore backupRestoreCmd `cmd:"" help:"Replace all data of the cluster by a backup."`
+	Restore backupRestoreCmd `cmd:"" help:"Replace all of the cluster's data with a backup."`
 	Check   node.Inspect     `cmd:"" help:"Check a backup and say what is in it."`
 }
 
@@ -28,7 +28,7 @@ func (backupCmd) Help() string {
 type backupSaveCmd struct {
 	clientFlags
 	File      string   `arg:"" help:"New file."`
-	Recipient []string `env:"AUTHD_RECIPIENT" placeholder:"age1..." help:"Encrypt the backup to this public key of age. Several with commas can each open it."`
+	Recipient []string `env:"AUTHD_RECIPIENT" placeholder:"age1..." help:"Encrypt the backup to this age public key. Separate several with commas: each can open it."`
 	Copy      string   `env:"AUTHD_BACKUP_COPY" placeholder:"COMMAND" help:"Then run this shell command, which copies $$FILE elsewhere. If it fails, the backup does not count as saved."`
 }
 

@@ -15,7 +15,7 @@ type checkCmd struct {
 	clientFlags
 
 	Address string `arg:"" optional:"" help:"An address, a domain or its ID. - reads a message, or only its headers, from standard input."`
-	Tenant  string `placeholder:"ID" help:"Who sends. Without it, any tenant may."`
+	Tenant  string `placeholder:"ID" help:"The tenant that sends (default: any tenant)."`
 	Records bool   `alone:"" help:"Check only the records in the customer's DNS, and show what each has."`
 	New     string `alone:"" placeholder:"MODE" enum:"delegated,cname," default:"" help:"Before you add the domain: say what would stop working in the customer's DNS if you add it in mode delegated or cname."`
 
@@ -36,7 +36,7 @@ after a domain was added, and then less and less often. So type this if you don'
     authd check news.customer.example --new delegated
 
 With --outside, it starts at the root servers, and asks each name server on the way, over UDP and TCP, IPv4 and IPv6. So run it anywhere.
-That takes up to 25 seconds. Of DNSSEC, it checks the DS record and not the signatures. To check a DKIM key too, take its name from the
+That takes up to 25 seconds. For DNSSEC, it checks the DS record but not the signatures. To check a DKIM key too, take its name from the
 DKIM-Signature header of a message: s=mailer1; d=customer.example is mailer1._domainkey.customer.example.
 
     authd check --outside send.customer.example

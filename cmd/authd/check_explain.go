@@ -110,7 +110,7 @@ func printExplanation(w io.Writer, found *api.Explanation, verified bool) {
 	}
 	fmt.Fprintf(w, "\n%s\n", whoMust(p))
 	if p.Until != nil {
-		fmt.Fprintf(w, "This passes on %s.\n", when(p.Until))
+		fmt.Fprintf(w, "This clears up on %s.\n", when(p.Until))
 	}
 }
 

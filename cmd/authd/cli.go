@@ -22,7 +22,7 @@ type commands struct {
 	Add    addCmd    `cmd:"" group:"daily" help:"Add a customer's domain, and print the link to send them."`
 	List   listCmd   `cmd:"" group:"daily" help:"List domains, and what is wrong with them."`
 	Show   showCmd   `cmd:"" group:"daily" help:"Show a domain: its records, its keys, its mail."`
-	Rotate rotateCmd `cmd:"" group:"daily" help:"Give one domain, a tenant or all new keys."`
+	Rotate rotateCmd `cmd:"" group:"daily" help:"Rotate keys for a domain, a tenant or everyone."`
 	Check  checkCmd  `cmd:"" group:"daily" help:"Say why mail from an address fails, and who must do what."`
 	Status statusCmd `cmd:"" group:"daily" help:"Say what is wrong here, and what to do next."`
 
@@ -46,7 +46,7 @@ type commands struct {
 	Signer   signerCmd   `cmd:"" group:"platform" help:"Mail servers that get DKIM keys."`
 
 	Serve        node.Serve      `cmd:"" group:"service" help:"Run one node of a cluster from its configuration file."`
-	Export       exportCmd       `cmd:"" group:"service" help:"Write zone files and private keys, to go on without authd."`
+	Export       exportCmd       `cmd:"" group:"service" help:"Write zone files and private keys, to continue without authd."`
 	Version      node.Version    `cmd:"" group:"service" help:"Print the release, the commit and its date."`
 	GenerateKeys node.Generator  `cmd:"" hidden:"" help:"Make keys for the parent process."`
 	SignMail     node.Signatures `cmd:"" hidden:"" help:"Sign mail for the parent process."`

@@ -20,7 +20,7 @@ import (
 
 // clientFlags are the flags of every command that speaks to the API.
 type clientFlags struct {
-	Addr      string `env:"AUTHD_ADDR" default:"unix:/var/lib/authd-dns/api.sock" group:"api" placeholder:"URL" help:"Address of any node's API, such as https://192.0.2.11:8301. Several with commas are asked in turn (default: the socket of the node on this machine, which needs no token: ${default})."`
+	Addr      string `env:"AUTHD_ADDR" default:"unix:/var/lib/authd-dns/api.sock" group:"api" placeholder:"URL" help:"Address of any node's API, such as https://192.0.2.11:8301. A comma-separated list is tried in order (default: the socket of the node on this machine, which needs no token: ${default})."`
 	TokenFile string `group:"api" placeholder:"FILE" help:"File with the API token; - reads standard input (default: the token in $$AUTHD_TOKEN, or the file in $$AUTHD_TOKEN_FILE)."`
 	CA        string `name:"ca" env:"AUTHD_CA" type:"existingfile" group:"api" placeholder:"FILE" help:"File with the CA certificates of the cluster, in PEM (default: the system's)."`
 	Wait      bool   `group:"api" help:"After a change, wait until all nodes answer with it."`
@@ -123,15 +123,15 @@ func remedy(err error) string {
 		return "give it with --token-file FILE or in AUTHD_TOKEN; authd dev writes both address and token to a file: . authd-dev/env\n" +
 			"  lost? as root on a node none is needed: --addr unix:/var/lib/authd-dns/api.sock (its data_dir)"
 	case api.HasStatus(err, http.StatusForbidden):
-		return "this token's scope does not reach that far: use one with scope admin, or ask its holder"
+		return "this token's scope does not allow that: use one with scope admin, or ask an admin"
 	case api.HasStatus(err, http.StatusBadRequest) && api.HasCode(err, ""): // Go's server refuses plain HTTP before authd gives a code
 		return "ask it over TLS: --addr https://…"
 	case api.HasCode(err, api.CodeConfirm):
-		return "with authd domain remove, say it with --removes N; authd domain restore --by TOKEN --within 1h brings back what was removed by mistake"
+		return "with authd domain remove, confirm with --removes N; authd domain restore --by TOKEN --within 1h brings back what was removed by mistake"
 	case api.HasCode(err, api.CodeUnknown):
-		return "check whether the change is there before you repeat the command"
+		return "check whether the change was made before you repeat the command"
 	case api.HasCode(err, api.CodeNoLeader):
-		return "which nodes are there, and who leads: authd status"
+		return "to see the nodes and the leader: authd status"
 	case errors.Is(err, syscall.EACCES):
 		return "the local socket is for the user that the node runs as, and root"
 	case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, syscall.ENOENT) && socket:
@@ -148,7 +148,7 @@ func remedy(err error) string {
 		return "is it a value? Put -- before the values of the command"
 	}
 	if host, ok := errors.AsType[x509.HostnameError](err); ok {
-		return "its certificate does not name " + host.Host + ": ask it by a name or address that it does; make it another certificate (authd node add ADDRESS --api " + host.Host + ", then authd join)"
+		return "its certificate does not name " + host.Host + ": use a name or address that it lists, or issue a new certificate (authd node add ADDRESS --api " + host.Host + ", then authd join)"
 	}
 	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
 		return "give the CA that vouches for the node with --ca or AUTHD_CA"

@@ -21,7 +21,7 @@ type domainCmd struct {
 	Import  domainImportCmd  `cmd:"" help:"Claim many domains from a CSV file."`
 	Remove  domainRemoveCmd  `cmd:"" help:"Remove a domain. For 16 days it can be restored."`
 	Restore domainRestoreCmd `cmd:"" help:"Restore a domain that was removed less than 16 days ago."`
-	Recover domainRecoverCmd `cmd:"" help:"Make all domains again from your customers' DNS, if even the backups are lost."`
+	Recover domainRecoverCmd `cmd:"" help:"Rebuild all domains from your customers' DNS, if even the backups are lost."`
 	Gone    domainGoneCmd    `cmd:"" help:"State that many customers' records are really gone."`
 }
 
@@ -112,7 +112,7 @@ func inTable(r *api.Record) string {
 // printVisible says until when receivers may not find records that are there.
 func printVisible(w io.Writer, d *api.Domain) {
 	if d.VisibleAt != nil {
-		fmt.Fprintf(w, "\nThe records are there, but caches may deny them until %s. Until then, no key signs.\n", d.VisibleAt.Format(time.RFC3339))
+		fmt.Fprintf(w, "\nThe records exist, but caches may not show them until %s. Until then, no key signs.\n", d.VisibleAt.Format(time.RFC3339))
 	}
 }
 

@@ -15,7 +15,7 @@ type domainRemoveCmd struct {
 	Tenant  string   `help:"Remove all domains of this tenant."`
 	Now     bool     `help:"Remove them permanently and at once, not in 16 days (admin; needs --reason)."`
 	Reason  string   `help:"Why, for the audit."`
-	Removes int      `placeholder:"N" help:"Answers the question that comes before many domains are removed: N is how many."`
+	Removes int      `placeholder:"N" help:"Confirm in advance that N domains will be removed."`
 }
 
 func (domainRemoveCmd) Help() string {
@@ -128,7 +128,7 @@ type domainRestoreCmd struct {
 
 func (domainRestoreCmd) Help() string {
 	return `The domain has the same names and keys as before, so the customer's records work at once. With --tenant, --by or
---within, the command restores all removed domains for which each of them is true.
+--within, the command restores all removed domains that match every flag given.
 
     authd domain restore send.customer.example
     authd domain restore --by 4be0643f1d98573b --within 2h

@@ -16,7 +16,7 @@ func printEnds(w io.Writer, name string, before *api.Preflight) {
 	case before == nil:
 		fmt.Fprintf(w, "\nWith these records, all other names below %s stop working. To see whether there are any: authd check %s --new delegated\n", name, name)
 	case before.Clear():
-		fmt.Fprintf(w, "\nThese records end nothing else: the customer's DNS has no other records at %s, and no names below it.\n", name)
+		fmt.Fprintf(w, "\nThese records break nothing: the customer's DNS has no other records at %s, and no names below it.\n", name)
 	default:
 		fmt.Fprintln(w)
 		for i, note := range before.Notes {

@@ -13,14 +13,14 @@ import (
 type domainRecoverCmd struct {
 	File     string `arg:"" help:"Your list of tenants and domains, as for authd domain import."`
 	DryRun   bool   `help:"Only say what would be recovered, and change nothing."`
-	Unproven bool   `help:"The old key-encryption key is lost, so the list alone says whose the IDs are."`
+	Unproven bool   `help:"The old key-encryption key is lost, so trust the list about who owns each ID."`
 }
 
 func (domainRecoverCmd) Help() string {
 	return `Use this if all nodes and all backups are lost. Your customers' DNS records still have the IDs of their domains. The command
 finds them, and adds the domains again with these IDs and new keys. So no customer has to change anything.
 
-Create the new cluster with the old key-encryption key, the file kek. With it, each ID proves whose it is. So a stranger on
+Create the new cluster with the old key-encryption key, the file kek. With it, each ID proves who owns it. So a stranger on
 your list who has copied somebody's records gets nothing. If the file is lost too, add --unproven. Then the command leaves out all
 domains that share an ID, and names them.
 
@@ -62,7 +62,7 @@ func (c *domainRecoverCmd) Run(s *session) error {
 		for _, what := range missing {
 			fmt.Fprintf(s.Stderr, "%s: the DNS records of %s need it\n", what, plural(found.Lacks[what], "domain"))
 		}
-		return fmt.Errorf("nothing was changed: first type authd %s, and then all others of the list above", commandFor(missing[0]))
+		return fmt.Errorf("nothing was changed: first type authd %s, and then add the others listed above", commandFor(missing[0]))
 	}
 	out := recovered{Recovered: len(found.Items), Exists: found.Exists, Left: append([]sheet.Left{}, found.Left...), DryRun: c.DryRun}
 	for _, b := range list.Bad {

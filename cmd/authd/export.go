@@ -21,14 +21,14 @@ import (
 type exportCmd struct {
 	clientFlags
 
-	Dir string `arg:"" type:"path" help:"Directory to write to. It must be empty, or not there yet."`
+	Dir string `arg:"" type:"path" help:"Directory to write to. It must be empty or not exist yet."`
 }
 
 func (exportCmd) Help() string {
 	return `Writes zone files, and the private keys that sign now, so that you can go on without authd: with any name server, and with
 OpenDKIM or another program that signs. README.txt in the directory says how. Changes that you make later are not in the files.
 
-Whoever can read the directory can sign mail as your customers. So its files are for your own user alone. Delete them when you don't need them.
+Whoever can read the directory can sign mail as your customers. So only your user can read its files. Delete them when you don't need them.
 
     authd export /root/authd-export
 `

@@ -36,7 +36,7 @@ func checkFlags(parsed *kong.Context) error {
 		with := strings.Split(t.tag.Get("with"), ",")
 		switch {
 		case alone >= 0 && i != alone && !slices.Contains(with, typed[alone].name) && (t.tag.Has("with") || !t.tag.Arg):
-			return node.Usagef("%s does nothing beside %s", t.help, typed[alone].help)
+			return node.Usagef("%s has no effect with %s", t.help, typed[alone].help)
 		case !slices.Contains(with, "") && !slices.ContainsFunc(typed, func(other one) bool { return slices.Contains(with, other.name) }):
 			return node.Usagef("%s is for --%s", t.help, strings.Join(with, " or --"))
 		}

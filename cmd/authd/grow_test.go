@@ -48,7 +48,7 @@ func TestOneMachineBecomesThree(t *testing.T) {
 	g.refuses(2, line, "expired")
 	line = g.line(2)
 	g.refuses(2, line[:len(line)-1], "copy the whole line")
-	g.joins(2, line, "It votes as soon as there is a third machine.", "ns2 is here now.", "ns2.p-dns.test.  A  127.0.0.2     (was 127.0.0.1, which goes on answering)")
+	g.joins(2, line, "It votes as soon as there is a third machine.", "ns2 is here now.", "ns2.p-dns.test.  A  127.0.0.2     (was 127.0.0.1, which still answers)")
 	g.refuses(3, line, "was used before")
 
 	g.kill(2)

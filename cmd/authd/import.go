@@ -21,7 +21,7 @@ type domainImportCmd struct {
 	DryRun  bool   `help:"Only check the file, and change nothing."`
 	SkipBad bool   `help:"Import the good lines even if others are bad. authd doesn't sign mail from the domains on the bad lines."`
 
-	Update bool `help:"Give domains that are there already the pool, labels, mode and other columns of the file."`
+	Update bool `help:"Update existing domains with the pool, labels, mode and other columns of the file."`
 
 	CompareWith string `alone:"" placeholder:"ADDRESS" help:"Import nothing. Ask this name server, and one of ours, for all targets in the file, and list the answers that differ."`
 	CompareNode string `with:"compare-with" placeholder:"ADDRESS" help:"With --compare-with: our name server to ask (default: port 53 of the node that --addr names)."`
@@ -57,7 +57,7 @@ no customer has to change anything. "authd survey" writes such a list:
     acme,acme.example,cname,s1=s1.u42.old.test;s2=s2.u42.old.test;bounce:em42=u42.old.test;click:url42=c.u42.old.test,42.pem,s1
 
 If CNAMEs point to a zone that authd does not serve, the command lists them with their new values. If the zone is yours, no customer
-has to do anything. Either add it before the import, and authd answers for the old names. Or the zone stays where it is, and you
+has to do anything. Either add it before the import, so that authd answers for the old names, or leave the zone where it is and
 make each old name a CNAME that points to the new one: docs/script.md. If several customers share a name, such as one DKIM name or link
 host for all, authd leaves it as it is: docs/coming-from.md.
 
@@ -185,7 +185,7 @@ func (c *domainImportCmd) report(s *session, t importTotals) error {
 		}
 		if len(t.Shared) > 0 {
 			fmt.Fprint(w, "\nSeveral customers' CNAMEs point to one name. Keep the records there. authd can't rotate a key at such a name, because\n"+
-				"it is for all of them. It does when a customer has added CNAMEs of their own (authd list --pasted).\n\n")
+				"they all share it. Rotation starts once a customer adds their own CNAMEs (authd list --pasted).\n\n")
 			row(w, "NAME", "DOMAINS")
 			for _, name := range slices.Sorted(maps.Keys(t.Shared)) {
 				row(w, name, t.Shared[name])

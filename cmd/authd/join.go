@@ -28,7 +28,7 @@ func (joinCmd) Help() string {
 	return `First type "authd node add" on a node, with the address of this machine. It prints the line for this machine.
 
 The command gets a certificate, the key-encryption key and all data from the cluster, and starts the service authd-dns. If two name
-servers have the same address until now, one of them moves here.
+servers still share an address, one of them moves here.
 
 The line works once. If the command fails, it says whether you need another one. The certificate names the addresses that you gave to "authd node
 add", and you cannot add any here: a stolen line must not give somebody a certificate for another machine.
@@ -60,7 +60,7 @@ func (c *joinCmd) Run(a *node.Console) error {
 	})
 	defer slow.Stop()
 	if err := joined.StartService(a); errors.Is(err, context.Canceled) {
-		return fmt.Errorf("interrupted, and %s goes on starting: journalctl -u authd-dns shows how far it is. When it answers DNS, see whether two name servers have one address "+
+		return fmt.Errorf("interrupted, and %s is still starting: journalctl -u authd-dns shows how far it is. When it answers DNS, see whether two name servers have one address "+
 			"(authd server list), and move one here: authd server set NAME ADDRESS", joined.ID)
 	} else if err != nil {
 		return fmt.Errorf("%s has its files, and does not run: %w", joined.ID, err)
@@ -102,7 +102,7 @@ func (c *joinCmd) settle(s *session, joined *node.Joined) error {
 		_, err = fmt.Fprintf(s.Stdout, "A%s now.\n", which[1:])
 		return err
 	}
-	_, err = fmt.Fprintf(s.Stdout, "When that is done, and the TTL of the old record is over, %s.\n", which)
+	_, err = fmt.Fprintf(s.Stdout, "When that is done, and the old record's TTL has expired, %s.\n", which)
 	return err
 }
 
@@ -202,7 +202,7 @@ func (c *joinCmd) moveNameServer(s *session, joined *node.Joined) error {
 	fmt.Fprintf(s.Stdout, "%s is here now. ", moves.Label)
 	for _, name := range moves.Names {
 		_, zone, _ := strings.Cut(strings.TrimSuffix(name, "."), ".")
-		fmt.Fprintf(s.Stdout, "Change one record at %s:\n  %s  %s  %s     (was %s, which goes on answering)\n", whoAbove(s, zone), name, record, ip, was)
+		fmt.Fprintf(s.Stdout, "Change one record at %s:\n  %s  %s  %s     (was %s, which still answers)\n", whoAbove(s, zone), name, record, ip, was)
 	}
 	return nil
 }

@@ -70,8 +70,8 @@ type kekRotateCmd struct {
 }
 
 func (kekRotateCmd) Help() string {
-	return `Encrypts all private keys with another version of the key-encryption key, that of the cluster's CA too. Every
-node must have that version. The cluster continues when you leave. Run the command again to see how far it is.
+	return `Encrypts all private keys with another version of the key-encryption key, including the cluster's CA key. Every
+node must have that version. The work continues if you exit. Run the command again to see the progress.
 
 Afterwards you may delete the old version from the nodes' files. Keep it elsewhere for as long as you keep
 backups from before.

@@ -129,7 +129,7 @@ func printEmergency(w io.Writer, e *api.Emergency) {
 	}
 	fmt.Fprintf(w, "A thief's signatures verify until: %s.\n", exposed)
 	if len(e.Older) > 0 {
-		fmt.Fprintf(w, "Keys from before still verify, for mail that is under way: %s. If one may be stolen too: authd key revoke DOMAIN %s --reason REASON\n", strings.Join(e.Older, " and "), e.Older[0])
+		fmt.Fprintf(w, "Older keys still verify, for mail in transit: %s. If one may be stolen too: authd key revoke DOMAIN %s --reason REASON\n", strings.Join(e.Older, " and "), e.Older[0])
 	}
 	fmt.Fprintf(w, "Mail at risk: %s.\n", e.MailAtRisk)
 }
@@ -142,8 +142,8 @@ type keyRevokeCmd struct {
 }
 
 func (keyRevokeCmd) Help() string {
-	return `From now on, signatures of this key fail, also in mail that is already on its way. The key that signs is
-refused: rotate first, or use --force.
+	return `From now on, signatures of this key fail, also in mail that is already on its way. To revoke the active
+key, rotate first, or use --force.
 
     authd key revoke send.customer.example 2611-ab3de7 --reason "private key was in a public bucket"
 `

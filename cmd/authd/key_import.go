@@ -15,7 +15,7 @@ const maxKeyFile = 16 << 10
 
 type keyImportCmd struct {
 	Domain   string `arg:"" help:"Domain or its ID."`
-	File     string `arg:"" help:"File with the key, as the tool that made it wrote it; - for standard input."`
+	File     string `arg:"" help:"File with the key, in its original format; - for standard input."`
 	Public   bool   `help:"The file has a public key: its DNS record, its p= value, or PEM. The private key signs elsewhere."`
 	Selector string `help:"The selector, in delegated mode (default: a new one; --public needs it). In mode cname: that of a mail vendor's public key."`
 	Reason   string `help:"Why, for the audit."`
@@ -31,7 +31,7 @@ cloud consoles show it, or a JSON document from authd key fetch.
 
 With --public, the file has a public key whose private key signs elsewhere. authd publishes it, and does not
 sign with it. In mode cname it takes one of the three selectors, and you rotate by hand until it is revoked.
-If a mail vendor chose the selector, give it with --selector. Then the key goes behind *._domainkey.
+If a mail vendor chose the selector, give it with --selector. Then the key is served through *._domainkey.
 
     authd key import send.customer.example old-provider.pem --selector s1
     authd key import customer.example elsewhere.txt --public --reason "helpdesk signs by itself"
@@ -79,7 +79,7 @@ func readKey(path string, stdin io.Reader) (string, error) {
 	}
 	text := keys.FileText(data)
 	if len(data) > maxKeyFile || len(text) > maxKeyFile {
-		return "", fmt.Errorf("reading key from %s: more than %d bytes: that is no key", path, maxKeyFile)
+		return "", fmt.Errorf("reading key from %s: more than %d bytes: that is not a key", path, maxKeyFile)
 	}
 	return text, nil
 }

@@ -267,7 +267,7 @@ func (m *firstMachine) sends(from string) (message []byte) {
 // startsAgain types "authd start" again. It changes nothing, and refuses another zone.
 func (m *firstMachine) startsAgain() {
 	m.Helper()
-	if out := m.onMachine("authd start"); !strings.Contains(out, "the world finds p.acme.example here") || strings.Contains(out, "Waiting") {
+	if out := m.onMachine("authd start"); !strings.Contains(out, "public DNS delegates p.acme.example here") || strings.Contains(out, "Waiting") {
 		m.Error(out)
 	}
 	out, err := m.command("bash", "-c", "authd start other.example --yes").CombinedOutput()

@@ -238,7 +238,7 @@ func (s *signedLab) otherKey(old string) (ds string) {
 	} else {
 		tell("zone-key-rollover", "p-dns.test", "ksk")
 	}
-	ds = strings.TrimSuffix(s.says("the zone gets another key. Keep the old one for two more days, and enter DS "), " in place of the old DS record")
+	ds = strings.TrimSuffix(s.says("the zone's key is changing. Keep the old one for two more days, and enter DS "), " in place of the old DS record")
 	s.validated("two keys are there")
 	s.delegate("p-dns DS " + ds)
 	s.validated("the DS record fits the new key")

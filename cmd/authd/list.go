@@ -11,13 +11,13 @@ import (
 type listCmd struct {
 	clientFlags
 
-	Wrong     bool   `help:"Only domains that need somebody, the worst first."`
+	Wrong     bool   `help:"Only domains that need attention, worst first."`
 	Tenant    string `placeholder:"ID" help:"Only domains of this tenant."`
 	Pool      string `placeholder:"ID" help:"Only domains in this pool."`
 	State     string `placeholder:"STATE" enum:"pending,verified,degraded,lost,leaving," default:"" help:"Only domains that are pending, verified, degraded, lost or leaving."`
 	MailFails bool   `help:"Only domains whose mail fails at a receiver where it passed before, as DMARC reports say."`
 	Pasted    bool   `help:"Only domains whose key can't rotate: the customer pasted it as a TXT record, and has not added a record for the next key."`
-	Mistaken  bool   `help:"Only domains whose customer has to change something that they did, such as a record with a wrong name."`
+	Mistaken  bool   `help:"Only domains whose customer has to fix a mistake, such as a record with a wrong name."`
 }
 
 func (listCmd) Help() string {

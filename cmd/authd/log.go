@@ -21,7 +21,7 @@ type logCmd struct {
 	Within time.Duration `xor:"since" placeholder:"TIME" help:"Only changes within this time, such as 2h."`
 	From   dayFlag       `xor:"since" placeholder:"DAY" help:"Only changes from this day on, such as 2027-01-31 (UTC)."`
 	To     dayFlag       `placeholder:"DAY" help:"Only changes until the end of this day."`
-	After  int64         `with:"follow," default:"-1" placeholder:"N" help:"The first changes after this one, in place of the last ones."`
+	After  int64         `with:"follow," default:"-1" placeholder:"N" help:"Show the changes after this one, instead of the latest."`
 	Limit  int           `default:"50" help:"The highest number of changes to show (default ${default})."`
 	Follow bool          `alone:"" short:"f" help:"Print all changes from now on, or after --after, as they happen."`
 
@@ -53,7 +53,7 @@ it with that of another node, or of the cluster.
 Old files may be missing at the beginning, because the node removed them ([audit] in its configuration
 file) or you moved them. The rest is still checked. A file that is missing in the middle is reported.
 
-The directory reads, beside it, says which token got which private key. It is checked in the same way.
+The directory "reads" next to it records which token got which private key. It is checked in the same way.
 With --node, the command also asks the cluster where that node's last file ended.
 
     authd log --verify
@@ -89,7 +89,7 @@ func (c *logCmd) undo(s *session) error {
 		return err
 	}
 	if len(page.Items) == 0 || page.Items[0].Seq != c.Undo {
-		return fmt.Errorf("change %d is not there, or no longer remembered: authd log shows those that are", c.Undo)
+		return fmt.Errorf("change %d does not exist, or is no longer kept: authd log shows the kept changes", c.Undo)
 	}
 	u := page.Items[0].Undo()
 	if u == nil {

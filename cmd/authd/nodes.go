@@ -24,7 +24,7 @@ type nodeCmd struct {
 	Authority nodeAuthorityCmd `cmd:"" help:"Change the CA of the nodes' certificates."`
 	Recover   node.Recover     `cmd:"" help:"Make a new cluster from the only node that is left."`
 
-	StorageVersion storageVersionCmd `cmd:"" help:"Whether the way back to an older program is open, and for how long."`
+	StorageVersion storageVersionCmd `cmd:"" help:"Show whether you can still downgrade, and for how long."`
 }
 
 func (nodeCmd) Help() string {
@@ -39,7 +39,7 @@ func (nodeCmd) Help() string {
 type nodeListCmd struct{ clientFlags }
 
 func (nodeListCmd) Help() string {
-	return `Shows which node leads, which ones vote, and how far each node is. "authd status" also says what is wrong, and what to do.
+	return `Shows which node leads, which ones vote, and how up to date each is. "authd status" also says what is wrong, and what to do.
 
     authd node list
 `
@@ -105,7 +105,7 @@ type nodeOffCmd struct {
 	clientFlags
 
 	ID     string `arg:"" help:"The node's id."`
-	Reason string `required:"" help:"How you know that nobody asks this node, for the audit."`
+	Reason string `required:"" help:"How you know that nobody queries this node, for the audit."`
 }
 
 func (nodeOffCmd) Help() string {
@@ -186,7 +186,7 @@ type nodeAddCmd struct {
 	NoVote   bool          `help:"The node only answers DNS, and never votes."`
 	Life     time.Duration `default:"1h" help:"How long the line works (default: ${default})."`
 	Save     string        `placeholder:"FILE" help:"Write the secret part of the line to this new file, which only you can read, and do not print it."`
-	Prepared bool          `alone:"" help:"The node's files are there already, from authd start --files. It needs --id, and no line."`
+	Prepared bool          `alone:"" help:"The node already has its files, from authd start --files. Needs --id; prints no line."`
 }
 
 func (nodeAddCmd) Help() string {

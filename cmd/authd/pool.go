@@ -38,7 +38,7 @@ func (poolCmd) Help() string {
 
 type poolSetCmd struct {
 	Pool          string            `arg:"" help:"Short id: a to z, 0 to 9 and hyphens."`
-	Vendor        string            `placeholder:"VENDOR" help:"Set what a mail vendor needs: SPF, the bounce host's MX, the algorithm and the emergency wait. Other flags come first. For a pool that has other senders, also give --spf and --mx. none: the pool sends through your own mail servers again; give their --spf and --mx."`
+	Vendor        string            `placeholder:"VENDOR" help:"Set what a mail vendor needs: SPF, the bounce host's MX, the algorithm and the emergency wait. Other flags override it. For a pool that has other senders, also give --spf and --mx. none: the pool sends through your own mail servers again; give their --spf and --mx."`
 	Region        string            `with:"vendor" placeholder:"REGION" help:"With --vendor: the region of your account there, such as eu-central-1."`
 	SPF           []string          `name:"spf" placeholder:"MECHANISM" help:"SPF mechanisms, such as ip4:192.0.2.0/24 or include:amazonses.com. They replace all present ones."`
 	AddSPF        []string          `name:"add-spf" placeholder:"MECHANISM" help:"Add these SPF mechanisms."`
@@ -53,7 +53,7 @@ type poolSetCmd struct {
 	Algorithm     []string          `placeholder:"NAME" help:"rsa2048, ed25519 or both."`
 	Period        *string           `placeholder:"DURATION" help:"Time from one rotation to the next, such as 2160h."`
 	EmergencyWait *string           `name:"emergency-wait" placeholder:"DURATION" help:"How long a stolen key stays valid for mail servers that don't have the next one yet (default: 10m)."`
-	Delay         map[string]string `placeholder:"NAME=DURATION" help:"Other times of key changes, such as publish_safety=24h. authd pool show POOL -o json has their names, below dkim."`
+	Delay         map[string]string `placeholder:"NAME=DURATION" help:"Other key rotation delays, such as publish_safety=24h. authd pool show POOL -o json has their names, below dkim."`
 	Label         map[string]string `placeholder:"NAME=VALUE" help:"Labels. They replace all present ones."`
 	Delegated     *bool             `negatable:"" help:"New customers delegate a name, such as send.customer.example. Otherwise they add CNAMEs."`
 	Selector      *string           `placeholder:"PATTERN" help:"DKIM selectors of new customers in mode cname, with {n} for the number, such as mailer{n}."`
@@ -339,7 +339,7 @@ func printPool(w io.Writer, p *api.Pool) {
 	row(w, "certificates from", strings.Join(p.CAA, ", "))
 	row(w, "DMARC", p.DMARC)
 	row(w, "DKIM", strings.TrimSpace(strings.Join(p.DKIM.Algorithms, " ")+" every "+p.DKIM.Period))
-	row(w, "emergency wait", p.DKIM.EmergencyWait+": a stolen key stays valid for so long, unless all mail servers have the next one before")
+	row(w, "emergency wait", p.DKIM.EmergencyWait+": a stolen key stays valid this long, unless all mail servers get the next one sooner")
 	row(w, "also signs", p.AlsoSigns)
 	if p.Delegated {
 		row(w, "customers add", "NS records")

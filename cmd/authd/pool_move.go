@@ -18,7 +18,7 @@ type poolMoveCmd struct {
 }
 
 func (poolMoveCmd) Help() string {
-	return `Changes the mail vendor of many customers, who do nothing. Each domain moves to the other pool when it is ready at that pool's vendor.
+	return `Changes the mail vendor without any action by customers. Each domain moves to the other pool when it is ready at that pool's vendor.
 Until then, the old vendor sends its mail. So send each message through the vendor of the pool that the domain is in.
 
 Before this, start an agent for the next vendor: docs/vendors.md. Its token needs both pools.

@@ -32,7 +32,7 @@ func (c *poolSetCmd) setVendor(p *api.PoolSpec) error {
 		lost = append(lost, "bounce MX "+mxText(mx))
 	}
 	if len(lost) > 0 {
-		return node.Usagef("--vendor: pool %s has other senders: make another pool for the vendor, or say with --spf and --mx all that this pool shall have. It would lose %s",
+		return node.Usagef("--vendor: pool %s has other senders: make another pool for the vendor, or give this pool's full --spf and --mx lists. It would lose %s",
 			c.Pool, strings.Join(lost, ", and "))
 	}
 	return nil

@@ -125,7 +125,7 @@ type recordSetCmd struct {
 
 func (recordSetCmd) Help() string {
 	return `The new values replace the old ones. Names that authd manages are refused. The default TTL is 3600 in a platform zone.
-In a domain, it is 300, and 3600 for TXT records at the domain itself, as the SPF record beside them has it.
+In a domain, it is 300, and 3600 for TXT records at the domain itself, to match the SPF record there.
 
     authd record set mx1.p-dns.test A 192.0.2.25
     authd record set www.p-dns.test CNAME cdn.example. --only

@@ -358,7 +358,7 @@ func encryptedBackup(t *testing.T, o, stranger *operated) (folder string) {
 		with []string
 	}{
 		{"--identity", nil},
-		{"another key", []string{"--identity", filepath.Join(stranger.dir, "backup.key")}},
+		{"a key other than", []string{"--identity", filepath.Join(stranger.dir, "backup.key")}},
 		{"of another cluster", []string{"--identity", identity, "--kek", filepath.Join(stranger.dir, "kek")}},
 		{"is older than 1ns", []string{"--identity", identity, "--max-age", "1ns"}},
 	} {

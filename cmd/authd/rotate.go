@@ -21,7 +21,7 @@ type rotateCmd struct {
 	Pool    string   `xor:"scope" placeholder:"ID" help:"All domains in a pool."`
 	All     bool     `xor:"scope" help:"Every domain (admin)."`
 
-	Back   bool   `alone:"" help:"Undo the last rotation of one domain: the key before signs again."`
+	Back   bool   `alone:"" help:"Undo the last rotation of one domain: the previous key signs again."`
 	From   string `with:"back," placeholder:"SELECTOR" help:"With one domain: the selector that you saw signing. If another one signs already, nothing happens."`
 	Reason string `with:"back," help:"Why, for the audit of each domain. An emergency needs it."`
 
@@ -45,7 +45,7 @@ func (rotateCmd) Help() string {
 
 --back works for 24 hours after the rotation, unless the pool says otherwise. A revoked key never signs again.
 
-Many domains rotate in the cluster, even after you leave with Ctrl-C. With --canary, the rotation stops after each stage, until "authd rotation
+A rotation of many domains continues even after you press Ctrl-C. With --canary, the rotation stops after each stage, until "authd rotation
 resume ID", or for as long as --pause says. Suspended tenants are left alone, except in an emergency.
 "authd rotation end ID --back" undoes it.
 

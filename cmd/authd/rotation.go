@@ -259,7 +259,7 @@ type (
 	rotationResumeCmd struct{ rotationVerb }
 	rotationEndCmd    struct {
 		rotationVerb
-		Back bool `help:"Undo it: in each domain, the key before signs again."`
+		Back bool `help:"Undo it: in each domain, the previous key signs again."`
 	}
 )
 

@@ -39,7 +39,7 @@ func ofNodes(name string) bool { return nodesName.MatchString(name) }
 // secondaryAlone refuses what is for secondaries.
 func secondaryAlone(name string) error {
 	if ofNodes(name) {
-		return node.Usagef("%s is a name of the nodes, and this is for secondaries. A node: authd node off", name)
+		return node.Usagef("%s is a name of the nodes, but this command is for secondaries. For a node: authd node off", name)
 	}
 	return nil
 }
@@ -48,33 +48,33 @@ type serverSetCmd struct {
 	Name      string   `arg:"" help:"ns1 to ns99 for the nodes. Any other name is a secondary, such as backup1: in the platform zone p-dns.test, it is backup1.p-dns.test."`
 	Addresses []string `arg:"" help:"Its public addresses, IPv4 and IPv6."`
 	Force     bool     `help:"For ns1 to ns99: take addresses at which authd does not answer yet."`
-	For       string   `placeholder:"SOFTWARE" enum:"all,knot,bind,nsd,powerdns,route53" default:"all" help:"Print one configuration of the secondary alone: ${enum}."`
+	For       string   `placeholder:"SOFTWARE" enum:"all,knot,bind,nsd,powerdns,route53" default:"all" help:"Print the secondary's configuration only for: ${enum}."`
 	Delegated bool     `help:"The secondary copies the delegated domains' zones too. That can't be changed while it is in the NS records."`
 	Signs     *bool    `negatable:"" help:"The secondary signs the platform zones (DNSSEC), and the others copy these from it."`
-	Notify    []string `placeholder:"ADDRESS" sep:"none" help:"Where the secondary hears of changes, if not at its public addresses. Several with commas. Empty: at its public addresses again."`
+	Notify    []string `placeholder:"ADDRESS" sep:"none" help:"Where the secondary is notified of changes, if not at its public addresses. Several with commas. Empty: at its public addresses again."`
 }
 
 func (serverSetCmd) Help() string {
 	return `ns1 is a name of the nodes, and not a node. You can give it other addresses, and no customer notices. Enter the new
 addresses at the registrar too. The old ones must answer until the registrar has changed them, and for two more days.
-authd first asks whether it answers at a new address, because a typing error would end at the registrar. If the node
+authd first checks that it answers at a new address, so that a typo does not reach the registrar. If the node
 cannot reach its own public address, or the server starts later, use --force.
 
     authd server set ns1 192.0.2.53 2001:db8::53
 
 A secondary is a name server that runs other software, at another place. It has copies of the platform zones. So
-customers with CNAMEs are answered even if authd fails on all nodes. docs/secondaries.md says more. This command makes a
+customers' CNAMEs still resolve even if authd fails on all nodes. docs/secondaries.md says more. This command makes a
 key for the secondary, and prints its configuration. If you change its addresses, resolvers are sent to the new ones when
 it answers all platform zones there.
 
     authd server set backup1 203.0.113.53 2001:db8:1::53 --for knot
 
-With --delegated, it also copies the zones of customers who delegated a subdomain. Then these are answered too while all
-nodes are away. New zones get there automatically. This works with knot, bind and powerdns.
+With --delegated, it also copies the zones of customers who delegated a subdomain. These then still resolve while all
+nodes are down. New zones get there automatically. This works with knot, bind and powerdns.
 
     authd server set backup2 198.51.100.53 --delegated --for knot
 
-With --notify, it hears of changes at another address. Many DNS companies have a server for that.
+With --notify, it is notified of changes at another address. Many DNS companies have a server for that.
 
     authd server set company1 198.51.100.53 --notify 203.0.113.99
     authd server set company1 198.51.100.53 --notify ""
@@ -187,12 +187,12 @@ func (c *serverSetCmd) setSecondary(s *session) error {
 
 type serverOffCmd struct {
 	Name   string `arg:"" help:"Its name."`
-	Reason string `required:"" help:"How you know that it answers nobody, for the audit."`
+	Reason string `required:"" help:"How you know that it answers no queries, for the audit."`
 }
 
 func (serverOffCmd) Help() string {
-	return `New keys wait for each secondary that resolvers may ask for them. If one is broken for longer, make sure
-that it answers nobody, and say so. It leaves the NS records too.
+	return `New keys wait for each secondary that resolvers may ask for them. If one stays broken, make sure
+that it answers no queries, then mark it off. It leaves the NS records too.
 
 Before you start it again, delete its copies of the zones. Otherwise it answers with old ones first. When
 authd server list says that it lacks no changes, put it back.
@@ -237,7 +237,7 @@ func (c *serverOnCmd) Run(s *session) error {
 
 type serverRemoveCmd struct {
 	Name string `arg:"" help:"Its name."`
-	Off  string `placeholder:"REASON" help:"It is off already, so it ends at once. Say how you know that it answers nobody."`
+	Off  string `placeholder:"REASON" help:"It is off already, so it ends at once. Say how you know that it answers no queries."`
 }
 
 func (serverRemoveCmd) Help() string {

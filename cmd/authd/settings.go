@@ -23,7 +23,7 @@ type settingsCmd struct {
 
 	Name         *string `group:"look" help:"The platform's name, as customers know it."`
 	Color        *string `group:"look" placeholder:"#RRGGBB" help:"Fills the main button."`
-	Logo         *string `group:"look" placeholder:"FILE" help:"A PNG or SVG, 37 kB at most; empty: the first letter of the name. An image that is twice as wide as high or wider stands in place of the name."`
+	Logo         *string `group:"look" placeholder:"FILE" help:"A PNG or SVG, 37 kB at most; empty: the first letter of the name. An image at least twice as wide as it is high replaces the name."`
 	Home         *string `group:"look" placeholder:"URL" help:"The address that the logo links to."`
 	Return       *string `group:"look" placeholder:"URL" help:"Where customers go when all is set up. Pages of this site can show the set-up page in a frame."`
 	Contact      *string `group:"look" placeholder:"ADDRESS" help:"An e-mail address, or the address of a page, for customers' questions."`
@@ -39,7 +39,7 @@ type settingsCmd struct {
 }
 
 func (settingsCmd) Help() string {
-	return `Without flags, the command shows the settings. An empty value removes a text.
+	return `Without flags, the command shows the settings. An empty value clears a setting.
 
     authd settings --brand mailer
     authd settings --name Acme --color '#1d56c9' --logo acme.png
@@ -53,8 +53,8 @@ func (settingsCmd) Help() string {
 
     authd settings --acme https://acme-v02.api.letsencrypt.org/directory
 
-A tenant can have a look of its own. Its customers then see nothing else of yours but the address. An empty name
-gives it your look again.
+A tenant can have a look of its own. Its customers then see nothing of yours except the address. An empty name
+restores your look.
 
     authd settings --tenant initech --name Initech --logo initech.svg --contact help@initech.example
     authd settings --tenant initech --name ""
@@ -64,8 +64,8 @@ With one click, a customer's DNS provider adds all records (Domain Connect). doc
     authd settings --one-click acme.example
     authd settings --template send.customer.example
 
-The first command again makes a new key. The last one stays in DNS, because customers may have links that it signed. If it was
-stolen, type the command twice. The second one writes PROVIDER.SERVICE.json. The template's name contains a sum of its records.
+Repeating the first command makes a new key. The old key stays in DNS, because customers may have links that it signed. If it was
+stolen, type the command twice. The second command writes PROVIDER.SERVICE.json. The template's name has a hash of its records.
 If your platform's names change, you need another one.
 `
 }
@@ -204,7 +204,7 @@ func readLogo(file string) (string, error) {
 		return "", fmt.Errorf("reading the logo: %w", err)
 	}
 	if len(b) > maxLogo {
-		return "", fmt.Errorf("reading the logo: %s has more than %d bytes, and each page has it in it: make it smaller, 128 x 128 pixels are enough", file, maxLogo)
+		return "", fmt.Errorf("reading the logo: %s has more than %d bytes, and every page embeds it: make it smaller, 128 x 128 pixels are enough", file, maxLogo)
 	}
 	kind := api.LogoPNG
 	if bytes.HasPrefix(bytes.TrimSpace(b), []byte("<")) {

@@ -28,7 +28,7 @@ type showCmd struct {
 
 func (showCmd) Help() string {
 	return `Prints the records that the customer must add, the domain's keys with what happens to each next, and whether its mail works.
-Here and in all other commands, a domain has the name that the customer typed, too: customer.example finds send.customer.example. If several
+All commands also accept the name that the customer typed: customer.example finds send.customer.example. If several
 tenants have it, give the domain's ID instead.
 
     authd show send.customer.example
@@ -42,7 +42,7 @@ The stages of a key:
     retired     no longer signs, and is in DNS for mail that is still on its way
     revoked     invalid: signatures of this key fail
 
-READY is when no cache can remember any more that the key's record was missing. A domain's first key signs before that.
+READY is when all cached "no such record" answers for the key have expired. A domain's first key signs before that.
 
 With --link, anyone who has the link sees the page, without logging in. "authd domain set NAME --end-links" ends all links.
 
@@ -101,7 +101,7 @@ func (c *showCmd) link(s *session, name string) error {
 		return err
 	}
 	if l.URL == "" && !s.json {
-		fmt.Fprintln(s.Stderr, "authd: nobody said where customers reach the pages, so this is only the last part of the link, behind /s/")
+		fmt.Fprintln(s.Stderr, "authd: the pages have no public address yet, so this is only the last part of the link, after /s/")
 		fmt.Fprintln(s.Stderr, "  try: authd settings --address https://setup.example.com")
 		_, err := fmt.Fprintln(s.Stdout, string(l.Secret))
 		return err
@@ -134,7 +134,7 @@ func linkLife(text string) (life time.Duration, err error) {
 		life, err = time.ParseDuration(text)
 	}
 	if err != nil || life <= 0 {
-		return 0, node.Usagef("--expires: %q is not a time to come, such as 7d or 12h", text)
+		return 0, node.Usagef("--expires: %q is not a positive duration, such as 7d or 12h", text)
 	}
 	return life, nil
 }

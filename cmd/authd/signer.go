@@ -35,14 +35,14 @@ type signerListCmd struct {
 func (signerListCmd) Help() string {
 	return `A mail server is in the list for a week after its last request.
 
-CHANGES says until when it knows all changes of the keys that sign. "asks each time" means that it does not follow changes, and
+CHANGES says up to what time it has seen all changes of active keys. "asks each time" means that it does not follow changes, and
 asks for a key when it needs it.
 
 Mail vendors, such as Amazon SES, have a list of their own: how many domains are ready there, how many will be, and how many need
 somebody's help. ALL READY says when the last of those that wait is expected to be ready.
 
 After a theft, --token says how many signatures the nodes made for the stolen token, by domain. A message has one for each algorithm, so
-usually two. Rotate the domains whose number you cannot explain.
+usually two. Rotate the domains whose count you cannot explain.
 
     authd signer list
     authd signer list --token 4be0643f1d98573b
@@ -164,8 +164,8 @@ type signerForgetCmd struct {
 
 func (signerForgetCmd) Help() string {
 	return `A mail vendor keeps its keys permanently. So authd revokes no old key that the vendor still has, except in an emergency. If the
-account is closed, or its agent will never run again, have authd forget the vendor. Stop the agent first: otherwise the vendor is
-there again with its next report.
+account is closed, or its agent will never run again, have authd forget the vendor. Stop the agent first: otherwise the vendor
+reappears with its next report.
 
 Vendors such as Postmark sign with keys of their own. authd removes these keys from your customers' domains, so mail that the vendor
 sent fails from then on. So wait for a week after the last mail.

@@ -31,7 +31,7 @@ type startCmd struct {
 
 func (startCmd) Help() string {
 	return `Makes this machine the first node: it answers DNS, signs mail at ` + node.MilterAddress + `, and saves a backup each night. The
-command prints the records that make the world find the zone, and waits for them. You can interrupt it, and type "authd start" again.
+command prints the records that delegate the zone, and waits for them. You can interrupt it, and type "authd start" again.
 
 All keys that you need if the disk is lost are in ` + node.RecoveryFile + `.
 
@@ -71,7 +71,7 @@ func (c *startCmd) Run(a *node.Console) error {
 			err = node.FoundAgain(a.Ctx)
 		}
 	case node.Waits():
-		_, err = fmt.Fprintln(a.Stdout, "This machine has lost its data, and waits for those of the other nodes. If all are lost, type: authd start --restore BACKUP")
+		_, err = fmt.Fprintln(a.Stdout, "This machine has lost its data, and waits for a copy from the other nodes. If all are lost, type: authd start --restore BACKUP")
 	}
 	if err != nil {
 		return err
@@ -116,14 +116,14 @@ func (c *startCmd) prepare(a *node.Console) error {
 func (c *startCmd) agree(a *node.Console) error {
 	name, err := zone.ParseName(c.Zone)
 	if err != nil {
-		return node.Usagef("%s is no name of a zone: %w", c.Zone, err)
+		return node.Usagef("%s is not a zone name: %w", c.Zone, err)
 	}
 	if c.Yes {
 		return nil
 	}
 	question := "Your customers will copy names in " + name.Host() + " into their DNS, so it can never change."
 	if !isRegistered(name) {
-		question += " A short\ndomain for this alone is better, and takes your registrar up to a day."
+		question += " A short\ndedicated domain is better, but your registrar may need up to a day."
 	}
 	question += "\nThe set-up page gets a certificate from Let's Encrypt. With it, you accept their terms."
 	answer, err := a.Prompter()(question + " Go on? (y/n) ")
@@ -345,7 +345,7 @@ func (f *firstZone) awaitParent() error {
 			return err
 		}
 	}
-	_, err = fmt.Fprintf(f.Stdout, "Found: the world finds %s here.\n", f.name)
+	_, err = fmt.Fprintf(f.Stdout, "Found: public DNS delegates %s here.\n", f.name)
 	return err
 }
 
@@ -373,7 +373,7 @@ func (f *firstZone) advise(running *node.Running) error {
 			"Before you depend on it, add two more machines: authd node add --help\n"
 	}
 	if running.Foreground() {
-		text += "Nobody saves backups here, because there is no systemd: authd backup save --help\n" +
+		text += "No backups are scheduled, because there is no systemd: authd backup save --help\n" +
 			"This node runs until you press Ctrl-C.\n"
 	} else {
 		text += "Copy the nightly backups to another place, too: they are in " + node.BackupDir + ".\n"

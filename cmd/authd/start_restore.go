@@ -44,7 +44,7 @@ func (f *firstZone) restore(backup string) error {
 		break
 	}
 	if there {
-		fmt.Fprintf(f.Stdout, "This cluster has customers already, so its data stay. To replace them with those of the backup: authd backup restore %s --identity %s\n", backup, node.RecoveryFile)
+		fmt.Fprintf(f.Stdout, "This cluster has customers already, so its data is kept. To replace it with the backup: authd backup restore %s --identity %s\n", backup, node.RecoveryFile)
 	} else {
 		c := backupRestoreCmd{clientFlags: clientFlags{Yes: true}, Identity: node.Identity{Identity: node.RecoveryFile}, File: backup}
 		if err := c.Run(f.session); err != nil {
@@ -105,7 +105,7 @@ func (f *firstZone) replaceLost() error {
 			return err
 		}
 	}
-	_, err = fmt.Fprintf(f.Stdout, "Name servers, records and SPF that named %s name %s now.\n", strings.Join(lost, " or "), f.public)
+	_, err = fmt.Fprintf(f.Stdout, "Name servers, records and SPF that used %s now use %s.\n", strings.Join(lost, " or "), f.public)
 	return err
 }
 

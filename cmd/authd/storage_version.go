@@ -17,7 +17,7 @@ type storageVersionCmd struct {
 }
 
 func (storageVersionCmd) Help() string {
-	return `The data of the cluster have a storage version, and each program knows storage versions up to some number. New functions of a release
+	return `The data of the cluster have a storage version, and each program knows storage versions up to some number. New features of a release
 need a higher storage version. When all nodes have had the new program for a day, the leader raises the storage version. Until then,
 you can go back to the old program on every node.
 

@@ -19,7 +19,7 @@ import (
 type surveyCmd struct {
 	File     string `arg:"" help:"CSV with the columns domain and selector; '-' reads standard input."`
 	Resolver string `placeholder:"ADDRESS" help:"Ask this DNS resolver (default: those of this machine)."`
-	Keys     string `with:"write" type:"existingdir" placeholder:"DIR" help:"With --write: where the private keys are that sign today, in PEM."`
+	Keys     string `with:"write" type:"existingdir" placeholder:"DIR" help:"With --write: the directory with today's private keys, in PEM."`
 	Write    string `with:"keys" placeholder:"FILE" help:"Write the list for \"authd domain import\"."`
 	Output   string `short:"o" enum:"table,json" default:"table" help:"Output: table or json, which has each customer."`
 }
@@ -70,7 +70,7 @@ func (c *surveyCmd) Run(a *node.Console) error {
 	}
 	tellBad(a.Stderr, bad)
 	if len(list) == 0 {
-		return fmt.Errorf("%s has nobody to ask for: below the first line, each line needs a domain and a selector", c.File)
+		return fmt.Errorf("%s lists no customers: below the first line, each line needs a domain and a selector", c.File)
 	}
 	var files survey.KeyFiles
 	if c.Keys != "" {

@@ -62,12 +62,12 @@ func (c *tenantShowCmd) Run(s *session) error {
 
 type tenantSetCmd struct {
 	ID         string  `arg:"" help:"Short ID: a to z, 0 to 9 and hyphens. It never changes."`
-	Name       string  `placeholder:"TEXT" help:"The name that the tenant's customers read. Without one, they read only that a customer of yours asks."`
+	Name       string  `placeholder:"TEXT" help:"The name that the tenant's customers read. Without one, they see only that the request is from a customer of yours."`
 	Suspended  *bool   `negatable:"" help:"Mail servers get no keys for this tenant any more. DNS still answers, so mail that is on its way verifies."`
 	MaxDomains *uint32 `name:"max-domains" placeholder:"N" help:"The most domains that the tenant's own tokens can add; 0: the default, 10000."`
 	MaxBytes   *uint32 `name:"max-bytes" placeholder:"N" help:"The most memory that its domains take, in bytes, without the first 8192 of each; 0: the default, 16777216."`
 	MaxChanges *uint32 `name:"max-changes" placeholder:"N" help:"The most changes in an hour, through each node; 0: the default, 3600."`
-	Frame      *string `placeholder:"ORIGINS" help:"Which pages may show the set-up pages of the tenant's customers within them, with commas between; empty: none."`
+	Frame      *string `placeholder:"ORIGINS" help:"Comma-separated sites that may show the tenant's set-up pages in a frame; empty: none."`
 	Language   *string `placeholder:"TAG" help:"The language of these pages, such as de or pt-BR; empty: that of each customer's browser."`
 	Reason     string  `help:"Why, for the audit."`
 }
@@ -81,17 +81,17 @@ func (tenantSetCmd) Help() string {
     authd tenant set acme --max-domains 50000
     authd tenant set acme --frame https://app.acme.example --language de
 
-The limits are for the tenant's own tokens. Tokens with scope admin have no limits, and nor has an import. A limit
+The limits are for the tenant's own tokens. Tokens with scope admin and imports have no limits. A limit
 below what the tenant has removes nothing.
 
 --max-domains also counts domains that are leaving. --max-bytes counts the memory of records, labels and keys,
-without the first 8192 bytes of each domain. A new tenant has a tenth of each default, and a hundredth more with each
-registered domain in which a name was verified. What you set counts at once.
+without the first 8192 bytes of each domain. A new tenant gets a tenth of each default, plus a hundredth for each
+registered domain with a verified name. Limits that you set apply at once.
 
 --max-changes is per hour. A tenant that changes nothing saves up three hours' worth, so it can add thousands of
 domains at once. It can make 20 changes a second, or a thousandth of N if that is more. After that, its requests
-get 429 with the time to wait. All new tenants without a limit of yours together make as many changes as one other
-tenant, besides a few for each.
+get 429 with the time to wait. New tenants for which you set no limit share one tenant's allowance,
+plus a few changes each.
 `
 }
 

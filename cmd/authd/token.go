@@ -71,7 +71,7 @@ func (c *tokenCreateCmd) Run(s *session) error {
 	if c.Expires != "" && !body.NeverExpires {
 		life, err := time.ParseDuration(c.Expires)
 		if err != nil || life <= 0 {
-			return node.Usagef("--expires: %q is neither a time to come, such as 720h, nor never", c.Expires)
+			return node.Usagef("--expires: %q is neither a positive duration, such as 720h, nor never", c.Expires)
 		}
 		until := time.Now().Add(life).UTC().Truncate(time.Second)
 		body.ExpiresAt = &until

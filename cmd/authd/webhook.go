@@ -16,7 +16,7 @@ type webhookCmd struct {
 
 	Add    webhookAddCmd    `cmd:"" help:"Have events sent to an address."`
 	List   webhookListCmd   `cmd:"" help:"List webhooks."`
-	Show   webhookShowCmd   `cmd:"" help:"Show a webhook, and what came of the last tries."`
+	Show   webhookShowCmd   `cmd:"" help:"Show a webhook, and the results of its last attempts."`
 	Test   webhookTestCmd   `cmd:"" help:"Send a test message now, and show the answer."`
 	Replay webhookReplayCmd `cmd:"" help:"Send events again, or continue at once after a failure."`
 	Remove webhookRemoveCmd `cmd:"" help:"Remove a webhook."`
@@ -33,13 +33,13 @@ type webhookAddCmd struct {
 	URL    string   `arg:"" help:"Where events are sent, such as https://hooks.example/authd."`
 	Tenant string   `help:"Send only this tenant's events."`
 	Types  []string `placeholder:"TYPE" help:"Send only these types, such as domain.*,key.needs_record (default: all)."`
-	After  *uint64  `placeholder:"N" help:"Begin behind this event (default: with the next one)."`
+	After  *uint64  `placeholder:"N" help:"Start after this event (default: with the next one)."`
 	Note   string   `help:"What it is for."`
 }
 
 func (webhookAddCmd) Help() string {
-	return `The cluster's leader posts each event as JSON. Each message is signed as Standard Webhooks 1.0.0 has it, so your
-receiver can verify it with a ready library. This command prints the secret that it needs. docs/webhooks.md has an
+	return `The cluster's leader posts each event as JSON. Each message is signed as specified by Standard Webhooks 1.0.0, so your
+receiver can verify it with an existing library. This command prints the secret that it needs. docs/webhooks.md has an
 example.
 
 Events of one domain arrive in order. If your receiver fails, the leader tries again, for five days. An event may arrive
@@ -182,7 +182,7 @@ type webhookReplayCmd struct {
 }
 
 func (webhookReplayCmd) Help() string {
-	return `After a failure, the leader waits longer from try to try. When your receiver works again, replay ends the wait. It also
+	return `After a failure, the leader waits longer after each attempt. When your receiver works again, replay ends the wait. It also
 enables a disabled webhook. With --after, the receiver gets events again that it has had; they have the same webhook-id
 as before. The cluster remembers the last 100,000 events.
 

@@ -106,7 +106,7 @@ func place(name zone.Name, at netip.Addr) string { return fmt.Sprintf("%s (%s)",
 // silent to this machine alone.
 func (z *judged) parentServer(h probe.Health) {
 	if instead := instead(h); instead != "" {
-		z.add(some, "parent_server", Operator, z.parent, "Mend this server, or take it out of the NS records of "+z.parent.Host()+".",
+		z.add(some, "parent_server", Operator, z.parent, "Fix this server, or take it out of the NS records of "+z.parent.Host()+".",
 			"The name server %s is listed for %s, the zone above %s, and does not have it (%s).", place(h.Server, h.Address), z.parent.Host(), z.apex.Host(), instead)
 	} else if z.silent(h) && z.parent.Labels() > 1 {
 		z.add(some, "parent_server", Operator, z.parent, "Start this server, or take it out of the NS records of "+z.parent.Host()+".",
@@ -175,7 +175,7 @@ func (z *judged) nameServer(h probe.Host, given []netip.Addr, lost weight) {
 		z.add(lost, "delegation_loop", Owner, z.apex, "List at least one name server whose name lies in another zone, or in "+apex+" with its addresses.",
 			"Nobody can find the name server %s of %s, because the delegations on the way to it depend on each other.", name, apex)
 	case h.Silent != "" && len(given) == 0:
-		z.add(lost, "nameserver_unfound", Operator, h.Zone, "Mend the name servers of "+h.Zone.Host()+".",
+		z.add(lost, "nameserver_unfound", Operator, h.Zone, "Fix the name servers of "+h.Zone.Host()+".",
 			"Nobody finds the address of %s, a name server of %s, because the zone %s does not answer.", name, apex, h.Zone.Host())
 	case h.Alias != "":
 		z.add(lost, "nameserver_alias", Operator, h.Zone, "Replace the CNAME record of "+name+" by A and AAAA records.",

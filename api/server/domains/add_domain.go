@@ -265,7 +265,7 @@ func (h *API) added(ctx context.Context, status int, id state.ID, err error) (*a
 	h.dnsChecks.Last(ctx, d, &out.Body.Domain)
 	link, err := h.setupLink(ctx, m, d, h.now().Add(LinkLife).Unix(), "")
 	if out.Body.SetupURL = link.URL; link.URL == "" {
-		out.Body.Warning = "there is no link for the customer, because nobody has said where the set-up pages are: authd settings --address https://setup.example.com"
+		out.Body.Warning = "there is no link for the customer, because the address of the set-up pages is not set: authd settings --address https://setup.example.com"
 	}
 	return out, err
 }
@@ -277,7 +277,7 @@ var mailProviders = []string{
 	"t-online.de", "web.de", "wp.pl", "yahoo.co.jp", "yahoo.co.uk", "yahoo.com", "yandex.ru",
 }
 
-// readTyped finds what stands behind the @ in what a customer typed.
+// readTyped finds the part after the @ in what a customer typed.
 func readTyped(text string) (zone.Name, error) {
 	n, err := request.MailDomain("from", text)
 	if err != nil {

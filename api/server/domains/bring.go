@@ -23,7 +23,7 @@ func (h *rings) registerBring(to *request.Routes) {
 	op := huma.Operation{
 		OperationID: "bring-key", Method: http.MethodPost, Path: "/v1/domains/{domain}/keys", Tags: []string{"Keys"},
 		Summary: "Bring a key of your own, or publish the public key of one that signs elsewhere",
-		Description: "A private key becomes the standby, in the place of the one that is there, and signs after the same checks and ready " +
+		Description: "A private key becomes the standby, replacing the current standby, and signs after the same checks and ready " +
 			"time as a key of ours; rotate puts it to use. A public key is published and watched, never signs here and is never handed out; " +
 			"in CNAME mode it holds a slot, and rotation is by hand until it is revoked. Weak keys are 422; a key of another tenant, or one that the domain has, is 409.",
 		DefaultStatus: http.StatusCreated,
@@ -124,7 +124,7 @@ func wildcardSlot(d *state.Domain, selector string) (string, error) {
 		if r.Wildcard && !slices.Contains(d.Names.DKIM, selector) {
 			if k, used := d.Ring().BySelector(d.SlotLabel(r)); used && !k.PublicOnly && k.Stage == keys.Active {
 				return "", request.Problem(http.StatusConflict, api.CodeConflict, "selector",
-					"authd's own key signs behind *._domainkey now: authd rotate %s, and wait until the old key is revoked", d.Name.Host())
+					"authd's own key signs through *._domainkey now: authd rotate %s, and wait until the old key is revoked", d.Name.Host())
 			}
 			return d.SlotLabel(r), nil
 		}

@@ -42,7 +42,7 @@ func (h *DNSChecks) Register(to *request.Routes) {
 	check := op("verify-domain", http.MethodPost, "/v1/domains/{domain}/verify", "Check the customer's DNS now")
 	check.Tags = []string{request.TagCustomers}
 	request.Add(to, check, request.Tenant|request.Support, h.verifyDomain)
-	request.Add(to, op("preflight", http.MethodGet, "/v1/preflight/{name}", "Check the DNS of a name before it is added: what our records would end, and what the customer should know"), request.Reader|request.Tenant, h.showPreflight)
+	request.Add(to, op("preflight", http.MethodGet, "/v1/preflight/{name}", "Check the DNS of a name before it is added: what our records would break, and what the customer should know"), request.Reader|request.Tenant, h.showPreflight)
 	request.Add(to, op("confirm-dns-checks", http.MethodPost, "/v1/dns-checks/confirm", "State that many customers' records are really gone. Otherwise authd suspects its own resolvers, and waits for six hours"), request.Admin, h.confirmDNSChecks)
 }
 
@@ -94,7 +94,7 @@ func (h *DNSChecks) Verify(ctx context.Context, in *VerifyInput) (*verifyReply, 
 	report, err := dnscheck.Full(asking, h.customers, req.Machine, d)
 	if errors.Is(err, dnscheck.ErrUnasked) && !asked.Busy() {
 		h.leader.CheckDNSSoon(ctx, d.ID) // so that others see it, too
-		return nil, request.Problem(http.StatusBadGateway, api.CodeUnasked, "", "nobody could be asked about %s, so nothing was changed: %s", d.Name.Host(), err)
+		return nil, request.Problem(http.StatusBadGateway, api.CodeUnasked, "", "no name server could be asked about %s, so nothing was changed: %s", d.Name.Host(), err)
 	}
 	if err != nil && !asked.Busy() {
 		return nil, fmt.Errorf("checking the DNS of %s: %w", d.Name.Host(), err)

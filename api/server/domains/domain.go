@@ -138,7 +138,7 @@ func domainAfter(wr *request.Writer, id state.ID, err error) (*domainReply, erro
 // before the reply was put together.
 func RemovedMeanwhile(id state.ID) error {
 	return request.Problem(http.StatusGone, api.CodeGone, "domain",
-		"this request was carried out, and the domain with the ID %s was removed by another one since; nothing is left to show or to do again: authd log shows both", id)
+		"this request was carried out, but another request has since removed the domain with the ID %s; there is nothing to show or repeat: authd log shows both", id)
 }
 
 func replyWith(m state.Machine, d *state.Domain) *domainReply {

@@ -38,7 +38,7 @@ func (h *API) register(to *request.Routes) {
 	create.Responses = to.Also(http.StatusOK, "The domain was there already", api.AddedDomain{})
 	request.Add(to, create, request.Tenant, h.addDomain)
 	list := first("list-domains", http.MethodGet, "/v1/domains", "List domains")
-	list.Description = "All domains, and all verified ones, are in order of their names: those with the same end stand together. Pending ones begin with the one that waits longest. Lists of one tenant or of another state are in order of ID."
+	list.Description = "Lists of all domains and of verified domains are sorted by name, grouped by suffix. Pending domains are sorted by longest wait first. Lists for one tenant or another state are sorted by ID."
 	request.Add(to, list, request.Reader|request.Tenant, h.listDomains)
 	request.Add(to, first("show-domain", http.MethodGet, "/v1/domains/{domain}", "Show a domain: state, keys, and the records that the customer must add"), request.Reader|request.Tenant, h.showDomain)
 	request.Add(to, first("leave-domain", http.MethodDelete, "/v1/domains/{domain}", "Let a domain leave: it stops signing now, and is gone after 16 days"), request.Tenant|request.Conditional, h.leaveDomain)
@@ -49,7 +49,7 @@ func (h *API) register(to *request.Routes) {
 
 func (h *API) showDomain(ctx context.Context, in *struct {
 	request.DomainPath
-	Keys bool `query:"keys" doc:"With the public keys: public of each key, and text of each record that a customer can paste in place of a CNAME."`
+	Keys bool `query:"keys" doc:"Include the public keys: the field public of each key, and the field text of each record that a customer can paste in place of a CNAME."`
 }) (*domainReply, error) {
 	req := request.From(ctx)
 	d, err := req.Domain(in.Domain)
@@ -87,13 +87,13 @@ func (h *API) patchDomain(ctx context.Context, in *struct {
 	}
 	if mode := in.Body.Mode; mode != nil {
 		if in.Body != (api.DomainPatch{Mode: mode}) {
-			return nil, request.Invalid("mode", "the domain is made anew for it: change the mode in a request of its own")
+			return nil, request.Invalid("mode", "changing the mode recreates the domain: do it in a separate request")
 		}
 		return domainAfter(h.Writer, d.ID, h.ChangeMode(ctx, in.Wait, in.Reason.Reason, d, *mode))
 	}
 	if tenant := in.Body.Tenant; tenant != nil {
 		if !request.From(ctx).Who.IsAdmin() {
-			return nil, request.Forbidden("tenant", "only an admin gives a domain to another tenant; leave tenant out")
+			return nil, request.Forbidden("tenant", "only an admin can give a domain to another tenant; leave tenant out")
 		}
 		if in.Body != (api.DomainPatch{Tenant: tenant}) {
 			return nil, request.Invalid("tenant", "give the domain to another tenant in a request of its own")
@@ -146,7 +146,7 @@ func (h *API) leaveDomain(ctx context.Context, in *struct {
 		return nil, err
 	}
 	if in.Now && !req.Who.IsAdmin() {
-		return nil, request.Forbidden("now", "only an admin ends a domain at once; leave now out")
+		return nil, request.Forbidden("now", "only an admin can end a domain at once; leave now out")
 	}
 	if in.Now && in.Reason.Reason == "" {
 		return nil, request.Invalid("reason", "ending a domain at once needs a reason")

@@ -22,9 +22,9 @@ type domainsWanted struct {
 	State  string `query:"state" enum:"pending,verified,degraded,lost,leaving"`
 
 	Incomplete    bool      `query:"incomplete" doc:"Only verified domains whose DNS lacks a record that a next key needs."`
-	Mistaken      bool      `query:"mistaken" doc:"Only pending domains whose customer has to change something that they did, such as a record with a wrong name."`
+	Mistaken      bool      `query:"mistaken" doc:"Only pending domains whose customer has to correct a mistake, such as a record with a wrong name."`
 	Pasted        bool      `query:"pasted" doc:"Only verified domains whose next key cannot sign, because the customer's DNS has the key itself as a TXT record, and no record for the next key."`
-	Troubled      bool      `query:"troubled" doc:"Only domains that need somebody, the worst first: lost and degraded ones, verified ones where something is wrong with a key's record or with the customer's name servers, and pending ones whose customer made a mistake."`
+	Troubled      bool      `query:"troubled" doc:"Only domains that need attention, worst first: lost and degraded ones, verified ones where something is wrong with a key's record or with the customer's name servers, and pending ones whose customer made a mistake."`
 	DNSChecks     bool      `query:"dns_checks" doc:"Add what the last check of each customer's DNS found (dns_check, notes, and the advice for each record), and mail."`
 	MailFails     bool      `query:"mail_fails" doc:"Only domains whose mail fails at a receiver where it passed before, as DMARC reports say."`
 	WaitingBefore time.Time `query:"waiting_before" doc:"Only pending domains that already waited for their customer's records at this time, and that end if the records do not come."`

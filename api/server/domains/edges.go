@@ -20,7 +20,7 @@ func (h *edges) Register(to *request.Routes) {
 		OperationID: "may-get-certificate", Method: http.MethodGet, Path: "/v1/tls/ask", Tags: []string{"Platform"}, DefaultStatus: http.StatusOK,
 		Summary: "May a web server get a certificate for this name?",
 		Description: "200: yes. The name is the host for links of a verified domain, and its record was found in the customer's DNS. 403: no. " +
-			"Of the names below one registered domain, 50 new ones a week may have certificates: else one customer could use up what the CA allows you. " +
+			"At most 50 new names a week below one registered domain may get certificates, so that one customer cannot use up your quota at the CA. " +
 			"From this node's own state; any node answers, also without a quorum. Caddy asks this before it orders a certificate (on_demand_tls). " +
 			"The answers tell who your customers are. So this needs a token, with scope edge, and Caddy asks through a proxy that adds it: see docs/links.md.",
 	}, request.Reader|request.Edge, func(ctx context.Context, in *struct {

@@ -81,7 +81,7 @@ func viewEmergency(m state.Machine, d *state.Domain, c *state.RotateKeys, replac
 	out.ReadyAt, out.ExpectedAt, out.ExposureEndsAt = ready.moment(), expected.moment(), exposed.moment()
 	out.MailAtRisk = atRisk(out, ring)
 	if mailRevoked {
-		out.MailAtRisk += ". Mail under way that keys among " + strings.Join(out.Revoked, " and ") + " signed before they were retired fails DKIM from now on"
+		out.MailAtRisk += ". Mail in transit that any of " + strings.Join(out.Revoked, " and ") + " signed before they were retired fails DKIM from now on"
 	}
 	return out
 }
@@ -151,9 +151,9 @@ func atRisk(e *api.Emergency, r keys.Ring) string {
 	case revokes:
 		words = "mail signed with " + old + " that is still under way fails DKIM, at the latest from exposure_ends_at on"
 	case switching:
-		words = "mail signed with " + old + " that is still under way when it is revoked fails DKIM: when all mail servers have the new key, or when the emergency_wait of the pool is over"
+		words = "mail signed with " + old + " fails DKIM if still under way at revocation, which happens when all mail servers have the new key or the emergency_wait of the pool is over"
 	default:
-		words = "none signed with " + old + ", which is answered until its retirement ends; so is what a thief signs with it"
+		words = "none signed with " + old + ", which stays in DNS until its retirement ends; a thief's mail verifies too"
 	}
 	if len(e.RevokedForSlot) > 0 {
 		words += ". Mail signed with " + strings.Join(e.RevokedForSlot, " and ") + ", revoked to free its slot, fails DKIM"

@@ -40,7 +40,7 @@ func (h *explainer) Register(to *request.Routes) {
 	request.Add(to, huma.Operation{
 		OperationID: "explain", Method: http.MethodGet, Path: "/v1/explain/{from}", Tags: []string{"Domains"},
 		Summary: "Say why mail from an address fails, and who must do what",
-		Description: "Follows the way of a message: the domain that signs, the customer's DNS, the key, the answers of all nodes, the delegation, " +
+		Description: "Follows the path of a message: the domain that signs, the customer's DNS, the key, the answers of all nodes, the delegation, " +
 			"the mail servers or the mail vendor, the DMARC policy. It stops at the first thing that is wrong. The customer's name servers are asked now.",
 	}, request.Reader|request.Tenant, h.explain)
 }

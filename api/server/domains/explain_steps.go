@@ -266,7 +266,7 @@ func (h *explainer) message(_ context.Context, w *way) (string, *api.Cause) {
 	return "", cmp.Or(first, request.Cause("not_signed", api.WhoMailAdmin, checkAgent, "The message has no signature of %s, so the mail server that sent it did not sign it.", w.d.Name.Host()))
 }
 
-const checkAgent = "authd agent check says what is wrong there. docs/signing.md has the ways on which mail can leave unsigned."
+const checkAgent = "authd agent check says what is wrong there. docs/signing.md lists the ways that mail can leave unsigned."
 
 // messageKey says whether receivers find a key that the message names.
 func (w *way) messageKey(selector string) (string, *api.Cause) {

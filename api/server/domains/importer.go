@@ -34,7 +34,7 @@ func (h *importer) Register(to *request.Routes) {
 		OperationID: "import", Method: http.MethodPost, Path: "/v1/import", Tags: []string{"Domains"},
 		Summary: "Claim many domains",
 		Description: "Each item succeeds or is refused separately. Sending the same import again changes nothing: " +
-			"what is there already is exists. After a 503 send it again. The import does not wait for new keys: " +
+			"existing items are reported as exists. After a 503 send it again. The import does not wait for new keys: " +
 			"keys_expected_at of a domain says when its first one is expected. Targets that lie in no platform zone " +
 			"are replaced, and must_change lists these records.",
 		MaxBodyBytes: MaxImportBody,

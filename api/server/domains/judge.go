@@ -373,7 +373,7 @@ func (h *mailJudge) noKey(ctx context.Context, w *way) *api.Cause {
 	}
 	wrong := request.Cause("key_not_ready", api.WhoNobody, "Wait. authd lets a key sign when no cache can have an older answer.", "The first key of %s cannot sign yet.", name)
 	if w.d.VisibleAt() > w.m.Time() {
-		wrong.Message = fmt.Sprintf("The records of %s are there, but caches may deny them for some time: the customer's zone is signed with NSEC.", name)
+		wrong.Message = fmt.Sprintf("The records of %s exist, but caches may report them as missing for a while: the customer's zone is signed with NSEC.", name)
 	}
 	for _, k := range w.ring.Keys {
 		if at := w.ring.ReadyAt(k); k.Stage == keys.Standby && at != 0 {

@@ -21,7 +21,7 @@ func (h *rings) registerKeyPage(to *request.Routes) {
 	request.Add(to, huma.Operation{
 		OperationID: "show-key", Method: http.MethodGet, Path: "/v1/domains/{domain}/keys/{selector}", Tags: []string{"Keys"},
 		Summary:     "Show one key: stage, queries for it, who fetched it, and whether it is safe to revoke",
-		Description: "Asks every serving node, for at most two seconds. A node that does not answer is named: what it saw is unknown, not nothing.",
+		Description: "Asks every serving node, for at most two seconds. The reply names nodes that do not answer: their counts are unknown, not zero.",
 	}, request.Reader|request.Tenant, h.showKey)
 }
 
@@ -114,7 +114,7 @@ func safeToRevoke(r keys.Ring, k keys.Key, p keys.Policy, now int64, e *keys.Usa
 	case until > now:
 		return false, inUse(p, now, until, e, u)
 	}
-	return true, "all mail that it signed had time to arrive, and it was not asked for of late, or retire_max is past"
+	return true, "all mail that it signed had time to arrive, and either it had no recent queries or retire_max has passed"
 }
 
 func inUse(p keys.Policy, now, until int64, e *keys.Usage, u *usage.KeyUse) string {

@@ -34,7 +34,7 @@ func (h *rings) Register(to *request.Routes) {
 	tags := []string{"Keys"}
 	request.Add(to, huma.Operation{
 		OperationID: "rotate-domain", Method: http.MethodPost, Path: "/v1/domains/{domain}/rotate", Tags: []string{request.TagCustomers},
-		Summary: "Let the next key of a domain sign now, or the one before again",
+		Summary: "Switch a domain to its next key now, or back to the previous one",
 		Description: "Needs a standby whose ready time has come; too early is 409 with ready_at. " +
 			"An emergency is not refused: its reply says what was done, what it waits for, and which mail is at risk.",
 	}, request.Tenant, h.rotate)
@@ -42,7 +42,7 @@ func (h *rings) Register(to *request.Routes) {
 	request.Add(to, huma.Operation{
 		OperationID: "revoke-key", Method: http.MethodPost, Path: "/v1/domains/{domain}/keys/{selector}/revoke", Tags: tags,
 		Summary:     "Answer a key with an empty p= at once",
-		Description: "Not rotate: the active key is revoked only where another of its algorithm can sign, unless forced.",
+		Description: "This is not a rotation. Unless forced, the active key is revoked only if another key of its algorithm can sign.",
 	}, request.Tenant, h.revoke)
 	h.registerBring(to)
 }
@@ -231,7 +231,7 @@ func (h *rings) revoke(ctx context.Context, in *struct {
 		return nil, err
 	}
 	if in.Body.Force && !req.Who.IsAdmin() {
-		return nil, request.Forbidden("force", "only an admin leaves a domain without a key; leave force out")
+		return nil, request.Forbidden("force", "only an admin can leave a domain without a key; leave force out")
 	}
 	if _, done, err := h.Again(ctx, in.Wait); done {
 		return domainAfter(h.Writer, d.ID, err)

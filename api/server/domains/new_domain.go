@@ -22,7 +22,7 @@ type newDomain struct {
 	algorithms []keys.Algorithm // to make keys for
 	pool       []keys.Algorithm // of the pool
 	brought    []broughtKey
-	from       zone.Name // what stands behind the @, if the customer typed it
+	from       zone.Name // the part after the @, if the customer typed it
 }
 
 type broughtKey struct {
@@ -61,11 +61,11 @@ func readNewDomain(m state.Machine, in api.NewDomain, admin bool) (newDomain, er
 		}
 	}
 	if in.Override && !admin {
-		return c, request.Forbidden("override", "only an admin overrides; leave override out")
+		return c, request.Forbidden("override", "only an admin can override; leave override out")
 	}
 	if in.Targets != nil {
 		if !admin {
-			return c, request.Forbidden("targets", "only an admin binds existing names; leave targets out")
+			return c, request.Forbidden("targets", "only an admin can bind existing names; leave targets out")
 		}
 		if c.Bound, err = readTargets(*in.Targets); err != nil {
 			return c, err
@@ -160,7 +160,7 @@ func (c *newDomain) bring(in []api.NewKey) error {
 			return request.Invalid(request.Indexed("keys", i)+".private_key", "%s", short)
 		}
 		if seen[pair.Algorithm()] {
-			return request.Invalid(request.Indexed("keys", i), "a second %s key; bring one an algorithm", pair.Algorithm())
+			return request.Invalid(request.Indexed("keys", i), "a second %s key; bring only one per algorithm", pair.Algorithm())
 		}
 		seen[pair.Algorithm()] = true
 		selector, err := c.selectorFor(k.Selector, pair.Algorithm())
@@ -182,7 +182,7 @@ func (c *newDomain) selectorFor(given string, a keys.Algorithm) (string, error) 
 	if c.Mode == zone.CNAME {
 		at := slices.Index(c.Names.DKIM, given)
 		if given != "" && at < 0 {
-			return "", fmt.Errorf("selector %q is none of names.dkim: list the customer's selectors there. In a CSV file, that is the column targets, such as %s;k2", request.Bounded(given), request.Bounded(given))
+			return "", fmt.Errorf("selector %q is not in names.dkim: list the customer's selectors there. In a CSV file, that is the column targets, such as %s;k2", request.Bounded(given), request.Bounded(given))
 		}
 		slots := max(1, len(c.Names.DKIM)/max(1, len(c.pool)))
 		if of := at / slots; at >= 0 && of < len(c.pool) && c.pool[of] != a {

@@ -38,7 +38,7 @@ func (h *console) Register(to *request.Routes) {
 	tags := []string{"Domains"}
 	request.Add(to, huma.Operation{
 		OperationID: "overview", Method: http.MethodGet, Path: "/v1/overview", Tags: tags,
-		Summary: "How many domains there are, and which ones need somebody",
+		Summary: "How many domains there are, and which ones need attention",
 	}, request.Reader|request.Tenant, h.overview)
 	request.Add(to, huma.Operation{
 		OperationID: "search", Method: http.MethodGet, Path: "/v1/search", Tags: tags,

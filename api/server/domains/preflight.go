@@ -44,7 +44,7 @@ func (h *DNSChecks) showPreflight(ctx context.Context, in *struct {
 func (h *DNSChecks) Preflight(ctx context.Context, m state.Machine, tenant string, n zone.Name, mode zone.Mode) (api.Preflight, error) {
 	found, err := dnscheck.Preflight(ctx, h.customers, m, tenant, n, mode)
 	if errors.Is(err, dnscheck.ErrUnasked) {
-		return api.Preflight{}, request.Problem(http.StatusBadGateway, api.CodeUnasked, "", "nobody could be asked about %s: %s", n.Host(), err)
+		return api.Preflight{}, request.Problem(http.StatusBadGateway, api.CodeUnasked, "", "no name server could be asked about %s: %s", n.Host(), err)
 	}
 	if err != nil {
 		return api.Preflight{}, fmt.Errorf("checking the DNS of %s: %w", n.Host(), err)

@@ -37,7 +37,7 @@ func (h *DNSChecks) Begin(ctx context.Context, m state.Machine, tenant string, p
 		if wait := h.allowed.Pay(QuestionsOf, QuestionsForChange, of, 1, false, h.now()); wait > 0 {
 			h.Refused("changes")
 			return ctx, Questions{}, request.Problem(http.StatusTooManyRequests, api.CodeBusy, "",
-				"nobody was asked: DNS checks for tenant %q took too many questions to others' name servers; go on in %s", tenant, wait).
+				"nothing was checked: DNS checks for tenant %q sent too many queries to other name servers; try again in %s", tenant, wait).
 				With("Retry-After", fmt.Sprint(int(wait.Seconds())))
 		}
 	}

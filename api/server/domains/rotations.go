@@ -48,7 +48,7 @@ func (h *rotations) Register(to *request.Routes) {
 		OperationID: "add-rotation", Method: http.MethodPost, Path: "/v1/rotations", Tags: tags, DefaultStatus: http.StatusAccepted,
 		Summary: "Rotate the keys of many domains",
 		Description: "Starts at once and continues automatically, even with a new leader. A plain rotation switches each domain " +
-			"once its standby has been in DNS for publish_safety and a DNS check has found its record in the customer's DNS, and leaves suspended tenants alone; an emergency does neither. Which domains are in it is settled when it begins: those that are added, or come to the pool, later are not, and those that leave the pool are.",
+			"once its standby has been in DNS for publish_safety and a DNS check has found its record in the customer's DNS, and leaves suspended tenants alone; an emergency does neither. The set of domains is fixed at the start: domains that are added or join the pool later are not included, and those that leave the pool stay included.",
 	}, request.Tenant, h.startRotation)
 	request.Add(to, huma.Operation{
 		OperationID: "list-rotations", Method: http.MethodGet, Path: "/v1/rotations", Tags: tags,
@@ -137,7 +137,7 @@ func (h *rotations) afford(req *request.Request, spec *state.RotationSpec) error
 	}
 	h.Writer.Refused("changes")
 	return request.Problem(http.StatusTooManyRequests, api.CodeBusy, "scope",
-		"nothing was rotated: the last rotations of tenant %q had many domains; go on in %s, rotate the domains one by one, or ask the operator", of.ID, wait).
+		"nothing was rotated: the last rotations of tenant %q had many domains; try again in %s, rotate the domains one by one, or ask the operator", of.ID, wait).
 		With("Retry-After", fmt.Sprint(int(wait.Seconds())))
 }
 
@@ -150,14 +150,14 @@ func rotationSpec(b api.NewFleetRotation, req *request.Request) (state.RotationS
 	spec := state.RotationSpec{Emergency: b.Emergency, Drill: b.Drill, Store: storeLeaked(one), Old: oldKeyAction(one)}
 	for _, share := range b.Canary {
 		if share < 1 || share > 100 {
-			return spec, request.Invalid("canary", "%d is no percentage from 1 to 100", share)
+			return spec, request.Invalid("canary", "%d is not a percentage from 1 to 100", share)
 		}
 		spec.Canary = append(spec.Canary, uint8(share))
 	}
 	if b.Pause != "" {
 		pause, err := time.ParseDuration(b.Pause)
 		if err != nil || pause < time.Second {
-			return spec, request.Invalid("pause", "%q is no duration of a second or more, such as 1h or 30m", request.Bounded(b.Pause))
+			return spec, request.Invalid("pause", "%q is not a duration of a second or more, such as 1h or 30m", request.Bounded(b.Pause))
 		}
 		spec.Pause = int64(pause / time.Second)
 	}

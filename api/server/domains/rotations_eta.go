@@ -34,7 +34,7 @@ func (h *rotations) estimate(spec *state.RotationSpec) error {
 		}
 	}
 	if spec.Total == 0 {
-		return request.Invalid("scope", "no domain is in it: see authd list")
+		return request.Invalid("scope", "it covers no domains: see authd list")
 	}
 	spec.Expected = r.StartedAt + slowest
 	switch {

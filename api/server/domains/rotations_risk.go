@@ -41,9 +41,9 @@ func fleetAtRisk(r *state.Rotation) string {
 		case keys.ActionRevoke:
 			words = "mail signed with " + of + " that is still under way fails DKIM, at the latest from exposure_ends_at on"
 		case keys.ActionSwitch:
-			words = "mail signed with " + of + " that is still under way when they are revoked fails DKIM: when all mail servers have the new key, or when the emergency_wait of the pool is over"
+			words = "mail signed with " + of + " fails DKIM if still under way at revocation, which happens when all mail servers have the new key or the emergency_wait of the pool is over"
 		default:
-			words = "none signed with " + of + ", which are answered until their retirement ends; so is what a thief signs with them"
+			words = "none signed with " + of + ", which stay in DNS until their retirement ends; a thief's mail verifies too"
 		}
 	}
 	if left := replacing(r); left > 0 {

@@ -87,7 +87,7 @@ func TestEmergencyOfAFleetSaysWhatItComesTo(t *testing.T) {
 	}{
 		"revoke":               {"mail signed with the old keys of 3 domains that is still under way fails DKIM", 0},
 		"revoke_when_switched": {"emergency_wait of the pool", int64(keys.DefaultPolicy().EmergencyWait.Seconds())},
-		"retire":               {"which are answered until their retirement ends", int64((keys.DefaultPolicy().SignerHold + keys.DefaultPolicy().Retire) / time.Second)},
+		"retire":               {"which stay in DNS until their retirement ends", int64((keys.DefaultPolicy().SignerHold + keys.DefaultPolicy().Retire) / time.Second)},
 	} {
 		h := newHouse(t)
 		for i := range 3 {
@@ -281,7 +281,7 @@ func TestFleetRotationsThatCannotBeAreRefused(t *testing.T) {
 		"no reason":            {`{"scope":{"all":true},"emergency":true}`, 422, "reason", "needs a reason"},
 		"half a canary":        {`{"scope":{"all":true},"canary":[1,10]}`, 422, "canary", "the last of them 100"},
 		"a falling canary":     {`{"scope":{"all":true},"canary":[10,1,100]}`, 422, "canary", "rise to 100"},
-		"a canary of none":     {`{"scope":{"all":true},"canary":[0,100]}`, 422, "canary", "no percentage"},
+		"a canary of none":     {`{"scope":{"all":true},"canary":[0,100]}`, 422, "canary", "not a percentage"},
 		"a pause of words":     {`{"scope":{"all":true},"pause":"soon"}`, 422, "pause", "such as 1h"},
 		"a pause for ever":     {`{"scope":{"all":true},"pause":"9000h"}`, 422, "pause", "want 0 to"},
 	} {

@@ -27,13 +27,13 @@ func (h *auditLog) Register(to *request.Routes) {
 		Description: "Each change is an event: its type says what happened, and its data what is so now. Each event carries the SHA-256 of the one before " +
 			"it and itself (authd log --verify). The cluster remembers the " +
 			"last 100,000; every node writes all to files. A tenant sees the changes of its own things. " +
-			"after older than what is remembered is 410.",
+			"If after is older than that, the reply is 410.",
 	}, request.OwnTenant|request.Support, h.listAudit)
 	request.Add(to, huma.Operation{
 		OperationID: "list-reads", Method: http.MethodGet, Path: "/v1/audit/reads", Tags: []string{"Operating"},
 		Summary: "Where each node's journal of key reads ended, a minute ago at most",
-		Description: "The first release of a key to a token on a node is in that node's own journal, in the directory reads of its data directory, " +
-			"before the key leaves; authd log --verify checks the files, and with --node against this.",
+		Description: "Before a node first gives a key to a token, it records that in its own journal, in the directory reads of its data directory. " +
+			"authd log --verify checks the files; with --node it also compares them with this reply.",
 	}, request.Reader, h.listReads)
 	h.describeEvents(to)
 }
@@ -62,12 +62,12 @@ func (h *auditLog) listReads(ctx context.Context, _ *struct{}) (*struct{ Body ap
 // auditWanted is the query of a list of changes.
 type auditWanted struct {
 	After int64 `query:"after" default:"-1" minimum:"-1" doc:"Only changes after this one; left out: from the oldest that is remembered."`
-	Limit int   `query:"limit" default:"100" minimum:"1" maximum:"1000" doc:"At most so many items."`
+	Limit int   `query:"limit" default:"100" minimum:"1" maximum:"1000" doc:"Maximum number of items."`
 
 	Latest bool  `query:"latest" doc:"The latest changes first."`
 	Before int64 `query:"before" minimum:"1" doc:"With latest: only changes before this one; left out: from the latest on."`
 
-	Type  string `query:"type" maxLength:"64" example:"key.*" doc:"Only changes of this type; with .* at the end, all that begin so."`
+	Type  string `query:"type" maxLength:"64" example:"key.*" doc:"Only changes of this type; a final .* matches all types with that prefix."`
 	Actor string `query:"actor" maxLength:"64" example:"4be0643f1d98573b" doc:"Only changes that were made with this access token. local: by root on a node."`
 
 	Domain string `query:"domain" maxLength:"1024" example:"customer.example" doc:"Only changes of this domain, even if it ended: its name, its ID, or what the customer typed."`

@@ -60,12 +60,12 @@ func (h *streams) Register(to *request.Routes) {
 	op := huma.Operation{
 		OperationID: "stream-events", Method: http.MethodGet, Path: "/v1/events", Tags: []string{"Operating"},
 		Summary: "Follow the changes as they happen (server-sent events)",
-		Description: "A text/event-stream: each event's data is a change as GET /v1/audit has it, its id the change's number. " +
+		Description: "A text/event-stream: each event's data is a change in the format of GET /v1/audit, and its id is the change's number. " +
 			"A client that sends the last id it saw, as Last-Event-ID or after, misses nothing; 410 says that it was away for too long. " +
 			"Without either the stream begins with the next change.",
 		Parameters: []*huma.Param{
 			{Name: "after", In: "query", Description: "Only changes after this one.", Schema: &huma.Schema{Type: huma.TypeInteger}},
-			{Name: "Last-Event-ID", In: "header", Description: "The same, as browsers send it when they come back; it wins.", Schema: &huma.Schema{Type: huma.TypeString}},
+			{Name: "Last-Event-ID", In: "header", Description: "Same as after, and overrides it. Browsers send it when they reconnect.", Schema: &huma.Schema{Type: huma.TypeString}},
 		},
 		Responses: map[string]*huma.Response{"200": {
 			Description: "The changes", Content: map[string]*huma.MediaType{"text/event-stream": {Schema: &huma.Schema{Type: huma.TypeString}}},

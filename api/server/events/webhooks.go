@@ -68,7 +68,7 @@ func (h *subscriptions) affordAgain(req *request.Request, w *accounts.Webhook, a
 	}
 	h.Refused("changes")
 	return request.Problem(http.StatusTooManyRequests, api.CodeBusy, "after",
-		"nothing is sent again: tenant %q had many events repeated; go on in %s, or leave after out", of.ID, wait).With("Retry-After", fmt.Sprint(int(wait.Seconds())))
+		"nothing is sent again: tenant %q had many events repeated; try again in %s, or leave after out", of.ID, wait).With("Retry-After", fmt.Sprint(int(wait.Seconds())))
 }
 
 func (h *subscriptions) Register(to *request.Routes) {
@@ -80,16 +80,16 @@ func (h *subscriptions) Register(to *request.Routes) {
 	first, at := tagged(request.TagCustomers), tagged("Webhooks")
 	request.Add(to, first("GET", "", "list-webhooks", "List webhooks", ""), request.Tenant, h.listWebhooks)
 	made := first("POST", "", "add-webhook", "Have events sent to an address",
-		"The leader posts each event as JSON, signed as Standard Webhooks 1.0.0 has it. Events of one domain arrive in order. "+
+		"The leader posts each event as JSON, signed as specified by Standard Webhooks 1.0.0. Events of one domain arrive in order. "+
 			"Any reply but 200 to 299 is a failure, also a redirect. The leader tries again for five days; 410 disables the webhook at once. "+
 			"An event may arrive twice: then it has the same webhook-id. A tenant's token adds webhooks for its own events, and one with scope app for events about customers.")
 	made.DefaultStatus = http.StatusCreated
 	request.Add(to, made, request.Tenant, h.addWebhook)
-	request.Add(to, at("GET", "/{id}", "show-webhook", "Show a webhook, and what came of the last tries", ""), request.Tenant, h.showWebhook)
+	request.Add(to, at("GET", "/{id}", "show-webhook", "Show a webhook, and the results of recent attempts", ""), request.Tenant, h.showWebhook)
 	request.Add(to, first("DELETE", "/{id}", "drop-webhook", "Remove a webhook", ""), request.Tenant, func(ctx context.Context, in *WebhookChange) (*struct{}, error) {
 		return nil, h.changeWebhook(ctx, in, func(*accounts.Webhook) state.Command { return accounts.DropWebhook{ID: in.ID} })
 	})
-	request.Add(to, at("GET", "/{id}/secret", "show-webhook-secret", "Show what the receiver verifies messages with", ""), request.Tenant, func(ctx context.Context, in *WebhookPath) (*webhookSecret, error) {
+	request.Add(to, at("GET", "/{id}/secret", "show-webhook-secret", "Show the secret for verifying messages", ""), request.Tenant, func(ctx context.Context, in *WebhookPath) (*webhookSecret, error) {
 		w, err := ownWebhook(request.From(ctx).Machine, request.From(ctx).Who, in.ID)
 		if err != nil {
 			return nil, err
@@ -225,7 +225,7 @@ func (h *subscriptions) readWebhook(req *request.Request, in api.NewWebhook) (w 
 	kinds := api.EventTypes()
 	for i, t := range in.Types {
 		if !slices.ContainsFunc(kinds, func(k api.EventType) bool { return accounts.MatchesType(t, k.Name) }) {
-			return w, request.Invalid(request.Indexed("types", i), "%q is not a type of events: GET /openapi.json lists them, and domain.* stands for all that begin so", request.Bounded(t))
+			return w, request.Invalid(request.Indexed("types", i), "%q is not an event type: GET /openapi.json lists them, and domain.* matches all with that prefix", request.Bounded(t))
 		}
 	}
 	if req.Who.Scope == accounts.ScopeApp {

@@ -17,7 +17,7 @@ func (h *API) registerKEK(to *request.Routes) {
 	tags := []string{"Operating"}
 	request.Add(to, huma.Operation{
 		OperationID: "show-kek", Method: http.MethodGet, Path: "/v1/cluster/kek", Tags: tags,
-		Summary: "How many private keys are sealed under which version of the key-encryption key, and who holds which",
+		Summary: "Show each version of the key-encryption key: how many private keys it seals, and which nodes hold it",
 	}, request.Reader, func(ctx context.Context, _ *struct{}) (*struct{ Body api.KEKStatus }, error) {
 		return &struct{ Body api.KEKStatus }{h.viewKEK(ctx)}, nil
 	})

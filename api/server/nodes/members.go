@@ -90,7 +90,7 @@ func (h *API) Register(to *request.Routes) {
 	request.Add(to, huma.Operation{
 		OperationID: "set-authority", Method: http.MethodPut, Path: "/v1/cluster/authority", Tags: tags, DefaultStatus: http.StatusNoContent,
 		Summary:     "Set the CA that issues the certificates of nodes",
-		Description: "Every node must trust it before (link.ca_file): each renews its certificate at once.",
+		Description: "Every node must already trust it (link.ca_file): each renews its certificate at once.",
 	}, request.Admin, h.setAuthority)
 	request.Add(to, huma.Operation{
 		OperationID: "remove-node", Method: http.MethodDelete, Path: "/v1/cluster/nodes/{id}", Tags: tags,
@@ -112,7 +112,7 @@ func (h *API) Register(to *request.Routes) {
 	request.Add(to, huma.Operation{
 		OperationID: "check-state", Method: http.MethodPost, Path: "/v1/cluster/check", Tags: tags,
 		Summary:     "Have all nodes compare their states now",
-		Description: "It happens every hour automatically. A node that a majority of the voters contradicts fences itself off; where nodes differ and no majority agrees, nobody does, but writes are stopped.",
+		Description: "It happens every hour automatically. A node that a majority of the voters contradicts fences itself off; if nodes differ and no majority agrees, no node is fenced off, but writes stop.",
 	}, request.Admin, h.checkState)
 }
 

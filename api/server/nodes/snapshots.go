@@ -42,12 +42,12 @@ func (h *API) registerSnapshots(to *request.Routes) {
 	to.AddRaw(huma.Operation{
 		OperationID: "save-snapshot", Method: http.MethodGet, Path: "/v1/cluster/snapshot", Tags: tags, MaxBodyBytes: api.MaxBody,
 		Summary:     "Save the state of the whole cluster",
-		Description: "Private keys in it are sealed: restoring needs the key-encryption key too. Behind the image is a seal, which proves to a restore that the cluster wrote it. A reply that is cut short is not a snapshot; its checksum says so.",
+		Description: "Private keys in it are sealed: restoring needs the key-encryption key too. The image is followed by a seal, which proves to a restore that the cluster wrote it. A reply that is cut short is not a snapshot; its checksum says so.",
 		Responses:   map[string]*huma.Response{"200": {Description: "The image", Content: binary}},
 	}, request.Backup, h.saveSnapshot)
 	request.Add(to, huma.Operation{
 		OperationID: "snapshot-saved", Method: http.MethodPost, Path: "/v1/cluster/snapshot/saved", Tags: tags,
-		Summary:     "State that a snapshot is whole, and where it belongs",
+		Summary:     "Confirm that a snapshot is complete and safely stored",
 		Description: "The list of what is wrong says if the last one is old, or needs a key-encryption key that was replaced. `authd backup save` does it automatically.",
 	}, request.Backup, func(ctx context.Context, _ *struct{}) (*struct{}, error) {
 		if h.Backups == nil {
@@ -64,9 +64,9 @@ func (h *API) registerSnapshots(to *request.Routes) {
 		OperationID: "restore-snapshot", Method: http.MethodPost, Path: "/v1/cluster/snapshot", Tags: tags, MaxBodyBytes: maxSnapshot,
 		Summary: "Replace the state of the whole cluster by a saved one",
 		Description: "A snapshot whose private keys this node cannot open is refused: give every node its key-encryption key first. " +
-			"Writes continue meanwhile; those that are acknowledged before the state is replaced are lost with the rest. An error other than `outcome_unknown` changed nothing, and no outcome is one node's alone.",
+			"Writes continue meanwhile; those that are acknowledged before the state is replaced are lost with the rest. After any error but `outcome_unknown`, nothing has changed. The outcome is the same on all nodes.",
 		Parameters: []*huma.Param{{
-			Name: "without_keys", In: "query", Description: "Restore it all the same, for DNS alone: no signer gets a key until the key-encryption key is there, or each domain was rotated.",
+			Name: "without_keys", In: "query", Description: "Restore it anyway, for DNS only: no signer gets a key until the key-encryption key is available or each domain is rotated.",
 			Schema: &huma.Schema{Type: huma.TypeBoolean},
 		}, {
 			Name: "unsealed", In: "query", Description: "Restore it even if it has no seal, or a wrong one: then somebody who is not the cluster may have written it, with access tokens of their own.",

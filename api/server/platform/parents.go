@@ -39,7 +39,7 @@ func (h *platformZones) registerParents(to *request.Routes) {
 			out.Want.Records = append(out.Want.Records, api.RecordRR{Name: p.Apex.String(), Type: "DS", TTL: zone.TTLNS, Values: check.DS})
 		}
 		if p.DownSince != 0 && out.Status == "same" {
-			out.Notes = append(out.Notes, fmt.Sprintf("resolvers did not find the zone at %s. Keys whose records lead into it sign again when it has been found for an hour", request.Moment(p.DownSince).Format(time.RFC3339)))
+			out.Notes = append(out.Notes, fmt.Sprintf("resolvers did not find the zone at %s. Keys whose records point into it sign again when it has been found for an hour", request.Moment(p.DownSince).Format(time.RFC3339)))
 		}
 		return &struct{ Body api.ParentCheck }{out}, nil
 	})

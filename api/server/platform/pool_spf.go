@@ -44,7 +44,7 @@ func (h *pools) checkVendors(ctx context.Context, id string, spec zones.PoolSpec
 			return nil, request.Invalid(request.Indexed("spf", i), "receivers would reject the SPF record of this pool: %s", cost.Wrong)
 		}
 		if cost.Unknown != "" {
-			warnings = append(warnings, fmt.Sprintf("%s: authd does not know how many DNS look-ups %s costs receivers, who do %d in all: %s",
+			warnings = append(warnings, fmt.Sprintf("%s: authd does not know how many DNS look-ups %s costs receivers, which allow %d in total: %s",
 				request.Indexed("spf", i), mechanism, dnscheck.MaxSPFLookups, cost.Unknown))
 		}
 		lookups, void = lookups+cost.Lookups, void+cost.Void
@@ -53,7 +53,7 @@ func (h *pools) checkVendors(ctx context.Context, id string, spec zones.PoolSpec
 		}
 	}
 	if lookups > dnscheck.MaxSPFLookups {
-		return nil, request.Invalid("spf", "receivers need %d DNS look-ups or more for this SPF record, and do %d (RFC 7208 section 4.6.4). include:%s needs most of them, %d: "+
+		return nil, request.Invalid("spf", "receivers need %d DNS look-ups or more for this SPF record, but allow only %d (RFC 7208 section 4.6.4). include:%s needs most of them, %d: "+
 			"write its addresses as ip4: and ip6:, or make a pool for each vendor", lookups, dnscheck.MaxSPFLookups, most.Include.Host(), most.Lookups)
 	}
 	if void > dnscheck.MaxSPFVoid {

@@ -33,7 +33,7 @@ func (check checkParent) unsigned(ctx context.Context, field string) error {
 	for p := range m.Zones().Platforms() {
 		c := check(ctx, p.Apex)
 		if c.Status == "unknown" {
-			return request.Problem(http.StatusConflict, api.CodeConflict, field, "nobody says whether the parent of %s has a DS record, which must go first: try again. %s", p.Apex.Host(), c.Detail)
+			return request.Problem(http.StatusConflict, api.CodeConflict, field, "authd cannot tell whether the parent of %s has a DS record, which must go first: try again. %s", p.Apex.Host(), c.Detail)
 		}
 		for _, s := range c.Servers {
 			if len(s.DS) > 0 {
@@ -216,7 +216,7 @@ func (h *servers) hasAll(ctx context.Context, s *zones.Secondary) error {
 		}
 	}
 	if !known {
-		return request.Problem(http.StatusConflict, api.CodeConflict, "server", "no leader says whether %s has all changes: try again soon", s.Name)
+		return request.Problem(http.StatusConflict, api.CodeConflict, "server", "there is no leader to say whether %s has all changes: try again soon", s.Name)
 	}
 	return nil
 }

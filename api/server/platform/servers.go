@@ -176,7 +176,7 @@ func (h *servers) answering(ctx context.Context, label string, all []netip.Addr)
 		return nil
 	}
 	if message := h.ask(ctx, fresh); len(message) > 0 {
-		return request.Invalid("addresses", "%s: correct the address, or start what shall answer there; if you know that the address is right, say so with force (authd server set … --force)", strings.Join(message, "; "))
+		return request.Invalid("addresses", "%s: correct the address, or start the server at that address; if you know that the address is right, use force (authd server set … --force)", strings.Join(message, "; "))
 	}
 	return nil
 }

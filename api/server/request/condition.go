@@ -12,9 +12,9 @@ import (
 
 // Documentation of conditional writes and of what they compare with.
 const (
-	ifDoc = "The ETag of a GET, or of the reply to a write: the request is carried out only where nobody changed the object since " +
-		"(412, code stale, otherwise: read it again). A list of ETags, or * for an object that is there (RFC 9110 section 13.1.1)."
-	ifNoneDoc = "*: the request is carried out only where the object is not there yet (412 otherwise; RFC 9110 section 13.1.2). Lists of ETags are not taken."
+	ifDoc = "The ETag of a GET, or of the reply to a write: the request is carried out only if the object has not changed since " +
+		"(otherwise 412, code stale: read it again). A list of ETags, or * for any existing object (RFC 9110 section 13.1.1)."
+	ifNoneDoc = "*: the request is carried out only if the object does not exist yet (412 otherwise; RFC 9110 section 13.1.2). Lists of ETags are not taken."
 )
 
 // ETag is a tag as a header has it; empty for none.

@@ -24,8 +24,8 @@ const maxIdempotencyKey = 255
 const headReplayed = "Idempotent-Replayed"
 
 // idempotencyDoc documents the header with every write.
-const idempotencyDoc = "Makes a repetition safe: for an hour the same request with the same key changes nothing more and is answered " +
-	"as the first was, as far as that can be rebuilt; another request with the key is 422. A refused request is decided anew."
+const idempotencyDoc = "Makes retries safe. For an hour, the same request with the same key changes nothing more and gets " +
+	"the first reply again, as far as it can be rebuilt. A different request with the key gets 422. A refused request is evaluated again."
 
 // IsWrite says whether a method changes things.
 func IsWrite(method string) bool { return method != http.MethodGet && method != http.MethodHead }

@@ -18,7 +18,7 @@ import (
 // change on a copy of its data, and compares what the domains' mail and DNS answers are like before and after: state.Machine.Touched.
 
 // askDoc documents the header with every write of an admin.
-const askDoc = "A number of domains. If the change concerns so many or more, it is not made. The answer is 409 with the code many_domains, and says what the change does. " +
+const askDoc = "A number of domains. If the change affects at least this many, it is not made. The answer is 409 with the code many_domains, and says what the change does. " +
 	"Without the header, every change is made at once. With it, the header " + api.WarningHeader + " of the answer says what a change broke."
 
 // maxDescribed is how many events of a change the question has.

@@ -8,8 +8,8 @@ import (
 
 // Page is the query of a list: how many, and from where on.
 type Page struct {
-	Limit  int    `query:"limit" default:"100" minimum:"1" maximum:"1000" doc:"At most so many items."`
-	Cursor string `query:"cursor" maxLength:"400" doc:"next of the page before; opaque."`
+	Limit  int    `query:"limit" default:"100" minimum:"1" maximum:"1000" doc:"Maximum number of items."`
+	Cursor string `query:"cursor" maxLength:"400" doc:"The value of next from the previous page; opaque."`
 }
 
 // MaxWalk bounds how many objects one page goes through, so that a filter that

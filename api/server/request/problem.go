@@ -308,5 +308,5 @@ func Bounded(text string) string {
 
 // Internal is the reply after a fault of ours, which is in the log.
 func Internal() *Failure {
-	return Problem(http.StatusInternalServerError, api.CodeInternal, "", "a defect of ours; the node's log says more")
+	return Problem(http.StatusInternalServerError, api.CodeInternal, "", "a bug in authd; the node's log says more")
 }

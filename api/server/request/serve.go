@@ -139,7 +139,7 @@ func (to *Routes) admit(r *http.Request, of route, who Identity) (leave func(), 
 	}
 	to.config.Refused(full)
 	return nil, Problem(http.StatusTooManyRequests, api.CodeBusy, "",
-		"too much of this token's, or its tenant's, is under way at once: this attempt changed nothing; let some requests end, then go on").With("Retry-After", "1")
+		"this token or its tenant has too many requests in progress: this attempt changed nothing; try again when some have finished").With("Retry-After", "1")
 }
 
 // refusedRest is how long a refused request waits for its answer, so that a client that
@@ -170,7 +170,7 @@ func (to *Routes) afford(r *http.Request, pattern string, m state.Machine, who I
 	case <-r.Context().Done():
 	}
 	return Problem(http.StatusTooManyRequests, api.CodeBusy, "",
-		"this attempt changed nothing: the tokens of tenant %q have made all the changes they may for now, %d an hour in the long run%s; go on in %s, or ask the operator for more",
+		"this attempt changed nothing: the tokens of tenant %q have reached their limit of changes, %d an hour on average%s; try again in %s, or ask the operator for more",
 		of.ID, of.ChangeLimit(), sharing(of), wait).With("Retry-After", fmt.Sprint(int(wait.Seconds())))
 }
 

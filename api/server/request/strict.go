@@ -75,7 +75,7 @@ func bounds(data []byte) error {
 		depth := d.StackDepth()
 		if depth == 0 {
 			if rest := bytes.TrimLeft(data[d.InputOffset():], " \t\r\n"); len(rest) > 0 {
-				return errors.New("the body has data behind the JSON value; send one value only")
+				return errors.New("the body has data after the JSON value; send one value only")
 			}
 			return nil
 		}

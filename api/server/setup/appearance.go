@@ -140,7 +140,7 @@ func (h *API) readAppearance(in api.Appearance) (accounts.Appearance, error) {
 		}
 	}
 	if in.Address != "" && !request.IsOrigin(in.Address) {
-		return out, request.Invalid("address", "%q: want https:// and a host name, and nothing behind it", request.Bounded(in.Address))
+		return out, request.Invalid("address", "%q: want https:// and a host name, and nothing after it", request.Bounded(in.Address))
 	}
 	if in.Help != "" && request.WebAddress(in.Help) == nil && !isMailbox(in.Help) {
 		return out, request.Invalid("help", "%q is neither an e-mail address nor the address of a page", request.Bounded(in.Help))

@@ -167,7 +167,7 @@ func (h *links) addLink(ctx context.Context, in *struct {
 		ends = *in.Body.ExpiresAt
 	}
 	if last := now.Add(state.MaxLinkLife * time.Second); !ends.After(now) || ends.After(last) {
-		return nil, request.Invalid("expires_at", "%s is past, or too far away: a link ends by %s at the latest", ends.UTC().Format(time.RFC3339), last.UTC().Format(time.RFC3339))
+		return nil, request.Invalid("expires_at", "%s is in the past, or too far ahead: a link ends by %s at the latest", ends.UTC().Format(time.RFC3339), last.UTC().Format(time.RFC3339))
 	}
 	language, err := request.Language(h.words, in.Body.Language)
 	if err != nil {

@@ -182,7 +182,7 @@ func (h *oneClick) ask(ctx context.Context, a connect.Application) offer {
 // is for the operator alone: it may name what only nodes see.
 func (h *oneClick) unreachable(s connect.Settings, a connect.Application, err error) offer {
 	h.Logger.Info("a customer's DNS provider was not asked for one click", "zone", a.Domain, "error", err)
-	return offer{settings: s, detail: "the DNS provider gave no answer of Domain Connect that can be used"}
+	return offer{settings: s, detail: "the DNS provider gave no usable Domain Connect answer"}
 }
 
 // offered asks a customer's provider, after a pre-flight. Where the provider would delete something, the customer

@@ -45,7 +45,7 @@ func (h *API) Register(to *request.Routes) {
 		"The platform gets the event domain.link_wanted, once a day at most for each domain."), request.Customer,
 		func(ctx context.Context, _ *struct{}) (*struct{}, error) { return nil, h.wantLink(ctx) })
 	request.Add(to, op("setup-way", http.MethodPut, "/v1/setup/way", "Choose between one delegation and CNAMEs, until the domain is first verified",
-		"The records to add are others then. So the customer should choose first."), request.Customer,
+		"This changes the records to add, so the customer should choose first."), request.Customer,
 		func(ctx context.Context, in *struct {
 			AcceptLanguage
 			Body api.SetupWay

@@ -246,7 +246,7 @@ func (h *documents) unreadable(w http.ResponseWriter, err error) {
 	if errors.Is(err, journal.ErrJournal) {
 		w.Header().Set("Retry-After", "5")
 		api.WriteVaultErrors(w, http.StatusServiceUnavailable,
-			"this node cannot write down who reads the key, and gives none that it has not given to this token before; ask another node. Its /health says why")
+			"this node cannot write down who reads the key, so it gives this token only keys that it has read before; ask another node. Its /health says why")
 		return
 	}
 	api.WriteVaultErrors(w, http.StatusInternalServerError, "this node cannot open the domain's keys; its log says why")

@@ -108,7 +108,7 @@ func placeAt(m state.Machine, seq uint64) (feedPlace, bool) {
 func (h *signingFeed) followSigning(ctx context.Context, in *struct {
 	After string `query:"after" maxLength:"100" doc:"next of the last reply. Left out: from the beginning."`
 	Wait  int    `query:"wait" default:"20" minimum:"0" maximum:"20" doc:"For how many seconds the node waits if there is nothing new."`
-	Limit int    `query:"limit" default:"1000" minimum:"1" maximum:"10000" doc:"At most about so many items."`
+	Limit int    `query:"limit" default:"1000" minimum:"1" maximum:"10000" doc:"Approximate maximum number of items."`
 }) (*struct{ Body api.SigningChanges }, error) {
 	req := request.From(ctx)
 	place, err := h.feedStart(ctx, in.After)

@@ -84,7 +84,7 @@ func (f *feed) read(p feedPlace) (feedPlace, error) {
 }
 
 func feedForgotten() *request.Failure {
-	return request.Problem(http.StatusGone, api.CodeGone, "after", "the changes after this place are not remembered here: begin anew without after")
+	return request.Problem(http.StatusGone, api.CodeGone, "after", "the changes after this position are not remembered here: start over without after")
 }
 
 // concernsMany says whether an event may change what signs for many domains.

@@ -39,7 +39,7 @@ func (h *signatures) Register(to *request.Routes) {
 	request.Add(to, huma.Operation{
 		OperationID: "sign-mail", Method: http.MethodPost, Path: "/v1/signatures", Tags: []string{"Signing"},
 		Summary: "Sign the digest of a message, for mail servers without private keys",
-		Description: "For a token with keys=nodes. GET /v1/dkim/{domain} says which selectors sign. Any node signs that knew all changes in the last ten seconds. " +
+		Description: "For a token with keys=nodes. GET /v1/dkim/{domain} says which selectors sign. Any node that was up to date within the last ten seconds can sign. " +
 			"409 means that the key does not sign any more: read the selectors again.",
 	}, request.Signer, h.sign)
 	request.Add(to, huma.Operation{
@@ -111,7 +111,7 @@ func (h *signatures) allowed(ctx context.Context, req *request.Request, in *api.
 		if !known.IsZero() {
 			since = "for " + time.Since(known).Round(time.Second).String()
 		}
-		return key, "", request.Problem(http.StatusServiceUnavailable, api.CodeNoLeader, "", "this node has not known the newest changes %s, so it may not know which tokens were revoked: ask another node", since)
+		return key, "", request.Problem(http.StatusServiceUnavailable, api.CodeNoLeader, "", "this node has not been up to date %s, so it may not know which tokens were revoked: ask another node", since)
 	}
 	if err := req.Renew(h.replica.Machine(), h.now()); err != nil {
 		return key, "", err

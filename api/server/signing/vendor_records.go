@@ -74,7 +74,7 @@ func (h *vendorRecords) Register(to *request.Routes) {
 		OperationID: "put-vendor-records", Method: http.MethodPut, Path: "/v1/signers/{name}/records/{domain}", Tags: []string{"Signing"},
 		Summary: "Publish the records that a mail vendor wants for a domain",
 		Description: "For a token with the scope vendor:postmark. It takes only names and types that Postmark's documentation has. Other records of the domain stay. " +
-			"Of a customer with CNAMEs, it publishes one key, behind *._domainkey, and no other record. " +
+			"For a customer with CNAMEs, it publishes one key, through *._domainkey, and no other record. " +
 			"With wait=served, the reply comes when every serving node answers with the records, even if authd had them already.",
 	}, request.VendorAgent, h.put)
 	request.Add(to, huma.Operation{
@@ -158,7 +158,7 @@ func (h *vendorRecords) putBehind(ctx context.Context, w request.Wait, vendor st
 	}
 	r, ring := records[at], d.Ring()
 	if has, err := dnscheck.Has(ctx, h.customers, request.From(ctx).Machine, d, r, selectors[0]); err == nil && !has {
-		return request.Problem(http.StatusConflict, api.CodeConflict, "domain", "the customer's DNS lacks the record %s CNAME %s, behind which %s finds its key", r.Added().Host(), r.Value, vendor)
+		return request.Problem(http.StatusConflict, api.CodeConflict, "domain", "the customer's DNS lacks the record %s CNAME %s, through which %s finds its key", r.Added().Host(), r.Value, vendor)
 	}
 	switch k, used := ring.BySelector(d.SlotLabel(r)); {
 	case used && k.PublicOnly && k.Stage != keys.Revoked && slices.Contains(texts, k.Payload):

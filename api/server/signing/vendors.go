@@ -150,7 +150,7 @@ func speaksForVendor(r *request.Request, name, kind string) error {
 		return nil
 	}
 	if by, valid := r.Machine.Accounts().Token(v.Token); valid && !r.Who.ActsFor(request.MadeFor(by)) {
-		return request.Forbidden("name", "the token %s reports for %s, and is for pools that this token is not for. If this one takes its place: authd token revoke %s", by.ID, name, by.ID)
+		return request.Forbidden("name", "the token %s reports for %s, and covers pools that this token does not. If this one takes its place: authd token revoke %s", by.ID, name, by.ID)
 	}
 	return nil
 }

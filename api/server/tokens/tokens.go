@@ -166,7 +166,7 @@ func (h *API) readToken(m state.Machine, in api.NewToken) (accounts.AccessToken,
 		return out, request.Invalid("keys", "nodes have to know who is sending: set checks_from if your mail servers let each tenant use only its own From: domains, or limit the token to one tenant")
 	}
 	if in.Rate > 0 && in.Keys == "" {
-		return out, request.Invalid("rate", "rate is for tokens with keys=nodes: who has the keys signs as much as it likes")
+		return out, request.Invalid("rate", "rate is for tokens with keys=nodes: a server that has the keys can sign without limit")
 	}
 	if id, of := strings.CutPrefix(in.Scope, request.TenantScope); of {
 		if _, ok := m.Accounts().Tenant(id); !ok {
@@ -179,7 +179,7 @@ func (h *API) readToken(m state.Machine, in api.NewToken) (accounts.AccessToken,
 			return out, request.Invalid(request.Indexed("subnets", i), "%q is not a subnet such as 192.0.2.0/24", request.Bounded(text))
 		}
 		if p != p.Masked() {
-			return out, request.Invalid(request.Indexed("subnets", i), "%s has bits behind its length; write %s", p, p.Masked())
+			return out, request.Invalid(request.Indexed("subnets", i), "%s has host bits set; write %s", p, p.Masked())
 		}
 		out.Subnets = append(out.Subnets, p)
 	}

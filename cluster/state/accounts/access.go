@@ -184,7 +184,7 @@ func checkSubnets(subnets []netip.Prefix) *rule.Refusal {
 	}
 	for i, p := range subnets {
 		if !p.IsValid() || p != p.Masked() {
-			return rule.Invalid(rule.Element("subnets", i), "%s: want a prefix without bits behind its length", rule.Quote(p.String()))
+			return rule.Invalid(rule.Element("subnets", i), "%s: want a prefix with no host bits set", rule.Quote(p.String()))
 		}
 	}
 	return nil

@@ -135,11 +135,11 @@ func (a *Accounts) AddTenant(w rule.Writer, c AddTenant) (changed bool, r *rule.
 	case old.Name != c.Name:
 		return false, rule.Conflict("id", "tenant %s is there already with the name %s: only a request with this name changes nothing", c.ID, rule.Quote(old.Name))
 	case c.MaxDomains != 0 && c.MaxDomains != old.MaxDomains:
-		return false, rule.Conflict("max_domains", "tenant %s is there already with at most %d domains: change that of the tenant that is there", c.ID, old.DomainLimit())
+		return false, rule.Conflict("max_domains", "tenant %s already exists with at most %d domains: change the existing tenant's limit", c.ID, old.DomainLimit())
 	case c.MaxBytes != 0 && c.MaxBytes != old.MaxBytes:
-		return false, rule.Conflict("max_bytes", "tenant %s is there already with at most %d bytes: change that of the tenant that is there", c.ID, old.ByteLimit())
+		return false, rule.Conflict("max_bytes", "tenant %s already exists with at most %d bytes: change the existing tenant's limit", c.ID, old.ByteLimit())
 	case c.MaxChanges != 0 && c.MaxChanges != old.MaxChanges:
-		return false, rule.Conflict("max_changes", "tenant %s is there already with at most %d changes an hour: change that of the tenant that is there", c.ID, old.ChangeLimit())
+		return false, rule.Conflict("max_changes", "tenant %s already exists with at most %d changes an hour: change the existing tenant's limit", c.ID, old.ChangeLimit())
 	default:
 		return false, nil
 	}
@@ -289,7 +289,7 @@ func (a *Accounts) RoomFor(tenant string) *rule.Refusal {
 	if !ok || of.Domains < of.DomainLimit() {
 		return nil
 	}
-	return rule.Conflict("tenant", "tenant %s has %d domains, at most %d that its own tokens add: let one end, have customers add their records, or ask the operator to raise the bound", rule.Quote(of.ID), of.Domains, of.DomainLimit())
+	return rule.Conflict("tenant", "tenant %s has %d domains, at most %d with its own tokens: remove one, have customers add their records, or ask the operator to raise the limit", rule.Quote(of.ID), of.Domains, of.DomainLimit())
 }
 
 // keepTenant sets a tenant, and says whether it was there.

@@ -14,7 +14,7 @@ type Webhook struct {
 	ID     string `cbor:"1,keyasint"`
 	URL    string `cbor:"2,keyasint"`
 	Tenant string `cbor:"3,keyasint,omitempty"` // whose events it gets; empty: all of the cluster's
-	// Types are those that it gets: "domain.lost", or "domain.*" for all that begin so. Empty: all.
+	// Types are those that it gets: "domain.lost", or "domain.*" for all with that prefix. Empty: all.
 	Types []string `cbor:"4,keyasint,omitempty"`
 	Note  string   `cbor:"5,keyasint,omitempty"`
 	// After is the last event up to which the receiver has all.
@@ -156,7 +156,7 @@ func (h *Webhook) check() *rule.Refusal {
 	}
 	for i, t := range h.Types {
 		if t == "" || len(t) > maxEventType || rule.HasControl(t) {
-			return rule.Invalid(rule.Element("types", i), "%s is not a type of events", rule.Quote(t))
+			return rule.Invalid(rule.Element("types", i), "%s is not an event type", rule.Quote(t))
 		}
 	}
 	return nil

@@ -5,13 +5,13 @@ import (
 	"authd/zone"
 )
 
-// The domain is what stands behind the @ in the customer's addresses. Its customer adds CNAMEs there. Who delegates a name instead can't give
+// The domain is the part after the @ in the customer's addresses. Its customer adds CNAMEs there. One who delegates instead can't give
 // away a registered domain, which has other uses. So that customer delegates a name below it, and signatures of that name count for both.
 
 // sendLabel begins such a name.
 const sendLabel = "send"
 
-// FromOf is what stands behind the @ if a customer delegated a name.
+// FromOf is the part after the @ if a customer delegated a name.
 func FromOf(delegated zone.Name) zone.Name {
 	if delegated.Label() == sendLabel {
 		return delegated.Parent()

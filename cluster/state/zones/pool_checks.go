@@ -61,7 +61,7 @@ func checkMechanism(field, mechanism string, includes bool) (string, *rule.Refus
 	case err != nil || prefix.Addr().Is4() != (kind == "ip4"):
 		return "", rule.Invalid(field, "%s: not an address or prefix of that family", rule.Quote(mechanism))
 	case prefix != prefix.Masked():
-		return "", rule.Invalid(field, "%s: bits are set behind the prefix: %s is meant?", rule.Quote(mechanism), prefix.Masked())
+		return "", rule.Invalid(field, "%s: host bits are set: did you mean %s?", rule.Quote(mechanism), prefix.Masked())
 	case prefix.Bits() == 0:
 		return "", rule.Invalid(field, "%s would let everyone in the world send", rule.Quote(mechanism))
 	case prefix.IsSingleIP():

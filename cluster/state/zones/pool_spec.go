@@ -55,7 +55,7 @@ func (s PoolSpec) checked(slots bool) (_ PoolSpec, r *rule.Refusal) {
 	}
 	s.SPFIncludes = zone.SPFLookups(s.SPF) > 0
 	if s.KeepPending && len(s.Tenants) == 0 {
-		return s, rule.Invalid("keep_pending", "name the tenants that may use the pool first: otherwise, anybody could have domains kept forever that are not theirs")
+		return s, rule.Invalid("keep_pending", "name the tenants that may use the pool first: otherwise, anybody could permanently hold domains that are not theirs")
 	}
 	if s.SPFAll != "~all" && s.SPFAll != "-all" {
 		return s, rule.Invalid("spf_all", "%s: want ~all or -all", rule.Quote(s.SPFAll))

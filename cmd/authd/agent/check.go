@@ -185,7 +185,7 @@ func (o *output) try() error {
 		if info, err := os.Stat(o.Reload[0]); err != nil {
 			return fmt.Errorf("reload: %w", err)
 		} else if info.Mode()&0o111 == 0 {
-			return fmt.Errorf("reload: %s is no program", o.Reload[0])
+			return fmt.Errorf("reload: %s is not a program", o.Reload[0])
 		}
 	}
 	return nil

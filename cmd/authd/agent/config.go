@@ -95,7 +95,7 @@ func (c *config) check() error {
 		return fmt.Errorf("milter: %w", err)
 	}
 	if c.Hold < 0 {
-		return fmt.Errorf("hold: %s is less than nothing", time.Duration(c.Hold))
+		return fmt.Errorf("hold: %s must not be negative", time.Duration(c.Hold))
 	}
 	if c.Hold == 0 {
 		c.Hold = tomlfile.Duration(maxHold)
@@ -145,7 +145,7 @@ func checkNode(address string) error {
 		return nil // api.NewClient knows the other mistakes
 	}
 	if ip, err := netip.ParseAddr(u.Hostname()); u.Hostname() != "localhost" && (err != nil || !ip.IsLoopback()) {
-		return fmt.Errorf("%s: everybody on the way could read the keys: write https://", address)
+		return fmt.Errorf("%s: anyone on the network path could read the keys: write https://", address)
 	}
 	return nil
 }

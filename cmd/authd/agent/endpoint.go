@@ -143,7 +143,7 @@ func foreign(r *http.Request) string {
 	}
 	host := (&url.URL{Host: r.Host}).Hostname()
 	if ip, err := netip.ParseAddr(host); host != "localhost" && (err != nil || !ip.IsLoopback()) {
-		return "this agent is asked at a loopback address, such as http://127.0.0.1:8200, and not by another name"
+		return "use a loopback address for this agent, such as http://127.0.0.1:8200, not another name"
 	}
 	return ""
 }
@@ -198,7 +198,7 @@ func pemOf(k api.SigningKey) (api.PrivateText, error) {
 	}
 	seed, err := base64.StdEncoding.DecodeString(string(k.Key))
 	if err != nil || len(seed) != ed25519.SeedSize {
-		return "", fmt.Errorf("the Ed25519 key %s of %s is no base64 of %d bytes", k.Selector, k.Domain, ed25519.SeedSize)
+		return "", fmt.Errorf("the Ed25519 key %s of %s is not base64 of %d bytes", k.Selector, k.Domain, ed25519.SeedSize)
 	}
 	der, err := x509.MarshalPKCS8PrivateKey(ed25519.NewKeyFromSeed(seed))
 	if err != nil {

@@ -260,12 +260,12 @@ func mailgunPath(domain string) string { return "/v4/domains/" + url.PathEscape(
 func mailgunPEM(k api.SigningKey) (string, error) {
 	block, _ := pem.Decode([]byte(k.Key))
 	if block == nil {
-		return "", fmt.Errorf("%w: authd's key %s is no PEM", errRefused, k.Selector)
+		return "", fmt.Errorf("%w: authd's key %s is not PEM", errRefused, k.Selector)
 	}
 	key, err := x509.ParsePKCS8PrivateKey(block.Bytes)
 	own, ok := key.(*rsa.PrivateKey)
 	if err != nil || !ok {
-		return "", fmt.Errorf("%w: Mailgun takes RSA keys, and %s is none", errRefused, k.Selector)
+		return "", fmt.Errorf("%w: Mailgun takes RSA keys, and %s is not one", errRefused, k.Selector)
 	}
 	return string(pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(own)})), nil
 }

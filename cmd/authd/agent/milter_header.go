@@ -130,7 +130,7 @@ func unquoted(from string) (all []*mail.Address, err error) {
 func (h *mailHeader) sign(keys []dkimKey) (*signatures, *refusal) {
 	covered := h.covered()
 	if len(strings.Join(covered, ":")) > maxCovered {
-		return nil, &refusal{smtpNever, "5.6.0 The message repeats header fields that it may have once."}
+		return nil, &refusal{smtpNever, "5.6.0 The message repeats header fields that may appear only once."}
 	}
 	return &signatures{keys: keys, covered: covered, header: h.fields.String() + "\r\n"}, nil
 }

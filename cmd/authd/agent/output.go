@@ -56,7 +56,7 @@ func (o *output) check() error {
 		return fmt.Errorf("format: %q is not %s", o.Format, strings.Join(known, ", "))
 	}
 	if o.Dir == "" {
-		return fmt.Errorf("dir: missing: want a directory for the files alone")
+		return fmt.Errorf("dir: missing: want a directory used only for these files")
 	}
 	if o.Name == "" {
 		if o.atVendor() {
@@ -84,11 +84,11 @@ func (o *output) check() error {
 	}
 	for _, name := range o.Adopt {
 		if !isFileName(name) || name != strings.ToLower(name) || !strings.Contains(name, ".") {
-			return fmt.Errorf("adopt: %q is not the name of a domain: want one such as customer.example, in small letters", name)
+			return fmt.Errorf("adopt: %q is not the name of a domain: want one such as customer.example, in lowercase", name)
 		}
 	}
 	if len(o.Reload) > 0 && !filepath.IsAbs(o.Reload[0]) {
-		return fmt.Errorf("reload: %q: want a program with its whole path, such as /usr/bin/systemctl, and each argument as a text of its own", o.Reload[0])
+		return fmt.Errorf("reload: %q: want a program's full path, such as /usr/bin/systemctl, and each argument as a separate string", o.Reload[0])
 	}
 	_, err := o.mode()
 	return err

@@ -257,7 +257,7 @@ func (z *hostedZone) compare(ctx context.Context) error {
 		in.StartRecordName, in.StartRecordType, in.StartRecordIdentifier = page.NextRecordName, page.NextRecordType, page.NextRecordIdentifier
 	}
 	if _, ok := has[setName{z.name, "SOA"}]; !ok { // the agent would delete the customers of another zone
-		return fmt.Errorf("hosted_zone: %s is the hosted zone of another name than %s", z.id, z.name)
+		return fmt.Errorf("hosted_zone: %s is not the hosted zone of %s", z.id, z.name)
 	}
 	const amazons = 2 // the NS and SOA records of the zone
 	if z.has == nil && len(has) > amazons {

@@ -24,7 +24,7 @@ func (o *output) checkZone() error {
 	case o.Zone == "":
 		return errors.New("zone: missing: want a platform zone, such as p-dns.test")
 	case o.HostedZone == "" || !isFileName(o.HostedZone):
-		return fmt.Errorf("hosted_zone: %q is no ID of a hosted zone: want one such as Z0123456789ABCDEFGHIJ, as Route 53 shows it", o.HostedZone)
+		return fmt.Errorf("hosted_zone: %q is not a hosted zone ID: want one such as Z0123456789ABCDEFGHIJ, as Route 53 shows it", o.HostedZone)
 	case len(o.Primaries) == 0:
 		return errors.New("primaries: missing: want the addresses of the nodes' name servers")
 	}
@@ -46,7 +46,7 @@ func primary(text string) (netip.AddrPort, error) {
 	}
 	server, err := netip.ParseAddrPort(text)
 	if err != nil {
-		return server, fmt.Errorf("primaries: %q is no address such as 192.0.2.53", text)
+		return server, fmt.Errorf("primaries: %q is not an address such as 192.0.2.53", text)
 	}
 	return server, nil
 }

@@ -410,7 +410,7 @@ func TestCustomersOfAnotherHostedZoneStay(t *testing.T) {
 		f.sets[other] = recordSet{ttl: 300, values: []string{publicKey("one")}}
 		h := f.opened(z, t.TempDir())
 		h.name = "p-dns.example."
-		if err := h.round(t.Context()); err == nil || !strings.Contains(err.Error(), "hosted_zone: Z1 is the hosted zone of another name than p-dns.example.") {
+		if err := h.round(t.Context()); err == nil || !strings.Contains(err.Error(), "hosted_zone: Z1 is not the hosted zone of p-dns.example.") {
 			t.Errorf("%v", err)
 		}
 		if _, there := f.sets[other]; !there {

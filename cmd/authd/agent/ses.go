@@ -223,7 +223,7 @@ func sesKey(k api.SigningKey) (*types.DkimSigningAttributes, error) {
 	}
 	block, _ := pem.Decode([]byte(k.Key))
 	if block == nil {
-		return nil, fmt.Errorf("%w: authd's key %s is no PEM", errRefused, k.Selector)
+		return nil, fmt.Errorf("%w: authd's key %s is not PEM", errRefused, k.Selector)
 	}
 	text := base64.StdEncoding.EncodeToString(block.Bytes)
 	return &types.DkimSigningAttributes{DomainSigningSelector: &k.Selector, DomainSigningPrivateKey: &text}, nil

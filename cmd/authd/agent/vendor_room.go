@@ -45,7 +45,7 @@ func (q *vendorQueue) noPlace(d *queued, in *fairqueue.Room) bool {
 	}
 	if d.State != stateFailed {
 		d.State, q.changed[d.Domain] = stateFailed, true
-		d.Reason = "the account at the vendor has so many names below " + d.Registered + " that its other places are for other domains"
+		d.Reason = "the account at the vendor has so many names below " + d.Registered + " that the remaining room is kept for other domains"
 	}
 	return true
 }

@@ -73,5 +73,5 @@ func (s *process) notReady() []string {
 	if s.dns.Load() != nil {
 		return nil
 	}
-	return []string{"DNS listeners are not open: not as far as the cluster yet"}
+	return []string{"DNS listeners are not open: not caught up with the cluster yet"}
 }

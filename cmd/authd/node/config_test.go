@@ -100,7 +100,7 @@ func TestConfigRefusals(t *testing.T) {
 		"too much stock":        {[]string{"[keys]\n", "[keys]\nstock = 501\n"}, "keys.stock: 501 is not between 0 and 500"},
 		"too many workers":      {[]string{"[dns]\n", "[dns]\nworkers = 257\n"}, "dns.workers: 257 is not between 0 and 256"},
 		"negative rate":         {[]string{"[dns]\n", "[dns.rate_limit]\nnxdomain = -1\n[dns]\n"}, "dns.rate_limit.nxdomain: -1 is not between 0 and"},
-		"bits behind a prefix":  {[]string{"[dns]\n", "[dns.rate_limit]\nexempt = [\"192.0.2.1/24\"]\n[dns]\n"}, "dns.rate_limit.exempt[0]: 192.0.2.1/24 is not a prefix without bits behind its length: 192.0.2.0/24 is"},
+		"bits behind a prefix":  {[]string{"[dns]\n", "[dns.rate_limit]\nexempt = [\"192.0.2.1/24\"]\n[dns]\n"}, "dns.rate_limit.exempt[0]: 192.0.2.1/24 has host bits set: write 192.0.2.0/24"},
 		"unknown log level":     {[]string{"[dns]\n", "[log]\nlevel = \"loud\"\n[dns]\n"}, `log.level: "loud" is not`},
 		"unknown log format":    {[]string{"[dns]\n", "[log]\nformat = \"xml\"\n[dns]\n"}, `log.format: "xml" is not`},
 		"secret is not there":   {[]string{`"key.pem"`, `"key2.pem"`}, "link.key_file: "},

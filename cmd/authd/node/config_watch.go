@@ -198,7 +198,7 @@ func (c *nodeConfig) checkReload(path string) error {
 		return nil //nolint:nilerr // this is no reload
 	}
 	if holder, err := pidIn(filepath.Join(c.DataDir, lockFile)); err != nil || holder != main {
-		return fmt.Errorf("data_dir: the node that runs has its data in another directory than %s: a reload cannot change that; stop the node, move the directory, and start the node", c.DataDir)
+		return fmt.Errorf("data_dir: the running node keeps its data in a directory other than %s: a reload cannot change that; stop the node, move the directory, and start the node", c.DataDir)
 	}
 	last := filepath.Join(c.DataDir, lastConfig)
 	text, err := os.ReadFile(last)

@@ -34,7 +34,7 @@ customers all the time. A receiver looks the key of each message up in DNS, and 
 
     1,204 sent · 1,204 verified · 0 failed
 
-Above, you read how to change a key, steal one, kill the leader, delete a record, and be a customer.
+The lines above it say how to change a key, steal one, kill the leader, delete a record, and be a customer.
 
 The customers' domains end in .example. authd dev plays their DNS provider, at http://127.0.0.1:8310. With --api-port, it is at that
 port plus 9. A domain that you add yourself works as soon as its records are there.
@@ -48,7 +48,7 @@ then. Those of all other tenants count as found.
     DIR/node-N/         its data, its log, and its process id in "pid"
     DIR/leader/         the same of the node that leads
 
-Ctrl-C stops all nodes. The same command starts them again with their data. To begin anew, remove the directory.
+Ctrl-C stops all nodes. The same command starts them again with their data. To start over, remove the directory.
 
 Examples:
 
@@ -241,7 +241,7 @@ func (d *devCluster) portsFree() error {
 			continue
 		}
 		if _, made := os.Stat(d.path("node-1.toml")); made == nil {
-			return fmt.Errorf("%s: %s was made with this port: end what has it, or give another directory with --data, and other ports", err, d.shown())
+			return fmt.Errorf("%s: %s was made with this port: stop what uses it, or give another directory with --data, and other ports", err, d.shown())
 		}
 		return fmt.Errorf("%s. If another authd dev runs, give this one other ports and a directory: authd dev --dns-port 5401 --api-port 8401 --data /tmp/second", err)
 	}

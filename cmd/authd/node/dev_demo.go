@@ -99,7 +99,7 @@ func openExampleDNS(file string, at netip.AddrPort) (*exampleDNS, error) {
 		err = e.answer(e.records)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("reading the demo customer's records: %s: %w; delete the file to begin anew", file, err)
+		return nil, fmt.Errorf("reading the demo customer's records: %s: %w; delete the file to start over", file, err)
 	}
 	e.server, err = zone.Listen(zone.ServerConfig{
 		Listen: []netip.AddrPort{at}, Workers: 1, Tree: e.tree, Logger: slog.New(slog.DiscardHandler),

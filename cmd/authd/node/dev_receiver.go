@@ -88,7 +88,7 @@ func (r *receiver) texts(ctx context.Context, name string) ([]string, error) {
 		case next == "":
 			return nil, fmt.Errorf("DNS has no record at %s", name)
 		case !strings.HasSuffix(next, "."+devZone+"."):
-			return nil, fmt.Errorf("%s leads to %s", name, next)
+			return nil, fmt.Errorf("%s points to %s", name, next)
 		}
 		if reply.Authoritative { // an alias, and no delegation
 			name = strings.TrimSuffix(next, ".")
@@ -96,7 +96,7 @@ func (r *receiver) texts(ctx context.Context, name string) ([]string, error) {
 		r.turn++
 		servers = append(r.nodes[r.turn%len(r.nodes):], r.nodes[:r.turn%len(r.nodes)]...)
 	}
-	return nil, fmt.Errorf("too many aliases lead on from %s", name)
+	return nil, fmt.Errorf("too many aliases in the chain from %s", name)
 }
 
 // ask gives the reply of the first server that has one.

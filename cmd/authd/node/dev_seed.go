@@ -193,7 +193,7 @@ func (d *devCluster) visible(ctx context.Context) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("nodes are not equally far: %w", ctx.Err())
+			return fmt.Errorf("not all nodes have caught up: %w", ctx.Err())
 		case <-time.After(devPoll):
 		}
 	}

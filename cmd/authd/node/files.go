@@ -205,7 +205,7 @@ func (c *Files) backups() error {
 const backupSettings = `AUTHD_ADDR=%s
 AUTHD_RECIPIENT=%s
 # To copy each backup to the bucket authd-backups of an S3-compatible store, write the store's address and your access key
-# behind the last three names, and remove the # before the next line. The access key needs no right to delete: let the
+# after the last three names, and remove the # before the next line. The access key needs no right to delete: let the
 # store delete old files by itself.
 #AUTHD_BACKUP_COPY='rclone copy "$FILE" store:authd-backups'
 RCLONE_CONFIG=/dev/null

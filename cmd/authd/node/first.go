@@ -71,7 +71,7 @@ func KEKFile() string {
 // CheckMachine refuses machines that cannot be nodes.
 func CheckMachine() error {
 	if runtime.GOOS != "linux" {
-		return errors.New("a node needs Linux, and this is another system: to try authd here, type authd dev")
+		return errors.New("a node needs Linux, and this is not Linux: to try authd here, type authd dev")
 	}
 	if os.Geteuid() != 0 {
 		return errors.New("this needs root, because DNS has port 53: type it again with sudo")
@@ -210,6 +210,6 @@ nodes = ["` + Socket + `"]
 listen = ["` + MilterAddress + `"]
 # If your applications send from other machines, through this mail server, write their networks here:
 # networks = ["192.0.2.0/24"]
-# Who logs in with a tenant's ID can send from the tenant's domains alone. Logins of your own applications can send from all:
+# A login that is a tenant's ID can send only from that tenant's domains. Logins of your own applications can send from all:
 # logins = ["billing"]
 `

@@ -183,7 +183,7 @@ func (p *predecessor) receive() error {
 	for range handPackets {
 		m, file, err := receiveHand(p.conn)
 		if err != nil {
-			return fmt.Errorf("the process that runs did not let go: %w", err)
+			return fmt.Errorf("the running process did not let go: %w", err)
 		}
 		switch {
 		case m.Kind == handSocket && file != nil:
@@ -206,7 +206,7 @@ func (p *predecessor) receive() error {
 			return nil
 		}
 	}
-	return errors.New("the process that runs does not come to an end")
+	return errors.New("the running process does not exit")
 }
 
 // ready has the predecessor stop reading, so that no answer is older than one that we

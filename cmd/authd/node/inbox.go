@@ -97,7 +97,7 @@ func (s *savedReports) save(message []byte, reserve uint64) error {
 		}
 	}
 	if s.left < size {
-		return fmt.Errorf("%s has %d MiB of reports, which is all that it may have: take those away that you have read", s.dir, maxSaved>>20)
+		return fmt.Errorf("%s has %d MiB of reports, which is its limit: remove those that you have read", s.dir, maxSaved>>20)
 	}
 	free, err := freeRoom(s.dir)
 	if err != nil {

@@ -41,7 +41,7 @@ func TestSavedReportsAreBounded(t *testing.T) {
 	if err := to.save([]byte("the last"), 0); err != nil {
 		t.Error(err)
 	}
-	if err := to.save([]byte("one more"), 0); err == nil || !strings.Contains(err.Error(), "take those away") {
+	if err := to.save([]byte("one more"), 0); err == nil || !strings.Contains(err.Error(), "remove those that you have read") {
 		t.Errorf("the directory is full: %v", err)
 	}
 	if err := os.Remove(big); err != nil {

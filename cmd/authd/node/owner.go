@@ -64,7 +64,7 @@ func giveToOwner(dir string) error {
 			return nil
 		}
 		if s, ok := info.Sys().(*syscall.Stat_t); ok && !info.IsDir() && s.Nlink > 1 {
-			return fmt.Errorf("%s has a second name, which may lie elsewhere: chown it yourself", filepath.Join(dir, path))
+			return fmt.Errorf("%s has another hard link, which may be elsewhere: chown it yourself", filepath.Join(dir, path))
 		}
 		return root.Lchown(path, uid, gid)
 	})

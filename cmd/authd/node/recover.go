@@ -68,7 +68,7 @@ func (c *Recover) Run(a *Console) (err error) {
 	fmt.Fprintf(a.Stdout, "%s becomes a cluster of one at %s, with %s.\n", r.Member.ID, r.Member.Address, words.Count(r.Domains, "domain"))
 	fmt.Fprintf(a.Stdout, "It had applied index %d; its log ends at %d, which is kept whole. What others acknowledged beyond %d is lost.\n", r.Applied, r.Last, r.Last)
 	if r.Missing > 0 {
-		fmt.Fprintf(a.Stdout, "ITS DISK HOLDS LESS THAN IT HAD ANSWERED: %d was reached once. Look for another survivor first.\n", r.Missing)
+		fmt.Fprintf(a.Stdout, "ITS DISK HAS LOST CHANGES: it had reached index %d. Look for another survivor first.\n", r.Missing)
 	}
 	for _, m := range r.Lost {
 		fmt.Fprintf(a.Stdout, "permanently given up: %s at %s\n", m.ID, m.Address)
@@ -100,13 +100,13 @@ func (c *Recover) nobodyLives(a *Console, r *cluster.Recovery, caFile string) er
 		return fmt.Errorf("reading link.ca_file: %s holds no certificate", caFile)
 	}
 	if living := r.Living(a.Ctx, roots); len(living) > 0 {
-		return fmt.Errorf("nothing was changed: %s. Where most nodes live nothing is lost: start this one again, or replace it (authd node remove, authd node add). Where too few do, stop each of them and destroy its data directory first", strings.Join(living, "; "))
+		return fmt.Errorf("nothing was changed: %s. If a majority is running, nothing is lost: start this node again, or replace it (authd node remove, authd node add). If not, stop each of them and destroy its data directory first", strings.Join(living, "; "))
 	}
 	if c.DNSMoved {
 		return nil
 	}
 	if answering := r.Answering(a.Ctx); len(answering) > 0 {
-		return fmt.Errorf("nothing was changed: %s, so an old node lives whose node link is not reached from here: stop it and destroy its data directory. Where that is something else that you put there, say --dns-moved", strings.Join(answering, "; "))
+		return fmt.Errorf("nothing was changed: %s, so an old node still runs, but its node link is unreachable from here: stop it and destroy its data directory. If you put another server there, add --dns-moved", strings.Join(answering, "; "))
 	}
 	return nil
 }
@@ -120,7 +120,7 @@ func (c *Recover) agreed(a *Console, r *cluster.Recovery) error {
 		}
 		var err error
 		if c.Reason, err = ask("State that the disks of those nodes are destroyed (it goes into the audit): "); c.Reason == "" {
-			return errors.Join(errors.New("nothing was changed: without that those nodes may live on as a second cluster"), err)
+			return errors.Join(errors.New("nothing was changed: without that statement, those nodes may run as a second cluster"), err)
 		}
 	}
 	if n := len(c.Reason); n > rule.MaxReason {

@@ -100,7 +100,7 @@ func (c *Serve) Run(a *Console) error {
 	}
 	if !s.hasData && !config.Bootstrap.VerificationOff && wasFounded(c.Config) {
 		s.config.Bootstrap = bootstrapConfig{}
-		logger.Warn("this node has lost its data, and waits for those of the other nodes. If all are lost, type: authd start --restore BACKUP")
+		logger.Warn("this node has lost its data, and waits for a copy from the other nodes. If all are lost, type: authd start --restore BACKUP")
 	}
 	ctx := a.Ctx
 	if c.AskFD > 0 {

@@ -30,7 +30,7 @@ func Recipients(texts []string) (list []age.Recipient, err error) {
 	for _, text := range texts {
 		one, err := age.ParseRecipients(strings.NewReader(text))
 		if err != nil { // not with the text: it may be the private key
-			return nil, Usagef("--recipient is no public key of age, which begins with age1: age-keygen -y FILE prints that of a private key")
+			return nil, Usagef("--recipient is not an age public key (age1...): age-keygen -y FILE prints one from a private key")
 		}
 		list = append(list, one...)
 	}
@@ -64,7 +64,7 @@ func identitiesIn(path string) ([]age.Identity, error) {
 	defer clear(text)
 	list, err := age.ParseIdentities(bytes.NewReader(identityLines(text)))
 	if err != nil { // not with err, which may have a part of the key
-		return nil, fmt.Errorf("%s has no private key of age, which begins with AGE-SECRET-KEY-", path)
+		return nil, fmt.Errorf("%s has no age private key, which begins with AGE-SECRET-KEY-", path)
 	}
 	return list, nil
 }
@@ -198,7 +198,7 @@ func (b *Backup) decrypt(in io.Reader) (io.Reader, error) {
 	}
 	plain, err := age.Decrypt(in, b.identities...)
 	if _, other := errors.AsType[*age.NoIdentityMatchError](err); other {
-		return nil, errors.New("it is encrypted to another key than that of --identity")
+		return nil, errors.New("it is encrypted to a key other than the one in --identity")
 	}
 	if err != nil {
 		return nil, fmt.Errorf("it is encrypted, and its beginning is damaged or cut short: %w", err)

@@ -91,8 +91,8 @@ func TestEncryptedBackupThatDoesNotOpenSaysWhy(t *testing.T) {
 	huge := ageTitle + "v1\n-> X25519 " + strings.Repeat("a", 5<<20)
 	for _, x := range []struct{ what, file, key, says string }{
 		{"no key", string(encrypted), "", "--identity"},
-		{"another key", string(encrypted), other, "another key"},
-		{"a key that is none", string(encrypted), writeFile(t, "public", public), "has no private key of age"},
+		{"another key", string(encrypted), other, "a key other than"},
+		{"a key that is none", string(encrypted), writeFile(t, "public", public), "has no age private key"},
 		{"a header without an end", huge, key, "beginning is damaged"},
 		{"many recipients", ageTitle + "v1\n" + strings.Repeat("-> x y\n\n", 1<<20), key, "beginning is damaged"},
 		{"another version", ageTitle + "v9\n", key, "beginning is damaged"},

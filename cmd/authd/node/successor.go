@@ -192,7 +192,7 @@ func (s *process) handOver(conn *net.UnixConn) error {
 		return errors.Join(errors.New(reason), sendHand(conn, handMessage{Kind: handRefused, PID: os.Getpid(), Reason: reason}, nil))
 	}
 	if m.Kind != handTakeOver || m.Version != handVersion {
-		reason := fmt.Sprintf("hand-over %q of version %d is not spoken here: stop this process and start the other", m.Kind, m.Version)
+		reason := fmt.Sprintf("hand-over %q of version %d is not supported: stop this process and start the other", m.Kind, m.Version)
 		return errors.Join(errors.New(reason), sendHand(conn, handMessage{Kind: handRefused, PID: os.Getpid(), Reason: reason}, nil))
 	}
 	s.logger.Info("handing over", "to", m.PID)
