@@ -71,7 +71,7 @@ func EventTypes() []EventType {
 		{"tenant.appearance_changed", "its customers' set-up page looks different[: $name]", "A tenant's appearance was customized, or reset to the platform's.", AppearanceEvent{}},
 		{"tenant.resumed", "tenant $id resumed", "A tenant is no longer suspended.", TenantEvent{}},
 
-		{"vendor.changed", "mail vendor $name[ has a problem: $problem][, $says]", "An account at a mail vendor, such as Amazon SES, has a problem that concerns all of its domains. If problem is absent, it is resolved.", VendorAccountEvent{}},
+		{"vendor.changed", "mail vendor $name[ has a problem: $problem][, $message]", "An account at a mail vendor, such as Amazon SES, has a problem that concerns all of its domains. If problem is absent, it is resolved.", VendorAccountEvent{}},
 		{"vendor.removed", "mail vendor $name forgotten: old keys may be revoked that it still signs with", "An operator had authd forget a mail vendor, whose account is gone.", SignerEvent{}},
 
 		{"token.added", "token $id added, scope $scope[, for $note]", "An access token was made.", TokenEvent{}},
