@@ -69,7 +69,7 @@ func TestAFileOfManyDomainsIsShownAndThenAdded(t *testing.T) {
 		fmt.Fprintf(&file, "newcomer;send.customer%d.example\r\n", i)
 	}
 	p := desk.sendImport("file", "customers.csv", file.String())
-	for _, want := range []string{"Add 5,000 domains?", "1 domain of the file was there already", "2 lines with a mistake", "1 new tenant is added too: newcomer.", "domain: parsing name", "put cells that have", "send.customer0.example", "And 4,800 more"} {
+	for _, want := range []string{"Add 5,000 domains?", "1 domain of the file was there already", "2 lines with a mistake", "1 new tenant is added too: newcomer.", "domain: parsing name", "put cells that contain", "send.customer0.example", "And 4,800 more"} {
 		if p.status != http.StatusOK || !strings.Contains(p.text, want) {
 			t.Errorf("%d, without %q: %.2000s", p.status, want, p.text)
 		}

@@ -108,7 +108,7 @@ func TestGeneratedClientsWork(t *testing.T) {
 	for program, wants := range map[string][]string{
 		"node built/with-openapi-fetch.js": {"CNAME *._domainkey.fetch.example", "link https://setup.acme.example/s/", "ready true", "removed"},
 		"node built/with-hey-api.js":       {"NS send.hey.example", "rotated"},
-		debianPython + " with-redocly.py":  {"NS send.python.example", "rotated"},
+		"/usr/bin/python3 with-redocly.py": {"NS send.python.example", "rotated"},
 		"with-oapi-codegen/built":          {"NS send.go.example", "rotated"},
 	} {
 		command := strings.Fields(program)
