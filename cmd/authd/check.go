@@ -37,7 +37,7 @@ after a domain was added, and then less and less often. So type this if you don'
 
 With --outside, it starts at the root servers, and asks each name server on the way, over UDP and TCP, IPv4 and IPv6. So run it anywhere.
 That takes up to 25 seconds. For DNSSEC, it checks the DS record but not the signatures. To check a DKIM key too, take its name from the
-DKIM-Signature header of a message: s=mailer1; d=customer.example is mailer1._domainkey.customer.example.
+DKIM-Signature header of a message: s=mailer1-x7k2; d=customer.example is mailer1-x7k2._domainkey.customer.example.
 
     authd check --outside send.customer.example
     authd check --outside mailer1._domainkey.customer.example

@@ -33,7 +33,7 @@ func (h *auditLog) Register(to *request.Routes) {
 		OperationID: "list-reads", Method: http.MethodGet, Path: "/v1/audit/reads", Tags: []string{"Operating"},
 		Summary: "Where each node's journal of key reads ended, a minute ago at most",
 		Description: "Before a node first gives a key to a token, it records that in its own journal, in the directory reads of its data directory. " +
-			"authd log --verify checks the files; with --node it also compares them with this reply.",
+			"authd log --verify --node ID checks the files, and compares them with this reply.",
 	}, request.Reader, h.listReads)
 	h.describeEvents(to)
 }
