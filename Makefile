@@ -129,7 +129,7 @@ test test-all unit: export RAPID_SEED ?= 1
 # The longest package begins first. Many tests wait, so there are more of them at once than processors. With CI=true, months in
 # simulated time, large fleets and bench/chaos are part of it too, and it takes longer.
 test:
-	$(GO) test -short -vet=off -count=1 -p 3 -parallel 4 -timeout 45m ./cmd/authd ./...
+	$(GO) test -short -vet=off -count=1 -p 4 -parallel 4 -timeout 45m ./cmd/authd ./...
 
 # Labs build a release, which has no cgo. If the tests have none either, everything is compiled once.
 test-all: export CGO_ENABLED := 0
