@@ -13,7 +13,7 @@ const (
 // Mail answers one question about a domain: can its mail be sent, signed and verified now, and if not, who must do what? Pages,
 // commands and "authd check" only put it into words.
 type Mail struct {
-	State   string `json:"state" enum:"ready,waiting,failed,unknown" doc:"ready: mail can be signed, and receivers can verify it. waiting: it has not begun yet. failed: somebody has to fix something. unknown: nobody can tell now, and problem says why. No answer never counts as ready."`
+	State   string `json:"state" enum:"ready,waiting,failed,unknown" doc:"ready: mail can be signed, and receivers can verify it. waiting: it has not begun yet. failed: somebody has to fix something. unknown: nobody can tell now, and problem says why. A missing answer never counts as ready."`
 	Problem *Cause `json:"problem" doc:"Why the domain is not ready, and who must do what. null: it is ready."`
 	Message string `json:"message,omitempty" example:"Amazon SES signs with the key 2612-ku6ekc." doc:"Who signs the mail, if the domain is ready."`
 	// Unchecked limits what ready means.

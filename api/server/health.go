@@ -53,7 +53,7 @@ func (h *health) Register(to *request.Routes) {
 }
 
 // forOperators is the description of what answers everybody.
-const forOperators = "It answers everybody, as load balancers need it. The list of problems names nodes, addresses and mail servers. " +
+const forOperators = "It answers everybody, as load balancers need it. The field wrong names nodes, addresses and mail servers. " +
 	"So only a token with scope admin or read gets it, or a client on the node's local socket."
 
 func (h *health) showHealth(w http.ResponseWriter, r *http.Request) {

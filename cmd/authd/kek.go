@@ -70,7 +70,7 @@ type kekRotateCmd struct {
 }
 
 func (kekRotateCmd) Help() string {
-	return `Encrypts all private keys with another version of the key-encryption key, including the cluster's CA key. Every
+	return `Encrypts all private keys, including the cluster's CA key, with another version of the key-encryption key. Every
 node must have that version. The work continues if you exit. Run the command again to see the progress.
 
 Afterwards you may delete the old version from the nodes' files. Keep it elsewhere for as long as you keep

@@ -81,7 +81,7 @@ func (tenantSetCmd) Help() string {
     authd tenant set acme --max-domains 50000
     authd tenant set acme --frame https://app.acme.example --language de
 
-The limits are for the tenant's own tokens. Tokens with scope admin and imports have no limits. A limit
+The limits are for the tenant's own tokens. Imports, and tokens with scope admin, have no limits. A limit
 below what the tenant has removes nothing.
 
 --max-domains also counts domains that are leaving. --max-bytes counts the memory of records, labels and keys,

@@ -27,7 +27,7 @@ func (h *auditLog) Register(to *request.Routes) {
 		Description: "Each change is an event: its type says what happened, and its data what is so now. Each event carries the SHA-256 of the one before " +
 			"it and itself (authd log --verify). The cluster remembers the " +
 			"last 100,000; every node writes all to files. A tenant sees the changes of its own things. " +
-			"If after is older than that, the reply is 410.",
+			"If after is older than the changes that the cluster remembers, the reply is 410.",
 	}, request.OwnTenant|request.Support, h.listAudit)
 	request.Add(to, huma.Operation{
 		OperationID: "list-reads", Method: http.MethodGet, Path: "/v1/audit/reads", Tags: []string{"Operating"},

@@ -289,7 +289,7 @@ func (a *Accounts) RoomFor(tenant string) *rule.Refusal {
 	if !ok || of.Domains < of.DomainLimit() {
 		return nil
 	}
-	return rule.Conflict("tenant", "tenant %s has %d domains, at most %d with its own tokens: remove one, have customers add their records, or ask the operator to raise the limit", rule.Quote(of.ID), of.Domains, of.DomainLimit())
+	return rule.Conflict("tenant", "tenant %s has %d domains, at most %d with its own tokens: remove one and wait until it is gone, have customers add their records, or ask the operator to raise the limit", rule.Quote(of.ID), of.Domains, of.DomainLimit())
 }
 
 // keepTenant sets a tenant, and says whether it was there.
