@@ -8,9 +8,11 @@ import (
 )
 
 // voters are the members with a vote, as the leader knows them.
-func (c *testCluster) voters() string {
+func (c *testCluster) voters() string { return votersAt(c.leader()) }
+
+func votersAt(n *Node) string {
 	var ids []string
-	for _, m := range c.leader().Members.all() {
+	for _, m := range n.Members.all() {
 		if m.Voter {
 			ids = append(ids, m.ID)
 		}
@@ -19,23 +21,18 @@ func (c *testCluster) voters() string {
 	return strings.Join(ids, " ")
 }
 
-// waitVoters waits until every node that runs knows how many voters there are. A node votes only for those that it knows as voters, so if the
+// waitVoters waits until there are so many voters, and every running node knows them. A node votes only for those that it knows as voters, so if the
 // leader died before, there might be no other.
 func (c *testCluster) waitVoters(count int) {
 	c.t.Helper()
 	eventually(c.t, "another number of voters", func() bool {
+		voters := c.voters()
 		for _, n := range c.nodes {
-			voters := 0
-			for _, m := range n.Members.all() {
-				if m.Voter {
-					voters++
-				}
-			}
-			if voters != count {
+			if votersAt(n) != voters {
 				return false
 			}
 		}
-		return true
+		return len(strings.Fields(voters)) == count
 	})
 }
 
@@ -65,7 +62,7 @@ func TestVotesAreGivenInPairs(t *testing.T) {
 	c.nodes["node-2"].Serving.SetListening(true)
 	c.join(t, "node-3", true)
 	c.waitVoters(3)
-	write(t, c.leader(), "with-three") // comes after the votes, so a majority knows of them
+	write(t, c.leader(), "with-three")
 	dead := c.leader().c.ID
 	c.kill(dead)
 	write(t, c.leader(), "any-one-may-fail")
@@ -88,6 +85,7 @@ func TestReplacementTakesTheVoteOfALostNode(t *testing.T) {
 		voters := c.voters()
 		return strings.Contains(voters, "node-4") && !strings.Contains(voters, lost) && len(strings.Fields(voters)) == 3
 	})
+	c.waitVoters(3)
 	write(t, c.leader(), "with-the-replacement")
 	c.kill(c.leader().c.ID)
 	write(t, c.leader(), "any-one-may-fail")
