@@ -132,10 +132,15 @@ func (s *Log) LastIndex() (index uint64, err error) {
 func (s *Log) GetLog(index uint64, l *raft.Log) error {
 	spare := false
 	err := s.guard("reading log", func() error {
-		if err := s.bolt.GetLog(index, l); err != nil {
+		err := s.bolt.GetLog(index, l)
+		switch {
+		case errors.Is(err, raft.ErrLogNotFound), errors.Is(err, berrors.ErrDatabaseNotOpen):
 			return err
+		case err != nil: // the entry is there, and can't be decoded
+			err = fmt.Errorf("entry %d: %w: %w", index, ErrDamaged, err)
+		default:
+			err = checkEntry(index, l)
 		}
-		err := checkEntry(index, l)
 		if spare = err != nil && s.spare(index); spare {
 			s.damage(index, err)
 			return raft.ErrLogNotFound

@@ -8,6 +8,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+	"go.etcd.io/bbolt"
 )
 
 func testConfig(t *testing.T) Config {
@@ -58,5 +59,47 @@ func TestClearingAnEmptyLogEnds(t *testing.T) {
 	must(t, s.DeleteRange(0, 652))
 	if last, err := s.LastIndex(); err != nil || last != 0 {
 		t.Errorf("the log ends at %d: %v", last, err)
+	}
+}
+
+// Whichever byte of a stored entry changes, the entry counts as damaged, or reads as it was written. Damage that broke the encoding once
+// fenced off a leader again and again, although its snapshot had the entry's changes.
+func TestEveryChangedByteOfAnEntryIsDamage(t *testing.T) {
+	c := testConfig(t)
+	written := &raft.Log{Index: 5, Term: 2, Data: []byte("a change")}
+	s, err := openLog(c)
+	must(t, err)
+	must(t, s.StoreLog(written))
+	must(t, s.close())
+	for at, size := 0, 1; at < size; at++ {
+		flip := func() {
+			db, err := bbolt.Open(s.path, 0o600, &bbolt.Options{NoSync: true})
+			must(t, err)
+			must(t, db.Update(func(tx *bbolt.Tx) error {
+				logs := tx.Bucket([]byte("logs"))
+				key, value := logs.Cursor().First()
+				value, size = bytes.Clone(value), len(value)
+				value[at] ^= 0xa5
+				return logs.Put(key, value)
+			}))
+			must(t, db.Close())
+		}
+		flip()
+		s, err = openLog(c)
+		must(t, err)
+		var read raft.Log
+		switch err := s.GetLog(written.Index, &read); {
+		case err == nil && read.Term == written.Term && read.Type == written.Type && bytes.Equal(read.Data, written.Data):
+		case !errors.Is(err, ErrDamaged):
+			t.Errorf("byte %d: %v, %+v", at, err, read)
+		default:
+			s.continues(written.Index+1, written.Term)
+			s.ForRaft()
+			if err := s.GetLog(written.Index, &read); !errors.Is(err, raft.ErrLogNotFound) {
+				t.Errorf("byte %d, and a snapshot has the entry: %v", at, err)
+			}
+		}
+		must(t, s.close())
+		flip()
 	}
 }
