@@ -136,7 +136,7 @@ func (MoveDomain) Code() rule.Code { return 40 }
 // the key that signed it.
 type AddLink struct {
 	Domain    ID    `cbor:"1,keyasint"`
-	ExpiresAt int64 `cbor:"2,keyasint"`
+	ExpiresAt int64 `cbor:"2,keyasint"` // 0: after LinkLife, by the cluster's time. So a node's wrong clock can't make it fail
 }
 
 func (AddLink) Code() rule.Code { return 41 }

@@ -81,7 +81,7 @@ func (g *generator) command(m Machine) Command {
 			if g.flag("wanted", 3) {
 				return WantLink{g.id(m)}
 			}
-			return AddLink{g.id(m), g.at + rapid.SampledFrom([]int64{-1, day, 1000 * day}).Draw(g.t, "ends")}
+			return AddLink{g.id(m), g.at + rapid.SampledFrom([]int64{-g.at, -1, day, 1000 * day}).Draw(g.t, "ends")}
 		}
 		return LeaveDomain{ID: g.id(m), Now: g.flag("now", 2)}
 	case n < 58:

@@ -2,8 +2,11 @@ package state
 
 import "authd/cluster/state/rule"
 
-// MaxLinkLife is how long a link to a set-up page is valid at most, in seconds: 90 days.
-const MaxLinkLife = 90 * 24 * 3600
+// How long a link to a set-up page is valid, in seconds: usually 30 days, and at most 90.
+const (
+	LinkLife    = 30 * 24 * 3600
+	MaxLinkLife = 90 * 24 * 3600
+)
 
 // addLink tells of a new link to a domain's set-up page. Nothing else changes.
 func (w domainRules) addLink(c AddLink) Result {
@@ -12,6 +15,9 @@ func (w domainRules) addLink(c AddLink) Result {
 		return refused(r)
 	}
 	result := Result{ID: c.Domain}
+	if c.ExpiresAt == 0 {
+		c.ExpiresAt = w.time + LinkLife
+	}
 	switch {
 	case d.State == Leaving:
 		result.Refusal = inTheWay([]ID{d.ID}, "domain", "%s is leaving, so there is nothing to set up: restore it first", rule.QuoteName(d.Name))

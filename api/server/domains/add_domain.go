@@ -99,7 +99,7 @@ func checkNewTenant(in *api.NewDomain) error {
 }
 
 // LinkLife is how long a link to a set-up page is valid, unless the request says otherwise.
-const LinkLife = 30 * 24 * time.Hour
+const LinkLife = state.LinkLife * time.Second
 
 // keyTime is how long a request waits for new keys, before the proposal.
 const keyTime = 8 * time.Second
@@ -119,7 +119,7 @@ func (h *API) addNew(ctx context.Context, w request.Wait, reason string, domain 
 		return state.ID{}, err
 	}
 	_, there := m.Accounts().Tenant(domain.Tenant)
-	batch := []state.Command{atTenant: tenantNamed(m, domain.Tenant, tenantName), atDomain: command, atLink: state.AddLink{Domain: command.ID, ExpiresAt: h.now().Add(LinkLife).Unix()}}
+	batch := []state.Command{atTenant: tenantNamed(m, domain.Tenant, tenantName), atDomain: command, atLink: state.AddLink{Domain: command.ID}}
 	if !there {
 		if r := tried(m, batch); r != nil { // otherwise a tenant without a domain would stay
 			return state.ID{}, request.Refused(r)
@@ -245,7 +245,7 @@ func (h *API) addedBefore(ctx context.Context, w request.Wait, reason, tenantNam
 	if err != nil {
 		return nil, err
 	}
-	_, err = h.WriteAll(ctx, w, reason, tenantNamed(request.From(ctx).Machine, d.Tenant, tenantName), state.AddLink{Domain: d.ID, ExpiresAt: h.now().Add(LinkLife).Unix()})
+	_, err = h.WriteAll(ctx, w, reason, tenantNamed(request.From(ctx).Machine, d.Tenant, tenantName), state.AddLink{Domain: d.ID})
 	return h.added(ctx, http.StatusOK, d.ID, err)
 }
 
@@ -263,7 +263,7 @@ func (h *API) added(ctx context.Context, status int, id state.ID, err error) (*a
 	out := &addedReply{Status: status, Created: request.Created{Location: "/v1/domains/" + shown.Body.ID}, ETag: shown.ETag, Body: api.AddedDomain{Domain: shown.Body}}
 	h.dnsChecks.placeNew(ctx, m, d, &out.Body.Domain)
 	h.dnsChecks.Last(ctx, d, &out.Body.Domain)
-	link, err := h.setupLink(ctx, m, d, h.now().Add(LinkLife).Unix(), "")
+	link, err := h.setupLink(ctx, m, d, m.Time()+state.LinkLife, "")
 	if out.Body.SetupURL = link.URL; link.URL == "" {
 		out.Body.Warning = "there is no link for the customer, because the address of the set-up pages is not set: authd settings --address https://setup.example.com"
 	}

@@ -216,3 +216,22 @@ func FuzzReadLink(f *testing.F) {
 		}
 	})
 }
+
+// The domain and its link are two commands. If only the link was refused, the reply said no, and the domain was there all the same.
+func TestANodeWithAWrongClockAddsADomainWithALinkThatWorks(t *testing.T) {
+	const decade = 10 * 365 * 24 * time.Hour
+	for _, wrong := range []time.Duration{-decade, decade} {
+		h := newHouse(t)
+		h.Must(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Platform","address":"https://setup.platform.example"}`)
+		right := h.Now
+		h.SetTime(right.Add(wrong))
+		added := servertest.Read[api.AddedDomain](h, h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"customer.example"}`))
+		_, secret, _ := strings.Cut(string(added.SetupURL), "/s/")
+		for after, want := range map[time.Duration]int{0: http.StatusOK, domains.LinkLife + time.Hour: http.StatusUnauthorized} {
+			h.SetTime(right.Add(after))
+			if a := h.Visit(secret); a.Code != want {
+				t.Errorf("the clock was wrong by %s; after %s: %d %s", wrong, after, a.Code, a.Body)
+			}
+		}
+	}
+}
