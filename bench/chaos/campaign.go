@@ -71,8 +71,8 @@ type campaign struct {
 	complaints []string
 }
 
-// worldTrials is how many runs a cluster lives through before there is a new one.
-const worldTrials = 40
+// worldTrials is how many runs a cluster lives through before there is a new one. Thirty runs have filled the disks.
+const worldTrials = 20
 
 // plan is what is run, the same for the same seed: of each selected fault the
 // given number, or, where that is 0, each once and then by weight without end.
