@@ -3,6 +3,7 @@ package cluster
 import (
 	"bytes"
 	"io"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -117,6 +118,9 @@ func TestALogThatEndsInADamagedEntryThatTheSnapshotCovers(t *testing.T) {
 	l.Extensions = []byte("0000")
 	must(t, store.StoreLogs([]*raft.Log{&l}))
 	must(t, store.Close())
+	r, err := OpenRecovery("node-1", c.data("node-1"), "", slog.New(slog.DiscardHandler))
+	must(t, err)
+	must(t, r.Close())
 	c.start("node-1")
 	write(t, c.leader(), "more")
 	wantTenants(t, c.leader(), "kept", "more")

@@ -91,7 +91,9 @@ func (r *Recovery) readTail() error {
 	if err != nil {
 		return err
 	}
+	var covered uint64 // entries up to here are not needed, so they may be damaged
 	if len(snapshots) > 0 {
+		covered = snapshots[0].Index
 		r.Last, r.term = max(r.Last, snapshots[0].Index), snapshots[0].Term
 	}
 	first, err := n.disk.Log.FirstIndex()
@@ -108,7 +110,7 @@ func (r *Recovery) readTail() error {
 		r.machine = a.end()
 		a.giveUp()
 	}()
-	for index := first; index != 0 && index <= last; index++ {
+	for index := max(first, covered+1); first != 0 && index <= last; index++ {
 		var l raft.Log
 		if err := n.disk.Log.GetLog(index, &l); err != nil {
 			return fmt.Errorf("entry %d: %w", index, err)

@@ -136,8 +136,8 @@ func (s *Log) GetLog(index uint64, l *raft.Log) error {
 		switch {
 		case errors.Is(err, raft.ErrLogNotFound), errors.Is(err, berrors.ErrDatabaseNotOpen):
 			return err
-		case err != nil: // the entry is there, and can't be decoded
-			err = fmt.Errorf("entry %d: %w: %w", index, ErrDamaged, err)
+		case err != nil: // it can't be decoded. Not ErrDamaged, for which a start gives up the log: the disk may only have failed to read
+			err = fmt.Errorf("entry %d: %w", index, err)
 		default:
 			err = checkEntry(index, l)
 		}

@@ -62,10 +62,11 @@ func TestClearingAnEmptyLogEnds(t *testing.T) {
 	}
 }
 
-// Whichever byte of a stored entry changes, the entry counts as damaged, or reads as it was written. Damage that broke the encoding once
-// fenced off a leader again and again, although its snapshot had the entry's changes.
-func TestEveryChangedByteOfAnEntryIsDamage(t *testing.T) {
+// Whichever byte changes in an entry that the snapshot covers, the entry is not found, or reads as it was written. Damage that broke the
+// encoding once fenced off a leader again and again.
+func TestNoChangedByteOfACoveredEntryStopsANode(t *testing.T) {
 	c := testConfig(t)
+	c.Park = func() {}
 	written := &raft.Log{Index: 5, Term: 2, Data: []byte("a change")}
 	s, err := openLog(c)
 	must(t, err)
@@ -88,16 +89,12 @@ func TestEveryChangedByteOfAnEntryIsDamage(t *testing.T) {
 		s, err = openLog(c)
 		must(t, err)
 		var read raft.Log
-		switch err := s.GetLog(written.Index, &read); {
-		case err == nil && read.Term == written.Term && read.Type == written.Type && bytes.Equal(read.Data, written.Data):
-		case !errors.Is(err, ErrDamaged):
+		s.continues(written.Index+1, written.Term)
+		s.ForRaft()
+		err = s.GetLog(written.Index, &read)
+		same := err == nil && read.Term == written.Term && read.Type == written.Type && bytes.Equal(read.Data, written.Data)
+		if !same && !errors.Is(err, raft.ErrLogNotFound) {
 			t.Errorf("byte %d: %v, %+v", at, err, read)
-		default:
-			s.continues(written.Index+1, written.Term)
-			s.ForRaft()
-			if err := s.GetLog(written.Index, &read); !errors.Is(err, raft.ErrLogNotFound) {
-				t.Errorf("byte %d, and a snapshot has the entry: %v", at, err)
-			}
 		}
 		must(t, s.close())
 		flip()
