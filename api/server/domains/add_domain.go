@@ -74,26 +74,21 @@ func checkTenant(req *request.Request, in *api.NewDomain) error {
 	if in.Tenant == "" {
 		return request.Invalid("tenant", "say which account will send mail from the domain: give the ID that your application has for it")
 	}
+	if r := rule.CheckTitle("tenant_name", in.TenantName); r != nil {
+		return request.Refused(r)
+	}
 	t, there := req.Machine.Accounts().Tenant(in.Tenant)
 	switch {
 	case !there && req.Who.Tenant != "":
 		return request.NoTenant(in.Tenant)
 	case !there:
-		return checkNewTenant(in)
+		if r := rule.CheckID("tenant", in.Tenant); r != nil {
+			return request.Refused(r)
+		}
 	case req.Who.Tenant != "" && in.TenantName != "" && in.TenantName != t.Name:
 		return request.Forbidden("tenant_name", "customers read this name, so the platform gives it: leave tenant_name out")
 	case t.Suspended:
 		return request.Problem(http.StatusConflict, api.CodeSuspended, "tenant", "tenant %s is suspended, so it gets no new domains and links: end the suspension first", t.ID)
-	}
-	return nil
-}
-
-func checkNewTenant(in *api.NewDomain) error {
-	if r := rule.CheckID("tenant", in.Tenant); r != nil {
-		return request.Refused(r)
-	}
-	if r := rule.CheckTitle("tenant_name", in.TenantName); r != nil {
-		return request.Refused(r)
 	}
 	return nil
 }
@@ -121,8 +116,8 @@ func (h *API) addNew(ctx context.Context, w request.Wait, reason string, domain 
 	_, there := m.Accounts().Tenant(domain.Tenant)
 	batch := []state.Command{atTenant: tenantNamed(m, domain.Tenant, tenantName), atDomain: command, atLink: state.AddLink{Domain: command.ID}}
 	if !there {
-		if r := tried(m, batch); r != nil { // otherwise a tenant without a domain would stay
-			return state.ID{}, request.Refused(r)
+		if err := request.Try(m, batch); err != nil { // otherwise a tenant without a domain would stay
+			return state.ID{}, err
 		}
 	}
 	req := request.From(ctx)
@@ -143,21 +138,6 @@ func tenantNamed(m state.Machine, id, name string) state.Command {
 	}
 	name = cmp.Or(name, t.Name)
 	return accounts.PatchTenant{ID: id, Name: &name}
-}
-
-// tried is the first refusal of a batch that is applied to a copy of the data.
-func tried(m state.Machine, batch []state.Command) *rule.Refusal {
-	entries := make([]state.Entry, len(batch))
-	for i, c := range batch {
-		entries[i] = state.Entry{At: m.Time(), Command: c}
-	}
-	_, results, _ := m.Apply(m.Index()+1, entries)
-	for _, r := range results {
-		if r.Refusal != nil {
-			return r.Refusal
-		}
-	}
-	return nil
 }
 
 // there finds the domain that a request asks for, if the tenant has it. Whatever the request says of it must be so.

@@ -61,7 +61,13 @@ func (h *settings) patchSettings(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	if _, err := h.WriteAll(ctx, in.Wait, in.Reason.Reason, append([]state.Command{state.SetSettings{Settings: all, Was: new(request.From(ctx).Machine.Settings())}}, commands...)...); err != nil {
+	commands = slices.Insert(commands, 0, state.Command(state.SetSettings{Settings: all, Was: new(request.From(ctx).Machine.Settings())}))
+	if len(commands) > 1 {
+		if err := request.Try(request.From(ctx).Machine, commands); err != nil {
+			return nil, err
+		}
+	}
+	if _, err := h.WriteAll(ctx, in.Wait, in.Reason.Reason, commands...); err != nil {
 		return nil, err
 	}
 	return &struct{ Body api.Settings }{request.Settings(h.Replica.Machine().Settings())}, nil

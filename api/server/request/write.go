@@ -147,6 +147,21 @@ func (wr *Writer) WriteAll(ctx context.Context, w Wait, reason string, commands 
 	return results, wr.WaitServed(ctx, w, index, wr.QuestionsFor(ctx, w, commands, results)...)
 }
 
+// Try applies a batch to a copy of the data, and returns the first refusal. Call it before WriteAll if half of the batch would do harm.
+func Try(m state.Machine, batch []state.Command) error {
+	entries := make([]state.Entry, len(batch))
+	for i, c := range batch {
+		entries[i] = state.Entry{At: m.Time(), Command: c}
+	}
+	_, results, _ := m.Apply(m.Index()+1, entries)
+	for _, r := range results {
+		if r.Refusal != nil {
+			return Refused(r.Refusal)
+		}
+	}
+	return nil
+}
+
 // maxShown bounds what is asked for one request: of those with more commands the
 // first stand for the others, which are in the same log entry.
 const maxShown = 32

@@ -156,6 +156,9 @@ func (h *oneClick) newConnectKey(ctx context.Context, w request.Wait, reason, pr
 			commands = append(commands, state.SetRecords{Apex: last.Zone, Sets: []zone.RRset{old}})
 		}
 	}
+	if err := request.Try(request.From(ctx).Machine, commands); err != nil { // otherwise links would be signed with a key that is not published
+		return err
+	}
 	_, err = h.WriteAll(ctx, w, reason, commands...)
 	return err
 }

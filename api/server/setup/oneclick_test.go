@@ -244,3 +244,20 @@ func TestSetUpPageOffersOneClick(t *testing.T) {
 		}
 	}
 }
+
+// These requests write several commands. If the cluster refuses one of them, the others must not stay.
+func TestARefusedRequestOfSeveralCommandsChangesNothing(t *testing.T) {
+	h := newHouse(t)
+	h.Live("acme", "send.notify.example")
+	h.Ask("PUT", "/v1/zones/p-dns.test/records/_dck1/CNAME", `{"ttl":300,"values":["elsewhere.example."]}`)
+	for _, r := range [][3]string{
+		{"PUT", "/v1/domain-connect", `{"provider":"acme.example"}`},
+		{"PATCH", "/v1/cluster/settings", `{"brand":"a b","rewrite_below":"send.notify.example"}`},
+		{"POST", "/v1/domains", `{"tenant":"acme","tenant_name":"a\u0007","from":"customer.example"}`},
+	} {
+		before := h.Machine().Index()
+		if a := h.Ask(r[0], r[1], r[2]); a.Code/100 != 4 || h.Machine().Index() != before {
+			t.Errorf("%s %s: %d %s; the log went from %d to %d", r[0], r[1], a.Code, a.Body, before, h.Machine().Index())
+		}
+	}
+}
