@@ -30,8 +30,8 @@ func TestRequestsAndCommandsOfReleasesAreKept(t *testing.T) {
 		now.write(t, filepath.Join(releases, *releaseNow))
 	}
 	folders, err := filepath.Glob(releases + "/v*")
-	if err != nil {
-		t.Fatal(err)
+	if err != nil || len(folders) == 0 {
+		t.Fatalf("no release in %s: %v", releases, err)
 	}
 	for _, folder := range folders {
 		old := readKept(t, folder)

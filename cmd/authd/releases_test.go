@@ -17,8 +17,8 @@ import (
 func TestClustersOfAllReleasesAreUpgraded(t *testing.T) {
 	long(t)
 	commits, err := filepath.Glob(releases + "/*/commit")
-	if err != nil {
-		t.Fatal(err)
+	if err != nil || len(commits) == 0 {
+		t.Fatalf("no release in %s: %v", releases, err)
 	}
 	for _, file := range commits {
 		release := filepath.Base(filepath.Dir(file))
