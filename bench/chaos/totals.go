@@ -134,7 +134,9 @@ const introduction = "# What `make chaos` has found\n\n" +
 	"- Commit 9adac7f: two clusters whose nodes got new addresses for the second time had no leader. That defect is\n" +
 	"  fixed. One run with broken configurations failed by a mistake of the test.\n" +
 	"- Commit 8297e094: other work took nearly all of the processors. 786 DNS queries were answered later than after two seconds, and\n" +
-	"  a node without a leader was behind the others when their data were compared, which counted as \"illegal\".\n\n" +
+	"  a node without a leader was behind the others when their data were compared, which counted as \"illegal\".\n" +
+	"- Commit ea5e2701: in seven runs, a node with a wrong clock added domains and replied that it had not. In one, a leader\n" +
+	"  stopped again and again at a damaged entry that it did not need. Both defects are fixed. In one run, the test filled its disks.\n\n" +
 	"| Column | What it counts |\n|---|---|\n" +
 	"| legal histories | runs in which all reads and writes have a possible order (checked with porcupine), and at least half of them succeeded |\n" +
 	"| illegal | runs without such an order, or after which the nodes had different data |\n" +
