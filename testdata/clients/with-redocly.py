@@ -9,7 +9,7 @@ client.add_webhook(NewWebhook(url=os.environ["RECEIVER"] + "/python", types=["do
 
 added = client.add_domain(NewDomain(tenant="python", from_="python.example", mode="delegated"))
 for record in added.records:
-    print(record.type, record.name, record.value)
+    print(record.type_, record.name, record.value)
 
 rotated = client.rotate_domain(added.id, Rotation())
 print("rotated", rotated.domain)
