@@ -26,8 +26,9 @@
 //   - rotations.go carries rotations of many domains forward.
 //   - propagation.go is the proof that all serving nodes answer with a change.
 //   - dns_checks.go checks customers' DNS: dns_checks_walk.go all domains in turn, dns_checks_queue.go those
-//     that wait for records or lost some. dns_checks_news.go tells good news from bad, self_preservation.go
-//     holds back bad news of too many domains, dns_checks_ask.go answers what others ask about DNS checks.
+//     that wait for records or lost some. dns_checks_news.go tells good news from bad, dns_checks_second.go has another
+//     node confirm bad news, and self_preservation.go holds back bad news of too many domains. dns_checks_ask.go answers what others
+//     ask about DNS checks.
 //   - parents.go asks what registrars hold of the platform zones, parents_down.go moves signing out of
 //     one that resolvers do not find.
 //   - secondaries.go tells secondaries of changes, and asks what they have. secondaries_join.go lets them into the NS records and out,
