@@ -31,7 +31,7 @@
 //   - nodes: the nodes and their backups.
 //   - tokens: access tokens.
 //
-// What concerns all subjects stays here: wrong.go has the list of what is wrong, health.go and metrics*.go show it to programs.
+// What concerns all subjects stays here: wrong*.go have the list of what is wrong, health.go and metrics*.go show it to programs.
 //
 // Read cluster next.
 package server
