@@ -122,7 +122,7 @@ func (a *Applied) load() error {
 	}
 	for slot := range slots {
 		text := content[slot*slotSpacing:][:slotSize]
-		if string(text[:len(slotWord)]) == slotWord && string(text[:len(slotMagic)]) != slotMagic {
+		if ofOtherRelease(text) {
 			return fmt.Errorf("%w: it is %q, and this program reads %q: install the release that the other nodes run", state.ErrOtherRelease, text[:len(slotMagic)], slotMagic)
 		}
 		v, sequence, ok := decodeSlot(text)
@@ -135,6 +135,12 @@ func (a *Applied) load() error {
 	// What was read may have been in memory alone: the process before this one was
 	// killed between a write and its sync.
 	return a.file.Sync()
+}
+
+// ofOtherRelease says whether a slot has another version. If its checksum fits this version, the version byte is damaged instead.
+func ofOtherRelease(slot []byte) bool {
+	_, _, ours := decodeSlot(append([]byte(slotMagic), slot[len(slotMagic):]...))
+	return !ours && string(slot[:len(slotWord)]) == slotWord && string(slot[:len(slotMagic)]) != slotMagic
 }
 
 func (a *Applied) preallocate() error {

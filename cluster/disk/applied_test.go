@@ -1,9 +1,13 @@
 package disk
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
+
+	"authd/cluster/state"
 )
 
 func newApplied(t *testing.T) (*Applied, string) {
@@ -81,6 +85,37 @@ func TestDestroyedAppliedIndexSaysThatNothingIsKnown(t *testing.T) {
 	}
 	if got := reopen(t, path).Get(); got != (Position{}) {
 		t.Errorf("read %+v from a destroyed file", got)
+	}
+}
+
+func TestNoChangedByteOfTheAppliedIndexStopsANode(t *testing.T) {
+	m, path := newApplied(t)
+	for _, index := range []uint64{6, 7} { // each in a slot of its own
+		must(t, m.Advance(index))
+		must(t, m.Sync(index))
+	}
+	must(t, m.close())
+	good, err := os.ReadFile(path)
+	must(t, err)
+	for slot := range slots {
+		for at := range slotSize {
+			damaged := slices.Clone(good)
+			damaged[slot*slotSpacing+at] ^= 2
+			must(t, os.WriteFile(path, damaged, 0o600))
+			if got := reopen(t, path).Get().Index; got != 6 && got != 7 {
+				t.Errorf("byte %d of slot %d: index %d", at, slot, got)
+			}
+		}
+	}
+}
+
+func TestAppliedIndexOfAnotherReleaseIsRefused(t *testing.T) {
+	path := filepath.Join(t.TempDir(), appliedFile)
+	content := make([]byte, slots*slotSpacing)
+	copy(content, slotWord+"2 and a layout of its own")
+	must(t, os.WriteFile(path, content, 0o600))
+	if _, err := openApplied(path, nil, nil); !errors.Is(err, state.ErrOtherRelease) {
+		t.Errorf("opening it: %v", err)
 	}
 }
 
