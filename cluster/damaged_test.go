@@ -146,3 +146,34 @@ func TestNodeWithADestroyedAppliedIndexWaitsForTheOthers(t *testing.T) {
 	must(t, n.WaitApplied(within(t, ample), max(last, n.start.need)))
 	wantTenants(t, n, append(names, "b")...)
 }
+
+// Only a start read a snapshot again. So the leader sent a damaged one until its log had grown enough for the next, and a quiet
+// cluster never got the follower back.
+func TestALeaderReplacesASnapshotThatItCannotSend(t *testing.T) {
+	for name, harm := range map[string]func(c *testCluster, id, snapshot string){
+		"a changed byte": (*testCluster).damage,
+		"cut short": func(c *testCluster, id, snapshot string) {
+			must(c.t, os.Truncate(filepath.Join(c.data(id), "snapshots", snapshot, "state.bin"), 100))
+		},
+		"gone": func(c *testCluster, id, snapshot string) {
+			must(c.t, os.Remove(filepath.Join(c.data(id), "snapshots", snapshot, "state.bin")))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newTestCluster(t, 3)
+			c.tuning.trailing = 1
+			c.startAll()
+			away := c.follower().c.ID
+			c.stop(away)
+			names, index := writeMany(t, c.leader(), "a", 12)
+			c.waitAll(index)
+			c.onlySnapshots()
+			for id, n := range c.nodes {
+				newest, _ := newestSnapshot(t, n)
+				harm(c, id, newest.ID)
+			}
+			c.start(away)
+			c.wantEverywhere(index, names...)
+		})
+	}
+}

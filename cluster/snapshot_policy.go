@@ -124,7 +124,7 @@ func (t *tail) made(of tailSize, took time.Duration, now time.Time) {
 }
 
 // keepSnapshots makes snapshots when the tail of the log has grown too long to
-// be replayed quickly, whatever the number of its entries.
+// be replayed quickly, whatever the number of its entries. It also replaces a damaged one.
 func (n *Node) keepSnapshots() {
 	tick := time.NewTicker(n.tuning.keep)
 	defer tick.Stop()
@@ -136,7 +136,8 @@ func (n *Node) keepSnapshots() {
 		case <-n.ctx.Done():
 			return
 		}
-		if n.tail.due(time.Now(), n.before()) && !n.fsm.open.Load() && n.space.roomFor(n.disk.Snapshots.LastSize()) == "" {
+		due := n.tail.due(time.Now(), n.before()) || n.disk.Snapshots.Damaged()
+		if due && !n.fsm.open.Load() && n.space.roomFor(n.disk.Snapshots.LastSize()) == "" {
 			n.snapshot()
 		}
 	}

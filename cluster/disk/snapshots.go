@@ -39,6 +39,7 @@ type Snapshots struct {
 	written func(index, term uint64)
 
 	arrived atomic.Int64 // see Arrived
+	damaged atomic.Bool  // see Damaged
 
 	// mu guards usable.
 	mu     sync.Mutex
@@ -218,6 +219,9 @@ func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	}
 	for _, meta := range metas {
 		if meta.ID == id {
+			if err := s.check(meta); err != nil {
+				return nil, nil, err
+			}
 			r, err := s.snapshot(meta)
 			if err != nil {
 				return nil, nil, err
@@ -227,6 +231,33 @@ func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	}
 	return nil, nil, fmt.Errorf("opening snapshot %s: it is gone", id)
 }
+
+// check reads a listed snapshot before the leader sends it. The disk may have damaged it since it was written, and the follower
+// would refuse it again and again. It stays listed, because the log after the older one may be gone.
+func (s *Snapshots) check(meta *raft.SnapshotMeta) error {
+	s.mu.Lock()
+	listed := s.usable[meta.ID]
+	s.mu.Unlock()
+	if !listed { // it has just arrived, and Read checks it
+		return nil
+	}
+	if s.Damaged() { // the library asks many times a second
+		return fmt.Errorf("snapshot %s is not sent: this node makes a new one", meta.ID)
+	}
+	r, err := s.snapshot(meta)
+	if err == nil {
+		defer r.Close()
+		err = state.CheckSnapshot(r)
+	}
+	if err == nil || errors.Is(err, state.ErrOtherRelease) { // the follower names the release that it needs
+		return nil
+	}
+	s.damaged.Store(true)
+	return fmt.Errorf("snapshot %s cannot be sent, so this node makes a new one: %w", meta.ID, err)
+}
+
+// Damaged says whether a follower needs a snapshot that cannot be read any more. That ends when this node has written a new one.
+func (s *Snapshots) Damaged() bool { return s.damaged.Load() }
 
 // snapshot opens the state in a snapshot. The library would read the file twice, the
 // first time for a checksum of its own: every frame of a snapshot has one.
@@ -387,6 +418,7 @@ func (s *snapshotSink) Close() error {
 	if err := s.SnapshotSink.Close(); err != nil {
 		return err
 	}
+	s.store.damaged.Store(false)
 	s.store.written(s.index, s.term)
 	return s.store.reap()
 }

@@ -34,6 +34,16 @@ func LoadSnapshot(r io.Reader, near Machine) (Machine, error) {
 	return read(&snapshotReader{near: near.tables()}, r)
 }
 
+// CheckSnapshot reads a snapshot to its end, and fails if a checksum does not fit. It decodes nothing, and holds one frame at a time.
+func CheckSnapshot(r io.Reader) error {
+	i := &snapshotReader{r: bufio.NewReaderSize(r, 64<<10)}
+	err := i.header()
+	for err == nil && i.last != sectionEnd {
+		_, err = i.next()
+	}
+	return err
+}
+
 func read(i *snapshotReader, r io.Reader) (Machine, error) {
 	i.r = bufio.NewReaderSize(r, 64<<10)
 	t, err := i.snapshot()
