@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -49,6 +50,10 @@ type builder struct {
 	disk   *disk.Store
 	dir    string
 	logger *slog.Logger
+	// recovers: an operator looks at what may be the last copy, and Raft will not start. A log with a hole stays.
+	recovers bool
+	id       string // of this node
+	met      *met
 
 	snapshot uint64 // index of the snapshot that was used, 0: none
 	first    uint64
@@ -90,13 +95,26 @@ func (b *builder) build() (start, error) {
 	if err != nil {
 		return s, err
 	}
-	if !whole || max(b.snapshot, b.last) < at.Index {
-		if err := b.forfeit(whole); err != nil {
-			return s, err
-		}
-	}
 	s.need = b.missing(s, found, at.Index)
+	if b.recovers {
+		if !whole {
+			s.need = max(s.need, b.last)
+		}
+		return s, nil
+	}
+	if !whole || max(b.snapshot, b.last) < at.Index {
+		if whole && b.leadsAlone(s.members) || !whole && found && b.leadsAlone(meta.Configuration) {
+			return s, fmt.Errorf("log entries are lost, and this node was once the only voter, so it could lead a second cluster. If another node leads: %s. Otherwise: authd node recover", replaceNode)
+		}
+		return s, b.forfeit(whole)
+	}
 	return s, nil
+}
+
+// leadsAlone says whether this node would need no vote with these members, although it has met other nodes. They may vote by now.
+func (b *builder) leadsAlone(members raft.Configuration) bool {
+	voters := slices.DeleteFunc(slices.Clone(members.Servers), func(s raft.Server) bool { return s.Suffrage != raft.Voter })
+	return len(voters) == 1 && string(voters[0].ID) == b.id && len(b.met.others(b.id)) > 0
 }
 
 // checkCovered deletes a log that ends in a damaged entry, if the snapshot has all its
@@ -105,10 +123,11 @@ func (b *builder) checkCovered() error {
 	if b.last == 0 || b.last > b.snapshot {
 		return nil
 	}
-	if err := b.disk.Log.GetLog(b.last, new(raft.Log)); !errors.Is(err, disk.ErrDamaged) {
-		return nil // any other error comes again, and is told there
+	err := b.disk.Log.GetLog(b.last, new(raft.Log))
+	if err == nil {
+		return nil
 	}
-	b.logger.Error("the log ends in a damaged entry that the snapshot covers: giving it up", "from", b.first, "to", b.last)
+	b.logger.Error("the log ends in a damaged entry that the snapshot covers: giving it up", "from", b.first, "to", b.last, "error", err)
 	if err := b.disk.Log.DeleteRange(b.first, b.last); err != nil {
 		return err
 	}
@@ -241,7 +260,7 @@ func (b *builder) readLog(batches chan<- []replayed, done <-chan struct{}, until
 
 // forfeit is for a node that lost log entries which it may have acknowledged. The node neither
 // votes nor stands for election until it has all entries again. A log with a hole is deleted,
-// because Raft cannot start with it.
+// because Raft cannot start with it. To keep its first part would bring back the members of that time.
 func (b *builder) forfeit(whole bool) error {
 	owed := max(b.disk.Applied.Get().Owed, b.disk.Applied.Get().Index, b.last)
 	b.logger.Error("log entries are lost; the node takes no part in elections until it has caught up", "until", owed)

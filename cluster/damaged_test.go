@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"bytes"
+	"encoding/binary"
 	"io"
 	"log/slog"
 	"os"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
+	"go.etcd.io/bbolt"
 )
 
 // bbolt does not notice a byte that turned in the middle of an entry: it was
@@ -44,6 +46,77 @@ func TestADamagedEntryIsNeverApplied(t *testing.T) {
 	wantTenants(t, n, "damaged-0", "first", "last", "more")
 }
 
+// A look at the last survivor deleted its whole log for one damaged entry. The operator who recovered it later got only its snapshot back.
+func TestALookAtASurvivorKeepsItsDamagedLog(t *testing.T) {
+	c := newTestCluster(t, 1)
+	c.startAll()
+	write(t, c.leader(), "in-the-snapshot")
+	must(t, c.leader().snapshot())
+	write(t, c.leader(), "in-the-log")
+	hurt := write(t, c.leader(), "damaged")
+	last := write(t, c.leader(), "last")
+	c.stop("node-1")
+	c.changeEntry("node-1", hurt, breakChecksum)
+	for _, commits := range []bool{false, true} {
+		r, err := OpenRecovery("node-1", c.data("node-1"), "", slog.New(slog.DiscardHandler))
+		must(t, err)
+		if r.Last != hurt-1 || r.Missing < last {
+			t.Errorf("it has entries up to %d, and misses %d; entry %d of %d is damaged", r.Last, r.Missing, hurt, last)
+		}
+		if commits {
+			must(t, r.Commit("the others are gone"))
+		}
+		must(t, r.Close())
+	}
+	c.start("node-1")
+	write(t, c.leader(), "more")
+	wantTenants(t, c.leader(), "in-the-log", "in-the-snapshot", "more")
+}
+
+// With the log, the founder loses that others vote now. It would elect itself.
+func TestAFounderThatLostItsLogLeadsNoSecondCluster(t *testing.T) {
+	c := newTestCluster(t, 1)
+	c.startAll()
+	c.withAuthority()
+	must(t, c.leader().snapshot())
+	hurt := write(t, c.leader(), "damaged")
+	c.join(t, "node-2", true)
+	c.join(t, "node-3", true)
+	eventually(t, "the founder to meet another node", func() bool { return len(c.nodes["node-1"].met.others("node-1")) > 0 })
+	c.stop("node-1")
+	c.changeEntry("node-1", hurt, breakChecksum)
+	for range 2 { // the first start must not hide it from the second
+		if _, err := Open(c.configOf("node-1")); err == nil || !strings.Contains(err.Error(), "second cluster") {
+			t.Fatalf("start: %v", err)
+		}
+	}
+	r, err := OpenRecovery("node-1", c.data("node-1"), "", slog.New(slog.DiscardHandler))
+	must(t, err)
+	if len(r.Lost) == 0 || len(r.Living(within(t, ample), nil)) > 0 {
+		t.Errorf("a recovery would give up %v: it must ask about nodes whose address it has lost", r.Lost)
+	}
+	must(t, r.Close())
+}
+
+// changeEntry changes the bytes of an entry in the log of a stopped node.
+func (c *testCluster) changeEntry(id string, index uint64, change func(raw []byte)) {
+	c.t.Helper()
+	db, err := bbolt.Open(filepath.Join(c.data(id), "raft.db"), 0o600, nil)
+	must(c.t, err)
+	must(c.t, db.Update(func(tx *bbolt.Tx) error {
+		logs, key := tx.Bucket([]byte("logs")), binary.BigEndian.AppendUint64(nil, index)
+		raw := bytes.Clone(logs.Get(key))
+		change(raw)
+		return logs.Put(key, raw)
+	}))
+	must(c.t, db.Close())
+}
+
+// breakChecksum changes the last byte of the data: the field Extensions follows, behind one byte of length.
+func breakChecksum(raw []byte) { raw[bytes.LastIndex(raw, []byte("Extensions"))-2] ^= 1 }
+
+func breakEncoding(raw []byte) { raw[0] = 0xc1 } // MessagePack never uses it
+
 // A damaged entry that a snapshot covers is of use to a follower only: it used to
 // fence the leader off when one asked for it.
 func TestADamagedEntryThatTheSnapshotCoversIsNotAskedFor(t *testing.T) {
@@ -61,14 +134,7 @@ func TestADamagedEntryThatTheSnapshotCoversIsNotAskedFor(t *testing.T) {
 	}
 	for _, id := range others {
 		c.stop(id)
-		store, err := raftboltdb.NewBoltStore(filepath.Join(c.data(id), "raft.db"))
-		must(t, err)
-		var l raft.Log
-		must(t, store.GetLog(hurt, &l))
-		l.Data = append(bytes.Clone(l.Data[:len(l.Data)-1]), l.Data[len(l.Data)-1]^1)
-		l.Extensions = []byte("0000")
-		must(t, store.StoreLogs([]*raft.Log{&l}))
-		must(t, store.Close())
+		c.changeEntry(id, hurt, breakChecksum)
 	}
 	c.start(others...)
 	leader := c.leader()
@@ -94,6 +160,11 @@ func TestADamagedEntryThatTheSnapshotCoversIsNotAskedFor(t *testing.T) {
 
 // Raft asks for the last entry when it starts, also where a snapshot covers it.
 func TestALogThatEndsInADamagedEntryThatTheSnapshotCovers(t *testing.T) {
+	t.Run("checksum", func(t *testing.T) { startsWithADamagedLastEntry(t, breakChecksum) })
+	t.Run("encoding", func(t *testing.T) { startsWithADamagedLastEntry(t, breakEncoding) })
+}
+
+func startsWithADamagedLastEntry(t *testing.T, damage func([]byte)) {
 	c := newTestCluster(t, 1)
 	c.startAll()
 	write(t, c.leader(), "kept")
@@ -113,11 +184,8 @@ func TestALogThatEndsInADamagedEntryThatTheSnapshotCovers(t *testing.T) {
 	if last > list[0].Index {
 		must(t, store.DeleteRange(list[0].Index+1, last))
 	}
-	var l raft.Log
-	must(t, store.GetLog(list[0].Index, &l))
-	l.Extensions = []byte("0000")
-	must(t, store.StoreLogs([]*raft.Log{&l}))
 	must(t, store.Close())
+	c.changeEntry("node-1", list[0].Index, damage)
 	r, err := OpenRecovery("node-1", c.data("node-1"), "", slog.New(slog.DiscardHandler))
 	must(t, err)
 	must(t, r.Close())

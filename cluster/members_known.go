@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -78,6 +79,19 @@ func (m *met) has(id string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.ids[id]
+}
+
+// others are all but one node, in order.
+func (m *met) others(id string) (ids []string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for other, known := range m.ids {
+		if known && other != id {
+			ids = append(ids, other)
+		}
+	}
+	slices.Sort(ids)
+	return ids
 }
 
 // set adds or removes a node; it touches the disk only when that is news.

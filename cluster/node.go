@@ -66,6 +66,7 @@ type Node struct {
 	disk  *disk.Store
 	fsm   *fsm
 	start start
+	met   *met
 	link  *link.Link
 
 	// Set by Start.
@@ -117,15 +118,13 @@ func open(c Config, t tuning) (n *Node, err error) {
 	if err := n.openLink(); err != nil {
 		return nil, fmt.Errorf("opening node %s: %w", c.ID, err)
 	}
-	if err := n.openStores(); err != nil {
+	if err := n.openStores(false); err != nil {
 		n.closeStores()
 		return nil, fmt.Errorf("opening node %s: %w", c.ID, err)
 	}
 	tree := n.buildTree()
 	n.fsm = newFSM(n.start, tree, n.disk.Applied, n.fence, n.logger)
-	if err := n.openMembers(tree); err != nil {
-		return nil, fmt.Errorf("opening node %s: %w", c.ID, errors.Join(err, n.closeStores()))
-	}
+	n.openMembers(tree)
 	if err := n.openUsage(); err != nil {
 		return nil, fmt.Errorf("opening node %s: %w", c.ID, errors.Join(err, n.closeStores()))
 	}
@@ -181,21 +180,16 @@ func (n *Node) buildTree() *zone.Tree {
 }
 
 // openMembers makes what knows the other nodes.
-func (n *Node) openMembers(tree *zone.Tree) error {
-	met, err := openMet(filepath.Join(n.c.DataDir, "met"))
-	if err != nil {
-		return err
-	}
+func (n *Node) openMembers(tree *zone.Tree) {
 	n.Members = &Members{
 		self: n.c.ID, founders: n.c.Bootstrap, stored: n.start.members, leadership: n, data: n, link: n.link,
-		own: n.status, met: met, life: n.ctx, now: n.c.Now, logger: n.logger,
+		own: n.status, met: n.met, life: n.ctx, now: n.c.Now, logger: n.logger,
 	}
 	n.guessPlaces()
 	n.Serving = &Serving{
 		self: n.c.ID, members: n.Members, machine: n.Machine, applied: n.WaitApplied, disk: n.disk.Applied,
 		client: zone.NewClient(tree), alone: n.c.Alone, fence: n.fence, life: n.ctx,
 	}
-	return nil
 }
 
 // openUsage goes on with what this node remembers of keys in use.
@@ -271,8 +265,8 @@ func (n *Node) connectMachine() {
 	n.fsm.replaced = n.journals.audit.Replaced
 }
 
-// openStores opens what is on disk and builds the machine from it.
-func (n *Node) openStores() (err error) {
+// openStores opens what is on disk and builds the machine from it. For recovers, see builder.
+func (n *Node) openStores(recovers bool) (err error) {
 	dir := n.c.DataDir
 	if err := CheckData(dir); err != nil {
 		return err
@@ -286,7 +280,10 @@ func (n *Node) openStores() (err error) {
 	}); err != nil {
 		return err
 	}
-	b := builder{disk: n.disk, dir: dir, logger: n.logger}
+	if n.met, err = openMet(filepath.Join(dir, "met")); err != nil {
+		return err
+	}
+	b := builder{disk: n.disk, dir: dir, logger: n.logger, recovers: recovers, id: n.c.ID, met: n.met}
 	if n.start, err = b.build(); err != nil {
 		return err
 	}

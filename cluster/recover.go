@@ -24,14 +24,14 @@ import (
 // Recovery makes a cluster of one out of the only node that is left. It holds the
 // node's stores open until Close; nothing changes before Commit.
 type Recovery struct {
-	// Member is the node, alone from then on; Lost are the others.
+	// Member is the node, alone from then on; Lost are the others. One that only lost entries named has no address.
 	Member Member
 	Lost   []Member
 	// Applied is the last log entry that this node had applied. Last is the end of its log. Other
 	// nodes may have acknowledged the entries between the two, so they are kept. Entries that only
 	// other nodes had are lost.
 	Applied, Last uint64
-	// Missing is set if this node once answered with changes that its disk no longer has.
+	// Missing is the index that this node had reached, if its disk has lost entries since.
 	Missing uint64
 	// Domains is how many domains the state has.
 	Domains int
@@ -51,7 +51,7 @@ func OpenRecovery(id, dir, address string, logger *slog.Logger) (r *Recovery, er
 			err = errors.Join(fmt.Errorf("recovering %s: %w", id, err), n.closeStores())
 		}
 	}()
-	if err := n.openStores(); err != nil {
+	if err := n.openStores(true); err != nil {
 		return nil, err
 	}
 	if n.start.fresh {
@@ -69,6 +69,11 @@ func OpenRecovery(id, dir, address string, logger *slog.Logger) (r *Recovery, er
 			r.Lost = append(r.Lost, m)
 		}
 	}
+	for _, other := range n.met.others(id) {
+		if r.Missing > 0 && !contains(r.Lost, other) { // the lost entries may have added it
+			r.Lost = append(r.Lost, Member{ID: other})
+		}
+	}
 	if r.Member.ID == "" && address == "" {
 		return nil, errors.New("this node was removed from the cluster, by its own disk: give its address to make a cluster of it all the same")
 	}
@@ -83,7 +88,7 @@ func OpenRecovery(id, dir, address string, logger *slog.Logger) (r *Recovery, er
 	return r, nil
 }
 
-// readTail applies what the log holds past the applied index.
+// readTail applies what the log holds past the applied index, up to the first hole.
 func (r *Recovery) readTail() error {
 	n := r.node
 	r.Last = n.start.machine.Index()
@@ -96,10 +101,6 @@ func (r *Recovery) readTail() error {
 		covered = snapshots[0].Index
 		r.Last, r.term = max(r.Last, snapshots[0].Index), snapshots[0].Term
 	}
-	first, err := n.disk.Log.FirstIndex()
-	if err != nil {
-		return err
-	}
 	last, err := n.disk.Log.LastIndex()
 	if err != nil {
 		return err
@@ -110,9 +111,11 @@ func (r *Recovery) readTail() error {
 		r.machine = a.end()
 		a.giveUp()
 	}()
-	for index := max(first, covered+1); first != 0 && index <= last; index++ {
+	for index := covered + 1; index <= last; index++ {
 		var l raft.Log
-		if err := n.disk.Log.GetLog(index, &l); err != nil {
+		if err := n.disk.Log.GetLog(index, &l); errors.Is(err, raft.ErrLogNotFound) || errors.Is(err, disk.ErrDamaged) {
+			break // Missing says so
+		} else if err != nil {
 			return fmt.Errorf("entry %d: %w", index, err)
 		}
 		r.Last, r.term = max(r.Last, l.Index), max(r.term, l.Term)

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -66,12 +67,12 @@ func (c *Recover) Run(a *Console) (err error) {
 	}
 	defer func() { err = errors.Join(err, r.Close()) }()
 	fmt.Fprintf(a.Stdout, "%s becomes a cluster of one at %s, with %s.\n", r.Member.ID, r.Member.Address, words.Count(r.Domains, "domain"))
-	fmt.Fprintf(a.Stdout, "It had applied index %d; its log ends at %d, which is kept whole. What others acknowledged beyond %d is lost.\n", r.Applied, r.Last, r.Last)
+	fmt.Fprintf(a.Stdout, "It had applied index %d; its log ends at %d, and is kept up to there. What others acknowledged beyond %d is lost.\n", r.Applied, r.Last, r.Last)
 	if r.Missing > 0 {
 		fmt.Fprintf(a.Stdout, "ITS DISK HAS LOST CHANGES: it had reached index %d. Look for another survivor first.\n", r.Missing)
 	}
 	for _, m := range r.Lost {
-		fmt.Fprintf(a.Stdout, "permanently given up: %s at %s\n", m.ID, m.Address)
+		fmt.Fprintf(a.Stdout, "permanently given up: %s at %s\n", m.ID, cmp.Or(m.Address, "an unknown address"))
 	}
 	if err := c.nobodyLives(a, r, config.Link.CAFile); err != nil {
 		return err
