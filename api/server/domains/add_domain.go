@@ -113,10 +113,9 @@ func (h *API) addNew(ctx context.Context, w request.Wait, reason string, domain 
 	if err != nil {
 		return state.ID{}, err
 	}
-	_, there := m.Accounts().Tenant(domain.Tenant)
 	batch := []state.Command{atTenant: tenantNamed(m, domain.Tenant, tenantName), atDomain: command, atLink: state.AddLink{Domain: command.ID}}
-	if !there {
-		if err := request.Try(m, batch); err != nil { // otherwise a tenant without a domain would stay
+	if t, there := m.Accounts().Tenant(domain.Tenant); !there || cmp.Or(tenantName, t.Name) != t.Name {
+		if err := request.Try(m, batch); err != nil { // otherwise a refused domain would leave a new tenant, or a new name
 			return state.ID{}, err
 		}
 	}
@@ -136,7 +135,9 @@ func tenantNamed(m state.Machine, id, name string) state.Command {
 	if !there {
 		return accounts.AddTenant{ID: id, Name: cmp.Or(name, id)}
 	}
-	name = cmp.Or(name, t.Name)
+	if name == "" || name == t.Name { // m may be old: to write its name back would undo somebody's change
+		return accounts.PatchTenant{ID: id}
+	}
 	return accounts.PatchTenant{ID: id, Name: &name}
 }
 
@@ -225,7 +226,7 @@ func (h *API) addedBefore(ctx context.Context, w request.Wait, reason, tenantNam
 	if err != nil {
 		return nil, err
 	}
-	_, err = h.WriteAll(ctx, w, reason, tenantNamed(request.From(ctx).Machine, d.Tenant, tenantName), state.AddLink{Domain: d.ID})
+	_, err = h.WriteAll(ctx, w, reason, tenantNamed(h.Replica.Machine(), d.Tenant, tenantName), state.AddLink{Domain: d.ID})
 	return h.added(ctx, http.StatusOK, d.ID, err)
 }
 

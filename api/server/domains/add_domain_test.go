@@ -7,6 +7,8 @@ import (
 
 	"authd/api"
 	"authd/api/server/servertest"
+	"authd/cluster/state"
+	"authd/cluster/state/accounts"
 )
 
 // A platform's application knows the ID of an account, and what the customer typed.
@@ -58,11 +60,12 @@ func TestADomainForAnotherNameIsNotTheAnswer(t *testing.T) {
 	}
 }
 
-// What is refused leaves no tenant behind, and no tenant gets what another one has.
+// What is refused neither adds nor renames a tenant, and no tenant gets what another one has.
 func TestRefusedCustomersAddNothing(t *testing.T) {
 	h := newHouse(t)
 	h.Must(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
 	for body, code := range map[string]string{
+		`{"tenant":"acme","tenant_name":"New","from":"x.p-dns.test"}`:     api.CodeConflict,
 		`{"tenant":"new","from":"x.p-dns.test"}`:                          api.CodeConflict,
 		`{"tenant":"new","from":"customer.example","pool":"nope"}`:        api.CodeInvalid,
 		`{"tenant":"new","from":"a.example","domain":"b.example"}`:        api.CodeInvalid,
@@ -82,5 +85,23 @@ func TestRefusedCustomersAddNothing(t *testing.T) {
 	}
 	if d := servertest.Read[api.AddedDomain](h, h.As("tenant:acme", "POST", "/v1/domains", `{"from":"customer.example"}`)); d.Tenant != "acme" || d.Warning == "" {
 		t.Errorf("%+v", d)
+	}
+}
+
+// Making keys takes time. Meanwhile, somebody else may add or rename the tenant.
+func TestAddingADomainBesideAChangeOfItsTenant(t *testing.T) {
+	name := "Another name"
+	for tenant, between := range map[string]state.Command{
+		"new":  accounts.AddTenant{ID: "new", Name: name},
+		"acme": accounts.PatchTenant{ID: "acme", Name: &name},
+	} {
+		h := newHouse(t)
+		h.Between = between
+		if a := h.Ask("POST", "/v1/domains", `{"tenant":"`+tenant+`","from":"customer.example"}`); a.Code >= http.StatusMultipleChoices {
+			t.Errorf("%s: %d %s", tenant, a.Code, a.Body)
+		}
+		if got, _ := h.Machine().Accounts().Tenant(tenant); got.Name != name {
+			t.Errorf("%s is called %q", tenant, got.Name)
+		}
 	}
 }
