@@ -23,7 +23,7 @@ func TestCustomersSeeTheAppearanceOfTheirTenant(t *testing.T) {
 		if is := servertest.Read[api.Appearance](h, h.Ask("GET", "/v1/appearance?tenant=acme", "")); is != shown {
 			t.Errorf("the tenant looks like %+v, and its customers see %+v", is, shown)
 		}
-		h.SetTime(h.Now.Add(domains.LinkLife))
+		h.passes(domains.LinkLife)
 		if is := servertest.Read[api.Appearance](h, h.As("link", "GET", "/v1/appearance", "")); is != shown {
 			t.Errorf("the page of the expired link looks like %+v", is)
 		}

@@ -1,6 +1,7 @@
 package setup
 
 import (
+	"cmp"
 	"context"
 	"crypto/hmac"
 	"crypto/sha256"
@@ -13,7 +14,6 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
-	"authd/api/server/domains"
 	"authd/api/server/request"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
@@ -161,26 +161,25 @@ func (h *links) addLink(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	now := h.now()
-	ends := now.Add(domains.LinkLife)
-	if in.Body.ExpiresAt != nil {
-		ends = *in.Body.ExpiresAt
-	}
-	if last := now.Add(state.MaxLinkLife * time.Second); !ends.After(now) || ends.After(last) {
-		return nil, request.Invalid("expires_at", "%s is in the past, or too far ahead: a link ends by %s at the latest", ends.UTC().Format(time.RFC3339), last.UTC().Format(time.RFC3339))
+	command := state.AddLink{Domain: d.ID} // it ends by the cluster's time, because this node's clock may be wrong
+	if ends, now := in.Body.ExpiresAt, h.now(); ends != nil {
+		if last := now.Add(state.MaxLinkLife * time.Second); !ends.After(now) || ends.After(last) {
+			return nil, request.Invalid("expires_at", "%s is in the past, or too far ahead: a link ends by %s at the latest", ends.UTC().Format(time.RFC3339), last.UTC().Format(time.RFC3339))
+		}
+		command.ExpiresAt = ends.Unix()
 	}
 	language, err := request.Language(h.words, in.Body.Language)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := h.Write(ctx, in.Wait, in.Reason.Reason, state.AddLink{Domain: d.ID, ExpiresAt: ends.Unix()}); err != nil {
+	if _, err := h.Write(ctx, in.Wait, in.Reason.Reason, command); err != nil {
 		return nil, err
 	}
 	m := h.Replica.Machine()
 	if d, _ = m.Domain(d.ID); d == nil {
 		return nil, request.NotFound("domain", "the domain was removed by another request")
 	}
-	link, err := h.to(ctx, m, d, ends.Unix(), language)
+	link, err := h.to(ctx, m, d, cmp.Or(command.ExpiresAt, m.Time()+state.LinkLife), language)
 	return &struct{ Body api.Link }{link}, err
 }
 

@@ -31,7 +31,7 @@ func TestALinkOpensItsOwnPageUntilItEnds(t *testing.T) {
 			t.Errorf("%d %s", a.Code, a.Body)
 		}
 	}
-	h.SetTime(h.Now.Add(domains.LinkLife))
+	h.passes(domains.LinkLife)
 	if a := h.Visit(first); a.Code != http.StatusUnauthorized || a.Problem.Code != api.CodeLinkExpired {
 		t.Errorf("an expired link: %d %s", a.Code, a.Body)
 	}
@@ -63,7 +63,7 @@ func TestAnExpiredLinkAsksForANewOne(t *testing.T) {
 	h := newHouse(t)
 	d := h.Claim("acme", "send.customer.example", "delegated")
 	h.Tokens["link"] = h.Link(d.ID)
-	h.SetTime(h.Now.Add(domains.LinkLife))
+	h.passes(domains.LinkLife)
 	wishes := func() (count int) {
 		last, _ := h.Machine().Audit().Head()
 		for seq := range last {
@@ -95,7 +95,7 @@ func TestAnExpiredLinkSaysWhetherAnybodyHears(t *testing.T) {
 	h := newHouse(t)
 	secret := h.Link(h.Claim("acme", "send.customer.example", "delegated").ID)
 	h.Claim("globex", "send.globex.example", "delegated")
-	h.SetTime(h.Now.Add(domains.LinkLife))
+	h.passes(domains.LinkLife)
 	for _, step := range []struct {
 		webhook string
 		asks    bool
@@ -227,11 +227,20 @@ func TestANodeWithAWrongClockAddsADomainWithALinkThatWorks(t *testing.T) {
 		h.SetTime(right.Add(wrong))
 		added := servertest.Read[api.AddedDomain](h, h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"customer.example"}`))
 		_, secret, _ := strings.Cut(string(added.SetupURL), "/s/")
+		another := servertest.Read[api.Link](h, h.Must(http.StatusCreated, "POST", "/v1/domains/"+added.ID+"/links", `{}`))
 		for after, want := range map[time.Duration]int{0: http.StatusOK, domains.LinkLife + time.Hour: http.StatusUnauthorized} {
 			h.SetTime(right.Add(after))
-			if a := h.Visit(secret); a.Code != want {
-				t.Errorf("the clock was wrong by %s; after %s: %d %s", wrong, after, a.Code, a.Body)
+			for i, secret := range []string{secret, string(another.Secret)} {
+				if a := h.Visit(secret); a.Code != want {
+					t.Errorf("link %d: the clock was wrong by %s; after %s: %d %s", i, wrong, after, a.Code, a.Body)
+				}
 			}
 		}
 	}
+}
+
+// passes lets time pass for this node and for the cluster.
+func (h *house) passes(d time.Duration) {
+	h.SetTime(h.Now.Add(d))
+	h.At += int64(d / time.Second)
 }
