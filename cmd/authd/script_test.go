@@ -39,7 +39,7 @@ import (
 //	capture NAME PATTERN         set $NAME to the pattern's group in the last output
 //	ports N                      set $DNS_i, $API_i and $LINK_i to free ports for N nodes
 //	mode WANT FILE               a file's permissions, in octal
-//	rsakey FILE                  write a fresh RSA private key
+//	rsakey FILE [BITS]           write a fresh RSA private key
 //	awaitline FILE LINE          wait until a file has a line
 //	signal NAME FILE             send a signal to the process that a file names
 //	receiver FILE                set $HOOK to where webhooks are taken, and write their types and domains to a file
@@ -268,10 +268,12 @@ func cmdMode(ts *testscript.TestScript, neg bool, args []string) {
 }
 
 func cmdRSAKey(ts *testscript.TestScript, neg bool, args []string) {
-	if neg || len(args) != 1 {
-		ts.Fatalf("usage: rsakey FILE")
+	if neg || len(args) < 1 || len(args) > 2 {
+		ts.Fatalf("usage: rsakey FILE [BITS]")
 	}
-	key, err := rsa.GenerateKey(rand.Reader, 2048)
+	bits, err := strconv.Atoi(append(args, "2048")[1])
+	ts.Check(err)
+	key, err := rsa.GenerateKey(rand.Reader, bits)
 	ts.Check(err)
 	text := pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(key)})
 	ts.Check(os.WriteFile(ts.MkAbs(args[0]), text, 0o600))
