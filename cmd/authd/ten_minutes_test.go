@@ -109,6 +109,7 @@ func TestTheFirstTenMinutes(t *testing.T) {
 		t.Run("in order", func(t *testing.T) {
 			t.Parallel()
 			n := arrive(t, bin)
+			n.follows("Ask a node")
 			for _, i := range items {
 				n.tries(i)
 			}
@@ -123,6 +124,7 @@ func TestTheFirstTenMinutes(t *testing.T) {
 				}
 				n.tries(i)
 			}
+			n.follows("Ask a node")
 			fromTheEnd = n.screen()
 		})
 	})
@@ -144,7 +146,7 @@ func arrive(t *testing.T, bin string) *newcomer {
 		t.Fatalf("README.md says %q, %v", command, err)
 	}
 	n := &newcomer{T: t, dir: t.TempDir(), browser: newBrowser(t), list: map[string]string{}}
-	n.ports = strings.NewReplacer("127.0.0.1:8310", loopback(api+panelAbove))
+	n.ports = strings.NewReplacer("127.0.0.1:8310", loopback(api+panelAbove), "127.0.0.1:8301", loopback(api), "-p 5301", fmt.Sprint("-p ", dns))
 	compiled := fmt.Sprintf("#!/bin/sh\nshift 2\nexec authd \"$@\" --dns-port %d --api-port %d\n", dns, api)
 	if err := os.WriteFile(filepath.Join(n.dir, "go"), []byte(compiled), 0o700); err != nil {
 		t.Fatal(err)
@@ -261,7 +263,7 @@ func (n *newcomer) awaits(what string, isTrue func() bool) {
 func (n *newcomer) follows(section string) (first string) {
 	n.Helper()
 	for i, step := range typedIn(n.T, "../../docs/tour.md", section) {
-		if at := n.list[section]; i == 0 && !strings.HasPrefix(at, "http") && at != n.ports.Replace(step.command) {
+		if at, listed := n.list[section]; listed && i == 0 && !strings.HasPrefix(at, "http") && at != n.ports.Replace(step.command) {
 			n.Errorf("authd dev lists %q, and docs/tour.md says %q", at, step.command)
 		}
 		if strings.HasPrefix(step.command, "authd status") || strings.HasPrefix(step.command, "authd check") {
