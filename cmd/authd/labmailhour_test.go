@@ -299,7 +299,9 @@ func (m *mailLab) judgeStreams(streams []*mailStream) {
 	}
 	m.eventually(2*labSettle, "all messages", func() error {
 		// Postfix leaves a message for minutes if it was to send it again while it still did.
-		m.senders[0].shell("postqueue -f")
+		if out, err := m.senders[0].command("postqueue", "-f").CombinedOutput(); err != nil { // after a start, port 25 is open first
+			return fmt.Errorf("postqueue -f: %w: %s", err, out)
+		}
 		for _, s := range streams {
 			for _, sent := range s.sent {
 				if _, ok := m.inbox.find(sent.id); !ok && sent.taken && !sent.refused {

@@ -42,7 +42,7 @@ func TestRemovedNodeStopsAnsweringAndSaysWhy(t *testing.T) {
 		return nil
 	})
 	c.until("its word that it was removed", func() error {
-		if err := c.ready(gone); err == nil || !strings.Contains(err.Error(), "503") || !strings.Contains(err.Error(), "was removed from the cluster and does not answer: ") {
+		if err := c.ready(gone); err == nil || !strings.HasPrefix(err.Error(), "503") || !strings.Contains(err.Error(), "was removed from the cluster and does not answer: ") {
 			return fmt.Errorf("/ready: %v", err)
 		}
 		return nil

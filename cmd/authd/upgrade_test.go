@@ -229,7 +229,7 @@ func (u *upgraded) writeOne() {
 		_, err = u.keyed(at%scriptNodes+1, name, http.MethodPost, "/v1/tenants", fmt.Sprintf(`{"id":%q}`, name))
 		if err == nil {
 			taken++
-		} else if strings.Contains(err.Error(), "409") || strings.Contains(err.Error(), "422") || time.Since(began) > scriptWait {
+		} else if strings.HasPrefix(err.Error(), "409") || strings.HasPrefix(err.Error(), "422") || time.Since(began) > scriptWait {
 			u.Errorf("write %s, taken %d times: %v", name, taken, err)
 			return
 		}
@@ -314,7 +314,7 @@ func (u *upgraded) useNews(possible bool, nodes ...int) {
 		for path, body := range map[string]string{"/v1/tenants": `{"id":"greeted"}`, "/v1/domains/" + u.domain: `{"labels":{"colour":"blue"}}`} {
 			method := map[bool]string{true: http.MethodPost, false: http.MethodPatch}[path == "/v1/tenants"]
 			_, err := u.api(i, method, path, body)
-			if possible && err != nil || !possible && (err == nil || !strings.Contains(err.Error(), "501")) {
+			if possible && err != nil || !possible && (err == nil || !strings.HasPrefix(err.Error(), "501")) {
 				u.Errorf("%s %s at %s: %v", method, path, nodeName(i), err)
 			}
 		}
