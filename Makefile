@@ -2,6 +2,7 @@
 #              and the command line of the built program. They need Go alone
 # make test-all  all tests: also real mail and name servers, browsers and upgrades. It
 #              installs the programs that it needs with apt
+# make test-rest  what make test-all adds to make test. .ci/run uses it
 # make check   what each commit must pass: format, vet, staticcheck, the architecture,
 #              and the quick tests with -race, but for those of the built program
 # make fuzz    every fuzz target for FUZZTIME
@@ -57,7 +58,7 @@ PROGRAMS := dig:bind9-dnsutils named-checkzone:bind9-utils kzonecheck:knot-dnsse
 # Postfix and Exim exclude each other.
 MAILSERVERS := postfix rspamd opendkim exim4-daemon-light
 
-.PHONY: build release release-twice module-path licence notices check static unit test test-all programs screenshots fuzz bench chaos gobench clean
+.PHONY: build release release-twice module-path licence notices check static lint unit test test-all test-rest programs screenshots fuzz bench chaos gobench clean
 
 # What "authd version" says. The day is the commit's, not that of the build: who builds a
 # commit again gets the same bytes. All three are empty where there is no git.
@@ -105,7 +106,7 @@ check: static unit
 # The packages that have other files with the tag lab.
 LABS = $(sort $(dir $(shell git grep -l '^//go:build.*lab' -- '*.go' | sed 's,^,./,')))
 
-static: $(TOOLS)/staticcheck-v0.8.2
+lint: $(TOOLS)/staticcheck-v0.8.2
 	@unformatted=$$(git ls-files '*.go' | xargs gofmt -l); \
 	  if [ -n "$$unformatted" ]; then echo "gofmt would change:"; echo "$$unformatted"; exit 1; fi
 	$(GO) vet ./...
@@ -113,18 +114,23 @@ static: $(TOOLS)/staticcheck-v0.8.2
 	$(GO) -C deploy/release vet ./...
 	$(TOOLS)/staticcheck-v0.8.2 ./...
 	$(TOOLS)/staticcheck-v0.8.2 -tags lab $(LABS)
+
+static: lint
 	$(GO) test -count=1 -run 'Imports|TheMachine|NoInit|LabFiles|LongFunctions|PackageDocuments|LogLines|MessagesName|HelpNames|DocumentsName|OldWords|TodaysNames|ForAMac' ./cmd/authd
+
+# These quick tests only start the built program.
+BUILT := '^(TestScripts|TestTheFirstTenMinutes)$$'
 
 # What only starts the built program finds no races.
 unit:
-	$(GO) test -race -short -timeout 15m -skip '^(TestScripts|TestTheFirstTenMinutes)$$' ./...
+	$(GO) test -race -short -timeout 15m -skip $(BUILT) ./...
 	$(GO) -C deploy/release test -short ./...
 
 # Tests and the linker make much garbage, and keep little. They are a sixth faster if it is collected less often.
-test test-all unit: export GOGC ?= 300
+test test-all test-rest unit: export GOGC ?= 300
 
 # Property tests draw the same cases in each run, so a change fails only by its own fault. RAPID_SEED=0 draws new ones, as go test does.
-test test-all unit: export RAPID_SEED ?= 1
+test test-all test-rest unit: export RAPID_SEED ?= 1
 
 # The longest package begins first. Many tests wait, so there are more of them at once than processors. With CI=true, months in
 # simulated time, large fleets and bench/chaos are part of it too, and it takes longer.
@@ -132,9 +138,15 @@ test:
 	$(GO) test -short -vet=off -count=1 -p 4 -parallel 4 -timeout 45m ./cmd/authd ./...
 
 # Labs build a release, which has no cgo. If the tests have none either, everything is compiled once.
-test-all: export CGO_ENABLED := 0
-test-all: programs
-	$(GO) test -vet=off -count=1 -timeout 60m -parallel 4 ./cmd/authd ./...
+test-all test-rest: export CGO_ENABLED := 0
+test-all: WHICH = ./cmd/authd ./...
+
+# What test-all adds to test. A package does more without -short if its tests ask for that flag, or use a package that does.
+test-rest: WHICH = -skip $(BUILT) ./cmd/authd $(sort $(dir $(addprefix ./,$(or $(LONG),$(error git grep finds no long tests)))))
+LONG = $(shell git grep -lE 'testing\.Short\(\)|/zonetest"|/rapid"' -- '*_test.go' ':!deploy')
+
+test-all test-rest: programs
+	$(GO) test -vet=off -count=1 -timeout 60m -parallel 4 $(WHICH)
 	$(GO) -C deploy/release test -count=1 ./...
 
 # Fails, rather than skips, where a program cannot be had. The name servers among them do not start as services: Debian
@@ -161,17 +173,18 @@ programs:
 
 $(TOOLS)/pebble-v2.10.1:
 	@mkdir -p $(TOOLS)
-	GOBIN=$(TOOLS) GOFLAGS= $(GO) install $(PEBBLE)
+	GOBIN=$(TOOLS) $(GO) install $(PEBBLE)
 	mv $(TOOLS)/pebble $@
 
+# It is large, and has little to do. Without optimization, it compiles in half the time.
 $(TOOLS)/versitygw-v1.8.0:
 	@mkdir -p $(TOOLS)
-	GOBIN=$(TOOLS) GOFLAGS= $(GO) install $(S3)
+	GOBIN=$(TOOLS) $(GO) install -gcflags='github.com/...=-N -l -dwarf=false' $(S3)
 	mv $(TOOLS)/versitygw $@
 
 $(TOOLS)/oapi-codegen-v2.9.0:
 	@mkdir -p $(TOOLS)
-	GOBIN=$(TOOLS) GOFLAGS= $(GO) install $(OAPI)
+	GOBIN=$(TOOLS) $(GO) install $(OAPI)
 	mv $(TOOLS)/oapi-codegen $@
 
 $(TOOLS)/mailservers:
@@ -209,7 +222,7 @@ $(TOOLS)/axe-core.js: Makefile
 
 $(TOOLS)/staticcheck-v0.8.2:
 	@mkdir -p $(TOOLS)
-	GOBIN=$(TOOLS) GOFLAGS= $(GO) install $(STATICCHECK)
+	GOBIN=$(TOOLS) $(GO) install $(STATICCHECK)
 	mv $(TOOLS)/staticcheck $@
 
 fuzz:
