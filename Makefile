@@ -58,7 +58,7 @@ PROGRAMS := dig:bind9-dnsutils named-checkzone:bind9-utils kzonecheck:knot-dnsse
 # Postfix and Exim exclude each other.
 MAILSERVERS := postfix rspamd opendkim exim4-daemon-light
 
-.PHONY: build release release-twice module-path licence notices check static lint unit test test-all test-rest programs screenshots fuzz bench chaos gobench clean
+.PHONY: build release release-twice module-path licence notices check static lint unit test test-all test-rest programs packages screenshots fuzz bench chaos gobench clean
 
 # What "authd version" says. The day is the commit's, not that of the build: who builds a
 # commit again gets the same bytes. All three are empty where there is no git.
@@ -149,9 +149,14 @@ test-all test-rest: programs
 	$(GO) test -vet=off -count=1 -timeout 60m -parallel 4 $(WHICH)
 	$(GO) -C deploy/release test -count=1 ./...
 
-# Fails, rather than skips, where a program cannot be had. The name servers among them do not start as services: Debian
-# asks the policy file first.
-programs:
+# Fails, rather than skips, where a program cannot be had. With -j2, Go compiles while apt installs.
+programs: packages $(TOOLS)/versitygw-v1.8.0 $(TOOLS)/pebble-v2.10.1 $(TOOLS)/oapi-codegen-v2.9.0
+	@$(MAKE) --no-print-directory $(TOOLS)/debian $(TOOLS)/axe-core.js $(TOOLS)/clients/installed $(TOOLS)/mailservers
+	@$(GO) -C deploy/release mod download # tests build a release where there is no network
+	@$(GO) -C testdata/clients/with-oapi-codegen mod download
+
+# The name servers among them do not start as services: Debian asks the policy file first.
+packages:
 	@missing=; for pair in $(PROGRAMS); do \
 	  program=$${pair%%:*}; \
 	  case $$program in \
@@ -167,9 +172,6 @@ programs:
 	  install="$$sudo env DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends"; \
 	  $$install $$missing || { $$sudo apt-get update && $$install $$missing; }; \
 	fi
-	@$(MAKE) --no-print-directory $(TOOLS)/axe-core.js $(TOOLS)/clients/installed $(TOOLS)/pebble-v2.10.1 $(TOOLS)/versitygw-v1.8.0 $(TOOLS)/oapi-codegen-v2.9.0 $(TOOLS)/mailservers $(TOOLS)/debian
-	@$(GO) -C deploy/release mod download # tests build a release where there is no network
-	@$(GO) -C testdata/clients/with-oapi-codegen mod download
 
 $(TOOLS)/pebble-v2.10.1:
 	@mkdir -p $(TOOLS)
