@@ -178,7 +178,7 @@ $(TOOLS)/pebble-v2.10.1:
 	GOBIN=$(TOOLS) $(GO) install $(PEBBLE)
 	mv $(TOOLS)/pebble $@
 
-# It is large, and has little to do. Without optimization, it compiles in half the time.
+# It is large, and has little to do. Without optimization, it compiles faster.
 $(TOOLS)/versitygw-v1.8.0:
 	@mkdir -p $(TOOLS)
 	GOBIN=$(TOOLS) $(GO) install -gcflags='github.com/...=-N -l -dwarf=false' $(S3)
