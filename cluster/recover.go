@@ -138,8 +138,8 @@ func (r *Recovery) readTail() error {
 
 // Commit writes the state, with the operator's statement about the nodes that are given
 // up, as a snapshot whose configuration is this node alone, moves the applied index to it, and
-// clears the log. Interrupted before the applied index, nothing has changed (the snapshot is not
-// adopted); after it, the next start clears what is left of the log (index contract).
+// clears the log. If it is interrupted after the applied index, the next start clears what is left of the
+// log (index contract). If it is interrupted before, recover again.
 func (r *Recovery) Commit(statement string) error {
 	n := r.node
 	m := r.recovered(statement, time.Now())
