@@ -1,6 +1,8 @@
 package cluster
 
 import (
+	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -85,4 +87,39 @@ func TestMailServerOnARevokedKeyIsNamed(t *testing.T) {
 	named("mx-3 ")
 	n.Usage.Dropped(id, 1, files)
 	named()
+}
+
+// A mail server fetches a key. Later, another token appears at its address, and its own is not valid any more. That is the same server
+// with a new token, unless both were there at the same time. All that lists mail servers agrees on it.
+func TestMailServerIsNotTakenForItsNeighbour(t *testing.T) {
+	for _, both := range []bool{false, true} {
+		t.Run(fmt.Sprint("both at once: ", both), func(t *testing.T) {
+			c := newTestCluster(t, 1)
+			clock := c.withClock()
+			c.startAll()
+			n := c.leader()
+			id := c.fleet(n, 1)[0]
+			nat := netip.MustParseAddr("192.0.2.1")
+			old, other := usage.SignerAt("revoked", nat), usage.SignerAt("other", nat)
+			n.Usage.HandedOut(id, 1, old)
+			clock.add(time.Minute)
+			n.Usage.HandedOut(id, 1, other)
+			clock.add(time.Minute)
+			if both {
+				n.Usage.NoteSigner(old, 0) // it follows changes, and has no mail of this customer
+			}
+			clock.add(time.Minute)
+			rotation := startRotation(t, n, state.RotationSpec{Scope: state.RotationScope{Domains: []state.ID{id}}, Emergency: true, Old: keys.ActionRevoke, Total: 1})
+			eventually(t, "the switch", func() bool { return rotationOf(n, rotation).State == state.RotationDone })
+			n.Usage.HandedOut(id, 2, other)
+
+			all, _ := n.Usage.Signers(within(t, ample))
+			fleet, _ := n.Usage.FleetSigners(within(t, ample), rotation)
+			for view, list := range map[string]any{"all mail servers": all, "the key": n.Usage.KeyUse(within(t, ample), id, 1)[1].Signers, "the rotation": fleet.OnOld} {
+				if text := fmt.Sprint(list); strings.Contains(text, old.Token) != both {
+					t.Errorf("%s: %s", view, text)
+				}
+			}
+		})
+	}
 }

@@ -41,6 +41,7 @@ type handedAsk struct {
 type handedReply struct {
 	Signers []Signer    `cbor:"1,keyasint"`
 	First   []int64     `cbor:"4,keyasint"` // the first request of each
+	Last    []int64     `cbor:"5,keyasint"` // and the last; the release candidate sends none
 	Rows    []handedRow `cbor:"2,keyasint"`
 	Unsure  int64       `cbor:"3,keyasint"` // there may have been more until then
 }
@@ -88,7 +89,8 @@ func (e *Record) tellShare(share int, since int64, place map[uint32]int, r *hand
 			if !ok {
 				i = len(place)
 				place[h.Signer] = i
-				r.Signers, r.First = append(r.Signers, e.signers.list[h.Signer]), append(r.First, e.signers.lives[h.Signer].FirstAt)
+				life := e.signers.lives[h.Signer]
+				r.Signers, r.First, r.Last = append(r.Signers, e.signers.list[h.Signer]), append(r.First, life.FirstAt), append(r.Last, life.SeenAt)
 			}
 			r.Rows = append(r.Rows, handedRow{Domain: id, Signer: i, Key: h.Key, At: h.At, Dropped: h.Dropped, Signed: h.Signed > 0})
 		}
@@ -171,12 +173,12 @@ func (e *Record) walkSigners(w *signersWalk, m state.Machine, r *state.Rotation)
 // signersOn asks all nodes for what they handed out, some domains at a time.
 func (e *Record) signersOn(ctx context.Context, m state.Machine, r *state.Rotation) FleetSigners {
 	now := e.c.Now()
-	s := signerSearch{m: m, r: r, now: now.Unix(), on: make(map[Signer]bool), first: make(map[Signer]int64), silent: make(map[string]bool)}
+	s := signerSearch{m: m, r: r, now: now.Unix(), on: make(map[Signer]bool), lives: make(map[Signer]SignerLife), silent: make(map[string]bool)}
 	for first, step := 0, handedFirst; first < handedShares && ctx.Err() == nil; {
 		until := min(first+step, handedShares)
 		rows := 0
 		ask := handedAsk{m.Index(), first, until, s.now - LongestHold(m)}
-		for id, by := range e.gatherHanded(ctx, ask, max(ask.Since, r.Oldest), s.first, s.silent) {
+		for id, by := range e.gatherHanded(ctx, ask, max(ask.Since, r.Oldest), s.lives, s.silent) {
 			s.weigh(id, by)
 			rows += len(by)
 		}
@@ -198,15 +200,20 @@ func LongestHold(m state.Machine) int64 {
 }
 
 // gatherHanded is what all nodes handed out of the domains in a range, by signer.
-// What a node lost before a time does not matter. first gets when each signer was first heard of.
-func (e *Record) gatherHanded(ctx context.Context, ask handedAsk, matters int64, first map[Signer]int64, silent map[string]bool) map[state.ID]map[Signer][]handed {
+// What a node lost before a time does not matter. lives gets when each signer was heard of.
+func (e *Record) gatherHanded(ctx context.Context, ask handedAsk, matters int64, lives map[Signer]SignerLife, silent map[string]bool) map[state.ID]map[Signer][]handed {
 	all := make(map[state.ID]map[Signer][]handed)
 	askAll(ctx, e, question{Handed: &ask}, func(node string, r handedReply, err error) {
 		if err != nil || r.Unsure > matters {
 			silent[node] = true
 		}
 		for i, s := range r.Signers[:min(len(r.Signers), len(r.First))] {
-			first[s] = earlier(first[s], r.First[i])
+			life := lives[s]
+			life.FirstAt = earlier(life.FirstAt, r.First[i])
+			if i < len(r.Last) {
+				life.SeenAt = max(life.SeenAt, r.Last[i])
+			}
+			lives[s] = life
 		}
 		for _, row := range r.Rows {
 			if row.Signer < 0 || row.Signer >= len(r.Signers) {
@@ -234,7 +241,7 @@ const HandedShares = handedShares
 // answer are left out.
 func (e *Record) Fetched(ctx context.Context, first, until int, since int64) []state.ID {
 	ask := handedAsk{Index: e.c.Machine().Index(), First: first, Until: until, Since: since}
-	return slices.Collect(maps.Keys(e.gatherHanded(ctx, ask, since, make(map[Signer]int64), make(map[string]bool))))
+	return slices.Collect(maps.Keys(e.gatherHanded(ctx, ask, since, make(map[Signer]SignerLife), make(map[string]bool))))
 }
 
 // signerSearch looks for signers that are on the old key of any domain.
@@ -243,14 +250,14 @@ type signerSearch struct {
 	r      *state.Rotation
 	now    int64
 	on     map[Signer]bool
-	first  map[Signer]int64 // when each was first heard of
+	lives  map[Signer]SignerLife
 	silent map[string]bool
 }
 
 // weigh looks at what signers got of one domain. A ring is looked into only for a
 // signer of whom nothing is known yet.
 func (s *signerSearch) weigh(t state.ID, by map[Signer][]handed) {
-	dropReplaced(s.m, by, s.first)
+	dropReplaced(s.m, by, s.lives)
 	maps.DeleteFunc(by, func(id Signer, list []handed) bool {
 		return s.on[id] || !id.Others && id.Name == "" && s.fetchedSince(list)
 	})

@@ -62,8 +62,10 @@ type SignerSeen struct {
 	Signer Signer `cbor:"1,keyasint"`
 	At     int64  `cbor:"2,keyasint"`
 	Later  int64  `cbor:"3,keyasint"`
-	// First is its first request of all.
+	// First and Last are its first and its last request of all, at the nodes that gave it one of these keys. The release
+	// candidate sends no Last.
 	First int64 `cbor:"4,keyasint"`
+	Last  int64 `cbor:"5,keyasint,omitempty"`
 }
 
 // onOld says whether the mail server may still sign with the key: it fetched the key not too long
@@ -148,7 +150,8 @@ func (e *Record) of(k keyAsk, now int64) keyRow {
 		i, ok := place[h.Signer]
 		if !ok {
 			i = len(t.Signers)
-			place[h.Signer], t.Signers = i, append(t.Signers, SignerSeen{Signer: e.signers.list[h.Signer], First: e.signers.lives[h.Signer].FirstAt})
+			life := e.signers.lives[h.Signer]
+			place[h.Signer], t.Signers = i, append(t.Signers, SignerSeen{Signer: e.signers.list[h.Signer], First: life.FirstAt, Last: life.SeenAt})
 		}
 		t.Signers[i].note(&k, h)
 		t.HandedOut = max(t.HandedOut, t.Signers[i].At)
@@ -204,7 +207,8 @@ func (u *KeyUse) add(t keyRow) {
 			continue
 		}
 		have := &u.Signers[i]
-		have.At, have.Later, have.First = max(have.At, s.At), max(have.Later, s.Later), earlier(have.First, s.First)
+		have.At, have.Later = max(have.At, s.At), max(have.Later, s.Later)
+		have.First, have.Last = earlier(have.First, s.First), max(have.Last, s.Last)
 	}
 }
 

@@ -15,15 +15,15 @@ import (
 
 func TestSignersOnTheOldKeyAreTold(t *testing.T) {
 	u := KeyUse{}
-	u.add(keyRow{Signers: []SignerSeen{{mtaOf("a"), 100, 0, 0}, {mtaOf("b"), 100, 0, 0}, {mtaOf("c"), 10, 0, 0}, {mtaOf("d"), 0, 120, 0}}})
-	u.add(keyRow{Signers: []SignerSeen{{mtaOf("b"), 0, 120, 0}, {mtaOf("d"), 90, 0, 0}}})
+	u.add(keyRow{Signers: []SignerSeen{{Signer: mtaOf("a"), At: 100}, {Signer: mtaOf("b"), At: 100}, {Signer: mtaOf("c"), At: 10}, {Signer: mtaOf("d"), Later: 120}}})
+	u.add(keyRow{Signers: []SignerSeen{{Signer: mtaOf("b"), Later: 120}, {Signer: mtaOf("d"), At: 90}}})
 	if on := seenOf(u.OnOld(50, 130)); on != "a" {
 		t.Errorf("on the old key: %q, want a alone: b and d have the next, c let go of it", on)
 	}
 	if e := u.Usage(50, 130); !e.Complete || e.Switched {
 		t.Errorf("%+v", e)
 	}
-	u.add(keyRow{Signers: []SignerSeen{{mtaOf("a"), 0, 125, 0}}})
+	u.add(keyRow{Signers: []SignerSeen{{Signer: mtaOf("a"), Later: 125}}})
 	if e := u.Usage(50, 130); !e.Switched {
 		t.Errorf("all have the next: %+v", e)
 	}

@@ -116,17 +116,17 @@ func validToken(m state.Machine, id string) bool {
 func withoutReplaced(m state.Machine, list []SignerSeen) []SignerSeen {
 	all := make(map[Signer]SignerLife, len(list))
 	for _, s := range list {
-		all[s.Signer] = SignerLife{SeenAt: max(s.At, s.Later), FirstAt: s.First}
+		all[s.Signer] = SignerLife{SeenAt: max(s.At, s.Later, s.Last), FirstAt: s.First}
 	}
 	replaced := replacedSigners(m, all)
 	return slices.DeleteFunc(list, func(s SignerSeen) bool { return replaced[s.Signer] })
 }
 
-// dropReplaced is withoutReplaced for all that mail servers got of one domain. first is when each was first heard of.
-func dropReplaced(m state.Machine, by map[Signer][]handed, first map[Signer]int64) {
+// dropReplaced is withoutReplaced for all that mail servers got of one domain. lives is when each was heard of.
+func dropReplaced(m state.Machine, by map[Signer][]handed, lives map[Signer]SignerLife) {
 	all := make(map[Signer]SignerLife, len(by))
 	for s, list := range by {
-		life := SignerLife{FirstAt: first[s]}
+		life := lives[s]
 		for _, h := range list {
 			life.SeenAt = max(life.SeenAt, h.At)
 		}

@@ -37,11 +37,11 @@ func TestMailServerWithANewTokenReplacesItself(t *testing.T) {
 		if got := seenOf(withoutReplaced(m, slices.Clone(c.seen))); got != c.want {
 			t.Errorf("%s: %s count, want %s", what, got, c.want)
 		}
-		by, first := map[Signer][]handed{}, map[Signer]int64{}
+		by, lives := map[Signer][]handed{}, map[Signer]SignerLife{}
 		for _, s := range c.seen {
-			by[s.Signer], first[s.Signer] = []handed{{At: max(s.At, s.Later)}}, s.First
+			by[s.Signer], lives[s.Signer] = []handed{{At: max(s.At, s.Later)}}, SignerLife{FirstAt: s.First}
 		}
-		if dropReplaced(m, by, first); len(by) != len(withoutReplaced(m, slices.Clone(c.seen))) {
+		if dropReplaced(m, by, lives); len(by) != len(withoutReplaced(m, slices.Clone(c.seen))) {
 			t.Errorf("%s: in a rotation of many domains, %v count", what, by)
 		}
 	}

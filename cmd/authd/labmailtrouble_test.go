@@ -148,10 +148,13 @@ func (m *mailLab) damagesKeys() {
 // neither, and sign with the stolen key. So authd has to name them to the operator.
 func (m *mailLab) loseTokens() {
 	m.Helper()
-	// All of them have one address here, and the nodes have just started. Who asks again is not taken for one whom another replaced there.
-	time.Sleep(10 * time.Second)
-	lost, c := m.senders[:2], m.customers[0]
+	lost, c := m.senders[:2], m.customers[1]
 	m.nextKeysReady(6 * time.Hour)
+	// The nodes were killed, and may have forgotten who has this key. For a new name, the agents ask for it again.
+	m.all(func(s *sender) error {
+		_, err := s.until("lost."+c.from, func(r received) bool { return r.err == nil })
+		return err
+	})
 	for key := range m.inbox.keysOf(c.from) {
 		m.revoked[key] = true
 	}
