@@ -3,6 +3,7 @@ package main_test
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -152,22 +153,7 @@ func (f *followed) delegatedQuestions(s *follower) (map[question]bool, error) {
 func (f *followed) withoutNodes() {
 	f.Helper()
 	f.serving()
-	last := f.leader(1, 2, 3)
-	for i := 1; i <= labNodes; i++ {
-		if i != last {
-			f.kill(i)
-		}
-	}
-	f.delegatedEqual("the last change") // one node alone makes none, such as the next key of a domain
-	questions, err := f.delegatedQuestions(f.secondaries[0])
-	if err != nil {
-		f.Fatal(err)
-	}
-	before, err := sections(f.dns(last), questions)
-	if err != nil {
-		f.Fatal(err)
-	}
-	f.killAll(last)
+	questions, before := f.endNodes()
 	for _, s := range f.secondaries {
 		answers, err := sections(s.Address+":53", questions)
 		if err != nil {
@@ -194,4 +180,38 @@ func (f *followed) withoutNodes() {
 			}
 		}
 	}
+}
+
+// endNodes ends all nodes when the secondaries have their last change, and returns what the nodes answered in delegated zones. Nodes also
+// make changes by themselves, such as the next key of a domain. If one comes just before the end, nobody tells the secondaries of it.
+func (f *followed) endNodes() (questions map[question]bool, answers map[question]string) {
+	f.Helper()
+	read := func(node int) map[question]string {
+		var err error
+		if questions, err = f.delegatedQuestions(f.secondaries[0]); err == nil {
+			answers, err = sections(f.dns(node), questions)
+		}
+		if err != nil {
+			f.Fatal(err)
+		}
+		return answers
+	}
+	for range 5 {
+		last := f.leader(1, 2, 3)
+		others := slices.DeleteFunc(f.up(), func(i int) bool { return i == last })
+		before := read(last)
+		f.delegatedEqual("the last change")
+		for _, i := range others { // one node alone changes nothing
+			f.kill(i)
+		}
+		if maps.Equal(read(last), before) {
+			f.killAll(last)
+			return questions, answers
+		}
+		for _, i := range others {
+			f.serve(i)
+		}
+	}
+	f.Fatal("the delegated zones go on changing")
+	return nil, nil
 }
