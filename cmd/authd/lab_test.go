@@ -19,8 +19,6 @@ type lab struct {
 
 // enterLab runs the test in a namespace of its own. It returns nil in the
 // process that the test began in, once the other has ended: the caller returns.
-//
-// Labs run beside each other, and Go starts the last one first. So the longest tests are in files with late names.
 func enterLab(t *testing.T) *lab {
 	t.Helper()
 	in := zonetest.Enter(t)

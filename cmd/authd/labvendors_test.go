@@ -20,6 +20,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/cmd/authd/vendortest"
+	"authd/zone/zonetest"
 )
 
 // vendorsPage says how an operator connects a mail vendor. The lab types its commands and uses its configuration.
@@ -87,15 +88,15 @@ func TestCustomersChangeTheVendorAndNothingElse(t *testing.T) {
 	if !requireMailServers(t) {
 		return
 	}
-	l := enterLab(t)
-	if l == nil {
+	in := zonetest.EnterNow(t)
+	if in == nil {
 		return
 	}
 	count, err := strconv.Atoi(os.Getenv("AUTHD_VENDORS"))
 	if err != nil {
 		count = 3
 	}
-	v := startVendorLab(l, count)
+	v := startVendorLab(&lab{T: t, dir: in.Dir}, count)
 	v.joins("postmark")
 	v.customersCome()
 
@@ -407,7 +408,10 @@ func (v *vendorLab) now(domain string) (d domainNow) {
 
 // sendUntil sends one message after the other. In each round, each customer sends one, in another order.
 func (v *vendorLab) sendUntil(over <-chan struct{}) {
-	const pause = 100 * time.Millisecond
+	pause := 100 * time.Millisecond
+	if len(v.domains) < fewAtVendors { // each still sends every few seconds
+		pause = 400 * time.Millisecond
+	}
 	var order []int
 	for i := 0; ; i++ {
 		select {

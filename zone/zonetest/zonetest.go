@@ -40,6 +40,18 @@ type Lab struct {
 // once the other has ended: the caller returns.
 func Enter(t *testing.T) *Lab {
 	t.Helper()
+	return enter(t, false)
+}
+
+// EnterNow is Enter for a test that waits for many minutes. It begins at once. Other labs wait for their turn, in no certain order, and
+// if this one came last, the processors would have nothing to do.
+func EnterNow(t *testing.T) *Lab {
+	t.Helper()
+	return enter(t, true)
+}
+
+func enter(t *testing.T, now bool) *Lab {
+	t.Helper()
 	if os.Getenv(inside) == t.Name() {
 		l := &Lab{T: t, Dir: t.TempDir()}
 		l.Run("ip", "link", "set", "lo", "up")
@@ -47,8 +59,12 @@ func Enter(t *testing.T) *Lab {
 		return l
 	}
 	Need(t, programs[:]...)
+	if now {
+		runInNamespace(t, t.Parallel)
+		return nil
+	}
 	t.Parallel() // it has its own network, and mostly waits
-	runInNamespace(t)
+	runInNamespace(t, func() {})
 	return nil
 }
 
@@ -77,8 +93,8 @@ func Missing(t testing.TB, format string, args ...any) {
 	t.Fatalf(format, args...)
 }
 
-// runInNamespace runs this test binary again, for this test alone.
-func runInNamespace(t *testing.T) {
+// runInNamespace runs this test binary again, for this test alone, and calls started.
+func runInNamespace(t *testing.T, started func()) {
 	t.Helper()
 	limit := 8 * time.Minute
 	if end, ok := t.Deadline(); ok {
@@ -109,6 +125,7 @@ func runInNamespace(t *testing.T) {
 		Missing(t, "starting a process in new network and process namespaces: %v: run as root", err)
 		return
 	}
+	started()
 	err := c.Wait()
 	var kept strings.Builder
 	for line := range strings.Lines(out.String()) {
