@@ -13,7 +13,6 @@ import (
 	"crypto/x509"
 	_ "embed"
 	"encoding/base64"
-	"encoding/pem"
 	"fmt"
 	"math/big"
 	"strings"
@@ -71,17 +70,14 @@ func (s *source) Take(ctx context.Context, a keys.Algorithm) (*keys.Pair, error)
 	return fresh(a)
 }
 
-// mix makes a pair of one prime each of two committed ones. That takes a thousandth of what new primes take.
+// mix makes a pair of one prime each of two committed ones. That is much faster than finding new primes.
 func mix(i, j int) (*keys.Pair, error) {
-	p, q, e := prime(i), prime(j), big.NewInt(65537)
-	one := big.NewInt(1)
-	order := new(big.Int).Mul(new(big.Int).Sub(p, one), new(big.Int).Sub(q, one))
-	key := &rsa.PrivateKey{
-		PublicKey: rsa.PublicKey{N: new(big.Int).Mul(p, q), E: int(e.Int64())},
-		D:         e.ModInverse(e, order), Primes: []*big.Int{p, q},
+	p := prime(i)
+	public, err := x509.MarshalPKIXPublicKey(&rsa.PublicKey{N: new(big.Int).Mul(p, prime(j)), E: 65537})
+	if err != nil {
+		return nil, err
 	}
-	key.Precompute()
-	return keys.ParsePrivate(string(pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(key)})))
+	return keys.Restore("v=DKIM1; k=rsa; p="+base64.StdEncoding.EncodeToString(public), p.Bytes())
 }
 
 // prime is the one in the compact form of a committed pair.
