@@ -123,7 +123,7 @@ func (k *timekeeper) serves(machine int64) bool {
 func (k *timekeeper) run(moved func()) {
 	again := clockAgain
 	for {
-		pause := clockEvery
+		pause := k.node.tuning.clock
 		if k.node.leads() {
 			agrees, changed := k.compare()
 			if !agrees {

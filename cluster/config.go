@@ -129,8 +129,8 @@ type tuning struct {
 	// they differ and no majority says who is right, checkWait how long the others
 	// may take to come to the place.
 	check, recheck, checkWait time.Duration
-	// scrub is how often a node counts its own machine anew.
-	scrub time.Duration
+	// scrub is how often a node counts its own machine anew, clock how often a leader compares its clock with the others'.
+	scrub, clock time.Duration
 	// storageVersionEvery is how often the leader asks which storage versions nodes know, storageVersionAfter for how long all
 	// must have known one before it rises.
 	storageVersionEvery, storageVersionAfter time.Duration
@@ -165,7 +165,7 @@ func defaultTuning() tuning {
 		patience: time.Second,
 		trailing: minTrailing,
 		piece:    pieceSize,
-		check:    time.Hour, recheck: time.Minute, checkWait: 5 * time.Second, scrub: scrubEvery,
+		check:    time.Hour, recheck: time.Minute, checkWait: 5 * time.Second, scrub: scrubEvery, clock: clockEvery,
 		stall: 3 * time.Second, removed: removedTime,
 		disk: 2 * time.Second, statfs: statfs,
 		reads: readsPause, storageVersionEvery: storageVersionEvery, storageVersionAfter: storageVersionAfter,

@@ -130,6 +130,7 @@ func calm() tuning {
 	t.check, t.recheck = 6*time.Hour, 10*time.Minute
 	t.disk, t.keep, t.count = 10*time.Minute, 10*time.Minute, 10*time.Minute
 	t.reads, t.certificates, t.promoteEvery, t.reach = 10*time.Minute, time.Hour, time.Hour, time.Hour
+	t.clock, t.storageVersionEvery, t.scrub = 10*time.Minute, time.Hour, 6*time.Hour
 	t.trailing = 16
 	t.piece = 1 << 10
 	t.noSync = true
@@ -142,7 +143,7 @@ func forMonths(t *testing.T, test func(t *testing.T, v *virtual)) {
 }
 
 func forMonthsOf(t *testing.T, size int, test func(t *testing.T, v *virtual)) {
-	if testing.Short() && os.Getenv("CI") != "true" {
+	if testing.Short() {
 		t.Skip("months are not short, with the race detector least of all; make test-all runs them")
 	}
 	inVirtualTimeOf(t, size, calm(), test)
