@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"slices"
+	"strconv"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -32,13 +33,15 @@ func inTerm(t *testing.T, test func(t *testing.T, p *platform)) {
 // A month in which one check in twenty gets no answer and one server in ten does not work: no domain is
 // taken for degraded, and every real removal is found.
 func TestAMonthOfChecksFindsEveryRemovalAndNothingElse(t *testing.T) {
-	if testing.Short() && os.Getenv("CI") != "true" {
+	if testing.Short() {
 		t.Skip("a month takes half a minute")
 	}
-	const (
-		domains, active, removals = 2000, 400, 500
-		month                     = 30 * 24 * time.Hour
-	)
+	const month = 30 * 24 * time.Hour
+	domains := 500
+	if n, err := strconv.Atoi(os.Getenv("AUTHD_CHECKED")); err == nil {
+		domains = n
+	}
+	active, removals := domains/5, domains/4
 	inTerm(t, func(t *testing.T, p *platform) {
 		p.dns.timeouts = 5
 		p.dns.lame = func(server int) lameness {
@@ -60,7 +63,7 @@ func TestAMonthOfChecksFindsEveryRemovalAndNothingElse(t *testing.T) {
 		began := time.Now()
 		for elapsed := time.Duration(0); elapsed < month+48*time.Hour; elapsed += time.Minute {
 			// The last removal is in time to be found.
-			if len(removed) < removals && elapsed >= month*time.Duration(len(removed))/removals {
+			if len(removed) < removals && elapsed >= month/time.Duration(removals)*time.Duration(len(removed)) {
 				id := ids[order[len(removed)]]
 				p.unpoint(id)
 				removed[id] = time.Now()

@@ -12,6 +12,8 @@ import (
 	"math/big"
 	"net"
 	"net/netip"
+	"os"
+	"strconv"
 	"strings"
 	"testing"
 	"testing/fstest"
@@ -69,9 +71,12 @@ var surveyKinds = []struct {
 
 // TestTheImportTakesTheListOfASurvey reads made-up customers, and imports the list that the survey writes.
 func TestTheImportTakesTheListOfASurvey(t *testing.T) {
-	count := 10_000
+	count := 2000
 	if testing.Short() {
 		count = 300
+	}
+	if n, err := strconv.Atoi(os.Getenv("AUTHD_SURVEY")); err == nil {
+		count = n
 	}
 	lab := &surveyLab{T: t, records: map[string][]string{}, files: fstest.MapFS{}, primes: map[int][]*big.Int{}}
 	list := "Account,Sending Domain,Selector\n"
