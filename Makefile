@@ -132,21 +132,16 @@ test test-all test-rest unit: export GOGC ?= 300
 # Property tests draw the same cases in each run, so a change fails only by its own fault. RAPID_SEED=0 draws new ones, as go test does.
 test test-all test-rest unit: export RAPID_SEED ?= 1
 
-# The longest package begins first. Many tests wait, so there are more of them at once than processors. With CI=true, months in
-# simulated time, large fleets and bench/chaos are part of it too, and it takes longer.
+# The longest package begins first. Many tests wait, so there are more of them at once than processors.
 test:
 	$(GO) test -short -vet=off -count=1 -p 4 -parallel 4 -timeout 45m ./cmd/authd ./...
 
 # Labs build a release, which has no cgo. If the tests have none either, everything is compiled once.
 test-all test-rest: export CGO_ENABLED := 0
-test-all: WHICH = ./cmd/authd ./...
-
-# What test-all adds to test. A package does more without -short if its tests ask for that flag, or use a package that does.
-test-rest: WHICH = -skip $(BUILT) ./cmd/authd $(sort $(dir $(addprefix ./,$(or $(LONG),$(error git grep finds no long tests)))))
-LONG = $(shell git grep -lE 'testing\.Short\(\)|/zonetest"|/rapid"' -- '*_test.go' ':!deploy')
-
+test-all: WHICH = echo ./...
+test-rest: WHICH = $(GO) run .ci/long.go -- $$(git ls-files '*_test.go' ':!deploy') && echo -skip $(BUILT)
 test-all test-rest: programs
-	$(GO) test -vet=off -count=1 -timeout 60m -parallel 4 $(WHICH)
+	which=$$($(WHICH)) && $(GO) test -vet=off -count=1 -timeout 60m -parallel 5 ./cmd/authd $$which
 	$(GO) -C deploy/release test -count=1 ./...
 
 # Fails, rather than skips, where a program cannot be had. With -j2, Go compiles while apt installs.

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -15,7 +14,7 @@ import (
 // TestSignersOfAFleetAreFoundWhereverTheyFetched: who fetched an old key from one
 // node and the new one from another has the new one.
 func TestSignersOfAFleetAreFoundWhereverTheyFetched(t *testing.T) {
-	if testing.Short() && os.Getenv("CI") != "true" {
+	if testing.Short() {
 		t.Skip("it has a fleet: make test-all runs it")
 	}
 	c := newTestCluster(t, 3)

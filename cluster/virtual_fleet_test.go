@@ -3,7 +3,6 @@ package cluster
 import (
 	"context"
 	"fmt"
-	"os"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -89,7 +88,7 @@ func countKeys(n *Node, stage keys.Stage) (count int) {
 // TestDomainsSwitchWhileKeysOfOthersAreMade: of a leaked store each domain signs
 // with its new key as soon as caches allow, not when the last has its key.
 func TestDomainsSwitchWhileKeysOfOthersAreMade(t *testing.T) {
-	if testing.Short() && os.Getenv("CI") != "true" {
+	if testing.Short() {
 		t.Skip("it has a fleet: make test-all runs it")
 	}
 	const domains, pace = 700, 600 * time.Millisecond // with 420 s longer than caches hold what was there
@@ -125,7 +124,7 @@ func TestDomainsSwitchWhileKeysOfOthersAreMade(t *testing.T) {
 // TestDeadNodeDelaysNoDeadline: ten minutes after the switch the old keys of an
 // emergency are revoked whatever anybody saw of them, so nobody is waited for.
 func TestDeadNodeDelaysNoDeadline(t *testing.T) {
-	if testing.Short() && os.Getenv("CI") != "true" {
+	if testing.Short() {
 		t.Skip("it has a fleet: make test-all runs it")
 	}
 	const domains = 2*usage.MaxUses + 1

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -72,7 +71,7 @@ func TestRestoresAmidFaultsForAWeek(t *testing.T) {
 
 // snapshotOfAnother is a snapshot of another cluster that serves the same names.
 func snapshotOfAnother(t *testing.T) (snapshot savedSnapshot) {
-	if testing.Short() && os.Getenv("CI") != "true" {
+	if testing.Short() {
 		return snapshot // see forMonths
 	}
 	inVirtualTimeOf(t, 1, calm(), func(t *testing.T, v *virtual) {

@@ -21,7 +21,7 @@ import (
 // One fault of each kind that needs no disk of its own, so that a change that loses writes is found before the hour's
 // run. "make chaos" has the rest.
 func TestAClusterSurvivesAFewFaults(t *testing.T) {
-	if testing.Short() && os.Getenv("CI") != "true" {
+	if testing.Short() {
 		t.Skip("it takes a minute: make test-all runs it, and installs nft")
 	}
 	dir := t.TempDir()

@@ -16,7 +16,7 @@ import (
 // A few rotations in fast time, so that a change by which mail fails is found
 // before the long run. "LIFE=10000 make chaos" has ten thousand.
 func TestMailVerifiesWhileKeysTurnFast(t *testing.T) {
-	if testing.Short() && os.Getenv("CI") != "true" {
+	if testing.Short() {
 		t.Skip("it takes half a minute: make test-all runs it, and installs nft")
 	}
 	dir := t.TempDir()

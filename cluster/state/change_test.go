@@ -2,7 +2,6 @@ package state
 
 import (
 	"fmt"
-	"os"
 	"runtime"
 	"testing"
 
@@ -96,7 +95,7 @@ const (
 )
 
 func TestChangeCostsNearlyTheSameInAnyFleet(t *testing.T) {
-	if testing.Short() && os.Getenv("CI") != "true" {
+	if testing.Short() {
 		t.Skip("claims 100,000 domains: make test-all runs it")
 	}
 	compareChanges(t, largeFleet, maxBytes, maxTimes)

@@ -3,7 +3,6 @@ package state
 import (
 	"bytes"
 	"fmt"
-	"os"
 	"testing"
 
 	"authd/cluster/state/accounts"
@@ -60,7 +59,7 @@ func TestKeyIsForgottenAfterAnHour(t *testing.T) {
 }
 
 func TestResultsAreBoundedAndExpire(t *testing.T) {
-	if testing.Short() && os.Getenv("CI") != "true" {
+	if testing.Short() {
 		t.Skip("it has 200,000 results: make test-all runs it")
 	}
 	m, index := newWorld(t).m, uint64(100)

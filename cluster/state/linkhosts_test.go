@@ -2,7 +2,6 @@ package state
 
 import (
 	"fmt"
-	"os"
 	"strings"
 	"testing"
 
@@ -52,7 +51,7 @@ func TestOnlyHostsWhoseRecordWasFoundLeadLinks(t *testing.T) {
 
 // Somebody has many names below one registered domain. The CA's limits are for all customers of the platform.
 func TestNewLinkHostsBelowOneDomainHaveAPace(t *testing.T) {
-	if testing.Short() && os.Getenv("CI") != "true" {
+	if testing.Short() {
 		t.Skip("it has 20,000 claims: make test-all runs it")
 	}
 	w := unverified(t)

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -296,7 +295,7 @@ func TestAFullZoneAtRoute53TakesChangesAndNoNewCustomers(t *testing.T) {
 
 // All keys of 10,000 customers are stolen. Each customer has three selectors.
 func TestAnEmergencyOfManyKeysAtRoute53(t *testing.T) {
-	if testing.Short() && os.Getenv("CI") != "true" {
+	if testing.Short() {
 		t.Skip("it has 10,000 customers: make test-all runs it")
 	}
 	synctest.Test(t, func(t *testing.T) {

@@ -188,7 +188,7 @@ func TestAuthdHearsThatSESMissesARecord(t *testing.T) {
 
 // Each customer with a domain of their own comes before an import that began earlier.
 func TestNewCustomerDoesNotWaitForAnImport(t *testing.T) {
-	if testing.Short() && os.Getenv("CI") != "true" {
+	if testing.Short() {
 		t.Skip("it takes half a minute: make test-all runs it")
 	}
 	synctest.Test(t, func(t *testing.T) {

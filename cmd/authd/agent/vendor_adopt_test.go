@@ -2,7 +2,6 @@ package agent
 
 import (
 	"fmt"
-	"os"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -28,7 +27,7 @@ func (p *platform) withSESRecords(domain string) {
 // SES signs nothing while it looks for the record of authd's key. So the platform holds back the mail of a domain that is not
 // ready. One in ten customers never adds authd's records.
 func TestCustomersWithSESRecordsMoveToAuthdsKeys(t *testing.T) {
-	if testing.Short() && os.Getenv("CI") != "true" {
+	if testing.Short() {
 		t.Skip("it takes half a minute: make test-all runs it")
 	}
 	synctest.Test(t, func(t *testing.T) {

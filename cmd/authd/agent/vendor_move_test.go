@@ -163,7 +163,7 @@ func (m *move) losesLeaders() {
 }
 
 func TestCustomersMoveFromSESToMailgun(t *testing.T) {
-	if testing.Short() && os.Getenv("CI") != "true" {
+	if testing.Short() {
 		t.Skip("it takes half a minute: make test-all runs it")
 	}
 	for name, trouble := range map[string]func(m *move, stop func()){
