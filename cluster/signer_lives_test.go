@@ -90,7 +90,7 @@ func TestMailServerOnARevokedKeyIsNamed(t *testing.T) {
 }
 
 // A mail server fetches a key. Later, another token appears at its address, and its own is not valid any more. That is the same server
-// with a new token, unless both were there at the same time. All that lists mail servers agrees on it.
+// with a new token, unless both were there at the same time. The node that gave it the key says so in all its lists.
 func TestMailServerIsNotTakenForItsNeighbour(t *testing.T) {
 	for _, both := range []bool{false, true} {
 		t.Run(fmt.Sprint("both at once: ", both), func(t *testing.T) {

@@ -41,7 +41,7 @@ type handedAsk struct {
 type handedReply struct {
 	Signers []Signer    `cbor:"1,keyasint"`
 	First   []int64     `cbor:"4,keyasint"` // the first request of each
-	Last    []int64     `cbor:"5,keyasint"` // and the last; the release candidate sends none
+	Last    []int64     `cbor:"5,keyasint"` // and the last; v1.0.0-rc.1 sends none
 	Rows    []handedRow `cbor:"2,keyasint"`
 	Unsure  int64       `cbor:"3,keyasint"` // there may have been more until then
 }

@@ -112,11 +112,21 @@ func validToken(m state.Machine, id string) bool {
 	return ok && (token.ExpiresAt == 0 || token.ExpiresAt > m.Time())
 }
 
+// lifeFor is when a mail server was heard of, for the keys of one domain: used is its last request for those, and last that for anything.
+// Without a name, each request shows that it was there beside a newer one. With a name, only used counts: two servers may have one
+// name by mistake, and a request for something else must not hide that the other still signs with a key.
+func lifeFor(s Signer, first, last, used int64) SignerLife {
+	if s.Name != "" {
+		last = 0
+	}
+	return SignerLife{FirstAt: first, SeenAt: max(last, used)}
+}
+
 // withoutReplaced leaves out mail servers that have a newer token now.
 func withoutReplaced(m state.Machine, list []SignerSeen) []SignerSeen {
 	all := make(map[Signer]SignerLife, len(list))
 	for _, s := range list {
-		all[s.Signer] = SignerLife{SeenAt: max(s.At, s.Later, s.Last), FirstAt: s.First}
+		all[s.Signer] = lifeFor(s.Signer, s.First, s.Last, max(s.At, s.Later))
 	}
 	replaced := replacedSigners(m, all)
 	return slices.DeleteFunc(list, func(s SignerSeen) bool { return replaced[s.Signer] })
@@ -126,11 +136,11 @@ func withoutReplaced(m state.Machine, list []SignerSeen) []SignerSeen {
 func dropReplaced(m state.Machine, by map[Signer][]handed, lives map[Signer]SignerLife) {
 	all := make(map[Signer]SignerLife, len(by))
 	for s, list := range by {
-		life := lives[s]
+		var used int64
 		for _, h := range list {
-			life.SeenAt = max(life.SeenAt, h.At)
+			used = max(used, h.At)
 		}
-		all[s] = life
+		all[s] = lifeFor(s, lives[s].FirstAt, lives[s].SeenAt, used)
 	}
 	for s := range replacedSigners(m, all) {
 		delete(by, s)
