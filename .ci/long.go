@@ -1,8 +1,8 @@
 // Long prints the arguments for "go test" that choose the long tests among those in the given files: "go run .ci/long.go -- FILE...".
 // All others do the same with and without -short, so it is enough that "make test" has run them.
 //
-// A test is long if it asks testing.Short, or uses a package that does: itself, or through others in its directory. Only names
-// are compared, so a few quick tests count as long.
+// A test is long if it asks testing.Short, or uses a package that does: directly, or through functions in its directory. Only
+// names are compared, so a few quick tests count as long.
 package main
 
 import (

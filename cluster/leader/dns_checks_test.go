@@ -34,7 +34,7 @@ func inTerm(t *testing.T, test func(t *testing.T, p *platform)) {
 // taken for degraded, and every real removal is found.
 func TestAMonthOfChecksFindsEveryRemovalAndNothingElse(t *testing.T) {
 	if testing.Short() {
-		t.Skip("a month takes half a minute")
+		t.Skip("a month is not short: make test-all runs it")
 	}
 	const month = 30 * 24 * time.Hour
 	domains := 500

@@ -150,7 +150,7 @@ func (m *mailLab) loseTokens() {
 	m.Helper()
 	lost, c := m.senders[:2], m.customers[1]
 	m.nextKeysReady(6 * time.Hour)
-	// The nodes were killed, and may have forgotten who has this key. For a new name, the agents ask for it again.
+	// The nodes were killed, and may have forgotten who has this key. For mail from a new subdomain, the agents ask for it again.
 	m.all(func(s *sender) error {
 		_, err := s.until("lost."+c.from, func(r received) bool { return r.err == nil })
 		return err

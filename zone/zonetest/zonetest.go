@@ -43,8 +43,8 @@ func Enter(t *testing.T) *Lab {
 	return enter(t, false)
 }
 
-// EnterNow is Enter for a test that waits for many minutes. It begins at once. Other labs wait for their turn, in no certain order, and
-// if this one came last, the processors would have nothing to do.
+// EnterNow is Enter for a test that waits for many minutes. It does not wait for its turn among the parallel tests. Go starts
+// those in no certain order, so it might run alone at the end.
 func EnterNow(t *testing.T) *Lab {
 	t.Helper()
 	return enter(t, true)
@@ -93,7 +93,7 @@ func Missing(t testing.TB, format string, args ...any) {
 	t.Fatalf(format, args...)
 }
 
-// runInNamespace runs this test binary again, for this test alone, and calls started.
+// runInNamespace runs this test binary again, for this test alone. It calls started once the process runs.
 func runInNamespace(t *testing.T, started func()) {
 	t.Helper()
 	limit := 8 * time.Minute
