@@ -141,17 +141,19 @@ func killOften(t *testing.T, format, opendkim string) {
 	node := httptest.NewServer(w)
 	defer node.Close()
 	config := writeConfig(t, node.URL, format, dir)
-	untilAt(t, w, config, func(after string) bool { return after != "" })
+	// On a busy machine, a key may not come in time. The agent asks for it again with the next change.
+	for try := 0; try < 20 && unsigned(usable(t, format, dir)) != ""; try++ {
+		asked := 0
+		untilAt(t, w, config, func(string) bool { asked++; return asked > 2 })
+	}
 	for i := range kills {
 		untilAt(t, w, config, func(string) bool {
 			time.Sleep(rand.N(25 * time.Millisecond)) // not to wait for anything: any moment is good
 			return true
 		})
 		got := usable(t, format, dir)
-		for n := range stays {
-			if from := staysName(n); got[from] == "" {
-				t.Fatalf("kill %d: nothing signs for %s", i, from)
-			}
+		if from := unsigned(got); from != "" {
+			t.Fatalf("kill %d: nothing signs for %s", i, from)
 		}
 		if !maps.Equal(got, w.signing()) {
 			amid++
@@ -169,6 +171,16 @@ func killOften(t *testing.T, format, opendkim string) {
 	if got := usable(t, format, dir); !maps.Equal(got, w.signing()) {
 		t.Errorf("the last agent wrote %v, want %v", got, w.signing())
 	}
+}
+
+// unsigned is a domain that should always sign, and has no selector; empty: there is none.
+func unsigned(selectors map[string]string) string {
+	for n := range stays {
+		if selectors[staysName(n)] == "" {
+			return staysName(n)
+		}
+	}
+	return ""
 }
 
 // untilAt starts an agent, and kills it when it asks for changes after the right place.
