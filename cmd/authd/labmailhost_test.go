@@ -240,6 +240,15 @@ func (h *mailHost) restartPostfix() {
 	h.Helper()
 	if h.postfix != nil {
 		h.postfix.End(syscall.SIGTERM)
+		// Its other processes end a little later. Until then, they would answer in the place of the new Postfix.
+		group := -h.postfix.Cmd.Process.Pid
+		h.eventually(labSettle, "the end of Postfix on "+h.name, func() error {
+			_, _ = syscall.Wait4(group, nil, syscall.WNOHANG, nil) // orphans are the lab's children
+			if err := syscall.Kill(group, 0); err != syscall.ESRCH {
+				return fmt.Errorf("some of its processes are left (%v)", err)
+			}
+			return nil
+		})
 	}
 	h.postfix = h.start("postfix-"+h.name, h.command("/usr/lib/postfix/sbin/master", "-d", "-c", "/etc/postfix"))
 	h.eventually(labStart, "Postfix on "+h.name, func() error {
