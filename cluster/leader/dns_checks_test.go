@@ -33,11 +33,10 @@ func inTerm(t *testing.T, test func(t *testing.T, p *platform)) {
 // A month in which one check in twenty gets no answer and one server in ten does not work: no domain is
 // taken for degraded, and every real removal is found.
 func TestAMonthOfChecksFindsEveryRemovalAndNothingElse(t *testing.T) {
+	domains, whole := 500, 30*24*time.Hour
 	if testing.Short() {
-		t.Skip("a month is not short: make test-all runs it")
+		domains, whole = 60, 2*24*time.Hour
 	}
-	const month = 30 * 24 * time.Hour
-	domains := 500
 	if n, err := strconv.Atoi(os.Getenv("AUTHD_CHECKED")); err == nil {
 		domains = n
 	}
@@ -61,9 +60,9 @@ func TestAMonthOfChecksFindsEveryRemovalAndNothingElse(t *testing.T) {
 		removed, found := map[state.ID]time.Time{}, map[state.ID]time.Duration{}
 		order := random.Perm(domains)[:removals]
 		began := time.Now()
-		for elapsed := time.Duration(0); elapsed < month+48*time.Hour; elapsed += time.Minute {
+		for elapsed := time.Duration(0); elapsed < whole+48*time.Hour; elapsed += time.Minute {
 			// The last removal is in time to be found.
-			if len(removed) < removals && elapsed >= month/time.Duration(removals)*time.Duration(len(removed)) {
+			if len(removed) < removals && elapsed >= whole/time.Duration(removals)*time.Duration(len(removed)) {
 				id := ids[order[len(removed)]]
 				p.unpoint(id)
 				removed[id] = time.Now()
