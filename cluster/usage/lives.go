@@ -112,9 +112,11 @@ func validToken(m state.Machine, id string) bool {
 	return ok && (token.ExpiresAt == 0 || token.ExpiresAt > m.Time())
 }
 
-// lifeFor is when a mail server was heard of, for the keys of one domain: used is its last request for those, and last that for anything.
-// Without a name, each request shows that it was there beside a newer one. With a name, only used counts: two servers may have one
-// name by mistake, and a request for something else must not hide that the other still signs with a key.
+// lifeFor says when a mail server was heard of, as far as one domain is concerned. used is its last request about that domain's keys.
+// last is its last request of any kind.
+//
+// For a server without a name, any request shows that it ran beside a newer one. For a server with a name, only used counts. Two
+// servers may have the same name by mistake, and a request of one must not hide that the other still signs with a key.
 func lifeFor(s Signer, first, last, used int64) SignerLife {
 	if s.Name != "" {
 		last = 0
