@@ -95,7 +95,7 @@ func (g *growing) types(n int, args ...string) string {
 func (g *growing) found() {
 	g.Helper()
 	var err error
-	if g.dnsPort, g.apiAt, err = testPorts.take(3); err != nil {
+	if g.dnsPort, g.apiAt, err = testPorts.take(); err != nil {
 		g.Fatal(err)
 	}
 	if err := os.WriteFile(filepath.Join(g.dir, "systemctl"), []byte(serviceScript), 0o700); err != nil {

@@ -39,7 +39,7 @@ func operate(t *testing.T, binary string, kek string, further ...func(*operated)
 	t.Helper()
 	o := &operated{T: t, binary: binary, dir: filepath.Join(t.TempDir(), "c")}
 	var err error
-	if o.dns, o.api, err = testPorts.take(1); err != nil {
+	if o.dns, o.api, err = testPorts.take(); err != nil {
 		t.Fatal(err)
 	}
 	if kek != "" {

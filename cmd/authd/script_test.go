@@ -95,7 +95,7 @@ func startShared(t *testing.T, binary string) (dir string, dnsPort, apiPort int)
 // startDev starts "authd dev" with the example customers, or with other flags, and ends it with the test.
 func startDev(t *testing.T, binary, dir string, flags ...string) (dnsPort, apiPort int) {
 	t.Helper()
-	dnsPort, apiPort, err := testPorts.take(scriptNodes)
+	dnsPort, apiPort, err := testPorts.take()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -115,17 +115,17 @@ func startDev(t *testing.T, binary, dir string, flags ...string) (dnsPort, apiPo
 	if err := dev.Start(); err != nil {
 		t.Fatal(err)
 	}
-	said := make(chan string, 1)
+	ready := make(chan error, 2)
 	go func() {
 		var all strings.Builder
 		lines := bufio.NewScanner(out)
 		for lines.Scan() {
 			fmt.Fprintln(&all, lines.Text())
 			if lines.Text() == "ready" {
-				said <- ""
+				ready <- nil
 			}
 		}
-		said <- all.String()
+		ready <- fmt.Errorf("authd dev ended:\n%s", all.String())
 	}()
 	t.Cleanup(func() {
 		if err := dev.Process.Signal(syscall.SIGTERM); err != nil {
@@ -136,9 +136,9 @@ func startDev(t *testing.T, binary, dir string, flags ...string) (dnsPort, apiPo
 		}
 	})
 	select {
-	case text := <-said:
-		if text != "" {
-			t.Fatalf("authd dev ended:\n%s", text)
+	case err := <-ready:
+		if err != nil {
+			t.Fatal(err)
 		}
 	case <-time.After(scriptWait):
 		t.Fatal("authd dev is not ready")
@@ -149,31 +149,42 @@ func startDev(t *testing.T, binary, dir string, flags ...string) (dnsPort, apiPo
 // portPool gives ports to the clusters of a test run. They lie below the range
 // from which the kernel takes ports for outgoing connections, so that none is
 // taken between its choice and its use.
+//
+// Other processes have pools too: a test that runs again in a mount namespace, or a second run of the tests. So a pool claims
+// each block of ports until its process ends. A claim is an abstract socket, which belongs to the network namespace, as ports do.
 type portPool struct {
-	mu   sync.Mutex // guards next; scripts run at the same time
-	next int
+	mu     sync.Mutex // guards what follows; scripts run at the same time
+	next   int
+	claims [poolBlocks]net.Listener
 }
 
 // Ports of the pool: DNS, with the links linkAbove them, and the API's.
 const (
-	poolDNS   = 12_000
-	poolAPI   = 16_000
-	poolPorts = linkAbove - 2*pagesAbove
+	poolDNS    = 12_000
+	poolAPI    = 16_000
+	blockPorts = 2 * pagesAbove
+	poolBlocks = linkAbove / blockPorts
 )
 
-var testPorts = &portPool{next: os.Getpid() % poolPorts} // another run of the tests begins elsewhere
+var testPorts portPool
 
-// take finds the first of n ports for DNS, with room for the node links above,
-// and of n for the API, with room for the pages above.
-func (p *portPool) take(n int) (dns, api int, err error) {
+// take finds a block of ports for one cluster: for DNS, with room for the node links above,
+// and for the API, with room for the pages above.
+func (p *portPool) take() (dns, api int, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for range poolPorts {
-		dns, api = poolDNS+p.next, poolAPI+p.next
-		p.next = (p.next + 2*pagesAbove) % poolPorts
+	for range poolBlocks {
+		block := p.next
+		p.next = (p.next + 1) % poolBlocks
+		dns, api = poolDNS+block*blockPorts, poolAPI+block*blockPorts
+		if p.claims[block] == nil {
+			if p.claims[block], err = net.Listen("unix", fmt.Sprint("@authd-test-ports-", dns)); err != nil {
+				continue
+			}
+		}
 		all := true
-		for i := range n {
-			all = all && freePort(dns+i) && freePort(api+i) && freePort(api+pagesAbove+i) && freePort(dns+linkAbove+i)
+		for i := range blockPorts {
+			all = all && freePort(dns+i) && freePort(api+i) && freePort(dns+linkAbove+i)
 		}
 		if all {
 			return dns, api, nil
@@ -182,7 +193,10 @@ func (p *portPool) take(n int) (dns, api int, err error) {
 	return 0, 0, errors.New("no free ports found")
 }
 
+// freePort tries a port. Meanwhile no process starts: it would hold a copy of the socket until it has loaded its program.
 func freePort(port int) bool {
+	syscall.ForkLock.RLock()
+	defer syscall.ForkLock.RUnlock()
 	l, err := net.Listen("tcp", fmt.Sprintf(":%d", port))
 	if err != nil {
 		return false
@@ -246,7 +260,7 @@ func (p *portPool) cmdPorts(ts *testscript.TestScript, neg bool, args []string) 
 	}
 	n, err := strconv.Atoi(args[0])
 	ts.Check(err)
-	dns, api, err := p.take(n)
+	dns, api, err := p.take()
 	ts.Check(err)
 	for i := range n {
 		of := strconv.Itoa(i + 1)

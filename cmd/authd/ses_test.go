@@ -92,7 +92,7 @@ func (a *atSES) write(t *testing.T, name, text string) {
 // startSES starts the stand-in for Amazon.
 func (a *atSES) startSES() {
 	a.Helper()
-	_, port, err := testPorts.take(1)
+	_, port, err := testPorts.take()
 	if err != nil {
 		a.Fatal(err)
 	}

@@ -88,7 +88,7 @@ func startBesideStrangers(t *testing.T) *besideStrangers {
 	if out, err := exec.Command("go", "build", "-ldflags=-w", "-o", binary, ".").CombinedOutput(); err != nil {
 		t.Fatalf("building authd: %v\n%s", err, out)
 	}
-	hosts, mail, err := testPorts.take(1)
+	hosts, mail, err := testPorts.take()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -180,7 +180,7 @@ endpoint = %q
 	b.start("agent", exec.Command(b.binary, "agent", "--config", filepath.Join(b.work, "agent.toml")))
 	needsSES(b.T)
 	b.dns.add(b.T, "amazonses.com", "TXT", `"v=spf1 ip4:192.0.2.0/24 -all"`)
-	_, port, err := testPorts.take(1)
+	_, port, err := testPorts.take()
 	if err != nil {
 		b.Fatal(err)
 	}

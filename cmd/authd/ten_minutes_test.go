@@ -141,7 +141,7 @@ func arrive(t *testing.T, bin string) *newcomer {
 		t.Fatal(err)
 	}
 	command := regexp.MustCompile(`(?m)^go run \./cmd/authd dev\b`).Find(readme)
-	dns, api, err := testPorts.take(scriptNodes)
+	dns, api, err := testPorts.take()
 	if command == nil || err != nil {
 		t.Fatalf("README.md says %q, %v", command, err)
 	}

@@ -391,7 +391,7 @@ func (u *upgraded) invite(id string) *joiner {
 	u.Helper()
 	j := &joiner{id: id, dir: filepath.Join(u.dir, id+"-etc")}
 	var err error
-	if j.dns, j.api, err = testPorts.take(1); err != nil {
+	if j.dns, j.api, err = testPorts.take(); err != nil {
 		u.Fatal(err)
 	}
 	j.tokenFile = filepath.Join(u.dir, id+".token")
