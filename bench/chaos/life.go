@@ -114,6 +114,7 @@ type life struct {
 	target     int
 	calm       time.Time // since when the cluster is left alone; zero: it is not
 	dns        dnsCounts
+	awaited    int // answers to signers that the next DNS checks have to change
 }
 
 // standby is what the audit says of a key that did not sign yet.
@@ -472,7 +473,7 @@ func startLife(ctx context.Context, o options, out io.Writer) (*life, error) {
 	l := &life{
 		clock: startTime(o.factor), out: out, queue: newQueue(), watched: map[string]*subject{},
 		random: rand.New(rand.NewPCG(o.seed, 3)), table: map[string]*counts{}, missed: map[string]int{}, faults: map[string]int{},
-		requests: map[string]int{}, standbys: map[string]standby{}, signed: map[string]bool{}, done: make(chan struct{}), target: o.life,
+		requests: map[string]int{}, standbys: map[string]standby{}, signed: map[string]bool{}, done: make(chan struct{}),
 	}
 	for i := range l.caches {
 		l.caches[i] = &cache{node: i + 1, clock: l.clock, held: map[string][]held{}}

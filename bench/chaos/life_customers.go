@@ -140,6 +140,7 @@ func (l *life) findable(s *subject, n *node, selectors []string, unverifiable bo
 		l.dns.found++
 	case !l.overdue(gone, busy):
 		l.dns.recent++
+		l.awaited++
 	default:
 		l.dns.wrong++
 		if l.table[kind] == nil {
@@ -183,6 +184,9 @@ func (l *life) mayBeLost(z *customer) bool {
 	may := !bare.IsZero() && (mended.IsZero() && l.clock.now().Sub(bare) >= lostAfter || mended.Sub(bare) >= lostAfter && !l.overdue(mended, busy))
 	if may {
 		l.dns.lost++
+		if !mended.IsZero() {
+			l.awaited++
+		}
 	}
 	return may
 }

@@ -82,6 +82,9 @@ func (l *life) run(ctx context.Context, o options) error {
 	if err := l.setUp(ctx, o.domains, o.watched); err != nil {
 		return err
 	}
+	l.mu.Lock()
+	l.target = l.rotations + o.life // on a busy machine, there may have been enough before any trouble
+	l.mu.Unlock()
 	troubled, calm := context.WithCancel(working)
 	defer calm()
 	for i, s := range l.all {
@@ -118,16 +121,26 @@ func (l *life) run(ctx context.Context, o options) error {
 	if err := l.heal(ctx); err != nil {
 		return err
 	}
-	// The customers' records stay as they are now, and at the end all nodes must know it.
-	pause(ctx, l.clock.real(l.noticed())+time.Second)
+	pause(ctx, l.clock.real(l.noticed()))
 	stop()
 	for range count {
 		<-hands
 	}
-	for _, s := range l.all {
-		l.visit(ctx, s, atRest, false)
+	return l.lastVisits(ctx)
+}
+
+// lastVisits visits all domains until the nodes know what is so in the customers' DNS, or until that is overdue.
+func (l *life) lastVisits(ctx context.Context) error {
+	for {
+		l.awaited = 0 // nobody else visits any more
+		for _, s := range l.all {
+			l.visit(ctx, s, atRest, false)
+		}
+		if l.awaited == 0 || ctx.Err() != nil {
+			return ctx.Err()
+		}
+		pause(ctx, time.Second)
 	}
-	return nil
 }
 
 // heal undoes what was interrupted, and leaves the cluster alone.
@@ -143,7 +156,11 @@ func (l *life) heal(ctx context.Context) error {
 		}
 	}
 	err := l.w.whole(ctx, recoverLimit)
-	l.leave(true)
+	// A new leader checks all domains at once, and their questions wait in one line for the server of the zone above them.
+	// So the time for the last news is that of all checks together.
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.calm = l.clock.at(time.Now().Add(mostBusy))
 	return err
 }
 
