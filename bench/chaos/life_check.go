@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto"
 	"crypto/ed25519"
@@ -45,7 +46,12 @@ type recordView struct {
 	Name  string `json:"name"`
 	Type  string `json:"type"`
 	Value string `json:"value"`
+	// OrName does as well, where Name is a wildcard.
+	OrName string `json:"or_name"`
 }
+
+// owner is where the customer adds the record. Its name server knows no wildcards.
+func (r recordView) owner() string { return fqdn(cmp.Or(r.OrName, r.Name)) }
 
 // mail is a signed message with the right to verify for a time.
 type mail struct {
@@ -92,7 +98,7 @@ func (s *subject) see(v *domainView) {
 		s.targets = map[string]string{}
 		for _, r := range v.Records {
 			if r.Type == "CNAME" {
-				s.targets[fqdn(r.Name)] = fqdn(r.Value)
+				s.targets[r.owner()] = fqdn(r.Value)
 			}
 		}
 	}

@@ -128,7 +128,7 @@ func (c *customersDNS) add(i int, wanted []recordView) (*customer, error) {
 	c.put("%s 3600 MX 10 mx.%s", z.apex, z.apex)
 	c.put("_dmarc.%s 3600 TXT \"v=DMARC1; p=none\"", z.apex)
 	for _, r := range wanted {
-		rr, err := dns.NewRR(fmt.Sprintf("%s 300 %s %s", fqdn(r.Name), r.Type, fqdn(r.Value)))
+		rr, err := dns.NewRR(fmt.Sprintf("%s 300 %s %s", r.owner(), r.Type, fqdn(r.Value)))
 		if err != nil {
 			return nil, fmt.Errorf("a record that a customer cannot add: %w", err)
 		}
