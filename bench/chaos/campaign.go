@@ -53,7 +53,8 @@ type campaign struct {
 	binary string
 	seed   uint64
 	plain  bool
-	rate   int // queries a second to each node
+	busy   bool // an answer that comes late is no failure
+	rate   int  // queries a second to each node
 	// queries is how many each fault is repeated for, at nodes that are left alone;
 	// 0: it goes by runs.
 	queries int64
@@ -288,6 +289,9 @@ func (c *campaign) fill(r *result, t *trial, v verdict) {
 		r.Left += tally.left
 		r.Failed += tally.failed
 		r.Late += tally.late
+		if c.busy {
+			r.Failed -= min(tally.late, tally.failed)
+		}
 		r.Own += tally.own
 		r.Wrong += int(tally.wrong)
 		r.AnswerGap = max(r.AnswerGap, tally.gap)

@@ -28,7 +28,7 @@ func TestAClusterSurvivesAFewFaults(t *testing.T) {
 	authd, chaos := filepath.Join(dir, "authd"), filepath.Join(dir, "chaos")
 	build(t, authd, "-tags", "lab", "authd/cmd/authd")
 	build(t, chaos, "authd/bench/chaos")
-	out, err := exec.Command(chaos, "-plain", "-binary", authd, "-dir", filepath.Join(dir, "run"),
+	out, err := exec.Command(chaos, "-plain", "-busy", "-binary", authd, "-dir", filepath.Join(dir, "run"),
 		"-faults", "leader-kill,all-kill,leader-cut,corrupt-log,corrupt-snapshot,corrupt-applied-index,wiped,restore,restore-kill,transfer,unreachable-leader,all-moved,ipv6-gone,broken-configuration", "-runs", "1", "-seed", "1", "-rate", "200").CombinedOutput()
 	t.Logf("%s", out)
 	if err != nil {

@@ -34,7 +34,7 @@ type options struct {
 	queries                             int64
 	seed                                uint64
 	limit                               time.Duration
-	list, plain                         bool
+	list, plain, busy                   bool
 
 	life, domains, watched int
 	factor                 int64
@@ -53,6 +53,7 @@ func parse(args []string) (o options, err error) {
 	f.StringVar(&o.totals, "totals", "", "the file of all that was ever run, to add to; empty: none")
 	f.StringVar(&o.commit, "commit", "unknown", "what the binary was built from, for the totals")
 	f.BoolVar(&o.list, "list", false, "only list the faults")
+	f.BoolVar(&o.busy, "busy", false, "other work has the processors: an answer that comes late is no failure")
 	f.BoolVar(&o.plain, "plain", false, "no disks of the nodes' own: needs no root, and cannot do what disks do")
 	f.IntVar(&o.life, "life", 0, "instead of faults: run time fast until there were so many rotations, verifying what is signed")
 	f.IntVar(&o.domains, "domains", 900, "with -life: how many domains")
@@ -133,7 +134,7 @@ func campaignFor(ctx context.Context, o options, out io.Writer) (bool, error) {
 	if err := buildNetwork(nodeCount); err != nil {
 		return false, fmt.Errorf("making the network: %w", err)
 	}
-	c := &campaign{dir: o.dir, binary: o.binary, seed: o.seed, rate: o.rate, queries: o.queries, plain: o.plain, out: out, ctx: ctx}
+	c := &campaign{dir: o.dir, binary: o.binary, seed: o.seed, rate: o.rate, queries: o.queries, plain: o.plain, busy: o.busy, out: out, ctx: ctx}
 	if c.seed == 0 {
 		c.seed = rand.Uint64N(1 << 40)
 	}

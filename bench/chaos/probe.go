@@ -221,11 +221,11 @@ func (b *prober) lose(f *flight) {
 	if f.at.IsZero() || f.lost {
 		return
 	}
-	f.lost = true
+	f.lost, f.touched = true, f.touched || b.touched()
 	c := &b.p.count[b.node]
 	switch {
-	case (f.touched || b.touched()) && f.at.Before(b.p.since): // of the run before
-	case f.touched || b.touched():
+	case f.touched && f.at.Before(b.p.since): // of the run before
+	case f.touched:
 		c.own++
 	default:
 		c.failed++
