@@ -43,8 +43,8 @@ func TestOneMachineBecomesThree(t *testing.T) {
 	g.found()
 	load := g.ask(1)
 
-	line := g.line(2, "--life", "1s")
-	time.Sleep(2 * time.Second) // until the line is too old
+	line := g.line(2, "--life", "5s")
+	time.Sleep(6 * time.Second) // until the line is too old
 	g.refuses(2, line, "expired")
 	line = g.line(2)
 	g.refuses(2, line[:len(line)-1], "copy the whole line")
@@ -183,6 +183,9 @@ func (g *growing) ask(n int) *resolvers {
 		g.Fatal(err)
 	}
 	g.Cleanup(func() { conn.Close() })
+	if err := roomy(conn.(*net.UDPConn)); err != nil {
+		g.Fatal(err)
+	}
 	r := &resolvers{conn: conn}
 	go func() {
 		for reply := make([]byte, 1500); ; {
@@ -203,6 +206,20 @@ func (g *growing) ask(n int) *resolvers {
 		}
 	}()
 	return r
+}
+
+// roomy gives a socket room for the replies that come while the test waits for a processor. Only root gets more than the system's limit.
+func roomy(conn *net.UDPConn) error {
+	const room = 8 << 20
+	raw, err := conn.SyscallConn()
+	if err != nil {
+		return err
+	}
+	return raw.Control(func(fd uintptr) {
+		if syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_RCVBUFFORCE, room) != nil {
+			_ = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_RCVBUF, room) // the kernel cuts it to its limit
+		}
+	})
 }
 
 // end waits for the last replies, and says how many queries got none.

@@ -50,9 +50,13 @@ func TestNodesGetAPublicCertificate(t *testing.T) {
 	t.Logf("%s after the settings, there is a certificate for %s", time.Since(began).Round(time.Second), strings.Join(first.DNSNames, " and "))
 	for i := 1; i <= labNodes; i++ {
 		at := strings.TrimPrefix(w.apiURL(i), "https://")
-		if c, err := seen(roots, at, "api.p-dns.test", "/health", "application/json"); err != nil || !c.Equal(first) {
-			t.Errorf("node %d: %v", i, err)
-		}
+		w.eventually(labSettle, fmt.Sprint("the certificate at node ", i), func() error {
+			c, err := seen(roots, at, "api.p-dns.test", "/health", "application/json")
+			if err == nil && !c.Equal(first) {
+				err = errors.New("it is another one")
+			}
+			return err
+		})
 		w.call(i, "GET", "/health", nil, nil) // with ca.pem, as before
 	}
 	if _, err := seen(roots, "127.0.0.1:443", "api.p-dns.test", "/health", "application/json"); err != nil {

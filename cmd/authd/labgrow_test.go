@@ -80,7 +80,8 @@ func TestGrowPageAndRestoreOnANewMachine(t *testing.T) {
 	}
 
 	// The machine loses its data, and systemd starts it again at once. It founds no empty cluster, and the backup is restored there too.
-	m.onMachine("systemctl stop authd-dns; rm -r /var/lib/authd-dns/*; systemctl start authd-dns >/dev/null 2>&1 </dev/null & sleep 3")
+	m.onMachine("systemctl stop authd-dns; rm -r /var/lib/authd-dns/* /var/log/authd-dns.log; systemctl start authd-dns >/dev/null 2>&1 </dev/null &")
+	m.onMachine("until grep -qs 'authd start --restore' /var/log/authd-dns.log || [ $SECONDS -gt 120 ]; do sleep 0.1; done; sleep 3") // time to elect itself
 	if out := m.onMachine("cat /var/log/authd-dns.log"); !strings.Contains(out, "authd start --restore") || strings.Contains(out, "this node leads") {
 		t.Errorf("without its data, the only node says: %s", out)
 	}

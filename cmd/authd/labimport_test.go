@@ -328,15 +328,21 @@ func (l *lab) killLeaderWhileImporting(through bool) {
 		return errors.New("nothing yet")
 	})
 	c.kill(leader)
-	if done >= domains {
-		l.Fatalf("all %d domains were there before the leader was killed", done)
-	}
 	if through {
 		importing.End(syscall.SIGTERM)
 	}
 	<-importing.Done
-	if through && importing.Err == nil {
-		l.Fatal("the import through the killed node says that it is done")
+	if done >= domains || through && importing.Err == nil { // on a busy machine, the kill may come too late
+		l.eventually(labSettle, "all domains of an import that is done", func() error {
+			if n := len(c.items(left[1], "/v1/domains")); n != domains {
+				return fmt.Errorf("%d of %d are there", n, domains)
+			}
+			return nil
+		})
+		c.killAll(left...)
+		l.run("rm", "-r", c.dir, c.binary)
+		l.killLeaderWhileImporting(through)
+		return
 	}
 	l.Logf("the leader was killed with at least %d of %d domains imported; the import ended: %v", done, domains, importing.Err)
 	l.eventually(2*time.Minute, "an import resumed", func() error {

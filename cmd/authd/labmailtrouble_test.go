@@ -61,7 +61,14 @@ func (m *mailLab) suspends() {
 	own := func(r received) bool {
 		return len(r.keys) > 0 && !slices.ContainsFunc(r.keys, func(key string) bool { return !strings.HasSuffix(key, "."+m.team) })
 	}
-	m.all(func(s *sender) error { _, err := s.until(m.team, own); return err })
+	m.all(func(s *sender) error {
+		before := len(s.sent)
+		_, err := s.until(m.team, own)
+		for i := before; err == nil && i < len(s.sent); i++ { // what still waits at the mail server would not be signed any more
+			err = m.inbox.arrives(s.sent[i])
+		}
+		return err
+	})
 	first := map[*sender]int{}
 	for _, s := range m.senders {
 		first[s] = len(s.sent)

@@ -81,7 +81,13 @@ func TestMoveIn(t *testing.T) {
 	w.verifyDomain(w.domain(1, cnameDomain).ID, "verified")
 	w.standbyConfirmed("s2")
 	w.later(3 * time.Hour)
-	w.rotate(cnameDomain, "s1")
+	w.eventually(labSettle, "the rotation", func() error { // time stands still until the new leader has compared its clock
+		out, err := w.cli(2, "rotate", cnameDomain, "--from", "s1", "--wait")
+		if err != nil {
+			err = fmt.Errorf("%w\n%s", err, out)
+		}
+		return err
+	})
 	next, selector := w.sign(3, cnameDomain)
 	if selector != "s2" {
 		l.Fatalf("after the rotation, mail is signed with %s, not with s2", selector)

@@ -92,7 +92,7 @@ func TestReceiversSendReportsByMail(t *testing.T) {
 	}
 	// Another mail server passes the same report on. A node checks it, and does not count it again.
 	token := filepath.Join(l.dir, "signer.token")
-	w.must("token", "create", "--scope", "signer", "--save", token)
+	w.must("token", "create", "--scope", "signer", "--save", token, "--wait")
 	pass := h.command("bash", "-ec", `echo "Authorization: Bearer $(cat $TOKEN)" |
   curl -sS --fail --cacert $CA -H @- -H "Content-Type: message/rfc822" --data-binary @$REPORT $NODE/v1/reports`)
 	pass.Env = append(os.Environ(), "TOKEN="+token, "CA="+w.ca(), "REPORT="+files[0], "NODE="+w.apiURL(2))

@@ -26,8 +26,9 @@ import (
 // typist runs commands against a cluster whose changes are noted, and not made.
 type typist struct {
 	*testing.T
-	mu    sync.Mutex // guards notes
-	notes []string
+	patience time.Duration // with each command: some wait for what never comes
+	mu       sync.Mutex    // guards notes
+	notes    []string
 }
 
 func (w *typist) note(r *http.Request) (body []byte) {
@@ -45,7 +46,7 @@ var passing = regexp.MustCompile(`\d+(\.\d+)?(ms|s|m)?\b`) // times and their li
 func (w *typist) does(args []string) (all string, code int) {
 	w.notes = nil
 	var said bytes.Buffer
-	ctx, cancel := context.WithTimeout(w.Context(), 5*time.Second)
+	ctx, cancel := context.WithTimeout(w.Context(), w.patience)
 	defer cancel()
 	code = execute(&node.Console{Ctx: ctx, Stdin: strings.NewReader("1\n"), Stdout: &said, Stderr: &said}, args)
 	w.mu.Lock()
@@ -105,7 +106,7 @@ func TestNoFlagIsIgnored(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &typist{T: t}
+	w := &typist{T: t, patience: scriptWait}
 	t.Setenv("AUTHD_ADDR", fmt.Sprintf("http://127.0.0.1:%d", apiPort))
 	t.Setenv("AUTHD_TOKEN", strings.TrimSpace(string(token)))
 	for _, command := range []string{"add gone.example --tenant acme", "domain remove gone.example"} { // so that there is one to restore
@@ -113,6 +114,7 @@ func TestNoFlagIsIgnored(t *testing.T) {
 			t.Fatal(said)
 		}
 	}
+	w.patience = 5 * time.Second
 	to := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: fmt.Sprintf("127.0.0.1:%d", apiPort)})
 	between := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		body := w.note(r)

@@ -460,9 +460,9 @@ func (u *upgraded) types(i int, words string) {
 		if !strings.HasPrefix(block, "    ") || !strings.Contains(block, words) {
 			continue
 		}
-		// The package has the program in it, and nothing else that matters here.
+		// The package has the program in it, and nothing else that matters here. On a busy machine, the status may call a node silent for a moment.
 		c := exec.Command("bash", "-ec", "apt-get() { install -m 755 "+u.new+" "+u.binary+"; }\nsystemctl() { kill -HUP $(cat "+u.path(i, "pid")+"); }\n"+
-			"authd() { "+u.old+" \"$@\"; }\n"+block)
+			"authd() { until "+u.old+" \"$@\"; do [ $1 = status ] && [ $SECONDS -lt 60 ] || return; sleep 0.2; done; }\n"+block)
 		c.Env, c.Dir = u.environment(i), u.TempDir()
 		if out, err := c.CombinedOutput(); err != nil {
 			u.Errorf("%s\n%v\n%s", block, err, out)
@@ -568,9 +568,12 @@ func TestAClusterIsUpgradedAndGoesBack(t *testing.T) {
 	u.install(u.new, 2)
 	u.useNews(false, 1, 2, 3)
 	u.answers(nextStorageVersion - 1)
-	if text := u.version(""); !strings.Contains(text, "node-4 has an older program") {
-		t.Errorf("the storage version does not wait for node-4: %s", text)
-	}
+	u.until("a storage version that waits for node-4", func() error {
+		if text := u.version(""); !strings.Contains(text, "node-4 has an older program") {
+			return errors.New(text)
+		}
+		return nil
+	})
 	u.leave(fourth)
 	u.refusesLaterBackup()
 	u.install(u.old, 1, 2, 3)
@@ -578,6 +581,28 @@ func TestAClusterIsUpgradedAndGoesBack(t *testing.T) {
 	end()
 	u.step("%d queries, %d changes", l.end(), u.wrote)
 	u.calm()
+}
+
+// riseWithoutTheThird ends node 3, and lets the storage version rise. The node counts with what it said last, but only until the
+// next election. If one came first, the node is started again for another try.
+func (u *upgraded) riseWithoutTheThird() error {
+	risen := fmt.Sprintf(`"storage_version":%d`, nextStorageVersion)
+	u.end(3)
+	u.version(`{"pin":false}`)
+	for end := time.Now().Add(20 * time.Second); time.Now().Before(end); time.Sleep(scriptPoll) {
+		if strings.Contains(u.version(""), risen) {
+			return nil
+		}
+	}
+	text := u.version(`{"pin":true}`)
+	if strings.Contains(text, risen) {
+		return nil
+	}
+	u.serve(filepath.Join(u.dir, "node-3.toml"), u.path(3, "log"))
+	u.until("node-3 back", func() error { return u.ready(3) })
+	u.lead(1)
+	u.agree(1)
+	return errors.New(text)
 }
 
 // The leader raises the storage version when all nodes know it. Then the old program refuses the data, and names the
@@ -603,14 +628,7 @@ func TestTheOldProgramLeavesDataOfTheNextStorageVersionAlone(t *testing.T) {
 	u.step("upgraded as the runbook says")
 	before, link := u.save(1), u.link(1)
 	l, end := u.load(1, 2), u.write()
-	u.end(3) // it counts with what it said last
-	u.version(`{"pin":false}`)
-	u.until("the next storage version", func() error {
-		if text := u.version(""); !strings.Contains(text, fmt.Sprintf(`"storage_version":%d`, nextStorageVersion)) {
-			return errors.New(text)
-		}
-		return nil
-	})
+	u.until("the next storage version", u.riseWithoutTheThird)
 	u.step("the storage version has risen")
 	u.useNews(true, 1, 2)
 	end()

@@ -188,6 +188,11 @@ func (s *Secondary) Stop() { s.End(syscall.SIGTERM) }
 func (s *Secondary) LosePower() {
 	_ = syscall.Kill(-s.Cmd.Process.Pid, syscall.SIGKILL) // with the processes that it started; an error: it ended meanwhile
 	<-s.Done
+	for { // the others hold its sockets until they have ended. As orphans, they are the lab's children
+		if _, err := syscall.Wait4(-s.Cmd.Process.Pid, nil, 0, nil); err == syscall.ECHILD {
+			return
+		}
+	}
 }
 
 // Serial asks a server for the serial of a zone.
@@ -207,7 +212,7 @@ func Serial(server, apex string) (uint32, error) {
 func Transfer(server, apex, key, secret string) (serial uint32, records map[string]bool, err error) {
 	m := new(dns.Msg).SetAxfr(dns.Fqdn(apex))
 	m.SetTsig(dns.Fqdn(key), dns.HmacSHA256, 300, time.Now().Unix())
-	t := dns.Transfer{TsigSecret: map[string]string{dns.Fqdn(key): secret}}
+	t := dns.Transfer{DialTimeout: 30 * time.Second, ReadTimeout: 30 * time.Second, TsigSecret: map[string]string{dns.Fqdn(key): secret}}
 	in, err := t.In(m, server)
 	if err != nil {
 		return 0, nil, err
