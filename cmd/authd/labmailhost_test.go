@@ -44,7 +44,10 @@ state=$1; packages=$2; shift 2
 mkdir -p $state; mount -t tmpfs tmpfs $state
 for d in etc usr var; do
     mkdir -p $state/$d/new $state/$d/work
-    mount -t overlay overlay -o lowerdir=$packages/$d:/$d,upperdir=$state/$d/new,workdir=$state/$d/work /$d
+    files=$packages/$d
+    # Linux refuses a layer that lies in another one, as in a checkout below /var/lib or /usr/src.
+    case $files in /$d/*) cp -a $files $state/$d/files; files=$state/$d/files; esac
+    mount -t overlay overlay -o lowerdir=$files:/$d,upperdir=$state/$d/new,workdir=$state/$d/work /$d
 done
 mount -t tmpfs tmpfs /run; mount -t proc proc /proc
 for user; do id $user >/dev/null 2>&1 || useradd --system --user-group --no-create-home --home-dir /nonexistent $user; done
