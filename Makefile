@@ -71,12 +71,12 @@ BUILD = CGO_ENABLED=0 $(GO) build -trimpath -buildvcs=false -tags timetzdata \
   -ldflags "$(STRIP) -X $$node.release=$(RELEASE) -X $$node.commit=$(COMMIT) -X $$node.date=$(DAY)"
 
 build:
-	node=$$($(GO) list ./cmd/authd/node); $(BUILD) -o authd ./cmd/authd
+	node=$$($(GO) list ./internal/node); $(BUILD) -o authd ./cmd/authd
 
 # What makes the files from the programs is a module of its own, with dependencies that authd has not.
 release: STRIP := -s -w
 release:
-	node=$$($(GO) list ./cmd/authd/node); for architecture in amd64 arm64; do \
+	node=$$($(GO) list ./internal/node); for architecture in amd64 arm64; do \
 	  GOARCH=$$architecture $(BUILD) -o $(TOOLS)/release/$$architecture/authd ./cmd/authd || exit; \
 	done; \
 	GOOS=darwin GOARCH=arm64 $(BUILD) -o $(TOOLS)/release/darwin-arm64/authd ./cmd/authd

@@ -139,7 +139,7 @@ type Record struct {
 	SafeToRemove bool   `json:"safe_to_remove,omitempty" doc:"The customer can delete this TXT record: its key is not valid any more. After a theft, they must."`
 }
 
-// AdviceData is advice as data. words/en.json has the codes, with their sentences.
+// AdviceData is advice as data. internal/i18n/en.json has the codes, with their sentences.
 type AdviceData struct {
 	Code   string            `json:"code,omitempty" example:"name-doubled" doc:"Absent: there is only the sentence."`
 	Values map[string]string `json:"values,omitempty" example:"{\"name\":\"send\"}" doc:"Names, types and values in the sentence. What the customer has to enter is name, type and value."`

@@ -3,7 +3,7 @@ package api
 import (
 	"time"
 
-	"authd/words"
+	"authd/internal/i18n"
 )
 
 // FleetRotation is a rotation of many domains.
@@ -71,7 +71,7 @@ func (r *FleetRotation) Of() string {
 	case r.Scope.All:
 		return "all domains"
 	}
-	return words.Count(r.Domains, "domain")
+	return i18n.Count(r.Domains, "domain")
 }
 
 // FleetScope is which domains a rotation is of.

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"authd/words"
+	"authd/internal/i18n"
 )
 
 // SnippetFormats are the forms in which a domain's records can be copied. The first is for people.
@@ -27,7 +27,7 @@ type SnippetOptions struct {
 	// Link is the address of the set-up page. The steps name it.
 	Link string
 	// Words is the language of the steps; nil: English.
-	Words *words.Language
+	Words *i18n.Language
 }
 
 // Snippet writes the records that a customer adds as text, in one of SnippetFormats. What is not known of a
@@ -61,9 +61,9 @@ type snippetLine struct {
 	target           string // a name without a final dot; empty: a TXT record
 	text             string // of a TXT record
 	found            bool
-	spreads          bool           // found is true, and not all of the customer's name servers have it yet
-	elsewhere        *words.Message // another company's servers answer for the name; nil: the zone's own do
-	mistake          *words.Message // what is there in its place, and has to change; nil: nothing
+	spreads          bool          // found is true, and not all of the customer's name servers have it yet
+	elsewhere        *i18n.Message // another company's servers answer for the name; nil: the zone's own do
+	mistake          *i18n.Message // what is there in its place, and has to change; nil: nothing
 }
 
 // lines are the records to add, checked.
@@ -102,7 +102,7 @@ func (s Setup) lines(paste bool) ([]snippetLine, error) {
 			if l.elsewhere = r.elsewhere(); l.elsewhere != nil {
 				l.elsewhere.Values["type"], l.elsewhere.Values["value"] = l.kind, l.value()
 			} else if slices.Contains([]string{"name", "value", "type", "other"}, r.Fix) && r.AdviceData != nil {
-				l.mistake = &words.Message{Code: r.AdviceData.Code, Values: r.AdviceData.Values, Text: r.Advice}
+				l.mistake = &i18n.Message{Code: r.AdviceData.Code, Values: r.AdviceData.Values, Text: r.Advice}
 			}
 		}
 		lines = append(lines, l)

@@ -4,16 +4,16 @@ import (
 	"maps"
 	"strings"
 
-	"authd/words"
+	"authd/internal/i18n"
 )
 
 // Somebody who copies the records reads first what they would end, and where they have no effect.
 
 // before is what to know before adding the records. What nobody looked for may be there.
-func (s Setup) before() (list []words.Message) {
+func (s Setup) before() (list []i18n.Message) {
 	add := func(notes []string, data []AdviceData, wanted func(code string) bool) {
 		for i, text := range notes {
-			m := words.Message{Text: text}
+			m := i18n.Message{Text: text}
 			if i < len(data) {
 				m.Code, m.Values = data[i].Code, data[i].Values
 			}
@@ -26,18 +26,18 @@ func (s Setup) before() (list []words.Message) {
 	case p != nil && !p.Clear():
 		add(p.Notes, p.NotesData, func(string) bool { return true })
 	case p == nil && s.Domain.Mode == "delegated" && s.Domain.State == "pending":
-		list = append(list, words.Tell("before-unseen", "name", s.Domain.Domain))
+		list = append(list, i18n.Tell("before-unseen", "name", s.Domain.Domain))
 	}
 	add(s.Domain.Notes, s.Domain.NotesData, func(code string) bool { return code == "dns-elsewhere" })
 	return list
 }
 
 // elsewhere is the advice for a record that another company's servers answer; nil: the servers of the customer's zone do.
-func (r *Record) elsewhere() *words.Message {
+func (r *Record) elsewhere() *i18n.Message {
 	if r.AdviceData == nil || r.AdviceData.Code != "record-add-there" || r.AdviceData.Values["name"] == "" {
 		return nil
 	}
-	return &words.Message{Code: r.AdviceData.Code, Values: maps.Clone(r.AdviceData.Values), Text: r.Advice}
+	return &i18n.Message{Code: r.AdviceData.Code, Values: maps.Clone(r.AdviceData.Values), Text: r.Advice}
 }
 
 // comments are what a program's reader needs to know first, as lines that begin with a mark. Names that people chose stay on their line.
@@ -46,7 +46,7 @@ func (s Setup) comments(mark string, lines []snippetLine) string {
 	comment := func(text string) { b.WriteString(mark + " " + oneLine(text) + "\n") }
 	comment("These DNS records let " + s.platform() + " send mail as " + s.SendsAs + ".")
 	comment("Add them to the DNS zone " + s.Zone + ", and leave them there.")
-	l := words.English()
+	l := i18n.English()
 	if s.Unproven() {
 		comment(l.Text(s.WhoAsks(), s.unproven()...))
 	}

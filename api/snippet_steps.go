@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"strings"
 
-	"authd/words"
+	"authd/internal/i18n"
 )
 
 // steps tells a person at a DNS panel what to do. The reader may be a colleague of the customer, and know
@@ -15,7 +15,7 @@ func (s Setup) steps(lines []snippetLine, o SnippetOptions) string {
 	var b strings.Builder
 	l := o.Words
 	if l == nil {
-		l = words.English()
+		l = i18n.English()
 	}
 	write := func(code string, pairs ...string) { b.WriteString(l.Text(code, pairs...) + "\n") }
 	write("let", "platform", s.platform(), "domain", s.SendsAs)
@@ -76,7 +76,7 @@ func (s Setup) parted(lines []snippetLine) (there, missing []snippetLine) {
 }
 
 // panelHints are for whoever enters the records at a DNS panel.
-func (s Setup) panelHints(b *strings.Builder, l *words.Language, missing []snippetLine) {
+func (s Setup) panelHints(b *strings.Builder, l *i18n.Language, missing []snippetLine) {
 	write := func(code string, pairs ...string) { b.WriteString(l.Text(code, pairs...) + "\n") }
 	if slices.ContainsFunc(missing, func(l snippetLine) bool { return l.elsewhere == nil && l.host != l.name && l.host != "@" }) {
 		write("text-name", "zone", s.Zone)
@@ -96,7 +96,7 @@ func (s Setup) panelHints(b *strings.Builder, l *words.Language, missing []snipp
 }
 
 // step is one record as a DNS panel asks for it.
-func (s Setup) step(b *strings.Builder, l *words.Language, number int, r snippetLine) {
+func (s Setup) step(b *strings.Builder, l *i18n.Language, number int, r snippetLine) {
 	value := r.value()
 	if r.kind != "TXT" && s.FinalDot {
 		value += "."

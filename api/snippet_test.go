@@ -12,7 +12,7 @@ import (
 	"github.com/zclconf/go-cty/cty"
 
 	"authd/api"
-	"authd/words"
+	"authd/internal/i18n"
 )
 
 var update = flag.Bool("update", false, "write the expected texts anew")
@@ -99,7 +99,7 @@ func TestStepsSayWhatIsSoNow(t *testing.T) {
 		t.Errorf("a record is gone, and all is said to be set up:\n%s", changed)
 	}
 	s = delegated()
-	typed := words.Tell("ns-value", "wrong", "x.ns1.p-dns.test", "value", "y.ns1.p-dns.test")
+	typed := i18n.Tell("ns-value", "wrong", "x.ns1.p-dns.test", "value", "y.ns1.p-dns.test")
 	s.Domain.Records[0].Fix, s.Domain.Records[0].AdviceData = "value", &api.AdviceData{Code: typed.Code, Values: typed.Values}
 	if wrong := text(t, s); strings.Count(wrong, typed.Text) != 1 {
 		t.Errorf("who adds the records leaves a wrong one beside them:\n%s", wrong)
@@ -248,7 +248,7 @@ func TestEachSnippetSaysWhatADelegationEnds(t *testing.T) {
 		"nothing is there":   {func(s *api.Setup) {}, ""},
 		"nobody has checked": {func(s *api.Setup) { s.Preflight = nil }, "Search your DNS settings for names that end in .send.initech.example"},
 		"a shop is below": {func(s *api.Setup) {
-			m := words.Tell("before-others", "name", "shop.send.initech.example")
+			m := i18n.Tell("before-others", "name", "shop.send.initech.example")
 			s.Preflight = &api.Preflight{
 				Below: "some", InTheWay: []api.Existing{{Name: "shop.send.initech.example", Records: []string{"A 192.0.2.1"}}},
 				Notes: []string{m.Text}, NotesData: []api.AdviceData{{Code: m.Code, Values: m.Values}},
@@ -276,9 +276,9 @@ func TestEachSnippetSaysWhatADelegationEnds(t *testing.T) {
 func TestEachSnippetSaysWhereOtherServersAnswer(t *testing.T) {
 	s := aliased()
 	r := &s.Domain.Records[1]
-	m := words.Tell("record-add-there", "zone", "_domainkey.globex.example", "provider", "dkim.vendor.example", "type", r.Type, "name", "acme2", "value", r.Value)
+	m := i18n.Tell("record-add-there", "zone", "_domainkey.globex.example", "provider", "dkim.vendor.example", "type", r.Type, "name", "acme2", "value", r.Value)
 	r.Zone, r.Host, r.Advice, r.AdviceData = m.Values["zone"], m.Values["name"], m.Text, &api.AdviceData{Code: m.Code, Values: m.Values}
-	policy := words.Tell("dns-elsewhere", "zone", "_dmarc.globex.example", "provider", "dmarc.vendor.example")
+	policy := i18n.Tell("dns-elsewhere", "zone", "_dmarc.globex.example", "provider", "dmarc.vendor.example")
 	s.Domain.Notes, s.Domain.NotesData = []string{policy.Text}, []api.AdviceData{{Code: policy.Code, Values: policy.Values}}
 	for _, format := range api.SnippetFormats {
 		got, err := s.Snippet(format, api.SnippetOptions{})

@@ -11,8 +11,8 @@ import (
 
 	"authd/cluster/state"
 	"authd/cluster/usage"
+	"authd/internal/dnsprobe"
 	"authd/zone"
-	"authd/zone/probe"
 )
 
 // parentZone plays the zones above delegated domains, as one node sees them.
@@ -28,32 +28,32 @@ type parentSeen struct {
 	node string
 }
 
-func (p parentSeen) Trace(_ context.Context, r probe.Request) ([]probe.Trace, error) {
+func (p parentSeen) Trace(_ context.Context, r dnsprobe.Request) ([]dnsprobe.Trace, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.asked[p.node]++
-	traces := make([]probe.Trace, len(r.Questions))
+	traces := make([]dnsprobe.Trace, len(r.Questions))
 	for i, q := range r.Questions {
-		v := probe.View{Server: "ns.parent.test./192.0.2.1", Outcome: probe.NXDomain, TTL: 300}
+		v := dnsprobe.View{Server: "ns.parent.test./192.0.2.1", Outcome: dnsprobe.NXDomain, TTL: 300}
 		if servers := p.delegates[q.Name]; q.Type == zone.TypeNS && len(servers) > 0 {
-			v.Outcome = probe.Records
+			v.Outcome = dnsprobe.Records
 			for _, s := range servers {
-				v.Records = append(v.Records, probe.RR{Type: zone.TypeNS, Name: s.Name, Value: s.Name.String()})
+				v.Records = append(v.Records, dnsprobe.RR{Type: zone.TypeNS, Name: s.Name, Value: s.Name.String()})
 			}
 		}
-		traces[i] = probe.Trace{Question: q, Zone: q.Name.Parent(), Views: []probe.View{v}}
+		traces[i] = dnsprobe.Trace{Question: q, Zone: q.Name.Parent(), Views: []dnsprobe.View{v}}
 	}
 	return traces, nil
 }
 
-func (p parentSeen) Cuts(context.Context, probe.Party, zone.Name, zone.Name) ([]zone.Name, error) {
+func (p parentSeen) Cuts(context.Context, dnsprobe.Party, zone.Name, zone.Name) ([]zone.Name, error) {
 	return nil, nil
 }
 
 func (p parentSeen) Bogus(context.Context, zone.Question) (bool, error) { return false, nil }
 
 // Denial implements dnscheck.Prober.
-func (parentSeen) Denial(context.Context, probe.Party, zone.Name, zone.Name) (time.Duration, error) {
+func (parentSeen) Denial(context.Context, dnsprobe.Party, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, nil
 }
 

@@ -6,8 +6,8 @@ import (
 	"log/slog"
 	"time"
 
-	"authd/cluster/dnscheck"
 	"authd/cluster/state"
+	"authd/internal/dnscheck"
 	"authd/keys"
 	"authd/zone"
 )

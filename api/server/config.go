@@ -14,14 +14,14 @@ import (
 	"authd/api/server/nodes"
 	"authd/api/server/setup"
 	"authd/cluster"
-	"authd/cluster/dnscheck"
 	"authd/cluster/journal"
 	"authd/cluster/leader"
 	"authd/cluster/material"
 	"authd/cluster/state"
 	"authd/cluster/usage"
+	"authd/internal/dnscheck"
+	"authd/internal/i18n"
 	"authd/keys"
-	"authd/words"
 	"authd/zone"
 )
 
@@ -143,7 +143,7 @@ type Config struct {
 	// Processors is how many the process may use; 0: GOMAXPROCS.
 	Processors int
 	// Words are the languages of customers; nil: those that authd has.
-	Words *words.Catalog
+	Words *i18n.Catalog
 	// Now is the clock for the expiry of tokens. Required.
 	Now func() time.Time
 	// ConfirmWait is how long a manual rotation waits for the nodes to confirm a

@@ -13,10 +13,10 @@ import (
 	"authd/api/server/domains"
 	"authd/api/server/request"
 	"authd/api/server/servertest"
-	"authd/cluster/dnscheck"
 	"authd/cluster/leader"
 	"authd/cluster/state"
-	"authd/words"
+	"authd/internal/dnscheck"
+	"authd/internal/i18n"
 )
 
 // mistakes has four customers: one who made a mistake, one who waits for eight days, one who has just begun, and one whose
@@ -101,7 +101,7 @@ func TestStaffWorkOnManyDomainsAtOnce(t *testing.T) {
 		t.Errorf("customers with a mistake: %s", list.text)
 	}
 	h.lastFound("wrong.example", false, func(s *leader.DNSCheckState) {
-		s.Records[0].Fix, s.Records[0].Advice = dnscheck.FixType, words.Tell("type-text", "type", "CNAME")
+		s.Records[0].Fix, s.Records[0].Advice = dnscheck.FixType, i18n.Tell("type-text", "type", "CNAME")
 	})
 	for i := range 50 + 5 {
 		h.Claim("acme", fmt.Sprintf("many%d.example", i), "cname")

@@ -10,14 +10,14 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/api/login"
-	"authd/api/pages"
 	"authd/api/server/servertest"
+	"authd/internal/pages"
+	"authd/internal/sso"
 )
 
 // elsewhere is a provider at which Ada and Eve have accounts. Only Ada may use the console.
 type elsewhere struct {
-	grant login.Grant
+	grant sso.Grant
 	down  bool
 	who   string // logs in there
 }
@@ -40,7 +40,7 @@ func TestPeopleLogInWithTheirAccounts(t *testing.T) {
 	h := newHouse(t)
 	h.Live("acme", "send.initech.example")
 	now := func() time.Time { return h.Now }
-	there := &elsewhere{grant: login.Grants(h.Handler.AsRoot("local"), now)}
+	there := &elsewhere{grant: sso.Grants(h.Handler.AsRoot("local"), now)}
 	desk := newDeskWith(h, func(c *pages.Config) { c.Provider = there })
 	if p := desk.open("GET", "/login/return?code=ada", nil); p.status != http.StatusForbidden || !strings.Contains(p.text, "did not begin in this browser") {
 		t.Errorf("back without a beginning: %d: %s", p.status, p.text)

@@ -14,10 +14,10 @@ import (
 	"golang.org/x/net/html"
 
 	"authd/api"
-	"authd/api/pages"
 	"authd/api/server/servertest"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
+	"authd/internal/pages"
 )
 
 // desk is somebody at a browser, with the console of a house.

@@ -14,8 +14,8 @@ import (
 	"golang.org/x/net/html"
 
 	"authd/api"
-	"authd/api/pages"
 	"authd/api/server/request"
+	"authd/internal/pages"
 )
 
 // noChanges passes reads on to the API. Changes it notes, and refuses.

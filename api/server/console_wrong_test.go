@@ -10,10 +10,10 @@ import (
 	"authd/api/server/request"
 	"authd/api/server/servertest"
 	"authd/cluster"
-	"authd/cluster/dnscheck"
 	"authd/cluster/leader"
 	"authd/cluster/state"
-	"authd/words"
+	"authd/internal/dnscheck"
+	"authd/internal/i18n"
 )
 
 // lastFound has the leader tell what it found at a domain.
@@ -47,7 +47,7 @@ func (h *house) troubles() {
 		s.Records, s.SilentSince, s.Silent = nil, h.Now.Unix()-240, []string{"ns1.dns.example./192.0.2.1: answers REFUSED"}
 	})
 	h.lastFound("typo.example", true, func(s *leader.DNSCheckState) {
-		s.Records[1].Fix, s.Records[1].Advice = dnscheck.FixValue, words.Tell("value-unreachable", "value", "k2.p-dns.test")
+		s.Records[1].Fix, s.Records[1].Advice = dnscheck.FixValue, i18n.Tell("value-unreachable", "value", "k2.p-dns.test")
 	})
 }
 

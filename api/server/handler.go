@@ -12,11 +12,11 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/api/dmarc/reports"
 	"authd/api/server/domains"
 	"authd/api/server/events"
 	"authd/api/server/listen"
 	"authd/api/server/nodes"
+	"authd/api/server/reports"
 	"authd/api/server/request"
 	"authd/api/server/setup"
 	"authd/api/server/signing"
@@ -24,7 +24,7 @@ import (
 	"authd/cluster/fairqueue"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
-	"authd/words"
+	"authd/internal/i18n"
 )
 
 // maxURI bounds the address of a request. The header's size is bounded by the server.
@@ -41,7 +41,7 @@ type Handler struct {
 	routes  *request.Routes
 	domains *domains.API
 	setup   *setup.API
-	words   *words.Catalog
+	words   *i18n.Catalog
 	saves   *fairqueue.Room // of snapshots that are being saved
 	allowed *request.Limits
 	walks   *request.Walks
@@ -88,7 +88,7 @@ func New(c Config) (*Handler, error) {
 func (h *Handler) Wrong() []cluster.Wrong { return h.health.wrong() }
 
 // Words are the languages of customers.
-func (h *Handler) Words() *words.Catalog { return h.words }
+func (h *Handler) Words() *i18n.Catalog { return h.words }
 
 // WatchCertificate has /ready tell when a certificate ends, and why newer files are not used.
 func (h *Handler) WatchCertificate(state func() (end time.Time, fault error)) {

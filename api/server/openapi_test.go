@@ -14,7 +14,7 @@ import (
 	"authd/api/server/nodes"
 	"authd/api/server/request"
 	"authd/api/server/servertest"
-	"authd/api/webhook"
+	"authd/internal/webhook"
 )
 
 var update = flag.Bool("update", false, "write the OpenAPI documents anew")

@@ -18,7 +18,7 @@ import (
 	"authd/api/server"
 	"authd/api/server/domains"
 	"authd/api/server/servertest"
-	"authd/zone/probe"
+	"authd/internal/dnsprobe"
 	"authd/zone/zonetest"
 )
 
@@ -112,7 +112,7 @@ type newcomer struct {
 }
 
 func joins(t *testing.T, zones customersDNS, domain, mode, language string) *newcomer {
-	ask, err := probe.New(probe.Config{
+	ask, err := dnsprobe.New(dnsprobe.Config{
 		Resolvers: []netip.AddrPort{netip.MustParseAddrPort("192.0.2.100:53")}, Exchange: zones.exchange, Allow: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")},
 	})
 	if err != nil {

@@ -5,17 +5,17 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/api/dmarc/reports"
 	"authd/api/server/domains"
 	"authd/api/server/events"
 	"authd/api/server/nodes"
 	"authd/api/server/platform"
+	"authd/api/server/reports"
 	"authd/api/server/request"
 	"authd/api/server/setup"
 	"authd/api/server/signing"
 	"authd/api/server/tokens"
-	"authd/api/webhook"
 	"authd/cluster/state"
+	"authd/internal/webhook"
 )
 
 // subject is a part of what the API is about. Its fields say what it needs: a writer if it changes something, walks if it

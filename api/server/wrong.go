@@ -22,7 +22,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/usage"
-	"authd/words"
+	"authd/internal/i18n"
 )
 
 // wrongs is the one list of what is wrong with the platform. Whatever shows that something is wrong takes it from here.
@@ -70,11 +70,11 @@ const (
 // named counts things, and names the first ones: "12 domains (a.example, b.example, c.example, …)".
 func named(n int, what string, names []string) string {
 	if names = slices.Clone(names[:min(len(names), maxNames)]); len(names) == 0 {
-		return words.Count(n, what)
+		return i18n.Count(n, what)
 	} else if n > len(names) {
 		names = append(names, "…")
 	}
-	return words.Count(n, what) + " (" + strings.Join(names, ", ") + ")"
+	return i18n.Count(n, what) + " (" + strings.Join(names, ", ") + ")"
 }
 
 // namedDomains is named for the n domains of a list that pass a test.
@@ -263,7 +263,7 @@ func ofTenants(m state.Machine) (list []api.Wrong) {
 	}
 	if many(sum) {
 		why := request.Cause("tenant_suspended", api.WhoOperator, "If one of them may send again: authd tenant set --no-suspended TENANT",
-			"%s are suspended, so nobody signs for %s.", named(len(others), "tenant", others), words.Count(sum, "domain"))
+			"%s are suspended, so nobody signs for %s.", named(len(others), "tenant", others), i18n.Count(sum, "domain"))
 		list = append(list, api.Wrong{Cause: *why, Urgency: api.Now})
 	}
 	return list
@@ -302,7 +302,7 @@ func ofRotation(m state.Machine, r *state.Rotation, now int64) (list []api.Wrong
 		list = append(list, entry("rotation_paused", id, r.PausedAt, "the rotation %s is paused, so it starts no further domains", id))
 	}
 	if r.Pasted > 0 {
-		list = append(list, entry("stolen_keys", id, r.StartedAt, "customers' DNS still has %s, so receivers believe the thief", words.Count(int(r.Pasted), "stolen key")))
+		list = append(list, entry("stolen_keys", id, r.StartedAt, "customers' DNS still has %s, so receivers believe the thief", i18n.Count(int(r.Pasted), "stolen key")))
 	}
 	if r.NeedsRecord > 0 {
 		which := namedDomains(int(r.NeedsRecord), all, func(d *state.Domain) bool { return waits(d) && len(d.Awaited(d.Ring())) > 0 })

@@ -7,7 +7,7 @@ import (
 	"authd/api"
 	"authd/api/server/request"
 	"authd/cluster"
-	"authd/words"
+	"authd/internal/i18n"
 )
 
 // wrongKind is what is known of a code beforehand.
@@ -99,6 +99,6 @@ func known(w cluster.Wrong, node string) api.Wrong {
 	if w.Of == "" && !k.shared {
 		w.Of = node
 	}
-	do := words.Sentence(strings.ReplaceAll(k.do, "NODE", cmp.Or(w.Of, "NODE"))) + " docs/runbook.md: " + k.section + "."
-	return api.Wrong{Cause: api.Cause{Code: w.Code, Message: words.Sentence(w.Message), Who: api.WhoOperator, Do: do}, Of: w.Of, Urgency: k.urgency, Since: request.MomentOrNil(w.Since)}
+	do := i18n.Sentence(strings.ReplaceAll(k.do, "NODE", cmp.Or(w.Of, "NODE"))) + " docs/runbook.md: " + k.section + "."
+	return api.Wrong{Cause: api.Cause{Code: w.Code, Message: i18n.Sentence(w.Message), Who: api.WhoOperator, Do: do}, Of: w.Of, Urgency: k.urgency, Since: request.MomentOrNil(w.Since)}
 }

@@ -14,15 +14,15 @@ import (
 	"github.com/fxamacker/cbor/v2"
 
 	"authd/cluster"
-	"authd/cluster/dnscheck"
 	"authd/cluster/fairqueue"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/zones"
+	"authd/internal/dnscheck"
+	"authd/internal/dnsprobe"
 	"authd/keys"
 	"authd/zone"
-	"authd/zone/probe"
 )
 
 // customers plays the customers' DNS. Each zone is on two servers of a DNS host.
@@ -87,7 +87,7 @@ func serversOf(z zone.Name) (first int) {
 func serverName(n int) string { return fmt.Sprintf("ns%d.host.test./192.0.2.%d", n, n+1) }
 
 // Trace implements dnscheck.Prober.
-func (c *customers) Trace(ctx context.Context, r probe.Request) ([]probe.Trace, error) {
+func (c *customers) Trace(ctx context.Context, r dnsprobe.Request) ([]dnsprobe.Trace, error) {
 	if c.slow != "" && r.Tenant == c.slow {
 		select {
 		case <-ctx.Done():
@@ -100,7 +100,7 @@ func (c *customers) Trace(ctx context.Context, r probe.Request) ([]probe.Trace, 
 	first := serversOf(z)
 	c.checks = append(c.checks, asked{time.Now(), r.Tenant, z, r.Servers == 0})
 	silent := c.dead[z] || c.random.IntN(100) < c.timeouts
-	traces := make([]probe.Trace, len(r.Questions))
+	traces := make([]dnsprobe.Trace, len(r.Questions))
 	for i, q := range r.Questions {
 		t := &traces[i]
 		t.Question, t.Zone = q, z
@@ -110,9 +110,9 @@ func (c *customers) Trace(ctx context.Context, r probe.Request) ([]probe.Trace, 
 				t.Silent = append(t.Silent, serverName(server)+": no answer in time")
 				continue
 			}
-			v := probe.View{Server: serverName(server), Outcome: probe.NXDomain, TTL: 300}
+			v := dnsprobe.View{Server: serverName(server), Outcome: dnsprobe.NXDomain, TTL: 300}
 			if to, ok := c.leads[q.Name]; ok && !c.gone[z] && !c.blind && how != outdated {
-				v.Outcome, v.Aliases, v.TTL = probe.Ours, []zone.Name{to}, 3600
+				v.Outcome, v.Aliases, v.TTL = dnsprobe.Ours, []zone.Name{to}, 3600
 			}
 			if t.Views = append(t.Views, v); len(t.Views) == r.Servers {
 				break
@@ -123,7 +123,7 @@ func (c *customers) Trace(ctx context.Context, r probe.Request) ([]probe.Trace, 
 }
 
 // Cuts implements dnscheck.Prober.
-func (c *customers) Cuts(context.Context, probe.Party, zone.Name, zone.Name) ([]zone.Name, error) {
+func (c *customers) Cuts(context.Context, dnsprobe.Party, zone.Name, zone.Name) ([]zone.Name, error) {
 	return nil, nil
 }
 
@@ -131,7 +131,7 @@ func (c *customers) Cuts(context.Context, probe.Party, zone.Name, zone.Name) ([]
 func (c *customers) Bogus(context.Context, zone.Question) (bool, error) { return false, nil }
 
 // Denial implements dnscheck.Prober.
-func (*customers) Denial(context.Context, probe.Party, zone.Name, zone.Name) (time.Duration, error) {
+func (*customers) Denial(context.Context, dnsprobe.Party, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, nil
 }
 

@@ -7,10 +7,10 @@ import (
 	"time"
 
 	"authd/cluster"
-	"authd/cluster/dnscheck"
 	"authd/cluster/state"
-	"authd/words"
-	"authd/zone/probe"
+	"authd/internal/dnscheck"
+	"authd/internal/dnsprobe"
+	"authd/internal/i18n"
 )
 
 // The customers' DNS decides which key signs, and for whom. So the leader does DNS checks all the time:
@@ -149,8 +149,8 @@ type visit struct {
 	watched *watched
 	// first: only what proves the domain is asked. quick: one server is enough, if it says what is known.
 	first, quick bool
-	rank         probe.Rank
-	effort       *probe.Effort
+	rank         dnsprobe.Rank
+	effort       *dnsprobe.Effort
 	// bad is the news to be confirmed, and turn chooses the member that does.
 	bad    *badNews
 	turn   int
@@ -160,7 +160,7 @@ type visit struct {
 
 // check does one DNS check, and has what it found committed where that counts.
 func (c *dnsChecks) check(v visit) {
-	ctx, effort := probe.Begin(c.term.ctx, v.rank)
+	ctx, effort := dnsprobe.Begin(c.term.ctx, v.rank)
 	defer effort.End()
 	v.effort = effort
 	var f finding
@@ -312,7 +312,7 @@ func (c *dnsChecks) full(ctx context.Context, v visit) finding {
 	if (any || waits(d)) && d.DNSCheckChanges(good, now) {
 		refusal, done := c.propose(ctx, good)
 		if refusal != "" {
-			f.found.Notes = append(f.found.Notes, words.Message{Text: refusal})
+			f.found.Notes = append(f.found.Notes, i18n.Message{Text: refusal})
 		}
 		if !done {
 			if refusal == "" {

@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"authd/cluster/dnscheck"
 	"authd/cluster/state"
+	"authd/internal/dnscheck"
 )
 
 // What others ask about DNS checks, on any node.

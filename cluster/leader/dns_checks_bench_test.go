@@ -6,7 +6,7 @@ import (
 )
 
 // BenchmarkQuietDay is what the leader's own part costs of a daily check of one domain that is as it
-// was. The questions come on top: see zone/probe.
+// was. The questions come on top: see internal/dnsprobe.
 func BenchmarkQuietDay(b *testing.B) {
 	const domains = 10_000
 	dns := newCustomers(1)

@@ -3,8 +3,8 @@ package leader
 import (
 	"context"
 
-	"authd/cluster/dnscheck"
 	"authd/cluster/state"
+	"authd/internal/dnscheck"
 )
 
 // demoRounds is in how many rounds the leader checks each of these domains once: a demo must not keep the machine busy.

@@ -4,8 +4,8 @@ import (
 	"context"
 	"slices"
 
-	"authd/cluster/dnscheck"
 	"authd/cluster/state"
+	"authd/internal/dnscheck"
 )
 
 // A domain's state changes only once bad news is confirmed, and some mistakes never change it. People should see sooner

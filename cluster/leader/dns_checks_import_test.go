@@ -12,10 +12,10 @@ import (
 
 	"github.com/miekg/dns"
 
-	"authd/cluster/dnscheck"
 	"authd/cluster/state"
+	"authd/internal/dnscheck"
+	"authd/internal/dnsprobe"
 	"authd/zone"
-	"authd/zone/probe"
 )
 
 // dnsHost answers for the zones of all customers, at two addresses, and plays the resolver.
@@ -28,10 +28,10 @@ type dnsHost struct {
 const hostResolver = "192.0.2.100:53"
 
 // newDNSHost gives a prober that asks the host in virtual time.
-func newDNSHost(t *testing.T, played *customers) (*dnsHost, *probe.Prober) {
+func newDNSHost(t *testing.T, played *customers) (*dnsHost, *dnsprobe.Prober) {
 	t.Helper()
 	h := &dnsHost{customers: played, asked: map[netip.Addr]int{}}
-	p, err := probe.New(probe.Config{
+	p, err := dnsprobe.New(dnsprobe.Config{
 		Resolvers: []netip.AddrPort{netip.MustParseAddrPort(hostResolver)}, Exchange: h.exchange,
 		Allow: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")},
 	})
@@ -87,7 +87,7 @@ func (h *dnsHost) exchange(_ context.Context, _ string, question *dns.Msg, to ne
 func (p *platform) checkNow(ask dnscheck.Prober, id state.ID) (took time.Duration, complete bool) {
 	began := time.Now()
 	d, _ := p.Machine().Domain(id)
-	ctx, effort := probe.Begin(p.t.Context(), probe.ClaimNow)
+	ctx, effort := dnsprobe.Begin(p.t.Context(), dnsprobe.ClaimNow)
 	defer effort.End()
 	report, err := dnscheck.Full(ctx, ask, p.Machine(), d)
 	return time.Since(began), err == nil && report.Complete() && !effort.Busy()
@@ -136,7 +136,7 @@ func TestImportAtOneDNSHostIsVerifiedWithinMinutes(t *testing.T) {
 					}
 				}
 				took := time.Since(began)
-				if took > aim || slowest > 5*time.Second { // as long as a question waits (zone/probe, maxPatience)
+				if took > aim || slowest > 5*time.Second { // as long as a question waits (internal/dnsprobe, maxPatience)
 					t.Errorf("%d of %d domains are verified after %s; a person waited for %s", p.Machine().StateCount(state.Verified), domains, took, slowest)
 				}
 				t.Logf("verified after %s; a person waited for %s at most; %v questions; %+v", took, slowest, host.asked, p.leader.DNSCheckCounts())

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"authd/cluster/state"
-	"authd/zone/probe"
+	"authd/internal/dnsprobe"
 	"authd/zone/zonetest"
 )
 
@@ -41,7 +41,7 @@ func TestImportOnTheWire(t *testing.T) {
 		p.point(id)
 	}
 	startHost(lab, played)
-	ask, err := probe.New(probe.Config{
+	ask, err := dnsprobe.New(dnsprobe.Config{
 		Resolvers: []netip.AddrPort{netip.MustParseAddrPort(wireResolver + ":53")},
 		Allow:     []netip.Prefix{netip.MustParsePrefix("198.18.0.0/15")},
 	})

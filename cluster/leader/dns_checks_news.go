@@ -8,10 +8,10 @@ import (
 	"sync"
 	"time"
 
-	"authd/cluster/dnscheck"
 	"authd/cluster/state"
-	"authd/words"
-	"authd/zone/probe"
+	"authd/internal/dnscheck"
+	"authd/internal/dnsprobe"
+	"authd/internal/i18n"
 )
 
 // bothSaw is what two checks agree on. The rest is unknown, which changes nothing.
@@ -41,7 +41,7 @@ type DNSCheckState struct {
 	// Records are in the order of Domain.CustomerRecords; none if nobody answered.
 	Records []CheckedRecord `cbor:"4,keyasint"`
 	// Notes are about other records that cause trouble, and why a domain is refused what its records ask for.
-	Notes []words.Message `cbor:"6,keyasint,omitempty"`
+	Notes []i18n.Message `cbor:"6,keyasint,omitempty"`
 	// SilentSince is since when nobody answers for the domain, in seconds since 1970; 0: somebody does.
 	SilentSince int64 `cbor:"7,keyasint,omitempty"`
 }
@@ -53,9 +53,9 @@ type CheckedRecord struct {
 	Fix    dnscheck.Fix       `cbor:"2,keyasint"`
 	Status state.RecordStatus `cbor:"3,keyasint"`
 	// Name and Value are those of the record to add. If it has others by now, the check says nothing of it.
-	Name   string        `cbor:"6,keyasint"`
-	Value  string        `cbor:"4,keyasint"`
-	Advice words.Message `cbor:"5,keyasint"`
+	Name   string       `cbor:"6,keyasint"`
+	Value  string       `cbor:"4,keyasint"`
+	Advice i18n.Message `cbor:"5,keyasint"`
 }
 
 // NewDNSCheckState keeps a report for those who ask later.
@@ -104,7 +104,7 @@ const (
 )
 
 // Trace implements dnscheck.Prober.
-func (h *hosts) Trace(ctx context.Context, r probe.Request) ([]probe.Trace, error) {
+func (h *hosts) Trace(ctx context.Context, r dnsprobe.Request) ([]dnsprobe.Trace, error) {
 	traces, err := h.Prober.Trace(ctx, r)
 	if err != nil {
 		return traces, err

@@ -5,10 +5,10 @@ import (
 	"errors"
 	"time"
 
-	"authd/cluster/dnscheck"
 	"authd/cluster/state"
+	"authd/internal/dnscheck"
+	"authd/internal/dnsprobe"
 	"authd/zone"
-	"authd/zone/probe"
 )
 
 // Bad news counts once a second node has found the same. Here the leader asks for that check, and the other node does it.
@@ -161,11 +161,11 @@ func (l *Leader) helpCheck(ctx context.Context, ask helpRequest) (r helpReply, e
 // secondCheck checks a domain for the leader, which has advice for the customer already. If the
 // customer's servers disagree, they answer, and nothing is known. It fails if they are too busy.
 func secondCheck(ctx context.Context, ask dnscheck.Prober, m state.Machine, d *state.Domain) (helpReply, error) {
-	rank := probe.Proven
+	rank := dnsprobe.Proven
 	if d.ProvenAt == 0 { // anybody can add such domains
-		rank = probe.Claim
+		rank = dnsprobe.Claim
 	}
-	ctx, effort := probe.Begin(ctx, rank)
+	ctx, effort := dnsprobe.Begin(ctx, rank)
 	defer effort.End()
 	report, _ := dnscheck.Full(ctx, ask, m, d)
 	if effort.Busy() {

@@ -11,8 +11,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"authd/cluster/dnscheck"
 	"authd/cluster/state"
+	"authd/internal/dnscheck"
 )
 
 // inTerm runs a test in virtual time, with two nodes that help the leader and see what it sees.

@@ -8,7 +8,7 @@ import (
 
 	"authd/cluster/state"
 	"authd/cluster/usage"
-	"authd/zone/probe"
+	"authd/internal/dnsprobe"
 )
 
 const (
@@ -76,7 +76,7 @@ func (w *walks) walked(m state.Machine, now time.Time, known func(state.ID) bool
 	room := func() bool { return len(due) < walkRound && len(w.walking) < walkFlight }
 	visitNow := func(d *state.Domain) {
 		if (d.State == state.Verified || d.State == state.Degraded) && !known(d.ID) && !w.walking[d.ID] {
-			due = append(due, visit{domain: d, quick: true, rank: probe.Proven})
+			due = append(due, visit{domain: d, quick: true, rank: dnsprobe.Proven})
 			w.walking[d.ID] = true
 		}
 	}

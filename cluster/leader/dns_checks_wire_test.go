@@ -17,7 +17,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/cluster/state"
-	"authd/zone/probe"
+	"authd/internal/dnsprobe"
 	"authd/zone/zonetest"
 )
 
@@ -52,7 +52,7 @@ func TestQuietDayOnTheWire(t *testing.T) {
 	p := newPlatform(t, played, nil)
 	p.add("acme", domains, true)
 	startCustomers(lab, played)
-	prober, err := probe.New(probe.Config{
+	prober, err := dnsprobe.New(dnsprobe.Config{
 		Resolvers: []netip.AddrPort{netip.MustParseAddrPort(wireResolver + ":53")},
 		Allow:     []netip.Prefix{netip.MustParsePrefix("198.18.0.0/15")},
 	})

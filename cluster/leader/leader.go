@@ -17,13 +17,13 @@ import (
 	"golang.org/x/sync/singleflight"
 
 	"authd/cluster"
-	"authd/cluster/dnscheck"
 	"authd/cluster/fairqueue"
 	"authd/cluster/material"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/zones"
 	"authd/cluster/usage"
+	"authd/internal/dnscheck"
 	"authd/keys"
 	"authd/zone"
 )

@@ -25,9 +25,9 @@ import (
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/zones"
 	"authd/cluster/usage"
+	"authd/internal/dnsprobe"
 	"authd/keys"
 	"authd/zone"
-	"authd/zone/probe"
 )
 
 // years is a platform that lives for years without an operator: the whole leader, three nodes, a secondary,
@@ -109,15 +109,15 @@ type eyes struct {
 	node int
 }
 
-func (e eyes) Trace(ctx context.Context, r probe.Request) ([]probe.Trace, error) {
+func (e eyes) Trace(ctx context.Context, r dnsprobe.Request) ([]dnsprobe.Trace, error) {
 	e.w.Lock()
 	defer e.w.Unlock()
-	traces := make([]probe.Trace, len(r.Questions))
+	traces := make([]dnsprobe.Trace, len(r.Questions))
 	for i, q := range r.Questions {
 		t, z := &traces[i], zoneOf(q.Name)
 		t.Question, t.Zone = q, z
 		if z == e.busy {
-			probe.NoteBusy(ctx)
+			dnsprobe.NoteBusy(ctx)
 		}
 		first := hostOf(z)
 		for server := first; server < first+2; server++ {
@@ -125,21 +125,21 @@ func (e eyes) Trace(ctx context.Context, r probe.Request) ([]probe.Trace, error)
 				t.Silent = append(t.Silent, serverName(server)+": no answer in time")
 				continue
 			}
-			v := probe.View{Server: serverName(server), Outcome: probe.NXDomain, TTL: 300}
+			v := dnsprobe.View{Server: serverName(server), Outcome: dnsprobe.NXDomain, TTL: 300}
 			if to := e.leads[q.Name]; len(to) > 0 && !e.lies[e.node] {
 				v.TTL = 3600
 				switch {
 				case e.cut[q.Name] && q.Type == zone.TypeNS:
-					v.Outcome = probe.Records
+					v.Outcome = dnsprobe.Records
 					for _, n := range to {
-						v.Records = append(v.Records, probe.RR{Type: zone.TypeNS, Value: n.String(), Name: n})
+						v.Records = append(v.Records, dnsprobe.RR{Type: zone.TypeNS, Value: n.String(), Name: n})
 					}
 				case e.cut[q.Name]:
-					v.Outcome = probe.NoData
+					v.Outcome = dnsprobe.NoData
 				case to[0] == astray:
 					v.Aliases = to[:1]
 				default:
-					v.Outcome, v.Aliases = probe.Ours, to[:1]
+					v.Outcome, v.Aliases = dnsprobe.Ours, to[:1]
 				}
 			}
 			if t.Views = append(t.Views, v); len(t.Views) == r.Servers {
@@ -169,11 +169,11 @@ func alone(z zone.Name) bool {
 	return sum%3 == 0
 }
 
-func (eyes) Cuts(context.Context, probe.Party, zone.Name, zone.Name) ([]zone.Name, error) {
+func (eyes) Cuts(context.Context, dnsprobe.Party, zone.Name, zone.Name) ([]zone.Name, error) {
 	return nil, nil
 }
 func (eyes) Bogus(context.Context, zone.Question) (bool, error) { return false, nil }
-func (eyes) Denial(context.Context, probe.Party, zone.Name, zone.Name) (time.Duration, error) {
+func (eyes) Denial(context.Context, dnsprobe.Party, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, nil
 }
 

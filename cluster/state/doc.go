@@ -32,7 +32,7 @@
 //     of these names to one domain, and authd serves it. No other domain ever gets the name.
 //   - The customer's DNS says who signs for whom. A domain signs for its own name and all names below it. It also signs for names
 //     above it, up to the top of the DNS zone that has its records. It never signs for names beside it. A mail server says which
-//     tenant is sending, because a stranger's mail must not get a customer's signature (signer.go, cluster/dnscheck/reach.go).
+//     tenant is sending, because a stranger's mail must not get a customer's signature (signer.go, internal/dnscheck/reach.go).
 //   - Ownership is decided where commands are applied. Only there do two simultaneous requests have an order (apply_ownership.go).
 //   - A rotation of many domains is a position, not a list. It goes through the domains by ID, and each domain's keys show what
 //     happened to it. So a new leader continues without asking (rotation.go).
@@ -47,7 +47,7 @@
 //     its sender is proven, because a few bytes can unpack to gigabytes. Only a few large receivers cause events. Each
 //     domain has a bit for each of them, so it takes only two bytes to know where its mail passed before (mail_receivers.go). The
 //     node that reads the report decides who is a large receiver, and how many failures are too many
-//     (api/dmarc/reports/judge.go). So a release can change these rules without a new storage version.
+//     (api/server/reports/judge.go). So a release can change these rules without a new storage version.
 //
 // # Where things are
 //

@@ -202,7 +202,7 @@ func TestKeyOfAnotherTenantIsRefused(t *testing.T) {
 }
 
 // A stranger reads a public key in the victim's DNS, and publishes it at as many domains as it likes. The key's owner
-// can still bring it, and then nobody else can. So a record with it proves the owner's domains alone (cluster/dnscheck).
+// can still bring it, and then nobody else can. So a record with it proves the owner's domains alone (internal/dnscheck).
 func TestPublicHalvesOfStrangersKeepNoKeyFromItsOwner(t *testing.T) {
 	w := newWorld(t)
 	public := func(m *keys.Material) { m.PublicOnly, m.Selector = true, "squat" }

@@ -5,7 +5,7 @@ import (
 	"io"
 
 	"authd/api"
-	"authd/cmd/authd/agent"
+	"authd/internal/agent"
 )
 
 // addCmd is `authd add`.

@@ -9,8 +9,8 @@ import (
 	"syscall"
 
 	"authd/api"
-	"authd/cmd/authd/agent"
-	"authd/cmd/authd/node"
+	"authd/internal/agent"
+	"authd/internal/node"
 )
 
 // agentCmd runs beside a mail server.

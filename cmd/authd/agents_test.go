@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"authd/cmd/authd/vendortest"
+	"authd/internal/agent/vendortest"
 )
 
 // hired is an agent that an operator sets up as a document says, beside a node.

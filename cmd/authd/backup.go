@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/term"
 
-	"authd/cmd/authd/node"
+	"authd/internal/node"
 )
 
 // backupCmd is `authd backup`.

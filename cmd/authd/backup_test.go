@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"authd/cluster/state"
-	"authd/cmd/authd/node"
+	"authd/internal/node"
 )
 
 // A restore ends what the cluster has, so the command asks which cluster is meant.

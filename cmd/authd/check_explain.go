@@ -9,16 +9,16 @@ import (
 	"syscall"
 
 	"authd/api"
-	"authd/api/signed"
+	"authd/internal/dkimdiag"
 )
 
 // explain follows mail from an address to its receivers.
 func (c *checkCmd) explain(s *session) error {
 	address, tenant, keys := c.Address, c.Tenant, []string(nil)
-	var message *signed.Message
+	var message *dkimdiag.Message
 	if address == "-" {
 		var err error
-		if message, err = signed.ReadMessage(s.Stdin); err != nil {
+		if message, err = dkimdiag.ReadMessage(s.Stdin); err != nil {
 			return fmt.Errorf("reading the message from standard input: %w", err)
 		}
 		address, keys = message.From, message.Keys
@@ -53,7 +53,7 @@ func (c *checkCmd) explain(s *session) error {
 		return nil
 	}
 	switch {
-	case found.Problem.Code == signed.CauseMessageChanged, found.Problem.Code == signed.CauseSignatureInvalid:
+	case found.Problem.Code == dkimdiag.CauseMessageChanged, found.Problem.Code == dkimdiag.CauseSignatureInvalid:
 		return errors.New("receivers cannot verify this message from " + found.From)
 	case found.State == api.MailUnknown:
 		return errors.New("nobody knows whether mail from " + found.From + " works")
@@ -64,7 +64,7 @@ func (c *checkCmd) explain(s *session) error {
 }
 
 // verifies checks the signature of a message that was sent. The message stays on this machine: authd only told which records its keys have.
-func verifies(message *signed.Message, found *api.Explanation) bool {
+func verifies(message *dkimdiag.Message, found *api.Explanation) bool {
 	if found.Problem != nil && found.State != api.MailUnknown {
 		return false
 	}

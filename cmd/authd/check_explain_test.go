@@ -13,7 +13,7 @@ import (
 	"github.com/emersion/go-msgauth/dkim"
 
 	"authd/api"
-	"authd/cmd/authd/node"
+	"authd/internal/node"
 )
 
 // Whatever happens to a signed message on its way, "authd check -" says what it was, and promises nothing that it did not verify.

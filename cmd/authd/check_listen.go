@@ -12,9 +12,9 @@ import (
 
 	"golang.org/x/sync/singleflight"
 
-	"authd/cmd/authd/node"
+	"authd/internal/dnsdiag"
+	"authd/internal/node"
 	"authd/zone"
-	"authd/zone/delegation"
 )
 
 // Whoever reaches the address can have domains checked. So few checks run at once, few wait for a place, and one of a
@@ -30,7 +30,7 @@ const (
 
 // exporter checks domains for Prometheus.
 type exporter struct {
-	check   func(context.Context, zone.Name) (delegation.Report, error)
+	check   func(context.Context, zone.Name) (dnsdiag.Report, error)
 	ctx     context.Context // ends with the command
 	flights singleflight.Group
 	places  chan struct{} // holds one value for each check that runs
@@ -42,23 +42,23 @@ type exporter struct {
 
 // probed is a check that ended.
 type probed struct {
-	delegation.Report
+	dnsdiag.Report
 	at   time.Time
 	took time.Duration
 }
 
-func newExporter(ctx context.Context, check func(context.Context, zone.Name) (delegation.Report, error)) *exporter {
+func newExporter(ctx context.Context, check func(context.Context, zone.Name) (dnsdiag.Report, error)) *exporter {
 	return &exporter{check: check, ctx: ctx, places: make(chan struct{}, maxProbes), queue: make(chan struct{}, maxQueued), reports: map[zone.Name]probed{}}
 }
 
-func listenForProbes(a *node.Console, address string, config delegation.Config) error {
+func listenForProbes(a *node.Console, address string, config dnsdiag.Config) error {
 	l, err := net.Listen("tcp", address)
 	if err != nil {
 		return fmt.Errorf("listening for Prometheus: %w", err)
 	}
 	config = config.Repeated() // whoever reaches this address must not have many checks flood one server
-	e := newExporter(a.Ctx, func(ctx context.Context, name zone.Name) (delegation.Report, error) {
-		return delegation.Check(ctx, config, name)
+	e := newExporter(a.Ctx, func(ctx context.Context, name zone.Name) (dnsdiag.Report, error) {
+		return dnsdiag.Check(ctx, config, name)
 	})
 	server := &http.Server{Handler: e, ReadHeaderTimeout: probeHeader, IdleTimeout: 2 * time.Minute, MaxHeaderBytes: 1 << 14}
 	stop := context.AfterFunc(a.Ctx, func() { _ = server.Close() }) // an error: it was closed
@@ -81,7 +81,7 @@ func (e *exporter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	found, err := e.probe(r.Context(), name)
-	if err == nil && found.Result == delegation.Unknown {
+	if err == nil && found.Result == dnsdiag.Unknown {
 		err = errors.New(found.Problem.Message + " " + found.Problem.Do)
 	}
 	if err != nil {

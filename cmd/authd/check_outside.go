@@ -6,14 +6,14 @@ import (
 	"io"
 	"strings"
 
-	"authd/cmd/authd/node"
+	"authd/internal/dnsdiag"
+	"authd/internal/node"
 	"authd/zone"
-	"authd/zone/delegation"
 )
 
 // outside follows a domain from the root servers.
 func (c *checkCmd) outside(s *session) error {
-	config := delegation.Config{Roots: c.Root}
+	config := dnsdiag.Config{Roots: c.Root}
 	if c.Listen != "" {
 		if c.Address != "" {
 			return node.Usagef("give a domain or --listen, not both: Prometheus says which domains it wants")
@@ -24,7 +24,7 @@ func (c *checkCmd) outside(s *session) error {
 	if err != nil {
 		return node.UsageError{Err: err}
 	}
-	found, err := delegation.Check(s.Ctx, config, name)
+	found, err := dnsdiag.Check(s.Ctx, config, name)
 	if err != nil {
 		return err
 	}
@@ -34,15 +34,15 @@ func (c *checkCmd) outside(s *session) error {
 		_, err = io.WriteString(s.Stdout, probeText(found))
 	}
 	switch {
-	case err != nil || found.Result == delegation.Good:
+	case err != nil || found.Result == dnsdiag.Good:
 		return err
-	case found.Result == delegation.Unknown:
+	case found.Result == dnsdiag.Unknown:
 		return partlyDone("nobody knows whether receivers find " + found.Name)
 	}
 	return errors.New("not all receivers find " + found.Name + ", or not always")
 }
 
-func probeText(found delegation.Report) string {
+func probeText(found dnsdiag.Report) string {
 	var b strings.Builder
 	for _, step := range found.Steps {
 		printStep(&b, step.OK, step.Message)
@@ -55,14 +55,14 @@ func probeText(found delegation.Report) string {
 		fmt.Fprintf(&b, "\nReceivers find %s.\n", found.Name)
 		return b.String()
 	}
-	if found.Result == delegation.Unknown {
+	if found.Result == dnsdiag.Unknown {
 		fmt.Fprintf(&b, "%s\n", p.Message)
 	}
 	who := map[string]string{
-		delegation.Owner:    "The manager of " + p.Zone + " at its registrar or DNS provider",
-		delegation.Operator: "The operator of the name servers of " + p.Zone,
-		delegation.You:      "You",
-		delegation.Nobody:   "Nobody has to fix anything",
+		dnsdiag.Owner:    "The manager of " + p.Zone + " at its registrar or DNS provider",
+		dnsdiag.Operator: "The operator of the name servers of " + p.Zone,
+		dnsdiag.You:      "You",
+		dnsdiag.Nobody:   "Nobody has to fix anything",
 	}[p.Who]
 	fmt.Fprintf(&b, "\n%s: %s\n", who, p.Do)
 	return b.String()

@@ -11,8 +11,8 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"authd/internal/dnsdiag"
 	"authd/zone"
-	"authd/zone/delegation"
 )
 
 // scrape asks an exporter as Prometheus does.
@@ -23,15 +23,15 @@ func scrape(e *exporter, target string) (status int, text string) {
 }
 
 func TestPrometheusGetsTheCauseOfAProblem(t *testing.T) {
-	old := delegation.Cause{Code: "glue_old", Who: delegation.Owner, Zone: "p-dns.test", Message: "Old.", Do: "Change it."}
-	e := newExporter(t.Context(), func(_ context.Context, name zone.Name) (delegation.Report, error) {
+	old := dnsdiag.Cause{Code: "glue_old", Who: dnsdiag.Owner, Zone: "p-dns.test", Message: "Old.", Do: "Change it."}
+	e := newExporter(t.Context(), func(_ context.Context, name zone.Name) (dnsdiag.Report, error) {
 		switch name.Host() {
 		case "good.test":
-			return delegation.Report{Result: delegation.Good}, nil
+			return dnsdiag.Report{Result: dnsdiag.Good}, nil
 		case "wrong.test":
-			return delegation.Report{Result: delegation.Wrong, Problem: &old}, nil
+			return dnsdiag.Report{Result: dnsdiag.Wrong, Problem: &old}, nil
 		}
-		return delegation.Report{Result: delegation.Unknown, Problem: &delegation.Cause{Message: "No network.", Do: "Mend it."}}, nil
+		return dnsdiag.Report{Result: dnsdiag.Unknown, Problem: &dnsdiag.Cause{Message: "No network.", Do: "Mend it."}}, nil
 	})
 	for target, want := range map[string]struct {
 		status int
@@ -54,14 +54,14 @@ func TestPrometheusGetsTheCauseOfAProblem(t *testing.T) {
 func TestRequestsOfStrangersCostLittle(t *testing.T) {
 	var checks, running, most atomic.Int64
 	all, end := make(chan struct{}), make(chan struct{})
-	e := newExporter(t.Context(), func(context.Context, zone.Name) (delegation.Report, error) {
+	e := newExporter(t.Context(), func(context.Context, zone.Name) (dnsdiag.Report, error) {
 		checks.Add(1)
 		if n := running.Add(1); n > most.Load() {
 			most.Store(n)
 		}
 		defer running.Add(-1)
 		<-end
-		return delegation.Report{Result: delegation.Good}, nil
+		return dnsdiag.Report{Result: dnsdiag.Good}, nil
 	})
 	var refused atomic.Int64
 	var group sync.WaitGroup

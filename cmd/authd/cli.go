@@ -8,7 +8,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"authd/cmd/authd/node"
+	"authd/internal/node"
 )
 
 // commands is the command line. The group of a command says where `authd --help` has it: first and daily have a line for

@@ -9,7 +9,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"authd/cmd/authd/node"
+	"authd/internal/node"
 )
 
 // A command that asks for a session it is not given fails whenever it is run.

@@ -15,7 +15,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"authd/api"
-	"authd/cmd/authd/node"
+	"authd/internal/node"
 )
 
 // clientFlags are the flags of every command that speaks to the API.

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"authd/api/sheet"
+	"authd/internal/importfile"
 )
 
 // testdata/customers.csv has a thousand customers with the variety that real
@@ -146,7 +146,7 @@ func TestImportReadsTheThousandCustomers(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	list, err := sheet.Read(f, sheet.Options{})
+	list, err := importfile.Read(f, importfile.Options{})
 	if err != nil || len(list.Bad) > 0 || len(list.Items) != customersCount {
 		t.Fatalf("%d items, bad lines %v, error %v", len(list.Items), list.Bad, err)
 	}

@@ -11,7 +11,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"authd/cmd/authd/node"
+	"authd/internal/node"
 )
 
 // dashed are values that begin with a dash: challenges for a certificate as they are made

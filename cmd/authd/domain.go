@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cmd/authd/node"
+	"authd/internal/node"
 )
 
 // domainCmd is `authd domain`.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cmd/authd/node"
+	"authd/internal/node"
 )
 
 type domainRemoveCmd struct {

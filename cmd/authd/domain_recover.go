@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"authd/api"
-	"authd/api/sheet"
+	"authd/internal/importfile"
 )
 
 type domainRecoverCmd struct {
@@ -38,10 +38,10 @@ time: it continues.
 
 // recovered is what a recovery came to.
 type recovered struct {
-	Recovered int          `json:"recovered"`
-	Exists    int          `json:"exists"`
-	Left      []sheet.Left `json:"left" nullable:"false"` // domains that were not recovered, and why
-	DryRun    bool         `json:"dry_run"`
+	Recovered int               `json:"recovered"`
+	Exists    int               `json:"exists"`
+	Left      []importfile.Left `json:"left" nullable:"false"` // domains that were not recovered, and why
+	DryRun    bool              `json:"dry_run"`
 }
 
 func (c *domainRecoverCmd) Run(s *session) error {
@@ -53,7 +53,7 @@ func (c *domainRecoverCmd) Run(s *session) error {
 		return fmt.Errorf("reading %s: %w", c.File, err)
 	}
 	p := newProgress(s.Stderr, "looked for", len(list.Items))
-	found, err := sheet.Find(s.Ctx, s.api, list.Items, c.Unproven, p.at)
+	found, err := importfile.Find(s.Ctx, s.api, list.Items, c.Unproven, p.at)
 	p.end()
 	if err != nil {
 		return fmt.Errorf("looking for IDs in customers' DNS: %w", err)
@@ -64,16 +64,16 @@ func (c *domainRecoverCmd) Run(s *session) error {
 		}
 		return fmt.Errorf("nothing was changed: first type authd %s, and then add the others listed above", commandFor(missing[0]))
 	}
-	out := recovered{Recovered: len(found.Items), Exists: found.Exists, Left: append([]sheet.Left{}, found.Left...), DryRun: c.DryRun}
+	out := recovered{Recovered: len(found.Items), Exists: found.Exists, Left: append([]importfile.Left{}, found.Left...), DryRun: c.DryRun}
 	for _, b := range list.Bad {
-		out.Left = append(out.Left, sheet.Left{Line: b.Line, Reason: b.Reason})
+		out.Left = append(out.Left, importfile.Left{Line: b.Line, Reason: b.Reason})
 	}
 	if !c.DryRun {
 		if err := c.add(s, found.Items, &out); err != nil {
 			return err
 		}
 	}
-	slices.SortStableFunc(out.Left, func(a, b sheet.Left) int { return a.Line - b.Line })
+	slices.SortStableFunc(out.Left, func(a, b importfile.Left) int { return a.Line - b.Line })
 	if err := s.show(out, out.print); err != nil {
 		return err
 	}
@@ -86,7 +86,7 @@ func (c *domainRecoverCmd) Run(s *session) error {
 // add adds the domains, and notes which were refused.
 func (c *domainRecoverCmd) add(s *session, items []api.ImportItem, out *recovered) error {
 	p := newProgress(s.Stderr, "recovered", len(items))
-	done, err := sheet.Add(s.Ctx, s.api, items, p.at)
+	done, err := importfile.Add(s.Ctx, s.api, items, p.at)
 	p.end()
 	if err != nil {
 		return fmt.Errorf("%w\n  %d were recovered; run the same command again to continue", err, len(done.Good))
@@ -94,7 +94,7 @@ func (c *domainRecoverCmd) add(s *session, items []api.ImportItem, out *recovere
 	out.Recovered = len(done.Added)
 	for _, b := range done.Bad {
 		at := slices.IndexFunc(items, func(item api.ImportItem) bool { return item.Line == b.Line })
-		out.Left = append(out.Left, sheet.Left{Line: b.Line, Tenant: items[at].Tenant, Domain: items[at].Domain, Reason: b.Reason})
+		out.Left = append(out.Left, importfile.Left{Line: b.Line, Tenant: items[at].Tenant, Domain: items[at].Domain, Reason: b.Reason})
 	}
 	return nil
 }

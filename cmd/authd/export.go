@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cmd/authd/agent"
-	"authd/cmd/authd/node"
+	"authd/internal/agent"
+	"authd/internal/node"
 )
 
 // exportCmd is `authd export`.

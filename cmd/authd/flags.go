@@ -7,7 +7,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"authd/cmd/authd/node"
+	"authd/internal/node"
 )
 
 // checkFlags refuses each flag that would do nothing beside the rest of the command line. Flags say so in their tags:

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/api/sheet"
+	"authd/internal/importfile"
 )
 
 // domainImportCmd claims many domains from a file.
@@ -103,13 +103,13 @@ func (c *domainImportCmd) Run(s *session) error {
 		return c.compare(s, items)
 	}
 	p := newProgress(s.Stderr, "checked", len(items))
-	checked, err := sheet.Check(s.Ctx, s.api, items, p.at)
+	checked, err := importfile.Check(s.Ctx, s.api, items, p.at)
 	p.end()
 	if err != nil {
 		return fmt.Errorf("checking %s: %w", c.File, err)
 	}
 	bad = append(bad, checked.Bad...)
-	slices.SortStableFunc(bad, func(a, b sheet.Bad) int { return a.Line - b.Line })
+	slices.SortStableFunc(bad, func(a, b importfile.Bad) int { return a.Line - b.Line })
 	tellBad(s.Stderr, bad)
 	if len(bad) > 0 && !c.SkipBad {
 		return fmt.Errorf("%d of %s are bad; nothing was changed: fix them, or import the others with --skip-bad", len(bad), plural(lines, "line"))
@@ -123,7 +123,7 @@ func (c *domainImportCmd) Run(s *session) error {
 		}
 	}
 	p = newProgress(s.Stderr, "imported", len(checked.Good))
-	done, err := sheet.Add(s.Ctx, s.api, checked.Good, p.at)
+	done, err := importfile.Add(s.Ctx, s.api, checked.Good, p.at)
 	p.end()
 	tellBad(s.Stderr, done.Bad)
 	if err != nil {
@@ -132,7 +132,7 @@ func (c *domainImportCmd) Run(s *session) error {
 	totals := importTotals{Added: len(done.Added), Exists: done.Exists(), Refused: len(done.Bad), Bad: len(bad), MustChange: done.Changes, Shared: checked.Shared}
 	if c.Update {
 		p = newProgress(s.Stderr, "changed", len(checked.Differs))
-		err = sheet.Update(s.Ctx, s.api, checked.Differs, p.at)
+		err = importfile.Update(s.Ctx, s.api, checked.Differs, p.at)
 		p.end()
 	} else {
 		totals.Differs = checked.Differs
@@ -146,7 +146,7 @@ func (c *domainImportCmd) Run(s *session) error {
 	return nil
 }
 
-func tellBad(w io.Writer, bad []sheet.Bad) {
+func tellBad(w io.Writer, bad []importfile.Bad) {
 	for _, b := range bad {
 		fmt.Fprintf(w, "line %d: %s\n", b.Line, b.Reason)
 	}
@@ -154,9 +154,9 @@ func tellBad(w io.Writer, bad []sheet.Bad) {
 
 // importTotals is what an import came to.
 type importTotals struct {
-	MustChange []sheet.Change     `json:"must_change,omitempty"`  // records that customers must change
-	Differs    []sheet.Difference `json:"differs,omitempty"`      // domains that were there, and stay as they are
-	Shared     map[string]int     `json:"shared_names,omitempty"` // to which the CNAMEs of several domains point, and of how many
+	MustChange []importfile.Change     `json:"must_change,omitempty"`  // records that customers must change
+	Differs    []importfile.Difference `json:"differs,omitempty"`      // domains that were there, and stay as they are
+	Shared     map[string]int          `json:"shared_names,omitempty"` // to which the CNAMEs of several domains point, and of how many
 
 	Added   int  `json:"added"`
 	Exists  int  `json:"exists"`
@@ -219,17 +219,17 @@ func (c *domainImportCmd) report(s *session, t importTotals) error {
 }
 
 // readSheet reads a whole list; - is standard input. Key files are beside it.
-func readSheet(s *session, file string) (sheet.List, error) {
+func readSheet(s *session, file string) (importfile.List, error) {
 	dir, in := ".", s.Stdin
 	if file != "-" {
 		f, err := os.Open(file)
 		if err != nil {
-			return sheet.List{}, err
+			return importfile.List{}, err
 		}
 		defer f.Close()
 		dir, in = filepath.Dir(file), f
 	}
-	return sheet.Read(in, sheet.Options{Key: func(file string) (string, error) {
+	return importfile.Read(in, importfile.Options{Key: func(file string) (string, error) {
 		if !filepath.IsAbs(file) {
 			file = filepath.Join(dir, file)
 		}

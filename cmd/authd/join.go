@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cmd/authd/node"
+	"authd/internal/node"
 )
 
 // joinCmd is `authd join`.

@@ -19,7 +19,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"authd/cmd/authd/vendortest"
+	"authd/internal/agent/vendortest"
 	"authd/zone/zonetest"
 )
 

@@ -16,7 +16,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/audit"
-	"authd/cmd/authd/node"
+	"authd/internal/node"
 )
 
 // lineOf is a line as authd writes it: encoding/json has <, > and & in it as they are.

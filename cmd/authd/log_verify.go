@@ -10,7 +10,7 @@ import (
 	"authd/api"
 	"authd/cluster/journal"
 	"authd/cluster/state/audit"
-	"authd/cmd/authd/node"
+	"authd/internal/node"
 )
 
 // verify checks the chain of hashes.

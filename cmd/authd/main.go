@@ -23,7 +23,7 @@ import (
 	"os/signal"
 	"syscall"
 
-	"authd/cmd/authd/node"
+	"authd/internal/node"
 )
 
 func main() {

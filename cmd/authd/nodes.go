@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cmd/authd/node"
+	"authd/internal/node"
 )
 
 // nodeCmd is `authd node`.

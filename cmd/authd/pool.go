@@ -12,8 +12,8 @@ import (
 	"strings"
 
 	"authd/api"
-	"authd/cmd/authd/agent"
-	"authd/cmd/authd/node"
+	"authd/internal/agent"
+	"authd/internal/node"
 )
 
 // poolCmd is `authd pool`.

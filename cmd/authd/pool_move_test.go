@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"authd/api"
-	"authd/cmd/authd/node"
+	"authd/internal/node"
 )
 
 // A domain is ready at an account, and not at a vendor. So the command must know which account sends for the next pool.

@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"authd/api"
-	"authd/cmd/authd/agent"
-	"authd/cmd/authd/node"
+	"authd/internal/agent"
+	"authd/internal/node"
 )
 
 // setVendor has a pool send through a mail vendor. Mail of the pool's other senders would fail SPF without their mechanisms, and

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"authd/cmd/authd/vendortest"
+	"authd/internal/agent/vendortest"
 )
 
 // worksForPostmark sets up an agent as docs/vendors.md says. Postmark is slow, has one domain already, and closes the account for a while.

@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/term"
 
-	"authd/cmd/authd/node"
+	"authd/internal/node"
 )
 
 // progress shows how far long work is: a bar that is drawn again on a terminal,

@@ -9,7 +9,7 @@ import (
 	"golang.org/x/term"
 
 	"authd/api"
-	"authd/cmd/authd/node"
+	"authd/internal/node"
 )
 
 // rotateCmd is `authd rotate`.

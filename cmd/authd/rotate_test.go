@@ -12,7 +12,7 @@ import (
 	"authd/api"
 	"authd/api/server/servertest"
 	"authd/cluster/state"
-	"authd/cmd/authd/node"
+	"authd/internal/node"
 	"authd/keys"
 )
 

@@ -15,7 +15,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"authd/cmd/authd/node"
+	"authd/internal/node"
 )
 
 // What a message tells an operator to type must exist: each "authd …" in the program's
@@ -191,7 +191,7 @@ type callGraph struct {
 func ownCalls(t *testing.T) callGraph {
 	t.Helper()
 	g := callGraph{map[types.Object][]types.Object{}, map[types.Object][]literal{}, token.NewFileSet()}
-	for _, dir := range []string{".", "node"} {
+	for _, dir := range []string{".", "../../internal/node"} {
 		names, err := filepath.Glob(filepath.Join(dir, "*.go"))
 		if err != nil {
 			t.Fatal(err)

@@ -14,19 +14,19 @@ import (
 
 // onlyTests are fields that only tests set, with what the program has instead.
 var onlyTests = map[string]string{
-	"api/server.Config.BodyTime":      "a limit, which tests cannot wait for",
-	"api/server.Config.ConfirmWait":   "the same",
-	"api/server.Config.Heartbeat":     "the same",
-	"api/server/listen.Config.Limits": "those of DefaultLimits",
-	"cluster/leader.Config.Idle":      "the clock",
-	"cluster/leader.Config.Sleep":     "the same",
-	"cluster.Config.TLS":              "that of Identity, which reads files",
-	"zone/delegation.Config.Prober":   "the Internet's DNS, which needs no configuration",
-	"zone/probe.Config.Exchange":      "DNS over the network; tests have a world of their own",
+	"api/server.Config.BodyTime":        "a limit, which tests cannot wait for",
+	"api/server.Config.ConfirmWait":     "the same",
+	"api/server.Config.Heartbeat":       "the same",
+	"api/server/listen.Config.Limits":   "those of DefaultLimits",
+	"cluster/leader.Config.Idle":        "the clock",
+	"cluster/leader.Config.Sleep":       "the same",
+	"cluster.Config.TLS":                "that of Identity, which reads files",
+	"internal/dnsdiag.Config.Prober":    "the Internet's DNS, which needs no configuration",
+	"internal/dnsprobe.Config.Exchange": "DNS over the network; tests have a world of their own",
 }
 
 // replaceable are fields for which one constructor has the same thing for everybody. Only that constructor reads them.
-var replaceable = []string{"cluster/link.Over", "zone/probe.Exchange", "zone/probe.Turns"}
+var replaceable = []string{"cluster/link.Over", "internal/dnsprobe.Exchange", "internal/dnsprobe.Turns"}
 
 func TestTheProgramSetsWhatConstructorsTake(t *testing.T) {
 	fields, set := map[string]bool{}, map[string]bool{}

@@ -63,7 +63,7 @@ func TestOldWordsInTextsAreFound(t *testing.T) {
 
 func TestOldWordsStayAwayFromTexts(t *testing.T) {
 	read := 0
-	for _, pattern := range []string{"*.md", "docs/*.md", "testdata/*.md", "testdata/*/README.md", "words/en.json", "api/pages/templates/*.html", "deploy/*.*", "deploy/package/*"} {
+	for _, pattern := range []string{"*.md", "docs/*.md", "testdata/*.md", "testdata/*/README.md", "internal/i18n/en.json", "internal/pages/templates/*.html", "deploy/*.*", "deploy/package/*"} {
 		paths, err := filepath.Glob(filepath.Join(root, pattern))
 		if err != nil {
 			t.Fatal(err)

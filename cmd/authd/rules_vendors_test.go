@@ -11,18 +11,18 @@ import (
 	"strings"
 	"testing"
 
-	"authd/cmd/authd/agent"
+	"authd/internal/agent"
 )
 
 // vendorFiles may name mail vendors besides the file that each has: one lists them all, one has what their customers need in DNS, and one has the
 // records that their agents may publish.
-var vendorFiles = []string{"cmd/authd/agent/vendor.go", "cluster/dnscheck/spf.go", "api/server/signing/vendor_records.go"}
+var vendorFiles = []string{"internal/agent/vendor.go", "internal/dnscheck/spf.go", "api/server/signing/vendor_records.go"}
 
 // TestEachMailVendorHasOneFile keeps it easy to add one. Sentences may name vendors as examples.
 func TestEachMailVendorHasOneFile(t *testing.T) {
 	all := sources(t)
 	for _, vendor := range agent.Vendors() {
-		own := "cmd/authd/agent/" + vendor + ".go"
+		own := "internal/agent/" + vendor + ".go"
 		if !slices.ContainsFunc(all, func(s *source) bool { return s.path() == own }) {
 			t.Errorf("there is no %s", own)
 		}

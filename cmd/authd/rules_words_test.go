@@ -105,7 +105,7 @@ func TestOldWordsAreFound(t *testing.T) {
 
 func TestOldWordsStayAway(t *testing.T) {
 	for _, s := range sources(t) {
-		dns := s.pkg == "zone" || s.pkg == "zone/probe"
+		dns := s.pkg == "zone" || s.pkg == "internal/dnsprobe"
 		complain := func(n ast.Node, what, name string) {
 			if old, now := oldWordIn(name, dns); old != "" {
 				t.Errorf("%s: %s %s: instead of %q authd says %s", s.fset.Position(n.Pos()), what, name, old, now)
@@ -183,7 +183,7 @@ func TestEventsThatCodeNamesAreInTheTable(t *testing.T) {
 		subjects[subject], known[k.Name] = true, true
 	}
 	for _, s := range sources(t) {
-		if s.test || s.pkg == "cmd/authd/node" { // which names files, such as node.toml
+		if s.test || s.pkg == "internal/node" { // which names files, such as node.toml
 			continue
 		}
 		ast.Inspect(s.file, func(n ast.Node) bool {

@@ -10,7 +10,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"authd/cmd/authd/node"
+	"authd/internal/node"
 )
 
 // Every command line that an operator copies from the runbook is one that the
@@ -132,7 +132,7 @@ func TestQuotesOfTheRunbookAreWhatTheProgramSays(t *testing.T) {
 func metricsSource(t *testing.T) string {
 	t.Helper()
 	var source strings.Builder
-	for _, path := range []string{"../../api/server/metrics.go", "../../api/server/metrics_node.go", "../../api/server/metrics_fleet.go", "../../api/server/logins.go", "../../api/server/domains/removals.go", "agent/metrics.go", "check_listen.go"} {
+	for _, path := range []string{"../../api/server/metrics.go", "../../api/server/metrics_node.go", "../../api/server/metrics_fleet.go", "../../api/server/logins.go", "../../api/server/domains/removals.go", "../../internal/agent/metrics.go", "check_listen.go"} {
 		b, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
@@ -181,7 +181,7 @@ func TestAlertsAreOfWhatExistsAndLeadToTheRunbook(t *testing.T) {
 // copy, from a document or from what the program prints, has a token among them.
 func TestNothingThatPeopleCopyHasATokenAsAnArgument(t *testing.T) {
 	var files []string
-	for _, pattern := range []string{"../../README.md", "../../deploy/*", "../../bench/*.md", "../../docs/*", "*.go", "node/*.go"} {
+	for _, pattern := range []string{"../../README.md", "../../deploy/*", "../../bench/*.md", "../../docs/*", "*.go", "../../internal/node/*.go"} {
 		found, err := filepath.Glob(pattern)
 		if err != nil {
 			t.Fatal(err)

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"authd/api"
-	"authd/cmd/authd/node"
+	"authd/internal/node"
 )
 
 // serverCmd is `authd server`.

@@ -9,7 +9,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"authd/api"
-	"authd/cmd/authd/node"
+	"authd/internal/node"
 )
 
 // An empty address ends NOTIFY elsewhere. Without the flag, it stays as it was.

@@ -8,7 +8,7 @@ import (
 	"os"
 
 	"authd/api"
-	"authd/cmd/authd/node"
+	"authd/internal/node"
 )
 
 // settingsCmd is `authd settings`.

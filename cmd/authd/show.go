@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cmd/authd/node"
+	"authd/internal/node"
 )
 
 // showCmd is `authd show`.

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cmd/authd/agent"
+	"authd/internal/agent"
 )
 
 // signerCmd is `authd signer`.

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/net/publicsuffix"
 
 	"authd/api"
-	"authd/cmd/authd/node"
+	"authd/internal/node"
 	"authd/zone"
 )
 

@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"authd/api"
-	"authd/cmd/authd/node"
+	"authd/internal/node"
 )
 
 // checkRestore reads the backup, and tries whether this node can open the keys in it. A new node gets its keys from the recovery file, so that file is

@@ -10,9 +10,9 @@ import (
 	"slices"
 	"strings"
 
-	"authd/api/sheet"
-	"authd/cmd/authd/node"
-	"authd/cmd/authd/survey"
+	"authd/internal/importfile"
+	"authd/internal/node"
+	"authd/internal/survey"
 )
 
 // surveyCmd is `authd survey`.
@@ -103,7 +103,7 @@ func (c *surveyCmd) Run(a *node.Console) error {
 	return err
 }
 
-func (c *surveyCmd) read(in io.Reader) ([]sheet.Customer, []sheet.Bad, error) {
+func (c *surveyCmd) read(in io.Reader) ([]importfile.Customer, []importfile.Bad, error) {
 	if c.File != "-" {
 		f, err := os.Open(c.File)
 		if err != nil {
@@ -112,7 +112,7 @@ func (c *surveyCmd) read(in io.Reader) ([]sheet.Customer, []sheet.Bad, error) {
 		defer f.Close()
 		in = f
 	}
-	return sheet.ReadCustomers(in)
+	return importfile.ReadCustomers(in)
 }
 
 // zonesShown is how many domains have a line of their own. Usually, all CNAMEs point to one.

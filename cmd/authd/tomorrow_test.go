@@ -22,7 +22,7 @@ var faster = []edit{
 	{"cluster/snapshot_policy.go", "trailingSize = 512 << 20", "trailingSize = 1 << 10"},
 	{"cluster/storage_version.go", "storageVersionEvery = time.Minute", "storageVersionEvery = 100 * time.Millisecond"},
 	{"cluster/storage_version.go", "storageVersionAfter = 24 * time.Hour", "storageVersionAfter = time.Second"},
-	{"cmd/authd/node/successor.go", "tooOldTime = 30 * time.Second", "tooOldTime = time.Second"},
+	{"internal/node/successor.go", "tooOldTime = 30 * time.Second", "tooOldTime = time.Second"},
 }
 
 // nextStorageVersion is the storage version of tomorrow's data.

@@ -20,7 +20,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"authd/cmd/authd/node"
+	"authd/internal/node"
 )
 
 // typist runs commands against a cluster whose changes are noted, and not made.

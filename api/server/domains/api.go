@@ -21,14 +21,14 @@ import (
 	"authd/api/server/request"
 	"authd/api/server/signing"
 	"authd/cluster"
-	"authd/cluster/dnscheck"
 	"authd/cluster/fairqueue"
 	"authd/cluster/leader"
 	"authd/cluster/material"
 	"authd/cluster/state"
 	"authd/cluster/usage"
+	"authd/internal/dnscheck"
+	"authd/internal/i18n"
 	"authd/keys"
-	"authd/words"
 	"authd/zone"
 )
 
@@ -79,7 +79,7 @@ type Config struct {
 	Leader    Leader
 	Customers dnscheck.Prober // asks customers' DNS
 	Signing   *signing.API
-	Words     *words.Catalog
+	Words     *i18n.Catalog
 	Now       func() time.Time
 	// ConfirmWait is how long a rotation by hand waits for the nodes to confirm a standby key that was published just now.
 	ConfirmWait time.Duration
@@ -100,7 +100,7 @@ type API struct {
 	judge     *mailJudge
 	removals  *removals
 	setupLink func(context.Context, state.Machine, *state.Domain, int64, string) (api.Link, error)
-	words     *words.Catalog
+	words     *i18n.Catalog
 	now       func() time.Time
 	parts     []interface{ Register(*request.Routes) }
 }

@@ -13,14 +13,14 @@ import (
 	"authd/api"
 	"authd/api/server/request"
 	"authd/cluster"
-	"authd/cluster/dnscheck"
 	"authd/cluster/leader"
 	"authd/cluster/state"
 	"authd/cluster/state/rule"
+	"authd/internal/dnscheck"
+	"authd/internal/dnsprobe"
+	"authd/internal/i18n"
 	"authd/keys"
-	"authd/words"
 	"authd/zone"
-	"authd/zone/probe"
 )
 
 // ProbeTime is how long a request waits for customers' name servers.
@@ -189,9 +189,9 @@ func viewReport(out *api.Verification, report *dnscheck.Report, busy bool) {
 }
 
 // advise tells the customer what to do about a record.
-func advise(r *api.Record, m words.Message) {
+func advise(r *api.Record, m i18n.Message) {
 	r.Advice, r.AdviceData = m.Text, nil
-	_, r.Remedy = words.English().Parts(m)
+	_, r.Remedy = i18n.English().Parts(m)
 	if m.Code != "" {
 		r.AdviceData = &api.AdviceData{Code: m.Code, Values: m.Values}
 	}
@@ -201,7 +201,7 @@ func advise(r *api.Record, m words.Message) {
 }
 
 // viewNotes gives the sentences, and the same as data.
-func viewNotes(notes []words.Message) (sentences []string, data []api.AdviceData) {
+func viewNotes(notes []i18n.Message) (sentences []string, data []api.AdviceData) {
 	sentences, data = []string{}, []api.AdviceData{}
 	for _, n := range notes {
 		sentences, data = append(sentences, n.Text), append(data, api.AdviceData{Code: n.Code, Values: n.Values})
@@ -255,7 +255,7 @@ func addDNSCheck(out *api.Domain, s *leader.DNSCheckState) bool {
 	if s.At != 0 && len(s.Records) == 0 { // nobody answered
 		for i := range out.Records {
 			if r := &out.Records[i]; r.Status != state.Found.String() && !r.ForPaste() {
-				advise(r, words.Tell("servers-silent"))
+				advise(r, i18n.Tell("servers-silent"))
 			}
 		}
 	}
@@ -300,11 +300,11 @@ func (h *DNSChecks) checkNextRecords(ctx context.Context, d *state.Domain) error
 
 // TXT asks the servers of a name's zone for its TXT records.
 func (h *DNSChecks) TXT(ctx context.Context, name string) ([]string, error) {
-	return h.TXTFor(ctx, probe.Party{}, name)
+	return h.TXTFor(ctx, dnsprobe.Party{}, name)
 }
 
 // TXTFor is TXT with queries that count for a party.
-func (h *DNSChecks) TXTFor(ctx context.Context, by probe.Party, name string) ([]string, error) {
+func (h *DNSChecks) TXTFor(ctx context.Context, by dnsprobe.Party, name string) ([]string, error) {
 	if h.customers == nil {
 		return nil, errors.New("this node asks no name servers")
 	}
@@ -312,11 +312,11 @@ func (h *DNSChecks) TXTFor(ctx context.Context, by probe.Party, name string) ([]
 	if err != nil {
 		return nil, err
 	}
-	found, err := h.customers.Trace(ctx, probe.Request{Questions: []zone.Question{{Name: n, Type: zone.TypeTXT}}, Servers: 1, Party: by})
+	found, err := h.customers.Trace(ctx, dnsprobe.Request{Questions: []zone.Question{{Name: n, Type: zone.TypeTXT}}, Servers: 1, Party: by})
 	if err != nil {
 		return nil, err
 	}
-	if len(found) != 1 || len(found[0].Views) == 0 || found[0].Views[0].Outcome == probe.Unknown { // also where a CNAME leads
+	if len(found) != 1 || len(found[0].Views) == 0 || found[0].Views[0].Outcome == dnsprobe.Unknown { // also where a CNAME leads
 		return nil, fmt.Errorf("no name server of %s answers", name)
 	}
 	var texts []string

@@ -6,11 +6,11 @@ import (
 	"slices"
 
 	"authd/api"
-	"authd/api/dmarc/reports"
+	"authd/api/server/reports"
 	"authd/api/server/request"
 	"authd/api/server/signing"
-	"authd/cluster/dnscheck"
 	"authd/cluster/state"
+	"authd/internal/dnscheck"
 	"authd/keys"
 	"authd/zone"
 )

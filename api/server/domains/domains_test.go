@@ -17,8 +17,8 @@ import (
 	"authd/api/server/request"
 	"authd/api/server/servertest"
 	"authd/cluster/state"
+	"authd/internal/dnsprobe"
 	"authd/zone"
-	"authd/zone/probe"
 )
 
 func TestANameThatNobodyCanAddHasAReason(t *testing.T) {
@@ -308,9 +308,9 @@ func TestVerifyThatCouldNotAskChangesNothing(t *testing.T) {
 // busyHost is a customer's DNS host for which too many questions wait.
 type busyHost struct{ *servertest.Customers }
 
-func (b busyHost) Trace(ctx context.Context, r probe.Request) ([]probe.Trace, error) {
-	probe.NoteBusy(ctx)
-	return make([]probe.Trace, len(r.Questions)), nil
+func (b busyHost) Trace(ctx context.Context, r dnsprobe.Request) ([]dnsprobe.Trace, error) {
+	dnsprobe.NoteBusy(ctx)
+	return make([]dnsprobe.Trace, len(r.Questions)), nil
 }
 
 // Nobody is to blame for a busy DNS host. So a person reads what is known, and the leader checks soon.

@@ -11,9 +11,9 @@ import (
 
 	"authd/api"
 	"authd/api/server/request"
-	"authd/cluster/dnscheck"
 	"authd/cluster/leader"
 	"authd/cluster/state"
+	"authd/internal/dnscheck"
 	"authd/keys"
 	"authd/zone"
 )

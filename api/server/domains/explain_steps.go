@@ -10,12 +10,12 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/api/dmarc/reports"
+	"authd/api/server/reports"
 	"authd/api/server/request"
-	"authd/cluster/dnscheck"
 	"authd/cluster/leader"
 	"authd/cluster/state"
 	"authd/cluster/state/zones"
+	"authd/internal/dnscheck"
 	"authd/keys"
 	"authd/zone"
 )

@@ -307,7 +307,7 @@ func TestTenantsAskOnlyAboutTheirOwnMail(t *testing.T) {
 // The runbook lists all codes.
 func TestRunbookHasTheCausesOfExplain(t *testing.T) {
 	var code []byte
-	for _, file := range []string{"explain_steps.go", "judge.go", "judge_sender.go", "../../signed/signed.go"} {
+	for _, file := range []string{"explain_steps.go", "judge.go", "judge_sender.go", "../../../internal/dkimdiag/signed.go"} {
 		text, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)

@@ -9,9 +9,9 @@ import (
 
 	"authd/api"
 	"authd/api/server/request"
-	"authd/cluster/dnscheck"
 	"authd/cluster/state"
 	"authd/cluster/state/rule"
+	"authd/internal/dnscheck"
 	"authd/zone"
 )
 

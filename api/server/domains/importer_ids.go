@@ -12,12 +12,12 @@ import (
 
 	"authd/api"
 	"authd/api/server/request"
-	"authd/cluster/dnscheck"
 	"authd/cluster/material"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
+	"authd/internal/dnscheck"
+	"authd/internal/dnsprobe"
 	"authd/zone"
-	"authd/zone/probe"
 )
 
 // After a loss of all data, the customers' records still have the IDs. An import can use them again.
@@ -73,7 +73,7 @@ func (h *importer) findID(ctx context.Context, m state.Machine, item api.ImportI
 	if err != nil {
 		return api.FoundID{}, err
 	}
-	asking, asked := probe.Begin(ctx, probe.Proven)
+	asking, asked := dnsprobe.Begin(ctx, dnsprobe.Proven)
 	defer asked.End()
 	copied, err := dnscheck.FindCopied(asking, h.customers, m, d)
 	if err != nil {

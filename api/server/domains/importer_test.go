@@ -9,8 +9,8 @@ import (
 	"authd/api"
 	"authd/api/server/domains"
 	"authd/api/server/servertest"
-	"authd/api/sheet"
 	"authd/cluster"
+	"authd/internal/importfile"
 	"authd/keys/keystest"
 )
 
@@ -270,12 +270,12 @@ func TestImportChangesModePoolAndLabelsIfAsked(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	differs := func() []sheet.Difference {
-		list, err := sheet.Read(strings.NewReader("tenant,domain,mode,pool,labels\nacme,mail.customer.example,delegated,both,tier=gold\n"), sheet.Options{})
+	differs := func() []importfile.Difference {
+		list, err := importfile.Read(strings.NewReader("tenant,domain,mode,pool,labels\nacme,mail.customer.example,delegated,both,tier=gold\n"), importfile.Options{})
 		if err != nil {
 			t.Fatal(err)
 		}
-		out, err := sheet.Add(t.Context(), client, list.Items, func(int) {})
+		out, err := importfile.Add(t.Context(), client, list.Items, func(int) {})
 		if err != nil || out.Exists() != 1 {
 			t.Fatalf("%+v, %v", out, err)
 		}
@@ -288,7 +288,7 @@ func TestImportChangesModePoolAndLabelsIfAsked(t *testing.T) {
 	if got := strings.Join(said, " "); got != "labels= mode=cname pool=default" {
 		t.Errorf("the import says that the domain has %s", got)
 	}
-	if err := sheet.Update(t.Context(), client, differs(), func(int) {}); err != nil {
+	if err := importfile.Update(t.Context(), client, differs(), func(int) {}); err != nil {
 		t.Error(err)
 	}
 	if d := h.DomainOf("admin", "mail.customer.example"); d.Mode != "delegated" || d.Pool != "both" || d.Labels["tier"] != "gold" || len(differs()) > 0 {

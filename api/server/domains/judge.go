@@ -16,8 +16,8 @@ import (
 	"authd/cluster/leader"
 	"authd/cluster/state"
 	"authd/cluster/state/zones"
+	"authd/internal/i18n"
 	"authd/keys"
-	"authd/words"
 )
 
 // mailJudge is the one place that says whether a domain's mail can be sent, signed and verified now, and if not, who must do what.
@@ -205,7 +205,7 @@ func (w *way) checkedRecords() (all []checkedRecord) {
 func (w *way) unanswered() *api.Cause {
 	zoneName := cmp.Or(w.d.Registrable, w.d.Name).Host()
 	if len(w.seen.Notes) > 0 {
-		if wrong, remedy := words.English().Parts(w.seen.Notes[0]); remedy != "" {
+		if wrong, remedy := i18n.English().Parts(w.seen.Notes[0]); remedy != "" {
 			return request.Cause("dns_silent", api.WhoCustomer, remedy, "%s", wrong)
 		}
 	}
@@ -226,7 +226,7 @@ func (w *way) lacking(lacks []checkedRecord) *api.Cause {
 		code = "record_wrong"
 	}
 	more, all := andMore(lacks)
-	if wrong, remedy := words.English().Parts(r.Advice); remedy != "" {
+	if wrong, remedy := i18n.English().Parts(r.Advice); remedy != "" {
 		if r.Answer != "" && !strings.Contains(wrong, r.Answer) {
 			more = " There is " + strings.TrimSuffix(r.Answer, ".") + "." + more
 		}

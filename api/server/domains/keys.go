@@ -11,7 +11,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
-	"authd/api/dmarc/reports"
+	"authd/api/server/reports"
 	"authd/api/server/request"
 	"authd/cluster/state"
 	"authd/keys"

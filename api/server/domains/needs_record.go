@@ -6,10 +6,10 @@ import (
 
 	"authd/api"
 	"authd/api/server/request"
-	"authd/cluster/dnscheck"
 	"authd/cluster/state"
+	"authd/internal/dnscheck"
+	"authd/internal/i18n"
 	"authd/keys"
-	"authd/words"
 )
 
 // Some customers cannot add aliases, and paste keys as TXT records. Nothing here can change such a record.
@@ -46,10 +46,10 @@ func adviseRemoval(d *api.Domain) {
 		case !r.SafeToRemove || r.Advice != "":
 		case d.Pastes:
 			r.Fix = string(dnscheck.FixOther)
-			advise(r, words.Tell("key-old"))
+			advise(r, i18n.Tell("key-old"))
 		default:
 			r.Fix = string(dnscheck.FixType)
-			advise(r, words.Tell("type-text", "type", r.Type, "name", r.Host, "value", strings.TrimSuffix(r.Value, ".")))
+			advise(r, i18n.Tell("type-text", "type", r.Type, "name", r.Host, "value", strings.TrimSuffix(r.Value, ".")))
 		}
 	}
 }

@@ -8,8 +8,8 @@ import (
 
 	"authd/api"
 	"authd/api/server/request"
-	"authd/cluster/dnscheck"
 	"authd/cluster/state"
+	"authd/internal/dnscheck"
 	"authd/zone"
 )
 

@@ -8,7 +8,7 @@ import (
 	"authd/api"
 	"authd/api/server/request"
 	"authd/cluster/state"
-	"authd/zone/probe"
+	"authd/internal/dnsprobe"
 )
 
 // A DNS check asks resolvers and strangers' name servers, and whoever has a zone decides how many questions that takes.
@@ -22,7 +22,7 @@ const (
 
 // Questions are those of one request to customers' DNS.
 type Questions struct {
-	*probe.Effort
+	*dnsprobe.Effort
 	Done func() // charges the tenant
 }
 
@@ -41,11 +41,11 @@ func (h *DNSChecks) Begin(ctx context.Context, m state.Machine, tenant string, p
 				With("Retry-After", fmt.Sprint(int(wait.Seconds())))
 		}
 	}
-	rank := probe.ClaimNow
+	rank := dnsprobe.ClaimNow
 	if proven {
-		rank = probe.ProvenNow
+		rank = dnsprobe.ProvenNow
 	}
-	ctx, effort := probe.Begin(ctx, rank)
+	ctx, effort := dnsprobe.Begin(ctx, rank)
 	return ctx, Questions{effort, func() {
 		effort.End()
 		if charged {

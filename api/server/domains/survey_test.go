@@ -23,9 +23,9 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/api"
-	"authd/api/sheet"
 	"authd/cluster/state"
-	dkimsurvey "authd/cmd/authd/survey"
+	"authd/internal/importfile"
+	dkimsurvey "authd/internal/survey"
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/zone"
@@ -88,7 +88,7 @@ func TestTheImportTakesTheListOfASurvey(t *testing.T) {
 		}
 		list += fmt.Sprintf("t%d,c%d.example,%s\n", n, n, selector)
 	}
-	customers, bad, err := sheet.ReadCustomers(strings.NewReader(list))
+	customers, bad, err := importfile.ReadCustomers(strings.NewReader(list))
 	if err != nil || len(bad) > 0 {
 		t.Fatal(err, bad)
 	}
@@ -145,7 +145,7 @@ func (l *surveyLab) moveIn(list string, count int) {
 	if err != nil {
 		l.Fatal(err)
 	}
-	read, err := sheet.Read(strings.NewReader(list), sheet.Options{Key: func(file string) (string, error) {
+	read, err := importfile.Read(strings.NewReader(list), importfile.Options{Key: func(file string) (string, error) {
 		f, ok := l.files[strings.TrimPrefix(file, "/keys/")]
 		if !ok {
 			return "", errors.New("no file " + file)
@@ -156,11 +156,11 @@ func (l *surveyLab) moveIn(list string, count int) {
 		l.Fatal(err, read.Bad)
 	}
 	h.ChecksDNS(true)
-	checked, err := sheet.Check(l.Context(), client, read.Items, func(int) {})
+	checked, err := importfile.Check(l.Context(), client, read.Items, func(int) {})
 	if err != nil || len(checked.Bad) > 0 {
 		l.Fatalf("bad lines %v, %v", checked.Bad, err)
 	}
-	out, err := sheet.Add(l.Context(), client, checked.Good, func(int) {})
+	out, err := importfile.Add(l.Context(), client, checked.Good, func(int) {})
 	if err != nil || len(out.Bad) > 0 || len(out.Added) != count {
 		l.Fatalf("%d of %d added, bad lines %v, %v", len(out.Added), count, out.Bad, err)
 	}

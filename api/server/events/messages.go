@@ -10,11 +10,11 @@ import (
 
 	"authd/api"
 	"authd/api/server/request"
-	"authd/api/webhook"
 	"authd/cluster/leader"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/audit"
+	"authd/internal/webhook"
 )
 
 // maxMessage is how long a message to a receiver may be with the domain in it, as Standard Webhooks advises.

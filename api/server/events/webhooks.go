@@ -13,10 +13,10 @@ import (
 
 	"authd/api"
 	"authd/api/server/request"
-	"authd/api/webhook"
 	"authd/cluster/leader"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
+	"authd/internal/webhook"
 )
 
 type (

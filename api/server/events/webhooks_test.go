@@ -16,10 +16,10 @@ import (
 	"authd/api/server"
 	"authd/api/server/events"
 	"authd/api/server/servertest"
-	"authd/api/webhook"
 	"authd/cluster/leader"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
+	"authd/internal/webhook"
 )
 
 // verifies says whether both libraries that receivers use take a message with a secret.

@@ -11,10 +11,10 @@ import (
 	"net/netip"
 
 	"authd/api/server/request"
-	"authd/cluster/dnscheck"
 	"authd/cluster/leader"
 	"authd/cluster/state/nodes"
-	"authd/words"
+	"authd/internal/dnscheck"
+	"authd/internal/i18n"
 	"authd/zone"
 )
 
@@ -25,7 +25,7 @@ type API struct {
 	Leader    Leader
 	Secrets   Secrets
 	Customers dnscheck.Prober // asks mail vendors' DNS; nil: this node cannot ask
-	Words     *words.Catalog  // the languages of customers
+	Words     *i18n.Catalog   // the languages of customers
 	Dev       bool            // the verification of delegations may be switched off
 }
 

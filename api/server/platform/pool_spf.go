@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"authd/api/server/request"
-	"authd/cluster/dnscheck"
 	"authd/cluster/state/zones"
+	"authd/internal/dnscheck"
+	"authd/internal/dnsprobe"
 	"authd/zone"
-	"authd/zone/probe"
 )
 
 // spfTime is how long a change of a pool waits for the DNS of mail vendors.
@@ -66,7 +66,7 @@ func (h *pools) countSPF(ctx context.Context, n zone.Name) dnscheck.SPFCost {
 	if h.customers == nil {
 		return dnscheck.SPFCost{Include: n, Lookups: 1, Unknown: "this node cannot ask DNS"}
 	}
-	return dnscheck.CountSPF(ctx, h.customers, probe.Party{}, n)
+	return dnscheck.CountSPF(ctx, h.customers, dnsprobe.Party{}, n)
 }
 
 // ownLookups are those for the parts of a long record, and one for customers who include the pool's record in their own.

@@ -13,9 +13,9 @@ import (
 
 	"authd/api"
 	"authd/api/server/request"
-	"authd/cluster/dnscheck"
 	"authd/cluster/state"
 	"authd/cluster/state/zones"
+	"authd/internal/dnscheck"
 	"authd/keys"
 	"authd/zone"
 )

@@ -10,7 +10,7 @@ import (
 	"authd/api"
 	"authd/api/server/request"
 	"authd/cluster/state/accounts"
-	"authd/words"
+	"authd/internal/i18n"
 )
 
 // Replies with one object or one page.
@@ -28,7 +28,7 @@ type (
 // tenants are the accounts at the platform.
 type tenants struct {
 	*request.Writer
-	words *words.Catalog
+	words *i18n.Catalog
 }
 
 // Register adds the operations.

@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/net/publicsuffix"
 
-	"authd/words"
+	"authd/internal/i18n"
 	"authd/zone"
 )
 
@@ -141,7 +141,7 @@ func IsOrigin(text string) bool {
 }
 
 // Language finds the name of a language as the pages have it. Empty: nobody chose one.
-func Language(all *words.Catalog, tag string) (string, error) {
+func Language(all *i18n.Catalog, tag string) (string, error) {
 	if tag == "" {
 		return "", nil
 	}

@@ -5,8 +5,8 @@ import (
 	"context"
 	"time"
 
+	"authd/internal/dnsprobe"
 	"authd/zone"
-	"authd/zone/probe"
 )
 
 // Customers is a customer's DNS that says what a test wants.
@@ -27,8 +27,8 @@ type Customers struct {
 	Ends bool
 }
 
-func (p *Customers) Trace(_ context.Context, r probe.Request) ([]probe.Trace, error) {
-	traces := make([]probe.Trace, len(r.Questions))
+func (p *Customers) Trace(_ context.Context, r dnsprobe.Request) ([]dnsprobe.Trace, error) {
+	traces := make([]dnsprobe.Trace, len(r.Questions))
 	for i, q := range r.Questions {
 		t := &traces[i]
 		t.Question, t.Zone = q, q.Name
@@ -39,38 +39,38 @@ func (p *Customers) Trace(_ context.Context, r probe.Request) ([]probe.Trace, er
 			t.Silent = []string{p.Err.Error()}
 			continue
 		}
-		v := probe.View{Server: cmp.Or(p.Server, "a.nic.example") + "/192.0.2.1", Outcome: probe.NXDomain, TTL: 300}
+		v := dnsprobe.View{Server: cmp.Or(p.Server, "a.nic.example") + "/192.0.2.1", Outcome: dnsprobe.NXDomain, TTL: 300}
 		if target := cmp.Or(p.Aliases[q.Name.Host()], p.Aliases["*."+q.Name.Parent().Host()]); target != "" {
-			v.Aliases, v.Outcome, v.Synthesized = []zone.Name{MustName(target)}, probe.Ours, p.Aliases[q.Name.Host()] == ""
+			v.Aliases, v.Outcome, v.Synthesized = []zone.Name{MustName(target)}, dnsprobe.Ours, p.Aliases[q.Name.Host()] == ""
 		}
 		if q.Type == zone.TypeNS {
 			for _, n := range p.NS {
-				v.Outcome, v.Records = probe.Records, append(v.Records, probe.RR{Type: q.Type, Name: n, Value: n.String()})
+				v.Outcome, v.Records = dnsprobe.Records, append(v.Records, dnsprobe.RR{Type: q.Type, Name: n, Value: n.String()})
 			}
 		}
 		if q.Type == zone.TypeMX && p.MX != "" {
-			v.Outcome, v.Records = probe.Records, []probe.RR{{Type: q.Type, Name: p.MX, Value: "10 " + p.MX.String()}}
+			v.Outcome, v.Records = dnsprobe.Records, []dnsprobe.RR{{Type: q.Type, Name: p.MX, Value: "10 " + p.MX.String()}}
 		}
 		if q.Type == zone.TypeTXT && p.Texts != nil {
 			for _, text := range p.Texts(q.Name.Host()) {
-				v.Outcome, v.Records = probe.Records, append(v.Records, probe.RR{Type: q.Type, Strings: []string{text}})
+				v.Outcome, v.Records = dnsprobe.Records, append(v.Records, dnsprobe.RR{Type: q.Type, Strings: []string{text}})
 			}
 		}
 		if p.Ends {
-			v.Aliases, v.Outcome, v.Records = []zone.Name{MustName("silent.example")}, probe.Unknown, nil
+			v.Aliases, v.Outcome, v.Records = []zone.Name{MustName("silent.example")}, dnsprobe.Unknown, nil
 		}
-		t.Views = []probe.View{v}
+		t.Views = []dnsprobe.View{v}
 	}
 	return traces, nil
 }
 
-func (p *Customers) Cuts(context.Context, probe.Party, zone.Name, zone.Name) ([]zone.Name, error) {
+func (p *Customers) Cuts(context.Context, dnsprobe.Party, zone.Name, zone.Name) ([]zone.Name, error) {
 	return nil, p.Err
 }
 
 func (p *Customers) Bogus(context.Context, zone.Question) (bool, error) { return false, p.Err }
 
 // Denial implements dnscheck.Prober.
-func (*Customers) Denial(context.Context, probe.Party, zone.Name, zone.Name) (time.Duration, error) {
+func (*Customers) Denial(context.Context, dnsprobe.Party, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, nil
 }

@@ -20,12 +20,12 @@ import (
 	"authd/api"
 	"authd/api/server"
 	"authd/api/server/tokens"
-	"authd/api/webhook"
 	"authd/cluster"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
+	"authd/internal/i18n"
+	"authd/internal/webhook"
 	"authd/keys"
-	"authd/words"
 	"authd/zone"
 )
 
@@ -50,9 +50,9 @@ func (h *House) SetTime(at time.Time) {
 }
 
 // AllWords are the sentences that authd has for customers.
-func AllWords(t testing.TB) *words.Catalog {
+func AllWords(t testing.TB) *i18n.Catalog {
 	t.Helper()
-	all, err := words.Load("")
+	all, err := i18n.Load("")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -15,11 +15,11 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/dnscheck"
 	"authd/cluster/journal"
 	"authd/cluster/leader"
 	"authd/cluster/state"
 	"authd/cluster/usage"
+	"authd/internal/dnscheck"
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/zone"

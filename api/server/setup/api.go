@@ -1,5 +1,5 @@
 // Package setup answers customers who add their DNS records, and the programs that lead them there. It has the data of the set-up page.
-// Package api/pages turns these data into HTML.
+// Package internal/pages turns these data into HTML.
 //
 // # Where things are
 //
@@ -16,13 +16,13 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/api/connect"
 	"authd/api/server/domains"
 	"authd/api/server/request"
 	"authd/cluster/fairqueue"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
-	"authd/words"
+	"authd/internal/domainconnect"
+	"authd/internal/i18n"
 )
 
 // Material is what this package needs of a *material.Maker; see there for the contracts.
@@ -38,7 +38,7 @@ type Config struct {
 	Limits   *request.Limits
 	Material Material
 	Allow    []netip.Prefix // networks in which DNS providers are called, although their addresses are not public
-	Words    *words.Catalog
+	Words    *i18n.Catalog
 	Now      func() time.Time
 }
 
@@ -51,14 +51,14 @@ type API struct {
 	visits    *visits
 	links     *links
 	allowed   *request.Limits
-	words     *words.Catalog
+	words     *i18n.Catalog
 	now       func() time.Time
 }
 
 // New makes the API.
 func New(c Config) (*API, error) {
 	w, checks := c.Domains.Writer, c.Domains.DNSChecks()
-	finder, err := connect.New(connect.Config{TXT: checks.TXT, Allow: c.Allow})
+	finder, err := domainconnect.New(domainconnect.Config{TXT: checks.TXT, Allow: c.Allow})
 	if err != nil {
 		return nil, err
 	}

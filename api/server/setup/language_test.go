@@ -10,7 +10,7 @@ import (
 	"authd/api/server/servertest"
 	"authd/cluster/leader"
 	"authd/cluster/state"
-	"authd/words"
+	"authd/internal/i18n"
 )
 
 // A platform's own page passes the header of the customer's browser on.
@@ -18,8 +18,8 @@ func TestAdviceIsInTheLanguageThatWasAskedFor(t *testing.T) {
 	h := newHouse(t)
 	h.Customer("acme", "send.customer.example", "delegated")
 	records := h.SetupPage().Domain.Records
-	advice := words.Tell("name-doubled", "zone", "customer.example", "wrong", "send.customer.example", "name", "send")
-	found := leader.DNSCheckState{At: h.Now.Unix() + 60, Next: h.Now.Unix() + 120, Notes: []words.Message{words.Tell("mx-none", "name", "customer.example")}}
+	advice := i18n.Tell("name-doubled", "zone", "customer.example", "wrong", "send.customer.example", "name", "send")
+	found := leader.DNSCheckState{At: h.Now.Unix() + 60, Next: h.Now.Unix() + 120, Notes: []i18n.Message{i18n.Tell("mx-none", "name", "customer.example")}}
 	for _, r := range records {
 		found.Records = append(found.Records, leader.CheckedRecord{Status: state.Missing, Name: r.Name, Value: r.Value, Advice: advice})
 	}

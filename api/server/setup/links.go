@@ -18,7 +18,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/usage"
-	"authd/words"
+	"authd/internal/i18n"
 )
 
 // A link to a domain's set-up page is stored nowhere. Its secret says of which domain it is and when it
@@ -33,7 +33,7 @@ type links struct {
 	*request.Writer
 	material Material
 	visits   *visits
-	words    *words.Catalog
+	words    *i18n.Catalog
 	now      func() time.Time
 }
 

@@ -13,12 +13,12 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
-	"authd/api/connect"
 	"authd/api/server/domains"
 	"authd/api/server/request"
 	"authd/cluster/state"
+	"authd/internal/domainconnect"
+	"authd/internal/i18n"
 	"authd/keys"
-	"authd/words"
 )
 
 // oneClick has customers' DNS providers add the records, by Domain Connect.
@@ -26,8 +26,8 @@ type oneClick struct {
 	*request.Writer
 	material  Material
 	dnsChecks *domains.DNSChecks
-	finder    *connect.Finder
-	words     *words.Catalog
+	finder    *domainconnect.Finder
+	words     *i18n.Catalog
 }
 
 func (h *oneClick) Register(to *request.Routes) {
@@ -61,13 +61,13 @@ func (h *oneClick) Register(to *request.Routes) {
 }
 
 // application is the template for a domain, with what its DNS provider needs.
-func (h *oneClick) application(m state.Machine, d *state.Domain, k connectKey, zone string) (connect.Application, error) {
+func (h *oneClick) application(m state.Machine, d *state.Domain, k connectKey, zone string) (domainconnect.Application, error) {
 	brand := appearance(m)
-	p := connect.Platform{Provider: k.Provider, Name: brand.Name, KeyDomain: k.Zone.Host()}
+	p := domainconnect.Platform{Provider: k.Provider, Name: brand.Name, KeyDomain: k.Zone.Host()}
 	if u, err := url.Parse(brand.Address); err == nil {
 		p.Return = u.Hostname()
 	}
-	return connect.Apply(p, cmp.Or(accountName(m, d.Tenant), "account "+d.Tenant), domains.View(m, d), zone)
+	return domainconnect.Apply(p, cmp.Or(accountName(m, d.Tenant), "account "+d.Tenant), domains.View(m, d), zone)
 }
 
 // accountName is what customers read of the tenant that will send; empty: nobody gave it a name, and its ID says nothing to them.
@@ -76,7 +76,7 @@ func accountName(m state.Machine, tenant string) string {
 	if !ok || t.Name == tenant {
 		return ""
 	}
-	return connect.Plain(t.Name)
+	return domainconnect.Plain(t.Name)
 }
 
 // comesBack says whether customers may be sent to an address after they agreed, or declined: it is of the platform's
@@ -155,16 +155,16 @@ func (h *oneClick) offer(ctx context.Context, in *struct {
 
 // offer is what a DNS provider says of a template.
 type offer struct {
-	settings connect.Settings
+	settings domainconnect.Settings
 	service  string // the template's
 	detail   string // why there is no link; empty: there is one
 }
 
 // ask asks the provider of a zone whether it knows a template.
-func (h *oneClick) ask(ctx context.Context, a connect.Application) offer {
+func (h *oneClick) ask(ctx context.Context, a domainconnect.Application) offer {
 	s, err := h.finder.Find(ctx, a.Domain)
-	if errors.Is(err, connect.ErrNone) {
-		return offer{settings: s, detail: connect.ErrNone.Error()}
+	if errors.Is(err, domainconnect.ErrNone) {
+		return offer{settings: s, detail: domainconnect.ErrNone.Error()}
 	}
 	if err != nil {
 		return h.unreachable(s, a, err)
@@ -180,7 +180,7 @@ func (h *oneClick) ask(ctx context.Context, a connect.Application) offer {
 
 // unreachable is an offer of a provider that could not be asked. Whoever edits a zone chooses whom a node asks. So the reason
 // is for the operator alone: it may name what only nodes see.
-func (h *oneClick) unreachable(s connect.Settings, a connect.Application, err error) offer {
+func (h *oneClick) unreachable(s domainconnect.Settings, a domainconnect.Application, err error) offer {
 	h.Logger.Info("a customer's DNS provider was not asked for one click", "zone", a.Domain, "error", err)
 	return offer{settings: s, detail: "the DNS provider gave no usable Domain Connect answer"}
 }
@@ -236,10 +236,10 @@ func (h *oneClick) link(ctx context.Context, d *state.Domain, zone string, o off
 }
 
 // link signs a link.
-func (k connectKey) link(s connect.Settings, a connect.Application, back string) (string, error) {
+func (k connectKey) link(s domainconnect.Settings, a domainconnect.Application, back string) (string, error) {
 	pair, err := keys.Restore(k.Public, k.Private)
 	if err != nil {
 		return "", fmt.Errorf("reading the key of Domain Connect: %w", err)
 	}
-	return connect.Key{Host: connectHost(k.Number), Private: pair.Signer()}.Link(s, a, back)
+	return domainconnect.Key{Host: connectHost(k.Number), Private: pair.Signer()}.Link(s, a, back)
 }

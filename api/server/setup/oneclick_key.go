@@ -12,12 +12,12 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
-	"authd/api/connect"
 	"authd/api/server/platform"
 	"authd/api/server/request"
 	"authd/cluster/material"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
+	"authd/internal/domainconnect"
 	"authd/keys"
 	"authd/zone"
 )
@@ -133,7 +133,7 @@ func (h *oneClick) newConnectKey(ctx context.Context, w request.Wait, reason, pr
 		return fmt.Errorf("making a key for Domain Connect: %w", err)
 	}
 	k.Public, k.Private = pair.Payload(), pair.Compact()
-	texts, err := connect.Texts(pair.Signer().Public())
+	texts, err := domainconnect.Texts(pair.Signer().Public())
 	if err != nil {
 		return err
 	}

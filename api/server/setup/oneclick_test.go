@@ -12,16 +12,16 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/api/connect"
 	"authd/api/server/domains"
 	"authd/api/server/servertest"
 	"authd/cluster/state"
+	"authd/internal/domainconnect"
 	"authd/zone"
 )
 
 // provider is the DNS provider of customer.example, who knows one template.
 type provider struct {
-	*connect.Provider
+	*domainconnect.Provider
 	known api.Template
 	added []api.Record
 }
@@ -36,7 +36,7 @@ func (h *house) provider() *provider {
 		}
 		return nil
 	}
-	p.Provider = &connect.Provider{
+	p.Provider = &domainconnect.Provider{
 		Name: "Example DNS", URL: s.URL, Zone: "customer.example",
 		Template: func(_ context.Context, path string) (api.Template, bool) {
 			return p.known, strings.HasSuffix(path, "/"+p.known.ProviderID+"/services/"+p.known.ServiceID)

@@ -16,7 +16,7 @@ import (
 	"authd/api/server/request"
 	"authd/cluster/leader"
 	"authd/cluster/state"
-	"authd/words"
+	"authd/internal/i18n"
 	"authd/zone"
 )
 
@@ -60,16 +60,16 @@ type AcceptLanguage struct {
 }
 
 // translate puts the sentences of a reply into the language.
-func (in *AcceptLanguage) translate(all *words.Catalog) func(*setupReply, error) (*setupReply, error) {
+func (in *AcceptLanguage) translate(all *i18n.Catalog) func(*setupReply, error) (*setupReply, error) {
 	return func(out *setupReply, err error) (*setupReply, error) {
 		l := all.Choose("", in.Language)
-		if err != nil || l == words.English() {
+		if err != nil || l == i18n.English() {
 			return out, err
 		}
 		d := &out.Body.Domain
 		for i := range d.Records {
 			if r := &d.Records[i]; r.AdviceData != nil {
-				m := words.Message{Code: r.AdviceData.Code, Values: r.AdviceData.Values, Text: r.Advice}
+				m := i18n.Message{Code: r.AdviceData.Code, Values: r.AdviceData.Values, Text: r.Advice}
 				r.Advice = l.Say(m)
 				_, r.Remedy = l.Parts(m)
 			}
@@ -84,10 +84,10 @@ func (in *AcceptLanguage) translate(all *words.Catalog) func(*setupReply, error)
 	}
 }
 
-func translateAll(l *words.Language, notes []string, data []api.AdviceData) []string {
+func translateAll(l *i18n.Language, notes []string, data []api.AdviceData) []string {
 	out := make([]string, len(notes))
 	for i, text := range notes {
-		out[i] = l.Say(words.Message{Code: data[i].Code, Values: data[i].Values, Text: text})
+		out[i] = l.Say(i18n.Message{Code: data[i].Code, Values: data[i].Values, Text: text})
 	}
 	return out
 }

@@ -19,9 +19,9 @@ import (
 	"authd/api/server/setup"
 	"authd/cluster/leader"
 	"authd/cluster/state"
-	"authd/words"
+	"authd/internal/dnsprobe"
+	"authd/internal/i18n"
 	"authd/zone"
-	"authd/zone/probe"
 )
 
 func TestThePageSaysWhoWillSendAsWhat(t *testing.T) {
@@ -95,7 +95,7 @@ func TestThePageShowsWhatIsThereNow(t *testing.T) {
 	other := check
 	other.Records = slices.Clone(check.Records)
 	other.Records[1].Value = "k1.p-dns.test."
-	check.Records[1].Status, check.Records[1].Fix, check.Records[1].Advice = state.Wrong, "value", words.Message{Text: "Change it."}
+	check.Records[1].Status, check.Records[1].Fix, check.Records[1].Advice = state.Wrong, "value", i18n.Message{Text: "Change it."}
 	for name, c := range map[string]struct {
 		check leader.DNSCheckState
 		want  [2]string
@@ -361,7 +361,7 @@ type slowFor struct {
 	end    chan struct{}
 }
 
-func (s slowFor) Trace(ctx context.Context, r probe.Request) ([]probe.Trace, error) {
+func (s slowFor) Trace(ctx context.Context, r dnsprobe.Request) ([]dnsprobe.Trace, error) {
 	if r.Tenant == s.tenant {
 		<-s.end
 	}

@@ -18,11 +18,11 @@ import (
 
 	"authd/api"
 	"authd/api/server/request"
-	"authd/cluster/dnscheck"
 	"authd/cluster/journal"
 	"authd/cluster/leader"
 	"authd/cluster/state"
 	"authd/cluster/usage"
+	"authd/internal/dnscheck"
 	"authd/keys"
 )
 

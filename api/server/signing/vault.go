@@ -16,7 +16,7 @@ import (
 
 // Signing keys are at the paths of HashiCorp Vault's KV version 1. Below these paths, errors have Vault's shape too: a
 // client that looks for "errors" finds it. For clients that know only version 2, the agent beside the mail server has that
-// (cmd/authd/agent/endpoint.go).
+// (internal/agent/endpoint.go).
 
 // vaultPath is the subtree that Vault's clients ask.
 const vaultPath = "/v1/dkim"

@@ -17,9 +17,9 @@ import (
 	"authd/api"
 	"authd/api/server/platform"
 	"authd/api/server/request"
-	"authd/cluster/dnscheck"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
+	"authd/internal/dnscheck"
 	"authd/keys"
 	"authd/zone"
 )

@@ -1,0 +1,267 @@
+package agent
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"net"
+	"net/netip"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"authd/api"
+	"authd/internal/tomlfile"
+)
+
+// config is the agent's file. deploy/agent.toml explains each key, and a test sees that it has them all.
+type config struct {
+	Nodes           []string          `toml:"nodes"`
+	CA              string            `toml:"ca"`
+	TokenFile       string            `toml:"token_file"`
+	Listen          []string          `toml:"listen"`
+	ClientTokenFile string            `toml:"client_token_file"`
+	Ahead           bool              `toml:"ahead"`
+	Hold            tomlfile.Duration `toml:"hold"`
+	Cache           string            `toml:"cache"`
+	CacheKeyFile    string            `toml:"cache_key_file"`
+	Milter          milterConfig      `toml:"milter"`
+	Outputs         []output          `toml:"output"`
+}
+
+// secretBytes bounds a file with a token.
+const secretBytes = 4 << 10
+
+// loadConfig reads and checks the file.
+func loadConfig(path string) (*config, error) {
+	text, err := tomlfile.Read(path)
+	if err != nil {
+		return nil, err
+	}
+	c := &config{Ahead: true}
+	if err := tomlfile.Parse(path, text, c); err != nil {
+		return nil, err
+	}
+	dir, err := filepath.Abs(filepath.Dir(path))
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	for _, p := range []*string{&c.CA, &c.TokenFile, &c.ClientTokenFile, &c.Cache, &c.CacheKeyFile} {
+		if *p != "" && !filepath.IsAbs(*p) {
+			*p = filepath.Join(dir, *p)
+		}
+	}
+	for i := range c.Outputs {
+		for _, p := range []*string{&c.Outputs[i].Dir, &c.Outputs[i].TokenFile, &c.Outputs[i].AccountKeyFile, &c.Outputs[i].TransferKeyFile} {
+			if *p != "" && !filepath.IsAbs(*p) {
+				*p = filepath.Join(dir, *p)
+			}
+		}
+	}
+	if err := c.check(); err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	return c, nil
+}
+
+// noKeys says whether the agent only copies zones. Then it needs no private keys, and no token.
+func (c *config) noKeys() bool {
+	return len(c.Listen)+len(c.Milter.Listen) == 0 && len(c.Outputs) > 0 && !slices.ContainsFunc(c.Outputs, func(o output) bool { return !o.isZone() })
+}
+
+// ownTokens says whether each output has a token of its own, and nothing else needs one.
+func (c *config) ownTokens() bool {
+	return len(c.Listen)+len(c.Milter.Listen) == 0 && len(c.Outputs) > 0 && !slices.ContainsFunc(c.Outputs, func(o output) bool { return !o.isZone() && o.TokenFile == "" })
+}
+
+// check refuses what cannot work, by key.
+func (c *config) check() error {
+	if len(c.Nodes) == 0 && !c.noKeys() {
+		return fmt.Errorf("nodes: missing: want the addresses of the nodes' APIs, such as https://192.0.2.11:8301")
+	}
+	for _, n := range c.Nodes {
+		if err := checkNode(n); err != nil {
+			return fmt.Errorf("nodes: %w", err)
+		}
+	}
+	for _, l := range c.Listen {
+		if err := checkListen(l, "127.0.0.1:8200", "replies have private keys"); err != nil {
+			return fmt.Errorf("listen: %w", err)
+		}
+	}
+	if err := c.Milter.check(); err != nil {
+		return fmt.Errorf("milter: %w", err)
+	}
+	if c.Hold < 0 {
+		return fmt.Errorf("hold: %s must not be negative", time.Duration(c.Hold))
+	}
+	if c.Hold == 0 {
+		c.Hold = tomlfile.Duration(maxHold)
+	}
+	if len(c.Listen)+len(c.Milter.Listen)+len(c.Outputs) == 0 {
+		return fmt.Errorf("listen: missing: want an address for the mail server, such as 127.0.0.1:8200, or a [milter], or an [[output]] with files")
+	}
+	dirs, names, bounces := map[string]bool{}, map[string]bool{}, ""
+	for i := range c.Outputs {
+		o := &c.Outputs[i]
+		if err := o.check(); err != nil {
+			return fmt.Errorf("output: %w", err)
+		}
+		if dirs[o.Dir] {
+			return fmt.Errorf("output: dir: %s is there twice", o.Dir)
+		}
+		if o.HostedZone != "" && slices.ContainsFunc(c.Outputs[:i], func(other output) bool { return other.HostedZone == o.HostedZone }) {
+			return fmt.Errorf("output: hosted_zone: %s is there twice, and each platform zone has its own", o.HostedZone)
+		}
+		if names[o.Name] {
+			return fmt.Errorf("output: name: two mail servers have the name %s, and authd could not tell them apart", o.Name)
+		}
+		if o.atVendor() && !vendors[o.Format].ownKeys && c.CacheKeyFile == "" {
+			return fmt.Errorf("cache_key_file: missing: the agent keeps a vendor's old key, encrypted, until the vendor signs with the new one")
+		}
+		if o.BounceHost && bounces != "" && bounces != o.Region {
+			return fmt.Errorf("output: bounce_host: %s and %s have it, and a customer's bounce host points to one region. Leave it out of the reserve region: the vendor uses a host of its own there", bounces, o.Region)
+		}
+		if o.BounceHost {
+			bounces = o.Region
+		}
+		dirs[o.Dir], names[o.Name] = true, true
+	}
+	if c.Cache != "" && c.CacheKeyFile == "" {
+		return fmt.Errorf("cache_key_file: missing: the cache is encrypted. Want a file that is not on the same disk, such as /run/authd-dns-agent/cache.key")
+	}
+	if c.Cache != "" && filepath.Dir(c.CacheKeyFile) == filepath.Clean(c.Cache) {
+		return fmt.Errorf("cache_key_file: it is in the directory of the cache, so anyone who copies the cache has its key too. Want a file that is not on the same disk, such as /run/authd-dns-agent/cache.key")
+	}
+	return nil
+}
+
+// checkNode refuses addresses to which the token would travel in the clear.
+func checkNode(address string) error {
+	u, err := url.Parse(address)
+	if err != nil || !strings.HasPrefix(address, "http://") {
+		return nil // api.NewClient knows the other mistakes
+	}
+	if ip, err := netip.ParseAddr(u.Hostname()); u.Hostname() != "localhost" && (err != nil || !ip.IsLoopback()) {
+		return fmt.Errorf("%s: anyone on the network path could read the keys: write https://", address)
+	}
+	return nil
+}
+
+// checkListen refuses addresses that other machines can reach, and says what would happen.
+func checkListen(address, example, harm string) error {
+	if path, ok := strings.CutPrefix(address, "unix:"); ok {
+		if !filepath.IsAbs(path) {
+			return fmt.Errorf("%q: want an absolute path, such as unix:/run/authd-dns-agent/keys.sock", address)
+		}
+		return nil
+	}
+	at, err := netip.ParseAddrPort(address)
+	if err != nil {
+		return fmt.Errorf("%q is not an address such as %s or unix:/run/authd-dns-agent/keys.sock", address, example)
+	}
+	if !at.Addr().IsLoopback() {
+		return fmt.Errorf("%s can be reached from other machines, and %s: use a loopback address such as %s, and run an agent on each mail server", address, harm, example)
+	}
+	return nil
+}
+
+// client is how the agent speaks to the nodes.
+func (c *config) client() (api.Config, error) {
+	if c.noKeys() {
+		return api.Config{}, nil
+	}
+	out := api.Config{Nodes: c.Nodes, UserAgent: "authd-agent"}
+	if c.TokenFile != "" {
+		var err error
+		if out.Token, err = readToken(c.TokenFile); err != nil {
+			return out, err
+		}
+	} else if !c.onlySockets() && !c.ownTokens() {
+		return out, fmt.Errorf("token_file: missing: want a file with a token, as authd token create --scope signer --save FILE makes it")
+	}
+	if c.CA != "" {
+		text, err := os.ReadFile(c.CA)
+		if err != nil {
+			return out, fmt.Errorf("ca: %w", err)
+		}
+		out.CA = text
+	}
+	return out, nil
+}
+
+// readToken reads an access token of authd's.
+func readToken(path string) (string, error) {
+	token, err := readSecret(path)
+	if err != nil {
+		return "", fmt.Errorf("token_file: %w", err)
+	}
+	if !strings.HasPrefix(token, "authd_") || strings.ContainsAny(token, " \t\r\n") {
+		return "", fmt.Errorf("token_file: %s must have one token and nothing else: authd token create --scope signer --save FILE makes such a file", path)
+	}
+	return token, nil
+}
+
+func (c *config) onlySockets() bool {
+	for _, n := range c.Nodes {
+		if !strings.HasPrefix(n, "unix:") {
+			return false
+		}
+	}
+	return true
+}
+
+// clientToken is the hash of what the mail server must send; nil: nothing.
+func (c *config) clientToken() ([]byte, error) {
+	if c.ClientTokenFile == "" {
+		return nil, nil
+	}
+	text, err := readSecret(c.ClientTokenFile)
+	if err != nil {
+		return nil, fmt.Errorf("client_token_file: %w", err)
+	}
+	if text == "" {
+		return nil, fmt.Errorf("client_token_file: %s is empty", c.ClientTokenFile)
+	}
+	sum := sha256.Sum256([]byte(text))
+	return sum[:], nil
+}
+
+// readSecret reads a file that not everybody on the machine may read.
+func readSecret(path string) (string, error) {
+	info, err := os.Stat(path)
+	if err != nil {
+		return "", err
+	}
+	if info.Mode().IsRegular() && info.Mode().Perm()&0o007 != 0 {
+		return "", fmt.Errorf("everybody on this machine can use %s: chmod o= %s", path, path)
+	}
+	if info.Size() > secretBytes {
+		return "", fmt.Errorf("%s has %d bytes, more than %d", path, info.Size(), secretBytes)
+	}
+	text, err := os.ReadFile(path)
+	return strings.TrimSpace(string(text)), err
+}
+
+// listen opens an address. A socket is for the agent's own user and group.
+func listen(address string) (net.Listener, error) {
+	path, ok := strings.CutPrefix(address, "unix:")
+	if !ok {
+		return net.Listen("tcp", address)
+	}
+	if info, err := os.Lstat(path); err == nil && info.Mode().Type() == os.ModeSocket {
+		if err := os.Remove(path); err != nil { // that of an agent that was killed
+			return nil, err
+		}
+	}
+	l, err := net.Listen("unix", path)
+	if err != nil {
+		return nil, err
+	}
+	if err := os.Chmod(path, 0o660); err != nil {
+		return nil, fmt.Errorf("%w; %w", err, l.Close())
+	}
+	return l, nil
+}

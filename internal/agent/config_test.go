@@ -1,0 +1,112 @@
+package agent
+
+import (
+	"os"
+	"path/filepath"
+	"reflect"
+	"strings"
+	"testing"
+
+	"authd/internal/tomlfile"
+)
+
+func TestMistakesInTheFileAreNamedWithTheRemedy(t *testing.T) {
+	const good = "nodes = [\"https://192.0.2.11:8301\"]\ntoken_file = \"token\"\n"
+	for name, c := range map[string]struct{ text, want string }{
+		"public milter":    {good + "[milter]\nlisten = [\"0.0.0.0:8891\"]\n", "milter: listen: 0.0.0.0:8891 can be reached from other machines, and it signs mail for everybody who reaches it: use a loopback address such as 127.0.0.1:8891"},
+		"no milter":        {good + "[milter]\nnetworks = [\"192.0.2.0/24\"]\n", "milter: listen: missing: want an address for the mail server, such as 127.0.0.1:8891"},
+		"no network":       {good + "[milter]\nlisten = [\"127.0.0.1:1\"]\nnetworks = [\"app\"]\n", `milter: networks: "app" is not a network such as 192.0.2.0/24`},
+		"all networks":     {good + "[milter]\nlisten = [\"127.0.0.1:1\"]\nnetworks = [\"0.0.0.0/0\"]\n", "want only the networks of your applications"},
+		"no nodes":         {"", "nodes: missing"},
+		"unknown key":      {good + "hodl = \"1h\"\n", `FILE:3:1: unknown key "hodl"`},
+		"plain HTTP":       {"nodes = [\"http://192.0.2.11:8301\"]\n", "write https://"},
+		"public listener":  {good + "listen = [\"0.0.0.0:8200\"]\n", "use a loopback address"},
+		"no address":       {good + "listen = [\"8200\"]\n", `"8200" is not an address such as 127.0.0.1:8200`},
+		"relative socket":  {good + "listen = [\"unix:keys.sock\"]\n", "want an absolute path"},
+		"negative hold":    {good + "listen = [\"127.0.0.1:1\"]\nhold = \"-1h\"\n", "hold: -1h0m0s must not be negative"},
+		"no duration":      {good + "hold = \"long\"\n", "FILE:3:"},
+		"nothing to do":    {good, "listen: missing"},
+		"unknown format":   {good + "[[output]]\nformat = \"postfix\"\n", `format: "postfix" is not exim, mailgun, opendkim, pem, postmark, route53, ses`},
+		"no directory":     {good + "[[output]]\nformat = \"pem\"\n", "dir: missing"},
+		"two in one":       {good + strings.Repeat("[[output]]\nformat = \"pem\"\ndir = \"x\"\n", 2), "is there twice"},
+		"public keys":      {good + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nmode = \"0644\"\n", "write 0600 or 0640"},
+		"no mode":          {good + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nmode = \"private\"\n", "is not a mode"},
+		"reload by a name": {good + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nreload = [\"systemctl reload x\"]\n", "want a program's full path"},
+		"vendor's mode":    {good + "[[output]]\nformat = \"ses\"\nname = \"x\"\ndir = \"x\"\nmode = \"0600\"\n", "mode: it is not for the format ses"},
+		"vendor's name":    {good + "[[output]]\nformat = \"ses\"\ndir = \"x\"\nregion = \"eu-central-1\"\n", "name: missing: want a name for this account that stays when the machine is replaced, such as ses-eu-central-1"},
+		"region of files":  {good + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nregion = \"eu-central-1\"\n", "region: it is not for the format pem"},
+		"vendor's key":     {good + "[[output]]\nformat = \"ses\"\nname = \"x\"\ndir = \"x\"\n", "cache_key_file: missing"},
+		"plain endpoint":   {good + "[[output]]\nformat = \"ses\"\nname = \"x\"\ndir = \"x\"\nendpoint = \"http://192.0.2.1\"\n", "write https://"},
+		"two bounce hosts": {good + "cache_key_file = \"/run/x\"\n[[output]]\nformat = \"ses\"\nname = \"x\"\ndir = \"x\"\nregion = \"a\"\nbounce_host = true\n[[output]]\nformat = \"ses\"\nname = \"y\"\ndir = \"y\"\nregion = \"b\"\nbounce_host = true\n", "a and b have it"},
+		"zone's ID":        {"[[output]]\nformat = \"route53\"\ndir = \"x\"\nzone = \"p-dns.test\"\nhosted_zone = \"\"\n", `hosted_zone: "" is not a hosted zone ID: want one such as Z0123456789ABCDEFGHIJ`},
+		"no zone":          {"[[output]]\nformat = \"route53\"\ndir = \"x\"\n", "zone: missing"},
+		"zone's server":    {"[[output]]\nformat = \"route53\"\ndir = \"x\"\nzone = \"p-dns.test\"\nhosted_zone = \"Z1\"\nprimaries = [\"ns1\"]\n", `"ns1" is not an address such as 192.0.2.53`},
+		"zone's region":    {"[[output]]\nformat = \"route53\"\ndir = \"x\"\nregion = \"a\"\n", "region: it is not for the format route53"},
+		"zone of files":    {good + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nzone = \"p-dns.test\"\n", "zone: it is not for the format pem"},
+		"no cache key":     {good + "listen = [\"127.0.0.1:1\"]\ncache = \"/var/lib/x\"\n", "cache_key_file: missing"},
+		"key in the cache": {good + "listen = [\"127.0.0.1:1\"]\ncache = \"/var/lib/x\"\ncache_key_file = \"/var/lib/x/key\"\n", "has its key too"},
+	} {
+		file := filepath.Join(t.TempDir(), "agent.toml")
+		if err := os.WriteFile(file, []byte(c.text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		_, err := loadConfig(file)
+		if err == nil || !strings.Contains(strings.ReplaceAll(err.Error(), file, "FILE"), c.want) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+func TestTokensThatOthersCanReadAreRefused(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "token")
+	c := config{Nodes: []string{"https://192.0.2.11:8301"}, TokenFile: file}
+	for _, step := range []struct {
+		text string
+		mode os.FileMode
+		want string
+	}{
+		{"authd_x\n", 0o644, "chmod o= " + file}, {"hello there", 0o600, "must have one token"}, {"authd_x\n", 0o640, ""},
+	} {
+		if err := os.WriteFile(file, []byte(step.text), step.mode); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.Chmod(file, step.mode); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := c.client(); (err == nil) != (step.want == "") || err != nil && !strings.Contains(err.Error(), step.want) {
+			t.Errorf("%q with mode %o: %v", step.text, step.mode, err)
+		}
+	}
+	c.TokenFile = ""
+	if _, err := c.client(); err == nil || !strings.Contains(err.Error(), "token_file: missing") {
+		t.Errorf("without a token: %v", err)
+	}
+	c.Outputs = []output{{Format: "postmark", TokenFile: "postmark.token"}}
+	if _, err := c.client(); err != nil {
+		t.Errorf("the only output has a token of its own: %v", err)
+	}
+}
+
+// deploy/agent.toml is the documentation of the file.
+func TestExampleConfigHasEveryKey(t *testing.T) {
+	const example = "../../deploy/agent.toml"
+	text, err := os.ReadFile(example)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var c config
+	if err := tomlfile.Parse(example, text, &c); err != nil {
+		t.Fatal(err)
+	}
+	if err := c.check(); err != nil {
+		t.Fatal(err)
+	}
+	for _, kind := range []reflect.Type{reflect.TypeFor[config](), reflect.TypeFor[milterConfig](), reflect.TypeFor[output]()} {
+		for i := range kind.NumField() {
+			key := kind.Field(i).Tag.Get("toml")
+			if !strings.Contains(string(text), "\n"+key+" = ") && !strings.Contains(string(text), "\n["+key+"]\n") && !strings.Contains(string(text), "\n[["+key+"]]\n") {
+				t.Errorf("%s has no key %s", example, key)
+			}
+		}
+	}
+}

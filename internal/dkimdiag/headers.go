@@ -1,0 +1,98 @@
+package dkimdiag
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"mime"
+	"net/mail"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+)
+
+// Bounds of what the DKIM library can check quickly. It joins the lines of a header one by one, and copies empty lines again and again. And it
+// looks for each header that a signature names among all that there are.
+const (
+	maxHeader   = 32 << 10 // bytes
+	maxLines    = 500      // in all headers
+	maxColons   = 1000     // in all headers: each has one, and so has each name in a signature
+	maxLineEnds = 8 << 10  // bytes in a row
+)
+
+// TooCostly says whether the DKIM library would take long for a message.
+func TooCostly(raw []byte) bool {
+	if header := Head(raw); len(header) > maxHeader || bytes.Count(header, []byte("\n")) > maxLines || bytes.Count(header, []byte(":")) > maxColons {
+		return true
+	}
+	ends := 0
+	for _, c := range raw {
+		if c != '\r' && c != '\n' {
+			ends = 0
+		} else if ends++; ends > maxLineEnds {
+			return true
+		}
+	}
+	return false
+}
+
+// Head is a message up to its first empty line.
+func Head(raw []byte) []byte {
+	end := 0
+	for line := range bytes.Lines(raw) {
+		if end += len(line); len(bytes.TrimRight(line, "\r\n")) == 0 {
+			break
+		}
+	}
+	return raw[:end]
+}
+
+// Reason is why the DKIM library refuses something, for people.
+func Reason(err error) string { return Clean(strings.TrimPrefix(err.Error(), "dkim: ")) }
+
+// From is the address in the only From: header. With two of them, one could be signed, and the other be read.
+func From(header mail.Header) (string, error) {
+	var all []string
+	for name, values := range header {
+		// "From :" is one too, for those who check signatures.
+		if strings.EqualFold(strings.TrimSpace(name), "From") {
+			all = append(all, values...)
+		}
+	}
+	if len(all) != 1 {
+		return "", fmt.Errorf("the message has %d From: headers, and must have one", len(all))
+	}
+	anyCharset := func(_ string, in io.Reader) (io.Reader, error) { return in, nil } // only the address counts
+	parser := mail.AddressParser{WordDecoder: &mime.WordDecoder{CharsetReader: anyCharset}}
+	list, err := parser.ParseList(all[0])
+	if err != nil || len(list) != 1 {
+		return "", fmt.Errorf("the From: header %q does not have exactly one address", Clean(all[0]))
+	}
+	return strings.ToLower(Clean(list[0].Address)), nil
+}
+
+// maxShown bounds a text from a stranger, in characters.
+const maxShown = 255
+
+// Clean is a text from a stranger that can be shown to people: without line ends and control characters, and not too long.
+func Clean(text string) string {
+	if len(text) > 4*maxShown {
+		text = text[:4*maxShown]
+	}
+	kept, length := strings.Builder{}, 0
+	for _, c := range strings.Join(strings.Fields(text), " ") {
+		if c != utf8.RuneError && unicode.IsPrint(c) && length < maxShown {
+			kept.WriteRune(c)
+			length++
+		}
+	}
+	return kept.String()
+}
+
+// WithoutMark is a message without the line with which mailboxes on disk begin it.
+func WithoutMark(raw []byte) []byte {
+	if bytes.HasPrefix(raw, []byte("From ")) {
+		_, raw, _ = bytes.Cut(raw, []byte("\n"))
+	}
+	return raw
+}

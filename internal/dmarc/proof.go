@@ -1,0 +1,139 @@
+package dmarc
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"net/mail"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/emersion/go-msgauth/dkim"
+	"golang.org/x/net/publicsuffix"
+
+	"authd/api"
+	"authd/internal/dkimdiag"
+)
+
+// maxSignatures is how many signatures of a message are checked. Each costs a question to DNS.
+const maxSignatures = 4
+
+// once asks DNS once for each name: a message may have several signatures with one key.
+func once(txt LookupTXT) LookupTXT {
+	type answer struct {
+		texts []string
+		err   error
+	}
+	var mu sync.Mutex // guards known. The signatures of a message are checked at the same time
+	known := map[string]answer{}
+	return func(ctx context.Context, name string) ([]string, error) {
+		mu.Lock()
+		defer mu.Unlock()
+		found, asked := known[name]
+		if !asked {
+			found.texts, found.err = txt(ctx, name)
+			known[name] = found
+		}
+		return found.texts, found.err
+	}
+}
+
+// AskKeys asks DNS for the keys that can prove who sent a message. The result knows these answers, and asks nobody.
+func AskKeys(ctx context.Context, raw []byte, txt LookupTXT) LookupTXT {
+	var mu sync.Mutex // guards names. The signatures of a message are checked at the same time
+	var names []string
+	prove(ctx, dkimdiag.Head(dkimdiag.WithoutMark(raw)), func(_ context.Context, name string) ([]string, error) {
+		mu.Lock()
+		defer mu.Unlock()
+		names = append(names, name)
+		return nil, errNotAsked // so nothing is checked yet: that takes more time than all else
+	})
+	ended := false
+	keys := once(func(ctx context.Context, name string) ([]string, error) {
+		if ended {
+			return nil, errNotAsked
+		}
+		texts, err := txt(ctx, name)
+		if slices.ContainsFunc(texts, func(text string) bool { return len(text) > maxKey }) {
+			return nil, errors.New("it has more than 4096 bits")
+		}
+		return texts, err
+	})
+	for _, name := range names {
+		_, _ = keys(ctx, name) // it is remembered
+	}
+	ended = true
+	return keys
+}
+
+var errNotAsked = errors.New("DNS was not asked for it")
+
+// Prove says who sent the message with a report, and whether that is true.
+func Prove(ctx context.Context, raw []byte, txt LookupTXT) api.ReportSender {
+	if formOf(raw) != unknownForm {
+		return api.ReportSender{Why: "this is only the file. The signature is in the message with which it came"}
+	}
+	return prove(ctx, dkimdiag.WithoutMark(raw), txt)
+}
+
+// prove says who sent a message, and whether that is true: it has a valid DKIM signature that aligns with its From: header. RFC
+// 9990 demands that of messages with reports.
+//
+// Trust the whole address, and not its domain: users of a mail provider can send mail with a valid signature of the provider, and write
+// into it what they like.
+func prove(ctx context.Context, raw []byte, txt LookupTXT) api.ReportSender {
+	if dkimdiag.TooCostly(raw) {
+		return api.ReportSender{Why: "the message has very long headers, very many, or thousands of empty lines. So its signatures are not checked"}
+	}
+	message, err := mail.ReadMessage(bytes.NewReader(dkimdiag.Head(raw)))
+	if err != nil {
+		return api.ReportSender{Why: "it is not a message: " + dkimdiag.Reason(err)}
+	}
+	address, err := dkimdiag.From(message.Header)
+	if err != nil {
+		return api.ReportSender{Why: err.Error()}
+	}
+	sender := api.ReportSender{Address: address}
+	domain := address[strings.LastIndexByte(address, '@')+1:]
+	found, err := dkim.VerifyWithOptions(bytes.NewReader(raw), &dkim.VerifyOptions{
+		LookupTXT: func(name string) ([]string, error) {
+			if _, signer, _ := strings.Cut(name, "._domainkey."); !aligned(signer, domain) {
+				return nil, errors.New("it proves nothing")
+			}
+			return txt(ctx, name)
+		},
+		MaxVerifications: maxSignatures,
+	})
+	if err != nil && !errors.Is(err, dkim.ErrTooManySignatures) {
+		sender.Why = "its signatures cannot be checked: " + dkimdiag.Reason(err)
+		return sender
+	}
+	sender.Why = "it has no DKIM signature of " + domain
+	for _, signature := range found {
+		if !aligned(signature.Domain, domain) {
+			continue
+		}
+		if signature.Err == nil {
+			return api.ReportSender{Address: address, Proven: true}
+		}
+		sender.Why = fmt.Sprintf("its DKIM signature of %s is not valid: %s", dkimdiag.Clean(signature.Domain), dkimdiag.Reason(signature.Err))
+		sender.Retry = sender.Retry || dkim.IsTempFail(signature.Err)
+	}
+	return sender
+}
+
+// maxKey bounds a key's record, in bytes: enough for 4096 bits, and others take long.
+const maxKey = 1000
+
+// aligned says whether two domains are of the same organisation.
+func aligned(signer, from string) bool {
+	signer = strings.ToLower(signer)
+	if signer == from {
+		return true
+	}
+	one, errOne := publicsuffix.EffectiveTLDPlusOne(signer)
+	other, errOther := publicsuffix.EffectiveTLDPlusOne(from)
+	return errOne == nil && errOther == nil && one == other
+}

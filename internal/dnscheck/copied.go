@@ -1,0 +1,99 @@
+package dnscheck
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"authd/cluster/state"
+	"authd/internal/dnsprobe"
+	"authd/zone"
+)
+
+// Copied is what a customer's DNS has in place of the records that the customer of a domain adds. After a loss of all data,
+// it is all that is left of the domain's ID.
+type Copied struct {
+	// Names are those with an ID of any domain, in the order of the records.
+	Names []zone.Name
+	// Others is what else is there, for people: a pasted key, or a name without an ID.
+	Others []string
+	// Silent are name servers that did not answer. If there are any, names may be missing.
+	Silent []string
+}
+
+// FindCopied asks for all records of a domain, each at one name server of the customer's.
+func FindCopied(ctx context.Context, ask Prober, m state.Machine, d *state.Domain) (c Copied, err error) {
+	l := newChecker(ask, m, d)
+	var questions []zone.Question
+	for _, r := range d.CustomerRecords() {
+		if q := questionFor(r); !slices.Contains(questions, q) {
+			questions = append(questions, q)
+		}
+	}
+	if err := l.request(ctx, dnsprobe.Request{Questions: questions, Servers: 1, Near: d.Registrable}); err != nil {
+		return c, err
+	}
+	for _, q := range questions {
+		t := l.traces[q]
+		if len(t.Views) == 0 {
+			c.Silent = append(c.Silent, append(t.Silent, "nobody could be asked for "+q.Name.Host())[0])
+			continue
+		}
+		view := t.Views[0]
+		names := slices.Clone(view.Aliases)
+		for _, r := range view.Records {
+			if q.Type == zone.TypeNS {
+				names = append(names, r.Name)
+			}
+		}
+		names = slices.DeleteFunc(names, func(n zone.Name) bool { _, ok := state.IDIn(n); return !ok })
+		if text := describe(view); len(names) == 0 && text != "" {
+			c.Others = append(c.Others, text)
+		}
+		c.Names = append(c.Names, names...)
+	}
+	return c, nil
+}
+
+// Has says whether a customer's DNS has a record at another host below the domain too, as with a wildcard. The answer comes from one name server.
+func Has(ctx context.Context, ask Prober, m state.Machine, d *state.Domain, r state.Record, host string) (bool, error) {
+	if ask == nil {
+		return false, ErrUnasked
+	}
+	l := newChecker(ask, m, d)
+	r.Owner = parsed(host + "." + d.Name.Host())
+	if err := l.trace(ctx, 1, questionFor(r)); err != nil {
+		return false, err
+	}
+	if found := l.judge(r); found.Seen.Status != state.Unknown {
+		return found.Seen.Status == state.Found, nil
+	}
+	return false, fmt.Errorf("%w: %s", ErrUnasked, strings.Join(l.report.Silent, "; "))
+}
+
+// KeyRecord is what receivers find at a selector that is not authd's; empty: no DKIM key. The answer comes from one name server.
+func KeyRecord(ctx context.Context, ask Prober, m state.Machine, d *state.Domain, selector string) (string, error) {
+	name := parsed(selector + "._domainkey." + d.Name.Host())
+	if name == "" {
+		return "", nil
+	}
+	if d.Mode == zone.Delegated && !slices.ContainsFunc(d.Records, func(s zone.RRset) bool { return s.Owner == name && s.Type == zone.TypeCNAME }) { // authd answers for it
+		text, _ := d.Branch.Text(name)
+		return text, nil
+	}
+	l, q := newChecker(ask, m, d), zone.Question{Name: name, Type: zone.TypeTXT}
+	if err := l.trace(ctx, 1, q); err != nil {
+		return "", err
+	}
+	views := l.traces[q].Views
+	if len(views) == 0 {
+		return "", fmt.Errorf("%w: %s", ErrUnasked, strings.Join(l.report.Silent, "; "))
+	}
+	for _, r := range views[0].Records {
+		if text := strings.Join(r.Strings, ""); strings.Contains(text, "p=") { // an empty one revokes the key
+			return text, nil
+		}
+	}
+	return "", nil
+}

@@ -1,0 +1,183 @@
+package dnscheck
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"authd/cluster/state"
+	"authd/cluster/state/accounts"
+	"authd/cluster/state/zones"
+	"authd/internal/dnsprobe"
+	"authd/keys"
+	"authd/keys/keystest"
+	"authd/zone"
+)
+
+// answers are what the servers of one zone say, whatever they are asked.
+type answers []dnsprobe.View
+
+// Trace implements Prober.
+func (a answers) Trace(_ context.Context, r dnsprobe.Request) (traces []dnsprobe.Trace, err error) {
+	for _, q := range r.Questions {
+		traces = append(traces, dnsprobe.Trace{Question: q, Zone: q.Name.Parent(), Views: a})
+	}
+	return traces, nil
+}
+
+// Cuts implements Prober.
+func (answers) Cuts(context.Context, dnsprobe.Party, zone.Name, zone.Name) ([]zone.Name, error) {
+	return nil, nil
+}
+
+// Bogus implements Prober.
+func (answers) Bogus(context.Context, zone.Question) (bool, error) { return false, nil }
+
+// Denial implements dnscheck.Prober.
+func (answers) Denial(context.Context, dnsprobe.Party, zone.Name, zone.Name) (time.Duration, error) {
+	return 0, nil
+}
+
+// customer is a machine with one domain in mode cname, and that domain.
+func customer(t *testing.T) (state.Machine, *state.Domain) {
+	t.Helper()
+	m := state.Empty()
+	for _, c := range []state.Command{
+		state.SetSettings{Settings: state.Settings{ClusterID: "test"}},
+		zones.PutPlatform{Apex: parsed("p-dns.test"), Contact: parsed("mail.p-dns.test")},
+		zones.PutPool{ID: "default", Spec: zones.PoolSpec{Policy: keys.DefaultPolicy(), SPFAll: "~all"}},
+		accounts.AddTenant{ID: "acme"},
+		state.AddDomain{ID: state.ID{1}, Name: parsed("customer.test"), Mode: zone.CNAME, Tenant: "acme", Pool: "default", Registrable: parsed("customer.test")},
+	} {
+		next, results, _ := m.Apply(m.Index()+1, []state.Entry{{At: 1767225600, Actor: "test", Command: c}})
+		if r := results[0].Refusal; r != nil {
+			t.Fatalf("%T: %s: %s", c, r.Field, r.Message)
+		}
+		m = next
+	}
+	d, _ := m.Domain(state.ID{1})
+	return m, d
+}
+
+// turns notes whose turn each question takes at a busy server.
+type turns struct {
+	answers
+	of map[string]bool
+}
+
+// Trace implements Prober.
+func (a turns) Trace(ctx context.Context, r dnsprobe.Request) ([]dnsprobe.Trace, error) {
+	a.of[r.Tenant] = true
+	return a.answers.Trace(ctx, r)
+}
+
+// Otherwise one tenant with many names would hold up everybody's.
+func TestPreflightTakesTheTurnsOfItsTenant(t *testing.T) {
+	m, d := customer(t)
+	ask := turns{answers{{Server: "a/192.0.2.1", Outcome: dnsprobe.NXDomain}}, map[string]bool{}}
+	if _, err := Preflight(t.Context(), ask, m, "zeta", d.Name, zone.CNAME); err != nil {
+		t.Fatal(err)
+	}
+	if len(ask.of) != 1 || !ask.of["zeta"] {
+		t.Errorf("the questions take the turns of %v", ask.of)
+	}
+}
+
+// One of four servers is a stranger's, and leads to the stranger's domain on many ways.
+func TestServerHasOneVoteHoweverManyWaysItShows(t *testing.T) {
+	m, d := customer(t)
+	target := d.Targets.Keys[0].Name
+	var hijacked answers
+	for i := range 20 {
+		hijacked = append(hijacked, dnsprobe.View{Server: "d/192.0.2.4", Outcome: dnsprobe.Ours, Aliases: []zone.Name{parsed(fmt.Sprintf("x%d.other.test", i)), target}})
+	}
+	gone := func(server string) dnsprobe.View { return dnsprobe.View{Server: server, Outcome: dnsprobe.NXDomain} }
+	unknown := func(server string) dnsprobe.View {
+		return dnsprobe.View{Server: server, Outcome: dnsprobe.Unknown, Aliases: []zone.Name{parsed("k1.sender.test")}}
+	}
+	for name, c := range map[string]struct {
+		others []dnsprobe.View
+		was    state.RecordStatus
+		want   state.RecordStatus
+	}{
+		"others have nothing":              {[]dnsprobe.View{gone("a/192.0.2.1"), gone("b/192.0.2.2"), gone("c/192.0.2.3")}, state.Unknown, state.Unknown},
+		"others lead where nobody answers": {[]dnsprobe.View{unknown("a/192.0.2.1"), unknown("b/192.0.2.2")}, state.Unknown, state.Unknown},
+		"others no longer have it":         {[]dnsprobe.View{gone("a/192.0.2.1"), gone("b/192.0.2.2"), gone("c/192.0.2.3")}, state.Found, state.Missing},
+		"all lead there":                   {nil, state.Unknown, state.Found},
+		"others lead nowhere for a moment": {[]dnsprobe.View{unknown("a/192.0.2.1"), unknown("b/192.0.2.2")}, state.Found, state.Found},
+	} {
+		d := *d
+		if c.was == state.Found {
+			d.Seen = []state.SeenRecord{{Status: state.Found, Proves: true}}
+		}
+		r, err := Full(t.Context(), append(hijacked, c.others...), m, &d)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := r.Records[0].Seen; got.Status != c.want || got.Proves != (c.want == state.Found) {
+			t.Errorf("%s: the record is %s and proves %t, want %s", name, got.Status, got.Proves, c.want)
+		}
+	}
+}
+
+// Home-made scripts often gave one key to all domains of a customer. It proves each of them for the tenant that has the private key.
+// A stranger who publishes the public key proves nothing with it, and takes nothing away.
+func TestOneKeyProvesAllDomainsOfItsTenant(t *testing.T) {
+	m, _ := customer(t)
+	pair := keystest.Pair(3)
+	do := func(c state.Command) {
+		t.Helper()
+		next, results, _ := m.Apply(m.Index()+1, []state.Entry{{At: 1767225600, Actor: "test", Command: c}})
+		if r := results[0].Refusal; r != nil {
+			t.Fatalf("%T: %s: %s", c, r.Field, r.Message)
+		}
+		m = next
+	}
+	do(accounts.AddTenant{ID: "stranger"})
+	names := []string{"thief.test", "brand-a.test", "brand-b.test"} // the thief was first
+	for i, name := range names {
+		tenant := "acme"
+		k := keys.Material{ID: 1, Algorithm: keys.RSA2048, Selector: "k1", Payload: pair.Payload(), Sealed: []byte("sealed"), Imported: true}
+		if i == 0 {
+			tenant, k.PublicOnly, k.Sealed = "stranger", true, nil
+		}
+		add := state.AddDomain{ID: state.ID{byte(i + 2)}, Name: parsed(name), Mode: zone.CNAME, Tenant: tenant, Pool: "default", Registrable: parsed(name)}
+		if !k.PublicOnly {
+			add.Active = []keys.Material{k}
+		}
+		do(add)
+		if k.PublicOnly {
+			do(state.BringKey{Domain: add.ID, Material: k})
+		}
+	}
+	there := answers{{Server: "a/192.0.2.1", Outcome: dnsprobe.Records, Records: []dnsprobe.RR{{Type: zone.TypeTXT, Strings: []string{pair.Payload()}}}}}
+	for i, name := range names {
+		id := state.ID{byte(i + 2)}
+		d, _ := m.Domain(id)
+		r, err := Full(t.Context(), there, m, d)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := r.Records[0].Seen; got.Status != state.Found || got.Proves != (i > 0) {
+			t.Errorf("%s: the record is %s and proves %t", name, got.Status, got.Proves)
+		}
+		do(r.Command())
+		d, _ = m.Domain(id)
+		if same, err := Quick(t.Context(), there, m, d); err != nil || !same {
+			t.Errorf("%s: a quick check finds another answer: %v", name, err)
+		}
+		before := *d
+		before.Seen = slices.Clone(d.Seen)
+		before.Seen[0].Proves = !before.Seen[0].Proves
+		if same, err := Quick(t.Context(), there, m, &before); err != nil || same {
+			t.Errorf("%s: a quick check does not see what a record proves: %v", name, err)
+		}
+	}
+	for i, name := range names {
+		if d, _ := m.Domain(state.ID{byte(i + 2)}); (d.State == state.Verified) != (i > 0) {
+			t.Errorf("%s is %s", name, d.State)
+		}
+	}
+}

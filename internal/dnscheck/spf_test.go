@@ -1,0 +1,146 @@
+package dnscheck
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"authd/cluster/state"
+	"authd/cluster/state/zones"
+	"authd/internal/dnsprobe"
+	"authd/internal/i18n"
+	"authd/keys"
+	"authd/zone"
+)
+
+// records are the TXT records of names. All other names have nothing.
+type records map[string][]string
+
+// Trace implements Prober.
+func (a records) Trace(_ context.Context, r dnsprobe.Request) (traces []dnsprobe.Trace, err error) {
+	for _, q := range r.Questions {
+		v := dnsprobe.View{Outcome: dnsprobe.NXDomain}
+		for _, text := range a[q.Name.Host()] {
+			if text == "silent" {
+				return nil, errors.New("nobody answers")
+			}
+			if text == "unknown" { // an alias leads to servers that are silent
+				v.Outcome = dnsprobe.Unknown
+				continue
+			}
+			v.Outcome, v.Records = dnsprobe.Records, append(v.Records, dnsprobe.RR{Type: q.Type, Strings: []string{text[:1], text[1:]}})
+		}
+		traces = append(traces, dnsprobe.Trace{Question: q, Views: []dnsprobe.View{v}})
+	}
+	return traces, nil
+}
+
+// Cuts implements Prober.
+func (records) Cuts(context.Context, dnsprobe.Party, zone.Name, zone.Name) ([]zone.Name, error) {
+	return nil, nil
+}
+
+// Bogus implements Prober.
+func (records) Bogus(context.Context, zone.Question) (bool, error) { return false, nil }
+
+// Denial implements dnscheck.Prober.
+func (records) Denial(context.Context, dnsprobe.Party, zone.Name, zone.Name) (time.Duration, error) {
+	return 0, nil
+}
+
+// RFC 7208 section 4.6.4 counts include, a, mx, ptr, exists and redirect, also in records that are included.
+func TestTheLookupsOfAVendorsSPFRecordAreCounted(t *testing.T) {
+	dns := records{
+		"flat.test":    {"verification=1", "v=spf1 ip4:192.0.2.0/24 ip6:2001:db8::/32 -all"},
+		"deep.test":    {"v=spf1 include:one.test include:flat.test ~all"},
+		"one.test":     {"V=SPF1 redirect=two.test"},
+		"two.test":     {"v=spf1 a mx:there.test/24 exists:%{i}.x.test ~all"},
+		"there.test":   {"this test's DNS has one type of records"},
+		"void.test":    {"v=spf1 a:gone.test ?mx:gone2.test/28 a:there.test -all"},
+		"endless.test": {"v=spf1 include:endless.test -all"},
+		"wide.test":    {"v=spf1 include:deep.test include:deep2.test include:flat.test a a a a a a a -all"},
+		"deep2.test":   {"v=spf1 include:gone.test -all"},
+		"none.test":    {"something else"},
+		"double.test":  {"v=spf1 -all", "v=spf1 ~all"},
+		"bad.test":     {"v=spf1 include:worse.test -all"},
+		"worse.test":   {"v=spf1 192.0.2.1 -all"},
+		"half.test":    {"v=spf1 include:quiet.test a -all"},
+		"quiet.test":   {"silent"},
+	}
+	for name, want := range map[string]struct {
+		lookups, void  int
+		wrong, unknown string
+	}{
+		"flat.test":    {lookups: 1},
+		"deep.test":    {lookups: 7},
+		"void.test":    {lookups: 4, void: 2},
+		"endless.test": {lookups: 11},
+		"wide.test":    {lookups: 11},
+		"none.test":    {lookups: 1, wrong: "none.test has no SPF record"},
+		"double.test":  {lookups: 1, wrong: "double.test has 2 SPF records"},
+		"bad.test":     {lookups: 2, wrong: "write ip4:192.0.2.1"},
+		"half.test":    {lookups: 3, unknown: "nobody answers"},
+	} {
+		c := CountSPF(t.Context(), dns, dnsprobe.Party{}, parsed(name))
+		if c.Include != parsed(name) || c.Lookups != want.lookups || c.Void != want.void {
+			t.Errorf("%s costs %d look-ups, %d of them void: want %d and %d", name, c.Lookups, c.Void, want.lookups, want.void)
+		}
+		if !strings.Contains(c.Wrong, want.wrong) || (c.Wrong == "") != (want.wrong == "") {
+			t.Errorf("%s is wrong: %q, want %q", name, c.Wrong, want.wrong)
+		}
+		if !strings.Contains(c.Unknown, want.unknown) || (c.Unknown == "") != (want.unknown == "") {
+			t.Errorf("%s is not known: %q, want %q", name, c.Unknown, want.unknown)
+		}
+	}
+}
+
+// Mailgun looks for its SPF record at the customer's own domain. Others do not, and in a delegated domain the record is ours. The
+// advice must not break the customer's other mail.
+func TestCustomersOfMailgunHearWhatTheirSPFRecordLacks(t *testing.T) {
+	m, d := customer(t)
+	const after = "In the SPF record of customer.test, write this after “v=spf1”, with a space before and after it: include:mailgun.org"
+	for _, c := range []struct {
+		spf    string
+		record []string
+		want   string
+	}{
+		{"include:mailgun.org", nil, "Add this record: type TXT, name customer.test, value v=spf1 include:mailgun.org ?all"},
+		{"include:mailgun.org", []string{"v=spf1 mx -all"}, after},
+		{"include:mailgun.org", []string{"v=spf1 a mx a:one.test -all"}, after}, // ten look-ups
+		{"include:mailgun.org", []string{"v=spf1 a mx include:one.test -all"}, "has no room for Mailgun's. Remove from it what you no longer use. Then check here again."},
+		{"include:mailgun.org", []string{"v=spf1 include:quiet.test -all"}, "If it has room for Mailgun's, write this after “v=spf1”, with a space before and after it: include:mailgun.org"},
+		{"include:mailgun.org", []string{"v=spf1 mx -all", "v=spf1 a -all"}, "customer.test has 2 SPF records, and receivers want one. Fix that first. The record also needs include:mailgun.org"},
+		{"include:mailgun.org", []string{"v=spf1 mx Include:Mailgun.org -all"}, ""},
+		{"include:mailgun.org", []string{"v=spf1 include:mailgun.org a a a -all"}, ""}, // ten
+		{"include:mailgun.org", []string{"v=spf1 include:mailgun.org a a a a -all"}, "look-ups, and that of customer.test does. Remove from it what you no longer use."},
+		{"include:mailgun.org", []string{"unknown"}, ""},
+		{"include:amazonses.com", nil, ""},
+	} {
+		next, results, _ := m.Apply(m.Index()+1, []state.Entry{{At: 1767225600, Actor: "test", Command: zones.PutPool{
+			ID: d.Pool, Spec: zones.PoolSpec{Policy: keys.DefaultPolicy(), SPF: []string{c.spf}, SPFIncludes: true, SPFAll: "~all"},
+		}}})
+		if r := results[0].Refusal; r != nil {
+			t.Fatal(r.Message)
+		}
+		l := newChecker(records{
+			"customer.test": c.record, "one.test": {"v=spf1 a -all"}, "quiet.test": {"silent"},
+			"mailgun.org": {"v=spf1 a a a a a a ~all"}, // seven look-ups with the include
+		}, next, d)
+		l.report.Records = []Record{{Seen: state.SeenRecord{Status: state.Found, Proves: true}}} // nobody asks others' customers to edit records
+		l.ownRecord(t.Context())
+		if got := spoken(l.report.Notes); !strings.HasSuffix(got, c.want) || (got == "") != (c.want == "") {
+			t.Errorf("with %s and the record %q, the customer reads %q", c.spf, c.record, got)
+		}
+	}
+}
+
+// spoken are all sentences.
+func spoken(notes []i18n.Message) string {
+	var all []string
+	for _, n := range notes {
+		all = append(all, n.Text)
+	}
+	return strings.Join(all, " ")
+}

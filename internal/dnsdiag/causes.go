@@ -1,0 +1,47 @@
+package dnsdiag
+
+import (
+	"fmt"
+
+	"authd/zone"
+)
+
+// Who can end what is wrong.
+const (
+	Owner    = "owner"    // of the zone's name: enters its delegation and aliases at a registrar or DNS provider
+	Operator = "operator" // of the zone's name servers
+	You      = "you"      // who runs this command
+	Nobody   = "nobody"
+)
+
+// Cause is what is wrong, and who can end it.
+type Cause struct {
+	Code    string `json:"code"` // for programs; docs/runbook.md lists them
+	Message string `json:"message"`
+	Who     string `json:"who"`
+	Zone    string `json:"zone,omitempty"` // whose owner or operator that is
+	Do      string `json:"do"`
+	// Everybody: it keeps all receivers from an answer, or all that check DNSSEC.
+	Everybody bool `json:"everybody"`
+}
+
+// weight says whom a cause keeps from an answer.
+type weight uint8
+
+const (
+	everybody weight = iota // all receivers, or all that validate
+	some                    // those that ask one of the servers, or over one protocol
+	later                   // nobody yet, but it costs time, or the next change will break it
+)
+
+// finding is something wrong, and after how many steps it was found.
+type finding struct {
+	Cause
+	weight weight
+	after  int
+}
+
+// add notes something wrong. Of equal weight, the first counts.
+func (w *walk) add(how weight, code, who string, z zone.Name, do, format string, about ...any) {
+	w.found = append(w.found, finding{Cause{code, fmt.Sprintf(format, about...), who, z.Host(), do, how == everybody}, how, len(w.steps)})
+}

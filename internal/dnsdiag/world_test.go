@@ -1,0 +1,189 @@
+package dnsdiag
+
+import (
+	"context"
+	"net/netip"
+	"os"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"authd/internal/dnsprobe"
+	"authd/zone"
+	"authd/zone/zonetest"
+)
+
+// world is a small Internet in memory: the root, the registry of test, a customer's DNS host and a platform's nodes.
+// Each server has an IPv4 and an IPv6 address.
+type world struct {
+	servers map[string]*server
+	noIPv6  bool // of the machine that asks
+	asked   int
+}
+
+// server is one of them. A test changes its records and what else it does.
+type server struct {
+	four, six string // addresses; of the root, there are more
+	records   string // one a line; a word that ends with a colon is a comment
+	took      time.Duration
+	// drops says which questions get no answer, and edit changes an answer.
+	drops func(proto string, to netip.Addr, question *dns.Msg) bool
+	edit  func(proto string, answer *dns.Msg)
+	// before may change the server when a question comes.
+	before func(s *server)
+}
+
+// id is that of the two domains on the platform.
+const id = "abcdefghijklmnopqrstuvwxyz"
+
+// key is a DKIM record with a real Ed25519 key.
+const key = `"v=DKIM1; k=ed25519; p=11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo="`
+
+// long is one with an RSA key, in two strings.
+const long = `"v=DKIM1; k=rsa; p=MIIBIjANBgkqhkiG9w0BAQEFAAOCAQ8AMIIBCgKCAQEAtOuZHpVDzfLLNqxmO69x5ALCOsC1GcIrxKU9/Tmt7vjf7YRkmwWBuIkORQK4FZUGvWnVc+z1FbmZ2disYJMRYHZQCm5pl5vv4Us4aZ4Dexhx0Gi6LK4b909fzO4kfkOQ9N1bheZzoztwQ4" "OCvPeTAhZBEA8ESt14lCW9EXL/LoHWFNaXk8sISsDPeYWf//lPcTkhkLj4Ns46d5FTmlos65zLInB4lUfCyeLTp8qCpadzmXH0JXi2p74nI622asKwTVqrhqR6QyhPfj+y9zDsRt2Se+Ex8k000sgNfKt2fZXOelMInMnDwF4ZetD8gJ7KMt9Bhpq/iqGrO51Je5y05QIDAQAB"`
+
+func newWorld(t *testing.T) *world {
+	t.Cleanup(func() { time.Sleep(10 * time.Second) }) // questions that nobody waits for any more end, too
+	platform := `
+p-dns.test. 300 IN SOA ns1.p-dns.test. hostmaster.p-dns.test. 7 1 1 1 60
+p-dns.test. 300 IN NS ns1.p-dns.test.
+p-dns.test. 300 IN NS ns2.p-dns.test.
+ns1.p-dns.test. 300 IN A 192.0.2.31
+ns1.p-dns.test. 300 IN AAAA 2001:db8::31
+ns2.p-dns.test. 300 IN A 192.0.2.32
+ns2.p-dns.test. 300 IN AAAA 2001:db8::32
+ID.ns1.p-dns.test. 300 IN A 192.0.2.31
+ID.ns1.p-dns.test. 300 IN AAAA 2001:db8::31
+ID.ns2.p-dns.test. 300 IN A 192.0.2.32
+ID.ns2.p-dns.test. 300 IN AAAA 2001:db8::32
+k1.ID.dkim.p-dns.test. 300 IN TXT KEY
+send.customer.test. 300 IN SOA ID.ns1.p-dns.test. hostmaster.p-dns.test. 9 1 1 1 60
+send.customer.test. 300 IN NS ID.ns1.p-dns.test.
+send.customer.test. 300 IN NS ID.ns2.p-dns.test.
+send.customer.test. 300 IN TXT "v=spf1 ip4:198.51.100.0/24 ~all"
+send.customer.test. 300 IN MX 10 mx.p-dns.test.
+2611-abc._domainkey.send.customer.test. 300 IN TXT KEY
+2611-rsa._domainkey.send.customer.test. 300 IN TXT RSA
+below.send.customer.test. 300 IN SOA ID.ns1.p-dns.test. hostmaster.p-dns.test. 5 1 1 1 60
+below.send.customer.test. 300 IN NS ID.ns1.p-dns.test.
+below.send.customer.test. 300 IN NS ID.ns2.p-dns.test.
+below.send.customer.test. 300 IN TXT "v=spf1 ip4:198.51.100.0/24 ~all"
+below.send.customer.test. 300 IN MX 10 mx.p-dns.test.
+2612-abc._domainkey.below.send.customer.test. 300 IN TXT KEY`
+	host := `
+customer.test. 300 IN SOA ns1.customer.test. hostmaster.customer.test. 3 1 1 1 60
+customer.test. 300 IN NS ns1.customer.test.
+customer.test. 300 IN NS ns2.customer.test.
+ns1.customer.test. 300 IN A 192.0.2.21
+ns1.customer.test. 300 IN AAAA 2001:db8::21
+ns2.customer.test. 300 IN A 192.0.2.22
+ns2.customer.test. 300 IN AAAA 2001:db8::22
+send.customer.test. 300 IN NS ID.ns1.p-dns.test.
+send.customer.test. 300 IN NS ID.ns2.p-dns.test.
+mail1._domainkey.customer.test. 300 IN CNAME k1.ID.dkim.p-dns.test.
+mail1._domainkey.news.customer.test. 300 IN CNAME k1.ID.dkim.p-dns.test.`
+	w := &world{servers: map[string]*server{
+		"root": {four: "192.0.2.1", six: "2001:db8::1", records: `
+. 300 IN SOA a.root.test. hostmaster.root.test. 1 1 1 1 60
+. 300 IN NS a.root.test.
+test. 300 IN NS a.nic.test.
+a.nic.test. 300 IN A 192.0.2.11
+a.nic.test. 300 IN AAAA 2001:db8::11`},
+		"registry": {four: "192.0.2.11", six: "2001:db8::11", records: `
+test. 300 IN SOA a.nic.test. hostmaster.nic.test. 1 1 1 1 60
+test. 300 IN NS a.nic.test.
+a.nic.test. 300 IN A 192.0.2.11
+a.nic.test. 300 IN AAAA 2001:db8::11
+p-dns.test. 300 IN NS ns1.p-dns.test.
+p-dns.test. 300 IN NS ns2.p-dns.test.
+ns1.p-dns.test. 300 IN A 192.0.2.31
+ns1.p-dns.test. 300 IN AAAA 2001:db8::31
+ns2.p-dns.test. 300 IN A 192.0.2.32
+ns2.p-dns.test. 300 IN AAAA 2001:db8::32
+customer.test. 300 IN NS ns1.customer.test.
+customer.test. 300 IN NS ns2.customer.test.
+ns1.customer.test. 300 IN A 192.0.2.21
+ns1.customer.test. 300 IN AAAA 2001:db8::21
+ns2.customer.test. 300 IN A 192.0.2.22
+ns2.customer.test. 300 IN AAAA 2001:db8::22`},
+		"host1": {four: "192.0.2.21", six: "2001:db8::21", records: host},
+		"host2": {four: "192.0.2.22", six: "2001:db8::22", records: host},
+		"node1": {four: "192.0.2.31", six: "2001:db8::31", records: platform},
+		"node2": {four: "192.0.2.32", six: "2001:db8::32", records: platform},
+	}}
+	for _, s := range w.servers {
+		s.records = strings.NewReplacer("ID", id, "KEY", key, "RSA", long).Replace(s.records)
+	}
+	return w
+}
+
+// each changes all servers.
+func (w *world) each(change func(*server)) {
+	for _, s := range w.servers {
+		change(s)
+	}
+}
+
+// replace changes the records of some servers. The test fails if there is nothing to change.
+func (w *world) replace(t *testing.T, old, to string, names ...string) {
+	t.Helper()
+	change := strings.NewReplacer("ID", id, "KEY", key, "RSA", long)
+	old, to = change.Replace(old), change.Replace(to)
+	for _, name := range names {
+		s := w.servers[name]
+		if !strings.Contains(s.records, old) {
+			t.Fatalf("%s has no %q", name, old)
+		}
+		s.records = strings.ReplaceAll(s.records, old, to)
+	}
+}
+
+// exchange is how a prober asks this Internet.
+func (w *world) exchange(ctx context.Context, proto string, question *dns.Msg, to netip.AddrPort) (*dns.Msg, error) {
+	const patience = 2 * time.Second
+	if w.noIPv6 && to.Addr().Is6() {
+		return nil, syscall.ENETUNREACH
+	}
+	for _, s := range w.servers {
+		at := to.Addr().String()
+		if slices.Contains(dnsprobe.Roots(), to.Addr()) {
+			at = w.servers["root"].four
+		}
+		if at != s.four && at != s.six || s.took >= patience || s.drops != nil && s.drops(proto, to.Addr(), question) {
+			continue
+		}
+		time.Sleep(s.took + time.Millisecond)
+		if s.before != nil {
+			s.before(s)
+		}
+		m := new(dns.Msg).SetReply(question)
+		zonetest.Authority(strings.Split(strings.TrimSpace(s.records), "\n")...)(m, question.Question[0], proto == "tcp")
+		if s.edit != nil {
+			s.edit(proto, m)
+		}
+		return m, ctx.Err()
+	}
+	select {
+	case <-ctx.Done():
+	case <-time.After(patience):
+	}
+	return nil, os.ErrDeadlineExceeded
+}
+
+func (w *world) check(t *testing.T, name string) Report {
+	t.Helper()
+	target, err := zone.ParseHost(name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	documentation := []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("2001:db8::/32")}
+	r, err := Check(t.Context(), Config{Prober: dnsprobe.Config{Exchange: w.exchange, Allow: documentation}}, target)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return r
+}

@@ -1,0 +1,83 @@
+package dnsprobe
+
+import (
+	"fmt"
+	"net/netip"
+	"strings"
+	"testing"
+	"time"
+)
+
+// A server of another project signs the zones. Each has a made-up name's neighbours, so that an NSEC record between two real
+// names denies more than one name.
+func TestOnlyNSECRecordsBetweenRealNamesDenyNewOnes(t *testing.T) {
+	const address = "127.0.0.21"
+	l := enterLab(t, address)
+	signed := `
+  - domain: %s.lab.test
+    storage: %s
+    file: zone
+    zonefile-sync: -1
+    journal-content: changes
+    %s
+`
+	conf := fmt.Sprintf(`server:
+  rundir: %[1]s
+  listen: %[2]s@%[3]d
+database:
+  storage: %[1]s
+policy:
+  - id: nsec
+    algorithm: ecdsap256sha256
+    single-type-signing: on
+  - id: nsec3
+    algorithm: ecdsap256sha256
+    single-type-signing: on
+    nsec3: on
+mod-onlinesign:
+  - id: made-up
+    policy: nsec
+zone:
+`, l.dir+"/"+address, address, l.port)
+	zones := map[string]struct {
+		how  string
+		want time.Duration
+	}{
+		"nsec":     {"dnssec-signing: on\n    dnssec-policy: nsec", 10 * time.Minute},
+		"nsec3":    {"dnssec-signing: on\n    dnssec-policy: nsec3", 0},
+		"each":     {"module: mod-onlinesign/made-up", 0}, // an NSEC record for each answer
+		"unsigned": {"", 0},
+		"wild":     {"dnssec-signing: on\n    dnssec-policy: nsec", 10 * time.Minute},
+	}
+	var names []string
+	for name, z := range zones {
+		text := "@ 3600 SOA ns.lab.test. mail.lab.test. 1 3600 600 86400 600\n@ 3600 NS ns.lab.test.\nwww 300 A 192.0.2.1\n"
+		if name == "wild" {
+			text += "* 300 CNAME www\n*._domainkey 300 TXT \"v=DKIM1; p=\"\n"
+		}
+		l.write(address+"/"+name, "zone", text)
+		conf += fmt.Sprintf(signed, name, l.dir+"/"+address+"/"+name, z.how)
+		names = append(names, name+".lab.test.")
+	}
+	l.start(address, conf, "knotd", nil, names...)
+	p, err := New(Config{Stub: Stub{Below: mustName("lab.test"), Server: mustName("ns.lab.test"), Address: netip.AddrPortFrom(netip.MustParseAddr(address), uint16(l.port))}, Resolvers: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:1")}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, z := range zones {
+		apex := mustName(name + ".lab.test")
+		for _, beside := range []string{"send", "mailer1._domainkey", "www"} {
+			got, err := p.Denial(t.Context(), Party{}, apex, mustName(beside+"."+name+".lab.test"))
+			if err != nil || got != z.want {
+				t.Errorf("new names beside %s in a zone of kind %s may be denied for %s, %v; want %s", beside, name, got, err, z.want)
+			}
+		}
+	}
+	if got, err := p.Denial(t.Context(), Party{}, mustName("nsec.lab.test"), mustName("nsec.lab.test")); got != 0 || err != nil {
+		t.Errorf("beside the zone itself: %s, %v", got, err)
+	}
+	long := "abc." + strings.Repeat("a234567890.", 21) + "nsec.lab.test"
+	if got, err := p.Denial(t.Context(), Party{}, mustName("nsec.lab.test"), mustName(long)); got != 0 || err != nil {
+		t.Errorf("no room for another name: %s, %v", got, err)
+	}
+}

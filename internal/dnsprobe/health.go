@@ -1,0 +1,199 @@
+package dnsprobe
+
+import (
+	"cmp"
+	"context"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"authd/zone"
+)
+
+// Health is how one server answers for a zone, over UDP and over TCP.
+type Health struct {
+	Server  zone.Name
+	Address netip.Addr
+	// Private: it is not asked, because the Internet does not reach its address.
+	Private  bool
+	UDP, TCP Reply
+	// Plain: over UDP, it answers only questions without EDNS (RFC 6891).
+	Plain bool
+	// NS are the zone's name servers, as this server has them.
+	NS []zone.Name
+}
+
+// Reply is what a server answers for the SOA record of a zone.
+type Reply struct {
+	// Silent is why there is no answer; empty: there is one.
+	Silent string
+	// Unsent: this machine could not send the question. It has no route, or the check has cost too much already.
+	Unsent bool
+	// Instead is what the server answers in place of the record; empty: the record is there.
+	Instead string
+	// Cut: the answer is cut off, so the client has to ask over TCP.
+	Cut     bool
+	Primary zone.Name // of the SOA record
+	Serial  uint32
+	Took    time.Duration // the quickest answer of some
+}
+
+// Good says whether the record came.
+func (r Reply) Good() bool { return r.Silent == "" && r.Instead == "" && !r.Cut }
+
+const (
+	// tries is how often a server is asked that does not answer: packets get lost.
+	tries = 2
+	// slow is when an answer took so long that the server is asked once more.
+	slow = 500 * time.Millisecond
+)
+
+// Health asks a server for a zone, over both protocols.
+func (p *Prober) Health(ctx context.Context, name zone.Name, at netip.Addr, apex zone.Name) Health {
+	h := Health{Server: name, Address: at}
+	if p.refuses(at) {
+		h.Private = true
+		return h
+	}
+	c := call{to: netip.AddrPortFrom(at, p.config.ServerPort), name: apex, kind: dns.TypeSOA}
+	Each([]string{"udp", "tcp"}, func(proto string) bool {
+		if proto == "tcp" {
+			h.TCP = p.reply(ctx, proto, c, tries)
+			return true
+		}
+		h.UDP = p.reply(ctx, proto, c, tries)
+		without := c
+		without.plain = true
+		switch {
+		case h.UDP.Unsent:
+		case h.UDP.Instead == rcodeText(dns.RcodeFormatError): // it is older than EDNS, and resolvers know what to do
+			h.UDP = p.reply(ctx, proto, without, tries)
+		case h.UDP.Silent != "":
+			// One lost packet more or less must not decide.
+			if plain := p.reply(ctx, proto, without, 1); plain.Silent == "" {
+				again := p.reply(ctx, proto, c, tries)
+				h.Plain = again.Silent != ""
+				h.UDP = either(h.Plain, plain, again)
+			}
+		}
+		return true
+	})
+	if h.UDP.Good() || h.TCP.Good() {
+		c.kind = dns.TypeNS
+		if m, err := p.exchange(ctx, c); err == nil && m.Authoritative {
+			h.NS = targets(m.Answer, apex)
+			slices.Sort(h.NS)
+		}
+	}
+	return h
+}
+
+func either[T any](first bool, a, b T) T {
+	if first {
+		return a
+	}
+	return b
+}
+
+// reply asks over one protocol, again if nothing comes.
+func (p *Prober) reply(ctx context.Context, proto string, c call, times int) (r Reply) {
+	for range times {
+		m, took, err := p.send(ctx, proto, c)
+		if err != nil {
+			if r.Took == 0 { // otherwise an earlier answer counts
+				r = Reply{Silent: err.Error(), Unsent: ctx.Err() != nil || unsent(err)}
+			}
+			if r.Unsent {
+				return r
+			}
+			continue
+		}
+		took = min(took, cmp.Or(r.Took, took))
+		r = Reply{Cut: m.Truncated, Took: took}
+		if !m.Truncated {
+			r.Primary, r.Serial, r.Instead = startOf(m)
+		}
+		if took < slow && r.Instead != rcodeText(dns.RcodeServerFailure) { // which may be of the moment
+			return r
+		}
+	}
+	return r
+}
+
+// Path is a way on which questions leave this machine.
+type Path struct{ IPv6, TCP bool }
+
+// Paths are those on which this machine gets answers at all: the root servers are asked. Instead is what somebody
+// answers in their place; empty: nobody does. Later calls leave out a family of addresses that leads nowhere.
+func (p *Prober) Paths(ctx context.Context) (open map[Path]bool, instead string) {
+	all := []Path{{false, false}, {false, true}, {true, false}, {true, true}}
+	replies := Each(all, func(way Path) (best Reply) {
+		var servers []netip.Addr
+		for _, a := range p.config.Roots {
+			if a.Is6() == way.IPv6 && len(servers) < maxPathServers {
+				servers = append(servers, a)
+			}
+		}
+		best.Silent = "there is no such server"
+		for _, r := range Each(servers, func(a netip.Addr) Reply {
+			c := call{to: netip.AddrPortFrom(a, p.config.ServerPort), name: zone.Root, kind: dns.TypeSOA}
+			return p.reply(ctx, either(way.TCP, "tcp", "udp"), c, tries)
+		}) {
+			if r.Good() || best.Silent != "" {
+				best = r
+			}
+		}
+		return best
+	})
+	open = map[Path]bool{}
+	for i, r := range replies {
+		open[all[i]] = r.Good()
+		instead = cmp.Or(instead, r.Instead)
+	}
+	p.noIPv4.Store(!open[Path{}] && !open[Path{TCP: true}])
+	p.noIPv6.Store(!open[Path{IPv6: true}] && !open[Path{IPv6: true, TCP: true}])
+	return open, instead
+}
+
+// closed says whether this machine gets no answers from addresses of this family.
+func (p *Prober) closed(a netip.Addr) bool {
+	if a.Is6() {
+		return p.noIPv6.Load()
+	}
+	return p.noIPv4.Load()
+}
+
+// maxPathServers is how many root servers are asked on each way.
+const maxPathServers = 3
+
+// Keyed says whether a DS record of a zone fits one of its keys. Where none does, resolvers that validate refuse all
+// answers (RFC 4035 section 5.2). It fails where nobody has the records.
+func (p *Prober) Keyed(ctx context.Context, apex zone.Name) (bool, error) {
+	var found [2][]dns.RR
+	for i, t := range []uint16{dns.TypeDS, dns.TypeDNSKEY} {
+		_, a := p.descend(ctx, zone.Question{Name: apex, Type: zone.Type(t)})
+		if a.err != nil {
+			return false, a.err
+		}
+		found[i] = a.message.Answer
+	}
+	for _, above := range found[0] {
+		ds, ok := above.(*dns.DS)
+		if !ok {
+			continue
+		}
+		for _, below := range found[1] {
+			key, ok := below.(*dns.DNSKEY)
+			if !ok || key.KeyTag() != ds.KeyTag {
+				continue
+			}
+			if made := key.ToDS(ds.DigestType); made == nil || strings.EqualFold(made.Digest, ds.Digest) { // nil: nobody here knows this digest
+				return true, nil
+			}
+		}
+	}
+	return false, nil
+}

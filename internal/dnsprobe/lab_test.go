@@ -1,0 +1,304 @@
+package dnsprobe
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"authd/zone"
+	"authd/zone/zonetest"
+)
+
+// lab is a small Internet of Debian's servers on loopback, all on one port.
+type lab struct {
+	testing.TB
+	dir  string
+	port int
+}
+
+// enterLab finds a port that is free at all addresses.
+func enterLab(t testing.TB, addresses ...string) *lab {
+	t.Helper()
+	zonetest.Need(t, "knotd", "unbound")
+	l := &lab{TB: t, dir: t.TempDir()}
+	for range 50 {
+		if l.port = freePort(addresses); l.port > 0 {
+			return l
+		}
+	}
+	t.Fatal("no port is free on all addresses")
+	return nil
+}
+
+// freePort gives a port that is free at all addresses in both protocols, or 0.
+func freePort(addresses []string) (port int) {
+	for _, a := range addresses {
+		stream, err := net.Listen("tcp", net.JoinHostPort(a, strconv.Itoa(port)))
+		if err != nil {
+			return 0
+		}
+		defer stream.Close()
+		port = stream.Addr().(*net.TCPAddr).Port
+		packets, err := net.ListenPacket("udp", stream.Addr().String())
+		if err != nil {
+			return 0
+		}
+		defer packets.Close()
+	}
+	return port
+}
+
+// start runs a server until the test ends, and waits until it answers for the names.
+func (l *lab) start(address, conf, program string, arguments []string, names ...string) {
+	l.Helper()
+	file, err := zonetest.Find(program)
+	if err != nil {
+		l.Fatal(err)
+	}
+	home := filepath.Join(l.dir, address)
+	if program == "unbound" { // a copy is not confined to /etc/unbound by AppArmor
+		text, err := os.ReadFile(file)
+		if err != nil {
+			l.Fatal(err)
+		}
+		file = filepath.Join(home, program)
+		l.write(address, program, string(text))
+	}
+	l.write(address, "conf", conf)
+	var log bytes.Buffer
+	c := exec.Command(file, append(arguments, "-c", filepath.Join(home, "conf"))...)
+	c.Stdout, c.Stderr = &log, &log
+	c.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if err := c.Start(); err != nil {
+		l.Fatal(err)
+	}
+	l.Cleanup(func() {
+		_ = c.Process.Kill() // an error means that it has ended
+		_ = c.Wait()
+		if l.Failed() {
+			l.Logf("%s at %s: %s", program, address, log.String())
+		}
+	})
+	for _, name := range names {
+		for end := time.Now().Add(20 * time.Second); l.ask(address, name, dns.TypeSOA) == nil; time.Sleep(20 * time.Millisecond) {
+			if time.Now().After(end) {
+				l.Fatalf("%s at %s does not answer for %s", program, address, name)
+			}
+		}
+	}
+}
+
+func (l *lab) write(address, name, text string) {
+	l.Helper()
+	if err := os.MkdirAll(filepath.Join(l.dir, address), 0o755); err != nil {
+		l.Fatal(err)
+	}
+	if err := os.WriteFile(filepath.Join(l.dir, address, name), []byte(text), 0o755); err != nil {
+		l.Fatal(err)
+	}
+}
+
+func (l *lab) at(address string) string { return net.JoinHostPort(address, strconv.Itoa(l.port)) }
+
+// ask gives the records of an answer; nil: none came.
+func (l *lab) ask(address, name string, kind uint16) []dns.RR {
+	m := new(dns.Msg)
+	m.SetQuestion(name, kind)
+	client := dns.Client{Timeout: time.Second}
+	r, _, err := client.Exchange(m, l.at(address))
+	if err != nil || r.Rcode != dns.RcodeSuccess {
+		return nil
+	}
+	return r.Answer
+}
+
+// knot serves zones, apex to records, at addresses. Signed is one of them, or empty.
+func (l *lab) knot(addresses []string, signed string, zones map[string]string) {
+	l.Helper()
+	home := filepath.Join(l.dir, addresses[0])
+	var conf strings.Builder
+	fmt.Fprintf(&conf, "server:\n  rundir: %q\n  udp-workers: 1\n  tcp-workers: 1\n  background-workers: 1\n  listen: [ ", home)
+	for i, a := range addresses {
+		conf.WriteString(strings.Repeat(", ", min(i, 1)) + fmt.Sprintf("%s@%d", a, l.port))
+	}
+	fmt.Fprintf(&conf, " ]\ndatabase:\n  storage: %q\nlog:\n  - target: stderr\n    any: warning\n", home)
+	fmt.Fprintf(&conf, "template:\n  - id: default\n    storage: %q\n    zonefile-sync: -1\nzone:\n", home)
+	var names []string
+	for apex, records := range zones {
+		l.write(addresses[0], apex+"zone", "$TTL 300\n$ORIGIN "+apex+"\n@ SOA ns.nic.test. mail.nic.test. 1 3600 600 86400 60\n"+records)
+		fmt.Fprintf(&conf, "  - domain: %q\n    file: %q\n", apex, apex+"zone")
+		if apex == signed {
+			conf.WriteString("    dnssec-signing: on\n")
+		}
+		names = append(names, apex)
+	}
+	l.start(addresses[0], conf.String(), "knotd", nil, names...)
+}
+
+// unbound resolves, and validates what is below a signed zone. Stubs are zones with the
+// address of a server.
+func (l *lab) unbound(address, signedAt, signed string, stubs map[string]string) {
+	l.Helper()
+	var anchors strings.Builder
+	for _, r := range l.ask(signedAt, signed, dns.TypeDNSKEY) {
+		fmt.Fprintf(&anchors, "  trust-anchor: %q\n", strings.ReplaceAll(r.String(), "\t", " "))
+	}
+	if anchors.Len() == 0 {
+		l.Fatalf("%s has no keys", signed)
+	}
+	conf := fmt.Sprintf("server:\n  interface: %s@%d\n  username: \"\"\n  chroot: \"\"\n  directory: %q\n  pidfile: \"\"\n  use-syslog: no\n  do-daemonize: no\n"+
+		"  do-not-query-localhost: no\n  local-zone: \"test.\" nodefault\n%sremote-control:\n  control-enable: no\n", address, l.port, filepath.Join(l.dir, address), anchors.String())
+	for apex, at := range stubs {
+		conf += fmt.Sprintf("stub-zone:\n  name: %q\n  stub-addr: %s@%d\n", apex, at, l.port)
+	}
+	l.start(address, conf, "unbound", []string{"-d"}, signed)
+}
+
+// onlyTCP passes streams on from one address to another.
+func (l *lab) onlyTCP(from, to string) {
+	l.Helper()
+	listener, err := net.Listen("tcp", l.at(from))
+	if err != nil {
+		l.Fatal(err)
+	}
+	l.Cleanup(func() { listener.Close() })
+	go func() {
+		for {
+			client, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			go func() {
+				defer client.Close()
+				server, err := net.Dial("tcp", l.at(to))
+				if err != nil {
+					return
+				}
+				defer server.Close()
+				go io.Copy(server, client)
+				io.Copy(client, server)
+			}()
+		}
+	}()
+}
+
+// TestRealServers has a signed zone on four servers, of which one is outdated, one answers over
+// TCP alone, and a fifth is not there.
+func TestRealServers(t *testing.T) {
+	l := enterLab(t, "127.0.0.1", "127.0.0.2", "127.0.0.3", "127.0.0.4", "127.0.0.5", "127.0.0.6", "127.0.0.7")
+	apex := "@ NS a.nic.test.\n@ NS b.nic.test.\n@ NS c.nic.test.\n@ NS old.nic.test.\n@ NS gone.nic.test.\n"
+	const delegations = "send NS x.nic.test.\nsend DS 4711 13 2 0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef\n" +
+		"plain NS x.nic.test.\ndept NS a.nic.test.\ndept NS b.nic.test.\n"
+	const names = "k2._domainkey CNAME k2.other.test.\n*.wild CNAME w.p-dns.test.\nmoved DNAME new.other.test.\n" +
+		`long TXT "v=DKIM1; k=rsa; p=MIIB" "IjAN\"\\\200"` + "\nlong TXT second\n"
+	l.knot([]string{"127.0.0.2", "127.0.0.3"}, "customer.test.", map[string]string{
+		"customer.test.":      apex + delegations + names + "k1._domainkey CNAME k1.p-dns.test.\n",
+		"dept.customer.test.": "@ NS a.nic.test.\nk1._domainkey CNAME k1.p-dns.test.\n",
+	})
+	l.knot([]string{"127.0.0.5"}, "", map[string]string{"customer.test.": apex + delegations + names + "k1._domainkey CNAME k1.old.test.\n"})
+	l.knot([]string{"127.0.0.6"}, "", map[string]string{
+		"other.test.":          "@ NS x.nic.test.\nk2 CNAME k2.p-dns.test.\nk1.new TXT here\n",
+		"send.customer.test.":  "@ NS x.nic.test.\nk1._domainkey TXT there\n",
+		"plain.customer.test.": "@ NS x.nic.test.\nk1._domainkey TXT there\n",
+		"nic.test.":            "@ NS x.nic.test.\na A 127.0.0.2\nb A 127.0.0.3\nc A 127.0.0.4\nold A 127.0.0.5\nx A 127.0.0.6\ngone A 127.0.0.7\n",
+		"old.test.":            "@ NS x.nic.test.\nk1 TXT stranger\n",
+	})
+	l.onlyTCP("127.0.0.4", "127.0.0.2")
+	l.unbound("127.0.0.1", "127.0.0.2", "customer.test.", map[string]string{
+		"customer.test.": "127.0.0.2", "send.customer.test.": "127.0.0.6", "plain.customer.test.": "127.0.0.6", "other.test.": "127.0.0.6", "nic.test.": "127.0.0.6", "old.test.": "127.0.0.6",
+	})
+	w := &world{t: t, port: uint16(l.port), resolver: "127.0.0.1"}
+	p := w.prober(func(c *Config) { c.Timeout, c.Signed = 2*time.Second, mustName("customer.test") })
+	l.traces(p)
+	l.cuts(p)
+	l.validation(p)
+	p = w.prober(func(c *Config) {
+		c.Resolvers = []netip.AddrPort{netip.AddrPortFrom(netip.MustParseAddr("127.0.0.6"), w.port)}
+	})
+	if validates, err := p.Validates(t.Context()); validates || err != nil {
+		t.Errorf("a server that validates nothing does: %t, %v", validates, err)
+	}
+}
+
+// traces asks for names of the lab. Each of the four servers that answer has a view.
+func (l *lab) traces(p *Prober) {
+	const four = 4
+	same := func(view string) []string { return slices.Repeat([]string{view}, four) }
+	want := []struct {
+		question string
+		views    []string
+	}{
+		{"TXT k1._domainkey.customer.test", []string{"k1.old.test. → records TXT \"stranger\"", "k1.p-dns.test. → ours", "k1.p-dns.test. → ours", "k1.p-dns.test. → ours"}},
+		{"TXT k2._domainkey.customer.test", same("k2.other.test. → k2.p-dns.test. → ours")},
+		{"TXT k1.wild.customer.test", same("w.p-dns.test. → ours (synthesized)")},
+		{"TXT k1.moved.customer.test", same("k1.new.other.test. → records TXT \"here\" (synthesized)")},
+		{"TXT long.customer.test", same(`records TXT "second" TXT "v=DKIM1; k=rsa; p=MIIB" "IjAN\"\\\200"`)},
+		{"TXT no.customer.test", same("NXDOMAIN")},
+		{"MX long.customer.test", same("no data")},
+		{"NS send.customer.test", same("records NS x.nic.test.")},
+		{"DS send.customer.test", same("records DS 4711 13 2 0123456789ABCDEF0123456789ABCDEF0123456789ABCDEF0123456789ABCDEF")},
+		{"DS plain.customer.test", same("no data")},
+		{"TXT k1._domainkey.send.customer.test", []string{"records TXT \"there\""}},
+	}
+	r := Request{Ours: []zone.Name{mustName("p-dns.test")}, Wildcards: true}
+	for _, w := range want {
+		r.Questions = append(r.Questions, question(w.question))
+	}
+	for i, got := range trace(l, p, r) {
+		if !slices.Equal(got.texts(), want[i].views) {
+			l.Errorf("%s: %q, silent %q\nwant %q", want[i].question, got.texts(), got.Silent, want[i].views)
+		}
+		if len(want[i].views) == four && (len(got.Silent) != 1 || !strings.HasPrefix(got.Silent[0], "gone.nic.test./127.0.0.7: ")) {
+			l.Errorf("%s: silent %q", want[i].question, got.Silent)
+		}
+		if v := got.Views; len(v) > 0 && v[0].TTL != 300 && v[0].TTL != 60 {
+			l.Errorf("%s: TTL %d", want[i].question, v[0].TTL)
+		}
+	}
+}
+
+func (l *lab) cuts(p *Prober) {
+	for name, want := range map[string][]zone.Name{
+		"k1._domainkey.send.customer.test": {mustName("send.customer.test")},
+		"send.customer.test":               {mustName("send.customer.test")},
+		"k1._domainkey.dept.customer.test": {mustName("dept.customer.test")}, // on the same servers
+		"k1._domainkey.customer.test":      nil,
+		"a.b.wild.customer.test":           nil,
+	} {
+		got, err := p.Cuts(l.Context(), Party{}, mustName(name), mustName("customer.test"))
+		if err != nil || !slices.Equal(got, want) {
+			l.Errorf("zone cuts above %s: %q, %v; want %q", name, got, err, want)
+		}
+	}
+}
+
+func (l *lab) validation(p *Prober) {
+	if validates, err := p.Validates(l.Context()); !validates || err != nil {
+		l.Errorf("validates: %t, %v", validates, err)
+	}
+	for text, want := range map[string]bool{
+		"TXT k1._domainkey.send.customer.test":  true, // its DS record is stale
+		"TXT k1._domainkey.plain.customer.test": false,
+		"DS send.customer.test":                 true,
+		"DS plain.customer.test":                false,
+		"TXT long.customer.test":                false,
+		"TXT no.customer.test":                  false,
+	} {
+		if bogus, err := p.Bogus(l.Context(), question(text)); bogus != want || err != nil {
+			l.Errorf("%s is bogus: %t, %v; want %t", text, bogus, err, want)
+		}
+	}
+}

@@ -1,0 +1,31 @@
+package dnsprobe
+
+import (
+	"context"
+	"errors"
+
+	"github.com/miekg/dns"
+
+	"authd/zone"
+)
+
+// Lookup asks the resolvers, and gives what a receiver of mail gets. An error says that nothing is known: they did not answer, or they
+// found no answer.
+func (p *Prober) Lookup(ctx context.Context, q zone.Question) (View, error) {
+	m, err := p.askResolvers(ctx, call{name: q.Name, kind: uint16(q.Type)})
+	if err != nil {
+		return View{}, err
+	}
+	m.Authoritative = true // a resolver answers for all names
+	a := reading{Question: q, apex: zone.Root, prober: p}.read(m)
+	switch { // some resolvers leave out the SOA record that says where the way ends
+	case a.next == nil:
+	case m.Rcode == dns.RcodeNameError:
+		a.view.Outcome = NXDomain
+	case !m.RecursionAvailable || a.next.zone != "":
+		return View{}, errors.New("the server is no resolver: it leaves it to others to answer")
+	default:
+		a.view.Outcome = NoData
+	}
+	return a.view, a.err
+}

@@ -1,0 +1,176 @@
+package dnsprobe
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"authd/zone"
+)
+
+// delegation refers to ns1 and ns2 of send.customer.test, at 127.0.0.5 and .6; signed: with
+// a DS record.
+func delegation(signed bool) handler {
+	return func(m *dns.Msg, q dns.Question, tcp bool) {
+		if q.Qtype == dns.TypeDS {
+			if m.Authoritative = true; signed {
+				m.Answer = append(m.Answer, rr("send.customer.test. 300 IN DS 1 13 2 "+strings.Repeat("ab", 32)))
+			}
+			return
+		}
+		for i, address := range []string{"127.0.0.5", "127.0.0.6"} {
+			name := fmt.Sprintf("NS%d.send.customer.test.", i+1)
+			m.Ns = append(m.Ns, rr("send.customer.test. 300 IN NS "+name))
+			m.Extra = append(m.Extra, rr(name+" 300 IN A "+address))
+		}
+		m.Extra = append(m.Extra, rr("other.customer.test. 300 IN A 127.0.0.9"))
+	}
+}
+
+func TestParentTellsDelegationGlueAndDS(t *testing.T) {
+	w := start(t, map[string]handler{
+		"127.0.0.1": hosts("customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "customer.test. 60 IN NS c.dns.test.",
+			"a.dns.test. 60 IN A 127.0.0.2", "b.dns.test. 60 IN A 127.0.0.3", "c.dns.test. 60 IN A 127.0.0.4"),
+		"127.0.0.2": delegation(true),
+		"127.0.0.3": negative(dns.RcodeServerFailure),
+		"127.0.0.4": func(m *dns.Msg, q dns.Question, tcp bool) { // serves both zones
+			m.Authoritative = true
+			m.Answer = append(m.Answer, rr("send.customer.test. 300 IN NS ns1.send.customer.test."))
+		},
+		"127.0.0.5": func(m *dns.Msg, q dns.Question, tcp bool) {
+			m.Authoritative = true
+			m.Answer = append(m.Answer, rr("send.customer.test. 300 IN SOA ns1.send.customer.test. mail.customer.test. 1 2 3 4 5"))
+			m.Answer = append(m.Answer, rr("send.customer.test. 300 IN RRSIG SOA 13 3 300 20260815000000 20260801000000 1 send.customer.test. YWJj"))
+		},
+		"127.0.0.6": negative(dns.RcodeRefused),
+	})
+	v, err := w.prober().Parent(t.Context(), mustName("send.customer.test"))
+	if err != nil || v.Parent != mustName("customer.test") || len(v.Servers) != 3 || len(v.Hosts) != 2 {
+		t.Fatalf("%+v %v", v, err)
+	}
+	a, b, c := v.Servers[0], v.Servers[1], v.Servers[2]
+	ns1, ns2 := mustName("ns1.send.customer.test"), mustName("ns2.send.customer.test")
+	glue := []zone.Glue{{Name: ns1, Address: netip.MustParseAddr("127.0.0.5")}, {Name: ns2, Address: netip.MustParseAddr("127.0.0.6")}}
+	if !slices.Equal(a.NS, []zone.Name{ns1, ns2}) || !slices.Equal(a.Glue, glue) || len(a.DS) != 1 || a.Same || a.Unknown != "" {
+		t.Errorf("a referral: %+v", a)
+	}
+	if !strings.Contains(b.Unknown, "SERVFAIL") || len(b.NS) != 0 {
+		t.Errorf("SERVFAIL: %+v", b)
+	}
+	if !c.Same {
+		t.Errorf("one that serves both zones: %+v", c)
+	}
+	if h := v.Hosts[0]; h.Primary != ns1 || h.Answer != "" || h.Unknown != "" || h.SignedUntil != time.Date(2026, 8, 15, 0, 0, 0, 0, time.UTC).Unix() {
+		t.Errorf("a server of the zone: %+v", h)
+	}
+	if h := v.Hosts[1]; h.Primary != "" || h.Answer != "REFUSED" {
+		t.Errorf("another server: %+v", h)
+	}
+}
+
+func TestParentThatCannotBeFoundIsAnErrorAndOneThatIsSilentIsNot(t *testing.T) {
+	w := start(t, map[string]handler{"127.0.0.1": negative(dns.RcodeServerFailure)})
+	if v, err := w.prober().Parent(t.Context(), mustName("send.customer.test")); err == nil {
+		t.Errorf("%+v", v)
+	}
+	if _, err := w.prober().Parent(t.Context(), zone.Root); err == nil {
+		t.Error("the root has a parent")
+	}
+	w = start(t, map[string]handler{
+		"127.0.0.1": hosts("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2"),
+		"127.0.0.2": func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = mute },
+	})
+	if v, err := w.prober().Parent(t.Context(), mustName("send.customer.test")); err != nil || len(v.Servers) != 1 || v.Servers[0].Unknown == "" {
+		t.Errorf("%+v %v", v, err)
+	}
+}
+
+// While a zone has two keys, both of their DS records fit, and the server that signs says which one it wants.
+func TestServerThatSignsSaysWhichDSRecordItWants(t *testing.T) {
+	key := func(public string) *dns.DNSKEY {
+		return rr("send.customer.test. 300 IN DNSKEY 257 3 13 " + strings.Repeat(public, 22)).(*dns.DNSKEY)
+	}
+	old, young := key("AAAA"), key("BBBB")
+	var wants []dns.RR
+	w := start(t, map[string]handler{"127.0.0.5": func(m *dns.Msg, q dns.Question, tcp bool) {
+		if m.Authoritative = true; q.Qtype == dns.TypeDNSKEY {
+			m.Answer = append(m.Answer, old, young)
+		} else {
+			m.Answer = append(m.Answer, wants...)
+		}
+	}})
+	stranger := key("CCCC").ToDS(dns.SHA256).ToCDS()
+	for _, c := range []struct {
+		cds  *dns.CDS
+		want string
+	}{{nil, ""}, {young.ToDS(dns.SHA256).ToCDS(), dataOf(young.ToDS(dns.SHA256))}, {stranger, ""}} {
+		if wants = nil; c.cds != nil {
+			wants = []dns.RR{c.cds}
+		}
+		fitting, wanted, err := w.prober().Fitting(t.Context(), netip.MustParseAddr("127.0.0.5"), mustName("send.customer.test"))
+		if err != nil || wanted != c.want || len(fitting) != 6 || fitting[0] != dataOf(old.ToDS(dns.SHA256)) {
+			t.Errorf("CDS %v: %q, wants %q, error %v", c.cds, fitting, wanted, err)
+		}
+	}
+}
+
+func TestHostileParentHasFewAddressesAsked(t *testing.T) {
+	var asked atomic.Int64
+	w := start(t, map[string]handler{
+		"127.0.0.1": hosts("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2"),
+		"127.0.0.2": func(m *dns.Msg, q dns.Question, tcp bool) {
+			if q.Qtype != dns.TypeNS {
+				asked.Add(1)
+				m.Authoritative = true
+				return
+			}
+			for i := range 60 {
+				name := fmt.Sprintf("ns%d.send.customer.test.", i)
+				m.Ns = append(m.Ns, rr("send.customer.test. 300 IN NS "+name))
+				for j := range 3 {
+					m.Extra = append(m.Extra, rr(fmt.Sprintf("%s 300 IN A 127.1.%d.%d", name, i, j)))
+				}
+			}
+			if !tcp {
+				m.Truncate(dns.MinMsgSize)
+			}
+		},
+	})
+	if v, err := w.prober().Parent(t.Context(), mustName("send.customer.test")); err != nil || len(v.Hosts) > maxHosts || len(v.Servers[0].NS) > maxNS {
+		t.Errorf("%d addresses asked, %v", len(v.Hosts), err)
+	}
+}
+
+// The registry moved to other servers since the last check.
+func TestParentWhoseServersAllFailIsFoundAnew(t *testing.T) {
+	var moved atomic.Bool
+	w := start(t, map[string]handler{
+		"127.0.0.1": func(m *dns.Msg, q dns.Question, tcp bool) {
+			address := "127.0.0.2"
+			if moved.Load() {
+				address = "127.0.0.3"
+			}
+			hosts("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A "+address)(m, q, tcp)
+		},
+		"127.0.0.2": func(m *dns.Msg, q dns.Question, tcp bool) {
+			if delegation(false)(m, q, tcp); moved.Load() {
+				m.Rcode = dns.RcodeRefused
+			}
+		},
+		"127.0.0.3": delegation(false),
+	})
+	p := w.prober()
+	for _, want := range []string{"a.dns.test./127.0.0.2", "a.dns.test./127.0.0.3"} {
+		v, err := p.Parent(t.Context(), mustName("send.customer.test"))
+		if err != nil || len(v.Servers) != 1 || v.Servers[0].Server != want || len(v.Servers[0].NS) != 2 || v.Servers[0].DS != nil {
+			t.Errorf("%+v, %v; want the delegation from %s", v, err, want)
+		}
+		moved.Store(true)
+	}
+}

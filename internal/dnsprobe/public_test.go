@@ -1,0 +1,82 @@
+package dnsprobe
+
+import (
+	"errors"
+	"net/netip"
+	"slices"
+	"sync/atomic"
+	"testing"
+
+	"github.com/miekg/dns"
+
+	"authd/zone"
+)
+
+func TestOnlyAddressesThatTheWholeInternetReachesArePublic(t *testing.T) {
+	for text, want := range map[string]bool{
+		"1.1.1.1": true, "192.31.196.1": true, "100.63.255.255": true, "100.128.0.0": true, "172.32.0.1": true, "223.255.255.255": true,
+		"2606:4700::1": true, "2a00:1450::1": true, "2001:200::1": true, "::ffff:1.1.1.1": true, "64:ff9b::101:101": true, "2002:101:101::1": true,
+
+		"127.0.0.1": false, "127.255.255.254": false, "0.0.0.0": false, "0.1.2.3": false,
+		"10.0.0.1": false, "172.16.0.1": false, "172.31.255.255": false, "192.168.1.1": false, "169.254.169.254": false,
+		"100.64.0.1": false, "100.127.255.255": false, "192.0.0.8": false, "192.0.2.1": false, "198.18.0.1": false, "198.19.255.255": false,
+		"224.0.0.251": false, "239.1.1.1": false, "240.0.0.1": false, "255.255.255.255": false,
+
+		"::": false, "::1": false, "fe80::1": false, "fe80::1%eth0": false, "fec0::1": false, "fc00::1": false, "fd00:ec2::254": false,
+		"ff02::fb": false, "2001:db8::1": false, "3fff::1": false, "100::1": false, "4000::1": false, "2001::1": false, // Teredo
+
+		"::ffff:127.0.0.1": false, "::ffff:10.0.0.1": false, "::127.0.0.1": false, // mapped, compatible
+		"64:ff9b::7f00:1": false, "64:ff9b::a00:1": false, "64:ff9b:1::101:101": false, // NAT64
+		"2002:7f00:1::1": false, "2002:a9fe:a9fe::1": false, // 6to4
+	} {
+		if got := Public(netip.MustParseAddr(text)); got != want {
+			t.Errorf("%s is public: %t", text, got)
+		}
+	}
+	if Public(netip.Addr{}) {
+		t.Error("no address is a public one")
+	}
+}
+
+// A zone's NS records may name any address, ours among them.
+func TestNobodyCanHaveUsAskOurOwnNetwork(t *testing.T) {
+	var asked atomic.Int64
+	w := start(t, map[string]handler{
+		"127.0.0.1": hosts("customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "a.dns.test. 60 IN A 127.0.0.2", "b.dns.test. 60 IN A 10.0.0.1"),
+		"127.0.0.2": func(m *dns.Msg, q dns.Question, tcp bool) { asked.Add(1); m.Authoritative = true },
+	})
+	p := w.prober(func(c *Config) { c.Allow = nil })
+	if got := trace(t, p, Request{Questions: []zone.Question{question("TXT send.customer.test")}})[0]; len(got.Views) != 0 || !slices.Equal(got.Silent, []string{errNotPublic.Error()}) {
+		t.Errorf("views %q, silent %q", got.texts(), got.Silent)
+	}
+	if cuts, err := p.Cuts(t.Context(), Party{}, mustName("send.customer.test"), mustName("customer.test")); !errors.Is(err, errNotPublic) {
+		t.Errorf("zone cuts %q, %v", cuts, err)
+	}
+	v, err := p.Parent(t.Context(), mustName("send.customer.test"))
+	if err != nil || len(v.Servers) != 2 || v.Servers[0].Unknown != errNotPublic.Error() || v.Servers[1].Unknown != errNotPublic.Error() {
+		t.Errorf("the parent: %+v, %v", v, err)
+	}
+	if n := asked.Load(); n != 0 {
+		t.Errorf("asked %d times", n)
+	}
+}
+
+// The nodes' resolvers may know names of a private network. Whoever has a zone can name them as its servers, and must not
+// learn which of them exist.
+func TestNobodyLearnsWhichNamesOnlyNodesSee(t *testing.T) {
+	w := start(t, map[string]handler{
+		"127.0.0.1": hosts("there.test. 60 IN NS db.corp.test.", "nowhere.test. 60 IN NS no.corp.test.", "db.corp.test. 60 IN A 10.0.0.1",
+			"beside.test. 60 IN NS ns.dns.test.", "beside.test. 60 IN NS db.corp.test.", "alone.test. 60 IN NS ns.dns.test.", "alone.test. 60 IN NS no.corp.test.", "ns.dns.test. 60 IN A 127.0.0.2"),
+		"127.0.0.2": func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = dns.RcodeRefused },
+	})
+	p := w.prober()
+	silent := func(name string) []string {
+		return trace(t, p, Request{Questions: []zone.Question{question("TXT send." + name)}})[0].Silent
+	}
+	if there, nowhere := silent("there.test"), silent("nowhere.test"); !slices.Equal(there, nowhere) || !slices.Equal(there, []string{errNotPublic.Error()}) {
+		t.Errorf("a name of a private network: %q, a name that does not exist: %q", there, nowhere)
+	}
+	if there, nowhere := silent("beside.test"), silent("alone.test"); !slices.Equal(there, nowhere) || len(there) != 1 {
+		t.Errorf("beside a public server, a name of a private network: %q, a name that does not exist: %q", there, nowhere)
+	}
+}

@@ -1,0 +1,216 @@
+package dnsprobe
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"authd/zone"
+)
+
+// Roots are the root servers of the Internet (https://www.iana.org/domains/root/servers).
+func Roots() []netip.Addr {
+	var all []netip.Addr
+	for _, text := range [...]string{
+		"198.41.0.4", "170.247.170.2", "192.33.4.12", "199.7.91.13", "192.203.230.10", "192.5.5.241", "192.112.36.4",
+		"198.97.190.53", "192.36.148.17", "192.58.128.30", "193.0.14.129", "199.7.83.42", "202.12.27.33",
+		"2001:503:ba3e::2:30", "2801:1b8:10::b", "2001:500:2::c", "2001:500:2d::d", "2001:500:a8::e", "2001:500:2f::f", "2001:500:12::d0d",
+		"2001:500:1::53", "2001:7fe::53", "2001:503:c27::2:30", "2001:7fd::1", "2001:500:9f::42", "2001:dc3::35",
+	} {
+		all = append(all, netip.MustParseAddr(text))
+	}
+	return all
+}
+
+const (
+	// maxDescent is how many zones may follow each other on the way from the root.
+	maxDescent = 16
+	// maxFirst is how many servers of a zone are asked until one answers, and patience after what time the next one is.
+	maxFirst, patience = 8, 500 * time.Millisecond
+	// maxDepend is how many delegations may depend on each other: the name servers of one zone are in the next.
+	maxDepend = 6
+)
+
+// errLoop is why the name servers of some zones are never found: to find those of the one, one must know those of
+// the other.
+var errLoop = errors.New("the delegations depend on each other in a circle")
+
+// descend follows a question from the closest zone that is known, referral by referral, to the servers that answer
+// it. If nobody does, the answer says why. The zone may then have no servers.
+func (p *Prober) descend(ctx context.Context, q zone.Question) (*cut, answer) {
+	z := p.closest(q)
+	for range maxDescent {
+		a := p.first(ctx, z, q)
+		if !a.counts() || a.next == nil || a.next.zone == "" {
+			return z, a
+		}
+		lower, err := p.referred(ctx, a.next)
+		if err != nil {
+			return &cut{apex: a.next.zone}, answer{err: err}
+		}
+		p.known.zones.put(lower.apex, lower, shortest)
+		z = lower
+	}
+	return z, answer{err: errors.New("too many zones follow each other")}
+}
+
+// closest is the lowest known zone from which a question leads on.
+func (p *Prober) closest(q zone.Question) *cut {
+	at := q.Name
+	if delegates(q.Type) {
+		at = at.Parent()
+	}
+	for ; at != zone.Root; at = at.Parent() {
+		if z, ok := p.known.zone(at); ok {
+			return z
+		}
+	}
+	root := &cut{apex: zone.Root}
+	for _, a := range p.config.Roots {
+		root.servers = append(root.servers, server{name: zone.Root, address: a})
+	}
+	return root
+}
+
+// first gives the first answer that counts, of any server of a zone.
+func (p *Prober) first(ctx context.Context, z *cut, q zone.Question) answer {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	servers := p.some(z.servers, maxFirst)
+	answers := make(chan answer, len(servers))
+	var causes []error
+	for asked, waiting := 0, 0; ; {
+		if asked < len(servers) {
+			s := servers[asked]
+			go func() { answers <- p.answerOf(ctx, s, z.apex, q) }()
+			asked, waiting = asked+1, waiting+1
+		}
+		if waiting == 0 {
+			return answer{err: join(causes)}
+		}
+		select {
+		case a := <-answers:
+			if a.counts() {
+				return a
+			}
+			waiting--
+			causes = append(causes, a.err)
+		case <-time.After(patience):
+		}
+	}
+}
+
+// some chooses servers by chance, those first that can be asked.
+func (p *Prober) some(of []server, most int) []server {
+	of = slices.Clone(of)
+	rand.Shuffle(len(of), func(i, j int) { of[i], of[j] = of[j], of[i] })
+	slices.SortStableFunc(of, p.order)
+	return of[:min(len(of), most)]
+}
+
+// answerOf asks one server, and keeps its message.
+func (p *Prober) answerOf(ctx context.Context, s server, apex zone.Name, q zone.Question) answer {
+	m, err := p.askFor(ctx, s, Party{}, q)
+	if err != nil {
+		return answer{server: s, err: err}
+	}
+	a := reading{Question: q, apex: apex, prober: p}.read(m)
+	a.server, a.message = s, m
+	return a
+}
+
+type findingKey struct{}
+
+// finding notes that the servers of a zone are looked for.
+func finding(ctx context.Context, apex zone.Name) (context.Context, error) {
+	on, _ := ctx.Value(findingKey{}).([]zone.Name)
+	switch {
+	case slices.Contains(on, apex):
+		return nil, errLoop
+	case len(on) == maxDepend:
+		return nil, errors.New("too many delegations depend on each other")
+	}
+	return context.WithValue(ctx, findingKey{}, append(slices.Clip(on), apex)), nil
+}
+
+// Place is where a name lies.
+type Place struct {
+	// Zone is the lowest zone that is delegated for the name.
+	Zone zone.Name
+	// Missing: the zone's servers say that there is no such name.
+	Missing bool
+	// Alias is the target of a CNAME record at the name.
+	Alias zone.Name
+	// Silent is why no server of the zone answered; Loop: because the delegations depend on each other in a circle.
+	Silent string
+	Loop   bool
+}
+
+// Find follows the delegations to a name, from the root if there are Roots.
+func (p *Prober) Find(ctx context.Context, name zone.Name) Place {
+	z, a := p.descend(ctx, zone.Question{Name: name, Type: zone.TypeSOA})
+	at := Place{Zone: z.apex}
+	if a.err != nil {
+		at.Silent, at.Loop = a.err.Error(), errors.Is(a.err, errLoop)
+		return at
+	}
+	at.Missing = a.view.Outcome == NXDomain
+	if len(a.view.Aliases) > 0 {
+		at.Alias = a.view.Aliases[0]
+		return at
+	}
+	for _, rr := range slices.Concat(a.message.Answer, a.message.Ns) { // one server may have the zones above, too
+		if apex, err := zone.ParseName(rr.Header().Name); err == nil && rr.Header().Rrtype == dns.TypeSOA && name.In(apex) && apex.In(at.Zone) {
+			at.Zone = apex
+		}
+	}
+	return at
+}
+
+// Host is what DNS has at the name of a name server.
+type Host struct {
+	Name      zone.Name
+	Addresses []netip.Addr
+	// Partly: it may have more addresses, because nobody answered for one of the two types.
+	Partly bool
+	Place
+}
+
+// Host looks for the addresses of a name server, at the servers of its own zone: the glue may be another.
+func (p *Prober) Host(ctx context.Context, name zone.Name) Host {
+	h := Host{Name: name}
+	type found struct {
+		*cut
+		answer
+	}
+	for _, f := range Each([]zone.Type{zone.TypeA, zone.TypeAAAA}, func(t zone.Type) found {
+		z, a := p.descend(ctx, zone.Question{Name: name, Type: t})
+		return found{z, a}
+	}) {
+		a := f.answer
+		h.Zone = f.apex
+		if a.err != nil {
+			h.Partly, h.Silent, h.Loop = true, a.err.Error(), errors.Is(a.err, errLoop)
+			continue
+		}
+		h.Missing = a.view.Outcome == NXDomain
+		if len(a.view.Aliases) > 0 {
+			h.Alias = a.view.Aliases[0]
+			return h
+		}
+		for _, rr := range a.message.Answer {
+			if address := addressOf(rr); address.IsValid() && len(h.Addresses) < 2*maxAddresses {
+				h.Addresses = append(h.Addresses, address)
+			}
+		}
+	}
+	if len(h.Addresses) > 0 { // some servers fail for a type that they do not have
+		h.Missing, h.Silent, h.Loop = false, "", false
+	}
+	return h
+}

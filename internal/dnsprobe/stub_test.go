@@ -1,0 +1,41 @@
+package dnsprobe
+
+import (
+	"net/netip"
+	"testing"
+
+	"github.com/miekg/dns"
+
+	"authd/zone"
+)
+
+// Nobody is asked for the servers of a stub, and its one server answers as many questions as there are.
+func TestStubIsAskedAtItsServer(t *testing.T) {
+	w := start(t, map[string]handler{
+		"127.0.0.1": func(m *dns.Msg, q dns.Question, tcp bool) { t.Errorf("a resolver was asked for %s", q.Name) },
+		"127.0.0.2": authority("customer.test."+soa, "k1.customer.test. 60 IN CNAME k1.p-dns.example.", "customer.test. 60 IN MX 10 mx.customer.test."),
+	})
+	p, err := New(Config{
+		Resolvers: []netip.AddrPort{netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), w.port)},
+		Stub:      Stub{mustName("test"), mustName("ns.host.test"), netip.AddrPortFrom(netip.MustParseAddr("127.0.0.2"), w.port)},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	r := Request{Ours: []zone.Name{mustName("p-dns.example")}}
+	for _, q := range []string{"TXT k1.customer.test", "NS k2.customer.test", "MX customer.test"} {
+		r.Questions = append(r.Questions, question(q))
+	}
+	want := []string{"k1.p-dns.example. → ours", "NXDOMAIN", "records MX 10 mx.customer.test."}
+	for i, got := range trace(t, p, r) {
+		if views := got.texts(); len(views) != 1 || views[0] != want[i] || got.Views[0].Server != "ns.host.test./127.0.0.2" {
+			t.Errorf("%s: %q, silent %q; want %q", got.Question, views, got.Silent, want[i])
+		}
+	}
+	if bogus, err := p.Bogus(t.Context(), r.Questions[0]); bogus || err != nil {
+		t.Errorf("bogus: %t, %v", bogus, err)
+	}
+	if cuts, err := p.Cuts(t.Context(), Party{}, mustName("k1.customer.test"), mustName("customer.test")); len(cuts) != 0 || err != nil {
+		t.Errorf("cuts: %v, %v", cuts, err)
+	}
+}

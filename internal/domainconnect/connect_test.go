@@ -1,0 +1,397 @@
+package domainconnect
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/rsa"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
+	"net/url"
+	"os"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"authd/api"
+)
+
+const id = "5yga6p4qinol7qu4nyp72ou2bu"
+
+var acme = Platform{Provider: "acme.example", Name: "Acme", KeyDomain: "p-dns.test", Return: "setup.acme.example"}
+
+func delegated(domain string) api.Domain {
+	d := api.Domain{Domain: domain, Mode: "delegated", ID: id}
+	for _, server := range []string{"ns1", "ns2"} {
+		d.Records = append(d.Records, api.Record{Name: domain, Type: "NS", Value: id + "." + server + ".p-dns.test.", TTL: 3600, Purpose: "delegation"})
+	}
+	return d
+}
+
+func aliased(domain string) api.Domain {
+	d := api.Domain{Domain: domain, Mode: "cname", ID: id}
+	tail := "-" + strings.ReplaceAll(domain, ".", "")[:4] // each customer's own
+	for name, target := range map[string]string{
+		"acme1" + tail + "._domainkey": "k1." + id + ".dkim", "*._domainkey": "k3." + id + ".dkim", "acme-bounce" + tail: id + ".bounce", "links" + tail: id + ".click",
+	} {
+		d.Records = append(d.Records, api.Record{Name: name + "." + domain, Type: "CNAME", Value: target + ".p-dns.test.", TTL: 3600, Purpose: "dkim"})
+	}
+	slices.SortFunc(d.Records, func(a, b api.Record) int { return strings.Compare(a.Name, b.Name) })
+	d.Records = append(d.Records, api.Record{Name: "acme-bounce." + domain, Type: "MX", Value: "10 mx1.p-dns.test.", Purpose: "mx"})
+	return d
+}
+
+// texts are records as people compare them.
+func texts(records []api.Record) (all []string) {
+	for _, r := range records {
+		if r.Purpose != "mx" {
+			all = append(all, fmt.Sprintf("%s %d %s %s", r.Name, r.TTL, r.Type, r.Value))
+		}
+	}
+	return all
+}
+
+var signing = sync.OnceValue(func() Key {
+	private, err := rsa.GenerateKey(rand.Reader, 2048)
+	if err != nil {
+		panic(err)
+	}
+	return Key{Host: "_dck1", Private: private}
+})
+
+// world is a customer's DNS provider, and DNS as far as both sides ask it.
+type world struct {
+	*Provider
+	finder *Finder
+	dns    map[string][]string // TXT records by name
+	zone   []api.Record
+	known  []api.Template
+}
+
+func newWorld(t *testing.T, zone string) *world {
+	w := &world{}
+	s := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) { w.ServeHTTP(rw, r) }))
+	t.Cleanup(s.Close)
+	key, err := Texts(signing().Private.Public())
+	if err != nil {
+		t.Fatal(err)
+	}
+	slices.Reverse(key) // DNS has no order
+	w.dns = map[string][]string{"_domainconnect." + zone: {strings.TrimPrefix(s.URL, "http://")}, "_dck1.p-dns.test": append(key, "v=spf1 -all")}
+	txt := func(_ context.Context, name string) ([]string, error) { return w.dns[name], nil }
+	w.Provider = &Provider{
+		Name: "Example DNS", URL: s.URL, Zone: zone, TXT: txt,
+		Template: func(_ context.Context, path string) (api.Template, bool) {
+			i := slices.IndexFunc(w.known, func(t api.Template) bool { return Path(t) == path })
+			if i < 0 {
+				return api.Template{}, false
+			}
+			return w.known[i], true
+		},
+		Add: func(records []api.Record) error { w.zone = Replace(w.zone, records); return nil },
+	}
+	w.finder, err = New(Config{TXT: txt, Allow: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return w
+}
+
+// link is the way to a link, as the API goes it.
+func (w *world) link(t *testing.T, d api.Domain, back string) string {
+	t.Helper()
+	a, err := Apply(acme, "Initech", d, w.Zone)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s, err := w.finder.Find(t.Context(), w.Zone)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if known, err := w.finder.Knows(t.Context(), s, a.Template); err != nil || known {
+		t.Fatalf("the template is known before the provider has it: %t, %v", known, err)
+	}
+	w.known = append(w.known, a.Template)
+	if known, err := w.finder.Knows(t.Context(), s, a.Template); err != nil || !known {
+		t.Fatalf("the template is known: %t, %v", known, err)
+	}
+	link, err := signing().Link(s, a, back)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return link
+}
+
+// press answers the provider's question. It gives where the browser is sent.
+func press(t *testing.T, link, button string) (status int, to string) {
+	t.Helper()
+	c := http.Client{CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
+	r, err := c.PostForm(link, url.Values{"agree": {button}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Body.Close()
+	return r.StatusCode, r.Header.Get("Location")
+}
+
+func TestProviderAddsWhatAuthdAsksFor(t *testing.T) {
+	for _, d := range []api.Domain{delegated("send.initech.example"), delegated("send.shop.initech.example"), aliased("initech.example"), aliased("news.initech.example")} {
+		w := newWorld(t, "initech.example")
+		w.zone = []api.Record{{Name: "www.initech.example", Type: "A", Value: "192.0.2.80"}, {Name: "x." + d.Records[0].Name, Type: "TXT", Value: "old"}}
+		kept := len(w.zone)
+		if d.Mode == "delegated" {
+			kept-- // what is below a delegation has ended
+		}
+		const back = "https://setup.acme.example/s/abc/back?from=provider"
+		link := w.link(t, d, back)
+
+		status, to := press(t, link, "no")
+		u, err := url.Parse(to)
+		if err != nil || status != http.StatusSeeOther || len(w.zone) != 2 || u.Query().Get("error") != "access_denied" || u.Query().Get("error_description") != "user_cancel" {
+			t.Errorf("%s: the customer declined: %d %s, zone %v", d.Domain, status, to, w.zone)
+		}
+		if status, to = press(t, link, "yes"); status != http.StatusSeeOther || to != back {
+			t.Errorf("%s: the customer agreed: %d %s", d.Domain, status, to)
+		}
+		if got, want := texts(w.zone[kept:]), texts(d.Records); !slices.Equal(got, want) {
+			t.Errorf("%s: the provider added\n%s\nwant\n%s", d.Domain, strings.Join(got, "\n"), strings.Join(want, "\n"))
+		}
+	}
+}
+
+func TestNobodyElseCanMakeALink(t *testing.T) {
+	w := newWorld(t, "initech.example")
+	link := w.link(t, delegated("send.initech.example"), "https://setup.acme.example/")
+	other, err := rsa.GenerateKey(rand.Reader, 2048)
+	if err != nil {
+		t.Fatal(err)
+	}
+	a, err := Apply(acme, "Initech", delegated("send.initech.example"), w.Zone)
+	if err != nil {
+		t.Fatal(err)
+	}
+	forged, err := Key{Host: "_dck1", Private: other}.Link(Settings{SyncUX: w.URL}, a, "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, bad := range map[string]string{
+		"another ID":      strings.Replace(link, id, "aaaa6p4qinol7qu4nyp72ou2bu", 1),
+		"another account": strings.Replace(link, "providerName=Initech", "providerName=You", 1),
+		"another return":  strings.Replace(link, "setup.acme", "evil.acme", 1),
+		"another host":    strings.Replace(link, "&id=", "&host=www&id=", 1),
+		"another key":     forged,
+		"no signature":    link[:strings.Index(link, "&sig=")],
+		"no such key":     strings.Replace(link, "key=_dck1", "key=_dck2", 1),
+		"another domain":  strings.Replace(link, "domain=initech", "domain=globex", 1),
+		"another service": strings.Replace(link, "/services/mail", "/services/male", 1),
+	} {
+		if status, _ := press(t, bad, "yes"); status != http.StatusBadRequest || len(w.zone) > 0 {
+			t.Errorf("%s: %d, zone %v", name, status, w.zone)
+		}
+	}
+}
+
+// Anybody can have an account, and send a link of theirs to somebody else's customer. So who agrees must read whose it is.
+func TestProviderNamesTheAccountThatWillSend(t *testing.T) {
+	w := newWorld(t, "initech.example")
+	link := w.link(t, delegated("send.initech.example"), "")
+	r, err := http.Get(link)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Body.Close()
+	page, err := io.ReadAll(r.Body)
+	if err != nil || !strings.Contains(string(page), "Acme, for Initech, asks to change initech.example") {
+		t.Errorf("%v: the customer reads\n%s", err, page)
+	}
+	for name, account := range map[string]string{"none": "", "spaces alone": " \t", "nothing to see": "\u200b\u202e"} {
+		a, err := Apply(acme, account, delegated("send.initech.example"), w.Zone)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if link, err := signing().Link(Settings{SyncUX: w.URL}, a, ""); err == nil {
+			t.Errorf("%s: the link names no account: %s", name, link)
+		}
+	}
+}
+
+func TestTemplateIsForAllWithTheSameNames(t *testing.T) {
+	first, err := Apply(acme, "Initech", aliased("initech.example"), "initech.example")
+	if err != nil {
+		t.Fatal(err)
+	}
+	d := aliased("news.globex.example")
+	d.ID = "b6tk3kfkxn4hnxvvwmrgjm4jwa"
+	for i := range d.Records {
+		d.Records[i].Value = strings.Replace(d.Records[i].Value, id, d.ID, 1)
+	}
+	second, err := Apply(acme, "Initech", d, "globex.example")
+	if err != nil || !reflect.DeepEqual(first.Template, second.Template) || second.Host != "news" || second.ID != d.ID {
+		t.Errorf("%+v\n%+v, %v", first, second, err)
+	}
+	d.Records[0].Name = "x" + d.Records[0].Name
+	if third, err := Apply(acme, "Initech", d, "globex.example"); err != nil || third.Template.ServiceID == first.Template.ServiceID {
+		t.Errorf("other names have the same template: %v", err)
+	}
+	moved := acme
+	moved.KeyDomain = "p2-dns.test"
+	if third, err := Apply(moved, "Initech", aliased("initech.example"), "initech.example"); err != nil || third.Template.ServiceID == first.Template.ServiceID {
+		t.Errorf("providers look for the key at the old place: %v", err)
+	}
+	own := aliased("initech.example")
+	own.Records[1].Value = "s1.u42.old.test."
+	for name, c := range map[string]struct {
+		domain api.Domain
+		zone   string
+	}{
+		"the whole zone":     {delegated("initech.example"), "initech.example"},
+		"an imported target": {own, "initech.example"},
+		"another zone":       {aliased("initech.example"), "globex.example"},
+		"no records":         {api.Domain{Domain: "initech.example", Mode: "cname", ID: id}, "initech.example"},
+	} {
+		if a, err := Apply(acme, "Initech", c.domain, c.zone); err == nil {
+			t.Errorf("%s: %+v", name, a)
+		}
+	}
+}
+
+// The rules of the public repository of templates: its README, its schema, and what its linter reports as an error
+// or a warning, also for Cloudflare. Each is written after its text, for the types of records that we have.
+func TestTemplatesKeepTheRulesOfTheRepository(t *testing.T) {
+	for _, d := range []api.Domain{delegated("send.initech.example"), aliased("initech.example")} {
+		a, err := Apply(acme, "Initech", d, "initech.example")
+		if err != nil {
+			t.Fatal(err)
+		}
+		raw, err := json.Marshal(a.Template)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if dir := os.Getenv("AUTHD_TEMPLATES"); dir != "" { // for the repository's own schema
+			if err := os.WriteFile(dir+"/"+a.Template.FileName(), raw, 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		var x struct {
+			ProviderID, ProviderName, ServiceID, ServiceName, SyncPubKeyDomain, SyncRedirectDomain string
+			Version                                                                                int
+			WarnPhishing, HostRequired, SyncBlock, MultiInstance, Shared, SharedProviderName       bool
+			Records                                                                                []map[string]any
+		}
+		if err := json.Unmarshal(raw, &x); err != nil {
+			t.Fatal(err)
+		}
+		rule := func(kept bool, says string) {
+			t.Helper()
+			if !kept {
+				t.Errorf("%s: %s:\n%s", d.Mode, says, raw)
+			}
+		}
+		word := regexp.MustCompile(`^[-._0-9A-Za-z]{1,64}$`)
+		rule(word.MatchString(x.ProviderID) && word.MatchString(x.ServiceID), "IDs have plain characters, at most 64")
+		rule(x.ProviderName != "" && len(x.ProviderName) <= 64 && x.ServiceName != "" && !strings.Contains(x.ProviderName+x.ServiceName, "%"), "names are there, without variables")
+		rule(a.Template.FileName() == strings.ToLower(x.ProviderID+"."+x.ServiceID+".json"), "the file is providerId.serviceId.json")
+		rule(x.Version > 0, "a version")
+		rule(x.SyncPubKeyDomain != "" && !x.WarnPhishing, "links are signed")
+		rule(x.SyncRedirectDomain != "" && !strings.Contains(x.SyncRedirectDomain, " "), "where customers come back to")
+		rule(!x.SyncBlock && !x.MultiInstance && !x.HostRequired, "Cloudflare takes neither")
+		rule(x.SharedProviderName && x.Shared, "links may name an account, also at providers that know an earlier version")
+		rule(len(x.Records) > 0, "records")
+		for i, r := range x.Records {
+			host, points := r["host"].(string), r["pointsTo"].(string)
+			rule(r["type"] == "NS" || r["type"] == "CNAME", "a type that needs no other rules")
+			rule(host != "" && host != "@" && !strings.HasPrefix(host, "%"), "a name below the domain that begins with a fixed part")
+			rule(regexp.MustCompile(`^([a-z0-9-]+\.|%id%\.)+[a-z0-9-]+$`).MatchString(points) && strings.Count(points, "%") == 2, "a target with one variable, and fixed parts")
+			rule(r["ttl"].(float64) > 0, "a TTL")
+			rule(len(r) == 4, "no other properties")
+			for _, before := range x.Records[:i] {
+				rule(!reflect.DeepEqual(r, before), "no record is there twice")
+				rule(before["host"] != host || r["type"] == "NS", "an alias stands alone")
+			}
+			for label := range strings.SplitSeq(host, ".") {
+				rule(!strings.Contains(label, "_") || label == "_domainkey" || label == "_dmarc", "underscores only in registered names")
+			}
+		}
+	}
+}
+
+func TestProvidersThatAnswerBadlyAreNotBelieved(t *testing.T) {
+	reply, status := "", http.StatusOK
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if status == http.StatusFound {
+			http.Redirect(w, r, "http://127.0.0.1:1/", status)
+			return
+		}
+		w.WriteHeader(status)
+		fmt.Fprint(w, reply)
+	}))
+	defer s.Close()
+	host := strings.TrimPrefix(s.URL, "http://")
+	var answer []string
+	var silent error
+	near := []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
+	f, err := New(Config{TXT: func(context.Context, string) ([]string, error) { return answer, silent }, Allow: near})
+	if err != nil {
+		t.Fatal(err)
+	}
+	good := `{"providerName":"Example\n DNS","urlSyncUX":"https://ux.dns.example/x/","urlAPI":"https://api.dns.example"}`
+	for name, c := range map[string]struct {
+		record, reply string
+		status        int
+		none, ok      bool
+	}{
+		"good":                    {host, good, 200, false, true},
+		"no record":               {"", "", 200, true, false},
+		"a former provider":       {host, "", 404, true, false},
+		"only OAuth":              {host, `{"providerName":"x","urlAPI":"https://api.dns.example"}`, 200, true, false},
+		"a fault":                 {host, "", 500, false, false},
+		"a redirect":              {host, "", 302, false, false},
+		"no JSON":                 {host, "<html>", 200, false, false},
+		"endless":                 {host, `{"providerName":"` + strings.Repeat("x", replyBytes), 200, false, false},
+		"a script":                {host, strings.Replace(good, "https://ux", "javascript://ux", 1), 200, false, false},
+		"in the clear":            {host, strings.Replace(good, "https://api", "http://api", 1), 200, false, false},
+		"a private address":       {host, strings.Replace(good, "api.dns.example", "10.0.0.1", 1), 200, false, false},
+		"a name without a dot":    {host, strings.Replace(good, "api.dns.example", "metadata", 1), 200, false, false},
+		"another port":            {host, strings.Replace(good, "api.dns.example", "api.dns.example:22", 1), 200, false, false},
+		"a login":                 {host, strings.Replace(good, "api.dns.example", "me:secret@api.dns.example", 1), 200, false, false},
+		"a record that is no URL": {"a b\x00", "", 200, false, false},
+		"a record with a query":   {host + "/?x=", good, 200, false, false},
+	} {
+		answer, reply, status = []string{c.record}, c.reply, c.status
+		if c.record == "" {
+			answer = nil
+		}
+		got, err := f.Find(t.Context(), "initech.example")
+		if errors.Is(err, ErrNone) != c.none || (err == nil) != c.ok {
+			t.Errorf("%s: %+v, %v", name, got, err)
+		}
+		if c.ok && (got.Name != "Example DNS" || got.SyncUX != "https://ux.dns.example/x") {
+			t.Errorf("%s: %+v", name, got)
+		}
+	}
+	silent = errors.New("no server answers")
+	if _, err := f.Find(t.Context(), "initech.example"); !errors.Is(err, silent) {
+		t.Errorf("nobody could be asked: %v", err)
+	}
+	answer, silent = []string{host}, nil
+	outside, err := New(Config{TXT: f.config.TXT})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := outside.Find(t.Context(), "initech.example"); err == nil || errors.Is(err, ErrNone) {
+		t.Errorf("an address on loopback: %v", err)
+	}
+	if known, err := outside.get(t.Context(), "https://localhost/", nil); err == nil || !strings.Contains(err.Error(), "no public address") {
+		t.Errorf("a name that leads to loopback: %t, %v", known, err)
+	}
+	if _, err := New(Config{}); err == nil {
+		t.Error("a finder that asks nobody")
+	}
+}

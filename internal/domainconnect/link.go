@@ -1,0 +1,146 @@
+package domainconnect
+
+import (
+	"crypto"
+	"crypto/rsa"
+	"crypto/sha256"
+	"crypto/x509"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+
+	"authd/api"
+)
+
+// Key signs links. Providers look for its public key at Host, below the template's SyncPubKeyDomain.
+type Key struct {
+	Host    string
+	Private crypto.Signer // RSA
+}
+
+// accountKey is the parameter with the name that a provider shows beside the platform's, if the template is shared.
+const accountKey = "providerName"
+
+// textSize is how much of a public key one TXT record has. Providers read only the first string of each, which
+// has at most 255 characters.
+const textSize = 200
+
+// Texts are the TXT records for the public key.
+func Texts(public crypto.PublicKey) ([]string, error) {
+	der, err := x509.MarshalPKIXPublicKey(public)
+	if err != nil {
+		return nil, fmt.Errorf("writing the public key for DNS: %w", err)
+	}
+	var texts []string
+	for part := range slices.Chunk([]byte(base64.StdEncoding.EncodeToString(der)), textSize) {
+		texts = append(texts, "p="+strconv.Itoa(len(texts)+1)+",a=RS256,d="+string(part))
+	}
+	return texts, nil
+}
+
+// Link is the address at which a customer sees the change and agrees. back is where they come back to; empty:
+// the provider closes the window.
+//
+// Anybody can have an account at the platform, and send their link to somebody else's customer. So each link names the
+// account, and the signature covers the name.
+func (k Key) Link(s Settings, a Application, back string) (string, error) {
+	if a.Account == "" {
+		return "", errors.New("signing a link: it does not name the account that will send")
+	}
+	values := url.Values{"domain": {a.Domain}, variable: {a.ID}, accountKey: {a.Account}}
+	if a.Tail != "" {
+		values.Set(tailKey, a.Tail)
+	}
+	if a.Host != "" {
+		values.Set("host", a.Host)
+	}
+	if back != "" {
+		values.Set("redirect_uri", back)
+	}
+	// What is signed is what is sent. Encode sorts it, as some providers do before they check.
+	query := values.Encode()
+	sum := sha256.Sum256([]byte(query))
+	signature, err := k.Private.Sign(nil, sum[:], crypto.SHA256) // PKCS #1 v1.5 needs no randomness
+	if err != nil {
+		return "", fmt.Errorf("signing a link: %w", err)
+	}
+	return s.SyncUX + Path(a.Template) + "/apply?" + query +
+		"&key=" + url.QueryEscape(k.Host) + "&sig=" + url.QueryEscape(base64.StdEncoding.EncodeToString(signature)), nil
+}
+
+// Path is where providers have a template.
+func Path(t api.Template) string {
+	return "/v2/domainTemplates/providers/" + url.PathEscape(t.ProviderID) + "/services/" + url.PathEscape(t.ServiceID)
+}
+
+// verify checks the signature of a query, as a provider does: it is over all that was sent but key and sig.
+func verify(query string, texts []string) error {
+	var signed []string
+	signature := ""
+	for part := range strings.SplitSeq(query, "&") {
+		switch name, value, _ := strings.Cut(part, "="); name {
+		case "sig":
+			signature = value
+		case "key":
+		default:
+			signed = append(signed, part)
+		}
+	}
+	text, err := url.QueryUnescape(signature)
+	if err != nil {
+		return fmt.Errorf("reading the signature: %w", err)
+	}
+	raw, err := base64.StdEncoding.DecodeString(text)
+	if err != nil {
+		return fmt.Errorf("reading the signature: %w", err)
+	}
+	key, err := publicKey(texts)
+	if err != nil {
+		return err
+	}
+	sum := sha256.Sum256([]byte(strings.Join(signed, "&")))
+	if err := rsa.VerifyPKCS1v15(key, crypto.SHA256, sum[:], raw); err != nil {
+		return errors.New("the signature is not the platform's")
+	}
+	return nil
+}
+
+// publicKey reads TXT records, in any order.
+func publicKey(texts []string) (*rsa.PublicKey, error) {
+	parts := map[int]string{}
+	for _, text := range texts {
+		number, data := 0, ""
+		for field := range strings.SplitSeq(text, ",") {
+			switch name, value, _ := strings.Cut(field, "="); name {
+			case "p":
+				number, _ = strconv.Atoi(value) // 0: it is another record
+			case "d":
+				data = value
+			}
+		}
+		if number > 0 {
+			parts[number] = data
+		}
+	}
+	all := ""
+	for i := range len(parts) {
+		all += parts[i+1]
+	}
+	der, err := base64.StdEncoding.DecodeString(all)
+	if err != nil || all == "" {
+		return nil, errors.New("DNS has no public key there")
+	}
+	public, err := x509.ParsePKIXPublicKey(der)
+	if err != nil {
+		return nil, fmt.Errorf("reading the public key in DNS: %w", err)
+	}
+	key, ok := public.(*rsa.PublicKey)
+	if !ok {
+		return nil, errors.New("the key in DNS is not an RSA key")
+	}
+	return key, nil
+}

@@ -1,0 +1,131 @@
+package i18n
+
+import (
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+)
+
+func TestEachLanguageHasAllSentences(t *testing.T) {
+	c, err := Load("") // which checks the values
+	if err != nil {
+		t.Fatal(err)
+	}
+	var tags []string
+	for _, l := range c.Languages {
+		tags = append(tags, l.Tag)
+		for _, code := range slices.Sorted(maps.Keys(English().sentences)) {
+			text, ok := l.sentences[code]
+			if !ok || strings.TrimSpace(text) == "" {
+				t.Errorf("%s.json lacks %q", l.Tag, code)
+			}
+			// Whoever reads what is wrong wants to read what to do, and to copy the value at the end.
+			if want := English().sentences[code]; strings.Count(text, "\n") != strings.Count(want, "\n") || strings.HasSuffix(want, "{value}") != strings.HasSuffix(text, "{value}") {
+				t.Errorf("%s.json: %q has other parts than in English: %q", l.Tag, code, text)
+			}
+		}
+	}
+	if want := []string{"en", "de", "es", "fr", "ja", "pt-BR"}; !slices.Equal(tags, want) {
+		t.Errorf("the languages are %q, want %q", tags, want)
+	}
+}
+
+func TestTheBrowserSaysWhichLanguage(t *testing.T) {
+	c, err := Load("")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, one := range []struct{ asked, header, want string }{
+		{"", "", "en"},
+		{"", "de-CH, de;q=0.9, en;q=0.8", "de"},
+		{"", "nl, en;q=0.5, fr;q=0.7", "fr"},
+		{"", "pt-PT", "pt-BR"},
+		{"", "PT-br", "pt-BR"},
+		{"", "fr;q=0, nl", "en"},
+		{"", "de;q=a lot, ja", "ja"},
+		{"ja", "de", "ja"},
+		{"klingon", "de", "de"},
+		{"", strings.Repeat("nl,", maxWishes-1) + "de", "de"},
+		{"", strings.Repeat("nl,", 5000) + "de", "en"},
+	} {
+		if got := c.Choose(one.asked, one.header).Tag; got != one.want {
+			t.Errorf("asked for %q, with Accept-Language %q: %s, want %s", one.asked, one.header, got, one.want)
+		}
+	}
+}
+
+func TestAPlatformHasItsOwnWords(t *testing.T) {
+	for name, one := range map[string]struct{ file, text, err string }{
+		"another sentence":          {"de.json", `{"done":"Geschafft!"}`, ""},
+		"another language":          {"nl.json", `{"language":"Nederlands","done":"Klaar!"}`, ""},
+		"the name in small letters": {"pt-br.json", `{"done":"Geschafft!"}`, ""},
+		"a script and a region":     {"sr-Latn-RS.json", `{"done":"Klaar!"}`, ""},
+		"an underscore":             {"pt_BR.json", `{"done":"Pronto!"}`, "pt_BR.json: browsers do not know a language of this name: rename the file to pt-BR.json"},
+		"no language":               {"deutsch.json", `{"done":"Geschafft!"}`, "deutsch.json: browsers do not know a language of this name: name the file like de.json"},
+		"a code with a typo":        {"de.json", `{"doen":"Geschafft!"}`, `de.json has the code "doen"`},
+		"a value is missing":        {"de.json", `{"let":"{platform} sendet"}`, "must have the values {domain} {platform}"},
+		"no JSON":                   {"de.json", `{"done":`, "reading the sentences of the language de"},
+	} {
+		dir := t.TempDir()
+		if err := os.WriteFile(filepath.Join(dir, one.file), []byte(one.text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		c, err := Load(dir)
+		if one.err != "" {
+			if err == nil || !strings.Contains(err.Error(), one.err) || c.Find("de").Text("done") == "" {
+				t.Errorf("%s: %v", name, err)
+			}
+			continue
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		l := c.Choose(strings.TrimSuffix(one.file, ".json"), "")
+		if got := l.Text("done"); got != "Geschafft!" && got != "Klaar!" || l.Text("check") == "" {
+			t.Errorf("%s: %q, and %q", name, got, l.Text("check"))
+		}
+		if l.Text("language") == "English" {
+			t.Errorf("%s: people read that it is English", name)
+		}
+	}
+	if c, err := Load(filepath.Join(t.TempDir(), "gone")); err == nil || len(c.Languages) < 2 {
+		t.Errorf("a directory that is not there: %v", err)
+	}
+}
+
+// A platform's files stay for years, and a release may have other codes and values than the one before.
+func TestOnlyWhatIsWrongInAPlatformsWordsIsLeftOut(t *testing.T) {
+	dir := t.TempDir()
+	for name, text := range map[string]string{
+		"de.json": `{"done":"Geschafft!","let":"{platform} sendet","of-an-older-release":"Hallo"}`,
+		"fr.json": `{"done":`,
+		"nl.json": `{"done":"Klaar!"}`,
+	} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c, err := Load(dir)
+	if err == nil {
+		t.Fatal("nobody learns what is wrong")
+	}
+	for _, want := range []string{`"of-an-older-release"`, `"let"`, "language fr"} {
+		if !strings.Contains(err.Error(), want) {
+			t.Errorf("%s is missing in: %v", want, err)
+		}
+	}
+	own, err := Load("")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, one := range []struct{ tag, code, want string }{
+		{"de", "done", "Geschafft!"}, {"nl", "done", "Klaar!"}, {"de", "let", own.Find("de").Sentence("let")}, {"fr", "done", own.Find("fr").Sentence("done")},
+	} {
+		if got := c.Find(one.tag).Sentence(one.code); got != one.want {
+			t.Errorf("%s %s: %q, want %q", one.tag, one.code, got, one.want)
+		}
+	}
+}

@@ -1,0 +1,24 @@
+package i18n
+
+import (
+	"strings"
+	"unicode"
+	"unicode/utf8"
+)
+
+// Sentence gives a text a capital letter and a full stop.
+func Sentence(text string) string {
+	text = strings.TrimSpace(text)
+	if text == "" {
+		return ""
+	}
+	r, size := utf8.DecodeRuneInString(text)
+	first, _, _ := strings.Cut(text, " ")
+	if !strings.ContainsAny(first, "._-/:") { // a name stays as it is
+		text = string(unicode.ToUpper(r)) + text[size:]
+	}
+	if !strings.ContainsAny(text[len(text)-1:], ".!?:") {
+		text += "."
+	}
+	return text
+}

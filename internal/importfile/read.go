@@ -1,0 +1,296 @@
+package importfile
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"unicode/utf16"
+
+	"authd/api"
+	"authd/zone"
+)
+
+// row is one domain under way.
+type row struct {
+	line int
+	item api.ImportItem
+}
+
+// Bad is one line that cannot be imported, and why.
+type Bad struct {
+	Line   int
+	Reason string
+}
+
+// Bounds of a file. What the server takes at once is less: the file is sent in parts.
+const (
+	maxLine = 1 << 20
+	maxRows = 2_000_000
+)
+
+// fields are the columns of a CSV file, in the order of the help.
+var fields = map[string]func(r *row, cell string, key func(file string) (string, error)) error{
+	"tenant":      plain(func(r *row) *string { return &r.item.Tenant }),
+	"domain":      plain(func(r *row) *string { return &r.item.Domain }),
+	"mode":        plain(func(r *row) *string { return &r.item.Mode }),
+	"pool":        plain(func(r *row) *string { return &r.item.Pool }),
+	"signs_up_to": plain(func(r *row) *string { return &r.item.SignsUpTo }),
+	"labels": func(r *row, cell string, _ func(string) (string, error)) (err error) {
+		r.item.Labels, err = readLabels(cell)
+		return err
+	},
+	"targets": func(r *row, cell string, _ func(string) (string, error)) (err error) {
+		r.item.Names, r.item.Targets, err = readTargets(cell)
+		return err
+	},
+	"key_file": func(r *row, cell string, key func(string) (string, error)) error {
+		if cell == "" {
+			return nil
+		}
+		text, err := key(cell)
+		if err != nil {
+			return err
+		}
+		r.key().PrivateKey = api.PrivateText(text)
+		return nil
+	},
+	"selector": func(r *row, cell string, _ func(string) (string, error)) error {
+		if cell != "" {
+			r.key().Selector = cell
+		}
+		return nil
+	},
+}
+
+// plain is a column whose cells are taken as they are.
+func plain(in func(*row) *string) func(*row, string, func(string) (string, error)) error {
+	return func(r *row, cell string, _ func(string) (string, error)) error {
+		*in(r) = cell
+		return nil
+	}
+}
+
+// key is the one key that a CSV line can bring.
+func (r *row) key() *api.NewKey {
+	if len(r.item.Keys) == 0 {
+		r.item.Keys = make([]api.NewKey, 1)
+	}
+	return &r.item.Keys[0]
+}
+
+// Options say how to read a file.
+type Options struct {
+	// Key reads a file that the column key_file names. Required.
+	Key func(file string) (string, error)
+}
+
+// List is what a file has.
+type List struct {
+	Items []api.ImportItem // in their order
+	// Bad are lines that are bad by themselves, or repeat another one.
+	Bad []Bad
+}
+
+// Read reads a whole file. The error is for one that cannot be read at all.
+func Read(in io.Reader, o Options) (list List, err error) {
+	buffered, err := plainText(bufio.NewReaderSize(in, 1<<16))
+	if err != nil {
+		return list, err
+	}
+	seen := map[string]int{}
+	take := func(r row, fault error) error {
+		if fault == nil {
+			fault = r.check(seen)
+		}
+		if fault != nil {
+			list.Bad = append(list.Bad, Bad{r.line, fault.Error()})
+			return nil
+		}
+		if len(list.Items) == maxRows {
+			return fmt.Errorf("more than %d lines: split the file", maxRows)
+		}
+		list.Items = append(list.Items, r.item)
+		return nil
+	}
+	unknown, err := readCSV(buffered, []string{"tenant", "domain"}, o.Key, take)
+	if err == nil && len(unknown) > 0 { // somebody may expect them to change something
+		return List{}, fmt.Errorf("unknown columns: %s. To leave a column out, put # before its name", strings.Join(unknown, ", "))
+	}
+	return list, err
+}
+
+// plainText is a text as UTF-8 without a byte order mark. Spreadsheets write one, and save "Unicode text" as UTF-16.
+func plainText(in *bufio.Reader) (*bufio.Reader, error) {
+	head, _ := in.Peek(3) // a shorter file, or one that cannot be read: whoever reads on is told
+	var order binary.ByteOrder = binary.LittleEndian
+	switch {
+	case bytes.HasPrefix(head, []byte("PK\x03")): // as .xlsx and .ods
+		return nil, errors.New("this is a spreadsheet or an archive: save the list as CSV, and use that file")
+	case string(head) == "\ufeff":
+		_, err := in.Discard(len(head))
+		return in, err
+	case bytes.HasPrefix(head, []byte("\xfe\xff")):
+		order = binary.BigEndian
+	case !bytes.HasPrefix(head, []byte("\xff\xfe")):
+		return in, nil
+	}
+	raw, err := io.ReadAll(in)
+	if err != nil {
+		return nil, err
+	}
+	units := make([]uint16, len(raw)/2)
+	for i := range units {
+		units[i] = order.Uint16(raw[2*i:])
+	}
+	return bufio.NewReader(strings.NewReader(string(utf16.Decode(units[1:])))), nil
+}
+
+// check is what can be said of a row without the server.
+func (r *row) check(seen map[string]int) error {
+	if r.item.Tenant == "" {
+		return errors.New("tenant: missing")
+	}
+	name, err := r.name()
+	if err != nil {
+		return err
+	}
+	switch r.item.Mode = strings.ToLower(strings.TrimSpace(r.item.Mode)); r.item.Mode {
+	case "", "delegated", "cname":
+	default:
+		return fmt.Errorf("mode: %q is neither delegated nor cname", bounded(r.item.Mode))
+	}
+	if len(r.item.Keys) > 0 && r.item.Keys[0].PrivateKey == "" {
+		return errors.New("selector: it has no effect without a key_file; leave it out")
+	}
+	key := r.item.Tenant + "\x00" + string(name)
+	if first, repeated := seen[key]; repeated {
+		return fmt.Errorf("domain: %s of tenant %s is on line %d already", name.Host(), r.item.Tenant, first)
+	}
+	seen[key] = r.line
+	r.item.Line = r.line
+	return nil
+}
+
+// name reads the domain.
+func (r *row) name() (zone.Name, error) {
+	if r.item.Domain == "" {
+		return "", errors.New("domain: missing")
+	}
+	name, err := zone.ReadHost(r.item.Domain)
+	if err == nil {
+		err = zone.CheckMailDomain(name)
+	}
+	if err != nil {
+		return "", fmt.Errorf("domain: %w", err)
+	}
+	r.item.Domain = name.Host()
+	return name, nil
+}
+
+var errNotUTF8 = errors.New("not UTF-8: save the file as UTF-8")
+
+// eachRow gives the lines that are not empty, without their ends, and their numbers.
+func eachRow(in io.Reader, take func(n int, text string) error) error {
+	lines := bufio.NewScanner(in)
+	lines.Buffer(make([]byte, 1<<16), maxLine)
+	n := 0
+	for lines.Scan() {
+		n++
+		if len(bytes.TrimSpace(lines.Bytes())) == 0 {
+			continue
+		}
+		if err := take(n, lines.Text()); err != nil {
+			return err
+		}
+	}
+	if errors.Is(lines.Err(), bufio.ErrTooLong) {
+		return fmt.Errorf("line %d: longer than %d bytes", n+1, maxLine)
+	}
+	return lines.Err()
+}
+
+// readLabels reads "tier=gold;region=eu-1".
+func readLabels(cell string) (map[string]string, error) {
+	if cell == "" {
+		return nil, nil
+	}
+	labels := map[string]string{}
+	for _, part := range strings.Split(cell, ";") {
+		name, value, ok := strings.Cut(strings.TrimSpace(part), "=")
+		if !ok || name == "" {
+			return nil, fmt.Errorf("%q is not name=value;name=value", bounded(cell))
+		}
+		if _, twice := labels[name]; twice {
+			return nil, fmt.Errorf("%q is there twice", bounded(name))
+		}
+		labels[name] = value
+	}
+	return labels, nil
+}
+
+// readTargets reads the customer's CNAMEs: "s1=…;s2=…;bounce:em42=…;click:url42=…". What is neither the
+// bounce nor the link host is a selector. Selectors may come without targets, "s1=…;s2": then authd chooses new ones.
+func readTargets(cell string) (*api.Names, *api.NewTargets, error) {
+	if cell == "" {
+		return nil, nil, nil
+	}
+	names, targets := &api.Names{}, &api.NewTargets{}
+	for part := range strings.SplitSeq(cell, ";") {
+		name, target, ok := strings.Cut(strings.TrimSpace(part), "=")
+		if name == "" || ok && target == "" || !ok && strings.Contains(name, ":") {
+			return nil, nil, fmt.Errorf("%q is not NAME=TARGET;NAME=TARGET", bounded(part))
+		}
+		purpose, of, named := strings.Cut(name, ":")
+		if !named {
+			of = purpose
+		}
+		one := func(name, to *string) error {
+			if *to != "" {
+				return fmt.Errorf("there are two %s hosts", purpose)
+			}
+			*name, *to = of, target
+			return nil
+		}
+		var err error
+		switch {
+		case !ok && !slices.Contains(names.DKIM, of):
+			names.DKIM, targets.Keys = append(names.DKIM, of), append(targets.Keys, "")
+		case purpose == "bounce":
+			err = one(&names.Bounce, &targets.Bounce)
+		case purpose == "click":
+			err = one(&names.Click, &targets.Click)
+		case purpose == "dmarc" && !named:
+			targets.DMARC = target
+		case named:
+			err = fmt.Errorf("%q: only bounce: and click: go before a name", bounded(name))
+		case slices.Contains(names.DKIM, of):
+			err = fmt.Errorf("%q is there twice", bounded(of))
+		default:
+			names.DKIM, targets.Keys = append(names.DKIM, of), append(targets.Keys, target)
+		}
+		if err != nil {
+			return nil, nil, err
+		}
+	}
+	if len(names.DKIM) == 1 {
+		return nil, nil, fmt.Errorf("%q is the only selector, and the next key needs another one: add a second, even if the customer does not have its record yet", bounded(names.DKIM[0]))
+	}
+	if strings.Join(targets.Keys, "") == "" {
+		targets.Keys = nil
+	}
+	return names, targets, nil
+}
+
+// bounded is the beginning of an input, for messages.
+func bounded(text string) string {
+	const most = 100
+	if len(text) > most {
+		return text[:most] + "…"
+	}
+	return text
+}

@@ -1,0 +1,285 @@
+package importfile
+
+import (
+	"encoding/json"
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+	"unicode/utf16"
+
+	"authd/api"
+)
+
+// noKeys reads files that name none.
+var noKeys = Options{Key: func(file string) (string, error) { return "", errors.New("no file " + file) }}
+
+func readAll(t *testing.T, text string) ([]api.ImportItem, []Bad) {
+	t.Helper()
+	list, err := Read(strings.NewReader(text), noKeys)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return list.Items, list.Bad
+}
+
+func TestImportMakesTheItemsOfTheAPI(t *testing.T) {
+	csvRows, bad := readAll(t, "domain,tenant,mode,labels,signs_up_to,targets\n"+
+		"send.a.example,acme,delegated,tier=gold; region=eu,a.example,\n"+
+		"b.example,acme,cname,,,s1=x.p-dns.test;s2=y.p-dns.test;bounce:em4=z.p-dns.test\n"+
+		"c.example,acme,cname,,,s1;s2\n"+
+		"d.example,acme,cname,,,s1=w.p-dns.test;s2\n")
+	if len(bad) > 0 {
+		t.Fatal(bad)
+	}
+	var jsonRows []api.ImportItem
+	err := json.Unmarshal([]byte(`[
+{"tenant":"acme","domain":"send.a.example","mode":"delegated","labels":{"tier":"gold","region":"eu"},"signs_up_to":"a.example"},
+{"tenant":"acme","domain":"b.example","mode":"cname","names":{"dkim":["s1","s2"],"bounce":"em4"},"targets":{"keys":["x.p-dns.test","y.p-dns.test"],"bounce":"z.p-dns.test"}},
+{"tenant":"acme","domain":"c.example","mode":"cname","names":{"dkim":["s1","s2"]},"targets":{}},
+{"tenant":"acme","domain":"d.example","mode":"cname","names":{"dkim":["s1","s2"]},"targets":{"keys":["w.p-dns.test",""]}}
+]`), &jsonRows)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i := range csvRows {
+		csvRows[i].Line, jsonRows[i].Line = 0, 0
+		if a, b := jsonOf(t, csvRows[i]), jsonOf(t, jsonRows[i]); a != b {
+			t.Errorf("CSV  %s\nJSON %s", a, b)
+		}
+	}
+	if len(csvRows) != 4 || len(jsonRows) != 4 {
+		t.Errorf("%d and %d rows", len(csvRows), len(jsonRows))
+	}
+}
+
+func TestImportTellsEveryBadLine(t *testing.T) {
+	text := "tenant,domain,mode,labels,targets\n" +
+		"acme,send.good.example,delegated,,\n" + // 2
+		",send.a.example,,,\n" +
+		"acme,,,,\n" +
+		"acme,send..example,,,\n" +
+		"acme,bücher .example,,,\n" +
+		"acme,*.a.example,,,\n" +
+		"acme,send.b.example,both,,\n" +
+		"acme,SEND.good.example.,,,\n" + // 9: again
+		"acme,send.c.example,,oops,\n" +
+		"acme,send.d.example,,a=1;a=2,\n" +
+		"acme,send..e.example\n" +
+		"acme,e.example,cname,,s1=\n" +
+		"acme,f.example,cname,,what:s1=x.p-dns.test\n" +
+		"acme,send.h.example,,,,more\n" +
+		"acme,i.example,cname,,s1=x.p-dns.test\n" +
+		"acme,j.example,cname,,s1=x.p-dns.test;s1\n" +
+		"acme,k.example,cname,,s1;s1\n" +
+		"acme,\"send.g.example,,,\n"
+	rows, bad := readAll(t, text)
+	if len(rows) != 1 {
+		t.Errorf("%d rows were good, not 1", len(rows))
+	}
+	want := []struct {
+		line int
+		has  string
+	}{
+		{3, "tenant: missing"}, {4, "domain: missing"}, {5, "domain: "}, {6, "domain: "}, {7, "domain: "},
+		{8, `mode: "both" is neither`}, {9, "send.good.example of tenant acme is on line 2 already"},
+		{10, `labels: "oops"`}, {11, `labels: "a" is there twice`}, {12, "domain: "},
+		{13, `targets: "s1=" is not NAME=TARGET`}, {14, `targets: "what:s1": only bounce: and click:`}, {15, "6 fields, but the header has 5"},
+		{16, `targets: "s1" is the only selector`}, {17, `"s1" is there twice`}, {18, `"s1" is there twice`}, {19, "not CSV"},
+	}
+	if len(bad) != len(want) {
+		t.Fatalf("%d bad lines, not %d: %v", len(bad), len(want), bad)
+	}
+	for i, w := range want {
+		if bad[i].Line != w.line || !strings.Contains(bad[i].Reason, w.has) {
+			t.Errorf("bad line %+v, not line %d with %q", bad[i], w.line, w.has)
+		}
+	}
+}
+
+// Spreadsheets write a byte order mark.
+func TestImportTakesAByteOrderMarkAndEachNameOnce(t *testing.T) {
+	rows, bad := readAll(t, "\ufefftenant,domain,mode\nacme,a.example,cname\nacme,a.example,delegated\nacme,a.example,cname\n")
+	if len(rows) != 1 || len(bad) != 2 || bad[1].Line != 4 || !strings.Contains(bad[0].Reason, "on line 2 already") {
+		t.Errorf("%d rows, bad lines %+v", len(rows), bad)
+	}
+}
+
+// Spreadsheets separate cells as their user's country does, keep rows that were emptied, and leave out the last cells of
+// a row if they are empty. Header and names are as people write them.
+func TestImportTakesWhatSpreadsheetsWrite(t *testing.T) {
+	utf16le := func(text string) string {
+		b := []byte("\xff\xfe")
+		for _, unit := range utf16.Encode([]rune(text)) {
+			b = append(b, byte(unit), byte(unit>>8))
+		}
+		return string(b)
+	}
+	for name, text := range map[string]string{
+		"semicolons":             "tenant;domain;mode;labels\r\nacme;a.example;cname;\"city=Köln;tier=gold\"\r\n",
+		"the separator's line":   "sep=;\r\ntenant;domain;mode;labels\r\nacme;a.example;cname;\"city=Köln;tier=gold\"\r\n",
+		"its line in quotes":     "\"sep=,\"\r\ntenant,domain,mode,labels\r\nacme,a.example,cname,city=Köln;tier=gold\r\n",
+		"tabs":                   "tenant\tdomain\tmode\tlabels\nacme\ta.example\tcname\tcity=Köln;tier=gold\n",
+		"UTF-16 with tabs":       utf16le("tenant\tdomain\tmode\tlabels\r\nacme\ta.example\tcname\tcity=Köln;tier=gold\r\n"),
+		"emptied rows":           "tenant,domain,mode,labels\r\n,,,\r\nacme,a.example,cname,city=Köln;tier=gold\r\n,,,\r\n\" \",,,\r\n",
+		"an emptied column":      "tenant,domain,mode,labels,,\nacme,a.example,cname,city=Köln;tier=gold,,\n",
+		"no last empty cells":    "tenant,domain,mode,labels,key_file,selector\nacme,a.example,cname,city=Köln;tier=gold\n",
+		"capitals":               "Tenant,Domain,Mode,Labels\nacme,A.Example,CNAME,city=Köln;tier=gold\n",
+		"other words":            "Customer ID,Domain Name,mode,Tags\nacme,a.example,cname,city=Köln;tier=gold\n",
+		"a domain as an address": "tenant,domain,mode,labels\nacme,https://a.example/login , Cname ,city=Köln;tier=gold\n",
+	} {
+		rows, bad := readAll(t, text)
+		if len(rows) != 1 || len(bad) != 0 {
+			t.Errorf("%s: %d rows, bad lines %v", name, len(rows), bad)
+			continue
+		}
+		r := rows[0]
+		if r.Tenant != "acme" || r.Domain != "a.example" || r.Mode != "cname" || r.Labels["city"] != "Köln" || r.Labels["tier"] != "gold" {
+			t.Errorf("%s: %+v", name, r)
+		}
+	}
+	if _, bad := readAll(t, "tenant;domain;labels\nacme;a.example;city=x;tier=gold\n"); len(bad) != 1 || !strings.Contains(bad[0].Reason, "into quotes") {
+		t.Errorf("a cell with a separator in it: %v", bad)
+	}
+}
+
+// Behind the byte order mark the first column may be quoted.
+func TestImportTakesAByteOrderMarkBeforeAnything(t *testing.T) {
+	rows, bad := readAll(t, "\ufeff\"tenant\",\"domain\"\r\n\"acme\",\"send.a.example\"\r\n")
+	if len(rows) != 1 || len(bad) != 0 || rows[0].Tenant != "acme" || rows[0].Domain != "send.a.example" {
+		t.Errorf("%+v, bad lines %+v", rows, bad)
+	}
+}
+
+// A quote that nobody closes is told, and the lines behind it are read: with
+// --skip-bad they would be lost without a word.
+func TestImportStrayQuoteSpoilsItsOwnLineAlone(t *testing.T) {
+	rows, bad := readAll(t, "tenant,domain,labels\n"+
+		"acme,send.a.example,\"tier=gold\n"+
+		"acme,send.b.example,\n"+
+		"acme,send.c.example,tier=\"gold\"\n"+
+		"acme,send.d.example,\"tier=gold\"\n")
+	if len(rows) != 2 || rows[0].Line != 3 || rows[1].Line != 5 || rows[1].Labels["tier"] != "gold" {
+		t.Errorf("%+v", rows)
+	}
+	if len(bad) != 2 || bad[0].Line != 2 || bad[1].Line != 4 || !strings.Contains(bad[0].Reason, "not CSV") {
+		t.Errorf("bad lines %+v", bad)
+	}
+}
+
+// What is not UTF-8 would reach the server as something else.
+func TestImportRefusesLinesThatAreNotUTF8(t *testing.T) {
+	rows, bad := readAll(t, "tenant,domain,labels\nacme,send.a.example,city=M\xfcnchen\n")
+	if len(rows) != 0 || len(bad) != 1 || bad[0].Line != 2 || !strings.Contains(bad[0].Reason, "save the file as UTF-8") {
+		t.Errorf("%d rows, bad lines %+v", len(rows), bad)
+	}
+}
+
+func TestImportRefusesAFileItCannotRead(t *testing.T) {
+	for text, has := range map[string]string{
+		"\xff\xfet\x00e\x00": `column "tenant" is missing`,
+		"\"tenant,domain\n":  "line 1: the header is not CSV",
+		"tenant,domain\nacme," + strings.Repeat("x", maxLine): "line 2: longer than",
+		"":                           "empty",
+		"PK\x03\x04\x14\x00":         "save the list as CSV",
+		"tenant,mode\n":              `column "domain" is missing`,
+		"tenant,domain,tenant\n":     `column "tenant" is there twice`,
+		"account,domain,customer\n":  `column "tenant" is there twice, the second time as "customer"`,
+		"send.a.example,acme\na,b\n": "the first line must name the columns",
+		"tenant,domian\n":            `unknown column "domian": if it is "domain", correct it`,
+		"tenant,domain,Key File1\n":  `if it is "key_file", correct it`,
+		"tenant,domain,slector\n":    `if it is "selector", correct it`,
+		"tenant,domain,label\n":      `if it is "labels", correct it`,
+	} {
+		_, err := Read(strings.NewReader(text), noKeys)
+		if err == nil || !strings.Contains(err.Error(), has) {
+			t.Errorf("%q: %v, not %q", text, err, has)
+		}
+	}
+}
+
+// A platform's list of customers has more than we need. Its other columns are refused by name, until they are marked. Then they spoil no line.
+func TestImportRefusesUnknownColumnsByName(t *testing.T) {
+	for _, c := range []struct{ header, marked, row, unknown string }{
+		{"Code,Company,tenant,domain,Domain 2", "#Code,# Company,tenant,domain,#Domain 2", "7,Initech,acme,a.example,b.example", "Code, Company, Domain 2"},
+		{"customer,tenant,domain,domain_name", "#customer,tenant,domain,#domain_name", "Initech Ltd,acme,a.example,x", "customer, domain_name"},
+		{"tenant,domain,Stra\xdfe", "tenant,domain,#Stra\xdfe", "acme,a.example,K\xf6nigstr. 1", "Stra?e"},
+		{`"Plan, old";tenant;domain`, `"#Plan, old";tenant;domain`, "x;acme;a.example", "Plan, old"},
+		{"tenant,,domain", "tenant,#,domain", "acme,x,a.example", "number 2"},
+	} {
+		if _, err := Read(strings.NewReader(c.header+"\n"+c.row), noKeys); err == nil || !strings.Contains(err.Error(), "unknown columns: "+c.unknown+".") {
+			t.Errorf("%s: %v", c.header, err)
+		}
+		list, err := Read(strings.NewReader(c.marked+"\n"+c.row), noKeys)
+		if err != nil || len(list.Bad) > 0 || len(list.Items) != 1 || list.Items[0].Tenant != "acme" || list.Items[0].Domain != "a.example" {
+			t.Errorf("%s: %+v, %v", c.marked, list, err)
+		}
+	}
+}
+
+func TestImportReadsTheKeysThatAFileNames(t *testing.T) {
+	text := "tenant,domain,key_file,selector\nacme,send.a.example,a.pem,s2024\nacme,send.b.example,none.pem,s1\nacme,send.c.example,,s1\n"
+	list, err := Read(strings.NewReader(text), Options{Key: func(file string) (string, error) {
+		if file != "a.pem" {
+			return "", errors.New("no file " + file)
+		}
+		return "PEM", nil
+	}})
+	items, bad := list.Items, list.Bad
+	if err != nil || len(items) != 1 || len(bad) != 2 || bad[0].Reason != "key_file: no file none.pem" {
+		t.Fatalf("items %v, bad lines %v, error %v", items, bad, err)
+	}
+	if k := items[0].Keys; len(k) != 1 || k[0].Selector != "s2024" || k[0].PrivateKey != "PEM" {
+		t.Errorf("the keys are %+v", k)
+	}
+}
+
+func FuzzReadImport(f *testing.F) {
+	f.Add("tenant,domain,mode,pool,labels\nacme,send.a.example,delegated,default,a=b\n")
+	f.Add("tenant,domain\n\"a\nb\",c\n")
+	f.Add("\ufefftenant,domain,targets\na,b.example,k1=x;k2=y;k3=z\n")
+	f.Fuzz(func(t *testing.T, text string) {
+		list, err := Read(strings.NewReader(text), noKeys)
+		rows, bad := list.Items, list.Bad
+		if err != nil && len(rows)+len(bad) > strings.Count(text, "\n")+1 {
+			t.Fatalf("%d rows and %d bad lines in %q", len(rows), len(bad), text)
+		}
+		for _, r := range rows {
+			if r.Tenant == "" || r.Domain == "" || r.Line < 1 {
+				t.Fatalf("row %+v was taken", r)
+			}
+		}
+	})
+}
+
+func jsonOf(t *testing.T, v any) string {
+	t.Helper()
+	text, err := json.Marshal(v)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
+// A name to which many customers' CNAMEs point cannot become the name of one domain, so it stays as it is.
+func TestImportLeavesNamesThatCustomersShare(t *testing.T) {
+	text := "tenant,domain,mode,targets\n" +
+		"acme,a.example,cname,s1=s1.a.old.test;s2=s2.a.old.test;click:click=track.old.test\n" +
+		"acme,b.example,cname,s1=s1.b.old.test;s2=s2.b.old.test;click:click=Track.old.test.\n" +
+		"acme,c.example,cname,s1=s1.a.old.test;s2=s2.c.old.test\n" +
+		"acme,d.example,cname,s1=s1.d.old.test;s2=s2.d.old.test;bounce:em=u4.old.test;click:url=u4.old.test\n"
+	list, err := Read(strings.NewReader(text), noKeys)
+	if err != nil || len(list.Bad) > 0 {
+		t.Fatalf("%+v, %v", list, err)
+	}
+	if shared := leaveShared(list.Items); len(shared) != 2 || shared["track.old.test"] != 2 || shared["s1.a.old.test"] != 2 {
+		t.Errorf("%v", shared)
+	}
+	var got []string
+	for _, item := range list.Items {
+		got = append(got, strings.Join(item.Targets.Keys, ";")+" "+item.Targets.Bounce+" "+item.Targets.Click)
+	}
+	if want := []string{";s2.a.old.test  ", "s1.b.old.test;s2.b.old.test  ", ";s2.c.old.test  ", "s1.d.old.test;s2.d.old.test u4.old.test u4.old.test"}; !slices.Equal(got, want) {
+		t.Errorf("%q, want %q", got, want)
+	}
+}

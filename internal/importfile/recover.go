@@ -1,0 +1,133 @@
+package importfile
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"authd/api"
+)
+
+// Recovery is what can be made again from a list and the customers' DNS, after a loss of all data.
+type Recovery struct {
+	// Items can be added: with the ID from the customer's DNS, or with the targets or keys of the list.
+	Items []api.ImportItem
+	// Exists is how many are there already.
+	Exists int
+	// Left can't be added, and why.
+	Left []Left
+	// Lacks is what the platform must have first, and how many domains need it.
+	Lacks map[string]int
+}
+
+// Left is a line of the list whose domain can't be made again.
+type Left struct {
+	Line   int    `json:"line"`
+	Tenant string `json:"tenant"`
+	Domain string `json:"domain"`
+	Reason string `json:"reason"`
+}
+
+// findItems is how many domains one request looks for.
+const findItems = 256
+
+// Find looks for the ID of each item in its customer's DNS. It changes nothing. Unproven: the key-encryption key is lost, so
+// no ID proves anything, and the list alone decides.
+func Find(ctx context.Context, c *api.Client, items []api.ImportItem, unproven bool, progress func(done int)) (Recovery, error) {
+	var found []api.FoundID
+	for chunk := range chunks(items, findItems, batchBytes) {
+		got, err := c.FindIDs(ctx, api.Import{Items: chunk})
+		if err == nil && len(got.Results) != len(chunk) {
+			err = fmt.Errorf("the server answered for %d of %d lines", len(got.Results), len(chunk))
+		}
+		if err != nil {
+			return Recovery{}, err
+		}
+		found = append(found, got.Results...)
+		progress(len(found))
+	}
+	return decide(items, found, unproven), nil
+}
+
+// decide says which items get the IDs that their customers' DNS has.
+func decide(items []api.ImportItem, found []api.FoundID, unproven bool) Recovery {
+	r := Recovery{Lacks: map[string]int{}}
+	owners := ownersOf(found, unproven)
+	for i, item := range items {
+		f := found[i]
+		reason := ""
+		switch brought := item.Targets != nil || len(item.Keys) > 0; {
+		case f.Status == "exists":
+			r.Exists++
+			continue
+		case f.Status == "found" && slices.Equal(owners[f.ID], []int{i}):
+			item.ID, item.Copied = f.ID, f.Copied
+			for _, what := range f.Lacks {
+				r.Lacks[what]++
+			}
+		case f.Status == "found" && slices.Contains(owners[f.ID], i):
+			reason = "has the same ID as " + others(items, owners[f.ID], i) + ": delete the wrong lines"
+		case f.Status == "found":
+			reason = "its records have the ID of another domain, or an ID from before the oldest key in the file kek"
+		case f.Status == "none" && brought:
+		case f.Status == "none" && f.Detail == "":
+			reason = "the customer's DNS has no records for authd"
+		case f.Status == "none":
+			reason = "no record has an ID, so the list must have its targets or its key; the customer's DNS has " + f.Detail
+		case f.Status == "silent":
+			reason = "not all name servers of the customer answer, so try again later: " + f.Detail
+		default:
+			reason = f.Detail
+		}
+		if reason != "" {
+			r.Left = append(r.Left, Left{item.Line, item.Tenant, item.Domain, reason})
+			continue
+		}
+		r.Items = append(r.Items, item)
+	}
+	return r
+}
+
+// ownersOf are the places of those lines whose domain an ID can belong to. An ID that was made for a line's tenant and domain
+// belongs to that line alone.
+func ownersOf(found []api.FoundID, unproven bool) map[string][]int {
+	rank := func(f api.FoundID) int { return slices.Index([]string{"none", "name", "tenant"}, f.Proves) }
+	best, owners := map[string]int{}, map[string][]int{}
+	for _, f := range found {
+		if f.Status == "found" {
+			best[f.ID] = max(best[f.ID], rank(f))
+		}
+	}
+	for i, f := range found {
+		if f.Status == "found" && rank(f) == best[f.ID] && (unproven || rank(f) > 0) {
+			owners[f.ID] = append(owners[f.ID], i)
+		}
+	}
+	return owners
+}
+
+// others names the other lines with an ID.
+func others(items []api.ImportItem, places []int, but int) string {
+	const most = 3
+	var list []string
+	for _, at := range places {
+		if at == but {
+			continue
+		}
+		if len(list) == most {
+			return fmt.Sprintf("%s and %d more", strings.Join(list, ", "), len(places)-1-most)
+		}
+		list = append(list, fmt.Sprintf("%s of %s (line %d)", items[at].Domain, items[at].Tenant, items[at].Line))
+	}
+	return strings.Join(list, ", ")
+}
+
+// Missing is what the platform must have first, what most domains need before the rest.
+func (r *Recovery) Missing() []string {
+	return slices.SortedFunc(maps.Keys(r.Lacks), func(a, b string) int {
+		return cmp.Or(r.Lacks[b]-r.Lacks[a], strings.Compare(a, b))
+	})
+}

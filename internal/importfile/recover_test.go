@@ -1,0 +1,91 @@
+package importfile
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"authd/api"
+)
+
+// Each case is a list, and what the DNS of each line's customer has: "tenant domain: ID proof".
+func TestRecoveryGivesAnIDToItsOwnerAlone(t *testing.T) {
+	for _, c := range []struct {
+		name     string
+		unproven bool
+		lines    []string
+		want     []string // lines that are added, with their IDs
+		reasons  []string // of the others, in order
+	}{
+		{"a stranger points a name at somebody's ID", false,
+			[]string{"acme a.example: A tenant", "evil evil.example: A none"}, []string{"a.example A"}, []string{"the ID of another domain"}},
+		{"a stranger claims somebody's name", false,
+			[]string{"evil a.example: A name", "acme a.example: A tenant"}, []string{"a.example A"}, []string{"the ID of another domain"}},
+		{"the domain moved to another tenant", false, []string{"globex a.example: A name"}, []string{"a.example A"}, nil},
+		{"it moved, and a stranger claims its name", false,
+			[]string{"evil a.example: A name", "globex a.example: A name"}, nil, []string{"globex (line 2)", "evil (line 1)"}},
+		{"the owner is not on the list", false, []string{"evil evil.example: A none"}, nil, []string{"the ID of another domain"}},
+		{"the key is lost", true, []string{"acme a.example: A none", "acme b.example: B none"}, []string{"a.example A", "b.example B"}, nil},
+		{"the key is lost, and domains share an ID", true,
+			[]string{"acme a.example: A none", "evil evil.example: A none", "acme b.example: B none"}, []string{"b.example B"}, []string{"evil.example of evil", "a.example of acme"}},
+		{"the key is lost, but not for all", true,
+			[]string{"acme a.example: A tenant", "evil evil.example: A none", "acme b.example: B none"}, []string{"a.example A", "b.example B"}, []string{"the ID of another domain"}},
+	} {
+		var items []api.ImportItem
+		var found []api.FoundID
+		for i, line := range c.lines {
+			var item api.ImportItem
+			f := api.FoundID{Status: "found"}
+			if _, err := fmt.Sscanf(strings.ReplaceAll(line, ":", " "), "%s %s %s %s", &item.Tenant, &item.Domain, &f.ID, &f.Proves); err != nil {
+				t.Fatal(err)
+			}
+			item.Line = i + 1
+			items, found = append(items, item), append(found, f)
+		}
+		r := decide(items, found, c.unproven)
+		var got []string
+		for _, item := range r.Items {
+			got = append(got, item.Domain+" "+item.ID)
+		}
+		if !slices.Equal(got, c.want) || len(r.Left) != len(c.reasons) {
+			t.Errorf("%s: added %q, left %+v", c.name, got, r.Left)
+			continue
+		}
+		for i, want := range c.reasons {
+			if !strings.Contains(r.Left[i].Reason, want) {
+				t.Errorf("%s: %+v, want %q", c.name, r.Left[i], want)
+			}
+		}
+	}
+}
+
+// Where no ID is in DNS, the list must say what was there.
+func TestRecoveryNamesWhatTheListMustHave(t *testing.T) {
+	items := []api.ImportItem{{Line: 2}, {Line: 3}, {Line: 4}, {Line: 5}, {Line: 6}, {Line: 7}}
+	items[0].Targets = &api.NewTargets{Bounce: "u42.old.test"}
+	items[1].Keys = []api.NewKey{{Selector: "s1"}}
+	r := decide(items, []api.FoundID{
+		{Status: "none", Detail: "CNAME u42.old.test."}, {Status: "none", Detail: "v=DKIM1; p=AAAA"}, {Status: "none", Detail: "v=DKIM1; p=BBBB"}, {Status: "none"},
+		{Status: "silent", Detail: "ns1.example answers SERVFAIL"}, {Status: "exists"},
+	}, false)
+	if len(r.Items) != 2 || r.Items[0].Line != 2 || r.Items[1].Line != 3 || r.Exists != 1 || len(r.Left) != 3 {
+		t.Fatalf("%+v", r)
+	}
+	for i, want := range []string{"the customer's DNS has v=DKIM1; p=BBBB", "no records", "try again later"} {
+		if r.Left[i].Line != 4+i || !strings.Contains(r.Left[i].Reason, want) {
+			t.Errorf("%+v, want %q", r.Left[i], want)
+		}
+	}
+}
+
+func TestRecoveryNamesWhatThePlatformLacks(t *testing.T) {
+	items := []api.ImportItem{{Line: 2}, {Line: 3}, {Line: 4}}
+	r := decide(items, []api.FoundID{
+		{Status: "found", ID: "A", Proves: "tenant", Lacks: []string{"nameserver ns3"}}, {Status: "found", ID: "B", Proves: "tenant", Lacks: []string{"zone p-dns.example"}},
+		{Status: "found", ID: "C", Proves: "none", Lacks: []string{"zone evil.example"}},
+	}, false)
+	if got := r.Missing(); !slices.Equal(got, []string{"nameserver ns3", "zone p-dns.example"}) {
+		t.Errorf("%q: a stranger's records count, or the customers' do not", got)
+	}
+}

@@ -1,0 +1,231 @@
+package node
+
+import (
+	"fmt"
+	"math"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+
+	"authd/internal/tomlfile"
+	"authd/keys"
+)
+
+// nodeConfig is one node's file: what this machine may decide alone. What nodes must agree on goes through the API into the log.
+//
+// deploy/authd.toml explains each key, and a test sees that it has them all.
+type nodeConfig struct {
+	ID          string   `toml:"id"`
+	DataDir     string   `toml:"data_dir"`
+	DiskReserve byteSize `toml:"disk_reserve"`
+	PIDFile     string   `toml:"pid_file"`
+
+	DNS       dnsConfig       `toml:"dns"`
+	API       apiConfig       `toml:"api"`
+	Pages     pagesConfig     `toml:"pages"`
+	Reports   reportsConfig   `toml:"reports"`
+	Link      linkConfig      `toml:"link"`
+	Keys      keysConfig      `toml:"keys"`
+	Verify    verifyConfig    `toml:"verify"`
+	Webhooks  webhooksConfig  `toml:"webhooks"`
+	Bootstrap bootstrapConfig `toml:"bootstrap"`
+	Audit     auditConfig     `toml:"audit"`
+	Log       logConfig       `toml:"log"`
+}
+
+type dnsConfig struct {
+	Listen      addresses       `toml:"listen"`
+	Workers     int             `toml:"workers"`
+	NSID        string          `toml:"nsid"`
+	CatchUp     duration        `toml:"catch_up"`
+	PeerAddress string          `toml:"peer_address"`
+	RateLimit   rateLimitConfig `toml:"rate_limit"`
+}
+
+// rateLimitConfig is converted to zone.RateLimit, so its fields are the same.
+type rateLimitConfig struct {
+	Off       bool           `toml:"off"`
+	Answers   int            `toml:"answers"`
+	NXDomains int            `toml:"nxdomain"`
+	Errors    int            `toml:"errors"`
+	Total     int            `toml:"total"`
+	Exempt    []netip.Prefix `toml:"exempt"` // nil: loopback
+}
+
+type apiConfig struct {
+	Listen   addresses `toml:"listen"`
+	CertFile string    `toml:"cert_file"`
+	KeyFile  string    `toml:"key_file"`
+}
+
+type pagesConfig struct {
+	Listen   addresses      `toml:"listen"`
+	CertFile string         `toml:"cert_file"`
+	KeyFile  string         `toml:"key_file"`
+	Proxies  []netip.Prefix `toml:"proxies"`
+	Words    string         `toml:"words"`
+	Login    loginConfig    `toml:"login"`
+}
+
+type loginConfig struct {
+	Issuer           string            `toml:"issuer"`
+	ClientID         string            `toml:"client_id"`
+	ClientSecretFile string            `toml:"client_secret_file"`
+	Address          string            `toml:"address"`
+	GroupsClaim      string            `toml:"groups_claim"`
+	Scopes           []string          `toml:"scopes"`
+	Groups           map[string]string `toml:"groups"`
+}
+
+type reportsConfig struct {
+	Listen addresses `toml:"listen"`
+	Save   string    `toml:"save"`
+}
+
+type linkConfig struct {
+	Listen    string `toml:"listen"`
+	Advertise string `toml:"advertise"`
+	CAFile    string `toml:"ca_file"`
+	CertFile  string `toml:"cert_file"`
+	KeyFile   string `toml:"key_file"`
+}
+
+type keysConfig struct {
+	KEKFile string `toml:"kek_file"`
+	Stock   int    `toml:"stock"`
+}
+
+type verifyConfig struct {
+	Resolvers  addresses      `toml:"resolvers"`
+	Timeout    duration       `toml:"timeout"`
+	ServerPort uint16         `toml:"server_port"`
+	Allow      []netip.Prefix `toml:"allow"`
+	Signed     string         `toml:"signed"`
+}
+
+type webhooksConfig struct {
+	Allow []netip.Prefix `toml:"allow"`
+}
+
+type bootstrapConfig struct {
+	Members         []memberConfig `toml:"members"` // empty: the node waits until a leader adds it
+	ClusterID       string         `toml:"cluster_id"`
+	AdminTokenHash  string         `toml:"admin_token_hash"`
+	AuthorityFile   string         `toml:"authority_file"`
+	Brand           string         `toml:"brand"`
+	VerificationOff bool           `toml:"verification_off"`
+	DemoDNS         netip.AddrPort `toml:"demo_dns"`
+	DemoTenant      string         `toml:"demo_tenant"`
+}
+
+type memberConfig struct {
+	ID      string `toml:"id"`
+	Address string `toml:"address"`
+}
+
+type auditConfig struct {
+	Keep    duration `toml:"keep"`
+	MaxSize byteSize `toml:"max_size"`
+}
+
+type logConfig struct {
+	Level  string `toml:"level"`
+	Format string `toml:"format"`
+}
+
+// loadConfig reads and checks a node's file. Every error names the file, and
+// the line and column or the key.
+func loadConfig(path string) (*nodeConfig, error) {
+	text, err := tomlfile.Read(path)
+	if err != nil {
+		return nil, err
+	}
+	c, err := readConfig(path, text, path)
+	if err != nil {
+		return nil, err
+	}
+	if err := c.checkSecrets(); err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	return c, nil
+}
+
+// readConfig reads and checks the text of a file. It looks at no other file. Paths are relative to that of node.
+func readConfig(path string, text []byte, node string) (*nodeConfig, error) {
+	c, err := parseConfig(path, text)
+	if err != nil {
+		return nil, err
+	}
+	if err := c.resolve(filepath.Dir(node)); err != nil {
+		return nil, fmt.Errorf("reading configuration: %w", err)
+	}
+	if err := c.check(); err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	return c, nil
+}
+
+// parseConfig reads the text alone: no path is resolved, no file looked at.
+func parseConfig(path string, text []byte) (*nodeConfig, error) {
+	c := &nodeConfig{Keys: keysConfig{Stock: keys.DefaultStock}}
+	if err := tomlfile.Parse(path, text, c); err != nil {
+		return nil, err
+	}
+	c.addPorts()
+	return c, nil
+}
+
+// credentialKEK is the name of the systemd credential that holds the
+// key-encryption keys where keys.kek_file is left out (LoadCredential=kek:…).
+const credentialKEK = "kek"
+
+// resolve makes paths absolute, against the directory of the file.
+func (c *nodeConfig) resolve(dir string) error {
+	dir, err := filepath.Abs(dir)
+	if err != nil {
+		return err
+	}
+	if credentials := os.Getenv("CREDENTIALS_DIRECTORY"); c.Keys.KEKFile == "" && credentials != "" {
+		c.Keys.KEKFile = filepath.Join(credentials, credentialKEK)
+	}
+	for _, p := range []*string{
+		&c.DataDir, &c.PIDFile, &c.API.CertFile, &c.API.KeyFile, &c.Pages.CertFile, &c.Pages.KeyFile, &c.Pages.Words, &c.Pages.Login.ClientSecretFile,
+		&c.Link.CAFile, &c.Link.CertFile, &c.Link.KeyFile, &c.Keys.KEKFile, &c.Bootstrap.AuthorityFile, &c.Reports.Save,
+	} {
+		if *p != "" && !filepath.IsAbs(*p) {
+			*p = filepath.Join(dir, *p)
+		}
+	}
+	return nil
+}
+
+type duration = tomlfile.Duration
+
+// byteSize is a number of bytes written "3GiB" in TOML.
+type byteSize int64
+
+// UnmarshalText reads a whole number with B, KiB, MiB or GiB.
+func (s *byteSize) UnmarshalText(text []byte) error {
+	if len(text) == 0 {
+		*s = 0
+		return nil
+	}
+	for _, unit := range []struct {
+		suffix string
+		bytes  int64
+	}{{"KiB", 1 << 10}, {"MiB", 1 << 20}, {"GiB", 1 << 30}, {"B", 1}} {
+		digits, ok := strings.CutSuffix(string(text), unit.suffix)
+		if !ok {
+			continue
+		}
+		n, err := strconv.ParseInt(strings.TrimSpace(digits), 10, 64)
+		if err != nil || n < 0 || n > math.MaxInt64/unit.bytes {
+			break
+		}
+		*s = byteSize(n * unit.bytes)
+		return nil
+	}
+	return fmt.Errorf("%q is not a size such as 512MiB or 3GiB", text)
+}

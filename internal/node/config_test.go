@@ -1,0 +1,353 @@
+package node
+
+import (
+	"crypto/rand"
+	"fmt"
+	"io"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"reflect"
+	"strings"
+	"testing"
+	"time"
+
+	"authd/keys"
+)
+
+// goodConfig writes a directory with a good configuration, changed by edits
+// (old, new, …), and returns the path of its file.
+func goodConfig(t *testing.T, edits ...string) string {
+	t.Helper()
+	dir := t.TempDir()
+	ca, err := openAuthority(dir, "test")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := ca.issue(filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem"), "node-1", nil); err != nil {
+		t.Fatal(err)
+	}
+	if err := secretFile(filepath.Join(dir, "kek"), []byte("not looked at")); err != nil {
+		t.Fatal(err)
+	}
+	text := string(nodeFile{
+		Note: "A test.", ID: "node-1", DataDir: "data",
+		DNS: []string{"127.0.0.1:5301"}, API: []string{"127.0.0.1:8301"}, Link: "127.0.0.1:7301",
+		LinkCA: "ca.pem", LinkCert: "cert.pem", LinkKey: "key.pem", KEK: "kek",
+		Members:   []memberConfig{{ID: "node-1", Address: "127.0.0.1:7301"}},
+		ClusterID: "0123456789abcdef", AdminTokenHash: tokenHash("authd_test"),
+	}.text())
+	for i := 0; i < len(edits); i += 2 {
+		if !strings.Contains(text, edits[i]) {
+			t.Fatalf("the configuration has no %q:\n%s", edits[i], text)
+		}
+		text = strings.Replace(text, edits[i], edits[i+1], 1)
+	}
+	file := filepath.Join(dir, "node.toml")
+	if err := os.WriteFile(file, []byte(text), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	return file
+}
+
+func TestConfigPathsAreRelativeToItsFile(t *testing.T) {
+	file := goodConfig(t)
+	c, err := loadConfig(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir := filepath.Dir(file)
+	if want := filepath.Join(dir, "data"); c.DataDir != want {
+		t.Errorf("data_dir is %s, not %s", c.DataDir, want)
+	}
+	if want := filepath.Join(dir, "kek"); c.Keys.KEKFile != want {
+		t.Errorf("kek_file is %s, not %s", c.Keys.KEKFile, want)
+	}
+	if c.PIDFile != "" {
+		t.Errorf("pid_file is %s, and was not set", c.PIDFile)
+	}
+}
+
+func TestConfigRefusals(t *testing.T) {
+	for name, c := range map[string]struct {
+		edits []string
+		want  string // FILE stands for the file's path
+	}{
+		"unknown key":           {[]string{"[dns]\n", "[dns]\nlistne = []\n"}, `FILE:9:1: unknown key "dns.listne"`},
+		"unknown table":         {[]string{"[dns]\n", "[dsn]\nworkers = 1\n[dns]\n"}, `FILE:8:2: unknown key "dsn"`},
+		"syntax":                {[]string{"[dns]\n", "[dns\n"}, "FILE:8:5: "},
+		"wrong type":            {[]string{"[dns]\n", "[dns]\nworkers = \"two\"\n"}, `FILE:9:11: dns.workers: cannot be a string, in: workers = "two"`},
+		"no list":               {[]string{`["127.0.0.1:5301"]`, `"127.0.0.1:5301"`}, `dns.listen: cannot be a string, in: listen = "127.0.0.1:5301"`},
+		"not an address":        {[]string{`"127.0.0.1:5301"`, `"localhost:domain"`}, `FILE:9:11: dns.listen: invalid port "domain" parsing "localhost:domain", in: listen = ["localhost:domain"]`},
+		"not a duration":        {[]string{"[dns]\n", "[dns]\ncatch_up = \"soon\"\n"}, "FILE:9:12: dns.catch_up"},
+		"not a size":            {[]string{"[dns]\n", "[audit]\nmax_size = \"3GB\"\n[dns]\n"}, "FILE:9:12: audit.max_size"},
+		"missing key":           {[]string{`id       = "node-1"`, ""}, "id: missing"},
+		"missing list":          {[]string{`listen = ["127.0.0.1:5301"]`, ""}, "dns.listen: missing"},
+		"bad id":                {[]string{`id       = "node-1"`, `id = "Node 1"`}, `id: "Node 1" may only have`},
+		"plain HTTP off loop":   {[]string{`"127.0.0.1:8301"`, `"0.0.0.0:8301"`}, "api.listen[0]: 0.0.0.0:8301 is not loopback"},
+		"half a pair":           {[]string{"[api]\n", "[api]\ncert_file = \"cert.pem\"\n"}, "api.cert_file and api.key_file: give both"},
+		"not among members":     {[]string{`{ id = "node-1"`, `{ id = "node-9"`}, `bootstrap.members: this node, "node-1", is not among them`},
+		"bad token hash":        {[]string{tokenHash("authd_test"), "abc"}, "bootstrap.admin_token_hash: not the 64 hex digits"},
+		"no cluster id":         {[]string{`"0123456789abcdef"`, `""`}, "bootstrap.cluster_id: missing"},
+		"unproven in public":    {[]string{`"127.0.0.1:5301"`, `"192.0.2.1:53"`, "[bootstrap]\n", "[bootstrap]\nverification_off = true\n"}, "bootstrap.verification_off: not with 192.0.2.1:53"},
+		"unproven pages":        {[]string{"[link]\n", "[pages]\nlisten = [\"192.0.2.1:443\"]\ncert_file = \"cert.pem\"\nkey_file = \"key.pem\"\n[link]\n", "[bootstrap]\n", "[bootstrap]\nverification_off = true\n"}, "bootstrap.verification_off: not with 192.0.2.1:443"},
+		"pages in the open":     {[]string{"[link]\n", "[pages]\nlisten = [\"127.0.0.1:80\", \"[::]:80\"]\n[link]\n"}, "pages.listen[1]: [::]:80 is not loopback, and plain HTTP is for loopback only: set pages.cert_file"},
+		"half a pair for pages": {[]string{"[link]\n", "[pages]\nkey_file = \"key.pem\"\n[link]\n"}, "pages.cert_file and pages.key_file: give both"},
+		"proxy without length":  {[]string{"[link]\n", "[pages]\nproxies = [\"192.0.2.1\"]\n[link]\n"}, "pages.proxies: "},
+		"a customer to play":    {[]string{"[bootstrap]\n", "[bootstrap]\ndemo_dns = \"127.0.0.1:5310\"\n"}, "bootstrap.demo_dns: 127.0.0.1:5310 is not for this node"},
+		"a customer elsewhere":  {[]string{"[bootstrap]\n", "[bootstrap]\nverification_off = true\ndemo_dns = \"192.0.2.1:53\"\n"}, "bootstrap.demo_dns: 192.0.2.1:53 is not for this node"},
+		"link without a host":   {[]string{`listen    = "127.0.0.1:7301"`, `listen = ":7301"`}, `link.listen: ":7301" is not host:port`},
+		"too much stock":        {[]string{"[keys]\n", "[keys]\nstock = 501\n"}, "keys.stock: 501 is not between 0 and 500"},
+		"too many workers":      {[]string{"[dns]\n", "[dns]\nworkers = 257\n"}, "dns.workers: 257 is not between 0 and 256"},
+		"negative rate":         {[]string{"[dns]\n", "[dns.rate_limit]\nnxdomain = -1\n[dns]\n"}, "dns.rate_limit.nxdomain: -1 is not between 0 and"},
+		"bits behind a prefix":  {[]string{"[dns]\n", "[dns.rate_limit]\nexempt = [\"192.0.2.1/24\"]\n[dns]\n"}, "dns.rate_limit.exempt[0]: 192.0.2.1/24 has host bits set: write 192.0.2.0/24"},
+		"unknown log level":     {[]string{"[dns]\n", "[log]\nlevel = \"loud\"\n[dns]\n"}, `log.level: "loud" is not`},
+		"unknown log format":    {[]string{"[dns]\n", "[log]\nformat = \"xml\"\n[dns]\n"}, `log.format: "xml" is not`},
+		"secret is not there":   {[]string{`"key.pem"`, `"key2.pem"`}, "link.key_file: "},
+		"negative catch-up":     {[]string{"[dns]\n", "[dns]\ncatch_up = \"-1s\"\n"}, "dns.catch_up: -1s is negative"},
+		"negative timeout":      {[]string{"[dns]\n", "[verify]\ntimeout = \"-1s\"\n[dns]\n"}, "verify.timeout: -1s is negative"},
+		"signed name":           {[]string{"[dns]\n", "[verify]\nsigned = \"a..test\"\n[dns]\n"}, "verify.signed: parsing name \"a..test\""},
+		"member twice":          {[]string{`{ id = "node-1"`, `{ id = "node-1", address = "127.0.0.1:7309" }, { id = "node-1"`}, `bootstrap.members[1].id: "node-1" is there twice`},
+		"half a token hash":     {[]string{tokenHash("authd_test"), tokenHash("authd_test")[:32]}, "bootstrap.admin_token_hash: not the 64 hex digits"},
+		"id that ends in a -":   {[]string{`id       = "node-1"`, `id = "node-"`}, `id: "node-" may only have`},
+		"long id":               {[]string{`id       = "node-1"`, `id = "` + strings.Repeat("n", 64) + `"`}, "must have 1 to 63 characters"},
+		"audit for an hour":     {[]string{"[dns]\n", "[audit]\nkeep = \"1h\"\n[dns]\n"}, "audit.keep: 1h0m0s is less than a day"},
+		"negative audit":        {[]string{"[dns]\n", "[audit]\nkeep = \"-48h\"\n[dns]\n"}, "audit.keep: -48h0m0s is less than a day"},
+		"days that are none":    {[]string{"[dns]\n", "[audit]\nkeep = \"1.5d\"\n[dns]\n"}, `"1.5d" is not a number of days`},
+		"days without end":      {[]string{"[dns]\n", "[audit]\nkeep = \"99999999d\"\n[dns]\n"}, "up to 36500"},
+		"days without a unit":   {[]string{"[dns]\n", "[audit]\nkeep = \"400\"\n[dns]\n"}, "audit.keep: "},
+		"audit of a file":       {[]string{"[dns]\n", "[audit]\nmax_size = \"64MiB\"\n[dns]\n"}, "audit.max_size: 67108864 bytes are less than 256MiB"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			file := goodConfig(t, c.edits...)
+			_, err := loadConfig(file)
+			if err == nil {
+				t.Fatal("the file was taken")
+			}
+			if want := strings.ReplaceAll(c.want, "FILE", file); !strings.Contains(err.Error(), want) {
+				t.Errorf("error\n  %v\nhas no\n  %s", err, want)
+			}
+		})
+	}
+}
+
+func TestConfigNamesASignedZone(t *testing.T) {
+	for text, want := range map[string]string{"": "", ".": ".", "Signed.test": "signed.test."} {
+		c, err := loadConfig(goodConfig(t, "[dns]\n", "[verify]\nsigned = \""+text+"\"\n[dns]\n"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := c.Verify.signed().String(); got != want {
+			t.Errorf("%q is %q, want %q", text, got, want)
+		}
+	}
+}
+
+func TestConfigSaysHowLongTheAuditIsKept(t *testing.T) {
+	c, err := loadConfig(goodConfig(t, "[dns]\n", "[audit]\nkeep = \"400d\"\nmax_size = \"20GiB\"\n[dns]\n"))
+	if err != nil || time.Duration(c.Audit.Keep) != 400*24*time.Hour || c.Audit.MaxSize != 20<<30 {
+		t.Errorf("%+v, %v", c, err)
+	}
+	if c, err = loadConfig(goodConfig(t)); err != nil || c.Audit != (auditConfig{}) {
+		t.Errorf("something is removed though nobody asked: %+v, %v", c, err)
+	}
+}
+
+func TestConfigMayBeginWithAByteOrderMark(t *testing.T) {
+	if _, err := loadConfig(goodConfig(t, "# A test.", "\ufeff# A test.")); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestAnAddressWithoutAPortGetsTheUsualOne(t *testing.T) {
+	c, err := parseConfig("node.toml", []byte(`
+[dns]
+listen = ["192.0.2.1", "2001:db8::1", "[2001:db8::2]", "192.0.2.1:5301", "192.0.2.1:0"]
+peer_address = "192.0.2.1"
+[api]
+listen = ["192.0.2.1"]
+[pages]
+listen = ["::1"]
+[reports]
+listen = ["192.0.2.1"]
+[link]
+listen = "2001:db8::1"
+advertise = "n1.p-dns.test"
+[verify]
+resolvers = ["9.9.9.9", "[2620:fe::fe]:5353"]
+[bootstrap]
+members = [{ id = "n1", address = "192.0.2.1" }, { id = "n2", address = "n2.p-dns.test:7302" }]
+`))
+	if err != nil {
+		t.Fatal(err)
+	}
+	got := fmt.Sprintln(c.DNS.Listen, c.DNS.PeerAddress, c.API.Listen, c.Pages.Listen, c.Reports.Listen, c.Link.Listen, c.Link.Advertise, c.Verify.Resolvers, c.Bootstrap.Members)
+	const want = "[192.0.2.1:53 [2001:db8::1]:53 [2001:db8::2]:53 192.0.2.1:5301 192.0.2.1:0] 192.0.2.1:53 [192.0.2.1:8301] [[::1]:8311] [192.0.2.1:25] " +
+		"[2001:db8::1]:7301 n1.p-dns.test:7301 [9.9.9.9:53 [2620:fe::fe]:5353] [{n1 192.0.2.1:7301} {n2 n2.p-dns.test:7302}]"
+	if strings.Join(strings.Fields(got), " ") != want {
+		t.Errorf("got\n%s, want\n%s", got, want)
+	}
+}
+
+func TestConfigRefusesSecretsThatOthersMayRead(t *testing.T) {
+	for _, name := range []string{"kek", "key.pem"} {
+		file := goodConfig(t)
+		secret := filepath.Join(filepath.Dir(file), name)
+		if err := os.Chmod(secret, 0o604); err != nil {
+			t.Fatal(err)
+		}
+		err := (&Serve{Config: file, Check: true}).Run(&Console{Stdout: io.Discard})
+		if err == nil || !strings.Contains(err.Error(), secret+" has mode 0604") || !strings.Contains(err.Error(), "chmod 600") {
+			t.Errorf("%s with mode 0604: %v", name, err)
+		}
+	}
+}
+
+// Customers' mail needs the DNS answers of a node, and these need no secret but that of the node link. A process that
+// takes over from another one is refused all the same: the old one has what the new one lacks.
+func TestANodeStartsWithoutSecretsThatItsAnswersDoNotNeed(t *testing.T) {
+	c, err := loadConfig(goodConfig(t, `"kek"`, `"kek2"`, "[link]", "cert_file = \"lost.pem\"\nkey_file = \"lost.pem\"\n\n[pages.login]\nissuer = \"https://login.acme.test\"\nclient_secret_file = \"lost\"\n\n[link]"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := &process{config: startConfig{nodeConfig: c}, now: time.Now}
+	keks, err := s.read()
+	if err != nil || len(s.lacks) != 3 || !strings.Contains(s.lacks[0].Error(), "keys.kek_file") || !strings.Contains(s.lacks[1].Error(), "api.cert_file") ||
+		!strings.Contains(s.lacks[2].Error(), "pages.login.client_secret_file") {
+		t.Fatalf("lacks %v, %v", s.lacks, err)
+	}
+	if held := keks.Versions(); len(held) != 0 {
+		t.Errorf("it holds %v", held)
+	}
+	if err := keys.NewKEKFile(c.Keys.KEKFile, rand.Reader); err != nil {
+		t.Fatal(err)
+	}
+	if held := keks.Versions(); len(held) != 1 {
+		t.Errorf("the file is there, and it holds %v", held)
+	}
+	if _, _, err := (&process{config: startConfig{nodeConfig: c}, now: time.Now, takeOver: true}).prepare(); err == nil || !strings.Contains(err.Error(), "api.cert_file") {
+		t.Errorf("taking over: %v", err)
+	}
+}
+
+// The next release may have other codes than the platform's own sentences.
+func TestANodeStartsWithSentencesOfAnotherRelease(t *testing.T) {
+	file := goodConfig(t, "[link]", "[pages]\nwords = \"words\"\n\n[link]")
+	words := filepath.Join(filepath.Dir(file), "words")
+	if err := os.Mkdir(words, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(filepath.Join(words, "de.json"), []byte(`{"of-another-release":"Hallo"}`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := (&Serve{Config: file, Check: true}).Run(&Console{Stdout: io.Discard}); err == nil || !strings.Contains(err.Error(), "pages.words: de.json") {
+		t.Errorf("with --check: %v", err)
+	}
+	c, err := loadConfig(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := &process{config: startConfig{nodeConfig: c}, now: time.Now}
+	if _, err := s.read(); err != nil || strings.Contains(fmt.Sprint(s.lacks), "words") {
+		t.Errorf("it does not start, or does not take over: %v, %v", err, s.lacks)
+	}
+}
+
+// Whoever writes the CA's file lets nodes in; whoever writes the data directory replaces the state.
+func TestConfigRefusesWhatEverybodyMayReplace(t *testing.T) {
+	for name, key := range map[string]string{"ca.pem": "link.ca_file", "data": "data_dir"} {
+		file := goodConfig(t)
+		path := filepath.Join(filepath.Dir(file), name)
+		if name == "data" {
+			if err := os.Mkdir(path, 0o700); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if err := os.Chmod(path, 0o777); err != nil {
+			t.Fatal(err)
+		}
+		_, err := loadConfig(file)
+		if err == nil || !strings.Contains(err.Error(), key+": everybody on this machine can write") {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+// deploy/authd.toml is the documentation of the file: it must have every key,
+// and every key it has must exist.
+func TestExampleConfigHasEveryKey(t *testing.T) {
+	const example = "../../deploy/authd.toml"
+	text, err := os.ReadFile(example)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c, err := parseConfig(example, text)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if time.Duration(c.DNS.CatchUp) != defaultCatchUp {
+		t.Errorf("the example's dns.catch_up is %s, the default %s", time.Duration(c.DNS.CatchUp), defaultCatchUp)
+	}
+	var walk func(kind reflect.Type, table string) // "" or "dns."
+	walk = func(kind reflect.Type, table string) {
+		for i := range kind.NumField() {
+			f := kind.Field(i)
+			key := f.Tag.Get("toml")
+			switch {
+			case key == "":
+				t.Errorf("field %s of %s has no key", f.Name, kind.Name())
+			case f.Type.Kind() == reflect.Struct && f.Type != reflect.TypeFor[netip.AddrPort]():
+				if !strings.Contains(string(text), "\n["+table+key+"]\n") {
+					t.Errorf("%s has no table [%s%s]", example, table, key)
+				}
+				walk(f.Type, table+key+".")
+			case !strings.Contains(string(text), "\n"+key+" = "):
+				t.Errorf("%s has no key %s%s", example, table, key)
+			}
+		}
+	}
+	walk(reflect.TypeFor[nodeConfig](), "")
+}
+
+func TestNobodyIsExemptWhereTheListIsEmpty(t *testing.T) {
+	for text, want := range map[string]bool{"": true, "[dns.rate_limit]\nexempt = []\n": false} {
+		c, err := parseConfig("node.toml", []byte(text))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := c.DNS.RateLimit.Exempt == nil; got != want {
+			t.Errorf("%q: loopback exempt %t, want %t", text, got, want)
+		}
+	}
+}
+
+func FuzzParseConfig(f *testing.F) {
+	f.Add([]byte("id = \"node-1\"\n[dns]\nlisten = [\"127.0.0.1:53\"]\n"))
+	f.Add([]byte("[dns]\nlistne = 1\n"))
+	f.Add([]byte("[dns\n"))
+	f.Add([]byte("[audit]\nmax_size = \"3GiB\"\n"))
+	f.Fuzz(func(t *testing.T, text []byte) {
+		c, err := parseConfig("node.toml", text)
+		if (c == nil) == (err == nil) {
+			t.Fatalf("configuration %v with error %v", c, err)
+		}
+		if err != nil && !strings.HasPrefix(err.Error(), "node.toml:") {
+			t.Fatalf("an error without the file: %v", err)
+		}
+	})
+}
+
+func TestByteSizes(t *testing.T) {
+	for text, want := range map[string]byteSize{"": 0, "17B": 17, "2KiB": 2048, "512MiB": 512 << 20, "3GiB": 3 << 30} {
+		var s byteSize
+		if err := s.UnmarshalText([]byte(text)); err != nil || s != want {
+			t.Errorf("%q is %d (%v), not %d", text, s, err, want)
+		}
+	}
+	for _, text := range []string{"3", "3GB", "-1B", "9999999999GiB", "GiB", "1.5GiB"} {
+		var s byteSize
+		if err := s.UnmarshalText([]byte(text)); err == nil {
+			t.Errorf("%q was taken as %d", text, s)
+		}
+	}
+}

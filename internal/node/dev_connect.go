@@ -1,0 +1,57 @@
+package node
+
+import (
+	"context"
+	"strings"
+
+	"authd/api"
+	"authd/internal/domainconnect"
+)
+
+// Example DNS knows Domain Connect, and the template of this cluster. So the set-up page has a button that adds all
+// records with one click.
+
+// oneClick is the provider's part of Domain Connect.
+func (p *panel) oneClick(at string) *domainconnect.Provider {
+	return &domainconnect.Provider{
+		Name: "Example DNS", URL: "http://" + at, Zone: demoZone,
+		Add: func(added []api.Record) error {
+			return p.change(demoZone, func(records []demoRecord) []demoRecord { return replace(demoZone, records, added) })
+		},
+		Template: func(ctx context.Context, path string) (api.Template, bool) {
+			id, err := p.demo(ctx)
+			if err != nil {
+				return api.Template{}, false
+			}
+			t, err := p.client.Template(ctx, id)
+			return t, err == nil && domainconnect.Path(t) == path
+		},
+		TXT: func(ctx context.Context, name string) ([]string, error) { return platformTexts(ctx, p.client, name) },
+	}
+}
+
+// platformTexts are the TXT records of a name in a platform zone, as the nodes answer them.
+func platformTexts(ctx context.Context, c *api.Client, name string) (texts []string, err error) {
+	_, zone, _ := strings.Cut(name, ".")
+	served, err := c.Served(ctx, api.OfZone(zone))
+	if err != nil {
+		return nil, err
+	}
+	for _, r := range served.Items {
+		if r.Type != "TXT" || strings.TrimSuffix(r.Name, ".") != name {
+			continue
+		}
+		for _, v := range r.Values {
+			texts = append(texts, strings.Trim(v, `"`))
+		}
+	}
+	return texts, nil
+}
+
+// announce says in DNS where the provider's part of Domain Connect is.
+func (e *exampleDNS) announce(at string) error {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.web = at
+	return e.answer(e.records)
+}

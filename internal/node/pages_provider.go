@@ -1,0 +1,51 @@
+package node
+
+import (
+	"fmt"
+	"os"
+	"strings"
+
+	"authd/internal/sso"
+)
+
+// check says why nobody can log in with such an account.
+func (c *loginConfig) check() error {
+	if c.Issuer == "" {
+		return nil
+	}
+	config, err := c.read()
+	if err == nil {
+		if err = config.Check(); err != nil {
+			err = fmt.Errorf("pages.login: %w", err)
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("%w; until that is fixed, only access tokens log in to the console", err)
+	}
+	return nil
+}
+
+// read makes a configuration of what the file says, and of the secret that it names.
+func (c *loginConfig) read() (sso.Config, error) {
+	if err := checkSecret("pages.login.client_secret_file", c.ClientSecretFile); err != nil {
+		return sso.Config{}, err
+	}
+	secret, err := os.ReadFile(c.ClientSecretFile)
+	if err != nil {
+		return sso.Config{}, fmt.Errorf("pages.login.client_secret_file: %w", err)
+	}
+	return sso.Config{
+		Issuer: c.Issuer, ClientID: c.ClientID, ClientSecret: strings.TrimSpace(string(secret)), Return: strings.TrimSuffix(c.Address, "/") + "/login/return",
+		Claim: c.GroupsClaim, Scopes: c.Scopes, Groups: c.Groups,
+	}, nil
+}
+
+// open makes what logs people in with their accounts. Check has told why it cannot be made.
+func (c *loginConfig) open(grant sso.Grant) (*sso.Provider, error) {
+	config, err := c.read()
+	if err != nil {
+		return nil, err
+	}
+	config.Grant = grant
+	return sso.New(config)
+}

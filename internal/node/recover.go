@@ -1,0 +1,137 @@
+package node
+
+import (
+	"cmp"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+
+	"authd/cluster"
+	"authd/cluster/state/rule"
+	"authd/internal/i18n"
+)
+
+// Recover is the last resort.
+type Recover struct {
+	Config   string `required:"" type:"path" placeholder:"FILE" help:"The node's configuration file. The node must be stopped."`
+	Reason   string `help:"What happened to the disks of the other nodes, for the audit. The command asks if you leave it out."`
+	DNSMoved bool   `name:"dns-moved" help:"Something other than the old nodes answers at the name servers' addresses."`
+	Yes      bool   `help:"Do not ask."`
+}
+
+func (Recover) Help() string {
+	return `Use this if a majority of the nodes is permanently lost, and one is left. It makes a new cluster from that
+node's disk. What other nodes confirmed and this one never received is lost. The command asks before it
+changes anything.
+
+First destroy the disks of the other nodes. If most of them still run somewhere, they are a second cluster
+with other keys, and customers' mail will fail. So you must state that the disks are destroyed. The command
+stops if it can reach one of the old nodes, or if anything still answers at the name servers' addresses. If
+only the network is broken, repair it instead.
+
+Afterwards add new nodes with authd node add.
+
+    systemctl stop authd-dns
+    authd node recover --config /etc/authd-dns/authd.toml --reason "disks of node-1 and node-2 shredded"
+    systemctl start authd-dns
+`
+}
+
+func (c *Recover) Run(a *Console) (err error) {
+	config, err := loadConfig(c.Config)
+	if err != nil {
+		return err
+	}
+	if err := cluster.CheckData(config.DataDir); err != nil {
+		return err
+	}
+	lock, err := lockData(config.DataDir)
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
+	defer func() { err = errors.Join(err, giveToOwner(config.DataDir)) }()
+	logger, err := config.Log.logger(a.Stderr)
+	if err != nil {
+		return err
+	}
+	address := config.Link.Advertise
+	if address == "" {
+		address = config.Link.Listen
+	}
+	r, err := cluster.OpenRecovery(config.ID, config.DataDir, address, logger)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, r.Close()) }()
+	fmt.Fprintf(a.Stdout, "%s becomes a cluster of one at %s, with %s.\n", r.Member.ID, r.Member.Address, i18n.Count(r.Domains, "domain"))
+	fmt.Fprintf(a.Stdout, "It had applied index %d; its log ends at %d, and is kept up to there. What others acknowledged beyond %d is lost.\n", r.Applied, r.Last, r.Last)
+	if r.Missing > 0 {
+		fmt.Fprintf(a.Stdout, "ITS DISK HAS LOST CHANGES: it had reached index %d. Look for another survivor first.\n", r.Missing)
+	}
+	for _, m := range r.Lost {
+		fmt.Fprintf(a.Stdout, "permanently given up: %s at %s\n", m.ID, cmp.Or(m.Address, "an unknown address"))
+	}
+	if err := c.nobodyLives(a, r, config.Link.CAFile); err != nil {
+		return err
+	}
+	if err := c.agreed(a, r); err != nil {
+		return err
+	}
+	if err := r.Commit(c.Reason); err != nil {
+		return fmt.Errorf("recovering %s: %w", config.ID, err)
+	}
+	_, err = fmt.Fprintf(a.Stdout, "done: start %s, then add other nodes\n", config.ID)
+	return err
+}
+
+// nobodyLives refuses while anything of the old cluster can be reached from here.
+func (c *Recover) nobodyLives(a *Console, r *cluster.Recovery, caFile string) error {
+	if len(r.Lost) == 0 {
+		return nil
+	}
+	ca, err := os.ReadFile(caFile)
+	if err != nil {
+		return fmt.Errorf("reading link.ca_file: %w", err)
+	}
+	roots := x509.NewCertPool()
+	if !roots.AppendCertsFromPEM(ca) {
+		return fmt.Errorf("reading link.ca_file: %s holds no certificate", caFile)
+	}
+	if living := r.Living(a.Ctx, roots); len(living) > 0 {
+		return fmt.Errorf("nothing was changed: %s. If a majority is running, nothing is lost: start this node again, or replace it (authd node remove, authd node add). If not, stop each of them and destroy its data directory first", strings.Join(living, "; "))
+	}
+	if c.DNSMoved {
+		return nil
+	}
+	if answering := r.Answering(a.Ctx); len(answering) > 0 {
+		return fmt.Errorf("nothing was changed: %s, so an old node still runs, but its node link is unreachable from here: stop it and destroy its data directory. If you put another server there, add --dns-moved", strings.Join(answering, "; "))
+	}
+	return nil
+}
+
+// agreed asks for what only the operator can know.
+func (c *Recover) agreed(a *Console, r *cluster.Recovery) error {
+	ask := a.Prompter()
+	if c.Reason == "" && len(r.Lost) > 0 {
+		if c.Yes {
+			return errors.New("nothing was changed: --reason is missing: say where the disks of the other nodes are, such as \"destroyed\"; those that live on would be a second cluster")
+		}
+		var err error
+		if c.Reason, err = ask("State that the disks of those nodes are destroyed (it goes into the audit): "); c.Reason == "" {
+			return errors.Join(errors.New("nothing was changed: without that statement, those nodes may run as a second cluster"), err)
+		}
+	}
+	if n := len(c.Reason); n > rule.MaxReason {
+		return fmt.Errorf("nothing was changed: the reason has %d bytes, at most %d", n, rule.MaxReason)
+	}
+	if c.Yes {
+		return nil
+	}
+	if id, err := ask("Type the id of this node to continue: "); id != r.Member.ID {
+		return errors.Join(fmt.Errorf("nothing was changed: %q is not %s; type that id, or give --yes", id, r.Member.ID), err)
+	}
+	return nil
+}

@@ -1,0 +1,121 @@
+package node
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"authd/cluster/material"
+	"authd/cluster/state"
+	"authd/internal/i18n"
+	"authd/keys"
+)
+
+func summarise(m state.Machine) string {
+	at := time.Unix(m.Time(), 0).UTC().Format(time.RFC3339)
+	return fmt.Sprintf("cluster %s at index %d (%s): %s, %s",
+		m.Settings().ClusterID, m.Index(), at, i18n.Count(m.DomainCount(), "domain"), i18n.Count(m.Accounts().TenantCount(), "tenant"))
+}
+
+// describeSnapshot is what an operator compares before he restores: how much there
+// is, how far counters got, and the ends of the two chains of hashes.
+func describeSnapshot(m state.Machine) string {
+	var b strings.Builder
+	states, stages := map[state.DomainState]int{}, map[string]int{}
+	keysHeld, serial := 0, uint32(0)
+	for d := range m.Domains(state.ID{}) {
+		states[d.State]++
+		serial = max(serial, d.Serial)
+		for _, k := range d.Ring().Keys {
+			keysHeld++
+			stages[k.Stage.String()]++
+		}
+	}
+	b.WriteString("domains:")
+	for s := state.Pending; s <= state.Lost; s++ {
+		if states[s] > 0 || s == state.Verified {
+			fmt.Fprintf(&b, " %d %s,", states[s], s)
+		}
+	}
+	fmt.Fprintf(&b, " highest counter %d\n", serial)
+	fmt.Fprintf(&b, "keys: %d", keysHeld)
+	for _, stage := range slices.Sorted(maps.Keys(stages)) {
+		fmt.Fprintf(&b, ", %d %s", stages[stage], stage)
+	}
+	b.WriteString("\n")
+	for p := range m.Zones().Platforms() {
+		fmt.Fprintf(&b, "zone %s: serial %d, %s\n", p.Apex.Host(), p.Serial, i18n.Count(len(p.Records), "RRset"))
+	}
+	for p := range m.Zones().Pools() {
+		fmt.Fprintf(&b, "pool %s: serial %d\n", p.ID, p.Serial)
+	}
+	seq, head := m.Audit().Head()
+	fmt.Fprintf(&b, "changes: %d, the last one has hash %s\nsum: %016x\n", seq, head, uint64(m.Sum()))
+	return b.String()
+}
+
+type Inspect struct {
+	Identity
+	File   string        `arg:"" help:"A saved backup, or a folder: then the newest *.snapshot in it."`
+	KEK    string        `name:"kek" type:"existingfile" placeholder:"FILE" help:"Try whether this key-encryption key opens the private keys in the backup (default: that in the recovery file, if --identity is one)."`
+	MaxAge time.Duration `placeholder:"30h" help:"Fail if the backup is older."`
+}
+
+func (Inspect) Help() string {
+	return `Reads and checks the whole file. It needs no node, and no access to one. If the backup cannot be opened, is damaged or too
+old, the exit status is 1. So a cron job on the machine that has the private key can watch the backups:
+
+    authd backup check authd-2026-11-21.snapshot
+    authd backup check /srv/authd-backups --identity backup.key --kek kek --max-age 30h
+`
+}
+
+func (c *Inspect) Run(a *Console) error {
+	backup, err := c.Backup(c.File)
+	if err != nil {
+		return err
+	}
+	m, err := backup.read()
+	if err != nil {
+		return err
+	}
+	needed := slices.Sorted(maps.Keys(m.SealedUnder()))
+	old := time.Since(time.Unix(m.Time(), 0)).Round(time.Second)
+	fmt.Fprintf(a.Stdout, "%s: whole, %s\nsaved: %s ago\n%skey-encryption key: version %s\n",
+		backup.Path, summarise(m), old, describeSnapshot(m), strings.Trim(fmt.Sprint(needed), "[]"))
+	if file := cmp.Or(c.KEK, c.recovery()); file != "" {
+		tried, err := opens(m, needed, file)
+		if err != nil {
+			return err
+		}
+		fmt.Fprintf(a.Stdout, "%s %s\n", file, tried)
+	}
+	if c.MaxAge > 0 && old > c.MaxAge {
+		return fmt.Errorf("%s is older than %s", backup.Path, c.MaxAge)
+	}
+	return nil
+}
+
+// opens checks that a file of key-encryption keys has all versions that a snapshot needs, and opens a key in it. It says
+// what that proves.
+func opens(m state.Machine, needed []uint16, file string) (string, error) {
+	store, err := keys.OpenKEKFile(file)
+	if err != nil {
+		return "", fmt.Errorf("reading --kek: %w", err)
+	}
+	for _, v := range needed {
+		if !slices.Contains(store.Versions(), v) {
+			return "", fmt.Errorf("%s lacks version %d of the key-encryption key: add its line, from the file kek of a node or from the safe place", file, v)
+		}
+	}
+	switch found, why := material.Try(m, store); {
+	case why != "":
+		return "", fmt.Errorf("%s is the key-encryption key of another cluster: %s", file, why)
+	case !found:
+		return "was not tried: no domain has a private key yet", nil
+	}
+	return "opens the private keys", nil
+}

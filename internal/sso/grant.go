@@ -1,0 +1,40 @@
+package sso
+
+import (
+	"context"
+	"net/http"
+	"time"
+
+	"authd/api"
+)
+
+// Grant makes an access token for a person.
+type Grant func(ctx context.Context, person, scope string) (token string, err error)
+
+// tokenTime is how long the access token of somebody who logged in with an account is valid. A session of the console is no longer.
+const tokenTime = 12 * time.Hour
+
+// Grants makes access tokens through an API that asks for none. A person's earlier tokens go when they have expired.
+func Grants(root http.RoundTripper, now func() time.Time) Grant {
+	return func(ctx context.Context, person, scope string) (string, error) {
+		c, err := api.NewClient(api.Config{Nodes: []string{"http://localhost"}, Transport: root, UserAgent: "authd-pages"})
+		if err != nil {
+			return "", err
+		}
+		note, at := person+api.ByAccount, now()
+		for t, err := range c.Tokens(ctx) {
+			if err != nil {
+				return "", err
+			}
+			if t.Note != note || t.ExpiresAt == nil || t.ExpiresAt.After(at) {
+				continue
+			}
+			if err := c.RevokeToken(ctx, t.ID); err != nil {
+				return "", err
+			}
+		}
+		ends := at.Add(tokenTime).UTC().Truncate(time.Second)
+		made, err := c.AddToken(ctx, api.NewToken{Scope: scope, Note: note, ExpiresAt: &ends})
+		return string(made.Token), err
+	}
+}

@@ -1,0 +1,245 @@
+// Package survey reads the DKIM records of a platform's customers as receivers of their mail see them. It says what a stolen key would
+// cost the customers (survey.go), and writes the list with which they move to authd (list.go).
+//
+// It needs no node, and changes nothing. It asks resolvers alone, and not too often.
+package survey
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/net/publicsuffix"
+	"golang.org/x/sync/errgroup"
+
+	"authd/internal/dnsprobe"
+	"authd/internal/importfile"
+	"authd/keys"
+	"authd/zone"
+)
+
+// Public resolvers refuse clients that ask much more often, and each question makes them ask the customers' name servers.
+const (
+	perSecond = 500
+	atOnce    = 100 // questions without an answer yet
+	// patience is how long a resolver may look for an answer. Receivers wait about as long.
+	patience = 5 * time.Second
+)
+
+// Config is what Run needs.
+type Config struct {
+	// Resolvers are asked. None: those of this machine.
+	Resolvers []netip.AddrPort
+	// Progress hears how many customers are done. It may be nil.
+	Progress func(done int)
+
+	prober dnsprobe.Config // only tests fill it
+}
+
+// Record is what the customer's DNS has at the selector.
+type Record string
+
+const (
+	CNAME   Record = "cname"   // a CNAME, behind which is a key
+	Pasted  Record = "pasted"  // the key itself
+	None    Record = "none"    // no key that a receiver can use
+	Unknown Record = "unknown" // nobody answered
+)
+
+// Customer is what was found of one customer.
+type Customer struct {
+	Line     int    `json:"line"`
+	Tenant   string `json:"tenant,omitempty"`
+	Domain   string `json:"domain"`
+	Selector string `json:"selector"`
+	Record   Record `json:"record"`
+	PointsTo string `json:"points_to,omitempty"` // the target of the CNAME
+	Short    bool   `json:"short,omitempty"`     // an RSA key of fewer than 2,048 bits
+	TooShort bool   `json:"too_short,omitempty"` // fewer than 1,024 bits, which receivers refuse
+	Sharing  int    `json:"sharing,omitempty"`   // how many other customers have the same key
+	Reason   string `json:"reason,omitempty"`    // why there is no key, or nobody knows
+	LeftOut  string `json:"left_out,omitempty"`  // why List leaves out the customer
+
+	selectors []string
+	targets   []string // of the CNAMEs at the selectors; empty: there is none
+	key       string   // the payload of the record
+	algorithm keys.Algorithm
+}
+
+// Report is what a survey found. Each customer is in one of Zones, Pasted, None and Unknown.
+type Report struct {
+	Zones    []Zone     `json:"zones"` // to which CNAMEs point; that of most customers first
+	Pasted   int        `json:"pasted"`
+	None     int        `json:"none"`
+	Unknown  int        `json:"unknown"`
+	Short    int        `json:"short"` // TooShort are among them
+	TooShort int        `json:"too_short"`
+	Sharing  int        `json:"sharing"`
+	All      []Customer `json:"customers"`
+}
+
+// Zone is a registered domain, and how many customers' CNAMEs point there.
+type Zone struct {
+	Name      string `json:"name"`
+	Customers int    `json:"customers"`
+}
+
+// ErrResolver is why no survey begins if the resolver does not answer.
+var ErrResolver = errors.New("asking the resolver for the root zone")
+
+// Run asks for the records of all customers.
+func Run(ctx context.Context, c Config, list []importfile.Customer) (*Report, error) {
+	c.prober.Resolvers, c.prober.Timeout = c.Resolvers, patience
+	prober, err := dnsprobe.New(c.prober)
+	if err != nil {
+		return nil, err
+	}
+	// Without a resolver, all customers would be unknown, and that would take long.
+	if _, err := prober.Lookup(ctx, zone.Question{Name: zone.Root, Type: zone.TypeSOA}); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrResolver, err)
+	}
+	turn := time.NewTicker(time.Second / perSecond)
+	defer turn.Stop()
+	r := &Report{All: make([]Customer, len(list))}
+	var mu sync.Mutex // guards done, and calls Told one by one
+	done := 0
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(atOnce)
+	for i, customer := range list {
+		group.Go(func() error {
+			r.All[i] = find(customer, func(q zone.Question) (dnsprobe.View, error) {
+				select {
+				case <-turn.C:
+				case <-ctx.Done():
+				}
+				return prober.Lookup(ctx, q)
+			})
+			mu.Lock()
+			defer mu.Unlock()
+			if done++; c.Progress != nil {
+				c.Progress(done)
+			}
+			return ctx.Err()
+		})
+	}
+	if err := group.Wait(); err != nil {
+		return nil, err
+	}
+	r.count()
+	if r.None == len(r.All) { // a private network's resolver may say so of all names
+		return nil, errors.New("receivers find no key of any customer: are the selectors right, and does the resolver know the public DNS?")
+	}
+	return r, nil
+}
+
+// find asks for all selectors of a customer. The first one with a key is the one that signs.
+func find(of importfile.Customer, ask func(zone.Question) (dnsprobe.View, error)) Customer {
+	c := Customer{Line: of.Line, Tenant: of.Tenant, Domain: of.Domain.Host(), Selector: of.Selectors[0], Record: None, selectors: of.Selectors}
+	for _, selector := range of.Selectors {
+		name, err := zone.ParseHost(selector + "._domainkey." + c.Domain)
+		var view dnsprobe.View
+		if err == nil {
+			view, err = ask(zone.Question{Name: name, Type: zone.TypeTXT})
+		}
+		if err != nil {
+			c.Selector, c.Record, c.Reason = selector, Unknown, err.Error()
+			return c
+		}
+		target := ""
+		if len(view.Aliases) > 0 {
+			target = view.Aliases[0].Host()
+		}
+		c.targets = append(c.targets, target)
+		if c.Record != None {
+			continue
+		}
+		if err := c.read(view); err != nil {
+			c.Reason = cmp.Or(c.Reason, err.Error())
+			continue
+		}
+		c.Selector, c.PointsTo, c.Record, c.Reason = selector, target, Pasted, ""
+		if target != "" {
+			c.Record = CNAME
+		}
+	}
+	return c
+}
+
+// read reads the key that a receiver gets.
+func (c *Customer) read(view dnsprobe.View) error {
+	switch {
+	case view.Outcome == dnsprobe.Endless:
+		return errors.New("the CNAMEs never end")
+	case len(view.Records) == 0 && len(view.Aliases) > 0:
+		return fmt.Errorf("there is no key at %s, to which the CNAME points", view.Aliases[len(view.Aliases)-1].Host())
+	case len(view.Records) == 0:
+		return errors.New("there is no record")
+	case len(view.Records) > 1:
+		return fmt.Errorf("there are %d TXT records, and a receiver may read the wrong one", len(view.Records))
+	}
+	payload := strings.Join(view.Records[0].Strings, "")
+	key, err := keys.ParseRecord(payload)
+	if _, short := errors.AsType[keys.ShortKey](err); short {
+		c.Short, c.TooShort, c.key = true, true, payload
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	c.Short, c.key, c.algorithm = key.CheckNew() != nil, key.Payload(), key.Algorithm
+	return nil
+}
+
+// count sums up what was found.
+func (r *Report) count() {
+	zones, sharing := map[string]int{}, map[string]int{}
+	for _, c := range r.All {
+		sharing[c.key]++
+	}
+	for i := range r.All {
+		c := &r.All[i]
+		switch c.Record {
+		case CNAME:
+			zones[registered(c.PointsTo)]++
+		case Pasted:
+			r.Pasted++
+		case None:
+			r.None++
+		case Unknown:
+			r.Unknown++
+		}
+		if c.key != "" {
+			c.Sharing = sharing[c.key] - 1
+		}
+		r.Short += one(c.Short)
+		r.TooShort += one(c.TooShort)
+		r.Sharing += one(c.Sharing > 0)
+	}
+	r.Zones = []Zone{}
+	for _, name := range slices.Sorted(maps.Keys(zones)) {
+		r.Zones = append(r.Zones, Zone{name, zones[name]})
+	}
+	slices.SortStableFunc(r.Zones, func(a, b Zone) int { return b.Customers - a.Customers })
+}
+
+func one(is bool) int {
+	if is {
+		return 1
+	}
+	return 0
+}
+
+// registered is the domain that somebody has registered, at or above a name.
+func registered(host string) string {
+	if of, err := publicsuffix.EffectiveTLDPlusOne(host); err == nil {
+		return of
+	}
+	return host
+}

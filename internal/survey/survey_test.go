@@ -1,0 +1,133 @@
+package survey
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"strings"
+	"testing"
+	"testing/fstest"
+	"testing/synctest"
+
+	"github.com/miekg/dns"
+
+	"authd/internal/importfile"
+	"authd/keys/keystest"
+	"authd/zone"
+)
+
+// asking is a Config whose resolver answers with a function.
+func asking(answer func(name string, m *dns.Msg) error) (c Config) {
+	c.Resolvers = []netip.AddrPort{netip.MustParseAddrPort("192.0.2.53:53")}
+	c.prober.Exchange = func(_ context.Context, _ string, q *dns.Msg, _ netip.AddrPort) (*dns.Msg, error) {
+		m := new(dns.Msg).SetReply(q)
+		m.RecursionAvailable = true
+		return m, answer(q.Question[0].Name, m)
+	}
+	return c
+}
+
+func customer(t *testing.T, tenant, domain string, selectors ...string) importfile.Customer {
+	t.Helper()
+	n, err := zone.ParseHost(domain)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return importfile.Customer{Tenant: tenant, Domain: n, Selectors: selectors}
+}
+
+// Silence is never a no: also if only one of a customer's selectors was not answered.
+func TestSilenceIsUnknown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := asking(func(name string, m *dns.Msg) error {
+			switch {
+			case strings.HasPrefix(name, "silent."):
+				return errors.New("no answer")
+			case strings.HasPrefix(name, "broken."):
+				m.Rcode = dns.RcodeServerFailure
+			case strings.HasPrefix(name, "referred."): // the answer of a server that is no resolver
+				m.Ns = []dns.RR{&dns.NS{Hdr: dns.RR_Header{Name: "example.", Rrtype: dns.TypeNS, Class: dns.ClassINET}, Ns: "ns.example."}}
+			case name != ".":
+				m.Rcode = dns.RcodeNameError
+			}
+			return nil
+		})
+		found, err := Run(t.Context(), c, []importfile.Customer{
+			customer(t, "a", "a.example", "silent"), customer(t, "b", "b.example", "broken"), customer(t, "c", "c.example", "s1", "silent"), customer(t, "d", "d.example", "s1", "s2"),
+			customer(t, "e", "e.example", "referred"),
+		})
+		if err != nil || found.Unknown != 4 || found.None != 1 || found.All[3].Record != None {
+			t.Errorf("%+v, %v", found, err)
+		}
+		if found, err := Run(t.Context(), c, []importfile.Customer{customer(t, "d", "d.example", "s1"), customer(t, "f", "f.example", "s1")}); err == nil {
+			t.Errorf("a resolver that knows no name: %+v", found)
+		}
+	})
+}
+
+// A wrong address must not make all customers unknown, each after some seconds.
+func TestWithoutAResolverNobodyIsAskedFor(t *testing.T) {
+	for name, answer := range map[string]func(m *dns.Msg) error{
+		"silent":  func(*dns.Msg) error { return errors.New("no answer") },
+		"refuses": func(m *dns.Msg) error { m.Rcode = dns.RcodeRefused; return nil },
+	} {
+		c := asking(func(asked string, m *dns.Msg) error {
+			if asked != "." {
+				t.Errorf("%s: asked for %s", name, asked)
+			}
+			return answer(m)
+		})
+		if found, err := Run(t.Context(), c, []importfile.Customer{customer(t, "a", "a.example", "s1")}); err == nil {
+			t.Errorf("%s: %+v", name, found)
+		}
+	}
+}
+
+// The list has customers who share a key with others, also if the CNAMEs of all point to one name.
+func TestTheListLeavesOutWhatTheImportRefuses(t *testing.T) {
+	files, err := ReadKeys(fstest.MapFS{
+		"a/mk1.private": {Data: keystest.Pair(1).PKCS8()}, "b.pem": {Data: keystest.Pair(2).PKCS8()}, "mk1.txt": {Data: []byte("mk1._domainkey IN TXT")},
+	}, "/keys")
+	if err != nil || len(files) != 2 {
+		t.Fatal(files, err)
+	}
+	c := asking(func(name string, m *dns.Msg) error {
+		pair := map[byte]int{'a': 1, 'b': 2, 'c': 3}[name[0]]
+		if pair == 0 {
+			return nil
+		}
+		if pair == 2 {
+			m.Answer = []dns.RR{&dns.CNAME{Hdr: dns.RR_Header{Name: name, Rrtype: dns.TypeCNAME, Class: dns.ClassINET}, Target: "b1.helpdesk.test."}}
+			name = "b1.helpdesk.test."
+		}
+		text := keystest.Pair(pair).Payload()
+		m.Answer = append(m.Answer, &dns.TXT{Hdr: dns.RR_Header{Name: name, Rrtype: dns.TypeTXT, Class: dns.ClassINET}, Txt: []string{text[:200], text[200:]}})
+		return nil
+	})
+	found, err := Run(t.Context(), c, []importfile.Customer{
+		customer(t, "acme", "one.example", "a1"), customer(t, "acme", "two.example", "a1"), customer(t, "globex", "globex.example", "b1"), customer(t, "hooli", "hooli.example", "b1"),
+		customer(t, "initech", "initech.example", "c1"),
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	const want = "tenant,domain,mode,targets,key_file,selector\n" +
+		"acme,one.example,cname,a1;a1-2,/keys/a/mk1.private,a1\nacme,two.example,cname,a1;a1-2,/keys/a/mk1.private,a1\n" +
+		"globex,globex.example,cname,b1;b1-2,/keys/b.pem,b1\nhooli,hooli.example,cname,b1;b1-2,/keys/b.pem,b1\n"
+	if list := found.List(files); string(list) != want {
+		t.Errorf("%s", list)
+	}
+	for i, want := range []string{"", "", "", "", "not in the directory"} {
+		if got := found.All[i].LeftOut; !strings.Contains(got, want) || (got == "") != (want == "") {
+			t.Errorf("%s is left out because %q, not %q", found.All[i].Domain, got, want)
+		}
+	}
+}
+
+func TestNamesOfTenants(t *testing.T) {
+	for id, want := range map[string]bool{"acme": true, "7": true, "a-7": true, "": false, "Acme": false, "a b": false, "a_7": false, "a.b": false, "-a": false, strings.Repeat("a", 64): false} {
+		if isTenant(id) != want {
+			t.Errorf("%q: %t", id, !want)
+		}
+	}
+}

@@ -1,0 +1,190 @@
+// Package webhook posts signed messages to receivers, as specified by Standard Webhooks 1.0.0.
+//
+// Customers choose the addresses of receivers, and nodes stand in the platform's own network. So it connects to
+// public addresses alone, over HTTPS, and looks at the address when it connects: not before, because a name may
+// lead elsewhere a moment later. It follows no redirect, uses no proxy, and reads little of a reply.
+//
+// It knows nothing of events, and tries each message once. Read cluster/leader next (webhooks.go): it says what is
+// sent, and when again. api/server writes the messages.
+package webhook
+
+import (
+	"bytes"
+	"context"
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+
+	"authd/internal/dnsprobe"
+)
+
+const (
+	// patience is how long a receiver may take, the connection included.
+	patience = 15 * time.Second
+	// maxReply is how much of a reply is read, and maxHead how long its header may be.
+	maxReply = 1 << 10
+	maxHead  = 16 << 10
+	// secretPrefix begins the text of a secret.
+	secretPrefix = "whsec_"
+)
+
+// Sender posts messages. Safe for concurrent use.
+type Sender struct {
+	allow  dnsprobe.Networks
+	now    func() time.Time
+	client *http.Client
+}
+
+// New makes a sender. Receivers may be on the Internet and in the allowed networks. In those, any port and plain HTTP are
+// allowed too. now is the clock of signatures.
+func New(allow []netip.Prefix, now func() time.Time) *Sender {
+	s := &Sender{allow: allow, now: now}
+	dialer := &net.Dialer{Timeout: patience, Control: s.allow.Control(errNotPublic)}
+	s.client = &http.Client{
+		Transport: &http.Transport{
+			DialContext: dialer.DialContext, ForceAttemptHTTP2: true, // and no Proxy
+			MaxResponseHeaderBytes: maxHead, MaxIdleConns: 100, MaxIdleConnsPerHost: 8, IdleConnTimeout: 30 * time.Second,
+			DisableCompression: true,
+		},
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+	}
+	return s
+}
+
+// Message is what a receiver gets.
+type Message struct {
+	URL     string
+	ID      string     // without a full stop; the same for each attempt
+	Secrets [][32]byte // each makes a signature
+	Body    []byte     // JSON
+}
+
+// Reply is what came of a message.
+type Reply struct {
+	Status     int    // 0: there was none
+	Problem    string // why there was none
+	Body       string // its first kilobyte
+	Took       time.Duration
+	RetryAfter time.Duration // what the receiver asks for; 0: nothing
+	Held       bool          // it was not sent, because others had their turn
+}
+
+// SecretText is a secret as receivers get it.
+func SecretText(secret [32]byte) string {
+	return secretPrefix + base64.StdEncoding.EncodeToString(secret[:])
+}
+
+// Post sends a message once.
+func (s *Sender) Post(ctx context.Context, m Message) Reply {
+	began := time.Now()
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	r, err := s.post(ctx, m)
+	if err != nil {
+		r.Problem = problemOf(err)
+	}
+	r.Took = time.Since(began)
+	return r
+}
+
+func (s *Sender) post(ctx context.Context, m Message) (r Reply, err error) {
+	if err := s.CheckURL(m.URL); err != nil {
+		return r, err // the node's configuration may be another than when the webhook was added
+	}
+	ask, err := http.NewRequestWithContext(ctx, http.MethodPost, m.URL, bytes.NewReader(m.Body))
+	if err != nil {
+		return r, err
+	}
+	at := strconv.FormatInt(s.now().Unix(), 10)
+	ask.Header.Set("Content-Type", "application/json")
+	ask.Header.Set("User-Agent", "authd")
+	ask.Header.Set("Webhook-Id", m.ID)
+	ask.Header.Set("Webhook-Timestamp", at)
+	ask.Header.Set("Webhook-Signature", sign(m, at))
+	reply, err := s.client.Do(ask)
+	if err != nil {
+		return r, err
+	}
+	defer reply.Body.Close()
+	// The status counts, also if the rest does not come.
+	body, _ := io.ReadAll(io.LimitReader(reply.Body, maxReply))
+	r.Status, r.Body, r.RetryAfter = reply.StatusCode, strings.ToValidUTF8(string(body), "?"), s.retryAfter(reply.Header.Get("Retry-After"))
+	return r, nil
+}
+
+// sign gives the signatures of a message, one for each secret.
+func sign(m Message, at string) string {
+	var all []string
+	for _, secret := range m.Secrets {
+		mac := hmac.New(sha256.New, secret[:])
+		mac.Write([]byte(m.ID + "." + at + "."))
+		mac.Write(m.Body)
+		all = append(all, "v1,"+base64.StdEncoding.EncodeToString(mac.Sum(nil)))
+	}
+	return strings.Join(all, " ")
+}
+
+// retryAfter reads the header of that name: seconds, or a time (RFC 9110 section 10.2.3).
+func (s *Sender) retryAfter(text string) time.Duration {
+	if seconds, err := strconv.ParseUint(text, 10, 31); err == nil {
+		return time.Duration(seconds) * time.Second
+	}
+	if at, err := http.ParseTime(text); err == nil {
+		return max(0, at.Sub(s.now()))
+	}
+	return 0
+}
+
+// errNotPublic does not say whether the name exists, nor where it leads: whoever adds a webhook must not learn of
+// a network that only nodes see.
+var errNotPublic = errors.New("the receiver's name has no public address: it must be reachable from the Internet over port 443, or its network allowed with [webhooks] allow")
+
+// CheckURL says whether a URL can be a receiver's, as far as the URL shows.
+func (s *Sender) CheckURL(text string) error {
+	u, err := url.Parse(text)
+	if err != nil || u.Hostname() == "" || u.Opaque != "" {
+		return errors.New("this is not a URL such as https://hooks.example/authd")
+	}
+	inside := len(s.allow) > 0
+	address, literal := netip.ParseAddr(u.Hostname())
+	switch port := u.Port(); {
+	case u.Scheme != "https" && !(u.Scheme == "http" && inside):
+		return fmt.Errorf("the URL begins with %q: use https, so that nobody can read the events on their way", u.Scheme+":")
+	case u.User != nil:
+		return errors.New("the URL has a user or password: receivers know authd by its signature instead")
+	case u.Fragment != "":
+		return errors.New("the URL has a part after #, which is never sent: leave it out")
+	case port != "" && port != "443" && !inside:
+		return fmt.Errorf("the URL has port %s: receivers must use port 443", port)
+	case literal == nil && !s.allow.Reach(address):
+		return errNotPublic
+	}
+	return nil
+}
+
+// problemOf says why there was no reply.
+func problemOf(err error) string {
+	if outer, ok := errors.AsType[*url.Error](err); ok {
+		err = outer.Err // without the URL
+	}
+	if _, ok := errors.AsType[*net.DNSError](err); ok || errors.Is(err, errNotPublic) {
+		return errNotPublic.Error()
+	}
+	if errors.Is(err, context.DeadlineExceeded) {
+		return fmt.Sprintf("no reply within %s", patience)
+	}
+	if op, ok := errors.AsType[*net.OpError](err); ok {
+		return op.Err.Error() // without the addresses, one of which is the node's own
+	}
+	return err.Error()
+}
