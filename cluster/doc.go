@@ -94,7 +94,7 @@
 //     left).
 //   - Two releases side by side: storage_version.go raises the storage version, and keeps from the log what
 //     an older node can't read.
-//   - The leader: term.go says when this node leads, and has cluster/leader work. clock.go is the
+//   - The leader: term.go says when this node leads, and has internal/leader work. clock.go is the
 //     machine's time.
 //   - Private keys and secrets are made, encrypted and opened in cluster/material.
 //   - Serving (the type): serving.go says which nodes must answer DNS with a change, served.go asks
@@ -105,5 +105,5 @@
 //     is wrong; wrong.go has what a node says is wrong with it, stats.go its figures.
 //   - What goes to the log, and how often: hclog.go and log_limit.go.
 //
-// Read cluster/state for what is replicated, api/server for its caller.
+// Read cluster/state for what is replicated, internal/server for its caller.
 package cluster

@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"authd/cluster"
-	"authd/cluster/leader"
 	"authd/cluster/state"
+	"authd/internal/leader"
 )
 
 // TestMain gives the tests of whole nodes their leader, which imports package cluster.

@@ -12,7 +12,7 @@ import (
 	"authd/zone"
 )
 
-// Package cluster/leader imports this one, and the tests of whole nodes need a leader. So
+// Package internal/leader imports this one, and the tests of whole nodes need a leader. So
 // TestMain, which is of package cluster_test, puts it in here.
 
 // NewLeader makes a leader.

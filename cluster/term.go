@@ -5,7 +5,7 @@ import (
 	"sync"
 )
 
-// Leader does what nobody requests while this node leads: see cluster/leader.
+// Leader does what nobody requests while this node leads: see internal/leader.
 type Leader interface {
 	// Lead works until the term ends, and returns when nothing of that work goes on.
 	Lead(term context.Context)

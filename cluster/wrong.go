@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// Wrong is one thing that is wrong, as the node says it that found out. How urgent it is, and what to do, is in api/server/wrong_kinds.go, by the code.
+// Wrong is one thing that is wrong, as the node says it that found out. How urgent it is, and what to do, is in internal/server/wrong_kinds.go, by the code.
 type Wrong struct {
 	Code    string `cbor:"1,keyasint"`
 	Of      string `cbor:"2,keyasint,omitempty"` // the node, zone or other thing that it is about; empty: the node that says it, or all
@@ -16,7 +16,7 @@ type Wrong struct {
 }
 
 // Wrong lists what this node knows to be wrong, always in the same order. To add something, add a line here; if only the
-// leader can know it, add it to Wrong in cluster/leader.
+// leader can know it, add it to Wrong in internal/leader.
 func (n *Node) Wrong() (list []Wrong) {
 	add := func(code, text string) {
 		if text != "" {

@@ -11,5 +11,5 @@
 // about all that a rotation of many domains replaces (fleet.go), and about signatures that nodes made
 // for mail servers without keys (signed.go).
 //
-// This package does not decide when a key is revoked: keys does, and cluster/leader asks for it.
+// This package does not decide when a key is revoked: keys does, and internal/leader asks for it.
 package usage

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/api/server/servertest"
 	"authd/cluster/state"
 	"authd/internal/node"
+	"authd/internal/server/servertest"
 	"authd/keys"
 )
 

@@ -55,30 +55,30 @@ var arrows = map[string][]string{
 	"cluster/fairqueue":           {},
 	"cluster/usage":               {"cluster/disk", "cluster/state", "keys", "zone"},
 	"cluster":                     {"cluster/disk", "cluster/journal", "cluster/link", "cluster/material", "cluster/state", "cluster/usage", "keys", "zone"},
-	"cluster/leader":              {"cluster", "internal/dnscheck", "cluster/material", "cluster/state", "cluster/fairqueue", "cluster/usage", "keys", "internal/i18n", "zone", "internal/dnsprobe"},
+	"internal/leader":             {"cluster", "internal/dnscheck", "cluster/material", "cluster/state", "cluster/fairqueue", "cluster/usage", "keys", "internal/i18n", "zone", "internal/dnsprobe"},
 	"api":                         {"internal/i18n"},
 	"internal/domainconnect":      {"api", "internal/dnsprobe"},
 	"internal/webhook":            {"internal/dnsprobe"},
 	"internal/dmarc":              {"api", "internal/dkimdiag"},
 	"internal/dmarc/inbox":        {"cluster/fairqueue"},
-	"api/server/reports":          {"api", "internal/dmarc", "internal/dmarc/inbox", "api/server/request", "cluster/fairqueue", "cluster/state", "zone", "internal/dnsprobe"},
+	"internal/server/reports":     {"api", "internal/dmarc", "internal/dmarc/inbox", "internal/server/request", "cluster/fairqueue", "cluster/state", "zone", "internal/dnsprobe"},
 	"internal/dkimdiag":           {"api"},
 	"internal/sso":                {"api"},
 	"internal/importfile":         {"api", "internal/i18n", "zone"},
-	"api/server/request":          {"api", "cluster", "cluster/fairqueue", "cluster/state", "cluster/usage", "keys", "internal/i18n", "zone"},
-	"api/server/listen":           {"cluster/fairqueue"},
-	"api/server/nodes":            {"api", "api/server/request", "cluster", "cluster/fairqueue", "cluster/state"},
-	"api/server/platform":         {"api", "api/server/request", "internal/dnscheck", "cluster/leader", "cluster/state", "keys", "internal/i18n", "zone", "internal/dnsprobe"},
-	"api/server/events":           {"api", "api/server/request", "internal/webhook", "cluster/fairqueue", "cluster/leader", "cluster/state", "zone"},
-	"api/server/signing":          {"api", "api/server/platform", "api/server/request", "internal/dnscheck", "cluster/journal", "cluster/leader", "cluster/state", "cluster/usage", "keys", "zone"},
-	"api/server/tokens":           {"api", "api/server/request", "cluster/state"},
-	"api/server/domains":          {"api", "api/server/reports", "api/server/platform", "api/server/request", "api/server/signing", "cluster", "internal/dnscheck", "cluster/fairqueue", "cluster/leader", "cluster/material", "cluster/state", "cluster/usage", "keys", "internal/i18n", "zone", "internal/dnsprobe"},
-	"api/server/setup":            {"api", "internal/domainconnect", "api/server/domains", "api/server/platform", "api/server/request", "api/server/signing", "cluster/fairqueue", "cluster/leader", "cluster/material", "cluster/state", "cluster/usage", "keys", "internal/i18n", "zone"},
-	"api/server":                  {"api", "api/server/reports", "api/server/domains", "api/server/setup", "api/server/events", "api/server/listen", "api/server/nodes", "api/server/platform", "api/server/request", "api/server/signing", "api/server/tokens", "internal/webhook", "cluster", "internal/dnscheck", "cluster/journal", "cluster/leader", "cluster/material", "cluster/state", "cluster/fairqueue", "cluster/usage", "keys", "internal/i18n", "zone", "internal/dnsprobe"},
+	"internal/server/request":     {"api", "cluster", "cluster/fairqueue", "cluster/state", "cluster/usage", "keys", "internal/i18n", "zone"},
+	"internal/server/listen":      {"cluster/fairqueue"},
+	"internal/server/nodes":       {"api", "internal/server/request", "cluster", "cluster/fairqueue", "cluster/state"},
+	"internal/server/platform":    {"api", "internal/server/request", "internal/dnscheck", "internal/leader", "cluster/state", "keys", "internal/i18n", "zone", "internal/dnsprobe"},
+	"internal/server/events":      {"api", "internal/server/request", "internal/webhook", "cluster/fairqueue", "internal/leader", "cluster/state", "zone"},
+	"internal/server/signing":     {"api", "internal/server/platform", "internal/server/request", "internal/dnscheck", "cluster/journal", "internal/leader", "cluster/state", "cluster/usage", "keys", "zone"},
+	"internal/server/tokens":      {"api", "internal/server/request", "cluster/state"},
+	"internal/server/domains":     {"api", "internal/server/reports", "internal/server/platform", "internal/server/request", "internal/server/signing", "cluster", "internal/dnscheck", "cluster/fairqueue", "internal/leader", "cluster/material", "cluster/state", "cluster/usage", "keys", "internal/i18n", "zone", "internal/dnsprobe"},
+	"internal/server/setup":       {"api", "internal/domainconnect", "internal/server/domains", "internal/server/platform", "internal/server/request", "internal/server/signing", "cluster/fairqueue", "internal/leader", "cluster/material", "cluster/state", "cluster/usage", "keys", "internal/i18n", "zone"},
+	"internal/server":             {"api", "internal/server/reports", "internal/server/domains", "internal/server/setup", "internal/server/events", "internal/server/listen", "internal/server/nodes", "internal/server/platform", "internal/server/request", "internal/server/signing", "internal/server/tokens", "internal/webhook", "cluster", "internal/dnscheck", "cluster/journal", "internal/leader", "cluster/material", "cluster/state", "cluster/fairqueue", "cluster/usage", "keys", "internal/i18n", "zone", "internal/dnsprobe"},
 	"internal/pages":              {"api", "internal/importfile", "internal/i18n"},
 	"cmd/authd":                   {"api", "internal/importfile", "internal/dkimdiag", "cluster/journal", "cluster/state", "internal/agent", "internal/node", "keys", "internal/survey", "zone", "internal/dnsdiag"},
 	"internal/agent":              {"api", "cluster/fairqueue", "internal/tomlfile", "zone", "zone/transfer"},
-	"internal/node":               {"api", "internal/domainconnect", "internal/dmarc/inbox", "internal/sso", "internal/pages", "api/server", "api/server/events", "api/server/listen", "api/server/tokens", "internal/webhook", "cluster", "cluster/journal", "cluster/leader", "cluster/material", "cluster/state", "internal/tomlfile", "keys", "internal/i18n", "zone", "internal/dnsprobe", "zone/transfer"},
+	"internal/node":               {"api", "internal/domainconnect", "internal/dmarc/inbox", "internal/sso", "internal/pages", "internal/server", "internal/server/events", "internal/server/listen", "internal/server/tokens", "internal/webhook", "cluster", "cluster/journal", "internal/leader", "cluster/material", "cluster/state", "internal/tomlfile", "keys", "internal/i18n", "zone", "internal/dnsprobe", "zone/transfer"},
 
 	"cluster/state/accounts":    {"cluster/state/fork", "cluster/state/rule", "zone"},
 	"cluster/state/audit":       {"cluster/state/fork", "cluster/state/rule"},
@@ -97,16 +97,16 @@ var subjects = []string{"cluster/state/accounts", "cluster/state/audit", "cluste
 // testArrows are what tests of a package may import besides: whole nodes are tested with customers' DNS, and
 // the console with the real API. Reports arrive by mail. The import takes the list that a survey writes. The agent signs with real keys.
 var testArrows = map[string][]string{
-	"api/server/reports":  {"cluster"},
-	"api/server/listen":   {"api", "api/server/request", "cluster/state/accounts", "cluster/state/audit"}, // with the whole API
-	"api/server/platform": {"api/server/listen", "cluster"},
-	"api/server/events":   {"api/server/listen", "cluster", "keys"},
-	"api/server/signing":  {"api/server/listen", "internal/webhook", "cluster", "cluster/fairqueue"},
-	"api/server/domains":  {"internal/importfile", "internal/survey"},
-	"api/server/setup":    {"internal/dnsprobe"},
-	"api/server":          {"internal/domainconnect", "internal/sso", "internal/pages", "internal/importfile"},
-	"cluster":             {"internal/dnscheck", "cluster/fairqueue", "internal/dnsprobe"},
-	"cmd/authd":           {"cluster"}, // it reads backups
+	"internal/server/reports":  {"cluster"},
+	"internal/server/listen":   {"api", "internal/server/request", "cluster/state/accounts", "cluster/state/audit"}, // with the whole API
+	"internal/server/platform": {"internal/server/listen", "cluster"},
+	"internal/server/events":   {"internal/server/listen", "cluster", "keys"},
+	"internal/server/signing":  {"internal/server/listen", "internal/webhook", "cluster", "cluster/fairqueue"},
+	"internal/server/domains":  {"internal/importfile", "internal/survey"},
+	"internal/server/setup":    {"internal/dnsprobe"},
+	"internal/server":          {"internal/domainconnect", "internal/sso", "internal/pages", "internal/importfile"},
+	"cluster":                  {"internal/dnscheck", "cluster/fairqueue", "internal/dnsprobe"},
+	"cmd/authd":                {"cluster"}, // it reads backups
 
 	"internal/agent": {"keys"},
 
@@ -114,7 +114,7 @@ var testArrows = map[string][]string{
 }
 
 // aids are packages for tests alone. Each may import what it needs.
-var aids = []string{"api/server/servertest", "cluster/state/rule/ruletest", "internal/agent/vendortest", "keys/keystest", "zone/zonetest"}
+var aids = []string{"internal/server/servertest", "cluster/state/rule/ruletest", "internal/agent/vendortest", "keys/keystest", "zone/zonetest"}
 
 // rooms are the packages that a foreign dependency, or a part of the standard
 // library that means contact with the outside, may be imported by.
@@ -130,18 +130,18 @@ var rooms = []struct {
 	{"github.com/hashicorp", []string{"cluster", "cluster/disk", "cluster/link"}},
 	{"go.etcd.io/bbolt", []string{"cluster/disk"}},
 	{"github.com/cespare/xxhash", []string{"cluster/state", "cluster/state/accounts", "cluster/state/audit", "cluster/state/nodes", "cluster/state/rule"}},
-	{"github.com/fxamacker/cbor", []string{"cluster/state", "cluster/state/rule", "cluster", "cluster/leader", "cluster/link", "cluster/material", "cluster/usage"}},
-	{"github.com/danielgtaylor/huma", []string{"api/server/reports", "api/server", "api/server/domains", "api/server/setup", "api/server/events", "api/server/nodes", "api/server/platform", "api/server/request", "api/server/signing", "api/server/tokens"}},
-	{"github.com/prometheus", []string{"api/server/reports", "api/server", "api/server/domains"}},
+	{"github.com/fxamacker/cbor", []string{"cluster/state", "cluster/state/rule", "cluster", "internal/leader", "cluster/link", "cluster/material", "cluster/usage"}},
+	{"github.com/danielgtaylor/huma", []string{"internal/server/reports", "internal/server", "internal/server/domains", "internal/server/setup", "internal/server/events", "internal/server/nodes", "internal/server/platform", "internal/server/request", "internal/server/signing", "internal/server/tokens"}},
+	{"github.com/prometheus", []string{"internal/server/reports", "internal/server", "internal/server/domains"}},
 	{"github.com/prometheus/procfs", []string{"internal/node"}},
 	{"github.com/coreos/go-oidc", []string{"internal/sso"}},
 	{"github.com/alecthomas/kong", []string{"cmd/authd"}},
 	{"filippo.io/age", []string{"internal/node"}},
 	{"filippo.io/edwards25519", []string{"keys"}},
 	{"github.com/pelletier/go-toml", []string{"internal/node", "internal/tomlfile"}},
-	{"net/http", []string{"api", "internal/domainconnect", "api/server/reports", "internal/sso", "internal/pages", "api/server", "api/server/domains", "api/server/setup", "api/server/events", "api/server/listen", "api/server/nodes", "api/server/platform", "api/server/request", "api/server/signing", "api/server/tokens", "internal/webhook", "cmd/authd", "internal/agent", "internal/node", "bench/chaos"}},
-	{"golang.org/x/net/publicsuffix", []string{"internal/dmarc", "api/server/reports", "api/server/request", "cmd/authd", "internal/survey"}},
-	{"github.com/go-json-experiment", []string{"api/server/request"}},
+	{"net/http", []string{"api", "internal/domainconnect", "internal/server/reports", "internal/sso", "internal/pages", "internal/server", "internal/server/domains", "internal/server/setup", "internal/server/events", "internal/server/listen", "internal/server/nodes", "internal/server/platform", "internal/server/request", "internal/server/signing", "internal/server/tokens", "internal/webhook", "cmd/authd", "internal/agent", "internal/node", "bench/chaos"}},
+	{"golang.org/x/net/publicsuffix", []string{"internal/dmarc", "internal/server/reports", "internal/server/request", "cmd/authd", "internal/survey"}},
+	{"github.com/go-json-experiment", []string{"internal/server/request"}},
 	{"math/rand", nil},
 	{"math/rand/v2", []string{"internal/dnsprobe", "bench/chaos"}},
 	{"os/exec", []string{"deploy/release", "keys", "zone/zonetest", "internal/agent", "internal/node", "bench/chaos"}},
@@ -289,8 +289,8 @@ func TestSharedRequestsKnowNoSubject(t *testing.T) {
 	var follow func(pkg string)
 	follow = func(pkg string) {
 		for _, next := range arrows[pkg] {
-			if strings.HasPrefix(next, "api/server") {
-				t.Errorf("api/server/request depends on %s, through %s", next, pkg)
+			if strings.HasPrefix(next, "internal/server") {
+				t.Errorf("internal/server/request depends on %s, through %s", next, pkg)
 			}
 			if !seen[next] {
 				seen[next] = true
@@ -298,7 +298,7 @@ func TestSharedRequestsKnowNoSubject(t *testing.T) {
 			}
 		}
 	}
-	follow("api/server/request")
+	follow("internal/server/request")
 }
 
 // checkRoom holds the most specific room that names an import.
@@ -354,7 +354,7 @@ func TestTheMachineMeetsNoClockNoEntropyNoDisk(t *testing.T) {
 
 // shown are the packages whose every exported name must have a user outside, tests included:
 // a wall is worth it when it hides more than it shows.
-var shown = []string{"api/server/domains", "api/server/setup", "cluster/disk", "cluster/journal", "cluster/leader", "cluster/link", "cluster/material", "cluster/fairqueue", "cluster/usage"}
+var shown = []string{"internal/server/domains", "internal/server/setup", "cluster/disk", "cluster/journal", "internal/leader", "cluster/link", "cluster/material", "cluster/fairqueue", "cluster/usage"}
 
 // TestWallsShowWhatOthersUse looks for names alone, not for what they are of: one that another
 // package uses for something else passes.

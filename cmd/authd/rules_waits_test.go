@@ -37,7 +37,7 @@ var withoutOver = map[string]string{
 func TestEveryWaitHasAnEnd(t *testing.T) {
 	found := map[string]bool{}
 	for _, s := range sources(t) {
-		if s.test || s.pkg != "cluster/leader" {
+		if s.test || s.pkg != "internal/leader" {
 			continue
 		}
 		for _, d := range s.file.Decls {

@@ -5,7 +5,7 @@
 // A record is judged by where resolution leads, never by the text of one CNAME. So a chain of the
 // customer's own aliases counts, and so does a key that the customer pasted.
 //
-// The package changes nothing. The leader checks all domains regularly (cluster/leader), and the API checks one when
+// The package changes nothing. The leader checks all domains regularly (internal/leader), and the API checks one when
 // somebody asks. Both propose Report.Command if it changes something. Package internal/dnsprobe asks the
 // questions, and cluster/state decides what follows.
 //

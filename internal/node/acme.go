@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/crypto/acme"
 
-	"authd/cluster/leader"
+	"authd/internal/leader"
 )
 
 // certify gets a certificate by ACME (RFC 8555). All nodes have the same account at the CA, because its key follows from the root secret.

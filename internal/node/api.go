@@ -7,8 +7,8 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"authd/api/server"
-	"authd/api/server/listen"
+	"authd/internal/server"
+	"authd/internal/server/listen"
 	"authd/zone"
 )
 

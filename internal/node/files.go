@@ -16,8 +16,8 @@ import (
 
 	"github.com/pelletier/go-toml/v2"
 
-	"authd/api/server/tokens"
 	"authd/cluster/state/accounts"
+	"authd/internal/server/tokens"
 	"authd/keys"
 )
 

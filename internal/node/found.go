@@ -6,12 +6,12 @@ import (
 	"encoding/hex"
 	"time"
 
-	"authd/api/server/tokens"
 	"authd/cluster"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/rule"
+	"authd/internal/server/tokens"
 )
 
 // found makes the cluster's first state: its id and the first admin token, both from the

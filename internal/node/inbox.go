@@ -11,8 +11,8 @@ import (
 	"syscall"
 	"time"
 
-	"authd/api/server"
 	"authd/internal/dmarc/inbox"
+	"authd/internal/server"
 )
 
 // startInbox takes DMARC reports by mail, where the configuration says so. If it cannot listen, it tries again until ctx is done.

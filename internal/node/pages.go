@@ -14,10 +14,10 @@ import (
 	"strings"
 	"syscall"
 
-	"authd/api/server"
-	"authd/api/server/listen"
 	"authd/internal/i18n"
 	"authd/internal/pages"
+	"authd/internal/server"
+	"authd/internal/server/listen"
 	"authd/internal/sso"
 )
 

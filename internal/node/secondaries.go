@@ -12,10 +12,10 @@ import (
 	"time"
 
 	"authd/cluster"
-	"authd/cluster/leader"
 	"authd/cluster/material"
 	"authd/cluster/state"
 	"authd/cluster/state/zones"
+	"authd/internal/leader"
 	"authd/zone"
 	"authd/zone/transfer"
 )

@@ -15,7 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"authd/api/server/listen"
+	"authd/internal/server/listen"
 )
 
 // handover replaces this process by a new one without losing a query. That happens at SIGHUP, for

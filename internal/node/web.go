@@ -12,10 +12,10 @@ import (
 	"sync"
 	"time"
 
-	"authd/api/server"
-	"authd/api/server/listen"
 	"authd/cluster"
-	"authd/cluster/leader"
+	"authd/internal/leader"
+	"authd/internal/server"
+	"authd/internal/server/listen"
 )
 
 // publicCertificate is the certificate that a CA issued for all nodes.

@@ -3,8 +3,8 @@ package node
 import (
 	"slices"
 
-	"authd/api/server"
-	"authd/api/server/events"
+	"authd/internal/server"
+	"authd/internal/server/events"
 	"authd/internal/webhook"
 )
 

@@ -4,8 +4,8 @@
 // public addresses alone, over HTTPS, and looks at the address when it connects: not before, because a name may
 // lead elsewhere a moment later. It follows no redirect, uses no proxy, and reads little of a reply.
 //
-// It knows nothing of events, and tries each message once. Read cluster/leader next (webhooks.go): it says what is
-// sent, and when again. api/server writes the messages.
+// It knows nothing of events, and tries each message once. Read internal/leader next (webhooks.go): it says what is
+// sent, and when again. internal/server writes the messages.
 package webhook
 
 import (

@@ -1,0 +1,16 @@
+package platform_test
+
+import (
+	"testing"
+
+	"authd/internal/server"
+	"authd/internal/server/servertest"
+)
+
+// house is an API with its replica, and what the tests here do with it.
+type house struct{ *servertest.House }
+
+func newHouse(t *testing.T, changes ...func(*server.Config)) *house {
+	t.Helper()
+	return &house{servertest.New(t, changes...)}
+}
