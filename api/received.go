@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"strings"
 	"time"
-
-	"authd/internal/i18n"
 )
 
 // Received is what receivers said of a domain's mail in DMARC reports that were counted (POST /v1/reports).
@@ -64,7 +62,7 @@ func (k *Key) ReceivedText() string {
 	if k.ActivatedAt != nil && r.Since.Before(*k.ActivatedAt) { // on that day
 		since = "the switch on " + k.ActivatedAt.UTC().Format(date)
 	}
-	passed, failed := i18n.Count(int(r.Passed), "message"), i18n.Number(int(r.Failed))
+	passed, failed := count(int(r.Passed), "message"), number(int(r.Failed))
 	if r.Passed == 0 {
 		passed = "no messages"
 	}

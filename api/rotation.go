@@ -2,8 +2,6 @@ package api
 
 import (
 	"time"
-
-	"authd/internal/i18n"
 )
 
 // FleetRotation is a rotation of many domains.
@@ -71,7 +69,7 @@ func (r *FleetRotation) Of() string {
 	case r.Scope.All:
 		return "all domains"
 	}
-	return i18n.Count(r.Domains, "domain")
+	return count(r.Domains, "domain")
 }
 
 // FleetScope is which domains a rotation is of.

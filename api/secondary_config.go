@@ -307,3 +307,11 @@ func (c SecondaryConfig) powerDNS() string {
 	line("# Then: systemctl restart pdns%s", c.copyAnew("; pdns_control retrieve"))
 	return b.String()
 }
+
+// plainName says whether a name needs no escapes in any format. Only its first label can be a wildcard.
+func plainName(name string) bool {
+	name = strings.TrimPrefix(name, "*.")
+	return name != "" && !strings.ContainsFunc(name, func(c rune) bool {
+		return (c < 'a' || c > 'z') && (c < 'A' || c > 'Z') && (c < '0' || c > '9') && c != '-' && c != '_' && c != '.'
+	})
+}

@@ -82,7 +82,7 @@ func TestTheModuleGetsAnotherPathInOneStep(t *testing.T) {
 		}
 	}
 	run(program, "go", "build", "-mod=mod", "-o", os.DevNull, ".")
-	if got := run(program, "go", "list", "-mod=mod", "-deps", "-f", "{{if not .Standard}}{{.ImportPath}}{{end}}", "example.com/mail/authd/api"); got != "example.com/mail/authd/words\nexample.com/mail/authd/api" { // both import nothing but the standard library
+	if got := run(program, "go", "list", "-mod=mod", "-deps", "-f", "{{if not .Standard}}{{.ImportPath}}{{end}}", "example.com/mail/authd/api"); got != "example.com/mail/authd/api" { // both import nothing but the standard library
 		t.Errorf("the client needs %s", got)
 	}
 }

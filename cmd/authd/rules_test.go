@@ -37,6 +37,7 @@ func modulePath(t *testing.T) string {
 // arrows are the packages of ours that a package may import, itself left out.
 // Tests may import their own package and testing aids besides.
 var arrows = map[string][]string{
+	"internal/snippet":            {"api", "internal/i18n"},
 	"zone":                        {},
 	"internal/dnsprobe":           {"zone"},
 	"internal/dnsdiag":            {"zone", "internal/dnsprobe"},
@@ -56,7 +57,7 @@ var arrows = map[string][]string{
 	"cluster/usage":               {"cluster/disk", "cluster/state", "keys", "zone"},
 	"cluster":                     {"cluster/disk", "cluster/journal", "cluster/link", "cluster/material", "cluster/state", "cluster/usage", "keys", "zone"},
 	"internal/leader":             {"cluster", "internal/dnscheck", "cluster/material", "cluster/state", "cluster/fairqueue", "cluster/usage", "keys", "internal/i18n", "zone", "internal/dnsprobe"},
-	"api":                         {"internal/i18n"},
+	"api":                         {},
 	"internal/domainconnect":      {"api", "internal/dnsprobe"},
 	"internal/webhook":            {"internal/dnsprobe"},
 	"internal/dmarc":              {"api", "internal/dkimdiag"},
@@ -73,9 +74,9 @@ var arrows = map[string][]string{
 	"internal/server/signing":     {"api", "internal/server/platform", "internal/server/request", "internal/dnscheck", "cluster/journal", "internal/leader", "cluster/state", "cluster/usage", "keys", "zone"},
 	"internal/server/tokens":      {"api", "internal/server/request", "cluster/state"},
 	"internal/server/domains":     {"api", "internal/server/reports", "internal/server/platform", "internal/server/request", "internal/server/signing", "cluster", "internal/dnscheck", "cluster/fairqueue", "internal/leader", "cluster/material", "cluster/state", "cluster/usage", "keys", "internal/i18n", "zone", "internal/dnsprobe"},
-	"internal/server/setup":       {"api", "internal/domainconnect", "internal/server/domains", "internal/server/platform", "internal/server/request", "internal/server/signing", "cluster/fairqueue", "internal/leader", "cluster/material", "cluster/state", "cluster/usage", "keys", "internal/i18n", "zone"},
+	"internal/server/setup":       {"internal/snippet", "api", "internal/domainconnect", "internal/server/domains", "internal/server/platform", "internal/server/request", "internal/server/signing", "cluster/fairqueue", "internal/leader", "cluster/material", "cluster/state", "cluster/usage", "keys", "internal/i18n", "zone"},
 	"internal/server":             {"api", "internal/server/reports", "internal/server/domains", "internal/server/setup", "internal/server/events", "internal/server/listen", "internal/server/nodes", "internal/server/platform", "internal/server/request", "internal/server/signing", "internal/server/tokens", "internal/webhook", "cluster", "internal/dnscheck", "cluster/journal", "internal/leader", "cluster/material", "cluster/state", "cluster/fairqueue", "cluster/usage", "keys", "internal/i18n", "zone", "internal/dnsprobe"},
-	"internal/pages":              {"api", "internal/importfile", "internal/i18n"},
+	"internal/pages":              {"internal/snippet", "api", "internal/importfile", "internal/i18n"},
 	"cmd/authd":                   {"api", "internal/importfile", "internal/dkimdiag", "cluster/journal", "cluster/state", "internal/agent", "internal/node", "keys", "internal/survey", "zone", "internal/dnsdiag"},
 	"internal/agent":              {"api", "cluster/fairqueue", "internal/tomlfile", "zone", "zone/transfer"},
 	"internal/node":               {"api", "internal/domainconnect", "internal/dmarc/inbox", "internal/sso", "internal/pages", "internal/server", "internal/server/events", "internal/server/listen", "internal/server/tokens", "internal/webhook", "cluster", "cluster/journal", "internal/leader", "cluster/material", "cluster/state", "internal/tomlfile", "keys", "internal/i18n", "zone", "internal/dnsprobe", "zone/transfer"},

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/internal/snippet"
 )
 
 // registerSetup adds the pages that a customer opens from a set-up link. The link's secret is all that a
@@ -247,7 +248,7 @@ func (h *Handler) setupSteps(w http.ResponseWriter, r *http.Request) {
 	if format == "" {
 		format = "text"
 	}
-	text, err := s.Snippet(format, api.SnippetOptions{Paste: askedOf(r).Paste, Link: pageAddress(r, s.Appearance), Words: h.language(r)})
+	text, err := snippet.Write(s, format, snippet.Options{Paste: askedOf(r).Paste, Link: pageAddress(r, s.Appearance), Words: h.language(r)})
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusNotFound)
 		return

@@ -21,6 +21,7 @@ import (
 	"authd/internal/server"
 	"authd/internal/server/servertest"
 	"authd/internal/server/setup"
+	"authd/internal/snippet"
 	"authd/zone"
 )
 
@@ -239,7 +240,7 @@ func TestTheStepsAreThoseOfThePage(t *testing.T) {
 		h := newHouse(t)
 		h.DNS.Server = "ns1.gandi.net"
 		d := h.Customer("acme", "send.customer.example", mode)
-		want, err := h.SetupPage().Snippet("text", api.SnippetOptions{})
+		want, err := snippet.Write(h.SetupPage(), "text", snippet.Options{})
 		if err != nil {
 			t.Fatal(err)
 		}

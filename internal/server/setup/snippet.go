@@ -10,6 +10,7 @@ import (
 	"authd/internal/server/domains"
 	"authd/internal/server/request"
 	"authd/internal/server/signing"
+	"authd/internal/snippet"
 )
 
 func (h *API) registerSnippets(to *request.Routes) {
@@ -44,7 +45,7 @@ func (h *API) registerSnippets(to *request.Routes) {
 		if pool, ok := req.Machine.Zones().Pool(d.Pool); ok && in.Paste && !d.Pastes() && signing.OwnKeys(pool.Vendor) {
 			return nil, request.Invalid("paste", "the mail vendor %s signs with its own key, and finds it only through CNAMEs or a delegation", pool.Vendor)
 		}
-		text, err := s.Snippet(in.Format, api.SnippetOptions{Paste: in.Paste, Words: h.words.Find(language)})
+		text, err := snippet.Write(s, in.Format, snippet.Options{Paste: in.Paste, Words: h.words.Find(language)})
 		if err != nil {
 			return nil, err // our own records are wrong
 		}

@@ -1,4 +1,4 @@
-package api
+package snippet
 
 import (
 	"fmt"
@@ -10,7 +10,7 @@ import (
 // provider gives back: others would show as a change forever.
 
 // cloudflare is for version 5 of the provider. Its values have no final dot, and its TXT records have quotes.
-func (s Setup) cloudflare(lines []snippetLine) string {
+func (s setup) cloudflare(lines []snippetLine) string {
 	zone := label(s.Domain.Domain)
 	var b strings.Builder
 	b.WriteString(s.comments("#", lines))
@@ -39,7 +39,7 @@ func (s Setup) cloudflare(lines []snippetLine) string {
 
 // route53 has one resource for all records of a name and type. The provider puts quotes around a TXT
 // record, so only those between its strings are here.
-func (s Setup) route53(lines []snippetLine) string {
+func (s setup) route53(lines []snippetLine) string {
 	zone := label(s.Domain.Domain)
 	var b strings.Builder
 	b.WriteString(s.comments("#", lines))

@@ -1,17 +1,18 @@
-package api
+package snippet
 
 import (
 	"maps"
 	"strings"
 
+	"authd/api"
 	"authd/internal/i18n"
 )
 
 // Somebody who copies the records reads first what they would end, and where they have no effect.
 
 // before is what to know before adding the records. What nobody looked for may be there.
-func (s Setup) before() (list []i18n.Message) {
-	add := func(notes []string, data []AdviceData, wanted func(code string) bool) {
+func (s setup) before() (list []i18n.Message) {
+	add := func(notes []string, data []api.AdviceData, wanted func(code string) bool) {
 		for i, text := range notes {
 			m := i18n.Message{Text: text}
 			if i < len(data) {
@@ -33,7 +34,7 @@ func (s Setup) before() (list []i18n.Message) {
 }
 
 // elsewhere is the advice for a record that another company's servers answer; nil: the servers of the customer's zone do.
-func (r *Record) elsewhere() *i18n.Message {
+func elsewhere(r *api.Record) *i18n.Message {
 	if r.AdviceData == nil || r.AdviceData.Code != "record-add-there" || r.AdviceData.Values["name"] == "" {
 		return nil
 	}
@@ -41,7 +42,7 @@ func (r *Record) elsewhere() *i18n.Message {
 }
 
 // comments are what a program's reader needs to know first, as lines that begin with a mark. Names that people chose stay on their line.
-func (s Setup) comments(mark string, lines []snippetLine) string {
+func (s setup) comments(mark string, lines []snippetLine) string {
 	var b strings.Builder
 	comment := func(text string) { b.WriteString(mark + " " + oneLine(text) + "\n") }
 	comment("These DNS records let " + s.platform() + " send mail as " + s.SendsAs + ".")

@@ -1,4 +1,4 @@
-package api
+package snippet
 
 import (
 	"fmt"
@@ -11,7 +11,7 @@ import (
 
 // steps tells a person at a DNS panel what to do. The reader may be a colleague of the customer, and know
 // nothing of the matter.
-func (s Setup) steps(lines []snippetLine, o SnippetOptions) string {
+func (s setup) steps(lines []snippetLine, o Options) string {
 	var b strings.Builder
 	l := o.Words
 	if l == nil {
@@ -63,7 +63,7 @@ func (s Setup) steps(lines []snippetLine, o SnippetOptions) string {
 }
 
 // parted are the records that the customer has, and those that they still have to add: none once all is set.
-func (s Setup) parted(lines []snippetLine) (there, missing []snippetLine) {
+func (s setup) parted(lines []snippetLine) (there, missing []snippetLine) {
 	for _, l := range lines {
 		switch {
 		case l.found:
@@ -76,7 +76,7 @@ func (s Setup) parted(lines []snippetLine) (there, missing []snippetLine) {
 }
 
 // panelHints are for whoever enters the records at a DNS panel.
-func (s Setup) panelHints(b *strings.Builder, l *i18n.Language, missing []snippetLine) {
+func (s setup) panelHints(b *strings.Builder, l *i18n.Language, missing []snippetLine) {
 	write := func(code string, pairs ...string) { b.WriteString(l.Text(code, pairs...) + "\n") }
 	if slices.ContainsFunc(missing, func(l snippetLine) bool { return l.elsewhere == nil && l.host != l.name && l.host != "@" }) {
 		write("text-name", "zone", s.Zone)
@@ -96,7 +96,7 @@ func (s Setup) panelHints(b *strings.Builder, l *i18n.Language, missing []snippe
 }
 
 // step is one record as a DNS panel asks for it.
-func (s Setup) step(b *strings.Builder, l *i18n.Language, number int, r snippetLine) {
+func (s setup) step(b *strings.Builder, l *i18n.Language, number int, r snippetLine) {
 	value := r.value()
 	if r.kind != "TXT" && s.FinalDot {
 		value += "."

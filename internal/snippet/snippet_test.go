@@ -1,4 +1,4 @@
-package api_test
+package snippet_test
 
 import (
 	"flag"
@@ -13,6 +13,7 @@ import (
 
 	"authd/api"
 	"authd/internal/i18n"
+	"authd/internal/snippet"
 )
 
 var update = flag.Bool("update", false, "write the expected texts anew")
@@ -53,14 +54,14 @@ func aliased() api.Setup {
 func TestSnippetsAreAsExpected(t *testing.T) {
 	for name, c := range map[string]struct {
 		setup api.Setup
-		o     api.SnippetOptions
+		o     snippet.Options
 	}{
-		"delegated": {delegated(), api.SnippetOptions{Link: "https://setup.acme.example/s/q7v2hd8k4m"}},
-		"aliased":   {aliased(), api.SnippetOptions{}},
-		"pasted":    {aliased(), api.SnippetOptions{Paste: true}},
+		"delegated": {delegated(), snippet.Options{Link: "https://setup.acme.example/s/q7v2hd8k4m"}},
+		"aliased":   {aliased(), snippet.Options{}},
+		"pasted":    {aliased(), snippet.Options{Paste: true}},
 	} {
 		for _, format := range api.SnippetFormats {
-			got, err := c.setup.Snippet(format, c.o)
+			got, err := snippet.Write(c.setup, format, c.o)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -117,7 +118,7 @@ func TestStepsSayWhatIsSoNow(t *testing.T) {
 
 func text(t *testing.T, s api.Setup) string {
 	t.Helper()
-	got, err := s.Snippet("text", api.SnippetOptions{})
+	got, err := snippet.Write(s, "text", snippet.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -172,7 +173,7 @@ func TestTerraformHasTheRecords(t *testing.T) {
 				}
 			}
 			for _, format := range []string{"cloudflare", "route53"} {
-				snippet, err := s.Snippet(format, api.SnippetOptions{Paste: paste})
+				snippet, err := snippet.Write(s, format, snippet.Options{Paste: paste})
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -209,11 +210,11 @@ func TestHostileTextCannotBreakOutOfASnippet(t *testing.T) {
 	s := delegated()
 	s.Appearance.Name, s.Appearance.Help, s.Provider = attack, attack, attack
 	for _, format := range api.SnippetFormats {
-		want, err := calm.Snippet(format, api.SnippetOptions{Link: "https://x"})
+		want, err := snippet.Write(calm, format, snippet.Options{Link: "https://x"})
 		if err != nil {
 			t.Fatal(err)
 		}
-		got, err := s.Snippet(format, api.SnippetOptions{Link: "https://x" + attack})
+		got, err := snippet.Write(s, format, snippet.Options{Link: "https://x" + attack})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -228,13 +229,13 @@ func TestHostileTextCannotBreakOutOfASnippet(t *testing.T) {
 		pasted.Domain.Records[0].Text = "v=DKIM1" + bad + "\"\n"
 		for _, format := range api.SnippetFormats {
 			for i, s := range []api.Setup{name, value, pasted} {
-				if got, err := s.Snippet(format, api.SnippetOptions{Paste: i == 2}); err == nil {
+				if got, err := snippet.Write(s, format, snippet.Options{Paste: i == 2}); err == nil {
 					t.Errorf("%s takes %q:\n%s", format, bad, got)
 				}
 			}
 		}
 	}
-	if _, err := calm.Snippet("bind", api.SnippetOptions{}); err == nil || !strings.Contains(err.Error(), `no format "bind", only text, zone`) {
+	if _, err := snippet.Write(calm, "bind", snippet.Options{}); err == nil || !strings.Contains(err.Error(), `no format "bind", only text, zone`) {
 		t.Errorf("an unknown format: %v", err)
 	}
 }
@@ -260,7 +261,7 @@ func TestEachSnippetSaysWhatADelegationEnds(t *testing.T) {
 		s.Domain.Mode, s.Domain.State = "delegated", "pending"
 		c.change(&s)
 		for _, format := range api.SnippetFormats {
-			got, err := s.Snippet(format, api.SnippetOptions{})
+			got, err := snippet.Write(s, format, snippet.Options{})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -281,7 +282,7 @@ func TestEachSnippetSaysWhereOtherServersAnswer(t *testing.T) {
 	policy := i18n.Tell("dns-elsewhere", "zone", "_dmarc.globex.example", "provider", "dmarc.vendor.example")
 	s.Domain.Notes, s.Domain.NotesData = []string{policy.Text}, []api.AdviceData{{Code: policy.Code, Values: policy.Values}}
 	for _, format := range api.SnippetFormats {
-		got, err := s.Snippet(format, api.SnippetOptions{})
+		got, err := snippet.Write(s, format, snippet.Options{})
 		if err != nil {
 			t.Fatal(err)
 		}
