@@ -10,7 +10,7 @@ import (
 
 	"authd/api"
 	"authd/internal/agent"
-	"authd/internal/node"
+	"authd/internal/cmdenv"
 )
 
 // agentCmd runs beside a mail server.
@@ -37,7 +37,7 @@ Examples:
 `
 }
 
-func (c *agentCmd) Run(a *node.Console) error {
+func (c *agentCmd) Run(a *cmdenv.Env) error {
 	o := agent.Options{Config: c.Config, Once: c.Once, Logger: slog.New(slog.NewTextHandler(a.Stderr, nil))}
 	if c.Action != "check" {
 		return agent.Run(a.Ctx, o)

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/term"
 
+	"authd/internal/cmdenv"
 	"authd/internal/node"
 )
 
@@ -44,7 +45,7 @@ the customers' names. The key pair is made by age-keygen, of the Debian package 
 
 func (c *backupSaveCmd) Run(s *session) error {
 	if text, set := os.LookupEnv("AUTHD_RECIPIENT"); set && text == "" && len(c.Recipient) == 0 {
-		return node.Usagef("AUTHD_RECIPIENT is empty, so the backup would not be encrypted: give a public key of age, or unset it")
+		return cmdenv.Usagef("AUTHD_RECIPIENT is empty, so the backup would not be encrypted: give a public key of age, or unset it")
 	}
 	to, err := node.Recipients(c.Recipient)
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"authd/cluster/state"
-	"authd/internal/node"
+	"authd/internal/cmdenv"
 )
 
 // A restore ends what the cluster has, so the command asks which cluster is meant.
@@ -28,7 +28,7 @@ func TestARestoreIsMeant(t *testing.T) {
 	defer server.Close()
 	said := &bytes.Buffer{}
 	talk := func(answer string) *session {
-		s, err := newSession(&node.Console{Ctx: t.Context(), Stdin: strings.NewReader(answer), Stdout: said, Stderr: said}, &clientFlags{Addr: server.URL})
+		s, err := newSession(&cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(answer), Stdout: said, Stderr: said}, &clientFlags{Addr: server.URL})
 		if err != nil {
 			t.Fatal(err)
 		}

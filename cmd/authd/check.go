@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"authd/api"
-	"authd/internal/node"
+	"authd/internal/cmdenv"
 )
 
 // checkCmd is `authd check`.
@@ -53,7 +53,7 @@ func (c *checkCmd) Run(s *session) error {
 	case c.Outside:
 		return c.outside(s)
 	case c.Address == "":
-		return node.Usagef("say what to check, such as orders@customer.example")
+		return cmdenv.Usagef("say what to check, such as orders@customer.example")
 	case c.New != "":
 		return c.before(s)
 	case c.Records:

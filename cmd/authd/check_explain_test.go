@@ -13,7 +13,7 @@ import (
 	"github.com/emersion/go-msgauth/dkim"
 
 	"authd/api"
-	"authd/internal/node"
+	"authd/internal/cmdenv"
 )
 
 // Whatever happens to a signed message on its way, "authd check -" says what it was, and promises nothing that it did not verify.
@@ -83,7 +83,7 @@ func TestCheckSaysWhatBrokeASignature(t *testing.T) {
 			if c.record != "" {
 				found.KeyRecords["s1._domainkey.customer.example"] = c.record
 			}
-			code := execute(&node.Console{Ctx: t.Context(), Stdin: strings.NewReader(c.change(signed.String())), Stdout: &said, Stderr: &said},
+			code := execute(&cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(c.change(signed.String())), Stdout: &said, Stderr: &said},
 				[]string{"check", "-", "--addr", server.URL})
 			good := c.says == fine
 			if !strings.Contains(said.String(), c.says) || good != strings.Contains(said.String(), fine) || (code == exitDone) != (good || c.says == unknown) {

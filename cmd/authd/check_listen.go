@@ -12,8 +12,8 @@ import (
 
 	"golang.org/x/sync/singleflight"
 
+	"authd/internal/cmdenv"
 	"authd/internal/dnsdiag"
-	"authd/internal/node"
 	"authd/zone"
 )
 
@@ -51,7 +51,7 @@ func newExporter(ctx context.Context, check func(context.Context, zone.Name) (dn
 	return &exporter{check: check, ctx: ctx, places: make(chan struct{}, maxProbes), queue: make(chan struct{}, maxQueued), reports: map[zone.Name]probed{}}
 }
 
-func listenForProbes(a *node.Console, address string, config dnsdiag.Config) error {
+func listenForProbes(a *cmdenv.Env, address string, config dnsdiag.Config) error {
 	l, err := net.Listen("tcp", address)
 	if err != nil {
 		return fmt.Errorf("listening for Prometheus: %w", err)

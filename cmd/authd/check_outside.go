@@ -6,8 +6,8 @@ import (
 	"io"
 	"strings"
 
+	"authd/internal/cmdenv"
 	"authd/internal/dnsdiag"
-	"authd/internal/node"
 	"authd/zone"
 )
 
@@ -16,13 +16,13 @@ func (c *checkCmd) outside(s *session) error {
 	config := dnsdiag.Config{Roots: c.Root}
 	if c.Listen != "" {
 		if c.Address != "" {
-			return node.Usagef("give a domain or --listen, not both: Prometheus says which domains it wants")
+			return cmdenv.Usagef("give a domain or --listen, not both: Prometheus says which domains it wants")
 		}
-		return listenForProbes(s.Console, c.Listen, config)
+		return listenForProbes(s.Env, c.Listen, config)
 	}
 	name, err := zone.ReadHost(c.Address)
 	if err != nil {
-		return node.UsageError{Err: err}
+		return cmdenv.UsageError{Err: err}
 	}
 	found, err := dnsdiag.Check(s.Ctx, config, name)
 	if err != nil {

@@ -8,6 +8,8 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"authd/internal/cmdenv"
+	"authd/internal/dev"
 	"authd/internal/node"
 )
 
@@ -15,7 +17,7 @@ import (
 // each command, the others have names alone.
 type commands struct {
 	Survey surveyCmd `cmd:"" group:"first" help:"Say what a stolen key would cost your customers today."`
-	Dev    node.Dev  `cmd:"" group:"first" help:"Try it on this machine."`
+	Dev    dev.Dev   `cmd:"" group:"first" help:"Try it on this machine."`
 	Start  startCmd  `cmd:"" group:"first" help:"Make this machine the first node."`
 	Join   joinCmd   `cmd:"" group:"first" help:"Make this machine one more node."`
 
@@ -53,7 +55,7 @@ type commands struct {
 }
 
 // newParser makes the parser of a command line. It calls exit once it has printed help.
-func newParser(a *node.Console, cli *commands, exit func(int)) *kong.Kong {
+func newParser(a *cmdenv.Env, cli *commands, exit func(int)) *kong.Kong {
 	groups := []kong.Group{
 		{Key: "api", Title: "API:"},
 		{Key: "files", Title: "Several machines at once, Kubernetes, Ansible:"},
@@ -79,7 +81,7 @@ func newParser(a *node.Console, cli *commands, exit func(int)) *kong.Kong {
 }
 
 // execute runs one command line and says how to exit.
-func execute(a *node.Console, args []string) int {
+func execute(a *cmdenv.Env, args []string) int {
 	switch {
 	case len(args) == 0:
 		args = []string{"--help"}
@@ -99,7 +101,7 @@ func execute(a *node.Console, args []string) int {
 			err = parsed.Run()
 		}
 	} else if _, ok := errors.AsType[*kong.ParseError](err); ok {
-		err = node.UsageError{Err: err}
+		err = cmdenv.UsageError{Err: err}
 	}
 	if err == nil {
 		return exitDone
@@ -108,12 +110,12 @@ func execute(a *node.Console, args []string) int {
 }
 
 // fail prints an error as people need it, and says how to exit. command is what ran.
-func fail(a *node.Console, command string, err error) int {
+func fail(a *cmdenv.Env, command string, err error) int {
 	fmt.Fprintf(a.Stderr, "authd: %s\n", explain(err))
 	if hint := remedy(err); hint != "" {
 		fmt.Fprintf(a.Stderr, "  %s\n", hint)
 	}
-	if usage, ok := errors.AsType[node.UsageError](err); ok {
+	if usage, ok := errors.AsType[cmdenv.UsageError](err); ok {
 		if parse, ok := errors.AsType[*kong.ParseError](usage.Err); ok && parse.Context != nil {
 			if node := parse.Context.Selected(); node != nil {
 				command = "authd " + node.Path()

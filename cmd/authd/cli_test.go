@@ -9,7 +9,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"authd/internal/node"
+	"authd/internal/cmdenv"
 )
 
 // A command that asks for a session it is not given fails whenever it is run.
@@ -49,7 +49,7 @@ func TestWithoutAnAddressATokenGoesToNobodyElse(t *testing.T) {
 		os.Unsetenv("AUTHD_ADDR")
 	}
 	var cli commands
-	parser, err := kong.New(&cli, kong.Name("authd"), kong.Bind(&node.Console{Ctx: t.Context()}))
+	parser, err := kong.New(&cli, kong.Name("authd"), kong.Bind(&cmdenv.Env{Ctx: t.Context()}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -103,14 +103,14 @@ func TestOtherWordsNameACommand(t *testing.T) {
 		}
 	}
 	var said strings.Builder
-	if code := execute(&node.Console{Ctx: t.Context(), Stdout: &said, Stderr: &said}, []string{"explain", "news@customer.example"}); code != exitUsage || !strings.Contains(said.String(), `did you mean "authd check"?`) {
+	if code := execute(&cmdenv.Env{Ctx: t.Context(), Stdout: &said, Stderr: &said}, []string{"explain", "news@customer.example"}); code != exitUsage || !strings.Contains(said.String(), `did you mean "authd check"?`) {
 		t.Errorf("code %d: %s", code, &said)
 	}
 }
 
 func TestHelpOfAGroupShowsExamplesAndCommandsBeforeFlags(t *testing.T) {
 	var said strings.Builder
-	if code := execute(&node.Console{Ctx: t.Context(), Stdout: &said, Stderr: &said}, []string{"signer", "--help"}); code != exitDone {
+	if code := execute(&cmdenv.Env{Ctx: t.Context(), Stdout: &said, Stderr: &said}, []string{"signer", "--help"}); code != exitDone {
 		t.Errorf("exit status %d", code)
 	}
 	last := 0

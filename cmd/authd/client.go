@@ -15,6 +15,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"authd/api"
+	"authd/internal/cmdenv"
 	"authd/internal/node"
 )
 
@@ -29,7 +30,7 @@ type clientFlags struct {
 }
 
 // AfterApply gives the command its session.
-func (f *clientFlags) AfterApply(a *node.Console, parsed *kong.Context) error {
+func (f *clientFlags) AfterApply(a *cmdenv.Env, parsed *kong.Context) error {
 	s, err := newSession(a, f)
 	if err != nil {
 		return err
@@ -40,14 +41,14 @@ func (f *clientFlags) AfterApply(a *node.Console, parsed *kong.Context) error {
 
 // session is one command's conversation with the API.
 type session struct {
-	*node.Console
+	*cmdenv.Env
 	api    *api.Client
 	config api.Config // of the client
 	addr   string     // as it was given
 	json   bool
 }
 
-func newSession(a *node.Console, f *clientFlags) (*session, error) {
+func newSession(a *cmdenv.Env, f *clientFlags) (*session, error) {
 	config := api.Config{Nodes: strings.Split(f.Addr, ","), WaitServed: f.Wait, UserAgent: "authd-cli"}
 	// The local socket needs no token, and the one in the environment may be the one
 	// that was lost.
@@ -63,11 +64,11 @@ func newSession(a *node.Console, f *clientFlags) (*session, error) {
 			return nil, fmt.Errorf("reading --ca: %w", err)
 		}
 	}
-	s := &session{Console: a, addr: f.Addr, json: f.Output == "json"}
+	s := &session{Env: a, addr: f.Addr, json: f.Output == "json"}
 	config.Careful = s.careful(f.Yes)
 	client, err := api.NewClient(config)
 	if err != nil {
-		return nil, node.Usagef("--addr: %w", err)
+		return nil, cmdenv.Usagef("--addr: %w", err)
 	}
 	s.api, s.config = client, config
 	return s, nil

@@ -11,7 +11,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"authd/internal/node"
+	"authd/internal/cmdenv"
 )
 
 // dashed are values that begin with a dash: challenges for a certificate as they are made
@@ -22,7 +22,7 @@ var dashed = []string{"-KJ6lT5kz-tro2j4", "-hFHsHOWCADL7w", "-oFHsHOWCADL7w", "-
 // that begins with a dash. New commands are tested by being there.
 func TestValuesOfEveryCommandMayBeginWithADash(t *testing.T) {
 	t.Setenv("AUTHD_TOKEN", "x")
-	a := &node.Console{Ctx: t.Context(), Stdin: strings.NewReader(""), Stdout: io.Discard, Stderr: io.Discard}
+	a := &cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(""), Stdout: io.Discard, Stderr: io.Discard}
 	tested := 0
 	parser := newParser(a, new(commands), func(int) { t.Error("it printed help") })
 	try := func(command *kong.Node, v *kong.Value, texts []string) {
@@ -138,7 +138,7 @@ func TestFlagsAreNotTakenForValues(t *testing.T) {
 		{[]string{"--ttl", "60", "x.acme.example", "TXT", "-Ab", "--wait", "c", "-o", "json", "--", "--wait", "-h", "--"}, ""},
 		{[]string{"x.acme.example", "--ttl=60", "TXT", "--output=json", "--wait", "--", "-Ab", "c", "--wait", "-h", "--"}, ""},
 	} {
-		a := &node.Console{Ctx: t.Context(), Stdin: strings.NewReader(""), Stdout: io.Discard, Stderr: io.Discard}
+		a := &cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(""), Stdout: io.Discard, Stderr: io.Discard}
 		cli := new(commands)
 		parser := newParser(a, cli, func(int) { t.Error("it printed help") })
 		t.Setenv("AUTHD_TOKEN", "x")

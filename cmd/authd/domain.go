@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/node"
+	"authd/internal/cmdenv"
 )
 
 // domainCmd is `authd domain`.
@@ -234,7 +234,7 @@ func (c *domainSetCmd) Run(s *session) error {
 		}
 		return s.print(d, "%s belongs to tenant %s", d.Domain, c.Tenant)
 	case body == (api.DomainPatch{}):
-		return node.Usagef("nothing to change: give --pool, --label, --dmarc, --mode, --signs-up-to, --tenant or --end-links")
+		return cmdenv.Usagef("nothing to change: give --pool, --label, --dmarc, --mode, --signs-up-to, --tenant or --end-links")
 	}
 	d, err := s.api.ChangeDomain(s.Ctx, c.Domain, body, api.Because(c.Reason))
 	if err != nil {

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/node"
+	"authd/internal/cmdenv"
 )
 
 type domainRemoveCmd struct {
@@ -36,10 +36,10 @@ Examples:
 
 func (c *domainRemoveCmd) Run(s *session) error {
 	if (len(c.Domains) == 0) == (c.Tenant == "") {
-		return node.Usagef("name the domains, or a tenant with --tenant")
+		return cmdenv.Usagef("name the domains, or a tenant with --tenant")
 	}
 	if c.Now && c.Reason == "" {
-		return node.Usagef("--now needs --reason")
+		return cmdenv.Usagef("--now needs --reason")
 	}
 	if len(c.Domains) != 1 {
 		return c.removeMany(s)
@@ -139,7 +139,7 @@ func (domainRestoreCmd) Help() string {
 func (c *domainRestoreCmd) Run(s *session) error {
 	many := c.Tenant != "" || c.By != "" || c.Within > 0
 	if (len(c.Domains) == 0) != many {
-		return node.Usagef("name the domains, or say which with --tenant, --by and --within")
+		return cmdenv.Usagef("name the domains, or say which with --tenant, --by and --within")
 	}
 	if len(c.Domains) == 1 {
 		d, err := s.api.RestoreDomain(s.Ctx, c.Domains[0])

@@ -14,7 +14,7 @@ import (
 
 	"authd/api"
 	"authd/internal/agent"
-	"authd/internal/node"
+	"authd/internal/cmdenv"
 )
 
 // exportCmd is `authd export`.
@@ -74,7 +74,7 @@ func emptyDirectory(dir string) error {
 	case err != nil:
 		return err
 	case len(there) > 0:
-		return node.Usagef("%s is not empty: give a directory for the export alone", dir)
+		return cmdenv.Usagef("%s is not empty: give a directory for the export alone", dir)
 	}
 	return nil
 }

@@ -7,7 +7,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"authd/internal/node"
+	"authd/internal/cmdenv"
 )
 
 // checkFlags refuses each flag that would do nothing beside the rest of the command line. Flags say so in their tags:
@@ -36,9 +36,9 @@ func checkFlags(parsed *kong.Context) error {
 		with := strings.Split(t.tag.Get("with"), ",")
 		switch {
 		case alone >= 0 && i != alone && !slices.Contains(with, typed[alone].name) && (t.tag.Has("with") || !t.tag.Arg):
-			return node.Usagef("%s has no effect with %s", t.help, typed[alone].help)
+			return cmdenv.Usagef("%s has no effect with %s", t.help, typed[alone].help)
 		case !slices.Contains(with, "") && !slices.ContainsFunc(typed, func(other one) bool { return slices.Contains(with, other.name) }):
-			return node.Usagef("%s is for --%s", t.help, strings.Join(with, " or --"))
+			return cmdenv.Usagef("%s is for --%s", t.help, strings.Join(with, " or --"))
 		}
 	}
 	return nil

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/internal/cmdenv"
 	"authd/internal/node"
 )
 
@@ -46,7 +47,7 @@ const (
 	joinPoll = 200 * time.Millisecond
 )
 
-func (c *joinCmd) Run(a *node.Console) error {
+func (c *joinCmd) Run(a *cmdenv.Env) error {
 	joined, err := c.Files(a)
 	if err != nil {
 		return joinError(err)
@@ -69,7 +70,7 @@ func (c *joinCmd) Run(a *node.Console) error {
 	if err != nil {
 		return err
 	}
-	return c.settle(&session{Console: a, api: client}, &joined)
+	return c.settle(&session{Env: a, api: client}, &joined)
 }
 
 // joinError adds what to do if nobody was reached.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/node"
+	"authd/internal/cmdenv"
 )
 
 // logCmd is `authd log`.
@@ -71,9 +71,9 @@ func (c *logCmd) Run(s *session) error {
 	case c.Follow:
 		return c.follow(s)
 	case c.Limit < 1:
-		return node.Usagef("--limit: %d is not a number of changes", c.Limit)
+		return cmdenv.Usagef("--limit: %d is not a number of changes", c.Limit)
 	case c.Within < 0:
-		return node.Usagef("--within: %s is not a time such as 2h", c.Within)
+		return cmdenv.Usagef("--within: %s is not a time such as 2h", c.Within)
 	}
 	items, err := c.items(s)
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/audit"
-	"authd/internal/node"
+	"authd/internal/cmdenv"
 )
 
 // lineOf is a line as authd writes it: encoding/json has <, > and & in it as they are.
@@ -198,7 +198,7 @@ func TestWindowThatIsNotWhatTheClusterSaysIsFound(t *testing.T) {
 				t.Error(err)
 			}
 		}))
-		s, err := newSession(&node.Console{Ctx: t.Context(), Stdout: io.Discard, Stderr: io.Discard}, &clientFlags{Addr: server.URL})
+		s, err := newSession(&cmdenv.Env{Ctx: t.Context(), Stdout: io.Discard, Stderr: io.Discard}, &clientFlags{Addr: server.URL})
 		if err != nil {
 			t.Fatal(err)
 		}

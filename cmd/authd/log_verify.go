@@ -10,7 +10,7 @@ import (
 	"authd/api"
 	"authd/cluster/journal"
 	"authd/cluster/state/audit"
-	"authd/internal/node"
+	"authd/internal/cmdenv"
 )
 
 // verify checks the chain of hashes.
@@ -31,7 +31,7 @@ func (c *logCmd) verify(s *session) (err error) {
 		return err
 	}
 	if c.Node != "" && !chain.Reads {
-		return node.Usagef("--node goes with the files of a journal of key reads")
+		return cmdenv.Usagef("--node goes with the files of a journal of key reads")
 	}
 	for _, g := range chain.Gaps {
 		fmt.Fprintf(s.Stderr, "entries %d to %d are missing: %s\n", g.After+1, g.Until, g.Why)

@@ -23,7 +23,7 @@ import (
 	"os/signal"
 	"syscall"
 
-	"authd/internal/node"
+	"authd/internal/cmdenv"
 )
 
 func main() {
@@ -46,6 +46,6 @@ const (
 
 // run is the program: main without the process around it.
 func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
-	a := &node.Console{Ctx: ctx, Stdin: stdin, Stdout: node.Plain{W: stdout}, Stderr: node.Plain{W: stderr}}
+	a := &cmdenv.Env{Ctx: ctx, Stdin: stdin, Stdout: cmdenv.Plain{W: stdout}, Stderr: cmdenv.Plain{W: stderr}}
 	return execute(a, args)
 }

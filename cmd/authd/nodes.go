@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/internal/cmdenv"
 	"authd/internal/node"
 )
 
@@ -221,7 +222,7 @@ func (c *nodeAddCmd) Run(s *session) error {
 	}
 	secret := "- <" + c.Save
 	if c.Save != "" {
-		if err := node.SaveSecret(c.Save, ask); err != nil {
+		if err := cmdenv.SaveSecret(c.Save, ask); err != nil {
 			return err
 		}
 	} else {
@@ -235,7 +236,7 @@ func (c *nodeAddCmd) Run(s *session) error {
 
 func (c *nodeAddCmd) addPrepared(s *session) error {
 	if c.ID == "" {
-		return node.Usagef("--prepared needs --id, the name in the node's files")
+		return cmdenv.Usagef("--prepared needs --id, the name in the node's files")
 	}
 	reply, err := s.api.AddNode(s.Ctx, api.NewMember{ID: c.ID, Address: c.Address})
 	if err != nil {

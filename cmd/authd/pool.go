@@ -13,7 +13,7 @@ import (
 
 	"authd/api"
 	"authd/internal/agent"
-	"authd/internal/node"
+	"authd/internal/cmdenv"
 )
 
 // poolCmd is `authd pool`.
@@ -201,7 +201,7 @@ func (c *poolSetCmd) change(p *api.PoolSpec) error {
 			preference, host, _ := strings.Cut(strings.TrimSpace(text), " ")
 			n, err := strconv.ParseUint(preference, 10, 16)
 			if err != nil || strings.TrimSpace(host) == "" {
-				return node.Usagef("--mx: %q is not a preference and a host, such as '10 mx1.p-dns.test.'", text)
+				return cmdenv.Usagef("--mx: %q is not a preference and a host, such as '10 mx1.p-dns.test.'", text)
 			}
 			p.MX = append(p.MX, api.MX{Preference: uint16(n), Host: strings.TrimSpace(host)})
 		}
@@ -240,7 +240,7 @@ func (c *poolSetCmd) change(p *api.PoolSpec) error {
 	delays := p.DKIM.Delays()
 	for name, value := range c.Delay {
 		if delays[name] == nil {
-			return node.Usagef("--delay: %q is none of %s", name, strings.Join(slices.Sorted(maps.Keys(delays)), ", "))
+			return cmdenv.Usagef("--delay: %q is none of %s", name, strings.Join(slices.Sorted(maps.Keys(delays)), ", "))
 		}
 		*delays[name] = value
 	}

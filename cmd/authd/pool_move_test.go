@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"authd/api"
-	"authd/internal/node"
+	"authd/internal/cmdenv"
 )
 
 // A domain is ready at an account, and not at a vendor. So the command must know which account sends for the next pool.
@@ -70,7 +70,7 @@ func TestPoolMoveAsksBeforeItMovesManyDomains(t *testing.T) {
 				t.Error(err)
 			}
 		}))
-		s, err := newSession(&node.Console{Ctx: t.Context(), Stdout: io.Discard, Stderr: io.Discard}, &clientFlags{Addr: server.URL})
+		s, err := newSession(&cmdenv.Env{Ctx: t.Context(), Stdout: io.Discard, Stderr: io.Discard}, &clientFlags{Addr: server.URL})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -124,7 +124,7 @@ func (p *movePlatform) move(from, to string) (pools []string, complaints string,
 	server := httptest.NewServer(p)
 	defer server.Close()
 	var stderr strings.Builder
-	s, err := newSession(&node.Console{Ctx: p.Context(), Stdout: io.Discard, Stderr: &stderr}, &clientFlags{Addr: server.URL})
+	s, err := newSession(&cmdenv.Env{Ctx: p.Context(), Stdout: io.Discard, Stderr: &stderr}, &clientFlags{Addr: server.URL})
 	if err != nil {
 		p.Fatal(err)
 	}

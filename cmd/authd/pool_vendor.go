@@ -8,7 +8,7 @@ import (
 
 	"authd/api"
 	"authd/internal/agent"
-	"authd/internal/node"
+	"authd/internal/cmdenv"
 )
 
 // setVendor has a pool send through a mail vendor. Mail of the pool's other senders would fail SPF without their mechanisms, and
@@ -20,7 +20,7 @@ func (c *poolSetCmd) setVendor(p *api.PoolSpec) error {
 	}
 	spf, mx := p.SPF, p.MX
 	if err := agent.SetVendor(p, c.Vendor, c.Region); err != nil {
-		return node.Usagef("%v", err)
+		return cmdenv.Usagef("%v", err)
 	}
 	spf = slices.DeleteFunc(slices.Clone(spf), func(one string) bool { return c.SPF != nil || slices.Contains(p.SPF, one) })
 	mx = slices.DeleteFunc(slices.Clone(mx), func(one api.MX) bool { return c.MX != nil || slices.Contains(p.MX, one) })
@@ -32,7 +32,7 @@ func (c *poolSetCmd) setVendor(p *api.PoolSpec) error {
 		lost = append(lost, "bounce MX "+mxText(mx))
 	}
 	if len(lost) > 0 {
-		return node.Usagef("--vendor: pool %s has other senders: make another pool for the vendor, or give this pool's full --spf and --mx lists. It would lose %s",
+		return cmdenv.Usagef("--vendor: pool %s has other senders: make another pool for the vendor, or give this pool's full --spf and --mx lists. It would lose %s",
 			c.Pool, strings.Join(lost, ", and "))
 	}
 	return nil

@@ -9,7 +9,7 @@ import (
 	"golang.org/x/term"
 
 	"authd/api"
-	"authd/internal/node"
+	"authd/internal/cmdenv"
 )
 
 // rotateCmd is `authd rotate`.
@@ -72,16 +72,16 @@ With the first two, some mail that is still on its way loses its valid signature
 func (c *rotateCmd) Run(s *session) error {
 	scope := c.Tenant != "" || c.Pool != "" || c.All
 	if scope == (len(c.Domains) > 0) {
-		return node.Usagef("say whose keys: name domains, or give --tenant, --pool or --all")
+		return cmdenv.Usagef("say whose keys: name domains, or give --tenant, --pool or --all")
 	}
 	one := len(c.Domains) == 1 && !c.Drill && len(c.Canary) == 0
 	switch {
 	case c.Back && !one:
-		return node.Usagef("--back is for one domain. authd rotation list shows rotations of many; authd rotation end ID --back undoes one")
+		return cmdenv.Usagef("--back is for one domain. authd rotation list shows rotations of many; authd rotation end ID --back undoes one")
 	case c.From != "" && !one:
-		return node.Usagef("--from is for one domain")
+		return cmdenv.Usagef("--from is for one domain")
 	case c.Follow != nil && one:
-		return node.Usagef("--follow is for rotations of several domains: one domain is done at once")
+		return cmdenv.Usagef("--follow is for rotations of several domains: one domain is done at once")
 	case c.Back:
 		return c.back(s)
 	case one:
@@ -161,6 +161,6 @@ func (c *rotateCmd) follows(s *session) bool {
 	if c.Follow != nil {
 		return *c.Follow
 	}
-	f, terminal := node.Terminal(s.Stderr)
+	f, terminal := cmdenv.Terminal(s.Stderr)
 	return terminal && term.IsTerminal(int(f.Fd()))
 }

@@ -11,7 +11,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
-	"authd/internal/node"
+	"authd/internal/cmdenv"
 	"authd/internal/server/servertest"
 	"authd/keys"
 )
@@ -47,7 +47,7 @@ func TestARotationInStagesNamesTheLostAndPendingDomains(t *testing.T) {
 	t.Setenv("AUTHD_TOKEN", h.Tokens["admin"])
 	run := func(args ...string) string {
 		var said strings.Builder
-		if code := execute(&node.Console{Ctx: t.Context(), Stdin: strings.NewReader(""), Stdout: &said, Stderr: &said}, append(args, "--addr", server.URL)); code != exitDone {
+		if code := execute(&cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(""), Stdout: &said, Stderr: &said}, append(args, "--addr", server.URL)); code != exitDone {
 			t.Fatalf("%s: exit status %d: %s", args, code, &said)
 		}
 		return said.String()

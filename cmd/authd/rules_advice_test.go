@@ -15,7 +15,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"authd/internal/node"
+	"authd/internal/cmdenv"
 )
 
 // What a message tells an operator to type must exist: each "authd …" in the program's
@@ -25,7 +25,7 @@ import (
 // grammar is the real command tree.
 func grammar(t *testing.T) *kong.Kong {
 	t.Helper()
-	k, err := kong.New(&commands{}, kong.Name("authd"), kong.Bind(&node.Console{}))
+	k, err := kong.New(&commands{}, kong.Name("authd"), kong.Bind(&cmdenv.Env{}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -191,7 +191,7 @@ type callGraph struct {
 func ownCalls(t *testing.T) callGraph {
 	t.Helper()
 	g := callGraph{map[types.Object][]types.Object{}, map[types.Object][]literal{}, token.NewFileSet()}
-	for _, dir := range []string{".", "../../internal/node"} {
+	for _, dir := range []string{".", "../../internal/node", "../../internal/dev"} {
 		names, err := filepath.Glob(filepath.Join(dir, "*.go"))
 		if err != nil {
 			t.Fatal(err)

@@ -37,6 +37,8 @@ func modulePath(t *testing.T) string {
 // arrows are the packages of ours that a package may import, itself left out.
 // Tests may import their own package and testing aids besides.
 var arrows = map[string][]string{
+	"internal/dev":                {"api", "cluster/state", "internal/cmdenv", "internal/domainconnect", "internal/i18n", "internal/node", "keys", "zone"},
+	"internal/cmdenv":             {},
 	"internal/snippet":            {"api", "internal/i18n"},
 	"zone":                        {},
 	"internal/dnsprobe":           {"zone"},
@@ -77,9 +79,9 @@ var arrows = map[string][]string{
 	"internal/server/setup":       {"internal/snippet", "api", "internal/domainconnect", "internal/server/domains", "internal/server/platform", "internal/server/request", "internal/server/signing", "cluster/fairqueue", "internal/leader", "cluster/material", "cluster/state", "cluster/usage", "keys", "internal/i18n", "zone"},
 	"internal/server":             {"api", "internal/server/reports", "internal/server/domains", "internal/server/setup", "internal/server/events", "internal/server/listen", "internal/server/nodes", "internal/server/platform", "internal/server/request", "internal/server/signing", "internal/server/tokens", "internal/webhook", "cluster", "internal/dnscheck", "cluster/journal", "internal/leader", "cluster/material", "cluster/state", "cluster/fairqueue", "cluster/usage", "keys", "internal/i18n", "zone", "internal/dnsprobe"},
 	"internal/pages":              {"internal/snippet", "api", "internal/importfile", "internal/i18n"},
-	"cmd/authd":                   {"api", "internal/importfile", "internal/dkimdiag", "cluster/journal", "cluster/state", "internal/agent", "internal/node", "keys", "internal/survey", "zone", "internal/dnsdiag"},
+	"cmd/authd":                   {"internal/cmdenv", "internal/dev", "api", "internal/importfile", "internal/dkimdiag", "cluster/journal", "cluster/state", "internal/agent", "internal/node", "keys", "internal/survey", "zone", "internal/dnsdiag"},
 	"internal/agent":              {"api", "cluster/fairqueue", "internal/tomlfile", "zone", "zone/transfer"},
-	"internal/node":               {"api", "internal/domainconnect", "internal/dmarc/inbox", "internal/sso", "internal/pages", "internal/server", "internal/server/events", "internal/server/listen", "internal/server/tokens", "internal/webhook", "cluster", "cluster/journal", "internal/leader", "cluster/material", "cluster/state", "internal/tomlfile", "keys", "internal/i18n", "zone", "internal/dnsprobe", "zone/transfer"},
+	"internal/node":               {"internal/cmdenv", "api", "internal/domainconnect", "internal/dmarc/inbox", "internal/sso", "internal/pages", "internal/server", "internal/server/events", "internal/server/listen", "internal/server/tokens", "internal/webhook", "cluster", "cluster/journal", "internal/leader", "cluster/material", "cluster/state", "internal/tomlfile", "keys", "internal/i18n", "zone", "internal/dnsprobe", "zone/transfer"},
 
 	"cluster/state/accounts":    {"cluster/state/fork", "cluster/state/rule", "zone"},
 	"cluster/state/audit":       {"cluster/state/fork", "cluster/state/rule"},
@@ -124,7 +126,7 @@ var rooms = []struct {
 	by       []string
 }{
 	{"github.com/miekg/dns", []string{"zone", "internal/dnsprobe", "zone/transfer", "zone/zonetest", "bench/chaos"}},
-	{"github.com/emersion/go-msgauth", []string{"internal/dmarc", "internal/dkimdiag", "internal/agent", "internal/node", "keys", "bench/chaos"}},
+	{"github.com/emersion/go-msgauth", []string{"internal/dev", "internal/dmarc", "internal/dkimdiag", "internal/agent", "internal/node", "keys", "bench/chaos"}},
 	{"github.com/d--j/go-milter", []string{"internal/agent"}},
 	{"github.com/emersion/go-smtp", []string{"internal/dmarc/inbox"}},
 	{"github.com/aws", []string{"internal/agent"}},
@@ -140,12 +142,12 @@ var rooms = []struct {
 	{"filippo.io/age", []string{"internal/node"}},
 	{"filippo.io/edwards25519", []string{"keys"}},
 	{"github.com/pelletier/go-toml", []string{"internal/node", "internal/tomlfile"}},
-	{"net/http", []string{"api", "internal/domainconnect", "internal/server/reports", "internal/sso", "internal/pages", "internal/server", "internal/server/domains", "internal/server/setup", "internal/server/events", "internal/server/listen", "internal/server/nodes", "internal/server/platform", "internal/server/request", "internal/server/signing", "internal/server/tokens", "internal/webhook", "cmd/authd", "internal/agent", "internal/node", "bench/chaos"}},
+	{"net/http", []string{"internal/dev", "api", "internal/domainconnect", "internal/server/reports", "internal/sso", "internal/pages", "internal/server", "internal/server/domains", "internal/server/setup", "internal/server/events", "internal/server/listen", "internal/server/nodes", "internal/server/platform", "internal/server/request", "internal/server/signing", "internal/server/tokens", "internal/webhook", "cmd/authd", "internal/agent", "internal/node", "bench/chaos"}},
 	{"golang.org/x/net/publicsuffix", []string{"internal/dmarc", "internal/server/reports", "internal/server/request", "cmd/authd", "internal/survey"}},
 	{"github.com/go-json-experiment", []string{"internal/server/request"}},
 	{"math/rand", nil},
 	{"math/rand/v2", []string{"internal/dnsprobe", "bench/chaos"}},
-	{"os/exec", []string{"deploy/release", "keys", "zone/zonetest", "internal/agent", "internal/node", "bench/chaos"}},
+	{"os/exec", []string{"internal/dev", "internal/cmdenv", "deploy/release", "keys", "zone/zonetest", "internal/agent", "internal/node", "bench/chaos"}},
 	{"github.com/anishathalye", []string{"bench/chaos"}},
 	{"github.com/chromedp", nil}, // tests alone
 }

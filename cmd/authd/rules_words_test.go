@@ -183,7 +183,7 @@ func TestEventsThatCodeNamesAreInTheTable(t *testing.T) {
 		subjects[subject], known[k.Name] = true, true
 	}
 	for _, s := range sources(t) {
-		if s.test || s.pkg == "internal/node" { // which names files, such as node.toml
+		if s.test || s.pkg == "internal/node" || s.pkg == "internal/dev" { // which names files, such as node.toml
 			continue
 		}
 		ast.Inspect(s.file, func(n ast.Node) bool {

@@ -10,7 +10,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"authd/internal/node"
+	"authd/internal/cmdenv"
 )
 
 // Every command line that an operator copies from the runbook is one that the
@@ -47,7 +47,7 @@ func TestCommandsOfTheRunbookParse(t *testing.T) {
 		}
 		found++
 		var cli commands
-		parser, err := kong.New(&cli, kong.Name("authd"), kong.Bind(&node.Console{Ctx: t.Context()}))
+		parser, err := kong.New(&cli, kong.Name("authd"), kong.Bind(&cmdenv.Env{Ctx: t.Context()}))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -181,7 +181,7 @@ func TestAlertsAreOfWhatExistsAndLeadToTheRunbook(t *testing.T) {
 // copy, from a document or from what the program prints, has a token among them.
 func TestNothingThatPeopleCopyHasATokenAsAnArgument(t *testing.T) {
 	var files []string
-	for _, pattern := range []string{"../../README.md", "../../deploy/*", "../../bench/*.md", "../../docs/*", "*.go", "../../internal/node/*.go"} {
+	for _, pattern := range []string{"../../README.md", "../../deploy/*", "../../bench/*.md", "../../docs/*", "*.go", "../../internal/node/*.go", "../../internal/dev/*.go"} {
 		found, err := filepath.Glob(pattern)
 		if err != nil {
 			t.Fatal(err)
@@ -229,7 +229,7 @@ func TestCommandsOfTheUnitsParse(t *testing.T) {
 		}
 		for _, m := range lines {
 			var cli commands
-			parser, err := kong.New(&cli, kong.Name("authd"), kong.Bind(&node.Console{Ctx: t.Context()}))
+			parser, err := kong.New(&cli, kong.Name("authd"), kong.Bind(&cmdenv.Env{Ctx: t.Context()}))
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"authd/api"
-	"authd/internal/node"
+	"authd/internal/cmdenv"
 )
 
 // serverCmd is `authd server`.
@@ -39,7 +39,7 @@ func ofNodes(name string) bool { return nodesName.MatchString(name) }
 // secondaryAlone refuses what is for secondaries.
 func secondaryAlone(name string) error {
 	if ofNodes(name) {
-		return node.Usagef("%s is a name of the nodes, but this command is for secondaries. For a node: authd node off", name)
+		return cmdenv.Usagef("%s is a name of the nodes, but this command is for secondaries. For a node: authd node off", name)
 	}
 	return nil
 }
@@ -87,12 +87,12 @@ With --signs, it signs the platform zones (DNSSEC). docs/dnssec.md says in which
 func (c *serverSetCmd) Run(s *session) error {
 	if !ofNodes(c.Name) {
 		if c.Force {
-			return node.Usagef("--force is for ns1 to ns99: a secondary serves when it answers all platform zones")
+			return cmdenv.Usagef("--force is for ns1 to ns99: a secondary serves when it answers all platform zones")
 		}
 		return c.setSecondary(s)
 	}
 	if c.Delegated || c.Signs != nil || c.Notify != nil || c.For != "all" {
-		return node.Usagef("%s is a name of the nodes: --for, --delegated, --signs and --notify are for secondaries, which have other names", c.Name)
+		return cmdenv.Usagef("%s is a name of the nodes: --for, --delegated, --signs and --notify are for secondaries, which have other names", c.Name)
 	}
 	return c.setNodes(s)
 }

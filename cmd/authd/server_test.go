@@ -9,7 +9,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"authd/api"
-	"authd/internal/node"
+	"authd/internal/cmdenv"
 )
 
 // An empty address ends NOTIFY elsewhere. Without the flag, it stays as it was.
@@ -24,7 +24,7 @@ func TestNotifyElsewhereCanBeEnded(t *testing.T) {
 		{[]string{"--notify", "203.0.113.98,203.0.113.99"}, true, []string{"203.0.113.98", "203.0.113.99"}},
 	} {
 		var cli commands
-		parser, err := kong.New(&cli, kong.Name("authd"), kong.Bind(&node.Console{Ctx: t.Context()}))
+		parser, err := kong.New(&cli, kong.Name("authd"), kong.Bind(&cmdenv.Env{Ctx: t.Context()}))
 		if err != nil {
 			t.Fatal(err)
 		}

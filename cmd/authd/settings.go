@@ -8,7 +8,7 @@ import (
 	"os"
 
 	"authd/api"
-	"authd/internal/node"
+	"authd/internal/cmdenv"
 )
 
 // settingsCmd is `authd settings`.
@@ -87,7 +87,7 @@ func (c *settingsCmd) Run(s *session) error {
 	}
 	if c.Tenant != "" {
 		if c.cluster() != (api.SettingsChange{}) {
-			return node.Usagef("--tenant: a tenant has only a look of its own")
+			return cmdenv.Usagef("--tenant: a tenant has only a look of its own")
 		}
 		a, err := c.ofTenant(s, change)
 		if err != nil {

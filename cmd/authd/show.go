@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/node"
+	"authd/internal/cmdenv"
 )
 
 // showCmd is `authd show`.
@@ -134,7 +134,7 @@ func linkLife(text string) (life time.Duration, err error) {
 		life, err = time.ParseDuration(text)
 	}
 	if err != nil || life <= 0 {
-		return 0, node.Usagef("--expires: %q is not a positive duration, such as 7d or 12h", text)
+		return 0, cmdenv.Usagef("--expires: %q is not a positive duration, such as 7d or 12h", text)
 	}
 	return life, nil
 }

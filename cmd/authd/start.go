@@ -14,6 +14,7 @@ import (
 	"golang.org/x/net/publicsuffix"
 
 	"authd/api"
+	"authd/internal/cmdenv"
 	"authd/internal/node"
 	"authd/zone"
 )
@@ -48,16 +49,16 @@ and not on a node: it has all keys of the cluster.
 `
 }
 
-func (c *startCmd) Run(a *node.Console) error {
+func (c *startCmd) Run(a *cmdenv.Env) error {
 	switch {
 	case c.Dir != "" && c.Zone != "":
-		return node.Usagef("--files starts nothing, so it takes no zone: leave out %s", c.Zone)
+		return cmdenv.Usagef("--files starts nothing, so it takes no zone: leave out %s", c.Zone)
 	case c.Dir != "":
 		return c.Files.Run(a)
 	case c.Restore != "" && c.Zone != "":
-		return node.Usagef("the backup has the zone: leave out %s", c.Zone)
+		return cmdenv.Usagef("the backup has the zone: leave out %s", c.Zone)
 	case len(c.Node) > 0:
-		return node.Usagef("--node is for --files DIR: this machine alone needs no files")
+		return cmdenv.Usagef("--node is for --files DIR: this machine alone needs no files")
 	}
 	if err := node.CheckMachine(); err != nil {
 		return err
@@ -95,12 +96,12 @@ func (c *startCmd) Run(a *node.Console) error {
 }
 
 // prepare makes this machine a node, after a question.
-func (c *startCmd) prepare(a *node.Console) error {
+func (c *startCmd) prepare(a *cmdenv.Env) error {
 	agree := c.agree
 	if c.Restore != "" {
 		agree = c.checkRestore
 	} else if c.Zone == "" {
-		return node.Usagef("name a zone below a domain that you have, such as: authd start p.acme.example")
+		return cmdenv.Usagef("name a zone below a domain that you have, such as: authd start p.acme.example")
 	}
 	first, err := node.NewFirst(c.Address, c.Brand)
 	if err != nil {
@@ -113,10 +114,10 @@ func (c *startCmd) prepare(a *node.Console) error {
 }
 
 // agree asks whether the name of the zone is right.
-func (c *startCmd) agree(a *node.Console) error {
+func (c *startCmd) agree(a *cmdenv.Env) error {
 	name, err := zone.ParseName(c.Zone)
 	if err != nil {
-		return node.Usagef("%s is not a zone name: %w", c.Zone, err)
+		return cmdenv.Usagef("%s is not a zone name: %w", c.Zone, err)
 	}
 	if c.Yes {
 		return nil
@@ -145,7 +146,7 @@ const (
 )
 
 // setUp makes the zone, and waits until the world finds it.
-func (c *startCmd) setUp(a *node.Console, running *node.Running) error {
+func (c *startCmd) setUp(a *cmdenv.Env, running *node.Running) error {
 	s, err := newSession(a, &clientFlags{Addr: node.Socket, Yes: true})
 	if err != nil {
 		return err
@@ -211,7 +212,7 @@ func (f *firstZone) make() error {
 	there := slices.ContainsFunc(all, func(z api.Zone) bool { return z.Zone == f.name })
 	switch {
 	case f.name == "" && len(all) == 0:
-		return node.Usagef("this node has no zone yet. To begin, name one, such as: authd start p.acme.example. If you have lost a cluster: authd start --restore BACKUP")
+		return cmdenv.Usagef("this node has no zone yet. To begin, name one, such as: authd start p.acme.example. If you have lost a cluster: authd start --restore BACKUP")
 	case f.name == "":
 		f.name = all[0].Zone
 	case !there && len(all) > 0:

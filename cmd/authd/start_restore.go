@@ -10,18 +10,19 @@ import (
 	"strings"
 
 	"authd/api"
+	"authd/internal/cmdenv"
 	"authd/internal/node"
 )
 
 // checkRestore reads the backup, and tries whether this node can open the keys in it. A new node gets its keys from the recovery file, so that file is
 // tried before this machine becomes a node.
-func (c *startCmd) checkRestore(a *node.Console) error {
+func (c *startCmd) checkRestore(a *cmdenv.Env) error {
 	if _, err := os.Stat(node.RecoveryFile); err != nil {
 		return fmt.Errorf("the recovery file opens the backup: copy it to %s, and type the same again: %w", node.RecoveryFile, err)
 	}
 	defer debug.FreeOSMemory() // the backup took as much as the node needs
 	check := node.Inspect{Identity: node.Identity{Identity: node.RecoveryFile}, File: c.Restore, KEK: node.KEKFile()}
-	return check.Run(&node.Console{Ctx: a.Ctx, Stdout: io.Discard})
+	return check.Run(&cmdenv.Env{Ctx: a.Ctx, Stdout: io.Discard})
 }
 
 // restore gives a new node the data of a lost cluster, before the node has a zone. An empty zone would say that no customer has a key, and
@@ -32,7 +33,7 @@ func (f *firstZone) restore(backup string) error {
 		return err
 	}
 	if len(view.Nodes) > 1 {
-		return node.Usagef("--restore is for the first new machine, and this cluster has %d nodes: authd backup restore replaces their data", len(view.Nodes))
+		return cmdenv.Usagef("--restore is for the first new machine, and this cluster has %d nodes: authd backup restore replaces their data", len(view.Nodes))
 	}
 	f.restored = true
 	there := false // customers, whom an interrupted attempt may have restored

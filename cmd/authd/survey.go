@@ -10,8 +10,8 @@ import (
 	"slices"
 	"strings"
 
+	"authd/internal/cmdenv"
 	"authd/internal/importfile"
-	"authd/internal/node"
 	"authd/internal/survey"
 )
 
@@ -48,7 +48,7 @@ The exit status is 3 if a line of the list is bad.
 `
 }
 
-func (c *surveyCmd) Run(a *node.Console) error {
+func (c *surveyCmd) Run(a *cmdenv.Env) error {
 	if _, err := os.Lstat(c.Write); c.Write != "" && err == nil { // it may be the list itself
 		return fmt.Errorf("--write: %s is there already: remove it, or choose another name", c.Write)
 	}
@@ -56,11 +56,11 @@ func (c *surveyCmd) Run(a *node.Console) error {
 	if c.Resolver != "" {
 		address, err := withPort(c.Resolver)
 		if err != nil {
-			return node.Usagef("--resolver: %w", err)
+			return cmdenv.Usagef("--resolver: %w", err)
 		}
 		resolver, err := netip.ParseAddrPort(address)
 		if err != nil {
-			return node.Usagef("--resolver: %q is not the address of a resolver: want one such as 192.0.2.53", bounded(c.Resolver))
+			return cmdenv.Usagef("--resolver: %q is not the address of a resolver: want one such as 192.0.2.53", bounded(c.Resolver))
 		}
 		config.Resolvers = []netip.AddrPort{resolver}
 	}

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/node"
+	"authd/internal/cmdenv"
 )
 
 // tokenCmd is `authd token`.
@@ -71,7 +71,7 @@ func (c *tokenCreateCmd) Run(s *session) error {
 	if c.Expires != "" && !body.NeverExpires {
 		life, err := time.ParseDuration(c.Expires)
 		if err != nil || life <= 0 {
-			return node.Usagef("--expires: %q is neither a positive duration, such as 720h, nor never", c.Expires)
+			return cmdenv.Usagef("--expires: %q is neither a positive duration, such as 720h, nor never", c.Expires)
 		}
 		until := time.Now().Add(life).UTC().Truncate(time.Second)
 		body.ExpiresAt = &until
@@ -88,7 +88,7 @@ func (c *tokenCreateCmd) Run(s *session) error {
 		}
 	}
 	if c.Save != "" {
-		if err := node.SaveSecret(c.Save, ask); err != nil {
+		if err := cmdenv.SaveSecret(c.Save, ask); err != nil {
 			return err
 		}
 		warn()

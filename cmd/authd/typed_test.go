@@ -20,7 +20,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"authd/internal/node"
+	"authd/internal/cmdenv"
 )
 
 // typist runs commands against a cluster whose changes are noted, and not made.
@@ -48,7 +48,7 @@ func (w *typist) does(args []string) (all string, code int) {
 	var said bytes.Buffer
 	ctx, cancel := context.WithTimeout(w.Context(), w.patience)
 	defer cancel()
-	code = execute(&node.Console{Ctx: ctx, Stdin: strings.NewReader("1\n"), Stdout: &said, Stderr: &said}, args)
+	code = execute(&cmdenv.Env{Ctx: ctx, Stdin: strings.NewReader("1\n"), Stdout: &said, Stderr: &said}, args)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	slices.Sort(w.notes)
@@ -142,7 +142,7 @@ func TestNoFlagIsIgnored(t *testing.T) {
 		}
 	}
 
-	parser := newParser(&node.Console{Ctx: t.Context(), Stdout: io.Discard, Stderr: io.Discard}, new(commands), func(int) {})
+	parser := newParser(&cmdenv.Env{Ctx: t.Context(), Stdout: io.Discard, Stderr: io.Discard}, new(commands), func(int) {})
 	tried := 0
 	for _, command := range parser.Model.Leaves(true) {
 		if !slices.ContainsFunc(slices.Concat(command.AllFlags(true)...), func(f *kong.Flag) bool { return f.Name == "token-file" }) {

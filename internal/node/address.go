@@ -52,7 +52,7 @@ func (l addresses) ports() []netip.AddrPort {
 func (c *nodeConfig) addPorts() {
 	c.DNS.Listen.addPort(dnsPort)
 	c.API.Listen.addPort(apiPort)
-	c.Pages.Listen.addPort(apiPort + pagesAbove)
+	c.Pages.Listen.addPort(apiPort + PagesAbove)
 	c.Reports.Listen.addPort(mailPort)
 	c.Verify.Resolvers.addPort(dnsPort)
 	withPort(&c.DNS.PeerAddress, dnsPort)

@@ -19,8 +19,8 @@ import (
 	"authd/keys"
 )
 
-// authority is a cluster's own CA: whoever holds its key decides who is a member.
-type authority struct {
+// Authority is a cluster's own CA: whoever holds its key decides who is a member.
+type Authority struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
 	pem  []byte
@@ -33,8 +33,8 @@ const (
 	clockSlack    = time.Hour // nodes' clocks may be behind the one that signed
 )
 
-// openAuthority reads DIR/ca.pem and DIR/ca.key, or makes them.
-func openAuthority(dir, clusterName string) (*authority, error) {
+// OpenAuthority reads DIR/ca.pem and DIR/ca.key, or makes them.
+func OpenAuthority(dir, clusterName string) (*Authority, error) {
 	certPath, keyPath := filepath.Join(dir, "ca.pem"), filepath.Join(dir, "ca.key")
 	pair, err := tls.LoadX509KeyPair(certPath, keyPath)
 	if errors.Is(err, os.ErrNotExist) {
@@ -54,7 +54,7 @@ func openAuthority(dir, clusterName string) (*authority, error) {
 	if err != nil {
 		return nil, fmt.Errorf("opening the CA: %w", err)
 	}
-	return &authority{cert: pair.Leaf, key: key, pem: text}, nil
+	return &Authority{cert: pair.Leaf, key: key, pem: text}, nil
 }
 
 func newAuthority(certPath, keyPath, name string) error {
@@ -79,10 +79,10 @@ func newAuthority(certPath, keyPath, name string) error {
 	return writePair(certPath, keyPath, der, key)
 }
 
-// issue writes a node's certificate and key unless both are there. Its name is
+// Issue writes a node's certificate and key unless both are there. Its name is
 // the node's id, so that peers know whom they talk to; hosts are the addresses
 // under which its API is reached.
-func (a *authority) issue(certPath, keyPath, id string, hosts []string) error {
+func (a *Authority) Issue(certPath, keyPath, id string, hosts []string) error {
 	if _, err := tls.LoadX509KeyPair(certPath, keyPath); err == nil {
 		return nil
 	} else if !errors.Is(err, os.ErrNotExist) {
@@ -115,7 +115,7 @@ func writePair(certPath, keyPath string, der []byte, key *ecdsa.PrivateKey) erro
 			return err
 		}
 	}
-	if err := secretFile(keyPath, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private})); err != nil {
+	if err := SecretFile(keyPath, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private})); err != nil {
 		return err
 	}
 	return newFile(certPath, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o644)
@@ -124,9 +124,9 @@ func writePair(certPath, keyPath string, der []byte, key *ecdsa.PrivateKey) erro
 // sealedBlock is the CA's key as nodes get it: sealed under the key-encryption key.
 const sealedBlock = "AUTHD SEALED KEY"
 
-// seal writes the CA for the nodes that found the cluster, unless it is there: they
+// Seal writes the CA for the nodes that found the cluster, unless it is there: they
 // put it into the cluster's state, so that any node can issue certificates.
-func (a *authority) seal(path, kek string) error {
+func (a *Authority) Seal(path, kek string) error {
 	if _, err := os.Stat(path); err == nil {
 		return nil
 	}
@@ -141,7 +141,7 @@ func (a *authority) seal(path, kek string) error {
 	}
 	text := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: sealed.Certificate})
 	text = append(text, pem.EncodeToMemory(&pem.Block{Type: sealedBlock, Bytes: sealed.Sealed})...)
-	return secretFile(path, text)
+	return SecretFile(path, text)
 }
 
 // readAuthority reads what seal wrote.

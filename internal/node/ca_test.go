@@ -14,14 +14,14 @@ import (
 // certified makes a node's link TLS with a CA in its own directory.
 func certified(t *testing.T, dir, id string) *tls.Config {
 	t.Helper()
-	ca, err := openAuthority(dir, "test")
+	ca, err := OpenAuthority(dir, "test")
 	if err != nil {
 		t.Fatal(err)
 	}
 	c := linkConfig{
 		CAFile: filepath.Join(dir, "ca.pem"), CertFile: filepath.Join(dir, id+".pem"), KeyFile: filepath.Join(dir, id+".key"),
 	}
-	if err := ca.issue(c.CertFile, c.KeyFile, id, []string{"127.0.0.1", "node.example"}); err != nil {
+	if err := ca.Issue(c.CertFile, c.KeyFile, id, []string{"127.0.0.1", "node.example"}); err != nil {
 		t.Fatal(err)
 	}
 	who, err := cluster.OpenIdentity(cluster.IdentityConfig{
@@ -86,7 +86,7 @@ func TestANodeOfAnotherCAIsRefused(t *testing.T) {
 
 func TestAnInterruptedIssueIsCompleted(t *testing.T) {
 	dir := t.TempDir()
-	if err := secretFile(filepath.Join(dir, "ca.key"), []byte("half")); err != nil {
+	if err := SecretFile(filepath.Join(dir, "ca.key"), []byte("half")); err != nil {
 		t.Fatal(err)
 	}
 	certified(t, dir, "node-1")

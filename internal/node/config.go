@@ -110,7 +110,7 @@ type webhooksConfig struct {
 }
 
 type bootstrapConfig struct {
-	Members         []memberConfig `toml:"members"` // empty: the node waits until a leader adds it
+	Members         []MemberConfig `toml:"members"` // empty: the node waits until a leader adds it
 	ClusterID       string         `toml:"cluster_id"`
 	AdminTokenHash  string         `toml:"admin_token_hash"`
 	AuthorityFile   string         `toml:"authority_file"`
@@ -120,7 +120,7 @@ type bootstrapConfig struct {
 	DemoTenant      string         `toml:"demo_tenant"`
 }
 
-type memberConfig struct {
+type MemberConfig struct {
 	ID      string `toml:"id"`
 	Address string `toml:"address"`
 }
@@ -135,9 +135,9 @@ type logConfig struct {
 	Format string `toml:"format"`
 }
 
-// loadConfig reads and checks a node's file. Every error names the file, and
+// LoadConfig reads and checks a node's file. Every error names the file, and
 // the line and column or the key.
-func loadConfig(path string) (*nodeConfig, error) {
+func LoadConfig(path string) (*nodeConfig, error) {
 	text, err := tomlfile.Read(path)
 	if err != nil {
 		return nil, err

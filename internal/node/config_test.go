@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"authd/internal/cmdenv"
 	"authd/keys"
 )
 
@@ -20,23 +21,23 @@ import (
 func goodConfig(t *testing.T, edits ...string) string {
 	t.Helper()
 	dir := t.TempDir()
-	ca, err := openAuthority(dir, "test")
+	ca, err := OpenAuthority(dir, "test")
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := ca.issue(filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem"), "node-1", nil); err != nil {
+	if err := ca.Issue(filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem"), "node-1", nil); err != nil {
 		t.Fatal(err)
 	}
-	if err := secretFile(filepath.Join(dir, "kek"), []byte("not looked at")); err != nil {
+	if err := SecretFile(filepath.Join(dir, "kek"), []byte("not looked at")); err != nil {
 		t.Fatal(err)
 	}
-	text := string(nodeFile{
+	text := string(ConfigFile{
 		Note: "A test.", ID: "node-1", DataDir: "data",
 		DNS: []string{"127.0.0.1:5301"}, API: []string{"127.0.0.1:8301"}, Link: "127.0.0.1:7301",
 		LinkCA: "ca.pem", LinkCert: "cert.pem", LinkKey: "key.pem", KEK: "kek",
-		Members:   []memberConfig{{ID: "node-1", Address: "127.0.0.1:7301"}},
-		ClusterID: "0123456789abcdef", AdminTokenHash: tokenHash("authd_test"),
-	}.text())
+		Members:   []MemberConfig{{ID: "node-1", Address: "127.0.0.1:7301"}},
+		ClusterID: "0123456789abcdef", AdminTokenHash: TokenHash("authd_test"),
+	}.Text())
 	for i := 0; i < len(edits); i += 2 {
 		if !strings.Contains(text, edits[i]) {
 			t.Fatalf("the configuration has no %q:\n%s", edits[i], text)
@@ -52,7 +53,7 @@ func goodConfig(t *testing.T, edits ...string) string {
 
 func TestConfigPathsAreRelativeToItsFile(t *testing.T) {
 	file := goodConfig(t)
-	c, err := loadConfig(file)
+	c, err := LoadConfig(file)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -87,7 +88,7 @@ func TestConfigRefusals(t *testing.T) {
 		"plain HTTP off loop":   {[]string{`"127.0.0.1:8301"`, `"0.0.0.0:8301"`}, "api.listen[0]: 0.0.0.0:8301 is not loopback"},
 		"half a pair":           {[]string{"[api]\n", "[api]\ncert_file = \"cert.pem\"\n"}, "api.cert_file and api.key_file: give both"},
 		"not among members":     {[]string{`{ id = "node-1"`, `{ id = "node-9"`}, `bootstrap.members: this node, "node-1", is not among them`},
-		"bad token hash":        {[]string{tokenHash("authd_test"), "abc"}, "bootstrap.admin_token_hash: not the 64 hex digits"},
+		"bad token hash":        {[]string{TokenHash("authd_test"), "abc"}, "bootstrap.admin_token_hash: not the 64 hex digits"},
 		"no cluster id":         {[]string{`"0123456789abcdef"`, `""`}, "bootstrap.cluster_id: missing"},
 		"unproven in public":    {[]string{`"127.0.0.1:5301"`, `"192.0.2.1:53"`, "[bootstrap]\n", "[bootstrap]\nverification_off = true\n"}, "bootstrap.verification_off: not with 192.0.2.1:53"},
 		"unproven pages":        {[]string{"[link]\n", "[pages]\nlisten = [\"192.0.2.1:443\"]\ncert_file = \"cert.pem\"\nkey_file = \"key.pem\"\n[link]\n", "[bootstrap]\n", "[bootstrap]\nverification_off = true\n"}, "bootstrap.verification_off: not with 192.0.2.1:443"},
@@ -108,7 +109,7 @@ func TestConfigRefusals(t *testing.T) {
 		"negative timeout":      {[]string{"[dns]\n", "[verify]\ntimeout = \"-1s\"\n[dns]\n"}, "verify.timeout: -1s is negative"},
 		"signed name":           {[]string{"[dns]\n", "[verify]\nsigned = \"a..test\"\n[dns]\n"}, "verify.signed: parsing name \"a..test\""},
 		"member twice":          {[]string{`{ id = "node-1"`, `{ id = "node-1", address = "127.0.0.1:7309" }, { id = "node-1"`}, `bootstrap.members[1].id: "node-1" is there twice`},
-		"half a token hash":     {[]string{tokenHash("authd_test"), tokenHash("authd_test")[:32]}, "bootstrap.admin_token_hash: not the 64 hex digits"},
+		"half a token hash":     {[]string{TokenHash("authd_test"), TokenHash("authd_test")[:32]}, "bootstrap.admin_token_hash: not the 64 hex digits"},
 		"id that ends in a -":   {[]string{`id       = "node-1"`, `id = "node-"`}, `id: "node-" may only have`},
 		"long id":               {[]string{`id       = "node-1"`, `id = "` + strings.Repeat("n", 64) + `"`}, "must have 1 to 63 characters"},
 		"audit for an hour":     {[]string{"[dns]\n", "[audit]\nkeep = \"1h\"\n[dns]\n"}, "audit.keep: 1h0m0s is less than a day"},
@@ -120,7 +121,7 @@ func TestConfigRefusals(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			file := goodConfig(t, c.edits...)
-			_, err := loadConfig(file)
+			_, err := LoadConfig(file)
 			if err == nil {
 				t.Fatal("the file was taken")
 			}
@@ -133,7 +134,7 @@ func TestConfigRefusals(t *testing.T) {
 
 func TestConfigNamesASignedZone(t *testing.T) {
 	for text, want := range map[string]string{"": "", ".": ".", "Signed.test": "signed.test."} {
-		c, err := loadConfig(goodConfig(t, "[dns]\n", "[verify]\nsigned = \""+text+"\"\n[dns]\n"))
+		c, err := LoadConfig(goodConfig(t, "[dns]\n", "[verify]\nsigned = \""+text+"\"\n[dns]\n"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -144,17 +145,17 @@ func TestConfigNamesASignedZone(t *testing.T) {
 }
 
 func TestConfigSaysHowLongTheAuditIsKept(t *testing.T) {
-	c, err := loadConfig(goodConfig(t, "[dns]\n", "[audit]\nkeep = \"400d\"\nmax_size = \"20GiB\"\n[dns]\n"))
+	c, err := LoadConfig(goodConfig(t, "[dns]\n", "[audit]\nkeep = \"400d\"\nmax_size = \"20GiB\"\n[dns]\n"))
 	if err != nil || time.Duration(c.Audit.Keep) != 400*24*time.Hour || c.Audit.MaxSize != 20<<30 {
 		t.Errorf("%+v, %v", c, err)
 	}
-	if c, err = loadConfig(goodConfig(t)); err != nil || c.Audit != (auditConfig{}) {
+	if c, err = LoadConfig(goodConfig(t)); err != nil || c.Audit != (auditConfig{}) {
 		t.Errorf("something is removed though nobody asked: %+v, %v", c, err)
 	}
 }
 
 func TestConfigMayBeginWithAByteOrderMark(t *testing.T) {
-	if _, err := loadConfig(goodConfig(t, "# A test.", "\ufeff# A test.")); err != nil {
+	if _, err := LoadConfig(goodConfig(t, "# A test.", "\ufeff# A test.")); err != nil {
 		t.Error(err)
 	}
 }
@@ -196,7 +197,7 @@ func TestConfigRefusesSecretsThatOthersMayRead(t *testing.T) {
 		if err := os.Chmod(secret, 0o604); err != nil {
 			t.Fatal(err)
 		}
-		err := (&Serve{Config: file, Check: true}).Run(&Console{Stdout: io.Discard})
+		err := (&Serve{Config: file, Check: true}).Run(&cmdenv.Env{Stdout: io.Discard})
 		if err == nil || !strings.Contains(err.Error(), secret+" has mode 0604") || !strings.Contains(err.Error(), "chmod 600") {
 			t.Errorf("%s with mode 0604: %v", name, err)
 		}
@@ -206,7 +207,7 @@ func TestConfigRefusesSecretsThatOthersMayRead(t *testing.T) {
 // Customers' mail needs the DNS answers of a node, and these need no secret but that of the node link. A process that
 // takes over from another one is refused all the same: the old one has what the new one lacks.
 func TestANodeStartsWithoutSecretsThatItsAnswersDoNotNeed(t *testing.T) {
-	c, err := loadConfig(goodConfig(t, `"kek"`, `"kek2"`, "[link]", "cert_file = \"lost.pem\"\nkey_file = \"lost.pem\"\n\n[pages.login]\nissuer = \"https://login.acme.test\"\nclient_secret_file = \"lost\"\n\n[link]"))
+	c, err := LoadConfig(goodConfig(t, `"kek"`, `"kek2"`, "[link]", "cert_file = \"lost.pem\"\nkey_file = \"lost.pem\"\n\n[pages.login]\nissuer = \"https://login.acme.test\"\nclient_secret_file = \"lost\"\n\n[link]"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -240,10 +241,10 @@ func TestANodeStartsWithSentencesOfAnotherRelease(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(words, "de.json"), []byte(`{"of-another-release":"Hallo"}`), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := (&Serve{Config: file, Check: true}).Run(&Console{Stdout: io.Discard}); err == nil || !strings.Contains(err.Error(), "pages.words: de.json") {
+	if err := (&Serve{Config: file, Check: true}).Run(&cmdenv.Env{Stdout: io.Discard}); err == nil || !strings.Contains(err.Error(), "pages.words: de.json") {
 		t.Errorf("with --check: %v", err)
 	}
-	c, err := loadConfig(file)
+	c, err := LoadConfig(file)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -266,7 +267,7 @@ func TestConfigRefusesWhatEverybodyMayReplace(t *testing.T) {
 		if err := os.Chmod(path, 0o777); err != nil {
 			t.Fatal(err)
 		}
-		_, err := loadConfig(file)
+		_, err := LoadConfig(file)
 		if err == nil || !strings.Contains(err.Error(), key+": everybody on this machine can write") {
 			t.Errorf("%s: %v", name, err)
 		}

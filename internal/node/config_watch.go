@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"authd/cluster"
+	"authd/internal/cmdenv"
 	"authd/internal/tomlfile"
 )
 
@@ -122,7 +123,7 @@ func (s *process) older() bool {
 	if s.incomplete {
 		return true
 	}
-	now, err := loadConfig(s.next.config)
+	now, err := LoadConfig(s.next.config)
 	return err != nil || !reflect.DeepEqual(now, s.config.nodeConfig) // err: it is for the newer program
 }
 
@@ -165,8 +166,8 @@ func (s *process) resolversMissing() error {
 const envMainPID = "MAINPID"
 
 // check is "authd serve --check".
-func (c *Serve) check(a *Console) error {
-	config, err := loadConfig(c.Config)
+func (c *Serve) check(a *cmdenv.Env) error {
+	config, err := LoadConfig(c.Config)
 	if err != nil {
 		return err
 	}
@@ -197,7 +198,7 @@ func (c *nodeConfig) checkReload(path string) error {
 	if err != nil {
 		return nil //nolint:nilerr // this is no reload
 	}
-	if holder, err := pidIn(filepath.Join(c.DataDir, lockFile)); err != nil || holder != main {
+	if holder, err := PIDIn(filepath.Join(c.DataDir, lockFile)); err != nil || holder != main {
 		return fmt.Errorf("data_dir: the running node keeps its data in a directory other than %s: a reload cannot change that; stop the node, move the directory, and start the node", c.DataDir)
 	}
 	last := filepath.Join(c.DataDir, lastConfig)

@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 
 	"golang.org/x/sys/unix"
+
+	"authd/internal/cmdenv"
 )
 
 // A container ends with its process 1. But a node goes on in a new process after a reload or a fence
@@ -16,7 +18,7 @@ import (
 // any more. It also collects ended processes whose parents are gone, as every process 1 must.
 
 // contain runs the node of a data directory in child processes, until the node ends.
-func contain(a *Console, dataDir string) error {
+func contain(a *cmdenv.Env, dataDir string) error {
 	hangup := make(chan os.Signal, 1)
 	signal.Notify(hangup, unix.SIGHUP)
 	defer signal.Stop(hangup)
@@ -24,9 +26,9 @@ func contain(a *Console, dataDir string) error {
 	if err != nil {
 		return err
 	}
-	inUse(dataDir) // so that the lock names no process of an earlier container
+	InUse(dataDir) // so that the lock names no process of an earlier container
 	first := exec.Command(program, os.Args[1:]...)
-	first.Stdout, first.Stderr = Raw(a.Stdout), Raw(a.Stderr)
+	first.Stdout, first.Stderr = cmdenv.Raw(a.Stdout), cmdenv.Raw(a.Stderr)
 	if err := first.Start(); err != nil {
 		return fmt.Errorf("starting the node: %w", err)
 	}
@@ -43,7 +45,7 @@ func contain(a *Console, dataDir string) error {
 			}
 		case <-hangup:
 			// A process that serves writes itself into the lock.
-			node, err := pidIn(filepath.Join(dataDir, lockFile))
+			node, err := PIDIn(filepath.Join(dataDir, lockFile))
 			if err != nil || node == os.Getpid() {
 				node = first.Process.Pid
 			}
@@ -52,7 +54,7 @@ func contain(a *Console, dataDir string) error {
 			}
 		case e := <-ended:
 			firstRuns = firstRuns && e.pid != first.Process.Pid
-			if firstRuns || inUse(dataDir) {
+			if firstRuns || InUse(dataDir) {
 				continue
 			}
 			if e.status != 0 {
@@ -63,8 +65,8 @@ func contain(a *Console, dataDir string) error {
 	}
 }
 
-// inUse says whether a process runs the node of a data directory. If not, the lock names this process.
-func inUse(dataDir string) bool {
+// InUse says whether a process runs the node of a data directory. If not, the lock names this process.
+func InUse(dataDir string) bool {
 	lock, err := lockData(dataDir)
 	if err == nil {
 		lock.Close()

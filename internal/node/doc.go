@@ -1,6 +1,5 @@
 // Package node runs one node of a cluster, and has the commands that need a node's files: those
 // that prepare a cluster or a machine, take the last node that is left, and read snapshots.
-// authd dev runs several nodes on loopback, a process each.
 //
 // It reads the configuration, opens sockets, and starts and stops the parts of a node. It decides
 // nothing about DNS, keys or replication: read zone, keys and cluster for these.
@@ -19,7 +18,6 @@
 //     container; removed.go ends the answers of a node that was removed; collector.go, processors.go and process_linux.go fit the
 //     runtime to the machine; pidfile.go, log.go, cookies.go.
 //   - Preparing: first*.go make a machine the first node; files.go, join.go and recover.go are commands; nodefile.go,
-//     secretfile.go, recovery.go and ca.go write what nodes need; kek.go, snapshot.go, snapshot_file.go, version.go.
-//   - dev.go, dev_fleet.go and dev_seed.go run a cluster on loopback.
-//   - console.go is what commands have of whoever runs them. lab.go is in lab builds alone.
+//     recovery.go and ca.go write what nodes need; kek.go, snapshot.go, snapshot_file.go, version.go.
+//   - lab.go is in lab builds alone.
 package node

@@ -17,6 +17,7 @@ import (
 	"github.com/pelletier/go-toml/v2"
 
 	"authd/cluster/state/accounts"
+	"authd/internal/cmdenv"
 	"authd/internal/server/tokens"
 	"authd/keys"
 )
@@ -39,11 +40,11 @@ type foundingDoc struct {
 	ClusterID      string         `toml:"cluster_id"`
 	AdminTokenHash string         `toml:"admin_token_hash"`
 	Brand          string         `toml:"brand"`
-	Members        []memberConfig `toml:"members"`
+	Members        []MemberConfig `toml:"members"`
 }
 
 // Run writes the files, and says what to do with them.
-func (c *Files) Run(a *Console) error {
+func (c *Files) Run(a *cmdenv.Env) error {
 	made, fresh, err := c.write()
 	if err != nil {
 		return err
@@ -74,11 +75,11 @@ func (c *Files) write() (made map[string]bool, fresh bool, err error) {
 	if err != nil {
 		return nil, false, fmt.Errorf("preparing cluster: %w", err)
 	}
-	ca, err := openAuthority(c.Dir, "authd cluster "+founding.ClusterID)
+	ca, err := OpenAuthority(c.Dir, "authd cluster "+founding.ClusterID)
 	if err != nil {
 		return nil, false, fmt.Errorf("preparing cluster: %w", err)
 	}
-	if err := ca.seal(filepath.Join(c.Dir, "authority.pem"), filepath.Join(c.Dir, "kek")); err != nil {
+	if err := ca.Seal(filepath.Join(c.Dir, "authority.pem"), filepath.Join(c.Dir, "kek")); err != nil {
 		return nil, false, fmt.Errorf("preparing cluster: %w", err)
 	}
 	made = map[string]bool{}
@@ -92,14 +93,14 @@ func (c *Files) write() (made map[string]bool, fresh bool, err error) {
 
 func (c *Files) check() error {
 	if len(c.Node) == 0 {
-		return Usagef("--files: say which nodes the cluster has, such as --node node-1=192.0.2.11:7301")
+		return cmdenv.Usagef("--files: say which nodes the cluster has, such as --node node-1=192.0.2.11:7301")
 	}
 	for _, id := range c.ids() {
 		if err := checkNodeID("--node", id); err != nil {
-			return UsageError{Err: err}
+			return cmdenv.UsageError{Err: err}
 		}
 		if err := checkHostPort("--node", c.Node[id]); err != nil {
-			return UsageError{Err: err}
+			return cmdenv.UsageError{Err: err}
 		}
 		if _, err := c.api(id); err != nil {
 			return err
@@ -107,7 +108,7 @@ func (c *Files) check() error {
 	}
 	for id := range c.API {
 		if _, ok := c.Node[id]; !ok {
-			return Usagef("--api: %q is no node of --node", id)
+			return cmdenv.Usagef("--api: %q is no node of --node", id)
 		}
 	}
 	return nil
@@ -125,7 +126,7 @@ func (c *Files) api(id string) (netip.AddrPort, error) {
 	}
 	ip, err := netip.ParseAddr(host)
 	if err != nil {
-		return netip.AddrPort{}, Usagef("--node: %s has the name %s; say where its API listens: --api %s=IP", id, host, id)
+		return netip.AddrPort{}, cmdenv.Usagef("--node: %s has the name %s; say where its API listens: --api %s=IP", id, host, id)
 	}
 	return netip.AddrPortFrom(ip, c.APIPort), nil
 }
@@ -134,7 +135,7 @@ func (c *Files) api(id string) (netip.AddrPort, error) {
 func apiAddress(text string, port uint16) (netip.AddrPort, error) {
 	ip, err := netip.ParseAddr(text)
 	if err != nil {
-		return netip.AddrPort{}, Usagef("--api: %q is not an IP address; the port is that of --api-port", text)
+		return netip.AddrPort{}, cmdenv.Usagef("--api: %q is not an IP address; the port is that of --api-port", text)
 	}
 	return netip.AddrPortFrom(ip, port), nil
 }
@@ -158,20 +159,20 @@ func (c *Files) found() (founding foundingDoc, fresh bool, err error) {
 	if !errors.Is(err, os.ErrNotExist) {
 		return founding, false, err
 	}
-	token, err := sharedSecrets(c.Dir)
+	token, err := SharedSecrets(c.Dir)
 	if err != nil {
 		return founding, false, err
 	}
-	hash := tokenHash(token)
+	hash := TokenHash(token)
 	if c.rootOnly {
 		hash = ""
 	}
 	if err := c.backups(); err != nil {
 		return founding, false, err
 	}
-	founding = foundingDoc{ClusterID: newClusterID(), AdminTokenHash: hash, Brand: c.Brand}
+	founding = foundingDoc{ClusterID: NewClusterID(), AdminTokenHash: hash, Brand: c.Brand}
 	for _, id := range c.ids() {
-		founding.Members = append(founding.Members, memberConfig{ID: id, Address: c.Node[id]})
+		founding.Members = append(founding.Members, MemberConfig{ID: id, Address: c.Node[id]})
 	}
 	if text, err = toml.Marshal(founding); err != nil {
 		return founding, false, err
@@ -227,9 +228,9 @@ func (c *Files) agrees(founding foundingDoc) error {
 	return nil
 }
 
-// sharedSecrets makes what all nodes share and is not there yet, the
+// SharedSecrets makes what all nodes share and is not there yet, the
 // key-encryption key and the admin token, and returns the token.
-func sharedSecrets(dir string) (string, error) {
+func SharedSecrets(dir string) (string, error) {
 	kek := filepath.Join(dir, "kek")
 	if _, err := os.Lstat(kek); errors.Is(err, os.ErrNotExist) {
 		if err := keys.NewKEKFile(kek, rand.Reader); err != nil {
@@ -237,7 +238,7 @@ func sharedSecrets(dir string) (string, error) {
 		}
 	}
 	tokenFile := filepath.Join(dir, "admin.token")
-	err := secretFile(tokenFile, []byte(tokens.Mint(new(accounts.AccessToken))+"\n"))
+	err := SecretFile(tokenFile, []byte(tokens.Mint(new(accounts.AccessToken))+"\n"))
 	if err != nil && !errors.Is(err, os.ErrExist) {
 		return "", err
 	}
@@ -245,22 +246,22 @@ func sharedSecrets(dir string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	token, err := tokenLine(string(content))
+	token, err := cmdenv.TokenLine(string(content))
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", tokenFile, err)
 	}
 	return token, nil
 }
 
-// newClusterID tells clusters apart, forever.
-func newClusterID() string {
+// NewClusterID tells clusters apart, forever.
+func NewClusterID() string {
 	var id [8]byte
 	rand.Read(id[:]) // never fails (crypto/rand)
 	return hex.EncodeToString(id[:])
 }
 
 // node writes one node's directory, and says whether anything was missing.
-func (c *Files) node(ca *authority, founding foundingDoc, id string) (bool, error) {
+func (c *Files) node(ca *Authority, founding foundingDoc, id string) (bool, error) {
 	host, port, err := net.SplitHostPort(c.Node[id])
 	if err != nil {
 		return false, err
@@ -277,14 +278,14 @@ func (c *Files) node(ca *authority, founding foundingDoc, id string) (bool, erro
 	if a := api.Addr(); a.String() != host && !a.IsUnspecified() {
 		hosts = append(hosts, a.String())
 	}
-	if err := ca.issue(filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem"), id, hosts); err != nil {
+	if err := ca.Issue(filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem"), id, hosts); err != nil {
 		return false, err
 	}
 	kek, err := os.ReadFile(filepath.Join(c.Dir, "kek"))
 	if err != nil {
 		return false, err
 	}
-	file := nodeFile{
+	file := ConfigFile{
 		Note: "Node " + id + " of cluster " + founding.ClusterID + ".",
 		ID:   id, DataDir: c.DataDir,
 		DNS: c.DNS,
@@ -313,7 +314,7 @@ func (c *Files) node(ca *authority, founding foundingDoc, id string) (bool, erro
 		name    string
 		content []byte
 		mode    os.FileMode
-	}{{"ca.pem", ca.pem, 0o644}, {"kek", kek, 0o600}, {"authority.pem", authority, 0o600}, {"authd.toml", file.text(), 0o644}} {
+	}{{"ca.pem", ca.pem, 0o644}, {"kek", kek, 0o600}, {"authority.pem", authority, 0o600}, {"authd.toml", file.Text(), 0o644}} {
 		if f.name == "authority.pem" && file.Authority == "" {
 			continue // it founds nothing
 		}

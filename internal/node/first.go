@@ -10,6 +10,8 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+
+	"authd/internal/cmdenv"
 )
 
 // Where the packages keep a node, and where its unit is.
@@ -48,7 +50,7 @@ func IsNode() bool {
 
 // PublicAddress is the address at which others reach the node on this machine.
 func PublicAddress() (netip.Addr, error) {
-	c, err := loadConfig(configFile)
+	c, err := LoadConfig(configFile)
 	if err != nil {
 		return netip.Addr{}, err
 	}
@@ -61,7 +63,7 @@ func PublicAddress() (netip.Addr, error) {
 
 // KEKFile has the key-encryption keys of the node on this machine; empty: there is no node.
 func KEKFile() string {
-	c, err := loadConfig(configFile)
+	c, err := LoadConfig(configFile)
 	if err != nil {
 		return ""
 	}
@@ -90,7 +92,7 @@ func NewFirst(given, brand string) (*First, error) {
 	switch {
 	case given != "":
 		if f.Public, err = netip.ParseAddr(given); err != nil {
-			return nil, Usagef("--address: %q is not an IP address", given)
+			return nil, cmdenv.Usagef("--address: %q is not an IP address", given)
 		}
 		if isOwn(f.Public) {
 			f.Own = f.Public

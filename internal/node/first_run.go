@@ -11,6 +11,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sync/errgroup"
+
+	"authd/internal/cmdenv"
 )
 
 // Units of the package authd-dns.
@@ -39,7 +41,7 @@ type Running struct {
 }
 
 // Start starts the node and the agent, unless they run. Without services, they end with this command.
-func Start(a *Console) (*Running, error) {
+func Start(a *cmdenv.Env) (*Running, error) {
 	if HasServices() {
 		return &Running{}, errors.Join(enable(a.Ctx, nodeUnit), enable(a.Ctx, milterUnit))
 	}
@@ -53,7 +55,7 @@ func Start(a *Console) (*Running, error) {
 	for _, args := range [][]string{{"serve", "--config", configFile}, {"agent", "--config", milterFile}} {
 		c := exec.CommandContext(ctx, program, args...)
 		c.Cancel = func() error { return c.Process.Signal(syscall.SIGTERM) }
-		c.Stdout, c.Stderr = Raw(a.Stderr), Raw(a.Stderr)
+		c.Stdout, c.Stderr = cmdenv.Raw(a.Stderr), cmdenv.Raw(a.Stderr)
 		children.Go(func() error {
 			if err := c.Run(); err != nil && ctx.Err() == nil {
 				return fmt.Errorf("authd %s ended: %w", strings.Join(args, " "), err)
@@ -104,7 +106,7 @@ const BackupDir = dataDir + "-backup"
 
 // BackUp starts the nightly backups on this machine, and saves the first one now. token makes an access token for them.
 func BackUp(ctx context.Context, token func() (string, error)) error {
-	err := SaveSecret(filepath.Join(configDir, "backup.token"), token)
+	err := cmdenv.SaveSecret(filepath.Join(configDir, "backup.token"), token)
 	if errors.Is(err, os.ErrExist) {
 		return enable(ctx, backupUnit)
 	}

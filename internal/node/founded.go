@@ -38,7 +38,7 @@ func Founded() error { return noteFounded(configFile) }
 
 // FoundAgain lets this machine found its cluster again if its data are lost, for a backup.
 func FoundAgain(ctx context.Context) error {
-	c, err := loadConfig(configFile)
+	c, err := LoadConfig(configFile)
 	if err != nil || cluster.HasData(c.DataDir) || !wasFounded(configFile) {
 		return err
 	}
@@ -56,6 +56,6 @@ func FoundAgain(ctx context.Context) error {
 
 // Waits says whether the node on this machine has lost its data, and waits for those of other nodes.
 func Waits() bool {
-	c, err := loadConfig(configFile)
+	c, err := LoadConfig(configFile)
 	return err == nil && wasFounded(configFile) && !cluster.HasData(c.DataDir)
 }

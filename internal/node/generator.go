@@ -3,13 +3,14 @@ package node
 import (
 	"os"
 
+	"authd/internal/cmdenv"
 	"authd/keys"
 )
 
 // Generator is the child process that makes keys; only serve starts it.
 type Generator struct{}
 
-func (Generator) Run(a *Console) error {
+func (Generator) Run(a *cmdenv.Env) error {
 	if err := harden(); err != nil {
 		return err
 	}
@@ -19,7 +20,7 @@ func (Generator) Run(a *Console) error {
 // Signatures is the child process that signs mail for mail servers without keys; only serve starts it.
 type Signatures struct{}
 
-func (Signatures) Run(*Console) error {
+func (Signatures) Run(*cmdenv.Env) error {
 	if err := harden(); err != nil {
 		return err
 	}

@@ -17,6 +17,7 @@ import (
 	"strings"
 
 	"authd/cluster"
+	"authd/internal/cmdenv"
 	"authd/keys"
 )
 
@@ -51,16 +52,16 @@ type Joined struct {
 func (c *Join) File() string { return filepath.Join(c.Dir, "authd.toml") }
 
 // Files gets a certificate from the cluster, and writes the node's files. Those that are there already stay, except for the certificate.
-func (c *Join) Files(a *Console) (Joined, error) {
+func (c *Join) Files(a *cmdenv.Env) (Joined, error) {
 	renewed := exists(c.File())
 	joined, err := c.files(a)
 	return Joined{joined.ID, joined.Address, renewed}, err
 }
 
-func (c *Join) files(a *Console) (joined cluster.Joined, err error) {
+func (c *Join) files(a *cmdenv.Env) (joined cluster.Joined, err error) {
 	withPort(&c.Peer, linkPort)
 	if err := checkHostPort("ADDRESS", c.Peer); err != nil {
-		return joined, UsageError{Err: err}
+		return joined, cmdenv.UsageError{Err: err}
 	}
 	if c.API != "" {
 		if _, err := apiAddress(c.API, c.APIPort); err != nil {
@@ -83,7 +84,7 @@ func (c *Join) files(a *Console) (joined cluster.Joined, err error) {
 		return joined, fmt.Errorf("joining: %w", err)
 	}
 	request := cluster.JoinRequest{Token: token, CSR: csr, WantsKEK: c.KEK == "" && !exists(filepath.Join(c.Dir, "kek"))}
-	if config, err := loadConfig(c.File()); err == nil {
+	if config, err := LoadConfig(c.File()); err == nil {
 		request.Was = config.ID
 	}
 	if joined, err = cluster.Join(a.Ctx, c.Peer, request); err != nil {
@@ -102,7 +103,7 @@ func (c *Join) files(a *Console) (joined cluster.Joined, err error) {
 	if err := c.complete(joined); err != nil {
 		return joined, fmt.Errorf("joining: %w", err)
 	}
-	if config, err := loadConfig(c.File()); err == nil { // otherwise authd serve says what is wrong
+	if config, err := LoadConfig(c.File()); err == nil { // otherwise authd serve says what is wrong
 		c.DataDir = config.DataDir
 		fmt.Fprint(a.Stderr, unnamed(joined, config))
 	}
@@ -164,11 +165,11 @@ func unnamed(joined cluster.Joined, c *nodeConfig) string {
 	return ""
 }
 
-func (c *Join) token(a *Console) (cluster.JoinToken, error) {
+func (c *Join) token(a *cmdenv.Env) (cluster.JoinToken, error) {
 	text := c.Token
 	if text == "-" {
 		var err error
-		if text, err = a.readTokenFile("-"); err != nil {
+		if text, err = a.ReadTokenFile("-"); err != nil {
 			return cluster.JoinToken{}, fmt.Errorf("reading the join token: %w", err)
 		}
 	}
@@ -202,7 +203,7 @@ func (c *Join) complete(joined cluster.Joined) (err error) {
 		// The node was added by a name. The token is spent, so this does not fail.
 		api = netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), c.APIPort)
 	}
-	file := nodeFile{
+	file := ConfigFile{
 		Note: "Node " + joined.ID + " of cluster " + joined.ClusterID + ".",
 		ID:   joined.ID, DataDir: c.DataDir, DNS: c.DNS,
 		API: []string{api.String()}, Pages: pagesBeside(api), APICert: "cert.pem", APIKey: "key.pem",
@@ -218,7 +219,7 @@ func (c *Join) complete(joined cluster.Joined) (err error) {
 		text []byte
 		mode os.FileMode
 	}
-	files := []content{{"ca.pem", ca, 0o644}, {"kek", kek, 0o600}, {"authd.toml", file.text(), 0o644}}
+	files := []content{{"ca.pem", ca, 0o644}, {"kek", kek, 0o600}, {"authd.toml", file.Text(), 0o644}}
 	if c.Dir == configDir {
 		files = append(files, content{filepath.Base(milterFile), []byte(milterText), 0o644})
 	}
@@ -233,13 +234,13 @@ func (c *Join) complete(joined cluster.Joined) (err error) {
 // StartService starts authd as a service of this machine, now and after each boot, and the agent that signs the machine's mail. It returns
 // when the node answers DNS. If the node was there before, it reloads its files instead. After Ctrl-C, the node goes on starting, and the
 // error is context.Canceled.
-func (j Joined) StartService(a *Console) error {
+func (j Joined) StartService(a *cmdenv.Env) error {
 	args := []string{"enable", "--quiet", "--now", "authd-dns"}
 	if j.Renewed {
 		args = []string{"reload-or-restart", "authd-dns"}
 	}
 	c := exec.CommandContext(a.Ctx, "systemctl", args...)
-	c.Stdout, c.Stderr = Raw(a.Stderr), Raw(a.Stderr)
+	c.Stdout, c.Stderr = cmdenv.Raw(a.Stderr), cmdenv.Raw(a.Stderr)
 	err := c.Run()
 	if errors.Is(err, exec.ErrNotFound) {
 		return errors.New("this machine has no systemd: start authd serve yourself")

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 
+	"authd/internal/cmdenv"
 	"authd/keys"
 )
 
@@ -19,7 +20,7 @@ func (AddKEK) Help() string {
 `
 }
 
-func (c *AddKEK) Run(a *Console) error {
+func (c *AddKEK) Run(a *cmdenv.Env) error {
 	was, err := os.Stat(c.File)
 	if err != nil {
 		return err

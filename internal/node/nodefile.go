@@ -2,6 +2,8 @@ package node
 
 import (
 	"bytes"
+	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"io/fs"
 	"math"
@@ -13,8 +15,8 @@ import (
 	"text/template"
 )
 
-// nodeFile is what authd writes of a node's configuration.
-type nodeFile struct {
+// ConfigFile is what authd writes of a node's configuration.
+type ConfigFile struct {
 	ID, DataDir, PIDFile            string
 	DNS, API, Pages                 []string
 	APICert, APIKey                 string // of the pages too
@@ -22,26 +24,26 @@ type nodeFile struct {
 	LinkCA, LinkCert, LinkKey       string
 	KEK                             string
 	Stock                           int
-	Members                         []memberConfig // empty: added later
+	Members                         []MemberConfig // empty: added later
 	ClusterID, AdminTokenHash, Note string
 	Authority, Brand                string
 	VerificationOff                 bool
 	DemoDNS, DemoTenant             string // empty: authd dev plays no customer's DNS
 }
 
-// pagesAbove: the port of a node's pages is that of its API and this.
-const pagesAbove = 10
+// PagesAbove: the port of a node's pages is that of its API and this.
+const PagesAbove = 10
 
 // pagesBeside is where a node's pages listen whose API is at an address; none: there is no such port.
 func pagesBeside(api netip.AddrPort) []string {
-	if api.Port() > math.MaxUint16-pagesAbove {
+	if api.Port() > math.MaxUint16-PagesAbove {
 		return nil
 	}
-	return []string{netip.AddrPortFrom(api.Addr(), api.Port()+pagesAbove).String()}
+	return []string{netip.AddrPortFrom(api.Addr(), api.Port()+PagesAbove).String()}
 }
 
-// text is the file. Its comments say what an operator may want to change.
-func (f nodeFile) text() []byte {
+// Text is the file. Its comments say what an operator may want to change.
+func (f ConfigFile) Text() []byte {
 	quote := func(s string) string { return strconv.Quote(s) }
 	list := func(items []string) string {
 		quoted := make([]string, len(items))
@@ -128,9 +130,9 @@ members = [
 {{- end}}
 `
 
-// secretFile writes a new file that only its owner may read. It never
+// SecretFile writes a new file that only its owner may read. It never
 // overwrites: an existing file is fs.ErrExist.
-func secretFile(path string, content []byte) error {
+func SecretFile(path string, content []byte) error {
 	return newFile(path, content, 0o600)
 }
 
@@ -149,4 +151,10 @@ func newFile(path string, content []byte, mode fs.FileMode) (err error) {
 		return err
 	}
 	return f.Sync()
+}
+
+// TokenHash is what the cluster keeps of a token: SHA-256 of its whole text.
+func TokenHash(text string) string {
+	sum := sha256.Sum256([]byte(text))
+	return hex.EncodeToString(sum[:])
 }

@@ -98,24 +98,24 @@ func behindProxies(proxies []netip.Prefix, pages http.Handler) http.Handler {
 	})
 }
 
-// loginFile, in a node's data directory, has a code that logs in to the node's console once, and the access
+// LoginFile, in a node's data directory, has a code that logs in to the node's console once, and the access
 // token that the code stands for. Only the node's own user and root can write or read it, and these have all
 // rights anyway.
-const loginFile = "login"
+const LoginFile = "login"
 
-// offerLogin writes a node's loginFile. An earlier code ends.
-func offerLogin(dataDir, token string) (code string, err error) {
+// OfferLogin writes a node's loginFile. An earlier code ends.
+func OfferLogin(dataDir, token string) (code string, err error) {
 	code = rand.Text()
-	next := filepath.Join(dataDir, loginFile+".new")
+	next := filepath.Join(dataDir, LoginFile+".new")
 	if err := os.WriteFile(next, []byte(code+" "+token), 0o600); err != nil {
 		return "", fmt.Errorf("writing the code for a log-in: %w", err)
 	}
-	return code, os.Rename(next, filepath.Join(dataDir, loginFile))
+	return code, os.Rename(next, filepath.Join(dataDir, LoginFile))
 }
 
 // takeLogin gives the access token for a code, once.
 func takeLogin(dataDir, code string) (token string, ok bool) {
-	path := filepath.Join(dataDir, loginFile)
+	path := filepath.Join(dataDir, LoginFile)
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return "", false // no code is offered

@@ -46,15 +46,15 @@ func TestLoginCodeWorksOnce(t *testing.T) {
 	if _, ok := takeLogin(dir, ""); ok {
 		t.Error("a log-in without a code")
 	}
-	old, err := offerLogin(dir, "authd_old")
+	old, err := OfferLogin(dir, "authd_old")
 	if err != nil {
 		t.Fatal(err)
 	}
-	code, err := offerLogin(dir, "authd_new")
+	code, err := OfferLogin(dir, "authd_new")
 	if err != nil {
 		t.Fatal(err)
 	}
-	if info, err := os.Stat(filepath.Join(dir, loginFile)); err != nil || info.Mode().Perm() != 0o600 {
+	if info, err := os.Stat(filepath.Join(dir, LoginFile)); err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("the file with the token: %v, %v", info, err)
 	}
 	for _, wrong := range []string{"", old, code[1:], code + " authd_new"} {
@@ -70,11 +70,11 @@ func TestLoginCodeWorksOnce(t *testing.T) {
 	}
 	one, other := t.TempDir(), t.TempDir()
 	for _, node := range []string{one, other} {
-		if err := os.Symlink(filepath.Join(dir, loginFile), filepath.Join(node, loginFile)); err != nil {
+		if err := os.Symlink(filepath.Join(dir, LoginFile), filepath.Join(node, LoginFile)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if code, err = offerLogin(dir, "authd_shared"); err != nil {
+	if code, err = OfferLogin(dir, "authd_shared"); err != nil {
 		t.Fatal(err)
 	}
 	if token, ok := takeLogin(one, code); !ok || token != "authd_shared" {

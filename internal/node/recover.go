@@ -10,6 +10,7 @@ import (
 
 	"authd/cluster"
 	"authd/cluster/state/rule"
+	"authd/internal/cmdenv"
 	"authd/internal/i18n"
 )
 
@@ -39,8 +40,8 @@ Afterwards add new nodes with authd node add.
 `
 }
 
-func (c *Recover) Run(a *Console) (err error) {
-	config, err := loadConfig(c.Config)
+func (c *Recover) Run(a *cmdenv.Env) (err error) {
+	config, err := LoadConfig(c.Config)
 	if err != nil {
 		return err
 	}
@@ -88,7 +89,7 @@ func (c *Recover) Run(a *Console) (err error) {
 }
 
 // nobodyLives refuses while anything of the old cluster can be reached from here.
-func (c *Recover) nobodyLives(a *Console, r *cluster.Recovery, caFile string) error {
+func (c *Recover) nobodyLives(a *cmdenv.Env, r *cluster.Recovery, caFile string) error {
 	if len(r.Lost) == 0 {
 		return nil
 	}
@@ -113,7 +114,7 @@ func (c *Recover) nobodyLives(a *Console, r *cluster.Recovery, caFile string) er
 }
 
 // agreed asks for what only the operator can know.
-func (c *Recover) agreed(a *Console, r *cluster.Recovery) error {
+func (c *Recover) agreed(a *cmdenv.Env, r *cluster.Recovery) error {
 	ask := a.Prompter()
 	if c.Reason == "" && len(r.Lost) > 0 {
 		if c.Yes {

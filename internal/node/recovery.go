@@ -32,7 +32,7 @@ func packRecovery(dir, path string) error {
 		text = append(text, part...)
 	}
 	defer clear(text)
-	if err := secretFile(path, text); err != nil && !errors.Is(err, fs.ErrExist) {
+	if err := SecretFile(path, text); err != nil && !errors.Is(err, fs.ErrExist) {
 		return fmt.Errorf("writing the recovery file: %w", err)
 	}
 	return nil
@@ -65,7 +65,7 @@ func unpackRecovery(path, dir string) error {
 		if len(part) == 0 {
 			return fmt.Errorf("%s is not a whole recovery file: copy it again, or move it away to begin with new keys", path)
 		}
-		if err := secretFile(filepath.Join(dir, name), part); err != nil {
+		if err := SecretFile(filepath.Join(dir, name), part); err != nil {
 			return err
 		}
 	}

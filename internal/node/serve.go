@@ -17,6 +17,7 @@ import (
 
 	"authd/cluster"
 	"authd/cluster/journal"
+	"authd/internal/cmdenv"
 	"authd/internal/dmarc/inbox"
 	"authd/internal/dnsprobe"
 	"authd/internal/leader"
@@ -68,7 +69,7 @@ const (
 	foundPoll      = 100 * time.Millisecond
 )
 
-func (c *Serve) Run(a *Console) error {
+func (c *Serve) Run(a *cmdenv.Env) error {
 	if c.Check {
 		return c.check(a)
 	}

@@ -10,6 +10,7 @@ import (
 
 	"authd/cluster/material"
 	"authd/cluster/state"
+	"authd/internal/cmdenv"
 	"authd/internal/i18n"
 	"authd/keys"
 )
@@ -73,7 +74,7 @@ old, the exit status is 1. So a cron job on the machine that has the private key
 `
 }
 
-func (c *Inspect) Run(a *Console) error {
+func (c *Inspect) Run(a *cmdenv.Env) error {
 	backup, err := c.Backup(c.File)
 	if err != nil {
 		return err

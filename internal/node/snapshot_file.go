@@ -15,6 +15,7 @@ import (
 
 	"authd/cluster"
 	"authd/cluster/state"
+	"authd/internal/cmdenv"
 	"authd/keys"
 )
 
@@ -30,7 +31,7 @@ func Recipients(texts []string) (list []age.Recipient, err error) {
 	for _, text := range texts {
 		one, err := age.ParseRecipients(strings.NewReader(text))
 		if err != nil { // not with the text: it may be the private key
-			return nil, Usagef("--recipient is not an age public key (age1...): age-keygen -y FILE prints one from a private key")
+			return nil, cmdenv.Usagef("--recipient is not an age public key (age1...): age-keygen -y FILE prints one from a private key")
 		}
 		list = append(list, one...)
 	}
@@ -45,7 +46,7 @@ func recipientIn(path string) (fmt.Stringer, error) {
 		if err != nil {
 			return nil, err
 		}
-		return pair.Recipient(), secretFile(path, fmt.Appendf(nil, "# public key: %s\n%s\n", pair.Recipient(), pair))
+		return pair.Recipient(), SecretFile(path, fmt.Appendf(nil, "# public key: %s\n%s\n", pair.Recipient(), pair))
 	}
 	if err != nil {
 		return nil, err

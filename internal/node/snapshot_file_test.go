@@ -12,6 +12,7 @@ import (
 
 	"filippo.io/age"
 
+	"authd/internal/cmdenv"
 	"authd/zone/zonetest"
 )
 
@@ -56,7 +57,7 @@ func saved(t *testing.T, public ...string) (path string, encrypted []byte) {
 // inspect runs the command.
 func inspect(c Inspect) (string, error) {
 	var out bytes.Buffer
-	err := c.Run(&Console{Stdout: &out})
+	err := c.Run(&cmdenv.Env{Stdout: &out})
 	return out.String(), err
 }
 

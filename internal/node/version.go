@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"runtime/debug"
 	"strings"
+
+	"authd/internal/cmdenv"
 )
 
 // "make build" has the linker set these: the version, the commit and its date. Nothing else
@@ -16,7 +18,7 @@ type Version struct{}
 
 func (Version) Help() string { return "    authd version\n" }
 
-func (Version) Run(a *Console) error {
+func (Version) Run(a *cmdenv.Env) error {
 	_, err := fmt.Fprintln(a.Stdout, "authd", BuildVersion())
 	return err
 }

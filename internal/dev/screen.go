@@ -1,4 +1,4 @@
-package node
+package dev
 
 import (
 	"fmt"
@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/term"
 
+	"authd/internal/cmdenv"
 	"authd/internal/i18n"
 )
 
@@ -40,7 +41,7 @@ func (c mailCounts) String() string {
 
 func newScreen(out io.Writer) *screen {
 	s := &screen{out: out}
-	if f, ok := Terminal(out); ok && term.IsTerminal(int(f.Fd())) {
+	if f, ok := cmdenv.Terminal(out); ok && term.IsTerminal(int(f.Fd())) {
 		s.terminal = true
 		s.width, _, _ = term.GetSize(int(f.Fd())) // 0: not known
 	}
@@ -83,7 +84,7 @@ func (s *screen) end() {
 // clear removes the line.
 func (s *screen) clear() {
 	if s.drawn {
-		fmt.Fprint(Raw(s.out), "\r\x1b[K")
+		fmt.Fprint(cmdenv.Raw(s.out), "\r\x1b[K")
 	}
 	s.drawn = false
 }
@@ -97,6 +98,6 @@ func (s *screen) draw() {
 	if s.width > 0 && len(line) >= s.width { // a line that is too long would fill the screen
 		line = line[:s.width-1]
 	}
-	fmt.Fprintf(Raw(s.out), "\r%s\x1b[K", string(line))
+	fmt.Fprintf(cmdenv.Raw(s.out), "\r%s\x1b[K", string(line))
 	s.drawn = true
 }

@@ -1,4 +1,5 @@
-package node
+// Package cmdenv gives a command its context, standard streams and access token.
+package cmdenv
 
 import (
 	"bufio"
@@ -10,8 +11,8 @@ import (
 	"strings"
 )
 
-// app is what a command has of whoever runs it.
-type Console struct {
+// Env is what a command has of whoever runs it.
+type Env struct {
 	Ctx    context.Context // cancelled by SIGINT and SIGTERM
 	Stdin  io.Reader
 	Stdout io.Writer
@@ -19,7 +20,7 @@ type Console struct {
 }
 
 // Shell runs a shell command of the operator's, with more in its environment.
-func (a *Console) Shell(command string, environment ...string) error {
+func (a *Env) Shell(command string, environment ...string) error {
 	c := exec.CommandContext(a.Ctx, "sh", "-c", command)
 	c.Env = append(os.Environ(), environment...)
 	c.Stdout, c.Stderr = Raw(a.Stderr), Raw(a.Stderr)
@@ -27,7 +28,7 @@ func (a *Console) Shell(command string, environment ...string) error {
 }
 
 // Prompter gives what asks a person a question and reads the line of the answer.
-func (a *Console) Prompter() func(question string) (string, error) {
+func (a *Env) Prompter() func(question string) (string, error) {
 	in := bufio.NewReader(a.Stdin) // which may read ahead, so one for all questions
 	return func(question string) (string, error) {
 		fmt.Fprint(a.Stdout, question)

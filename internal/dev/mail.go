@@ -1,4 +1,4 @@
-package node
+package dev
 
 import (
 	"bytes"
@@ -21,6 +21,7 @@ import (
 	"github.com/emersion/go-msgauth/dkim"
 
 	"authd/api"
+	"authd/internal/node"
 	"authd/zone"
 )
 
@@ -90,7 +91,7 @@ func (d *devCluster) mailServerClient(ctx context.Context, admin *api.Client) (*
 		if failed != nil {
 			return nil, failed
 		}
-		text, err = []byte(made.Token), secretFile(path, []byte(made.Token))
+		text, err = []byte(made.Token), node.SecretFile(path, []byte(made.Token))
 	}
 	if err != nil {
 		return nil, err

@@ -1,4 +1,4 @@
-package node
+package cmdenv
 
 import (
 	"bytes"
@@ -13,7 +13,7 @@ func TestTokenComesFromAFileOrTheEnvironment(t *testing.T) {
 	dir := t.TempDir()
 	file := func(name, text string, mode os.FileMode) string {
 		path := filepath.Join(dir, name)
-		if err := newFile(path, []byte(text), mode); err != nil {
+		if err := errors.Join(os.WriteFile(path, []byte(text), mode), os.Chmod(path, mode)); err != nil {
 			t.Fatal(err)
 		}
 		return path
@@ -39,7 +39,7 @@ func TestTokenComesFromAFileOrTheEnvironment(t *testing.T) {
 		t.Setenv(envToken, x.text)
 		t.Setenv(envTokenFile, x.path)
 		var warned bytes.Buffer
-		a := &Console{Stdin: strings.NewReader("authd_stdin\n"), Stderr: &warned}
+		a := &Env{Stdin: strings.NewReader("authd_stdin\n"), Stderr: &warned}
 		got, err := a.AccessToken(x.flag)
 		if why, fails := strings.CutPrefix(x.want, "!"); fails {
 			if err == nil || !strings.Contains(err.Error(), why) || strings.Contains(err.Error(), "authd_") {
@@ -56,11 +56,11 @@ func TestTokenFileThatOthersCanReadIsWarnedOf(t *testing.T) {
 	for mode, warns := range map[os.FileMode]bool{0o600: false, 0o400: false, 0o640: true, 0o604: true} {
 		t.Chdir(t.TempDir())
 		const path = "token" // as people name it, beside them
-		if err := newFile(path, []byte("authd_x"), mode); err != nil {
+		if err := errors.Join(os.WriteFile(path, []byte("authd_x"), mode), os.Chmod(path, mode)); err != nil {
 			t.Fatal(err)
 		}
 		var said bytes.Buffer
-		if _, err := (&Console{Stderr: &said}).AccessToken(path); err != nil {
+		if _, err := (&Env{Stderr: &said}).AccessToken(path); err != nil {
 			t.Error(err)
 		}
 		if got := strings.Contains(said.String(), "chmod 600 "+path); got != warns || !warns && said.Len() > 0 {

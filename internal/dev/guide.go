@@ -1,4 +1,4 @@
-package node
+package dev
 
 import (
 	"context"
@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/internal/node"
 )
 
 // Commands that authd dev tells visitors to type.
@@ -46,7 +47,7 @@ func (d *devCluster) guide(ctx context.Context, c *api.Client) error {
 			return err
 		}
 	}
-	code, err := offerLogin(d.dir, d.token)
+	code, err := node.OfferLogin(d.dir, d.token)
 	if err != nil {
 		return err
 	}

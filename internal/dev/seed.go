@@ -1,4 +1,4 @@
-package node
+package dev
 
 import (
 	"context"
@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/internal/node"
 )
 
 // What a new cluster on loopback holds. All addresses are of the documentation
@@ -104,7 +105,7 @@ func (d *devCluster) seed(ctx context.Context, c *api.Client) error {
 	if err := d.visible(ctx); err != nil {
 		return err
 	}
-	return secretFile(mark, []byte(time.Now().UTC().Format(time.RFC3339)+"\n"))
+	return node.SecretFile(mark, []byte(time.Now().UTC().Format(time.RFC3339)+"\n"))
 }
 
 // seedCustomers adds the customers. All but one have added their records.

@@ -1,4 +1,4 @@
-package node
+package dev
 
 import (
 	"errors"
@@ -11,6 +11,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"authd/internal/node"
 )
 
 // fleet are the processes of a cluster on loopback.
@@ -234,11 +236,11 @@ func (f *fleet) strays() []int {
 // stray is the process that a node's pid file names, where it really is that
 // node: a number may belong to another process by now.
 func (f *fleet) stray(name string) (int, bool) {
-	pid, err := pidIn(filepath.Join(f.dir, name, "pid"))
+	pid, err := node.PIDIn(filepath.Join(f.dir, name, "pid"))
 	if err != nil || !isAlive(pid) {
 		return 0, false
 	}
-	return pid, inUse(filepath.Join(f.dir, name))
+	return pid, node.InUse(filepath.Join(f.dir, name))
 }
 
 func isAlive(pid int) bool { return pid > 0 && syscall.Kill(pid, 0) == nil }

@@ -1,11 +1,10 @@
-package node
+package dev
 
 import (
 	"context"
 	"errors"
 	"fmt"
 	"net/http"
-	"net/netip"
 	"os"
 	"slices"
 	"time"
@@ -155,11 +154,4 @@ func (d *devCluster) noteLeader(ctx context.Context, c *api.Client) error {
 		return err
 	}
 	return os.Symlink(d.leader, link)
-}
-
-// devNetworks are asked, and shown, by authd dev besides public ones: customers' servers to try with are
-// on loopback, and its pool's link host has addresses for documents (RFC 5737, RFC 3849).
-var devNetworks = []netip.Prefix{
-	netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("::1/128"),
-	netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("2001:db8::/32"),
 }

@@ -1,4 +1,5 @@
-package node
+// Package dev is authd dev: a cluster on loopback, with simulated customers, mail and a key thief.
+package dev
 
 import (
 	"errors"
@@ -14,6 +15,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"authd/cluster/state"
+	"authd/internal/cmdenv"
+	"authd/internal/node"
 )
 
 // Dev runs a whole cluster on loopback.
@@ -63,7 +66,7 @@ const (
 	devMaxNodes  = 9
 	devLinkAbove = 2000        // the node link's port is the DNS port and this
 	devDemoAbove = devMaxNodes // Example DNS and its page have the ports behind those of the last node
-	frontAbove   = pagesAbove + devMaxNodes
+	frontAbove   = node.PagesAbove + devMaxNodes
 	devStart     = 60 * time.Second // for all nodes to be ready
 	devSeed      = 5 * time.Minute  // for the examples: keys are made at the lowest priority, and a busy machine takes long
 	devStop      = time.Minute      // for all nodes to stop
@@ -73,7 +76,7 @@ const (
 
 // devCluster is a cluster in a directory.
 type devCluster struct {
-	*Console
+	*cmdenv.Env
 	dir     string
 	nodes   int
 	dnsPort uint16
@@ -91,7 +94,7 @@ type devCluster struct {
 	mail     *mailServer // nil: there is none
 }
 
-func (c *Dev) Run(a *Console) error {
+func (c *Dev) Run(a *cmdenv.Env) error {
 	if err := os.MkdirAll(c.Data, 0o700); err != nil {
 		return fmt.Errorf("starting cluster: %w", err)
 	}
@@ -100,7 +103,7 @@ func (c *Dev) Run(a *Console) error {
 		return err
 	}
 	defer lock.Close()
-	d := &devCluster{Console: a, dir: c.Data, screen: newScreen(a.Stdout), keyless: c.Keys != ""}
+	d := &devCluster{Env: a, dir: c.Data, screen: newScreen(a.Stdout), keyless: c.Keys != ""}
 	if err := d.settle(c); err != nil {
 		return err
 	}
@@ -156,7 +159,7 @@ func (d *devCluster) settle(c *Dev) error {
 	d.nodes, d.dnsPort, d.apiPort = 3, 5301, 8301
 	first := d.path("node-1.toml")
 	if _, err := os.Stat(first); err == nil {
-		made, err := loadConfig(first)
+		made, err := node.LoadConfig(first)
 		if err != nil {
 			return err
 		}
@@ -173,12 +176,12 @@ func (d *devCluster) settle(c *Dev) error {
 		case c.APIPort != nil && *c.APIPort != d.apiPort:
 			differs = fmt.Sprintf("--api-port %d", d.apiPort)
 		case c.TLS && !d.tls:
-			return Usagef("%s was made without --tls: leave it out, or give another directory with --data", d.dir)
+			return cmdenv.Usagef("%s was made without --tls: leave it out, or give another directory with --data", d.dir)
 		case c.Examples && !d.examples:
-			return Usagef("%s was made without --examples: leave it out, or give another directory with --data", d.dir)
+			return cmdenv.Usagef("%s was made without --examples: leave it out, or give another directory with --data", d.dir)
 		}
 		if differs != "" {
-			return Usagef("%s was made with %s: leave the flag out, or give another directory with --data", d.dir, differs)
+			return cmdenv.Usagef("%s was made with %s: leave the flag out, or give another directory with --data", d.dir, differs)
 		}
 		return nil
 	}
@@ -193,15 +196,15 @@ func (d *devCluster) settle(c *Dev) error {
 		d.apiPort = *c.APIPort
 	}
 	if d.nodes < 1 || d.nodes > devMaxNodes {
-		return Usagef("--nodes: %d is not between 1 and %d", d.nodes, devMaxNodes)
+		return cmdenv.Usagef("--nodes: %d is not between 1 and %d", d.nodes, devMaxNodes)
 	}
 	const last = 65535
-	if apart := int(d.dnsPort) - int(d.apiPort); apart > -pagesAbove && apart < 2*pagesAbove {
-		return Usagef("--dns-port, --api-port: %d and %d are too close: DNS needs %d ports from there on, and the API %d", d.dnsPort, d.apiPort, pagesAbove, 2*pagesAbove)
+	if apart := int(d.dnsPort) - int(d.apiPort); apart > -node.PagesAbove && apart < 2*node.PagesAbove {
+		return cmdenv.Usagef("--dns-port, --api-port: %d and %d are too close: DNS needs %d ports from there on, and the API %d", d.dnsPort, d.apiPort, node.PagesAbove, 2*node.PagesAbove)
 	}
 	if d.dnsPort == 0 || d.apiPort == 0 ||
 		int(d.dnsPort)+devLinkAbove+d.nodes > last || int(d.apiPort)+frontAbove > last {
-		return Usagef("--dns-port, --api-port: no room for %d nodes with their links (%d above the DNS ports) and pages (up to %d above the API's first)", d.nodes, devLinkAbove, frontAbove)
+		return cmdenv.Usagef("--dns-port, --api-port: no room for %d nodes with their links (%d above the DNS ports) and pages (up to %d above the API's first)", d.nodes, devLinkAbove, frontAbove)
 	}
 	return nil
 }
@@ -286,7 +289,7 @@ func nodeID(i int) string { return "node-" + strconv.Itoa(i) }
 func (d *devCluster) dns(i int) string   { return onLoopback(int(d.dnsPort) + i - 1) }
 func (d *devCluster) link(i int) string  { return onLoopback(int(d.dnsPort) + devLinkAbove + i - 1) }
 func (d *devCluster) api(i int) string   { return onLoopback(int(d.apiPort) + i - 1) }
-func (d *devCluster) pages(i int) string { return onLoopback(int(d.apiPort) + pagesAbove + i - 1) }
+func (d *devCluster) pages(i int) string { return onLoopback(int(d.apiPort) + node.PagesAbove + i - 1) }
 
 // front is where browsers find the pages of a node that runs.
 func (d *devCluster) front() string { return onLoopback(int(d.apiPort) + frontAbove) }
@@ -320,7 +323,7 @@ func onLoopback(port int) string {
 // prepare writes what is not there yet: secrets first, then a file for every
 // node, node 1's last, because settle takes it as the sign of a whole directory.
 func (d *devCluster) prepare() error {
-	token, err := sharedSecrets(d.dir)
+	token, err := node.SharedSecrets(d.dir)
 	if err != nil {
 		return err
 	}
@@ -331,18 +334,18 @@ func (d *devCluster) prepare() error {
 	if _, err := os.Stat(d.path("node-1.toml")); err == nil {
 		return nil
 	}
-	ca, err := openAuthority(d.dir, "authd dev")
+	ca, err := node.OpenAuthority(d.dir, "authd dev")
 	if err != nil {
 		return err
 	}
-	if err := ca.seal(d.path("authority.pem"), d.path("kek")); err != nil {
+	if err := ca.Seal(d.path("authority.pem"), d.path("kek")); err != nil {
 		return err
 	}
-	var members []memberConfig
+	var members []node.MemberConfig
 	for i := 1; i <= d.nodes; i++ {
-		members = append(members, memberConfig{ID: nodeID(i), Address: d.link(i)})
+		members = append(members, node.MemberConfig{ID: nodeID(i), Address: d.link(i)})
 	}
-	id, demo, tenant := newClusterID(), "", ""
+	id, demo, tenant := node.NewClusterID(), "", ""
 	if d.demo {
 		demo, tenant = d.demoDNS(), state.EveryTenant
 	}
@@ -350,8 +353,8 @@ func (d *devCluster) prepare() error {
 		tenant = demoTenant
 	}
 	for i := d.nodes; i >= 1; i-- {
-		if err := d.prepareNode(i, ca, nodeFile{
-			Note: "A node of authd dev.", ClusterID: id, AdminTokenHash: tokenHash(token),
+		if err := d.prepareNode(i, ca, node.ConfigFile{
+			Note: "A node of authd dev.", ClusterID: id, AdminTokenHash: node.TokenHash(token),
 			Members: members, Authority: "authority.pem", VerificationOff: true, DemoDNS: demo, DemoTenant: tenant, Brand: devBrand,
 		}); err != nil {
 			return err
@@ -383,16 +386,16 @@ func (d *devCluster) writeEnvironment() error {
 	return os.WriteFile(d.path("env"), []byte(env), 0o600)
 }
 
-func (d *devCluster) prepareNode(i int, ca *authority, file nodeFile) error {
+func (d *devCluster) prepareNode(i int, ca *node.Authority, file node.ConfigFile) error {
 	name := nodeID(i)
 	if err := os.MkdirAll(d.path(name), 0o700); err != nil {
 		return err
 	}
 	// The code for the console logs in once, whichever node takes it.
-	if err := os.Symlink(filepath.Join("..", loginFile), d.path(name, loginFile)); err != nil && !errors.Is(err, os.ErrExist) {
+	if err := os.Symlink(filepath.Join("..", node.LoginFile), d.path(name, node.LoginFile)); err != nil && !errors.Is(err, os.ErrExist) {
 		return err
 	}
-	if err := ca.issue(d.path(name, "cert.pem"), d.path(name, "key.pem"), name, []string{"127.0.0.1"}); err != nil {
+	if err := ca.Issue(d.path(name, "cert.pem"), d.path(name, "key.pem"), name, []string{"127.0.0.1"}); err != nil {
 		return err
 	}
 	file.ID, file.DataDir, file.PIDFile = name, name, filepath.Join(name, "pid")
@@ -405,7 +408,7 @@ func (d *devCluster) prepareNode(i int, ca *authority, file nodeFile) error {
 	file.Stock = devStock
 	// Written anew, by rename: an interrupted first start left another cluster id.
 	next := d.path(name + ".toml.new")
-	if err := os.WriteFile(next, file.text(), 0o644); err != nil {
+	if err := os.WriteFile(next, file.Text(), 0o644); err != nil {
 		return err
 	}
 	return os.Rename(next, d.path(name+".toml"))

@@ -1,8 +1,6 @@
-package node
+package cmdenv
 
 import (
-	"crypto/sha256"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
@@ -23,7 +21,7 @@ const tokenBytes = 4 << 10
 
 // AccessToken is the API token of a command: the one in the file that a flag names,
 // or else that of the environment. Empty: there is none.
-func (a *Console) AccessToken(flag string) (string, error) {
+func (a *Env) AccessToken(flag string) (string, error) {
 	path, from := flag, "--token-file"
 	if path == "" {
 		if text := os.Getenv(envToken); text != "" {
@@ -34,9 +32,9 @@ func (a *Console) AccessToken(flag string) (string, error) {
 	if path == "" {
 		return "", nil
 	}
-	text, err := a.readTokenFile(path)
+	text, err := a.ReadTokenFile(path)
 	if err == nil {
-		text, err = tokenLine(text)
+		text, err = TokenLine(text)
 	}
 	if err != nil {
 		return "", fmt.Errorf("reading %s: %w", from, err)
@@ -44,9 +42,9 @@ func (a *Console) AccessToken(flag string) (string, error) {
 	return text, nil
 }
 
-// readTokenFile reads a file with a secret; - is standard input. It warns where others
+// ReadTokenFile reads a file with a secret; - is standard input. It warns where others
 // can read the file too.
-func (a *Console) readTokenFile(path string) (string, error) {
+func (a *Env) ReadTokenFile(path string) (string, error) {
 	from := a.Stdin
 	if path != "-" {
 		f, err := os.Open(path)
@@ -70,8 +68,8 @@ func (a *Console) readTokenFile(path string) (string, error) {
 	return string(text), err
 }
 
-// tokenLine reads the only line of a file with an access token.
-func tokenLine(content string) (string, error) {
+// TokenLine reads the only line of a file with an access token.
+func TokenLine(content string) (string, error) {
 	text := strings.TrimSpace(content)
 	if !strings.HasPrefix(text, "authd_") || strings.ContainsAny(text, " \r\n\t") {
 		return "", errors.New("it must hold one access token and nothing else, as authd token create made it")
@@ -97,10 +95,4 @@ func SaveSecret(path string, make func() (string, error)) error {
 		return fmt.Errorf("the token was made, but its file could not be written: revoke it and make another: %w", err)
 	}
 	return nil
-}
-
-// tokenHash is what the cluster keeps of a token: SHA-256 of its whole text.
-func tokenHash(text string) string {
-	sum := sha256.Sum256([]byte(text))
-	return hex.EncodeToString(sum[:])
 }

@@ -1,4 +1,4 @@
-package node
+package dev
 
 import (
 	"cmp"
@@ -17,7 +17,7 @@ import (
 	"authd/internal/i18n"
 )
 
-//go:embed dev_panel.html
+//go:embed panel.html
 var panelText string
 
 var panelPage = template.Must(template.New("panel").Parse(panelText))

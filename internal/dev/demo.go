@@ -1,4 +1,4 @@
-package node
+package dev
 
 import (
 	"bytes"
@@ -17,34 +17,23 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/dnsprobe"
 	"authd/internal/domainconnect"
+	"authd/internal/node"
 	"authd/zone"
 )
 
 // The customer whose records the visitor of authd dev adds at Example DNS, a DNS provider that authd dev plays.
-// dev_states.go has more domains of this customer.
+// states.go has more domains of this customer.
 const (
 	demoTenant = "initech"
 	demoZone   = "initech.example"
 	demoDomain = "send." + demoZone
-	demoServer = "ns1.example-dns.test"
-	// demoBelow is where the provider has zones: each name directly below it can be one.
-	demoBelow = "example"
 	// demoTTL is short, because people change records to see what happens.
 	demoTTL = 60
 	// demoRecords is how many records of one zone the provider takes, and demoZones how many zones.
 	demoRecords = 100
 	demoZones   = 100
 )
-
-// demoStub tells a node where Example DNS answers.
-func demoStub(at netip.AddrPort) dnsprobe.Stub {
-	if !at.IsValid() {
-		return dnsprobe.Stub{}
-	}
-	return dnsprobe.Stub{Below: devName(demoBelow), Server: devName(demoServer), Address: at}
-}
 
 func devName(text string) zone.Name {
 	name, err := zone.ParseName(text)
@@ -74,7 +63,7 @@ func demoBefore(domain string) []demoRecord {
 }
 
 // exampleDNS is the provider: its records, and the name server that answers them. Its panel is in
-// dev_panel.go. A zone without records is none: questions for it are refused.
+// panel.go. A zone without records is none: questions for it are refused.
 type exampleDNS struct {
 	file   string // keeps the records
 	tree   *zone.Tree
@@ -153,7 +142,7 @@ func renderDemo(number uint32, name string, records []demoRecord) (*zone.Platfor
 		return nil, err
 	}
 	plan := zone.PlatformPlan{
-		Number: number, Apex: apex, Contact: devName("hostmaster.example-dns.test"), NS: []zone.Name{devName(demoServer)},
+		Number: number, Apex: apex, Contact: devName("hostmaster.example-dns.test"), NS: []zone.Name{devName(node.DemoServer)},
 		Serial: uint32(time.Now().Unix()),
 	}
 	type place struct {
@@ -216,7 +205,7 @@ func (e *exampleDNS) list() []demoRecord {
 
 // change replaces the records of one zone by what edit makes of them. If they cannot be answered, all stays as it was.
 func (e *exampleDNS) change(in string, edit func([]demoRecord) []demoRecord) error {
-	if name, err := zone.ParseName(in); err != nil || name.Parent() != devName(demoBelow) || name.Host() != in {
+	if name, err := zone.ParseName(in); err != nil || name.Parent() != devName(node.DemoBelow) || name.Host() != in {
 		return fmt.Errorf("%q is not at Example DNS, which has only domains such as %s", in, demoZone)
 	}
 	e.mu.Lock()
