@@ -99,7 +99,7 @@ licence:
 	@.ci/licence '$(NAME)' '$(TEXT)'
 
 notices:
-	$(GO) test -count=1 -run ThirdPartyNotices ./cmd/authd -update
+	$(GO) test -count=1 -run ThirdPartyNotices ./internal/archtest -update
 
 check: static unit
 
@@ -116,7 +116,7 @@ lint: $(TOOLS)/staticcheck-v0.8.2
 	$(TOOLS)/staticcheck-v0.8.2 -tags lab $(LABS)
 
 static: lint
-	$(GO) test -count=1 -run 'Imports|TheMachine|NoInit|LabFiles|LongFunctions|PackageDocuments|LogLines|MessagesName|HelpNames|DocumentsName|OldWords|TodaysNames|ForAMac' ./cmd/authd
+	$(GO) test -count=1 -run 'Imports|TheMachine|NoInit|LabFiles|LongFunctions|PackageDocuments|LogLines|MessagesName|HelpNames|DocumentsName|OldWords|TodaysNames|ForAMac' ./internal/archtest
 
 # These quick tests only start the built program.
 BUILT := '^(TestScripts|TestTheFirstTenMinutes)$$'
@@ -134,14 +134,14 @@ test test-all test-rest unit: export RAPID_SEED ?= 1
 
 # The longest package begins first. Many tests wait, so there are more of them at once than processors.
 test:
-	$(GO) test -short -vet=off -count=1 -p 4 -parallel 4 -timeout 45m ./cmd/authd ./...
+	$(GO) test -short -vet=off -count=1 -p 4 -parallel 4 -timeout 45m ./internal/e2e ./...
 
 # Labs build a release, which has no cgo. If the tests have none either, everything is compiled once.
 test-all test-rest: export CGO_ENABLED := 0
 test-all: WHICH = echo ./...
 test-rest: WHICH = $(GO) run .ci/long.go -- $$(git ls-files '*_test.go' ':!deploy') && echo -skip $(BUILT)
 test-all test-rest: programs
-	which=$$($(WHICH)) && $(GO) test -vet=off -count=1 -timeout 60m -parallel 5 ./cmd/authd $$which
+	which=$$($(WHICH)) && $(GO) test -vet=off -count=1 -timeout 60m -parallel 5 ./internal/e2e $$which
 	$(GO) -C deploy/release test -count=1 ./...
 
 # Fails, rather than skips, where a program cannot be had. With -j2, Go compiles while apt installs.
@@ -202,7 +202,7 @@ $(TOOLS)/debian:
 screenshots: PROGRAMS += /usr/share/fonts/opentype/inter:fonts-inter /usr/share/fonts/truetype/jetbrains-mono:fonts-jetbrains-mono \
                          /usr/share/fonts/opentype/ipafont-gothic:fonts-ipafont-gothic
 screenshots: programs
-	$(GO) test -count=1 -v -run TestScreenshots ./cmd/authd -screenshots
+	$(GO) test -count=1 -v -run TestScreenshots ./internal/e2e -screenshots
 
 # Generators of clients, and a linter, for api/openapi.json. Only tests use them. They must run with Debian's Node.js, version 18.
 $(TOOLS)/clients/installed: testdata/clients/package.json

@@ -9,7 +9,7 @@
 // # Four laws
 //
 //  1. Apply depends on the machine and the command, and on nothing else: no clock, no randomness,
-//     no disk, no network. cmd/authd/rules_test.go checks that.
+//     no disk, no network. internal/archtest/rules_test.go checks that.
 //  2. What needs the outside, such as the time, new keys or random IDs, is chosen before, and
 //     travels in the command.
 //  3. A refusal is a result, and is the same on all nodes.

@@ -117,7 +117,7 @@ func troublesOfTheData() []trouble {
 func TestEveryCodeIsExplainedAndTried(t *testing.T) {
 	troubles := troublesOfTheData()
 	sections, runbook := server.WrongSections(), sources(t, "../../docs/runbook.md")
-	tests := sources(t, "../../cluster/*_test.go", "../../cluster/*/*_test.go", "../leader/*_test.go", "reports/*_test.go", "../../internal/dmarc/*/*_test.go", "../../internal/dnscheck/*_test.go", "health_test.go", "ready_test.go", "../../cmd/authd/*_test.go")
+	tests := sources(t, "../../cluster/*_test.go", "../../cluster/*/*_test.go", "../leader/*_test.go", "reports/*_test.go", "../../internal/dmarc/*/*_test.go", "../../internal/dnscheck/*_test.go", "health_test.go", "ready_test.go", "../../internal/e2e/*_test.go", "../../internal/cli/*_test.go")
 	for code, section := range sections {
 		if !strings.Contains(runbook, "# "+section+"\n") {
 			t.Errorf("%s: the runbook has no section %q", code, section)

@@ -1,0 +1,2 @@
+// Package archtest checks the repository itself: import rules, determinism, documents and licences.
+package archtest

@@ -1,0 +1,89 @@
+package archtest
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// People paste whole blocks into a shell, and it goes on after a line that failed. So a line that deletes something runs only if all
+// lines before it succeeded: these end with &&.
+func TestBlocksDeleteNothingAfterAFailure(t *testing.T) {
+	documents, err := filepath.Glob("../../docs/*.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	blocks := 0
+	for _, path := range append(documents, "../../README.md") {
+		text, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, block := range shellBlocks(string(text)) {
+			blocks++
+			if line := harm(block); line != "" {
+				t.Errorf("%s: %q runs even if a line before it failed: end those with &&", path, line)
+			}
+		}
+	}
+	if blocks < 100 {
+		t.Errorf("only %d blocks found: the test looks for the wrong thing", blocks)
+	}
+}
+
+var deletes = regexp.MustCompile(`^(sudo )?(rm|shred|dd|truncate|wipefs|mkfs\S*|authd [a-z ]*(remove|revoke|forget|delete))\b`)
+
+// harm is a line that deletes something after one that may have failed; empty: there is none.
+func harm(block []string) string {
+	for i, line := range block {
+		if deletes.MatchString(line) && slices.ContainsFunc(block[:i], func(before string) bool {
+			return !strings.HasSuffix(before, "&&") && !strings.HasSuffix(before, "\\")
+		}) {
+			return line
+		}
+	}
+	return ""
+}
+
+func TestHarmIsFound(t *testing.T) {
+	for block, want := range map[string]string{
+		"backup\nrm key": "rm key", "backup &&\nrm key": "", "rm old\nbackup": "", "backup &&\ncheck\nauthd token revoke 1": "authd token revoke 1",
+		"backup --to x \\\n  --all &&\nshred key": "",
+	} {
+		if got := harm(strings.Split(block, "\n")); got != want {
+			t.Errorf("%q: %q, want %q", block, got, want)
+		}
+	}
+}
+
+// shellBlocks are the lines that people paste: fenced ones, and those behind four blanks.
+func shellBlocks(text string) (blocks [][]string) {
+	var block []string
+	fenced := false
+	end := func() {
+		if len(block) > 0 {
+			blocks = append(blocks, block)
+		}
+		block = nil
+	}
+	for line := range strings.Lines(text) {
+		inside, indented := strings.CutPrefix(line, "    ")
+		switch line = strings.TrimSpace(line); {
+		case strings.HasPrefix(line, "```"):
+			fenced = !fenced
+			end()
+		case line == "" || strings.HasPrefix(line, "#") && (fenced || indented):
+		case fenced:
+			block = append(block, line)
+		case indented:
+			block = append(block, strings.TrimSpace(inside))
+		default:
+			end()
+		}
+	}
+	end()
+	return blocks
+}

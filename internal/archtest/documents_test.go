@@ -1,0 +1,129 @@
+package archtest
+
+import (
+	"go/ast"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+var (
+	linked     = regexp.MustCompile(`\]\(([^)\s#]*)(?:#([^)\s]+))?\)`)
+	namedFile  = regexp.MustCompile("`([a-z]+/[a-z0-9_/.]*\\.(?:go|md|toml|yml))`")
+	namedTest  = regexp.MustCompile(`\b(?:Test|Fuzz)[A-Z]\w+`)
+	notInLinks = regexp.MustCompile(`[^\p{L}\p{N}\s_-]`)
+)
+
+// anchors are those that GitHub gives to the headings of a document.
+func anchors(text string) map[string]bool {
+	all := make(map[string]bool)
+	for line := range strings.Lines(text) {
+		if _, heading, ok := strings.Cut(line, "# "); ok && strings.Trim(line[:strings.Index(line, "# ")], "#") == "" {
+			heading = notInLinks.ReplaceAllString(strings.ToLower(strings.TrimSpace(heading)), "")
+			all[strings.ReplaceAll(heading, " ", "-")] = true
+		}
+	}
+	return all
+}
+
+// allTests is the text of all test files.
+func allTests(t *testing.T) string {
+	t.Helper()
+	var all strings.Builder
+	for _, s := range sources(t) {
+		if s.test {
+			all.Write(s.text)
+		}
+	}
+	return all.String()
+}
+
+// Links of documents lead somewhere, and the files and tests that they name exist.
+func TestWhatDocumentsNameExists(t *testing.T) {
+	tests := allTests(t)
+	documents := []string{"../../README.md", "../../ARCHITECTURE.md", "../../CHANGELOG.md", "../../CONTRIBUTING.md", "../../SECURITY.md"}
+	for _, pattern := range []string{"../../docs/*.md", "../../bench/*.md", "../../testdata/README.md", "../../testdata/*/README.md"} {
+		found, err := filepath.Glob(pattern)
+		if err != nil {
+			t.Fatal(err)
+		}
+		documents = append(documents, found...)
+	}
+	links, files := 0, 0
+	for _, path := range documents {
+		text, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, m := range linked.FindAllStringSubmatch(string(text), -1) {
+			if strings.Contains(m[1], "://") {
+				continue
+			}
+			links++
+			target := path
+			if m[1] != "" {
+				target = filepath.Join(filepath.Dir(path), m[1])
+			}
+			there, err := os.ReadFile(target)
+			if info, missing := os.Stat(target); missing != nil || err != nil && !info.IsDir() {
+				t.Errorf("%s: %s leads nowhere", path, m[0])
+			} else if m[2] != "" && !anchors(string(there))[m[2]] {
+				t.Errorf("%s: %s has no heading for #%s", path, target, m[2])
+			}
+		}
+		if strings.HasPrefix(filepath.Base(path), "CHANGELOG") || strings.Contains(path, "/bench/") {
+			continue // of what was, too
+		}
+		for _, name := range namedTest.FindAllString(string(text), -1) {
+			if !strings.Contains(tests, "\nfunc "+name) { // go test -run takes the beginning of a name, too
+				t.Errorf("%s names %s, and there is no such test", path, name)
+			}
+		}
+		for _, m := range namedFile.FindAllStringSubmatch(string(text), -1) {
+			files++
+			if _, err := os.Stat(filepath.Join(root, m[1])); err != nil {
+				t.Errorf("%s names %s, which is not there: say where that is now", path, m[1])
+			}
+		}
+	}
+	if links < 50 || files < 30 {
+		t.Errorf("only %d links and %d files found: the test looks for the wrong thing", links, files)
+	}
+}
+
+// A command that names a test of another package runs nothing, and prints "ok".
+func TestCommandsOfDocumentsRunTests(t *testing.T) {
+	tests := map[string][]string{}
+	for _, s := range sources(t) {
+		for _, d := range s.file.Decls {
+			if f, ok := d.(*ast.FuncDecl); ok && s.test && f.Recv == nil {
+				tests[s.pkg] = append(tests[s.pkg], f.Name.Name)
+			}
+		}
+	}
+	command, in := regexp.MustCompile("go\\s+test [^`\n]*"), regexp.MustCompile(` \./([a-z0-9/]+)`)
+	chosen := regexp.MustCompile(`-(?:run|bench) '?([A-Z][\w|]+)`)
+	found := 0
+	for _, path := range []string{"ARCHITECTURE.md", "CONTRIBUTING.md", "bench/README.md", "bench/RESULTS.md", "testdata/README.md"} {
+		text, err := os.ReadFile(filepath.Join(root, path))
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, line := range command.FindAllString(string(text), -1) {
+			pkg := in.FindStringSubmatch(line)
+			for _, m := range chosen.FindAllStringSubmatch(line, -1) {
+				for part := range strings.SplitSeq(m[1], "|") {
+					if found++; part != "XXX" && pkg != nil && !slices.ContainsFunc(tests[pkg[1]], func(name string) bool { return strings.Contains(name, part) }) {
+						t.Errorf("%s: %s: %s has no test with %s in its name", path, line, pkg[1], part)
+					}
+				}
+			}
+		}
+	}
+	if found < 30 {
+		t.Errorf("only %d commands found: the test looks for the wrong thing", found)
+	}
+}

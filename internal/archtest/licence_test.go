@@ -1,0 +1,53 @@
+package archtest
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// The owner has not chosen a licence yet. Once there is one, no place may name another, or none.
+func TestOneCommandPutsTheLicenceIntoAllPlaces(t *testing.T) {
+	dir := t.TempDir()
+	places := []string{"LICENSE", "README.md", "deploy/package/authd-dns.yaml", "deploy/package/authd-dns-agent.yaml"}
+	copyFile := func(name string) {
+		t.Helper()
+		text, err := os.ReadFile(filepath.Join(root, name))
+		if err == nil {
+			err = os.MkdirAll(filepath.Dir(filepath.Join(dir, name)), 0o755)
+		}
+		if err == nil {
+			err = os.WriteFile(filepath.Join(dir, name), text, 0o755)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, name := range append(places, ".ci/licence") {
+		copyFile(name)
+	}
+	chosen := filepath.Join(dir, "chosen.txt")
+	if err := os.WriteFile(chosen, []byte("The Example-1.0 licence\n"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	script := filepath.Join(dir, ".ci/licence")
+	if out, err := exec.Command(script, "Example-1.0", filepath.Join(dir, "none.txt")).CombinedOutput(); err == nil || !strings.Contains(string(out), "no text of a licence") {
+		t.Errorf("without a text: %v %s", err, out)
+	}
+	for range 2 { // the owner may choose again
+		if out, err := exec.Command(script, "Example-1.0", chosen).CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+	}
+	for _, name := range places {
+		text, err := os.ReadFile(filepath.Join(dir, name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if strings.Count(string(text), "Example-1.0") != 1 || strings.Contains(string(text), "No licence") {
+			t.Errorf("%s does not name the licence once:\n%s", name, text)
+		}
+	}
+}

@@ -1,0 +1,59 @@
+package archtest
+
+import (
+	"bytes"
+	"encoding/json"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"go/types"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+)
+
+// A release has a program for Macs, which lack some of Linux's system calls. Checking its types takes seconds, and compiling it minutes.
+func TestTheProgramCompilesForAMac(t *testing.T) {
+	long(t)
+	list := exec.Command("go", "list", "-deps", "-json=ImportPath,ImportMap,Dir,GoFiles,Module", "../../cmd/authd")
+	list.Env, list.Stderr = append(os.Environ(), "GOOS=darwin", "GOARCH=arm64", "CGO_ENABLED=0"), os.Stderr
+	out, err := list.Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	fset, checked := token.NewFileSet(), map[string]*types.Package{"unsafe": types.Unsafe}
+	for packages := json.NewDecoder(bytes.NewReader(out)); packages.More(); { // each comes after those that it imports
+		var p struct {
+			ImportPath, Dir string
+			ImportMap       map[string]string
+			GoFiles         []string
+			Module          struct{ Main bool }
+		}
+		if err := packages.Decode(&p); err != nil {
+			t.Fatal(err)
+		}
+		if p.ImportPath == "unsafe" {
+			continue
+		}
+		files := make([]*ast.File, len(p.GoFiles))
+		for i, name := range p.GoFiles {
+			if files[i], err = parser.ParseFile(fset, filepath.Join(p.Dir, name), nil, parser.SkipObjectResolution); err != nil {
+				t.Fatal(err)
+			}
+		}
+		config := types.Config{IgnoreFuncBodies: !p.Module.Main, Importer: importFunc(func(path string) *types.Package {
+			if vendored, ok := p.ImportMap[path]; ok {
+				return checked[vendored]
+			}
+			return checked[path]
+		})}
+		if checked[p.ImportPath], err = config.Check(p.ImportPath, fset, files, nil); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+type importFunc func(path string) *types.Package
+
+func (f importFunc) Import(path string) (*types.Package, error) { return f(path), nil }

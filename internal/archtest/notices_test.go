@@ -1,0 +1,152 @@
+package archtest
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+const noticesFile = "../../THIRD_PARTY_NOTICES"
+
+const noticesHead = `The program authd contains the Go modules below. Each licence stands after the modules that
+it is for, with the file that it was read from. The source of a module is at its name, for
+example https://github.com/miekg/dns; authd contains them unchanged.
+
+"make notices" writes this file.
+`
+
+// The notices have the licence of every module that the program contains, and of no other.
+func TestThirdPartyNoticesAreComplete(t *testing.T) {
+	want := notices(t)
+	if *update {
+		if err := os.WriteFile(noticesFile, []byte(want), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	got, err := os.ReadFile(noticesFile)
+	if err != nil {
+		t.Fatalf("%v: run make notices", err)
+	}
+	for line := range strings.Lines(want) {
+		if strings.HasPrefix(line, "* ") && !strings.Contains(string(got), line) {
+			t.Errorf("missing: %s", line[2:])
+		}
+	}
+	if string(got) != want {
+		t.Errorf("%s differs from what the linked modules say: run make notices", filepath.Base(noticesFile))
+	}
+}
+
+// notices is what THIRD_PARTY_NOTICES must say. It reads the module cache alone.
+func notices(t *testing.T) string {
+	t.Helper()
+	files := map[string][]string{} // a licence's text: the modules that it is for
+	for _, p := range linkedPackages(t) {
+		for dir := p.Dir; ; dir = filepath.Dir(dir) {
+			for _, path := range licencesIn(t, dir) {
+				text, err := os.ReadFile(path)
+				if err != nil {
+					t.Fatal(err)
+				}
+				name, err := filepath.Rel(p.Module.Dir, path)
+				if err != nil {
+					t.Fatal(err)
+				}
+				owner := fmt.Sprintf("* %s %s (%s)\n", p.Module.Path, p.Module.Version, filepath.ToSlash(name))
+				key := strings.TrimSpace(strings.ReplaceAll(string(text), "\r\n", "\n")) + "\n"
+				if !slices.Contains(files[key], owner) {
+					files[key] = append(files[key], owner)
+				}
+			}
+			if dir == p.Module.Dir {
+				break
+			}
+		}
+	}
+	var sections []string
+	for text, owners := range files {
+		slices.Sort(owners)
+		sections = append(sections, "\n"+strings.Repeat("=", 80)+"\n"+strings.Join(owners, "")+"\n"+text)
+	}
+	slices.Sort(sections)
+	return noticesHead + strings.Join(sections, "")
+}
+
+type linkedPackage struct {
+	ImportPath, Dir string
+	Standard        bool
+	Module          struct {
+		Path, Version, Dir string
+		Main               bool
+	}
+}
+
+// linkedPackages are those of others in the program as it is released. Go's own count as
+// one module.
+func linkedPackages(t *testing.T) (linked []linkedPackage) {
+	t.Helper()
+	list := exec.Command("go", "list", "-deps", "-json=ImportPath,Dir,Standard,Module", "../../cmd/authd")
+	list.Env = append(os.Environ(), "CGO_ENABLED=0", "GOOS=linux", "GOARCH=amd64")
+	out, err := list.Output()
+	if err != nil {
+		t.Fatalf("go list: %v", err)
+	}
+	licensed := map[string]bool{}
+	for d := json.NewDecoder(bytes.NewReader(out)); ; {
+		var p linkedPackage
+		if err := d.Decode(&p); errors.Is(err, io.EOF) {
+			break
+		} else if err != nil {
+			t.Fatal(err)
+		}
+		if p.Standard {
+			p.Module.Path, p.Module.Version, p.Module.Dir = "go.dev", "the standard library", goRoot(t)
+			p.Dir = p.Module.Dir
+		}
+		if p.Module.Main || p.Standard && licensed["go.dev"] {
+			continue
+		}
+		licensed[p.Module.Path] = licensed[p.Module.Path] || len(licencesIn(t, p.Module.Dir)) > 0
+		if !licensed[p.Module.Path] {
+			t.Errorf("%s has no licence that this test finds: look into %s", p.Module.Path, p.Module.Dir)
+		}
+		linked = append(linked, p)
+	}
+	if len(licensed) < 20 {
+		t.Fatalf("only %d modules: the test looks at the wrong thing", len(licensed))
+	}
+	return linked
+}
+
+func goRoot(t *testing.T) string {
+	t.Helper()
+	out, err := exec.Command("go", "env", "GOROOT").Output()
+	if err != nil {
+		t.Fatalf("go env GOROOT: %v", err)
+	}
+	return strings.TrimSpace(string(out))
+}
+
+// licencesIn are the files of one directory that say under what terms its content is.
+func licencesIn(t *testing.T, dir string) (paths []string) {
+	t.Helper()
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, e := range entries {
+		if !e.IsDir() && regexp.MustCompile(`(?i)^(licen[cs]e|copying|notice|patents)(\.(txt|md))?$`).MatchString(e.Name()) {
+			paths = append(paths, filepath.Join(dir, e.Name()))
+		}
+	}
+	return paths
+}

@@ -1,0 +1,323 @@
+package archtest
+
+import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"go/types"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/alecthomas/kong"
+
+	"authd/internal/cli"
+)
+
+// What a message tells an operator to type must exist: each "authd …" in the program's
+// texts is a command with the flags that it has, and each flag that is named alone is one
+// of every command that can say so.
+
+// grammar is the real command tree.
+func grammar(t *testing.T) *kong.Kong {
+	t.Helper()
+	return cli.Grammar(t.Context())
+}
+
+// hasFlag says whether a command takes a flag, its own or one of those above it.
+func hasFlag(n *kong.Node, flag string) bool {
+	for ; n != nil; n = n.Parent {
+		if slices.ContainsFunc(n.Flags, func(f *kong.Flag) bool { return f.Name == flag || f.Tag.Negatable != "" && "no-"+f.Name == flag }) {
+			return true
+		}
+	}
+	return false
+}
+
+var (
+	anyFlag = regexp.MustCompile(`(?:^|[^\w-])--([a-z][a-z-]+)`)
+	advised = regexp.MustCompile(`\bauthd((?: [a-z][a-z-]*)+)([^\n;|&)"` + "`" + `]*)`)
+)
+
+// advice finds the commands in a text, and what is wrong with them. rest is the text
+// without them.
+func advice(k *kong.Kong, text string) (found int, wrong []string, rest string) {
+	for _, leaf := range k.Model.Leaves(false) { // where the program says its own name as it was called
+		command := strings.TrimPrefix(leaf.FullPath(), "authd ")
+		text = strings.ReplaceAll(text, "%s "+command+" ", "authd "+command+" ")
+	}
+	rest = text
+	for _, m := range advised.FindAllStringSubmatch(text, -1) {
+		at, words := k.Model.Node, strings.Fields(m[1])
+		for len(words) > 0 {
+			next := slices.IndexFunc(at.Children, func(c *kong.Node) bool { return c.Name == words[0] })
+			if next < 0 {
+				break
+			}
+			at, words = at.Children[next], words[1:]
+		}
+		if at == k.Model.Node {
+			continue // the program's name in a sentence
+		}
+		found++
+		if at.Type == kong.CommandNode && len(at.Children) > 0 && len(words) > 0 {
+			wrong = append(wrong, strings.TrimSpace("authd"+m[1])+": there is no such command")
+		}
+		for _, f := range anyFlag.FindAllStringSubmatch(m[0], -1) {
+			if !hasFlag(at, f[1]) {
+				wrong = append(wrong, at.FullPath()+" has no flag --"+f[1])
+			}
+		}
+		rest = strings.Replace(rest, m[0], "", 1)
+	}
+	return found, wrong, rest
+}
+
+func TestCommandsThatMessagesNameExist(t *testing.T) {
+	k, found := grammar(t), 0
+	for _, s := range sources(t) {
+		if _, ours := arrows[s.pkg]; s.test || !ours || slices.Contains(aids, s.pkg) {
+			continue
+		}
+		for _, text := range literals(s.file) {
+			n, wrong, rest := advice(k, text.value)
+			found += n
+			for _, w := range wrong {
+				t.Errorf("%s: %s", s.fset.Position(text.at), w)
+			}
+			if !slices.Contains([]string{"internal/agent", "internal/cli", "internal/cmdenv", "internal/dev", "internal/node", "internal/survey"}, s.pkg) && anyFlag.MatchString(rest) {
+				t.Errorf("%s: %q names a flag and no command: who reads it may use another", s.fset.Position(text.at), text.value)
+			}
+		}
+	}
+	if found < 80 {
+		t.Errorf("only %d commands found: the test looks for the wrong thing", found)
+	}
+}
+
+func TestCommandsThatDocumentsNameExist(t *testing.T) {
+	k := grammar(t)
+	if _, wrong, _ := advice(k, "`authd zone shows p-dns.test`, authd token create --token x"); len(wrong) != 2 {
+		t.Fatalf("the test overlooks wrong commands: %q", wrong)
+	}
+	paths, err := filepath.Glob("../../docs/*.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	all := 0
+	for _, path := range append(paths, "../../README.md", "../../CHANGELOG.md", "../../ARCHITECTURE.md", "../../deploy/authd.toml", "../../deploy/agent.toml", "../../deploy/authd-dns-backup.service") {
+		text, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		found, wrong, _ := advice(k, strings.ReplaceAll(string(text), "\\\n", " ")) // a command over two lines
+		for _, w := range wrong {
+			t.Errorf("%s: %s", path, w)
+		}
+		all += found
+	}
+	if all < 300 {
+		t.Errorf("only %d commands found: the test looks for the wrong thing", all)
+	}
+}
+
+// literal is a text in the source, with those that are added to it.
+type literal struct {
+	at    token.Pos
+	value string
+}
+
+func literals(n ast.Node) (all []literal) {
+	ast.Inspect(n, func(n ast.Node) bool {
+		switch n := n.(type) {
+		case *ast.Field:
+			if n.Tag != nil {
+				ast.Inspect(n.Type, func(ast.Node) bool { return true })
+				return false
+			}
+		case *ast.BinaryExpr:
+			if text, ok := joined(n); ok {
+				all = append(all, literal{n.Pos(), text})
+				return false
+			}
+		case *ast.BasicLit:
+			if text, ok := joined(n); ok {
+				all = append(all, literal{n.Pos(), text})
+			}
+		}
+		return true
+	})
+	return all
+}
+
+// joined is the text of literals that are added up.
+func joined(e ast.Expr) (string, bool) {
+	switch e := e.(type) {
+	case *ast.BasicLit:
+		text, err := strconv.Unquote(e.Value)
+		return text, err == nil && e.Kind == token.STRING
+	case *ast.BinaryExpr:
+		left, ok := joined(e.X)
+		right, also := joined(e.Y)
+		return left + right, ok && also && e.Op == token.ADD
+	}
+	return "", false
+}
+
+// nothing stands for packages whose types do not matter here.
+type nothing struct{}
+
+func (nothing) Import(path string) (*types.Package, error) {
+	p := types.NewPackage(path, filepath.Base(path))
+	p.MarkComplete()
+	return p, nil
+}
+
+// callGraph is which functions of the command line use which, and the texts in each.
+type callGraph struct {
+	uses  map[types.Object][]types.Object
+	texts map[types.Object][]literal
+	fset  *token.FileSet
+}
+
+func ownCalls(t *testing.T) callGraph {
+	t.Helper()
+	g := callGraph{map[types.Object][]types.Object{}, map[types.Object][]literal{}, token.NewFileSet()}
+	for _, dir := range []string{"../cli", "../../internal/node", "../../internal/dev"} {
+		names, err := filepath.Glob(filepath.Join(dir, "*.go"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		var files []*ast.File
+		for _, name := range names {
+			base := filepath.Base(name)
+			if strings.HasSuffix(base, "_test.go") || strings.HasSuffix(base, "_other.go") || strings.HasPrefix(base, "lab") && base != "lab_off.go" {
+				continue // another build has it
+			}
+			f, err := parser.ParseFile(g.fset, name, nil, 0)
+			if err != nil {
+				t.Fatal(err)
+			}
+			files = append(files, f)
+		}
+		g.add(files)
+	}
+	return g
+}
+
+// add takes the files of one package.
+func (g callGraph) add(files []*ast.File) {
+	info := types.Info{Defs: map[*ast.Ident]types.Object{}, Uses: map[*ast.Ident]types.Object{}}
+	check := types.Config{Importer: nothing{}, Error: func(error) {}} // foreign names are unknown
+	_, _ = check.Check("main", g.fset, files, &info)
+	for _, f := range files {
+		for _, d := range f.Decls {
+			do, ok := d.(*ast.FuncDecl)
+			if !ok {
+				continue
+			}
+			by := info.Defs[do.Name]
+			g.texts[by] = literals(do)
+			ast.Inspect(do, func(n ast.Node) bool {
+				if name, ok := n.(*ast.Ident); ok {
+					if used, ok := info.Uses[name].(*types.Func); ok {
+						g.uses[by] = append(g.uses[by], used)
+					}
+				}
+				return true
+			})
+		}
+	}
+}
+
+// reach gives every function that one may call.
+func (g callGraph) reach(from types.Object) map[types.Object]bool {
+	seen, next := map[types.Object]bool{}, []types.Object{from}
+	for len(next) > 0 {
+		at := next[len(next)-1]
+		next = next[:len(next)-1]
+		if !seen[at] {
+			seen[at] = true
+			next = append(next, g.uses[at]...)
+		}
+	}
+	return seen
+}
+
+// unsaid are flags of messages that a command cannot come to: dev and start ask their own nodes at
+// addresses that they made, and cacert is curl's.
+var unsaid = map[string][]string{"authd dev": {"addr", "ca", "cacert"}, "authd start": {"addr", "ca"}}
+
+func TestFlagsThatMessagesNameAreThoseOfTheCommand(t *testing.T) {
+	k, g := grammar(t), ownCalls(t)
+	runs := map[string]types.Object{} // by the command's type
+	for f := range g.texts {
+		if f.Name() != "Run" || f.Type().(*types.Signature).Recv() == nil {
+			continue
+		}
+		receiver := f.Type().(*types.Signature).Recv().Type()
+		if p, ok := receiver.(*types.Pointer); ok {
+			receiver = p.Elem()
+		}
+		runs[receiver.(*types.Named).Obj().Name()] = f
+	}
+	checked := 0
+	for _, leaf := range k.Model.Leaves(false) {
+		name, _, _ := strings.Cut(leaf.Target.Type().Name(), "[") // of a generic type
+		run := runs[name]
+		if run == nil {
+			t.Errorf("%s: no method Run found", leaf.FullPath())
+			continue
+		}
+		for f := range g.reach(run) {
+			for _, text := range g.texts[f] {
+				if strings.HasPrefix(text.value, "--") && !strings.Contains(text.value, " ") {
+					continue // an argument for a process that it starts
+				}
+				_, _, rest := advice(k, text.value)
+				for _, m := range anyFlag.FindAllStringSubmatch(rest, -1) {
+					if checked++; !hasFlag(leaf, m[1]) && !slices.Contains(unsaid[leaf.FullPath()], m[1]) {
+						t.Errorf("%s: %q may be said by %s, which has no --%s", g.fset.Position(text.at), text.value, leaf.FullPath(), m[1])
+					}
+				}
+			}
+		}
+	}
+	if checked < 30 {
+		t.Errorf("only %d flags found: the test looks for the wrong thing", checked)
+	}
+}
+
+func TestFlagsThatHelpNamesAreThoseOfTheCommand(t *testing.T) {
+	k, texts := grammar(t), 0
+	err := kong.Visit(k.Model, func(node kong.Visitable, next kong.Next) error {
+		n, ok := node.(*kong.Node)
+		if !ok {
+			return next(nil)
+		}
+		said := []string{n.Help, n.Detail}
+		for _, f := range n.Flags {
+			said = append(said, f.Help)
+		}
+		for _, p := range n.Positional {
+			said = append(said, p.Help)
+		}
+		for _, text := range said {
+			_, _, rest := advice(k, text)
+			texts++
+			for _, m := range anyFlag.FindAllStringSubmatch(rest, -1) {
+				if !hasFlag(n, m[1]) {
+					t.Errorf("the help of %s names --%s, which it has not: %q", n.FullPath(), m[1], text)
+				}
+			}
+		}
+		return next(nil)
+	})
+	if err != nil || texts < 200 {
+		t.Errorf("%d texts checked, error %v", texts, err)
+	}
+}

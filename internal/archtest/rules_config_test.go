@@ -1,0 +1,139 @@
+package archtest
+
+import (
+	"fmt"
+	"go/ast"
+	"go/token"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// A constructor's Config has what a type needs. If a field may be left out, the tests set it, the program forgets it, and the first
+// user finds out. A nil clock once kept everybody from logging in. So the program sets each field, and no constructor replaces a nil.
+
+// onlyTests are fields that only tests set, with what the program has instead.
+var onlyTests = map[string]string{
+	"internal/server.Config.BodyTime":      "a limit, which tests cannot wait for",
+	"internal/server.Config.ConfirmWait":   "the same",
+	"internal/server.Config.Heartbeat":     "the same",
+	"internal/server/listen.Config.Limits": "those of DefaultLimits",
+	"internal/leader.Config.Idle":          "the clock",
+	"internal/leader.Config.Sleep":         "the same",
+	"cluster.Config.TLS":                   "that of Identity, which reads files",
+	"internal/dnsdiag.Config.Prober":       "the Internet's DNS, which needs no configuration",
+	"internal/dnsprobe.Config.Exchange":    "DNS over the network; tests have a world of their own",
+}
+
+// replaceable are fields for which one constructor has the same thing for everybody. Only that constructor reads them.
+var replaceable = []string{"cluster/link.Over", "internal/dnsprobe.Exchange", "internal/dnsprobe.Turns"}
+
+func TestTheProgramSetsWhatConstructorsTake(t *testing.T) {
+	fields, set := map[string]bool{}, map[string]bool{}
+	for _, s := range sources(t) {
+		if _, ours := arrows[s.pkg]; s.test || !ours {
+			continue
+		}
+		ast.Inspect(s.file, func(n ast.Node) bool {
+			switch n := n.(type) {
+			case *ast.TypeSpec:
+				for _, field := range configFields(n) {
+					fields[s.pkg+"."+n.Name.Name+"."+field] = true
+				}
+			case *ast.CompositeLit:
+				name := s.typeOf(n.Type)
+				for _, e := range n.Elts {
+					if pair, ok := e.(*ast.KeyValueExpr); ok {
+						set[fmt.Sprintf("%s.%s", name, pair.Key)] = true
+					}
+				}
+			case *ast.AssignStmt: // its type is not known here: the field's name must do
+				for _, to := range n.Lhs {
+					if to, ok := to.(*ast.SelectorExpr); ok && fmt.Sprint(to.X) != "c" { // that is a constructor's own
+						set["."+to.Sel.Name] = true
+					}
+				}
+			}
+			return true
+		})
+	}
+	if len(fields) < 50 {
+		t.Errorf("only %d fields found: the test looks for the wrong thing", len(fields))
+	}
+	for field := range fields {
+		its := field[strings.LastIndex(field, "."):]
+		if _, ok := onlyTests[field]; ok == (set[field] || set[its]) {
+			t.Errorf("%s: does the program set it? %t. Is it in onlyTests? %t", field, set[field] || set[its], ok)
+		}
+	}
+}
+
+// configFields are the fields of a Config that others fill in.
+func configFields(n *ast.TypeSpec) (names []string) {
+	fields, ok := n.Type.(*ast.StructType)
+	if !ok || !strings.HasSuffix(n.Name.Name, "Config") || !n.Name.IsExported() {
+		return nil
+	}
+	for _, f := range fields.Fields.List {
+		for _, name := range f.Names {
+			if name.IsExported() {
+				names = append(names, name.Name)
+			}
+		}
+	}
+	return names
+}
+
+// typeOf names a type with its package's path.
+func (s *source) typeOf(e ast.Expr) string {
+	switch e := e.(type) {
+	case *ast.Ident:
+		return s.pkg + "." + e.Name
+	case *ast.SelectorExpr:
+		for _, i := range s.file.Imports {
+			path := strings.TrimPrefix(strings.Trim(i.Path.Value, `"`), "authd/")
+			if of, ok := e.X.(*ast.Ident); ok && (i.Name != nil && i.Name.Name == of.Name || i.Name == nil && path[strings.LastIndex(path, "/")+1:] == of.Name) {
+				return path + "." + e.Sel.Name
+			}
+		}
+	}
+	return ""
+}
+
+func TestNoConstructorReplacesWhatWasForgotten(t *testing.T) {
+	for _, s := range sources(t) {
+		if _, ours := arrows[s.pkg]; s.test || !ours {
+			continue
+		}
+		ast.Inspect(s.file, func(n ast.Node) bool {
+			if n, ok := n.(*ast.IfStmt); ok {
+				if field := replaced(n); field != "" && !slices.Contains(replaceable, s.pkg+"."+field) {
+					t.Errorf("%s: if %s is nil, refuse it, and have the program set it", s.fset.Position(n.Pos()), field)
+				}
+			}
+			return true
+		})
+	}
+}
+
+// replaced is the field of a Config that a statement sets if it is nil.
+func replaced(n *ast.IfStmt) string {
+	asks, ok := n.Cond.(*ast.BinaryExpr)
+	if !ok || asks.Op != token.EQL || fmt.Sprint(asks.Y) != "nil" {
+		return ""
+	}
+	field, ok := asks.X.(*ast.SelectorExpr)
+	if !ok || !slices.Contains([]string{"c", "config"}, fmt.Sprint(field.X)) {
+		return ""
+	}
+	for _, does := range n.Body.List {
+		if sets, ok := does.(*ast.AssignStmt); ok && sets.Tok == token.ASSIGN {
+			for _, to := range sets.Lhs {
+				if to, ok := to.(*ast.SelectorExpr); ok && to.Sel.Name == field.Sel.Name && to.Sel.IsExported() {
+					return field.Sel.Name
+				}
+			}
+		}
+	}
+	return ""
+}

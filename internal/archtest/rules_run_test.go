@@ -1,0 +1,66 @@
+package archtest
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// A part can work in its own tests, and fail in the program because nobody connected it. So each command succeeds once in the built
+// program, as its user types it.
+
+// inProcess are the tests that name commands without starting the program.
+var inProcess = regexp.MustCompile(`^(rules_|documents_|runbook_|cli_)`)
+
+// ranBy says whether a text runs a command that succeeds: a script, or Go.
+func ranBy(text string, command []string, script bool) bool {
+	if !script {
+		return strings.Contains(text, `"`+strings.Join(command, `", "`)+`"`) || strings.Contains(text, `mustType("`+strings.Join(command, " ")+" ")
+	}
+	for line := range strings.Lines(text) {
+		word, _, _ := strings.Cut(line, " ")
+		if !slices.Contains([]string{"#", "!", "exits", "stdout", "stderr"}, word) && strings.Contains(line, "authd "+strings.Join(command, " ")) {
+			return true
+		}
+	}
+	return false
+}
+
+func TestEachCommandRunsInTheBuiltProgram(t *testing.T) {
+	for text, want := range map[string]bool{"exec authd tenant list\n": true, "# authd tenant list\n": false, "exits 1 authd tenant list\n": false, "stdout 'authd tenant list'\n": false} {
+		if ranBy(text, []string{"tenant", "list"}, true) != want {
+			t.Errorf("%q is taken for the opposite", text)
+		}
+	}
+	scripts, err := filepath.Glob("../../testdata/scripts/*")
+	if err != nil {
+		t.Fatal(err)
+	}
+	unit, _ := filepath.Glob("../cli/*_test.go")
+	tests, err := filepath.Glob("../e2e/*_test.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	texts := map[string]string{}
+	for _, path := range slices.Concat(scripts, unit, tests) {
+		text, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if !inProcess.MatchString(filepath.Base(path)) {
+			texts[path] = string(text)
+		}
+	}
+	for _, leaf := range grammar(t).Model.Leaves(true) {
+		command, ran := strings.Fields(leaf.FullPath())[1:], false
+		for path, text := range texts {
+			ran = ran || ranBy(text, command, !strings.HasSuffix(path, ".go"))
+		}
+		if !ran {
+			t.Errorf("no test runs authd %s: add it to a script in testdata/scripts", strings.Join(command, " "))
+		}
+	}
+}

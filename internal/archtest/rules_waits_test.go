@@ -1,0 +1,87 @@
+package archtest
+
+import (
+	"go/ast"
+	"go/types"
+	"slices"
+	"testing"
+)
+
+// puttingOff are the functions by which the leader puts work off, or pauses before it tries again.
+var puttingOff = []string{"postpone", "putOff", "sleep", "Sleep", "After", "AfterFunc", "NewTimer", "NewTicker", "Tick"}
+
+// withoutOver are the leader's functions that do so without asking term.over, each with the reason why nothing waits there unseen.
+var withoutOver = map[string]string{
+	"term.sleep":              "it is the pause itself",
+	"dnsChecks.run":           "a pause between rounds",
+	"dnsChecks.runValidate":   "a pause between rounds",
+	"endedKeys.run":           "a pause between rounds",
+	"parentChecks.run":        "a pause between rounds",
+	"rotator.run":             "a pause between rounds",
+	"rotator.runFleet":        "a pause between rounds",
+	"secondaries.run":         "a pause between rounds",
+	"follower.checkDelegated": "a pause between batches",
+	"follower.run":            "the entry secondary_behind tells, and an operator can declare the secondary off",
+	"watch.queued":            "tenants take turns, and the entry dns_checks_late tells",
+	"dnsChecks.settle":        "a busy DNS host has its turn later, and the entry dns_checks_late tells",
+	"certificates.run":        "the entry public_certificate tells, and only the CA can end the wait",
+	"certificates.prove":      "its context ends, and then the entry public_certificate tells",
+	"rotator.runConfirm":      "no key may sign before all nodes have it: the entry rotation tells, and an operator can declare a node off",
+	"rotator.retired":         "the policy's RetireMax ends it, and the entries rotation and mail_server_lags tell",
+	"rotator.advanceAll":      "it waits for a majority of the nodes: without one, the term ends, and the entry leader tells",
+	"rotator.runReseal":       "authd kek shows how many keys are left, and the entry kek tells of a node that lacks a version",
+	"webhooks.run":            "giveUp ends it after five days, and an event tells",
+}
+
+// A function of the leader that puts work off asks term.over, which has a deadline and a sentence for each wait.
+func TestEveryWaitHasAnEnd(t *testing.T) {
+	found := map[string]bool{}
+	for _, s := range sources(t) {
+		if s.test || s.pkg != "internal/leader" {
+			continue
+		}
+		for _, d := range s.file.Decls {
+			f, ok := d.(*ast.FuncDecl)
+			if !ok {
+				continue
+			}
+			name, called := methodName(f), calledMethods(f)
+			if slices.Contains(called, "over") || !slices.ContainsFunc(called, func(c string) bool { return slices.Contains(puttingOff, c) }) {
+				continue
+			}
+			if found[name] = true; withoutOver[name] == "" {
+				t.Errorf("%s: %s puts work off. Ask term.over there, or say in withoutOver what ends the wait and who tells of it", s.fset.Position(f.Pos()), name)
+			}
+		}
+	}
+	for name := range withoutOver {
+		if !found[name] {
+			t.Errorf("%s needs no reason any more: take it out of withoutOver", name)
+		}
+	}
+}
+
+// methodName is the name of a function, after that of its receiver's type.
+func methodName(f *ast.FuncDecl) string {
+	if f.Recv == nil {
+		return f.Name.Name
+	}
+	of := f.Recv.List[0].Type
+	if pointer, ok := of.(*ast.StarExpr); ok {
+		of = pointer.X
+	}
+	return types.ExprString(of) + "." + f.Name.Name
+}
+
+// calledMethods are the names after the dot in a function's calls. The method After of a time only compares, and is left out.
+func calledMethods(f *ast.FuncDecl) (names []string) {
+	ast.Inspect(f, func(n ast.Node) bool {
+		if call, ok := n.(*ast.CallExpr); ok {
+			if to, ok := call.Fun.(*ast.SelectorExpr); ok && (to.Sel.Name != "After" || types.ExprString(to.X) == "time") {
+				names = append(names, to.Sel.Name)
+			}
+		}
+		return true
+	})
+	return names
+}

@@ -1,0 +1,231 @@
+package archtest
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"authd/internal/cli"
+)
+
+// Every command line that an operator copies from the runbook is one that the
+// program takes: those of their own line, and those in backquotes.
+func TestCommandsOfTheRunbookParse(t *testing.T) {
+	text, err := os.ReadFile("../../docs/runbook.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	file := t.TempDir() + "/x.snapshot"
+	if err := os.WriteFile(file, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	t.Chdir(t.TempDir()) // with what the commands take from where they are typed
+	if err := errors.Join(os.WriteFile("kek", nil, 0o600), os.WriteFile("backup.key", nil, 0o600), os.Mkdir("authd-cluster", 0o700), os.Mkdir("new-ca", 0o700)); err != nil {
+		t.Fatal(err)
+	}
+	found := 0
+	for _, m := range regexp.MustCompile("(?m)(?:^    |`)(authd [a-z][^`\n]*)").FindAllStringSubmatch(string(text), -1) {
+		line, _, _ := strings.Cut(m[1], " >") // where the shell takes over
+		line = strings.TrimSuffix(line, " &&")
+		line = regexp.MustCompile(` <[^>]*$`).ReplaceAllString(line, "")
+		switch line { // named in a sentence, without what follows it
+		case "authd show":
+			line += " send.customer.example"
+		case "authd start --files":
+			line += " new"
+		}
+		args := regexp.MustCompile(`"[^"]*"|\S+`).FindAllString(line, -1)[1:]
+		for i, a := range args {
+			if strings.HasSuffix(a, ".snapshot") || strings.HasSuffix(a, "/authd-recovery.key") {
+				args[i] = file
+			}
+		}
+		found++
+		parser := cli.Grammar(t.Context())
+		t.Setenv("AUTHD_ADDR", "http://127.0.0.1:8301")
+		t.Setenv("AUTHD_TOKEN", "authd_test")
+		if _, err := parser.Parse(args); err != nil {
+			t.Errorf("%s: %v", m[1], err)
+		}
+	}
+	if found < 15 {
+		t.Errorf("only %d commands found: the test looks for the wrong thing", found)
+	}
+}
+
+// Somebody in a hurry finds the section by what is on the screen.
+func TestSectionsOfTheRunbookBeginWithWhatOneSees(t *testing.T) {
+	text, err := os.ReadFile("../../docs/runbook.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	sections := regexp.MustCompile(`(?m)^##+ (.*)\n\n(.*)`).FindAllStringSubmatch(string(text), -1)
+	for _, s := range sections {
+		if !strings.HasPrefix(s[2], "**You see** ") {
+			t.Errorf("%q begins with: %s", s[1], s[2])
+		}
+	}
+	if len(sections) < 30 {
+		t.Errorf("only %d sections found: the test looks for the wrong thing", len(sections))
+	}
+}
+
+// What the runbook says you see is what the program says.
+func TestMetricsOfTheRunbookExist(t *testing.T) {
+	text, err := os.ReadFile("../../docs/runbook.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	source := metricsSource(t)
+	names := regexp.MustCompile(`authd_([a-z_]+)`).FindAllStringSubmatch(string(text), -1)
+	if len(names) < 8 {
+		t.Fatalf("only %d metrics found", len(names))
+	}
+	for _, m := range names {
+		if !isMetric(source, m[1]) {
+			t.Errorf("no metric %s", m[0])
+		}
+	}
+}
+
+// Texts that the runbook quotes are ones that the program says.
+func TestQuotesOfTheRunbookAreWhatTheProgramSays(t *testing.T) {
+	text, err := os.ReadFile("../../docs/runbook.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var program strings.Builder
+	for _, s := range sources(t) {
+		if !s.test {
+			program.Write(s.text)
+		}
+	}
+	typed := regexp.MustCompile(`^(authd|systemctl|journalctl|kill|dig) |^authd_\w+ \d`) // and not said
+	found := 0
+	for paragraph := range strings.SplitSeq(string(text), "\n\n") {
+		if strings.HasPrefix(paragraph, "    ") {
+			continue
+		}
+		for i, quoted := range strings.Split(strings.ReplaceAll(paragraph, "\n", " "), "`") {
+			if i%2 == 0 || !strings.Contains(quoted, " ") || typed.MatchString(quoted) {
+				continue
+			}
+			if found++; !strings.Contains(program.String(), quoted) {
+				t.Errorf("the runbook quotes %q, which nothing says", quoted)
+			}
+		}
+	}
+	if found < 15 {
+		t.Errorf("only %d quotes found: the test looks for the wrong thing", found)
+	}
+}
+
+func metricsSource(t *testing.T) string {
+	t.Helper()
+	var source strings.Builder
+	for _, path := range []string{"../../internal/server/metrics.go", "../../internal/server/metrics_node.go", "../../internal/server/metrics_fleet.go", "../../internal/server/logins.go", "../../internal/server/domains/removals.go", "../../internal/agent/metrics.go", "../cli/check_listen.go"} {
+		b, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		source.Write(b)
+	}
+	return source.String()
+}
+
+// isMetric says whether a name, without its prefix authd_, is one of a metric.
+func isMetric(source, name string) bool {
+	return strings.Contains(source, `"`+name+`"`) || strings.Contains(source, `"authd_`+name+`"`)
+}
+
+// The alerts are about metrics that exist, and lead to a section of the runbook. Somebody who is woken by one of many learns to ignore them.
+func TestAlertsAreOfWhatExistsAndLeadToTheRunbook(t *testing.T) {
+	rules, err := os.ReadFile("../../deploy/alerts.yml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	runbook, err := os.ReadFile("../../docs/runbook.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	source, text := metricsSource(t), string(rules)
+	for _, m := range regexp.MustCompile(`expr:(?: >-\n)?[^:]*`).FindAllString(text, -1) {
+		for _, name := range regexp.MustCompile(`authd_([a-z_]+)`).FindAllStringSubmatch(m, -1) {
+			if !isMetric(source, name[1]) {
+				t.Errorf("no metric %s", name[0])
+			}
+		}
+	}
+	alerts := strings.Count(text, "- alert:")
+	sections := regexp.MustCompile(`runbook: "([^"]+)"`).FindAllStringSubmatch(text, -1)
+	if alerts < 10 || alerts > 16 || len(sections) != alerts {
+		t.Errorf("%d alerts, %d sections", alerts, len(sections))
+	}
+	for _, m := range sections {
+		if !strings.Contains(string(runbook), "\n## "+m[1]+"\n") {
+			t.Errorf("the runbook has no section %q", m[1])
+		}
+	}
+}
+
+// Everybody on a machine can read the arguments of its processes. So nothing that people
+// copy, from a document or from what the program prints, has a token among them.
+func TestNothingThatPeopleCopyHasATokenAsAnArgument(t *testing.T) {
+	var files []string
+	for _, pattern := range []string{"../../README.md", "../../deploy/*", "../../bench/*.md", "../../docs/*", "../cli/*.go", "../../internal/node/*.go", "../../internal/dev/*.go"} {
+		found, err := filepath.Glob(pattern)
+		if err != nil {
+			t.Fatal(err)
+		}
+		files = append(files, found...)
+	}
+	bad := regexp.MustCompile(`--token[ =]["'$a]|--oauth2-bearer|(?:-H|--header) *\\?["'](?:Authorization|X-Vault-Token)`)
+	for _, example := range []string{`--token $T`, `--token "$(cat f)"`, `--token=authd_x`, `curl -H "Authorization: Bearer $T"`, `curl -H \"X-Vault-Token: $T\"`} {
+		if !bad.MatchString(example) {
+			t.Errorf("the test overlooks %s", example)
+		}
+	}
+	read := 0
+	for _, path := range files {
+		text, err := os.ReadFile(path)
+		if err != nil || strings.HasSuffix(path, "_test.go") {
+			continue // a folder, or what nobody copies
+		}
+		read++
+		for i, line := range strings.Split(string(text), "\n") {
+			if bad.MatchString(strings.ReplaceAll(line, `-H "X-Vault-Token: none"`, "")) { // no token, but the header must be there
+				t.Errorf("%s:%d: %s", path, i+1, strings.TrimSpace(line))
+			}
+		}
+	}
+	if read < 50 {
+		t.Errorf("only %d files read", read)
+	}
+}
+
+// The commands of the systemd units are ones that the program takes.
+func TestCommandsOfTheUnitsParse(t *testing.T) {
+	units, err := filepath.Glob("../../deploy/*.service")
+	if err != nil || len(units) < 2 {
+		t.Fatal(units, err)
+	}
+	for _, path := range units {
+		text, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		lines := regexp.MustCompile(`/usr/bin/authd ([^\n']+)`).FindAllStringSubmatch(string(text), -1)
+		if len(lines) == 0 {
+			t.Errorf("%s: no command found", path)
+		}
+		for _, m := range lines {
+			parser := cli.Grammar(t.Context())
+			if _, err := parser.Parse(regexp.MustCompile(`"[^"]*"|\S+`).FindAllString(m[1], -1)); err != nil {
+				t.Errorf("%s: %s: %v", path, m[1], err)
+			}
+		}
+	}
+}

@@ -1,0 +1,77 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+
+	"authd/api"
+	"authd/internal/agent"
+)
+
+// addCmd is `authd add`.
+type addCmd struct {
+	clientFlags
+
+	Domain string            `arg:"" help:"What the customer typed: a domain, or an address of theirs."`
+	Tenant string            `default:"default" placeholder:"ID" help:"The account at your platform that the domain belongs to: the ID that your application has for it. A new one is added (default: ${default})."`
+	Mode   string            `placeholder:"MODE" enum:"delegated,cname," default:"" help:"cname: the customer adds five CNAMEs. delegated: the customer adds NS records for a name such as send.customer.example (default: as the pool says, usually cname)."`
+	Pool   string            `default:"default" placeholder:"ID" help:"Pool of domains that share SPF, mail hosts and key rotation (default: ${default})."`
+	Label  map[string]string `placeholder:"NAME=VALUE" help:"Labels of your own, such as plan=pro."`
+	DMARC  string            `name:"dmarc" placeholder:"POLICY" help:"DMARC policy of the domain (default: that of the domain above it applies)."`
+
+	Selector []string `placeholder:"NAME" help:"Selectors in the customer's DNS, two or three, in mode cname (default: your platform's word and a number)."`
+	Bounce   string   `placeholder:"NAME" help:"Bounce host in the customer's DNS, in mode cname."`
+	Click    string   `placeholder:"NAME" help:"Link host in the customer's DNS, in mode cname."`
+	Override bool     `help:"Allow a whole registered domain in delegated mode (admin)."`
+}
+
+func (addCmd) Help() string {
+	return `Prints a link for the customer: the page says which records to add, and checks them. Below are the same records. They never change.
+The same command again prints the same domain, with a new link.
+
+Examples:
+
+    authd add customer.example
+    authd add news.customer.example --tenant 7731
+    authd add customer.example --tenant 7731 --mode delegated
+    authd add customer.example --tenant 7731 --selector s1,s2
+`
+}
+
+func (c *addCmd) Run(s *session) error {
+	body := api.NewDomain{Tenant: c.Tenant, From: c.Domain, Mode: c.Mode, Pool: c.Pool, Labels: c.Label, DMARC: c.DMARC, Override: c.Override}
+	if c.Override { // exactly this domain
+		body.From, body.Domain, body.Mode = "", c.Domain, "delegated"
+	}
+	if len(c.Selector) > 0 || c.Bounce != "" || c.Click != "" {
+		body.Names = &api.Names{DKIM: c.Selector, Bounce: c.Bounce, Click: c.Click}
+	}
+	added, err := s.api.AddDomain(s.Ctx, body)
+	if err != nil {
+		return err
+	}
+	before := s.before(&added.Domain)
+	pool, _ := s.api.Pool(s.Ctx, added.Pool) // a tenant's token can't see it, and needs no more than the records
+	return s.show(added, func(w io.Writer) {
+		if added.SetupURL == "" {
+			fmt.Fprintln(w, "The customer adds these records:")
+		} else {
+			fmt.Fprintf(w, "Send this link to the customer. It says what to do:\n  %s\nOr these records:\n", added.SetupURL)
+		}
+		for _, r := range added.Records {
+			if !r.ForPaste() {
+				row(w, "  "+absolute(r.Name), r.Type, r.Value)
+			}
+		}
+		if added.Mode == "cname" && agent.HasOwnKeys(pool.Vendor) {
+			fmt.Fprintf(w, "The mail vendor %s signs with its own key, and finds it through *._domainkey.\n", pool.Vendor)
+		}
+		if in, _ := hostsOf(added.Records); in != added.Registrable {
+			fmt.Fprintf(w, "The records belong in the DNS zone %s.\n", in)
+		}
+		printReplies(w, &added.Domain)
+		if before != nil && !before.Clear() {
+			printEnds(w, added.Domain.Domain, before)
+		}
+	})
+}

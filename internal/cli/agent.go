@@ -1,0 +1,76 @@
+package cli
+
+import (
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"syscall"
+
+	"authd/api"
+	"authd/internal/agent"
+	"authd/internal/cmdenv"
+)
+
+// agentCmd runs beside a mail server.
+type agentCmd struct {
+	Action string `arg:"" optional:"" enum:"run,check" default:"run" help:"run, or check: ask the nodes, show what the agent would do, and change nothing."`
+	Config string `type:"path" default:"/etc/authd-dns-agent/agent.toml" placeholder:"FILE" help:"The agent's configuration file (default: ${default})."`
+	Once   bool   `help:"Write the files of all [[output]] sections, and end. This is for cron."`
+}
+
+func (agentCmd) Help() string {
+	return `The agent asks the nodes for the DKIM keys with which your customers' mail is signed now, and gives them to the mail
+server on this machine. It keeps them, encrypted. So mail is signed even while no node answers.
+
+The agent signs the mail of Postfix and Sendmail itself, as a milter. Other mail servers
+can read the keys from the agent as they read them from a node: in the form of HashiCorp Vault. For others,
+such as OpenDKIM and Exim, the agent writes files. It also installs the keys at mail vendors, such as Amazon SES: see docs/vendors.md.
+docs/signing.md has the configuration of each mail server, and deploy/agent.toml that of the agent.
+
+Examples:
+
+    authd agent --config /etc/authd-dns-agent/agent.toml
+    authd agent check --config /etc/authd-dns-agent/agent.toml
+    curl -H "X-Vault-Token: none" http://127.0.0.1:8200/v1/dkim/send.customer.example
+`
+}
+
+func (c *agentCmd) Run(a *cmdenv.Env) error {
+	o := agent.Options{Config: c.Config, Once: c.Once, Logger: slog.New(slog.NewTextHandler(a.Stderr, nil))}
+	if c.Action != "check" {
+		return agent.Run(a.Ctx, o)
+	}
+	troubles, err := agent.Check(a.Ctx, o, a.Stdout)
+	if err != nil {
+		return err
+	}
+	for _, t := range troubles {
+		fmt.Fprintf(a.Stderr, "%s: %s\n", t.About, explain(t.Err))
+		if hint := agentRemedy(t.Err); hint != "" {
+			fmt.Fprintf(a.Stderr, "  %s\n", hint)
+		}
+	}
+	if len(troubles) > 0 {
+		return fmt.Errorf("%s: fix the problems above", c.Config)
+	}
+	_, err = fmt.Fprintf(a.Stdout, "%s: good\n", c.Config)
+	return err
+}
+
+// agentRemedy says which key of the configuration to look at.
+func agentRemedy(err error) string {
+	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
+		return "ca is the file with the CA that vouches for the nodes"
+	}
+	switch {
+	case api.HasStatus(err, http.StatusUnauthorized):
+		return "token_file is the file with the text of a token with scope signer"
+	case api.HasStatus(err, http.StatusForbidden):
+		return "the token needs scope signer"
+	case errors.Is(err, syscall.ECONNREFUSED):
+		return "nodes are the addresses of the nodes' API"
+	}
+	return ""
+}

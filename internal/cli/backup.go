@@ -1,0 +1,133 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"runtime/debug"
+
+	"golang.org/x/term"
+
+	"authd/internal/cmdenv"
+	"authd/internal/node"
+)
+
+// backupCmd is `authd backup`.
+type backupCmd struct {
+	Save    backupSaveCmd    `cmd:"" help:"Save a backup."`
+	Restore backupRestoreCmd `cmd:"" help:"Replace all of the cluster's data with a backup."`
+	Check   node.Inspect     `cmd:"" help:"Check a backup and say what is in it."`
+}
+
+func (backupCmd) Help() string {
+	return `    authd backup save authd-2026-11-21.snapshot
+    authd backup check authd-2026-11-21.snapshot
+    authd backup restore authd-2026-11-21.snapshot
+`
+}
+
+type backupSaveCmd struct {
+	clientFlags
+	File      string   `arg:"" help:"New file."`
+	Recipient []string `env:"AUTHD_RECIPIENT" placeholder:"age1..." help:"Encrypt the backup to this age public key. Separate several with commas: each can open it."`
+	Copy      string   `env:"AUTHD_BACKUP_COPY" placeholder:"COMMAND" help:"Then run this shell command, which copies $$FILE elsewhere. If it fails, the backup does not count as saved."`
+}
+
+func (backupSaveCmd) Help() string {
+	return `Private keys in the file are encrypted with the key-encryption key. A restore needs both. Keep them in
+different places: anyone who has both can sign as all your customers. With --recipient, the whole file is encrypted, also
+the customers' names. The key pair is made by age-keygen, of the Debian package age.
+
+    authd backup save authd-2026-11-21.snapshot
+    authd backup save authd-2026-11-21.snapshot --recipient $(age-keygen -y backup.key)
+`
+}
+
+func (c *backupSaveCmd) Run(s *session) error {
+	if text, set := os.LookupEnv("AUTHD_RECIPIENT"); set && text == "" && len(c.Recipient) == 0 {
+		return cmdenv.Usagef("AUTHD_RECIPIENT is empty, so the backup would not be encrypted: give a public key of age, or unset it")
+	}
+	to, err := node.Recipients(c.Recipient)
+	if err != nil {
+		return err
+	}
+	if _, err := os.Lstat(c.File); err == nil {
+		return fmt.Errorf("%s exists: choose another name", c.File)
+	}
+	image, err := s.api.SaveSnapshot(s.Ctx)
+	if err != nil {
+		return err
+	}
+	defer image.Close()
+	size, summary, err := node.SaveSnapshot(image, c.File, to)
+	if err != nil {
+		return err
+	}
+	if c.Copy != "" {
+		if err := s.Shell(c.Copy, "FILE="+c.File); err != nil {
+			return fmt.Errorf("the backup is in %s, and was not copied: %w", c.File, err)
+		}
+	}
+	if err := s.api.SnapshotSaved(s.Ctx); err != nil { // the file is good all the same
+		fmt.Fprintf(s.Stderr, "authd: warning: the node does not know of this backup, so it may say that the last one is old: %v\n", err)
+	}
+	_, err = fmt.Fprintf(s.Stdout, "%s: %d bytes, %s\n", c.File, size, summary)
+	return err
+}
+
+type backupRestoreCmd struct {
+	clientFlags
+	node.Identity
+	File        string `arg:"" help:"A saved backup, or a folder: then the newest *.snapshot in it."`
+	WithoutKeys bool   `help:"Restore DNS alone, if the key-encryption key is lost. Mail servers get no keys."`
+	Unsealed    bool   `help:"Restore a backup that has no seal of the cluster, or a wrong one."`
+}
+
+func (backupRestoreCmd) Help() string {
+	return `Replaces the data of the whole cluster. Changes made after the snapshot are lost, also those made during the
+restore. If the command fails, nothing has changed, unless it says that the outcome is unknown. Every node needs
+the key-encryption key of the snapshot first. On a terminal, the command asks before it begins.
+
+    authd backup restore authd-2026-11-21.snapshot
+    authd backup restore authd-2026-11-21.snapshot --identity backup.key
+`
+}
+
+func (c *backupRestoreCmd) Run(s *session) error {
+	backup, err := c.Backup(c.File)
+	if err != nil {
+		return err
+	}
+	summary, err := backup.Summary()
+	if err != nil {
+		return err
+	}
+	debug.FreeOSMemory() // it took the size of the state, which a node beside this may need
+	f, err := backup.Open()
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	if in, ok := s.Stdin.(*os.File); ok && !c.Yes && term.IsTerminal(int(in.Fd())) {
+		if err := c.agreed(s, summary); err != nil {
+			return err
+		}
+	}
+	if _, err := s.api.RestoreSnapshot(s.Ctx, f, c.WithoutKeys, c.Unsealed); err != nil {
+		return err
+	}
+	_, err = fmt.Fprintf(s.Stdout, `restored %s
+If you replaced stolen keys since then, they sign again. Replace them again:
+  authd rotate --all --emergency --compromised store --reason "stolen before the restore"
+`, summary)
+	return err
+}
+
+// agreed asks, since a command for another cluster's address is soon typed.
+func (c *backupRestoreCmd) agreed(s *session, summary string) error {
+	answer, err := s.Prompter()(fmt.Sprintf("It holds %s.\nEverything that changed in the cluster at %s since then is lost. Type yes to continue: ", summary, s.addr))
+	if answer != "yes" {
+		return errors.Join(errors.New("nothing was changed: type yes, or give --yes"), err)
+	}
+	return nil
+}

@@ -1,0 +1,51 @@
+package cli
+
+import (
+	"bytes"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"authd/cluster/state"
+	"authd/internal/cmdenv"
+)
+
+// A restore ends what the cluster has, so the command asks which cluster is meant.
+func TestARestoreIsMeant(t *testing.T) {
+	var image bytes.Buffer
+	if err := state.Empty().WriteSnapshot(&image); err != nil {
+		t.Fatal(err)
+	}
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		io.Copy(io.Discard, r.Body)
+		if r.Method == http.MethodGet {
+			w.Write(image.Bytes())
+		}
+	}))
+	defer server.Close()
+	said := &bytes.Buffer{}
+	talk := func(answer string) *session {
+		s, err := newSession(&cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(answer), Stdout: said, Stderr: said}, &clientFlags{Addr: server.URL})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return s
+	}
+	path := filepath.Join(t.TempDir(), "x.snapshot")
+	if err := (&backupSaveCmd{File: path}).Run(talk("")); err != nil {
+		t.Fatal(err)
+	}
+	restore := &backupRestoreCmd{File: path}
+	if err := restore.Run(talk("")); err != nil {
+		t.Fatal(err)
+	}
+	if err := restore.agreed(talk("y\n"), "something"); err == nil || !strings.Contains(err.Error(), "nothing was changed") {
+		t.Errorf("%v", err)
+	}
+	if err := restore.agreed(talk("yes\n"), "something"); err != nil || !strings.Contains(said.String(), "It holds something.\nEverything that changed in the cluster at "+server.URL) {
+		t.Errorf("%v: %s", err, said)
+	}
+}

@@ -1,0 +1,89 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"authd/internal/dnsdiag"
+	"authd/zone"
+)
+
+// scrape asks an exporter as Prometheus does.
+func scrape(e *exporter, target string) (status int, text string) {
+	w := httptest.NewRecorder()
+	e.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/probe?target="+url.QueryEscape(target), nil))
+	return w.Code, w.Body.String()
+}
+
+func TestPrometheusGetsTheCauseOfAProblem(t *testing.T) {
+	old := dnsdiag.Cause{Code: "glue_old", Who: dnsdiag.Owner, Zone: "p-dns.test", Message: "Old.", Do: "Change it."}
+	e := newExporter(t.Context(), func(_ context.Context, name zone.Name) (dnsdiag.Report, error) {
+		switch name.Host() {
+		case "good.test":
+			return dnsdiag.Report{Result: dnsdiag.Good}, nil
+		case "wrong.test":
+			return dnsdiag.Report{Result: dnsdiag.Wrong, Problem: &old}, nil
+		}
+		return dnsdiag.Report{Result: dnsdiag.Unknown, Problem: &dnsdiag.Cause{Message: "No network.", Do: "Mend it."}}, nil
+	})
+	for target, want := range map[string]struct {
+		status int
+		text   string
+	}{
+		"good.test":    {http.StatusOK, "\nprobe_success 1\n"},
+		"wrong.test":   {http.StatusOK, "\nprobe_success 0\n"},
+		"WRONG.test.":  {http.StatusOK, "\nauthd_probe_problem{code=\"glue_old\",receivers=\"some\",who=\"owner\",zone=\"p-dns.test\"} 1\n"},
+		"unknown.test": {http.StatusServiceUnavailable, "No network. Mend it."},
+		"":             {http.StatusBadRequest, "empty"},
+		"192.0.2.1":    {http.StatusBadRequest, "an address is not a name"},
+	} {
+		if status, text := scrape(e, target); status != want.status || !strings.Contains(text, want.text) {
+			t.Errorf("%q: %d %s\nwant %d %s", target, status, text, want.status, want.text)
+		}
+	}
+}
+
+// Anybody who reaches the port can ask for any domain.
+func TestRequestsOfStrangersCostLittle(t *testing.T) {
+	var checks, running, most atomic.Int64
+	all, end := make(chan struct{}), make(chan struct{})
+	e := newExporter(t.Context(), func(context.Context, zone.Name) (dnsdiag.Report, error) {
+		checks.Add(1)
+		if n := running.Add(1); n > most.Load() {
+			most.Store(n)
+		}
+		defer running.Add(-1)
+		<-end
+		return dnsdiag.Report{Result: dnsdiag.Good}, nil
+	})
+	var refused atomic.Int64
+	var group sync.WaitGroup
+	for i := range 4 * maxQueued {
+		group.Go(func() {
+			status, _ := scrape(e, fmt.Sprintf("customer%d.test", i/2))
+			if status == http.StatusServiceUnavailable && refused.Add(1) == maxQueued/2 {
+				close(all)
+			}
+		})
+	}
+	<-all
+	close(end)
+	group.Wait()
+	if most.Load() > maxProbes {
+		t.Errorf("%d checks at once", most.Load())
+	}
+	before := checks.Load()
+	if status, _ := scrape(e, "customerz.test"); status != http.StatusOK {
+		t.Errorf("after the others: %d", status)
+	}
+	if scrape(e, "customerz.test"); checks.Load() != before+1 {
+		t.Errorf("%d checks of one domain within a moment", checks.Load()-before)
+	}
+}

@@ -1,0 +1,157 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+
+	"github.com/alecthomas/kong"
+
+	"authd/internal/cmdenv"
+	"authd/internal/dev"
+	"authd/internal/node"
+)
+
+// commands is the command line. The group of a command says where `authd --help` has it: first and daily have a line for
+// each command, the others have names alone.
+type commands struct {
+	Survey surveyCmd `cmd:"" group:"first" help:"Say what a stolen key would cost your customers today."`
+	Dev    dev.Dev   `cmd:"" group:"first" help:"Try it on this machine."`
+	Start  startCmd  `cmd:"" group:"first" help:"Make this machine the first node."`
+	Join   joinCmd   `cmd:"" group:"first" help:"Make this machine one more node."`
+
+	Add    addCmd    `cmd:"" group:"daily" help:"Add a customer's domain, and print the link to send them."`
+	List   listCmd   `cmd:"" group:"daily" help:"List domains, and what is wrong with them."`
+	Show   showCmd   `cmd:"" group:"daily" help:"Show a domain: its records, its keys, its mail."`
+	Rotate rotateCmd `cmd:"" group:"daily" help:"Rotate keys for a domain, a tenant or everyone."`
+	Check  checkCmd  `cmd:"" group:"daily" help:"Say why mail from an address fails, and who must do what."`
+	Status statusCmd `cmd:"" group:"daily" help:"Say what is wrong here, and what to do next."`
+
+	Domain   domainCmd   `cmd:"" group:"customers" help:"Domains from which customers send mail."`
+	Tenant   tenantCmd   `cmd:"" group:"customers" help:"Tenants: the accounts at your platform. Each has its own domains."`
+	Key      keyCmd      `cmd:"" group:"customers" help:"DKIM keys of one domain."`
+	Rotation rotationCmd `cmd:"" group:"customers" help:"Rotations of the keys of many domains."`
+	Record   recordCmd   `cmd:"" group:"customers" help:"DNS records that you add to platform zones and to delegated domains."`
+	Pool     poolCmd     `cmd:"" group:"customers" help:"Pools: what many domains share, such as SPF, mail hosts, link hosts and key rotation."`
+
+	Zone     zoneCmd     `cmd:"" group:"platform" help:"Platform zones: the DNS zones to which customers' records point."`
+	Server   serverCmd   `cmd:"" group:"platform" help:"Name servers in the NS records: the nodes, and secondaries that run other software."`
+	Node     nodeCmd     `cmd:"" group:"platform" help:"Add, remove and replace nodes."`
+	KEK      kekCmd      `cmd:"" name:"kek" group:"platform" help:"The key that encrypts all private keys."`
+	Backup   backupCmd   `cmd:"" group:"platform" help:"Save, restore and check backups."`
+	Settings settingsCmd `cmd:"" group:"platform" help:"Settings of the whole platform, and how customers see it."`
+	Token    tokenCmd    `cmd:"" group:"platform" help:"API tokens."`
+	Webhook  webhookCmd  `cmd:"" group:"platform" help:"Webhooks: addresses that get events."`
+	Log      logCmd      `cmd:"" group:"platform" help:"Who changed what."`
+	Agent    agentCmd    `cmd:"" group:"platform" help:"Sign mail on a mail server, or give it the DKIM keys, even while no node answers."`
+	Signer   signerCmd   `cmd:"" group:"platform" help:"Mail servers that get DKIM keys."`
+
+	Serve        node.Serve      `cmd:"" group:"service" help:"Run one node of a cluster from its configuration file."`
+	Export       exportCmd       `cmd:"" group:"service" help:"Write zone files and private keys, to continue without authd."`
+	Version      node.Version    `cmd:"" group:"service" help:"Print the release, the commit and its date."`
+	GenerateKeys node.Generator  `cmd:"" hidden:"" help:"Make keys for the parent process."`
+	SignMail     node.Signatures `cmd:"" hidden:"" help:"Sign mail for the parent process."`
+}
+
+// newParser makes the parser of a command line. It calls exit once it has printed help.
+func newParser(a *cmdenv.Env, cli *commands, exit func(int)) *kong.Kong {
+	groups := []kong.Group{
+		{Key: "api", Title: "API:"},
+		{Key: "files", Title: "Several machines at once, Kubernetes, Ansible:"},
+		{Key: "look", Title: "What customers see:"},
+		{Key: "one-click", Title: "One click at the customer's DNS provider:"},
+	}
+	for _, key := range slices.Concat(helpLines, helpNames) {
+		groups = append(groups, kong.Group{Key: key, Title: "Commands:"})
+	}
+	parser, err := kong.New(cli,
+		kong.Name("authd"),
+		kong.Writers(a.Stdout, a.Stderr),
+		kong.Exit(exit),
+		kong.Help(printHelp),
+		kong.ConfigureHelp(kong.HelpOptions{Compact: true, FlagsLast: true, WrapUpperBound: 100}),
+		kong.ExplicitGroups(groups),
+		kong.Bind(a),
+	)
+	if err != nil {
+		panic(err) // the grammar is wrong
+	}
+	return parser
+}
+
+// execute runs one command line and says how to exit.
+func execute(a *cmdenv.Env, args []string) int {
+	switch {
+	case len(args) == 0:
+		args = []string{"--help"}
+	case len(args) == 1 && args[0] == "--version":
+		args = []string{"version"} // no flag: commands have flags of this name
+	}
+	helped := false
+	parser := newParser(a, new(commands), func(int) { helped = true })
+	parsed, err := parser.Parse(sortArguments(parser.Model.Node, args))
+	if helped {
+		return ExitDone
+	}
+	command := ""
+	if err == nil {
+		command = parsed.Selected().FullPath()
+		if err = checkFlags(parsed); err == nil {
+			err = parsed.Run()
+		}
+	} else if _, ok := errors.AsType[*kong.ParseError](err); ok {
+		err = cmdenv.UsageError{Err: err}
+	}
+	if err == nil {
+		return ExitDone
+	}
+	return fail(a, command, err)
+}
+
+// fail prints an error as people need it, and says how to exit. command is what ran.
+func fail(a *cmdenv.Env, command string, err error) int {
+	fmt.Fprintf(a.Stderr, "authd: %s\n", explain(err))
+	if hint := remedy(err); hint != "" {
+		fmt.Fprintf(a.Stderr, "  %s\n", hint)
+	}
+	if usage, ok := errors.AsType[cmdenv.UsageError](err); ok {
+		if parse, ok := errors.AsType[*kong.ParseError](usage.Err); ok && parse.Context != nil {
+			if node := parse.Context.Selected(); node != nil {
+				command = "authd " + node.Path()
+			}
+		}
+		fmt.Fprintf(a.Stderr, "  try: %s --help\n", cmp.Or(command, "authd"))
+		return ExitUsage
+	}
+	if _, ok := errors.AsType[partlyDone](err); ok {
+		return ExitPartly
+	}
+	return ExitRefused
+}
+
+// partlyDone says which part of the input was not done. The rest was.
+type partlyDone string
+
+func (p partlyDone) Error() string { return string(p) }
+
+// Exit codes.
+const (
+	ExitDone    = 0
+	ExitRefused = 1 // asked for something that was refused or could not be done
+	ExitUsage   = 2 // asked wrongly: nothing was tried
+	ExitPartly  = 3 // done, but for a part of the input that somebody has to look at
+)
+
+// Run is the program: main without the process around it.
+func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
+	a := &cmdenv.Env{Ctx: ctx, Stdin: stdin, Stdout: cmdenv.Plain{W: stdout}, Stderr: cmdenv.Plain{W: stderr}}
+	return execute(a, args)
+}
+
+// Grammar returns the parser of the command line, for tests that check documents against it.
+func Grammar(ctx context.Context) *kong.Kong {
+	return newParser(&cmdenv.Env{Ctx: ctx, Stdout: io.Discard, Stderr: io.Discard}, new(commands), func(int) {})
+}

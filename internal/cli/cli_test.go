@@ -1,0 +1,124 @@
+package cli
+
+import (
+	"os"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/alecthomas/kong"
+
+	"authd/internal/cmdenv"
+)
+
+// A command that asks for a session it is not given fails whenever it is run.
+func TestEveryCommandGetsWhatItRunsWith(t *testing.T) {
+	parser, err := kong.New(&commands{}, kong.Name("authd"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	found := 0
+	for _, leaf := range parser.Model.Leaves(false) {
+		run := leaf.Target.Addr().MethodByName("Run")
+		if !run.IsValid() || run.Type().NumIn() != 1 {
+			t.Errorf("%s: no Run with one parameter", leaf.FullPath())
+			continue
+		}
+		found++
+		client := false
+		for at := leaf; at != nil; at = at.Parent {
+			_, own := at.Target.Type().FieldByName("clientFlags")
+			client = client || own
+		}
+		if session := run.Type().In(0) == reflect.TypeFor[*session](); session != client {
+			t.Errorf("%s: runs with a %s, and has client flags: %t", leaf.FullPath(), run.Type().In(0), client)
+		}
+	}
+	if found < 40 {
+		t.Errorf("only %d commands found: the test looks for the wrong thing", found)
+	}
+}
+
+// On a node nobody listens at the API's port on loopback, so any user of the machine could,
+// and would be sent the tokens of those who give no address.
+func TestWithoutAnAddressATokenGoesToNobodyElse(t *testing.T) {
+	t.Setenv("AUTHD_TOKEN", "authd_x")
+	if old, set := os.LookupEnv("AUTHD_ADDR"); set {
+		t.Setenv("AUTHD_ADDR", old) // which puts it back
+		os.Unsetenv("AUTHD_ADDR")
+	}
+	var cli commands
+	parser, err := kong.New(&cli, kong.Name("authd"), kong.Bind(&cmdenv.Env{Ctx: t.Context()}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := parser.Parse([]string{"token", "list"}); err != nil {
+		t.Fatal(err)
+	}
+	if got := cli.Token.Addr; got != "unix:/var/lib/authd-dns/api.sock" {
+		t.Errorf("asked is %s", got)
+	}
+}
+
+func TestHelpHasAllCommandsOnOneScreen(t *testing.T) {
+	root := Grammar(t.Context()).Model.Node
+	screen := helpScreen(root)
+	lines := strings.Split(strings.TrimSuffix(screen, "\n"), "\n")
+	if len(lines) > 24 {
+		t.Errorf("%d lines, and a terminal has 24", len(lines))
+	}
+	for _, line := range lines {
+		if len(line) > helpWidth {
+			t.Errorf("%q is longer than %d columns", line, helpWidth)
+		}
+	}
+	for _, c := range root.Children {
+		if named := slices.Contains(strings.Fields(screen), c.Name); named == c.Hidden {
+			t.Errorf("authd %s: named is %t, hidden is %t; its group must be one of %q and %q", c.Name, named, c.Hidden, helpLines, helpNames)
+		}
+	}
+}
+
+// Nobody learns a command from its flags alone.
+func TestHelpHasAnExampleOfEachCommand(t *testing.T) {
+	root := Grammar(t.Context()).Model.Node
+	var visit func(c *kong.Node)
+	visit = func(c *kong.Node) {
+		if !c.Hidden && !strings.Contains(c.Detail, c.FullPath()) && c != root {
+			t.Errorf("%s --help has no example: %q", c.FullPath(), c.Detail)
+		}
+		for _, child := range c.Children {
+			visit(child)
+		}
+	}
+	visit(root)
+}
+
+func TestOtherWordsNameACommand(t *testing.T) {
+	root := Grammar(t.Context()).Model.Node
+	for word, command := range otherWords {
+		if childNamed(root, command) == nil || childNamed(root, word) != nil {
+			t.Errorf("authd %s does not exist, or authd %s does", command, word)
+		}
+	}
+	var said strings.Builder
+	if code := execute(&cmdenv.Env{Ctx: t.Context(), Stdout: &said, Stderr: &said}, []string{"explain", "news@customer.example"}); code != ExitUsage || !strings.Contains(said.String(), `did you mean "authd check"?`) {
+		t.Errorf("code %d: %s", code, &said)
+	}
+}
+
+func TestHelpOfAGroupShowsExamplesAndCommandsBeforeFlags(t *testing.T) {
+	var said strings.Builder
+	if code := execute(&cmdenv.Env{Ctx: t.Context(), Stdout: &said, Stderr: &said}, []string{"signer", "--help"}); code != ExitDone {
+		t.Errorf("exit status %d", code)
+	}
+	last := 0
+	for _, part := range []string{"Examples:\n\n    authd signer list\n    authd signer forget", "\nCommands:\n", "\nFlags:\n", "\nAPI:\n"} {
+		at := strings.Index(said.String(), part)
+		if at <= last {
+			t.Errorf("%q is missing, or too early:\n%s", part, said.String())
+		}
+		last = at
+	}
+}

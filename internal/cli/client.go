@@ -1,0 +1,158 @@
+package cli
+
+import (
+	"cmp"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"strings"
+	"syscall"
+
+	"github.com/alecthomas/kong"
+
+	"authd/api"
+	"authd/internal/cmdenv"
+	"authd/internal/node"
+)
+
+// clientFlags are the flags of every command that speaks to the API.
+type clientFlags struct {
+	Addr      string `env:"AUTHD_ADDR" default:"unix:/var/lib/authd-dns/api.sock" group:"api" placeholder:"URL" help:"Address of any node's API, such as https://192.0.2.11:8301. A comma-separated list is tried in order (default: the socket of the node on this machine, which needs no token: ${default})."`
+	TokenFile string `group:"api" placeholder:"FILE" help:"File with the API token; - reads standard input (default: the token in $$AUTHD_TOKEN, or the file in $$AUTHD_TOKEN_FILE)."`
+	CA        string `name:"ca" env:"AUTHD_CA" type:"existingfile" group:"api" placeholder:"FILE" help:"File with the CA certificates of the cluster, in PEM (default: the system's)."`
+	Wait      bool   `group:"api" help:"After a change, wait until all nodes answer with it."`
+	Yes       bool   `env:"AUTHD_YES" group:"api" help:"Don't ask before a change that concerns many customers."`
+	Output    string `short:"o" enum:"table,json" default:"table" group:"api" help:"Output: table or json."`
+}
+
+// AfterApply gives the command its session.
+func (f *clientFlags) AfterApply(a *cmdenv.Env, parsed *kong.Context) error {
+	s, err := newSession(a, f)
+	if err != nil {
+		return err
+	}
+	parsed.Bind(s)
+	return nil
+}
+
+// session is one command's conversation with the API.
+type session struct {
+	*cmdenv.Env
+	api    *api.Client
+	config api.Config // of the client
+	addr   string     // as it was given
+	json   bool
+}
+
+func newSession(a *cmdenv.Env, f *clientFlags) (*session, error) {
+	config := api.Config{Nodes: strings.Split(f.Addr, ","), WaitServed: f.Wait, UserAgent: "authd-cli"}
+	// The local socket needs no token, and the one in the environment may be the one
+	// that was lost.
+	if !strings.HasPrefix(f.Addr, "unix:") || f.TokenFile != "" {
+		var err error
+		if config.Token, err = a.AccessToken(f.TokenFile); err != nil {
+			return nil, err
+		}
+	}
+	if f.CA != "" {
+		var err error
+		if config.CA, err = os.ReadFile(f.CA); err != nil {
+			return nil, fmt.Errorf("reading --ca: %w", err)
+		}
+	}
+	s := &session{Env: a, addr: f.Addr, json: f.Output == "json"}
+	config.Careful = s.careful(f.Yes)
+	client, err := api.NewClient(config)
+	if err != nil {
+		return nil, cmdenv.Usagef("--addr: %w", err)
+	}
+	s.api, s.config = client, config
+	return s, nil
+}
+
+// explain is an error as people read it: a refusal in one line, and one more for
+// everything that helps.
+func explain(err error) string {
+	p, ok := errors.AsType[*api.Problem](err)
+	if !ok {
+		return plainChoice(err.Error())
+	}
+	var b strings.Builder
+	fmt.Fprintf(&b, "%s (%d", cmp.Or(p.Detail, p.Title), p.Status)
+	if p.Title != "" && p.Detail != "" {
+		b.WriteString(" " + p.Title)
+	}
+	b.WriteString(")")
+	if len(p.Errors) > 0 {
+		for _, e := range p.Errors {
+			fmt.Fprintf(&b, "\n  field %s: %s", e.Field, e.Detail)
+		}
+	} else if p.Field != "" {
+		fmt.Fprintf(&b, "\n  field: %s", p.Field)
+	}
+	if len(p.Conflicts) > 0 && p.Code != api.CodeAmbiguous { // which says them itself
+		fmt.Fprintf(&b, "\n  domains in the way: %s", strings.Join(p.Conflicts, " "))
+	}
+	if p.ReadyAt != nil {
+		fmt.Fprintf(&b, "\n  possible from: %s", when(p.ReadyAt))
+	}
+	// What was said around the refusal, such as which file it was about.
+	return strings.Replace(err.Error(), p.Error(), b.String(), 1)
+}
+
+// hinted is an error to which a command has added what to do.
+type hinted struct {
+	error
+	hint string
+}
+
+func (h hinted) Unwrap() error { return h.error }
+
+// remedy says what to do about an error, where the error does not.
+func remedy(err error) string {
+	if h, ok := errors.AsType[hinted](err); ok {
+		return h.hint
+	}
+	network, _ := errors.AsType[*net.OpError](err)
+	socket := network != nil && network.Net == "unix"
+	switch {
+	case api.HasStatus(err, http.StatusUnauthorized):
+		return "give it with --token-file FILE or in AUTHD_TOKEN; authd dev writes both address and token to a file: . authd-dev/env\n" +
+			"  lost? as root on a node none is needed: --addr unix:/var/lib/authd-dns/api.sock (its data_dir)"
+	case api.HasStatus(err, http.StatusForbidden):
+		return "this token's scope does not allow that: use one with scope admin, or ask an admin"
+	case api.HasStatus(err, http.StatusBadRequest) && api.HasCode(err, ""): // Go's server refuses plain HTTP before authd gives a code
+		return "ask it over TLS: --addr https://…"
+	case api.HasCode(err, api.CodeConfirm):
+		return "with authd domain remove, confirm with --removes N; authd domain restore --by TOKEN --within 1h brings back what was removed by mistake"
+	case api.HasCode(err, api.CodeUnknown):
+		return "check whether the change was made before you repeat the command"
+	case api.HasCode(err, api.CodeNoLeader):
+		return "to see the nodes and the leader: authd status"
+	case errors.Is(err, syscall.EACCES):
+		return "the local socket is for the user that the node runs as, and root"
+	case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, syscall.ENOENT) && socket:
+		if socket && "unix:"+fmt.Sprint(network.Addr) == node.Socket && node.IsNode() {
+			return "the node on this machine does not run. Start it: systemctl start authd-dns. If it ends again, its log says why: journalctl -u authd-dns"
+		}
+		return "is a node running there? Give another with --addr or AUTHD_ADDR; authd dev writes its own to a file: . authd-dev/env"
+	}
+	if parse, ok := errors.AsType[*kong.ParseError](err); ok && meant(parse.Error()) != "" {
+		return meant(parse.Error())
+	} else if ok && strings.Contains(parse.Error(), "unknown flag --token,") {
+		return "everybody on this machine can read the arguments of a command: write the token to a file of your own for --token-file, or set AUTHD_TOKEN"
+	} else if ok && strings.Contains(parse.Error(), "unknown flag") {
+		return "is it a value? Put -- before the values of the command"
+	}
+	if host, ok := errors.AsType[x509.HostnameError](err); ok {
+		return "its certificate does not name " + host.Host + ": use a name or address that it lists, or issue a new certificate (authd node add ADDRESS --api " + host.Host + ", then authd join)"
+	}
+	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
+		return "give the CA that vouches for the node with --ca or AUTHD_CA"
+	}
+	return ""
+}

@@ -1,0 +1,264 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"authd/api"
+	"authd/internal/cmdenv"
+)
+
+// domainCmd is `authd domain`.
+type domainCmd struct {
+	clientFlags
+
+	Set     domainSetCmd     `cmd:"" help:"Change a domain's tenant, pool, labels, DMARC policy or mode, or how far above its name it signs."`
+	Import  domainImportCmd  `cmd:"" help:"Claim many domains from a CSV file."`
+	Remove  domainRemoveCmd  `cmd:"" help:"Remove a domain. For 16 days it can be restored."`
+	Restore domainRestoreCmd `cmd:"" help:"Restore a domain that was removed less than 16 days ago."`
+	Recover domainRecoverCmd `cmd:"" help:"Rebuild all domains from your customers' DNS, if even the backups are lost."`
+	Gone    domainGoneCmd    `cmd:"" help:"State that many customers' records are really gone."`
+}
+
+func (domainCmd) Help() string {
+	return `"authd list" and "authd show" show domains. These commands change them.
+
+    authd domain set send.customer.example --pool bulk
+    authd domain import customers.csv
+    authd domain remove send.customer.example
+    authd domain restore send.customer.example
+`
+}
+
+// printDomain prints a domain, above all what its owner must add. before is what these records would end; nil: that is not known.
+func printDomain(w io.Writer, d *api.Domain, before *api.Preflight) {
+	fmt.Fprintf(w, "%s: %s, %s, tenant %s, pool %s\n", d.Domain, d.Mode, d.State, d.Tenant, d.Pool)
+	fmt.Fprintf(w, "id %s\n", d.ID)
+	if len(d.Labels) > 0 {
+		fmt.Fprintf(w, "labels %s\n", labelText(d.Labels))
+	}
+	if d.SignsUpTo != d.Domain {
+		fmt.Fprintf(w, "signs for %s too\n", d.SignsUpTo)
+	}
+	if d.OwnFrom {
+		fmt.Fprintf(w, "The customer can write From: %s, and not From: %s: the mail vendor of pool %s refuses that. For %s itself:\n    authd add %s --tenant %s --mode cname --pool %s\n",
+			d.Domain, d.Registrable, d.Pool, d.Registrable, d.Registrable, d.Tenant, d.Pool)
+	}
+	printReplies(w, d)
+	if d.DMARC != "" {
+		fmt.Fprintf(w, "DMARC policy %q\n", d.DMARC)
+	}
+	if text := stateText(d); text != "" {
+		fmt.Fprintln(w, text)
+	}
+	printMail(w, d.Mail)
+	for _, v := range d.Vendors {
+		fmt.Fprintf(w, "%s at mail vendor %s since %s", v.State, v.Name, when(&v.Since))
+		if v.Reason != "" {
+			fmt.Fprintf(w, ": %s", v.Reason)
+		}
+		fmt.Fprintln(w)
+	}
+	fmt.Fprint(w, "\nThe customer adds, once:\n\n")
+	for _, r := range d.Asked() {
+		fmt.Fprintf(w, "%s\t%d\tIN\t%s\t%s\n", absolute(r.Name), r.TTL, r.Type, inTable(&r))
+	}
+	if d.Mode == "cname" && !d.Pastes {
+		fmt.Fprintf(w, "\nIf they cannot add CNAMEs: authd show %s --paste\n", d.ID)
+	}
+	if d.Mode == "delegated" && d.State == "pending" {
+		printEnds(w, d.Domain, before)
+	}
+	printAdvice(w, d)
+	if in, hosts := hostsOf(d.Asked()); len(hosts) > 0 {
+		fmt.Fprintf(w, "\nMost DNS panels add %s to each name automatically. There, enter only: %s\n"+
+			"Switch proxying off (\"DNS only\"), and add no DS records.\n"+
+			"To check the records: authd check %s --records\n",
+			in, strings.Join(hosts, ", "), d.Domain)
+	}
+	if len(d.Keys) > 0 {
+		fmt.Fprintln(w)
+		printKeys(w, d.Keys)
+		printReceived(w, d)
+	}
+	printVisible(w, d)
+	if d.KeysExpectedAt != nil {
+		fmt.Fprintf(w, "\nThe first key is expected at %s.\n", d.KeysExpectedAt.Format(time.RFC3339))
+	}
+	printNeedsRecord(w, d)
+}
+
+// printReplies warns if nobody can answer a domain's mail.
+func printReplies(w io.Writer, d *api.Domain) {
+	if d.RepliesLost {
+		fmt.Fprintf(w, "warning: replies to mail from %s are lost. Say which mail host takes them: authd pool set %s --replies HOST\n", d.Domain, d.Pool)
+	}
+}
+
+// inTable is a record's value. Nobody needs to copy a key that is there.
+func inTable(r *api.Record) string {
+	const longest = 60
+	if r.Type == "TXT" && r.Status == "found" && len(r.Value) > longest {
+		return r.Value[:longest] + "…"
+	}
+	return r.Value
+}
+
+// printVisible says until when receivers may not find records that are there.
+func printVisible(w io.Writer, d *api.Domain) {
+	if d.VisibleAt != nil {
+		fmt.Fprintf(w, "\nThe records exist, but caches may not show them until %s. Until then, no key signs.\n", d.VisibleAt.Format(time.RFC3339))
+	}
+}
+
+// stateText explains a state in which something is to be done; empty: nothing is.
+func stateText(d *api.Domain) string {
+	next := ""
+	if d.DNSCheck != nil && d.DNSCheck.NextAt != nil {
+		next = fmt.Sprintf(" authd checks again at %s.", d.DNSCheck.NextAt.Format(time.RFC3339))
+	}
+	switch d.State {
+	case "pending":
+		ends := ""
+		if d.GoneAt != nil {
+			ends = fmt.Sprintf(" Without them, the domain is removed at %s.", d.GoneAt.Format(time.RFC3339))
+		}
+		return fmt.Sprintf("pending: the customer has not added the records yet.%s%s\nTo check now: authd check %s --records", ends, next, d.ID)
+	case "degraded":
+		if d.Unresolvable {
+			return "degraded: the customer's name servers do not answer." + next
+		}
+		return "degraded: " + d.Broke() + " So receivers cannot check the mail. After three days, it is no longer signed." + next
+	case "lost":
+		return "lost: " + d.Broke() + " So mail is no longer signed. It is signed again when the records are back." + next
+	case "leaving":
+		if d.GoneAt != nil {
+			return fmt.Sprintf("leaving: can be restored until %s", d.GoneAt.Format(time.RFC3339))
+		}
+	}
+	return ""
+}
+
+// printAdvice prints what is wrong with records, and other trouble.
+func printAdvice(w io.Writer, d *api.Domain) {
+	advice, first := "", true
+	asked := d.Asked()
+	for _, r := range d.Records {
+		if r.Fix == "add" && !slices.ContainsFunc(asked, func(a api.Record) bool { return a.Name == r.Name && a.Purpose == r.Purpose }) {
+			continue // the customer adds another record instead
+		}
+		status := r.Status
+		if r.Doubtful() {
+			status = "changed"
+		}
+		line := fmt.Sprintf("%s: %s: %s\n", r.Name, status, r.Advice)
+		if r.Advice == "" || line == advice { // NS records of one name have one advice
+			continue
+		}
+		if first {
+			fmt.Fprintln(w)
+		}
+		advice, first = line, false
+		fmt.Fprint(w, line)
+	}
+	for _, n := range d.Notes {
+		fmt.Fprintf(w, "note: %s\n", n)
+	}
+}
+
+// hostsOf are the names to enter in the DNS settings of the customer's zone. Advice says which records belong elsewhere.
+func hostsOf(records []api.Record) (in string, hosts []string) {
+	for _, r := range slices.Backward(records) { // another company may answer for keys, which come first
+		if in = cmp.Or(in, r.Zone); r.Zone == in && !slices.Contains(hosts, r.Host) {
+			hosts = append(hosts, r.Host)
+		}
+	}
+	slices.Reverse(hosts)
+	return in, hosts
+}
+
+// absolute is a name with its final dot, as zone files need it: without, it would
+// be taken as relative.
+func absolute(name string) string { return strings.TrimSuffix(name, ".") + "." }
+
+type domainSetCmd struct {
+	Domain    string            `arg:"" help:"Domain or its ID."`
+	Pool      *string           `help:"Move to this pool."`
+	Label     map[string]string `placeholder:"NAME=VALUE" xor:"labels" help:"Labels. They replace all present ones."`
+	NoLabels  bool              `xor:"labels" help:"Remove all labels."`
+	DMARC     *string           `name:"dmarc" placeholder:"POLICY" help:"DMARC policy of the domain; empty: none."`
+	Mode      string            `enum:"delegated,cname," default:"" placeholder:"MODE" help:"delegated or cname, until the domain is first verified. The customer adds other records then."`
+	SignsUpTo *string           `placeholder:"NAME" help:"Highest From: domain that this domain signs for; empty: as high as the customer's DNS allows."`
+	Tenant    string            `alone:"" placeholder:"ID" help:"Give the domain to this tenant (admin). Its customer changes nothing. Keys that the old tenant could read are replaced, as after a theft."`
+	EndLinks  bool              `alone:"" help:"End all links to the domain's set-up page."`
+	Reason    string            `with:"tenant,end-links," help:"Why, for the audit."`
+}
+
+func (domainSetCmd) Help() string {
+	return `Examples:
+
+    authd domain set send.customer.example --pool bulk
+    authd domain set customer.example --dmarc "v=DMARC1; p=none; rua=mailto:dmarc@customer.example"
+    authd domain set customer.example --dmarc ""
+    authd domain set customer.example --mode cname
+    authd domain set send.customer.example --tenant zeta --reason "the customer changed its reseller"
+    authd domain set send.customer.example --end-links
+`
+}
+
+func (c *domainSetCmd) Run(s *session) error {
+	body := api.DomainPatch{Pool: c.Pool, DMARC: c.DMARC, SignsUpTo: c.SignsUpTo}
+	if c.Label != nil || c.NoLabels {
+		labels := map[string]string{}
+		maps.Copy(labels, c.Label)
+		body.Labels = &labels
+	}
+	if c.Mode != "" {
+		body.Mode = &c.Mode
+	}
+	switch {
+	case c.EndLinks:
+		if err := s.api.RevokeLinks(s.Ctx, c.Domain, api.Because(c.Reason)); err != nil {
+			return err
+		}
+		return s.print(nil, "all links to the set-up page of %s have ended", c.Domain)
+	case c.Tenant != "":
+		d, err := s.api.MoveDomain(s.Ctx, c.Domain, c.Tenant, api.Because(c.Reason))
+		if err != nil {
+			return err
+		}
+		return s.print(d, "%s belongs to tenant %s", d.Domain, c.Tenant)
+	case body == (api.DomainPatch{}):
+		return cmdenv.Usagef("nothing to change: give --pool, --label, --dmarc, --mode, --signs-up-to, --tenant or --end-links")
+	}
+	d, err := s.api.ChangeDomain(s.Ctx, c.Domain, body, api.Because(c.Reason))
+	if err != nil {
+		return err
+	}
+	if c.Mode != "" {
+		return s.showDomain(&d)
+	}
+	if c.DMARC != nil && *c.DMARC != "" && d.Mode == "delegated" && d.Registrable != d.Domain {
+		return s.print(d, "%s changed. If the customer added the DMARC record that authd offers, the policy applies to all mail from %s, too", d.Domain, d.Registrable)
+	}
+	return s.print(d, "%s changed", d.Domain)
+}
+
+// printMail says whether a domain's mail can be sent, signed and verified.
+func printMail(w io.Writer, m *api.Mail) {
+	switch {
+	case m == nil: // not asked for
+	case m.Ready():
+		fmt.Fprintf(w, "mail: ready. %s\n", m.Message)
+		if m.Unchecked {
+			fmt.Fprintln(w, "authd does not check the customer's DNS, so nobody knows whether receivers can verify the mail.")
+		}
+	default:
+		fmt.Fprintf(w, "mail: %s. %s\n%s\n", m.State, m.Problem.Message, whoMust(m.Problem))
+	}
+}

@@ -1,0 +1,19 @@
+package cli
+
+type domainGoneCmd struct{}
+
+func (domainGoneCmd) Help() string {
+	return `If the records of many customers disappear within an hour, authd suspects its own resolvers. It waits for six hours
+before it calls these domains degraded or lost. After this command, it does not wait.
+
+    authd domain gone
+`
+}
+
+func (c *domainGoneCmd) Run(s *session) error {
+	done, err := s.api.ConfirmDNSChecks(s.Ctx)
+	if err != nil {
+		return err
+	}
+	return s.print(done, "authd believes now that the records of %s are gone", plural(done.Domains, "domain"))
+}

@@ -1,0 +1,68 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"authd/api"
+)
+
+// printEnds says what a delegation would end.
+func printEnds(w io.Writer, name string, before *api.Preflight) {
+	switch {
+	case before == nil:
+		fmt.Fprintf(w, "\nWith these records, all other names below %s stop working. To see whether there are any: authd check %s --new delegated\n", name, name)
+	case before.Clear():
+		fmt.Fprintf(w, "\nThese records break nothing: the customer's DNS has no other records at %s, and no names below it.\n", name)
+	default:
+		fmt.Fprintln(w)
+		for i, note := range before.Notes {
+			if strings.HasPrefix(before.NotesData[i].Code, "before-") {
+				fmt.Fprintf(w, "Before the customer adds them: %s\n", note)
+			}
+		}
+	}
+}
+
+func printPreflight(w io.Writer, p *api.Preflight) {
+	by := ""
+	if p.Provider != "" {
+		by = " (" + p.Provider + ")"
+	}
+	fmt.Fprintf(w, "The customer adds records to the zone %s, at %s%s.\n", p.Zone, strings.Join(p.NameServers, " "), by)
+	for _, e := range p.InTheWay {
+		fmt.Fprintf(w, "%s has %s\n", e.Name, strings.Join(e.Records, "; "))
+	}
+	if p.Clear() {
+		fmt.Fprintln(w, "Nothing is in the way.")
+	}
+	for _, n := range p.Notes {
+		fmt.Fprintf(w, "note: %s\n", n)
+	}
+}
+
+// showDomain prints a domain. If its customer has yet to delegate a name, it says what that would end.
+func (s *session) showDomain(d *api.Domain) error {
+	before := s.before(d)
+	return s.show(d, func(w io.Writer) { printDomain(w, d, before) })
+}
+
+// before is what a customer's DNS has where a name is yet to be delegated; nil: that is not known, or nothing ends.
+func (s *session) before(d *api.Domain) *api.Preflight {
+	if s.json || d.Mode != "delegated" || d.State != "pending" {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(s.Ctx, preflightPatience)
+	defer cancel()
+	p, err := s.api.Preflight(ctx, d.Domain, d.Mode)
+	if err != nil {
+		return nil
+	}
+	return &p
+}
+
+// preflightPatience is how long a command waits for the customer's name servers, if the answer is only a part of what it prints.
+const preflightPatience = 5 * time.Second

@@ -1,0 +1,125 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"authd/api"
+	"authd/internal/importfile"
+)
+
+type domainRecoverCmd struct {
+	File     string `arg:"" help:"Your list of tenants and domains, as for authd domain import."`
+	DryRun   bool   `help:"Only say what would be recovered, and change nothing."`
+	Unproven bool   `help:"The old key-encryption key is lost, so trust the list about who owns each ID."`
+}
+
+func (domainRecoverCmd) Help() string {
+	return `Use this if all nodes and all backups are lost. Your customers' DNS records still have the IDs of their domains. The command
+finds them, and adds the domains again with these IDs and new keys. So no customer has to change anything.
+
+Create the new cluster with the old key-encryption key, the file kek. With it, each ID proves who owns it. So a stranger on
+your list who has copied somebody's records gets nothing. If the file is lost too, add --unproven. Then the command leaves out all
+domains that share an ID, and names them.
+
+First set your brand, name servers, zones and pools as they were: docs/runbook.md. If a customer's records need a zone or a name
+server that is missing, the command names it, and changes nothing.
+
+Records without an ID are those that you bound to a domain, and keys that customers pasted as text. For these domains, the list
+needs the columns targets, or key_file and selector. The command names each domain that it can't recover. Run it again at any
+time: it continues.
+
+    authd domain recover customers.csv --dry-run
+    authd domain recover customers.csv
+`
+}
+
+// recovered is what a recovery came to.
+type recovered struct {
+	Recovered int               `json:"recovered"`
+	Exists    int               `json:"exists"`
+	Left      []importfile.Left `json:"left" nullable:"false"` // domains that were not recovered, and why
+	DryRun    bool              `json:"dry_run"`
+}
+
+func (c *domainRecoverCmd) Run(s *session) error {
+	if err := s.patient(); err != nil {
+		return err
+	}
+	list, err := readSheet(s, c.File)
+	if err != nil {
+		return fmt.Errorf("reading %s: %w", c.File, err)
+	}
+	p := newProgress(s.Stderr, "looked for", len(list.Items))
+	found, err := importfile.Find(s.Ctx, s.api, list.Items, c.Unproven, p.at)
+	p.end()
+	if err != nil {
+		return fmt.Errorf("looking for IDs in customers' DNS: %w", err)
+	}
+	if missing := found.Missing(); len(missing) > 0 {
+		for _, what := range missing {
+			fmt.Fprintf(s.Stderr, "%s: the DNS records of %s need it\n", what, plural(found.Lacks[what], "domain"))
+		}
+		return fmt.Errorf("nothing was changed: first type authd %s, and then add the others listed above", commandFor(missing[0]))
+	}
+	out := recovered{Recovered: len(found.Items), Exists: found.Exists, Left: append([]importfile.Left{}, found.Left...), DryRun: c.DryRun}
+	for _, b := range list.Bad {
+		out.Left = append(out.Left, importfile.Left{Line: b.Line, Reason: b.Reason})
+	}
+	if !c.DryRun {
+		if err := c.add(s, found.Items, &out); err != nil {
+			return err
+		}
+	}
+	slices.SortStableFunc(out.Left, func(a, b importfile.Left) int { return a.Line - b.Line })
+	if err := s.show(out, out.print); err != nil {
+		return err
+	}
+	if len(out.Left) > 0 {
+		return partlyDone(fmt.Sprintf("%s not recovered: the reasons are above", plural(len(out.Left), "line")))
+	}
+	return nil
+}
+
+// add adds the domains, and notes which were refused.
+func (c *domainRecoverCmd) add(s *session, items []api.ImportItem, out *recovered) error {
+	p := newProgress(s.Stderr, "recovered", len(items))
+	done, err := importfile.Add(s.Ctx, s.api, items, p.at)
+	p.end()
+	if err != nil {
+		return fmt.Errorf("%w\n  %d were recovered; run the same command again to continue", err, len(done.Good))
+	}
+	out.Recovered = len(done.Added)
+	for _, b := range done.Bad {
+		at := slices.IndexFunc(items, func(item api.ImportItem) bool { return item.Line == b.Line })
+		out.Left = append(out.Left, importfile.Left{Line: b.Line, Tenant: items[at].Tenant, Domain: items[at].Domain, Reason: b.Reason})
+	}
+	return nil
+}
+
+// commandFor is how an operator adds what is missing: "zone p-dns.example" or "nameserver ns3".
+func commandFor(missing string) string {
+	kind, name, _ := strings.Cut(missing, " ")
+	if kind == "nameserver" {
+		kind, name = "server", name+" ADDRESS"
+	}
+	return kind + " set " + name
+}
+
+func (r *recovered) print(w io.Writer) {
+	verb := "recovered"
+	if r.DryRun {
+		verb = "can be recovered"
+	}
+	fmt.Fprintf(w, "%s %s, %d there already\n", plural(r.Recovered, "domain"), verb, r.Exists)
+	if len(r.Left) == 0 {
+		return
+	}
+	fmt.Fprintln(w)
+	row(w, "LINE", "TENANT", "DOMAIN", "NOT RECOVERED BECAUSE")
+	for _, l := range r.Left {
+		row(w, l.Line, l.Tenant, l.Domain, l.Reason)
+	}
+}

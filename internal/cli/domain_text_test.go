@@ -1,0 +1,58 @@
+package cli
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"authd/api"
+)
+
+func TestDomainIsShownWithWhatIsToBeDone(t *testing.T) {
+	next := time.Date(2027, 1, 2, 3, 4, 5, 0, time.UTC)
+	gone := next.Add(24 * time.Hour)
+	check := &api.DNSCheck{NextAt: &next}
+	for _, x := range []struct {
+		domain api.Domain
+		says   []string
+	}{
+		{api.Domain{State: "pending", GoneAt: &gone, DNSCheck: check}, []string{"removed at 2027-01-03", "checks again at 2027-01-02", "authd check"}},
+		{api.Domain{State: "pending", DNSCheck: check}, []string{"has not added the records yet. authd checks again at 2027-01-02", "authd check"}},
+		{api.Domain{State: "degraded", DNSCheck: check}, []string{"missing in DNS", "checks again"}},
+		{api.Domain{State: "degraded", Unresolvable: true}, []string{"name servers do not answer"}},
+		{api.Domain{State: "lost"}, []string{"no longer signed"}},
+		{api.Domain{State: "verified", Vendors: []api.DomainVendor{{Name: "ses-eu", AtVendor: api.AtVendor{State: "failed", Reason: "no such account"}, Since: next}}}, []string{"failed at mail vendor ses-eu since 2027-01-02T03:04:05Z: no such account\n"}},
+		{api.Domain{State: "leaving", GoneAt: &gone}, []string{"restored until 2027-01-03"}},
+		{api.Domain{State: "verified", Records: []api.Record{
+			{Name: "a1._domainkey.customer.example", Status: "missing", Advice: "Add a CNAME record."},
+			{Name: "a2._domainkey.customer.example", Status: "found"},
+		}, Notes: []string{"no DMARC"}}, []string{"a1._domainkey.customer.example: missing: Add a CNAME record.", "note: no DMARC"}},
+	} {
+		x.domain.Domain = "customer.example"
+		var b strings.Builder
+		printDomain(&b, &x.domain, nil)
+		for _, says := range x.says {
+			if !strings.Contains(b.String(), says) {
+				t.Errorf("%s is shown as\n%s\nwithout %q", x.domain.State, b.String(), says)
+			}
+		}
+		if strings.Contains(b.String(), "a2._domainkey.customer.example: ") {
+			t.Errorf("a record that is found has advice:\n%s", b.String())
+		}
+	}
+}
+
+func TestCustomerWhoPastesKeysIsTold(t *testing.T) {
+	due := time.Date(2027, 1, 2, 3, 4, 5, 0, time.UTC)
+	d := api.Domain{Domain: "customer.example", ID: "abc", Mode: "cname", State: "verified", Records: []api.Record{
+		{Name: "a1._domainkey.customer.example", Type: "CNAME", Value: "alias.test.", Status: "found", TextQuoted: `"v=DKIM1; p=" "AAAA"`},
+		{Name: "a2._domainkey.customer.example", Type: "CNAME", Status: "missing"},
+		{Name: "a-bounce.customer.example", Type: "TXT", Purpose: "spf", Value: `"v=spf1 include:x.test ~all"`},
+	}, NeedsRecord: &api.NeededRecord{Records: []string{"a2._domainkey.customer.example"}, DueAt: &due}}
+	var usual strings.Builder
+	printDomain(&usual, &d, nil)
+	if text := usual.String(); !strings.Contains(text, "adds the DNS record a2._domainkey.customer.example. It is to sign at 2027-01-02") ||
+		!strings.Contains(text, "authd show abc --paste") || strings.Contains(text, "v=spf1") {
+		t.Errorf("%s", text)
+	}
+}

@@ -1,0 +1,165 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"authd/api"
+	"authd/internal/agent"
+	"authd/internal/cmdenv"
+)
+
+// exportCmd is `authd export`.
+type exportCmd struct {
+	clientFlags
+
+	Dir string `arg:"" type:"path" help:"Directory to write to. It must be empty or not exist yet."`
+}
+
+func (exportCmd) Help() string {
+	return `Writes zone files, and the private keys that sign now, so that you can go on without authd: with any name server, and with
+OpenDKIM or another program that signs. README.txt in the directory says how. Changes that you make later are not in the files.
+
+Whoever can read the directory can sign mail as your customers. So only your user can read its files. Delete them when you don't need them.
+
+    authd export /root/authd-export
+`
+}
+
+// exportTime is for how long the token is valid with which the command gets the private keys.
+const exportTime = time.Hour
+
+func (c *exportCmd) Run(s *session) error {
+	if err := emptyDirectory(c.Dir); err != nil {
+		return err
+	}
+	zones, err := s.zoneFiles()
+	if err != nil {
+		return err
+	}
+	if err := os.MkdirAll(filepath.Join(c.Dir, "zones"), 0o700); err != nil {
+		return err
+	}
+	for name, text := range zones {
+		if err := os.WriteFile(filepath.Join(c.Dir, "zones", name+".zone"), []byte(text), 0o600); err != nil {
+			return err
+		}
+	}
+	keys, err := s.exportKeys(filepath.Join(c.Dir, "opendkim"))
+	if err != nil {
+		return fmt.Errorf("writing the private keys: %w", err)
+	}
+	guide := filepath.Join(c.Dir, "README.txt")
+	if err := os.WriteFile(guide, fmt.Appendf(nil, exportGuide, time.Now().UTC().Format(time.RFC3339), c.Dir), 0o600); err != nil {
+		return err
+	}
+	return s.print(nil, "%s written, and the private keys of %s. Whoever can read %s can sign mail as your customers.\nHow to use the files: %s",
+		plural(len(zones), "zone file"), plural(keys, "domain"), c.Dir, guide)
+}
+
+// emptyDirectory makes a directory for the user alone, or says why it cannot be used.
+func emptyDirectory(dir string) error {
+	there, err := os.ReadDir(dir)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return os.MkdirAll(dir, 0o700)
+	case err != nil:
+		return err
+	case len(there) > 0:
+		return cmdenv.Usagef("%s is not empty: give a directory for the export alone", dir)
+	}
+	return nil
+}
+
+// zoneFiles are the texts of all zones that authd answers, by their names.
+func (s *session) zoneFiles() (map[string]string, error) {
+	texts := map[string]*strings.Builder{}
+	add := func(zone string, records []api.RecordRR) {
+		if texts[zone] == nil {
+			texts[zone] = new(strings.Builder)
+		}
+		for _, r := range records {
+			for _, value := range r.Values {
+				fmt.Fprintf(texts[zone], "%s\t%d\tIN\t%s\t%s\n", r.Name, r.TTL, r.Type, value)
+			}
+		}
+	}
+	for z, err := range s.api.Zones(s.Ctx) {
+		if err != nil {
+			return nil, err
+		}
+		served, err := s.api.Served(s.Ctx, api.OfZone(z.Zone))
+		if err != nil {
+			return nil, err
+		}
+		add(z.Zone, served.Items)
+	}
+	platform := slices.Sorted(maps.Keys(texts))
+	for d, err := range s.api.Domains(s.Ctx, api.DomainFilter{}) {
+		if err != nil {
+			return nil, err
+		}
+		served, err := s.api.Served(s.Ctx, api.OfDomain(d.ID))
+		if err != nil {
+			return nil, err
+		}
+		for _, r := range served.Items {
+			zone := d.Domain // what is not in a platform zone is in the one that the customer delegated
+			for _, apex := range platform {
+				if strings.HasSuffix("."+r.Name, "."+apex+".") {
+					zone = apex
+				}
+			}
+			add(zone, []api.RecordRR{r})
+		}
+	}
+	out := map[string]string{}
+	for zone, text := range texts {
+		out[zone] = text.String()
+	}
+	return out, nil
+}
+
+// exportKeys gets the private keys as a mail server does, so the nodes write down that they gave them.
+func (s *session) exportKeys(dir string) (domains int, err error) {
+	made, err := s.api.AddToken(s.Ctx, api.NewToken{Scope: "signer", ChecksFrom: true, Note: "authd export", ExpiresAt: new(time.Now().Add(exportTime))})
+	if err != nil {
+		return 0, err
+	}
+	defer func() { err = errors.Join(err, s.api.RevokeToken(context.WithoutCancel(s.Ctx), made.Access.ID)) }()
+	config := s.config
+	config.Token = string(made.Token)
+	return agent.Export(s.Ctx, config, dir)
+}
+
+// exportGuide is README.txt.
+const exportGuide = `authd export wrote these files at %s.
+
+PRIVATE KEYS ARE IN HERE. Whoever can read them can sign mail as your customers. Delete the files when you don't need them.
+
+zones/      a zone file for each zone that authd answered. The name of the file is that of the zone.
+opendkim/   the private keys that signed mail at that time, with the two tables of OpenDKIM.
+
+A name server. For BIND, this prints the configuration; others need the same names and files:
+
+    cd %[2]s/zones
+    for f in *.zone; do echo "zone \"${f%%.zone}\" { type primary; file \"$PWD/$f\"; };"; done
+
+It must have the addresses of the name servers (ns1, ns2, …) in your zones. Your customers change nothing.
+
+OpenDKIM. Write these lines into /etc/opendkim.conf, and give the files to its user: chown -R opendkim: %[2]s/opendkim
+
+    KeyTable      %[2]s/opendkim/KeyTable
+    SigningTable  refile:%[2]s/opendkim/SigningTable
+
+If you move the files, replace the paths in KeyTable too. Other programs that sign can read the keys: they are PEM files, named
+opendkim/keys/DOMAIN/SELECTOR.pem.
+`

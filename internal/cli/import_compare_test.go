@@ -1,0 +1,62 @@
+package cli
+
+import (
+	"testing"
+
+	"authd/api"
+	"authd/zone"
+)
+
+func TestComparedKeysAreTheSameHoweverTheyAreWritten(t *testing.T) {
+	for _, c := range []struct {
+		old, new string
+		same     bool
+	}{
+		{"k=rsa; p=MIIB Ij", "v=DKIM1; k=rsa; p=MIIBIj", true},
+		{"v=DKIM1; p=AAAA", "v=DKIM1; p=BBBB", false},
+		{"v=DKIM1; p=AAAA", "v=DKIM1; p=", false}, // mail signed with the old key would fail
+		{"v=DKIM1; p=", "v=DKIM1; p=BBBB", true},  // the next key
+		{zone.Nothing, "v=DKIM1; p=BBBB", true},
+		{zone.Nothing, "REFUSED", false},
+		{"v=DKIM1; p=AAAA", zone.Nothing, false},
+		{"v=spf1 -all", zone.Nothing, false},
+		{"v=spf1 -all", "v=spf1 ~all", false},
+	} {
+		if got := sameKey(c.old, c.new); got != c.same {
+			t.Errorf("%q and %q: %t", c.old, c.new, got)
+		}
+	}
+}
+
+func TestAddressesOfNameServersToCompare(t *testing.T) {
+	for in, want := range map[string]string{
+		"192.0.2.53": "192.0.2.53:53", "192.0.2.53:5300": "192.0.2.53:5300", "2001:db8::53": "[2001:db8::53]:53",
+		"[2001:db8::53]:5300": "[2001:db8::53]:5300", "ns1.old.test": "ns1.old.test:53",
+		"": "", "https://ns1.old.test": "", "one two": "",
+	} {
+		if got, err := withPort(in); got != want || (err == nil) != (want != "") {
+			t.Errorf("%q: %q, %v", in, got, err)
+		}
+	}
+	for in, want := range map[string]string{
+		"unix:/var/lib/authd-dns/api.sock": "127.0.0.1:53", "https://192.0.2.11:8301,https://192.0.2.12:8301": "192.0.2.11:53",
+		"node.p-dns.test:8301": "node.p-dns.test:53", "https://[2001:db8::1]:8301": "[2001:db8::1]:53", "://": "",
+	} {
+		if got, err := dnsAddressOf(in); got != want || (err == nil) != (want != "") {
+			t.Errorf("%q: %q, %v", in, got, err)
+		}
+	}
+}
+
+func TestTargetsAreAskedForWhatReceiversNeed(t *testing.T) {
+	list, err := targetQuestions(&api.NewTargets{Keys: []string{"s1.old.test", "s2.old.test"}, Bounce: "b.old.test", Click: "c.old.test"})
+	if err != nil || len(list) != 6 {
+		t.Errorf("%v, %v", list, err)
+	}
+	if list, err := targetQuestions(nil); list != nil || err != nil {
+		t.Errorf("%v, %v", list, err)
+	}
+	if _, err := targetQuestions(&api.NewTargets{Keys: []string{"s1..old.test"}}); err == nil {
+		t.Error("a bad name is asked for")
+	}
+}

@@ -1,0 +1,185 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"time"
+
+	"authd/api"
+	"authd/zone"
+)
+
+// keyCmd is `authd key`.
+type keyCmd struct {
+	clientFlags
+
+	Import keyImportCmd `cmd:"" help:"Import a private key that you have, or publish a public key that signs elsewhere."`
+	Revoke keyRevokeCmd `cmd:"" help:"Make a key invalid at once: its signatures fail from now on."`
+	Show   keyShowCmd   `cmd:"" help:"Show who uses a key, and whether it is safe to revoke it."`
+	Fetch  keyFetchCmd  `cmd:"" help:"Print the private key that signs for a domain."`
+}
+
+func (keyCmd) Help() string {
+	return `authd makes, rotates and ends keys by itself. "authd show" lists the keys of a domain, and "authd rotate" gives it the next one.
+
+    authd key show send.customer.example 2611-ab3de7
+    authd key revoke send.customer.example 2611-ab3de7 --reason "private key was in a public bucket"
+`
+}
+
+// printNeedsRecord says if the next key waits for the customer.
+func printNeedsRecord(w io.Writer, d *api.Domain) {
+	if d.NeedsRecord == nil {
+		return
+	}
+	due := ""
+	if d.NeedsRecord.DueAt != nil {
+		due = fmt.Sprintf(" It is to sign at %s.", when(d.NeedsRecord.DueAt))
+	}
+	fmt.Fprintf(w, "\nThe next key waits until the customer adds the DNS record %s.%s\n", strings.Join(d.NeedsRecord.Records, " or "), due)
+}
+
+func printKeys(w io.Writer, keys []api.Key) {
+	row(w, "SELECTOR", "ALGORITHM", "STAGE", "CREATED", "READY", "NEXT", "DUE", "WAITING FOR")
+	for _, k := range keys {
+		row(w, k.Selector, k.Algorithm, k.Stage, when(&k.CreatedAt), when(k.ReadyAt), k.Next, when(k.DueAt), waitingFor(&k))
+	}
+}
+
+// maxNamed is how many of those that are waited for a table has room for.
+const maxNamed = 4
+
+// waitingFor names what a key's next step waits for.
+func waitingFor(k *api.Key) string {
+	var all []string
+	for _, one := range k.Waiting[:min(len(k.Waiting), maxNamed)] {
+		all = append(all, waitName(&one))
+	}
+	if more := len(k.Waiting) - maxNamed; more > 0 {
+		all = append(all, fmt.Sprintf("and %d more", more))
+	}
+	return strings.Join(all, ", ")
+}
+
+func waitName(one *api.KeyWait) string {
+	switch {
+	case one.Signer != nil:
+		return one.Signer.String()
+	case one.Node != "":
+		return one.Node + " since " + when(&one.Since)
+	}
+	return "the time it is due"
+}
+
+// when is a moment that need not have come.
+func when(t *time.Time) string {
+	if t == nil || t.IsZero() {
+		return ""
+	}
+	return t.UTC().Format(time.RFC3339)
+}
+
+// printEmergency says in words what an emergency did and what is still to come.
+func printEmergency(w io.Writer, e *api.Emergency) {
+	active, old := strings.Join(e.Active, " and "), strings.Join(e.Old, " and ")
+	signs, retires, is := "signs", "retires", "is" // with two algorithms there are two keys
+	if len(e.Active) > 1 {
+		signs = "sign"
+	}
+	if len(e.Old) > 1 {
+		retires, is = "retire", "are"
+	}
+	action := retires
+	if e.OldBecomes == "revoke" {
+		action = is + " revoked"
+	}
+	if e.OldBecomes == "revoke_when_switched" {
+		action = is + " revoked when all mail servers have the new key, and after the pool's emergency_wait (usually ten minutes) at the latest"
+	}
+	switch {
+	case e.WaitsFor == "":
+		fmt.Fprintf(w, "Switched: %s %s now; %s %s.\n", active, signs, old, action)
+	case active == "":
+		fmt.Fprintf(w, "Nothing signs yet: %s.\n", e.WaitsFor)
+	default:
+		fmt.Fprintf(w, "Not switched yet: %s %s until then, because %s.\n", active, signs, e.WaitsFor)
+		fmt.Fprintf(w, "The rest happens automatically: at the switch %s %s.\n", old, action)
+	}
+	switch {
+	case e.WaitsFor == "":
+	case e.ReadyAt != nil:
+		fmt.Fprintf(w, "Switch: %s.\n", when(e.ReadyAt))
+	case e.ExpectedAt != nil:
+		fmt.Fprintf(w, "Switch: expected at %s, if every serving node can be asked.\n", when(e.ExpectedAt))
+	}
+	if len(e.Revoked) > 0 {
+		fmt.Fprintf(w, "Revoked, because it was in the leaked store: standby %s.\n", strings.Join(e.Revoked, " and "))
+	}
+	exposed := "not known yet; ask again with --from, it changes nothing"
+	if e.ExposureEndsAt != nil {
+		exposed = when(e.ExposureEndsAt) + " at the latest"
+	}
+	if len(e.SignersOnOld) > 0 {
+		fmt.Fprintf(w, "Mail servers that do not have the new key yet: %s.\n", signerNames(e.SignersOnOld))
+	}
+	if len(e.StillPasted) > 0 {
+		exposed = "the customer has deleted the TXT record " + strings.Join(e.StillPasted, " and ") + ", which authd cannot change"
+	}
+	fmt.Fprintf(w, "A thief's signatures verify until: %s.\n", exposed)
+	if len(e.Older) > 0 {
+		fmt.Fprintf(w, "Older keys still verify, for mail in transit: %s. If one may be stolen too: authd key revoke DOMAIN %s --reason REASON\n", strings.Join(e.Older, " and "), e.Older[0])
+	}
+	fmt.Fprintf(w, "Mail at risk: %s.\n", e.MailAtRisk)
+}
+
+type keyRevokeCmd struct {
+	Domain   string `arg:"" help:"Domain or its ID."`
+	Selector string `arg:"" help:"Selector of the key."`
+	Reason   string `required:"" help:"Why, for the audit."`
+	Force    bool   `help:"Even if no other key of the domain can sign (admin)."`
+}
+
+func (keyRevokeCmd) Help() string {
+	return `From now on, signatures of this key fail, also in mail that is already on its way. To revoke the active
+key, rotate first, or use --force.
+
+    authd key revoke send.customer.example 2611-ab3de7 --reason "private key was in a public bucket"
+`
+}
+
+func (c *keyRevokeCmd) Run(s *session) error {
+	d, err := s.api.RevokeKey(s.Ctx, c.Domain, c.Selector, api.Revocation{Reason: c.Reason, Force: c.Force})
+	if err != nil {
+		return err
+	}
+	return s.print(d, "%s of %s is revoked", c.Selector, d.Domain)
+}
+
+type keyFetchCmd struct {
+	Domain string `arg:"" help:"Domain, or a name it signs for."`
+}
+
+func (keyFetchCmd) Help() string {
+	return `Prints the JSON document that mail servers read (in the form of HashiCorp Vault, KV version 1). It contains
+the private key, so keep it secret. You need a token with scope signer.
+
+    authd key fetch send.customer.example
+`
+}
+
+func (c *keyFetchCmd) Run(s *session) error {
+	name, err := zone.ReadHost(c.Domain)
+	if err != nil {
+		return err
+	}
+	signing, err := s.api.SigningKeys(s.Ctx, name.Host())
+	if api.HasStatus(err, http.StatusNotFound) {
+		return fmt.Errorf("this token may not sign for %s: no domain of that name, and no domain that lists it: %w", name.Host(), err)
+	}
+	if err != nil {
+		return err
+	}
+	return printJSON(s.Stdout, signing)
+}

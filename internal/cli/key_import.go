@@ -1,0 +1,85 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+	"os"
+
+	"authd/api"
+	"authd/keys"
+)
+
+// maxKeyFile bounds the file: a 4096-bit key in PEM needs 3.3 KiB, a document that has it
+// thrice 10 KiB.
+const maxKeyFile = 16 << 10
+
+type keyImportCmd struct {
+	Domain   string `arg:"" help:"Domain or its ID."`
+	File     string `arg:"" help:"File with the key, in its original format; - for standard input."`
+	Public   bool   `help:"The file has a public key: its DNS record, its p= value, or PEM. The private key signs elsewhere."`
+	Selector string `help:"The selector, in delegated mode (default: a new one; --public needs it). In mode cname: that of a mail vendor's public key."`
+	Reason   string `help:"Why, for the audit."`
+}
+
+func (keyImportCmd) Help() string {
+	return `The key becomes the standby, in place of the present one. It signs after the next rotation, when all
+receivers can see it. It must be RSA with 2048 to 4096 bits, or Ed25519, and not encrypted. Weak keys, and
+keys that another tenant has, are refused.
+
+The file may come from openssl, opendkim-genkey, rspamadm or BIND. It may also be base64 without a header, as
+cloud consoles show it, or a JSON document from authd key fetch.
+
+With --public, the file has a public key whose private key signs elsewhere. authd publishes it, and does not
+sign with it. In mode cname it takes one of the three selectors, and you rotate by hand until it is revoked.
+If a mail vendor chose the selector, give it with --selector. Then the key is served through *._domainkey.
+
+    authd key import send.customer.example old-provider.pem --selector s1
+    authd key import customer.example elsewhere.txt --public --reason "helpdesk signs by itself"
+`
+}
+
+func (c *keyImportCmd) Run(s *session) error {
+	text, err := readKey(c.File, s.Stdin)
+	if err != nil {
+		return err
+	}
+	body := api.BroughtKey{Selector: c.Selector, Reason: c.Reason}
+	if c.Public {
+		body.Public = text
+	} else {
+		body.PrivateKey = api.PrivateText(text)
+	}
+	d, err := s.api.BringKey(s.Ctx, c.Domain, body)
+	if err != nil {
+		return err
+	}
+	return s.show(d, func(w io.Writer) {
+		printKeys(w, d.Keys)
+		if d.NotRotating != "" {
+			fmt.Fprintf(w, "\nKeys do not rotate by schedule: %s.\n", d.NotRotating)
+		}
+	})
+}
+
+// readKey reads a key file, or standard input for "-". What the key is the server finds
+// out.
+func readKey(path string, stdin io.Reader) (string, error) {
+	source := stdin
+	if path != "-" {
+		f, err := os.Open(path)
+		if err != nil {
+			return "", fmt.Errorf("reading key: %w", err)
+		}
+		defer f.Close()
+		source = f
+	}
+	data, err := io.ReadAll(io.LimitReader(source, maxKeyFile+1))
+	if err != nil {
+		return "", fmt.Errorf("reading key from %s: %w", path, err)
+	}
+	text := keys.FileText(data)
+	if len(data) > maxKeyFile || len(text) > maxKeyFile {
+		return "", fmt.Errorf("reading key from %s: more than %d bytes: that is not a key", path, maxKeyFile)
+	}
+	return text, nil
+}

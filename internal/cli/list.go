@@ -1,0 +1,66 @@
+package cli
+
+import (
+	"io"
+	"slices"
+
+	"authd/api"
+)
+
+// listCmd is `authd list`.
+type listCmd struct {
+	clientFlags
+
+	Wrong     bool   `help:"Only domains that need attention, worst first."`
+	Tenant    string `placeholder:"ID" help:"Only domains of this tenant."`
+	Pool      string `placeholder:"ID" help:"Only domains in this pool."`
+	State     string `placeholder:"STATE" enum:"pending,verified,degraded,lost,leaving," default:"" help:"Only domains that are pending, verified, degraded, lost or leaving."`
+	MailFails bool   `help:"Only domains whose mail fails at a receiver where it passed before, as DMARC reports say."`
+	Pasted    bool   `help:"Only domains whose key can't rotate: the customer pasted it as a TXT record, and has not added a record for the next key."`
+	Mistaken  bool   `help:"Only domains whose customer has to fix a mistake, such as a record with a wrong name."`
+}
+
+func (listCmd) Help() string {
+	return `The states of a domain:
+
+    pending     the customer has not added the records yet
+    verified    the records are there
+    degraded    the records are gone, or nobody could check them for a day
+    lost        the records have been gone for three days: mail is no longer signed
+    leaving     removed. "authd domain restore" brings it back
+
+Examples:
+
+    authd list
+    authd list --wrong
+    authd list --tenant acme --state pending -o json
+`
+}
+
+func (c *listCmd) Run(s *session) error {
+	items, err := collect(s.api.Domains(s.Ctx, api.DomainFilter{
+		Tenant: c.Tenant, Pool: c.Pool, State: c.State, Mistaken: c.Mistaken, Pasted: c.Pasted, MailFails: c.MailFails, Troubled: c.Wrong, DNSChecks: true,
+	}))
+	if err != nil {
+		return err
+	}
+	if !c.Wrong {
+		slices.SortStableFunc(items, api.Domain.CompareNames)
+	}
+	return s.show(items, func(w io.Writer) {
+		row(w, "DOMAIN", "TENANT", "MODE", "POOL", "STATE", "ID", "WHAT IS WRONG")
+		for i := range items {
+			d := &items[i]
+			row(w, d.Domain, d.Tenant, d.Mode, d.Pool, d.State, d.ID, wrongWith(d))
+		}
+	})
+}
+
+// wrongWith says in one sentence why a domain's mail does not work; empty: it does, or the domain was removed, or has not moved to
+// authd yet.
+func wrongWith(d *api.Domain) string {
+	if d.State == "leaving" || d.Mail == nil || d.Mail.Problem == nil || d.Mail.Problem.Code == api.CauseNotMoved {
+		return ""
+	}
+	return d.Mail.Problem.Message
+}

@@ -1,0 +1,37 @@
+package cli
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+
+	"authd/api"
+)
+
+// follow prints changes when they happen, one in a line.
+func (c *logCmd) follow(s *session) error {
+	for e, err := range s.api.Events(s.Ctx, c.After) {
+		if s.Ctx.Err() != nil {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		if err := s.printEvent(s.Stdout, e); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *session) printEvent(w io.Writer, e api.Event) error {
+	if s.json {
+		return json.NewEncoder(w).Encode(e)
+	}
+	line := fmt.Sprintf("%d %s %s: %s", e.Seq, when(&e.Time), e.Actor, sentence(e))
+	if e.Reason != "" {
+		line += " (" + e.Reason + ")"
+	}
+	_, err := fmt.Fprintln(w, line)
+	return err
+}

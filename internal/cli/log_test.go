@@ -1,0 +1,244 @@
+package cli
+
+import (
+	"bytes"
+	"encoding/json"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"authd/api"
+	"authd/cluster/journal"
+	"authd/cluster/state"
+	"authd/cluster/state/accounts"
+	"authd/cluster/state/audit"
+	"authd/internal/cmdenv"
+)
+
+// lineOf is a line as authd writes it: encoding/json has <, > and & in it as they are.
+func lineOf(v any) ([]byte, error) {
+	var b bytes.Buffer
+	e := json.NewEncoder(&b)
+	e.SetEscapeHTML(false)
+	err := e.Encode(v)
+	return bytes.TrimSuffix(b.Bytes(), []byte("\n")), err
+}
+
+// auditLines are the lines of a file with some changes and a gap.
+func auditLines(t *testing.T) [][]byte {
+	t.Helper()
+	m := state.Empty()
+	for i := range 6 {
+		m, _, _ = m.Apply(m.Index()+1, []state.Entry{{
+			At: 1_800_000_000, Actor: "a1", Source: "192.0.2.1", Reason: "<why>",
+			Command: accounts.AddTenant{ID: string(rune('a' + i)), Name: "T"},
+		}})
+	}
+	var lines [][]byte
+	for e := range m.Audit().After(0) {
+		line, err := lineOf(e)
+		if e.Seq == 4 {
+			line, err = lineOf(journal.Line{Gap: &journal.Gap{After: 3, Until: 4, Why: "away"}, Hash: e.Hash})
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		lines = append(lines, line)
+	}
+	return lines
+}
+
+func verified(t *testing.T, lines [][]byte) (*journal.Chain, error) {
+	t.Helper()
+	name := filepath.Join(t.TempDir(), "audit-0001.jsonl")
+	if err := os.WriteFile(name, append(bytes.Join(lines, []byte("\n")), '\n'), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return verifyFiles([]string{name}, nil)
+}
+
+func endOf(c *journal.Chain) uint64 {
+	seq, _ := c.End()
+	return seq
+}
+
+func TestAuditFileIsVerified(t *testing.T) {
+	v, err := verified(t, auditLines(t))
+	if err != nil || v.Count != 5 || v.First != 1 || endOf(v) != 6 || len(v.Gaps) != 1 {
+		t.Errorf("%+v: %v", v, err)
+	}
+	// Archived files are not needed: the chain begins where the files do.
+	v, err = verified(t, auditLines(t)[1:])
+	if err != nil || v.First != 2 || endOf(v) != 6 {
+		t.Errorf("%+v: %v", v, err)
+	}
+}
+
+func TestGapsAndEmptyFilesAreFound(t *testing.T) {
+	if _, err := verified(t, nil); err == nil {
+		t.Error("an empty file is a whole chain")
+	}
+	if err := func() error { _, err := verifyFiles(nil, nil); return err }(); err == nil || !strings.Contains(err.Error(), "no entries") {
+		t.Errorf("no files: %v", err)
+	}
+	lines := auditLines(t)
+	if _, err := verified(t, append(lines[:1:1], lines[3:]...)); err == nil || !strings.Contains(err.Error(), "a gap after entry 3 follows entry 1") {
+		t.Errorf("changes in front of a gap were taken away: %v", err)
+	}
+}
+
+// A node's files are one chain: one that is missing between two others, or is read
+// out of turn, shows.
+func TestFilesOfANodeAreOneChain(t *testing.T) {
+	lines, dir := auditLines(t)[:3], t.TempDir()
+	var names []string
+	for i, line := range lines {
+		name := filepath.Join(dir, "audit-000"+string(rune('1'+i))+".jsonl")
+		if err := os.WriteFile(name, append(line, '\n'), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		names = append(names, name)
+	}
+	if v, err := verifyFiles(names, nil); err != nil || v.Count != 3 || endOf(v) != 3 {
+		t.Errorf("all: %+v", v)
+	}
+	for says, files := range map[string][]string{
+		"audit-0003.jsonl: line 1: entry 3 follows entry 1": {names[0], names[2]},
+		"audit-0001.jsonl: line 1: entry 1 follows entry 2": {names[1], names[0]},
+	} {
+		if _, err := verifyFiles(files, nil); err == nil || !strings.Contains(err.Error(), says) {
+			t.Errorf("%v, want …%s…", err, says)
+		}
+	}
+}
+
+// Of files that say what they follow, those at the beginning may be gone. The others are
+// checked in full, and none between two is missed.
+func TestFilesAreWholeWithoutThoseBefore(t *testing.T) {
+	lines := auditLines(t)
+	var names []string
+	dir := t.TempDir()
+	write := func(name string, lines ...[]byte) {
+		if err := os.WriteFile(name, append(bytes.Join(lines, []byte("\n")), '\n'), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for i, line := range lines[:3] {
+		names = append(names, filepath.Join(dir, "audit-000"+string(rune('1'+i))+".jsonl"))
+		if i == 0 {
+			write(names[i], line)
+			continue
+		}
+		var before audit.Event
+		if err := json.Unmarshal(lines[i-1], &before); err != nil {
+			t.Fatal(err)
+		}
+		first, err := lineOf(journal.Line{Follows: before.Seq, Hash: before.Hash})
+		if err != nil {
+			t.Fatal(err)
+		}
+		write(names[i], first, line)
+	}
+	if v, err := verifyFiles(names, nil); err != nil || v.Count != 3 || v.First != 1 {
+		t.Errorf("all: %+v", v)
+	}
+	if v, err := verifyFiles(names[1:], nil); err != nil || v.Count != 2 || v.First != 2 || endOf(v) != 3 {
+		t.Errorf("without the first: %+v", v)
+	}
+	if _, err := verifyFiles([]string{names[0], names[2]}, nil); err == nil || !strings.Contains(err.Error(), "follows entry 2, the one before it ends with entry 1") {
+		t.Errorf("without the second: %v", err)
+	}
+	text, err := os.ReadFile(names[1])
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(names[1], bytes.Replace(text, []byte("192.0.2.1"), []byte("192.0.2.2"), 1), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := verifyFiles(names[1:], nil); err == nil || !strings.Contains(err.Error(), "entry 2 is not what it was") {
+		t.Errorf("the first change that is left was altered: %v", err)
+	}
+}
+
+// TestWindowThatIsNotWhatTheClusterSaysIsFound: its end, its hash, its beginning, and
+// what is between pages.
+func TestWindowThatIsNotWhatTheClusterSaysIsFound(t *testing.T) {
+	var entries []api.Event
+	m := state.Empty()
+	for i := range 6 {
+		m, _, _ = m.Apply(m.Index()+1, []state.Entry{{At: 1_800_000_000, Actor: "a1", Command: accounts.AddTenant{ID: string(rune('a' + i)), Name: "T"}}})
+	}
+	for e := range m.Audit().After(0) {
+		entries = append(entries, api.Event(*e))
+	}
+	for says, alter := range map[string]func(first, second *api.AuditPage){
+		"": func(*api.AuditPage, *api.AuditPage) {},
+		"the cluster says 6 with " + entries[4].Hash:                        func(_, second *api.AuditPage) { second.Head = entries[4].Hash },
+		"the cluster says 7 with":                                           func(_, second *api.AuditPage) { second.Last = 7 },
+		"the chain ends at entry 5":                                         func(_, second *api.AuditPage) { second.Items = second.Items[:1] },
+		"entry 5 follows entry 3":                                           func(first, _ *api.AuditPage) { first.Items = first.Items[:3] },
+		"entry 1 is not what it was":                                        func(first, _ *api.AuditPage) { first.Base = entries[0].Hash },
+		"entry 5 is not what it was: its hash should be " + entries[4].Hash: func(_, second *api.AuditPage) { second.Items[0].Hash = entries[3].Hash },
+	} {
+		next := uint64(4)
+		first := api.AuditPage{Items: entries[:4:4], Next: &next, First: 1, Last: 6, Base: audit.Hash{}.String(), Head: entries[5].Hash}
+		second := api.AuditPage{Items: append([]api.Event{}, entries[4:]...), First: 1, Last: 6, Base: first.Base, Head: first.Head}
+		alter(&first, &second)
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			page := &first
+			if r.URL.Query().Get("after") == "4" {
+				page = &second
+			}
+			w.Header().Set("Content-Type", "application/json")
+			if err := json.NewEncoder(w).Encode(page); err != nil {
+				t.Error(err)
+			}
+		}))
+		s, err := newSession(&cmdenv.Env{Ctx: t.Context(), Stdout: io.Discard, Stderr: io.Discard}, &clientFlags{Addr: server.URL})
+		if err != nil {
+			t.Fatal(err)
+		}
+		err = (&logCmd{}).verify(s)
+		if (err == nil) != (says == "") || err != nil && !strings.Contains(err.Error(), says) {
+			t.Errorf("%v, want …%s…", err, says)
+		}
+		server.Close()
+	}
+}
+
+func TestEveryAlteredByteOfAnAuditFileIsFound(t *testing.T) {
+	lines := auditLines(t)[:3]
+	for n, line := range lines {
+		for i := range line {
+			for _, flip := range []byte{1, 0x20, 0x80} {
+				altered := append([][]byte{}, lines...)
+				altered[n] = bytes.Clone(line)
+				altered[n][i] ^= flip
+				if _, err := verified(t, altered); err == nil {
+					t.Fatalf("line %d, byte %d: %s", n+1, i, altered[n])
+				}
+			}
+		}
+	}
+}
+
+func TestAddedRemovedAndSwappedChangesAreFound(t *testing.T) {
+	l := auditLines(t)
+	for what, lines := range map[string][][]byte{
+		"removed":  {l[0], l[2]},
+		"twice":    {l[0], l[1], l[1]},
+		"swapped":  {l[1], l[0]},
+		"a gap":    {l[0], l[3]},
+		"no line":  {l[0], {}},
+		"nothing":  {},
+		"no entry": {[]byte("{}")},
+	} {
+		if v, err := verified(t, lines); err == nil {
+			t.Errorf("%s: %+v", what, v)
+		}
+	}
+}

@@ -1,0 +1,155 @@
+package cli
+
+import (
+	"bufio"
+	"bytes"
+	"fmt"
+	"io"
+	"os"
+
+	"authd/api"
+	"authd/cluster/journal"
+	"authd/cluster/state/audit"
+	"authd/internal/cmdenv"
+)
+
+// verify checks the chain of hashes.
+func (c *logCmd) verify(s *session) (err error) {
+	var known *api.ReadsJournal
+	if c.Node != "" {
+		if known, err = journalOf(s, c.Node); err != nil {
+			return err
+		}
+	}
+	var chain *journal.Chain
+	if len(c.Files) == 0 {
+		chain, err = verifyWindow(s)
+	} else {
+		chain, err = verifyFiles(c.Files, known)
+	}
+	if err != nil {
+		return err
+	}
+	if c.Node != "" && !chain.Reads {
+		return cmdenv.Usagef("--node goes with the files of a journal of key reads")
+	}
+	for _, g := range chain.Gaps {
+		fmt.Fprintf(s.Stderr, "entries %d to %d are missing: %s\n", g.After+1, g.Until, g.Why)
+	}
+	what := "change"
+	if chain.Reads {
+		what = "key read"
+	}
+	seq, hash := chain.End()
+	found := map[string]any{"entries": chain.Count, "first": chain.First, "last": seq, "hash": hash.String(), "gaps": len(chain.Gaps)}
+	if err := s.print(found, "%s, %d to %d: the chain is whole%s; it ends with %s", plural(chain.Count, what), chain.First, seq, since(what, chain.First), hash); err != nil {
+		return err
+	}
+	if len(chain.Gaps) > 0 && !c.Gaps {
+		return fmt.Errorf("%s in the files: --gaps accepts them", plural(len(chain.Gaps), "gap"))
+	}
+	return nil
+}
+
+// since says from which entry on a chain was checked.
+func since(what string, first uint64) string {
+	if first <= 1 {
+		return ""
+	}
+	return fmt.Sprintf(" from %s %d on, and says nothing of those before", what, first)
+}
+
+// verifyWindow checks what the cluster remembers.
+func verifyWindow(s *session) (*journal.Chain, error) {
+	page, err := s.api.Audit(s.Ctx, api.AuditFilter{}, -1, 1000)
+	if err != nil {
+		return nil, err
+	}
+	base, err := audit.ParseHash(page.Base)
+	if err != nil {
+		return nil, err
+	}
+	chain := journal.After(page.First-1, base)
+	for {
+		for _, item := range page.Items {
+			e := audit.Event(item)
+			if err := chain.Event(&e); err != nil {
+				return nil, fmt.Errorf("%w (a tenant's token sees only a part: use an admin's)", err)
+			}
+		}
+		if page.Next == nil {
+			break
+		}
+		if page, err = s.api.Audit(s.Ctx, api.AuditFilter{}, int64(*page.Next), 1000); err != nil {
+			return nil, err
+		}
+	}
+	if seq, hash := chain.End(); seq != page.Last || hash.String() != page.Head {
+		return nil, fmt.Errorf("the chain ends at entry %d with %s, the cluster says %d with %s", seq, hash, page.Last, page.Head)
+	}
+	return &chain, nil
+}
+
+// verifyFiles checks files of one node, and that they have the entry that the cluster knows of;
+// known is nil where the cluster was not asked.
+func verifyFiles(names []string, known *api.ReadsJournal) (*journal.Chain, error) {
+	chain := new(journal.Chain)
+	agrees := known == nil || known.Entries == 0
+	for _, name := range names {
+		err := eachLine(name, func(line []byte) error {
+			_, err := chain.Line(line)
+			seq, hash := chain.End()
+			agrees = agrees || seq == known.Entries && hash.String() == known.Head
+			return err
+		})
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", name, err)
+		}
+	}
+	if err := chain.Empty(); err != nil {
+		return nil, err
+	}
+	if !agrees {
+		seq, _ := chain.End()
+		return nil, fmt.Errorf("the cluster knows of %d entries of %s, the last with hash %s: the files do not have it, and end with entry %d", known.Entries, known.Node, known.Head, seq)
+	}
+	return chain, nil
+}
+
+func journalOf(s *session, node string) (*api.ReadsJournal, error) {
+	all, err := s.api.ReadsJournals(s.Ctx)
+	if err != nil {
+		return nil, err
+	}
+	for i := range all.Items {
+		if all.Items[i].Node == node {
+			return &all.Items[i], nil
+		}
+	}
+	return nil, fmt.Errorf("the cluster knows of no journal of key reads of %q", node)
+}
+
+// eachLine reads a file of whole lines.
+func eachLine(name string, each func(line []byte) error) error {
+	file, err := os.Open(name)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	lines := bufio.NewReader(file)
+	for number := 1; ; number++ {
+		line, err := lines.ReadBytes('\n')
+		if err == io.EOF && len(line) == 0 {
+			return nil
+		}
+		if err == io.EOF {
+			return fmt.Errorf("line %d is cut short: is its node still writing it?", number)
+		}
+		if err != nil {
+			return err
+		}
+		if err := each(bytes.TrimSuffix(line, []byte("\n"))); err != nil {
+			return fmt.Errorf("line %d: %w", number, err)
+		}
+	}
+}

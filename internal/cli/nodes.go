@@ -1,0 +1,333 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"authd/api"
+	"authd/internal/cmdenv"
+	"authd/internal/node"
+)
+
+// nodeCmd is `authd node`.
+type nodeCmd struct {
+	Add       nodeAddCmd       `cmd:"" help:"Print the line that makes another machine a node."`
+	List      nodeListCmd      `cmd:"" help:"List the nodes."`
+	Remove    nodeRemoveCmd    `cmd:"" help:"Remove a node for good."`
+	Off       nodeOffCmd       `cmd:"" help:"State that a node is off, so that new keys don't wait for it."`
+	On        nodeOnCmd        `cmd:"" help:"Put a node back."`
+	Lead      nodeLeadCmd      `cmd:"" help:"Let another node lead."`
+	Moved     nodeMovedCmd     `cmd:"" help:"Say where a node is now. Works without a leader."`
+	Authority nodeAuthorityCmd `cmd:"" help:"Change the CA of the nodes' certificates."`
+	Recover   node.Recover     `cmd:"" help:"Make a new cluster from the only node that is left."`
+
+	StorageVersion storageVersionCmd `cmd:"" help:"Show whether you can still downgrade, and for how long."`
+}
+
+func (nodeCmd) Help() string {
+	return `A second machine keeps a copy, and answers DNS. With three, any one may fail.
+
+    authd node add 192.0.2.12
+    authd node list
+    authd node off node-3 --reason "awaits a new disk"
+`
+}
+
+type nodeListCmd struct{ clientFlags }
+
+func (nodeListCmd) Help() string {
+	return `Shows which node leads, which ones vote, and how up to date each is. "authd status" also says what is wrong, and what to do.
+
+    authd node list
+`
+}
+
+func (c *nodeListCmd) Run(s *session) error {
+	reply, err := s.api.Cluster(s.Ctx)
+	if err != nil {
+		return err
+	}
+	return s.show(reply, func(w io.Writer) { printNodes(w, &reply) })
+}
+
+func printNodes(w io.Writer, c *api.Cluster) {
+	row(w, "NODE", "ADDRESS", "ROLE", "HEALTHY", "SERVING", "APPLIED", "RELEASE")
+	for _, n := range c.Nodes {
+		role := "no vote"
+		if n.Voter {
+			role = "voter"
+		}
+		if n.ID == c.Leader && n.Healthy { // the others may not have noticed yet that it is gone
+			role = "leader"
+		}
+		healthy, serving := yesNo(n.Healthy), yesNo(n.Serving)
+		if n.Joining && !n.Healthy {
+			healthy = "not reached"
+		}
+		if n.Off != nil {
+			serving = "off"
+		}
+		row(w, n.ID, n.Address, role, healthy, serving, n.Applied, n.Release)
+	}
+	// The list of what is wrong tells of a second node, and of one that is lost.
+	if votes := voters(c); votes >= 3 && votes == len(c.Nodes)-1 && !slices.ContainsFunc(c.Nodes, func(n api.Member) bool { return !n.Healthy }) {
+		fmt.Fprintln(w, "One node waits for its vote until there is another machine, unless it was added as one that never votes.")
+	}
+}
+
+type nodeRemoveCmd struct {
+	clientFlags
+
+	ID string `arg:"" help:"The node's id."`
+}
+
+func (nodeRemoveCmd) Help() string {
+	return `First make sure that the node is off, or that its address has been out of all address lists for longer than
+their TTL. New keys no longer wait for it. If it still runs, it stops answering DNS half a minute after it
+learns of this. Then stop it for good.
+
+    authd node remove node-4
+`
+}
+
+func (c *nodeRemoveCmd) Run(s *session) error {
+	reply, err := s.api.RemoveNode(s.Ctx, c.ID)
+	if err != nil {
+		return err
+	}
+	return s.print(reply, "%s removed", c.ID)
+}
+
+type nodeOffCmd struct {
+	clientFlags
+
+	ID     string `arg:"" help:"The node's id."`
+	Reason string `required:"" help:"How you know that nobody queries this node, for the audit."`
+}
+
+func (nodeOffCmd) Help() string {
+	return `A node that does not reply holds up all new keys, because it may still answer DNS with old records. If you
+know that nobody asks it, say so. New keys then no longer wait for it. The node stays a member. When it has
+caught up, put it back.
+
+    authd node off node-3 --reason "off since 10:40, its host is dead"
+    authd node on node-3
+`
+}
+
+func (c *nodeOffCmd) Run(s *session) error {
+	reply, err := s.api.NodeOff(s.Ctx, c.ID, api.Because(c.Reason))
+	if err != nil {
+		return err
+	}
+	return s.print(reply, "changes no longer wait for %s", c.ID)
+}
+
+type nodeOnCmd struct {
+	clientFlags
+
+	ID string `arg:"" help:"The node's id."`
+}
+
+func (nodeOnCmd) Help() string {
+	return `The node must answer, and have caught up. Then new keys wait for it again.
+
+    authd node on node-3
+`
+}
+
+func (c *nodeOnCmd) Run(s *session) error {
+	reply, err := s.api.NodeOn(s.Ctx, c.ID)
+	if err != nil {
+		return err
+	}
+	return s.print(reply, "changes wait for %s again", c.ID)
+}
+
+type nodeLeadCmd struct {
+	clientFlags
+
+	ID string `arg:"" optional:"" help:"The node that will lead (default: the one with the newest data)."`
+}
+
+func (nodeLeadCmd) Help() string { return "    authd node lead node-2\n" }
+
+func (c *nodeLeadCmd) Run(s *session) error {
+	reply, err := s.api.TransferLeader(s.Ctx, api.NewLeader{ID: c.ID})
+	if err != nil {
+		return err
+	}
+	for until := time.Now().Add(electionTime); reply.Leader == "" && time.Now().Before(until); time.Sleep(electionPoll) {
+		if reply, err = s.api.Cluster(s.Ctx); err != nil {
+			return err
+		}
+	}
+	if reply.Leader == "" {
+		return fmt.Errorf("the leader has stepped down, but there is no new one after %s: see authd status", electionTime)
+	}
+	return s.print(reply, "leading now: %s", reply.Leader)
+}
+
+// electionTime is how long an election may take before it is worth a word.
+const (
+	electionTime = 10 * time.Second
+	electionPoll = 30 * time.Millisecond
+)
+
+type nodeAddCmd struct {
+	clientFlags
+
+	Address  string        `arg:"" help:"The new machine, as the other nodes reach it: an address or a name."`
+	ID       string        `with:"prepared," name:"id" placeholder:"NAME" help:"The new node's name (default: the next one, such as node-2)."`
+	API      []string      `name:"api" placeholder:"IP|NAME" help:"Addresses or names of its API, if they are not ADDRESS; several with commas."`
+	NoVote   bool          `help:"The node only answers DNS, and never votes."`
+	Life     time.Duration `default:"1h" help:"How long the line works (default: ${default})."`
+	Save     string        `placeholder:"FILE" help:"Write the secret part of the line to this new file, which only you can read, and do not print it."`
+	Prepared bool          `alone:"" help:"The node already has its files, from authd start --files. Needs --id; prints no line."`
+}
+
+func (nodeAddCmd) Help() string {
+	return `Prints one line. Type it on the new machine, which then gets a certificate, the key-encryption key, and all data. The line works once.
+If the nodes have a firewall, let the new machine in on each of them first.
+
+Nodes get votes in pairs. A second node copies all data and answers DNS, but it does not vote: otherwise nothing could be changed while
+one of the two is off. As soon as there is a third node, both vote.
+
+    authd node add 192.0.2.12
+
+Only root on a node can pass on the key-encryption key. If you type the command elsewhere, copy the file kek from a node to the new
+machine yourself.
+
+To replace a lost node, remove it and add another one. For a node that is a member already, the line brings a new certificate. If
+clients reach its API at other addresses than ADDRESS, name them:
+
+    authd node add 192.0.2.12 --api 10.0.0.12
+`
+}
+
+func (c *nodeAddCmd) Run(s *session) error {
+	if c.Prepared {
+		return c.addPrepared(s)
+	}
+	var made api.MadeInvitation
+	body := api.NewInvitation{ID: c.ID, Address: c.Address, NoVote: c.NoVote, API: c.API, Life: c.Life.String()}
+	ask := func() (string, error) {
+		var err error
+		made, err = s.api.InviteNode(s.Ctx, body)
+		return string(made.Token), err
+	}
+	secret := "- <" + c.Save
+	if c.Save != "" {
+		if err := cmdenv.SaveSecret(c.Save, ask); err != nil {
+			return err
+		}
+	} else {
+		if _, err := ask(); err != nil {
+			return err
+		}
+		secret = string(made.Token)
+	}
+	return s.show(made, func(w io.Writer) { c.print(w, &made, secret) })
+}
+
+func (c *nodeAddCmd) addPrepared(s *session) error {
+	if c.ID == "" {
+		return cmdenv.Usagef("--prepared needs --id, the name in the node's files")
+	}
+	reply, err := s.api.AddNode(s.Ctx, api.NewMember{ID: c.ID, Address: c.Address})
+	if err != nil {
+		return err
+	}
+	return s.print(reply, "%s added", c.ID)
+}
+
+func (c *nodeAddCmd) print(w io.Writer, made *api.MadeInvitation, secret string) {
+	if made.Member {
+		fmt.Fprintf(w, "%s is a member already. This gives it a new certificate. If its disk was lost, first type: authd node remove %[1]s\n", made.ID)
+	}
+	line := "authd join " + node.LinkPeer(made.Peer) + " "
+	within := "an hour"
+	if c.Life != time.Hour {
+		within = plural(int(c.Life.Minutes()), "minute")
+	}
+	if made.BringsKEK {
+		fmt.Fprintf(w, "Type this there within %s. Until then, the line is as secret as all private keys:\n  %s%s\n", within, line, secret)
+		return
+	}
+	fmt.Fprintf(w, "Copy the file kek from a node to the new machine, and type this there within %s:\n  %s--kek kek %s\n", within, line, secret)
+}
+
+type nodeMovedCmd struct {
+	clientFlags
+
+	ID      string `arg:"" help:"The node's id."`
+	Address string `arg:"" help:"The address at which the other nodes reach it now, host:port."`
+}
+
+func (nodeMovedCmd) Help() string {
+	return `You rarely need this: a node that starts at a new address connects to the others, and tells them. But if most
+nodes move at the same time, none finds another. Then name the new address of one node at a time, on any node,
+until there is a leader:
+
+    authd node moved node-2 192.0.2.22:7301
+
+DNS keeps working meanwhile.
+`
+}
+
+func (c *nodeMovedCmd) Run(s *session) error {
+	known, err := s.api.Cluster(s.Ctx)
+	if err != nil {
+		return err
+	}
+	for _, n := range known.Nodes {
+		if n.ID == c.ID {
+			reply, err := s.api.AddNode(s.Ctx, api.NewMember{ID: n.ID, Address: c.Address})
+			if err != nil {
+				return err
+			}
+			return s.print(reply, "%s is at %s", c.ID, c.Address)
+		}
+	}
+	return fmt.Errorf("%s is not a member: authd node list shows them", c.ID)
+}
+
+type nodeAuthorityCmd struct {
+	clientFlags
+
+	Dir string `arg:"" type:"existingdir" help:"Directory with ca.pem and ca.key."`
+}
+
+func (nodeAuthorityCmd) Help() string {
+	return `Moves the cluster to another CA, or gives it one.
+
+First add the new ca.pem to the file link.ca_file on every node. After a minute, all nodes trust both CAs.
+
+Then type this. Each node gets a new certificate at once, without a restart:
+
+    authd node authority ./new-ca
+
+When the metric authd_certificate_expiry_timestamp_seconds has changed on all nodes, remove the old CA from
+link.ca_file. Its certificates are worthless from then on.
+`
+}
+
+func (c *nodeAuthorityCmd) Run(s *session) error {
+	certificate, err := os.ReadFile(filepath.Join(c.Dir, "ca.pem"))
+	if err != nil {
+		return err
+	}
+	key, err := os.ReadFile(filepath.Join(c.Dir, "ca.key"))
+	if err != nil {
+		return err
+	}
+	body := api.NewAuthority{Certificate: string(certificate), Key: api.PrivateText(key)}
+	if err := s.api.SetAuthority(s.Ctx, body); err != nil {
+		return err
+	}
+	return s.print(nil, "nodes get their certificates from the CA in %s from now on", c.Dir)
+}

@@ -1,0 +1,376 @@
+package cli
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"maps"
+	"net/netip"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+
+	"authd/api"
+	"authd/internal/agent"
+	"authd/internal/cmdenv"
+)
+
+// poolCmd is `authd pool`.
+type poolCmd struct {
+	clientFlags
+
+	Set    poolSetCmd    `cmd:"" help:"Add or change a pool."`
+	List   poolListCmd   `cmd:"" help:"List pools."`
+	Show   poolShowCmd   `cmd:"" help:"Show a pool."`
+	Move   poolMoveCmd   `cmd:"" help:"Change the mail vendor: move each domain to another pool when it is ready there."`
+	Remove poolRemoveCmd `cmd:"" help:"Remove a pool that no domain uses."`
+}
+
+func (poolCmd) Help() string {
+	return `Each domain is in a pool, usually in "default". A change of a pool reaches all its domains at once, and no customer has to do anything.
+
+    authd pool show default
+    authd pool set default --add-spf ip4:198.51.100.0/24
+    authd domain set send.customer.example --pool bulk
+`
+}
+
+type poolSetCmd struct {
+	Pool          string            `arg:"" help:"Short id: a to z, 0 to 9 and hyphens."`
+	Vendor        string            `placeholder:"VENDOR" help:"Set what a mail vendor needs: SPF, the bounce host's MX, the algorithm and the emergency wait. Other flags override it. For a pool that has other senders, also give --spf and --mx. none: the pool sends through your own mail servers again; give their --spf and --mx."`
+	Region        string            `with:"vendor" placeholder:"REGION" help:"With --vendor: the region of your account there, such as eu-central-1."`
+	SPF           []string          `name:"spf" placeholder:"MECHANISM" help:"SPF mechanisms, such as ip4:192.0.2.0/24 or include:amazonses.com. They replace all present ones."`
+	AddSPF        []string          `name:"add-spf" placeholder:"MECHANISM" help:"Add these SPF mechanisms."`
+	RemoveSPF     []string          `name:"remove-spf" placeholder:"MECHANISM" help:"Remove these SPF mechanisms."`
+	SPFAll        *string           `name:"spf-all" placeholder:"ALL" help:"~all or -all."`
+	MX            []string          `name:"mx" sep:"none" placeholder:"'PREFERENCE HOST'" help:"Mail servers that receive bounces, such as '10 mx1.p-dns.test.'."`
+	ClickA        []string          `name:"click-a" xor:"click-a" placeholder:"ADDRESS" help:"IPv4 addresses of the link host. Many clients use only the lowest one."`
+	ClickAAAA     []string          `name:"click-aaaa" xor:"click-aaaa" placeholder:"ADDRESS" help:"IPv6 addresses of the link host."`
+	ClickCNAME    *string           `name:"click-cname" xor:"click-a,click-aaaa" placeholder:"NAME" help:"Name to which the link host points, instead of addresses."`
+	CAA           []string          `name:"caa" sep:"none" placeholder:"CA" help:"CAs that may issue certificates for link hosts, such as letsencrypt.org. The customers' own CAA records do not count there then. Empty: no CAA records."`
+	DMARC         *string           `name:"dmarc" placeholder:"POLICY" help:"DMARC policy of the pool's delegated domains; empty: none, so that of the domain above applies."`
+	Algorithm     []string          `placeholder:"NAME" help:"rsa2048, ed25519 or both."`
+	Period        *string           `placeholder:"DURATION" help:"Time from one rotation to the next, such as 2160h."`
+	EmergencyWait *string           `name:"emergency-wait" placeholder:"DURATION" help:"How long a stolen key stays valid for mail servers that don't have the next one yet (default: 10m)."`
+	Delay         map[string]string `placeholder:"NAME=DURATION" help:"Other key rotation delays, such as publish_safety=24h. authd pool show POOL -o json has their names, below dkim."`
+	Label         map[string]string `placeholder:"NAME=VALUE" help:"Labels. They replace all present ones."`
+	Delegated     *bool             `negatable:"" help:"New customers delegate a name, such as send.customer.example. Otherwise they add CNAMEs."`
+	Selector      *string           `placeholder:"PATTERN" help:"DKIM selectors of new customers in mode cname, with {n} for the number, such as mailer{n}."`
+	Bounce        *string           `placeholder:"NAME" help:"Name of the bounce host in the DNS of new customers in mode cname."`
+	Click         *string           `placeholder:"NAME" help:"Name of the link host there."`
+	Replies       *string           `placeholder:"HOST" help:"Mail host that takes replies to mail from delegated names; empty: those in --mx, but never a mail vendor's."`
+	AlsoSigns     *string           `placeholder:"DOMAIN" help:"A domain of your own that signs all mail of the pool too, so that complaints reach you; empty: none."`
+	Tenants       *string           `placeholder:"ID,..." help:"Only these tenants may use the pool; empty: all tenants."`
+	AddTenant     string            `alone:"" with:"remove-tenant," placeholder:"ID" help:"Let one more tenant use a pool that is limited to some."`
+	RemoveTenant  string            `alone:"" with:"add-tenant," placeholder:"ID" help:"Keep a tenant's new domains out of the pool. Those that are in it stay."`
+	KeepPending   *bool             `negatable:"" help:"Keep domains whose customers have not added the records yet. Otherwise they end after 14 days. Needs --tenants."`
+	File          string            `alone:"" placeholder:"FILE" help:"File with the whole pool as JSON, instead of flags; '-' reads standard input."`
+}
+
+func (poolSetCmd) Help() string {
+	return `Changes only what you give, for all domains of the pool at once. A pool that does not exist is added. If the pool has ten
+domains or more, the command asks first. authd log --undo undoes the change.
+
+Mail vendors for --vendor are ` + strings.Join(agent.Vendors(), " and ") + `: see docs/vendors.md.
+
+A pool's addresses are in the SPF records of all its domains. So anyone who has a domain in the pool may send from
+these addresses. If they are for some tenants only, name these with --tenants. Other domains that are in the pool
+already stay: the reply lists them, and "authd domain set DOMAIN --pool OTHER" moves them.
+
+Examples:
+
+    authd pool set default --spf ip4:192.0.2.0/24 --spf ip6:2001:db8:25::/48 --mx "10 mx1.p-dns.test."
+    authd pool set default --add-spf ip4:198.51.100.0/24
+    authd pool set default --click-cname edge.p-dns.test.
+    authd pool set default --caa "letsencrypt.org; accounturi=https://acme-v02.api.letsencrypt.org/acme/acct/1"
+    authd pool set bulk --period 720h --algorithm rsa2048,ed25519
+    authd pool set ses --vendor ses --region eu-central-1 --tenants acme,zeta
+    authd pool set dedicated --tenants acme,zeta
+    authd pool set dedicated --add-tenant hooli
+    authd pool set dedicated --tenants ""
+    authd pool show bulk -o json | authd pool set bulk2 --file -
+`
+}
+
+func (c *poolSetCmd) Run(s *session) error {
+	if c.AddTenant != "" || c.RemoveTenant != "" {
+		return c.admit(s)
+	}
+	set, before, err := c.write(s)
+	if err != nil {
+		return err
+	}
+	var left []string
+	if before.Vendor != set.Vendor {
+		left = s.vendorsLeft(before.Vendor)
+	}
+	return s.show(set, func(w io.Writer) {
+		fmt.Fprintf(w, "pool %s set\n", c.Pool)
+		if c.Vendor != "" {
+			printPool(w, &set)
+		}
+		printWarnings(w, &set)
+		printLeft(w, left)
+		if was, now := before.DKIM.Algorithms, set.DKIM.Algorithms; len(was) > 0 && !slices.Equal(was, now) {
+			fmt.Fprintf(w, "This is for domains that you add from now on. Those that are there keep signing with %s.\n"+
+				"New customers with CNAMEs add %d records for their keys, and not %d.\n",
+				strings.Join(was, " and "), len(now)*3, len(was)*3)
+		}
+	})
+}
+
+// write also gives what a changed pool was before.
+func (c *poolSetCmd) write(s *session) (set api.Pool, before api.PoolSpec, err error) {
+	change := c.change
+	if c.File != "" {
+		var whole api.PoolSpec
+		if err := s.readPool(c.File, &whole); err != nil {
+			return set, before, err
+		}
+		change = func(p *api.PoolSpec) error {
+			*p = whole
+			return nil
+		}
+	}
+	set, err = s.api.ChangePool(s.Ctx, c.Pool, func(p *api.PoolSpec) error {
+		before = *p
+		return change(p)
+	})
+	return set, before, err
+}
+
+// printWarnings prints what of a pool cannot work.
+func printWarnings(w io.Writer, p *api.Pool) {
+	for _, text := range p.Warnings {
+		fmt.Fprintf(w, "warning: %s\n", text)
+	}
+}
+
+func (s *session) readPool(file string, body *api.PoolSpec) error {
+	in := s.Stdin
+	if file != "-" {
+		f, err := os.Open(file)
+		if err != nil {
+			return fmt.Errorf("reading pool: %w", err)
+		}
+		defer f.Close()
+		in = f
+	}
+	// As "pool show -o json" prints it: with an id and a serial that are not copied.
+	var pool api.Pool
+	d := json.NewDecoder(in)
+	d.DisallowUnknownFields()
+	if err := d.Decode(&pool); err != nil {
+		return fmt.Errorf("reading pool from %s: %w", file, err)
+	}
+	*body = pool.PoolSpec
+	return nil
+}
+
+// change applies the flags that were given.
+func (c *poolSetCmd) change(p *api.PoolSpec) error {
+	if c.Vendor != "" {
+		if err := c.setVendor(p); err != nil {
+			return err
+		}
+	}
+	notEmpty := func(list []string) []string {
+		return slices.DeleteFunc(slices.Clone(list), func(one string) bool { return one == "" })
+	}
+	if c.SPF != nil {
+		p.SPF = notEmpty(c.SPF)
+	}
+	among := func(list []string, one string) bool {
+		return slices.ContainsFunc(list, func(other string) bool { return usualSPF(other) == usualSPF(one) })
+	}
+	for _, one := range c.AddSPF {
+		if !among(p.SPF, one) {
+			p.SPF = append(p.SPF, one)
+		}
+	}
+	for _, one := range c.RemoveSPF {
+		if !among(p.SPF, one) {
+			return fmt.Errorf("--remove-spf: the pool has no %q, only %s", one, strings.Join(p.SPF, " "))
+		}
+	}
+	p.SPF = slices.DeleteFunc(p.SPF, func(one string) bool { return among(c.RemoveSPF, one) })
+	if c.MX != nil {
+		p.MX = nil
+		for _, text := range notEmpty(c.MX) {
+			preference, host, _ := strings.Cut(strings.TrimSpace(text), " ")
+			n, err := strconv.ParseUint(preference, 10, 16)
+			if err != nil || strings.TrimSpace(host) == "" {
+				return cmdenv.Usagef("--mx: %q is not a preference and a host, such as '10 mx1.p-dns.test.'", text)
+			}
+			p.MX = append(p.MX, api.MX{Preference: uint16(n), Host: strings.TrimSpace(host)})
+		}
+	}
+	if c.ClickA != nil {
+		p.Click.A, p.Click.CNAME = notEmpty(c.ClickA), ""
+	}
+	if c.ClickAAAA != nil {
+		p.Click.AAAA, p.Click.CNAME = notEmpty(c.ClickAAAA), ""
+	}
+	if c.ClickCNAME != nil {
+		if p.Click.CNAME = *c.ClickCNAME; p.Click.CNAME != "" {
+			p.Click.A, p.Click.AAAA = nil, nil
+		}
+	}
+	if c.CAA != nil {
+		p.CAA = notEmpty(c.CAA)
+	}
+	if c.Algorithm != nil {
+		p.DKIM.Algorithms = c.Algorithm
+	}
+	if c.Label != nil {
+		p.Labels = c.Label
+	}
+	if c.Delegated != nil {
+		p.Delegated = *c.Delegated
+	}
+	for _, of := range []struct{ given, to *string }{
+		{c.SPFAll, &p.SPFAll}, {c.DMARC, &p.DMARC}, {c.Period, &p.DKIM.Period}, {c.EmergencyWait, &p.DKIM.EmergencyWait},
+		{c.Selector, &p.Names.DKIM}, {c.Bounce, &p.Names.Bounce}, {c.Click, &p.Names.Click}, {c.AlsoSigns, &p.AlsoSigns}, {c.Replies, &p.Replies},
+	} {
+		if of.given != nil {
+			*of.to = *of.given
+		}
+	}
+	delays := p.DKIM.Delays()
+	for name, value := range c.Delay {
+		if delays[name] == nil {
+			return cmdenv.Usagef("--delay: %q is none of %s", name, strings.Join(slices.Sorted(maps.Keys(delays)), ", "))
+		}
+		*delays[name] = value
+	}
+	if c.KeepPending != nil {
+		p.KeepPending = c.KeepPending
+	}
+	if c.Tenants != nil {
+		p.Tenants = strings.FieldsFunc(*c.Tenants, func(r rune) bool { return r == ',' || r == ' ' })
+	}
+	return nil
+}
+
+// usualSPF writes a mechanism as the API does, where it is one: ip4:192.0.2.1/32 is
+// ip4:192.0.2.1.
+func usualSPF(mechanism string) string {
+	kind, text, _ := strings.Cut(mechanism, ":")
+	if kind == "include" {
+		return kind + ":" + strings.ToLower(strings.TrimSuffix(text, "."))
+	}
+	if p, err := netip.ParsePrefix(text); err == nil && !p.IsSingleIP() {
+		return kind + ":" + p.String()
+	} else if err == nil {
+		text = p.Addr().String()
+	}
+	if a, err := netip.ParseAddr(text); err == nil {
+		return kind + ":" + a.String()
+	}
+	return mechanism
+}
+
+type poolListCmd struct{}
+
+func (poolListCmd) Help() string { return "    authd pool list\n" }
+
+func (c *poolListCmd) Run(s *session) error {
+	items, err := collect(s.api.Pools(s.Ctx))
+	if err != nil {
+		return err
+	}
+	return s.show(items, func(w io.Writer) {
+		row(w, "POOL", "SPF", "MX", "CLICK", "ALGORITHMS", "PERIOD", "TENANTS")
+		for _, p := range items {
+			row(w, p.ID, strings.Join(p.SPF, " ")+" "+p.SPFAll, mxText(p.MX), clickText(&p.PoolSpec), strings.Join(p.DKIM.Algorithms, " "), p.DKIM.Period, tenantsText(p.Tenants))
+		}
+	})
+}
+
+func tenantsText(list []string) string {
+	if len(list) == 0 {
+		return "all"
+	}
+	return strings.Join(list, " ")
+}
+
+func mxText(mx []api.MX) string {
+	parts := make([]string, len(mx))
+	for i, m := range mx {
+		parts[i] = fmt.Sprintf("%d %s", m.Preference, m.Host)
+	}
+	return strings.Join(parts, ", ")
+}
+
+func clickText(p *api.PoolSpec) string {
+	if p.Click.CNAME != "" {
+		return p.Click.CNAME
+	}
+	return strings.Join(append(append([]string(nil), p.Click.A...), p.Click.AAAA...), " ")
+}
+
+type poolShowCmd struct {
+	Pool string `arg:"" help:"Pool."`
+}
+
+func (poolShowCmd) Help() string { return "    authd pool show default\n" }
+
+func (c *poolShowCmd) Run(s *session) error {
+	p, err := s.api.Pool(s.Ctx, c.Pool)
+	if err != nil {
+		return err
+	}
+	return s.show(p, func(w io.Writer) {
+		printPool(w, &p)
+		printWarnings(w, &p)
+	})
+}
+
+func printPool(w io.Writer, p *api.Pool) {
+	row(w, "pool", p.ID)
+	if p.Vendor != "" {
+		row(w, "mail vendor", p.Vendor)
+	}
+	row(w, "SPF", strings.TrimSpace(strings.Join(p.SPF, " ")+" "+p.SPFAll))
+	row(w, "bounce MX", mxText(p.MX))
+	row(w, "replies to", p.Replies)
+	row(w, "click", clickText(&p.PoolSpec))
+	row(w, "certificates from", strings.Join(p.CAA, ", "))
+	row(w, "DMARC", p.DMARC)
+	row(w, "DKIM", strings.TrimSpace(strings.Join(p.DKIM.Algorithms, " ")+" every "+p.DKIM.Period))
+	row(w, "emergency wait", p.DKIM.EmergencyWait+": a stolen key stays valid this long, unless all mail servers get the next one sooner")
+	row(w, "also signs", p.AlsoSigns)
+	if p.Delegated {
+		row(w, "customers add", "NS records")
+	}
+	if names := strings.Join(strings.Fields(p.Names.DKIM+" "+p.Names.Bounce+" "+p.Names.Click), " "); names != "" {
+		row(w, "customers' names", names)
+	}
+	row(w, "labels", labelText(p.Labels))
+	row(w, "tenants", tenantsText(p.Tenants))
+	if p.KeepPending != nil && *p.KeepPending {
+		row(w, "pending domains", "stay")
+	}
+}
+
+type poolRemoveCmd struct {
+	Pool string `arg:"" help:"Pool."`
+}
+
+func (poolRemoveCmd) Help() string { return "    authd pool remove old\n" }
+
+func (c *poolRemoveCmd) Run(s *session) error {
+	pool, err := s.api.Pool(s.Ctx, c.Pool)
+	if err != nil {
+		return err
+	}
+	if err := s.api.RemovePool(s.Ctx, c.Pool); err != nil {
+		return err
+	}
+	left := s.vendorsLeft(pool.Vendor)
+	return s.show(nil, func(w io.Writer) {
+		fmt.Fprintf(w, "pool %s removed\n", c.Pool)
+		printLeft(w, left)
+	})
+}

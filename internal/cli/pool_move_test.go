@@ -1,0 +1,176 @@
+package cli
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"authd/api"
+	"authd/internal/cmdenv"
+)
+
+// A domain is ready at an account, and not at a vendor. So the command must know which account sends for the next pool.
+func TestPoolMoveKnowsTheNextAccount(t *testing.T) {
+	list := &api.SignerList{
+		Vendors: []api.Vendor{
+			{Name: "ses-eu", Account: api.VendorAccount{Kind: "ses"}}, {Name: "ses-us", Account: api.VendorAccount{Kind: "ses"}},
+			{Name: "postmark", Account: api.VendorAccount{Kind: "postmark"}},
+		},
+		Items: []api.SignerState{{Signer: api.Signer{Name: "mx-1"}, TokenValid: true}, {Signer: api.Signer{Name: "ses-eu"}, TokenValid: true}},
+	}
+	for _, c := range []struct {
+		from, to, account string
+		want, wrong       string
+	}{
+		{"ses", "postmark", "", "postmark", ""},
+		{"ses", "", "", "mx-1", ""},
+		{"postmark", "ses", "", "", "--account"},
+		{"postmark", "ses", "ses-us", "ses-us", ""},
+		{"ses", "ses", "ses-us", "ses-us", ""},
+		{"ses", "ses", "ses-asia", "", "no agent has reported from an account ses-asia"},
+		{"postmark", "postmark", "", "", "--account"},
+		{"ses", "mailgun", "", "", "nobody has reported"},
+	} {
+		names, err := (&poolMoveCmd{Account: c.account}).next(&api.Pool{PoolSpec: api.PoolSpec{Vendor: c.from}}, &api.Pool{PoolSpec: api.PoolSpec{Vendor: c.to}}, list)
+		if got := strings.Join(names, " "); got != c.want || (err == nil) != (c.wrong == "") || err != nil && !strings.Contains(err.Error(), c.wrong) {
+			t.Errorf("%+v: %q, %v", c, got, err)
+		}
+		if slices.Contains(names, "ses-eu") {
+			t.Errorf("%+v: the old account, or an agent as a mail server", c)
+		}
+	}
+}
+
+// The command sends one request for each domain, and none of them concerns many. So it counts them itself.
+func TestPoolMoveAsksBeforeItMovesManyDomains(t *testing.T) {
+	for count, asks := range map[int]bool{askFrom - 1: false, askFrom: true} {
+		changes := 0
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			var out any = api.Domain{ID: "x"}
+			switch {
+			case r.Method != http.MethodGet:
+				changes++
+				w.WriteHeader(http.StatusTeapot)
+			case path.Dir(r.URL.Path) == "/v1/pools":
+				out = api.Pool{ID: path.Base(r.URL.Path)}
+			case r.URL.Path == "/v1/signers":
+				out = api.SignerList{Items: []api.SignerState{{TokenValid: true}}}
+			case r.URL.Path == "/v1/domains":
+				out = api.DomainList{Items: slices.Repeat([]api.Domain{{ID: "x", State: "verified"}}, count)}
+			}
+			w.Header().Set("Content-Type", "application/json")
+			if err := json.NewEncoder(w).Encode(out); err != nil {
+				t.Error(err)
+			}
+		}))
+		s, err := newSession(&cmdenv.Env{Ctx: t.Context(), Stdout: io.Discard, Stderr: io.Discard}, &clientFlags{Addr: server.URL})
+		if err != nil {
+			t.Fatal(err)
+		}
+		err = (&poolMoveCmd{From: "a", To: "b"}).Run(s)
+		if asked := strings.Contains(fmt.Sprint(err), "this moves 10 domains from pool a to b"); asked != asks || (changes == 0) != asks {
+			t.Errorf("%d domains, %d changes: %v", count, changes, err)
+		}
+		server.Close()
+	}
+}
+
+// movePlatform is an API with pools and domains. The ID of a domain is its place in the list. The pool postmark has that vendor.
+type movePlatform struct {
+	*testing.T
+	domains []api.Domain
+}
+
+func (p *movePlatform) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	var out any
+	switch last := path.Base(r.URL.Path); {
+	case r.URL.Path == "/v1/pools/postmark":
+		out = api.Pool{ID: last, PoolSpec: api.PoolSpec{Vendor: last, OwnFrom: true}}
+	case path.Dir(r.URL.Path) == "/v1/pools":
+		out = api.Pool{ID: last}
+	case last == "signers":
+		out = api.SignerList{Items: []api.SignerState{{TokenValid: true}}, Vendors: []api.Vendor{{Name: "postmark", Account: api.VendorAccount{Kind: "postmark"}}}}
+	case last == "domains":
+		out = api.DomainList{Items: slices.DeleteFunc(slices.Clone(p.domains), func(d api.Domain) bool { return d.Pool != r.URL.Query().Get("pool") })}
+	default:
+		i, _ := strconv.Atoi(last)
+		var patch api.DomainPatch
+		if json.NewDecoder(r.Body).Decode(&patch) == nil {
+			p.domains[i].Pool, p.domains[i].Labels = *patch.Pool, *patch.Labels
+		}
+		out = p.domains[i]
+	}
+	w.Header().Set("Content-Type", "application/json")
+	if err := json.NewEncoder(w).Encode(out); err != nil {
+		p.Error(err)
+	}
+}
+
+func (p *movePlatform) add(name, pool string, at ...api.DomainVendor) {
+	p.domains = append(p.domains, api.Domain{
+		ID: strconv.Itoa(len(p.domains)), Domain: name, Registrable: strings.TrimPrefix(name, "send."), Tenant: "acme", Pool: pool, State: "verified", Vendors: at,
+	})
+}
+
+// move types the command. It gives the pool of each domain afterwards.
+func (p *movePlatform) move(from, to string) (pools []string, complaints string, err error) {
+	server := httptest.NewServer(p)
+	defer server.Close()
+	var stderr strings.Builder
+	s, err := newSession(&cmdenv.Env{Ctx: p.Context(), Stdout: io.Discard, Stderr: &stderr}, &clientFlags{Addr: server.URL})
+	if err != nil {
+		p.Fatal(err)
+	}
+	err = (&poolMoveCmd{From: from, To: to}).Run(s)
+	for _, d := range p.domains {
+		pools = append(pools, d.Pool)
+	}
+	return pools, stderr.String(), err
+}
+
+func TestPoolMoveUndoesOneMoveAfterTheOther(t *testing.T) {
+	p := &movePlatform{T: t}
+	for _, pool := range []string{"a", "b", "c"} {
+		p.add(pool+".example", pool)
+	}
+	for _, step := range [][3]string{{"a", "b", "b b c"}, {"b", "c", "c c c"}, {"c", "b", "b b c"}, {"b", "a", "a b c"}} {
+		if pools, _, err := p.move(step[0], step[1]); err != nil || strings.Join(pools, " ") != step[2] {
+			t.Fatalf("from %s to %s: the domains are in %s, want %s: %v", step[0], step[1], pools, step[2], err)
+		}
+	}
+	for _, d := range p.domains {
+		if len(d.Labels) > 0 {
+			t.Errorf("%s still has the labels %v", d.Domain, d.Labels)
+		}
+	}
+}
+
+// Some customers lack the wildcard, and one could no longer write from the address that they typed.
+func TestPoolMoveListsAllWhoStay(t *testing.T) {
+	p, ready := &movePlatform{T: t}, api.DomainVendor{Name: "postmark", AtVendor: api.AtVendor{State: api.VendorReady}}
+	p.add("moves.example", "own", ready)
+	p.add("send.zed.example", "own", ready)
+	want := []string{"send.zed.example: postmark refuses mail From: zed.example for it, so the customer has to add CNAMEs: authd add zed.example --tenant acme --pool postmark."}
+	for i := range 2 * askFrom {
+		name := fmt.Sprintf("c%d.example", i)
+		reason := "the customer's DNS lacks the record *._domainkey." + name
+		p.add(name, "own", api.DomainVendor{Name: "postmark", AtVendor: api.AtVendor{State: api.VendorFailed, Reason: reason}})
+		want = append(want, name+": "+reason)
+	}
+	pools, complaints, err := p.move("own", "postmark")
+	if pools[0] != "postmark" || slices.Contains(pools[1:], "postmark") || !strings.Contains(fmt.Sprint(err), "21 stay in own") {
+		t.Errorf("the domains are in %s: %v", pools, err)
+	}
+	for _, line := range want {
+		if !strings.Contains(complaints, "\n"+line) {
+			t.Errorf("%q is not in\n%s", line, complaints)
+		}
+	}
+}

@@ -1,0 +1,69 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"authd/api"
+	"authd/internal/agent"
+	"authd/internal/cmdenv"
+)
+
+// setVendor has a pool send through a mail vendor. Mail of the pool's other senders would fail SPF without their mechanisms, and
+// bounces would be lost without their hosts. So a pool loses neither unless flags say what it shall have.
+func (c *poolSetCmd) setVendor(p *api.PoolSpec) error {
+	if c.Vendor == "none" {
+		p.Vendor, p.OwnFrom = "", false
+		return nil
+	}
+	spf, mx := p.SPF, p.MX
+	if err := agent.SetVendor(p, c.Vendor, c.Region); err != nil {
+		return cmdenv.Usagef("%v", err)
+	}
+	spf = slices.DeleteFunc(slices.Clone(spf), func(one string) bool { return c.SPF != nil || slices.Contains(p.SPF, one) })
+	mx = slices.DeleteFunc(slices.Clone(mx), func(one api.MX) bool { return c.MX != nil || slices.Contains(p.MX, one) })
+	var lost []string
+	if len(spf) > 0 {
+		lost = append(lost, "SPF "+strings.Join(spf, " "))
+	}
+	if len(mx) > 0 {
+		lost = append(lost, "bounce MX "+mxText(mx))
+	}
+	if len(lost) > 0 {
+		return cmdenv.Usagef("--vendor: pool %s has other senders: make another pool for the vendor, or give this pool's full --spf and --mx lists. It would lose %s",
+			c.Pool, strings.Join(lost, ", and "))
+	}
+	return nil
+}
+
+// vendorsLeft names the mail vendors of a kind if no pool sends through one any more. Without an answer, it names none: authd signer
+// list tells the same.
+func (s *session) vendorsLeft(kind string) (names []string) {
+	if kind == "" {
+		return nil
+	}
+	for p, err := range s.api.Pools(s.Ctx) {
+		if err != nil || p.Vendor == kind {
+			return nil
+		}
+	}
+	list, err := s.api.Signers(s.Ctx)
+	if err != nil {
+		return nil
+	}
+	for _, v := range list.Vendors {
+		if v.Account.Kind == kind {
+			names = append(names, v.Name)
+		}
+	}
+	return names
+}
+
+// printLeft says what is still to do at vendors that no pool sends through any more.
+func printLeft(w io.Writer, vendors []string) {
+	for _, name := range vendors {
+		fmt.Fprintf(w, "No pool sends through the mail vendor %s now. %s\n", name, api.LeaveVendor(name))
+	}
+}

@@ -1,0 +1,216 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+	"strings"
+
+	"authd/api"
+	"authd/zone"
+)
+
+// recordCmd is `authd record`.
+type recordCmd struct {
+	clientFlags
+
+	List   recordListCmd   `cmd:"" help:"List your records in a platform zone, or a domain's extra records."`
+	Set    recordSetCmd    `cmd:"" help:"Set the records of one name and type."`
+	Add    recordAddCmd    `cmd:"" help:"Add values to the records of one name and type."`
+	Remove recordRemoveCmd `cmd:"" help:"Remove the records of one name and type, or some of their values."`
+}
+
+func (recordCmd) Help() string {
+	return `You can add records to your platform zones, and to domains that customers delegated. The name says which zone or domain
+is meant.
+
+    authd record set mx1.p-dns.test A 192.0.2.25
+    authd record set send.customer.example CAA '0 issue "ca.example"'
+    authd record list send.customer.example
+
+If several tenants claim a domain, write the domain's ID in place of its name: www.ID.
+`
+}
+
+// owner is the platform zone or the domain that a name is in.
+type owner struct {
+	api.RecordsOf
+	name string // of the zone or domain, or the domain's ID
+	rest string // the name within it; @ is the zone or domain itself
+	zone bool   // it is a platform zone
+}
+
+// ownerOf finds the zone or domain whose name is the longest end of a name.
+func (s *session) ownerOf(name string) (owner, error) {
+	zones, err := collect(s.api.Zones(s.Ctx))
+	if err != nil && !api.HasStatus(err, http.StatusForbidden) { // a tenant's token sees no zones, and changes none
+		return owner{}, err
+	}
+	name = strings.TrimSuffix(name, ".")
+	for at, more := name, true; more; _, at, more = strings.Cut(at, ".") {
+		o := owner{name: at, rest: strings.TrimSuffix(strings.TrimSuffix(name, at), ".")}
+		if o.rest == "" {
+			o.rest = "@"
+		}
+		if slices.ContainsFunc(zones, func(z api.Zone) bool { return strings.EqualFold(strings.TrimSuffix(z.Zone, "."), at) }) {
+			o.RecordsOf, o.zone = api.OfZone(at), true
+			return o, nil
+		}
+		d, err := s.api.Domain(s.Ctx, at)
+		if n, _ := zone.ReadHost(at); err == nil && (d.ID == at || d.Domain == n.Host()) { // not one below the name
+			o.RecordsOf = api.OfDomain(at)
+			return o, nil
+		}
+		if err != nil && !api.HasStatus(err, http.StatusNotFound) && !api.HasStatus(err, http.StatusUnprocessableEntity) {
+			return owner{}, err
+		}
+	}
+	return owner{}, fmt.Errorf("%s is in no platform zone, and in no domain: authd list and authd zone list show them", bounded(name))
+}
+
+type recordListCmd struct {
+	Name   string `arg:"" help:"Platform zone, domain or a domain's ID."`
+	Served bool   `help:"All records that DNS answers, also those that authd manages."`
+}
+
+func (recordListCmd) Help() string {
+	return `    authd record list p-dns.test
+    authd record list send.customer.example --served
+`
+}
+
+func (c *recordListCmd) Run(s *session) error {
+	if d, err := s.api.Domain(s.Ctx, c.Name); err == nil {
+		c.Name = d.ID
+	}
+	of, err := s.ownerOf(c.Name)
+	if err != nil {
+		return err
+	}
+	if of.rest != "@" {
+		return fmt.Errorf("%s is neither a platform zone nor a domain, but a name in %s: authd record list %s", bounded(c.Name), of.name, of.name)
+	}
+	list := s.api.Records
+	if c.Served {
+		list = s.api.Served
+	}
+	all, err := list(s.Ctx, of.RecordsOf)
+	if err != nil {
+		return err
+	}
+	return s.show(all, func(w io.Writer) { printRecords(w, all.Items...) })
+}
+
+// printRecords prints records as a zone file has them.
+func printRecords(w io.Writer, sets ...api.RecordRR) {
+	for _, set := range sets {
+		printRecord(w, set.Name, set.Type, set.TTL, set.Values)
+	}
+}
+
+func printRecord(w io.Writer, name, recordType string, ttl uint32, values []string) {
+	for _, v := range values {
+		fmt.Fprintf(w, "%s\t%d\tIN\t%s\t%s\n", name, ttl, recordType, v)
+	}
+}
+
+type recordSetCmd struct {
+	Name   string   `arg:"" help:"Whole name, such as mx1.p-dns.test or www.send.customer.example."`
+	Type   string   `arg:"" help:"Type, such as TXT or CAA."`
+	Values []string `arg:"" help:"Values, as in a zone file. Names end with a dot."`
+	TTL    uint32   `name:"ttl" placeholder:"SECONDS" help:"60 to 86400."`
+	Only   bool     `help:"Remove the name's records of other types too, for example to replace addresses by a CNAME."`
+}
+
+func (recordSetCmd) Help() string {
+	return `The new values replace the old ones. Names that authd manages are refused. The default TTL is 3600 in a platform zone.
+In a domain, it is 300, and 3600 for TXT records at the domain itself, to match the SPF record there.
+
+    authd record set mx1.p-dns.test A 192.0.2.25
+    authd record set www.p-dns.test CNAME cdn.example. --only
+    authd record set send.customer.example TXT "site-verification=123"
+    authd record set default._bimi.send.customer.example TXT "v=BIMI1; l=https://customer.example/logo.svg"
+`
+}
+
+const zoneRecordTTL = 3600 // of new records in a platform zone, in seconds
+
+func (c *recordSetCmd) Run(s *session) error {
+	of, err := s.ownerOf(c.Name)
+	if err != nil {
+		return err
+	}
+	spec := api.RecordSpec{TTL: c.TTL, Values: c.Values}
+	if spec.TTL == 0 && of.zone {
+		spec.TTL = zoneRecordTTL
+	}
+	var options []api.Option
+	if c.Only {
+		options = append(options, api.OnlyType())
+	}
+	now, err := s.api.SetRecord(s.Ctx, of.RecordsOf, of.rest, c.Type, spec, options...)
+	if err != nil {
+		return err
+	}
+	return s.print(now, "%s %s set", c.Name, strings.ToUpper(c.Type))
+}
+
+type recordAddCmd struct {
+	Name   string   `arg:"" help:"Whole name."`
+	Type   string   `arg:"" help:"Type, such as TXT."`
+	Values []string `arg:"" help:"Values to add, as in a zone file. Names end with a dot."`
+	TTL    uint32   `name:"ttl" placeholder:"SECONDS" help:"TTL of all values of this name and type (default: unchanged, or 300 for the first value)."`
+}
+
+func (recordAddCmd) Help() string {
+	return `Use this for ACME challenges. Two certificates may have their challenges at the same name: each client
+adds its own value, and removes it afterwards. To add a value again changes nothing.
+
+    authd record add _acme-challenge.send.customer.example TXT kQd0vnv4sHDqVbHGTKPZ9uCk
+    authd record remove _acme-challenge.send.customer.example TXT kQd0vnv4sHDqVbHGTKPZ9uCk
+`
+}
+
+func (c *recordAddCmd) Run(s *session) error {
+	return s.changeRecord(c.Name, c.Type, api.RecordChange{Add: c.Values, TTL: c.TTL})
+}
+
+type recordRemoveCmd struct {
+	Name   string   `arg:"" help:"Whole name."`
+	Type   string   `arg:"" help:"Type."`
+	Values []string `arg:"" optional:"" help:"Values to remove (default: all)."`
+}
+
+func (recordRemoveCmd) Help() string {
+	return `    authd record remove mx1.p-dns.test A
+    authd record remove send.customer.example TXT "site-verification=123"
+`
+}
+
+func (c *recordRemoveCmd) Run(s *session) error {
+	if len(c.Values) > 0 {
+		return s.changeRecord(c.Name, c.Type, api.RecordChange{Remove: c.Values})
+	}
+	of, err := s.ownerOf(c.Name)
+	if err != nil {
+		return err
+	}
+	if err := s.api.RemoveRecord(s.Ctx, of.RecordsOf, of.rest, c.Type); err != nil {
+		return err
+	}
+	return s.print(nil, "%s %s removed", c.Name, strings.ToUpper(c.Type))
+}
+
+// changeRecord adds and removes values of one name and type.
+func (s *session) changeRecord(name, recordType string, change api.RecordChange) error {
+	of, err := s.ownerOf(name)
+	if err != nil {
+		return err
+	}
+	now, err := s.api.ChangeRecord(s.Ctx, of.RecordsOf, of.rest, recordType, change)
+	if err != nil {
+		return err
+	}
+	return s.print(now, "%s %s set, values now: %d", name, strings.ToUpper(recordType), len(now.Values))
+}

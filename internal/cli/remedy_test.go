@@ -1,0 +1,19 @@
+package cli
+
+import (
+	"fmt"
+	"net"
+	"strings"
+	"syscall"
+	"testing"
+)
+
+// TestJoinBehindFirewallSaysWhatToOpen has the error of a machine that the first node's firewall does not let in.
+func TestJoinBehindFirewallSaysWhatToOpen(t *testing.T) {
+	for _, cause := range []error{syscall.ETIMEDOUT, syscall.ECONNREFUSED} {
+		err := fmt.Errorf("joining by way of 192.0.2.11:7301: %w", &net.OpError{Op: "dial", Net: "tcp", Err: cause})
+		if said := remedy(joinError(err)); !strings.Contains(said, "port 7301, TCP. Then type the same line again") {
+			t.Errorf("%v: %q", err, said)
+		}
+	}
+}

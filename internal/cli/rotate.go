@@ -1,0 +1,166 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"golang.org/x/term"
+
+	"authd/api"
+	"authd/internal/cmdenv"
+)
+
+// rotateCmd is `authd rotate`.
+type rotateCmd struct {
+	clientFlags
+
+	Domains []string `arg:"" optional:"" name:"domain" help:"Domains or their IDs, at most 5000."`
+	Tenant  string   `xor:"scope" placeholder:"ID" help:"All domains of a tenant."`
+	Pool    string   `xor:"scope" placeholder:"ID" help:"All domains in a pool."`
+	All     bool     `xor:"scope" help:"Every domain (admin)."`
+
+	Back   bool   `alone:"" help:"Undo the last rotation of one domain: the previous key signs again."`
+	From   string `with:"back," placeholder:"SELECTOR" help:"With one domain: the selector that you saw signing. If another one signs already, nothing happens."`
+	Reason string `with:"back," help:"Why, for the audit of each domain. An emergency needs it."`
+
+	Emergency   bool   `help:"A key was stolen. The next key signs as soon as it is ready."`
+	Compromised string `with:"emergency,drill" placeholder:"key|store" help:"With --emergency, what was stolen. key: the active keys (the default). store: all keys, so new ones are made first."`
+	Old         string `with:"emergency,drill" placeholder:"retire|revoke|revoke_when_switched" help:"With --emergency, what happens to the old key (default: revoke_when_switched)."`
+	Drill       bool   `help:"Practise an emergency. No key is revoked."`
+
+	Canary []int         `placeholder:"PERCENT,…" help:"Stages in percent of the domains, up to 100, such as 1,10,100."`
+	Pause  time.Duration `with:"canary" help:"Time between two stages (default: until authd rotation resume)."`
+	Follow *bool         `negatable:"" help:"Show progress until the rotation ends or stops (the default on a terminal)."`
+}
+
+func (rotateCmd) Help() string {
+	return `The next key signs from now on. The old key stays in DNS until all mail that it signed has arrived. Customers do nothing.
+
+    authd rotate send.customer.example
+    authd rotate send.customer.example --back --reason "the new signers are not ready"
+    authd rotate --tenant acme
+    authd rotate --pool default --canary 1,10,100 --pause 1h --reason "quarterly"
+
+--back works for 24 hours after the rotation, unless the pool says otherwise. A revoked key never signs again.
+
+A rotation of many domains continues even after you press Ctrl-C. With --canary, the rotation stops after each stage, until "authd rotation
+resume ID", or for as long as --pause says. Suspended tenants are left alone, except in an emergency.
+"authd rotation end ID --back" undoes it.
+
+If a key was stolen, use --emergency. The next key signs as soon as all receivers can see it. The reply says
+when that is, which mail is at risk, and until when caches have the old key. Choose with --old what happens to
+the old key:
+
+    revoke_when_switched
+        The default: it is revoked when all mail servers have the new key,
+        and after the pool's emergency_wait (usually ten minutes) at the latest.
+    revoke
+        It is revoked when the new key begins to sign.
+    retire
+        It is revoked as in a normal rotation. Until then, the thief can use it.
+
+With the first two, some mail that is still on its way loses its valid signature.
+
+    authd rotate send.customer.example --emergency --old revoke --reason "private key was in a public bucket"
+    authd rotate --tenant acme --emergency --reason "signer's disk was stolen"
+    authd rotate --all --emergency --compromised store --old revoke --reason "a backup was public"
+`
+}
+
+func (c *rotateCmd) Run(s *session) error {
+	scope := c.Tenant != "" || c.Pool != "" || c.All
+	if scope == (len(c.Domains) > 0) {
+		return cmdenv.Usagef("say whose keys: name domains, or give --tenant, --pool or --all")
+	}
+	one := len(c.Domains) == 1 && !c.Drill && len(c.Canary) == 0
+	switch {
+	case c.Back && !one:
+		return cmdenv.Usagef("--back is for one domain. authd rotation list shows rotations of many; authd rotation end ID --back undoes one")
+	case c.From != "" && !one:
+		return cmdenv.Usagef("--from is for one domain")
+	case c.Follow != nil && one:
+		return cmdenv.Usagef("--follow is for rotations of several domains: one domain is done at once")
+	case c.Back:
+		return c.back(s)
+	case one:
+		return c.one(s)
+	}
+	return c.many(s)
+}
+
+// back lets the key sign that a domain had before.
+func (c *rotateCmd) back(s *session) error {
+	d, err := s.api.RollBackKey(s.Ctx, c.Domains[0], api.Rollback{From: c.From, Reason: c.Reason})
+	if err != nil {
+		return err
+	}
+	return s.show(d, func(w io.Writer) { printKeys(w, d.Keys) })
+}
+
+// one rotates the keys of one domain at once.
+func (c *rotateCmd) one(s *session) error {
+	rotated, err := s.api.RotateKey(s.Ctx, c.Domains[0], api.Rotation{From: c.From, Reason: c.Reason, Emergency: c.Emergency, Old: c.Old, Compromised: c.Compromised})
+	if err != nil {
+		return tooEarly(err)
+	}
+	if s.json {
+		return printJSON(s.Stdout, rotated)
+	}
+	if rotated.Emergency != nil {
+		fmt.Fprintf(s.Stdout, "%s of tenant %s:\n", rotated.Domain.Domain, rotated.Tenant)
+		printEmergency(s.Stdout, rotated.Emergency)
+		fmt.Fprintln(s.Stdout)
+		return s.show(rotated, func(w io.Writer) { printKeys(w, rotated.Keys) })
+	}
+	d, err := s.api.Domain(s.Ctx, rotated.ID)
+	if err != nil {
+		return err
+	}
+	return s.show(d, func(w io.Writer) {
+		printKeys(w, d.Keys)
+		printNeedsRecord(w, &d)
+	})
+}
+
+// tooEarly says when to try again, if the next key is not ready. Any other error stays as it is.
+func tooEarly(err error) error {
+	p, ok := errors.AsType[*api.Problem](err)
+	if !ok || p.Code != api.CodeTooEarly || p.ReadyAt == nil {
+		return err
+	}
+	return fmt.Errorf("some receivers may not find the next key in DNS yet. Try again after %s", when(p.ReadyAt))
+}
+
+// many has the cluster rotate the keys of many domains.
+func (c *rotateCmd) many(s *session) error {
+	body := api.NewFleetRotation{
+		Scope:     api.FleetScope{Tenant: c.Tenant, Pool: c.Pool, Domains: c.Domains, All: c.All},
+		Emergency: c.Emergency, Old: c.Old, Compromised: c.Compromised, Drill: c.Drill, Canary: c.Canary, Reason: c.Reason,
+	}
+	if c.Pause != 0 {
+		body.Pause = c.Pause.String()
+	}
+	r, err := s.api.StartRotation(s.Ctx, body)
+	if err != nil {
+		return err
+	}
+	begun := fmt.Sprintf("rotation %s of %s begun", r.ID, plural(r.Total, "domain"))
+	if r.ETA != nil { // a small rotation may be done already, or hold after its first stage
+		begun += "; all should have switched by " + when(r.ETA)
+	}
+	if s.json || !c.follows(s) {
+		return s.print(r, "%s\nauthd rotation show %s", begun, r.ID)
+	}
+	fmt.Fprintln(s.Stderr, begun)
+	return s.followRotation(r.ID)
+}
+
+func (c *rotateCmd) follows(s *session) bool {
+	if c.Follow != nil {
+		return *c.Follow
+	}
+	f, terminal := cmdenv.Terminal(s.Stderr)
+	return terminal && term.IsTerminal(int(f.Fd()))
+}

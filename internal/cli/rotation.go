@@ -1,0 +1,300 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"authd/api"
+)
+
+// rotationCmd is `authd rotation`.
+type rotationCmd struct {
+	clientFlags
+
+	List   rotationListCmd   `cmd:"" help:"List the last rotations, newest first."`
+	Show   rotationShowCmd   `cmd:"" help:"Show how far a rotation is."`
+	Pause  rotationPauseCmd  `cmd:"" help:"Stop a rotation for now."`
+	Resume rotationResumeCmd `cmd:"" help:"Continue a rotation, or start its next stage."`
+	End    rotationEndCmd    `cmd:"" help:"End a rotation, or undo it."`
+}
+
+func (rotationCmd) Help() string {
+	return `"authd rotate" begins a rotation. The cluster carries it out, and these commands follow and control it.
+
+    authd rotate --tenant acme
+    authd rotation list
+    authd rotation end k4vq2m5zr3w7ndax6ehtbc2yfi --back
+`
+}
+
+// followEvery is how often a rotation that is followed is asked for.
+const followEvery = 500 * time.Millisecond
+
+// followRotation shows progress until a rotation ends or holds.
+func (s *session) followRotation(id string) error {
+	var p *progress
+	for {
+		r, err := s.api.Rotation(s.Ctx, id)
+		if err != nil {
+			return err
+		}
+		if p == nil {
+			p = newProgress(s.Stderr, "switched", r.Total)
+		}
+		p.total = r.Total
+		p.at(r.Done)
+		if r.State != "running" {
+			p.end()
+			return s.showRotation(&r)
+		}
+		select {
+		case <-time.After(followEvery):
+		case <-s.Ctx.Done():
+			p.end()
+			return fmt.Errorf("rotation %s continues; to see it: authd rotation show %s", id, id)
+		}
+	}
+}
+
+type rotationListCmd struct{}
+
+func (rotationListCmd) Help() string { return "    authd rotation list\n" }
+
+func (c *rotationListCmd) Run(s *session) error {
+	items, err := collect(s.api.Rotations(s.Ctx))
+	if err != nil {
+		return err
+	}
+	return s.show(items, func(w io.Writer) {
+		row(w, "ID", "STATE", "KIND", "SCOPE", "DONE", "WAITING", "STARTED", "REASON")
+		for i := range items {
+			r := &items[i]
+			row(w, r.ID, r.State, rotationKind(r), r.Of(), fmt.Sprintf("%d of %d", r.Done, r.Total), r.Waiting, when(&r.StartedAt), r.Reason)
+		}
+	})
+}
+
+func rotationKind(r *api.FleetRotation) string {
+	switch {
+	case r.Direction == "rollback":
+		return "rollback"
+	case r.Drill:
+		return "drill"
+	case r.Compromised == "store":
+		return "emergency, store"
+	case r.Emergency:
+		return "emergency"
+	}
+	return "plain"
+}
+
+type rotationShowCmd struct {
+	ID      string `arg:"" help:"Rotation."`
+	Follow  bool   `short:"f" help:"Show progress until it ends or stops."`
+	Domains bool   `alone:"" help:"List the outcome of each domain."`
+	Outcome string `with:"domains" placeholder:"OUTCOME" help:"With --domains, only this outcome: outstanding, waiting, switched, skipped, rolled_back or replaced_since."`
+}
+
+func (rotationShowCmd) Help() string {
+	return `    authd rotation show k4vq2m5zr3w7ndax6ehtbc2yfi --follow
+    authd rotation show k4vq2m5zr3w7ndax6ehtbc2yfi --domains --outcome waiting
+`
+}
+
+func (c *rotationShowCmd) Run(s *session) error {
+	if c.Domains || c.Outcome != "" {
+		items, err := collect(s.api.RotationDomains(s.Ctx, c.ID, c.Outcome))
+		if err != nil {
+			return err
+		}
+		return s.show(items, func(w io.Writer) {
+			row(w, "DOMAIN", "TENANT", "OUTCOME", "READY", "WAITS FOR")
+			for _, o := range items {
+				row(w, o.Domain, o.Tenant, o.Outcome, when(o.ReadyAt), whyNot(&o))
+			}
+		})
+	}
+	if c.Follow && !s.json {
+		return s.followRotation(c.ID)
+	}
+	r, err := s.api.Rotation(s.Ctx, c.ID)
+	if err != nil {
+		return err
+	}
+	return s.showRotation(&r)
+}
+
+// maxLeftOut is how many domains are named that a rotation has ended without.
+const maxLeftOut = 10
+
+// showRotation prints a rotation. If it is done, it names the first domains that it has ended without.
+func (s *session) showRotation(r *api.FleetRotation) error {
+	var left []api.FleetOutcome
+	for _, of := range []struct {
+		outcome string
+		count   int
+	}{{"waiting", r.Waiting}, {"skipped", r.Skipped}} {
+		if s.json || r.State != "done" || r.Direction == "rollback" || of.count == 0 {
+			continue
+		}
+		found := 0
+		for o, err := range s.api.RotationDomains(s.Ctx, r.ID, of.outcome) {
+			if err != nil {
+				return err
+			}
+			left = append(left, o)
+			if found++; found == min(of.count, maxLeftOut) {
+				break
+			}
+		}
+	}
+	return s.show(r, func(w io.Writer) {
+		printRotation(w, r)
+		for _, o := range left {
+			row(w, "Not switched", strings.TrimSuffix(o.Domain+": "+whyNot(&o), ": "))
+		}
+		if more := r.Waiting + r.Skipped - len(left); len(left) >= maxLeftOut && more > 0 {
+			row(w, "Not switched", fmt.Sprintf("%d more: authd rotation show %s --domains", more, r.ID))
+		}
+	})
+}
+
+// whyNot says why a domain has not switched.
+func whyNot(o *api.FleetOutcome) string {
+	return strings.TrimSpace(o.LeftOut + o.WaitsFor + " " + strings.Join(o.Records, " "))
+}
+
+func printRotation(w io.Writer, r *api.FleetRotation) {
+	row(w, "Rotation", r.ID)
+	row(w, "State", r.State)
+	row(w, "Kind", rotationKind(r)+", old keys: "+r.Old)
+	row(w, "Scope", r.Of())
+	row(w, "Reason", r.Reason)
+	row(w, "Started", when(&r.StartedAt))
+	row(w, "Ended", when(r.EndedAt))
+	row(w, "Done", fmt.Sprintf("%d of %d", r.Done, r.Total))
+	row(w, "Switched", r.Switched)
+	row(w, "Waiting", r.Waiting)
+	if r.NeedsRecord > 0 {
+		row(w, "  for customers", fmt.Sprintf("%d: authd rotation show %s --outcome waiting", r.NeedsRecord, r.ID))
+	}
+	if r.Pasted > 0 {
+		row(w, "Stolen keys in customers' DNS", fmt.Sprintf("%d: authd rotation show %s --outcome switched", r.Pasted, r.ID))
+	}
+	row(w, "Skipped", r.Skipped)
+	row(w, "Dropped", r.Dropped)
+	if r.Direction == "rollback" {
+		row(w, "Rolled back", fmt.Sprintf("%d, %d not", r.RolledBack, r.NotBack))
+	}
+	row(w, "Standbys", fmt.Sprintf("%d of %d refilled", r.Standbys.Refilled, r.Standbys.Of))
+	if len(r.Canary.Stages) > 1 {
+		text := fmt.Sprintf("%d of %d (%d %%)", r.Canary.Stage, len(r.Canary.Stages), r.Canary.Stages[r.Canary.Stage-1])
+		switch {
+		case r.Canary.ResumesAt != nil:
+			text += ", holds until " + when(r.Canary.ResumesAt)
+		case r.Canary.PausedSince != nil:
+			text += ", holds: authd rotation resume " + r.ID
+		}
+		row(w, "Stage", text)
+	}
+	if r.MailAtRisk != "" {
+		row(w, "Exposed until", when(r.ExposureEndsAt))
+		row(w, "Mail at risk", r.MailAtRisk)
+		row(w, "Signers on old", signersOnOld(r))
+	}
+	eta := when(r.ETA)
+	if r.Vendor != "" {
+		eta += ", when mail vendor " + r.Vendor + " has all new keys"
+	}
+	row(w, "ETA", eta)
+}
+
+// signersOnOld lists who still signs with old keys, as far as that is known.
+func signersOnOld(r *api.FleetRotation) string {
+	if r.SignersAt == nil {
+		return "not known yet"
+	}
+	text := "none"
+	if len(r.SignersOnOld) > 0 {
+		text = signerNames(r.SignersOnOld)
+	}
+	if len(r.SilentNodes) > 0 {
+		text += "; not all is known of " + strings.Join(r.SilentNodes, ", ")
+	}
+	return text
+}
+
+// signerNames lists mail servers, as many as a line has room for.
+func signerNames(list []api.Signer) string {
+	const most = 20
+	var names []string
+	for _, s := range list[:min(len(list), most)] {
+		names = append(names, s.String())
+	}
+	if len(list) > most {
+		names = append(names, fmt.Sprintf("and %d more", len(list)-most))
+	}
+	return strings.Join(names, ", ")
+}
+
+// rotationVerb are the arguments of what is done to a rotation.
+type rotationVerb struct {
+	ID     string `arg:"" help:"Rotation."`
+	Reason string `help:"Why, for the audit."`
+}
+
+func (v *rotationVerb) run(s *session, do func(context.Context, string, ...api.Option) (api.FleetRotation, error)) error {
+	r, err := do(s.Ctx, v.ID, api.Because(v.Reason))
+	if err != nil {
+		return err
+	}
+	return s.show(r, func(w io.Writer) { printRotation(w, &r) })
+}
+
+type (
+	rotationPauseCmd  struct{ rotationVerb }
+	rotationResumeCmd struct{ rotationVerb }
+	rotationEndCmd    struct {
+		rotationVerb
+		Back bool `help:"Undo it: in each domain, the previous key signs again."`
+	}
+)
+
+func (rotationEndCmd) Help() string {
+	return `No further domain begins. Domains that have begun and wait for their next key still switch.
+
+With --back, the previous key signs again in each domain. This also works when the rotation has ended, but only within the
+pool's rollback window (24 hours unless set otherwise). Keys that were revoked, or stolen with the whole store,
+never sign again.
+
+    authd rotation end k4vq2m5zr3w7ndax6ehtbc2yfi --reason "signers of acme do not follow"
+    authd rotation end k4vq2m5zr3w7ndax6ehtbc2yfi --back --reason "signers of acme do not follow"
+`
+}
+
+func (c *rotationEndCmd) Run(s *session) error {
+	if c.Back {
+		return c.run(s, s.api.RollBackRotation)
+	}
+	return c.run(s, s.api.AbortRotation)
+}
+
+func (rotationPauseCmd) Help() string {
+	return `No further domain begins. Domains that have begun and wait for their next key still switch.
+
+    authd rotation pause k4vq2m5zr3w7ndax6ehtbc2yfi
+`
+}
+
+func (rotationResumeCmd) Help() string {
+	return `Ends a pause, or begins the next stage, even if some domains of the last one still wait.
+
+    authd rotation resume k4vq2m5zr3w7ndax6ehtbc2yfi
+`
+}
+
+func (c *rotationPauseCmd) Run(s *session) error  { return c.run(s, s.api.PauseRotation) }
+func (c *rotationResumeCmd) Run(s *session) error { return c.run(s, s.api.ResumeRotation) }

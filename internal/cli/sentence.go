@@ -1,0 +1,19 @@
+package cli
+
+import (
+	"strings"
+
+	"authd/api"
+)
+
+// sentence says what an event tells, for people. Programs read its type and data.
+func sentence(e api.Event) string {
+	var text strings.Builder
+	if e.Domain != "" {
+		text.WriteString(e.Domain + ": ")
+	}
+	for _, word := range e.Words() {
+		text.WriteString(word.Text)
+	}
+	return text.String()
+}

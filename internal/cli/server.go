@@ -1,0 +1,286 @@
+package cli
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"authd/api"
+	"authd/internal/cmdenv"
+)
+
+// serverCmd is `authd server`.
+type serverCmd struct {
+	clientFlags
+
+	Set    serverSetCmd    `cmd:"" help:"Add a name server, or change its addresses."`
+	List   serverListCmd   `cmd:"" help:"List name servers, and what each secondary lacks."`
+	Show   serverShowCmd   `cmd:"" help:"Show a name server, what to enter at the registrar, or a secondary's configuration."`
+	Off    serverOffCmd    `cmd:"" help:"State that a secondary is off, so that new keys don't wait for it."`
+	On     serverOnCmd     `cmd:"" help:"Put a secondary back."`
+	Remove serverRemoveCmd `cmd:"" help:"Remove a name server."`
+}
+
+func (serverCmd) Help() string {
+	return `These are the name servers in the NS records of your zones. ns1, ns2 and so on are public names of the nodes. All others are
+secondaries: name servers that run other software, and copy the zones.
+
+    authd server set ns1 192.0.2.53 2001:db8::53
+    authd server set backup1 203.0.113.53 --for knot
+`
+}
+
+var nodesName = regexp.MustCompile(`^ns[1-9][0-9]?$`)
+
+// ofNodes says whether the nodes answer at a name server, and not a secondary.
+func ofNodes(name string) bool { return nodesName.MatchString(name) }
+
+// secondaryAlone refuses what is for secondaries.
+func secondaryAlone(name string) error {
+	if ofNodes(name) {
+		return cmdenv.Usagef("%s is a name of the nodes, but this command is for secondaries. For a node: authd node off", name)
+	}
+	return nil
+}
+
+type serverSetCmd struct {
+	Name      string   `arg:"" help:"ns1 to ns99 for the nodes. Any other name is a secondary, such as backup1: in the platform zone p-dns.test, it is backup1.p-dns.test."`
+	Addresses []string `arg:"" help:"Its public addresses, IPv4 and IPv6."`
+	Force     bool     `help:"For ns1 to ns99: take addresses at which authd does not answer yet."`
+	For       string   `placeholder:"SOFTWARE" enum:"all,knot,bind,nsd,powerdns,route53" default:"all" help:"Print the secondary's configuration only for: ${enum}."`
+	Delegated bool     `help:"The secondary copies the delegated domains' zones too. That can't be changed while it is in the NS records."`
+	Signs     *bool    `negatable:"" help:"The secondary signs the platform zones (DNSSEC), and the others copy these from it."`
+	Notify    []string `placeholder:"ADDRESS" sep:"none" help:"Where the secondary is notified of changes, if not at its public addresses. Several with commas. Empty: at its public addresses again."`
+}
+
+func (serverSetCmd) Help() string {
+	return `ns1 is a name of the nodes, and not a node. You can give it other addresses, and no customer notices. Enter the new
+addresses at the registrar too. The old ones must answer until the registrar has changed them, and for two more days.
+authd first checks that it answers at a new address, so that a typo does not reach the registrar. If the node
+cannot reach its own public address, or the server starts later, use --force.
+
+    authd server set ns1 192.0.2.53 2001:db8::53
+
+A secondary is a name server that runs other software, at another place. It has copies of the platform zones. So
+customers' CNAMEs still resolve even if authd fails on all nodes. docs/secondaries.md says more. This command makes a
+key for the secondary, and prints its configuration. If you change its addresses, resolvers are sent to the new ones when
+it answers all platform zones there.
+
+    authd server set backup1 203.0.113.53 2001:db8:1::53 --for knot
+
+With --delegated, it also copies the zones of customers who delegated a subdomain. These then still resolve while all
+nodes are down. New zones get there automatically. This works with knot, bind and powerdns.
+
+    authd server set backup2 198.51.100.53 --delegated --for knot
+
+With --notify, it is notified of changes at another address. Many DNS companies have a server for that.
+
+    authd server set company1 198.51.100.53 --notify 203.0.113.99
+    authd server set company1 198.51.100.53 --notify ""
+
+With --for route53, the addresses are those of Amazon's name servers, and authd's agent copies the zones there.
+With --signs, it signs the platform zones (DNSSEC). docs/dnssec.md says in which order to begin and to end.
+`
+}
+
+func (c *serverSetCmd) Run(s *session) error {
+	if !ofNodes(c.Name) {
+		if c.Force {
+			return cmdenv.Usagef("--force is for ns1 to ns99: a secondary serves when it answers all platform zones")
+		}
+		return c.setSecondary(s)
+	}
+	if c.Delegated || c.Signs != nil || c.Notify != nil || c.For != "all" {
+		return cmdenv.Usagef("%s is a name of the nodes: --for, --delegated, --signs and --notify are for secondaries, which have other names", c.Name)
+	}
+	return c.setNodes(s)
+}
+
+// setNodes sets the addresses of a name server that the nodes are behind.
+func (c *serverSetCmd) setNodes(s *session) error {
+	before, err := s.api.NameServer(s.Ctx, c.Name)
+	if err != nil && !api.HasCode(err, api.CodeNotFound) {
+		return err
+	}
+	var options []api.Option
+	if c.Force {
+		options = append(options, api.Force())
+	}
+	after, err := s.api.SetNameServer(s.Ctx, c.Name, api.NameServerSpec{Addresses: c.Addresses}, options...)
+	if err != nil {
+		return err
+	}
+	reminder, changed := "", !sameAddresses(before.Addresses, after.Addresses)
+	if view, err := s.api.Cluster(s.Ctx); err == nil && changed && view.Settings.HiddenNodes != nil && *view.Settings.HiddenNodes {
+		reminder = "\nThe nodes are hidden, so the registrar needs nothing. Secondaries copy from there: authd server show NAME --for all prints their new configuration"
+	} else if changed && len(after.Names) > 0 {
+		reminder = "\nYour registrar or DNS provider has these addresses too: change them there. authd zone show says what to enter"
+	}
+	return s.print(after, "%s is at %s%s", c.Name, strings.Join(c.Addresses, ", "), reminder)
+}
+
+func sameAddresses(a, b []string) bool {
+	return slices.Equal(slices.Sorted(slices.Values(a)), slices.Sorted(slices.Values(b)))
+}
+
+// spec is what the command asks for. What it does not name stays as it was.
+func (c *serverSetCmd) spec() (spec api.SecondarySpec, err error) {
+	spec.Addresses, spec.Signs = c.Addresses, c.Signs
+	wanted := api.SecondaryConfig{Signs: c.Signs != nil && *c.Signs}
+	if c.Delegated {
+		spec.Delegated, wanted.Catalog = &c.Delegated, "needed"
+	}
+	if c.For != "all" {
+		if err := wanted.Fits(c.For); err != nil {
+			return spec, err
+		}
+	}
+	if c.Notify != nil {
+		spec.Notify = new(strings.FieldsFunc(strings.Join(c.Notify, ","), func(r rune) bool { return r == ',' }))
+	}
+	return spec, nil
+}
+
+// setSecondary adds a secondary, or changes it.
+func (c *serverSetCmd) setSecondary(s *session) error {
+	spec, err := c.spec()
+	if err != nil {
+		return err
+	}
+	made, err := s.api.SetSecondary(s.Ctx, c.Name, spec)
+	if err != nil {
+		return err
+	}
+	config, err := s.api.SecondaryConfig(s.Ctx, c.Name)
+	if err != nil {
+		return fmt.Errorf("the secondary was added, and its configuration is missing: %w. Fix that, and type: authd server show %s --for all", err, c.Name)
+	}
+	if s.json {
+		return printJSON(s.Stdout, struct {
+			api.Secondary
+			Config api.SecondaryConfig `json:"config"`
+		}{made, config})
+	}
+	until := "says serving. Then enter it at the registrar"
+	if len(made.Next) == 0 {
+		fmt.Fprintf(s.Stdout, "secondary %s added. It is called %s\n\n", made.Name, namesOf(made))
+	} else {
+		fmt.Fprintf(s.Stdout, "secondary %s moves to %s. In DNS, its name points to %s until it answers all platform zones there\n\n",
+			made.Name, strings.Join(made.Next, " and "), strings.Join(made.Addresses, " and "))
+		until = "shows its new addresses. Then change them at the registrar"
+	}
+	fmt.Fprintf(s.Stdout, "1. Configure it. It must reach port 53 of %s, and they must reach its port 53:\n\n", strings.Join(config.Primaries, ", "))
+	if err := printSecondaryConfig(s.Stdout, config, c.For); err != nil {
+		return err
+	}
+	if config.Signs && len(config.Followers) > 0 {
+		fmt.Fprintf(s.Stdout, "\nThe other secondaries copy the signed zones from it. Give each its new configuration: authd server show NAME --for all\n")
+	}
+	fmt.Fprintf(s.Stdout, "\n2. Wait until authd server list %s:\n\n", until)
+	if len(made.Next) > 0 {
+		made.Addresses = made.Next
+	}
+	printAtRegistrar(s.Stdout, made)
+	return nil
+}
+
+type serverOffCmd struct {
+	Name   string `arg:"" help:"Its name."`
+	Reason string `required:"" help:"How you know that it answers no queries, for the audit."`
+}
+
+func (serverOffCmd) Help() string {
+	return `New keys wait for each secondary that resolvers may ask for them. If one stays broken, make sure
+that it answers no queries, then mark it off. It leaves the NS records too.
+
+Before you start it again, delete its copies of the zones. Otherwise it answers with old ones first. When
+authd server list says that it lacks no changes, put it back.
+
+    authd server off backup1 --reason "its machine is dead since 10:40"
+    authd server on backup1
+`
+}
+
+func (c *serverOffCmd) Run(s *session) error {
+	if err := secondaryAlone(c.Name); err != nil {
+		return err
+	}
+	one, err := s.api.SecondaryOff(s.Ctx, c.Name, api.Because(c.Reason))
+	if err != nil {
+		return err
+	}
+	return s.print(one, "nothing waits for %s", c.Name)
+}
+
+type serverOnCmd struct {
+	Name string `arg:"" help:"Its name."`
+}
+
+func (serverOnCmd) Help() string {
+	return `It must answer, and lack no changes. Then it gets into the NS records again, and new keys wait for it.
+
+    authd server on backup1
+`
+}
+
+func (c *serverOnCmd) Run(s *session) error {
+	if err := secondaryAlone(c.Name); err != nil {
+		return err
+	}
+	one, err := s.api.SecondaryOn(s.Ctx, c.Name)
+	if err != nil {
+		return err
+	}
+	return s.print(one, "new keys wait for %s again", c.Name)
+}
+
+type serverRemoveCmd struct {
+	Name string `arg:"" help:"Its name."`
+	Off  string `placeholder:"REASON" help:"It is off already, so it ends at once. Say how you know that it answers no queries."`
+}
+
+func (serverRemoveCmd) Help() string {
+	return `The secondary leaves the NS records at once. Remove it at the registrar too. Let it run until authd server list no longer
+shows it: until then, resolvers may ask it. That is two days after the registrar removed it.
+
+    authd server remove backup1
+    authd server remove backup1 --off "its machine is gone"
+
+ns1 to ns99 can be removed if no customer's records name them.
+
+    authd server remove ns3
+`
+}
+
+func (c *serverRemoveCmd) removeNodes(s *session) error {
+	if c.Off != "" {
+		return secondaryAlone(c.Name)
+	}
+	if err := s.api.RemoveNameServer(s.Ctx, c.Name); err != nil {
+		return err
+	}
+	return s.print(nil, "%s removed", c.Name)
+}
+
+func (c *serverRemoveCmd) Run(s *session) error {
+	if ofNodes(c.Name) {
+		return c.removeNodes(s)
+	}
+	if c.Off != "" {
+		if _, err := s.api.SecondaryOff(s.Ctx, c.Name, api.Because(c.Off)); err != nil {
+			return err
+		}
+	}
+	if err := s.api.RemoveSecondary(s.Ctx, c.Name, api.Because(c.Off)); err != nil {
+		return err
+	}
+	now, err := s.api.Secondary(s.Ctx, c.Name)
+	if api.HasCode(err, api.CodeNotFound) {
+		return s.print(nil, "secondary %s removed", c.Name)
+	}
+	if err != nil {
+		return err
+	}
+	return s.print(now, "secondary %s is out of the NS records. Now remove it at the registrar, and let it run until authd server list no longer shows it", c.Name)
+}

@@ -1,0 +1,197 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"authd/api"
+)
+
+func namesOf(s api.Secondary) string {
+	names := make([]string, len(s.Names))
+	for i, name := range s.Names {
+		names[i] = strings.TrimSuffix(name, ".")
+	}
+	return strings.Join(names, " and ")
+}
+
+// printAtRegistrar prints what the registrars of the platform zones need.
+func printAtRegistrar(w io.Writer, s api.Secondary) {
+	for _, name := range s.Names {
+		name = strings.TrimSuffix(name, ".")
+		_, apex, _ := strings.Cut(name, ".")
+		if slices.ContainsFunc(s.Zones, func(z api.SecondaryZone) bool { return z.Zone == apex && z.New }) {
+			fmt.Fprintf(w, "   %s: nothing yet. It is a new zone, and %s does not answer it. Give it its configuration again\n", apex, s.Name)
+			continue
+		}
+		fmt.Fprintf(w, "   %s: one more name server, %s, with %s\n", apex, name, strings.Join(s.Addresses, " and "))
+	}
+}
+
+// printSecondaryConfig prints the configuration for one kind of server, or all.
+func printSecondaryConfig(w io.Writer, config api.SecondaryConfig, software string) error {
+	list := []string{software}
+	if software == "all" {
+		list = slices.DeleteFunc(slices.Clone(api.SecondarySoftware[:]), func(one string) bool {
+			return one == "route53" || config.Fits(one) != nil
+		})
+	}
+	for i, one := range list {
+		text, err := config.Text(one)
+		if err != nil {
+			return err
+		}
+		if i > 0 {
+			fmt.Fprintln(w)
+		}
+		if _, err := io.WriteString(w, text); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+type serverListCmd struct{}
+
+func (serverListCmd) Help() string {
+	return `First come the names of the nodes, and then the secondaries. A secondary that is new gets into the NS records when it answers all platform zones. Then its state is serving.
+
+    authd server list
+`
+}
+
+func (c *serverListCmd) Run(s *session) error {
+	var all struct {
+		Nodes       []api.NameServer `json:"nodes"` // names that the nodes are behind
+		Secondaries []api.Secondary  `json:"secondaries"`
+	}
+	var err error
+	if all.Nodes, err = collect(s.api.NameServers(s.Ctx)); err != nil {
+		return err
+	}
+	if all.Secondaries, err = collect(s.api.Secondaries(s.Ctx)); err != nil {
+		return err
+	}
+	return s.show(all, func(w io.Writer) {
+		printNameServers(w, all.Nodes...)
+		if len(all.Secondaries) > 0 {
+			fmt.Fprintln(w)
+			printSecondaries(w, all.Secondaries...)
+		}
+	})
+}
+
+func printNameServers(w io.Writer, items ...api.NameServer) {
+	row(w, "NAME", "ADDRESSES", "KNOWN AS")
+	for _, n := range items {
+		row(w, n.Label, strings.Join(n.Addresses, " "), strings.Join(n.Names, " "))
+	}
+}
+
+func printSecondaries(w io.Writer, items ...api.Secondary) {
+	row(w, "NAME", "ADDRESSES", "STATE", "ZONE", "SERIAL", "LACKS CHANGES", "LAST ANSWER")
+	for _, s := range items {
+		if len(s.Zones) == 0 {
+			row(w, s.Name, strings.Join(s.Addresses, " "), s.State, "", "", "not known", "")
+		}
+		for _, z := range s.Zones {
+			lacks := "none"
+			if z.BehindSince != nil {
+				lacks = "since " + when(z.BehindSince)
+			}
+			state := s.State
+			if z.New {
+				state = "new"
+			}
+			row(w, s.Name, strings.Join(s.Addresses, " "), state, z.Zone, z.Serial, lacks, when(z.AnsweredAt))
+		}
+	}
+	for _, s := range items {
+		if s.Signs {
+			fmt.Fprintf(w, "%s signs the platform zones, and the others copy them from it\n", s.Name)
+		}
+		if len(s.Next) > 0 {
+			fmt.Fprintf(w, "%s moves to %s when it answers all platform zones there\n", s.Name, strings.Join(s.Next, " and "))
+		}
+		if s.Silent != "" {
+			fmt.Fprintf(w, "%s: %s. New keys don't wait for that: its other addresses answer\n", s.Name, s.Silent)
+		}
+		if len(s.Notify) > 0 {
+			fmt.Fprintf(w, "%s hears of changes at %s\n", s.Name, strings.Join(s.Notify, " and "))
+		}
+		for _, z := range s.Zones {
+			if z.Problem != "" {
+				fmt.Fprintf(w, "%s: %s: %s\n", s.Name, z.Zone, z.Problem)
+			}
+			if z.NextProblem != "" {
+				fmt.Fprintf(w, "%s: %s, at its next addresses: %s\n", s.Name, z.Zone, z.NextProblem)
+			}
+			if z.NamedBy != "" {
+				fmt.Fprintf(w, "%s: %s: resolvers may still ask it: %s\n", s.Name, z.Zone, z.NamedBy)
+			}
+		}
+	}
+}
+
+type serverShowCmd struct {
+	Name string `arg:"" help:"Its name."`
+	For  string `placeholder:"SOFTWARE" enum:"all,knot,bind,nsd,powerdns,route53," default:"" help:"Print the configuration of a secondary, for this software: all, knot, bind, nsd, powerdns or route53."`
+}
+
+func (serverShowCmd) Help() string {
+	return `Give each secondary its configuration again after you have added a platform zone, or changed the addresses of ns1 to ns99: each
+secondary needs to know both.
+
+    authd server show backup1
+    authd server show backup1 --for bind
+`
+}
+
+func (c *serverShowCmd) Run(s *session) error {
+	if c.For != "" {
+		return c.config(s)
+	}
+	if ofNodes(c.Name) {
+		one, err := s.api.NameServer(s.Ctx, c.Name)
+		if err != nil {
+			return err
+		}
+		return s.show(one, func(w io.Writer) { printNameServers(w, one) })
+	}
+	one, err := s.api.Secondary(s.Ctx, c.Name)
+	if err != nil {
+		return err
+	}
+	return s.show(one, func(w io.Writer) {
+		printSecondaries(w, one)
+		switch one.State {
+		case "new":
+			fmt.Fprintf(w, "\nIt has not answered all platform zones yet. authd server show %s --for all prints its configuration\n", one.Name)
+		case "serving":
+			fmt.Fprintln(w, "\nAt the registrar:")
+			printAtRegistrar(w, one)
+		case "leaving":
+			fmt.Fprintf(w, "\nIt left the NS records at %s. It must run until resolvers have forgotten it: two days after the registrar removed it\n", one.LeavingAt.UTC().Format(time.RFC3339))
+		case "off":
+			fmt.Fprintln(w, "\nNothing waits for it")
+		}
+	})
+}
+
+// config prints the configuration of a secondary.
+func (c *serverShowCmd) config(s *session) error {
+	if err := secondaryAlone(c.Name); err != nil {
+		return err
+	}
+	config, err := s.api.SecondaryConfig(s.Ctx, c.Name)
+	if err != nil {
+		return err
+	}
+	if s.json {
+		return printJSON(s.Stdout, config)
+	}
+	return printSecondaryConfig(s.Stdout, config, c.For)
+}

@@ -1,0 +1,55 @@
+package cli
+
+import (
+	"bytes"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/alecthomas/kong"
+
+	"authd/api"
+	"authd/internal/cmdenv"
+)
+
+// An empty address ends NOTIFY elsewhere. Without the flag, it stays as it was.
+func TestNotifyElsewhereCanBeEnded(t *testing.T) {
+	for _, c := range []struct {
+		flags []string
+		given bool
+		want  []string
+	}{
+		{nil, false, nil},
+		{[]string{"--notify", ""}, true, nil},
+		{[]string{"--notify", "203.0.113.98,203.0.113.99"}, true, []string{"203.0.113.98", "203.0.113.99"}},
+	} {
+		var cli commands
+		parser, err := kong.New(&cli, kong.Name("authd"), kong.Bind(&cmdenv.Env{Ctx: t.Context()}))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := parser.Parse(append([]string{"server", "set", "company1", "198.51.100.53"}, c.flags...)); err != nil {
+			t.Fatal(err)
+		}
+		spec, err := cli.Server.Set.spec()
+		if err != nil || (spec.Notify != nil) != c.given || c.given && !slices.Equal(*spec.Notify, c.want) {
+			t.Errorf("%q: %+v, %v", c.flags, spec, err)
+		}
+	}
+}
+
+// While a zone gets another key, the old one may end two days after the parent has the new record alone.
+func TestZoneParentShowsTheDSRecordsOfTheParent(t *testing.T) {
+	for want, servers := range map[string][]api.ParentServer{
+		"":                              {{}, {Unknown: "no reply"}},
+		"DS at the parent: 2 13 2 BB\n": {{DSRecords: []string{"2 13 2 BB"}}, {DSRecords: []string{"2 13 2 BB"}}},
+		"DS at the parent: 2 13 2 BB, or 1 13 2 AA\n": {{DSRecords: []string{"2 13 2 BB"}}, {DSRecords: []string{"1 13 2 AA"}}},
+		"DS at the parent: 1 13 2 AA and 2 13 2 BB\n": {{DSRecords: []string{"1 13 2 AA", "2 13 2 BB"}}},
+	} {
+		var out bytes.Buffer
+		printParent(&out, api.ParentCheck{Zone: "p-dns.test", Status: "same", Servers: servers})
+		if !strings.Contains(out.String(), want) || strings.Contains(out.String(), "DS at") != (want != "") {
+			t.Errorf("want %q in:\n%s", want, &out)
+		}
+	}
+}

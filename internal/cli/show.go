@@ -1,0 +1,140 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+	"time"
+
+	"authd/api"
+	"authd/internal/cmdenv"
+)
+
+// showCmd is `authd show`.
+type showCmd struct {
+	clientFlags
+
+	Name string `arg:"" name:"domain" help:"Domain or its ID."`
+
+	Records  string `placeholder:"FORM" enum:"text,zone,cloudflare,route53," default:"" help:"Only the records that the customer adds. text: steps for a person. zone: lines of a zone file. cloudflare, route53: Terraform."`
+	Paste    bool   `help:"The same with the keys as TXT records, for a customer who cannot add CNAMEs."`
+	Link     bool   `alone:"" help:"Make a secret link to the page that tells the customer what to do."`
+	Expires  string `with:"link" placeholder:"TIME" help:"With --link: how long the link is valid, such as 7d or 12h; 90 days at most (default: 30d)."`
+	Language string `with:"link,records,paste" placeholder:"TAG" help:"With --link or --records: the language, such as de or pt-BR (default: that of the tenant)."`
+	OneClick bool   `alone:"" help:"Ask the customer's DNS provider whether it can add the records with one click, and print the link."`
+	Return   string `with:"one-click" placeholder:"URL" help:"With --one-click: where the customer comes back to, on a site of yours or of the tenant (authd tenant set --frame)."`
+}
+
+func (showCmd) Help() string {
+	return `Prints the records that the customer must add, the domain's keys with what happens to each next, and whether its mail works.
+All commands also accept the name that the customer typed: customer.example finds send.customer.example. If several
+tenants have it, give the domain's ID instead.
+
+    authd show send.customer.example
+    authd show send.customer.example --link --expires 7d
+    authd show send.customer.example --records zone >> customer.example.zone
+
+The stages of a key:
+
+    standby     in DNS, and does not sign yet
+    active      signs
+    retired     no longer signs, and is in DNS for mail that is still on its way
+    revoked     invalid: signatures of this key fail
+
+READY is when all cached "no such record" answers for the key have expired. A domain's first key signs before that.
+
+With --link, anyone who has the link sees the page, without logging in. "authd domain set NAME --end-links" ends all links.
+
+With --paste, one key is enough to begin. authd cannot change it in the customer's DNS, so the customer adds the next one before each
+rotation. This command says which record.
+`
+}
+
+func (c *showCmd) Run(s *session) error {
+	name := c.Name
+	switch {
+	case c.Link:
+		return c.link(s, name)
+	case c.OneClick:
+		return c.oneClick(s, name)
+	case c.Records != "" || c.Paste:
+		return c.records(s, name)
+	}
+	d, err := s.api.Domain(s.Ctx, name, api.PublicKeys())
+	if err != nil {
+		return err
+	}
+	return s.showDomain(&d)
+}
+
+// records prints what the customer adds, ready to send or to save.
+func (c *showCmd) records(s *session, name string) error {
+	form := c.Records
+	if form == "" {
+		form = "text"
+	}
+	snippet, err := s.api.Snippet(s.Ctx, name, form, c.Paste, api.InLanguage(c.Language))
+	if err != nil {
+		return err
+	}
+	if s.json {
+		return printJSON(s.Stdout, snippet)
+	}
+	_, err = io.WriteString(s.Stdout, snippet.Text)
+	return err
+}
+
+// link makes a link to the domain's set-up page.
+func (c *showCmd) link(s *session, name string) error {
+	body := api.NewLink{Language: c.Language}
+	if c.Expires != "" {
+		life, err := linkLife(c.Expires)
+		if err != nil {
+			return err
+		}
+		at := time.Now().Add(life).UTC().Truncate(time.Second)
+		body.ExpiresAt = &at
+	}
+	l, err := s.api.AddLink(s.Ctx, name, body)
+	if err != nil {
+		return err
+	}
+	if l.URL == "" && !s.json {
+		fmt.Fprintln(s.Stderr, "authd: the pages have no public address yet, so this is only the last part of the link, after /s/")
+		fmt.Fprintln(s.Stderr, "  try: authd settings --address https://setup.example.com")
+		_, err := fmt.Fprintln(s.Stdout, string(l.Secret))
+		return err
+	}
+	return s.print(l, "%s", l.URL)
+}
+
+// oneClick prints the link with which the customer's DNS provider adds the records.
+func (c *showCmd) oneClick(s *session, name string) error {
+	o, err := s.api.OneClick(s.Ctx, name, c.Return)
+	if err != nil {
+		return err
+	}
+	if s.json {
+		return printJSON(s.Stdout, o)
+	}
+	if o.URL == "" {
+		return fmt.Errorf("there is no link: %s", o.Detail)
+	}
+	_, err = fmt.Fprintln(s.Stdout, o.URL)
+	return err
+}
+
+// linkLife reads 7d, or what time.ParseDuration reads.
+func linkLife(text string) (life time.Duration, err error) {
+	if days, ok := strings.CutSuffix(text, "d"); ok {
+		n, wrong := strconv.ParseUint(days, 10, 16)
+		life, err = time.Duration(n)*24*time.Hour, wrong
+	} else {
+		life, err = time.ParseDuration(text)
+	}
+	if err != nil || life <= 0 {
+		return 0, cmdenv.Usagef("--expires: %q is not a positive duration, such as 7d or 12h", text)
+	}
+	return life, nil
+}

@@ -1,0 +1,213 @@
+package cli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"authd/api"
+	"authd/internal/agent"
+)
+
+// signerCmd is `authd signer`.
+type signerCmd struct {
+	clientFlags
+
+	List   signerListCmd   `cmd:"" help:"List mail servers and mail vendors, and how far behind each of them is."`
+	Allow  signerAllowCmd  `cmd:"" help:"Let a mail vendor publish unusually many new keys."`
+	Forget signerForgetCmd `cmd:"" help:"Forget a mail vendor whose account is gone."`
+}
+
+func (signerCmd) Help() string {
+	return `    authd signer list
+    authd signer forget ses-eu-west-1
+`
+}
+
+type signerListCmd struct {
+	Token string `placeholder:"ID" help:"What the nodes signed for this token (see authd token create --keys)."`
+}
+
+func (signerListCmd) Help() string {
+	return `A mail server is in the list for a week after its last request.
+
+CHANGES says up to what time it has seen all changes of active keys. "asks each time" means that it does not follow changes, and
+asks for a key when it needs it.
+
+Mail vendors, such as Amazon SES, have a list of their own: how many domains are ready there, how many will be, and how many need
+somebody's help. ALL READY says when the last of those that wait is expected to be ready.
+
+After a theft, --token says how many signatures the nodes made for the stolen token, by domain. A message has one for each algorithm, so
+usually two. Rotate the domains whose count you cannot explain.
+
+    authd signer list
+    authd signer list --token 4be0643f1d98573b
+`
+}
+
+func (c *signerListCmd) Run(s *session) error {
+	if c.Token != "" {
+		return c.signed(s)
+	}
+	list, err := s.api.Signers(s.Ctx)
+	if err != nil {
+		return err
+	}
+	var vendors []string
+	for _, v := range list.Vendors {
+		vendors = append(vendors, v.Name)
+	}
+	wrong, err := s.wrongAt(vendors)
+	if err != nil {
+		return err
+	}
+	return s.show(list, func(w io.Writer) {
+		printSigners(w, list)
+		fmt.Fprint(w, wrong)
+	})
+}
+
+// signed lists what nodes signed for a token.
+func (c *signerListCmd) signed(s *session) error {
+	all, err := s.api.SignedMail(s.Ctx, c.Token)
+	if err != nil {
+		return err
+	}
+	return s.show(all, func(w io.Writer) {
+		row(w, "DOMAIN", "SIGNATURES", "LAST", "ID")
+		for _, d := range all.Items {
+			row(w, d.Domain, d.Signatures, when(&d.LastAt), d.ID)
+		}
+		if len(all.SilentNodes) > 0 {
+			fmt.Fprintf(w, "There may be more: %s did not answer, or may have lost counts in a crash.\n", strings.Join(all.SilentNodes, ", "))
+		}
+	})
+}
+
+func printSigners(w io.Writer, list api.SignerList) {
+	row(w, "MAIL SERVER", "TOKEN", "LAST REQUEST", "CHANGES", "REVOKED KEYS")
+	for _, s := range list.Items {
+		token := s.Token
+		if !s.TokenValid {
+			token += " (not valid)"
+		}
+		changes := "asks each time"
+		if s.CurrentAt != nil {
+			changes = "until " + when(s.CurrentAt)
+		}
+		old := "none"
+		switch {
+		case !list.OldKeysKnown:
+			old = "not known"
+		case s.OldKeys > 0:
+			old = fmt.Sprintf("%d since %s", s.OldKeys, when(s.OldSince))
+		}
+		row(w, s.Signer.String(), token, s.SeenAt.UTC().Format(time.RFC3339), changes, old)
+	}
+	if len(list.SilentNodes) > 0 {
+		fmt.Fprintf(w, "%s did not answer, and may have heard of a mail server later\n", strings.Join(list.SilentNodes, ", "))
+	}
+	if len(list.Vendors) == 0 {
+		return
+	}
+	fmt.Fprintln(w)
+	row(w, "MAIL VENDOR", "READY", "WAITING", "FAILED", "NOT KNOWN", "LAST NEWS", "ALL READY")
+	for _, v := range list.Vendors {
+		done := "now"
+		switch {
+		case v.Silent || v.Account.Problem != "":
+			done = "not known"
+		case v.Queue != nil:
+			done = when(&v.Queue.DoneAt)
+		}
+		row(w, v.Name, v.Ready, v.Waiting, v.Failed, v.Unknown, when(&v.ReportedAt), done)
+	}
+}
+
+// wrongAt is what the list of what is wrong says of some mail vendors, in lines; empty: nothing.
+func (s *session) wrongAt(vendors []string) (string, error) {
+	list, err := s.api.Wrong(s.Ctx)
+	var text strings.Builder
+	printWrong(&text, "What is wrong:", slices.DeleteFunc(list.Items, func(w api.Wrong) bool { return !slices.Contains(vendors, w.Of) }))
+	return text.String(), err
+}
+
+type signerAllowCmd struct {
+	Name   string `arg:"" help:"Mail vendor, as in authd signer list."`
+	Reason string `help:"Why, for the audit."`
+}
+
+func (signerAllowCmd) Help() string {
+	return `Vendors such as Postmark sign with keys of their own, and their agent has authd publish them. Whoever steals the agent's token could publish
+a key for each customer. So unusually many new keys wait for you. Allow them if you expect them, for example after an import or while
+you change the vendor. This lasts for a day.
+
+    authd signer allow postmark
+`
+}
+
+func (c *signerAllowCmd) Run(s *session) error {
+	if err := s.api.AllowVendorKeys(s.Ctx, c.Name, api.Because(c.Reason)); err != nil {
+		return err
+	}
+	return s.print(nil, "for a day, %s may publish any number of new keys", c.Name)
+}
+
+type signerForgetCmd struct {
+	Name   string `arg:"" help:"Mail vendor, as in authd signer list."`
+	Reason string `help:"Why, for the audit."`
+}
+
+func (signerForgetCmd) Help() string {
+	return `A mail vendor keeps its keys permanently. So authd revokes no old key that the vendor still has, except in an emergency. If the
+account is closed, or its agent will never run again, have authd forget the vendor. Stop the agent first: otherwise the vendor
+reappears with its next report.
+
+Vendors such as Postmark sign with keys of their own. authd removes these keys from your customers' domains, so mail that the vendor
+sent fails from then on. So wait for a week after the last mail.
+
+    authd signer forget ses-eu-west-1
+`
+}
+
+func (c *signerForgetCmd) Run(s *session) error {
+	list, err := s.api.Signers(s.Ctx)
+	if err != nil {
+		return err
+	}
+	if slices.ContainsFunc(list.Vendors, func(v api.Vendor) bool { return v.Name == c.Name && agent.HasOwnKeys(v.Account.Kind) }) {
+		count, err := s.leaveDomains(c.Name, cmp.Or(c.Reason, "the mail vendor "+c.Name+" is forgotten"))
+		if err != nil {
+			return err
+		}
+		fmt.Fprintf(s.Stderr, "removed the records of %s from %d domains\n", c.Name, count)
+	}
+	if err := s.api.ForgetVendor(s.Ctx, c.Name, api.Because(c.Reason)); err != nil {
+		return err
+	}
+	return s.print(nil, "mail vendor %s is forgotten: no old key waits for it any more", c.Name)
+}
+
+// leaveDomains removes the records that a mail vendor with its own keys has in customers' domains.
+func (s *session) leaveDomains(vendor, reason string) (count int, err error) {
+	for d, err := range s.api.Domains(s.Ctx, api.DomainFilter{}) {
+		if err != nil {
+			return count, err
+		}
+		if !slices.ContainsFunc(d.Vendors, func(v api.DomainVendor) bool { return v.Name == vendor }) {
+			continue
+		}
+		if err := s.api.DropVendorRecords(s.Ctx, vendor, d.ID, api.Because(reason)); err != nil {
+			if p, is := errors.AsType[*api.Problem](err); is && p.Code == api.CodeConflict { // another account there has the domain too
+				continue
+			}
+			return count, err
+		}
+		count++
+	}
+	return count, nil
+}

@@ -1,0 +1,187 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net/netip"
+	"os"
+	"slices"
+	"strings"
+
+	"authd/internal/cmdenv"
+	"authd/internal/importfile"
+	"authd/internal/survey"
+)
+
+// surveyCmd is `authd survey`.
+type surveyCmd struct {
+	File     string `arg:"" help:"CSV with the columns domain and selector; '-' reads standard input."`
+	Resolver string `placeholder:"ADDRESS" help:"Ask this DNS resolver (default: those of this machine)."`
+	Keys     string `with:"write" type:"existingdir" placeholder:"DIR" help:"With --write: the directory with today's private keys, in PEM."`
+	Write    string `with:"keys" placeholder:"FILE" help:"Write the list for \"authd domain import\"."`
+	Output   string `short:"o" enum:"table,json" default:"table" help:"Output: table or json, which has each customer."`
+}
+
+func (surveyCmd) Help() string {
+	return `Reads the DKIM records of your customers as receivers do, and says who would have to edit DNS if a key were stolen. It needs no
+node and no token, and changes nothing. It asks a resolver 500 questions a second at most.
+
+The first line of the list names the columns. The selector is the s= in the DKIM-Signature header of a customer's mail. If a customer has
+records for several, write the one that signs first:
+
+    tenant,domain,selector
+    acme,acme.example,mk1;mk2
+    hooli,hooli.example,mk1
+
+    authd survey customers.csv
+    authd survey customers.csv --resolver 192.0.2.53 -o json
+
+With --write, it also writes the list with which these customers move to authd. This needs the column tenant (the customer's account at
+your platform), and your private keys. They stay where they are: the list has only the names of their files.
+
+    authd survey customers.csv --keys /etc/opendkim/keys --write import.csv
+    authd domain import import.csv --dry-run
+
+The exit status is 3 if a line of the list is bad.
+`
+}
+
+func (c *surveyCmd) Run(a *cmdenv.Env) error {
+	if _, err := os.Lstat(c.Write); c.Write != "" && err == nil { // it may be the list itself
+		return fmt.Errorf("--write: %s is there already: remove it, or choose another name", c.Write)
+	}
+	var config survey.Config
+	if c.Resolver != "" {
+		address, err := withPort(c.Resolver)
+		if err != nil {
+			return cmdenv.Usagef("--resolver: %w", err)
+		}
+		resolver, err := netip.ParseAddrPort(address)
+		if err != nil {
+			return cmdenv.Usagef("--resolver: %q is not the address of a resolver: want one such as 192.0.2.53", bounded(c.Resolver))
+		}
+		config.Resolvers = []netip.AddrPort{resolver}
+	}
+	list, bad, err := c.read(a.Stdin)
+	if err != nil {
+		return fmt.Errorf("reading %s: %w", c.File, err)
+	}
+	tellBad(a.Stderr, bad)
+	if len(list) == 0 {
+		return fmt.Errorf("%s lists no customers: below the first line, each line needs a domain and a selector", c.File)
+	}
+	var files survey.KeyFiles
+	if c.Keys != "" {
+		if files, err = survey.ReadKeys(os.DirFS(c.Keys), c.Keys); err != nil {
+			return err
+		}
+	}
+	p := newProgress(a.Stderr, "asked for", len(list))
+	config.Progress = p.at
+	found, err := survey.Run(a.Ctx, config, list)
+	p.end()
+	if errors.Is(err, survey.ErrResolver) {
+		return hinted{err, "name one that answers this machine: --resolver ADDRESS"}
+	} else if err != nil {
+		return err
+	}
+	if c.Write != "" {
+		if err := os.WriteFile(c.Write, found.List(files), 0o600); err != nil {
+			return err
+		}
+	}
+	if c.Output == "json" {
+		err = printJSON(a.Stdout, found)
+	} else {
+		_, err = io.WriteString(a.Stdout, surveyText(found)+c.writtenText(found))
+	}
+	if err == nil && len(bad) > 0 {
+		err = partlyDone(fmt.Sprintf("%d of %s are bad: correct them, and run the command again", len(bad), plural(len(list)+len(bad), "line")))
+	}
+	return err
+}
+
+func (c *surveyCmd) read(in io.Reader) ([]importfile.Customer, []importfile.Bad, error) {
+	if c.File != "-" {
+		f, err := os.Open(c.File)
+		if err != nil {
+			return nil, nil, err
+		}
+		defer f.Close()
+		in = f
+	}
+	return importfile.ReadCustomers(in)
+}
+
+// zonesShown is how many domains have a line of their own. Usually, all CNAMEs point to one.
+const zonesShown = 3
+
+func surveyText(found *survey.Report) string {
+	var b strings.Builder
+	line := func(n int, text string, is func(*survey.Customer) bool) {
+		if n > 0 {
+			fmt.Fprintf(&b, "%7d  %s%s\n", n, text, examples(found, n, is))
+		}
+	}
+	fmt.Fprintf(&b, "What would a stolen key cost you tonight? You have %s:\n\n", plural(len(found.All), "customer"))
+	others := 0
+	for i, z := range found.Zones {
+		if i < zonesShown {
+			line(z.Customers, "can move to authd and do nothing, if "+z.Name+" is yours: their CNAMEs point there", nil)
+		} else {
+			others += z.Customers
+		}
+	}
+	line(others, "with CNAMEs that point to "+plural(len(found.Zones)-zonesShown, "other domain"), nil)
+	line(found.Pasted, "pasted a key: if it is stolen, each must edit DNS", nil)
+	line(found.None, "without a key that receivers can use", func(c *survey.Customer) bool { return c.Record == survey.None })
+	line(found.Unknown, "unknown: nobody answered for them", func(c *survey.Customer) bool { return c.Record == survey.Unknown })
+	if found.Short+found.Sharing > 0 {
+		b.WriteString("\nOf all these:\n\n")
+	}
+	line(found.Short-found.TooShort, "with a weak key, of fewer than 2,048 bits", func(c *survey.Customer) bool { return c.Short && !c.TooShort })
+	line(found.TooShort, "with a key that receivers refuse, of fewer than 1,024 bits", func(c *survey.Customer) bool { return c.TooShort })
+	line(found.Sharing, "with a key that others have too: its thief could sign as all of them", func(c *survey.Customer) bool { return c.Sharing > 0 })
+	return b.String()
+}
+
+// examples names the first of n customers of a kind, for somebody who wants to check it.
+func examples(found *survey.Report, n int, is func(*survey.Customer) bool) string {
+	const most = 2
+	if is == nil {
+		return ""
+	}
+	var list []string
+	for i := range found.All {
+		if c := &found.All[i]; len(list) < most && is(c) {
+			list = append(list, c.Domain)
+		}
+	}
+	if n > most {
+		list = append(list, "…")
+	}
+	return " (" + strings.Join(list, ", ") + ")"
+}
+
+// writtenText says who is in the list for the import, and why others are not.
+func (c *surveyCmd) writtenText(found *survey.Report) string {
+	if c.Write == "" {
+		return ""
+	}
+	left := map[string]int{}
+	for _, customer := range found.All {
+		left[customer.LeftOut]++
+	}
+	text := fmt.Sprintf("\n%s has %s for \"authd domain import\"", c.Write, plural(left[""], "customer"))
+	delete(left, "")
+	if len(left) == 0 {
+		return text + "\n"
+	}
+	text += ". Others are not in it:\n\n"
+	for _, reason := range slices.Sorted(maps.Keys(left)) {
+		text += fmt.Sprintf("%7d  %s\n", left[reason], reason)
+	}
+	return text
+}

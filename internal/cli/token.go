@@ -1,0 +1,151 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"authd/api"
+	"authd/internal/cmdenv"
+)
+
+// tokenCmd is `authd token`.
+type tokenCmd struct {
+	clientFlags
+
+	Create tokenCreateCmd `cmd:"" help:"Create an API token; its text is shown once."`
+	List   tokenListCmd   `cmd:"" help:"List API tokens."`
+	Revoke tokenRevokeCmd `cmd:"" help:"Revoke an API token."`
+}
+
+func (tokenCmd) Help() string {
+	return `Each program and each person gets a token of their own, which can do only what they need.
+
+    authd token create --scope support --note Ada
+    authd token list
+    authd token revoke 3f9a0c12
+`
+}
+
+type tokenCreateCmd struct {
+	Scope   string   `required:"" help:"admin, app, tenant:<id>, support, signer, vendor:postmark, read, backup, edge or metrics."`
+	Subnet  []string `placeholder:"PREFIX" help:"The token works only from these networks."`
+	Expires string   `placeholder:"DURATION" help:"How long it is valid, such as 720h, or never (default: 2160h for scope admin, never for others)."`
+	Note    string   `help:"What it is for."`
+
+	Tenants    []string `placeholder:"ID,..." help:"With scope signer: mail servers get the keys of these tenants only."`
+	Pools      []string `placeholder:"ID,..." help:"With scope signer: they get the keys of domains in these pools only. With scope vendor:postmark: it sends for these pools."`
+	ChecksFrom bool     `help:"With scope signer: you state that the mail servers let each tenant use only the From: domains that authd lists for it."`
+	AlsoSigns  bool     `help:"With --tenants: mail servers also get the keys of your own domains that sign for a pool (authd pool set --also-signs). Whoever has them can sign as you."`
+	Keys       string   `placeholder:"nodes" enum:"nodes," default:"" help:"With scope signer: nodes keeps private keys on the nodes, which sign for these mail servers."`
+	Rate       uint32   `placeholder:"N" help:"With --keys nodes: each node makes at most so many signatures a minute. A message has one for each algorithm."`
+	Save       string   `placeholder:"FILE" help:"Write the token to this new file, which only you can read, and do not print it."`
+}
+
+func (tokenCreateCmd) Help() string {
+	return `The token is printed once, and only its hash is stored. So keep it.
+
+A mail server must not sign a stranger's mail with a customer's key. So authd has to know who is sending: either
+the mail server's token is limited to one tenant, or each request names the tenant, or you state with
+--checks-from that the mail server checks this itself.
+
+Examples:
+
+    authd token create --scope app --note "our application"
+    authd token create --scope signer --checks-from --subnet 192.0.2.0/24 --note "mail servers"
+    authd token create --scope signer --checks-from --keys nodes --save signer.token
+    authd token create --scope signer --tenants acme --pools bulk
+    authd token create --scope vendor:postmark --pools postmark --save postmark.token
+    authd token create --scope tenant:acme --expires 720h
+    authd token create --scope support --note Ada
+    authd token create --scope backup --save backup.token
+    authd token create --scope edge --note "web servers for links"
+    authd token create --scope metrics --note Prometheus --save metrics.token
+`
+}
+
+func (c *tokenCreateCmd) Run(s *session) error {
+	body := api.NewToken{Scope: c.Scope, Subnets: c.Subnet, Note: c.Note, NeverExpires: c.Expires == "never",
+		Tenants: c.Tenants, Pools: c.Pools, ChecksFrom: c.ChecksFrom, AlsoSigns: c.AlsoSigns, Keys: c.Keys, Rate: c.Rate}
+	if c.Expires != "" && !body.NeverExpires {
+		life, err := time.ParseDuration(c.Expires)
+		if err != nil || life <= 0 {
+			return cmdenv.Usagef("--expires: %q is neither a positive duration, such as 720h, nor never", c.Expires)
+		}
+		until := time.Now().Add(life).UTC().Truncate(time.Second)
+		body.ExpiresAt = &until
+	}
+	var t api.MadeToken
+	ask := func() (string, error) {
+		var err error
+		t, err = s.api.AddToken(s.Ctx, body)
+		return string(t.Token), err
+	}
+	warn := func() {
+		if t.Warning != "" {
+			fmt.Fprintln(s.Stderr, "warning:", t.Warning)
+		}
+	}
+	if c.Save != "" {
+		if err := cmdenv.SaveSecret(c.Save, ask); err != nil {
+			return err
+		}
+		warn()
+		_, err := fmt.Fprintf(s.Stdout, "token %s is in %s, valid %s\n", t.Access.ID, c.Save, validity(t.Access))
+		return err
+	}
+	if _, err := ask(); err != nil {
+		return err
+	}
+	warn()
+	if t.Access.ExpiresAt != nil && c.Expires == "" {
+		fmt.Fprintf(s.Stderr, "valid %s; choose another time with --expires\n", validity(t.Access))
+	}
+	return s.print(t, "%s", string(t.Token))
+}
+
+// validity says how long a token is valid.
+func validity(t api.Token) string {
+	if t.ExpiresAt == nil {
+		return "until it is revoked"
+	}
+	return "until " + when(t.ExpiresAt)
+}
+
+type tokenListCmd struct{}
+
+func (tokenListCmd) Help() string { return "    authd token list\n" }
+
+func (c *tokenListCmd) Run(s *session) error {
+	items, err := collect(s.api.Tokens(s.Ctx))
+	if err != nil {
+		return err
+	}
+	return s.show(items, func(w io.Writer) {
+		row(w, "ID", "SCOPE", "SUBNETS", "CREATED", "EXPIRES", "NOTE")
+		for _, t := range items {
+			expires := "never"
+			if t.ExpiresAt != nil {
+				expires = when(t.ExpiresAt)
+				if !t.ExpiresAt.After(time.Now()) {
+					expires = "expired"
+				}
+			}
+			row(w, t.ID, t.Scope, strings.Join(t.Subnets, " "), when(&t.CreatedAt), expires, t.Note)
+		}
+	})
+}
+
+type tokenRevokeCmd struct {
+	ID string `arg:"" help:"Id of the token, as list shows it."`
+}
+
+func (tokenRevokeCmd) Help() string { return "    authd token revoke 3f9a0c12\n" }
+
+func (c *tokenRevokeCmd) Run(s *session) error {
+	if err := s.api.RevokeToken(s.Ctx, c.ID); err != nil {
+		return err
+	}
+	return s.print(nil, "token %s revoked", c.ID)
+}

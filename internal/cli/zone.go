@@ -1,0 +1,87 @@
+package cli
+
+import (
+	"io"
+
+	"authd/api"
+)
+
+// zoneCmd is `authd zone`.
+type zoneCmd struct {
+	clientFlags
+
+	Set    zoneSetCmd    `cmd:"" help:"Add a platform zone or change its contact."`
+	List   zoneListCmd   `cmd:"" help:"List platform zones."`
+	Show   zoneShowCmd   `cmd:"" help:"Show what the registrar must have, and what it has."`
+	Remove zoneRemoveCmd `cmd:"" help:"Remove a platform zone that nothing uses."`
+}
+
+func (zoneCmd) Help() string {
+	return `    authd zone list
+    authd zone show p-dns.test
+    authd record list p-dns.test
+`
+}
+
+type zoneSetCmd struct {
+	Zone      string `arg:"" help:"The zone, such as p-dns.test."`
+	Contact   string `help:"Mail address of the person in charge (default: hostmaster@<zone>)."`
+	Customers *bool  `negatable:"" help:"New customers get names in this zone (default: for the first two zones)."`
+}
+
+func (zoneSetCmd) Help() string {
+	return `Customers copy names in your first two zones into their DNS, and keep them permanently. So choose names that you will always
+own. Zones that you add later, and reverse zones, are for your own records, unless you say --customers.
+
+    authd zone set p-dns.test --contact hostmaster@p-dns.test
+    authd zone set old.test --no-customers
+`
+}
+
+func (c *zoneSetCmd) Run(s *session) error {
+	z, err := s.api.SetZone(s.Ctx, c.Zone, api.ZoneSpec{Contact: c.Contact, Customers: c.Customers})
+	if err != nil {
+		return err
+	}
+	if z.Customers {
+		return s.print(z, "zone %s set: new customers copy names in it into their DNS, and keep them permanently. If you don't want that: authd zone set %s --no-customers", c.Zone, c.Zone)
+	}
+	return s.print(z, "zone %s set for your own records: new customers get no names in it", c.Zone)
+}
+
+type zoneListCmd struct{}
+
+func (zoneListCmd) Help() string { return "    authd zone list\n" }
+
+func (c *zoneListCmd) Run(s *session) error {
+	items, err := collect(s.api.Zones(s.Ctx))
+	if err != nil {
+		return err
+	}
+	return s.show(items, func(w io.Writer) {
+		row(w, "ZONE", "FOR", "CONTACT", "SERIAL")
+		for _, z := range items {
+			row(w, z.Zone, zoneUse(z), z.Contact, z.Serial)
+		}
+	})
+}
+
+func zoneUse(z api.Zone) string {
+	if z.Customers {
+		return "customers"
+	}
+	return "own records"
+}
+
+type zoneRemoveCmd struct {
+	Zone string `arg:"" help:"The zone."`
+}
+
+func (zoneRemoveCmd) Help() string { return "    authd zone remove old-dns.test\n" }
+
+func (c *zoneRemoveCmd) Run(s *session) error {
+	if err := s.api.RemoveZone(s.Ctx, c.Zone); err != nil {
+		return err
+	}
+	return s.print(nil, "zone %s removed", c.Zone)
+}

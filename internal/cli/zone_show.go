@@ -1,0 +1,130 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"authd/api"
+)
+
+type zoneShowCmd struct {
+	Zone string `arg:"" optional:"" help:"The zone (default: all platform zones)."`
+}
+
+func (zoneShowCmd) Help() string {
+	return `Resolvers find the zone through its parent zone, which the registrar fills in. This command shows what the parent
+must have, what it has, and what to change. If its addresses are old, resolvers wait for servers that are gone. If
+it has a DS record that fits no key of the zone, they refuse all answers.
+
+    authd zone show
+    authd zone show p-dns.test
+`
+}
+
+func (c *zoneShowCmd) Run(s *session) error {
+	zones := []string{c.Zone}
+	if c.Zone == "" {
+		all, err := collect(s.api.Zones(s.Ctx))
+		if err != nil {
+			return err
+		}
+		zones = nil
+		for _, z := range all {
+			zones = append(zones, z.Zone)
+		}
+	}
+	checks := make([]api.ParentCheck, len(zones))
+	for i, z := range zones {
+		var err error
+		if checks[i], err = s.api.CheckZoneParent(s.Ctx, z); err != nil {
+			return err
+		}
+	}
+	var shown any = map[string]any{"items": checks}
+	if c.Zone != "" {
+		shown = checks[0]
+	}
+	return s.show(shown, func(w io.Writer) {
+		for i, check := range checks {
+			if i > 0 {
+				fmt.Fprintln(w)
+			}
+			printParent(w, check)
+		}
+	})
+}
+
+func printParent(w io.Writer, c api.ParentCheck) {
+	for _, r := range c.Want.Records {
+		printRecord(w, r.Name, r.Type, r.TTL, r.Values)
+	}
+	fmt.Fprintln(w)
+	if c.Status == "same" || c.Status == "differs" {
+		row(w, "NAME SERVER", "AUTHD HAS", "THE PARENT GIVES")
+		for _, name := range serversOf(c) {
+			row(w, name, addressesOf(c.Want.NS, name), strings.Join(given(c, func(s api.ParentServer) string { return addressesOf(s.NS, name) }), ", or "))
+		}
+		ds := given(c, func(s api.ParentServer) string { return cmp.Or(strings.Join(s.DSRecords, " and "), "none") })
+		if len(ds) > 1 || len(ds) == 1 && ds[0] != "none" {
+			fmt.Fprintf(w, "DS at the parent: %s\n", strings.Join(ds, ", or "))
+		}
+	}
+	switch c.Status {
+	case "same":
+		fmt.Fprintf(w, "%s: its parent %s has the same\n", c.Zone, c.Parent)
+	case "differs":
+		fmt.Fprintf(w, "%s: its parent %s differs. At the registrar, or the DNS provider of the parent:\n", c.Zone, c.Parent)
+	case "unknown":
+		fmt.Fprintf(w, "%s: its parent could not be asked: %s\n", c.Zone, c.Detail)
+	default:
+		fmt.Fprintf(w, "%s: not compared: %s\n", c.Zone, c.Detail)
+	}
+	for _, d := range c.Differences {
+		fmt.Fprintf(w, "  %s: %s: %s\n", strings.TrimSuffix(d.Name, "."), d.Message, d.Do)
+	}
+	if c.Detail != "" && (c.Status == "same" || c.Status == "differs") {
+		fmt.Fprintf(w, "DNSSEC: %s\n", c.Detail)
+	}
+	for _, n := range c.Notes {
+		fmt.Fprintf(w, "not known: %s\n", n)
+	}
+}
+
+// serversOf are the names of a zone's servers, authd's first.
+func serversOf(c api.ParentCheck) (names []string) {
+	lists := [][]api.ParentNS{c.Want.NS}
+	for _, s := range c.Servers {
+		lists = append(lists, s.NS)
+	}
+	for _, ns := range slices.Concat(lists...) {
+		if !slices.Contains(names, ns.Name) {
+			names = append(names, ns.Name)
+		}
+	}
+	return names
+}
+
+// given is what the parent's servers give of something, each answer once.
+func given(c api.ParentCheck, of func(api.ParentServer) string) (answers []string) {
+	for _, s := range c.Servers {
+		if answer := of(s); s.Unknown == "" && !slices.Contains(answers, answer) {
+			answers = append(answers, answer)
+		}
+	}
+	return answers
+}
+
+// addressesOf is what a list gives for a name server.
+func addressesOf(list []api.ParentNS, name string) string {
+	at := slices.IndexFunc(list, func(ns api.ParentNS) bool { return ns.Name == name })
+	switch {
+	case at < 0:
+		return "not listed"
+	case len(list[at].Addresses) == 0:
+		return "no address"
+	}
+	return strings.Join(slices.Sorted(slices.Values(list[at].Addresses)), " ")
+}

@@ -1,0 +1,212 @@
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"authd/internal/agent/vendortest"
+)
+
+// hired is an agent that an operator sets up as a document says, beside a node.
+type hired struct {
+	*operated
+	dir string // where its files are, in place of /etc/authd-dns-agent
+}
+
+// hire makes an agent's directory.
+func (o *operated) hire(t *testing.T) *hired {
+	t.Helper()
+	own := *o
+	own.T = t
+	return &hired{&own, t.TempDir()}
+}
+
+func (h *hired) write(name, text string) {
+	h.Helper()
+	if err := os.WriteFile(filepath.Join(h.dir, name), []byte(text), 0o600); err != nil {
+		h.Fatal(err)
+	}
+}
+
+// configure writes agent.toml with the text of a document. Its paths become those of this agent, and further texts are replaced one by one.
+func (h *hired) configure(text string, further ...string) {
+	h.Helper()
+	paths := []string{"/run/authd-dns-agent", h.dir, "/var/lib/authd-dns-agent", h.dir}
+	for i := 0; i < len(further); i += 2 {
+		if !strings.Contains(text, further[i]) {
+			h.Fatalf("the document does not have %q any more:\n%s", further[i], text)
+		}
+	}
+	h.write("agent.toml", strings.NewReplacer(append(paths, further...)...).Replace(text))
+}
+
+// check is "authd agent check".
+func (h *hired) check() (string, error) {
+	return h.run("agent", "check", "--config", filepath.Join(h.dir, "agent.toml"))
+}
+
+// start starts the agent, and ends it with the test.
+func (h *hired) start() (agent *exec.Cmd) {
+	h.Helper()
+	log, err := os.Create(filepath.Join(h.dir, "log"))
+	if err != nil {
+		h.Fatal(err)
+	}
+	defer log.Close()
+	agent = exec.Command(h.binary, "agent", "--config", filepath.Join(h.dir, "agent.toml"))
+	agent.Stdout, agent.Stderr, agent.SysProcAttr = log, log, &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
+	if err := agent.Start(); err != nil {
+		h.Fatal(err)
+	}
+	h.Cleanup(func() {
+		stop(agent)
+		if text, _ := os.ReadFile(log.Name()); h.Failed() {
+			h.Logf("the agent:\n%s", text)
+		}
+	})
+	return agent
+}
+
+// until waits for something that the agent or authd does.
+func (h *hired) until(what string, try func() error) {
+	h.Helper()
+	var err error
+	for end := time.Now().Add(scriptWait); time.Now().Before(end); time.Sleep(scriptPoll) {
+		if err = try(); err == nil {
+			return
+		}
+	}
+	h.Fatalf("%s: %v", what, err)
+}
+
+// documented is the part of an example in a document that has some text: a section of a file.
+func documented(t *testing.T, document, has string) string {
+	t.Helper()
+	text, err := os.ReadFile("../../docs/" + document)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, example := range regexp.MustCompile(`(?m)(^(    .*)?\n)+`).FindAllString(string(text), -1) {
+		sections := strings.SplitAfter(strings.ReplaceAll("\n"+example, "\n    ", "\n"), "\n\n")
+		if i := slices.IndexFunc(sections, func(s string) bool { return strings.Contains(s, has) }); i >= 0 {
+			return sections[i]
+		}
+	}
+	t.Fatalf("%s has no example with %s", document, has)
+	return ""
+}
+
+// TestAgentsWorkForMailgunPostmarkAndRoute53 sets up agents as docs/vendors.md and docs/route53.md say, beside programs that keep the vendors' documented rules.
+// First, the access key is wrong.
+func TestAgentsWorkForMailgunPostmarkAndRoute53(t *testing.T) {
+	long(t)
+	binary := build(t)
+	o := operate(t, binary, "", func(*operated) string { return "[dns]\ncatch_up = \"1s\"\n" })
+	o.started()
+	o.must("server", "set", "ns1", "192.0.2.53", "--force")
+	o.must("zone", "set", "p-dns.test")
+	o.must("pool", "set", "default", "--spf", "ip4:192.0.2.0/24")
+	o.must("tenant", "set", "acme")
+	t.Run("Mailgun", func(t *testing.T) {
+		t.Parallel()
+		o.hire(t).worksForMailgun()
+	})
+	t.Run("Postmark", func(t *testing.T) {
+		t.Parallel()
+		o.hire(t).worksForPostmark()
+	})
+	t.Run("Route53", func(t *testing.T) {
+		t.Parallel()
+		o.hire(t).worksForRoute53()
+	})
+}
+
+func (h *hired) worksForMailgun() {
+	const domain = "mail.customer.example"
+	txt, _ := h.lookups()
+	at := vendortest.NewMailgun("secret", txt)
+	at.Forget = 0
+	account := httptest.NewServer(at)
+	h.Cleanup(account.Close)
+	h.must("pool", "set", "mailgun", "--vendor", "mailgun", "--region", "eu", "--tenants", "acme")
+	h.must("token", "create", "--scope", "signer", "--checks-from", "--pools", "mailgun", "--note", "Mailgun", "--save", filepath.Join(h.dir, "mailgun.token"))
+	h.configure(documented(h.T, "vendors.md", "nodes = [")+documented(h.T, "vendors.md", `format = "mailgun"`)+fmt.Sprintf("endpoint = %q\n", account.URL),
+		`"https://192.0.2.11:8301", "https://192.0.2.12:8301", "https://192.0.2.13:8301"`, fmt.Sprintf("%q", "https://"+loopback(h.api)),
+		`"ca.pem"`, fmt.Sprintf("%q", filepath.Join(h.operated.dir, "ca.pem")))
+
+	h.write("mailgun.key", "another key\n")
+	if out, err := h.check(); err == nil || !strings.Contains(out, "refuses the access key") {
+		h.Errorf("with a wrong API key, the check says %v: %s", err, out)
+	}
+	agent := h.start()
+	h.must("add", domain, "--tenant", "acme", "--mode", "delegated", "--pool", "mailgun")
+	h.until("staff read that Mailgun refuses the key", func() error {
+		if out := h.must("signer", "list"); !strings.Contains(out, "refuses the access key") {
+			return errors.New(out)
+		}
+		return nil
+	})
+	h.write("mailgun.key", "secret\n")
+	stop(agent) // an agent that runs on takes the new key too, but only ten seconds later
+	h.start()
+	h.until("the domain is ready", func() error {
+		if d := h.domain(domain); !d.Mail.Ready() {
+			return fmt.Errorf("%+v", d.Mail)
+		}
+		return nil
+	})
+	sent, err := at.Send(domain, []byte("From: shop@"+domain+"\r\n\r\nHello\r\n"))
+	if key := h.domain(domain).Keys[0].Selector; err != nil || !strings.Contains(string(sent), " s="+key+";") {
+		h.Errorf("authd's key is %s, and Mailgun sends %s, %v", key, sent, err)
+	}
+	if out, err := h.check(); err != nil {
+		h.Errorf("all is well, and the check says %v: %s", err, out)
+	}
+}
+
+func (h *hired) worksForRoute53() {
+	const domain = "shop.example"
+	nameServer := fmt.Sprintf("127.0.80.%d", 1+os.Getpid()%250) // another run of the tests has another one
+	cloud := startRoute53(h.T, "p-dns.test.", nameServer)
+	printed := h.must("server", "set", "route53", nameServer, "--for", "route53")
+	key := regexp.MustCompile(`(?m)^#     (\S+ \S+)$`).FindStringSubmatch(printed)
+	section := regexp.MustCompile(`(?s)\[\[output\]\].*?\n\n`).FindString(printed)
+	if key == nil || section == "" {
+		h.Fatalf("the command prints no key, or no section for agent.toml:\n%s", printed)
+	}
+	h.write("route53.tsig", key[1])
+	h.configure(section+fmt.Sprintf("endpoint = %q\n", cloud.URL), `hosted_zone = ""`, fmt.Sprintf("hosted_zone = %q", cloud.zone), `"192.0.2.53"`, fmt.Sprintf("%q", loopback(h.dns)))
+
+	h.write("route53.key", cloud.keyID+"\nanother-secret\n")
+	if out, err := h.check(); err == nil || !strings.Contains(out, "refuses the access key") {
+		h.Errorf("with a wrong access key, the check says %v: %s", err, out)
+	}
+	h.write("route53.key", cloud.keyID+"\n"+cloud.secret+"\n")
+	if out, err := h.check(); err != nil {
+		h.Errorf("all is well, and the check says %v: %s", err, out)
+	}
+	h.start()
+	h.must("add", domain, "--tenant", "acme", "--mode", "cname")
+	h.until("Amazon's name server has everything", func() error {
+		if out := h.must("server", "list"); !strings.Contains(out, "serving") {
+			return errors.New(out)
+		}
+		return nil
+	})
+	h.until("the key signs, because Amazon's name server has it", func() error {
+		if d := h.domain(domain); d.Keys[0].Stage != "active" {
+			return fmt.Errorf("%+v", d.Keys[0])
+		}
+		return nil
+	})
+}

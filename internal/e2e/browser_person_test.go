@@ -1,0 +1,146 @@
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/chromedp/cdproto/browser"
+	"github.com/chromedp/cdproto/emulation"
+	"github.com/chromedp/chromedp"
+	"github.com/chromedp/chromedp/kb"
+)
+
+// What people do with a page: they know its words, and not its HTML.
+
+// pressable finds what has some words on it and can be pressed. The first that has nothing else wins.
+const pressable = `(words => {
+	const said = e => (e.getAttribute("aria-label") ?? e.innerText ?? "").trim();
+	const all = [...document.querySelectorAll("a, button, summary")].filter(e => e.checkVisibility());
+	return all.find(e => said(e) === words) ?? all.find(e => said(e).startsWith(words));
+})`
+
+// press clicks with the mouse on some words. Pages renew themselves, so the words may be gone from a place in the moment of the click.
+// Then it presses them where they are now.
+func (p *tab) press(words string) {
+	p.Helper()
+	for p.click(words); ; p.click(words) {
+		ctx, end := context.WithTimeout(p.ctx, browserPatience)
+		missed, err := chromedp.Run(ctx, chromedp.Evaluate[bool](`window.pressed === false`))
+		end()
+		if !missed || err != nil || p.scriptless { // an error: it leads to another page
+			return
+		}
+	}
+}
+
+// click clicks where some words are. The page lets only a click on them pass, and notes that in window.pressed. It needs scripts for
+// that, and without scripts it does not renew itself.
+func (p *tab) click(words string) {
+	p.Helper()
+	at := eval[[]float64](p, fmt.Sprintf(`(() => {
+		const e = %[1]s(%[2]q);
+		if (!e) return [];
+		e.scrollIntoView({block: "center", behavior: "instant"});
+		const b = e.getClientRects()[0], x = b.x + b.width / 2, y = b.y + b.height / 2;
+		window.pressed = false;
+		document.addEventListener("click", (event) => {
+			window.pressed = %[1]s(%[2]q)?.contains(event.target) ?? false;
+			if (!window.pressed) { event.preventDefault(); event.stopImmediatePropagation(); }
+		}, {capture: true, once: true});
+		return e.contains(document.elementFromPoint(x, y)) ? [x, y] : [x];
+	})()`, pressable, words))
+	switch len(at) {
+	case 0:
+		p.Fatalf("nothing on the page can be pressed that says %q:\n%s", words, p.words())
+	case 1:
+		p.Fatalf("%q lies below something else", words)
+	}
+	inTab(p, chromedp.MouseClickXY(at[0], at[1]))
+}
+
+// has says whether some words can be pressed.
+func (p *tab) has(words string) bool {
+	p.Helper()
+	return eval[bool](p, fmt.Sprintf(`!!%s(%q)`, pressable, words))
+}
+
+// write types into the field with a label.
+func (p *tab) write(label, text string) {
+	p.Helper()
+	if !eval[bool](p, fmt.Sprintf(`(() => {
+		const e = [...document.querySelectorAll("input, select, textarea")].find(e => [...e.labels ?? []].some(l => l.innerText.trim().startsWith(%q)));
+		e?.focus(); e?.select?.();
+		return !!e;
+	})()`, label)) {
+		p.Fatalf("no field has the label %q:\n%s", label, p.words())
+	}
+	inTab(p, chromedp.KeyEvent(text))
+}
+
+// most is how often a person presses the tab key before they give up.
+const most = 80
+
+// tabTo goes to some words with the tab key. Wherever it gets, people must see where they are.
+func (p *tab) tabTo(words string) {
+	p.Helper()
+	for range most {
+		inTab(p, chromedp.KeyEvent(kb.Tab))
+		at := eval[struct {
+			Words  string
+			Marked bool
+		}](p, fmt.Sprintf(`(() => {
+			const e = document.activeElement, there = e === %s(%q);
+			const style = getComputedStyle(e);
+			return {Words: there ? %[2]q : e.outerHTML.slice(0, 200), Marked: e === document.body || e.matches(":focus-visible") && (style.outlineStyle !== "none" || style.boxShadow !== "none")};
+		})()`, pressable, words))
+		if !at.Marked {
+			p.Errorf("the tab key goes to this, and nobody sees it: %s", at.Words)
+		}
+		if at.Words == words {
+			return
+		}
+	}
+	p.Fatalf("the tab key does not get to %q", words)
+}
+
+func (p *tab) enter() {
+	p.Helper()
+	inTab(p, chromedp.KeyEvent(kb.Enter))
+}
+
+// copied is what a person would paste now.
+func (p *tab) copied() string {
+	p.Helper()
+	_, err := chromedp.CallBrowser(p.ctx, browser.SetPermission, browser.SetPermissionParams{
+		Permission: &browser.PermissionDescriptor{Name: "clipboard-read"}, Setting: browser.PermissionSettingGranted,
+		BrowserContextID: chromedp.FromContext(p.ctx).BrowserContextID,
+	})
+	if err != nil {
+		p.Fatalf("asking for the clipboard: %v", err)
+	}
+	return eval[string](p, `navigator.clipboard.readText()`)
+}
+
+// noScript switches the scripts of pages off, for all that the tab loads from now on.
+func (p *tab) noScript() {
+	p.Helper()
+	p.scriptless = true
+	p.scripts(false)
+}
+
+func (p *tab) scripts(run bool) {
+	p.Helper()
+	call(p, emulation.SetScriptExecutionDisabled, emulation.SetScriptExecutionDisabledParams{Value: !run})
+}
+
+// links are the addresses to which the page leads, without those of other origins.
+func (p *tab) links() (paths []string) {
+	p.Helper()
+	for _, link := range eval[[]string](p, `[...document.querySelectorAll("a[href]:not([download])")].map(a => a.href.split("#")[0])`) {
+		if path, ours := strings.CutPrefix(link, p.origin); ours {
+			paths = append(paths, path)
+		}
+	}
+	return paths
+}

@@ -1,0 +1,54 @@
+package e2e
+
+import (
+	"fmt"
+	"hash/crc32"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"sync"
+	"testing"
+)
+
+// long marks a test that takes minutes. make test-all runs it, beside others.
+func long(t *testing.T) {
+	t.Helper()
+	longAlone(t)
+	t.Parallel()
+}
+
+// longAlone is long for a test that changes the environment.
+func longAlone(t *testing.T) {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("make test-all runs it")
+	}
+}
+
+// links has the programs that this run of the tests has built.
+var links struct {
+	sync.Mutex
+	done map[string]bool
+}
+
+// build gives the built program. To link it takes seconds, so all tests with the same GOFLAGS have copies of one file.
+func build(t *testing.T) (binary string) {
+	t.Helper()
+	binary = filepath.Join(t.TempDir(), "authd")
+	shared := filepath.Join(filepath.Dir(os.Args[0]), fmt.Sprintf("authd-%08x", crc32.ChecksumIEEE([]byte(os.Getenv("GOFLAGS")))))
+	links.Lock()
+	defer links.Unlock()
+	if !links.done[shared] {
+		if out, err := exec.Command("go", "build", "-ldflags=-w", "-o", shared, "../../cmd/authd").CombinedOutput(); err != nil {
+			t.Fatalf("building authd: %v\n%s", err, out)
+		}
+		if links.done == nil {
+			links.done = map[string]bool{}
+		}
+		links.done[shared] = true
+	}
+	if out, err := exec.Command("cp", shared, binary).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	return binary
+}

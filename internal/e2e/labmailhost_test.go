@@ -1,0 +1,369 @@
+package e2e_test
+
+import (
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"authd/zone/zonetest"
+)
+
+// mailPackages is where make programs unpacks Debian's mail servers.
+const mailPackages = "../../.tools/mailservers"
+
+// signingPage has the configuration of each mail server. The lab uses it as it stands there.
+const signingPage = "../../docs/signing.md"
+
+// mailHost is a machine with a mail server and the agent. It has the files of this machine and of Debian's packages. What
+// is written there is gone when the lab ends.
+type mailHost struct {
+	*world
+	name    string
+	address string // of the mail server; of the agent too
+	user    string // runs the agent
+	pid     string // of the process that keeps the machine's mounts
+
+	sendmail string // the command
+	agent    *zonetest.Process
+	postfix  *zonetest.Process
+	signer   *zonetest.Process // signs Postfix's mail, if the agent doesn't
+	token    string            // the ID of the agent's token
+	keyless  bool              // new tokens read no private keys: nodes sign
+}
+
+// mailHostSetup makes the machine. $1 is its directory, $2 the packages, the others are users that the packages' own
+// scripts would make.
+const mailHostSetup = `set -e
+read -r pid rest </proc/self/stat
+state=$1; packages=$2; shift 2
+mkdir -p $state; mount -t tmpfs tmpfs $state
+for d in etc usr var; do
+    mkdir -p $state/$d/new $state/$d/work
+    files=$packages/$d
+    # Linux refuses a layer that lies in another one, as in a checkout below /var/lib or /usr/src.
+    case $files in /$d/*) cp -a $files $state/$d/files; files=$state/$d/files; esac
+    mount -t overlay overlay -o lowerdir=$files:/$d,upperdir=$state/$d/new,workdir=$state/$d/work /$d
+done
+mount -t tmpfs tmpfs /run; mount -t proc proc /proc
+for user; do id $user >/dev/null 2>&1 || useradd --system --user-group --no-create-home --home-dir /nonexistent $user; done
+rm -f /etc/resolv.conf; echo nameserver 192.0.2.100 >/etc/resolv.conf
+for d in /etc/authd-dns-agent /var/lib/authd-dns-agent /var/lib/authd-dns-agent-files /run/authd-dns-agent; do install -d -m 700 -o $1 -g $1 $d; done
+echo $pid >$state.new; mv $state.new $state.pid
+exec sleep infinity
+`
+
+// requireMailServers ends the test where they are missing.
+func requireMailServers(t *testing.T) bool {
+	t.Helper()
+	if _, err := os.Stat(mailPackages); err != nil {
+		zonetest.Missing(t, "%v: make programs", err)
+		return false
+	}
+	if os.Getuid() != 0 {
+		zonetest.Missing(t, "mail servers need several users: run as root")
+		return false
+	}
+	return true
+}
+
+// newMailHost starts a machine with an agent, whose configuration is that of docs/signing.md. The first user runs the
+// agent.
+func (w *world) newMailHost(name, address string, users ...string) *mailHost {
+	w.Helper()
+	h := &mailHost{world: w, name: name, address: address, user: users[0], sendmail: "/usr/sbin/sendmail"}
+	packages, err := filepath.Abs(mailPackages)
+	if err != nil {
+		w.Fatal(err)
+	}
+	w.run("ip", "addr", "add", address+"/8", "dev", "lo")
+	state := filepath.Join(w.lab.dir, "host-"+name)
+	args := []string{"--mount", "--propagation", "private", "bash", "-c", mailHostSetup, "bash", state, packages}
+	p := w.start("host-"+name, exec.Command(w.program("unshare"), append(args, users...)...))
+	w.eventually(labSettle, "the machine "+name, func() error {
+		pid, err := os.ReadFile(state + ".pid")
+		if err != nil && !p.Running() {
+			return fmt.Errorf("it ended: %w", zonetest.ErrStop)
+		}
+		h.pid = strings.TrimSpace(string(pid))
+		return err
+	})
+	return h
+}
+
+// path is where the lab finds a file of the machine.
+func (h *mailHost) path(path string) string { return "/proc/" + h.pid + "/root" + path }
+
+// put writes a file on the machine.
+func (h *mailHost) put(path, text string) {
+	h.Helper()
+	if err := os.WriteFile(h.path(path), []byte(text), 0o644); err != nil {
+		h.Fatal(err)
+	}
+}
+
+// in is a program on the machine.
+func (h *mailHost) command(args ...string) *exec.Cmd {
+	return exec.Command(h.program("nsenter"), append([]string{"--mount=/proc/" + h.pid + "/ns/mnt"}, args...)...)
+}
+
+// shell runs commands on the machine.
+func (h *mailHost) shell(commands string) {
+	h.Helper()
+	if out, err := h.command("bash", "-ec", commands).CombinedOutput(); err != nil {
+		h.Fatalf("%s: %s: %v\n%s", h.name, commands, err, out)
+	}
+}
+
+// startAgent starts the agent as the page says, with more lines that the page has for this mail server.
+func (h *mailHost) startAgent(output string) {
+	h.Helper()
+	config := pageBlock(h.lab, "nodes = [") + output
+	for from, to := range map[string]string{
+		"https://192.0.2.11:8301": h.apiURL(1), "https://192.0.2.12:8301": h.apiURL(2), "https://192.0.2.13:8301": h.apiURL(3),
+		"127.0.0.1:8200": h.address + ":8200",
+	} {
+		config = replaceOnce(h.lab, config, from, to)
+	}
+	if strings.Contains(output, "[[output]]") { // all machines of the lab have the same name
+		config += fmt.Sprintf("name = %q\n", h.name)
+	}
+	ca, err := os.ReadFile(h.ca())
+	if err != nil {
+		h.Fatal(err)
+	}
+	h.put("/etc/authd-dns-agent/ca.pem", string(ca))
+	h.put("/etc/authd-dns-agent/agent.toml", config)
+	h.newToken()
+}
+
+// newToken gives the agent a new token, and starts it anew.
+func (h *mailHost) newToken() {
+	h.Helper()
+	var made struct {
+		Token  string
+		Access struct{ ID string }
+	}
+	question := map[string]any{"scope": "signer", "checks_from": true, "subnets": []string{"127.0.0.0/8"}, "note": h.name}
+	if h.keyless {
+		question["keys"] = "nodes"
+	}
+	h.call(1, "POST", "/v1/tokens?wait=served", question, &made)
+	h.token = made.Access.ID
+	h.put("/etc/authd-dns-agent/token", made.Token)
+	h.restartAgent()
+}
+
+func (h *mailHost) restartAgent() {
+	h.Helper()
+	if h.agent != nil {
+		h.agent.End(syscall.SIGTERM)
+	}
+	h.shell("chmod 600 /etc/authd-dns-agent/*; chown " + h.user + " /etc/authd-dns-agent/*")
+	h.agent = h.start("agent-"+h.name, h.as(h.binary, "agent"))
+}
+
+// holdFor changes for how long the agent may hold keys while no node answers.
+func (h *mailHost) holdFor(time string) {
+	h.Helper()
+	h.shell(`sed -i '1i hold = "` + time + `"' /etc/authd-dns-agent/agent.toml`)
+	h.restartAgent()
+}
+
+// as is a program on the machine that runs as the agent's user.
+func (h *mailHost) as(args ...string) *exec.Cmd {
+	return h.command(append([]string{"setpriv", "--reuid", h.user, "--regid", h.user, "--clear-groups"}, args...)...)
+}
+
+// pageBlock is the one example of docs/signing.md that has some words.
+func pageBlock(l *lab, words string) string {
+	l.Helper()
+	return exampleIn(l, signingPage, words)
+}
+
+// exampleIn is the one example of a page that has some words.
+func exampleIn(l *lab, path, words string) string {
+	l.Helper()
+	page, err := os.ReadFile(path)
+	if err != nil {
+		l.Fatal(err)
+	}
+	var found []string
+	for _, paragraph := range strings.Split("\n"+string(page), "\n\n") {
+		if strings.HasPrefix(paragraph, "    ") && strings.Contains(paragraph, words) {
+			found = append(found, strings.ReplaceAll("\n"+paragraph, "\n    ", "\n")[1:]+"\n")
+		}
+	}
+	if len(found) != 1 {
+		l.Fatalf("%s has %d examples with %q, not one", path, len(found), words)
+	}
+	return found[0]
+}
+
+// replaceOnce replaces words that a text has once.
+func replaceOnce(l *lab, text, from, to string) string {
+	l.Helper()
+	if strings.Count(text, from) != 1 {
+		l.Fatalf("%q is not there once:\n%s", from, text)
+	}
+	return strings.Replace(text, from, to, 1)
+}
+
+// startPostfix starts a Postfix that sends everything to the lab's inbox. The page says how it asks a milter.
+func (h *mailHost) startPostfix(milter string) {
+	h.Helper()
+	config := replaceOnce(h.lab, pageBlock(h.lab, "# /etc/postfix/main.cf"), "inet:127.0.0.1:8891", milter)
+	h.put("/etc/postfix/main.cf", config+fmt.Sprintf(`compatibility_level = 3.6
+inet_protocols = ipv4
+inet_interfaces = %s
+mynetworks = 127.0.0.0/8 192.0.2.0/24
+mydestination =
+relayhost = [%s]
+maillog_file = /dev/stdout
+minimal_backoff_time = 1s
+queue_run_delay = 1s
+`, h.address, inboxAddress))
+	// What the package's script does when it is installed.
+	h.shell(`cp /usr/share/postfix/master.cf.dist /etc/postfix/master.cf
+postconf -F '*/*/chroot=n' pickup/unix/wakeup=1
+cd /var/spool/postfix
+mkdir -p active bounce corrupt defer deferred flush hold incoming maildrop pid private public saved trace
+chown postfix /var/lib/postfix active bounce corrupt defer deferred flush hold incoming maildrop private public saved trace
+chgrp postdrop maildrop public; chmod 730 maildrop; chmod 710 public
+chmod 700 active bounce corrupt defer deferred flush hold incoming private saved trace`)
+	h.restartPostfix()
+}
+
+// restartPostfix ends Postfix with all that it does, and starts it again.
+func (h *mailHost) restartPostfix() {
+	h.Helper()
+	if h.postfix != nil {
+		h.postfix.End(syscall.SIGTERM)
+		// Its other processes end a little later. Until then, they would answer in the place of the new Postfix.
+		group := -h.postfix.Cmd.Process.Pid
+		h.eventually(labSettle, "the end of Postfix on "+h.name, func() error {
+			_, _ = syscall.Wait4(group, nil, syscall.WNOHANG, nil) // orphans are the lab's children
+			if err := syscall.Kill(group, 0); err != syscall.ESRCH {
+				return fmt.Errorf("some of its processes are left (%v)", err)
+			}
+			return nil
+		})
+	}
+	h.postfix = h.start("postfix-"+h.name, h.command("/usr/lib/postfix/sbin/master", "-d", "-c", "/etc/postfix"))
+	h.eventually(labStart, "Postfix on "+h.name, func() error {
+		c, err := net.Dial("tcp", h.address+":25")
+		if err == nil {
+			c.Close()
+		}
+		return err
+	})
+}
+
+// startRspamd starts rspamd with Postfix.
+func (h *mailHost) startRspamd() {
+	h.Helper()
+	h.startAgent("")
+	for _, file := range []string{"dkim_signing.conf", "force_actions.conf"} {
+		config := pageBlock(h.lab, "# local.d/"+file)
+		config = strings.Replace(config, "127.0.0.1:8200", h.address+":8200", 1)
+		h.put("/etc/rspamd/local.d/"+file, config)
+	}
+	h.put("/etc/rspamd/rspamd.local.lua", strings.Replace(pageBlock(h.lab, "-- /etc/rspamd/rspamd.local.lua"), "127.0.0.1:8200", h.address+":8200", 1))
+	h.runRspamd()
+	h.startPostfix("inet:127.0.0.1:11332")
+}
+
+// runRspamd starts rspamd. What has nothing to do with signatures is off, because it takes minutes to start.
+func (h *mailHost) runRspamd() {
+	h.Helper()
+	h.put("/etc/rspamd/tlds", "test\nexample\n")
+	h.put("/etc/rspamd/local.d/options.inc", `filters = "dkim"; url_tld = "/etc/rspamd/tlds"; disable_hyperscan = true;`)
+	h.put("/etc/rspamd/local.d/logging.inc", `type = "console"; level = "notice";`)
+	h.put("/etc/rspamd/rspamd.conf.local", `lang_detection { languages = "/nonexistent/*"; }`)
+	h.shell(`for m in /etc/rspamd/modules.d/*.conf; do
+    m=${m##*/}
+    case $m in dkim.conf|dkim_signing.conf|force_actions.conf) ;; *) echo 'enabled = false;' >/etc/rspamd/override.d/$m ;; esac
+done
+install -d -o _rspamd -g _rspamd /run/rspamd /var/lib/rspamd /var/log/rspamd`)
+	h.signer = h.start("rspamd", h.command("rspamd", "-f", "-u", "_rspamd", "-g", "_rspamd"))
+}
+
+// startMilter lets the agent sign Postfix's mail.
+func (h *mailHost) startMilter() {
+	h.Helper()
+	h.startAgent("\n" + replaceOnce(h.lab, pageBlock(h.lab, "[milter]"), "127.0.0.1", h.address))
+	h.startPostfix("inet:" + h.address + ":8891")
+	h.shell("postconf smtp_line_length_limit=0")
+}
+
+// startOpenDKIM starts OpenDKIM with Postfix. OpenDKIM comes first, and tries again until the agent has written its tables.
+func (h *mailHost) startOpenDKIM() {
+	h.Helper()
+	config, err := os.ReadFile(h.path("/etc/opendkim.conf"))
+	if err != nil {
+		h.Fatal(err)
+	}
+	h.put("/etc/opendkim.conf", string(config)+pageBlock(h.lab, "# /etc/opendkim.conf"))
+	h.shell("install -d -o opendkim -g opendkim /run/opendkim")
+	h.signer = h.start("opendkim", h.command("sh", "-c", "until opendkim -f; do sleep 1; done")) // as systemd does
+	h.startAgent(pageBlock(h.lab, `format = "opendkim"`))
+	h.startPostfix("inet:127.0.0.1:8891")
+	h.eventually(labStart, "OpenDKIM with its tables", func() error {
+		c, err := net.Dial("tcp", "127.0.0.1:8891")
+		if err == nil {
+			c.Close()
+		}
+		return err
+	})
+	if said := zonetest.Tail(h.agent.Log, 40); strings.Contains(said, "level=ERROR") {
+		h.Errorf("the agent has trouble when it comes after OpenDKIM:\n%s", said)
+	}
+}
+
+// eximConfig sends everything to the lab's inbox. What follows the addresses is from the page.
+const eximConfig = `primary_hostname = mx.platform.example
+local_interfaces = %[1]s
+smtp_accept_max = 0
+tls_advertise_hosts =
+acl_smtp_rcpt = accept
+acl_smtp_data = check_data
+%[3]s
+begin acl
+check_data:
+%[4]s
+accept
+begin routers
+%[5]s
+all:
+  driver = manualroute
+  route_list = * %[2]s
+  self = send
+  transport = internet
+begin transports
+internet:
+  driver = smtp
+  allow_localhost
+%[6]s
+begin retry
+* * F,2h,1s
+`
+
+// startExim starts Exim.
+func (h *mailHost) startExim() {
+	h.Helper()
+	h.sendmail = "/usr/sbin/exim4"
+	h.startAgent(pageBlock(h.lab, `format = "exim"`))
+	h.put("/etc/exim4/exim4.conf", fmt.Sprintf(eximConfig, h.address, inboxAddress, pageBlock(h.lab, "# at the top"),
+		pageBlock(h.lab, "# in the ACL of"), pageBlock(h.lab, "# the first router"), pageBlock(h.lab, "# in the transport")))
+	h.shell(`install -d -o Debian-exim -g Debian-exim /var/spool/exim4 /var/log/exim4`)
+	h.start("exim", h.command("exim4", "-bdf", "-q1s"))
+	h.Cleanup(func() {
+		if h.Failed() {
+			h.Logf("the end of Exim's log:\n%s", zonetest.Tail(h.path("/var/log/exim4/mainlog"), 40))
+		}
+	})
+}

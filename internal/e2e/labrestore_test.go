@@ -1,0 +1,150 @@
+package e2e_test
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"authd/zone/zonetest"
+)
+
+// s3Path is where "make programs" puts versitygw, a store that speaks S3 and checks each signature and right.
+const s3Path = "../../.tools/versitygw-v1.8.0"
+
+// The operator's store, and the key that writes backups there.
+const (
+	s3Name, s3Address = "s3.example.net", "192.0.2.30"
+	s3URL             = "https://" + s3Name + ":7070"
+	s3Key, s3Secret   = "authd", "9f2c7d1e8b"
+)
+
+// s3Policy lets the key write and read backups, and delete none.
+const s3Policy = `{"Statement": [
+  {"Effect": "Allow", "Principal": ["authd"], "Action": ["s3:PutObject", "s3:GetObject"], "Resource": ["arn:aws:s3:::authd-backups/*"]},
+  {"Effect": "Allow", "Principal": ["authd"], "Action": ["s3:ListBucket"], "Resource": ["arn:aws:s3:::authd-backups"]}]}`
+
+// storesBackups starts the store. The operator's machine knows its name, and trusts its certificate.
+func (i *installer) storesBackups() {
+	i.Helper()
+	i.Setenv("AWS_CA_BUNDLE", "") // of this machine; rclone does not work with it
+	dir := filepath.Join(i.dir, "store")
+	for _, d := range []string{"buckets/authd-backups", "users"} {
+		if err := os.MkdirAll(filepath.Join(dir, d), 0o700); err != nil {
+			i.Fatal(err)
+		}
+	}
+	i.run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2", "-subj", "/CN="+s3Name, "-addext", "subjectAltName=DNS:"+s3Name,
+		"-keyout", dir+"/key", "-out", dir+"/certificate")
+	i.start("store", exec.Command(s3Path, "--port", s3Address+":7070", "--cert", dir+"/certificate", "--key", dir+"/key",
+		"--access", "owner", "--secret", "of the store", "--iam-dir", dir+"/users", "posix", dir+"/buckets"))
+	i.write("store/policy", s3Policy)
+	program, err := filepath.Abs(s3Path)
+	if err != nil {
+		i.Fatal(err)
+	}
+	i.eventually(labSettle, "the store", func() error {
+		_, err := i.shell("curl -sSk -o /dev/null https://" + s3Address + ":7070")
+		return err
+	})
+	if out, err := i.shell(`echo "` + s3Address + " " + s3Name + `" >>/etc/hosts
+cat ` + dir + `/certificate >>/etc/ssl/certs/ca-certificates.crt
+` + program + ` admin --access owner --secret "of the store" --endpoint-url ` + s3URL + ` create-user --access ` + s3Key + ` --secret ` + s3Secret + ` --role user
+curl -sSf --aws-sigv4 aws:amz:us-east-1:s3 --user "owner:of the store" --upload-file ` + dir + `/policy \
+    --header "x-amz-content-sha256: $(sha256sum <` + dir + `/policy | cut -d" " -f1)" "` + s3URL + `/authd-backups?policy="`); err != nil {
+		i.Fatalf("%v\n%s", err, out)
+	}
+}
+
+// runbookBlocks are the commands of a section of the runbook.
+func runbookBlocks(t *testing.T, title string) (blocks []string) {
+	t.Helper()
+	page, err := os.ReadFile("../../docs/runbook.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, section, found := strings.Cut(string(page), title)
+	section, _, _ = strings.Cut(section, "\n#")
+	if blocks = regexp.MustCompile(`(?m)(?:^    .*\n)+`).FindAllString(section, -1); !found || len(blocks) == 0 {
+		t.Fatalf("the runbook has no commands below %q", title)
+	}
+	return blocks
+}
+
+// TestBackupIsRestoredElsewhere loses a whole cluster, and the operator's machine. What is left is the folder in the safe
+// place and the store with the backups. A node with another address then answers all customers, and opens their keys.
+func TestBackupIsRestoredElsewhere(t *testing.T) {
+	l := enterLab(t)
+	if l == nil || !needsPrograms(t) {
+		return
+	}
+	i := newInstaller(l)
+	i.installs()
+	safe := filepath.Join(i.dir, "safe")
+	if out, err := i.shell("authd check --records " + secondDomain + "; mkdir " + safe + "; cp mail-dns/{kek,backup.key,ca.key,ca.pem} " + safe); err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+	for _, domain := range []string{"send.customer.test", secondDomain} { // the backup has the next keys too
+		i.eventually(labSettle, "the next key of "+domain, func() error {
+			out, err := i.shell("authd show " + domain)
+			if !regexp.MustCompile(`(?m)^\S+ +\S+ +standby +\S+ +20`).MatchString(out) {
+				return fmt.Errorf("%s (%v)", out, err)
+			}
+			return nil
+		})
+	}
+	i.backsUp()
+	// What receivers and mail servers get.
+	const keys = "authd key fetch send.customer.test; authd key fetch " + secondDomain
+	answers := func(address string) string {
+		t.Helper()
+		out, err := i.shell(`for name in $(ssh root@` + address + ` authd show -o json ` + secondDomain + ` | grep -o "[^ \"]*\.dkim\.p-dns\.[a-z]*" | sort -u); do dig +short @` + address + ` $name TXT; done
+dig +short @` + address + ` send.customer.test MX; dig +short @` + address + ` send.customer.test TXT`)
+		if err != nil || strings.Count(out, "\n") < 4 {
+			t.Fatalf("%v\n%s", err, out)
+		}
+		return out
+	}
+	before, keysBefore := answers("192.0.2.11"), i.on("192.0.2.11", keys, "LAB KEY")
+
+	if out, err := i.shell("cp /etc/authd-dns/backup.env dist/authd-dns_*_amd64.deb " + safe + "; mv " + safe + "/authd-dns_*.deb " + safe + "/authd-dns.deb"); err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+	for _, address := range []string{"192.0.2.11", "192.0.2.12", "192.0.2.13"} {
+		i.on(address, "systemctl disable --now authd-dns; rm -rf /etc/authd-dns /var/lib/authd-dns")
+	}
+	if out, err := i.shell("rm -rf /etc/authd-dns /var/lib/authd-dns-backup * .[a-z]*"); err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+	i.source, i.page = safe, "the runbook"
+	i.write("safe/env", "")
+	i.machine("192.0.2.14")
+
+	i.blocks = runbookBlocks(t, "**Can you open the last backup?**")[:1]
+	i.types("--max-age 30h", "2 domains, 1 tenant", "key-encryption key: version 1")
+	i.blocks = runbookBlocks(t, "\n### Restore into a new cluster\n")
+	i.types("backup restore", "restored cluster", "2 domains, 1 tenant", "stolen keys since then, they sign again")
+	i.on("192.0.2.14", i.blocks[0], "ns1.p-dns.test.", "192.0.2.14")
+
+	if after := answers("192.0.2.14"); after != before {
+		t.Errorf("the new node answers\n%s\nand the old ones answered\n%s", after, before)
+	}
+	if after := i.on("192.0.2.14", keys); after != keysBefore {
+		t.Error("mail servers get other keys than before")
+	}
+}
+
+// needsPrograms says whether the installation page can be typed here.
+func needsPrograms(t *testing.T) bool {
+	t.Helper()
+	for program, debian := range map[string]string{"nft": "nftables", "haproxy": "haproxy", "promtool": "prometheus", "curl": "curl", "rclone": "rclone", s3Path: ""} {
+		if _, err := zonetest.Find(program); err != nil {
+			zonetest.Missing(t, "%v: apt-get install %s", err, debian)
+			return false
+		}
+	}
+	return true
+}

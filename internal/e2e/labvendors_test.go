@@ -1,0 +1,482 @@
+package e2e_test
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"authd/internal/agent/vendortest"
+	"authd/zone/zonetest"
+)
+
+// vendorsPage says how an operator connects a mail vendor. The lab types its commands and uses its configuration.
+const vendorsPage = "../../docs/vendors.md"
+
+// vendorLab is a platform whose customers added CNAMEs, or delegated a subdomain. It sends their mail through stand-ins for mail vendors, or through its own
+// mail server. The stand-ins were written by somebody who had not seen the agent.
+type vendorLab struct {
+	*world
+	domains []string
+	added   map[string]string // what each customer has added to their DNS, by domain
+	agent   *mailHost         // gives the vendors what they need
+	server  *mailHost         // the platform's own mail server
+	sees    *receivers
+
+	outputs []string // the vendors in agent.toml, by pool
+	moved   strings.Builder
+	passed  time.Duration // for the nodes, besides the time that really passed
+
+	mu       sync.RWMutex                 // guards what follows. Who sends a message holds it
+	through  map[string]vendortest.Vendor // who sends for a pool
+	accounts map[string]*httptest.Server
+
+	sent   map[string]int               // messages by pool
+	failed map[string]int               // those that a receiver did not accept
+	last   map[string]map[string][]byte // by pool: the last message of each customer
+}
+
+// atVendor is what an account at a vendor is called here, and what gives access to it.
+type atVendor struct {
+	name, key string
+	open      func() vendortest.Vendor
+}
+
+const (
+	postmarkToken = "01234567-89ab-cdef-0123-456789abcdef"
+	mailgunToken  = "0123456789abcdef0123456789abcdef-01234567-89abcdef"
+	sesID, sesKey = "AKIAIOSFODNN7EXAMPLE", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"
+)
+
+// fewAtVendors is for how many customers the lab saves time.
+const fewAtVendors = 10
+
+// account is that of docs/vendors.md for a pool.
+func (v *vendorLab) account(pool string) atVendor {
+	return map[string]atVendor{
+		"postmark": {"postmark", postmarkToken, func() vendortest.Vendor { return vendortest.NewPostmark(postmarkToken, lookupTXT, lookupCNAME) }},
+		"mailgun":  {"mailgun-eu", mailgunToken, func() vendortest.Vendor { return vendortest.NewMailgun(mailgunToken, lookupTXT) }},
+		"ses": {"ses-eu-central-1", sesID + "\n" + sesKey, func() vendortest.Vendor {
+			s := vendortest.NewSES(sesID, sesKey, "eu-central-1", lookupTXT)
+			if len(v.domains) < fewAtVendors {
+				s.Every = time.Second // nobody waits half a minute for them
+			}
+			return s
+		}},
+	}[pool]
+}
+
+// TestCustomersChangeTheVendorAndNothingElse moves customers from Postmark to Amazon SES, to the platform's own mail servers, to Mailgun,
+// and back to Postmark, as docs/vendors.md says. They added records once, and never change their DNS again. Meanwhile they send, and
+// three programs of receivers verify each message. It must be signed by exactly the domain in From:.
+//
+//	AUTHD_VENDORS=300 go test ./internal/e2e -run CustomersChangeTheVendor -v -timeout 2h
+func TestCustomersChangeTheVendorAndNothingElse(t *testing.T) {
+	if !requireMailServers(t) {
+		return
+	}
+	in := zonetest.EnterNow(t)
+	if in == nil {
+		return
+	}
+	count, err := strconv.Atoi(os.Getenv("AUTHD_VENDORS"))
+	if err != nil {
+		count = 3
+	}
+	v := startVendorLab(&lab{T: t, dir: in.Dir}, count)
+	v.joins("postmark")
+	v.customersCome()
+
+	began, over := time.Now(), make(chan struct{})
+	var sending sync.WaitGroup
+	sending.Go(func() { v.sendUntil(over) })
+	v.joins("ses", "postmark")
+	v.moves("postmark", "ses")
+	v.leaves("postmark")
+
+	v.must("pool", "set", "own", "--spf", "ip4:192.0.2.0/24", "--mx", "10 mx1.p-dns.test.", "--tenants", "acme,zeta")
+	if out, err := v.types("pool move ses postmark", "postmark", "own"); err == nil || !strings.Contains(out, "nobody has reported") {
+		t.Fatalf("nobody has connected a mail server, and customers move there: %v\n%s", err, out)
+	}
+	v.connectServer()
+	v.moves("ses", "own")
+	v.leaves("ses")
+
+	v.mustType("pool set ses --add-spf include:mailgun.org", "ses", "own")
+	v.joins("mailgun", "own")
+	v.moves("own", "mailgun")
+	v.rotates("mailgun")
+
+	v.joins("postmark", "mailgun")
+	v.moves("mailgun", "postmark")
+	v.leaves("mailgun")
+	v.mustType("rotate --pool postmark", "Amazon SES", "Mailgun")
+	close(over)
+	sending.Wait()
+	v.judgeMoves(time.Since(began))
+}
+
+// startVendorLab starts the platform, and the machines of its operator and of receivers.
+func startVendorLab(l *lab, count int) *vendorLab {
+	l.Helper()
+	const fewPrimes, enough = 10, 100 // any two make a key
+	l.Setenv("AUTHD_LAB_PRIMES", l.write("primes", primes(l, min(fewPrimes+count, enough))))
+	l.Setenv("AUTHD_LAB_CLOCK", l.write("clock", "0"))
+	v := &vendorLab{
+		world: startWorld(l.startDev(l.build("lab"))), added: map[string]string{}, through: map[string]vendortest.Vendor{}, accounts: map[string]*httptest.Server{},
+		sent: map[string]int{}, failed: map[string]int{}, last: map[string]map[string][]byte{},
+	}
+	v.serveWithResolver()
+	v.call(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_off": false}, nil)
+	v.must("tenant", "set", "zeta")
+	for i := range count {
+		v.domains = append(v.domains, fmt.Sprintf([...]string{"customer%d.test", "mail.customer%d.test"}[i%2], i))
+	}
+	v.agent = v.newMailHost("vendors", "127.0.0.51", "authd-dns-agent")
+	v.server = v.newMailHost("mx-1", "127.0.0.52", "authd-dns-agent", "_rspamd", "opendkim")
+	v.sees = v.server.startReceivers()
+	return v
+}
+
+// mustType types a command of docs/vendors.md in the agent's directory. It is the first that begins so. Some of its words are replaced.
+func (v *vendorLab) mustType(begins string, replace ...string) string {
+	v.Helper()
+	out, err := v.types(begins, replace...)
+	if err != nil {
+		v.Fatal(err)
+	}
+	return out
+}
+
+func (v *vendorLab) types(begins string, replace ...string) (string, error) {
+	v.Helper()
+	page, err := os.ReadFile(vendorsPage)
+	if err != nil {
+		v.Fatal(err)
+	}
+	line := string(regexp.MustCompile(`(?m)^ {4,}authd ` + regexp.QuoteMeta(begins) + `.*`).Find(page))
+	found := line != ""
+	for i := 0; i < len(replace); i += 2 {
+		found = found && strings.Contains(line, replace[i])
+		line = strings.Replace(line, replace[i], replace[i+1], 1)
+	}
+	if !found {
+		v.Fatalf("%s has no command authd %s with %q", vendorsPage, begins, replace)
+	}
+	c := exec.Command("sh", "-ec", "authd() { "+v.binary+` "$@"; }; `+line)
+	c.Dir = v.agent.path("/etc/authd-dns-agent")
+	c.Env = append(os.Environ(), "AUTHD_YES=true", "AUTHD_ADDR="+v.apiURL(1), "AUTHD_TOKEN="+v.token, "AUTHD_CA="+v.ca())
+	out, err := c.CombinedOutput()
+	if err != nil {
+		err = fmt.Errorf("%s: %w\n%s", strings.TrimSpace(line), err, out)
+	}
+	return string(out), err
+}
+
+// joins connects a vendor: with a pool, a token, an access key and a section of agent.toml. The token also has the pool that customers leave.
+func (v *vendorLab) joins(pool string, from ...string) {
+	v.Helper()
+	account := v.account(pool)
+	at := account.open()
+	v.mu.Lock()
+	v.through[pool], v.accounts[pool] = at, httptest.NewServer(at)
+	v.mu.Unlock()
+	v.Cleanup(v.accounts[pool].Close)
+	v.mustType("pool set " + pool + " --vendor " + pool)
+	v.agent.put("/etc/authd-dns-agent/"+pool+".key", account.key+"\n")
+	scope := "signer --checks-from"
+	if pool == "postmark" {
+		scope = "vendor:postmark"
+	}
+	v.mustType("token create --scope "+scope+" --pools "+pool, "--pools "+pool, "--pools "+strings.Join(append(from, pool), ","))
+	v.outputs = append(v.outputs, pool)
+	v.configure()
+	v.eventually(labSettle, "a report of the agent of "+account.name, func() error {
+		if _, known := v.signers(account.name); !known {
+			return errors.New("there is none")
+		}
+		return nil
+	})
+	if pool == "postmark" {
+		v.mustType("signer allow postmark")
+	}
+}
+
+// configure writes agent.toml for the vendors that the platform has now, and restarts the agent.
+func (v *vendorLab) configure() {
+	v.Helper()
+	config := exampleIn(v.lab, vendorsPage, "nodes = [")
+	for i := 1; i <= labNodes; i++ {
+		config = replaceOnce(v.lab, config, fmt.Sprintf("https://192.0.2.1%d:8301", i), v.apiURL(i))
+	}
+	for _, pool := range v.outputs {
+		config += "\n" + exampleIn(v.lab, vendorsPage, fmt.Sprintf("format = %q", pool)) + fmt.Sprintf("endpoint = %q\n", v.accounts[pool].URL)
+	}
+	ca, err := os.ReadFile(v.ca())
+	if err != nil {
+		v.Fatal(err)
+	}
+	v.agent.put("/etc/authd-dns-agent/ca.pem", string(ca))
+	v.agent.put("/etc/authd-dns-agent/agent.toml", config)
+	if v.agent.agent != nil {
+		v.agent.agent.End(syscall.SIGTERM)
+	}
+	if len(v.outputs) == 0 {
+		return
+	}
+	if len(v.domains) >= fewAtVendors { // this takes ten seconds at SES
+		v.agent.shell("chown -R authd-dns-agent: /etc/authd-dns-agent; chmod 600 /etc/authd-dns-agent/*.key")
+		if out, err := v.agent.as(v.binary, "agent", "check").CombinedOutput(); err != nil {
+			v.Errorf("with %q, the check says %v:\n%s", v.outputs, err, out)
+		}
+	}
+	v.agent.restartAgent()
+}
+
+// customersCome adds all customers, and waits until Postmark sends their mail. They add what authd wants, once.
+func (v *vendorLab) customersCome() {
+	v.Helper()
+	zones, ids := map[string]string{}, map[string]string{}
+	for _, domain := range v.domains {
+		if strings.HasPrefix(domain, "mail.") {
+			v.mustType("add mail.customer.example --tenant acme --pool postmark", "mail.customer.example", domain)
+		} else {
+			v.mustType("add customer.example --tenant acme --pool ses", "customer.example", "support@"+domain, "ses", "postmark")
+		}
+		d := v.domain(1, domain)
+		ids[domain], v.added[domain] = d.ID, d.customerRecords()
+		apex := strings.TrimPrefix(domain, "mail.") + "."
+		zones[apex] = v.added[domain] + apex + ` 300 IN TXT "v=spf1 include:mailgun.org ~all"` + "\n"
+	}
+	v.hosts(zones)
+	v.resolve()
+	for _, domain := range v.domains {
+		v.verifyDomain(ids[domain], "verified")
+	}
+	v.eventually(time.Hour, "all customers can send", func() error {
+		for _, domain := range v.domains {
+			if d := v.now(domain); d.Mail.State != "ready" {
+				return fmt.Errorf("%s: %+v", domain, d)
+			}
+		}
+		return nil
+	})
+}
+
+// connectServer connects the platform's own mail server, as docs/signing.md says.
+func (v *vendorLab) connectServer() {
+	v.Helper()
+	v.server.startAgent("")
+	own := ownServer{v.server}
+	v.eventually(labSettle, "a key for the mail server", func() error {
+		_, err := own.Send(v.domains[0], nil)
+		return err
+	})
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.through["own"] = own
+}
+
+// moves has all customers change the vendor.
+func (v *vendorLab) moves(from, to string) {
+	v.Helper()
+	began := time.Now()
+	said := v.mustType("pool move ses postmark", "ses postmark", from+" "+to)
+	took := time.Since(began)
+	v.eventually(time.Hour, "a message of each customer through "+to, func() error {
+		v.mu.Lock()
+		defer v.mu.Unlock()
+		if n := len(v.last[to]); n < len(v.domains) {
+			return fmt.Errorf("%d customers have sent one", n)
+		}
+		return nil
+	})
+	fmt.Fprintf(&v.moved, "| %s to %s | %.0f s | %d |\n", from, to, took.Seconds(), v.edits())
+	v.Logf("authd pool move %s %s, after %s:\n%s", from, to, took.Round(time.Second), said)
+}
+
+// leaves ends the account at a vendor. Until then, receivers accept the mail that was sent there.
+func (v *vendorLab) leaves(pool string) {
+	v.Helper()
+	v.mu.Lock()
+	for domain, text := range v.last[pool] {
+		server := v.dns(1)
+		if !strings.HasPrefix(domain, "mail.") { // with CNAMEs, the way to the key begins in the customer's DNS
+			server = resolverAddress
+		}
+		if err := verifiedAt(server, text, domain); err != nil {
+			v.Errorf("the last message of %s before authd forgets %s: %v", domain, pool, err)
+		}
+	}
+	v.accounts[pool].Close()
+	delete(v.through, pool)
+	delete(v.last, pool)
+	delete(v.accounts, pool)
+	v.mu.Unlock()
+	v.outputs = slices.DeleteFunc(v.outputs, func(one string) bool { return one == pool })
+	v.configure()
+	name := v.account(pool).name
+	token, _ := v.signers(name)
+	v.mustType("signer forget ses-eu-central-1", "ses-eu-central-1", name)
+	v.mustType("token revoke 4be0643f1d98573b", "4be0643f1d98573b", token)
+	v.agent.shell("rm /etc/authd-dns-agent/" + pool + ".token")
+}
+
+// rotates replaces the keys in a pool, because Amazon SES knows them. A day passes at once. Then each customer sends with the next key.
+func (v *vendorLab) rotates(pool string) {
+	v.Helper()
+	const day = 25 * time.Hour // the next keys wait for it
+	old := map[string]string{}
+	for _, domain := range v.domains {
+		old[domain] = v.keyName(domain)
+	}
+	began := time.Now()
+	v.mustType("rotate --pool postmark", "postmark", pool)
+	v.passed += day
+	v.write("clock", fmt.Sprint(int(v.passed.Seconds())))
+	v.eventually(time.Hour, "mail with the next keys through "+pool, func() error {
+		for _, domain := range v.domains {
+			selector, _, _ := strings.Cut(v.keyName(domain), ".")
+			v.mu.Lock()
+			message := string(v.last[pool][domain])
+			v.mu.Unlock()
+			if v.keyName(domain) == old[domain] || !strings.Contains(message, "s="+selector+";") {
+				return fmt.Errorf("%s, whose key is %s, sends\n%s", domain, selector, message)
+			}
+		}
+		return nil
+	})
+	v.Logf("all customers of %s sent with the next key after %s", pool, time.Since(began).Round(time.Second))
+}
+
+// signers finds a vendor in what "authd signer list" shows: the token of its agent, and whether the agent has reported.
+func (v *vendorLab) signers(name string) (token string, known bool) {
+	v.Helper()
+	var list struct {
+		Items   []struct{ Name, Token string }
+		Vendors []struct{ Name string }
+	}
+	v.call(1, "GET", "/v1/signers", nil, &list)
+	for _, one := range list.Items {
+		if one.Name == name {
+			token = one.Token
+		}
+	}
+	return token, slices.Contains(list.Vendors, struct{ Name string }{name})
+}
+
+// edits counts the customers who would have to change their DNS now, because authd wants other records than those that they added.
+func (v *vendorLab) edits() (n int) {
+	v.Helper()
+	for _, domain := range v.domains {
+		d := v.domain(1, domain)
+		if wants := d.customerRecords(); wants != v.added[domain] {
+			n++
+			v.Errorf("%s has to change its DNS. It has\n%s\nand authd wants\n%s", domain, v.added[domain], wants)
+		}
+	}
+	return n
+}
+
+// domainNow is what an application reads of a domain before it sends a message.
+type domainNow struct {
+	Pool string
+	Mail struct {
+		State   string
+		Problem any
+	}
+}
+
+func (v *vendorLab) now(domain string) (d domainNow) {
+	v.Helper()
+	v.call(1, "GET", "/v1/domains/"+domain, nil, &d)
+	return d
+}
+
+// sendUntil sends one message after the other. In each round, each customer sends one, in another order.
+func (v *vendorLab) sendUntil(over <-chan struct{}) {
+	pause := 100 * time.Millisecond
+	if len(v.domains) < fewAtVendors { // each still sends every few seconds
+		pause = 400 * time.Millisecond
+	}
+	var order []int
+	for i := 0; ; i++ {
+		select {
+		case <-over:
+			return
+		case <-time.After(pause):
+		}
+		if i%len(v.domains) == 0 {
+			order = rand.Perm(len(v.domains))
+		}
+		domain := v.domains[order[i%len(v.domains)]]
+		pool, err := v.send(i, domain)
+		if v.sent[pool]++; err != nil {
+			v.failed[pool]++
+			v.Errorf("%s: message %d of %s through %s: %v", time.Now().Format(time.TimeOnly), i, domain, pool, err)
+		}
+	}
+}
+
+// send sends a message through the vendor of the domain's pool.
+func (v *vendorLab) send(i int, domain string) (pool string, err error) {
+	v.mu.RLock()
+	defer v.mu.RUnlock()
+	pool = v.now(domain).Pool
+	text := fmt.Sprintf("From: Shop <news@%s>\r\nTo: %s\r\nSubject: Your order %d\r\nDate: %s\r\nMessage-ID: <%d@%s>\r\n"+
+		"MIME-Version: 1.0\r\nContent-Type: text/plain; charset=utf-8\r\n\r\nThank you.\r\n", domain, recipient, i, time.Now().Format(time.RFC1123Z), i, domain)
+	at := v.through[pool]
+	if at == nil {
+		return pool, errors.New("the platform has no such vendor")
+	}
+	signed, err := at.Send(domain, []byte(text))
+	if err != nil {
+		return pool, err
+	}
+	if v.last[pool] == nil {
+		v.last[pool] = map[string][]byte{}
+	}
+	v.last[pool][domain] = signed
+	return pool, v.sees.verify(signed, domain)
+}
+
+// judgeMoves says what happened in all.
+func (v *vendorLab) judgeMoves(took time.Duration) {
+	v.Helper()
+	var table strings.Builder
+	sent, failed := 0, 0
+	for _, pool := range slices.Sorted(maps.Keys(v.sent)) {
+		fmt.Fprintf(&table, "| %s | %d | %d |\n", pool, v.sent[pool], v.failed[pool])
+		sent, failed = sent+v.sent[pool], failed+v.failed[pool]
+	}
+	v.Logf("%d customers, %d messages, %d without an aligned signature, %d customers had to change their DNS, %s\n\n"+
+		"| Move | Time | Customers who have to change their DNS |\n|---|---|---|\n%s\n| Vendor | Messages | Without an aligned signature |\n|---|---|---|\n%s",
+		len(v.domains), sent, failed, v.edits(), took.Round(time.Second), v.moved.String(), table.String())
+}
+
+// lookupCNAME gives the target of a CNAME record, which vendors look for.
+func lookupCNAME(name string) (targets []string, err error) {
+	r, err := ask("udp", resolverAddress, name, dns.TypeCNAME)
+	if err != nil {
+		return nil, err
+	}
+	for _, rr := range r.Answer {
+		if cname, ok := rr.(*dns.CNAME); ok {
+			targets = append(targets, cname.Target)
+		}
+	}
+	return targets, nil
+}

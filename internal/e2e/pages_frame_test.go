@@ -1,0 +1,98 @@
+package e2e
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"testing"
+
+	"github.com/chromedp/cdproto/cdp"
+	"github.com/chromedp/cdproto/page"
+	"github.com/chromedp/cdproto/runtime"
+	"github.com/chromedp/chromedp"
+
+	"authd/api"
+)
+
+// around is a page of the platform's, with a set-up page in a dialog. It does what docs/setup-page.md says.
+const around = `<!doctype html><title>Acme</title>
+<dialog><iframe src="%s" style="width: 600px; height: 100px"></iframe></dialog>
+<script>
+const frame = document.querySelector("iframe"), heard = [];
+addEventListener("message", (event) => {
+	if (event.source !== frame.contentWindow || event.origin !== %q) return;
+	heard.push(event.data.type);
+	if (event.data.type === "authd:height") frame.style.height = event.data.height + "px";
+	if (event.data.type === "authd:closed") frame.closest("dialog").close();
+});
+document.querySelector("dialog").showModal();
+</script>`
+
+// framed shows a set-up page in a frame of another origin. The page around it hears how high it is, when all is set up, and
+// when the customer is done with it.
+func (s *site) framed(t *testing.T) {
+	const domain = "doubled.example" // authd dev has it
+	var link string
+	platform := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", "text/html; charset=utf-8")
+		switch r.URL.Path {
+		case "/":
+			fmt.Fprintf(w, around, link, s.front())
+		case "/deaf":
+			fmt.Fprintf(w, `<!doctype html><title>Acme</title><iframe src="%s"></iframe>`, link)
+		default:
+			fmt.Fprint(w, "<!doctype html><title>Acme</title><p>Back at Acme")
+		}
+	}))
+	t.Cleanup(platform.Close)
+	frames := []string{"https://app.acme.example", platform.URL}
+	if _, err := s.admin.ChangeTenant(t.Context(), "initech", api.TenantPatch{Frames: &frames}); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := s.admin.ChangeAppearance(t.Context(), api.AppearanceChange{Return: new(platform.URL + "/back")}); err != nil {
+		t.Fatal(err)
+	}
+	made, err := s.admin.AddLink(t.Context(), domain, api.NewLink{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	link = made.URL
+	p := s.browser.open(t, platform.URL)
+	p.visit("/")
+	p.until("the frame's height", `parseInt(frame.style.height) > 400`)
+	if eval[bool](p, `heard.includes("authd:done")`) {
+		t.Error("the page around heard that all is set, before it was")
+	}
+	before := eval[int](p, `parseInt(frame.style.height)`)
+	s.panel(t, "all?"+url.Values{"domain": {domain}}.Encode())
+	p.until("the word that all is set", `heard.includes("authd:done")`)
+	p.until("the height of the shorter page", fmt.Sprintf(`parseInt(frame.style.height) < %d`, before))
+
+	// The button at the end closes the dialog, and the page around stays.
+	const back = `document.querySelector("[data-closes]").click()`
+	p.inFrame(back)
+	p.until("the closed dialog", `heard.includes("authd:closed") && !frame.closest("dialog").open`)
+	eval[bool](p, `new Promise(done => setTimeout(done, 1500, true))`) // by now, a link would have been followed
+	if !eval[bool](p, `typeof heard === "object"`) {
+		t.Error("the page around was left")
+	}
+	// In one of sixty tries, Chromium told the page in the closed dialog that its height is 0 now.
+	if height := eval[int](p, `parseInt(frame.style.height)`); height < 400 {
+		t.Errorf("the hidden page said that it is %d pixels high, and the dialog would open again with that", height)
+	}
+
+	// A page that does not listen is left for the platform's own.
+	p.visit("/deaf")
+	p.inFrame(back)
+	p.says("Back at Acme")
+}
+
+// inFrame runs a script in the one frame of the page.
+func (p *tab) inFrame(script string) {
+	p.Helper()
+	p.until("the frame", `document.readyState === "complete"`)
+	frame := call(p, page.GetFrameTree, cdp.Empty{}).FrameTree.ChildFrames[0].Frame.ID
+	world := call(p, page.CreateIsolatedWorld, page.CreateIsolatedWorldParams{FrameID: frame, WorldName: "test"}).ExecutionContextID
+	inTab(p, chromedp.Evaluate[chromedp.Void](script+";0", func(e *runtime.EvaluateParams) { e.ContextID, e.UserGesture = world, new(true) }))
+}

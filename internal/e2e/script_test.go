@@ -1,0 +1,371 @@
+package e2e
+
+import (
+	"bufio"
+	"bytes"
+	"crypto/rand"
+	"crypto/rsa"
+	"crypto/x509"
+	"encoding/json"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/rogpeppe/go-internal/testscript"
+
+	"authd/api"
+)
+
+// The scripts of testdata/scripts run the real binary. They share one cluster
+// that authd dev runs, so each uses tenants and domains of its own. Beside what
+// testscript has, and the file add-domain.sh, they know:
+//
+//	exits CODE PROGRAM ARGS…     run a program that must end with that code
+//	eventually PROGRAM ARGS…     run it again until it succeeds
+//	capture NAME PATTERN         set $NAME to the pattern's group in the last output
+//	ports N                      set $DNS_i, $API_i and $LINK_i to free ports for N nodes
+//	mode WANT FILE               a file's permissions, in octal
+//	rsakey FILE [BITS]           write a fresh RSA private key
+//	awaitline FILE LINE          wait until a file has a line
+//	signal NAME FILE             send a signal to the process that a file names
+//	receiver FILE                set $HOOK to where webhooks are taken, and write their types and domains to a file
+
+// Bounds of what scripts wait for.
+const (
+	scriptWait  = 2 * time.Minute // a busy machine may need that long. Nobody waits for longer than it takes
+	scriptPoll  = 20 * time.Millisecond
+	scriptNodes = 3
+)
+
+func TestScripts(t *testing.T) {
+	bin := filepath.Dir(build(t))
+	putPrograms(t, bin)
+	script, err := os.ReadFile("../../testdata/scripts/add-domain.sh")
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir, dnsPort, apiPort := startShared(t, filepath.Join(bin, "authd"))
+	token, err := os.ReadFile(filepath.Join(dir, "admin.token"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	testscript.Run(t, testscript.Params{
+		Dir: "../../testdata/scripts",
+		Setup: func(e *testscript.Env) error {
+			e.Setenv("PATH", bin+string(os.PathListSeparator)+e.Getenv("PATH"))
+			e.Setenv("ADMIN", strings.TrimSpace(string(token)))
+			e.Setenv("AUTHD_TOKEN", strings.TrimSpace(string(token)))
+			e.Setenv("AUTHD_ADDR", fmt.Sprintf("http://127.0.0.1:%d", apiPort))
+			e.Setenv("PANEL", fmt.Sprintf("http://127.0.0.1:%d", apiPort+panelAbove))
+			for i := range scriptNodes {
+				e.Setenv(fmt.Sprintf("DNS%d", i+1), strconv.Itoa(dnsPort+i))
+				e.Setenv(fmt.Sprintf("API%d", i+1), fmt.Sprintf("http://127.0.0.1:%d", apiPort+i))
+			}
+			return os.WriteFile(filepath.Join(e.WorkDir, "add-domain.sh"), script, 0o600)
+		},
+		Cmds: map[string]func(*testscript.TestScript, bool, []string){
+			"exits": cmdExits, "eventually": cmdEventually, "capture": cmdCapture, "ports": testPorts.cmdPorts,
+			"mode": cmdMode, "rsakey": cmdRSAKey, "awaitline": cmdAwaitLine, "signal": cmdSignal, "receiver": cmdReceiver,
+		},
+	})
+}
+
+// startShared starts the cluster that the scripts share, and ends it with the test.
+func startShared(t *testing.T, binary string) (dir string, dnsPort, apiPort int) {
+	t.Helper()
+	dir = filepath.Join(t.TempDir(), "shared")
+	dnsPort, apiPort = startDev(t, binary, dir)
+	return dir, dnsPort, apiPort
+}
+
+// startDev starts "authd dev" with the example customers, or with other flags, and ends it with the test.
+func startDev(t *testing.T, binary, dir string, flags ...string) (dnsPort, apiPort int) {
+	t.Helper()
+	dnsPort, apiPort, err := testPorts.take()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !slices.Contains(flags, "--empty") {
+		flags = append(flags, "--examples")
+	}
+	dev := exec.Command(binary, append([]string{"dev", "--data", dir,
+		"--dns-port", strconv.Itoa(dnsPort), "--api-port", strconv.Itoa(apiPort)}, flags...)...)
+	out, err := dev.StdoutPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	// Should the test itself be killed, the cluster must not stay.
+	dev.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
+	var complaints bytes.Buffer
+	dev.Stderr = &complaints
+	if err := dev.Start(); err != nil {
+		t.Fatal(err)
+	}
+	ready := make(chan error, 2)
+	go func() {
+		var all strings.Builder
+		lines := bufio.NewScanner(out)
+		for lines.Scan() {
+			fmt.Fprintln(&all, lines.Text())
+			if lines.Text() == "ready" {
+				ready <- nil
+			}
+		}
+		ready <- fmt.Errorf("authd dev ended:\n%s", all.String())
+	}()
+	t.Cleanup(func() {
+		if err := dev.Process.Signal(syscall.SIGTERM); err != nil {
+			t.Errorf("stopping authd dev: %v", err)
+		}
+		if err := dev.Wait(); err != nil {
+			t.Errorf("authd dev: %v\n%s", err, complaints.String())
+		}
+	})
+	select {
+	case err := <-ready:
+		if err != nil {
+			t.Fatal(err)
+		}
+	case <-time.After(scriptWait):
+		t.Fatal("authd dev is not ready")
+	}
+	return dnsPort, apiPort
+}
+
+// portPool gives ports to the clusters of a test run. They lie below the range
+// from which the kernel takes ports for outgoing connections, so that none is
+// taken between its choice and its use.
+//
+// Other processes have pools too: a test that runs again in a mount namespace, or a second run of the tests. So a pool claims
+// each block of ports until its process ends. A claim is an abstract socket, which belongs to the network namespace, as ports do.
+type portPool struct {
+	mu     sync.Mutex // guards what follows; scripts run at the same time
+	next   int
+	claims [poolBlocks]net.Listener
+}
+
+// Ports of the pool: DNS, with the links linkAbove them, and the API's.
+const (
+	poolDNS    = 12_000
+	poolAPI    = 16_000
+	blockPorts = 2 * pagesAbove
+	poolBlocks = linkAbove / blockPorts
+)
+
+var testPorts portPool
+
+// take finds a block of ports for one cluster: for DNS, with room for the node links above,
+// and for the API, with room for the pages above.
+func (p *portPool) take() (dns, api int, err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for range poolBlocks {
+		block := p.next
+		p.next = (p.next + 1) % poolBlocks
+		dns, api = poolDNS+block*blockPorts, poolAPI+block*blockPorts
+		if p.claims[block] == nil {
+			if p.claims[block], err = net.Listen("unix", fmt.Sprint("@authd-test-ports-", dns)); err != nil {
+				continue
+			}
+		}
+		all := true
+		for i := range blockPorts {
+			all = all && freePort(dns+i) && freePort(api+i) && freePort(dns+linkAbove+i)
+		}
+		if all {
+			return dns, api, nil
+		}
+	}
+	return 0, 0, errors.New("no free ports found")
+}
+
+// freePort tries a port. Meanwhile no process starts: it would hold a copy of the socket until it has loaded its program.
+func freePort(port int) bool {
+	syscall.ForkLock.RLock()
+	defer syscall.ForkLock.RUnlock()
+	l, err := net.Listen("tcp", fmt.Sprintf(":%d", port))
+	if err != nil {
+		return false
+	}
+	l.Close()
+	p, err := net.ListenPacket("udp", fmt.Sprintf(":%d", port))
+	if err != nil {
+		return false
+	}
+	p.Close()
+	return true
+}
+
+func cmdExits(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) < 2 {
+		ts.Fatalf("usage: exits CODE PROGRAM ARGS…")
+	}
+	err := ts.Exec(args[1], args[2:]...)
+	code := 0
+	if ended, ok := errors.AsType[*exec.ExitError](err); ok {
+		code = ended.ExitCode()
+	} else if err != nil {
+		ts.Fatalf("%v", err)
+	}
+	if strconv.Itoa(code) != args[0] {
+		ts.Fatalf("ended with code %d", code)
+	}
+}
+
+func cmdEventually(ts *testscript.TestScript, neg bool, args []string) {
+	if len(args) < 1 {
+		ts.Fatalf("usage: eventually PROGRAM ARGS…")
+	}
+	for until := time.Now().Add(scriptWait); ; time.Sleep(scriptPoll) {
+		err := ts.Exec(args[0], args[1:]...)
+		if (err == nil) != neg {
+			return
+		}
+		if time.Now().After(until) {
+			ts.Fatalf("still after %s: %v", scriptWait, err)
+		}
+	}
+}
+
+func cmdCapture(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) != 2 {
+		ts.Fatalf("usage: capture NAME PATTERN")
+	}
+	pattern, err := regexp.Compile("(?m)" + args[1])
+	ts.Check(err)
+	found := pattern.FindStringSubmatch(ts.ReadFile("stdout"))
+	if len(found) != 2 {
+		ts.Fatalf("%s does not match with one group", args[1])
+	}
+	ts.Setenv(args[0], found[1])
+}
+
+func (p *portPool) cmdPorts(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) != 1 {
+		ts.Fatalf("usage: ports N")
+	}
+	n, err := strconv.Atoi(args[0])
+	ts.Check(err)
+	dns, api, err := p.take()
+	ts.Check(err)
+	for i := range n {
+		of := strconv.Itoa(i + 1)
+		ts.Setenv("DNS_"+of, strconv.Itoa(dns+i))
+		ts.Setenv("API_"+of, strconv.Itoa(api+i))
+		ts.Setenv("LINK_"+of, strconv.Itoa(dns+linkAbove+i))
+	}
+}
+
+func cmdMode(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) != 2 {
+		ts.Fatalf("usage: mode WANT FILE")
+	}
+	info, err := os.Stat(ts.MkAbs(args[1]))
+	ts.Check(err)
+	if got := fmt.Sprintf("%04o", info.Mode().Perm()); got != args[0] {
+		ts.Fatalf("%s has mode %s", args[1], got)
+	}
+}
+
+func cmdRSAKey(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) < 1 || len(args) > 2 {
+		ts.Fatalf("usage: rsakey FILE [BITS]")
+	}
+	bits, err := strconv.Atoi(append(args, "2048")[1])
+	ts.Check(err)
+	key, err := rsa.GenerateKey(rand.Reader, bits)
+	ts.Check(err)
+	text := pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(key)})
+	ts.Check(os.WriteFile(ts.MkAbs(args[0]), text, 0o600))
+}
+
+func cmdAwaitLine(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) != 2 {
+		ts.Fatalf("usage: awaitline FILE LINE")
+	}
+	var text []byte
+	for until := time.Now().Add(scriptWait); time.Now().Before(until); time.Sleep(scriptPoll) {
+		var err error
+		if text, err = os.ReadFile(ts.MkAbs(args[0])); err != nil {
+			continue
+		}
+		if strings.Contains("\n"+string(text), "\n"+args[1]+"\n") {
+			return
+		}
+	}
+	ts.Fatalf("%s has no line %q:\n%s", args[0], args[1], text)
+}
+
+func cmdSignal(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) != 2 {
+		ts.Fatalf("usage: signal NAME FILE")
+	}
+	signals := map[string]syscall.Signal{"TERM": syscall.SIGTERM, "INT": syscall.SIGINT, "KILL": syscall.SIGKILL}
+	pid, err := readPID(ts.MkAbs(args[1]))
+	ts.Check(err)
+	ts.Check(syscall.Kill(pid, signals[args[0]]))
+}
+
+func cmdReceiver(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) != 1 {
+		ts.Fatalf("usage: receiver FILE")
+	}
+	file, err := os.Create(ts.MkAbs(args[0]))
+	ts.Check(err)
+	var mu sync.Mutex // messages of different domains come at once
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		var m api.WebhookMessage
+		if json.NewDecoder(r.Body).Decode(&m) != nil || r.Header.Get("webhook-signature") == "" {
+			w.WriteHeader(http.StatusBadRequest)
+			return
+		}
+		domain := ""
+		if m.Data.Domain != nil {
+			domain = " " + m.Data.Domain.Domain + " " + m.Data.Domain.State
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		fmt.Fprintln(file, m.Type+domain)
+	}))
+	ts.Defer(func() { s.Close(); file.Close() })
+	ts.Setenv("HOOK", s.URL)
+}
+
+// Scripts run at once in one cluster, and each finds its domains by their names.
+func TestScriptsHaveDomainsOfTheirOwn(t *testing.T) {
+	files, err := filepath.Glob("../../testdata/scripts/*.txtar")
+	if err != nil || len(files) == 0 {
+		t.Fatalf("no scripts: %v", err)
+	}
+	adds := regexp.MustCompile(`(?:authd add|add-domain\.sh) (?:send\.)?([a-z0-9.-]+)`)
+	first := map[string]string{}
+	for _, file := range files {
+		text, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if strings.Contains(string(text), "\nports ") {
+			continue // it has a cluster of its own
+		}
+		for _, found := range adds.FindAllStringSubmatch(string(text), -1) {
+			if other := first[found[1]]; other != "" && other != file {
+				t.Errorf("%s and %s both add %s", filepath.Base(other), filepath.Base(file), found[1])
+			}
+			first[found[1]] = file
+		}
+	}
+}

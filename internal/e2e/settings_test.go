@@ -1,0 +1,219 @@
+package e2e
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+)
+
+// TestSettingsOfANodeWork starts a node with settings that deploy/authd.toml has, and that no other test gives to the program.
+func TestSettingsOfANodeWork(t *testing.T) {
+	long(t)
+	binary := build(t)
+	o := operate(t, binary, "", func(o *operated) string {
+		words := filepath.Join(o.dir, "node-1", "words")
+		if err := os.Mkdir(words, 0o700); err != nil {
+			o.Fatal(err)
+		}
+		if err := os.WriteFile(filepath.Join(words, "nl.json"), []byte(`{"done": "Klaar! Laat deze records staan."}`), 0o600); err != nil {
+			o.Fatal(err)
+		}
+		provider := startProvider(t, o.console()+"/login/return", "a-secret", "roles-of-staff", map[string]map[string]any{
+			"ada": {"roles": []string{"/staff", "/dns-admins"}}, // as Keycloak writes groups
+			// As Microsoft Entra leaves out those of people who are in too many.
+			"eve": {"_claim_names": map[string]any{"roles": "src1"}, "_claim_sources": map[string]any{"src1": map[string]any{"endpoint": "https://graph.example/"}}},
+		})
+		if err := os.WriteFile(filepath.Join(o.dir, "node-1", "provider.secret"), []byte("a-secret\n"), 0o600); err != nil {
+			o.Fatal(err)
+		}
+		o.hasOldAudit()
+		return provider.section(o.console()) + `
+[dns]
+nsid = "n1-fra"
+catch_up = "1s"
+[dns.rate_limit]
+answers = 5
+exempt = []
+[pages]
+words = "words"
+proxies = ["127.0.0.1/32"]
+[verify]
+timeout = "1s"
+[audit]
+keep = "400d"
+max_size = "256MiB"
+[log]
+level = "debug"
+format = "json"
+`
+	})
+	o.started()
+	o.must("server", "set", "ns1", "192.0.2.53", "--force")
+	o.must("zone", "set", "p-dns.test")
+	o.must("pool", "set", "default", "--spf", "ip4:192.0.2.0/24")
+	o.must("tenant", "set", "acme")
+	o.must("add", "shop.example", "--tenant", "acme", "--mode", "cname", "--wait")
+	o.removedOldAudit()
+	o.readsRoles()
+	o.saysInDutch("shop.example")
+	o.showsAppearance("shop.example", "acme")
+	o.offersAName("acme")
+	o.knowsClientsOfAProxy()
+	o.saysItsName("n1-fra")
+	o.limitsAnswers()
+	for line := range strings.Lines(o.said()) {
+		if !json.Valid([]byte(line)) {
+			t.Errorf("the log has a line that is no JSON: %s", line)
+		}
+	}
+}
+
+// hasOldAudit gives the node audit files of earlier years, before it starts for the first time. The newest two always stay.
+func (o *operated) hasOldAudit() {
+	o.Helper()
+	dir := filepath.Join(o.dir, "data", "audit")
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		o.Fatal(err)
+	}
+	const day = 24 * time.Hour
+	for i, f := range []struct {
+		age  time.Duration
+		size int64
+	}{{401 * day, 0}, {399 * day, 200 << 20}, {300 * day, 100 << 20}, {200 * day, 100 << 20}, {day, 0}, {0, 0}} {
+		name := filepath.Join(dir, fmt.Sprintf("audit-%04d.jsonl", i+1))
+		at := time.Now().Add(-f.age)
+		file, err := os.Create(name)
+		if err != nil {
+			o.Fatal(err)
+		}
+		_, err = file.WriteAt(fmt.Appendf(nil, "\n{\"hash\":\"%064d\"}\n", 0), f.size) // before the first change
+		if err := errors.Join(err, file.Close(), os.Chtimes(name, at, at)); err != nil {
+			o.Fatal(err)
+		}
+	}
+}
+
+// removedOldAudit sees that audit.keep ended the first file, and audit.max_size the second.
+func (o *operated) removedOldAudit() {
+	o.Helper()
+	left, err := filepath.Glob(filepath.Join(o.dir, "data", "audit", "*"))
+	if err != nil {
+		o.Fatal(err)
+	}
+	if len(left) != 4 || filepath.Base(left[0]) != "audit-0003.jsonl" {
+		o.Errorf("left are the audit files %q", left)
+	}
+}
+
+// readsRoles logs people in at a provider that tells groups in the claim roles, and only if it is asked for a scope of its own.
+func (o *operated) readsRoles() {
+	o.Helper()
+	ada := o.staff()
+	if status, page := ada.logIn("ada"); status != http.StatusOK {
+		o.Errorf("Ada logs in: %d %s", status, page)
+	}
+	ada.mustRead("/domains", http.StatusOK, "ada (ada), by their account")
+	if status, page := o.staff().logIn("eve"); status != http.StatusForbidden || !strings.Contains(page, "because you are in too many") {
+		o.Errorf("Eve logs in: %d %s", status, page)
+	}
+	if said := o.said(); !strings.Contains(said, `left out the claim \"roles\"`) || !strings.Contains(said, "Groups assigned to the application") {
+		o.Error("the log does not say why Eve may not log in")
+	}
+}
+
+// saysInDutch reads a sentence of the platform's own on the set-up page.
+func (o *operated) saysInDutch(domain string) {
+	o.Helper()
+	var link struct{ Secret string }
+	if err := json.Unmarshal([]byte(o.must("show", domain, "--link", "--language", "nl", "-o", "json")), &link); err != nil {
+		o.Fatal(err)
+	}
+	o.staff().mustRead("/s/"+link.Secret+"?language=nl", http.StatusOK, "Klaar! Laat deze records staan.")
+}
+
+// knowsClientsOfAProxy signs in with a token that is limited to one client of a proxy.
+func (o *operated) knowsClientsOfAProxy() {
+	o.Helper()
+	saved := filepath.Join(o.dir, "limited.token")
+	o.must("token", "create", "--scope", "read", "--subnet", "198.51.100.7/32", "--save", saved)
+	token, err := os.ReadFile(saved)
+	if err != nil {
+		o.Fatal(err)
+	}
+	s := o.staff()
+	for client, want := range map[string]int{"198.51.100.7": http.StatusSeeOther, "198.51.100.8": http.StatusUnauthorized} {
+		r, err := http.NewRequest("POST", o.console()+"/login", strings.NewReader(url.Values{"token": {string(token)}}.Encode()))
+		if err != nil {
+			o.Fatal(err)
+		}
+		r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+		r.Header.Set("X-Forwarded-For", client)
+		reply, err := s.browser.Do(r)
+		if err != nil {
+			o.Fatal(err)
+		}
+		reply.Body.Close()
+		if reply.StatusCode != want {
+			o.Errorf("%s signs in behind the proxy: %s", client, reply.Status)
+		}
+	}
+}
+
+// saysItsName asks which server answers (RFC 5001).
+func (o *operated) saysItsName(name string) {
+	o.Helper()
+	conn, err := net.Dial("udp", loopback(o.dns))
+	if err != nil {
+		o.Fatal(err)
+	}
+	defer conn.Close()
+	conn.SetDeadline(time.Now().Add(scriptWait))
+	query := append(soaQuery(7), "\x00\x00\x29\x04\xd0\x00\x00\x00\x00\x00\x04\x00\x03\x00\x00"...)
+	query[11] = 1 // additional record
+	reply := make([]byte, 1500)
+	n := 0
+	if _, err = conn.Write(query); err == nil {
+		n, err = conn.Read(reply)
+	}
+	if err != nil || !strings.Contains(string(reply[:n]), name) {
+		o.Errorf("%v, and it does not say %s: %q", err, name, reply[:n])
+	}
+}
+
+// limitsAnswers asks the same question over and over. Soon, the node says that it has to come over TCP.
+func (o *operated) limitsAnswers() {
+	o.Helper()
+	conn, err := net.Dial("udp", loopback(o.dns))
+	if err != nil {
+		o.Fatal(err)
+	}
+	defer conn.Close()
+	conn.SetReadDeadline(time.Now().Add(scriptWait))
+	reply := make([]byte, 1500)
+	const truncated = 2
+	for id := range uint16(100) {
+		if _, err := conn.Write(soaQuery(id)); err != nil {
+			o.Fatal(err)
+		}
+		if id < 50 { // some questions get no answer at all
+			continue
+		}
+		if n, err := conn.Read(reply); err != nil {
+			o.Fatal(err)
+		} else if n > 2 && reply[2]&truncated != 0 {
+			if err := askSOA("tcp", loopback(o.dns), 1); err != nil {
+				o.Errorf("over TCP: %v", err)
+			}
+			return
+		}
+	}
+	o.Error("100 questions in a moment, and all answers were whole")
+}

@@ -1,0 +1,148 @@
+package e2e
+
+import (
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/miekg/dns"
+
+	"authd/internal/cli"
+	"authd/keys/keystest"
+)
+
+// resolver answers with records until the test ends.
+func resolver(t *testing.T, records map[string]string) (address string) {
+	t.Helper()
+	packets, err := net.ListenPacket("udp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := &dns.Server{PacketConn: packets, Handler: dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
+		m := new(dns.Msg).SetReply(q)
+		m.RecursionAvailable = true
+		for name := q.Question[0].Name; records[name] != ""; {
+			rr, err := dns.NewRR(name + " 60 " + records[name])
+			if err != nil {
+				panic(err)
+			}
+			m.Answer = append(m.Answer, rr)
+			name = strings.TrimPrefix(records[name], "CNAME ")
+		}
+		_ = w.WriteMsg(m)
+	})}
+	go func() { _ = s.ActivateAndServe() }()
+	t.Cleanup(func() { _ = s.Shutdown() })
+	return packets.LocalAddr().String()
+}
+
+func TestSurveySaysWhatAStolenKeyCosts(t *testing.T) {
+	dir := t.TempDir()
+	file := func(name, text string) string {
+		path := filepath.Join(dir, name)
+		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return path
+	}
+	txt := func(pair int) string {
+		payload := keystest.Pair(pair).Payload()
+		return fmt.Sprintf("TXT %q %q", payload[:200], payload[200:])
+	}
+	key := file("keys/acme/mk1.private", string(keystest.Pair(0).PKCS8()))
+	list := file("customers.csv", "tenant,domain,selector\nacme,acme.example,mk1\nhooli,hooli.example,mk1\nwonka,wonka.example,mk1\ninitech,,mk1\n")
+	at := resolver(t, map[string]string{
+		"mk1._domainkey.acme.example.":  "CNAME mk1.acme.dkim.mailer.test.",
+		"mk1.acme.dkim.mailer.test.":    txt(0),
+		"mk1._domainkey.hooli.example.": txt(1),
+	})
+	survey := func(args ...string) (code int, out, complaints string) {
+		var stdout, stderr strings.Builder
+		code = cli.Run(t.Context(), append([]string{"survey", list, "--resolver", at}, args...), strings.NewReader(""), &stdout, &stderr)
+		return code, stdout.String(), stderr.String()
+	}
+	written := filepath.Join(dir, "import.csv")
+	code, out, complaints := survey("--keys", filepath.Join(dir, "keys"), "--write", written)
+	const want = `What would a stolen key cost you tonight? You have 3 customers:
+
+      1  can move to authd and do nothing, if mailer.test is yours: their CNAMEs point there
+      1  pasted a key: if it is stolen, each must edit DNS
+      1  without a key that receivers can use (wonka.example)
+
+`
+	if code != cli.ExitPartly || !strings.HasPrefix(out, want) || !strings.Contains(complaints, "line 5: domain: missing\n") {
+		t.Errorf("exit status %d\n%s%s", code, out, complaints)
+	}
+	shown := typedIn(t, "../../README.md", "authd")[1]
+	if missing := lacks(out, strings.Replace(shown.prints, "c95.example, c96.example, ", "", 1)); missing != "" || !strings.Contains(shown.command, "survey") {
+		t.Errorf("%s does not print what README.md shows: %s", shown.command, missing)
+	}
+	text, err := os.ReadFile(written)
+	if want := "tenant,domain,mode,targets,key_file,selector\nacme,acme.example,cname,mk1=mk1.acme.dkim.mailer.test;mk1-2," + key + ",mk1\n"; err != nil || string(text) != want {
+		t.Errorf("%v\n%s", err, text)
+	}
+
+	// The name of the list itself, typed by mistake.
+	if code, _, complaints := survey("--keys", dir, "--write", list); code != cli.ExitRefused || !strings.Contains(complaints, "is there already") {
+		t.Errorf("exit status %d: %s", code, complaints)
+	}
+	if code, out, _ := survey("-o", "json"); code != cli.ExitPartly || !strings.Contains(out, `"points_to": "mk1.acme.dkim.mailer.test"`) {
+		t.Errorf("exit status %d\n%s", code, out)
+	}
+	if code, _, complaints := survey("--resolver", "nowhere"); code != cli.ExitUsage || !strings.Contains(complaints, "192.0.2.53") {
+		t.Errorf("exit status %d: %s", code, complaints)
+	}
+}
+
+// Whoever has a script begins with docs/script.md. Its list and its command give the list that it shows.
+func TestTheScriptPageSurveysItsCustomers(t *testing.T) {
+	page, err := os.ReadFile("../../docs/script.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, step, _ := strings.Cut(string(page), "\n## 1. ")
+	step, _, _ = strings.Cut(step, "\n## ")
+	var shown []string // the list, the command, and the new list
+	for block := range strings.SplitSeq(step, "\n\n") {
+		if text, ok := strings.CutPrefix(block, "    "); ok {
+			shown = append(shown, strings.ReplaceAll(text, "\n    ", "\n")+"\n")
+		}
+	}
+	if len(shown) != 3 {
+		t.Fatalf("docs/script.md shows %q", shown)
+	}
+	const keyFiles = "/etc/opendkim/keys"
+	there := t.TempDir()
+	t.Chdir(there)
+	txt := func(pair int) string {
+		payload := keystest.Pair(pair).Payload()
+		return fmt.Sprintf("TXT %q %q", payload[:200], payload[200:])
+	}
+	resolver := resolver(t, map[string]string{
+		"mk1._domainkey.acme.example.": "CNAME mk1.acme.dkim.mailer.test.", "mk1.acme.dkim.mailer.test.": txt(0),
+		"mk2._domainkey.acme.example.": "CNAME mk2.acme.dkim.mailer.test.", "mk2.acme.dkim.mailer.test.": txt(2),
+		"mk1._domainkey.hooli.example.": txt(1),
+	})
+	for name, text := range map[string]string{
+		"customers.csv": shown[0], "acme.private": string(keystest.Pair(0).PKCS8()), "hooli.private": string(keystest.Pair(1).PKCS8()),
+	} {
+		if err := os.WriteFile(name, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var out, complaints strings.Builder
+	command := strings.Fields(strings.Replace(shown[1], keyFiles, there, 1))[1:]
+	if code := cli.Run(t.Context(), append(command, "--resolver", resolver), strings.NewReader(""), &out, &complaints); code != 0 {
+		t.Fatalf("exit status %d: %s%s", code, out.String(), complaints.String())
+	}
+	written, err := os.ReadFile("import.csv")
+	if got := strings.ReplaceAll(string(written), there, keyFiles); err != nil || got != shown[2] {
+		t.Errorf("%v\n%s\ndocs/script.md shows\n%s", err, got, shown[2])
+	}
+}

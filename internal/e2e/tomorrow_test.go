@@ -1,0 +1,146 @@
+package e2e
+
+import (
+	"encoding/json"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+)
+
+// edit replaces a text that is in its file once.
+type edit struct{ file, old, new string }
+
+// faster is for both programs. Snapshots and cut logs come after some changes: otherwise a follower that lags gets
+// entries, and never a snapshot. The storage version rises after a second, unless it is held back.
+var faster = []edit{
+	{"cluster/snapshot_policy.go", "maxTail   = 256 << 20", "maxTail   = 4 << 10"},
+	{"cluster/snapshot_policy.go", "minTrailing  = 1024", "minTrailing  = 8"},
+	{"cluster/snapshot_policy.go", "trailingSize = 512 << 20", "trailingSize = 1 << 10"},
+	{"cluster/storage_version.go", "storageVersionEvery = time.Minute", "storageVersionEvery = 100 * time.Millisecond"},
+	{"cluster/storage_version.go", "storageVersionAfter = 24 * time.Hour", "storageVersionAfter = time.Second"},
+	{"internal/node/successor.go", "tooOldTime = 30 * time.Second", "tooOldTime = time.Second"},
+}
+
+// nextStorageVersion is the storage version of tomorrow's data.
+const nextStorageVersion = 2
+
+// tomorrow makes the next release of today's source: a new command with a new event, a new field in
+// a known command and in a domain's record, and a changed rule of Apply, of Render and of a ring of keys. Each edit is
+// what a maintainer would do.
+//
+// Edits are better than a build tag: the program itself has no places that are only for a test.
+var tomorrow = []edit{
+	{"cluster/state/storage_version.go", "const KnownStorageVersion = 1", "const KnownStorageVersion = 2"},
+	// The command.
+	{"cluster/state/commands.go", "	entry[accounts.PatchTenant]{", "	entry[accounts.GreetTenant]{apply: ofAccounts((*accounts.Accounts).GreetTenant), since: 2},\n	entry[accounts.PatchTenant]{"},
+	{"cluster/state/accounts/command.go", "// AddTenant ", `// GreetTenant tells a tenant that it is welcome.
+type GreetTenant struct {
+	ID string ` + "`cbor:\"1,keyasint\"`" + `
+}
+
+func (GreetTenant) Code() rule.Code { return 900 }
+
+func (a *Accounts) GreetTenant(w rule.Writer, c GreetTenant) (changed bool, r *rule.Refusal) {
+	w.Tell("tenant.greeted", c.ID, rule.NewFacts())
+	return true, nil
+}
+
+// AddTenant `},
+	{"internal/server/platform/tenants.go", "	name := in.Body.Name\n", `	if in.Body.ID == "greeted" {
+		if _, err := h.Write(ctx, in.Wait, "", accounts.GreetTenant{ID: in.Body.ID}); err != nil {
+			return nil, err
+		}
+	}
+	name := in.Body.Name
+`},
+	// The field, in PatchDomain and in a domain.
+	{"cluster/state/command.go", "	Names *Names `cbor:\"7,keyasint\"`\n}\n\nfunc (PatchDomain)", "	Names *Names `cbor:\"7,keyasint\"`\n	Colour string `cbor:\"90,keyasint,omitempty\" since:\"2\"`\n}\n\nfunc (PatchDomain)"},
+	{"internal/server/domains/domains.go", "	if command.DMARC != nil {\n", "	if in.Body.Labels != nil {\n		command.Colour = (*in.Body.Labels)[\"colour\"]\n	}\n	if command.DMARC != nil {\n"},
+	{"cluster/state/apply_domain.go", "func (w domainRules) patch(d, old *Domain, c PatchDomain) (r *rule.Refusal) {\n", "func (w domainRules) patch(d, old *Domain, c PatchDomain) (r *rule.Refusal) {\n	if c.Colour != \"\" {\n		d.Colour = c.Colour\n	}\n"},
+	{"cluster/state/model.go", "	DMARC  string // explicit policy of this domain; empty: none\n", "	DMARC  string // explicit policy of this domain; empty: none\n	Colour string\n"},
+	{"cluster/state/record.go", "const recordVersion = 1", "const recordVersion = 2"},
+	{"cluster/state/record.go", "func (d *Domain) version() byte {\n", "func (d *Domain) version() byte {\n	if d.Colour != \"\" {\n		return 2\n	}\n"},
+	{"cluster/state/record.go", "func (d *Domain) life(c *codec) {\n", "func (d *Domain) life(c *codec) {\n	if c.version >= 2 {\n		c.text(&d.Colour)\n	}\n"},
+	// The rules.
+	{"cluster/state/accounts/tenant.go", "	a.number++\n", "	if a.number++; w.StorageVersion() >= 2 {\n		c.MaxDomains = 7\n	}\n"},
+	// A set-up link, which a customer may bring to any node.
+	{"internal/server/setup/links.go", "func signLink(", `func linkOwner(m state.Machine, d *state.Domain) *state.Domain {
+	if m.StorageVersion().Number < 2 {
+		return d
+	}
+	return &state.Domain{Tenant: d.Tenant + "+", LinksRevoked: d.LinksRevoked, ID: d.ID}
+}
+
+func signLink(`},
+	{"internal/server/setup/links.go", "secret := sealLink(key, d, ends)", "secret := sealLink(key, linkOwner(m, d), ends)"},
+	{"internal/server/setup/links.go", "signLink(key, raw[:linkSigned], d))\n", "signLink(key, raw[:linkSigned], d)) || hmac.Equal(raw[linkSigned:], signLink(key, raw[:linkSigned], linkOwner(m, d)))\n"},
+	{"keys/policy.go", "func (p Policy) holdFrom(at int64) int64 {\n", "func (p Policy) holdFrom(at int64) int64 {\n	if p.StorageVersion >= 2 {\n		p.SignerHold += time.Hour\n	}\n"},
+	{"zone/pool.go", "	out := &Pool{number: p.Number, serial: p.Serial}\n", "	if p.StorageVersion >= 2 && p.SPFAll == \"~all\" {\n		p.SPFAll = \"-all\"\n	}\n	out := &Pool{number: p.Number, serial: p.Serial}\n"},
+}
+
+// overlay writes edited files into a directory, and the list of them that "go build -overlay" takes.
+func overlay(t *testing.T, dir string, edits []edit) string {
+	t.Helper()
+	replace := map[string]string{}
+	for _, e := range edits {
+		path, err := filepath.Abs(filepath.Join("../..", e.file))
+		if err != nil {
+			t.Fatal(err)
+		}
+		edited := replace[path]
+		if edited == "" {
+			edited = path
+		}
+		text, err := os.ReadFile(edited)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if n := strings.Count(string(text), e.old); n != 1 {
+			t.Errorf("%s has this %d times, and the test replaces it once: %q", e.file, n, e.old)
+		}
+		replace[path] = filepath.Join(dir, strings.ReplaceAll(e.file, "/", "-"))
+		if err := os.WriteFile(replace[path], []byte(strings.Replace(string(text), e.old, e.new, 1)), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	list, err := json.Marshal(map[string]any{"Replace": replace})
+	if err != nil {
+		t.Fatal(err)
+	}
+	path := filepath.Join(dir, "overlay.json")
+	if err := os.WriteFile(path, list, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+func TestTomorrowsEditsFit(t *testing.T) { overlay(t, t.TempDir(), slices.Concat(faster, tomorrow)) }
+
+// The same log gives the same machine while the storage version rises somewhere in it, and rules change with it: a node that
+// replays it, one that got a snapshot, and one that was there agree.
+func TestTomorrowsRulesGiveAllNodesTheSameData(t *testing.T) {
+	long(t)
+	compiling.Lock()
+	defer compiling.Unlock()
+	c := exec.Command("go", "test", "-short", "-vet=off", "-overlay", overlay(t, t.TempDir(), tomorrow), "-run", "^TestSameLogSameMachine$", "../../cluster/state")
+	if out, err := c.CombinedOutput(); err != nil {
+		t.Errorf("%v\n%s", err, out)
+	}
+}
+
+// compiling lets one test at a time compile edited source. The next one finds the packages in Go's cache, which saves minutes.
+var compiling sync.Mutex
+
+// buildEdited builds a program from the source with edits.
+func buildEdited(t *testing.T, path string, edits []edit) {
+	t.Helper()
+	compiling.Lock()
+	defer compiling.Unlock()
+	if out, err := exec.Command("go", "build", "-ldflags=-w", "-overlay", overlay(t, t.TempDir(), edits), "-o", path, "../../cmd/authd").CombinedOutput(); err != nil {
+		t.Fatalf("building %s: %v\n%s", filepath.Base(path), err, out)
+	}
+}
