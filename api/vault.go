@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// Mail servers read keys in the form of HashiCorp Vault's API, from a node (internal/server/signing/vault.go) or from the agent beside them
+// Mail servers read keys in the form of HashiCorp Vault's API, from a node (internal/apiserver/signing/vault.go) or from the agent beside them
 // (internal/agent/endpoint.go). So rspamd, KumoMTA, Vault's own clients and scripts need no code of ours.
 
 // VaultReply is Vault's envelope around a document. Clients fail if a member is missing.

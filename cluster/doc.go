@@ -105,5 +105,5 @@
 //     is wrong; wrong.go has what a node says is wrong with it, stats.go its figures.
 //   - What goes to the log, and how often: hclog.go and log_limit.go.
 //
-// Read cluster/state for what is replicated, internal/server for its caller.
+// Read cluster/state for what is replicated, internal/apiserver for its caller.
 package cluster

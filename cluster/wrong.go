@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// Wrong is one thing that is wrong, as the node says it that found out. How urgent it is, and what to do, is in internal/server/wrong_kinds.go, by the code.
+// Wrong is one thing that is wrong, as the node says it that found out. How urgent it is, and what to do, is in internal/apiserver/wrong_kinds.go, by the code.
 type Wrong struct {
 	Code    string `cbor:"1,keyasint"`
 	Of      string `cbor:"2,keyasint,omitempty"` // the node, zone or other thing that it is about; empty: the node that says it, or all

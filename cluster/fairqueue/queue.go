@@ -1,6 +1,6 @@
 // Package fairqueue divides what is scarce between those who want it, such as new keys, connections, or places at a mail vendor. It does not
 // know what it divides. Two things have rules of their own: queries to other people's name servers (internal/dnsprobe/turns.go), and how many
-// changes an hour a tenant makes (internal/server/request/limits.go).
+// changes an hour a tenant makes (internal/apiserver/request/limits.go).
 //
 //   - Queue: a few do something at a time, and the others wait. Flows take turns.
 //   - Room: there is so much of something. No flow gets more than is left for others.

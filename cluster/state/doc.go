@@ -47,7 +47,7 @@
 //     its sender is proven, because a few bytes can unpack to gigabytes. Only a few large receivers cause events. Each
 //     domain has a bit for each of them, so it takes only two bytes to know where its mail passed before (mail_receivers.go). The
 //     node that reads the report decides who is a large receiver, and how many failures are too many
-//     (internal/server/reports/judge.go). So a release can change these rules without a new storage version.
+//     (internal/apiserver/reports/judge.go). So a release can change these rules without a new storage version.
 //
 // # Where things are
 //

@@ -27,7 +27,7 @@ import (
 )
 
 // endpoint answers the mail server, in the form of HashiCorp Vault's KV versions 1 and 2. Documents and errors are
-// those of a node (internal/server/signing/vault.go).
+// those of a node (internal/apiserver/signing/vault.go).
 type endpoint struct {
 	documents *documents
 	// token is the SHA-256 of what clients have to send; nil: nothing.

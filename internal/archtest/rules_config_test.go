@@ -14,15 +14,15 @@ import (
 
 // onlyTests are fields that only tests set, with what the program has instead.
 var onlyTests = map[string]string{
-	"internal/server.Config.BodyTime":      "a limit, which tests cannot wait for",
-	"internal/server.Config.ConfirmWait":   "the same",
-	"internal/server.Config.Heartbeat":     "the same",
-	"internal/server/listen.Config.Limits": "those of DefaultLimits",
-	"internal/leader.Config.Idle":          "the clock",
-	"internal/leader.Config.Sleep":         "the same",
-	"cluster.Config.TLS":                   "that of Identity, which reads files",
-	"internal/dnsdiag.Config.Prober":       "the Internet's DNS, which needs no configuration",
-	"internal/dnsprobe.Config.Exchange":    "DNS over the network; tests have a world of their own",
+	"internal/apiserver.Config.BodyTime":      "a limit, which tests cannot wait for",
+	"internal/apiserver.Config.ConfirmWait":   "the same",
+	"internal/apiserver.Config.Heartbeat":     "the same",
+	"internal/apiserver/listen.Config.Limits": "those of DefaultLimits",
+	"internal/leader.Config.Idle":             "the clock",
+	"internal/leader.Config.Sleep":            "the same",
+	"cluster.Config.TLS":                      "that of Identity, which reads files",
+	"internal/dnsdiag.Config.Prober":          "the Internet's DNS, which needs no configuration",
+	"internal/dnsprobe.Config.Exchange":       "DNS over the network; tests have a world of their own",
 }
 
 // replaceable are fields for which one constructor has the same thing for everybody. Only that constructor reads them.

@@ -67,24 +67,24 @@ var arrows = map[string][]string{
 	"internal/webhook":            {"internal/dnsprobe"},
 	"internal/dmarc":              {"api", "internal/dkimdiag"},
 	"internal/dmarc/inbox":        {"cluster/fairqueue"},
-	"internal/server/reports":     {"api", "internal/dmarc", "internal/dmarc/inbox", "internal/server/request", "cluster/fairqueue", "cluster/state", "zone", "internal/dnsprobe"},
+	"internal/apiserver/reports":  {"api", "internal/dmarc", "internal/dmarc/inbox", "internal/apiserver/request", "cluster/fairqueue", "cluster/state", "zone", "internal/dnsprobe"},
 	"internal/dkimdiag":           {"api"},
 	"internal/sso":                {"api"},
 	"internal/importfile":         {"api", "internal/i18n", "zone"},
-	"internal/server/request":     {"api", "cluster", "cluster/fairqueue", "cluster/state", "cluster/usage", "keys", "internal/i18n", "zone"},
-	"internal/server/listen":      {"cluster/fairqueue"},
-	"internal/server/nodes":       {"api", "internal/server/request", "cluster", "cluster/fairqueue", "cluster/state"},
-	"internal/server/platform":    {"api", "internal/server/request", "internal/dnscheck", "internal/leader", "cluster/state", "keys", "internal/i18n", "zone", "internal/dnsprobe"},
-	"internal/server/events":      {"api", "internal/server/request", "internal/webhook", "cluster/fairqueue", "internal/leader", "cluster/state", "zone"},
-	"internal/server/signing":     {"api", "internal/server/platform", "internal/server/request", "internal/dnscheck", "cluster/journal", "internal/leader", "cluster/state", "cluster/usage", "keys", "zone"},
-	"internal/server/tokens":      {"api", "internal/server/request", "cluster/state"},
-	"internal/server/domains":     {"api", "internal/server/reports", "internal/server/platform", "internal/server/request", "internal/server/signing", "cluster", "internal/dnscheck", "cluster/fairqueue", "internal/leader", "cluster/material", "cluster/state", "cluster/usage", "keys", "internal/i18n", "zone", "internal/dnsprobe"},
-	"internal/server/setup":       {"internal/snippet", "api", "internal/domainconnect", "internal/server/domains", "internal/server/platform", "internal/server/request", "internal/server/signing", "cluster/fairqueue", "internal/leader", "cluster/material", "cluster/state", "cluster/usage", "keys", "internal/i18n", "zone"},
-	"internal/server":             {"api", "internal/server/reports", "internal/server/domains", "internal/server/setup", "internal/server/events", "internal/server/listen", "internal/server/nodes", "internal/server/platform", "internal/server/request", "internal/server/signing", "internal/server/tokens", "internal/webhook", "cluster", "internal/dnscheck", "cluster/journal", "internal/leader", "cluster/material", "cluster/state", "cluster/fairqueue", "cluster/usage", "keys", "internal/i18n", "zone", "internal/dnsprobe"},
+	"internal/apiserver/request":  {"api", "cluster", "cluster/fairqueue", "cluster/state", "cluster/usage", "keys", "internal/i18n", "zone"},
+	"internal/apiserver/listen":   {"cluster/fairqueue"},
+	"internal/apiserver/nodes":    {"api", "internal/apiserver/request", "cluster", "cluster/fairqueue", "cluster/state"},
+	"internal/apiserver/platform": {"api", "internal/apiserver/request", "internal/dnscheck", "internal/leader", "cluster/state", "keys", "internal/i18n", "zone", "internal/dnsprobe"},
+	"internal/apiserver/events":   {"api", "internal/apiserver/request", "internal/webhook", "cluster/fairqueue", "internal/leader", "cluster/state", "zone"},
+	"internal/apiserver/signing":  {"api", "internal/apiserver/platform", "internal/apiserver/request", "internal/dnscheck", "cluster/journal", "internal/leader", "cluster/state", "cluster/usage", "keys", "zone"},
+	"internal/apiserver/tokens":   {"api", "internal/apiserver/request", "cluster/state"},
+	"internal/apiserver/domains":  {"api", "internal/apiserver/reports", "internal/apiserver/platform", "internal/apiserver/request", "internal/apiserver/signing", "cluster", "internal/dnscheck", "cluster/fairqueue", "internal/leader", "cluster/material", "cluster/state", "cluster/usage", "keys", "internal/i18n", "zone", "internal/dnsprobe"},
+	"internal/apiserver/setup":    {"internal/snippet", "api", "internal/domainconnect", "internal/apiserver/domains", "internal/apiserver/platform", "internal/apiserver/request", "internal/apiserver/signing", "cluster/fairqueue", "internal/leader", "cluster/material", "cluster/state", "cluster/usage", "keys", "internal/i18n", "zone"},
+	"internal/apiserver":          {"api", "internal/apiserver/reports", "internal/apiserver/domains", "internal/apiserver/setup", "internal/apiserver/events", "internal/apiserver/listen", "internal/apiserver/nodes", "internal/apiserver/platform", "internal/apiserver/request", "internal/apiserver/signing", "internal/apiserver/tokens", "internal/webhook", "cluster", "internal/dnscheck", "cluster/journal", "internal/leader", "cluster/material", "cluster/state", "cluster/fairqueue", "cluster/usage", "keys", "internal/i18n", "zone", "internal/dnsprobe"},
 	"internal/pages":              {"internal/snippet", "api", "internal/importfile", "internal/i18n"},
 	"internal/cli":                {"internal/cmdenv", "internal/dev", "api", "internal/importfile", "internal/dkimdiag", "cluster/journal", "cluster/state", "internal/agent", "internal/node", "keys", "internal/survey", "zone", "internal/dnsdiag"},
 	"internal/agent":              {"api", "cluster/fairqueue", "internal/tomlfile", "zone", "zone/transfer"},
-	"internal/node":               {"internal/cmdenv", "api", "internal/domainconnect", "internal/dmarc/inbox", "internal/sso", "internal/pages", "internal/server", "internal/server/events", "internal/server/listen", "internal/server/tokens", "internal/webhook", "cluster", "cluster/journal", "internal/leader", "cluster/material", "cluster/state", "internal/tomlfile", "keys", "internal/i18n", "zone", "internal/dnsprobe", "zone/transfer"},
+	"internal/node":               {"internal/cmdenv", "api", "internal/domainconnect", "internal/dmarc/inbox", "internal/sso", "internal/pages", "internal/apiserver", "internal/apiserver/events", "internal/apiserver/listen", "internal/apiserver/tokens", "internal/webhook", "cluster", "cluster/journal", "internal/leader", "cluster/material", "cluster/state", "internal/tomlfile", "keys", "internal/i18n", "zone", "internal/dnsprobe", "zone/transfer"},
 
 	"cluster/state/accounts":    {"cluster/state/fork", "cluster/state/rule", "zone"},
 	"cluster/state/audit":       {"cluster/state/fork", "cluster/state/rule"},
@@ -103,16 +103,16 @@ var subjects = []string{"cluster/state/accounts", "cluster/state/audit", "cluste
 // testArrows are what tests of a package may import besides: whole nodes are tested with customers' DNS, and
 // the console with the real API. Reports arrive by mail. The import takes the list that a survey writes. The agent signs with real keys.
 var testArrows = map[string][]string{
-	"internal/server/reports":  {"cluster"},
-	"internal/server/listen":   {"api", "internal/server/request", "cluster/state/accounts", "cluster/state/audit"}, // with the whole API
-	"internal/server/platform": {"internal/server/listen", "cluster"},
-	"internal/server/events":   {"internal/server/listen", "cluster", "keys"},
-	"internal/server/signing":  {"internal/server/listen", "internal/webhook", "cluster", "cluster/fairqueue"},
-	"internal/server/domains":  {"internal/importfile", "internal/survey"},
-	"internal/server/setup":    {"internal/dnsprobe"},
-	"internal/server":          {"internal/domainconnect", "internal/sso", "internal/pages", "internal/importfile"},
-	"cluster":                  {"internal/dnscheck", "cluster/fairqueue", "internal/dnsprobe"},
-	"internal/cli":             {"cluster"}, // it reads backups
+	"internal/apiserver/reports":  {"cluster"},
+	"internal/apiserver/listen":   {"api", "internal/apiserver/request", "cluster/state/accounts", "cluster/state/audit"}, // with the whole API
+	"internal/apiserver/platform": {"internal/apiserver/listen", "cluster"},
+	"internal/apiserver/events":   {"internal/apiserver/listen", "cluster", "keys"},
+	"internal/apiserver/signing":  {"internal/apiserver/listen", "internal/webhook", "cluster", "cluster/fairqueue"},
+	"internal/apiserver/domains":  {"internal/importfile", "internal/survey"},
+	"internal/apiserver/setup":    {"internal/dnsprobe"},
+	"internal/apiserver":          {"internal/domainconnect", "internal/sso", "internal/pages", "internal/importfile"},
+	"cluster":                     {"internal/dnscheck", "cluster/fairqueue", "internal/dnsprobe"},
+	"internal/cli":                {"cluster"}, // it reads backups
 
 	"internal/agent": {"keys"},
 
@@ -120,7 +120,7 @@ var testArrows = map[string][]string{
 }
 
 // aids are packages for tests alone. Each may import what it needs.
-var aids = []string{"internal/server/servertest", "cluster/state/rule/ruletest", "internal/agent/vendortest", "keys/keystest", "zone/zonetest"}
+var aids = []string{"internal/apiserver/servertest", "cluster/state/rule/ruletest", "internal/agent/vendortest", "keys/keystest", "zone/zonetest"}
 
 // rooms are the packages that a foreign dependency, or a part of the standard
 // library that means contact with the outside, may be imported by.
@@ -137,17 +137,17 @@ var rooms = []struct {
 	{"go.etcd.io/bbolt", []string{"cluster/disk"}},
 	{"github.com/cespare/xxhash", []string{"cluster/state", "cluster/state/accounts", "cluster/state/audit", "cluster/state/nodes", "cluster/state/rule"}},
 	{"github.com/fxamacker/cbor", []string{"cluster/state", "cluster/state/rule", "cluster", "internal/leader", "cluster/link", "cluster/material", "cluster/usage"}},
-	{"github.com/danielgtaylor/huma", []string{"internal/server/reports", "internal/server", "internal/server/domains", "internal/server/setup", "internal/server/events", "internal/server/nodes", "internal/server/platform", "internal/server/request", "internal/server/signing", "internal/server/tokens"}},
-	{"github.com/prometheus", []string{"internal/server/reports", "internal/server", "internal/server/domains"}},
+	{"github.com/danielgtaylor/huma", []string{"internal/apiserver/reports", "internal/apiserver", "internal/apiserver/domains", "internal/apiserver/setup", "internal/apiserver/events", "internal/apiserver/nodes", "internal/apiserver/platform", "internal/apiserver/request", "internal/apiserver/signing", "internal/apiserver/tokens"}},
+	{"github.com/prometheus", []string{"internal/apiserver/reports", "internal/apiserver", "internal/apiserver/domains"}},
 	{"github.com/prometheus/procfs", []string{"internal/node"}},
 	{"github.com/coreos/go-oidc", []string{"internal/sso"}},
 	{"github.com/alecthomas/kong", []string{"internal/cli"}},
 	{"filippo.io/age", []string{"internal/node"}},
 	{"filippo.io/edwards25519", []string{"keys"}},
 	{"github.com/pelletier/go-toml", []string{"internal/node", "internal/tomlfile"}},
-	{"net/http", []string{"internal/dev", "api", "internal/domainconnect", "internal/server/reports", "internal/sso", "internal/pages", "internal/server", "internal/server/domains", "internal/server/setup", "internal/server/events", "internal/server/listen", "internal/server/nodes", "internal/server/platform", "internal/server/request", "internal/server/signing", "internal/server/tokens", "internal/webhook", "internal/cli", "internal/agent", "internal/node", "bench/chaos"}},
-	{"golang.org/x/net/publicsuffix", []string{"internal/dmarc", "internal/server/reports", "internal/server/request", "internal/cli", "internal/survey"}},
-	{"github.com/go-json-experiment", []string{"internal/server/request"}},
+	{"net/http", []string{"internal/dev", "api", "internal/domainconnect", "internal/apiserver/reports", "internal/sso", "internal/pages", "internal/apiserver", "internal/apiserver/domains", "internal/apiserver/setup", "internal/apiserver/events", "internal/apiserver/listen", "internal/apiserver/nodes", "internal/apiserver/platform", "internal/apiserver/request", "internal/apiserver/signing", "internal/apiserver/tokens", "internal/webhook", "internal/cli", "internal/agent", "internal/node", "bench/chaos"}},
+	{"golang.org/x/net/publicsuffix", []string{"internal/dmarc", "internal/apiserver/reports", "internal/apiserver/request", "internal/cli", "internal/survey"}},
+	{"github.com/go-json-experiment", []string{"internal/apiserver/request"}},
 	{"math/rand", nil},
 	{"math/rand/v2", []string{"internal/dnsprobe", "bench/chaos"}},
 	{"os/exec", []string{"internal/dev", "internal/cmdenv", "deploy/release", "keys", "zone/zonetest", "internal/agent", "internal/node", "bench/chaos"}},
@@ -295,8 +295,8 @@ func TestSharedRequestsKnowNoSubject(t *testing.T) {
 	var follow func(pkg string)
 	follow = func(pkg string) {
 		for _, next := range arrows[pkg] {
-			if strings.HasPrefix(next, "internal/server") {
-				t.Errorf("internal/server/request depends on %s, through %s", next, pkg)
+			if strings.HasPrefix(next, "internal/apiserver") {
+				t.Errorf("internal/apiserver/request depends on %s, through %s", next, pkg)
 			}
 			if !seen[next] {
 				seen[next] = true
@@ -304,7 +304,7 @@ func TestSharedRequestsKnowNoSubject(t *testing.T) {
 			}
 		}
 	}
-	follow("internal/server/request")
+	follow("internal/apiserver/request")
 }
 
 // checkRoom holds the most specific room that names an import.
@@ -360,7 +360,7 @@ func TestTheMachineMeetsNoClockNoEntropyNoDisk(t *testing.T) {
 
 // shown are the packages whose every exported name must have a user outside, tests included:
 // a wall is worth it when it hides more than it shows.
-var shown = []string{"internal/server/domains", "internal/server/setup", "cluster/disk", "cluster/journal", "internal/leader", "cluster/link", "cluster/material", "cluster/fairqueue", "cluster/usage"}
+var shown = []string{"internal/apiserver/domains", "internal/apiserver/setup", "cluster/disk", "cluster/journal", "internal/leader", "cluster/link", "cluster/material", "cluster/fairqueue", "cluster/usage"}
 
 // TestWallsShowWhatOthersUse looks for names alone, not for what they are of: one that another
 // package uses for something else passes.

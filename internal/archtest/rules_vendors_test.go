@@ -16,7 +16,7 @@ import (
 
 // vendorFiles may name mail vendors besides the file that each has: one lists them all, one has what their customers need in DNS, and one has the
 // records that their agents may publish.
-var vendorFiles = []string{"internal/agent/vendor.go", "internal/dnscheck/spf.go", "internal/server/signing/vendor_records.go"}
+var vendorFiles = []string{"internal/agent/vendor.go", "internal/dnscheck/spf.go", "internal/apiserver/signing/vendor_records.go"}
 
 // TestEachMailVendorHasOneFile keeps it easy to add one. Sentences may name vendors as examples.
 func TestEachMailVendorHasOneFile(t *testing.T) {

@@ -126,7 +126,7 @@ func TestQuotesOfTheRunbookAreWhatTheProgramSays(t *testing.T) {
 func metricsSource(t *testing.T) string {
 	t.Helper()
 	var source strings.Builder
-	for _, path := range []string{"../../internal/server/metrics.go", "../../internal/server/metrics_node.go", "../../internal/server/metrics_fleet.go", "../../internal/server/logins.go", "../../internal/server/domains/removals.go", "../../internal/agent/metrics.go", "../cli/check_listen.go"} {
+	for _, path := range []string{"../../internal/apiserver/metrics.go", "../../internal/apiserver/metrics_node.go", "../../internal/apiserver/metrics_fleet.go", "../../internal/apiserver/logins.go", "../../internal/apiserver/domains/removals.go", "../../internal/agent/metrics.go", "../cli/check_listen.go"} {
 		b, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)

@@ -11,8 +11,8 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
+	"authd/internal/apiserver/servertest"
 	"authd/internal/cmdenv"
-	"authd/internal/server/servertest"
 	"authd/keys"
 )
 

@@ -50,7 +50,7 @@ func (a *Accounts) GreetTenant(w rule.Writer, c GreetTenant) (changed bool, r *r
 }
 
 // AddTenant `},
-	{"internal/server/platform/tenants.go", "	name := in.Body.Name\n", `	if in.Body.ID == "greeted" {
+	{"internal/apiserver/platform/tenants.go", "	name := in.Body.Name\n", `	if in.Body.ID == "greeted" {
 		if _, err := h.Write(ctx, in.Wait, "", accounts.GreetTenant{ID: in.Body.ID}); err != nil {
 			return nil, err
 		}
@@ -59,7 +59,7 @@ func (a *Accounts) GreetTenant(w rule.Writer, c GreetTenant) (changed bool, r *r
 `},
 	// The field, in PatchDomain and in a domain.
 	{"cluster/state/command.go", "	Names *Names `cbor:\"7,keyasint\"`\n}\n\nfunc (PatchDomain)", "	Names *Names `cbor:\"7,keyasint\"`\n	Colour string `cbor:\"90,keyasint,omitempty\" since:\"2\"`\n}\n\nfunc (PatchDomain)"},
-	{"internal/server/domains/domains.go", "	if command.DMARC != nil {\n", "	if in.Body.Labels != nil {\n		command.Colour = (*in.Body.Labels)[\"colour\"]\n	}\n	if command.DMARC != nil {\n"},
+	{"internal/apiserver/domains/domains.go", "	if command.DMARC != nil {\n", "	if in.Body.Labels != nil {\n		command.Colour = (*in.Body.Labels)[\"colour\"]\n	}\n	if command.DMARC != nil {\n"},
 	{"cluster/state/apply_domain.go", "func (w domainRules) patch(d, old *Domain, c PatchDomain) (r *rule.Refusal) {\n", "func (w domainRules) patch(d, old *Domain, c PatchDomain) (r *rule.Refusal) {\n	if c.Colour != \"\" {\n		d.Colour = c.Colour\n	}\n"},
 	{"cluster/state/model.go", "	DMARC  string // explicit policy of this domain; empty: none\n", "	DMARC  string // explicit policy of this domain; empty: none\n	Colour string\n"},
 	{"cluster/state/record.go", "const recordVersion = 1", "const recordVersion = 2"},
@@ -68,7 +68,7 @@ func (a *Accounts) GreetTenant(w rule.Writer, c GreetTenant) (changed bool, r *r
 	// The rules.
 	{"cluster/state/accounts/tenant.go", "	a.number++\n", "	if a.number++; w.StorageVersion() >= 2 {\n		c.MaxDomains = 7\n	}\n"},
 	// A set-up link, which a customer may bring to any node.
-	{"internal/server/setup/links.go", "func signLink(", `func linkOwner(m state.Machine, d *state.Domain) *state.Domain {
+	{"internal/apiserver/setup/links.go", "func signLink(", `func linkOwner(m state.Machine, d *state.Domain) *state.Domain {
 	if m.StorageVersion().Number < 2 {
 		return d
 	}
@@ -76,8 +76,8 @@ func (a *Accounts) GreetTenant(w rule.Writer, c GreetTenant) (changed bool, r *r
 }
 
 func signLink(`},
-	{"internal/server/setup/links.go", "secret := sealLink(key, d, ends)", "secret := sealLink(key, linkOwner(m, d), ends)"},
-	{"internal/server/setup/links.go", "signLink(key, raw[:linkSigned], d))\n", "signLink(key, raw[:linkSigned], d)) || hmac.Equal(raw[linkSigned:], signLink(key, raw[:linkSigned], linkOwner(m, d)))\n"},
+	{"internal/apiserver/setup/links.go", "secret := sealLink(key, d, ends)", "secret := sealLink(key, linkOwner(m, d), ends)"},
+	{"internal/apiserver/setup/links.go", "signLink(key, raw[:linkSigned], d))\n", "signLink(key, raw[:linkSigned], d)) || hmac.Equal(raw[linkSigned:], signLink(key, raw[:linkSigned], linkOwner(m, d)))\n"},
 	{"keys/policy.go", "func (p Policy) holdFrom(at int64) int64 {\n", "func (p Policy) holdFrom(at int64) int64 {\n	if p.StorageVersion >= 2 {\n		p.SignerHold += time.Hour\n	}\n"},
 	{"zone/pool.go", "	out := &Pool{number: p.Number, serial: p.Serial}\n", "	if p.StorageVersion >= 2 && p.SPFAll == \"~all\" {\n		p.SPFAll = \"-all\"\n	}\n	out := &Pool{number: p.Number, serial: p.Serial}\n"},
 }

@@ -7,8 +7,8 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"authd/internal/server"
-	"authd/internal/server/listen"
+	"authd/internal/apiserver"
+	"authd/internal/apiserver/listen"
 	"authd/zone"
 )
 
@@ -17,7 +17,7 @@ func (s *process) startAPI(ctx context.Context) error {
 	if err != nil {
 		s.shortfall("words", fmt.Errorf("%w: customers read authd's own sentences where yours are wrong", err))
 	}
-	handler, err := server.New(server.Config{
+	handler, err := apiserver.New(apiserver.Config{
 		Words:   languages,
 		Replica: s.node, Members: s.node.Members, Serving: s.node.Serving, Certificates: s.node.Certificates, Snapshots: s.node.Backups,
 		Reads: s.node.Reads, Material: s.node.Material, Signatures: s.signatures, Usage: s.node.Usage, Leader: s.leader,

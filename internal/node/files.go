@@ -17,8 +17,8 @@ import (
 	"github.com/pelletier/go-toml/v2"
 
 	"authd/cluster/state/accounts"
+	"authd/internal/apiserver/tokens"
 	"authd/internal/cmdenv"
-	"authd/internal/server/tokens"
 	"authd/keys"
 )
 

@@ -11,7 +11,7 @@ import (
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/rule"
-	"authd/internal/server/tokens"
+	"authd/internal/apiserver/tokens"
 )
 
 // found makes the cluster's first state: its id and the first admin token, both from the

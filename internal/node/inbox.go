@@ -11,12 +11,12 @@ import (
 	"syscall"
 	"time"
 
+	"authd/internal/apiserver"
 	"authd/internal/dmarc/inbox"
-	"authd/internal/server"
 )
 
 // startInbox takes DMARC reports by mail, where the configuration says so. If it cannot listen, it tries again until ctx is done.
-func (s *process) startInbox(ctx context.Context, to *server.Handler) {
+func (s *process) startInbox(ctx context.Context, to *apiserver.Handler) {
 	if len(s.config.Reports.Listen) == 0 {
 		return
 	}
@@ -38,7 +38,7 @@ func (s *process) startInbox(ctx context.Context, to *server.Handler) {
 	})
 }
 
-func (s *process) openInbox(to *server.Handler) (err error) {
+func (s *process) openInbox(to *apiserver.Handler) (err error) {
 	s.inbox, err = inbox.Listen(inbox.Config{
 		Listen: s.config.Reports.Listen.ports(), Certificate: s.identity.Certificate,
 		Host: func() string {

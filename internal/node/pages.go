@@ -14,15 +14,15 @@ import (
 	"strings"
 	"syscall"
 
+	"authd/internal/apiserver"
+	"authd/internal/apiserver/listen"
 	"authd/internal/i18n"
 	"authd/internal/pages"
-	"authd/internal/server"
-	"authd/internal/server/listen"
 	"authd/internal/sso"
 )
 
 // startPages serves HTML, where the configuration says so, and at port 443.
-func (s *process) startPages(ctx context.Context, to *server.Handler) error {
+func (s *process) startPages(ctx context.Context, to *apiserver.Handler) error {
 	c := s.config.Pages
 	config := pages.Config{
 		API: to.InProcess, Key: s.node.Material.DerivedKey, Ended: to.SessionEnded, End: to.EndSession,

@@ -15,7 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"authd/internal/server/listen"
+	"authd/internal/apiserver/listen"
 )
 
 // handover replaces this process by a new one without losing a query. That happens at SIGHUP, for

@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"authd/cluster"
+	"authd/internal/apiserver"
+	"authd/internal/apiserver/listen"
 	"authd/internal/leader"
-	"authd/internal/server"
-	"authd/internal/server/listen"
 )
 
 // publicCertificate is the certificate that a CA issued for all nodes.
@@ -74,7 +74,7 @@ const (
 
 // serveWeb answers at port 443 as soon as there is a public certificate: the API by its name, and the pages by all others. If another program has
 // the port, such as a proxy, it keeps it.
-func (s *process) serveWeb(ctx context.Context, api *server.Handler, pages http.Handler) {
+func (s *process) serveWeb(ctx context.Context, api *apiserver.Handler, pages http.Handler) {
 	for s.public.any() == nil {
 		select {
 		case <-time.After(webPoll):
@@ -103,7 +103,7 @@ func (s *process) serveWeb(ctx context.Context, api *server.Handler, pages http.
 
 // webHandler has the API at api.P, and the pages at setup.P and all other names.
 type webHandler struct {
-	*server.Handler
+	*apiserver.Handler
 	pages http.Handler
 }
 

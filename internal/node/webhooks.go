@@ -3,8 +3,8 @@ package node
 import (
 	"slices"
 
-	"authd/internal/server"
-	"authd/internal/server/events"
+	"authd/internal/apiserver"
+	"authd/internal/apiserver/events"
 	"authd/internal/webhook"
 )
 
@@ -14,5 +14,5 @@ func (s *process) newWebhooks() *events.Webhooks {
 	if s.config.Bootstrap.VerificationOff {
 		allow = slices.Concat(allow, devNetworks)
 	}
-	return server.NewWebhooks(webhook.New(allow, s.now), s.node.Material.DerivedKey, s.now)
+	return apiserver.NewWebhooks(webhook.New(allow, s.now), s.node.Material.DerivedKey, s.now)
 }

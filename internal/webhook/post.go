@@ -5,7 +5,7 @@
 // lead elsewhere a moment later. It follows no redirect, uses no proxy, and reads little of a reply.
 //
 // It knows nothing of events, and tries each message once. Read internal/leader next (webhooks.go): it says what is
-// sent, and when again. internal/server writes the messages.
+// sent, and when again. internal/apiserver writes the messages.
 package webhook
 
 import (

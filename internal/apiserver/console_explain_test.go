@@ -1,0 +1,113 @@
+package apiserver_test
+
+import (
+	"fmt"
+	"net/http"
+	"net/url"
+	"strings"
+	"testing"
+	"time"
+
+	"authd/api"
+	"authd/internal/apiserver/servertest"
+)
+
+// Somebody calls: "Why does mail from this address fail?"
+func TestSupportFindsWhyMailFromAnAddressFails(t *testing.T) {
+	h := newHouse(t)
+	h.SigningCustomer("customer.example", "cname")
+	h.Customer("globex", "waits.example", "cname")
+	desk := newDesk(h)
+	desk.signIn(h.Tokens["support"])
+	for address, want := range map[string][]string{
+		"orders@customer.example":           {"Mail from orders@customer.example can be signed", "Receivers can verify", "See customer.example"},
+		"orders@waits.example":              {"Mail from orders@waits.example is not ready yet", "has no CNAME record", "The customer:", "Make a set-up link", "Wrong"},
+		"orders@stranger.example":           {"Mail from orders@stranger.example fails", "No domain here signs for stranger.example", "The operator of authd:"},
+		"orders@<script>alert(1)</script>.": {"neither an address nor a domain"},
+	} {
+		p := desk.open("GET", "/search?q="+url.QueryEscape(address), nil)
+		for _, text := range want {
+			if !strings.Contains(p.text, text) {
+				t.Errorf("%s: the page does not say %q: %s", address, text, p.text)
+			}
+		}
+	}
+	d := h.Named("waits.example")
+	p := desk.open("GET", "/domains/"+d.ID.String(), nil)
+	if !strings.Contains(p.source, `href="/explain?from=waits.example&amp;tenant=globex"`) {
+		t.Errorf("the domain's page does not lead there: %s", p.text)
+	}
+}
+
+// What a customer did to their DNS was not done by whoever pressed "Check DNS now".
+func TestTheHistorySaysThatDNSChangedADomain(t *testing.T) {
+	h := newHouse(t)
+	h.ChecksDNS(true)
+	d := h.Customer("acme", "customer.example", "cname")
+	h.Points(d, "")
+	desk := newDesk(h)
+	desk.signIn(h.Tokens["support"])
+	desk.submit(desk.open("GET", "/domains/"+d.ID, nil), "/domains/"+d.ID+"/check", nil)
+	changed := false
+	for _, e := range servertest.Read[api.Timeline](h, h.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/timeline", "")).Changes {
+		if e.Type == "domain.dns_changed" {
+			changed = true
+			if e.Actor != "dns-checks" || e.Source != "" {
+				t.Errorf("its DNS was changed by %q from %q", e.Actor, e.Source)
+			}
+		}
+	}
+	if p := desk.open("GET", "/domains/"+d.ID+"/history", nil); !changed || !strings.Contains(p.text, "authd, from DNS") {
+		t.Errorf("changed: %t. The history: %s", changed, p.text)
+	}
+}
+
+func TestTheAuditOfSomeDays(t *testing.T) {
+	h := newHouse(t)
+	add := func(name string) { h.Claim("acme", name, "cname") }
+	add("first.example")
+	h.Later(48 * time.Hour)
+	day := h.Now.UTC()
+	add("second.example")
+	h.Later(48 * time.Hour)
+	add("third.example")
+	begin := day.Truncate(24 * time.Hour)
+	for query, want := range map[string]string{
+		"":                                     "first second third",
+		"&since=" + begin.Format(time.RFC3339): "second third",
+		"&until=" + begin.Format(time.RFC3339): "first",
+		"&since=" + begin.Format(time.RFC3339) + "&until=" + begin.AddDate(0, 0, 1).Format(time.RFC3339): "second",
+		"&since=2100-01-01T00:00:00Z": "",
+		"&until=1999-01-01T00:00:00Z": "",
+	} {
+		for _, latest := range []string{"", "&latest=true"} {
+			var names []string
+			for next := ""; ; {
+				page := servertest.Read[api.AuditPage](h, h.Must(http.StatusOK, "GET", "/v1/audit?limit=1&type=domain.added"+query+latest+next, ""))
+				for _, e := range page.Items {
+					names = append(names, strings.TrimSuffix(e.Domain, ".example"))
+				}
+				if page.Next == nil {
+					break
+				}
+				next = "&after="
+				if latest != "" {
+					next = "&before="
+				}
+				next += fmt.Sprint(*page.Next)
+			}
+			if got := strings.Join(names, " "); !sameWords(got, want) {
+				t.Errorf("%s%s: %q, want %q", query, latest, got, want)
+			}
+		}
+	}
+	desk := newDesk(h)
+	desk.signIn(h.Tokens["support"])
+	p := desk.open("GET", "/audit?type=domain.*&from="+day.Format(time.DateOnly)+"&to="+day.Format(time.DateOnly), nil)
+	if !strings.Contains(p.text, "second.example") || strings.Contains(p.text, "first.example") || strings.Contains(p.text, "third.example") || !strings.Contains(p.source, `name="type" value="domain.*"`) {
+		t.Errorf("one day: %s", p.source)
+	}
+	if p := desk.open("GET", "/audit?from=yesterday", nil); !strings.Contains(p.text, "a wrong day: yesterday") {
+		t.Errorf("a day that is none: %d: %s", p.status, p.text)
+	}
+}

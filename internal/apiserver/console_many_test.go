@@ -1,0 +1,149 @@
+package apiserver_test
+
+import (
+	"fmt"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/internal/apiserver/domains"
+	"authd/internal/apiserver/request"
+	"authd/internal/apiserver/servertest"
+	"authd/internal/dnscheck"
+	"authd/internal/i18n"
+	"authd/internal/leader"
+)
+
+// mistakes has four customers: one who made a mistake, one who waits for eight days, one who has just begun, and one whose
+// mail is signed.
+func (h *house) mistakes() {
+	h.Helper()
+	h.ChecksDNS(true)
+	h.Claim("acme", "slow.example", "cname")
+	h.Later(8 * 24 * time.Hour)
+	h.Claim("acme", "new.example", "cname")
+	d := h.Claim("globex", "wrong.example", "cname")
+	h.Confirm(d.ID)
+	found := state.NoteDNSCheck{ID: h.Named("wrong.example").ID, Records: make([]state.SeenRecord, h.Named("wrong.example").SeenCount()), Mistake: state.MistakeMade}
+	for i := range found.Records {
+		found.Records[i].Status = state.Missing
+	}
+	h.Apply(found)
+	h.Sees(h.Claim("globex", "live.example", "cname"), state.Found)
+}
+
+func TestDomainsThatWaitAreListedByWhatTheyWaitFor(t *testing.T) {
+	h := newHouse(t)
+	h.mistakes()
+	before := "&waiting_before=" + h.Now.Add(-7*24*time.Hour).UTC().Format(time.RFC3339)
+	for query, want := range map[string]string{
+		"state=pending":                        "slow.example new.example wrong.example",
+		"mistaken=true":                        "wrong.example",
+		"mistaken=true&state=pending":          "wrong.example",
+		before[1:]:                             "slow.example",
+		"state=verified" + before:              "",
+		"state=pending&tenant=globex":          "wrong.example",
+		"tenant=acme" + before:                 "slow.example",
+		"mistaken=true&tenant=acme" + before:   "",
+		"state=pending&pool=another" + before:  "",
+		"state=verified&tenant=globex&limit=1": "live.example",
+	} {
+		var names []string
+		for cursor := ""; ; {
+			page := servertest.Read[api.DomainList](h, h.Must(http.StatusOK, "GET", "/v1/domains?limit=1&"+strings.TrimSuffix(query, "&limit=1")+cursor, ""))
+			for _, d := range page.Items {
+				names = append(names, d.Domain)
+			}
+			if page.Next == "" {
+				break
+			}
+			cursor = "&cursor=" + page.Next
+		}
+		if got := strings.Join(names, " "); !sameWords(got, want) || strings.HasPrefix(want, "slow") && !strings.HasPrefix(got, "slow") {
+			t.Errorf("%s lists %q, want %q", query, got, want)
+		}
+	}
+	for _, scope := range []string{"admin", "tenant:acme"} {
+		got := servertest.Read[api.Overview](h, h.As(scope, "GET", "/v1/overview", "")).Domains
+		if want := map[string]int{"admin": 1, "tenant:acme": 0}[scope]; got.Mistaken != want || got.WaitLong != 1 {
+			t.Errorf("%s sees %+v", scope, got)
+		}
+	}
+	if got := h.Ask("GET", "/v1/domains?state=pending&cursor="+request.CursorAfter("12 x"), ""); got.Code != http.StatusUnprocessableEntity {
+		t.Errorf("a place that does not exist: %d", got.Code)
+	}
+}
+
+func sameWords(a, b string) bool {
+	return slices.Equal(slices.Sorted(strings.FieldsSeq(a)), slices.Sorted(strings.FieldsSeq(b)))
+}
+
+func TestStaffWorkOnManyDomainsAtOnce(t *testing.T) {
+	h := newHouse(t)
+	h.mistakes()
+	h.AddMailServers()
+	desk := newDesk(h)
+	desk.signIn(h.Tokens["admin"])
+	over := desk.open("GET", "/", nil)
+	for _, want := range []string{"1 domain needs attention", "1 domain has waited for the customer’s records for over a week", "The set-up page says what"} {
+		if !strings.Contains(over.text, want) {
+			t.Errorf("the overview does not say %q: %s", want, over.text)
+		}
+	}
+	const path = "/domains?state=mistaken"
+	list := desk.open("GET", path, nil)
+	if !strings.Contains(list.text, "wrong.example") || strings.Contains(list.text, "new.example") {
+		t.Errorf("customers with a mistake: %s", list.text)
+	}
+	h.lastFound("wrong.example", false, func(s *leader.DNSCheckState) {
+		s.Records[0].Fix, s.Records[0].Advice = dnscheck.FixType, i18n.Tell("type-text", "type", "CNAME")
+	})
+	for i := range 50 + 5 {
+		h.Claim("acme", fmt.Sprintf("many%d.example", i), "cname")
+	}
+	links := strings.Split(strings.TrimSpace(desk.submit(list, "/domains?state=mistaken", url.Values{"do": {"links"}}).source), "\n")
+	if len(links) != 2 || !strings.Contains(links[1], "k1._domainkey.wrong.example: This record has the type TXT. 4 more records need a change: ") || !strings.Contains(links[1], ",https://console.example/s/") {
+		t.Errorf("what is wrong, with links: %q", links)
+	}
+	links = strings.Split(strings.TrimSpace(desk.submit(desk.open("GET", "/domains?state=pending", nil), "/domains?state=pending", url.Values{"do": {"links"}}).source), "\n")
+	if all := 50 + 5 + 3; len(links) != all+1 || strings.Count(strings.Join(links, " "), "/s/") != all {
+		t.Errorf("links for all that wait: %d lines", len(links))
+	}
+	if checked := desk.submit(list, path, url.Values{"do": {"check"}}); checked.status != http.StatusOK || !strings.Contains(checked.text, "authd checked the DNS of") {
+		t.Errorf("checking all: %d: %s", checked.status, checked.text)
+	}
+	if p := desk.submit(list, path, url.Values{"do": {"harm"}}); p.status != http.StatusBadRequest {
+		t.Errorf("an unknown action: %d: %s", p.status, p.text)
+	}
+	file := desk.open("GET", "/domains.csv?state=waiting", nil)
+	if lines := strings.Split(strings.TrimSpace(file.source), "\n"); len(lines) != 2 || !strings.HasPrefix(lines[1], "slow.example,acme,default,cname,pending,no,") {
+		t.Errorf("the file: %s", file.source)
+	}
+	desk = newDesk(h)
+	desk.signIn(h.Tokens["read"])
+	if p := desk.open("GET", "/domains", nil); strings.Contains(p.text, "Make links") || !strings.Contains(p.text, "Download") {
+		t.Errorf("with a read token: %s", p.text)
+	}
+}
+
+func TestCheckOfAListSaysWhichDomainsAreLeft(t *testing.T) {
+	h := newHouse(t)
+	h.mistakes()
+	acme, _ := h.Machine().Accounts().Tenant("acme")
+	for h.Handler.Limits().Pay(domains.QuestionsOf, domains.QuestionsForChange, acme, 1, false, h.Now) == 0 {
+	}
+	desk := newDesk(h)
+	desk.signIn(h.Tokens["support"])
+	const path = "/domains?state=pending"
+	p := desk.submit(desk.open("GET", path, nil), path, url.Values{"do": {"check"}})
+	for _, want := range []string{"checked the DNS of 1 domain.", "Check again in a minute: it continues with slow.example and new.example."} {
+		if !strings.Contains(p.text, want) {
+			t.Errorf("the page does not say %q: %s", want, p.text)
+		}
+	}
+}

@@ -1,0 +1,107 @@
+package domains_test
+
+import (
+	"net/http"
+	"strings"
+	"testing"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/cluster/state/accounts"
+	"authd/internal/apiserver/servertest"
+)
+
+// A platform's application knows the ID of an account, and what the customer typed.
+func TestOneRequestAddsACustomer(t *testing.T) {
+	h := newHouse(t)
+	h.ChecksDNS(true)
+	h.Must(http.StatusOK, "PATCH", "/v1/appearance", `{"address":"https://setup.acme.example"}`)
+	const body = `{"tenant":"7731","tenant_name":"Initech","from":"  Info@Initech.example "}`
+	first := servertest.Read[api.AddedDomain](h, h.Must(http.StatusCreated, "POST", "/v1/domains", body))
+	if first.Domain.Domain != "initech.example" || first.Mode != "cname" || first.Tenant != "7731" || len(first.Records) != 5 || first.Warning != "" {
+		t.Errorf("%+v", first)
+	}
+	secret, ok := strings.CutPrefix(first.SetupURL, "https://setup.acme.example/s/")
+	h.Tokens["link"] = secret
+	if a := h.As("link", "GET", "/v1/setup", ""); !ok || a.Code != http.StatusOK || servertest.Read[api.Setup](h, a).Account != "Initech" {
+		t.Errorf("the link %s shows %d %s", first.SetupURL, a.Code, a.Body)
+	}
+	again := servertest.Read[api.AddedDomain](h, h.Must(http.StatusOK, "POST", "/v1/domains", body))
+	if again.ID != first.ID || again.SetupURL == "" {
+		t.Errorf("the same request gives domain %s, and then %s with the link %q", first.ID, again.ID, again.SetupURL)
+	}
+	if a := h.As("link", "PUT", "/v1/setup/way", `{"mode":"delegated"}`); a.Code != http.StatusOK {
+		t.Errorf("the customer cannot choose a delegation: %d %s", a.Code, a.Body)
+	}
+	if again = servertest.Read[api.AddedDomain](h, h.Must(http.StatusOK, "POST", "/v1/domains", body)); again.ID != first.ID || again.Mode != "delegated" || again.Domain.Domain != "send.initech.example" {
+		t.Errorf("after the customer chose a delegation, the same request gives %s in mode %s", again.ID, again.Mode)
+	}
+	if other := servertest.Read[api.AddedDomain](h, h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"7732","from":"initech.example"}`)); other.ID == first.ID {
+		t.Error("two accounts have one domain")
+	}
+}
+
+// A customer can have domains for several names. What was typed decides which one is meant, and not which one is there.
+func TestADomainForAnotherNameIsNotTheAnswer(t *testing.T) {
+	h := newHouse(t)
+	h.Must(http.StatusOK, "PATCH", "/v1/pools/ses", `{"vendor":"ses","own_from":true}`)
+	for _, has := range []struct{ body, typed string }{
+		{`{"tenant":"7731","from":"send.initech.example"}`, `{"tenant":"7731","from":"ada@initech.example"}`},
+		{`{"tenant":"7731","from":"hooli.example","mode":"delegated"}`, `{"tenant":"7731","from":"hooli.example","pool":"ses"}`}, // SES refuses that address there
+	} {
+		first := servertest.Read[api.AddedDomain](h, h.Must(http.StatusCreated, "POST", "/v1/domains", has.body))
+		second := servertest.Read[api.AddedDomain](h, h.Must(http.StatusCreated, "POST", "/v1/domains", has.typed))
+		if "send."+second.Domain.Domain != first.Domain.Domain || second.Mode != "cname" {
+			t.Errorf("%s gives %s in mode %s beside %s", has.typed, second.Domain.Domain, second.Mode, first.Domain.Domain)
+		}
+		if again := servertest.Read[api.AddedDomain](h, h.Must(http.StatusOK, "POST", "/v1/domains", has.typed)); again.ID != second.ID {
+			t.Errorf("%s gives %s the second time", has.typed, again.Domain.Domain)
+		}
+	}
+}
+
+// What is refused neither adds nor renames a tenant, and no tenant gets what another one has.
+func TestRefusedCustomersAddNothing(t *testing.T) {
+	h := newHouse(t)
+	h.Must(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
+	for body, code := range map[string]string{
+		`{"tenant":"acme","tenant_name":"New","from":"x.p-dns.test"}`:     api.CodeConflict,
+		`{"tenant":"new","from":"x.p-dns.test"}`:                          api.CodeConflict,
+		`{"tenant":"new","from":"customer.example","pool":"nope"}`:        api.CodeInvalid,
+		`{"tenant":"new","from":"a.example","domain":"b.example"}`:        api.CodeInvalid,
+		`{"tenant":"new","tenant_name":"a\nb","from":"customer.example"}`: api.CodeInvalid,
+		`{"tenant":"globex","from":"customer.example"}`:                   api.CodeSuspended,
+	} {
+		before := h.Snapshot()
+		if a := h.Ask("POST", "/v1/domains", body); a.Problem.Code != code {
+			t.Errorf("%s: %d %s", body, a.Code, a.Body)
+		}
+		if string(before) != string(h.Snapshot()) {
+			t.Errorf("%s changed something", body)
+		}
+	}
+	if a := h.As("tenant:acme", "POST", "/v1/domains", `{"tenant":"initech","from":"customer.example"}`); a.Code != http.StatusForbidden || a.Problem.Field != "tenant" {
+		t.Errorf("a tenant adds another one: %d %s", a.Code, a.Body)
+	}
+	if d := servertest.Read[api.AddedDomain](h, h.As("tenant:acme", "POST", "/v1/domains", `{"from":"customer.example"}`)); d.Tenant != "acme" || d.Warning == "" {
+		t.Errorf("%+v", d)
+	}
+}
+
+// Making keys takes time. Meanwhile, somebody else may add or rename the tenant.
+func TestAddingADomainBesideAChangeOfItsTenant(t *testing.T) {
+	name := "Another name"
+	for tenant, between := range map[string]state.Command{
+		"new":  accounts.AddTenant{ID: "new", Name: name},
+		"acme": accounts.PatchTenant{ID: "acme", Name: &name},
+	} {
+		h := newHouse(t)
+		h.Between = between
+		if a := h.Ask("POST", "/v1/domains", `{"tenant":"`+tenant+`","from":"customer.example"}`); a.Code >= http.StatusMultipleChoices {
+			t.Errorf("%s: %d %s", tenant, a.Code, a.Body)
+		}
+		if got, _ := h.Machine().Accounts().Tenant(tenant); got.Name != name {
+			t.Errorf("%s is called %q", tenant, got.Name)
+		}
+	}
+}

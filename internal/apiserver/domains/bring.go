@@ -1,0 +1,169 @@
+package domains
+
+import (
+	"context"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/internal/apiserver/request"
+	"authd/keys"
+	"authd/zone"
+)
+
+// bringTries bounds how often a key is sealed anew because a step of the ring took its
+// place meanwhile.
+const bringTries = 3
+
+func (h *rings) registerBring(to *request.Routes) {
+	op := huma.Operation{
+		OperationID: "bring-key", Method: http.MethodPost, Path: "/v1/domains/{domain}/keys", Tags: []string{"Keys"},
+		Summary: "Bring a key of your own, or publish the public key of one that signs elsewhere",
+		Description: "A private key becomes the standby, replacing the current standby, and signs after the same checks and ready " +
+			"time as a key of ours; rotate puts it to use. A public key is published and watched, never signs here and is never handed out; " +
+			"in CNAME mode it holds a slot, and rotation is by hand until it is revoked. Weak keys are 422; a key of another tenant, or one that the domain has, is 409.",
+		DefaultStatus: http.StatusCreated,
+	}
+	request.Add(to, op, request.Tenant, h.bring)
+}
+
+func (h *rings) bring(ctx context.Context, in *struct {
+	request.DomainPath
+	request.Wait
+	Body api.BroughtKey
+}) (*domainReply, error) {
+	d, err := request.From(ctx).Domain(in.Domain)
+	if err != nil {
+		return nil, err
+	}
+	if _, done, err := h.Again(ctx, in.Wait); done {
+		return domainAfter(h.Writer, d.ID, err)
+	}
+	key, err := readKey(in.Body, d)
+	if err != nil {
+		return nil, err
+	}
+	for try := 1; ; try++ {
+		next := d.Ring().NextID
+		command, err := h.placed(d, key)
+		if err != nil {
+			return nil, err
+		}
+		_, err = h.Write(ctx, in.Wait, in.Body.Reason, command)
+		if err == nil {
+			return domainAfter(h.Writer, d.ID, nil)
+		}
+		now, ok := h.replica.Machine().Domain(d.ID)
+		if !ok || now.Ring().NextID == next || try == bringTries {
+			return nil, err
+		}
+		d = now
+	}
+}
+
+// foreign is a key that an operator brings: a pair, or a public key alone.
+type foreign struct {
+	pair     *keys.Pair
+	public   keys.Public
+	selector string
+}
+
+func (k foreign) algorithm() keys.Algorithm {
+	if k.pair != nil {
+		return k.pair.Algorithm()
+	}
+	return k.public.Algorithm
+}
+
+// readKey checks all of a key that can be checked without the machine's rules.
+func readKey(b api.BroughtKey, d *state.Domain) (k foreign, err error) {
+	private, public := strings.TrimSpace(string(b.PrivateKey)) != "", strings.TrimSpace(b.Public) != ""
+	switch {
+	case private == public:
+		return k, request.Invalid("private_key", "give either private_key, or public for a key that signs elsewhere")
+	case private:
+		if k.pair, err = keys.ParsePrivate(string(b.PrivateKey)); err != nil {
+			return k, request.Invalid("private_key", "%s", err)
+		}
+		if err := k.pair.CheckNew(); err != nil {
+			return k, request.Invalid("private_key", "%s", err)
+		}
+	default:
+		if k.public, err = keys.ParsePublic(b.Public); err != nil {
+			return k, request.Invalid("public", "%s", err)
+		}
+		if d.Mode == zone.CNAME && b.Selector != "" { // a mail vendor chose it, and the key's size too
+			k.selector, err = wildcardSlot(d, b.Selector)
+			return k, err
+		}
+		if err := k.public.CheckNew(); err != nil {
+			return k, request.Invalid("public", "%s", err)
+		}
+	}
+	k.selector = b.Selector
+	switch {
+	case d.Mode == zone.CNAME && b.Selector != "":
+		return k, request.Invalid("selector", "in mode cname the free slot decides; leave the selector out")
+	case d.Mode == zone.Delegated && public && b.Selector == "":
+		return k, request.Invalid("selector", "a key that signs elsewhere has a selector already; say which")
+	case b.Selector != "":
+		if err := keys.CheckSelector(b.Selector); err != nil {
+			return k, request.Invalid("selector", "%s", err)
+		}
+	}
+	return k, nil
+}
+
+// wildcardSlot is the slot in which receivers find a selector that has no record of its own.
+func wildcardSlot(d *state.Domain, selector string) (string, error) {
+	for _, r := range d.CustomerRecords() {
+		if r.Wildcard && !slices.Contains(d.Names.DKIM, selector) {
+			if k, used := d.Ring().BySelector(d.SlotLabel(r)); used && !k.PublicOnly && k.Stage == keys.Active {
+				return "", request.Problem(http.StatusConflict, api.CodeConflict, "selector",
+					"authd's own key signs through *._domainkey now: authd rotate %s, and wait until the old key is revoked", d.Name.Host())
+			}
+			return d.SlotLabel(r), nil
+		}
+	}
+	return "", request.Invalid("selector", "receivers don't find %q through *._domainkey.%s: leave the selector out, and authd chooses one", request.Bounded(selector), d.Name.Host())
+}
+
+// placed seals a key for where the domain's ring would put it.
+func (h *rings) placed(d *state.Domain, k foreign) (state.BringKey, error) {
+	command := state.BringKey{Domain: d.ID}
+	if k.pair == nil {
+		command.Material = keys.Material{Algorithm: k.public.Algorithm, Selector: k.selector, Payload: k.public.Payload(), PublicOnly: true, Imported: true}
+		return command, nil
+	}
+	at := request.TimeOf(h.replica.Machine(), h.now())
+	place, err := d.Ring().PlaceBrought(k.algorithm(), false, at)
+	if err != nil {
+		return command, request.Problem(http.StatusConflict, api.CodeTooEarly, "", "%s has no place for another %s key yet: %s", d.Name.Host(), k.algorithm(), err)
+	}
+	if place.Selector == "" {
+		place.Selector = k.selector
+	}
+	command.Material, err = h.material.Import(d.ID, place.ID, place.Selector, k.pair)
+	if err != nil {
+		return command, request.Invalid("private_key", "%s", err)
+	}
+	return command, nil
+}
+
+// notRotating says why a domain's keys do not rotate on schedule; empty where they do.
+func notRotating(d *state.Domain, r keys.Ring) string {
+	for _, k := range r.Keys {
+		switch {
+		case !k.PublicOnly:
+		case k.Stage == keys.Active:
+			return "the private key of " + d.Selector(k) + " is kept elsewhere, and its signer would not know of another: rotate by hand"
+		case k.Stage == keys.Standby && d.Mode == zone.CNAME:
+			return d.Selector(k) + " is public-only and holds one of the three slots: rotate by hand, or revoke it"
+		}
+	}
+	return ""
+}

@@ -1,0 +1,287 @@
+package domains_test
+
+import (
+	"crypto/ecdsa"
+	"crypto/ed25519"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/rsa"
+	"crypto/x509"
+	"encoding/asn1"
+	"encoding/pem"
+	"math/big"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/internal/apiserver/servertest"
+	"authd/keys"
+	"authd/keys/keystest"
+)
+
+// foreignRSA is an RSA key of two primes as PKCS #1, sound or not.
+type foreignRSA struct {
+	Version                   int
+	N, E, D, P, Q, DP, DQ, QI *big.Int
+}
+
+func ofPrimes(p, q *big.Int, e int64) foreignRSA {
+	one := big.NewInt(1)
+	phi := new(big.Int).Mul(new(big.Int).Sub(p, one), new(big.Int).Sub(q, one))
+	d := new(big.Int).ModInverse(big.NewInt(e), phi)
+	if d == nil {
+		d = one
+	}
+	return foreignRSA{N: new(big.Int).Mul(p, q), E: big.NewInt(e), D: d, P: p, Q: q, DP: one, DQ: one, QI: one}
+}
+
+func pemOf(t *testing.T, kind string, der []byte, err error) string {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}))
+}
+
+func (k foreignRSA) pem(t *testing.T) string {
+	t.Helper()
+	der, err := asn1.Marshal(k)
+	return pemOf(t, "RSA PRIVATE KEY", der, err)
+}
+
+func soundRSA(t *testing.T, bits int) *rsa.PrivateKey {
+	t.Helper()
+	k, err := rsa.GenerateKey(rand.Reader, bits)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return k
+}
+
+// badKeys are keys that nobody should sign with, or that are none, each with a
+// word of what is said about it.
+func badKeys(t *testing.T) map[string][2]string {
+	t.Helper()
+	sound, other := soundRSA(t, 2048), soundRSA(t, 2048)
+	p, q := sound.Primes[0], sound.Primes[1]
+	whole := ofPrimes(p, q, 65537)
+	mixed := whole
+	mixed.D = other.D
+	halves := whole
+	halves.N = other.N
+	ec, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		t.Fatal(err)
+	}
+	ecDER, err := x509.MarshalPKCS8PrivateKey(ec)
+	ecPEM := pemOf(t, "PRIVATE KEY", ecDER, err)
+	_, ed, err := ed25519.GenerateKey(rand.Reader)
+	if err != nil {
+		t.Fatal(err)
+	}
+	edDER, err := x509.MarshalPKCS8PrivateKey(ed)
+	edPEM := pemOf(t, "PRIVATE KEY", edDER, err)
+	shortDER := append([]byte(nil), edDER[:len(edDER)-1]...) // one byte of seed less, all lengths right
+	shortDER[1]--
+	shortDER[13]--
+	shortDER[15]--
+	publicDER, publicErr := x509.MarshalPKIXPublicKey(&sound.PublicKey)
+	huge := new(big.Int).Lsh(new(big.Int).Mul(sound.N, other.N), 16384-4096)
+	huge.SetBit(huge, 0, 1)
+	next := new(big.Int).Add(p, big.NewInt(2))
+	for !next.ProbablyPrime(4) {
+		next.Add(next, big.NewInt(2))
+	}
+	composite := new(big.Int)
+	for new(big.Int).Mul(composite, p).BitLen() < 2048 { // some products are a bit shorter
+		composite.Mul(soundRSA(t, 1024).Primes[0], soundRSA(t, 1024).Primes[1])
+	}
+	return map[string][2]string{
+		"RSA of 1024 bits":          {ofPrimes(soundRSA(t, 1024).Primes[0], soundRSA(t, 1024).Primes[1], 65537).pem(t), "1024 bits"},
+		"RSA of 1536 bits":          {ofPrimes(soundRSA(t, 1536).Primes[0], soundRSA(t, 1536).Primes[1], 65537).pem(t), "1536 bits"},
+		"RSA of 16384 bits":         {foreignRSA{N: huge, E: whole.E, D: whole.D, P: p, Q: q, DP: p, DQ: p, QI: p}.pem(t), "at most 4096"},
+		"an encrypted key":          {pemOf(t, "ENCRYPTED PRIVATE KEY", edDER, err), "decrypt"},
+		"a key encrypted as of old": {strings.Replace(whole.pem(t), "KEY-----\n", "KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\n", 1), "decrypt"},
+		"a public key":              {pemOf(t, "PUBLIC KEY", publicDER, publicErr), "it is a public key"},
+		"primes of another modulus": {halves.pem(t), "do not match"},
+		"an exponent of another":    {mixed.pem(t), "another key"},
+		"e = 1":                     {ofPrimes(p, q, 1).pem(t), "exponent 1"},
+		"e = 3":                     {ofPrimes(p, q, 3).pem(t), "exponent 3"},
+		"an even e":                 {ofPrimes(p, q, 65538).pem(t), "exponent 65538"},
+		"p = q":                     {ofPrimes(p, p, 65537).pem(t), "too close"},
+		"primes side by side":       {ofPrimes(p, next, 65537).pem(t), "too close"},
+		"a factor that is no prime": {ofPrimes(composite, p, 65537).pem(t), "not prime"},
+		"a small factor":            {ofPrimes(big.NewInt(3), new(big.Int).Mul(p, q), 65537).pem(t), "divisible by 3"},
+		"EC P-256":                  {ecPEM, "RSA or Ed25519"},
+		"a short Ed25519 seed":      {pemOf(t, "PRIVATE KEY", shortDER, err), "31"},
+		"two keys":                  {whole.pem(t) + edPEM, "one by one"},
+		"no key":                    {"  \n", "give either private_key"},
+		"no PEM":                    {"MIIEvQ", "no key"},
+		"half of a key":             {whole.pem(t)[:400], "copy the whole file"},
+		"more than a key can be":    {strings.Repeat("A", 17<<10), ""},
+	}
+}
+
+func TestBadKeysAreRefusedAndChangeNothing(t *testing.T) {
+	h := newHouse(t)
+	d := h.Live("acme", "send.customer.example")
+	foreignTenant := h.Claim("globex", "send.other.example", "delegated")
+	before := h.Snapshot()
+	for name, c := range badKeys(t) {
+		a := h.Ask("POST", "/v1/domains/"+d.ID+"/keys", servertest.JSONText(t, map[string]string{"private_key": c[0]}))
+		if a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "private_key" || !strings.Contains(a.Problem.Detail, c[1]) {
+			t.Errorf("%s: %d %s", name, a.Code, a.Body)
+		}
+		if len(c[0]) > 100 && strings.Contains(a.Body.String(), c[0][60:90]) {
+			t.Errorf("%s: the key is repeated: %s", name, a.Body)
+		}
+		if name == "a public key" || c[1] == "" {
+			continue
+		}
+		// Nor do they pass for public keys.
+		if a := h.Ask("POST", "/v1/domains/"+d.ID+"/keys", servertest.JSONText(t, map[string]string{"public": c[0], "selector": "s"})); a.Code != http.StatusUnprocessableEntity {
+			t.Errorf("%s as a public key: %d %s", name, a.Code, a.Body)
+		}
+	}
+	for name, c := range map[string]struct {
+		body  map[string]string
+		code  int
+		field string
+	}{
+		"both halves":                 {map[string]string{"private_key": "x", "public": "x"}, 422, "private_key"},
+		"a public key nowhere":        {map[string]string{"public": d.Keys[0].Public}, 422, "selector"},
+		"a selector that is none":     {map[string]string{"public": d.Keys[0].Public, "selector": "No"}, 422, "selector"},
+		"a revoked record":            {map[string]string{"public": "v=DKIM1; k=rsa; p=", "selector": "s"}, 422, "public"},
+		"a key that the domain has":   {map[string]string{"public": d.Keys[0].Public, "selector": "s"}, 409, "key"},
+		"a key that another's has":    {map[string]string{"public": foreignTenant.Keys[0].Public, "selector": "s"}, 409, "keys"},
+		"a selector that is in use":   {map[string]string{"public": somePublic(), "selector": d.Keys[0].Selector}, 422, "key"},
+		"an algorithm of other pools": {map[string]string{"public": mustEd(t), "selector": "s"}, 422, "key"},
+	} {
+		a := h.Ask("POST", "/v1/domains/"+d.ID+"/keys", servertest.JSONText(t, c.body))
+		if a.Code != c.code || a.Problem.Field != c.field {
+			t.Errorf("%s: %d %s", name, a.Code, a.Body)
+		}
+	}
+	if string(before) != string(h.Snapshot()) {
+		t.Error("a refusal changed something")
+	}
+	if a := h.As("read", "POST", "/v1/domains/"+d.ID+"/keys", `{}`); a.Code != http.StatusForbidden {
+		t.Errorf("a reader brings a key: %d", a.Code)
+	}
+}
+
+func somePublic() string { return keystest.Pair(keystest.Count - 1).Payload() }
+
+func mustEd(t *testing.T) string {
+	t.Helper()
+	p, err := keys.Generate(rand.Reader, keys.Ed25519)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return p.Payload()
+}
+
+// TestKeyBroughtLaterSignsAfterARotation: it becomes the standby, and after a rotation signers get
+// the very key that was brought.
+func TestKeyBroughtLaterSignsAfterARotation(t *testing.T) {
+	for _, mode := range []string{"delegated", "cname"} {
+		t.Run(mode, func(t *testing.T) {
+			h := newHouse(t)
+			d := h.Claim("acme", "send.customer.example", mode)
+			mine := keystest.Pair(keystest.Count - 1)
+			a := h.Must(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/keys",
+				servertest.JSONText(t, map[string]string{"private_key": string(mine.PKCS8()), "reason": "moving in"}))
+			got := h.WithKeys(servertest.Read[api.Domain](h, a))
+			var key api.Key
+			for _, k := range got.Keys {
+				if k.Public == mine.Payload() {
+					key = k
+				}
+			}
+			if key.Stage != "standby" || !key.Imported || key.ReadyAt != nil {
+				t.Fatalf("%+v", key)
+			}
+			h.Confirm(d.ID)
+			h.At += keys.TTLShort + keys.TTLStretch
+			h.Must(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
+			doc := servertest.Read[api.Secret](h, h.Must(http.StatusOK, "GET", "/v1/dkim/"+got.Domain, ""))
+			if doc.Data.Key != api.PrivateText(mine.PKCS8()) || doc.Data.Selector != key.Selector {
+				t.Errorf("signers get %s", doc.Data.Selector)
+			}
+		})
+	}
+}
+
+func TestPublicOnlyKeyIsPublishedAndNeverHandedOut(t *testing.T) {
+	h := newHouse(t)
+	d := h.Claim("acme", "customer.example", "cname")
+	der, err := x509.MarshalPKIXPublicKey(keystest.Pair(keystest.Count - 1).Signer().Public())
+	text := pemOf(t, "PUBLIC KEY", der, err)
+	got := servertest.Read[api.Domain](h, h.Must(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/keys", servertest.JSONText(t, map[string]string{"public": text})))
+	if !strings.Contains(got.NotRotating, "k3 is public-only") {
+		t.Errorf("the domain page says %q", got.NotRotating)
+	}
+	id, _ := state.ParseID(d.ID)
+	domain, _ := h.Machine().Domain(id)
+	served := false
+	for _, set := range h.Machine().Served(domain) {
+		for _, data := range set.Data {
+			served = served || strings.Contains(strings.ReplaceAll(string(data), "\xff", ""), somePublic()[60:120])
+		}
+	}
+	if !served {
+		t.Error("its record is not answered")
+	}
+	given := servertest.Read[api.Secret](h, h.Must(http.StatusOK, "GET", "/v1/dkim/customer.example", "")).Data.Selectors
+	if len(given) != 1 || given[0].Selector == "k3" {
+		t.Errorf("handed out: %+v", given)
+	}
+	after := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/k3/revoke", `{"reason":"done"}`))
+	if after.NotRotating != "" {
+		t.Errorf("revoked, and still %q", after.NotRotating)
+	}
+}
+
+// TestBroughtKeyIsSealedAnewWhenAStepTookItsPlace: the first try was sealed for a
+// key number that the rotator used meanwhile.
+func TestBroughtKeyIsSealedAnewWhenAStepTookItsPlace(t *testing.T) {
+	h := newHouse(t)
+	d := h.Live("acme", "send.customer.example")
+	mine := keystest.Pair(keystest.Count - 1)
+	id, _ := state.ParseID(d.ID)
+	domain, _ := h.Machine().Domain(id)
+	h.Between = state.BringKey{Domain: id, Material: keys.Material{Algorithm: keys.RSA2048, Selector: "between", Payload: keystest.Pair(keystest.Count - 2).Payload(), PublicOnly: true, Imported: true}}
+	h.Must(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/keys", servertest.JSONText(t, map[string]string{"private_key": string(mine.PKCS8())}))
+	now, _ := h.Machine().Domain(id)
+	if len(now.Ring().Keys) != len(domain.Ring().Keys)+2 {
+		t.Errorf("%d keys", len(now.Ring().Keys))
+	}
+}
+
+// TestKeysThatSignersGetCanBeBroughtBack: another domain takes them, from the whole document
+// and from what stands in it, of Vault's two versions.
+func TestKeysThatSignersGetCanBeBroughtBack(t *testing.T) {
+	for _, pool := range []string{"default", "ed"} {
+		h := newHouse(t)
+		h.Must(http.StatusOK, "PATCH", "/v1/pools/ed", `{"dkim":{"algorithms":["ed25519"]}}`)
+		add := func(name string) api.Domain {
+			return h.WithKeys(servertest.Read[api.Domain](h, h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"`+name+`","mode":"delegated","pool":"`+pool+`"}`)))
+		}
+		from := add("from.customer.example")
+		v1 := h.Must(http.StatusOK, "GET", "/v1/dkim/"+from.Domain, "")
+		doc := servertest.Read[api.Secret](h, v1).Data
+		v2 := servertest.JSONText(t, api.NewVaultReply(api.NewVersioned(doc, h.Now))) // which agents have
+		for name, text := range map[string]string{
+			"document": v1.Body.String(), "document2": v2, "key": string(doc.Selectors[0].Key),
+		} {
+			to := add(name + ".customer.example")
+			a := h.Must(http.StatusCreated, "POST", "/v1/domains/"+to.ID+"/keys", servertest.JSONText(t, map[string]string{"private_key": text}))
+			if got := h.WithKeys(servertest.Read[api.Domain](h, a)); !slices.ContainsFunc(got.Keys, func(k api.Key) bool { return k.Imported && k.Public == from.Keys[0].Public }) {
+				t.Errorf("pool %s, %s: it is another key", pool, name)
+			}
+		}
+	}
+}

@@ -1,0 +1,332 @@
+package domains
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"authd/api"
+	"authd/cluster"
+	"authd/cluster/state"
+	"authd/cluster/state/rule"
+	"authd/internal/apiserver/request"
+	"authd/internal/dnscheck"
+	"authd/internal/dnsprobe"
+	"authd/internal/i18n"
+	"authd/internal/leader"
+	"authd/keys"
+	"authd/zone"
+)
+
+// ProbeTime is how long a request waits for customers' name servers.
+const ProbeTime = 8 * time.Second
+
+// DNSChecks does the DNS checks that somebody asks for, and shows what the leader found in its own.
+type DNSChecks struct {
+	*request.Writer
+	leader    Leader
+	customers dnscheck.Prober // nil: this node cannot ask
+	allowed   *request.Limits
+	now       func() time.Time
+}
+
+func (h *DNSChecks) Register(to *request.Routes) {
+	op := func(id, method, path, summary string) huma.Operation {
+		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: []string{"Domains"}, Summary: summary}
+	}
+	check := op("verify-domain", http.MethodPost, "/v1/domains/{domain}/verify", "Check the customer's DNS now")
+	check.Tags = []string{request.TagCustomers}
+	request.Add(to, check, request.Tenant|request.Support, h.verifyDomain)
+	request.Add(to, op("preflight", http.MethodGet, "/v1/preflight/{name}", "Check the DNS of a name before it is added: what our records would break, and what the customer should know"), request.Reader|request.Tenant, h.showPreflight)
+	request.Add(to, op("confirm-dns-checks", http.MethodPost, "/v1/dns-checks/confirm", "State that many customers' records are really gone. Otherwise authd suspects its own resolvers, and waits for six hours"), request.Admin, h.confirmDNSChecks)
+}
+
+// confirmDNSChecks lets the leader believe the bad news that waits because too many domains had it at once.
+func (h *DNSChecks) confirmDNSChecks(ctx context.Context, _ *struct{ request.Reason }) (*struct{ Body api.ConfirmedDNSChecks }, error) {
+	domains, ok := h.leader.ConfirmDNSChecks(ctx)
+	if !ok {
+		return nil, request.Problem(http.StatusServiceUnavailable, api.CodeNoLeader, "", "there is no leader that could continue").With("Retry-After", "1")
+	}
+	return &struct{ Body api.ConfirmedDNSChecks }{api.ConfirmedDNSChecks{Domains: domains}}, nil
+}
+
+type (
+	// VerifyInput names the domain to check.
+	VerifyInput struct {
+		request.DomainPath
+		request.Wait
+		request.Reason
+	}
+	verifyReply struct{ Body api.Verification }
+)
+
+func (h *DNSChecks) verifyDomain(ctx context.Context, in *VerifyInput) (*verifyReply, error) {
+	out, err := h.Verify(ctx, in)
+	if err == nil {
+		withoutKeys(&out.Body.Domain)
+	}
+	return out, err
+}
+
+// Verify does a DNS check because somebody asks. What it finds counts at once. What it
+// misses counts once another check has confirmed it, as always: the leader checks again in ten minutes.
+func (h *DNSChecks) Verify(ctx context.Context, in *VerifyInput) (*verifyReply, error) {
+	req := request.From(ctx)
+	d, err := req.Domain(in.Domain)
+	if err != nil {
+		return nil, err
+	}
+	if _, _, err := h.Again(ctx, in.Wait); err != nil {
+		return nil, err
+	}
+	bounded, cancel := context.WithTimeout(ctx, ProbeTime)
+	defer cancel()
+	asking, asked, err := h.Begin(bounded, req.Machine, d.Tenant, d.ProvenAt != 0)
+	if err != nil {
+		return nil, err
+	}
+	defer asked.Done()
+	report, err := dnscheck.Full(asking, h.customers, req.Machine, d)
+	if errors.Is(err, dnscheck.ErrUnasked) && !asked.Busy() {
+		h.leader.CheckDNSSoon(ctx, d.ID) // so that others see it, too
+		return nil, request.Problem(http.StatusBadGateway, api.CodeUnasked, "", "no name server could be asked about %s, so nothing was changed: %s", d.Name.Host(), err)
+	}
+	if err != nil && !asked.Busy() {
+		return nil, fmt.Errorf("checking the DNS of %s: %w", d.Name.Host(), err)
+	}
+	out := api.Verification{
+		Complete: report.Complete(), Zone: report.Zone.Host(),
+		Servers: append([]string{}, report.Servers...), Silent: append([]string{}, report.Silent...),
+	}
+	found, _ := dnscheck.Better(d, report.Command())
+	if req.Machine.Settings().VerificationOff {
+		found = report.Command() // nobody else checks
+	}
+	if asked.Busy() { // what is missing may only not have been asked for
+		out.Complete = false
+		out.Detail = fmt.Sprintf("the name servers of %s are busy with other queries from authd, which checks again within a minute", d.Name.Host())
+	} else if d.DNSCheckChanges(found, h.now().Unix()) {
+		// What the customer did to their DNS is no change of whoever had authd do the check.
+		results, index, err := h.ProposeFor(ctx, cluster.Actor{ID: leader.ActorDNSChecks, Reason: in.Reason.Reason}, found)
+		if err != nil {
+			return nil, err
+		}
+		if r := results[0].Refusal; r != nil && r.Kind != rule.KindInvalid && r.Kind != rule.KindConflict {
+			return nil, request.Refused(r)
+		} else if r != nil {
+			out.Detail = r.Message // an answer, and no error: another tenant has a part of the name
+		} else if err := h.WaitServed(ctx, in.Wait, index, h.QuestionsFor(ctx, in.Wait, []state.Command{found}, results)...); err != nil {
+			return nil, err
+		}
+	}
+	if out.Detail == "" { // neither busy nor refused
+		h.leader.TellDNSCheck(ctx, report, request.TimeOf(h.Replica.Machine(), h.now()))
+	}
+	if !out.Complete {
+		h.leader.CheckDNSSoon(ctx, d.ID)
+	}
+	m := h.Replica.Machine()
+	now, ok := m.Domain(d.ID)
+	if !ok {
+		return nil, RemovedMeanwhile(d.ID)
+	}
+	out.Domain = ViewWithKeys(m, now)
+	SetZone(&out.Domain, report.Zone)
+	viewReport(&out, report, asked.Busy())
+	return &verifyReply{out}, nil
+}
+
+// placeNew finds the zone in which a new customer adds the records, before the first DNS check. A registered domain is a zone, so most customers'
+// name servers are not asked. If they don't answer soon, the registered domain counts.
+func (h *DNSChecks) placeNew(ctx context.Context, m state.Machine, d *state.Domain, out *api.Domain) {
+	above := d.Name
+	if d.Mode == zone.Delegated {
+		above = above.Parent()
+	}
+	if above == d.Registrable || d.State != state.Pending || d.ZoneLabels != 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, placeTime)
+	defer cancel()
+	ctx, asked, err := h.Begin(ctx, m, d.Tenant, false)
+	if err != nil {
+		return
+	}
+	defer asked.Done()
+	if in := dnscheck.ZoneOf(ctx, h.customers, m, d); in != "" {
+		SetZone(out, in)
+	}
+}
+
+// placeTime is how long the reply about a new domain waits for the customer's name servers.
+const placeTime = 2 * time.Second
+
+// viewReport adds what a DNS check found for each record. busy: some was not asked for.
+func viewReport(out *api.Verification, report *dnscheck.Report, busy bool) {
+	out.Domain.Notes, out.Domain.NotesData = viewNotes(report.Notes)
+	right := 0
+	for i := range min(len(report.Records), len(out.Domain.Records)) {
+		r, to := &report.Records[i], &out.Domain.Records[i]
+		if busy && r.Seen.Status == state.Unknown {
+			continue // what was known stays
+		}
+		to.Status, to.Answer, to.Fix = r.Status().String(), r.Answer, string(r.Fix)
+		advise(to, r.Advice)
+		if r.Seen.Status == state.Found {
+			to.Answer = ""
+			right++
+		}
+	}
+	adviseRemoval(&out.Domain)
+	if out.Detail == "" {
+		out.Detail = fmt.Sprintf("%d of %d records are in the customer's DNS", right, len(report.Records))
+	}
+}
+
+// advise tells the customer what to do about a record.
+func advise(r *api.Record, m i18n.Message) {
+	r.Advice, r.AdviceData = m.Text, nil
+	_, r.Remedy = i18n.English().Parts(m)
+	if m.Code != "" {
+		r.AdviceData = &api.AdviceData{Code: m.Code, Values: m.Values}
+	}
+	if m.Code == addThere {
+		r.Zone, r.Host = m.Values["zone"], m.Values["name"]
+	}
+}
+
+// viewNotes gives the sentences, and the same as data.
+func viewNotes(notes []i18n.Message) (sentences []string, data []api.AdviceData) {
+	sentences, data = []string{}, []api.AdviceData{}
+	for _, n := range notes {
+		sentences, data = append(sentences, n.Text), append(data, api.AdviceData{Code: n.Code, Values: n.Values})
+	}
+	return sentences, data
+}
+
+// Last adds what the leader's last DNS check found for these records, and returns it.
+func (h *DNSChecks) Last(ctx context.Context, d *state.Domain, out *api.Domain) leader.DNSCheckState {
+	s, ok := h.leader.LastDNSCheck(ctx, d.ID)
+	if !ok || !addDNSCheck(out, &s) {
+		return leader.DNSCheckState{}
+	}
+	return s
+}
+
+// lastOfEach does so for a list of domains.
+func (h *DNSChecks) lastOfEach(ctx context.Context, list []api.Domain) []leader.DNSCheckState {
+	ids := make([]state.ID, len(list))
+	for i := range list {
+		ids[i], _ = state.ParseID(list[i].ID) // we have written it
+	}
+	ctx, cancel := context.WithTimeout(ctx, adviceTime)
+	defer cancel()
+	all := h.leader.LastDNSChecks(ctx, ids)
+	for i := range all {
+		if !addDNSCheck(&list[i], &all[i]) {
+			all[i] = leader.DNSCheckState{}
+		}
+	}
+	return all
+}
+
+// addDNSCheck adds what a check found to a domain. It returns false if there was none and none comes, or if it was for other records.
+func addDNSCheck(out *api.Domain, s *leader.DNSCheckState) bool {
+	if s.At == 0 && s.Next == 0 {
+		return false
+	}
+	for i := range s.Records { // the customer may have chosen other records since
+		if i >= len(out.Records) || s.Records[i].Value != out.Records[i].Value || s.Records[i].Name != out.Records[i].Name {
+			return false
+		}
+	}
+	out.DNSCheck = &api.DNSCheck{At: request.MomentOrNil(s.At), NextAt: request.MomentOrNil(s.Next), Silent: s.Silent, SilentSince: request.MomentOrNil(s.SilentSince)}
+	out.Notes, out.NotesData = viewNotes(s.Notes)
+	for i := range s.Records {
+		seen, to := &s.Records[i], &out.Records[i]
+		to.Answer, to.Fix = seen.Answer, string(seen.Fix)
+		advise(to, seen.Advice)
+	}
+	if s.At != 0 && len(s.Records) == 0 { // nobody answered
+		for i := range out.Records {
+			if r := &out.Records[i]; r.Status != state.Found.String() && !r.ForPaste() {
+				advise(r, i18n.Tell("servers-silent"))
+			}
+		}
+	}
+	adviseRemoval(out)
+	return true
+}
+
+// checkNextRecords checks the customer's DNS before somebody rotates a domain's keys by hand. It refuses that if the
+// record of the next key is gone. If nobody answers, the last DNS check counts.
+func (h *DNSChecks) checkNextRecords(ctx context.Context, d *state.Domain) error {
+	m, ring := h.Replica.Machine(), d.Ring()
+	if m.Settings().VerificationOff || !m.Signs(d) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, ProbeTime)
+	defer cancel()
+	ctx, asked, err := h.Begin(ctx, m, d.Tenant, true)
+	if err != nil {
+		return nil
+	}
+	defer asked.Done()
+	report, err := dnscheck.Full(ctx, h.customers, m, d)
+	if err != nil {
+		return nil
+	}
+	seen := report.Command().Records
+	for _, r := range report.Records {
+		if r.Purpose != state.PurposeDKIM && r.Purpose != state.PurposeDelegation {
+			continue
+		}
+		k, ok := ring.BySelector(d.SlotLabel(r.Record))
+		next := d.Mode == zone.Delegated || ok && k.Stage == keys.Standby && ring.Finds(k) && ring.SwitchCanWait(k.Algorithm)
+		if s := seen[r.Record.Seen].Status; next && (s == state.Missing || s == state.Wrong) {
+			h.leader.CheckDNSSoon(ctx, d.ID)
+			return request.Problem(http.StatusConflict, api.CodeConflict, "domain",
+				"the DNS record %s of the next key is not in the customer's DNS any more, so receivers could not verify the mail: authd check %s says what to do",
+				r.Owner.Host(), d.Name.Host())
+		}
+	}
+	return nil
+}
+
+// TXT asks the servers of a name's zone for its TXT records.
+func (h *DNSChecks) TXT(ctx context.Context, name string) ([]string, error) {
+	return h.TXTFor(ctx, dnsprobe.Party{}, name)
+}
+
+// TXTFor is TXT with queries that count for a party.
+func (h *DNSChecks) TXTFor(ctx context.Context, by dnsprobe.Party, name string) ([]string, error) {
+	if h.customers == nil {
+		return nil, errors.New("this node asks no name servers")
+	}
+	n, err := zone.ParseName(name)
+	if err != nil {
+		return nil, err
+	}
+	found, err := h.customers.Trace(ctx, dnsprobe.Request{Questions: []zone.Question{{Name: n, Type: zone.TypeTXT}}, Servers: 1, Party: by})
+	if err != nil {
+		return nil, err
+	}
+	if len(found) != 1 || len(found[0].Views) == 0 || found[0].Views[0].Outcome == dnsprobe.Unknown { // also where a CNAME leads
+		return nil, fmt.Errorf("no name server of %s answers", name)
+	}
+	var texts []string
+	for _, r := range found[0].Views[0].Records {
+		if r.Type == zone.TypeTXT {
+			texts = append(texts, strings.Join(r.Strings, ""))
+		}
+	}
+	return texts, nil
+}
+
+// Soon has the leader check a domain's DNS soon.
+func (h *DNSChecks) Soon(ctx context.Context, id state.ID) { h.leader.CheckDNSSoon(ctx, id) }

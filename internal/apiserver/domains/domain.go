@@ -1,0 +1,163 @@
+package domains
+
+import (
+	"cmp"
+	"net/http"
+	"slices"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/internal/apiserver/reports"
+	"authd/internal/apiserver/request"
+	"authd/internal/apiserver/signing"
+	"authd/internal/dnscheck"
+	"authd/keys"
+	"authd/zone"
+)
+
+// View shows a domain as the machine has it. Public keys are left out: they are long, and few clients need them.
+func View(m state.Machine, d *state.Domain) api.Domain {
+	out := ViewWithKeys(m, d)
+	withoutKeys(&out)
+	return out
+}
+
+func withoutKeys(out *api.Domain) {
+	for i := range out.Keys {
+		out.Keys[i].Public = ""
+	}
+	for i := range out.Records {
+		if r := &out.Records[i]; !out.Pastes && !r.Pasted {
+			r.Text, r.TextQuoted = "", ""
+		}
+	}
+}
+
+// ViewWithKeys is View with public keys: those in DNS, and those that a customer can paste.
+func ViewWithKeys(m state.Machine, d *state.Domain) api.Domain {
+	ring := d.Ring()
+	out := api.Domain{
+		Domain: d.Name.Host(), Tenant: d.Tenant, Mode: ModeName(d.Mode), Pool: d.Pool, ID: d.ID.String(),
+		State: d.State.String(), UsableForSigning: usableForSigning(m, d, ring), Mistaken: d.Group() == state.GroupMistaken, Unresolvable: d.Unresolvable(),
+		SignsUpTo: d.SignsUpTo().Host(), Pastes: d.Pastes(), Records: []api.Record{}, Keys: viewKeys(m, d, ring), NotRotating: notRotating(d, ring),
+		Labels: request.Labels(d.Labels), DMARC: d.DMARC, Serial: d.Serial, CreatedAt: request.Moment(d.CreatedAt), VerifiedAt: request.MomentOrNil(d.ProvenAt),
+		LeavingAt: request.MomentOrNil(d.LeavingAt), RemovedBy: d.RemovedBy, GoneAt: request.MomentOrNil(m.EndsAt(d)), Vendors: viewVendors(m, d), Received: reports.Received(m, d),
+	}
+	byVendor := false // a mail vendor signs, and finds its key only through the wildcard
+	if pool, ok := m.Zones().Pool(d.Pool); ok {
+		out.OwnFrom, byVendor = pool.OwnFrom && d.Name != d.Registrable, signing.OwnKeys(pool.Vendor) && !d.Pastes()
+	}
+	out.RepliesLost = repliesLost(m, d)
+	if d.Registrable != "" {
+		out.Registrable = d.Registrable.Host()
+	}
+	for _, r := range d.CustomerRecords() {
+		seen := d.Status(r)
+		text, other := d.KeyText(r, ring), ""
+		switch {
+		case byVendor && seen.Key == 0:
+			text = ""
+		case r.Wildcard:
+			other = r.Owner.Host()
+		}
+		out.Records = append(out.Records, api.Record{
+			Name: r.Added().Host(), OrName: other, Type: r.Type, Value: r.Value, TTL: r.TTL,
+			Purpose: string(r.Purpose), Status: seen.Status.String(), Since: request.MomentOrNil(seen.Since),
+			Text: text, TextQuoted: dnscheck.Quoted(text), Pasted: seen.Key != 0, SafeToRemove: d.ProvenAt != 0 && d.SafeToRemove(r, ring), // a stranger may have named the key of somebody else's mail
+		})
+	}
+	out.Records = append(out.Records, unaliasedBounce(m, d)...)
+	SetZone(&out, d.Zone())
+	adviseRemoval(&out)
+	if at := d.VisibleAt(); at > m.Time() {
+		out.VisibleAt = request.MomentOrNil(at)
+	}
+	if d.State == state.Verified {
+		out.NeedsRecord = viewNeedsRecord(m, d, ring)
+	}
+	out.Done = out.AllSet() && !(d.Mode == zone.Delegated && d.Seen[0].Partly) // both NS records have one status here
+	return out
+}
+
+// usableForSigning says whether receivers can verify what is signed for a domain now.
+func usableForSigning(m state.Machine, d *state.Domain, ring keys.Ring) bool {
+	return m.Signs(d) && d.VerifiableAt(ring, m.Time())
+}
+
+// repliesLost says whether nobody can reply to mail from a domain, because authd answers DNS queries for the name and has no mail host for it. With
+// CNAMEs, replies go to the customer's own.
+func repliesLost(m state.Machine, d *state.Domain) bool {
+	pool, ok := m.Zones().Pool(d.Pool)
+	own := func(r zone.RRset) bool { return r.Owner == d.Name && r.Type == zone.TypeMX }
+	return ok && d.Mode == zone.Delegated && len(pool.RepliesTo()) == 0 && !slices.ContainsFunc(d.Records, own)
+}
+
+// SetZone notes the DNS zone in which the customer adds the records, and under which names.
+func SetZone(d *api.Domain, in zone.Name) {
+	for i := range d.Records {
+		r := &d.Records[i]
+		if belongsElsewhere(*r) {
+			continue
+		}
+		n, _ := zone.ParseName(r.Name) // we have written it
+		r.Zone, r.Host = in.Host(), n.HostIn(in)
+	}
+}
+
+// addThere is the advice for a record that belongs into another zone than most.
+const addThere = "record-add-there"
+
+// belongsElsewhere says whether another company answers for the name of a record.
+func belongsElsewhere(r api.Record) bool { return r.AdviceData != nil && r.AdviceData.Code == addThere }
+
+// AnsweredElsewhere says whether that is so for any record of a domain.
+func AnsweredElsewhere(d *api.Domain) bool { return slices.ContainsFunc(d.Records, belongsElsewhere) }
+
+// ModeName is the name of a mode in the API.
+func ModeName(m zone.Mode) string {
+	if m == zone.CNAME {
+		return "cname"
+	}
+	return "delegated"
+}
+
+// domainAfter is a domain after a write that ended so.
+func domainAfter(wr *request.Writer, id state.ID, err error) (*domainReply, error) {
+	if err != nil {
+		return nil, err
+	}
+	m := wr.Replica.Machine()
+	d, ok := m.Domain(id)
+	if !ok {
+		return nil, RemovedMeanwhile(id)
+	}
+	return replyWith(m, d), nil
+}
+
+// RemovedMeanwhile answers a write that was committed to a domain that was removed
+// before the reply was put together.
+func RemovedMeanwhile(id state.ID) error {
+	return request.Problem(http.StatusGone, api.CodeGone, "domain",
+		"this request was carried out, but another request has since removed the domain with the ID %s; there is nothing to show or repeat: authd log shows both", id)
+}
+
+func replyWith(m state.Machine, d *state.Domain) *domainReply {
+	return &domainReply{ETag: request.ETag(d.Tag()), Body: View(m, d)}
+}
+
+// viewVendors shows how a domain stands at each mail vendor. A vendor signs on for days after the customer's records are gone,
+// and platforms send for as long as it is ready.
+func viewVendors(m state.Machine, d *state.Domain) (list []api.DomainVendor) {
+	for v, at := range m.AtVendors(d) {
+		one := api.DomainVendor{Name: v.Name, AtVendor: api.AtVendor{State: at.State.String(), Reason: at.Reason}, Since: request.Moment(at.Since)}
+		if at.State == state.VendorReady && !usableForSigning(m, d, d.Ring()) {
+			one.State, one.Reason = api.VendorFailed, "the vendor signs, and receivers refuse it: the domain's records are missing, or its tenant is suspended"
+		} else if at.State == state.VendorReady && signing.MayNotSend(v) {
+			about, _ := api.AccountProblem(v.Account.Problem)
+			one.State, one.Reason = api.VendorFailed, "the vendor "+about
+		}
+		list = append(list, one)
+	}
+	slices.SortFunc(list, func(a, b api.DomainVendor) int { return cmp.Compare(a.Name, b.Name) })
+	return list
+}

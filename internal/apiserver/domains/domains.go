@@ -1,0 +1,242 @@
+package domains
+
+import (
+	"context"
+	"net/http"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/internal/apiserver/request"
+	"authd/zone"
+)
+
+type (
+	domainReply struct {
+		ETag string `header:"ETag" doc:"Of what PATCH sets; for If-Match."`
+		Body api.Domain
+	}
+	leaveReply struct {
+		Status int
+		Body   *api.Domain
+	}
+)
+
+func (h *API) register(to *request.Routes) {
+	tags := []string{"Domains"}
+	op := func(id, method, path, summary string) huma.Operation {
+		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: tags, Summary: summary}
+	}
+	first := func(id, method, path, summary string) huma.Operation {
+		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: []string{request.TagCustomers}, Summary: summary}
+	}
+	create := first("add-domain", http.MethodPost, "/v1/domains", "Add a customer's domain, and get the link to send to the customer")
+	create.Description = "One request adds the domain, and its tenant if there is none. The same request again returns the same domain, with a new link."
+	create.DefaultStatus = http.StatusCreated
+	create.Responses = to.Also(http.StatusOK, "The domain was there already", api.AddedDomain{})
+	request.Add(to, create, request.Tenant, h.addDomain)
+	list := first("list-domains", http.MethodGet, "/v1/domains", "List domains")
+	list.Description = "Lists of all domains and of verified domains are sorted by name, grouped by suffix. Pending domains are sorted by longest wait first. Lists for one tenant or another state are sorted by ID."
+	request.Add(to, list, request.Reader|request.Tenant, h.listDomains)
+	request.Add(to, first("show-domain", http.MethodGet, "/v1/domains/{domain}", "Show a domain: state, keys, and the records that the customer must add"), request.Reader|request.Tenant, h.showDomain)
+	request.Add(to, first("leave-domain", http.MethodDelete, "/v1/domains/{domain}", "Let a domain leave: it stops signing now, and is gone after 16 days"), request.Tenant|request.Conditional, h.leaveDomain)
+	request.Add(to, op("patch-domain", http.MethodPatch, "/v1/domains/{domain}", "Change a domain's pool, labels, policy, tenant, or how far above its name it signs"),
+		request.Tenant|request.Conditional, h.patchDomain)
+	request.Add(to, first("restore-domain", http.MethodPost, "/v1/domains/{domain}/restore", "Take a leaving domain back, with the same ID"), request.Tenant, h.restoreDomain)
+}
+
+func (h *API) showDomain(ctx context.Context, in *struct {
+	request.DomainPath
+	Keys bool `query:"keys" doc:"Include the public keys: the field public of each key, and the field text of each record that a customer can paste in place of a CNAME."`
+}) (*domainReply, error) {
+	req := request.From(ctx)
+	d, err := req.Domain(in.Domain)
+	if err != nil {
+		return nil, err
+	}
+	out := replyWith(req.Machine, d)
+	if in.Keys {
+		out.Body = ViewWithKeys(req.Machine, d)
+	}
+	if d.State == state.Pending && d.Mode == zone.CNAME {
+		out.Body.Names = &api.Names{DKIM: d.Names.DKIM, Bounce: d.Names.Bounce, Click: d.Names.Click}
+	}
+	if req.ForHistory {
+		return out, nil
+	}
+	h.rings.waiting(ctx, req.Machine, d, out.Body.Keys)
+	if d.Unseen() {
+		h.dnsChecks.leader.CheckDNSSoon(ctx, d.ID)
+	}
+	out.Body.Mail = h.judge.mail(ctx, req.Machine, d, h.dnsChecks.Last(ctx, d, &out.Body))
+	out.Body.KeysExpectedAt, err = h.judge.expected.at(ctx, req.Machine, d)
+	return out, err
+}
+
+func (h *API) patchDomain(ctx context.Context, in *struct {
+	request.DomainPath
+	request.Wait
+	request.Reason
+	Body api.DomainPatch
+}) (*domainReply, error) {
+	d, err := request.From(ctx).Domain(in.Domain)
+	if err != nil {
+		return nil, err
+	}
+	if mode := in.Body.Mode; mode != nil {
+		if in.Body != (api.DomainPatch{Mode: mode}) {
+			return nil, request.Invalid("mode", "changing the mode recreates the domain: do it in a separate request")
+		}
+		return domainAfter(h.Writer, d.ID, h.ChangeMode(ctx, in.Wait, in.Reason.Reason, d, *mode))
+	}
+	if tenant := in.Body.Tenant; tenant != nil {
+		if !request.From(ctx).Who.IsAdmin() {
+			return nil, request.Forbidden("tenant", "only an admin can give a domain to another tenant; leave tenant out")
+		}
+		if in.Body != (api.DomainPatch{Tenant: tenant}) {
+			return nil, request.Invalid("tenant", "give the domain to another tenant in a request of its own")
+		}
+		_, err := h.Write(ctx, in.Wait, in.Reason.Reason, state.MoveDomain{ID: d.ID, Tenant: *tenant})
+		return domainAfter(h.Writer, d.ID, err)
+	}
+	command := state.PatchDomain{ID: d.ID, Pool: in.Body.Pool, Labels: in.Body.Labels, DMARC: in.Body.DMARC}
+	if command.DMARC != nil {
+		if err := request.CheckPolicy(*command.DMARC); err != nil {
+			return nil, err
+		}
+		if err := checkReportHosts(request.From(ctx).Machine, *command.DMARC, request.From(ctx).Who.Tenant == ""); err != nil {
+			return nil, err
+		}
+	}
+	if in.Body.SignsUpTo != nil {
+		top := zone.Name("")
+		if *in.Body.SignsUpTo != "" {
+			if top, err = request.Host("signs_up_to", *in.Body.SignsUpTo); err != nil {
+				return nil, err
+			}
+		}
+		command.SignsUpTo = &top
+	}
+	if in.Body.Names != nil {
+		command.Names = new(readNames(in.Body.Names))
+	}
+	result, err := h.Write(ctx, in.Wait, in.Reason.Reason, command)
+	out, err := domainAfter(h.Writer, d.ID, err)
+	if err == nil {
+		out.ETag = request.ETag(result.Tag)
+	}
+	return out, err
+}
+
+func (h *API) leaveDomain(ctx context.Context, in *struct {
+	request.DomainPath
+	request.Wait
+	request.Reason
+	Now     bool `query:"now" doc:"Remove it at once, and not in 16 days. Needs scope admin and a reason."`
+	Removes int  `query:"removes" minimum:"0" maximum:"50000000" doc:"How many domains you remove in a row. Needed for more than 100 within an hour: without it, the error is confirm."`
+}) (*leaveReply, error) {
+	req := request.From(ctx)
+	if first, done, err := h.Again(ctx, in.Wait); done {
+		return h.left(first.ID, err)
+	}
+	d, err := req.Domain(in.Domain)
+	if err != nil {
+		return nil, err
+	}
+	if in.Now && !req.Who.IsAdmin() {
+		return nil, request.Forbidden("now", "only an admin can end a domain at once; leave now out")
+	}
+	if in.Now && in.Reason.Reason == "" {
+		return nil, request.Invalid("reason", "ending a domain at once needs a reason")
+	}
+	if d.State != state.Leaving || in.Now {
+		if p := h.removals.allow(req.Who.ID, d.Tenant, in.Removes, h.now()); p != nil {
+			return nil, p
+		}
+	}
+	if !in.Now {
+		req.Undo = &api.Undo{Method: http.MethodPost, Path: "/v1/domains/" + d.ID.String() + "/restore"}
+	}
+	result, err := h.Write(ctx, in.Wait, in.Reason.Reason, state.LeaveDomain{ID: d.ID, Now: in.Now})
+	if result.Changed {
+		h.removals.total.Inc()
+	}
+	return h.left(d.ID, err)
+}
+
+// left is the reply to a domain's removal: without a body where it is gone at once.
+func (h *API) left(id state.ID, err error) (*leaveReply, error) {
+	if err != nil {
+		return nil, err
+	}
+	out := &leaveReply{Status: http.StatusNoContent}
+	if left, err := domainAfter(h.Writer, id, nil); err == nil {
+		out.Status, out.Body = http.StatusOK, &left.Body
+	}
+	return out, nil
+}
+
+func (h *API) restoreDomain(ctx context.Context, in *struct {
+	request.DomainPath
+	request.Wait
+	request.Reason
+}) (*domainReply, error) {
+	d, err := request.From(ctx).Domain(in.Domain)
+	if err != nil {
+		return nil, err
+	}
+	if _, done, err := h.Again(ctx, in.Wait); done {
+		return domainAfter(h.Writer, d.ID, err)
+	}
+	command := state.RestoreDomain{ID: d.ID}
+	if d.State == state.Leaving {
+		bounded, cancel := context.WithTimeout(ctx, rsaKeyTime)
+		defer cancel()
+		command.Active, err = h.material.NextKeys(bounded, request.From(ctx).Who.Flow(), d.ID, d.Ring().ReviveNeeds(d.Algorithms))
+		if err != nil {
+			return nil, keyless(d.Name, err)
+		}
+	}
+	if _, err = h.Write(ctx, in.Wait, in.Reason.Reason, command); err == nil {
+		h.dnsChecks.leader.CheckDNSSoon(ctx, d.ID) // nobody checked while it was leaving
+	}
+	return domainAfter(h.Writer, d.ID, err)
+}
+
+// ChangeMode has a domain's customer add other records than planned.
+func (h *API) ChangeMode(ctx context.Context, w request.Wait, reason string, d *state.Domain, text string) error {
+	mode, err := readMode(text)
+	if err != nil {
+		return err
+	}
+	if _, err = h.Write(ctx, w, reason, state.ChangeMode{Domain: d.ID, Mode: mode}); err == nil {
+		h.dnsChecks.leader.CheckDNSSoon(ctx, d.ID)
+	}
+	return err
+}
+
+// firstKeys says when domains get their first keys.
+type firstKeys struct {
+	*request.Walks
+	now func() time.Time
+}
+
+// at says when the first key of an imported domain is expected; nil: it is there.
+func (h *firstKeys) at(ctx context.Context, m state.Machine, d *state.Domain) (*time.Time, error) {
+	if len(d.Ring().Keys) > 0 || d.State == state.Leaving {
+		return nil, nil
+	}
+	done, err := h.Walk(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer done()
+	before, waits := m.KeysBefore(d)
+	if !waits {
+		return nil, nil
+	}
+	at := request.Moment(h.now().Add(time.Duration(before+1) * rsaKeyTime).Unix())
+	return &at, nil
+}

@@ -1,0 +1,183 @@
+package domains
+
+import (
+	"cmp"
+	"context"
+	"iter"
+	"strconv"
+	"strings"
+	"time"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/internal/apiserver/request"
+	"authd/zone"
+)
+
+// domainsWanted is the query of a list of domains.
+type domainsWanted struct {
+	request.Page
+	Tenant string `query:"tenant" maxLength:"63"`
+	Pool   string `query:"pool" maxLength:"63"`
+	State  string `query:"state" enum:"pending,verified,degraded,lost,leaving"`
+
+	Incomplete    bool      `query:"incomplete" doc:"Only verified domains whose DNS lacks a record that a next key needs."`
+	Mistaken      bool      `query:"mistaken" doc:"Only pending domains whose customer has to correct a mistake, such as a record with a wrong name."`
+	Pasted        bool      `query:"pasted" doc:"Only verified domains whose next key cannot sign, because the customer's DNS has the key itself as a TXT record, and no record for the next key."`
+	Troubled      bool      `query:"troubled" doc:"Only domains that need attention, worst first: lost and degraded ones, verified ones where something is wrong with a key's record or with the customer's name servers, and pending ones whose customer made a mistake."`
+	DNSChecks     bool      `query:"dns_checks" doc:"Add what the last check of each customer's DNS found (dns_check, notes, and the advice for each record), and mail."`
+	MailFails     bool      `query:"mail_fails" doc:"Only domains whose mail fails at a receiver where it passed before, as DMARC reports say."`
+	WaitingBefore time.Time `query:"waiting_before" doc:"Only pending domains that already waited for their customer's records at this time, and that end if the records do not come."`
+
+	doubted doubts
+}
+
+// has says whether somebody wants a domain in the list, and may see it.
+func (in *domainsWanted) has(req *request.Request, d *state.Domain) bool {
+	return req.Who.Sees(d.Tenant) && (!in.Troubled || in.doubted.needs(req.Machine, d)) && (in.Tenant == "" || in.Tenant == d.Tenant) &&
+		(in.Pool == "" || in.Pool == d.Pool) && (in.State == "" || in.State == d.State.String()) &&
+		(!in.Incomplete || d.Group() == state.GroupIncomplete) && (!in.Mistaken || d.Group() == state.GroupMistaken) && (!in.MailFails || failsMail(req.Machine, d)) &&
+		(!in.Pasted || d.Group() == state.GroupPasted && len(d.Awaited(d.Ring())) > 0) &&
+		(in.WaitingBefore.IsZero() || waitsAt(req.Machine, d, in.WaitingBefore.Unix()))
+}
+
+func failsMail(m state.Machine, d *state.Domain) bool {
+	_, _, fails := m.MailFails(d)
+	return fails
+}
+
+// pending says whether only pending domains are wanted.
+func (in *domainsWanted) pending() bool {
+	return in.State == state.Pending.String() || in.State == "" && !in.WaitingBefore.IsZero()
+}
+
+// waitsAt says whether a pending domain waited for its customer at a time, and ends if the customer does nothing.
+func waitsAt(m state.Machine, d *state.Domain, at int64) bool {
+	return d.State == state.Pending && m.EndsAt(d) != 0 && d.WaitsSince() < at
+}
+
+func (h *API) listDomains(ctx context.Context, in *domainsWanted) (*struct{ Body api.DomainList }, error) {
+	req := request.From(ctx)
+	after, err := in.After()
+	if err != nil {
+		return nil, err
+	}
+	if in.Troubled {
+		in.doubted = h.dnsChecks.doubted(ctx)
+	}
+	domains, err := domainsAfter(req, in, after)
+	if err != nil {
+		return nil, err
+	}
+	out, err := h.pageOf(ctx, in, after, domains)
+	if err == nil && in.DNSChecks {
+		h.judge.judgeAll(ctx, req.Machine, out.Items)
+	}
+	return &struct{ Body api.DomainList }{out}, err
+}
+
+// pageOf takes the domains that somebody wants from a walk that begins with the place after which the page begins.
+func (h *API) pageOf(ctx context.Context, in *domainsWanted, after string, domains iter.Seq2[string, *state.Domain]) (out api.DomainList, err error) {
+	req := request.From(ctx)
+	done, err := h.Walk(ctx)
+	if err != nil {
+		return out, err
+	}
+	defer done()
+	out = api.DomainList{Items: []api.Domain{}}
+	last, walked := after, 0
+	for place, d := range domains {
+		if place == after {
+			continue
+		}
+		if len(out.Items) == in.Limit || walked == request.MaxWalk {
+			out.Next = request.CursorAfter(last)
+			break
+		}
+		if last, walked = place, walked+1; in.has(req, d) {
+			out.Items = append(out.Items, View(req.Machine, d))
+		}
+	}
+	return out, nil
+}
+
+// domainsAfter walks the shortest list that has all domains that are wanted, each with its place: its ID and its name, or
+// since when it waits and its ID. It begins with the place that a page ended with; empty: with the first.
+func domainsAfter(req *request.Request, in *domainsWanted, after string) (iter.Seq2[string, *state.Domain], error) {
+	m := req.Machine
+	first, second, _ := strings.Cut(after, " ")
+	if in.Troubled && in.Tenant == "" && req.Who.Tenant == "" {
+		return in.doubted.after(m, after)
+	}
+	since, waiting := strconv.ParseInt(first, 10, 64)
+	if in.pending() && in.Tenant == "" && req.Who.Tenant == "" && !in.Mistaken && !in.MailFails && (after == "" || waiting == nil) {
+		id, err := state.ParseID(second)
+		if after != "" && err != nil {
+			return nil, badPlace(after)
+		}
+		return longestFirst(m, state.Waiting{Domain: id, Since: since}, in.WaitingBefore), nil
+	}
+	var start state.ID
+	var name zone.Name
+	if after != "" {
+		var bad, worse error
+		start, bad = state.ParseID(first)
+		name, worse = zone.ParseHost(second)
+		if bad != nil || worse != nil {
+			return nil, badPlace(after)
+		}
+	}
+	return func(yield func(string, *state.Domain) bool) {
+		for d := range shortest(req, in, start, name) {
+			if !yield(d.ID.String()+" "+d.Name.Host(), d) {
+				return
+			}
+		}
+	}, nil
+}
+
+func badPlace(after string) error {
+	return request.Invalid("cursor", "cursor %q is not one of this list", request.Bounded(request.CursorAfter(after)))
+}
+
+// longestFirst walks the domains that wait for their customers, and that did so before a time; zero: all.
+func longestFirst(m state.Machine, from state.Waiting, before time.Time) iter.Seq2[string, *state.Domain] {
+	return func(yield func(string, *state.Domain) bool) {
+		for w := range m.Waiting(from) {
+			if !before.IsZero() && w.Since >= before.Unix() {
+				return
+			}
+			if d, ok := m.Domain(w.Domain); ok && !yield(strconv.FormatInt(w.Since, 10)+" "+w.Domain.String(), d) {
+				return
+			}
+		}
+	}
+}
+
+func shortest(req *request.Request, in *domainsWanted, start state.ID, name zone.Name) iter.Seq[*state.Domain] {
+	m := req.Machine
+	if tenant := cmp.Or(req.Who.Tenant, in.Tenant); tenant != "" {
+		return m.DomainsOf(tenant, start)
+	}
+	switch {
+	case in.MailFails:
+		return m.WhoseMailFails(start)
+	case in.Incomplete:
+		return m.InGroup(state.GroupIncomplete, start)
+	case in.Mistaken:
+		return m.InGroup(state.GroupMistaken, start)
+	case in.Pasted:
+		return m.InGroup(state.GroupPasted, start)
+	case in.pending():
+		return m.InGroup(state.GroupPending, start)
+	}
+	switch in.State {
+	case state.Degraded.String():
+		return m.InGroup(state.GroupDegraded, start)
+	case state.Lost.String():
+		return m.InGroup(state.GroupLost, start)
+	case state.Leaving.String():
+		return m.InGroup(state.GroupLeaving, start)
+	}
+	return m.DomainsByName(name, start)
+}

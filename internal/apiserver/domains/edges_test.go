@@ -1,0 +1,78 @@
+package domains_test
+
+import (
+	"fmt"
+	"net/http"
+	"net/url"
+	"strings"
+	"testing"
+	"time"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/internal/apiserver/servertest"
+)
+
+func TestWebServersLearnWhichNamesMayHaveCertificates(t *testing.T) {
+	h := newHouse(t)
+	h.ChecksDNS(true)
+	h.Sees(h.Claim("acme", "customer.example", "cname"), state.Found)
+	for domain, want := range map[string]int{
+		"links.customer.example":           http.StatusOK,
+		"LINKS.Customer.example":           http.StatusOK,
+		"links.customer.example.":          http.StatusOK,
+		"www.links.customer.example":       http.StatusForbidden,
+		"customer.example":                 http.StatusForbidden,
+		"links.stranger.example":           http.StatusForbidden,
+		"192.0.2.1":                        http.StatusForbidden, // a browser that sends no name
+		"*.customer.example":               http.StatusForbidden,
+		"a b\x00":                          http.StatusForbidden,
+		strings.Repeat("a.", 300) + "test": http.StatusForbidden,
+	} {
+		a := h.As("edge", "GET", "/v1/tls/ask?domain="+url.QueryEscape(domain), "")
+		if a.Code != want || want != http.StatusOK && a.Problem.Field != "domain" {
+			t.Errorf("%q: %d %s", domain, a.Code, a.Body)
+		}
+	}
+	for _, query := range []string{"", "?domain=", "?host=links.customer.example", "?domain=" + strings.Repeat("a", 2000)} {
+		if a := h.As("edge", "GET", "/v1/tls/ask"+query, ""); a.Code/100 != 4 {
+			t.Errorf("%.40s: %d %s", query, a.Code, a.Body)
+		}
+	}
+}
+
+// One A record is enough to point a name at a web server. So it must not be enough for a certificate.
+func TestACertificateNeedsAVerifiedDomain(t *testing.T) {
+	h := newHouse(t)
+	h.ChecksDNS(true)
+	ask := func(domain string) servertest.Answer { return h.As("edge", "GET", "/v1/tls/ask?domain="+domain, "") }
+	claim := h.Claim("acme", "customer.example", "cname")
+	h.Sees(claim, state.Missing, state.Missing, state.Missing, state.Missing, state.Found)
+	if a := ask("links.customer.example"); a.Code != http.StatusForbidden {
+		t.Errorf("a claim: %d %s", a.Code, a.Body)
+	}
+	for n := range 51 {
+		name := fmt.Sprintf("n%d.customer.example", n)
+		h.Claim("acme", name, "cname")
+		h.FindRecords(name, "acme")
+		a := ask("links." + name)
+		if late := n == 50; (a.Code == http.StatusOK) == late || late && (a.Problem.Code != api.CodeTooEarly || a.Problem.ReadyAt == nil) {
+			t.Errorf("host %d below one registered domain: %d %s", n+1, a.Code, a.Body)
+		}
+	}
+	h.Later(7*24*time.Hour + time.Hour)
+	if a := ask("links.n50.customer.example"); a.Code != http.StatusOK {
+		t.Errorf("a week later: %d %s", a.Code, a.Body)
+	}
+}
+
+func TestPoolSaysWhichCAsMayIssue(t *testing.T) {
+	h := newHouse(t)
+	p := servertest.Read[api.Pool](h, h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"click":{"a":["192.0.2.80"]},"caa":["letsencrypt.org"]}`))
+	if len(p.CAA) != 1 || p.CAA[0] != "letsencrypt.org" {
+		t.Errorf("%q", p.CAA)
+	}
+	if a := h.Ask("PATCH", "/v1/pools/default", `{"caa":["ca.example","0 issue \"ca.example\""]}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "caa[1]" {
+		t.Errorf("a whole record: %d %s", a.Code, a.Body)
+	}
+}

@@ -1,0 +1,75 @@
+package domains_test
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/internal/apiserver/servertest"
+	"authd/zone"
+)
+
+// After a loss of all data, a domain gets the ID and the names that its customer's DNS still has.
+func TestImportTakesIDsFromCustomersDNS(t *testing.T) {
+	h := newHouse(t)
+	mine, theirs := state.ID{2, 7}.String(), state.ID{3, 7}.String()                                 // what they prove, the first byte says: see replica.Proves
+	tails := map[string]string{"shop.example": "7jxu", "old.example": "6x2d", "far.example": "lkcv"} // authd gives the same names each time
+	key := func(i int, domain string) string {
+		return fmt.Sprintf("k%d-%s._domainkey.%s", i+1, tails[domain], domain)
+	}
+	h.DNS.Aliases = map[string]string{
+		key(0, "shop.example"): "k1." + theirs + ".dkim.p-dns.test", key(1, "shop.example"): "k2." + mine + ".dkim.p-dns.test",
+		key(0, "old.example"): "s1.u42.p-dns.test", key(0, "far.example"): "k1." + mine + ".dkim.gone.example",
+	}
+	h.DNS.NS = []zone.Name{servertest.MustName(mine + ".ns9.p-dns.test")}
+	item := `{"tenant":"acme","domain":%q,"mode":%q,"pool":"default"%s}`
+	find := func(domain, mode string) api.FoundID {
+		t.Helper()
+		before := h.Snapshot()
+		out := servertest.Read[api.FoundIDs](h, h.Must(http.StatusOK, "POST", "/v1/import/ids", `{"items":[`+fmt.Sprintf(item, domain, mode, "")+`]}`))
+		if string(h.Snapshot()) != string(before) || len(out.Results) != 1 {
+			t.Errorf("%s: something changed, or %+v", domain, out)
+		}
+		return out.Results[0]
+	}
+	found := find("shop.example", "cname")
+	copied := []string{"k2." + mine + ".dkim.p-dns.test"}
+	if found.Status != "found" || found.ID != mine || found.Proves != "tenant" || !slices.Equal(found.Copied, copied) || len(found.Lacks) > 0 {
+		t.Errorf("%+v", found)
+	}
+	if f := find("far.example", "cname"); !slices.Equal(f.Lacks, []string{"zone gone.example"}) {
+		t.Errorf("%+v", f)
+	}
+	if f := find("send.far.example", "delegated"); !slices.Equal(f.Lacks, []string{"nameserver ns9"}) {
+		t.Errorf("%+v", f)
+	}
+	if f := find("old.example", "cname"); f.Status != "none" || !strings.Contains(f.Detail, "s1.u42.p-dns.test") {
+		t.Errorf("%+v", f)
+	}
+	if f := find("new.example", "cname"); f.Status != "none" || f.Detail != "" {
+		t.Errorf("%+v", f)
+	}
+	if f := find("*.example", "cname"); f.Status != "refused" || f.Detail == "" {
+		t.Errorf("%+v", f)
+	}
+
+	body := fmt.Sprintf(`{"items":[`+item+`]}`, "shop.example", "cname", fmt.Sprintf(`,"id":%q,"copied":[%q]`, mine, copied[0]))
+	if out := servertest.Read[api.Imported](h, h.Must(http.StatusOK, "POST", "/v1/import", body)); out.Added != 1 || out.Results[0].ID != mine {
+		t.Fatalf("%+v", out)
+	}
+	if d := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "GET", "/v1/domains/"+mine, "")); d.Records[1].Value != copied[0]+"." {
+		t.Errorf("the customer's records are %+v", d.Records)
+	}
+	if f := find("shop.example", "cname"); f.Status != "exists" || f.ID != mine {
+		t.Errorf("%+v", f)
+	}
+	h.DNS.Err = errors.New("ns1.far.example does not answer")
+	if f := find("far.example", "cname"); f.Status != "silent" || !strings.Contains(f.Detail, "does not answer") {
+		t.Errorf("%+v", f)
+	}
+}

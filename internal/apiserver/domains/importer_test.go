@@ -1,0 +1,297 @@
+package domains_test
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+
+	"authd/api"
+	"authd/cluster"
+	"authd/internal/apiserver/domains"
+	"authd/internal/apiserver/servertest"
+	"authd/internal/importfile"
+	"authd/keys/keystest"
+)
+
+// importBody is an import of customers in both modes, with two bad lines.
+func importBody(dry bool) string {
+	items := []string{}
+	for i := range domains.ImportBatch + 6 {
+		mode := []string{"delegated", "cname"}[i%2]
+		items = append(items, fmt.Sprintf(`{"line":%d,"tenant":"t%d","domain":"send%d.customer%d.example","mode":%q,"pool":"ed","labels":{"n":"%d"}}`, i+2, i%5, i, i, mode, i))
+	}
+	items[3] = `{"line":5,"tenant":"t1","domain":"*.customer.example","mode":"cname"}`
+	items[40] = `{"line":42,"tenant":"t1","domain":"a.customer.example","mode":"cname","pool":"nope"}`
+	return fmt.Sprintf(`{"dry_run":%v,"items":[%s]}`, dry, strings.Join(items, ","))
+}
+
+func importing(t *testing.T) *house {
+	h := newHouse(t)
+	h.Must(http.StatusOK, "PATCH", "/v1/pools/ed", `{"dkim":{"algorithms":["ed25519"]}}`)
+	return h
+}
+
+func TestImportTellsEachLine(t *testing.T) {
+	h := importing(t)
+	out := servertest.Read[api.Imported](h, h.Must(http.StatusOK, "POST", "/v1/import?wait=served&reason=migration", importBody(false)))
+	if out.Added != domains.ImportBatch+4 || out.Refused != 2 || out.Exists != 0 || len(out.Results) != domains.ImportBatch+6 {
+		t.Errorf("%d added, %d refused, %d exist", out.Added, out.Refused, out.Exists)
+	}
+	for i, r := range out.Results {
+		bad := i == 3 || i == 40
+		if r.Line != i+2 || bad != (r.Status == "refused") || bad != (r.Problem != nil) || bad != (r.ID == "") {
+			t.Errorf("%+v", r)
+		}
+	}
+	if p := out.Results[3].Problem; p.Field != "domain" || p.Status != 422 {
+		t.Errorf("%+v", p)
+	}
+	if p := out.Results[40].Problem; p.Field != "pool" {
+		t.Errorf("%+v", p)
+	}
+	if h.Machine().DomainCount() != out.Added || len(h.Waited) != 1 {
+		t.Errorf("%d domains, waited for %v", h.Machine().DomainCount(), h.Waited)
+	}
+	if list := servertest.Read[api.TenantList](h, h.Must(http.StatusOK, "GET", "/v1/tenants", "")); len(list.Items) != 7 {
+		t.Errorf("%d tenants", len(list.Items))
+	}
+}
+
+// A tenant that cannot be added is refused for what is wrong with it, not as missing.
+func TestImportTellsWhatIsWrongWithATenant(t *testing.T) {
+	h := importing(t)
+	for _, dry := range []string{"true", "false"} {
+		out := servertest.Read[api.Imported](h, h.Must(http.StatusOK, "POST", "/v1/import",
+			`{"dry_run":`+dry+`,"items":[{"tenant":"Big Corp","domain":"send.big.example","mode":"delegated","pool":"ed"}]}`))
+		p := out.Results[0].Problem
+		if p == nil || p.Field != "tenant" || p.Status != 422 || !strings.Contains(p.Detail, `"Big Corp"`) || !strings.Contains(p.Detail, "hyphens") {
+			t.Errorf("dry run %s: %+v", dry, p)
+		}
+	}
+}
+
+func TestImportAgainChangesNothing(t *testing.T) {
+	h := importing(t)
+	first := servertest.Read[api.Imported](h, h.Must(http.StatusOK, "POST", "/v1/import", importBody(false)))
+	before := h.Snapshot()
+	again := servertest.Read[api.Imported](h, h.Must(http.StatusOK, "POST", "/v1/import?wait=served", importBody(false)))
+	if len(h.Waited) != 1 || h.Waited[0] != h.Machine().Index() {
+		t.Errorf("waited for %v", h.Waited)
+	}
+	if again.Added != 0 || again.Exists != first.Added || again.Refused != 2 || string(before) != string(h.Snapshot()) {
+		t.Errorf("%d added, %d exist, %d refused", again.Added, again.Exists, again.Refused)
+	}
+	for i := range again.Results {
+		if again.Results[i].ID != first.Results[i].ID {
+			t.Errorf("%+v was %+v", again.Results[i], first.Results[i])
+		}
+	}
+}
+
+// A dry run says what the real one comes to.
+func TestDryRunChangesNothingAndTellsTheSame(t *testing.T) {
+	h := importing(t)
+	before := h.Snapshot()
+	dry := servertest.Read[api.Imported](h, h.Must(http.StatusOK, "POST", "/v1/import", importBody(true)))
+	if string(before) != string(h.Snapshot()) || !dry.DryRun {
+		t.Error("something changed")
+	}
+	wet := servertest.Read[api.Imported](h, h.Must(http.StatusOK, "POST", "/v1/import", importBody(false)))
+	if dry.Added != wet.Added || dry.Refused != wet.Refused {
+		t.Errorf("%d added and %d refused, then %d and %d", dry.Added, dry.Refused, wet.Added, wet.Refused)
+	}
+	for i := range dry.Results {
+		if dry.Results[i].Status != wet.Results[i].Status {
+			t.Errorf("line %d: %s, then %s", dry.Results[i].Line, dry.Results[i].Status, wet.Results[i].Status)
+		}
+	}
+	again := servertest.Read[api.Imported](h, h.Must(http.StatusOK, "POST", "/v1/import", importBody(true)))
+	if again.Exists != wet.Added || again.Added != 0 {
+		t.Errorf("%+v", again)
+	}
+}
+
+func TestImportOfTheSameDomainTwiceIsRefusedOnce(t *testing.T) {
+	h := importing(t)
+	item := `{"line":%d,"tenant":"acme","domain":"send.customer.example","mode":"delegated","pool":"ed"}`
+	for _, dry := range []bool{true, false} {
+		body := fmt.Sprintf(`{"dry_run":%v,"items":[`+item+","+item+`]}`, dry, 1, 2)
+		out := servertest.Read[api.Imported](h, h.Must(http.StatusOK, "POST", "/v1/import", body))
+		if out.Added != 1 || out.Refused != 1 || out.Results[1].Problem.Code != "conflict" {
+			t.Errorf("dry %v: %+v", dry, out)
+		}
+	}
+}
+
+// What is there already is the same tenant's domain in the same mode, unless it leaves.
+func TestImportTellsWhatIsThereFromWhatIsLikeIt(t *testing.T) {
+	h := importing(t)
+	h.Live("acme", "send.customer.example")
+	leaving := h.Live("acme", "send.leaving.example")
+	h.ChecksDNS(true)
+	h.Must(http.StatusOK, "DELETE", "/v1/domains/"+leaving.ID, "")
+	item := func(tenant, domain, mode string) string {
+		return fmt.Sprintf(`{"tenant":%q,"domain":%q,"mode":%q,"pool":"ed"}`, tenant, domain, mode)
+	}
+	body := `{"items":[` + strings.Join([]string{
+		item("acme", "send.customer.example", "delegated"), item("acme", "send.customer.example", "cname"),
+		item("globex", "send.customer.example", "delegated"), item("acme", "send.leaving.example", "delegated"),
+	}, ",") + `]}`
+	out := servertest.Read[api.Imported](h, h.Must(http.StatusOK, "POST", "/v1/import", body))
+	for i, want := range []string{"exists", "exists", "added", "refused"} {
+		if out.Results[i].Status != want {
+			t.Errorf("item %d: %+v, want %s", i+1, out.Results[i], want)
+		}
+	}
+	if got := fmt.Sprint(out.Results[1].Differs); got != "map[mode:delegated pool:default]" {
+		t.Errorf("the other mode and pool: %s", got)
+	}
+	many := `{"items":[` + strings.Repeat("{},", 100_000) + `{}]}`
+	if a := h.Ask("POST", "/v1/import", many); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "items" {
+		t.Errorf("one item too many: %d %.200s", a.Code, a.Body)
+	}
+}
+
+func TestImportBringsTargetsAndKeys(t *testing.T) {
+	h := newHouse(t)
+	item := api.ImportItem{Line: 1, NewDomain: api.NewDomain{
+		Tenant: "initech", Domain: "old.example", Mode: "cname", Pool: "default",
+		Targets: &api.NewTargets{Bounce: "b1.live.p-dns.test"},
+		Keys:    []api.NewKey{{Selector: "", PrivateKey: api.PrivateText(keystest.Pair(61).PKCS8())}},
+	}}
+	for _, dry := range []bool{true, false} {
+		out := servertest.Read[api.Imported](h, h.Must(http.StatusOK, "POST", "/v1/import", servertest.JSONText(t, api.Import{Items: []api.ImportItem{item}, DryRun: dry})))
+		if out.Added != 1 {
+			t.Fatalf("dry %v: %+v", dry, out.Results[0].Problem)
+		}
+	}
+	d := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "GET", "/v1/domains/old.example?keys=true", ""))
+	if d.Tenant != "initech" || d.Records[3].Value != "b1.live.p-dns.test." || d.Keys[0].Public != keystest.Pair(61).Payload() {
+		t.Errorf("%+v", d)
+	}
+}
+
+// Whatever happened before the leader was lost, the same import sent again
+// comes to the same end.
+func TestImportIsResumedAfterAnUnknownOutcome(t *testing.T) {
+	for _, lost := range []bool{false, true} {
+		h := importing(t)
+		h.Refuse, h.Lost = cluster.ErrUnknown, lost
+		if a := h.Ask("POST", "/v1/import", importBody(false)); a.Code != http.StatusServiceUnavailable || a.Problem.Code != "outcome_unknown" {
+			t.Fatalf("%d %s", a.Code, a.Body)
+		}
+		there := h.Machine().DomainCount()
+		if (there > 0) != lost {
+			t.Errorf("lost %v: %d domains", lost, there)
+		}
+		h.Refuse = nil
+		out := servertest.Read[api.Imported](h, h.Must(http.StatusOK, "POST", "/v1/import", importBody(false)))
+		if out.Exists != there || out.Added+out.Exists != domains.ImportBatch+4 || h.Machine().DomainCount() != domains.ImportBatch+4 {
+			t.Errorf("%d added, %d exist, %d were there", out.Added, out.Exists, there)
+		}
+	}
+}
+
+// The leader is lost between two batches: the reply must not say that nothing was changed.
+func TestAnImportThatEndsHalfwaySaysSo(t *testing.T) {
+	h := importing(t)
+	batches := 0
+	h.Slow = func() {
+		if batches++; batches == 2 {
+			h.Refuse = cluster.ErrNoLeader
+		}
+	}
+	a := h.Ask("POST", "/v1/import", importBody(false))
+	if a.Code != http.StatusServiceUnavailable || a.Problem.Code != api.CodeUnknown || !strings.Contains(a.Problem.Detail, "a part of this request was carried out") {
+		t.Errorf("%d %s", a.Code, a.Body)
+	}
+	if h.Machine().DomainCount() == 0 {
+		t.Error("the first batch was refused too")
+	}
+}
+
+// Targets in other people's zones cannot be kept: the customer gets new ones, and is told.
+func TestImportListsRecordsThatCustomersMustChange(t *testing.T) {
+	h := newHouse(t)
+	item := api.ImportItem{Line: 7, NewDomain: api.NewDomain{
+		Tenant: "initech", Domain: "old.example", Mode: "cname",
+		Names:   &api.Names{DKIM: []string{"s1", "s2"}, Bounce: "em42", Click: "url42"},
+		Targets: &api.NewTargets{Keys: []string{"s1.u42.live.p-dns.test", "s2.u42.provider.example"}, Bounce: "u42.live.p-dns.test", Click: "u42.provider.example"},
+		Keys:    []api.NewKey{{Selector: "s1", PrivateKey: api.PrivateText(keystest.Pair(61).PKCS8())}},
+	}}
+	send := func(dry bool) api.ImportResult {
+		t.Helper()
+		out := servertest.Read[api.Imported](h, h.Must(http.StatusOK, "POST", "/v1/import", servertest.JSONText(t, api.Import{Items: []api.ImportItem{item}, DryRun: dry})))
+		return out.Results[0]
+	}
+	var lists [3]string
+	for i, want := range []string{"added", "added", "exists"} {
+		r := send(i == 0)
+		if r.Status != want || len(r.MustChange) != 2 {
+			t.Fatalf("%+v, %v", r, r.Problem)
+		}
+		for _, c := range r.MustChange {
+			lists[i] += fmt.Sprintln(c.Name, c.Type, c.Was, c.Value != "")
+		}
+	}
+	const want = "s2._domainkey.old.example CNAME s2.u42.provider.example. true\nurl42.old.example CNAME u42.provider.example. true\n"
+	if lists[0] != strings.ReplaceAll(want, "true", "false") || lists[1] != want || lists[2] != want {
+		t.Errorf("%q", lists)
+	}
+	d := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "GET", "/v1/domains/old.example?keys=true", ""))
+	if d.Records[0].Value != "s1.u42.live.p-dns.test." || !strings.HasSuffix(d.Records[1].Value, ".p-dns.test.") {
+		t.Errorf("%+v", d.Records)
+	}
+
+	// One target belongs to one domain.
+	item.Domain = "second.example"
+	if r := send(false); r.Status != "refused" || r.Problem.Field != "targets.keys[0]" || len(r.Problem.Conflicts) != 1 {
+		t.Errorf("a second domain with the same target: %+v, %v", r, r.Problem)
+	}
+}
+
+// An imported domain says when it gets its key.
+func TestImportedDomainSaysWhenItsKeyIsExpected(t *testing.T) {
+	h := importing(t)
+	h.Must(http.StatusOK, "POST", "/v1/import", `{"items":[{"tenant":"acme","domain":"late.example","mode":"cname"}]}`)
+	d := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "GET", "/v1/domains/late.example", ""))
+	if len(d.Keys) > 0 || d.KeysExpectedAt == nil || d.KeysExpectedAt.IsZero() {
+		t.Errorf("%d keys, expected at %v", len(d.Keys), d.KeysExpectedAt)
+	}
+}
+
+// The import says in what a domain differs from its line, and changes all of that if somebody asks for it.
+func TestImportChangesModePoolAndLabelsIfAsked(t *testing.T) {
+	h := newHouse(t)
+	h.ChecksDNS(true) // the mode of a verified domain stays
+	h.Claim("acme", "mail.customer.example", "cname")
+	client, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: h.Tokens["admin"], Transport: h.Handler.InProcess("192.0.2.1:1")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	differs := func() []importfile.Difference {
+		list, err := importfile.Read(strings.NewReader("tenant,domain,mode,pool,labels\nacme,mail.customer.example,delegated,both,tier=gold\n"), importfile.Options{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		out, err := importfile.Add(t.Context(), client, list.Items, func(int) {})
+		if err != nil || out.Exists() != 1 {
+			t.Fatalf("%+v, %v", out, err)
+		}
+		return out.Differs
+	}
+	var said []string
+	for _, d := range differs() {
+		said = append(said, d.Field+"="+d.Has)
+	}
+	if got := strings.Join(said, " "); got != "labels= mode=cname pool=default" {
+		t.Errorf("the import says that the domain has %s", got)
+	}
+	if err := importfile.Update(t.Context(), client, differs(), func(int) {}); err != nil {
+		t.Error(err)
+	}
+	if d := h.DomainOf("admin", "mail.customer.example"); d.Mode != "delegated" || d.Pool != "both" || d.Labels["tier"] != "gold" || len(differs()) > 0 {
+		t.Errorf("after the update: mode %s, pool %s, labels %v", d.Mode, d.Pool, d.Labels)
+	}
+}

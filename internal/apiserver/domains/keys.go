@@ -1,0 +1,273 @@
+package domains
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/internal/apiserver/reports"
+	"authd/internal/apiserver/request"
+	"authd/keys"
+	"authd/zone"
+)
+
+// rings are the keys of single domains.
+type rings struct {
+	*request.Writer
+	replica     Replica
+	material    Material
+	uses        Usage
+	leader      Leader
+	dnsChecks   *DNSChecks
+	now         func() time.Time
+	confirmWait time.Duration // of a rotation by hand, for a standby that was published just now
+}
+
+func (h *rings) Register(to *request.Routes) {
+	tags := []string{"Keys"}
+	request.Add(to, huma.Operation{
+		OperationID: "rotate-domain", Method: http.MethodPost, Path: "/v1/domains/{domain}/rotate", Tags: []string{request.TagCustomers},
+		Summary: "Switch a domain to its next key now, or back to the previous one",
+		Description: "Needs a standby whose ready time has come; too early is 409 with ready_at. " +
+			"An emergency is not refused: its reply says what was done, what it waits for, and which mail is at risk.",
+	}, request.Tenant, h.rotate)
+	h.registerKeyPage(to)
+	request.Add(to, huma.Operation{
+		OperationID: "revoke-key", Method: http.MethodPost, Path: "/v1/domains/{domain}/keys/{selector}/revoke", Tags: tags,
+		Summary:     "Answer a key with an empty p= at once",
+		Description: "This is not a rotation. Unless forced, the active key is revoked only if another key of its algorithm can sign.",
+	}, request.Tenant, h.revoke)
+	h.registerBring(to)
+}
+
+func (h *rings) rotate(ctx context.Context, in *struct {
+	request.DomainPath
+	request.Wait
+	Body *api.Rotation
+}) (*rotatedReply, error) {
+	var body api.Rotation // left out: everything as usual
+	if in.Body != nil {
+		body = *in.Body
+	}
+	if err := checkRotation(body); err != nil {
+		return nil, err
+	}
+	c := state.RotateKeys{To: state.ToNext, From: body.From}
+	switch {
+	case body.Back:
+		c.To = state.ToPrevious
+	case body.Emergency:
+		c.To, c.Old, c.Store = state.ToNextInEmergency, oldKeyAction(body), storeLeaked(body)
+	}
+	return h.turn(ctx, in.Domain, in.Wait, body.Reason, &c)
+}
+
+// turn has other keys sign for a domain. The machine decides which, and says what it did.
+func (h *rings) turn(ctx context.Context, domain string, w request.Wait, reason string, c *state.RotateKeys) (*rotatedReply, error) {
+	d, err := request.From(ctx).Domain(domain)
+	if err != nil {
+		return nil, err
+	}
+	c.Domain = d.ID
+	for _, k := range d.Ring().Signing() {
+		if !c.Store || c.From != "" { // else whatever signs by then leaked too
+			c.Saw = append(c.Saw, k.ID)
+		}
+	}
+	result, done, err := h.Again(ctx, w)
+	if err == nil && !done {
+		result, err = h.turnNow(ctx, w, reason, d, c)
+	}
+	if err != nil {
+		return nil, err
+	}
+	m := h.replica.Machine()
+	now, ok := m.Domain(d.ID)
+	if !ok {
+		return nil, RemovedMeanwhile(d.ID)
+	}
+	reply := &rotatedReply{ETag: request.ETag(now.Tag()), Body: viewRotated(m, now)}
+	if c.To == state.ToNextInEmergency {
+		if !done {
+			h.dnsChecks.leader.CheckDNSSoon(ctx, d.ID) // the emergency went by the last DNS check
+		}
+		reply.Body.Emergency = h.emergency(ctx, m, now, c, result)
+		warnOfShared(ctx, m, d)
+	}
+	return reply, nil
+}
+
+// warnOfShared names domains that signed with the same keys as a domain before its emergency. Whoever stole a key has theirs too.
+func warnOfShared(ctx context.Context, m state.Machine, before *state.Domain) {
+	var others []string
+	for _, k := range before.Ring().Signing() {
+		for d := range m.WithKey(k.Payload) {
+			if d.ID != before.ID && request.From(ctx).Who.Sees(d.Tenant) && !slices.Contains(others, d.Name.Host()) {
+				others = append(others, d.Name.Host())
+			}
+		}
+	}
+	if len(others) > 0 {
+		const shown = 5
+		request.From(ctx).Warn(fmt.Sprintf("other domains have the same key, such as %s. Replace it there too: authd rotate %s --emergency",
+			strings.Join(others[:min(len(others), shown)], ", "), others[0]))
+	}
+}
+
+func viewRotated(m state.Machine, d *state.Domain) api.Rotated {
+	out := api.Rotated{Signs: []string{}, Before: []string{}, CustomerMust: []string{}, Domain: View(m, d)}
+	ring := d.Ring()
+	for _, k := range ring.Signing() {
+		out.Signs = append(out.Signs, d.Selector(k))
+		for _, old := range ring.Keys {
+			if old.Algorithm == k.Algorithm && old.RetiredAt != 0 && old.RetiredAt == k.ActivatedAt {
+				out.Before = append(out.Before, d.Selector(old))
+			}
+		}
+	}
+	if needs := out.NeedsRecord; needs != nil {
+		out.CustomerMust = needs.Records
+	}
+	return out
+}
+
+// turnNow checks a request that was not made before, and writes it.
+func (h *rings) turnNow(ctx context.Context, w request.Wait, reason string, d *state.Domain, c *state.RotateKeys) (result state.Result, err error) {
+	if c.To == state.ToNext {
+		if err := h.dnsChecks.checkNextRecords(ctx, h.confirmed(ctx, d)); err != nil {
+			return result, err
+		}
+	}
+	if err := checkStolenFrom(d, c); err != nil {
+		return result, err
+	}
+	return h.Write(ctx, w, reason, *c)
+}
+
+// checkRotation refuses what does not fit together, and what a later release has.
+func checkRotation(r api.Rotation) error {
+	switch {
+	case r.Compromised == "store" && !r.Emergency:
+		return request.Invalid("compromised", "a leaked store is an emergency; set emergency too")
+	case !r.Emergency && (r.Old == "revoke" || r.Old == "revoke_when_switched"):
+		return request.Invalid("old", "%s is possible only in an emergency: set emergency, or rotate and then revoke the old key", r.Old)
+	case r.Back && r.Emergency:
+		return request.Invalid("back", "an emergency never goes back to an older key: leave back out")
+	case r.Emergency && strings.TrimSpace(r.Reason) == "":
+		return request.Invalid("reason", "an emergency needs a reason, for the audit")
+	}
+	return nil
+}
+
+// checkStolenFrom refuses an emergency after a theft of all keys that would leave the key that signs now: the caller named one
+// that a planned rotation has replaced meanwhile.
+func checkStolenFrom(d *state.Domain, c *state.RotateKeys) error {
+	k, known := d.KeyAt(d.Ring(), c.From)
+	if !c.Store || !known || k.Stage != keys.Retired || k.SwitchBy != 0 {
+		return nil
+	}
+	return request.Problem(http.StatusConflict, api.CodeConflict, "from", "%s no longer signs, and the key that signs now was stolen too: leave from out", request.Bounded(c.From))
+}
+
+// oldKeyAction is what becomes of the old key.
+func oldKeyAction(r api.Rotation) keys.OldKeyAction {
+	switch {
+	case r.Old == "revoke":
+		return keys.ActionRevoke
+	case r.Old == "retire" || !r.Emergency:
+		return keys.ActionRetire
+	}
+	return keys.ActionSwitch
+}
+
+// storeLeaked says whether the sealed store leaked.
+func storeLeaked(r api.Rotation) bool { return r.Compromised == "store" }
+
+// confirmed waits a little for the nodes to confirm the standbys of a domain: a
+// customer who was added a moment ago can be rotated now. It returns the domain
+// as it is then; whether it is ready the machine decides.
+func (h *rings) confirmed(ctx context.Context, d *state.Domain) *state.Domain {
+	ctx, cancel := context.WithTimeout(ctx, h.confirmWait)
+	defer cancel()
+	for {
+		m := h.replica.Machine()
+		if now, ok := m.Domain(d.ID); ok {
+			d = now
+		}
+		if !awaitsConfirmation(d) || h.replica.WaitApplied(ctx, m.Index()+1) != nil {
+			return d
+		}
+	}
+}
+
+// awaitsConfirmation says whether a standby is published but not yet confirmed. One that receivers cannot
+// find does not count: it waits for the customer.
+func awaitsConfirmation(d *state.Domain) bool {
+	ring := d.Ring()
+	for _, k := range ring.Keys {
+		if k.Stage == keys.Standby && k.ConfirmedAt == 0 && ring.Finds(k) {
+			return true
+		}
+	}
+	return false
+}
+
+func (h *rings) revoke(ctx context.Context, in *struct {
+	request.DomainPath
+	Selector string `path:"selector" maxLength:"63" example:"2601-3kfkxn"`
+	request.Wait
+	Body api.Revocation
+}) (*domainReply, error) {
+	req := request.From(ctx)
+	d, err := req.Domain(in.Domain)
+	if err != nil {
+		return nil, err
+	}
+	if in.Body.Force && !req.Who.IsAdmin() {
+		return nil, request.Forbidden("force", "only an admin can leave a domain without a key; leave force out")
+	}
+	if _, done, err := h.Again(ctx, in.Wait); done {
+		return domainAfter(h.Writer, d.ID, err)
+	}
+	if _, ok := d.KeyAt(d.Ring(), in.Selector); !ok {
+		return nil, request.NotFound("selector", "%s has no key with the selector %q", d.Name.Host(), request.Bounded(in.Selector))
+	}
+	command := state.RevokeKey{Domain: d.ID, Selector: in.Selector, Force: in.Body.Force}
+	_, err = h.Write(ctx, in.Wait, in.Body.Reason, command)
+	return domainAfter(h.Writer, d.ID, err)
+}
+
+type rotatedReply struct {
+	ETag string `header:"ETag"`
+	Body api.Rotated
+}
+
+func viewKeys(m state.Machine, d *state.Domain, r keys.Ring) []api.Key {
+	out := []api.Key{}
+	planned := r.Plan(m.Policy(d))
+	for _, k := range r.Keys {
+		view := api.Key{
+			ID: k.ID, Selector: d.Selector(k), Algorithm: k.Algorithm.String(), Stage: k.Stage.String(),
+			CreatedAt: request.Moment(k.CreatedAt), ReadyAt: request.MomentOrNil(r.ReadyAt(k)), Public: k.Payload,
+			ActivatedAt: request.MomentOrNil(k.ActivatedAt), RetiredAt: request.MomentOrNil(k.RetiredAt), RevokedAt: request.MomentOrNil(k.RevokedAt),
+			Imported: k.Imported, PublicOnly: k.PublicOnly, Received: reports.KeyReceived(d, k.ID),
+		}
+		if d.Mode == zone.CNAME {
+			view.Slot = k.Selector
+		}
+		for _, p := range planned {
+			if p.Key == k.ID {
+				view.Next, view.DueAt = p.Kind.String(), request.MomentOrNil(max(p.Due, k.SwitchBy))
+			}
+		}
+		out = append(out, view)
+	}
+	return out
+}

@@ -1,0 +1,116 @@
+package domains
+
+import (
+	"fmt"
+	"strings"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/internal/apiserver/request"
+	"authd/internal/dnscheck"
+	"authd/internal/i18n"
+	"authd/keys"
+)
+
+// Some customers cannot add aliases, and paste keys as TXT records. Nothing here can change such a record.
+// So a rotation may wait for the customer, and this file says for what.
+
+// unaliasedBounce is what a customer adds for the bounce host who cannot add an alias there: the pool's mail
+// hosts, and an SPF record that includes the pool's, so that the platform's addresses can change. Who pastes
+// keys has no aliases.
+func unaliasedBounce(m state.Machine, d *state.Domain) (records []api.Record) {
+	pool, known := m.Zones().Pool(d.Pool)
+	include, ok := m.Zones().SPFInclude(d.Pool)
+	if _, found := d.UsedHost(state.PurposeBounce); !ok || !known || found || !d.Pastes() || d.Names.Bounce == "" {
+		return nil
+	}
+	name := d.Names.Bounce + "." + d.Name.Host()
+	add := func(purpose state.Purpose, recordType, value string) {
+		records = append(records, api.Record{
+			Name: name, Type: recordType, Value: value, TTL: state.CustomerTTL,
+			Purpose: string(purpose), Status: state.Unknown.String(),
+		})
+	}
+	for _, mx := range pool.MX {
+		add(state.PurposeMX, "MX", fmt.Sprintf("%d %s", mx.Preference, mx.Host))
+	}
+	add(state.PurposeSPF, "TXT", `"v=spf1 include:`+include.Host()+` ~all"`)
+	return records
+}
+
+// adviseRemoval says which TXT records are no longer needed. The customer deletes them, or puts the CNAMEs in their place that authd asks for.
+func adviseRemoval(d *api.Domain) {
+	for i := range d.Records {
+		r := &d.Records[i]
+		switch {
+		case !r.SafeToRemove || r.Advice != "":
+		case d.Pastes:
+			r.Fix = string(dnscheck.FixOther)
+			advise(r, i18n.Tell("key-old"))
+		default:
+			r.Fix = string(dnscheck.FixType)
+			advise(r, i18n.Tell("type-text", "type", r.Type, "name", r.Host, "value", strings.TrimSuffix(r.Value, ".")))
+		}
+	}
+}
+
+// viewNeedsRecord says which record the next key waits for; nil: it waits for none.
+func viewNeedsRecord(m state.Machine, d *state.Domain, ring keys.Ring) *api.NeededRecord {
+	if !d.WantsRecord(ring, m.Policy(d), m.Time()) {
+		return nil
+	}
+	out := &api.NeededRecord{Records: state.Owners(d.Awaited(ring))}
+	for _, a := range d.Algorithms {
+		if ring.NeedsRecord(a) {
+			out.DueAt = request.MomentOrNil(ring.DueAt(a, m.Policy(d)))
+			break // algorithms rotate apart, and the customer adds records for one after the other
+		}
+	}
+	return out
+}
+
+// stolenRecords are the customer's TXT records with keys that an emergency replaces, or has replaced.
+func stolenRecords(d *state.Domain, ring keys.Ring, old []string) (names []string) {
+	for _, selector := range old {
+		k, _ := d.KeyAt(ring, selector)
+		for _, r := range d.CustomerRecords() {
+			if seen := d.Status(r); r.Purpose == state.PurposeDKIM && seen.Status == state.Found && seen.Key == k.ID && k.ID != 0 {
+				names = append(names, r.Added().Host())
+			}
+		}
+	}
+	return names
+}
+
+// What a rotation waits for, if only the customer can end that.
+const (
+	waitsForRecord  = "customer_record_missing"
+	waitsForRemoval = "customer_record_still_there"
+)
+
+// customerWait adds to what became of a domain in a rotation what its customer has to do, and whether
+// receivers can trust its mail meanwhile.
+func customerWait(m state.Machine, r *state.Rotation, d *state.Domain, ring keys.Ring, out *api.FleetOutcome) {
+	waits := false
+	for a := range ring.PendingSwitch {
+		waits = waits || ring.NeedsRecord(a)
+	}
+	missing, there := d.Awaited(ring), d.StillPasted(ring)
+	switch {
+	case out.Outcome == state.OutcomeWaiting && waits && len(missing) > 0:
+		out.WaitsFor, out.ReadyAt, out.Records = waitsForRecord, nil, state.Owners(missing)
+	case out.Outcome == state.OutcomeSwitched && r.Emergency && !r.Drill && len(there) > 0:
+		out.WaitsFor, out.Records = waitsForRemoval, state.Owners(there)
+	case out.Outcome == state.OutcomeSwitched && !d.VerifiableAt(ring, m.Time()):
+		out.WaitsFor = "caches may still have the old key at the same selector, so receivers cannot verify the new one"
+		var ready latest
+		for _, k := range ring.Signing() {
+			ready.add(ring.VerifiableAt(k))
+		}
+		out.ReadyAt = ready.moment()
+	default:
+		return
+	}
+	_, aligns := d.UsedHost(state.PurposeBounce)
+	out.SPFAligns = &aligns
+}

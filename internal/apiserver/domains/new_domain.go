@@ -1,0 +1,301 @@
+package domains
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/cluster/state/zones"
+	"authd/internal/apiserver/request"
+	"authd/internal/apiserver/signing"
+	"authd/keys"
+	"authd/zone"
+)
+
+// newDomain is an AddDomain that has no token and no keys yet.
+type newDomain struct {
+	state.AddDomain
+	algorithms []keys.Algorithm // to make keys for
+	pool       []keys.Algorithm // of the pool
+	brought    []broughtKey
+	from       zone.Name // the part after the @, if the customer typed it
+}
+
+type broughtKey struct {
+	selector string
+	pair     *keys.Pair
+}
+
+// readNewDomain checks what can be checked without the machine's rules.
+func readNewDomain(m state.Machine, in api.NewDomain, admin bool) (newDomain, error) {
+	var c newDomain
+	if in.Pool == "" {
+		in.Pool = "default"
+	}
+	pool, r := m.Zones().PoolFor(in.Pool, in.Tenant, !admin)
+	if r != nil {
+		return c, request.Refused(r)
+	}
+	n, mode, err := c.readName(in, pool)
+	if err != nil {
+		return c, err
+	}
+	if err := request.CheckPolicy(in.DMARC); err != nil {
+		return c, err
+	}
+	if err := checkReportHosts(m, in.DMARC, admin); err != nil {
+		return c, err
+	}
+	of, suffix := request.Registrable(n)
+	c.AddDomain = state.AddDomain{
+		Name: n, Mode: mode, Tenant: in.Tenant, Pool: in.Pool, Labels: in.Labels, DMARC: in.DMARC,
+		Registrable: of, Suffix: suffix, Paid: request.Paid(of), Override: in.Override,
+	}
+	if in.Names != nil {
+		if c.Names = readNames(in.Names); in.From != "" && mode == zone.CNAME && len(in.Names.DKIM) > 0 && signing.OwnKeys(pool.Vendor) {
+			return c, request.Invalid("names.dkim", "the mail vendor %s chooses the selector itself, and finds its key through *._domainkey: choose no selectors", pool.Vendor)
+		}
+	}
+	if in.Override && !admin {
+		return c, request.Forbidden("override", "only an admin can override; leave override out")
+	}
+	if in.Targets != nil {
+		if !admin {
+			return c, request.Forbidden("targets", "only an admin can bind existing names; leave targets out")
+		}
+		if c.Bound, err = readTargets(*in.Targets); err != nil {
+			return c, err
+		}
+	}
+	c.algorithms, c.pool = slices.Clone(pool.Policy.Algorithms), pool.Policy.Algorithms
+	// Whoever moves in brings the keys that mail is signed with today.
+	c.Live = admin && len(in.Keys) > 0
+	if in.SignsUpTo != "" {
+		if !c.Live {
+			return c, request.Invalid("signs_up_to", "the customer's DNS decides this; only an admin who brings keys in use may state it")
+		}
+		if c.SignsUpTo, err = request.Host("signs_up_to", in.SignsUpTo); err != nil {
+			return c, err
+		}
+	}
+	return c, c.bring(in.Keys)
+}
+
+// readName reads which domain is meant, and how its customer sets it up.
+func (c *newDomain) readName(in api.NewDomain, pool *zones.Pool) (n zone.Name, mode zone.Mode, err error) {
+	if in.Mode != "" {
+		if mode, err = readMode(in.Mode); err != nil {
+			return "", 0, err
+		}
+	}
+	switch {
+	case in.From == "" && in.Domain == "":
+		return "", 0, request.Invalid("from", "a name is missing: give what the customer typed, such as customer.example")
+	case in.From != "" && in.Domain != "":
+		return "", 0, request.Invalid("", "give either from or domain")
+	case in.From != "":
+		if c.from, err = readTyped(in.From); err != nil {
+			return "", 0, err
+		}
+		if mode == 0 {
+			mode = zone.CNAME
+			if pool.Delegated {
+				mode = zone.Delegated
+			}
+		}
+		n, r := pool.NameFor(c.from, request.Registered(c.from), mode)
+		if r != nil {
+			return "", 0, request.Refused(r)
+		}
+		return n, mode, nil
+	case mode == 0:
+		return "", 0, request.Invalid("mode", "domain needs a mode: give delegated or cname. For a name that a customer typed, give from")
+	}
+	n, err = request.MailDomain("domain", in.Domain)
+	return n, mode, err
+}
+
+// reasoned adds to an error of a new domain what is wrong with its name.
+func (c *newDomain) reasoned(err error) error {
+	p, ok := errors.AsType[*request.Failure](err)
+	if ok && p.Field == "domain" && c.from != "" {
+		p.Field = "from"
+	}
+	if !ok || p.Reason != "" || p.Code != api.CodeInvalid || p.Field != "domain" && p.Field != "from" {
+		return err
+	}
+	switch {
+	case c.Name == "":
+		p.Reason = api.ReasonNoDomain
+	case c.Override:
+	case c.Suffix:
+		p.Reason = api.ReasonPublicSuffix
+	case c.Mode == zone.Delegated && c.Name == c.Registrable:
+		p.Reason = api.ReasonWholeDomain
+	}
+	return p
+}
+
+func readNames(in *api.Names) state.Names {
+	return state.Names{DKIM: slices.Clone(in.DKIM), Bounce: in.Bounce, Click: in.Click}
+}
+
+// bring reads keys that the operator has; they take the place of fresh ones. A key in use may be short: the customer would have to paste
+// another one.
+func (c *newDomain) bring(in []api.NewKey) error {
+	if len(in) == 0 {
+		return nil
+	}
+	seen := map[keys.Algorithm]bool{}
+	for i, k := range in {
+		pair, err := keys.ParsePrivate(string(k.PrivateKey))
+		if err != nil {
+			return request.Invalid(request.Indexed("keys", i)+".private_key", "%s", err)
+		}
+		if short := pair.CheckNew(); short != nil && !c.Live {
+			return request.Invalid(request.Indexed("keys", i)+".private_key", "%s", short)
+		}
+		if seen[pair.Algorithm()] {
+			return request.Invalid(request.Indexed("keys", i), "a second %s key; bring only one per algorithm", pair.Algorithm())
+		}
+		seen[pair.Algorithm()] = true
+		selector, err := c.selectorFor(k.Selector, pair.Algorithm())
+		if err != nil {
+			return request.Invalid(request.Indexed("keys", i)+".selector", "%s", err)
+		}
+		c.brought = append(c.brought, broughtKey{selector, pair})
+		c.algorithms = slices.DeleteFunc(c.algorithms, func(a keys.Algorithm) bool { return a == pair.Algorithm() })
+	}
+	if len(c.algorithms) > 0 {
+		return request.Invalid("keys", "the pool signs with %s too; bring a key of it as well, or none", c.algorithms[0])
+	}
+	return nil
+}
+
+// selectorFor is what Import is told: the selector in use, or nothing so that one
+// is minted. In CNAME mode it is the slot that has this name in the customer's DNS.
+func (c *newDomain) selectorFor(given string, a keys.Algorithm) (string, error) {
+	if c.Mode == zone.CNAME {
+		at := slices.Index(c.Names.DKIM, given)
+		if given != "" && at < 0 {
+			return "", fmt.Errorf("selector %q is not in names.dkim: list the customer's selectors there. In a CSV file, that is the column targets, such as %s;k2", request.Bounded(given), request.Bounded(given))
+		}
+		slots := max(1, len(c.Names.DKIM)/max(1, len(c.pool)))
+		if of := at / slots; at >= 0 && of < len(c.pool) && c.pool[of] != a {
+			return "", fmt.Errorf("selector %q is for a %s key in names.dkim, and this is a %s key: list the selectors of one algorithm after those of the other", request.Bounded(given), c.pool[of], a)
+		}
+		return keys.SlotLabel(a, uint8(max(0, at)%slots)+1), nil
+	}
+	if given == "" {
+		return "", nil
+	}
+	return given, keys.CheckSelector(given)
+}
+
+// Maker draws the ID of a new domain, and has its first keys.
+type Maker struct{ Material Material }
+
+// keyed is drawn with new keys, where the operator brought none.
+func (h *Maker) keyed(ctx context.Context, c newDomain) (state.AddDomain, error) {
+	command, err := h.drawn(c)
+	if err != nil || len(c.brought) > 0 {
+		return command, err
+	}
+	command.Active, command.Standby, err = h.Material.FirstKeys(ctx, request.From(ctx).Who.Flow(), command.ID, ringMode(c.Mode), c.algorithms)
+	if err != nil {
+		return command, keyless(c.Name, err)
+	}
+	return command, nil
+}
+
+// WithKeys is keyed for a domain that authd itself adds.
+func (h *Maker) WithKeys(ctx context.Context, d state.AddDomain, algorithms []keys.Algorithm) (state.AddDomain, error) {
+	return h.keyed(ctx, newDomain{AddDomain: d, algorithms: slices.Clone(algorithms), pool: algorithms})
+}
+
+// drawn draws the ID, and encrypts the keys that the operator brought.
+func (h *Maker) drawn(c newDomain) (state.AddDomain, error) {
+	command := c.AddDomain
+	var err error
+	if command.ID == (state.ID{}) { // otherwise the customer's DNS has it already
+		if command.ID, err = h.Material.NewDomainID(c.Name, c.Tenant); err != nil {
+			return command, fmt.Errorf("drawing an ID: %w", err)
+		}
+	}
+	for i, k := range c.brought {
+		m, err := h.Material.Import(command.ID, uint32(i)+1, k.selector, k.pair)
+		if err != nil {
+			return command, request.Invalid(request.Indexed("keys", i), "%s", err)
+		}
+		command.Active = append(command.Active, m)
+	}
+	return command, nil
+}
+
+// keyless is the reply where no key was made in time: nothing has happened.
+func keyless(n zone.Name, err error) error {
+	if errors.Is(err, context.DeadlineExceeded) {
+		return request.Problem(http.StatusServiceUnavailable, api.CodeNoKeys, "",
+			"no key for %s was ready in time; this attempt changed nothing; try again", n.Host()).With("Retry-After", "5")
+	}
+	return fmt.Errorf("making keys for %s: %w", n, err)
+}
+
+func readMode(text string) (zone.Mode, error) {
+	switch text {
+	case "delegated":
+		return zone.Delegated, nil
+	case "cname":
+		return zone.CNAME, nil
+	}
+	return 0, request.Invalid("mode", "mode %q is neither delegated nor cname", request.Bounded(text))
+}
+
+func readTargets(in api.NewTargets) (state.BoundTargets, error) {
+	var out state.BoundTargets
+	var err error
+	for i, text := range in.Keys {
+		var n zone.Name // empty: authd chooses it
+		if text != "" {
+			if n, err = request.Host(request.Indexed("targets.keys", i), text); err != nil {
+				return out, err
+			}
+		}
+		out.Keys = append(out.Keys, n)
+	}
+	for _, t := range []struct {
+		field, text string
+		to          *zone.Name
+	}{
+		{"targets.bounce", in.Bounce, &out.Bounce}, {"targets.click", in.Click, &out.Click}, {"targets.dmarc", in.DMARC, &out.DMARC},
+	} {
+		if t.text == "" {
+			continue
+		}
+		if *t.to, err = request.Host(t.field, t.text); err != nil {
+			return out, err
+		}
+	}
+	return out, nil
+}
+
+func ringMode(m zone.Mode) keys.RingMode {
+	if m == zone.CNAME {
+		return keys.Slots
+	}
+	return keys.Minted
+}
+
+// checkReportHosts refuses a domain's policy that sends reports to a name of the platform that takes none: receivers would not send them.
+func checkReportHosts(m state.Machine, text string, admin bool) error {
+	if host, ok := m.Zones().StrangeReportHost(text); ok && admin {
+		return request.Invalid("dmarc", "%s takes no reports, so receivers would send none there: give it an MX record first, with authd record set", host.Host())
+	} else if ok {
+		return request.Invalid("dmarc", "%s takes no reports: use an address of your own, or ask the platform for one", host.Host())
+	}
+	return nil
+}

@@ -1,0 +1,230 @@
+package domains
+
+import (
+	"context"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/internal/apiserver/platform"
+	"authd/internal/apiserver/request"
+	"authd/zone"
+)
+
+// Bounds of an overview and of a search.
+const (
+	maxTroubled = 20
+	maxFound    = 20
+	maxSearched = 2_000 // names that a search goes through
+	maxTenants  = 50_000
+	maxWaiting  = 10_000 // domains that wait longest, among which an overview counts
+	longWait    = 7 * 24 * time.Hour
+	adviceTime  = 300 * time.Millisecond // until the leader has said what is wrong
+)
+
+// console is what the staff's console shows of many domains at once.
+type console struct {
+	*request.Walks
+	dnsChecks *DNSChecks
+	judge     *mailJudge
+	now       func() time.Time
+}
+
+func (h *console) Register(to *request.Routes) {
+	tags := []string{"Domains"}
+	request.Add(to, huma.Operation{
+		OperationID: "overview", Method: http.MethodGet, Path: "/v1/overview", Tags: tags,
+		Summary: "How many domains there are, and which ones need attention",
+	}, request.Reader|request.Tenant, h.overview)
+	request.Add(to, huma.Operation{
+		OperationID: "search", Method: http.MethodGet, Path: "/v1/search", Tags: tags,
+		Summary:     "Find domains and tenants",
+		Description: "Finds domains by the beginning of a name (initech, send.initech), by a name above them, or by their ID. A mail address and the address of a web page count as the name in them. If there is no domain with that name, those with a name above it are found. Finds tenants by a part of their id or name.",
+	}, request.Reader|request.Tenant, h.search)
+}
+
+func (h *console) overview(ctx context.Context, _ *struct{}) (*struct{ Body api.Overview }, error) {
+	req := request.From(ctx)
+	m := req.Machine
+	out := api.Overview{Troubled: []api.Domain{}}
+	var troubled []*state.Domain
+	doubted := h.dnsChecks.doubted(ctx)
+	if req.Who.Tenant != "" {
+		done, err := h.Walk(ctx)
+		if err != nil {
+			return nil, err
+		}
+		out.Domains, troubled = ofTenant(m, req.Who.Tenant, h.now().Add(-longWait).Unix(), doubted)
+		done()
+	} else {
+		out.Domains = countDomains(m.GroupCount)
+		out.Domains.WaitLong, out.Domains.Troubled = waitLong(m, h.now().Add(-longWait).Unix()), doubted.count(m)
+		for _, d := range doubted.all(m, 0, state.ID{}) {
+			if troubled = append(troubled, d); len(troubled) > maxTroubled {
+				break
+			}
+		}
+	}
+	if out.More = len(troubled) > maxTroubled; out.More {
+		troubled = troubled[:maxTroubled]
+	}
+	for _, d := range troubled {
+		out.Troubled = append(out.Troubled, View(m, d))
+	}
+	h.judge.judgeAll(ctx, m, out.Troubled)
+	return &struct{ Body api.Overview }{out}, nil
+}
+
+func countDomains(count func(state.Group) int) api.DomainCounts {
+	out := api.DomainCounts{
+		Pending: count(state.GroupPending) + count(state.GroupMistaken), Mistaken: count(state.GroupMistaken), Degraded: count(state.GroupDegraded), Lost: count(state.GroupLost), Leaving: count(state.GroupLeaving),
+		Incomplete: count(state.GroupIncomplete),
+	}
+	out.Verified = count(state.GroupWell) + count(state.GroupPasted) + out.Incomplete
+	out.Total = out.Pending + out.Verified + out.Degraded + out.Lost + out.Leaving
+	return out
+}
+
+// waitLong counts the domains that already waited for their customers at a time.
+func waitLong(m state.Machine, at int64) (count int) {
+	walked := 0
+	for w := range m.Waiting(state.Waiting{}) {
+		if walked++; w.Since >= at || walked > maxWaiting {
+			break
+		}
+		if d, ok := m.Domain(w.Domain); ok && waitsAt(m, d, at) {
+			count++
+		}
+	}
+	return count
+}
+
+// ofTenant is an overview of one tenant's domains, as far as a list goes.
+func ofTenant(m state.Machine, tenant string, long int64, doubted doubts) (api.DomainCounts, []*state.Domain) {
+	counts := map[state.Group]int{}
+	by := map[state.Group][]*state.Domain{}
+	walked, waiting, needing := 0, 0, 0
+	for d := range m.DomainsOf(tenant, state.ID{}) {
+		if walked++; walked > request.MaxWalk {
+			break
+		}
+		g := d.Group()
+		counts[g]++
+		if waitsAt(m, d, long) {
+			waiting++
+		}
+		if doubted.needs(m, d) {
+			if needing++; len(by[g]) <= maxTroubled {
+				by[g] = append(by[g], d)
+			}
+		}
+	}
+	var troubled []*state.Domain
+	for _, g := range troubles {
+		troubled = append(troubled, by[g]...)
+	}
+	all := countDomains(func(g state.Group) int { return counts[g] })
+	all.WaitLong, all.Troubled = waiting, needing
+	return all, troubled
+}
+
+func (h *console) search(ctx context.Context, in *struct {
+	Text string `query:"q" required:"true" minLength:"1" maxLength:"1024" example:"initech" doc:"What to look for."`
+}) (*struct{ Body api.Found }, error) {
+	out, err := h.find(ctx, in.Text)
+	if err == nil {
+		h.judge.judgeAll(ctx, request.From(ctx).Machine, out.Domains)
+	}
+	return &struct{ Body api.Found }{out}, err
+}
+
+// find looks for a name, or a part of one.
+func (h *console) find(ctx context.Context, typed string) (out api.Found, err error) {
+	req := request.From(ctx)
+	m := req.Machine
+	done, err := h.Walk(ctx)
+	if err != nil {
+		return out, err
+	}
+	defer done()
+	out = api.Found{Domains: []api.Domain{}, Tenants: []api.Tenant{}}
+	text := strings.ToLower(strings.Trim(zone.HostText(typed), "."))
+	domains := byID(req, text)
+	for part := text; len(domains) == 0 && part != ""; part = nameAbove(part) {
+		if req.Who.Tenant != "" {
+			domains, out.More = searchOwn(m, req.Who.Tenant, part)
+		} else {
+			domains, out.More = searchAll(m, part)
+		}
+	}
+	for _, d := range domains {
+		out.Domains = append(out.Domains, View(m, d))
+	}
+	typed = strings.ToLower(strings.TrimSpace(typed))
+	if req.Who.Tenant != "" || typed == "" {
+		return out, nil
+	}
+	walked := 0
+	for t := range m.Accounts().Tenants("") {
+		if walked++; len(out.Tenants) == maxFound || walked > maxTenants {
+			out.More = true
+			break
+		}
+		if strings.Contains(t.ID, typed) || strings.Contains(strings.ToLower(t.Name), typed) {
+			out.Tenants = append(out.Tenants, platform.ViewTenant(t))
+		}
+	}
+	return out, nil
+}
+
+// nameAbove is the name above one; empty: that is not the customer's.
+func nameAbove(text string) string {
+	n, err := zone.ParseHost(text)
+	if err != nil || n.Labels() < 2 {
+		return ""
+	}
+	if of, suffix := request.Registrable(n); suffix || of == n {
+		return ""
+	}
+	return n.Parent().Host()
+}
+
+// byID finds the domain whose ID is a label of a text: people paste names that their DNS points to.
+func byID(req *request.Request, text string) []*state.Domain {
+	for label := range strings.SplitSeq(text, ".") {
+		if id, err := state.ParseID(label); err == nil {
+			if d, ok := req.Machine.Domain(id); ok && req.Who.Sees(d.Tenant) {
+				return []*state.Domain{d}
+			}
+		}
+	}
+	return nil
+}
+
+// searchAll finds verified domains first. Strangers can claim a customer's name in more accounts than a list has rows.
+func searchAll(m state.Machine, text string) (found []*state.Domain, more bool) {
+	found, more = m.Search(text, maxFound, maxSearched, func(d *state.Domain) bool { return d.ProvenAt != 0 })
+	if len(found) < maxFound {
+		others, rest := m.Search(text, maxFound-len(found), maxSearched, func(d *state.Domain) bool { return d.ProvenAt == 0 })
+		return append(found, others...), more || rest
+	}
+	return found, more
+}
+
+// searchOwn looks through one tenant's domains for a part of a name.
+func searchOwn(m state.Machine, tenant, text string) (found []*state.Domain, more bool) {
+	walked := 0
+	for d := range m.DomainsOf(tenant, state.ID{}) {
+		if walked++; len(found) == maxFound || walked > request.MaxWalk {
+			return found, true
+		}
+		if text != "" && strings.Contains(d.Name.Host(), text) {
+			found = append(found, d)
+		}
+	}
+	return found, false
+}

@@ -1,0 +1,170 @@
+package domains_test
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/internal/apiserver/domains"
+	"authd/internal/apiserver/servertest"
+)
+
+func TestOverviewShowsWhoNeedsSomebody(t *testing.T) {
+	h := newHouse(t)
+	h.ChecksDNS(true)
+	h.Sees(h.Claim("acme", "well.example", "cname"), state.Found)
+	h.Sees(h.Claim("acme", "lacks.example", "cname"), state.Found, state.Wrong)
+	h.Claim("acme", "waits.example", "cname")
+	h.Sees(h.Claim("globex", "other.example", "cname"), state.Found, state.Missing)
+	for scope, want := range map[string]api.DomainCounts{
+		"admin":       {Total: 4, Pending: 1, Verified: 3, Incomplete: 2, Troubled: 2},
+		"read":        {Total: 4, Pending: 1, Verified: 3, Incomplete: 2, Troubled: 2},
+		"tenant:acme": {Total: 3, Pending: 1, Verified: 2, Incomplete: 1, Troubled: 1},
+	} {
+		got := servertest.Read[api.Overview](h, h.As(scope, "GET", "/v1/overview", ""))
+		if got.Domains != want || len(got.Troubled) != want.Incomplete || got.More {
+			t.Errorf("%s sees %+v, and %d domains that need somebody; want %+v", scope, got.Domains, len(got.Troubled), want)
+		}
+	}
+	list := servertest.Read[api.DomainList](h, h.Must(http.StatusOK, "GET", "/v1/domains?incomplete=true", ""))
+	if len(list.Items) != 2 {
+		t.Errorf("%d domains are listed as incomplete, not 2", len(list.Items))
+	}
+	for i := range domains.MaxTroubled {
+		h.Sees(h.Claim("acme", fmt.Sprintf("more-%d.example", i), "cname"), state.Found, state.Missing)
+	}
+	if got := servertest.Read[api.Overview](h, h.Must(http.StatusOK, "GET", "/v1/overview", "")); len(got.Troubled) != domains.MaxTroubled || !got.More {
+		t.Errorf("%d domains of %d are shown, more: %t", len(got.Troubled), got.Domains.Incomplete, got.More)
+	}
+}
+
+func TestSearchShowsTenantsTheirOwnAlone(t *testing.T) {
+	h := newHouse(t)
+	own := h.Live("acme", "send.initech.example")
+	h.Live("globex", "send.initrode.example")
+	names := func(scope, text string) string {
+		found := servertest.Read[api.Found](h, h.As(scope, "GET", "/v1/search?q="+text, ""))
+		var out []string
+		for _, d := range found.Domains {
+			out = append(out, d.Domain)
+		}
+		for _, t := range found.Tenants {
+			out = append(out, t.ID)
+		}
+		return strings.Join(out, " ")
+	}
+	for _, c := range []struct{ scope, text, want string }{
+		{"admin", "init", "send.initech.example send.initrode.example"},
+		{"tenant:acme", "init", "send.initech.example"},
+		{"tenant:acme", "rode", ""},
+		{"tenant:acme", "globex", ""},
+		{"read", "glob", "globex"},
+		{"admin", own.ID + ".ns1.p-dns.test", "send.initech.example"},
+		{"tenant:globex", own.ID, ""},
+		{"admin", "info@send.initech.example", "send.initech.example"},
+		{"admin", "Ada%20%3Cada@initech.example%3E", "send.initech.example"},
+		{"admin", "https://www.initech.example:8443/shop?a=b", "send.initech.example"},
+		{"admin", "news.send.initech.example.", "send.initech.example"},
+		{"tenant:acme", "news.send.initech.example", "send.initech.example"},
+		{"tenant:acme", "news.send.initrode.example", ""},
+		{"admin", "news.another.example", ""},
+		{"admin", "%00%ff", ""},
+		{"admin", "%20", ""},
+	} {
+		if got := names(c.scope, c.text); got != c.want {
+			t.Errorf("%s finds %q for %q, want %q", c.scope, got, c.text, c.want)
+		}
+	}
+	if got := h.Ask("GET", "/v1/search", "").Code; got != http.StatusUnprocessableEntity {
+		t.Errorf("nothing to look for: %d", got)
+	}
+}
+
+// Strangers claim names around a customer's. The staff looks for the customer.
+func TestSearchFindsVerifiedDomainsFirst(t *testing.T) {
+	h := newHouse(t)
+	h.ChecksDNS(true)
+	h.Sees(h.Claim("acme", "send.initech.example", "cname"), state.Found)
+	for i := range domains.MaxFound + 5 {
+		h.Claim("globex", fmt.Sprintf("a%d.initech.example", i), "cname")
+	}
+	found := servertest.Read[api.Found](h, h.Must(http.StatusOK, "GET", "/v1/search?q=initech", ""))
+	if len(found.Domains) != domains.MaxFound || !found.More || found.Domains[0].Tenant != "acme" {
+		t.Errorf("%d domains, the first of %s, more: %t", len(found.Domains), found.Domains[0].Tenant, found.More)
+	}
+}
+
+func TestLatestChangesComeFirst(t *testing.T) {
+	h := newHouse(t)
+	h.Live("acme", "send.initech.example")
+	h.Live("globex", "send.initrode.example")
+	for _, scope := range []string{"admin", "tenant:acme"} {
+		forward := servertest.Read[api.AuditPage](h, h.As(scope, "GET", "/v1/audit?limit=1000", ""))
+		var seen []uint64
+		query := "?latest=true&limit=2"
+		for {
+			page := servertest.Read[api.AuditPage](h, h.As(scope, "GET", "/v1/audit"+query, ""))
+			for _, e := range page.Items {
+				seen = append(seen, e.Seq)
+			}
+			if page.Next == nil {
+				break
+			}
+			query = fmt.Sprintf("?latest=true&limit=2&before=%d", *page.Next)
+		}
+		if len(seen) != len(forward.Items) || len(seen) == 0 {
+			t.Fatalf("%s: %d changes backwards, %d forwards", scope, len(seen), len(forward.Items))
+		}
+		for i, e := range forward.Items {
+			if seen[len(seen)-1-i] != e.Seq {
+				t.Errorf("%s: change %d of the list is %d, not %d", scope, i, seen[len(seen)-1-i], e.Seq)
+			}
+		}
+	}
+	if got := h.Ask("GET", "/v1/audit?latest=true&after=3", "").Code; got != http.StatusUnprocessableEntity {
+		t.Errorf("after and latest: %d", got)
+	}
+}
+
+func TestEveryTokenCanShowItself(t *testing.T) {
+	h := newHouse(t)
+	for scope := range h.Tokens {
+		if got := servertest.Read[api.Token](h, h.As(scope, "GET", "/v1/tokens/self", "")); strings.TrimSuffix(got.Scope, ":postmark") != scope || got.ID == "" {
+			t.Errorf("the token of scope %s is shown as %+v", scope, got)
+		}
+	}
+}
+
+func TestChangesAreListedByTypeAndActor(t *testing.T) {
+	h := newHouse(t)
+	d := h.Live("acme", "send.initech.example")
+	h.Must(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"labels":{"plan":"gold"}}`)
+	admin := servertest.Read[api.Token](h, h.Must(http.StatusOK, "GET", "/v1/tokens/self", "")).ID
+	for _, order := range []string{"", "&latest=true"} {
+		for query, has := range map[string]func(api.Event) bool{
+			"type=domain.*":                   func(e api.Event) bool { return strings.HasPrefix(e.Type, "domain.") },
+			"type=domain.changed":             func(e api.Event) bool { return e.Type == "domain.changed" },
+			"type=key.*&actor=" + admin:       func(e api.Event) bool { return strings.HasPrefix(e.Type, "key.") && e.Actor == admin },
+			"actor=" + admin + "&type=zone.*": func(e api.Event) bool { return strings.HasPrefix(e.Type, "zone.") && e.Actor == admin },
+		} {
+			want := 0
+			for _, e := range servertest.Read[api.AuditPage](h, h.Must(http.StatusOK, "GET", "/v1/audit?limit=1000", "")).Items {
+				if has(e) {
+					want++
+				}
+			}
+			got := servertest.Read[api.AuditPage](h, h.Must(http.StatusOK, "GET", "/v1/audit?limit=1000&"+query+order, "")).Items
+			for _, e := range got {
+				if !has(e) {
+					t.Errorf("%s%s lists %s by %s", query, order, e.Type, e.Actor)
+				}
+			}
+			if len(got) != want || want == 0 && !strings.Contains(query, "key") {
+				t.Errorf("%s%s lists %d changes of %d", query, order, len(got), want)
+			}
+		}
+	}
+}

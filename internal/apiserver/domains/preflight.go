@@ -1,0 +1,67 @@
+package domains
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/internal/apiserver/request"
+	"authd/internal/dnscheck"
+	"authd/zone"
+)
+
+// showPreflight checks the DNS of a name that need not be added yet. It answers the same whoever has the name here.
+func (h *DNSChecks) showPreflight(ctx context.Context, in *struct {
+	Name string `path:"name" maxLength:"1024" example:"send.customer.example"`
+	Mode string `query:"mode" enum:"delegated,cname" default:"delegated" doc:"How the name would be added."`
+}) (*struct{ Body api.Preflight }, error) {
+	n, err := request.MailDomain("name", in.Name)
+	if err != nil {
+		return nil, err
+	}
+	mode, err := readMode(in.Mode)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, ProbeTime)
+	defer cancel()
+	ctx, asked, err := h.Begin(ctx, request.From(ctx).Machine, request.From(ctx).Who.Tenant, false)
+	if err != nil {
+		return nil, err
+	}
+	defer asked.Done()
+	out, err := h.Preflight(ctx, request.From(ctx).Machine, request.From(ctx).Who.Tenant, n, mode)
+	if err != nil {
+		return nil, err
+	}
+	return &struct{ Body api.Preflight }{out}, nil
+}
+
+// Preflight takes a pre-flight. Its questions take the turns of a tenant.
+func (h *DNSChecks) Preflight(ctx context.Context, m state.Machine, tenant string, n zone.Name, mode zone.Mode) (api.Preflight, error) {
+	found, err := dnscheck.Preflight(ctx, h.customers, m, tenant, n, mode)
+	if errors.Is(err, dnscheck.ErrUnasked) {
+		return api.Preflight{}, request.Problem(http.StatusBadGateway, api.CodeUnasked, "", "no name server could be asked about %s: %s", n.Host(), err)
+	}
+	if err != nil {
+		return api.Preflight{}, fmt.Errorf("checking the DNS of %s: %w", n.Host(), err)
+	}
+	out := api.Preflight{
+		Domain: found.Name, Zone: found.Zone, NameServers: found.NameServers, CAA: found.CAA, DMARC: found.DMARC,
+		InTheWay: make([]api.Existing, len(found.InTheWay)), Below: string(found.Below),
+	}
+	out.Notes, out.NotesData = viewNotes(found.Notes)
+	if p := found.Provider; p != nil {
+		out.Provider, out.FinalDot = p.Name, p.NeedsDot
+		if p.Help != "" || p.NoDelegation {
+			out.Panel = &api.Panel{Help: p.Help, Fields: p.Fields, NoDelegation: p.NoDelegation}
+		}
+	}
+	for i, e := range found.InTheWay {
+		out.InTheWay[i] = api.Existing(e)
+	}
+	return out, nil
+}

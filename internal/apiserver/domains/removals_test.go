@@ -1,0 +1,51 @@
+package domains_test
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+
+	"authd/api"
+	"authd/internal/apiserver/domains"
+	"authd/internal/apiserver/servertest"
+)
+
+// A program with a mistake removes 100 domains, and not all. Whoever means it says so, and goes on.
+func TestManyRemovalsAreAskedAbout(t *testing.T) {
+	h := newHouse(t)
+	now, self := h.Now, servertest.Read[api.Token](h, h.Must(http.StatusOK, "GET", "/v1/tokens/self", "")).ID
+	for i := range domains.FreeRemovals {
+		if p := h.Handler.Domains().Remove("t1", fmt.Sprint("tenant", i%3), 0, now); p != nil {
+			t.Fatalf("removal %d: %v", i, p)
+		}
+	}
+	d := h.Live("acme", "send.customer.example")
+	h.Handler.Domains().RemovedToo(self, "t1")
+	a := h.Ask("DELETE", "/v1/domains/"+d.ID, "")
+	if a.Code != http.StatusConflict || a.Problem.Code != api.CodeConfirm || !strings.Contains(a.Problem.Detail, "100 domains of 3 tenants") {
+		t.Fatalf("%d %s", a.Code, a.Body)
+	}
+	if d := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); d.LeavingAt != nil {
+		t.Error("the domain was removed all the same")
+	}
+	left := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "DELETE", "/v1/domains/"+d.ID+"?removes=2", ""))
+	if left.RemovedBy != self || !h.Metric("authd_api_domains_removed_total 1") {
+		t.Errorf("removed by %q", left.RemovedBy)
+	}
+	if back := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/restore", "")); back.RemovedBy != "" || back.LeavingAt != nil {
+		t.Errorf("restored, it is removed by %q", back.RemovedBy)
+	}
+	if p := h.Handler.Domains().Remove("t1", "a", 2, now); p != nil {
+		t.Errorf("the second of two: %v", p)
+	}
+	if p := h.Handler.Domains().Remove("t1", "a", 2, now); p == nil {
+		t.Error("a third one of two is removed")
+	}
+	if p := h.Handler.Domains().Remove("t2", "a", 0, now); p != nil {
+		t.Errorf("another token: %v", p)
+	}
+	if p := h.Handler.Domains().Remove("t1", "a", 0, now.Add(domains.RemovalTime)); p != nil {
+		t.Errorf("an hour later: %v", p)
+	}
+}

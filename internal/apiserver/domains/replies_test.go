@@ -1,0 +1,51 @@
+package domains_test
+
+import (
+	"net/http"
+	"strings"
+	"testing"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/internal/apiserver/servertest"
+	"authd/zone"
+)
+
+// People write from a delegated name, so others reply to it. A mail vendor's hosts take only bounces.
+func TestRepliesNeverGoToAHostForBounces(t *testing.T) {
+	for _, c := range []struct{ about, pool, replies string }{
+		{"the platform's own mail servers", `{"mx":[{"preference":10,"host":"mx1.p-dns.test."}]}`, "10 mx1.p-dns.test."},
+		{"a mail vendor", `{"vendor":"ses","mx":[{"preference":10,"host":"feedback-smtp.eu-central-1.amazonses.com."}]}`, ""},
+		{"a mail vendor, and a host for replies", `{"vendor":"ses","replies":"mx2.p-dns.test","mx":[{"preference":10,"host":"feedback-smtp.eu-central-1.amazonses.com."}]}`, "10 mx2.p-dns.test."},
+		{"a host for replies alone", `{"replies":"mx2.p-dns.test"}`, "10 mx2.p-dns.test."},
+		{"nobody takes bounces", `{"mx":[{"preference":0,"host":"."}]}`, ""},
+	} {
+		t.Run(c.about, func(t *testing.T) {
+			h := newHouse(t)
+			h.Must(http.StatusOK, "PATCH", "/v1/pools/sends", c.pool)
+			d := servertest.Read[api.AddedDomain](h, h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated","pool":"sends"}`))
+			if d.RepliesLost != (c.replies == "") {
+				t.Errorf("the reply about the new domain says that replies are lost: %t", d.RepliesLost)
+			}
+			id, _ := state.ParseID(d.ID)
+			added, _ := h.Machine().Domain(id)
+			got := ""
+			for _, r := range h.Machine().Served(added) {
+				if r.Type == zone.TypeMX && r.Owner == added.Name {
+					got = strings.Join(r.Values(), ", ")
+				}
+			}
+			if got != c.replies {
+				t.Errorf("replies go to %q, and not to %q", got, c.replies)
+			}
+			why := h.Must(http.StatusOK, "GET", "/v1/explain/anna@send.customer.example", "").Body.String()
+			if strings.Contains(why, "--replies") != (c.replies == "") {
+				t.Errorf("authd check says: %s", why)
+			}
+			aliased := servertest.Read[api.AddedDomain](h, h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"other.example","mode":"cname","pool":"sends"}`))
+			if aliased.RepliesLost {
+				t.Error("with CNAMEs, replies go to the customer's own mail host")
+			}
+		})
+	}
+}

@@ -1,0 +1,320 @@
+package domains_test
+
+import (
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/cluster/usage"
+	"authd/internal/apiserver/domains"
+	"authd/internal/apiserver/servertest"
+	"authd/keys"
+)
+
+func TestFleetEmergencyIsFollowedToItsLastStandby(t *testing.T) {
+	h := newHouse(t)
+	var tokens []string
+	for i := range 6 {
+		d := h.Claim("acme", fmt.Sprintf("c%d.customer.example", i), []string{"cname", "delegated"}[i%2])
+		tokens = append(tokens, d.ID)
+		h.Confirm(d.ID)
+	}
+	h.Claim("globex", "other.example", "cname")
+	body := `{"scope":{"tenant":"acme"},"emergency":true,"old":"revoke","reason":"leaked"}`
+	r := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", body))
+	if r.State != "running" || r.Total != 6 || r.Done != 0 || r.Old != "revoke" || r.Reason != "leaked" || r.ETA == nil {
+		t.Fatalf("%+v", r)
+	}
+	h.AdvanceRotations()
+	if r = h.Rotation(r.ID); r.State != "done" || r.Switched != 6 || r.Done != 6 || r.Standbys.Refilled != 0 || r.Standbys.Of != 6 || r.ETA != nil {
+		t.Fatalf("%+v", r)
+	}
+	for _, token := range tokens {
+		h.Publish(token)
+	}
+	if r = h.Rotation(r.ID); r.Standbys != (api.FleetRefill{Refilled: 6, Of: 6}) {
+		t.Errorf("%+v", r.Standbys)
+	}
+	one := servertest.Read[api.FleetOutcomeList](h, h.Must(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains?limit=4", ""))
+	two := servertest.Read[api.FleetOutcomeList](h, h.Must(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains?limit=4&cursor="+one.Next, ""))
+	if len(one.Items) != 4 || len(two.Items) != 2 || two.Next != "" || two.Items[1].Outcome != "switched" || two.Items[0].Tenant != "acme" {
+		t.Errorf("%+v\n%+v", one, two)
+	}
+	list := servertest.Read[domains.FleetRotationList](h, h.Must(http.StatusOK, "GET", "/v1/rotations", ""))
+	if len(list.Items) != 1 || list.Items[0].ID != r.ID {
+		t.Errorf("%+v", list)
+	}
+}
+
+func TestFleetWithoutReadyStandbysSaysWhoWaitsForWhat(t *testing.T) {
+	h := newHouse(t)
+	a, b := h.Claim("acme", "a.customer.example", "delegated"), h.Claim("acme", "b.example", "cname")
+	h.Confirm(b.ID)
+	r := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"domains":["a.customer.example","`+b.ID+`"]},"reason":"plain"}`))
+	h.AdvanceRotations()
+	if r = h.Rotation(r.ID); r.Waiting != 2 || r.State != "running" || r.ETA == nil || r.ETA.Unix() < h.At+86400 || r.Domains != 2 {
+		t.Fatalf("%+v", r)
+	}
+	said := map[string]api.FleetOutcome{}
+	for _, o := range servertest.Read[api.FleetOutcomeList](h, h.Must(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains?outcome=waiting", "")).Items {
+		said[o.ID] = o
+	}
+	if o := said[a.ID]; !strings.Contains(o.WaitsFor, "confirm") || o.ReadyAt != nil {
+		t.Errorf("%+v", o)
+	}
+	if o := said[b.ID]; !strings.Contains(o.WaitsFor, "publish_safety") || o.ReadyAt == nil || o.ReadyAt.Unix() != h.At+86400 {
+		t.Errorf("%+v", o)
+	}
+	// A rollback withdraws what only waits.
+	h.Must(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID+"?reason=changed+our+mind", `{"state":"rolled_back"}`)
+	h.AdvanceRotations()
+	if r = h.Rotation(r.ID); r.State != "done" || r.Direction != "rollback" || r.RolledBack != 2 || r.Waiting != 0 {
+		t.Errorf("%+v", r)
+	}
+}
+
+// TestEmergencyOfAFleetSaysWhatItComesTo, in sums of what each domain would be told.
+func TestEmergencyOfAFleetSaysWhatItComesTo(t *testing.T) {
+	for old, want := range map[string]struct {
+		words string
+		after int64
+	}{
+		"revoke":               {"mail signed with the old keys of 3 domains that is still under way fails DKIM", 0},
+		"revoke_when_switched": {"emergency_wait of the pool", int64(keys.DefaultPolicy().EmergencyWait.Seconds())},
+		"retire":               {"which stay in DNS until their retirement ends", int64((keys.DefaultPolicy().SignerHold + keys.DefaultPolicy().Retire) / time.Second)},
+	} {
+		h := newHouse(t)
+		for i := range 3 {
+			h.Confirm(h.Claim("acme", fmt.Sprintf("c%d.customer.example", i), "delegated").ID)
+		}
+		h.Fleet = usage.FleetSigners{At: time.Unix(h.At, 500), OnOld: []usage.Signer{{Token: "mta-1"}}, SilentNodes: []string{"node-2"}}
+		r := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"old":"`+old+`","canary":[34,100],"reason":"leaked"}`))
+		if r.ExposureEndsAt != nil || !strings.HasPrefix(r.MailAtRisk, "none: no domain has switched. Until they switch, 3 domains sign by the old key") {
+			t.Errorf("%s, at first: %v, %q", old, r.ExposureEndsAt, r.MailAtRisk)
+		}
+		h.AdvanceRotations()
+		if r = h.Rotation(r.ID); r.ExposureEndsAt != nil || !strings.Contains(r.MailAtRisk, "1 domain signs by the old key") {
+			t.Errorf("%s, between stages: %v, %q", old, r.ExposureEndsAt, r.MailAtRisk)
+		}
+		h.Must(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID, `{"state":"running"}`)
+		h.AdvanceRotations()
+		r = h.Rotation(r.ID)
+		if r.ExposureEndsAt == nil || r.ExposureEndsAt.Unix() != h.At+want.after+keys.TTLLong || !strings.Contains(r.MailAtRisk, want.words) || strings.Contains(r.MailAtRisk, "Until") {
+			t.Errorf("%s: %v, %q", old, r.ExposureEndsAt, r.MailAtRisk)
+		}
+		if len(r.SignersOnOld) != 1 || r.SignersAt == nil || r.SignersAt.Unix() != h.At || len(r.SilentNodes) != 1 || r.Standbys.Of != 3 {
+			t.Errorf("%s: signers %v at %v, unheard %v, standbys %+v", old, r.SignersOnOld, r.SignersAt, r.SilentNodes, r.Standbys)
+		}
+		h.Fleet.At = time.Time{}
+		if r = h.Rotation(r.ID); r.SignersOnOld != nil || r.SignersAt != nil {
+			t.Errorf("%s: what is not known is %v at %v", old, r.SignersOnOld, r.SignersAt)
+		}
+	}
+	h := newHouse(t)
+	h.Confirm(h.Claim("acme", "a.customer.example", "delegated").ID)
+	r := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true}}`))
+	if r.MailAtRisk != "" || r.ExposureEndsAt != nil || r.SignersOnOld != nil {
+		t.Errorf("a plain rotation: %+v", r)
+	}
+}
+
+func TestFleetOfALeakedStoreSaysWhenItEnds(t *testing.T) {
+	h := newHouse(t)
+	const n = 22
+	for i := range n {
+		h.Confirm(h.Claim("acme", fmt.Sprintf("c%d.customer.example", i), "delegated").ID)
+	}
+	r := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"compromised":"store","old":"revoke","reason":"leaked"}`))
+	if want := r.StartedAt.Unix() + keys.GapMinted; r.ETA == nil || r.ETA.Unix() < want || r.ETA.Unix() > want+2 { // 22 keys take a second
+		t.Errorf("expected at %v, want about %d", r.ETA, want)
+	}
+	h.AdvanceRotations()
+	if r = h.Rotation(r.ID); r.Waiting != n || r.ETA == nil {
+		t.Errorf("%+v", r)
+	}
+}
+
+func TestCanaryOfAFleetHoldsAndIsResumed(t *testing.T) {
+	h := newHouse(t)
+	for i := range 10 {
+		h.Confirm(h.Claim("acme", fmt.Sprintf("c%d.customer.example", i), "cname").ID)
+	}
+	r := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"pool":"default"},"drill":true,"old":"revoke","canary":[10,50,100],"pause":"1h","reason":"exercise"}`))
+	h.AdvanceRotations()
+	if r = h.Rotation(r.ID); r.State != "paused" || r.Switched != 1 || r.Canary.Stage != 1 || r.Canary.ResumesAt == nil || r.Canary.ResumesAt.Unix() != h.At+3600 || r.Old != "retire" {
+		t.Fatalf("%+v", r)
+	}
+	h.Must(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID, `{"state":"running"}`)
+	h.AdvanceRotations()
+	if r = h.Rotation(r.ID); r.Switched != 5 || r.Canary.Stage != 2 {
+		t.Fatalf("%+v", r)
+	}
+	h.At += 3600
+	h.AdvanceRotations()
+	if r = h.Rotation(r.ID); r.State != "done" || r.Switched != 10 {
+		t.Fatalf("%+v", r)
+	}
+	a := h.Ask("PATCH", "/v1/rotations/"+r.ID, `{"state":"aborted"}`)
+	if a.Code != http.StatusConflict || !strings.Contains(a.Problem.Detail, "roll it back") {
+		t.Errorf("%d %s", a.Code, a.Body)
+	}
+}
+
+func TestFleetRepeatedWithItsKeyIsOneRotation(t *testing.T) {
+	h := newHouse(t)
+	h.Confirm(h.Claim("acme", "a.example", "cname").ID)
+	var ids []string
+	for range 2 {
+		r := servertest.NewRequest("POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"reason":"leaked"}`)
+		r.Header.Set("Authorization", "Bearer "+h.Tokens["admin"])
+		r.Header.Set(state.IdempotencyField, "r-1")
+		ids = append(ids, servertest.Read[api.FleetRotation](h, h.Send(r)).ID)
+	}
+	if ids[0] != ids[1] {
+		t.Errorf("%v", ids)
+	}
+}
+
+// TestTenantsAuditHasWhatBecameOfItsRotations, also once one of its domains is gone.
+func TestTenantsAuditHasWhatBecameOfItsRotations(t *testing.T) {
+	h := newHouse(t)
+	gone := h.Claim("acme", "a.example", "cname")
+	h.Claim("acme", "b.example", "cname")
+	h.Claim("globex", "c.example", "cname")
+	mixed := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"domains":["b.example","c.example"]},"reason":"plain"}`))
+	for _, tenant := range []string{"tenant:acme", "tenant:globex"} {
+		if a := h.As(tenant, "GET", "/v1/rotations/"+mixed.ID, ""); a.Code != http.StatusNotFound {
+			t.Errorf("%s sees a rotation of another's domain: %d", tenant, a.Code)
+		}
+	}
+	for _, scope := range []string{`{"domains":["a.example","b.example"]}`, `{"tenant":"acme"}`} {
+		own := servertest.Read[api.FleetRotation](h, h.As("tenant:acme", "POST", "/v1/rotations", `{"scope":`+scope+`,"emergency":true,"reason":"leaked"}`))
+		for _, to := range []string{"paused", "running", "aborted"} {
+			if a := h.As("tenant:acme", "PATCH", "/v1/rotations/"+own.ID, `{"state":"`+to+`"}`); a.Code != http.StatusOK {
+				t.Fatalf("%s: %d %s", to, a.Code, a.Body)
+			}
+		}
+		if scope[2] == 'd' {
+			h.Must(http.StatusNoContent, "DELETE", "/v1/domains/"+gone.ID+"?now=true&reason=test", "")
+		}
+		var told []string
+		for _, e := range servertest.Read[api.AuditPage](h, h.As("tenant:acme", "GET", "/v1/audit?limit=1000", "")).Items {
+			if strings.HasPrefix(e.Type, "rotation.") && strings.Contains(string(e.Data), own.ID) {
+				told = append(told, e.Type)
+			}
+			if strings.Contains(string(e.Data), mixed.ID) {
+				t.Errorf("sees one that is not its own: %+v", e)
+			}
+		}
+		if len(told) != 4 || !slices.Equal(told[1:], []string{"rotation.paused", "rotation.resumed", "rotation.aborted"}) {
+			t.Errorf("%s: its audit has %q", scope, told)
+		}
+		if a := h.As("tenant:acme", "GET", "/v1/rotations/"+own.ID, ""); a.Code != http.StatusOK {
+			t.Errorf("%s: %d %s", scope, a.Code, a.Body)
+		}
+	}
+}
+
+func TestTenantRotatesAndSeesItsOwnDomainsAlone(t *testing.T) {
+	h := newHouse(t)
+	h.Confirm(h.Claim("acme", "a.example", "cname").ID)
+	h.Confirm(h.Claim("globex", "b.example", "cname").ID)
+	own := servertest.Read[api.FleetRotation](h, h.As("tenant:acme", "POST", "/v1/rotations", `{"scope":{"domains":["a.example"]},"emergency":true,"reason":"leaked"}`))
+	other := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"reason":"plain"}`))
+	if a := h.As("tenant:acme", "GET", "/v1/rotations/"+own.ID, ""); a.Code != http.StatusOK {
+		t.Errorf("its own: %d %s", a.Code, a.Body)
+	}
+	for _, call := range [][3]string{{"GET", "", ""}, {"GET", "/domains", ""}, {"PATCH", "", `{"state":"aborted"}`}} {
+		if a := h.As("tenant:acme", call[0], "/v1/rotations/"+other.ID+call[1], call[2]); a.Code != http.StatusNotFound {
+			t.Errorf("%s of another's: %d", call, a.Code)
+		}
+	}
+	for _, scope := range []string{`{"all":true}`, `{"pool":"default"}`, `{"tenant":"globex"}`} {
+		if a := h.As("tenant:acme", "POST", "/v1/rotations", `{"scope":`+scope+`,"emergency":true,"reason":"x"}`); a.Code != http.StatusForbidden {
+			t.Errorf("%s: %d %s", scope, a.Code, a.Body)
+		}
+	}
+	if a := h.As("tenant:acme", "POST", "/v1/rotations", `{"scope":{"domains":["b.example"]},"reason":"x"}`); a.Code != http.StatusNotFound {
+		t.Errorf("another's domain: %d %s", a.Code, a.Body)
+	}
+	cursor := ""
+	mixed := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"domains":["a.example","b.example"]},"reason":"plain"}`))
+	if a := h.As("tenant:acme", "GET", "/v1/rotations/"+mixed.ID, ""); a.Code != http.StatusNotFound {
+		t.Errorf("one of its own domains and another's: %d %s", a.Code, a.Body)
+	}
+	if list := servertest.Read[domains.FleetRotationList](h, h.As("tenant:acme", "GET", "/v1/rotations", "")); len(list.Items) != 1 {
+		t.Errorf("%+v", list)
+	}
+	for page, want := range []string{mixed.ID, other.ID, own.ID} {
+		list := servertest.Read[domains.FleetRotationList](h, h.Must(http.StatusOK, "GET", "/v1/rotations?limit=1&cursor="+cursor, ""))
+		if len(list.Items) != 1 || list.Items[0].ID != want || (list.Next == "") != (page == 2) {
+			t.Errorf("page %d: %+v", page, list)
+		}
+		cursor = list.Next
+	}
+}
+
+func TestFleetRotationsThatCannotBeAreRefused(t *testing.T) {
+	h := newHouse(t)
+	h.Confirm(h.Claim("acme", "a.example", "cname").ID)
+	before := h.Snapshot()
+	for what, c := range map[string]struct {
+		body           string
+		code           int
+		field, message string
+	}{
+		"no scope":             {`{"reason":"x"}`, 422, "scope", "missing"},
+		"an empty scope":       {`{"scope":{}}`, 422, "scope", "choose one"},
+		"two scopes":           {`{"scope":{"all":true,"tenant":"acme"}}`, 422, "scope", "2 are given"},
+		"an unknown tenant":    {`{"scope":{"tenant":"nobody"}}`, 422, "scope.tenant", "no tenant \"nobody\""},
+		"an unknown pool":      {`{"scope":{"pool":"nothing"}}`, 422, "scope.pool", "no pool \"nothing\""},
+		"an unknown domain":    {`{"scope":{"domains":["a.example","nobody.example"]}}`, 404, "scope.domains", "domain 2 of the list"},
+		"calm revocation":      {`{"scope":{"all":true},"old":"revoke"}`, 422, "old", "only in an emergency"},
+		"calm leaked store":    {`{"scope":{"all":true},"compromised":"store"}`, 422, "compromised", "emergency"},
+		"a drill that revokes": {`{"scope":{"all":true},"drill":true,"compromised":"store","reason":"x"}`, 422, "compromised", "not in a drill"},
+		"no reason":            {`{"scope":{"all":true},"emergency":true}`, 422, "reason", "needs a reason"},
+		"half a canary":        {`{"scope":{"all":true},"canary":[1,10]}`, 422, "canary", "the last of them 100"},
+		"a falling canary":     {`{"scope":{"all":true},"canary":[10,1,100]}`, 422, "canary", "rise to 100"},
+		"a canary of none":     {`{"scope":{"all":true},"canary":[0,100]}`, 422, "canary", "not a percentage"},
+		"a pause of words":     {`{"scope":{"all":true},"pause":"soon"}`, 422, "pause", "such as 1h"},
+		"a pause for ever":     {`{"scope":{"all":true},"pause":"9000h"}`, 422, "pause", "want 0 to"},
+	} {
+		if a := h.Ask("POST", "/v1/rotations", c.body); a.Code != c.code || a.Problem.Field != c.field || !strings.Contains(a.Problem.Detail, c.message) {
+			t.Errorf("%s: %d %s", what, a.Code, a.Body)
+		}
+	}
+	for _, path := range []string{"/v1/rotations/nope", "/v1/rotations/" + strings.Repeat("a", 26), "/v1/rotations/nope/domains"} {
+		if a := h.Ask("GET", path, ""); a.Code != http.StatusNotFound || a.Problem.Field != "id" {
+			t.Errorf("%s: %d %s", path, a.Code, a.Body)
+		}
+	}
+	if string(before) != string(h.Snapshot()) {
+		t.Error("a refusal changed something")
+	}
+}
+
+func TestARotationSaysWhyItLeftDomainsOut(t *testing.T) {
+	h := newHouse(t)
+	h.Live("acme", "send.good.example")
+	h.Must(http.StatusOK, "DELETE", "/v1/domains/"+h.Live("acme", "send.left.example").ID, "")
+	h.Live("globex", "send.stopped.example")
+	h.ChecksDNS(true)
+	h.Claim("acme", "new.example", "cname")
+	h.Must(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
+	r := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"reason":"x"}`))
+	h.AdvanceRotations()
+	got := map[string]string{}
+	for _, o := range servertest.Read[api.FleetOutcomeList](h, h.Must(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains", "")).Items {
+		got[o.Domain] = o.LeftOut
+	}
+	want := map[string]string{"send.good.example": "", "new.example": "no key signs for it yet", "send.left.example": "the domain is leaving", "send.stopped.example": "its tenant is suspended"}
+	if !maps.Equal(got, want) {
+		t.Errorf("%v", got)
+	}
+}

@@ -1,0 +1,145 @@
+package events
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/cluster/state/accounts"
+	"authd/cluster/state/audit"
+	"authd/internal/apiserver/request"
+	"authd/internal/leader"
+	"authd/internal/webhook"
+)
+
+// maxMessage is how long a message to a receiver may be with the domain in it, as Standard Webhooks advises.
+const maxMessage = 20_000
+
+// Webhooks writes and sends the messages that receivers get. It is safe for concurrent use.
+type Webhooks struct {
+	// Sender posts them. Required, as are Key and Now.
+	Sender *webhook.Sender
+	// Key derives secrets: (*material.Maker).DerivedKey.
+	Key func(purpose string) ([32]byte, error)
+	// Now is the clock.
+	Now func() time.Time
+	// Domain shows a domain as GET /v1/domains does. Required, as is SetupLink.
+	Domain func(state.Machine, *state.Domain) api.Domain
+	// SetupLink is a link to the set-up page of a domain, as if made at a time. Empty: there is none.
+	SetupLink func(m state.Machine, d *state.Domain, made time.Time) string
+
+	mu   sync.Mutex
+	next time.Time // when the next message of a tenant that has proven no domain may leave; mu guards it
+}
+
+// Nobody proves that a receiver is theirs: receivers that customers did not write themselves could not answer a challenge, and
+// those are most. Instead, what strangers can be sent is bounded. Accounts are free, so all tenants that have proven no domain
+// together have a node send one message each unprovenPause. A message waits for its turn for unprovenWait at most, and then
+// comes again later. Other tenants had to pay for a domain, and send as many events as they may cause changes.
+const (
+	unprovenPause = 100 * time.Millisecond
+	unprovenWait  = 10 * time.Second
+	unprovenAgain = time.Minute
+)
+
+// turn waits until a message to a webhook may leave, or says that it may not.
+func (w *Webhooks) turn(ctx context.Context, m state.Machine, h *accounts.Webhook) bool {
+	if of, ok := m.Accounts().Tenant(h.Tenant); h.Tenant == "" || ok && of.Proven() {
+		return true
+	}
+	w.mu.Lock()
+	now := time.Now()
+	at := w.next
+	if at.Before(now) {
+		at = now
+	}
+	if at.Sub(now) > unprovenWait {
+		w.mu.Unlock()
+		return false
+	}
+	w.next = at.Add(unprovenPause)
+	w.mu.Unlock()
+	select {
+	case <-time.After(at.Sub(now)):
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// secret is what signs for a webhook in a generation. It is stored nowhere.
+func (w *Webhooks) secret(h *accounts.Webhook, generation uint32) ([32]byte, error) {
+	return w.Key(fmt.Sprintf("webhook %s %d", h.ID, generation))
+}
+
+// Deliver sends one event to one receiver: leader.Config.Deliver.
+func (w *Webhooks) Deliver(ctx context.Context, d leader.Delivery) leader.Answer {
+	m := api.WebhookMessage{Type: api.WebhookMissed, Timestamp: w.Now().UTC().Truncate(time.Second)}
+	if d.Event == nil {
+		m.Data.Missed = &api.MissedEvents{From: d.From, To: d.To, Restored: d.From == 0}
+	} else {
+		m = w.message(d.Machine, &d.Webhook, d.Event)
+		if m.Data.Domain != nil { // the receiver may know of it
+			m.Data.SetupURL = w.setupLink(d.Machine, d.Event)
+		}
+	}
+	return leader.Answer(w.post(ctx, d.Machine, &d.Webhook, d.ID, m))
+}
+
+// message has the event, and its domain as it is now.
+func (w *Webhooks) message(m state.Machine, h *accounts.Webhook, e *audit.Event) api.WebhookMessage {
+	event := request.Event(m, request.Identity{Tenant: h.Tenant}, e)
+	out := api.WebhookMessage{Type: e.Type, Timestamp: e.Time, Data: api.WebhookData{Event: &event}}
+	id, err := state.ParseID(e.DomainID)
+	if err != nil {
+		return out // it is about no domain
+	}
+	if d, ok := m.Domain(id); ok && (h.Tenant == "" || d.Tenant == h.Tenant) {
+		now := w.Domain(m, d)
+		out.Data.Domain = &now
+	}
+	return out
+}
+
+// setupLink is for the customer who has to do something because of an event. The same event always has the same link.
+func (w *Webhooks) setupLink(m state.Machine, e *audit.Event) string {
+	if id, err := state.ParseID(e.DomainID); err == nil && slices.Contains([]string{"domain.degraded", "domain.lost", "domain.link_wanted", "key.needs_record"}, e.Type) {
+		if d, ok := m.Domain(id); ok && d.State != state.Leaving && d.Tenant == e.Tenant { // it may have moved since
+			return w.SetupLink(m, d, e.Time)
+		}
+	}
+	return ""
+}
+
+// post sends a message, signed with the webhook's secret, and for a day with the former one too.
+func (w *Webhooks) post(ctx context.Context, now state.Machine, h *accounts.Webhook, id string, m api.WebhookMessage) webhook.Reply {
+	if !w.turn(ctx, now, h) {
+		return webhook.Reply{Problem: "not sent: tenants without a verified domain have too many messages under way", RetryAfter: unprovenAgain, Held: true}
+	}
+	body, err := json.Marshal(m)
+	if err == nil && len(body) > maxMessage {
+		m.Data.Domain = nil
+		body, err = json.Marshal(m)
+	}
+	if err != nil {
+		return webhook.Reply{Problem: "writing the message: " + err.Error()}
+	}
+	generations := []uint32{h.Generation}
+	if h.Generation > 1 && w.Now().Unix() < h.RotatedAt+accounts.SecretOverlap {
+		generations = append(generations, h.Generation-1)
+	}
+	var secrets [][32]byte
+	for _, g := range generations {
+		secret, err := w.secret(h, g)
+		if err != nil {
+			return webhook.Reply{Problem: err.Error()}
+		}
+		secrets = append(secrets, secret)
+	}
+	return w.Sender.Post(ctx, webhook.Message{URL: h.URL, ID: id, Secrets: secrets, Body: body})
+}

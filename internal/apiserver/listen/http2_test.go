@@ -1,0 +1,180 @@
+package listen_test
+
+import (
+	"bufio"
+	"context"
+	"crypto/tls"
+	"io"
+	"net/http"
+	"net/http/httptrace"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"authd/api"
+	"authd/internal/apiserver"
+	"authd/internal/apiserver/listen"
+	"authd/internal/apiserver/servertest"
+)
+
+// overTLS starts the API with a certificate and the local socket, as nodes have it.
+func overTLS(t *testing.T, c listen.Config) (s *listen.Server, url string) {
+	t.Helper()
+	dir := t.TempDir()
+	c.CertFile, c.KeyFile, c.Local = filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem"), filepath.Join(dir, "api.sock")
+	servertest.WriteCertificate(t, c.CertFile, c.KeyFile, "node-1")
+	s, addr := servertest.Listening(t, c)
+	return s, "https://" + addr
+}
+
+// clientOf speaks HTTP/2 or HTTP/1.1 over TLS, whichever is asked for, and nothing else.
+func clientOf(t *testing.T, major int) *http.Client {
+	t.Helper()
+	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, Protocols: new(http.Protocols)}
+	transport.Protocols.SetHTTP1(major == 1)
+	transport.Protocols.SetHTTP2(major == 2)
+	t.Cleanup(transport.CloseIdleConnections)
+	return &http.Client{Transport: transport, Timeout: 10 * time.Second}
+}
+
+// The local socket and TLS begin to serve at the same moment; neither order may
+// decide which clients are answered.
+func TestEveryStartServesHTTP1AndHTTP2(t *testing.T) {
+	const starts = 20
+	for start := range starts {
+		_, url := overTLS(t, listen.Config{})
+		for _, major := range []int{1, 2} {
+			reply, err := clientOf(t, major).Get(url + "/x")
+			if err != nil {
+				t.Fatalf("start %d of %d, HTTP/%d: %v", start+1, starts, major, err)
+			}
+			text, err := io.ReadAll(reply.Body)
+			reply.Body.Close()
+			if err != nil || reply.ProtoMajor != major || string(text) != "/x" {
+				t.Fatalf("start %d of %d, HTTP/%d: %s %s %q %v", start+1, starts, major, reply.Proto, reply.Status, text, err)
+			}
+		}
+	}
+}
+
+// overHTTP2 asks through a client of HTTP/2 and says which connection it took.
+func overHTTP2(t *testing.T, client *http.Client, token, method, url string, body io.Reader) (reply *http.Response, connection string) {
+	t.Helper()
+	ctx := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{GotConn: func(i httptrace.GotConnInfo) { connection = i.Conn.LocalAddr().String() }})
+	r, err := http.NewRequestWithContext(ctx, method, url, body)
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.Header.Set("Authorization", "Bearer "+token)
+	if reply, err = client.Do(r); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { reply.Body.Close() })
+	return reply, connection
+}
+
+// A request that is refused for its size ends a connection of HTTP/1.1, whose body nobody
+// reads. One of HTTP/2 has the requests of others too, and goes on.
+func TestARefusedBodyEndsNoSharedConnection(t *testing.T) {
+	h := servertest.New(t)
+	_, url := overTLS(t, listen.Config{Handler: h.Handler})
+	client := clientOf(t, 2)
+	var connections [3]string
+	for i, body := range []string{"", strings.Repeat(" ", api.MaxBody+1), ""} {
+		method, want := "GET", http.StatusOK
+		if body != "" {
+			method, want = "POST", http.StatusRequestEntityTooLarge
+		}
+		var reply *http.Response
+		reply, connections[i] = overHTTP2(t, client, h.Tokens["admin"], method, url+"/v1/tenants", strings.NewReader(body))
+		if _, err := io.Copy(io.Discard, reply.Body); err != nil || reply.StatusCode != want {
+			t.Errorf("%s: %s %v", method, reply.Status, err)
+		}
+		// The server's word that it takes no more requests would follow the reply.
+		time.Sleep(20 * time.Millisecond)
+	}
+	if connections[0] != connections[1] || connections[0] != connections[2] {
+		t.Errorf("three requests took the connections %q", connections)
+	}
+}
+
+// A change stream lives longer than any request may take, and ends when the server does.
+func TestAChangeStreamOverHTTP2OutlivesTheWriteTimeout(t *testing.T) {
+	h := servertest.New(t)
+	h.Configure(func(c *apiserver.Config) { c.Heartbeat = 50 * time.Millisecond })
+	l := listen.DefaultLimits()
+	l.Write, l.Read, l.Idle = 2*time.Second, 2*time.Second, 2*time.Second // which the handshake has too
+	s, url := overTLS(t, listen.Config{Handler: h.Handler, Limits: l})
+	reply, _ := overHTTP2(t, clientOf(t, 2), h.Tokens["admin"], "GET", url+"/v1/events", http.NoBody)
+	lines := bufio.NewScanner(reply.Body)
+	for began := time.Now(); time.Since(began) < 2*l.Write; {
+		if !lines.Scan() {
+			t.Fatalf("ended after %v: %v", time.Since(began), lines.Err())
+		}
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), servertest.Ample)
+	defer cancel()
+	if err := s.Close(ctx); err != nil {
+		t.Errorf("with a stream open: %v", err)
+	}
+	for lines.Scan() {
+	}
+	if err := lines.Err(); err != nil {
+		t.Errorf("the stream was cut: %v", err)
+	}
+}
+
+// A new certificate is for new connections: one of HTTP/2 that is open goes on.
+func TestARenewedCertificateEndsNoConnection(t *testing.T) {
+	dir := t.TempDir()
+	pair := func(name string) *tls.Certificate {
+		certFile, keyFile := filepath.Join(dir, name+".pem"), filepath.Join(dir, name+".key")
+		servertest.WriteCertificate(t, certFile, keyFile, name)
+		c, err := tls.LoadX509KeyPair(certFile, keyFile)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return &c
+	}
+	current := pair("first")
+	_, url := overTLS(t, listen.Config{Certificate: func() *tls.Certificate { return current }})
+	old := clientOf(t, 2)
+	_, before := overHTTP2(t, old, "", "GET", url, http.NoBody)
+	current = pair("second")
+	reply, after := overHTTP2(t, old, "", "GET", url, http.NoBody)
+	if name := reply.TLS.PeerCertificates[0].Subject.CommonName; before != after || name != "first" {
+		t.Errorf("%s, then %s with the certificate of %s", before, after, name)
+	}
+	reply, _ = overHTTP2(t, clientOf(t, 2), "", "GET", url, http.NoBody)
+	if name := reply.TLS.PeerCertificates[0].Subject.CommonName; name != "second" {
+		t.Errorf("a new connection got the certificate of %s", name)
+	}
+}
+
+// Clients that know ca.pem go on working beside those that ask for a public name.
+func TestPublicCertificateIsForItsNamesAlone(t *testing.T) {
+	dir := t.TempDir()
+	certFile, keyFile := filepath.Join(dir, "public.pem"), filepath.Join(dir, "public.key")
+	servertest.WriteCertificate(t, certFile, keyFile, "api.p-dns.test")
+	public, err := tls.LoadX509KeyPair(certFile, keyFile)
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, url := overTLS(t, listen.Config{Public: func(host string) *tls.Certificate {
+		if host == "api.p-dns.test" {
+			return &public
+		}
+		return nil
+	}})
+	for host, want := range map[string]string{"api.p-dns.test": "api.p-dns.test", "node-1.p-dns.test": "node-1", "": "node-1"} {
+		c, err := tls.Dial("tcp", strings.TrimPrefix(url, "https://"), &tls.Config{InsecureSkipVerify: true, ServerName: host})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if name := c.ConnectionState().PeerCertificates[0].Subject.CommonName; name != want {
+			t.Errorf("who asks for %q gets the certificate of %s", host, name)
+		}
+		c.Close()
+	}
+}

@@ -1,0 +1,238 @@
+package listen_test
+
+import (
+	"bufio"
+	"bytes"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"authd/cluster/state/accounts"
+	"authd/internal/apiserver/listen"
+	"authd/internal/apiserver/servertest"
+)
+
+func TestPlainHTTPOffLoopbackIsRefused(t *testing.T) {
+	for _, addr := range []string{"0.0.0.0:0", "[::]:0", "192.0.2.1:0", "[2001:db8::1]:0"} {
+		c := listen.Config{
+			Listen:  []netip.AddrPort{servertest.AnyPort, netip.MustParseAddrPort(addr)},
+			Handler: http.NotFoundHandler(), Logger: slog.New(slog.DiscardHandler),
+		}
+		if s, err := listen.Open(c); err == nil || !strings.Contains(err.Error(), "loopback") || !strings.Contains(err.Error(), addr) {
+			t.Errorf("%s: %v", addr, err)
+			if s != nil {
+				s.Close(t.Context())
+			}
+		}
+	}
+}
+
+func TestEveryAddressIsListenedOn(t *testing.T) {
+	s, _ := servertest.Listening(t, listen.Config{})
+	for _, socket := range s.Addresses() {
+		reply, err := http.Get("http://" + socket.String() + "/x")
+		if err != nil {
+			t.Fatal(err)
+		}
+		reply.Body.Close()
+	}
+}
+
+func TestSlowAndLargeHeadersAreCut(t *testing.T) {
+	l := listen.DefaultLimits()
+	l.Header = 50 * time.Millisecond
+	_, addr := servertest.Listening(t, listen.Config{Limits: l})
+	c := servertest.Dial(t, addr)
+	fmt.Fprint(c, "GET / HTTP/1.1\r\nHost: a\r\nX-Slow: ")
+	if _, err := c.Read(make([]byte, 1)); err == nil {
+		// The server may say 408 before it closes.
+		if _, err := io.ReadAll(c); err != nil {
+			t.Error(err)
+		}
+	}
+	large := servertest.Dial(t, addr)
+	fmt.Fprintf(large, "GET / HTTP/1.1\r\nHost: a\r\nX-Large: %s\r\n\r\n", strings.Repeat("a", 32<<10))
+	reply, err := http.ReadResponse(bufio.NewReader(large), nil)
+	if err != nil || reply.StatusCode != http.StatusRequestHeaderFieldsTooLarge {
+		t.Errorf("%v, %v", reply, err)
+	}
+}
+
+// Who shows no token makes room for who comes next, whether he sends his header slowly,
+// sends nothing or rests after a request; who has a request with one keeps his place.
+func TestConnectionsWithoutATokenMakeRoom(t *testing.T) {
+	h := servertest.New(t)
+	l := listen.DefaultLimits()
+	l.Connections = 3
+	_, addr := servertest.Listening(t, listen.Config{Limits: l, Handler: h.Handler})
+	follow := func() net.Conn {
+		c := servertest.Dial(t, addr)
+		own := h.Grant(accounts.AccessToken{Scope: accounts.ScopeAdmin}) // a token with more than half of all connections would make room
+		fmt.Fprintf(c, "GET /v1/events HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer %s\r\n\r\n", own)
+		return c
+	}
+	follows := func(c net.Conn) {
+		t.Helper()
+		if reply, err := http.ReadResponse(bufio.NewReader(c), nil); err != nil || reply.StatusCode != http.StatusOK {
+			t.Fatalf("%v %v", reply, err)
+		}
+	}
+	gone := func(what string, c net.Conn) {
+		t.Helper()
+		if _, err := io.Copy(io.Discard, c); errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Errorf("still open: %s", what)
+		}
+	}
+	first := follow()
+	follows(first)
+	slow := servertest.Dial(t, addr)
+	fmt.Fprint(slow, "GET /ready HTTP/1.1\r\nHost: a\r\nX-Slow: ")
+	rests := servertest.Dial(t, addr)
+	servertest.Served(t, rests) // so that the slow one was accepted before it
+	second := follow()
+	gone("a slow header", slow)
+	follows(second)
+	third := follow()
+	gone("one that rests", rests)
+	follows(third)
+	gone("one more, where all have requests", servertest.Dial(t, addr))
+	text := h.Ask("GET", "/metrics", "").Body.String()
+	for _, line := range []string{`authd_api_refused_total{reason="waiting"} 2`, `authd_api_refused_total{reason="connections"} 1`} {
+		if !strings.Contains(text, line) {
+			t.Errorf("no %s", line)
+		}
+	}
+	first.Close()
+	servertest.Eventually(t, "the place of a closed connection", func() bool {
+		c, err := net.Dial("tcp", addr)
+		if err != nil {
+			return false
+		}
+		defer c.Close()
+		fmt.Fprint(c, "GET /ready HTTP/1.1\r\nHost: a\r\n\r\n")
+		_, err = http.ReadResponse(bufio.NewReader(c), nil)
+		return err == nil
+	})
+	third.SetReadDeadline(time.Now().Add(10 * time.Millisecond))
+	if _, err := io.Copy(io.Discard, third); !errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Errorf("a stream was ended: %v", err)
+	}
+}
+
+// A body that never comes, of a request that needs none or lacks a token, is not
+// waited for.
+func TestBodiesOfStrangersAreNotWaitedFor(t *testing.T) {
+	h := servertest.New(t)
+	l := listen.DefaultLimits()
+	l.Read = time.Minute
+	_, addr := servertest.Listening(t, listen.Config{Limits: l, Handler: h.Handler})
+	for _, to := range []string{"POST /v1/tenants", "GET /ready", "POST /none"} {
+		c := servertest.Dial(t, addr)
+		fmt.Fprintf(c, "%s HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\n{", to)
+		if _, err := http.ReadResponse(bufio.NewReader(c), nil); err != nil {
+			t.Errorf("%s: %v", to, err)
+		}
+	}
+}
+
+func TestCertificateIsReadAgain(t *testing.T) {
+	dir := t.TempDir()
+	certFile, keyFile := filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")
+	servertest.WriteCertificate(t, certFile, keyFile, "first")
+	l := listen.DefaultLimits()
+	l.Certificate = 0
+	_, addr := servertest.Listening(t, listen.Config{CertFile: certFile, KeyFile: keyFile, Limits: l})
+	if name := presented(t, addr); name != "first" {
+		t.Errorf("presented %s", name)
+	}
+	servertest.WriteCertificate(t, certFile, keyFile, "second")
+	if name := presented(t, addr); name != "second" {
+		t.Errorf("after a change: %s", name)
+	}
+	if err := os.WriteFile(keyFile, []byte("half a key"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if name := presented(t, addr); name != "second" {
+		t.Errorf("with files that do not fit: %s", name)
+	}
+	if _, err := listen.Open(listen.Config{Listen: []netip.AddrPort{servertest.AnyPort}, CertFile: certFile, KeyFile: keyFile, Handler: http.NotFoundHandler(), Logger: slog.New(slog.DiscardHandler)}); err == nil {
+		t.Error("started with files that do not fit")
+	}
+}
+
+// The whole of the API on a socket: HTTP/2 over TLS, chunked bodies past the bound.
+func TestAPIOverTLS(t *testing.T) {
+	h := servertest.New(t)
+	dir := t.TempDir()
+	certFile, keyFile := filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")
+	servertest.WriteCertificate(t, certFile, keyFile, "node-1")
+	_, addr := servertest.Listening(t, listen.Config{CertFile: certFile, KeyFile: keyFile, Handler: h.Handler})
+	client := &http.Client{Transport: &http.Transport{ForceAttemptHTTP2: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
+	defer client.CloseIdleConnections()
+	do := func(method, path string, body io.Reader) *http.Response {
+		r, err := http.NewRequest(method, "https://"+addr+path, body)
+		if err != nil {
+			t.Fatal(err)
+		}
+		r.Header.Set("Authorization", "Bearer "+h.Tokens["admin"])
+		reply, err := client.Do(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { reply.Body.Close() })
+		return reply
+	}
+	if r := do("GET", "/v1/cluster", nil); r.StatusCode != http.StatusOK || r.ProtoMajor != 2 {
+		t.Errorf("%s %s", r.Proto, r.Status)
+	}
+	endless := io.MultiReader(strings.NewReader(`{"id":"x","name":"`), io.LimitReader(servertest.Spaces{}, 8<<20))
+	if r := do("POST", "/v1/tenants", endless); r.StatusCode != http.StatusRequestEntityTooLarge || r.Header.Get("Content-Type") != "application/problem+json" {
+		t.Errorf("%s", r.Status)
+	}
+	saved, err := io.ReadAll(do("GET", "/v1/cluster/snapshot", nil).Body)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if r := do("POST", "/v1/cluster/snapshot", bytes.NewReader(saved)); r.StatusCode != http.StatusOK {
+		t.Errorf("%s", r.Status)
+	}
+}
+
+// A file that is no backup is refused by its first bytes. Whoever first sends all of it, and then reads, has to learn why.
+func TestReasonReachesWhoSendsALargeFile(t *testing.T) {
+	h := servertest.New(t)
+	_, addr := servertest.Listening(t, listen.Config{Handler: h.Handler})
+	c := servertest.Dial(t, addr)
+	const size = 16 << 20
+	fmt.Fprintf(c, "POST /v1/cluster/snapshot HTTP/1.1\r\nHost: node-1\r\nAuthorization: Bearer %s\r\nContent-Length: %d\r\n\r\n", h.Tokens["admin"], size)
+	if _, err := io.CopyN(c, servertest.Spaces{}, size); err != nil {
+		t.Errorf("while it was sent: %v", err)
+	}
+	reply, err := http.ReadResponse(bufio.NewReader(c), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if reply.Body.Close(); reply.StatusCode != http.StatusUnprocessableEntity {
+		t.Error(reply.Status)
+	}
+}
+
+func presented(t *testing.T, addr string) string {
+	t.Helper()
+	c, err := tls.Dial("tcp", addr, &tls.Config{InsecureSkipVerify: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	return c.ConnectionState().PeerCertificates[0].Subject.CommonName
+}

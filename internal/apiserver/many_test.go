@@ -1,0 +1,82 @@
+package apiserver_test
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/cluster/state/zones"
+)
+
+// One typing error would reach all customers. Who sends the header hears first how many domains a change concerns, and what was there.
+func TestChangesOfManyDomainsAreAskedAbout(t *testing.T) {
+	h := newHouse(t)
+	h.Must(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/mx1/A", `{"ttl":300,"values":["192.0.2.25"]}`)
+	h.Must(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/*.edge/A", `{"ttl":300,"values":["192.0.2.81"]}`)
+	h.Must(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/_spf/TXT", `{"ttl":300,"values":["v=spf1 ip4:192.0.2.1 ~all"]}`)
+	h.DNS.Texts = func(string) []string { return []string{"v=spf1 ip4:192.0.2.1 ~all"} }
+	h.Must(http.StatusOK, "PATCH", "/v1/pools/both", `{"click":{"cname":"a.edge.p-dns.test"},"spf":["include:_spf.p-dns.test"]}`)
+	for i := range 4 {
+		pool := []string{"default", "both"}[i/3]
+		h.Must(http.StatusCreated, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","domain":"c%d.customer.example","mode":"cname","pool":%q}`, i, pool))
+	}
+	h.Must(http.StatusOK, "PUT", "/v1/servers/copy", `{"addresses":["203.0.113.53"]}`)
+	h.Must(http.StatusOK, "PUT", "/v1/servers/other", `{"addresses":["203.0.113.54"]}`) // not in the NS records yet
+	h.Apply(zones.NoteSecondary{Name: "copy", Listed: new(true)})
+	ends := func(domain string, is state.VendorState) state.DomainAtVendor {
+		return state.DomainAtVendor{Domain: h.Named(domain).ID, VendorReport: state.VendorReport{State: is}}
+	}
+	h.Apply(state.NoteVendor{Name: "ses-eu", Domains: []state.DomainAtVendor{ends("c0.customer.example", state.VendorReady), ends("c1.customer.example", state.VendorWaiting)}})
+	const records = "/v1/zones/p-dns.test/records/"
+	for _, c := range []struct {
+		method, path, body string
+		domains            int // 0: it is made at once
+		message            string
+	}{
+		{"PATCH", "/v1/pools/default", `{"spf":["ip4:10.0.0.1"]}`, 3, "before: spf ip4:192.0.2.0/24"},
+		{"PATCH", "/v1/pools/default", `{"dmarc":"v=DMARC1; p=reject"}`, 3, "before: dmarc (none)"},
+		{"PATCH", "/v1/pools/default", `{"vendor":"ses"}`, 3, "before: vendor (none)"},
+		{"PUT", records + "mx1/A", `{"ttl":300,"values":["192.0.2.26"]}`, 3, "before: items name mx1.p-dns.test., ttl 300, type A, values 192.0.2.25"},
+		{"DELETE", records + "mx1/A", "", 3, "warning: pool default: mx[0].host: mx1.p-dns.test has no address"},
+		{"PUT", records + "*.edge/A", `{"ttl":300,"values":["192.0.2.82"]}`, 1, "1 domain of 1 tenant:"},
+		{"DELETE", records + "_spf/TXT", "", 1, "192.0.2.1 ~all"},
+		{"PUT", "/v1/servers/ns1?force=true", `{"addresses":["192.0.2.99"]}`, 4, "before: addresses 192.0.2.53 2001:db8::53"},
+		{"PATCH", "/v1/cluster/settings", `{"reports":"reports.p-dns.test"}`, 4, "before: reports (none)"},
+
+		{"PUT", "/v1/servers/copy", `{"addresses":["203.0.113.99"]}`, 4, "before: addresses 203.0.113.53"},
+		{"DELETE", "/v1/servers/copy", "", 4, "before: addresses 203.0.113.53"},
+		{"PATCH", "/v1/servers/copy?reason=dead", `{"off":true}`, 4, "before: off false"},
+		{"DELETE", "/v1/signers/ses-eu", "", 2, "ses-eu forgotten: old keys"},
+		{"PATCH", "/v1/tenants/acme", `{"suspended":true}`, 4, "tenant acme suspended"},
+		{"POST", "/v1/rotations", `{"scope":{"all":true},"reason":"leak","emergency":true}`, 4, "4 domains of 1 tenant"},
+
+		{"PUT", "/v1/servers/other", `{"addresses":["203.0.113.98"]}`, 0, ""},
+		{"PUT", "/v1/servers/copy", `{"addresses":["203.0.113.53"],"notify":["203.0.113.97"]}`, 0, ""},
+		{"PATCH", "/v1/pools/default", `{"labels":{"a":"b"}}`, 0, ""},
+		{"PUT", records + "www/A", `{"ttl":300,"values":["192.0.2.1"]}`, 0, ""},
+		{"POST", "/v1/tenants", `{"id":"initech","name":"Initech"}`, 0, ""},
+	} {
+		what := c.method + " " + c.path + " " + c.body
+		if c.domains == 0 {
+			if a := h.when(api.AskHeader, "1", c.method, c.path, c.body); a.Code >= 300 {
+				t.Errorf("%s: %d %s", what, a.Code, a.Body)
+			}
+			continue
+		}
+		before := h.Snapshot()
+		a := h.when(api.AskHeader, fmt.Sprint(c.domains), c.method, c.path, c.body)
+		if a.Problem.Code != api.CodeMany || !strings.Contains(a.Problem.Detail, fmt.Sprintf("concerns %d domain", c.domains)) || !strings.Contains(a.Problem.Detail, c.message) {
+			t.Errorf("%s: %d %s", what, a.Code, a.Body)
+		}
+		if string(h.Snapshot()) != string(before) {
+			t.Errorf("%s was refused, and changed something", what)
+		}
+	}
+	a := h.when(api.AskHeader, "5", "DELETE", records+"mx1/A", "")
+	if warned := a.Header().Values(api.WarningHeader); a.Code != http.StatusNoContent || len(warned) != 1 || !strings.Contains(warned[0], "so mail to it bounces") {
+		t.Errorf("fewer domains than asked about: %d, warnings %q", a.Code, warned)
+	}
+}

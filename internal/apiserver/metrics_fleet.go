@@ -1,0 +1,49 @@
+package apiserver
+
+import "authd/cluster/state"
+
+// rotationKinds are the kinds of rotations, as a label has them.
+var rotationKinds = [...]string{"planned", "drill", "emergency"}
+
+func rotationKind(r *state.Rotation) int {
+	switch {
+	case r.Drill:
+		return 1
+	case r.Emergency:
+		return 2
+	}
+	return 0
+}
+
+// leftOf is how many domains a rotation has before it, on the way that it goes.
+func leftOf(r *state.Rotation) uint64 {
+	if r.Back && !r.Walked {
+		return uint64(max(r.Begun, r.Returned+r.Kept) - r.Returned - r.Kept)
+	}
+	return uint64(r.Outstanding())
+}
+
+// fleet takes what is under way for many domains. All of it is read from counts that the machine keeps, so that what a scrape costs does
+// not follow the domains. Every series is there from the start, so that a first rotation is seen as a change.
+func (to scrape) fleet(m state.Machine) {
+	var left [len(rotationKinds)][2]uint64 // running, paused
+	for r := range m.Rotations().All() {
+		if r.By == "" && !r.Ended() {
+			at := &left[rotationKind(r)][0]
+			if r.State == state.RotationPaused {
+				at = &left[rotationKind(r)][1]
+			}
+			*at += leftOf(r)
+		}
+	}
+	rotations := metric("rotation_domains_left",
+		"Domains that unfinished rotations have yet to start or roll back. Rotations that tenants began are left out.", "kind", "state")
+	for kind, name := range rotationKinds {
+		to.gauge(rotations, float64(left[kind][0]), name, state.RotationRunning.String())
+		to.gauge(rotations, float64(left[kind][1]), name, state.RotationPaused.String())
+	}
+	domains := metric("domains", "Domains by state: what the customers' DNS shows.", "state")
+	for s := state.Pending; s <= state.Lost; s++ {
+		to.gauge(domains, float64(m.StateCount(s)), s.String())
+	}
+}

@@ -1,0 +1,59 @@
+package apiserver
+
+import (
+	"net/url"
+	"strings"
+)
+
+// clean collapses repeated slashes in place, because a signer's own example
+// configuration produces such paths and does not follow redirects. It refuses
+// dot segments, for which ServeMux would answer with a redirect.
+func clean(u *url.URL) bool {
+	if u.RawPath == "" && usual(u.Path) {
+		return true
+	}
+	escaped := u.EscapedPath()
+	if !strings.HasPrefix(escaped, "/") {
+		return false
+	}
+	segments := strings.Split(escaped, "/")
+	kept := make([]string, 0, len(segments))
+	for i, s := range segments {
+		plain, err := url.PathUnescape(s)
+		if err != nil || plain == "." || plain == ".." {
+			return false
+		}
+		if s != "" || i == 0 || i == len(segments)-1 && len(kept) > 1 {
+			kept = append(kept, s)
+		}
+	}
+	escaped = strings.Join(kept, "/")
+	if escaped == "" {
+		escaped = "/"
+	}
+	plain, err := url.PathUnescape(escaped)
+	if err != nil {
+		return false
+	}
+	u.Path, u.RawPath = plain, escaped
+	return true
+}
+
+// usual says whether a path is one that clean leaves as it is, without escapes.
+func usual(path string) bool {
+	if path == "" || path[0] != '/' {
+		return false
+	}
+	for i := 0; i < len(path); i++ {
+		switch c := path[i]; {
+		case c == '.', c == '/':
+			if i > 0 && path[i-1] == '/' {
+				return false
+			}
+		case c >= 'a' && c <= 'z', c >= 'A' && c <= 'Z', c >= '0' && c <= '9', c == '-', c == '_':
+		default:
+			return false
+		}
+	}
+	return true
+}

@@ -1,0 +1,275 @@
+package platform
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/cluster/state/rule"
+	"authd/internal/apiserver/request"
+	"authd/zone"
+)
+
+// holder is whose records they are: a platform zone or a delegated domain. Both have the
+// same calls.
+type holder struct {
+	apex    zone.Name
+	domain  state.ID // of the domain
+	records []zone.RRset
+	served  func() []zone.RRset
+	admin   bool
+}
+
+// holding is the part of a path that names a holder.
+type holding interface {
+	holder(r *request.Request, m state.Machine) (holder, error)
+}
+
+func (in ZonePath) holder(_ *request.Request, m state.Machine) (holder, error) {
+	p, err := platform(m, in.Zone)
+	if err != nil {
+		return holder{}, err
+	}
+	return holder{apex: p.Apex, records: p.Records, served: p.Served, admin: true}, nil
+}
+
+// ofDomain is the path of a domain.
+type ofDomain request.DomainPath
+
+func (in ofDomain) holder(r *request.Request, m state.Machine) (holder, error) {
+	d, err := request.FindDomain(m, r.Who, in.Domain)
+	if err != nil {
+		return holder{}, err
+	}
+	return holder{apex: d.Name, domain: d.ID, records: d.Records, served: func() []zone.RRset { return m.Served(d) }, admin: r.Who.IsAdmin()}, nil
+}
+
+// in gives the fields by which a command names the holder.
+func (o holder) in() (zone.Name, state.ID) {
+	if o.domain != (state.ID{}) {
+		return "", o.domain
+	}
+	return o.apex, o.domain
+}
+
+const changeDoc = "Adds and removes values in one step and leaves the others alone, so that two clients can each have their challenge at one name. It may be repeated."
+
+// Inputs, without what names the holder.
+type (
+	RecordListing struct {
+		Served bool `query:"served" doc:"All records that DNS answers, also those that authd makes itself. Their names are absolute. In a platform zone, the names of domains are left out."`
+	}
+	RecordsChange struct {
+		request.Wait
+		request.Reason
+		Body api.RecordList
+	}
+	RecordWrite struct {
+		RecordPath
+		request.Wait
+		request.Reason
+		Body api.RecordChange
+	}
+	RecordReplacement struct {
+		RecordPath
+		request.Wait
+		request.Reason
+		Only bool `query:"only" doc:"The name's records of other types go in the same step. So addresses become a CNAME, and the name is never without records."`
+		Body api.RecordSpec
+	}
+	RecordRemoval struct {
+		RecordPath
+		request.Wait
+		request.Reason
+	}
+)
+
+func (h *records) registerZone(to *request.Routes, path string) {
+	op := func(method, path, id, summary, doc string) huma.Operation {
+		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: []string{"Platform"}, Summary: summary, Description: doc}
+	}
+	record := path + "/{name}/{type}"
+	request.Add(to, op(http.MethodGet, path, "list-zone-records", "List the operator's records of a platform zone", ""), request.Reader, func(ctx context.Context, in *struct {
+		ZonePath
+		RecordListing
+	}) (*recordsReply, error) {
+		return listRecords(ctx, in.ZonePath, in.RecordListing)
+	})
+	request.Add(to, op(http.MethodPatch, path, "change-zone-records", "Set several RRsets of a platform zone in one step, and remove those without values", ""), request.Admin, func(ctx context.Context, in *struct {
+		ZonePath
+		RecordsChange
+	}) (*recordsReply, error) {
+		return h.changeRecords(ctx, in.ZonePath, in.RecordsChange)
+	})
+	request.Add(to, op(http.MethodPut, record, "put-zone-record", "Set an RRset of a platform zone", ""), request.Admin|request.Conditional, func(ctx context.Context, in *struct {
+		ZonePath
+		RecordReplacement
+	}) (*recordReply, error) {
+		return h.putRecord(ctx, in.ZonePath, in.RecordReplacement)
+	})
+	request.Add(to, op(http.MethodDelete, record, "drop-zone-record", "Remove an RRset of a platform zone", ""), request.Admin|request.Conditional, func(ctx context.Context, in *struct {
+		ZonePath
+		RecordRemoval
+	}) (*struct{}, error) {
+		return nil, h.dropRecord(ctx, in.ZonePath, in.RecordRemoval)
+	})
+	request.Add(to, op(http.MethodGet, record, "show-zone-record", "Show an RRset of a platform zone", ""), request.Reader, func(ctx context.Context, in *struct {
+		ZonePath
+		RecordPath
+	}) (*recordReply, error) {
+		return showRecord(ctx, request.From(ctx).Machine, in.ZonePath, in.RecordPath)
+	})
+	request.Add(to, op(http.MethodPatch, record, "change-zone-record", "Add and remove single values of an RRset of a platform zone", changeDoc), request.Admin|request.Conditional, func(ctx context.Context, in *struct {
+		ZonePath
+		RecordWrite
+	}) (*recordReply, error) {
+		return h.changeRecord(ctx, in.ZonePath, in.RecordWrite)
+	})
+}
+
+func (h *records) registerDomain(to *request.Routes, path string) {
+	op := func(method, path, id, summary, doc string) huma.Operation {
+		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: []string{"Domains"}, Summary: summary, Description: doc}
+	}
+	record := path + "/{name}/{type}"
+	request.Add(to, op(http.MethodGet, path, "list-domain-records", "List the extra records of a domain", ""), request.Reader|request.Tenant, func(ctx context.Context, in *struct {
+		request.DomainPath
+		RecordListing
+	}) (*recordsReply, error) {
+		return listRecords(ctx, ofDomain(in.DomainPath), in.RecordListing)
+	})
+	request.Add(to, op(http.MethodPatch, path, "change-domain-records", "Set several extra RRsets of a delegated domain in one step, and remove those without values", ""), request.Tenant, func(ctx context.Context, in *struct {
+		request.DomainPath
+		RecordsChange
+	}) (*recordsReply, error) {
+		return h.changeRecords(ctx, ofDomain(in.DomainPath), in.RecordsChange)
+	})
+	request.Add(to, op(http.MethodPut, record, "put-domain-record", "Set an extra RRset of a delegated domain", "Names that authd manages are reserved; NS needs scope admin."), request.Tenant|request.Conditional, func(ctx context.Context, in *struct {
+		request.DomainPath
+		RecordReplacement
+	}) (*recordReply, error) {
+		return h.putRecord(ctx, ofDomain(in.DomainPath), in.RecordReplacement)
+	})
+	request.Add(to, op(http.MethodDelete, record, "drop-domain-record", "Remove an extra RRset of a domain", ""), request.Tenant|request.Conditional, func(ctx context.Context, in *struct {
+		request.DomainPath
+		RecordRemoval
+	}) (*struct{}, error) {
+		return nil, h.dropRecord(ctx, ofDomain(in.DomainPath), in.RecordRemoval)
+	})
+	request.Add(to, op(http.MethodGet, record, "show-domain-record", "Show an extra RRset of a domain", ""), request.Reader|request.Tenant, func(ctx context.Context, in *struct {
+		request.DomainPath
+		RecordPath
+	}) (*recordReply, error) {
+		return showRecord(ctx, request.From(ctx).Machine, ofDomain(in.DomainPath), in.RecordPath)
+	})
+	request.Add(to, op(http.MethodPatch, record, "change-domain-record", "Add and remove single values of an extra RRset of a delegated domain", changeDoc), request.Tenant|request.Conditional, func(ctx context.Context, in *struct {
+		request.DomainPath
+		RecordWrite
+	}) (*recordReply, error) {
+		return h.changeRecord(ctx, ofDomain(in.DomainPath), in.RecordWrite)
+	})
+}
+
+func showRecord(ctx context.Context, m state.Machine, of holding, in RecordPath) (*recordReply, error) {
+	o, err := of.holder(request.From(ctx), m)
+	if err != nil {
+		return nil, err
+	}
+	like, err := in.Read(o.apex, nil)
+	if err != nil {
+		return nil, err
+	}
+	for _, s := range o.records {
+		if s.Owner == like.Owner && s.Type == like.Type {
+			return recordOf(s, o.apex), nil
+		}
+	}
+	return nil, noRecord(like, o.apex)
+}
+
+func recordOf(s zone.RRset, apex zone.Name) *recordReply {
+	return &recordReply{request.ETag(rule.TagOfRecords([]zone.RRset{s}, s.Owner, s.Type)), viewRecord(s, apex)}
+}
+
+func (h *records) changeRecord(ctx context.Context, of holding, in RecordWrite) (*recordReply, error) {
+	o, err := of.holder(request.From(ctx), request.From(ctx).Machine)
+	if err != nil {
+		return nil, err
+	}
+	command, err := in.read(o)
+	if err != nil {
+		return nil, err
+	}
+	result, err := h.Write(ctx, in.Wait, in.Reason.Reason, command)
+	if err != nil {
+		return nil, err
+	}
+	out, err := showRecord(ctx, h.Replica.Machine(), of, in.RecordPath)
+	if err != nil { // its last value went, now or since
+		out = &recordReply{Body: viewRecord(command.Sets[0], o.apex)}
+		out.Body.TTL, out.Body.Values = 0, []string{}
+	}
+	out.ETag = request.ETag(result.Tag)
+	return out, nil
+}
+
+// read makes the command of a PATCH.
+func (in RecordWrite) read(o holder) (c state.SetRecords, err error) {
+	body := in.Body
+	if len(body.Add)+len(body.Remove) == 0 && body.TTL == 0 {
+		return c, request.Invalid("add", "nothing to change: give values to add, values to remove, or a ttl")
+	}
+	set, err := in.RecordPath.Read(o.apex, nil)
+	if err != nil {
+		return c, err
+	}
+	if err := o.mayCut(set.Type); err != nil {
+		return c, err
+	}
+	c.Apex, c.Domain = o.in()
+	c.Replace, c.Admin, set.TTL = state.NoValues, o.admin, body.TTL
+	if set.Data, err = in.values(o.apex, "add", body.Add); err != nil {
+		return c, err
+	}
+	if c.Remove, err = in.values(o.apex, "remove", body.Remove); err != nil {
+		return c, err
+	}
+	for _, data := range set.Data {
+		if slices.ContainsFunc(c.Remove, func(gone []byte) bool { return string(gone) == string(data) }) {
+			return c, request.Invalid("remove", "a value is to be added and removed at once: say which")
+		}
+	}
+	c.Sets = []zone.RRset{set}
+	return c, nil
+}
+
+// values reads values of the path's type; field names them.
+func (in RecordPath) values(apex zone.Name, field string, texts []string) ([][]byte, error) {
+	if len(texts) == 0 {
+		return nil, nil
+	}
+	set, err := in.Read(apex, &api.RecordSpec{TTL: zone.MinTTL, Values: texts})
+	return set.Data, within(field, "values", err)
+}
+
+// within renames the field of a problem: a part of the body was read as a body of its own.
+func within(field, was string, err error) error {
+	if p, ok := errors.AsType[*request.Failure](err); ok && strings.HasPrefix(p.Field, was) {
+		p.Field = field + p.Field[len(was):]
+	}
+	return err
+}
+
+// mayCut refuses what hands a part of a domain to others, where an admin alone may.
+func (o holder) mayCut(t zone.Type) error {
+	if t == zone.TypeNS && !o.admin {
+		return request.Forbidden("type", "%s records need scope admin", t)
+	}
+	return nil
+}

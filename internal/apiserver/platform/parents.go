@@ -1,0 +1,101 @@
+package platform
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"authd/api"
+	"authd/internal/apiserver/request"
+	"authd/internal/leader"
+	"authd/zone"
+)
+
+// parentTime is how long a check of a parent zone may take.
+const parentTime = 20 * time.Second
+
+func (h *platformZones) registerParents(to *request.Routes) {
+	request.Add(to, huma.Operation{
+		OperationID: "check-zone-parent", Method: http.MethodGet, Path: "/v1/zones/{zone}/parent", Tags: []string{"Platform"},
+		Summary:     "Compare a platform zone with what its parent zone delegates to",
+		Description: "The parent's own servers are asked now, which takes up to 20 seconds where they are silent. The leader checks every few minutes: GET /v1/wrong has what differs.",
+	}, request.Reader, func(ctx context.Context, in *ZonePath) (*struct{ Body api.ParentCheck }, error) {
+		m := request.From(ctx).Machine
+		p, err := platform(m, in.Zone)
+		if err != nil {
+			return nil, err
+		}
+		ctx, cancel := context.WithTimeout(ctx, parentTime)
+		defer cancel()
+		check := h.leader.CheckParent(ctx, p.Apex)
+		out := viewParentCheck(check)
+		if out.Want = parentOf(viewZone(m, p)); len(check.DS) > 0 {
+			out.Want.Records = append(out.Want.Records, api.RecordRR{Name: p.Apex.String(), Type: "DS", TTL: zone.TTLNS, Values: check.DS})
+		}
+		if p.DownSince != 0 && out.Status == "same" {
+			out.Notes = append(out.Notes, fmt.Sprintf("resolvers did not find the zone at %s. Keys whose records point into it sign again when it has been found for an hour", request.Moment(p.DownSince).Format(time.RFC3339)))
+		}
+		return &struct{ Body api.ParentCheck }{out}, nil
+	})
+}
+
+// parentOf is what the parent of a platform zone should have.
+func parentOf(z api.Zone) api.Parent {
+	out := api.Parent{Zone: z.Zone, NS: z.NS, Records: []api.RecordRR{}}
+	ns := api.RecordRR{Name: z.Zone + ".", Type: zone.TypeNS.String(), TTL: zone.TTLNS}
+	var glue []api.RecordRR
+	for _, s := range z.NS {
+		ns.Values = append(ns.Values, s.Name)
+		for _, a := range s.Addresses {
+			kind := zone.TypeA
+			if strings.Contains(a, ":") {
+				kind = zone.TypeAAAA
+			}
+			glue = append(glue, api.RecordRR{Name: s.Name, Type: kind.String(), TTL: zone.TTLServer, Values: []string{a}})
+		}
+	}
+	if len(ns.Values) > 0 {
+		out.Records = append(append(out.Records, ns), glue...)
+	}
+	return out
+}
+
+func viewParentCheck(c leader.ParentCheck) api.ParentCheck {
+	out := api.ParentCheck{
+		Zone: c.Zone.Host(), Status: c.Status, Detail: c.Detail,
+		Servers: []api.ParentServer{}, Differences: []api.ParentDifference{}, Notes: append([]string{}, c.Notes...),
+	}
+	if c.Parent != "" {
+		out.Parent = strings.TrimSuffix(c.Parent.String(), ".")
+		if c.Parent == zone.Root {
+			out.Parent = "."
+		}
+	}
+	for _, s := range c.Servers {
+		server := api.ParentServer{Server: s.Server, NS: []api.ParentNS{}, DS: len(s.DS) > 0, DSRecords: s.DS, Unknown: s.Unknown}
+		for _, name := range s.NS {
+			var glue []netip.Addr
+			for _, g := range s.Glue {
+				if g.Name == name {
+					glue = append(glue, g.Address)
+				}
+			}
+			server.NS = append(server.NS, api.ParentNS{Name: name.String(), Addresses: request.Texts(glue)})
+		}
+		out.Servers = append(out.Servers, server)
+	}
+	for _, s := range c.Silent {
+		out.Silent = append(out.Silent, api.ParentNS{Name: s.Name.String(), Addresses: []string{s.Address.String()}})
+	}
+	for _, d := range c.Differences {
+		out.Differences = append(out.Differences, api.ParentDifference{Kind: d.Kind, Name: d.Name.String(), Message: d.Message, Do: d.Do})
+	}
+	slices.Sort(out.Notes)
+	return out
+}

@@ -1,0 +1,53 @@
+// Package platform answers requests about what all customers share: zones and their records, name servers, pools, tenants, and settings.
+//
+//   - zones.go and parents.go have platform zones. records.go and names.go have their records, and those of delegated domains.
+//   - servers.go has name servers, and secondaries.go and public_secondaries.go those that run other software.
+//   - pools.go has pools. pool_spf.go and pool_warnings.go say what cannot work in one.
+//   - tenants.go has tenants, and settings.go what all nodes do alike.
+package platform
+
+import (
+	"context"
+	"net/netip"
+
+	"authd/cluster/state/nodes"
+	"authd/internal/apiserver/request"
+	"authd/internal/dnscheck"
+	"authd/internal/i18n"
+	"authd/internal/leader"
+	"authd/zone"
+)
+
+// API answers these requests. Its fields are what it needs.
+type API struct {
+	Writer    *request.Writer
+	Walks     *request.Walks
+	Leader    Leader
+	Secrets   Secrets
+	Customers dnscheck.Prober // asks mail vendors' DNS; nil: this node cannot ask
+	Words     *i18n.Catalog   // the languages of customers
+	Dev       bool            // the verification of delegations may be switched off
+}
+
+// Leader is what the platform needs of a *leader.Leader; see there for the contracts.
+type Leader interface {
+	CheckParent(ctx context.Context, apex zone.Name) leader.ParentCheck
+	NotServing(ctx context.Context, addresses []netip.Addr) (message []string)
+	Secondaries(ctx context.Context) ([]leader.SecondaryState, bool)
+}
+
+// Secrets encrypts what the nodes share with secondaries.
+type Secrets interface {
+	OpenSecret(name string) ([]byte, error)
+	SealSecret(name string, plain []byte) (nodes.Secret, error)
+}
+
+// Register adds the operations.
+func (h *API) Register(to *request.Routes) {
+	(&platformZones{h.Writer, h.Leader}).Register(to)
+	(&servers{h.Writer, h.Secrets, h.Leader.Secondaries, h.Leader.CheckParent, h.Leader.NotServing}).Register(to)
+	(&records{h.Writer}).Register(to)
+	(&pools{h.Writer, h.Walks, h.Customers}).Register(to)
+	(&settings{h.Writer, h.Dev, h.Leader.CheckParent, h.Leader.NotServing}).Register(to)
+	(&tenants{h.Writer, h.Words}).Register(to)
+}

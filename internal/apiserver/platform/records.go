@@ -1,0 +1,226 @@
+package platform
+
+import (
+	"cmp"
+	"context"
+	"strings"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/internal/apiserver/request"
+	"authd/zone"
+)
+
+type (
+	recordReply struct {
+		ETag string `header:"ETag" doc:"Of the TTL and the values; for If-Match."`
+		Body api.RecordRR
+	}
+	recordsReply struct{ Body api.RecordList }
+	RecordPath   struct {
+		Name string `path:"name" maxLength:"1024" example:"default._bimi" doc:"Relative to the zone, @ for the zone itself, or absolute with a final dot."`
+		Type string `path:"type" maxLength:"20" example:"TXT"`
+	}
+)
+
+// records are those that people add to platform zones and to domains.
+type records struct{ *request.Writer }
+
+// Register adds the operations.
+func (h *records) Register(to *request.Routes) {
+	h.registerZone(to, "/v1/zones/{zone}/records")
+	h.registerDomain(to, "/v1/domains/{domain}/records")
+}
+
+func listRecords(ctx context.Context, of holding, in RecordListing) (*recordsReply, error) {
+	o, err := of.holder(request.From(ctx), request.From(ctx).Machine)
+	if err != nil {
+		return nil, err
+	}
+	if in.Served {
+		return &recordsReply{api.RecordList{Items: viewRecords(o.served(), zone.Root)}}, nil
+	}
+	if request.From(ctx).ForHistory { // for the history, with whole names
+		o.apex = zone.Root
+	}
+	return &recordsReply{api.RecordList{Items: viewRecords(o.records, o.apex)}}, nil
+}
+
+// changeRecords sets several RRsets in one step, and removes those without values.
+func (h *records) changeRecords(ctx context.Context, of holding, in RecordsChange) (*recordsReply, error) {
+	o, err := of.holder(request.From(ctx), request.From(ctx).Machine)
+	if err != nil {
+		return nil, err
+	}
+	c := state.SetRecords{Admin: o.admin}
+	c.Apex, c.Domain = o.in()
+	for _, one := range in.Body.Items {
+		spec := &api.RecordSpec{TTL: one.TTL, Values: one.Values}
+		if len(one.Values) == 0 {
+			spec = nil
+		}
+		set, err := RecordPath{one.Name, one.Type}.Read(o.apex, spec)
+		if err = cmp.Or(err, o.mayCut(set.Type)); err != nil {
+			return nil, err
+		}
+		c.Sets = append(c.Sets, set)
+	}
+	if _, err := h.Write(ctx, in.Wait, in.Reason.Reason, c); err != nil {
+		return nil, err
+	}
+	if o, err = of.holder(request.From(ctx), h.Replica.Machine()); err != nil {
+		return nil, err
+	}
+	return &recordsReply{api.RecordList{Items: viewRecords(o.records, o.apex)}}, nil
+}
+
+func (h *records) putRecord(ctx context.Context, of holding, in RecordReplacement) (*recordReply, error) {
+	o, err := of.holder(request.From(ctx), request.From(ctx).Machine)
+	if err != nil {
+		return nil, err
+	}
+	set, err := in.Read(o.apex, &in.Body)
+	if err != nil {
+		// That a name is managed is worth more than what is wrong with the value.
+		if managed := zone.CheckManaged(o.apex, set); o.domain != (state.ID{}) && set.Owner != "" && managed != nil {
+			return nil, request.Invalid("values", "%s", managed)
+		}
+		return nil, err
+	}
+	c := state.SetRecords{}
+	if in.Only {
+		c.Replace = state.AllOfName
+		for _, s := range o.records {
+			if s.Owner == set.Owner {
+				err = cmp.Or(err, o.mayCut(s.Type))
+			}
+		}
+	}
+	if err == nil {
+		err = h.setRecord(ctx, o, c, set, in.Wait, in.Reason)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return recordOf(set, o.apex), nil
+}
+
+func (h *records) dropRecord(ctx context.Context, of holding, in RecordRemoval) error {
+	o, err := of.holder(request.From(ctx), request.From(ctx).Machine)
+	if err != nil {
+		return err
+	}
+	set, err := in.Read(o.apex, nil)
+	if err != nil {
+		return err
+	}
+	if _, done, err := h.Again(ctx, in.Wait); done {
+		return err
+	}
+	if !Holds(o.records, set) {
+		return noRecord(set, o.apex)
+	}
+	return h.setRecord(ctx, o, state.SetRecords{}, set, in.Wait, in.Reason)
+}
+
+func (h *records) setRecord(ctx context.Context, o holder, c state.SetRecords, set zone.RRset, w request.Wait, why request.Reason) error {
+	if err := o.mayCut(set.Type); err != nil {
+		return err
+	}
+	c.Sets, c.Admin = []zone.RRset{set}, o.admin
+	c.Apex, c.Domain = o.in()
+	_, err := h.Write(ctx, w, why.Reason, c)
+	return err
+}
+
+// Read makes the RRset of a path and a body; without a body an empty one, which
+// removes. With an error about values it has owner, type and TTL.
+func (in RecordPath) Read(apex zone.Name, spec *api.RecordSpec) (zone.RRset, error) {
+	name, err := request.Owner("name", in.Name, apex)
+	if err != nil {
+		return zone.RRset{}, err
+	}
+	kind, err := zone.ParseType(in.Type)
+	if err != nil {
+		return zone.RRset{}, request.Invalid("type", "%s", err)
+	}
+	if err := zone.CheckType(kind); err != nil {
+		return zone.RRset{}, request.Invalid("type", "%s", err)
+	}
+	if spec == nil {
+		return zone.RRset{Owner: name, Type: kind}, nil
+	}
+	for i, v := range spec.Values {
+		if target := relativeTarget(kind, v); target != "" {
+			return zone.RRset{}, request.Invalid(request.Indexed("values", i), "%q: names in values are absolute; write %s, or a final dot where the name has one label",
+				request.Bounded(v), inside(target, apex))
+		}
+	}
+	ttl := cmp.Or(spec.TTL, newTTL(name, kind, apex))
+	set, err := zone.ParseRRset(name, kind, ttl, spec.Values)
+	if err != nil {
+		return zone.RRset{Owner: name, Type: kind, TTL: ttl}, request.Invalid("values", "%s", err)
+	}
+	return set, nil
+}
+
+// newTTL is the TTL of records for which nobody gives one.
+func newTTL(name zone.Name, t zone.Type, apex zone.Name) uint32 {
+	if name == apex && t == zone.TypeTXT {
+		return zone.TTLMail // they join the SPF record of a domain
+	}
+	return 300
+}
+
+// relativeTarget is the name in a value, where it can only be meant relative to the
+// zone: a label alone, or @ as in zone files.
+func relativeTarget(t zone.Type, value string) string {
+	fields := strings.Fields(value)
+	at := len(fields) - 1
+	switch t {
+	case zone.TypeCNAME, zone.TypeNS, zone.TypeMX, zone.TypePTR, zone.TypeSRV:
+	case zone.TypeSVCB, zone.TypeHTTPS:
+		at = 1
+	default:
+		return ""
+	}
+	// What is no label, such as an IPv6 address, is zone.ParseRRset's to refuse.
+	const label = "@-_0123456789abcdefghijklmnopqrstuvwxyz"
+	if at < 0 || at >= len(fields) || strings.Trim(strings.ToLower(fields[at]), label) != "" {
+		return ""
+	}
+	return fields[at]
+}
+
+func inside(label string, apex zone.Name) string {
+	if label == "@" {
+		return apex.String()
+	}
+	return request.Bounded(label) + "." + apex.String()
+}
+
+// Holds says whether one of several sets has the name, the type and the values of another.
+func Holds(sets []zone.RRset, like zone.RRset) bool {
+	for _, s := range sets {
+		if s.Owner == like.Owner && s.Type == like.Type {
+			return true
+		}
+	}
+	return false
+}
+
+func noRecord(set zone.RRset, apex zone.Name) *request.Failure {
+	return request.NotFound("name", "%s has no extra %s records at %q", apex.Host(), set.Type, request.Relative(set.Owner, apex))
+}
+
+func viewRecords(sets []zone.RRset, apex zone.Name) []api.RecordRR {
+	out := []api.RecordRR{}
+	for _, s := range sets {
+		out = append(out, viewRecord(s, apex))
+	}
+	return out
+}
+
+func viewRecord(s zone.RRset, apex zone.Name) api.RecordRR {
+	return api.RecordRR{Name: request.Relative(s.Owner, apex), Type: s.Type.String(), TTL: s.TTL, Values: s.Values()}
+}

@@ -1,0 +1,128 @@
+package platform_test
+
+import (
+	"net/http"
+	"net/url"
+	"strings"
+	"testing"
+
+	"authd/api"
+	"authd/internal/apiserver/platform"
+	"authd/internal/apiserver/servertest"
+)
+
+// What nobody could ask for, or use, is refused with what to write instead.
+func TestRecordsThatNobodyCanUseAreRefusedWithARemedy(t *testing.T) {
+	h := newHouse(t)
+	h.Live("acme", "send.customer.example")
+	for _, c := range []struct{ owner, kind, value, field, message string }{
+		{"w ww", "A", "192.0.2.7", "name", "leave it out"},
+		{"https://www", "A", "192.0.2.7", "name", "write www"},
+		{"www:443", "A", "192.0.2.7", "name", "write www"},
+		{`\052`, "A", "192.0.2.7", "name", "write 4, or *"},
+		{"www.customer.example", "A", "192.0.2.7", "name", "would become www.customer.example.send.customer.example."},
+		{"www*", "A", "192.0.2.7", "name", "whole first label"},
+		{"x", "MX", "10 2001:db8::25", "values", "an address is not a name"},
+		{"x", "HTTPS", "1 svc alpn=h2", "values[0]", "write svc.send.customer.example."},
+		{"x", "TXT", "v=spf1 include: other.example -all", "values", "without a blank"},
+		{"_dmarc", "TXT", "v=DMARC1", "values", "managed"},
+	} {
+		path := "/v1/domains/send.customer.example/records/" + url.PathEscape(c.owner) + "/" + c.kind
+		a := h.Ask("PUT", path, servertest.JSONText(t, api.RecordSpec{TTL: 300, Values: []string{c.value}}))
+		if p := servertest.Read[api.Problem](h, a); a.Code != http.StatusUnprocessableEntity || p.Field != c.field || !strings.Contains(p.Detail, c.message) {
+			t.Errorf("%q %s %q: %d, field %q: %s; want field %q, …%s…", c.owner, c.kind, c.value, a.Code, p.Field, p.Detail, c.field, c.message)
+		}
+	}
+}
+
+// A TXT record at a domain itself joins its SPF record, and has its TTL (RFC 2181 section 5.2). Whoever gives none need
+// not know that.
+func TestRecordsWithoutATTL(t *testing.T) {
+	inBothHolders(t, func(h *house, records string) {
+		for _, c := range []struct {
+			record, value string
+			ttl           uint32
+		}{{"@/TXT", "site-verification=1", 3600}, {"www/TXT", "text", 300}, {"@/CAA", `0 issue \"ca.example\"`, 300}, {"www/A", "192.0.2.7", 300}} {
+			body := `"values":["` + c.value + `"]}`
+			if got := servertest.Read[api.RecordRR](h, h.Must(http.StatusOK, "PUT", records+c.record, "{"+body)); got.TTL != c.ttl {
+				h.Errorf("%s has TTL %d, not %d", c.record, got.TTL, c.ttl)
+			}
+		}
+	})
+}
+
+// Text is pasted from pages, shells and exports. The reply shows what it was taken for.
+func TestPastedTextIsReadAsItWasMeant(t *testing.T) {
+	h := newHouse(t)
+	h.Live("acme", "send.customer.example")
+	for value, want := range map[string]string{
+		"token\n":                            `"token"`,
+		"  token\t":                          `"token"`,
+		"\ufefftoken\r\n":                    `"token"`,
+		"“v=spf1 -all”":                      `"v=spf1 -all"`,
+		"„v=spf1 -all“":                      `"v=spf1 -all"`,
+		"‘v=spf1 -all’":                      `"v=spf1 -all"`,
+		"'v=spf1 -all'":                      `"v=spf1 -all"`,
+		`'"v=spf1 -all"'`:                    `"v=spf1 -all"`,
+		`\"v=spf1 -all\"`:                    `"v=spf1 -all"`,
+		`v=TLSRPTv1\; rua=mailto:a@x.test`:   `"v=TLSRPTv1; rua=mailto:a@x.test"`,
+		`"v=TLSRPTv1\; rua=mailto:a@x.test"`: `"v=TLSRPTv1; rua=mailto:a@x.test"`,
+		`he said "yes"`:                      `"he said \"yes\""`,
+		`"a\\b"`:                             `"a\\b"`,
+	} {
+		a := h.Ask("PUT", "/v1/domains/send.customer.example/records/x/TXT", servertest.JSONText(t, api.RecordSpec{TTL: 300, Values: []string{value}}))
+		if a.Code != http.StatusOK {
+			t.Errorf("%q: %d %s", value, a.Code, a.Body)
+			continue
+		}
+		if got := servertest.Read[api.RecordRR](h, a).Values; len(got) != 1 || got[0] != want {
+			t.Errorf("%q is stored as %q, want %s", value, got, want)
+		}
+	}
+	for value, message := range map[string]string{
+		"one\ntwo":           "a line end inside",
+		`a\b`:                `write the text in quotes`,
+		`""v=spf1 -all""`:    "outside the quotes",
+		`"v=spf1 -all`:       "not closed",
+		`" v=spf1 -all"`:     "leave out what is in front",
+		"v=spf1 v=spf1 -all": "version already",
+		" \n":                "empty",
+	} {
+		a := h.Ask("PUT", "/v1/domains/send.customer.example/records/x/TXT", servertest.JSONText(t, api.RecordSpec{TTL: 300, Values: []string{value}}))
+		if p := servertest.Read[api.Problem](h, a); a.Code != http.StatusUnprocessableEntity || !strings.Contains(p.Detail, message) {
+			t.Errorf("%q: %d %s; want …%s…", value, a.Code, p.Detail, message)
+		}
+	}
+}
+
+func TestANullMXIsAcceptedAlone(t *testing.T) {
+	h := newHouse(t)
+	h.Live("acme", "send.customer.example")
+	path := "/v1/domains/send.customer.example/records/x/MX"
+	h.Must(http.StatusOK, "PUT", path, `{"ttl":300,"values":["0 ."]}`)
+	h.Must(http.StatusUnprocessableEntity, "PUT", path, `{"ttl":300,"values":["0 .","10 mx.other.example."]}`)
+	pool := servertest.Read[api.Pool](h, h.Must(http.StatusOK, "PATCH", "/v1/pools/silent", `{"spf":["ip4:192.0.2.0/24"],"mx":[{"preference":0,"host":"."}]}`))
+	if len(pool.MX) != 1 || pool.MX[0].Host != "." || len(pool.Warnings) != 1 || !strings.Contains(pool.Warnings[0], "null MX") {
+		t.Errorf("a pool with a null MX: %+v, warnings %q", pool.MX, pool.Warnings)
+	}
+	h.Must(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/silent", `{"mx":[{"preference":0,"host":"."},{"preference":10,"host":"mx.other.example"}]}`)
+	h.Must(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/silent", `{"mx":[{"preference":10,"host":"."}]}`)
+}
+
+func TestContactsAreMailAddresses(t *testing.T) {
+	apex := servertest.MustName("p-dns.test")
+	for text, want := range map[string]string{
+		"": "hostmaster.p-dns.test.", "dns@other.example": "dns.other.example.", "a.b@other.example": `a\.b.other.example.`,
+		"dns@other.example ": "dns.other.example.", "dns@bücher.example": "dns.xn--bcher-kva.example.",
+		"dns.other.example": "dns.other.example.", `a\.b.other.example.`: `a\.b.other.example.`,
+	} {
+		if n, err := platform.Contact(text, apex); err != nil || n.String() != want {
+			t.Errorf("contact %q is %s, %v; want %s", text, n, err, want)
+		}
+	}
+	for _, text := range []string{"hostmaster", "@other.example", "dns@", "d ns@other.example", "a@b@other.example", "dns@192.0.2.1"} {
+		if n, err := platform.Contact(text, apex); err == nil {
+			t.Errorf("contact %q is taken as %s", text, n)
+		}
+	}
+}

@@ -1,0 +1,161 @@
+package platform
+
+import (
+	"context"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"slices"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/internal/apiserver/request"
+	"authd/zone"
+)
+
+// settings are what all nodes do alike.
+type settings struct {
+	*request.Writer
+	dev     bool // the verification of delegations may be switched off
+	parent  checkParent
+	servers askServers
+}
+
+// Register adds the operations.
+func (h *settings) Register(to *request.Routes) {
+	request.Add(to, huma.Operation{
+		OperationID: "show-settings", Method: http.MethodGet, Path: "/v1/cluster/settings", Tags: []string{"Operating"}, Summary: "Show the cluster's settings",
+	}, request.Reader, func(ctx context.Context, _ *struct{}) (*struct{ Body api.Settings }, error) {
+		return &struct{ Body api.Settings }{request.Settings(request.From(ctx).Machine.Settings())}, nil
+	})
+	request.Add(to, huma.Operation{
+		OperationID: "patch-settings", Method: http.MethodPatch, Path: "/v1/cluster/settings", Tags: []string{"Operating"},
+		Summary:     "Change the cluster's settings",
+		Description: "A field that is left out stays as it is. The schema of the reply says what each one means.",
+	}, request.Admin, h.patchSettings)
+}
+
+// reachable refuses to show nodes that moved to private addresses while they were hidden.
+func (h *settings) reachable(ctx context.Context) error {
+	for s := range request.From(ctx).Machine.Zones().NameServers() {
+		private := slices.DeleteFunc(slices.Clone(s.Addresses), func(a netip.Addr) bool { return !a.IsPrivate() })
+		if len(private) > 0 && len(h.servers(ctx, private)) > 0 {
+			return request.Problem(http.StatusConflict, api.CodeConflict, "hidden_nodes", "%s has the address %s, which resolvers can't reach: first give it public addresses again, with authd server set", s.Label, private[0])
+		}
+	}
+	return nil
+}
+
+func (h *settings) patchSettings(ctx context.Context, in *struct {
+	request.Wait
+	request.Reason
+	Body api.SettingsChange
+}) (*struct{ Body api.Settings }, error) {
+	all, err := h.read(ctx, &in.Body)
+	if err != nil {
+		return nil, err
+	}
+	commands, err := strictAbove(request.From(ctx).Machine, all.RewriteBelow)
+	if err != nil {
+		return nil, err
+	}
+	commands = slices.Insert(commands, 0, state.Command(state.SetSettings{Settings: all, Was: new(request.From(ctx).Machine.Settings())}))
+	if len(commands) > 1 {
+		if err := request.Try(request.From(ctx).Machine, commands); err != nil {
+			return nil, err
+		}
+	}
+	if _, err := h.WriteAll(ctx, in.Wait, in.Reason.Reason, commands...); err != nil {
+		return nil, err
+	}
+	return &struct{ Body api.Settings }{request.Settings(h.Replica.Machine().Settings())}, nil
+}
+
+// read makes the settings after a change.
+func (h *settings) read(ctx context.Context, in *api.SettingsChange) (all state.Settings, err error) {
+	all = request.From(ctx).Machine.Settings()
+	if off := in.VerificationOff; off != nil {
+		if *off && !h.dev {
+			return all, request.Invalid("verification_off", "only authd dev switches verification off")
+		}
+		all.VerificationOff = *off
+	}
+	if in.Brand != nil {
+		all.Brand = *in.Brand
+	}
+	if hide := in.HiddenNodes; hide != nil {
+		if err := h.hide(ctx, all.HiddenNodes, *hide); err != nil {
+			return all, err
+		}
+		all.HiddenNodes = *hide
+	}
+	for _, one := range []struct {
+		field string
+		given *string
+		to    *zone.Name
+	}{{"rewrite_below", in.RewriteBelow, &all.RewriteBelow}, {"reports", in.Reports, &all.Reports}} {
+		if one.given == nil {
+			continue
+		}
+		if *one.to = ""; *one.given != "" {
+			if *one.to, err = request.Host(one.field, *one.given); err != nil {
+				return all, err
+			}
+		}
+	}
+	if in.ACME != nil {
+		all.ACME, err = directory(*in.ACME, all.VerificationOff)
+	}
+	return all, err
+}
+
+// hide refuses to hide the nodes, or to show them again, where resolvers would find no name server then.
+func (h *settings) hide(ctx context.Context, before, after bool) error {
+	switch {
+	case before && !after:
+		if err := h.parent.unsigned(ctx, "hidden_nodes"); err != nil {
+			return err
+		}
+		return h.reachable(ctx)
+	case after && !before:
+		return h.servers.beforeHiding(ctx, request.From(ctx).Machine)
+	}
+	return nil
+}
+
+// directory checks the address of a CA.
+func directory(address string, dev bool) (string, error) {
+	switch at, err := url.Parse(address); {
+	case address == "":
+	case dev:
+		return "", request.Invalid("acme", "authd dev asks no CA")
+	case err != nil || at.Scheme != "https" || at.Host == "":
+		return "", request.Invalid("acme", "%s: want the address of a CA's ACME directory, such as https://acme-v02.api.letsencrypt.org/directory", request.Bounded(address))
+	}
+	return address, nil
+}
+
+// strictAbove gives the domain below which tenants send a strict DMARC policy, if it has none. Otherwise each tenant's key
+// would count for mail From: the domain itself, and From: the names below it that nobody has yet.
+func strictAbove(m state.Machine, name zone.Name) ([]state.Command, error) {
+	for _, d := range m.DomainsNamed(name) {
+		switch {
+		case name == "" || d.Mode != zone.Delegated || d.ProvenAt == 0 || strictly(d.DMARC):
+		case d.DMARC != "":
+			return nil, request.Problem(http.StatusConflict, api.CodeConflict, "rewrite_below",
+				"the DMARC policy of %s lets one tenant's key count for all names below it: add adkim=s; aspf=s to it", name.Host())
+		default:
+			policy := state.RewritePolicy
+			return []state.Command{state.PatchDomain{ID: d.ID, DMARC: &policy}}, nil
+		}
+	}
+	return nil, nil
+}
+
+// strictly says whether a DMARC policy wants the very name of From: in signatures and bounce addresses.
+func strictly(policy string) bool {
+	tags := zone.PolicyTags(policy)
+	return slices.Contains(tags, [2]string{"adkim", "s"}) && slices.Contains(tags, [2]string{"aspf", "s"})
+}

@@ -1,0 +1,168 @@
+package platform
+
+import (
+	"context"
+	"net/http"
+	"strings"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"authd/api"
+	"authd/cluster/state/accounts"
+	"authd/internal/apiserver/request"
+	"authd/internal/i18n"
+)
+
+// Replies with one object or one page.
+type (
+	tenantReply struct {
+		ETag string `header:"ETag" doc:"Of its name, bounds and suspension; for If-Match."`
+		Body api.Tenant
+	}
+	tenantsPage struct{ Body api.TenantList }
+	TenantPath  struct {
+		Tenant string `path:"tenant" maxLength:"63" example:"acme"`
+	}
+)
+
+// tenants are the accounts at the platform.
+type tenants struct {
+	*request.Writer
+	words *i18n.Catalog
+}
+
+// Register adds the operations.
+func (h *tenants) Register(to *request.Routes) {
+	tags := []string{request.TagCustomers}
+	request.Add(to, huma.Operation{
+		OperationID: "list-tenants", Method: http.MethodGet, Path: "/v1/tenants", Tags: tags,
+		Summary: "List tenants, in order of id",
+	}, request.Reader|request.Tenant, h.listTenants)
+	request.Add(to, huma.Operation{
+		OperationID: "add-tenant", Method: http.MethodPost, Path: "/v1/tenants", Tags: []string{"Platform"},
+		Summary: "Add a tenant", DefaultStatus: http.StatusCreated,
+		Description: "Adding a tenant again with the same name changes nothing.",
+	}, request.Admin, h.addTenant)
+	request.Add(to, huma.Operation{
+		OperationID: "show-tenant", Method: http.MethodGet, Path: "/v1/tenants/{tenant}", Tags: tags,
+		Summary: "Show a tenant",
+	}, request.Reader|request.Tenant, h.showTenant)
+	request.Add(to, huma.Operation{
+		OperationID: "patch-tenant", Method: http.MethodPatch, Path: "/v1/tenants/{tenant}", Tags: tags,
+		Summary: "Suspend a tenant, or change its name, how much its own tokens may add and change, and how its customers see their set-up pages",
+	}, request.Admin|request.App|request.Conditional, h.patchTenant)
+}
+
+func (h *tenants) listTenants(ctx context.Context, in *request.Page) (*tenantsPage, error) {
+	req := request.From(ctx)
+	after, err := in.After()
+	if err != nil {
+		return nil, err
+	}
+	out := &tenantsPage{Body: api.TenantList{Items: []api.Tenant{}}}
+	if own := req.Who.Tenant; own != "" {
+		if t, ok := req.Machine.Accounts().Tenant(own); ok {
+			out.Body.Items = append(out.Body.Items, ViewTenant(t))
+		}
+		return out, nil
+	}
+	out.Body.Items, out.Body.Next, err = request.Paged(*in, req.Machine.Accounts().Tenants(after), func(t *accounts.Tenant) string { return t.ID }, ViewTenant)
+	return out, err
+}
+
+func (h *tenants) addTenant(ctx context.Context, in *struct {
+	request.Wait
+	Body api.NewTenant
+}) (*struct {
+	request.Created
+	Body api.Tenant
+}, error) {
+	name := in.Body.Name
+	if name == "" {
+		name = in.Body.ID
+	}
+	if _, err := h.Write(ctx, in.Wait, "", accounts.AddTenant{ID: in.Body.ID, Name: name, MaxDomains: in.Body.MaxDomains, MaxBytes: in.Body.MaxBytes, MaxChanges: in.Body.MaxChanges}); err != nil {
+		return nil, err
+	}
+	t, err := h.tenantNow(in.Body.ID)
+	if err != nil {
+		return nil, err
+	}
+	return &struct {
+		request.Created
+		Body api.Tenant
+	}{request.Created{Location: "/v1/tenants/" + in.Body.ID}, t.Body}, nil
+}
+
+func (h *tenants) showTenant(ctx context.Context, in *TenantPath) (*tenantReply, error) {
+	req := request.From(ctx)
+	t, ok := req.Machine.Accounts().Tenant(in.Tenant)
+	if !ok || !req.Who.Sees(in.Tenant) {
+		return nil, request.NoTenant(in.Tenant)
+	}
+	return &tenantReply{request.ETag(t.Tag()), ViewTenant(t)}, nil
+}
+
+func (h *tenants) patchTenant(ctx context.Context, in *struct {
+	TenantPath
+	request.Wait
+	request.Reason
+	Body api.TenantPatch
+}) (*tenantReply, error) {
+	if suspended := in.Body.Suspended; suspended != nil && in.Body != (api.TenantPatch{Suspended: suspended}) {
+		return nil, request.Invalid("suspended", "suspend a tenant, or resume it, in a request of its own")
+	}
+	command := accounts.PatchTenant{ID: in.Tenant, Name: in.Body.Name, Suspended: in.Body.Suspended, MaxDomains: in.Body.MaxDomains, MaxBytes: in.Body.MaxBytes, MaxChanges: in.Body.MaxChanges}
+	if in.Body.Frames != nil {
+		frames, err := readFrames(*in.Body.Frames)
+		if err != nil {
+			return nil, err
+		}
+		command.Frames = &frames
+	}
+	if in.Body.Language != nil {
+		language, err := request.Language(h.words, *in.Body.Language)
+		if err != nil {
+			return nil, err
+		}
+		command.Language = &language
+	}
+	result, err := h.Write(ctx, in.Wait, in.Reason.Reason, command)
+	if err != nil {
+		return nil, err
+	}
+	out, err := h.tenantNow(in.Tenant)
+	if err == nil {
+		out.ETag = request.ETag(result.Tag)
+	}
+	return out, err
+}
+
+// tenantNow is the tenant after a write.
+func (h *tenants) tenantNow(id string) (*tenantReply, error) {
+	t, ok := h.Replica.Machine().Accounts().Tenant(id)
+	if !ok {
+		return nil, request.NoTenant(id)
+	}
+	return &tenantReply{request.ETag(t.Tag()), ViewTenant(t)}, nil
+}
+
+// ViewTenant shows a tenant.
+func ViewTenant(t *accounts.Tenant) api.Tenant {
+	return api.Tenant{
+		ID: t.ID, Name: t.Name, Suspended: t.Suspended, CreatedAt: request.Moment(t.CreatedAt),
+		Domains: t.Domains, MaxDomains: t.DomainLimit(), Bytes: t.Bytes, MaxBytes: t.ByteLimit(), MaxChanges: t.ChangeLimit(),
+		Frames: strings.Fields(t.Frames), Language: t.Language,
+	}
+}
+
+// readFrames reads the origins that may show a page within theirs. They go into a header, so each must be an
+// origin, and nothing else.
+func readFrames(list []string) (string, error) {
+	for i, origin := range list {
+		if !request.IsOrigin(origin) {
+			return "", request.Invalid(request.Indexed("frames", i), "%q is not an origin such as https://app.acme.example, without a path", request.Bounded(origin))
+		}
+	}
+	return strings.Join(list, " "), nil
+}

@@ -1,0 +1,200 @@
+package platform
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/netip"
+	"strings"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/cluster/state/zones"
+	"authd/internal/apiserver/request"
+	"authd/internal/leader"
+	"authd/zone"
+)
+
+type (
+	zoneReply struct {
+		ETag string `header:"ETag" doc:"Of the contact and the records; for If-Match."`
+		Body api.Zone
+	}
+	ZonePath struct {
+		Zone string `path:"zone" maxLength:"1024" example:"p-dns.test"`
+	}
+)
+
+// platformZones are the platform zones.
+type platformZones struct {
+	*request.Writer
+	leader interface {
+		CheckParent(ctx context.Context, apex zone.Name) leader.ParentCheck
+	}
+}
+
+// Register adds the operations.
+func (h *platformZones) Register(to *request.Routes) {
+	h.registerParents(to)
+	tags := []string{"Platform"}
+	request.Add(to, huma.Operation{
+		OperationID: "list-zones", Method: http.MethodGet, Path: "/v1/zones", Tags: tags, Summary: "List platform zones",
+	}, request.Reader, func(ctx context.Context, in *request.Page) (*struct{ Body api.ZoneList }, error) {
+		m := request.From(ctx).Machine
+		var out struct{ Body api.ZoneList }
+		var err error
+		out.Body.Items, out.Body.Next, err = request.Paged(*in, m.Zones().Platforms(),
+			func(p *zones.Platform) string { return fmt.Sprintf("%010d", p.Number) },
+			func(p *zones.Platform) api.Zone { return viewZone(m, p) })
+		return &out, err
+	})
+	request.Add(to, huma.Operation{
+		OperationID: "show-zone", Method: http.MethodGet, Path: "/v1/zones/{zone}", Tags: tags,
+		Summary: "Show a platform zone: its name servers for the registrar, and your own records",
+	}, request.Reader, func(ctx context.Context, in *ZonePath) (*zoneReply, error) {
+		return zoneOf(request.From(ctx).Machine, in.Zone)
+	})
+	request.Add(to, huma.Operation{
+		OperationID: "put-zone", Method: http.MethodPut, Path: "/v1/zones/{zone}", Tags: tags,
+		Summary: "Add a platform zone, or change its contact",
+	}, request.Admin|request.Conditional, h.putZone)
+	request.Add(to, huma.Operation{
+		OperationID: "drop-zone", Method: http.MethodDelete, Path: "/v1/zones/{zone}", Tags: tags,
+		Summary: "Remove a platform zone that nothing uses",
+	}, request.Admin|request.Conditional, func(ctx context.Context, in *struct {
+		ZonePath
+		request.Wait
+		request.Reason
+	}) (*struct{}, error) {
+		if _, done, err := h.Again(ctx, in.Wait); done {
+			return nil, err
+		}
+		p, err := platform(request.From(ctx).Machine, in.Zone)
+		if err != nil {
+			return nil, err
+		}
+		_, err = h.Write(ctx, in.Wait, in.Reason.Reason, zones.DropPlatform{Apex: p.Apex})
+		return nil, err
+	})
+}
+
+func (h *platformZones) putZone(ctx context.Context, in *struct {
+	ZonePath
+	request.Wait
+	request.Reason
+	Body *api.ZoneSpec
+}) (*zoneReply, error) {
+	var body api.ZoneSpec
+	if in.Body != nil {
+		body = *in.Body
+	}
+	apex, err := request.Host("zone", in.Zone)
+	if err != nil {
+		return nil, err
+	}
+	rname, err := contact(body.Contact, apex)
+	if err != nil {
+		return nil, err
+	}
+	own := !forCustomers(request.From(ctx).Machine, apex)
+	if body.Customers != nil {
+		own = !*body.Customers
+	}
+	result, err := h.Write(ctx, in.Wait, in.Reason.Reason, zones.PutPlatform{Apex: apex, Contact: rname, Own: own})
+	if err != nil {
+		return nil, err
+	}
+	out, err := zoneOf(h.Replica.Machine(), in.Zone)
+	if err == nil {
+		out.ETag = request.ETag(result.Tag)
+	}
+	return out, err
+}
+
+// forCustomers says whether new customers get names in a zone, if nobody says so. They keep these names permanently, and need two zones. So
+// what is added later is most likely something else, such as the zone of an old system.
+func forCustomers(m state.Machine, apex zone.Name) bool {
+	count := 0
+	for p := range m.Zones().Platforms() {
+		if p.Apex == apex {
+			return !p.Own
+		}
+		if !p.Own {
+			count++
+		}
+	}
+	return count < 2 && !strings.HasSuffix(apex.Host(), ".arpa")
+}
+
+// platform finds a platform zone by the text of a path.
+func platform(m state.Machine, text string) (*zones.Platform, error) {
+	apex, err := request.Host("zone", text)
+	if err != nil {
+		return nil, err
+	}
+	p, ok := m.Zones().Platform(apex)
+	if !ok {
+		return nil, request.NotFound("zone", "there is no platform zone %q", request.Bounded(text))
+	}
+	return p, nil
+}
+
+func zoneOf(m state.Machine, text string) (*zoneReply, error) {
+	p, err := platform(m, text)
+	if err != nil {
+		return nil, err
+	}
+	return &zoneReply{request.ETag(p.Tag()), viewZone(m, p)}, nil
+}
+
+func viewZone(m state.Machine, p *zones.Platform) api.Zone {
+	out := api.Zone{
+		Zone: p.Apex.Host(), Contact: mailbox(p.Contact), Customers: !p.Own, Serial: p.Serial,
+		NS: []api.ParentNS{}, Records: viewRecords(p.Records, p.Apex),
+	}
+	add := func(label string, addresses []netip.Addr) {
+		out.NS = append(out.NS, api.ParentNS{Name: label + "." + p.Apex.String(), Addresses: request.Texts(addresses)})
+	}
+	for s := range m.Zones().PublicServers() {
+		add(s.Label, s.Addresses)
+	}
+	for s := range m.Zones().Secondaries() {
+		if m.Zones().ServedBy(s, p.Apex) {
+			add(s.Name, s.Addresses)
+		}
+	}
+	return out
+}
+
+// contact reads the mail address in charge of a zone, or the RNAME form of it
+// (RFC 1035 section 8).
+func contact(text string, apex zone.Name) (zone.Name, error) {
+	if text == "" {
+		text = "hostmaster." + apex.String()
+	}
+	bad := request.Invalid("contact", "%q is not a mail address like hostmaster@%s", request.Bounded(text), apex.Host())
+	if local, domain, ok := strings.Cut(text, "@"); ok {
+		if local == "" || strings.ContainsFunc(local, func(r rune) bool { return r <= ' ' || r > '~' }) || strings.Contains(domain, "@") {
+			return "", bad
+		}
+		at, err := request.Host("contact", domain)
+		if err != nil {
+			return "", err
+		}
+		n, err := at.Child(local)
+		if err != nil {
+			return "", bad
+		}
+		return n, nil
+	}
+	n, err := zone.ParseOwner(strings.TrimSuffix(text, ".")+".", zone.Root)
+	if err != nil || n.Labels() < 2 {
+		return "", bad
+	}
+	return n, nil
+}
+
+// mailbox is the contact as a mail address.
+func mailbox(n zone.Name) string { return n.Label() + "@" + n.Parent().Host() }

@@ -1,0 +1,276 @@
+package apiserver_test
+
+import (
+	"bytes"
+	"context"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+
+	"authd/api"
+	"authd/cluster"
+	"authd/cluster/state/accounts"
+	"authd/internal/apiserver/servertest"
+)
+
+// call is what a call asks of its caller besides admin, who may make all.
+type call struct {
+	scopes string // which enter: read, support (as read), tenant (and app, unless forTenantsAlone), signer, backup, edge, metrics, link; "anyone": also without a token
+	// body is one that is taken, of a write that tenants may make: what is another
+	// tenant's must be found out before anything else.
+	body string
+}
+
+// everyCall is every call that there is. What is added to the API is added here,
+// with who may make it.
+func everyCall() map[string]call {
+	const name = "/v1/domains/{domain}"
+	return map[string]call{
+		"GET /health":                 {scopes: "anyone"},
+		"GET /metrics":                {scopes: "read metrics"},
+		"GET /openapi.json":           {scopes: "anyone"},
+		"GET /openapi-operators.json": {scopes: "anyone"},
+		"GET /ready":                  {scopes: "anyone"},
+
+		"GET /v1/audit":                                 {scopes: "support tenant"},
+		"GET /v1/audit/reads":                           {scopes: "read"},
+		"GET /v1/events":                                {scopes: "tenant"},
+		"GET /v1/cluster":                               {scopes: "read"},
+		"GET /v1/cluster/kek":                           {scopes: "read"},
+		"POST /v1/cluster/kek":                          {},
+		"GET /v1/cluster/storage-version":               {scopes: "read"},
+		"PATCH /v1/cluster/storage-version":             {},
+		"GET /v1/cluster/snapshot":                      {scopes: "backup"},
+		"POST /v1/cluster/snapshot":                     {},
+		"POST /v1/cluster/snapshot/saved":               {scopes: "backup"},
+		"PUT /v1/cluster/authority":                     {},
+		"POST /v1/cluster/check":                        {},
+		"POST /v1/cluster/invitations":                  {},
+		"POST /v1/cluster/leader":                       {},
+		"POST /v1/cluster/nodes":                        {},
+		"DELETE /v1/cluster/nodes/{id}":                 {},
+		"PATCH /v1/cluster/nodes/{id}":                  {},
+		"GET /v1/cluster/settings":                      {scopes: "read"},
+		"PATCH /v1/cluster/settings":                    {},
+		"POST /v1/import":                               {},
+		"POST /v1/import/ids":                           {},
+		"GET /v1/tokens":                                {scopes: "support"},
+		"POST /v1/tokens":                               {},
+		"DELETE /v1/tokens/{id}":                        {},
+		"GET /v1/tokens/self":                           {scopes: "read tenant signer backup edge metrics vendor"},
+		"GET /v1/overview":                              {scopes: "read tenant"},
+		"GET /v1/search":                                {scopes: "read tenant"},
+		"GET /v1/servers":                               {scopes: "read"},
+		"GET /v1/servers/{server}":                      {scopes: "read"},
+		"PUT /v1/servers/{server}":                      {},
+		"PATCH /v1/servers/{server}":                    {},
+		"DELETE /v1/servers/{server}":                   {},
+		"GET /v1/servers/{server}/config":               {},
+		"GET /v1/signers":                               {scopes: "read"},
+		"DELETE /v1/signers/{name}":                     {},
+		"GET /v1/pools":                                 {scopes: "read"},
+		"GET /v1/preflight/{name}":                      {scopes: "read tenant"},
+		"GET /v1/explain/{from}":                        {scopes: "read tenant"},
+		"GET /v1/pools/{pool}":                          {scopes: "read"},
+		"PATCH /v1/pools/{pool}":                        {},
+		"DELETE /v1/pools/{pool}":                       {},
+		"PUT /v1/pools/{pool}/tenants/{tenant}":         {},
+		"DELETE /v1/pools/{pool}/tenants/{tenant}":      {},
+		"GET /v1/wrong":                                 {scopes: "read"},
+		"GET /v1/zones":                                 {scopes: "read"},
+		"GET /v1/zones/{zone}":                          {scopes: "read"},
+		"PUT /v1/zones/{zone}":                          {},
+		"DELETE /v1/zones/{zone}":                       {},
+		"GET /v1/zones/{zone}/parent":                   {scopes: "read"},
+		"GET /v1/zones/{zone}/records":                  {scopes: "read"},
+		"PUT /v1/zones/{zone}/records/{name}/{type}":    {},
+		"PATCH /v1/zones/{zone}/records":                {},
+		"GET /v1/zones/{zone}/records/{name}/{type}":    {scopes: "read"},
+		"PATCH /v1/zones/{zone}/records/{name}/{type}":  {},
+		"DELETE /v1/zones/{zone}/records/{name}/{type}": {},
+
+		"GET /v1/tenants":            {scopes: "read tenant"},
+		"POST /v1/tenants":           {},
+		"GET /v1/tenants/{tenant}":   {scopes: "read tenant"},
+		"PATCH /v1/tenants/{tenant}": {scopes: "app"},
+
+		"GET /v1/domains":                           {scopes: "read tenant"},
+		"POST /v1/domains":                          {scopes: "tenant", body: `{"tenant":"acme","from":"customer9.example"}`},
+		"GET " + name:                               {scopes: "read tenant"},
+		"GET " + name + "/snippet":                  {scopes: "read tenant"},
+		"GET " + name + "/template":                 {scopes: "read tenant"},
+		"GET " + name + "/one-click":                {scopes: "read"},
+		"GET " + name + "/timeline":                 {scopes: "read tenant"},
+		"GET " + name + "/records":                  {scopes: "read tenant"},
+		"GET " + name + "/keys/{selector}":          {scopes: "read tenant"},
+		"PATCH " + name:                             {scopes: "tenant", body: `{"labels":{"a":"b"}}`},
+		"DELETE " + name:                            {scopes: "tenant"},
+		"POST " + name + "/links":                   {scopes: "support tenant", body: `{}`},
+		"DELETE " + name + "/links":                 {scopes: "tenant"},
+		"POST " + name + "/verify":                  {scopes: "support tenant"},
+		"POST " + name + "/restore":                 {scopes: "tenant"},
+		"POST " + name + "/rotate":                  {scopes: "tenant", body: `{}`},
+		"POST " + name + "/keys":                    {scopes: "tenant", body: `{}`},
+		"POST " + name + "/keys/{selector}/revoke":  {scopes: "tenant", body: `{"reason":"x"}`},
+		"PATCH " + name + "/records":                {scopes: "tenant", body: `{"items":[]}`},
+		"PUT " + name + "/records/{name}/{type}":    {scopes: "tenant", body: `{"ttl":300,"values":["192.0.2.1"]}`},
+		"DELETE " + name + "/records/{name}/{type}": {scopes: "tenant"},
+		"GET " + name + "/records/{name}/{type}":    {scopes: "read tenant"},
+		"PATCH " + name + "/records/{name}/{type}":  {scopes: "tenant", body: `{"add":["192.0.2.2"]}`},
+
+		"GET /v1/domain-connect": {scopes: "read"},
+		"PUT /v1/domain-connect": {},
+
+		"GET /v1/appearance":   {scopes: "anyone"},
+		"PATCH /v1/appearance": {},
+		"GET /v1/setup":        {scopes: "link"},
+		"POST /v1/setup/check": {scopes: "link"},
+		"POST /v1/setup/link":  {scopes: "link"},
+		"PUT /v1/setup/way":    {scopes: "link", body: `{"mode":"cname"}`},
+
+		"GET /v1/webhooks":              {scopes: "tenant"},
+		"POST /v1/webhooks":             {scopes: "tenant", body: `{"url":"https://hooks.example/"}`},
+		"GET /v1/webhooks/{id}":         {scopes: "tenant"},
+		"DELETE /v1/webhooks/{id}":      {scopes: "tenant"},
+		"GET /v1/webhooks/{id}/secret":  {scopes: "tenant"},
+		"POST /v1/webhooks/{id}/secret": {scopes: "tenant"},
+		"POST /v1/webhooks/{id}/replay": {scopes: "tenant"},
+		"POST /v1/webhooks/{id}/test":   {scopes: "tenant"},
+
+		"GET /v1/rotations":              {scopes: "read tenant"},
+		"POST /v1/rotations":             {scopes: "tenant", body: `{"scope":{"tenant":"acme"}}`},
+		"GET /v1/rotations/{id}":         {scopes: "read tenant"},
+		"GET /v1/rotations/{id}/domains": {scopes: "read tenant"},
+		"PATCH /v1/rotations/{id}":       {scopes: "tenant", body: `{"state":"aborted"}`},
+
+		"GET /v1/tls/ask":                            {scopes: "read edge"},
+		"POST /v1/reports":                           {scopes: "signer"},
+		"POST /v1/signatures":                        {scopes: "signer"},
+		"GET /v1/tokens/{id}/signatures":             {scopes: "read"},
+		"POST /v1/dns-checks/confirm":                {},
+		"GET /v1/tenants/{tenant}/dkim/{domain}":     {scopes: "signer tenant"},
+		"POST /v1/signers/{name}/in-use":             {scopes: "tenant signer vendor", body: `{"items":[]}`},
+		"PUT /v1/signers/{name}/records/{domain}":    {scopes: "vendor"},
+		"DELETE /v1/signers/{name}/records/{domain}": {},
+		"POST /v1/signers/{name}/allow":              {},
+		"GET /v1/dkim/changes":                       {scopes: "tenant signer vendor"},
+		"GET /v1/dkim/{domain}":                      {scopes: "signer tenant"},
+		"GET /v1/dkim/{domain}/{selector}":           {scopes: "signer tenant"},
+	}
+}
+
+// of is the request of a call for a domain with everything that it has, and for a
+// rotation.
+func (c call) of(pattern string, d api.Domain, rotation string) (method, path, body string) {
+	method, path, _ = strings.Cut(pattern, " ")
+	id := "x"
+	if strings.HasPrefix(path, "/v1/rotations") {
+		id = rotation
+	}
+	domain := d.ID
+	if strings.HasPrefix(path, "/v1/dkim") {
+		domain = d.Domain
+	}
+	return method, strings.NewReplacer("{domain}", domain, "{tenant}", d.Tenant, "{id}", id,
+		"{selector}", d.Keys[0].Selector, "{name}", "held", "{type}", "A", "{zone}", "p-dns.test", "{pool}", "default", "{server}", "ns1").Replace(path), c.body
+}
+
+// forTenantsAlone says whether a tenant may read there what the platform's application may not read of all: private keys, and what
+// happens to nodes and tokens.
+func forTenantsAlone(pattern string) bool {
+	return strings.Contains(pattern, "/dkim") || strings.HasSuffix(pattern, "/in-use") || pattern == "GET /v1/audit" || pattern == "GET /v1/events"
+}
+
+func (h *house) call(scope, method, path, body string) servertest.Answer {
+	h.Helper()
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel() // a change stream ends by itself
+	r := servertest.NewRequest(method, path, body).WithContext(ctx)
+	r.Header.Set("Content-Type", "application/json")
+	if scope != "" {
+		r.Header.Set("Authorization", "Bearer "+h.Tokens[scope])
+	}
+	return h.Send(r)
+}
+
+// The whole matrix: what is not allowed is refused before anything is read of the
+// request, and nothing is refused for its scope that is allowed.
+func TestEveryCallIsForItsScopesAlone(t *testing.T) {
+	h := newHouse(t)
+	d := h.Live("acme", "send.customer.example")
+	h.Tokens["link"] = h.Link(h.Live("globex", "send.globex.example").ID) // the calls end the other
+	calls := everyCall()
+	if missing, gone := slices.Sorted(maps.Keys(h.Handler.Routes().All())), slices.Sorted(maps.Keys(calls)); !slices.Equal(missing, gone) {
+		t.Fatalf("the API has\n%s\nthe table of scopes\n%s", strings.Join(missing, "\n"), strings.Join(gone, "\n"))
+	}
+	for pattern, c := range calls {
+		method, path, body := c.of(pattern, d, "x")
+		want := http.StatusUnauthorized
+		if strings.HasPrefix(path, "/v1/dkim") && path != "/v1/dkim/changes" {
+			want = http.StatusForbidden
+		}
+		if a := h.call("", method, path, body); (a.Code == want) != (c.scopes != "anyone") {
+			t.Errorf("%s without a token: %d", pattern, a.Code)
+		}
+		for _, scope := range []string{"read", "support", "signer", "backup", "edge", "metrics", "vendor", "tenant", "app", "link"} {
+			token := scope
+			if scope == "tenant" {
+				token = "tenant:acme"
+			}
+			scopes := strings.Fields(c.scopes)
+			allowed := c.scopes == "anyone" || slices.Contains(scopes, scope) || scope == "support" && slices.Contains(scopes, "read") ||
+				scope == "app" && slices.Contains(scopes, "tenant") && !forTenantsAlone(pattern)
+			a := h.call(token, method, path, body)
+			if refused := a.Code == http.StatusForbidden && strings.Contains(a.Body.String(), "the token's scope"); refused == allowed {
+				t.Errorf("%s as %s: %d %s", pattern, scope, a.Code, a.Body)
+			}
+		}
+		// An admin may make all other calls. But only a link says which domain's page is meant.
+		if c.scopes == "link" {
+			if a := h.call("admin", method, path, body); a.Code != http.StatusForbidden {
+				t.Errorf("%s as admin: %d %s", pattern, a.Code, a.Body)
+			}
+		}
+	}
+}
+
+// Whatever a tenant may call, the things of another are not there, and stay as
+// they are.
+func TestWhatIsAnotherTenantsIsNotThereInAnyCall(t *testing.T) {
+	h := newHouse(t)
+	d := h.Live("acme", "send.customer.example")
+	h.Must(http.StatusOK, "PUT", "/v1/domains/"+d.ID+"/records/held/A", `{"ttl":300,"values":["192.0.2.1"]}`)
+	rotation := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"}}`))
+	hook := accounts.AddWebhook{Webhook: accounts.Webhook{ID: "x", URL: "https://hooks.example/", Tenant: "acme"}}
+	if results, _, err := h.Propose(t.Context(), cluster.Actor{ID: "test"}, hook); err != nil || results[0].Refusal != nil {
+		t.Fatal(results, err)
+	}
+	before, asked := h.Snapshot(), 0
+	for pattern, c := range everyCall() {
+		_, path, _ := strings.Cut(pattern, " ")
+		addressed := strings.Contains(path, "{") && !strings.Contains(path, "/preflight/") && !strings.Contains(path, "/explain/") && !strings.Contains(path, "/signers/") || pattern == "POST /v1/rotations"
+		if !addressed || !slices.Contains(strings.Fields(c.scopes), "tenant") {
+			continue
+		}
+		asked++
+		method, path, body := c.of(pattern, d, rotation.ID)
+		want := http.StatusNotFound
+		if pattern == "POST /v1/rotations" {
+			want = http.StatusForbidden // it names itself as who may
+		}
+		if a := h.call("tenant:globex", method, path, body); a.Code != want {
+			t.Errorf("%s as another tenant: %d %s", pattern, a.Code, a.Body)
+		}
+		if a := h.call("tenant:globex", method, strings.Replace(path, d.ID, d.Domain, 1), body); a.Code != want {
+			t.Errorf("%s by name, as another tenant: %d %s", pattern, a.Code, a.Body)
+		}
+	}
+	if asked < 30 {
+		t.Errorf("only %d calls were tried", asked)
+	}
+	if !bytes.Equal(before, h.Snapshot()) {
+		t.Error("something of another tenant was changed")
+	}
+}

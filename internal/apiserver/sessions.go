@@ -1,0 +1,26 @@
+package apiserver
+
+import (
+	"context"
+	"time"
+
+	"authd/cluster"
+	"authd/cluster/state/accounts"
+	"authd/internal/apiserver/request"
+)
+
+// SessionEnded says whether somebody has logged out of a session of the console, on any node. session is the SHA-256 of the cookie.
+func (h *Handler) SessionEnded(session [32]byte) bool {
+	return h.replica.Machine().Accounts().SessionEnded(session)
+}
+
+// EndSession ends a session of the console on all nodes. until is when it would have ended by itself.
+func (h *Handler) EndSession(ctx context.Context, session [32]byte, until time.Time) error {
+	ctx, cancel := context.WithTimeout(ctx, request.ProposeTime)
+	defer cancel()
+	_, _, err := h.replica.Propose(ctx, cluster.Actor{ID: request.LocalID}, accounts.EndSession{Session: accounts.EndedSession{Hash: session, Until: until.Unix()}})
+	if err != nil {
+		return request.Unwritten(err)
+	}
+	return nil
+}

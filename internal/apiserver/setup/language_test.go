@@ -1,0 +1,81 @@
+package setup_test
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/internal/apiserver/servertest"
+	"authd/internal/i18n"
+	"authd/internal/leader"
+)
+
+// A platform's own page passes the header of the customer's browser on.
+func TestAdviceIsInTheLanguageThatWasAskedFor(t *testing.T) {
+	h := newHouse(t)
+	h.Customer("acme", "send.customer.example", "delegated")
+	records := h.SetupPage().Domain.Records
+	advice := i18n.Tell("name-doubled", "zone", "customer.example", "wrong", "send.customer.example", "name", "send")
+	found := leader.DNSCheckState{At: h.Now.Unix() + 60, Next: h.Now.Unix() + 120, Notes: []i18n.Message{i18n.Tell("mx-none", "name", "customer.example")}}
+	for _, r := range records {
+		found.Records = append(found.Records, leader.CheckedRecord{Status: state.Missing, Name: r.Name, Value: r.Value, Advice: advice})
+	}
+	h.Mutex.Lock()
+	h.LastCheck = found
+	h.Mutex.Unlock()
+	for language, want := range map[string][2]string{
+		"":      {"In your DNS panel, this record has the name", "The MX record of"},
+		"de-AT": {"In Ihren DNS-Einstellungen", "Der MX-Eintrag von"},
+	} {
+		for _, r := range []*http.Request{
+			httptest.NewRequest(http.MethodGet, "/v1/setup", nil),
+			httptest.NewRequest(http.MethodPut, "/v1/setup/way", strings.NewReader(`{"mode":"delegated"}`)),
+		} {
+			r.Header.Set("Authorization", "Bearer "+h.Tokens["link"])
+			r.Header.Set("Accept-Language", language)
+			r.Header.Set("Content-Type", "application/json")
+			d := servertest.Read[api.Setup](h, h.Send(r)).Domain
+			if one := d.Records[0]; !strings.HasPrefix(one.Advice, want[0]) || one.AdviceData.Code != advice.Code || one.Remedy == "" || one.Remedy == one.Advice || !strings.HasSuffix(one.Advice, one.Remedy) || len(d.Notes) != 1 || !strings.HasPrefix(d.Notes[0], want[1]) {
+				t.Errorf("%s in %q: %+v, notes %q", r.Method, language, one, d.Notes)
+			}
+		}
+	}
+}
+
+func TestALinkHasALanguage(t *testing.T) {
+	h := newHouse(t)
+	d := h.Claim("acme", "send.customer.example", "delegated")
+	h.Must(http.StatusOK, "PATCH", "/v1/appearance", `{"address":"https://setup.acme.example"}`)
+	l := servertest.Read[api.Link](h, h.Ask("POST", "/v1/domains/"+d.ID+"/links", `{"language":"pt-br"}`))
+	if !strings.HasSuffix(l.URL, string(l.Secret)+"?language=pt-BR") {
+		t.Errorf("the link is %s", l.URL)
+	}
+	if a := h.Ask("POST", "/v1/domains/"+d.ID+"/links", `{"language":"tlh"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "language" || !strings.Contains(a.Problem.Detail, "en, de, es, fr, ja, pt-BR") {
+		t.Errorf("%d %s", a.Code, a.Body)
+	}
+}
+
+// The platform knows which language a tenant's customers speak. A link may still have another one.
+func TestLinksHaveTheLanguageOfTheTenant(t *testing.T) {
+	h := newHouse(t)
+	d := h.Claim("acme", "send.customer.example", "delegated")
+	h.Must(http.StatusOK, "PATCH", "/v1/appearance", `{"address":"https://setup.acme.example"}`)
+	if a := h.Ask("PATCH", "/v1/tenants/acme", `{"language":"tlh"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "language" || !strings.Contains(a.Problem.Detail, "en, de, es, fr, ja, pt-BR") {
+		t.Errorf("%d %s", a.Code, a.Body)
+	}
+	for _, step := range [][3]string{
+		{`{"language":"pt-br"}`, `{}`, "?language=pt-BR"},
+		{`{"max_domains":7}`, `{}`, "?language=pt-BR"},
+		{`{}`, `{"language":"fr"}`, "?language=fr"},
+		{`{"language":""}`, `{}`, ""},
+	} {
+		h.Must(http.StatusOK, "PATCH", "/v1/tenants/acme", step[0])
+		l := servertest.Read[api.Link](h, h.Ask("POST", "/v1/domains/"+d.ID+"/links", step[1]))
+		if !strings.HasSuffix(l.URL, string(l.Secret)+step[2]) {
+			t.Errorf("after %s, a link with %s is %s", step[0], step[1], l.URL)
+		}
+	}
+}

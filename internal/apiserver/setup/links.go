@@ -1,0 +1,212 @@
+package setup
+
+import (
+	"cmp"
+	"context"
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/base32"
+	"encoding/binary"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/cluster/state/accounts"
+	"authd/cluster/usage"
+	"authd/internal/apiserver/request"
+	"authd/internal/i18n"
+)
+
+// A link to a domain's set-up page is stored nowhere. Its secret says of which domain it is and when it
+// ends, and is signed with a key that all nodes have. So a domain may have any number of links, and a new
+// one does not end those that the customer has already.
+//
+// The signature also covers the domain's tenant, and how often the domain's links were revoked. So a link
+// is no longer valid if either is another.
+
+// links lead customers to the set-up pages of their domains.
+type links struct {
+	*request.Writer
+	material Material
+	visits   *visits
+	words    *i18n.Catalog
+	now      func() time.Time
+}
+
+const (
+	linkPurpose = "set-up links" // of the key; see material.Maker.DerivedKey
+	linkEnds    = len(state.ID{})
+	linkSigned  = linkEnds + 4 // the ID, and when the link ends
+	linkSize    = linkSigned + 16
+	// LinkLength is that of the secret: 58 characters of a-z and 2-7, without any that mail programs
+	// break or that people take for another. An access token is never so long, and has a prefix.
+	LinkLength = (linkSize*8 + 4) / 5
+)
+
+// linkText is the alphabet of IDs.
+var linkText = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
+
+// sealLink makes the secret of a link to a domain's set-up page.
+func sealLink(key [32]byte, d *state.Domain, ends int64) string {
+	b := binary.BigEndian.AppendUint32(d.ID[:], uint32(ends))
+	return linkText.EncodeToString(append(b, signLink(key, b, d)...))
+}
+
+func signLink(key [32]byte, signed []byte, d *state.Domain) []byte {
+	mac := hmac.New(sha256.New, key[:])
+	mac.Write(signed)
+	mac.Write(binary.BigEndian.AppendUint32(nil, d.LinksRevoked))
+	mac.Write([]byte(d.Tenant))
+	return mac.Sum(nil)[:linkSize-linkSigned]
+}
+
+// readLink reads a secret that need not be valid; false if it cannot be one.
+func readLink(text string) (l request.Link, raw []byte, ok bool) {
+	if len(text) != LinkLength {
+		return l, nil, false
+	}
+	raw, err := linkText.DecodeString(text)
+	if err != nil || len(raw) != linkSize || linkText.EncodeToString(raw) != text { // unused bits, line ends
+		return l, nil, false
+	}
+	copy(l.Domain[:], raw)
+	l.Ends = int64(binary.BigEndian.Uint32(raw[linkEnds:]))
+	return l, raw, true
+}
+
+// openLink says what a link is for. One that is forged or revoked, and one of a domain that left or moved
+// to another tenant, look alike. Only who had a valid link learns that it has expired, and for what it was.
+func openLink(key [32]byte, m state.Machine, text string, at time.Time) (request.Link, *state.Domain, *request.Failure) {
+	l, raw, ok := readLink(text)
+	d, known := m.Domain(l.Domain)
+	if !known {
+		d = &state.Domain{} // compared all the same
+	}
+	if !ok {
+		raw = make([]byte, linkSize)
+	}
+	same := hmac.Equal(raw[linkSigned:], signLink(key, raw[:linkSigned], d))
+	switch {
+	case !same || !ok || !known || d.State == state.Leaving:
+		return l, nil, request.Unauthorized()
+	case at.Unix() >= l.Ends:
+		p := request.Unauthorized()
+		p.Code, p.Detail = api.CodeLinkExpired, "this set-up link has expired: ask the sender for another"
+		p.CanAskForLink = slices.ContainsFunc(m.Accounts().Webhooks(), func(h accounts.Webhook) bool {
+			return h.Disabled == "" && h.Wants(d.Tenant, "domain.link_wanted")
+		})
+		return l, d, p
+	}
+	return l, d, nil
+}
+
+// visitor is who makes a request with a link.
+func (h *links) visitor(m state.Machine, r *http.Request, text string) (request.Identity, *request.Failure) {
+	key, err := h.material.DerivedKey(linkPurpose)
+	if err != nil {
+		h.Logger.Error("nobody can use a set-up link", "error", err)
+		return request.Identity{}, request.Problem(http.StatusServiceUnavailable, api.CodeNoLeader, "", "this node cannot check set-up links now: try again").With("Retry-After", "1")
+	}
+	l, d, p := openLink(key, m, text, h.now())
+	if p != nil && (p.Code != api.CodeLinkExpired || !slices.Contains(expiredCalls, r.Method+" "+r.URL.Path)) {
+		return request.Identity{}, p
+	}
+	if t, ok := m.Accounts().Tenant(d.Tenant); ok && t.Suspended && r.URL.Path != "/v1/appearance" {
+		return request.Identity{}, request.Problem(http.StatusForbidden, api.CodeSuspended, "", "this account may not send now, so there is nothing to set up: ask %s", appearanceOf(m, d.Tenant).Name)
+	}
+	address := request.ClientAddress(r)
+	id := request.LinkActor + l.Domain.String()
+	return request.Identity{ID: id, Scope: "set-up link", Tenant: d.Tenant, MadeFor: state.Sender{Tenants: []string{d.Tenant}}, Share: request.ShareOf(m, d.Tenant), Source: address.String(), Signer: usage.SignerAt(id, address), Link: &l}, nil
+}
+
+const wantLinkPath = "/v1/setup/link"
+
+// expiredCalls are all that an expired link opens: its page asks for a new one, and looks like those before.
+var expiredCalls = []string{"POST " + wantLinkPath, "GET /v1/appearance"}
+
+func (h *links) Register(to *request.Routes) {
+	request.Add(to, huma.Operation{
+		OperationID: "add-link", Method: http.MethodPost, Path: "/v1/domains/{domain}/links", Tags: []string{request.TagCustomers}, DefaultStatus: http.StatusCreated,
+		Summary:     "Make a secret link to a domain's set-up page, for the customer",
+		Description: "Links that were made before stay valid.",
+	}, request.Tenant|request.Support, h.addLink)
+	request.Add(to, huma.Operation{
+		OperationID: "revoke-links", Method: http.MethodDelete, Path: "/v1/domains/{domain}/links", Tags: []string{"Domains"},
+		Summary: "End all links to a domain's set-up page",
+	}, request.Tenant, func(ctx context.Context, in *struct {
+		request.DomainPath
+		request.Wait
+		request.Reason
+	}) (*struct{}, error) {
+		d, err := request.From(ctx).Domain(in.Domain)
+		if err != nil {
+			return nil, err
+		}
+		_, err = h.Write(ctx, in.Wait, in.Reason.Reason, state.RevokeLinks{Domain: d.ID})
+		return nil, err
+	})
+}
+
+func (h *links) addLink(ctx context.Context, in *struct {
+	request.DomainPath
+	request.Wait
+	request.Reason
+	Body api.NewLink
+}) (*struct{ Body api.Link }, error) {
+	d, err := request.From(ctx).Domain(in.Domain)
+	if err != nil {
+		return nil, err
+	}
+	command := state.AddLink{Domain: d.ID} // it ends by the cluster's time, because this node's clock may be wrong
+	if ends, now := in.Body.ExpiresAt, h.now(); ends != nil {
+		if last := now.Add(state.MaxLinkLife * time.Second); !ends.After(now) || ends.After(last) {
+			return nil, request.Invalid("expires_at", "%s is in the past, or too far ahead: a link ends by %s at the latest", ends.UTC().Format(time.RFC3339), last.UTC().Format(time.RFC3339))
+		}
+		command.ExpiresAt = ends.Unix()
+	}
+	language, err := request.Language(h.words, in.Body.Language)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := h.Write(ctx, in.Wait, in.Reason.Reason, command); err != nil {
+		return nil, err
+	}
+	m := h.Replica.Machine()
+	if d, _ = m.Domain(d.ID); d == nil {
+		return nil, request.NotFound("domain", "the domain was removed by another request")
+	}
+	link, err := h.to(ctx, m, d, cmp.Or(command.ExpiresAt, m.Time()+state.LinkLife), language)
+	return &struct{ Body api.Link }{link}, err
+}
+
+// to makes a link to a domain's set-up page.
+func (h *links) to(ctx context.Context, m state.Machine, d *state.Domain, ends int64, language string) (api.Link, error) {
+	key, err := h.material.DerivedKey(linkPurpose)
+	if err != nil {
+		return api.Link{}, err
+	}
+	h.visits.prepare(ctx, d)
+	secret := sealLink(key, d, ends)
+	return api.Link{Secret: api.PrivateText(secret), ExpiresAt: request.Moment(ends), URL: linkAddress(m, d, secret, language)}, nil
+}
+
+// linkAddress is where a customer opens the set-up page, in the language of the link or else of the tenant. Empty: nobody
+// said where the pages are.
+func linkAddress(m state.Machine, d *state.Domain, secret, language string) string {
+	address := appearance(m).Address
+	if address == "" {
+		return ""
+	}
+	address += "/s/" + secret
+	if t, ok := m.Accounts().Tenant(d.Tenant); ok && language == "" {
+		language = t.Language
+	}
+	if language != "" {
+		address += "?language=" + language
+	}
+	return address
+}

@@ -1,0 +1,246 @@
+package setup_test
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/cluster/state/accounts"
+	"authd/internal/apiserver/domains"
+	"authd/internal/apiserver/servertest"
+	"authd/internal/apiserver/setup"
+)
+
+func TestALinkOpensItsOwnPageUntilItEnds(t *testing.T) {
+	h := newHouse(t)
+	h.ChecksDNS(true)
+	d, other := h.Claim("acme", "send.customer.example", "delegated"), h.Claim("globex", "send.customer.example", "delegated")
+	first, second := h.Link(d.ID), h.Link(d.ID)
+	if len(first) > 64 || strings.Trim(first, "abcdefghijklmnopqrstuvwxyz234567") != "" {
+		t.Errorf("%s does not survive copying", first)
+	}
+	for _, secret := range []string{first, second} {
+		a := h.Visit(secret)
+		s := servertest.Read[api.Setup](h, a)
+		if a.Code != http.StatusOK || s.Domain.ID != d.ID || s.Account != "Acme" || s.Zone != "customer.example" || len(s.Domain.Records) != 2 || s.Other {
+			t.Errorf("%d %s", a.Code, a.Body)
+		}
+	}
+	h.passes(domains.LinkLife)
+	if a := h.Visit(first); a.Code != http.StatusUnauthorized || a.Problem.Code != api.CodeLinkExpired {
+		t.Errorf("an expired link: %d %s", a.Code, a.Body)
+	}
+	if a := h.Visit(h.Link(other.ID)); a.Code != http.StatusOK || servertest.Read[api.Setup](h, a).Domain.ID != other.ID {
+		t.Errorf("another tenant's link: %d %s", a.Code, a.Body)
+	}
+	if strings.Contains(h.Logged.String(), first) {
+		t.Error("the log has the secret")
+	}
+}
+
+// Somebody may revoke the last token, because it was stolen. Then customers still set up their domains.
+func TestALinkNeedsNoTokenInTheCluster(t *testing.T) {
+	h := newHouse(t)
+	secret := h.Link(h.Live("acme", "send.customer.example").ID)
+	for token := range h.Machine().Accounts().Tokens() {
+		h.Apply(accounts.DropAccessToken{ID: token.ID})
+	}
+	if a := h.Visit(secret); a.Code != http.StatusOK {
+		t.Errorf("a set-up link: %d %s", a.Code, a.Body)
+	}
+	if a := h.Ask("GET", "/v1/cluster", ""); a.Code != http.StatusUnauthorized {
+		t.Errorf("a revoked token: %d %s", a.Code, a.Body)
+	}
+}
+
+// An old e-mail must not be a dead end. Whoever has it can ask as often as they like, and the platform hears it once a day.
+func TestAnExpiredLinkAsksForANewOne(t *testing.T) {
+	h := newHouse(t)
+	d := h.Claim("acme", "send.customer.example", "delegated")
+	h.Tokens["link"] = h.Link(d.ID)
+	h.passes(domains.LinkLife)
+	wishes := func() (count int) {
+		last, _ := h.Machine().Audit().Head()
+		for seq := range last {
+			if e, ok := h.Machine().Audit().Event(seq + 1); ok && e.Type == "domain.link_wanted" && e.DomainID == d.ID && e.Tenant == "acme" {
+				count++
+			}
+		}
+		return count
+	}
+	for _, step := range []struct {
+		after time.Duration
+		want  int
+	}{{0, 1}, {0, 1}, {23 * time.Hour, 1}, {time.Hour, 2}} {
+		h.SetTime(h.Now.Add(step.after))
+		h.At = h.Now.Unix()
+		if a := h.As("link", "POST", "/v1/setup/link", ""); a.Code != http.StatusNoContent || wishes() != step.want {
+			t.Errorf("%d %s, and %d events, want %d", a.Code, a.Body, wishes(), step.want)
+		}
+	}
+	for _, call := range [][3]string{{"GET", "/v1/setup", ""}, {"POST", "/v1/setup/check", ""}, {"PUT", "/v1/setup/way", `{"mode":"cname"}`}, {"GET", "/v1/domains", ""}} {
+		if a := h.As("link", call[0], call[1], call[2]); a.Problem.Code != api.CodeLinkExpired {
+			t.Errorf("%s %s with an expired link: %d %s", call[0], call[1], a.Code, a.Body)
+		}
+	}
+}
+
+// The page of an expired link offers to ask only where somebody hears it.
+func TestAnExpiredLinkSaysWhetherAnybodyHears(t *testing.T) {
+	h := newHouse(t)
+	secret := h.Link(h.Claim("acme", "send.customer.example", "delegated").ID)
+	h.Claim("globex", "send.globex.example", "delegated")
+	h.passes(domains.LinkLife)
+	for _, step := range []struct {
+		webhook string
+		asks    bool
+	}{
+		{"", false},
+		{`{"url":"https://hooks.example/1","types":["key.*"]}`, false},
+		{`{"url":"https://hooks.example/2","tenant":"globex"}`, false},
+		{`{"url":"https://hooks.example/3","tenant":"acme","types":["domain.*"]}`, true},
+	} {
+		if step.webhook != "" {
+			h.Must(http.StatusCreated, "POST", "/v1/webhooks", step.webhook)
+		}
+		if a := h.Visit(secret); a.Problem.Code != api.CodeLinkExpired || a.Problem.CanAskForLink != step.asks {
+			t.Errorf("with the webhook %s: %d %s", step.webhook, a.Code, a.Body)
+		}
+	}
+}
+
+// What is forged, guessed or revoked gets the answer of any bad token.
+func TestLinksThatAreNotValidGetTheSameAnswer(t *testing.T) {
+	h := newHouse(t)
+	d := h.Live("acme", "send.customer.example")
+	bad := h.Visit("unknown").Body.String()
+	refused := func(what, secret string) {
+		t.Helper()
+		if a := h.Visit(secret); a.Code != http.StatusUnauthorized || a.Body.String() != bad {
+			t.Errorf("%s: %d %s", what, a.Code, a.Body)
+		}
+		if a := h.As("link", "POST", "/v1/setup/link", ""); a.Code != http.StatusUnauthorized || a.Body.String() != bad {
+			t.Errorf("%s asks for a new link: %d %s", what, a.Code, a.Body)
+		}
+	}
+	good := h.Link(d.ID)
+	for i := range len(good) {
+		changed := []byte(good)
+		changed[i] = "ab"[min(1, strings.IndexByte("a", good[i])+1)]
+		refused(fmt.Sprint("character ", i, " is another"), string(changed))
+	}
+	refused("cut short", good[1:])
+	refused("longer", good+"a")
+	refused("a line end", good[:setup.LinkLength-1]+"\n")
+	refused("capitals", strings.ToUpper(good))
+	refused("of no domain", setup.SealLink([32]byte{}, &state.Domain{ID: state.ID{9}}, 1<<31))
+	refused("the ID alone", d.ID+strings.Repeat("a", setup.LinkLength-len(d.ID)))
+
+	h.Must(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"/links", "")
+	refused("revoked", good)
+	good = h.Link(d.ID) // in the same second
+	if a := h.Visit(good); a.Code != http.StatusOK {
+		t.Errorf("a link after the others were revoked: %d %s", a.Code, a.Body)
+	}
+	h.Must(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`)
+	refused("of a domain that moved", good)
+	h.Must(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"acme"}`)
+	refused("of a domain that moved, and came back", good)
+	good = h.Link(d.ID)
+	h.Must(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, "")
+	refused("of a domain that is leaving", good)
+	if a := h.Ask("POST", "/v1/domains/"+d.ID+"/links", `{}`); a.Code != http.StatusConflict {
+		t.Errorf("a link to a domain that is leaving: %d %s", a.Code, a.Body)
+	}
+	h.Must(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=x", "")
+	refused("of a domain that is gone", good)
+	if !strings.Contains(h.Logged.String(), "no such set-up link") {
+		t.Errorf("the log does not tell of bad links: %s", h.Logged)
+	}
+}
+
+// Whoever has the link of a suspended tenant must not go on, and must know whom to ask.
+func TestLinksOfASuspendedTenantRest(t *testing.T) {
+	h := newHouse(t)
+	h.ChecksDNS(true)
+	good := h.Link(h.Claim("acme", "send.customer.example", "delegated").ID)
+	other := h.Link(h.Claim("globex", "send.customer.example", "delegated").ID)
+	h.Must(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
+	for _, call := range [][3]string{{"GET", "/v1/setup", ""}, {"POST", "/v1/setup/check", ""}, {"PUT", "/v1/setup/way", `{"mode":"cname"}`}} {
+		h.Tokens["link"] = good
+		if a := h.As("link", call[0], call[1], call[2]); a.Code != http.StatusForbidden || a.Problem.Code != api.CodeSuspended || !strings.Contains(a.Problem.Detail, "ask K") {
+			t.Errorf("%s %s: %d %s", call[0], call[1], a.Code, a.Body)
+		}
+	}
+	if a := h.Visit(other); a.Code != http.StatusOK {
+		t.Errorf("another tenant's link: %d %s", a.Code, a.Body)
+	}
+	h.Must(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":false}`)
+	if a := h.Visit(good); a.Code != http.StatusOK {
+		t.Errorf("after the tenant was resumed: %d %s", a.Code, a.Body)
+	}
+}
+
+func TestLinksEndWithinReason(t *testing.T) {
+	h := newHouse(t)
+	d := h.Live("acme", "send.customer.example")
+	for _, at := range []time.Time{h.Now, h.Now.Add(-time.Hour), h.Now.Add(91 * 24 * time.Hour), time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC)} {
+		if a := h.Ask("POST", "/v1/domains/"+d.ID+"/links", fmt.Sprintf(`{"expires_at":%q}`, at.UTC().Format(time.RFC3339))); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "expires_at" {
+			t.Errorf("%s: %d %s", at, a.Code, a.Body)
+		}
+	}
+	good := h.Link(d.ID)
+	h.NoKey = errors.New("no root secret")
+	if a := h.Visit(good); a.Code != http.StatusServiceUnavailable {
+		t.Errorf("without the key: %d %s", a.Code, a.Body)
+	}
+}
+
+func FuzzReadLink(f *testing.F) {
+	d := &state.Domain{ID: state.ID{1, 2, 3}, Tenant: "acme"}
+	f.Add(setup.SealLink([32]byte{1}, d, 1_800_000_000))
+	f.Add(strings.Repeat("a", setup.LinkLength))
+	f.Add(strings.Repeat("a", setup.LinkLength-8) + "\r\n======")
+	f.Fuzz(func(t *testing.T, text string) {
+		l, raw, ok := setup.ReadLink(text)
+		if !ok {
+			return
+		}
+		if setup.LinkText.EncodeToString(raw) != text || l.Ends < 0 {
+			t.Errorf("%q is read as %v", text, l)
+		}
+	})
+}
+
+// The domain and its link are two commands. If only the link was refused, the reply said no, and the domain was there all the same.
+func TestANodeWithAWrongClockAddsADomainWithALinkThatWorks(t *testing.T) {
+	const decade = 10 * 365 * 24 * time.Hour
+	for _, wrong := range []time.Duration{-decade, decade} {
+		h := newHouse(t)
+		h.Must(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Platform","address":"https://setup.platform.example"}`)
+		right := h.Now
+		h.SetTime(right.Add(wrong))
+		added := servertest.Read[api.AddedDomain](h, h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"customer.example"}`))
+		_, secret, _ := strings.Cut(string(added.SetupURL), "/s/")
+		another := servertest.Read[api.Link](h, h.Must(http.StatusCreated, "POST", "/v1/domains/"+added.ID+"/links", `{}`))
+		for after, want := range map[time.Duration]int{0: http.StatusOK, domains.LinkLife + time.Hour: http.StatusUnauthorized} {
+			h.SetTime(right.Add(after))
+			for i, secret := range []string{secret, string(another.Secret)} {
+				if a := h.Visit(secret); a.Code != want {
+					t.Errorf("link %d: the clock was wrong by %s; after %s: %d %s", i, wrong, after, a.Code, a.Body)
+				}
+			}
+		}
+	}
+}
+
+// passes lets time pass for this node and for the cluster.
+func (h *house) passes(d time.Duration) {
+	h.SetTime(h.Now.Add(d))
+	h.At += int64(d / time.Second)
+}

@@ -1,0 +1,173 @@
+package setup
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"strconv"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"authd/api"
+	"authd/cluster/material"
+	"authd/cluster/state"
+	"authd/cluster/state/nodes"
+	"authd/internal/apiserver/platform"
+	"authd/internal/apiserver/request"
+	"authd/internal/domainconnect"
+	"authd/keys"
+	"authd/zone"
+)
+
+// The key that signs links to customers' DNS providers is one of the platform's secrets. Its public key is in a
+// platform zone, where the same log entry puts it. A new key has another name there, and the last one stays: so links
+// that customers have open go on working.
+
+// connectSecret is the name of the secret.
+const connectSecret = "domain-connect"
+
+// connectKey is the secret, decrypted.
+type connectKey struct {
+	Provider string    `json:"provider"` // the platform's own domain
+	Zone     zone.Name `json:"zone"`     // the platform zone with the public key
+	Number   int       `json:"number"`   // it is in the name there
+	Public   string    `json:"public"`
+	Private  []byte    `json:"private"`
+}
+
+const (
+	connectTTL  = 300
+	maxProvider = 64 // characters, as the public repository of templates has it
+)
+
+// connectHost is the name of the public key, in the platform zone.
+func connectHost(number int) string { return "_dck" + strconv.Itoa(number) }
+
+func (k connectKey) view() api.DomainConnect {
+	return api.DomainConnect{Provider: k.Provider, Key: connectHost(k.Number) + "." + k.Zone.Host()}
+}
+
+func (h *oneClick) registerKey(to *request.Routes) {
+	tags := []string{"Platform"}
+	request.Add(to, huma.Operation{
+		OperationID: "domain-connect", Method: http.MethodGet, Path: "/v1/domain-connect", Tags: tags,
+		Summary: "How customers' DNS providers know the platform",
+	}, request.Reader, func(context.Context, *struct{}) (*struct{ Body api.DomainConnect }, error) {
+		k, err := h.connectKey()
+		if err != nil {
+			return nil, err
+		}
+		return &struct{ Body api.DomainConnect }{k.view()}, nil
+	})
+	request.Add(to, huma.Operation{
+		OperationID: "set-domain-connect", Method: http.MethodPut, Path: "/v1/domain-connect", Tags: tags,
+		Summary:     "Make a new key that signs links to customers' DNS providers",
+		Description: "Its public key is put into a platform zone. The last key stays there, and those before it go.",
+	}, request.Admin, h.setDomainConnect)
+}
+
+// connectKey decrypts the key. If there is none, the error is a problem.
+func (h *oneClick) connectKey() (connectKey, error) {
+	var k connectKey
+	plain, err := h.material.OpenSecret(connectSecret)
+	if errors.Is(err, material.ErrNoSecret) {
+		return k, request.NotFound("", "Domain Connect is not set up: authd settings --one-click YOUR-DOMAIN")
+	}
+	if err != nil {
+		return k, err
+	}
+	defer clear(plain)
+	if err := json.Unmarshal(plain, &k); err != nil {
+		return k, fmt.Errorf("reading the key of Domain Connect: %w", err)
+	}
+	return k, nil
+}
+
+func (h *oneClick) setDomainConnect(ctx context.Context, in *struct {
+	request.Wait
+	request.Reason
+	Body api.DomainConnect
+}) (*struct{ Body api.DomainConnect }, error) {
+	provider, err := request.Host("provider", in.Body.Provider)
+	if err != nil {
+		return nil, err
+	}
+	if len(provider.Host()) > maxProvider {
+		return nil, request.Invalid("provider", "%s is longer than %d characters", request.Bounded(provider.Host()), maxProvider)
+	}
+	done, err := h.AgainEach(ctx, in.Wait, 2)
+	if err == nil && !done {
+		err = h.newConnectKey(ctx, in.Wait, in.Reason.Reason, provider.Host())
+	}
+	if err != nil {
+		return nil, err
+	}
+	k, err := h.connectKey()
+	if err != nil {
+		return nil, err
+	}
+	return &struct{ Body api.DomainConnect }{k.view()}, nil
+}
+
+// newConnectKey makes a key and publishes it.
+func (h *oneClick) newConnectKey(ctx context.Context, w request.Wait, reason, provider string) error {
+	k := connectKey{Provider: provider, Number: 1}
+	last, err := h.connectKey()
+	if err == nil {
+		k.Number = last.Number + 1
+	} else if _, ok := errors.AsType[*request.Failure](err); !ok {
+		return err
+	}
+	for p := range request.From(ctx).Machine.Zones().Platforms() {
+		k.Zone = p.Apex
+		break
+	}
+	if k.Zone == "" {
+		return request.Problem(http.StatusConflict, api.CodeConflict, "", "there is no platform zone yet, where the key would be: add one first")
+	}
+	pair, err := keys.Generate(rand.Reader, keys.RSA2048)
+	if err != nil {
+		return fmt.Errorf("making a key for Domain Connect: %w", err)
+	}
+	k.Public, k.Private = pair.Payload(), pair.Compact()
+	texts, err := domainconnect.Texts(pair.Signer().Public())
+	if err != nil {
+		return err
+	}
+	set, err := connectRecord(k.Zone, k.Number, texts)
+	if err != nil {
+		return err
+	}
+	plain, err := json.Marshal(k)
+	if err != nil {
+		return err
+	}
+	defer clear(plain)
+	sealed, err := h.material.SealSecret(connectSecret, plain)
+	if err != nil {
+		return err
+	}
+	commands := []state.Command{nodes.PutSecret{Secret: sealed, Replace: true}, state.SetRecords{Apex: k.Zone, Sets: []zone.RRset{set}}}
+	if old, err := connectRecord(last.Zone, k.Number-2, nil); err == nil {
+		if p, ok := request.From(ctx).Machine.Zones().Platform(last.Zone); ok && platform.Holds(p.Records, old) {
+			commands = append(commands, state.SetRecords{Apex: last.Zone, Sets: []zone.RRset{old}})
+		}
+	}
+	if err := request.Try(request.From(ctx).Machine, commands); err != nil { // otherwise links would be signed with a key that is not published
+		return err
+	}
+	_, err = h.WriteAll(ctx, w, reason, commands...)
+	return err
+}
+
+// connectRecord is the RRset with the public key; without texts, what removes it.
+func connectRecord(apex zone.Name, number int, texts []string) (zone.RRset, error) {
+	owner, err := apex.Child(connectHost(number))
+	if err != nil || len(texts) == 0 {
+		return zone.RRset{Owner: owner, Type: zone.TypeTXT}, err
+	}
+	return zone.ParseRRset(owner, zone.TypeTXT, connectTTL, texts)
+}

@@ -1,0 +1,263 @@
+package setup_test
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/internal/apiserver/domains"
+	"authd/internal/apiserver/servertest"
+	"authd/internal/domainconnect"
+	"authd/zone"
+)
+
+// provider is the DNS provider of customer.example, who knows one template.
+type provider struct {
+	*domainconnect.Provider
+	known api.Template
+	added []api.Record
+}
+
+func (h *house) provider() *provider {
+	p := &provider{}
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { p.ServeHTTP(w, r) }))
+	h.Cleanup(s.Close)
+	h.DNS.Texts = func(name string) []string {
+		if name == "_domainconnect.customer.example" {
+			return []string{strings.TrimPrefix(s.URL, "http://")}
+		}
+		return nil
+	}
+	p.Provider = &domainconnect.Provider{
+		Name: "Example DNS", URL: s.URL, Zone: "customer.example",
+		Template: func(_ context.Context, path string) (api.Template, bool) {
+			return p.known, strings.HasSuffix(path, "/"+p.known.ProviderID+"/services/"+p.known.ServiceID)
+		},
+		// TXT is what our own name servers answer.
+		TXT: func(_ context.Context, name string) (texts []string, err error) {
+			for _, r := range h.served("p-dns.test") {
+				if r.Name == name && r.Type == "TXT" {
+					for _, v := range r.Values {
+						texts = append(texts, strings.Trim(v, `"`))
+					}
+				}
+			}
+			return texts, nil
+		},
+		Add: func(records []api.Record) error { p.added = append(p.added, records...); return nil },
+	}
+	return p
+}
+
+// served is what DNS answers for a platform zone, with whole names.
+func (h *house) served(apex string) (all []api.RecordRR) {
+	for _, r := range servertest.Read[api.RecordList](h, h.Must(http.StatusOK, "GET", "/v1/zones/"+apex+"/records?served=true", "")).Items {
+		r.Name = strings.TrimSuffix(r.Name, ".")
+		all = append(all, r)
+	}
+	return all
+}
+
+func TestOneClickAddsTheRecords(t *testing.T) {
+	h := newHouse(t)
+	h.ChecksDNS(true)
+	p := h.provider()
+	for i, mode := range []string{"delegated", "cname"} {
+		d := h.Claim("acme", "send.customer.example", mode)
+		h.Must(map[int]int{0: http.StatusNotFound, 1: http.StatusOK}[i], "GET", "/v1/domain-connect", "")
+		if i == 0 {
+			h.Must(http.StatusNotFound, "GET", "/v1/domains/"+d.ID+"/one-click", "")
+		}
+		h.Must(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
+		if o := h.OneClick(d); o.URL != "" || !strings.Contains(o.Detail, "Example DNS does not have the template acme.example.mail-") {
+			t.Errorf("%s: %+v", mode, o)
+		}
+		p.known = servertest.Read[api.Template](h, h.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/template", ""))
+		before := h.OneClick(d)
+		h.Must(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`) // a new key
+		for _, link := range []string{before.URL, h.OneClick(d).URL} {
+			p.added = nil
+			r, err := http.PostForm(link, url.Values{"agree": {"yes"}})
+			if err == nil {
+				r.Body.Close()
+			}
+			var got, want []string
+			for _, r := range p.added {
+				got = append(got, fmt.Sprint(r.Name, r.Type, r.Value))
+			}
+			for _, r := range d.Records {
+				want = append(want, fmt.Sprint(r.Name, r.Type, r.Value))
+			}
+			if !slices.Equal(got, want) || len(want) < 2 {
+				t.Errorf("%s: %s added %q, not %q", mode, link, got, want)
+			}
+		}
+	}
+}
+
+func TestOneClickIsNotOfferedWhereItWouldDeleteSomething(t *testing.T) {
+	h := newHouse(t)
+	h.ChecksDNS(true)
+	h.provider()
+	h.Must(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
+	d := h.Claim("acme", "send.customer.example", "delegated")
+	h.DNS.NS = []zone.Name{servertest.MustName("ns1.other.example")}
+	if o := h.OneClick(d); o.URL != "" || !strings.Contains(o.Detail, "would delete the records at send.customer.example") {
+		t.Errorf("%+v", o)
+	}
+}
+
+// The platform signs where the customer comes back to, so nobody may choose a stranger's page.
+func TestCustomersComeBackToKnownPagesAlone(t *testing.T) {
+	h := newHouse(t)
+	h.ChecksDNS(true)
+	h.provider()
+	h.Must(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
+	h.Must(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Acme","color":"#1d56c9","address":"https://setup.acme.example","return":"https://www.acme.example/mail"}`)
+	h.Must(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"frames":["https://crm.initech.example:8443"]}`)
+	h.Must(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"frames":["https://globex.example"]}`)
+	d := h.Claim("acme", "send.customer.example", "delegated")
+	for address, want := range map[string]int{
+		"": http.StatusOK, "https://setup.acme.example/done?x=1": http.StatusOK, "https://www.acme.example/": http.StatusOK, "https://crm.initech.example:8443/x": http.StatusOK,
+		"https://globex.example/":               http.StatusUnprocessableEntity, // another tenant's
+		"https://crm.initech.example/":          http.StatusUnprocessableEntity,
+		"http://www.acme.example/":              http.StatusUnprocessableEntity,
+		"https://www.acme.example.evil.test/":   http.StatusUnprocessableEntity,
+		"https://www.acme.example@evil.test/":   http.StatusUnprocessableEntity,
+		"https://evil.test\\@www.acme.example/": http.StatusUnprocessableEntity,
+		"//www.acme.example/":                   http.StatusUnprocessableEntity,
+		"javascript:alert(1)":                   http.StatusUnprocessableEntity,
+	} {
+		if a := h.Ask("GET", "/v1/domains/"+d.ID+"/one-click?return="+url.QueryEscape(address), ""); a.Code != want || want != http.StatusOK && a.Problem.Field != "return" {
+			t.Errorf("%q: %d %s", address, a.Code, a.Body)
+		}
+	}
+}
+
+// The customer's DNS says where their provider is. Why nobody answers there may name what only the nodes see.
+func TestNobodyReadsWhereAProviderLed(t *testing.T) {
+	h := newHouse(t)
+	h.ChecksDNS(true)
+	h.provider()
+	h.Must(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
+	d := h.Claim("acme", "send.customer.example", "delegated")
+	said := map[string]bool{}
+	for _, at := range []string{"127.0.0.1:1", "10.1.2.3", "localhost", "db.corp.example", "none.invalid", "a b"} {
+		h.DNS.Texts = func(name string) []string {
+			if name == "_domainconnect.customer.example" {
+				return []string{at}
+			}
+			return nil
+		}
+		o := h.OneClick(d)
+		if said[o.Detail] = true; o.URL != "" || strings.Contains(o.Detail, at) {
+			t.Errorf("%s: %+v", at, o)
+		}
+	}
+	if len(said) != 1 || !strings.Contains(h.Logged.String(), "127.0.0.1:1") {
+		t.Errorf("it says %v, and the operator reads %s", said, h.Logged)
+	}
+}
+
+func TestKeysOfLinksAreReplacedWithoutAGap(t *testing.T) {
+	h := newHouse(t)
+	for i := range 4 {
+		got := servertest.Read[api.DomainConnect](h, h.Must(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"Acme.example"}`))
+		if got.Provider != "acme.example" || got.Key != fmt.Sprintf("_dck%d.p-dns.test", i+1) {
+			t.Errorf("%+v", got)
+		}
+		var names []string
+		for _, r := range h.served("p-dns.test") {
+			if strings.HasPrefix(r.Name, "_dck") {
+				names = append(names, r.Name)
+			}
+		}
+		if want := []string{fmt.Sprintf("_dck%d.p-dns.test", i), got.Key}; !slices.Equal(names, want[min(1, max(0, 1-i)):]) {
+			t.Errorf("DNS has the keys %q, not %q", names, want)
+		}
+	}
+	for _, bad := range []string{`{}`, `{"provider":""}`, `{"provider":"acme"}`, `{"provider":"a b.example"}`, `{"provider":"` + strings.Repeat("a", 60) + `.example"}`} {
+		h.Must(http.StatusUnprocessableEntity, "PUT", "/v1/domain-connect", bad)
+	}
+	for _, scope := range []string{"read", "tenant:acme", "signer"} {
+		if a := h.As(scope, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`); a.Code != http.StatusForbidden {
+			t.Errorf("%s: %d", scope, a.Code)
+		}
+	}
+}
+
+// The first page that a customer opens must be the final one: it has the link to the DNS provider. The link comes back whenever records
+// are missing.
+func TestSetUpPageOffersOneClick(t *testing.T) {
+	h := newHouse(t)
+	h.ChecksDNS(true)
+	p := h.provider()
+	h.Must(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
+	h.Must(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Acme","color":"#1d56c9","address":"https://setup.acme.example"}`)
+	p.known = servertest.Read[api.Template](h, h.Must(http.StatusOK, "GET", "/v1/domains/"+h.Claim("acme", "send.globex.example", "delegated").ID+"/template", ""))
+	if p.known.ProviderName != "Acme" || p.known.SyncRedirectDomain != "setup.acme.example" {
+		t.Errorf("%+v", p.known)
+	}
+	// The tenant has asked so much a moment ago that the pre-flight has to wait. It begins as soon as it may, not half a minute later.
+	acme, _ := h.Machine().Accounts().Tenant("acme")
+	hourly := domains.QuestionsForChange * acme.ChangeLimit()
+	h.Handler.Limits().Spend(domains.QuestionsOf+"acme", hourly, 700, false, h.Now)
+	time.AfterFunc(100*time.Millisecond, func() { h.Handler.Limits().Owe(domains.QuestionsOf, domains.QuestionsForChange, acme, -700) })
+	d := h.Claim("acme", "send.customer.example", "delegated")
+	secret := h.Link(d.ID)
+	page := func() string {
+		t.Helper()
+		r := httptest.NewRequest(http.MethodGet, "/v1/setup", nil)
+		r.Header.Set("Authorization", "Bearer "+secret)
+		r.Header.Set("Accept-Language", "de-AT, en;q=0.5")
+		return servertest.Read[api.Setup](h, h.Send(r)).OneClick
+	}
+	for began := time.Now(); page() == "" && time.Since(began) < time.Minute; {
+		time.Sleep(10 * time.Millisecond)
+	}
+	if u, err := url.Parse(page()); err != nil || u.Query().Get("redirect_uri") != "https://setup.acme.example/s/"+secret+"/back?language=de" {
+		t.Errorf("the first page: %s %v", u, err)
+	}
+	id, _ := state.ParseID(d.ID)
+	for _, c := range []struct {
+		name    string
+		status  state.RecordStatus
+		offered bool
+	}{
+		{"the records are there", state.Found, false},
+		{"they were deleted", state.Missing, true},
+		{"they are there again", state.Found, false},
+		{"somebody changed them", state.Wrong, true},
+	} {
+		news := state.NoteDNSCheck{ID: id, Reach: 2, Records: []state.SeenRecord{{Status: c.status, Proves: c.status == state.Found}}}
+		h.Apply(news)
+		if offered := page() != ""; offered != c.offered {
+			t.Errorf("%s: one click is offered: %t", c.name, offered)
+		}
+	}
+}
+
+// These requests write several commands. If the cluster refuses one of them, the others must not stay.
+func TestARefusedRequestOfSeveralCommandsChangesNothing(t *testing.T) {
+	h := newHouse(t)
+	h.Live("acme", "send.notify.example")
+	h.Ask("PUT", "/v1/zones/p-dns.test/records/_dck1/CNAME", `{"ttl":300,"values":["elsewhere.example."]}`)
+	for _, r := range [][3]string{
+		{"PUT", "/v1/domain-connect", `{"provider":"acme.example"}`},
+		{"PATCH", "/v1/cluster/settings", `{"brand":"a b","rewrite_below":"send.notify.example"}`},
+		{"POST", "/v1/domains", `{"tenant":"acme","tenant_name":"a\u0007","from":"customer.example"}`},
+	} {
+		before := h.Machine().Index()
+		if a := h.Ask(r[0], r[1], r[2]); a.Code/100 != 4 || h.Machine().Index() != before {
+			t.Errorf("%s %s: %d %s; the log went from %d to %d", r[0], r[1], a.Code, a.Body, before, h.Machine().Index())
+		}
+	}
+}

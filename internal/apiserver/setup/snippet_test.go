@@ -1,0 +1,61 @@
+package setup_test
+
+import (
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+
+	"authd/api"
+	"authd/internal/apiserver/servertest"
+)
+
+// Whoever imports the text into a zone has the records that authd asks for, and no others.
+func TestSnippetOfAZoneFileHasTheRecords(t *testing.T) {
+	h := newHouse(t)
+	for _, mode := range []string{"delegated", "cname"} {
+		d := h.Claim("acme", "send.initech.example", mode)
+		text := servertest.Read[api.Snippet](h, h.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet?format=zone", "")).Text
+		var got, want []string
+		for line := range strings.Lines(text) {
+			if f := strings.SplitN(strings.Join(strings.Fields(line), " "), " ", 5); len(f) == 5 && !strings.HasPrefix(line, ";") {
+				got = append(got, strings.TrimSuffix(f[0], ".")+" "+f[3]+" "+f[4])
+			}
+		}
+		for _, r := range d.Records {
+			want = append(want, r.Name+" "+r.Type+" "+r.Value)
+		}
+		slices.Sort(got)
+		slices.Sort(want)
+		if !slices.Equal(got, want) || len(want) < 2 {
+			t.Errorf("%s: the text has\n%s\nnot\n%s", mode, strings.Join(got, "\n"), strings.Join(want, "\n"))
+		}
+	}
+}
+
+func TestSnippetsAreForWhoSeesTheDomain(t *testing.T) {
+	h := newHouse(t)
+	id := h.Claim("acme", "send.initech.example", "delegated").ID
+	for scope, status := range map[string]int{"read": 200, "tenant:acme": 200, "tenant:globex": 404, "signer": 403, "backup": 403} {
+		if a := h.As(scope, "GET", "/v1/domains/"+id+"/snippet", ""); a.Code != status {
+			t.Errorf("%s: %d, not %d: %s", scope, a.Code, status, a.Body)
+		}
+	}
+	h.Must(http.StatusUnprocessableEntity, "GET", "/v1/domains/"+id+"/snippet?format=bind", "")
+}
+
+func TestStepsAreInTheLanguageOfTheTenant(t *testing.T) {
+	h := newHouse(t)
+	d := h.Claim("acme", "send.initech.example", "delegated")
+	for _, step := range [][3]string{
+		{"", "", "Let K send"}, {"", "?language=fr", "Autoriser K"}, {"de", "", "Erlauben Sie K"}, {"de", "?language=en", "Let K send"},
+	} {
+		h.Must(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"language":"`+step[0]+`"}`)
+		if text := servertest.Read[api.Snippet](h, h.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet"+step[1], "")).Text; !strings.HasPrefix(text, step[2]) {
+			t.Errorf("%v: %s", step, text)
+		}
+	}
+	if a := h.Ask("GET", "/v1/domains/"+d.ID+"/snippet?language=tlh", ""); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "language" {
+		t.Errorf("%d %s", a.Code, a.Body)
+	}
+}

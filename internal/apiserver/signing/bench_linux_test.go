@@ -1,0 +1,307 @@
+package signing_test
+
+import (
+	"bufio"
+	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"fmt"
+	"io"
+	"log/slog"
+	"math/big"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"authd/cluster"
+	"authd/cluster/fairqueue"
+	"authd/cluster/state"
+	"authd/cluster/state/accounts"
+	"authd/cluster/state/zones"
+	"authd/internal/apiserver"
+	"authd/internal/apiserver/listen"
+	"authd/internal/apiserver/servertest"
+	"authd/internal/webhook"
+	"authd/keys"
+	"authd/keys/keystest"
+	"authd/zone"
+)
+
+// signerNode is a node of a cluster of one, with a domain that signs and the secret of a
+// mail server's token. Nothing of it is a fake: journal and key usage are on its disk.
+func signerNode(b *testing.B) (n *cluster.Node, secret string, c *tls.Config) {
+	b.Helper()
+	must := func(err error) {
+		b.Helper()
+		if err != nil {
+			b.Fatal(err)
+		}
+	}
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	must(err)
+	template := &x509.Certificate{SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "node-1"}, DNSNames: []string{"node-1"},
+		NotAfter: time.Now().Add(time.Hour), IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageDigitalSignature}
+	der, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
+	must(err)
+	root, err := x509.ParseCertificate(der)
+	must(err)
+	pool := x509.NewCertPool()
+	pool.AddCert(root)
+	c = &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}, RootCAs: pool, ClientCAs: pool,
+		ClientAuth: tls.RequireAndVerifyClientCert, MinVersion: tls.VersionTLS13}
+	n, err = cluster.Open(cluster.Config{
+		ID: "node-1", DataDir: b.TempDir(), Bind: "127.0.0.1:0", Bootstrap: []cluster.Member{{ID: "node-1", Address: "127.0.0.1:1", Voter: true}},
+		TLS: c, KEKs: keys.NewMemoryKEKs([32]byte{1}), Source: keystest.Source(), Logger: slog.New(slog.DiscardHandler), Now: time.Now, Random: rand.Reader,
+	})
+	must(err)
+	must(n.Start())
+	b.Cleanup(func() { n.Close(context.Background()) })
+	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	defer cancel()
+	for n.Leader() == "" && ctx.Err() == nil {
+		time.Sleep(10 * time.Millisecond)
+	}
+	domain, platform := benchName(b, "customer.example"), benchName(b, "p-dns.example")
+	id, err := n.Material.NewID()
+	must(err)
+	active, _, err := n.Material.FirstKeys(ctx, fairqueue.Flow{Share: "acme"}, id, keys.Slots, []keys.Algorithm{keys.RSA2048})
+	must(err)
+	secret = "authd_" + strings.Repeat("a", 43)
+	found := state.NoteDNSCheck{ID: id, Records: make([]state.SeenRecord, 5)} // three keys, bounces and links
+	for i := range found.Records {
+		found.Records[i] = state.SeenRecord{Status: state.Found, Proves: i < 3}
+	}
+	for _, command := range []state.Command{
+		state.SetSettings{Settings: state.Settings{ClusterID: "bench"}},
+		zones.PutPlatform{Apex: platform, Contact: platform},
+		zones.PutPool{ID: "default", Spec: zones.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: keys.DefaultPolicy()}},
+		accounts.AddTenant{ID: "acme", Name: "Acme"},
+		state.AddDomain{ID: id, Name: domain, Mode: zone.CNAME, Tenant: "acme", Pool: "default", Registrable: domain, Active: active},
+		accounts.AddAccessToken{Access: accounts.AccessToken{ID: "mta", Hash: sha256.Sum256([]byte(secret)), Scope: accounts.ScopeSigner, ChecksFrom: true}},
+		found,
+	} {
+		results, _, err := n.Propose(ctx, cluster.Actor{ID: "bench"}, command)
+		must(err)
+		if results[0].Refusal != nil {
+			b.Fatalf("%T: %v", command, results[0].Refusal)
+		}
+	}
+	return n, secret, c
+}
+
+func benchName(b *testing.B, text string) zone.Name {
+	b.Helper()
+	n, err := zone.ParseHost(text)
+	if err != nil {
+		b.Fatal(err)
+	}
+	return n
+}
+
+func signerHandler(b *testing.B) (h *apiserver.Handler, secret string, c *tls.Config) {
+	b.Helper()
+	n, secret, c := signerNode(b)
+	h, err := apiserver.New(apiserver.Config{Replica: n, Members: n.Members, Serving: n.Serving, Certificates: n.Certificates, Snapshots: n.Backups, Reads: n.Reads, Material: n.Material, Signatures: noSignatures{}, Usage: n.Usage, Leader: noLeader{}, Logger: slog.New(slog.DiscardHandler), NodeID: "node-1",
+		Now: time.Now, Words: servertest.AllWords(b), Webhooks: apiserver.NewWebhooks(webhook.New(nil, time.Now), n.Material.DerivedKey, time.Now)})
+	if err != nil {
+		b.Fatal(err)
+	}
+	return h, secret, c
+}
+
+type (
+	noSignatures struct{ apiserver.Signatures }
+	noLeader     struct{ apiserver.Leader }
+)
+
+// nowhere is a reply that nobody reads.
+type nowhere struct {
+	header http.Header
+	status int
+}
+
+func (w *nowhere) Header() http.Header         { return w.header }
+func (w *nowhere) WriteHeader(status int)      { w.status = status }
+func (w *nowhere) Write(p []byte) (int, error) { return len(p), nil }
+
+// BenchmarkSignerRequest is what GET /v1/dkim/{domain} costs the handler, with the journal,
+// the key usage and the state of a real node, without HTTP and TLS.
+func BenchmarkSignerRequest(b *testing.B) {
+	h, secret, _ := signerHandler(b)
+	r, err := http.NewRequest("GET", signerPath, nil)
+	if err != nil {
+		b.Fatal(err)
+	}
+	r.RemoteAddr, r.RequestURI = "192.0.2.7:1234", r.URL.Path
+	r.Header.Set("X-Vault-Token", secret)
+	b.ReportAllocs()
+	before := used(b, syscall.RUSAGE_SELF)
+	for b.Loop() {
+		w := &nowhere{header: http.Header{}}
+		h.ServeHTTP(w, r)
+		if w.status != http.StatusOK {
+			b.Fatalf("status %d", w.status)
+		}
+	}
+	report(b, used(b, syscall.RUSAGE_SELF)-before)
+}
+
+// BenchmarkSignerRequestOverTLS is the same over HTTP/1.1 and TLS 1.3 on loopback. Another process asks, on connections that
+// are kept, with a request under way on each. Only this process counts.
+func BenchmarkSignerRequestOverTLS(b *testing.B) {
+	if to := os.Getenv(askEnv); to != "" {
+		askForKeys(b, to)
+		return
+	}
+	h, secret, c := signerHandler(b)
+	askOverTLS(b, h, secret, c)
+}
+
+// BenchmarkEmptyRequestOverTLS is what Go's HTTP server, TLS and the kernel cost alone: the handler sends as many bytes, and
+// does nothing else.
+func BenchmarkEmptyRequestOverTLS(b *testing.B) {
+	h, secret, c := signerHandler(b)
+	r := httptest.NewRequest(http.MethodGet, signerPath, nil)
+	r.Header.Set("X-Vault-Token", secret)
+	w := httptest.NewRecorder()
+	h.ServeHTTP(w, r)
+	text := w.Body.Bytes()
+	askOverTLS(b, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Length", strconv.Itoa(len(text)))
+		_, _ = w.Write(text)
+	}), secret, c)
+}
+
+const (
+	askEnv     = "AUTHD_BENCH_ASK" // address, number of requests, token
+	signerPath = "/v1/dkim/customer.example"
+)
+
+// askOverTLS lets another process ask b.N times.
+func askOverTLS(b *testing.B, h http.Handler, secret string, c *tls.Config) {
+	b.Helper()
+	s, _ := listenTLS(b, h, c)
+	client := exec.Command(os.Args[0], "-test.run=^$", "-test.bench=^BenchmarkSignerRequestOverTLS$", "-test.benchtime=1x", "-test.cpu=1")
+	client.Env = append(os.Environ(), fmt.Sprintf("%s=%s %d %s", askEnv, s.Addresses()[0], b.N, secret))
+	client.Stderr = os.Stderr
+	out, err := client.StdoutPipe()
+	if err != nil {
+		b.Fatal(err)
+	}
+	if err := client.Start(); err != nil {
+		b.Fatal(err)
+	}
+	lines := bufio.NewScanner(out)
+	for lines.Scan() && lines.Text() != "connected" {
+	}
+	b.ResetTimer()
+	before := used(b, syscall.RUSAGE_SELF)
+	for lines.Scan() && lines.Text() != "done" {
+	}
+	b.StopTimer()
+	report(b, used(b, syscall.RUSAGE_SELF)-before)
+	if _, err := io.Copy(io.Discard, out); err != nil {
+		b.Fatal(err)
+	}
+	if err := client.Wait(); err != nil {
+		b.Fatal(err)
+	}
+}
+
+// askForKeys is the other process.
+func askForKeys(b *testing.B, to string) {
+	var address, secret string
+	var n int
+	if _, err := fmt.Sscan(to, &address, &n, &secret); err != nil {
+		b.Fatal(err)
+	}
+	var conns [32]*tls.Conn
+	var in [len(conns)]*bufio.Reader
+	request := []byte("GET " + signerPath + " HTTP/1.1\r\nHost: node-1\r\nX-Vault-Token: " + secret + "\r\n\r\n")
+	one := func(i int) {
+		if _, err := conns[i].Write(request); err != nil {
+			b.Fatal(err)
+		}
+	}
+	for i := range conns {
+		conn, err := tls.Dial("tcp", address, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"http/1.1"}}) // it is on loopback
+		if err != nil {
+			b.Fatal(err)
+		}
+		defer conn.Close()
+		conns[i], in[i] = conn, bufio.NewReaderSize(conn, 16<<10)
+		one(i)
+		skipReply(b, in[i])
+	}
+	fmt.Println("\nconnected")
+	for asked := range n {
+		i := asked % len(conns)
+		if asked >= len(conns) {
+			skipReply(b, in[i])
+		}
+		one(i)
+	}
+	for i := range min(n, len(conns)) {
+		skipReply(b, in[i])
+	}
+	fmt.Println("\ndone")
+}
+
+// report gives processor time: other than the time of the clock it does not depend on what
+// else the machine does.
+func report(b *testing.B, cost time.Duration) {
+	b.ReportMetric(float64(cost.Nanoseconds())/1000/float64(b.N), "cpu-µs/op")
+}
+
+func used(b *testing.B, who int) time.Duration {
+	var u syscall.Rusage
+	if err := syscall.Getrusage(who, &u); err != nil {
+		b.Fatal(err)
+	}
+	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
+}
+
+func skipReply(b *testing.B, in *bufio.Reader) {
+	reply, err := http.ReadResponse(in, nil)
+	if err != nil || reply.StatusCode != http.StatusOK {
+		b.Fatalf("%+v, %v", reply, err)
+	}
+	if _, err := io.Copy(io.Discard, reply.Body); err != nil {
+		b.Fatal(err)
+	}
+}
+
+func listenTLS(b *testing.B, h http.Handler, c *tls.Config) (*listen.Server, *x509.CertPool) {
+	b.Helper()
+	key, err := x509.MarshalPKCS8PrivateKey(c.Certificates[0].PrivateKey)
+	if err != nil {
+		b.Fatal(err)
+	}
+	dir := b.TempDir()
+	for name, block := range map[string]*pem.Block{"cert": {Type: "CERTIFICATE", Bytes: c.Certificates[0].Certificate[0]}, "key": {Type: "PRIVATE KEY", Bytes: key}} {
+		if err := os.WriteFile(filepath.Join(dir, name), pem.EncodeToMemory(block), 0o600); err != nil {
+			b.Fatal(err)
+		}
+	}
+	s, err := listen.Open(listen.Config{Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, CertFile: filepath.Join(dir, "cert"),
+		KeyFile: filepath.Join(dir, "key"), Handler: h, Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		b.Fatal(err)
+	}
+	b.Cleanup(func() { s.Close(context.Background()) })
+	return s, c.RootCAs
+}

@@ -1,0 +1,381 @@
+package signing
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"net/http"
+	"regexp"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/cluster/state/accounts"
+	"authd/internal/apiserver/platform"
+	"authd/internal/apiserver/request"
+	"authd/internal/dnscheck"
+	"authd/keys"
+	"authd/zone"
+)
+
+// Some mail vendors sign with keys of their own, and say which records they want in DNS. The vendor's agent brings these records, and authd
+// publishes them in the customer's delegated domain. Customers with CNAMEs have *._domainkey for the key, whatever its selector.
+//
+// Whoever can publish a key can sign for the customer. So the agent's token can publish only the records in ownRecords, in the pools that it is for.
+// If it changes the keys of unusually many domains, all further changes wait until staff allow them. It never removes the last key of a domain.
+
+// ownRecord is a kind of record that a mail vendor wants.
+type ownRecord struct {
+	name  *regexp.Regexp // relative to the domain
+	kind  zone.Type
+	value string // empty: a DKIM key
+}
+
+// ownRecords are the records of each vendor that signs with its own keys, as its documentation has them.
+var ownRecords = map[string][]ownRecord{
+	"postmark": {
+		{regexp.MustCompile(`^[0-9]{14}pm\._domainkey$`), zone.TypeTXT, ""},
+		{regexp.MustCompile(`^pm-bounces$`), zone.TypeCNAME, "pm.mtasv.net."},
+	},
+}
+
+// OwnKeys says whether a mail vendor signs with keys of its own.
+func OwnKeys(vendor string) bool { return ownRecords[vendor] != nil }
+
+// VendorsWithKeys are the mail vendors that do, in order.
+func VendorsWithKeys() []string { return slices.Sorted(maps.Keys(ownRecords)) }
+
+const (
+	// usualKeys is for how many registered domains a node takes new keys from a token within a day, or removes some, before staff have to allow more. With many
+	// domains in the token's pools, it is one in usualShare.
+	usualKeys, usualShare = 100, 50
+	keysDay               = 24 * time.Hour
+)
+
+// vendorRecords publishes what mail vendors want.
+type vendorRecords struct {
+	*request.Writer
+	customers dnscheck.Prober // nil: this node cannot ask
+	now       func() time.Time
+
+	mu    sync.Mutex                   // guards what follows
+	since time.Time                    // when the count began
+	keyed map[string]map[keyedFor]bool // by token: for whom it changed keys
+}
+
+func (h *vendorRecords) Register(to *request.Routes) {
+	request.Add(to, huma.Operation{
+		OperationID: "put-vendor-records", Method: http.MethodPut, Path: "/v1/signers/{name}/records/{domain}", Tags: []string{"Signing"},
+		Summary: "Publish the records that a mail vendor wants for a domain",
+		Description: "For a token with the scope vendor:postmark. It takes only names and types that Postmark's documentation has. Other records of the domain stay. " +
+			"For a customer with CNAMEs, it publishes one key, through *._domainkey, and no other record. " +
+			"With wait=served, the reply comes when every serving node answers with the records, even if authd had them already.",
+	}, request.VendorAgent, h.put)
+	request.Add(to, huma.Operation{
+		OperationID: "drop-vendor-records", Method: http.MethodDelete, Path: "/v1/signers/{name}/records/{domain}", Tags: []string{"Signing"},
+		Summary: "Remove the records of a mail vendor from a domain",
+	}, request.Admin, h.drop)
+	request.Add(to, huma.Operation{
+		OperationID: "allow-vendor-keys", Method: http.MethodPost, Path: "/v1/signers/{name}/allow", Tags: []string{"Signing"},
+		Summary: "Let a mail vendor's agent publish any number of new keys for a day",
+	}, request.Admin, h.allow)
+}
+
+// VendorPath names a mail vendor and a domain.
+type VendorPath struct {
+	Name   string `path:"name" maxLength:"64" example:"postmark"`
+	Domain string `path:"domain" maxLength:"254" example:"mail.customer.example"`
+}
+
+func (h *vendorRecords) put(ctx context.Context, in *struct {
+	VendorPath
+	request.Wait
+	Body api.VendorRecords
+}) (*struct{}, error) {
+	req := request.From(ctx)
+	if p := request.CheckSignerName("name", in.Name); p != nil {
+		return nil, p
+	}
+	if req.Who.Scope != accounts.ScopeVendor {
+		return nil, request.Forbidden("", "this is for a mail vendor's agent, whose token has a scope such as vendor:postmark. To set other records: PUT /v1/domains/{domain}/records/{name}/{type}")
+	}
+	if err := req.Renew(h.Replica.Machine(), h.now()); err != nil {
+		return nil, err
+	}
+	if err := speaksForVendor(req, in.Name, req.Who.Token.Vendor); err != nil {
+		return nil, err
+	}
+	d, err := signedFor(req, in.Domain)
+	if err != nil {
+		return nil, err
+	}
+	own := ownRecords[req.Who.Token.Vendor]
+	sets, risky, err := changedRecords(d, own, in.Body.Items)
+	if err != nil {
+		return nil, err
+	}
+	if d.Mode == zone.CNAME {
+		return nil, h.putBehind(ctx, in.Wait, in.Name, d, in.Body.Items)
+	}
+	if takesLastKey(d, own, sets) {
+		return nil, request.Forbidden("items", "without this key, receivers refuse all mail from %s: bring the next one first. If you have left the vendor, an admin removes its keys: authd signer forget %s", d.Name.Host(), in.Name)
+	}
+	if len(sets) == 0 { // another node may still lack them
+		return nil, h.WaitServed(ctx, in.Wait, req.Machine.Index(), questionsFor(d, in.Body.Items)...)
+	}
+	if risky {
+		if err := h.mayChangeKey(ctx, in.Name, d); err != nil {
+			return nil, err
+		}
+	}
+	_, err = h.Write(ctx, in.Wait, "the mail vendor "+in.Name+" wants it", state.SetRecords{Domain: d.ID, Sets: sets})
+	return nil, err
+}
+
+// putBehind publishes the key of a mail vendor behind the customer's *._domainkey. That answers any selector with one key. Vendors name the key
+// that signs first. If somebody has the vendor make another one, the vendor wants to see it before it signs with it. So the first key stays, and
+// goes on signing, for as long as the vendor names it.
+func (h *vendorRecords) putBehind(ctx context.Context, w request.Wait, vendor string, d *state.Domain, items []api.VendorRecord) error {
+	var texts, selectors []string
+	for _, item := range items {
+		if _, err := keys.ParsePublic(item.Value); item.Type == zone.TypeTXT.String() && err == nil {
+			texts, selectors = append(texts, item.Value), append(selectors, item.Name) // as it is: the vendor may compare the text
+		}
+	}
+	if len(texts) == 0 {
+		return nil
+	}
+	records := d.CustomerRecords()
+	at := slices.IndexFunc(records, func(r state.Record) bool { return r.Wildcard })
+	if at < 0 {
+		return request.Problem(http.StatusConflict, api.CodeConflict, "domain", "%s chooses the selector itself, and the customer has CNAMEs for other ones: have the customer delegate a name", vendor)
+	}
+	r, ring := records[at], d.Ring()
+	if has, err := dnscheck.Has(ctx, h.customers, request.From(ctx).Machine, d, r, selectors[0]); err == nil && !has {
+		return request.Problem(http.StatusConflict, api.CodeConflict, "domain", "the customer's DNS lacks the record %s CNAME %s, through which %s finds its key", r.Added().Host(), r.Value, vendor)
+	}
+	switch k, used := ring.BySelector(d.SlotLabel(r)); {
+	case used && k.PublicOnly && k.Stage != keys.Revoked && slices.Contains(texts, k.Payload):
+		return h.WaitServed(ctx, w, request.From(ctx).Machine.Index(), zone.Question{Name: r.Target, Type: zone.TypeTXT})
+	case used && k.PublicOnly && k.Stage != keys.Revoked: // the vendor has forgotten it
+		if err := h.mayChangeKey(ctx, vendor, d); err != nil {
+			return err
+		}
+		if _, err := h.Write(ctx, w, "the mail vendor "+vendor+" has another key", state.RevokeKey{Domain: d.ID, Selector: k.Selector}); err != nil {
+			return err
+		}
+	case used && k.Stage == keys.Active:
+		return request.Problem(http.StatusConflict, api.CodeConflict, "domain", "authd's own key signs at the selector where %s needs its key: authd rotate %s, and wait until the old key is revoked", vendor, d.Name.Host())
+	}
+	if err := h.mayChangeKey(ctx, vendor, d); err != nil {
+		return err
+	}
+	public, err := keys.ParsePublic(texts[0])
+	if err != nil {
+		return request.Invalid("items", "%s", err)
+	}
+	_, err = h.Write(ctx, w, "the mail vendor "+vendor+" wants it", state.BringKey{Domain: d.ID, Material: keys.Material{
+		Algorithm: public.Algorithm, Selector: d.SlotLabel(r), Payload: texts[0], PublicOnly: true, Imported: true,
+	}})
+	return err
+}
+
+// signedFor finds the domain with a name in the pools of a vendor's token.
+func signedFor(r *request.Request, text string) (*state.Domain, error) {
+	n, err := request.Host("domain", text)
+	if err != nil {
+		return nil, err
+	}
+	if d := r.Machine.BestSigner(n, r.Who.MadeFor); d != nil && d.Name == n {
+		return d, nil
+	}
+	return nil, request.NotFound("domain", "there is no verified domain %q in the pools of this token", n.Host())
+}
+
+// takesLastKey says whether a change leaves a domain without any key of its vendor.
+func takesLastKey(d *state.Domain, own []ownRecord, sets []zone.RRset) bool {
+	isKey := func(s zone.RRset) bool {
+		return len(s.Data) > 0 && slices.ContainsFunc(own, func(r ownRecord) bool { return r.value == "" && r.is(s, d) })
+	}
+	stays := func(s zone.RRset) bool { return isKey(s) && !platform.Holds(sets, s) }
+	return slices.ContainsFunc(d.Records, isKey) && !slices.ContainsFunc(d.Records, stays) && !slices.ContainsFunc(sets, isKey)
+}
+
+// changedRecords are the records that differ from those of the domain. risky: one of them is a key that the domain did not have, or is removed.
+func changedRecords(d *state.Domain, may []ownRecord, items []api.VendorRecord) (sets []zone.RRset, risky bool, err error) {
+	for i, item := range items {
+		field := request.Indexed("items", i)
+		at := slices.IndexFunc(may, func(r ownRecord) bool { return r.kind.String() == item.Type && r.name.MatchString(item.Name) })
+		if at < 0 {
+			return nil, false, request.Forbidden(field, "%s %s: the vendor's documentation has no such record", request.Bounded(item.Name), request.Bounded(item.Type))
+		}
+		path := platform.RecordPath{Name: item.Name, Type: item.Type}
+		if item.Value == "" {
+			set, err := path.Read(d.Name, nil)
+			if err != nil {
+				return nil, false, err
+			}
+			if platform.Holds(d.Records, set) {
+				sets, risky = append(sets, set), true
+			}
+			continue
+		}
+		if err := may[at].check(item.Value); err != nil {
+			return nil, false, request.Invalid(field+".value", "%s", err)
+		}
+		set, err := path.Read(d.Name, &api.RecordSpec{Values: []string{item.Value}})
+		if err != nil {
+			return nil, false, err
+		}
+		if !slices.ContainsFunc(d.Records, func(s zone.RRset) bool {
+			return s.Owner == set.Owner && s.Type == set.Type && slices.EqualFunc(s.Data, set.Data, bytes.Equal)
+		}) {
+			sets, risky = append(sets, set), risky || may[at].value == ""
+		}
+	}
+	return sets, risky, nil
+}
+
+// questionsFor asks DNS for records that changedRecords has accepted.
+func questionsFor(d *state.Domain, items []api.VendorRecord) (list []zone.Question) {
+	for _, item := range items {
+		if set, err := (platform.RecordPath{Name: item.Name, Type: item.Type}).Read(d.Name, nil); err == nil {
+			list = append(list, zone.Question{Name: set.Owner, Type: set.Type})
+		}
+	}
+	return list
+}
+
+// is says whether a record of a domain is of this kind.
+func (r ownRecord) is(s zone.RRset, d *state.Domain) bool {
+	return r.kind == s.Type && r.name.MatchString(request.Relative(s.Owner, d.Name))
+}
+
+func (r ownRecord) check(value string) error {
+	if r.value == "" {
+		_, err := keys.ParsePublic(value)
+		return err
+	}
+	if value != r.value {
+		return fmt.Errorf("%s: want %s", request.Bounded(value), r.value)
+	}
+	return nil
+}
+
+// mayChangeKey counts a domain that gets a new key, or loses one, and says whether it may. If not, staff read it at the vendor's account, and no
+// agent changes a key until they allow it.
+func (h *vendorRecords) mayChangeKey(ctx context.Context, name string, d *state.Domain) error {
+	req, now := request.From(ctx), h.now()
+	if v, ok := req.Machine.Vendor(name); ok && v.KeysUntil > now.Unix() {
+		return nil
+	}
+	waits := request.Problem(http.StatusConflict, api.CodeConfirm, "", "changes of keys wait for staff, because there are unusually many. To let them in for a day: authd signer allow %s", name)
+	for v := range req.Machine.Vendors() {
+		if v.Account.Problem == api.AccountManyKeys {
+			return waits
+		}
+	}
+	usual := 0
+	for _, pool := range req.Who.MadeFor.Pools {
+		if p, ok := req.Machine.Zones().Pool(pool); ok {
+			usual += p.Domains() / usualShare
+		}
+	}
+	if h.count(req.Who.ID, d, now) <= max(usual, usualKeys) {
+		return nil
+	}
+	account := state.VendorAccount{Kind: req.Who.Token.Vendor, Problem: api.AccountManyKeys}
+	if _, err := h.Write(ctx, request.Wait{}, "", state.NoteVendor{Name: name, Token: req.Who.ID, Account: &account}); err != nil {
+		return err
+	}
+	return waits
+}
+
+// keyedFor is a registered domain of a tenant. A tenant may have hundreds of names below one, and must not use up what others need.
+type keyedFor struct {
+	tenant     string
+	registered zone.Name
+}
+
+// count adds a domain to those whose keys a token changed on this day.
+func (h *vendorRecords) count(token string, d *state.Domain, now time.Time) int {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if now.Sub(h.since) >= keysDay {
+		h.since, h.keyed = now, map[string]map[keyedFor]bool{}
+	}
+	if h.keyed[token] == nil {
+		h.keyed[token] = map[keyedFor]bool{}
+	}
+	h.keyed[token][keyedFor{d.Tenant, cmp.Or(d.Paid, d.Registrable, d.Name)}] = true
+	return len(h.keyed[token])
+}
+
+func (h *vendorRecords) allow(ctx context.Context, in *struct {
+	Name string `path:"name" maxLength:"64" example:"postmark"`
+	request.Reason
+}) (*struct{}, error) {
+	v, err := reported(request.From(ctx).Machine, in.Name)
+	if err != nil {
+		return nil, err
+	}
+	c := state.NoteVendor{Name: in.Name, KeysUntil: h.now().Add(keysDay).Unix()}
+	if v.Account.Problem == api.AccountManyKeys {
+		c.Account = &state.VendorAccount{Kind: v.Account.Kind}
+	}
+	_, err = h.Write(ctx, request.Wait{}, in.Reason.Reason, c)
+	return nil, err
+}
+
+// reported finds a mail vendor whose agent has reported.
+func reported(m state.Machine, name string) (*state.Vendor, error) {
+	if v, ok := m.Vendor(name); ok {
+		return v, nil
+	}
+	return nil, request.NotFound("name", "no mail vendor %q has reported: authd signer list shows them", request.Bounded(name))
+}
+
+// drop removes what a vendor's agent published. Another account at the same vendor may still need its records.
+func (h *vendorRecords) drop(ctx context.Context, in *struct {
+	VendorPath
+	request.Reason
+}) (*struct{}, error) {
+	m := request.From(ctx).Machine
+	d, err := request.FindDomain(m, request.From(ctx).Who, in.Domain)
+	if err != nil {
+		return nil, err
+	}
+	v, err := reported(m, in.Name)
+	if err != nil {
+		return nil, err
+	}
+	for other := range m.AtVendors(d) {
+		if other != v && other.Account.Kind == v.Account.Kind {
+			return nil, request.Problem(http.StatusConflict, api.CodeConflict, "name", "%s is at %s too, which may need the same records: remove them yourself (authd record list %s)", d.Name.Host(), other.Name, d.Name.Host())
+		}
+	}
+	for _, r := range d.CustomerRecords() {
+		k, used := d.Ring().BySelector(d.SlotLabel(r))
+		if r.Wildcard && used && k.PublicOnly && len(ownRecords[v.Account.Kind]) > 0 {
+			_, err := h.Write(ctx, request.Wait{}, in.Reason.Reason, state.RevokeKey{Domain: d.ID, Selector: k.Selector})
+			return nil, err
+		}
+	}
+	var sets []zone.RRset
+	for _, s := range d.Records {
+		if slices.ContainsFunc(ownRecords[v.Account.Kind], func(r ownRecord) bool { return r.is(s, d) }) {
+			sets = append(sets, zone.RRset{Owner: s.Owner, Type: s.Type})
+		}
+	}
+	if len(sets) == 0 {
+		return nil, nil
+	}
+	_, err = h.Write(ctx, request.Wait{}, in.Reason.Reason, state.SetRecords{Domain: d.ID, Sets: sets})
+	return nil, err
+}

@@ -1,0 +1,216 @@
+// Package tokens answers requests about access tokens, and makes them. Package request reads them.
+package tokens
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/base64"
+	"encoding/hex"
+	"errors"
+	"net/http"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/cluster/state/accounts"
+	"authd/internal/apiserver/request"
+)
+
+// AdminLife is how long an admin token is valid where nobody says.
+const AdminLife = 90 * 24 * time.Hour
+
+// lastYear is the last one that RFC 3339 can write.
+const lastYear = 9999
+
+// vendorScope begins the scope of a token with which a mail vendor's agent publishes the vendor's records.
+const vendorScope = "vendor:"
+
+// secretPrefix begins every token, so that scanners for leaked secrets know it.
+const secretPrefix = "authd_"
+
+// API answers these requests. Its fields are what it needs.
+type API struct {
+	*request.Writer
+	Now func() time.Time
+	// Vendors are the mail vendors whose agents have a scope of their own, such as vendor:postmark, in order.
+	Vendors []string
+	// AdminMade is called for each new admin token.
+	AdminMade func()
+}
+
+// Register adds the operations.
+func (h *API) Register(to *request.Routes) {
+	tags := []string{"Operating"}
+	request.Add(to, huma.Operation{
+		OperationID: "list-tokens", Method: http.MethodGet, Path: "/v1/tokens", Tags: tags, Summary: "List access tokens",
+	}, request.Support, func(ctx context.Context, in *request.Page) (*struct{ Body api.TokenList }, error) {
+		var out struct{ Body api.TokenList }
+		var err error
+		out.Body.Items, out.Body.Next, err = request.Paged(*in, request.From(ctx).Machine.Accounts().Tokens(), func(t *accounts.AccessToken) string { return t.ID }, viewToken)
+		return &out, err
+	})
+	request.Add(to, huma.Operation{
+		OperationID: "show-own-token", Method: http.MethodGet, Path: "/v1/tokens/self", Tags: tags, Summary: "Show the token of this request, without its secret",
+	}, request.Reader|request.Tenant|request.Signer|request.Backup|request.Edge|request.Metrics|request.VendorAgent, func(ctx context.Context, _ *struct{}) (*struct{ Body api.Token }, error) {
+		who := request.From(ctx).Who
+		if who.Token == nil { // the local socket
+			return &struct{ Body api.Token }{api.Token{ID: who.ID, Scope: string(who.Scope), Subnets: []string{}}}, nil
+		}
+		return &struct{ Body api.Token }{viewToken(who.Token)}, nil
+	})
+	request.Add(to, huma.Operation{
+		OperationID: "add-token", Method: http.MethodPost, Path: "/v1/tokens", Tags: tags, DefaultStatus: http.StatusCreated,
+		Summary: "Make an access token; the reply is the only place that shows it",
+	}, request.Admin, h.addToken)
+	request.Add(to, huma.Operation{
+		OperationID: "drop-token", Method: http.MethodDelete, Path: "/v1/tokens/{id}", Tags: tags, Summary: "Revoke an access token",
+	}, request.Admin, func(ctx context.Context, in *struct {
+		ID string `path:"id" maxLength:"64"`
+		request.Wait
+		request.Reason
+	}) (*struct{}, error) {
+		_, err := h.Write(ctx, in.Wait, in.Reason.Reason, accounts.DropAccessToken{ID: in.ID})
+		return nil, err
+	})
+}
+
+func (h *API) addToken(ctx context.Context, in *struct {
+	request.Wait
+	request.Reason
+	Body api.NewToken
+}) (*struct {
+	request.Created
+	Body api.MadeToken
+}, error) {
+	req := request.From(ctx)
+	if req.First != nil {
+		return nil, secretGone(req.NewID())
+	}
+	access, err := h.readToken(req.Machine, in.Body)
+	if err != nil {
+		return nil, err
+	}
+	secret := Mint(&access)
+	access.ID = req.NewID()
+	req.Undo = request.UndoByRemoving("/v1/tokens/" + access.ID)
+	results, err := h.WriteAll(ctx, in.Wait, in.Reason.Reason, accounts.AddAccessToken{Access: access})
+	made := api.MadeToken{Token: api.PrivateText(secret), Access: viewToken(&access)}
+	if late, ok := errors.AsType[*request.Failure](err); ok && late.Code == api.CodeNotServed {
+		made.Warning = late.Detail
+	} else if err != nil {
+		return nil, err
+	}
+	if results[0].First != 0 {
+		return nil, secretGone(req.NewID())
+	}
+	if access.Scope == accounts.ScopeAdmin && !(req.Who.ID == request.LocalID && strings.HasSuffix(access.Note, api.ByAccount)) { // else staff log in every day
+		h.AdminMade()
+	}
+	return &struct {
+		request.Created
+		Body api.MadeToken
+	}{request.Created{Location: "/v1/tokens/" + access.ID}, made}, nil
+}
+
+// secretGone answers the repetition of a request that made a token: its secret is
+// kept nowhere, and a reply without one would be taken for a token.
+func secretGone(id string) *request.Failure {
+	return request.Problem(http.StatusConflict, api.CodeConflict, state.IdempotencyField,
+		"this request made the token %s before, and its secret was in that reply alone; revoke %s and make another with a new key", id, id)
+}
+
+// Mint draws the secret and the id of an access token: 256 random bits
+// behind a recognisable prefix. Only the hash enters the log.
+func Mint(access *accounts.AccessToken) string {
+	var b [32 + 8]byte
+	rand.Read(b[:]) // never fails
+	secret := secretPrefix + base64.RawURLEncoding.EncodeToString(b[:32])
+	access.Hash = sha256.Sum256([]byte(secret))
+	access.ID = hex.EncodeToString(b[32:])
+	return secret
+}
+
+func (h *API) readToken(m state.Machine, in api.NewToken) (accounts.AccessToken, error) {
+	at := h.Now()
+	out := accounts.AccessToken{
+		Scope: accounts.Scope(in.Scope), Note: in.Note, CreatedAt: at.Unix(),
+		Tenants: in.Tenants, Pools: in.Pools, ChecksFrom: in.ChecksFrom, AlsoSigns: in.AlsoSigns, WithoutKeys: in.Keys != "", Rate: in.Rate,
+	}
+	if kind, of := strings.CutPrefix(in.Scope, vendorScope); of {
+		out.Scope, out.Vendor = accounts.ScopeVendor, kind
+		if !slices.Contains(h.Vendors, kind) {
+			return out, request.Invalid("scope", "%q: want vendor:%s. Other vendors get authd's keys, so their agents need the scope signer", request.Bounded(in.Scope), strings.Join(h.Vendors, " or vendor:"))
+		}
+		if len(in.Pools) == 0 {
+			return out, request.Invalid("pools", "name the pools whose domains the vendor sends for")
+		}
+	}
+	for _, limit := range []struct {
+		field string
+		given bool
+	}{{"tenants", len(in.Tenants) > 0}, {"pools", len(in.Pools) > 0 && out.Vendor == ""}, {"checks_from", in.ChecksFrom}, {"also_signs", in.AlsoSigns}, {"keys", in.Keys != ""}} {
+		if limit.given && out.Scope != accounts.ScopeSigner {
+			return out, request.Invalid(limit.field, "%s is for tokens with the scope signer, and has no effect with the scope %s. A token with the scope tenant:ID is for one tenant", limit.field, request.Bounded(in.Scope))
+		}
+	}
+	if in.AlsoSigns && len(in.Tenants) == 0 {
+		return out, request.Invalid("also_signs", "also_signs is for tokens that are limited to tenants: all others get the keys of your own domains anyway")
+	}
+	if in.Keys != "" && !in.ChecksFrom && len(in.Tenants) != 1 {
+		return out, request.Invalid("keys", "nodes have to know who is sending: set checks_from if your mail servers let each tenant use only its own From: domains, or limit the token to one tenant")
+	}
+	if in.Rate > 0 && in.Keys == "" {
+		return out, request.Invalid("rate", "rate is for tokens with keys=nodes: a server that has the keys can sign without limit")
+	}
+	if id, of := strings.CutPrefix(in.Scope, request.TenantScope); of {
+		if _, ok := m.Accounts().Tenant(id); !ok {
+			return out, request.Invalid("scope", "there is no tenant %q", request.Bounded(id))
+		}
+	}
+	for i, text := range in.Subnets {
+		p, err := netip.ParsePrefix(text)
+		if err != nil {
+			return out, request.Invalid(request.Indexed("subnets", i), "%q is not a subnet such as 192.0.2.0/24", request.Bounded(text))
+		}
+		if p != p.Masked() {
+			return out, request.Invalid(request.Indexed("subnets", i), "%s has host bits set; write %s", p, p.Masked())
+		}
+		out.Subnets = append(out.Subnets, p)
+	}
+	switch {
+	case in.ExpiresAt != nil && in.NeverExpires:
+		return out, request.Invalid("never_expires", "give either expires_at (%s) or never_expires", in.ExpiresAt.Format(time.RFC3339))
+	case in.ExpiresAt == nil && !in.NeverExpires && out.Scope == accounts.ScopeAdmin:
+		out.ExpiresAt = at.Add(AdminLife).Unix()
+	}
+	if in.ExpiresAt != nil {
+		if !in.ExpiresAt.After(at) {
+			return out, request.Invalid("expires_at", "%s is past", in.ExpiresAt.Format(time.RFC3339))
+		}
+		if in.ExpiresAt.UTC().Year() > lastYear {
+			return out, request.Invalid("expires_at", "%s is after the year %d; give never_expires for a token that is valid until it is revoked", in.ExpiresAt.Format(time.RFC3339), lastYear)
+		}
+		out.ExpiresAt = in.ExpiresAt.Unix()
+	}
+	return out, nil
+}
+
+func viewToken(t *accounts.AccessToken) api.Token {
+	out := api.Token{
+		ID: t.ID, Scope: t.ScopeText(), Subnets: []string{}, ExpiresAt: request.MomentOrNil(t.ExpiresAt),
+		CreatedAt: request.Moment(t.CreatedAt), Note: t.Note, Tenants: t.Tenants, Pools: t.Pools, ChecksFrom: t.ChecksFrom, AlsoSigns: t.AlsoSigns, Rate: t.Rate,
+	}
+	if t.WithoutKeys {
+		out.Keys = "nodes"
+	}
+	for _, s := range t.Subnets {
+		out.Subnets = append(out.Subnets, s.String())
+	}
+	return out
+}
