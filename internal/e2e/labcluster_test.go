@@ -53,7 +53,7 @@ func (l *lab) build(tags string) string {
 	l.Helper()
 	out, shared := filepath.Join(l.dir, "authd-"+tags), filepath.Join(filepath.Dir(os.Args[0]), "authd-"+tags+os.Getenv("CGO_ENABLED"))
 	// -buildvcs=false: in a user namespace the tree may seem to be another's.
-	c := exec.Command("flock", shared+".lock", "sh", "-ec", `go build -buildvcs=false -ldflags=-w -tags "$1" -o "$2" .; cp "$2" "$3"`, "sh", tags, shared, out)
+	c := exec.Command("flock", shared+".lock", "sh", "-ec", `go build -buildvcs=false -ldflags=-w -tags "$1" -o "$2" ../../cmd/authd; cp "$2" "$3"`, "sh", tags, shared, out)
 	if text, err := c.CombinedOutput(); err != nil {
 		l.Fatalf("building authd: %v\n%s", err, text)
 	}
