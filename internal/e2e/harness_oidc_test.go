@@ -20,7 +20,7 @@ import (
 )
 
 // strictProvider is a provider of OpenID Connect Core 1.0 that tells each person's groups as some test wants. It takes only what the
-// standard allows, and each code once. See glewlwyd_test.go for a real provider.
+// standard allows, and each code once. See harness_glewlwyd_test.go for a real provider.
 type strictProvider struct {
 	*testing.T
 	at, comeTo, secret string
