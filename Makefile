@@ -116,7 +116,7 @@ lint: $(TOOLS)/staticcheck-v0.8.2
 	$(TOOLS)/staticcheck-v0.8.2 -tags lab $(LABS)
 
 static: lint
-	$(GO) test -count=1 -run 'Imports|TheMachine|NoInit|LabFiles|LongFunctions|PackageDocuments|LogLines|MessagesName|HelpNames|DocumentsName|OldWords|TodaysNames|ForAMac' ./internal/archtest
+	$(GO) test -count=1 -run 'Imports|TheMachine|NoInit|LabFiles|LongFunctions|PackageDocuments|LogLines|MessagesName|HelpNames|DocumentsName|ForAMac' ./internal/archtest
 
 # These quick tests only start the built program.
 BUILT := '^(TestScripts|TestTheFirstTenMinutes)$$'

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"unicode"
 
 	"authd/internal/agent"
 )
@@ -78,4 +79,19 @@ func TestVendorsAreFoundInCode(t *testing.T) {
 			t.Errorf("%s: %d places know SES, want %d", code, got, want)
 		}
 	}
+}
+
+// wordsOf splits an identifier such as AddDomain or max_bytes into lower-case words.
+func wordsOf(name string) (list []string) {
+	word := ""
+	for i, c := range name {
+		small := i > 0 && unicode.IsLower(rune(name[i-1]))
+		if !unicode.IsLetter(c) || unicode.IsUpper(c) && small {
+			list, word = append(list, strings.ToLower(word)), ""
+		}
+		if unicode.IsLetter(c) {
+			word += string(c)
+		}
+	}
+	return append(list, strings.ToLower(word))
 }
