@@ -9,7 +9,7 @@ import (
 )
 
 // SecondarySoftware are the name servers for which SecondaryConfig writes a configuration.
-var SecondarySoftware = [...]string{"knot", "bind", "nsd", "powerdns", "route53"}
+var SecondarySoftware = [...]string{"knot", "bind", "nsd", "powerdns"}
 
 // SecondaryConfig is what a secondary needs to copy its zones.
 type SecondaryConfig struct {
@@ -67,8 +67,6 @@ func (c SecondaryConfig) Text(software string) (string, error) {
 		return c.bind(), nil
 	case "nsd":
 		return c.nsd(), nil
-	case "route53":
-		return c.route53(), nil
 	}
 	return c.powerDNS(), nil
 }
@@ -81,8 +79,6 @@ func (c SecondaryConfig) Fits(software string) error {
 		able, what = []string{"knot", "bind"}, " that signs the zones"
 	case c.Catalog != "":
 		able, what = []string{"knot", "bind", "powerdns"}, " with delegated domains"
-	case c.Signer != nil:
-		able, what = []string{"knot", "bind", "nsd", "powerdns"}, " while another secondary signs the zones"
 	}
 	if !slices.Contains(able, software) {
 		return fmt.Errorf("authd has no configuration for %s%s: choose one of %s", software, what, strings.Join(able, ", "))
@@ -248,26 +244,6 @@ func (c SecondaryConfig) nsd() string {
 		line("zone:")
 		line("    name: %s", z)
 		line("    include-pattern: authd")
-	}
-	return b.String()
-}
-
-// route53 is for authd's own agent, which copies the zones to Amazon Route 53.
-func (c SecondaryConfig) route53() string {
-	var b strings.Builder
-	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
-	line("# Amazon Route 53: write the key (%s) to /etc/authd-dns-agent/route53.tsig on the agent's machine:", c.Algorithm)
-	line("#     %s %s", c.Key, string(c.Secret))
-	line("# Add this to /etc/authd-dns-agent/agent.toml, with the ID of your hosted zone. Then: systemctl restart authd-dns-agent")
-	for _, z := range c.Zones {
-		line("[[output]]")
-		line("format = \"route53\"")
-		line("dir = %q", "/var/lib/authd-dns-agent/route53-"+z)
-		line("zone = %q", z)
-		line("hosted_zone = \"\"")
-		line("primaries = [%s]", `"`+strings.Join(c.Primaries, `", "`)+`"`)
-		line("transfer_key_file = \"route53.tsig\"")
-		line("account_key_file = \"route53.key\"")
 	}
 	return b.String()
 }

@@ -92,15 +92,12 @@ func TestSecondaryConfigRefusesWhatIsNoNameOrAddress(t *testing.T) {
 			t.Errorf("the error is %v, want %q", err, want)
 		}
 	}
-	if _, err := secondaryConfig().Text("djbdns"); err == nil || !strings.Contains(err.Error(), `for djbdns: choose one of knot, bind, nsd, powerdns, route53`) {
+	if _, err := secondaryConfig().Text("djbdns"); err == nil || !strings.Contains(err.Error(), `for djbdns: choose one of knot, bind, nsd, powerdns`) {
 		t.Errorf("the error is %v", err)
 	}
-	signs, follows := secondaryConfig(), secondaryConfig()
-	signs.Signs, follows.Signer = true, &api.SecondarySigner{Key: "authd-signer1", Secret: signs.Secret, Addresses: []string{"203.0.113.53"}}
+	signs := secondaryConfig()
+	signs.Signs = true
 	if _, err := signs.Text("nsd"); err == nil || !strings.Contains(err.Error(), "signs the zones: choose one of knot, bind") {
-		t.Errorf("the error is %v", err)
-	}
-	if _, err := follows.Text("route53"); err == nil || !strings.Contains(err.Error(), "another secondary signs") {
 		t.Errorf("the error is %v", err)
 	}
 	delegated := secondaryConfig()

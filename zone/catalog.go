@@ -5,10 +5,6 @@ import "fmt"
 // Catalog is the name of the zone that lists delegated zones for secondaries (RFC 9432). Nobody else asks for it.
 const Catalog Name = "\x07catalog\x05authd\x07invalid\x00"
 
-// Shares is the name of the zone that says which domains are below the same registered domain. Only a program that copies a platform zone to a
-// place with little room asks for it: see state.Machine.ShareRecords.
-const Shares Name = "\x06shares\x05authd\x07invalid\x00"
-
 const (
 	// labelMembers is the name below which the catalog has its zones (RFC 9432 section 4.1).
 	labelMembers = "zones"
@@ -19,15 +15,9 @@ const (
 )
 
 // CatalogSOA is the catalog's SOA record.
-func CatalogSOA(serial uint32) RRset { return listSOA(Catalog, serial) }
-
-// SharesSOA is the SOA record of the zone Shares.
-func SharesSOA() RRset { return listSOA(Shares, 1) }
-
-// listSOA is for a zone that is a list, and that nobody resolves names in.
-func listSOA(apex Name, serial uint32) RRset {
+func CatalogSOA(serial uint32) RRset {
 	s := soa{mname: noServer, rname: noServer, serial: serial}
-	return RRset{Owner: apex, Type: TypeSOA, TTL: TTLSOA, Data: [][]byte{s.appendData(nil)}}
+	return RRset{Owner: Catalog, Type: TypeSOA, TTL: TTLSOA, Data: [][]byte{s.appendData(nil)}}
 }
 
 // CatalogHead has the records of the catalog that are always there, without the SOA record.

@@ -1,10 +1,8 @@
 package state
 
 import (
-	"cmp"
 	"encoding/hex"
 	"iter"
-	"strconv"
 
 	"authd/cluster/state/zones"
 	"authd/keys"
@@ -53,26 +51,6 @@ func (m Machine) CatalogChanges(old Machine) (removed, added []zone.RRset, ok bo
 		}
 	}
 	return had.without(has), has.without(had), true
-}
-
-// ShareRecords says which proven domains are below the same registered domain: it has a number for each ID. The numbers are others each time, so
-// nobody learns from them who the customers are. A copy of a platform zone may have little room, and registered domains share it.
-func (m Machine) ShareRecords() iter.Seq[zone.RRset] {
-	return func(yield func(zone.RRset) bool) {
-		t, numbers := m.tables(), make(map[zone.Name]int)
-		t.domains.Scan(func(_ string, r record) bool {
-			if t.isClaim(r) {
-				return true
-			}
-			d := r.head()
-			of := cmp.Or(d.Paid, d.Registrable, d.Name)
-			if numbers[of] == 0 {
-				numbers[of] = len(numbers) + 1
-			}
-			owner, err := zone.Shares.Child(d.ID.String())
-			return err != nil || yield(zone.TextRRset(owner, zone.TTLNS, strconv.Itoa(numbers[of]))) // an ID is a label
-		})
-	}
 }
 
 // DelegatedZone is a delegated zone as it is answered; ok is false if there is none of this name.

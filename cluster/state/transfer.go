@@ -22,9 +22,6 @@ const MaxChangedDomains = 20_000
 
 // ZoneRecords walks the RRsets of a platform zone, those of domains included, each once and the apex's first. The
 // SOA record is not among them. Nothing is collected: a zone may have millions.
-//
-// Domains that never proved anything come last, behind the record with authd's serial. So whoever has no room for the whole
-// zone knows what can be left out: anybody may have thousands of them.
 func (m Machine) ZoneRecords(p *zones.Platform) iter.Seq[zone.RRset] {
 	return func(yield func(zone.RRset) bool) {
 		t := m.tables()
@@ -32,27 +29,13 @@ func (m Machine) ZoneRecords(p *zones.Platform) iter.Seq[zone.RRset] {
 		if !ok {
 			return
 		}
-		serial, has := e.Answers().SerialRRset(e.Serial)
 		for _, s := range ownRecords(e) {
-			if has && s.Owner == serial.Owner && s.Type == serial.Type {
-				continue // it comes behind the domains that are proven
-			}
 			if !yield(s) {
 				return
 			}
 		}
-		c, goesOn := t.contentOf(e), true
-		domains := func(unproven bool) {
-			t.domains.Scan(func(_ string, r record) bool {
-				if t.isClaim(r) == unproven {
-					goesOn = c.records(r.branch, yield)
-				}
-				return goesOn
-			})
-		}
-		if domains(false); goesOn && (!has || yield(serial)) {
-			domains(true)
-		}
+		c := t.contentOf(e)
+		t.domains.Scan(func(_ string, r record) bool { return c.records(r.branch, yield) })
 	}
 }
 

@@ -297,31 +297,3 @@ func TestHostsTakeReportsAboutAllDomainsWithoutNamingThem(t *testing.T) {
 	}
 	checkZones(t, w.m, w.m.Tree())
 }
-
-// A cloud's DNS may have no room for the whole zone. It copies from the front.
-func TestDomainsWithoutProofComeLastInAZone(t *testing.T) {
-	w := unverified(t)
-	for i := range uint64(6) {
-		w.must(domainOf(tok(i+1), fmt.Sprintf("customer%d.test", i), zone.CNAME, "acme"))
-	}
-	proven := w.domain(tok(4))
-	w.prove(proven.ID)
-	p, _ := w.m.Zones().Platform(name("p-dns.test"))
-	serial, _ := zone.SerialName(p.Apex)
-	behind, before, after := false, 0, 0
-	for s := range w.m.ZoneRecords(p) {
-		switch {
-		case s.Owner == serial:
-			behind = true
-		case strings.Contains(s.Owner.Host(), proven.ID.String()):
-			if before++; behind {
-				t.Errorf("%s comes behind the serial", s.Owner.Host())
-			}
-		case behind:
-			after++
-		}
-	}
-	if before == 0 || after != 5*before {
-		t.Errorf("%d records of a proven domain, and %d of five unproven ones", before, after)
-	}
-}

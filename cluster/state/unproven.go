@@ -13,12 +13,6 @@ func (d *Domain) unproven() bool {
 // claim says whether nobody vouches for the domain: neither the customer's DNS nor an admin who bound names to it.
 func (d *Domain) claim() bool { return d.unproven() && len(d.boundNames()) == 0 }
 
-// isClaim says the same of a record. Few domains have to be read for it.
-func (t *tables) isClaim(r record) bool {
-	state := r.head().State
-	return (state == Pending || state == Leaving) && t.domain(r).claim()
-}
-
 // weakest is the claim that goes if a name has too many domains; nil: all of them were verified. First go those that are
 // leaving anyway, then one of the tenant that has most claims for each registered domain that it proved, and then the one that has
 // waited longest. So a stranger's accounts don't end the claims of a tenant that brings many customers.

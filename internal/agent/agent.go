@@ -72,9 +72,6 @@ func Run(ctx context.Context, o Options) error {
 			q.nodes.follow(ctx, "", q.logger, q.take, func(context.Context) error { return nil })
 		})
 	}
-	for _, z := range a.zones {
-		following.Go(func() { z.run(ctx) })
-	}
 	return a.serve(ctx, c)
 }
 
@@ -85,7 +82,6 @@ type agent struct {
 	endpoint  *endpoint
 	files     []*files
 	vendors   []*vendorQueue
-	zones     []*hostedZone
 	logger    *slog.Logger
 }
 
@@ -99,17 +95,6 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 		return nil, err
 	}
 	for _, o := range c.Outputs {
-		if o.isZone() {
-			z, err := openZone(&o, logger)
-			if err == nil {
-				err = z.load()
-			}
-			if err != nil {
-				return nil, fmt.Errorf("output: %w", err)
-			}
-			a.zones = append(a.zones, z)
-			continue
-		}
 		named := client
 		named.Signer = o.Name
 		if o.TokenFile != "" {

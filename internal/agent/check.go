@@ -41,8 +41,6 @@ func Check(ctx context.Context, o Options, to io.Writer) ([]Trouble, error) {
 		o := &c.Outputs[i]
 		about, wrong := o.Name, []error(nil)
 		switch {
-		case o.isZone():
-			wrong = o.tryZone(ctx, to)
 		case o.atVendor():
 			wrong = o.tryVendor(ctx, to)
 		default:
@@ -163,7 +161,7 @@ func show(to io.Writer, c *config, domains []api.SignedFrom) error {
 		fmt.Fprintf(&b, "the mail server gets these keys from %s\n", l)
 	}
 	for _, o := range c.Outputs {
-		if o.isZone() || o.TokenFile != "" {
+		if o.TokenFile != "" {
 			continue
 		}
 		if o.atVendor() {

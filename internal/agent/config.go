@@ -54,7 +54,7 @@ func loadConfig(path string) (*config, error) {
 		}
 	}
 	for i := range c.Outputs {
-		for _, p := range []*string{&c.Outputs[i].Dir, &c.Outputs[i].TokenFile, &c.Outputs[i].AccountKeyFile, &c.Outputs[i].TransferKeyFile} {
+		for _, p := range []*string{&c.Outputs[i].Dir, &c.Outputs[i].TokenFile, &c.Outputs[i].AccountKeyFile} {
 			if *p != "" && !filepath.IsAbs(*p) {
 				*p = filepath.Join(dir, *p)
 			}
@@ -66,19 +66,14 @@ func loadConfig(path string) (*config, error) {
 	return c, nil
 }
 
-// noKeys says whether the agent only copies zones. Then it needs no private keys, and no token.
-func (c *config) noKeys() bool {
-	return len(c.Listen)+len(c.Milter.Listen) == 0 && len(c.Outputs) > 0 && !slices.ContainsFunc(c.Outputs, func(o output) bool { return !o.isZone() })
-}
-
 // ownTokens says whether each output has a token of its own, and nothing else needs one.
 func (c *config) ownTokens() bool {
-	return len(c.Listen)+len(c.Milter.Listen) == 0 && len(c.Outputs) > 0 && !slices.ContainsFunc(c.Outputs, func(o output) bool { return !o.isZone() && o.TokenFile == "" })
+	return len(c.Listen)+len(c.Milter.Listen) == 0 && len(c.Outputs) > 0 && !slices.ContainsFunc(c.Outputs, func(o output) bool { return o.TokenFile == "" })
 }
 
 // check refuses what cannot work, by key.
 func (c *config) check() error {
-	if len(c.Nodes) == 0 && !c.noKeys() {
+	if len(c.Nodes) == 0 {
 		return fmt.Errorf("nodes: missing: want the addresses of the nodes' APIs, such as https://192.0.2.11:8301")
 	}
 	for _, n := range c.Nodes {
@@ -111,9 +106,6 @@ func (c *config) check() error {
 		}
 		if dirs[o.Dir] {
 			return fmt.Errorf("output: dir: %s is there twice", o.Dir)
-		}
-		if o.HostedZone != "" && slices.ContainsFunc(c.Outputs[:i], func(other output) bool { return other.HostedZone == o.HostedZone }) {
-			return fmt.Errorf("output: hosted_zone: %s is there twice, and each platform zone has its own", o.HostedZone)
 		}
 		if names[o.Name] {
 			return fmt.Errorf("output: name: two mail servers have the name %s, and authd could not tell them apart", o.Name)
@@ -170,9 +162,6 @@ func checkListen(address, example, harm string) error {
 
 // client is how the agent speaks to the nodes.
 func (c *config) client() (api.Config, error) {
-	if c.noKeys() {
-		return api.Config{}, nil
-	}
 	out := api.Config{Nodes: c.Nodes, UserAgent: "authd-agent"}
 	if c.TokenFile != "" {
 		var err error

@@ -16,10 +16,6 @@
 //     restarted agent, or a second one, needs no lock (vendor_queue.go). Domains that send a lot of mail do not come first: the
 //     old key is valid until the vendor has the next one, so nobody would benefit. And only all nodes together know which keys are
 //     still queried.
-//   - A cloud's DNS is a secondary that is written through an API. The agent copies the platform zone like any secondary, and the
-//     leader asks Amazon's name servers for authd's serial and for each new key. So keys wait for Route 53 as for other
-//     secondaries, and the nodes don't need the cloud's password. The agent copies whole zones, because a hosted zone has room for
-//     few records (route53.go).
 //
 // # Where things are
 //
@@ -37,7 +33,5 @@
 //     of each table, and disk.go writes.
 //   - vendor_queue.go: keys for mail vendors. It decides whose turn it is, and names the files that do the rest. vendor.go says what a
 //     vendor must do. ses.go does it for Amazon SES, and mailgun.go for Mailgun. vendor_disk.go remembers what a vendor has.
-//   - route53.go: copies a platform zone to Amazon Route 53. route53_change.go keeps Amazon's limits, and route53_open.go reads
-//     the settings.
 //   - check.go: finds mistakes for people. reader.go knows whether the mail server can read the files.
 package agent

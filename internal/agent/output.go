@@ -12,8 +12,8 @@ import (
 	"strings"
 )
 
-// output is a [[output]] of the file: keys and tables for a mail server that reads files, an account at a mail vendor, or a copy of a
-// platform zone. deploy/agent.toml explains each key.
+// output is a [[output]] of the file: keys and tables for a mail server that reads files, or an account at a mail vendor.
+// deploy/agent.toml explains each key.
 type output struct {
 	Format string `toml:"format"`
 	Dir    string `toml:"dir"`
@@ -26,32 +26,20 @@ type output struct {
 	Reload []string `toml:"reload"`
 
 	// For mail vendors.
-	TokenFile  string   `toml:"token_file"`
-	Region     string   `toml:"region"`
-	BounceHost bool     `toml:"bounce_host"`
-	Adopt      []string `toml:"adopt"`
-
-	// For copies of zones.
-	Zone            string   `toml:"zone"`
-	HostedZone      string   `toml:"hosted_zone"`
-	Primaries       []string `toml:"primaries"`
-	TransferKeyFile string   `toml:"transfer_key_file"`
-
-	// For both of these.
-	AccountKeyFile string `toml:"account_key_file"`
-	Endpoint       string `toml:"endpoint"`
+	TokenFile      string   `toml:"token_file"`
+	Region         string   `toml:"region"`
+	BounceHost     bool     `toml:"bounce_host"`
+	Adopt          []string `toml:"adopt"`
+	AccountKeyFile string   `toml:"account_key_file"`
+	Endpoint       string   `toml:"endpoint"`
 }
 
 // atVendor says whether a mail vendor gets the keys by HTTP. Then Dir has what the agent knows of the vendor.
 func (o *output) atVendor() bool { return vendors[o.Format].open != nil }
 
-// isZone says whether the output is a copy of a platform zone, and has no private keys.
-func (o *output) isZone() bool { return o.Format == "route53" }
-
 func (o *output) check() error {
-	if formats[o.Format] == nil && !o.atVendor() && !o.isZone() {
+	if formats[o.Format] == nil && !o.atVendor() {
 		known := slices.AppendSeq(slices.Collect(maps.Keys(formats)), maps.Keys(vendors))
-		known = append(known, "route53")
 		slices.Sort(known)
 		return fmt.Errorf("format: %q is not %s", o.Format, strings.Join(known, ", "))
 	}
@@ -66,9 +54,7 @@ func (o *output) check() error {
 		if err != nil {
 			return fmt.Errorf("name: missing, and the machine has none: %w", err)
 		}
-		if o.Name = host; o.isZone() {
-			o.Name = host + ".route53-" + o.Zone
-		}
+		o.Name = host
 	}
 	if !isFileName(o.Name) {
 		return fmt.Errorf("name: %q: want letters, digits, dots, hyphens and underscores", o.Name)
@@ -78,9 +64,6 @@ func (o *output) check() error {
 	}
 	if err := checkNode(o.Endpoint); err != nil {
 		return fmt.Errorf("endpoint: %w", err)
-	}
-	if o.isZone() {
-		return o.checkZone()
 	}
 	for _, name := range o.Adopt {
 		if !isFileName(name) || name != strings.ToLower(name) || !strings.Contains(name, ".") {
@@ -96,15 +79,14 @@ func (o *output) check() error {
 
 // checkKeys refuses a key that is for another format.
 func (o *output) checkKeys() error {
-	vendor, zone := o.atVendor(), o.isZone()
-	files := !vendor && !zone
+	vendor := o.atVendor()
+	files := !vendor
 	for _, key := range []struct {
 		name      string
 		set, fits bool
 	}{
 		{"owner", o.Owner != "", files}, {"group", o.Group != "", files}, {"mode", o.Mode != "", files}, {"reload", len(o.Reload) > 0, files},
 		{"token_file", o.TokenFile != "", vendor}, {"region", o.Region != "", vendor}, {"bounce_host", o.BounceHost, vendor}, {"adopt", len(o.Adopt) > 0, vendor},
-		{"zone", o.Zone != "", zone}, {"hosted_zone", o.HostedZone != "", zone}, {"primaries", len(o.Primaries) > 0, zone}, {"transfer_key_file", o.TransferKeyFile != "", zone},
 		{"account_key_file", o.AccountKeyFile != "", !files}, {"endpoint", o.Endpoint != "", !files},
 	} {
 		if key.set && !key.fits {

@@ -323,3 +323,15 @@ func (s *ses) identities(ctx context.Context) (count int, err error) {
 	}
 	return count, nil
 }
+
+// cloudCode returns the code and message of an AWS API error, or empty strings for other errors.
+func cloudCode(err error) (code, message string) {
+	if e, ok := errors.AsType[interface {
+		error
+		ErrorCode() string
+		ErrorMessage() string
+	}](err); ok {
+		return e.ErrorCode(), e.ErrorMessage()
+	}
+	return "", ""
+}

@@ -48,7 +48,7 @@ type serverSetCmd struct {
 	Name      string   `arg:"" help:"ns1 to ns99 for the nodes. Any other name is a secondary, such as backup1: in the platform zone p-dns.test, it is backup1.p-dns.test."`
 	Addresses []string `arg:"" help:"Its public addresses, IPv4 and IPv6."`
 	Force     bool     `help:"For ns1 to ns99: take addresses at which authd does not answer yet."`
-	For       string   `placeholder:"SOFTWARE" enum:"all,knot,bind,nsd,powerdns,route53" default:"all" help:"Print the secondary's configuration only for: ${enum}."`
+	For       string   `placeholder:"SOFTWARE" enum:"all,knot,bind,nsd,powerdns" default:"all" help:"Print the secondary's configuration only for: ${enum}."`
 	Delegated bool     `help:"The secondary copies the delegated domains' zones too. That can't be changed while it is in the NS records."`
 	Signs     *bool    `negatable:"" help:"The secondary signs the platform zones (DNSSEC), and the others copy these from it."`
 	Notify    []string `placeholder:"ADDRESS" sep:"none" help:"Where the secondary is notified of changes, if not at its public addresses. Several with commas. Empty: at its public addresses again."`
@@ -79,7 +79,6 @@ With --notify, it is notified of changes at another address. Many DNS companies 
     authd server set company1 198.51.100.53 --notify 203.0.113.99
     authd server set company1 198.51.100.53 --notify ""
 
-With --for route53, the addresses are those of Amazon's name servers, and authd's agent copies the zones there.
 With --signs, it signs the platform zones (DNSSEC). docs/dnssec.md says in which order to begin and to end.
 `
 }

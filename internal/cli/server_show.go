@@ -36,7 +36,7 @@ func printSecondaryConfig(w io.Writer, config api.SecondaryConfig, software stri
 	list := []string{software}
 	if software == "all" {
 		list = slices.DeleteFunc(slices.Clone(api.SecondarySoftware[:]), func(one string) bool {
-			return one == "route53" || config.Fits(one) != nil
+			return config.Fits(one) != nil
 		})
 	}
 	for i, one := range list {
@@ -138,7 +138,7 @@ func printSecondaries(w io.Writer, items ...api.Secondary) {
 
 type serverShowCmd struct {
 	Name string `arg:"" help:"Its name."`
-	For  string `placeholder:"SOFTWARE" enum:"all,knot,bind,nsd,powerdns,route53," default:"" help:"Print the configuration of a secondary, for this software: all, knot, bind, nsd, powerdns or route53."`
+	For  string `placeholder:"SOFTWARE" enum:"all,knot,bind,nsd,powerdns," default:"" help:"Print the configuration of a secondary, for this software: all, knot, bind, nsd or powerdns."`
 }
 
 func (serverShowCmd) Help() string {

@@ -106,9 +106,9 @@ func documented(t *testing.T, document, has string) string {
 	return ""
 }
 
-// TestAgentsWorkForMailgunPostmarkAndRoute53 sets up agents as docs/vendors.md and docs/route53.md say, beside programs that keep the vendors' documented rules.
+// TestAgentsWorkForMailgunAndPostmark sets up agents as docs/vendors.md says, beside programs that keep the vendors' documented rules.
 // First, the access key is wrong.
-func TestAgentsWorkForMailgunPostmarkAndRoute53(t *testing.T) {
+func TestAgentsWorkForMailgunAndPostmark(t *testing.T) {
 	long(t)
 	binary := build(t)
 	o := operate(t, binary, "", func(*operated) string { return "[dns]\ncatch_up = \"1s\"\n" })
@@ -124,10 +124,6 @@ func TestAgentsWorkForMailgunPostmarkAndRoute53(t *testing.T) {
 	t.Run("Postmark", func(t *testing.T) {
 		t.Parallel()
 		o.hire(t).worksForPostmark()
-	})
-	t.Run("Route53", func(t *testing.T) {
-		t.Parallel()
-		o.hire(t).worksForRoute53()
 	})
 }
 
@@ -172,41 +168,4 @@ func (h *hired) worksForMailgun() {
 	if out, err := h.check(); err != nil {
 		h.Errorf("all is well, and the check says %v: %s", err, out)
 	}
-}
-
-func (h *hired) worksForRoute53() {
-	const domain = "shop.example"
-	nameServer := fmt.Sprintf("127.0.80.%d", 1+os.Getpid()%250) // another run of the tests has another one
-	cloud := startRoute53(h.T, "p-dns.test.", nameServer)
-	printed := h.must("server", "set", "route53", nameServer, "--for", "route53")
-	key := regexp.MustCompile(`(?m)^#     (\S+ \S+)$`).FindStringSubmatch(printed)
-	section := regexp.MustCompile(`(?s)\[\[output\]\].*?\n\n`).FindString(printed)
-	if key == nil || section == "" {
-		h.Fatalf("the command prints no key, or no section for agent.toml:\n%s", printed)
-	}
-	h.write("route53.tsig", key[1])
-	h.configure(section+fmt.Sprintf("endpoint = %q\n", cloud.URL), `hosted_zone = ""`, fmt.Sprintf("hosted_zone = %q", cloud.zone), `"192.0.2.53"`, fmt.Sprintf("%q", loopback(h.dns)))
-
-	h.write("route53.key", cloud.keyID+"\nanother-secret\n")
-	if out, err := h.check(); err == nil || !strings.Contains(out, "refuses the access key") {
-		h.Errorf("with a wrong access key, the check says %v: %s", err, out)
-	}
-	h.write("route53.key", cloud.keyID+"\n"+cloud.secret+"\n")
-	if out, err := h.check(); err != nil {
-		h.Errorf("all is well, and the check says %v: %s", err, out)
-	}
-	h.start()
-	h.must("add", domain, "--tenant", "acme", "--mode", "cname")
-	h.until("Amazon's name server has everything", func() error {
-		if out := h.must("server", "list"); !strings.Contains(out, "serving") {
-			return errors.New(out)
-		}
-		return nil
-	})
-	h.until("the key signs, because Amazon's name server has it", func() error {
-		if d := h.domain(domain); d.Keys[0].Stage != "active" {
-			return fmt.Errorf("%+v", d.Keys[0])
-		}
-		return nil
-	})
 }

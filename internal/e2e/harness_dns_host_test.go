@@ -1,12 +1,8 @@
 package e2e
 
 import (
-	"encoding/xml"
 	"fmt"
-	"maps"
 	"net"
-	"net/http"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -113,86 +109,4 @@ func (f *freeDNS) answer(w dns.ResponseWriter, q *dns.Msg) {
 		m.SetEdns0(1232, false)
 	}
 	w.WriteMsg(m)
-}
-
-// cloudZone is a hosted zone at Amazon Route 53. The tests of the agent have one that keeps more of Amazon's rules.
-type cloudZone struct {
-	apex string
-	room int
-
-	mu   sync.Mutex // guards sets
-	sets map[string]cloudSet
-}
-
-type cloudSet struct {
-	Name, Type string
-	TTL        int64
-	Values     []struct{ Value string } `xml:"ResourceRecords>ResourceRecord"`
-}
-
-func newCloudZone(apex string, room int) *cloudZone {
-	z := &cloudZone{apex: apex, room: room, sets: map[string]cloudSet{}}
-	for _, kind := range []string{"NS", "SOA"} {
-		z.sets[apex+" "+kind] = cloudSet{Name: apex, Type: kind, TTL: 900, Values: []struct{ Value string }{{"ns-1.awsdns-01.test. h.test. 1 7200 900 1209600 86400"}}}
-	}
-	return z
-}
-
-// has says whether Route 53 answers for names that contain a text.
-func (z *cloudZone) has(text string) bool {
-	z.mu.Lock()
-	defer z.mu.Unlock()
-	for name := range z.sets {
-		if strings.Contains(name, text) {
-			return true
-		}
-	}
-	return false
-}
-
-func (z *cloudZone) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	z.mu.Lock()
-	defer z.mu.Unlock()
-	const change = "<ChangeInfo><Id>/change/C1</Id><Status>INSYNC</Status><SubmittedAt>2026-01-02T15:04:05Z</SubmittedAt></ChangeInfo>"
-	w.Header().Set("Content-Type", "text/xml")
-	switch {
-	case strings.Contains(r.URL.Path, "/hostedzonelimit/"):
-		fmt.Fprintf(w, "<GetHostedZoneLimitResponse><Limit><Type>MAX_RRSETS_BY_ZONE</Type><Value>%d</Value></Limit><Count>%d</Count></GetHostedZoneLimitResponse>", z.room, len(z.sets))
-	case strings.Contains(r.URL.Path, "/change/"):
-		fmt.Fprintf(w, "<GetChangeResponse>%s</GetChangeResponse>", change)
-	case r.Method == http.MethodGet:
-		out := struct {
-			XMLName     xml.Name   `xml:"ListResourceRecordSetsResponse"`
-			Sets        []cloudSet `xml:"ResourceRecordSets>ResourceRecordSet"`
-			IsTruncated bool
-			MaxItems    int
-		}{Sets: slices.Collect(maps.Values(z.sets)), MaxItems: 300}
-		_ = xml.NewEncoder(w).Encode(out) // an error: the agent ended
-	default:
-		z.accept(w, r, change)
-	}
-}
-
-// accept makes all changes of a request, or none.
-func (z *cloudZone) accept(w http.ResponseWriter, r *http.Request, done string) {
-	var in struct {
-		Changes []struct {
-			Action string
-			Set    cloudSet `xml:"ResourceRecordSet"`
-		} `xml:"ChangeBatch>Changes>Change"`
-	}
-	err := xml.NewDecoder(r.Body).Decode(&in)
-	next := maps.Clone(z.sets)
-	for _, c := range in.Changes {
-		if next[c.Set.Name+" "+c.Set.Type] = c.Set; c.Action == "DELETE" {
-			delete(next, c.Set.Name+" "+c.Set.Type)
-		}
-	}
-	if err != nil || len(next) > z.room && len(next) > len(z.sets) {
-		w.WriteHeader(http.StatusBadRequest)
-		fmt.Fprintf(w, "<InvalidChangeBatch><Messages><Message>room for %d records: %v</Message></Messages></InvalidChangeBatch>", z.room, err)
-		return
-	}
-	z.sets = next
-	fmt.Fprintf(w, "<ChangeResourceRecordSetsResponse>%s</ChangeResourceRecordSetsResponse>", done)
 }

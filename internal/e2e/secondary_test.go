@@ -135,9 +135,6 @@ func (f *followed) leaderDies() (leader int) {
 func follow(l *lab) *followed {
 	f := lead(l)
 	for i, software := range api.SecondarySoftware {
-		if software == "route53" {
-			continue // Amazon runs it, and the agent's tests have a copy of its rules
-		}
 		f.secondaries = append(f.secondaries, f.add(fmt.Sprintf("far%d", i+1), software, fmt.Sprintf("192.0.2.%d", 61+i)))
 	}
 	return f

@@ -11,7 +11,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"net/http/httptest"
 	"net/url"
 	"os"
 	"os/exec"
@@ -28,12 +27,11 @@ import (
 	"authd/api"
 )
 
-// besideStrangers is a node and all that it shares between customers: their DNS host, mail servers, an account at Amazon SES, a hosted
-// zone at Route 53, and the mailbox for reports.
+// besideStrangers is a node and all that it shares between customers: their DNS host, mail servers, an account at Amazon SES,
+// and the mailbox for reports.
 type besideStrangers struct {
 	*operated
 	dns     *freeDNS
-	cloud   *cloudZone
 	admin   *api.Client
 	browser *http.Client
 	mailbox string // its address
@@ -92,7 +90,7 @@ func startBesideStrangers(t *testing.T) *besideStrangers {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := &besideStrangers{dns: startFreeDNS(t, hosts), cloud: newCloudZone("p-dns.test.", 5000), mailbox: loopback(mail), work: t.TempDir()}
+	b := &besideStrangers{dns: startFreeDNS(t, hosts), mailbox: loopback(mail), work: t.TempDir()}
 	b.operated = operate(t, binary, "", func(*operated) string {
 		return fmt.Sprintf("\n[verify]\nresolvers = [%q]\nserver_port = %d\nallow = [\"127.0.0.0/8\"]\nsigned = \"signed.example\"\n[reports]\nlisten = [%q]\n", loopback(hosts), hosts, b.mailbox)
 	})
@@ -139,11 +137,9 @@ func (b *besideStrangers) as(token string) *api.Client {
 	return c
 }
 
-// startAgents starts what the platform runs beside the node: a mail server that reads its tables when it is told to, and the copies at Amazon.
+// startAgents starts what the platform runs beside the node: a mail server that reads its tables when it is told to, and the connector for Amazon SES.
 func (b *besideStrangers) startAgents() {
 	b.Helper()
-	cloud := httptest.NewServer(b.cloud)
-	b.Cleanup(cloud.Close)
 	write := func(name, text string, mode os.FileMode) {
 		b.Helper()
 		if err := os.WriteFile(filepath.Join(b.work, name), []byte(text), mode); err != nil {
@@ -152,12 +148,6 @@ func (b *besideStrangers) startAgents() {
 	}
 	write("amazon.key", "AKIAIOSFODNN7EXAMPLE\nwJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY\n", 0o600)
 	write("reload", "#!/bin/sh\necho >>"+b.work+"/reloads\ncp "+b.work+"/files/KeyTable "+b.work+"/loaded.new && mv "+b.work+"/loaded.new "+b.work+"/loaded\n", 0o700)
-	var copies api.SecondaryConfig
-	b.must("server", "set", "amazon", "127.0.0.99")
-	if err := json.Unmarshal([]byte(b.must("server", "show", "amazon", "--for", "all", "-o", "json")), &copies); err != nil {
-		b.Fatal(err)
-	}
-	write("transfer.key", copies.Key+" "+string(copies.Secret)+"\n", 0o600)
 	head := fmt.Sprintf("nodes = [\"https://%s\"]\nca = %q\ncache_key_file = \"cache.key\"\n", loopback(b.api), filepath.Join(b.dir, "ca.pem"))
 	write("agent.toml", head+fmt.Sprintf(`token_file = "token"
 [[output]]
@@ -165,17 +155,7 @@ format = "opendkim"
 dir = "files"
 name = "mx"
 reload = [%q]
-[[output]]
-format = "route53"
-name = "route53"
-dir = "route53"
-zone = "p-dns.test"
-hosted_zone = "Z1"
-primaries = [%q]
-transfer_key_file = "transfer.key"
-account_key_file = "amazon.key"
-endpoint = %q
-`, filepath.Join(b.work, "reload"), loopback(b.operated.dns), cloud.URL), 0o600)
+`, filepath.Join(b.work, "reload")), 0o600)
 	b.must("token", "create", "--scope", "signer", "--checks-from", "--pools", "default", "--save", filepath.Join(b.work, "token"))
 	b.start("agent", exec.Command(b.binary, "agent", "--config", filepath.Join(b.work, "agent.toml")))
 	needsSES(b.T)
@@ -297,8 +277,7 @@ func (b *besideStrangers) customer() *provenCustomer {
 	return c
 }
 
-// changes does everything over and over, at least once, and gives how long each thing took. Each round has a registered domain of its own:
-// with hundreds of names below one, the customer would take all of its share at Route 53.
+// changes does everything over and over, at least once, and gives how long each thing took. Each round has a registered domain of its own.
 func (c *provenCustomer) changes(length time.Duration) map[string][]time.Duration {
 	c.Helper()
 	c.took = map[string][]time.Duration{}
@@ -360,14 +339,6 @@ func (c *provenCustomer) newDomain() {
 		return strings.Contains(string(text), name+":"+selector+":")
 	}
 	c.time("its key is at the mail server", func() { c.signs(name, loaded) })
-	c.time("its key is at Route 53", func() {
-		c.eventually("Route 53", func() error {
-			if !c.cloud.has(strings.ToLower(d.ID)) {
-				return errors.New("it lacks " + d.ID)
-			}
-			return nil
-		})
-	})
 }
 
 // read is what people do: they log in, open a page, and send a report.

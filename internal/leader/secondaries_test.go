@@ -50,7 +50,7 @@ type fakeSecondary struct {
 	stuck     bool       // it answers, and copies nothing
 	missing   zone.Name  // which it does not copy
 	follows   bool       // it copies the platform zones from another secondary, and refuses what the nodes tell it
-	unsigned  bool       // an agent copies the zones there within a minute and a half
+	unsigned  bool       // it ignores NOTIFY and copies the zones within 90 seconds
 	told      int
 	asked     int
 	delegated string // what the parent zone has
@@ -383,7 +383,7 @@ func TestServersOfADNSCompanyAreListedAlthoughTheyAreAlwaysBehind(t *testing.T) 
 			n.apply(zones.PutPlatform{Apex: parseName(t, "p-dns.test."), Contact: parseName(t, []string{"a.test.", "b.test."}[i%2])})
 			time.Sleep(10 * time.Second)
 		}
-		if c := l.SecondaryStates()[0]; n.backup(t).ListedAt == 0 || !strings.Contains(c.Problem, "If an agent copies the zones there, wait") {
+		if c := l.SecondaryStates()[0]; n.backup(t).ListedAt == 0 || !strings.Contains(c.Problem, "does not sign its replies") {
 			t.Errorf("%+v", c)
 		}
 		time.Sleep(10 * time.Minute)

@@ -28,8 +28,8 @@ type secondaries struct {
 
 	mu   sync.Mutex // guards what follows
 	keys map[string]openedKey
-	// unsigned are the secondaries that answer, and do not sign. Usually these belong to a DNS company, and an agent copies the
-	// zones there.
+	// unsigned records the secondaries that answer queries without signing the replies, as the
+	// public servers of a DNS company usually do.
 	unsigned map[string]bool
 }
 
@@ -99,8 +99,6 @@ func (s *secondaries) Zone(apex, key zone.Name) (transfer.Zone, bool) {
 	}
 	of, ok := secondaryOf(m, key)
 	switch {
-	case ok && apex == zone.Shares:
-		return transfer.Zone{SOA: zone.SharesSOA(), Records: m.ShareRecords()}, true
 	case !ok || !of.Delegated:
 		return transfer.Zone{}, false
 	case apex == zone.Catalog:

@@ -634,34 +634,6 @@ func BenchmarkWhole(b *testing.B) {
 	b.ReportMetric(float64(size), "bytes")
 }
 
-// A program that is no name server copies a zone as text.
-func TestAZoneIsCopiedAsText(t *testing.T) {
-	c := small(t)
-	for i := range 2000 { // several messages
-		c.sets = append(c.sets, rrset(t, fmt.Sprintf("k%d.abc.%s", i, apex), zone.TypeTXT, `"a \"b\" \200"`))
-	}
-	address, _, _ := serve(t, c)
-	server := netip.MustParseAddrPort(address)
-	key, _ := c.Key(name("authd-far."))
-	serial, records, err := Copy(t.Context(), server, key, name(apex))
-	if err != nil || serial != 7 || len(records) != 2000+9 {
-		t.Fatalf("%d records with serial %d: %v", len(records), serial, err)
-	}
-	for i, want := range map[int]Record{
-		1:                {apex, "NS", 300, "ns2.other.test."},
-		5:                {"b.abc." + apex, "MX", 300, "10 mx.abc." + apex},
-		len(records) - 1: {"k1999.abc." + apex, "TXT", 300, `"a \"b\" \200"`},
-	} {
-		if records[i] != want {
-			t.Errorf("record %d is %+v, not %+v", i, records[i], want)
-		}
-	}
-	key.Secret = []byte("another secret")
-	if _, _, err := Copy(t.Context(), server, key, name(apex)); err == nil || !strings.Contains(err.Error(), "wrong signature") {
-		t.Errorf("with another secret: %v", err)
-	}
-}
-
 // The servers of a DNS company drop or ignore what is signed with our key.
 func TestServersWithoutAKeyAreAskedOverTCP(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")

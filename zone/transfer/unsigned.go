@@ -1,0 +1,34 @@
+package transfer
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"strings"
+
+	"github.com/miekg/dns"
+
+	"authd/zone"
+)
+
+// AskUnsigned is AskOurSerial for the name servers of a DNS company, which share no key with us. It asks over TCP, so a
+// stranger who only sends packets can't answer.
+func AskUnsigned(ctx context.Context, server netip.AddrPort, apex zone.Name) (uint32, error) {
+	name, err := zone.SerialName(apex)
+	if err != nil {
+		return 0, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, exchangeTime)
+	defer cancel()
+	reply, _, err := (&dns.Client{Net: "tcp"}).ExchangeContext(ctx, new(dns.Msg).SetQuestion(name.Host()+".", dns.TypeTXT), server.String())
+	if err != nil {
+		return 0, fmt.Errorf("asking %s for %s TXT: %w", server, name.Host(), err)
+	}
+	for _, rr := range reply.Answer {
+		if text, ok := rr.(*dns.TXT); ok {
+			value := strings.Join(text.Txt, "")
+			return zone.ParseSerial(append([]byte{byte(len(value))}, value...))
+		}
+	}
+	return 0, fmt.Errorf("%s does not have %s TXT, which says how old its copy of %s is", server, name.Host(), apex.Host())
+}
