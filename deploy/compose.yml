@@ -1,6 +1,6 @@
 # Three nodes of authd in containers, each on a machine of its own. docs/containers.md explains this file.
 # On the machine of node-1, beside the directory mail-dns/node-1:
-#   AUTHD_VERSION=1.0.0-rc.1 docker compose up -d node-1
+#   AUTHD_VERSION=1.0.0 docker compose up -d node-1
 
 x-node: &node
   image: authd:${AUTHD_VERSION:?set it to the version that "docker load" printed}

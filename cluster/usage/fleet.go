@@ -41,7 +41,7 @@ type handedAsk struct {
 type handedReply struct {
 	Signers []Signer    `cbor:"1,keyasint"`
 	First   []int64     `cbor:"4,keyasint"` // the first request of each
-	Last    []int64     `cbor:"5,keyasint"` // and the last; v1.0.0-rc.1 sends none
+	Last    []int64     `cbor:"5,keyasint"` // and the last
 	Rows    []handedRow `cbor:"2,keyasint"`
 	Unsure  int64       `cbor:"3,keyasint"` // there may have been more until then
 }
@@ -207,12 +207,10 @@ func (e *Record) gatherHanded(ctx context.Context, ask handedAsk, matters int64,
 		if err != nil || r.Unsure > matters {
 			silent[node] = true
 		}
-		for i, s := range r.Signers[:min(len(r.Signers), len(r.First))] {
+		for i, s := range r.Signers[:min(len(r.Signers), len(r.First), len(r.Last))] {
 			life := lives[s]
 			life.FirstAt = earlier(life.FirstAt, r.First[i])
-			if i < len(r.Last) {
-				life.SeenAt = max(life.SeenAt, r.Last[i])
-			}
+			life.SeenAt = max(life.SeenAt, r.Last[i])
 			lives[s] = life
 		}
 		for _, row := range r.Rows {

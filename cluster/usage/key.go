@@ -62,7 +62,7 @@ type SignerSeen struct {
 	Signer Signer `cbor:"1,keyasint"`
 	At     int64  `cbor:"2,keyasint"`
 	Later  int64  `cbor:"3,keyasint"`
-	// First and Last are its first and its last request of all, at the nodes that gave it one of these keys. v1.0.0-rc.1 sends no Last.
+	// First and Last are its first and its last request of all, at the nodes that gave it one of these keys.
 	First int64 `cbor:"4,keyasint"`
 	Last  int64 `cbor:"5,keyasint,omitempty"`
 }

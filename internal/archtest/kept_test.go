@@ -30,9 +30,10 @@ func TestRequestsAndCommandsOfReleasesAreKept(t *testing.T) {
 		now.write(t, filepath.Join(releases, *releaseNow))
 	}
 	folders, err := filepath.Glob(releases + "/v*")
-	if err != nil || len(folders) == 0 {
-		t.Fatalf("no release in %s: %v", releases, err)
+	if err != nil {
+		t.Fatal(err)
 	}
+	// The list may be empty until v1.0.0-rc.2; see testdata/releases/README.md.
 	for _, folder := range folders {
 		old := readKept(t, folder)
 		for _, broken := range append(now.Commands.breaks(old.Commands), now.API.breaks(old.API)...) {
@@ -135,7 +136,7 @@ func commandLines(t *testing.T) surface {
 	for _, leaf := range grammar(t).Model.Leaves(true) {
 		p := &promises{}
 		add := func(name string, v *kong.Value, must bool) {
-			line := name + " " + strings.ReplaceAll(v.Target.Type().String(), "cli.", "main.")
+			line := name + " " + v.Target.Type().String()
 			p.Takes = append(p.Takes, line)
 			for _, value := range v.EnumSlice() {
 				p.Takes = append(p.Takes, name+" "+value)

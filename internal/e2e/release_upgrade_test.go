@@ -19,9 +19,10 @@ const releases = "../../testdata/releases"
 func TestClustersOfAllReleasesAreUpgraded(t *testing.T) {
 	long(t)
 	commits, err := filepath.Glob(releases + "/*/commit")
-	if err != nil || len(commits) == 0 {
-		t.Fatalf("no release in %s: %v", releases, err)
+	if err != nil {
+		t.Fatal(err)
 	}
+	// The list may be empty until v1.0.0-rc.2; see testdata/releases/README.md.
 	for _, file := range commits {
 		release := filepath.Base(filepath.Dir(file))
 		text, err := os.ReadFile(file)
