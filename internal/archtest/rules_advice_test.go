@@ -80,7 +80,7 @@ func advice(k *kong.Kong, text string) (found int, wrong []string, rest string) 
 func TestCommandsThatMessagesNameExist(t *testing.T) {
 	k, found := grammar(t), 0
 	for _, s := range sources(t) {
-		if _, ours := arrows[s.pkg]; s.test || !ours || slices.Contains(aids, s.pkg) {
+		if !s.isProduct() {
 			continue
 		}
 		for _, text := range literals(s.file) {

@@ -31,7 +31,7 @@ var replaceable = []string{"cluster/link.Over", "internal/dnsprobe.Exchange", "i
 func TestTheProgramSetsWhatConstructorsTake(t *testing.T) {
 	fields, set := map[string]bool{}, map[string]bool{}
 	for _, s := range sources(t) {
-		if _, ours := arrows[s.pkg]; s.test || !ours {
+		if !s.isProduct() {
 			continue
 		}
 		ast.Inspect(s.file, func(n ast.Node) bool {
@@ -102,7 +102,7 @@ func (s *source) typeOf(e ast.Expr) string {
 
 func TestNoConstructorReplacesWhatWasForgotten(t *testing.T) {
 	for _, s := range sources(t) {
-		if _, ours := arrows[s.pkg]; s.test || !ours {
+		if !s.isProduct() {
 			continue
 		}
 		ast.Inspect(s.file, func(n ast.Node) bool {

@@ -18,7 +18,7 @@ func TestLogLinesHaveEachKeyOnce(t *testing.T) {
 	spelling := regexp.MustCompile(`^[a-z]+(_[a-z]+)*$`)
 	lines := 0
 	for _, s := range sources(t) {
-		if _, ours := arrows[s.pkg]; s.test || !ours {
+		if !s.isProduct() {
 			continue
 		}
 		ast.Inspect(s.file, func(n ast.Node) bool {

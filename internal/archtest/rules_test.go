@@ -17,9 +17,6 @@ import (
 	"testing"
 )
 
-// The architecture as a test. ARCHITECTURE.md says why each wall is there; a new
-// arrow starts with a sentence in it.
-
 // root is where the repository lies from here.
 const root = "../.."
 
@@ -32,127 +29,6 @@ func modulePath(t *testing.T) string {
 	}
 	line, _, _ := strings.Cut(string(text), "\n")
 	return strings.TrimPrefix(line, "module ")
-}
-
-// arrows are the packages of ours that a package may import, itself left out.
-// Tests may import their own package and testing aids besides.
-var arrows = map[string][]string{
-	"internal/e2e":                {"api", "cluster", "cluster/journal", "cluster/state", "internal/agent", "internal/cli", "internal/importfile", "internal/node", "keys", "zone"},
-	"internal/archtest":           {"api", "internal/agent", "internal/cli"},
-	"cmd/authd":                   {"internal/cli"},
-	"internal/dev":                {"api", "cluster/state", "internal/cmdenv", "internal/domainconnect", "internal/i18n", "internal/node", "keys", "zone"},
-	"internal/cmdenv":             {},
-	"internal/snippet":            {"api", "internal/i18n"},
-	"zone":                        {},
-	"internal/dnsprobe":           {"zone"},
-	"internal/dnsdiag":            {"zone", "internal/dnsprobe"},
-	"zone/transfer":               {"zone"},
-	"zone/zonetest":               {},
-	"keys":                        {},
-	"internal/i18n":               {},
-	"internal/survey":             {"internal/importfile", "keys", "zone", "internal/dnsprobe"},
-	"keys/keystest":               {"keys"},
-	"cluster/state/rule/ruletest": {"cluster/state/rule"},
-	"cluster/state":               {"cluster/state/accounts", "cluster/state/audit", "cluster/state/fork", "cluster/state/nodes", "cluster/state/rule", "cluster/state/zones", "zone", "keys"},
-	"internal/dnscheck":           {"cluster/state", "keys", "internal/i18n", "zone", "internal/dnsprobe"},
-	"cluster/disk":                {"cluster/state"},
-	"cluster/link":                {},
-	"cluster/journal":             {"cluster/state"},
-	"cluster/fairqueue":           {},
-	"cluster/usage":               {"cluster/disk", "cluster/state", "keys", "zone"},
-	"cluster":                     {"cluster/disk", "cluster/journal", "cluster/link", "cluster/material", "cluster/state", "cluster/usage", "keys", "zone"},
-	"internal/leader":             {"cluster", "internal/dnscheck", "cluster/material", "cluster/state", "cluster/fairqueue", "cluster/usage", "keys", "internal/i18n", "zone", "internal/dnsprobe"},
-	"api":                         {},
-	"internal/domainconnect":      {"api", "internal/dnsprobe"},
-	"internal/webhook":            {"internal/dnsprobe"},
-	"internal/dmarc":              {"api", "internal/dkimdiag"},
-	"internal/dmarc/inbox":        {"cluster/fairqueue"},
-	"internal/apiserver/reports":  {"api", "internal/dmarc", "internal/dmarc/inbox", "internal/apiserver/request", "cluster/fairqueue", "cluster/state", "zone", "internal/dnsprobe"},
-	"internal/dkimdiag":           {"api"},
-	"internal/sso":                {"api"},
-	"internal/importfile":         {"api", "internal/i18n", "zone"},
-	"internal/apiserver/request":  {"api", "cluster", "cluster/fairqueue", "cluster/state", "cluster/usage", "keys", "internal/i18n", "zone"},
-	"internal/apiserver/listen":   {"cluster/fairqueue"},
-	"internal/apiserver/nodes":    {"api", "internal/apiserver/request", "cluster", "cluster/fairqueue", "cluster/state"},
-	"internal/apiserver/platform": {"api", "internal/apiserver/request", "internal/dnscheck", "internal/leader", "cluster/state", "keys", "internal/i18n", "zone", "internal/dnsprobe"},
-	"internal/apiserver/events":   {"api", "internal/apiserver/request", "internal/webhook", "cluster/fairqueue", "internal/leader", "cluster/state", "zone"},
-	"internal/apiserver/signing":  {"api", "internal/apiserver/platform", "internal/apiserver/request", "internal/dnscheck", "cluster/journal", "internal/leader", "cluster/state", "cluster/usage", "keys", "zone"},
-	"internal/apiserver/tokens":   {"api", "internal/apiserver/request", "cluster/state"},
-	"internal/apiserver/domains":  {"api", "internal/apiserver/reports", "internal/apiserver/platform", "internal/apiserver/request", "internal/apiserver/signing", "cluster", "internal/dnscheck", "cluster/fairqueue", "internal/leader", "cluster/material", "cluster/state", "cluster/usage", "keys", "internal/i18n", "zone", "internal/dnsprobe"},
-	"internal/apiserver/setup":    {"internal/snippet", "api", "internal/domainconnect", "internal/apiserver/domains", "internal/apiserver/platform", "internal/apiserver/request", "internal/apiserver/signing", "cluster/fairqueue", "internal/leader", "cluster/material", "cluster/state", "cluster/usage", "keys", "internal/i18n", "zone"},
-	"internal/apiserver":          {"api", "internal/apiserver/reports", "internal/apiserver/domains", "internal/apiserver/setup", "internal/apiserver/events", "internal/apiserver/listen", "internal/apiserver/nodes", "internal/apiserver/platform", "internal/apiserver/request", "internal/apiserver/signing", "internal/apiserver/tokens", "internal/webhook", "cluster", "internal/dnscheck", "cluster/journal", "internal/leader", "cluster/material", "cluster/state", "cluster/fairqueue", "cluster/usage", "keys", "internal/i18n", "zone", "internal/dnsprobe"},
-	"internal/pages":              {"internal/snippet", "api", "internal/importfile", "internal/i18n"},
-	"internal/cli":                {"internal/cmdenv", "internal/dev", "api", "internal/importfile", "internal/dkimdiag", "cluster/journal", "cluster/state", "internal/agent", "internal/node", "keys", "internal/survey", "zone", "internal/dnsdiag"},
-	"internal/agent":              {"api", "cluster/fairqueue", "internal/tomlfile", "zone", "zone/transfer"},
-	"internal/node":               {"internal/cmdenv", "api", "internal/domainconnect", "internal/dmarc/inbox", "internal/sso", "internal/pages", "internal/apiserver", "internal/apiserver/events", "internal/apiserver/listen", "internal/apiserver/tokens", "internal/webhook", "cluster", "cluster/journal", "internal/leader", "cluster/material", "cluster/state", "internal/tomlfile", "keys", "internal/i18n", "zone", "internal/dnsprobe", "zone/transfer"},
-
-	"cluster/state/accounts":    {"cluster/state/fork", "cluster/state/rule", "zone"},
-	"cluster/state/audit":       {"cluster/state/fork", "cluster/state/rule"},
-	"cluster/state/nodes":       {"cluster/state/audit", "cluster/state/rule", "keys", "zone"},
-	"cluster/state/zones":       {"cluster/state/fork", "cluster/state/nodes", "cluster/state/rule", "keys", "zone"},
-	"cluster/state/rule":        {"zone"},
-	"cluster/state/fork":        {},
-	"cluster/material":          {"cluster/state", "cluster/fairqueue", "keys", "zone"},
-	"internal/tomlfile":         {},
-	"internal/agent/vendortest": {},
-}
-
-// subjects are parts of the replicated data. Whoever may import cluster/state may import them.
-var subjects = []string{"cluster/state/accounts", "cluster/state/audit", "cluster/state/nodes", "cluster/state/rule", "cluster/state/zones"}
-
-// testArrows are what tests of a package may import besides: whole nodes are tested with customers' DNS, and
-// the console with the real API. Reports arrive by mail. The import takes the list that a survey writes. The agent signs with real keys.
-var testArrows = map[string][]string{
-	"internal/apiserver/reports":  {"cluster"},
-	"internal/apiserver/listen":   {"api", "internal/apiserver/request", "cluster/state/accounts", "cluster/state/audit"}, // with the whole API
-	"internal/apiserver/platform": {"internal/apiserver/listen", "cluster"},
-	"internal/apiserver/events":   {"internal/apiserver/listen", "cluster", "keys"},
-	"internal/apiserver/signing":  {"internal/apiserver/listen", "internal/webhook", "cluster", "cluster/fairqueue"},
-	"internal/apiserver/domains":  {"internal/importfile", "internal/survey"},
-	"internal/apiserver/setup":    {"internal/dnsprobe"},
-	"internal/apiserver":          {"internal/domainconnect", "internal/sso", "internal/pages", "internal/importfile"},
-	"cluster":                     {"internal/dnscheck", "cluster/fairqueue", "internal/dnsprobe"},
-	"internal/cli":                {"cluster"}, // it reads backups
-
-	"internal/agent": {"keys"},
-
-	"cluster/material": {"zone"},
-}
-
-// aids are packages for tests alone. Each may import what it needs.
-var aids = []string{"internal/apiserver/servertest", "cluster/state/rule/ruletest", "internal/agent/vendortest", "keys/keystest", "zone/zonetest"}
-
-// rooms are the packages that a foreign dependency, or a part of the standard
-// library that means contact with the outside, may be imported by.
-var rooms = []struct {
-	imported string // a path, with everything below it
-	by       []string
-}{
-	{"github.com/miekg/dns", []string{"zone", "internal/dnsprobe", "zone/transfer", "zone/zonetest", "bench/chaos"}},
-	{"github.com/emersion/go-msgauth", []string{"internal/dev", "internal/dmarc", "internal/dkimdiag", "internal/agent", "internal/node", "keys", "bench/chaos"}},
-	{"github.com/d--j/go-milter", []string{"internal/agent"}},
-	{"github.com/emersion/go-smtp", []string{"internal/dmarc/inbox"}},
-	{"github.com/aws", []string{"internal/agent"}},
-	{"github.com/hashicorp", []string{"cluster", "cluster/disk", "cluster/link"}},
-	{"go.etcd.io/bbolt", []string{"cluster/disk"}},
-	{"github.com/cespare/xxhash", []string{"cluster/state", "cluster/state/accounts", "cluster/state/audit", "cluster/state/nodes", "cluster/state/rule"}},
-	{"github.com/fxamacker/cbor", []string{"cluster/state", "cluster/state/rule", "cluster", "internal/leader", "cluster/link", "cluster/material", "cluster/usage"}},
-	{"github.com/danielgtaylor/huma", []string{"internal/apiserver/reports", "internal/apiserver", "internal/apiserver/domains", "internal/apiserver/setup", "internal/apiserver/events", "internal/apiserver/nodes", "internal/apiserver/platform", "internal/apiserver/request", "internal/apiserver/signing", "internal/apiserver/tokens"}},
-	{"github.com/prometheus", []string{"internal/apiserver/reports", "internal/apiserver", "internal/apiserver/domains"}},
-	{"github.com/prometheus/procfs", []string{"internal/node"}},
-	{"github.com/coreos/go-oidc", []string{"internal/sso"}},
-	{"github.com/alecthomas/kong", []string{"internal/cli"}},
-	{"filippo.io/age", []string{"internal/node"}},
-	{"filippo.io/edwards25519", []string{"keys"}},
-	{"github.com/pelletier/go-toml", []string{"internal/node", "internal/tomlfile"}},
-	{"net/http", []string{"internal/dev", "api", "internal/domainconnect", "internal/apiserver/reports", "internal/sso", "internal/pages", "internal/apiserver", "internal/apiserver/domains", "internal/apiserver/setup", "internal/apiserver/events", "internal/apiserver/listen", "internal/apiserver/nodes", "internal/apiserver/platform", "internal/apiserver/request", "internal/apiserver/signing", "internal/apiserver/tokens", "internal/webhook", "internal/cli", "internal/agent", "internal/node", "bench/chaos"}},
-	{"golang.org/x/net/publicsuffix", []string{"internal/dmarc", "internal/apiserver/reports", "internal/apiserver/request", "internal/cli", "internal/survey"}},
-	{"github.com/go-json-experiment", []string{"internal/apiserver/request"}},
-	{"math/rand", nil},
-	{"math/rand/v2", []string{"internal/dnsprobe", "bench/chaos"}},
-	{"os/exec", []string{"internal/dev", "internal/cmdenv", "deploy/release", "keys", "zone/zonetest", "internal/agent", "internal/node", "bench/chaos"}},
-	{"github.com/anishathalye", []string{"bench/chaos"}},
-	{"github.com/chromedp", nil}, // tests alone
 }
 
 // pure are the files that the replicated machine depends on: they must not meet
@@ -257,69 +133,6 @@ func sources(t *testing.T) []*source {
 		t.Fatalf("only %d Go files found below %s: the test looks in the wrong place", len(all), root)
 	}
 	return all
-}
-
-func TestImportsKeepTheWalls(t *testing.T) {
-	module := modulePath(t)
-	for _, s := range sources(t) {
-		allowed, known := arrows[s.pkg]
-		if !known && slices.Contains(aids, s.pkg) {
-			continue
-		}
-		for _, imported := range s.imports() {
-			ours, isOurs := strings.CutPrefix(imported, module+"/")
-			switch {
-			case isOurs && slices.Contains(aids, ours):
-				if !s.test {
-					t.Errorf("%s imports %s, which is for tests", s.path(), imported)
-				}
-			case isOurs && !known && !strings.HasPrefix(s.pkg, "bench"):
-				t.Errorf("%s: package %s has no place in the architecture: add it to arrows, with a sentence in ARCHITECTURE.md", s.path(), s.pkg)
-			case s.test && strings.HasSuffix(s.file.Name.Name, "_test") && slices.Contains(arrows[ours], s.pkg):
-				// An external test may use a package that is built on its own.
-			case s.test && slices.Contains(testArrows[s.pkg], ours):
-			case slices.Contains(subjects, ours) && slices.Contains(allowed, "cluster/state"):
-			case isOurs && known && ours != s.pkg && !slices.Contains(allowed, ours):
-				t.Errorf("%s imports %s: there is no such arrow", s.path(), imported)
-			}
-			if !s.test && !strings.HasPrefix(s.pkg, "bench") && !slices.Contains(aids, s.pkg) {
-				checkRoom(t, s, imported)
-			}
-		}
-	}
-}
-
-// TestSharedRequestsKnowNoSubject keeps the package that everybody reads small: whoever changes one subject needs no other.
-func TestSharedRequestsKnowNoSubject(t *testing.T) {
-	seen := map[string]bool{}
-	var follow func(pkg string)
-	follow = func(pkg string) {
-		for _, next := range arrows[pkg] {
-			if strings.HasPrefix(next, "internal/apiserver") {
-				t.Errorf("internal/apiserver/request depends on %s, through %s", next, pkg)
-			}
-			if !seen[next] {
-				seen[next] = true
-				follow(next)
-			}
-		}
-	}
-	follow("internal/apiserver/request")
-}
-
-// checkRoom holds the most specific room that names an import.
-func checkRoom(t *testing.T, s *source, imported string) {
-	t.Helper()
-	best := -1
-	for i, r := range rooms {
-		if (imported == r.imported || strings.HasPrefix(imported, r.imported+"/")) &&
-			(best < 0 || len(r.imported) > len(rooms[best].imported)) {
-			best = i
-		}
-	}
-	if best >= 0 && !slices.Contains(rooms[best].by, s.pkg) {
-		t.Errorf("%s imports %s, which lives in %v alone", s.path(), imported, rooms[best].by)
-	}
 }
 
 func TestTheMachineMeetsNoClockNoEntropyNoDisk(t *testing.T) {

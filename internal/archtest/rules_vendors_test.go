@@ -28,7 +28,7 @@ func TestEachMailVendorHasOneFile(t *testing.T) {
 			t.Errorf("there is no %s", own)
 		}
 		for _, s := range all {
-			if s.test || slices.Contains(aids, s.pkg) || s.path() == own || slices.Contains(vendorFiles, s.path()) {
+			if s.test || testSupport.contains(s.pkg) || s.path() == own || slices.Contains(vendorFiles, s.path()) {
 				continue
 			}
 			for _, n := range namesVendor(s.file, vendor) {
