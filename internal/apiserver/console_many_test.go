@@ -1,9 +1,7 @@
 package apiserver_test
 
 import (
-	"fmt"
 	"net/http"
-	"net/url"
 	"slices"
 	"strings"
 	"testing"
@@ -11,7 +9,6 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
-	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/request"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/dnscheck"
@@ -83,7 +80,7 @@ func sameWords(a, b string) bool {
 	return slices.Equal(slices.Sorted(strings.FieldsSeq(a)), slices.Sorted(strings.FieldsSeq(b)))
 }
 
-func TestStaffWorkOnManyDomainsAtOnce(t *testing.T) {
+func TestConsoleListsAndExportsDomains(t *testing.T) {
 	h := newHouse(t)
 	h.mistakes()
 	h.AddMailServers()
@@ -103,22 +100,10 @@ func TestStaffWorkOnManyDomainsAtOnce(t *testing.T) {
 	h.lastFound("wrong.example", false, func(s *leader.DNSCheckState) {
 		s.Records[0].Fix, s.Records[0].Advice = dnscheck.FixType, i18n.Tell("type-text", "type", "CNAME")
 	})
-	for i := range 50 + 5 {
-		h.Claim("acme", fmt.Sprintf("many%d.example", i), "cname")
-	}
-	links := strings.Split(strings.TrimSpace(desk.submit(list, "/domains?state=mistaken", url.Values{"do": {"links"}}).source), "\n")
-	if len(links) != 2 || !strings.Contains(links[1], "k1._domainkey.wrong.example: This record has the type TXT. 4 more records need a change: ") || !strings.Contains(links[1], ",https://console.example/s/") {
-		t.Errorf("what is wrong, with links: %q", links)
-	}
-	links = strings.Split(strings.TrimSpace(desk.submit(desk.open("GET", "/domains?state=pending", nil), "/domains?state=pending", url.Values{"do": {"links"}}).source), "\n")
-	if all := 50 + 5 + 3; len(links) != all+1 || strings.Count(strings.Join(links, " "), "/s/") != all {
-		t.Errorf("links for all that wait: %d lines", len(links))
-	}
-	if checked := desk.submit(list, path, url.Values{"do": {"check"}}); checked.status != http.StatusOK || !strings.Contains(checked.text, "authd checked the DNS of") {
-		t.Errorf("checking all: %d: %s", checked.status, checked.text)
-	}
-	if p := desk.submit(list, path, url.Values{"do": {"harm"}}); p.status != http.StatusBadRequest {
-		t.Errorf("an unknown action: %d: %s", p.status, p.text)
+	export := desk.open("GET", "/domains.csv?state=mistaken", nil).source
+	const advice = "k1._domainkey.wrong.example: This record has the type TXT. 4 more records need a change: "
+	if strings.Count(export, "\n") != 2 || !strings.Contains(export, advice) {
+		t.Errorf("GET /domains.csv?state=mistaken = %q, want a header and one row with %q", export, advice)
 	}
 	file := desk.open("GET", "/domains.csv?state=waiting", nil)
 	if lines := strings.Split(strings.TrimSpace(file.source), "\n"); len(lines) != 2 || !strings.HasPrefix(lines[1], "slow.example,acme,default,cname,pending,no,") {
@@ -126,24 +111,7 @@ func TestStaffWorkOnManyDomainsAtOnce(t *testing.T) {
 	}
 	desk = newDesk(h)
 	desk.signIn(h.Tokens["read"])
-	if p := desk.open("GET", "/domains", nil); strings.Contains(p.text, "Make links") || !strings.Contains(p.text, "Download") {
+	if p := desk.open("GET", "/domains", nil); !strings.Contains(p.text, "Download") {
 		t.Errorf("with a read token: %s", p.text)
-	}
-}
-
-func TestCheckOfAListSaysWhichDomainsAreLeft(t *testing.T) {
-	h := newHouse(t)
-	h.mistakes()
-	acme, _ := h.Machine().Accounts().Tenant("acme")
-	for h.Handler.Limits().Pay(domains.QuestionsOf, domains.QuestionsForChange, acme, 1, false, h.Now) == 0 {
-	}
-	desk := newDesk(h)
-	desk.signIn(h.Tokens["support"])
-	const path = "/domains?state=pending"
-	p := desk.submit(desk.open("GET", path, nil), path, url.Values{"do": {"check"}})
-	for _, want := range []string{"checked the DNS of 1 domain.", "Check again in a minute: it continues with slow.example and new.example."} {
-		if !strings.Contains(p.text, want) {
-			t.Errorf("the page does not say %q: %s", want, p.text)
-		}
 	}
 }

@@ -138,10 +138,9 @@ func TestOnlyGoodNewsIsGreen(t *testing.T) {
 		if good {
 			h.Points(d, "")
 		}
-		for path, action := range map[string]string{"/domains/" + d.ID: "/domains/" + d.ID + "/check", "/domains?tenant=acme": "/domains?tenant=acme"} {
-			if class, message := news(path, action, url.Values{"do": {"check"}}); message == "" || strings.Contains(class, "good") != good {
-				t.Errorf("%s, all records there: %t: %q looks %q", path, good, message, class)
-			}
+		path := "/domains/" + d.ID
+		if class, message := news(path, path+"/check", nil); message == "" || strings.Contains(class, "good") != good {
+			t.Errorf("%s, all records there: %t: %q looks %q", path, good, message, class)
 		}
 	}
 	if class, message := news("/webhooks/"+hook.ID, "/webhooks/"+hook.ID+"/test", nil); message == "" || strings.Contains(class, "good") {

@@ -186,7 +186,7 @@ func TestNothingTypedIntoTheConsoleIsIgnored(t *testing.T) {
 			}
 		}
 	}
-	if len(formsSeen) < 20 || fields < 60 {
+	if len(formsSeen) < 17 || fields < 60 {
 		t.Errorf("only %d forms with %d fields were found", len(formsSeen), fields)
 	}
 }

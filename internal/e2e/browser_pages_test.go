@@ -55,7 +55,6 @@ func TestPagesInABrowser(t *testing.T) {
 				{"the console with every scope", (*site).everyPage},
 				{"a tenant by its name", (*site).findTenant},
 				{"forged forms", (*site).forgedForms},
-				{"domains from a file", (*site).importFile},
 			},
 		} {
 			t.Run(who, func(t *testing.T) {
@@ -420,27 +419,6 @@ func (s *site) forgedForms(t *testing.T) {
 	p.says("Sign in")
 	if _, err := s.admin.Tenant(t.Context(), "forged"); !api.HasCode(err, api.CodeNotFound) {
 		t.Errorf("the forged tenant: %v", err)
-	}
-}
-
-// importFile adds domains from a file that has a mistake.
-func (s *site) importFile(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "customers.csv")
-	if err := os.WriteFile(file, []byte("tenant;domain;mode\r\nfiled;send.filed.example;\r\nfiled;filed.example;cname\r\nfiled;filed..example;cname\r\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	p := s.signIn(t, 3, s.token())
-	p.visit("/domains")
-	p.press("Add many from a file…")
-	inTab(p, chromedp.SetUploadFiles("#file", []string{file}))
-	p.press("Check the file")
-	p.says("Add 2 domains?", "1 line with a mistake", "send.filed.example")
-	p.check()
-	p.press("Add 2 domains")
-	p.says("2 domains added")
-	p.check()
-	if got, err := s.admin.Tenant(t.Context(), "filed"); err != nil || got.Domains != 2 {
-		t.Errorf("the tenant is %+v, %v", got, err)
 	}
 }
 

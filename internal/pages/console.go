@@ -40,12 +40,9 @@ func (h *Handler) registerConsole() {
 		"GET /explain":                   (*visit).explain,
 		"GET /domains":                   (*visit).domains,
 		"GET /broken":                    (*visit).broken,
-		"GET /domains.csv":               (*visit).saveDomains,
-		"POST /domains":                  (*visit).forMany,
+		"GET /domains.csv":               (*visit).exportDomains,
 		"GET /domains/{domain}":          (*visit).domain,
 		"GET /domains/{domain}/history":  (*visit).history,
-		"GET " + importPath:              (*visit).importing,
-		"POST " + importPath:             (*visit).importFile,
 		"GET /pools/{pool}":              (*visit).pool,
 		"GET /tenants":                   (*visit).tenants,
 		"GET /tenants/{tenant}":          (*visit).tenant,
@@ -105,13 +102,7 @@ func (h *Handler) staff(show func(*visit) error) http.HandlerFunc {
 			h.toLogin(w, r, "ended")
 			return
 		}
-		var refused error
-		if bringsFile(r) { // nothing has read the form yet
-			var done func()
-			done, refused = v.takeFile()
-			defer done()
-		}
-		if r.Method != http.MethodGet && refused == nil && !s.sameForm(r) {
+		if r.Method != http.MethodGet && !s.sameForm(r) {
 			h.refuseForm(w, r)
 			return
 		}
@@ -121,11 +112,7 @@ func (h *Handler) staff(show func(*visit) error) http.HandlerFunc {
 				v.frame.Parts = append(v.frame.Parts, p.part)
 			}
 		}
-		switch {
-		case err != nil:
-		case refused != nil:
-			err = v.badFile(refused)
-		default:
+		if err == nil {
 			err = show(v)
 		}
 		if err != nil {

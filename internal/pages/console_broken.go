@@ -52,7 +52,7 @@ func (v *visit) broken() error {
 
 // brokenNow says how the domains are that have not been repaired. An event names only a few records, and others may be gone since.
 func (v *visit) brokenNow(rows []brokenRow) error {
-	list, err := first(v.Client.Domains(v.ctx, api.DomainFilter{Troubled: true, DNSChecks: true}), maxSaved)
+	list, err := first(v.Client.Domains(v.ctx, api.DomainFilter{Troubled: true, DNSChecks: true}), maxListedDomains)
 	if err != nil {
 		return err
 	}

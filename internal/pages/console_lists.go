@@ -23,10 +23,7 @@ type domainsPage struct {
 	Tenant   string
 	Pool     string
 	Acts     bool
-	Imports  bool
-	Helps    bool
-	Here     string // the address of this page
-	File     string // and of a file with the whole list
+	File     string // the URL of the CSV export
 	Settings string // the page with the pool's settings; empty: the list is not of a pool, or the token may not see them
 	Partial  bool   // the list goes on although nothing is on this page
 }
@@ -93,7 +90,7 @@ func (v *visit) wantedDomains() api.DomainFilter {
 func (v *visit) domains() error {
 	query := v.r.URL.Query()
 	filter, inState := v.wantedDomains(), query.Get("state")
-	p := domainsPage{Title: "Domains", Tenant: filter.Tenant, Pool: filter.Pool, Acts: v.changes(), Imports: v.admin(), Helps: v.helps(), Here: address("/domains", query)}
+	p := domainsPage{Title: "Domains", Tenant: filter.Tenant, Pool: filter.Pool, Acts: v.changes()}
 	query.Del("cursor")
 	p.File = address("/domains.csv", query)
 	counts := api.Overview{}

@@ -2,6 +2,7 @@ package pages
 
 import (
 	"bytes"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
@@ -14,6 +15,22 @@ import (
 
 	"authd/api"
 )
+
+// signedIn makes a request of somebody whose token the fake API knows, and gives the secret of their forms.
+func signedIn(t *testing.T, h *Handler, method, path string, body io.Reader) (r *http.Request, csrf string) {
+	t.Helper()
+	cookie, err := h.seal(sessionKey, "authd_x", sessionTime)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s, err := h.sessionIn(cookie)
+	if err != nil {
+		t.Fatal(err)
+	}
+	r = httptest.NewRequest(method, "https://setup.acme.example"+path, body)
+	r.AddCookie(&http.Cookie{Name: secureCookie, Value: cookie})
+	return r, s.csrf
+}
 
 // asStaff is the page that an admin gets; with a form: after they sent it.
 func asStaff(t *testing.T, answers map[string]any, path, zone string, form url.Values) *html.Node {

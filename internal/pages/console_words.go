@@ -304,6 +304,14 @@ func durationOf(text string) time.Duration {
 	return d
 }
 
+// some joins names like listOf, but shortens a list of more than four to three names and a count.
+func some(names []string) string {
+	if len(names) > 4 {
+		names = append(slices.Clone(names[:3]), i18n.Number(len(names)-3)+" others")
+	}
+	return listOf(names)
+}
+
 // listOf joins texts as a sentence has them.
 func listOf(texts []string) string {
 	switch len(texts) {

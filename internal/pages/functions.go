@@ -25,7 +25,6 @@ var functions = template.FuncMap{
 	"many":       i18n.Count,
 	"number":     i18n.Number,
 	"sentence":   i18n.Sentence,
-	"some":       some,
 	"typed":      typed,
 	"vendorMark": vendorMark,
 	"whole":      whole,

@@ -53,7 +53,6 @@ type Handler struct {
 	colored   *texttemplate.Template        // files with the platform's colour
 	assets    map[string]asset              // by name
 	tries     tries                         // to log in at the provider
-	imports   chan struct{}                 // has one for each file that is being read
 }
 
 // New makes the handler.
@@ -61,7 +60,7 @@ func New(c Config) (*Handler, error) {
 	if c.API == nil || c.Key == nil || c.Ended == nil || c.End == nil || c.Logger == nil || c.Words == nil || c.Now == nil {
 		return nil, errors.New("making the pages: the API, a source of keys, what knows of log-outs, a logger, words and a clock are required")
 	}
-	h := &Handler{config: c, mux: http.NewServeMux(), imports: make(chan struct{}, maxImports)}
+	h := &Handler{config: c, mux: http.NewServeMux()}
 	var err error
 	if h.templates, err = parseTemplates(); err != nil {
 		return nil, fmt.Errorf("making the pages: %w", err)
@@ -95,9 +94,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	head.Set("X-Content-Type-Options", "nosniff")
 	head.Set("Cache-Control", "no-store")
 	head.Set("X-Robots-Tag", "noindex")
-	if !bringsFile(r) { // that waits until it is known who sends it: see takeFile
-		r.Body = http.MaxBytesReader(w, r.Body, maxForm) // before any page reads a form: that would keep megabytes
-	}
+	r.Body = http.MaxBytesReader(w, r.Body, maxForm) // before any page reads a form: that would keep megabytes
 	defer func() {
 		if fault := recover(); fault != nil {
 			if err, ok := fault.(error); ok && errors.Is(err, http.ErrAbortHandler) {
