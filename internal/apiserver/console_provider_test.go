@@ -11,7 +11,7 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/pages"
+	"authd/internal/console"
 	"authd/internal/sso"
 )
 
@@ -41,7 +41,7 @@ func TestPeopleLogInWithTheirAccounts(t *testing.T) {
 	h.Live("acme", "send.initech.example")
 	now := func() time.Time { return h.Now }
 	there := &elsewhere{grant: sso.Grants(h.Handler.AsRoot("local"), now)}
-	desk := newDeskWith(h, func(c *pages.Config) { c.Provider = there })
+	desk := newDeskWith(h, func(c *console.Config) { c.Provider = there })
 	if p := desk.open("GET", "/login/return?code=ada", nil); p.status != http.StatusForbidden || !strings.Contains(p.text, "did not begin in this browser") {
 		t.Errorf("back without a beginning: %d: %s", p.status, p.text)
 	}

@@ -17,24 +17,25 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/pages"
+	"authd/internal/console"
+	"authd/internal/webui"
 )
 
 // desk is somebody at a browser, with the console of a house.
 type desk struct {
 	*house
-	pages   *pages.Handler
+	pages   http.Handler
 	cookies map[string]*http.Cookie
 	address string
 }
 
-func newDesk(h *house) *desk { return newDeskWith(h, func(*pages.Config) {}) }
+func newDesk(h *house) *desk { return newDeskWith(h, func(*console.Config) {}) }
 
-func newDeskWith(h *house, change func(*pages.Config)) *desk {
+func newDeskWith(h *house, change func(*console.Config)) *desk {
 	h.Helper()
-	config := pages.Config{
-		API: h.Handler.InProcess, Logger: slog.New(slog.NewTextHandler(h.Logged, nil)), Now: func() time.Time { return h.Now }, Words: h.Handler.Words(),
-		Ended: h.Handler.SessionEnded, End: h.Handler.EndSession,
+	config := console.Config{
+		Config: webui.Config{API: h.Handler.InProcess, Logger: slog.New(slog.NewTextHandler(h.Logged, nil)), Now: func() time.Time { return h.Now }, Words: h.Handler.Words()},
+		Ended:  h.Handler.SessionEnded, End: h.Handler.EndSession,
 		Key: func(purpose string) (key [32]byte, err error) {
 			copy(key[:], purpose)
 			return key, nil
@@ -42,7 +43,11 @@ func newDeskWith(h *house, change func(*pages.Config)) *desk {
 		Once: func(code string) (string, bool) { return h.Tokens["admin"], code == "once" },
 	}
 	change(&config)
-	handler, err := pages.New(config)
+	site, err := console.New(config)
+	if err != nil {
+		h.Fatal(err)
+	}
+	handler, err := webui.NewHandler(config.Logger, site)
 	if err != nil {
 		h.Fatal(err)
 	}

@@ -15,7 +15,7 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/request"
-	"authd/internal/pages"
+	"authd/internal/console"
 )
 
 // noChanges passes reads on to the API. Changes it notes, and refuses.
@@ -130,7 +130,7 @@ func TestNothingTypedIntoTheConsoleIsIgnored(t *testing.T) {
 	h.Claim("acme", "two.example", "cname")
 	h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"reason":"x"}`)
 	var noted []string
-	d := newDeskWith(h, func(c *pages.Config) {
+	d := newDeskWith(h, func(c *console.Config) {
 		to := c.API
 		c.API = func(client string) http.RoundTripper { return noChanges{to(client), &noted} }
 	})

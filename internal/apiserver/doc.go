@@ -12,7 +12,7 @@
 // # Decisions
 //
 //   - A console session is the access token itself, encrypted in a cookie. So nothing is stored, and pages have no permissions of
-//     their own (internal/pages/console_session.go). Only log-outs are replicated, so that a copied cookie ends with the session
+//     their own (internal/console/session.go). Only log-outs are replicated, so that a copied cookie ends with the session
 //     (cluster/state/accounts/session.go).
 //
 // # Where things are

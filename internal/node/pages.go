@@ -16,25 +16,35 @@ import (
 
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/listen"
+	"authd/internal/console"
 	"authd/internal/i18n"
-	"authd/internal/pages"
+	"authd/internal/setuppage"
 	"authd/internal/sso"
+	"authd/internal/webui"
 )
 
 // startPages serves HTML, where the configuration says so, and at port 443.
 func (s *process) startPages(ctx context.Context, to *apiserver.Handler) error {
 	c := s.config.Pages
-	config := pages.Config{
-		API: to.InProcess, Key: s.node.Material.DerivedKey, Ended: to.SessionEnded, End: to.EndSession,
-		Once:   func(code string) (string, bool) { return takeLogin(s.config.DataDir, code) },
-		Logger: s.logger, Now: s.now, Words: to.Words(),
+	shared := webui.Config{API: to.InProcess, Logger: s.logger, Now: s.now, Words: to.Words()}
+	config := console.Config{
+		Config: shared, Key: s.node.Material.DerivedKey, Ended: to.SessionEnded, End: to.EndSession,
+		Once: func(code string) (string, bool) { return takeLogin(s.config.DataDir, code) },
 	}
 	if c.Login.Issuer != "" {
 		if provider, err := c.Login.open(sso.Grants(to.AsRoot("local"), s.now)); err == nil { // else the log has it: see read
 			config.Provider = provider
 		}
 	}
-	handler, err := pages.New(config)
+	staff, err := console.New(config)
+	if err != nil {
+		return err
+	}
+	setup, err := setuppage.New(shared)
+	if err != nil {
+		return err
+	}
+	handler, err := webui.NewHandler(s.logger, setup, staff)
 	if err != nil {
 		return err
 	}

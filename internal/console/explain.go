@@ -1,0 +1,74 @@
+package console
+
+import (
+	"net/url"
+
+	"authd/api"
+)
+
+// explainPage says why mail from an address fails, as "authd check" does.
+type explainPage struct {
+	api.Explanation
+	Title  string
+	Who    string // must do something
+	Path   string // of the domain
+	Link   bool   // the customer must do something, and this token can make them a set-up link
+	Adds   bool   // there is no such domain, and this token can add it
+	Audits bool   // there is none now, and this token may see whether there was one
+}
+
+// whoMust are those who can end a problem.
+var whoMust = map[string]string{
+	"customer": "The customer", "operator": "The operator of authd", "mail_admin": "The operator of the mail server", "nobody": "Nobody has to do anything",
+}
+
+// Mark says how a step went. What authd cannot know is neither right nor wrong.
+func (p explainPage) Mark(s api.ExplainedStep) badge {
+	switch {
+	case s.OK && p.Unchecked && s.Step == "records":
+		return badge{"wait", "Not checked"}
+	case s.OK:
+		return badge{"good", "OK"}
+	case p.State == api.MailUnknown:
+		return badge{"warn", "Not known"}
+	case p.Problem.Who == "nobody":
+		return badge{"wait", "Not yet"}
+	}
+	return badge{"bad", "Wrong"}
+}
+
+// explain asks the customer's DNS, all nodes and others on the way of a message. So it may take some seconds.
+func (v *visit) explain() error {
+	from := v.r.FormValue("from")
+	v.frame.Query = from
+	explained, err := v.Client.Explain(v.ctx, from, v.r.FormValue("tenant"), nil)
+	if err != nil {
+		return err
+	}
+	for i := range explained.Steps {
+		explained.Steps[i].Message = timed(v.now, explained.Steps[i].Message)
+	}
+	p := explainPage{Explanation: explained, Title: "Mail from " + from + " can be signed", Path: "/domains/" + explained.ID}
+	if p.Problem != nil {
+		p.Problem.Message = timed(v.now, p.Problem.Message)
+		p.Title, p.Who = "Mail from "+from+" fails", whoMust[p.Problem.Who]
+		switch p.State {
+		case api.MailUnknown:
+			p.Title = "Nobody knows whether mail from " + from + " works"
+		case api.MailWaiting:
+			p.Title = "Mail from " + from + " is not ready yet"
+		}
+		p.Link = p.ID != "" && p.Problem.Who == "customer" && v.helps()
+		p.Adds, p.Audits = p.ID == "" && v.changes(), p.ID == "" && v.helps()
+	}
+	return v.show("/domains", "explain", p)
+}
+
+// explainPath is the address of that page.
+func explainPath(from, tenant string) string {
+	query := url.Values{"from": {from}}
+	if tenant != "" {
+		query.Set("tenant", tenant)
+	}
+	return address("/explain", query)
+}

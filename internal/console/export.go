@@ -1,0 +1,38 @@
+package console
+
+import (
+	"bytes"
+	"encoding/csv"
+	"net/http"
+
+	"authd/api"
+	"authd/internal/i18n"
+	"authd/internal/webui"
+)
+
+// maxListedDomains limits the number of domains that a CSV export or a page reads at once.
+const maxListedDomains = 20_000
+
+// exportDomains sends all domains that match the request's filter as a CSV file.
+func (v *visit) exportDomains() error {
+	list, err := first(v.Client.Domains(v.ctx, v.wantedDomains()), maxListedDomains+1)
+	if err != nil {
+		return err
+	}
+	if len(list) > maxListedDomains {
+		return &api.Problem{Status: http.StatusUnprocessableEntity, Code: api.CodeInvalid, Detail: "this list has more than " + i18n.Count(maxListedDomains, "domain") + ": choose a shorter one, such as that of one tenant, or use the API"}
+	}
+	var out bytes.Buffer
+	w := csv.NewWriter(&out)
+	// authd domain import skips the columns whose names start with "#".
+	_ = w.Write([]string{"domain", "tenant", "pool", "mode", "#state", "#customer_must_change", "#added", "#id", "#what_is_wrong"})
+	for i := range list {
+		d := &list[i]
+		_ = w.Write([]string{d.Domain, d.Tenant, d.Pool, d.Mode, d.State, either(d.Mistaken, "yes", "no"), webui.ISOTime(d.CreatedAt), d.ID, troubleWith(d, v.now)})
+	}
+	w.Flush() // writing to a bytes.Buffer cannot fail
+	v.w.Header().Set("Content-Type", "text/csv; charset=utf-8")
+	v.w.Header().Set("Content-Disposition", `attachment; filename="domains.csv"`)
+	_, _ = v.w.Write(out.Bytes()) // the browser is gone
+	return nil
+}

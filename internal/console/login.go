@@ -1,0 +1,164 @@
+package console
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strings"
+	"time"
+
+	"authd/api"
+	"authd/internal/webui"
+)
+
+// loginForm is what the log-in page shows.
+type loginForm struct {
+	Next    string // where to go on
+	Trouble string // why the page is shown again; empty: it is not
+	Account bool   // people can also log in at the platform's own provider
+}
+
+func (h *Handler) registerLogin(mux *http.ServeMux) {
+	mux.HandleFunc("GET /login", func(w http.ResponseWriter, r *http.Request) {
+		form := loginForm{Next: localPath(r.FormValue("next"))}
+		if _, err := h.session(r); err == nil && r.FormValue("ended") == "" {
+			http.Redirect(w, r, form.Next, http.StatusSeeOther)
+			return
+		}
+		switch {
+		case r.FormValue("ended") != "":
+			form.Trouble = "Your session has ended. Sign in again to continue."
+		case r.FormValue("kept") != "":
+			form.Trouble = "Your browser did not keep the session. Open this page over HTTPS, and allow cookies for it."
+		}
+		h.showLogin(w, r, http.StatusOK, form)
+	})
+	mux.HandleFunc("POST /login", h.login)
+	mux.HandleFunc("GET /login/{code}", h.loginOnce)
+	if h.config.Provider != nil {
+		mux.HandleFunc("GET /login/account", h.toProvider)
+		mux.HandleFunc("GET /login/return", h.fromProvider)
+	}
+	mux.HandleFunc("POST /logout", h.logout)
+}
+
+func (h *Handler) logout(w http.ResponseWriter, r *http.Request) {
+	s, err := h.session(r)
+	if err == nil && !s.sameForm(r) {
+		h.refuseForm(w, r)
+		return
+	}
+	endSession(w, r)
+	if err == nil {
+		err = h.config.End(r.Context(), s.id, h.config.Now().Add(sessionTime))
+	}
+	if err != nil && !errors.Is(err, errSession) {
+		h.config.Logger.Warn("somebody has logged out, and the nodes don't know it", "error", err)
+		h.showLogin(w, r, http.StatusServiceUnavailable, loginForm{Next: "/", Trouble: "You are signed out in this browser. But the cluster takes no changes now, so a copy of your session would still work for up to 12 hours. If somebody may have a copy, revoke your access token."})
+		return
+	}
+	http.Redirect(w, r, "/login", http.StatusSeeOther)
+}
+
+func (h *Handler) showLogin(w http.ResponseWriter, r *http.Request, status int, form loginForm) {
+	form.Account = h.config.Provider != nil
+	h.show(w, status, "login", webui.Brand(r.Context(), h.client(r, "")), nil, form)
+}
+
+// localPath is a path of these pages, or the first page: nobody leads an operator elsewhere with it.
+func localPath(next string) string {
+	u, err := url.Parse(next)
+	if err != nil || u.Scheme != "" || u.Host != "" || !strings.HasPrefix(next, "/") || strings.HasPrefix(next, "//") ||
+		strings.Contains(next, `\`) || strings.HasPrefix(next, "/login") || strings.HasPrefix(next, "/logout") {
+		return "/"
+	}
+	return u.RequestURI()
+}
+
+func (h *Handler) login(w http.ResponseWriter, r *http.Request) {
+	if fromElsewhere(r) {
+		h.refuseForm(w, r)
+		return
+	}
+	form := loginForm{Next: localPath(r.PostFormValue("next"))}
+	refuse := func(status int, format string, args ...any) {
+		form.Trouble = fmt.Sprintf(format, args...)
+		h.showLogin(w, r, status, form)
+	}
+	token := strings.TrimSpace(r.PostFormValue("token"))
+	if token == "" {
+		refuse(http.StatusUnprocessableEntity, "Paste your token first.")
+		return
+	}
+	// Nobody has to wait after a wrong token: it has 256 random bits, so guessing is hopeless, and colleagues may have the same address.
+	_, err := h.client(r, token).Self(r.Context())
+	if api.HasCode(err, api.CodeUnauthorized) {
+		refuse(http.StatusUnauthorized, "This token is not valid here. It may have expired, or be limited to other addresses.")
+		return
+	}
+	if err == nil {
+		err = h.begin(w, r, token)
+	}
+	if err != nil {
+		h.config.Logger.Warn("nobody can sign in to the console", "error", err)
+		refuse(http.StatusServiceUnavailable, "This node cannot check tokens yet. Try again in a moment.")
+		return
+	}
+	next, _ := url.Parse(form.Next) // localPath made it
+	query := next.Query()
+	query.Set("in", "1") // see staff
+	next.RawQuery = query.Encode()
+	http.Redirect(w, r, next.String(), http.StatusSeeOther)
+}
+
+// begin gives the browser a session.
+func (h *Handler) begin(w http.ResponseWriter, r *http.Request, token string) error {
+	sealed, err := h.seal(sessionKey, token, sessionTime)
+	if err != nil {
+		return err
+	}
+	c := cookieFor(r)
+	c.Value, c.MaxAge = sealed, int(sessionTime/time.Second)
+	http.SetCookie(w, &c)
+	return nil
+}
+
+func endSession(w http.ResponseWriter, r *http.Request) {
+	c := cookieFor(r)
+	c.MaxAge = -1
+	http.SetCookie(w, &c)
+}
+
+// loginOnce is for authd dev, which prints an address that works once. The page leads on by itself: if this
+// were a redirect from another site's page, the browser would not send the new cookie.
+func (h *Handler) loginOnce(w http.ResponseWriter, r *http.Request) {
+	if h.config.Once == nil || !guesser(r.RemoteAddr).Addr().IsLoopback() {
+		http.NotFound(w, r)
+		return
+	}
+	token, ok := h.config.Once(r.PathValue("code"))
+	if ok {
+		ok = h.begin(w, r, token) == nil
+	}
+	if _, err := h.session(r); !ok && errors.Is(err, errSession) {
+		h.showLogin(w, r, http.StatusOK, loginForm{Next: "/", Trouble: "This address has been used, and it works only once. Sign in with a token."})
+		return
+	}
+	h.leadIn(w, r, "/")
+}
+
+// leadIn shows a page that leads on by itself.
+func (h *Handler) leadIn(w http.ResponseWriter, r *http.Request, next string) {
+	w.Header().Set("Refresh", "0; url="+next)
+	h.show(w, http.StatusOK, "in", webui.Brand(r.Context(), h.client(r, "")), nil, nil)
+}
+
+// fromElsewhere says whether another site's page sent a form.
+func fromElsewhere(r *http.Request) bool {
+	return new(http.CrossOriginProtection).Check(r) != nil
+}
+
+func (h *Handler) refuseForm(w http.ResponseWriter, r *http.Request) {
+	h.showLogin(w, r, http.StatusForbidden, loginForm{Next: "/", Trouble: "This form did not come from this page, or it is too old. Nothing was changed. Go back, load the page again, and repeat it."})
+}

@@ -1,0 +1,263 @@
+package console
+
+import (
+	"fmt"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"authd/api"
+	"authd/internal/i18n"
+	"authd/internal/webui"
+)
+
+func number64(n uint64) string { return strconv.FormatUint(n, 10) }
+
+// parseSeq reads the number of a change; nothing is 0.
+func parseSeq(text string) (uint64, error) {
+	if text == "" {
+		return 0, nil
+	}
+	n, err := strconv.ParseUint(text, 10, 62)
+	if err != nil {
+		return 0, badQuery("number of a change", text)
+	}
+	return n, nil
+}
+
+// rotationRow is a rotation in a list.
+type rotationRow struct {
+	api.FleetRotation
+	Path    string
+	Mark    badge
+	Name    string
+	Changed string
+	Ready   string
+}
+
+func rotationOf(r api.FleetRotation, now time.Time) rotationRow {
+	row := rotationRow{FleetRotation: r, Path: "/rotations/" + r.ID, Mark: rotationMark(r), Name: r.Reason}
+	if row.Name == "" {
+		row.Name = either(r.Emergency, "Emergency", "Rotation") + " of " + r.Of()
+	}
+	done := r.Switched
+	if r.Direction == "rollback" {
+		done = r.RolledBack
+	}
+	row.Changed = fmt.Sprintf("%s of %s", i18n.Number(done), i18n.Number(r.Total))
+	switch {
+	case r.EndedAt != nil:
+		row.Ready = onDay(now, *r.EndedAt)
+	case r.Canary.ResumesAt != nil:
+		row.Ready = "continues " + onDay(now, *r.Canary.ResumesAt)
+	case r.ETA != nil:
+		row.Ready = "about " + when(now, *r.ETA)
+	default:
+		row.Ready = "not known"
+	}
+	return row
+}
+
+// scopePath is the list of these domains.
+func scopePath(r api.FleetRotation) string {
+	switch {
+	case r.Scope.Tenant != "":
+		return "/tenants/" + url.PathEscape(r.Scope.Tenant)
+	case r.Scope.Pool != "":
+		return address("/domains", url.Values{"pool": {r.Scope.Pool}})
+	case r.Scope.All:
+		return "/domains"
+	}
+	return "/rotations/" + r.ID + "/domains"
+}
+
+type rotationsPage struct {
+	Rows []rotationRow
+	Acts bool
+}
+
+func (v *visit) rotations() error {
+	all, err := first(v.Client.Rotations(v.ctx), 100)
+	if err != nil {
+		return err
+	}
+	p := rotationsPage{Acts: v.changes()}
+	for _, r := range all {
+		p.Rows = append(p.Rows, rotationOf(r, v.now))
+	}
+	return v.show("/rotations", "rotations", p)
+}
+
+// rotationPage is one rotation with its progress.
+type rotationPage struct {
+	rotationRow
+	Title, Text string
+	Stages      []stage
+	Counts      []choiceOf
+	Scope       choice
+	By          string
+	Old         string
+	Acts        bool
+	Open        bool // it has not ended
+	Signers     []string
+	Danger      []choice
+}
+
+// stage is one part of a rotation that goes in stages.
+type stage struct {
+	Name  string
+	Value int
+	Of    int
+	Mark  badge
+	Note  string
+}
+
+func (v *visit) rotation() error {
+	r, err := v.Client.Rotation(v.ctx, v.r.PathValue("id"))
+	if err != nil {
+		return err
+	}
+	known := v.names()
+	p := rotationPage{
+		rotationRow: rotationOf(r, v.now), Scope: choice{scopePath(r), capital(r.Of())}, By: known.of(r.Actor), Acts: v.changes(), Open: r.EndedAt == nil,
+		Old: map[string]string{"retire": "Stay for mail under way", "revoke": "Are revoked at once", "revoke_when_switched": "Are revoked when all mail servers have the next one"}[r.Old],
+	}
+	p.Title, p.Text = rotationSummary(r, v.now)
+	p.Stages = stagesOf(r)
+	for _, c := range []struct {
+		n             int
+		name, outcome string
+	}{
+		{r.Switched, "Have a new key", "switched"},
+		{max(0, r.Total-r.Switched-r.Waiting-r.Skipped-r.Dropped), "Come next", "outstanding"},
+		{r.Waiting, "Wait for their next key", "waiting"}, // the list says which of them wait for their customers
+		{r.Skipped, "Left out", "skipped"},
+		{r.RolledBack, "Went back", "rolled_back"},
+	} {
+		if c.n > 0 || c.outcome == "switched" {
+			p.Counts = append(p.Counts, choiceOf{Path: address(p.Path+"/domains", url.Values{"outcome": {c.outcome}}), Name: c.name, Count: i18n.Number(c.n)})
+		}
+	}
+	for _, s := range r.SignersOnOld {
+		name := known.of(s.Token)
+		if s.Address != "" {
+			name += " at " + s.Address
+		}
+		p.Signers = append(p.Signers, name)
+	}
+	if p.Acts && p.Open {
+		p.Danger = append(p.Danger, choice{p.Path + "/abort", "Abort this rotation…"})
+	}
+	if p.Acts && r.Direction == "forward" {
+		p.Danger = append(p.Danger, choice{p.Path + "/back", "Let the old keys sign again…"})
+	}
+	return v.show("/rotations", "rotation", p)
+}
+
+// rotationSummary is the headline, and what people fear.
+func rotationSummary(r api.FleetRotation, now time.Time) (title, text string) {
+	title = fmt.Sprintf("%s of %s %s a new key", i18n.Number(r.Switched), i18n.Count(r.Total, "domain"), either(r.Total == 1, "has", "have"))
+	if r.Direction == "rollback" {
+		title = fmt.Sprintf("%s of %s went back to the key before", i18n.Number(r.RolledBack), i18n.Count(r.Total, "domain"))
+	}
+	switch {
+	case r.State == "paused" && r.Canary.ResumesAt != nil:
+		text = "It pauses between two stages, and continues " + onDay(now, *r.Canary.ResumesAt) + "."
+	case r.State == "paused":
+		text = "Somebody paused it. No further domains are started until it is resumed."
+	case r.EndedAt != nil:
+		text = "It ended " + onDay(now, *r.EndedAt) + "."
+	case r.ETA != nil:
+		text = "Ready about " + when(now, *r.ETA) + ", in " + webui.FormatDuration(max(r.ETA.Sub(now), time.Second)) + "."
+	}
+	if r.MailAtRisk != "" {
+		return title, strings.TrimSpace(text + " " + timed(now, i18n.Sentence(r.MailAtRisk)))
+	}
+	return title, strings.TrimSpace(text + " No mail is at risk: the old keys stay valid for mail under way.")
+}
+
+func stagesOf(r api.FleetRotation) (out []stage) {
+	shares := r.Canary.Stages
+	if len(shares) == 0 || r.Direction == "rollback" {
+		// Those that were left out never get a new key.
+		return []stage{{Name: "All", Value: min(max(r.Done-r.Skipped, 0), r.Total), Of: max(r.Total, 1), Mark: rotationMark(r)}}
+	}
+	before := 0
+	for i, share := range shares {
+		upTo := (r.Total*share + 99) / 100
+		if upTo == before && r.Total > 0 {
+			continue // of a few domains, some shares are none
+		}
+		s := stage{Name: fmt.Sprintf("Then %d %%", share), Of: max(upTo-before, 1), Value: min(max(r.Done-before, 0), max(upTo-before, 1))}
+		switch {
+		case i == 0:
+			s.Name = fmt.Sprintf("First %d %%", share)
+		case share == 100:
+			s.Name = "Then all"
+		}
+		switch at := r.Canary.Stage - 1; {
+		case i < at || r.State == "done" || i == at && r.Canary.PausedSince != nil:
+			s.Mark, s.Value = badge{"good", "Done"}, s.Of
+		case i == at:
+			s.Mark = rotationMark(r)
+		default:
+			s.Mark = badge{"wait", "Not begun"}
+		}
+		s.Note = i18n.Count(upTo-before, "domain")
+		before = upTo
+		out = append(out, s)
+	}
+	return out
+}
+
+// outcomesPage is what became of the domains of a rotation.
+type outcomesPage struct {
+	Name, Path string
+	Rows       []outcomeRow
+	Next       string
+}
+
+type outcomeRow struct {
+	api.FleetOutcome
+	Text string
+}
+
+var outcomes = map[string]string{
+	"outstanding": "Comes next", "waiting": "Waits", "switched": "Has a new key", "skipped": "Left out", "rolled_back": "Went back", "replaced_since": "Was rotated again since",
+}
+
+func (v *visit) rotationDomains() error {
+	r, err := v.Client.Rotation(v.ctx, v.r.PathValue("id"))
+	if err != nil {
+		return err
+	}
+	query := v.r.URL.Query()
+	list, err := v.RotationDomainPage(v.ctx, r.ID, query.Get("outcome"), query.Get("cursor"), listLength)
+	if err != nil {
+		return err
+	}
+	p := outcomesPage{Name: rotationOf(r, v.now).Name, Path: "/rotations/" + r.ID}
+	if list.Next != "" {
+		query.Set("cursor", list.Next)
+		p.Next = address(p.Path+"/domains", query)
+	}
+	for _, o := range list.Items {
+		row := outcomeRow{o, outcomes[o.Outcome]}
+		if o.LeftOut != "" {
+			row.Text += ": " + o.LeftOut
+		}
+		switch o.WaitsFor {
+		case "":
+		case "customer_record_missing":
+			row.Text += ": the customer has to add the record of " + strings.Join(slices.Compact(o.Records), " or ")
+		case "customer_record_still_there":
+			row.Text += ": the customer has to delete the record of " + strings.Join(slices.Compact(o.Records), " and ")
+		default:
+			row.Text += ": " + o.WaitsFor
+		}
+		p.Rows = append(p.Rows, row)
+	}
+	return v.show("/rotations", "outcomes", p)
+}

@@ -1,0 +1,53 @@
+package setuppage
+
+import (
+	"embed"
+	"fmt"
+	"net/http"
+
+	"authd/api"
+	"authd/internal/webui"
+)
+
+var (
+	//go:embed templates
+	templateFiles embed.FS
+	//go:embed static/setup.css
+	styleSheet string
+	//go:embed static/setup.js
+	script string
+)
+
+// A Handler is the set-up page, as a [webui.Site]. It is safe for concurrent use.
+type Handler struct {
+	config    webui.Config
+	templates webui.Templates
+}
+
+// New returns a set-up page. Pass it to [webui.NewHandler] to serve it.
+func New(c webui.Config) (*Handler, error) {
+	if err := c.Validate(); err != nil {
+		return nil, fmt.Errorf("create set-up page: %w", err)
+	}
+	templates, err := webui.ParseTemplates(templateFiles, functions)
+	if err != nil {
+		return nil, fmt.Errorf("create set-up page: %w", err)
+	}
+	return &Handler{config: c, templates: templates}, nil
+}
+
+// Assets implements [webui.Site].
+func (*Handler) Assets() (css, js string) { return styleSheet, script }
+
+// client returns an API client that uses the secret in r's set-up link. A link can change only its
+// own domain, so the client needs no confirmation for changes that affect many domains.
+func (h *Handler) client(r *http.Request) *api.Client {
+	return h.config.Client(r, r.PathValue("link"), nil)
+}
+
+// page is the data of every template.
+type page struct {
+	webui.Page
+	Languages []languageLink // the choices in the language menu
+	Data      any            // specific to the template
+}

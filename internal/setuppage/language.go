@@ -1,0 +1,94 @@
+package setuppage
+
+import (
+	"html/template"
+	"net/http"
+	"strconv"
+	"time"
+
+	"authd/api"
+	"authd/internal/i18n"
+	"authd/internal/webui"
+)
+
+// Customers read the set-up pages in their language: the one that they chose, or that of the link, or else that of their
+// browser.
+
+// languageLink points to the set-up page in another language.
+type languageLink struct{ Tag, Name, Address string }
+
+// spoken is a page in the language that a customer reads.
+func (h *Handler) spoken(r *http.Request, brand api.Appearance, data any) page {
+	a := readAsked(r.URL.Query())
+	p := page{Page: webui.Page{Words: h.config.Language(r), Brand: brand, Now: h.config.Now()}, Data: data}
+	for _, l := range h.config.Words.Languages {
+		a.Language = l.Tag
+		p.Languages = append(p.Languages, languageLink{l.Tag, l.Text("language"), setupAddress(r, a)})
+	}
+	return p
+}
+
+// Rich is a text whose names stand out, and may be broken before each dot.
+func (p page) Rich(code string, pairs ...string) template.HTML {
+	values := map[string]string{}
+	for i := 0; i+1 < len(pairs); i += 2 {
+		switch name, text := pairs[i], pairs[i+1]; name {
+		case "domain", "zone":
+			values[name] = `<span class="name">` + string(webui.BreakAtDots(text)) + `</span>`
+		default:
+			values[name] = string(webui.BreakAtDots(text))
+		}
+	}
+	return template.HTML(i18n.Fill(template.HTMLEscapeString(p.Words.Sentence(code)), values))
+}
+
+// Date is a date as the customer writes it.
+func (p page) Date(t time.Time) string { return t.UTC().Format(p.T("date")) }
+
+// Ago is a moment that has passed, and Soon one to come. The script counts on, in whole words.
+func (p page) Ago(t time.Time) template.HTML {
+	if p.Lang() == "en" {
+		return webui.RelativeTime(p.Now, t)
+	}
+	return p.moment(t, p.Now.Sub(t), "", "just-now")
+}
+
+func (p page) Soon(t time.Time) template.HTML {
+	if p.Lang() == "en" {
+		return webui.Countdown(p.Now, t)
+	}
+	return p.moment(t, t.Sub(p.Now), "down", "in-a-moment")
+}
+
+func (p page) moment(t time.Time, d time.Duration, counts, now string) template.HTML {
+	text := template.HTMLEscapeString(p.T(now))
+	if d >= time.Second {
+		text = unit(d)
+	}
+	return template.HTML(`<time datetime="` + webui.ISOTime(t) + `" data-counts="` + counts + `">` + text + `</time>`)
+}
+
+// unit is a duration in its largest unit, as all languages write it.
+func unit(d time.Duration) string {
+	for _, u := range []struct {
+		length time.Duration
+		name   string
+	}{{24 * time.Hour, "d"}, {time.Hour, "h"}, {time.Minute, "min"}} {
+		if d >= u.length {
+			return strconv.Itoa(int(d/u.length)) + " " + u.name
+		}
+	}
+	return strconv.Itoa(int(d/time.Second)) + " s"
+}
+
+// sentences are advice in the customer's language.
+func sentences(l *i18n.Language, texts []string, data []api.AdviceData) (list []string) {
+	for i, text := range texts {
+		m := i18n.Message{Text: text}
+		if i < len(data) {
+			m.Code, m.Values = data[i].Code, data[i].Values
+		}
+		list = append(list, l.Say(m))
+	}
+	return list
+}

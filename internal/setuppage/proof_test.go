@@ -1,0 +1,112 @@
+package setuppage
+
+import (
+	"encoding/json"
+	"maps"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"authd/api"
+	"authd/internal/i18n"
+	"authd/internal/webui/webuitest"
+)
+
+// asksToDelete finds the verbs with which each language asks somebody to delete something.
+var asksToDelete = map[string]*regexp.Regexp{
+	"en":    regexp.MustCompile(`(?i)\b(delete|remove|erase|clear)\b`),
+	"de":    regexp.MustCompile(`(?i)\b(lösch|entfern)`),
+	"es":    regexp.MustCompile(`(?i)\b(elimin|suprim|borr[ae]|quite|retire)`),
+	"fr":    regexp.MustCompile(`(?i)\b(supprim|effac|retire|enlev)`),
+	"ja":    regexp.MustCompile(`削除|消して|取り除`),
+	"pt-BR": regexp.MustCompile(`(?i)\b(exclu[ai]|remov|apague|delet)`),
+}
+
+// sentences are those of a language, by their codes.
+func sentencesOf(t *testing.T, language string) (all map[string]string) {
+	t.Helper()
+	text, err := os.ReadFile("../i18n/" + language + ".json")
+	if err == nil {
+		err = json.Unmarshal(text, &all)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return all
+}
+
+// A new sentence that asks to delete something must be in the list in internal/i18n/proof.go: then nobody reads it before their domain is proven.
+func TestSentencesThatAskToDeleteAreKnown(t *testing.T) {
+	asks := map[string]bool{}
+	for language, verbs := range asksToDelete {
+		for code, text := range sentencesOf(t, language) {
+			if !verbs.MatchString(text) {
+				continue
+			}
+			if asks[code] = true; !i18n.Deletes(code) {
+				t.Errorf("%s.json: %q asks to delete something: say it without, or add the code to internal/i18n/proof.go: %q", language, code, text)
+			}
+		}
+	}
+	for code := range sentencesOf(t, "en") {
+		if i18n.Deletes(code) && !asks[code] {
+			t.Errorf("%q asks nobody to delete anything", code)
+		}
+	}
+}
+
+// Anybody can claim a name, and send its owner to the set-up page. So nobody is asked to delete anything before the domain was proven, in
+// any language, on the page, in the steps, in the zone file, or in Terraform.
+func TestNobodyDeletesAnythingBeforeTheDomainIsProven(t *testing.T) {
+	unproven := map[string]*api.Setup{"all that authd may say": withEachSentence(t)}
+	for name, s := range states() {
+		if s.Domain.State == "pending" {
+			unproven[name] = s.Setup
+		}
+	}
+	if len(unproven) < 10 {
+		t.Fatalf("only %d domains", len(unproven))
+	}
+	for name, s := range unproven {
+		h := newFakeHandler(t, &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": s}})
+		for language, verbs := range asksToDelete {
+			for _, path := range []string{"?", "?paste&", "?returned&", "/steps.txt?", "/steps.txt?paste&", "/steps.txt?format=zone&", "/steps.txt?format=cloudflare&", "/steps.txt?format=route53&"} {
+				w := webuitest.Browse(h, "/s/secret"+path+"language="+language, nil)
+				text := w.Body.String()
+				if !strings.Contains(path, "steps") {
+					text = webuitest.Text(webuitest.Parse(t, text))
+				}
+				if w.Code != 200 || !strings.Contains(text, "Initech") {
+					t.Errorf("%s, %s%s: %d, and it doesn't say which account asks: %s", name, path, language, w.Code, text)
+				}
+				if at := verbs.FindStringIndex(text); at != nil {
+					t.Errorf("%s, %s%s asks to delete something: …%s…", name, path, language, text[max(0, at[0]-100):min(len(text), at[1]+100)])
+				}
+			}
+		}
+	}
+}
+
+// withEachSentence has each sentence that a claim's owner may read as advice about a record, and as a note.
+func withEachSentence(t *testing.T) *api.Setup {
+	t.Helper()
+	s := aliasing()
+	s.Domain.State, s.Sends, s.Preflight = "pending", false, &api.Preflight{Below: "some"}
+	record := s.Domain.Records[3]
+	for _, code := range slices.Sorted(maps.Keys(sentencesOf(t, "en"))) {
+		if i18n.Deletes(code) {
+			continue
+		}
+		m := i18n.Tell(code)
+		r := record
+		r.Fix, r.Status = "other", "wrong"
+		advise(&r, m)
+		s.Domain.Records = append(s.Domain.Records, r)
+		note(&s.Domain, m)
+		s.Preflight.Notes = append(s.Preflight.Notes, m.Text)
+		s.Preflight.NotesData = append(s.Preflight.NotesData, api.AdviceData{Code: code})
+	}
+	return s
+}

@@ -1,0 +1,610 @@
+package setuppage
+
+import (
+	"flag"
+	"net/http"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"golang.org/x/net/html"
+	"golang.org/x/net/html/atom"
+
+	"authd/api"
+	"authd/internal/i18n"
+	"authd/internal/webui/webuitest"
+)
+
+var update = flag.Bool("update", false, "write the expected pages anew")
+
+// newFakeHandler returns a handler that serves only the set-up page, which calls f.
+func newFakeHandler(t testing.TB, f *webuitest.FakeAPI) http.Handler {
+	t.Helper()
+	h, err := New(webuitest.Config(t, f))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return webuitest.Handler(t, h)
+}
+
+const domainID = "5yga6p4qinol7qu4nyp72ou2bu"
+
+func ago(d time.Duration) *time.Time { t := webuitest.Now().Add(-d); return &t }
+
+// delegating is a customer who has added nothing yet.
+func delegating() *api.Setup {
+	ns := func(server string) api.Record {
+		value := domainID + "." + server + ".p-dns.example."
+		return api.Record{
+			Name: "send.initech.example", Host: "send", Type: "NS", Value: value, TTL: 3600, Purpose: "delegation", Status: "missing",
+			Fix: "add",
+		}
+	}
+	return &api.Setup{
+		Appearance: api.Appearance{
+			Name: "Acme", Color: "#1d56c9", Home: "https://acme.example/", Return: "https://app.acme.example/", Help: "help@acme.example",
+			Lead: "Your newsletters and receipts then come from your own name.", LeadLanguage: "en", Address: "https://setup.acme.example",
+		},
+		Account: "Initech", SendsAs: "initech.example", Zone: "initech.example", Provider: "GoDaddy", Ways: []string{"delegated", "cname"},
+		Domain: api.Domain{
+			Domain: "send.initech.example", Tenant: "initech", Mode: "delegated", ID: domainID, State: "pending", Registrable: "initech.example",
+			Records: []api.Record{ns("ns1"), ns("ns2")}, DNSCheck: &api.DNSCheck{At: ago(20 * time.Second), NextAt: ago(-40 * time.Second)},
+		},
+		Preflight: &api.Preflight{
+			Notes:     []string{i18n.Tell("panel-adds-zone", "provider", "GoDaddy").Text},
+			NotesData: []api.AdviceData{{Code: "panel-adds-zone", Values: map[string]string{"provider": "GoDaddy"}}},
+		},
+		ExpiresAt: time.Date(2027, 1, 17, 12, 0, 0, 0, time.UTC),
+	}
+}
+
+// aliasing is a customer who adds CNAMEs, and has added three of five.
+func aliasing() *api.Setup {
+	s := delegating()
+	s.Domain.Mode, s.Domain.State, s.Provider, s.FinalDot, s.Preflight = "cname", "verified", "Gandi", true, nil
+	s.Domain.Records, s.Sends = nil, true
+	add := func(host, kind, value, purpose, status string) {
+		r := api.Record{Name: host + ".send.initech.example", Host: host + ".send", Type: kind, Value: value, Purpose: purpose, Status: status}
+		if status == "missing" {
+			r.Fix = "add"
+		}
+		if purpose == "dkim" && status == "found" {
+			r.Text = "v=DKIM1; k=rsa; p=" + strings.Repeat("MIIBIjANBgkqhkiG9w0B", 20)
+			r.TextQuoted = `"` + r.Text[:255] + `" "` + r.Text[255:] + `"`
+		}
+		s.Domain.Records = append(s.Domain.Records, r)
+	}
+	add("acme1._domainkey", "CNAME", "k1."+domainID+".dkim.p-dns.example.", "dkim", "found")
+	add("acme2._domainkey", "CNAME", "k2."+domainID+".dkim.p-dns.example.", "dkim", "found")
+	add("acme3._domainkey", "CNAME", "k3."+domainID+".dkim.p-dns.example.", "dkim", "found")
+	add("acme-bounce", "CNAME", domainID+".bounce.p-dns.example.", "bounce", "missing")
+	add("links", "CNAME", domainID+".click.p-dns.example.", "click", "missing")
+	add("acme-bounce", "MX", "10 mx1.p-dns.example.", "mx", "unknown")
+	add("acme-bounce", "TXT", `"v=spf1 include:default.spf.p-dns.example ~all"`, "spf", "unknown")
+	return s
+}
+
+// found marks records as found, and the domain as verified.
+func found(s *api.Setup, records ...int) *api.Setup {
+	for _, i := range records {
+		r := &s.Domain.Records[i]
+		r.Status, r.Fix, r.Advice, r.AdviceData, r.Answer, r.Since = "found", "", "", nil, "", ago(3*time.Minute)
+	}
+	s.Domain.State, s.Sends = "verified", true
+	return s
+}
+
+// advise tells the customer something as the API does.
+func advise(r *api.Record, m i18n.Message) {
+	r.Advice, r.AdviceData = m.Text, &api.AdviceData{Code: m.Code, Values: m.Values}
+}
+
+func note(d *api.Domain, m i18n.Message) {
+	d.Notes, d.NotesData = append(d.Notes, m.Text), append(d.NotesData, api.AdviceData{Code: m.Code, Values: m.Values})
+}
+
+// wrong gives a record a mistake.
+func wrong(s *api.Setup, i int, fix, answer string, advice i18n.Message) *api.Setup {
+	r := &s.Domain.Records[i]
+	r.Fix, r.Answer = fix, answer
+	advise(r, advice)
+	if answer != "" {
+		r.Status = "wrong"
+	}
+	return s
+}
+
+func with(s *api.Setup, change func(*api.Setup)) *api.Setup { change(s); return s }
+
+// states are the pages that a customer may see, by the name of the file with their text.
+func states() map[string]struct {
+	*api.Setup
+	query string
+} {
+	type state = struct {
+		*api.Setup
+		query string
+	}
+	oneClick := func(s *api.Setup) {
+		s.OneClick = "https://dcc.godaddy.example/apply?domain=initech.example&host=send"
+	}
+	mail := func(s *api.Setup) {
+		s.Preflight.InTheWay = []api.Existing{{Name: "send.initech.example", Records: []string{"MX 10 mail.initech.example."}}}
+		for i := range s.Domain.Records {
+			wrong(s, i, "other", "MX 10 mail.initech.example.", i18n.Tell("taken-by-mail", "host", "send.initech.example"))
+			s.Domain.Records[i].Status = "missing"
+		}
+		s.Preflight.Notes = append(s.Preflight.Notes, i18n.Tell("before-mail", "name", "send.initech.example").Text)
+		s.Preflight.NotesData = append(s.Preflight.NotesData, api.AdviceData{Code: "before-mail", Values: map[string]string{"name": "send.initech.example"}})
+	}
+	return map[string]state{
+		"one-click":                            {with(delegating(), oneClick), ""},
+		"declined":                             {with(delegating(), oneClick), "?declined"},
+		"returned":                             {found(with(delegating(), oneClick), 0), "?returned"},
+		"delegation":                           {delegating(), ""},
+		"another-account":                      {with(found(delegating(), 0, 1), func(s *api.Setup) { s.Other = true }), ""},
+		"another-account-and-a-missing-record": {with(aliasing(), func(s *api.Setup) { s.Other = true }), ""},
+		"cnames":                               {aliasing(), ""},
+		"cnames-alone": {with(aliasing(), func(s *api.Setup) {
+			s.Domain.State, s.Domain.Records, s.Ways = "pending", s.Domain.Records[3:], []string{"cname"}
+		}), ""},
+		"pasting": {with(aliasing(), func(s *api.Setup) { s.Domain.Records[0].Status, s.Domain.State = "missing", "pending" }), "?paste"},
+		"pasting-the-first": {with(aliasing(), func(s *api.Setup) {
+			s.Domain.State, s.Sends, s.Domain.Records = "pending", false, s.Domain.Records[:5]
+			for i := range s.Domain.Records {
+				s.Domain.Records[i].Status = "missing"
+			}
+		}), "?paste"},
+		"pasted":                   {with(found(aliasing(), 0, 3), func(s *api.Setup) { s.Domain.Records[0].Pasted, s.Domain.Pastes = true, true }), ""},
+		"name-came-twice":          {wrong(found(delegating(), 0), 1, "name", "", i18n.Tell("name-doubled", "zone", "initech.example", "wrong", "send.initech.example", "name", "send")), ""},
+		"name-and-value-exchanged": {wrong(found(delegating(), 0), 1, "name", "", i18n.Tell("name-exchanged", "name", "send", "value", delegating().Domain.Records[1].Value)), ""},
+		"old-values":               {wrong(wrong(aliasing(), 3, "value", "CNAME old.bounce.p-dns.example.", i18n.Tell("value-old", "value", domainID+".bounce.p-dns.example.")), 4, "type", `TXT "click"`, i18n.Tell("type-text", "type", "CNAME", "name", "links.send", "value", domainID+".click.p-dns.example.")), ""},
+		"on-its-way":               {wrong(found(delegating(), 0), 1, "wait", "", i18n.Tell("record-partly", "zone", "initech.example")), ""},
+		"mail-would-stop":          {with(delegating(), mail), ""},
+		"mail-seen-first":          {with(with(delegating(), mail), func(s *api.Setup) { s.Preflight.InTheWay = nil }), ""},
+		"no-other-way":             {with(with(delegating(), mail), func(s *api.Setup) { s.Ways = []string{"delegated"} }), ""},
+		"nobody-answers": {with(delegating(), func(s *api.Setup) {
+			for i := range s.Domain.Records {
+				r := &s.Domain.Records[i]
+				r.Status, r.Fix = "unknown", ""
+				advise(r, i18n.Tell("servers-silent"))
+			}
+		}), ""},
+		"not-checked-yet": {with(delegating(), func(s *api.Setup) {
+			s.Domain.DNSCheck, s.Provider, s.Preflight = nil, "", nil
+			for i := range s.Domain.Records {
+				s.Domain.Records[i].Status, s.Domain.Records[i].Fix, s.Domain.Records[i].Advice = "unknown", "", ""
+			}
+		}), ""},
+		"known-panel": {with(aliasing(), func(s *api.Setup) {
+			s.Provider, s.FinalDot = "Cloudflare", false
+			s.Panel = &api.Panel{Help: "https://cloudflare.example/help", Fields: map[string]string{"CNAME": "Target", "TXT": "Content"}}
+		}), ""},
+		"no-delegation-there": {with(delegating(), func(s *api.Setup) {
+			s.Provider, s.Panel = "Hostinger", &api.Panel{Help: "https://hostinger.example/help", Fields: map[string]string{"name": "Host"}, NoDelegation: true}
+			m := i18n.Tell("panel-no-ns", "provider", "Hostinger")
+			s.Preflight.Notes, s.Preflight.NotesData = []string{m.Text}, []api.AdviceData{{Code: m.Code, Values: m.Values}}
+		}), ""},
+		"one-went-missing": {with(found(aliasing(), 0, 1, 2, 3), func(s *api.Setup) { s.Domain.Records[4].Answer = "" }), ""},
+		"a-site-would-stop": {with(delegating(), func(s *api.Setup) {
+			for i := range s.Domain.Records {
+				wrong(s, i, "other", "CNAME www.shops.example.", i18n.Tell("taken", "host", "send.initech.example"))
+			}
+		}), ""},
+		"names-came-twice": {func() *api.Setup {
+			slip := i18n.Tell("name-doubled", "zone", "initech.example", "wrong", "send.initech.example", "name", "send")
+			return wrong(wrong(delegating(), 0, "name", "", slip), 1, "name", "", slip)
+		}(), ""},
+		"key-in-quotes": {with(aliasing(), func(s *api.Setup) {
+			s.Domain.State, s.Sends, s.Domain.Records = "pending", false, s.Domain.Records[:5]
+			key := s.Domain.Records[0].Text
+			for i := range s.Domain.Records {
+				r := &s.Domain.Records[i]
+				r.Status, r.Fix = "missing", "add"
+				if i > 1 {
+					r.Text, r.TextQuoted = "", ""
+				}
+			}
+			wrong(s, 0, "value", `TXT "„v=DKIM1`, i18n.Tell("key-changed", "type", "TXT", "name", "acme1._domainkey.send", "value", key))
+		}), ""},
+		"all-names-came-twice": {everyName(with(aliasing(), oneClick), "name-doubled"), ""},
+		"all-names-without-underscore-and-one-old-value": {
+			wrong(everyName(aliasing(), "name-without-underscore"), 4, "value", "CNAME old.click.p-dns.example.", i18n.Tell("value-old", "value", domainID+".click.p-dns.example.")), ""},
+		"all-values-got-the-zone": {func() *api.Setup {
+			s := delegating()
+			for i, r := range s.Domain.Records {
+				wrong(s, i, "value", "NS "+r.Value+"initech.example.", i18n.Tell("value-without-dot", "zone", "initech.example", "value", r.Value))
+			}
+			return s
+		}(), ""},
+		"gone-and-one-click":        {with(with(delegating(), oneClick), func(s *api.Setup) { s.Domain.State = "degraded" }), ""},
+		"one-went-missing-by-click": {with(with(found(aliasing(), 0, 1, 2, 3), oneClick), func(s *api.Setup) { s.Domain.Records[4].Answer = "" }), ""},
+		"repaired-and-on-its-way":   {with(with(delegating(), oneClick), func(s *api.Setup) { s.Domain.State = "degraded" }), "?returned"},
+		"gone":                      {with(delegating(), func(s *api.Setup) { s.Domain.State = "degraded" }), ""},
+		"added-elsewhere": {with(delegating(), func(s *api.Setup) {
+			note(&s.Domain, i18n.Tell("dns-elsewhere", "zone", "initech.example", "provider", "ns1.old.example, ns2.old.example"))
+		}), ""},
+		"another-company-answers-for-the-keys": {with(aliasing(), func(s *api.Setup) {
+			s.Domain.State, s.Sends, s.Domain.Records = "pending", false, s.Domain.Records[:5]
+			for i := range s.Domain.Records {
+				r := &s.Domain.Records[i]
+				if r.Status, r.Fix = "missing", "add"; r.Purpose == "dkim" {
+					selector, _, _ := strings.Cut(r.Host, ".")
+					wrong(s, i, "other", "", i18n.Tell("record-add-there", "zone", "_domainkey.send.initech.example", "provider", "dkim.vendor.example", "type", "CNAME", "name", selector, "value", r.Value))
+					r.Zone, r.Host = "_domainkey.send.initech.example", selector
+				}
+			}
+			note(&s.Domain, i18n.Tell("dns-elsewhere", "zone", "_dmarc.initech.example", "provider", "dmarc.vendor.example"))
+		}), ""},
+		"no-key-yet":        {with(aliasing(), func(s *api.Setup) { s.Domain.Records = nil }), "?paste"},
+		"checked-once-more": {with(found(delegating(), 0, 1), func(s *api.Setup) { s.Domain.State = "pending" }), ""},
+		"next-key": {with(found(aliasing(), 0, 3), func(s *api.Setup) {
+			s.Domain.Pastes = true
+			s.Domain.Records[0].Pasted, s.Domain.NeedsRecord = true, &api.NeededRecord{Records: []string{s.Domain.Records[1].Name}}
+			s.Domain.Records[1].Status, s.Domain.Records[1].Fix, s.Domain.Records[2].Text = "missing", "add", ""
+		}), ""},
+		"key-to-delete": {with(found(aliasing(), 0, 1, 2, 3, 4), func(s *api.Setup) {
+			r := &s.Domain.Records[0]
+			s.Domain.Pastes, r.Pasted, r.SafeToRemove, r.Fix = true, true, true, "other"
+			advise(r, i18n.Tell("key-old"))
+		}), ""},
+		"pasted-before-authd": {with(found(aliasing(), 0, 3, 4), func(s *api.Setup) {
+			s.Domain.Records[0].Pasted = true
+			for i := 1; i < 3; i++ {
+				s.Domain.Records[i].Status, s.Domain.Records[i].Fix = "missing", "add"
+			}
+		}), ""},
+		"pasted-before-authd-and-old": {with(found(aliasing(), 0, 1, 2, 3, 4), func(s *api.Setup) {
+			r := &s.Domain.Records[0]
+			r.Pasted, r.SafeToRemove, r.Fix = true, true, "type"
+			advise(r, i18n.Tell("type-text", "type", r.Type, "name", r.Host, "value", r.Value))
+		}), ""},
+		"done-with-a-hint": {with(found(delegating(), 0, 1), func(s *api.Setup) {
+			note(&s.Domain, i18n.Tell("dmarc-missing", "zone", "initech.example", "name", "_dmarc", "value", "v=DMARC1; p=none"))
+		}), ""},
+		"done-and-a-mistyped-record-is-left": {with(found(delegating(), 0, 1), func(s *api.Setup) {
+			note(&s.Domain, i18n.Tell("left-over", "type", "NS", "name", "send.initech.example.initech.example", "value", domainID+".ns1.p-dns.example"))
+		}), ""},
+		"done-and-nobody-knows-whether-mail-works": {with(found(delegating(), 0, 1), func(s *api.Setup) { s.Sends = false }), ""},
+		"names-below-that-nobody-can-list": {with(delegating(), func(s *api.Setup) {
+			s.Preflight = &api.Preflight{Domain: s.Domain.Domain, Zone: s.Zone, Below: "some"}
+		}), ""},
+		"names-below-are-unknown": {with(delegating(), func(s *api.Setup) {
+			s.Preflight = &api.Preflight{Domain: s.Domain.Domain, Zone: s.Zone, Below: "unknown"}
+		}), ""},
+		"done-and-caches-deny-it": {with(found(delegating(), 0, 1), func(s *api.Setup) {
+			visible := webuitest.Now().Add(50 * time.Minute)
+			s.Sends, s.Domain.VisibleAt = false, &visible
+		}), ""},
+		"done":                  {found(delegating(), 0, 1), ""},
+		"done-cnames":           {found(aliasing(), 0, 1, 2, 3, 4), ""},
+		"done-and-reports-come": {with(found(delegating(), 0, 1), func(s *api.Setup) { s.DMARCPolicy = "_dmarc.reports.p-dns.test" }), ""},
+		"international": {with(delegating(), func(s *api.Setup) {
+			s.Zone, s.SendsAs, s.Domain.Domain = "xn--bcher-kva.example", "xn--bcher-kva.example", "xn--caf-dma.xn--bcher-kva.example"
+			for i := range s.Domain.Records {
+				s.Domain.Records[i].Name, s.Domain.Records[i].Host = s.Domain.Domain, "xn--caf-dma"
+			}
+		}), ""},
+	}
+}
+
+// everyName gives all records the same mistake, each with its own name.
+func everyName(s *api.Setup, code string) *api.Setup {
+	s.Domain.State, s.Sends = "pending", false
+	for i := range s.Domain.Records {
+		r := &s.Domain.Records[i]
+		wrong(s, i, "name", "", i18n.Tell(code, "zone", "initech.example", "wrong", r.Name+".initech.example", "name", r.Host))
+		r.Status = "missing"
+	}
+	return s
+}
+
+// The operator writes this sentence once. Nobody should read German in the middle of a Japanese page.
+func TestThePlatformsSentenceStaysInItsLanguage(t *testing.T) {
+	const text = "Ihre Newsletter kommen dann unter Ihrem Namen an."
+	for _, c := range []struct {
+		written, page string
+		shown         bool
+	}{{"de", "de", true}, {"de", "ja", false}, {"de", "en", false}, {"en", "de", false}, {"pt-BR", "pt-BR", true}, {"", "en", false}} {
+		s := delegating()
+		s.Appearance.Lead, s.Appearance.LeadLanguage = text, c.written
+		for _, state := range []string{"pending", "degraded"} {
+			s.Domain.State = state
+			body := webuitest.Browse(newFakeHandler(t, &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": s}}), "/s/secret?language="+c.page, nil).Body.String()
+			if shown := strings.Contains(body, text); shown != c.shown {
+				t.Errorf("%+v, %s: the page has the sentence: %t", c, state, shown)
+			}
+			if ours := sentencesOf(t, c.page)["gain"]; strings.Contains(body, ours) == c.shown { // somebody who reads no German wants to know it too
+				t.Errorf("%+v, %s: the page has %q: %t", c, state, ours, !c.shown)
+			}
+		}
+	}
+}
+
+// TestSetupPagesSayWhatToDo has the text of each state in testdata, for people to read.
+func TestSetupPagesSayWhatToDo(t *testing.T) {
+	for name, state := range states() {
+		t.Run(name, func(t *testing.T) {
+			h := newFakeHandler(t, &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": state.Setup}})
+			w := webuitest.Browse(h, "/s/secret"+state.query, nil)
+			if w.Code != http.StatusOK {
+				t.Fatalf("%d: %s", w.Code, w.Body)
+			}
+			root := webuitest.Parse(t, w.Body.String())
+			checkPage(t, root)
+			compare(t, name, webuitest.Text(root))
+		})
+	}
+}
+
+func compare(t *testing.T, name, got string) {
+	t.Helper()
+	path := filepath.Join("testdata", name+".txt")
+	if *update {
+		if err := os.WriteFile(path, []byte(got), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	want, err := os.ReadFile(path)
+	if err != nil || got != string(want) {
+		t.Errorf("%s: %v, the page says:\n%s", path, err, got)
+	}
+}
+
+// checkPage finds what no page may have.
+func checkPage(t *testing.T, root *html.Node) {
+	t.Helper()
+	ids := map[string]bool{}
+	for _, n := range webuitest.FindAll(root, func(*html.Node) bool { return true }) {
+		if id := webuitest.Attr(n, "id"); id != "" && ids[id] {
+			t.Errorf("two elements have the id %s", id)
+		} else {
+			ids[id] = true
+		}
+		for _, a := range n.Attr {
+			if a.Key == "style" || strings.HasPrefix(a.Key, "on") || strings.Contains(a.Val, "ZgotmplZ") {
+				t.Errorf("<%s> has %s=%q, which the policy or the template refuses", n.Data, a.Key, a.Val)
+			}
+		}
+		if src := webuitest.Attr(n, "src") + webuitest.Attr(n, "action"); strings.Contains(src, "//") {
+			t.Errorf("<%s> asks another origin: %s", n.Data, src)
+		}
+	}
+	main := webuitest.FindAll(root, func(n *html.Node) bool { return strings.Contains(webuitest.Attr(n, "class"), "button main") })
+	if len(main) > 1 {
+		t.Errorf("the page has %d next steps", len(main))
+	}
+	if h := webuitest.FindAll(root, func(n *html.Node) bool { return n.DataAtom == atom.H1 }); len(h) != 1 {
+		t.Errorf("the page has %d main headings", len(h))
+	}
+	if says := webuitest.FindAll(root, func(n *html.Node) bool { return webuitest.Attr(n, "role") == "status" }); len(says) != 1 {
+		t.Errorf("the page has %d places for what it says", len(says))
+	}
+	for _, n := range webuitest.FindAll(root, func(n *html.Node) bool { return webuitest.HasAttr(n, "aria-labelledby") }) {
+		if !ids[webuitest.Attr(n, "aria-labelledby")] {
+			t.Errorf("nothing has the id %s", webuitest.Attr(n, "aria-labelledby"))
+		}
+	}
+}
+
+func TestLinksThatDoNotWorkSaySo(t *testing.T) {
+	appearance := delegating().Appearance
+	for name, c := range map[string]struct {
+		answer any
+		status int
+		title  string
+	}{
+		"expired":          {&api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeLinkExpired}, http.StatusGone, "This link has expired"},
+		"forged, revoked":  {&api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeUnauthorized}, http.StatusNotFound, "This link does not work"},
+		"suspended":        {&api.Problem{Status: 403, Title: "Forbidden", Code: api.CodeSuspended}, http.StatusForbidden, "There is nothing to set up now"},
+		"domain gone":      {&api.Problem{Status: 404, Title: "Not Found", Code: api.CodeNotFound}, http.StatusNotFound, "This link does not work"},
+		"no leader":        {&api.Problem{Status: 503, Title: "Service Unavailable", Code: api.CodeNoLeader}, http.StatusServiceUnavailable, "We cannot show this page now"},
+		"too many guesses": {&api.Problem{Status: 429, Title: "Too Many Requests", Code: api.CodeBusy}, http.StatusTooManyRequests, "We cannot show this page now"},
+	} {
+		f := &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": c.answer, "GET /v1/appearance": appearance}}
+		w := webuitest.Browse(newFakeHandler(t, f), "/s/secret", nil)
+		root := webuitest.Parse(t, w.Body.String())
+		checkPage(t, root)
+		text := webuitest.Text(root)
+		if w.Code != c.status || !strings.Contains(text, "# "+c.title+"\n") || !strings.Contains(text, "help@acme.example") || strings.Contains(text, "{platform}") {
+			t.Errorf("%s: %d, want %d and %q:\n%s", name, w.Code, c.status, c.title, text)
+		}
+	}
+}
+
+func TestAnExpiredPageAsksForANewLink(t *testing.T) {
+	expired := &api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeLinkExpired, CanAskForLink: true}
+	for name, c := range map[string]struct {
+		answer any
+		status int
+		title  string
+	}{
+		"asked":     {struct{}{}, http.StatusSeeOther, ""},
+		"forged":    {&api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeUnauthorized}, http.StatusNotFound, "This link does not work"},
+		"suspended": {&api.Problem{Status: 403, Title: "Forbidden", Code: api.CodeSuspended}, http.StatusForbidden, "There is nothing to set up now"},
+		"busy":      {&api.Problem{Status: 429, Title: "Too Many Requests", Code: api.CodeBusy}, http.StatusServiceUnavailable, "This link has expired"},
+		"old nodes": {&api.Problem{Status: 501, Title: "Not Implemented", Code: api.CodeNotYet}, http.StatusServiceUnavailable, "This link has expired"},
+	} {
+		f := &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": expired, "POST /v1/setup/link": c.answer, "GET /v1/appearance": delegating().Appearance}}
+		h := newFakeHandler(t, f)
+		form := webuitest.FindAll(webuitest.Parse(t, webuitest.Browse(h, "/s/secret?language=de", nil).Body.String()), func(n *html.Node) bool { return n.DataAtom == atom.Form })[0]
+		w := webuitest.Browse(h, webuitest.Attr(form, "action"), url.Values{})
+		if w.Code != c.status {
+			t.Errorf("%s: %d %s", name, w.Code, w.Body)
+		}
+		if c.title == "" {
+			if to := w.Header().Get("Location"); to != "/s/secret?wanted&language=de" {
+				t.Errorf("%s: goes to %s", name, to)
+			}
+			w = webuitest.Browse(h, "/s/secret?wanted", nil)
+			c.title = "You asked for a new link"
+			if !strings.Contains(w.Body.String(), `action="/s/secret/want"`) {
+				t.Errorf("%s: who comes back later cannot ask again: %s", name, w.Body)
+			}
+		} else {
+			w = webuitest.Browse(h, strings.TrimSuffix(webuitest.Attr(form, "action"), "?language=de"), url.Values{})
+		}
+		root := webuitest.Parse(t, w.Body.String())
+		checkPage(t, root)
+		if text := webuitest.Text(root); !strings.Contains(text, "# "+c.title+"\n") || !strings.Contains(text, "help@acme.example") {
+			t.Errorf("%s: want %q:\n%s", name, c.title, text)
+		}
+	}
+}
+
+func TestAnExpiredPagePromisesNothingThatNobodyHears(t *testing.T) {
+	f := &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": &api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeLinkExpired}, "GET /v1/appearance": delegating().Appearance}}
+	for _, path := range []string{"/s/secret", "/s/secret?wanted"} {
+		body := webuitest.Browse(newFakeHandler(t, f), path, nil).Body.String()
+		root := webuitest.Parse(t, body)
+		checkPage(t, root)
+		if !strings.Contains(webuitest.Text(root), "# This link has expired\n") || strings.Contains(body, "<form") || !strings.Contains(body, `<a class="button main large" href="mailto:help@acme.example">`) {
+			t.Errorf("%s: %s", path, body)
+		}
+	}
+}
+
+func TestFormsOfTheSetupPageWorkWithoutAScript(t *testing.T) {
+	for name, c := range map[string]struct {
+		path, way, call, leads string
+	}{
+		"CNAMEs":                 {"/s/secret/way", "cname", `PUT /v1/setup/way {"mode":"cname"}`, "/s/secret"},
+		"paste":                  {"/s/secret/way", "paste", `PUT /v1/setup/way {"mode":"cname"}`, "/s/secret?paste"},
+		"the way that it is now": {"/s/secret/way", "delegated", "GET /v1/setup", "/s/secret"},
+	} {
+		f := &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": delegating(), "POST /v1/setup/check": delegating(), "PUT /v1/setup/way": aliasing()}}
+		w := webuitest.Browse(newFakeHandler(t, f), c.path, url.Values{"way": {c.way}})
+		if last := f.Calls[len(f.Calls)-1]; w.Code != http.StatusSeeOther || w.Header().Get("Location") != c.leads || last != c.call {
+			t.Errorf("%s: %d to %q after %q", name, w.Code, w.Header().Get("Location"), last)
+		}
+		for _, token := range f.Tokens {
+			if token != "secret" {
+				t.Errorf("%s: called with the token %q", name, token)
+			}
+		}
+	}
+}
+
+func TestCheckNowShowsWhatItFound(t *testing.T) {
+	f := &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": delegating(), "POST /v1/setup/check": found(delegating(), 0, 1)}}
+	h := newFakeHandler(t, f)
+	if w := webuitest.Browse(h, "/s/secret/check?returned", url.Values{}); w.Code != http.StatusOK || !strings.Contains(w.Body.String(), "All set") {
+		t.Errorf("%d: %s", w.Code, w.Body)
+	}
+	if w := webuitest.Browse(h, "/s/secret/check?returned", nil); w.Header().Get("Location") != "/s/secret?returned" {
+		t.Errorf("the button's address leads to %q", w.Header().Get("Location"))
+	}
+}
+
+func TestAChangeThatComesTooSoonWaits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		busy := &api.Problem{Status: 429, Title: "Too Many Requests", Code: api.CodeBusy, RetryAfter: 5 * time.Second}
+		f := &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": delegating(), "PUT /v1/setup/way": busy}}
+		begun := time.Now()
+		webuitest.Browse(newFakeHandler(t, f), "/s/secret/way", url.Values{"way": {"cname"}})
+		if waited := time.Since(begun); strings.Count(strings.Join(f.Calls, "\n"), "PUT ") != 2 || waited != busy.RetryAfter {
+			t.Errorf("%q in %s", f.Calls, waited)
+		}
+	})
+}
+
+func TestTheKindOfRecordsStaysOnceTheyAreFound(t *testing.T) {
+	f := &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": delegating(), "PUT /v1/setup/way": &api.Problem{Status: 409, Title: "Conflict", Code: api.CodeConflict}}}
+	w := webuitest.Browse(newFakeHandler(t, f), "/s/secret/way", url.Values{"way": {"cname"}})
+	// The languages lead to the page: nothing is at the address of the form.
+	if w.Code != http.StatusConflict || !strings.Contains(w.Body.String(), "This can no longer change") || !strings.Contains(w.Body.String(), `href="/s/secret?language=de"`) {
+		t.Errorf("%d: %s", w.Code, w.Body)
+	}
+}
+
+func TestAProviderSendsCustomersBack(t *testing.T) {
+	f := &webuitest.FakeAPI{}
+	for query, want := range map[string]string{"": "?returned", "?state=1": "?returned", "?error=access_denied&error_description=user_cancel": "?declined"} {
+		if w := webuitest.Browse(newFakeHandler(t, f), "/s/secret/back"+query, nil); w.Header().Get("Location") != "/s/secret"+want {
+			t.Errorf("%s leads to %s", query, w.Header().Get("Location"))
+		}
+	}
+	if len(f.Calls) > 0 {
+		t.Errorf("the provider's word changed something: %s", f.Calls)
+	}
+}
+
+func TestReadingASetupPageChangesNothing(t *testing.T) {
+	f := &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": delegating()}}
+	h := newFakeHandler(t, f)
+	for _, path := range []string{"", "?paste", "/steps.txt", "/steps.txt?format=zone", "/check", "/way", "/back"} {
+		webuitest.Browse(h, "/s/secret"+path, nil)
+	}
+	for _, call := range f.Calls {
+		if !strings.HasPrefix(call, "GET ") {
+			t.Errorf("a GET made %s", call)
+		}
+	}
+}
+
+// TestHostileTextStaysText puts markup and addresses wherever people or their DNS choose the text.
+func TestHostileTextStaysText(t *testing.T) {
+	const evil = `"><script>alert(1)</script><a href='javascript:alert(1)'>`
+	s := wrong(delegating(), 0, "value", "TXT "+evil, i18n.Tell("value-old", "value", evil))
+	s.Account, s.Provider, s.Zone, s.SendsAs, s.Domain.Domain = evil, evil, evil, evil, evil
+	s.Domain.Records[1].Name, s.Domain.Records[1].Value = evil, evil
+	s.Appearance = api.Appearance{LeadLanguage: "en", Name: evil, Home: "javascript:alert(1)", Help: "javascript:alert(1)", Return: "javascript:alert(1)", Lead: evil, Logo: evil}
+	s.OneClick = "javascript:alert(1)"
+	s.Frames = []string{"https://app.acme.example", "https://x.example; script-src *", "* 'unsafe-inline'"}
+	for _, state := range []string{"", "?paste", "?returned"} {
+		w := webuitest.Browse(newFakeHandler(t, &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": s}}), "/s/secret"+state, nil)
+		root := webuitest.Parse(t, w.Body.String())
+		if n := webuitest.FindAll(root, func(n *html.Node) bool { return n.DataAtom == atom.Script }); len(n) != 1 {
+			t.Errorf("%s: %d scripts", state, len(n))
+		}
+		for _, n := range webuitest.FindAll(root, func(n *html.Node) bool { return n.DataAtom == atom.A }) {
+			if href := webuitest.Attr(n, "href"); strings.HasPrefix(href, "javascript:") {
+				t.Errorf("%s: a link leads to %s", state, href)
+			}
+		}
+		if csp := w.Header().Get("Content-Security-Policy"); !strings.Contains(csp, "frame-ancestors https://app.acme.example;") {
+			t.Errorf("the policy is %s", csp)
+		}
+	}
+}
+
+// The platform's help page forbids frames, as most pages do.
+func TestHelpLeavesTheFrame(t *testing.T) {
+	for _, c := range []struct {
+		help, frames string
+		leaves       bool
+	}{
+		{"https://acme.example/help", "https://app.acme.example", true},
+		{"https://acme.example/help", "", false},
+		{"help@acme.example", "https://app.acme.example", false},
+	} {
+		s := delegating()
+		s.Appearance.Help, s.Frames, s.Ways = c.help, strings.Fields(c.frames), []string{"delegated"}
+		s.Preflight.InTheWay = []api.Existing{{Name: "send.initech.example", Records: []string{"MX 10 mail.initech.example."}}}
+		root := webuitest.Parse(t, webuitest.Browse(newFakeHandler(t, &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": s}}), "/s/secret", nil).Body.String())
+		links := webuitest.FindAll(root, func(n *html.Node) bool {
+			return n.DataAtom == atom.A && strings.HasSuffix(webuitest.Attr(n, "href"), c.help)
+		})
+		if len(links) != 2 { // the button, and the foot of the page
+			t.Errorf("%+v: %d links", c, len(links))
+		}
+		for _, n := range links {
+			if leaves := webuitest.Attr(n, "target") == "_blank"; leaves != c.leaves {
+				t.Errorf("%+v: a link leaves the frame: %t", c, leaves)
+			}
+		}
+	}
+}
+
+func BenchmarkSetupPage(b *testing.B) {
+	h := newFakeHandler(b, &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": aliasing()}})
+	for b.Loop() {
+		if w := webuitest.Browse(h, "/s/secret", nil); w.Code != http.StatusOK {
+			b.Fatal(w.Code)
+		}
+	}
+}

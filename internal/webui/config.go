@@ -1,0 +1,64 @@
+package webui
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net/http"
+	"time"
+
+	"authd/api"
+	"authd/internal/i18n"
+)
+
+// Config holds the dependencies that every [Site] has. All fields are required.
+type Config struct {
+	// API returns a transport that calls the API on behalf of the browser at client (host:port).
+	API func(client string) http.RoundTripper
+	// Logger receives server-side errors.
+	Logger *slog.Logger
+	// Words holds the translations of the text that customers read.
+	Words *i18n.Catalog
+	// Now returns the current time.
+	Now func() time.Time
+}
+
+// Validate returns an error if a field is missing.
+func (c Config) Validate() error {
+	if c.API == nil || c.Logger == nil || c.Words == nil || c.Now == nil {
+		return errors.New("API, Logger, Words and Now are required")
+	}
+	return nil
+}
+
+// Language returns the language that r asks for in its query, or else in Accept-Language.
+func (c Config) Language(r *http.Request) *i18n.Language {
+	return c.Words.Choose(r.URL.Query().Get("language"), r.Header.Get("Accept-Language"))
+}
+
+// Client returns a client that calls the API with token on behalf of the sender of r.
+// If careful is not nil, it must confirm changes that affect many domains.
+func (c Config) Client(r *http.Request, token string, careful *api.Careful) *api.Client {
+	client, err := api.NewClient(api.Config{
+		Nodes:     []string{"http://localhost"},
+		Transport: c.API(r.RemoteAddr),
+		Token:     token,
+		UserAgent: "authd-pages",
+		Patience:  2 * time.Second,
+		Careful:   careful,
+		Language:  c.Language(r).Tag, // the API puts it in the DNS provider's return URL
+	})
+	if err != nil {
+		panic(err) // the node URL above is invalid
+	}
+	return client
+}
+
+// Brand returns the platform's appearance, or a neutral one if the API call fails.
+func Brand(ctx context.Context, c *api.Client) api.Appearance {
+	a, err := c.Appearance(ctx)
+	if err != nil {
+		return api.Appearance{Name: "Mail DNS", Color: "#1d56c9"}
+	}
+	return a
+}

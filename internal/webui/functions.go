@@ -1,0 +1,119 @@
+package webui
+
+import (
+	"html/template"
+	"math"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"authd/api"
+	"authd/internal/i18n"
+)
+
+// functions are available in the templates of every site.
+var functions = template.FuncMap{
+	"breaks":  breaks,
+	"counts":  RelativeTime,
+	"dots":    BreakAtDots,
+	"initial": initial,
+	"iso":     ISOTime,
+	"logo":    logo,
+	"until":   Countdown,
+}
+
+// ISOTime formats t in UTC, as in RFC 3339.
+func ISOTime(t time.Time) string { return t.UTC().Format(time.RFC3339) }
+
+// RelativeTime returns a time element such as "3 hours ago" or "in 2 days". The script updates it.
+func RelativeTime(now, t time.Time) template.HTML {
+	text := "just now"
+	switch d := now.Sub(t).Truncate(time.Second); {
+	case d >= time.Second:
+		text = FormatDuration(d) + " ago"
+	case d <= -time.Second:
+		text = "in " + FormatDuration(-d)
+	}
+	return template.HTML(`<time datetime="` + ISOTime(t) + `" data-counts>` + text + `</time>`)
+}
+
+// Countdown returns a time element such as "in 40 seconds", or "in a moment" once t has passed.
+func Countdown(now, t time.Time) template.HTML {
+	text := "in a moment"
+	if d := t.Sub(now).Truncate(time.Second); d >= time.Second {
+		text = "in " + FormatDuration(d)
+	}
+	return template.HTML(`<time datetime="` + ISOTime(t) + `" data-counts="down">` + text + `</time>`)
+}
+
+// FormatDuration formats d in English, in its largest whole unit, such as "3 hours".
+func FormatDuration(d time.Duration) string {
+	unit, name := time.Second, "second"
+	switch {
+	case d >= 24*time.Hour:
+		unit, name = 24*time.Hour, "day"
+	case d >= time.Hour:
+		unit, name = time.Hour, "hour"
+	case d >= time.Minute:
+		unit, name = time.Minute, "minute"
+	}
+	return i18n.Count(int(d/unit), name)
+}
+
+// BreakAtDots escapes name and allows a line break before each dot.
+func BreakAtDots(name string) template.HTML {
+	return template.HTML(strings.ReplaceAll(template.HTMLEscapeString(name), ".", "<wbr>."))
+}
+
+// breaks lets a browser break a name behind the domain's ID and around "_domainkey", and not within a word.
+func breaks(value string) template.HTML {
+	const long = 20 // characters of a label
+	var b strings.Builder
+	labels := strings.Split(value, ".")
+	for i, label := range labels {
+		if i > 0 && (len(labels[i-1]) > long || strings.HasPrefix(label, "_") || strings.HasPrefix(labels[i-1], "_")) {
+			b.WriteString("<wbr>")
+		}
+		if i > 0 {
+			b.WriteByte('.')
+		}
+		b.WriteString(template.HTMLEscapeString(label))
+	}
+	return template.HTML(b.String())
+}
+
+// TruncateValue shortens a long DNS record value for display.
+func TruncateValue(value string) string {
+	const longest = 160 // two values, with what a DNS panel added to them
+	if len(value) <= longest {
+		return value
+	}
+	return strings.ToValidUTF8(value[:longest], "") + "…"
+}
+
+func gamma(x float64) float64 { return math.Pow(x, 2.2) }
+
+// initial is the first letter of a name, as a capital.
+func initial(name string) string {
+	r, _ := utf8.DecodeRuneInString(strings.TrimSpace(name))
+	if r == utf8.RuneError {
+		return ""
+	}
+	return string(unicode.ToUpper(r))
+}
+
+// shownLogo is a logo for a template.
+type shownLogo struct {
+	URL      template.URL // templates allow no data URLs by themselves
+	Wordmark bool
+}
+
+// logo reads a data URL; nil: there is no logo, or it is something else.
+func logo(url string) *shownLogo {
+	l, err := api.LogoSize(url)
+	if err != nil {
+		return nil
+	}
+	return &shownLogo{template.URL(url), l.Wordmark()}
+}

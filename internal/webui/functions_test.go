@@ -1,0 +1,47 @@
+package webui
+
+import (
+	"html/template"
+	"strings"
+	"testing"
+	"time"
+
+	"authd/api"
+)
+
+func TestTheBrandIsALogoOrALetter(t *testing.T) {
+	shared, err := template.New("").Funcs(functions).ParseFS(files, "templates/brand.html")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, c := range map[string]struct {
+		api.Appearance
+		want string
+	}{
+		"no logo":          {api.Appearance{Name: "élan"}, `<span class="brand"><span class="mark" aria-hidden="true">É</span> élan</span>`},
+		"a logo":           {api.Appearance{Name: "Acme", Logo: "data:image/png;base64,iVBORw0KGgoAAAANSUhEUgAAAAEAAAABCAAAAAA6fptVAAAACklEQVR4nGNgAAAAAgABSK+kcQAAAABJRU5ErkJggg=="}, `<span class="brand"><img src="data:image/png;base64,iVBORw0KGgoAAAANSUhEUgAAAAEAAAABCAAAAAA6fptVAAAACklEQVR4nGNgAAAAAgABSK+kcQAAAABJRU5ErkJggg==" alt=""> Acme</span>`},
+		"a wordmark":       {api.Appearance{Name: "Acme", Logo: "data:image/svg+xml;base64,PHN2ZyB4bWxucz0iaHR0cDovL3d3dy53My5vcmcvMjAwMC9zdmciIHZpZXdCb3g9IjAgMCA0IDEiLz4="}, `<span class="brand"><img class="wordmark" src="data:image/svg+xml;base64,PHN2ZyB4bWxucz0iaHR0cDovL3d3dy53My5vcmcvMjAwMC9zdmciIHZpZXdCb3g9IjAgMCA0IDEiLz4=" alt="Acme"></span>`},
+		"an address":       {api.Appearance{Name: "Acme", Home: "https://acme.example/"}, `<a class="brand" href="https://acme.example/" target="_top"><span class="mark" aria-hidden="true">A</span> Acme</a>`},
+		"another image":    {api.Appearance{Name: "Acme", Logo: "data:image/svg+xml;base64,PHN2Zz4="}, `<span class="brand"><span class="mark" aria-hidden="true">A</span> Acme</span>`},
+		"a logo that lies": {api.Appearance{Name: "Acme", Logo: `data:image/png;base64,"><script>`}, `<span class="brand"><span class="mark" aria-hidden="true">A</span> Acme</span>`},
+		"a hostile name":   {api.Appearance{Name: "<b>"}, `<span class="brand"><span class="mark" aria-hidden="true">&lt;</span> &lt;b&gt;</span>`},
+	} {
+		var out strings.Builder
+		err := shared.ExecuteTemplate(&out, "brand", Page{Brand: c.Appearance})
+		if got := strings.ReplaceAll(out.String(), "&#43;", "+"); err != nil || got != c.want {
+			t.Errorf("%s: %s, %v; want %s", name, got, err, c.want)
+		}
+	}
+}
+
+func TestTimesAreSeenFromNow(t *testing.T) {
+	now := time.Date(2026, 12, 18, 14, 32, 30, 0, time.UTC)
+	for d, want := range map[time.Duration]string{
+		0: "just now", 900 * time.Millisecond: "just now", -time.Second: "1 second ago", -20 * time.Second: "20 seconds ago", 40 * time.Second: "in 40 seconds",
+		-90 * time.Second: "1 minute ago", 3 * time.Hour: "in 3 hours", -49 * time.Hour: "2 days ago",
+	} {
+		if got := string(RelativeTime(now, now.Add(d))); !strings.Contains(got, ">"+want+"<") {
+			t.Errorf("%s from now: %s, want %s", d, got, want)
+		}
+	}
+}

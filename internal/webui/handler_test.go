@@ -1,0 +1,129 @@
+package webui_test
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"authd/internal/console"
+	"authd/internal/setuppage"
+	"authd/internal/webui"
+	"authd/internal/webui/webuitest"
+)
+
+// newHandler returns a handler that serves both sites, as a node does.
+func newHandler(t *testing.T) http.Handler {
+	t.Helper()
+	config := webuitest.Config(t, &webuitest.FakeAPI{})
+	setup, err := setuppage.New(config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	staff, err := console.New(console.Config{
+		Config: config,
+		Key:    func(string) ([32]byte, error) { return [32]byte{1}, nil },
+		Ended:  func([32]byte) bool { return false },
+		End:    func(context.Context, [32]byte, time.Time) error { return nil },
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return webuitest.Handler(t, setup, staff)
+}
+
+// counted is a body without an end that counts what was read of it.
+type counted struct {
+	io.Reader
+	read int
+}
+
+func (c *counted) Read(into []byte) (n int, err error) {
+	n, err = c.Reader.Read(into)
+	c.read += n
+	return n, err
+}
+
+// Whoever reaches the pages can send a form, and a form is kept in memory.
+func TestAStrangerCannotHaveANodeKeepALongForm(t *testing.T) {
+	h := newHandler(t)
+	for _, target := range []string{"POST /login", "GET /login", "POST /logout", "POST /s/x/way", "POST /s/x/check", "POST /new/token", "GET /domains"} {
+		for kind, start := range map[string]string{
+			"application/x-www-form-urlencoded": "token=",
+			"multipart/form-data; boundary=x":   "--x\r\nContent-Disposition: form-data; name=\"token\"; filename=\"f\"\r\n\r\n",
+		} {
+			method, path, _ := strings.Cut(target, " ")
+			body := &counted{Reader: io.MultiReader(strings.NewReader(start), io.LimitReader(endless{}, 40<<20))}
+			r := httptest.NewRequest(method, "https://setup.acme.example"+path, body)
+			r.Header.Set("Content-Type", kind)
+			if h.ServeHTTP(httptest.NewRecorder(), r); body.read > webui.MaxBodyBytes+8<<10 {
+				t.Errorf("%s, %s: %d bytes were read", target, kind, body.read)
+			}
+			if r.MultipartForm != nil {
+				_ = r.MultipartForm.RemoveAll()
+			}
+		}
+	}
+}
+
+type endless struct{}
+
+func (endless) Read(into []byte) (int, error) {
+	for i := range into {
+		into[i] = 'a'
+	}
+	return len(into), nil
+}
+
+// Tenants may have a colour of their own, so the files that have it are not the same for all pages.
+func TestPagesHaveTheirPlatformsColour(t *testing.T) {
+	h := newHandler(t)
+	for target, want := range map[string]string{
+		"brand.css?color=%23ffee00":          "--on-accent: #000000;",
+		"brand.css?color=%2300309a":          "--accent: #00309a;\n  --on-accent: #ffffff;",
+		"icon.svg?color=%2300309a&name=%3Cx": "&lt;",
+		"brand.css?color=red%3B%7D":          "six hexadecimal digits",
+		"brand.css":                          "six hexadecimal digits",
+	} {
+		if w := webuitest.Browse(h, "/static/"+target, nil); !strings.Contains(w.Body.String(), want) {
+			t.Errorf("%s: %d %s", target, w.Code, w.Body)
+		}
+	}
+	if page := webuitest.Browse(h, "/login", nil).Body.String(); !strings.Contains(page, `href="/static/brand.css?color=%23`) {
+		t.Errorf("the page's style has no colour:\n%s", page)
+	}
+}
+
+func TestAssetsIncludeEverySite(t *testing.T) {
+	h := newHandler(t)
+	for path, sources := range map[string][]string{
+		"/static/pages.css": {"static/pages.css", "../setuppage/static/setup.css", "../console/static/console.css"},
+		"/static/pages.js":  {"static/pages.js", "../setuppage/static/setup.js", "../console/static/console.js"},
+	} {
+		var parts []string
+		for _, source := range sources {
+			text, err := os.ReadFile(source)
+			if err != nil {
+				t.Fatal(err)
+			}
+			parts = append(parts, string(text))
+		}
+		got := webuitest.Browse(h, path, nil).Body.String()
+		if want := strings.Join(parts, "\n"); got != want {
+			t.Errorf("GET %s = %d bytes, want the %d bytes of %q", path, len(got), len(want), sources)
+		}
+	}
+}
+
+// TestTheScriptHasNoWords keeps English out of what the script says.
+func TestTheScriptHasNoWords(t *testing.T) {
+	text := webuitest.Browse(newHandler(t), "/static/pages.js", nil).Body.String()
+	for _, found := range regexp.MustCompile(`"[A-Z][a-z]+ [^"]*"`).FindAllString(text, -1) {
+		t.Errorf("pages.js says %s: put it into internal/i18n/en.json", found)
+	}
+}
