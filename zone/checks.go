@@ -6,6 +6,16 @@ import (
 	"strings"
 )
 
+// An RRsetError identifies the RRset that made [Render] or [RenderPlatform] reject a plan.
+type RRsetError struct {
+	Owner Name
+	Type  Type
+	Err   error
+}
+
+func (e *RRsetError) Error() string { return e.Err.Error() }
+func (e *RRsetError) Unwrap() error { return e.Err }
+
 // records adds the extra records of a delegated domain.
 func (b *builder) records(p *Plan, m managedNames) error {
 	for _, s := range p.Records {
@@ -13,10 +23,10 @@ func (b *builder) records(p *Plan, m managedNames) error {
 			return fmt.Errorf("%s %s lies outside %s", s.Owner, s.Type, p.Zone)
 		}
 		if err := m.check(p.Zone, s); err != nil {
-			return err
+			return &RRsetError{s.Owner, s.Type, err}
 		}
 		if err := b.extra(0, s); err != nil {
-			return err
+			return &RRsetError{s.Owner, s.Type, err}
 		}
 	}
 	return b.checkCuts(p.Records)
@@ -115,7 +125,7 @@ func (b *builder) extra(anchor int, s RRset) error {
 func (b *builder) checkCuts(sets []RRset) error {
 	for _, s := range sets {
 		if err := b.checkCut(s); err != nil {
-			return err
+			return &RRsetError{s.Owner, s.Type, err}
 		}
 	}
 	if !b.inherited {
@@ -124,7 +134,7 @@ func (b *builder) checkCuts(sets []RRset) error {
 	for _, at := range b.nodes.list {
 		for _, s := range at.sets {
 			if err := b.checkHidden(s); err != nil {
-				return err
+				return &RRsetError{s.Owner, s.Type, err}
 			}
 		}
 	}

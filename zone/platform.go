@@ -178,10 +178,10 @@ func renderPolicy(b *builder, plan *PlatformPlan) error {
 func renderOperators(b *builder, plan *PlatformPlan) error {
 	for _, s := range plan.Records {
 		if err := checkOperators(plan.Apex, s); err != nil {
-			return err
+			return &RRsetError{s.Owner, s.Type, err}
 		}
 		if err := b.extra(0, s); err != nil {
-			return err
+			return &RRsetError{s.Owner, s.Type, err}
 		}
 	}
 	return b.checkCuts(plan.Records)

@@ -35,7 +35,7 @@ func (w recordRules) storeRecords(old, d *Domain, field string, sets []zone.RRse
 	d.KeysClearAt = max(d.KeysClearAt, w.forgottenAt(old, d))
 	var err error
 	if d.Branch, err = w.renderWithKeys(d); err != nil {
-		return rule.Invalid(field, "%v", err)
+		return rule.RenderRefusal(field, err)
 	}
 	if r := w.roomIn(d); r != nil {
 		return r
@@ -98,12 +98,13 @@ func (w recordRules) putDomainRecords(id ID, admin bool, sets ...zone.RRset) Res
 	}
 	size, changed := rule.RecordsSize(d.Records), false
 	for _, set := range sets {
-		if result.Refusal = checkExtra(set, d.Name, admin); result.Refusal != nil {
+		if r := checkExtra(set, d.Name, admin); r != nil {
+			result.Refusal = r.For(set)
 			return result
 		}
 		edited, r := rule.EditRecords(&d.Records, &size, set, MaxDomainRecords, maxDomainSize)
 		if r != nil {
-			result.Refusal = r
+			result.Refusal = r.For(set)
 			return result
 		}
 		changed = changed || edited

@@ -2,6 +2,7 @@ package rule
 
 import (
 	"encoding/binary"
+	"errors"
 	"slices"
 	"sort"
 
@@ -45,6 +46,21 @@ func CheckRecords(s zone.RRset, apex zone.Name) *Refusal {
 	return nil
 }
 
+// For records that r concerns the RRset s, and returns r.
+func (r *Refusal) For(s zone.RRset) *Refusal {
+	r.Owner, r.Type = s.Owner, s.Type
+	return r
+}
+
+// RenderRefusal converts an error of [zone.Render] or [zone.RenderPlatform] to a Refusal.
+func RenderRefusal(field string, err error) *Refusal {
+	r := Invalid(field, "%v", err)
+	if e, ok := errors.AsType[*zone.RRsetError](err); ok {
+		r.Owner, r.Type = e.Owner, e.Type
+	}
+	return r
+}
+
 // CheckAlone refuses a CNAME beside other types (RFC 1034 section 3.6.2) before the zone
 // is rendered, because there is a way out. sets are what was put into the list.
 func CheckAlone(list, sets []zone.RRset) *Refusal {
@@ -54,7 +70,7 @@ func CheckAlone(list, sets []zone.RRset) *Refusal {
 		}
 		for _, o := range list {
 			if o.Owner == s.Owner && o.Type != s.Type && (o.Type == zone.TypeCNAME || s.Type == zone.TypeCNAME) {
-				return Invalid("type", "%s has %s records, and a CNAME stands alone (RFC 1034 section 3.6.2): replace all records of the name in one request (authd record set --only), or remove those first", QuoteName(s.Owner), o.Type)
+				return Invalid("type", "%s has %s records, and a CNAME stands alone (RFC 1034 section 3.6.2): replace all records of the name in one request (authd record set --only), or remove those first", QuoteName(s.Owner), o.Type).For(s)
 			}
 		}
 	}

@@ -18,6 +18,9 @@ type Refusal struct {
 	Conflicts []string
 	// At is from when it is not TooEarly any more, in seconds since 1970; 0: not known.
 	At int64
+	// Owner and Type identify the rejected RRset, if the refusal concerns one.
+	Owner zone.Name
+	Type  zone.Type
 }
 
 // Kind sorts refusals for the API.

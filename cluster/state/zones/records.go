@@ -17,21 +17,21 @@ func (z *Zones) PutRecords(w Writer, apex zone.Name, sets ...zone.RRset) (change
 	next, size := *p, rule.RecordsSize(p.Records)
 	for _, set := range sets {
 		if r := rule.CheckRecords(set, apex); r != nil {
-			return false, r
+			return false, r.For(set)
 		}
 		if reserved(set.Owner, apex) {
-			return false, rule.Invalid("name", "%s is managed: authd answers ns1…, dkim, bounce, click, dmarc, spf and what lies below them", rule.QuoteName(set.Owner))
+			return false, rule.Invalid("name", "%s is managed: authd answers ns1…, dkim, bounce, click, dmarc, spf and what lies below them", rule.QuoteName(set.Owner)).For(set)
 		}
 		if s := z.SecondaryAbove(set.Owner, apex); s != nil {
-			return false, rule.Conflict("name", "%s belongs to the secondary %s, whose addresses authd answers there: choose another name", rule.QuoteName(set.Owner), s.Name)
+			return false, rule.Conflict("name", "%s belongs to the secondary %s, whose addresses authd answers there: choose another name", rule.QuoteName(set.Owner), s.Name).For(set)
 		}
 		edited, r := rule.EditRecords(&next.Records, &size, set, MaxPlatformRecords, maxPlatformSize)
 		if r != nil {
-			return false, r
+			return false, r.For(set)
 		}
 		if edited && len(set.Data) > 0 {
 			if r := checkUnbound(w, set); r != nil {
-				return false, r
+				return false, r.For(set)
 			}
 		}
 		changed = changed || edited

@@ -9,7 +9,7 @@ import (
 func (z *Zones) show(w Writer, next *Platform, field string) *rule.Refusal {
 	answers, err := zone.RenderPlatform(z.plan(next, w.StorageVersion()))
 	if err != nil {
-		return rule.Invalid(field, "%v", err)
+		return rule.RenderRefusal(field, err)
 	}
 	next.answers = answers
 	z.keep(w, next)

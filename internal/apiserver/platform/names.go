@@ -58,6 +58,8 @@ func (o holder) in() (zone.Name, state.ID) {
 	return o.apex, o.domain
 }
 
+const batchDoc = "Applies all items or none. If one item is rejected, the problem's field names it, as in items[2].ttl."
+
 const changeDoc = "Adds and removes values in one step and leaves the others alone, so that two clients can each have their challenge at one name. It may be repeated."
 
 // Inputs, without what names the holder.
@@ -101,7 +103,7 @@ func (h *records) registerZone(to *request.Routes, path string) {
 	}) (*recordsReply, error) {
 		return listRecords(ctx, in.ZonePath, in.RecordListing)
 	})
-	request.Add(to, op(http.MethodPatch, path, "change-zone-records", "Set several RRsets of a platform zone in one step, and remove those without values", ""), request.Admin, func(ctx context.Context, in *struct {
+	request.Add(to, op(http.MethodPatch, path, "change-zone-records", "Set several RRsets of a platform zone in one step, and remove those without values", batchDoc), request.Admin, func(ctx context.Context, in *struct {
 		ZonePath
 		RecordsChange
 	}) (*recordsReply, error) {
@@ -144,7 +146,7 @@ func (h *records) registerDomain(to *request.Routes, path string) {
 	}) (*recordsReply, error) {
 		return listRecords(ctx, ofDomain(in.DomainPath), in.RecordListing)
 	})
-	request.Add(to, op(http.MethodPatch, path, "change-domain-records", "Set several extra RRsets of a delegated domain in one step, and remove those without values", ""), request.Tenant, func(ctx context.Context, in *struct {
+	request.Add(to, op(http.MethodPatch, path, "change-domain-records", "Set several extra RRsets of a delegated domain in one step, and remove those without values", batchDoc), request.Tenant, func(ctx context.Context, in *struct {
 		request.DomainPath
 		RecordsChange
 	}) (*recordsReply, error) {

@@ -3,6 +3,8 @@ package platform
 import (
 	"cmp"
 	"context"
+	"errors"
+	"slices"
 	"strings"
 
 	"authd/api"
@@ -54,24 +56,44 @@ func (h *records) changeRecords(ctx context.Context, of holding, in RecordsChang
 	}
 	c := state.SetRecords{Admin: o.admin}
 	c.Apex, c.Domain = o.in()
-	for _, one := range in.Body.Items {
+	for i, one := range in.Body.Items {
 		spec := &api.RecordSpec{TTL: one.TTL, Values: one.Values}
 		if len(one.Values) == 0 {
 			spec = nil
 		}
 		set, err := RecordPath{one.Name, one.Type}.Read(o.apex, spec)
 		if err = cmp.Or(err, o.mayCut(set.Type)); err != nil {
-			return nil, err
+			return nil, inItem(i, err)
 		}
 		c.Sets = append(c.Sets, set)
 	}
 	if _, err := h.Write(ctx, in.Wait, in.Reason.Reason, c); err != nil {
-		return nil, err
+		return nil, inItem(rejectedItem(c.Sets, err), err)
 	}
 	if o, err = of.holder(request.From(ctx), h.Replica.Machine()); err != nil {
 		return nil, err
 	}
 	return &recordsReply{api.RecordList{Items: viewRecords(o.records, o.apex)}}, nil
+}
+
+// rejectedItem returns the index of the RRset for which the state machine rejected a batch, or -1
+// if err concerns none of them.
+func rejectedItem(sets []zone.RRset, err error) int {
+	p, ok := errors.AsType[*request.Failure](err)
+	if !ok || p.Refusal() == nil {
+		return -1
+	}
+	r := p.Refusal()
+	return slices.IndexFunc(sets, func(s zone.RRset) bool { return s.Owner == r.Owner && s.Type == r.Type })
+}
+
+// inItem qualifies the field of err with item i of a batch, as in "items[2].ttl". It returns err
+// unchanged if i is negative.
+func inItem(i int, err error) error {
+	if p, ok := errors.AsType[*request.Failure](err); ok && i >= 0 {
+		p.Field = request.Indexed("items", i) + "." + p.Field
+	}
+	return err
 }
 
 func (h *records) putRecord(ctx context.Context, of holding, in RecordReplacement) (*recordReply, error) {

@@ -22,7 +22,11 @@ import (
 type Failure struct {
 	api.Problem
 	headers http.Header
+	refusal *rule.Refusal
 }
+
+// Refusal returns the state machine's refusal that caused p, or nil if p has another cause.
+func (p *Failure) Refusal() *rule.Refusal { return p.refusal }
 
 // Error is the detail.
 func (p *Failure) Error() string { return p.Detail }
@@ -106,6 +110,7 @@ func Refused(r *rule.Refusal) *Failure {
 		k.status, k.code = http.StatusInternalServerError, api.CodeInternal
 	}
 	p := Problem(k.status, k.code, r.Field, "%s", r.Message)
+	p.refusal = r
 	p.Conflicts = r.Conflicts
 	if p.ReadyAt = MomentOrNil(r.At); p.ReadyAt != nil {
 		p.With("Retry-After", p.ReadyAt.Format(http.TimeFormat))
