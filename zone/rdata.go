@@ -10,8 +10,8 @@ import (
 
 // CheckRecord refuses a record that resolvers cannot parse, or that those it is meant
 // for cannot use: the octets of each known type, names that are addresses or URLs, SPF
-// and DMARC records that receivers ignore. Whatever turns text into records calls it:
-// ParseRRset, and the reader of zone text.
+// and DMARC records that receivers ignore. Whatever turns text into records calls it,
+// as [ParseRRset] does.
 //
 // The replicated machine never calls it. So a later release may refuse more, and nodes of both
 // releases still apply a command alike. For rules that the machine enforces, see checkStoredRRset.

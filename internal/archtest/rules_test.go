@@ -48,7 +48,7 @@ var pure = map[string][]string{
 
 // apiOnly are the functions that tell people what to write. A later release may refuse more,
 // so the machine must not call them: see zone.Render.
-var apiOnly = []string{"zone.CheckPolicy", "zone.CheckRecord", "zone.ParseRRset", "zone.ParseZone"}
+var apiOnly = []string{"zone.CheckPolicy", "zone.CheckRecord", "zone.ParseRRset"}
 
 // impure are the imports and calls that pure files must not have.
 var (

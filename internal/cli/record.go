@@ -19,6 +19,7 @@ type recordCmd struct {
 	Set    recordSetCmd    `cmd:"" help:"Set the records of one name and type."`
 	Add    recordAddCmd    `cmd:"" help:"Add values to the records of one name and type."`
 	Remove recordRemoveCmd `cmd:"" help:"Remove the records of one name and type, or some of their values."`
+	Import recordImportCmd `cmd:"" help:"Import the records of a zone file, all or nothing."`
 }
 
 func (recordCmd) Help() string {
@@ -39,6 +40,7 @@ type owner struct {
 	name string // of the zone or domain, or the domain's ID
 	rest string // the name within it; @ is the zone or domain itself
 	zone bool   // it is a platform zone
+	apex string // the name of the zone or domain, even if name is an ID
 }
 
 // ownerOf finds the zone or domain whose name is the longest end of a name.
@@ -55,11 +57,13 @@ func (s *session) ownerOf(name string) (owner, error) {
 		}
 		if slices.ContainsFunc(zones, func(z api.Zone) bool { return strings.EqualFold(strings.TrimSuffix(z.Zone, "."), at) }) {
 			o.RecordsOf, o.zone = api.OfZone(at), true
+			o.apex = at
 			return o, nil
 		}
 		d, err := s.api.Domain(s.Ctx, at)
 		if n, _ := zone.ReadHost(at); err == nil && (d.ID == at || d.Domain == n.Host()) { // not one below the name
 			o.RecordsOf = api.OfDomain(at)
+			o.apex = d.Domain
 			return o, nil
 		}
 		if err != nil && !api.HasStatus(err, http.StatusNotFound) && !api.HasStatus(err, http.StatusUnprocessableEntity) {

@@ -1,0 +1,162 @@
+package cli
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/miekg/dns"
+
+	"authd/api"
+	"authd/zone"
+)
+
+// maxZoneFileSize leaves room for comments beside the records that fit into one request.
+const maxZoneFileSize = 2 * api.MaxBody
+
+// unsupportedDirective matches every directive except $TTL and $ORIGIN. The parser cannot turn off
+// $GENERATE, which ignores $TTL and can expand without bound before it yields a record.
+var unsupportedDirective = regexp.MustCompile(`(?im)^[()\r]*\$[^TO]\w{0,20}`)
+
+type recordImportCmd struct {
+	Name string `arg:"" help:"Platform zone, delegated domain or a domain's ID."`
+	File string `arg:"" help:"Zone file (RFC 1035); - reads standard input."`
+}
+
+func (recordImportCmd) Help() string {
+	return `Each name and type in the file replaces the records of that name and type. Other records stay. The SOA record and
+the NS records at the apex are skipped, because authd has its own. If any other record is rejected, nothing is imported.
+
+    authd record import p-dns.test p-dns.test.zone
+    dig @192.0.2.53 send.customer.example AXFR | authd record import send.customer.example -
+`
+}
+
+func (c *recordImportCmd) Run(s *session) error {
+	of, err := s.ownerOf(c.Name)
+	if err != nil {
+		return err
+	}
+	if of.rest != "@" {
+		return fmt.Errorf("%s is not a platform zone or a domain: import into %s", bounded(c.Name), of.name)
+	}
+	apex, err := zone.ParseName(of.apex)
+	if err != nil {
+		return err
+	}
+	in, source := s.Stdin, "standard input"
+	if c.File != "-" {
+		f, err := os.Open(c.File)
+		if err != nil {
+			return err
+		}
+		defer f.Close()
+		in, source = f, c.File
+	}
+	file, err := readZoneFile(in, apex)
+	if err != nil {
+		return fmt.Errorf("nothing was imported: %s: %w", source, err)
+	}
+	reply, err := s.api.SetRecords(s.Ctx, of.RecordsOf, api.RecordList{Items: file.sets})
+	if p, ok := errors.AsType[*api.Problem](err); ok {
+		var i uint
+		if _, scanErr := fmt.Sscanf(p.Field, "items[%d]", &i); scanErr == nil && i < uint(len(file.lines)) {
+			p.Field = "" // The line numbers replace it.
+			lines := strings.Join(slices.Compact(file.lines[i]), ", ")
+			return fmt.Errorf("nothing was imported: %s: line %s: %w", source, lines, err)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	for _, note := range file.notes {
+		fmt.Fprintf(s.Stderr, "note: %s: %s\n", source, note)
+	}
+	return s.print(reply, "%s imported into %s", plural(len(file.sets), "record set"), apex.Host())
+}
+
+// A zoneFile holds the records of a zone file, grouped into RRsets.
+type zoneFile struct {
+	sets  []api.RecordRR
+	lines [][]string // lines[i] lists the lines on which the records of sets[i] end
+	notes []string   // one for each skipped record
+}
+
+// readZoneFile parses a zone file. It leaves it to the API to validate names, types and values.
+func readZoneFile(in io.Reader, apex zone.Name) (*zoneFile, error) {
+	text, err := io.ReadAll(io.LimitReader(in, maxZoneFileSize+1))
+	if err != nil {
+		return nil, err
+	}
+	if len(text) > maxZoneFileSize {
+		return nil, fmt.Errorf("larger than %d MiB: import it in parts", maxZoneFileSize>>20)
+	}
+	if at := unsupportedDirective.FindIndex(text); at != nil {
+		line := 1 + bytes.Count(text[:at[0]], []byte("\n"))
+		return nil, fmt.Errorf("line %d: %q is not supported: expand it with named-compilezone", line, bounded(string(text[at[0]:at[1]])))
+	}
+	// Without a blank last line, the parser accepts or drops an incomplete last record.
+	r := &lineReader{Reader: bytes.NewReader(append(text, "\n\n"...)), next: 1}
+	parser := dns.NewZoneParser(r, apex.String(), "")
+	file := new(zoneFile)
+	index := make(map[zone.Question]int)
+	for rr, ok := parser.Next(); ok; rr, ok = parser.Next() {
+		h := rr.Header()
+		owner, err := zone.ParseName(h.Name)
+		key := zone.Question{Name: owner, Type: zone.Type(h.Rrtype)}
+		i, seen := index[key]
+		switch {
+		case err != nil:
+			return nil, fmt.Errorf("line %d: %w", r.line, err)
+		case h.Class != dns.ClassINET:
+			return nil, fmt.Errorf("line %d: class %s is not supported, only IN", r.line, dns.Class(h.Class))
+		case owner == apex && (key.Type == zone.TypeSOA || key.Type == zone.TypeNS):
+			file.notes = append(file.notes, fmt.Sprintf("line %d: skipped %s %s: authd has its own", r.line, owner, key.Type))
+			continue
+		case h.Ttl == 0: // The API would substitute its default.
+			return nil, fmt.Errorf("line %d: the TTL is missing or 0: write %d to %d", r.line, zone.MinTTL, zone.MaxTTL)
+		case seen && h.Ttl != file.sets[i].TTL:
+			return nil, fmt.Errorf("line %d: TTL %d differs from TTL %d on line %s: records of one name and type need the same",
+				r.line, h.Ttl, file.sets[i].TTL, file.lines[i][0])
+		case !seen:
+			i = len(file.sets)
+			index[key] = i
+			name := strings.ReplaceAll(owner.String(), "*", `\*`) // The API takes a bare * only as a wildcard.
+			file.sets = append(file.sets, api.RecordRR{Name: name, Type: key.Type.String(), TTL: h.Ttl})
+			file.lines = append(file.lines, nil)
+		}
+		file.sets[i].Values = append(file.sets[i].Values, strings.TrimPrefix(rr.String(), h.String()))
+		file.lines[i] = append(file.lines[i], strconv.Itoa(r.line))
+	}
+	switch {
+	case parser.Err() != nil:
+		return nil, parser.Err()
+	case r.Len() > 0: // Some syntax errors stop the parser without an error.
+		return nil, fmt.Errorf("line %d: syntax error", r.line)
+	case len(file.sets) == 0:
+		return nil, errors.New("found no records to import")
+	}
+	return file, nil
+}
+
+// A lineReader tracks the position of a [dns.ZoneParser], which reports it only for syntax errors.
+// The parser does not read ahead in an [io.ByteReader].
+type lineReader struct {
+	*bytes.Reader
+	line, next int // line numbers of the last byte read and of the next one
+}
+
+func (r *lineReader) ReadByte() (byte, error) {
+	c, err := r.Reader.ReadByte()
+	r.line = r.next
+	if c == '\n' {
+		r.next++
+	}
+	return c, err
+}

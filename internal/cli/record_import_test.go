@@ -1,0 +1,109 @@
+package cli
+
+import (
+	"crypto/rand"
+	"reflect"
+	"strconv"
+	"strings"
+	"testing"
+
+	"authd/api"
+	"authd/zone"
+)
+
+const importApex zone.Name = "\x03old\x04test\x00"
+
+const sampleZoneFile = `$TTL 1h
+@ SOA ns1 hostmaster (
+	1 2 3 4 5 ) ; a comment
+	NS ns1
+
+www A 192.0.2.1
+$ORIGIN sub.old.test.
+@ 60 NS ns.other.test.
+* TXT ( "a;b"
+	"\"\200" )
+W\087w.old.test. IN A 192.0.2.2`
+
+func TestReadZoneFile(t *testing.T) {
+	want := &zoneFile{
+		sets: []api.RecordRR{
+			{Name: "www.old.test.", Type: "A", TTL: 3600, Values: []string{"192.0.2.1", "192.0.2.2"}},
+			{Name: "sub.old.test.", Type: "NS", TTL: 60, Values: []string{"ns.other.test."}},
+			{Name: `\*.sub.old.test.`, Type: "TXT", TTL: 3600, Values: []string{`"a;b" "\"\200"`}},
+		},
+		lines: [][]string{{"6", "11"}, {"8"}, {"10"}},
+		notes: []string{
+			"line 3: skipped old.test. SOA: authd has its own",
+			"line 4: skipped old.test. NS: authd has its own",
+		},
+	}
+	for _, text := range []string{sampleZoneFile, strings.ReplaceAll(sampleZoneFile, "\n", "\r\n")} {
+		got, err := readZoneFile(strings.NewReader(text), importApex)
+		if err != nil || !reflect.DeepEqual(got, want) {
+			t.Errorf("readZoneFile(%q) = %+v, %v, want %+v", text, got, err, want)
+		}
+	}
+}
+
+// badZoneFileEnds maps the lines that follow one valid line to a part of the expected error.
+var badZoneFileEnds = map[string]string{
+	"b A 192.0.2":                          "line: 2",
+	"b NOSUCHTYPE x":                       "line: 2",
+	"b CH TXT x":                           "line 2: class CH",
+	"b 0 A 192.0.2.2":                      "line 2: the TTL is missing or 0",
+	"a 120 A 192.0.2.2":                    "line 2: TTL 120 differs from TTL 60 on line 1",
+	`b\999 A 192.0.2.2`:                    "line 2: ",
+	"$INCLUDE other.zone":                  `line 2: "$INCLUDE" is not supported`,
+	"$GENERATE 0-65535 h$ A 192.0.2.1":     `line 2: "$GENERATE" is not supported`,
+	"($gen)erate 0-65535 h$ A 192.0.2.1":   `line 2: "($gen" is not supported`,
+	"b":                                    "line: 2",
+	"b 60 IN":                              "line: 2",
+	"b 60 IN A":                            "line: 2",
+	`b TXT "open`:                          "line",
+	`b TXT ( "open"`:                       "line",
+	"b A ( 192.0.2.2\nc A 192.0.2.3":       "line",
+	"b HTTPS 1 . alpn=h2 )\nc A 192.0.2.3": "line",
+}
+
+func TestReadZoneFileErrors(t *testing.T) {
+	for end, want := range badZoneFileEnds {
+		text := "a 60 A 192.0.2.1\n" + end
+		if _, err := readZoneFile(strings.NewReader(text), importApex); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("readZoneFile(%q) = %v, want an error with %q", text, err, want)
+		}
+	}
+	if _, err := readZoneFile(strings.NewReader("; Transfer failed.\n"), importApex); err == nil {
+		t.Error("readZoneFile(no records) = nil, want an error")
+	}
+	if _, err := readZoneFile(rand.Reader, importApex); err == nil || !strings.Contains(err.Error(), "larger than 2 MiB") {
+		t.Errorf("readZoneFile(endless input) = %v, want an error about its size", err)
+	}
+}
+
+// FuzzReadZoneFile checks that an accepted file yields at most one record per line, and no RRset
+// that the API would take for a deletion or give a default TTL.
+func FuzzReadZoneFile(f *testing.F) {
+	f.Add(sampleZoneFile)
+	for end := range badZoneFileEnds {
+		f.Add("a 60 A 192.0.2.1\n" + end)
+	}
+	f.Fuzz(func(t *testing.T, text string) {
+		file, err := readZoneFile(strings.NewReader(text), importApex)
+		if err != nil {
+			return
+		}
+		used := make(map[string]bool)
+		for i, set := range file.sets {
+			if len(set.Values) == 0 || set.TTL == 0 || len(file.lines[i]) != len(set.Values) {
+				t.Fatalf("readZoneFile(%q) has %+v on lines %v, want a TTL, values and a line for each", text, set, file.lines[i])
+			}
+			for _, line := range file.lines[i] {
+				if n, _ := strconv.Atoi(line); n < 1 || used[line] {
+					t.Fatalf("readZoneFile(%q) has a record on line %s, want a line of its own", text, line)
+				}
+				used[line] = true
+			}
+		}
+	})
+}
