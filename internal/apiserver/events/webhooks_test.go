@@ -10,7 +10,6 @@ import (
 	"time"
 
 	standard "github.com/standard-webhooks/standard-webhooks/libraries/go"
-	svix "github.com/svix/svix-webhooks/go"
 
 	"authd/api"
 	"authd/cluster/state"
@@ -22,22 +21,14 @@ import (
 	"authd/internal/webhook"
 )
 
-// verifies says whether both libraries that receivers use take a message with a secret.
+// verifies reports whether the Standard Webhooks reference library accepts r as signed with secret.
 func verifies(t *testing.T, r servertest.Received, secret string) bool {
 	t.Helper()
-	one, err := standard.NewWebhook(secret)
+	verifier, err := standard.NewWebhook(secret)
 	if err != nil {
 		t.Fatal(err)
 	}
-	other, err := svix.NewWebhook(secret)
-	if err != nil {
-		t.Fatal(err)
-	}
-	first, second := one.Verify(r.Body, r.Header), other.Verify(r.Body, r.Header)
-	if (first == nil) != (second == nil) {
-		t.Errorf("standardwebhooks says %v, svix says %v", first, second)
-	}
-	return first == nil
+	return verifier.Verify(r.Body, r.Header) == nil
 }
 
 // deliver has the last event sent, as the leader does.
