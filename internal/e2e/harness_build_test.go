@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
 )
@@ -39,6 +40,7 @@ func build(t *testing.T) (binary string) {
 	links.Lock()
 	defer links.Unlock()
 	if !links.done[shared] {
+		dependOnSources(t)
 		if out, err := exec.Command("go", "build", "-ldflags=-w", "-o", shared, "../../cmd/authd").CombinedOutput(); err != nil {
 			t.Fatalf("building authd: %v\n%s", err, out)
 		}
@@ -51,4 +53,32 @@ func build(t *testing.T) (binary string) {
 		t.Fatalf("%v: %s", err, out)
 	}
 	return binary
+}
+
+// dependOnSources makes a cached test result depend on the sources of cmd/authd. The go command
+// records only the files that the test process itself opens or stats, not those that a compiler
+// started by the test reads. Directories are included so that a new file counts as a change.
+func dependOnSources(t *testing.T) {
+	t.Helper()
+	const format = `{{if and .Module .Module.Main}}
+		{{- range .GoFiles}}{{printf "%s/%s\n" $.Dir .}}{{end}}
+		{{- range .SFiles}}{{printf "%s/%s\n" $.Dir .}}{{end}}
+		{{- range .EmbedFiles}}{{printf "%s/%s\n" $.Dir .}}{{end}}
+	{{- end}}`
+	list := exec.Command("go", "list", "-deps", "-f", format, "../../cmd/authd")
+	list.Stderr = os.Stderr
+	out, err := list.Output()
+	if err != nil {
+		t.Fatalf("listing the sources of authd: %v", err)
+	}
+	paths := []string{"../../go.mod"}
+	for line := range strings.Lines(string(out)) {
+		file := strings.TrimSuffix(line, "\n")
+		paths = append(paths, file, filepath.Dir(file))
+	}
+	for _, path := range paths {
+		if _, err := os.Stat(path); err != nil {
+			t.Fatal(err)
+		}
+	}
 }
