@@ -26,6 +26,9 @@ example https://github.com/miekg/dns; authd contains them unchanged.
 
 // The notices have the licence of every module that the program contains, and of no other.
 func TestThirdPartyNoticesAreComplete(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	want := notices(t)
 	if *update {
 		if err := os.WriteFile(noticesFile, []byte(want), 0o644); err != nil {
@@ -94,6 +97,11 @@ type linkedPackage struct {
 // one module.
 func linkedPackages(t *testing.T) (linked []linkedPackage) {
 	t.Helper()
+	// The test cache records only the files that this process reads, not those that go list reads.
+	sources(t)
+	if _, err := os.Stat(filepath.Join(root, "go.mod")); err != nil {
+		t.Fatal(err)
+	}
 	list := exec.Command("go", "list", "-deps", "-json=ImportPath,Dir,Standard,Module", "../../cmd/authd")
 	list.Env = append(os.Environ(), "CGO_ENABLED=0", "GOOS=linux", "GOARCH=amd64")
 	out, err := list.Output()

@@ -46,9 +46,11 @@ var (
 // advice finds the commands in a text, and what is wrong with them. rest is the text
 // without them.
 func advice(k *kong.Kong, text string) (found int, wrong []string, rest string) {
-	for _, leaf := range k.Model.Leaves(false) { // where the program says its own name as it was called
-		command := strings.TrimPrefix(leaf.FullPath(), "authd ")
-		text = strings.ReplaceAll(text, "%s "+command+" ", "authd "+command+" ")
+	if strings.Contains(text, "%s ") { // %s may stand for the name of the program
+		for _, leaf := range k.Model.Leaves(false) {
+			command := strings.TrimPrefix(leaf.FullPath(), "authd ")
+			text = strings.ReplaceAll(text, "%s "+command+" ", "authd "+command+" ")
+		}
 	}
 	rest = text
 	for _, m := range advised.FindAllStringSubmatch(text, -1) {

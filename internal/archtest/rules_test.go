@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 )
 
@@ -89,9 +90,21 @@ func (s *source) imports() []string {
 	return all
 }
 
-// sources parses every Go file of the repository.
+// sources returns every Go file of the repository. All tests share the syntax trees, and must not
+// modify them.
 func sources(t *testing.T) []*source {
 	t.Helper()
+	all, err := parseSources()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(all) < 20 {
+		t.Fatalf("only %d Go files found below %s: the test looks in the wrong place", len(all), root)
+	}
+	return slices.Clone(all)
+}
+
+var parseSources = sync.OnceValues(func() ([]*source, error) {
 	var all []*source
 	fset := token.NewFileSet()
 	err := filepath.WalkDir(root, func(file string, entry fs.DirEntry, err error) error {
@@ -126,14 +139,8 @@ func sources(t *testing.T) []*source {
 		})
 		return nil
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if len(all) < 20 {
-		t.Fatalf("only %d Go files found below %s: the test looks in the wrong place", len(all), root)
-	}
-	return all
-}
+	return all, err
+})
 
 func TestTheMachineMeetsNoClockNoEntropyNoDisk(t *testing.T) {
 	checked := map[string]int{}

@@ -14,6 +14,9 @@ import (
 // Every command line that an operator copies from the runbook is one that the
 // program takes: those of their own line, and those in backquotes.
 func TestCommandsOfTheRunbookParse(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	text, err := os.ReadFile("../../docs/runbook.md")
 	if err != nil {
 		t.Fatal(err)
