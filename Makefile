@@ -118,8 +118,8 @@ lint: $(TOOLS)/staticcheck-v0.8.2
 static: lint
 	$(GO) test -count=1 -run 'Imports|TheMachine|NoInit|LabFiles|LongFunctions|PackageDocuments|LogLines|MessagesName|HelpNames|DocumentsName|ForAMac' ./internal/archtest
 
-# These quick tests only start the built program.
-BUILT := '^(TestScripts|TestTheFirstTenMinutes)$$'
+# This quick test only starts the built program.
+BUILT := '^TestScripts$$'
 
 # What only starts the built program finds no races.
 unit:

@@ -102,6 +102,7 @@ var items = []item{
 
 // TestTheFirstTenMinutes types what README.md, "authd dev" and docs/tour.md say, word for word. People also begin at the end.
 func TestTheFirstTenMinutes(t *testing.T) {
+	long(t)
 	bin := filepath.Dir(build(t))
 	putPrograms(t, bin)
 	var inOrder, fromTheEnd string // what authd dev printed

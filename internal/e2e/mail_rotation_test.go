@@ -113,6 +113,7 @@ func (l *lab) verify(what string, message []byte) error {
 // requirePython ends the test where the second verifier is missing.
 func requirePython(t *testing.T) bool {
 	t.Helper()
+	zonetest.Need(t, debianPython) // skips with -short, before Python starts
 	if out, err := exec.Command(debianPython, "-c", "import dkim, dns.resolver").CombinedOutput(); err != nil {
 		zonetest.Missing(t, "no python3-dkim here (%v %s): apt-get install python3-dkim python3-dnspython", err, out)
 		return false

@@ -30,9 +30,9 @@ import (
 	"authd/api"
 )
 
-// The scripts of testdata/scripts run the real binary. They share one cluster
-// that authd dev runs, so each uses tenants and domains of its own. Beside what
-// testscript has, and the file add-domain.sh, they know:
+// The scripts in testdata/scripts run the real binary. They share one cluster that authd dev runs,
+// so each uses its own tenants and domains. Besides testscript's commands and the file
+// add-domain.sh, they can use:
 //
 //	exits CODE PROGRAM ARGS…     run a program that must end with that code
 //	eventually PROGRAM ARGS…     run it again until it succeeds
@@ -49,9 +49,42 @@ const (
 	scriptWait  = 2 * time.Minute // a busy machine may need that long. Nobody waits for longer than it takes
 	scriptPoll  = 20 * time.Millisecond
 	scriptNodes = 3
+
+	// maxScriptPoll limits the backoff of "eventually", which starts a process for each attempt.
+	maxScriptPoll = 500 * time.Millisecond
 )
 
+// quickScripts are the scripts that run with -short. Each start of authd costs CPU time, so they
+// cover only the main commands, and none of them starts a cluster of its own.
+var quickScripts = []string{
+	"../../testdata/scripts/agent-gives-keys.txtar",
+	"../../testdata/scripts/ask-and-undo.txtar",
+	"../../testdata/scripts/cname-customer.txtar",
+	"../../testdata/scripts/config-is-strict.txtar",
+	"../../testdata/scripts/delegated-customer.txtar",
+	"../../testdata/scripts/import-many.txtar",
+	"../../testdata/scripts/key-emergency.txtar",
+}
+
 func TestScripts(t *testing.T) {
+	runScripts(t, quickScripts)
+}
+
+// TestSlowScripts runs every script that TestScripts does not.
+func TestSlowScripts(t *testing.T) {
+	long(t)
+	files, err := filepath.Glob("../../testdata/scripts/*.txtar")
+	if err != nil {
+		t.Fatal(err)
+	}
+	runScripts(t, slices.DeleteFunc(files, func(file string) bool {
+		return slices.Contains(quickScripts, file)
+	}))
+}
+
+// runScripts starts the shared cluster, and runs each of the files as a parallel subtest.
+func runScripts(t *testing.T, files []string) {
+	t.Helper()
 	bin := filepath.Dir(build(t))
 	putPrograms(t, bin)
 	script, err := os.ReadFile("../../testdata/scripts/add-domain.sh")
@@ -64,7 +97,7 @@ func TestScripts(t *testing.T) {
 		t.Fatal(err)
 	}
 	testscript.Run(t, testscript.Params{
-		Dir: "../../testdata/scripts",
+		Files: files,
 		Setup: func(e *testscript.Env) error {
 			e.Setenv("PATH", bin+string(os.PathListSeparator)+e.Getenv("PATH"))
 			e.Setenv("ADMIN", strings.TrimSpace(string(token)))
@@ -230,7 +263,8 @@ func cmdEventually(ts *testscript.TestScript, neg bool, args []string) {
 	if len(args) < 1 {
 		ts.Fatalf("usage: eventually PROGRAM ARGS…")
 	}
-	for until := time.Now().Add(scriptWait); ; time.Sleep(scriptPoll) {
+	until := time.Now().Add(scriptWait)
+	for delay := scriptPoll; ; delay = min(2*delay, maxScriptPoll) {
 		err := ts.Exec(args[0], args[1:]...)
 		if (err == nil) != neg {
 			return
@@ -238,6 +272,7 @@ func cmdEventually(ts *testscript.TestScript, neg bool, args []string) {
 		if time.Now().After(until) {
 			ts.Fatalf("still after %s: %v", scriptWait, err)
 		}
+		time.Sleep(delay)
 	}
 }
 
