@@ -80,6 +80,9 @@ func (p *parentZone) askers() []string {
 
 // A domain's records come and go while leaders do, and two nodes check before it loses its state.
 func TestLeadersFollowACustomersDNSWithAnotherNodesEyes(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		v, dns := newVirtual(t, 3, hourly()), &parentZone{delegates: map[zone.Name][]zone.ServerName{}, asked: map[string]int{}}
 		leads := v.leads

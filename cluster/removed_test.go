@@ -16,6 +16,9 @@ func (v *virtual) believes(n *Node, most time.Duration) (why string) {
 }
 
 func TestRemovedNodeLearnsItWhileItRuns(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	inVirtualTimeOf(t, 5, hourly(), func(t *testing.T, v *virtual) {
 		leader := v.waitLeader()
 		id := v.others(leader.c.ID)[0]
@@ -53,6 +56,9 @@ func TestRemovedNodeLearnsItWhileItRuns(t *testing.T) {
 // A leader that is cut off with a few others may take a removal into its log that nobody
 // else will ever have: a node that believed it would stop for nothing.
 func TestRemovalThatIsNotCommittedIsNotBelieved(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	inVirtualTimeOf(t, 5, hourly(), func(t *testing.T, v *virtual) {
 		leader := v.waitLeader()
 		others := v.others(leader.c.ID)

@@ -234,6 +234,9 @@ func TestSnapshotThatAnInstallOvertookIsNotTaken(t *testing.T) {
 // Whether a restore came to be is the same everywhere, wherever its leader is cut off: once
 // it has stored something, or once a follower has.
 func TestLeaderCutOffInARestore(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	const most = 12
 	came := 0
 	for _, where := range []string{"leader", "followers"} {

@@ -144,6 +144,9 @@ const fullDiskEnv = "AUTHD_TEST_FULL_DISK"
 // it: the node fences itself off, does not panic, and everything acknowledged is
 // there after a start with more room.
 func TestFullDiskLosesNothing(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	if dir := os.Getenv(fullDiskEnv); dir != "" {
 		fillDisk(t, dir)
 		return

@@ -10,6 +10,9 @@ import (
 // Nodes may be on different continents: a change costs round trips and nothing else, and nobody takes a distant leader
 // for dead. The figures are in docs/sizes.md.
 func TestNodesMayBeFarApart(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	roundTrips := []time.Duration{160, 80, 40, 20, 2}
 	if !testing.Verbose() { // the shorter ones only fill the table in docs/sizes.md
 		roundTrips = roundTrips[:1]

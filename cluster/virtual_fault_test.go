@@ -55,6 +55,9 @@ func (v *virtual) rotates() {
 }
 
 func TestIsolatedLeaderIsReplacedForHoursAndReturns(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	inVirtualTime(t, hourly(), func(t *testing.T, v *virtual) {
 		claim(t, v.waitLeader(), "send.customer.test.")
 		for _, name := range []string{"apart", "mute", "deaf"} {
@@ -127,6 +130,9 @@ func (v *virtual) cutAll(id string, sends, receives bool) {
 }
 
 func TestSlowNetworkKeepsItsLeader(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	tuning := hourly()
 	inVirtualTime(t, tuning, func(t *testing.T, v *virtual) {
 		// As far as nodes can be apart: a heartbeat comes 400 ms after the last at most,
@@ -153,6 +159,9 @@ func TestSlowNetworkKeepsItsLeader(t *testing.T) {
 }
 
 func TestFollowerThatWasAwayInstallsASnapshot(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	tuning := hourly()
 	tuning.trailing = 16
 	inVirtualTime(t, tuning, func(t *testing.T, v *virtual) {
@@ -182,6 +191,9 @@ func TestFollowerThatWasAwayInstallsASnapshot(t *testing.T) {
 // Left alone the library tries less and less often, and a node that returns after ten
 // minutes waits for up to ten seconds, in which it opens no listener.
 func TestNodeThatReturnsIsFedAtOnce(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	inVirtualTime(t, hourly(), func(t *testing.T, v *virtual) {
 		for round, away := range []time.Duration{3 * time.Second, 6 * time.Second, time.Minute, time.Hour} {
 			leader := v.waitLeader()

@@ -42,6 +42,9 @@ func (i *inbox) set(up bool) (tries int) {
 // A receiver that fails for an hour gets all events afterwards, those of one domain in order, though the leader
 // dies meanwhile, and again while the receiver catches up. What comes twice has the same id.
 func TestAReceiverThatWasAwayGetsEverythingInOrder(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	const domains, rounds = 12, 8
 	synctest.Test(t, func(t *testing.T) {
 		v, hook := newVirtual(t, 3, hourly()), &inbox{up: true}

@@ -133,6 +133,9 @@ func resolve(address, qname string) bool {
 // Through sockets, what TestFloodInTheNameOfAPrefixIsNotAmplified says of the
 // responder; flood_lab_test.go has it at the rate of the acceptance.
 func TestClientResolvesThroughAFloodInItsName(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	testFlood(t, floodOf{sockets: 8, perSecond: quickFlood, lasts: 3 * time.Second, tries: 100})
 }
 

@@ -243,6 +243,9 @@ func TestConnectionThatWaitsForAnotherTurnMakesRoom(t *testing.T) {
 // While it waits for its reader a connection holds its replies, and nothing of what it
 // took to make them.
 func TestReadersThatDoNotReadTakeLittleMemory(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	const readers, most = 24, 64 << 10
 	l := defaultLimits()
 	l.write, l.stall, l.queries = time.Minute, 20*time.Millisecond, 1<<20
@@ -274,6 +277,9 @@ func TestClientGetsThroughACrowdOfConnections(t *testing.T) {
 
 // None of a crowd that asks without a pause waits for a message, ever.
 func TestClientGetsThroughACrowdThatAsksWithoutAPause(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	l := defaultLimits()
 	l.connections, l.prefix, l.queries = 64, 16, 1<<20
 	testCrowd(t, l, crowdOf{greedy: 100, prefixes: 10, pause: 50 * time.Millisecond}, 20)

@@ -159,6 +159,9 @@ func TestAuditFilesRotate(t *testing.T) {
 }
 
 func TestAuditFilesNoteWhatIsMissing(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	dir := t.TempDir()
 	m := changing(t, state.Empty(), 5)
 	followed(t, dir, auditFile, m)

@@ -393,6 +393,9 @@ func TestDomainsWithoutProofGiveWay(t *testing.T) {
 
 // A tenant that brings many customers has more claims than any account of a stranger. Its claims stay.
 func TestUnprovenDomainsOfATenantWithCustomersStay(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	w := unverified(t)
 	for n := range uint64(9) {
 		w.must(domainOf(tok(n+1), fmt.Sprintf("send.c%d.example", n), zone.CNAME, "acme"))

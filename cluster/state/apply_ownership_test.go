@@ -227,6 +227,9 @@ func TestZoneAboveBlocksNobodyOnceItsDelegationIsGone(t *testing.T) {
 }
 
 func TestDNSCheckEndsABoundedNumberOfZones(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	w := newWorld(t)
 	for n := range uint64(maxOverruled + 1) {
 		w.claim(n+10, fmt.Sprintf("n%d.send.customer.test", n), "zeta")

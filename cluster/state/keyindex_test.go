@@ -17,6 +17,9 @@ import (
 // TestKeyIndexIsASetOfPairs compares it with a map through random changes, among
 // hashes so few that domains share them.
 func TestKeyIndexIsASetOfPairs(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	random := rand.New(rand.NewPCG(1, 2))
 	var tables tables
 	model := map[string]bool{}
@@ -63,6 +66,9 @@ func joined(list []string) (s string) {
 // most, 24 bytes each; a third of that is measured here, where shards are a third
 // as full and so no better.
 func TestKeyIndexIsSmall(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	const entries = 1_000_000
 	random := rand.New(rand.NewPCG(3, 4))
 	var x keyIndex

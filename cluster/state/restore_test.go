@@ -36,6 +36,9 @@ func succeed(t failer, backup, from, now Machine) Machine {
 // Whatever happens between the beginning of a restore and its end, nothing goes back, and
 // what comes of it is no less careful than a restore that began at its end.
 func TestRestorePassesWhatCameSinceItBegan(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	rapid.Check(t, func(t *rapid.T) {
 		run := newRun(t)
 		batches := func() Machine {

@@ -137,6 +137,9 @@ func TestMailFromAPublicSuffixWaitsForNobody(t *testing.T) {
 // Anybody may claim thousands of names below a customer's. The customer's mail waits for the records all the same, and is not
 // refused for good.
 func TestStrangersUnprovenDomainsRefuseNobodysMail(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	w := unverified(t)
 	w.must(domainOf(tok(1), "send.customer.test", zone.CNAME, "acme"))
 	var unproven []Entry

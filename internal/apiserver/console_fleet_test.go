@@ -69,6 +69,9 @@ func (h *house) populate(domains int) {
 // A page must not cost more in a large fleet. AUTHD_FLEET=1000000 makes the large one larger, and also holds
 // the pages to 50 ms.
 func TestConsoleCostsTheSameInAnyFleet(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	const small, most = 1_000, 1.5 // of the small one, too, each list fills a page
 	large, long := 5_000, false
 	if text := os.Getenv("AUTHD_FLEET"); text != "" {

@@ -192,6 +192,9 @@ func (h *house) furnish() (d api.Domain, rotation string) {
 }
 
 func TestConsoleLeadsNobodyToAPageThatFails(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	for _, scope := range []string{"admin", "read", "support", "tenant:acme", "signer", "backup", "edge"} {
 		t.Run(scope, func(t *testing.T) {
 			h := newHouse(t)

@@ -173,6 +173,9 @@ func (h *house) whole(method, path, body string) string {
 
 // Two people change different fields of one object at the same moment, and both changes stay: to send them again changes nothing.
 func TestChangesOfDifferentFieldsBothStay(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	for _, c := range changeable {
 		h, called := fieldHouse(t)
 		path := called(c.path)

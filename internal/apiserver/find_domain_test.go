@@ -29,6 +29,9 @@ var machines = []string{"/v1/dkim/", "/v1/tenants/{tenant}/dkim/", "/v1/signers/
 
 // However a domain was added, each call that takes a domain finds it by each name that people have for it.
 func TestEveryCallFindsADomainByEachOfItsNames(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	ways := map[string]struct{ path, body string }{
 		"as the customer typed it": {"/v1/domains", `{"tenant":"acme","from":%q}`},
 		"with CNAMEs":              {"/v1/domains", `{"tenant":"acme","domain":%q,"mode":"cname"}`},

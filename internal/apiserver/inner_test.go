@@ -59,6 +59,9 @@ func innerHouse(t *testing.T) (h *house, d api.Domain, rotation string) {
 
 // Whoever has no token, a free account's, or a link to a set-up page reads nothing of the platform's network, in no reply and no error.
 func TestStrangersReadNothingOfThePlatformsNetwork(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	elsewhere := fmt.Errorf("asking fra-2 at 10.77.0.2:7301 for /var/lib: mx-inner")
 	for trouble, cause := range map[string]func(h *house){
 		"none":    func(*house) {},

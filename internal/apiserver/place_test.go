@@ -77,6 +77,9 @@ func (c customersDNS) place(name string) (apex, host string) {
 // TestEachPlaceNamesTheZoneThatAnswers: a customer reads on the set-up page which record belongs into which zone, in their language, and types that.
 // Then all records are there. And whoever else names a zone or a name to enter says the same.
 func TestEachPlaceNamesTheZoneThatAnswers(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	for _, c := range []struct {
 		about, domain, mode string
 		zones               customersDNS

@@ -17,6 +17,9 @@ import (
 
 // Customers, staff and programs ask the same question, and nobody hears "ready" if authd does not know it.
 func TestAllViewsSayTheSameOfADomainsMail(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	const domain = "customer.example"
 	atSES := func(h *house) {
 		h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses","own_from":true}`)

@@ -115,6 +115,9 @@ func troublesOfTheData() []trouble {
 // Each code has its sentence, its urgency, what to do, and a test that brings it about. The API, the console and the metric show the same.
 // "authd status" prints what the API gives: TestTwentyTroubles compares that in the built program.
 func TestEveryCodeIsExplainedAndTried(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	troubles := troublesOfTheData()
 	sections, runbook := apiserver.WrongSections(), sources(t, "../../docs/runbook.md")
 	tests := sources(t, "../../cluster/*_test.go", "../../cluster/*/*_test.go", "../leader/*_test.go", "reports/*_test.go", "../../internal/dmarc/*/*_test.go", "../../internal/dnscheck/*_test.go", "health_test.go", "ready_test.go", "../../internal/e2e/*_test.go", "../../internal/cli/*_test.go")

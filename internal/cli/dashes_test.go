@@ -21,6 +21,9 @@ var dashed = []string{"-KJ6lT5kz-tro2j4", "-hFHsHOWCADL7w", "-oFHsHOWCADL7w", "-
 // Each positional value of text of every command, and each flag that takes text, may be one
 // that begins with a dash. New commands are tested by being there.
 func TestValuesOfEveryCommandMayBeginWithADash(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	t.Setenv("AUTHD_TOKEN", "x")
 	a := &cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(""), Stdout: io.Discard, Stderr: io.Discard}
 	tested := 0

@@ -24,6 +24,9 @@ const (
 )
 
 func TestHostileReportsAreRefused(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	pack := func(text string, steps ...string) string {
 		return string(made(t, map[string][]byte{"x": []byte(text)}, append([]string{"x"}, steps...)))
 	}

@@ -90,6 +90,9 @@ func (p *platform) rotate(spec state.RotationSpec) func() *state.Rotation {
 }
 
 func TestPlannedRotationOfManyDomainsChecksFirst(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	const domains, removed = 3 * maxAwaited, 7
 	inTerm(t, func(t *testing.T, p *platform) {
 		ids := p.rotating(domains)
@@ -119,6 +122,9 @@ func TestPlannedRotationOfManyDomainsChecksFirst(t *testing.T) {
 }
 
 func TestEmergencyOfManyDomainsChecksAfterwards(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	const domains = 300
 	inTerm(t, func(t *testing.T, p *platform) {
 		ids := p.rotating(domains)

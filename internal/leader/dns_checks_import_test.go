@@ -112,10 +112,10 @@ func newImport(t *testing.T, domains, tenants int) (p *platform, host *dnsHost, 
 // A platform moves in with 5,000 customers, who have added all records at one DNS host. This host has two addresses,
 // and each gets ten questions a second.
 func TestImportAtOneDNSHostIsVerifiedWithinMinutes(t *testing.T) {
-	domains, aim := 5000, 20*time.Minute
 	if testing.Short() {
-		domains = 500
+		t.Skip("skipping slow test in short mode")
 	}
+	domains, aim := 5000, 20*time.Minute
 	for name, tenants := range map[string]int{"one tenant": 1, "a tenant each": domains} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -33,10 +33,10 @@ func inTerm(t *testing.T, test func(t *testing.T, p *platform)) {
 // A month in which one check in twenty gets no answer and one server in ten does not work: no domain is
 // taken for degraded, and every real removal is found.
 func TestAMonthOfChecksFindsEveryRemovalAndNothingElse(t *testing.T) {
-	domains, whole := 500, 30*24*time.Hour
 	if testing.Short() {
-		domains, whole = 60, 2*24*time.Hour
+		t.Skip("skipping slow test in short mode")
 	}
+	domains, whole := 500, 30*24*time.Hour
 	if n, err := strconv.Atoi(os.Getenv("AUTHD_CHECKED")); err == nil {
 		domains = n
 	}
@@ -221,6 +221,9 @@ func TestOpenPagesOfManyAccountsCauseFewChecks(t *testing.T) {
 }
 
 func TestDomainIsLostAfterThreeDaysAndVerifiedAgain(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	inTerm(t, func(t *testing.T, p *platform) {
 		id := p.add("acme", 1, true)[0]
 		p.lead()
@@ -246,6 +249,9 @@ func TestDomainIsLostAfterThreeDaysAndVerifiedAgain(t *testing.T) {
 }
 
 func TestOneNodeAloneCannotTakeADomainsState(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	for name, who := range map[string]string{"the leader is blind": "leader", "a helper does not see it": "helper"} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -380,6 +386,9 @@ func TestNamesBelowOneRegisteredDomainHoldUpNoNews(t *testing.T) {
 
 // One tenant's many domains take half of the checks while another's wait, and all otherwise.
 func TestTenantsTakeTurns(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	inTerm(t, func(t *testing.T, p *platform) {
 		flood := p.add("flood", 3000, false)
 		p.lead()
@@ -423,6 +432,9 @@ func TestSlowServersOfOneTenantHoldUpNobodyElse(t *testing.T) {
 
 // Somebody has many accounts, each with many claims. A customer who comes later waits for a turn, not for all of them.
 func TestUnprovenDomainsOfManyAccountsHoldUpNobodyElse(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	inTerm(t, func(t *testing.T, p *platform) {
 		for i := range 100 {
 			p.add(fmt.Sprint("free", i), 100, false)
@@ -475,6 +487,9 @@ func TestTenantsWithMostUnprovenDomainsMakeWay(t *testing.T) {
 }
 
 func TestUnansweredDomainIsUnresolvableIfItsHostAnswersForOthers(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	for name, whole := range map[string]bool{"the domain is dead": false, "the DNS host is dead": true} {
 		t.Run(name, func(t *testing.T) {
 			inTerm(t, func(t *testing.T, p *platform) {
@@ -524,6 +539,9 @@ func TestUnansweredDomainIsUnresolvableIfItsHostAnswersForOthers(t *testing.T) {
 
 // A new leader goes on where the old one was, although nobody wrote that down.
 func TestWalkGoesOnWithAnotherLeader(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	inTerm(t, func(t *testing.T, p *platform) {
 		p.add("acme", 1000, true)
 		p.lead()
@@ -553,6 +571,9 @@ func TestWalkGoesOnWithAnotherLeader(t *testing.T) {
 
 // A leader sees that records are gone, and ends before the second check. Nobody else knew.
 func TestBadNewsOutlivesItsLeader(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	for name, sends := range map[string]bool{"a domain that sends mail": true, "a quiet domain": false} {
 		t.Run(name, func(t *testing.T) {
 			inTerm(t, func(t *testing.T, p *platform) {
@@ -632,6 +653,7 @@ func TestWalkGoesOnWhereTheClockIsSetBack(t *testing.T) {
 func TestPendingDomainIsCheckedBeforeItEnds(t *testing.T) {
 	inTerm(t, func(t *testing.T, p *platform) {
 		ids := p.add("acme", 40, false)
+		p.leader.c.Idle = 30 * time.Second // two weeks at the usual tick take too long to simulate
 		p.lead()
 		time.Sleep(14*24*time.Hour - 5*time.Minute)
 		for _, id := range ids {

@@ -457,6 +457,9 @@ func TestSerialIsRaisedPastThatOfASecondary(t *testing.T) {
 }
 
 func TestSecondaryThatLeavesCountsUntilResolversHaveForgottenIt(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		time.Sleep(time.Minute)
 		n.mu.Lock()

@@ -56,6 +56,9 @@ func (y *years) addRefusing(apex zone.Name) func() bool {
 
 // Some trouble lasts for ever. What waits for its end goes on all the same, at its deadline. Without that deadline, it would not.
 func TestNoWaitLastsAsLongAsItsTrouble(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	verified := func(y *years, d *state.Domain) func() bool { return func() bool { return y.stateOf(d) == "verified" } }
 	cases := map[awaited]struct {
 		domains int
@@ -209,6 +212,9 @@ func TestOneNodeBringsNoLostDomainBack(t *testing.T) {
 
 // The customer adds the records in the last moment, and only one node sees them.
 func TestAllNodesTakeTheLastCheck(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	for sees := range 3 {
 		inYears(t, 0, func(y *years) { y.lies = [3]bool{sees != 0, sees != 1, sees != 2} }, func(t *testing.T, y *years, _ []*state.Domain) {
 			d := y.join()
@@ -240,6 +246,9 @@ func TestARotationInStagesEndsWithoutLostAndPendingDomains(t *testing.T) {
 
 // One node's resolver says that nothing is there. No healthy domain is ever degraded for that.
 func TestOneLyingResolverDegradesNobody(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	for liar := range 3 {
 		synctest.Test(t, func(t *testing.T) {
 			y := newYears(t, 1)

@@ -30,6 +30,9 @@ const (
 // customer's DNS says, and what stayed wrong for long was told. AUTHD_YEARS=10 lets five seeds live for as many years.
 func TestYearsWithoutAnOperator(t *testing.T) {
 	days, seeds := 180, 1
+	if testing.Short() {
+		days = 45
+	}
 	if years, err := strconv.Atoi(os.Getenv("AUTHD_YEARS")); err == nil {
 		days, seeds = 365*years, 5
 	}

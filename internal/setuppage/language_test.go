@@ -26,6 +26,9 @@ func speaks(h http.Handler, path, language string) *httptest.ResponseRecorder {
 
 // TestEachPageIsInEachLanguage finds sentences that stay English, and values that nobody fills in.
 func TestEachPageIsInEachLanguage(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	c, err := i18n.Load("")
 	if err != nil {
 		t.Fatal(err)

@@ -60,6 +60,9 @@ func TestSentencesThatAskToDeleteAreKnown(t *testing.T) {
 // Anybody can claim a name, and send its owner to the set-up page. So nobody is asked to delete anything before the domain was proven, in
 // any language, on the page, in the steps, in the zone file, or in Terraform.
 func TestNobodyDeletesAnythingBeforeTheDomainIsProven(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	unproven := map[string]*api.Setup{"all that authd may say": withEachSentence(t)}
 	for name, s := range states() {
 		if s.Domain.State == "pending" {

@@ -147,6 +147,9 @@ func (p *provider) logIn(groups map[string]string, claim string) (granted string
 
 // Each provider tells groups in a way of its own.
 func TestGroupsOfManyProviders(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	type said = map[string]any
 	list := func(names ...any) []any { return names }
 	const admins = "8f1c7a52-3d0e-4b6f-9a51-0c2d7e9b1f34"

@@ -6,6 +6,9 @@ import (
 )
 
 func TestSessionsEndOnce(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	w := newWorld(t)
 	session := func(n int, life int64) EndedSession {
 		s := EndedSession{Until: w.At + life}

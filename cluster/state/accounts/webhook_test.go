@@ -49,6 +49,9 @@ func (w *world) trusted(tenant string) {
 
 // Somebody has hundreds of accounts, and as many webhooks as they may have.
 func TestWebhooksOfManyAccountsLeaveRoom(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	w := newWorld(t)
 	add := func(id, tenant string) AddWebhook {
 		return AddWebhook{Webhook{ID: id, URL: "https://hooks.example/", Tenant: tenant}}

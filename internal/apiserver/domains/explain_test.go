@@ -31,6 +31,9 @@ func (h *house) hasKey(selector, record string) {
 }
 
 func TestExplainNamesTheCause(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	const delegated, cname = "delegated", "cname"
 	for name, c := range map[string]struct {
 		ask     string

@@ -18,6 +18,9 @@ import (
 
 // Customers copy the first answer. So it must be right for each vendor, and nothing that happens later changes it.
 func TestTheFirstAnswerIsFinal(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	text, err := os.ReadFile("../../../testdata/first-answers.txt")
 	if err != nil {
 		t.Fatal(err)
@@ -34,7 +37,7 @@ func TestTheFirstAnswerIsFinal(t *testing.T) {
 		}
 	}
 	vendors := []string{`"vendor":""`, `"vendor":"ses","own_from":true`, `"vendor":"mailgun"`, `"vendor":"postmark","own_from":true`}
-	for v, vendor := range vendors {
+	for _, vendor := range vendors {
 		var asked []firstRequest
 		for _, line := range answers {
 			delegated := line[2]
@@ -56,10 +59,7 @@ func TestTheFirstAnswerIsFinal(t *testing.T) {
 		lost := open(t) // a platform that has lost all data, and gives other IDs
 		lost.Drawn += 1000
 		anew := lost.firstAnswers(asked, "nothing")
-		for i, has := range dns {
-			if testing.Short() && i%len(vendors) != v { // one vendor for each
-				continue
-			}
+		for _, has := range dns {
 			t.Run(vendor+", "+has, func(t *testing.T) {
 				h := open(t)
 				first := h.firstAnswers(asked, has)

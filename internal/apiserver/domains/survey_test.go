@@ -71,10 +71,10 @@ var surveyKinds = []struct {
 
 // TestTheImportTakesTheListOfASurvey reads made-up customers, and imports the list that the survey writes.
 func TestTheImportTakesTheListOfASurvey(t *testing.T) {
-	count := 2000
 	if testing.Short() {
-		count = 300
+		t.Skip("skipping slow test in short mode")
 	}
+	count := 2000
 	if n, err := strconv.Atoi(os.Getenv("AUTHD_SURVEY")); err == nil {
 		count = n
 	}

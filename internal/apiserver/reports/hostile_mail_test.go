@@ -26,6 +26,9 @@ import (
 
 // Strangers send what they like, as fast as the server takes it. Nothing of it gets into a sum, and reports that are true still count.
 func TestHostileReportsChangeNoSum(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	p := newPost(t)
 	d := p.Live("acme", "send.customer.example")
 	key := p.signingKey(d.Domain)

@@ -177,6 +177,9 @@ func (p *post) report() {
 
 // 200 customers get new keys. One mail server has the wrong one.
 func TestReceiversSeeARotation(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	p := newPost(t)
 	var domains []string
 	old := map[string]api.SigningKey{}

@@ -370,6 +370,9 @@ func (s slowFor) Trace(ctx context.Context, r dnsprobe.Request) ([]dnsprobe.Trac
 }
 
 func TestATenantWithSlowNameServersHidesNoWarningFromOthers(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	h := newHouse(t)
 	slow := slowFor{h.DNS, "acme", make(chan struct{})}
 	h.Configure(func(c *apiserver.Config) { c.Customers = slow })

@@ -273,6 +273,9 @@ func TestMailVendorsTokenStaysInItsPools(t *testing.T) {
 
 // Whoever stole the token can publish or remove keys for some domains. Then staff hear of it, and the others are safe until staff say that it was meant.
 func TestUnusuallyManyChangesOfKeysWaitForStaff(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	h := newHouse(t)
 	name := func(i int) string { return fmt.Sprintf("mail.customer%d.example", i) }
 	for i := range signing.UsualKeys + 3 {
