@@ -12,20 +12,20 @@ import (
 )
 
 const (
-	// lowestPriority is nice 19: whatever else wants the processor has it first.
-	lowestPriority = 19
-	// signerPriority is nice 15. DNS answers have 28 times as much of a processor that both want. But whoever keeps a node busy with other requests
-	// does not keep it from signing.
-	signerPriority = 15
 	// stopGrace is how long a child that was asked to go may take.
 	stopGrace = 2 * time.Second
 	// maxComplaint bounds what is logged of a child's standard error.
 	maxComplaint = 4 << 10
 )
 
-// runChild runs a process that leaves the processor to others, as much as nice says, and talks to it until one of them ends. Then it says why. Goroutines have no
-// priority, so work that must not delay DNS answers has a process of its own.
-func runChild(ctx context.Context, nice int, command, env []string, talk func(to io.Writer, from io.Reader) error) error {
+// runChild starts a child process and calls talk with its standard input and output. It returns
+// the reason why the child or talk ended. Goroutines have no priority, so work that must not delay
+// DNS answers runs in a child.
+//
+// The child lowers its own priority. It must not inherit a low one from the thread that starts it:
+// Go forks with vfork, so that thread cannot be preempted until the child has called exec. If
+// either of them waits for a CPU, the next garbage collection stops the whole node for as long.
+func runChild(ctx context.Context, command, env []string, talk func(to io.Writer, from io.Reader) error) error {
 	// The child ends when its standard input does, which is when this process
 	// closes its end, or dies, however it dies.
 	child := exec.CommandContext(ctx, command[0], command[1:]...)
@@ -43,7 +43,7 @@ func runChild(ctx context.Context, nice int, command, env []string, talk func(to
 	}
 	var complaint tail
 	child.Stderr = &complaint
-	if err := startYielding(child, nice); err != nil {
+	if err := child.Start(); err != nil {
 		return fmt.Errorf("starting %s: %w", command[len(command)-1], err)
 	}
 	talkErr := talk(leash, out)

@@ -262,7 +262,7 @@ func (m *Generator) help(ctx context.Context) {
 
 // runChild starts a child and takes its pairs until it dies.
 func (m *Generator) runChild(ctx context.Context) (made int, err error) {
-	err = runChild(ctx, lowestPriority, m.config.Command, []string{"GOMAXPROCS=1"}, func(_ io.Writer, pairs io.Reader) (err error) {
+	err = runChild(ctx, m.config.Command, []string{"GOMAXPROCS=1"}, func(_ io.Writer, pairs io.Reader) (err error) {
 		made, err = m.stockUp(ctx, pairs)
 		return err
 	})
@@ -346,10 +346,13 @@ func (m *Generator) TakeSpare() (*Pair, bool) {
 }
 
 // RunGenerator is the child: it writes pairs to standard output until that is
-// closed, standard input ends, or ctx is done.
+// closed, standard input ends, or ctx is done. It gives the calling process the lowest priority.
 func RunGenerator(ctx context.Context) error {
 	if err := narrowPipe(os.Stdout); err != nil {
 		return fmt.Errorf("narrowing the key generator's pipe: %w", err)
+	}
+	if err := setIdlePriority(); err != nil {
+		return fmt.Errorf("lower the key generator's priority: %w", err)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -2,38 +2,68 @@ package keys
 
 import (
 	"errors"
-	"fmt"
 	"os"
 	"os/exec"
-	"runtime"
+	"strconv"
 	"syscall"
 
 	"golang.org/x/sys/unix"
 )
 
-// startYielding starts a process that leaves the processor to others, as much as nice says. With lowestPriority, it has the processor only when
-// nobody else wants it. Linux keeps the nice value and the policy by thread, and a
-// new one has those of the one that made it. So a thread takes them on, starts the process, and ends. With SCHED_IDLE, whoever else wakes up gets the
-// processor at once, and not after the process has had its slice. A container may forbid that, and nice 19 is enough for the share.
-func startYielding(child *exec.Cmd, nice int) error {
-	started := make(chan error)
-	go func() {
-		runtime.LockOSThread()            // until the end, so that no other goroutine gets this thread
-		if unix.Gettid() == os.Getpid() { // the main thread can't end, and it gets the signals: hold it while another thread does the work
-			defer runtime.UnlockOSThread()
-			started <- startYielding(child, nice)
-			return
+// maxNice is the lowest priority that a nice value can express.
+const maxNice = 19
+
+// addNice raises the nice value of this process by n, as nice(1) does.
+func addNice(n int) error {
+	priority, err := unix.Getpriority(unix.PRIO_PROCESS, 0)
+	if err != nil {
+		return err
+	}
+	nice := min(20-priority+n, maxNice) // the system call returns 20 - nice
+	return forEachThread(func(tid int) error { return unix.Setpriority(unix.PRIO_PROCESS, tid, nice) })
+}
+
+// setIdlePriority makes this process run only on CPUs that no other process wants.
+func setIdlePriority() error {
+	return forEachThread(func(tid int) error {
+		if err := unix.Setpriority(unix.PRIO_PROCESS, tid, maxNice); err != nil {
+			return err
 		}
-		if err := unix.Setpriority(unix.PRIO_PROCESS, 0, nice); err != nil {
-			started <- fmt.Errorf("lowering the priority: %w", err)
-			return
+		// With SCHED_IDLE, a thread that wakes up need not wait for the end of this one's time
+		// slice. A container may forbid the call; then the nice value has to do.
+		_ = unix.SchedSetAttr(tid, &unix.SchedAttr{Policy: unix.SCHED_IDLE, Nice: maxNice}, 0)
+		return nil
+	})
+}
+
+// forEachThread calls f once for each thread of this process. Linux keeps priorities per thread,
+// and a new thread inherits its creator's, so the list is read again until it has no new threads.
+// [syscall.AllThreadsSyscall] would do, but fails in programs that use cgo.
+func forEachThread(f func(tid int) error) error {
+	seen := make(map[int]bool)
+	for {
+		threads, err := os.ReadDir("/proc/self/task")
+		if err != nil {
+			return err
 		}
-		if nice == lowestPriority {
-			_ = unix.SchedSetAttr(0, &unix.SchedAttr{Policy: unix.SCHED_IDLE, Nice: lowestPriority}, 0)
+		before := len(seen)
+		for _, thread := range threads {
+			tid, err := strconv.Atoi(thread.Name())
+			if err != nil {
+				return err
+			}
+			if seen[tid] {
+				continue
+			}
+			seen[tid] = true
+			if err := f(tid); err != nil && !errors.Is(err, unix.ESRCH) {
+				return err
+			}
 		}
-		started <- child.Start()
-	}()
-	return <-started
+		if len(seen) == before {
+			return nil
+		}
+	}
 }
 
 // narrowPipe makes a pipe hold a page, so that hardly any pairs wait in it beyond

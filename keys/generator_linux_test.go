@@ -303,7 +303,7 @@ func generatorProcess(t *testing.T) (child *exec.Cmd, in io.WriteCloser, out io.
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := startYielding(child, lowestPriority); err != nil {
+	if err := child.Start(); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
@@ -316,36 +316,75 @@ func generatorProcess(t *testing.T) (child *exec.Cmd, in io.WriteCloser, out io.
 	return child, in, out
 }
 
-func TestGeneratorChildHasTheLowestPriority(t *testing.T) {
-	child, _, _ := generatorProcess(t)
-	threads, err := os.ReadDir("/proc/" + strconv.Itoa(child.Process.Pid) + "/task")
+// A priority is the scheduling policy and the nice value of a thread.
+type priority struct{ policy, nice int }
+
+// readPriority parses a stat file; see proc_pid_stat(5).
+func readPriority(t *testing.T, path string) priority {
+	t.Helper()
+	stat, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, thread := range threads {
-		id, err := strconv.Atoi(thread.Name())
+	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
+	field := func(number int) int {
+		n, err := strconv.Atoi(fields[number-3])
 		if err != nil {
-			t.Fatal(err)
+			t.Fatalf("%s: %v", path, err)
 		}
-		// The system call answers 20 - nice.
-		if priority, err := unix.Getpriority(unix.PRIO_PROCESS, id); err != nil || priority != 20-lowestPriority {
-			t.Errorf("thread %d has nice %d, %v", id, 20-priority, err)
+		return n
+	}
+	return priority{policy: field(41), nice: field(19)}
+}
+
+// checkPriority checks the priority of every thread of a process.
+func checkPriority(t *testing.T, pid int, want priority) {
+	t.Helper()
+	paths, err := filepath.Glob("/proc/" + strconv.Itoa(pid) + "/task/*/stat")
+	if err != nil || len(paths) == 0 {
+		t.Fatalf("process %d has no threads: %v", pid, err)
+	}
+	for _, path := range paths {
+		if got := readPriority(t, path); got != want {
+			t.Errorf("priority in %s = %+v, want %+v", path, got, want)
 		}
 	}
 }
 
-// The main thread gets the signals, and ps shows its priority as that of the process.
-func TestStartingAChildLeavesTheMainThreadsPriority(t *testing.T) {
-	for range 20 {
-		child := exec.Command("/no/such/program")
-		if startYielding(child, lowestPriority) == nil {
-			t.Fatal("it started")
+func TestGeneratorChildHasTheLowestPriority(t *testing.T) {
+	child, _, _ := generatorProcess(t)
+	checkPriority(t, child.Process.Pid, priority{policy: unix.SCHED_IDLE, nice: 19})
+}
+
+// A child that inherits a low priority was forked by a thread that had it, and such a thread can
+// stall the node; see runChild.
+func TestChildStartsAtParentPriority(t *testing.T) {
+	want := readPriority(t, "/proc/self/stat")
+	startGenerator(t, "generator-silent", 1)
+	checkPriority(t, waitForChild(t), want)
+}
+
+// waitFor polls until done reports true.
+func waitFor(t *testing.T, what string, done func() bool) {
+	t.Helper()
+	for deadline := time.Now().Add(ample); !done(); time.Sleep(time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatalf("timed out waiting for %s", what)
 		}
 	}
-	parent, _ := unix.Getpriority(unix.PRIO_PROCESS, os.Getppid())
-	if now, err := unix.Getpriority(unix.PRIO_PROCESS, os.Getpid()); err != nil || now != parent {
-		t.Errorf("the main thread has nice %d, and the parent process %d: %v", 20-now, 20-parent, err)
-	}
+}
+
+// waitForChild waits until this process has exactly one child that runs the test binary, and
+// returns its ID.
+func waitForChild(t *testing.T) (pid int) {
+	t.Helper()
+	waitFor(t, "a child process", func() bool {
+		id := strings.TrimSpace(children())
+		args, _ := os.ReadFile("/proc/" + id + "/cmdline")
+		pid, _ = strconv.Atoi(id)
+		return pid != 0 && bytes.Contains(args, []byte("\x00generator-"))
+	})
+	return pid
 }
 
 func TestGeneratorChildWaitsForItsReader(t *testing.T) {

@@ -7,8 +7,11 @@ import (
 	"os/exec"
 )
 
-// startYielding: elsewhere the child has the priority of its parent.
-func startYielding(child *exec.Cmd, _ int) error { return child.Start() }
+// On other systems, a child keeps the priority of its parent.
+
+func addNice(int) error { return nil }
+
+func setIdlePriority() error { return nil }
 
 func narrowPipe(*os.File) error { return nil }
 

@@ -138,7 +138,7 @@ func (s *Signatures) Close() error {
 // keep runs one child after the other.
 func (s *Signatures) keep() {
 	for s.over.Err() == nil {
-		err := runChild(s.over, signerPriority, s.command, nil, s.talk)
+		err := runChild(s.over, s.command, nil, s.talk)
 		if s.over.Err() != nil {
 			return
 		}
@@ -195,8 +195,19 @@ func (s *Signatures) fail(err error) {
 	}
 }
 
-// RunSignatures is the child: it signs what standard input asks for until that ends.
-func RunSignatures() error { return signFor(os.Stdin, os.Stdout) }
+// signerNice is how much higher the child's nice value is than the node's. On a contended CPU, the
+// child gets a third as much time as a DNS worker or any other busy thread. At 15 it would get a
+// thirtieth, and miss the agent's deadline on a busy host.
+const signerNice = 5
+
+// RunSignatures is the main function of the child. It lowers the priority of the calling process,
+// and signs the tasks on standard input until that ends.
+func RunSignatures() error {
+	if err := addNice(signerNice); err != nil {
+		return fmt.Errorf("lower the signer's priority: %w", err)
+	}
+	return signFor(os.Stdin, os.Stdout)
+}
 
 // signFor signs until there are no more tasks. One task has no order with another.
 func signFor(in io.Reader, out io.Writer) error {
