@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
+	"encoding/gob"
 	"errors"
 	"io"
 	"log/slog"
@@ -38,6 +39,9 @@ func generatorChild(what string, args []string) int {
 		if err := RunSignatures(); err != nil {
 			return 1
 		}
+	case "generator-never-signs": // reports that it is ready, and ignores all tasks
+		_ = gob.NewEncoder(os.Stdout).Encode(signed{})
+		_, _ = io.Copy(io.Discard, os.Stdin)
 	case "generator-dies": // after saying why
 		os.Stderr.WriteString("no entropy today\n")
 		return 3

@@ -20,25 +20,32 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// Signatures makes DKIM signatures for mail servers that have no keys. A child process does it, which has the processor only when DNS
-// answers don't need it. It starts with the first signature. Safe for concurrent use.
+// Signatures makes DKIM signatures for mail servers that have no keys. A child process signs, at a
+// lower priority than DNS answers. While the child is starting or has died, this process signs
+// instead, one digest at a time, so no caller waits for a process to start.
+//
+// A Signatures is safe for concurrent use.
 type Signatures struct {
 	command []string
 	logger  *slog.Logger
-	start   sync.Once
 	ended   sync.WaitGroup
 	over    context.Context // done when nobody wants signatures any more
 	end     context.CancelFunc
 	more    chan struct{} // something was added to tasks
+
+	localSem  chan struct{} // held while this process signs
+	localKeys privateKeys
 
 	mu      sync.Mutex // guards what follows
 	last    uint64     // number of the last task
 	waiting map[uint64]chan<- signed
 	asked   map[string]int // how many of them each one who asks waits for
 	tasks   []signTask     // those that the child does not have yet
+	down    chan struct{}  // closed while no child is ready; replaced when one becomes ready
 }
 
-// signTask is what the child is asked, and signed what it replies.
+// signTask is what the child is asked, and signed what it replies. The child's first reply is
+// empty, and means that it is ready.
 type signTask struct {
 	ID          uint64
 	Key, Digest []byte
@@ -57,19 +64,32 @@ const maxSignTasks = 256
 // ErrBusy is why there is no signature now: this node cannot make as many as are wanted.
 var ErrBusy = errors.New("this node has too many signatures to make")
 
-// NewSignatures needs the command of the child: this program with the arguments that make it call RunSignatures.
-func NewSignatures(command []string, logger *slog.Logger) *Signatures {
-	s := &Signatures{command: command, logger: logger, more: make(chan struct{}, 1), waiting: map[uint64]chan<- signed{}, asked: map[string]int{}}
+// StartSignatures starts the child in the background, and restarts it until [Signatures.Close] is
+// called. The command must run a program that calls [RunSignatures].
+func StartSignatures(command []string, logger *slog.Logger) *Signatures {
+	s := &Signatures{
+		command:  command,
+		logger:   logger,
+		more:     make(chan struct{}, 1),
+		localSem: make(chan struct{}, 1),
+		waiting:  map[uint64]chan<- signed{},
+		asked:    map[string]int{},
+		down:     make(chan struct{}),
+	}
+	close(s.down)
 	s.over, s.end = context.WithCancel(context.Background())
+	s.ended.Go(s.keep)
 	return s
 }
 
 // Sign signs a SHA-256 digest with a private key in any form that ParsePrivate reads, as DKIM does (RFC 6376 section 3.3, RFC 8463
 // section 3). who is for whom.
 func (s *Signatures) Sign(ctx context.Context, who string, private, digest []byte) ([]byte, error) {
-	s.start.Do(func() { s.ended.Go(s.keep) })
+	if s.over.Err() != nil {
+		return nil, ErrBusy
+	}
 	reply := make(chan signed, 1)
-	id, ok := s.enter(who, reply, private, digest)
+	id, down, ok := s.enter(who, reply, private, digest)
 	if !ok {
 		return nil, ErrBusy
 	}
@@ -80,6 +100,8 @@ func (s *Signatures) Sign(ctx context.Context, who string, private, digest []byt
 			return nil, errors.New(r.Err)
 		}
 		return r.Signature, nil
+	case <-down:
+		return s.signLocally(ctx, private, digest)
 	case <-ctx.Done():
 		return nil, fmt.Errorf("%w: %w", ErrBusy, ctx.Err())
 	case <-s.over.Done():
@@ -87,12 +109,24 @@ func (s *Signatures) Sign(ctx context.Context, who string, private, digest []byt
 	}
 }
 
-// enter adds a task, if there is room.
-func (s *Signatures) enter(who string, reply chan<- signed, private, digest []byte) (id uint64, ok bool) {
+// signLocally signs in this process.
+func (s *Signatures) signLocally(ctx context.Context, private, digest []byte) ([]byte, error) {
+	select {
+	case s.localSem <- struct{}{}:
+		defer func() { <-s.localSem }()
+		return s.localKeys.sign(private, digest)
+	case <-ctx.Done():
+		return nil, fmt.Errorf("%w: %w", ErrBusy, ctx.Err())
+	}
+}
+
+// enter adds a task, if there is room. The channel down is closed if no child is ready, or when the
+// current one exits.
+func (s *Signatures) enter(who string, reply chan<- signed, private, digest []byte) (id uint64, down <-chan struct{}, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.asked[who] >= maxSignTasks-len(s.waiting) {
-		return 0, false
+		return 0, nil, false
 	}
 	s.last++
 	s.waiting[s.last] = reply
@@ -102,7 +136,7 @@ func (s *Signatures) enter(who string, reply chan<- signed, private, digest []by
 	case s.more <- struct{}{}:
 	default:
 	}
-	return s.last, true
+	return s.last, s.down, true
 }
 
 // next is the task that has waited longest.
@@ -130,29 +164,41 @@ func (s *Signatures) leave(who string, id uint64) {
 // Close ends the child.
 func (s *Signatures) Close() error {
 	s.end()
-	s.start.Do(func() {}) // nobody starts it any more
 	s.ended.Wait()
 	return nil
 }
 
 // keep runs one child after the other.
 func (s *Signatures) keep() {
-	for s.over.Err() == nil {
-		err := runChild(s.over, s.command, nil, s.talk)
+	for pause := firstPause; s.over.Err() == nil; pause = min(2*pause, maxPause) {
+		err := runChild(s.over, s.command, nil, func(to io.Writer, from io.Reader) error {
+			replies := gob.NewDecoder(from)
+			if err := replies.Decode(new(signed)); err != nil {
+				return fmt.Errorf("wait for the signer to start: %w", err)
+			}
+			pause = firstPause
+			return s.talk(to, replies)
+		})
 		if s.over.Err() != nil {
 			return
 		}
-		s.logger.Warn("the process that signs mail ended, and is started again", "error", err)
+		s.logger.Warn("the process that signs mail ended, and is started again", "error", err, "pause", pause)
 		select {
 		case <-s.over.Done():
-		case <-time.After(firstPause):
+		case <-time.After(pause):
 		}
 	}
 }
 
 // talk gives tasks to the child, and its replies to those who wait for them.
-func (s *Signatures) talk(to io.Writer, from io.Reader) error {
-	gone, asking := make(chan struct{}), sync.WaitGroup{}
+func (s *Signatures) talk(to io.Writer, replies *gob.Decoder) error {
+	gone := make(chan struct{})
+	s.mu.Lock()
+	s.down = gone
+	s.mu.Unlock()
+	s.localKeys.clear()
+
+	var asking sync.WaitGroup
 	asking.Go(func() {
 		for tasks := gob.NewEncoder(to); ; {
 			if t, ok := s.next(); ok {
@@ -170,10 +216,9 @@ func (s *Signatures) talk(to io.Writer, from io.Reader) error {
 	})
 	defer asking.Wait()
 	defer close(gone)
-	for replies := gob.NewDecoder(from); ; {
+	for {
 		var r signed
 		if err := replies.Decode(&r); err != nil {
-			s.fail(err)
 			return err
 		}
 		s.mu.Lock()
@@ -182,16 +227,6 @@ func (s *Signatures) talk(to io.Writer, from io.Reader) error {
 			delete(s.waiting, r.ID)
 		}
 		s.mu.Unlock()
-	}
-}
-
-// fail says that the child is gone to all who wait for it.
-func (s *Signatures) fail(err error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for id, reply := range s.waiting {
-		reply <- signed{Err: "the process that signs mail has ended: " + err.Error()}
-		delete(s.waiting, id)
 	}
 }
 
@@ -212,7 +247,11 @@ func RunSignatures() error {
 // signFor signs until there are no more tasks. One task has no order with another.
 func signFor(in io.Reader, out io.Writer) error {
 	var mu sync.Mutex // guards replies
-	replies, private := gob.NewEncoder(out), privateKeys{all: map[string]crypto.Signer{}}
+	replies := gob.NewEncoder(out)
+	if err := replies.Encode(signed{}); err != nil {
+		return err
+	}
+	var private privateKeys
 	var workers errgroup.Group
 	workers.SetLimit(runtime.GOMAXPROCS(0))
 	for tasks := gob.NewDecoder(bufio.NewReader(in)); ; {
@@ -244,6 +283,12 @@ type privateKeys struct {
 // maxPrivateKeys bounds the memory, at some 4 KB each.
 const maxPrivateKeys = 16384
 
+func (k *privateKeys) clear() {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.all = nil
+}
+
 func (k *privateKeys) sign(text, digest []byte) ([]byte, error) {
 	k.mu.Lock()
 	private, known := k.all[string(text)]
@@ -255,8 +300,8 @@ func (k *privateKeys) sign(text, digest []byte) ([]byte, error) {
 		}
 		private = pair.Signer()
 		k.mu.Lock()
-		if len(k.all) >= maxPrivateKeys {
-			clear(k.all)
+		if k.all == nil || len(k.all) >= maxPrivateKeys {
+			k.all = map[string]crypto.Signer{}
 		}
 		k.all[string(text)] = private
 		k.mu.Unlock()

@@ -4,120 +4,165 @@ import (
 	"context"
 	"crypto"
 	"crypto/ed25519"
-	"crypto/rand"
 	"crypto/rsa"
 	"crypto/sha256"
 	"errors"
 	"log/slog"
-	"os"
-	"strconv"
-	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
-	"time"
 )
 
-func TestSignaturesAreMadeByAChild(t *testing.T) {
-	s := NewSignatures([]string{os.Args[0], "generator-signs"}, slog.New(slog.DiscardHandler))
-	defer s.Close()
-	if children() != "" {
-		t.Error("a process that nobody needs yet")
-	}
-	rsaPair, err := Generate(rand.Reader, RSA2048)
-	if err != nil {
-		t.Fatal(err)
-	}
-	edPair, err := Generate(rand.Reader, Ed25519)
-	if err != nil {
-		t.Fatal(err)
-	}
+func startSignatures(t *testing.T, command ...string) *Signatures {
+	t.Helper()
+	s := StartSignatures(command, slog.New(slog.DiscardHandler))
+	t.Cleanup(func() { s.Close() })
+	return s
+}
+
+// waitForSigner waits until the child of s is ready, and returns its process ID.
+func waitForSigner(t *testing.T, s *Signatures) int {
+	t.Helper()
+	waitFor(t, "the signer to be ready", func() bool {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		select {
+		case <-s.down:
+			return false
+		default:
+			return true
+		}
+	})
+	return waitForChild(t)
+}
+
+// signAndVerify has s sign a digest, and verifies the signature with the standard library.
+func signAndVerify(ctx context.Context, s *Signatures, p *Pair) error {
 	digest := sha256.Sum256([]byte("a message"))
-	signs := func(p *Pair) error {
-		signature, err := s.Sign(t.Context(), "mx", p.PKCS8(), digest[:])
-		if err != nil {
-			return err
-		}
-		if public, is := p.Signer().Public().(ed25519.PublicKey); is {
-			if !ed25519.Verify(public, digest[:], signature) {
-				return errors.New("the signature is wrong")
-			}
-			return nil
-		}
-		return rsa.VerifyPKCS1v15(p.Signer().Public().(*rsa.PublicKey), crypto.SHA256, digest[:], signature)
+	signature, err := s.Sign(ctx, "mx", p.PKCS8(), digest[:])
+	if err != nil {
+		return err
 	}
+	if public, ok := p.Signer().Public().(ed25519.PublicKey); ok {
+		if !ed25519.Verify(public, digest[:], signature) {
+			return errors.New("invalid signature")
+		}
+		return nil
+	}
+	return rsa.VerifyPKCS1v15(p.Signer().Public().(*rsa.PublicKey), crypto.SHA256, digest[:], signature)
+}
+
+func TestSignerStartsBeforeFirstRequest(t *testing.T) {
+	want := readPriority(t, "/proc/self/stat")
+	want.nice = min(want.nice+5, 19)
+	s := startSignatures(t, self(t), "generator-signs")
+	checkPriority(t, waitForSigner(t, s), want)
+}
+
+func TestSignaturesAreMadeByAChild(t *testing.T) {
+	s := startSignatures(t, self(t), "generator-signs")
+	waitForSigner(t, s)
+	s.localSem <- struct{}{} // only the child can sign
+	pairs := []*Pair{generate(t, RSA2048), generate(t, Ed25519)}
+	ctx := soon(t)
 	var all sync.WaitGroup
 	for range 20 {
-		for _, p := range []*Pair{rsaPair, edPair} {
+		for _, p := range pairs {
 			all.Go(func() {
-				if err := signs(p); err != nil {
-					t.Error(err)
+				if err := signAndVerify(ctx, s, p); err != nil {
+					t.Errorf("Sign with %s: %v", p.Algorithm(), err)
 				}
 			})
 		}
 	}
 	all.Wait()
-	if _, err := s.Sign(t.Context(), "mx", []byte("no key"), digest[:]); err == nil || errors.Is(err, ErrBusy) {
-		t.Errorf("no key signs: %v", err)
-	}
-
-	// A child that dies is replaced.
-	id, err := strconv.Atoi(strings.TrimSpace(children()))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := syscall.Kill(id, syscall.SIGKILL); err != nil {
-		t.Fatal(err)
-	}
-	for until := time.Now().Add(20 * time.Second); ; time.Sleep(10 * time.Millisecond) {
-		if err = signs(rsaPair); err == nil {
-			break
-		}
-		if time.Now().After(until) {
-			t.Fatal(err)
-		}
+	if _, err := s.Sign(ctx, "mx", []byte("no key"), nil); err == nil || errors.Is(err, ErrBusy) {
+		t.Errorf("Sign with a malformed key = %v, want a parse error", err)
 	}
 	s.Close()
-	if err := signs(rsaPair); !errors.Is(err, ErrBusy) || children() != "" {
-		t.Errorf("after the end: %v, children %q", err, children())
+	if err := signAndVerify(ctx, s, pairs[0]); !errors.Is(err, ErrBusy) {
+		t.Errorf("Sign after Close = %v, want ErrBusy", err)
+	}
+	if got := children(); got != "" {
+		t.Errorf("children after Close = %q, want none", got)
+	}
+}
+
+func TestSignWithoutReadyChild(t *testing.T) {
+	for name, command := range map[string][]string{
+		"never ready": {self(t), "generator-silent"},
+		"crashes":     {self(t), "generator-dies"},
+		"missing":     {"/nonexistent/authd"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := startSignatures(t, command...)
+			if err := signAndVerify(soon(t), s, generate(t, Ed25519)); err != nil {
+				t.Errorf("Sign: %v", err)
+			}
+		})
+	}
+}
+
+func TestSignSurvivesChildDeath(t *testing.T) {
+	s := startSignatures(t, self(t), "generator-never-signs")
+	first := waitForSigner(t, s)
+	p := generate(t, Ed25519)
+	ctx := soon(t)
+	result := make(chan error, 1)
+	go func() { result <- signAndVerify(ctx, s, p) }()
+	waitFor(t, "the task to be sent to the child", func() bool {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return len(s.waiting) == 1 && len(s.tasks) == 0
+	})
+	if err := syscall.Kill(first, syscall.SIGKILL); err != nil {
+		t.Fatal(err)
+	}
+	if err := <-result; err != nil {
+		t.Errorf("Sign while the child is killed: %v", err)
+	}
+	if second := waitForSigner(t, s); second == first {
+		t.Errorf("child after the kill = %d, want a new process", second)
 	}
 }
 
 func TestSignaturesThatWaitAreBounded(t *testing.T) {
-	s := NewSignatures([]string{os.Args[0], "generator-silent"}, slog.New(slog.DiscardHandler))
-	defer s.Close()
-	patience, cancel := context.WithTimeout(t.Context(), time.Second)
+	s := startSignatures(t, self(t), "generator-never-signs")
+	waitForSigner(t, s)
+	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var all sync.WaitGroup
-	ask := func(who string) {
-		all.Go(func() {
-			if _, err := s.Sign(patience, who, make([]byte, 2000), nil); !errors.Is(err, ErrBusy) {
-				t.Error(err)
-			}
-		})
-	}
-	for range 4 * maxSignTasks {
-		ask("thief")
-	}
-	for range 100 {
-		ask("mx")
-	}
-	waiting := func() (thief, other int) {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		return s.asked["thief"], s.asked["mx"]
-	}
-	for patience.Err() == nil {
-		if thief, other := waiting(); thief > 0 && other > 0 && thief+other > maxSignTasks/2 {
-			break
+	// ask sends n requests at once, and returns how many of them were admitted.
+	ask := func(who string, n int) (admitted int) {
+		var rejected atomic.Int64
+		for range n {
+			all.Go(func() {
+				if _, err := s.Sign(ctx, who, make([]byte, 2000), nil); !errors.Is(err, ErrBusy) {
+					t.Errorf("Sign = %v, want ErrBusy", err)
+				}
+				rejected.Add(1)
+			})
 		}
-		time.Sleep(time.Millisecond)
+		waitFor(t, "all requests to be admitted or rejected", func() bool {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			admitted = s.asked[who]
+			return admitted+int(rejected.Load()) == n
+		})
+		return admitted
 	}
-	if thief, other := waiting(); thief > maxSignTasks/2 || other == 0 {
-		t.Errorf("a thief has %d places, and a mail server %d", thief, other)
+	if got, want := ask("thief", 4*maxSignTasks), maxSignTasks/2; got != want {
+		t.Errorf("admitted %d requests of the first token, want %d", got, want)
 	}
+	if got, want := ask("mx", maxSignTasks), maxSignTasks/4; got != want {
+		t.Errorf("admitted %d requests of the second token, want %d", got, want)
+	}
+	cancel()
 	all.Wait()
-	if len(s.waiting)+len(s.asked)+len(s.tasks) > 0 {
-		t.Errorf("%d are remembered", len(s.waiting))
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if n := len(s.waiting) + len(s.asked) + len(s.tasks); n > 0 {
+		t.Errorf("%d entries are left after all callers gave up, want 0", n)
 	}
 }

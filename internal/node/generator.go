@@ -34,7 +34,7 @@ func (s *process) openSource() (keys.Source, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.signatures = keys.NewSignatures([]string{program, "sign-mail"}, s.logger)
+	s.signatures = keys.StartSignatures([]string{program, "sign-mail"}, s.logger)
 	if lab, err := labSource(s.logger); lab != nil || err != nil {
 		return lab, err
 	}
