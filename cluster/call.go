@@ -19,7 +19,6 @@ const (
 	callKeyUsage  link.Kind = 30
 	callLeader    link.Kind = 31
 	callHelp      link.Kind = 33
-	callMaterial  link.Kind = 70
 )
 
 // Codes carry the kind of an error across. Values are spoken between releases: never renumber.

@@ -214,20 +214,7 @@ func (n *Node) openUsage() (err error) {
 // newMaterial makes the part that makes keys.
 func (n *Node) newMaterial() *material.Maker {
 	return material.New(material.Config{
-		ID: n.c.ID, Life: n.ctx, Machine: n.Machine, KEKs: n.c.KEKs, Source: n.c.Source,
-		Voters: func() (ids []string) {
-			for _, m := range n.Members.others() {
-				if m.Voter {
-					ids = append(ids, m.ID)
-				}
-			}
-			return ids
-		},
-		Ask: func(ctx context.Context, node string, ask, reply any) error {
-			return n.Members.call(ctx, node, callMaterial, ask, reply)
-		},
-		Fenced: func() bool { return n.fence.err() != nil },
-		Now:    n.c.Now, Random: n.c.Random, Logger: n.logger,
+		Machine: n.Machine, KEKs: n.c.KEKs, Source: n.c.Source, Now: n.c.Now, Random: n.c.Random,
 	})
 }
 

@@ -33,8 +33,6 @@ func (n *Node) handle(ctx context.Context, peer string, kind link.Kind, body []b
 		return n.Usage.Answer(ctx, body)
 	case callStatus:
 		return answer(body, func(a statusAsk) (statusReply, error) { return n.answerStatus(peer, a), nil })
-	case callMaterial:
-		return n.Material.Answer(ctx, peer, body)
 	case callConfirm:
 		return answer(body, func(a confirmAsk) (confirmReply, error) { return n.Serving.confirm(ctx, a) })
 	case callSum:

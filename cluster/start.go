@@ -38,7 +38,6 @@ func (n *Node) Start() error {
 	n.wg.Go(n.transport.detector.run)
 	n.wg.Go(n.batcher.run)
 	n.wg.Go(func() { n.clock.run(n.fsm.announce) }) // whoever waits for a change checks again
-	n.wg.Go(n.Material.Run)
 	n.wg.Go(n.Usage.Run)
 	n.wg.Go(n.keepSnapshots)
 	n.wg.Go(n.journals.keepAudit)

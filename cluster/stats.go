@@ -14,7 +14,7 @@ type Stats struct {
 
 // Stats reads the figures as they are now.
 func (n *Node) Stats() Stats {
-	f := Stats{Disk: n.Disk(), LinkRefused: n.refusals.Load(), KeysReady: n.Material.Counts().Ready}
+	f := Stats{Disk: n.Disk(), LinkRefused: n.refusals.Load(), KeysReady: n.c.Source.Ready()}
 	if at := n.fsm.current().Time(); at > 0 {
 		f.ClockAhead = time.Duration(n.c.Now().Unix()-at) * time.Second
 	}

@@ -22,23 +22,6 @@ type Source interface {
 	Ready() int
 }
 
-// Shared is a Source of RSA pairs that exchanges them with the sources of other nodes.
-type Shared interface {
-	Source
-	// Makes says whether it makes pairs itself, and Made how many it has made.
-	Makes() bool
-	Made() uint64
-	// Starved has an item after a pair was wanted and none was ready.
-	Starved() <-chan struct{}
-	// Lack is how many pairs of others it would take: what it has room for, and 0 where
-	// it had a pair whenever one was wanted lately.
-	Lack() int
-	// Put adds a pair that another node made, waiting for room until ctx is done.
-	Put(ctx context.Context, p *Pair) error
-	// TakeSpare gives one pair away, if there are more than half of its stock.
-	TakeSpare() (*Pair, bool)
-}
-
 // Faulty is a Source, or a KEKStore, that can fail as a whole.
 type Faulty interface {
 	// Fault is why a Source makes no keys at the moment, or why a KEKStore could not read its file
@@ -49,10 +32,9 @@ type Faulty interface {
 // GeneratorConfig is what StartGenerator needs.
 type GeneratorConfig struct {
 	// Command starts the child: this binary with the arguments that make it call
-	// RunGenerator. Required where Stock is not 0.
+	// RunGenerator. Required.
 	Command []string
-	// Stock is how many ready RSA pairs are kept, at most MaxStock. 0: the key generator makes
-	// none, and has what other nodes give.
+	// Stock is how many ready RSA pairs are kept, from 1 to MaxStock.
 	Stock int
 	// Logger takes what the child complains of, and its end. Required.
 	Logger *slog.Logger
@@ -65,10 +47,6 @@ const MaxStock = 500
 const DefaultStock = 64
 
 const (
-	// starvedTime is how long a key generator takes pairs of others after it had none ready. A
-	// rotation of many domains wants some each second.
-	starvedTime = 10 * time.Second
-
 	// A child that dies is started again after firstPause, and twice as long each
 	// time that it dies without having made a pair.
 	firstPause = 100 * time.Millisecond
@@ -87,18 +65,16 @@ const (
 // Generator is a Source whose pairs a child process makes at nice 19, because
 // goroutines have no priority. The child is started again when it dies. Safe for concurrent use.
 type Generator struct {
-	config  GeneratorConfig
-	stock   chan *Pair
-	starved chan struct{} // has an item once a pair was wanted that was not there
-	cancel  context.CancelFunc
-	done    chan struct{} // closed when the child is gone for good
+	config GeneratorConfig
+	stock  chan *Pair
+	cancel context.CancelFunc
+	done   chan struct{} // closed when the child is gone for good
 
 	mu      sync.Mutex    // guards what follows; taken by what keeps the child running and by Take
 	lastErr error         // why the last child ended; nil since the next has made a pair
 	last    time.Time     // of the last pair stocked, or of the start
 	made    uint64        // pairs, by all children and by this process
 	full    bool          // a pair waits for room: none needs to be made
-	wanted  time.Time     // when a pair was last wanted that was not there
 	silence time.Duration // generatorSilence; tests set it shorter
 }
 
@@ -107,27 +83,24 @@ var errGeneratorClosed = errors.New("the key generator is closed")
 
 // StartGenerator starts the child. The first pair takes about 50 ms of one core.
 func StartGenerator(c GeneratorConfig) (*Generator, error) {
-	if len(c.Command) == 0 && c.Stock > 0 {
+	if len(c.Command) == 0 {
 		return nil, errors.New("starting key generator: Command is empty")
 	}
 	if c.Logger == nil {
 		return nil, errors.New("starting key generator: Logger is nil")
 	}
-	if c.Stock < 0 || c.Stock > MaxStock {
-		return nil, fmt.Errorf("starting key generator: Stock is %d, want 1 to %d, or 0 to make none", c.Stock, MaxStock)
+	if c.Stock < 1 || c.Stock > MaxStock {
+		return nil, fmt.Errorf("starting key generator: Stock is %d, want 1 to %d", c.Stock, MaxStock)
 	}
-	room := c.Stock
-	if c.Stock == 0 {
-		room = DefaultStock
-	} else if _, err := exec.LookPath(c.Command[0]); err != nil {
+	if _, err := exec.LookPath(c.Command[0]); err != nil {
 		return nil, fmt.Errorf("starting key generator: %w", err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	m := &Generator{
 		config: c, cancel: cancel,
 		done: make(chan struct{}), silence: generatorSilence,
-		stock: make(chan *Pair, room), starved: make(chan struct{}, 1),
-		last: time.Now(),
+		stock: make(chan *Pair, c.Stock),
+		last:  time.Now(),
 	}
 	go m.keep(ctx)
 	go m.help(ctx)
@@ -139,7 +112,7 @@ func (m *Generator) Take(ctx context.Context, a Algorithm) (*Pair, error) {
 	if a != RSA2048 {
 		return fresh(a)
 	}
-	if p, ok := m.takeReady(); ok {
+	if p, ok := m.takeReady(); ok { // even if ctx is done
 		return p, nil
 	}
 	select {
@@ -175,15 +148,8 @@ func (m *Generator) takeReady() (*Pair, bool) {
 	case p := <-m.stock:
 		return p, true
 	default:
+		return nil, false
 	}
-	m.mu.Lock()
-	m.wanted = time.Now()
-	m.mu.Unlock()
-	select {
-	case m.starved <- struct{}{}:
-	default:
-	}
-	return nil, false
 }
 
 // Ready implements Source.
@@ -196,7 +162,7 @@ func (m *Generator) Fault() error {
 	switch {
 	case m.lastErr != nil:
 		return fmt.Errorf("the key generator's child ended: %w", m.lastErr)
-	case m.Makes() && !m.full && m.Ready() < min(enoughPairs, cap(m.stock)) && time.Since(m.last) > m.silence:
+	case !m.full && m.Ready() < min(enoughPairs, cap(m.stock)) && time.Since(m.last) > m.silence:
 		return fmt.Errorf("the key generator's child has made nothing for %s", time.Since(m.last).Round(time.Second))
 	}
 	return nil
@@ -212,9 +178,6 @@ func (m *Generator) Close() error {
 // keep runs one child after the other until the key generator is closed.
 func (m *Generator) keep(ctx context.Context) {
 	defer close(m.done)
-	if !m.Makes() {
-		<-ctx.Done()
-	}
 	pause := firstPause
 	for ctx.Err() == nil {
 		made, err := m.runChild(ctx)
@@ -238,9 +201,6 @@ func (m *Generator) keep(ctx context.Context) {
 
 // help makes pairs in this process while the child has no processor time.
 func (m *Generator) help(ctx context.Context) {
-	if !m.Makes() {
-		return
-	}
 	late := time.NewTicker(childPatience)
 	defer late.Stop()
 	for before := uint64(0); ; {
@@ -249,14 +209,19 @@ func (m *Generator) help(ctx context.Context) {
 			return
 		case <-late.C:
 		}
-		if m.Made() == before && m.Ready() < min(enoughPairs, cap(m.stock)) {
-			if p, err := fresh(RSA2048); err == nil && m.Put(ctx, p) == nil {
+		if m.count() == before && m.Ready() < min(enoughPairs, cap(m.stock)) {
+			if p, err := fresh(RSA2048); err == nil {
+				select {
+				case m.stock <- p:
+				case <-ctx.Done():
+					return
+				}
 				m.mu.Lock()
 				m.made, m.last = m.made+1, time.Now()
 				m.mu.Unlock()
 			}
 		}
-		before = m.Made()
+		before = m.count()
 	}
 }
 
@@ -297,52 +262,11 @@ func (m *Generator) stockUp(ctx context.Context, from io.Reader) (made int, err 
 	}
 }
 
-// Makes implements Shared.
-func (m *Generator) Makes() bool { return m.config.Stock > 0 }
-
-// Made implements Shared.
-func (m *Generator) Made() uint64 {
+// count returns how many pairs have been made for the stock.
+func (m *Generator) count() uint64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.made
-}
-
-// Starved implements Shared.
-func (m *Generator) Starved() <-chan struct{} { return m.starved }
-
-// Lack implements Shared.
-func (m *Generator) Lack() int {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.wanted.IsZero() || time.Since(m.wanted) > starvedTime {
-		return 0
-	}
-	return cap(m.stock) - len(m.stock)
-}
-
-// Put implements Shared.
-func (m *Generator) Put(ctx context.Context, p *Pair) error {
-	select {
-	case m.stock <- p:
-		return nil
-	case <-m.done:
-		return errGeneratorClosed
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
-// TakeSpare implements Shared.
-func (m *Generator) TakeSpare() (*Pair, bool) {
-	if len(m.stock) <= cap(m.stock)/2 {
-		return nil, false
-	}
-	select {
-	case p := <-m.stock:
-		return p, true
-	default:
-		return nil, false
-	}
 }
 
 // RunGenerator is the child: it writes pairs to standard output until that is

@@ -466,6 +466,7 @@ func TestStartGeneratorRefusesWhatCannotWork(t *testing.T) {
 		"no command":   {GeneratorConfig{Logger: logger, Stock: 1}, "Command is empty"},
 		"no logger":    {GeneratorConfig{Command: []string{self(t)}}, "Logger is nil"},
 		"stock":        {GeneratorConfig{Command: []string{self(t)}, Logger: logger, Stock: MaxStock + 1}, "Stock is 501"},
+		"no stock":     {GeneratorConfig{Command: []string{self(t)}, Logger: logger}, "Stock is 0"},
 		"no such file": {GeneratorConfig{Command: []string{"/nonexistent/authd"}, Logger: logger, Stock: 1}, "/nonexistent/authd"},
 	} {
 		if m, err := StartGenerator(test.config); err == nil {
@@ -513,57 +514,5 @@ func TestGeneratorRefusesMalformedFrames(t *testing.T) {
 		if _, err := readPair(bytes.NewReader(b)); err == nil {
 			t.Errorf("%s: it was read", name)
 		}
-	}
-}
-
-// TestGeneratorGivesAwayWhatIsBeyondHalfOfItsStock, and one that makes none has what
-// others give.
-func TestGeneratorGivesAwayWhatIsBeyondHalfOfItsStock(t *testing.T) {
-	m, _ := startGenerator(t, "generator-real", 4)
-	if m.Lack() != 0 || !m.Makes() {
-		t.Errorf("lacks %d, makes %t", m.Lack(), m.Makes())
-	}
-	for m.Ready() < 4 {
-		select {
-		case <-soon(t).Done():
-			t.Fatalf("%d ready", m.Ready())
-		case <-time.After(time.Millisecond):
-		}
-	}
-	empty, _ := startGenerator(t, "generator-real", 0)
-	if empty.Makes() || empty.Fault() != nil {
-		t.Errorf("a key generator of nothing: %t, %v", empty.Makes(), empty.Fault())
-	}
-	if _, ok := empty.takeReady(); ok || empty.Lack() != DefaultStock || len(empty.Starved()) != 1 {
-		t.Errorf("it lacks %d", empty.Lack())
-	}
-	p, ok := m.TakeSpare()
-	if !ok {
-		t.Fatal("none of a full stock is spare")
-	}
-	if err := empty.Put(soon(t), p); err != nil {
-		t.Fatal(err)
-	}
-	if got, err := empty.Take(soon(t), RSA2048); err != nil || got.Payload() != p.Payload() {
-		t.Errorf("%v, %v", got, err)
-	}
-	if m.Made() < 4 || empty.Made() != 0 {
-		t.Errorf("made %d and %d", m.Made(), empty.Made())
-	}
-	// Half of it stays, whoever asks.
-	for range 100 {
-		before := m.Ready()
-		if _, ok := m.TakeSpare(); ok && before <= 2 {
-			t.Fatalf("of %d one was given", before)
-		}
-	}
-	full, _ := startGenerator(t, "generator-real", 1)
-	for full.Ready() == 0 {
-		time.Sleep(time.Millisecond)
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	if err := full.Put(ctx, p); !errors.Is(err, context.Canceled) {
-		t.Errorf("a full stock took another: %v", err)
 	}
 }

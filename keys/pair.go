@@ -156,24 +156,6 @@ func Restore(payload string, compact []byte) (*Pair, error) {
 	return newRSA(key), nil
 }
 
-// Admit is Restore for a pair that another node made: the halves must match and be
-// of an RSA key as Generate makes them, the primes must be prime and far apart, and
-// the pair must sign. It takes a twentieth of what the key took.
-func Admit(payload string, compact []byte) (*Pair, error) {
-	p, err := Restore(payload, compact)
-	if err != nil {
-		return nil, err
-	}
-	key := p.reveal().rsa
-	if key == nil || key.N.BitLen() != newRSABits || p.Payload() != payload {
-		return nil, fmt.Errorf("admitting pair: want RSA of %d bits in the form that is published", newRSABits)
-	}
-	if err := checkRSAPrivate(key.N, key.Primes[0], key.Primes[1], ownPrime); err != nil {
-		return nil, fmt.Errorf("admitting pair: %w", err)
-	}
-	return p, p.Check()
-}
-
 // checkMessage is what Check signs. Its header fields are those that a signer of
 // ours would name.
 const checkMessage = "From: check@authd.example\r\nTo: check@authd.example\r\nSubject: check\r\n" +

@@ -235,7 +235,7 @@ func rsaFromNumbers(n, e, d, p, q *big.Int) (*Pair, error) {
 	if err := checkRSAPublic(n, e); err != nil {
 		return nil, err
 	}
-	if err := checkRSAPrivate(n, p, q, strangersPrime); err != nil {
+	if err := checkRSAPrivate(n, p, q); err != nil {
 		return nil, err
 	}
 	private, err := rsaFromPrime(&rsa.PublicKey{N: n, E: int(e.Int64())}, p)

@@ -6,13 +6,11 @@
 // operator replaces it.
 //
 // maker.go makes and opens keys, ids.go makes IDs of domains, and secrets.go does this with the platform's secrets. sealer.go
-// encrypts, and finds out whether this node can decrypt what the cluster has. sharing.go gets keys that
-// other nodes made, and counts.go counts them.
+// encrypts, and finds out whether this node can decrypt what the cluster has.
 //
 // Package keys says what a key is, and when a ring needs the next one. Its Source makes key pairs.
 //
 // # Decisions
 //
-//   - A separate process generates keys. An RSA key takes 50 ms of processor time, and Go cannot run that at a low priority. In an
-//     emergency, all nodes generate keys for the leader (sharing.go).
+//   - A separate process generates keys. An RSA key takes 50 ms of processor time, and Go cannot run that at a low priority.
 package material

@@ -11,7 +11,7 @@ import (
 )
 
 func TestIDProvesForWhichNameAndTenantItWasMade(t *testing.T) {
-	n := newNode(t, keystest.NewShared(false))
+	n := newNode(t, keystest.Source())
 	host := func(text string) zone.Name {
 		name, err := zone.ParseName(text)
 		must(t, err)

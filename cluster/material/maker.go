@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"log/slog"
 	"time"
 
 	"authd/cluster/fairqueue"
@@ -15,42 +14,26 @@ import (
 
 // Config is what New needs. All fields are required.
 type Config struct {
-	// ID is this node's name.
-	ID string
-	// Life ends when the node closes.
-	Life context.Context
 	// Machine is the state as applied here.
 	Machine func() state.Machine
 	// KEKs encrypts and decrypts, Source makes key pairs.
 	KEKs   keys.KEKStore
 	Source keys.Source
-	// Voters lists the other nodes that vote: these make keys too. Ask asks the Maker of another node: see
-	// Maker.Answer.
-	Voters func() []string
-	Ask    func(ctx context.Context, node string, ask, reply any) error
-	// Fenced says whether this node takes no part in the cluster any more.
-	Fenced func() bool
 	Now    func() time.Time
 	Random io.Reader
-	Logger *slog.Logger
 }
 
 // Maker makes, encrypts and opens keys and secrets. Safe for concurrent use.
 type Maker struct {
-	c       Config
-	turns   *fairqueue.Queue // who gets the next key
-	sealer  *sealer
-	sharing *sharing
+	c      Config
+	turns  *fairqueue.Queue // who gets the next key
+	sealer *sealer
 }
 
-// New makes a Maker. Run lets it get keys from other nodes.
+// New returns a Maker.
 func New(c Config) *Maker {
-	s := &sealer{c: c}
-	return &Maker{c: c, turns: fairqueue.New(1), sealer: s, sharing: newSharing(c, s)}
+	return &Maker{c: c, turns: fairqueue.New(1), sealer: &sealer{c: c}}
 }
-
-// Run gets keys from other nodes until the node closes, whenever this one has none ready.
-func (mk *Maker) Run() { mk.sharing.run() }
 
 // NewID draws an ID that proves nothing: for all that has one beside domains. See NewDomainID.
 func (mk *Maker) NewID() (state.ID, error) {

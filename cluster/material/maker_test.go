@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
-	"log/slog"
 	"net/netip"
 	"testing"
 	"testing/synctest"
@@ -29,13 +28,25 @@ type node struct {
 func newNode(t testing.TB, source keys.Source) *node {
 	n := &node{t: t, machine: state.Empty()}
 	n.Maker = New(Config{
-		ID: "node-1", Life: t.Context(), Machine: func() state.Machine { return n.machine },
-		KEKs: keys.NewMemoryKEKs([32]byte{1}), Source: source,
-		Voters: func() []string { return nil }, Fenced: func() bool { return false },
-		Now: time.Now, Random: rand.Reader, Logger: slog.New(slog.DiscardHandler),
+		Machine: func() state.Machine { return n.machine },
+		KEKs:    keys.NewMemoryKEKs([32]byte{1}), Source: source, Now: time.Now, Random: rand.Reader,
 	})
 	return n
 }
+
+// A chanSource is a [keys.Source] that has only the pairs that a test sends to it.
+type chanSource chan *keys.Pair
+
+func (s chanSource) Take(ctx context.Context, _ keys.Algorithm) (*keys.Pair, error) {
+	select {
+	case p := <-s:
+		return p, nil
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+func (s chanSource) Ready() int { return len(s) }
 
 // addDomain adds a domain with its first keys.
 func (n *node) addDomain(name string) *state.Domain {
@@ -90,7 +101,7 @@ func must(t testing.TB, err error) {
 func TestNewKeysAreGivenInTurnByTenant(t *testing.T) {
 	const many = 12
 	synctest.Test(t, func(t *testing.T) {
-		source := keystest.NewShared(true)
+		source := make(chanSource, keystest.Count)
 		n := newNode(t, source)
 		done := make(chan string, many+1)
 		ask := func(who string) {
@@ -110,8 +121,8 @@ func TestNewKeysAreGivenInTurnByTenant(t *testing.T) {
 		go ask("globex")
 		synctest.Wait()
 		served := 0
-		for i, pair := range keystest.Pairs(0, 2*(many+1)) {
-			must(t, source.Put(t.Context(), pair))
+		for i := range 2 * (many + 1) {
+			source <- keystest.Pair(i)
 			if i > many {
 				continue // there may have been standbys
 			}
@@ -129,7 +140,7 @@ func TestNewKeysAreGivenInTurnByTenant(t *testing.T) {
 func TestManyNewAccountsHoldUpNobodysKeys(t *testing.T) {
 	const many = 200
 	synctest.Test(t, func(t *testing.T) {
-		source := keystest.NewShared(true)
+		source := make(chanSource, keystest.Count)
 		n := newNode(t, source)
 		var entries []state.Entry
 		for i := range many {
@@ -152,8 +163,8 @@ func TestManyNewAccountsHoldUpNobodysKeys(t *testing.T) {
 		synctest.Wait()
 		go ask("agency")
 		synctest.Wait()
-		for _, pair := range keystest.Pairs(0, 3) {
-			must(t, source.Put(t.Context(), pair))
+		for i := range 3 {
+			source <- keystest.Pair(i)
 			synctest.Wait()
 		}
 		cancel()

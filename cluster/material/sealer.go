@@ -55,12 +55,6 @@ func (s *sealer) version() uint16 {
 	return used
 }
 
-// holds says whether this node has the key-encryption keys that are in use, and they open what they
-// should. Without them, it has no key to give to another node, nor to take.
-func (s *sealer) holds() bool {
-	return Unheld(s.c.Machine(), s.c.KEKs.Versions(), "this node") == "" && slices.Contains(s.c.KEKs.Versions(), s.version()) && s.problemNow() == ""
-}
-
 // problemNow is what is wrong, of the last sealsEvery; empty: nothing.
 func (s *sealer) problemNow() string {
 	s.mu.Lock()

@@ -156,14 +156,6 @@ func (t *tables) holders(h keyHash) (list []ID) {
 	return list
 }
 
-// Publishes says whether a domain has a key, by its public key in the form that ours have.
-func (m Machine) Publishes(payload string) bool {
-	for range m.WithKey(payload) {
-		return true
-	}
-	return false
-}
-
 // WithKey walks the domains that have a key, by its public key in the form that ours have. If a platform gave all customers the same key,
 // it walks maxKeyHolders of them.
 func (m Machine) WithKey(payload string) iter.Seq[*Domain] {

@@ -306,7 +306,7 @@ func TestManyTenantsShareAnImportedKey(t *testing.T) {
 	for n := range uint64(maxKeyHolders + 1) {
 		w.must(LeaveDomain{ID: tok(n + 1), Now: true})
 	}
-	if w.m.ManyTenantsHave(payload) || w.m.Publishes(payload) {
+	if w.m.ManyTenantsHave(payload) || len(slices.Collect(w.m.WithKey(payload))) > 0 {
 		t.Error("a key that nobody has is remembered")
 	}
 	w.checkIndexes()

@@ -83,8 +83,8 @@ func (c *nodeConfig) checkNumbers() error {
 	switch {
 	case c.DNS.Workers < 0 || c.DNS.Workers > zone.MaxWorkers:
 		return fmt.Errorf("dns.workers: %d is not between 0 and %d", c.DNS.Workers, zone.MaxWorkers)
-	case c.Keys.Stock < 0 || c.Keys.Stock > keys.MaxStock:
-		return fmt.Errorf("keys.stock: %d is not between 0 and %d", c.Keys.Stock, keys.MaxStock)
+	case c.Keys.Stock < 1 || c.Keys.Stock > keys.MaxStock:
+		return fmt.Errorf("keys.stock: %d is not between 1 and %d; leave it out to keep %d keys ready", c.Keys.Stock, keys.MaxStock, keys.DefaultStock)
 	case c.DNS.CatchUp < 0:
 		return fmt.Errorf("dns.catch_up: %s is negative", time.Duration(c.DNS.CatchUp))
 	case c.Verify.Timeout < 0:
