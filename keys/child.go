@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"os/exec"
-	"slices"
 	"sync"
 	"time"
 )
@@ -25,11 +24,11 @@ const (
 // The child lowers its own priority. It must not inherit a low one from the thread that starts it:
 // Go forks with vfork, so that thread cannot be preempted until the child has called exec. If
 // either of them waits for a CPU, the next garbage collection stops the whole node for as long.
-func runChild(ctx context.Context, command, env []string, talk func(to io.Writer, from io.Reader) error) error {
+func runChild(ctx context.Context, command []string, talk func(to io.Writer, from io.Reader) error) error {
 	// The child ends when its standard input does, which is when this process
 	// closes its end, or dies, however it dies.
 	child := exec.CommandContext(ctx, command[0], command[1:]...)
-	child.Env = append(slices.Clip(env), "GOTRACEBACK=none")
+	child.Env = []string{"GOTRACEBACK=none"}
 	detach(child)
 	leash, err := child.StdinPipe()
 	if err != nil {

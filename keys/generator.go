@@ -10,8 +10,11 @@ import (
 	"log/slog"
 	"os"
 	"os/exec"
+	"runtime"
 	"sync"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 )
 
 // Source gives checked pairs.
@@ -227,7 +230,7 @@ func (m *Generator) help(ctx context.Context) {
 
 // runChild starts a child and takes its pairs until it dies.
 func (m *Generator) runChild(ctx context.Context) (made int, err error) {
-	err = runChild(ctx, m.config.Command, []string{"GOMAXPROCS=1"}, func(_ io.Writer, pairs io.Reader) (err error) {
+	err = runChild(ctx, m.config.Command, func(_ io.Writer, pairs io.Reader) (err error) {
 		made, err = m.stockUp(ctx, pairs)
 		return err
 	})
@@ -291,16 +294,27 @@ func RunGenerator(ctx context.Context) error {
 	return err
 }
 
-// generateTo writes checked RSA pairs until ctx is done or the writer fails.
+// generateTo writes checked RSA pairs until ctx is done or the writer fails. It uses every CPU,
+// because the leader alone makes the keys that replace a leaked key store.
 func generateTo(ctx context.Context, to io.Writer) error {
-	for ctx.Err() == nil {
-		p, err := fresh(RSA2048)
-		if err != nil {
-			return err
-		}
-		if err := writePair(to, p); err != nil {
-			return fmt.Errorf("handing over key pair: %w", err)
-		}
+	var mu sync.Mutex // guards to
+	workers, ctx := errgroup.WithContext(ctx)
+	for range runtime.GOMAXPROCS(0) {
+		workers.Go(func() error {
+			for ctx.Err() == nil {
+				p, err := fresh(RSA2048)
+				if err != nil {
+					return err
+				}
+				mu.Lock()
+				err = writePair(to, p)
+				mu.Unlock()
+				if err != nil {
+					return fmt.Errorf("handing over key pair: %w", err)
+				}
+			}
+			return nil
+		})
 	}
-	return nil
+	return workers.Wait()
 }

@@ -282,7 +282,7 @@ func TestGeneratorEndsAChildThatDoesNotGo(t *testing.T) {
 func TestGeneratorGivesItsChildNoEnvironment(t *testing.T) {
 	t.Setenv("AUTHD_TOKEN", "secret")
 	_, log := startGenerator(t, "generator-environment", 1)
-	log.wait(t, "exit status 1: GOMAXPROCS=1,GOTRACEBACK=none\"")
+	log.wait(t, "exit status 1: GOTRACEBACK=none\"")
 }
 
 func TestClosedGeneratorGivesNothing(t *testing.T) {

@@ -171,7 +171,7 @@ func (s *Signatures) Close() error {
 // keep runs one child after the other.
 func (s *Signatures) keep() {
 	for pause := firstPause; s.over.Err() == nil; pause = min(2*pause, maxPause) {
-		err := runChild(s.over, s.command, nil, func(to io.Writer, from io.Reader) error {
+		err := runChild(s.over, s.command, func(to io.Writer, from io.Reader) error {
 			replies := gob.NewDecoder(from)
 			if err := replies.Decode(new(signed)); err != nil {
 				return fmt.Errorf("wait for the signer to start: %w", err)
