@@ -25,6 +25,13 @@ type Source interface {
 	Ready() int
 }
 
+// An UrgentSource is a [Source] that can bypass its low-priority key generation.
+type UrgentSource interface {
+	Source
+	// TakeNow is like Take, but generates a pair at the caller's priority if none is ready.
+	TakeNow(a Algorithm) (*Pair, error)
+}
+
 // Faulty is a Source, or a KEKStore, that can fail as a whole.
 type Faulty interface {
 	// Fault is why a Source makes no keys at the moment, or why a KEKStore could not read its file
@@ -132,6 +139,18 @@ func (m *Generator) Take(ctx context.Context, a Algorithm) (*Pair, error) {
 	}
 	return nil, fmt.Errorf("taking key pair: the key generator has none ready: %w", ctx.Err())
 }
+
+// TakeNow implements [UrgentSource].
+func (m *Generator) TakeNow(a Algorithm) (*Pair, error) {
+	if a == RSA2048 {
+		if p, ok := m.takeReady(); ok {
+			return p, nil
+		}
+	}
+	return fresh(a)
+}
+
+var _ UrgentSource = (*Generator)(nil)
 
 // fresh makes a checked pair in this process.
 func fresh(a Algorithm) (*Pair, error) {

@@ -266,6 +266,21 @@ func TestSomePairsAreReadyWithoutTheChild(t *testing.T) {
 	}
 }
 
+func TestTakeNowDoesNotWaitForStock(t *testing.T) {
+	m := &Generator{stock: make(chan *Pair, 1)} // nothing refills the stock
+	ready := generate(t, RSA2048)
+	m.stock <- ready
+	for _, wantReady := range []bool{true, false} {
+		p, err := m.TakeNow(RSA2048)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := p == ready; got != wantReady {
+			t.Errorf("TakeNow returned the stocked pair: %t, want %t", got, wantReady)
+		}
+	}
+}
+
 func TestGeneratorTrustsNoPairWhoseHalvesDiffer(t *testing.T) {
 	m, log := startGenerator(t, "generator-lies", 1)
 	log.wait(t, "halves do not match")

@@ -53,7 +53,13 @@ func (mk *Maker) takePair(ctx context.Context, of fairqueue.Flow, a keys.Algorit
 		}
 		defer mk.turns.Give()
 	}
-	p, err := mk.c.Source.Take(ctx, a)
+	var p *keys.Pair
+	var err error
+	if urgent, ok := mk.c.Source.(keys.UrgentSource); ok && emergency {
+		p, err = urgent.TakeNow(a) // on a busy host, Take yields only one pair a second
+	} else {
+		p, err = mk.c.Source.Take(ctx, a)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("taking a key of %s: %w", a, err)
 	}

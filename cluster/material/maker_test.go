@@ -179,3 +179,22 @@ func TestManyNewAccountsHoldUpNobodysKeys(t *testing.T) {
 		}
 	})
 }
+
+// A starvedSource is a generator whose child gets no CPU time.
+type starvedSource struct{ chanSource }
+
+func (starvedSource) TakeNow(keys.Algorithm) (*keys.Pair, error) { return keystest.Pair(0), nil }
+
+func TestOnlyEmergenciesBypassTheGenerator(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNode(t, starvedSource{})
+		for _, emergency := range []bool{true, false} {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			_, err := n.takePair(ctx, fairqueue.Flow{Share: "acme"}, keys.RSA2048, emergency)
+			cancel()
+			if got := err == nil; got != emergency {
+				t.Errorf("takePair(emergency=%t) = %v; got a pair: %t, want %t", emergency, err, got, emergency)
+			}
+		}
+	})
+}
