@@ -192,7 +192,7 @@ func (h *API) restoreDomain(ctx context.Context, in *struct {
 	}
 	command := state.RestoreDomain{ID: d.ID}
 	if d.State == state.Leaving {
-		bounded, cancel := context.WithTimeout(ctx, rsaKeyTime)
+		bounded, cancel := context.WithTimeout(ctx, keyTime)
 		defer cancel()
 		command.Active, err = h.material.NextKeys(bounded, request.From(ctx).Who.Flow(), d.ID, d.Ring().ReviveNeeds(d.Algorithms))
 		if err != nil {
