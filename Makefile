@@ -68,15 +68,15 @@ DAY     = $(shell TZ=UTC git log -1 --date=format-local:%F --format=%cd 2>/dev/n
 
 # timetzdata: the program has the time zones in it, for the console's times. A container has no files with them.
 BUILD = CGO_ENABLED=0 $(GO) build -trimpath -buildvcs=false -tags timetzdata \
-  -ldflags "$(STRIP) -X $$node.release=$(RELEASE) -X $$node.commit=$(COMMIT) -X $$node.date=$(DAY)"
+  -ldflags "$(STRIP) -X $$info.release=$(RELEASE) -X $$info.commit=$(COMMIT) -X $$info.date=$(DAY)"
 
 build:
-	node=$$($(GO) list ./internal/node); $(BUILD) -o authd ./cmd/authd
+	info=$$($(GO) list ./internal/buildinfo); $(BUILD) -o authd ./cmd/authd
 
 # What makes the files from the programs is a module of its own, with dependencies that authd has not.
 release: STRIP := -s -w
 release:
-	node=$$($(GO) list ./internal/node); for architecture in amd64 arm64; do \
+	info=$$($(GO) list ./internal/buildinfo); for architecture in amd64 arm64; do \
 	  GOARCH=$$architecture $(BUILD) -o $(TOOLS)/release/$$architecture/authd ./cmd/authd || exit; \
 	done; \
 	GOOS=darwin GOARCH=arm64 $(BUILD) -o $(TOOLS)/release/darwin-arm64/authd ./cmd/authd

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/crypto/acme"
 
+	"authd/internal/buildinfo"
 	"authd/internal/leader"
 )
 
@@ -24,7 +25,7 @@ func (s *process) certify(ctx context.Context, r leader.CertificateRequest) (rep
 	if err != nil {
 		return reply, fmt.Errorf("making the key of the account at the CA: %w", err)
 	}
-	client := &acme.Client{Key: account, DirectoryURL: r.CA, UserAgent: "authd/" + BuildVersion()}
+	client := &acme.Client{Key: account, DirectoryURL: r.CA, UserAgent: "authd/" + buildinfo.String()}
 	reply.Chain, reply.Key, err = order(ctx, client, r)
 	if refused, ok := errors.AsType[*acme.Error](err); ok {
 		reply.Wait, _ = acme.RateLimit(refused)

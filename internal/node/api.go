@@ -9,6 +9,7 @@ import (
 
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/listen"
+	"authd/internal/buildinfo"
 	"authd/zone"
 )
 
@@ -22,7 +23,7 @@ func (s *process) startAPI(ctx context.Context) error {
 		Replica: s.node, Members: s.node.Members, Serving: s.node.Serving, Certificates: s.node.Certificates, Snapshots: s.node.Backups,
 		Reads: s.node.Reads, Material: s.node.Material, Signatures: s.signatures, Usage: s.node.Usage, Leader: s.leader,
 		Webhooks: s.webhooks, Customers: s.prober, Allow: s.config.allowed(), Logger: s.logger,
-		NodeID: s.config.ID, Version: BuildVersion(), Now: s.now,
+		NodeID: s.config.ID, Version: buildinfo.String(), Now: s.now,
 		Backups: &backups{s.config.DataDir}, DNSStats: s.dnsStats, Ready: s.notReady, SaveReport: s.reportSaver(),
 		Dev: s.config.Bootstrap.VerificationOff || labBuild, Processors: s.processors,
 	})

@@ -12,6 +12,7 @@ import (
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/rule"
 	"authd/internal/apiserver/tokens"
+	"authd/internal/buildinfo"
 )
 
 // found makes the cluster's first state: its id and the first admin token, both from the
@@ -28,7 +29,7 @@ func (s *process) found(ctx context.Context) {
 	}
 	// No older program has a part in a new cluster. Otherwise, the first customer's domain would hold the storage version back for a
 	// day. The settings may have fields of this storage version, so it comes before them.
-	version := state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.KnownStorageVersion, Release: releaseName()}}
+	version := state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.KnownStorageVersion, Release: buildinfo.Release()}}
 	commands := []state.Command{state.SetSettings{Settings: settings}}
 	if b.AdminTokenHash != "" {
 		access := accounts.AccessToken{

@@ -19,6 +19,7 @@ import (
 	"authd/cluster/journal"
 	"authd/internal/apiserver/events"
 	"authd/internal/apiserver/listen"
+	"authd/internal/buildinfo"
 	"authd/internal/cmdenv"
 	"authd/internal/dmarc/inbox"
 	"authd/internal/dnsprobe"
@@ -391,7 +392,7 @@ func (s *process) openNode(keks keys.KEKStore, source keys.Source) (*cluster.Nod
 		Bind:      s.config.Link.Listen, Advertise: s.config.Link.Advertise,
 		Bootstrap: members, Identity: s.identity,
 		KEKs: keks, KEKText: func() ([]byte, error) { return os.ReadFile(s.config.Keys.KEKFile) }, Source: source,
-		Logger: s.logger, Now: s.now, Random: rand.Reader, Release: releaseName(),
+		Logger: s.logger, Now: s.now, Random: rand.Reader, Release: buildinfo.Release(),
 		LastBackup: (&backups{s.config.DataDir}).Last,
 	})
 }

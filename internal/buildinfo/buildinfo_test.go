@@ -1,4 +1,4 @@
-package node
+package buildinfo
 
 import (
 	"runtime/debug"
