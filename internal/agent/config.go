@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/internal/mailvendor"
 	"authd/internal/tomlfile"
 )
 
@@ -110,7 +111,7 @@ func (c *config) check() error {
 		if names[o.Name] {
 			return fmt.Errorf("output: name: two mail servers have the name %s, and authd could not tell them apart", o.Name)
 		}
-		if o.atVendor() && !vendors[o.Format].ownKeys && c.CacheKeyFile == "" {
+		if o.atVendor() && !mailvendor.HasOwnKeys(o.Format) && c.CacheKeyFile == "" {
 			return fmt.Errorf("cache_key_file: missing: the agent keeps a vendor's old key, encrypted, until the vendor signs with the new one")
 		}
 		if o.BounceHost && bounces != "" && bounces != o.Region {

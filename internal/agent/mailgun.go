@@ -35,30 +35,16 @@ const (
 	mailgunKeys = 3
 )
 
-var mailgunKind = vendorKind{open: openMailgun, pace: 200 * time.Millisecond, oldSigns: true, pool: mailgunPool}
+var mailgunKind = vendorKind{open: openMailgun, pace: 200 * time.Millisecond, oldSigns: true}
 
-// mailgunRegions has the API and the hosts for bounces of each region.
-var mailgunRegions = map[string]struct{ api, bounces string }{
-	"us": {"https://api.mailgun.net", ".mailgun.org."},
-	"eu": {"https://api.eu.mailgun.net", ".eu.mailgun.org."},
-}
-
-func mailgunPool(p *api.PoolSpec, region string) error {
-	at, ok := mailgunRegions[region]
-	if !ok {
-		return fmt.Errorf("%q: want us or eu, where your domains at Mailgun are", region)
-	}
-	p.SPF = []string{"include:mailgun.org"}
-	p.MX = []api.MX{{Preference: 10, Host: "mxa" + at.bounces}, {Preference: 10, Host: "mxb" + at.bounces}}
-	return nil
-}
+// mailgunAPIs maps each region to the URL of its API.
+var mailgunAPIs = map[string]string{"us": "https://api.mailgun.net", "eu": "https://api.eu.mailgun.net"}
 
 func openMailgun(o *output) (vendor, error) {
-	at, ok := mailgunRegions[o.Region]
+	base, ok := mailgunAPIs[o.Region]
 	if !ok {
 		return nil, fmt.Errorf("region: %q: want us or eu, where your domains at Mailgun are", o.Region)
 	}
-	base := at.api
 	if o.BounceHost {
 		return nil, errors.New("bounce_host: the agent cannot set it at Mailgun: leave it out")
 	}

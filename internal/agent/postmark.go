@@ -26,16 +26,7 @@ type postmark struct {
 	ids    map[string]int64 // Postmark's numbers of the domains; nil: not known
 }
 
-var postmarkKind = vendorKind{open: openPostmark, pace: 200 * time.Millisecond, oldSigns: true, ownKeys: true, pool: postmarkPool}
-
-// postmarkPool sets nothing: Postmark uses bounce hosts of its own, and its SPF records are there.
-func postmarkPool(p *api.PoolSpec, region string) error {
-	if region != "" {
-		return errors.New("no regions exist at Postmark: leave it out")
-	}
-	p.SPF, p.MX, p.OwnFrom = nil, nil, true
-	return nil
-}
+var postmarkKind = vendorKind{open: openPostmark, pace: 200 * time.Millisecond, oldSigns: true}
 
 func openPostmark(o *output) (vendor, error) {
 	for key, set := range map[string]bool{"region": o.Region != "", "bounce_host": o.BounceHost, "adopt": len(o.Adopt) > 0} {

@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"regexp"
 	"strings"
 	"time"
 
@@ -42,21 +41,7 @@ const (
 	sesPace = time.Second
 )
 
-var sesKind = vendorKind{open: openSES, pace: sesPace, room: sesIdentities, noDots: true, pool: sesPool}
-
-// awsRegion is the form of a region's name, such as eu-central-1 or us-gov-west-1.
-var awsRegion = regexp.MustCompile(`^[a-z]{2}(-[a-z]+)+-[0-9]$`)
-
-const sesBounces, sesHosts = "feedback-smtp.", ".amazonses.com."
-
-func sesPool(p *api.PoolSpec, region string) error {
-	if !awsRegion.MatchString(region) {
-		return fmt.Errorf("%q: want the region of your SES account, such as eu-central-1", region)
-	}
-	p.OwnFrom, p.SPF = true, []string{"include:amazonses.com"}
-	p.MX = []api.MX{{Preference: 10, Host: sesBounces + region + sesHosts}}
-	return nil
-}
+var sesKind = vendorKind{open: openSES, pace: sesPace, room: sesIdentities, noDots: true}
 
 func openSES(o *output) (vendor, error) {
 	if o.Region == "" {

@@ -95,10 +95,6 @@ type vendorKind struct {
 	room int
 	// noDots says that the vendor takes no selector with a dot.
 	noDots bool
-	// pool sets what pools need that send through an account in a region: SPF, and the hosts that take bounces.
-	pool func(p *api.PoolSpec, region string) error
-	// ownKeys says that the vendor is a recordVendor.
-	ownKeys bool
 }
 
 // vendors are all mail vendors, by the names that pools and the agent's outputs have for them.

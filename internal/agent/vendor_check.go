@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/internal/mailvendor"
 )
 
 // checker is a vendor that can say more of an account before the agent works there.
@@ -48,7 +49,7 @@ func (o *output) tryVendor(ctx context.Context, to io.Writer) []error {
 
 // untakenKeys lists the domains whose keys a vendor cannot take.
 func untakenKeys(format string, domains []api.SignedFrom) (wrong []error) {
-	if vendors[format].ownKeys {
+	if mailvendor.HasOwnKeys(format) {
 		return nil
 	}
 	for _, d := range domains {

@@ -12,17 +12,17 @@ import (
 	"testing"
 	"unicode"
 
-	"authd/internal/agent"
+	"authd/internal/mailvendor"
 )
 
-// vendorFiles may name mail vendors besides the file that each has: one lists them all, one has what their customers need in DNS, and one has the
+// vendorFiles may name mail vendors besides the file that each has: two list them all, one has what their customers need in DNS, and one has the
 // records that their agents may publish.
-var vendorFiles = []string{"internal/agent/vendor.go", "internal/dnscheck/spf.go", "internal/apiserver/signing/vendor_records.go"}
+var vendorFiles = []string{"internal/agent/vendor.go", "internal/mailvendor/mailvendor.go", "internal/dnscheck/spf.go", "internal/apiserver/signing/vendor_records.go"}
 
 // TestEachMailVendorHasOneFile keeps it easy to add one. Sentences may name vendors as examples.
 func TestEachMailVendorHasOneFile(t *testing.T) {
 	all := sources(t)
-	for _, vendor := range agent.Vendors() {
+	for _, vendor := range mailvendor.Names() {
 		own := "internal/agent/" + vendor + ".go"
 		if !slices.ContainsFunc(all, func(s *source) bool { return s.path() == own }) {
 			t.Errorf("there is no %s", own)

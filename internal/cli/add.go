@@ -5,7 +5,7 @@ import (
 	"io"
 
 	"authd/api"
-	"authd/internal/agent"
+	"authd/internal/mailvendor"
 )
 
 // addCmd is `authd add`.
@@ -63,7 +63,7 @@ func (c *addCmd) Run(s *session) error {
 				row(w, "  "+absolute(r.Name), r.Type, r.Value)
 			}
 		}
-		if added.Mode == "cname" && agent.HasOwnKeys(pool.Vendor) {
+		if added.Mode == "cname" && mailvendor.HasOwnKeys(pool.Vendor) {
 			fmt.Fprintf(w, "The mail vendor %s signs with its own key, and finds it through *._domainkey.\n", pool.Vendor)
 		}
 		if in, _ := hostsOf(added.Records); in != added.Registrable {

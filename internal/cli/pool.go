@@ -12,8 +12,8 @@ import (
 	"strings"
 
 	"authd/api"
-	"authd/internal/agent"
 	"authd/internal/cmdenv"
+	"authd/internal/mailvendor"
 )
 
 // poolCmd is `authd pool`.
@@ -72,7 +72,7 @@ func (poolSetCmd) Help() string {
 	return `Changes only what you give, for all domains of the pool at once. A pool that does not exist is added. If the pool has ten
 domains or more, the command asks first. authd log --undo undoes the change.
 
-Mail vendors for --vendor are ` + strings.Join(agent.Vendors(), " and ") + `: see docs/vendors.md.
+Mail vendors for --vendor are ` + strings.Join(mailvendor.Names(), " and ") + `: see docs/vendors.md.
 
 A pool's addresses are in the SPF records of all its domains. So anyone who has a domain in the pool may send from
 these addresses. If they are for some tenants only, name these with --tenants. Other domains that are in the pool

@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"authd/api"
-	"authd/internal/agent"
 	"authd/internal/cmdenv"
+	"authd/internal/mailvendor"
 )
 
 // setVendor has a pool send through a mail vendor. Mail of the pool's other senders would fail SPF without their mechanisms, and
@@ -19,7 +19,7 @@ func (c *poolSetCmd) setVendor(p *api.PoolSpec) error {
 		return nil
 	}
 	spf, mx := p.SPF, p.MX
-	if err := agent.SetVendor(p, c.Vendor, c.Region); err != nil {
+	if err := mailvendor.ConfigurePool(p, c.Vendor, c.Region); err != nil {
 		return cmdenv.Usagef("%v", err)
 	}
 	spf = slices.DeleteFunc(slices.Clone(spf), func(one string) bool { return c.SPF != nil || slices.Contains(p.SPF, one) })

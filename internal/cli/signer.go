@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/agent"
+	"authd/internal/mailvendor"
 )
 
 // signerCmd is `authd signer`.
@@ -179,7 +179,7 @@ func (c *signerForgetCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	if slices.ContainsFunc(list.Vendors, func(v api.Vendor) bool { return v.Name == c.Name && agent.HasOwnKeys(v.Account.Kind) }) {
+	if slices.ContainsFunc(list.Vendors, func(v api.Vendor) bool { return v.Name == c.Name && mailvendor.HasOwnKeys(v.Account.Kind) }) {
 		count, err := s.leaveDomains(c.Name, cmp.Or(c.Reason, "the mail vendor "+c.Name+" is forgotten"))
 		if err != nil {
 			return err

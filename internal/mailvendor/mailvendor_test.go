@@ -1,4 +1,4 @@
-package agent
+package mailvendor
 
 import (
 	"strings"
@@ -11,7 +11,7 @@ func TestPoolsNeedAVendorAndARegionThatExist(t *testing.T) {
 	for at, want := range map[[2]string]string{
 		{"ses", "eu"}: "--region", {"ses", ""}: "--region", {"mailgun", "eu-central-1"}: "--region", {"postmark", "eu"}: "no regions", {"other", "eu"}: "want mailgun, postmark, ses or none",
 	} {
-		if err := SetVendor(new(api.PoolSpec), at[0], at[1]); err == nil || !strings.Contains(err.Error(), want) {
+		if err := ConfigurePool(new(api.PoolSpec), at[0], at[1]); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v: %v, want %s", at, err, want)
 		}
 	}

@@ -1,0 +1,83 @@
+// Package mailvendor lists the mail vendors that authd supports and the pool settings that each
+// one needs. It does not call their APIs; package connector does.
+package mailvendor
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"authd/api"
+)
+
+// emergencyWait is how long a stolen key stays valid while the vendor lacks its successor. After an
+// emergency for 10,000 domains, a vendor that allows one call per second needs six hours to confirm
+// all new keys.
+const emergencyWait = "12h"
+
+var vendors = map[string]struct {
+	// configure sets the SPF record and bounce hosts for an account in a region.
+	configure func(p *api.PoolSpec, region string) error
+	ownKeys   bool
+}{
+	"ses":      {configure: sesPool},
+	"mailgun":  {configure: mailgunPool},
+	"postmark": {configure: postmarkPool, ownKeys: true},
+}
+
+// Names returns the names of the supported vendors in sorted order.
+func Names() []string { return slices.Sorted(maps.Keys(vendors)) }
+
+// HasOwnKeys reports whether a vendor signs with its own keys, which authd only publishes.
+func HasOwnKeys(name string) bool { return vendors[name].ownKeys }
+
+// ConfigurePool changes p to send through the named vendor, with an account in region.
+// To the nodes, the result is an ordinary set of pool settings.
+func ConfigurePool(p *api.PoolSpec, name, region string) error {
+	vendor, ok := vendors[name]
+	if !ok {
+		return fmt.Errorf("--vendor: %q: want %s or none", name, strings.Join(Names(), ", "))
+	}
+	p.Vendor, p.OwnFrom = name, false
+	if err := vendor.configure(p, region); err != nil {
+		return fmt.Errorf("--region: %w", err)
+	}
+	p.SPFAll, p.DKIM.Algorithms, p.DKIM.EmergencyWait = "~all", []string{"rsa2048"}, emergencyWait
+	return nil
+}
+
+// awsRegion is the form of a region's name, such as eu-central-1 or us-gov-west-1.
+var awsRegion = regexp.MustCompile(`^[a-z]{2}(-[a-z]+)+-[0-9]$`)
+
+const sesBounces, sesHosts = "feedback-smtp.", ".amazonses.com."
+
+func sesPool(p *api.PoolSpec, region string) error {
+	if !awsRegion.MatchString(region) {
+		return fmt.Errorf("%q: want the region of your SES account, such as eu-central-1", region)
+	}
+	p.OwnFrom, p.SPF = true, []string{"include:amazonses.com"}
+	p.MX = []api.MX{{Preference: 10, Host: sesBounces + region + sesHosts}}
+	return nil
+}
+
+func mailgunPool(p *api.PoolSpec, region string) error {
+	suffix, ok := map[string]string{"us": ".mailgun.org.", "eu": ".eu.mailgun.org."}[region]
+	if !ok {
+		return fmt.Errorf("%q: want us or eu, where your domains at Mailgun are", region)
+	}
+	p.SPF = []string{"include:mailgun.org"}
+	p.MX = []api.MX{{Preference: 10, Host: "mxa" + suffix}, {Preference: 10, Host: "mxb" + suffix}}
+	return nil
+}
+
+// postmarkPool sets nothing: Postmark uses bounce hosts of its own, and its SPF records are there.
+func postmarkPool(p *api.PoolSpec, region string) error {
+	if region != "" {
+		return errors.New("no regions exist at Postmark: leave it out")
+	}
+	p.SPF, p.MX, p.OwnFrom = nil, nil, true
+	return nil
+}
