@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"authd/api"
+	"authd/internal/keyclient"
 )
 
 // Options are the flags of the command.
@@ -44,7 +45,7 @@ func Run(ctx context.Context, o Options) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", o.Config, err)
 	}
-	defer a.nodes.close()
+	defer a.nodes.Close()
 	if o.Once {
 		return a.once(ctx)
 	}
@@ -57,11 +58,11 @@ func Run(ctx context.Context, o Options) error {
 	}
 	if a.documents != nil {
 		following.Go(func() {
-			a.nodes.follow(ctx, "", a.logger, a.documents.update, func(context.Context) error { return nil })
+			a.nodes.Follow(ctx, "", a.logger, a.documents.update, func(context.Context) error { return nil })
 		})
 	}
 	for _, f := range a.files {
-		following.Go(func() { f.nodes.follow(ctx, f.state.Next, a.logger.With("directory", f.Dir), f.takeGathered, f.alone) })
+		following.Go(func() { f.nodes.Follow(ctx, f.state.Next, a.logger.With("directory", f.Dir), f.takeGathered, f.alone) })
 	}
 	for _, q := range a.vendors {
 		following.Go(func() {
@@ -69,7 +70,7 @@ func Run(ctx context.Context, o Options) error {
 			q.tellStopped(context.WithoutCancel(ctx))
 		})
 		following.Go(func() {
-			q.nodes.follow(ctx, "", q.logger, q.take, func(context.Context) error { return nil })
+			q.nodes.Follow(ctx, "", q.logger, q.take, func(context.Context) error { return nil })
 		})
 	}
 	return a.serve(ctx, c)
@@ -77,7 +78,7 @@ func Run(ctx context.Context, o Options) error {
 
 // agent is everything that runs.
 type agent struct {
-	nodes     *nodes
+	nodes     *keyclient.Nodes
 	documents *documents // nil: the mail server only reads files
 	endpoint  *endpoint
 	files     []*files
@@ -91,18 +92,18 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 		return nil, err
 	}
 	a := &agent{logger: logger}
-	if a.nodes, err = newNodes(client, logger); err != nil {
+	if a.nodes, err = keyclient.NewNodes(client, logger); err != nil {
 		return nil, err
 	}
 	for _, o := range c.Outputs {
 		named := client
-		named.Signer = o.Name
 		if o.TokenFile != "" {
-			if named.Token, err = readToken(o.TokenFile); err != nil {
+			if named, err = c.clientWith(o.TokenFile); err != nil {
 				return nil, fmt.Errorf("output: %w", err)
 			}
 		}
-		nodes, err := newNodes(named, logger)
+		named.Signer = o.Name
+		nodes, err := keyclient.NewNodes(named, logger)
 		if err != nil {
 			return nil, err
 		}
@@ -156,11 +157,11 @@ func (c *config) openAhead(client api.Config, logger *slog.Logger) (*ahead, erro
 	if err != nil {
 		return nil, fmt.Errorf("ahead: the machine has no name: %w", err)
 	}
-	if !isFileName(host) {
+	if !keyclient.IsFileName(host) {
 		return nil, fmt.Errorf("ahead: authd cannot use the machine's name %q: want letters, digits, dots, hyphens and underscores, or write ahead = false", host)
 	}
 	client.Signer = host + aheadName
-	nodes, err := newNodes(client, logger)
+	nodes, err := keyclient.NewNodes(client, logger)
 	if err != nil {
 		return nil, err
 	}

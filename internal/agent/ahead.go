@@ -16,6 +16,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/fairqueue"
+	"authd/internal/keyclient"
 )
 
 // ahead has the keys of all customers before the mail server asks for them. So a customer's first mail is signed also while no
@@ -25,14 +26,14 @@ import (
 // signs with none of them. If the mail server asks for a key, the agent asks the nodes as usual. It gives a key from here
 // only if none of them answers.
 type ahead struct {
-	nodes  *nodes // with the name
+	nodes  *keyclient.Nodes // with the name
 	cache  *cache
 	logger *slog.Logger
 	now    func() time.Time
 
 	mu  sync.Mutex // guards what follows
 	all map[query]*document
-	// due are the documents to fetch, each with its keys as keysNamed has them.
+	// due are the documents to fetch, each with its keys as keyclient.FeedFingerprint has them.
 	due map[query]string
 	// refused are names of suspended tenants. No key of a name above signs for them.
 	refused map[query]bool
@@ -54,7 +55,7 @@ const (
 	aheadBatch = 100
 )
 
-func newAhead(n *nodes, c *cache, logger *slog.Logger) (*ahead, error) {
+func newAhead(n *keyclient.Nodes, c *cache, logger *slog.Logger) (*ahead, error) {
 	a := &ahead{
 		nodes: n, cache: c, logger: logger, now: time.Now, all: map[query]*document{}, due: map[query]string{}, refused: map[query]bool{}, places: fairqueue.NewRoom(maxDocuments),
 		unused: map[string]bool{}, news: make(chan struct{}, 1),
@@ -97,8 +98,8 @@ func (a *ahead) update(part api.SigningChanges) {
 				a.refused[q] = true
 			}
 		case !there && !a.places.Take(of, 1):
-		case have == nil || have.keys != keysNamed(item):
-			a.due[q] = keysNamed(item)
+		case have == nil || have.keys != keyclient.FeedFingerprint(item):
+			a.due[q] = keyclient.FeedFingerprint(item)
 		}
 	}
 	if part.Complete && !a.whole {
@@ -152,10 +153,13 @@ func (a *ahead) get(q query, news time.Time) (found *document) {
 	return found
 }
 
+// aheadInterval is the pause between rounds that fetched nothing.
+const aheadInterval = time.Second
+
 // run fetches what is due, until ctx ends.
 func (a *ahead) run(ctx context.Context) {
 	for {
-		pause := again
+		pause := aheadInterval
 		if a.fetch(ctx) {
 			pause = 0
 		}
@@ -195,10 +199,10 @@ func (a *ahead) fetch(ctx context.Context) bool {
 				return nil
 			}
 			at := a.now()
-			signing, err := a.nodes.signing(ctx, q)
+			signing, err := a.nodes.Signing(ctx, q.Tenant, q.From)
 			if err != nil {
 				failed.Store(!api.HasStatus(err, http.StatusNotFound))
-			} else if keysGiven(signing) == want {
+			} else if keyclient.KeysFingerprint(signing) == want {
 				a.keep(q, signing, at)
 			}
 			return nil
@@ -245,10 +249,10 @@ func (a *ahead) reportUnused(ctx context.Context) bool {
 		return true
 	}
 	var in api.KeysInUse
-	for _, domain := range domains[:min(len(domains), maxReportItems)] {
+	for _, domain := range domains[:min(len(domains), keyclient.MaxReportItems)] {
 		in.Items = append(in.Items, api.DomainInUse{Domain: domain, Selectors: []string{}})
 	}
-	if err := a.nodes.report(ctx, in); err != nil {
+	if err := a.nodes.Report(ctx, in); err != nil {
 		return false
 	}
 	a.mu.Lock()

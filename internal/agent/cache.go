@@ -1,22 +1,16 @@
 package agent
 
 import (
-	"crypto/aes"
-	"crypto/cipher"
-	"crypto/hmac"
-	"crypto/rand"
-	"crypto/sha256"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"log/slog"
-	"os"
-	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"time"
+
+	"authd/internal/keyclient"
 )
 
 // cache keeps documents on disk, so that a new agent has them while no node answers. Each is a file that is encrypted
@@ -25,21 +19,16 @@ import (
 // Whoever has the files without the key can do nothing with them. Whoever can write them can only make the agent forget
 // a document, or give one that is at most hold old.
 type cache struct {
-	disk   *disk
-	key    []byte
-	sealed cipher.AEAD
+	disk   *keyclient.Dir
+	sealer *keyclient.Sealer
 	logger *slog.Logger
 	failed atomic.Bool // the last write; each change is logged once
 }
 
 const (
-	cacheKeyBytes = 32
-	cacheSuffix   = ".sealed"
-	newsName      = "news"
+	cacheSuffix = ".sealed"
+	newsName    = "news"
 )
-
-// ownDisk has files for the agent alone. After a power failure, some may be missing.
-func ownDisk(dir string) *disk { return &disk{dir: dir, mode: 0o600, uid: -1, gid: -1} }
 
 // cached is a document in its file.
 type cached struct {
@@ -59,42 +48,11 @@ func openCache(dir, keyFile string, logger *slog.Logger) (*cache, error) {
 	if dir == "" {
 		return nil, nil
 	}
-	key, err := cacheKey(keyFile)
+	sealer, err := keyclient.OpenSealer(keyFile)
 	if err != nil {
 		return nil, fmt.Errorf("opening cache_key_file: %w", err)
 	}
-	block, err := aes.NewCipher(key)
-	if err != nil {
-		return nil, fmt.Errorf("opening cache_key_file: %w", err)
-	}
-	sealed, err := cipher.NewGCMWithRandomNonce(block)
-	if err != nil {
-		return nil, fmt.Errorf("opening cache_key_file: %w", err)
-	}
-	return &cache{disk: ownDisk(dir), key: key, sealed: sealed, logger: logger}, nil
-}
-
-// cacheKey reads the key, or makes one.
-func cacheKey(path string) ([]byte, error) {
-	text, err := os.ReadFile(path)
-	if err == nil {
-		key, err := hex.DecodeString(strings.TrimSpace(string(text)))
-		if err != nil || len(key) != cacheKeyBytes {
-			return nil, fmt.Errorf("%s must have %d hexadecimal digits and nothing else; delete it, and the agent makes a new one", path, 2*cacheKeyBytes)
-		}
-		return key, nil
-	}
-	if !errors.Is(err, fs.ErrNotExist) {
-		return nil, err
-	}
-	key := make([]byte, cacheKeyBytes)
-	if _, err := rand.Read(key); err != nil {
-		return nil, err
-	}
-	if err := ownDisk(filepath.Dir(path)).replace(filepath.Base(path), []byte(hex.EncodeToString(key)+"\n")); err != nil {
-		return nil, err
-	}
-	return key, nil
+	return &cache{disk: keyclient.PrivateDir(dir), sealer: sealer, logger: logger}, nil
 }
 
 // load gives the documents that can be opened. Others are of an earlier key, and are removed.
@@ -102,7 +60,7 @@ func (c *cache) load() (all []*document, err error) {
 	if c == nil {
 		return nil, nil
 	}
-	root, err := c.disk.open()
+	root, err := c.disk.Open()
 	if err != nil {
 		return nil, fmt.Errorf("reading cache: %w", err)
 	}
@@ -164,37 +122,26 @@ func (c *cache) remove(q query) {
 	if c == nil {
 		return
 	}
-	if err := c.disk.remove(c.name(q)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := c.disk.Remove(c.name(q)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		c.noteWrite(err)
 	}
 }
 
 // name is the file of a document.
 func (c *cache) name(q query) string {
-	h := hmac.New(sha256.New, c.key)
-	h.Write([]byte(q.Tenant + "\n" + q.From))
-	return hex.EncodeToString(h.Sum(nil)) + cacheSuffix
+	return c.sealer.Hash(q.Tenant+"\n"+q.From) + cacheSuffix
 }
 
 func (c *cache) write(name string, v any) {
 	text, err := json.Marshal(v)
 	if err == nil {
-		err = c.disk.replace(name, c.seal(name, text))
+		err = c.disk.Replace(name, c.sealer.Seal(name, text))
 	}
 	c.noteWrite(err)
 }
 
-// seal encrypts a text for one name. It counts only there, so nobody can give one domain the keys of another.
-func (c *cache) seal(name string, text []byte) []byte {
-	return c.sealed.Seal(nil, nil, text, []byte(name))
-}
-
-func (c *cache) unseal(name string, text []byte) ([]byte, error) {
-	return c.sealed.Open(nil, nil, text, []byte(name))
-}
-
 func (c *cache) open(name string, into any) error {
-	root, err := c.disk.open()
+	root, err := c.disk.Open()
 	if err != nil {
 		return err
 	}
@@ -203,7 +150,7 @@ func (c *cache) open(name string, into any) error {
 	if err != nil {
 		return err
 	}
-	plain, err := c.unseal(name, text)
+	plain, err := c.sealer.Open(name, text)
 	if err != nil {
 		return err
 	}

@@ -9,22 +9,13 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"time"
 
 	"authd/api"
+	"authd/internal/keyclient"
 )
 
-// Trouble is something that Check found, for a person.
-type Trouble struct {
-	About string // a key of the file, or the address of a node
-	Err   error
-}
-
-// maxShown bounds the domains that Check shows.
-const maxShown = 20
-
 // Check asks each node, and writes what the agent would give and write. It changes nothing.
-func Check(ctx context.Context, o Options, to io.Writer) ([]Trouble, error) {
+func Check(ctx context.Context, o Options, to io.Writer) ([]keyclient.Problem, error) {
 	c, err := loadConfig(o.Config)
 	if err != nil {
 		return nil, err
@@ -36,7 +27,7 @@ func Check(ctx context.Context, o Options, to io.Writer) ([]Trouble, error) {
 	if _, err := c.clientToken(); err != nil {
 		return nil, fmt.Errorf("%s: %w", o.Config, err)
 	}
-	var all []Trouble
+	var all []keyclient.Problem
 	for i := range c.Outputs {
 		o := &c.Outputs[i]
 		about, wrong := o.Name, []error(nil)
@@ -48,14 +39,14 @@ func Check(ctx context.Context, o Options, to io.Writer) ([]Trouble, error) {
 		}
 		for _, err := range wrong {
 			if err != nil {
-				all = append(all, Trouble{"output " + about, err})
+				all = append(all, keyclient.Problem{About: "output " + about, Err: err})
 			}
 		}
 	}
 	var domains []api.SignedFrom // of the agent's own token
 	if !c.ownTokens() {
-		var troubles []Trouble
-		if domains, troubles, err = askAll(ctx, client, o.Logger, to); err != nil {
+		var troubles []keyclient.Problem
+		if domains, troubles, err = keyclient.Probe(ctx, client, o.Logger, to); err != nil {
 			return all, err
 		}
 		all = append(all, troubles...)
@@ -69,85 +60,46 @@ func Check(ctx context.Context, o Options, to io.Writer) ([]Trouble, error) {
 	}
 	for i := range c.Outputs {
 		if out := &c.Outputs[i]; out.atVendor() {
-			troubles, err := out.checkDomains(ctx, client, domains, o.Logger, to)
+			troubles, err := out.checkDomains(ctx, c, domains, o.Logger, to)
 			if all = append(all, troubles...); err != nil {
 				return all, err
 			}
 		}
 	}
-	if len(c.Outputs)+len(c.Milter.Listen) > 0 && slices.ContainsFunc(domains, ofTenant) {
-		all = append(all, Trouble{"token_file", errNoSender})
+	if len(c.Outputs)+len(c.Milter.Listen) > 0 && keyclient.NeedsSender(domains) {
+		all = append(all, keyclient.Problem{About: "token_file", Err: keyclient.ErrNoSender})
 	}
 	return all, nil
 }
 
-func ofTenant(d api.SignedFrom) bool { return d.Tenant != "" }
-
 // checkDomains says how the domains stand at a mail vendor. They are those of the vendor's own token, if it has one.
-func (o *output) checkDomains(ctx context.Context, client api.Config, domains []api.SignedFrom, logger *slog.Logger, to io.Writer) (all []Trouble, err error) {
+func (o *output) checkDomains(ctx context.Context, c *config, domains []api.SignedFrom, logger *slog.Logger, to io.Writer) (all []keyclient.Problem, err error) {
 	about := "output " + o.Name
 	if o.TokenFile != "" {
-		client.Signer = o.Name // otherwise authd takes the check for a mail server
-		if client.Token, err = readToken(o.TokenFile); err != nil {
-			return []Trouble{{about, err}}, nil
+		client, err := c.clientWith(o.TokenFile)
+		if err != nil {
+			return []keyclient.Problem{{About: about, Err: err}}, nil
 		}
-		if domains, all, err = askAll(ctx, client, logger, to); err != nil {
+		client.Signer = o.Name // otherwise authd takes the check for a mail server
+		if domains, all, err = keyclient.Probe(ctx, client, logger, to); err != nil {
 			return all, err
 		}
-		if slices.ContainsFunc(domains, ofTenant) {
-			all = append(all, Trouble{about + ": token_file", errNoSender})
+		if keyclient.NeedsSender(domains) {
+			all = append(all, keyclient.Problem{About: about + ": token_file", Err: keyclient.ErrNoSender})
 		}
 	}
 	for _, err := range untakenKeys(o.Format, domains) {
-		all = append(all, Trouble{about, err})
+		all = append(all, keyclient.Problem{About: about, Err: err})
 	}
 	return all, o.showVendor(to, domains)
-}
-
-// askAll asks each node for the domains of a token.
-func askAll(ctx context.Context, client api.Config, logger *slog.Logger, to io.Writer) (domains []api.SignedFrom, all []Trouble, err error) {
-	nodes, err := newNodes(client, logger)
-	if err != nil {
-		return nil, nil, err
-	}
-	defer nodes.close()
-	for _, n := range nodes.all {
-		began := time.Now()
-		list, err := list(ctx, n.api)
-		if err != nil {
-			all = append(all, Trouble{n.address, err})
-			continue
-		}
-		domains = list
-		if _, err := fmt.Fprintf(to, "%s answers in %s: %d From: domains\n", n.address, time.Since(began).Round(time.Millisecond), len(list)); err != nil {
-			return domains, all, err
-		}
-	}
-	return domains, all, nil
-}
-
-// list reads all From: domains from one node.
-func list(ctx context.Context, c *api.Client) (all []api.SignedFrom, err error) {
-	for after := ""; ; {
-		one, cancel := context.WithTimeout(ctx, newsLimit)
-		part, err := c.SigningChangesAfter(one, after, 0)
-		cancel()
-		if err != nil {
-			return nil, err
-		}
-		if all = append(all, part.Items...); part.Complete {
-			return all, nil
-		}
-		after = part.Next
-	}
 }
 
 // show writes which keys sign for which domain, and where the mail server finds them.
 func show(to io.Writer, c *config, domains []api.SignedFrom) error {
 	var b strings.Builder
 	for i, d := range domains {
-		if i == maxShown {
-			fmt.Fprintf(&b, "  and %d more\n", len(domains)-maxShown)
+		if i == keyclient.MaxShown {
+			fmt.Fprintf(&b, "  and %d more\n", len(domains)-keyclient.MaxShown)
 			break
 		}
 		names := make([]string, len(d.Selectors))
@@ -191,7 +143,7 @@ func (o *output) try() error {
 
 // showVendor writes which of the domains that authd has are not ready at a mail vendor.
 func (o *output) showVendor(to io.Writer, domains []api.SignedFrom) error {
-	all, err := (&vendorDisk{disk: ownDisk(o.Dir)}).load()
+	all, err := (&vendorDisk{disk: keyclient.PrivateDir(o.Dir)}).load()
 	if err != nil {
 		return err
 	}
@@ -208,7 +160,7 @@ func (o *output) showVendor(to io.Writer, domains []api.SignedFrom) error {
 		if d.ready() {
 			ready++
 		}
-		if d.Reason != "" && shown < maxShown {
+		if d.Reason != "" && shown < keyclient.MaxShown {
 			shown++
 			fmt.Fprintf(&b, "  %s: %s\n", name, d.Reason)
 		}

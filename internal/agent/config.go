@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
-	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
@@ -13,6 +12,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/internal/keyclient"
 	"authd/internal/mailvendor"
 	"authd/internal/tomlfile"
 )
@@ -32,9 +32,6 @@ type config struct {
 	Outputs         []output          `toml:"output"`
 }
 
-// secretBytes bounds a file with a token.
-const secretBytes = 4 << 10
-
 // loadConfig reads and checks the file.
 func loadConfig(path string) (*config, error) {
 	text, err := tomlfile.Read(path)
@@ -45,21 +42,12 @@ func loadConfig(path string) (*config, error) {
 	if err := tomlfile.Parse(path, text, c); err != nil {
 		return nil, err
 	}
-	dir, err := filepath.Abs(filepath.Dir(path))
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", path, err)
-	}
-	for _, p := range []*string{&c.CA, &c.TokenFile, &c.ClientTokenFile, &c.Cache, &c.CacheKeyFile} {
-		if *p != "" && !filepath.IsAbs(*p) {
-			*p = filepath.Join(dir, *p)
-		}
-	}
+	paths := []*string{&c.CA, &c.TokenFile, &c.ClientTokenFile, &c.Cache, &c.CacheKeyFile}
 	for i := range c.Outputs {
-		for _, p := range []*string{&c.Outputs[i].Dir, &c.Outputs[i].TokenFile, &c.Outputs[i].AccountKeyFile} {
-			if *p != "" && !filepath.IsAbs(*p) {
-				*p = filepath.Join(dir, *p)
-			}
-		}
+		paths = append(paths, &c.Outputs[i].Dir, &c.Outputs[i].TokenFile, &c.Outputs[i].AccountKeyFile)
+	}
+	if err := keyclient.ResolvePaths(path, paths...); err != nil {
+		return nil, err
 	}
 	if err := c.check(); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
@@ -74,13 +62,8 @@ func (c *config) ownTokens() bool {
 
 // check refuses what cannot work, by key.
 func (c *config) check() error {
-	if len(c.Nodes) == 0 {
-		return fmt.Errorf("nodes: missing: want the addresses of the nodes' APIs, such as https://192.0.2.11:8301")
-	}
-	for _, n := range c.Nodes {
-		if err := checkNode(n); err != nil {
-			return fmt.Errorf("nodes: %w", err)
-		}
+	if err := keyclient.CheckNodes(c.Nodes); err != nil {
+		return err
 	}
 	for _, l := range c.Listen {
 		if err := checkListen(l, "127.0.0.1:8200", "replies have private keys"); err != nil {
@@ -131,18 +114,6 @@ func (c *config) check() error {
 	return nil
 }
 
-// checkNode refuses addresses to which the token would travel in the clear.
-func checkNode(address string) error {
-	u, err := url.Parse(address)
-	if err != nil || !strings.HasPrefix(address, "http://") {
-		return nil // api.NewClient knows the other mistakes
-	}
-	if ip, err := netip.ParseAddr(u.Hostname()); u.Hostname() != "localhost" && (err != nil || !ip.IsLoopback()) {
-		return fmt.Errorf("%s: anyone on the network path could read the keys: write https://", address)
-	}
-	return nil
-}
-
 // checkListen refuses addresses that other machines can reach, and says what would happen.
 func checkListen(address, example, harm string) error {
 	if path, ok := strings.CutPrefix(address, "unix:"); ok {
@@ -163,44 +134,14 @@ func checkListen(address, example, harm string) error {
 
 // client is how the agent speaks to the nodes.
 func (c *config) client() (api.Config, error) {
-	out := api.Config{Nodes: c.Nodes, UserAgent: "authd-agent"}
-	if c.TokenFile != "" {
-		var err error
-		if out.Token, err = readToken(c.TokenFile); err != nil {
-			return out, err
-		}
-	} else if !c.onlySockets() && !c.ownTokens() {
-		return out, fmt.Errorf("token_file: missing: want a file with a token, as authd token create --scope signer --save FILE makes it")
+	if c.TokenFile == "" && c.ownTokens() {
+		return c.clientWith(c.Outputs[0].TokenFile)
 	}
-	if c.CA != "" {
-		text, err := os.ReadFile(c.CA)
-		if err != nil {
-			return out, fmt.Errorf("ca: %w", err)
-		}
-		out.CA = text
-	}
-	return out, nil
+	return c.clientWith(c.TokenFile)
 }
 
-// readToken reads an access token of authd's.
-func readToken(path string) (string, error) {
-	token, err := readSecret(path)
-	if err != nil {
-		return "", fmt.Errorf("token_file: %w", err)
-	}
-	if !strings.HasPrefix(token, "authd_") || strings.ContainsAny(token, " \t\r\n") {
-		return "", fmt.Errorf("token_file: %s must have one token and nothing else: authd token create --scope signer --save FILE makes such a file", path)
-	}
-	return token, nil
-}
-
-func (c *config) onlySockets() bool {
-	for _, n := range c.Nodes {
-		if !strings.HasPrefix(n, "unix:") {
-			return false
-		}
-	}
-	return true
+func (c *config) clientWith(tokenFile string) (api.Config, error) {
+	return keyclient.ClientConfig(c.Nodes, c.CA, tokenFile, "authd-agent")
 }
 
 // clientToken is the hash of what the mail server must send; nil: nothing.
@@ -208,7 +149,7 @@ func (c *config) clientToken() ([]byte, error) {
 	if c.ClientTokenFile == "" {
 		return nil, nil
 	}
-	text, err := readSecret(c.ClientTokenFile)
+	text, err := keyclient.ReadSecret(c.ClientTokenFile)
 	if err != nil {
 		return nil, fmt.Errorf("client_token_file: %w", err)
 	}
@@ -217,22 +158,6 @@ func (c *config) clientToken() ([]byte, error) {
 	}
 	sum := sha256.Sum256([]byte(text))
 	return sum[:], nil
-}
-
-// readSecret reads a file that not everybody on the machine may read.
-func readSecret(path string) (string, error) {
-	info, err := os.Stat(path)
-	if err != nil {
-		return "", err
-	}
-	if info.Mode().IsRegular() && info.Mode().Perm()&0o007 != 0 {
-		return "", fmt.Errorf("everybody on this machine can use %s: chmod o= %s", path, path)
-	}
-	if info.Size() > secretBytes {
-		return "", fmt.Errorf("%s has %d bytes, more than %d", path, info.Size(), secretBytes)
-	}
-	text, err := os.ReadFile(path)
-	return strings.TrimSpace(string(text)), err
 }
 
 // listen opens an address. A socket is for the agent's own user and group.

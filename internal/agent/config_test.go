@@ -76,7 +76,7 @@ func TestTokensThatOthersCanReadAreRefused(t *testing.T) {
 	if _, err := c.client(); err == nil || !strings.Contains(err.Error(), "token_file: missing") {
 		t.Errorf("without a token: %v", err)
 	}
-	c.Outputs = []output{{Format: "postmark", TokenFile: "postmark.token"}}
+	c.Outputs = []output{{Format: "postmark", TokenFile: file}}
 	if _, err := c.client(); err != nil {
 		t.Errorf("the only output has a token of its own: %v", err)
 	}

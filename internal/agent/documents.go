@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/internal/keyclient"
 )
 
 const (
@@ -46,7 +47,7 @@ type document struct {
 	keyless bool
 	// domain is the customer's domain that signs.
 	domain string
-	keys   string // as keysGiven has them
+	keys   string // as keyclient.KeysFingerprint has them
 	// dkimKeys reads the keys in body.
 	dkimKeys func() ([]dkimKey, error)
 	// followed says that the agent hears of changes of these keys. So the document is as good as the last news.
@@ -59,7 +60,7 @@ func newDocument(q query, s api.Signing, at time.Time) (*document, error) {
 	if err != nil {
 		return nil, fmt.Errorf("encoding the keys for %s: %w", q.From, err)
 	}
-	d := &document{query: q, body: body, at: at, hold: time.Duration(s.HoldSeconds) * time.Second, signs: len(s.Selectors) > 0, keyless: len(s.Selectors) > 0 && s.Selectors[0].Key == "", domain: s.Domain, keys: keysGiven(s), dkimKeys: keysOnce(body)}
+	d := &document{query: q, body: body, at: at, hold: time.Duration(s.HoldSeconds) * time.Second, signs: len(s.Selectors) > 0, keyless: len(s.Selectors) > 0 && s.Selectors[0].Key == "", domain: s.Domain, keys: keyclient.KeysFingerprint(s), dkimKeys: keysOnce(body)}
 	if d.hold <= 0 {
 		d.hold = maxHold
 	}
@@ -69,7 +70,7 @@ func newDocument(q query, s api.Signing, at time.Time) (*document, error) {
 
 // documents are those that the mail server asked for. They are asked for again when they may have changed.
 type documents struct {
-	nodes  *nodes
+	nodes  *keyclient.Nodes
 	ahead  *ahead // has those that it did not ask for; nil: the configuration does not want them
 	cache  *cache
 	logger *slog.Logger
@@ -86,7 +87,7 @@ type documents struct {
 }
 
 // newDocuments begins with what the cache has.
-func newDocuments(n *nodes, c *cache, hold time.Duration, logger *slog.Logger) (*documents, error) {
+func newDocuments(n *keyclient.Nodes, c *cache, hold time.Duration, logger *slog.Logger) (*documents, error) {
 	d := &documents{nodes: n, cache: c, hold: hold, logger: logger, now: time.Now, all: map[query]*document{}, flights: map[query]*flight{}}
 	kept, err := c.load()
 	if err != nil {
@@ -134,7 +135,7 @@ func (d *documents) get(ctx context.Context, q query) (*document, time.Duration,
 	}
 	usable := have != nil && d.usable(have, now, news)
 	waiting := d.fetch(q)
-	if usable && d.nodes.silent() {
+	if usable && d.nodes.Silent() {
 		return have, have.age(now, news), nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, waitTime)
@@ -144,7 +145,7 @@ func (d *documents) get(ctx context.Context, q query) (*document, time.Duration,
 		if waiting.err == nil {
 			return waiting.got, 0, nil
 		}
-		if api.HasStatus(waiting.err, http.StatusNotFound) || !usable && refused(waiting.err) {
+		if api.HasStatus(waiting.err, http.StatusNotFound) || !usable && keyclient.IsRefused(waiting.err) {
 			return nil, 0, waiting.err
 		}
 	case <-ctx.Done():
@@ -187,7 +188,7 @@ func (d *documents) fly(q query, f *flight) {
 	defer close(f.done)
 	for {
 		at := d.now()
-		signing, err := d.nodes.signing(context.Background(), q)
+		signing, err := d.nodes.Signing(context.Background(), q.Tenant, q.From)
 		var got *document
 		if err == nil {
 			got, err = newDocument(q, signing, at)

@@ -24,6 +24,7 @@ import (
 	"golang.org/x/net/idna"
 
 	"authd/api"
+	"authd/internal/keyclient"
 )
 
 // endpoint answers the mail server, in the form of HashiCorp Vault's KV versions 1 and 2. Documents and errors are
@@ -179,7 +180,7 @@ func (e *endpoint) selector(r *http.Request, d *document, selector string) ([]by
 			return json.Marshal(api.KeyDocument{SigningKey: k, Stage: "active"})
 		}
 	}
-	k, err := ask(r.Context(), e.documents.nodes, answerTime, func(ctx context.Context, c *api.Client) (api.KeyDocument, error) {
+	k, err := keyclient.Ask(r.Context(), e.documents.nodes, keyclient.RequestTimeout, func(ctx context.Context, c *api.Client) (api.KeyDocument, error) {
 		return c.SigningKey(ctx, d.From, selector)
 	})
 	if err != nil {
@@ -214,8 +215,8 @@ var errKeyless = errors.New("the token of this agent was made with --keys nodes,
 func (e *endpoint) fail(w http.ResponseWriter, err error) {
 	p, ok := errors.AsType[*api.Problem](err)
 	switch {
-	case ok && refused(err):
-		if isDenied(err) { // the token is not valid, so mail waits here as if no node answered
+	case ok && keyclient.IsRefused(err):
+		if keyclient.IsDenied(err) { // the token is not valid, so mail waits here as if no node answered
 			e.refused.Add(1)
 		}
 		if p.Detail == "" {

@@ -8,18 +8,20 @@ import (
 	"path/filepath"
 
 	"authd/api"
+	"authd/internal/keyclient"
 )
 
 // Export writes the private keys that sign now into an empty directory, with the tables of OpenDKIM, and says for how many From:
 // domains. authd hears that nobody signs with these copies. Otherwise an emergency would wait for a mail server that is not there.
 func Export(ctx context.Context, c api.Config, dir string) (domains int, err error) {
 	c.Signer = "authd-export"
-	n, err := newNodes(c, slog.New(slog.DiscardHandler))
+	logger := slog.New(slog.DiscardHandler)
+	n, err := keyclient.NewNodes(c, logger)
 	if err != nil {
 		return 0, err
 	}
-	defer n.close()
-	f, err := newFiles(output{Format: "opendkim", Dir: dir}, 0, n, n.logger)
+	defer n.Close()
+	f, err := newFiles(output{Format: "opendkim", Dir: dir}, 0, n, logger)
 	if err != nil {
 		return 0, err
 	}
@@ -27,7 +29,7 @@ func Export(ctx context.Context, c api.Config, dir string) (domains int, err err
 		for i := range in.Items {
 			in.Items[i].Selectors = []string{}
 		}
-		return n.report(ctx, in)
+		return n.Report(ctx, in)
 	}
 	if err := f.once(ctx); err != nil {
 		return 0, err

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/internal/keyclient"
 	"authd/keys"
 )
 
@@ -149,7 +150,7 @@ var begin = time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
 func start(t testing.TB, c *cluster, k *cache) *started {
 	t.Helper()
 	logger := slog.New(slog.DiscardHandler)
-	n, err := newNodes(api.Config{Nodes: []string{"http://one", "http://two"}, Transport: c}, logger)
+	n, err := keyclient.NewNodes(api.Config{Nodes: []string{"http://one", "http://two"}, Transport: c}, logger)
 	if err != nil {
 		t.Fatal(err)
 	}

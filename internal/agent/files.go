@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"authd/api"
+	"authd/internal/keyclient"
 )
 
 // files are the keys and tables of a mail server that reads files. At each moment a mail server can start with them:
@@ -34,8 +35,8 @@ import (
 type files struct {
 	output
 	hold   time.Duration // for how long keys stay in the tables while no node names them
-	nodes  *nodes
-	disk   *disk
+	nodes  *keyclient.Nodes
+	disk   *keyclient.Dir
 	logger *slog.Logger
 	now    func() time.Time
 	// fetch gets the private keys for a From: domain.
@@ -89,9 +90,7 @@ const (
 	// message.
 	linger = 15 * time.Minute
 	// tidyTime is how often the files are tidied up, and the state is written, while no key changes.
-	tidyTime = 5 * time.Minute
-	// tellAll is how often authd hears of all keys: a node may have lost count.
-	tellAll    = time.Hour
+	tidyTime   = 5 * time.Minute
 	reloadTime = 30 * time.Second
 	// reloadPause is how long the mail server has peace after a reload. Keys are published long before they sign, so none is late.
 	reloadPause = 5 * time.Second
@@ -99,22 +98,19 @@ const (
 	fetches = 8
 )
 
-func newFiles(o output, hold time.Duration, n *nodes, logger *slog.Logger) (*files, error) {
+func newFiles(o output, hold time.Duration, n *keyclient.Nodes, logger *slog.Logger) (*files, error) {
 	d, err := o.disk()
 	if err != nil {
 		return nil, err
 	}
-	fetch := func(ctx context.Context, from string) (api.Signing, error) { return n.signing(ctx, query{From: from}) }
-	f := &files{output: o, hold: hold, nodes: n, disk: d, logger: logger, now: time.Now, fetch: fetch, report: n.report}
+	fetch := func(ctx context.Context, from string) (api.Signing, error) { return n.Signing(ctx, "", from) }
+	f := &files{output: o, hold: hold, nodes: n, disk: d, logger: logger, now: time.Now, fetch: fetch, report: n.Report}
 	return f, f.open()
 }
 
-// errNoSender is why files and the milter are impossible: both find a key by the From: domain alone.
-var errNoSender = errors.New("the token does not say who is sending, and neither do files or the milter protocol: make one with authd token create --scope signer --checks-from, or with --tenants for a single tenant")
-
 // open reads what the agent before left.
 func (f *files) open() error {
-	root, err := f.disk.open()
+	root, err := f.disk.Open()
 	if err != nil {
 		return fmt.Errorf("opening %s: %w", f.Dir, err)
 	}
@@ -151,7 +147,7 @@ func (f *files) take(ctx context.Context, part api.SigningChanges) error {
 	changed := map[string]api.SignedFrom{}
 	for _, item := range part.Items {
 		if item.Tenant != "" {
-			return errNoSender
+			return keyclient.ErrNoSender
 		}
 		if f.listing != nil {
 			f.listing[item.From] = item
@@ -249,7 +245,10 @@ func (f *files) writeKeys(ctx context.Context, changed map[string]api.SignedFrom
 		var all errgroup.Group
 		for i, from := range some {
 			if len(changed[from].Selectors) > 0 {
-				all.Go(func() error { got[i], failed[i] = fetchAs(ctx, f.fetch, from, keysNamed(changed[from])); return nil })
+				all.Go(func() error {
+					got[i], failed[i] = keyclient.FetchMatching(ctx, f.fetch, from, keyclient.FeedFingerprint(changed[from]))
+					return nil
+				})
 			}
 		}
 		_ = all.Wait() // the errors are in failed
@@ -276,7 +275,7 @@ func keyName(domain, selector string) string {
 
 // writeKey gives the sum of the file.
 func (f *files) writeKey(k api.SigningKey) (sum string, err error) {
-	if !isFileName(k.Domain) || !isFileName(k.Selector) {
+	if !keyclient.IsFileName(k.Domain) || !keyclient.IsFileName(k.Selector) {
 		return "", fmt.Errorf("%q and %q cannot be names of files", k.Domain, k.Selector)
 	}
 	text, err := pemOf(k)
@@ -289,20 +288,15 @@ func (f *files) writeKey(k api.SigningKey) (sum string, err error) {
 
 // write replaces a file that differs.
 func (f *files) write(name string, text []byte) (wrote bool, err error) {
-	root, err := f.disk.open()
+	root, err := f.disk.Open()
 	if err != nil {
 		return false, err
 	}
 	defer root.Close()
-	if have, err := f.disk.read(root, name); err == nil && bytes.Equal(have, text) {
+	if have, err := f.disk.Read(root, name); err == nil && bytes.Equal(have, text) {
 		return false, nil
 	}
-	return true, f.disk.replace(name, text)
-}
-
-// isFileName refuses what could leave the directory or break a line of a table.
-func isFileName(s string) bool {
-	return s != "" && s[0] != '.' && strings.Trim(s, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-") == "" && !strings.ContainsAny(s, "/ :\n")
+	return true, f.disk.Replace(name, text)
 }
 
 // writeTables replaces the tables that differ. In between, each line that a table refers to is there.
@@ -312,7 +306,7 @@ func (f *files) writeTables(next *filesState) (wrote bool, err error) {
 		rest = api.NoKeyDelay
 	}
 	tables := formats[f.Format](lines(next.From), rest, func(domain, selector string) string { return filepath.Join(f.Dir, keyName(domain, selector)) })
-	root, err := f.disk.open()
+	root, err := f.disk.Open()
 	if err != nil {
 		return false, err
 	}
@@ -348,7 +342,7 @@ func (f *files) reload(ctx context.Context) error {
 		return nil
 	}
 	f.reloaded = true
-	return f.disk.step("reload", func() error {
+	return f.disk.Step("reload", func() error {
 		ctx, cancel := context.WithTimeout(ctx, reloadTime)
 		defer cancel()
 		output, err := exec.CommandContext(ctx, f.Reload[0], f.Reload[1:]...).CombinedOutput()
@@ -362,7 +356,7 @@ func (f *files) reload(ctx context.Context) error {
 
 // reportSelectors reports the keys of the domains that changed, and now and then those of all.
 func (f *files) reportSelectors(ctx context.Context, from map[string]signer, changed map[string]api.SignedFrom) error {
-	all := f.now().Sub(f.reportedAt) >= tellAll
+	all := f.now().Sub(f.reportedAt) >= keyclient.FullReportInterval
 	used := map[string]map[string]bool{} // selectors, by the domain that signs
 	about := func(name string) {
 		for _, state := range []api.SignedFrom{f.state.From[name].SignedFrom, changed[name], from[name].SignedFrom} {
@@ -386,7 +380,7 @@ func (f *files) reportSelectors(ctx context.Context, from map[string]signer, cha
 			}
 		}
 	}
-	for some := range slices.Chunk(slices.Sorted(maps.Keys(used)), maxReportItems) {
+	for some := range slices.Chunk(slices.Sorted(maps.Keys(used)), keyclient.MaxReportItems) {
 		var in api.KeysInUse
 		for _, domain := range some {
 			selectors := slices.AppendSeq([]string{}, maps.Keys(used[domain])) // authd refuses null

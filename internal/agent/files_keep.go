@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/internal/keyclient"
 )
 
 // compareTime is how often the agent checks whether the files are as it wrote them, and whether keys are too old. With a short
@@ -98,7 +99,7 @@ func (f *files) compare(next *filesState) bool {
 // damaged are the domains with a file that is not as the agent wrote it.
 func (f *files) damaged(s *filesState) map[string]bool {
 	all := map[string]bool{}
-	root, err := f.disk.open()
+	root, err := f.disk.Open()
 	if err != nil {
 		return all // the next step fails too, and says why
 	}
@@ -106,7 +107,7 @@ func (f *files) damaged(s *filesState) map[string]bool {
 	for from, one := range s.From {
 		for _, k := range one.Selectors {
 			name := keyName(k.Domain, k.Selector)
-			if text, err := f.disk.read(root, name); err != nil || sumOf(text) != s.Sums[name] {
+			if text, err := f.disk.Read(root, name); err != nil || sumOf(text) != s.Sums[name] {
 				all[from] = true
 			}
 		}
@@ -129,7 +130,7 @@ func (f *files) sweep(next *filesState) error {
 			used[keyName(s.Domain, s.Selector)] = true
 		}
 	}
-	root, err := f.disk.open()
+	root, err := f.disk.Open()
 	if err != nil {
 		return err
 	}
@@ -139,8 +140,8 @@ func (f *files) sweep(next *filesState) error {
 		if err != nil || e.IsDir() || used[name] {
 			return err
 		}
-		if strings.HasPrefix(e.Name(), newPrefix) {
-			return f.disk.remove(name)
+		if strings.HasPrefix(e.Name(), keyclient.TempPrefix) {
+			return f.disk.Remove(name)
 		}
 		if filepath.Ext(name) != ".pem" {
 			return nil
@@ -154,7 +155,7 @@ func (f *files) sweep(next *filesState) error {
 			return nil
 		}
 		delete(next.Sums, name)
-		return f.disk.remove(name)
+		return f.disk.Remove(name)
 	})
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("deleting old keys: %w", err)

@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/internal/keyclient"
 )
 
 // testKeys are some private keys. To make one takes a few milliseconds.
@@ -74,7 +75,7 @@ func openFiles(t *testing.T, format, dir string, at *clock) *files {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d.durable = false // this test ends processes, and no machines
+	d.Durable = false // this test ends processes, and no machines
 	f := &files{output: o, hold: maxHold, disk: d, logger: slog.New(slog.DiscardHandler), now: at.get}
 	f.report = func(context.Context, api.KeysInUse) error { return nil }
 	if err := f.open(); err != nil {
@@ -174,7 +175,7 @@ func TestKilledAnywhereTheFilesWork(t *testing.T) {
 			at.pass(time.Hour)
 			steps, where := 0, ""
 			f.fetch = keysOf(after)
-			f.disk.before = func(step string) error {
+			f.disk.Before = func(step string) error {
 				if steps++; steps > last {
 					if where == "" {
 						where = step
@@ -208,7 +209,7 @@ func TestKilledAnywhereTheFilesWork(t *testing.T) {
 			if got := usable(t, format, dir); !maps.Equal(got, map[string]string{"acme.example": "a2", "zeta.example": "z1", "new.example": "n1"}) {
 				t.Fatalf("%s, after a kill before step %d (%s): %v", format, last, where, got)
 			}
-			if left, _ := filepath.Glob(filepath.Join(dir, "*", "*", newPrefix+"*")); len(left) > 0 {
+			if left, _ := filepath.Glob(filepath.Join(dir, "*", "*", keyclient.TempPrefix+"*")); len(left) > 0 {
 				t.Fatalf("files of the killed agent stay: %v", left)
 			}
 		}

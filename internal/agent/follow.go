@@ -4,70 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"strings"
 	"sync"
 	"time"
 
 	"authd/api"
+	"authd/internal/keyclient"
 )
-
-const (
-	// newsWait is for how many seconds a node waits for news. If it hangs, the agent asks another after a little more.
-	newsWait  = 10
-	newsLimit = (newsWait + 4) * time.Second
-	// again is how long the agent waits after an error. If a part cannot be taken, for example because a reload
-	// fails, it waits longer each time.
-	again     = time.Second
-	lastAgain = time.Minute
-)
-
-// next reads one part of the feed of changes. If the nodes do not remember the place any more, the feed begins anew.
-func (n *nodes) next(ctx context.Context, after string, wait int) (api.SigningChanges, error) {
-	read := func(after string) (api.SigningChanges, error) {
-		return ask(ctx, n, newsLimit, func(ctx context.Context, c *api.Client) (api.SigningChanges, error) {
-			return c.SigningChangesAfter(ctx, after, wait)
-		})
-	}
-	part, err := read(after)
-	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeGone && after != "" {
-		return read("")
-	}
-	return part, err
-}
-
-// follow gives each part of the feed to take, until ctx ends. A part that cannot be taken is read again. While there is none,
-// alone is called instead.
-func (n *nodes) follow(ctx context.Context, after string, logger *slog.Logger, take func(context.Context, api.SigningChanges) error, alone func(context.Context) error) {
-	failed, pause := "", again
-	for ctx.Err() == nil {
-		part, err := n.next(ctx, after, newsWait)
-		if err != nil {
-			pause = again
-			err = errors.Join(err, alone(ctx))
-		} else if err = take(ctx, part); err != nil {
-			pause = min(2*pause, lastAgain)
-		}
-		if err == nil {
-			if after = part.Next; failed != "" {
-				logger.Info("following changes again")
-			}
-			failed, pause = "", again
-			continue
-		}
-		if ctx.Err() != nil {
-			return
-		}
-		if failed != err.Error() { // once, and not each second
-			failed = err.Error()
-			logger.Warn("not following changes", "error", err)
-		}
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
-		}
-	}
-}
 
 // update takes a part of the feed: documents that changed are asked for at once. When all are here, the others are known to
 // be true.
@@ -129,7 +72,7 @@ func (d *documents) doubt(about func(from, domain string) bool) (doubted []query
 func (d *documents) renew(items []api.SignedFrom) {
 	changed := map[string]string{} // the selectors now
 	for _, i := range items {
-		changed[i.From] = keysNamed(i)
+		changed[i.From] = keyclient.FeedFingerprint(i)
 		if _, ok := changed[i.Domain]; !ok && i.Domain != "" {
 			changed[i.Domain] = ""
 		}
@@ -175,7 +118,7 @@ func (d *documents) renewOne(q query, want string) {
 // once makes the files say what is true now.
 func (f *files) once(ctx context.Context) error {
 	for after := f.state.Next; ; {
-		part, err := f.nodes.next(ctx, after, 0)
+		part, err := f.nodes.Next(ctx, after, 0)
 		if err == nil {
 			err = f.take(ctx, part)
 		} else {

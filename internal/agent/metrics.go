@@ -12,7 +12,7 @@ func (e *endpoint) metrics(w http.ResponseWriter) {
 	one := func(name, kind, help string, value any) {
 		fmt.Fprintf(&b, "# HELP %s %s\n# TYPE %s %s\n%s %v\n", name, help, name, kind, name, value)
 	}
-	one("authd_agent_last_reply_timestamp_seconds", "gauge", "When a node last answered; 0: never.", e.documents.nodes.answered.Load())
+	one("authd_agent_last_reply_timestamp_seconds", "gauge", "When a node last answered; 0: never.", e.documents.nodes.LastReply())
 	refused := e.refused.Load()
 	if e.mail != nil {
 		refused += e.mail.refused.Load()

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/net/netutil"
 
 	"authd/api"
+	"authd/internal/keyclient"
 )
 
 // milterConfig is the section [milter].
@@ -93,9 +94,9 @@ func (f *mailFilter) limit(l net.Listener) net.Listener {
 
 // checkToken fails if the nodes want to hear which tenant sends a message. The milter protocol has no place for that.
 func (f *mailFilter) checkToken(ctx context.Context) error {
-	_, err := f.documents.nodes.signing(ctx, query{From: "authd.invalid"}) // nobody has this name (RFC 2606)
+	_, err := f.documents.nodes.Signing(ctx, "", "authd.invalid") // nobody has this name (RFC 2606)
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeNoSender {
-		return fmt.Errorf("milter: %w", errNoSender)
+		return fmt.Errorf("milter: %w", keyclient.ErrNoSender)
 	}
 	return nil // if no node answers now, each message asks again
 }
@@ -159,7 +160,7 @@ func (f *mailFilter) keysFor(q query) ([]dkimKey, *refusal) {
 func (f *mailFilter) atNodes(q query, keys []dkimKey) (all []dkimKey, err error) {
 	sign := func(ctx context.Context, m api.ToSign) (api.Signed, error) {
 		m.Tenant = q.Tenant
-		return ask(ctx, f.documents.nodes, answerTime, func(ctx context.Context, c *api.Client) (api.Signed, error) { return c.SignMail(ctx, m) })
+		return keyclient.Ask(ctx, f.documents.nodes, keyclient.RequestTimeout, func(ctx context.Context, c *api.Client) (api.Signed, error) { return c.SignMail(ctx, m) })
 	}
 	for _, k := range keys {
 		if k.private, err = k.far.AtNodes(q.From, sign); err != nil {

@@ -13,10 +13,11 @@ import (
 	"github.com/d--j/go-milter"
 
 	"authd/api"
+	"authd/internal/keyclient"
 )
 
 // try has the running agent sign a test message, which goes nowhere.
-func (c *milterConfig) try(to io.Writer, domains []api.SignedFrom) (all []Trouble, err error) {
+func (c *milterConfig) try(to io.Writer, domains []api.SignedFrom) (all []keyclient.Problem, err error) {
 	i := slices.IndexFunc(domains, func(d api.SignedFrom) bool { return len(d.Selectors) > 0 })
 	for _, address := range c.Listen {
 		if i < 0 {
@@ -28,7 +29,7 @@ func (c *milterConfig) try(to io.Writer, domains []api.SignedFrom) (all []Troubl
 		case errors.Is(failed, syscall.ECONNREFUSED) || errors.Is(failed, fs.ErrNotExist):
 			result = address + " will sign mail when the agent runs"
 		case failed != nil:
-			all = append(all, Trouble{"milter " + address, failed})
+			all = append(all, keyclient.Problem{About: "milter " + address, Err: failed})
 			continue
 		}
 		if _, err := fmt.Fprintln(to, result); err != nil {

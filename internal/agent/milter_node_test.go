@@ -14,6 +14,7 @@ import (
 	"github.com/d--j/go-milter"
 
 	"authd/api"
+	"authd/internal/keyclient"
 	"authd/keys"
 	"authd/keys/keystest"
 )
@@ -134,10 +135,10 @@ func TestAMailServerWhoseOwnNodeIsOffSignsThroughTheOthers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if l.documents.nodes, err = newNodes(client, slog.New(slog.DiscardHandler)); err != nil {
+	if l.documents.nodes, err = keyclient.NewNodes(client, slog.New(slog.DiscardHandler)); err != nil {
 		t.Fatal(err)
 	}
-	defer l.documents.nodes.close()
+	defer l.documents.nodes.Close()
 	for _, asked := range []string{"own", "other"} {
 		from := asked + ".customer.example" // the agent has no key for it yet
 		l.customer(t, from, keystest.Pair(1))

@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"authd/internal/keyclient"
 )
 
 // output is a [[output]] of the file: keys and tables for a mail server that reads files, or an account at a mail vendor.
@@ -56,17 +58,17 @@ func (o *output) check() error {
 		}
 		o.Name = host
 	}
-	if !isFileName(o.Name) {
+	if !keyclient.IsFileName(o.Name) {
 		return fmt.Errorf("name: %q: want letters, digits, dots, hyphens and underscores", o.Name)
 	}
 	if err := o.checkKeys(); err != nil {
 		return err
 	}
-	if err := checkNode(o.Endpoint); err != nil {
+	if err := keyclient.CheckURL(o.Endpoint); err != nil {
 		return fmt.Errorf("endpoint: %w", err)
 	}
 	for _, name := range o.Adopt {
-		if !isFileName(name) || name != strings.ToLower(name) || !strings.Contains(name, ".") {
+		if !keyclient.IsFileName(name) || name != strings.ToLower(name) || !strings.Contains(name, ".") {
 			return fmt.Errorf("adopt: %q is not the name of a domain: want one such as customer.example, in lowercase", name)
 		}
 	}
@@ -111,18 +113,18 @@ func (o *output) mode() (fs.FileMode, error) {
 }
 
 // disk writes files for the owner, group and mode of the output.
-func (o *output) disk() (*disk, error) {
+func (o *output) disk() (*keyclient.Dir, error) {
 	mode, err := o.mode()
 	if err != nil {
 		return nil, err
 	}
-	d := &disk{dir: o.Dir, mode: mode, uid: -1, gid: -1, durable: true}
+	d := &keyclient.Dir{Path: o.Dir, Mode: mode, UID: -1, GID: -1, Durable: true}
 	if o.Owner != "" {
 		u, err := user.Lookup(o.Owner)
 		if err != nil {
 			return nil, fmt.Errorf("owner: %w", err)
 		}
-		if d.uid, err = strconv.Atoi(u.Uid); err != nil {
+		if d.UID, err = strconv.Atoi(u.Uid); err != nil {
 			return nil, fmt.Errorf("owner: %w", err)
 		}
 	}
@@ -131,7 +133,7 @@ func (o *output) disk() (*disk, error) {
 		if err != nil {
 			return nil, fmt.Errorf("group: %w", err)
 		}
-		if d.gid, err = strconv.Atoi(g.Gid); err != nil {
+		if d.GID, err = strconv.Atoi(g.Gid); err != nil {
 			return nil, fmt.Errorf("group: %w", err)
 		}
 	}

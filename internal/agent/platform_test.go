@@ -237,11 +237,11 @@ var parsedKeys = sync.OnceValue(func() map[string]*rsa.PrivateKey {
 func (p *platform) agent(name, dir string) (stop func()) {
 	p.Helper()
 	logger := slog.New(slog.DiscardHandler)
-	disk, err := openVendorDisk(dir, filepath.Join(dir, "..", name+".key"), logger)
+	disk, err := openVendorDisk(dir, filepath.Join(dir, "..", name+".key"))
 	if err != nil {
 		p.Fatal(err)
 	}
-	disk.disk.durable = false // this test ends processes, and no machines
+	disk.disk.Durable = false // this test ends processes, and no machines
 	c := vendorConfig{name: name, format: "ses", disk: disk, vendor: p.vendor, logger: logger, signing: p.signing, adopt: p.adopt}
 	switch v := p.vendor.(type) {
 	case *ses:

@@ -78,11 +78,11 @@ func (h inProcess) RoundTrip(r *http.Request) (reply *http.Response, err error) 
 func (p *atPostmark) agent(dir string, domains ...string) (stop func()) {
 	p.Helper()
 	logger := slog.New(slog.DiscardHandler)
-	disk, err := openVendorDisk(dir, "", logger)
+	disk, err := openVendorDisk(dir, "")
 	if err != nil {
 		p.Fatal(err)
 	}
-	disk.disk.durable = false
+	disk.disk.Durable = false
 	v := &postmark{base: "https://api.postmarkapp.com", token: func() (string, error) { return "token", nil }, client: &http.Client{Transport: inProcess{p.at}}}
 	q, err := newVendorQueue(vendorConfig{name: "postmark", format: "postmark", disk: disk, vendor: v, logger: logger, report: p.hears, publish: p.publishes}, postmarkKind)
 	if err != nil {

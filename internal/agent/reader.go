@@ -12,6 +12,8 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+
+	"authd/internal/keyclient"
 )
 
 // The agent writes files, and another program reads them, often as another user. What follows finds out whether it can.
@@ -150,7 +152,7 @@ func (r reader) readsBelow(above, path string) error {
 		if err != nil {
 			return err
 		}
-		if !e.IsDir() && (e.Name() == stateName || strings.HasPrefix(e.Name(), newPrefix)) {
+		if !e.IsDir() && (e.Name() == stateName || strings.HasPrefix(e.Name(), keyclient.TempPrefix)) {
 			return nil // these are the agent's own
 		}
 		return r.uses(path, info)
@@ -187,54 +189,11 @@ func (r reader) uses(path string, info fs.FileInfo) error {
 	if !r.careful {
 		return nil
 	}
-	if who := writers(info, r.uid); who != "" {
+	if who := keyclient.Writers(info, r.uid); who != "" {
 		return fmt.Errorf("%s: %s can write to it, so OpenDKIM refuses the keys there: change that, or choose another dir", path, who)
 	}
-	if mode := info.Mode(); mode.IsRegular() && (mode&0o004 != 0 || mode&0o040 != 0 && !private(int(s.Gid), r.uid)) {
+	if mode := info.Mode(); mode.IsRegular() && (mode&0o004 != 0 || mode&0o040 != 0 && !keyclient.IsPrivateGroup(int(s.Gid), r.uid)) {
 		return fmt.Errorf("%s: others can read it, so OpenDKIM refuses this key: set mode to 0600, and owner to the mail server's user", path)
 	}
 	return nil
-}
-
-// writers says who can change a file or directory besides root and one user. Empty: nobody.
-func writers(info fs.FileInfo, uid int) string {
-	s := info.Sys().(*syscall.Stat_t)
-	switch {
-	case info.Mode().Perm()&0o002 != 0:
-		return "everybody on this machine"
-	case int(s.Uid) != 0 && int(s.Uid) != uid:
-		return "the user " + strconv.Itoa(int(s.Uid))
-	case info.Mode().Perm()&0o020 != 0 && !private(int(s.Gid), uid):
-		return "the group " + strconv.Itoa(int(s.Gid))
-	}
-	return ""
-}
-
-// private says whether a group has no members but root and one user.
-func private(gid, uid int) bool {
-	name := ""
-	if me, err := user.LookupId(strconv.Itoa(uid)); err == nil { // in a container, it may have no name
-		name = me.Username
-	}
-	for _, path := range [...]string{"/etc/passwd", "/etc/group"} {
-		text, err := os.ReadFile(path)
-		if err != nil {
-			return false
-		}
-		for line := range strings.Lines(string(text)) {
-			// passwd(5): name, password, UID, GID. group(5): name, password, GID, members.
-			s := strings.Split(strings.TrimSpace(line), ":")
-			const fields = 4
-			switch id := strconv.Itoa(gid); {
-			case len(s) < fields:
-			case path == "/etc/passwd" && s[3] == id && s[2] != "0" && s[2] != strconv.Itoa(uid):
-				return false
-			case path == "/etc/group" && s[2] == id && slices.ContainsFunc(strings.Split(s[3], ","), func(member string) bool {
-				return member != "" && member != "root" && member != name
-			}):
-				return false
-			}
-		}
-	}
-	return true
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/sesv2/types"
 
 	"authd/api"
+	"authd/internal/keyclient"
 )
 
 // ses is one account at Amazon SES, in one region.
@@ -79,7 +80,7 @@ func amazonKey(path string) (aws.CredentialsProvider, error) {
 
 // accountKey reads what gives access to an account.
 func accountKey(path string) (string, error) {
-	text, err := readSecret(path)
+	text, err := keyclient.ReadSecret(path)
 	if err != nil {
 		return "", &accountError{api.AccountKeyRefused, "the agent cannot read it: " + err.Error()}
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/internal/keyclient"
 )
 
 // bring makes a domain known to a vendor that signs with its own keys, has authd publish the records that the vendor wants, and then has the
@@ -75,7 +76,7 @@ func (q *vendorQueue) publishFor(ctx context.Context, domain string, wanted *wan
 	switch {
 	case p != nil && p.Code == api.CodeConfirm:
 		err = &accountError{api.AccountManyKeys, ""}
-	case p != nil && refused(err) && !isDenied(err):
+	case p != nil && keyclient.IsRefused(err) && !keyclient.IsDenied(err):
 		err = fmt.Errorf("%w: authd does not publish the records: %s", errRefused, p.Detail)
 	case err != nil:
 		return fmt.Errorf("asking authd: %w", err)

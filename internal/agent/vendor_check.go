@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/internal/keyclient"
 	"authd/internal/mailvendor"
 )
 
@@ -68,7 +69,7 @@ func untakenKeys(format string, domains []api.SignedFrom) (wrong []error) {
 			why = "" // one key is enough
 			break
 		}
-		if why != "" && len(wrong) < maxShown {
+		if why != "" && len(wrong) < keyclient.MaxShown {
 			wrong = append(wrong, fmt.Errorf("%s: %s", d.From, why))
 		}
 	}

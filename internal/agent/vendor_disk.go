@@ -5,13 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"log/slog"
 	"os"
 	"slices"
 	"strings"
 	"time"
 
 	"authd/api"
+	"authd/internal/keyclient"
 )
 
 // vendorDomain is what the agent knows of a domain at a vendor. Each has a file of its own.
@@ -165,31 +165,31 @@ func (d *vendorDomain) plan(err error, now time.Time, busy, ready time.Duration)
 
 // vendorDisk keeps what a vendor has.
 type vendorDisk struct {
-	disk *disk
-	keys *cache
+	disk *keyclient.Dir
+	keys *keyclient.Sealer
 }
 
 const vendorSuffix = ".json"
 
-func openVendorDisk(dir, keyFile string, logger *slog.Logger) (*vendorDisk, error) {
-	var keys *cache
+func openVendorDisk(dir, keyFile string) (*vendorDisk, error) {
+	var keys *keyclient.Sealer
 	if keyFile != "" { // a recordVendor gets no keys
 		var err error
-		if keys, err = openCache(dir, keyFile, logger); err != nil {
-			return nil, err
+		if keys, err = keyclient.OpenSealer(keyFile); err != nil {
+			return nil, fmt.Errorf("opening cache_key_file: %w", err)
 		}
 	}
-	d := ownDisk(dir)
-	d.durable = true
+	d := keyclient.PrivateDir(dir)
+	d.Durable = true
 	return &vendorDisk{disk: d, keys: keys}, nil
 }
 
 // load reads all domains. It changes nothing on the disk, because authd agent check may run as root.
 func (v *vendorDisk) load() (map[string]*queued, error) {
-	if _, err := os.Stat(v.disk.dir); errors.Is(err, fs.ErrNotExist) {
+	if _, err := os.Stat(v.disk.Path); errors.Is(err, fs.ErrNotExist) {
 		return map[string]*queued{}, nil
 	}
-	root, err := v.disk.open()
+	root, err := v.disk.Open()
 	if err != nil {
 		return nil, err
 	}
@@ -215,25 +215,25 @@ func (v *vendorDisk) load() (map[string]*queued, error) {
 }
 
 func (v *vendorDisk) save(d *vendorDomain) error {
-	if !isFileName(d.Domain) {
+	if !keyclient.IsFileName(d.Domain) {
 		return fmt.Errorf("%q cannot be the name of a file", d.Domain)
 	}
 	text, err := json.Marshal(d)
 	if err != nil {
 		return err
 	}
-	return v.disk.replace(d.Domain+vendorSuffix, text)
+	return v.disk.Replace(d.Domain+vendorSuffix, text)
 }
 
 // given is a key that the vendor is about to get.
 func (v *vendorDisk) given(domain string, k api.SigningKey) givenToVendor {
 	return givenToVendor{
-		Selector: k.Selector, Sum: k.PublicKey, At: time.Now(), Sealed: v.keys.seal(domain+" "+k.PublicKey, []byte(k.Key)),
+		Selector: k.Selector, Sum: k.PublicKey, At: time.Now(), Sealed: v.keys.Seal(domain+" "+k.PublicKey, []byte(k.Key)),
 	}
 }
 
 // open gives a key that the vendor had.
 func (v *vendorDisk) open(domain string, g givenToVendor) (api.SigningKey, error) {
-	text, err := v.keys.unseal(domain+" "+g.Sum, g.Sealed)
+	text, err := v.keys.Open(domain+" "+g.Sum, g.Sealed)
 	return api.SigningKey{Domain: domain, Selector: g.Selector, PublicKey: g.Sum, Key: api.PrivateText(text), Algorithm: "rsa"}, err
 }

@@ -12,6 +12,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/fairqueue"
+	"authd/internal/keyclient"
 )
 
 // vendorQueue makes the domains at a mail vendor match what authd says. It takes one domain after the other, and compares what
@@ -58,9 +59,9 @@ type vendorQueue struct {
 
 // vendorConfig is what a queue needs.
 type vendorConfig struct {
-	nodes  *nodes // that it follows
-	name   string // of the agent's output: authd knows the account by it
-	format string // a key of vendors
+	nodes  *keyclient.Nodes // that it follows
+	name   string           // of the agent's output: authd knows the account by it
+	format string           // a key of vendors
 	vendor vendor
 	disk   *vendorDisk
 	logger *slog.Logger
@@ -82,7 +83,7 @@ type queued struct {
 	adopt     bool // the agent may take it over, and the vendor signs with a key of its own until then
 	woken     bool // authd said something of it
 	need      need
-	named     string    // the keys that the feed named last, as keysNamed tells them
+	named     string    // the keys that the feed named last, as keyclient.FeedFingerprint tells them
 	news      int       // counts what authd said of it
 	nth       int       // how many names of its registered domain were new before it
 	came      int       // its number among all new domains
@@ -103,23 +104,23 @@ const (
 	needSafeKey      // the same, and the key that the vendor has may be stolen
 )
 
-func openVendorQueue(o output, keyFile string, n *nodes, logger *slog.Logger) (*vendorQueue, error) {
+func openVendorQueue(o output, keyFile string, n *keyclient.Nodes, logger *slog.Logger) (*vendorQueue, error) {
 	v, err := vendors[o.Format].open(&o)
 	if err != nil {
 		return nil, err
 	}
-	c := vendorConfig{nodes: n, name: o.Name, format: o.Format, vendor: v, logger: logger.With("output", o.Name), report: n.report, publish: n.publish, adopt: map[string]bool{}}
+	c := vendorConfig{nodes: n, name: o.Name, format: o.Format, vendor: v, logger: logger.With("output", o.Name), report: n.Report, publish: n.PublishRecords, adopt: map[string]bool{}}
 	for _, name := range o.Adopt {
 		c.adopt[name] = true
 	}
 	c.signing = func(ctx context.Context, from string) (api.Signing, error) {
-		s, err := n.signing(ctx, query{From: from})
+		s, err := n.Signing(ctx, "", from)
 		if !o.BounceHost {
 			s.Bounce = ""
 		}
 		return s, err
 	}
-	if c.disk, err = openVendorDisk(o.Dir, keyFile, logger); err != nil {
+	if c.disk, err = openVendorDisk(o.Dir, keyFile); err != nil {
 		return nil, err
 	}
 	return newVendorQueue(c, vendors[o.Format])
@@ -135,7 +136,7 @@ func newVendorQueue(c vendorConfig, kind vendorKind) (*vendorQueue, error) {
 	q.records, _ = c.vendor.(recordVendor)
 	var err error
 	if q.all, err = c.disk.load(); err != nil {
-		return nil, fmt.Errorf("reading %s: %w", c.disk.disk.dir, err)
+		return nil, fmt.Errorf("reading %s: %w", c.disk.disk.Path, err)
 	}
 	q.countLoaded()
 	return q, nil

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/internal/keyclient"
 )
 
 // mostReason is how much of a vendor's words is kept for each domain, in bytes.
@@ -69,7 +70,7 @@ func (q *vendorQueue) tellNews(ctx context.Context) {
 	account := q.accountNow()
 	q.noteAccount(account)
 	items := q.unreported(now)
-	for some := range slices.Chunk(items, maxReportItems) {
+	for some := range slices.Chunk(items, keyclient.MaxReportItems) {
 		if err := q.reportDomains(ctx, some...); err != nil {
 			q.tellLater(err)
 			return
@@ -87,7 +88,7 @@ func (q *vendorQueue) unreported(now time.Time) (items []api.DomainInUse) {
 	if !q.whole {
 		return nil
 	}
-	if now.Sub(q.reportedAt) >= tellAll {
+	if now.Sub(q.reportedAt) >= keyclient.FullReportInterval {
 		q.reportedAt = now
 		for _, d := range q.all {
 			if len(d.others) == 0 {
@@ -109,7 +110,7 @@ func (q *vendorQueue) unreported(now time.Time) (items []api.DomainInUse) {
 func (q *vendorQueue) tellLater(err error) {
 	if err != nil {
 		q.logger.Warn("authd does not know how all domains stand at the mail vendor", "error", err)
-		q.reportedAt = time.Now().Add(lastPause - tellAll)
+		q.reportedAt = time.Now().Add(lastPause - keyclient.FullReportInterval)
 	}
 }
 

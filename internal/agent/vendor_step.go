@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/internal/keyclient"
 )
 
 // step does the next thing that makes a domain at the vendor match what authd says. It notes in d what is known of the domain, also if
@@ -18,7 +19,7 @@ func (q *vendorQueue) step(ctx context.Context, d *vendorDomain, in *queued) err
 	if q.records != nil {
 		return q.bring(ctx, d, in)
 	}
-	now, err := fetchAs(ctx, q.signing, d.Domain, in.named)
+	now, err := keyclient.FetchMatching(ctx, q.signing, d.Domain, in.named)
 	if err != nil {
 		return fmt.Errorf("asking authd: %w", err)
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/internal/keyclient"
 )
 
 // take notes what a part of the feed says.
@@ -18,7 +19,7 @@ func (q *vendorQueue) take(_ context.Context, part api.SigningChanges) error {
 	}
 	for _, item := range part.Items {
 		if item.Tenant != "" {
-			return errNoSender
+			return keyclient.ErrNoSender
 		}
 		q.update(item)
 	}
@@ -64,7 +65,7 @@ func (q *vendorQueue) update(item api.SignedFrom) {
 		q.listing[item.From] = true
 	}
 	d.news++
-	d.woken, d.named = true, keysNamed(item)
+	d.woken, d.named = true, keyclient.FeedFingerprint(item)
 	switch {
 	case q.records != nil || slices.ContainsFunc(item.Selectors, func(s api.SigningSelector) bool { return s.Domain == item.Domain && s.Sum == d.Given.sum() }):
 		d.need = needNothing

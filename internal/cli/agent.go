@@ -1,14 +1,9 @@
 package cli
 
 import (
-	"crypto/tls"
-	"errors"
 	"fmt"
 	"log/slog"
-	"net/http"
-	"syscall"
 
-	"authd/api"
 	"authd/internal/agent"
 	"authd/internal/cmdenv"
 )
@@ -48,7 +43,7 @@ func (c *agentCmd) Run(a *cmdenv.Env) error {
 	}
 	for _, t := range troubles {
 		fmt.Fprintf(a.Stderr, "%s: %s\n", t.About, explain(t.Err))
-		if hint := agentRemedy(t.Err); hint != "" {
+		if hint := t.Hint(); hint != "" {
 			fmt.Fprintf(a.Stderr, "  %s\n", hint)
 		}
 	}
@@ -57,20 +52,4 @@ func (c *agentCmd) Run(a *cmdenv.Env) error {
 	}
 	_, err = fmt.Fprintf(a.Stdout, "%s: good\n", c.Config)
 	return err
-}
-
-// agentRemedy says which key of the configuration to look at.
-func agentRemedy(err error) string {
-	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
-		return "ca is the file with the CA that vouches for the nodes"
-	}
-	switch {
-	case api.HasStatus(err, http.StatusUnauthorized):
-		return "token_file is the file with the text of a token with scope signer"
-	case api.HasStatus(err, http.StatusForbidden):
-		return "the token needs scope signer"
-	case errors.Is(err, syscall.ECONNREFUSED):
-		return "nodes are the addresses of the nodes' API"
-	}
-	return ""
 }

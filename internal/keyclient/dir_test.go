@@ -1,4 +1,4 @@
-package agent
+package keyclient
 
 import (
 	"os"
@@ -38,8 +38,8 @@ func TestNobodyLeadsTheAgentOutOfItsDirectory(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		d := &disk{dir: filepath.Join(top, "theirs/files"), mode: 0o600, uid: stranger, gid: -1}
-		if err := d.replace(keyName("a.example", "s1"), []byte("secret")); err == nil {
+		d := &Dir{Path: filepath.Join(top, "theirs/files"), Mode: 0o600, UID: stranger, GID: -1}
+		if err := d.Replace("keys/a.example/s1.pem", []byte("secret")); err == nil {
 			t.Errorf("%s: root followed a link", name)
 		}
 		if found, err := os.ReadDir(outside); err != nil || len(found) > 0 {
@@ -67,7 +67,7 @@ func TestLinksOfTheMachineAreFollowed(t *testing.T) {
 	if err := os.Symlink(loop, loop); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := (&disk{dir: loop, mode: 0o600, uid: -1, gid: -1}).open(); err == nil {
+	if _, err := (&Dir{Path: loop, Mode: 0o600, UID: -1, GID: -1}).Open(); err == nil {
 		t.Error("a link to itself was followed")
 	}
 }
@@ -97,7 +97,7 @@ func TestWhoCanWriteToADirectory(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := writers(info, mail); got != c.want {
+		if got := Writers(info, mail); got != c.want {
 			t.Errorf("owner %d, mode %o: %q, want %q", c.uid, c.mode, got, c.want)
 		}
 	}

@@ -1,0 +1,86 @@
+package keyclient
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"slices"
+	"syscall"
+	"time"
+
+	"authd/api"
+)
+
+// A Problem is something wrong that a check command found.
+type Problem struct {
+	About string // a configuration key, or the address of a node
+	Err   error
+}
+
+// MaxShown is the number of domains that a check command lists at most.
+const MaxShown = 20
+
+// NeedsSender reports whether the token that listed domains requires each request to name a tenant.
+// See [ErrNoSender].
+func NeedsSender(domains []api.SignedFrom) bool {
+	return slices.ContainsFunc(domains, func(d api.SignedFrom) bool { return d.Tenant != "" })
+}
+
+// Probe lists the token's domains at every node and writes a line for each node that answers. It
+// returns the last list and a problem for each node that failed. The error is for other failures.
+func Probe(ctx context.Context, client api.Config, logger *slog.Logger, to io.Writer) (domains []api.SignedFrom, all []Problem, err error) {
+	nodes, err := NewNodes(client, logger)
+	if err != nil {
+		return nil, nil, err
+	}
+	defer nodes.Close()
+	for _, n := range nodes.all {
+		began := time.Now()
+		list, err := list(ctx, n.api)
+		if err != nil {
+			all = append(all, Problem{About: n.address, Err: err})
+			continue
+		}
+		domains = list
+		if _, err := fmt.Fprintf(to, "%s answers in %s: %d From: domains\n", n.address, time.Since(began).Round(time.Millisecond), len(list)); err != nil {
+			return domains, all, err
+		}
+	}
+	return domains, all, nil
+}
+
+// list reads all From: domains from one node.
+func list(ctx context.Context, c *api.Client) (all []api.SignedFrom, err error) {
+	for after := ""; ; {
+		one, cancel := context.WithTimeout(ctx, feedTimeout)
+		part, err := c.SigningChangesAfter(one, after, 0)
+		cancel()
+		if err != nil {
+			return nil, err
+		}
+		if all = append(all, part.Items...); part.Complete {
+			return all, nil
+		}
+		after = part.Next
+	}
+}
+
+// Hint names the configuration key to look at, or returns "" if there is none.
+func (p Problem) Hint() string {
+	if _, ok := errors.AsType[*tls.CertificateVerificationError](p.Err); ok {
+		return "ca is the file with the CA that vouches for the nodes"
+	}
+	switch {
+	case api.HasStatus(p.Err, http.StatusUnauthorized):
+		return "token_file is the file with the text of a token with scope signer"
+	case api.HasStatus(p.Err, http.StatusForbidden):
+		return "the token needs scope signer"
+	case errors.Is(p.Err, syscall.ECONNREFUSED):
+		return "nodes are the addresses of the nodes' API"
+	}
+	return ""
+}

@@ -1,0 +1,105 @@
+package keyclient
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"authd/api"
+)
+
+// maxSecretBytes bounds a file with a token.
+const maxSecretBytes = 4 << 10
+
+// ResolvePaths makes each non-empty relative path absolute, relative to the directory of configFile.
+func ResolvePaths(configFile string, paths ...*string) error {
+	dir, err := filepath.Abs(filepath.Dir(configFile))
+	if err != nil {
+		return fmt.Errorf("%s: %w", configFile, err)
+	}
+	for _, p := range paths {
+		if *p != "" && !filepath.IsAbs(*p) {
+			*p = filepath.Join(dir, *p)
+		}
+	}
+	return nil
+}
+
+// CheckNodes validates the value of the configuration key nodes.
+func CheckNodes(addresses []string) error {
+	if len(addresses) == 0 {
+		return errors.New("nodes: missing: want the addresses of the nodes' APIs, such as https://192.0.2.11:8301")
+	}
+	for _, address := range addresses {
+		if err := CheckURL(address); err != nil {
+			return fmt.Errorf("nodes: %w", err)
+		}
+	}
+	return nil
+}
+
+// ClientConfig builds an API client configuration from the configuration keys nodes, ca and
+// token_file. The token file may be empty only if all nodes are Unix sockets.
+func ClientConfig(nodes []string, caFile, tokenFile, userAgent string) (api.Config, error) {
+	c := api.Config{Nodes: nodes, UserAgent: userAgent}
+	isRemote := func(address string) bool { return !strings.HasPrefix(address, "unix:") }
+	var err error
+	if tokenFile != "" {
+		if c.Token, err = readToken(tokenFile); err != nil {
+			return c, err
+		}
+	} else if slices.ContainsFunc(nodes, isRemote) {
+		return c, errors.New("token_file: missing: want a file with a token, as authd token create --scope signer --save FILE makes it")
+	}
+	if caFile != "" {
+		if c.CA, err = os.ReadFile(caFile); err != nil {
+			return c, fmt.Errorf("ca: %w", err)
+		}
+	}
+	return c, nil
+}
+
+// CheckURL rejects an address to which secrets would travel over the network unencrypted.
+func CheckURL(address string) error {
+	u, err := url.Parse(address)
+	if err != nil || !strings.HasPrefix(address, "http://") {
+		return nil // api.NewClient knows the other mistakes
+	}
+	if ip, err := netip.ParseAddr(u.Hostname()); u.Hostname() != "localhost" && (err != nil || !ip.IsLoopback()) {
+		return fmt.Errorf("%s: anyone on the network path could read the keys: write https://", address)
+	}
+	return nil
+}
+
+// readToken reads an access token of authd's.
+func readToken(path string) (string, error) {
+	token, err := ReadSecret(path)
+	if err != nil {
+		return "", fmt.Errorf("token_file: %w", err)
+	}
+	if !strings.HasPrefix(token, "authd_") || strings.ContainsAny(token, " \t\r\n") {
+		return "", fmt.Errorf("token_file: %s must have one token and nothing else: authd token create --scope signer --save FILE makes such a file", path)
+	}
+	return token, nil
+}
+
+// ReadSecret returns the trimmed contents of a small file. It rejects a world-accessible file.
+func ReadSecret(path string) (string, error) {
+	info, err := os.Stat(path)
+	if err != nil {
+		return "", err
+	}
+	if info.Mode().IsRegular() && info.Mode().Perm()&0o007 != 0 {
+		return "", fmt.Errorf("everybody on this machine can use %s: chmod o= %s", path, path)
+	}
+	if info.Size() > maxSecretBytes {
+		return "", fmt.Errorf("%s has %d bytes, more than %d", path, info.Size(), maxSecretBytes)
+	}
+	text, err := os.ReadFile(path)
+	return strings.TrimSpace(string(text)), err
+}

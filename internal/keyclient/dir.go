@@ -1,0 +1,255 @@
+package keyclient
+
+import (
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/user"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+)
+
+// A Dir changes the files of one directory in steps, after each of which a reader can use them.
+// File names are relative to the directory.
+//
+// The process may be root while the directory belongs to the mail server's user, so no name leads
+// out of the directory, even through that user's symbolic links. An existing file is never given to
+// another owner, because it could be a hard link.
+type Dir struct {
+	Path     string      // absolute
+	Mode     fs.FileMode // of new files
+	UID, GID int         // of new files; -1 means those of the process
+	Durable  bool        // sync each write
+	// Before, if not nil, is called before each step. Tests use it to simulate a crash.
+	Before func(step string) error
+}
+
+// TempPrefix begins the names of files that are still being written.
+const TempPrefix = ".new-"
+
+// Step calls d.Before and, unless that fails, do.
+func (d *Dir) Step(name string, do func() error) error {
+	if d.Before != nil {
+		if err := d.Before(name); err != nil {
+			return err
+		}
+	}
+	return do()
+}
+
+// Open opens the directory, creating it if necessary. The caller must close it.
+func (d *Dir) Open() (*os.Root, error) {
+	above, below, err := settled(d.Path)
+	if err != nil {
+		return nil, err
+	}
+	root, err := os.OpenRoot(above)
+	if err != nil || below == "." {
+		return root, err
+	}
+	defer root.Close()
+	if err := d.directory(root, below); err != nil {
+		return nil, err
+	}
+	return root.OpenRoot(below)
+}
+
+// settled follows a path as far as only root and the process's user can change it, and as far as it is there. Below that, no
+// link is followed out of it.
+func settled(path string) (above, below string, err error) {
+	const maxLinks = 40 // as Linux has it
+	split := func(path string) []string {
+		return slices.DeleteFunc(strings.Split(path, "/"), func(part string) bool { return part == "" })
+	}
+	above = "/"
+	todo := split(path)
+	for links := 0; len(todo) > 0; {
+		here, err := os.Lstat(above)
+		if err != nil {
+			return "", "", err
+		}
+		next := filepath.Join(above, todo[0])
+		info, err := os.Lstat(next)
+		switch {
+		case errors.Is(err, fs.ErrNotExist):
+			return above, filepath.Join(todo...), nil
+		case err != nil:
+			return "", "", err
+		case Writers(here, os.Geteuid()) != "" && !(here.Mode()&fs.ModeSticky != 0 && ownedBy(info, 0, os.Geteuid())):
+			return above, filepath.Join(todo...), nil // somebody could replace what is next; in /tmp, only its owner can
+		case info.Mode().Type() != fs.ModeSymlink:
+			above, todo = next, todo[1:]
+			continue
+		}
+		target, err := os.Readlink(next)
+		if links++; err != nil || links > maxLinks {
+			return "", "", errors.Join(err, fmt.Errorf("%s has more than %d links", path, maxLinks))
+		}
+		if filepath.IsAbs(target) {
+			above = "/"
+		}
+		todo = append(split(target), todo[1:]...)
+	}
+	return above, ".", nil
+}
+
+// directory makes a directory that only those can enter who may read the files.
+func (d *Dir) directory(root *os.Root, name string) error {
+	if info, err := root.Stat(name); err == nil && info.IsDir() {
+		return nil
+	}
+	if err := d.directory(root, filepath.Dir(name)); err != nil {
+		return err
+	}
+	return d.Step("mkdir", func() error {
+		if err := root.Mkdir(name, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+			return err
+		}
+		made, err := root.OpenFile(name, os.O_RDONLY|syscall.O_DIRECTORY|syscall.O_NOFOLLOW, 0)
+		if err != nil {
+			return err
+		}
+		mode := d.Mode | d.Mode>>2&0o111 | 0o700 // who may read may enter
+		return errors.Join(made.Chmod(mode), d.own(made), made.Close())
+	})
+}
+
+func (d *Dir) own(f *os.File) error {
+	if d.UID < 0 && d.GID < 0 {
+		return nil
+	}
+	return f.Chown(d.UID, d.GID)
+}
+
+// Read reads a file that Replace wrote. It fails if the mode or owner has changed since.
+func (d *Dir) Read(root *os.Root, name string) ([]byte, error) {
+	info, err := root.Lstat(name)
+	if err != nil {
+		return nil, err
+	}
+	group := info.Sys().(*syscall.Stat_t).Gid
+	if !info.Mode().IsRegular() || info.Mode().Perm() != d.Mode || d.UID >= 0 && !ownedBy(info, d.UID) || d.GID >= 0 && int(group) != d.GID {
+		return nil, fmt.Errorf("%s has another mode or owner: %s", name, info.Mode())
+	}
+	return root.ReadFile(name)
+}
+
+// Replace writes a file atomically, creating its directory if necessary.
+func (d *Dir) Replace(name string, text []byte) error {
+	root, err := d.Open()
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	if err := d.directory(root, filepath.Dir(name)); err != nil {
+		return err
+	}
+	var f *os.File
+	whole := filepath.Join(filepath.Dir(name), TempPrefix+rand.Text())
+	err = d.Step("create", func() (err error) {
+		f, err = root.OpenFile(whole, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	err = d.Step("write", func() error {
+		_, err := f.Write(text)
+		if err == nil && d.Durable {
+			err = f.Sync()
+		}
+		return errors.Join(err, f.Chmod(d.Mode), d.own(f))
+	})
+	if err = errors.Join(err, f.Close()); err == nil {
+		err = d.Step("rename", func() error { return root.Rename(whole, name) })
+	}
+	if err != nil {
+		return errors.Join(err, d.Step("remove", func() error { return root.Remove(whole) }))
+	}
+	if d.Durable {
+		return syncDirectory(root, filepath.Dir(name))
+	}
+	return nil
+}
+
+// Remove deletes a file.
+func (d *Dir) Remove(name string) error {
+	root, err := d.Open()
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	return d.Step("remove", func() error { return root.Remove(name) })
+}
+
+// ownedBy says whether a file belongs to one of some users.
+func ownedBy(info fs.FileInfo, users ...int) bool {
+	return slices.Contains(users, int(info.Sys().(*syscall.Stat_t).Uid))
+}
+
+func syncDirectory(root *os.Root, name string) error {
+	f, err := root.Open(name)
+	if err != nil {
+		return err
+	}
+	if err = errors.Join(f.Sync(), f.Close()); err != nil {
+		return fmt.Errorf("syncing %s: %w", filepath.Join(root.Name(), name), err)
+	}
+	return nil
+}
+
+// Writers describes who besides root and the user uid can write to a file, or returns "".
+func Writers(info fs.FileInfo, uid int) string {
+	s := info.Sys().(*syscall.Stat_t)
+	switch {
+	case info.Mode().Perm()&0o002 != 0:
+		return "everybody on this machine"
+	case int(s.Uid) != 0 && int(s.Uid) != uid:
+		return "the user " + strconv.Itoa(int(s.Uid))
+	case info.Mode().Perm()&0o020 != 0 && !IsPrivateGroup(int(s.Gid), uid):
+		return "the group " + strconv.Itoa(int(s.Gid))
+	}
+	return ""
+}
+
+// IsPrivateGroup reports whether a group has no members but root and one user.
+func IsPrivateGroup(gid, uid int) bool {
+	name := ""
+	if me, err := user.LookupId(strconv.Itoa(uid)); err == nil { // in a container, it may have no name
+		name = me.Username
+	}
+	for _, path := range [...]string{"/etc/passwd", "/etc/group"} {
+		text, err := os.ReadFile(path)
+		if err != nil {
+			return false
+		}
+		for line := range strings.Lines(string(text)) {
+			// passwd(5): name, password, UID, GID. group(5): name, password, GID, members.
+			s := strings.Split(strings.TrimSpace(line), ":")
+			const fields = 4
+			switch id := strconv.Itoa(gid); {
+			case len(s) < fields:
+			case path == "/etc/passwd" && s[3] == id && s[2] != "0" && s[2] != strconv.Itoa(uid):
+				return false
+			case path == "/etc/group" && s[2] == id && slices.ContainsFunc(strings.Split(s[3], ","), func(member string) bool {
+				return member != "" && member != "root" && member != name
+			}):
+				return false
+			}
+		}
+	}
+	return true
+}
+
+// IsFileName reports whether s can neither leave a directory nor break a line of a key table.
+func IsFileName(s string) bool {
+	return s != "" && s[0] != '.' && strings.Trim(s, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-") == "" && !strings.ContainsAny(s, "/ :\n")
+}
+
+// PrivateDir returns a Dir whose files only the process's user can read. It is not durable.
+func PrivateDir(dir string) *Dir { return &Dir{Path: dir, Mode: 0o600, UID: -1, GID: -1} }

@@ -1,0 +1,48 @@
+package keyclient
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"authd/api"
+)
+
+// KeysFingerprint identifies the keys in s by their DNS names and checksums. Names alone are not
+// enough, because a stolen key may be replaced under the same selector.
+func KeysFingerprint(s api.Signing) string {
+	all := make([]api.SigningSelector, len(s.Selectors))
+	for i, k := range s.Selectors {
+		all[i] = api.SigningSelector{Selector: k.Selector, Domain: k.Domain, Sum: api.KeySum(k.PublicKey)}
+	}
+	return FeedFingerprint(api.SignedFrom{Selectors: all})
+}
+
+// FeedFingerprint is like [KeysFingerprint] for an item of the change feed.
+func FeedFingerprint(s api.SignedFrom) string {
+	all := make([]string, len(s.Selectors))
+	for i, k := range s.Selectors {
+		all[i] = k.Selector + "._domainkey." + k.Domain + "=" + k.Sum
+	}
+	slices.Sort(all)
+	return strings.Join(all, " ")
+}
+
+// FetchMatching calls fetch until it returns the keys with the fingerprint named, because a lagging
+// node may return older ones. It gives up after a few attempts.
+func FetchMatching(ctx context.Context, fetch func(ctx context.Context, from string) (api.Signing, error), from, named string) (s api.Signing, err error) {
+	const tries, pause = 5, 100 * time.Millisecond
+	for range tries {
+		if s, err = fetch(ctx, from); err != nil || KeysFingerprint(s) == named {
+			return s, err
+		}
+		select {
+		case <-time.After(pause):
+		case <-ctx.Done():
+			return s, ctx.Err()
+		}
+	}
+	return s, fmt.Errorf("the nodes give the keys %s, and name %s", KeysFingerprint(s), named)
+}

@@ -1,0 +1,145 @@
+package keyclient
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"sync/atomic"
+	"time"
+
+	"authd/api"
+)
+
+// Nodes is a client for the nodes of one cluster. A request goes first to the node that answered
+// last, and then to the others. It is safe for concurrent use.
+type Nodes struct {
+	all  []node
+	last atomic.Uint32 // the node that answered last
+	// silentUntil is when to wait for nodes again, in Unix nanoseconds, after none of them answered.
+	silentUntil atomic.Int64
+	answered    atomic.Int64 // when a node last answered, in Unix seconds
+	logger      *slog.Logger
+}
+
+type node struct {
+	address string
+	api     *api.Client
+}
+
+const (
+	// RequestTimeout limits a request to one node. Mail servers wait about five seconds for a key,
+	// so two nodes may hang.
+	RequestTimeout = 2 * time.Second
+	// publishTimeout is the same for a change that all nodes have to know.
+	publishTimeout = 30 * time.Second
+	// silentPeriod is for how long nobody waits for the nodes after none of them answered.
+	silentPeriod = time.Second
+)
+
+// NewNodes returns a client for the nodes in c. The caller must close it.
+func NewNodes(c api.Config, logger *slog.Logger) (*Nodes, error) {
+	n := &Nodes{logger: logger}
+	for _, address := range c.Nodes {
+		one := c
+		one.Nodes, one.Patience = []string{address}, -1 // the next node, instead of the same one again
+		client, err := api.NewClient(one)
+		if err != nil {
+			return nil, err
+		}
+		n.all = append(n.all, node{address, client})
+	}
+	return n, nil
+}
+
+// Close closes the connections to all nodes.
+func (n *Nodes) Close() {
+	for _, one := range n.all {
+		one.api.Close()
+	}
+}
+
+// Silent reports whether all nodes failed to answer within the last second.
+func (n *Nodes) Silent() bool { return time.Now().UnixNano() < n.silentUntil.Load() }
+
+// Ask calls question for one node after another until one answers, allowing each the time limit.
+// A refusal that the other nodes would repeat counts as an answer.
+func Ask[T any](ctx context.Context, n *Nodes, limit time.Duration, question func(context.Context, *api.Client) (T, error)) (T, error) {
+	var none T
+	var failed, denied error
+	first := n.last.Load()
+	for i := range n.all {
+		at := (first + uint32(i)) % uint32(len(n.all))
+		one, cancel := context.WithTimeout(ctx, limit)
+		out, err := question(one, n.all[at].api)
+		cancel()
+		switch {
+		case err == nil || IsRefused(err) && !IsDenied(err):
+			n.last.Store(at)
+			n.answered.Store(time.Now().Unix())
+			if n.silentUntil.Swap(0) != 0 {
+				n.logger.Info("a node answers again", "address", n.all[at].address)
+			}
+			return out, err
+		case IsDenied(err): // a node that is behind does not know a new token yet
+			denied = err
+		}
+		failed = errors.Join(failed, fmt.Errorf("%s: %w", n.all[at].address, err))
+		if ctx.Err() != nil {
+			return none, failed
+		}
+	}
+	if denied != nil {
+		return none, denied
+	}
+	if n.silentUntil.Swap(time.Now().Add(silentPeriod).UnixNano()) == 0 {
+		n.logger.Warn("no node answers: mail is signed with the keys fetched so far", "error", failed)
+	}
+	return none, failed
+}
+
+// Signing returns the keys that sign mail from a domain now. If tenant is empty, the token
+// determines the sender.
+func (n *Nodes) Signing(ctx context.Context, tenant, from string) (api.Signing, error) {
+	return Ask(ctx, n, RequestTimeout, func(ctx context.Context, c *api.Client) (api.Signing, error) {
+		if tenant != "" {
+			return c.SigningKeysOf(ctx, tenant, from)
+		}
+		return c.SigningKeys(ctx, from)
+	})
+}
+
+// LastReply returns the Unix time at which a node last answered, or 0 if none has.
+func (n *Nodes) LastReply() int64 { return n.answered.Load() }
+
+// FullReportInterval is how often a client reports all keys in use, in case a node lost track.
+const FullReportInterval = time.Hour
+
+// MaxReportItems is the maximum number of domains in one report.
+const MaxReportItems = 1000
+
+// Report tells the cluster which keys are in use.
+func (n *Nodes) Report(ctx context.Context, in api.KeysInUse) error {
+	_, err := Ask(ctx, n, RequestTimeout, func(ctx context.Context, c *api.Client) (api.KeysInUseNoted, error) { return c.ReportInUse(ctx, in) })
+	return err
+}
+
+// PublishRecords asks the cluster to publish the records that a mail vendor wants for a domain.
+func (n *Nodes) PublishRecords(ctx context.Context, domain string, in api.VendorRecords, options ...api.Option) error {
+	_, err := Ask(ctx, n, publishTimeout, func(ctx context.Context, c *api.Client) (struct{}, error) {
+		return struct{}{}, c.PutVendorRecords(ctx, domain, in, options...)
+	})
+	return err
+}
+
+// IsRefused reports whether err is a refusal by a working node.
+func IsRefused(err error) bool {
+	p, ok := errors.AsType[*api.Problem](err)
+	return ok && p.Status < http.StatusInternalServerError && p.Status != http.StatusTooManyRequests
+}
+
+// IsDenied reports whether err means that a node rejected the token.
+func IsDenied(err error) bool {
+	return api.HasStatus(err, http.StatusUnauthorized) || api.HasStatus(err, http.StatusForbidden)
+}
