@@ -64,15 +64,6 @@ func Run(ctx context.Context, o Options) error {
 	for _, f := range a.files {
 		following.Go(func() { f.nodes.Follow(ctx, f.state.Next, a.logger.With("directory", f.Dir), f.takeGathered, f.alone) })
 	}
-	for _, q := range a.vendors {
-		following.Go(func() {
-			q.run(ctx)
-			q.tellStopped(context.WithoutCancel(ctx))
-		})
-		following.Go(func() {
-			q.nodes.Follow(ctx, "", q.logger, q.take, func(context.Context) error { return nil })
-		})
-	}
 	return a.serve(ctx, c)
 }
 
@@ -82,7 +73,6 @@ type agent struct {
 	documents *documents // nil: the mail server only reads files
 	endpoint  *endpoint
 	files     []*files
-	vendors   []*vendorQueue
 	logger    *slog.Logger
 }
 
@@ -97,23 +87,10 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 	}
 	for _, o := range c.Outputs {
 		named := client
-		if o.TokenFile != "" {
-			if named, err = c.clientWith(o.TokenFile); err != nil {
-				return nil, fmt.Errorf("output: %w", err)
-			}
-		}
 		named.Signer = o.Name
 		nodes, err := keyclient.NewNodes(named, logger)
 		if err != nil {
 			return nil, err
-		}
-		if o.atVendor() {
-			q, err := openVendorQueue(o, c.CacheKeyFile, nodes, logger)
-			if err != nil {
-				return nil, fmt.Errorf("output: %w", err)
-			}
-			a.vendors = append(a.vendors, q)
-			continue
 		}
 		f, err := newFiles(o, time.Duration(c.Hold), nodes, logger)
 		if err != nil {

@@ -39,12 +39,20 @@ func loadConfig(path string) (*config, error) {
 		return nil, err
 	}
 	c := &config{Ahead: true}
-	if err := tomlfile.Parse(path, text, c); err != nil {
+	err = tomlfile.Parse(path, text, c)
+	// Parse fills in c even if there are unknown keys. A vendor's section has several, and listing
+	// them would not tell the operator where the section belongs.
+	for _, o := range c.Outputs {
+		if slices.Contains(mailvendor.Names(), o.Format) {
+			return nil, fmt.Errorf("%s: output: format: %q is a mail vendor, which the separate program authd-connector handles. Remove this section, and add an [[account]] to /etc/authd-dns-connector/connector.toml as docs/vendors.md shows", path, o.Format)
+		}
+	}
+	if err != nil {
 		return nil, err
 	}
 	paths := []*string{&c.CA, &c.TokenFile, &c.ClientTokenFile, &c.Cache, &c.CacheKeyFile}
 	for i := range c.Outputs {
-		paths = append(paths, &c.Outputs[i].Dir, &c.Outputs[i].TokenFile, &c.Outputs[i].AccountKeyFile)
+		paths = append(paths, &c.Outputs[i].Dir)
 	}
 	if err := keyclient.ResolvePaths(path, paths...); err != nil {
 		return nil, err
@@ -53,11 +61,6 @@ func loadConfig(path string) (*config, error) {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	return c, nil
-}
-
-// ownTokens says whether each output has a token of its own, and nothing else needs one.
-func (c *config) ownTokens() bool {
-	return len(c.Listen)+len(c.Milter.Listen) == 0 && len(c.Outputs) > 0 && !slices.ContainsFunc(c.Outputs, func(o output) bool { return o.TokenFile == "" })
 }
 
 // check refuses what cannot work, by key.
@@ -82,7 +85,7 @@ func (c *config) check() error {
 	if len(c.Listen)+len(c.Milter.Listen)+len(c.Outputs) == 0 {
 		return fmt.Errorf("listen: missing: want an address for the mail server, such as 127.0.0.1:8200, or a [milter], or an [[output]] with files")
 	}
-	dirs, names, bounces := map[string]bool{}, map[string]bool{}, ""
+	dirs, names := map[string]bool{}, map[string]bool{}
 	for i := range c.Outputs {
 		o := &c.Outputs[i]
 		if err := o.check(); err != nil {
@@ -93,15 +96,6 @@ func (c *config) check() error {
 		}
 		if names[o.Name] {
 			return fmt.Errorf("output: name: two mail servers have the name %s, and authd could not tell them apart", o.Name)
-		}
-		if o.atVendor() && !mailvendor.HasOwnKeys(o.Format) && c.CacheKeyFile == "" {
-			return fmt.Errorf("cache_key_file: missing: the agent keeps a vendor's old key, encrypted, until the vendor signs with the new one")
-		}
-		if o.BounceHost && bounces != "" && bounces != o.Region {
-			return fmt.Errorf("output: bounce_host: %s and %s have it, and a customer's bounce host points to one region. Leave it out of the reserve region: the vendor uses a host of its own there", bounces, o.Region)
-		}
-		if o.BounceHost {
-			bounces = o.Region
 		}
 		dirs[o.Dir], names[o.Name] = true, true
 	}
@@ -134,14 +128,7 @@ func checkListen(address, example, harm string) error {
 
 // client is how the agent speaks to the nodes.
 func (c *config) client() (api.Config, error) {
-	if c.TokenFile == "" && c.ownTokens() {
-		return c.clientWith(c.Outputs[0].TokenFile)
-	}
-	return c.clientWith(c.TokenFile)
-}
-
-func (c *config) clientWith(tokenFile string) (api.Config, error) {
-	return keyclient.ClientConfig(c.Nodes, c.CA, tokenFile, "authd-agent")
+	return keyclient.ClientConfig(c.Nodes, c.CA, c.TokenFile, "authd-agent")
 }
 
 // clientToken is the hash of what the mail server must send; nil: nothing.

@@ -26,18 +26,14 @@ func TestMistakesInTheFileAreNamedWithTheRemedy(t *testing.T) {
 		"negative hold":    {good + "listen = [\"127.0.0.1:1\"]\nhold = \"-1h\"\n", "hold: -1h0m0s must not be negative"},
 		"no duration":      {good + "hold = \"long\"\n", "FILE:3:"},
 		"nothing to do":    {good, "listen: missing"},
-		"unknown format":   {good + "[[output]]\nformat = \"postfix\"\n", `format: "postfix" is not exim, mailgun, opendkim, pem, postmark, ses`},
+		"unknown format":   {good + "[[output]]\nformat = \"postfix\"\n", `format: "postfix" is not exim, opendkim, pem`},
 		"no directory":     {good + "[[output]]\nformat = \"pem\"\n", "dir: missing"},
 		"two in one":       {good + strings.Repeat("[[output]]\nformat = \"pem\"\ndir = \"x\"\n", 2), "is there twice"},
 		"public keys":      {good + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nmode = \"0644\"\n", "write 0600 or 0640"},
 		"no mode":          {good + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nmode = \"private\"\n", "is not a mode"},
 		"reload by a name": {good + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nreload = [\"systemctl reload x\"]\n", "want a program's full path"},
-		"vendor's mode":    {good + "[[output]]\nformat = \"ses\"\nname = \"x\"\ndir = \"x\"\nmode = \"0600\"\n", "mode: it is not for the format ses"},
-		"vendor's name":    {good + "[[output]]\nformat = \"ses\"\ndir = \"x\"\nregion = \"eu-central-1\"\n", "name: missing: want a name for this account that stays when the machine is replaced, such as ses-eu-central-1"},
-		"region of files":  {good + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nregion = \"eu-central-1\"\n", "region: it is not for the format pem"},
-		"vendor's key":     {good + "[[output]]\nformat = \"ses\"\nname = \"x\"\ndir = \"x\"\n", "cache_key_file: missing"},
-		"plain endpoint":   {good + "[[output]]\nformat = \"ses\"\nname = \"x\"\ndir = \"x\"\nendpoint = \"http://192.0.2.1\"\n", "write https://"},
-		"two bounce hosts": {good + "cache_key_file = \"/run/x\"\n[[output]]\nformat = \"ses\"\nname = \"x\"\ndir = \"x\"\nregion = \"a\"\nbounce_host = true\n[[output]]\nformat = \"ses\"\nname = \"y\"\ndir = \"y\"\nregion = \"b\"\nbounce_host = true\n", "a and b have it"},
+		"vendor section":   {good + "[[output]]\nregion = \"eu-central-1\"\nformat = \"ses\"\naccount_key_file = \"k\"\n", `"ses" is a mail vendor, which the separate program authd-connector handles`},
+		"bare vendor":      {good + "[[output]]\nformat = \"postmark\"\n", "authd-connector handles"},
 		"no cache key":     {good + "listen = [\"127.0.0.1:1\"]\ncache = \"/var/lib/x\"\n", "cache_key_file: missing"},
 		"key in the cache": {good + "listen = [\"127.0.0.1:1\"]\ncache = \"/var/lib/x\"\ncache_key_file = \"/var/lib/x/key\"\n", "has its key too"},
 	} {
@@ -75,10 +71,6 @@ func TestTokensThatOthersCanReadAreRefused(t *testing.T) {
 	c.TokenFile = ""
 	if _, err := c.client(); err == nil || !strings.Contains(err.Error(), "token_file: missing") {
 		t.Errorf("without a token: %v", err)
-	}
-	c.Outputs = []output{{Format: "postmark", TokenFile: file}}
-	if _, err := c.client(); err != nil {
-		t.Errorf("the only output has a token of its own: %v", err)
 	}
 }
 

@@ -2,7 +2,7 @@
 //
 // The agent asks the nodes of a cluster for documents of signing keys, keeps them, and serves them on loopback in the
 // form of HashiCorp Vault, as a node does. So a mail server still signs if a node, or the whole cluster, does not
-// answer. For mail servers that read files, the agent writes these files. Mail vendors get the keys by HTTP.
+// answer. For mail servers that read files, the agent writes these files. Package connector serves mail vendors.
 //
 // The agent never makes keys, and never decides which key signs. It refuses to give a key that is older than hold,
 // because authd revokes keys when no mail server may use them any more.
@@ -11,11 +11,6 @@
 //
 //   - The agent next to a mail server has all keys before they are needed, so that a customer's first message is signed even while
 //     no node answers. The price: each mail server has the keys of all customers (ahead.go).
-//   - A mail vendor is a mail server that gets its keys over HTTP. The agent sends them, and the account's password stays on the
-//     agent's machine. The agent keeps no list of work: it compares each domain at the vendor with authd's current data. So a
-//     restarted agent, or a second one, needs no lock (vendor_queue.go). Domains that send a lot of mail do not come first: the
-//     old key is valid until the vendor has the next one, so nobody would benefit. And only all nodes together know which keys are
-//     still queried.
 //
 // # Where things are
 //
@@ -25,13 +20,11 @@
 //   - milter.go: signs the mail of Postfix and Sendmail. milter_header.go says what a signature covers, and who the author is.
 //     milter_sign.go signs, and milter_packet.go refuses what the library cannot read.
 //   - ahead.go: keys that the mail server has not asked for yet.
-//   - nodes.go: asks one node after the other.
 //   - follow.go: hears which keys changed.
-//   - same.go: whether keys are those that the nodes name.
 //   - cache.go: the documents on disk, encrypted.
-//   - files.go: keys and tables for mail servers that read files. files_keep.go looks after them, tables.go has the form
-//     of each table, and disk.go writes.
-//   - vendor_queue.go: keys for mail vendors. It decides whose turn it is, and names the files that do the rest. vendor.go says what a
-//     vendor must do. ses.go does it for Amazon SES, and mailgun.go for Mailgun. vendor_disk.go remembers what a vendor has.
+//   - files.go: keys and tables for mail servers that read files. files_keep.go looks after them, and tables.go has
+//     the form of each table.
 //   - check.go: finds mistakes for people. reader.go knows whether the mail server can read the files.
+//
+// Package keyclient talks to the nodes and writes files safely.
 package agent

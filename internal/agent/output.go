@@ -14,44 +14,27 @@ import (
 	"authd/internal/keyclient"
 )
 
-// output is a [[output]] of the file: keys and tables for a mail server that reads files, or an account at a mail vendor.
+// output is a [[output]] of the file: keys and tables for a mail server that reads files.
 // deploy/agent.toml explains each key.
 type output struct {
-	Format string `toml:"format"`
-	Dir    string `toml:"dir"`
-	Name   string `toml:"name"`
-
-	// For files.
+	Format string   `toml:"format"`
+	Dir    string   `toml:"dir"`
+	Name   string   `toml:"name"`
 	Owner  string   `toml:"owner"`
 	Group  string   `toml:"group"`
 	Mode   string   `toml:"mode"`
 	Reload []string `toml:"reload"`
-
-	// For mail vendors.
-	TokenFile      string   `toml:"token_file"`
-	Region         string   `toml:"region"`
-	BounceHost     bool     `toml:"bounce_host"`
-	Adopt          []string `toml:"adopt"`
-	AccountKeyFile string   `toml:"account_key_file"`
-	Endpoint       string   `toml:"endpoint"`
 }
 
-// atVendor says whether a mail vendor gets the keys by HTTP. Then Dir has what the agent knows of the vendor.
-func (o *output) atVendor() bool { return vendors[o.Format].open != nil }
-
 func (o *output) check() error {
-	if formats[o.Format] == nil && !o.atVendor() {
-		known := slices.AppendSeq(slices.Collect(maps.Keys(formats)), maps.Keys(vendors))
-		slices.Sort(known)
+	if formats[o.Format] == nil {
+		known := slices.Sorted(maps.Keys(formats))
 		return fmt.Errorf("format: %q is not %s", o.Format, strings.Join(known, ", "))
 	}
 	if o.Dir == "" {
 		return fmt.Errorf("dir: missing: want a directory used only for these files")
 	}
 	if o.Name == "" {
-		if o.atVendor() {
-			return fmt.Errorf("name: missing: want a name for this account that stays when the machine is replaced, such as %s", strings.TrimRight(o.Format+"-"+o.Region, "-"))
-		}
 		host, err := os.Hostname()
 		if err != nil {
 			return fmt.Errorf("name: missing, and the machine has none: %w", err)
@@ -61,41 +44,11 @@ func (o *output) check() error {
 	if !keyclient.IsFileName(o.Name) {
 		return fmt.Errorf("name: %q: want letters, digits, dots, hyphens and underscores", o.Name)
 	}
-	if err := o.checkKeys(); err != nil {
-		return err
-	}
-	if err := keyclient.CheckURL(o.Endpoint); err != nil {
-		return fmt.Errorf("endpoint: %w", err)
-	}
-	for _, name := range o.Adopt {
-		if !keyclient.IsFileName(name) || name != strings.ToLower(name) || !strings.Contains(name, ".") {
-			return fmt.Errorf("adopt: %q is not the name of a domain: want one such as customer.example, in lowercase", name)
-		}
-	}
 	if len(o.Reload) > 0 && !filepath.IsAbs(o.Reload[0]) {
 		return fmt.Errorf("reload: %q: want a program's full path, such as /usr/bin/systemctl, and each argument as a separate string", o.Reload[0])
 	}
 	_, err := o.mode()
 	return err
-}
-
-// checkKeys refuses a key that is for another format.
-func (o *output) checkKeys() error {
-	vendor := o.atVendor()
-	files := !vendor
-	for _, key := range []struct {
-		name      string
-		set, fits bool
-	}{
-		{"owner", o.Owner != "", files}, {"group", o.Group != "", files}, {"mode", o.Mode != "", files}, {"reload", len(o.Reload) > 0, files},
-		{"token_file", o.TokenFile != "", vendor}, {"region", o.Region != "", vendor}, {"bounce_host", o.BounceHost, vendor}, {"adopt", len(o.Adopt) > 0, vendor},
-		{"account_key_file", o.AccountKeyFile != "", !files}, {"endpoint", o.Endpoint != "", !files},
-	} {
-		if key.set && !key.fits {
-			return fmt.Errorf("%s: it is not for the format %s: leave it out", key.name, o.Format)
-		}
-	}
-	return nil
 }
 
 func (o *output) mode() (fs.FileMode, error) {

@@ -65,7 +65,7 @@ var forbiddenImports = []struct {
 
 // testSupport contains the packages that only tests may import. They belong to no layer.
 var testSupport = packageSet{
-	"cluster/state/rule/ruletest", "internal/agent/vendortest", "internal/apiserver/servertest",
+	"cluster/state/rule/ruletest", "internal/connector/vendortest", "internal/apiserver/servertest",
 	"keys/keystest", "zone/zonetest",
 }
 
@@ -86,9 +86,9 @@ var restrictedImports = []struct {
 }{
 	{"filippo.io/age/...", packageSet{"internal/node"}},
 	{"filippo.io/edwards25519/...", packageSet{"keys"}},
-	{"github.com/alecthomas/kong/...", packageSet{"internal/cli"}},
+	{"github.com/alecthomas/kong/...", packageSet{"internal/cli", "internal/connector"}},
 	{"github.com/anishathalye/...", nil},
-	{"github.com/aws/...", packageSet{"internal/agent"}},
+	{"github.com/aws/...", packageSet{"internal/connector"}},
 	{"github.com/cespare/xxhash/...", packageSet{"cluster/state/..."}},
 	{"github.com/chromedp/...", nil},
 	{"github.com/coreos/go-oidc/...", packageSet{"internal/sso"}},

@@ -16,7 +16,7 @@ import (
 // A release has a program for Macs, which lack some of Linux's system calls. Checking its types takes seconds, and compiling it minutes.
 func TestTheProgramCompilesForAMac(t *testing.T) {
 	long(t)
-	list := exec.Command("go", "list", "-deps", "-json=ImportPath,ImportMap,Dir,GoFiles,Module", "../../cmd/authd")
+	list := exec.Command("go", "list", "-deps", "-json=ImportPath,ImportMap,Dir,GoFiles,Module", "../../cmd/authd", "../../cmd/authd-connector")
 	list.Env, list.Stderr = append(os.Environ(), "GOOS=darwin", "GOARCH=arm64", "CGO_ENABLED=0"), os.Stderr
 	out, err := list.Output()
 	if err != nil {

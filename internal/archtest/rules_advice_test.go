@@ -16,6 +16,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"authd/internal/cli"
+	"authd/internal/connector"
 )
 
 // What a message tells an operator to type must exist: each "authd …" in the program's
@@ -41,6 +42,10 @@ func hasFlag(n *kong.Node, flag string) bool {
 var (
 	anyFlag = regexp.MustCompile(`(?:^|[^\w-])--([a-z][a-z-]+)`)
 	advised = regexp.MustCompile(`\bauthd((?: [a-z][a-z-]*)+)([^\n;|&)"` + "`" + `]*)`)
+
+	advisedConnector = regexp.MustCompile(`\bauthd-connector(?: ([a-z]+))?(?: --[a-z-]+)*`)
+	// connectorProse lists the words that follow the program's name in a sentence.
+	connectorProse = []string{"handles", "instead", "registers"}
 )
 
 // advice finds the commands in a text, and what is wrong with them. rest is the text
@@ -53,6 +58,20 @@ func advice(k *kong.Kong, text string) (found int, wrong []string, rest string) 
 		}
 	}
 	rest = text
+	for _, m := range advisedConnector.FindAllStringSubmatch(text, -1) {
+		found++
+		root := connector.Grammar().Model.Node
+		isCommand := func(n *kong.Node) bool { return n.Name == m[1] }
+		if m[1] != "" && !slices.ContainsFunc(root.Children, isCommand) && !slices.Contains(connectorProse, m[1]) {
+			wrong = append(wrong, m[0]+": there is no such command")
+		}
+		for _, f := range anyFlag.FindAllStringSubmatch(m[0], -1) {
+			if !hasFlag(root, f[1]) {
+				wrong = append(wrong, "authd-connector has no flag --"+f[1])
+			}
+		}
+		rest = strings.Replace(rest, m[0], "", 1)
+	}
 	for _, m := range advised.FindAllStringSubmatch(text, -1) {
 		at, words := k.Model.Node, strings.Fields(m[1])
 		for len(words) > 0 {
@@ -91,7 +110,7 @@ func TestCommandsThatMessagesNameExist(t *testing.T) {
 			for _, w := range wrong {
 				t.Errorf("%s: %s", s.fset.Position(text.at), w)
 			}
-			if !slices.Contains([]string{"internal/agent", "internal/cli", "internal/cmdenv", "internal/dev", "internal/node", "internal/survey"}, s.pkg) && anyFlag.MatchString(rest) {
+			if !slices.Contains([]string{"internal/agent", "internal/cli", "internal/cmdenv", "internal/connector", "internal/dev", "internal/mailvendor", "internal/node", "internal/survey"}, s.pkg) && anyFlag.MatchString(rest) {
 				t.Errorf("%s: %q names a flag and no command: who reads it may use another", s.fset.Position(text.at), text.value)
 			}
 		}
@@ -103,7 +122,7 @@ func TestCommandsThatMessagesNameExist(t *testing.T) {
 
 func TestCommandsThatDocumentsNameExist(t *testing.T) {
 	k := grammar(t)
-	if _, wrong, _ := advice(k, "`authd zone shows p-dns.test`, authd token create --token x"); len(wrong) != 2 {
+	if _, wrong, _ := advice(k, "`authd zone shows p-dns.test`, authd token create --token x; authd-connector test; authd-connector check --once"); len(wrong) != 4 {
 		t.Fatalf("the test overlooks wrong commands: %q", wrong)
 	}
 	paths, err := filepath.Glob("../../docs/*.md")
@@ -111,7 +130,7 @@ func TestCommandsThatDocumentsNameExist(t *testing.T) {
 		t.Fatal(err)
 	}
 	all := 0
-	for _, path := range append(paths, "../../README.md", "../../CHANGELOG.md", "../../ARCHITECTURE.md", "../../deploy/authd.toml", "../../deploy/agent.toml", "../../deploy/authd-dns-backup.service") {
+	for _, path := range append(paths, "../../README.md", "../../CHANGELOG.md", "../../ARCHITECTURE.md", "../../deploy/authd.toml", "../../deploy/agent.toml", "../../deploy/connector.toml", "../../deploy/authd-dns-backup.service") {
 		text, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)

@@ -17,13 +17,13 @@ import (
 
 // vendorFiles may name mail vendors besides the file that each has: two list them all, one has what their customers need in DNS, and one has the
 // records that their agents may publish.
-var vendorFiles = []string{"internal/agent/vendor.go", "internal/mailvendor/mailvendor.go", "internal/dnscheck/spf.go", "internal/apiserver/signing/vendor_records.go"}
+var vendorFiles = []string{"internal/connector/vendor.go", "internal/mailvendor/mailvendor.go", "internal/dnscheck/spf.go", "internal/apiserver/signing/vendor_records.go"}
 
 // TestEachMailVendorHasOneFile keeps it easy to add one. Sentences may name vendors as examples.
 func TestEachMailVendorHasOneFile(t *testing.T) {
 	all := sources(t)
 	for _, vendor := range mailvendor.Names() {
-		own := "internal/agent/" + vendor + ".go"
+		own := "internal/connector/" + vendor + ".go"
 		if !slices.ContainsFunc(all, func(s *source) bool { return s.path() == own }) {
 			t.Errorf("there is no %s", own)
 		}

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"authd/internal/cli"
+	"authd/internal/connector"
 )
 
 // Every command line that an operator copies from the runbook is one that the
@@ -220,14 +221,17 @@ func TestCommandsOfTheUnitsParse(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		lines := regexp.MustCompile(`/usr/bin/authd ([^\n']+)`).FindAllStringSubmatch(string(text), -1)
+		lines := regexp.MustCompile(`/usr/bin/(authd|authd-connector) ([^\n']+)`).FindAllStringSubmatch(string(text), -1)
 		if len(lines) == 0 {
 			t.Errorf("%s: no command found", path)
 		}
 		for _, m := range lines {
 			parser := cli.Grammar(t.Context())
-			if _, err := parser.Parse(regexp.MustCompile(`"[^"]*"|\S+`).FindAllString(m[1], -1)); err != nil {
-				t.Errorf("%s: %s: %v", path, m[1], err)
+			if m[1] == "authd-connector" {
+				parser = connector.Grammar()
+			}
+			if _, err := parser.Parse(regexp.MustCompile(`"[^"]*"|\S+`).FindAllString(m[2], -1)); err != nil {
+				t.Errorf("%s: %s: %v", path, m[0], err)
 			}
 		}
 	}

@@ -21,7 +21,7 @@ server on this machine. It keeps them, encrypted. So mail is signed even while n
 
 The agent signs the mail of Postfix and Sendmail itself, as a milter. Other mail servers
 can read the keys from the agent as they read them from a node: in the form of HashiCorp Vault. For others,
-such as OpenDKIM and Exim, the agent writes files. It also installs the keys at mail vendors, such as Amazon SES: see docs/vendors.md.
+such as OpenDKIM and Exim, the agent writes files. Mail vendors, such as Amazon SES, need authd-connector instead.
 docs/signing.md has the configuration of each mail server, and deploy/agent.toml that of the agent.
 
 Examples:

@@ -14,21 +14,22 @@ import (
 	"testing"
 	"time"
 
-	"authd/internal/agent/vendortest"
+	"authd/internal/connector/vendortest"
 )
 
-// hired is an agent that an operator sets up as a document says, beside a node.
+// hired is a connector that an operator sets up as a document says, beside a node.
 type hired struct {
 	*operated
-	dir string // where its files are, in place of /etc/authd-dns-agent
+	program string // the path of authd-connector
+	dir     string // where its files are, in place of /etc/authd-dns-connector
 }
 
-// hire makes an agent's directory.
+// hire makes a connector's directory.
 func (o *operated) hire(t *testing.T) *hired {
 	t.Helper()
 	own := *o
 	own.T = t
-	return &hired{&own, t.TempDir()}
+	return &hired{&own, buildProgram(t, "authd-connector"), t.TempDir()}
 }
 
 func (h *hired) write(name, text string) {
@@ -38,46 +39,47 @@ func (h *hired) write(name, text string) {
 	}
 }
 
-// configure writes agent.toml with the text of a document. Its paths become those of this agent, and further texts are replaced one by one.
+// configure writes connector.toml with the text of a document. Its paths become those of this connector, and further texts are replaced one by one.
 func (h *hired) configure(text string, further ...string) {
 	h.Helper()
-	paths := []string{"/run/authd-dns-agent", h.dir, "/var/lib/authd-dns-agent", h.dir}
+	paths := []string{"/run/authd-dns-connector", h.dir, "/var/lib/authd-dns-connector", h.dir}
 	for i := 0; i < len(further); i += 2 {
 		if !strings.Contains(text, further[i]) {
 			h.Fatalf("the document does not have %q any more:\n%s", further[i], text)
 		}
 	}
-	h.write("agent.toml", strings.NewReplacer(append(paths, further...)...).Replace(text))
+	h.write("connector.toml", strings.NewReplacer(append(paths, further...)...).Replace(text))
 }
 
-// check is "authd agent check".
+// check is "authd-connector check".
 func (h *hired) check() (string, error) {
-	return h.run("agent", "check", "--config", filepath.Join(h.dir, "agent.toml"))
+	out, err := exec.Command(h.program, "check", "--config", filepath.Join(h.dir, "connector.toml")).CombinedOutput()
+	return string(out), err
 }
 
-// start starts the agent, and ends it with the test.
-func (h *hired) start() (agent *exec.Cmd) {
+// start starts the connector, and ends it with the test.
+func (h *hired) start() (connector *exec.Cmd) {
 	h.Helper()
 	log, err := os.Create(filepath.Join(h.dir, "log"))
 	if err != nil {
 		h.Fatal(err)
 	}
 	defer log.Close()
-	agent = exec.Command(h.binary, "agent", "--config", filepath.Join(h.dir, "agent.toml"))
-	agent.Stdout, agent.Stderr, agent.SysProcAttr = log, log, &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
-	if err := agent.Start(); err != nil {
+	connector = exec.Command(h.program, "--config", filepath.Join(h.dir, "connector.toml"))
+	connector.Stdout, connector.Stderr, connector.SysProcAttr = log, log, &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
+	if err := connector.Start(); err != nil {
 		h.Fatal(err)
 	}
 	h.Cleanup(func() {
-		stop(agent)
+		stop(connector)
 		if text, _ := os.ReadFile(log.Name()); h.Failed() {
-			h.Logf("the agent:\n%s", text)
+			h.Logf("the connector:\n%s", text)
 		}
 	})
-	return agent
+	return connector
 }
 
-// until waits for something that the agent or authd does.
+// until waits for something that the connector or authd does.
 func (h *hired) until(what string, try func() error) {
 	h.Helper()
 	var err error
@@ -106,9 +108,9 @@ func documented(t *testing.T, document, has string) string {
 	return ""
 }
 
-// TestAgentsWorkForMailgunAndPostmark sets up agents as docs/vendors.md says, beside programs that keep the vendors' documented rules.
+// TestConnectorsWorkForMailgunAndPostmark sets up connectors as docs/vendors.md says, beside programs that keep the vendors' documented rules.
 // First, the access key is wrong.
-func TestAgentsWorkForMailgunAndPostmark(t *testing.T) {
+func TestConnectorsWorkForMailgunAndPostmark(t *testing.T) {
 	long(t)
 	binary := build(t)
 	o := operate(t, binary, "", func(*operated) string { return "[dns]\ncatch_up = \"1s\"\n" })
@@ -136,7 +138,7 @@ func (h *hired) worksForMailgun() {
 	h.Cleanup(account.Close)
 	h.must("pool", "set", "mailgun", "--vendor", "mailgun", "--region", "eu", "--tenants", "acme")
 	h.must("token", "create", "--scope", "signer", "--checks-from", "--pools", "mailgun", "--note", "Mailgun", "--save", filepath.Join(h.dir, "mailgun.token"))
-	h.configure(documented(h.T, "vendors.md", "nodes = [")+documented(h.T, "vendors.md", `format = "mailgun"`)+fmt.Sprintf("endpoint = %q\n", account.URL),
+	h.configure(documented(h.T, "vendors.md", "nodes = [")+documented(h.T, "vendors.md", `vendor = "mailgun"`)+fmt.Sprintf("endpoint = %q\n", account.URL),
 		`"https://192.0.2.11:8301", "https://192.0.2.12:8301", "https://192.0.2.13:8301"`, fmt.Sprintf("%q", "https://"+loopback(h.api)),
 		`"ca.pem"`, fmt.Sprintf("%q", filepath.Join(h.operated.dir, "ca.pem")))
 
@@ -144,7 +146,7 @@ func (h *hired) worksForMailgun() {
 	if out, err := h.check(); err == nil || !strings.Contains(out, "refuses the access key") {
 		h.Errorf("with a wrong API key, the check says %v: %s", err, out)
 	}
-	agent := h.start()
+	connector := h.start()
 	h.must("add", domain, "--tenant", "acme", "--mode", "delegated", "--pool", "mailgun")
 	h.until("staff read that Mailgun refuses the key", func() error {
 		if out := h.must("signer", "list"); !strings.Contains(out, "refuses the access key") {
@@ -153,7 +155,7 @@ func (h *hired) worksForMailgun() {
 		return nil
 	})
 	h.write("mailgun.key", "secret\n")
-	stop(agent) // an agent that runs on takes the new key too, but only ten seconds later
+	stop(connector) // a connector that runs on takes the new key too, but only ten seconds later
 	h.start()
 	h.until("the domain is ready", func() error {
 		if d := h.domain(domain); !d.Mail.Ready() {

@@ -35,14 +35,20 @@ var links struct {
 // build gives the built program. To link it takes seconds, so all tests with the same GOFLAGS have copies of one file.
 func build(t *testing.T) (binary string) {
 	t.Helper()
-	binary = filepath.Join(t.TempDir(), "authd")
-	shared := filepath.Join(filepath.Dir(os.Args[0]), fmt.Sprintf("authd-%08x", crc32.ChecksumIEEE([]byte(os.Getenv("GOFLAGS")))))
+	return buildProgram(t, "authd")
+}
+
+// buildProgram is like build for the program in cmd/name.
+func buildProgram(t *testing.T, name string) (binary string) {
+	t.Helper()
+	binary = filepath.Join(t.TempDir(), name)
+	shared := filepath.Join(filepath.Dir(os.Args[0]), fmt.Sprintf("%s-%08x", name, crc32.ChecksumIEEE([]byte(os.Getenv("GOFLAGS")))))
 	links.Lock()
 	defer links.Unlock()
 	if !links.done[shared] {
-		dependOnSources(t)
-		if out, err := exec.Command("go", "build", "-ldflags=-w", "-o", shared, "../../cmd/authd").CombinedOutput(); err != nil {
-			t.Fatalf("building authd: %v\n%s", err, out)
+		dependOnSources(t, name)
+		if out, err := exec.Command("go", "build", "-ldflags=-w", "-o", shared, "../../cmd/"+name).CombinedOutput(); err != nil {
+			t.Fatalf("building %s: %v\n%s", name, err, out)
 		}
 		if links.done == nil {
 			links.done = map[string]bool{}
@@ -55,21 +61,21 @@ func build(t *testing.T) (binary string) {
 	return binary
 }
 
-// dependOnSources makes a cached test result depend on the sources of cmd/authd. The go command
+// dependOnSources makes a cached test result depend on the sources of cmd/name. The go command
 // records only the files that the test process itself opens or stats, not those that a compiler
 // started by the test reads. Directories are included so that a new file counts as a change.
-func dependOnSources(t *testing.T) {
+func dependOnSources(t *testing.T, name string) {
 	t.Helper()
 	const format = `{{if and .Module .Module.Main}}
 		{{- range .GoFiles}}{{printf "%s/%s\n" $.Dir .}}{{end}}
 		{{- range .SFiles}}{{printf "%s/%s\n" $.Dir .}}{{end}}
 		{{- range .EmbedFiles}}{{printf "%s/%s\n" $.Dir .}}{{end}}
 	{{- end}}`
-	list := exec.Command("go", "list", "-deps", "-f", format, "../../cmd/authd")
+	list := exec.Command("go", "list", "-deps", "-f", format, "../../cmd/"+name)
 	list.Stderr = os.Stderr
 	out, err := list.Output()
 	if err != nil {
-		t.Fatalf("listing the sources of authd: %v", err)
+		t.Fatalf("listing the sources of %s: %v", name, err)
 	}
 	paths := []string{"../../go.mod"}
 	for line := range strings.Lines(string(out)) {

@@ -51,11 +51,17 @@ type cluster struct {
 // leaves as it is if it is up to date.
 func (l *lab) build(tags string) string {
 	l.Helper()
-	out, shared := filepath.Join(l.dir, "authd-"+tags), filepath.Join(filepath.Dir(os.Args[0]), "authd-"+tags+os.Getenv("CGO_ENABLED"))
+	return l.buildProgram("authd", tags)
+}
+
+// buildProgram is like build for the program in cmd/name.
+func (l *lab) buildProgram(name, tags string) string {
+	l.Helper()
+	out, shared := filepath.Join(l.dir, name+"-"+tags), filepath.Join(filepath.Dir(os.Args[0]), name+"-"+tags+os.Getenv("CGO_ENABLED"))
 	// -buildvcs=false: in a user namespace the tree may seem to be another's.
-	c := exec.Command("flock", shared+".lock", "sh", "-ec", `go build -buildvcs=false -ldflags=-w -tags "$1" -o "$2" ../../cmd/authd; cp "$2" "$3"`, "sh", tags, shared, out)
+	c := exec.Command("flock", shared+".lock", "sh", "-ec", `go build -buildvcs=false -ldflags=-w -tags "$1" -o "$2" "../../cmd/$4"; cp "$2" "$3"`, "sh", tags, shared, out, name)
 	if text, err := c.CombinedOutput(); err != nil {
-		l.Fatalf("building authd: %v\n%s", err, text)
+		l.Fatalf("building %s: %v\n%s", name, err, text)
 	}
 	return out
 }

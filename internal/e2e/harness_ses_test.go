@@ -22,17 +22,18 @@ import (
 	"authd/zone/zonetest"
 )
 
-// atSES is a platform that sends through Amazon SES: a node, the DNS of customers, an agent, and testdata/ses in place of Amazon.
+// atSES is a platform that sends through Amazon SES: a node, the DNS of customers, a connector, and testdata/ses in place of Amazon.
 // The node's clock can be set forward.
 type atSES struct {
 	*site
-	work    string                 // the agents' directory
-	ses     string                 // where the stand-in is
-	calls   string                 // the file in which it writes what it was asked
-	clock   later                  // of the node
-	agents  map[string]*exec.Cmd   // by the name of the account
-	links   map[string]*api.Client // what a customer's page may ask, by domain
-	secrets map[string]string      // the same as in the address of the page
+	program    string                 // the path of authd-connector
+	work       string                 // the connectors' directory
+	ses        string                 // where the stand-in is
+	calls      string                 // the file in which it writes what it was asked
+	clock      later                  // of the node
+	connectors map[string]*exec.Cmd   // by the name of the account
+	links      map[string]*api.Client // what a customer's page may ask, by domain
+	secrets    map[string]string      // the same as in the address of the page
 }
 
 // sesPython is Debian's own Python, which python3-cryptography is installed for.
@@ -45,16 +46,17 @@ func needsSES(t *testing.T) {
 	}
 }
 
-// startAtSES starts all but the agent.
+// startAtSES starts all but the connector.
 func startAtSES(t *testing.T) *atSES {
 	t.Helper()
 	needsSES(t)
 	work := t.TempDir()
-	a := &atSES{work: work, calls: filepath.Join(work, "calls"), clock: later{file: filepath.Join(work, "clock")}, agents: map[string]*exec.Cmd{}, links: map[string]*api.Client{}, secrets: map[string]string{}}
+	a := &atSES{work: work, calls: filepath.Join(work, "calls"), clock: later{file: filepath.Join(work, "clock")}, connectors: map[string]*exec.Cmd{}, links: map[string]*api.Client{}, secrets: map[string]string{}}
 	a.clock.pass(t, nil, 0)
 	t.Setenv("AUTHD_LAB_CLOCK", a.clock.file)
 	makeKeysFast(t, work, 12)
 	a.site = &site{liveCluster: startLiveIn(t, filepath.Join(work, "live"), "--nodes", "1")}
+	a.program = buildProgram(t, "authd-connector")
 	a.admin = a.client(a.token())
 	a.startSES()
 
@@ -105,7 +107,7 @@ func (a *atSES) startSES() {
 		}
 		return err
 	})
-	// SES gives up after 72 hours, and here after three seconds. Two agents may call at the same time.
+	// SES gives up after 72 hours, and here after three seconds. Two connectors may call at the same time.
 	a.sesIs(`{"find": 1, "recheck": 1, "fail_after": 3, "rate": 0}`)
 }
 
@@ -133,30 +135,30 @@ func stop(c *exec.Cmd) {
 	}
 }
 
-// agent starts the agent of an account, or starts it again.
-func (a *atSES) agent(account string) {
+// connector starts the connector of an account, or starts it again.
+func (a *atSES) connector(account string) {
 	a.Helper()
-	stop(a.agents[account])
+	stop(a.connectors[account])
 	a.write(a.T, account+".toml", fmt.Sprintf(`
 nodes = ["http://%s"]
+state_key_file = "run/%s.key"
+[[account]]
+vendor = "ses"
 token_file = "token"
-cache_key_file = "run/%s.key"
-[[output]]
-format = "ses"
 name = %q
 dir = %q
 region = "eu-central-1"
 account_key_file = "ses.key"
 endpoint = %q
 `, loopback(a.apiPort), account, account, account, a.ses))
-	a.agents[account] = exec.Command(a.binary, "agent", "--config", filepath.Join(a.work, account+".toml"))
-	a.run("agent "+account, a.agents[account])
+	a.connectors[account] = exec.Command(a.program, "--config", filepath.Join(a.work, account+".toml"))
+	a.run("connector "+account, a.connectors[account])
 }
 
-// forgets takes an agent's disk away.
+// forgets takes a connector's disk away.
 func (a *atSES) forgets(account string) {
 	a.Helper()
-	stop(a.agents[account])
+	stop(a.connectors[account])
 	for _, dir := range []string{account, "run"} {
 		if err := os.RemoveAll(filepath.Join(a.work, dir)); err != nil {
 			a.Fatal(err)

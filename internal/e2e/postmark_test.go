@@ -9,10 +9,10 @@ import (
 	"strings"
 	"time"
 
-	"authd/internal/agent/vendortest"
+	"authd/internal/connector/vendortest"
 )
 
-// worksForPostmark sets up an agent as docs/vendors.md says. Postmark is slow, has one domain already, and closes the account for a while.
+// worksForPostmark sets up a connector as docs/vendors.md says. Postmark is slow, has one domain already, and closes the account for a while.
 // At each moment, authd check, authd signer list and /ready say the same.
 func (h *hired) worksForPostmark() {
 	const there, late = "mail.there.example", "mail.late.example"
@@ -27,7 +27,7 @@ func (h *hired) worksForPostmark() {
 	h.must("pool", "set", "postmark", "--vendor", "postmark", "--tenants", "acme")
 	h.must("token", "create", "--scope", "vendor:postmark", "--pools", "postmark", "--save", filepath.Join(h.dir, "postmark.token"))
 	h.write("postmark.key", "token\n")
-	h.configure(documented(h.T, "vendors.md", "nodes = [")+documented(h.T, "vendors.md", `format = "postmark"`)+fmt.Sprintf("endpoint = %q\n", account.URL),
+	h.configure(documented(h.T, "vendors.md", "nodes = [")+documented(h.T, "vendors.md", `vendor = "postmark"`)+fmt.Sprintf("endpoint = %q\n", account.URL),
 		`"https://192.0.2.11:8301", "https://192.0.2.12:8301", "https://192.0.2.13:8301"`, fmt.Sprintf("%q", "https://"+loopback(h.api)),
 		`"ca.pem"`, fmt.Sprintf("%q", filepath.Join(h.operated.dir, "ca.pem")))
 	h.must("add", there, "--tenant", "acme", "--mode", "delegated", "--pool", "postmark")

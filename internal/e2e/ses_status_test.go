@@ -36,34 +36,34 @@ const first, second = "first.example", "second.example"
 // moments happen one after the other.
 var moments = []moment{
 	{
-		"nobody has started an agent", func(a *atSES) { a.customer(first) },
+		"nobody has started a connector", func(a *atSES) { a.customer(first) },
 		map[string]answer{first: {api.MailFailed, "no_agent", "no agent has reported"}},
 		"no agent", false,
 	},
 	{
-		"SES signs", func(a *atSES) { a.agent("ses") },
+		"SES signs", func(a *atSES) { a.connector("ses") },
 		map[string]answer{first: {api.MailReady, "", "ses signs for first.example"}},
 		"", false,
 	},
 	{
-		"a second agent works for the same account", func(a *atSES) { a.agent("ses-2") },
+		"a second connector works for the same account", func(a *atSES) { a.connector("ses-2") },
 		map[string]answer{first: {api.MailReady, "", "signs for first.example"}},
 		"", false,
 	},
 	{
-		"both agents have been off for ten minutes", func(a *atSES) {
-			stop(a.agents["ses"])
-			stop(a.agents["ses-2"])
+		"both connectors have been off for ten minutes", func(a *atSES) {
+			stop(a.connectors["ses"])
+			stop(a.connectors["ses-2"])
 			a.passes(10 * time.Minute)
 		},
 		map[string]answer{first: {api.MailUnknown, "agent_silent", "Nobody knows whether it still does"}},
 		"silent since", false,
 	},
 	{
-		"one agent is gone for good, and the other one lost its disk", func(a *atSES) {
+		"one connector is gone for good, and the other one lost its disk", func(a *atSES) {
 			a.must("signer", "forget", "ses-2")
 			a.forgets("ses")
-			a.agent("ses")
+			a.connector("ses")
 		},
 		map[string]answer{first: {api.MailReady, "", "ses signs for first.example"}},
 		"", false,
@@ -84,7 +84,7 @@ var moments = []moment{
 	{
 		"Amazon suspended the account", func(a *atSES) {
 			a.sesIs(`{"sending": false, "enforcement": "SHUTDOWN"}`)
-			a.agent("ses") // it asks when it starts, and then every five minutes
+			a.connector("ses") // it asks when it starts, and then every five minutes
 		},
 		map[string]answer{first: {api.MailFailed, "vendor_account", "suspended the account"}, second: {api.MailFailed, "vendor_account", "suspended the account"}},
 		"suspended the account", false,
@@ -93,7 +93,7 @@ var moments = []moment{
 		"the account may send again, and SES does not find one domain's key", func(a *atSES) {
 			a.sesIs(`{"sending": true, "enforcement": "HEALTHY", "force": {"second.example": "FAILED"}}`)
 			a.sesHas(second, `{"status": "FAILED", "verified": false}`)
-			a.agent("ses")
+			a.connector("ses")
 		},
 		map[string]answer{first: {api.MailReady, "", "ses signs"}, second: {api.MailFailed, "vendor_failed", "SES says FAILED"}},
 		"", true,

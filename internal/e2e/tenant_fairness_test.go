@@ -148,7 +148,7 @@ func (b *besideStrangers) startAgents() {
 	}
 	write("amazon.key", "AKIAIOSFODNN7EXAMPLE\nwJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY\n", 0o600)
 	write("reload", "#!/bin/sh\necho >>"+b.work+"/reloads\ncp "+b.work+"/files/KeyTable "+b.work+"/loaded.new && mv "+b.work+"/loaded.new "+b.work+"/loaded\n", 0o700)
-	head := fmt.Sprintf("nodes = [\"https://%s\"]\nca = %q\ncache_key_file = \"cache.key\"\n", loopback(b.api), filepath.Join(b.dir, "ca.pem"))
+	head := fmt.Sprintf("nodes = [\"https://%s\"]\nca = %q\n", loopback(b.api), filepath.Join(b.dir, "ca.pem"))
 	write("agent.toml", head+fmt.Sprintf(`token_file = "token"
 [[output]]
 format = "opendkim"
@@ -166,7 +166,7 @@ reload = [%q]
 	}
 	b.ses = "http://" + loopback(port)
 	b.start("ses", exec.Command(sesPython, "../../testdata/ses/ses.py", strconv.Itoa(port), filepath.Join(b.work, "calls"), strconv.Itoa(b.dns.port), strconv.Itoa(b.operated.dns)))
-	write("ses.toml", head+fmt.Sprintf("token_file = \"ses.token\"\n[[output]]\nformat = \"ses\"\nname = \"ses\"\ndir = \"ses\"\nregion = \"eu-central-1\"\naccount_key_file = \"amazon.key\"\nendpoint = %q\n", b.ses), 0o600)
+	write("ses.toml", head+fmt.Sprintf("state_key_file = \"state.key\"\n[[account]]\ntoken_file = \"ses.token\"\nvendor = \"ses\"\nname = \"ses\"\ndir = \"ses\"\nregion = \"eu-central-1\"\naccount_key_file = \"amazon.key\"\nendpoint = %q\n", b.ses), 0o600)
 	b.must("pool", "set", "ses", "--vendor", "ses", "--region", "eu-central-1")
 	b.must("token", "create", "--scope", "signer", "--checks-from", "--pools", "ses", "--save", filepath.Join(b.work, "ses.token"))
 	b.eventually("the stand-in for SES", func() error {
@@ -176,7 +176,7 @@ reload = [%q]
 		}
 		return err
 	})
-	b.start("agent of SES", exec.Command(b.binary, "agent", "--config", filepath.Join(b.work, "ses.toml")))
+	b.start("connector", exec.Command(buildProgram(b.T, "authd-connector"), "--config", filepath.Join(b.work, "ses.toml")))
 }
 
 // start starts a program that ends with the test, and shows the end of what it said if the test fails.

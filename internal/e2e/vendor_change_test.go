@@ -19,7 +19,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"authd/internal/agent/vendortest"
+	"authd/internal/connector/vendortest"
 	"authd/zone/zonetest"
 )
 
@@ -27,16 +27,18 @@ import (
 const vendorsPage = "../../docs/vendors.md"
 
 // vendorLab is a platform whose customers added CNAMEs, or delegated a subdomain. It sends their mail through stand-ins for mail vendors, or through its own
-// mail server. The stand-ins were written by somebody who had not seen the agent.
+// mail server. The stand-ins were written by somebody who had not seen the connector.
 type vendorLab struct {
 	*world
 	domains []string
 	added   map[string]string // what each customer has added to their DNS, by domain
-	agent   *mailHost         // gives the vendors what they need
+	host    *mailHost         // runs the connector
+	program string            // the path of authd-connector
+	process *zonetest.Process // the running connector, or nil
 	server  *mailHost         // the platform's own mail server
 	sees    *receivers
 
-	outputs []string // the vendors in agent.toml, by pool
+	outputs []string // the vendors in connector.toml, by pool
 	moved   strings.Builder
 	passed  time.Duration // for the nodes, besides the time that really passed
 
@@ -145,13 +147,15 @@ func startVendorLab(l *lab, count int) *vendorLab {
 	for i := range count {
 		v.domains = append(v.domains, fmt.Sprintf([...]string{"customer%d.test", "mail.customer%d.test"}[i%2], i))
 	}
-	v.agent = v.newMailHost("vendors", "127.0.0.51", "authd-dns-agent")
+	v.host = v.newMailHost("vendors", "127.0.0.51", "authd-dns-connector")
+	v.host.shell("install -d -m 700 -o authd-dns-connector /etc/authd-dns-connector /var/lib/authd-dns-connector /run/authd-dns-connector")
+	v.program = l.buildProgram("authd-connector", "")
 	v.server = v.newMailHost("mx-1", "127.0.0.52", "authd-dns-agent", "_rspamd", "opendkim")
 	v.sees = v.server.startReceivers()
 	return v
 }
 
-// mustType types a command of docs/vendors.md in the agent's directory. It is the first that begins so. Some of its words are replaced.
+// mustType types a command of docs/vendors.md in the connector's directory. It is the first that begins so. Some of its words are replaced.
 func (v *vendorLab) mustType(begins string, replace ...string) string {
 	v.Helper()
 	out, err := v.types(begins, replace...)
@@ -177,7 +181,7 @@ func (v *vendorLab) types(begins string, replace ...string) (string, error) {
 		v.Fatalf("%s has no command authd %s with %q", vendorsPage, begins, replace)
 	}
 	c := exec.Command("sh", "-ec", "authd() { "+v.binary+` "$@"; }; `+line)
-	c.Dir = v.agent.path("/etc/authd-dns-agent")
+	c.Dir = v.host.path("/etc/authd-dns-connector")
 	c.Env = append(os.Environ(), "AUTHD_YES=true", "AUTHD_ADDR="+v.apiURL(1), "AUTHD_TOKEN="+v.token, "AUTHD_CA="+v.ca())
 	out, err := c.CombinedOutput()
 	if err != nil {
@@ -186,7 +190,7 @@ func (v *vendorLab) types(begins string, replace ...string) (string, error) {
 	return string(out), err
 }
 
-// joins connects a vendor: with a pool, a token, an access key and a section of agent.toml. The token also has the pool that customers leave.
+// joins connects a vendor: with a pool, a token, an access key and a section of connector.toml. The token also has the pool that customers leave.
 func (v *vendorLab) joins(pool string, from ...string) {
 	v.Helper()
 	account := v.account(pool)
@@ -196,7 +200,7 @@ func (v *vendorLab) joins(pool string, from ...string) {
 	v.mu.Unlock()
 	v.Cleanup(v.accounts[pool].Close)
 	v.mustType("pool set " + pool + " --vendor " + pool)
-	v.agent.put("/etc/authd-dns-agent/"+pool+".key", account.key+"\n")
+	v.host.put("/etc/authd-dns-connector/"+pool+".key", account.key+"\n")
 	scope := "signer --checks-from"
 	if pool == "postmark" {
 		scope = "vendor:postmark"
@@ -204,7 +208,7 @@ func (v *vendorLab) joins(pool string, from ...string) {
 	v.mustType("token create --scope "+scope+" --pools "+pool, "--pools "+pool, "--pools "+strings.Join(append(from, pool), ","))
 	v.outputs = append(v.outputs, pool)
 	v.configure()
-	v.eventually(labSettle, "a report of the agent of "+account.name, func() error {
+	v.eventually(labSettle, "a report of the connector of "+account.name, func() error {
 		if _, known := v.signers(account.name); !known {
 			return errors.New("there is none")
 		}
@@ -215,7 +219,7 @@ func (v *vendorLab) joins(pool string, from ...string) {
 	}
 }
 
-// configure writes agent.toml for the vendors that the platform has now, and restarts the agent.
+// configure writes connector.toml for the vendors that the platform has now, and restarts the connector.
 func (v *vendorLab) configure() {
 	v.Helper()
 	config := exampleIn(v.lab, vendorsPage, "nodes = [")
@@ -223,27 +227,27 @@ func (v *vendorLab) configure() {
 		config = replaceOnce(v.lab, config, fmt.Sprintf("https://192.0.2.1%d:8301", i), v.apiURL(i))
 	}
 	for _, pool := range v.outputs {
-		config += "\n" + exampleIn(v.lab, vendorsPage, fmt.Sprintf("format = %q", pool)) + fmt.Sprintf("endpoint = %q\n", v.accounts[pool].URL)
+		config += "\n" + exampleIn(v.lab, vendorsPage, fmt.Sprintf("vendor = %q", pool)) + fmt.Sprintf("endpoint = %q\n", v.accounts[pool].URL)
 	}
 	ca, err := os.ReadFile(v.ca())
 	if err != nil {
 		v.Fatal(err)
 	}
-	v.agent.put("/etc/authd-dns-agent/ca.pem", string(ca))
-	v.agent.put("/etc/authd-dns-agent/agent.toml", config)
-	if v.agent.agent != nil {
-		v.agent.agent.End(syscall.SIGTERM)
+	v.host.put("/etc/authd-dns-connector/ca.pem", string(ca))
+	v.host.put("/etc/authd-dns-connector/connector.toml", config)
+	if v.process != nil {
+		v.process.End(syscall.SIGTERM)
 	}
 	if len(v.outputs) == 0 {
 		return
 	}
+	v.host.shell("chown -R authd-dns-connector: /etc/authd-dns-connector; chmod 600 /etc/authd-dns-connector/*")
 	if len(v.domains) >= fewAtVendors { // this takes ten seconds at SES
-		v.agent.shell("chown -R authd-dns-agent: /etc/authd-dns-agent; chmod 600 /etc/authd-dns-agent/*.key")
-		if out, err := v.agent.as(v.binary, "agent", "check").CombinedOutput(); err != nil {
+		if out, err := v.host.as(v.program, "check").CombinedOutput(); err != nil {
 			v.Errorf("with %q, the check says %v:\n%s", v.outputs, err, out)
 		}
 	}
-	v.agent.restartAgent()
+	v.process = v.start("connector", v.host.as(v.program))
 }
 
 // customersCome adds all customers, and waits until Postmark sends their mail. They add what authd wants, once.
@@ -332,7 +336,7 @@ func (v *vendorLab) leaves(pool string) {
 	token, _ := v.signers(name)
 	v.mustType("signer forget ses-eu-central-1", "ses-eu-central-1", name)
 	v.mustType("token revoke 4be0643f1d98573b", "4be0643f1d98573b", token)
-	v.agent.shell("rm /etc/authd-dns-agent/" + pool + ".token")
+	v.host.shell("rm /etc/authd-dns-connector/" + pool + ".token")
 }
 
 // rotates replaces the keys in a pool, because Amazon SES knows them. A day passes at once. Then each customer sends with the next key.
@@ -362,7 +366,7 @@ func (v *vendorLab) rotates(pool string) {
 	v.Logf("all customers of %s sent with the next key after %s", pool, time.Since(began).Round(time.Second))
 }
 
-// signers finds a vendor in what "authd signer list" shows: the token of its agent, and whether the agent has reported.
+// signers finds a vendor in what "authd signer list" shows: the token of its connector, and whether the connector has reported.
 func (v *vendorLab) signers(name string) (token string, known bool) {
 	v.Helper()
 	var list struct {

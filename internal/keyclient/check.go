@@ -78,7 +78,7 @@ func (p Problem) Hint() string {
 	case api.HasStatus(p.Err, http.StatusUnauthorized):
 		return "token_file is the file with the text of a token with scope signer"
 	case api.HasStatus(p.Err, http.StatusForbidden):
-		return "the token needs scope signer"
+		return "the token needs scope signer, or vendor:NAME for a mail vendor with its own keys"
 	case errors.Is(p.Err, syscall.ECONNREFUSED):
 		return "nodes are the addresses of the nodes' API"
 	}

@@ -1,7 +1,8 @@
 // Package tomlfile reads configuration files. Each error names the file, the line and the key, and quotes what is
 // there. An unknown key is an error, because a key with a typing mistake would otherwise do nothing.
 //
-// What the keys mean is known to the packages that have the types: internal/node and internal/agent.
+// What the keys mean is known to the packages that have the types: internal/node, internal/agent and
+// internal/connector.
 package tomlfile
 
 import (
@@ -33,6 +34,7 @@ func Read(path string) ([]byte, error) {
 }
 
 // Parse reads a text into a pointer to a struct. path is for messages alone.
+// If the only errors are unknown keys, Parse still sets the fields of the known ones.
 func Parse(path string, text []byte, into any) error {
 	text = bytes.TrimPrefix(text, []byte("\ufeff")) // as some editors write it
 	err := toml.NewDecoder(bytes.NewReader(text)).DisallowUnknownFields().Decode(into)

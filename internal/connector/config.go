@@ -1,0 +1,127 @@
+package connector
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"strconv"
+	"strings"
+
+	"authd/api"
+	"authd/internal/keyclient"
+	"authd/internal/mailvendor"
+	"authd/internal/tomlfile"
+)
+
+// config is the configuration file. deploy/connector.toml documents each key.
+type config struct {
+	Nodes        []string        `toml:"nodes"`
+	CA           string          `toml:"ca"`
+	StateKeyFile string          `toml:"state_key_file"`
+	Accounts     []accountConfig `toml:"account"`
+}
+
+// An accountConfig describes one account at a vendor, in one region.
+type accountConfig struct {
+	Vendor         string   `toml:"vendor"`
+	Name           string   `toml:"name"`
+	Dir            string   `toml:"dir"`
+	TokenFile      string   `toml:"token_file"`
+	Region         string   `toml:"region"`
+	AccountKeyFile string   `toml:"account_key_file"`
+	BounceHost     bool     `toml:"bounce_host"`
+	Adopt          []string `toml:"adopt"`
+	Endpoint       string   `toml:"endpoint"`
+}
+
+// loadConfig reads and validates a configuration file. It does not open the files that it names.
+func loadConfig(path string) (*config, error) {
+	text, err := tomlfile.Read(path)
+	if err != nil {
+		return nil, err
+	}
+	c := new(config)
+	if err := tomlfile.Parse(path, text, c); err != nil {
+		return nil, err
+	}
+	paths := []*string{&c.CA, &c.StateKeyFile}
+	for i := range c.Accounts {
+		a := &c.Accounts[i]
+		paths = append(paths, &a.Dir, &a.TokenFile, &a.AccountKeyFile)
+	}
+	if err := keyclient.ResolvePaths(path, paths...); err != nil {
+		return nil, err
+	}
+	if err := c.validate(); err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	return c, nil
+}
+
+func (c *config) validate() error {
+	if err := keyclient.CheckNodes(c.Nodes); err != nil {
+		return err
+	}
+	if len(c.Accounts) == 0 {
+		return errors.New("account: missing: want an [[account]] section for each account at a mail vendor, as in docs/vendors.md")
+	}
+	dirs, names := map[string]bool{}, map[string]bool{}
+	bounceRegion := ""
+	for i, a := range c.Accounts {
+		if err := a.validate(); err != nil {
+			return fmt.Errorf("account %s: %w", cmp.Or(a.Name, strconv.Itoa(i+1)), err)
+		}
+		if names[a.Name] {
+			return fmt.Errorf("account %s: name: two accounts have this name, and authd could not tell them apart", a.Name)
+		}
+		if dirs[filepath.Clean(a.Dir)] {
+			return fmt.Errorf("account %s: dir: another account uses %s: give each its own directory", a.Name, a.Dir)
+		}
+		dirs[filepath.Clean(a.Dir)], names[a.Name] = true, true
+		if !mailvendor.HasOwnKeys(a.Vendor) && c.StateKeyFile == "" {
+			return errors.New("state_key_file: missing: the connector keeps a vendor's old key, encrypted, until the vendor signs with the new one. Want a path such as /run/authd-dns-connector/state.key")
+		}
+		if a.BounceHost {
+			if bounceRegion != "" && bounceRegion != a.Region {
+				return fmt.Errorf("account %s: bounce_host: %s and %s have it, and a customer's bounce host points to one region. Leave it out of the reserve region: the vendor uses a host of its own there", a.Name, bounceRegion, a.Region)
+			}
+			bounceRegion = a.Region
+		}
+	}
+	return nil
+}
+
+func (a *accountConfig) validate() error {
+	if _, ok := vendors[a.Vendor]; !ok {
+		return fmt.Errorf("vendor: %q: want one of %s", a.Vendor, strings.Join(mailvendor.Names(), ", "))
+	}
+	if a.Name == "" {
+		return fmt.Errorf("name: missing: want a name for this account that stays when the machine is replaced, such as %s", strings.TrimRight(a.Vendor+"-"+a.Region, "-"))
+	}
+	if !keyclient.IsFileName(a.Name) {
+		return fmt.Errorf("name: %q: want letters, digits, dots, hyphens and underscores", a.Name)
+	}
+	if a.Dir == "" {
+		return errors.New("dir: missing: want a directory used only for this account's state")
+	}
+	if a.AccountKeyFile == "" {
+		return errors.New("account_key_file: missing: want a file with the credentials for the vendor's API")
+	}
+	if err := keyclient.CheckURL(a.Endpoint); err != nil {
+		return fmt.Errorf("endpoint: %w", err)
+	}
+	for _, name := range a.Adopt {
+		if !keyclient.IsFileName(name) || name != strings.ToLower(name) || !strings.Contains(name, ".") {
+			return fmt.Errorf("adopt: %q is not the name of a domain: want one such as customer.example, in lowercase", name)
+		}
+	}
+	return nil
+}
+
+// client returns the configuration of the API client that speaks for an account.
+func (c *config) client(a *accountConfig) (api.Config, error) {
+	client, err := keyclient.ClientConfig(c.Nodes, c.CA, a.TokenFile, "authd-connector")
+	client.Signer = a.Name
+	return client, err
+}

@@ -1,0 +1,239 @@
+package connector
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"authd/api"
+	"authd/internal/keyclient"
+)
+
+// vendorDomain is what the agent knows of a domain at a vendor. Each has a file of its own.
+type vendorDomain struct {
+	Domain string `json:"domain"`
+	// Registered is the registered domain that it is in, or itself.
+	Registered string `json:"registered,omitempty"`
+	// Known says that the vendor has the domain, and that authd made it there.
+	Known bool `json:"known,omitempty"`
+	// Published says that authd published the records that the vendor wanted, such as that of its own key.
+	Published bool `json:"published,omitempty"`
+	// Given is the key that the vendor got last. It counts as in use before the call.
+	Given givenToVendor `json:"given,omitzero"`
+	// Old are keys from before, the latest last, until the vendor signs with Given.
+	Old []givenToVendor `json:"old,omitempty"`
+	// Refused is the public key whose record the vendor did not find in time.
+	Refused   string      `json:"refused,omitempty"`
+	RefusedAt time.Time   `json:"refused_at,omitzero"`
+	State     vendorState `json:"state,omitempty"`
+	// Declined says that the vendor refused the next key, whatever the state. Reason says why.
+	Declined bool `json:"declined,omitempty"`
+	// Since is when the domain began to wait for the vendor.
+	Since time.Time `json:"since,omitzero"`
+	// WasReady says that the vendor signed for the domain once.
+	WasReady bool `json:"was_ready,omitempty"`
+	// Again is when the vendor, which had given up, was asked to look for the key's record again. Zero: it found the record since.
+	Again time.Time `json:"again,omitzero"`
+	// Reason says why the domain is not ready, or what else is missing.
+	Reason string `json:"reason,omitempty"`
+	// Next is when to check it again.
+	Next time.Time `json:"next,omitzero"`
+}
+
+// vendorState is how a domain stands at a vendor.
+type vendorState string
+
+const (
+	// stateWaiting: the vendor does not sign for the domain yet, or not with a key that it may use.
+	stateWaiting vendorState = ""
+	// stateReady: the vendor signs with Given, or still with a key before it that is not stolen. Reason may say that a newer key
+	// was refused.
+	stateReady vendorState = "ready"
+	// stateAnnounced: the vendor still signs, but authd knows that it will not while it looks for the record of the next key. The
+	// vendor has not accepted that key yet.
+	stateAnnounced vendorState = "announced"
+	// stateFailed: somebody has to do something, and Reason says what.
+	stateFailed vendorState = "failed"
+)
+
+func (d *vendorDomain) ready() bool { return d.State == stateReady }
+
+// notReady notes that the vendor does not sign any more, or not with a key that it may use.
+func (d *vendorDomain) notReady() {
+	if d.ready() {
+		d.State = stateWaiting
+	}
+}
+
+// givenToVendor is a key that a vendor has.
+type givenToVendor struct {
+	Selector string    `json:"selector"`
+	Sum      string    `json:"public"` // the p= of its record. Its api.KeySum, if the agent lost its disk, and has it from authd
+	At       time.Time `json:"at"`
+	Sent     bool      `json:"sent,omitempty"` // the vendor accepted it; false: nobody knows
+	Good     bool      `json:"good,omitempty"` // the vendor signed with it once
+	// Sealed is the private key, encrypted. Nodes give an old key for a few minutes only.
+	Sealed []byte `json:"sealed"`
+}
+
+// in says whether a list of authd's has this very key. Selectors are used again.
+func (k *givenToVendor) in(sums []string) bool { return slices.Contains(sums, k.sum()) }
+
+// is says whether this is authd's key with this p= in its record.
+func (k *givenToVendor) is(public string) bool { return k.Sum != "" && k.sum() == api.KeySum(public) }
+
+func (k *givenToVendor) sum() string {
+	const sumLength = 16
+	if len(k.Sum) == sumLength {
+		return k.Sum
+	}
+	return api.KeySum(k.Sum)
+}
+
+// inUse are the keys that the vendor may sign with.
+func (d *vendorDomain) inUse() api.DomainInUse {
+	in := api.DomainInUse{Domain: d.Domain, Selectors: []string{}}
+	for _, k := range append(slices.Clone(d.Old), d.Given) {
+		if k.Selector == "" {
+			continue
+		}
+		if in.Sums = append(in.Sums, k.sum()); !slices.Contains(in.Selectors, k.Selector) {
+			in.Selectors = append(in.Selectors, k.Selector)
+		}
+	}
+	return in
+}
+
+// replace notes that the vendor gets another key.
+func (d *vendorDomain) replace(k givenToVendor) {
+	if d.Given.Selector != "" && d.Given.sum() != k.sum() {
+		const most = 4 // more wait only if the vendor finds no record for years
+		d.Old = append(d.Old, d.Given)
+		d.Old = slices.Clone(d.Old[max(0, len(d.Old)-most):])
+	}
+	d.Given, d.Next = k, time.Time{}
+	d.notReady()
+}
+
+// goOn takes back what was announced: the vendor goes on signing with the key that it has, unless nobody knows which one that is.
+func (d *vendorDomain) goOn() (ready bool) {
+	if d.State = stateWaiting; d.Known && (d.Given.Sent || d.Given.Selector == "") {
+		d.State = stateReady
+	}
+	return d.ready()
+}
+
+// wayBack is the last key that worked and whose signatures receivers still accept; nil: there is none.
+func (d *vendorDomain) wayBack(replaced []string) *givenToVendor {
+	for _, k := range slices.Backward(d.Old) {
+		if k.Good && k.in(replaced) {
+			return &k
+		}
+	}
+	return nil
+}
+
+// keepsOld says whether the vendor goes on with an old key because it did not find the record of the new one.
+func (d *vendorDomain) keepsOld(replaced []string, key string) bool {
+	return d.Refused == key && time.Since(d.RefusedAt) < refusedTime && d.Given.in(replaced)
+}
+
+// plan says when to check the domain again. ready is the time until then for a domain that is ready. For others, busy is the shortest
+// time, so that other domains get their turn.
+func (d *vendorDomain) plan(err error, now time.Time, busy, ready time.Duration) {
+	switch {
+	case err != nil:
+		d.Reason, d.Next = strings.TrimPrefix(err.Error(), errRefused.Error()+": "), now.Add(refusedCheck)
+		if d.State == stateAnnounced {
+			d.goOn()
+		}
+		if !d.ready() {
+			d.State = stateFailed
+		}
+	case d.Next.After(now): // it is planned already
+	case d.ready() && d.Reason == "":
+		d.Next = now.Add(ready)
+	default:
+		d.Next = now.Add(min(max(now.Sub(d.Since)/2, firstCheck, busy), lastCheck))
+	}
+}
+
+// vendorDisk keeps what a vendor has.
+type vendorDisk struct {
+	disk *keyclient.Dir
+	keys *keyclient.Sealer
+}
+
+const vendorSuffix = ".json"
+
+func openVendorDisk(dir, keyFile string) (*vendorDisk, error) {
+	var keys *keyclient.Sealer
+	if keyFile != "" { // a recordVendor gets no keys
+		var err error
+		if keys, err = keyclient.OpenSealer(keyFile); err != nil {
+			return nil, fmt.Errorf("opening state_key_file: %w", err)
+		}
+	}
+	d := keyclient.PrivateDir(dir)
+	d.Durable = true
+	return &vendorDisk{disk: d, keys: keys}, nil
+}
+
+// load reads all domains. It changes nothing on the disk, because authd-connector check may run as root.
+func (v *vendorDisk) load() (map[string]*queued, error) {
+	if _, err := os.Stat(v.disk.Path); errors.Is(err, fs.ErrNotExist) {
+		return map[string]*queued{}, nil
+	}
+	root, err := v.disk.Open()
+	if err != nil {
+		return nil, err
+	}
+	defer root.Close()
+	files, err := fs.ReadDir(root.FS(), ".")
+	if err != nil {
+		return nil, err
+	}
+	files = slices.DeleteFunc(files, func(f fs.DirEntry) bool { return !strings.HasSuffix(f.Name(), vendorSuffix) })
+	all := make(map[string]*queued, len(files))
+	for _, f := range files {
+		text, err := root.ReadFile(f.Name())
+		if err != nil {
+			return nil, err
+		}
+		d := &queued{}
+		if err := json.Unmarshal(text, &d.vendorDomain); err != nil {
+			return nil, fmt.Errorf("%s is damaged: delete it, and the agent asks the vendor: %w", f.Name(), err)
+		}
+		all[d.Domain] = d
+	}
+	return all, nil
+}
+
+func (v *vendorDisk) save(d *vendorDomain) error {
+	if !keyclient.IsFileName(d.Domain) {
+		return fmt.Errorf("%q cannot be the name of a file", d.Domain)
+	}
+	text, err := json.Marshal(d)
+	if err != nil {
+		return err
+	}
+	return v.disk.Replace(d.Domain+vendorSuffix, text)
+}
+
+// given is a key that the vendor is about to get.
+func (v *vendorDisk) given(domain string, k api.SigningKey) givenToVendor {
+	return givenToVendor{
+		Selector: k.Selector, Sum: k.PublicKey, At: time.Now(), Sealed: v.keys.Seal(domain+" "+k.PublicKey, []byte(k.Key)),
+	}
+}
+
+// open gives a key that the vendor had.
+func (v *vendorDisk) open(domain string, g givenToVendor) (api.SigningKey, error) {
+	text, err := v.keys.Open(domain+" "+g.Sum, g.Sealed)
+	return api.SigningKey{Domain: domain, Selector: g.Selector, PublicKey: g.Sum, Key: api.PrivateText(text), Algorithm: "rsa"}, err
+}

@@ -1,0 +1,37 @@
+package connector
+
+import (
+	"crypto/rand"
+	"crypto/rsa"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"hash/fnv"
+	"sync"
+)
+
+var errDown = errors.New("connection refused")
+
+// testKeys are some private keys. To make one takes a few milliseconds.
+var testKeys = sync.OnceValue(func() (all []string) {
+	const smallest = 1024 // bits that Go takes
+	for range 16 {
+		key, err := rsa.GenerateKey(rand.Reader, smallest)
+		if err != nil {
+			panic(err)
+		}
+		der, err := x509.MarshalPKCS8PrivateKey(key)
+		if err != nil {
+			panic(err)
+		}
+		all = append(all, string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})))
+	}
+	return all
+})
+
+// testKey is the private key of a selector.
+func testKey(domain, selector string) string {
+	h := fnv.New32a()
+	h.Write([]byte(selector + "._domainkey." + domain))
+	return testKeys()[h.Sum32()%uint32(len(testKeys()))]
+}

@@ -1,0 +1,320 @@
+package connector
+
+import (
+	"crypto"
+	"crypto/rsa"
+	"crypto/x509"
+	"encoding/json"
+	"encoding/pem"
+	"errors"
+	"hash/crc32"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/emersion/go-msgauth/dkim"
+)
+
+// mailgunFake is an account at Mailgun. It keeps the documented rules: a domain is in one region; it has at most three keys,
+// and none twice; a key signs only if it was activated, and that needs its record in DNS. Records are looked up only when
+// Mailgun is asked to. It is not documented which of two active keys signs, so send wants both to be good.
+type mailgunFake struct {
+	*testing.T
+	dns *records
+
+	mu      sync.Mutex
+	domains map[string]*mailgunFakeDomain // by host of the API and name
+	calls   []string
+	quota   int  // of domains
+	status  int  // of all replies; 0: that of the call
+	lost    int  // as at sesFake
+	refuses int  // one in so many keys; 0: none
+	silent  bool // to activate a key without a record is no error, and changes nothing
+	before  func()
+	key     string // that the agent has
+}
+
+// refusesKey says whether Mailgun never takes a key.
+func (f *mailgunFake) refusesKey(domain, selector string) bool {
+	return f.refuses > 0 && crc32.ChecksumIEEE([]byte(domain+selector))%uint32(f.refuses) == 0
+}
+
+type mailgunFakeDomain struct {
+	name   string
+	active bool
+	keys   []*mailgunFakeKey
+}
+
+type mailgunFakeKey struct {
+	selector      string
+	key           *rsa.PrivateKey
+	active, valid bool
+}
+
+const mailgunEU = "api.eu.mailgun.net"
+
+func newMailgunFake(t *testing.T, dns *records) *mailgunFake {
+	return &mailgunFake{T: t, dns: dns, domains: map[string]*mailgunFakeDomain{}, quota: 1000, key: "key-1"}
+}
+
+// with reads or changes the fake.
+func (f *mailgunFake) with(do func()) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	do()
+}
+
+func (f *mailgunFake) RoundTrip(r *http.Request) (*http.Response, error) {
+	if err := r.Context().Err(); err != nil {
+		return nil, err
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.before != nil && (r.URL.Path != "/v4/domains" || r.Method == http.MethodPost) {
+		f.before()
+	}
+	if f.lost == 1 {
+		return nil, errDown
+	}
+	w := httptest.NewRecorder()
+	w.Header().Set("Content-Type", "application/json")
+	user, key, _ := r.BasicAuth()
+	switch {
+	case f.status != 0:
+		http.Error(w, "no JSON", f.status)
+	case user != "api" || key != "key-1":
+		f.refuse(w, http.StatusUnauthorized, "Forbidden")
+	default:
+		f.answer(w, r)
+	}
+	if f.lost == 2 {
+		f.lost = 1
+		return nil, errDown
+	}
+	return w.Result(), nil
+}
+
+func (f *mailgunFake) refuse(w http.ResponseWriter, status int, why string) {
+	w.WriteHeader(status)
+	_ = json.NewEncoder(w).Encode(map[string]string{"message": why})
+}
+
+func (f *mailgunFake) answer(w http.ResponseWriter, r *http.Request) {
+	const most = 1 << 16
+	if r.Method == http.MethodPost {
+		if err := r.ParseMultipartForm(most); err != nil {
+			f.Errorf("%s %s: %v", r.Method, r.URL, err)
+		}
+	}
+	if r.URL.Path == "/v4/domains" && r.Method == http.MethodPost {
+		f.calls = append(f.calls, "create "+r.FormValue("name"))
+		f.create(w, r)
+		return
+	}
+	if r.URL.Path == "/v4/domains" {
+		f.page(w, r)
+		return
+	}
+	if r.URL.Path == "/v1/dkim/keys" {
+		d := f.domains[r.URL.Host+" "+r.FormValue("signing_domain")]
+		f.calls = append(f.calls, r.Method+" "+r.FormValue("selector"))
+		if d == nil {
+			f.refuse(w, http.StatusNotFound, "domain not found")
+		} else if r.Method == http.MethodDelete {
+			d.keys = slices.DeleteFunc(d.keys, func(k *mailgunFakeKey) bool { return k.selector == r.FormValue("selector") })
+			_, _ = w.Write([]byte(`{"message": "success"}`))
+		} else if f.refusesKey(d.name, r.FormValue("selector")) {
+			f.refuse(w, http.StatusBadRequest, "this key is refused")
+		} else if err := d.take(r.FormValue("selector"), r.FormValue("pem")); err != nil {
+			f.refuse(w, http.StatusBadRequest, err.Error())
+		} else {
+			_, _ = w.Write([]byte(`{"signing_domain": "` + d.name + `"}`))
+		}
+		return
+	}
+	path, ok := strings.CutPrefix(r.URL.Path, "/v4/domains/")
+	name, what, _ := strings.Cut(path, "/")
+	d := f.domains[r.URL.Host+" "+name]
+	f.calls = append(f.calls, strings.TrimSpace(r.Method+" "+what))
+	selector, isKey := strings.CutPrefix(what, "keys/")
+	selector, action, _ := strings.Cut(selector, "/")
+	switch {
+	case !ok:
+		f.Errorf("Mailgun has no path %s", r.URL)
+	case d == nil:
+		f.refuse(w, http.StatusNotFound, "domain not found")
+	case r.Method == http.MethodGet && what == "":
+		f.show(w, d)
+	case r.Method == http.MethodPut && what == "verify":
+		f.verify(d)
+		f.show(w, d)
+	case r.Method == http.MethodGet && what == "keys":
+		f.list(w, d)
+	case r.Method == http.MethodPut && isKey && (action == "activate" || action == "deactivate"):
+		i := slices.IndexFunc(d.keys, func(k *mailgunFakeKey) bool { return k.selector == selector })
+		if i < 0 {
+			f.refuse(w, http.StatusNotFound, "key not found")
+			return
+		}
+		if action == "activate" && !d.keys[i].valid && !f.silent {
+			f.refuse(w, http.StatusBadRequest, "DNS records must be valid")
+			return
+		}
+		d.keys[i].active = action == "activate" && d.keys[i].valid
+		_ = json.NewEncoder(w).Encode(map[string]any{"authority": name, "selector": selector, "active": d.keys[i].active})
+	default:
+		f.Errorf("Mailgun has no call %s %s", r.Method, r.URL)
+	}
+}
+
+// page lists domains. It is no entry in calls, because the agent asks all the time.
+func (f *mailgunFake) page(w http.ResponseWriter, r *http.Request) {
+	var names []string
+	for at := range f.domains {
+		if name, ok := strings.CutPrefix(at, r.URL.Host+" "); ok {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	skip, _ := strconv.Atoi(r.FormValue("skip"))
+	limit, _ := strconv.Atoi(r.FormValue("limit"))
+	items := []any{}
+	for _, name := range names[min(skip, len(names)):min(skip+limit, len(names))] {
+		state := "unverified"
+		if f.domains[r.URL.Host+" "+name].active {
+			state = "active"
+		}
+		items = append(items, map[string]any{"name": name, "state": state})
+	}
+	_ = json.NewEncoder(w).Encode(map[string]any{"items": items})
+}
+
+// create makes a domain with a key of its own.
+func (f *mailgunFake) create(w http.ResponseWriter, r *http.Request) {
+	name, selector := r.FormValue("name"), r.FormValue("dkim_selector")
+	if r.FormValue("force_dkim_authority") != "true" || r.FormValue("use_automatic_sender_security") != "false" {
+		f.Errorf("%s would be signed with other keys: %v", name, r.Form)
+	}
+	for at := range f.domains {
+		if strings.HasSuffix(at, " "+name) {
+			f.refuse(w, http.StatusBadRequest, "This domain name is already taken")
+			return
+		}
+	}
+	if len(f.domains) >= f.quota {
+		f.refuse(w, http.StatusForbidden, "domain limit reached")
+		return
+	}
+	if selector == "" || strings.Contains(selector, ".") {
+		f.refuse(w, http.StatusBadRequest, "dkim_selector is no atom")
+		return
+	}
+	d := &mailgunFakeDomain{name: name, keys: []*mailgunFakeKey{{selector: selector, key: parsedKey(f.T, "mailgun", name), active: true}}}
+	f.domains[r.URL.Host+" "+name] = d
+	f.show(w, d)
+}
+
+// signing counts the keys with which a receiver would find a signature.
+func (d *mailgunFakeDomain) signing() (n int) {
+	for _, k := range d.keys {
+		if k.active && k.valid {
+			n++
+		}
+	}
+	return n
+}
+
+// take imports a key.
+func (d *mailgunFakeDomain) take(selector, text string) error {
+	block, rest := pem.Decode([]byte(text))
+	if block == nil || block.Type != "RSA PRIVATE KEY" || len(rest) > 0 {
+		return errors.New("want a PEM with an RSA key in PKCS #1")
+	}
+	key, err := x509.ParsePKCS1PrivateKey(block.Bytes)
+	switch {
+	case err != nil:
+		return err
+	case key.N.BitLen() != 1024 && key.N.BitLen() != 2048:
+		return errors.New("want 1024 or 2048 bits")
+	case slices.ContainsFunc(d.keys, func(k *mailgunFakeKey) bool { return k.selector == selector }):
+		return errors.New("the selector is used already")
+	case len(d.keys) >= 3:
+		return errors.New("a domain has three keys at most")
+	}
+	d.keys = append(d.keys, &mailgunFakeKey{selector: selector, key: key})
+	return nil
+}
+
+func (f *mailgunFake) finds(d *mailgunFakeDomain, k *mailgunFakeKey) bool {
+	texts, err := f.dns.lookupTXT(k.selector + "._domainkey." + d.name)
+	return err == nil && strings.HasSuffix(texts[0], "p="+publicOf(k.key))
+}
+
+const mailgunSPF = "v=spf1 include:mailgun.org ~all"
+
+func (f *mailgunFake) verify(d *mailgunFakeDomain) {
+	d.active = false
+	for _, k := range d.keys {
+		k.valid = f.finds(d, k)
+		d.active = d.active || k.active && k.valid
+	}
+	texts, err := f.dns.lookupTXT(d.name)
+	d.active = d.active && err == nil && texts[0] == mailgunSPF
+}
+
+func (f *mailgunFake) show(w http.ResponseWriter, d *mailgunFakeDomain) {
+	state, valid := "unverified", "unknown"
+	if d.active {
+		state, valid = "active", "valid"
+	}
+	_ = json.NewEncoder(w).Encode(map[string]any{
+		"domain":              map[string]any{"name": d.name, "state": state},
+		"sending_dns_records": []any{map[string]any{"record_type": "TXT", "name": d.name, "value": mailgunSPF, "valid": valid}},
+	})
+}
+
+func (f *mailgunFake) list(w http.ResponseWriter, d *mailgunFakeDomain) {
+	items := []any{}
+	for _, k := range d.keys {
+		valid := "unknown"
+		if k.valid {
+			valid = "valid"
+		}
+		items = append(items, map[string]any{"signing_domain": d.name, "selector": k.selector, "dns_record": map[string]any{
+			"is_active": k.active, "valid": valid, "record_type": "TXT", "name": k.selector + "._domainkey." + d.name, "value": "k=rsa; p=" + publicOf(k.key),
+		}})
+	}
+	_ = json.NewEncoder(w).Encode(map[string]any{"items": items})
+}
+
+// send sends a message From: a domain, and says with which selectors a receiver verifies it; empty: it has no signature.
+func (f *mailgunFake) send(domain string) string {
+	f.Helper()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	var good []string
+	d := f.domains[mailgunEU+" "+domain]
+	if d == nil {
+		return ""
+	}
+	for _, k := range d.keys {
+		if !k.active || !k.valid {
+			continue
+		}
+		var signed strings.Builder
+		o := &dkim.SignOptions{Domain: domain, Selector: k.selector, Signer: k.key, Hash: crypto.SHA256, HeaderKeys: []string{"From", "To"}}
+		if err := dkim.Sign(&signed, strings.NewReader("From: a@"+domain+"\r\nTo: b@receiver.example\r\n\r\nhello\r\n"), o); err != nil {
+			f.Fatal(err)
+		}
+		results, err := dkim.VerifyWithOptions(strings.NewReader(signed.String()), &dkim.VerifyOptions{LookupTXT: f.dns.lookupTXT})
+		if err != nil || len(results) != 1 || results[0].Err != nil {
+			f.Errorf("receivers refuse the signature of %s with %s: %v, %+v", domain, k.selector, err, results)
+		}
+		good = append(good, k.selector)
+	}
+	return strings.Join(good, " ")
+}

@@ -1,0 +1,106 @@
+package connector
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"log/slog"
+	"sync"
+
+	"github.com/alecthomas/kong"
+
+	"authd/internal/buildinfo"
+	"authd/internal/cmdenv"
+	"authd/internal/keyclient"
+)
+
+const description = `authd-connector registers your customers' domains at Amazon SES, Mailgun and Postmark.
+It installs authd's DKIM keys at SES and Mailgun, and has authd publish Postmark's own keys.
+
+docs/vendors.md explains the setup, and deploy/connector.toml every configuration key.
+The packages install both under /usr/share/doc/authd-dns. To check the setup and start the service:
+
+    authd-connector check
+    systemctl enable --now authd-dns-connector`
+
+type commandLine struct {
+	Config string `default:"/etc/authd-dns-connector/connector.toml" placeholder:"FILE" help:"The configuration file (default: ${default})."`
+
+	Run     struct{} `cmd:"" default:"1" help:"Keep the vendors up to date until stopped. This is the default."`
+	Check   struct{} `cmd:"" help:"Test the configuration against the nodes and the vendors, and change nothing."`
+	Version struct{} `cmd:"" help:"Print the release, the commit and its date."`
+}
+
+// Grammar returns the parser of the command line, so that tests can validate documented commands.
+func Grammar() *kong.Kong { return newParser(new(commandLine)) }
+
+func newParser(line *commandLine, options ...kong.Option) *kong.Kong {
+	options = append(options, kong.Name("authd-connector"), kong.Description(description), kong.ConfigureHelp(kong.HelpOptions{Compact: true}))
+	return kong.Must(line, options...)
+}
+
+// Main runs authd-connector with the given arguments and returns its exit status: 0 on success,
+// 1 on failure, and 2 if the command line is invalid.
+func Main(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+	// The output quotes vendors, whose text must not control the terminal.
+	stdout, stderr = cmdenv.Plain{W: stdout}, cmdenv.Plain{W: stderr}
+	var line commandLine
+	printedHelp := false
+	parsed, err := newParser(&line, kong.Writers(stdout, stderr), kong.Exit(func(int) { printedHelp = true })).Parse(args)
+	if printedHelp {
+		return 0
+	}
+	if err != nil {
+		fmt.Fprintf(stderr, "authd-connector: %v\nFor usage, run: authd-connector --help\n", err)
+		return 2
+	}
+	logger := slog.New(slog.NewTextHandler(stderr, nil))
+	switch parsed.Command() {
+	case "version":
+		_, err = fmt.Fprintln(stdout, "authd-connector", buildinfo.String())
+	case "check":
+		err = check(ctx, line.Config, logger, stdout, stderr)
+	default:
+		err = run(ctx, line.Config, logger)
+	}
+	if err != nil {
+		fmt.Fprintln(stderr, "authd-connector:", err)
+		return 1
+	}
+	return 0
+}
+
+// run serves all accounts in the configuration file until ctx is done.
+func run(ctx context.Context, path string, logger *slog.Logger) error {
+	c, err := loadConfig(path)
+	if err != nil {
+		return err
+	}
+	var queues []*vendorQueue
+	for _, a := range c.Accounts {
+		client, err := c.client(&a)
+		if err != nil {
+			return fmt.Errorf("%s: account %s: %w", path, a.Name, err)
+		}
+		nodes, err := keyclient.NewNodes(client, logger)
+		if err != nil {
+			return fmt.Errorf("%s: nodes: %w", path, err)
+		}
+		defer nodes.Close()
+		q, err := openVendorQueue(a, c.StateKeyFile, nodes, logger)
+		if err != nil {
+			return fmt.Errorf("%s: account %s: %w", path, a.Name, err)
+		}
+		queues = append(queues, q)
+	}
+	var wg sync.WaitGroup
+	for _, q := range queues {
+		wg.Go(func() {
+			q.run(ctx)
+			q.tellStopped(context.WithoutCancel(ctx))
+		})
+		wg.Go(func() { q.nodes.Follow(ctx, "", q.logger, q.take, func(context.Context) error { return nil }) })
+	}
+	wg.Wait()
+	return nil
+}

@@ -1,0 +1,116 @@
+package connector
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"authd/api"
+	"authd/internal/keyclient"
+)
+
+// take notes what a part of the feed says.
+func (q *vendorQueue) take(_ context.Context, part api.SigningChanges) error {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if part.First {
+		q.listing = map[string]bool{}
+	}
+	for _, item := range part.Items {
+		if item.Tenant != "" {
+			return keyclient.ErrNoSender
+		}
+		q.update(item)
+	}
+	if q.listing != nil && part.Complete {
+		for name, d := range q.all {
+			if d.listed && !q.listing[name] {
+				d.listed, q.changed[name] = false, true
+			}
+		}
+		q.listing, q.whole = nil, true
+	}
+	select {
+	case q.news <- struct{}{}:
+	default:
+	}
+	return nil
+}
+
+// update notes what authd says of a domain. A vendor signs only for the domain itself and for names below it.
+func (q *vendorQueue) update(item api.SignedFrom) {
+	d := q.all[item.From]
+	if item.Domain != item.From || len(item.Selectors) == 0 {
+		if d != nil {
+			d.listed, q.changed[item.From] = false, true
+		}
+		return
+	}
+	if d == nil {
+		d = &queued{vendorDomain: vendorDomain{Domain: item.From, Registered: cmp.Or(item.Registered, item.From)}}
+		q.count(d)
+		q.all[item.From] = d
+		d.remember(q.name, item.AtVendors)
+	}
+	if q.whole && !d.listed { // it was away, and nobody knows what the vendor did meanwhile
+		d.notReady()
+		d.Next = time.Time{}
+	}
+	if d.news == 0 && !slices.ContainsFunc(item.AtVendors, func(at api.KeysAtVendor) bool { return at.Name == q.name }) {
+		d.comesBack()
+	}
+	d.listed, d.delegated, d.adopt, q.changed[item.From] = true, item.Delegated, q.adopt[item.From], true
+	if q.listing != nil {
+		q.listing[item.From] = true
+	}
+	d.news++
+	d.woken, d.named = true, keyclient.FeedFingerprint(item)
+	switch {
+	case q.records != nil || slices.ContainsFunc(item.Selectors, func(s api.SigningSelector) bool { return s.Domain == item.Domain && s.Sum == d.Given.sum() }):
+		d.need = needNothing
+	case d.Given.Selector == "" || d.Given.in(item.Replaced):
+		d.need = needKey
+	default:
+		d.need = needSafeKey
+	}
+}
+
+// remember takes over what authd knows of a domain of which the agent has no file. If the agent lost its disk, authd has what the
+// agent said before. Otherwise, it has what other agents said, and one of them may work for the same account.
+func (d *queued) remember(name string, all []api.KeysAtVendor) {
+	i := slices.IndexFunc(all, func(at api.KeysAtVendor) bool { return at.Name == name })
+	if i < 0 {
+		d.others = all
+		return
+	}
+	at := all[i]
+	d.Reason, d.Since, d.WasReady = at.Reason, time.Now(), at.State == api.VendorReady
+	for _, k := range at.Keys {
+		d.Known = true
+		d.replace(givenToVendor{Selector: k.Selector, Sum: k.Sum, At: d.Since, Sent: d.WasReady && len(at.Keys) == 1, Good: d.WasReady})
+	}
+	d.State = map[string]vendorState{api.VendorReady: stateReady, api.VendorFailed: stateFailed}[at.State]
+}
+
+// comesBack notes that authd knows nothing of a domain at this vendor. If the agent has a file of it, the platform left the vendor, and had authd
+// forget it. Since then, somebody may have deleted the domain there, or the vendor's own records are gone from DNS. So the agent looks first.
+func (d *queued) comesBack() {
+	d.notReady()
+	d.Next, d.Given.Good, d.Published = time.Time{}, false, false
+}
+
+// crowd counts the domains that were new within a minute.
+type crowd struct {
+	since time.Time
+	size  int
+}
+
+// next is the number of the next one.
+func (c *crowd) next(now time.Time) int {
+	if now.Sub(c.since) >= time.Minute {
+		*c = crowd{since: now}
+	}
+	c.size++
+	return c.size
+}
