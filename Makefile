@@ -16,14 +16,14 @@
 #              rotations, and verifies mail through the worst caches: 15 minutes
 # make gobench the benchmarks of the packages
 # make screenshots  the pictures in docs/pictures, of a cluster that is half a year old
-# make build   ./authd
+# make build   ./authd and ./authd-connector
 # make release dist/: packages for Debian and Red Hat, archives (also to try authd on a Mac), container images, checksums, the
 #              list of contents (SBOM) and the release notes. It needs no network once the modules are there.
 #              SIGNING_KEY=FILE signs the checksums with an SSH key
 # make release-twice  makes the release in two clones, and compares all files
 # make module-path PATH=example.com/authd   another import path, in one step
 # make licence NAME=Apache-2.0 TEXT=FILE   puts the licence that was chosen into all places that name one
-# make notices THIRD_PARTY_NOTICES: the licences of all that ./authd contains
+# make notices THIRD_PARTY_NOTICES: the licences of all that the two programs contain
 
 SHELL       := bash
 GO          ?= go
@@ -70,16 +70,18 @@ DAY     = $(shell TZ=UTC git log -1 --date=format-local:%F --format=%cd 2>/dev/n
 BUILD = CGO_ENABLED=0 $(GO) build -trimpath -buildvcs=false -tags timetzdata \
   -ldflags "$(STRIP) -X $$info.release=$(RELEASE) -X $$info.commit=$(COMMIT) -X $$info.date=$(DAY)"
 
+COMMANDS := ./cmd/authd ./cmd/authd-connector
+
 build:
-	info=$$($(GO) list ./internal/buildinfo); $(BUILD) -o authd ./cmd/authd
+	info=$$($(GO) list ./internal/buildinfo); $(BUILD) -o ./ $(COMMANDS)
 
 # What makes the files from the programs is a module of its own, with dependencies that authd has not.
 release: STRIP := -s -w
 release:
 	info=$$($(GO) list ./internal/buildinfo); for architecture in amd64 arm64; do \
-	  GOARCH=$$architecture $(BUILD) -o $(TOOLS)/release/$$architecture/authd ./cmd/authd || exit; \
+	  GOARCH=$$architecture $(BUILD) -o $(TOOLS)/release/$$architecture/ $(COMMANDS) || exit; \
 	done; \
-	GOOS=darwin GOARCH=arm64 $(BUILD) -o $(TOOLS)/release/darwin-arm64/authd ./cmd/authd
+	GOOS=darwin GOARCH=arm64 $(BUILD) -o $(TOOLS)/release/darwin-arm64/ $(COMMANDS)
 	$(GO) -C deploy/release build -o $(TOOLS)/release/make .
 	$(TOOLS)/release/make -version '$(RELEASE)' -time $$(git log -1 --format=%ct) -programs $(TOOLS)/release -out dist -key '$(SIGNING_KEY)'
 
@@ -253,4 +255,4 @@ gobench:
 	$(GO) test -run '^$$' -bench . -benchmem -benchtime $(BENCHTIME) ./...
 
 clean:
-	rm -rf authd dist $(TOOLS)
+	rm -rf authd authd-connector dist $(TOOLS)

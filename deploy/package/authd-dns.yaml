@@ -28,7 +28,7 @@ overrides:
     depends: [shadow-utils]
 
 contents:
-  - {src: "${PROGRAM}", dst: /usr/bin/authd, expand: true, file_info: {mode: 0755}}
+  - {src: "${PROGRAMS}/authd", dst: /usr/bin/authd, expand: true, file_info: {mode: 0755}}
   - {src: deploy/authd-dns.service, dst: /usr/lib/systemd/system/, file_info: {mode: 0644}}
   - {src: deploy/authd-dns-milter.service, dst: /usr/lib/systemd/system/, file_info: {mode: 0644}}
   - {src: deploy/authd-dns-backup.service, dst: /usr/lib/systemd/system/, file_info: {mode: 0644}}

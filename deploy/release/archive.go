@@ -26,11 +26,14 @@ type entry struct {
 // systems are those with an archive, each with the directory of its program. On a Mac, authd runs to be tried.
 var systems = []struct{ name, program string }{{"linux_amd64", "amd64"}, {"linux_arm64", "arm64"}, {"darwin_arm64", "darwin-arm64"}}
 
-// archives writes a tar.gz for each system, with the program, its documents and examples.
+// archives writes a tar.gz for each system, with the programs, their documents and examples.
 func (r release) archives() error {
 	for _, system := range systems {
 		top := "authd_" + r.version + "_" + system.name
-		entries := []entry{{name: top + "/authd", mode: 0o755, from: r.program(system.program)}}
+		var entries []entry
+		for _, name := range commands {
+			entries = append(entries, entry{name: top + "/" + name, mode: 0o755, from: r.program(system.program, name)})
+		}
 		for _, pattern := range documents {
 			paths, err := filepath.Glob(pattern)
 			if err != nil {

@@ -6,7 +6,10 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"os"
+	"runtime/debug"
+	"slices"
 	"strings"
 	"time"
 )
@@ -25,15 +28,24 @@ type hash struct {
 	Content   string `json:"content"`
 }
 
-// contents writes a list of all modules in the program (SBOM), which Go recorded in it. Scanners read it to find known
-// faults. The programs for all architectures contain the same.
+// contents writes the SBOM: the modules that Go recorded in any of the programs, each once.
+// Scanners read it to find known vulnerabilities. All architectures have the same modules.
 func (r release) contents() error {
-	info, err := buildinfo.ReadFile(r.program(architectures[0]))
-	if err != nil {
-		return fmt.Errorf("reading what the program contains: %w", err)
+	var goVersion string
+	deps := map[string]*debug.Module{}
+	for _, name := range commands {
+		info, err := buildinfo.ReadFile(r.program(architectures[0], name))
+		if err != nil {
+			return fmt.Errorf("read modules of %s: %w", name, err)
+		}
+		goVersion = info.GoVersion
+		for _, m := range info.Deps {
+			deps[m.Path] = m
+		}
 	}
-	modules := []component{{Type: "library", Name: "std", Version: info.GoVersion, PURL: "pkg:golang/std@" + strings.TrimPrefix(info.GoVersion, "go")}}
-	for _, m := range info.Deps {
+	modules := []component{{Type: "library", Name: "std", Version: goVersion, PURL: "pkg:golang/std@" + strings.TrimPrefix(goVersion, "go")}}
+	for _, path := range slices.Sorted(maps.Keys(deps)) {
+		m := deps[path]
 		if m.Replace != nil {
 			m = m.Replace
 		}

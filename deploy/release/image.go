@@ -108,7 +108,7 @@ func (r release) imageConfig(architecture, root string) map[string]any {
 	}
 }
 
-// imageRoot is the file system of a container: the program, a place for its data, and the CAs of the web, by which
+// imageRoot is the file system of a container: the programs, places for their data, and the CAs of the web, by which
 // webhooks know their receivers.
 func (r release) imageRoot(architecture string) ([]byte, error) {
 	var authorities bytes.Buffer
@@ -124,8 +124,11 @@ func (r release) imageRoot(architecture string) ([]byte, error) {
 		{name: "etc/", mode: 0o755},
 		{name: "etc/authd-dns/", mode: 0o755},
 		{name: "etc/ssl/certs/ca-certificates.crt", mode: 0o644, content: authorities.Bytes()},
-		{name: "usr/bin/authd", mode: 0o755, from: r.program(architecture)},
+		{name: "run/authd-dns-connector/", mode: 0o700, owner: imageUser},
+		{name: "usr/bin/authd", mode: 0o755, from: r.program(architecture, "authd")},
+		{name: "usr/bin/authd-connector", mode: 0o755, from: r.program(architecture, "authd-connector")},
 		{name: "var/lib/authd-dns/", mode: 0o700, owner: imageUser},
+		{name: "var/lib/authd-dns-connector/", mode: 0o700, owner: imageUser},
 	}, r.time)
 	return root.Bytes(), err
 }

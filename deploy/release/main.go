@@ -7,7 +7,7 @@
 //   - packages.go: deb and rpm, as deploy/package says.
 //   - archive.go: tar.gz, for all other systems.
 //   - image.go: container images.
-//   - contents.go: the list of all modules in the program (SBOM).
+//   - contents.go: the list of all modules in the programs (SBOM).
 //   - notes.go: the release notes, from CHANGELOG.md.
 //   - sign.go: the signature of SHA256SUMS.
 //
@@ -29,19 +29,22 @@ import (
 // architectures are those of the programs, by Go's names.
 var architectures = []string{"amd64", "arm64"}
 
+// commands are the names of the programs in a release.
+var commands = []string{"authd", "authd-connector"}
+
 // release is what all files of one release have in common.
 type release struct {
 	version  string    // 1.2.0, or 1.2.0+5.g4c88482f0a1b between two releases
 	time     time.Time // of the commit
-	programs string    // a directory with amd64/authd, arm64/authd and darwin-arm64/authd
+	programs string    // a directory with the commands in amd64, arm64 and darwin-arm64
 	out      string    // the directory for what is made
 	only     string    // one part of the release; empty: all
 	key      string    // the file of the SSH key that signs it; empty: it is not signed
 }
 
-// program is the program for one architecture.
-func (r release) program(architecture string) string {
-	return filepath.Join(r.programs, architecture, "authd")
+// program returns the path of the named command for one architecture.
+func (r release) program(architecture, name string) string {
+	return filepath.Join(r.programs, architecture, name)
 }
 
 // file is the path of one file of the release. Its name tells the version.
@@ -52,7 +55,7 @@ func (r release) file(rest string) string {
 func main() {
 	version := flag.String("version", "", "what .ci/version prints")
 	seconds := flag.Int64("time", 0, "when the commit was made, in seconds since 1970")
-	programs := flag.String("programs", "", "directory with amd64/authd, arm64/authd and darwin-arm64/authd")
+	programs := flag.String("programs", "", "directory with authd and authd-connector in amd64, arm64 and darwin-arm64")
 	out := flag.String("out", "dist", "directory for the release; what is in it is removed")
 	only := flag.String("only", "", "make this part alone: notes, contents, archives, images or packages")
 	key := flag.String("key", "", "file of the SSH key that signs SHA256SUMS")

@@ -16,15 +16,16 @@ import (
 // packagers write the packages, by the names of their formats.
 var packagers = map[string]nfpm.Packager{"deb": deb.Default, "rpm": rpm.DefaultRPM}
 
-// packages writes the packages for Debian and Red Hat, as the files in deploy/package say. A package without a program is the
-// same for all architectures.
+// packages writes the packages for Debian and Red Hat, as the files in deploy/package say.
 func (r release) packages() error {
-	for _, architecture := range architectures {
-		if err := r.pack("authd-dns", architecture); err != nil {
-			return err
+	for _, name := range []string{"authd-dns", "authd-dns-agent"} {
+		for _, architecture := range architectures {
+			if err := r.pack(name, architecture); err != nil {
+				return err
+			}
 		}
 	}
-	return r.pack("authd-dns-agent", "all")
+	return nil
 }
 
 func (r release) pack(name, architecture string) error {
@@ -53,7 +54,7 @@ func (r release) pack(name, architecture string) error {
 
 // describe reads what deploy/package says about a package in one format.
 func (r release) describe(name, architecture, format, changelog string) (*nfpm.Info, error) {
-	values := map[string]string{"VERSION": r.version, "ARCH": architecture, "PROGRAM": r.program(architecture), "CHANGELOG": changelog}
+	values := map[string]string{"VERSION": r.version, "ARCH": architecture, "PROGRAMS": filepath.Join(r.programs, architecture), "CHANGELOG": changelog}
 	config, err := nfpm.ParseFileWithEnvMapping("deploy/package/"+name+".yaml", func(key string) string { return values[key] })
 	if err != nil {
 		return nil, fmt.Errorf("deploy/package/%s.yaml: %w", name, err)

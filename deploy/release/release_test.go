@@ -23,7 +23,7 @@ func inRoot(t *testing.T) {
 	t.Chdir("../..")
 }
 
-// standIns are small programs in place of authd.
+// standIns are small programs in place of authd and authd-connector.
 func standIns(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -31,8 +31,11 @@ func standIns(t *testing.T) string {
 	if err := os.WriteFile(source, []byte("package main\n\nfunc main() {}\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
+	run(t, dir, "go", "build", "-trimpath", "-ldflags", "-s -w", "-o", "program", source)
 	for _, system := range systems {
-		run(t, dir, "go", "build", "-trimpath", "-ldflags", "-s -w", "-o", filepath.Join(system.program, "authd"), source)
+		for _, name := range commands {
+			run(t, dir, "install", "-D", "program", filepath.Join(system.program, name))
+		}
 	}
 	return dir
 }
@@ -68,7 +71,7 @@ func TestAReleaseIsMadeTwiceWithTheSameBytes(t *testing.T) {
 	if sums[0] != sums[1] {
 		t.Errorf("two releases of one commit differ:\n%s\n%s", sums[0], sums[1])
 	}
-	if want := 3 + 2*(1+2) + 2 + 2; strings.Count(sums[0], "\n") != want {
+	if want := 3 + 2*(2+2) + 2 + 2; strings.Count(sums[0], "\n") != want {
 		t.Errorf("want %d files:\n%s", want, sums[0])
 	}
 }
@@ -161,7 +164,7 @@ func TestOthersReadTheRelease(t *testing.T) {
 	if err := os.Mkdir(r.out, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	for _, step := range []func() error{r.contents, r.images, r.packages} {
+	for _, step := range []func() error{r.contents, r.archives, r.images, r.packages} {
 		if err := step(); err != nil {
 			t.Fatal(err)
 		}
@@ -169,7 +172,25 @@ func TestOthersReadTheRelease(t *testing.T) {
 	if got := run(t, r.out, "dpkg-deb", "--field", "authd-dns_1.2.0_arm64.deb", "Package", "Version", "Architecture"); got != "Package: authd-dns\nVersion: 1.2.0\nArchitecture: arm64" {
 		t.Errorf("dpkg reads %q", got)
 	}
-	run(t, r.out, "lintian", "--allow-root", "--fail-on", "error", "authd-dns_1.2.0_amd64.deb", "authd-dns-agent_1.2.0_all.deb")
+	run(t, r.out, "lintian", "--allow-root", "--fail-on", "error", "authd-dns_1.2.0_amd64.deb", "authd-dns-agent_1.2.0_amd64.deb")
+	for _, list := range []string{
+		run(t, r.out, "dpkg-deb", "--contents", "authd-dns-agent_1.2.0_arm64.deb"),
+		run(t, r.out, "rpm", "-qpl", "--nosignature", "authd-dns-agent-1.2.0-1.aarch64.rpm"),
+	} {
+		for _, want := range []string{"/usr/bin/authd-connector", "/usr/lib/systemd/system/authd-dns-connector.service", "/etc/authd-dns-connector/connector.toml"} {
+			if !strings.Contains(list, want) {
+				t.Errorf("authd-dns-agent lacks %s; it contains:\n%s", want, list)
+			}
+		}
+	}
+	for _, list := range []string{
+		run(t, r.out, "tar", "-tf", "authd_1.2.0_linux_arm64.tar.gz"),
+		run(t, r.out, "sh", "-c", `tar -xOf $0 $(tar -xOf $0 manifest.json | sed 's/.*"Layers":\["//; s/".*//') | tar -tz`, "authd_1.2.0_image_arm64.tar"),
+	} {
+		if !strings.Contains(list, "/authd\n") || !strings.Contains(list, "/authd-connector\n") {
+			t.Errorf("an archive or image lacks a program; it contains:\n%s", list)
+		}
+	}
 	if got := run(t, r.out, "rpm", "-qp", "--nosignature", "authd-dns-1.2.0-1.aarch64.rpm"); got != "authd-dns-1.2.0-1.aarch64" {
 		t.Errorf("rpm reads %q", got)
 	}
@@ -330,12 +351,21 @@ func TestTheListOfContentsNamesEachModule(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := release{version: "1.2.0", time: time.Unix(1766232000, 0), programs: t.TempDir(), out: t.TempDir()}
-	if err := errors.Join(os.Mkdir(filepath.Join(r.programs, "amd64"), 0o755), os.Symlink(self, r.program("amd64")), r.contents()); err != nil {
-		t.Fatal(err)
-	}
-	if text := mustRead(t, r.file("sbom.cdx.json")); !bytes.Contains(text, []byte(`"pkg:golang/github.com/goreleaser/nfpm/v2@v2`)) {
-		t.Errorf("%s", text)
+	// Either program may be the only one that links a module, or both may link it.
+	for _, linkers := range [][]string{{"authd"}, {"authd-connector"}, commands} {
+		r := release{version: "1.2.0", time: time.Unix(1766232000, 0), programs: standIns(t), out: t.TempDir()}
+		for _, name := range linkers {
+			if err := errors.Join(os.Remove(r.program("amd64", name)), os.Symlink(self, r.program("amd64", name))); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if err := r.contents(); err != nil {
+			t.Fatal(err)
+		}
+		text := mustRead(t, r.file("sbom.cdx.json"))
+		if got := bytes.Count(text, []byte(`"pkg:golang/github.com/goreleaser/nfpm/v2@v2`)); got != 1 {
+			t.Errorf("the SBOM lists a module of %q %d times, want 1", linkers, got)
+		}
 	}
 }
 

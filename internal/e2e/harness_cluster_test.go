@@ -83,6 +83,10 @@ func (l *lab) release(part, tags string) (binary string) {
 	for _, other := range []string{"arm64", "darwin-arm64"} {
 		l.write("programs/"+other+"/authd", "no test runs this")
 	}
+	// Linking the connector would slow down every lab. Its own tests build it.
+	for _, system := range []string{"amd64", "arm64", "darwin-arm64"} {
+		l.write("programs/"+system+"/authd-connector", "no test runs this")
+	}
 	l.run("go", "-C", "../../deploy/release", "build", "-buildvcs=false", "-o", filepath.Join(l.dir, "release"), ".")
 	c := exec.Command(filepath.Join(l.dir, "release"), "-version", "v0.0.0+1.g0", "-time", "1", "-programs", programs, "-out", filepath.Join(l.dir, "dist"), "-only", part)
 	c.Dir = "../.."
