@@ -29,7 +29,7 @@ type PoolSpec struct {
 
 	Tenants []string `json:"tenants" required:"false" maxItems:"50000" nullable:"false" example:"[\"acme\"]" doc:"The only tenants whose domains may join the pool; empty: all tenants. To add or remove one: PUT or DELETE /v1/pools/{pool}/tenants/{tenant}. Domains that are in the pool when the list changes stay, and warnings names them."`
 
-	Vendor    string `json:"vendor,omitempty" maxLength:"32" pattern:"^[a-z0-9_-]*$" example:"ses" doc:"The mail vendor that sends for the pool, as its agent calls it. Then a domain is ready when the vendor has its key. Absent: the platform's own mail servers send."`
+	Vendor    string `json:"vendor,omitempty" maxLength:"32" pattern:"^[a-z0-9_-]*$" example:"ses" doc:"The mail vendor that sends for the pool, as its connector calls it. Then a domain is ready when the vendor has its key. Absent: the platform's own mail servers send."`
 	OwnFrom   bool   `json:"own_from,omitempty" doc:"The vendor refuses mail From: a name above the domain that it knows, as Amazon SES does. So a customer who delegates send.customer.example can't send as customer.example."`
 	Delegated bool   `json:"delegated,omitempty" doc:"Customers who typed an address delegate a name, and add no CNAMEs: send.customer.example for customer.example. It applies to new domains. With own_from, that does not work."`
 

@@ -35,7 +35,7 @@ type SignedFrom struct {
 	Registered string            `json:"registered,omitempty" doc:"The registered domain that From is in. Absent: it is From. Use it to share limited capacity fairly: accounts are free, but registered domains cost money."`
 	Selectors  []SigningSelector `json:"selectors" nullable:"false" doc:"The keys that sign now, without their private keys. Empty: do not sign, and delete older keys."`
 	Replaced   []string          `json:"replaced,omitempty" nullable:"false" doc:"The sums of older keys of Domain that a planned rotation replaced, and whose signatures receivers still accept. If you sign with a key that is neither here nor in selectors, it may be stolen: change it before all others."`
-	AtVendors  []KeysAtVendor    `json:"at_vendors,omitempty" nullable:"false" doc:"What the agents of mail vendors last reported about Domain. It is as old as this item. An agent that lost its disk continues from there. A tenant's own token does not get it."`
+	AtVendors  []KeysAtVendor    `json:"at_vendors,omitempty" nullable:"false" doc:"What the connectors of mail vendors last reported about Domain. It is as old as this item. A connector that lost its disk continues from there. A tenant's own token does not get it."`
 	NoKey      string            `json:"no_key,omitempty" enum:"delay,refuse" doc:"Only without selectors. delay: the customer's DNS does not have the records yet. Delay mail From: this domain or a name below it, if no other item signs it. refuse: the tenant is suspended. Refuse mail From: this domain or a name below it, whatever other items say. Absent: forget the domain. Refuse mail that no item signs."`
 }
 
@@ -99,8 +99,8 @@ const SignerHeader = "Authd-Signer"
 type KeysInUse struct {
 	Items []DomainInUse `json:"items" nullable:"false" maxItems:"1000" doc:"The domains that changed. Now and then, send all of them: a node may have lost count."`
 	Queue *VendorQueue  `json:"queue,omitempty" doc:"Only for a mail vendor: what is still to do there."`
-	// Account comes with each report of a vendor's agent, once a minute at least.
-	Account *VendorAccount `json:"account,omitempty" doc:"Only for a mail vendor: the state of the whole account. Report it once a minute, even without items: if an agent is silent, its domains' state becomes unknown."`
+	// Account comes with each report of a vendor's connector, once a minute at least.
+	Account *VendorAccount `json:"account,omitempty" doc:"Only for a mail vendor: the state of the whole account. Report it once a minute, even without items: if a connector is silent, its domains' state becomes unknown."`
 }
 
 // Values of VendorAccount.Problem.
@@ -111,14 +111,14 @@ const (
 	AccountSandbox    = "sandbox"
 	AccountFull       = "full"
 	AccountSilent     = "silent"
-	AgentStopped      = "stopped"
+	ConnectorStopped  = "stopped"
 	AccountManyKeys   = "many_keys"
 )
 
 // VendorAccount says how an account at a mail vendor stands, whatever its domains do.
 type VendorAccount struct {
 	Kind    string `json:"kind" maxLength:"32" pattern:"^[a-z0-9_-]*$" example:"ses" doc:"The vendor, as in a pool's vendor field."`
-	Problem string `json:"problem,omitempty" enum:"access_key,rights,suspended,sandbox,full,silent,stopped,many_keys" doc:"access_key: the vendor refuses the access key. rights: the access key lacks a right. suspended: the account may not send. sandbox: the account sends only to addresses that were confirmed there. full: it has no room for more domains. silent: the vendor does not answer. stopped: somebody stopped the agent. many_keys: the vendor wants unusually many new keys of its own in DNS, and they wait for staff. authd sets this value, not an agent. Absent: nothing is wrong."`
+	Problem string `json:"problem,omitempty" enum:"access_key,rights,suspended,sandbox,full,silent,stopped,many_keys" doc:"access_key: the vendor refuses the access key. rights: the access key lacks a right. suspended: the account may not send. sandbox: the account sends only to addresses that were confirmed there. full: it has no room for more domains. silent: the vendor does not answer. stopped: somebody stopped the connector. many_keys: the vendor wants unusually many new keys of its own in DNS, and they wait for staff. authd sets this value, not a connector. Absent: nothing is wrong."`
 	Message string `json:"message,omitempty" maxLength:"300" doc:"What the vendor says of the problem."`
 }
 
@@ -126,9 +126,9 @@ type VendorAccount struct {
 func AccountProblem(problem string) (meaning, do string) {
 	switch problem {
 	case AccountKeyRefused:
-		return "refuses the access key of its agent", "Make a new access key at the vendor, and write it into account_key_file. The agent reads it by itself."
+		return "refuses the access key of its connector", "Make a new access key at the vendor, and write it into account_key_file. The connector reads it by itself."
 	case AccountNoRight:
-		return "says that the access key of its agent lacks a right", "Give the access key the rights in docs/vendors.md. authd agent check names those that it lacks."
+		return "says that the access key of its connector lacks a right", "Give the access key the rights in docs/vendors.md. authd-connector check names those that it lacks."
 	case AccountSuspended:
 		return "has suspended the account", "Ask the vendor why. Until then, send through another vendor."
 	case AccountSandbox:
@@ -138,11 +138,11 @@ func AccountProblem(problem string) (meaning, do string) {
 	case AccountSilent:
 		return "does not answer", "See whether the vendor has an outage. Until then, send through another vendor."
 	case AccountManyKeys:
-		return "wants to publish unusually many new keys", "If you expect them, for example after an import: authd signer allow NAME. Otherwise somebody may have stolen its agent's token: authd token revoke ID"
-	case AgentStopped:
-		return "gets no keys, because somebody stopped its agent", "Start the agent again: systemctl start authd-dns-agent, where it runs."
+		return "wants to publish unusually many new keys", "If you expect them, for example after an import: authd signer allow NAME. Otherwise somebody may have stolen its connector's token: authd token revoke ID"
+	case ConnectorStopped:
+		return "gets no keys, because somebody stopped its connector", "Start the connector again: systemctl start authd-dns-connector, where it runs."
 	}
-	return "has a problem with the account: " + problem, "authd agent check, where the agent runs, says what is wrong." // of a newer agent
+	return "has a problem with the account: " + problem, "authd-connector check, where the connector runs, says what is wrong." // of a newer connector
 }
 
 // LeaveVendor says what an operator who has left a mail vendor still has to do.
@@ -158,7 +158,7 @@ type VendorQueue struct {
 
 // KeysAtVendor says which keys of a domain a mail vendor has, and how the domain stands there.
 type KeysAtVendor struct {
-	Name string `json:"name" example:"ses-eu-west-1" doc:"What the vendor's agent calls itself."`
+	Name string `json:"name" example:"ses-eu-west-1" doc:"What the vendor's connector calls itself."`
 	AtVendor
 	Keys []SigningSelector `json:"keys" nullable:"false" doc:"The keys that the vendor may sign with, the latest last. The sum of a revoked key is that of an empty p=."`
 }
@@ -186,7 +186,7 @@ type AtVendor struct {
 
 // DomainVendor says how a domain stands at one mail vendor.
 type DomainVendor struct {
-	Name string `json:"name" example:"ses-eu-west-1" doc:"What the vendor's agent calls itself."`
+	Name string `json:"name" example:"ses-eu-west-1" doc:"What the vendor's connector calls itself."`
 	AtVendor
 	Since time.Time `json:"since" doc:"Since when the domain has this state there."`
 }
@@ -197,13 +197,13 @@ type Vendor struct {
 	Ready      int          `json:"ready" doc:"How many domains are ready there."`
 	Waiting    int          `json:"waiting" doc:"How many will be, without anybody's help."`
 	Failed     int          `json:"failed" doc:"How many need somebody's help."`
-	Unknown    int          `json:"unknown" doc:"How many have an unknown state, because the agent is silent."`
+	Unknown    int          `json:"unknown" doc:"How many have an unknown state, because the connector is silent."`
 	Queue      *VendorQueue `json:"queue,omitempty" doc:"What is still to do there. Absent: nothing."`
-	ReportedAt time.Time    `json:"reported_at" doc:"When its agent last reported, to within two minutes."`
+	ReportedAt time.Time    `json:"reported_at" doc:"When its connector last reported, to within two minutes."`
 	// Silent is decided by the node, so that all who show it agree.
-	Silent  bool          `json:"silent" doc:"The agent has not reported for five minutes, so the domains' state there is unknown."`
+	Silent  bool          `json:"silent" doc:"The connector has not reported for five minutes, so the domains' state there is unknown."`
 	Account VendorAccount `json:"account" doc:"The state of the whole account."`
-	Since   *time.Time    `json:"since" doc:"Since when the account has this problem, or has none. null: its agent has not reported its state."`
+	Since   *time.Time    `json:"since" doc:"Since when the account has this problem, or has none. null: its connector has not reported its state."`
 }
 
 // SignerList is all mail servers that the nodes have heard of.
@@ -248,7 +248,7 @@ type VendorRecord struct {
 	Value string `json:"value,omitempty" maxLength:"4096" doc:"Absent: the vendor does not need the record any more."`
 }
 
-// PutVendorRecords publishes what the vendor whose agent has the name Config.Signer wants for a domain.
+// PutVendorRecords publishes what the vendor whose connector has the name Config.Signer wants for a domain.
 func (c *Client) PutVendorRecords(ctx context.Context, domain string, in VendorRecords, options ...Option) error {
 	one := newCall(http.MethodPut, v1("signers", c.config.Signer, "records", domain))
 	_, err := finish[struct{}](ctx, c, one, one.fill(in, options))
@@ -261,7 +261,7 @@ func (c *Client) DropVendorRecords(ctx context.Context, name, domain string, opt
 	return err
 }
 
-// AllowVendorKeys lets the agent of a mail vendor publish any number of new keys for a day.
+// AllowVendorKeys lets the connector of a mail vendor publish any number of new keys for a day.
 func (c *Client) AllowVendorKeys(ctx context.Context, name string, options ...Option) error {
 	_, err := write[struct{}](ctx, c, http.MethodPost, v1("signers", name, "allow"), nil, options)
 	return err

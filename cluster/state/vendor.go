@@ -13,9 +13,9 @@ import (
 // forgotten when they are silent. A vendor keeps its keys permanently, so what it last said counts until it says something else.
 type Vendor struct {
 	Number uint32 `cbor:"1,keyasint"` // never reused
-	// Name is what its agent calls itself.
+	// Name is what its connector calls itself.
 	Name string `cbor:"2,keyasint"`
-	// ReportedAt is when the agent last reported, to within reportedWithin, in seconds since 1970, as all times here.
+	// ReportedAt is when the connector last reported, to within reportedWithin, in seconds since 1970, as all times here.
 	ReportedAt int64 `cbor:"3,keyasint"`
 	// Account is how the whole account stands, and AccountSince since when it has this problem, or has none.
 	Account      VendorAccount `cbor:"6,keyasint"`
@@ -24,7 +24,7 @@ type Vendor struct {
 	Queue VendorQueue `cbor:"4,keyasint"`
 	// BusySince is since when there has always been something to do; 0: there is nothing.
 	BusySince int64 `cbor:"5,keyasint,omitempty"`
-	// KeysUntil is until when staff let the vendor's agent publish any number of new keys; 0: never.
+	// KeysUntil is until when staff let the vendor's connector publish any number of new keys; 0: never.
 	KeysUntil int64 `cbor:"8,keyasint,omitempty"`
 	// Token is the ID of the access token that reports for the account. Another one takes its place when it is revoked.
 	Token string `cbor:"9,keyasint,omitempty"`
@@ -63,7 +63,7 @@ func (s VendorState) String() string {
 	return [...]string{"removed", "ready", "waiting", "failed"}[s]
 }
 
-// VendorReport is what a vendor's agent says of a domain.
+// VendorReport is what a vendor's connector says of a domain.
 type VendorReport struct {
 	State  VendorState `cbor:"2,keyasint,omitempty"`
 	Reason string      `cbor:"3,keyasint,omitempty"` // why it is not ready
@@ -100,13 +100,13 @@ const (
 	doneAtMoves = 60
 )
 
-// NoteVendor is what the agent of a vendor reports. Propose it only if VendorNews says that it changes something.
+// NoteVendor is what the connector of a vendor reports. Propose it only if VendorNews says that it changes something.
 type NoteVendor struct {
 	Name    string           `cbor:"1,keyasint"`
 	Domains []DomainAtVendor `cbor:"2,keyasint,omitempty"`
 	Queue   *VendorQueue     `cbor:"3,keyasint,omitempty"` // nil: as it was
 	Account *VendorAccount   `cbor:"4,keyasint,omitempty"` // nil: as it was
-	// KeysUntil is Vendor.KeysUntil; 0: as it was. Staff say it, and no agent.
+	// KeysUntil is Vendor.KeysUntil; 0: as it was. Staff say it, and no connector.
 	KeysUntil int64 `cbor:"5,keyasint,omitempty"`
 	// Token is the access token of the report; empty: staff say it.
 	Token string `cbor:"6,keyasint,omitempty"`
@@ -170,8 +170,8 @@ func (d *Domain) placeOf(vendor uint32) (int, bool) {
 	return slices.BinarySearchFunc(d.Vendors, vendor, func(a AtVendor, vendor uint32) int { return cmp.Compare(a.Vendor, vendor) })
 }
 
-// VendorNews is what is new in a report that comes at a time. False: nothing is, so the log needs no entry. That the agent still
-// reports is news every two minutes. The machine does not decide that again: it would miss that the agent works.
+// VendorNews is what is new in a report that comes at a time. False: nothing is, so the log needs no entry. That the connector still
+// reports is news every two minutes. The machine does not decide that again: it would miss that the connector works.
 func (m Machine) VendorNews(c NoteVendor, at int64) (NoteVendor, bool) {
 	if v, known := m.Vendor(c.Name); known && c.Account != nil && *c.Account == v.Account && at < v.ReportedAt+reportedWithin {
 		c.Account = nil

@@ -176,7 +176,7 @@ func TestDomainReadyAtAVendorTakesFewBytes(t *testing.T) {
 	}
 }
 
-// What concerns all domains is told once. That an agent goes on reporting is written down now and then, so that everybody knows when
+// What concerns all domains is told once. That a connector goes on reporting is written down now and then, so that everybody knows when
 // it stops.
 func TestAccountAtAVendorHasAProblem(t *testing.T) {
 	w := newWorld(t)
@@ -204,7 +204,7 @@ func TestAccountAtAVendorHasAProblem(t *testing.T) {
 		t.Errorf("the same a minute later is news: %+v", news)
 	}
 	if _, is := w.m.VendorNews(report("access_key", "expired since today"), w.m.Time()+reportedWithin); !is {
-		t.Error("nobody learns that the agent still reports")
+		t.Error("nobody learns that the connector still reports")
 	}
 	if v, _ := w.m.Vendor("ses"); v.AccountSince != since || v.Account.Message != "expired since today" {
 		t.Errorf("%+v", v)

@@ -211,7 +211,7 @@ func (u *KeyUse) add(t keyRow) {
 	}
 }
 
-// addVendors has each mail vendor that has the key use it now, however long its agent has been silent: nodes forget mail
+// addVendors has each mail vendor that has the key use it now, however long its connector has been silent: nodes forget mail
 // servers, and a vendor signs on.
 func (u *KeyUse) addVendors(m state.Machine, k keyAsk, now int64) {
 	d, ok := m.Domain(k.Domain)

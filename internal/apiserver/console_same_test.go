@@ -49,7 +49,7 @@ func (h *house) troubled() {
 		h.Sees(h.Claim("globex", name, "cname"), state.Found)
 	}
 	h.AtVendor("refused.example", "ses-eu", state.VendorFailed, "it has no room")
-	h.AgentReports("ses-eu", "")
+	h.ConnectorReports("ses-eu", "")
 	h.Must(http.StatusCreated, "POST", "/v1/tenants", `{"id":"initech","name":"Initech"}`)
 	h.Sees(h.Claim("initech", "suspended.example", "cname"), state.Found)
 	h.Must(http.StatusOK, "PATCH", "/v1/tenants/initech", `{"suspended":true}`)
@@ -223,7 +223,7 @@ func TestNoPageSaysThatAllIsWellIfNobodySigns(t *testing.T) {
 			h.MailServers[0].CurrentAt = h.Now.Unix() - 3600
 			h.MailServers[0].SeenAt = h.Now.Unix() - 3600
 		},
-		"no vendor's agent": func() { h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses"}`) },
+		"no vendor's connector": func() { h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses"}`) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			play()

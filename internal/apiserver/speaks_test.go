@@ -190,13 +190,13 @@ func TestNoTokenReadsOrChangesWhatBelongsToOthers(t *testing.T) {
 		return regexp.MustCompile(`"serial":\d+`).ReplaceAllString(b.String(), "") // a zone's rises with each new name in it
 	}
 	limited := map[string]accounts.AccessToken{
-		"a tenant":                        {Scope: "tenant:acme"},
-		"a tenant's mail servers":         {Scope: accounts.ScopeSigner, Tenants: []string{"acme"}},
-		"a tenant's without keys":         {Scope: accounts.ScopeSigner, Tenants: []string{"acme"}, WithoutKeys: true},
-		"mail servers of a pool":          {Scope: accounts.ScopeSigner, Pools: []string{"default"}, ChecksFrom: true},
-		"another account at a vendor":     {Scope: accounts.ScopeSigner, Pools: []string{"ses"}, ChecksFrom: true},
-		"an agent that publishes records": {Scope: accounts.ScopeVendor, Vendor: "postmark", Pools: []string{"default"}},
-		"web servers":                     {Scope: accounts.ScopeEdge},
+		"a tenant":                           {Scope: "tenant:acme"},
+		"a tenant's mail servers":            {Scope: accounts.ScopeSigner, Tenants: []string{"acme"}},
+		"a tenant's without keys":            {Scope: accounts.ScopeSigner, Tenants: []string{"acme"}, WithoutKeys: true},
+		"mail servers of a pool":             {Scope: accounts.ScopeSigner, Pools: []string{"default"}, ChecksFrom: true},
+		"another account at a vendor":        {Scope: accounts.ScopeSigner, Pools: []string{"ses"}, ChecksFrom: true},
+		"a connector that publishes records": {Scope: accounts.ScopeVendor, Vendor: "postmark", Pools: []string{"default"}},
+		"web servers":                        {Scope: accounts.ScopeEdge},
 	}
 	for caller, made := range limited {
 		h.Tokens[caller] = h.Grant(made)

@@ -28,22 +28,22 @@ func TestAllViewsSayTheSameOfADomainsMail(t *testing.T) {
 		play                 func(h *house)
 		state, code, message string
 	}{
-		"mail servers get the key":                    {func(h *house) {}, api.MailReady, "", "Mail servers"},
-		"nobody gets keys":                            {func(h *house) { h.MailServers = nil }, api.MailFailed, "no_mail_server", "in the last week"},
-		"a mail server of others":                     {func(h *house) { h.MailServers[0].Signer = usage.Signer{Tenant: "globex", Name: "mx"} }, api.MailFailed, "no_mail_server", ""},
-		"a mail server that stopped to ask":           {func(h *house) { h.MailServers[0].CurrentAt = h.At; h.Later(time.Hour) }, api.MailUnknown, "mail_servers_silent", "since"},
-		"a mail server that asks for each":            {func(h *house) { h.Later(time.Hour) }, api.MailReady, "", ""},
-		"a vendor without an agent":                   {atSES, api.MailFailed, "no_agent", "no agent has reported"},
-		"an agent that has not come to it":            {func(h *house) { atSES(h); h.AgentReports("ses-eu", "") }, api.MailWaiting, "vendor_waiting", "does not know"},
-		"an agent that never came to it, off":         {func(h *house) { atSES(h); h.AgentReports("ses-eu", ""); h.Later(time.Hour) }, api.MailUnknown, "agent_silent", "silent since"},
-		"a new domain, and an agent that was stopped": {func(h *house) { atSES(h); h.AgentReports("ses-eu", api.AgentStopped) }, api.MailFailed, "vendor_account", "stopped its agent"},
-		"a domain that is ready, and an agent that was stopped": {func(h *house) {
+		"mail servers get the key":                       {func(h *house) {}, api.MailReady, "", "Mail servers"},
+		"nobody gets keys":                               {func(h *house) { h.MailServers = nil }, api.MailFailed, "no_mail_server", "in the last week"},
+		"a mail server of others":                        {func(h *house) { h.MailServers[0].Signer = usage.Signer{Tenant: "globex", Name: "mx"} }, api.MailFailed, "no_mail_server", ""},
+		"a mail server that stopped to ask":              {func(h *house) { h.MailServers[0].CurrentAt = h.At; h.Later(time.Hour) }, api.MailUnknown, "mail_servers_silent", "since"},
+		"a mail server that asks for each":               {func(h *house) { h.Later(time.Hour) }, api.MailReady, "", ""},
+		"a vendor without a connector":                   {atSES, api.MailFailed, "no_connector", "no connector has reported"},
+		"a connector that has not come to it":            {func(h *house) { atSES(h); h.ConnectorReports("ses-eu", "") }, api.MailWaiting, "vendor_waiting", "does not know"},
+		"a connector that never came to it, off":         {func(h *house) { atSES(h); h.ConnectorReports("ses-eu", ""); h.Later(time.Hour) }, api.MailUnknown, "connector_silent", "silent since"},
+		"a new domain, and a connector that was stopped": {func(h *house) { atSES(h); h.ConnectorReports("ses-eu", api.ConnectorStopped) }, api.MailFailed, "vendor_account", "stopped its connector"},
+		"a domain that is ready, and a connector that was stopped": {func(h *house) {
 			h.AtVendor(domain, "ses-eu", state.VendorReady, "")
-			h.AgentReports("ses-eu", api.AgentStopped)
+			h.ConnectorReports("ses-eu", api.ConnectorStopped)
 		}, api.MailReady, "", "ses-eu signs"},
 		"a vendor that waits":     {func(h *house) { h.AtVendor(domain, "ses-eu", state.VendorWaiting, "PENDING") }, api.MailWaiting, "vendor_waiting", "PENDING"},
 		"a vendor that is ready":  {func(h *house) { h.AtVendor(domain, "ses-eu", state.VendorReady, "") }, api.MailReady, "", "ses-eu signs"},
-		"a vendor that was ready": {func(h *house) { h.AtVendor(domain, "ses-eu", state.VendorReady, ""); h.Later(time.Hour) }, api.MailUnknown, "agent_silent", "signed for"},
+		"a vendor that was ready": {func(h *house) { h.AtVendor(domain, "ses-eu", state.VendorReady, ""); h.Later(time.Hour) }, api.MailUnknown, "connector_silent", "signed for"},
 		"a vendor that fails":     {func(h *house) { h.AtVendor(domain, "ses-eu", state.VendorFailed, "a quota") }, api.MailFailed, "vendor_failed", "a quota"},
 		"one of two vendors": {func(h *house) {
 			h.AtVendor(domain, "ses-eu", state.VendorFailed, "")
@@ -51,19 +51,19 @@ func TestAllViewsSayTheSameOfADomainsMail(t *testing.T) {
 		}, api.MailReady, "", "ses-us"},
 		"a new domain, and an expired access key": {func(h *house) {
 			h.AtVendor(domain, "ses-eu", state.VendorWaiting, "")
-			h.AgentReports("ses-eu", api.AccountKeyRefused)
+			h.ConnectorReports("ses-eu", api.AccountKeyRefused)
 		}, api.MailFailed, "vendor_account", "refuses the access key"},
 		"a domain that is ready, and an expired access key": {func(h *house) {
 			h.AtVendor(domain, "ses-eu", state.VendorReady, "")
-			h.AgentReports("ses-eu", api.AccountKeyRefused)
+			h.ConnectorReports("ses-eu", api.AccountKeyRefused)
 		}, api.MailReady, "", ""},
 		"a domain that is ready, and a suspended account": {func(h *house) {
 			h.AtVendor(domain, "ses-eu", state.VendorReady, "")
-			h.AgentReports("ses-eu", api.AccountSuspended)
+			h.ConnectorReports("ses-eu", api.AccountSuspended)
 		}, api.MailFailed, "vendor_account", "suspended the account"},
-		"a problem of a newer agent": {func(h *house) {
+		"a problem of a newer connector": {func(h *house) {
 			h.AtVendor(domain, "ses-eu", state.VendorWaiting, "")
-			h.AgentReports("ses-eu", "strike")
+			h.ConnectorReports("ses-eu", "strike")
 		}, api.MailFailed, "vendor_account", "strike"},
 		"a vendor in reserve": {func(h *house) {
 			h.AtVendor(domain, "ses-eu", state.VendorFailed, "")
@@ -72,7 +72,7 @@ func TestAllViewsSayTheSameOfADomainsMail(t *testing.T) {
 		"a mail server that has the keys of a vendor's pool too": {func(h *house) {
 			atSES(h)
 			h.Uses = map[uint32]usage.KeyUse{1: {Signers: []usage.SignerSeen{{Signer: usage.Signer{Token: "mta", Name: "mx-1"}, At: h.At}}}}
-		}, api.MailFailed, "no_agent", "no agent has reported"},
+		}, api.MailFailed, "no_connector", "no connector has reported"},
 		"records that vanished a minute ago": {func(h *house) {
 			h.DNS.Aliases = nil
 			h.Must(http.StatusOK, "POST", "/v1/domains/"+domain+"/verify", "")
@@ -166,10 +166,10 @@ func TestTheOverviewShowsMailVendors(t *testing.T) {
 	}{
 		{"", "Nothing needs attention", "Works"},
 		{api.AccountKeyRefused, "1 thing needs attention", "refuses the access key"},
-		{api.AgentStopped, "1 thing needs attention", "stopped its agent"},
+		{api.ConnectorStopped, "1 thing needs attention", "stopped its connector"},
 		{"strike", "1 thing needs attention", "strike"},
 	} {
-		h.AgentReports("ses-eu", c.problem)
+		h.ConnectorReports("ses-eu", c.problem)
 		if p := desk.open("GET", "/", nil); !strings.Contains(p.text, c.title) || !strings.Contains(p.text, "ses-eu 1 0 0") || !strings.Contains(p.text, c.message) {
 			t.Errorf("%q: %s", c.problem, p.text)
 		}

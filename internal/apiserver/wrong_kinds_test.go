@@ -103,12 +103,12 @@ func troublesOfTheData() []trouble {
 			h.Grant(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "mx1", ExpiresAt: h.At + 15*24*3600})
 			h.Later(48 * time.Hour)
 		}},
-		{"no_agent", api.Soon, `the mail vendor ses, and no agent`, func(h *house) {
+		{"no_connector", api.Soon, `the mail vendor ses, and no connector`, func(h *house) {
 			h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses"}`)
 			h.Claim("acme", "a.example", "cname")
 		}},
-		{"agent_silent", api.Soon, `ses-eu has been silent`, func(h *house) { h.AgentReports("ses-eu", ""); h.Later(time.Hour) }},
-		{"vendor_account", api.Soon, `refuses the access key`, func(h *house) { h.AgentReports("ses-eu", api.AccountKeyRefused) }},
+		{"connector_silent", api.Soon, `ses-eu has been silent`, func(h *house) { h.ConnectorReports("ses-eu", ""); h.Later(time.Hour) }},
+		{"vendor_account", api.Soon, `refuses the access key`, func(h *house) { h.ConnectorReports("ses-eu", api.AccountKeyRefused) }},
 	}
 }
 

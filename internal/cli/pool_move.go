@@ -21,7 +21,7 @@ func (poolMoveCmd) Help() string {
 	return `Changes the mail vendor without any action by customers. Each domain moves to the other pool when it is ready at that pool's vendor.
 Until then, the old vendor sends its mail. So send each message through the vendor of the pool that the domain is in.
 
-Before this, start an agent for the next vendor: docs/vendors.md. Its token needs both pools.
+Before this, start a connector for the next vendor: docs/vendors.md. Its token needs both pools.
 
 The command says how many domains have moved, and ends when all have. You can stop it at any time: type it again to continue.
 
@@ -201,7 +201,7 @@ func (c *poolMoveCmd) next(from, to *api.Pool, list *api.SignerList) ([]string, 
 	names := sendersFor(to.Vendor, list)
 	switch {
 	case len(names) == 0:
-		return nil, fmt.Errorf("pool %s sends through %s, and nobody has reported from there: start the agent, or connect a mail server (docs/vendors.md, docs/signing.md)", to.ID, cmp.Or(to.Vendor, "your own mail servers"))
+		return nil, fmt.Errorf("pool %s sends through %s, and nobody has reported from there: start the connector, or connect a mail server (docs/vendors.md, docs/signing.md)", to.ID, cmp.Or(to.Vendor, "your own mail servers"))
 	case to.Vendor == "":
 		return names, nil
 	case c.Account == "" && (len(names) > 1 || from.Vendor == to.Vendor):
@@ -209,21 +209,21 @@ func (c *poolMoveCmd) next(from, to *api.Pool, list *api.SignerList) ([]string, 
 	case c.Account == "":
 		return names, nil
 	case !slices.Contains(names, c.Account):
-		return nil, fmt.Errorf("no agent has reported from an account %s at %s: start it, or name one of %s", c.Account, to.Vendor, strings.Join(names, ", "))
+		return nil, fmt.Errorf("no connector has reported from an account %s at %s: start it, or name one of %s", c.Account, to.Vendor, strings.Join(names, ", "))
 	}
 	return []string{c.Account}, nil
 }
 
 // sendersFor names the accounts at a mail vendor, or the platform's own mail servers that get keys now if vendor is empty.
 func sendersFor(vendor string, list *api.SignerList) (names []string) {
-	agents := map[string]bool{}
+	connectors := map[string]bool{}
 	for _, v := range list.Vendors {
-		if agents[v.Name] = true; v.Account.Kind == vendor {
+		if connectors[v.Name] = true; v.Account.Kind == vendor {
 			names = append(names, v.Name)
 		}
 	}
 	for _, one := range list.Items {
-		if vendor == "" && one.TokenValid && !agents[one.Signer.Name] {
+		if vendor == "" && one.TokenValid && !connectors[one.Signer.Name] {
 			names = append(names, one.Signer.String())
 		}
 	}

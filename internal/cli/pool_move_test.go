@@ -34,7 +34,7 @@ func TestPoolMoveKnowsTheNextAccount(t *testing.T) {
 		{"postmark", "ses", "", "", "--account"},
 		{"postmark", "ses", "ses-us", "ses-us", ""},
 		{"ses", "ses", "ses-us", "ses-us", ""},
-		{"ses", "ses", "ses-asia", "", "no agent has reported from an account ses-asia"},
+		{"ses", "ses", "ses-asia", "", "no connector has reported from an account ses-asia"},
 		{"postmark", "postmark", "", "", "--account"},
 		{"ses", "mailgun", "", "", "nobody has reported"},
 	} {
@@ -43,7 +43,7 @@ func TestPoolMoveKnowsTheNextAccount(t *testing.T) {
 			t.Errorf("%+v: %q, %v", c, got, err)
 		}
 		if slices.Contains(names, "ses-eu") {
-			t.Errorf("%+v: the old account, or an agent as a mail server", c)
+			t.Errorf("%+v: the old account, or a connector as a mail server", c)
 		}
 	}
 }

@@ -142,7 +142,7 @@ type signerAllowCmd struct {
 }
 
 func (signerAllowCmd) Help() string {
-	return `Vendors such as Postmark sign with keys of their own, and their agent has authd publish them. Whoever steals the agent's token could publish
+	return `Vendors such as Postmark sign with keys of their own, and their connector has authd publish them. Whoever steals the connector's token could publish
 a key for each customer. So unusually many new keys wait for you. Allow them if you expect them, for example after an import or while
 you change the vendor. This lasts for a day.
 
@@ -164,7 +164,7 @@ type signerForgetCmd struct {
 
 func (signerForgetCmd) Help() string {
 	return `A mail vendor keeps its keys permanently. So authd revokes no old key that the vendor still has, except in an emergency. If the
-account is closed, or its agent will never run again, have authd forget the vendor. Stop the agent first: otherwise the vendor
+account is closed, or its connector will never run again, have authd forget the vendor. Stop the connector first: otherwise the vendor
 reappears with its next report.
 
 Vendors such as Postmark sign with keys of their own. authd removes these keys from your customers' domains, so mail that the vendor

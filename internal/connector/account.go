@@ -27,7 +27,7 @@ func (e *accountError) Error() string {
 // account is how the account at a vendor stands, whatever its domains do. Only the goroutine of the queue uses it.
 type account struct {
 	known bool // the vendor answered once, or has been silent for silentTime
-	// closed is why the vendor takes no call at all; nil: it takes calls. Then the agent asks about the account alone.
+	// closed is why the vendor takes no call at all; nil: it takes calls. Then the connector asks about the account alone.
 	closed *accountError
 	since  time.Time     // since when it is closed
 	pause  time.Duration // between two questions while the vendor is silent
@@ -55,9 +55,9 @@ type refusedCall struct {
 }
 
 const (
-	// accountTime is how often the agent asks how the account stands, and troubledTime how often while it has a problem.
+	// accountTime is how often the connector asks how the account stands, and troubledTime how often while it has a problem.
 	accountTime, troubledTime = 5 * time.Minute, time.Minute
-	// keyTime is how often the agent tries whether there is an access key that works.
+	// keyTime is how often the connector tries whether there is an access key that works.
 	keyTime = 10 * time.Second
 	// silentTime is how long a vendor does not answer before authd hears of it. Short breaks are usual.
 	silentTime = 30 * time.Second
@@ -146,7 +146,7 @@ func lastWords(err error) string {
 	}
 }
 
-// askAccount asks the vendor how the account stands. If the vendor took no keys, the agent tries one that is none, for a domain that
+// askAccount asks the vendor how the account stands. If the vendor took no keys, the connector tries one that is none, for a domain that
 // nobody can have.
 func (q *vendorQueue) askAccount(ctx context.Context) {
 	_ = q.call(ctx, callAccount, q.vendor.account) // it is noted there
@@ -187,7 +187,7 @@ func (q *vendorQueue) noteAccount(now api.VendorAccount) {
 	}
 }
 
-// watched is the vendor's list of domains, as the agent reads it again and again. So it notices within minutes if the vendor begins or
+// watched is the vendor's list of domains, as the connector reads it again and again. So it notices within minutes if the vendor begins or
 // stops to send for a domain. To check each domain can take hours.
 type watched struct {
 	next   string          // the place of the next page; empty: a new list begins
@@ -232,14 +232,14 @@ func (q *vendorQueue) watch(ctx context.Context) {
 	}
 }
 
-// compareList finds the domains that stand differently than the agent knows. Their turn comes at once.
+// compareList finds the domains that stand differently than the connector knows. Their turn comes at once.
 func (q *vendorQueue) compareList() {
 	w := &q.watched
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for name, d := range q.all {
 		sends, there := w.sends[name]
-		if len(d.others) > 0 && !there { // so it is new here, whatever other agents say of their accounts
+		if len(d.others) > 0 && !there { // so it is new here, whatever other connectors say of their accounts
 			d.others, q.changed[name] = nil, true
 		}
 		stopped, began := d.ready() && !sends, !d.ready() && sends && w.before != nil && !w.before[name]

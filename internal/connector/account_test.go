@@ -16,16 +16,16 @@ import (
 )
 
 // wantAccount says which problems of the account authd heard of one after the other, since the last call; empty: none.
-func (p *platform) wantAccount(agent string, want ...string) {
+func (p *platform) wantAccount(connector string, want ...string) {
 	p.Helper()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	got := p.accounts[agent]
+	got := p.accounts[connector]
 	if !slices.Equal(got, want) {
 		p.Errorf("authd heard of the account's problems %q, want %q", got, want)
 	}
 	if len(got) > 0 {
-		p.accounts[agent] = got[len(got)-1:]
+		p.accounts[connector] = got[len(got)-1:]
 	}
 }
 
@@ -34,7 +34,7 @@ func TestProblemOfTheAccountIsToldOnce(t *testing.T) {
 	const next = "next.example"
 	for problem, c := range map[string]struct {
 		begins, ends func(f *sesFake)
-		works        bool // the agent can do its work all the same
+		works        bool // the connector can do its work all the same
 	}{
 		api.AccountKeyRefused: {func(f *sesFake) { f.expired = true }, func(f *sesFake) { f.expired = false }, false},
 		api.AccountSilent:     {func(f *sesFake) { f.down = true }, func(f *sesFake) { f.down = false }, false},
@@ -50,7 +50,7 @@ func TestProblemOfTheAccountIsToldOnce(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p := newPlatform(t)
 				p.bounce = ""
-				defer p.agent("one", stateDir(t, "ses"))()
+				defer p.connector("one", stateDir(t, "ses"))()
 				p.rotate(customer, "k1", false, false)
 				sleep(time.Hour)
 				p.wantAccount("one", "")
@@ -81,7 +81,7 @@ func TestProblemOfTheAccountIsToldOnce(t *testing.T) {
 					p.wantState("one", domain, api.VendorReady, "")
 				}
 				if len(p.silences) > 0 {
-					t.Errorf("the agent was silent for %v", p.silences)
+					t.Errorf("the connector was silent for %v", p.silences)
 				}
 				p.ses.wantPace()
 			})
@@ -92,8 +92,8 @@ func TestProblemOfTheAccountIsToldOnce(t *testing.T) {
 func TestRefusedAPIKeyAtMailgunIsAProblemOfTheAccount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, f := newMailgun(t)
-		f.with(func() { f.key = "key-0" }) // before the agent first asks
-		defer p.agent("one", stateDir(t, "mailgun"))()
+		f.with(func() { f.key = "key-0" }) // before the connector first asks
+		defer p.connector("one", stateDir(t, "mailgun"))()
 		p.rotate(customer, "k1", false, false)
 		sleep(time.Hour)
 		p.wantStory("one", customer, waitsForTurn)
@@ -144,7 +144,7 @@ func TestSESStartsAgainWhenRecordsAreBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
 		p.bounce = ""
-		defer p.agent("one", stateDir(t, "ses"))()
+		defer p.connector("one", stateDir(t, "ses"))()
 		for i := range 30 {
 			p.rotate(nthDomain(i), "k1", false, false)
 		}
@@ -166,7 +166,7 @@ func TestAuthdHearsThatSESMissesARecord(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
 		p.bounce = ""
-		defer p.agent("one", stateDir(t, "ses"))()
+		defer p.connector("one", stateDir(t, "ses"))()
 		p.rotate(customer, "k1", false, false)
 		sleep(time.Hour)
 		alias := p.dns.cname["k1._domainkey."+customer]
@@ -195,7 +195,7 @@ func TestNewCustomerDoesNotWaitForAnImport(t *testing.T) {
 		const domains = 2000
 		p := newPlatform(t)
 		p.bounce = ""
-		defer p.agent("one", stateDir(t, "ses"))()
+		defer p.connector("one", stateDir(t, "ses"))()
 		for i := range domains {
 			p.rotate(nthDomain(i), "k1", false, false)
 		}
@@ -222,7 +222,7 @@ func TestHalfAMinuteBeforeANewKeyAuthdHearsIt(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p := newPlatform(t)
 				p.bounce = ""
-				defer p.agent("one", stateDir(t, "ses"))()
+				defer p.connector("one", stateDir(t, "ses"))()
 				p.rotate(customer, "k1", false, false)
 				sleep(time.Hour)
 				p.rotate(customer, "k2", stolen, false)

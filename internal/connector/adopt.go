@@ -9,8 +9,8 @@ import (
 )
 
 // mayAdopt says whether authd's key can take the place of a key that the vendor made, for a domain that the operator lets the
-// agent take over. The vendor must have found the record of the first such domain. So what nobody could know before hits one
-// customer, and not all. Until then, the agent checks once a day whether the vendor signs.
+// connector take over. The vendor must have found the record of the first such domain. So what nobody could know before hits one
+// customer, and not all. Until then, the connector checks once a day whether the vendor signs.
 func (q *vendorQueue) mayAdopt(ctx context.Context, d *vendorDomain) (bool, error) {
 	if time.Since(d.Since) >= readyCheck {
 		var have atVendor

@@ -10,7 +10,7 @@ import (
 	"authd/api"
 )
 
-// withSESRecords is a customer who has SES's own CNAMEs, and whom the operator lets the agent take over.
+// withSESRecords is a customer who has SES's own CNAMEs, and whom the operator lets the connector take over.
 func (p *platform) withSESRecords(domain string) {
 	const selector = "ses1"
 	p.dns.set(p.dns.cname, selector+"._domainkey."+domain, selector+"."+domain+".dkim.amazonses.com")
@@ -37,7 +37,7 @@ func TestCustomersWithSESRecordsMoveToAuthdsKeys(t *testing.T) {
 		for i := range domains {
 			p.withSESRecords(nthDomain(i))
 		}
-		defer p.agent("one", stateDir(t, "ses"))()
+		defer p.connector("one", stateDir(t, "ses"))()
 		sleep(time.Hour)
 		waited := p.watchWaits("one")
 		unsigned, sent, gap := 0, 0, 0
@@ -92,7 +92,7 @@ func TestOnlyOneCustomerWithSESRecordsIsTriedFirst(t *testing.T) {
 		for i := range 20 {
 			p.withSESRecords(nthDomain(i))
 		}
-		defer p.agent("one", stateDir(t, "ses"))()
+		defer p.connector("one", stateDir(t, "ses"))()
 		for i := range 20 {
 			p.rotate(nthDomain(i), "k1", false, true)
 		}

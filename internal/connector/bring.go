@@ -11,7 +11,7 @@ import (
 )
 
 // bring makes a domain known to a vendor that signs with its own keys, has authd publish the records that the vendor wants, and then has the
-// vendor look for them. It begins with what the vendor says now. So it makes no difference whether the agent has lost its disk, or whether
+// vendor look for them. It begins with what the vendor says now. So it makes no difference whether the connector has lost its disk, or whether
 // somebody else added the domain or changed its key there.
 func (q *vendorQueue) bring(ctx context.Context, d *vendorDomain, in *queued) error {
 	now, err := q.wants(ctx, d.Domain, in.delegated)

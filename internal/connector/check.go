@@ -104,12 +104,12 @@ func (o *accountConfig) showVendor(to io.Writer, domains []api.SignedFrom) error
 	return err
 }
 
-// checker is a vendor that can say more of an account before the agent works there.
+// checker is a vendor that can say more of an account before the connector works there.
 type checker interface {
 	missing(ctx context.Context, o *accountConfig, to io.Writer) []error
 }
 
-// tryVendor finds out what is missing in a vendor's account before the agent works there. It asks for a domain that nobody can have.
+// tryVendor finds out what is missing in a vendor's account before the connector works there. It asks for a domain that nobody can have.
 func (o *accountConfig) tryVendor(ctx context.Context, to io.Writer) []error {
 	kind := vendors[o.Vendor]
 	v, err := kind.open(o)
@@ -167,14 +167,14 @@ func untakenKeys(format string, domains []api.SignedFrom) (wrong []error) {
 }
 
 // nobodys is a domain that nobody can have (RFC 6761 section 6.4).
-const nobodys = "authd-agent-check.invalid"
+const nobodys = "authd-connector-check.invalid"
 
 // noKey is a key that no vendor takes.
 func noKey() api.SigningKey {
 	return api.SigningKey{Selector: "-", Key: api.PrivateText(pem.EncodeToMemory(&pem.Block{Type: "NONE", Bytes: []byte("-")}))}
 }
 
-// paced makes one call when the vendor may accept it. An agent that runs makes calls too.
+// paced makes one call when the vendor may accept it. A connector that runs makes calls too.
 func paced(ctx context.Context, pace time.Duration, call func() error) error {
 	const tries, margin = 10, 50 * time.Millisecond
 	for range tries {
@@ -187,5 +187,5 @@ func paced(ctx context.Context, pace time.Duration, call func() error) error {
 			return err
 		}
 	}
-	return fmt.Errorf("%w: other programs, such as a running agent, make all the calls that it allows. Try again when they are done", errBusy)
+	return fmt.Errorf("%w: other programs, such as a running connector, make all the calls that it allows. Try again when they are done", errBusy)
 }

@@ -17,7 +17,7 @@ import (
 	"authd/api"
 )
 
-// sesAccount is an account at SES before the agent works there.
+// sesAccount is an account at SES before the connector works there.
 type sesAccount struct {
 	*testing.T
 	denied     string // a right that the access key lacks

@@ -14,7 +14,7 @@ import (
 	"authd/internal/keyclient"
 )
 
-// vendorDomain is what the agent knows of a domain at a vendor. Each has a file of its own.
+// vendorDomain is what the connector knows of a domain at a vendor. Each has a file of its own.
 type vendorDomain struct {
 	Domain string `json:"domain"`
 	// Registered is the registered domain that it is in, or itself.
@@ -73,7 +73,7 @@ func (d *vendorDomain) notReady() {
 // givenToVendor is a key that a vendor has.
 type givenToVendor struct {
 	Selector string    `json:"selector"`
-	Sum      string    `json:"public"` // the p= of its record. Its api.KeySum, if the agent lost its disk, and has it from authd
+	Sum      string    `json:"public"` // the p= of its record. Its api.KeySum, if the connector lost its disk, and has it from authd
 	At       time.Time `json:"at"`
 	Sent     bool      `json:"sent,omitempty"` // the vendor accepted it; false: nobody knows
 	Good     bool      `json:"good,omitempty"` // the vendor signed with it once
@@ -207,7 +207,7 @@ func (v *vendorDisk) load() (map[string]*queued, error) {
 		}
 		d := &queued{}
 		if err := json.Unmarshal(text, &d.vendorDomain); err != nil {
-			return nil, fmt.Errorf("%s is damaged: delete it, and the agent asks the vendor: %w", f.Name(), err)
+			return nil, fmt.Errorf("%s is damaged: delete it, and the connector asks the vendor: %w", f.Name(), err)
 		}
 		all[d.Domain] = d
 	}

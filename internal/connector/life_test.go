@@ -15,11 +15,11 @@ func TestDomainInTwoRegions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
 		p.bounce = ""
-		defer p.agent("frankfurt", stateDir(t, "frankfurt"))()
+		defer p.connector("frankfurt", stateDir(t, "frankfurt"))()
 		virginia := newSES(t, p.dns)
 		virginia.region = "us-east-1"
 		p.vendor = virginia.client()
-		defer p.agent("virginia", stateDir(t, "virginia"))()
+		defer p.connector("virginia", stateDir(t, "virginia"))()
 		p.rotate(customer, "k1", false, false)
 		sleep(time.Hour)
 		virginia.with(func() { virginia.down = true })
@@ -46,7 +46,7 @@ func TestTenantComesBackAfterASuspension(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p := newPlatform(t)
 				p.bounce = ""
-				defer p.agent("one", stateDir(t, "ses"))()
+				defer p.connector("one", stateDir(t, "ses"))()
 				p.rotate(customer, "k1", false, false)
 				sleep(time.Hour)
 				record := p.dns.txt["k1."+customer+".p-dns.test"]
@@ -55,7 +55,7 @@ func TestTenantComesBackAfterASuspension(t *testing.T) {
 				delete(p.dns.txt, "k1."+customer+".p-dns.test")
 				p.dns.mu.Unlock()
 				p.ses.with(func() { p.ses.calls = nil })
-				synctest.Wait() // until the agent has heard of it
+				synctest.Wait() // until the connector has heard of it
 				p.told = func(_ string, in api.DomainInUse) {
 					if in.Vendor.State == api.VendorReady && p.send(customer) == "" {
 						t.Error("the domain is ready, and SES does not sign")
@@ -69,7 +69,7 @@ func TestTenantComesBackAfterASuspension(t *testing.T) {
 				}
 				p.ses.with(func() {
 					if len(p.ses.calls) > 0 {
-						t.Errorf("the agent called SES for a suspended tenant: %v", p.ses.calls)
+						t.Errorf("the connector called SES for a suspended tenant: %v", p.ses.calls)
 					}
 				})
 				p.dns.set(p.dns.txt, "k1."+customer+".p-dns.test", record)
@@ -88,7 +88,7 @@ func TestDomainLeavesAndComesBack(t *testing.T) {
 		p := newPlatform(t)
 		p.bounce = ""
 		dir := stateDir(t, "ses")
-		stop := p.agent("one", dir)
+		stop := p.connector("one", dir)
 		p.rotate(customer, "k1", false, false)
 		sleep(time.Hour)
 		p.hear(api.SignedFrom{From: customer, Selectors: []api.SigningSelector{}})
@@ -96,7 +96,7 @@ func TestDomainLeavesAndComesBack(t *testing.T) {
 		sleep(72 * time.Hour)
 		p.ses.with(func() {
 			if len(p.ses.calls) > 0 || p.ses.identities[customer] == nil {
-				t.Errorf("the agent did something to a domain that left: %v", p.ses.calls)
+				t.Errorf("the connector did something to a domain that left: %v", p.ses.calls)
 			}
 		})
 		p.wantInUse("one", customer, "k1")
@@ -105,10 +105,10 @@ func TestDomainLeavesAndComesBack(t *testing.T) {
 		p.wantSigned(customer, "k2")
 		p.wantInUse("one", customer, "k2")
 
-		stop() // it changes its tenant while the agent is off
+		stop() // it changes its tenant while the connector is off
 		p.rotate(customer, "k3", true, true)
 		p.ses.with(func() { p.ses.calls = nil })
-		defer p.agent("one", dir)()
+		defer p.connector("one", dir)()
 		sleep(time.Minute)
 		p.wantKey(customer, "k3")
 		p.wantState("one", customer, api.VendorWaiting, "")
@@ -127,7 +127,7 @@ func TestDomainLeavesAndComesBack(t *testing.T) {
 func TestAnnouncementsThatAreLostAreMadeAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
-		defer p.agent("one", stateDir(t, "ses"))()
+		defer p.connector("one", stateDir(t, "ses"))()
 		p.rotate(customer, "k1", false, false)
 		sleep(time.Hour)
 		hears := func(reports bool) {

@@ -21,17 +21,17 @@ func (p *platform) wantNoKeyGiven(what string) {
 	})
 }
 
-// An agent that knows nothing works for an account where everything is right: its disk was lost, or it is a second one. SES would stop
+// A connector that knows nothing works for an account where everything is right: its disk was lost, or it is a second one. SES would stop
 // signing if it got its keys again.
-func TestAgentWithAnEmptyDiskFindsItsDomainsReady(t *testing.T) {
+func TestConnectorWithAnEmptyDiskFindsItsDomainsReady(t *testing.T) {
 	for _, silent := range []bool{false, true} { // SES may not say the selector
-		for name, next := range map[string]string{"lost disk": "one", "second agent": "two"} {
+		for name, next := range map[string]string{"lost disk": "one", "second connector": "two"} {
 			t.Run(fmt.Sprint(name, ", silent ", silent), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					const domains = 6
 					p := newPlatform(t)
 					p.bounce, p.ses.silent = "", silent
-					stop := p.agent("one", stateDir(t, "ses"))
+					stop := p.connector("one", stateDir(t, "ses"))
 					for i := range domains {
 						for _, key := range []string{"k1", "k2", "k1#2"}[:i%3+1] { // selectors are used again
 							p.rotate(nthDomain(i), key, false, false)
@@ -48,7 +48,7 @@ func TestAgentWithAnEmptyDiskFindsItsDomainsReady(t *testing.T) {
 					p.mu.Lock()
 					clear(p.story)
 					p.mu.Unlock()
-					defer p.agent(next, stateDir(t, "ses"))()
+					defer p.connector(next, stateDir(t, "ses"))()
 					sleep(time.Minute)
 					for i := range domains {
 						p.wantState(next, nthDomain(i), api.VendorReady, "")
@@ -68,12 +68,12 @@ func TestAgentWithAnEmptyDiskFindsItsDomainsReady(t *testing.T) {
 	}
 }
 
-// While the agent was off, keys changed: some as planned, and some because they were stolen.
-func TestAgentWithAnEmptyDiskWritesWhatDiffers(t *testing.T) {
+// While the connector was off, keys changed: some as planned, and some because they were stolen.
+func TestConnectorWithAnEmptyDiskWritesWhatDiffers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
 		p.bounce = ""
-		stop := p.agent("one", stateDir(t, "ses"))
+		stop := p.connector("one", stateDir(t, "ses"))
 		keys := map[string]string{"same.example": "k1", "planned.example": "k2", "stolen.example": "k2", "slot.example": "k1#2"}
 		for domain := range keys {
 			p.rotate(domain, "k1", false, false)
@@ -86,7 +86,7 @@ func TestAgentWithAnEmptyDiskWritesWhatDiffers(t *testing.T) {
 			}
 		}
 		p.ses.with(func() { p.ses.calls = nil })
-		defer p.agent("one", stateDir(t, "ses"))()
+		defer p.connector("one", stateDir(t, "ses"))()
 		sleep(25 * time.Second)
 		p.wantKey("stolen.example", "k2")
 		p.wantKey("slot.example", "k1#2")
@@ -111,7 +111,7 @@ func TestNewRegionGetsDomainsThatAnotherOneHas(t *testing.T) {
 		const domains = 50
 		p := newPlatform(t)
 		p.bounce = ""
-		defer p.agent("frankfurt", stateDir(t, "frankfurt"))()
+		defer p.connector("frankfurt", stateDir(t, "frankfurt"))()
 		for i := range domains {
 			p.rotate(nthDomain(i), "k1", false, false)
 		}
@@ -119,7 +119,7 @@ func TestNewRegionGetsDomainsThatAnotherOneHas(t *testing.T) {
 		virginia := newSES(t, p.dns)
 		virginia.region = "us-east-1"
 		p.vendor = virginia.client()
-		defer p.agent("virginia", stateDir(t, "virginia"))()
+		defer p.connector("virginia", stateDir(t, "virginia"))()
 		sleep(10 * time.Second)
 		p.wantState("virginia", nthDomain(0), api.VendorWaiting, "")
 		sleep(10 * time.Minute)
@@ -128,7 +128,7 @@ func TestNewRegionGetsDomainsThatAnotherOneHas(t *testing.T) {
 		}
 		virginia.with(func() {
 			if first := virginia.calls[0]; first != "POST" {
-				t.Errorf("the agent looks for a domain that is not in the list: %s", first)
+				t.Errorf("the connector looks for a domain that is not in the list: %s", first)
 			}
 		})
 	})
@@ -154,7 +154,7 @@ func TestSESThatGivesUpAtOnceNeedsSomebody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
 		p.bounce = ""
-		defer p.agent("one", stateDir(t, "ses"))()
+		defer p.connector("one", stateDir(t, "ses"))()
 		p.rotate(customer, "k1", false, false)
 		sleep(time.Hour)
 		p.wantState("one", customer, api.VendorReady, "")

@@ -46,10 +46,10 @@ func openMailgun(o *accountConfig) (vendor, error) {
 		return nil, fmt.Errorf("region: %q: want us or eu, where your domains at Mailgun are", o.Region)
 	}
 	if o.BounceHost {
-		return nil, errors.New("bounce_host: the agent cannot set it at Mailgun: leave it out")
+		return nil, errors.New("bounce_host: the connector cannot set it at Mailgun: leave it out")
 	}
 	if len(o.Adopt) > 0 {
-		return nil, errors.New("adopt: the agent cannot take over domains at Mailgun: leave it out")
+		return nil, errors.New("adopt: the connector cannot take over domains at Mailgun: leave it out")
 	}
 	if o.Endpoint != "" {
 		base = strings.TrimRight(o.Endpoint, "/")
@@ -201,7 +201,7 @@ func (m *mailgun) install(ctx context.Context, domain string, k api.SigningKey) 
 		return err
 	}
 	if !slices.ContainsFunc(keys, func(one mailgunKey) bool { return one.is(k) }) {
-		signing := 0 // two, if an agent ended before it had deactivated the older key
+		signing := 0 // two, if a connector ended before it had deactivated the older key
 		for _, old := range keys {
 			if old.Record.Active && old.Selector != mailgunMark {
 				signing++
@@ -229,7 +229,7 @@ func (m *mailgun) install(ctx context.Context, domain string, k api.SigningKey) 
 }
 
 func (m *mailgun) bounce(context.Context, string, string) error {
-	return fmt.Errorf("%w: the agent cannot set a bounce host at Mailgun", errRefused)
+	return fmt.Errorf("%w: the connector cannot set a bounce host at Mailgun", errRefused)
 }
 
 func (m *mailgun) keys(ctx context.Context, domain string) ([]mailgunKey, error) {

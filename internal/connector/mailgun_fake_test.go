@@ -35,7 +35,7 @@ type mailgunFake struct {
 	refuses int  // one in so many keys; 0: none
 	silent  bool // to activate a key without a record is no error, and changes nothing
 	before  func()
-	key     string // that the agent has
+	key     string // that the connector has
 }
 
 // refusesKey says whether Mailgun never takes a key.
@@ -171,7 +171,7 @@ func (f *mailgunFake) answer(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// page lists domains. It is no entry in calls, because the agent asks all the time.
+// page lists domains. It is no entry in calls, because the connector asks all the time.
 func (f *mailgunFake) page(w http.ResponseWriter, r *http.Request) {
 	var names []string
 	for at := range f.domains {

@@ -21,7 +21,7 @@ func newMailgun(t *testing.T) (*platform, *mailgunFake) {
 	return p, p.changeToMailgun()
 }
 
-// changeToMailgun has the agents that start from now on use Mailgun.
+// changeToMailgun has the connectors that start from now on use Mailgun.
 func (p *platform) changeToMailgun() *mailgunFake {
 	f := newMailgunFake(p.T, p.dns)
 	p.vendor = &mailgun{"https://" + mailgunEU, func() (string, error) { return f.key, nil }, &http.Client{Transport: f}}
@@ -34,7 +34,7 @@ func (f *mailgunFake) wantNoCall(prefix string) {
 	f.Helper()
 	f.with(func() {
 		if slices.ContainsFunc(f.calls, func(c string) bool { return strings.HasPrefix(c, prefix) }) {
-			f.Errorf("the agent called %s: %v", prefix, f.calls)
+			f.Errorf("the connector called %s: %v", prefix, f.calls)
 		}
 	})
 }
@@ -43,7 +43,7 @@ func TestDomainFromNothingToReadyAtMailgun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, _ := newMailgun(t)
 		delete(p.dns.txt, customer)
-		defer p.agent("one", stateDir(t, "mailgun"))()
+		defer p.connector("one", stateDir(t, "mailgun"))()
 		p.rotate(customer, "k1", false, true)
 		sleep(time.Minute)
 		p.wantSigned(customer, "")
@@ -69,7 +69,7 @@ func TestDomainFromNothingToReadyAtMailgun(t *testing.T) {
 func TestRotationsAtMailgunHaveNoGap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, f := newMailgun(t)
-		defer p.agent("one", stateDir(t, "mailgun"))()
+		defer p.connector("one", stateDir(t, "mailgun"))()
 		p.rotate(customer, "k0", false, false)
 		sleep(time.Hour)
 		f.with(func() {
@@ -96,7 +96,7 @@ func TestRotationsAtMailgunHaveNoGap(t *testing.T) {
 func TestSelectorIsUsedAgainAtMailgun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, f := newMailgun(t)
-		defer p.agent("one", stateDir(t, "mailgun"))()
+		defer p.connector("one", stateDir(t, "mailgun"))()
 		for _, key := range []string{"k1", "k2", "k1#2"} {
 			p.rotate(customer, key, false, false)
 			sleep(time.Hour)
@@ -110,12 +110,12 @@ func TestSelectorIsUsedAgainAtMailgun(t *testing.T) {
 	})
 }
 
-// An agent ended between two calls, so two keys sign, and there is no room for the next one.
+// A connector ended between two calls, so two keys sign, and there is no room for the next one.
 func TestTwoActiveKeysAtMailgunMakeRoomForTheNext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, f := newMailgun(t)
 		dir := stateDir(t, "mailgun")
-		stop := p.agent("one", dir)
+		stop := p.connector("one", dir)
 		for _, key := range []string{"k1", "k2"} {
 			p.rotate(customer, key, false, false)
 			sleep(time.Hour)
@@ -127,7 +127,7 @@ func TestTwoActiveKeysAtMailgunMakeRoomForTheNext(t *testing.T) {
 			}
 		})
 		p.rotate(customer, "k3", false, false)
-		defer p.agent("one", dir)()
+		defer p.connector("one", dir)()
 		sleep(time.Minute)
 		p.wantSigned(customer, "k3")
 	})
@@ -139,7 +139,7 @@ func TestNextKeyWithoutRecordAtMailgun(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p, f := newMailgun(t)
 				f.silent = stolen // the documentation does not say which it is
-				defer p.agent("one", stateDir(t, "mailgun"))()
+				defer p.connector("one", stateDir(t, "mailgun"))()
 				p.rotate(customer, "k1", false, false)
 				sleep(time.Hour)
 				p.rotate(customer, "k2", stolen, true) // Mailgun does not find its record
@@ -168,7 +168,7 @@ func TestDomainThatSomebodyElseMadeAtMailgunStaysAsItIs(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p, f := newMailgun(t)
 				f.domains[region+" "+customer] = &mailgunFakeDomain{name: customer, keys: []*mailgunFakeKey{{selector: "smtp", key: parsedKey(t, customer, "smtp"), active: true}}}
-				defer p.agent("one", stateDir(t, "mailgun"))()
+				defer p.connector("one", stateDir(t, "mailgun"))()
 				p.rotate(customer, "k1", false, false)
 				sleep(24 * time.Hour)
 				want := "somebody else"
@@ -187,18 +187,18 @@ func TestDomainThatSomebodyElseMadeAtMailgunStaysAsItIs(t *testing.T) {
 	}
 }
 
-func TestAgentKilledAtAnyRequestToMailgun(t *testing.T) {
+func TestConnectorKilledAtAnyRequestToMailgun(t *testing.T) {
 	killedAtAnyCall(t, 44, func(t *testing.T) (*platform, func(func()), *func(), *int) {
 		p, f := newMailgun(t)
 		return p, f.with, &f.before, &f.lost
 	})
 }
 
-func TestTwoAgentsAtMailgunDoNotFight(t *testing.T) {
+func TestTwoConnectorsAtMailgunDoNotFight(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, f := newMailgun(t)
-		defer p.agent("one", stateDir(t, "mailgun"))()
-		defer p.agent("two", stateDir(t, "mailgun"))()
+		defer p.connector("one", stateDir(t, "mailgun"))()
+		defer p.connector("two", stateDir(t, "mailgun"))()
 		for i := range 6 {
 			last := fmt.Sprint("k", i)
 			p.rotate(customer, last, i == 3, false)
@@ -219,11 +219,11 @@ func TestTwoAgentsAtMailgunDoNotFight(t *testing.T) {
 func TestDomainIsReadyAtTwoVendors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
-		defer p.agent("ses", stateDir(t, "ses"))()
+		defer p.connector("ses", stateDir(t, "ses"))()
 		p.rotate(customer, "k1", false, false)
 		sleep(time.Hour)
 		f := p.changeToMailgun()
-		defer p.agent("mailgun", stateDir(t, "mailgun"))()
+		defer p.connector("mailgun", stateDir(t, "mailgun"))()
 		for i := range 3 {
 			sleep(time.Hour)
 			want := fmt.Sprint("k", i+1)
@@ -241,7 +241,7 @@ func TestMailgunAwayAndQuotas(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, f := newMailgun(t)
 		f.quota = 1
-		defer p.agent("one", stateDir(t, "mailgun"))()
+		defer p.connector("one", stateDir(t, "mailgun"))()
 		p.rotate(customer, "k1", false, false)
 		for _, status := range []int{http.StatusBadGateway, http.StatusTooManyRequests, http.StatusUnauthorized} {
 			f.with(func() { f.status = status })
@@ -289,7 +289,7 @@ func TestOutputForMailgun(t *testing.T) {
 	}
 }
 
-// authd-connector check may run as root before the agent's first start. The agent could not open a directory that it made then.
+// authd-connector check may run as root before the connector's first start. The connector could not open a directory that it made then.
 func TestCheckAsksMailgunAndMakesNoDirectory(t *testing.T) {
 	status := http.StatusNotFound
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -302,7 +302,7 @@ func TestCheckAsksMailgunAndMakesNoDirectory(t *testing.T) {
 	if err := os.WriteFile(key, []byte("key-1\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	o := &accountConfig{Name: "one", Vendor: "mailgun", Region: "eu", Dir: filepath.Join(dir, "agent", "mailgun"), AccountKeyFile: key, Endpoint: server.URL + "/"}
+	o := &accountConfig{Name: "one", Vendor: "mailgun", Region: "eu", Dir: filepath.Join(dir, "connector", "mailgun"), AccountKeyFile: key, Endpoint: server.URL + "/"}
 	var said strings.Builder
 	if err := errors.Join(append(o.tryVendor(t.Context(), &said), o.showVendor(&said, nil))...); err != nil || !strings.Contains(said.String(), "0 of 0 domains") {
 		t.Errorf("%v, %q", err, said.String())
@@ -311,7 +311,7 @@ func TestCheckAsksMailgunAndMakesNoDirectory(t *testing.T) {
 		t.Errorf("the check made a directory: %v", err)
 	}
 	status = http.StatusUnauthorized
-	if err := errors.Join(o.tryVendor(t.Context(), &said)...); err == nil || !strings.Contains(err.Error(), "401 Unauthorized /v4/domains/authd-agent-check.invalid") {
+	if err := errors.Join(o.tryVendor(t.Context(), &said)...); err == nil || !strings.Contains(err.Error(), "401 Unauthorized /v4/domains/authd-connector-check.invalid") {
 		t.Errorf("with a wrong API key: %v", err)
 	}
 }

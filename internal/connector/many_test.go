@@ -48,7 +48,7 @@ func manyNewKeysAtSES(t *testing.T, pause time.Duration, stolen bool) {
 	domains := manyDomains(t)
 	p := newPlatform(t)
 	p.bounce, p.ses.takes = "", 100*time.Millisecond
-	defer p.agent("one", stateDir(t, "ses"))()
+	defer p.connector("one", stateDir(t, "ses"))()
 	for i := range domains {
 		p.rotate(nthDomain(i), "k1", false, false)
 	}
@@ -85,13 +85,13 @@ func manyNewKeysAtSES(t *testing.T, pause time.Duration, stolen bool) {
 	p.ses.wantPace()
 }
 
-// wantQueueEnds waits until the agent says that nothing is to be done, and gives the end that it announced at the beginning.
-func (p *platform) wantQueueEnds(agent string) (announced time.Time) {
+// wantQueueEnds waits until the connector says that nothing is to be done, and gives the end that it announced at the beginning.
+func (p *platform) wantQueueEnds(connector string) (announced time.Time) {
 	p.Helper()
 	const most = 24 * time.Hour
 	for began := time.Now(); time.Since(began) < most; sleep(time.Minute) {
 		p.mu.Lock()
-		now := p.queue[agent]
+		now := p.queue[connector]
 		p.mu.Unlock()
 		if announced.IsZero() {
 			announced = now.DoneAt
@@ -100,17 +100,17 @@ func (p *platform) wantQueueEnds(agent string) (announced time.Time) {
 			return announced
 		}
 	}
-	p.Fatalf("the queue has no end: %+v", p.queue[agent])
+	p.Fatalf("the queue has no end: %+v", p.queue[connector])
 	return announced
 }
 
 // watchWaits says how long a domain was not ready at most, as authd heard it.
-func (p *platform) watchWaits(agent string) func() time.Duration {
+func (p *platform) watchWaits(connector string) func() time.Duration {
 	since, longest := map[string]time.Time{}, time.Duration(0)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.told = func(from string, in api.DomainInUse) {
-		if from != agent || in.Vendor == nil {
+		if from != connector || in.Vendor == nil {
 			return
 		}
 		if began, waits := since[in.Domain]; in.Vendor.State == api.VendorReady && waits {

@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// move is a platform whose customers move from SES to Mailgun while they send. It sends through a vendor only if all agents
+// move is a platform whose customers move from SES to Mailgun while they send. It sends through a vendor only if all connectors
 // there say that the domain is ready.
 type move struct {
 	*platform
@@ -32,7 +32,7 @@ func newMove(t *testing.T) *move {
 	if os.Getenv("AUTHD_VENDOR_DOMAINS") != "" {
 		customers = min(manyDomains(t), 1000)
 	}
-	t.Cleanup(m.agent("ses", stateDir(t, "ses")))
+	t.Cleanup(m.connector("ses", stateDir(t, "ses")))
 	for i := range customers {
 		name := nthDomain(i)
 		if i%2 == 0 {
@@ -53,11 +53,11 @@ func (m *move) ready(vendor, domain string) bool {
 	m.mu.Lock()
 	all := slices.Collect(maps.Keys(m.heard))
 	m.mu.Unlock()
-	all = slices.DeleteFunc(all, func(agent string) bool { return !strings.HasPrefix(agent, vendor) })
-	return len(all) > 0 && !slices.ContainsFunc(all, func(agent string) bool { return !m.sends(agent, domain, false) })
+	all = slices.DeleteFunc(all, func(connector string) bool { return !strings.HasPrefix(connector, vendor) })
+	return len(all) > 0 && !slices.ContainsFunc(all, func(connector string) bool { return !m.sends(connector, domain, false) })
 }
 
-// revoke does what authd does: a key's record goes when no agent says that it is in use.
+// revoke does what authd does: a key's record goes when no connector says that it is in use.
 func (m *move) revoke() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -80,7 +80,7 @@ func (m *move) revoke() {
 // send has each domain send a message now and then. The fakes complain if receivers refuse a signature.
 func (m *move) send(during time.Duration, each int) {
 	m.Helper()
-	synctest.Wait() // until the agents have heard of the rotation before
+	synctest.Wait() // until the connectors have heard of the rotation before
 	for minute := range int(during / time.Minute) {
 		if minute%10 == 0 {
 			m.revoke()
@@ -169,13 +169,13 @@ func TestCustomersMoveFromSESToMailgun(t *testing.T) {
 	for name, trouble := range map[string]func(m *move, stop func()){
 		"plain":          func(*move, func()) {},
 		"leaders killed": func(m *move, _ func()) { m.losesLeaders() },
-		"agent killed": func(m *move, stop func()) {
+		"connector killed": func(m *move, stop func()) {
 			m.send(5*time.Minute, 5)
 			stop()
-			m.Cleanup(m.agent("mailgun", stateDir(m, "mailgun"))) // without the files of the first
+			m.Cleanup(m.connector("mailgun", stateDir(m, "mailgun"))) // without the files of the first
 		},
-		"two agents": func(m *move, _ func()) {
-			m.Cleanup(m.agent("mailgun-2", stateDir(m, "mailgun-2")))
+		"two connectors": func(m *move, _ func()) {
+			m.Cleanup(m.connector("mailgun-2", stateDir(m, "mailgun-2")))
 		},
 		"vendor away": func(m *move, _ func()) {
 			m.send(time.Minute, 5)
@@ -190,7 +190,7 @@ func TestCustomersMoveFromSESToMailgun(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				m := newMove(t)
-				stop := m.agent("mailgun", stateDir(t, "mailgun"))
+				stop := m.connector("mailgun", stateDir(t, "mailgun"))
 				t.Cleanup(stop)
 				trouble(m, stop)
 				m.moved(name == "a tenth refused")

@@ -22,14 +22,14 @@ const (
 	doFail     vendorAction = "ask people for help"
 )
 
-// vendorFacts are what the agent knows of a domain when it decides what to do next.
+// vendorFacts are what the connector knows of a domain when it decides what to do next.
 type vendorFacts struct {
 	domain   *vendorDomain
 	key      api.SigningKey // that the vendor should have
 	replaced []string       // older keys whose signatures receivers still accept
-	exists   bool           // the vendor may have the domain, although this agent did not make it there
-	adopt    bool           // the agent may change the domain whoever made it there
-	have     *atVendor      // what the vendor says now; nil: the agent has not asked yet
+	exists   bool           // the vendor may have the domain, although this connector did not make it there
+	adopt    bool           // the connector may change the domain whoever made it there
+	have     *atVendor      // what the vendor says now; nil: the connector has not asked yet
 	now      time.Time
 }
 

@@ -29,7 +29,7 @@ func TestNextStepForADomainAtAVendor(t *testing.T) {
 		want  vendorAction
 	}{
 		{"the vendor does not have it", vendorDomain{}, vendorFacts{}, doCreate},
-		{"another agent may have made it", vendorDomain{}, vendorFacts{exists: true}, doRead},
+		{"another connector may have made it", vendorDomain{}, vendorFacts{exists: true}, doRead},
 		{"it is ready, and was compared lately", vendorDomain{Known: true, State: stateReady, Given: fresh, Next: now.Add(time.Hour)}, vendorFacts{}, doNothing},
 		{"it is ready, and its next comparison is due", vendorDomain{Known: true, State: stateReady, Given: fresh, Next: ago(time.Second)}, vendorFacts{}, doRead},
 		{"the vendor looks for the record", vendorDomain{Known: true, Given: fresh, Next: ago(time.Second)}, vendorFacts{}, doRead},
@@ -38,7 +38,7 @@ func TestNextStepForADomainAtAVendor(t *testing.T) {
 		{"nobody knows whether the vendor got the key", vendorDomain{Known: true, Given: unsent}, vendorFacts{}, doRead},
 
 		{"somebody else made it", vendorDomain{Known: true, Given: fresh}, vendorFacts{have: &atVendor{signs: true}}, doRefuse},
-		{"somebody else made it, and the agent may take it over", vendorDomain{Known: true, Given: fresh}, vendorFacts{have: &atVendor{signs: true}, adopt: true}, doFinish},
+		{"somebody else made it, and the connector may take it over", vendorDomain{Known: true, Given: fresh}, vendorFacts{have: &atVendor{signs: true}, adopt: true}, doFinish},
 		{"the vendor signs with its own key", vendorDomain{Known: true, Given: fresh}, vendorFacts{have: ours(atVendor{own: true, signs: true})}, doInstall},
 		{"the vendor has another selector", vendorDomain{Known: true, Given: fresh}, vendorFacts{have: ours(atVendor{selector: "k2", signs: true})}, doInstall},
 		{"the vendor did not get the key", vendorDomain{Known: true, Given: unsent}, vendorFacts{have: ours(atVendor{signs: true})}, doInstall},

@@ -22,13 +22,13 @@ import (
 )
 
 // sleep lets time go by in a synctest bubble, and waits until everybody has done what was due. Without that, a test would sometimes look
-// while an agent is in the middle of a change.
+// while a connector is in the middle of a change.
 func sleep(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
 }
 
-// platform is authd and its DNS, as an agent sees them. Customers have CNAMEs.
+// platform is authd and its DNS, as a connector sees them. Customers have CNAMEs.
 type platform struct {
 	*testing.T
 	dns    *records
@@ -36,24 +36,24 @@ type platform struct {
 	vendor vendor
 	send   func(domain string) (selector string) // at the vendor
 	bounce string                                // of all customers, without their domain
-	adopt  map[string]bool                       // what the operator lets the agent take over
+	adopt  map[string]bool                       // what the operator lets the connector take over
 	room   int                                   // for domains at the vendor; 0: as much as usual
 
-	mu       sync.Mutex
-	keys     map[string][]string // the present one last; "k1#2" is the second key with the selector k1
-	gone     map[string]bool     // keys that an emergency ended, with their domain
-	down     bool
-	deaf     bool                                  // it takes no reports
-	behind   int                                   // how many new keys of a domain the node that gives keys does not have yet
-	heard    map[string]map[string]api.DomainInUse // by agent and domain
-	queue    map[string]api.VendorQueue            // by agent
-	states   map[string][]heardState               // by agent and domain
-	story    map[string][]string                   // each state and reason that authd heard, by agent and domain
-	agents   []*vendorQueue
-	told     func(agent string, in api.DomainInUse) // called for each domain in a report, unless nil
-	accounts map[string][]string                    // the problems of the account that authd heard of one after the other, by agent; empty: none
-	reported map[string]time.Time                   // the last report, by agent
-	silences map[string]time.Duration               // the longest time without a report, if it is too long
+	mu         sync.Mutex
+	keys       map[string][]string // the present one last; "k1#2" is the second key with the selector k1
+	gone       map[string]bool     // keys that an emergency ended, with their domain
+	down       bool
+	deaf       bool                                  // it takes no reports
+	behind     int                                   // how many new keys of a domain the node that gives keys does not have yet
+	heard      map[string]map[string]api.DomainInUse // by connector and domain
+	queue      map[string]api.VendorQueue            // by connector
+	states     map[string][]heardState               // by connector and domain
+	story      map[string][]string                   // each state and reason that authd heard, by connector and domain
+	connectors []*vendorQueue
+	told       func(connector string, in api.DomainInUse) // called for each domain in a report, unless nil
+	accounts   map[string][]string                        // the problems of the account that authd heard of one after the other, by connector; empty: none
+	reported   map[string]time.Time                       // the last report, by connector
+	silences   map[string]time.Duration                   // the longest time without a report, if it is too long
 }
 
 func newPlatform(t *testing.T) *platform {
@@ -67,7 +67,7 @@ func newPlatform(t *testing.T) *platform {
 	}
 }
 
-// client is an agent's way to the account.
+// client is a connector's way to the account.
 func (f *sesFake) client() vendor {
 	return &ses{client: f.clientWith(aws.CredentialsProviderFunc(func(context.Context) (aws.Credentials, error) {
 		return aws.Credentials{AccessKeyID: "AKID", SecretAccessKey: "secret"}, nil
@@ -78,7 +78,7 @@ func (f *sesFake) clientWith(key aws.CredentialsProvider) *sesv2.Client {
 	return sesv2.New(sesv2.Options{Region: f.region, HTTPClient: httpClient{f}, Retryer: aws.NopRetryer{}, Credentials: key})
 }
 
-// rotate has a domain sign with another key, and tells the agents. missing: its record is not there for SES.
+// rotate has a domain sign with another key, and tells the connectors. missing: its record is not there for SES.
 func (p *platform) rotate(domain, key string, emergency, missing bool) {
 	selector, _, _ := strings.Cut(key, "#")
 	p.mu.Lock()
@@ -97,12 +97,12 @@ func (p *platform) rotate(domain, key string, emergency, missing bool) {
 	p.hear(p.item(domain))
 }
 
-// hear has all agents hear something from the feed.
+// hear has all connectors hear something from the feed.
 func (p *platform) hear(item api.SignedFrom) {
 	p.mu.Lock()
-	agents := slices.Clone(p.agents)
+	connectors := slices.Clone(p.connectors)
 	p.mu.Unlock()
-	for _, a := range agents {
+	for _, a := range connectors {
 		if err := a.take(p.Context(), api.SigningChanges{Items: []api.SignedFrom{item}, Complete: true}); err != nil {
 			p.Error(err)
 		}
@@ -120,11 +120,11 @@ type heardState struct {
 
 // sends says whether the platform sends a domain's mail through a vendor, by what it has heard. If authd has said nothing yet, it
 // does what it did before.
-func (p *platform) sends(agent, domain string, before bool) bool {
+func (p *platform) sends(connector, domain string, before bool) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	state := ""
-	for _, heard := range p.states[agent+" "+domain] {
+	for _, heard := range p.states[connector+" "+domain] {
 		if time.Since(heard.at) >= hearsAfter {
 			state = heard.state
 		}
@@ -168,14 +168,14 @@ func (p *platform) item(domain string) api.SignedFrom {
 	}
 }
 
-// atVendors is what the nodes know of a domain from all agents.
+// atVendors is what the nodes know of a domain from all connectors.
 func (p *platform) atVendors(domain string, all []string) (list []api.KeysAtVendor) {
-	for _, agent := range slices.Sorted(maps.Keys(p.heard)) {
-		said, ok := p.heard[agent][domain]
+	for _, connector := range slices.Sorted(maps.Keys(p.heard)) {
+		said, ok := p.heard[connector][domain]
 		if !ok || said.Vendor == nil {
 			continue
 		}
-		at := api.KeysAtVendor{Name: agent, AtVendor: *said.Vendor}
+		at := api.KeysAtVendor{Name: connector, AtVendor: *said.Vendor}
 		for _, key := range all {
 			selector, _, _ := strings.Cut(key, "#")
 			if sum := p.sum(domain, key); slices.Contains(said.Sums, sum) {
@@ -233,8 +233,8 @@ var parsedKeys = sync.OnceValue(func() map[string]*rsa.PrivateKey {
 	return all
 })
 
-// agent starts an agent with what another left in a directory. stop ends it.
-func (p *platform) agent(name, dir string) (stop func()) {
+// connector starts a connector with what another left in a directory. stop ends it.
+func (p *platform) connector(name, dir string) (stop func()) {
 	p.Helper()
 	logger := slog.New(slog.DiscardHandler)
 	disk, err := openVendorDisk(dir, filepath.Join(dir, "..", name+".key"))
@@ -246,7 +246,7 @@ func (p *platform) agent(name, dir string) (stop func()) {
 	switch v := p.vendor.(type) {
 	case *ses:
 		own := *v
-		own.agent = name
+		own.connector = name
 		c.vendor = &own
 	case *mailgun:
 		c.format = "mailgun"
@@ -293,7 +293,7 @@ func (p *platform) agent(name, dir string) (stop func()) {
 	}
 	p.mu.Lock()
 	domains := slices.Sorted(maps.Keys(p.keys))
-	p.agents = append(p.agents, q)
+	p.connectors = append(p.connectors, q)
 	p.mu.Unlock()
 	list := api.SigningChanges{First: true, Complete: true}
 	for _, d := range domains {
@@ -310,14 +310,14 @@ func (p *platform) agent(name, dir string) (stop func()) {
 		running.Wait()
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.agents = slices.DeleteFunc(p.agents, func(one *vendorQueue) bool { return one == q })
+		p.connectors = slices.DeleteFunc(p.connectors, func(one *vendorQueue) bool { return one == q })
 	}
 }
 
-// state is what an agent knows of a domain.
+// state is what a connector knows of a domain.
 func (p *platform) state(domain string) vendorDomain {
 	p.mu.Lock()
-	q := p.agents[0]
+	q := p.connectors[0]
 	p.mu.Unlock()
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -329,7 +329,7 @@ func (p *platform) state(domain string) vendorDomain {
 func (p *platform) wantSigned(domain, selector string) {
 	p.Helper()
 	if got := p.send(domain); got != selector {
-		p.Errorf("the vendor signs mail of %s with %q, want %q; the agent knows %+v", domain, got, selector, p.state(domain))
+		p.Errorf("the vendor signs mail of %s with %q, want %q; the connector knows %+v", domain, got, selector, p.state(domain))
 	}
 }
 
@@ -343,21 +343,21 @@ func (p *platform) wantKey(domain, key string) {
 	})
 }
 
-func (p *platform) wantInUse(agent, domain string, selectors ...string) {
+func (p *platform) wantInUse(connector, domain string, selectors ...string) {
 	p.Helper()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if got := slices.Sorted(slices.Values(p.heard[agent][domain].Selectors)); !slices.Equal(got, selectors) {
+	if got := slices.Sorted(slices.Values(p.heard[connector][domain].Selectors)); !slices.Equal(got, selectors) {
 		p.Errorf("authd heard that the vendor uses the keys %v of %s, want %v", got, domain, selectors)
 	}
 }
 
 // wantState says what authd heard last of how a domain stands at a vendor.
-func (p *platform) wantState(agent, domain, state, reason string) {
+func (p *platform) wantState(connector, domain, state, reason string) {
 	p.Helper()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if got := p.heard[agent][domain].Vendor; got == nil || got.State != state || !strings.Contains(got.Reason, reason) {
+	if got := p.heard[connector][domain].Vendor; got == nil || got.State != state || !strings.Contains(got.Reason, reason) {
 		p.Errorf("authd heard of %s at the vendor: %+v, want %s with %q", domain, got, state, reason)
 	}
 }

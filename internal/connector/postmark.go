@@ -18,7 +18,7 @@ import (
 // postmark is an account at Postmark. It makes a key for each domain, and signs when it has found the key's record. If somebody has it
 // make another key, the old one signs until Postmark has found the record of the new one.
 //
-// The agent adds domains, and changes nothing else there. So it may also work for a domain that somebody added before.
+// The connector adds domains, and changes nothing else there. So it may also work for a domain that somebody added before.
 type postmark struct {
 	base   string
 	token  func() (string, error) // read for each call, so a new token needs no restart
@@ -162,7 +162,7 @@ func (d *postmarkDomain) wants(domain string) (out wantedByVendor) {
 // postmarkBounces is the host for bounces that Postmark's documentation suggests.
 const postmarkBounces = "pm-bounces."
 
-// hasOurBounces says whether bounces go to the host that the agent has set. Somebody else may have chosen another one.
+// hasOurBounces says whether bounces go to the host that the connector has set. Somebody else may have chosen another one.
 func (d *postmarkDomain) hasOurBounces(domain string) bool {
 	return strings.EqualFold(d.ReturnPathDomain, postmarkBounces+domain) && d.ReturnPathDomainCNAMEValue != ""
 }

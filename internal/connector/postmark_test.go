@@ -19,7 +19,7 @@ import (
 )
 
 // atPostmark is a platform whose customers delegated their domains, and which sends through Postmark. The stand-in for Postmark was written by
-// somebody who had not seen the agent.
+// somebody who had not seen the connector.
 type atPostmark struct {
 	*testing.T
 	at *vendortest.Postmark
@@ -74,8 +74,8 @@ func (h inProcess) RoundTrip(r *http.Request) (reply *http.Response, err error) 
 	return w.Result(), nil
 }
 
-// agent starts one with what another left in a directory. stop ends it.
-func (p *atPostmark) agent(dir string, domains ...string) (stop func()) {
+// connector starts one with what another left in a directory. stop ends it.
+func (p *atPostmark) connector(dir string, domains ...string) (stop func()) {
 	p.Helper()
 	logger := slog.New(slog.DiscardHandler)
 	disk, err := openVendorDisk(dir, "")
@@ -197,7 +197,7 @@ func TestPostmarkGetsItsRecordsAndSigns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := startPostmark(t)
 		dir := stateDir(t, "postmark")
-		stop := p.agent(dir, customer, "cname.example")
+		stop := p.connector(dir, customer, "cname.example")
 		sleep(10 * time.Minute)
 		p.want(customer, api.VendorReady, "")
 		p.want("cname.example", api.VendorReady, "")
@@ -229,10 +229,10 @@ func TestPostmarkGetsItsRecordsAndSigns(t *testing.T) {
 			t.Errorf("%v, and DNS has %v", err, p.dns)
 		}
 
-		// An agent with an empty disk changes nothing.
+		// A connector with an empty disk changes nothing.
 		stop()
 		before := len(p.at.Calls())
-		defer p.agent(stateDir(t, "new"), customer)()
+		defer p.connector(stateDir(t, "new"), customer)()
 		sleep(2 * readyCheck)
 		p.want(customer, api.VendorReady, "")
 		for _, c := range p.at.Calls()[before:] {
@@ -243,12 +243,12 @@ func TestPostmarkGetsItsRecordsAndSigns(t *testing.T) {
 	})
 }
 
-// A platform left Postmark, had authd forget it, and deleted its domains there. Now it comes back, and the agent still has its files.
+// A platform left Postmark, had authd forget it, and deleted its domains there. Now it comes back, and the connector still has its files.
 func TestAPlatformComesBackToPostmark(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := startPostmark(t)
 		dir := stateDir(t, "postmark")
-		stop := p.agent(dir, customer)
+		stop := p.connector(dir, customer)
 		sleep(time.Minute)
 		p.want(customer, api.VendorReady, "")
 		stop()
@@ -256,7 +256,7 @@ func TestAPlatformComesBackToPostmark(t *testing.T) {
 		clear(p.dns)
 		p.open()
 		p.strict = true
-		defer p.agent(dir, customer)()
+		defer p.connector(dir, customer)()
 		sleep(10 * time.Minute)
 		p.want(customer, api.VendorReady, "")
 		p.sends(customer)
@@ -269,14 +269,14 @@ func TestDomainIsNotReadyWhileItsNextKeyAtPostmarkWaits(t *testing.T) {
 		const domain = "cname.example"
 		p := startPostmark(t)
 		dir := stateDir(t, "postmark")
-		stop := p.agent(dir, domain)
+		stop := p.connector(dir, domain)
 		sleep(time.Minute)
 		p.want(domain, api.VendorReady, "")
 		stop()
 		p.open()
 		clear(p.dns)
 		p.refuses = &api.Problem{Status: http.StatusConflict, Code: api.CodeTooEarly, Detail: "the slot is not free yet"}
-		defer p.agent(dir, domain)()
+		defer p.connector(dir, domain)()
 		sleep(soonestReady + 65*time.Minute)
 		p.want(domain, api.VendorFailed, "the slot is not free yet")
 		p.mu.Lock()
@@ -293,11 +293,11 @@ func TestKeysThatPostmarkNeverFoundAreKnown(t *testing.T) {
 		p := startPostmark(t)
 		p.blind = true
 		dir := stateDir(t, "postmark")
-		stop := p.agent(dir, customer)
+		stop := p.connector(dir, customer)
 		sleep(time.Hour)
 		p.want(customer, api.VendorWaiting, "has not found")
 		stop()
-		defer p.agent(dir)()
+		defer p.connector(dir)()
 		sleep(time.Hour)
 		if p.want(customer, api.VendorWaiting, "still in DNS"); len(p.keys(customer)) == 0 {
 			t.Error("DNS has no key of Postmark")
@@ -311,7 +311,7 @@ func TestDomainsThatAreAtPostmarkAlready(t *testing.T) {
 		p := startPostmark(t)
 		p.at.Exists("mail.one.example", "")
 		p.at.Exists("mail.two.example", "bounces.mail.two.example")
-		defer p.agent(stateDir(t, "postmark"), "mail.one.example", "mail.two.example")()
+		defer p.connector(stateDir(t, "postmark"), "mail.one.example", "mail.two.example")()
 		sleep(10 * time.Minute)
 		for _, domain := range []string{"mail.one.example", "mail.two.example"} {
 			p.want(domain, api.VendorReady, "")
@@ -347,13 +347,13 @@ func TestPostmarkInTrouble(t *testing.T) {
 					domains = append(domains, fmt.Sprintf("mail.customer%d.example", i))
 				}
 				dir := stateDir(t, "postmark")
-				p.agent(dir, domains[:10]...)()
-				stop := p.agent(dir, domains[:10]...)
+				p.connector(dir, domains[:10]...)()
+				stop := p.connector(dir, domains[:10]...)
 				sleep(10 * time.Minute)
 				stop()
 				p.problems = p.problems[len(p.problems)-1:]
 				p.at.Set(trouble.Trouble)
-				defer p.agent(dir, domains...)()
+				defer p.connector(dir, domains...)()
 				sleep(2 * time.Hour)
 				for _, domain := range domains[:10] {
 					p.want(domain, api.VendorReady, "")
@@ -379,7 +379,7 @@ func TestPostmarksKeysWaitForStaff(t *testing.T) {
 		for i := range 60 {
 			domains = append(domains, fmt.Sprintf("mail.customer%d.example", i))
 		}
-		defer p.agent(stateDir(t, "postmark"), domains...)()
+		defer p.connector(stateDir(t, "postmark"), domains...)()
 		sleep(time.Hour)
 		p.wantProblems("", api.AccountManyKeys)
 		if n := len(p.at.Calls()); n > 200 {

@@ -16,8 +16,8 @@ import (
 )
 
 // vendorQueue makes the domains at a mail vendor match what authd says. It takes one domain after the other, and compares what
-// authd says now with what the vendor has. So it also recovers after an agent was killed, after the vendor was down, and if another
-// agent works for the same account.
+// authd says now with what the vendor has. So it also recovers after a connector was killed, after the vendor was down, and if another
+// connector works for the same account.
 //
 // A vendor keeps a key until it gets another one. From the call until the vendor has found the new key's record, both keys
 // are in use, and authd hears that. If the record is not found in time, the old key goes back, unless it was stolen.
@@ -53,7 +53,7 @@ type vendorQueue struct {
 	recent  fairqueue.Recent
 	below   map[string]int  // counts the new names by the registered domain that they are in
 	listing map[string]bool // the domains of a list that is not complete; nil: there is none
-	whole   bool            // a list was complete since the agent started
+	whole   bool            // a list was complete since the connector started
 	changed map[string]bool // domains that stand differently because of the feed; authd has not heard it yet
 }
 
@@ -70,7 +70,7 @@ type vendorConfig struct {
 	report  func(ctx context.Context, in api.KeysInUse) error
 	// publish has authd publish the records that a recordVendor wants.
 	publish func(ctx context.Context, domain string, in api.VendorRecords, options ...api.Option) error
-	// adopt are the domains that the agent may change although authd did not make them at the vendor.
+	// adopt are the domains that the connector may change although authd did not make them at the vendor.
 	adopt map[string]bool
 }
 
@@ -80,7 +80,7 @@ type queued struct {
 	listed bool // authd has keys for it
 	// delegated says that authd can publish all kinds of records in it, and not only a key.
 	delegated bool
-	adopt     bool // the agent may take it over, and the vendor signs with a key of its own until then
+	adopt     bool // the connector may take it over, and the vendor signs with a key of its own until then
 	woken     bool // authd said something of it
 	need      need
 	named     string    // the keys that the feed named last, as keyclient.FeedFingerprint tells them
@@ -90,7 +90,7 @@ type queued struct {
 	crowd     int       // how many were new in the same minute before it
 	seen      time.Time // its last turn
 	reported  string    // what authd heard of it last
-	// others is what the agents of other accounts said of a domain of which this agent knows nothing. One of them may work for the
+	// others is what the connectors of other accounts said of a domain of which this connector knows nothing. One of them may work for the
 	// same account. Until the first turn, nobody knows how the domain stands here, and authd hears nothing of it.
 	others []api.KeysAtVendor
 }
@@ -147,7 +147,7 @@ const (
 	confirmTime = 6 * time.Hour
 	// refusedTime is how long the vendor does not get that new key again.
 	refusedTime = 24 * time.Hour
-	// The agent checks a domain that is not ready again after firstCheck, and then less and less often, but at least every lastCheck.
+	// The connector checks a domain that is not ready again after firstCheck, and then less and less often, but at least every lastCheck.
 	firstCheck, lastCheck = 10 * time.Second, time.Hour
 	// busyCheck is the first check of a new key's record if many domains wait. An earlier check would often find nothing, and
 	// each check delays another call.
@@ -155,12 +155,12 @@ const (
 	// noticeTime is how long authd knows in advance that the vendor will not sign for a while, because it gets another key. So the
 	// platform has time to hold back mail, or to send it through another vendor.
 	noticeTime = 30 * time.Second
-	// mostAnnounced is how many domains can be in that time at once. With fewer, the agent would sometimes have no key to install.
+	// mostAnnounced is how many domains can be in that time at once. With fewer, the connector would sometimes have no key to install.
 	mostAnnounced = 40
 	// mostTried is the same while the vendor accepts no keys. It still signs with the old ones, so one domain is enough to notice when
 	// it accepts keys again.
 	mostTried = 1
-	// readyCheck is the longest time until a domain that is ready is compared again. With few domains, it is shorter: the agent checks
+	// readyCheck is the longest time until a domain that is ready is compared again. With few domains, it is shorter: the connector checks
 	// one of them every readyShare.
 	readyCheck, readyShare = 24 * time.Hour, 30 * time.Second
 	// soonestReady is the shortest time until then.

@@ -41,7 +41,7 @@ func (d *queued) report() api.DomainInUse {
 	return in
 }
 
-// hasNews says whether authd last heard something else. Before the agent has compared a domain, there is nothing to say.
+// hasNews says whether authd last heard something else. Before the connector has compared a domain, there is nothing to say.
 func (d *queued) hasNews() bool { return len(d.others) == 0 && d.reported != textOf(d.report()) }
 
 func textOf(in api.DomainInUse) string {
@@ -49,14 +49,14 @@ func textOf(in api.DomainInUse) string {
 	return string(text)
 }
 
-// beat is when authd hears of the agent again, also if there is no news. If an agent is silent, authd says that it does not know
+// beat is when authd hears of the connector again, also if there is no news. If a connector is silent, authd says that it does not know
 // how domains stand.
 type beat struct {
 	due      time.Time
 	reported api.VendorAccount // what authd heard last of the account
 }
 
-// beatTime is how often that is. If authd did not hear it, the agent tries again after beatAgain.
+// beatTime is how often that is. If authd did not hear it, the connector tries again after beatAgain.
 const beatTime, beatAgain = time.Minute, 10 * time.Second
 
 // tellNews tells authd what changed because of the feed, how the account stands, and now and then everything: a node may have lost
@@ -141,13 +141,13 @@ func (q *vendorQueue) tellStopped(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, stopReportTimeout)
 	defer cancel()
 	account := q.accountNow()
-	account.Problem, account.Message = api.AgentStopped, ""
+	account.Problem, account.Message = api.ConnectorStopped, ""
 	if err := q.report(ctx, api.KeysInUse{Items: []api.DomainInUse{}, Account: &account}); err != nil {
-		q.logger.Warn("authd does not know that this agent stops", "error", err)
+		q.logger.Warn("authd does not know that this connector stops", "error", err)
 	}
 }
 
-// left is what is still to do at the vendor; nil: the agent does not know the domains yet.
+// left is what is still to do at the vendor; nil: the connector does not know the domains yet.
 func (q *vendorQueue) left() *api.VendorQueue {
 	q.mu.Lock()
 	defer q.mu.Unlock()

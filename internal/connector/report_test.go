@@ -12,11 +12,11 @@ import (
 )
 
 // wantStory says what authd heard of a domain one after the other, since the last call.
-func (p *platform) wantStory(agent, domain string, want ...string) {
+func (p *platform) wantStory(connector, domain string, want ...string) {
 	p.Helper()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	at := agent + " " + domain
+	at := connector + " " + domain
 	if got := p.story[at]; !slices.Equal(got, want) {
 		p.Errorf("authd heard of %s: %q, want %q", domain, got, want)
 	}
@@ -36,7 +36,7 @@ func TestAuthdHearsHowADomainStands(t *testing.T) {
 					p.changeToMailgun()
 				}
 				dir := stateDir(t, name)
-				stop := p.agent("one", dir)
+				stop := p.connector("one", dir)
 				p.rotate(customer, "k1", false, false)
 				sleep(time.Hour)
 				p.wantStory("one", customer, waitsForTurn, waitsForRecord, "ready: ")
@@ -49,9 +49,9 @@ func TestAuthdHearsHowADomainStands(t *testing.T) {
 				sleep(24 * time.Hour)
 				p.wantStory("one", customer)
 				stop()
-				defer p.agent("one", dir)()
+				defer p.connector("one", dir)()
 				sleep(time.Hour)
-				p.wantStory("one", customer) // another agent goes on with its files
+				p.wantStory("one", customer) // another connector goes on with its files
 			})
 		})
 	}
@@ -61,7 +61,7 @@ func TestAuthdHearsHowADomainStands(t *testing.T) {
 func TestDomainStaysReadyDuringARotationAtMailgun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, _ := newMailgun(t)
-		defer p.agent("one", stateDir(t, "mailgun"))()
+		defer p.connector("one", stateDir(t, "mailgun"))()
 		p.rotate(customer, "k1", false, false)
 		sleep(time.Hour)
 		p.wantStory("one", customer, waitsForTurn, waitsForRecord, "ready: ")
@@ -78,7 +78,7 @@ func TestAuthdHearsWhichDomainsCannotSend(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
 		p.ses.quota = 1
-		defer p.agent("one", stateDir(t, "ses"))()
+		defer p.connector("one", stateDir(t, "ses"))()
 		p.rotate(customer, "k1", false, false)
 		sleep(time.Hour)
 		p.rotate("second.example", "k1", false, false)
@@ -100,7 +100,7 @@ func TestNoDomainWithAStolenKeyIsReady(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const domains = 300
 		p := newPlatform(t)
-		defer p.agent("one", stateDir(t, "ses"))()
+		defer p.connector("one", stateDir(t, "ses"))()
 		name := func(i int) string { return fmt.Sprintf("c%04d.example", i) }
 		for i := range domains {
 			p.rotate(name(i), "k1", false, false)

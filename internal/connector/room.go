@@ -6,10 +6,10 @@ import (
 	"authd/cluster/fairqueue"
 )
 
-// An account at a vendor has room for so many domains, and the agent deletes nothing there. But anybody can prove thousands of
+// An account at a vendor has room for so many domains, and the connector deletes nothing there. But anybody can prove thousands of
 // names below one registered domain. So registered domains share the room.
 
-// countLoaded counts the domains that the agent knew before it started.
+// countLoaded counts the domains that the connector knew before it started.
 func (q *vendorQueue) countLoaded() {
 	for _, d := range q.all {
 		q.count(d)

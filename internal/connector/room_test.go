@@ -14,7 +14,7 @@ func TestNamesOfOneDomainDoNotFillTheVendorsAccount(t *testing.T) {
 		p, dir := newPlatform(t), stateDir(t, "ses")
 		p.room = 40
 		p.ses.with(func() { p.ses.quota = p.room })
-		stop := p.agent("one", dir)
+		stop := p.connector("one", dir)
 		greedy := func(i int) string { return fmt.Sprintf("n%d.greedy.example", i) }
 		for i := range 60 {
 			p.rotate(greedy(i), "k1", false, false)
@@ -29,7 +29,7 @@ func TestNamesOfOneDomainDoNotFillTheVendorsAccount(t *testing.T) {
 		}
 		p.wantState("one", greedy(59), "failed", "has so many names below greedy.example")
 		stop()
-		defer p.agent("one", dir)()
+		defer p.connector("one", dir)()
 		p.rotate(greedy(60), "k1", false, false)
 		for i := range 5 {
 			p.rotate(nthDomain(i), "k1", false, false)
@@ -43,7 +43,7 @@ func TestNamesOfOneDomainDoNotFillTheVendorsAccount(t *testing.T) {
 		}
 		for name := range p.ses.identities {
 			if strings.HasPrefix(name, "n60.") {
-				t.Error("after a restart, the agent has forgotten how many names there are")
+				t.Error("after a restart, the connector has forgotten how many names there are")
 			}
 		}
 	})

@@ -22,16 +22,16 @@ import (
 
 // ses is one account at Amazon SES, in one region.
 type ses struct {
-	client *sesv2.Client
-	agent  string // the name of the account
+	client    *sesv2.Client
+	connector string // the name of the account
 }
 
-// The tags of the identities that authd made. Identities are one list for the whole account. The last two tell another agent, or the
+// The tags of the identities that authd made. Identities are one list for the whole account. The last two tell another connector, or the
 // same one without its disk, which key SES has.
 const (
-	madeByTag   = "made-by"
-	agentTag    = "authd-agent"
-	firstKeyTag = "authd-first-key"
+	madeByTag    = "made-by"
+	connectorTag = "authd-connector"
+	firstKeyTag  = "authd-first-key"
 )
 
 const (
@@ -82,12 +82,12 @@ func amazonKey(path string) (aws.CredentialsProvider, error) {
 func accountKey(path string) (string, error) {
 	text, err := keyclient.ReadSecret(path)
 	if err != nil {
-		return "", &accountError{api.AccountKeyRefused, "the agent cannot read it: " + err.Error()}
+		return "", &accountError{api.AccountKeyRefused, "the connector cannot read it: " + err.Error()}
 	}
 	return text, nil
 }
 
-// keyFileError is what accountKey says when the agent starts: no vendor has refused anything yet.
+// keyFileError is what accountKey says when the connector starts: no vendor has refused anything yet.
 func keyFileError(err error) error {
 	if e, ok := errors.AsType[*accountError](err); ok {
 		return errors.New("account_key_file: " + e.text)
@@ -132,8 +132,8 @@ func (s *ses) read(ctx context.Context, domain string, _ api.SigningKey) (have a
 		switch value := aws.ToString(t.Value); aws.ToString(t.Key) {
 		case madeByTag:
 			have.ours = value == "authd"
-		case agentTag:
-			have.agent = value
+		case connectorTag:
+			have.connector = value
 		case firstKeyTag:
 			have.first = value
 		}
@@ -176,7 +176,7 @@ func (s *ses) create(ctx context.Context, domain string, k api.SigningKey) error
 	_, err = s.client.CreateEmailIdentity(ctx, &sesv2.CreateEmailIdentityInput{
 		EmailIdentity: &domain, DkimSigningAttributes: key,
 		Tags: []types.Tag{
-			{Key: aws.String(madeByTag), Value: aws.String("authd")}, {Key: aws.String(agentTag), Value: &s.agent},
+			{Key: aws.String(madeByTag), Value: aws.String("authd")}, {Key: aws.String(connectorTag), Value: &s.connector},
 			{Key: aws.String(firstKeyTag), Value: aws.String(api.KeySum(k.PublicKey))},
 		},
 	})

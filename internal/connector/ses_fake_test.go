@@ -180,7 +180,7 @@ func (f *sesFake) RoundTrip(r *http.Request) (*http.Response, error) {
 		f.refuse(w, http.StatusForbidden, "AccessDeniedException", "User is not authorized to perform: ses:"+right+" on resource: "+domain)
 		return w.Result(), nil
 	}
-	if watches { // they are no entries in calls, because the agent makes them all the time
+	if watches { // they are no entries in calls, because the connector makes them all the time
 		f.watched(w, r, in)
 		return w.Result(), nil
 	}
@@ -241,7 +241,7 @@ func rightFor(r *http.Request, call string) string {
 	return "GetEmailIdentity"
 }
 
-// watched answers what the agent asks about the account and about all identities.
+// watched answers what the connector asks about the account and about all identities.
 func (f *sesFake) watched(w http.ResponseWriter, r *http.Request, in map[string]any) {
 	if r.Method == http.MethodGet {
 		_ = json.NewEncoder(w).Encode(map[string]any{"ProductionAccessEnabled": !f.sandbox, "SendingEnabled": !f.suspended, "EnforcementStatus": "HEALTHY"})

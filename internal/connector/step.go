@@ -88,7 +88,7 @@ func (q *vendorQueue) do(ctx context.Context, action vendorAction, f *vendorFact
 	case doInstall:
 		return q.give(ctx, d, f.key, now, callInstall)
 	}
-	if len(d.Given.Sealed) == 0 { // the agent has it from authd, without its private key
+	if len(d.Given.Sealed) == 0 { // the connector has it from authd, without its private key
 		d.Given.Sum, d.Given.Sealed = f.key.PublicKey, q.disk.given(d.Domain, f.key).Sealed
 	}
 	if action == doFinish {
@@ -133,7 +133,7 @@ func (q *vendorQueue) wanted(d *vendorDomain, now api.Signing) (api.SigningKey, 
 	return now.Selectors[i], nil
 }
 
-// has says whether a vendor has this very key, although the agent does not know that it gave it. If it got the key again, some
+// has says whether a vendor has this very key, although the connector does not know that it gave it. If it got the key again, some
 // vendors would stop signing until they have found the record again. The selector alone proves nothing, because selectors are used again.
 func has(d *vendorDomain, k api.SigningKey, have atVendor, others []api.KeysAtVendor) bool {
 	switch {
@@ -151,7 +151,7 @@ func has(d *vendorDomain, k api.SigningKey, have atVendor, others []api.KeysAtVe
 		}
 	}
 	for _, at := range others {
-		if at.Name == have.agent {
+		if at.Name == have.connector {
 			may = append(may, at.Keys...)
 		}
 	}

@@ -13,7 +13,7 @@ import (
 func readyAtSES(t *testing.T, domains int) *platform {
 	p := newPlatform(t)
 	p.bounce = ""
-	t.Cleanup(p.agent("one", stateDir(t, "ses")))
+	t.Cleanup(p.connector("one", stateDir(t, "ses")))
 	for i := range domains {
 		p.rotate(nthDomain(i), "k1", false, false)
 	}
@@ -139,7 +139,7 @@ func TestOneCustomerWithSESRecordsFindsThatSESRefuses(t *testing.T) {
 		for i := range domains {
 			p.withSESRecords(nthDomain(i))
 		}
-		defer p.agent("one", stateDir(t, "ses"))()
+		defer p.connector("one", stateDir(t, "ses"))()
 		waited := map[string]bool{}
 		p.mu.Lock()
 		p.told = func(_ string, in api.DomainInUse) {
@@ -170,7 +170,7 @@ func TestOneCustomerWithSESRecordsFindsThatSESRefuses(t *testing.T) {
 func TestNodeThatIsBehindKeepsNoStolenKeyAtTheVendor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
-		defer p.agent("one", stateDir(t, "ses"))()
+		defer p.connector("one", stateDir(t, "ses"))()
 		behind := func(keys int) {
 			p.mu.Lock()
 			defer p.mu.Unlock()

@@ -20,7 +20,7 @@ func TestNobodyTakesTheVendorsTimeFromOthers(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p := newPlatform(t)
 				p.bounce = ""
-				defer p.agent("one", stateDir(t, "ses"))()
+				defer p.connector("one", stateDir(t, "ses"))()
 				for i := range names {
 					p.rotate(below(i), "k1", false, false)
 				}

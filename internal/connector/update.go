@@ -76,8 +76,8 @@ func (q *vendorQueue) update(item api.SignedFrom) {
 	}
 }
 
-// remember takes over what authd knows of a domain of which the agent has no file. If the agent lost its disk, authd has what the
-// agent said before. Otherwise, it has what other agents said, and one of them may work for the same account.
+// remember takes over what authd knows of a domain of which the connector has no file. If the connector lost its disk, authd has what the
+// connector said before. Otherwise, it has what other connectors said, and one of them may work for the same account.
 func (d *queued) remember(name string, all []api.KeysAtVendor) {
 	i := slices.IndexFunc(all, func(at api.KeysAtVendor) bool { return at.Name == name })
 	if i < 0 {
@@ -93,8 +93,8 @@ func (d *queued) remember(name string, all []api.KeysAtVendor) {
 	d.State = map[string]vendorState{api.VendorReady: stateReady, api.VendorFailed: stateFailed}[at.State]
 }
 
-// comesBack notes that authd knows nothing of a domain at this vendor. If the agent has a file of it, the platform left the vendor, and had authd
-// forget it. Since then, somebody may have deleted the domain there, or the vendor's own records are gone from DNS. So the agent looks first.
+// comesBack notes that authd knows nothing of a domain at this vendor. If the connector has a file of it, the platform left the vendor, and had authd
+// forget it. Since then, somebody may have deleted the domain there, or the vendor's own records are gone from DNS. So the connector looks first.
 func (d *queued) comesBack() {
 	d.notReady()
 	d.Next, d.Given.Good, d.Published = time.Time{}, false, false

@@ -10,7 +10,7 @@ import (
 
 // vendor is an account at a mail vendor. It is a keyVendor or a recordVendor. Each method does one thing there, and decides
 // nothing: vendorQueue says when to call what. For another vendor, write a file with another of these and its vendorKind, and add that
-// to vendors. No other code of the agent knows vendors by name.
+// to vendors. No other code of the connector knows vendors by name.
 //
 // Errors are errUnknown, errExists or errRefused if they are about the domain, and an accountError if they are about the whole
 // account. With errBusy, the vendor wants fewer calls. After all others, nobody knows whether the vendor got the call.
@@ -61,18 +61,18 @@ type listedAtVendor struct {
 
 // atVendor is what a vendor has for a domain.
 type atVendor struct {
-	ours     bool   // authd made it there
-	agent    string // the name of the agent that made it; empty: the vendor does not say
-	first    string // the sum of the key with which it was made; empty: the vendor does not say
-	selector string // of the key; empty: the vendor does not say
-	exact    bool   // the vendor shows the key itself, and selector is only that of k if it is k
-	own      bool   // the key is one that the vendor made
-	signs    bool   // the vendor has found the key's record, and signs
-	limited  bool   // the vendor signs, but does not send all mail of the domain yet
-	failed   bool   // the vendor does not look for the record any more
-	off      bool   // somebody switched off the domain's signatures at the vendor
-	bounce   string // the host of bounce addresses; empty: the vendor's own
-	reason   string // why the domain does not sign, is limited, or has no bounce host of its own
+	ours      bool   // authd made it there
+	connector string // the name of the connector that made it; empty: the vendor does not say
+	first     string // the sum of the key with which it was made; empty: the vendor does not say
+	selector  string // of the key; empty: the vendor does not say
+	exact     bool   // the vendor shows the key itself, and selector is only that of k if it is k
+	own       bool   // the key is one that the vendor made
+	signs     bool   // the vendor has found the key's record, and signs
+	limited   bool   // the vendor signs, but does not send all mail of the domain yet
+	failed    bool   // the vendor does not look for the record any more
+	off       bool   // somebody switched off the domain's signatures at the vendor
+	bounce    string // the host of bounce addresses; empty: the vendor's own
+	reason    string // why the domain does not sign, is limited, or has no bounce host of its own
 }
 
 var (
@@ -97,7 +97,7 @@ type vendorKind struct {
 	noDots bool
 }
 
-// vendors are all mail vendors, by the names that pools and the agent's outputs have for them.
+// vendors are all mail vendors, by the names that pools and the connector's outputs have for them.
 var vendors = map[string]vendorKind{
 	"ses":      sesKind,
 	"mailgun":  mailgunKind,

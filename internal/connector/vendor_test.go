@@ -20,7 +20,7 @@ const customer = "customer.example"
 func TestDomainFromNothingToReadyAtSES(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
-		defer p.agent("one", stateDir(t, "ses"))()
+		defer p.connector("one", stateDir(t, "ses"))()
 		p.rotate(customer, "k1", false, false)
 		time.Sleep(time.Minute)
 		p.wantSigned(customer, "")
@@ -47,7 +47,7 @@ func TestDomainFromNothingToReadyAtSES(t *testing.T) {
 func TestKeyInUseAtSESIsToldUntilTheNextOneIsFound(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
-		defer p.agent("one", stateDir(t, "ses"))()
+		defer p.connector("one", stateDir(t, "ses"))()
 		p.rotate(customer, "k1", false, false)
 		time.Sleep(time.Hour)
 		p.rotate(customer, "k2", false, false)
@@ -64,7 +64,7 @@ func TestOldKeyGoesBackToSESUnlessItWasStolen(t *testing.T) {
 		t.Run(fmt.Sprint("stolen ", stolen), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p := newPlatform(t)
-				defer p.agent("one", stateDir(t, "ses"))()
+				defer p.connector("one", stateDir(t, "ses"))()
 				p.rotate(customer, "k1", false, false)
 				time.Sleep(time.Hour)
 				p.rotate(customer, "k2", stolen, true) // SES does not find its record
@@ -96,7 +96,7 @@ func stolenKeyIsReplacedFirst(t *testing.T, next string) {
 	synctest.Test(t, func(t *testing.T) {
 		const domains = 100
 		p := newPlatform(t)
-		defer p.agent("one", stateDir(t, "ses"))()
+		defer p.connector("one", stateDir(t, "ses"))()
 		name := func(i int) string { return fmt.Sprintf("c%03d.example", i) }
 		for i := range domains {
 			p.rotate(name(i), "k1", false, false)
@@ -121,7 +121,7 @@ func stolenKeyIsReplacedFirst(t *testing.T, next string) {
 func TestManyNamesBelowOneDomainDoNotHoldUpOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
-		defer p.agent("one", stateDir(t, "ses"))()
+		defer p.connector("one", stateDir(t, "ses"))()
 		for i := range 500 {
 			p.rotate(fmt.Sprintf("a%03d.free.example", i), "k1", false, false)
 		}
@@ -132,15 +132,15 @@ func TestManyNamesBelowOneDomainDoNotHoldUpOthers(t *testing.T) {
 }
 
 // The slots of customers with CNAMEs are used again, so an equal selector does not mean an equal key.
-func TestAgentWithoutItsFilesInstallsTheKeyAgain(t *testing.T) {
+func TestConnectorWithoutItsFilesInstallsTheKeyAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
-		stop := p.agent("one", stateDir(t, "ses"))
+		stop := p.connector("one", stateDir(t, "ses"))
 		p.rotate(customer, "k1", false, false)
 		time.Sleep(time.Hour)
 		stop()
 		p.rotate(customer, "k1#2", true, false)
-		defer p.agent("one", stateDir(t, "ses"))()
+		defer p.connector("one", stateDir(t, "ses"))()
 		time.Sleep(time.Hour)
 		p.wantKey(customer, "k1#2")
 		p.wantSigned(customer, "k1")
@@ -150,7 +150,7 @@ func TestAgentWithoutItsFilesInstallsTheKeyAgain(t *testing.T) {
 func TestStolenKeyStaysAwayWhenItsSlotHasAnother(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
-		defer p.agent("one", stateDir(t, "ses"))()
+		defer p.connector("one", stateDir(t, "ses"))()
 		p.rotate(customer, "k1", false, false)
 		time.Sleep(time.Hour)
 		p.rotate(customer, "k1#2", true, false)
@@ -174,7 +174,7 @@ func TestDomainThatSomebodyElseMadeAtSESStaysAsItIs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
 		p.ses.identities[customer] = &sesIdentity{easy: true}
-		defer p.agent("one", stateDir(t, "ses"))()
+		defer p.connector("one", stateDir(t, "ses"))()
 		p.rotate(customer, "k1", false, false)
 		time.Sleep(24 * time.Hour)
 		if d := p.state(customer); d.ready() || !strings.Contains(d.Reason, "somebody else") {
@@ -182,7 +182,7 @@ func TestDomainThatSomebodyElseMadeAtSESStaysAsItIs(t *testing.T) {
 		}
 		p.ses.with(func() {
 			if slices.ContainsFunc(p.ses.calls, func(c string) bool { return strings.HasPrefix(c, "PUT") }) || !p.ses.identities[customer].easy {
-				t.Errorf("the agent changed it: %v", p.ses.calls)
+				t.Errorf("the connector changed it: %v", p.ses.calls)
 			}
 		})
 		p.wantInUse("one", customer)
@@ -193,12 +193,12 @@ type httpClient struct{ to http.RoundTripper }
 
 func (c httpClient) Do(r *http.Request) (*http.Response, error) { return c.to.RoundTrip(r) }
 
-// Two agents have the same account. Neither knows of the other.
-func TestTwoAgentsDoNotFight(t *testing.T) {
+// Two connectors have the same account. Neither knows of the other.
+func TestTwoConnectorsDoNotFight(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
-		defer p.agent("one", stateDir(t, "ses"))()
-		defer p.agent("two", stateDir(t, "ses"))()
+		defer p.connector("one", stateDir(t, "ses"))()
+		defer p.connector("two", stateDir(t, "ses"))()
 		for i := range 6 {
 			p.rotate(customer, fmt.Sprint("k", i), i == 3, false)
 			time.Sleep(3 * time.Hour)
@@ -218,11 +218,11 @@ func TestTwoAgentsDoNotFight(t *testing.T) {
 	})
 }
 
-// An agent that was behind wrote an older key, and never came back. The other one mends it.
-func TestOlderKeyOfAnotherAgentIsReplaced(t *testing.T) {
+// A connector that was behind wrote an older key, and never came back. The other one mends it.
+func TestOlderKeyOfAnotherConnectorIsReplaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
-		defer p.agent("one", stateDir(t, "ses"))()
+		defer p.connector("one", stateDir(t, "ses"))()
 		p.rotate(customer, "k1", false, false)
 		time.Sleep(time.Hour)
 		p.rotate(customer, "k2", false, false)
@@ -236,14 +236,14 @@ func TestOlderKeyOfAnotherAgentIsReplaced(t *testing.T) {
 	})
 }
 
-// killedAtAnyCall ends the agent before or after each of its calls to a vendor, in turn, and another agent goes on with its
+// killedAtAnyCall ends the connector before or after each of its calls to a vendor, in turn, and another connector goes on with its
 // files. start also gives what has the vendor's fake lose calls.
 func killedAtAnyCall(t *testing.T, times int, start func(*testing.T) (p *platform, with func(func()), before *func(), lost *int)) {
 	for last := range times {
 		synctest.Test(t, func(t *testing.T) {
 			p, with, before, lost := start(t)
 			dir, calls := stateDir(t, "vendor"), 0
-			stop := p.agent("one", dir)
+			stop := p.connector("one", dir)
 			with(func() {
 				*before = func() {
 					if calls++; calls == last/2+1 {
@@ -257,7 +257,7 @@ func killedAtAnyCall(t *testing.T, times int, start func(*testing.T) (p *platfor
 			time.Sleep(3 * time.Second)
 			stop()
 			with(func() { *before, *lost = nil, 0 })
-			defer p.agent("one", dir)()
+			defer p.connector("one", dir)()
 			time.Sleep(3 * time.Hour)
 			p.wantSigned(customer, "k2")
 			p.wantInUse("one", customer, "k2")
@@ -265,7 +265,7 @@ func killedAtAnyCall(t *testing.T, times int, start func(*testing.T) (p *platfor
 	}
 }
 
-func TestAgentKilledAtAnyCallToSES(t *testing.T) {
+func TestConnectorKilledAtAnyCallToSES(t *testing.T) {
 	killedAtAnyCall(t, 12, func(t *testing.T) (*platform, func(func()), *func(), *int) {
 		p := newPlatform(t)
 		return p, p.ses.with, &p.ses.before, &p.ses.lost
@@ -276,7 +276,7 @@ func TestSESAwayAndQuotas(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
 		p.ses.quota, p.ses.down = 1, true
-		defer p.agent("one", stateDir(t, "ses"))()
+		defer p.connector("one", stateDir(t, "ses"))()
 		p.rotate(customer, "k1", false, false)
 		time.Sleep(time.Hour)
 		p.ses.with(func() { p.ses.down = false })
@@ -296,7 +296,7 @@ func TestSESAwayAndQuotas(t *testing.T) {
 	})
 }
 
-// stateDir is a path for an agent's files. It is in memory if the machine allows that: in simulated days, an agent syncs them thousands of times.
+// stateDir is a path for a connector's files. It is in memory if the machine allows that: in simulated days, a connector syncs them thousands of times.
 func stateDir(t testing.TB, name string) string {
 	dir, err := os.MkdirTemp("/dev/shm", "authd-test-")
 	if err != nil {

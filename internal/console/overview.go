@@ -82,7 +82,7 @@ func (v *visit) overview() error {
 		}
 		for _, one := range servers.Vendors {
 			row := vendorRow{Vendor: one}
-			row.Mark, row.Message = badge{"good", "Works"}, "The agent reports, and the vendor takes keys."
+			row.Mark, row.Message = badge{"good", "Works"}, "The connector reports, and the vendor takes keys."
 			if one.Failed > 0 {
 				row.Mark, row.Message = badge{"warn", "Some fail"}, i18n.Count(one.Failed, "domain")+" cannot send there. The page of each says why."
 			}

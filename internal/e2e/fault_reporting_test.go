@@ -49,7 +49,7 @@ type troubled struct {
 	parent    *backend
 	secondary *follower
 	began     time.Time // then, the cluster's clock was like ours
-	agent     func()    // reports as a vendor's agent does; nil: none runs
+	agent     func()    // reports as a vendor's connector does; nil: none runs
 	browser   *http.Client
 }
 
@@ -120,7 +120,7 @@ func (w *troubled) troublesOfSigning() []labTrouble {
 			inUse(w.holder("--scope signer --checks-from"), "mx-1", "c0.test", map[string]any{}, map[string]any{})
 			w.types("rotate c0.test --emergency --old revoke --reason stolen")
 		}},
-		{"Customers send through a vendor that has no agent", "no_agent", func() {
+		{"Customers send through a vendor that has no connector", "no_connector", func() {
 			w.types("pool set ses --vendor ses --region eu-central-1")
 			w.types("add vendor.test --mode cname --pool ses")
 		}},
@@ -130,7 +130,7 @@ func (w *troubled) troublesOfSigning() []labTrouble {
 				inUse(agent, "ses", "vendor.test", map[string]any{"vendor": map[string]any{"state": "ready"}}, map[string]any{"account": map[string]any{"kind": "ses", "problem": "suspended"}})
 			}
 		}},
-		{"The vendor's agent stops", "agent_silent", func() { w.agent = nil }},
+		{"The vendor's connector stops", "connector_silent", func() { w.agent = nil }},
 		{"A webhook's receiver is gone", "webhook", func() {
 			w.types("webhook add https://hooks.nowhere.test/authd")
 			w.types("add late.test --mode cname")

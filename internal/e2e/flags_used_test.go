@@ -93,7 +93,7 @@ var typedElse = map[string]string{
 	"domain import --skip-bad": "with a bad line", "domain import --compare-node": "with targets", "domain recover --unproven": "with an ID in the customer's DNS",
 	"domain recover --dry-run": "the same", "backup restore --without-keys": "with a backup", "backup restore --unsealed": "the same",
 	"check --root": "with --listen, when Prometheus asks", "tenant set --reason": "with a tenant that was suspended",
-	"pool move --account": "with a vendor's agent",
+	"pool move --account": "with a vendor's connector",
 }
 
 // Whoever types a flag means it. Beside each example of --help: each flag changes the requests or what is printed, or it is refused.

@@ -37,8 +37,8 @@ const first, second = "first.example", "second.example"
 var moments = []moment{
 	{
 		"nobody has started a connector", func(a *atSES) { a.customer(first) },
-		map[string]answer{first: {api.MailFailed, "no_agent", "no agent has reported"}},
-		"no agent", false,
+		map[string]answer{first: {api.MailFailed, "no_connector", "no connector has reported"}},
+		"no connector", false,
 	},
 	{
 		"SES signs", func(a *atSES) { a.connector("ses") },
@@ -56,7 +56,7 @@ var moments = []moment{
 			stop(a.connectors["ses-2"])
 			a.passes(10 * time.Minute)
 		},
-		map[string]answer{first: {api.MailUnknown, "agent_silent", "Nobody knows whether it still does"}},
+		map[string]answer{first: {api.MailUnknown, "connector_silent", "Nobody knows whether it still does"}},
 		"silent since", false,
 	},
 	{
@@ -277,7 +277,7 @@ func (a *atSES) healthy(m *moment) error {
 // vendorTroubles is what the list has of mail vendors.
 func vendorTroubles(list api.WrongList) (said string) {
 	for _, w := range list.Items {
-		if slices.Contains([]string{"no_agent", "agent_silent", "vendor_account"}, w.Code) {
+		if slices.Contains([]string{"no_connector", "connector_silent", "vendor_account"}, w.Code) {
 			said += w.Message + "\n"
 		}
 	}

@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// feedWaitSeconds is for how many seconds a node waits for news. If it hangs, the agent asks another after a little more.
+	// feedWaitSeconds is for how many seconds a node waits for news. If it hangs, the client asks another after a little more.
 	feedWaitSeconds = 10
 	feedTimeout     = (feedWaitSeconds + 4) * time.Second
 	// The delay after an error doubles while a part cannot be applied, for example because a reload

@@ -162,13 +162,13 @@ func TestExplainNamesTheCause(t *testing.T) {
 		"a mail vendor that cannot send": {"customer.example", func(h *house) {
 			h.SigningCustomer("customer.example", cname)
 			h.AtVendor("customer.example", "ses-eu", state.VendorFailed, "a quota of the account is used up")
-		}, "vendor_failed", api.WhoOperator, "cannot send for customer.example: a quota of the account is used up. authd agent check"},
+		}, "vendor_failed", api.WhoOperator, "cannot send for customer.example: a quota of the account is used up. authd-connector check"},
 		"a mail vendor in reserve, which refuses the domain": {"customer.example?message=true", func(h *house) {
 			h.SigningCustomer("customer.example", cname)
 			h.AtVendor("customer.example", "ses-eu", state.VendorFailed, "a quota of the account is used up")
 			h.Uses = map[uint32]usage.KeyUse{1: {Signers: []usage.SignerSeen{{Signer: h.MailServers[0].Signer, At: h.At}}}}
 		}, "not_signed", api.WhoMailAdmin, ""},
-		"a mail vendor whose agent alone has the key": {"customer.example", func(h *house) {
+		"a mail vendor whose connector alone has the key": {"customer.example", func(h *house) {
 			h.SigningCustomer("customer.example", cname)
 			h.AtVendor("customer.example", "ses-eu", state.VendorFailed, "a quota of the account is used up")
 			h.Uses = map[uint32]usage.KeyUse{1: {Signers: []usage.SignerSeen{{Signer: usage.Signer{Token: "ses", Name: "ses-eu"}, At: h.At}}}}

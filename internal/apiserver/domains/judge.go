@@ -23,7 +23,7 @@ import (
 // mailJudge is the one place that says whether a domain's mail can be sent, signed and verified now, and if not, who must do what.
 // Set-up pages, the console, "authd check" and programs get its answer, and only put it into words.
 //
-// It knows what the last DNS check found, how the keys stand, and what mail servers and vendors' agents reported. What nobody
+// It knows what the last DNS check found, how the keys stand, and what mail servers and vendors' connectors reported. What nobody
 // reported is not known, and that is an answer of its own: silence is never a yes.
 type mailJudge struct {
 	rings     *rings
@@ -86,7 +86,7 @@ func (h *mailJudge) judgeAll(ctx context.Context, m state.Machine, list []api.Do
 }
 
 // notKnown are the problems of which nobody can tell whether they keep mail from being sent.
-var notKnown = []string{"dns_silent", "dns_unchecked", "agent_silent", "mail_servers_silent", "mail_servers_unknown", "zone_unknown"}
+var notKnown = []string{"dns_silent", "dns_unchecked", "connector_silent", "mail_servers_silent", "mail_servers_unknown", "zone_unknown"}
 
 // mailOf is the answer, given what is wrong; nil: nothing.
 func mailOf(w *way, message string, wrong *api.Cause) *api.Mail {

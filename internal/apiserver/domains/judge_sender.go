@@ -76,16 +76,16 @@ func (h *mailJudge) vendors(w *way, pool *zones.Pool, list []atVendor) (string, 
 				first = cmp.Or(first, wrong)
 				continue
 			}
-			return "", request.Cause("vendor_waiting", api.WhoNobody, "Wait. The agent makes domains known to the vendor one after the other.", "The mail vendor %s does not know %s yet.", v.Name, name)
+			return "", request.Cause("vendor_waiting", api.WhoNobody, "Wait. The connector makes domains known to the vendor one after the other.", "The mail vendor %s does not know %s yet.", v.Name, name)
 		}
 	}
-	return "", cmp.Or(first, signing.NoAgent(pool.Vendor))
+	return "", cmp.Or(first, signing.NoConnector(pool.Vendor))
 }
 
 // notReady is why a vendor whose account works does not sign for a domain.
 func notReady(v atVendor, name string) *api.Cause {
 	if v.at.State == state.VendorFailed {
-		return request.Cause("vendor_failed", api.WhoOperator, "authd agent check, where the vendor's agent runs, says what is wrong. docs/vendors.md says what the vendor needs.",
+		return request.Cause("vendor_failed", api.WhoOperator, "authd-connector check, where the vendor's connector runs, says what is wrong. docs/vendors.md says what the vendor needs.",
 			"The mail vendor %s cannot send for %s: %s.", v.Name, name, cmp.Or(v.at.Reason, "it does not say why"))
 	}
 	return request.Cause("vendor_waiting", api.WhoNobody, "Wait, and send the mail when the domain is ready there. authd show "+name+" says so.",
@@ -139,7 +139,7 @@ func (h *mailJudge) servers(ctx context.Context, w *way) (string, *api.Cause) {
 		"The token of the mail server %s is not valid, so it gets no keys.", list.Items[0].Signer)
 }
 
-// signedByServer says whether a mail server got a key with which the domain signs. The agent of a mail vendor is none, and has the
+// signedByServer says whether a mail server got a key with which the domain signs. The connector of a mail vendor is none, and has the
 // vendor's name.
 func (h *rings) signedByServer(ctx context.Context, m state.Machine, d *state.Domain) bool {
 	var ids []uint32

@@ -31,7 +31,7 @@ const (
 	Customer                       // whoever has a link to a domain's set-up page, and nobody else
 	Conditional                    // If-Match and If-None-Match are honoured; no scope
 	App                            // scope app
-	VendorAgent                    // scope vendor:<vendor>
+	Connector                      // scope vendor:<vendor>
 )
 
 // Tenant is what a tenant does for itself, and the platform's application for all tenants.
@@ -63,7 +63,7 @@ func (need Access) Allows(who Identity) bool {
 	case who.Scope == accounts.ScopeMetrics:
 		return need&Metrics != 0
 	case who.Scope == accounts.ScopeVendor:
-		return need&VendorAgent != 0
+		return need&Connector != 0
 	}
 	return false
 }

@@ -68,14 +68,14 @@ func (h *House) Rotation(id string) api.FleetRotation {
 	return Read[api.FleetRotation](h, h.Must(http.StatusOK, "GET", "/v1/rotations/"+id, ""))
 }
 
-// AtVendor has a mail vendor's agent say how a domain stands there.
+// AtVendor has a mail vendor's connector say how a domain stands there.
 func (h *House) AtVendor(domain, vendor string, is state.VendorState, reason string) {
 	h.Helper()
 	h.Apply(state.NoteVendor{Name: vendor, Domains: []state.DomainAtVendor{{Domain: h.Named(domain).ID, VendorReport: state.VendorReport{State: is, Reason: reason}}}})
 }
 
-// AgentReports has a mail vendor's agent report how the whole account stands.
-func (h *House) AgentReports(vendor, problem string) {
+// ConnectorReports has a mail vendor's connector report how the whole account stands.
+func (h *House) ConnectorReports(vendor, problem string) {
 	h.Helper()
 	h.Apply(state.NoteVendor{Name: vendor, Account: &state.VendorAccount{Kind: "ses", Problem: problem}})
 }

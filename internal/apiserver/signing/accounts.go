@@ -18,11 +18,11 @@ func MayNotSend(v *state.Vendor) bool {
 	return v.Account.Problem == api.AccountSuspended || v.Account.Problem == api.AccountSandbox
 }
 
-// vendorSilence is for how many seconds nobody hears of an agent that works: it reports each minute, and nodes write that down
+// vendorSilence is for how many seconds nobody hears of a connector that works: it reports each minute, and nodes write that down
 // every two minutes.
 const vendorSilence = 300
 
-// vendorSilent says whether a vendor's agent stopped reporting, so that nobody knows how its domains stand now.
+// vendorSilent says whether a vendor's connector stopped reporting, so that nobody knows how its domains stand now.
 func vendorSilent(v *state.Vendor, now int64) bool { return now >= v.ReportedAt+vendorSilence }
 
 func listVendors(m state.Machine, now int64) []api.Vendor {
@@ -44,32 +44,32 @@ func listVendors(m state.Machine, now int64) []api.Vendor {
 }
 
 // VendorTrouble is what concerns all domains of an account, and one that stands there in a way. nil: nothing. A vendor signs on for domains
-// that are ready if it only refuses to talk to the agent.
+// that are ready if it only refuses to talk to the connector.
 func VendorTrouble(v *state.Vendor, is state.VendorState, domain string, now int64, who request.Identity) *api.Cause {
 	why := accountTrouble(v, now, who)
 	switch {
-	case why == nil || why.Code != "agent_silent" && is == state.VendorReady && !MayNotSend(v):
+	case why == nil || why.Code != "connector_silent" && is == state.VendorReady && !MayNotSend(v):
 		return nil
-	case why.Code == "agent_silent" && is == state.VendorReady:
-		why.Message = fmt.Sprintf("The mail vendor %s signed for %s when its agent last reported, at %s. Nobody knows whether it still does.", v.Name, domain, request.Moment(v.ReportedAt).Format(time.RFC3339))
-	case why.Code == "agent_silent":
+	case why.Code == "connector_silent" && is == state.VendorReady:
+		why.Message = fmt.Sprintf("The mail vendor %s signed for %s when its connector last reported, at %s. Nobody knows whether it still does.", v.Name, domain, request.Moment(v.ReportedAt).Format(time.RFC3339))
+	case why.Code == "connector_silent":
 		why.Message += " So nobody knows whether the vendor signs for " + domain + "."
 	}
 	return why
 }
 
-// accountTrouble is what is wrong with a whole account at a mail vendor: its agent is silent, or it has a problem. nil: nothing.
+// accountTrouble is what is wrong with a whole account at a mail vendor: its connector is silent, or it has a problem. nil: nothing.
 func accountTrouble(v *state.Vendor, now int64, who request.Identity) *api.Cause {
 	if vendorSilent(v, now) {
-		return request.Cause("agent_silent", api.WhoOperator, "Start the agent again: systemctl status authd-dns-agent, where it runs, says what is wrong. "+api.LeaveVendor(v.Name),
-			"The agent of the mail vendor %s has been silent since %s.", v.Name, request.Moment(v.ReportedAt).Format(time.RFC3339))
+		return request.Cause("connector_silent", api.WhoOperator, "Start the connector again: systemctl status authd-dns-connector, where it runs, says what is wrong. "+api.LeaveVendor(v.Name),
+			"The connector of the mail vendor %s has been silent since %s.", v.Name, request.Moment(v.ReportedAt).Format(time.RFC3339))
 	}
 	problem := v.Account.Problem
 	if problem == "" {
 		return nil
 	}
 	about, do := api.AccountProblem(problem)
-	if problem == api.AgentStopped {
+	if problem == api.ConnectorStopped {
 		do += " " + api.LeaveVendor(v.Name)
 	}
 	words := ""
@@ -79,10 +79,10 @@ func accountTrouble(v *state.Vendor, now int64, who request.Identity) *api.Cause
 	return request.Cause("vendor_account", api.WhoOperator, do, "The mail vendor %s %s%s.", v.Name, about, words)
 }
 
-// NoAgent is why nobody gives a mail vendor its keys.
-func NoAgent(kind string) *api.Cause {
-	return request.Cause("no_agent", api.WhoOperator, "Start the agent: docs/vendors.md, Start the agent.",
-		"Customers send through the mail vendor %s, and no agent has reported from there. So nobody gives the vendor their keys.", kind)
+// NoConnector is why nobody gives a mail vendor its keys.
+func NoConnector(kind string) *api.Cause {
+	return request.Cause("no_connector", api.WhoOperator, "Start the connector: docs/vendors.md, Start the connector.",
+		"Customers send through the mail vendor %s, and no connector has reported from there. So nobody gives the vendor their keys.", kind)
 }
 
 // countAtVendor counts the domains of an account by what mail says of each, as far as that depends on the vendor.
@@ -92,7 +92,7 @@ func countAtVendor(v *state.Vendor, now int64) map[string]int {
 		is := s.String()
 		if wrong := VendorTrouble(v, s, "", now, request.Identity{}); wrong != nil {
 			is = api.MailFailed
-			if wrong.Code == "agent_silent" {
+			if wrong.Code == "connector_silent" {
 				is = api.MailUnknown
 			}
 		}
@@ -101,16 +101,16 @@ func countAtVendor(v *state.Vendor, now int64) map[string]int {
 	return counts
 }
 
-// unattended are the kinds of mail vendors that customers send through, and from which no agent has reported. A pool without
+// unattended are the kinds of mail vendors that customers send through, and from which no connector has reported. A pool without
 // domains waits for nobody.
 func unattended(m state.Machine) (kinds []string) {
-	hasAgent := map[string]bool{"": true}
+	hasConnector := map[string]bool{"": true}
 	for v := range m.Vendors() {
-		hasAgent[v.Account.Kind] = true
+		hasConnector[v.Account.Kind] = true
 	}
 	for p := range m.Zones().Pools() {
-		if !hasAgent[p.Vendor] && p.Domains() > 0 {
-			kinds, hasAgent[p.Vendor] = append(kinds, p.Vendor), true
+		if !hasConnector[p.Vendor] && p.Domains() > 0 {
+			kinds, hasConnector[p.Vendor] = append(kinds, p.Vendor), true
 		}
 	}
 	return kinds
@@ -119,7 +119,7 @@ func unattended(m state.Machine) (kinds []string) {
 // WrongAccounts is what is wrong with whole accounts at mail vendors.
 func WrongAccounts(m state.Machine, now int64) (list []api.Wrong) {
 	for _, kind := range unattended(m) {
-		list = append(list, api.Wrong{Cause: *NoAgent(kind), Of: kind, Urgency: api.Soon})
+		list = append(list, api.Wrong{Cause: *NoConnector(kind), Of: kind, Urgency: api.Soon})
 	}
 	for v := range m.Vendors() {
 		if why := accountTrouble(v, now, request.Identity{}); why != nil {

@@ -50,7 +50,7 @@ func (h *signingFeed) Register(to *request.Routes) {
 			"and then replies with no items. Each item replaces what was said of its From: domain. 410 says that the changes after that place are not " +
 			"remembered any more: begin again without after. The reply has no private keys: read the document of a From: domain " +
 			"that an item names. If that document has other selectors, the node is behind: ask it again.",
-	}, request.Signer|request.OwnTenant|request.VendorAgent, h.followSigning)
+	}, request.Signer|request.OwnTenant|request.Connector, h.followSigning)
 }
 
 // feedPlace is where a client is in the feed.

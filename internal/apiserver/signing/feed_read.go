@@ -272,7 +272,7 @@ func (f *feed) add(n zone.Name, tenant string, item feedItem) {
 	}
 }
 
-// atVendors is what the agents of mail vendors said last of a domain.
+// atVendors is what the connectors of mail vendors said last of a domain.
 func (f *feed) atVendors(d *state.Domain) (list []api.KeysAtVendor) {
 	if !f.who.Sees("") {
 		return nil

@@ -34,7 +34,7 @@ func (h *signers) Register(to *request.Routes) {
 			api.SignerHeader + ", authd goes by what it says here, not by which keys it fetched: an old key is revoked when no server uses it any more, and " +
 			"after the pool's emergency_wait at the latest in an emergency. Any node takes the report, also without a quorum. What a mail vendor " +
 			"says of its domains is replicated, so that needs a quorum if it is new.",
-	}, request.Signer|request.OwnTenant|request.VendorAgent, h.keysInUse)
+	}, request.Signer|request.OwnTenant|request.Connector, h.keysInUse)
 	request.Add(to, huma.Operation{
 		OperationID: "list-signers", Method: http.MethodGet, Path: "/v1/signers", Tags: []string{"Signing"},
 		Summary:     "List the mail servers, and how far behind each of them is",
@@ -44,7 +44,7 @@ func (h *signers) Register(to *request.Routes) {
 		OperationID: "forget-vendor", Method: http.MethodDelete, Path: "/v1/signers/{name}", Tags: []string{"Signing"},
 		Summary: "Forget a mail vendor whose account is gone",
 		Description: "What a mail vendor last said counts until it says something else: an old key that it has is not revoked by a planned rotation. After this, " +
-			"its keys count no more. If its agent still runs, the vendor is there again with its next report. authd forgets mail servers automatically.",
+			"its keys count no more. If its connector still runs, the vendor is there again with its next report. authd forgets mail servers automatically.",
 	}, request.Admin, h.forgetVendor)
 }
 

@@ -5,7 +5,7 @@
 //   - rewrite.go makes the name as which a tenant can send until its customer has added the records.
 //   - signatures.go signs for mail servers without keys.
 //   - feed.go and feed_read.go tell which keys sign, whenever that changes.
-//   - signers.go has what mail servers use, and vendors.go what the agents of mail vendors report. accounts.go says what is wrong with the
+//   - signers.go has what mail servers use, and vendors.go what the connectors of mail vendors report. accounts.go says what is wrong with the
 //     platform's accounts at vendors.
 //   - vendor_records.go publishes the records of vendors that sign with their own keys.
 //

@@ -24,10 +24,10 @@ import (
 	"authd/zone"
 )
 
-// Some mail vendors sign with keys of their own, and say which records they want in DNS. The vendor's agent brings these records, and authd
+// Some mail vendors sign with keys of their own, and say which records they want in DNS. The vendor's connector brings these records, and authd
 // publishes them in the customer's delegated domain. Customers with CNAMEs have *._domainkey for the key, whatever its selector.
 //
-// Whoever can publish a key can sign for the customer. So the agent's token can publish only the records in ownRecords, in the pools that it is for.
+// Whoever can publish a key can sign for the customer. So the connector's token can publish only the records in ownRecords, in the pools that it is for.
 // If it changes the keys of unusually many domains, all further changes wait until staff allow them. It never removes the last key of a domain.
 
 // ownRecord is a kind of record that a mail vendor wants.
@@ -76,14 +76,14 @@ func (h *vendorRecords) Register(to *request.Routes) {
 		Description: "For a token with the scope vendor:postmark. It takes only names and types that Postmark's documentation has. Other records of the domain stay. " +
 			"For a customer with CNAMEs, it publishes one key, through *._domainkey, and no other record. " +
 			"With wait=served, the reply comes when every serving node answers with the records, even if authd had them already.",
-	}, request.VendorAgent, h.put)
+	}, request.Connector, h.put)
 	request.Add(to, huma.Operation{
 		OperationID: "drop-vendor-records", Method: http.MethodDelete, Path: "/v1/signers/{name}/records/{domain}", Tags: []string{"Signing"},
 		Summary: "Remove the records of a mail vendor from a domain",
 	}, request.Admin, h.drop)
 	request.Add(to, huma.Operation{
 		OperationID: "allow-vendor-keys", Method: http.MethodPost, Path: "/v1/signers/{name}/allow", Tags: []string{"Signing"},
-		Summary: "Let a mail vendor's agent publish any number of new keys for a day",
+		Summary: "Let a mail vendor's connector publish any number of new keys for a day",
 	}, request.Admin, h.allow)
 }
 
@@ -103,7 +103,7 @@ func (h *vendorRecords) put(ctx context.Context, in *struct {
 		return nil, p
 	}
 	if req.Who.Scope != accounts.ScopeVendor {
-		return nil, request.Forbidden("", "this is for a mail vendor's agent, whose token has a scope such as vendor:postmark. To set other records: PUT /v1/domains/{domain}/records/{name}/{type}")
+		return nil, request.Forbidden("", "this is for a mail vendor's connector, whose token has a scope such as vendor:postmark. To set other records: PUT /v1/domains/{domain}/records/{name}/{type}")
 	}
 	if err := req.Renew(h.Replica.Machine(), h.now()); err != nil {
 		return nil, err
@@ -269,7 +269,7 @@ func (r ownRecord) check(value string) error {
 }
 
 // mayChangeKey counts a domain that gets a new key, or loses one, and says whether it may. If not, staff read it at the vendor's account, and no
-// agent changes a key until they allow it.
+// connector changes a key until they allow it.
 func (h *vendorRecords) mayChangeKey(ctx context.Context, name string, d *state.Domain) error {
 	req, now := request.From(ctx), h.now()
 	if v, ok := req.Machine.Vendor(name); ok && v.KeysUntil > now.Unix() {
@@ -333,7 +333,7 @@ func (h *vendorRecords) allow(ctx context.Context, in *struct {
 	return nil, err
 }
 
-// reported finds a mail vendor whose agent has reported.
+// reported finds a mail vendor whose connector has reported.
 func reported(m state.Machine, name string) (*state.Vendor, error) {
 	if v, ok := m.Vendor(name); ok {
 		return v, nil
@@ -341,7 +341,7 @@ func reported(m state.Machine, name string) (*state.Vendor, error) {
 	return nil, request.NotFound("name", "no mail vendor %q has reported: authd signer list shows them", request.Bounded(name))
 }
 
-// drop removes what a vendor's agent published. Another account at the same vendor may still need its records.
+// drop removes what a vendor's connector published. Another account at the same vendor may still need its records.
 func (h *vendorRecords) drop(ctx context.Context, in *struct {
 	VendorPath
 	request.Reason

@@ -24,7 +24,7 @@ import (
 
 const atPostmark = "/v1/signers/postmark/"
 
-// postmarkWants is what Postmark's agent sends for a domain: a key under a selector of a day, and the host for bounces.
+// postmarkWants is what Postmark's connector sends for a domain: a key under a selector of a day, and the host for bounces.
 func postmarkWants(day int) string {
 	return fmt.Sprintf(`{"items":[{"name":"202612%02d093000pm._domainkey","type":"TXT","value":%q},{"name":"pm-bounces","type":"CNAME","value":"pm.mtasv.net."}]}`,
 		day, postmarkKey())
@@ -159,7 +159,7 @@ func TestTheKeyOfAMailVendorIsBehindTheWildcard(t *testing.T) {
 		t.Errorf("after the vendor made another key, %d are there", n)
 	}
 
-	// The key was stolen. Staff delete the domain at the vendor, and the agent adds it again, with another key.
+	// The key was stolen. Staff delete the domain at the vendor, and the connector adds it again, with another key.
 	next := keystest.Pair(61).Payload()
 	again, stolen := strings.Replace(postmarkWants(24), postmarkKey(), next, 1), h.At
 	for h.As("vendor", "PUT", path, again).Code != http.StatusNoContent {
@@ -198,7 +198,7 @@ func (h *house) removesRevoked(d api.Domain) {
 	}
 }
 
-// Resend and Brevo have no agent. Staff import the key as docs/vendors.md says. It has 1,024 bits.
+// Resend and Brevo have no connector. Staff import the key as docs/vendors.md says. It has 1,024 bits.
 func TestStaffPutTheKeyOfAMailVendorBehindTheWildcard(t *testing.T) {
 	h := newHouse(t)
 	d := servertest.Read[api.Domain](h, h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"shop@customer.example"}`))
@@ -225,7 +225,7 @@ func TestStaffPutTheKeyOfAMailVendorBehindTheWildcard(t *testing.T) {
 	}
 }
 
-// A vendor looks for a record when authd says that all nodes answer with it. The agent may ask again, and then nothing changes.
+// A vendor looks for a record when authd says that all nodes answer with it. The connector may ask again, and then nothing changes.
 func TestRecordsOfAVendorAreServedEverywhere(t *testing.T) {
 	h := newHouse(t)
 	h.Live("acme", "mail.customer.example")
@@ -365,8 +365,8 @@ func TestNobodySaysThatAuthdsKeySignsAtPostmark(t *testing.T) {
 	d := h.Live("acme", "mail.customer.example")
 	h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"postmark"}`)
 	explained := func() string { return h.Must(http.StatusOK, "GET", "/v1/explain/hello@"+d.Domain, "").Body.String() }
-	if text := explained(); !strings.Contains(text, "no_agent") {
-		t.Errorf("without an agent: %s", text)
+	if text := explained(); !strings.Contains(text, "no_connector") {
+		t.Errorf("without a connector: %s", text)
 	}
 	h.As("vendor", "POST", atPostmark+"in-use", `{"items":[{"domain":"`+d.Domain+`","selectors":[],"vendor":{"state":"ready"}}],"account":{"kind":"postmark"}}`)
 	if text := explained(); !strings.Contains(text, "with a key of its own") || strings.Contains(text, d.Keys[0].Selector+" signs") || !strings.Contains(text, "postmark signs for "+d.Domain) {

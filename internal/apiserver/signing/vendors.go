@@ -13,7 +13,7 @@ import (
 	"authd/keys"
 )
 
-// vendorStates are those that an agent may report.
+// vendorStates are those that a connector may report.
 var vendorStates = map[string]state.VendorState{api.VendorReady: state.VendorReady, api.VendorWaiting: state.VendorWaiting, api.VendorFailed: state.VendorFailed}
 
 // vendorReport is what a report of keys in use says of a mail vendor.

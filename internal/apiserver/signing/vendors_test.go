@@ -87,7 +87,7 @@ func TestLastEventOfAMoveSaysWhereMailGoesNow(t *testing.T) {
 	}
 }
 
-// An agent that lost its disk hears what it said before. A stolen key may be replaced at its own selector, so the sum says which key
+// A connector that lost its disk hears what it said before. A stolen key may be replaced at its own selector, so the sum says which key
 // the vendor has.
 func TestAgentHearsWhichKeysItsVendorHas(t *testing.T) {
 	h := newHouse(t)
@@ -145,8 +145,8 @@ func TestDomainIsNotReadyWhileReceiversRefuseItsKeys(t *testing.T) {
 	}
 }
 
-// All customers' mail may depend on an account at a vendor, and authd revokes keys by what its agent says. So whoever steals the token of
-// somebody's mail server, or of another vendor's agent, says nothing there.
+// All customers' mail may depend on an account at a vendor, and authd revokes keys by what its connector says. So whoever steals the token of
+// somebody's mail server, or of another vendor's connector, says nothing there.
 func TestLimitedTokensSpeakForTheirVendorsAlone(t *testing.T) {
 	h := newHouse(t)
 	own, other := h.Live("acme", "send.customer.example").Domain, h.Live("globex", "mail.other.example").Domain
@@ -155,14 +155,14 @@ func TestLimitedTokensSpeakForTheirVendorsAlone(t *testing.T) {
 	}
 	h.AtVendor(own, "ses-eu", state.VendorReady, "")
 	h.AtVendor(other, "ses-eu", state.VendorReady, "")
-	h.AgentReports("ses-eu", "")
+	h.ConnectorReports("ses-eu", "")
 	limited := map[string]accounts.AccessToken{
-		"a tenant's own":                  {Scope: "tenant:acme"},
-		"one tenant's mail servers":       {Scope: accounts.ScopeSigner, Tenants: []string{"acme"}},
-		"a tenant's mail servers at SES":  {Scope: accounts.ScopeSigner, Tenants: []string{"acme"}, Pools: []string{"ses"}},
-		"mail servers of a pool":          {Scope: accounts.ScopeSigner, Pools: []string{"default"}, ChecksFrom: true},
-		"another vendor's agent":          {Scope: accounts.ScopeSigner, Pools: []string{"default", "mailgun"}, ChecksFrom: true},
-		"an agent that publishes records": {Scope: accounts.ScopeVendor, Vendor: "postmark", Pools: []string{"default", "ses"}},
+		"a tenant's own":                     {Scope: "tenant:acme"},
+		"one tenant's mail servers":          {Scope: accounts.ScopeSigner, Tenants: []string{"acme"}},
+		"a tenant's mail servers at SES":     {Scope: accounts.ScopeSigner, Tenants: []string{"acme"}, Pools: []string{"ses"}},
+		"mail servers of a pool":             {Scope: accounts.ScopeSigner, Pools: []string{"default"}, ChecksFrom: true},
+		"another vendor's connector":         {Scope: accounts.ScopeSigner, Pools: []string{"default", "mailgun"}, ChecksFrom: true},
+		"a connector that publishes records": {Scope: accounts.ScopeVendor, Vendor: "postmark", Pools: []string{"default", "ses"}},
 	}
 	for who, token := range limited {
 		h.Tokens["limited"] = h.Grant(token)
@@ -191,13 +191,13 @@ func TestLimitedTokensSpeakForTheirVendorsAlone(t *testing.T) {
 	h.Tokens["limited"] = h.Grant(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"ses"}, ChecksFrom: true})
 	ready := strings.TrimSuffix(message(own, "ready", "", "x"), "}") + `,"account":{"kind":"ses"}}`
 	if a := h.As("limited", "POST", "/v1/signers/ses-us/in-use", ready); a.Code != http.StatusOK || !strings.Contains(a.Body.String(), own) {
-		t.Errorf("the agent of a pool at SES says something of another pool's domain: %d %s", a.Code, a.Body)
+		t.Errorf("the connector of a pool at SES says something of another pool's domain: %d %s", a.Code, a.Body)
 	}
 	if _, known := h.Machine().Vendor("ses-us"); !known || len(h.DomainOf("admin", own).Vendors) != 1 {
 		t.Errorf("its account is known: %v. The domain is at %+v", known, h.DomainOf("admin", own).Vendors)
 	}
 
-	// The agent of another pool at SES reports for this account only when the first one's token is revoked.
+	// The connector of another pool at SES reports for this account only when the first one's token is revoked.
 	h.Must(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"vendor":"ses"}`)
 	h.Tokens["bulk"] = h.Grant(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"bulk"}, ChecksFrom: true})
 	first, _ := h.Machine().Vendor("ses-us")
@@ -252,7 +252,7 @@ func TestRotationEndsWhenTheLastVendorHasTheNewKeys(t *testing.T) {
 	}
 }
 
-// An old key may be in DNS for months if the agent of a vendor is off. People see why.
+// An old key may be in DNS for months if the connector of a vendor is off. People see why.
 func TestOldKeySaysWhichVendorHasIt(t *testing.T) {
 	h := newHouse(t)
 	d := h.Live("acme", "send.customer.example")
@@ -270,7 +270,7 @@ func TestOldKeySaysWhichVendorHasIt(t *testing.T) {
 	}
 }
 
-// A domain moves to a pool that the agent's token is not for. What the agent says of it still counts, or it would be ready there for ever.
+// A domain moves to a pool that the connector's token is not for. What the connector says of it still counts, or it would be ready there for ever.
 func TestVendorSaysThatADomainHasLeftItsPool(t *testing.T) {
 	h := newHouse(t)
 	d := h.Live("acme", "mail.customer.example")

@@ -28,7 +28,7 @@ const AdminLife = 90 * 24 * time.Hour
 // lastYear is the last one that RFC 3339 can write.
 const lastYear = 9999
 
-// vendorScope begins the scope of a token with which a mail vendor's agent publishes the vendor's records.
+// vendorScope begins the scope of a token with which a mail vendor's connector publishes the vendor's records.
 const vendorScope = "vendor:"
 
 // secretPrefix begins every token, so that scanners for leaked secrets know it.
@@ -38,7 +38,7 @@ const secretPrefix = "authd_"
 type API struct {
 	*request.Writer
 	Now func() time.Time
-	// Vendors are the mail vendors whose agents have a scope of their own, such as vendor:postmark, in order.
+	// Vendors are the mail vendors whose connectors have a scope of their own, such as vendor:postmark, in order.
 	Vendors []string
 	// AdminMade is called for each new admin token.
 	AdminMade func()
@@ -57,7 +57,7 @@ func (h *API) Register(to *request.Routes) {
 	})
 	request.Add(to, huma.Operation{
 		OperationID: "show-own-token", Method: http.MethodGet, Path: "/v1/tokens/self", Tags: tags, Summary: "Show the token of this request, without its secret",
-	}, request.Reader|request.Tenant|request.Signer|request.Backup|request.Edge|request.Metrics|request.VendorAgent, func(ctx context.Context, _ *struct{}) (*struct{ Body api.Token }, error) {
+	}, request.Reader|request.Tenant|request.Signer|request.Backup|request.Edge|request.Metrics|request.Connector, func(ctx context.Context, _ *struct{}) (*struct{ Body api.Token }, error) {
 		who := request.From(ctx).Who
 		if who.Token == nil { // the local socket
 			return &struct{ Body api.Token }{api.Token{ID: who.ID, Scope: string(who.Scope), Subnets: []string{}}}, nil
@@ -145,7 +145,7 @@ func (h *API) readToken(m state.Machine, in api.NewToken) (accounts.AccessToken,
 	if kind, of := strings.CutPrefix(in.Scope, vendorScope); of {
 		out.Scope, out.Vendor = accounts.ScopeVendor, kind
 		if !slices.Contains(h.Vendors, kind) {
-			return out, request.Invalid("scope", "%q: want vendor:%s. Other vendors get authd's keys, so their agents need the scope signer", request.Bounded(in.Scope), strings.Join(h.Vendors, " or vendor:"))
+			return out, request.Invalid("scope", "%q: want vendor:%s. Other vendors get authd's keys, so their connectors need the scope signer", request.Bounded(in.Scope), strings.Join(h.Vendors, " or vendor:"))
 		}
 		if len(in.Pools) == 0 {
 			return out, request.Invalid("pools", "name the pools whose domains the vendor sends for")

@@ -1,6 +1,6 @@
 // Package vendortest has stand-ins for mail vendors. Only tests may import it.
 //
-// They were written from the vendors' published documentation alone, by somebody who had not seen the agent that
+// They were written from the vendors' published documentation alone, by somebody who had not seen the connector that
 // calls them. No real account was tried. Each stand-in refuses what the documentation does not allow. Where the
 // documentation says nothing, the stand-in does what is harder for the caller, and a comment says "not documented".
 package vendortest
