@@ -42,7 +42,7 @@ const (
 
 // ErrUnsigned means that a secondary answers queries without TSIG and does not acknowledge NOTIFY.
 // The public servers of a DNS company may behave this way and still copy the zones periodically.
-var ErrUnsigned = errors.New("it does not sign its replies, so it is told of no changes. If a DNS company runs it, ask for the address that takes NOTIFY (--notify). Otherwise it lacks the key: authd server show NAME --for all prints it")
+var ErrUnsigned = errors.New("it does not sign its replies, so it is told of no changes. If a DNS company runs it, ask which address takes NOTIFY, and run: authd server set NAME ADDRESS --notify OTHER-ADDRESS. Otherwise it lacks the key: authd server show NAME --for all prints it")
 
 // SecondaryState is what the leader knows of a secondary's copy of a platform zone, or of the catalog and the zones in
 // it together. If the secondary lacks a few of these, each has a state of its own. Times are seconds since 1970.
