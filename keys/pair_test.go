@@ -99,6 +99,9 @@ func TestPEMRoundTrip(t *testing.T) {
 }
 
 func TestImportedKeyOf4096BitsSigns(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	p := pairOfBits(t, 4096)
 	if err := p.Check(); err != nil {
 		t.Error(err)

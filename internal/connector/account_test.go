@@ -31,6 +31,9 @@ func (p *platform) wantAccount(connector string, want ...string) {
 
 // A problem of the account is none of its domains: the vendor signs on for those that it has, and no customer can do anything.
 func TestProblemOfTheAccountIsToldOnce(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	const next = "next.example"
 	for problem, c := range map[string]struct {
 		begins, ends func(f *sesFake)
@@ -163,6 +166,9 @@ func TestSESStartsAgainWhenRecordsAreBack(t *testing.T) {
 
 // Before SES gives up, it sends mail unsigned while a record is away, and its list says nothing of that.
 func TestAuthdHearsThatSESMissesARecord(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
 		p.bounce = ""

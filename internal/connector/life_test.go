@@ -41,6 +41,9 @@ func TestDomainInTwoRegions(t *testing.T) {
 
 // While a tenant is suspended, SES loses sight of the key's record, and gives up after five days.
 func TestTenantComesBackAfterASuspension(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	for name, days := range map[string]int{"an hour": 0, "three days": 3, "three weeks": 21} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

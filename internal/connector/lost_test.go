@@ -24,6 +24,9 @@ func (p *platform) wantNoKeyGiven(what string) {
 // A connector that knows nothing works for an account where everything is right: its disk was lost, or it is a second one. SES would stop
 // signing if it got its keys again.
 func TestConnectorWithAnEmptyDiskFindsItsDomainsReady(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	for _, silent := range []bool{false, true} { // SES may not say the selector
 		for name, next := range map[string]string{"lost disk": "one", "second connector": "two"} {
 			t.Run(fmt.Sprint(name, ", silent ", silent), func(t *testing.T) {

@@ -134,6 +134,9 @@ func TestTwoActiveKeysAtMailgunMakeRoomForTheNext(t *testing.T) {
 }
 
 func TestNextKeyWithoutRecordAtMailgun(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	for _, stolen := range []bool{false, true} {
 		t.Run(fmt.Sprint("stolen ", stolen), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

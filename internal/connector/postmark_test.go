@@ -194,6 +194,9 @@ func (p *atPostmark) sends(domain string) {
 }
 
 func TestPostmarkGetsItsRecordsAndSigns(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		p := startPostmark(t)
 		dir := stateDir(t, "postmark")
@@ -328,6 +331,9 @@ func TestDomainsThatAreAtPostmarkAlready(t *testing.T) {
 // Whatever is wrong with Postmark, authd hears one problem of the account and none of its customers, domains that are ready stay ready, and all goes
 // on by itself afterwards.
 func TestPostmarkInTrouble(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	for name, trouble := range map[string]struct {
 		vendortest.Trouble
 		problems []string

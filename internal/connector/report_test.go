@@ -97,6 +97,9 @@ func TestAuthdHearsWhichDomainsCannotSend(t *testing.T) {
 
 // authd revokes stolen keys after ten minutes, and SES has the last new key much later.
 func TestNoDomainWithAStolenKeyIsReady(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		const domains = 300
 		p := newPlatform(t)

@@ -38,6 +38,9 @@ func (p *platform) notReady(domains int) (n int) {
 
 // SES signs on with the old keys while nobody can call it.
 func TestFewDomainsWaitWhileSESDoesNotAnswer(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		const domains = 100
 		p := readyAtSES(t, domains)
@@ -64,6 +67,9 @@ func TestFewDomainsWaitWhileSESDoesNotAnswer(t *testing.T) {
 
 // SES signs on with the old key if it refuses the next one.
 func TestDomainStaysReadyIfSESRefusesItsNextKey(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		const domains = 60
 		p := readyAtSES(t, domains)

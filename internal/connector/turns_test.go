@@ -9,6 +9,9 @@ import (
 
 // Somebody has hundreds of names below one registered domain, and always wants something for all of them. Others don't wait for that.
 func TestNobodyTakesTheVendorsTimeFromOthers(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	const names, patience = 150, 15 * time.Minute
 	below := func(i int) string { return fmt.Sprintf("n%03d.greedy.example", i) }
 	for what, one := range map[string]func(p *platform, round, i int){

@@ -60,6 +60,9 @@ func TestKeyInUseAtSESIsToldUntilTheNextOneIsFound(t *testing.T) {
 }
 
 func TestOldKeyGoesBackToSESUnlessItWasStolen(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	for _, stolen := range []bool{false, true} {
 		t.Run(fmt.Sprint("stolen ", stolen), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -87,6 +90,9 @@ func TestOldKeyGoesBackToSESUnlessItWasStolen(t *testing.T) {
 }
 
 func TestStolenKeysAreReplacedBeforeAllElse(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	for _, next := range []string{"k2", "k1#2"} {
 		t.Run(next, func(t *testing.T) { stolenKeyIsReplacedFirst(t, next) })
 	}
@@ -195,6 +201,9 @@ func (c httpClient) Do(r *http.Request) (*http.Response, error) { return c.to.Ro
 
 // Two connectors have the same account. Neither knows of the other.
 func TestTwoConnectorsDoNotFight(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)
 		defer p.connector("one", stateDir(t, "ses"))()
