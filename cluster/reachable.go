@@ -56,7 +56,7 @@ type reachedBy struct {
 func (ms *Members) reached(ctx context.Context) (r reachedBy) {
 	ctx, cancel := context.WithTimeout(ctx, 2*askTime)
 	defer cancel()
-	var mu sync.Mutex
+	var mu sync.Mutex // guards r.by, r.led and places
 	var wg sync.WaitGroup
 	places := make(map[string]int)
 	for _, m := range ms.all() {
@@ -65,7 +65,9 @@ func (ms *Members) reached(ctx context.Context) (r reachedBy) {
 		}
 		r.voters++
 		if m.ID == ms.self {
+			mu.Lock()
 			r.by++
+			mu.Unlock()
 			continue
 		}
 		wg.Go(func() {
