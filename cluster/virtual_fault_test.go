@@ -137,7 +137,7 @@ func TestSlowNetworkKeepsItsLeader(t *testing.T) {
 	inVirtualTime(t, tuning, func(t *testing.T, v *virtual) {
 		// As far as nodes can be apart: a heartbeat comes 400 ms after the last at most,
 		// it and its answer take 300 ms, and a leader gives up after a second without.
-		v.wires.latency = 150 * time.Millisecond
+		v.wires.setLatency(150 * time.Millisecond)
 		v.settle()
 		leader, elections := v.waitLeader(), v.total().elections
 		for i := range 120 {

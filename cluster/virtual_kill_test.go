@@ -42,7 +42,7 @@ func TestKilledLeadersAreReplacedWithinSeconds(t *testing.T) {
 // nobody's write was acknowledged.
 func (v *virtual) killLeader(round int, r *rand.Rand) time.Duration {
 	below := func(d time.Duration) time.Duration { return time.Duration(r.Int64N(int64(d))) }
-	v.wires.latency = 100*time.Microsecond + below(3*time.Millisecond)
+	v.wires.setLatency(100*time.Microsecond + below(3*time.Millisecond))
 	time.Sleep(time.Second + below(3*time.Second))
 	leader := v.waitLeader()
 	must(v.t, v.write(leader, fmt.Sprintf("before-%d", round), time.Minute))

@@ -19,10 +19,9 @@ import (
 // between two hosts can be cut. What is sent meanwhile waits, as the kernel would
 // send it again; a connection that is cut for deadAfter is lost on both ends.
 type wires struct {
-	latency time.Duration // one way
-
-	// mu guards what follows, and all connections.
+	// mu guards the fields below, and all connections.
 	mu        sync.Mutex
+	latency   time.Duration            // one way
 	listeners map[string]*wireListener // by address
 	cuts      map[direction]time.Time  // since when
 	ends      map[*wireEnd]bool

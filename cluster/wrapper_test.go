@@ -168,11 +168,16 @@ func leaderWhoseDiskHangs(t *testing.T, fault func(*Node) *diskFault) {
 	}
 	c.anotherLeads(old)
 	thaw()
-	if err := <-stuck; err != nil && !errors.Is(err, ErrUnknown) {
-		t.Errorf("the write that hung: %v", err)
-	}
+	err = <-stuck
 	index := write(t, c.leader(), "after")
 	c.waitAll(index)
+	switch applied := has(old, "stuck"); {
+	case errors.Is(err, ErrUnknown):
+	case err == nil && applied:
+	case errors.Is(err, ErrNotCommitted) && !applied: // it was queued behind the entry that hung
+	default:
+		t.Errorf("stalled Propose = %v, applied = %t; want ErrUnknown or the true outcome", err, applied)
+	}
 	wantSame(t, old, c.leader())
 }
 
