@@ -202,6 +202,13 @@ func (n *fakeNode) Propose(ctx context.Context, _ cluster.Actor, commands ...sta
 	return results, m.Index(), nil
 }
 
+// entryCount returns the number of commands proposed so far.
+func (n *fakeNode) entryCount() int {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.entries
+}
+
 // platform is a leader whose DNS checks run in a bubble of virtual time, with others that help it.
 type platform struct {
 	*fakeNode

@@ -139,8 +139,8 @@ func TestImportAtOneDNSHostIsVerifiedWithinMinutes(t *testing.T) {
 				if took > aim || slowest > 5*time.Second { // as long as a question waits (internal/dnsprobe, maxPatience)
 					t.Errorf("%d of %d domains are verified after %s; a person waited for %s", p.Machine().StateCount(state.Verified), domains, took, slowest)
 				}
-				t.Logf("verified after %s; a person waited for %s at most; %v questions; %+v", took, slowest, host.asked, p.leader.DNSCheckCounts())
 				p.fall()
+				t.Logf("verified after %s; a person waited for %s at most; %v questions; %+v", took, slowest, host.asked, p.leader.DNSCheckCounts())
 			})
 		})
 	}

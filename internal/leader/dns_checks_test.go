@@ -54,7 +54,7 @@ func TestAMonthOfChecksFindsEveryRemovalAndNothingElse(t *testing.T) {
 		}
 		ids := p.add("acme", domains, true)
 		p.active = ids[:active]
-		entries := p.entries
+		entries := p.entryCount()
 		p.lead()
 		random := rand.New(rand.NewPCG(7, 7))
 		removed, found := map[state.ID]time.Time{}, map[state.ID]time.Duration{}
@@ -100,7 +100,7 @@ func TestAMonthOfChecksFindsEveryRemovalAndNothingElse(t *testing.T) {
 		}
 		t.Logf("%d removals found: %d of active domains after %s, at most %s; %d of others after %s, at most %s; %+v; %d log entries",
 			len(found), len(hourly), hourly[len(hourly)/2], hourly[len(hourly)-1], len(daily), daily[len(daily)/2], daily[len(daily)-1],
-			p.leader.DNSCheckCounts(), p.entries-entries)
+			p.leader.DNSCheckCounts(), p.entryCount()-entries)
 	})
 }
 
@@ -114,8 +114,8 @@ func TestNewDomainIsVerifiedSoonAfterItsRecordsAppear(t *testing.T) {
 			t.Errorf("the leader tells %+v", s)
 		}
 		// Of each pause a twentieth more: 44 checks in three hours, and one entry that says that nothing is there.
-		if c := p.leader.DNSCheckCounts(); c.Same < 38 || c.Same > 50 || p.entries != 1 {
-			t.Errorf("%+v, %d log entries", c, p.entries)
+		if c := p.leader.DNSCheckCounts(); c.Same < 38 || c.Same > 50 || p.entryCount() != 1 {
+			t.Errorf("%+v, %d log entries", c, p.entryCount())
 		}
 		// Another node has checked since, because somebody pressed the button on the set-up page.
 		p.point(id)
@@ -553,9 +553,11 @@ func TestWalkGoesOnWithAnotherLeader(t *testing.T) {
 		}
 		time.Sleep(10 * time.Minute)
 		seen := map[string]int{}
-		for _, a := range p.dns.checks {
-			seen[string(a.zone)]++
-		}
+		p.dns.set(func() {
+			for _, a := range p.dns.checks {
+				seen[string(a.zone)]++
+			}
+		})
 		twice := 0
 		for _, n := range seen {
 			if n > 1 {

@@ -64,7 +64,7 @@ func TestQuietDayOnTheWire(t *testing.T) {
 	var memory, after runtime.MemStats
 	runtime.GC()
 	runtime.ReadMemStats(&memory)
-	entries, began, before := p.entries, time.Now(), processorTime(t)
+	entries, began, before := p.entryCount(), time.Now(), processorTime(t)
 	checked := checkAll(l, p.Machine())
 	used, took := processorTime(t)-before, time.Since(began)
 	runtime.GC()
@@ -72,8 +72,8 @@ func TestQuietDayOnTheWire(t *testing.T) {
 	n := l.counted()
 	again := n.Unknown // on a busy machine, name servers answer too late for some checks, and authd checks again
 	n.Unknown = 0
-	if checked != domains+int(again) || n != (DNSCheckCounts{Same: uint64(domains)}) || p.entries != entries || len(l.known) != 0 {
-		t.Errorf("%d checks of %d domains found %+v, and wrote %d log entries; %d domains are remembered", checked, domains, n, p.entries-entries, len(l.known))
+	if checked != domains+int(again) || n != (DNSCheckCounts{Same: uint64(domains)}) || p.entryCount() != entries || len(l.known) != 0 {
+		t.Errorf("%d checks of %d domains found %+v, and wrote %d log entries; %d domains are remembered", checked, domains, n, p.entryCount()-entries, len(l.known))
 	}
 	if long {
 		each := used / time.Duration(checked)

@@ -54,13 +54,13 @@ func TestSigningMovesOutOfAPlatformZoneThatIsDown(t *testing.T) {
 		}
 		first, second := parseName(t, "p-dns.test."), parseName(t, "p-dns.example.")
 		time.Sleep(5 * time.Minute)
-		before := p.entries
+		before := p.entryCount()
 		f.set(first, true)
 		time.Sleep(3 * time.Minute)
 		if found(0) || !found(1) || found(2) {
 			t.Errorf("the first zone is down, and the keys are found: %t %t %t", found(0), found(1), found(2))
 		}
-		if n := p.entries - before; n != 1 || !p.Machine().Rescheduling() {
+		if n := p.entryCount() - before; n != 1 || !p.Machine().Rescheduling() {
 			t.Errorf("%d log entries for 50 domains", n)
 		}
 		for p.Machine().Rescheduling() {

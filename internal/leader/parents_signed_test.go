@@ -249,8 +249,8 @@ func TestMachineRemembersADSRecordForTwoDays(t *testing.T) {
 				t.Errorf("%s after it went, it is remembered until %s, want %s", time.Since(gone), until, c.until)
 			}
 		}
-		if n.entries != 2 {
-			t.Errorf("%d log entries", n.entries)
+		if n.entryCount() != 2 {
+			t.Errorf("%d log entries", n.entryCount())
 		}
 	})
 }
