@@ -27,8 +27,8 @@ var layers = []packageSet{
 	{"cmd/..."},
 	{"internal/cli"},
 	{"internal/dev"},
-	{"internal/node", "internal/agent/...", "internal/connector/..."},
-	{"internal/apiserver/...", "internal/console", "internal/setuppage", "internal/pages"},
+	{"internal/node", "internal/agent", "internal/connector"},
+	{"internal/apiserver/...", "internal/console", "internal/setuppage"},
 	{"internal/leader"},
 	{"internal/..."}, // libraries
 	{"cluster/..."},
@@ -58,15 +58,20 @@ var forbiddenImports = []struct {
 		"code that all handlers share must not depend on any of them",
 	},
 	{
-		packageSet{"internal/agent/...", "internal/connector/...", "internal/console", "internal/setuppage", "internal/pages"},
+		packageSet{
+			"internal/agent", "internal/connector", "internal/keyclient",
+			"internal/console", "internal/setuppage", "internal/webui",
+		},
 		clusterInternals, "clients use the HTTP API",
 	},
+	{packageSet{"internal/setuppage"}, packageSet{"internal/console"}, "they are separate products"},
+	{packageSet{"internal/console"}, packageSet{"internal/setuppage"}, "they are separate products"},
 }
 
 // testSupport contains the packages that only tests may import. They belong to no layer.
 var testSupport = packageSet{
 	"cluster/state/rule/ruletest", "internal/connector/vendortest", "internal/apiserver/servertest",
-	"keys/keystest", "zone/zonetest",
+	"internal/webui/webuitest", "keys/keystest", "zone/zonetest",
 }
 
 // tools contains the programs and test suites that are not part of the product.
