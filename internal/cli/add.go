@@ -8,10 +8,8 @@ import (
 	"authd/internal/mailvendor"
 )
 
-// addCmd is `authd add`.
-type addCmd struct {
-	clientFlags
-
+// domainAddCmd is `authd domain add`.
+type domainAddCmd struct {
 	Domain string            `arg:"" help:"What the customer typed: a domain, or an address of theirs."`
 	Tenant string            `default:"default" placeholder:"ID" help:"The account at your platform that the domain belongs to: the ID that your application has for it. A new one is added (default: ${default})."`
 	Mode   string            `placeholder:"MODE" enum:"delegated,cname," default:"" help:"cname: the customer adds five CNAMEs. delegated: the customer adds NS records for a name such as send.customer.example (default: as the pool says, usually cname)."`
@@ -25,20 +23,20 @@ type addCmd struct {
 	Override bool     `help:"Allow a whole registered domain in delegated mode (admin)."`
 }
 
-func (addCmd) Help() string {
+func (domainAddCmd) Help() string {
 	return `Prints a link for the customer: the page says which records to add, and checks them. Below are the same records. They never change.
 The same command again prints the same domain, with a new link.
 
 Examples:
 
-    authd add customer.example
-    authd add news.customer.example --tenant 7731
-    authd add customer.example --tenant 7731 --mode delegated
-    authd add customer.example --tenant 7731 --selector s1,s2
+    authd domain add customer.example
+    authd domain add news.customer.example --tenant 7731
+    authd domain add customer.example --tenant 7731 --mode delegated
+    authd domain add customer.example --tenant 7731 --selector s1,s2
 `
 }
 
-func (c *addCmd) Run(s *session) error {
+func (c *domainAddCmd) Run(s *session) error {
 	body := api.NewDomain{Tenant: c.Tenant, From: c.Domain, Mode: c.Mode, Pool: c.Pool, Labels: c.Label, DMARC: c.DMARC, Override: c.Override}
 	if c.Override { // exactly this domain
 		body.From, body.Domain, body.Mode = "", c.Domain, "delegated"

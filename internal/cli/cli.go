@@ -32,7 +32,7 @@ type commands struct {
 
 	Domain   domainCmd   `cmd:"" group:"customers" help:"Domains from which customers send mail."`
 	Tenant   tenantCmd   `cmd:"" group:"customers" help:"Tenants: the accounts at your platform. Each has its own domains."`
-	Key      keyCmd      `cmd:"" group:"customers" help:"DKIM keys of one domain."`
+	Key      keyCmd      `cmd:"" group:"customers" help:"DKIM keys."`
 	Rotation rotationCmd `cmd:"" group:"customers" help:"Rotations of the keys of many domains."`
 	Record   recordCmd   `cmd:"" group:"customers" help:"DNS records that you add to platform zones and to delegated domains."`
 	Pool     poolCmd     `cmd:"" group:"customers" help:"Pools: what many domains share, such as SPF, mail hosts, link hosts and key rotation."`

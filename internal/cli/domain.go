@@ -17,6 +17,9 @@ import (
 type domainCmd struct {
 	clientFlags
 
+	Add     domainAddCmd     `cmd:"" help:"Add a customer's domain, and print the link to send them."`
+	List    domainListCmd    `cmd:"" help:"List domains, and what is wrong with them."`
+	Show    domainShowCmd    `cmd:"" help:"Show a domain: its records, its keys, its mail."`
 	Set     domainSetCmd     `cmd:"" help:"Change a domain's tenant, pool, labels, DMARC policy or mode, or how far above its name it signs."`
 	Import  domainImportCmd  `cmd:"" help:"Claim many domains from a CSV file."`
 	Remove  domainRemoveCmd  `cmd:"" help:"Remove a domain. For 16 days it can be restored."`
@@ -26,8 +29,11 @@ type domainCmd struct {
 }
 
 func (domainCmd) Help() string {
-	return `"authd list" and "authd show" show domains. These commands change them.
+	return `"authd add", "authd list" and "authd show" are shortcuts for the first three commands.
 
+    authd domain add customer.example --tenant acme
+    authd domain list
+    authd domain show customer.example
     authd domain set send.customer.example --pool bulk
     authd domain import customers.csv
     authd domain remove send.customer.example

@@ -15,6 +15,7 @@ import (
 type keyCmd struct {
 	clientFlags
 
+	List   keyListCmd   `cmd:"" help:"List the keys of one domain, or of all domains."`
 	Import keyImportCmd `cmd:"" help:"Import a private key that you have, or publish a public key that signs elsewhere."`
 	Revoke keyRevokeCmd `cmd:"" help:"Make a key invalid at once: its signatures fail from now on."`
 	Show   keyShowCmd   `cmd:"" help:"Show who uses a key, and whether it is safe to revoke it."`
@@ -22,8 +23,9 @@ type keyCmd struct {
 }
 
 func (keyCmd) Help() string {
-	return `authd makes, rotates and ends keys by itself. "authd show" lists the keys of a domain, and "authd rotate" gives it the next one.
+	return `authd makes, rotates and ends keys by itself. "authd rotate" switches a domain to its next key now.
 
+    authd key list send.customer.example
     authd key show send.customer.example 2611-ab3de7
     authd key revoke send.customer.example 2611-ab3de7 --reason "private key was in a public bucket"
 `
@@ -42,10 +44,20 @@ func printNeedsRecord(w io.Writer, d *api.Domain) {
 }
 
 func printKeys(w io.Writer, keys []api.Key) {
-	row(w, "SELECTOR", "ALGORITHM", "STAGE", "CREATED", "READY", "NEXT", "DUE", "WAITING FOR")
+	row(w, keyHeader()...)
 	for _, k := range keys {
-		row(w, k.Selector, k.Algorithm, k.Stage, when(&k.CreatedAt), when(k.ReadyAt), k.Next, when(k.DueAt), waitingFor(&k))
+		row(w, keyCells(&k)...)
 	}
+}
+
+// keyHeader returns the column names for [keyCells].
+func keyHeader() []any {
+	return []any{"SELECTOR", "ALGORITHM", "STAGE", "CREATED", "READY", "NEXT", "DUE", "WAITING FOR"}
+}
+
+// keyCells returns the table row for k.
+func keyCells(k *api.Key) []any {
+	return []any{k.Selector, k.Algorithm, k.Stage, when(&k.CreatedAt), when(k.ReadyAt), k.Next, when(k.DueAt), waitingFor(k)}
 }
 
 // maxNamed is how many of those that are waited for a table has room for.

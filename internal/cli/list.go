@@ -7,10 +7,8 @@ import (
 	"authd/api"
 )
 
-// listCmd is `authd list`.
-type listCmd struct {
-	clientFlags
-
+// domainListCmd is `authd domain list`.
+type domainListCmd struct {
 	Wrong     bool   `help:"Only domains that need attention, worst first."`
 	Tenant    string `placeholder:"ID" help:"Only domains of this tenant."`
 	Pool      string `placeholder:"ID" help:"Only domains in this pool."`
@@ -20,7 +18,7 @@ type listCmd struct {
 	Mistaken  bool   `help:"Only domains whose customer has to fix a mistake, such as a record with a wrong name."`
 }
 
-func (listCmd) Help() string {
+func (domainListCmd) Help() string {
 	return `The states of a domain:
 
     pending     the customer has not added the records yet
@@ -31,13 +29,13 @@ func (listCmd) Help() string {
 
 Examples:
 
-    authd list
-    authd list --wrong
-    authd list --tenant acme --state pending -o json
+    authd domain list
+    authd domain list --wrong
+    authd domain list --tenant acme --state pending -o json
 `
 }
 
-func (c *listCmd) Run(s *session) error {
+func (c *domainListCmd) Run(s *session) error {
 	items, err := collect(s.api.Domains(s.Ctx, api.DomainFilter{
 		Tenant: c.Tenant, Pool: c.Pool, State: c.State, Mistaken: c.Mistaken, Pasted: c.Pasted, MailFails: c.MailFails, Troubled: c.Wrong, DNSChecks: true,
 	}))

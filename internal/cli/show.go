@@ -11,10 +11,8 @@ import (
 	"authd/internal/cmdenv"
 )
 
-// showCmd is `authd show`.
-type showCmd struct {
-	clientFlags
-
+// domainShowCmd is `authd domain show`.
+type domainShowCmd struct {
 	Name string `arg:"" name:"domain" help:"Domain or its ID."`
 
 	Records  string `placeholder:"FORM" enum:"text,zone,cloudflare,route53," default:"" help:"Only the records that the customer adds. text: steps for a person. zone: lines of a zone file. cloudflare, route53: Terraform."`
@@ -26,24 +24,16 @@ type showCmd struct {
 	Return   string `with:"one-click" placeholder:"URL" help:"With --one-click: where the customer comes back to, on a site of yours or of the tenant (authd tenant set --frame)."`
 }
 
-func (showCmd) Help() string {
+func (domainShowCmd) Help() string {
 	return `Prints the records that the customer must add, the domain's keys with what happens to each next, and whether its mail works.
 All commands also accept the name that the customer typed: customer.example finds send.customer.example. If several
 tenants have it, give the domain's ID instead.
 
-    authd show send.customer.example
-    authd show send.customer.example --link --expires 7d
-    authd show send.customer.example --records zone >> customer.example.zone
+    authd domain show send.customer.example
+    authd domain show send.customer.example --link --expires 7d
+    authd domain show send.customer.example --records zone >> customer.example.zone
 
-The stages of a key:
-
-    standby     in DNS, and does not sign yet
-    active      signs
-    retired     no longer signs, and is in DNS for mail that is still on its way
-    revoked     invalid: signatures of this key fail
-
-READY is when all cached "no such record" answers for the key have expired. A domain's first key signs before that.
-
+` + keyStagesHelp + `
 With --link, anyone who has the link sees the page, without logging in. "authd domain set NAME --end-links" ends all links.
 
 With --paste, one key is enough to begin. authd cannot change it in the customer's DNS, so the customer adds the next one before each
@@ -51,7 +41,7 @@ rotation. This command says which record.
 `
 }
 
-func (c *showCmd) Run(s *session) error {
+func (c *domainShowCmd) Run(s *session) error {
 	name := c.Name
 	switch {
 	case c.Link:
@@ -69,7 +59,7 @@ func (c *showCmd) Run(s *session) error {
 }
 
 // records prints what the customer adds, ready to send or to save.
-func (c *showCmd) records(s *session, name string) error {
+func (c *domainShowCmd) records(s *session, name string) error {
 	form := c.Records
 	if form == "" {
 		form = "text"
@@ -86,7 +76,7 @@ func (c *showCmd) records(s *session, name string) error {
 }
 
 // link makes a link to the domain's set-up page.
-func (c *showCmd) link(s *session, name string) error {
+func (c *domainShowCmd) link(s *session, name string) error {
 	body := api.NewLink{Language: c.Language}
 	if c.Expires != "" {
 		life, err := linkLife(c.Expires)
@@ -110,7 +100,7 @@ func (c *showCmd) link(s *session, name string) error {
 }
 
 // oneClick prints the link with which the customer's DNS provider adds the records.
-func (c *showCmd) oneClick(s *session, name string) error {
+func (c *domainShowCmd) oneClick(s *session, name string) error {
 	o, err := s.api.OneClick(s.Ctx, name, c.Return)
 	if err != nil {
 		return err

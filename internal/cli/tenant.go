@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"fmt"
 	"io"
 	"strconv"
 	"strings"
@@ -13,18 +14,53 @@ import (
 type tenantCmd struct {
 	clientFlags
 
-	Set  tenantSetCmd  `cmd:"" help:"Add a tenant, suspend it, or change its name, its limits and what its customers see."`
+	Add  tenantAddCmd  `cmd:"" help:"Add a tenant."`
 	List tenantListCmd `cmd:"" help:"List tenants."`
 	Show tenantShowCmd `cmd:"" help:"Show a tenant."`
+	Set  tenantSetCmd  `cmd:"" help:"Suspend a tenant, or change its name, its limits and what its customers see."`
 }
 
 func (tenantCmd) Help() string {
 	return `Each domain belongs to a tenant. A tenant can have an access token of its own, which reaches only its domains.
 
-    authd tenant set acme --name "Acme Incorporated"
+    authd tenant add acme --name "Acme Incorporated"
     authd tenant list
     authd token create --scope tenant:acme
 `
+}
+
+// tenantAddCmd is `authd tenant add`.
+type tenantAddCmd struct {
+	ID   string `arg:"" help:"Short ID: a to z, 0 to 9 and hyphens. It never changes."`
+	Name string `placeholder:"TEXT" help:"The name that the tenant's customers read. Without one, they see only that the request is from a customer of yours."`
+}
+
+func (tenantAddCmd) Help() string {
+	return `A tenant is an account at your platform, and owns domains. The command fails if the ID is taken. To change a tenant or
+its limits, use "authd tenant set".
+
+Examples:
+
+    authd tenant add wonka --name "Wonka Industries"
+    authd domain add wonka.example --tenant wonka
+`
+}
+
+func (c *tenantAddCmd) Run(s *session) error {
+	// The API accepts a repeated request without changing anything, so it cannot tell the user that
+	// the ID is taken.
+	_, err := s.api.Tenant(s.Ctx, c.ID)
+	if err == nil {
+		return hinted{fmt.Errorf("tenant %s already exists", c.ID), "choose another ID, or change the tenant with: authd tenant set " + c.ID}
+	}
+	if !api.HasCode(err, api.CodeNotFound) {
+		return err
+	}
+	t, err := s.api.AddTenant(s.Ctx, api.NewTenant{ID: c.ID, Name: c.Name})
+	if err != nil {
+		return err
+	}
+	return s.print(t, "tenant %s added", t.ID)
 }
 
 type tenantListCmd struct{}

@@ -1,0 +1,73 @@
+package cli
+
+import (
+	"io"
+	"slices"
+
+	"authd/api"
+)
+
+// keyStagesHelp explains the table of keys.
+const keyStagesHelp = `The stages of a key:
+
+    standby     in DNS, and does not sign yet
+    active      signs
+    retired     no longer signs, and is in DNS for mail that is still on its way
+    revoked     invalid: signatures of this key fail
+
+READY is when all cached "no such record" answers for the key have expired. A domain's first key signs before that.
+`
+
+// keyListCmd is `authd key list`.
+type keyListCmd struct {
+	Domain string `arg:"" optional:"" help:"Domain or its ID (default: all domains)."`
+}
+
+func (keyListCmd) Help() string {
+	return keyStagesHelp + `
+Examples:
+
+    authd key list
+    authd key list send.customer.example
+`
+}
+
+// A listedKey is a key and the domain that it belongs to.
+type listedKey struct {
+	Domain   string `json:"domain"`
+	DomainID string `json:"domain_id"`
+	Tenant   string `json:"tenant"`
+	api.Key
+}
+
+func (c *keyListCmd) Run(s *session) error {
+	domains, err := c.domains(s)
+	if err != nil {
+		return err
+	}
+	slices.SortStableFunc(domains, api.Domain.CompareNames)
+	keys := []listedKey{}
+	for _, d := range domains {
+		for _, k := range d.Keys {
+			keys = append(keys, listedKey{Domain: d.Domain, DomainID: d.ID, Tenant: d.Tenant, Key: k})
+		}
+	}
+	return s.show(keys, func(w io.Writer) {
+		row(w, append([]any{"DOMAIN", "TENANT"}, keyHeader()...)...)
+		for _, k := range keys {
+			row(w, append([]any{k.Domain, k.Tenant}, keyCells(&k.Key)...)...)
+		}
+	})
+}
+
+// domains returns the domain that the user named, or else all domains that the token can see.
+func (c *keyListCmd) domains(s *session) ([]api.Domain, error) {
+	if c.Domain == "" {
+		return collect(s.api.Domains(s.Ctx, api.DomainFilter{}))
+	}
+	d, err := s.api.Domain(s.Ctx, c.Domain)
+	if err != nil {
+		return nil, err
+	}
+	return []api.Domain{d}, nil
+}
