@@ -9,6 +9,7 @@ import (
 
 	"authd/cluster/state/rule"
 	"authd/keys"
+	"authd/zone"
 )
 
 // stepKey takes one step of a domain's ring. It checks again that the step is due. So a step happens
@@ -172,10 +173,24 @@ func (d *Domain) notRotated(ring keys.Ring, a keys.Algorithm, to RotationTo, err
 			d.Name.Host(), strings.Join(Owners(missing), " or "), d.Name.Host())
 	case early && to == ToNext && d.State == Pending:
 		return rule.TooEarly("domain", 0, "%s signs no mail yet: its customer has to add the DNS records first, and authd show %s prints them", d.Name.Host(), d.Name.Host())
+	case early && to == ToNext && d.slotsFull(ring, a):
+		return rule.TooEarly("key", 0, "all %d selectors of %s hold a key that mail may still need, so there is no next key until a retired one is revoked: authd key list %s says when",
+			d.Slots(), d.Name.Host(), d.Name.Host())
 	case to == ToPrevious && !early:
 		return rule.Conflict("domain", "%s: %s", rule.QuoteName(d.Name), d.withSelectors(err.Error()))
 	}
 	return keyRefusal(d, "key", err)
+}
+
+// slotsFull reports whether every slot of algorithm a holds an active or a retired key.
+func (d *Domain) slotsFull(ring keys.Ring, a keys.Algorithm) bool {
+	used := 0
+	for _, k := range ring.Keys {
+		if k.Algorithm == a && (k.Stage == keys.Active || k.Stage == keys.Retired) {
+			used++
+		}
+	}
+	return d.Mode == zone.CNAME && used == d.Slots()
 }
 
 // inEmergency replaces one key as soon as receivers can see the next one, for one domain or in a rotation of many.
@@ -320,6 +335,7 @@ func (w keyRules) turn(old *Domain, was, ring keys.Ring) Result {
 // keepRing stores a domain whose keys are others now.
 func (w keyRules) keepRing(old *Domain, was, ring keys.Ring) Result {
 	d, result := *old, Result{ID: old.ID}
+	ring = w.skipKeyCacheWait(ring)
 	if !sameStages(was, ring) {
 		touched(&d)
 	}

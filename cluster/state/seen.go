@@ -354,6 +354,7 @@ func (w domainRules) keepChecked(old, d *Domain) *rule.Refusal {
 		d.Seen = []SeenRecord{d.Seen[0]}
 		d.Seen[0].ClearAt = 0
 	}
+	d.Seen = w.skipRecordCacheWait(d.Seen)
 	was, is := old.Ring(), d.Ring()
 	if old.ProvenAt == 0 && d.ProvenAt != 0 {
 		if d.Mode == zone.Delegated {
@@ -363,6 +364,7 @@ func (w domainRules) keepChecked(old, d *Domain) *rule.Refusal {
 	}
 	if d.State == Verified {
 		is = w.renewShared(is.Begin(w.time, w.policy(d)))
+		is = w.skipKeyCacheWait(is)
 	}
 	if !sameStages(was, is) || d.Mode == zone.Delegated && d.ProvenAt != old.ProvenAt {
 		touched(d)

@@ -42,6 +42,9 @@ The lines above it say how to change a key, steal one, kill the leader, delete a
 The customers' domains end in .example. authd dev plays their DNS provider, at http://127.0.0.1:8310. With --api-port, it is at that
 port plus 9. A domain that you add yourself works as soon as its records are there.
 
+The receiver has no DNS cache, so a new key may sign as soon as all nodes serve it. In production, and with --examples or
+--empty, it first waits for caches to expire, which can take over an hour.
+
 With --examples, customers have every mistake: "authd list" shows them. Only the records of the tenant initech are looked for
 then. Those of all other tenants count as found.
 

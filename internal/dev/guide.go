@@ -35,6 +35,8 @@ In a browser
   Be a new customer     http://%s/customer
   Open the console      %s
 
+This demo has no DNS caches, so new keys sign at once. In production, they first wait for caches to expire.
+
 `
 
 // guide prints what to try.
@@ -81,7 +83,7 @@ func (d *devCluster) changeKey(c *api.Client) {
 	if d.mail.changed.Load() {
 		return
 	}
-	// An error: authd dev was started again within minutes, and the next key is not ready.
+	// On an error, the visitor has removed the domain or stopped the nodes.
 	if _, err := c.RotateKey(d.Ctx, devWatched.domain, api.Rotation{}); err == nil {
 		d.screen.print("%s: authd dev has changed this customer's key by itself. Change another one:  %s", devWatched.from(), rotate(devCustomers[0].domain))
 	}

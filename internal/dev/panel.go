@@ -41,6 +41,11 @@ func (d *devCluster) openPanel(client *api.Client) (*panel, error) {
 		"/delete": func(r *http.Request) (string, error) { return "deleted", p.delete(recordIn(r)) },
 		"/all": func(r *http.Request) (string, error) {
 			n, err := p.addAll(r.Context(), p.client, zoneIn(r))
+			if err == nil {
+				// Have the domain verified before the visitor's next command. If this fails, as for
+				// an ambiguous name, the leader finds the records within seconds.
+				_, _ = p.client.VerifyDomain(r.Context(), zoneIn(r))
+			}
 			return "added " + i18n.Count(n, "record"), err
 		},
 	} {

@@ -51,8 +51,7 @@ var (
 	}
 	// devRobbed is a customer whose key the visitor steals.
 	devRobbed = devCustomer{"hooli", "Hooli", "send.hooli.example", "delegated"}
-	// devWatched is a customer whose key authd dev changes by itself. Visitors are told to change those of others, because a key that
-	// has just changed can't change again for some minutes.
+	// devWatched is a customer whose key authd dev changes by itself.
 	devWatched = devCustomer{"umbrella", "Umbrella", "send.umbrella.example", "delegated"}
 )
 
@@ -129,28 +128,30 @@ func (d *devCluster) seedCustomers(ctx context.Context, c *api.Client) error {
 		if x.tenant == demoTenant {
 			continue
 		}
-		if x.mode == "delegated" {
-			if err := awaitNextKey(ctx, c, x.domain); err != nil {
-				return err
-			}
-		}
 		if _, err := d.played.addAll(ctx, c, x.from()); err != nil {
 			return err
 		}
 		if _, err := c.VerifyDomain(ctx, x.domain); err != nil {
 			return err
 		}
+		if err := awaitNextKey(ctx, c, x.domain); err != nil {
+			return err
+		}
 	}
 	return nil
 }
 
-// awaitNextKey waits until all nodes answer a new domain's second key. If they do before the customer's records are there, it can sign
-// at any time.
+// awaitNextKey waits until a domain can be rotated: one key signs, and all nodes serve the next.
 func awaitNextKey(ctx context.Context, c *api.Client, domain string) error {
 	for {
 		d, err := c.Domain(ctx, domain)
-		if err != nil || slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == "standby" && k.Next != "confirm" }) {
+		if err != nil {
 			return err
+		}
+		hasActive := slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == "active" })
+		hasNext := slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == "standby" && k.Next != "confirm" })
+		if hasActive && hasNext {
+			return nil
 		}
 		select {
 		case <-ctx.Done():

@@ -95,6 +95,7 @@ func TestConfigRefusals(t *testing.T) {
 		"pages in the open":     {[]string{"[link]\n", "[pages]\nlisten = [\"127.0.0.1:80\", \"[::]:80\"]\n[link]\n"}, "pages.listen[1]: [::]:80 is not loopback, and plain HTTP is for loopback only: set pages.cert_file"},
 		"half a pair for pages": {[]string{"[link]\n", "[pages]\nkey_file = \"key.pem\"\n[link]\n"}, "pages.cert_file and pages.key_file: give both"},
 		"proxy without length":  {[]string{"[link]\n", "[pages]\nproxies = [\"192.0.2.1\"]\n[link]\n"}, "pages.proxies: "},
+		"the demo in public":    {[]string{`"127.0.0.1:5301"`, `"192.0.2.1:53"`, "[bootstrap]\n", "[bootstrap]\nverification_off = true\ndemo_dns = \"127.0.0.1:5310\"\ndemo_tenant = \"*\"\n"}, "bootstrap.verification_off: not with 192.0.2.1:53"},
 		"a customer to play":    {[]string{"[bootstrap]\n", "[bootstrap]\ndemo_dns = \"127.0.0.1:5310\"\n"}, "bootstrap.demo_dns: 127.0.0.1:5310 is not for this node"},
 		"a customer elsewhere":  {[]string{"[bootstrap]\n", "[bootstrap]\nverification_off = true\ndemo_dns = \"192.0.2.1:53\"\n"}, "bootstrap.demo_dns: 192.0.2.1:53 is not for this node"},
 		"link without a host":   {[]string{`listen    = "127.0.0.1:7301"`, `listen = ":7301"`}, `link.listen: ":7301" is not host:port`},

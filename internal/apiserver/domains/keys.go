@@ -94,6 +94,9 @@ func (h *rings) turn(ctx context.Context, domain string, w request.Wait, reason 
 		return nil, RemovedMeanwhile(d.ID)
 	}
 	reply := &rotatedReply{ETag: request.ETag(now.Tag()), Body: viewRotated(m, now)}
+	if m.Settings().SkipsCacheWait() {
+		request.From(ctx).Warn("this demo does not wait for DNS caches. In production, a new key signs only after they have expired, which can take over an hour")
+	}
 	if c.To == state.ToNextInEmergency {
 		if !done {
 			h.dnsChecks.leader.CheckDNSSoon(ctx, d.ID) // the emergency went by the last DNS check
@@ -201,10 +204,23 @@ func (h *rings) confirmed(ctx context.Context, d *state.Domain) *state.Domain {
 		if now, ok := m.Domain(d.ID); ok {
 			d = now
 		}
-		if !awaitsConfirmation(d) || h.replica.WaitApplied(ctx, m.Index()+1) != nil {
+		waiting := awaitsConfirmation(d) || h.awaitsDemoKey(m, d)
+		if !waiting || h.replica.WaitApplied(ctx, m.Index()+1) != nil {
 			return d
 		}
 	}
+}
+
+// awaitsDemoKey reports whether the leader of the demo is about to publish or activate a key of d.
+// In production there is no point in waiting for that, because the wait for caches follows.
+func (h *rings) awaitsDemoKey(m state.Machine, d *state.Domain) bool {
+	if !m.Settings().SkipsCacheWait() {
+		return false
+	}
+	now := h.now().Unix()
+	return slices.ContainsFunc(d.Ring().Plan(m.Policy(d)), func(p keys.Planned) bool {
+		return p.Due <= now && (p.Kind == keys.StepPublish || p.Kind == keys.StepActivate)
+	})
 }
 
 // awaitsConfirmation says whether a standby is published but not yet confirmed. One that receivers cannot

@@ -1,0 +1,51 @@
+package state
+
+import (
+	"slices"
+
+	"authd/keys"
+)
+
+// SkipsCacheWait reports whether a key may sign as soon as all nodes serve it, without waiting for
+// resolvers' caches to expire. That is safe only in the default mode of authd dev, which plays every
+// customer's DNS and the only receiver, and has no cache.
+//
+// A production cluster cannot get there: a node accepts VerificationOff only if it listens on
+// loopback alone, the API cannot change DemoTenant, and a restore does not bring the mode along.
+func (s Settings) SkipsCacheWait() bool {
+	return s.VerificationOff && s.DemoTenant == EveryTenant
+}
+
+// skipKeyCacheWait returns ring unchanged, except in the demo, where confirmed standby keys do not
+// wait for caches to drop authd's previous answer.
+func (t *tables) skipKeyCacheWait(ring keys.Ring) keys.Ring {
+	if !t.settings().SkipsCacheWait() {
+		return ring
+	}
+	return ring.Unasked()
+}
+
+// skipRecordCacheWait returns seen unchanged, except in the demo, where keys do not wait for caches
+// to drop the previous answer of the customer's DNS.
+func (t *tables) skipRecordCacheWait(seen []SeenRecord) []SeenRecord {
+	if !t.settings().SkipsCacheWait() {
+		return seen
+	}
+	seen = slices.Clone(seen)
+	for i := range seen {
+		seen[i].ClearAt = 0
+	}
+	return seen
+}
+
+// dropRestoredDemo keeps a backup of the demo from turning was, the cluster that restores it, into
+// a demo.
+func (w *writer) dropRestoredDemo(was Settings) {
+	s := w.settings()
+	if !s.SkipsCacheWait() {
+		return
+	}
+	s.VerificationOff = was.VerificationOff
+	s.DemoTenant = was.DemoTenant
+	w.keepSettings(s)
+}

@@ -1,0 +1,83 @@
+package state
+
+import (
+	"testing"
+
+	"authd/cluster/state/rule"
+	"authd/keys"
+	"authd/zone"
+)
+
+var (
+	productionSettings = Settings{ClusterID: "test", Brand: "acme"}
+	demoSettings       = Settings{ClusterID: "test", Brand: "acme", VerificationOff: true, DemoTenant: EveryTenant}
+)
+
+// withNewCustomer returns a cluster with one CNAME domain, tok(1), whose records were found just now.
+func withNewCustomer(t *testing.T, s Settings) *world {
+	w := newWorld(t)
+	w.must(SetSettings{Settings: s})
+	w.must(domainOf(tok(1), "customer.test", zone.CNAME, "acme"))
+	w.prove(tok(1))
+	w.runDue()
+	return w
+}
+
+func TestDemoSkipsCacheWait(t *testing.T) {
+	w := withNewCustomer(t, demoSettings)
+	rotate := RotateKeys{Domain: tok(1), To: ToNext}
+	for _, want := range []string{"k2", "k3"} {
+		w.must(rotate)
+		ring := w.domain(tok(1)).Ring()
+		if got, _ := ring.Active(keys.RSA2048); got.Selector != want {
+			t.Fatalf("active key = %q, want %q", got.Selector, want)
+		}
+		if !ring.Verifiable(w.at) {
+			t.Errorf("Verifiable(now) = false with %s active, want true", want)
+		}
+		w.runDue()
+	}
+	// Old keys stay published as long as in production.
+	w.refuse(rotate, rule.KindTooEarly, "key", "all 3 selectors", "authd key list customer.test")
+}
+
+func TestDemoWaitsForAllNodes(t *testing.T) {
+	w := withNewCustomer(t, demoSettings)
+	rotate := RotateKeys{Domain: tok(1), To: ToNext}
+	w.must(rotate)
+	w.must(w.stepOf(w.m.Due(1, w.at)[0])) // publishes the next key
+	w.refuse(rotate, rule.KindTooEarly, "key", "not every serving node has confirmed")
+}
+
+func TestCacheWaitIsEnforcedOutsideDemo(t *testing.T) {
+	// The empty record's TTL of five minutes, plus an hour for resolvers that exceed short TTLs.
+	const wait = 65 * 60
+	for name, s := range map[string]Settings{
+		"production":          productionSettings,
+		"demo_tenant alone":   {ClusterID: "test", Brand: "acme", DemoTenant: EveryTenant},
+		"dev --examples mode": {ClusterID: "test", Brand: "acme", VerificationOff: true, DemoTenant: "acme"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := withNewCustomer(t, s)
+			rotate := RotateKeys{Domain: tok(1), To: ToNext}
+			for range 2 {
+				w.at += wait - 1
+				w.refuse(rotate, rule.KindTooEarly, "key")
+				w.at += 1 + keys.ClockMargin
+				w.must(rotate)
+				w.runDue()
+			}
+		})
+	}
+}
+
+func TestRestoreDoesNotTurnProductionIntoDemo(t *testing.T) {
+	backup := withNewCustomer(t, demoSettings).m
+	for _, want := range []Settings{productionSettings, demoSettings} {
+		running := withNewCustomer(t, want).m
+		got := succeed(t, backup, running, running).Settings()
+		if got != want {
+			t.Errorf("settings after restoring a backup of the demo = %+v, want %+v", got, want)
+		}
+	}
+}
