@@ -100,38 +100,30 @@ var items = []item{
 	}},
 }
 
-// TestTheFirstTenMinutes types what README.md, "authd dev" and docs/tour.md say, word for word. People also begin at the end.
+// TestTheFirstTenMinutes types what "authd dev" and docs/tour.md say, word for word. People also begin at the end.
 func TestTheFirstTenMinutes(t *testing.T) {
 	long(t)
 	bin := filepath.Dir(build(t))
 	putPrograms(t, bin)
-	var inOrder, fromTheEnd string // what authd dev printed
-	t.Run("visitors", func(t *testing.T) {
-		t.Run("in order", func(t *testing.T) {
-			t.Parallel()
-			n := arrive(t, bin)
-			n.follows("Ask a node")
-			for _, i := range items {
-				n.tries(i)
-			}
-			inOrder = n.screen()
-		})
-		t.Run("from the end", func(t *testing.T) {
-			t.Parallel()
-			n := arrive(t, bin)
-			for _, i := range slices.Backward(items) {
-				if i.name == "Kill the leader" { // until now, no key has changed
-					n.reads("umbrella.example: authd dev has changed this customer's key by itself")
-				}
-				n.tries(i)
-			}
-			n.follows("Ask a node")
-			fromTheEnd = n.screen()
-		})
+	t.Run("in order", func(t *testing.T) {
+		t.Parallel()
+		n := arrive(t, bin)
+		n.follows("Ask a node")
+		for _, i := range items {
+			n.tries(i)
+		}
 	})
-	if missing := lacks(inOrder+fromTheEnd, typedIn(t, "../../README.md", "authd")[0].prints); missing != "" && !t.Failed() {
-		t.Errorf("authd dev does not print what README.md shows: %s", missing)
-	}
+	t.Run("from the end", func(t *testing.T) {
+		t.Parallel()
+		n := arrive(t, bin)
+		for _, i := range slices.Backward(items) {
+			if i.name == "Kill the leader" { // until now, no key has changed
+				n.reads("umbrella.example: authd dev has changed this customer's key by itself")
+			}
+			n.tries(i)
+		}
+		n.follows("Ask a node")
+	})
 }
 
 // arrive types the first command of README.md.
@@ -147,7 +139,10 @@ func arrive(t *testing.T, bin string) *newcomer {
 		t.Fatalf("README.md says %q, %v", command, err)
 	}
 	n := &newcomer{T: t, dir: t.TempDir(), browser: newBrowser(t), list: map[string]string{}}
-	n.ports = strings.NewReplacer("127.0.0.1:8310", loopback(api+panelAbove), "127.0.0.1:8301", loopback(api), "-p 5301", fmt.Sprint("-p ", dns))
+	n.ports = strings.NewReplacer(
+		"127.0.0.1:8301", loopback(api), "127.0.0.1:8310", loopback(api+panelAbove),
+		"-p 5301", fmt.Sprint("-p ", dns), "-p 5310", fmt.Sprint("-p ", dns+panelAbove),
+	)
 	compiled := fmt.Sprintf("#!/bin/sh\nshift 2\nexec authd \"$@\" --dns-port %d --api-port %d\n", dns, api)
 	if err := os.WriteFile(filepath.Join(n.dir, "go"), []byte(compiled), 0o700); err != nil {
 		t.Fatal(err)

@@ -93,6 +93,10 @@ func curl(args []string) (code int, err error) {
 			method = value
 		case "-d":
 			body = append(body, value)
+		case "--json":
+			body = append(body, value)
+			header.Set("Content-Type", "application/json")
+			header.Set("Accept", "application/json")
 		case "--data-urlencode":
 			name, text, _ := strings.Cut(value, "=")
 			body = append(body, name+"="+url.QueryEscape(text))
@@ -103,6 +107,12 @@ func curl(args []string) (code int, err error) {
 				for in := bufio.NewScanner(os.Stdin); in.Scan(); {
 					lines = append(lines, in.Text())
 				}
+			} else if file, ok := strings.CutPrefix(value, "@"); ok {
+				text, err := os.ReadFile(file)
+				if err != nil {
+					return 26, err
+				}
+				lines = strings.Split(strings.TrimSpace(string(text)), "\n")
 			}
 			for _, line := range lines {
 				name, text, _ := strings.Cut(line, ":")

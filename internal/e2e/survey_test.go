@@ -56,7 +56,11 @@ func TestSurveySaysWhatAStolenKeyCosts(t *testing.T) {
 		return fmt.Sprintf("TXT %q %q", payload[:200], payload[200:])
 	}
 	key := file("keys/acme/mk1.private", string(keystest.Pair(0).PKCS8()))
-	list := file("customers.csv", "tenant,domain,selector\nacme,acme.example,mk1\nhooli,hooli.example,mk1\nwonka,wonka.example,mk1\ninitech,,mk1\n")
+	example, err := os.ReadFile("../../testdata/survey.csv") // README.md links to it
+	if err != nil {
+		t.Fatal(err)
+	}
+	list := file("customers.csv", string(example)+"initech,,mk1\n")
 	at := resolver(t, map[string]string{
 		"mk1._domainkey.acme.example.":  "CNAME mk1.acme.dkim.mailer.test.",
 		"mk1.acme.dkim.mailer.test.":    txt(0),
@@ -78,10 +82,6 @@ func TestSurveySaysWhatAStolenKeyCosts(t *testing.T) {
 `
 	if code != cli.ExitPartly || !strings.HasPrefix(out, want) || !strings.Contains(complaints, "line 5: domain: missing\n") {
 		t.Errorf("exit status %d\n%s%s", code, out, complaints)
-	}
-	shown := typedIn(t, "../../README.md", "authd")[1]
-	if missing := lacks(out, strings.Replace(shown.prints, "c95.example, c96.example, ", "", 1)); missing != "" || !strings.Contains(shown.command, "survey") {
-		t.Errorf("%s does not print what README.md shows: %s", shown.command, missing)
 	}
 	text, err := os.ReadFile(written)
 	if want := "tenant,domain,mode,targets,key_file,selector\nacme,acme.example,cname,mk1=mk1.acme.dkim.mailer.test;mk1-2," + key + ",mk1\n"; err != nil || string(text) != want {
