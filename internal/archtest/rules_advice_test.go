@@ -290,6 +290,11 @@ func TestFlagsThatMessagesNameAreThoseOfTheCommand(t *testing.T) {
 	for _, leaf := range k.Model.Leaves(false) {
 		name, _, _ := strings.Cut(leaf.Target.Type().Name(), "[") // of a generic type
 		run := runs[name]
+		for field := range leaf.Target.Type().Fields() {
+			if run == nil && field.Anonymous { // a shortcut embeds its command
+				run = runs[field.Type.Name()]
+			}
+		}
 		if run == nil {
 			t.Errorf("%s: no method Run found", leaf.FullPath())
 			continue

@@ -386,7 +386,7 @@ func TestScriptsHaveDomainsOfTheirOwn(t *testing.T) {
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no scripts: %v", err)
 	}
-	adds := regexp.MustCompile(`(?:authd (?:domain )?add|add-domain\.sh) (?:send\.)?([a-z0-9.-]+)`)
+	adds := regexp.MustCompile(`(?:authd (?:domain )?add|add-domain\.sh) (?:send\.)?([a-z0-9][a-z0-9.-]*)`)
 	first := map[string]string{}
 	for _, file := range files {
 		text, err := os.ReadFile(file)
