@@ -60,17 +60,25 @@ var items = []item{
 	}},
 	{"Delete a record", func(n *newcomer, at string) {
 		page, _ := n.opens(at)
-		const name = "mailer1-iegg._domainkey"
-		value := regexp.MustCompile(`name="name" value="` + name + `"><input type="hidden" name="value" value="([^"]+)"`).FindStringSubmatch(page)
-		if value == nil {
-			n.Fatalf("there is no %s to delete on %s", name, page)
+		deleteCNAME := func(name string) {
+			value := regexp.MustCompile(`name="name" value="` + regexp.QuoteMeta(name) + `"><input type="hidden" name="value" value="([^"]+)"`).FindStringSubmatch(page)
+			if value == nil {
+				n.Fatalf("there is no %s to delete on %s", name, page)
+			}
+			n.presses("/delete", at, url.Values{"domain": {"globex.example"}, "type": {"CNAME"}, "name": {name}, "value": {value[1]}})
 		}
-		record := url.Values{"domain": {"globex.example"}, "type": {"CNAME"}, "name": {name}, "value": {value[1]}}
-		n.presses("/delete", at, record)
-		n.reads("globex.example: receivers cannot verify the mail")
+		mailFails := func() bool {
+			news := regexp.MustCompile(`globex\.example: .*`).FindAllString(n.screen(), -1)
+			return len(news) > 0 && strings.Contains(news[len(news)-1], "receivers cannot verify the mail")
+		}
+		deleteCNAME("mailer1-iegg._domainkey")
+		n.reads("globex.example: mail is signed with a new key, …, and verified")
+		deleteCNAME("*._domainkey")
+		deleteCNAME("mailer2-iegg._domainkey")
+		n.awaits("mail fails", mailFails)
 		n.follows("Delete a record")
-		n.presses("/all", at, record)
-		n.reads("globex.example: mail is verified again")
+		n.presses("/all", at, url.Values{"domain": {"globex.example"}})
+		n.awaits("mail is verified again", func() bool { return !mailFails() })
 	}},
 	{"Be a new customer", func(n *newcomer, at string) {
 		page, setup := n.opens(at)
@@ -117,7 +125,7 @@ func TestTheFirstTenMinutes(t *testing.T) {
 		t.Parallel()
 		n := arrive(t, bin)
 		for _, i := range slices.Backward(items) {
-			if i.name == "Kill the leader" { // until now, no key has changed
+			if i.name == "Delete a record" { // until now, no key has changed
 				n.reads("umbrella.example: authd dev has changed this customer's key by itself")
 			}
 			n.tries(i)
