@@ -62,6 +62,7 @@ var quickScripts = []string{
 	"../../testdata/scripts/cname-customer.txtar",
 	"../../testdata/scripts/config-is-strict.txtar",
 	"../../testdata/scripts/delegated-customer.txtar",
+	"../../testdata/scripts/first-steps.txtar",
 	"../../testdata/scripts/import-many.txtar",
 	"../../testdata/scripts/key-emergency.txtar",
 }
