@@ -7,7 +7,7 @@
 // does not look names up for others, transfer zones, or write to disk.
 //
 // A query takes no lock, allocates no memory, and does not ask what time it is. The library
-// miekg/dns reads zone files and rare record types. It is not used for queries.
+// miekg/dns parses record data and builds outgoing queries. It is not used to answer queries.
 //
 // # Decisions
 //

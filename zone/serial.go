@@ -32,14 +32,11 @@ func serialText(serial uint32) [][]byte {
 	return [][]byte{append([]byte{byte(len(text))}, text...)}
 }
 
-// ParseSerial reads the data of the TXT record that has a zone's serial.
-func ParseSerial(data []byte) (uint32, error) {
-	if len(data) < 2 || int(data[0]) != len(data)-1 {
-		return 0, fmt.Errorf("%q is no serial", bounded(string(data)))
-	}
-	serial, err := strconv.ParseUint(string(data[1:]), 10, 32)
+// ParseSerial parses the text of the TXT record that holds a zone's serial.
+func ParseSerial(text string) (uint32, error) {
+	serial, err := strconv.ParseUint(text, 10, 32)
 	if err != nil {
-		return 0, fmt.Errorf("%q is no serial", bounded(string(data[1:])))
+		return 0, fmt.Errorf("%q is no serial", bounded(text))
 	}
 	return uint32(serial), nil
 }

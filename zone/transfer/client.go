@@ -2,14 +2,15 @@ package transfer
 
 import (
 	"context"
-	"crypto/rand"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"net/netip"
+	"slices"
+	"strings"
 	"time"
+
+	"github.com/miekg/dns"
 
 	"authd/zone"
 )
@@ -23,7 +24,10 @@ const exchangeTime = 5 * time.Second
 // primaries are the addresses from which the server copies the zone. The message comes from one of them if this
 // machine has one: PowerDNS refuses others, whatever their signature.
 func Notify(ctx context.Context, server netip.AddrPort, k Key, soa zone.RRset, primaries []netip.Addr) error {
-	_, err := exchange(ctx, "udp", server, primaries, k, opcodeNotify, question{soa.Owner, zone.TypeSOA}, soa.Data)
+	m := new(dns.Msg).SetNotify(soa.Owner.String())
+	m.Answer = []dns.RR{newRR(soa, soa.Data[0])}
+	m.Compress = true
+	_, err := exchange(ctx, "udp", server, primaries, k, m)
 	if err != nil {
 		return fmt.Errorf("notifying %s of a change in %s: %w", server, soa.Owner.Host(), err)
 	}
@@ -37,14 +41,15 @@ func AskSerial(ctx context.Context, server netip.AddrPort, k Key, apex zone.Name
 	if apex == zone.Catalog {
 		network = "tcp"
 	}
-	m, err := exchange(ctx, network, server, nil, k, 0, question{apex, zone.TypeSOA}, nil)
-	if err == nil && m.serial == nil {
-		err = fmt.Errorf("it has no such zone")
-	}
+	m, err := exchange(ctx, network, server, nil, k, newQuery(apex, dns.TypeSOA))
 	if err != nil {
 		return 0, fmt.Errorf("asking %s for the serial of %s: %w", server, apex.Host(), err)
 	}
-	return *m.serial, nil
+	serial, ok := firstSerial(slices.Concat(m.Answer, m.Ns))
+	if !ok {
+		return 0, fmt.Errorf("asking %s for the serial of %s: it has no such zone", server, apex.Host())
+	}
+	return serial, nil
 }
 
 // AskOurSerial asks a server which of authd's serials its copy of a platform zone is made from. If the server signs the
@@ -54,9 +59,9 @@ func AskOurSerial(ctx context.Context, server netip.AddrPort, k Key, apex zone.N
 	if err != nil {
 		return 0, err
 	}
-	m, err := exchange(ctx, "udp", server, nil, k, 0, question{name, zone.TypeTXT}, nil)
+	m, err := exchange(ctx, "udp", server, nil, k, newQuery(name, dns.TypeTXT))
 	if err == nil {
-		serial, err = zone.ParseSerial(m.text)
+		serial, err = zone.ParseSerial(firstText(m.Answer))
 	}
 	if err != nil {
 		return 0, fmt.Errorf("asking %s for %s TXT, which says how old its copy of %s is: %w", server, name.Host(), apex.Host(), err)
@@ -78,13 +83,26 @@ func Silent(err error) (why string, silent bool) {
 	return "", false
 }
 
-type question struct {
-	name zone.Name
-	kind zone.Type
+// newQuery returns a query that does not ask for recursion.
+func newQuery(name zone.Name, qtype uint16) *dns.Msg {
+	m := new(dns.Msg).SetQuestion(name.String(), qtype)
+	m.RecursionDesired = false
+	return m
 }
 
-// exchange sends one signed message, and verifies the reply.
-func exchange(ctx context.Context, network string, server netip.AddrPort, from []netip.Addr, k Key, opcode byte, q question, soa [][]byte) (*message, error) {
+// firstText returns the text of the first TXT record in a section, or "" if there is none.
+func firstText(section []dns.RR) string {
+	for _, rr := range section {
+		if txt, ok := rr.(*dns.TXT); ok {
+			return strings.Join(txt.Txt, "")
+		}
+	}
+	return ""
+}
+
+// exchange sends one signed message and verifies the reply. It does not use [dns.Client], which
+// accepts unsigned replies and gives up at the first stray datagram that it cannot parse.
+func exchange(ctx context.Context, network string, server netip.AddrPort, from []netip.Addr, k Key, query *dns.Msg) (*dns.Msg, error) {
 	ctx, cancel := context.WithTimeout(ctx, exchangeTime)
 	defer cancel()
 	conn, err := dial(ctx, network, server, from)
@@ -93,56 +111,39 @@ func exchange(ctx context.Context, network string, server netip.AddrPort, from [
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })()
-	var id [2]byte
-	rand.Read(id[:]) // never fails
-	flags := opcode << 3
-	if opcode == opcodeNotify {
-		flags |= flagAuthoritative
-	}
-	out := []byte{id[0], id[1], flags, 0, 0, 1, 0, byte(len(soa)), 0, 0, 0, 0}
-	out = append(out, q.name...)
-	out = append(out, 0, byte(q.kind), 0, classIN)
-	for _, data := range soa {
-		out = append(out, 0xc0, headerSize, 0, byte(zone.TypeSOA), 0, classIN, 0, 0, 0, 0)
-		out = binary.BigEndian.AppendUint16(out, uint16(len(data)))
-		out = append(out, data...)
-	}
 	s := signer{key: k}
-	signed, head := s.sign(out, 0), 0
-	if network == "tcp" {
-		head = 2 // the length in front of a message (RFC 1035 section 4.2.2)
-		signed = append(binary.BigEndian.AppendUint16(nil, uint16(len(signed))), signed...)
-	}
-	if _, err := conn.Write(signed); err != nil {
+	wire, err := s.sign(query)
+	if err != nil {
 		return nil, err
 	}
-	s.later = false // the reply is signed in full
-	buffer := make([]byte, zone.MaxTCP)
+	framed := dns.Conn{Conn: conn, UDPSize: zone.MaxUDP}
+	if _, err := framed.Write(wire); err != nil {
+		return nil, err
+	}
 	for {
-		n, err := readMessage(conn, buffer, head)
-		if err != nil {
+		wire, err := framed.ReadMsgHeader(nil)
+		if err != nil && !errors.Is(err, dns.ErrShortRead) {
 			if ctx.Err() != nil {
 				err = fmt.Errorf("no reply: %w", ctx.Err())
 			}
 			return nil, err
 		}
-		m, err := parse(buffer[:n])
-		if err != nil || m.id() != binary.BigEndian.Uint16(id[:]) || m.name != q.name {
+		m := new(dns.Msg)
+		if m.Unpack(wire) != nil || !isReplyTo(m, query) {
 			continue // not the reply: anybody can send to us
 		}
-		return m, s.judge(m)
+		return m, s.checkReply(wire, m)
 	}
 }
 
-// readMessage reads one message, in front of which is its length if head is not 0.
-func readMessage(conn net.Conn, buffer []byte, head int) (int, error) {
-	if head == 0 {
-		return conn.Read(buffer)
+// isReplyTo reports whether m has the ID and the name of query.
+func isReplyTo(m, query *dns.Msg) bool {
+	if m.Id != query.Id || len(m.Question) != 1 {
+		return false
 	}
-	if _, err := io.ReadFull(conn, buffer[:head]); err != nil {
-		return 0, err
-	}
-	return io.ReadFull(conn, buffer[:binary.BigEndian.Uint16(buffer)])
+	got, _ := zone.ParseName(m.Question[0].Name)
+	want, _ := zone.ParseName(query.Question[0].Name)
+	return got == want
 }
 
 // dial opens a socket at the first of the addresses that this machine has and that reaches the server; with none,
@@ -160,22 +161,20 @@ func dial(ctx context.Context, network string, server netip.AddrPort, from []net
 	return new(net.Dialer).DialContext(ctx, network, server.String())
 }
 
-// judge says what is wrong with a reply.
-func (s *signer) judge(m *message) error {
-	if m.tsig != nil && m.tsig.code != 0 {
-		return fmt.Errorf("it refuses the signature: %s", problem(m.tsig.code))
-	}
-	if m.tsig == nil {
-		return fmt.Errorf("it replies without a signature, with response code %d: it does not have this key", m.rcode())
-	}
-	code, err := s.verify(m)
+// checkReply returns an error unless m, unpacked from wire, is a success with a valid signature.
+func (s *signer) checkReply(wire []byte, m *dns.Msg) error {
+	t := m.IsTsig()
 	switch {
-	case err != nil:
-		return err
-	case code != 0:
-		return fmt.Errorf("its reply has %s", problem(code))
-	case m.rcode() != rcodeSuccess:
-		return fmt.Errorf("it replies with response code %d", m.rcode())
+	case t == nil:
+		return fmt.Errorf("it replies without a signature, with response code %d: it does not have this key", m.Rcode)
+	case t.Error != 0:
+		return fmt.Errorf("it refuses the signature: %s", problem(t.Error))
+	case m.Rcode != dns.RcodeSuccess: // The library cannot verify a NOTAUTH reply.
+		return fmt.Errorf("it replies with response code %d", m.Rcode)
 	}
-	return nil
+	code, err := s.verify(wire, t)
+	if code != 0 {
+		return fmt.Errorf("its reply has %s", problem(code))
+	}
+	return err
 }

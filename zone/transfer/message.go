@@ -2,159 +2,124 @@ package transfer
 
 import (
 	"encoding/binary"
+	"encoding/hex"
 	"errors"
+
+	"github.com/miekg/dns"
 
 	"authd/zone"
 )
 
-// Numbers of the protocol that this package needs (RFC 1035 section 4.1, RFC 8945 section 4.2).
+// Sizes in octets (RFC 1035, sections 3.3.13 and 4.1).
 const (
-	headerSize  = 12
-	recordFixed = 10 // octets of a record between its owner and its data
-	soaFixed    = 20 // octets of SOA data behind the two names
-	classIN     = 1
-	classANY    = 255
+	headerSize    = 12
+	questionFixed = 4  // of a question after its name
+	recordFixed   = 10 // of a record between its owner and its data
+	soaFixed      = 20 // of SOA data after the two names
+)
 
-	typeOPT  zone.Type = 41
-	typeTSIG zone.Type = 250
-	typeIXFR zone.Type = 251
-	typeAXFR zone.Type = 252
-
-	opcodeNotify = 4
-
-	flagResponse      = 0x80 // of the third octet
-	flagAuthoritative = 0x04
-	flagRecursion     = 0x01
-
-	rcodeSuccess = 0
-	rcodeFormErr = 1
-	rcodeRefused = 5
-	rcodeNotAuth = 9
-	rcodeBadVers = 16
+// A request has at most an SOA, an OPT and a TSIG record. They fit even with the longest names.
+const (
+	maxRequestRecords = 3
+	maxRequestSize    = 2048
 )
 
 var errMalformed = errors.New("the message is malformed or cut off")
 
-// message is a message with a signature, taken apart. Its slices are parts of wire.
-type message struct {
-	wire     []byte
-	question []byte // from QNAME to QCLASS
-	name     zone.Name
-	kind     zone.Type
-	class    uint16
-	edns     bool
-	version  uint8   // of EDNS
-	serial   *uint32 // of the first SOA record; nil: there is none
-	text     []byte  // data of the first TXT record
-	tsig     *tsig   // nil: none
+// A request is a message with one question that ends in a TSIG record.
+type request struct {
+	dns.Msg
+	name  zone.Name // of the question
+	qtype uint16
+	key   zone.Name
 }
 
-func (m *message) id() uint16 { return binary.BigEndian.Uint16(m.wire) }
-func (m *message) rcode() int { return int(m.wire[3] & 0x0f) }
+// parseRequest unpacks a request that is not yet authenticated.
+func parseRequest(wire []byte) (*request, error) {
+	nameSize, tsigSize, ok := screen(wire)
+	r := new(request)
+	if !ok || r.Unpack(wire) != nil || len(r.Question) != 1 || r.IsTsig() == nil {
+		return nil, errMalformed
+	}
+	r.qtype = r.Question[0].Qtype
+	r.name, _ = zone.ParseName(r.Question[0].Name) // The library has checked both names.
+	r.key, _ = zone.ParseName(r.IsTsig().Hdr.Name)
+	// Error replies repeat the question and the TSIG record, so compression would amplify them.
+	if len(r.name) != nameSize || dns.Len(r.IsTsig()) != tsigSize {
+		return nil, errMalformed
+	}
+	return r, nil
+}
 
-// parse reads a message of one question. It follows no compression pointers, so its work is bounded by the
-// length of the message.
-func parse(wire []byte) (*message, error) {
-	m := &message{wire: wire}
-	if len(wire) < headerSize || binary.BigEndian.Uint16(wire[4:]) != 1 {
-		return nil, errMalformed
+// screen reports whether wire has the shape of a request, and returns the sizes of its question's
+// name and of its last record. It bounds the cost of [dns.Msg.Unpack], which runs on the threads
+// that answer queries and would expand hundreds of compressed names in a single HIP record.
+func screen(wire []byte) (nameSize, lastSize int, ok bool) {
+	if len(wire) < headerSize || len(wire) > maxRequestSize {
+		return 0, 0, false
 	}
-	at, plain := skipName(wire, headerSize)
-	if !plain || at+4 > len(wire) {
-		return nil, errMalformed
+	field := func(off int) int { return int(binary.BigEndian.Uint16(wire[off:])) }
+	questions, records := field(4), field(6)+field(8)+field(10)
+	_, off, err := dns.UnpackDomainName(wire, headerSize)
+	if err != nil || questions != 1 || records > maxRequestRecords {
+		return 0, 0, false
 	}
-	m.name = fold(wire[headerSize:at])
-	m.kind, m.class = zone.Type(binary.BigEndian.Uint16(wire[at:])), binary.BigEndian.Uint16(wire[at+2:])
-	at += 4
-	m.question = wire[headerSize:at]
-	records := 0
-	for i := 6; i < headerSize; i += 2 {
-		records += int(binary.BigEndian.Uint16(wire[i:]))
-	}
+	nameSize = off - headerSize
+	off += questionFixed
 	for i := range records {
-		next, err := m.record(at, i == records-1)
-		if err != nil {
-			return nil, err
+		_, fixed, err := dns.UnpackDomainName(wire, off)
+		if err != nil || fixed+recordFixed > len(wire) {
+			return 0, 0, false
 		}
-		at = next
+		t, isLast := uint16(field(fixed)), i == records-1
+		if isLast != (t == dns.TypeTSIG) || !isLast && t != dns.TypeSOA && t != dns.TypeOPT {
+			return 0, 0, false
+		}
+		lastSize = fixed + recordFixed + field(fixed+recordFixed-2) - off
+		off += lastSize
 	}
-	if at != len(wire) {
-		return nil, errMalformed
-	}
-	return m, nil
+	return nameSize, lastSize, off == len(wire)
 }
 
-// record reads the record at an offset, and gives the offset behind it.
-func (m *message) record(start int, last bool) (next int, err error) {
-	at, plain := skipName(m.wire, start)
-	if at == 0 || at+recordFixed > len(m.wire) {
-		return 0, errMalformed
+// newReply returns an empty reply, with an OPT record if r has one (RFC 6891, section 6.1.1).
+func (r *request) newReply(rcode int) *dns.Msg {
+	m := new(dns.Msg).SetRcode(&r.Msg, rcode)
+	m.Authoritative = rcode == dns.RcodeSuccess
+	m.Compress = rcode == dns.RcodeSuccess
+	if r.IsEdns0() != nil {
+		m.SetEdns0(zone.MaxUDP, false)
 	}
-	fixed := m.wire[at : at+recordFixed]
-	at += recordFixed
-	next = at + int(binary.BigEndian.Uint16(fixed[8:]))
-	if next > len(m.wire) {
-		return 0, errMalformed
-	}
-	switch zone.Type(binary.BigEndian.Uint16(fixed)) {
-	case typeOPT:
-		m.edns, m.version = true, fixed[5]
-	case zone.TypeTXT:
-		if m.text == nil {
-			m.text = m.wire[at:next]
-		}
-	case zone.TypeSOA:
-		if m.serial == nil {
-			at, _ = skipName(m.wire[:next], at)
-			if at > 0 {
-				at, _ = skipName(m.wire[:next], at)
-			}
-			if at == 0 || at+soaFixed != next {
-				return 0, errMalformed
-			}
-			serial := binary.BigEndian.Uint32(m.wire[at:])
-			m.serial = &serial
-		}
-	case typeTSIG:
-		if !last || !plain {
-			return 0, errMalformed
-		}
-		if m.tsig, err = parseTSIG(fold(m.wire[start:at-recordFixed]), m.wire[at:next]); err != nil {
-			return 0, err
-		}
-		m.tsig.start = start
-	}
-	return next, nil
+	return m
 }
 
-// skipName gives the offset behind the name at an offset; 0: there is none. plain says that it has no
-// compression pointer.
-func skipName(wire []byte, at int) (next int, plain bool) {
-	for start := at; at < len(wire) && at-start < 255; {
-		switch length := int(wire[at]); {
-		case length == 0:
-			return at + 1, true
-		case length >= 0xc0 && at+2 <= len(wire):
-			return at + 2, false
-		case length > 63:
-			return 0, false
-		default:
-			at += 1 + length
+// serial returns the serial of the secondary's copy, which an IXFR request carries.
+func (r *request) serial() (serial uint32, ok bool) { return firstSerial(r.Ns) }
+
+// firstSerial returns the serial of the first SOA record in a section.
+func firstSerial(section []dns.RR) (serial uint32, ok bool) {
+	for _, rr := range section {
+		if soa, ok := rr.(*dns.SOA); ok {
+			return soa.Serial, true
 		}
 	}
 	return 0, false
 }
 
-// fold makes a Name of an uncompressed name. No octet of a length is a letter.
-func fold(wire []byte) zone.Name {
-	folded := make([]byte, len(wire))
-	for i, c := range wire {
-		if 'A' <= c && c <= 'Z' {
-			c += 'a' - 'A'
-		}
-		folded[i] = c
+// newRR converts one record of set. Only the types whose data may be compressed (RFC 3597,
+// section 4) are decoded. All other data reach the secondary exactly as they are stored.
+func newRR(set zone.RRset, data []byte) dns.RR {
+	h := dns.RR_Header{Name: set.Owner.String(), Rrtype: uint16(set.Type), Class: dns.ClassINET, Ttl: set.TTL}
+	switch set.Type {
+	case zone.TypeNS:
+		return &dns.NS{Hdr: h, Ns: zone.Name(data).String()}
+	case zone.TypeCNAME:
+		return &dns.CNAME{Hdr: h, Target: zone.Name(data).String()}
+	case zone.TypePTR:
+		return &dns.PTR{Hdr: h, Ptr: zone.Name(data).String()}
+	case zone.TypeMX:
+		return &dns.MX{Hdr: h, Preference: binary.BigEndian.Uint16(data), Mx: zone.Name(data[2:]).String()}
 	}
-	return zone.Name(folded)
+	return &dns.RFC3597{Hdr: h, Rdata: hex.EncodeToString(data)}
 }
 
 // newer compares serials (RFC 1982 section 3.2).

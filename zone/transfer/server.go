@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/miekg/dns"
+
 	"authd/zone"
 )
 
@@ -85,7 +87,11 @@ func New(c Config) (*Server, error) {
 
 // Knows says whether there is a key of a name.
 func (s *Server) Knows(key []byte) bool {
-	_, ok := s.config.Source.Key(fold(key))
+	name, err := zone.ParseName(zone.Name(key).String()) // folds the case
+	if err != nil {
+		return false
+	}
+	_, ok := s.config.Source.Key(name)
 	return ok
 }
 
@@ -103,93 +109,92 @@ func (s *Server) Reply(dst, wire []byte, from netip.Addr, tcp bool) ([]byte, zon
 	if !tcp && !s.verified.below(verifiedMost) {
 		return dst, nil
 	}
-	m, err := parse(wire)
-	if err != nil || m.tsig == nil {
-		s.Refused(from, errMalformed.Error())
-		return appendMalformed(dst, wire), nil
-	}
-	key, _ := s.config.Source.Key(m.tsig.key) // if it is gone by now, none has an empty name
-	r := response{request: m, signer: signer{key: key}, out: dst, names: make(map[zone.Name]uint16)}
-	code, err := r.signer.verify(m)
-	switch {
-	case err != nil:
+	r, err := parseRequest(wire)
+	if err != nil {
 		s.Refused(from, err.Error())
 		return appendMalformed(dst, wire), nil
-	case code != 0:
-		s.refuse(from, "%s (key %s)", problem(code), m.tsig.key)
-		r.unverified(code)
-		return r.out, nil
 	}
-	z, rcode := s.zone(m, tcp)
-	switch {
-	case rcode != rcodeSuccess:
-		s.refuse(from, "a signed request for %s of %s, which this server does not answer", m.kind, m.name)
-	case m.kind == typeAXFR, m.kind == typeIXFR && tcp && newer(z.serial(), *m.serial):
-		m.own()
-		return dst, func(write func([]byte) error) error { return s.transfer(m, r.signer, z, from, write) }
+	var signer signer // Without a key, verify reports BADKEY.
+	if key, ok := s.config.Source.Key(r.key); ok {
+		signer.key = key
 	}
-	r.begin(rcode)
-	if rcode == rcodeSuccess {
-		// To a request for changes over UDP, this says that there are some (RFC 1995 section 4).
-		r.record(z.SOA.Owner, z.SOA.Type, z.SOA.TTL, z.SOA.Data[0])
+	code, err := signer.verify(wire, r.IsTsig())
+	if err != nil {
+		s.Refused(from, err.Error())
+		return appendMalformed(dst, wire), nil
 	}
-	r.end(rcode)
-	return r.out, nil
+	var reply []byte
+	if code != 0 {
+		s.refuse(from, "%s (key %s)", problem(code), r.key)
+		reply, err = signer.reject(r, code)
+	} else {
+		z, rcode := s.zone(r, tcp)
+		m := r.newReply(rcode)
+		serial, _ := r.serial()
+		switch {
+		case rcode != dns.RcodeSuccess:
+			s.refuse(from, "a signed request for %s of %s, which this server does not answer", zone.Type(r.qtype), r.name)
+		case r.qtype == dns.TypeAXFR, r.qtype == dns.TypeIXFR && tcp && newer(z.serial(), serial):
+			return dst, func(write func([]byte) error) error { return s.transfer(r, signer, z, from, write) }
+		default:
+			// To a request for changes over UDP, this says that there are some (RFC 1995 section 4).
+			m.Answer = []dns.RR{newRR(z.SOA, z.SOA.Data[0])}
+		}
+		reply, err = signer.sign(m)
+	}
+	if err != nil {
+		s.refuse(from, "pack reply: %v", err)
+		return dst, nil
+	}
+	return append(dst, reply...), nil
 }
 
 // zone finds the zone that a request is for; rcode says why there is none.
-func (s *Server) zone(m *message, tcp bool) (z Zone, rcode int) {
+func (s *Server) zone(r *request, tcp bool) (z Zone, rcode int) {
+	_, hasSerial := r.serial()
 	switch {
-	case m.version != 0:
-		return z, rcodeBadVers
-	case m.kind == typeAXFR && !tcp, m.kind == typeIXFR && m.serial == nil:
-		return z, rcodeFormErr
-	case m.class != classIN || m.kind != zone.TypeSOA && m.kind != typeAXFR && m.kind != typeIXFR:
-		return z, rcodeRefused
+	case r.IsEdns0() != nil && r.IsEdns0().Version() != 0:
+		return z, dns.RcodeBadVers
+	case r.qtype == dns.TypeAXFR && !tcp, r.qtype == dns.TypeIXFR && !hasSerial:
+		return z, dns.RcodeFormatError
+	case r.Question[0].Qclass != dns.ClassINET, r.qtype != dns.TypeSOA && r.qtype != dns.TypeAXFR && r.qtype != dns.TypeIXFR:
+		return z, dns.RcodeRefused
 	}
-	z, ok := s.config.Source.Zone(m.name, m.tsig.key)
+	z, ok := s.config.Source.Zone(r.name, r.key)
 	if !ok {
-		return z, rcodeNotAuth // RFC 5936 section 2.2.1
+		return z, dns.RcodeNotAuth // RFC 5936 section 2.2.1
 	}
-	return z, rcodeSuccess
-}
-
-// own copies the parts of a message that a transfer needs after the message is gone.
-func (m *message) own() {
-	m.wire = append([]byte(nil), m.wire[:headerSize+len(m.question)]...)
-	m.question = m.wire[headerSize:]
+	return z, dns.RcodeSuccess
 }
 
 // transfer writes a zone, or what changed in it.
-func (s *Server) transfer(m *message, k signer, z Zone, from netip.Addr, write func([]byte) error) error {
-	w := stream{response{request: m, signer: k, out: make([]byte, 0, 2*fullAt), names: make(map[zone.Name]uint16)}, write, &s.pace}
+func (s *Server) transfer(r *request, k signer, z Zone, from netip.Addr, write func([]byte) error) error {
+	w := stream{request: r, signer: k, write: write, pace: &s.pace}
 	leave, ok := s.enter(k.key.Name)
 	if !ok {
 		s.refuse(from, "too many transfers at once: one secondary gets %d, all together get %d", transfersEach, transfersAll)
-		w.begin(rcodeRefused)
-		w.end(rcodeRefused)
-		return write(w.out)
+		return w.send(r.newReply(dns.RcodeRefused))
 	}
 	defer leave()
-	w.begin(rcodeSuccess)
 	var err error
-	if c, ok := z.since(m); ok {
+	if c, ok := z.since(r); ok {
 		err = w.changes(z, c)
 	} else {
 		err = w.whole(z)
 	}
 	if err != nil {
-		s.refuse(from, "the transfer of %s ended early: %v", m.name, err)
+		s.refuse(from, "the transfer of %s ended early: %v", r.name, err)
 	}
 	return err
 }
 
 // since gives what a request for changes asks for.
-func (z Zone) since(m *message) (c Changes, ok bool) {
-	if m.kind != typeIXFR || z.Since == nil {
+func (z Zone) since(r *request) (c Changes, ok bool) {
+	if r.qtype != dns.TypeIXFR || z.Since == nil {
 		return c, false
 	}
-	return z.Since(*m.serial)
+	serial, _ := r.serial()
+	return z.Since(serial)
 }
 
 // enter waits for a place; false: none got free.
@@ -217,27 +222,10 @@ func (s *Server) enter(key zone.Name) (leave func(), ok bool) {
 	return func() { <-s.places; <-own }, true
 }
 
-// unverified makes the reply to a message whose signature is not good (RFC 8945 section 5.3.2).
-func (r *response) unverified(code uint16) {
-	r.begin(rcodeNotAuth)
-	r.appendOPT(rcodeNotAuth)
-	t := *r.request.tsig
-	t.code, t.mac, t.other = code, nil, nil
-	switch code {
-	case badTime:
-		now := uint64(time.Now().Unix())
-		t.other = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint16(nil, uint16(now>>32)), uint32(now))
-		r.out = r.signer.signAs(r.out, r.start, t)
-	case badTrunc:
-		r.out = r.signer.signAs(r.out, r.start, t)
-	default:
-		r.out = t.append(r.out, r.start)
-	}
-}
-
 // appendMalformed appends the reply to a message that cannot be read: a header alone.
 func appendMalformed(dst, wire []byte) []byte {
-	return append(dst, wire[0], wire[1], wire[2]&(0x0f<<3|flagRecursion)|flagResponse, rcodeFormErr, 0, 0, 0, 0, 0, 0, 0, 0)
+	const qr, opcodeAndRD = 0x80, 0x79 // bits of the third octet
+	return append(dst, wire[0], wire[1], wire[2]&opcodeAndRD|qr, dns.RcodeFormatError, 0, 0, 0, 0, 0, 0, 0, 0)
 }
 
 // perSecond counts what happens in one second.

@@ -339,7 +339,7 @@ func shorten(wire []byte, size int) []byte {
 	at := len(wire) - tail - 32
 	wire = slices.Concat(wire[:at+size], wire[len(wire)-tail:])
 	binary.BigEndian.PutUint16(wire[at-2:], uint16(size))
-	data := at - 2 - 8 - len(algorithm)
+	data := at - 2 - 8 - len(name(dns.HmacSHA256))
 	binary.BigEndian.PutUint16(wire[data-2:], binary.BigEndian.Uint16(wire[data-2:])-uint16(32-size))
 	return wire
 }
@@ -362,11 +362,11 @@ func TestBadRequestsAreRefused(t *testing.T) {
 	}{
 		{"unsigned AXFR", pack(t, new(dns.Msg).SetAxfr(apex), ""), dns.RcodeRefused, -1, "without a signature"},
 		{"unsigned IXFR", pack(t, new(dns.Msg).SetIxfr(apex, 5, "a.", "b."), ""), dns.RcodeRefused, -1, "without a signature"},
-		{"an unknown key", pack(t, stranger, secret), dns.RcodeNotAuth, badKey, "not known here"},
-		{"another algorithm", pack(t, sha512, secret), dns.RcodeNotAuth, badKey, "another algorithm than hmac-sha256"},
-		{"a wrong secret", pack(t, signed(dns.TypeAXFR), wrong), dns.RcodeNotAuth, badSig, "the secret is another one"},
-		{"a repeated message", pack(t, old, secret), dns.RcodeNotAuth, badTime, "somebody repeats a message"},
-		{"a shortened MAC", shorten(good, 20), dns.RcodeNotAuth, badTrunc, "a shortened signature"},
+		{"an unknown key", pack(t, stranger, secret), dns.RcodeNotAuth, dns.RcodeBadKey, "not known here"},
+		{"another algorithm", pack(t, sha512, secret), dns.RcodeNotAuth, dns.RcodeBadKey, "another algorithm than hmac-sha256"},
+		{"a wrong secret", pack(t, signed(dns.TypeAXFR), wrong), dns.RcodeNotAuth, dns.RcodeBadSig, "the secret is another one"},
+		{"a repeated message", pack(t, old, secret), dns.RcodeNotAuth, dns.RcodeBadTime, "somebody repeats a message"},
+		{"a shortened MAC", shorten(good, 20), dns.RcodeNotAuth, dns.RcodeBadTrunc, "a shortened signature"},
 		{"a MAC of four octets", shorten(good, 4), dns.RcodeFormatError, -1, "malformed"},
 		{"a message cut off", good[:len(good)-20], dns.RcodeFormatError, -1, "cut off"},
 		{"another zone", pack(t, elsewhere, secret), dns.RcodeNotAuth, 0, "AXFR of other.test."},

@@ -26,8 +26,7 @@ func AskUnsigned(ctx context.Context, server netip.AddrPort, apex zone.Name) (ui
 	}
 	for _, rr := range reply.Answer {
 		if text, ok := rr.(*dns.TXT); ok {
-			value := strings.Join(text.Txt, "")
-			return zone.ParseSerial(append([]byte{byte(len(value))}, value...))
+			return zone.ParseSerial(strings.Join(text.Txt, ""))
 		}
 	}
 	return 0, fmt.Errorf("%s does not have %s TXT, which says how old its copy of %s is", server, name.Host(), apex.Host())

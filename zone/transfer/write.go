@@ -1,134 +1,58 @@
 package transfer
 
 import (
-	"encoding/binary"
+	"github.com/miekg/dns"
 
 	"authd/zone"
 )
 
-// fullAt is when a message is sent: compression can point to the first 16 KiB of a message alone (RFC 1035
-// section 4.1.4), and its head and signature are one percent of it then.
+// fullAt is the uncompressed size at which a message is sent. Compression can only point into the
+// first 16 KiB of a message (RFC 1035, section 4.1.4).
 const fullAt = 16 << 10
 
-// response makes messages that answer a request.
-type response struct {
-	request *message
-	signer  signer
-	out     []byte
-	start   int // of the message in out
-	// names are where names of the message begin.
-	names map[zone.Name]uint16
-}
-
-// begin begins a message behind what out has.
-func (r *response) begin(rcode int) {
-	r.start = len(r.out)
-	flags := r.request.wire[2]&(0x0f<<3|flagRecursion) | flagResponse
-	if rcode == rcodeSuccess {
-		flags |= flagAuthoritative
-	}
-	r.out = append(r.out, r.request.wire[0], r.request.wire[1], flags, byte(rcode&0x0f), 0, 1, 0, 0, 0, 0, 0, 0)
-	r.out = append(r.out, r.request.question...)
-	clear(r.names)
-	// The question has the case in which it was asked.
-	if asked := r.request.question[:len(r.request.question)-4]; string(asked) == string(r.request.name) {
-		r.remember(r.request.name, headerSize)
-	}
-}
-
-// end signs the message, with an OPT record if the request has one (RFC 6891 section 6.1.1).
-func (r *response) end(rcode int) {
-	r.appendOPT(rcode)
-	r.out = r.signer.sign(r.out, r.start)
-}
-
-func (r *response) appendOPT(rcode int) {
-	if r.request.edns {
-		r.out = append(r.out, 0, 0, byte(typeOPT), zone.MaxUDP>>8, zone.MaxUDP&0xff, byte(rcode>>4), 0, 0, 0, 0, 0)
-		r.count(10)
-	}
-}
-
-// count counts a record in the section whose number is at an offset of the header.
-func (r *response) count(section int) {
-	n := r.out[r.start+section:]
-	binary.BigEndian.PutUint16(n, binary.BigEndian.Uint16(n)+1)
-}
-
-// record appends a record to the answer.
-func (r *response) record(owner zone.Name, t zone.Type, ttl uint32, data []byte) {
-	r.name(owner)
-	r.out = binary.BigEndian.AppendUint16(r.out, uint16(t))
-	r.out = binary.BigEndian.AppendUint16(r.out, classIN)
-	r.out = binary.BigEndian.AppendUint32(r.out, ttl)
-	r.out = append(r.out, 0, 0)
-	at := len(r.out)
-	// Only names in the data of the oldest types may be compressed (RFC 3597 section 4).
-	switch t {
-	case zone.TypeNS, zone.TypeCNAME, zone.TypePTR:
-		r.name(zone.Name(data))
-	case zone.TypeMX:
-		r.out = append(r.out, data[:2]...)
-		r.name(zone.Name(data[2:]))
-	default:
-		r.out = append(r.out, data...)
-	}
-	binary.BigEndian.PutUint16(r.out[at-2:], uint16(len(r.out)-at))
-	r.count(6)
-}
-
-// name appends a name, which ends where the message has its end already.
-func (r *response) name(n zone.Name) {
-	for rest := n; len(rest) > 1; rest = rest[1+int(rest[0]):] {
-		if at, ok := r.names[rest]; ok {
-			r.out = append(r.out, 0xc0|byte(at>>8), byte(at))
-			return
-		}
-		if at := len(r.out) - r.start; at < fullAt {
-			r.names[rest] = uint16(at)
-		}
-		r.out = append(r.out, rest[:1+int(rest[0])]...)
-	}
-	r.out = append(r.out, 0)
-}
-
-// remember notes that the message has a name at an offset.
-func (r *response) remember(n zone.Name, at int) {
-	for ; len(n) > 1; n = n[1+int(n[0]):] {
-		r.names[n] = uint16(at)
-		at += 1 + int(n[0])
-	}
-}
-
-// stream writes records as messages, each as full as it should be.
+// A stream writes records as a sequence of signed messages.
 type stream struct {
-	response
-	write func(message []byte) error
-	pace  *pace
+	request *request
+	signer  signer
+	write   func(message []byte) error
+	pace    *pace
+
+	pending []dns.RR
+	size    int // of pending, in octets
 }
 
 func (s *stream) sets(sets ...zone.RRset) error {
 	for _, set := range sets {
 		for _, data := range set.Data {
-			if len(s.out) > headerSize+len(s.request.question) && len(s.out)+len(set.Owner)+recordFixed+len(data) > fullAt {
+			size := len(set.Owner) + recordFixed + len(data)
+			if s.size > 0 && s.size+size > fullAt {
 				if err := s.flush(); err != nil {
 					return err
 				}
 			}
-			s.record(set.Owner, set.Type, set.TTL, data)
+			s.pending = append(s.pending, newRR(set, data))
+			s.size += size
 		}
 	}
 	return nil
 }
 
-// flush sends the message, and begins the next one.
+// flush sends the pending records.
 func (s *stream) flush() error {
-	s.pace.wait(int(binary.BigEndian.Uint16(s.out[6:])))
-	s.end(rcodeSuccess)
-	err := s.write(s.out)
-	s.out = s.out[:0]
-	s.begin(rcodeSuccess)
-	return err
+	s.pace.wait(len(s.pending))
+	m := s.request.newReply(dns.RcodeSuccess)
+	m.Answer = s.pending
+	s.pending, s.size = s.pending[:0], 0
+	return s.send(m)
+}
+
+// send signs and writes one message.
+func (s *stream) send(m *dns.Msg) error {
+	wire, err := s.signer.sign(m)
+	if err != nil {
+		return err
+	}
+	return s.write(wire)
 }
 
 // whole writes a zone (RFC 5936 section 2.2).
