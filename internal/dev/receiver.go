@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/emersion/go-msgauth/dkim"
-	"golang.org/x/net/dns/dnsmessage"
+	"github.com/miekg/dns"
 
 	"authd/zone"
 )
@@ -83,7 +83,7 @@ func (r *receiver) texts(ctx context.Context, name string) ([]string, error) {
 		switch {
 		case texts != nil:
 			return texts, nil
-		case next == "" && reply.RCode != dnsmessage.RCodeSuccess && reply.RCode != dnsmessage.RCodeNameError:
+		case next == "" && reply.Rcode != dns.RcodeSuccess && reply.Rcode != dns.RcodeNameError:
 			return nil, fmt.Errorf("no name server answers for %s", name)
 		case next == "":
 			return nil, fmt.Errorf("DNS has no record at %s", name)
@@ -100,7 +100,7 @@ func (r *receiver) texts(ctx context.Context, name string) ([]string, error) {
 }
 
 // ask gives the reply of the first server that has one.
-func (r *receiver) ask(ctx context.Context, servers []string, name string) (reply dnsmessage.Message, err error) {
+func (r *receiver) ask(ctx context.Context, servers []string, name string) (reply *dns.Msg, err error) {
 	asked, err := zone.ParseName(name)
 	if err != nil {
 		return reply, err
@@ -108,6 +108,7 @@ func (r *receiver) ask(ctx context.Context, servers []string, name string) (repl
 	for _, server := range servers {
 		var replies [][]byte
 		if replies, err = r.dns.Ask(ctx, server, []zone.Question{{Name: asked, Type: zone.TypeTXT}}); err == nil {
+			reply = new(dns.Msg)
 			return reply, reply.Unpack(replies[0])
 		}
 	}
@@ -116,18 +117,18 @@ func (r *receiver) ask(ctx context.Context, servers []string, name string) (repl
 }
 
 // read gives the texts in a reply, or the name to which an alias or a delegation leads.
-func read(reply dnsmessage.Message) (texts []string, next string) {
-	for _, record := range reply.Answers {
-		switch data := record.Body.(type) {
-		case *dnsmessage.TXTResource:
-			texts = append(texts, strings.Join(data.TXT, ""))
-		case *dnsmessage.CNAMEResource:
-			next = data.CNAME.String()
+func read(reply *dns.Msg) (texts []string, next string) {
+	for _, record := range reply.Answer {
+		switch data := record.(type) {
+		case *dns.TXT:
+			texts = append(texts, strings.Join(data.Txt, ""))
+		case *dns.CNAME:
+			next = data.Target
 		}
 	}
-	for _, record := range reply.Authorities {
-		if data, ok := record.Body.(*dnsmessage.NSResource); ok && !reply.Authoritative {
-			next = data.NS.String()
+	for _, record := range reply.Ns {
+		if data, ok := record.(*dns.NS); ok && !reply.Authoritative {
+			next = data.Ns
 		}
 	}
 	return texts, next
