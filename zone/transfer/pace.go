@@ -6,7 +6,7 @@ import (
 )
 
 const (
-	// recordTime is the time that all transfers together take for one record, so that they use less than a tenth of a
+	// recordTime is the time that all transfers together take for one record, so that they use only a fraction of a
 	// processor: queries are answered meanwhile. A zone of 700,000 records takes half a minute.
 	recordTime = 40 * time.Microsecond
 	// paceBurst is how far a transfer may be ahead of that. Changes are sent without a pause.
