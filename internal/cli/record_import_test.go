@@ -60,6 +60,8 @@ var badZoneFileEnds = map[string]string{
 	"b":                                    "line: 2",
 	"b 60 IN":                              "line: 2",
 	"b 60 IN A":                            "line: 2",
+	"b 60 IN A\n":                          "line",
+	"b 60 IN ":                             "line",
 	`b TXT "open`:                          "line",
 	`b TXT ( "open"`:                       "line",
 	"b A ( 192.0.2.2\nc A 192.0.2.3":       "line",
