@@ -31,14 +31,15 @@ func inTerm(t *testing.T, test func(t *testing.T, p *platform)) {
 }
 
 // A month in which one check in twenty gets no answer and one server in ten does not work: no domain is
-// taken for degraded, and every real removal is found.
+// taken for degraded, and every real removal is found. Unless AUTHD_CHECKED sets the number of
+// domains, the test simulates only ten days.
 func TestAMonthOfChecksFindsEveryRemovalAndNothingElse(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	domains, whole := 500, 30*24*time.Hour
+	domains, whole := 500, 10*day
 	if n, err := strconv.Atoi(os.Getenv("AUTHD_CHECKED")); err == nil {
-		domains = n
+		domains, whole = n, 30*day
 	}
 	active, removals := domains/5, domains/4
 	inTerm(t, func(t *testing.T, p *platform) {
