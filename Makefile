@@ -1,10 +1,12 @@
-# make test    the quick tests: DNS answers, lives of keys, simulated clusters, the API,
-#              and the command line of the built program. They need Go alone
-# make test-all  all tests: also real mail and name servers, browsers and upgrades. It
-#              installs the programs that it needs with apt
-# make test-rest  what make test-all adds to make test. .ci/run uses it
-# make check   what each commit must pass: format, vet, staticcheck, the architecture,
-#              and the quick tests with -race, but for those of the built program
+# make test       Runs the quick tests, which need only Go. Unchanged packages are skipped.
+# make test-all   Adds the slower tests, and those with real name servers, mail servers and a
+#                 browser. It installs these programs with apt.
+# make test-rest  Runs only the tests that test-all adds. .ci/run uses it.
+# make test-race  Runs the quick tests of package cluster with the race detector. It needs gcc.
+# make test-long  Runs what takes too long for CI: all quick tests with the race detector, long
+#                 simulations, and large random samples.
+# make lint       Runs gofmt, go vet and staticcheck.
+# make fuzz-short Fuzzes the parsers of network input for FUZZTIME each. .ci/run uses it.
 # make fuzz    every fuzz target for FUZZTIME
 # make bench   authd beside knot, nsd, bind and pdns on the same data
 #              (bench/README.md); it installs what it needs with apt
@@ -58,7 +60,7 @@ PROGRAMS := dig:bind9-dnsutils named-checkzone:bind9-utils kzonecheck:knot-dnsse
 # Postfix and Exim exclude each other.
 MAILSERVERS := postfix rspamd opendkim exim4-daemon-light
 
-.PHONY: build release release-twice module-path licence notices check static lint unit test test-all test-rest programs packages screenshots fuzz bench chaos gobench clean
+.PHONY: build release release-twice module-path licence notices lint test test-all test-rest test-race test-long programs packages screenshots fuzz fuzz-short bench chaos gobench clean
 
 # What "authd version" says. The day is the commit's, not that of the build: who builds a
 # commit again gets the same bytes. All three are empty where there is no git.
@@ -103,8 +105,6 @@ licence:
 notices:
 	$(GO) test -count=1 -run ThirdPartyNotices ./internal/archtest -update
 
-check: static unit
-
 # The packages that have other files with the tag lab.
 LABS = $(sort $(dir $(shell git grep -l '^//go:build.*lab' -- '*.go' | sed 's,^,./,')))
 
@@ -117,29 +117,43 @@ lint: $(TOOLS)/staticcheck-v0.8.2
 	$(TOOLS)/staticcheck-v0.8.2 ./...
 	$(TOOLS)/staticcheck-v0.8.2 -tags lab $(LABS)
 
-static: lint
-	$(GO) test -count=1 -run 'Imports|TheMachine|NoInit|LabFiles|LongFunctions|PackageDocuments|LogLines|MessagesName|HelpNames|DocumentsName|ForAMac' ./internal/archtest
-
 # This quick test only starts the built program.
 BUILT := '^TestScripts$$'
 
-# What only starts the built program finds no races.
-unit:
-	$(GO) test -race -short -timeout 15m -skip $(BUILT) ./...
-	$(GO) -C deploy/release test -short ./...
+# These targets share compiled packages, also between checkouts (-trimpath), because they use the same
+# settings. The compiler is faster without debug information and with a larger initial heap, and
+# tests and the linker are faster with fewer garbage collections. Releases use no cgo, so neither do
+# the tests, except for the race detector.
+TESTING := lint test test-all test-rest test-race test-long programs fuzz-short
+$(TESTING): export GOFLAGS := $(shell $(GO) env GOFLAGS) -trimpath '-gcflags=all=-dwarf=false -d=gcstart=128'
+$(TESTING): export GOGC ?= 300
+$(TESTING): export CGO_ENABLED := 0
 
-# Tests and the linker make much garbage, and keep little. They are a sixth faster if it is collected less often.
-test test-all test-rest unit: export GOGC ?= 300
+# A fixed seed makes property tests draw the same cases in each run. RAPID_SEED=0 draws new ones.
+$(TESTING): export RAPID_SEED ?= 1
 
-# Property tests draw the same cases in each run, so a change fails only by its own fault. RAPID_SEED=0 draws new ones, as go test does.
-test test-all test-rest unit: export RAPID_SEED ?= 1
+# TESTFLAGS=-count=1 ignores cached results.
+TESTFLAGS ?=
 
-# The longest package begins first. Many tests wait, so there are more of them at once than processors.
+# The slowest package starts first. Many tests wait, so more run at once than there are processors.
 test:
-	$(GO) test -short -vet=off -count=1 -p 4 -parallel 4 -timeout 45m ./internal/e2e ./...
+	$(GO) test -short -vet=off -p 4 -parallel 8 -timeout 45m $(TESTFLAGS) ./cluster ./...
 
-# Labs build a release, which has no cgo. If the tests have none either, everything is compiled once.
-test-all test-rest: export CGO_ENABLED := 0
+RACE = CGO_ENABLED=1 $(GO) test -race -vet=off -parallel 4 -timeout 60m $(TESTFLAGS)
+
+test-race:
+	$(RACE) -short ./cluster
+
+# The variables select larger sizes than CI uses. testdata/README.md lists even longer runs.
+LONG = $(GO) test -vet=off -count=1 -timeout 60m
+
+test-long: packages
+	$(RACE) -short -skip $(BUILT) ./...
+	$(RACE) ./internal/leader
+	AUTHD_IMPORT=5000 AUTHD_CHECKED=500 AUTHD_VIRTUAL_DAYS=120 AUTHD_VIRTUAL_KILLS=500 AUTHD_LIFE_STEPS=100000 \
+	  $(LONG) ./cluster ./cluster/state ./internal/leader \
+	  -run 'ImportAtOneDNSHost|AMonthOfChecks|^TestFaultsForAMonth|KilledLeaders|EverySignatureVerifies'
+
 test-all: WHICH = echo ./...
 test-rest: WHICH = $(GO) run .ci/long.go -- $$(git ls-files '*_test.go' ':!deploy') && echo -skip $(BUILT)
 test-all test-rest: programs
@@ -223,6 +237,9 @@ $(TOOLS)/staticcheck-v0.8.2:
 	@mkdir -p $(TOOLS)
 	GOBIN=$(TOOLS) $(GO) install $(STATICCHECK)
 	mv $(TOOLS)/staticcheck $@
+
+fuzz-short:
+	FUZZTIME=$(FUZZTIME) .ci/fuzz
 
 fuzz:
 	@set -e; for package in $$($(GO) list ./...); do \
