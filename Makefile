@@ -150,9 +150,9 @@ LONG = $(GO) test -vet=off -count=1 -timeout 60m
 test-long: packages
 	$(RACE) -short -skip $(BUILT) ./...
 	$(RACE) ./internal/leader
-	AUTHD_IMPORT=5000 AUTHD_CHECKED=500 AUTHD_VIRTUAL_DAYS=120 AUTHD_VIRTUAL_KILLS=500 AUTHD_LIFE_STEPS=100000 \
-	  $(LONG) ./cluster ./cluster/state ./internal/leader \
-	  -run 'ImportAtOneDNSHost|AMonthOfChecks|^TestFaultsForAMonth|KilledLeaders|EverySignatureVerifies'
+	AUTHD_IMPORT=5000 AUTHD_CHECKED=500 $(LONG) ./internal/leader -run 'ImportAtOneDNSHost|AMonthOfChecks'
+	AUTHD_VIRTUAL_DAYS=120 AUTHD_VIRTUAL_KILLS=500 $(LONG) ./cluster -run 'RotationsThroughFaults|KilledLeaders'
+	AUTHD_LIFE_STEPS=100000 $(LONG) ./cluster/state -run EverySignatureVerifies
 
 test-all: WHICH = echo ./...
 test-rest: WHICH = $(GO) run .ci/long.go -- $$(git ls-files '*_test.go' ':!deploy') && echo -skip $(BUILT)

@@ -104,10 +104,11 @@ func TestCommandsOfDocumentsRunTests(t *testing.T) {
 			}
 		}
 	}
-	command, in := regexp.MustCompile("go\\s+test [^`\n]*"), regexp.MustCompile(` \./([a-z0-9/]+)`)
+	command := regexp.MustCompile(`(?:go\s+test|\$\(GO\) test|\$\(LONG\)) ` + "[^`\n]*")
+	in := regexp.MustCompile(` \./([a-z0-9/]+)`)
 	chosen := regexp.MustCompile(`-(?:run|bench) '?([A-Z][\w|]+)`)
 	found := 0
-	for _, path := range []string{"ARCHITECTURE.md", "CONTRIBUTING.md", "bench/README.md", "bench/RESULTS.md", "testdata/README.md"} {
+	for _, path := range []string{"Makefile", "ARCHITECTURE.md", "CONTRIBUTING.md", "bench/README.md", "bench/RESULTS.md", "testdata/README.md"} {
 		text, err := os.ReadFile(filepath.Join(root, path))
 		if err != nil {
 			t.Fatal(err)
