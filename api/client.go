@@ -31,7 +31,7 @@ type Config struct {
 	Token string
 	// CA are the certificates, in PEM, that vouch for the nodes. Empty: those of the system.
 	CA []byte
-	// Transport carries the calls, where the API is in the caller's own process (server.InProcess).
+	// Transport carries the calls, where the API is in the caller's own process (apiserver.Handler.InProcess).
 	// nil: the network.
 	Transport http.RoundTripper
 	// Patience is how long a call goes on while no node can carry it out; 0 means 15 s, and

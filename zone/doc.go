@@ -20,7 +20,7 @@
 //   - Rate limits shorten answers, and never drop them. A UDP source address can be forged. A client that exceeds a limit gets a
 //     short reply that tells it to use TCP. Real resolvers do that (server_limit.go).
 //   - authd check --outside resolves names with the same code as the nodes, but starts at the root servers. So no cache hides an old
-//     delegation (probe/root.go).
+//     delegation (internal/dnsprobe/root.go).
 //   - All differences from Knot and NSD are listed. A test sends them the same queries. differential_rules_test.go has each
 //     difference, with the RFC that allows it. Any other difference is a bug.
 //

@@ -74,7 +74,7 @@ func labTimed(t *testing.T, what string, do func()) {
 }
 
 // What a restore costs a node while the snapshot comes, and what it holds applies up for at
-// its end: go test -tags lab -run LabSuccession -v ./cluster/state
+// its end: go test -tags lab -run LabRestore -v ./cluster/state
 func TestLabRestore(t *testing.T) {
 	debug.SetGCPercent(gcPercent)
 	own, snapshot := labFleet(t, 1)

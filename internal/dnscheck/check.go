@@ -14,7 +14,7 @@ import (
 	"authd/zone"
 )
 
-// Prober asks customers' DNS; *probe.Prober does.
+// Prober asks customers' DNS; *dnsprobe.Prober does.
 type Prober interface {
 	Trace(ctx context.Context, r dnsprobe.Request) ([]dnsprobe.Trace, error)
 	Cuts(ctx context.Context, by dnsprobe.Party, name, below zone.Name) ([]zone.Name, error)

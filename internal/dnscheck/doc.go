@@ -10,7 +10,7 @@
 // questions, and cluster/state decides what follows.
 //
 //   - check.go asks about one domain. judge.go judges each answer.
-//   - advice.go says what customers should do. Package words has the sentences. slips.go finds records in wrong places.
+//   - advice.go says what customers should do. Package i18n has the sentences. slips.go finds records in wrong places.
 //   - copied.go finds the IDs in a customer's DNS after a loss of all data.
 //   - mail.go looks for what else keeps mail from arriving.
 //   - reach.go finds the highest name that the domain may sign for.

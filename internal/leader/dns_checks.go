@@ -31,7 +31,7 @@ import (
 const (
 	// checkTick is the time between two rounds.
 	checkTick = time.Second
-	// checkTime bounds another node's check for the leader. For the leader's own checks see probe.Effort.
+	// checkTime bounds another node's check for the leader. For the leader's own checks see dnsprobe.Effort.
 	checkTime = time.Minute
 	// confirmAfter is the time between bad news and the check that confirms it.
 	confirmAfter = 10 * time.Minute

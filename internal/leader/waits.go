@@ -13,7 +13,7 @@ import (
 )
 
 // If the leader puts off some work because it waits for something outside, it asks term.over each time. That ends the wait at its deadline,
-// and after an hour the list of what is wrong names it. TestEveryWaitHasAnEnd in cmd/authd finds code that waits without asking.
+// and after an hour the list of what is wrong names it. TestEveryWaitHasAnEnd in internal/archtest finds code that waits without asking.
 //
 // Only an emergency counts from a replicated time. The other waits begin again with each leader, on purpose. They are for the evidence that
 // one leader gathers, and a replicated time would be over before the first check after a restore or a long outage. A new leader often has

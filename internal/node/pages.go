@@ -113,7 +113,7 @@ func behindProxies(proxies []netip.Prefix, pages http.Handler) http.Handler {
 // rights anyway.
 const LoginFile = "login"
 
-// OfferLogin writes a node's loginFile. An earlier code ends.
+// OfferLogin writes a node's [LoginFile]. An earlier code ends.
 func OfferLogin(dataDir, token string) (code string, err error) {
 	code = rand.Text()
 	next := filepath.Join(dataDir, LoginFile+".new")

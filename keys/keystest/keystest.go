@@ -1,6 +1,6 @@
 // Package keystest gives real key pairs to tests that sign, without the 50 ms
 // that each RSA pair costs. The private keys are public, in this repository:
-// only tests may import this package, and rules_test.go holds them to it.
+// only tests may import this package, and internal/archtest enforces that.
 //
 // Read keys for what a Source promises.
 package keystest

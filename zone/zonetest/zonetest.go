@@ -3,7 +3,7 @@
 // documentation addresses are local, and the kernel ends everything that was started, however the test
 // ends.
 //
-// Only tests may import this package; rules_test.go holds them to it.
+// Only tests may import this package; internal/archtest enforces that.
 package zonetest
 
 import (
