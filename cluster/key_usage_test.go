@@ -111,7 +111,7 @@ func TestKeyAskedForAtOneNodeStaysRetired(t *testing.T) {
 	c.waitRing("the revocation", leader, id, stage(old.ID, keys.Revoked))
 }
 
-// A mail vendor that has the old key signs with it, whether its agent runs or not.
+// A mail vendor that has the old key signs with it, whether its connector runs or not.
 func TestKeyAtAMailVendorRetiredUntilTheVendorHasTheNextOne(t *testing.T) {
 	c, clock, id, old := clusterWithRetiredKey(t)
 	leader := c.leader()

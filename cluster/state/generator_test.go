@@ -400,7 +400,7 @@ func (g *generator) dnsCheck(m Machine) Command {
 	return c
 }
 
-// vendor draws what the agent of a mail vendor reports.
+// vendor draws what the connector of a mail vendor reports.
 func (g *generator) vendor(m Machine) Command {
 	name := g.pick("vendor", "ses", "ses", "mailgun", "")
 	if g.flag("forget", 6) {

@@ -97,7 +97,7 @@ type vendorKind struct {
 	noDots bool
 }
 
-// vendors are all mail vendors, by the names that pools and the connector's outputs have for them.
+// vendors holds all mail vendors, by the names that pools and [[account]] sections use.
 var vendors = map[string]vendorKind{
 	"ses":      sesKind,
 	"mailgun":  mailgunKind,
