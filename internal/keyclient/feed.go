@@ -10,7 +10,8 @@ import (
 )
 
 const (
-	// feedWaitSeconds is for how many seconds a node waits for news. If it hangs, the client asks another after a little more.
+	// feedWaitSeconds is how long a node holds a feed request open while there are no changes.
+	// If the node hangs, the client asks another one shortly afterwards.
 	feedWaitSeconds = 10
 	feedTimeout     = (feedWaitSeconds + 4) * time.Second
 	// The delay after an error doubles while a part cannot be applied, for example because a reload

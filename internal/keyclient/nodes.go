@@ -32,9 +32,9 @@ const (
 	// RequestTimeout limits a request to one node. Mail servers wait about five seconds for a key,
 	// so two nodes may hang.
 	RequestTimeout = 2 * time.Second
-	// publishTimeout is the same for a change that all nodes have to know.
+	// publishTimeout limits a request that waits until all nodes have applied a change.
 	publishTimeout = 30 * time.Second
-	// silentPeriod is for how long nobody waits for the nodes after none of them answered.
+	// silentPeriod is how long callers skip the nodes after none of them answered.
 	silentPeriod = time.Second
 )
 

@@ -1,5 +1,5 @@
 // Package setup answers customers who add their DNS records, and the programs that lead them there. It has the data of the set-up page.
-// Package internal/setuppage turns these data into HTML.
+// Package setuppage turns these data into HTML.
 //
 // # Where things are
 //
