@@ -112,15 +112,16 @@ func newImport(t *testing.T, domains, tenants int) (p *platform, host *dnsHost, 
 }
 
 // A platform imports customers who have added all records at one DNS host. The host has two
-// addresses, and each gets ten queries a second. The time limit is meant for AUTHD_IMPORT=5000.
+// addresses, and each gets ten queries a second. The goal is 20 minutes for AUTHD_IMPORT=5000.
 func TestImportAtOneDNSHostIsVerifiedWithinMinutes(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	domains, aim := 1500, 20*time.Minute
+	domains := 1500
 	if n, err := strconv.Atoi(os.Getenv("AUTHD_IMPORT")); err == nil {
 		domains = n
 	}
+	aim := 3*time.Minute + 17*time.Minute*time.Duration(domains)/5000
 	for name, tenants := range map[string]int{"one tenant": 1, "a tenant each": domains} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
