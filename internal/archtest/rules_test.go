@@ -361,6 +361,6 @@ func TestPackageDocumentsNameFilesThatExist(t *testing.T) {
 		}
 	}
 	if maps < 6 {
-		t.Errorf("%d packages have a map, of zone, keys, cluster, cluster/state, api and cmd/authd", maps)
+		t.Errorf("found %d package maps, want at least 6", maps)
 	}
 }

@@ -49,7 +49,7 @@ type troubled struct {
 	parent    *backend
 	secondary *follower
 	began     time.Time // then, the cluster's clock was like ours
-	agent     func()    // reports as a vendor's connector does; nil: none runs
+	connector func()    // reports as a vendor's connector does; nil: none runs
 	browser   *http.Client
 }
 
@@ -125,12 +125,12 @@ func (w *troubled) troublesOfSigning() []labTrouble {
 			w.types("add vendor.test --mode cname --pool ses")
 		}},
 		{"The vendor suspends the account", "vendor_account", func() {
-			agent := w.holder("--scope signer --checks-from --pools ses")
-			w.agent = func() {
-				inUse(agent, "ses", "vendor.test", map[string]any{"vendor": map[string]any{"state": "ready"}}, map[string]any{"account": map[string]any{"kind": "ses", "problem": "suspended"}})
+			connector := w.holder("--scope signer --checks-from --pools ses")
+			w.connector = func() {
+				inUse(connector, "ses", "vendor.test", map[string]any{"vendor": map[string]any{"state": "ready"}}, map[string]any{"account": map[string]any{"kind": "ses", "problem": "suspended"}})
 			}
 		}},
-		{"The vendor's connector stops", "connector_silent", func() { w.agent = nil }},
+		{"The vendor's connector stops", "connector_silent", func() { w.connector = nil }},
 		{"A webhook's receiver is gone", "webhook", func() {
 			w.types("webhook add https://hooks.nowhere.test/authd")
 			w.types("add late.test --mode cname")
@@ -243,8 +243,8 @@ func (w *troubled) spoil(name, text string) {
 
 // listed is the first entry with a code.
 func (w *troubled) listed(code string) (api.Wrong, error) {
-	if w.agent != nil {
-		w.agent()
+	if w.connector != nil {
+		w.connector()
 	}
 	var list api.WrongList
 	w.call(1, "GET", "/v1/wrong", nil, &list)

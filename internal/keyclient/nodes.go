@@ -94,7 +94,7 @@ func Ask[T any](ctx context.Context, n *Nodes, limit time.Duration, question fun
 		return none, denied
 	}
 	if n.silentUntil.Swap(time.Now().Add(silentPeriod).UnixNano()) == 0 {
-		n.logger.Warn("no node answers: mail is signed with the keys fetched so far", "error", failed)
+		n.logger.Warn("no node answers: continuing with the keys fetched so far", "error", failed)
 	}
 	return none, failed
 }
