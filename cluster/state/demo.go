@@ -38,11 +38,11 @@ func (t *tables) skipRecordCacheWait(seen []SeenRecord) []SeenRecord {
 	return seen
 }
 
-// dropRestoredDemo keeps a backup of the demo from turning was, the cluster that restores it, into
-// a demo.
+// dropRestoredDemo keeps a backup of authd dev from switching off domain verification or the wait for
+// caches in the cluster that restores it, whose settings are was.
 func (w *writer) dropRestoredDemo(was Settings) {
 	s := w.settings()
-	if !s.SkipsCacheWait() {
+	if !s.VerificationOff {
 		return
 	}
 	s.VerificationOff = was.VerificationOff
