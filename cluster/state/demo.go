@@ -10,7 +10,7 @@ import (
 // resolvers' caches to expire. That is safe only in the default mode of authd dev, which plays every
 // customer's DNS and the only receiver, and has no cache.
 //
-// A production cluster cannot get there: a node accepts VerificationOff only if it listens on
+// A production cluster cannot get there: a node with VerificationOff starts only if it listens on
 // loopback alone, the API cannot change DemoTenant, and a restore does not bring the mode along.
 func (s Settings) SkipsCacheWait() bool {
 	return s.VerificationOff && s.DemoTenant == EveryTenant

@@ -174,12 +174,20 @@ func (c *nodeConfig) checkBootstrap() error {
 	if !b.VerificationOff {
 		return nil
 	}
-	for _, a := range slices.Concat(c.DNS.Listen, c.API.Listen, c.Pages.Listen) {
-		if !a.Addr().IsLoopback() {
-			return fmt.Errorf("bootstrap.verification_off: not with %s: a cluster that others can reach must prove its domains", a)
-		}
+	if a, ok := c.publicListener(); ok {
+		return fmt.Errorf("bootstrap.verification_off: not with %s: a cluster that others can reach must prove its domains", a)
 	}
 	return nil
+}
+
+// publicListener returns the first DNS, API or page address that is not on loopback.
+func (c *nodeConfig) publicListener() (addr netip.AddrPort, ok bool) {
+	for _, a := range slices.Concat(c.DNS.Listen, c.API.Listen, c.Pages.Listen) {
+		if !a.Addr().IsLoopback() {
+			return a.AddrPort, true
+		}
+	}
+	return addr, false
 }
 
 // checkSecrets refuses secret files that others may read, and what others may replace:

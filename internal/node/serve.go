@@ -254,7 +254,21 @@ func (s *process) start(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
+	if err := s.checkDemoIsLocal(); err != nil {
+		return err
+	}
 	return s.startDNS(ctx)
+}
+
+// checkDemoIsLocal returns an error if the replicated data come from authd dev, which does not verify
+// domains, and other machines can reach the node. Lab builds may switch verification off anywhere.
+func (s *process) checkDemoIsLocal() error {
+	addr, public := s.config.publicListener()
+	if !public || labBuild || !s.node.Machine().Settings().VerificationOff {
+		return nil
+	}
+	return fmt.Errorf("listen on %s: the data in %s come from authd dev, which does not verify domains: listen on loopback, or create a production cluster with authd start",
+		addr, s.config.DataDir)
 }
 
 // prepare opens what a node needs besides its data directory, which an old process may still have
