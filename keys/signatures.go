@@ -15,6 +15,7 @@ import (
 	"runtime"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -22,12 +23,15 @@ import (
 
 // Signatures makes DKIM signatures for mail servers that have no keys. A child process signs, at a
 // lower priority than DNS answers. While the child is starting or has died, this process signs
-// instead, one digest at a time, so no caller waits for a process to start.
+// instead, one digest at a time, so no caller waits for a process to start. It does the same for a
+// request that the child does not answer in time.
 //
 // A Signatures is safe for concurrent use.
 type Signatures struct {
 	command []string
 	logger  *slog.Logger
+	timeout time.Duration // childReplyTimeout, except in tests
+	stalled atomic.Bool   // whether a timeout was logged since the child's last reply
 	ended   sync.WaitGroup
 	over    context.Context // done when nobody wants signatures any more
 	end     context.CancelFunc
@@ -61,6 +65,10 @@ type signed struct {
 // there are free places, so that there is always room for others.
 const maxSignTasks = 256
 
+// childReplyTimeout is how long a request waits for the child. It is half of the agent's deadline,
+// and longer than a working child needs for maxSignTasks signatures.
+const childReplyTimeout = time.Second
+
 // ErrBusy is why there is no signature now: this node cannot make as many as are wanted.
 var ErrBusy = errors.New("this node has too many signatures to make")
 
@@ -70,6 +78,7 @@ func StartSignatures(command []string, logger *slog.Logger) *Signatures {
 	s := &Signatures{
 		command:  command,
 		logger:   logger,
+		timeout:  childReplyTimeout,
 		more:     make(chan struct{}, 1),
 		localSem: make(chan struct{}, 1),
 		waiting:  map[uint64]chan<- signed{},
@@ -101,6 +110,11 @@ func (s *Signatures) Sign(ctx context.Context, who string, private, digest []byt
 		}
 		return r.Signature, nil
 	case <-down:
+		return s.signLocally(ctx, private, digest)
+	case <-time.After(s.timeout):
+		if !s.stalled.Swap(true) {
+			s.logger.Warn("the signing process is not responding; the node signs in its place", "timeout", s.timeout)
+		}
 		return s.signLocally(ctx, private, digest)
 	case <-ctx.Done():
 		return nil, fmt.Errorf("%w: %w", ErrBusy, ctx.Err())
@@ -221,6 +235,7 @@ func (s *Signatures) talk(to io.Writer, replies *gob.Decoder) error {
 		if err := replies.Decode(&r); err != nil {
 			return err
 		}
+		s.stalled.Store(false)
 		s.mu.Lock()
 		if reply := s.waiting[r.ID]; reply != nil {
 			reply <- r

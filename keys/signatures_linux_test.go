@@ -12,11 +12,13 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 )
 
 func startSignatures(t *testing.T, command ...string) *Signatures {
 	t.Helper()
 	s := StartSignatures(command, slog.New(slog.DiscardHandler))
+	s.timeout = time.Hour
 	t.Cleanup(func() { s.Close() })
 	return s
 }
@@ -101,6 +103,15 @@ func TestSignWithoutReadyChild(t *testing.T) {
 				t.Errorf("Sign: %v", err)
 			}
 		})
+	}
+}
+
+func TestSignSurvivesStalledChild(t *testing.T) {
+	s := startSignatures(t, self(t), "generator-never-signs")
+	s.timeout = time.Millisecond
+	waitForSigner(t, s)
+	if err := signAndVerify(soon(t), s, generate(t, Ed25519)); err != nil {
+		t.Errorf("Sign while the child does not reply: %v", err)
 	}
 }
 
