@@ -9,6 +9,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"strconv"
 	"strings"
@@ -21,14 +22,19 @@ import (
 // maxBytes bounds the size of a configuration file.
 const maxBytes = 1 << 20
 
-// Read gives the text of a configuration file.
+// Read returns the text of a configuration file. It fails if the file is larger than 1 MiB.
 func Read(path string) ([]byte, error) {
-	text, err := os.ReadFile(path)
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, fmt.Errorf("reading configuration: %w", err)
+	}
+	defer f.Close()
+	text, err := io.ReadAll(io.LimitReader(f, maxBytes+1))
 	if err != nil {
 		return nil, fmt.Errorf("reading configuration: %w", err)
 	}
 	if len(text) > maxBytes {
-		return nil, fmt.Errorf("reading configuration: %s has %d bytes, more than %d", path, len(text), maxBytes)
+		return nil, fmt.Errorf("reading configuration: %s has more than %d bytes", path, maxBytes)
 	}
 	return text, nil
 }
