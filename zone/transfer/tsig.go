@@ -75,6 +75,9 @@ func (s *signer) verify(wire []byte, t *dns.TSIG) (code uint16, err error) {
 	if err != nil || name != s.key.Name || dns.CanonicalName(t.Algorithm) != dns.HmacSHA256 {
 		return dns.RcodeBadKey, nil
 	}
+	if t.TimeSigned == 0 || t.Fudge == 0 {
+		return dns.RcodeBadSig, nil // The library would verify its defaults in their place.
+	}
 	// The library overwrites the message that it verifies.
 	err = dns.TsigVerifyWithProvider(bytes.Clone(wire), hmacSecret(s.key.Secret), s.priorMAC, false)
 	s.priorMAC = t.MAC

@@ -181,3 +181,25 @@ func BenchmarkHIPRequest(b *testing.B) {
 		}
 	})
 }
+
+func TestTSIGRejectsClearedTimers(t *testing.T) {
+	s := newTestServer(t, small(t))
+	for field, clearField := range map[string]func(*dns.TSIG){
+		"time":  func(r *dns.TSIG) { r.TimeSigned = 0 },
+		"fudge": func(r *dns.TSIG) { r.Fudge = 0 },
+	} {
+		m := new(dns.Msg)
+		if err := m.Unpack(pack(t, signed(dns.TypeSOA), secret)); err != nil {
+			t.Fatal(err)
+		}
+		clearField(m.IsTsig())
+		wire, err := m.Pack()
+		if err != nil {
+			t.Fatal(err)
+		}
+		out, _ := s.Reply(nil, wire, netip.Addr{}, true)
+		if err := m.Unpack(out); err != nil || m.IsTsig() == nil || m.IsTsig().Error != dns.RcodeBadSig {
+			t.Errorf("Reply with the %s cleared = %v, %v, want BADSIG", field, m, err)
+		}
+	}
+}
