@@ -128,7 +128,7 @@ func checkExtra(s zone.RRset, apex zone.Name, admin bool) *rule.Refusal {
 		return rule.Invalid("type", "%s needs admin scope: it hands a part of the domain to others", s.Type)
 	}
 	if s.Owner == apex && s.Type == zone.TypeTXT && len(s.Data) > 0 && s.TTL != zone.TTLMail {
-		return rule.Invalid("ttl", "%d: TXT at %s joins the SPF record there, whose TTL is %d (RFC 2181 section 5.2): leave the TTL out", s.TTL, rule.QuoteName(apex), zone.TTLMail)
+		return rule.Invalid("ttl", "%d: TXT at %s joins the SPF record there, whose TTL is %d (RFC 2181 section 5.2): use that TTL", s.TTL, rule.QuoteName(apex), zone.TTLMail)
 	}
 	return nil
 }

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"os"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -20,10 +20,6 @@ import (
 // maxZoneFileSize leaves room for comments beside the records that fit into one request.
 const maxZoneFileSize = 2 * api.MaxBody
 
-// unsupportedDirective matches every directive except $TTL and $ORIGIN. The parser cannot turn off
-// $GENERATE, which ignores $TTL and can expand without bound before it yields a record.
-var unsupportedDirective = regexp.MustCompile(`(?im)^[()\r]*\$[^TO]\w{0,20}`)
-
 type recordImportCmd struct {
 	Name string `arg:"" help:"Platform zone, delegated domain or a domain's ID."`
 	File string `arg:"" help:"Zone file (RFC 1035); - reads standard input."`
@@ -34,7 +30,7 @@ func (recordImportCmd) Help() string {
 the NS records at the apex are skipped, because authd has its own. If any other record is rejected, nothing is imported.
 
     authd record import p-dns.test p-dns.test.zone
-    dig @192.0.2.53 send.customer.example AXFR | authd record import send.customer.example -
+    authd record import send.customer.example - <customer.zone
 `
 }
 
@@ -71,6 +67,9 @@ func (c *recordImportCmd) Run(s *session) error {
 			lines := strings.Join(slices.Compact(file.lines[i]), ", ")
 			return fmt.Errorf("nothing was imported: %s: line %s: %w", source, lines, err)
 		}
+		if p.Status == http.StatusRequestEntityTooLarge {
+			return fmt.Errorf("nothing was imported: %s has too many records, so import it in parts: %w", source, err)
+		}
 	}
 	if err != nil {
 		return err
@@ -97,9 +96,9 @@ func readZoneFile(in io.Reader, apex zone.Name) (*zoneFile, error) {
 	if len(text) > maxZoneFileSize {
 		return nil, fmt.Errorf("larger than %d MiB: import it in parts", maxZoneFileSize>>20)
 	}
-	if at := unsupportedDirective.FindIndex(text); at != nil {
-		line := 1 + bytes.Count(text[:at[0]], []byte("\n"))
-		return nil, fmt.Errorf("line %d: %q is not supported: expand it with named-compilezone", line, bounded(string(text[at[0]:at[1]])))
+	text, err = normalizeZoneFile(text)
+	if err != nil {
+		return nil, err
 	}
 	// Without a blank last line, the parser accepts or drops an incomplete last record.
 	r := &lineReader{Reader: bytes.NewReader(append(text, "\n\n"...)), next: 1}

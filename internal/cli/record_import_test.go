@@ -46,26 +46,54 @@ func TestReadZoneFile(t *testing.T) {
 	}
 }
 
+// Inside parentheses, a line break separates fields like a space (RFC 1035, section 5.1).
+func TestReadZoneFileLineBreakIsSeparator(t *testing.T) {
+	for _, record := range []string{
+		"HTTPS ( 1 . alpn=h2 port=8443 )",
+		`TXT ( aaa bbb "c;(c" )`,
+		"MX ( 10 mx.other.test. )",
+	} {
+		want, err := readZoneFile(strings.NewReader("a 60 "+record), importApex)
+		if err != nil {
+			t.Fatal(err)
+		}
+		rrType, data, _ := strings.Cut(record, " (")
+		for _, separator := range []string{"\n", "\r\n", "; \"comment (\n"} {
+			text := "a 60 " + rrType + " (" + strings.ReplaceAll(data, " ", separator)
+			got, err := readZoneFile(strings.NewReader(text), importApex)
+			if err != nil || !reflect.DeepEqual(got.sets, want.sets) {
+				t.Errorf("readZoneFile(%q) = %+v, %v, want %+v", text, got, err, want.sets)
+			}
+		}
+	}
+}
+
 // badZoneFileEnds maps the lines that follow one valid line to a part of the expected error.
 var badZoneFileEnds = map[string]string{
-	"b A 192.0.2":                          "line: 2",
-	"b NOSUCHTYPE x":                       "line: 2",
-	"b CH TXT x":                           "line 2: class CH",
-	"b 0 A 192.0.2.2":                      "line 2: the TTL is missing or 0",
-	"a 120 A 192.0.2.2":                    "line 2: TTL 120 differs from TTL 60 on line 1",
-	`b\999 A 192.0.2.2`:                    "line 2: ",
-	"$INCLUDE other.zone":                  `line 2: "$INCLUDE" is not supported`,
-	"$GENERATE 0-65535 h$ A 192.0.2.1":     `line 2: "$GENERATE" is not supported`,
-	"($gen)erate 0-65535 h$ A 192.0.2.1":   `line 2: "($gen" is not supported`,
-	"b":                                    "line: 2",
-	"b 60 IN":                              "line: 2",
-	"b 60 IN A":                            "line: 2",
-	"b 60 IN A\n":                          "line",
-	"b 60 IN ":                             "line",
-	`b TXT "open`:                          "line",
-	`b TXT ( "open"`:                       "line",
-	"b A ( 192.0.2.2\nc A 192.0.2.3":       "line",
-	"b HTTPS 1 . alpn=h2 )\nc A 192.0.2.3": "line",
+	"b A 192.0.2":                        "line: 2",
+	"b NOSUCHTYPE x":                     "line: 2",
+	"b CH TXT x":                         "line 2: class CH",
+	"b 0 A 192.0.2.2":                    "line 2: the TTL is missing or 0",
+	"a 120 A 192.0.2.2":                  "line 2: TTL 120 differs from TTL 60 on line 1",
+	`b\999 A 192.0.2.2`:                  "line 2: ",
+	"$INCLUDE other.zone":                `line 2: "$INCLUDE" is not supported`,
+	"$GENERATE 0-65535 h$ A 192.0.2.1":   `line 2: "$GENERATE" is not supported`,
+	"($gen)erate 0-65535 h$ A 192.0.2.1": `line 2: "($gen" is not supported`,
+	"b":                                  "line: 2",
+	"b 60 IN":                            "line: 2",
+	"b 60 IN A":                          "line: 2",
+	"b 60 IN A\n":                        "line",
+	"b 60 IN ":                           "line",
+	`b TXT "open`:                        "line 2: unclosed quote",
+	"b TXT \"one\nc A 192.0.2.3\nd TXT two\"": "line 2: unclosed quote",
+	`b TXT ( "open"`:                       "line 2: unclosed parenthesis",
+	"b A ( 192.0.2.2\nc A 192.0.2.3":       "line 2: unclosed parenthesis",
+	"b HTTPS 1 . alpn=h2 )\nc A 192.0.2.3": "line 2: unmatched parenthesis",
+	"b TXT \"x\"\rc TXT \"y\"\r":           "line 2: carriage return",
+	`b TXT "x\256y"`:                       "line 2: invalid escape",
+	`b TXT "x\1y"`:                         "line 2: invalid escape",
+	`b A \# 5 0102030405`:                  "line 2: generic data",
+	"\ufeffb A 192.0.2.2":                  "line 2: non-ASCII",
 }
 
 func TestReadZoneFileErrors(t *testing.T) {

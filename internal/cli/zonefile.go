@@ -1,0 +1,82 @@
+package cli
+
+import (
+	"bytes"
+	"fmt"
+	"regexp"
+)
+
+var (
+	// unsupportedDirective matches every directive except $TTL and $ORIGIN. The parser cannot turn
+	// off $GENERATE, which ignores $TTL and can expand without bound before it yields a record.
+	unsupportedDirective = regexp.MustCompile(`(?im)^[()\r]*\$[^TO]\w{0,20}`)
+
+	// validEscape matches \X and \DDD (RFC 1035, section 5.1).
+	validEscape = regexp.MustCompile(`^\\([^0-9\r\n]|[01][0-9][0-9]|2[0-4][0-9]|25[0-5])`)
+
+	// genericData matches the start of record data in the form of RFC 3597, section 5.
+	genericData = regexp.MustCompile(`^\\#[\s(;]`)
+)
+
+// normalizeZoneFile prepares text for [dns.ZoneParser], which misreads some input without an error.
+// It rejects such input, except for a line break inside parentheses, which the parser does not take
+// for a separator: there it adds a space. Line numbers stay the same.
+func normalizeZoneFile(text []byte) ([]byte, error) {
+	text = bytes.TrimPrefix(text, []byte("\ufeff"))
+	text = bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n"))
+	fail := func(offset int, problem string) ([]byte, error) {
+		return nil, fmt.Errorf("line %d: %s", 1+bytes.Count(text[:offset], []byte("\n")), problem)
+	}
+	if at := unsupportedDirective.FindIndex(text); at != nil {
+		return fail(at[0], fmt.Sprintf("%q is not supported: expand it with named-compilezone", bounded(string(text[at[0]:at[1]]))))
+	}
+	var (
+		out                        []byte
+		inQuote, inComment, escape bool
+		depth, openedAt            int // of parentheses
+	)
+	for i, c := range text {
+		out = append(out, c)
+		switch {
+		case c == '\r':
+			return fail(i, "carriage return without a line feed: convert the line endings")
+		case c == '\n' && inQuote:
+			return fail(i, "unclosed quote")
+		case c == '\n':
+			inComment = false
+			if depth > 0 {
+				out = append(out, ' ')
+			}
+		case inComment:
+		case escape:
+			escape = false
+		case c == '\\' && !validEscape.Match(text[i:]):
+			return fail(i, `invalid escape: write \X, or \000 to \255`)
+		case c == '\\' && !inQuote && genericData.Match(text[i:]):
+			return fail(i, `generic data (\#) is not supported: convert it with named-compilezone`)
+		case c == '\\':
+			escape = true
+		case c == '"':
+			inQuote = !inQuote
+		case inQuote:
+		case c >= 0x80:
+			return fail(i, `non-ASCII character outside quotes: write names in their xn-- form, and other bytes as \DDD`)
+		case c == ';':
+			inComment = true
+		case c == '(':
+			depth++
+			openedAt = i
+		case c == ')' && depth == 0:
+			return fail(i, "unmatched parenthesis")
+		case c == ')':
+			depth--
+		}
+	}
+	switch {
+	case inQuote:
+		return fail(len(text), "unclosed quote")
+	case depth > 0:
+		return fail(openedAt, "unclosed parenthesis")
+	}
+	return out, nil
+}
