@@ -294,11 +294,17 @@ func (m *Generator) count() uint64 {
 // RunGenerator is the child: it writes pairs to standard output until that is
 // closed, standard input ends, or ctx is done. It gives the calling process the lowest priority.
 func RunGenerator(ctx context.Context) error {
-	if err := narrowPipe(os.Stdout); err != nil {
-		return fmt.Errorf("narrowing the key generator's pipe: %w", err)
-	}
 	if err := setIdlePriority(); err != nil {
 		return fmt.Errorf("lower the key generator's priority: %w", err)
+	}
+	return runGenerator(ctx)
+}
+
+// runGenerator is [RunGenerator] at the caller's priority. It does not wait for the keys in progress
+// when it stops, because finishing them at idle priority can take minutes on a busy host.
+func runGenerator(ctx context.Context) error {
+	if err := narrowPipe(os.Stdout); err != nil {
+		return fmt.Errorf("narrowing the key generator's pipe: %w", err)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -306,11 +312,14 @@ func RunGenerator(ctx context.Context) error {
 		_, _ = io.Copy(io.Discard, os.Stdin) // however it ends, the parent is gone
 		cancel()
 	}()
-	err := generateTo(ctx, os.Stdout)
-	if ctx.Err() != nil {
+	failed := make(chan error, 1)
+	go func() { failed <- generateTo(ctx, os.Stdout) }()
+	select {
+	case <-ctx.Done():
 		return nil
+	case err := <-failed:
+		return err
 	}
-	return err
 }
 
 // generateTo writes checked RSA pairs until ctx is done or the writer fails. It uses every CPU,

@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -31,7 +32,11 @@ func TestMain(m *testing.M) {
 
 func generatorChild(what string, args []string) int {
 	switch what {
-	case "generator-real":
+	case "generator-real": // at normal priority, so that tests do not wait for an idle CPU
+		if err := runGenerator(context.Background()); err != nil {
+			return 1
+		}
+	case "generator-idle":
 		if err := RunGenerator(context.Background()); err != nil {
 			return 1
 		}
@@ -116,7 +121,7 @@ func (j *journal) Write(b []byte) (int, error) {
 	return j.text.Write(b)
 }
 
-// ample is how long a busy machine may need for a key: the generator gets only the time that all others leave.
+// ample bounds every wait, generously enough for a busy machine.
 const ample = 5 * time.Minute
 
 // wait waits until the journal says something.
@@ -311,9 +316,9 @@ func TestClosedGeneratorGivesNothing(t *testing.T) {
 }
 
 // generatorProcess is a real child with pipes in the test's hands.
-func generatorProcess(t *testing.T) (child *exec.Cmd, in io.WriteCloser, out io.ReadCloser) {
+func generatorProcess(t *testing.T) (in io.WriteCloser, out io.ReadCloser) {
 	t.Helper()
-	child = exec.Command(self(t), "generator-real")
+	child := exec.Command(self(t), "generator-real")
 	in, err := child.StdinPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -332,7 +337,7 @@ func generatorProcess(t *testing.T) (child *exec.Cmd, in io.WriteCloser, out io.
 	if _, err := readPair(out); err != nil {
 		t.Fatal(err)
 	}
-	return child, in, out
+	return in, out
 }
 
 // A priority is the scheduling policy and the nice value of a thread.
@@ -371,8 +376,14 @@ func checkPriority(t *testing.T, pid int, want priority) {
 }
 
 func TestGeneratorChildHasTheLowestPriority(t *testing.T) {
-	child, _, _ := generatorProcess(t)
-	checkPriority(t, child.Process.Pid, priority{policy: unix.SCHED_IDLE, nice: 19})
+	startGenerator(t, "generator-idle", 1)
+	pid := waitForChild(t)
+	waitFor(t, "every thread of the child to have idle priority", func() bool {
+		paths, _ := filepath.Glob("/proc/" + strconv.Itoa(pid) + "/task/*/stat")
+		return len(paths) > 0 && !slices.ContainsFunc(paths, func(path string) bool {
+			return readPriority(t, path) != priority{policy: unix.SCHED_IDLE, nice: 19}
+		})
+	})
 }
 
 // A child that inherits a low priority was forked by a thread that had it, and such a thread can
@@ -407,7 +418,7 @@ func waitForChild(t *testing.T) (pid int) {
 }
 
 func TestGeneratorChildWaitsForItsReader(t *testing.T) {
-	_, in, out := generatorProcess(t)
+	in, out := generatorProcess(t)
 	size, err := unix.FcntlInt(out.(*os.File).Fd(), unix.F_GETPIPE_SZ, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -461,7 +472,7 @@ func TestGeneratorChildEndsWithItsParentHoweverThatEnds(t *testing.T) {
 	}
 	polled := []unix.PollFd{{Fd: int32(handle), Events: unix.POLLIN}}
 	for {
-		n, err := unix.Poll(polled, 20000)
+		n, err := unix.Poll(polled, int(ample.Milliseconds()))
 		if errors.Is(err, unix.EINTR) {
 			continue
 		}
