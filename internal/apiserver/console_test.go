@@ -18,6 +18,7 @@ import (
 	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/console"
+	"authd/internal/setuppage"
 	"authd/internal/webui"
 )
 
@@ -47,7 +48,11 @@ func newDeskWith(h *house, change func(*console.Config)) *desk {
 	if err != nil {
 		h.Fatal(err)
 	}
-	handler, err := webui.NewHandler(config.Logger, site)
+	setup, err := setuppage.New(config.Config)
+	if err != nil {
+		h.Fatal(err)
+	}
+	handler, err := webui.NewHandler(config.Logger, site, setup)
 	if err != nil {
 		h.Fatal(err)
 	}
