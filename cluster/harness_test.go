@@ -147,6 +147,10 @@ func anotherCluster(t testing.TB, size int) *testCluster {
 	return c
 }
 
+// usedAddresses holds every result of freeAddresses. The kernel may offer the port of a stopped node
+// again, and a test would mistake it for a new address.
+var usedAddresses sync.Map
+
 // freeAddresses are on a loopback address with ports that were free a moment ago.
 // Each test has an address of its own, so that neither other tests nor outgoing
 // connections take a port while its node is down.
@@ -155,12 +159,14 @@ func freeAddresses(t testing.TB, count int) []string {
 	h := fnv.New32a()
 	h.Write([]byte(t.Name()))
 	ip := h.Sum32() | 1
-	addresses := make([]string, count)
-	for i := range addresses {
+	var addresses []string
+	for len(addresses) < count {
 		l, err := net.Listen("tcp", fmt.Sprintf("127.%d.%d.%d:0", 1+ip>>24%254, ip>>16&0xff, ip&0xff))
 		must(t, err)
 		defer l.Close() // once all are found
-		addresses[i] = l.Addr().String()
+		if _, used := usedAddresses.LoadOrStore(l.Addr().String(), true); !used {
+			addresses = append(addresses, l.Addr().String())
+		}
 	}
 	return addresses
 }
