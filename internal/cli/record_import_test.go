@@ -46,8 +46,8 @@ func TestReadZoneFile(t *testing.T) {
 	}
 }
 
-// Inside parentheses, a line break separates fields like a space (RFC 1035, section 5.1).
-func TestReadZoneFileLineBreakIsSeparator(t *testing.T) {
+// Parentheses, and line breaks inside them, separate fields like a space (RFC 1035, section 5.1).
+func TestReadZoneFileSeparators(t *testing.T) {
 	for _, record := range []string{
 		"HTTPS ( 1 . alpn=h2 port=8443 )",
 		`TXT ( aaa bbb "c;(c" )`,
@@ -58,7 +58,7 @@ func TestReadZoneFileLineBreakIsSeparator(t *testing.T) {
 			t.Fatal(err)
 		}
 		rrType, data, _ := strings.Cut(record, " (")
-		for _, separator := range []string{"\n", "\r\n", "; \"comment (\n"} {
+		for _, separator := range []string{"\n", "\r\n", ")(", "; \"comment (\n"} {
 			text := "a 60 " + rrType + " (" + strings.ReplaceAll(data, " ", separator)
 			got, err := readZoneFile(strings.NewReader(text), importApex)
 			if err != nil || !reflect.DeepEqual(got.sets, want.sets) {
@@ -72,6 +72,8 @@ func TestReadZoneFileLineBreakIsSeparator(t *testing.T) {
 var badZoneFileEnds = map[string]string{
 	"b A 192.0.2":                        "line: 2",
 	"b NOSUCHTYPE x":                     "line: 2",
+	"$TTLX 600 A 192.0.2.2":              `line 2: "$TTLX" is not supported`,
+	"(b A 192.0.2.2)":                    "line 2: parenthesis before the owner",
 	"b CH TXT x":                         "line 2: class CH",
 	"b 0 A 192.0.2.2":                    "line 2: the TTL is missing or 0",
 	"a 120 A 192.0.2.2":                  "line 2: TTL 120 differs from TTL 60 on line 1",

@@ -7,9 +7,10 @@ import (
 )
 
 var (
-	// unsupportedDirective matches every directive except $TTL and $ORIGIN. The parser cannot turn
-	// off $GENERATE, which ignores $TTL and can expand without bound before it yields a record.
-	unsupportedDirective = regexp.MustCompile(`(?im)^[()\r]*\$[^TO]\w{0,20}`)
+	// Only $TTL and $ORIGIN are supported. The parser cannot turn off $GENERATE, which ignores $TTL
+	// and can expand without bound before it yields a record.
+	directive          = regexp.MustCompile(`(?m)^[()]*\$\w{0,20}`)
+	supportedDirective = regexp.MustCompile(`(?i)^\$(TTL|ORIGIN)[ \t]`)
 
 	// validEscape matches \X and \DDD (RFC 1035, section 5.1).
 	validEscape = regexp.MustCompile(`^\\([^0-9\r\n]|[01][0-9][0-9]|2[0-4][0-9]|25[0-5])`)
@@ -19,16 +20,18 @@ var (
 )
 
 // normalizeZoneFile prepares text for [dns.ZoneParser], which misreads some input without an error.
-// It rejects such input, except for a line break inside parentheses, which the parser does not take
-// for a separator: there it adds a space. Line numbers stay the same.
+// It rejects such input, except for parentheses and the line breaks inside them, which the parser
+// does not take for separators: there it adds a space. Line numbers stay the same.
 func normalizeZoneFile(text []byte) ([]byte, error) {
 	text = bytes.TrimPrefix(text, []byte("\ufeff"))
 	text = bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n"))
 	fail := func(offset int, problem string) ([]byte, error) {
 		return nil, fmt.Errorf("line %d: %s", 1+bytes.Count(text[:offset], []byte("\n")), problem)
 	}
-	if at := unsupportedDirective.FindIndex(text); at != nil {
-		return fail(at[0], fmt.Sprintf("%q is not supported: expand it with named-compilezone", bounded(string(text[at[0]:at[1]]))))
+	for _, at := range directive.FindAllIndex(text, -1) {
+		if !supportedDirective.Match(text[at[0]:]) {
+			return fail(at[0], fmt.Sprintf("%q is not supported: expand it with named-compilezone", bounded(string(text[at[0]:at[1]]))))
+		}
 	}
 	var (
 		out                        []byte
@@ -63,12 +66,16 @@ func normalizeZoneFile(text []byte) ([]byte, error) {
 			return fail(i, `non-ASCII character outside quotes: write names in their xn-- form, and other bytes as \DDD`)
 		case c == ';':
 			inComment = true
+		case c == '(' && depth == 0 && (i == 0 || text[i-1] == '\n'):
+			return fail(i, "parenthesis before the owner name: move it after the name")
 		case c == '(':
+			out = append(out, ' ')
 			depth++
 			openedAt = i
 		case c == ')' && depth == 0:
 			return fail(i, "unmatched parenthesis")
 		case c == ')':
+			out = append(out, ' ')
 			depth--
 		}
 	}
