@@ -31,7 +31,7 @@ type Signatures struct {
 	command []string
 	logger  *slog.Logger
 	timeout time.Duration // childReplyTimeout, except in tests
-	stalled atomic.Bool   // whether a timeout was logged since the child's last reply
+	stalled atomic.Bool   // whether a request has timed out since the child's last reply
 	ended   sync.WaitGroup
 	over    context.Context // done when nobody wants signatures any more
 	end     context.CancelFunc
@@ -103,6 +103,10 @@ func (s *Signatures) Sign(ctx context.Context, who string, private, digest []byt
 		return nil, ErrBusy
 	}
 	defer s.leave(who, id)
+	timeout := s.timeout
+	if s.stalled.Load() {
+		timeout = 0 // The child still gets the task, so its reply can end the stall.
+	}
 	select {
 	case r := <-reply:
 		if r.Err != "" {
@@ -111,7 +115,7 @@ func (s *Signatures) Sign(ctx context.Context, who string, private, digest []byt
 		return r.Signature, nil
 	case <-down:
 		return s.signLocally(ctx, private, digest)
-	case <-time.After(s.timeout):
+	case <-time.After(timeout):
 		if !s.stalled.Swap(true) {
 			s.logger.Warn("the signing process is not responding; the node signs in its place", "timeout", s.timeout)
 		}

@@ -113,6 +113,10 @@ func TestSignSurvivesStalledChild(t *testing.T) {
 	if err := signAndVerify(soon(t), s, generate(t, Ed25519)); err != nil {
 		t.Errorf("Sign while the child does not reply: %v", err)
 	}
+	s.timeout = time.Hour // Later requests must not wait for the child again.
+	if err := signAndVerify(soon(t), s, generate(t, Ed25519)); err != nil {
+		t.Errorf("second Sign while the child does not reply: %v", err)
+	}
 }
 
 func TestSignSurvivesChildDeath(t *testing.T) {
