@@ -408,7 +408,9 @@ func (c *testCluster) newTerm() {
 func (c *testCluster) onlySnapshots() {
 	c.t.Helper()
 	for _, n := range c.nodes {
+		n.tail.mu.Lock()
 		n.tail.bytes = 1 << 40 // so that the library keeps as little as it may
+		n.tail.mu.Unlock()
 		must(c.t, n.snapshot())
 	}
 }
