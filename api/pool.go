@@ -25,7 +25,7 @@ type PoolSpec struct {
 
 	Names PoolNames `json:"names" required:"false" doc:"The names that customers in CNAME mode add. It applies to new domains."`
 
-	AlsoSigns string `json:"also_signs" required:"false" maxLength:"253" example:"" doc:"A domain of the platform's own that signs all mail of the pool too, so that complaints reach the platform. It must be verified here. Tokens that are limited to tenants don't get its key, unless they were made with also_signs. Empty: none."`
+	AlsoSigns string `json:"also_signs" required:"false" maxLength:"253" example:"" doc:"A domain of the platform's own that signs all mail of the pool too, so that complaints reach the platform. Exactly one tenant must have verified it here when you set it. Tokens that are limited to a tenant never get its key. Empty: none."`
 
 	Tenants []string `json:"tenants" required:"false" maxItems:"50000" nullable:"false" example:"[\"acme\"]" doc:"The only tenants whose domains may join the pool; empty: all tenants. To add or remove one: PUT or DELETE /v1/pools/{pool}/tenants/{tenant}. Domains that are in the pool when the list changes stay, and warnings names them."`
 

@@ -34,9 +34,10 @@ type SignedFrom struct {
 	Delegated  bool              `json:"delegated,omitempty" doc:"The customer delegated Domain to authd. Then authd can publish the records of a mail vendor there."`
 	Registered string            `json:"registered,omitempty" doc:"The registered domain that From is in. Absent: it is From. Use it to share limited capacity fairly: accounts are free, but registered domains cost money."`
 	Selectors  []SigningSelector `json:"selectors" nullable:"false" doc:"The keys that sign now, without their private keys. Empty: do not sign, and delete older keys."`
+	Imported   bool              `json:"imported,omitempty" doc:"Domain signs with an imported key. Never give it to a mail vendor. A token that is limited to a tenant or to pools gets no selectors, and no_key is delay."`
 	Replaced   []string          `json:"replaced,omitempty" nullable:"false" doc:"The sums of older keys of Domain that a planned rotation replaced, and whose signatures receivers still accept. If you sign with a key that is neither here nor in selectors, it may be stolen: change it before all others."`
 	AtVendors  []KeysAtVendor    `json:"at_vendors,omitempty" nullable:"false" doc:"What the connectors of mail vendors last reported about Domain. It is as old as this item. A connector that lost its disk continues from there. A tenant's own token does not get it."`
-	NoKey      string            `json:"no_key,omitempty" enum:"delay,refuse" doc:"Only without selectors. delay: the customer's DNS does not have the records yet. Delay mail From: this domain or a name below it, if no other item signs it. refuse: the tenant is suspended. Refuse mail From: this domain or a name below it, whatever other items say. Absent: forget the domain. Refuse mail that no item signs."`
+	NoKey      string            `json:"no_key,omitempty" enum:"delay,refuse" doc:"Only without selectors. delay: the customer's DNS does not have the records yet, or this token may not use the imported key. Delay mail From: this domain or a name below it, if no other item signs it. refuse: the tenant is suspended. Refuse mail From: this domain or a name below it, whatever other items say. Absent: forget the domain. Refuse mail that no item signs."`
 }
 
 // SigningSelector is a key by its name.

@@ -16,6 +16,7 @@ type Signing struct {
 	SPFAligns    bool   `json:"spf_aligns" doc:"With that bounce host, SPF passes for the From: domain."`
 	DKIMAligns   bool   `json:"dkim_aligns" doc:"Receivers can verify the signature, and it is for the From: domain."`
 	Reason       string `json:"reason,omitempty" doc:"Why there is no key yet. Delay the message."`
+	Imported     bool   `json:"imported,omitempty" doc:"The domain signs with an imported key, which other domains may share. Never give it to a mail vendor. A token that is limited to a tenant or to pools gets no keys until the domain's first rotation."`
 	// Replaced is for those who hand keys to a mail vendor.
 	Replaced    []string `json:"replaced,omitempty" nullable:"false" doc:"Older keys of the domain that a planned rotation replaced, and whose signatures receivers still accept. Each is the first 16 characters of the base64url of the SHA-256 of its pubkey. If a vendor does not accept the present key, it may go on with one of these. A key that an emergency replaced is never here."`
 	HoldSeconds int64    `json:"hold_seconds,omitempty" example:"86400" doc:"If no node answers, sign with these keys for at most this long (signer_hold of the pool)."`

@@ -11,10 +11,9 @@ type Token struct {
 	CreatedAt time.Time  `json:"created_at"`
 	Note      string     `json:"note"`
 
-	Tenants    []string `json:"tenants,omitempty" doc:"A signer's token: the tenants whose keys it gets. Absent: all."`
+	Tenant     string   `json:"tenant,omitempty" doc:"A signer's token: the tenant whose keys it gets. Absent: all."`
 	Pools      []string `json:"pools,omitempty" doc:"A signer's token: the pools whose domains it gets keys of. Absent: all. A vendor's token: the pools in whose domains it publishes records."`
 	ChecksFrom bool     `json:"checks_from,omitempty" doc:"The mail servers with this token let each tenant use only the From: domains that authd lists for it."`
-	AlsoSigns  bool     `json:"also_signs,omitempty" doc:"This signer's token is limited to tenants, but still gets the keys of the pools' also_signs domains."`
 	Keys       string   `json:"keys,omitempty" enum:"nodes" doc:"nodes: a signer's token that reads no private keys. Nodes sign for it."`
 	Rate       uint32   `json:"rate,omitempty" doc:"With keys=nodes: the most signatures per minute that each node makes for the token. A message has one for each algorithm."`
 }
@@ -30,10 +29,9 @@ type NewToken struct {
 	NeverExpires bool       `json:"never_expires,omitempty" doc:"An admin token that is valid until it is revoked."`
 	Note         string     `json:"note,omitempty" maxLength:"200"`
 
-	Tenants    []string `json:"tenants,omitempty" maxItems:"100" nullable:"false" doc:"Limit a signer's token to tenants."`
+	Tenant     string   `json:"tenant,omitempty" minLength:"1" maxLength:"63" doc:"Limit a signer's token to one tenant. A token that is limited to a tenant or to pools cannot use imported keys."`
 	Pools      []string `json:"pools,omitempty" maxItems:"100" nullable:"false" doc:"Limit a signer's token to pools, for example to keep transactional and bulk mail apart. With scope vendor:postmark: the pools in whose domains it publishes records."`
 	ChecksFrom bool     `json:"checks_from,omitempty" doc:"You state that the mail servers with this signer's token let each tenant use only the From: domains that authd lists for it. Without this, a request has to name the sending tenant."`
-	AlsoSigns  bool     `json:"also_signs,omitempty" doc:"Let a tenant-limited signer's token get the keys of your own domains, if a pool has also_signs. Whoever has them can sign as you. Tokens without such a limit always get them."`
 	Keys       string   `json:"keys,omitempty" enum:"nodes" doc:"nodes: private keys stay on the nodes, which sign for the mail servers with this signer's token. Whoever steals such a mail server gets no key."`
 	Rate       uint32   `json:"rate,omitempty" example:"1000" doc:"With keys=nodes: the most signatures per minute that each node makes for the token. A message has one for each algorithm. Left out: no limit."`
 }

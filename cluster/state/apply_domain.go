@@ -59,7 +59,6 @@ func (w domainRules) begin(d *Domain, c AddDomain) *rule.Refusal {
 	}
 	w.link(d, useOf(ring, keys.Ring{}))
 	w.put(nil, d, ring)
-	w.noteTenants(d, ring)
 	return nil
 }
 

@@ -33,7 +33,7 @@ func TestLeavingIsNotInstantAndRestoreKeepsTheID(t *testing.T) {
 	if int32(d.Serial-before.Serial) <= 0 {
 		t.Errorf("serial went from %d to %d", before.Serial, d.Serial)
 	}
-	if ok, _ := w.m.SignerFor(name("send.customer.test"), Sender{}); ok != nil {
+	if ok, _ := w.m.SignerFor(name("send.customer.test"), AnySender()); ok != nil {
 		t.Error("a leaving domain signs")
 	}
 	if _, ok := w.served(tok(1), "bounce.send.customer.test", zone.TypeMX); !ok {

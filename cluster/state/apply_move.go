@@ -41,7 +41,6 @@ func (w domainRules) moveDomain(c MoveDomain) Result {
 	w.tellDomain("domain.given_away", old) // to the tenant that had it
 	w.tellDomain("domain.moved", &d)
 	w.keepBranch(old, &d, ring, next)
-	w.noteTenants(&d, next)          // others of the old tenant's domains may have the key that still signs
 	w.tellReady(nil, &d, ring, next) // its new tenant has not heard of it
 	result.Changed = true
 	return result

@@ -50,12 +50,12 @@ func checkMachine(t failer, m Machine) {
 func checkSigners(t failer, m Machine) {
 	t.Helper()
 	var all []*Domain
-	senders := map[string]Sender{"": {}}
+	senders := map[string]Sender{"": AnySender(), "nobody at all": {}}
 	from := make(map[zone.Name]bool)
 	for d := range m.Domains(ID{}) {
 		all = append(all, d)
-		senders[d.Tenant] = Sender{Tenants: []string{d.Tenant}}
-		senders["pool "+d.Pool] = Sender{Pools: []string{d.Pool}}
+		senders[d.Tenant] = TenantSender(d.Tenant)
+		senders["pool "+d.Pool] = Sender{AnyTenant: true, Pools: []string{d.Pool}}
 		if below, err := d.Name.Child("below"); err == nil {
 			from[below] = true
 		}
@@ -86,10 +86,10 @@ func signerByTheRules(m Machine, all []*Domain, from zone.Name, s Sender) (best 
 	var above, below []*Domain // the domains of the senders that sign for the name
 	silenced, silencedBelow := false, false
 	for _, d := range all {
-		if len(s.Tenants) > 0 && !slices.Contains(s.Tenants, d.Tenant) {
+		if !s.AnyTenant && s.Tenant != d.Tenant {
 			continue
 		}
-		allowed := len(s.Pools) == 0 || slices.Contains(s.Pools, d.Pool)
+		allowed := s.AnyPool || slices.Contains(s.Pools, d.Pool)
 		reaches := d.Name != from && d.Name.In(from) && d.ProvenAt != 0 && d.Reach != 0 && from.Labels() >= int(d.Reach) && from.Labels() >= int(d.Limit)
 		tenant, _ := m.Accounts().Tenant(d.Tenant)
 		switch proven := d.State == Verified || d.State == Degraded; {

@@ -45,7 +45,7 @@ func examples() []Command {
 		Settings: zones.Settings{HiddenNodes: true, Reports: name("reports.p-dns.test"), Policy: name("_dmarc.reports.p-dns.test"), ACME: "https://ca.example/directory"}}
 	pool := zones.PoolSpec{
 		KeepPending: true,
-		AlsoSigns:   name("platform.test"), Replies: name("mx2.p-dns.test"), CAA: []string{"ca.example"},
+		AlsoSigns:   name("platform.test"), AlsoSignsTenant: "platform", Replies: name("mx2.p-dns.test"), CAA: []string{"ca.example"},
 		SPF: []string{"include:vendor.example"}, SPFIncludes: true, SPFAll: "~all", Vendor: "ses", OwnFrom: true, Delegated: true, MX: []zone.MX{{Preference: 10, Host: name("mx1.p-dns.test")}},
 		ClickA: addresses, ClickCNAME: name("edge.example"), DMARC: "v=DMARC1; p=none", Labels: labels, Tenants: []string{text}, Names: zones.NamePattern{DKIM: "acme{n}", Bounce: "bounce", Click: "links"}, Policy: keys.DefaultPolicy().After(keys.Policy{SignerHold: 2 * keys.DefaultPolicy().SignerHold}, start),
 	}
@@ -105,7 +105,7 @@ func examples() []Command {
 		zones.DropSecondary{Name: "backup", Off: true},
 		zones.NoteSecondary{Name: "backup", Listed: new(true), Off: new(true), Moved: addresses, Has: name("p-dns.test"), Awaits: []zone.Name{name("q-dns.test")}},
 		RaiseSerial{name("p-dns.test"), 7},
-		accounts.AddAccessToken{Access: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeAdmin, Subnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}, ExpiresAt: 5, CreatedAt: 6, Note: "note", Tenants: []string{"acme"}, Pools: []string{"default"}, ChecksFrom: true, WithoutKeys: true, Rate: 600, Vendor: "postmark", AlsoSigns: true}},
+		accounts.AddAccessToken{Access: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeAdmin, Subnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}, ExpiresAt: 5, CreatedAt: 6, Note: "note", Tenant: "acme", Pools: []string{"default"}, ChecksFrom: true, WithoutKeys: true, Rate: 600, Vendor: "postmark"}},
 		accounts.DropAccessToken{ID: "a1"},
 		accounts.EndSession{Session: accounts.EndedSession{Hash: [32]byte{1}, Until: 5}},
 		zones.DropPlatform{Apex: name("p-dns.test")},

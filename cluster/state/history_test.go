@@ -57,7 +57,7 @@ func TestOldSnapshotsAndLogsOpen(t *testing.T) {
 				t.Error("the log now gives another machine than the release that wrote it had: nodes of two releases would diverge")
 			}
 			checkMachine(t, read)
-			if d, _ := read.SignerFor(name("brought.test"), Sender{}); d == nil || d.ID != tok(5) {
+			if d, _ := read.SignerFor(name("brought.test"), AnySender()); d == nil || d.ID != tok(5) {
 				t.Errorf("%s signs for brought.test", idOfAny(d))
 			}
 			d, ok := read.Domain(tok(1))

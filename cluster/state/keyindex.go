@@ -21,8 +21,7 @@ import (
 //
 // Domains of one tenant may share a key, and a platform that moves in may have given all
 // its customers the same. Then the shard names the first in order of ID, and a tree
-// has the others, since each change copies the shard. If several tenants have the key, the tree also has
-// manyTenants in place of an ID, until no domain has the key.
+// has the others, since each change copies the shard.
 //
 // Keys whose private key is elsewhere are not in it. Everybody can read a public key in DNS and publish it, so
 // it must not keep the key's owner from anything.
@@ -39,14 +38,11 @@ const (
 	idStart      = 8                  // bytes of an ID that tell it apart
 	keyEntrySize = keyRestSize + idStart
 	// maxKeyHolders bounds the domains that are looked at for one hash. Different keys
-	// with one hash do not happen by chance; see checkForeign.
+	// with one hash do not happen by chance.
 	maxKeyHolders = 64
 )
 
 type keyHash [keyHashSize]byte
-
-// manyTenants is behind all IDs in order. No domain has it: IDs are drawn.
-const manyTenants = "\xff\xff\xff\xff\xff\xff\xff\xff"
 
 // hashOfKey takes the payload in the form that all of ours have.
 func hashOfKey(payload string) (h keyHash) {
@@ -112,8 +108,6 @@ func (x *keyIndex) drop(h keyHash, id ID) {
 	entry, next := "", x.next(h)
 	if next != "" {
 		x.shared.Delete(string(h[:]) + next)
-	}
-	if next != "" && next != manyTenants {
 		entry = h.rest() + next
 	}
 	x.shards.Set(h.shard(), shard[:offset]+entry+shard[offset+keyEntrySize:])
@@ -131,12 +125,6 @@ func (x *keyIndex) next(h keyHash) (start string) {
 	return start
 }
 
-// atManyTenants says whether domains of several tenants have a key, or had it.
-func (x *keyIndex) atManyTenants(h keyHash) bool {
-	_, ok := x.shared.Get(string(h[:]) + manyTenants)
-	return ok
-}
-
 // holders lists the domains that have a key of this hash, in order of ID and at
 // most a bounded number.
 func (t *tables) holders(h keyHash) (list []ID) {
@@ -147,7 +135,7 @@ func (t *tables) holders(h keyHash) (list []ID) {
 	}
 	list = append(list, t.startingWith(shard[offset+keyRestSize:][:idStart]))
 	t.keys.shared.Ascend(string(h[:]), func(key string, _ struct{}) bool {
-		if !strings.HasPrefix(key, string(h[:])) || strings.HasSuffix(key, manyTenants) || len(list) == maxKeyHolders {
+		if !strings.HasPrefix(key, string(h[:])) || len(list) == maxKeyHolders {
 			return false
 		}
 		list = append(list, t.startingWith(key[keyHashSize:]))
@@ -181,28 +169,6 @@ func (t *tables) startingWith(start string) (id ID) {
 	return id
 }
 
-// ManyTenantsHave says whether an operator imported a key for domains of several tenants. Whoever has such a key can sign for all of them.
-func (m Machine) ManyTenantsHave(payload string) bool {
-	return m.tables().keys.atManyTenants(hashOfKey(payload))
-}
-
-// noteTenants notes which keys of a new domain other tenants have too.
-func (w *writer) noteTenants(d *Domain, ring keys.Ring) {
-	for _, k := range ring.Keys {
-		h := hashOfKey(k.Payload)
-		if k.Payload == "" || k.PublicOnly || w.keys.atManyTenants(h) {
-			continue
-		}
-		// Until now, all domains with the key are one tenant's.
-		for _, id := range w.holders(h) {
-			if o, ok := w.headOf(id); ok && o.Tenant != d.Tenant {
-				w.keys.shared.Set(string(h[:])+manyTenants, struct{}{})
-				break
-			}
-		}
-	}
-}
-
 // checkMaterial checks what a ring has that it did not have before. live: an operator moves in with keys in use.
 func (w *writer) checkMaterial(d *Domain, was, ring keys.Ring, live bool) *rule.Refusal {
 	for i, k := range ring.Keys {
@@ -234,15 +200,7 @@ func (w *writer) checkMaterial(d *Domain, was, ring keys.Ring, live bool) *rule.
 // could sign for both. Only a private key counts: if others merely published the public key, the key's
 // owner can still bring it. An operator who moves in may have given one key to many tenants, but never one that authd made.
 func (w *writer) checkForeign(d *Domain, k keys.Key, live bool) *rule.Refusal {
-	h := hashOfKey(k.Payload)
-	holders := w.holders(h)
-	if len(holders) >= maxKeyHolders && !live {
-		if first, ok := w.find(holders[0]); ok && first.Tenant == d.Tenant && sharesKey(first, k) && !w.keys.atManyTenants(h) {
-			return nil // all that share a key are one tenant's
-		}
-		return rule.Conflict("keys", "key %s looks like that of many other domains: bring another", rule.Quote(d.Selector(k)))
-	}
-	for _, id := range holders {
+	for _, id := range w.holders(hashOfKey(k.Payload)) {
 		o, ok := w.find(id)
 		if !ok || o.Tenant == d.Tenant {
 			continue

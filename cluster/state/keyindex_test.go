@@ -255,24 +255,7 @@ func TestManyDomainsOfOneTenantShareAKey(t *testing.T) {
 	w.checkIndexes()
 }
 
-// A tenant gets one of two domains that have the same key.
-func TestMovedDomainBringsAKeyOfOthers(t *testing.T) {
-	const payload = "v=DKIM1; k=rsa; p=SHARED"
-	w := newWorld(t)
-	for n := range uint64(2) {
-		c := domainOf(tok(n+1), fmt.Sprintf("send.customer-%d.test", n), zone.Delegated, "acme")
-		c.Active[0].Payload, c.Active[0].Imported, c.Live = payload, true, true
-		w.must(c)
-	}
-	w.must(MoveDomain{tok(1), "zeta"})
-	if signs(w.domain(tok(1)).Ring()) && !w.m.ManyTenantsHave(payload) {
-		t.Error("its new tenant can read the key of the other domain")
-	}
-	w.checkIndexes()
-}
-
-// A platform moves in that had one key for all customers, and each customer is a tenant. No tenant can bring that key any more, until nobody
-// has it.
+// The index forgets a key that many tenants share once the last domain with it is gone.
 func TestManyTenantsShareAnImportedKey(t *testing.T) {
 	const payload = "v=DKIM1; k=rsa; p=SHARED"
 	w := newWorld(t)
@@ -284,29 +267,17 @@ func TestManyTenantsShareAnImportedKey(t *testing.T) {
 	for n := range uint64(maxKeyHolders + 1) {
 		add(n+1, "acme")
 	}
-	if w.m.ManyTenantsHave(payload) {
-		t.Error("one tenant is many")
-	}
 	add(500, "zeta")
-	if !w.m.ManyTenantsHave(payload) {
-		t.Error("nobody notices that another tenant has the key too")
-	}
 	w.checkIndexes()
-	for n, tenant := range []string{"acme", "zeta"} {
-		id := tok(uint64(n) + 1000)
-		w.must(domainOf(id, "send.new-"+tenant+".test", zone.Delegated, tenant))
-		w.refuse(brought(w, id, "SHARED", nil), rule.KindConflict, "keys")
-	}
+	w.must(domainOf(tok(1000), "send.new.test", zone.Delegated, "zeta"))
+	w.refuse(brought(w, tok(1000), "SHARED", nil), rule.KindConflict, "keys")
 	w.who.Reason = "gone"
 	w.must(LeaveDomain{ID: tok(500), Now: true})
-	if !w.m.ManyTenantsHave(payload) {
-		t.Error("zeta may still have the key")
-	}
 	w.checkIndexes()
 	for n := range uint64(maxKeyHolders + 1) {
 		w.must(LeaveDomain{ID: tok(n + 1), Now: true})
 	}
-	if w.m.ManyTenantsHave(payload) || len(slices.Collect(w.m.WithKey(payload))) > 0 {
+	if len(slices.Collect(w.m.WithKey(payload))) > 0 {
 		t.Error("a key that nobody has is remembered")
 	}
 	w.checkIndexes()

@@ -122,22 +122,20 @@ func (m Machine) DomainsOf(tenant string, from ID) iter.Seq[*Domain] {
 	return m.listed(&m.tables().indexes[byTenant], tenantKey(t.Number), from)
 }
 
-// domainsOfAll lists some domains of tenants.
-func (t *tables) domainsOfAll(tenants []string, limit int) (list []ID) {
-	for _, tenant := range tenants {
-		of, ok := t.accounts.Tenant(tenant)
-		if !ok {
-			continue
-		}
-		prefix := tenantKey(of.Number)
-		t.indexes[byTenant].Ascend(prefix, func(key string, _ struct{}) bool {
-			if !strings.HasPrefix(key, prefix) || len(list) == limit {
-				return false
-			}
-			list = append(list, idOf(key[len(prefix):]))
-			return true
-		})
+// domainIDsOf returns the IDs of up to limit domains of a tenant.
+func (t *tables) domainIDsOf(tenant string, limit int) (list []ID) {
+	of, ok := t.accounts.Tenant(tenant)
+	if !ok {
+		return nil
 	}
+	prefix := tenantKey(of.Number)
+	t.indexes[byTenant].Ascend(prefix, func(key string, _ struct{}) bool {
+		if !strings.HasPrefix(key, prefix) || len(list) == limit {
+			return false
+		}
+		list = append(list, idOf(key[len(prefix):]))
+		return true
+	})
 	return list
 }
 

@@ -419,7 +419,7 @@ func TestRestoredDomainIsVerifiedByANewDNSCheck(t *testing.T) {
 	w.later(10 * day)
 	w.must(RestoreDomain{ID: agency})
 	w.requireState(agency, Degraded)
-	w.requireSigner("customer.test", Sender{}, tok(2))
+	w.requireSigner("customer.test", AnySender(), tok(2))
 	w.prove(agency)
 	w.requireState(agency, Verified)
 	if !w.domain(agency).Verifiable() {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"authd/cluster/state/accounts"
 	"authd/cluster/state/zones"
 	"authd/keys"
 	"authd/zone"
@@ -13,32 +14,86 @@ import (
 // customer's DNS allows (Reach). Whose domains may sign a message, the request says: without that, a
 // stranger's mail From: a customer's address would get the customer's signature.
 
-// Sender says whose domains may sign a message, and what an access token was made for. The zero value allows all.
+// A Sender is a set of domains: those that may sign a message, or those for which a token acts.
+// A domain is in the set if both its tenant and its pool match. The zero Sender allows nothing.
 type Sender struct {
-	Tenants []string // empty: any
-	Pools   []string // empty: any
+	Tenant    string
+	AnyTenant bool // every tenant matches, and Tenant is empty
+	Pools     []string
+	AnyPool   bool // every pool matches, and Pools is empty
 }
 
-// Allows says whether a domain is among them.
-func (s Sender) Allows(d *Domain) bool {
-	return within(s.Tenants, d.Tenant) && within(s.Pools, d.Pool)
+// AnySender returns the Sender that allows every domain.
+func AnySender() Sender { return Sender{AnyTenant: true, AnyPool: true} }
+
+// TenantSender returns the Sender that allows the domains of one tenant, in any pool.
+func TenantSender(tenant string) Sender { return Sender{Tenant: tenant, AnyPool: true} }
+
+// TokenSender returns the domains for which t acts. Its scope decides what it may do with them.
+func TokenSender(t *accounts.AccessToken) Sender {
+	tenant := cmp.Or(t.Scope.Tenant(), t.Tenant)
+	return Sender{Tenant: tenant, AnyTenant: tenant == "", Pools: t.Pools, AnyPool: len(t.Pools) == 0}
 }
 
-// Covers says whether it allows everything that another one allows.
-func (s Sender) Covers(o Sender) bool {
-	return covers(s.Tenants, o.Tenants) && covers(s.Pools, o.Pools)
-}
-
-func covers(list, part []string) bool {
-	for _, one := range part {
-		if !within(list, one) {
-			return false
-		}
+// ForTenant returns the part of s that belongs to tenant. It never allows more than s does.
+func (s Sender) ForTenant(tenant string) Sender {
+	if !s.AllowsTenant(tenant) {
+		return Sender{}
 	}
-	return len(list) == 0 || len(part) > 0
+	return Sender{Tenant: tenant, Pools: s.Pools, AnyPool: s.AnyPool}
 }
 
-func within(list []string, is string) bool { return len(list) == 0 || slices.Contains(list, is) }
+// Allows reports whether d is in s.
+func (s Sender) Allows(d *Domain) bool { return s.AllowsTenant(d.Tenant) && s.AllowsPool(d.Pool) }
+
+// AllowsTenant reports whether tenant matches s. The empty tenant stands for the platform, and
+// matches only if every tenant does.
+func (s Sender) AllowsTenant(tenant string) bool {
+	return s.AnyTenant || tenant != "" && tenant == s.Tenant
+}
+
+// AllowsPool reports whether pool matches s.
+func (s Sender) AllowsPool(pool string) bool { return s.AnyPool || slices.Contains(s.Pools, pool) }
+
+// Covers reports whether s matches every tenant and every pool that o matches.
+func (s Sender) Covers(o Sender) bool {
+	tenants := s.AnyTenant || !o.AnyTenant && o.Tenant == s.Tenant
+	pools := s.AnyPool || !o.AnyPool && !slices.ContainsFunc(o.Pools, func(p string) bool { return !s.AllowsPool(p) })
+	return tenants && pools
+}
+
+// CanUseKey reports whether the holder of t may read k, a key of d, or have a node sign with it.
+// It is the whole policy, and denies whatever it does not list, including a nil token. It ignores
+// the key's stage, the domain's state and the token's expiry.
+//
+// Tokens that are limited to a tenant or to pools never get an imported key, because authd cannot
+// know for which other domains that key is published.
+func (m Machine) CanUseKey(t *accounts.AccessToken, d *Domain, k *keys.Key) bool {
+	if t == nil || k.PublicOnly {
+		return false
+	}
+	s := TokenSender(t)
+	isSigner := t.Scope == accounts.ScopeSigner
+	switch {
+	case t.Scope == accounts.ScopeAdmin, isSigner && s.AnyTenant && s.AnyPool:
+		return true
+	case k.Imported:
+		return false
+	case t.Scope.Tenant() != "":
+		return s.Allows(d)
+	case !isSigner:
+		return false
+	case s.Allows(d):
+		return true
+	case !s.AnyTenant:
+		// The tenant's mail servers also sign for the name that the platform lends it (see Rewrite).
+		return d.Sender == s.Tenant && s.AllowsPool(d.Pool)
+	}
+	return slices.ContainsFunc(s.Pools, func(id string) bool {
+		p, ok := m.Zones().Pool(id)
+		return ok && p.AlsoSigns == d.Name && p.AlsoSignsTenant == d.Tenant
+	})
+}
 
 // Signs says whether mail servers get the domain's keys.
 func (m Machine) Signs(d *Domain) bool {
@@ -136,7 +191,7 @@ func (m Machine) IsSilenced(n zone.Name, s Sender) bool {
 // silences says whether a domain is proven and belongs to a suspended tenant that may be the sender.
 func (t *tables) silences(id ID, s Sender) bool {
 	d, ok := t.headOf(id)
-	return ok && within(s.Tenants, d.Tenant) && (d.State == Verified || d.State == Degraded) && t.suspended(&d)
+	return ok && s.AllowsTenant(d.Tenant) && (d.State == Verified || d.State == Degraded) && t.suspended(&d)
 }
 
 // Awaits says whether a domain with this name, or one below it, signs for the name once the customer's DNS has its
@@ -147,8 +202,8 @@ func (m Machine) Awaits(n zone.Name, s Sender) bool {
 		return false // it is a name such as com, for which none of them signs
 	}
 	some := t.indexes[byName].within(n, maxBelow)
-	if len(some) == maxBelow && len(s.Tenants) > 0 { // perhaps strangers' claims, behind which those of the senders stand
-		some = t.domainsOfAll(s.Tenants, maxBelow)
+	if len(some) == maxBelow && !s.AnyTenant { // perhaps strangers' claims, behind which those of the senders stand
+		some = t.domainIDsOf(s.Tenant, maxBelow)
 	}
 	awaited := slices.ContainsFunc(some, func(id ID) bool {
 		d, ok := t.headOf(id)
@@ -298,9 +353,10 @@ func (m Machine) PlatformSigner(p *zones.Pool) (d *Domain, why string) {
 	if p.AlsoSigns == "" {
 		return nil, ""
 	}
-	why = "is not a domain here"
+	why = "is not a domain of the tenant " + p.AlsoSignsTenant
 	for _, one := range m.DomainsNamed(p.AlsoSigns) {
 		switch {
+		case one.Tenant != p.AlsoSignsTenant: // any tenant may claim the name
 		case m.Signs(one):
 			return one, ""
 		case m.tables().suspended(one):

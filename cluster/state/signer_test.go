@@ -40,7 +40,7 @@ func (w *world) requireUnsigned(from string, s Sender, want Unsigned) {
 	}
 }
 
-func by(tenant string) Sender { return Sender{Tenants: []string{tenant}} }
+func by(tenant string) Sender { return TenantSender(tenant) }
 
 func TestDomainSignsBelowItsNameAndAboveAsFarAsItsZoneReaches(t *testing.T) {
 	w := unverified(t)
@@ -98,7 +98,7 @@ func TestMailWaitsForTheRecordsOfADomainAndForNothingElse(t *testing.T) {
 	w.requireUnsigned("customer.test", by("acme"), Awaited)
 	w.requireUnsigned("below.customer.test", by("acme"), Awaited)
 	w.requireUnsigned("customer.test", by("zeta"), NoSigner)
-	w.requireUnsigned("other.test", Sender{}, NoSigner)
+	w.requireUnsigned("other.test", AnySender(), NoSigner)
 
 	// Most customers write From: the name above the domain that they delegate.
 	delegated := domainOf(tok(2), "send.other.test", zone.Delegated, "acme")
@@ -148,7 +148,7 @@ func TestStrangersUnprovenDomainsRefuseNobodysMail(t *testing.T) {
 	}
 	w.all(unproven)
 	w.must(accounts.PatchTenant{ID: "zeta", Suspended: new(true)}) // so that nothing awaits these
-	for _, s := range []Sender{by("acme"), {}} {
+	for _, s := range []Sender{by("acme"), AnySender()} {
 		w.requireUnsigned("customer.test", s, Awaited)
 		w.requireUnsigned("other.test", s, NoSigner)
 	}
@@ -163,12 +163,15 @@ func TestSenderGetsOnlyKeysOfItsOwnTenantsAndPools(t *testing.T) {
 	w.requireSigner("customer.test", by("zeta"), zeta)
 	w.requireSigner("customer.test", by("acme"), acme)
 	w.requireSigner("customer.test", by("nobody"), ID{})
-	w.requireSigner("customer.test", Sender{Tenants: []string{"zeta", "acme"}}, acme)
+	w.requireSigner("customer.test", Sender{}, ID{})
+	w.requireSigner("customer.test", Sender{AnyTenant: true}, ID{})
+	w.requireSigner("customer.test", Sender{AnyPool: true}, ID{})
+	w.requireSigner("customer.test", by("zeta").ForTenant("acme"), ID{})
 	bulk := "bulk"
 	w.must(PatchDomain{ID: zeta, Pool: &bulk})
-	w.requireSigner("customer.test", Sender{Pools: []string{"bulk"}}, zeta)
-	w.requireSigner("customer.test", Sender{Pools: []string{"default"}}, acme)
-	w.requireSigner("customer.test", Sender{Tenants: []string{"acme"}, Pools: []string{"bulk"}}, ID{})
+	w.requireSigner("customer.test", Sender{AnyTenant: true, Pools: []string{"bulk"}}, zeta)
+	w.requireSigner("customer.test", Sender{AnyTenant: true, Pools: []string{"default"}}, acme)
+	w.requireSigner("customer.test", Sender{Tenant: "acme", Pools: []string{"bulk"}}, ID{})
 }
 
 // If a request does not say who is sending, the message may be that of a suspended tenant. It must not go on with the
@@ -178,26 +181,25 @@ func TestMailOfASuspendedTenantIsNotSignedByAnother(t *testing.T) {
 	parent := w.domainAt(1, "parent.test", "zeta", "parent.test")
 	team := w.domainAt(2, "team.parent.test", "acme", "parent.test")
 	below := w.domainAt(3, "x.team.parent.test", "zeta", "x.team.parent.test")
-	w.requireSigner("team.parent.test", Sender{}, team)
+	w.requireSigner("team.parent.test", AnySender(), team)
 	w.must(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	for _, from := range []string{"team.parent.test", "y.team.parent.test", "x.team.parent.test"} {
-		w.requireUnsigned(from, Sender{}, Silenced)
-		w.requireUnsigned(from, Sender{Pools: []string{"default"}}, Silenced)
-		w.requireUnsigned(from, Sender{Tenants: []string{"zeta", "acme"}}, Silenced)
+		w.requireUnsigned(from, AnySender(), Silenced)
+		w.requireUnsigned(from, Sender{AnyTenant: true, Pools: []string{"default"}}, Silenced)
 	}
-	w.requireUnsigned("team.parent.test", Sender{Pools: []string{"other"}}, Silenced) // it may send through any mail server
-	w.requireSigner("parent.test", Sender{}, parent)
-	w.requireSigner("z.parent.test", Sender{}, parent)
+	w.requireUnsigned("team.parent.test", Sender{AnyTenant: true, Pools: []string{"other"}}, Silenced) // it may send through any mail server
+	w.requireSigner("parent.test", AnySender(), parent)
+	w.requireSigner("z.parent.test", AnySender(), parent)
 	w.must(accounts.PatchTenant{ID: "acme", Suspended: new(false)})
-	w.requireSigner("team.parent.test", Sender{}, team)
-	w.requireSigner("x.team.parent.test", Sender{}, below)
+	w.requireSigner("team.parent.test", AnySender(), team)
+	w.requireSigner("x.team.parent.test", AnySender(), below)
 
 	// Once the customer's DNS leads there no more, it is not the suspended tenant's name any more.
 	w.must(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	dnsCheck := w.seen(team, Wrong)
 	dnsCheck.Elsewhere = true
 	w.must(dnsCheck)
-	w.requireSigner("team.parent.test", Sender{}, parent)
+	w.requireSigner("team.parent.test", AnySender(), parent)
 }
 
 // Two tenants have domains beside each other, and both write From: the name above.
@@ -205,13 +207,13 @@ func TestMailOfASuspendedTenantIsNotSignedByItsNeighbour(t *testing.T) {
 	w := unverified(t)
 	acme := w.domainAt(1, "a.customer.test", "acme", "customer.test")
 	zeta := w.domainAt(2, "z.customer.test", "zeta", "customer.test")
-	w.requireSigner("customer.test", Sender{}, acme)
+	w.requireSigner("customer.test", AnySender(), acme)
 	w.must(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
-	w.requireSigner("customer.test", Sender{}, ID{})
+	w.requireSigner("customer.test", AnySender(), ID{})
 	w.requireSigner("customer.test", by("zeta"), zeta)
-	w.requireSigner("z.customer.test", Sender{}, zeta)
+	w.requireSigner("z.customer.test", AnySender(), zeta)
 	top := w.domainAt(3, "customer.test", "zeta", "customer.test")
-	w.requireSigner("customer.test", Sender{}, top) // who has the name itself is not silenced from below
+	w.requireSigner("customer.test", AnySender(), top) // who has the name itself is not silenced from below
 }
 
 // Two accounts have one domain. If one is suspended, the mail of the other is signed on where the request says who sends.
@@ -219,15 +221,15 @@ func TestSuspendedTenantSilencesNoOther(t *testing.T) {
 	w := unverified(t)
 	first := w.domainAt(1, "customer.test", "acme", "customer.test")
 	second := w.domainAt(2, "customer.test", "zeta", "customer.test")
-	w.requireSigner("customer.test", Sender{}, first)
+	w.requireSigner("customer.test", AnySender(), first)
 	w.must(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	w.requireSigner("customer.test", by("zeta"), second)
 	w.requireSigner("customer.test", by("acme"), ID{}) // never the other's, by naming its own tenant
-	w.requireSigner("customer.test", Sender{}, ID{})
+	w.requireSigner("customer.test", AnySender(), ID{})
 	w.must(accounts.PatchTenant{ID: "acme", Suspended: new(false)})
-	w.requireSigner("customer.test", Sender{}, first)
+	w.requireSigner("customer.test", AnySender(), first)
 	w.must(LeaveDomain{ID: first})
-	w.requireSigner("customer.test", Sender{}, second)
+	w.requireSigner("customer.test", AnySender(), second)
 }
 
 // Accounts are free, and so are claims: they silence nobody.
@@ -238,8 +240,8 @@ func TestDomainThatWasNeverVerifiedSilencesNobody(t *testing.T) {
 	proven := w.domainAt(3, "customer.test", "zeta", "customer.test")
 	for _, suspended := range []bool{false, true} {
 		w.must(accounts.PatchTenant{ID: "acme", Suspended: new(suspended)})
-		w.requireSigner("customer.test", Sender{}, proven)
-		w.requireSigner("d.customer.test", Sender{}, proven)
+		w.requireSigner("customer.test", AnySender(), proven)
+		w.requireSigner("d.customer.test", AnySender(), proven)
 	}
 }
 
@@ -248,18 +250,18 @@ func TestDomainWhoseKeyIsFoundSignsBeforeOthers(t *testing.T) {
 	w := unverified(t)
 	former := w.domainAt(1, "customer.test", "acme", "customer.test")
 	live := w.domainAt(2, "send.customer.test", "zeta", "customer.test")
-	w.requireSigner("customer.test", Sender{}, former)
+	w.requireSigner("customer.test", AnySender(), former)
 	w.must(w.seen(former, Missing, Missing, Found, Missing, Missing)) // verified, and the key that signs is not there
-	w.requireSigner("customer.test", Sender{}, live)
+	w.requireSigner("customer.test", AnySender(), live)
 	if d := w.domain(former); d.State != Verified || d.Verifiable() {
 		t.Errorf("%s, verifiable: %t", d.State, d.Verifiable())
 	}
 	// Where nothing would verify, the last key is handed out all the same.
 	w.must(w.seen(live, Missing))
-	w.requireSigner("customer.test", Sender{}, former)
+	w.requireSigner("customer.test", AnySender(), former)
 	w.prove(live)
 	w.prove(former)
-	w.requireSigner("customer.test", Sender{}, former)
+	w.requireSigner("customer.test", AnySender(), former)
 }
 
 func TestClosestNameSignsAndThenTheOneVerifiedFirst(t *testing.T) {
@@ -271,11 +273,11 @@ func TestClosestNameSignsAndThenTheOneVerifiedFirst(t *testing.T) {
 		"customer.test": top, "y.customer.test": top, "a.b.customer.test": near, "c.a.b.customer.test": near,
 		"x.a.b.customer.test": below, "b.customer.test": top, // both are one label away
 	} {
-		w.requireSigner(from, Sender{}, want)
+		w.requireSigner(from, AnySender(), want)
 	}
 	w.must(accounts.AddTenant{ID: "third"})
 	w.domainAt(4, "customer.test", "third", "customer.test")
-	w.requireSigner("customer.test", Sender{}, top)
+	w.requireSigner("customer.test", AnySender(), top)
 }
 
 func TestLostDomainSignsNoMoreAndOthersDo(t *testing.T) {

@@ -51,14 +51,8 @@ func (r *snapshotReader) readKeyShared(w *writer, item string) error {
 	if len(item) != keyHashSize+idStart {
 		return rule.ErrDamaged
 	}
-	many := item[keyHashSize:] == manyTenants
-	if !many {
-		r.keys--
-	}
+	r.keys--
 	if r.anew {
-		if many { // the domains alone don't say that another tenant had the key
-			w.keys.shared.Set(string([]byte(item)), struct{}{})
-		}
 		return nil
 	}
 	h := keyHash([]byte(item[:keyHashSize]))

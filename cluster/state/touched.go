@@ -182,6 +182,6 @@ func (c *comparison) differs(d *Domain) bool {
 		c.was.Signs(d) != c.is.Signs(now) || c.before.pools[d.Pool] != c.after.pools[now.Pool] {
 		return true
 	}
-	old, best := c.was.BestSigner(d.Name, Sender{}), c.is.BestSigner(d.Name, Sender{}) // several tenants may have the name
+	old, best := c.was.BestSigner(d.Name, AnySender()), c.is.BestSigner(d.Name, AnySender()) // several tenants may have the name
 	return (old == nil) != (best == nil) || old != nil && old.ID != best.ID
 }

@@ -23,7 +23,7 @@ func answersOf(m Machine, d *Domain) string {
 		}
 	}
 	fmt.Fprint(&b, m.Signs(d))
-	if best := m.BestSigner(d.Name, Sender{}); best != nil {
+	if best := m.BestSigner(d.Name, AnySender()); best != nil {
 		fmt.Fprint(&b, " ", best.ID)
 	}
 	return b.String()

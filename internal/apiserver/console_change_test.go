@@ -68,7 +68,7 @@ func TestConsoleChangesWhatItSays(t *testing.T) {
 	for _, code := range p.all("code") {
 		h.Tokens["made"] = textOf(code)
 	}
-	if got := servertest.Read[api.Token](h, h.As("made", "GET", "/v1/tokens/self", "")); got.Scope != "signer" || got.Note != "mta-1" || len(got.Tenants) != 1 {
+	if got := servertest.Read[api.Token](h, h.As("made", "GET", "/v1/tokens/self", "")); got.Scope != "signer" || got.Note != "mta-1" || got.Tenant != "acme" {
 		t.Errorf("the token is %+v", got)
 	}
 

@@ -191,8 +191,8 @@ func TestNoTokenReadsOrChangesWhatBelongsToOthers(t *testing.T) {
 	}
 	limited := map[string]accounts.AccessToken{
 		"a tenant":                           {Scope: "tenant:acme"},
-		"a tenant's mail servers":            {Scope: accounts.ScopeSigner, Tenants: []string{"acme"}},
-		"a tenant's without keys":            {Scope: accounts.ScopeSigner, Tenants: []string{"acme"}, WithoutKeys: true},
+		"a tenant's mail servers":            {Scope: accounts.ScopeSigner, Tenant: "acme"},
+		"a tenant's without keys":            {Scope: accounts.ScopeSigner, Tenant: "acme", WithoutKeys: true},
 		"mail servers of a pool":             {Scope: accounts.ScopeSigner, Pools: []string{"default"}, ChecksFrom: true},
 		"another account at a vendor":        {Scope: accounts.ScopeSigner, Pools: []string{"ses"}, ChecksFrom: true},
 		"a connector that publishes records": {Scope: accounts.ScopeVendor, Vendor: "postmark", Pools: []string{"default"}},

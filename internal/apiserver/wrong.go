@@ -377,7 +377,7 @@ func ofTokens(m state.Machine, now time.Time) (list []api.Wrong) {
 		}
 		use := string(t.Scope)
 		if t.Scope != accounts.ScopeAdmin {
-			use += " " + t.Note + " " + strings.Join(t.Tenants, " ") + " " + strings.Join(t.Pools, " ")
+			use += " " + t.Note + " " + t.Tenant + " " + strings.Join(t.Pools, " ")
 		}
 		if l := last[use]; l == nil || l.ExpiresAt != 0 && (t.ExpiresAt == 0 || t.ExpiresAt > l.ExpiresAt) {
 			last[use] = t

@@ -34,10 +34,9 @@ type tokenCreateCmd struct {
 	Expires string   `placeholder:"DURATION" help:"How long it is valid, such as 720h, or never (default: 2160h for scope admin, never for others)."`
 	Note    string   `help:"What it is for."`
 
-	Tenants    []string `placeholder:"ID,..." help:"With scope signer: mail servers get the keys of these tenants only."`
+	Tenant     *string  `placeholder:"ID" help:"With scope signer: mail servers get the keys of this tenant only."`
 	Pools      []string `placeholder:"ID,..." help:"With scope signer: they get the keys of domains in these pools only. With scope vendor:postmark: it sends for these pools."`
 	ChecksFrom bool     `help:"With scope signer: you state that the mail servers let each tenant use only the From: domains that authd lists for it."`
-	AlsoSigns  bool     `help:"With --tenants: mail servers also get the keys of your own domains that sign for a pool (authd pool set --also-signs). Whoever has them can sign as you."`
 	Keys       string   `placeholder:"nodes" enum:"nodes," default:"" help:"With scope signer: nodes keeps private keys on the nodes, which sign for these mail servers."`
 	Rate       uint32   `placeholder:"N" help:"With --keys nodes: each node makes at most so many signatures a minute. A message has one for each algorithm."`
 	Save       string   `placeholder:"FILE" help:"Write the token to this new file, which only you can read, and do not print it."`
@@ -50,12 +49,14 @@ A mail server must not sign a stranger's mail with a customer's key. So authd ha
 the mail server's token is limited to one tenant, or each request names the tenant, or you state with
 --checks-from that the mail server checks this itself.
 
+A token that is limited with --tenant or --pools cannot use imported keys, because other domains may share them.
+
 Examples:
 
     authd token create --scope app --note "our application"
     authd token create --scope signer --checks-from --subnet 192.0.2.0/24 --note "mail servers"
     authd token create --scope signer --checks-from --keys nodes --save signer.token
-    authd token create --scope signer --tenants acme --pools bulk
+    authd token create --scope signer --tenant acme --pools bulk
     authd token create --scope vendor:postmark --pools postmark --save postmark.token
     authd token create --scope tenant:acme --expires 720h
     authd token create --scope support --note Ada
@@ -67,7 +68,16 @@ Examples:
 
 func (c *tokenCreateCmd) Run(s *session) error {
 	body := api.NewToken{Scope: c.Scope, Subnets: c.Subnet, Note: c.Note, NeverExpires: c.Expires == "never",
-		Tenants: c.Tenants, Pools: c.Pools, ChecksFrom: c.ChecksFrom, AlsoSigns: c.AlsoSigns, Keys: c.Keys, Rate: c.Rate}
+		Pools: c.Pools, ChecksFrom: c.ChecksFrom, Keys: c.Keys, Rate: c.Rate}
+	if c.Tenant != nil {
+		if *c.Tenant == "" { // an unset shell variable must not create a token for all tenants
+			return cmdenv.Usagef("--tenant is empty: name a tenant, or omit the flag for a token that serves all tenants")
+		}
+		body.Tenant = *c.Tenant
+	}
+	if c.Pools != nil && len(c.Pools) == 0 {
+		return cmdenv.Usagef("--pools is empty: name a pool, or omit the flag for a token that serves all pools")
+	}
 	if c.Expires != "" && !body.NeverExpires {
 		life, err := time.ParseDuration(c.Expires)
 		if err != nil || life <= 0 {

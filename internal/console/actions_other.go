@@ -151,7 +151,7 @@ func doToken(v *visit) error {
 	case t.Scope == "tenant":
 		t.Scope += ":" + tenant
 	case tenant != "":
-		t.Tenants = []string{tenant} // if the scope has no use for it, the API refuses it
+		t.Tenant = tenant // if the scope has no use for it, the API refuses it
 	}
 	made, err := v.AddToken(v.ctx, t)
 	if err != nil {

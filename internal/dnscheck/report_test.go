@@ -173,7 +173,7 @@ func (s *situation) preflight(m state.Machine) (string, error) {
 // domain, whatever the situation.
 func (s *situation) strangersSignNothing() {
 	for apex := range s.zones {
-		d, _ := s.m.SignerFor(mustName(apex), state.Sender{Tenants: []string{"stranger"}})
+		d, _ := s.m.SignerFor(mustName(apex), state.TenantSender("stranger"))
 		if d != nil && strings.Count(apex, ".") == 2 {
 			s.wrong = append(s.wrong, "a takeover: the stranger signs for "+apex)
 		}

@@ -115,7 +115,7 @@ func (s *site) customerPictures(t *testing.T) {
 func (s *site) staffPictures(t *testing.T, l *later) {
 	p := s.signIn(t, 1, s.token())
 	for _, server := range []string{"mta-fra-1", "mta-fra-2"} {
-		made, err := s.admin.AddToken(t.Context(), api.NewToken{Scope: "signer", Note: server, Tenants: []string{"initech"}})
+		made, err := s.admin.AddToken(t.Context(), api.NewToken{Scope: "signer", Note: server, Tenant: "initech"})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -70,4 +70,4 @@ func (n *Nodes) Follow(ctx context.Context, after string, logger *slog.Logger, t
 
 // ErrNoSender means that the token cannot be used where a key is selected by the From: domain
 // alone, as it is by key files, the milter and mail vendors.
-var ErrNoSender = errors.New("the token does not say who is sending, and neither do key files, the milter protocol or mail vendors: make one with authd token create --scope signer --checks-from, or with --tenants for a single tenant")
+var ErrNoSender = errors.New("the token does not say who is sending, and neither do key files, the milter protocol or mail vendors: make one with authd token create --scope signer --checks-from, or with --tenant for a single tenant")

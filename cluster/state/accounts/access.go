@@ -34,10 +34,11 @@ type AccessToken struct {
 	ExpiresAt int64          `cbor:"5,keyasint"` // 0: never
 	CreatedAt int64          `cbor:"6,keyasint"`
 	Note      string         `cbor:"7,keyasint"`
-	// Tenants and Pools are those whose domains a signer's token gets keys of; empty: any. A vendor's token has the pools in
-	// whose domains it publishes records.
-	Tenants []string `cbor:"8,keyasint,omitempty"`
-	Pools   []string `cbor:"9,keyasint,omitempty"`
+	// Tenant limits a signer token to the domains of one tenant. If it is empty, there is no limit.
+	Tenant string `cbor:"8,keyasint,omitempty"`
+	// Pools limits a signer token to the domains in these pools. If it is empty, there is no limit.
+	// A vendor token must list the pools in whose domains it publishes records.
+	Pools []string `cbor:"9,keyasint,omitempty"`
 	// ChecksFrom: the operator states that the mail servers with this token let each tenant
 	// use only the From: domains that authd lists for it.
 	ChecksFrom bool `cbor:"10,keyasint,omitempty"`
@@ -47,9 +48,6 @@ type AccessToken struct {
 	Rate uint32 `cbor:"12,keyasint,omitempty"`
 	// Vendor is the mail vendor, such as postmark, whose records a token with ScopeVendor publishes.
 	Vendor string `cbor:"13,keyasint,omitempty"`
-	// AlsoSigns: a signer's token that is limited to tenants gets the keys of the platform's own domains too (PoolSpec.AlsoSigns). Tokens
-	// without such a limit always get them.
-	AlsoSigns bool `cbor:"14,keyasint,omitempty"`
 }
 
 // Token finds an access token by its ID.
@@ -74,7 +72,7 @@ func (a *Accounts) Tokens() iter.Seq[*AccessToken] {
 // TenantOf is the tenant whose access token an actor is; empty: it is none's.
 func (a *Accounts) TenantOf(actor string) string {
 	if t, ok := a.tokens.Get(actor); ok {
-		return t.Scope.tenant()
+		return t.Scope.Tenant()
 	}
 	return ""
 }
@@ -163,14 +161,14 @@ func (a *Accounts) checkScope(s Scope) *rule.Refusal {
 	if !strings.HasPrefix(string(s), tenantScope) {
 		return rule.Invalid("scope", "%s: want admin, app, support, signer, read, backup, edge, metrics, vendor or tenant:ID", rule.Quote(string(s)))
 	}
-	if _, ok := a.tenants.Get(s.tenant()); !ok {
-		return rule.Invalid("scope", "%s: no tenant %s", rule.Quote(string(s)), rule.Quote(s.tenant()))
+	if _, ok := a.tenants.Get(s.Tenant()); !ok {
+		return rule.Invalid("scope", "%s: no tenant %s", rule.Quote(string(s)), rule.Quote(s.Tenant()))
 	}
 	return nil
 }
 
-// tenant is whose a scope is; empty: no tenant's.
-func (s Scope) tenant() string {
+// Tenant returns the ID in a scope of the form "tenant:<id>", or "" for any other scope.
+func (s Scope) Tenant() string {
 	id, ok := strings.CutPrefix(string(s), tenantScope)
 	if !ok {
 		return ""
@@ -208,5 +206,5 @@ func tellToken(w rule.Writer, kind string, t *AccessToken) {
 	f.List("subnets", len(t.Subnets), func(i int) { f.Quoted(t.Subnets[i].String()) })
 	f.Moment("expires_at", t.ExpiresAt)
 	f.Text("note", t.Note)
-	w.Tell(kind, t.Scope.tenant(), f)
+	w.Tell(kind, t.Scope.Tenant(), f)
 }

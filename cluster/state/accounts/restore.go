@@ -12,7 +12,7 @@ func (a *Accounts) KeepTokens(was *Accounts, own bool) {
 		}
 	}
 	for t := range was.Tokens() {
-		if tenant := t.Scope.tenant(); tenant != "" {
+		if tenant := t.Scope.Tenant(); tenant != "" {
 			if _, ok := a.tenants.Get(tenant); !ok {
 				continue
 			}

@@ -35,8 +35,11 @@ type PoolSpec struct {
 	// Delegated: customers who typed an address delegate a name, and add no CNAMEs.
 	Delegated bool `cbor:"18,keyasint,omitempty" event:"delegated"`
 	// AlsoSigns is a domain of the platform's own that signs all mail of the pool too; empty: none.
-	AlsoSigns zone.Name         `cbor:"11,keyasint,omitempty" event:"also_signs"`
-	Labels    map[string]string `cbor:"7,keyasint,omitempty" event:"labels"`
+	AlsoSigns zone.Name `cbor:"11,keyasint,omitempty" event:"also_signs"`
+	// AlsoSignsTenant is the tenant that had verified AlsoSigns when an admin chose it. Domains of
+	// other tenants with the same name never sign for the pool.
+	AlsoSignsTenant string            `cbor:"24,keyasint,omitempty"`
+	Labels          map[string]string `cbor:"7,keyasint,omitempty" event:"labels"`
 	// Names are what new domains in mode cname call the names that customers add.
 	Names  NamePattern `cbor:"10,keyasint"`
 	Policy keys.Policy `cbor:"8,keyasint" event:"dkim"` // each of its fields by its own name

@@ -74,12 +74,12 @@ func (h *explainer) explain(ctx context.Context, in *explainInput) (*struct{ Bod
 		return nil, request.Invalid("from", "%q is neither an address nor a domain: %s", request.Bounded(in.From), err)
 	}
 	req := request.From(ctx)
-	w := &way{req: req, m: req.Machine, in: in, from: name}
+	w := &way{req: req, m: req.Machine, in: in, from: name, sender: state.AnySender()}
 	if only := cmp.Or(req.Who.Tenant, in.Tenant); only != "" {
 		if _, ok := w.m.Accounts().Tenant(only); !ok || in.Tenant != "" && !req.Who.Sees(in.Tenant) {
 			return nil, request.NotFound("tenant", "there is no tenant %q", request.Bounded(in.Tenant))
 		}
-		w.sender.Tenants = []string{only}
+		w.sender = state.TenantSender(only)
 	}
 	if err := h.afford(ctx, w.m, req.Who.Tenant); err != nil {
 		return nil, err

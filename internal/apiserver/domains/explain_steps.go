@@ -85,10 +85,10 @@ func (w *way) nobody(near []*state.Domain) *api.Cause {
 			return w.mayNot(d)
 		}
 	}
-	if len(w.sender.Tenants) > 0 && w.req.Who.Tenant == "" {
-		if other, _ := w.m.SignerFor(w.from, state.Sender{}); other != nil {
+	if w.sender.Tenant != "" && w.req.Who.Tenant == "" {
+		if other, _ := w.m.SignerFor(w.from, state.AnySender()); other != nil {
 			return request.Cause("other_tenant", api.WhoOperator, "Find out which tenant sends this mail, and why the mail server names another one.",
-				"%s belongs to the tenant %s, and this mail comes from the tenant %s.", other.Name.Host(), other.Tenant, w.sender.Tenants[0])
+				"%s belongs to the tenant %s, and this mail comes from the tenant %s.", other.Name.Host(), other.Tenant, w.sender.Tenant)
 		}
 	}
 	for _, d := range near {

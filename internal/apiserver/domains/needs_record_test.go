@@ -154,16 +154,14 @@ func TestPlatformsOwnDomainSignsAllMailOfAPool(t *testing.T) {
 		}
 		return list
 	}
-	if p := set("platform.example"); p.AlsoSigns != "platform.example" || !slices.ContainsFunc(p.Warnings, func(w string) bool {
-		return strings.Contains(w, "also_signs: platform.example is not a domain here")
-	}) {
-		t.Errorf("%+v", p)
+	if a := h.Ask("PATCH", "/v1/pools/default", `{"also_signs":"platform.example"}`); a.Code != http.StatusUnprocessableEntity {
+		t.Errorf("also_signs with an unknown domain = %d %s, want 422", a.Code, a.Body)
 	}
 	if got := domains("signer"); !slices.Equal(got, []string{"send.customer.example"}) {
 		t.Errorf("without the platform's domain: %s", got)
 	}
 	h.Claim("globex", "platform.example", "cname")
-	if p := servertest.Read[api.Pool](h, h.Must(http.StatusOK, "GET", "/v1/pools/default", "")); slices.ContainsFunc(p.Warnings, func(w string) bool { return strings.Contains(w, "also_signs") }) {
+	if p := set("platform.example"); slices.ContainsFunc(p.Warnings, func(w string) bool { return strings.Contains(w, "also_signs") }) {
 		t.Errorf("%s", p.Warnings)
 	}
 	if got := domains("signer"); !slices.Equal(got, []string{"send.customer.example", "platform.example"}) {
@@ -172,21 +170,24 @@ func TestPlatformsOwnDomainSignsAllMailOfAPool(t *testing.T) {
 	if got := domains("tenant:acme"); !slices.Equal(got, []string{"send.customer.example"}) {
 		t.Errorf("a tenant's token gets keys of %s", got)
 	}
-	// Mail servers of single tenants sign as the platform only if somebody says so.
+	// The pool's mail servers sign as the platform, and those of a single tenant do not.
 	platform := h.Named("platform.example")
 	digest := sha256.Sum256([]byte("a message"))
 	asPlatform := api.ToSign{From: "send.customer.example", Domain: "platform.example", Selector: platform.Selector(platform.Ring().Signing()[0]), Digest: digest[:]}
 	for _, also := range []bool{false, true} {
-		token := accounts.AccessToken{Scope: accounts.ScopeSigner, Tenants: []string{"acme"}, AlsoSigns: also}
+		token := accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"default"}, ChecksFrom: true}
+		if !also {
+			token.Tenant = "acme"
+		}
 		h.Tokens["limited"] = h.Grant(token)
 		token.WithoutKeys = true
 		h.Tokens["keyless"] = h.Grant(token)
 		feed := h.As("limited", "GET", "/v1/dkim/changes", "").Body.String()
 		if got := slices.Contains(domains("limited"), "platform.example"); got != also || strings.Contains(feed, "platform.example") != also {
-			t.Errorf("also_signs is %v: the token gets the platform's key: %v, and hears %s", also, got, feed)
+			t.Errorf("for the whole pool is %v: the token gets the platform's key: %v, and hears %s", also, got, feed)
 		}
 		if a := h.As("keyless", "POST", "/v1/signatures", servertest.JSONText(t, asPlatform)); (a.Code == http.StatusOK) != also {
-			t.Errorf("also_signs is %v: a node signs: %d %s", also, a.Code, a.Body)
+			t.Errorf("for the whole pool is %v: a node signs: %d %s", also, a.Code, a.Body)
 		}
 	}
 	if a := h.Ask("PATCH", "/v1/pools/default", `{"also_signs":"no name"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "also_signs" {

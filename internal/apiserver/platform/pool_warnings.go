@@ -83,7 +83,7 @@ func poolFaults(m state.Machine, p *zones.Pool) (list []string) {
 	}
 	switch signer, why := m.PlatformSigner(p); {
 	case why != "":
-		list = append(list, fmt.Sprintf("also_signs: %s %s, so it signs nothing: add it for a tenant of your own, and its records to your DNS", p.AlsoSigns.Host(), why))
+		list = append(list, fmt.Sprintf("also_signs: %s %s, so it signs nothing: repair that domain, or clear also_signs and set it again", p.AlsoSigns.Host(), why))
 	case signer != nil && !signer.VerifiableAt(signer.Ring(), m.Time()):
 		list = append(list, fmt.Sprintf("also_signs: receivers cannot verify the signatures of %s now: authd check %s says why", p.AlsoSigns.Host(), p.AlsoSigns.Host()))
 	}

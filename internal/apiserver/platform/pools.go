@@ -141,6 +141,14 @@ func (h *pools) patchPool(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
+	if there && was.AlsoSigns == p.AlsoSigns {
+		was.AlsoSignsTenant = p.AlsoSignsTenant
+	}
+	if wants.AlsoSigns == was.AlsoSigns {
+		wants.AlsoSignsTenant = was.AlsoSignsTenant
+	} else if wants.AlsoSignsTenant, err = alsoSignsTenant(req.Machine, wants.AlsoSigns); err != nil {
+		return nil, err
+	}
 	unsure, err := h.checkVendors(ctx, in.Pool, wants)
 	if err != nil {
 		return nil, err
@@ -164,6 +172,28 @@ func (h *pools) patchPool(ctx context.Context, in *struct {
 		out.Body.Warnings = append(out.Body.Warnings, unsure...)
 	}
 	return out, err
+}
+
+// alsoSignsTenant returns the only tenant that has verified the domain n, or "" if n is empty.
+// The pool's signers get that domain's keys, so the choice must not depend on later claims.
+func alsoSignsTenant(m state.Machine, n zone.Name) (string, error) {
+	if n == "" {
+		return "", nil
+	}
+	tenant := ""
+	for _, d := range m.DomainsNamed(n) {
+		if d.State != state.Verified && d.State != state.Degraded {
+			continue
+		}
+		if tenant != "" && tenant != d.Tenant {
+			return "", request.Invalid("also_signs", "the tenants %s and %s have both verified %s: remove the domain that is not yours", tenant, d.Tenant, n.Host())
+		}
+		tenant = d.Tenant
+	}
+	if tenant == "" {
+		return "", request.Invalid("also_signs", "%s is not a verified domain here: add it for a tenant of your own, and add its records to your DNS", n.Host())
+	}
+	return tenant, nil
 }
 
 // checkLeftHosts refuses a pool that loses its mail vendor and keeps the vendor's mail hosts. They take only bounces, and would become the

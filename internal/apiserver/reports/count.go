@@ -225,7 +225,7 @@ func (s *reportSums) row(row *api.ReportRow) {
 	d, known := s.signers[row.From]
 	if !known {
 		if n, err := zone.ParseHost(row.From); err == nil && n.In(s.policy) {
-			d = s.m.BestSigner(n, state.Sender{})
+			d = s.m.BestSigner(n, state.AnySender())
 		}
 		s.signers[row.From] = d
 	}

@@ -85,7 +85,7 @@ type Identity struct {
 	ID      string
 	Scope   accounts.Scope
 	Tenant  string       // of scope tenant:<id>
-	MadeFor state.Sender // see ActsFor
+	MadeFor state.Sender // the domains for which it acts
 	Source  string       // client address
 	Signer  usage.Signer
 	Token   *accounts.AccessToken // nil: the local socket, or a link
@@ -143,7 +143,7 @@ func Identify(m state.Machine, r *http.Request, at time.Time) (Identity, *Failur
 	}
 	same := subtle.ConstantTimeCompare(access.Hash[:], hash[:]) == 1
 	if IsLocal(r) && Secret(r) == "" {
-		return Identity{ID: LocalID, Scope: accounts.ScopeAdmin, Source: LocalID, Signer: usage.Signer{Token: LocalID}}, nil
+		return Identity{ID: LocalID, Scope: accounts.ScopeAdmin, MadeFor: state.AnySender(), Source: LocalID, Signer: usage.Signer{Token: LocalID}}, nil
 	}
 	if !m.Founded() {
 		return Identity{}, Problem(http.StatusServiceUnavailable, api.CodeNoLeader, "",
@@ -156,7 +156,7 @@ func Identify(m state.Machine, r *http.Request, at time.Time) (Identity, *Failur
 	if !usable(access, source, at) || !same || !ok {
 		return Identity{}, Unauthorized()
 	}
-	who := Identity{ID: access.ID, Scope: access.Scope, Source: source, Token: access, MadeFor: MadeFor(access)}
+	who := Identity{ID: access.ID, Scope: access.Scope, Source: source, Token: access, MadeFor: state.TokenSender(access)}
 	if id, of := strings.CutPrefix(string(access.Scope), TenantScope); of {
 		who.Tenant, who.Share = id, ShareOf(m, id)
 	}

@@ -46,7 +46,7 @@ func (r *Request) in(ctx context.Context) context.Context {
 
 // AsNode lets this node do something by itself, as if somebody had asked for it.
 func AsNode(ctx context.Context, m state.Machine) context.Context {
-	return (&Request{Who: Identity{ID: LocalID, Source: LocalID}, Machine: m, writer: NewRecorder()}).in(ctx)
+	return (&Request{Who: Identity{ID: LocalID, MadeFor: state.AnySender(), Source: LocalID}, Machine: m, writer: NewRecorder()}).in(ctx)
 }
 
 // SetIndex puts the index of a write on the reply.

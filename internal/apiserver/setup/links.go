@@ -120,7 +120,7 @@ func (h *links) visitor(m state.Machine, r *http.Request, text string) (request.
 	}
 	address := request.ClientAddress(r)
 	id := request.LinkActor + l.Domain.String()
-	return request.Identity{ID: id, Scope: "set-up link", Tenant: d.Tenant, MadeFor: state.Sender{Tenants: []string{d.Tenant}}, Share: request.ShareOf(m, d.Tenant), Source: address.String(), Signer: usage.SignerAt(id, address), Link: &l}, nil
+	return request.Identity{ID: id, Scope: "set-up link", Tenant: d.Tenant, MadeFor: state.TenantSender(d.Tenant), Share: request.ShareOf(m, d.Tenant), Source: address.String(), Signer: usage.SignerAt(id, address), Link: &l}, nil
 }
 
 const wantLinkPath = "/v1/setup/link"

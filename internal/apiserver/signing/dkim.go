@@ -3,8 +3,10 @@ package signing
 import (
 	"crypto/rsa"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -49,7 +51,7 @@ func (h *documents) Register(to *request.Routes) {
 		OperationID: "signing-keys", Method: http.MethodGet, Path: "/v1/dkim/{domain}", Tags: []string{"Signing"},
 		Summary: "The keys that a message From: a domain is signed with now (HashiCorp Vault KV version 1)",
 		Description: "From this node's own state; any node answers, also without a quorum. The customer's DNS decides which domain signs. " +
-			"The token has to say whose mail this is: see tenants and checks_from of POST /v1/tokens. Otherwise name the tenant in the path. " +
+			"The token has to say whose mail this is: see tenant and checks_from of POST /v1/tokens. Otherwise name the tenant in the path. " +
 			"Refuse a message only if the reply is 404 and its error begins with " + api.CodeNoSigner + ": nobody may sign for this name. Delay it after every other reply " +
 			"without keys, and if there is no reply: the customer's DNS may not have the records yet, or a setting is wrong. The token may also come in X-Vault-Token.",
 		Responses: responses,
@@ -122,10 +124,11 @@ func (h *documents) sign(req *keyRequest, out *api.Signing, d *state.Domain) err
 	}
 	h.alsoSign(req, out, d)
 	mailHosts(out, d)
+	out.Imported = signsWithImported(ring)
 	out.Replaced = replacedOf(d)
 	out.HoldSeconds = int64(req.Machine.Policy(d).SignerHold.Seconds())
-	out.DKIMAligns = d.VerifiableAt(ring, request.TimeOf(req.Machine, h.now()))
-	out.Unverifiable = !out.DKIMAligns
+	out.Unverifiable = !d.VerifiableAt(ring, request.TimeOf(req.Machine, h.now()))
+	out.DKIMAligns = !out.Unverifiable && canSign(req.Machine, req.Who, d)
 	return nil
 }
 
@@ -142,10 +145,21 @@ func (h *documents) alsoSign(req *keyRequest, out *api.Signing, d *state.Domain)
 	}
 }
 
-// fill adds the keys that sign. It fails where there are some and none can be given.
+// fill adds the keys that sign. It returns an error if there are some and none can be opened.
+//
+// If the token may not use one of them, fill adds none and sets the reason. Otherwise a domain with
+// an imported RSA key would sign only with Ed25519, which most receivers ignore.
 func (h *documents) fill(req *keyRequest, out *api.Signing, d *state.Domain, ring keys.Ring) error {
+	signing := ring.Signing()
+	for i := range signing {
+		if _, err := h.openedKey(req.Request, d, &signing[i]); errors.Is(err, errKeyDenied) {
+			req.withheld = true
+			out.Reason = err.Error()
+			return nil
+		}
+	}
 	var failed error
-	for _, k := range ring.Signing() {
+	for _, k := range signing {
 		one, err := h.signingKey(req, d, k)
 		if err != nil {
 			failed = err
@@ -159,10 +173,6 @@ func (h *documents) fill(req *keyRequest, out *api.Signing, d *state.Domain, rin
 	if len(out.Selectors) > 0 {
 		return nil // a signer of one algorithm is better than none
 	}
-	if errors.Is(failed, errShared) {
-		out.Reason = failed.Error()
-		return nil
-	}
 	return failed
 }
 
@@ -172,22 +182,37 @@ type released struct {
 	PEM api.PrivateText `json:"-"`
 }
 
-// errShared is why a mail server does not get a key.
-var errShared = errors.New("customers of other tenants have this key too, and this token is for certain tenants: use a token with keys=nodes, " +
-	"or have the customer add the records that authd show prints, and authd makes a key for them alone")
+// errKeyDenied is wrapped by the error that openedKey returns if the caller may not use the key.
+var errKeyDenied = errors.New("this token may not use the key")
 
-// isShared says whether a key stays on the nodes because tenants that a token is not for have it too.
-func isShared(m state.Machine, who request.Identity, k *keys.Key) bool {
-	return len(who.MadeFor.Tenants) > 0 && !who.WithoutKeys() && m.ManyTenantsHave(k.Payload)
+// keyDenied returns the reason and the remedy for a token that may not use k.
+func keyDenied(d *state.Domain, k *keys.Key) error {
+	if !k.Imported {
+		return fmt.Errorf("%w %s of %s", errKeyDenied, d.Selector(*k), d.Name.Host())
+	}
+	return fmt.Errorf("%w %s of %s: the key was imported, so other domains may share it, and the token is limited to a tenant or to pools. "+
+		"Replace the key (authd rotate %[3]s), or use a signer token without --tenant and --pools", errKeyDenied, d.Selector(*k), d.Name.Host())
+}
+
+// canSign reports whether who may use every key with which d signs now. It only shapes lists:
+// openedKey enforces the policy.
+func canSign(m state.Machine, who request.Identity, d *state.Domain) bool {
+	return !slices.ContainsFunc(d.Ring().Signing(), func(k keys.Key) bool { return !who.CanUseKey(m, d, &k) })
+}
+
+// signsWithImported reports whether a key that signs now was imported.
+func signsWithImported(ring keys.Ring) bool {
+	return slices.ContainsFunc(ring.Signing(), func(k keys.Key) bool { return k.Imported })
 }
 
 // signingKey opens one key for the maker of a request, and has it written down.
 func (h *documents) signingKey(req *keyRequest, d *state.Domain, k keys.Key) (one released, err error) {
 	defer func() { req.withheld = req.withheld || err != nil }()
-	if isShared(req.Machine, req.Who, &k) {
-		return released{}, errShared
+	one, err = h.openedKey(req.Request, d, &k)
+	if errors.Is(err, errKeyDenied) {
+		return released{}, err
 	}
-	if one, err = h.openedKey(d, &k); err != nil {
+	if err != nil {
 		h.logger.Error("opening a signing key", "domain", d.Name.String(), "selector", k.Selector, "error", err)
 		return released{}, err
 	}
@@ -216,8 +241,12 @@ func (h *documents) release(req *request.Request, k givenKey) error {
 	return nil
 }
 
-// openedKey is a key as signers get it.
-func (h *documents) openedKey(d *state.Domain, k *keys.Key) (released, error) {
+// openedKey decrypts k, a key of d, if the caller of req may use it. It is the only place that
+// opens a key, whether for export or for a signature on this node.
+func (h *documents) openedKey(req *request.Request, d *state.Domain, k *keys.Key) (released, error) {
+	if !req.Who.CanUseKey(req.Machine, d, k) {
+		return released{}, keyDenied(d, k)
+	}
 	if one, ok := h.open.get(d.ID, k); ok {
 		return one, nil
 	}
@@ -239,7 +268,7 @@ func (h *documents) openedKey(d *state.Domain, k *keys.Key) (released, error) {
 
 // unreadable is the reply where there are keys and none could be given.
 func (h *documents) unreadable(w http.ResponseWriter, err error) {
-	if errors.Is(err, errShared) {
+	if errors.Is(err, errKeyDenied) {
 		api.WriteVaultErrors(w, http.StatusForbidden, err.Error())
 		return
 	}
@@ -265,7 +294,7 @@ func publicHalf(payload string) string {
 // alsoSigning is the platform's own domain that signs the mail of a domain too; nil: there is none, or the token does not get its keys.
 func alsoSigning(m state.Machine, who request.Identity, d *state.Domain) *state.Domain {
 	pool, ok := m.Zones().Pool(d.Pool)
-	if !ok || pool.AlsoSigns == d.Name || !who.GetsPlatformKeys() {
+	if !ok || pool.AlsoSigns == d.Name || !who.MadeFor.AnyTenant {
 		return nil
 	}
 	platform, _ := m.PlatformSigner(pool) // if there is none, the pool's warnings say so

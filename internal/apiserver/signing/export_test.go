@@ -7,5 +7,3 @@ const (
 	UsualKeys = usualKeys
 	WalkEvent = walkEvent
 )
-
-var PublicHalf = publicHalf

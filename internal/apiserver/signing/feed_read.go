@@ -8,6 +8,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
+	"authd/cluster/state/accounts"
 	"authd/cluster/state/audit"
 	"authd/internal/apiserver/request"
 	"authd/keys"
@@ -22,7 +23,7 @@ type feed struct {
 	named  bool         // the client's requests for keys name the tenant
 	limit  int
 	// platform are the domains of the platform's own that sign all mail of a pool too, if the client gets their keys.
-	platform map[string]bool
+	platform map[fromOf]bool
 
 	seen  map[fromOf]bool // what the part has already
 	items []api.SignedFrom
@@ -36,11 +37,11 @@ type fromOf struct {
 }
 
 func newFeed(m state.Machine, who request.Identity, limit int) *feed {
-	f := &feed{m: m, who: who, sender: who.MadeFor, named: !who.KnowsSender(), limit: limit, seen: map[fromOf]bool{}, items: []api.SignedFrom{}, platform: map[string]bool{}}
-	if who.GetsPlatformKeys() {
+	f := &feed{m: m, who: who, sender: who.MadeFor, named: !who.KnowsSender(), limit: limit, seen: map[fromOf]bool{}, items: []api.SignedFrom{}, platform: map[fromOf]bool{}}
+	if who.MadeFor.AnyTenant {
 		for p := range m.Zones().Pools() {
-			if p.AlsoSigns != "" {
-				f.platform[p.AlsoSigns.Host()] = true
+			if p.AlsoSigns != "" && who.MadeFor.AllowsPool(p.ID) {
+				f.platform[fromOf{p.AlsoSigns, p.AlsoSignsTenant}] = true
 			}
 		}
 	}
@@ -95,21 +96,14 @@ func (f *feed) concernsMany(e *audit.Event) bool {
 	case "zone.unresolvable", "zone.resolvable":
 		return true
 	case "pool.also_signs_changed":
-		return f.who.GetsPlatformKeys()
+		return f.sender.AnyTenant
 	}
-	return f.platform[e.Domain] && changesSigning(e.Type) && f.proven(e)
-}
-
-// proven says whether an event is about a domain that was proven once. Anybody may claim the name of the platform's domain,
-// and each change of the claim would have all mail servers list all domains again.
-func (f *feed) proven(e *audit.Event) bool {
-	if id, err := state.ParseID(e.DomainID); err == nil {
-		if d, ok := f.m.Domain(id); ok {
-			return d.ProvenAt != 0
+	for p := range f.platform {
+		if p.tenant == e.Tenant && p.name.Host() == e.Domain {
+			return changesSigning(e.Type)
 		}
 	}
-	var was api.DomainEvent
-	return json.Unmarshal(e.Data, &was) == nil && was.VerifiedAt != nil
+	return false
 }
 
 // changesSigning says whether a domain's event may change which keys sign. New types count, until
@@ -178,23 +172,17 @@ func (f *feed) concerned(p feedPlace) iter.Seq[*state.Domain] {
 	if ok && p.walk == walkEvent && (e.Type == "tenant.suspended" || e.Type == "tenant.resumed") && !f.hasPlatform(e.Tenant) {
 		return f.m.DomainsOf(e.Tenant, p.from)
 	}
-	if len(f.sender.Tenants) == 1 {
-		return f.m.DomainsOf(f.sender.Tenants[0], p.from)
+	if !f.sender.AnyTenant {
+		return f.m.DomainsOf(f.sender.Tenant, p.from)
 	}
 	return f.m.Domains(p.from)
 }
 
 // hasPlatform says whether a tenant has a domain that signs the mail of others too.
 func (f *feed) hasPlatform(tenant string) bool {
-	for name := range f.platform {
-		n, err := zone.ParseHost(name)
-		if err != nil {
-			continue
-		}
-		for _, d := range f.m.DomainsNamed(n) {
-			if d.Tenant == tenant && d.ProvenAt != 0 {
-				return true
-			}
+	for p := range f.platform {
+		if p.tenant == tenant {
+			return true
 		}
 	}
 	return false
@@ -233,7 +221,7 @@ type feedItem struct {
 func (f *feed) item(n zone.Name, tenant string) (i feedItem) {
 	sender := f.sender
 	if f.named {
-		sender.Tenants, i.Tenant = []string{tenant}, tenant
+		sender, i.Tenant = sender.ForTenant(tenant), tenant
 	}
 	i.From, i.Selectors = n.Host(), []api.SigningSelector{}
 	if f.m.IsSilenced(n, sender) {
@@ -253,6 +241,7 @@ func (f *feed) item(n zone.Name, tenant string) (i feedItem) {
 	if i.Selectors = f.selectorsOf(i.Selectors, i.by); len(i.Selectors) == 0 && len(i.by.Ring().Signing()) > 0 {
 		i.NoKey = api.NoKeyDelay
 	}
+	i.Imported = signsWithImported(i.by.Ring())
 	i.Replaced = replacedOf(i.by)
 	i.AtVendors = f.atVendors(i.by)
 	if platform := alsoSigning(f.m, f.who, i.by); platform != nil && len(i.Selectors) > 0 {
@@ -290,10 +279,12 @@ func (f *feed) atVendors(d *state.Domain) (list []api.KeysAtVendor) {
 }
 
 func (f *feed) selectorsOf(list []api.SigningSelector, d *state.Domain) []api.SigningSelector {
+	// A vendor token reads no keys, but its connector needs to know which domains sign.
+	if f.who.Scope != accounts.ScopeVendor && !canSign(f.m, f.who, d) {
+		return list
+	}
 	for _, k := range d.Ring().Signing() {
-		if !isShared(f.m, f.who, &k) {
-			list = append(list, selectorOf(d, k))
-		}
+		list = append(list, selectorOf(d, k))
 	}
 	return list
 }

@@ -204,7 +204,7 @@ func TestFollowersKnowTheNamesAboveADomain(t *testing.T) {
 	h := newHouse(t)
 	h.ChecksDNS(true)
 	d := h.Claim("acme", "send.customer.example", "delegated")
-	f := h.feedReader(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenants: []string{"acme"}})
+	f := h.feedReader(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"})
 	f.want("nothing was found")
 	finds := func(status state.RecordStatus, elsewhere bool) {
 		t.Helper()
@@ -281,7 +281,7 @@ func TestFollowersAreToldOfTheirOwnDomainsAlone(t *testing.T) {
 	d := h.Live("acme", "send.customer.example")
 	h.Live("globex", "mail.other.example")
 	all := h.feedReader(accounts.AccessToken{Scope: accounts.ScopeSigner})
-	acme := h.feedReader(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenants: []string{"acme"}})
+	acme := h.feedReader(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"})
 	globex := h.feedReader(accounts.AccessToken{Scope: "tenant:globex"})
 	bulk := h.feedReader(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"both"}, ChecksFrom: true})
 	all.want("all", "acme "+customerSigns, "globex "+otherSigns)

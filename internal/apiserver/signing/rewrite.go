@@ -1,8 +1,8 @@
 package signing
 
 import (
+	"cmp"
 	"context"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -35,11 +35,11 @@ type rewrites struct {
 // senderName is the name as which the sender of a request can send in place of its customer's. Tenants' own tokens
 // never get the keys of such a name. ok is false if there is none, or if nobody said who is sending.
 func senderName(req *request.Request, m state.Machine, s state.Sender) (r state.Rewrite, ok bool) {
-	if req.Who.Tenant != "" || len(s.Tenants) != 1 {
+	if req.Who.Tenant != "" || s.Tenant == "" {
 		return r, false
 	}
-	r, ok = m.RewriteFor(s.Tenants[0])
-	return r, ok && (len(s.Pools) == 0 || slices.Contains(s.Pools, r.Above.Pool))
+	r, ok = m.RewriteFor(s.Tenant)
+	return r, ok && s.AllowsPool(cmp.Or(r.Domain, r.Above).Pool)
 }
 
 // offerRewrite adds the name as which the tenant can send, with its keys, if nothing would align for the From: domain
@@ -50,7 +50,7 @@ func (h *documents) offerRewrite(ctx context.Context, req *keyRequest, out *api.
 		return
 	}
 	if r.Domain == nil {
-		h.rewrites.add(ctx, r, s.Tenants[0])
+		h.rewrites.add(ctx, r, s.Tenant)
 		if r, ok = senderName(req.Request, h.replica.Machine(), s); !ok || r.Domain == nil {
 			out.Reason = strings.TrimPrefix(out.Reason+"; the name to send as is not made yet: ask again in a minute", "; ")
 			return

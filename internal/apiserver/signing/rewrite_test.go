@@ -75,7 +75,7 @@ func TestNameToSendAsIsGivenToNobodyElse(t *testing.T) {
 			t.Errorf("%s: %d %s", what, a.Code, a.Body)
 		}
 	}
-	bulk := h.Grant(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenants: []string{"acme"}, Pools: []string{"both"}})
+	bulk := h.Grant(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme", Pools: []string{"both"}})
 	if a := h.As("signer", "GET", "/v1/dkim/shop.example", ""); bulk == "" || a.Code != http.StatusNotFound {
 		t.Errorf("a token for another pool: %d %s", a.Code, a.Body)
 	}

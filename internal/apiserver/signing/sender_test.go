@@ -18,9 +18,8 @@ func TestTokenThatSeveralTenantsShareDoesNotSayWhoSends(t *testing.T) {
 		alone, withTenant int
 	}{
 		"no limit":              {accounts.AccessToken{}, http.StatusForbidden, http.StatusOK},
-		"one tenant":            {accounts.AccessToken{Tenants: []string{"acme"}}, http.StatusOK, http.StatusOK},
-		"another tenant":        {accounts.AccessToken{Tenants: []string{"globex"}}, http.StatusNotFound, http.StatusNotFound},
-		"two tenants":           {accounts.AccessToken{Tenants: []string{"acme", "globex"}}, http.StatusForbidden, http.StatusOK},
+		"one tenant":            {accounts.AccessToken{Tenant: "acme"}, http.StatusOK, http.StatusOK},
+		"another tenant":        {accounts.AccessToken{Tenant: "globex"}, http.StatusNotFound, http.StatusNotFound},
 		"a pool":                {accounts.AccessToken{Pools: []string{"default"}}, http.StatusForbidden, http.StatusOK},
 		"another pool":          {accounts.AccessToken{Pools: []string{"both"}}, http.StatusForbidden, http.StatusNotFound},
 		"a pool, checked From:": {accounts.AccessToken{Pools: []string{"default"}, ChecksFrom: true}, http.StatusOK, http.StatusOK},

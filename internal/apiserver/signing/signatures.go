@@ -148,7 +148,10 @@ func (h *signatures) keyFor(req *request.Request, in *api.ToSign) (given givenKe
 		if !ok || d.Name.Host() != in.Domain {
 			continue
 		}
-		one, err := h.openedKey(d, &k)
+		one, err := h.openedKey(req, d, &k)
+		if errors.Is(err, errKeyDenied) {
+			return given, "", request.Forbidden("", "%s", err)
+		}
 		return givenKey{domain: d.ID, key: k.ID}, one.PEM, err
 	}
 	return given, "", request.Problem(http.StatusConflict, api.CodeConflict, "selector", "the key %s of %s does not sign mail From: %s now: read its selectors again", request.Bounded(in.Selector), request.Bounded(in.Domain), n.Host())

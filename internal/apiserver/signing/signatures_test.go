@@ -24,7 +24,7 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 	d := h.Live("acme", "send.customer.example")
 	other := h.Live("globex", "send.other.example")
 	reads := h.Tokens["signer"]
-	h.Tokens["keyless"] = h.Grant(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenants: []string{"acme"}, WithoutKeys: true})
+	h.Tokens["keyless"] = h.Grant(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme", WithoutKeys: true})
 	h.Tokens["signer"] = reads
 	for _, path := range []string{"/v1/dkim/customer.example", "/v1/dkim/" + d.Domain + "/" + d.Keys[0].Selector, "/v1/tenants/acme/dkim/customer.example"} {
 		for range 2 { // the second reply is one that is kept
@@ -93,7 +93,7 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 		t.Errorf("cut off: %d %s", a.Code, a.Body)
 	}
 	h.Lag = 0
-	limited := h.Grant(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenants: []string{"acme"}, WithoutKeys: true, Rate: 2})
+	limited := h.Grant(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme", WithoutKeys: true, Rate: 2})
 	h.Tokens["limited"], h.Tokens["signer"] = limited, reads
 	for i, want := range []int{http.StatusOK, http.StatusOK, http.StatusTooManyRequests} {
 		if a := signs("limited", same); a.Code != want {

@@ -137,7 +137,7 @@ func (h *signers) keysInUse(ctx context.Context, in *struct {
 		known := false
 		for _, d := range req.Machine.DomainsNamed(n) {
 			atVendor := notVendor == nil && report.before(d).State != state.VendorGone // the domain may be in another pool since
-			if may.sender.Allows(d) || may.platform[n.Host()] || atVendor {
+			if may.sender.Allows(d) || may.platform[fromOf{n, d.Tenant}] || atVendor {
 				known = true
 				h.noteInUse(d, item.Selectors, by)
 				if notVendor == nil {
@@ -175,18 +175,9 @@ func mayGet(m state.Machine, s usage.Signer, d *state.Domain) bool {
 		return false // it is an agent, which gives the keys to somebody else
 	}
 	access, ok := m.Accounts().Token(s.Token)
-	who := request.Identity{Token: access}
-	if ok {
-		who.MadeFor = request.MadeFor(access)
+	if !ok {
+		return s.Tenant == "" || s.Tenant == d.Tenant
 	}
-	if s.Tenant != "" {
-		who.MadeFor.Tenants = []string{s.Tenant}
-	}
-	if signing := d.Ring().Signing(); len(signing) > 0 && isShared(m, who, &signing[0]) {
-		return false
-	}
-	if s.Tenant != "" {
-		return s.Tenant == d.Tenant
-	}
-	return !ok || who.MadeFor.Allows(d)
+	who := request.Identity{Scope: access.Scope, Token: access}
+	return state.TokenSender(access).Allows(d) && canSign(m, who, d)
 }

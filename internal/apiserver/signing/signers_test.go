@@ -24,7 +24,7 @@ func TestMailServerSaysWhichKeysItUses(t *testing.T) {
 	h := newHouse(t)
 	d := h.Live("acme", "send.customer.example")
 	h.Live("globex", "mail.other.example")
-	token := h.Grant(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenants: []string{"acme"}})
+	token := h.Grant(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"})
 	c, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: token, Signer: "mx-1", Transport: h.Handler.InProcess("192.0.2.1:1")})
 	if err != nil {
 		t.Fatal(err)

@@ -117,14 +117,14 @@ func (h *signers) forgetVendor(ctx context.Context, in *struct {
 // speaksForVendor refuses a token that may not say how the platform's account at a mail vendor stands, and the domains there. name is that of
 // the account, and kind the vendor; empty: the request does not say it.
 //
-// All customers' mail may depend on the account. So a token that is limited to tenants speaks for no account. A token that is limited to pools
+// All customers' mail may depend on the account. So a token that is limited to a tenant speaks for no account. A token that is limited to pools
 // speaks for accounts at the vendors of these pools, but not for one that another token has reported, if that token is for more.
 func speaksForVendor(r *request.Request, name, kind string) error {
 	if !r.Who.Sees("") {
-		return request.Forbidden("vendor", "a token that is limited to tenants cannot say how domains stand at a mail vendor: use a token with the scope signer that is limited to pools")
+		return request.Forbidden("vendor", "a token that is limited to a tenant cannot say how domains stand at a mail vendor: use a token with the scope signer that is limited to pools")
 	}
 	pools := r.Who.MadeFor.Pools
-	if len(pools) == 0 {
+	if r.Who.MadeFor.AnyPool {
 		return nil
 	}
 	var own []string
@@ -149,7 +149,7 @@ func speaksForVendor(r *request.Request, name, kind string) error {
 	case !known:
 		return nil
 	}
-	if by, valid := r.Machine.Accounts().Token(v.Token); valid && !r.Who.ActsFor(request.MadeFor(by)) {
+	if by, valid := r.Machine.Accounts().Token(v.Token); valid && !r.Who.MadeFor.Covers(state.TokenSender(by)) {
 		return request.Forbidden("name", "the token %s reports for %s, and covers pools that this token does not. If this one takes its place: authd token revoke %s", by.ID, name, by.ID)
 	}
 	return nil

@@ -158,8 +158,8 @@ func TestLimitedTokensSpeakForTheirVendorsAlone(t *testing.T) {
 	h.ConnectorReports("ses-eu", "")
 	limited := map[string]accounts.AccessToken{
 		"a tenant's own":                     {Scope: "tenant:acme"},
-		"one tenant's mail servers":          {Scope: accounts.ScopeSigner, Tenants: []string{"acme"}},
-		"a tenant's mail servers at SES":     {Scope: accounts.ScopeSigner, Tenants: []string{"acme"}, Pools: []string{"ses"}},
+		"one tenant's mail servers":          {Scope: accounts.ScopeSigner, Tenant: "acme"},
+		"a tenant's mail servers at SES":     {Scope: accounts.ScopeSigner, Tenant: "acme", Pools: []string{"ses"}},
 		"mail servers of a pool":             {Scope: accounts.ScopeSigner, Pools: []string{"default"}, ChecksFrom: true},
 		"another vendor's connector":         {Scope: accounts.ScopeSigner, Pools: []string{"default", "mailgun"}, ChecksFrom: true},
 		"a connector that publishes records": {Scope: accounts.ScopeVendor, Vendor: "postmark", Pools: []string{"default", "ses"}},

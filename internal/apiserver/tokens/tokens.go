@@ -140,7 +140,7 @@ func (h *API) readToken(m state.Machine, in api.NewToken) (accounts.AccessToken,
 	at := h.Now()
 	out := accounts.AccessToken{
 		Scope: accounts.Scope(in.Scope), Note: in.Note, CreatedAt: at.Unix(),
-		Tenants: in.Tenants, Pools: in.Pools, ChecksFrom: in.ChecksFrom, AlsoSigns: in.AlsoSigns, WithoutKeys: in.Keys != "", Rate: in.Rate,
+		Tenant: in.Tenant, Pools: in.Pools, ChecksFrom: in.ChecksFrom, WithoutKeys: in.Keys != "", Rate: in.Rate,
 	}
 	if kind, of := strings.CutPrefix(in.Scope, vendorScope); of {
 		out.Scope, out.Vendor = accounts.ScopeVendor, kind
@@ -154,15 +154,15 @@ func (h *API) readToken(m state.Machine, in api.NewToken) (accounts.AccessToken,
 	for _, limit := range []struct {
 		field string
 		given bool
-	}{{"tenants", len(in.Tenants) > 0}, {"pools", len(in.Pools) > 0 && out.Vendor == ""}, {"checks_from", in.ChecksFrom}, {"also_signs", in.AlsoSigns}, {"keys", in.Keys != ""}} {
+	}{{"tenant", in.Tenant != ""}, {"pools", len(in.Pools) > 0 && out.Vendor == ""}, {"checks_from", in.ChecksFrom}, {"keys", in.Keys != ""}} {
 		if limit.given && out.Scope != accounts.ScopeSigner {
 			return out, request.Invalid(limit.field, "%s is for tokens with the scope signer, and has no effect with the scope %s. A token with the scope tenant:ID is for one tenant", limit.field, request.Bounded(in.Scope))
 		}
 	}
-	if in.AlsoSigns && len(in.Tenants) == 0 {
-		return out, request.Invalid("also_signs", "also_signs is for tokens that are limited to tenants: all others get the keys of your own domains anyway")
+	if _, ok := m.Accounts().Tenant(in.Tenant); in.Tenant != "" && !ok {
+		return out, request.Invalid("tenant", "there is no tenant %q: name exactly one tenant from authd tenant list", request.Bounded(in.Tenant))
 	}
-	if in.Keys != "" && !in.ChecksFrom && len(in.Tenants) != 1 {
+	if in.Keys != "" && !in.ChecksFrom && in.Tenant == "" {
 		return out, request.Invalid("keys", "nodes have to know who is sending: set checks_from if your mail servers let each tenant use only its own From: domains, or limit the token to one tenant")
 	}
 	if in.Rate > 0 && in.Keys == "" {
@@ -204,7 +204,7 @@ func (h *API) readToken(m state.Machine, in api.NewToken) (accounts.AccessToken,
 func viewToken(t *accounts.AccessToken) api.Token {
 	out := api.Token{
 		ID: t.ID, Scope: t.ScopeText(), Subnets: []string{}, ExpiresAt: request.MomentOrNil(t.ExpiresAt),
-		CreatedAt: request.Moment(t.CreatedAt), Note: t.Note, Tenants: t.Tenants, Pools: t.Pools, ChecksFrom: t.ChecksFrom, AlsoSigns: t.AlsoSigns, Rate: t.Rate,
+		CreatedAt: request.Moment(t.CreatedAt), Note: t.Note, Tenant: t.Tenant, Pools: t.Pools, ChecksFrom: t.ChecksFrom, Rate: t.Rate,
 	}
 	if t.WithoutKeys {
 		out.Keys = "nodes"

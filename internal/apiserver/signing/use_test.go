@@ -1,0 +1,141 @@
+package signing_test
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+
+	"authd/api"
+	"authd/cluster/state/accounts"
+	"authd/internal/apiserver/servertest"
+	"authd/keys/keystest"
+)
+
+// addImported adds a verified domain that signs with an imported key under the selector "old".
+func (h *house) addImported(tenant, domain, pool string, key int) {
+	h.Helper()
+	k := api.NewKey{PrivateKey: api.PrivateText(keystest.Pair(key).PKCS8()), Selector: "old"}
+	in := api.NewDomain{Tenant: tenant, Domain: domain, Mode: "delegated", Pool: pool, Keys: []api.NewKey{k}}
+	h.Must(http.StatusCreated, "POST", "/v1/domains", servertest.JSONText(h.T, in))
+}
+
+// usesKey reports whether any route gives the caller the key of d= domain, or a signature with it,
+// for mail from the domain from.
+func (h *house) usesKey(caller, tenant, from, domain, selector string) bool {
+	h.Helper()
+	for _, path := range []string{"/v1/dkim/" + from, "/v1/tenants/" + tenant + "/dkim/" + from} {
+		if a := h.As(caller, "GET", path, ""); a.Code == http.StatusOK {
+			for _, k := range servertest.Read[api.Secret](h, a).Data.Selectors {
+				if k.Domain == domain && k.Selector == selector && k.Key != "" {
+					return true
+				}
+			}
+		}
+	}
+	if from == domain && strings.Contains(h.As(caller, "GET", "/v1/dkim/"+from+"/"+selector, "").Body.String(), "PRIVATE KEY") {
+		return true
+	}
+	digest := sha256.Sum256([]byte("a message"))
+	in := api.ToSign{Tenant: tenant, From: from, Domain: domain, Selector: selector, Digest: digest[:]}
+	return h.As(caller, "POST", "/v1/signatures", servertest.JSONText(h.T, in)).Code == http.StatusOK
+}
+
+func TestWhoCanUseWhichKey(t *testing.T) {
+	h := newHouse(t)
+	h.Must(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"spf":["ip4:192.0.2.0/24"]}`)
+	own := h.Live("acme", "send.customer.example")
+	other := h.Live("globex", "send.other.example")
+	h.Must(http.StatusCreated, "POST", "/v1/tenants", `{"id":"house"}`)
+	platform := h.Live("house", "mail.platform.example")
+	h.Must(http.StatusOK, "PATCH", "/v1/domains/"+platform.ID, `{"pool":"bulk"}`)
+	h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"also_signs":"mail.platform.example"}`)
+	h.addImported("acme", "send.imported.example", "default", 0)
+
+	selector := func(name string) string {
+		d := h.Named(name)
+		return d.Selector(d.Ring().Signing()[0])
+	}
+	uses := []struct{ name, tenant, from, domain string }{
+		{"own", "acme", own.Domain, own.Domain},
+		{"other", "globex", other.Domain, other.Domain},
+		{"platform", "acme", own.Domain, platform.Domain},
+		{"imported", "acme", "send.imported.example", "send.imported.example"},
+	}
+	const signer = accounts.ScopeSigner
+	for _, c := range []struct {
+		token accounts.AccessToken
+		want  string
+	}{
+		{accounts.AccessToken{Scope: accounts.ScopeAdmin}, "own other platform imported"},
+		{accounts.AccessToken{Scope: signer}, "own other platform imported"},
+		{accounts.AccessToken{Scope: signer, ChecksFrom: true}, "own other platform imported"},
+		{accounts.AccessToken{Scope: signer, ChecksFrom: true, Pools: []string{"default"}}, "own other platform"},
+		{accounts.AccessToken{Scope: signer, ChecksFrom: true, Pools: []string{"both"}}, ""},
+		{accounts.AccessToken{Scope: signer, Tenant: "acme"}, "own"},
+		{accounts.AccessToken{Scope: signer, Tenant: "acme", Pools: []string{"default"}}, "own"},
+		{accounts.AccessToken{Scope: signer, Tenant: "acme", Pools: []string{"bulk"}}, ""},
+		{accounts.AccessToken{Scope: "tenant:acme"}, "own"},
+		{accounts.AccessToken{Scope: accounts.ScopeApp}, ""},
+		{accounts.AccessToken{Scope: accounts.ScopeSupport}, ""},
+		{accounts.AccessToken{Scope: accounts.ScopeVendor, Vendor: "postmark", Pools: []string{"default"}}, ""},
+	} {
+		for _, onNodes := range []bool{false, true} {
+			token := c.token
+			token.WithoutKeys = onNodes && token.Scope == signer
+			h.Tokens["caller"] = h.Grant(token)
+			for _, u := range uses {
+				what := fmt.Sprintf("scope %s, tenant %q, pools %v, keys on nodes %v: the %s key", token.Scope, token.Tenant, token.Pools, onNodes, u.name)
+				want := strings.Contains(c.want, u.name)
+				if got := h.usesKey("caller", u.tenant, u.from, u.domain, selector(u.domain)); got != want {
+					t.Errorf("%s: usable through the API = %v, want %v", what, got, want)
+				}
+				d := h.Named(u.domain)
+				if got := h.Machine().CanUseKey(&token, d, &d.Ring().Signing()[0]); got != want {
+					t.Errorf("%s: CanUseKey = %v, want %v", what, got, want)
+				}
+			}
+		}
+	}
+}
+
+func TestLimitedSignerIsToldWhyItGetsNoImportedKey(t *testing.T) {
+	const domain = "send.imported.example"
+	h := newHouse(t)
+	h.addImported("acme", domain, "default", 0)
+	feed := h.feedReader(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"})
+	feed.catchUp()
+	if item := feed.known[" "+domain]; !item.Imported || item.NoKey != api.NoKeyDelay || len(item.Selectors) > 0 {
+		t.Errorf("feed item = %+v, want imported, delayed and without selectors", item)
+	}
+	doc := h.Signing("signer", "/v1/dkim/"+domain)
+	if !doc.Imported || len(doc.Selectors) > 0 || doc.DKIMAligns || !strings.Contains(doc.Reason, "authd rotate "+domain) {
+		t.Errorf("document = %+v, want no keys and the remedy", doc)
+	}
+}
+
+// Several tenants can verify the same name. Only the one that had it when an admin chose it signs
+// for the pool.
+func TestAlsoSignsNeverReachesAnotherTenantsKey(t *testing.T) {
+	const name, from = "platform.example", "send.customer.example"
+	h := newHouse(t)
+	h.Live("acme", from)
+	h.Must(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"spf":["ip4:192.0.2.0/24"]}`)
+	h.Must(http.StatusCreated, "POST", "/v1/tenants", `{"id":"house"}`)
+	platform := h.Claim("house", name, "cname")
+	h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"also_signs":"`+name+`"}`)
+	body := `{"tenant":"globex","domain":"` + name + `","mode":"cname","pool":"bulk"}`
+	h.Must(http.StatusCreated, "POST", "/v1/domains", body)
+	h.Must(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/bulk", `{"also_signs":"`+name+`"}`)
+	h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"labels":{"a":"b"}}`)
+	h.Must(http.StatusNoContent, "DELETE", "/v1/domains/"+platform.ID+"?now=true&reason=expired", "")
+
+	token := accounts.AccessToken{Scope: accounts.ScopeSigner, ChecksFrom: true, Pools: []string{"default"}}
+	h.Tokens["caller"] = h.Grant(token)
+	d := h.Named(name)
+	k := d.Ring().Signing()[0]
+	if h.usesKey("caller", "acme", from, name, d.Selector(k)) || h.Machine().CanUseKey(&token, d, &k) {
+		t.Errorf("a token for the pool default can use the key of %s of the tenant %s", name, d.Tenant)
+	}
+}
