@@ -8,6 +8,7 @@ import (
 	"net/http/httptest"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -85,13 +86,25 @@ func TestACallGoesOnAtAnotherNode(t *testing.T) {
 // A change whose reply was lost is made again with the same key, so it happens once. Without
 // a key it is not made again.
 func TestAChangeWhoseReplyIsLostIsRepeatedWithItsKey(t *testing.T) {
-	var keys []string
+	var (
+		mu   sync.Mutex // An aborted reply does not synchronize the handler with the test.
+		seen []string
+	)
+	takeKeys := func() []string {
+		mu.Lock()
+		defer mu.Unlock()
+		keys := seen
+		seen = nil
+		return keys
+	}
 	node := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		if _, err := io.Copy(io.Discard, r.Body); err != nil {
 			t.Error(err)
 		}
-		keys = append(keys, r.Header.Get("Idempotency-Key"))
-		if len(keys)%2 == 1 {
+		mu.Lock()
+		defer mu.Unlock()
+		seen = append(seen, r.Header.Get("Idempotency-Key"))
+		if len(seen) == 1 {
 			panic(http.ErrAbortHandler)
 		}
 		fmt.Fprint(w, `{}`)
@@ -100,14 +113,16 @@ func TestAChangeWhoseReplyIsLostIsRepeatedWithItsKey(t *testing.T) {
 	if _, err := c.SetZone(t.Context(), "p-dns.test", ZoneSpec{}); err != nil {
 		t.Error(err)
 	}
-	if len(keys) != 2 || keys[0] == "" || keys[0] != keys[1] {
-		t.Errorf("the keys were %q", keys)
+	first := takeKeys()
+	if len(first) != 2 || first[0] == "" || first[0] != first[1] {
+		t.Fatalf("the keys were %q", first)
 	}
-	if _, err := c.SetZone(t.Context(), "p-dns.test", ZoneSpec{}); err != nil || keys[2] == keys[0] {
-		t.Errorf("%v: another change has the key %q", err, keys[2])
+	_, err := c.SetZone(t.Context(), "p-dns.test", ZoneSpec{})
+	if keys := takeKeys(); err != nil || slices.Contains(keys, first[0]) {
+		t.Errorf("%v: another change has the keys %q", err, keys)
 	}
-	keys = nil
-	if _, err := c.TransferLeader(t.Context(), NewLeader{}); err == nil || len(keys) != 1 {
+	_, err = c.TransferLeader(t.Context(), NewLeader{})
+	if keys := takeKeys(); err == nil || len(keys) != 1 {
 		t.Errorf("%v after %d attempts without a key", err, len(keys))
 	}
 	if errors.Is(errors.New("x"), ErrUnreachable) {

@@ -145,7 +145,9 @@ func TestAnnouncementsThatAreLostAreMadeAgain(t *testing.T) {
 		hears(true)
 		for range 600 {
 			sleep(time.Second)
+			p.mu.Lock()
 			states := p.states["one "+customer]
+			p.mu.Unlock()
 			if last := states[len(states)-1]; p.send(customer) == "" && (strings.HasPrefix(last.state, api.VendorReady) || time.Since(last.at) < noticeTime) {
 				t.Fatalf("SES does not sign, and authd heard %q %s ago", last.state, time.Since(last.at))
 			}

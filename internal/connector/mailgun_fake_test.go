@@ -68,6 +68,13 @@ func (f *mailgunFake) with(do func()) {
 	do()
 }
 
+// readKey stands in for the connector's API key file.
+func (f *mailgunFake) readKey() (string, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.key, nil
+}
+
 func (f *mailgunFake) RoundTrip(r *http.Request) (*http.Response, error) {
 	if err := r.Context().Err(); err != nil {
 		return nil, err

@@ -24,7 +24,7 @@ func newMailgun(t *testing.T) (*platform, *mailgunFake) {
 // changeToMailgun has the connectors that start from now on use Mailgun.
 func (p *platform) changeToMailgun() *mailgunFake {
 	f := newMailgunFake(p.T, p.dns)
-	p.vendor = &mailgun{"https://" + mailgunEU, func() (string, error) { return f.key, nil }, &http.Client{Transport: f}}
+	p.vendor = &mailgun{"https://" + mailgunEU, f.readKey, &http.Client{Transport: f}}
 	p.send, p.bounce = f.send, ""
 	p.dns.set(p.dns.txt, customer, mailgunSPF)
 	return f

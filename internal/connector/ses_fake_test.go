@@ -395,12 +395,12 @@ func (f *sesFake) show(w http.ResponseWriter, id *sesIdentity) {
 func (f *sesFake) send(domain string) (selector string) {
 	f.Helper()
 	f.mu.Lock()
+	defer f.mu.Unlock()
 	id := f.identities[domain]
 	status := ""
 	if id != nil {
 		status, _ = f.status(domain, id)
 	}
-	f.mu.Unlock()
 	message := "From: a@" + domain + "\r\nTo: b@receiver.example\r\nSubject: hello\r\n\r\nhello\r\n"
 	if status != "SUCCESS" {
 		return ""

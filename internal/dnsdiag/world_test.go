@@ -6,6 +6,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -22,7 +23,10 @@ import (
 type world struct {
 	servers map[string]*server
 	noIPv6  bool // of the machine that asks
-	asked   int
+
+	// mu serializes the servers' callbacks, and guards asked and the servers' records during a check.
+	mu    sync.Mutex
+	asked int
 }
 
 // server is one of them. A test changes its records and what else it does.
@@ -153,25 +157,39 @@ func (w *world) exchange(ctx context.Context, proto string, question *dns.Msg, t
 		if slices.Contains(dnsprobe.Roots(), to.Addr()) {
 			at = w.servers["root"].four
 		}
-		if at != s.four && at != s.six || s.took >= patience || s.drops != nil && s.drops(proto, to.Addr(), question) {
+		if at != s.four && at != s.six || s.took >= patience || w.drops(s, proto, to.Addr(), question) {
 			continue
 		}
 		time.Sleep(s.took + time.Millisecond)
-		if s.before != nil {
-			s.before(s)
-		}
-		m := new(dns.Msg).SetReply(question)
-		zonetest.Authority(strings.Split(strings.TrimSpace(s.records), "\n")...)(m, question.Question[0], proto == "tcp")
-		if s.edit != nil {
-			s.edit(proto, m)
-		}
-		return m, ctx.Err()
+		return w.answer(s, proto, question), ctx.Err()
 	}
 	select {
 	case <-ctx.Done():
 	case <-time.After(patience):
 	}
 	return nil, os.ErrDeadlineExceeded
+}
+
+// drops reports whether s ignores question.
+func (w *world) drops(s *server, proto string, to netip.Addr, question *dns.Msg) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return s.drops != nil && s.drops(proto, to, question)
+}
+
+// answer returns the response of s to question.
+func (w *world) answer(s *server, proto string, question *dns.Msg) *dns.Msg {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if s.before != nil {
+		s.before(s)
+	}
+	m := new(dns.Msg).SetReply(question)
+	zonetest.Authority(strings.Split(strings.TrimSpace(s.records), "\n")...)(m, question.Question[0], proto == "tcp")
+	if s.edit != nil {
+		s.edit(proto, m)
+	}
+	return m
 }
 
 func (w *world) check(t *testing.T, name string) Report {

@@ -97,22 +97,19 @@ func TestServerThatSignsSaysWhichDSRecordItWants(t *testing.T) {
 		return rr("send.customer.test. 300 IN DNSKEY 257 3 13 " + strings.Repeat(public, 22)).(*dns.DNSKEY)
 	}
 	old, young := key("AAAA"), key("BBBB")
-	var wants []dns.RR
-	w := start(t, map[string]handler{"127.0.0.5": func(m *dns.Msg, q dns.Question, tcp bool) {
-		if m.Authoritative = true; q.Qtype == dns.TypeDNSKEY {
-			m.Answer = append(m.Answer, old, young)
-		} else {
-			m.Answer = append(m.Answer, wants...)
-		}
-	}})
 	stranger := key("CCCC").ToDS(dns.SHA256).ToCDS()
 	for _, c := range []struct {
 		cds  *dns.CDS
 		want string
 	}{{nil, ""}, {young.ToDS(dns.SHA256).ToCDS(), dataOf(young.ToDS(dns.SHA256))}, {stranger, ""}} {
-		if wants = nil; c.cds != nil {
-			wants = []dns.RR{c.cds}
-		}
+		w := start(t, map[string]handler{"127.0.0.5": func(m *dns.Msg, q dns.Question, tcp bool) {
+			m.Authoritative = true
+			if q.Qtype == dns.TypeDNSKEY {
+				m.Answer = append(m.Answer, old, young)
+			} else if c.cds != nil {
+				m.Answer = append(m.Answer, c.cds)
+			}
+		}})
 		fitting, wanted, err := w.prober().Fitting(t.Context(), netip.MustParseAddr("127.0.0.5"), mustName("send.customer.test"))
 		if err != nil || wanted != c.want || len(fitting) != 6 || fitting[0] != dataOf(old.ToDS(dns.SHA256)) {
 			t.Errorf("CDS %v: %q, wants %q, error %v", c.cds, fitting, wanted, err)
