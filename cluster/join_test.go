@@ -369,6 +369,7 @@ func TestCertificateRenewsItselfBeforeItEnds(t *testing.T) {
 	}
 	c.withAuthority()
 	eventually(t, "a renewed certificate", func() bool { return who.Certificate().Leaf.NotAfter.After(old.NotAfter) })
+	c.stopAll() // A running node would replace the broken file below.
 	leaf := who.Certificate().Leaf
 	if link.NodeName(leaf) != "node-1" || !slices.Equal(hostsOf(leaf), hostsOf(old)) || len(hostsOf(leaf)) != 2 {
 		t.Errorf("renewed for %s and %v", link.NodeName(leaf), hostsOf(leaf))

@@ -115,37 +115,58 @@ func TestWriteWithoutALeaderDidNotHappen(t *testing.T) {
 func TestWriteThatLostItsQuorumIsUnknownAndMayHaveHappened(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	leader := c.leader()
-	write(t, leader, "before")
-	id := leader.c.ID
-	for other := range c.nodes {
-		if other != id {
-			c.kill(other)
+	write(t, c.leader(), "before")
+	// The write must reach the leader's log before the leader's lease ends. If it comes too late, it
+	// must never happen, and the test tries again with another tenant.
+	var (
+		leader   *Node
+		others   []string
+		maybe    string
+		rejected []string
+		attempts int
+		err      error
+	)
+	eventually(t, "a write in the log of a leader without quorum", func() bool {
+		c.start(others...)
+		leader = c.leader()
+		others = nil
+		for id, n := range c.nodes {
+			if n != leader {
+				others = append(others, id)
+				c.kill(id)
+			}
 		}
-	}
-	_, _, err := leader.Propose(within(t, ample), Actor{ID: "test"}, accounts.AddTenant{ID: "maybe", Name: "x"})
+		attempts++
+		maybe = fmt.Sprintf("maybe-%d", attempts)
+		last := leader.raft().LastIndex()
+		_, _, err = leader.Propose(within(t, ample), Actor{ID: "test"}, accounts.AddTenant{ID: maybe, Name: "x"})
+		if errors.Is(err, ErrNoLeader) && !errors.Is(err, ErrUnknown) {
+			rejected = append(rejected, maybe)
+			return false
+		}
+		return leader.raft().LastIndex() > last
+	})
 	if !errors.Is(err, ErrUnknown) || errors.Is(err, ErrNotCommitted) || errors.Is(err, ErrNoLeader) {
 		t.Fatalf("%v, want unknown and nothing else", err)
 	}
-	if has(leader, "maybe") {
+	if has(leader, maybe) {
 		t.Fatal("applied without a quorum")
 	}
 	// It did happen: the entry is in this log, and this log wins, because the one
 	// other node that comes back cannot be elected without it.
-	var others []string
-	for _, m := range c.members {
-		if m.ID != id {
-			others = append(others, m.ID)
-		}
-	}
 	c.start(others[0])
 	write(t, c.leader(), "after")
 	c.start(others[1])
 	index := write(t, c.leader(), "later")
 	c.waitAll(index)
 	for _, n := range c.nodes {
-		if !has(n, "maybe") {
+		if !has(n, maybe) {
 			t.Errorf("%s does not have the entry that the leader's log held", n.c.ID)
+		}
+		for _, tenant := range rejected {
+			if has(n, tenant) {
+				t.Errorf("%s has tenant %s, want none after ErrNoLeader", n.c.ID, tenant)
+			}
 		}
 	}
 }
