@@ -141,7 +141,6 @@ func TestBadInputIsRefusedAndChangesNothing(t *testing.T) {
 		"revoking the old key at once":    {[3]string{"POST", "/v1/domains/" + d.ID + "/rotate", `{"old":"revoke"}`}, 422, "old", "emergency"},
 		"a lost store":                    {[3]string{"POST", "/v1/domains/" + d.ID + "/rotate", `{"compromised":"store"}`}, 422, "compromised", "set emergency"},
 		"revoking a key that is not":      {[3]string{"POST", "/v1/domains/" + d.ID + "/keys/nope/revoke", `{"reason":"x"}`}, 404, "selector", "no key"},
-		"verification switched off":       {[3]string{"PATCH", "/v1/cluster/settings", `{"verification_off":true}`}, 422, "verification_off", "dev"},
 		"a node without a port":           {[3]string{"POST", "/v1/cluster/nodes", `{"id":"node-2","address":"192.0.2.1"}`}, 422, "address", "host:port"},
 		"removing no node":                {[3]string{"DELETE", "/v1/cluster/nodes/node-9", ""}, 404, "id", "no node"},
 		"an import of nothing":            {[3]string{"POST", "/v1/import", `{"items":[]}`}, 422, "items", "no items"},

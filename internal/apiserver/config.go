@@ -137,8 +137,7 @@ type Config struct {
 	Backups nodes.Backups
 	// Ready says what is not ready yet, for /ready; nil: always ready.
 	Ready func() []string
-	// Dev lets the verification of delegations be switched off. Only authd dev
-	// chooses it.
+	// Dev lets the API switch domain verification off. Only lab builds set it.
 	Dev bool
 	// Processors is how many the process may use; 0: GOMAXPROCS.
 	Processors int

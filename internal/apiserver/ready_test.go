@@ -10,8 +10,13 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-func TestVerificationIsSwitchedOffOnlyInDev(t *testing.T) {
+func TestVerificationIsSwitchedOffOnlyInLab(t *testing.T) {
 	h := newHouse(t)
+	h.ChecksDNS(false)
+	h.Must(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":true}`) // no change
+	h.Must(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":false}`)
+	h.Must(http.StatusUnprocessableEntity, "PATCH", "/v1/cluster/settings", `{"verification_off":true}`)
+
 	h.Configure(func(c *apiserver.Config) { c.Dev = true })
 	if s := servertest.Read[api.Settings](h, h.Must(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":true}`)); !s.VerificationOff {
 		t.Errorf("%+v", s)

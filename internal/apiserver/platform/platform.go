@@ -26,7 +26,7 @@ type API struct {
 	Secrets   Secrets
 	Customers dnscheck.Prober // asks mail vendors' DNS; nil: this node cannot ask
 	Words     *i18n.Catalog   // the languages of customers
-	Dev       bool            // the verification of delegations may be switched off
+	Dev       bool            // domain verification may be switched off
 }
 
 // Leader is what the platform needs of a *leader.Leader; see there for the contracts.

@@ -18,7 +18,7 @@ import (
 // settings are what all nodes do alike.
 type settings struct {
 	*request.Writer
-	dev     bool // the verification of delegations may be switched off
+	dev     bool // domain verification may be switched off
 	parent  checkParent
 	servers askServers
 }
@@ -77,8 +77,8 @@ func (h *settings) patchSettings(ctx context.Context, in *struct {
 func (h *settings) read(ctx context.Context, in *api.SettingsChange) (all state.Settings, err error) {
 	all = request.From(ctx).Machine.Settings()
 	if off := in.VerificationOff; off != nil {
-		if *off && !h.dev {
-			return all, request.Invalid("verification_off", "only authd dev switches verification off")
+		if *off && !all.VerificationOff && !h.dev {
+			return all, request.Invalid("verification_off", "verification cannot be switched off: to try authd without it, start a new cluster with authd dev")
 		}
 		all.VerificationOff = *off
 	}
