@@ -137,8 +137,8 @@ type Config struct {
 	Backups nodes.Backups
 	// Ready says what is not ready yet, for /ready; nil: always ready.
 	Ready func() []string
-	// Dev lets the API switch domain verification off. Only lab builds set it.
-	Dev bool
+	// Lab lets the API switch domain verification off. Only lab builds set it.
+	Lab bool
 	// Processors is how many the process may use; 0: GOMAXPROCS.
 	Processors int
 	// Words are the languages of customers; nil: those that authd has.

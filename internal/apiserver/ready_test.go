@@ -17,7 +17,7 @@ func TestVerificationIsSwitchedOffOnlyInLab(t *testing.T) {
 	h.Must(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":false}`)
 	h.Must(http.StatusUnprocessableEntity, "PATCH", "/v1/cluster/settings", `{"verification_off":true}`)
 
-	h.Configure(func(c *apiserver.Config) { c.Dev = true })
+	h.Configure(func(c *apiserver.Config) { c.Lab = true })
 	if s := servertest.Read[api.Settings](h, h.Must(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":true}`)); !s.VerificationOff {
 		t.Errorf("%+v", s)
 	}

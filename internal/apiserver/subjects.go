@@ -49,7 +49,7 @@ func (h *Handler) subjects(c *Config) ([]subject, error) {
 	return append([]subject{
 		h.domains, h.setup, signing,
 		h.reports,
-		&platform.API{Writer: w, Walks: h.walks, Leader: c.Leader, Secrets: c.Material, Customers: c.Customers, Words: c.Words, Dev: c.Dev},
+		&platform.API{Writer: w, Walks: h.walks, Leader: c.Leader, Secrets: c.Material, Customers: c.Customers, Words: c.Words, Lab: c.Lab},
 	}, h.services(c, w)...), nil
 }
 

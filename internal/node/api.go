@@ -25,7 +25,7 @@ func (s *process) startAPI(ctx context.Context) error {
 		Webhooks: s.webhooks, Customers: s.prober, Allow: s.config.allowed(), Logger: s.logger,
 		NodeID: s.config.ID, Version: buildinfo.String(), Now: s.now,
 		Backups: &backups{s.config.DataDir}, DNSStats: s.dnsStats, Ready: s.notReady, SaveReport: s.reportSaver(),
-		Dev: labBuild, Processors: s.processors,
+		Lab: labBuild, Processors: s.processors,
 	})
 	if err != nil {
 		return err

@@ -26,7 +26,7 @@ type API struct {
 	Secrets   Secrets
 	Customers dnscheck.Prober // asks mail vendors' DNS; nil: this node cannot ask
 	Words     *i18n.Catalog   // the languages of customers
-	Dev       bool            // domain verification may be switched off
+	Lab       bool            // domain verification may be switched off
 }
 
 // Leader is what the platform needs of a *leader.Leader; see there for the contracts.
@@ -48,6 +48,6 @@ func (h *API) Register(to *request.Routes) {
 	(&servers{h.Writer, h.Secrets, h.Leader.Secondaries, h.Leader.CheckParent, h.Leader.NotServing}).Register(to)
 	(&records{h.Writer}).Register(to)
 	(&pools{h.Writer, h.Walks, h.Customers}).Register(to)
-	(&settings{h.Writer, h.Dev, h.Leader.CheckParent, h.Leader.NotServing}).Register(to)
+	(&settings{h.Writer, h.Lab, h.Leader.CheckParent, h.Leader.NotServing}).Register(to)
 	(&tenants{h.Writer, h.Words}).Register(to)
 }

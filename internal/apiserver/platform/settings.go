@@ -18,7 +18,7 @@ import (
 // settings are what all nodes do alike.
 type settings struct {
 	*request.Writer
-	dev     bool // domain verification may be switched off
+	lab     bool // domain verification may be switched off
 	parent  checkParent
 	servers askServers
 }
@@ -77,7 +77,7 @@ func (h *settings) patchSettings(ctx context.Context, in *struct {
 func (h *settings) read(ctx context.Context, in *api.SettingsChange) (all state.Settings, err error) {
 	all = request.From(ctx).Machine.Settings()
 	if off := in.VerificationOff; off != nil {
-		if *off && !all.VerificationOff && !h.dev {
+		if *off && !all.VerificationOff && !h.lab {
 			return all, request.Invalid("verification_off", "verification cannot be switched off: to try authd without it, start a new cluster with authd dev")
 		}
 		all.VerificationOff = *off
