@@ -119,6 +119,9 @@ func (b *Backups) readSnapshot(ctx context.Context, from io.Reader, accept Accep
 	if has, needs := b.data.Machine().StorageVersion(), m.StorageVersion(); needs.Number > has.Number {
 		return nil, fmt.Errorf("the backup has storage version %d, and the cluster has storage version %d: upgrade all nodes, and raise the storage version with authd node storage-version --raise", needs.Number, has.Number)
 	}
+	if m.Settings().VerificationOff && !b.data.Machine().Settings().VerificationOff {
+		return nil, errors.New("the backup comes from authd dev, which does not verify domains: restore it into authd dev, or add its domains to this cluster with authd domain import")
+	}
 	if why := b.material.Opens(m); why != "" {
 		if !accept.WithoutKeys {
 			return nil, errors.New(why)

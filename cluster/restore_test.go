@@ -87,6 +87,26 @@ func TestBackupThatTheClusterDidNotWriteIsNotRestored(t *testing.T) {
 	must(t, try(snapshot, Accept{Unsealed: true}))
 }
 
+// A backup of the demo contains domains that count as verified although nobody proved them.
+func TestRestoreRejectsBackupWithoutVerification(t *testing.T) {
+	c := newTestCluster(t, 1)
+	c.startAll()
+	n := c.leader()
+	seed(t, n) // with verification off
+	demo := saved(t, n)
+	restore(t, n, demo)
+
+	settle(t, n, state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
+	write(t, n, "later")
+	_, err := n.Backups.Restore(within(t, ample), Actor{ID: "test"}, bytes.NewReader(demo), Accept{WithoutKeys: true, Unsealed: true})
+	if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "authd dev") {
+		t.Errorf("Restore(demo backup) = %v, want ErrNotCommitted that names authd dev", err)
+	}
+	if n.Machine().Settings().VerificationOff || !has(n, "later") {
+		t.Error("Restore(demo backup) changed the state, want no change")
+	}
+}
+
 // What is restored has to be past all that was shown, the writes of its last moment too.
 func TestSerialsGoOnWhereWritesDoDuringARestore(t *testing.T) {
 	c := newTestCluster(t, 1)

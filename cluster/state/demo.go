@@ -11,7 +11,7 @@ import (
 // customer's DNS and the only receiver, and has no cache.
 //
 // A production cluster cannot get there: a node with VerificationOff starts only if it listens on
-// loopback alone, the API cannot change DemoTenant, and a restore does not bring the mode along.
+// loopback alone, the API can set neither field, and the cluster refuses backups of the demo.
 func (s Settings) SkipsCacheWait() bool {
 	return s.VerificationOff && s.DemoTenant == EveryTenant
 }
@@ -36,16 +36,4 @@ func (t *tables) skipRecordCacheWait(seen []SeenRecord) []SeenRecord {
 		seen[i].ClearAt = 0
 	}
 	return seen
-}
-
-// dropRestoredDemo keeps a backup of authd dev from switching off domain verification or the wait for
-// caches in the cluster that restores it, whose settings are was.
-func (w *writer) dropRestoredDemo(was Settings) {
-	s := w.settings()
-	if !s.VerificationOff {
-		return
-	}
-	s.VerificationOff = was.VerificationOff
-	s.DemoTenant = was.DemoTenant
-	w.keepSettings(s)
 }

@@ -70,17 +70,3 @@ func TestCacheWaitIsEnforcedOutsideDemo(t *testing.T) {
 		})
 	}
 }
-
-func TestRestoreDoesNotTurnProductionIntoDemo(t *testing.T) {
-	for _, tenant := range []string{EveryTenant, "acme", ""} {
-		saved := demoSettings
-		saved.DemoTenant = tenant
-		backup := withNewCustomer(t, saved).m
-		for _, want := range []Settings{productionSettings, demoSettings} {
-			running := withNewCustomer(t, want).m
-			if got := succeed(t, backup, running, running).Settings(); got != want {
-				t.Errorf("settings after restoring a backup with %+v = %+v, want %+v", saved, got, want)
-			}
-		}
-	}
-}

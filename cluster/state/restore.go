@@ -64,7 +64,6 @@ func (s *Restore) Finish(now Machine) (Machine, *zone.Tree) {
 // follow has all but the domains follow what was changed since a machine.
 func (w *writer) follow(since, was *tables, at int64) {
 	w.versionPinned = was.versionPinned
-	w.dropRestoredDemo(was.settings())
 	if was.storageVersion() > w.storageVersion() {
 		if r := w.raiseStorageVersion(was.version); r != nil {
 			panic("what was rendered is not by the rules of a higher storage version: " + r.Error())
