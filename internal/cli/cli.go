@@ -99,7 +99,7 @@ func execute(a *cmdenv.Env, args []string) int {
 	command := ""
 	if err == nil {
 		command = parsed.Selected().FullPath()
-		if err = checkFlags(parsed); err == nil {
+		if err = cmp.Or(checkArgs(parsed), checkFlags(parsed)); err == nil {
 			err = parsed.Run()
 		}
 	} else if _, ok := errors.AsType[*kong.ParseError](err); ok {

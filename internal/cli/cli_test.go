@@ -122,3 +122,17 @@ func TestHelpOfAGroupShowsExamplesAndCommandsBeforeFlags(t *testing.T) {
 		last = at
 	}
 }
+
+func TestEmptyArgumentIsAUsageError(t *testing.T) {
+	for want, args := range map[string][]string{
+		"<domain>": {"domain", "show", ""},
+		"<id>":     {"tenant", "show", ""},
+		"<file>":   {"record", "import", "p-dns.test", ""},
+	} {
+		var stderr strings.Builder
+		env := &cmdenv.Env{Ctx: t.Context(), Stdout: &stderr, Stderr: &stderr}
+		if code := execute(env, args); code != ExitUsage || !strings.Contains(stderr.String(), want+" is empty") {
+			t.Errorf("execute(%q) = %d, %q, want %d and that %s is empty", args, code, stderr.String(), ExitUsage, want)
+		}
+	}
+}

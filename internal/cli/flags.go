@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"reflect"
 	"regexp"
 	"slices"
 	"strings"
@@ -39,6 +40,19 @@ func checkFlags(parsed *kong.Context) error {
 			return cmdenv.Usagef("%s has no effect with %s", t.help, typed[alone].help)
 		case !slices.Contains(with, "") && !slices.ContainsFunc(typed, func(other one) bool { return slices.Contains(with, other.name) }):
 			return cmdenv.Usagef("%s is for --%s", t.help, strings.Join(with, " or --"))
+		}
+	}
+	return nil
+}
+
+// checkArgs rejects an empty argument, which usually comes from an unset shell variable. The API
+// would get a different path, and an optional argument would count as omitted. Lists are exempt,
+// because a record's value may be empty.
+func checkArgs(parsed *kong.Context) error {
+	for _, p := range parsed.Path {
+		arg := p.Positional
+		if arg != nil && arg.Target.Kind() == reflect.String && arg.Target.Len() == 0 {
+			return cmdenv.Usagef("the argument <%s> is empty", arg.Name)
 		}
 	}
 	return nil
