@@ -8,13 +8,16 @@ package zonetest
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"flag"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"runtime"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -100,7 +103,7 @@ func runInNamespace(t *testing.T, started func()) {
 	if end, ok := t.Deadline(); ok {
 		limit = max(limit, time.Until(end)-10*time.Second)
 	}
-	c := exec.Command(os.Args[0], "-test.run="+chosen(t.Name()), "-test.v", "-test.count=1", "-test.timeout="+limit.String())
+	c := exec.Command(os.Args[0], "-test.run="+chosen(t.Name(), flag.Lookup("test.run").Value.String()), "-test.v", "-test.count=1", "-test.timeout="+limit.String())
 	flag.Visit(func(f *flag.Flag) { // such as -update
 		if !strings.HasPrefix(f.Name, "test.") {
 			c.Args = append(c.Args, "-"+f.Name+"="+f.Value.String())
@@ -142,13 +145,53 @@ func runInNamespace(t *testing.T, started func()) {
 	}
 }
 
-// chosen is the pattern for a test, with those of its subtests that were asked for.
-func chosen(name string) string {
-	_, below, _ := strings.Cut(flag.Lookup("test.run").Value.String(), "/")
-	if below == "" {
-		return "^" + name + "$"
+// chosen returns a -test.run pattern that selects only the named test, with those of its subtests
+// that the pattern run selects.
+func chosen(name, run string) string {
+	levels := strings.Split(name, "/")
+	exact := "^" + strings.ReplaceAll(regexp.QuoteMeta(name), "/", "$/^") + "$"
+	var patterns []string
+	for _, alternative := range splitPattern(run, '|') {
+		elements := splitPattern(alternative, '/')
+		n := min(len(levels), len(elements))
+		if slices.EqualFunc(elements[:n], levels[:n], matchesLevel) {
+			patterns = append(patterns, strings.Join(append([]string{exact}, elements[n:]...), "/"))
+		}
 	}
-	return "^" + name + "$/" + below
+	return cmp.Or(strings.Join(patterns, "|"), exact)
+}
+
+// matchesLevel reports whether one element of a -test.run pattern matches one level of a test's name.
+func matchesLevel(element, level string) bool {
+	ok, err := regexp.MatchString(strings.ReplaceAll(element, " ", "_"), level)
+	return ok && err == nil
+}
+
+// splitPattern splits a -test.run pattern at each sep outside brackets and parentheses, as package
+// testing does.
+func splitPattern(pattern string, sep byte) []string {
+	var (
+		parts        []string
+		start, depth int
+		inClass      bool
+	)
+	for i := 0; i < len(pattern); i++ {
+		switch c := pattern[i]; {
+		case c == '\\':
+			i++
+		case c == '[' || c == ']':
+			inClass = c == '['
+		case inClass:
+		case c == '(':
+			depth++
+		case c == ')':
+			depth--
+		case c == sep && depth == 0:
+			parts = append(parts, pattern[start:i])
+			start = i + 1
+		}
+	}
+	return append(parts, pattern[start:])
 }
 
 // Find finds a program, also where only root's PATH would, or a file.
