@@ -96,16 +96,23 @@ func readZoneFile(in io.Reader, apex zone.Name) (*zoneFile, error) {
 	if len(text) > maxZoneFileSize {
 		return nil, fmt.Errorf("larger than %d MiB: import it in parts", maxZoneFileSize>>20)
 	}
-	text, err = normalizeZoneFile(text)
+	text, ends, err := normalizeZoneFile(text)
 	if err != nil {
 		return nil, err
 	}
 	// Without a blank last line, the parser accepts or drops an incomplete last record.
-	r := &lineReader{Reader: bytes.NewReader(append(text, "\n\n"...)), next: 1}
+	r := &lineReader{Reader: bytes.NewReader(append(text, '\n')), next: 1}
 	parser := dns.NewZoneParser(r, apex.String(), "")
 	file := new(zoneFile)
 	index := make(map[zone.Question]int)
 	for rr, ok := parser.Next(); ok; rr, ok = parser.Next() {
+		// The parser takes missing fields from the next line.
+		if len(ends) > 0 {
+			if r.line > ends[0] {
+				return nil, fmt.Errorf("line %d: incomplete record: put it on one line, or in parentheses", ends[0])
+			}
+			ends = ends[1:]
+		}
 		h := rr.Header()
 		owner, err := zone.ParseName(h.Name)
 		key := zone.Question{Name: owner, Type: zone.Type(h.Rrtype)}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"regexp"
+	"strings"
 )
 
 var (
@@ -21,12 +22,14 @@ var (
 
 // normalizeZoneFile prepares text for [dns.ZoneParser], which misreads some input without an error.
 // It rejects such input, except for parentheses and the line breaks inside them, which the parser
-// does not take for separators: there it adds a space. Line numbers stay the same.
-func normalizeZoneFile(text []byte) ([]byte, error) {
+// does not take for separators: there it adds a space. Line numbers stay the same. It also returns
+// the number of the line on which each record ends.
+func normalizeZoneFile(text []byte) (out []byte, ends []int, err error) {
 	text = bytes.TrimPrefix(text, []byte("\ufeff"))
 	text = bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n"))
-	fail := func(offset int, problem string) ([]byte, error) {
-		return nil, fmt.Errorf("line %d: %s", 1+bytes.Count(text[:offset], []byte("\n")), problem)
+	text = append(text, '\n')
+	fail := func(offset int, problem string) ([]byte, []int, error) {
+		return nil, nil, fmt.Errorf("line %d: %s", 1+bytes.Count(text[:offset], []byte("\n")), problem)
 	}
 	for _, at := range directive.FindAllIndex(text, -1) {
 		if !supportedDirective.Match(text[at[0]:]) {
@@ -34,12 +37,16 @@ func normalizeZoneFile(text []byte) ([]byte, error) {
 		}
 	}
 	var (
-		out                        []byte
 		inQuote, inComment, escape bool
-		depth, openedAt            int // of parentheses
+		depth, openedAt            int  // of parentheses
+		first                      byte // of the current entry's first field, or 0
+		line                       int  // the last complete one
 	)
 	for i, c := range text {
 		out = append(out, c)
+		if first == 0 && !inComment && !strings.ContainsRune(" \t\n;()", rune(c)) {
+			first = c
+		}
 		switch {
 		case c == '\r':
 			return fail(i, "carriage return without a line feed: convert the line endings")
@@ -47,9 +54,15 @@ func normalizeZoneFile(text []byte) ([]byte, error) {
 			return fail(i, "unclosed quote")
 		case c == '\n':
 			inComment = false
+			line++
 			if depth > 0 {
 				out = append(out, ' ')
+				break
 			}
+			if first != 0 && first != '$' {
+				ends = append(ends, line)
+			}
+			first = 0
 		case inComment:
 		case escape:
 			escape = false
@@ -79,11 +92,8 @@ func normalizeZoneFile(text []byte) ([]byte, error) {
 			depth--
 		}
 	}
-	switch {
-	case inQuote:
-		return fail(len(text), "unclosed quote")
-	case depth > 0:
+	if depth > 0 {
 		return fail(openedAt, "unclosed parenthesis")
 	}
-	return out, nil
+	return out, ends, nil
 }
