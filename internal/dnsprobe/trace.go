@@ -383,6 +383,10 @@ var errGone = errors.New("not asked: it did not answer other questions")
 
 // exchange asks a server, unless it was silent before.
 func (l *tracer) exchange(ctx context.Context, s server, q zone.Question) (*dns.Msg, error) {
+	// This comes first, because any other error is reported with the server's name and address.
+	if s.port == 0 && l.p.refuses(s.address) {
+		return nil, errNotPublic
+	}
 	l.mu.Lock()
 	gone := l.gone[s.address] >= maxGone
 	l.mu.Unlock()

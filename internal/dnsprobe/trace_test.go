@@ -133,6 +133,9 @@ func TestNobodyLearnsOfAPrivateNetwork(t *testing.T) {
 	p := w.prober(func(c *Config) { c.Allow = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/24")} })
 	r := Request{Questions: []zone.Question{question("A a.customer.test"), question("A b.customer.test"), question("A c.customer.test"),
 		question("A db.corp.internal"), question("NS db.corp.internal"), question("A db"), question("A db.staff.test")}}
+	for i := range 4 * maxGone { // enough for the tracer to give up on a silent server
+		r.Questions = append(r.Questions, question(fmt.Sprintf("A db%d.staff.test", i)))
+	}
 	for _, got := range trace(t, p, r) {
 		for _, v := range got.Views {
 			if v.Outcome != Unknown || len(v.Records) > 0 {
