@@ -49,6 +49,7 @@ func (r Ring) Bring(m *Material, at int64) (Ring, error) {
 			next = r.revoked(i, at)
 		} else {
 			next = r.clone()
+			next.DroppedUntil = r.dropping(&r.Keys[i], at)
 			next.Keys = slices.Delete(next.Keys, i, i+1)
 		}
 	}

@@ -82,12 +82,13 @@ func (d *ringDecoder) ring(spent Ring, payload func(string) string) (Ring, error
 
 func (d *ringDecoder) key(mode RingMode, before *Key) Key {
 	flags := d.flags()
-	if flags >= isOutdated<<1 {
+	if flags >= isCompromised<<1 {
 		d.fail(fmt.Errorf("key flags %#x", flags))
 	}
 	k := Key{
 		Algorithm: Algorithm(d.byte()), Stage: Stage(d.byte()),
 		PublicOnly: flags&isPublicOnly != 0, Imported: flags&isImported != 0, Outdated: flags&isOutdated != 0,
+		Compromised: flags&isCompromised != 0,
 	}
 	step := d.uint32()
 	if k.ID = before.ID + step; k.ID <= before.ID {
@@ -165,12 +166,13 @@ func (d *ringDecoder) rolled(r *Ring, spent map[Algorithm]uint32) {
 
 func (d *ringDecoder) pendingSwitches(r *Ring) {
 	r.Rotation = d.uint32()
+	r.DroppedUntil = d.varint()
 	if r.LastGivenOut = readTimes(d, 2*slotCount, givenOut); len(r.LastGivenOut) > 0 && r.Mode != Slots {
 		d.fail(errors.New("slots in a ring that has none"))
 	}
 	count := d.count(2)
 	if count == 0 {
-		if r.Rotation == 0 && len(r.LastGivenOut) == 0 {
+		if r.Rotation == 0 && r.DroppedUntil == 0 && len(r.LastGivenOut) == 0 {
 			d.fail(errors.New("no emergency waits: version 1 would do"))
 		}
 		return

@@ -37,6 +37,7 @@
 //     slot of a new key, and says how long caches may have what its name answered before.
 //   - emergency.go replaces a stolen key. bring.go takes keys that operators import. leave.go ends
 //     the keys of a domain that leaves. takeover.go restores a backup.
+//   - exposure.go reports which compromised keys still verify, and until when.
 //   - encode.go writes the ring as bytes, and decode.go reads it.
 //
 // Single keys:

@@ -1,6 +1,7 @@
 package keys
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -114,6 +115,9 @@ func (r Ring) emergency(a Algorithm, from uint32, wish PendingSwitch, at int64, 
 		return Ring{}, errors.New("the domain is leaving: nothing signs any more")
 	}
 	active, signing := r.Active(a)
+	if !wish.Drill {
+		r = r.markedID(cmp.Or(from, active.ID))
+	}
 	if from != 0 && (!signing || from != active.ID) {
 		return r.replaced(a, from, wish, at, p)
 	}
@@ -153,9 +157,16 @@ func (r Ring) clearBy(a Algorithm, wish PendingSwitch, at int64) int64 {
 // withoutCompromised ends all stolen keys but the active one. If none has signed yet, nobody knows their names,
 // so the next keys can get these at once.
 func (r Ring) withoutCompromised(a Algorithm, old OldKeyAction, at int64, p Policy) Ring {
+	r = r.marked(func(k *Key) bool { return k.Algorithm == a && !k.PublicOnly })
 	if r.Mode == Slots && !r.signed(a) {
 		r = r.clone()
-		r.Keys = slices.DeleteFunc(r.Keys, func(k Key) bool { return k.Algorithm == a && k.isStandby() && !r.pasted(&k) })
+		r.Keys = slices.DeleteFunc(r.Keys, func(k Key) bool {
+			unused := k.Algorithm == a && k.isStandby() && !r.pasted(&k)
+			if unused && r.finds(&k) {
+				r.DroppedUntil = r.dropping(&k, at)
+			}
+			return unused
+		})
 	}
 	for i := range r.Keys {
 		switch k := &r.Keys[i]; {
@@ -273,6 +284,7 @@ func (r Ring) distrusted(i int) Ring {
 // after Policy.EmergencyWait at the latest.
 func (r Ring) switching(i int, at int64, p Policy) Ring {
 	next := r.clone()
+	next.Keys[i].Compromised = true
 	next.Keys[i].SwitchBy = at + seconds(p.EmergencyWait)
 	// It is to be revoked, so there is no way back to it.
 	delete(next.RolledFrom, next.Keys[i].Algorithm)

@@ -9,7 +9,8 @@ import (
 // ringVersion is the first byte of an encoded ring. A new form gets a new number,
 // and DecodeRing goes on reading the old ones, because snapshots have them.
 //
-// pendingVersion also has Rotation, LastGivenOut and PendingSwitch. It is written if a ring has one of them.
+// pendingVersion also has Rotation, DroppedUntil, LastGivenOut and PendingSwitch. It is written if a
+// ring has one of them.
 const (
 	ringVersion    = 1
 	pendingVersion = 2
@@ -33,18 +34,20 @@ const (
 	hasBroughtBy
 	hasSignersHoldUntil
 	isOutdated
+	isCompromised
 )
 
 // Append encodes the ring without the payloads of its keys, which DNS holds
 // already. Equal rings encode to equal bytes.
 //
 // Version 1: version, mode, NextID, jitter, LeftAt, the keys, SlotFreeAt or RemovedAt by name,
-// RolledFrom by algorithm. Version 2 adds Rotation, LastGivenOut by slot and PendingSwitch by algorithm.
+// RolledFrom by algorithm. Version 2 adds Rotation, DroppedUntil, LastGivenOut by slot and
+// PendingSwitch by algorithm.
 // Numbers are varints in their shortest form. A key's times are relative to its creation, and that is relative to
 // the previous key's.
 func (r Ring) Append(dst []byte) []byte {
 	version := byte(ringVersion)
-	if len(r.PendingSwitch) > 0 || r.Rotation != 0 || len(r.LastGivenOut) > 0 {
+	if len(r.PendingSwitch) > 0 || r.Rotation != 0 || r.DroppedUntil != 0 || len(r.LastGivenOut) > 0 {
 		version = pendingVersion
 	}
 	dst = append(dst, version, byte(r.Mode))
@@ -71,6 +74,7 @@ func (r Ring) Append(dst []byte) []byte {
 		return dst
 	}
 	dst = binary.AppendUvarint(dst, uint64(r.Rotation))
+	dst = binary.AppendVarint(dst, r.DroppedUntil)
 	dst = appendTimes(dst, r.LastGivenOut, GivenOut.number)
 	dst = binary.AppendUvarint(dst, uint64(len(r.PendingSwitch)))
 	for _, a := range slices.Sorted(maps.Keys(r.PendingSwitch)) {
@@ -142,6 +146,9 @@ func (k *Key) append(dst []byte, mode RingMode, before *Key) []byte {
 	}
 	if k.Outdated {
 		flags |= isOutdated
+	}
+	if k.Compromised {
+		flags |= isCompromised
 	}
 	dst = binary.AppendUvarint(dst, uint64(flags))
 	dst = append(dst, byte(k.Algorithm), byte(k.Stage))

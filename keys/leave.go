@@ -14,7 +14,10 @@ func (r Ring) Revoke(id uint32, at int64) (Ring, error) { return r.revokeKey(id,
 
 // RevokeAnyway is Revoke, but does not wait for the standby. The standby signs at once, although some
 // receivers may not see its record yet. Without a standby, nothing signs until the next key is ready.
-func (r Ring) RevokeAnyway(id uint32, at int64) (Ring, error) { return r.revokeKey(id, at, true) }
+// Only a compromise justifies that, so RevokeAnyway marks the key as compromised.
+func (r Ring) RevokeAnyway(id uint32, at int64) (Ring, error) {
+	return r.markedID(id).revokeKey(id, at, true)
+}
 
 func (r Ring) revokeKey(id uint32, at int64, anyway bool) (Ring, error) {
 	i := r.index(id)

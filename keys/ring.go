@@ -48,6 +48,10 @@ type Key struct {
 	// Outdated: a planned rotation replaced the key, so nobody believes that it was stolen. It is only written with minted
 	// selectors: with slots, stolen says it.
 	Outdated bool
+	// Compromised reports that somebody who must not sign for the domain may have the private key.
+	// Emergencies and [Ring.RevokeAnyway] set it, and drills do not. Nothing clears it, not even a
+	// rollback. See [Ring.Exposures].
+	Compromised bool
 
 	CreatedAt   int64 // proposed with its record
 	ConfirmedAt int64 // every serving node confirmed that it answers the record
@@ -105,6 +109,8 @@ type Ring struct {
 	// LeftAt is when the domain began to leave: nothing signs, nothing new is
 	// published. 0 otherwise.
 	LeftAt int64
+	// DroppedUntil is until when caches may hold a compromised key that is no longer in Keys, or 0.
+	DroppedUntil int64
 	// Seen is what the customer's DNS shows of the keys. Append does not write it.
 	Seen Seen
 }

@@ -257,6 +257,7 @@ func (r Ring) replaceInPlace(i int, m *Material, at int64) (Ring, error) {
 	next.LastGivenOut[old.Selector] = GivenOut{At: at}
 	delete(next.RolledFrom, old.Algorithm)
 	delete(next.PendingSwitch, old.Algorithm)
+	next.DroppedUntil = r.dropping(old, at)
 	next.Keys = slices.Delete(next.Keys, i, i+1)
 	return next.with(key).settled(), nil
 }

@@ -357,6 +357,7 @@ func (r Ring) remove(i int, at int64, p Policy) (Ring, error) {
 		maps.DeleteFunc(next.RemovedAt, func(name string, _ int64) bool { return forgotten(name, at) })
 		next.RemovedAt[k.Selector] = at
 	}
+	next.DroppedUntil = r.dropping(k, at)
 	next.Keys = slices.Delete(next.Keys, i, i+1)
 	return next, nil
 }

@@ -9,6 +9,7 @@ import "maps"
 // the present ring.
 func (r Ring) TakeOver(now Ring, at int64) Ring {
 	next := r.clone()
+	next.keepCompromised(now, at)
 	if r.Mode == Slots {
 		for slot, until := range now.SlotFreeAt {
 			next.SlotFreeAt[slot] = max(next.SlotFreeAt[slot], until)

@@ -1,0 +1,165 @@
+package keys
+
+import "slices"
+
+// An ExposureKind is the reason why signatures of a compromised key still verify.
+type ExposureKind uint8
+
+const (
+	ExposureSigning   ExposureKind = iota + 1 // the key is active
+	ExposurePublished                         // the key is a standby or retired, so DNS serves it
+	ExposureCached                            // DNS no longer serves the key, but caches may hold it
+	ExposurePasted                            // the customer's DNS has the key in a TXT record
+)
+
+// String returns the name of the kind in the API.
+func (k ExposureKind) String() string {
+	return [...]string{"", "signing", "published", "cached", "pasted"}[k]
+}
+
+// An Exposure describes a compromised key whose signatures may still verify.
+type Exposure struct {
+	// Key is the zero Key for keys that have left the ring.
+	Key  Key
+	Kind ExposureKind
+	// Until is when the last cache drops the key at the latest, in seconds since 1970. It is 0 if
+	// the end depends on a person, on a step that has no time yet, or on a step that is overdue.
+	Until int64
+}
+
+// stepMargin is how many seconds [Exposure.Until] allows the leader for a step that is due.
+const stepMargin = 60
+
+// Exposures returns the compromised keys whose signatures may verify at the given time.
+func (r Ring) Exposures(at int64, p Policy) []Exposure {
+	var list []Exposure
+	for i := range r.Keys {
+		if !r.Keys[i].Compromised {
+			continue
+		}
+		if e := r.exposure(&r.Keys[i], at, p); e.Kind != ExposureCached || at < e.Until {
+			list = append(list, e)
+		}
+	}
+	if at < r.DroppedUntil {
+		list = append(list, Exposure{Kind: ExposureCached, Until: r.DroppedUntil})
+	}
+	return list
+}
+
+func (r Ring) exposure(k *Key, at int64, p Policy) Exposure {
+	e := Exposure{Key: *k, Kind: ExposurePublished}
+	switch {
+	case r.pasted(k):
+		e.Kind = ExposurePasted
+		return e
+	case k.Stage == Active:
+		e.Kind = ExposureSigning
+	case k.Stage == Revoked:
+		e.Kind = ExposureCached
+	}
+	if revoked := r.revokedBy(k, at, p); revoked != 0 {
+		e.Until = r.cachedUntil(k, revoked)
+	}
+	return e
+}
+
+// revokedBy returns the latest time of k's revocation, or 0 if that is not known at the given time.
+func (r Ring) revokedBy(k *Key, at int64, p Policy) int64 {
+	switch k.Stage {
+	case Revoked:
+		return k.RevokedAt
+	case Retired:
+		due := k.SwitchBy
+		if due == 0 {
+			// Queries postpone the revocation up to RetireMax, and an attacker's mail causes queries.
+			due = max(r.revokeAt(k, p), retiredFrom(k, p)+seconds(p.RetireMax))
+		}
+		if at <= due+stepMargin {
+			return due + stepMargin
+		}
+	case Active:
+		i := r.standby(k.Algorithm)
+		if i < 0 || !r.PendingSwitch[k.Algorithm].Serious() || r.inPlace(k.Algorithm) >= 0 {
+			return 0
+		}
+		if due := r.readyAt(&r.Keys[i]); due != 0 && at <= due+stepMargin {
+			next := r.replace(i, due+stepMargin, p)
+			return next.revokedBy(&next.Keys[next.index(k.ID)], at, p)
+		}
+	}
+	return 0
+}
+
+// cachedUntil returns when the last cache drops k if authd stops serving it at the given time.
+func (r *Ring) cachedUntil(k *Key, withdrawn int64) int64 {
+	if r.Mode == Slots {
+		// The customer may have deleted a pasted copy, which has a TTL of its own.
+		return max(withdrawn+TTLLong, r.seen(k.Algorithm, k.Slot).ClearAt)
+	}
+	return withdrawn + TTLLong
+}
+
+// dropping returns the value of DroppedUntil after k leaves the ring at the given time.
+func (r *Ring) dropping(k *Key, at int64) int64 {
+	until := r.DroppedUntil
+	switch {
+	case k.Compromised && k.Stage == Revoked:
+		until = max(until, r.cachedUntil(k, k.RevokedAt))
+	case k.Compromised:
+		until = max(until, r.cachedUntil(k, at))
+	}
+	if until <= at {
+		return 0
+	}
+	return until
+}
+
+// MarkCompromised returns the ring with the keys marked that an emergency declared compromised at
+// the given time, which may be in the past: the keys that signed then or, if the sealed store
+// leaked, all private keys that existed. In a domain that had left, the last keys to sign count as
+// signing. MarkCompromised changes no stage and schedules no step.
+func (r Ring) MarkCompromised(at int64, storeLeaked bool) Ring {
+	return r.marked(func(k *Key) bool {
+		if storeLeaked && !k.PublicOnly && k.CreatedAt <= at {
+			return true
+		}
+		if k.ActivatedAt == 0 || k.ActivatedAt > at {
+			return false
+		}
+		return k.Stage == Active || k.RetiredAt >= at || k.RetiredAt == r.LeftAt
+	})
+}
+
+// markedID returns the ring with the key that has the given ID, if any, marked as compromised.
+func (r Ring) markedID(id uint32) Ring {
+	return r.marked(func(k *Key) bool { return k.ID == id })
+}
+
+// marked returns the ring with all keys that match marked as compromised.
+func (r Ring) marked(match func(*Key) bool) Ring {
+	r.Keys = slices.Clone(r.Keys)
+	for i := range r.Keys {
+		if k := &r.Keys[i]; match(k) {
+			k.Compromised = true
+		}
+	}
+	return r
+}
+
+// keepCompromised copies to r, the ring of a backup, what the present ring knows about compromised
+// keys. It modifies r's keys in place.
+func (r *Ring) keepCompromised(present Ring, at int64) {
+	r.DroppedUntil = max(r.DroppedUntil, present.DroppedUntil)
+	for i := range present.Keys {
+		k := &present.Keys[i]
+		if !k.Compromised {
+			continue
+		}
+		// A revoked key has no payload to compare, and an earlier restore may have reused its ID.
+		if j := r.index(k.ID); j >= 0 && (r.publishes(k) || r.Keys[j].CreatedAt == k.CreatedAt) {
+			r.Keys[j].Compromised = true
+		}
+		r.DroppedUntil = max(r.DroppedUntil, present.dropping(k, at))
+	}
+}
