@@ -165,6 +165,7 @@ func (w clusterRules) checkState(CheckState) Result {
 // it. old is the domain as it was, nil for a new one; ring is its keys.
 func (w *writer) put(old, d *Domain, ring keys.Ring) {
 	d.DueAt, d.Turn = w.dueAt(d, ring)
+	d.exposureRank = w.rankExposure(d, ring)
 	w.store(old, d)
 }
 

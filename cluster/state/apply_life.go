@@ -156,6 +156,7 @@ func (w *writer) remove(d *Domain) {
 
 // unlink takes out a domain and all that points at it.
 func (w *writer) unlink(d *Domain) {
+	w.noteDeletedExposure(d)
 	w.reindex(d, nil)
 	w.count(d, -1)
 	w.forgetKeys(d.ID, useOf(d.Ring(), keys.Ring{}))

@@ -38,6 +38,7 @@ func (w keyRules) startRotation(c StartRotation) Result {
 		ID: c.ID, Number: w.rotations.last, RotationSpec: spec,
 		Actor: plain(w.entry.Actor, maxActor), Reason: plain(w.entry.Reason, rule.MaxReason),
 		StartedAt: w.time, State: RotationRunning, Tenant: w.scopeTenant(&spec.Scope), By: w.accounts.TenantOf(w.entry.Actor),
+		Marking: spec.Emergency && !spec.Drill,
 	}
 	w.rotations.byNumber.Set(begun.Number, begun)
 	w.tellRotation("rotation.started", begun)

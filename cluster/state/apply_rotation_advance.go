@@ -19,6 +19,10 @@ func (w keyRules) advanceRotation(c AdvanceRotation) Result {
 	if !ok || !r.Due(w.time) {
 		return Result{ID: c.ID}
 	}
+	if !r.switchDue(w.time) {
+		w.markNext(r)
+		return Result{ID: c.ID, Changed: true}
+	}
 	if r.State == RotationPaused {
 		next := *r
 		next.goOn()
@@ -34,7 +38,12 @@ func (w keyRules) advanceRotation(c AdvanceRotation) Result {
 			w.rotateOne(r, d)
 		}
 	}
-	w.editRotation(r.Number, func(r *Rotation) { r.Next, r.Walked = cursor, walked })
+	w.editRotation(r.Number, func(r *Rotation) {
+		r.Next, r.Walked = cursor, walked
+		if !r.Back {
+			r.advanceMarks(cursor, walked)
+		}
+	})
 	w.settleRotation(r.Number)
 	return Result{ID: c.ID, Changed: true}
 }
@@ -70,12 +79,14 @@ func (w keyRules) nextInRotation(r *Rotation) (list []*Domain, cursor string, wa
 // rotateOne begins with one domain.
 func (w keyRules) rotateOne(r *Rotation, old *Domain) {
 	ring := old.Ring()
-	next, turned := w.turned(r, old, ring)
+	next, turned := w.turned(r, old, r.mark(old, ring))
 	skipped := true
 	if turned {
 		next = next.Part(r.Number, ring)
 		refusal := w.keepRotated(r, old, ring, next)
 		skipped = refusal != nil || next.Rotation == 0 // nothing signs, and the next key does already all it can
+	} else if r.mustMark(old) {
+		w.turn(old, ring, r.mark(old, ring))
 	}
 	w.editRotation(r.Number, func(r *Rotation) {
 		r.Begun++

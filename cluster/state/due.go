@@ -181,7 +181,8 @@ func (w clusterRules) reschedule(Reschedule) Result {
 		if s.Pool != sweepAll && d.Pool != id {
 			return true
 		}
-		if due, turn := w.dueAt(d, d.Ring()); due != d.DueAt || turn != d.Turn {
+		ring := d.Ring()
+		if due, turn := w.dueAt(d, ring); due != d.DueAt || turn != d.Turn || w.rankExposure(d, ring) != d.exposureRank {
 			moved = append(moved, d)
 		}
 		return true

@@ -120,6 +120,8 @@ type Domain struct {
 	Mail   Mail
 	Branch zone.Branch
 
+	// exposureRank is the domain's rank in the index byExposure, or 0 if it is not in it.
+	exposureRank int64
 	// down are the platform zones that resolvers cannot find now.
 	down []*zones.Platform
 }

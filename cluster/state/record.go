@@ -103,6 +103,7 @@ func (d *Domain) fields(c *codec) {
 	c.time(&d.LinkWantedAt)
 	c.time(&d.RecordWantedAt)
 	c.uint32(&d.Denied)
+	c.time(&d.exposureRank)
 }
 
 // head has what is often read alone: the rest takes longer, the more records a domain has.

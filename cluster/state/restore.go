@@ -77,6 +77,7 @@ func (w *writer) follow(since, was *tables, at int64) {
 	own := w.settings().ClusterID == was.settings().ClusterID
 	w.accounts.KeepWebhooks(&was.accounts, own && w.settings().ClusterID != "", w.LastEvent(), w.time)
 	w.epoch = was.epoch
+	w.deletedExposure = max(w.deletedExposure, was.deletedExposure)
 	if own && was.kek != 0 {
 		w.kek = was.kek // the one before it may have been stolen
 	}

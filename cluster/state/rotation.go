@@ -77,6 +77,12 @@ type Rotation struct {
 	Pasted      uint32 `cbor:"50,keyasint"`
 	// By is the tenant whose own access token began it; empty: it was the platform's.
 	By string `cbor:"51,keyasint,omitempty"`
+
+	// Marking reports that an emergency has yet to mark the compromised keys of the domains from
+	// the cursor MarkNext on. Marking continues while the rotation is paused, aborted or rolled
+	// back, because the keys stay compromised and must be reported after the rotation is forgotten.
+	Marking  bool   `cbor:"52,keyasint,omitempty"`
+	MarkNext string `cbor:"53,keyasint,omitempty"`
 }
 
 // Held is how many domains hold up the rotation. Whoever has to wait for a customer holds up nobody else: the ring keeps the wish, and
@@ -194,7 +200,10 @@ func (r *Rotation) passed() uint32 {
 }
 
 // Due says whether AdvanceRotation would do anything at a time.
-func (r *Rotation) Due(at int64) bool {
+func (r *Rotation) Due(at int64) bool { return r.Marking || r.switchDue(at) }
+
+// switchDue reports whether the rotation, or its rollback, has domains to switch at the given time.
+func (r *Rotation) switchDue(at int64) bool {
 	switch r.State {
 	case RotationRunning:
 		return !r.Walked && r.passed() < r.limit()

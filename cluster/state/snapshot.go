@@ -99,6 +99,8 @@ type snapshotMachine struct {
 	Sweeps         []sweep         `cbor:"13,keyasint,omitempty"`
 	VendorNumber   uint32          `cbor:"14,keyasint,omitempty"` // of the last vendor
 	Vendors        []Vendor        `cbor:"15,keyasint,omitempty"`
+
+	DeletedExposure int64 `cbor:"16,keyasint,omitempty"`
 }
 
 // WriteSnapshot writes the snapshot format: versioned, checksummed, the same bytes
@@ -182,6 +184,7 @@ func (t *tables) snapshot() snapshotMachine {
 		Settings: t.ownSettings, KEK: t.kek, Audit: t.audit.Chain(),
 		Accounts: t.accounts.Header(), Nodes: t.nodes.Header(), Zones: t.zones.Header(),
 		RotationNumber: t.rotations.last, Sweeps: t.sweeps, VendorNumber: t.vendorNumber, Vendors: t.vendorList(),
+		DeletedExposure: t.deletedExposure,
 	}
 }
 

@@ -222,6 +222,7 @@ func (w *writer) readShared(section byte, item string) error {
 	case sectionMachine:
 		return object(item, func(m snapshotMachine) bool {
 			w.index, w.time, w.epoch, w.version, w.versionPinned = m.Index, m.Time, m.Epoch, m.StorageVersion, m.VersionPinned
+			w.deletedExposure = m.DeletedExposure
 			w.keepSettings(m.Settings)
 			w.kek, w.chain, w.rotations.last, w.sweeps = m.KEK, m.Audit, m.RotationNumber, m.Sweeps
 			return w.accounts.Load(m.Accounts) && w.nodes.Load(m.Nodes) && w.zones.Load(m.Zones) && w.readVendors(m.Vendors, m.VendorNumber)

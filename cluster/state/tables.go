@@ -48,6 +48,8 @@ type tables struct {
 	zones    zones.Zones
 
 	rotations Rotations
+	// deletedExposure is until when caches may hold a compromised key of a deleted domain.
+	deletedExposure int64
 
 	audit   audit.Log
 	sums    rule.Sum

@@ -1,0 +1,179 @@
+package state
+
+import (
+	"slices"
+
+	"authd/keys"
+)
+
+// Exposures returns the compromised keys of d whose signatures may verify at the given time, in
+// seconds since 1970. Every view that warns of a compromised key presents this result.
+//
+// It does not matter whether d is leaving or its tenant is suspended: an attacker needs only the
+// public key in DNS.
+func (m Machine) Exposures(d *Domain, at int64) []keys.Exposure {
+	t := m.tables()
+	if !d.reachable() {
+		return nil
+	}
+	var marking []*Rotation
+	for r := range t.rotations.All() {
+		if r.mustMark(d) {
+			marking = append(marking, r)
+		}
+	}
+	if d.exposureRank <= at && len(marking) == 0 {
+		return nil
+	}
+	ring := d.Ring()
+	for _, r := range marking {
+		ring = r.mark(d, ring)
+	}
+	return ring.Exposures(at, t.policy(d))
+}
+
+// reachable reports whether receivers may ever have found a key of d. It is false for a claim of
+// which the customer's DNS has no record, so that a stranger's claim raises no alert.
+func (d *Domain) reachable() bool {
+	found := func(s SeenRecord) bool { return s.Status == Found }
+	return !d.unproven() || slices.ContainsFunc(d.proofs(), found)
+}
+
+// An exposure rank orders the domains in the index byExposure, the highest rank first. If only
+// caches hold a domain's compromised keys, its rank is the time at which they expire, so the
+// warning ends without a write. Otherwise the rank is higher than any time.
+const (
+	rankPublished = 1 << 40 // is added to the planned end
+	rankOpenEnded = 1 << 41 // no end is planned
+)
+
+// rankExposure returns the exposure rank of d with the given ring, or 0 if no key is exposed.
+func (t *tables) rankExposure(d *Domain, ring keys.Ring) int64 {
+	var rank int64
+	// Time 0 keeps the rank independent of when the domain is stored.
+	for _, e := range ring.Exposures(0, t.policy(d)) {
+		switch {
+		case e.Until == 0:
+			return rankOpenEnded
+		case e.Kind == keys.ExposureCached:
+			rank = max(rank, e.Until)
+		default:
+			rank = max(rank, rankPublished+e.Until)
+		}
+	}
+	return rank
+}
+
+// exposureOrder converts a rank to its position in the index byExposure, and back.
+func exposureOrder(rank int64) int64 { return rankOpenEnded + 1 - rank }
+
+// An ExposureSummary describes the compromised keys of all domains.
+type ExposureSummary struct {
+	// Domains are domains with exposed keys, starting with those for which no end is planned.
+	Domains []*Domain
+	// More reports that the limit cut Domains short.
+	More bool
+	// Marking reports that an emergency rotation has not marked the keys of all its domains yet.
+	Marking bool
+	// Deleted reports that caches may hold a compromised key of a domain that no longer exists.
+	Deleted bool
+	// Pasted reports that only the customer can end the exposure of one of Domains.
+	Pasted bool
+	// Until is when the last exposure ends, or 0 if that is not known.
+	Until int64
+}
+
+// Exposed reports whether any compromised key may verify.
+func (s ExposureSummary) Exposed() bool { return len(s.Domains) > 0 || s.Marking || s.Deleted }
+
+// SummarizeExposures summarizes [Machine.Exposures] over all domains. Its cost depends on limit,
+// the number of domains that it examines, and not on the number of domains that exist.
+func (m Machine) SummarizeExposures(at int64, limit int) ExposureSummary {
+	t := m.tables()
+	s := ExposureSummary{Deleted: at < t.deletedExposure}
+	for r := range t.rotations.All() {
+		s.Marking = s.Marking || r.Marking
+	}
+	if s.Deleted {
+		s.Until = t.deletedExposure
+	}
+	openEnded := s.Marking
+	examined := 0
+	t.indexes[byExposure].Scan(func(key string, _ struct{}) bool {
+		if exposureOrder(wakeOf(key)) <= at {
+			return false
+		}
+		if examined == limit {
+			s.More = true
+			return false
+		}
+		examined++
+		d, _ := t.find(idIn(key))
+		exposures := m.Exposures(d, at)
+		if len(exposures) > 0 {
+			s.Domains = append(s.Domains, d)
+		}
+		for _, e := range exposures {
+			s.Until = max(s.Until, e.Until)
+			s.Pasted = s.Pasted || e.Kind == keys.ExposurePasted
+			openEnded = openEnded || e.Until == 0
+		}
+		return true
+	})
+	// Of the domains that were not examined, only the first with a purely cached key can end later.
+	t.indexes[byExposure].Ascend(dueKey(exposureOrder(rankPublished), ID{}), func(key string, _ struct{}) bool {
+		s.Until = max(s.Until, exposureOrder(wakeOf(key)))
+		return false
+	})
+	// After a change of policy, the index has the old order until the sweep is over.
+	if openEnded || s.More && m.Rescheduling() {
+		s.Until = 0
+	}
+	return s
+}
+
+// noteDeletedExposure remembers for how long caches may hold compromised keys of d, which is about
+// to be deleted. A pasted key cannot be followed any further, because DNS checks need the domain.
+func (w *writer) noteDeletedExposure(d *Domain) {
+	for _, e := range (Machine{t: w.tables}).Exposures(d, w.time) {
+		until := w.time + keys.TTLLong
+		if e.Kind == keys.ExposureCached {
+			until = e.Until
+		}
+		w.deletedExposure = max(w.deletedExposure, until)
+	}
+}
+
+// mustMark reports whether r declared keys of d compromised and has yet to mark them.
+func (r *Rotation) mustMark(d *Domain) bool {
+	return r.Marking && d.ID.key() >= r.MarkNext && r.has(d)
+}
+
+// mark returns ring, the ring of d, with the marks that r has yet to set.
+func (r *Rotation) mark(d *Domain, ring keys.Ring) keys.Ring {
+	if !r.mustMark(d) {
+		return ring
+	}
+	return ring.MarkCompromised(r.StartedAt, r.Store)
+}
+
+// markNext marks the compromised keys of the next domains of r, which is not replacing keys now.
+func (w keyRules) markNext(r *Rotation) {
+	rest := *r
+	rest.Next, rest.Until, rest.Back, rest.Begun, rest.Canary = r.MarkNext, "", false, 0, nil
+	list, cursor, walked := w.nextInRotation(&rest)
+	for _, d := range list {
+		ring := d.Ring()
+		w.turn(d, ring, r.mark(d, ring)) // no record changes, so nothing can be refused
+	}
+	w.editRotation(r.Number, func(r *Rotation) { r.advanceMarks(cursor, walked) })
+}
+
+// advanceMarks notes that all domains before cursor are marked, or all of them if walked is set.
+func (r *Rotation) advanceMarks(cursor string, walked bool) {
+	if !r.Marking || walked {
+		r.Marking, r.MarkNext = false, ""
+		return
+	}
+	r.MarkNext = max(r.MarkNext, cursor)
+}
