@@ -39,9 +39,8 @@ type Actor struct {
 	// Idempotency makes the commands happen once however often they are proposed; the
 	// zero value: each time.
 	Idempotency state.Idempotency
-	// Undo is the request that undoes the commands, for the event of the command at UndoAt: a JSON object.
-	Undo   []byte
-	UndoAt int
+	// Undo is the request that undoes the commands, as a JSON object. The first command's event has it.
+	Undo []byte
 	// If is what the object of the command must be like; it is for one command alone.
 	If state.Condition
 }
@@ -56,7 +55,7 @@ func (n *Node) Propose(ctx context.Context, who Actor, commands ...state.Command
 		entries[i] = state.Entry{Actor: who.ID, Source: who.Source, Reason: who.Reason, Idempotency: who.Idempotency.At(i), If: who.If, Command: c}
 	}
 	if len(entries) > 0 {
-		entries[who.UndoAt].Undo = who.Undo
+		entries[0].Undo = who.Undo
 	}
 	batches, err := cut(entries)
 	if err != nil {

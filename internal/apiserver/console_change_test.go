@@ -55,13 +55,16 @@ func TestConsoleChangesWhatItSays(t *testing.T) {
 		t.Errorf("taken back: %d: %s", p.status, p.text)
 	}
 	change("/tenants/acme/suspend", nil, "Its mail is no longer signed")
-	suspended, _ := h.Machine().Audit().Head()
-	if p := desk.open("GET", "/audit", nil); !strings.Contains(p.source, fmt.Sprintf(`href="/audit/%d/undo"`, suspended)) {
-		t.Errorf("the suspension can't be undone: %s", p.text)
-	}
-	change(fmt.Sprintf("/audit/%d/undo", suspended), nil, "Tenant acme resumed")
-	change("/tenants/acme/suspend", nil, "Its mail is no longer signed")
 	change("/tenants/acme/resume", nil, "may send again")
+	h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"labels":{"team":"mail"}}`)
+	labeled, _ := h.Machine().Audit().Head()
+	if p := desk.open("GET", "/audit", nil); !strings.Contains(p.source, fmt.Sprintf(`href="/audit/%d/undo"`, labeled)) {
+		t.Errorf("the audit page offers no undo for a change of a pool: %s", p.text)
+	}
+	change(fmt.Sprintf("/audit/%d/undo", labeled), nil, "default")
+	if p, _ := h.Machine().Zones().Pool("default"); p.Labels["team"] != "" {
+		t.Errorf("labels after the undo = %v, want none", p.Labels)
+	}
 
 	change("/new/token", url.Values{"note": {"mta-1"}, "scope": {"tenant"}}, "which tenant")
 	p = change("/new/token", url.Values{"note": {"mta-1"}, "scope": {"signer"}, "tenant": {"acme"}}, "the only one that shows it")

@@ -1,6 +1,7 @@
 package apiserver_test
 
 import (
+	"cmp"
 	"fmt"
 	"net/http"
 	"strings"
@@ -40,25 +41,18 @@ func differs(was, is string) string {
 	return "was … " + part(was) + "\nis … " + part(is)
 }
 
-// For each field that a program can change: after the change and its undo, GET says what it said before.
+// For each field that only an admin can change: after the change and its undo, GET says what it said before.
 func TestEachChangeCanBeUndone(t *testing.T) {
-	stays := map[string]string{
-		`{"mode":`:   "the domain is made anew for it, with new keys",
-		`{"tenant":`: "the keys that the first tenant could read are replaced, and the second one does not learn who it was",
-	}
 	for _, c := range changeable {
+		if strings.HasPrefix(c.path, "/v1/domains/") || strings.HasPrefix(c.path, "/v1/tenants/") {
+			continue // see TestOnlyAdminRoutesRecordUndo
+		}
 		h, called := fieldHouse(t)
 		path := called(c.path)
 		message := func() string { return h.message(path) }
 		send := func(body string) servertest.Answer { return h.Ask(c.method, path, h.whole(c.method, path, body)) }
 		before, was := h.Data, message()
-	changes:
 		for _, one := range h.changes(c.path, c.body, send, message) {
-			for begin := range stays {
-				if strings.HasPrefix(one, begin) {
-					continue changes
-				}
-			}
 			h.Data = before
 			send(one)
 			if h.undo(path + " " + one); message() != was {
@@ -70,22 +64,15 @@ func TestEachChangeCanBeUndone(t *testing.T) {
 
 // The same for what is removed, added or switched, and for records.
 func TestRemovalsAndRecordsCanBeUndone(t *testing.T) {
-	h, called := fieldHouse(t)
-	domain := called("/v1/domains/DOMAIN")
-	h.Live("acme", "records.acme.example")
-	h.Must(http.StatusOK, "PUT", domain+"/records/shop/CNAME", `{"values":["shops.example."]}`)
-	h.Must(http.StatusOK, "PUT", domain+"/records/@/TXT", `{"values":["\"site-verification=123\""]}`)
+	h, _ := fieldHouse(t)
 	h.Must(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/mx1/A", `{"values":["192.0.2.25"]}`)
 	h.Must(http.StatusOK, "PATCH", "/v1/pools/unused", `{"spf":["ip4:192.0.2.7"],"labels":{"a":"b"}}`)
 	h.Must(http.StatusOK, "PUT", "/v1/zones/other.test", `{"contact":"a@p-dns.test"}`)
 	h.Must(http.StatusOK, "PUT", "/v1/servers/ns3", `{"addresses":["198.51.100.55"]}`)
 	for _, c := range []struct{ method, path, body, reads string }{
-		{"DELETE", domain + "/records/shop/CNAME", "", domain + "/records"},
-		{"PUT", domain + "/records/new/A", `{"values":["192.0.2.1"]}`, domain + "/records"},
-		{"PUT", domain + "/records/shop/A?only=true", `{"values":["192.0.2.1"]}`, domain + "/records"},
-		{"PUT", "/v1/domains/records.acme.example/records/www/A", `{"values":["192.0.2.1"]}`, "/v1/domains/records.acme.example/records"},
+		{"PUT", "/v1/zones/p-dns.test/records/new/A", `{"values":["192.0.2.1"]}`, "/v1/zones/p-dns.test/records"},
+		{"PUT", "/v1/zones/p-dns.test/records/mx1/TXT?only=true", `{"values":["text"]}`, "/v1/zones/p-dns.test/records"},
 		{"POST", "/v1/tokens", `{"scope":"read"}`, "/v1/tokens"},
-		{"POST", "/v1/webhooks", `{"url":"https://hooks.example/"}`, "/v1/webhooks"},
 		{"PATCH", "/v1/zones/p-dns.test/records/mx1/A", `{"add":["192.0.2.26"]}`, "/v1/zones/p-dns.test/records"},
 		{"DELETE", "/v1/pools/unused", "", "/v1/pools/unused"},
 		{"PATCH", "/v1/pools/new", `{"spf":["ip4:192.0.2.7"]}`, "/v1/pools/new"},
@@ -107,43 +94,72 @@ func TestRemovalsAndRecordsCanBeUndone(t *testing.T) {
 			t.Errorf("%s %s and its undo: %s", c.method, c.path, differs(was, h.message(c.reads)))
 		}
 	}
-	h.Must(http.StatusOK, "DELETE", domain, "")
-	if h.undo("a removed domain"); strings.Contains(h.message(domain), `"state":"leaving"`) {
-		t.Error("the domain is still leaving")
+}
+
+// An admin replays an undo with full rights, so no route that another scope can use records one,
+// whoever calls it. The table of scopes lists every route, so new routes are covered.
+func TestOnlyAdminRoutesRecordUndo(t *testing.T) {
+	h := newHouse(t)
+	d := h.Live("acme", "send.customer.example")
+	h.Must(http.StatusOK, "PUT", "/v1/domains/"+d.ID+"/records/held/A", `{"values":["192.0.2.9"]}`)
+	rotation := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"}}`))
+	bodies := map[string]string{
+		"PATCH /v1/tenants/{tenant}":         `{"name":"Renamed"}`,
+		"PATCH /v1/rotations/{id}":           `{"state":"paused"}`,
+		"PATCH /v1/domains/{domain}/records": `{"items":[{"name":"new","type":"A","ttl":300,"values":["192.0.2.1"]}]}`,
+	}
+	before, changed := h.Data, 0
+	last, _ := h.Machine().Audit().Head()
+	for pattern, c := range everyCall() {
+		if c.scopes == "" || strings.HasPrefix(pattern, "GET ") {
+			continue
+		}
+		method, path, body := c.of(pattern, d, rotation.ID)
+		for _, caller := range []string{"admin", "app", "tenant:acme"} {
+			h.Data = before
+			h.call(caller, method, path, cmp.Or(bodies[pattern], body))
+			for e := range h.Machine().Audit().After(last) {
+				changed++
+				if event := api.Event(*e); event.Undo() != nil {
+					t.Errorf("%s as %s recorded the undo %+v, want none", pattern, caller, event.Undo())
+				}
+			}
+		}
+	}
+	if changed < 20 {
+		t.Errorf("the calls caused %d events, want at least 20", changed)
 	}
 }
 
-// The request that adds a domain may add its tenant first. The undo is in the event of the domain all the same.
-func TestAnAddedDomainCanBeUndone(t *testing.T) {
+// A tenant claims a victim's name, writes and deletes a record, and renames the claim. An undo of
+// the deletion by name would then publish the record in the victim's zone.
+func TestUndoCannotPublishInAnotherTenantsDomain(t *testing.T) {
+	const records = "/v1/domains/send.bank.example/records"
 	h := newHouse(t)
-	for _, tenant := range []string{"acme", "newcomer"} {
-		path := h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"`+tenant+`","domain":"`+tenant+`.example","mode":"cname"}`).Header().Get("Location")
-		if e := servertest.Read[api.AuditPage](h, h.Ask("GET", "/v1/audit?type=domain.added&domain="+tenant+".example", "")).Items; len(e) != 1 || e[0].Undo() == nil {
-			t.Errorf("%s: no undo in %+v", tenant, e)
+	victim := h.Live("acme", "send.bank.example")
+	h.ChecksDNS(true)
+	last, _ := h.Machine().Audit().Head()
+	attack := func(method, path, body string) servertest.Answer {
+		t.Helper()
+		a := h.As("tenant:globex", method, path, body)
+		if a.Code >= 300 {
+			t.Fatalf("%s %s = %d %s, want success", method, path, a.Code, a.Body)
 		}
-		h.undo(tenant)
-		if a := h.Ask("GET", path, ""); a.Code != http.StatusNotFound && !strings.Contains(a.Body.String(), `"state":"leaving"`) {
-			t.Errorf("%s: after the undo: %s", tenant, a.Body)
-		}
+		return a
 	}
-}
+	claim := servertest.Read[api.Domain](h, attack("POST", "/v1/domains", `{"from":"bank.example","mode":"delegated"}`))
+	attack("PUT", records+"/x/TXT", `{"values":["v=spf1 ip4:203.0.113.66 -all"]}`)
+	attack("DELETE", records+"/x/TXT", "")
+	attack("PATCH", "/v1/domains/"+claim.ID, `{"mode":"cname"}`)
 
-// A paused rotation can go on. One that has ended cannot, so the log must not offer that.
-func TestOnlyThePauseOfARotationCanBeUndone(t *testing.T) {
-	h := newHouse(t)
-	h.Live("acme", "send.customer.example")
-	path := "/v1/rotations/" + servertest.Read[struct{ ID string }](h, h.Ask("POST", "/v1/rotations", `{"scope":{"all":true}}`)).ID
-	h.Must(http.StatusOK, "PATCH", path, `{"state":"paused"}`)
-	if h.undo("a pause"); !strings.Contains(h.message(path), `"state":"running"`) {
-		t.Errorf("after the undo of the pause: %s", h.message(path))
-	}
-	before := h.Data
-	for _, end := range []string{"aborted", "rolled_back"} {
-		h.Data = before
-		h.Must(http.StatusOK, "PATCH", path, `{"state":"`+end+`"}`)
-		if u := h.lastUndo(); u != nil {
-			t.Errorf("%s has the undo %s, which gets %d", end, u.Body, h.Ask(u.Method, u.Path, string(u.Body)).Code)
+	for e := range h.Machine().Audit().After(last) {
+		if event := api.Event(*e); event.Undo() != nil {
+			u := event.Undo()
+			h.Ask(u.Method, u.Path, string(u.Body))
 		}
+	}
+	if got := h.Must(http.StatusOK, "GET", "/v1/domains/"+victim.ID+"/records?served=true", "").Body.String(); strings.Contains(got, "203.0.113.66") {
+		t.Errorf("after staff undid every change of the attacker, the victim's zone has %s", got)
 	}
 }
 

@@ -34,7 +34,8 @@ type logCmd struct {
 }
 
 func (logCmd) Help() string {
-	return `The newest change comes last. Those with a star can be undone, with --undo. With a tenant's token you see that tenant's changes.
+	return `The newest change comes last. Those with a star can be undone, with --undo: changes that only an admin can make,
+such as those of pools and zones. With a tenant's token you see that tenant's changes.
 
     authd log
     authd log --domain acme.example --people

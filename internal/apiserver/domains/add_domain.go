@@ -119,10 +119,7 @@ func (h *API) addNew(ctx context.Context, w request.Wait, reason string, domain 
 			return state.ID{}, err
 		}
 	}
-	req := request.From(ctx)
-	req.Undo, req.UndoAt = request.UndoByRemoving("/v1/domains/"+command.ID.String()), atDomain
 	results, err := h.WriteAll(ctx, w, reason, batch...)
-	req.Undo, req.UndoAt = nil, 0 // after a refusal, the request may write something else
 	if err != nil {
 		return state.ID{}, err
 	}

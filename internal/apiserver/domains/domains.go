@@ -63,9 +63,6 @@ func (h *API) showDomain(ctx context.Context, in *struct {
 	if d.State == state.Pending && d.Mode == zone.CNAME {
 		out.Body.Names = &api.Names{DKIM: d.Names.DKIM, Bounce: d.Names.Bounce, Click: d.Names.Click}
 	}
-	if req.ForHistory {
-		return out, nil
-	}
 	h.rings.waiting(ctx, req.Machine, d, out.Body.Keys)
 	if d.Unseen() {
 		h.dnsChecks.leader.CheckDNSSoon(ctx, d.ID)
@@ -155,9 +152,6 @@ func (h *API) leaveDomain(ctx context.Context, in *struct {
 		if p := h.removals.allow(req.Who.ID, d.Tenant, in.Removes, h.now()); p != nil {
 			return nil, p
 		}
-	}
-	if !in.Now {
-		req.Undo = &api.Undo{Method: http.MethodPost, Path: "/v1/domains/" + d.ID.String() + "/restore"}
 	}
 	result, err := h.Write(ctx, in.Wait, in.Reason.Reason, state.LeaveDomain{ID: d.ID, Now: in.Now})
 	if result.Changed {

@@ -81,7 +81,6 @@ func (h *rotations) changeRotation(ctx context.Context, in *struct {
 	verb := map[string]uint8{
 		"running": state.RotationResume, "paused": state.RotationPause, "aborted": state.RotationAbort, "rolled_back": state.RotationRollback,
 	}[in.Body.State]
-	request.From(ctx).Final = verb == state.RotationAbort || verb == state.RotationRollback
 	if _, err := h.Write(ctx, in.Wait, in.Reason.Reason, state.ControlRotation{ID: r.ID, Verb: verb}); err != nil {
 		return nil, err
 	}

@@ -196,7 +196,6 @@ func (h *subscriptions) addWebhook(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	req.Undo = request.UndoByRemoving("/v1/webhooks/" + w.ID)
 	if _, err := h.Write(ctx, in.Wait, in.Reason.Reason, accounts.AddWebhook{Webhook: w}); err != nil {
 		return nil, err
 	}

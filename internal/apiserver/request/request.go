@@ -22,14 +22,13 @@ type Request struct {
 	// Condition of a write, for the object that it changes.
 	Condition state.Condition
 	ask       string // api.AskHeader
+	// undoable is set on routes that only an admin may use. An admin replays an undo with full
+	// rights, so it must contain nothing that another scope could have written.
+	undoable bool
 	// findUndo finds the request that undoes a change of the machine; nil: there is none.
 	findUndo func(before, after state.Machine) *api.Undo
-	// Undo is that request, where GET doesn't say it.
+	// Undo is that request, where GET doesn't say it. It is ignored unless the route is undoable.
 	Undo *api.Undo
-	// UndoAt says which of several commands has the undo in its event.
-	UndoAt int
-	// Final is set if no request can undo the change, although GET says what was there before.
-	Final bool
 	// ForHistory is set if only the replicated data count, and nothing else is asked: see undo.go.
 	ForHistory bool
 	wrote      bool // a part of what it asks for is in the log

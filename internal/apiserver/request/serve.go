@@ -54,7 +54,8 @@ func (to *Routes) Serve(w http.ResponseWriter, r *http.Request, pattern string, 
 	if p := req.readKey(w, r, pattern, at); p != nil {
 		return p
 	}
-	if IsWrite(r.Method) {
+	if IsWrite(r.Method) && at.need&^Conditional == Admin {
+		req.undoable = true
 		req.findUndo = to.undoes(r, pattern, who)
 	}
 	to.mux.ServeHTTP(w, r.WithContext(req.in(r.Context())))

@@ -79,12 +79,6 @@ func (to *Routes) undoOf(item *huma.PathItem, path string, was, is map[string]an
 		return nil
 	}
 	body := to.differing(was, is, op.RequestBody.Content["application/json"].Schema)
-	delete(body, "tenant") // who has a domain now does not learn who had it before
-	for _, alone := range []string{"mode", "suspended"} {
-		if v, ok := body[alone]; ok {
-			body = map[string]any{alone: v}
-		}
-	}
 	if len(body) == 0 {
 		return nil
 	}

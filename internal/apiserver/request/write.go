@@ -68,7 +68,7 @@ func (wr *Writer) ProposeFor(ctx context.Context, who cluster.Actor, commands ..
 		return nil, 0, many
 	}
 	if undo != nil {
-		who.Undo, who.UndoAt = bytes.TrimSpace(Encode(undo)), req.UndoAt
+		who.Undo = bytes.TrimSpace(Encode(undo))
 	}
 	if len(who.Undo) > state.MaxUndo {
 		who.Undo, broke = nil, append(broke, "this change cannot be undone: what it replaced is too long for the audit log")
@@ -105,7 +105,10 @@ func (wr *Writer) ProposeFor(ctx context.Context, who cluster.Actor, commands ..
 
 // undo is the request that undoes commands; nil: there is none.
 func (wr *Writer) undo(req *Request, commands []state.Command) *api.Undo {
-	if req.Undo != nil || req.findUndo == nil || req.Final || req.wrote {
+	if !req.undoable {
+		return nil
+	}
+	if req.Undo != nil || req.findUndo == nil || req.wrote {
 		return req.Undo
 	}
 	m := wr.Replica.Machine()

@@ -243,7 +243,7 @@ func (r *Replica) Propose(_ context.Context, who cluster.Actor, commands ...stat
 		entries = append(entries, state.Entry{At: r.At, Actor: who.ID, Source: who.Source, Reason: who.Reason, Idempotency: who.Idempotency.At(i), If: who.If, Command: c})
 	}
 	if len(entries) > 0 {
-		entries[who.UndoAt].Undo = who.Undo
+		entries[0].Undo = who.Undo
 	}
 	next, results, _ := r.Data.Apply(r.Data.Index()+1, entries)
 	r.Data = next
