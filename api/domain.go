@@ -204,9 +204,9 @@ type NewDomain struct {
 	Override bool              `json:"override,omitempty" doc:"Allow the registrable domain itself in delegated mode. Needs scope admin."`
 	Names    *Names            `json:"names,omitempty" doc:"The customer's names that point to authd, in CNAME mode. A name that you leave out begins with the platform's brand word and ends with a unique suffix."`
 	Targets  *NewTargets       `json:"targets,omitempty" doc:"Names in a platform zone that the customer's CNAMEs already point to, in CNAME mode. Left out: new names. Needs scope admin."`
-	Keys     []NewKey          `json:"keys,omitempty" maxItems:"2" nullable:"false" doc:"Private keys that exist already, one for each algorithm. Left out: new keys. A key from an admin is assumed to be in use, so the domain is verified until a DNS check says otherwise."`
+	Keys     []NewKey          `json:"keys,omitempty" maxItems:"2" nullable:"false" doc:"Private keys that exist already, one for each algorithm. Needs scope admin. Left out: new keys. A key is assumed to be in use, so the domain is verified until a DNS check says otherwise."`
 
-	SignsUpTo string `json:"signs_up_to,omitempty" maxLength:"1024" doc:"With keys from an admin: the highest From: domain that is signed with them. Left out: the domain itself."`
+	SignsUpTo string `json:"signs_up_to,omitempty" maxLength:"1024" doc:"With keys: the highest From: domain that is signed with them. Left out: the domain itself."`
 }
 
 // Names are relative to the domain.

@@ -177,9 +177,12 @@ func (c call) of(pattern string, d api.Domain, rotation string) (method, path, b
 		"{selector}", d.Keys[0].Selector, "{name}", "held", "{type}", "A", "{zone}", "p-dns.test", "{pool}", "default", "{server}", "ns1").Replace(path), c.body
 }
 
-// forTenantsAlone says whether a tenant may read there what the platform's application may not read of all: private keys, and what
-// happens to nodes and tokens.
+// forTenantsAlone reports whether a tenant may make a call that the scope app may not: reading
+// private keys or the audit log, and publishing records or keys.
 func forTenantsAlone(pattern string) bool {
+	if !strings.HasPrefix(pattern, "GET ") && (strings.Contains(pattern, "/records") || strings.HasSuffix(pattern, "/keys")) {
+		return true
+	}
 	return strings.Contains(pattern, "/dkim") || strings.HasSuffix(pattern, "/in-use") || pattern == "GET /v1/audit" || pattern == "GET /v1/events"
 }
 

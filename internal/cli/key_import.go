@@ -24,7 +24,8 @@ type keyImportCmd struct {
 func (keyImportCmd) Help() string {
 	return `The key becomes the standby, in place of the present one. It signs after the next rotation, when all
 receivers can see it. It must be RSA with 2048 to 4096 bits, or Ed25519, and not encrypted. Weak keys, and
-keys that another tenant has, are refused.
+keys that another tenant has, are refused. Only an admin can import a private key. Mail vendors, and tokens
+that are limited to a tenant or to pools, never get it.
 
 The file may come from openssl, opendkim-genkey, rspamadm or BIND. It may also be base64 without a header, as
 cloud consoles show it, or a JSON document from authd key fetch.

@@ -23,12 +23,12 @@ func (h *rings) registerBring(to *request.Routes) {
 	op := huma.Operation{
 		OperationID: "bring-key", Method: http.MethodPost, Path: "/v1/domains/{domain}/keys", Tags: []string{"Keys"},
 		Summary: "Bring a key of your own, or publish the public key of one that signs elsewhere",
-		Description: "A private key becomes the standby, replacing the current standby, and signs after the same checks and ready " +
+		Description: "Only an admin can import a private key. It becomes the standby, replacing the current standby, and signs after the same checks and ready " +
 			"time as a key of ours; rotate puts it to use. A public key is published and watched, never signs here and is never handed out; " +
 			"in CNAME mode it holds a slot, and rotation is by hand until it is revoked. Weak keys are 422; a key of another tenant, or one that the domain has, is 409.",
 		DefaultStatus: http.StatusCreated,
 	}
-	request.Add(to, op, request.Tenant, h.bring)
+	request.Add(to, op, request.OwnTenant, h.bring)
 }
 
 func (h *rings) bring(ctx context.Context, in *struct {
@@ -39,6 +39,9 @@ func (h *rings) bring(ctx context.Context, in *struct {
 	d, err := request.From(ctx).Domain(in.Domain)
 	if err != nil {
 		return nil, err
+	}
+	if in.Body.PrivateKey != "" && !request.From(ctx).Who.IsAdmin() {
+		return nil, request.Forbidden("private_key", "only an admin can import a private key: let authd generate the next key, or send the public key of one that signs elsewhere")
 	}
 	if _, done, err := h.Again(ctx, in.Wait); done {
 		return domainAfter(h.Writer, d.ID, err)

@@ -36,6 +36,7 @@ func (h *API) register(to *request.Routes) {
 	create.Description = "One request adds the domain, and its tenant if there is none. The same request again returns the same domain, with a new link."
 	create.DefaultStatus = http.StatusCreated
 	create.Responses = to.Also(http.StatusOK, "The domain was there already", api.AddedDomain{})
+	to.Omit(api.NewDomain{}, "keys", "signs_up_to") // only for admins, who find them at POST /v1/import
 	request.Add(to, create, request.Tenant, h.addDomain)
 	list := first("list-domains", http.MethodGet, "/v1/domains", "List domains")
 	list.Description = "Lists of all domains and of verified domains are sorted by name, grouped by suffix. Pending domains are sorted by longest wait first. Lists for one tenant or another state are sorted by ID."

@@ -128,7 +128,7 @@ func TestBroughtKeySigns(t *testing.T) {
 	}
 	h.Live("acme", "send.other.example")
 	made := servertest.Read[api.Secret](h, h.Must(http.StatusOK, "GET", "/v1/dkim/send.other.example", ""))
-	if a := h.As("tenant:globex", "POST", "/v1/domains", servertest.JSONText(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Keys: []api.NewKey{{PrivateKey: pem}}})); a.Code != http.StatusConflict {
+	if a := h.As("tenant:globex", "POST", "/v1/domains", servertest.JSONText(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Keys: []api.NewKey{{PrivateKey: pem}}})); a.Code != http.StatusForbidden {
 		t.Errorf("another tenant's: %d %s", a.Code, a.Body)
 	}
 	for name, body := range map[string]string{

@@ -33,6 +33,9 @@ type broughtKey struct {
 // readNewDomain checks what can be checked without the machine's rules.
 func readNewDomain(m state.Machine, in api.NewDomain, admin bool) (newDomain, error) {
 	var c newDomain
+	if len(in.Keys) > 0 && !admin {
+		return c, request.Forbidden("keys", "only an admin can import private keys: leave keys out, and authd generates them")
+	}
 	if in.Pool == "" {
 		in.Pool = "default"
 	}
@@ -73,7 +76,7 @@ func readNewDomain(m state.Machine, in api.NewDomain, admin bool) (newDomain, er
 	}
 	c.algorithms, c.pool = slices.Clone(pool.Policy.Algorithms), pool.Policy.Algorithms
 	// Whoever moves in brings the keys that mail is signed with today.
-	c.Live = admin && len(in.Keys) > 0
+	c.Live = len(in.Keys) > 0
 	if in.SignsUpTo != "" {
 		if !c.Live {
 			return c, request.Invalid("signs_up_to", "the customer's DNS decides this; only an admin who brings keys in use may state it")
@@ -155,9 +158,6 @@ func (c *newDomain) bring(in []api.NewKey) error {
 		pair, err := keys.ParsePrivate(string(k.PrivateKey))
 		if err != nil {
 			return request.Invalid(request.Indexed("keys", i)+".private_key", "%s", err)
-		}
-		if short := pair.CheckNew(); short != nil && !c.Live {
-			return request.Invalid(request.Indexed("keys", i)+".private_key", "%s", short)
 		}
 		if seen[pair.Algorithm()] {
 			return request.Invalid(request.Indexed("keys", i), "a second %s key; bring only one per algorithm", pair.Algorithm())

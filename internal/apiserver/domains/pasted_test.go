@@ -100,7 +100,7 @@ func TestShortKeyThatACustomerPastedIsImported(t *testing.T) {
 		t.Errorf("%+v", d)
 	}
 	item.Domain = "other.example"
-	if a := h.As("tenant:acme", "POST", "/v1/domains", servertest.JSONText(t, item)); a.Code != http.StatusUnprocessableEntity || !strings.Contains(a.Body.String(), "1024 bits") {
+	if a := h.As("tenant:acme", "POST", "/v1/domains", servertest.JSONText(t, item)); a.Code != http.StatusForbidden || !strings.Contains(a.Body.String(), "only an admin") {
 		t.Errorf("by a tenant: %d %s", a.Code, a.Body)
 	}
 }

@@ -135,6 +135,8 @@ func (h *records) registerZone(to *request.Routes, path string) {
 	})
 }
 
+// registerDomain adds the routes for a domain's extra records. Any record in a delegated zone may
+// let its author pass DMARC as the customer, so the scope app can only read them.
 func (h *records) registerDomain(to *request.Routes, path string) {
 	op := func(method, path, id, summary, doc string) huma.Operation {
 		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: []string{"Domains"}, Summary: summary, Description: doc}
@@ -146,19 +148,19 @@ func (h *records) registerDomain(to *request.Routes, path string) {
 	}) (*recordsReply, error) {
 		return listRecords(ctx, ofDomain(in.DomainPath), in.RecordListing)
 	})
-	request.Add(to, op(http.MethodPatch, path, "change-domain-records", "Set several extra RRsets of a delegated domain in one step, and remove those without values", batchDoc), request.Tenant, func(ctx context.Context, in *struct {
+	request.Add(to, op(http.MethodPatch, path, "change-domain-records", "Set several extra RRsets of a delegated domain in one step, and remove those without values", batchDoc), request.OwnTenant, func(ctx context.Context, in *struct {
 		request.DomainPath
 		RecordsChange
 	}) (*recordsReply, error) {
 		return h.changeRecords(ctx, ofDomain(in.DomainPath), in.RecordsChange)
 	})
-	request.Add(to, op(http.MethodPut, record, "put-domain-record", "Set an extra RRset of a delegated domain", "Names that authd manages are reserved; NS needs scope admin."), request.Tenant|request.Conditional, func(ctx context.Context, in *struct {
+	request.Add(to, op(http.MethodPut, record, "put-domain-record", "Set an extra RRset of a delegated domain", "Names that authd manages are reserved; NS needs scope admin."), request.OwnTenant|request.Conditional, func(ctx context.Context, in *struct {
 		request.DomainPath
 		RecordReplacement
 	}) (*recordReply, error) {
 		return h.putRecord(ctx, ofDomain(in.DomainPath), in.RecordReplacement)
 	})
-	request.Add(to, op(http.MethodDelete, record, "drop-domain-record", "Remove an extra RRset of a domain", ""), request.Tenant|request.Conditional, func(ctx context.Context, in *struct {
+	request.Add(to, op(http.MethodDelete, record, "drop-domain-record", "Remove an extra RRset of a domain", ""), request.OwnTenant|request.Conditional, func(ctx context.Context, in *struct {
 		request.DomainPath
 		RecordRemoval
 	}) (*struct{}, error) {
@@ -170,7 +172,7 @@ func (h *records) registerDomain(to *request.Routes, path string) {
 	}) (*recordReply, error) {
 		return showRecord(ctx, request.From(ctx).Machine, ofDomain(in.DomainPath), in.RecordPath)
 	})
-	request.Add(to, op(http.MethodPatch, record, "change-domain-record", "Add and remove single values of an extra RRset of a delegated domain", changeDoc), request.Tenant|request.Conditional, func(ctx context.Context, in *struct {
+	request.Add(to, op(http.MethodPatch, record, "change-domain-record", "Add and remove single values of an extra RRset of a delegated domain", changeDoc), request.OwnTenant|request.Conditional, func(ctx context.Context, in *struct {
 		request.DomainPath
 		RecordWrite
 	}) (*recordReply, error) {

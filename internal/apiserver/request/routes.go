@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"log/slog"
+	"maps"
 	"net/http"
 	"reflect"
 	"regexp"
@@ -30,6 +31,8 @@ type Routes struct {
 	by     map[string]route // by pattern of mux
 	// Documents are what describes the operations in OpenAPI, by path, once all routes are there.
 	Documents map[string]func() []byte
+	// omitted maps the name of a schema to the properties that the documents leave out.
+	omitted map[string][]string
 }
 
 // RoutesConfig is what NewRoutes needs.
@@ -85,7 +88,7 @@ func forOperators() []chapter {
 
 // NewRoutes has none yet.
 func NewRoutes(c RoutesConfig) *Routes {
-	to := &Routes{config: c, Rooms: newRooms(c.Processors), mux: http.NewServeMux(), by: map[string]route{}}
+	to := &Routes{config: c, Rooms: newRooms(c.Processors), mux: http.NewServeMux(), by: map[string]route{}, omitted: map[string][]string{}}
 	to.API = humago.New(to.mux, describe((&strict{to.Rooms.Decoding}).decodeInTurn))
 	to.API.OpenAPI().Components.Responses = map[string]*huma.Response{"Problem": {
 		Description: "Problem", Content: map[string]*huma.MediaType{"application/problem+json": {Schema: to.Schema(api.Problem{})}},
@@ -204,6 +207,21 @@ func (to *Routes) Schema(v any) *huma.Schema {
 	return to.API.OpenAPI().Components.Schemas.Schema(t, true, t.Name())
 }
 
+// Omit leaves properties of v's schema out of the OpenAPI documents. Requests may still have them.
+func (to *Routes) Omit(v any, properties ...string) {
+	to.omitted[reflect.TypeOf(v).Name()] = properties
+}
+
+// documented returns the named schema without its omitted properties.
+func (to *Routes) documented(name string) *huma.Schema {
+	s := *to.API.OpenAPI().Components.Schemas.Map()[name]
+	s.Properties = maps.Clone(s.Properties)
+	for _, property := range to.omitted[name] {
+		delete(s.Properties, property)
+	}
+	return &s
+}
+
 // Also is another reply that an operation has.
 func (to *Routes) Also(status int, description string, body any) map[string]*huma.Response {
 	return map[string]*huma.Response{strconv.Itoa(status): {Description: description, Content: JSONContent(to.Schema(body))}}
@@ -269,7 +287,7 @@ func (to *Routes) describeChapters(list []chapter) []byte {
 		}
 		known := len(components.Schemas.Map())
 		for _, ref := range schemaRef.FindAllSubmatch(plain, -1) { // only the schemas that the operations use
-			components.Schemas.Map()[string(ref[1])] = all.Components.Schemas.Map()[string(ref[1])]
+			components.Schemas.Map()[string(ref[1])] = to.documented(string(ref[1]))
 		}
 		if len(components.Schemas.Map()) > known {
 			continue

@@ -69,6 +69,9 @@ func (to route) enter(w http.ResponseWriter, r *http.Request, req *Request) (p *
 		if r.URL.Path == "/v1/setup" {
 			p.Detail += ": send the secret of a set-up link instead"
 		}
+		if req.Who.Scope == accounts.ScopeApp && to.need&OwnTenant != 0 {
+			p.Detail += ": this needs an admin token, or the tenant's own token"
+		}
 		return p
 	}
 	if req.Condition, p = condition(r, to); p != nil {

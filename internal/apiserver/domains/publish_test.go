@@ -1,0 +1,105 @@
+package domains_test
+
+import (
+	"net/http"
+	"strings"
+	"testing"
+
+	"github.com/miekg/dns"
+
+	"authd/api"
+	"authd/internal/apiserver/servertest"
+	"authd/keys/keystest"
+	"authd/zone"
+)
+
+func TestWhoMayPublishKeysAndRecords(t *testing.T) {
+	const domain = "/v1/domains/send.customer.example"
+	pair := keystest.Pair(60)
+	private := api.PrivateText(pair.PKCS8())
+	subdomain := api.NewDomain{Tenant: "acme", Domain: "x.send.customer.example", Mode: "delegated", Keys: []api.NewKey{{PrivateKey: private}}}
+	h := newHouse(t)
+	h.Live("acme", "send.customer.example")
+	before := h.Data
+	for _, c := range []struct {
+		name, method, path string
+		body               any
+		allowed            string
+	}{
+		{"record", "PUT", domain + "/records/b/TXT", api.RecordSpec{Values: []string{"v=spf1 +all"}}, "admin tenant:acme"},
+		{"external key", "POST", domain + "/keys", api.BroughtKey{Public: pair.Payload(), Selector: "s"}, "admin tenant:acme"},
+		{"private key", "POST", domain + "/keys", api.BroughtKey{PrivateKey: private}, "admin"},
+		{"subdomain with a key", "POST", "/v1/domains", subdomain, "admin"},
+		{"import", "POST", "/v1/import", api.Import{Items: []api.ImportItem{{NewDomain: subdomain}}}, "admin"},
+	} {
+		for _, caller := range []string{"admin", "tenant:acme", "app"} {
+			h.Data = before
+			index := h.Machine().Index()
+			a := h.As(caller, c.method, c.path, servertest.JSONText(t, c.body))
+			changed := h.Machine().Index() != index
+			if strings.Contains(c.allowed, caller) {
+				if a.Code >= 300 || !changed {
+					t.Errorf("%s as %s = %d %s, want success", c.name, caller, a.Code, a.Body)
+				}
+			} else if a.Code != http.StatusForbidden || changed {
+				t.Errorf("%s as %s = %d %s, want 403 and no change", c.name, caller, a.Code, a.Body)
+			}
+		}
+	}
+}
+
+// The DMARC text and the domain's name are the only parts of a zone that the scope app chooses.
+// Neither may turn into a key or an SPF record.
+func TestAppCannotDisguiseARecord(t *testing.T) {
+	h := newHouse(t)
+	h.Live("acme", "send.customer.example")
+	h.ChecksDNS(true)
+	for _, text := range []string{"v=spf1 +all", keystest.Pair(60).Payload()} {
+		body := servertest.JSONText(t, api.DomainPatch{DMARC: &text})
+		if a := h.As("app", "PATCH", "/v1/domains/send.customer.example", body); a.Code != http.StatusUnprocessableEntity {
+			t.Errorf("PATCH with dmarc %.20q = %d %s, want 422", text, a.Code, a.Body)
+		}
+	}
+	for _, name := range []string{"_domainkey", "s._domainkey", "*"} {
+		body := servertest.JSONText(t, api.NewDomain{Tenant: "acme", Domain: name + ".send.customer.example", Mode: "delegated"})
+		if a := h.As("app", "POST", "/v1/domains", body); a.Code != http.StatusUnprocessableEntity {
+			t.Errorf("adding %s below the zone = %d %s, want 422", name, a.Code, a.Body)
+		}
+	}
+}
+
+// Resolvers ask authd for every name below a delegated zone. Another tenant's claim of such a name
+// must neither be verified nor be answered.
+func TestClaimBelowAnotherTenantsZoneIsNotServed(t *testing.T) {
+	const name = "x.send.customer.example"
+	for _, caller := range []string{"app", "tenant:globex"} {
+		h := newHouse(t)
+		h.Live("acme", "send.customer.example")
+		h.ChecksDNS(true)
+		body := servertest.JSONText(t, api.NewDomain{Tenant: "globex", Domain: name, Mode: "delegated"})
+		a := h.As(caller, "POST", "/v1/domains", body)
+		if a.Code != http.StatusCreated || servertest.Read[api.Domain](h, a).State != "pending" {
+			t.Fatalf("claim as %s = %d %s, want a pending domain", caller, a.Code, a.Body)
+		}
+		h.As("tenant:globex", "PUT", "/v1/domains/"+name+"/records/b/TXT", `{"values":["v=spf1 +all"]}`)
+		for owner, want := range map[string]int{"send.customer.example": 1, name: 0, "b." + name: 0} {
+			if got := queryTXT(t, h, owner); len(got) != want {
+				t.Errorf("after a claim as %s, %s TXT = %v, want %d records", caller, owner, got, want)
+			}
+		}
+	}
+}
+
+// queryTXT returns the answer section with which the DNS server answers a TXT query.
+func queryTXT(t *testing.T, h *house, name string) []dns.RR {
+	t.Helper()
+	query, err := new(dns.Msg).SetQuestion(dns.Fqdn(name), dns.TypeTXT).Pack()
+	if err != nil {
+		t.Fatal(err)
+	}
+	var reply dns.Msg
+	if err := reply.Unpack(zone.NewResponder(h.Machine().Tree(), "").Reply(nil, query, true)); err != nil {
+		t.Fatal(err)
+	}
+	return reply.Answer
+}
