@@ -63,6 +63,9 @@ func show(to io.Writer, c *config, domains []api.SignedFrom) error {
 			names[i] = k.Selector + "._domainkey." + k.Domain
 		}
 		slices.Sort(names)
+		if d.Imported && len(names) == 0 {
+			names = []string{"mail waits, because this limited token may not use the imported key. Replace it: authd rotate " + d.Domain}
+		}
 		fmt.Fprintf(&b, "  %s: %s\n", d.From, strings.Join(names, " "))
 	}
 	for _, l := range c.Listen {

@@ -43,6 +43,8 @@ type document struct {
 	// hold is for how long the pool lets mail servers use it.
 	hold  time.Duration
 	signs bool // it has keys
+	// imported is set if the domain signs with an imported key, which a limited token may not use.
+	imported bool
 	// keyless says that they stay on the nodes, which sign.
 	keyless bool
 	// domain is the customer's domain that signs.
@@ -61,6 +63,7 @@ func newDocument(q query, s api.Signing, at time.Time) (*document, error) {
 		return nil, fmt.Errorf("encoding the keys for %s: %w", q.From, err)
 	}
 	d := &document{query: q, body: body, at: at, hold: time.Duration(s.HoldSeconds) * time.Second, signs: len(s.Selectors) > 0, keyless: len(s.Selectors) > 0 && s.Selectors[0].Key == "", domain: s.Domain, keys: keyclient.KeysFingerprint(s), dkimKeys: keysOnce(body)}
+	d.imported = s.Imported
 	if d.hold <= 0 {
 		d.hold = maxHold
 	}

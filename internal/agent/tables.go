@@ -79,7 +79,7 @@ func lines(from map[string]signer) (all []api.SignedFrom) {
 		switch {
 		case item.NoKey == api.NoKeyRefuse:
 			item.Selectors = nil
-		case item.NoKey == api.NoKeyDelay && above:
+		case item.NoKey == api.NoKeyDelay && above && !item.Imported:
 			continue
 		case len(item.Selectors) == 0:
 			item.NoKey = api.NoKeyDelay

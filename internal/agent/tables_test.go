@@ -72,6 +72,14 @@ func exim(t *testing.T, f *files, from string) string {
 	return "nothing"
 }
 
+func TestMailWaitsWhileTheTokenMayNotUseAnImportedKey(t *testing.T) {
+	imported := api.SignedFrom{From: "old.parent.example", Domain: "old.parent.example", Imported: true, NoKey: api.NoKeyDelay}
+	got := lines(map[string]signer{"parent.example": {SignedFrom: signed("parent.example", "p1")}, imported.From: {SignedFrom: imported}})
+	if len(got) != 2 || got[0].From != imported.From || got[0].NoKey != api.NoKeyDelay {
+		t.Errorf("lines() = %+v, want a delay for %s", got, imported.From)
+	}
+}
+
 func TestEximTellsNeverFromNotNow(t *testing.T) {
 	f, at, want := saying(t, "exim")
 	for from, what := range want {

@@ -159,6 +159,9 @@ func untakenKeys(format string, domains []api.SignedFrom) (wrong []error) {
 			why = "" // one key is enough
 			break
 		}
+		if d.Imported && d.Domain == d.From {
+			why = importedReason(d.From)
+		}
 		if why != "" && len(wrong) < keyclient.MaxShown {
 			wrong = append(wrong, fmt.Errorf("%s: %s", d.From, why))
 		}

@@ -31,13 +31,15 @@ func sleep(d time.Duration) {
 // platform is authd and its DNS, as a connector sees them. Customers have CNAMEs.
 type platform struct {
 	*testing.T
-	dns    *records
-	ses    *sesFake
-	vendor vendor
-	send   func(domain string) (selector string) // at the vendor
-	bounce string                                // of all customers, without their domain
-	adopt  map[string]bool                       // what the operator lets the connector take over
-	room   int                                   // for domains at the vendor; 0: as much as usual
+	dns      *records
+	ses      *sesFake
+	vendor   vendor
+	send     func(domain string) (selector string) // at the vendor
+	bounce   string                                // of all customers, without their domain
+	adopt    map[string]bool                       // what the operator lets the connector take over
+	room     int                                   // for domains at the vendor; 0: as much as usual
+	imported string                                // the key that was imported, if any
+	limited  bool                                  // the token may not use imported keys
 
 	mu         sync.Mutex
 	keys       map[string][]string // the present one last; "k1#2" is the second key with the selector k1
@@ -161,9 +163,13 @@ func (p *platform) item(domain string) api.SignedFrom {
 	}
 	key := all[len(all)-1]
 	selector, _, _ := strings.Cut(key, "#")
+	if key == p.imported && p.limited {
+		return api.SignedFrom{From: domain, Domain: domain, Imported: true, NoKey: api.NoKeyDelay}
+	}
 	labels := strings.Split(domain, ".")
 	return api.SignedFrom{
-		From: domain, Registered: strings.Join(labels[len(labels)-2:], "."), Domain: domain, Replaced: p.replaced(domain, all), AtVendors: p.atVendors(domain, all),
+		Imported: key == p.imported,
+		From:     domain, Registered: strings.Join(labels[len(labels)-2:], "."), Domain: domain, Replaced: p.replaced(domain, all), AtVendors: p.atVendors(domain, all),
 		Selectors: []api.SigningSelector{{Selector: selector, Domain: domain, Algorithm: "rsa", Sum: p.sum(domain, key)}},
 	}
 }

@@ -78,6 +78,9 @@ type vendorConfig struct {
 type queued struct {
 	vendorDomain
 	listed bool // authd has keys for it
+	// imported is set, and listed is not, while the domain signs with an imported key. Other
+	// domains may share that key, so the vendor never gets it.
+	imported bool
 	// delegated says that authd can publish all kinds of records in it, and not only a key.
 	delegated bool
 	adopt     bool // the connector may take it over, and the vendor signs with a key of its own until then

@@ -17,9 +17,18 @@ const mostReason = 300
 // notThere is why a domain waits for its turn.
 const notThere = "the vendor does not have the domain yet"
 
+// importedReason returns why a domain with an imported key is not ready, and the remedy.
+func importedReason(domain string) string {
+	return cut("its key was imported, and mail vendors never get imported keys. Replace the key: authd rotate " + domain)
+}
+
 // report is what authd has to know of a domain.
 func (d *queued) report() api.DomainInUse {
 	in := d.inUse()
+	if d.imported {
+		in.Vendor = &api.AtVendor{State: api.VendorFailed, Reason: importedReason(d.Domain)}
+		return in
+	}
 	if len(in.Selectors) == 0 && (!d.listed && !d.Published || d.adopt && !d.Known) {
 		return in // the vendor has nothing of authd's
 	}

@@ -121,6 +121,9 @@ func (q *vendorQueue) finish(ctx context.Context, d *vendorDomain, have *atVendo
 
 // wanted is the key that the vendor should have.
 func (q *vendorQueue) wanted(d *vendorDomain, now api.Signing) (api.SigningKey, error) {
+	if now.Imported {
+		return api.SigningKey{}, fmt.Errorf("%w: %s", errRefused, importedReason(d.Domain))
+	}
 	i := slices.IndexFunc(now.Selectors, func(k api.SigningKey) bool { return k.Domain == d.Domain && k.Algorithm == "rsa" })
 	if i < 0 {
 		return api.SigningKey{}, fmt.Errorf("%w: authd has no RSA key that signs for the domain now", errRefused)

@@ -25,8 +25,9 @@ func (q *vendorQueue) take(_ context.Context, part api.SigningChanges) error {
 	}
 	if q.listing != nil && part.Complete {
 		for name, d := range q.all {
-			if d.listed && !q.listing[name] {
-				d.listed, q.changed[name] = false, true
+			if (d.listed || d.imported) && !q.listing[name] {
+				d.listed, d.imported = false, false
+				q.changed[name] = true
 			}
 		}
 		q.listing, q.whole = nil, true
@@ -41,9 +42,11 @@ func (q *vendorQueue) take(_ context.Context, part api.SigningChanges) error {
 // update notes what authd says of a domain. A vendor signs only for the domain itself and for names below it.
 func (q *vendorQueue) update(item api.SignedFrom) {
 	d := q.all[item.From]
-	if item.Domain != item.From || len(item.Selectors) == 0 {
+	imported := item.Imported && q.keys != nil // a vendor with its own keys needs none of authd's
+	if item.Domain != item.From || len(item.Selectors) == 0 && !imported {
 		if d != nil {
-			d.listed, q.changed[item.From] = false, true
+			d.listed, d.imported = false, false
+			q.changed[item.From] = true
 		}
 		return
 	}
@@ -53,6 +56,17 @@ func (q *vendorQueue) update(item api.SignedFrom) {
 		q.all[item.From] = d
 		d.remember(q.name, item.AtVendors)
 	}
+	if q.listing != nil {
+		q.listing[item.From] = true
+	}
+	if d.imported = imported; imported {
+		d.listed, d.others = false, nil
+		q.changed[item.From] = true
+		return
+	}
+	if d.Reason == importedReason(d.Domain) { // remember took over an earlier report
+		d.State, d.Reason = stateWaiting, ""
+	}
 	if q.whole && !d.listed { // it was away, and nobody knows what the vendor did meanwhile
 		d.notReady()
 		d.Next = time.Time{}
@@ -61,9 +75,6 @@ func (q *vendorQueue) update(item api.SignedFrom) {
 		d.comesBack()
 	}
 	d.listed, d.delegated, d.adopt, q.changed[item.From] = true, item.Delegated, q.adopt[item.From], true
-	if q.listing != nil {
-		q.listing[item.From] = true
-	}
 	d.news++
 	d.woken, d.named = true, keyclient.FeedFingerprint(item)
 	switch {

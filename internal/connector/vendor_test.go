@@ -44,6 +44,34 @@ func TestDomainFromNothingToReadyAtSES(t *testing.T) {
 	})
 }
 
+// The connector refuses an imported key whether its token could read it or not.
+func TestVendorNeverGetsAnImportedKey(t *testing.T) {
+	for _, limited := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			p := newPlatform(t)
+			p.rotate(customer, "old", false, false)
+			p.imported = "old"
+			p.limited = limited
+			defer p.connector("one", stateDir(t, "ses"))()
+			sleep(time.Hour)
+			p.wantSigned(customer, "")
+			p.mu.Lock()
+			got := p.heard["one"][customer]
+			p.mu.Unlock()
+			if want := "authd rotate " + customer; !strings.HasPrefix(stateOf(got), api.VendorFailed) || !strings.Contains(stateOf(got), want) || len(got.Selectors) > 0 {
+				t.Errorf("limited %v: report = %q with keys %v, want failed, %q and no keys", limited, stateOf(got), got.Selectors, want)
+			}
+
+			p.rotate(customer, "k1", false, false)
+			sleep(time.Hour)
+			p.wantSigned(customer, "k1")
+			if d := p.state(customer); !d.ready() {
+				t.Errorf("limited %v: after the first rotation, the domain is %+v, want ready", limited, d)
+			}
+		})
+	}
+}
+
 func TestKeyInUseAtSESIsToldUntilTheNextOneIsFound(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlatform(t)

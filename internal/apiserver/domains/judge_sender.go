@@ -13,6 +13,7 @@ import (
 	"authd/cluster/usage"
 	"authd/internal/apiserver/request"
 	"authd/internal/apiserver/signing"
+	"authd/keys"
 )
 
 // sender says who signs the mail, as far as authd has heard: mail servers, a mail vendor, or both.
@@ -130,6 +131,10 @@ func (h *mailJudge) servers(ctx context.Context, w *way) (string, *api.Cause) {
 	case silent > 0:
 		return "", request.Cause("mail_servers_silent", api.WhoMailAdmin, "Start the mail server, or its agent. authd signer list shows when each was last heard of.",
 			"Nobody knows whether mail is signed: no mail server has asked for changes of keys since %s.", request.Moment(silent).Format(time.RFC3339))
+	case len(list.Items) == 0 && slices.ContainsFunc(w.d.Ring().Signing(), func(k keys.Key) bool { return k.Imported }):
+		return "", request.Cause("no_mail_server", api.WhoMailAdmin,
+			"Connect one whose token has neither --tenant nor --pools (docs/signing.md), or replace the key: authd rotate "+w.d.Name.Host(),
+			"No mail server that may have the key has asked for keys in the last week. The key was imported, so limited tokens cannot use it.")
 	case len(list.Items) == 0:
 		return "", request.Cause("no_mail_server", api.WhoMailAdmin, "docs/signing.md says how to connect one.", "No mail server that may have the key has asked for keys in the last week.")
 	case hides:
