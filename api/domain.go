@@ -82,9 +82,6 @@ func (d *Domain) Asked() (list []Record) {
 			continue // there is no key at this selector now, or the customer adds other records
 		case key && (d.Pastes || r.Pasted && !r.SafeToRemove):
 			r.Type, r.Value = "TXT", r.TextQuoted
-			if r.OrName != "" { // a key is for one selector
-				r.Name, r.Host, r.OrName = r.OrName, r.OrHost(), ""
-			}
 		}
 		list = append(list, r)
 	}
@@ -118,13 +115,12 @@ func (d Domain) CompareNames(other Domain) int {
 // Record is one record that the customer must add, and what the customer's DNS has in its place.
 type Record struct {
 	Name       string      `json:"name" example:"mailer1-x7k2._domainkey.customer.example"`
-	OrName     string      `json:"or_name,omitempty" example:"mailer3-x7k2._domainkey.customer.example" doc:"For a name that begins with *: an alternative, in case the customer's DNS provider refuses that name or the customer already uses it."`
 	Zone       string      `json:"zone" example:"customer.example" doc:"The DNS zone in whose settings the customer adds the record. Until the customer's name servers have answered, authd assumes the registered domain."`
 	Host       string      `json:"host" example:"mailer1-x7k2._domainkey" doc:"The name to enter in the settings of that zone."`
 	Type       string      `json:"type" example:"CNAME"`
 	Value      string      `json:"value"`
 	TTL        uint32      `json:"ttl"`
-	Purpose    string      `json:"purpose" enum:"delegation,dkim,bounce,click,mx,spf,dmarc" doc:"mx and spf: for the bounce host of a customer who pastes keys, and so cannot add an alias there either. authd checks the bounce host as a whole, not each of these records."`
+	Purpose    string      `json:"purpose" enum:"delegation,dkim,bounce,click,wildcard,mx,spf,dmarc" doc:"wildcard: *._domainkey, if the pool asks for it. mx and spf: for the bounce host of a customer who pastes keys, and so cannot add an alias there either. authd checks the bounce host as a whole, not each of these records."`
 	Status     string      `json:"status" enum:"found,missing,wrong,unknown" doc:"found: a receiver who resolves this name gets what authd serves. missing: the record does not exist; answer may list other records at the name, such as a proxy's addresses. wrong: something else is there. unknown: not checked yet, or DNS did not answer."`
 	Since      *time.Time  `json:"since" doc:"Since when it has this status."`
 	Answer     string      `json:"answer,omitempty" doc:"What the customer's DNS says now. Only where something is wrong."`
@@ -149,11 +145,8 @@ type AdviceData struct {
 // only after a second check.
 func (r *Record) Doubtful() bool { return r.Status == "found" && r.Fix != "" && r.Fix != "wait" }
 
-// OrHost is OrName as the customer enters it.
-func (r *Record) OrHost() string {
-	_, above, _ := strings.Cut(r.Name, r.Host)
-	return strings.TrimSuffix(r.OrName, above)
-}
+// IsWildcard reports whether r is *._domainkey, which only some pools ask for.
+func (r *Record) IsWildcard() bool { return r.Purpose == "wildcard" }
 
 // ForPaste says whether the record is only for customers who paste keys. It stands in for an alias of the bounce
 // host, which they cannot add.

@@ -124,6 +124,7 @@ type PoolEvent struct {
 	Vendor        string            `json:"vendor,omitempty" example:"ses" doc:"The mail vendor that sends for the pool; absent: the platform's own mail servers."`
 	OwnFrom       bool              `json:"own_from,omitempty" doc:"The vendor refuses From: domains above the domain that it knows."`
 	Delegated     bool              `json:"delegated,omitempty" doc:"Customers delegate a name, and add no CNAMEs."`
+	Wildcard      bool              `json:"wildcard,omitempty" doc:"Customers in CNAME mode add *._domainkey as well. The vendor postmark implies it."`
 	AlsoSigns     string            `json:"also_signs,omitempty" doc:"A domain of the platform's own that signs all mail too."`
 	Labels        map[string]string `json:"labels,omitempty"`
 	Algorithms    []string          `json:"algorithms" nullable:"false" example:"[\"rsa2048\"]"`

@@ -32,6 +32,7 @@ type PoolSpec struct {
 	Vendor    string `json:"vendor,omitempty" maxLength:"32" pattern:"^[a-z0-9_-]*$" example:"ses" doc:"The mail vendor that sends for the pool, as its connector calls it. Then a domain is ready when the vendor has its key. Absent: the platform's own mail servers send."`
 	OwnFrom   bool   `json:"own_from,omitempty" doc:"The vendor refuses mail From: a name above the domain that it knows, as Amazon SES does. So a customer who delegates send.customer.example can't send as customer.example."`
 	Delegated bool   `json:"delegated,omitempty" doc:"Customers who typed an address delegate a name, and add no CNAMEs: send.customer.example for customer.example. It applies to new domains. With own_from, that does not work."`
+	Wildcard  bool   `json:"wildcard,omitempty" doc:"Ask customers in CNAME mode, including existing ones, to add *._domainkey as well. It lets the platform sign under any selector, which mail vendors that choose their own need. A pool whose vendor is postmark always asks for it."`
 
 	KeepPending *bool `json:"keep_pending,omitempty" doc:"true: domains whose customers have not added the records yet stay. Otherwise they end after 14 days. It needs tenants. Left out: as it was."`
 }

@@ -17,6 +17,7 @@ type Preflight struct {
 	// InTheWay are records at names that ours would take, and below a name that would be delegated.
 	InTheWay  []Existing   `json:"in_the_way" nullable:"false" doc:"Records that would stop working, those that receive mail first."`
 	Below     string       `json:"below,omitempty" enum:"none,some,unknown" doc:"Whether there are names below the one that would be delegated. They would stop working. some: at least one, even if in_the_way has none. unknown: the customer's name servers don't show it. Absent: the name would not be delegated."`
+	Wildcard  []string     `json:"wildcard,omitempty" nullable:"false" example:"[\"TXT \\\"v=DKIM1; p=\\\"\"]" doc:"Records that exist at *._domainkey, in CNAME mode. They conflict only with a pool that asks for the wildcard."`
 	CAA       []string     `json:"caa" nullable:"false" doc:"The only CAs that may issue certificates for the name (RFC 8659). Empty: all may."`
 	DMARC     string       `json:"dmarc" doc:"The policy that counts for the name. Empty: there is none."`
 	Notes     []string     `json:"notes" nullable:"false" doc:"What the customer should know or do, the most important first."`

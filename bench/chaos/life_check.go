@@ -2,7 +2,6 @@ package main
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto"
 	"crypto/ed25519"
@@ -46,12 +45,10 @@ type recordView struct {
 	Name  string `json:"name"`
 	Type  string `json:"type"`
 	Value string `json:"value"`
-	// OrName does as well, where Name is a wildcard.
-	OrName string `json:"or_name"`
 }
 
-// owner is where the customer adds the record. Its name server knows no wildcards.
-func (r recordView) owner() string { return fqdn(cmp.Or(r.OrName, r.Name)) }
+// owner returns the record's fully qualified name.
+func (r recordView) owner() string { return fqdn(r.Name) }
 
 // mail is a signed message with the right to verify for a time.
 type mail struct {

@@ -14,10 +14,10 @@ func twoCustomers(t *testing.T) (c *customersDNS, aliases, delegation *customer)
 	t.Helper()
 	c = newCustomers(startTime(100))
 	var err error
-	if aliases, err = c.add(1, []recordView{{"k1._domainkey.c1.test", "CNAME", "k1.x.p-dns.test", ""}, {"*._domainkey.c1.test", "CNAME", "k2.x.p-dns.test", "k2._domainkey.c1.test"}}); err != nil {
+	if aliases, err = c.add(1, []recordView{{"k1._domainkey.c1.test", "CNAME", "k1.x.p-dns.test"}, {"k2._domainkey.c1.test", "CNAME", "k2.x.p-dns.test"}}); err != nil {
 		t.Fatal(err)
 	}
-	if delegation, err = c.add(2, []recordView{{"send.c2.test", "NS", "ns1.x.p-dns.test", ""}}); err != nil {
+	if delegation, err = c.add(2, []recordView{{"send.c2.test", "NS", "ns1.x.p-dns.test"}}); err != nil {
 		t.Fatal(err)
 	}
 	return c, aliases, delegation

@@ -81,6 +81,7 @@ func (w domainRules) newDomain(c AddDomain) (*Domain, *rule.Refusal) {
 		ID: c.ID, Name: c.Name, Mode: c.Mode, State: Pending, Tenant: c.Tenant, Pool: c.Pool,
 		Labels: maps.Clone(c.Labels), DMARC: c.DMARC, Algorithms: slices.Clone(pool.Policy.Algorithms),
 		Serial: w.firstSerial(), Registrable: c.Registrable, Paid: c.Paid, Override: c.Override, Sender: c.Sender, CreatedAt: w.time, GoneAt: w.time + pendingFor,
+		poolWildcard: pool.NeedsWildcard(),
 	}
 	if len(d.Labels) == 0 {
 		d.Labels = nil
@@ -342,6 +343,7 @@ func (w domainRules) patch(d, old *Domain, c PatchDomain) (r *rule.Refusal) {
 		}
 		w.moves(d)
 		d.Pool = *c.Pool
+		d.poolWildcard = pool.NeedsWildcard()
 	}
 	if c.Labels != nil {
 		if r := rule.CheckLabels(*c.Labels); r != nil {

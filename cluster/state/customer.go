@@ -21,8 +21,6 @@ type Names struct {
 	DKIM   []string `cbor:"1,keyasint,omitempty"`
 	Bounce string   `cbor:"2,keyasint,omitempty"`
 	Click  string   `cbor:"3,keyasint,omitempty"`
-	// Wildcard: for the third selector, the customer adds *._domainkey. So mail vendors that choose their selectors find their key there.
-	Wildcard bool `cbor:"4,keyasint,omitempty"`
 }
 
 func (n Names) empty() bool { return len(n.DKIM) == 0 && n.Bounce == "" && n.Click == "" }
@@ -59,7 +57,6 @@ func (m Machine) Brand() string { return m.tables().brand() }
 // that nobody else has. So they never change, whatever the customer's DNS has or gets.
 func (w domainRules) namesFor(d *Domain, c AddDomain, pattern zones.NamePattern, slots int) (Names, *rule.Refusal) {
 	names := namesBy(pattern, w.brand(), d.Algorithms, slots).ending(tail(d.Name, d.Tenant))
-	names.Wildcard = slots == zones.UsualSlots && len(c.Bound.Keys) == 0
 	return w.withAsked(d, names, c.Names, w.namesTaken(d), slots)
 }
 
@@ -109,7 +106,7 @@ func (w domainRules) withAsked(d *Domain, names, asked Names, taken map[string]*
 				return names, rule.Invalid(rule.Element("names.dkim", i), "%v", err)
 			}
 		}
-		names.DKIM, names.Wildcard = slices.Clone(asked.DKIM), false
+		names.DKIM = slices.Clone(asked.DKIM)
 	}
 	for _, of := range []struct {
 		field, name string
@@ -161,6 +158,7 @@ const (
 	PurposeDKIM       Purpose = "dkim"
 	PurposeBounce     Purpose = "bounce"
 	PurposeClick      Purpose = "click"
+	PurposeWildcard   Purpose = "wildcard"
 	PurposeMX         Purpose = "mx"
 	PurposeSPF        Purpose = "spf"
 	PurposeDMARC      Purpose = "dmarc"
@@ -169,27 +167,15 @@ const (
 // Record is one record the customer must add to their own DNS.
 type Record struct {
 	// Owner is the name that receivers look up.
-	Owner zone.Name
-	// Wildcard: the customer adds the wildcard above Owner, because mail vendors choose other names there. A record at Owner does as well.
-	Wildcard bool
-	Type     string
-	Value    string // as in a zone file: names with the final dot
-	TTL      uint32
-	Purpose  Purpose
+	Owner   zone.Name
+	Type    string
+	Value   string // as in a zone file: names with the final dot
+	TTL     uint32
+	Purpose Purpose
 	// Target is where the record leads.
 	Target zone.Name
 	// Seen is the record's place in Domain.Seen; -1: it has none.
 	Seen int
-}
-
-// Added is the name that the customer enters.
-func (r Record) Added() zone.Name {
-	if r.Wildcard {
-		if n, err := r.Owner.Parent().Child("*"); err == nil {
-			return n
-		}
-	}
-	return r.Owner
 }
 
 // CustomerTTL is the TTL proposed to customers, in seconds. What changes lies behind their records, so
@@ -207,12 +193,11 @@ func (d *Domain) CustomerRecords() []Record {
 	}
 	var records []Record
 	add := func(p Purpose, seen int, t zone.Target, name string) {
-		third := p == PurposeDKIM && seen == zones.UsualSlots-1
 		if t.Name == "" {
 			return
 		}
 		if n, err := d.Name.Child(strings.Split(name, ".")...); err == nil { // AddDomain refuses names without room
-			records = append(records, Record{Owner: n, Wildcard: third && d.Names.Wildcard, Type: "CNAME", Value: t.Name.String(), TTL: CustomerTTL, Purpose: p, Target: t.Name, Seen: seen})
+			records = append(records, Record{Owner: n, Type: "CNAME", Value: t.Name.String(), TTL: CustomerTTL, Purpose: p, Target: t.Name, Seen: seen})
 		}
 	}
 	for i, t := range d.Targets.Keys {
@@ -220,6 +205,9 @@ func (d *Domain) CustomerRecords() []Record {
 	}
 	add(PurposeBounce, len(d.Targets.Keys), d.Targets.Bounce, d.Names.Bounce)
 	add(PurposeClick, len(d.Targets.Keys)+1, d.Targets.Click, d.Names.Click)
+	if r, ok := d.WildcardRecord(); ok && d.NeedsWildcard() {
+		records = append(records, r)
+	}
 	if d.DMARC != "" {
 		add(PurposeDMARC, -1, d.Targets.DMARC, "_dmarc")
 	}
@@ -279,7 +267,12 @@ func (d *Domain) Selector(k keys.Key) string {
 }
 
 // SlotLabel is the ring's name of the slot that a record of a key points to: "k1".
-func (d *Domain) SlotLabel(r Record) string { return d.slotLabel(r.Seen) }
+func (d *Domain) SlotLabel(r Record) string {
+	if r.Purpose == PurposeWildcard {
+		return d.slotLabel(d.wildcardSlot())
+	}
+	return d.slotLabel(r.Seen)
+}
 
 // TargetOf finds the domain whose customers' records point to a name in a platform zone.
 func (m Machine) TargetOf(n zone.Name) (*Domain, bool) {
@@ -349,7 +342,7 @@ func (d *Domain) Awaited(ring keys.Ring) []Record {
 // Owners are the names of records.
 func Owners(records []Record) (names []string) {
 	for _, r := range records {
-		names = append(names, r.Added().Host())
+		names = append(names, r.Owner.Host())
 	}
 	return names
 }

@@ -14,7 +14,7 @@ import (
 
 func (w *world) requireNames(id ID, want Names) {
 	w.t.Helper()
-	if got := w.domain(id).Names; !slices.Equal(got.list(), want.list()) || got.Wildcard != want.Wildcard {
+	if got := w.domain(id).Names; !slices.Equal(got.list(), want.list()) {
 		w.t.Errorf("the customer adds %v, want %v", got, want)
 	}
 }
@@ -31,16 +31,16 @@ func TestNamesComeFromTheBrandThePoolOrTheRequest(t *testing.T) {
 		return c.ID
 	}
 	brand := add(1, "a.test", func(*AddDomain) {})
-	w.requireNames(brand, Names{[]string{"acme1-wjkd", "acme2-wjkd", "acme3-wjkd"}, "acme-bounce-wjkd", "links-wjkd", true})
+	w.requireNames(brand, Names{[]string{"acme1-wjkd", "acme2-wjkd", "acme3-wjkd"}, "acme-bounce-wjkd", "links-wjkd"})
 	pool := add(2, "b.test", func(c *AddDomain) { c.Pool = "two" })
-	w.requireNames(pool, Names{[]string{"s1.mail-sqld", "s2.mail-sqld", "s3.mail-sqld"}, "rp-sqld", "links-sqld", true})
+	w.requireNames(pool, Names{[]string{"s1.mail-sqld", "s2.mail-sqld", "s3.mail-sqld"}, "rp-sqld", "links-sqld"})
 	asked := add(3, "c.test", func(c *AddDomain) { c.Names = Names{DKIM: []string{"s1", "s2"}, Bounce: "em77"} })
-	w.requireNames(asked, Names{[]string{"s1", "s2"}, "em77", "links-27t3", false})
+	w.requireNames(asked, Names{[]string{"s1", "s2"}, "em77", "links-27t3"})
 	if d := w.domain(asked); d.Slots() != 2 || d.SeenCount() != 4 {
 		t.Errorf("%d slots, %d records to check", d.Slots(), d.SeenCount())
 	}
 	w.must(SetSettings{Settings: Settings{ClusterID: "test"}})
-	w.requireNames(add(4, "d.test", func(*AddDomain) {}), Names{[]string{"p-dns1-bpjg", "p-dns2-bpjg", "p-dns3-bpjg"}, "p-dns-bounce-bpjg", "links-bpjg", true})
+	w.requireNames(add(4, "d.test", func(*AddDomain) {}), Names{[]string{"p-dns1-bpjg", "p-dns2-bpjg", "p-dns3-bpjg"}, "p-dns-bounce-bpjg", "links-bpjg"})
 	w.checkIndexes()
 }
 
@@ -54,7 +54,7 @@ func TestTwoAlgorithmsHaveSlotsAndNamesOfTheirOwn(t *testing.T) {
 	c.Active = append(c.Active, keys.Material{Algorithm: keys.Ed25519, ID: 2, Payload: "v=DKIM1; k=ed25519; p=E", Sealed: []byte("sealed")})
 	w.must(c)
 	d := w.domain(tok(1))
-	w.requireNames(d.ID, Names{[]string{"acme1-cxas", "acme2-cxas", "acme3-cxas", "acme-ed1-cxas", "acme-ed2-cxas", "acme-ed3-cxas"}, "acme-bounce-cxas", "links-cxas", true})
+	w.requireNames(d.ID, Names{[]string{"acme1-cxas", "acme2-cxas", "acme3-cxas", "acme-ed1-cxas", "acme-ed2-cxas", "acme-ed3-cxas"}, "acme-bounce-cxas", "links-cxas"})
 	for _, k := range d.Ring().Keys {
 		want := map[keys.Algorithm]string{keys.RSA2048: "acme1-cxas", keys.Ed25519: "acme-ed1-cxas"}[k.Algorithm]
 		if got := d.Selector(k); got != want {
@@ -157,7 +157,7 @@ func TestNamesChangeUntilTheDomainIsFirstVerified(t *testing.T) {
 	w.must(domainOf(tok(2), "customer.test", zone.CNAME, "zeta"))
 	w.must(w.seen(tok(1), Missing))
 	w.must(PatchDomain{ID: tok(1), Names: &Names{DKIM: []string{"x1", "x2", "x3"}, Click: "go"}})
-	w.requireNames(tok(1), Names{[]string{"x1", "x2", "x3"}, "acme-bounce-cxas", "go", false})
+	w.requireNames(tok(1), Names{[]string{"x1", "x2", "x3"}, "acme-bounce-cxas", "go"})
 	w.refuse(PatchDomain{ID: tok(1), Names: &Names{DKIM: []string{"x1", "x2"}}}, rule.KindInvalid, "names.dkim", "want 3")
 	w.prove(tok(1))
 	w.refuse(PatchDomain{ID: tok(2), Names: &Names{Click: "go"}}, rule.KindConflict, "names", tok(1).String())

@@ -65,9 +65,9 @@ func seenFacts(f *rule.Facts, d *Domain) {
 		}
 		switch d.Status(r).Status {
 		case Missing:
-			missing = append(missing, r.Added().Host())
+			missing = append(missing, r.Owner.Host())
 		case Wrong:
-			wrong = append(wrong, r.Added().Host())
+			wrong = append(wrong, r.Owner.Host())
 		}
 	}
 	f.Texts("missing", missing)

@@ -124,4 +124,6 @@ type Domain struct {
 	exposureRank int64
 	// down are the platform zones that resolvers cannot find now.
 	down []*zones.Platform
+	// poolWildcard is true if the pool asks for *._domainkey. It is derived, not stored.
+	poolWildcard bool
 }

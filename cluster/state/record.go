@@ -165,7 +165,6 @@ func (d *Domain) names(c *codec) {
 		}
 		c.text(&d.Names.Bounce)
 		c.text(&d.Names.Click)
-		c.flag(&d.Names.Wildcard)
 	}
 	c.target(&d.Targets.Bounce, zones.LabelBounce)
 	c.target(&d.Targets.Click, zones.LabelClick)

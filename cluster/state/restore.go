@@ -262,7 +262,7 @@ func (t *tables) takenOver(list []ID, was *tables, at int64) (out []takenOver) {
 // seenNow gives a domain of a backup what the customer's DNS shows now. A key that the customer pasted since
 // the backup is not in the ring, and another key will get its ID. ring is what TakeOver made.
 func (d *Domain) seenNow(shown *Domain, ring keys.Ring, at int64) {
-	if d.State != shown.State || d.ProvenAt == 0 || shown.SeenCount() != d.SeenCount() {
+	if d.State != shown.State || d.ProvenAt == 0 || shown.minSeenCount() != d.minSeenCount() {
 		d.Seen = nil // the next DNS check finds out all, and gives the domain its state
 		return
 	}

@@ -123,6 +123,15 @@ func (d *Domain) Slots() int {
 
 // SeenCount is how many records Seen has, once somebody has checked.
 func (d *Domain) SeenCount() int {
+	if d.NeedsWildcard() {
+		return d.minSeenCount() + 1
+	}
+	return d.minSeenCount()
+}
+
+// minSeenCount returns the number of records in Seen without the wildcard, which is last. After a
+// change of the pool, Seen may lack the wildcard's entry or keep one that is no longer used.
+func (d *Domain) minSeenCount() int {
 	if d.Mode == zone.CNAME {
 		return len(d.Targets.Keys) + 2 // the bounce and the click host
 	}

@@ -393,7 +393,7 @@ func (d *Domain) sound() bool {
 	ok := rule.WellFormed(d.Name) && (d.Registrable == "" || rule.WellFormed(d.Registrable)) && (d.Paid == "" || rule.WellFormed(d.Paid)) &&
 		(d.Mode == zone.Delegated || d.Mode == zone.CNAME) && d.State >= Pending && d.State <= Lost && d.Turn < turns &&
 		len(d.Algorithms) > 0
-	ok = ok && int(max(d.Reach, d.Limit, d.ZoneLabels)) <= d.Name.Labels() && (len(d.Seen) == 0 || len(d.Seen) == d.SeenCount())
+	ok = ok && int(max(d.Reach, d.Limit, d.ZoneLabels)) <= d.Name.Labels() && (len(d.Seen) == 0 || len(d.Seen) == d.minSeenCount() || d.wildcardSlot() >= 0 && len(d.Seen) == d.minSeenCount()+1)
 	if d.Mode == zone.CNAME {
 		slots := d.Slots()
 		ok = ok && (slots == 2 || slots == zones.UsualSlots) && len(d.Targets.Keys) == slots*len(d.Algorithms) && len(d.Names.DKIM) == len(d.Targets.Keys)

@@ -106,6 +106,7 @@ func (t *tables) domain(r record) *Domain {
 		panic("the machine's own memory does not decode: " + err.Error() + ": stop this node and restore it from a snapshot")
 	}
 	d.Branch, d.down = r.branch, t.zones.Down()
+	d.poolWildcard = t.poolNeedsWildcard(d.Pool)
 	return d
 }
 

@@ -22,7 +22,7 @@ func (h *house) lastFound(name string, doubt bool, change func(*leader.DNSCheckS
 	d := h.Named(name)
 	s := leader.DNSCheckState{At: h.Now.Unix() - 2, Next: h.Now.Unix() + 60}
 	for _, r := range d.CustomerRecords() {
-		s.Records = append(s.Records, leader.CheckedRecord{Status: d.Status(r).Status, Name: r.Added().Host(), Value: r.Value})
+		s.Records = append(s.Records, leader.CheckedRecord{Status: d.Status(r).Status, Name: r.Owner.Host(), Value: r.Value})
 	}
 	change(&s)
 	if h.LastSeen == nil {

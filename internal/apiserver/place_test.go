@@ -144,7 +144,7 @@ func (c *newcomer) agrees(who string, records []api.Record, in string) {
 		if r.Zone != apex || r.Host != host {
 			c.Errorf("%s: %s is to be added as %s in the zone %s, and not as %s in %s", who, r.Name, r.Host, r.Zone, host, apex)
 		}
-		if r.Fix == "add" && r.AdviceData.Values["name"] != host && (r.OrName == "" || r.AdviceData.Values["name"] != r.OrHost()) {
+		if r.Fix == "add" && r.AdviceData.Values["name"] != host {
 			c.Errorf("%s: the advice is %q, and the name to enter is %s", who, r.Advice, host)
 		}
 	}

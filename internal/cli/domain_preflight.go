@@ -36,7 +36,10 @@ func printPreflight(w io.Writer, p *api.Preflight) {
 	for _, e := range p.InTheWay {
 		fmt.Fprintf(w, "%s has %s\n", e.Name, strings.Join(e.Records, "; "))
 	}
-	if p.Clear() {
+	if len(p.Wildcard) > 0 {
+		fmt.Fprintf(w, "*._domainkey.%s has %s\n", p.Domain, strings.Join(p.Wildcard, "; "))
+		fmt.Fprintln(w, "That record can stay, unless the domain's pool asks for the wildcard, as Postmark pools do.")
+	} else if p.Clear() {
 		fmt.Fprintln(w, "Nothing is in the way.")
 	}
 	for _, n := range p.Notes {

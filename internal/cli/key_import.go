@@ -32,7 +32,8 @@ cloud consoles show it, or a JSON document from authd key fetch.
 
 With --public, the file has a public key whose private key signs elsewhere. authd publishes it, and does not
 sign with it. In mode cname it takes one of the three selectors, and you rotate by hand until it is revoked.
-If a mail vendor chose the selector, give it with --selector. Then the key is served through *._domainkey.
+If a mail vendor chose the selector, give it with --selector. Then the key is served through *._domainkey,
+which the pool must ask for (authd pool set --wildcard).
 
     authd key import send.customer.example old-provider.pem --selector s1
     authd key import customer.example elsewhere.txt --public --reason "helpdesk signs by itself"

@@ -56,6 +56,7 @@ type poolSetCmd struct {
 	Delay         map[string]string `placeholder:"NAME=DURATION" help:"Other key rotation delays, such as publish_safety=24h. authd pool show POOL -o json has their names, below dkim."`
 	Label         map[string]string `placeholder:"NAME=VALUE" help:"Labels. They replace all present ones."`
 	Delegated     *bool             `negatable:"" help:"New customers delegate a name, such as send.customer.example. Otherwise they add CNAMEs."`
+	Wildcard      *bool             `negatable:"" help:"Ask all customers with CNAMEs to add *._domainkey too, for a mail vendor that chooses its own selector. Postmark pools always do."`
 	Selector      *string           `placeholder:"PATTERN" help:"DKIM selectors of new customers in mode cname, with {n} for the number, such as mailer{n}."`
 	Bounce        *string           `placeholder:"NAME" help:"Name of the bounce host in the DNS of new customers in mode cname."`
 	Click         *string           `placeholder:"NAME" help:"Name of the link host there."`
@@ -229,6 +230,12 @@ func (c *poolSetCmd) change(p *api.PoolSpec) error {
 	if c.Delegated != nil {
 		p.Delegated = *c.Delegated
 	}
+	if c.Wildcard != nil {
+		if !*c.Wildcard && mailvendor.HasOwnKeys(p.Vendor) {
+			return cmdenv.Usagef("--no-wildcard: %s finds its key only through *._domainkey: to stop asking for it, change --vendor", p.Vendor)
+		}
+		p.Wildcard = *c.Wildcard
+	}
 	for _, of := range []struct{ given, to *string }{
 		{c.SPFAll, &p.SPFAll}, {c.DMARC, &p.DMARC}, {c.Period, &p.DKIM.Period}, {c.EmergencyWait, &p.DKIM.EmergencyWait},
 		{c.Selector, &p.Names.DKIM}, {c.Bounce, &p.Names.Bounce}, {c.Click, &p.Names.Click}, {c.AlsoSigns, &p.AlsoSigns}, {c.Replies, &p.Replies},
@@ -343,6 +350,9 @@ func printPool(w io.Writer, p *api.Pool) {
 	row(w, "also signs", p.AlsoSigns)
 	if p.Delegated {
 		row(w, "customers add", "NS records")
+	}
+	if p.Wildcard || mailvendor.HasOwnKeys(p.Vendor) {
+		row(w, "wildcard", "customers with CNAMEs also add *._domainkey")
 	}
 	if names := strings.Join(strings.Fields(p.Names.DKIM+" "+p.Names.Bounce+" "+p.Names.Click), " "); names != "" {
 		row(w, "customers' names", names)

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"authd/api"
+	"authd/internal/mailvendor"
 	"authd/internal/webui"
 )
 
@@ -86,6 +87,9 @@ func keysOf(p *api.Pool) []fact {
 func customersOf(p *api.Pool) (list []fact) {
 	if p.Delegated {
 		list = append(list, fact{Name: "Customers add", Else: "NS records, to delegate a name"})
+	}
+	if p.Wildcard || mailvendor.HasOwnKeys(p.Vendor) {
+		list = append(list, fact{Name: "Wildcard", Else: "Customers with CNAMEs also add *._domainkey"})
 	}
 	if names := given(p.Names.DKIM, p.Names.Bounce, p.Names.Click); len(names) > 0 {
 		list = append(list, fact{Name: "Names that customers add", Values: names})

@@ -22,6 +22,9 @@ func (c *checker) advise(ctx context.Context) {
 		if r.Answer == "" {
 			r.Answer, r.found.wildcard = c.standsAt(r.Owner)
 		}
+		if r.Purpose == state.PurposeWildcard && r.wanting() && r.Answer != "" {
+			r.found.wildcard = c.inheritsWildcard(ctx, r.Owner)
+		}
 		if r.Purpose == state.PurposeDelegation {
 			c.besides(r)
 			c.unnamed(r)
@@ -119,7 +122,7 @@ func (c *checker) remedy(r *Record) (Fix, i18n.Message) {
 		return FixOther, there
 	}
 	if r.found.wildcard && !(strings.HasPrefix(r.Answer, "A") && c.addressed()) { // perhaps the customer has another wildcard there already, and keeps it
-		return FixAdd, c.about(r, "record-wildcard", "name", c.short(r.Owner))
+		return FixAdd, c.about(r, "record-wildcard")
 	}
 	if c.strange(r) {
 		return FixOther, c.leaveIt(r)
@@ -200,11 +203,7 @@ func (c *checker) about(r *Record, code string, pairs ...string) i18n.Message {
 	if code == "value-without-dot" {
 		value = r.Value // this panel needs the dot
 	}
-	name := r.Added()
-	if slices.Contains(pairs, "TXT") { // a key is for one selector
-		name = r.Owner
-	}
-	return i18n.Tell(code, append([]string{"type", r.Type, "name", c.short(name), "value", value}, pairs...)...)
+	return i18n.Tell(code, append([]string{"type", r.Type, "name", c.short(r.Owner), "value", value}, pairs...)...)
 }
 
 // entered is a name as people enter it as a value, at the company that has these name servers. Few DNS panels need the dot at its end.
@@ -275,12 +274,14 @@ func (c *checker) adviseOccupied(r *Record) (Fix, i18n.Message) {
 		return FixAdd, c.about(r, "record-add")
 	case mail && delegated:
 		return FixOther, i18n.Tell("taken-by-mail", "host", r.Owner.Host())
-	case mail:
+	case mail && r.Purpose != state.PurposeWildcard:
 		return FixOther, c.about(r, "taken-bounce-mail", "host", r.Owner.Host())
 	case delegated:
 		return FixOther, i18n.Tell("taken", "host", r.Owner.Host())
 	case strings.HasPrefix(r.Answer, "A") && c.proxied():
 		return FixOther, c.about(r, "proxy")
+	case r.Purpose == state.PurposeWildcard:
+		return FixOther, c.about(r, "wildcard-taken")
 	}
 	return FixOther, c.about(r, "taken-other")
 }

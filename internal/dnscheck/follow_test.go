@@ -16,7 +16,7 @@ import (
 )
 
 // beyond are the codes of advice that no customer can follow alone in their own DNS settings.
-var beyond = []string{"servers-silent", "record-partly", "dnssec", "in-use", "in-use-dmarc"}
+var beyond = []string{"servers-silent", "record-partly", "dnssec", "in-use", "in-use-dmarc", "wildcard-in-use"}
 
 // policyTypes are the codes of notes that have reports sent to the platform, with the type of the customer's DMARC record.
 var policyTypes = map[string]string{"dmarc-offer": "CNAME", "dmarc-reports": "TXT"}

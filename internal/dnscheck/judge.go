@@ -70,7 +70,7 @@ func (c *checker) judge(r state.Record) Record {
 			}
 			v := c.verdict(r, view)
 			v.answer, v.Caches, v.wildcard = describe(view), view.TTL, view.Synthesized
-			if v.mistake == mistakeMixed && v.wildcard { // the customer's own *._domainkey answers for a selector that is not there
+			if v.mistake == mistakeMixed && v.wildcard && r.Purpose != state.PurposeWildcard { // the customer's own *._domainkey answers for a selector that is not there
 				v = verdict{SeenRecord: state.SeenRecord{Status: state.Missing, Caches: view.TTL}}
 			}
 			verdicts = append(verdicts, v)
@@ -329,7 +329,7 @@ func (c *checker) elsewhere() bool {
 			continue
 		}
 		other, ok := c.m.Domain(r.found.other)
-		if !ok || other.Tenant == c.d.Tenant || r.found.wildcard && !r.Wildcard {
+		if !ok || other.Tenant == c.d.Tenant || r.found.wildcard {
 			return false
 		}
 		found = true

@@ -40,6 +40,10 @@ var foundation = sync.OnceValue(func() state.Machine {
 		SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", MX: []zone.MX{{Preference: 10, Host: mustName("mx1.letters.test")}},
 		ClickCNAME: mustName("edge.cdn-of-letters.test"), Policy: keys.DefaultPolicy(),
 	}})
+	l.must(zones.PutPool{ID: "wildcard", Spec: zones.PoolSpec{
+		SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", MX: []zone.MX{{Preference: 10, Host: mustName("mx1.letters.test")}},
+		ClickA: []netip.Addr{netip.MustParseAddr("192.0.2.80")}, Wildcard: true, Policy: keys.DefaultPolicy(),
+	}})
 	l.must(accounts.AddTenant{ID: "shop", Name: "Shop"})
 	l.must(accounts.AddTenant{ID: "second", Name: "Second account of the shop"})
 	l.must(accounts.AddTenant{ID: "stranger", Name: "Stranger"})
@@ -89,7 +93,7 @@ func (l *life) id() (id state.ID) {
 
 // add adds a domain: its name, its mode, and its tenant. More words say what is unusual: "registered" and
 // a name where the public suffix list decides, "selectors" and three names, "uploads" for the public key of
-// another sender's key, "pool" and the pool "cdn".
+// another sender's key, "pool" and the pool "cdn" or "wildcard".
 func (l *life) add(words []string) error {
 	if len(words) < 3 || len(words) > 3 && len(words) < 5 {
 		return fmt.Errorf("domain %q: want a name, a mode and a tenant", words)
@@ -190,6 +194,8 @@ func (l *life) placeholders() map[string]string {
 		for i, r := range d.CustomerRecords() {
 			word := string(r.Purpose)
 			switch r.Purpose {
+			case state.PurposeWildcard:
+				continue // Its value is {dkim3}.
 			case state.PurposeDelegation:
 				word = fmt.Sprint("ns", i+1)
 			case state.PurposeDKIM:

@@ -33,7 +33,7 @@ func (p Place) provider() string {
 
 // ZoneOf finds the zone in which the customer of a new domain adds the records, with one question to their name servers; empty: nobody answers.
 func ZoneOf(ctx context.Context, ask Prober, m state.Machine, d *state.Domain) zone.Name {
-	records := d.CustomerRecords()
+	records := slices.DeleteFunc(d.CustomerRecords(), func(r state.Record) bool { return r.Purpose == state.PurposeWildcard })
 	c := newChecker(ask, m, d)
 	if err := c.trace(ctx, 1, questionFor(records[len(records)-1])); err != nil { // the last is no key, whose name another company may answer
 		return ""
@@ -107,11 +107,6 @@ func (c *checker) addThere(r *Record) i18n.Message {
 	case r.Answer != "" && renamed(c.traces[questionFor(r.Record)]) == "": // something else is there
 		return i18n.Message{}
 	}
-	name := r.place.Host
-	if r.Wildcard { // DNS was asked for a selector that it answers
-		_, above, _ := strings.Cut(name, ".")
-		name = strings.TrimSuffix("*."+above, ".")
-	}
-	return c.about(r, "record-add-there", "zone", r.place.Zone.Host(), "provider", r.place.provider(), "name", name,
+	return c.about(r, "record-add-there", "zone", r.place.Zone.Host(), "provider", r.place.provider(), "name", r.place.Host,
 		"value", entered(r.Value, r.place.Servers))
 }

@@ -25,6 +25,8 @@ type Survey struct {
 	InTheWay []Existing
 	// Below says whether there are names below the one that would be delegated, also such as nobody can guess.
 	Below Below
+	// Wildcard lists the records at *._domainkey. It is set only in CNAME mode.
+	Wildcard []string
 	// CAA are the CAs that may issue certificates for the name; empty: all.
 	CAA []string
 	// DMARC is the record that counts for the name; empty: there is none.
@@ -93,8 +95,8 @@ func (c *checker) ownDelegation(r dnsprobe.RR) bool {
 
 // existing finds records that are in the way.
 func (c *checker) existing(ctx context.Context, p *Survey) error {
-	if c.d.Mode == zone.CNAME { // nobody else has the names of these records
-		return nil
+	if c.d.Mode == zone.CNAME { // Only the wildcard's name can be in use.
+		return c.surveyWildcard(ctx, p)
 	}
 	if err := c.standing(ctx, []zone.Name{c.d.Name}, p); err != nil {
 		return err

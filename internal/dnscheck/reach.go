@@ -43,7 +43,7 @@ func (c *checker) reach(ctx context.Context) {
 // were not made for this domain, so they give no right above it.
 func (c *checker) proof() zone.Name {
 	for _, r := range c.report.Records {
-		if r.Seen.Status == state.Found && r.Seen.Proves && (r.Wildcard || !r.found.wildcard) {
+		if r.Seen.Status == state.Found && r.Seen.Proves && !r.found.wildcard {
 			return r.Owner
 		}
 	}

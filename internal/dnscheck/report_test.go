@@ -159,6 +159,9 @@ func (s *situation) preflight(m state.Machine) (string, error) {
 	for _, e := range found.InTheWay {
 		fmt.Fprintf(&b, "in the way: %s: %s\n", e.Name, strings.Join(e.Records, ", "))
 	}
+	if len(found.Wildcard) > 0 {
+		fmt.Fprintf(&b, "*._domainkey has: %s\n", strings.Join(found.Wildcard, ", "))
+	}
 	if len(found.CAA) > 0 {
 		fmt.Fprintf(&b, "certificates from: %s\n", strings.Join(found.CAA, ", "))
 	}

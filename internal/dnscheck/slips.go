@@ -100,7 +100,7 @@ func (c *checker) isDoubled(ctx context.Context, r *Record) bool {
 	if !ok || c.request(ctx, dnsprobe.Request{Questions: []zone.Question{questionFor(moved)}, Servers: 1, Wildcards: true, Near: c.report.Zone}) != nil {
 		return false
 	}
-	r.found.at = moved.Added()
+	r.found.at = moved.Owner
 	return c.stands(moved)
 }
 
@@ -125,7 +125,7 @@ func (c *checker) slipped(ctx context.Context, records []*Record) (found bool) {
 		}
 		for _, s := range slips {
 			if moved, ok := c.moved(r, s); ok && c.stands(moved) && !c.ofAnother(r, moved) {
-				r.found.slip, r.found.at, found = s.code, moved.Added(), true
+				r.found.slip, r.found.at, found = s.code, moved.Owner, true
 				break
 			}
 		}
@@ -136,7 +136,7 @@ func (c *checker) slipped(ctx context.Context, records []*Record) (found bool) {
 // stands says whether a record is at a name itself, and does not come from a wildcard.
 func (c *checker) stands(r state.Record) bool {
 	there := c.judge(r)
-	return there.Seen.Status == state.Found && (r.Wildcard || !there.found.wildcard)
+	return there.Seen.Status == state.Found && (r.Purpose == state.PurposeWildcard || !there.found.wildcard)
 }
 
 // ofAnother says whether what stands in place of a record may belong to another domain of the customer: mail hosts and addresses are the same
@@ -167,7 +167,7 @@ func (c *checker) exchanged(r *Record) zone.Question {
 // isExchanged says whether there is such a record. Some DNS panels take the short name in the value for a whole one.
 func (c *checker) isExchanged(r *Record) bool {
 	return slices.ContainsFunc(c.traces[c.exchanged(r)].Views, func(v dnsprobe.View) bool {
-		return slices.ContainsFunc(v.Records, func(one dnsprobe.RR) bool { return one.Name == r.Added() || one.Name.Host() == c.short(r.Added()) })
+		return slices.ContainsFunc(v.Records, func(one dnsprobe.RR) bool { return one.Name == r.Owner || one.Name.Host() == c.short(r.Owner) })
 	})
 }
 

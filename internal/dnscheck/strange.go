@@ -75,6 +75,8 @@ func (c *checker) leaveIt(r *Record) i18n.Message {
 		return i18n.Tell("taken", "host", r.Owner.Host())
 	case strings.HasPrefix(r.Answer, "A") && c.proxied():
 		return c.about(r, "proxy")
+	case r.Purpose == state.PurposeWildcard:
+		return i18n.Tell("wildcard-in-use", "name", c.short(r.Owner))
 	}
 	return i18n.Tell("in-use", "name", r.Owner.Host())
 }

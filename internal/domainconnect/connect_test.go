@@ -39,7 +39,7 @@ func aliased(domain string) api.Domain {
 	d := api.Domain{Domain: domain, Mode: "cname", ID: id}
 	tail := "-" + strings.ReplaceAll(domain, ".", "")[:4] // each customer's own
 	for name, target := range map[string]string{
-		"acme1" + tail + "._domainkey": "k1." + id + ".dkim", "*._domainkey": "k3." + id + ".dkim", "acme-bounce" + tail: id + ".bounce", "links" + tail: id + ".click",
+		"acme1" + tail + "._domainkey": "k1." + id + ".dkim", "acme3" + tail + "._domainkey": "k3." + id + ".dkim", "acme-bounce" + tail: id + ".bounce", "links" + tail: id + ".click",
 	} {
 		d.Records = append(d.Records, api.Record{Name: name + "." + domain, Type: "CNAME", Value: target + ".p-dns.test.", TTL: 3600, Purpose: "dkim"})
 	}

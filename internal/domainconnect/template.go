@@ -68,6 +68,11 @@ func Apply(p Platform, account string, d api.Domain, zone string) (Application, 
 		if r.ForPaste() { // for customers who cannot add the others
 			continue
 		}
+		// The template repository rejects this host (DCTL1027), and a provider would delete the
+		// customer's own wildcard to make room for it.
+		if r.IsWildcard() {
+			continue
+		}
 		host, ok := relative(r.Name, base)
 		target := strings.TrimSuffix(r.Value, ".")
 		points := strings.Replace(target, d.ID, "%"+variable+"%", 1)
@@ -94,7 +99,7 @@ func tailOf(records []api.Record) (tail string) {
 		label, _, _ := strings.Cut(r.Name, ".")
 		own := label[strings.LastIndex(label, "-")+1:]
 		switch {
-		case r.Type != "CNAME" || r.Purpose == "dmarc" || label == "*":
+		case r.Type != "CNAME" || r.Purpose == "dmarc" || r.IsWildcard():
 		case own == label || tail != "" && own != tail:
 			return ""
 		default:

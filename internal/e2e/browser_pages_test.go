@@ -303,7 +303,7 @@ func (s *site) withoutScript(t *testing.T) {
 	if p.has("Copy the link") {
 		t.Error("a button that needs the script is shown")
 	}
-	for _, way := range []struct{ press, has string }{{"CNAME records", "*._domainkey"}, {"TXT records", "v=DKIM1"}, {"NS records", ".ns1."}} {
+	for _, way := range []struct{ press, has string }{{"CNAME records", ".bounce."}, {"TXT records", "v=DKIM1"}, {"NS records", ".ns1."}} {
 		// A key is made first, by a process that gets only the time that others leave. Who changes too often has to wait.
 		s.within(3*time.Minute, way.press, func() error {
 			p.visit(link)

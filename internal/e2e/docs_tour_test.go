@@ -73,7 +73,7 @@ var items = []item{
 		}
 		deleteCNAME("mailer1-iegg._domainkey")
 		n.reads("globex.example: mail is signed with a new key, …, and verified")
-		deleteCNAME("*._domainkey")
+		deleteCNAME("mailer3-iegg._domainkey")
 		deleteCNAME("mailer2-iegg._domainkey")
 		n.awaits("mail fails", mailFails)
 		n.follows("Delete a record")

@@ -106,7 +106,7 @@ func TestGeneratedClientsWork(t *testing.T) {
 	t.Setenv("RECEIVER", receiver.URL)
 	newPlatform(t)
 	for program, wants := range map[string][]string{
-		"node built/with-openapi-fetch.js": {"CNAME *._domainkey.fetch.example", "link https://setup.acme.example/s/", "ready true", "removed"},
+		"node built/with-openapi-fetch.js": {"._domainkey.fetch.example k3.", "link https://setup.acme.example/s/", "ready true", "removed"},
 		"node built/with-hey-api.js":       {"NS send.hey.example", "rotated"},
 		"/usr/bin/python3 with-redocly.py": {"NS send.python.example", "rotated"},
 		"with-oapi-codegen/built":          {"NS send.go.example", "rotated"},

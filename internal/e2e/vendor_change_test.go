@@ -387,7 +387,10 @@ func (v *vendorLab) edits() (n int) {
 	v.Helper()
 	for _, domain := range v.domains {
 		d := v.domain(1, domain)
-		if wants := d.customerRecords(); wants != v.added[domain] {
+		// A customer may have more than authd asks for: only Postmark pools ask for the wildcard.
+		wants := d.customerRecords()
+		lacks := func(record string) bool { return !strings.Contains("\n"+v.added[domain], "\n"+record) }
+		if slices.ContainsFunc(slices.Collect(strings.Lines(wants)), lacks) {
 			n++
 			v.Errorf("%s has to change its DNS. It has\n%s\nand authd wants\n%s", domain, v.added[domain], wants)
 		}

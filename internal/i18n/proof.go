@@ -5,7 +5,7 @@ import "slices"
 // deleting are the sentences that ask a customer to delete something of their own.
 var deleting = [...]string{
 	"key-old", "key-twice", "ns-others", "ns-beside", "taken-bounce-mail", "taken-other", "dmarc-several", "spf-full", "spf-long",
-	"left-over", "delete", "undo-how", "undo-dmarc",
+	"left-over", "delete", "undo-how", "undo-dmarc", "wildcard-taken",
 }
 
 // Deletes says whether a sentence asks a customer to delete something. Anybody can have an account, claim any name, and send its owner to

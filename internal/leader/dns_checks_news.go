@@ -65,9 +65,9 @@ func NewDNSCheckState(report *dnscheck.Report, err error, now int64) *DNSCheckSt
 		return s
 	}
 	for _, r := range report.Records {
-		one := CheckedRecord{Answer: r.Answer, Advice: r.Advice, Fix: r.Fix, Status: r.Status(), Name: r.Added().Host(), Value: r.Value}
+		one := CheckedRecord{Answer: r.Answer, Advice: r.Advice, Fix: r.Fix, Status: r.Status(), Name: r.Owner.Host(), Value: r.Value}
 		if r.Seen.Status == state.Found {
-			one = CheckedRecord{Status: state.Found, Name: r.Added().Host(), Value: r.Value}
+			one = CheckedRecord{Status: state.Found, Name: r.Owner.Host(), Value: r.Value}
 		}
 		s.Records = append(s.Records, one)
 	}

@@ -41,9 +41,6 @@ func (v *setupView) addRecords() {
 		switch {
 		case r.Type == "CNAME" && (v.Way == wayPaste || r.Pasted && !r.SafeToRemove):
 			row.Type, row.Value = "TXT", r.Text
-			if r.OrName != "" { // a key is for one selector
-				row.Name = r.OrHost()
-			}
 			if strings.Contains(r.TextQuoted, `" "`) {
 				row.Parts = r.TextQuoted
 			}
@@ -76,6 +73,12 @@ func (v *setupView) addRecords() {
 		}
 	}
 }
+
+// isWildcard reports whether the row is *._domainkey.
+func (r setupRecord) isWildcard() bool { return r.Purpose == "wildcard" }
+
+// isAdded reports whether the record is in DNS or on its way there.
+func (r setupRecord) isAdded() bool { return r.Class == "good" || r.State == onItsWay }
 
 // mistake is one that several records have.
 type mistake struct{ Class, Wrong, Remedy string }
@@ -158,7 +161,7 @@ func (v *setupView) judge(row *setupRecord, r *api.Record) {
 		state("warn", "is-silent", v.words.Text("dns-silent"))
 	case status == "wrong" && r.Fix == "":
 		state("bad", "is-wrong", now)
-	case v.Asked.Returned:
+	case v.Asked.Returned && !r.IsWildcard(): // The provider does not add the wildcard.
 		state("wait", onItsWay, now)
 	default:
 		state("wait", isMissing, now)

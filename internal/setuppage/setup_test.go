@@ -88,6 +88,31 @@ func aliasing() *api.Setup {
 	return s
 }
 
+// withWildcard returns a customer who has added nothing, and whose pool asks for *._domainkey.
+// The wildcard is record 5. The customer's provider offers one click.
+func withWildcard() *api.Setup {
+	s := aliasing()
+	s.Domain.State, s.Sends = "pending", false
+	s.OneClick = "https://dns.example/apply"
+	s.Domain.Records = append(s.Domain.Records[:5], api.Record{
+		Name: "*._domainkey.send.initech.example", Host: "*._domainkey.send", Type: "CNAME",
+		Value: s.Domain.Records[2].Value, Purpose: "wildcard",
+	})
+	for i := range s.Domain.Records {
+		r := &s.Domain.Records[i]
+		r.Status, r.Fix = "missing", "add"
+	}
+	return s
+}
+
+// wildcardTaken gives the customer a wildcard of their own, and the advice with the given code.
+func wildcardTaken(s *api.Setup, code string) *api.Setup {
+	r := &s.Domain.Records[5]
+	r.Status, r.Fix, r.Answer = "wrong", "other", `TXT "v=DKIM1; p="`
+	advise(r, i18n.Tell(code, "type", r.Type, "name", r.Host, "value", r.Value))
+	return s
+}
+
 // found marks records as found, and the domain as verified.
 func found(s *api.Setup, records ...int) *api.Setup {
 	for _, i := range records {
@@ -142,6 +167,11 @@ func states() map[string]struct {
 		s.Preflight.NotesData = append(s.Preflight.NotesData, api.AdviceData{Code: "before-mail", Values: map[string]string{"name": "send.initech.example"}})
 	}
 	return map[string]state{
+		"wildcard-before-the-click":            {withWildcard(), ""},
+		"wildcard-just-after-the-click":        {withWildcard(), "?returned"},
+		"wildcard-is-left":                     {found(withWildcard(), 0, 1, 2, 3, 4), "?returned"},
+		"wildcard-in-use":                      {wildcardTaken(withWildcard(), "wildcard-in-use"), ""},
+		"wildcard-taken":                       {wildcardTaken(found(withWildcard(), 0, 1, 2, 3, 4), "wildcard-taken"), ""},
 		"one-click":                            {with(delegating(), oneClick), ""},
 		"declined":                             {with(delegating(), oneClick), "?declined"},
 		"returned":                             {found(with(delegating(), oneClick), 0), "?returned"},

@@ -105,7 +105,7 @@ func (v *setupView) Refresh() int {
 
 // Begun says that the customer has to fix what is there, or only to wait.
 func (v *setupView) Begun() bool {
-	return v.Wrong > 0 || v.Gone() || v.Partly() || v.Waits() || v.NextKey() || v.Deletes()
+	return v.Wrong > 0 || v.Gone() || v.Partly() || v.Waits() || v.NextKey() || v.Deletes() || v.onlyWildcardLeft()
 }
 
 // Spreads says that the provider has the change, and not all of DNS has it yet.
@@ -115,7 +115,27 @@ func (v *setupView) Spreads() bool {
 
 // ByClick says that the customer can have the provider make the change: the first one, or a repair.
 func (v *setupView) ByClick() bool {
-	return v.OneClick != "" && !v.Making() && !v.Waits() && !v.Deletes() && !v.NextKey() && !v.Conflict()
+	return v.OneClick != "" && !v.Making() && !v.Waits() && !v.Deletes() && !v.NextKey() && !v.Conflict() && !v.onlyWildcardLeft()
+}
+
+// Wildcard returns the name of the wildcard record as the customer enters it, or "" if the page
+// does not ask for that record.
+func (v *setupView) Wildcard() string {
+	if i := slices.IndexFunc(v.Records, setupRecord.isWildcard); i >= 0 {
+		return v.Records[i].Name
+	}
+	return ""
+}
+
+// WildcardLeft reports whether the customer still has to add the wildcard record.
+func (v *setupView) WildcardLeft() bool {
+	return slices.ContainsFunc(v.Records, func(r setupRecord) bool { return r.isWildcard() && !r.isAdded() })
+}
+
+// onlyWildcardLeft reports whether the customer has added every record but the wildcard, which the
+// one-click template leaves out.
+func (v *setupView) onlyWildcardLeft() bool {
+	return v.WildcardLeft() && !slices.ContainsFunc(v.Records, func(r setupRecord) bool { return !r.isWildcard() && !r.isAdded() })
 }
 
 // OneClickHost is where the button leads. The customer's DNS decides that, so they should see it.
@@ -132,7 +152,7 @@ func (v *setupView) NextKey() bool { return v.Way == wayPaste && v.Domain.NeedsR
 
 // Conflict says that other records are in the way. Then records of another kind may be the remedy.
 func (v *setupView) Conflict() bool {
-	return slices.ContainsFunc(v.Records, func(r setupRecord) bool { return r.State == inItsWay })
+	return slices.ContainsFunc(v.Records, func(r setupRecord) bool { return r.State == inItsWay && !r.isWildcard() })
 }
 
 // Hints are for whoever is about to add records.
@@ -141,11 +161,6 @@ func (v *setupView) Hints() (list []string) {
 		list = append(list, v.words.Text("one-is-enough", "platform", v.Appearance.Name))
 		if !slices.ContainsFunc(v.Domain.Records, func(r api.Record) bool { return r.ForPaste() }) {
 			list = append(list, v.words.Text("more-follow"))
-		}
-	}
-	for _, r := range v.Domain.Records {
-		if r.OrName != "" && v.Way == wayCNAME {
-			list = append(list, v.words.Text("or-name", "name", r.Host, "other", r.OrHost()))
 		}
 	}
 	if v.Preflight != nil {

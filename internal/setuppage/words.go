@@ -26,6 +26,8 @@ func (v *setupView) step() string {
 		return "spreads"
 	case v.Gone():
 		return "gone"
+	case v.onlyWildcardLeft():
+		return "wildcard-left"
 	case v.Partly():
 		return "partly"
 	case v.NextKey():

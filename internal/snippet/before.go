@@ -60,6 +60,12 @@ func (s setup) comments(mark string, lines []snippetLine) string {
 		if one.elsewhere != nil {
 			comment(l.Say(*one.elsewhere))
 		}
+		if one.wildcard {
+			comment(l.Text("wildcard-allows", s.wildcardNote(one)...))
+		}
+		if one.withheld != nil {
+			comment("The record " + one.name + " is not included below. " + l.Say(*one.withheld))
+		}
 	}
 	return b.String()
 }
@@ -68,7 +74,7 @@ func (s setup) comments(mark string, lines []snippetLine) string {
 // some programs refuse it.
 func here(lines []snippetLine) (list []snippetLine) {
 	for _, l := range lines {
-		if l.elsewhere == nil {
+		if l.elsewhere == nil && l.withheld == nil {
 			list = append(list, l)
 		}
 	}

@@ -50,7 +50,6 @@ func Write(data api.Setup, format string, o Options) (string, error) {
 // quotes around them.
 type snippetLine struct {
 	name, host, kind string
-	orHost           string // does as well as host; empty: nothing does
 	ttl              uint32
 	priority         string // of an MX record
 	target           string // a name without a final dot; empty: a TXT record
@@ -59,6 +58,8 @@ type snippetLine struct {
 	spreads          bool          // found is true, and not all of the customer's name servers have it yet
 	elsewhere        *i18n.Message // another company's servers answer for the name; nil: the zone's own do
 	mistake          *i18n.Message // what is there in its place, and has to change; nil: nothing
+	wildcard         bool          // the record is *._domainkey
+	withheld         *i18n.Message // why adding the record could collide with another; nil if it is safe
 }
 
 // lines are the records to add, checked.
@@ -90,19 +91,45 @@ func (s setup) lines(paste bool) ([]snippetLine, error) {
 		if strings.ContainsFunc(l.text, func(c rune) bool { return c < ' ' || c > '~' || c == '"' || c == '\\' }) {
 			return nil, fmt.Errorf("the text %q has characters that DNS panels change", l.text)
 		}
-		if l.host = r.Host; r.OrName != "" && l.kind == "CNAME" {
-			l.orHost = r.OrHost()
-		}
+		l.host, l.wildcard = r.Host, r.IsWildcard()
 		if !l.found {
 			if l.elsewhere = elsewhere(&r); l.elsewhere != nil {
 				l.elsewhere.Values["type"], l.elsewhere.Values["value"] = l.kind, l.value()
 			} else if slices.Contains([]string{"name", "value", "type", "other"}, r.Fix) && r.AdviceData != nil {
 				l.mistake = &i18n.Message{Code: r.AdviceData.Code, Values: r.AdviceData.Values, Text: r.Advice}
 			}
+			if l.wildcard && l.elsewhere == nil {
+				l.withheld = s.wildcardConflict(&r, l.target)
+			}
 		}
 		lines = append(lines, l)
 	}
 	return lines, nil
+}
+
+// wildcardConflict returns what the customer must read instead of adding r, the wildcard, or nil if
+// its name is known to be free. A CNAME cannot share its name with another record (RFC 1034,
+// section 3.6.2), and a name server may reject the whole zone if it does.
+func (s setup) wildcardConflict(r *api.Record, target string) *i18n.Message {
+	code := "wildcard-unchecked"
+	switch {
+	case r.Fix == "add", r.Fix == "name" && r.Answer == "":
+		return nil
+	case r.Fix != "" && r.AdviceData != nil:
+		return &i18n.Message{Code: r.AdviceData.Code, Values: r.AdviceData.Values, Text: r.Advice}
+	case s.Preflight == nil:
+	case len(s.Preflight.Wildcard) == 0, slices.Equal(s.Preflight.Wildcard, []string{"CNAME " + target + "."}):
+		return nil
+	default:
+		code = "wildcard-in-use"
+	}
+	m := i18n.Tell(code, "type", r.Type, "name", r.Host, "value", target)
+	return &m
+}
+
+// wildcardNote returns the values of the sentence that explains what the wildcard l allows.
+func (s setup) wildcardNote(l snippetLine) []string {
+	return []string{"platform", s.platform(), "name", l.host, "domain", s.Domain.Domain}
 }
 
 // value is what people copy.

@@ -42,8 +42,7 @@ func aliased() api.Setup {
 	}
 	add("acme1._domainkey", "CNAME", "k1.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test.", "dkim", "found", key)
 	add("acme2._domainkey", "CNAME", "k2.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test.", "dkim", "missing", "")
-	add("*._domainkey", "CNAME", "k3.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test.", "dkim", "missing", "")
-	s.Domain.Records[2].OrName = "acme3._domainkey.globex.example"
+	add("acme3._domainkey", "CNAME", "k3.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test.", "dkim", "missing", "")
 	add("acme-bounce", "CNAME", "bounce.b6tk3kfkxn4hnxvvwmrgjm4jwa.p-dns.test.", "bounce", "missing", "")
 	add("acme-bounce", "MX", "10 mx1.p-dns.test.", "mx", "unknown", "")
 	add("acme-bounce", "MX", "20 mx2.p-dns.test.", "mx", "unknown", "")
@@ -56,9 +55,11 @@ func TestSnippetsAreAsExpected(t *testing.T) {
 		setup api.Setup
 		o     snippet.Options
 	}{
-		"delegated": {delegated(), snippet.Options{Link: "https://setup.acme.example/s/q7v2hd8k4m"}},
-		"aliased":   {aliased(), snippet.Options{}},
-		"pasted":    {aliased(), snippet.Options{Paste: true}},
+		"delegated":      {delegated(), snippet.Options{Link: "https://setup.acme.example/s/q7v2hd8k4m"}},
+		"aliased":        {aliased(), snippet.Options{}},
+		"wildcard":       {withWildcard(missing), snippet.Options{}},
+		"wildcard-taken": {withWildcard(taken), snippet.Options{}},
+		"pasted":         {aliased(), snippet.Options{Paste: true}},
 	} {
 		for _, format := range api.SnippetFormats {
 			got, err := snippet.Write(c.setup, format, c.o)

@@ -81,11 +81,6 @@ func (s setup) panelHints(b *strings.Builder, l *i18n.Language, missing []snippe
 	if slices.ContainsFunc(missing, func(l snippetLine) bool { return l.elsewhere == nil && l.host != l.name && l.host != "@" }) {
 		write("text-name", "zone", s.Zone)
 	}
-	for _, l := range missing {
-		if l.orHost != "" && l.elsewhere == nil {
-			write("or-name", "name", l.host, "other", l.orHost)
-		}
-	}
 	if s.Provider == "Cloudflare" && slices.ContainsFunc(missing, func(l snippetLine) bool { return l.kind == "CNAME" }) {
 		write("text-proxy")
 	}
@@ -107,6 +102,11 @@ func (s setup) step(b *strings.Builder, l *i18n.Language, number int, r snippetL
 		fmt.Fprintf(b, "%-3s%s\n", mark, oneLine(where))
 		mark = ""
 	}
+	if r.withheld != nil {
+		fmt.Fprintf(b, "%-3s%s\n", mark, oneLine(l.Say(*r.withheld)))
+		fmt.Fprintf(b, "   %s\n\n", oneLine(l.Text("wildcard-allows", s.wildcardNote(r)...)))
+		return
+	}
 	line := func(code, text string) {
 		fmt.Fprintf(b, "%-3s%s: %s\n", mark, l.Text(code), text)
 		mark = ""
@@ -119,6 +119,9 @@ func (s setup) step(b *strings.Builder, l *i18n.Language, number int, r snippetL
 	line("value", value)
 	if r.mistake != nil {
 		fmt.Fprintf(b, "   %s\n", oneLine(l.Say(*r.mistake)))
+	}
+	if r.wildcard {
+		fmt.Fprintf(b, "   %s\n", oneLine(l.Text("wildcard-allows", s.wildcardNote(r)...)))
 	}
 	b.WriteString("\n")
 }

@@ -34,6 +34,8 @@ type PoolSpec struct {
 	OwnFrom bool `cbor:"16,keyasint,omitempty" event:"own_from"`
 	// Delegated: customers who typed an address delegate a name, and add no CNAMEs.
 	Delegated bool `cbor:"18,keyasint,omitempty" event:"delegated"`
+	// Wildcard asks customers in CNAME mode to add *._domainkey. See [PoolSpec.NeedsWildcard].
+	Wildcard bool `cbor:"19,keyasint,omitempty" event:"wildcard"`
 	// AlsoSigns is a domain of the platform's own that signs all mail of the pool too; empty: none.
 	AlsoSigns zone.Name `cbor:"11,keyasint,omitempty" event:"also_signs"`
 	// AlsoSignsTenant is the tenant that had verified AlsoSigns when an admin chose it. Domains of
@@ -44,6 +46,10 @@ type PoolSpec struct {
 	Names  NamePattern `cbor:"10,keyasint"`
 	Policy keys.Policy `cbor:"8,keyasint" event:"dkim"` // each of its fields by its own name
 }
+
+// NeedsWildcard reports whether the pool's customers in CNAME mode must add *._domainkey. Postmark
+// chooses its own selector and cannot sign without the record, so its pools need no setting.
+func (s *PoolSpec) NeedsWildcard() bool { return s.Wildcard || s.Vendor == "postmark" }
 
 // Takes says whether domains of a tenant may come into the pool.
 func (s *PoolSpec) Takes(tenant string) bool {

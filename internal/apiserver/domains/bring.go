@@ -123,16 +123,19 @@ func readKey(b api.BroughtKey, d *state.Domain) (k foreign, err error) {
 
 // wildcardSlot is the slot in which receivers find a selector that has no record of its own.
 func wildcardSlot(d *state.Domain, selector string) (string, error) {
-	for _, r := range d.CustomerRecords() {
-		if r.Wildcard && !slices.Contains(d.Names.DKIM, selector) {
-			if k, used := d.Ring().BySelector(d.SlotLabel(r)); used && !k.PublicOnly && k.Stage == keys.Active {
-				return "", request.Problem(http.StatusConflict, api.CodeConflict, "selector",
-					"authd's own key signs through *._domainkey now: authd rotate %s, and wait until the old key is revoked", d.Name.Host())
-			}
-			return d.SlotLabel(r), nil
-		}
+	r, ok := d.WildcardRecord()
+	if !ok || slices.Contains(d.Names.DKIM, selector) {
+		return "", request.Invalid("selector", "receivers don't find %q through *._domainkey.%s: leave the selector out, and authd chooses one", request.Bounded(selector), d.Name.Host())
 	}
-	return "", request.Invalid("selector", "receivers don't find %q through *._domainkey.%s: leave the selector out, and authd chooses one", request.Bounded(selector), d.Name.Host())
+	if !d.NeedsWildcard() {
+		return "", request.Invalid("selector", "receivers find %q only through %s, and pool %s does not ask customers for that record: "+
+			"move the domain to a pool that does, or run: authd pool set %s --wildcard", request.Bounded(selector), r.Owner.Host(), d.Pool, d.Pool)
+	}
+	if k, used := d.Ring().BySelector(d.SlotLabel(r)); used && !k.PublicOnly && k.Stage == keys.Active {
+		return "", request.Problem(http.StatusConflict, api.CodeConflict, "selector",
+			"authd's own key signs through *._domainkey now: authd rotate %s, and wait until the old key is revoked", d.Name.Host())
+	}
+	return d.SlotLabel(r), nil
 }
 
 // placed seals a key for where the domain's ring would put it.

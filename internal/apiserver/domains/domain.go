@@ -53,15 +53,12 @@ func ViewWithKeys(m state.Machine, d *state.Domain) api.Domain {
 	}
 	for _, r := range d.CustomerRecords() {
 		seen := d.Status(r)
-		text, other := d.KeyText(r, ring), ""
-		switch {
-		case byVendor && seen.Key == 0:
+		text := d.KeyText(r, ring)
+		if byVendor && seen.Key == 0 {
 			text = ""
-		case r.Wildcard:
-			other = r.Owner.Host()
 		}
 		out.Records = append(out.Records, api.Record{
-			Name: r.Added().Host(), OrName: other, Type: r.Type, Value: r.Value, TTL: r.TTL,
+			Name: r.Owner.Host(), Type: r.Type, Value: r.Value, TTL: r.TTL,
 			Purpose: string(r.Purpose), Status: seen.Status.String(), Since: request.MomentOrNil(seen.Since),
 			Text: text, TextQuoted: dnscheck.Quoted(text), Pasted: seen.Key != 0, SafeToRemove: d.ProvenAt != 0 && d.SafeToRemove(r, ring), // a stranger may have named the key of somebody else's mail
 		})

@@ -39,13 +39,17 @@ func TestTheFirstAnswerIsFinal(t *testing.T) {
 	vendors := []string{`"vendor":""`, `"vendor":"ses","own_from":true`, `"vendor":"mailgun"`, `"vendor":"postmark","own_from":true`}
 	for _, vendor := range vendors {
 		var asked []firstRequest
+		cnames := 5
+		if strings.Contains(vendor, "postmark") {
+			cnames++ // the wildcard
+		}
 		for _, line := range answers {
 			delegated := line[2]
 			if strings.Contains(vendor, "own_from") {
 				delegated = line[3]
 			}
 			asked = append(asked,
-				firstRequest{api.NewDomain{Tenant: "aliases", From: line[0]}, line[1], 5},
+				firstRequest{api.NewDomain{Tenant: "aliases", From: line[0]}, line[1], cnames},
 				firstRequest{api.NewDomain{Tenant: "chooses", From: line[0], Mode: "delegated"}, delegated, 2},
 				firstRequest{api.NewDomain{Tenant: "follows", From: line[0], Pool: "delegates"}, delegated, 2})
 		}

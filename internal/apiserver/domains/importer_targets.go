@@ -56,7 +56,7 @@ func mustChange(d *state.Domain, foreign state.BoundTargets, dry bool) (list []a
 		if was == "" {
 			continue
 		}
-		c := api.MovedRecord{Name: r.Added().Host(), Type: r.Type, Was: was.String(), Value: r.Value}
+		c := api.MovedRecord{Name: r.Owner.Host(), Type: r.Type, Was: was.String(), Value: r.Value}
 		if dry {
 			c.Value = "" // the ID in it means nothing
 		}

@@ -159,11 +159,15 @@ func (h *mailJudge) records(_ context.Context, w *way) (string, *api.Cause) {
 	var missing []string
 	for _, r := range all {
 		if r.Status == state.Missing || r.Status == state.Wrong {
-			missing = append(missing, r.Added().Host())
+			missing = append(missing, r.Owner.Host())
 		}
 	}
 	if missing = slices.Compact(missing); len(missing) > 0 {
-		message += " It lacks " + strings.Join(missing, ", ") + ", which are for later keys, for bounces or for links: authd check " + w.d.Name.Host()
+		purposes := "for later keys, for bounces or for links"
+		if w.d.NeedsWildcard() {
+			purposes = "for the mail vendor's key, " + purposes
+		}
+		message += " It lacks " + strings.Join(missing, ", ") + ", which are " + purposes + ": authd check " + w.d.Name.Host()
 	}
 	return message, nil
 }
@@ -189,7 +193,7 @@ func (w *way) checkedRecords() (all []checkedRecord) {
 	for i, r := range w.d.CustomerRecords() {
 		one := checkedRecord{Record: r, needed: r.Purpose == state.PurposeDelegation}
 		one.Status = w.d.Status(r).Status
-		if i < len(w.seen.Records) && w.seen.Records[i].Name == r.Added().Host() && w.seen.Records[i].Value == r.Value && w.seen.Records[i].Status != state.Unknown {
+		if i < len(w.seen.Records) && w.seen.Records[i].Name == r.Owner.Host() && w.seen.Records[i].Value == r.Value && w.seen.Records[i].Status != state.Unknown {
 			one.CheckedRecord = w.seen.Records[i]
 		}
 		if r.Purpose == state.PurposeDKIM {
@@ -230,42 +234,42 @@ func (w *way) lacking(lacks []checkedRecord) *api.Cause {
 		if r.Answer != "" && !strings.Contains(wrong, r.Answer) {
 			more = " There is " + strings.TrimSuffix(r.Answer, ".") + "." + more
 		}
-		return request.Cause(code, api.WhoCustomer, all+remedy, "%s: %s%s", r.Added().Host(), wrong, more)
+		return request.Cause(code, api.WhoCustomer, all+remedy, "%s: %s%s", r.Owner.Host(), wrong, more)
 	}
 	do := cmp.Or(r.Advice.Text, w.adding(r.Record))
 	if r.Purpose == state.PurposeDelegation {
-		if ends := w.ends(r.Added().Host()); ends != "" {
+		if ends := w.ends(r.Owner.Host()); ends != "" {
 			do = strings.TrimSuffix(do, ".") + ends
 		}
 	}
 	if r.Answer != "" {
-		return request.Cause(code, api.WhoCustomer, all+do, "The customer's DNS has something else at %s: %s.%s", r.Added().Host(), strings.TrimSuffix(r.Answer, "."), more)
+		return request.Cause(code, api.WhoCustomer, all+do, "The customer's DNS has something else at %s: %s.%s", r.Owner.Host(), strings.TrimSuffix(r.Answer, "."), more)
 	}
 	if r.Status != state.Missing { // nobody has looked for it
-		return request.Cause(code, api.WhoCustomer, all+do, "authd has not found the %s record at %s yet.%s", r.Type, r.Added().Host(), more)
+		return request.Cause(code, api.WhoCustomer, all+do, "authd has not found the %s record at %s yet.%s", r.Type, r.Owner.Host(), more)
 	}
-	return request.Cause(code, api.WhoCustomer, all+do, "The customer's DNS has no %s record at %s.%s", r.Type, r.Added().Host(), more)
+	return request.Cause(code, api.WhoCustomer, all+do, "The customer's DNS has no %s record at %s.%s", r.Type, r.Owner.Host(), more)
 }
 
 // adding tells the customer to add a record.
 func (w *way) adding(r state.Record) string {
 	if text := w.d.KeyText(r, w.ring); w.d.Pastes() && text != "" {
-		r.Type, r.Value, r.Wildcard = "TXT", text, false
+		r.Type, r.Value = "TXT", text
 	}
-	return fmt.Sprintf("Add a %s record with the name %s and the value %s", r.Type, r.Added().Host(), r.Value)
+	return fmt.Sprintf("Add a %s record with the name %s and the value %s", r.Type, r.Owner.Host(), r.Value)
 }
 
 // andMore names the records after the first one, and says where the customer reads about all of them. Both are empty if there is only one.
 func andMore(lacks []checkedRecord) (more, all string) {
 	var names []string
 	for _, r := range lacks[1:] {
-		names = append(names, r.Added().Host())
+		names = append(names, r.Owner.Host())
 	}
 	switch n := len(names); n {
 	case 0:
 		return "", ""
 	case 1:
-		if names[0] == lacks[0].Added().Host() { // NS records
+		if names[0] == lacks[0].Owner.Host() { // NS records
 			return " 1 more record with this name needs a change.", "The set-up page says how to fix both records. Begin with the first one. "
 		}
 		return " 1 more record needs a change: " + names[0] + ".", "The set-up page says how to fix both records. Begin with the first one. "

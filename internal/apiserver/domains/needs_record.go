@@ -75,7 +75,7 @@ func stolenRecords(d *state.Domain, ring keys.Ring, old []string) (names []strin
 		k, _ := d.KeyAt(ring, selector)
 		for _, r := range d.CustomerRecords() {
 			if seen := d.Status(r); r.Purpose == state.PurposeDKIM && seen.Status == state.Found && seen.Key == k.ID && k.ID != 0 {
-				names = append(names, r.Added().Host())
+				names = append(names, r.Owner.Host())
 			}
 		}
 	}

@@ -11,7 +11,6 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/zones"
 	"authd/internal/apiserver/request"
-	"authd/internal/apiserver/signing"
 	"authd/keys"
 	"authd/zone"
 )
@@ -59,8 +58,10 @@ func readNewDomain(m state.Machine, in api.NewDomain, admin bool) (newDomain, er
 		Registrable: of, Suffix: suffix, Paid: request.Paid(of), Override: in.Override,
 	}
 	if in.Names != nil {
-		if c.Names = readNames(in.Names); in.From != "" && mode == zone.CNAME && len(in.Names.DKIM) > 0 && signing.OwnKeys(pool.Vendor) {
-			return c, request.Invalid("names.dkim", "the mail vendor %s chooses the selector itself, and finds its key through *._domainkey: choose no selectors", pool.Vendor)
+		c.Names = readNames(in.Names)
+		twoSlots := len(in.Names.DKIM) == 2*len(pool.Policy.Algorithms)
+		if in.From != "" && mode == zone.CNAME && twoSlots && pool.NeedsWildcard() {
+			return c, request.Invalid("names.dkim", "pool %s asks for *._domainkey, which points to the third key: choose three selectors for each algorithm, or none", pool.ID)
 		}
 	}
 	if in.Override && !admin {

@@ -51,7 +51,7 @@ func (h *DNSChecks) Preflight(ctx context.Context, m state.Machine, tenant strin
 	}
 	out := api.Preflight{
 		Domain: found.Name, Zone: found.Zone, NameServers: found.NameServers, CAA: found.CAA, DMARC: found.DMARC,
-		InTheWay: make([]api.Existing, len(found.InTheWay)), Below: string(found.Below),
+		InTheWay: make([]api.Existing, len(found.InTheWay)), Below: string(found.Below), Wildcard: found.Wildcard,
 	}
 	out.Notes, out.NotesData = viewNotes(found.Notes)
 	if p := found.Provider; p != nil {

@@ -226,6 +226,7 @@ func poolOf(m state.Machine, id string) (*poolReply, error) {
 func readPool(in api.PoolSpec) (zones.PoolSpec, error) {
 	out := zones.PoolSpec{SPF: in.SPF, SPFIncludes: zone.SPFLookups(in.SPF) > 0, SPFAll: in.SPFAll, CAA: in.CAA, DMARC: in.DMARC, Labels: in.Labels, Tenants: in.Tenants}
 	out.Vendor, out.OwnFrom, out.Delegated = in.Vendor, in.OwnFrom, in.Delegated
+	out.Wildcard = in.Wildcard
 	out.KeepPending = in.KeepPending != nil && *in.KeepPending
 	out.Names = zones.NamePattern{DKIM: in.Names.DKIM, Bounce: in.Names.Bounce, Click: in.Names.Click}
 	if err := request.CheckPolicy(in.DMARC); err != nil {
@@ -322,6 +323,7 @@ func viewPool(p *zones.Pool) api.Pool {
 		Names: api.PoolNames{DKIM: p.Names.DKIM, Bounce: p.Names.Bounce, Click: p.Names.Click},
 	}}
 	out.Vendor, out.OwnFrom, out.Delegated = p.Vendor, p.OwnFrom, p.Delegated
+	out.Wildcard = p.Wildcard
 	if p.KeepPending {
 		out.KeepPending = new(true)
 	}

@@ -149,6 +149,9 @@ func (h *oneClick) offer(ctx context.Context, in *struct {
 	if o.detail == "" {
 		out.URL, err = k.link(o.settings, a, in.Return)
 		out.Detail = "send the customer to this address"
+		if d.NeedsWildcard() {
+			out.Detail += "; the provider does not add *._domainkey, so the customer adds that record by hand"
+		}
 	}
 	return &struct{ Body api.OneClick }{out}, err
 }

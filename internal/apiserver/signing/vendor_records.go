@@ -25,7 +25,7 @@ import (
 )
 
 // Some mail vendors sign with keys of their own, and say which records they want in DNS. The vendor's connector brings these records, and authd
-// publishes them in the customer's delegated domain. Customers with CNAMEs have *._domainkey for the key, whatever its selector.
+// publishes them in the customer's delegated domain. Customers with CNAMEs add *._domainkey for the key, whatever its selector.
 //
 // Whoever can publish a key can sign for the customer. So the connector's token can publish only the records in ownRecords, in the pools that it is for.
 // If it changes the keys of unusually many domains, all further changes wait until staff allow them. It never removes the last key of a domain.
@@ -151,15 +151,14 @@ func (h *vendorRecords) putBehind(ctx context.Context, w request.Wait, vendor st
 	if len(texts) == 0 {
 		return nil
 	}
-	records := d.CustomerRecords()
-	at := slices.IndexFunc(records, func(r state.Record) bool { return r.Wildcard })
-	if at < 0 {
+	r, ok := d.WildcardRecord()
+	if !ok {
 		return request.Problem(http.StatusConflict, api.CodeConflict, "domain", "%s chooses the selector itself, and the customer has CNAMEs for other ones: have the customer delegate a name", vendor)
 	}
-	r, ring := records[at], d.Ring()
-	if has, err := dnscheck.Has(ctx, h.customers, request.From(ctx).Machine, d, r, selectors[0]); err == nil && !has {
-		return request.Problem(http.StatusConflict, api.CodeConflict, "domain", "the customer's DNS lacks the record %s CNAME %s, through which %s finds its key", r.Added().Host(), r.Value, vendor)
+	if err := h.checkWildcard(ctx, vendor, d, r, selectors[0]); err != nil {
+		return err
 	}
+	ring := d.Ring()
 	switch k, used := ring.BySelector(d.SlotLabel(r)); {
 	case used && k.PublicOnly && k.Stage != keys.Revoked && slices.Contains(texts, k.Payload):
 		return h.WaitServed(ctx, w, request.From(ctx).Machine.Index(), zone.Question{Name: r.Target, Type: zone.TypeTXT})
@@ -184,6 +183,25 @@ func (h *vendorRecords) putBehind(ctx context.Context, w request.Wait, vendor st
 		Algorithm: public.Algorithm, Selector: d.SlotLabel(r), Payload: texts[0], PublicOnly: true, Imported: true,
 	}})
 	return err
+}
+
+// checkWildcard returns an error if the vendor cannot find its key at host through r, the domain's
+// wildcard. A domain that is about to move to the vendor is still in a pool that may not ask for
+// the record. In that case only the customer's DNS can show that the customer agreed to it.
+func (h *vendorRecords) checkWildcard(ctx context.Context, vendor string, d *state.Domain, r state.Record, host string) error {
+	has, err := dnscheck.Has(ctx, h.customers, request.From(ctx).Machine, d, r, host)
+	if has || err != nil && d.NeedsWildcard() {
+		return nil
+	}
+	problem := "the customer's DNS lacks"
+	if err != nil {
+		problem = "the customer's name servers do not answer for"
+	}
+	remedy := ""
+	if !d.NeedsWildcard() {
+		remedy = ". The set-up page asks for it after: authd pool set " + d.Pool + " --wildcard"
+	}
+	return request.Problem(http.StatusConflict, api.CodeConflict, "domain", "%s the record %s CNAME %s, through which %s finds its key%s", problem, r.Owner.Host(), r.Value, vendor, remedy)
 }
 
 // signedFor finds the domain with a name in the pools of a vendor's token.
@@ -360,9 +378,9 @@ func (h *vendorRecords) drop(ctx context.Context, in *struct {
 			return nil, request.Problem(http.StatusConflict, api.CodeConflict, "name", "%s is at %s too, which may need the same records: remove them yourself (authd record list %s)", d.Name.Host(), other.Name, d.Name.Host())
 		}
 	}
-	for _, r := range d.CustomerRecords() {
+	if r, ok := d.WildcardRecord(); ok {
 		k, used := d.Ring().BySelector(d.SlotLabel(r))
-		if r.Wildcard && used && k.PublicOnly && len(ownRecords[v.Account.Kind]) > 0 {
+		if used && k.PublicOnly && len(ownRecords[v.Account.Kind]) > 0 {
 			_, err := h.Write(ctx, request.Wait{}, in.Reason.Reason, state.RevokeKey{Domain: d.ID, Selector: k.Selector})
 			return nil, err
 		}

@@ -16,6 +16,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
+	"authd/cluster/state/zones"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/apiserver/signing"
 	"authd/keys"
@@ -105,7 +106,7 @@ func (h *house) nothingElse(d api.Domain) {
 		h.Must(http.StatusOK, "PATCH", "/v1/pools/default", fmt.Sprintf(`{"vendor":%q}`, vendor))
 		others := 0
 		for _, r := range servertest.Read[api.Domain](h, h.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID+"?keys=true", "")).Records {
-			if r.OrName != "" || r.Text != "" {
+			if r.Text != "" {
 				others++
 			}
 		}
@@ -123,6 +124,7 @@ func (h *house) nothingElse(d api.Domain) {
 func TestTheKeyOfAMailVendorIsBehindTheWildcard(t *testing.T) {
 	h := newHouse(t)
 	h.ChecksDNS(true)
+	h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"wildcard":true}`)
 	d := servertest.Read[api.Domain](h, h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"shop@customer.example"}`))
 	path := atPostmark + "records/customer.example"
 	put := func(code int, body, message string) {
@@ -134,8 +136,14 @@ func TestTheKeyOfAMailVendorIsBehindTheWildcard(t *testing.T) {
 	h.Points(d, "*")
 	h.Must(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", "")
 	put(http.StatusConflict, postmarkWants(23), "lacks the record *._domainkey.customer.example CNAME k3.")
+	// From here on the pool does not ask for the wildcard, like one whose domains are about to move.
+	h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"wildcard":false}`)
+	put(http.StatusConflict, postmarkWants(23), "authd pool set default --wildcard")
 	h.nothingElse(d)
 	h.Points(d, "")
+	h.DNS.Err = errors.New("timeout")
+	put(http.StatusConflict, postmarkWants(23), "do not answer")
+	h.DNS.Err = nil
 	put(http.StatusNoContent, postmarkWants(23), "")
 	put(http.StatusNoContent, postmarkWants(23), "")
 	vendors := func(stage string) (n int) {
@@ -180,6 +188,14 @@ func TestTheKeyOfAMailVendorIsBehindTheWildcard(t *testing.T) {
 	}
 }
 
+func TestVendorsWithOwnKeysImplyWildcard(t *testing.T) {
+	for _, vendor := range signing.VendorsWithKeys() {
+		if pool := (zones.PoolSpec{Vendor: vendor}); !pool.NeedsWildcard() {
+			t.Errorf("PoolSpec{Vendor: %q}.NeedsWildcard() = false, want true", vendor)
+		}
+	}
+}
+
 // behindWildcard is the text that receivers find through a customer's *._domainkey.
 func (h *house) behindWildcard(d api.Domain) string {
 	at := slices.IndexFunc(d.Records, func(r api.Record) bool { return strings.HasPrefix(r.Name, "*.") })
@@ -202,13 +218,16 @@ func (h *house) removesRevoked(d api.Domain) {
 func TestStaffPutTheKeyOfAMailVendorBehindTheWildcard(t *testing.T) {
 	h := newHouse(t)
 	d := servertest.Read[api.Domain](h, h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"shop@customer.example"}`))
-	h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"other.example","names":{"dkim":["s1","s2","s3"]}}`)
+	h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"other.example","names":{"dkim":["s1","s2"]}}`)
 	imports := func(code int, domain, public, selector string) {
 		t.Helper()
 		h.Must(code, "POST", "/v1/domains/"+domain+"/keys", servertest.JSONText(t, api.BroughtKey{Public: public, Selector: selector}))
 	}
 	resend, brevo := strings.TrimPrefix(postmarkKey(), "k=rsa;"), keystest.Pair(61).Payload()
 	own, _, _ := strings.Cut(d.Records[0].Name, ".")
+	imports(http.StatusUnprocessableEntity, d.ID, resend, "resend") // The pool does not ask for the wildcard.
+	h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"wildcard":true}`)
+	d = h.DomainOf("admin", d.ID)
 	imports(http.StatusUnprocessableEntity, d.ID, resend, own)
 	imports(http.StatusUnprocessableEntity, "other.example", resend, "resend") // it has no wildcard
 	imports(http.StatusCreated, d.ID, resend, "resend")

@@ -1,0 +1,49 @@
+package state
+
+import (
+	"slices"
+
+	"authd/cluster/state/zones"
+	"authd/keys"
+	"authd/zone"
+)
+
+// NeedsWildcard reports whether [Domain.CustomerRecords] includes *._domainkey. The domain's
+// current pool decides, so the answer changes when the domain moves or the pool's settings change.
+func (d *Domain) NeedsWildcard() bool { return d.poolWildcard && d.wildcardSlot() >= 0 }
+
+// WildcardRecord returns the CNAME record *._domainkey, through which a mail vendor finds its key
+// under a selector of its own choice. It does so even if the pool does not ask for the record. The
+// result is false if the domain is delegated or has only two slots.
+func (d *Domain) WildcardRecord() (Record, bool) {
+	slot := d.wildcardSlot()
+	if slot < 0 {
+		return Record{}, false
+	}
+	owner, err := d.Name.Child("*", labelKeys)
+	if err != nil { // Not reached: AddDomain checks that the longer selectors fit.
+		return Record{}, false
+	}
+	target := d.Targets.Keys[slot].Name
+	return Record{
+		Owner: owner, Type: "CNAME", Value: target.String(), TTL: CustomerTTL,
+		Purpose: PurposeWildcard, Target: target, Seen: d.minSeenCount(),
+	}, true
+}
+
+// wildcardSlot returns the index in Targets.Keys of the wildcard's target, or -1 if there is none.
+// The target is the third slot, which leaves two for authd's own keys. With two algorithms it is
+// the third RSA slot, because mail vendors use RSA.
+func (d *Domain) wildcardSlot() int {
+	if d.Mode != zone.CNAME || len(d.Targets.Keys) == 0 || d.Slots() != zones.UsualSlots {
+		return -1
+	}
+	algorithm := max(0, slices.Index(d.Algorithms, keys.RSA2048))
+	return (algorithm+1)*zones.UsualSlots - 1
+}
+
+// poolNeedsWildcard reports whether the pool with the given ID asks customers for *._domainkey.
+func (t *tables) poolNeedsWildcard(id string) bool {
+	pool, ok := t.zones.Pool(id)
+	return ok && pool.NeedsWildcard()
+}

@@ -1,0 +1,102 @@
+package state
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"authd/cluster/state/zones"
+	"authd/keys"
+	"authd/zone"
+)
+
+// wildcardTarget returns the first label of the name to which the customer must point
+// *._domainkey, or "" if the customer is not asked for that record.
+func wildcardTarget(d *Domain) string {
+	for _, r := range d.CustomerRecords() {
+		if strings.HasPrefix(r.Owner.Host(), "*._domainkey.") {
+			return r.Target.Label()
+		}
+	}
+	return ""
+}
+
+func TestWildcardTarget(t *testing.T) {
+	ask := func(s *zones.PoolSpec) { s.Wildcard = true }
+	tests := []struct {
+		name      string
+		pool      func(*zones.PoolSpec)
+		mode      zone.Mode
+		selectors []string
+		want      string
+	}{
+		{"default", func(*zones.PoolSpec) {}, zone.CNAME, nil, ""},
+		{"other vendor", func(s *zones.PoolSpec) { s.Vendor = "ses" }, zone.CNAME, nil, ""},
+		{"postmark", func(s *zones.PoolSpec) { s.Vendor = "postmark" }, zone.CNAME, nil, "k3"},
+		{"asked", ask, zone.CNAME, nil, "k3"},
+		{"three chosen selectors", ask, zone.CNAME, []string{"a", "b", "c"}, "k3"},
+		{"two chosen selectors", ask, zone.CNAME, []string{"a", "b"}, ""},
+		{"delegated", ask, zone.Delegated, nil, ""},
+		{"two algorithms", func(s *zones.PoolSpec) {
+			s.Wildcard = true
+			s.Policy.Algorithms = []keys.Algorithm{keys.RSA2048, keys.Ed25519}
+		}, zone.CNAME, nil, "k3"},
+	}
+	for _, tt := range tests {
+		t.Run(tt.name, func(t *testing.T) {
+			w := unverified(t)
+			pool := spec()
+			tt.pool(&pool)
+			w.must(zones.PutPool{ID: "other", Spec: pool})
+			c := domainOf(tok(1), "mail.customer.test", tt.mode, "acme")
+			c.Pool = "other"
+			c.Names.DKIM = tt.selectors
+			if len(pool.Policy.Algorithms) > 1 {
+				c.Standby = nil
+				c.Active = append(c.Active, keys.Material{Algorithm: keys.Ed25519, ID: 2, Payload: "v=DKIM1; k=ed25519; p=E", Sealed: []byte("sealed")})
+			}
+			w.must(c)
+			if got := wildcardTarget(w.domain(c.ID)); got != tt.want {
+				t.Errorf("wildcard target = %q, want %q", got, tt.want)
+			}
+		})
+	}
+}
+
+// A move adds or removes only the wildcard. The other records and the domain's state stay.
+func TestWildcardFollowsPool(t *testing.T) {
+	w := unverified(t)
+	pool := spec()
+	pool.Wildcard = true
+	w.must(zones.PutPool{ID: "wild", Spec: pool})
+	c := domainOf(tok(1), "customer.test", zone.CNAME, "acme")
+	w.must(c)
+	w.must(w.seen(c.ID, Found, Found, Found, Found, Found))
+	named := w.domain(c.ID).CustomerRecords()
+
+	check := func(step string, want ...RecordStatus) {
+		t.Helper()
+		d := w.domain(c.ID)
+		records := d.CustomerRecords()
+		var got []RecordStatus
+		for _, r := range records {
+			got = append(got, d.Status(r).Status)
+		}
+		if !slices.Equal(got, want) || !slices.Equal(records[:len(named)], named) {
+			t.Errorf("%s: records %v have the statuses %v, want %v", step, Owners(records), got, want)
+		}
+		if d.State != Verified || !d.sound() {
+			t.Errorf("%s: state = %s, sound() = %t, want verified, true", step, d.State, d.sound())
+		}
+	}
+	w.must(PatchDomain{ID: c.ID, Pool: new("wild")})
+	check("moved in", Found, Found, Found, Found, Found, Unknown)
+	w.must(w.seen(c.ID, Found, Found, Found, Found, Found, Missing))
+	check("checked", Found, Found, Found, Found, Found, Missing)
+	w.must(PatchDomain{ID: c.ID, Pool: &c.Pool})
+	check("moved out", Found, Found, Found, Found, Found)
+	w.must(w.seen(c.ID, Found, Found, Found, Missing, Found))
+	check("checked again", Found, Found, Found, Missing, Found)
+	w.must(zones.PutPool{ID: c.Pool, Spec: pool})
+	check("pool changed", Found, Found, Found, Missing, Found, Unknown)
+}

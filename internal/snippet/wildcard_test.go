@@ -1,0 +1,102 @@
+package snippet_test
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/miekg/dns"
+
+	"authd/api"
+	"authd/internal/i18n"
+	"authd/internal/snippet"
+)
+
+const wildcardTarget = "k3.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test."
+
+// withWildcard returns a set-up whose pool asks for *._domainkey, after applying edit to it.
+func withWildcard(edit func(*api.Setup, *api.Record)) api.Setup {
+	s := aliased()
+	r := api.Record{
+		Name: "*._domainkey.globex.example", Host: "*._domainkey", Type: "CNAME",
+		Value: wildcardTarget, TTL: 3600, Purpose: "wildcard", Status: "unknown",
+	}
+	edit(&s, &r)
+	s.Domain.Records = append(s.Domain.Records, r)
+	return s
+}
+
+func missing(_ *api.Setup, r *api.Record) { r.Status, r.Fix = "missing", "add" }
+
+func taken(s *api.Setup, r *api.Record) { wrong("other", "wildcard-taken")(s, r) }
+
+func wrong(fix, code string) func(*api.Setup, *api.Record) {
+	return func(_ *api.Setup, r *api.Record) {
+		m := i18n.Tell(code, "type", r.Type, "name", r.Host, "value", strings.TrimSuffix(r.Value, "."))
+		r.Status, r.Fix, r.Advice = "wrong", fix, m.Text
+		r.AdviceData = &api.AdviceData{Code: m.Code, Values: m.Values}
+	}
+}
+
+func surveyed(records ...string) func(*api.Setup, *api.Record) {
+	return func(s *api.Setup, _ *api.Record) { s.Preflight = &api.Preflight{Wildcard: records} }
+}
+
+// writesWildcard reports whether a reader of the snippet would create the wildcard record.
+func writesWildcard(t *testing.T, format, text string) bool {
+	t.Helper()
+	found := false
+	switch format {
+	case "text":
+		return strings.Contains(text, "Name: *._domainkey\n")
+	case "zone":
+		parser := dns.NewZoneParser(strings.NewReader(text), "", "")
+		for rr, ok := parser.Next(); ok; rr, ok = parser.Next() {
+			found = found || strings.HasPrefix(rr.Header().Name, "*")
+		}
+		if err := parser.Err(); err != nil {
+			t.Fatal(err)
+		}
+	default:
+		for _, resource := range terraform(t, text) {
+			found = found || strings.HasPrefix(resource["name"].AsString(), "*")
+		}
+	}
+	return found
+}
+
+func TestWildcardOnlyIfNameIsFree(t *testing.T) {
+	tests := []struct {
+		name      string
+		edit      func(*api.Setup, *api.Record)
+		diagnosis string // empty if the snippet must contain the record
+	}{
+		{"missing", missing, ""},
+		{"survey found nothing", surveyed(), ""},
+		{"survey found ours", surveyed("CNAME " + wildcardTarget), ""},
+		{"survey found another", surveyed(`TXT "v=DKIM1; p="`), "already a record"},
+		{"nothing known", func(*api.Setup, *api.Record) {}, "could not check"},
+		{"taken", taken, "delete it and add this one"},
+		{"taken before the proof", wrong("other", "wildcard-in-use"), "Leave it as it is"},
+		{"old value", wrong("value", "value-old"), "Change it to"},
+		{"replaced since it was found", func(s *api.Setup, r *api.Record) {
+			taken(s, r)
+			r.Status = "found"
+		}, "already a record"},
+	}
+	for _, tt := range tests {
+		for _, format := range api.SnippetFormats {
+			got, err := snippet.Write(withWildcard(tt.edit), format, snippet.Options{})
+			if err != nil {
+				t.Fatal(err)
+			}
+			if has, want := writesWildcard(t, format, got), tt.diagnosis == ""; has != want {
+				t.Errorf("%s: %s snippet creates the wildcard = %t, want %t:\n%s", tt.name, format, has, want, got)
+			}
+			for _, want := range []string{tt.diagnosis, "a key of any name", "acme3._domainkey"} {
+				if !strings.Contains(got, want) {
+					t.Errorf("%s: %s snippet lacks %q:\n%s", tt.name, format, want, got)
+				}
+			}
+		}
+	}
+}
