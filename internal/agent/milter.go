@@ -132,7 +132,7 @@ func (f *mailFilter) keysFor(q query) ([]dkimKey, *refusal) {
 	from := q.From
 	d, _, err := f.documents.get(context.Background(), q)
 	if err == nil && !d.signs && d.imported {
-		f.logger.Warn("mail is deferred: the domain's key was imported, and the agent's token is limited. Rotate the key, or use a token without --tenant and --pools", "from", from)
+		f.logger.Warn("mail is deferred: the domain's key was imported, and the agent's token is limited. Rotate the key, or use a token that is not limited to a tenant or to pools", "from", from)
 		return nil, &refusal{smtpLater, "4.7.0 This server may not use the imported DKIM key of " + from + ". Try again later."}
 	}
 	if err == nil && !d.signs {

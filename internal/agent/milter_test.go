@@ -60,6 +60,7 @@ func startMilter(t testing.TB, change func(*packetListener)) *milterLab {
 	l.cluster.says["other.example"] = api.CodeNoSigner + ": no domain here signs for this name"
 	l.cluster.says["suspended.example"] = api.NoSignerSuspended + ": the tenant that has this name may not send now"
 	l.cluster.signing["new.example"] = api.Signing{Domain: "new.example", Selectors: []api.SigningKey{}}
+	l.cluster.signing["imported.example"] = api.Signing{Selectors: []api.SigningKey{}, Domain: "imported.example", Imported: true}
 	l.customer(t, acme, keystest.Pair(0))
 	return l
 }
@@ -264,6 +265,7 @@ func TestMailThatIsNotSigned(t *testing.T) {
 	}{
 		"the platform's own":       {header("other.example"), "x\r\n", ""},
 		"not ready":                {header("new.example"), "x\r\n", "451 4.7.0 new.example cannot send yet"},
+		"imported key":             {header("imported.example"), "x\r\n", "451 4.7.0 This server may not use the imported DKIM key"},
 		"suspended":                {header("suspended.example"), "x\r\n", "550 5.7.1 suspended.example may not send"},
 		"no From:":                 {header(acme)[1:], "x\r\n", "550 5.6.0 The message must have one From: field"},
 		"two From:":                {append(header(acme), header(acme)...), "x\r\n", "550 5.6.0 The message must have one From: field"},

@@ -133,7 +133,7 @@ func (h *mailJudge) servers(ctx context.Context, w *way) (string, *api.Cause) {
 			"Nobody knows whether mail is signed: no mail server has asked for changes of keys since %s.", request.Moment(silent).Format(time.RFC3339))
 	case len(list.Items) == 0 && slices.ContainsFunc(w.d.Ring().Signing(), func(k keys.Key) bool { return k.Imported }):
 		return "", request.Cause("no_mail_server", api.WhoMailAdmin,
-			"Connect one whose token has neither --tenant nor --pools (docs/signing.md), or replace the key: authd rotate "+w.d.Name.Host(),
+			"Connect one whose token is not limited to a tenant or to pools (docs/signing.md), or replace the key: authd rotate "+w.d.Name.Host(),
 			"No mail server that may have the key has asked for keys in the last week. The key was imported, so limited tokens cannot use it.")
 	case len(list.Items) == 0:
 		return "", request.Cause("no_mail_server", api.WhoMailAdmin, "docs/signing.md says how to connect one.", "No mail server that may have the key has asked for keys in the last week.")

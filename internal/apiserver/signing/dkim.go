@@ -191,7 +191,7 @@ func keyDenied(d *state.Domain, k *keys.Key) error {
 		return fmt.Errorf("%w %s of %s", errKeyDenied, d.Selector(*k), d.Name.Host())
 	}
 	return fmt.Errorf("%w %s of %s: the key was imported, so other domains may share it, and the token is limited to a tenant or to pools. "+
-		"Replace the key (authd rotate %[3]s), or use a signer token without --tenant and --pools", errKeyDenied, d.Selector(*k), d.Name.Host())
+		"Replace the key (authd rotate %[3]s), or use a signer token without such a limit", errKeyDenied, d.Selector(*k), d.Name.Host())
 }
 
 // canSign reports whether who may use every key with which d signs now. It only shapes lists:

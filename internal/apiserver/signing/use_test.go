@@ -63,6 +63,9 @@ func TestWhoCanUseWhichKey(t *testing.T) {
 		{"platform", "acme", own.Domain, platform.Domain},
 		{"imported", "acme", "send.imported.example", "send.imported.example"},
 	}
+	if d := h.Named(own.Domain); h.Machine().CanUseKey(nil, d, &d.Ring().Signing()[0]) {
+		t.Error("CanUseKey(nil) = true, want false")
+	}
 	const signer = accounts.ScopeSigner
 	for _, c := range []struct {
 		token accounts.AccessToken

@@ -67,3 +67,19 @@ func TestAdminTokenExpiresUnlessSomebodySaysOtherwise(t *testing.T) {
 }
 
 func stamp(at int64) string { return time.Unix(at, 0).UTC().Format(time.RFC3339) }
+
+// A mistake in the limit must never create a token for all tenants.
+func TestSignerTokenNamesOneExistingTenant(t *testing.T) {
+	h := servertest.New(t)
+	for limit, want := range map[string]int{
+		`"tenant":"acme"`:                   http.StatusCreated,
+		`"tenant":""`:                       http.StatusUnprocessableEntity,
+		`"tenant":"acme,globex"`:            http.StatusUnprocessableEntity,
+		`"tenants":["acme"]`:                http.StatusUnprocessableEntity,
+		`"tenant":"acme","also_signs":true`: http.StatusUnprocessableEntity,
+	} {
+		if a := h.Ask("POST", "/v1/tokens", `{"scope":"signer",`+limit+`}`); a.Code != want {
+			t.Errorf("POST /v1/tokens with %s = %d %s, want %d", limit, a.Code, a.Body, want)
+		}
+	}
+}
