@@ -147,6 +147,7 @@ func everyCall() map[string]call {
 
 		"GET /v1/tls/ask":                            {scopes: "read edge"},
 		"POST /v1/reports":                           {scopes: "signer"},
+		"GET /v1/alignment":                          {scopes: "signer"},
 		"POST /v1/signatures":                        {scopes: "signer"},
 		"GET /v1/tokens/{id}/signatures":             {scopes: "read"},
 		"POST /v1/dns-checks/confirm":                {},

@@ -3,6 +3,7 @@
 //   - dkim.go has the keys that sign for a From: domain, and vault.go the form in which clients of HashiCorp Vault read them. open_keys.go keeps
 //     them decrypted.
 //   - rewrite.go makes the name as which a tenant can send until its customer has added the records.
+//   - alignment.go tells mail servers whether a tenant may use a message's sender domains.
 //   - signatures.go signs for mail servers without keys.
 //   - feed.go and feed_read.go tell which keys sign, whenever that changes.
 //   - signers.go has what mail servers use, and vendors.go what the connectors of mail vendors report. accounts.go says what is wrong with the
@@ -75,6 +76,7 @@ func (h *API) Register(to *request.Routes) {
 	documents.Register(to)
 	(&signatures{documents: documents, made: h.Sign, current: h.CurrentAt}).Register(to)
 	(&signingFeed{h.Walks, h.Replica, h.Usage, h.Now, h.Ended}).Register(to)
+	(&alignment{behind: h.Behind}).Register(to)
 	h.signers().Register(to)
 	(&vendorRecords{Writer: h.Writer, customers: h.Customers, now: h.Now}).Register(to)
 }

@@ -1,0 +1,185 @@
+package state
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"authd/zone"
+)
+
+// Tenants share the addresses in their pool's SPF record. A message therefore passes DMARC without
+// a signature if its MAIL FROM is a customer's bounce host and its From: is anywhere in the same
+// organizational domain (RFC 7489, section 3.1.2; CERT VU#244112). Only the mail server can prevent
+// that, and CheckAlignment tells it how.
+
+// An Alignment is the result of [Machine.CheckAlignment].
+type Alignment uint8
+
+const (
+	// ForeignFrom means that the From: domain aligns with a domain that the tenant may not use.
+	ForeignFrom Alignment = iota
+	// ForeignMailFrom means that the MAIL FROM domain does.
+	ForeignMailFrom
+	// OwnFrom means that neither does, and that the tenant has proven the From: domain.
+	OwnFrom
+	// UnknownFrom means that neither does, and that no active domain covers the From: domain.
+	UnknownFrom
+)
+
+// MailDomains are the domains that DMARC compares in a message.
+type MailDomains struct {
+	From     zone.Name
+	FromOrg  zone.Name // the organizational domain of From, by the caller's public suffix list
+	MailFrom zone.Name // empty for the null sender
+}
+
+// CheckAlignment decides whether tenant may send a message with the given domains. A tenant that
+// does not exist, or is suspended, owns nothing.
+//
+// A name belongs to the tenants whose active domains are closest to it, so several tenants can
+// share an organizational domain. Any other name is foreign if another tenant has proven a domain
+// in its organizational domain, whatever that domain's state is now: authd serves the SPF record
+// until the domain is gone. A claim never owns a name, and never blocks a proven domain's tenant.
+//
+// The cost does not depend on the total number of domains.
+func (m Machine) CheckAlignment(tenant string, mail MailDomains) Alignment {
+	t := m.tables()
+	own := "" // the tenant's key in byOrg
+	if who, ok := t.accounts.Tenant(tenant); ok && !who.Suspended {
+		own = tenantKey(who.Number)
+	} else {
+		tenant = ""
+	}
+
+	result := OwnFrom
+	switch owners := t.closestOwners(mail.From); {
+	case slices.Contains(owners, tenant):
+	case len(owners) > 0, t.hasOtherTenant(mail.From, own), t.hasPlatformZoneIn(mail.FromOrg):
+		return ForeignFrom
+	default:
+		result = UnknownFrom
+	}
+
+	if mail.MailFrom == "" {
+		return result
+	}
+	owners := t.closestOwners(mail.MailFrom)
+	if d := t.domainOfBounceTarget(mail.MailFrom); d != nil {
+		owners = []string{d.sendingTenant()}
+	}
+	if !slices.Contains(owners, tenant) && (len(owners) > 0 || t.hasOtherTenant(mail.MailFrom, own)) {
+		return ForeignMailFrom
+	}
+	return result
+}
+
+// sendingTenant returns the tenant that sends as d. For a [Rewrite], that is not d's own tenant.
+func (d *Domain) sendingTenant() string { return cmp.Or(d.Sender, d.Tenant) }
+
+// closestOwners returns the sending tenants of the verified or degraded domains that are closest to
+// n. Those are the domains named n, or else those below n that sign for it, or else the nearest
+// ones above it.
+func (t *tables) closestOwners(n zone.Name) []string {
+	var owners []string
+	add := func(ids []ID, isBelow bool) {
+		for _, id := range ids {
+			d, ok := t.headOf(id)
+			if !ok || d.State != Verified && d.State != Degraded {
+				continue
+			}
+			if isBelow && d.Sender != "" {
+				continue // the platform lends the tenant one name, not the domain above it
+			}
+			owners = append(owners, d.sendingTenant())
+		}
+	}
+	add(t.indexes[byName].at(n), false)
+	if len(owners) == 0 {
+		add(t.indexes[bySigned].some(n, maxBelow), true)
+	}
+	for len(owners) == 0 && n != zone.Root {
+		n = n.Parent()
+		add(t.indexes[byName].at(n), false)
+	}
+	return owners
+}
+
+// A key of byOrg is an organizational domain, one of these ranks, a tenant and a domain's ID.
+const (
+	// rankProven is for domains that the customer has proven.
+	rankProven = "p"
+	// rankBounce is for claims whose bounce record was found. It makes SPF pass, but it proves
+	// nothing: a stranger can claim a name below which the owner has such a record.
+	rankBounce = "b"
+)
+
+// orgRank returns d's rank in byOrg, or "" if the customer's DNS never led to d's SPF record.
+func (d *Domain) orgRank() string {
+	bounce := len(d.Targets.Keys)
+	switch {
+	case d.ProvenAt != 0:
+		return rankProven
+	case d.Mode == zone.CNAME && bounce < len(d.Seen) && d.Seen[bounce].Status == Found:
+		return rankBounce
+	}
+	return ""
+}
+
+// hasOtherTenant reports whether n is in an organizational domain in which a tenant whose key is
+// not own has a domain. Claims count only where no tenant has proven a domain.
+func (t *tables) hasOtherTenant(n zone.Name, own string) bool {
+	firstKey := func(start, prefix string) (first string) {
+		t.indexes[byOrg].Ascend(start, func(key string, _ struct{}) bool {
+			if strings.HasPrefix(key, prefix) {
+				first = key
+			}
+			return false
+		})
+		return first
+	}
+	for ; n != zone.Root; n = n.Parent() {
+		for _, rank := range [...]string{rankProven, rankBounce} {
+			prefix := n.Reverse() + atName + rank
+			first := firstKey(prefix, prefix)
+			if first == "" {
+				continue
+			}
+			// Each tenant's keys are one range, so any other tenant's are before or after it.
+			if own == "" || !strings.HasPrefix(first, prefix+own) || firstKey(prefix+own+afterAllIDs, prefix) != "" {
+				return true
+			}
+			break
+		}
+	}
+	return false
+}
+
+// afterAllIDs sorts after the 16 bytes of every ID.
+const afterAllIDs = "\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff"
+
+// hasPlatformZoneIn reports whether a platform zone is at or below org. The bounce targets in such
+// a zone have SPF records, and would let any tenant pass DMARC as the platform.
+func (t *tables) hasPlatformZoneIn(org zone.Name) bool {
+	for p := range t.zones.Platforms() {
+		if p.Apex.In(org) {
+			return true
+		}
+	}
+	return false
+}
+
+// domainOfBounceTarget returns the domain whose bounce record points to n, or nil. Mail servers use
+// n as MAIL FROM until the customer has added that record (see [Domain.UsedHost]).
+func (t *tables) domainOfBounceTarget(n zone.Name) *Domain {
+	ids := t.indexes[byBound].at(n)
+	if id, err := ParseID(n.Label()); err == nil {
+		ids = append(ids, id)
+	}
+	for _, id := range ids {
+		if d, ok := t.find(id); ok && d.Targets.Bounce.Name == n {
+			return d
+		}
+	}
+	return nil
+}

@@ -1,0 +1,83 @@
+package signing
+
+import (
+	"context"
+	"net/http"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/internal/apiserver/request"
+	"authd/zone"
+)
+
+// alignment tells mail servers whether a tenant's message would pass DMARC as another tenant.
+type alignment struct {
+	behind func() string // see [API.Behind]
+}
+
+func (h *alignment) Register(to *request.Routes) {
+	request.Add(to, huma.Operation{
+		OperationID: "check-alignment", Method: http.MethodGet, Path: "/v1/alignment", Tags: []string{"Signing"},
+		Summary: "Check whether a tenant may send a message with these sender domains",
+		Description: "Tenants share SPF addresses, so an unsigned message can pass DMARC as another customer. " +
+			"Ask before you accept a tenant's message, and delay the message if no node answers. " +
+			"The domains of all tenants are protected, even if the token is limited to a tenant or to pools.",
+	}, request.Signer, h.check)
+}
+
+type alignmentQuery struct {
+	Tenant   string `query:"tenant" maxLength:"255" doc:"The sending tenant. If it is missing, unknown or outside the token's limit, the sender owns no domain."`
+	From     string `query:"from" required:"true" maxLength:"1024" example:"customer.example" doc:"The domain in From:."`
+	MailFrom string `query:"mail_from" maxLength:"1024" doc:"The domain in MAIL FROM. Leave it out for the null sender."`
+}
+
+func (h *alignment) check(ctx context.Context, in *alignmentQuery) (*struct{ Body api.Alignment }, error) {
+	var mail state.MailDomains
+	var err error
+	if mail.From, err = zone.ParseMailDomain(in.From); err != nil {
+		return nil, request.Invalid("from", "%s", err)
+	}
+	mail.FromOrg, _ = request.Registrable(mail.From)
+	if in.MailFrom != "" {
+		if mail.MailFrom, err = zone.ParseMailDomain(in.MailFrom); err != nil {
+			return nil, request.Invalid("mail_from", "%s", err)
+		}
+	}
+
+	// A domain that this node has not heard of would count as unknown, and could be forged.
+	req := request.From(ctx)
+	reason := h.behind()
+	if _, ok := req.Machine.Zones().First(); !ok {
+		reason = "the cluster has no data yet"
+	}
+	if reason != "" {
+		return nil, request.Problem(http.StatusServiceUnavailable, api.CodeNoLeader, "",
+			"this node may not know the newest domains, so ask another node: %s", reason).With("Retry-After", "5")
+	}
+
+	tenant := in.Tenant
+	sender, ok := req.Who.SenderOf(tenant)
+	if !ok {
+		tenant = ""
+	}
+	out := api.Alignment{Result: api.AlignmentForeignFrom}
+	switch req.Machine.CheckAlignment(tenant, mail) {
+	case state.ForeignFrom:
+	case state.ForeignMailFrom:
+		out.Result = api.AlignmentForeignMailFrom
+	case state.OwnFrom:
+		out.Result = api.AlignmentOwn
+	case state.UnknownFrom:
+		out.Result = api.AlignmentUnknown
+		if tenant == "" {
+			break
+		}
+		// Mail from the tenant's own pending domain waits for its signature.
+		if _, why := req.Machine.SignerFor(mail.From, sender); why != state.NoSigner {
+			out.Result = api.AlignmentOwn
+		}
+	}
+	return &struct{ Body api.Alignment }{out}, nil
+}
