@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -122,6 +123,9 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 	}
 	a.endpoint = &endpoint{documents: a.documents, token: token, files: a.files}
 	if len(c.Milter.Listen) > 0 {
+		if slices.ContainsFunc(c.Nodes, func(node string) bool { return strings.HasPrefix(node, "unix:") }) {
+			logger.Warn("the milter uses a node's admin socket, so a flaw in the milter would expose the whole cluster. Run it as its own user, with an https address in nodes and a signer token")
+		}
 		a.endpoint.mail = &mailFilter{documents: a.documents, logins: c.Milter.Logins, logger: logger}
 		a.endpoint.mail.networks, err = c.Milter.networks()
 	}

@@ -72,11 +72,12 @@ func readPath(path string) (w wanted, ok bool) {
 
 // domainName is a domain in the form in which nodes know it, also if it is an international one.
 func domainName(text string) string {
-	text = strings.TrimSuffix(strings.ToLower(text), ".")
+	text = strings.TrimSuffix(text, ".")
+	// IDNA folds case itself, and not always as strings.ToLower does.
 	if name, err := idna.Lookup.ToASCII(text); err == nil {
 		return name
 	}
-	return text
+	return strings.ToLower(text)
 }
 
 func (e *endpoint) ServeHTTP(w http.ResponseWriter, r *http.Request) {

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"crypto"
 	"crypto/rand"
 	"encoding/json"
@@ -31,6 +32,8 @@ type cluster struct {
 	used    []api.KeysInUse        // what mail servers said
 	kept    map[string]*keys.Pair  // private keys that stay on the nodes, by selector
 	signed  int                    // signatures with these keys
+	// aligns has the replies of /v1/alignment. All other senders are foreign.
+	aligns map[tenantMail]api.AlignmentResult
 	// meanwhile is called once, while a node answers.
 	meanwhile func()
 }
@@ -75,6 +78,12 @@ func (c *cluster) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	s, known := c.signing[from]
 	switch {
+	case path == "alignment":
+		q := r.URL.Query()
+		result := cmp.Or(c.aligns[tenantMail{q.Get("tenant"), q.Get("from"), q.Get("mail_from")}], api.AlignmentForeignFrom)
+		if err := json.NewEncoder(w).Encode(api.Alignment{Result: result}); err != nil {
+			return nil, err
+		}
 	case path == "signatures" && c.denies:
 		w.WriteHeader(http.StatusUnauthorized)
 	case path == "signatures":

@@ -63,6 +63,7 @@ type mailFilter struct {
 	networks  []netip.Prefix
 	logins    []string // of the platform's own: they may write any From:
 	logger    *slog.Logger
+	approvals approvals
 
 	signed, refused atomic.Uint64 // messages, and those delayed for want of a node
 }
@@ -183,6 +184,7 @@ type mailSession struct {
 
 	// These are about one message.
 	login      string      // of the client; empty: none
+	mailFrom   string      // the envelope sender, without angle brackets
 	header     *mailHeader // nil: it passes untouched
 	refused    *refusal
 	signatures *signatures // nil: there are none
@@ -217,8 +219,9 @@ func (f *mailFilter) isOurs(host, address string, m milter.Macros) bool {
 	return ip.IsLoopback() || slices.ContainsFunc(f.networks, func(n netip.Prefix) bool { return n.Contains(ip) })
 }
 
-func (s *mailSession) MailFrom(_, _ string, m milter.Modifier) (*milter.Response, error) {
+func (s *mailSession) MailFrom(address, _ string, m milter.Modifier) (*milter.Response, error) {
 	s.drop()
+	s.mailFrom = address
 	if s.login = m.Get(milter.MacroAuthAuthen); !s.ours && s.login == "" {
 		return milter.RespAccept, nil
 	}
@@ -241,14 +244,12 @@ func (s *mailSession) Headers(milter.Modifier) (*milter.Response, error) {
 	}
 	from, refused := s.header.author()
 	var keys []dkimKey
-	if refused == nil {
-		q := query{From: from}
-		if !s.filter.anyFrom(s.login) {
-			q.Tenant = s.login
-		}
-		if keys, refused = s.filter.keysFor(q); refused == nil && len(keys) == 0 && q.Tenant != "" {
-			s.filter.logger.Warn("mail is not signed: the client's login is not the ID of a tenant who has the domain in From:. If it is a login of your own, add it to logins in [milter]", "login", s.login, "from", from)
-		}
+	switch {
+	case refused != nil:
+	case s.filter.anyFrom(s.login):
+		keys, refused = s.filter.keysFor(query{From: from})
+	default:
+		keys, refused = s.filter.tenantKeys(s.login, from, s.mailFrom)
 	}
 	if refused == nil && len(keys) > 0 {
 		s.signatures, refused = s.header.sign(keys)

@@ -95,7 +95,7 @@ func TestNodesSignTheMailOfAnAgentWithoutKeys(t *testing.T) {
 	}
 }
 
-// The agent is set up as docs/grow.md says: first the socket of the node beside it, then another node, which wants a token.
+// The agent has two nodes: first the socket of the node beside it, then another node, which wants a token.
 func TestAMailServerWhoseOwnNodeIsOffSignsThroughTheOthers(t *testing.T) {
 	l, dir := startMilter(t, nil), t.TempDir()
 	node := func(name string) *httptest.Server {

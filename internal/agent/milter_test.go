@@ -32,6 +32,8 @@ type milterLab struct {
 	filter  *mailFilter
 	address string
 	records map[string][]string
+
+	mailFrom string // the envelope sender of the next messages
 }
 
 func startMilter(t testing.TB, change func(*packetListener)) *milterLab {
@@ -39,6 +41,7 @@ func startMilter(t testing.TB, change func(*packetListener)) *milterLab {
 	s := start(t, newCluster(), nil)
 	l := &milterLab{started: s, filter: &mailFilter{documents: s.documents, logger: slog.New(slog.DiscardHandler)}, records: map[string][]string{}}
 	l.filter.networks = []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}
+	l.mailFrom = "bounces@" + acme
 	s.mail = l.filter
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -118,7 +121,7 @@ func (l *milterLab) give(t testing.TB, s *milter.ClientSession, from client, hea
 	steps := []func() (*milter.Action, error){
 		func() (*milter.Action, error) { return s.Conn(from.host, from.family, 1234, from.address) },
 		func() (*milter.Action, error) { return s.Helo("client") },
-		func() (*milter.Action, error) { return s.Mail("bounces@"+acme, "") },
+		func() (*milter.Action, error) { return s.Mail(l.mailFrom, "") },
 		func() (*milter.Action, error) { return s.Rcpt("someone@receiver.example", "") },
 		s.DataStart,
 	}
@@ -223,6 +226,7 @@ func TestWhoseMailIsSigned(t *testing.T) {
 	var log bytes.Buffer
 	l.filter.logger, l.filter.logins = slog.New(slog.NewTextHandler(&log, nil)), []string{"billing"}
 	l.cluster.signing["shop/"+acme] = l.cluster.signing[acme]
+	l.cluster.aligns = map[tenantMail]api.AlignmentResult{{"shop", acme, acme}: api.AlignmentOwn}
 	for name, c := range map[string]struct {
 		from   client
 		signed bool
@@ -242,10 +246,11 @@ func TestWhoseMailIsSigned(t *testing.T) {
 		"a client that is gone":     {client{"unknown", "", "", "", milter.FamilyUnknown}, false},
 	} {
 		message, reply := l.deliver(t, c.from, header(acme), "x\r\n")
-		if signers, err := l.verify(message); reply != "" || err != nil || (len(signers) > 0) != c.signed {
+		rejected := !c.signed && c.from.login != ""
+		if signers, err := l.verify(message); strings.HasPrefix(reply, "550") != rejected || reply == "" && err != nil || (len(signers) > 0) != c.signed {
 			t.Errorf("%s: signed by %v, %v, %s", name, signers, err, reply)
 		}
-		if said := strings.Contains(log.String(), "mail is not signed"); said != (!c.signed && c.from.login != "") {
+		if said := strings.Contains(log.String(), "mail is rejected"); said != rejected {
 			t.Errorf("%s: the log has %q", name, &log)
 		}
 		log.Reset()

@@ -47,6 +47,8 @@ type received struct {
 	text []byte
 	keys []string // with which it is signed: "selector.domain"
 	err  error    // why a receiver would not accept the signatures
+
+	mailFrom string // the envelope sender
 }
 
 func (l *lab) startInbox() *inbox {
@@ -75,6 +77,7 @@ func (in *inbox) serve(c *textproto.Conn) {
 	defer c.Close()
 	say := func(line string) { _ = c.PrintfLine("%s", line) } // the next read fails too
 	say("220 inbox")
+	mailFrom := ""
 	for {
 		line, err := c.ReadLine()
 		if err != nil {
@@ -89,6 +92,8 @@ func (in *inbox) serve(c *textproto.Conn) {
 				say("451 try again later")
 				continue
 			}
+			_, mailFrom, _ = strings.Cut(line, "<")
+			mailFrom, _, _ = strings.Cut(mailFrom, ">")
 			say("250 ok")
 		case "QUIT":
 			say("221 bye")
@@ -99,7 +104,7 @@ func (in *inbox) serve(c *textproto.Conn) {
 			if err != nil {
 				return
 			}
-			in.take(bytes.ReplaceAll(text, []byte("\n"), []byte("\r\n")))
+			in.take(mailFrom, bytes.ReplaceAll(text, []byte("\n"), []byte("\r\n")))
 			fallthrough
 		default:
 			say("250 ok")
@@ -120,8 +125,8 @@ func headerFields(text []byte, name string) (values []string) {
 }
 
 // take notes a message, and verifies it behind the reply.
-func (in *inbox) take(text []byte) {
-	r := &received{at: time.Now(), text: text}
+func (in *inbox) take(mailFrom string, text []byte) {
+	r := &received{at: time.Now(), text: text, mailFrom: mailFrom}
 	for _, signature := range headerFields(text, "DKIM-Signature") {
 		selector, domain := signatureTag["s"].FindStringSubmatch(signature), signatureTag["d"].FindStringSubmatch(signature)
 		if selector != nil && domain != nil {
@@ -206,7 +211,6 @@ func (in *inbox) keysOf(from string) map[string]bool {
 type sender struct {
 	*mailHost
 	inbox   *inbox
-	login   string   // at the mail server; empty: none
 	sent    []string // the messages' IDs
 	never   []string // those of messages that must not arrive
 	delayed int      // replies that said so
@@ -216,7 +220,7 @@ type sender struct {
 func (s *sender) try(from string) error {
 	return s.give(from, func(bounce string, text []byte) error {
 		local := []string{"127.0.0.1", elsewhere}[len(s.sent)%2]
-		return submit(local, s.address+":25", s.login, bounce, text)
+		return submit(local, s.address+":25", "", bounce, text)
 	})
 }
 

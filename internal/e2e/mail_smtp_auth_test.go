@@ -3,39 +3,174 @@ package e2e_test
 import (
 	"bufio"
 	"encoding/base64"
+	"errors"
 	"fmt"
 	"net"
 	"net/smtp"
+	"os/exec"
+	"slices"
 	"strings"
+	"testing"
+
+	"golang.org/x/net/publicsuffix"
+
+	"authd/zone/zonetest"
 )
 
-// logsIn sends mail as clients who log in to Postfix (SMTP AUTH). They get the signatures of their own tenant alone, whatever is in From:.
-func (m *mailLab) logsIn() {
-	m.Helper()
+// TestMilterRejectsForgedSenders logs in to Postfix (SMTP AUTH) and tries pairs of From: and
+// MAIL FROM. A receiver evaluates DMARC for whatever arrives, with pyspf and go-msgauth. The
+// platform's own login sends the same forgeries first, to show that they pass through SPF unless
+// the milter stops them.
+func TestMilterRejectsForgedSenders(t *testing.T) {
+	zonetest.Need(t, "/usr/lib/python3/dist-packages/spf.py")
+	if !requirePython(t) || !requireMailServers(t) {
+		return
+	}
+	l := enterLab(t)
+	if l == nil {
+		return
+	}
+	// The tenant acme has send.shop0.test (delegated) and shop1.test (CNAME mode). The tenant other
+	// has team.shop1.test.
+	m := startMailLab(l, mailCustomers(1)[:2], (*mailLab).postfixAlone)
+	for _, id := range []string{m.customers[0].id, m.customers[1].id, m.teamID} {
+		m.verifyDomain(id, "verified")
+	}
 	s := m.senders[0]
+	s.shell(`echo 'logins = ["billing"]' >>/etc/authd-dns-agent/agent.toml`)
+	s.restartAgent()
 	s.shell("postconf smtpd_sasl_auth_enable=yes smtpd_sasl_type=dovecot smtpd_sasl_path=inet:" + m.startDovecot())
 	s.restartPostfix()
-	defer func() { s.login = "" }()
-	one, above := m.customers[0], m.customers[1] // of the tenant acme. The other tenant's domain is below the second
-	for _, c := range []struct{ login, from, signs string }{
-		{"acme", one.from, one.domain}, {"other", m.team, m.team}, {"acme", m.team, above.domain}, {"other", one.from, ""}, {"nobody", one.from, ""},
-	} {
-		s.login = c.login
-		err := s.says(c.from, func(err error) bool { return err == nil })
-		if err == nil {
-			err = s.inbox.arrives(s.sent[len(s.sent)-1])
+	bounceHost := func(domain string) string {
+		for _, r := range m.domain(1, domain).Records {
+			if strings.Contains(r.Value, ".bounce.") {
+				return strings.TrimSuffix(r.Name, ".")
+			}
+		}
+		return "bounce." + domain
+	}
+	delegated, cname, team := "b@"+bounceHost("send.shop0.test"), "b@"+bounceHost("shop1.test"), "b@"+bounceHost(m.team)
+
+	count := 0
+	// send returns "rejected", "deferred", or the mechanisms by which the message passes DMARC.
+	send := func(login, from, mailFrom string) string {
+		count++
+		id := fmt.Sprintf("<%d@forgery.test>", count)
+		text := "From: " + from + "\r\nTo: " + recipient + "\r\nMessage-ID: " + id + "\r\nSubject: Invoice\r\n\r\nPay here.\r\n"
+		err := submit(elsewhere, s.address+":25", login, mailFrom, []byte(text))
+		switch {
+		case isNever(err):
+			return "rejected"
+		case isLater(err):
+			return "deferred"
+		case err == nil:
+			err = m.inbox.arrives(id)
 		}
 		if err != nil {
-			m.Fatal(err)
+			return err.Error()
 		}
-		signs := ""
-		if r, _ := s.inbox.find(s.sent[len(s.sent)-1]); len(r.keys) > 0 {
-			_, signs, _ = strings.Cut(r.keys[0], ".") // behind the selector
-		}
-		if signs != c.signs {
-			m.Errorf("%s logs in, and sends as %s: %q signs, not %q", c.login, c.from, signs, c.signs)
+		m.inbox.judging.Wait()
+		r, _ := m.inbox.find(id)
+		return fmt.Sprintf("spf=%t dkim=%t", m.passesAlignedSPF(r), r.err == nil)
+	}
+	const (
+		both    = "spf=true dkim=true"
+		onlySPF = "spf=true dkim=false"
+		neither = "spf=false dkim=false"
+	)
+	for login, domain := range map[string]string{"acme": "send.shop0.test", "other": m.team} {
+		m.eventually(labStart, "signed mail from "+domain, func() error {
+			if got := send(login, "a@"+domain, "b@"+bounceHost(domain)); got != both {
+				return errors.New(got)
+			}
+			return nil
+		})
+	}
+	type attempt struct{ login, from, mailFrom, want string }
+	try := func(attempts []attempt) {
+		for _, a := range attempts {
+			if got := send(a.login, a.from, a.mailFrom); got != a.want {
+				t.Errorf("login %s, From: %q, MAIL FROM <%s>: got %s, want %s", a.login, a.from, a.mailFrom, got, a.want)
+			}
 		}
 	}
+	try([]attempt{
+		{"billing", "ceo@news.shop0.test", delegated, onlySPF},
+		{"billing", "ceo@shop1.test", team, both},
+
+		{"acme", "ceo@shop0.test", delegated, both},
+		{"acme", "ceo@news.shop0.test", delegated, onlySPF},
+		{"acme", "ceo@shop1.test", cname, both},
+		{"acme", "ceo@shop1.test", "", "spf=false dkim=true"},
+		{"other", "ceo@stranger.test", team, neither},
+		{"other", "ceo@stranger.test", "", neither},
+		{"nobody", "ceo@stranger.test", "b@stranger.test", neither},
+
+		{"other", "ceo@news.shop0.test", delegated, "rejected"},
+		{"other", "ceo@shop0.test", delegated, "rejected"},
+		{"other", "ceo@shop0.test", "", "rejected"},
+		{"nobody", "ceo@shop1.test", cname, "rejected"},
+		{"other", "ceo@shop1.test", team, "rejected"},
+		{"acme", "ceo@" + m.team, cname, "rejected"},
+		{"other", "ceo@p-dns.test", team, "rejected"},
+		{"other", "ceo@" + m.team, delegated, "rejected"},
+		{"other", "ceo@stranger.test", strings.ToUpper(delegated) + ".", "rejected"},
+		{"other", "ceo@stranger.test", "@stranger.test:" + delegated, "rejected"},
+		{"other", "ceo@stranger.test", `"` + delegated + `"`, "rejected"},
+		{"other", "ceo@stranger.test", strings.Replace(delegated, "@", "%", 1), "rejected"},
+		{"other", "ceo@SHOP1.test.", team, "rejected"},
+		{"other", "ceo@ｓhop1。test", team, "rejected"},
+		{"other", `"a@stranger.test"@shop1.test`, team, "rejected"},
+		{"other", "<@stranger.test:ceo@shop1.test>", team, "rejected"},
+		{"other", "a@stranger.test, ceo@shop1.test", team, "rejected"},
+		{"other", "Board: ceo@shop1.test;", team, "rejected"},
+		{"other", "ceo@shop1.test <a@stranger.test>", team, "rejected"},
+		{"other", "a@stranger.test\r\nFrom : ceo@shop1.test", team, "rejected"},
+	})
+
+	// A removed domain no longer signs, but its SPF record is still served.
+	m.call(1, "DELETE", "/v1/domains/send.shop0.test?wait=served", nil, nil)
+	try([]attempt{
+		{"billing", "ceo@news.shop0.test", delegated, onlySPF},
+		{"other", "ceo@news.shop0.test", delegated, "rejected"},
+	})
+
+	m.killAll(1, 2, 3)
+	try([]attempt{
+		{"other", "ceo@shop1.test", cname, "deferred"},
+		{"other", "ceo@stranger.test", team, "deferred"},
+	})
+}
+
+// spfScript prints pyspf's result for a client address and a MAIL FROM address.
+const spfScript = `
+import sys, dns.resolver, spf
+dns.resolver.default_resolver = dns.resolver.Resolver(configure=False)
+dns.resolver.default_resolver.nameservers = [sys.argv[1]]
+print(spf.check2(i=sys.argv[2], s=sys.argv[3], h="mx.platform.example")[0])
+`
+
+// poolAddress is in the SPF record of the lab's pool. The receiver acts as if mail came from there.
+const poolAddress = "198.51.100.0"
+
+// passesAlignedSPF reports whether r passes DMARC through SPF, with relaxed alignment.
+func (m *mailLab) passesAlignedSPF(r received) bool {
+	m.Helper()
+	organization := func(address string) string {
+		domain := strings.ToLower(address[strings.LastIndex(address, "@")+1:])
+		org, _ := publicsuffix.EffectiveTLDPlusOne(strings.TrimRight(domain, ".>;")) // "" aligns with nothing
+		return org
+	}
+	org := organization(r.mailFrom)
+	if org == "" || !slices.ContainsFunc(headerFields(r.text, "From"), func(from string) bool { return organization(from) == org }) {
+		return false
+	}
+	resolver, _, _ := strings.Cut(resolverAddress, ":")
+	out, err := exec.Command(debianPython, "-c", spfScript, resolver, poolAddress, r.mailFrom).CombinedOutput()
+	if err != nil {
+		m.Fatalf("pyspf: %v\n%s", err, out)
+	}
+	return strings.TrimSpace(string(out)) == "pass"
 }
 
 // startDovecot plays a Dovecot that Postfix asks for each log-in, in version 1.1 of its protocol. Every password is right.

@@ -45,7 +45,6 @@ func TestMailWhileEverythingChanges(t *testing.T) {
 		m.verifyDomain(c.id, "verified")
 		m.all(func(s *sender) error { return s.send(c.from) })
 	}
-	m.logsIn()
 	v := l.startVerifier()
 	m.inbox.verify = func(text []byte, _ string) error { return v.verify(text) }
 

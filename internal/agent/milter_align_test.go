@@ -1,0 +1,110 @@
+package agent
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/d--j/go-milter"
+
+	"authd/api"
+)
+
+func TestMilterChecksTenantLogins(t *testing.T) {
+	l := startMilter(t, nil)
+	l.cluster.signing["shop/"+acme] = l.cluster.signing[acme]
+	l.cluster.signing["shop/new.example"] = l.cluster.signing["new.example"]
+	l.cluster.aligns = map[tenantMail]api.AlignmentResult{
+		{"shop", acme, acme}:                      api.AlignmentOwn,
+		{"shop", acme, ""}:                        api.AlignmentOwn,
+		{"shop", "new.example", ""}:               api.AlignmentOwn,
+		{"shop", "other-pool.example", ""}:        api.AlignmentOwn,
+		{"shop", "other.example", ""}:             api.AlignmentUnknown,
+		{"shop", acme, "bank.example"}:            api.AlignmentForeignMailFrom,
+		{"shop", acme, "xn--bcher-kva.example"}:   api.AlignmentForeignMailFrom,
+		{"shop", "from-a-later-node.example", ""}: "quarantine",
+	}
+	// check sends a message. want is "signed", "unsigned", or the beginning of the SMTP reply.
+	check := func(login, from, mailFrom, want string) {
+		t.Helper()
+		l.mailFrom = mailFrom
+		message, got := l.deliver(t, client{"unknown", "198.51.100.1", login, "", milter.FamilyInet}, header(from), "x\r\n")
+		if got == "" {
+			got = "unsigned"
+			if signers, _ := l.verify(message); len(signers) > 0 {
+				got = "signed"
+			}
+		}
+		if !strings.HasPrefix(got, want) {
+			t.Errorf("login %.20q, From %s, MAIL FROM <%s>: got %q, want %q", login, from, mailFrom, got, want)
+		}
+	}
+	check("shop", acme, "b@"+acme, "signed")
+	check("shop", acme, "", "signed")
+	check("shop", "other.example", "", "unsigned")
+	check("shop", "new.example", "", "451 4.7.0 new.example cannot send yet")
+	check("shop", "other-pool.example", "", "550 5.7.1 This mail server cannot sign")
+	check("shop", "from-a-later-node.example", "", "451")
+	check("shop", "bank.example", "", "550 5.7.1 Your login may not send as bank.example.")
+	check("shop", acme, "b@Bank.Example.", "550 5.7.1 Your login may not send as bank.example.")
+	check("shop", acme, "b@Bücher.example", "550 5.7.1 Your login may not send as xn--bcher-kva.example.")
+	check("shop", acme, "b", "550 5.1.7")
+	check("shop", "localhost", "", "550 5.6.0")
+	check("../shop", acme, "", "550 5.7.1")
+	check(strings.Repeat("x", 1000), acme, "", "550 5.7.1")
+
+	// Without nodes, only senders that were approved for their own domain go on, and not forever.
+	l.cluster.setDown(true, "one", "two")
+	check("shop", acme, "b@"+acme, "signed")
+	check("shop", "other.example", "", "451")
+	check("shop", "bank.example", "", "451")
+	check("shop", acme, "b@bank.example", "451")
+	check("thief", acme, "b@"+acme, "451")
+	l.clock.pass(maxHold + 1)
+	check("shop", acme, "b@"+acme, "451")
+}
+
+var envelopeTests = []struct{ address, want string }{
+	{"b@bank.example", "bank.example"},
+	{"b+x=y.example@BANK.example.", "bank.example"},
+	{`"b@evil.example"@bank.example`, "bank.example"},
+	{"b%evil.example@bank.example", "bank.example"},
+	{"b@bücher.example", "xn--bcher-kva.example"},
+	{"b", ""},
+	{"bank.example", ""},
+	{"b@", ""},
+	{"b@bank", ""},
+	{"b@bank.example..", ""},
+	{"bank.example!b", ""},
+	{"b%bank.example", ""},
+	{`"b@bank.example"`, ""},
+	{"b@[192.0.2.1]", ""},
+	{"b@bank.example@evil.example", ""},
+	{"@bank.example:b@evil.example", ""},
+	{"b@bank.example (@evil.example", ""},
+	{"b@bank.example> <b@evil.example", ""},
+	{"b@straße.example", ""},
+	{"b@ba\u200dnk.example", ""},
+}
+
+func TestEnvelopeDomain(t *testing.T) {
+	for _, tt := range envelopeTests {
+		if got, ok := envelopeDomain(tt.address); got != tt.want || ok != (tt.want != "") {
+			t.Errorf("envelopeDomain(%q) = %q, %t, want %q", tt.address, got, ok, tt.want)
+		}
+	}
+}
+
+func FuzzEnvelopeDomain(f *testing.F) {
+	for _, tt := range envelopeTests {
+		f.Add(tt.address)
+	}
+	f.Fuzz(func(t *testing.T, address string) {
+		domain, ok := envelopeDomain(address)
+		if !ok || address == "" {
+			return
+		}
+		if again, ok := envelopeDomain("b@" + domain); !ok || again != domain {
+			t.Errorf("envelopeDomain(%q) = %q, which gives %q, %t", address, domain, again, ok)
+		}
+	})
+}
