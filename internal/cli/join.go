@@ -62,7 +62,7 @@ func (c *joinCmd) Run(a *cmdenv.Env) error {
 	defer slow.Stop()
 	if err := joined.StartService(a); errors.Is(err, context.Canceled) {
 		return fmt.Errorf("interrupted, and %s is still starting: journalctl -u authd-dns shows how far it is. When it answers DNS, see whether two name servers have one address "+
-			"(authd server list), and move one here: authd server set NAME ADDRESS", joined.ID)
+			"(authd server list), and move one here: authd server set NAME ADDRESS. If this machine sends mail, give its milter a token: docs/install.md", joined.ID)
 	} else if err != nil {
 		return fmt.Errorf("%s has its files, and does not run: %w", joined.ID, err)
 	}
@@ -90,6 +90,11 @@ func (c *joinCmd) settle(s *session, joined *node.Joined) error {
 	fmt.Fprintf(s.Stdout, "%s has a full copy of the data, and answers DNS.%s\n", joined.ID, votesWhen(&all))
 	if err := c.moveNameServer(s, joined); err != nil {
 		return err
+	}
+	if joined.WantsMilter {
+		if err := joined.StartMilter(s.Env); err != nil {
+			return fmt.Errorf("%s has joined, but signs no mail (see \"The milter\" in docs/install.md): %w", joined.ID, err)
+		}
 	}
 	if len(all.Nodes)%2 == 0 {
 		return nil

@@ -179,6 +179,9 @@ func (c *startCmd) setUp(a *cmdenv.Env, running *node.Running) error {
 		return err
 	}
 	fmt.Fprintf(s.Stdout, "This machine is %s, and answers DNS.\n", public)
+	if err := running.StartMilter(a); err != nil {
+		return err
+	}
 	if node.HasServices() {
 		if err := node.BackUp(s.Ctx, f.backupToken); err != nil {
 			return err

@@ -264,6 +264,11 @@ lock=/var/lib/authd-dns/lock
 active() { [ -e $lock ] && ! flock -n $lock true; }
 if [ $verb = restart ]; then "$0" stop $unit; fi
 case "$verb $unit" in
+"stop authd-dns-milter")
+    kill $(cat /run/$unit.pid 2>/dev/null) 2>/dev/null || true
+    rm -f /run/$unit.pid
+    while (: </dev/tcp/127.0.0.1/8891) 2>/dev/null; do sleep 0.1; done
+    exit ;;
 disable*|stop*)
     if active; then kill $(cat $lock); fi
     while active; do sleep 0.1; done

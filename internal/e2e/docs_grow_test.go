@@ -45,6 +45,7 @@ func TestGrowPageAndRestoreOnANewMachine(t *testing.T) {
 		} else {
 			m.address, line.command = added, join
 			m.types(line)
+			m.onMachine(checkMilterScript)
 		}
 	}
 
@@ -96,6 +97,7 @@ func TestGrowPageAndRestoreOnANewMachine(t *testing.T) {
 		if out := m.onMachine("authd check hello@news.acme.example || true"); !strings.Contains(out, "receivers can find its record") {
 			t.Error(out)
 		}
+		m.onMachine(checkMilterScript) // the backup does not have this machine's token
 	}
 	restore()
 

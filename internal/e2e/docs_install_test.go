@@ -60,6 +60,7 @@ func TestStartPageLeadsToSignedMail(t *testing.T) {
 	if err := l.verify("the first mail", message); err != nil {
 		t.Errorf("%v\n%s", err, message)
 	}
+	m.onMachine(checkMilterScript)
 	m.startsAgain()
 }
 

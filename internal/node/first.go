@@ -18,7 +18,6 @@ import (
 const (
 	configDir  = "/etc/authd-dns"
 	configFile = configDir + "/authd.toml"
-	milterFile = configDir + "/milter.toml"
 	dataDir    = "/var/lib/authd-dns"
 
 	// Socket is where the API of the node on this machine is. It needs no token.
@@ -180,9 +179,6 @@ func (f *First) Prepare() error {
 
 // install moves the node's files to their place. Its configuration comes last: whoever finds it finds all others.
 func (f *First) install(made string) error {
-	if err := newFile(milterFile, []byte(milterText), 0o644); err != nil && !errors.Is(err, fs.ErrExist) {
-		return err
-	}
 	for _, name := range []string{"cert.pem", "key.pem", "ca.pem", "kek", "authority.pem", "../backup.env", "authd.toml"} {
 		from, to := filepath.Join(made, firstID, name), filepath.Join(configDir, filepath.Base(name))
 		err := os.Rename(from, to)
@@ -198,20 +194,3 @@ func (f *First) install(made string) error {
 	}
 	return nil
 }
-
-// milterText is the configuration of the agent that signs mail on a node.
-const milterText = `# The agent on this node signs the mail of the mail server on this machine. It asks the node for the keys, and needs no token.
-# /usr/share/doc/authd-dns/deploy/agent.toml explains all keys.
-nodes = ["` + Socket + `"]
-# If this node is off, other nodes can sign. They need a token: docs/grow.md. Then replace the line above:
-# nodes = ["` + Socket + `", "https://192.0.2.12:8301", "https://192.0.2.13:8301"]
-# ca = "ca.pem"
-# token_file = "signer.token"
-
-[milter]
-listen = ["` + MilterAddress + `"]
-# If your applications send from other machines, through this mail server, write their networks here:
-# networks = ["192.0.2.0/24"]
-# A login that is a tenant's ID can send only from that tenant's domains. Logins of your own applications can send from all:
-# logins = ["billing"]
-`

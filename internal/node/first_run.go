@@ -35,34 +35,48 @@ func HasServices() bool {
 
 // Running is the node on this machine, and the agent that signs its mail.
 type Running struct {
-	stop  context.CancelFunc // nil: they are services, which go on without this command
-	ended chan struct{}
-	why   error
+	stop   context.CancelFunc       // nil: they are services, which go on without this command
+	milter chan *syscall.Credential // starts the milter in the foreground, as that user
+	ended  chan struct{}
+	why    error
 }
 
-// Start starts the node and the agent, unless they run. Without services, they end with this command.
+// Start starts the node, unless it runs. Without services, it ends with this command. The milter
+// needs a token from the node, so the caller starts it later with [Running.StartMilter].
 func Start(a *cmdenv.Env) (*Running, error) {
 	if HasServices() {
-		return &Running{}, errors.Join(enable(a.Ctx, nodeUnit), enable(a.Ctx, milterUnit))
+		return &Running{}, enable(a.Ctx, nodeUnit)
 	}
 	program, err := os.Executable()
 	if err != nil {
 		return nil, fmt.Errorf("starting this node: %w", err)
 	}
 	ctx, stop := context.WithCancel(a.Ctx)
-	r := &Running{stop: stop, ended: make(chan struct{})}
+	r := &Running{stop: stop, milter: make(chan *syscall.Credential, 1), ended: make(chan struct{})}
 	children, ctx := errgroup.WithContext(ctx)
-	for _, args := range [][]string{{"serve", "--config", configFile}, {"agent", "--config", milterFile}} {
-		c := exec.CommandContext(ctx, program, args...)
+	run := func(c *exec.Cmd) error {
 		c.Cancel = func() error { return c.Process.Signal(syscall.SIGTERM) }
 		c.Stdout, c.Stderr = cmdenv.Raw(a.Stderr), cmdenv.Raw(a.Stderr)
-		children.Go(func() error {
-			if err := c.Run(); err != nil && ctx.Err() == nil {
-				return fmt.Errorf("authd %s ended: %w", strings.Join(args, " "), err)
-			}
-			return nil
-		})
+		if err := c.Run(); err != nil && ctx.Err() == nil {
+			return fmt.Errorf("authd %s ended: %w", strings.Join(c.Args[1:], " "), err)
+		}
+		return nil
 	}
+	children.Go(func() error { return run(exec.CommandContext(ctx, program, "serve", "--config", configFile)) })
+	children.Go(func() error {
+		select {
+		case <-ctx.Done():
+			return nil
+		case as := <-r.milter:
+			// The milter's user may be unable to enter the program's directory, such as /root.
+			c := exec.CommandContext(ctx, "/proc/self/exe", "agent", "--config", milterFile)
+			c.Args[0] = program
+			c.Dir = "/"
+			c.Env = []string{} // root's environment may hold an admin token
+			c.SysProcAttr = &syscall.SysProcAttr{Credential: as}
+			return run(c)
+		}
+	})
 	go func() {
 		r.why = children.Wait()
 		close(r.ended)
@@ -93,9 +107,8 @@ func (r *Running) Wait() error {
 }
 
 // enable starts a unit now and after each boot.
-func enable(ctx context.Context, unit string, flags ...string) error {
-	args := append(append([]string{"enable", "--now"}, flags...), unit)
-	if out, err := exec.CommandContext(ctx, "systemctl", args...).CombinedOutput(); err != nil {
+func enable(ctx context.Context, unit string) error {
+	if out, err := exec.CommandContext(ctx, "systemctl", "enable", "--now", unit).CombinedOutput(); err != nil {
 		return fmt.Errorf("starting %s: %w\n%s\nThe log says why: journalctl -u %s", unit, err, out, strings.TrimSuffix(unit, ".service"))
 	}
 	return nil

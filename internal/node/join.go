@@ -46,6 +46,9 @@ type Joined struct {
 	ID      string
 	Address string // of its node link
 	Renewed bool   // it was there before, and has a new certificate
+
+	// WantsMilter reports whether the caller should call [Joined.StartMilter].
+	WantsMilter bool
 }
 
 // File is the node's configuration file.
@@ -55,7 +58,8 @@ func (c *Join) File() string { return filepath.Join(c.Dir, "authd.toml") }
 func (c *Join) Files(a *cmdenv.Env) (Joined, error) {
 	renewed := exists(c.File())
 	joined, err := c.files(a)
-	return Joined{joined.ID, joined.Address, renewed}, err
+	wantsMilter := c.Dir == configDir && exists(milterFile)
+	return Joined{ID: joined.ID, Address: joined.Address, Renewed: renewed, WantsMilter: wantsMilter}, err
 }
 
 func (c *Join) files(a *cmdenv.Env) (joined cluster.Joined, err error) {
@@ -106,6 +110,11 @@ func (c *Join) files(a *cmdenv.Env) (joined cluster.Joined, err error) {
 	if config, err := LoadConfig(c.File()); err == nil { // otherwise authd serve says what is wrong
 		c.DataDir = config.DataDir
 		fmt.Fprint(a.Stderr, unnamed(joined, config))
+		if c.Dir == configDir && request.Was == "" {
+			if err := writeMilterFiles(config); err != nil {
+				return joined, fmt.Errorf("joining: %w", err)
+			}
+		}
 	}
 	return joined, nil
 }
@@ -220,9 +229,6 @@ func (c *Join) complete(joined cluster.Joined) (err error) {
 		mode os.FileMode
 	}
 	files := []content{{"ca.pem", ca, 0o644}, {"kek", kek, 0o600}, {"authd.toml", file.Text(), 0o644}}
-	if c.Dir == configDir {
-		files = append(files, content{filepath.Base(milterFile), []byte(milterText), 0o644})
-	}
 	for _, f := range files {
 		if err := newFile(filepath.Join(c.Dir, f.name), f.text, f.mode); err != nil && !errors.Is(err, os.ErrExist) {
 			return err
@@ -231,7 +237,7 @@ func (c *Join) complete(joined cluster.Joined) (err error) {
 	return nil
 }
 
-// StartService starts authd as a service of this machine, now and after each boot, and the agent that signs the machine's mail. It returns
+// StartService starts authd as a service of this machine, now and after each boot. It returns
 // when the node answers DNS. If the node was there before, it reloads its files instead. After Ctrl-C, the node goes on starting, and the
 // error is context.Canceled.
 func (j Joined) StartService(a *cmdenv.Env) error {
@@ -249,16 +255,8 @@ func (j Joined) StartService(a *cmdenv.Env) error {
 	if err != nil && !interrupted {
 		return fmt.Errorf("systemctl %s: %w; its log says why: journalctl -u authd-dns", strings.Join(args, " "), err)
 	}
-	var more error
-	switch {
-	case j.Renewed || !exists(milterFile):
-	case interrupted: // systemd goes on, and starts the agent after the node
-		more = enable(context.WithoutCancel(a.Ctx), milterUnit, "--no-block")
-	default:
-		more = enable(a.Ctx, milterUnit)
-	}
 	if interrupted {
-		return errors.Join(context.Canceled, more)
+		return context.Canceled
 	}
-	return more
+	return nil
 }

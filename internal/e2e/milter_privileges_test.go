@@ -1,0 +1,81 @@
+package e2e_test
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"syscall"
+	"testing"
+
+	"authd/zone/zonetest"
+)
+
+// checkMilterScript fails unless the milter of this machine is kept apart from its node. It finds
+// the running milter, and then acts with the same user and groups.
+const checkMilterScript = `set -x
+for attempt in $(seq 300); do
+    for p in /proc/[0-9]*; do
+        if [ $p/root/etc -ef /etc ] && tr '\0' ' ' <$p/cmdline | grep -q '^[^ ]*authd[^ ]* agent --config'; then pid=$p; fi
+    done 2>/dev/null
+    if [ -n "$pid" ] && (: </dev/tcp/127.0.0.1/8891) 2>/dev/null; then break; fi
+    sleep 0.1
+done
+uid=$(awk '/^Uid:/ {print $3}' $pid/status) gid=$(awk '/^Gid:/ {print $3}' $pid/status)
+[ $uid != 0 ]
+[ $gid != 0 ]
+[ -z "$(awk '/^Groups:/ {print $2}' $pid/status)" ]
+milter="setpriv --reuid $uid --regid $gid --clear-groups"
+fails() { if "$@"; then exit 1; fi; }
+cd /etc/authd-dns-milter
+
+test -s /etc/authd-dns/kek
+fails $milter cat /etc/authd-dns/kek
+fails $milter cat /etc/authd-dns/key.pem
+ready="curl -sf --unix-socket /var/lib/authd-dns/api.sock http://localhost/v1/tokens"
+$ready
+fails $milter $ready
+fails $milter touch milter.toml
+fails setpriv --reuid 65534 --regid 65534 --clear-groups cat token
+
+api=$(sed -n 's/^nodes = \["\(.*\)"\]/\1/p' milter.toml)
+$milter sh -c 'curl -sf --cacert ca.pem -H "Authorization: Bearer $(cat token)" $0/v1/tokens/self' $api | grep '"scope": *"signer"'
+`
+
+// TestMilterDropsPrivileges runs authd start as root on a machine without systemd and without the
+// package's users. The tests of docs/install.md and docs/grow.md check the packaged service.
+func TestMilterDropsPrivileges(t *testing.T) {
+	if !requireMailServers(t) {
+		return
+	}
+	l := enterLab(t)
+	if l == nil {
+		return
+	}
+	binary := l.build("lab")
+	w := &world{cluster: &cluster{lab: l}}
+	h := w.newMailHost("first", "192.0.2.11", "authd-dns-agent")
+	// The milter's user cannot enter the directory with the program.
+	h.shell("mkdir -m 700 /run/home; cp " + binary + " /run/home/authd; mount --bind /run/home /root")
+	start := func() *zonetest.Process {
+		p := h.start("start", h.command("env", "AUTHD_SECRET=for-root-only", "/root/authd", "start", "p.acme.example", "--address", h.address, "--yes"))
+		h.eventually(labStart, "the milter", func() error {
+			log := zonetest.Tail(p.Log, 1000)
+			switch {
+			case !p.Running():
+				return fmt.Errorf("authd start ended: %w\n%s", zonetest.ErrStop, log)
+			case !strings.Contains(log, `msg="signing mail"`):
+				return errors.New("it does not listen yet")
+			}
+			return nil
+		})
+		h.shell(checkMilterScript + "fails grep -q for-root-only $pid/environ\n/root/authd agent check --config milter.toml")
+		return p
+	}
+	p := start()
+
+	// The next start replaces a revoked token.
+	h.shell(`/root/authd token revoke --yes $(/root/authd token list | awk '/milter on node-1/ {print $1}')`)
+	p.End(syscall.SIGTERM)
+	h.shell(": >" + p.Log)
+	start()
+}

@@ -1,0 +1,252 @@
+package node
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net"
+	"net/http"
+	"net/netip"
+	"os"
+	"os/exec"
+	"os/user"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"authd/api"
+	"authd/internal/cmdenv"
+)
+
+// The milter parses mail from the Internet, so it must not share the node's user, which can read
+// the key-encryption key and use the admin socket. It has its own user, directory and signer token,
+// and reaches the node through the API's TLS port.
+const (
+	milterUser      = "authd-dns-milter"
+	milterDir       = "/etc/authd-dns-milter"
+	milterFile      = milterDir + "/milter.toml"
+	milterTokenFile = milterDir + "/token"
+
+	// spareID is the milter's user and group ID if no package has created milterUser. Debian and
+	// systemd do not allocate it. Unlike nobody, it is not shared with other daemons.
+	spareID = 65533
+
+	milterDialTimeout = 10 * time.Second
+)
+
+// milterConfig is the template of milterFile. Its argument is the address of the node's API.
+const milterConfig = `# The agent on this node signs the mail of the mail server on this machine.
+# /usr/share/doc/authd-dns/deploy/agent.toml explains all keys.
+
+# Add the other nodes here, so that mail is signed while this one is off.
+nodes = ["https://%s"]
+ca = "ca.pem"
+token_file = "token"
+
+[milter]
+listen = ["` + MilterAddress + `"]
+# If your applications send from other machines, through this mail server, write their networks here:
+# networks = ["192.0.2.0/24"]
+# A login counts as a tenant's ID, and cannot send as another tenant. Your own logins can send as all:
+# logins = ["billing"]
+`
+
+// milterCredential returns the user and group that the milter runs as.
+func milterCredential() (*syscall.Credential, error) {
+	u, err := user.Lookup(milterUser)
+	if _, unknown := errors.AsType[user.UnknownUserError](err); unknown {
+		return &syscall.Credential{Uid: spareID, Gid: spareID}, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	uid, uidErr := strconv.ParseUint(u.Uid, 10, 32)
+	gid, gidErr := strconv.ParseUint(u.Gid, 10, 32)
+	return &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}, errors.Join(uidErr, gidErr)
+}
+
+// localAPI returns the address at which programs on this machine reach the node's API.
+func localAPI(c *nodeConfig) (netip.AddrPort, error) {
+	ports := c.API.Listen.ports()
+	if len(ports) == 0 {
+		return netip.AddrPort{}, fmt.Errorf("%s has no address in api.listen", configFile)
+	}
+	if ports[0].Addr().IsUnspecified() {
+		public, err := PublicAddress()
+		return netip.AddrPortFrom(public, ports[0].Port()), err
+	}
+	return ports[0], nil
+}
+
+// writeMilterFiles creates the milter's directory with everything but the token. It keeps an
+// existing configuration, which the operator may have edited.
+func writeMilterFiles(c *nodeConfig) error {
+	address, err := localAPI(c)
+	if err != nil {
+		return err
+	}
+	ca, err := os.ReadFile(c.Link.CAFile)
+	if err != nil {
+		return err
+	}
+	if err := os.MkdirAll(milterDir, 0o700); err != nil {
+		return err
+	}
+	caFile := filepath.Join(milterDir, "ca.pem")
+	if old, err := os.ReadFile(caFile); err == nil && !bytes.Equal(old, ca) {
+		// The machine was a node of another cluster.
+		if err := os.Remove(caFile); err != nil {
+			return err
+		}
+	}
+	for path, text := range map[string][]byte{caFile: ca, milterFile: fmt.Appendf(nil, milterConfig, address)} {
+		if err := newFile(path, text, 0o644); err != nil && !errors.Is(err, fs.ErrExist) {
+			return err
+		}
+	}
+	return nil
+}
+
+// ensureMilterToken creates the milter's token unless the node accepts the saved one, which it does
+// not after a revocation or the restore of an older backup. It reports whether it created one.
+func ensureMilterToken(ctx context.Context, c *nodeConfig) (created bool, err error) {
+	socket := []string{"unix:" + filepath.Join(c.DataDir, "api.sock")}
+	saved, err := os.ReadFile(milterTokenFile)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return false, err
+	}
+	if token := strings.TrimSpace(string(saved)); token != "" {
+		milter, err := api.NewClient(api.Config{Nodes: socket, Token: token, UserAgent: "authd-cli"})
+		if err != nil {
+			return false, err
+		}
+		defer milter.Close()
+		if _, err := milter.Self(ctx); !api.HasStatus(err, http.StatusUnauthorized) {
+			return false, err
+		}
+	}
+	if err := os.Remove(milterTokenFile); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return false, err
+	}
+
+	// The token works only from this machine. Other nodes may see its public address.
+	local, err := localAPI(c)
+	if err != nil {
+		return false, err
+	}
+	subnet := func(a netip.Addr) string { return netip.PrefixFrom(a, a.BitLen()).String() }
+	token := api.NewToken{Scope: "signer", ChecksFrom: true, Subnets: []string{subnet(local.Addr())}, Note: "milter on " + c.ID}
+	if public, err := PublicAddress(); err == nil && public != local.Addr() {
+		token.Subnets = append(token.Subnets, subnet(public))
+	}
+	admin, err := api.NewClient(api.Config{Nodes: socket, UserAgent: "authd-cli"})
+	if err != nil {
+		return false, err
+	}
+	defer admin.Close()
+	return true, cmdenv.SaveSecret(milterTokenFile, func() (string, error) {
+		made, err := admin.AddToken(ctx, token)
+		return string(made.Token), err
+	})
+}
+
+// checkMilterTLS returns an error if the milter would reject the certificate of the node's API.
+func checkMilterTLS(ctx context.Context, c *nodeConfig) error {
+	address, err := localAPI(c)
+	if err != nil {
+		return err
+	}
+	ca, err := os.ReadFile(c.Link.CAFile)
+	if err != nil {
+		return err
+	}
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(ca)
+	dialer := tls.Dialer{NetDialer: &net.Dialer{Timeout: milterDialTimeout}, Config: &tls.Config{RootCAs: roots}}
+	conn, err := dialer.DialContext(ctx, "tcp", address.String())
+	if err != nil {
+		return err
+	}
+	return conn.Close()
+}
+
+// setUpMilter writes the milter's files, which only root can change and only the milter can read.
+// It returns the milter's credential, and reports whether the token is new. If this process cannot
+// act for another user, it writes a warning and returns a nil credential. The node must be running.
+func setUpMilter(ctx context.Context, warnings io.Writer) (as *syscall.Credential, newToken bool, err error) {
+	c, err := LoadConfig(configFile)
+	if err != nil {
+		return nil, false, err
+	}
+	if err := writeMilterFiles(c); err != nil {
+		return nil, false, err
+	}
+	if newToken, err = ensureMilterToken(ctx, c); err != nil {
+		return nil, false, err
+	}
+	if newToken {
+		if err := checkMilterTLS(ctx, c); err != nil {
+			fmt.Fprintf(warnings, "authd: warning: the milter cannot reach this node's API, so it will delay mail: %v. "+
+				"Put an address that a node's certificate names into nodes in %s\n", err, milterFile)
+		}
+	}
+	if as, err = milterCredential(); err != nil {
+		return nil, false, err
+	}
+	for path, mode := range map[string]fs.FileMode{milterDir: 0o750, milterTokenFile: 0o640} {
+		err := os.Chown(path, 0, int(as.Gid))
+		// EINVAL means that a user namespace has no such ID.
+		if errors.Is(err, syscall.EPERM) || errors.Is(err, syscall.EINVAL) {
+			fmt.Fprintf(warnings, "authd: warning: cannot switch to another user (%v). The milter runs as the node's user, and can read the key-encryption key. "+
+				"Run the agent on another machine or in another container: docs/signing.md\n", err)
+			return nil, newToken, nil
+		}
+		if err := errors.Join(err, os.Chmod(path, mode)); err != nil {
+			return nil, false, err
+		}
+	}
+	return as, newToken, nil
+}
+
+// StartMilter gives the milter its files and its token, and starts it. The node must be running.
+func (r *Running) StartMilter(a *cmdenv.Env) error {
+	as, newToken, err := setUpMilter(a.Ctx, a.Stderr)
+	if err != nil {
+		return fmt.Errorf("set up the milter: %w", err)
+	}
+	if r.Foreground() {
+		r.milter <- as
+		return nil
+	}
+	return startMilterService(a.Ctx, newToken)
+}
+
+// StartMilter is like [Running.StartMilter] for a node that has joined. If the node only renewed
+// its certificate, a milter with a valid token stays as it is: the operator may have disabled it.
+func (j Joined) StartMilter(a *cmdenv.Env) error {
+	_, newToken, err := setUpMilter(a.Ctx, a.Stderr)
+	if err != nil {
+		return fmt.Errorf("set up the milter: %w", err)
+	}
+	if j.Renewed && !newToken {
+		return nil
+	}
+	return startMilterService(a.Ctx, newToken)
+}
+
+// startMilterService enables the milter's unit. A running milter must restart to read a new token.
+func startMilterService(ctx context.Context, restart bool) error {
+	if restart {
+		if out, err := exec.CommandContext(ctx, "systemctl", "stop", milterUnit).CombinedOutput(); err != nil {
+			return fmt.Errorf("stop %s: %w\n%s", milterUnit, err, out)
+		}
+	}
+	return enable(ctx, milterUnit)
+}
