@@ -36,11 +36,13 @@ func TooCostly(raw []byte) bool {
 	return false
 }
 
-// Head is a message up to its first empty line.
+// Head returns a message up to and including its first empty line. It must agree with the DKIM
+// library about where the header ends, or a message could evade the limits of [TooCostly].
 func Head(raw []byte) []byte {
 	end := 0
 	for line := range bytes.Lines(raw) {
-		if end += len(line); len(bytes.TrimRight(line, "\r\n")) == 0 {
+		end += len(line)
+		if string(line) == "\n" || string(line) == "\r\n" {
 			break
 		}
 	}
@@ -49,6 +51,12 @@ func Head(raw []byte) []byte {
 
 // Reason is why the DKIM library refuses something, for people.
 func Reason(err error) string { return Clean(strings.TrimPrefix(err.Error(), "dkim: ")) }
+
+// Limits of the From field, in bytes.
+const (
+	maxFromField = 4 << 10 // net/mail does not promise linear time
+	maxAddress   = 254     // RFC 5321, section 4.5.3.1.3
+)
 
 // From is the address in the only From: header. With two of them, one could be signed, and the other be read.
 func From(header mail.Header) (string, error) {
@@ -62,11 +70,17 @@ func From(header mail.Header) (string, error) {
 	if len(all) != 1 {
 		return "", fmt.Errorf("the message has %d From: headers, and must have one", len(all))
 	}
+	if len(all[0]) > maxFromField {
+		return "", fmt.Errorf("the From: header has more than %d bytes", maxFromField)
+	}
 	anyCharset := func(_ string, in io.Reader) (io.Reader, error) { return in, nil } // only the address counts
 	parser := mail.AddressParser{WordDecoder: &mime.WordDecoder{CharsetReader: anyCharset}}
 	list, err := parser.ParseList(all[0])
 	if err != nil || len(list) != 1 {
 		return "", fmt.Errorf("the From: header %q does not have exactly one address", Clean(all[0]))
+	}
+	if len(list[0].Address) > maxAddress { // Clean would truncate it to another domain
+		return "", fmt.Errorf("the address in the From: header has more than %d bytes", maxAddress)
 	}
 	return strings.ToLower(Clean(list[0].Address)), nil
 }

@@ -1,17 +1,21 @@
 // Package dkimdiag reads a message that was sent with a DKIM signature, and says what broke the signature if it is not valid.
 //
 // It asks nobody: whoever has the message also says which records its keys have.
+//
+// Messages are untrusted. The package verifies a message a bounded number of times, and only if
+// its header is within the limits of [TooCostly], so its work is linear in the message's size.
 package dkimdiag
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"encoding/base64"
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"net/mail"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -25,7 +29,7 @@ type Message struct {
 	From string   // the address of its sender
 	Keys []string // the names of the keys in its DKIM-Signature headers
 
-	headers    []string // each with all of its lines
+	headers    []string // each with all of its lines; verify skips empty ones
 	body       []byte
 	costly     bool
 	signatures []signature
@@ -33,8 +37,9 @@ type Message struct {
 
 // signature is a DKIM-Signature header.
 type signature struct {
-	key  string // its name in DNS
-	tags map[string]string
+	index int    // in Message.headers
+	key   string // its name in DNS
+	tags  map[string]string
 }
 
 const (
@@ -43,6 +48,15 @@ const (
 	maxKeys = 16
 	// maxInFront bounds what is searched for in front of a Subject, such as "[a list's name]".
 	maxInFront = 100
+	// maxKeyName is the length of the longest domain name.
+	maxKeyName = 253
+	// maxRecord bounds a key record, and with it the cost of RSA. An 8,192-bit key fits.
+	maxRecord = 2 << 10
+
+	// The search for a changed header verifies the whole message once per guess. It stops after
+	// maxGuesses guesses, or when it has read maxGuessBytes bytes of the body.
+	maxGuesses    = 64
+	maxGuessBytes = 4 * maxMessage
 )
 
 // Codes of what is wrong with a message that has a signature.
@@ -50,8 +64,6 @@ const (
 	CauseMessageChanged   = "message_changed"
 	CauseSignatureInvalid = "signature_invalid"
 )
-
-var oneHeader = regexp.MustCompile(`(?m)^\S.*(?:\n[ \t].*)*`)
 
 // ReadMessage reads a message, or its headers alone.
 func ReadMessage(in io.Reader) (*Message, error) {
@@ -64,33 +76,74 @@ func ReadMessage(in io.Reader) (*Message, error) {
 	}
 	raw = WithoutMark(raw)
 	head := Head(raw)
-	m := &Message{Keys: []string{}, headers: oneHeader.FindAllString(string(head), -1), body: raw[len(head):], costly: TooCostly(raw)}
-	all := mail.Header{}
-	for _, header := range m.headers {
-		name, value := nameOf(header)
-		all[name] = append(all[name], strings.Join(strings.Fields(value), " "))
-		if name != "dkim-signature" {
-			continue
-		}
-		s := signature{tags: map[string]string{}}
-		for tag := range strings.SplitSeq(value, ";") { // RFC 6376 section 3.2
-			name, value, _ := strings.Cut(tag, "=")
-			s.tags[strings.TrimSpace(name)] = strings.Join(strings.Fields(value), "")
-		}
-		if s.tags["s"] != "" && s.tags["d"] != "" && len(m.Keys) < maxKeys {
-			s.key = strings.ToLower(s.tags["s"] + "._domainkey." + s.tags["d"])
-			m.Keys = append(m.Keys, s.key)
-		}
-		m.signatures = append(m.signatures, s)
+	if bytes.IndexAny(head, " \t") == 0 {
+		return nil, errors.New("its first line is indented: want a header such as From:")
 	}
-	m.From, err = From(all)
+	m := &Message{Keys: []string{}, body: raw[len(head):], costly: TooCostly(raw)}
+	from := mail.Header{}
+	for header := range headerFields(string(head)) {
+		// Names are compared as the DKIM library compares them. strings.ToLower differs outside ASCII.
+		switch name, value := cutField(header); {
+		case strings.EqualFold(name, "From"):
+			from["From"] = append(from["From"], strings.Join(strings.Fields(value), " "))
+		case strings.EqualFold(name, signatureField) && len(m.Keys) < maxKeys:
+			if s, ok := parseSignature(value); ok {
+				s.index = len(m.headers)
+				m.signatures = append(m.signatures, s)
+				m.Keys = append(m.Keys, s.key)
+			}
+		}
+		if !m.costly {
+			m.headers = append(m.headers, header)
+		}
+	}
+	m.From, err = From(from)
 	return m, err
 }
 
-// nameOf cuts a header into its name, in small letters, and its value.
-func nameOf(header string) (name, value string) {
+const signatureField = "DKIM-Signature"
+
+// headerFields yields each field of a header with its continuation lines, without the final "\n".
+func headerFields(head string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		start, end := 0, 0
+		for line := range strings.Lines(head) {
+			end += len(line)
+			if line == "\n" || line == "\r\n" {
+				return
+			}
+			if end < len(head) && (head[end] == ' ' || head[end] == '\t') {
+				continue
+			}
+			if !yield(strings.TrimSuffix(head[start:end], "\n")) {
+				return
+			}
+			start = end
+		}
+	}
+}
+
+// cutField splits a header field into its name and its value.
+func cutField(header string) (name, value string) {
 	name, value, _ = strings.Cut(header, ":")
-	return strings.ToLower(strings.TrimSpace(name)), value
+	return strings.TrimSpace(name), value
+}
+
+// parseSignature parses the value of a DKIM-Signature field (RFC 6376, section 3.2). It reports
+// whether the signature names a key that can be looked up.
+func parseSignature(value string) (s signature, ok bool) {
+	s.tags = map[string]string{}
+	for tag := range strings.SplitSeq(value, ";") {
+		name, value, _ := strings.Cut(tag, "=")
+		s.tags[strings.TrimSpace(name)] = strings.Join(strings.Fields(value), "")
+	}
+	key := s.tags["s"] + "._domainkey." + s.tags["d"]
+	invalid := func(c rune) bool { return c <= ' ' || c > '~' || c == ',' } // the API splits at commas
+	if s.tags["s"] == "" || s.tags["d"] == "" || len(key) > maxKeyName || strings.ContainsFunc(key, invalid) {
+		return s, false
+	}
+	s.key = strings.ToLower(key)
+	return s, true
 }
 
 // Check verifies the signatures with the TXT records of their keys, which it finds by name. One valid signature is enough. If there is none,
@@ -99,17 +152,17 @@ func (m *Message) Check(records map[string]string) (valid bool, explanation stri
 	if m.costly {
 		return false, "The message has very long headers, very many, or thousands of empty lines. So authd did not verify its signatures.", nil
 	}
-	for i, s := range m.signatures {
+	for _, s := range m.signatures {
 		record, known := records[s.key]
-		if !known {
+		if !known || len(record) > maxRecord {
 			continue
 		}
-		err := m.verify(i, record)
+		err := m.verify(s, record)
 		if err == nil {
 			return true, "The signature with the key " + s.tags["s"] + " is valid: nobody has changed the message since.", nil
 		}
 		if wrong == nil {
-			wrong = m.broken(i, record, err)
+			wrong = m.broken(s, record, err)
 		}
 	}
 	if len(bytes.TrimSpace(m.body)) == 0 && wrong != nil && wrong.Code == CauseMessageChanged {
@@ -118,25 +171,25 @@ func (m *Message) Check(records map[string]string) (valid bool, explanation stri
 	return false, "authd could not verify a signature of the message.", wrong
 }
 
-// verify checks one signature as receivers do.
-func (m *Message) verify(i int, record string) error {
-	found, err := dkim.VerifyWithOptions(io.MultiReader(strings.NewReader(strings.Join(m.headers, "\n")+"\n\n"), bytes.NewReader(m.body)), &dkim.VerifyOptions{
-		LookupTXT: func(name string) ([]string, error) {
-			if !strings.EqualFold(name, m.signatures[i].key) {
-				return nil, errors.New("DNS was not asked for it")
-			}
-			return []string{record}, nil
-		},
+// verify checks one signature as receivers do. It moves the signature to the top, so that the
+// library can skip all others. That does not change the result, because signed fields are
+// selected from the bottom (RFC 6376, section 5.4.2).
+func (m *Message) verify(s signature, record string) error {
+	headers := slices.Concat(m.headers[s.index:s.index+1], m.headers[:s.index], m.headers[s.index+1:])
+	headers = slices.DeleteFunc(headers, func(h string) bool { return h == "" })
+	message := io.MultiReader(strings.NewReader(strings.Join(headers, "\n")+"\n\n"), bytes.NewReader(m.body))
+	found, err := dkim.VerifyWithOptions(message, &dkim.VerifyOptions{
+		LookupTXT:        func(string) ([]string, error) { return []string{record}, nil },
+		MaxVerifications: 1,
 	})
-	if err != nil {
-		return err
+	if len(found) == 0 {
+		return cmp.Or(err, errors.New("signature not found"))
 	}
-	return found[i].Err
+	return found[0].Err
 }
 
 // broken says why a signature is not valid. It takes back what mailing lists and scanners do to messages, until the signature is valid.
-func (m *Message) broken(i int, record string, err error) *api.Cause {
-	s := m.signatures[i]
+func (m *Message) broken(s signature, record string, err error) *api.Cause {
 	if dkim.IsPermFail(err) || dkim.IsTempFail(err) || s.tags["l"] != "" {
 		return &api.Cause{
 			Code: CauseSignatureInvalid, Who: "mail_admin", Do: "Check the configuration of the mail server that made this signature: docs/signing.md.",
@@ -153,8 +206,8 @@ func (m *Message) broken(i int, record string, err error) *api.Cause {
 			first, _, _ := bytes.Cut(added, []byte("\n"))
 			changes = []string{fmt.Sprintf("lines were added at the end of its body, from %q on", Clean(string(first)))}
 		}
-		if before.verify(i, record) != nil {
-			changes = append(changes, before.changedHeader(i, record))
+		if before.verify(s, record) != nil {
+			changes = append(changes, before.changedHeader(s, record))
 		}
 	}
 	return &api.Cause{
@@ -173,11 +226,13 @@ func signedLines(body []byte, tags map[string]string) int {
 	}
 	hash, empty, end := sha256.New(), 0, 0
 	relaxed := strings.HasSuffix(tags["c"], "/relaxed")
+	var buf []byte
 	for line := range bytes.Lines(body) {
 		end += len(line)
 		line = bytes.TrimRight(line, "\r\n")
 		if relaxed {
-			line = bytes.TrimRight(blanks.ReplaceAll(line, []byte(" ")), " ")
+			buf = appendRelaxed(buf[:0], line)
+			line = buf
 		}
 		if len(line) == 0 { // it counts only if another line follows
 			empty++
@@ -192,33 +247,73 @@ func signedLines(body []byte, tags map[string]string) int {
 	return -1
 }
 
-var blanks = regexp.MustCompile(`[ \t]+`)
+// appendRelaxed appends line to dst with each run of blanks reduced to one space, and without
+// trailing blanks (RFC 6376, section 3.4.4).
+func appendRelaxed(dst, line []byte) []byte {
+	blank := false
+	for _, c := range line {
+		if c == ' ' || c == '\t' {
+			blank = true
+			continue
+		}
+		if blank {
+			dst = append(dst, ' ')
+			blank = false
+		}
+		dst = append(dst, c)
+	}
+	return dst
+}
 
-// changedHeader says which signed header was changed.
-func (m *Message) changedHeader(i int, record string) string {
-	signed := strings.Split(strings.ToLower(m.signatures[i].tags["h"]), ":")
-	for at, header := range m.headers {
-		name, value := nameOf(header)
-		if !slices.Contains(signed, name) || name == "dkim-signature" {
-			continue
+// changedHeader describes the change to a signed header that broke s.
+func (m *Message) changedHeader(s signature, record string) string {
+	signed := strings.Split(strings.ToLower(s.tags["h"]), ":")
+	left := min(maxGuesses, maxGuessBytes/max(1, len(m.body)))
+	for g := range m.guesses(signed) {
+		if left == 0 {
+			break
 		}
+		left--
 		before := *m
-		if before.headers = slices.Delete(slices.Clone(m.headers), at, at+1); before.verify(i, record) == nil {
-			return "the header " + header[:len(name)] + " was added"
-		}
-		if name != "subject" {
-			continue
-		}
 		before.headers = slices.Clone(m.headers)
-		for end := range value[:min(len(value), maxInFront)] {
-			if !strings.ContainsRune(" \t]:", rune(value[end])) {
+		before.headers[g.index] = g.original
+		if before.verify(s, record) == nil {
+			return g.change
+		}
+	}
+	return "a signed header is another one, or was signed with another private key. Signed are " + Clean(strings.Join(signed, ", "))
+}
+
+// A guess is a change that may have been made to one header field after signing.
+type guess struct {
+	index    int    // in Message.headers
+	original string // the field before the change, or "" if it was added
+	change   string // a description for the user
+}
+
+// guesses yields the changes that mailing lists and forwarders commonly make to the signed fields.
+func (m *Message) guesses(signed []string) iter.Seq[guess] {
+	return func(yield func(guess) bool) {
+		for i, header := range m.headers {
+			name, value := cutField(header)
+			if !slices.Contains(signed, strings.ToLower(name)) || strings.EqualFold(name, signatureField) {
 				continue
 			}
-			before.headers[at] = "Subject: " + strings.TrimSpace(value[end+1:])
-			if before.verify(i, record) == nil {
-				return fmt.Sprintf("%q was put in front of its Subject", strings.TrimSpace(value[:end+1]))
+			if !yield(guess{i, "", "the header " + Clean(name) + " was added"}) {
+				return
+			}
+			if !strings.EqualFold(name, "Subject") {
+				continue
+			}
+			for end := range value[:min(len(value), maxInFront)] {
+				if !strings.ContainsRune(" \t]:", rune(value[end])) {
+					continue
+				}
+				change := fmt.Sprintf("%q was put in front of its Subject", strings.TrimSpace(value[:end+1]))
+				if !yield(guess{i, "Subject: " + strings.TrimSpace(value[end+1:]), change}) {
+					return
+				}
 			}
 		}
 	}
-	return "a signed header is another one, or was signed with another private key. Signed are " + strings.Join(signed, ", ")
 }

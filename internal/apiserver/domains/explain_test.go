@@ -307,6 +307,21 @@ func TestTenantsAskOnlyAboutTheirOwnMail(t *testing.T) {
 	}
 }
 
+func TestExplainWithHostileKeyNames(t *testing.T) {
+	h := newHouse(t)
+	h.Points(h.Customer("acme", "customer.example", "cname"), "")
+	h.verifies("customer.example")
+	const path = "/v1/explain/customer.example?message=true&keys="
+	for _, selector := range []string{"", ".", "*", "%00", "%ff", "%C4%B0", "%5C", strings.Repeat("a.", 4000)} {
+		if a := h.Ask("GET", path+selector+"._domainkey.customer.example", ""); a.Code != http.StatusOK {
+			t.Errorf("explain with selector %.20q = %d %s, want 200", selector, a.Code, a.Body)
+		}
+	}
+	if a := h.Ask("GET", path+strings.Repeat("s._domainkey.customer.example,", 16)+"x", ""); a.Code != http.StatusUnprocessableEntity {
+		t.Errorf("explain with 17 keys = %d %s, want 422", a.Code, a.Body)
+	}
+}
+
 // The runbook lists all codes.
 func TestRunbookHasTheCausesOfExplain(t *testing.T) {
 	var code []byte

@@ -1,0 +1,152 @@
+package dkimdiag
+
+import (
+	"bytes"
+	"crypto/ed25519"
+	"encoding/base64"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/emersion/go-msgauth/dkim"
+)
+
+const (
+	testKeyName = "s1._domainkey.bank.example"
+	testHeader  = "From: ceo@bank.example\r\nSubject: Hello\r\n"
+	testBody    = "\r\nPay  here.\r\n"
+)
+
+func testKey() ed25519.PrivateKey { return ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)) }
+
+func testRecord() string {
+	return "v=DKIM1; k=ed25519; p=" + base64.StdEncoding.EncodeToString(testKey().Public().(ed25519.PublicKey))
+}
+
+// signatureFor returns a DKIM-Signature field that covers the named fields of message.
+func signatureFor(t testing.TB, message string, fields ...string) string {
+	t.Helper()
+	var signed strings.Builder
+	err := dkim.Sign(&signed, strings.NewReader(message), &dkim.SignOptions{
+		Domain: "bank.example", Selector: "s1", Signer: testKey(), HeaderKeys: append(fields, "From", "Subject"),
+		HeaderCanonicalization: dkim.CanonicalizationRelaxed, BodyCanonicalization: dkim.CanonicalizationRelaxed,
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return strings.TrimSuffix(signed.String(), message)
+}
+
+// isValid reports whether Check accepts message, given the test key's record.
+func isValid(message string) bool {
+	m, err := ReadMessage(strings.NewReader(message))
+	if err != nil {
+		return false
+	}
+	valid, _, _ := m.Check(map[string]string{testKeyName: testRecord()})
+	return valid
+}
+
+type verdict struct {
+	name, message string
+	valid         bool
+}
+
+func unusualMessages(t testing.TB) []verdict {
+	const message = testHeader + testBody
+	signature := signatureFor(t, message)
+	const other = "DKIM-Signature: v=1; d=relay.example; s=x\r\n"
+	return []verdict{
+		{"plain", signature + message, true},
+		{"name that only ToLower matches", "DK\u0130M-Signature: v=1\r\n" + signature + message, true},
+		{"name that only EqualFold matches", "DKIM-\u017fignature: v=1\r\n" + signature + message, true},
+		{"name that grows in lower case", signatureFor(t, message, "\u023a\u023a\u023a") + "\u023a\u023a\u023a:\n" + message, false},
+		{"signature that covers another", other + signatureFor(t, other+message, "DKIM-Signature") + other + message, true},
+		{"signature last", testHeader + signature + testBody, true},
+		{"added field above the signature", "To: a\r\n" + signatureFor(t, message, "To") + message, false},
+		{"line of carriage returns", signature + testHeader + "\r\r\nSubject: Other\r\n" + testBody, false},
+		{"indented first line", " To: a\r\n" + signatureFor(t, message, "To") + message, false},
+		{"footer", signature + message + "-- \r\n", false},
+	}
+}
+
+func TestCheckUnusualMessages(t *testing.T) {
+	for _, tt := range unusualMessages(t) {
+		if got := isValid(tt.message); got != tt.valid {
+			t.Errorf("Check(%s) = %t, want %t", tt.name, got, tt.valid)
+		}
+	}
+}
+
+// The DKIM library copies all that it reads, so allocated bytes measure work without a clock.
+func TestCheckWorkIsLinear(t *testing.T) {
+	body := "\r\n" + strings.Repeat(strings.Repeat("x ", 35)+"\r\n", 500)
+	signature := signatureFor(t, testHeader+body)
+	subjects := strings.Repeat("Subject: "+strings.Repeat("a ", 45)+"\r\n", 200)
+	for name, message := range map[string]string{
+		"many subjects":       signature + testHeader + subjects + body,
+		"many signatures":     strings.Repeat(signature, 60) + testHeader + "Subject: Other\r\n" + body,
+		"many signed fields":  signatureFor(t, testHeader+body, "To") + strings.Repeat("To: a\r\n", 450) + testHeader + body,
+		"many folded lines":   signature + testHeader + strings.Repeat(" a\r\n", 20000) + body,
+		"hidden folded lines": signature + testHeader + "\r\r\nTo: a\r\n" + strings.Repeat(" a\r\n", 20000) + body,
+		"many empty lines":    signature + testHeader + body + strings.Repeat("\n", 1<<17),
+		"long From":           signature + "From: " + strings.Repeat("=?utf-8?q?a?= (", 10000) + "\r\n" + body,
+	} {
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		isValid(message)
+		runtime.ReadMemStats(&after)
+		const maxPerByte = 500 // about 80 verifications that each copy the message a few times
+		if got := (after.TotalAlloc - before.TotalAlloc) / uint64(len(message)); got > maxPerByte {
+			t.Errorf("Check(%s) allocated %d bytes per input byte, want at most %d", name, got, maxPerByte)
+		}
+	}
+}
+
+func TestReadMessageLimits(t *testing.T) {
+	for _, selector := range []string{"a,b", "\x1b[2J", "\u0130", strings.Repeat("a", maxKeyName)} {
+		m, err := ReadMessage(strings.NewReader("DKIM-Signature: d=bank.example; s=" + selector + "\r\n" + testHeader))
+		if err != nil || len(m.Keys) != 0 {
+			t.Errorf("ReadMessage(s=%.20q) = %+v, %v, want no keys", selector, m, err)
+		}
+	}
+	for _, from := range []string{
+		strings.Repeat("a", maxFromField) + " <a@bank.example>",
+		strings.Repeat("a", maxShown-len("@bank.example")) + "@bank.example.evil.example",
+	} {
+		if m, err := ReadMessage(strings.NewReader("From: " + from + "\r\n")); err == nil {
+			t.Errorf("ReadMessage(From of %d bytes) = %q, want an error", len(from), m.From)
+		}
+	}
+}
+
+func TestCheckIgnoresOversizedRecord(t *testing.T) {
+	m, err := ReadMessage(strings.NewReader(signatureFor(t, testHeader+testBody) + testHeader + testBody))
+	if err != nil {
+		t.Fatal(err)
+	}
+	record := testRecord() + "; n=" + strings.Repeat("a", maxRecord)
+	if valid, _, wrong := m.Check(map[string]string{testKeyName: record}); valid || wrong != nil {
+		t.Errorf("Check(record of %d bytes) = %t, %v, want no verdict", len(record), valid, wrong)
+	}
+}
+
+// FuzzCheck checks that no message causes a panic, and that the DKIM library, given the unmodified
+// message, accepts whatever Check accepts.
+func FuzzCheck(f *testing.F) {
+	for _, tt := range unusualMessages(f) {
+		f.Add([]byte(tt.message))
+	}
+	f.Fuzz(func(t *testing.T, raw []byte) {
+		if !isValid(string(raw)) {
+			return
+		}
+		found, err := dkim.VerifyWithOptions(bytes.NewReader(WithoutMark(raw)), &dkim.VerifyOptions{
+			LookupTXT: func(string) ([]string, error) { return []string{testRecord()}, nil },
+		})
+		if !slices.ContainsFunc(found, func(v *dkim.Verification) bool { return v.Err == nil }) {
+			t.Errorf("Check(%q) = true, but dkim.Verify finds no valid signature (error %v)", raw, err)
+		}
+	})
+}
