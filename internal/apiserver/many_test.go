@@ -9,6 +9,7 @@ import (
 	"authd/api"
 	"authd/cluster/state"
 	"authd/cluster/state/zones"
+	"authd/internal/apiserver/servertest"
 )
 
 // One typing error would reach all customers. Who sends the header hears first how many domains a change concerns, and what was there.
@@ -78,5 +79,27 @@ func TestChangesOfManyDomainsAreAskedAbout(t *testing.T) {
 	a := h.when(api.AskHeader, "5", "DELETE", records+"mx1/A", "")
 	if warned := a.Header().Values(api.WarningHeader); a.Code != http.StatusNoContent || len(warned) != 1 || !strings.Contains(warned[0], "so mail to it bounces") {
 		t.Errorf("fewer domains than asked about: %d, warnings %q", a.Code, warned)
+	}
+}
+
+func TestMalformedHeadersAreRejected(t *testing.T) {
+	h := newHouse(t)
+	before := string(h.Snapshot())
+	for header, tests := range map[string][][]string{
+		api.AskHeader:    {{"ten"}, {""}, {"-1"}, {"+1"}, {"1.5"}, {"1, 2"}, {"99999999999999999999"}, {"1000", "1"}},
+		api.SignerHeader: {{""}, {"mx-1", "mx-2"}},
+	} {
+		for _, values := range tests {
+			r := servertest.NewRequest("PATCH", "/v1/pools/default", `{"spf":["ip4:198.51.100.1"]}`)
+			r.Header.Set("Content-Type", "application/json")
+			r.Header.Set("Authorization", "Bearer "+h.Tokens["admin"])
+			r.Header[header] = values
+			if a := h.Send(r); a.Code != http.StatusBadRequest || a.Problem.Field != header {
+				t.Errorf("PATCH with %s: %q = %d %s, want 400 for that header", header, values, a.Code, a.Body)
+			}
+		}
+	}
+	if string(h.Snapshot()) != before {
+		t.Error("a rejected request changed the state")
 	}
 }

@@ -237,9 +237,14 @@ func IsLocal(r *http.Request) bool {
 
 // signerOf is the mail server that makes a request: by its name if it says one, otherwise by its address.
 func signerOf(r *http.Request, address usage.Signer) (usage.Signer, *Failure) {
-	name := r.Header.Get(api.SignerHeader)
-	if name == "" {
+	names := r.Header.Values(api.SignerHeader)
+	if len(names) == 0 {
 		return address, nil
+	}
+	name := names[0]
+	if name == "" || len(names) > 1 {
+		return address, Problem(http.StatusBadRequest, api.CodeMalformed, api.SignerHeader,
+			"the header is empty or repeated: send one name, such as mx-1, or omit the header")
 	}
 	return usage.Signer{Token: address.Token, Name: name, Tenant: address.Tenant}, CheckSignerName(api.SignerHeader, name)
 }

@@ -24,11 +24,26 @@ const askDoc = "A number of domains. If the change affects at least this many, i
 // maxDescribed is how many events of a change the question has.
 const maxDescribed = 10
 
+// parseAskFrom returns the number in [api.AskHeader], or nil if the request has no such header.
+// Ignoring a malformed value would make the change that the caller wanted to confirm first.
+func parseAskFrom(h http.Header) (*int, *Failure) {
+	values := h.Values(api.AskHeader)
+	if len(values) == 0 {
+		return nil, nil
+	}
+	text := strings.Join(values, ", ")
+	n, err := strconv.ParseUint(text, 10, 31)
+	if err != nil {
+		return nil, Problem(http.StatusBadRequest, api.CodeMalformed, api.AskHeader,
+			"%q is not a number of domains: send one number, such as 10, or omit the header", Bounded(text))
+	}
+	return new(int(n)), nil
+}
+
 // askFirst refuses a change that concerns as many domains as the caller wants to be asked about. undo is the request that would undo it. broke is
 // what the change breaks, apart from what is in the reply.
 func (wr *Writer) askFirst(req *Request, commands []state.Command, undo *api.Undo) (broke []string, _ *Failure) {
-	from, err := strconv.Atoi(req.ask)
-	if err != nil || req.Who.Tenant != "" || req.wrote {
+	if req.askFrom == nil || req.Who.Tenant != "" || req.wrote {
 		return nil, nil
 	}
 	m := wr.Replica.Machine()
@@ -38,7 +53,7 @@ func (wr *Writer) askFirst(req *Request, commands []state.Command, undo *api.Und
 		tenants[tenant] = true
 	}
 	broke = wr.Faults(m, after, commands)
-	if len(touched) == 0 || len(touched) < from {
+	if len(touched) == 0 || len(touched) < *req.askFrom {
 		return broke, nil
 	}
 	var message []string

@@ -21,7 +21,7 @@ type Request struct {
 	First       *state.Result     // what the same request did before; nil: it is the first
 	// Condition of a write, for the object that it changes.
 	Condition state.Condition
-	ask       string // api.AskHeader
+	askFrom   *int // the value of api.AskHeader, or nil
 	// undoable is set on routes that only an admin may use. An admin replays an undo with full
 	// rights, so it must contain nothing that another scope could have written.
 	undoable bool

@@ -35,7 +35,7 @@ func (to *Routes) Find(r *http.Request) (pattern string, _ *Failure) {
 
 // Serve carries out a request, or says why it does not begin. m is the data as they are now.
 func (to *Routes) Serve(w http.ResponseWriter, r *http.Request, pattern string, m state.Machine, who Identity) *Failure {
-	req := &Request{Machine: m, Who: who, writer: w, Language: r.Header.Get("Accept-Language"), ask: r.Header.Get(api.AskHeader)}
+	req := &Request{Machine: m, Who: who, writer: w, Language: r.Header.Get("Accept-Language")}
 	at := to.by[pattern]
 	if p := at.enter(w, r, req); p != nil {
 		return p
@@ -75,6 +75,9 @@ func (to route) enter(w http.ResponseWriter, r *http.Request, req *Request) (p *
 		return p
 	}
 	if req.Condition, p = condition(r, to); p != nil {
+		return p
+	}
+	if req.askFrom, p = parseAskFrom(r.Header); p != nil {
 		return p
 	}
 	if r.ContentLength > to.limit {
