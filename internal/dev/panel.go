@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/internal/apiserver/listen"
 	"authd/internal/i18n"
 )
 
@@ -69,7 +70,7 @@ func (d *devCluster) openPanel(client *api.Client) (*panel, error) {
 	}
 	const formBytes = 64 << 10
 	p.http = &http.Server{
-		Handler:           http.MaxBytesHandler(http.NewCrossOriginProtection().Handler(mux), formBytes),
+		Handler:           listen.RequireLoopbackHost(http.MaxBytesHandler(http.NewCrossOriginProtection().Handler(mux), formBytes)),
 		ReadHeaderTimeout: 5 * time.Second, ReadTimeout: 10 * time.Second, WriteTimeout: time.Minute,
 	}
 	go func() { _ = p.http.Serve(l) }() // it ends with close

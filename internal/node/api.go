@@ -35,6 +35,7 @@ func (s *process) startAPI(ctx context.Context) error {
 		Listen:   s.config.API.Listen.ports(),
 		CertFile: s.config.API.CertFile, KeyFile: s.config.API.KeyFile,
 		Public: s.public.get, Handler: handler, Logger: s.logger, Local: filepath.Join(s.config.DataDir, "api.sock"), Spare: s.identity.Certificate,
+		LoopbackHostOnly: s.config.Bootstrap.VerificationOff,
 	}
 	if s.config.API.CertFile == s.config.Link.CertFile {
 		at.Certificate = s.identity.Certificate // one certificate for both is renewed for both

@@ -54,7 +54,7 @@ func (s *process) startPages(ctx context.Context, to *apiserver.Handler) error {
 	}
 	at := listen.Config{
 		Name: "the pages", Listen: c.Listen.ports(), CertFile: c.CertFile, KeyFile: c.KeyFile, Handler: behindProxies(c.Proxies, handler), Logger: s.logger,
-		Public: s.public.get, Spare: s.identity.Certificate,
+		Public: s.public.get, Spare: s.identity.Certificate, LoopbackHostOnly: s.config.Bootstrap.VerificationOff,
 	}
 	if c.CertFile == s.config.Link.CertFile {
 		at.Certificate = s.identity.Certificate // one certificate for both is renewed for both

@@ -71,6 +71,9 @@ type Config struct {
 	// Late is told why some addresses cannot be listened on yet. The server tries again until it can, and then says nil.
 	// If Late is nil, Open fails instead.
 	Late func(why error)
+	// LoopbackHostOnly applies [RequireLoopbackHost] to all requests. It is for nodes that are never
+	// behind a proxy, which would forward its own host name.
+	LoopbackHostOnly bool
 	// Name is what listens, for messages; empty: the API.
 	Name string
 	// Handler is a *Handler, or anything else. Required.
@@ -185,8 +188,12 @@ func (s *Server) listenLate(c Config, late []netip.AddrPort, secure bool, serve 
 // configure sets up HTTP within the limits.
 func (s *Server) configure(c Config, shared *connections) {
 	l := c.Limits
+	handler := shared.bounded(c.Handler)
+	if c.LoopbackHostOnly {
+		handler = RequireLoopbackHost(handler)
+	}
 	s.http = http.Server{
-		Handler: shared.bounded(c.Handler), ReadHeaderTimeout: l.Header, ReadTimeout: l.Read, WriteTimeout: l.Write, IdleTimeout: l.Idle,
+		Handler: handler, ReadHeaderTimeout: l.Header, ReadTimeout: l.Read, WriteTimeout: l.Write, IdleTimeout: l.Idle,
 		MaxHeaderBytes: l.HeaderBytes, HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams: l.Streams, MaxReadFrameSize: frameSize,
 			MaxReceiveBufferPerStream: streamSize, MaxReceiveBufferPerConnection: unreadSize,
