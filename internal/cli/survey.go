@@ -21,6 +21,7 @@ type surveyCmd struct {
 	Resolver string `placeholder:"ADDRESS" help:"Ask this DNS resolver (default: those of this machine)."`
 	Keys     string `with:"write" type:"existingdir" placeholder:"DIR" help:"With --write: the directory with today's private keys, in PEM."`
 	Write    string `with:"keys" placeholder:"FILE" help:"Write the list for \"authd domain import\"."`
+	Targets  string `placeholder:"PATTERN" help:"With --write: the names that you gave customers as CNAME targets, such as {selector}.{tenant}.dkim.mailer.test."`
 	Output   string `short:"o" enum:"table,json" default:"table" help:"Output: table or json, which has each customer."`
 }
 
@@ -41,8 +42,11 @@ records for several, write the one that signs first:
 With --write, it also writes the list with which these customers move to authd. This needs the column tenant (the customer's account at
 your platform), and your private keys. They stay where they are: the list has only the names of their files.
 
-    authd survey customers.csv --keys /etc/opendkim/keys --write import.csv
+    authd survey customers.csv --keys /etc/opendkim/keys --write import.csv --targets '{selector}.{tenant}.dkim.mailer.test'
     authd domain import import.csv --dry-run
+
+A customer can point a CNAME at anyone's name, so the list takes no name from DNS. --targets says which names are whose, with
+{selector}, {tenant} and {domain}. A customer gets such a name if their CNAME points to it.
 
 The exit status is 3 if a line of the list is bad.
 `
@@ -51,6 +55,16 @@ The exit status is 3 if a line of the list is bad.
 func (c *surveyCmd) Run(a *cmdenv.Env) error {
 	if _, err := os.Lstat(c.Write); c.Write != "" && err == nil { // it may be the list itself
 		return fmt.Errorf("--write: %s is there already: remove it, or choose another name", c.Write)
+	}
+	var pattern survey.Pattern
+	if c.Targets != "" {
+		if c.Write == "" {
+			return cmdenv.Usagef("--targets needs --write and --keys")
+		}
+		var err error
+		if pattern, err = survey.ParsePattern(c.Targets); err != nil {
+			return cmdenv.Usagef("--targets %q: %w", bounded(c.Targets), err)
+		}
 	}
 	var config survey.Config
 	if c.Resolver != "" {
@@ -88,14 +102,14 @@ func (c *surveyCmd) Run(a *cmdenv.Env) error {
 		return err
 	}
 	if c.Write != "" {
-		if err := os.WriteFile(c.Write, found.List(files), 0o600); err != nil {
+		if err := os.WriteFile(c.Write, found.List(files, pattern), 0o600); err != nil {
 			return err
 		}
 	}
 	if c.Output == "json" {
 		err = printJSON(a.Stdout, found)
 	} else {
-		_, err = io.WriteString(a.Stdout, surveyText(found)+c.writtenText(found))
+		_, err = io.WriteString(a.Stdout, surveyText(found)+c.writtenText(found)+c.unboundText(found))
 	}
 	if err == nil && len(bad) > 0 {
 		err = partlyDone(fmt.Sprintf("%d of %s are bad: correct them, and run the command again", len(bad), plural(len(list)+len(bad), "line")))
@@ -184,4 +198,25 @@ func (c *surveyCmd) writtenText(found *survey.Report) string {
 		text += fmt.Sprintf("%7d  %s\n", left[reason], reason)
 	}
 	return text
+}
+
+// unboundText warns about listed customers whose CNAME targets are not in the list.
+func (c *surveyCmd) unboundText(found *survey.Report) string {
+	isUnbound := func(customer *survey.Customer) bool { return len(customer.Unbound) > 0 }
+	n := 0
+	for i := range found.All {
+		if isUnbound(&found.All[i]) {
+			n++
+		}
+	}
+	if n == 0 {
+		return ""
+	}
+	remedy := "They do not match --targets, or it gives the same name to several selectors.\n" +
+		"If a name does belong to the customer, add it to the column targets. With -o json, \"unbound\" lists the names."
+	if c.Targets == "" {
+		remedy = "If each customer has their own names, run the command again with --targets."
+	}
+	return fmt.Sprintf("\nThe list omits CNAME targets of %s%s, so authd will not answer for those names.\n%s\n",
+		plural(n, "customer"), examples(found, n, isUnbound), remedy)
 }

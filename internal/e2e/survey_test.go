@@ -72,7 +72,7 @@ func TestSurveySaysWhatAStolenKeyCosts(t *testing.T) {
 		return code, stdout.String(), stderr.String()
 	}
 	written := filepath.Join(dir, "import.csv")
-	code, out, complaints := survey("--keys", filepath.Join(dir, "keys"), "--write", written)
+	code, out, complaints := survey("--keys", filepath.Join(dir, "keys"), "--write", written, "--targets", "{selector}.{tenant}.dkim.mailer.test")
 	const want = `What would a stolen key cost you tonight? You have 3 customers:
 
       1  can move to authd and do nothing, if mailer.test is yours: their CNAMEs point there
@@ -86,6 +86,16 @@ func TestSurveySaysWhatAStolenKeyCosts(t *testing.T) {
 	text, err := os.ReadFile(written)
 	if want := "tenant,domain,mode,targets,key_file,selector\nacme,acme.example,cname,mk1=mk1.acme.dkim.mailer.test;mk1-2," + key + ",mk1\n"; err != nil || string(text) != want {
 		t.Errorf("%v\n%s", err, text)
+	}
+
+	// Without a pattern, no name comes from DNS, and the command says so.
+	bare := filepath.Join(dir, "bare.csv")
+	_, out, _ = survey("--keys", filepath.Join(dir, "keys"), "--write", bare)
+	if !strings.Contains(out, "omits CNAME targets of 1 customer (acme.example)") {
+		t.Errorf("survey without --targets printed %q, want a warning about acme.example", out)
+	}
+	if text, err := os.ReadFile(bare); err != nil || strings.Contains(string(text), "mailer.test") {
+		t.Errorf("survey without --targets wrote %q, %v, want no targets", text, err)
 	}
 
 	// The name of the list itself, typed by mistake.
@@ -137,7 +147,7 @@ func TestTheScriptPageSurveysItsCustomers(t *testing.T) {
 		}
 	}
 	var out, complaints strings.Builder
-	command := strings.Fields(strings.Replace(shown[1], keyFiles, there, 1))[1:]
+	command := strings.Fields(strings.NewReplacer(keyFiles, there, "'", "").Replace(shown[1]))[1:]
 	if code := cli.Run(t.Context(), append(command, "--resolver", resolver), strings.NewReader(""), &out, &complaints); code != 0 {
 		t.Fatalf("exit status %d: %s%s", code, out.String(), complaints.String())
 	}

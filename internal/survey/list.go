@@ -48,20 +48,26 @@ func ReadKeys(files fs.FS, dir string) (KeyFiles, error) {
 	return found, nil
 }
 
-// List is the CSV file that "authd domain import" takes. LeftOut then says of each customer why the import can't take it.
-func (r *Report) List(files KeyFiles) []byte {
-	sharing := map[string]int{} // how many customers' CNAMEs point to a name
+// List returns the CSV file for "authd domain import", and sets LeftOut and Unbound in r.All.
+//
+// A customer's targets come from pattern and the operator's list alone. The customer's DNS can only
+// confirm them, so it can neither claim another customer's name nor take that name off the list.
+func (r *Report) List(files KeyFiles, pattern Pattern) []byte {
+	uses := map[string]int{}
 	for _, c := range r.All {
-		for _, target := range c.targets {
-			sharing[target]++
+		for _, selector := range c.selectors {
+			uses[pattern.expand(&c, selector)]++
 		}
 	}
 	rows := [][]string{{"tenant", "domain", "mode", "targets", "key_file", "selector"}}
 	for i := range r.All {
 		c := &r.All[i]
-		if c.LeftOut = c.obstacle(files); c.LeftOut == "" {
-			rows = append(rows, []string{c.Tenant, c.Domain, "cname", c.names(sharing), files[c.key], c.Selector})
+		if c.LeftOut = c.obstacle(files); c.LeftOut != "" {
+			continue
 		}
+		var targets string
+		targets, c.Unbound = c.confirmTargets(pattern, uses)
+		rows = append(rows, []string{c.Tenant, c.Domain, "cname", targets, files[c.key], c.Selector})
 	}
 	var text bytes.Buffer
 	_ = csv.NewWriter(&text).WriteAll(rows) // a buffer takes everything
@@ -93,18 +99,24 @@ func isTenant(id string) bool {
 	return err == nil && n.Label() == id && !strings.Contains(id, "_")
 }
 
-// names are the selectors with the targets of their CNAMEs. The next key needs a second selector. A target that customers share can't
-// become one domain's, so it is left out.
-func (c *Customer) names(sharing map[string]int) string {
+// confirmTargets returns the customer's "targets" column, and the CNAME targets that it omits. A
+// selector gets the name that pattern gives it if its CNAME points there. uses counts the selectors
+// that pattern gives each name to; a name that several share cannot belong to one of them.
+func (c *Customer) confirmTargets(pattern Pattern, uses map[string]int) (column string, unbound []string) {
 	var list []string
 	for i, selector := range c.selectors {
-		if c.targets[i] != "" && sharing[c.targets[i]] == 1 {
-			selector += "=" + c.targets[i]
+		want := pattern.expand(c, selector)
+		switch got := c.targets[i]; {
+		case got == "":
+		case got == want && uses[want] == 1:
+			selector += "=" + want
+		default:
+			unbound = append(unbound, got)
 		}
 		list = append(list, selector)
 	}
-	if len(list) == 1 {
+	if len(list) == 1 { // the next key needs a second selector
 		list = append(list, c.selectors[0]+"-2")
 	}
-	return strings.Join(list, ";")
+	return strings.Join(list, ";"), unbound
 }

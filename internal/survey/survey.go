@@ -67,6 +67,9 @@ type Customer struct {
 	Reason   string `json:"reason,omitempty"`    // why there is no key, or nobody knows
 	LeftOut  string `json:"left_out,omitempty"`  // why List leaves out the customer
 
+	// Unbound holds the targets of the customer's CNAMEs that List did not assign to the customer.
+	Unbound []string `json:"unbound,omitempty"`
+
 	selectors []string
 	targets   []string // of the CNAMEs at the selectors; empty: there is none
 	key       string   // the payload of the record

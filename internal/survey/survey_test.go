@@ -114,7 +114,7 @@ func TestTheListLeavesOutWhatTheImportRefuses(t *testing.T) {
 	const want = "tenant,domain,mode,targets,key_file,selector\n" +
 		"acme,one.example,cname,a1;a1-2,/keys/a/mk1.private,a1\nacme,two.example,cname,a1;a1-2,/keys/a/mk1.private,a1\n" +
 		"globex,globex.example,cname,b1;b1-2,/keys/b.pem,b1\nhooli,hooli.example,cname,b1;b1-2,/keys/b.pem,b1\n"
-	if list := found.List(files); string(list) != want {
+	if list := found.List(files, Pattern{}); string(list) != want {
 		t.Errorf("%s", list)
 	}
 	for i, want := range []string{"", "", "", "", "not in the directory"} {

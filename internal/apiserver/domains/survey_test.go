@@ -86,7 +86,7 @@ func TestTheImportTakesTheListOfASurvey(t *testing.T) {
 		if kind.kind == "two CNAMEs" {
 			selector = "mk1;mk2"
 		}
-		list += fmt.Sprintf("t%d,c%d.example,%s\n", n, n, selector)
+		list += fmt.Sprintf("c%d,c%d.example,%s\n", n, n, selector)
 	}
 	customers, bad, err := importfile.ReadCustomers(strings.NewReader(list))
 	if err != nil || len(bad) > 0 {
@@ -104,7 +104,11 @@ func TestTheImportTakesTheListOfASurvey(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Logf("%d customers in %.1f s", count, time.Since(began).Seconds())
-	moved := string(found.List(files))
+	pattern, err := dkimsurvey.ParsePattern("{selector}.{tenant}.dkim.mailer.test")
+	if err != nil {
+		t.Fatal(err)
+	}
+	moved := string(found.List(files, pattern))
 
 	want, others, moves := map[dkimsurvey.Record]int{}, 0, 0
 	for n, c := range found.All {
