@@ -26,6 +26,7 @@ type publicCertificate struct {
 	mu      sync.Mutex // guards what follows
 	sealed  []byte     // what current was read from
 	current *tls.Certificate
+	failed  bool // sealed could not be opened; the key-encryption key may still arrive
 }
 
 // get gives the certificate for a host. nil: it is for others, or there is none.
@@ -41,16 +42,24 @@ func (p *publicCertificate) any() *tls.Certificate {
 	secret, _ := p.node.Machine().Nodes().Secret(leader.CertificateSecret)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !bytes.Equal(secret.Sealed, p.sealed) {
-		p.sealed, p.current = secret.Sealed, p.read()
+	changed := !bytes.Equal(secret.Sealed, p.sealed)
+	if !changed && !p.failed {
+		return p.current
+	}
+	var err error
+	p.current, err = p.read()
+	p.sealed = secret.Sealed
+	p.failed = err != nil
+	if p.failed && changed {
+		p.logger.Error("the public certificate cannot be used", "error", err)
 	}
 	return p.current
 }
 
-func (p *publicCertificate) read() *tls.Certificate {
+func (p *publicCertificate) read() (*tls.Certificate, error) {
 	c, err := leader.PublicCertificate(p.node.Material)
 	if err == nil && len(c.Chain) == 0 {
-		return nil
+		return nil, nil
 	}
 	read := &tls.Certificate{Certificate: c.Chain}
 	if err == nil {
@@ -60,10 +69,9 @@ func (p *publicCertificate) read() *tls.Certificate {
 		read.Leaf, err = x509.ParseCertificate(c.Chain[0])
 	}
 	if err != nil {
-		p.logger.Error("the public certificate cannot be used", "error", err)
-		return nil
+		return nil, err
 	}
-	return read
+	return read, nil
 }
 
 const (
