@@ -155,11 +155,12 @@ func (n *Node) kekFor(t JoinToken) ([]byte, error) {
 	n.shared.mu.Unlock()
 	if !shares || n.c.KEKText == nil {
 		return nil, errors.New("this node does not hand over the key-encryption key, because the line was made on another node or over the network, or the node has restarted: " +
-			"as root on this node, type authd node add again; or copy the file kek from a node to the new machine, and type authd join with --kek kek")
+			"as root on this node, type authd node add again; or copy the file kek from a node to the new machine, and type authd join with --kek kek; " +
+			"or, if a program prints the key, type authd join with --kek-command")
 	}
 	text, err := n.c.KEKText()
 	if err != nil {
-		return nil, fmt.Errorf("this node cannot read its key-encryption key: %w", err)
+		return nil, fmt.Errorf("this node cannot hand over the key-encryption key: %w", err)
 	}
 	return text, nil
 }

@@ -61,7 +61,7 @@ func TestReadyTellsThatPrivateHalvesCannotBeOpened(t *testing.T) {
 		says string
 	}{
 		{keys.NewMemoryKEKs([32]byte{2}), "cannot be opened"},
-		{versions{right, []uint16{2, 3}}, "sealed under version 1 of the key-encryption key, and keys.kek_file of this node holds [2 3]"},
+		{versions{right, []uint16{2, 3}}, "sealed under version 1 of the key-encryption key, and this node holds [2 3]"},
 	} {
 		c.stop("node-1")
 		c.keks = x.keks
@@ -121,5 +121,20 @@ func TestReadyTellsThatTheFileOfKeysIsGone(t *testing.T) {
 		if (k == "") != x.ok || !x.ok && !strings.Contains(k, "copy the file of another node") {
 			t.Errorf("%q: %+v", x.content, k)
 		}
+	}
+}
+
+// failedCommand is a KEK store whose command has failed.
+type failedCommand struct{ keys.KEKStore }
+
+func (failedCommand) CommandError() error { return errors.New("exit status 7") }
+
+func TestKEKCommandFailureIsReported(t *testing.T) {
+	c := newTestCluster(t, 1)
+	c.keks = failedCommand{c.keks}
+	c.startAll()
+	const want = "exit status 7; this node keeps the keys"
+	if got := wrongOf(c.leader(), "kek_command"); !strings.Contains(got, want) {
+		t.Errorf("kek_command = %q, want it to contain %q", got, want)
 	}
 }

@@ -68,6 +68,7 @@ func (n *Node) Wrong() (list []Wrong) {
 	add("certificate", n.Certificates.problem())
 	add("kek", n.Material.SealingProblem())
 	add("kek_file", n.Material.FileProblem())
+	add("kek_command", n.Material.KEKCommandProblem())
 	add("key_generator", n.Material.GeneratorProblem())
 	add("epoch", n.rival.problem())
 	list = append(list, n.term.leader.Wrong()...)

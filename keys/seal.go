@@ -31,7 +31,7 @@ type Binding struct {
 }
 
 // KEKStore holds key-encryption keys. Built in: a file or systemd credential
-// (OpenKEKFile); a KMS fits behind it later. Safe for concurrent use.
+// (OpenKEKFile), or text from elsewhere (ParseKEKs). Safe for concurrent use.
 type KEKStore interface {
 	// Seal encrypts a compact private key under the current key-encryption
 	// key, with a fresh nonce from random. The version of that key is part of
@@ -241,6 +241,19 @@ func CheckSecretFile(path string, info fs.FileInfo) error {
 	}
 	return nil
 }
+
+// ParseKEKs returns a store of the keys in text, which has the format that [OpenKEKFile] reads.
+// Errors do not quote text.
+func ParseKEKs(text []byte) (KEKStore, error) {
+	k, err := parseKEKFile(text)
+	if err != nil {
+		return nil, err
+	}
+	return k, nil
+}
+
+// NoKEKs returns a store that holds no key.
+func NoKEKs() KEKStore { return &memoryKEKs{} }
 
 func parseKEKFile(text []byte) (*memoryKEKs, error) {
 	if len(text) > maxKEKFile {

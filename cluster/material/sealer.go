@@ -26,6 +26,7 @@ type sealer struct {
 
 	mu      sync.Mutex // guards what follows
 	tried   time.Time
+	held    []uint16 // the versions at that time
 	next    state.ID
 	problem string
 }
@@ -59,8 +60,11 @@ func (s *sealer) version() uint16 {
 func (s *sealer) problemNow() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if now := s.c.Now(); s.tried.IsZero() || now.Sub(s.tried).Abs() >= sealsEvery {
+	now := s.c.Now()
+	held := s.c.KEKs.Versions()
+	if s.tried.IsZero() || now.Sub(s.tried).Abs() >= sealsEvery || !slices.Equal(held, s.held) {
 		s.tried = now
+		s.held = held
 		s.problem = s.try()
 	}
 	return s.problem
@@ -74,7 +78,7 @@ func (s *sealer) try() string {
 	s.next = next
 	switch {
 	case why != "":
-		return why + ": is keys.kek_file that of this cluster? Signers that ask this node get no key"
+		return why + ": is this node's key-encryption key that of this cluster? Signers that ask this node get no key"
 	case !found && next != (state.ID{}):
 		return s.problem // nothing to try it on was found this time
 	}
@@ -86,7 +90,7 @@ func Unheld(m state.Machine, held []uint16, node string) string {
 	under := m.SealedUnder()
 	for _, v := range slices.Sorted(maps.Keys(under)) {
 		if under[v] > 0 && !slices.Contains(held, v) {
-			return fmt.Sprintf("%d private keys are sealed under version %d of the key-encryption key, and keys.kek_file of %s holds %d: copy that version there from a node that has it", under[v], v, node, held)
+			return fmt.Sprintf("%d private keys are sealed under version %d of the key-encryption key, and %s holds %d: add that version to its keys.kek_file, or to the output of its keys.kek_command", under[v], v, node, held)
 		}
 	}
 	return ""
@@ -162,4 +166,21 @@ func (mk *Maker) FileProblem() string {
 		}
 	}
 	return ""
+}
+
+// KEKCommandProblem describes why the program that prints the key-encryption keys has failed. It
+// returns "" if the program works, or if the keys come from a file.
+func (mk *Maker) KEKCommandProblem() string {
+	k, ok := mk.c.KEKs.(interface{ CommandError() error })
+	if !ok {
+		return ""
+	}
+	switch err := k.CommandError(); {
+	case err == nil:
+		return ""
+	case len(mk.c.KEKs.Versions()) == 0:
+		return fmt.Sprintf("keys.kek_command: %v; this node answers DNS, but gives no key to mail servers until the command succeeds", err)
+	default:
+		return fmt.Sprintf("keys.kek_command: %v; this node keeps the keys that it has, but would lack them after a restart", err)
+	}
 }

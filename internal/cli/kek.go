@@ -19,7 +19,8 @@ type kekCmd struct {
 }
 
 func (kekCmd) Help() string {
-	return `Each node has the key-encryption key in a file. "authd status" says which versions are used.
+	return `Each node has the key-encryption key in a file, or gets it from a program: docs/kek.md.
+"authd status" says which versions are used.
 
     authd kek add /etc/authd-dns/kek
     authd kek rotate --version 2

@@ -63,6 +63,9 @@ func (c *startCmd) Run(a *cmdenv.Env) error {
 	if err := node.CheckMachine(); err != nil {
 		return err
 	}
+	if err := node.CheckKEKCommand(c.KEKCommand); err != nil {
+		return err
+	}
 	var err error
 	switch {
 	case !node.IsNode():
@@ -110,7 +113,8 @@ func (c *startCmd) prepare(a *cmdenv.Env) error {
 	if err := agree(a); err != nil {
 		return err
 	}
-	return first.Prepare()
+	first.KEKCommand = c.KEKCommand
+	return first.Prepare(a.Ctx)
 }
 
 // agree asks whether the name of the zone is right.

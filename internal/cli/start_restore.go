@@ -21,7 +21,7 @@ func (c *startCmd) checkRestore(a *cmdenv.Env) error {
 		return fmt.Errorf("the recovery file opens the backup: copy it to %s, and type the same again: %w", node.RecoveryFile, err)
 	}
 	defer debug.FreeOSMemory() // the backup took as much as the node needs
-	check := node.Inspect{Identity: node.Identity{Identity: node.RecoveryFile}, File: c.Restore, KEK: node.KEKFile()}
+	check := node.Inspect{Identity: node.Identity{Identity: node.RecoveryFile}, File: c.Restore, KEK: node.KEKFile(), KEKCommand: c.KEKCommand}
 	return check.Run(&cmdenv.Env{Ctx: a.Ctx, Stdout: io.Discard})
 }
 

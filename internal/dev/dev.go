@@ -326,7 +326,7 @@ func onLoopback(port int) string {
 // prepare writes what is not there yet: secrets first, then a file for every
 // node, node 1's last, because settle takes it as the sign of a whole directory.
 func (d *devCluster) prepare() error {
-	token, err := node.SharedSecrets(d.dir)
+	token, err := node.AdminToken(d.dir)
 	if err != nil {
 		return err
 	}
@@ -341,7 +341,11 @@ func (d *devCluster) prepare() error {
 	if err != nil {
 		return err
 	}
-	if err := ca.Seal(d.path("authority.pem"), d.path("kek")); err != nil {
+	keks, err := node.EnsureKEKFile(d.path("kek"))
+	if err != nil {
+		return err
+	}
+	if err := ca.Seal(d.path("authority.pem"), keks); err != nil {
 		return err
 	}
 	var members []node.MemberConfig

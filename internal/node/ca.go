@@ -126,13 +126,9 @@ const sealedBlock = "AUTHD SEALED KEY"
 
 // Seal writes the CA for the nodes that found the cluster, unless it is there: they
 // put it into the cluster's state, so that any node can issue certificates.
-func (a *Authority) Seal(path, kek string) error {
+func (a *Authority) Seal(path string, keks keys.KEKStore) error {
 	if _, err := os.Stat(path); err == nil {
 		return nil
-	}
-	keks, err := keys.OpenKEKFile(kek)
-	if err != nil {
-		return fmt.Errorf("sealing the CA: %w", err)
 	}
 	versions := keks.Versions()
 	sealed, err := cluster.SealAuthority(keks, versions[len(versions)-1], a.cert, a.key)

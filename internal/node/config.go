@@ -93,8 +93,9 @@ type linkConfig struct {
 }
 
 type keysConfig struct {
-	KEKFile string `toml:"kek_file"`
-	Stock   int    `toml:"stock"`
+	KEKFile    string     `toml:"kek_file"`
+	KEKCommand kekCommand `toml:"kek_command"`
+	Stock      int        `toml:"stock"`
 }
 
 type verifyConfig struct {
@@ -187,7 +188,7 @@ func (c *nodeConfig) resolve(dir string) error {
 	if err != nil {
 		return err
 	}
-	if credentials := os.Getenv("CREDENTIALS_DIRECTORY"); c.Keys.KEKFile == "" && credentials != "" {
+	if credentials := os.Getenv("CREDENTIALS_DIRECTORY"); c.Keys.KEKFile == "" && len(c.Keys.KEKCommand) == 0 && credentials != "" {
 		c.Keys.KEKFile = filepath.Join(credentials, credentialKEK)
 	}
 	for _, p := range []*string{

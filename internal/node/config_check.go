@@ -30,7 +30,7 @@ func (c *nodeConfig) check() error {
 		{"link.ca_file", c.Link.CAFile != ""},
 		{"link.cert_file", c.Link.CertFile != ""},
 		{"link.key_file", c.Link.KeyFile != ""},
-		{"keys.kek_file", c.Keys.KEKFile != ""},
+		{"keys.kek_file", c.Keys.KEKFile != "" || len(c.Keys.KEKCommand) > 0},
 	} {
 		if !required.given {
 			return fmt.Errorf("%s: missing", required.key)
@@ -38,6 +38,12 @@ func (c *nodeConfig) check() error {
 	}
 	if err := checkNodeID("id", c.ID); err != nil {
 		return err
+	}
+	if c.Keys.KEKFile != "" && len(c.Keys.KEKCommand) > 0 {
+		return errors.New("keys.kek_file and keys.kek_command: give only one of them")
+	}
+	if err := c.Keys.KEKCommand.check(); err != nil {
+		return fmt.Errorf("keys.kek_command: %w", err)
 	}
 	if err := c.checkNumbers(); err != nil {
 		return err

@@ -19,6 +19,7 @@ const lastConfig = "authd.toml"
 // startConfig is the configuration with which a node starts.
 type startConfig struct {
 	*nodeConfig
+	path   string // the file that text was read from
 	text   []byte // as the file had it
 	broken error  // why it is that of the last start; nil: it is that of the file
 }
@@ -29,7 +30,7 @@ func openConfig(path string) (startConfig, error) {
 	if err == nil {
 		var c *nodeConfig
 		if c, err = readConfig(path, text, path); err == nil {
-			return startConfig{nodeConfig: c, text: text}, nil
+			return startConfig{nodeConfig: c, path: path, text: text}, nil
 		}
 	}
 	for _, dir := range dataDirs(path, text) {
@@ -39,7 +40,7 @@ func openConfig(path string) (startConfig, error) {
 			continue
 		}
 		if c, worse := readConfig(last, text, path); worse == nil && c.DataDir == dir && cluster.HasData(dir) {
-			return startConfig{c, text, err}, nil
+			return startConfig{nodeConfig: c, path: last, text: text, broken: err}, nil
 		}
 	}
 	return startConfig{}, err

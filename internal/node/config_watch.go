@@ -181,6 +181,12 @@ func (c *Serve) check(a *cmdenv.Env) error {
 	if err == nil && os.Getenv(envMainPID) == "" {
 		lacks = append(lacks, s.resolversMissing()) // the node that runs says that by itself
 	}
+	if command := config.Keys.KEKCommand; len(command) > 0 {
+		// The command does not run here: the caller may be root, and lacks the service's environment.
+		if _, err := exec.LookPath(command[0]); err != nil {
+			lacks = append(lacks, fmt.Errorf("keys.kek_command: %w", err))
+		}
+	}
 	_, words := s.words()
 	if err := errors.Join(append(lacks, words, config.checkReload(c.Config))...); err != nil {
 		return fmt.Errorf("%s: %w", c.Config, err)

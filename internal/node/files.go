@@ -2,6 +2,7 @@ package node
 
 import (
 	"bytes"
+	"context"
 	"crypto/rand"
 	"encoding/hex"
 	"errors"
@@ -32,6 +33,8 @@ type Files struct {
 	DataDir string            `group:"files" default:"/var/lib/authd-dns" help:"Data directory on the nodes (default: ${default})."`
 	Brand   string            `placeholder:"WORD" help:"Your platform's word, such as mailer. The names that customers add to their DNS begin with it (default: the first label of your first zone)."`
 
+	KEKCommand string `name:"kek-command" placeholder:"COMMAND" help:"A program that prints the key-encryption key, with its arguments, separated by spaces. The key is then written to no file: docs/kek.md."`
+
 	rootOnly bool // there is no admin token: root needs none
 }
 
@@ -45,7 +48,7 @@ type foundingDoc struct {
 
 // Run writes the files, and says what to do with them.
 func (c *Files) Run(a *cmdenv.Env) error {
-	made, fresh, err := c.write()
+	made, fresh, err := c.write(a.Ctx)
 	if err != nil {
 		return err
 	}
@@ -64,12 +67,16 @@ func (c *Files) Run(a *cmdenv.Env) error {
 }
 
 // write writes the files that are missing. made are the nodes that got some. fresh: the cluster is new.
-func (c *Files) write() (made map[string]bool, fresh bool, err error) {
+func (c *Files) write(ctx context.Context) (made map[string]bool, fresh bool, err error) {
 	if err := c.check(); err != nil {
 		return nil, false, err
 	}
 	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
 		return nil, false, fmt.Errorf("preparing cluster: %w", err)
+	}
+	keks, err := c.openKEKs(ctx)
+	if err != nil {
+		return nil, false, err
 	}
 	founding, fresh, err := c.found()
 	if err != nil {
@@ -79,7 +86,7 @@ func (c *Files) write() (made map[string]bool, fresh bool, err error) {
 	if err != nil {
 		return nil, false, fmt.Errorf("preparing cluster: %w", err)
 	}
-	if err := ca.Seal(filepath.Join(c.Dir, "authority.pem"), filepath.Join(c.Dir, "kek")); err != nil {
+	if err := ca.Seal(filepath.Join(c.Dir, "authority.pem"), keks); err != nil {
 		return nil, false, fmt.Errorf("preparing cluster: %w", err)
 	}
 	made = map[string]bool{}
@@ -89,6 +96,19 @@ func (c *Files) write() (made map[string]bool, fresh bool, err error) {
 		}
 	}
 	return made, fresh, nil
+}
+
+// openKEKs returns the cluster's key-encryption keys. It generates one for a new cluster that has no
+// command to print it.
+func (c *Files) openKEKs(ctx context.Context) (keys.KEKStore, error) {
+	if c.KEKCommand != "" {
+		return runKEKCommandFlag(ctx, c.KEKCommand)
+	}
+	path := filepath.Join(c.Dir, "kek")
+	if !exists(path) && exists(filepath.Join(c.Dir, "cluster.toml")) {
+		return nil, fmt.Errorf("%s is missing: put the cluster's key-encryption key there, or give --kek-command", path)
+	}
+	return EnsureKEKFile(path)
 }
 
 func (c *Files) check() error {
@@ -159,7 +179,7 @@ func (c *Files) found() (founding foundingDoc, fresh bool, err error) {
 	if !errors.Is(err, os.ErrNotExist) {
 		return founding, false, err
 	}
-	token, err := SharedSecrets(c.Dir)
+	token, err := AdminToken(c.Dir)
 	if err != nil {
 		return founding, false, err
 	}
@@ -228,15 +248,19 @@ func (c *Files) agrees(founding foundingDoc) error {
 	return nil
 }
 
-// SharedSecrets makes what all nodes share and is not there yet, the
-// key-encryption key and the admin token, and returns the token.
-func SharedSecrets(dir string) (string, error) {
-	kek := filepath.Join(dir, "kek")
-	if _, err := os.Lstat(kek); errors.Is(err, os.ErrNotExist) {
-		if err := keys.NewKEKFile(kek, rand.Reader); err != nil {
-			return "", fmt.Errorf("making the key-encryption key: %w", err)
+// EnsureKEKFile opens a file of key-encryption keys, and first creates it with a new key if it does
+// not exist.
+func EnsureKEKFile(path string) (keys.KEKStore, error) {
+	if !exists(path) {
+		if err := keys.NewKEKFile(path, rand.Reader); err != nil {
+			return nil, fmt.Errorf("making the key-encryption key: %w", err)
 		}
 	}
+	return keys.OpenKEKFile(path)
+}
+
+// AdminToken returns the first admin token of the cluster in dir, and creates it if necessary.
+func AdminToken(dir string) (string, error) {
 	tokenFile := filepath.Join(dir, "admin.token")
 	err := SecretFile(tokenFile, []byte(tokens.Mint(new(accounts.AccessToken))+"\n"))
 	if err != nil && !errors.Is(err, os.ErrExist) {
@@ -281,9 +305,11 @@ func (c *Files) node(ca *Authority, founding foundingDoc, id string) (bool, erro
 	if err := ca.Issue(filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem"), id, hosts); err != nil {
 		return false, err
 	}
-	kek, err := os.ReadFile(filepath.Join(c.Dir, "kek"))
-	if err != nil {
-		return false, err
+	var kek []byte
+	if c.KEKCommand == "" {
+		if kek, err = os.ReadFile(filepath.Join(c.Dir, "kek")); err != nil {
+			return false, err
+		}
 	}
 	file := ConfigFile{
 		Note: "Node " + id + " of cluster " + founding.ClusterID + ".",
@@ -293,7 +319,7 @@ func (c *Files) node(ca *Authority, founding foundingDoc, id string) (bool, erro
 		APICert: "cert.pem", APIKey: "key.pem",
 		Link: "0.0.0.0:" + port, Advertise: c.Node[id],
 		LinkCA: "ca.pem", LinkCert: "cert.pem", LinkKey: "key.pem",
-		KEK: "kek",
+		KEK: "kek", KEKCommand: strings.Fields(c.KEKCommand),
 	}
 	if strings.Contains(host, ":") {
 		file.Link = "[::]:" + port
@@ -317,6 +343,9 @@ func (c *Files) node(ca *Authority, founding foundingDoc, id string) (bool, erro
 	}{{"ca.pem", ca.pem, 0o644}, {"kek", kek, 0o600}, {"authority.pem", authority, 0o600}, {"authd.toml", file.Text(), 0o644}} {
 		if f.name == "authority.pem" && file.Authority == "" {
 			continue // it founds nothing
+		}
+		if f.name == "kek" && c.KEKCommand != "" {
+			continue
 		}
 		wrote, err := completeFile(filepath.Join(dir, f.name), f.content, f.mode)
 		if err != nil {

@@ -2,6 +2,7 @@ package node
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -33,6 +34,8 @@ const (
 // First makes this machine the first node of a cluster. Each step can be repeated, if one was interrupted.
 type First struct {
 	Brand string
+	// KEKCommand is the value of --kek-command. If it is set, no file gets the key-encryption key.
+	KEKCommand string
 	// Own is an address of this machine. Its API and its pages are there.
 	Own netip.Addr
 	// Public is the address at which resolvers and other nodes reach this machine. Behind NAT, it is not Own.
@@ -60,7 +63,7 @@ func PublicAddress() (netip.Addr, error) {
 	return at.Addr(), nil
 }
 
-// KEKFile has the key-encryption keys of the node on this machine; empty: there is no node.
+// KEKFile has the key-encryption keys of the node on this machine; empty: there is no node, or it has keys.kek_command.
 func KEKFile() string {
 	c, err := LoadConfig(configFile)
 	if err != nil {
@@ -152,21 +155,22 @@ func isOwn(a netip.Addr) bool {
 
 // Prepare writes the node's files and the recovery file. If there is a recovery file already, the cluster gets its keys, so that
 // old backups can be restored.
-func (f *First) Prepare() error {
+func (f *First) Prepare(ctx context.Context) error {
 	if err := os.MkdirAll(configDir, 0o700); err != nil {
 		return fmt.Errorf("preparing this node: %w", err)
 	}
 	made := filepath.Join(configDir, "new") // an interrupted attempt leaves it
 	files := Files{
-		Dir: made, Brand: f.Brand, DataDir: dataDir, DNS: f.dns, APIPort: apiPort, rootOnly: true,
+		Dir: made, Brand: f.Brand, DataDir: dataDir, DNS: f.dns, APIPort: apiPort, rootOnly: true, KEKCommand: f.KEKCommand,
 		Node: map[string]string{firstID: netip.AddrPortFrom(f.Public, linkPort).String()}, API: map[string]string{firstID: f.Own.String()},
 	}
-	err := unpackRecovery(RecoveryFile, made)
+	withKEK := f.KEKCommand == ""
+	err := unpackRecovery(RecoveryFile, made, withKEK)
 	if err == nil {
-		_, _, err = files.write()
+		_, _, err = files.write(ctx)
 	}
 	if err == nil {
-		err = packRecovery(made, RecoveryFile)
+		err = packRecovery(made, RecoveryFile, withKEK)
 	}
 	if err == nil {
 		err = f.install(made)
@@ -180,6 +184,9 @@ func (f *First) Prepare() error {
 // install moves the node's files to their place. Its configuration comes last: whoever finds it finds all others.
 func (f *First) install(made string) error {
 	for _, name := range []string{"cert.pem", "key.pem", "ca.pem", "kek", "authority.pem", "../backup.env", "authd.toml"} {
+		if name == "kek" && f.KEKCommand != "" {
+			continue
+		}
 		from, to := filepath.Join(made, firstID, name), filepath.Join(configDir, filepath.Base(name))
 		err := os.Rename(from, to)
 		if errors.Is(err, fs.ErrNotExist) {

@@ -59,6 +59,10 @@ func (s *process) found(ctx context.Context) {
 	defer tick.Stop()
 	for !s.node.Machine().Founded() {
 		if s.node.Leader() == s.config.ID {
+			if s.kekCommand != nil {
+				// The root secret needs the key. A cluster that is not founded has no names to serve.
+				s.kekCommand.awaitFirstRun(ctx)
+			}
 			s.foundOnce(ctx, version)
 			s.foundOnce(ctx, append(s.rootSecret(), commands...)...)
 		}

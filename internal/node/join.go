@@ -23,14 +23,15 @@ import (
 
 // Join makes this machine a node of a cluster that exists: it writes the files that "authd serve" needs.
 type Join struct {
-	Peer    string   `arg:"" placeholder:"ADDRESS" help:"The node that printed the line."`
-	Token   string   `arg:"" placeholder:"TOKEN" help:"The secret part of the line; - reads standard input."`
-	KEK     string   `name:"kek" type:"existingfile" placeholder:"FILE" help:"The cluster's key-encryption key, if you carry it yourself."`
-	DNS     []string `name:"dns" placeholder:"IP:PORT" help:"Addresses to answer DNS on (default: port 53 on all addresses, or only on the public one if another program needs port 53)."`
-	API     string   `name:"api" placeholder:"IP" help:"Address of the API (default: the first IP address of authd node add --api, or else that of the node)."`
-	APIPort uint16   `name:"api-port" default:"8301" help:"Port of the API, over TLS (default: ${default})."`
-	Dir     string   `default:"/etc/authd-dns" help:"Directory for the node's files (default: ${default})."`
-	DataDir string   `default:"/var/lib/authd-dns" help:"Data directory (default: ${default})."`
+	Peer       string   `arg:"" placeholder:"ADDRESS" help:"The node that printed the line."`
+	Token      string   `arg:"" placeholder:"TOKEN" help:"The secret part of the line; - reads standard input."`
+	KEK        string   `name:"kek" type:"existingfile" placeholder:"FILE" help:"The cluster's key-encryption key, if you carry it yourself."`
+	KEKCommand string   `name:"kek-command" placeholder:"COMMAND" help:"A program that prints the key-encryption key, with its arguments, separated by spaces. The key is then written to no file: docs/kek.md."`
+	DNS        []string `name:"dns" placeholder:"IP:PORT" help:"Addresses to answer DNS on (default: port 53 on all addresses, or only on the public one if another program needs port 53)."`
+	API        string   `name:"api" placeholder:"IP" help:"Address of the API (default: the first IP address of authd node add --api, or else that of the node)."`
+	APIPort    uint16   `name:"api-port" default:"8301" help:"Port of the API, over TLS (default: ${default})."`
+	Dir        string   `default:"/etc/authd-dns" help:"Directory for the node's files (default: ${default})."`
+	DataDir    string   `default:"/var/lib/authd-dns" help:"Data directory (default: ${default})."`
 }
 
 // LinkPeer is the address of a node link as people type it: without the usual port.
@@ -87,7 +88,7 @@ func (c *Join) files(a *cmdenv.Env) (joined cluster.Joined, err error) {
 	if err != nil {
 		return joined, fmt.Errorf("joining: %w", err)
 	}
-	request := cluster.JoinRequest{Token: token, CSR: csr, WantsKEK: c.KEK == "" && !exists(filepath.Join(c.Dir, "kek"))}
+	request := cluster.JoinRequest{Token: token, CSR: csr, WantsKEK: c.KEK == "" && c.usesKEKFile() && !exists(filepath.Join(c.Dir, "kek"))}
 	if config, err := LoadConfig(c.File()); err == nil {
 		request.Was = config.ID
 	}
@@ -119,8 +120,28 @@ func (c *Join) files(a *cmdenv.Env) (joined cluster.Joined, err error) {
 	return joined, nil
 }
 
+// usesKEKFile reports whether the node reads its key-encryption key from the file kek in c.Dir. An
+// existing configuration decides that, and one that cannot be parsed is assumed not to.
+func (c *Join) usesKEKFile() bool {
+	if !exists(c.File()) {
+		return c.KEKCommand == ""
+	}
+	config, err := peekConfig(c.File())
+	if err != nil {
+		return false
+	}
+	path, err := filepath.Abs(filepath.Join(c.Dir, "kek"))
+	return err == nil && config.Keys.KEKFile == path
+}
+
 // ready finds out whether the files can be written, before the token is spent.
 func (c *Join) ready(token cluster.JoinToken) error {
+	if err := checkKEKCommandFlag(c.KEKCommand, c.File()); err != nil {
+		return err
+	}
+	if c.KEK != "" && !c.usesKEKFile() {
+		return cmdenv.Usagef("--kek: this node does not read its key-encryption key from %s: leave the flag out", filepath.Join(c.Dir, "kek"))
+	}
 	if c.KEK != "" {
 		if _, err := keys.OpenKEKFile(c.KEK); err != nil {
 			return fmt.Errorf("reading --kek: %w", err)
@@ -217,7 +238,7 @@ func (c *Join) complete(joined cluster.Joined) (err error) {
 		ID:   joined.ID, DataDir: c.DataDir, DNS: c.DNS,
 		API: []string{api.String()}, Pages: pagesBeside(api), APICert: "cert.pem", APIKey: "key.pem",
 		Link: "0.0.0.0:" + port, Advertise: joined.Address,
-		LinkCA: "ca.pem", LinkCert: "cert.pem", LinkKey: "key.pem", KEK: "kek",
+		LinkCA: "ca.pem", LinkCert: "cert.pem", LinkKey: "key.pem", KEK: "kek", KEKCommand: strings.Fields(c.KEKCommand),
 	}
 	if strings.Contains(host, ":") {
 		file.Link = "[::]:" + port
@@ -230,6 +251,9 @@ func (c *Join) complete(joined cluster.Joined) (err error) {
 	}
 	files := []content{{"ca.pem", ca, 0o644}, {"kek", kek, 0o600}, {"authd.toml", file.Text(), 0o644}}
 	for _, f := range files {
+		if f.name == "kek" && len(kek) == 0 {
+			continue
+		}
 		if err := newFile(filepath.Join(c.Dir, f.name), f.text, f.mode); err != nil && !errors.Is(err, os.ErrExist) {
 			return err
 		}

@@ -1,7 +1,9 @@
 package node
 
 import (
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 
 	"authd/internal/cmdenv"
@@ -9,7 +11,7 @@ import (
 )
 
 type AddKEK struct {
-	File string `arg:"" type:"existingfile" help:"The key-encryption key file of a node (keys.kek_file)."`
+	File string `arg:"" type:"path" help:"The key-encryption key file of a node (keys.kek_file)."`
 }
 
 func (AddKEK) Help() string {
@@ -22,6 +24,9 @@ func (AddKEK) Help() string {
 
 func (c *AddKEK) Run(a *cmdenv.Env) error {
 	was, err := os.Stat(c.File)
+	if errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("%w: if the nodes use keys.kek_command, add the new version where that command gets the keys: docs/kek.md", err)
+	}
 	if err != nil {
 		return err
 	}

@@ -23,6 +23,7 @@ type ConfigFile struct {
 	Link, Advertise                 string
 	LinkCA, LinkCert, LinkKey       string
 	KEK                             string
+	KEKCommand                      []string // replaces KEK
 	Stock                           int
 	Members                         []MemberConfig // empty: added later
 	ClusterID, AdminTokenHash, Note string
@@ -99,7 +100,11 @@ cert_file = {{q .LinkCert}}
 key_file  = {{q .LinkKey}}
 
 [keys]
+{{- if .KEKCommand}}
+kek_command = {{list .KEKCommand}}
+{{- else}}
 kek_file = {{q .KEK}}
+{{- end}}
 {{- if .Stock}}
 stock    = {{.Stock}}
 {{- end}}

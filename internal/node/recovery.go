@@ -22,9 +22,13 @@ const recoveryNote = `# The keys of your authd cluster. Keep this file in a safe
 `
 
 // packRecovery makes the recovery file from the files in a cluster's directory, unless it is there.
-func packRecovery(dir, path string) error {
+func packRecovery(dir, path string, withKEK bool) error {
 	text := fmt.Appendf(nil, recoveryNote, path)
 	for _, name := range []string{"backup.key", "kek", "ca.pem", "ca.key"} {
+		if name == "kek" && !withKEK {
+			text = append(text, "# The key-encryption key is not in this file. Add --kek-command to the command above.\n"...)
+			continue
+		}
 		part, err := os.ReadFile(filepath.Join(dir, name))
 		if err != nil {
 			return err
@@ -40,7 +44,7 @@ func packRecovery(dir, path string) error {
 
 // unpackRecovery writes the files from which a recovery file was made, into a new directory. What an earlier attempt left there goes: the file may
 // have been wrong then. If there is no recovery file, it does nothing.
-func unpackRecovery(path, dir string) error {
+func unpackRecovery(path, dir string, withKEK bool) error {
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -58,12 +62,16 @@ func unpackRecovery(path, dir string) error {
 		}
 	}
 	parts := map[string][]byte{"backup.key": identityLines(text), "kek": keys.KEKLines(text), "ca.pem": certificate, "ca.key": private}
+	if !withKEK {
+		delete(parts, "kek")
+	}
 	if err := errors.Join(os.RemoveAll(dir), os.MkdirAll(dir, 0o700)); err != nil {
 		return err
 	}
 	for name, part := range parts {
 		if len(part) == 0 {
-			return fmt.Errorf("%s is not a whole recovery file: copy it again, or move it away to begin with new keys", path)
+			return fmt.Errorf("%s is not a whole recovery file: copy it again, or move it away to begin with new keys. "+
+				"If a program prints the cluster's key-encryption key, give --kek-command", path)
 		}
 		if err := SecretFile(filepath.Join(dir, name), part); err != nil {
 			return err

@@ -13,16 +13,16 @@ import (
 func TestRecoveryFileHasAllKeys(t *testing.T) {
 	old, next, recovery := filepath.Join(t.TempDir(), "old"), filepath.Join(t.TempDir(), "next"), filepath.Join(t.TempDir(), "recovery.key")
 	files := Files{Dir: old, Node: map[string]string{"node-1": "192.0.2.11:7301"}, APIPort: apiPort, rootOnly: true}
-	if _, _, err := files.write(); err != nil {
+	if _, _, err := files.write(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if err := unpackRecovery(recovery, next); err != nil {
+	if err := unpackRecovery(recovery, next, true); err != nil {
 		t.Fatalf("without a recovery file: %v", err)
 	}
-	if err := packRecovery(old, recovery); err != nil {
+	if err := packRecovery(old, recovery, true); err != nil {
 		t.Fatal(err)
 	}
-	if err := unpackRecovery(recovery, next); err != nil {
+	if err := unpackRecovery(recovery, next, true); err != nil {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"kek", "ca.pem", "ca.key"} {
@@ -35,7 +35,7 @@ func TestRecoveryFileHasAllKeys(t *testing.T) {
 		}
 	}
 	files.Dir = next
-	if _, _, err := files.write(); err != nil {
+	if _, _, err := files.write(t.Context()); err != nil {
 		t.Errorf("a new node with the old keys: %v", err)
 	}
 	first, err := recipientIn(filepath.Join(old, "backup.key"))
@@ -55,13 +55,13 @@ func TestRecoveryFileHasAllKeys(t *testing.T) {
 	if err := os.WriteFile(recovery, text[:len(text)/2], 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := unpackRecovery(recovery, next); err == nil {
+	if err := unpackRecovery(recovery, next, true); err == nil {
 		t.Error("half a recovery file is taken")
 	}
 	if err := os.WriteFile(recovery, text, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := unpackRecovery(recovery, next); err != nil {
+	if err := unpackRecovery(recovery, next, true); err != nil {
 		t.Errorf("the whole file, after half of it was refused: %v", err)
 	}
 }

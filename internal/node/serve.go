@@ -138,9 +138,10 @@ type process struct {
 	shortfalls shortfalls
 	incomplete bool // only a reload can bring back what was missing at the start
 
-	lacks    []error // files that DNS does not need, and that cannot be read
-	identity *cluster.Identity
-	prober   *dnsprobe.Prober // asks customers' own servers
+	lacks      []error      // files that DNS does not need, and that cannot be read
+	kekCommand *commandKEKs // nil if the keys are in a file
+	identity   *cluster.Identity
+	prober     *dnsprobe.Prober // asks customers' own servers
 
 	generator   *keys.Generator // nil in a lab build
 	signatures  *keys.Signatures
@@ -213,6 +214,9 @@ func (s *process) start(ctx context.Context) error {
 	s.tasks.Go(func() { tendCollector(ctx, func() bool { return s.dns.Load() == nil }) })
 	keks, source, err := s.prepare()
 	if err != nil {
+		return err
+	}
+	if err := s.startKEKCommand(ctx); err != nil {
 		return err
 	}
 	// The configuration is checked by now. From here on, the old process gives up the data directory.
@@ -299,7 +303,10 @@ func (s *process) prepare() (keks keys.KEKStore, source keys.Source, err error) 
 // read reads the files that the configuration names, and changes nothing. Customers' mail needs the node's
 // DNS answers. So what these do not need goes to lacks, and is no error.
 func (s *process) read() (keks keys.KEKStore, err error) {
-	if keks, err = keys.OpenKEKFile(s.config.Keys.KEKFile); err != nil {
+	if len(s.config.Keys.KEKCommand) > 0 {
+		s.kekCommand = newCommandKEKs(s.config.runKEKCommand)
+		keks = s.kekCommand
+	} else if keks, err = keys.OpenKEKFile(s.config.Keys.KEKFile); err != nil {
 		s.lacks = append(s.lacks, fmt.Errorf("opening keys.kek_file: %w; without it, mail servers get no keys from this node", err))
 		keks = keys.LateKEKFile(s.config.Keys.KEKFile)
 	}
@@ -405,7 +412,7 @@ func (s *process) openNode(keks keys.KEKStore, source keys.Source) (*cluster.Nod
 		Retention: journal.Retention{Age: time.Duration(s.config.Audit.Keep), Bytes: int64(s.config.Audit.MaxSize)},
 		Bind:      s.config.Link.Listen, Advertise: s.config.Link.Advertise,
 		Bootstrap: members, Identity: s.identity,
-		KEKs: keks, KEKText: func() ([]byte, error) { return os.ReadFile(s.config.Keys.KEKFile) }, Source: source,
+		KEKs: keks, KEKText: s.kekForJoin, Source: source,
 		Logger: s.logger, Now: s.now, Random: rand.Reader, Release: buildinfo.Release(),
 		LastBackup: (&backups{s.config.DataDir}).Last,
 	})

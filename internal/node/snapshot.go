@@ -2,6 +2,7 @@ package node
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -60,9 +61,10 @@ func describeSnapshot(m state.Machine) string {
 
 type Inspect struct {
 	Identity
-	File   string        `arg:"" help:"A saved backup, or a folder: then the newest *.snapshot in it."`
-	KEK    string        `name:"kek" type:"existingfile" placeholder:"FILE" help:"Try whether this key-encryption key opens the private keys in the backup (default: that in the recovery file, if --identity is one)."`
-	MaxAge time.Duration `placeholder:"30h" help:"Fail if the backup is older."`
+	File       string        `arg:"" help:"A saved backup, or a folder: then the newest *.snapshot in it."`
+	KEK        string        `name:"kek" xor:"kek" type:"existingfile" placeholder:"FILE" help:"Try whether this key-encryption key opens the private keys in the backup (default: that in the recovery file, if --identity is one)."`
+	KEKCommand string        `name:"kek-command" xor:"kek" placeholder:"COMMAND" help:"Like --kek, with the key that this program prints."`
+	MaxAge     time.Duration `placeholder:"30h" help:"Fail if the backup is older."`
 }
 
 func (Inspect) Help() string {
@@ -87,12 +89,16 @@ func (c *Inspect) Run(a *cmdenv.Env) error {
 	old := time.Since(time.Unix(m.Time(), 0)).Round(time.Second)
 	fmt.Fprintf(a.Stdout, "%s: whole, %s\nsaved: %s ago\n%skey-encryption key: version %s\n",
 		backup.Path, summarise(m), old, describeSnapshot(m), strings.Trim(fmt.Sprint(needed), "[]"))
-	if file := cmp.Or(c.KEK, c.recovery()); file != "" {
-		tried, err := opens(m, needed, file)
+	store, source, err := c.openKEKs(a.Ctx)
+	if err != nil {
+		return err
+	}
+	if store != nil {
+		tried, err := opens(m, needed, store, source)
 		if err != nil {
 			return err
 		}
-		fmt.Fprintf(a.Stdout, "%s %s\n", file, tried)
+		fmt.Fprintf(a.Stdout, "%s %s\n", source, tried)
 	}
 	if c.MaxAge > 0 && old > c.MaxAge {
 		return fmt.Errorf("%s is older than %s", backup.Path, c.MaxAge)
@@ -100,21 +106,34 @@ func (c *Inspect) Run(a *cmdenv.Env) error {
 	return nil
 }
 
-// opens checks that a file of key-encryption keys has all versions that a snapshot needs, and opens a key in it. It says
-// what that proves.
-func opens(m state.Machine, needed []uint16, file string) (string, error) {
-	store, err := keys.OpenKEKFile(file)
-	if err != nil {
-		return "", fmt.Errorf("reading --kek: %w", err)
+// openKEKs returns the key-encryption keys to try and a name for their source, or nil if the
+// command line names none.
+func (c *Inspect) openKEKs(ctx context.Context) (store keys.KEKStore, source string, err error) {
+	if c.KEKCommand != "" {
+		store, err = runKEKCommandFlag(ctx, c.KEKCommand)
+		return store, "the output of --kek-command", err
 	}
+	file := cmp.Or(c.KEK, c.recovery())
+	if file == "" {
+		return nil, "", nil
+	}
+	if store, err = keys.OpenKEKFile(file); err != nil {
+		return nil, "", fmt.Errorf("reading --kek: %w", err)
+	}
+	return store, file, nil
+}
+
+// opens checks that a store of key-encryption keys has all versions that a snapshot needs, and opens a key in it. It says
+// what that proves.
+func opens(m state.Machine, needed []uint16, store keys.KEKStore, source string) (string, error) {
 	for _, v := range needed {
 		if !slices.Contains(store.Versions(), v) {
-			return "", fmt.Errorf("%s lacks version %d of the key-encryption key: add its line, from the file kek of a node or from the safe place", file, v)
+			return "", fmt.Errorf("%s lacks version %d of the key-encryption key: add its line, from the file kek of a node or from the safe place", source, v)
 		}
 	}
 	switch found, why := material.Try(m, store); {
 	case why != "":
-		return "", fmt.Errorf("%s is the key-encryption key of another cluster: %s", file, why)
+		return "", fmt.Errorf("%s is the key-encryption key of another cluster: %s", source, why)
 	case !found:
 		return "was not tried: no domain has a private key yet", nil
 	}

@@ -51,7 +51,7 @@ func (h *API) rotateKEK(ctx context.Context, in *struct {
 				"%s does not answer, so nobody knows whether it holds version %d; start it, or remove it from the cluster", s.ID, in.Body.Version)
 		case !slices.Contains(s.KEKs, in.Body.Version):
 			return nil, request.Problem(http.StatusConflict, api.CodeConflict, "version",
-				"%s does not hold version %d; add the line to its key-encryption key file first", s.ID, in.Body.Version)
+				"%s does not hold version %d; add the line to its key-encryption key file first, or to the output of its keys.kek_command and reload it", s.ID, in.Body.Version)
 		}
 	}
 	if _, err := h.Write(ctx, in.Wait, in.Body.Reason, state.SetKEK{Version: in.Body.Version}); err != nil {

@@ -1,0 +1,340 @@
+package node
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"log/slog"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"authd/internal/cmdenv"
+	"authd/internal/tomlfile"
+	"authd/keys"
+)
+
+const (
+	kekCommandTimeout = 30 * time.Second
+	kekPipeTimeout    = 5 * time.Second // for the command's children to close its output
+	maxKEKOutput      = 64 << 10
+
+	minKEKBackoff = time.Second
+	maxKEKBackoff = time.Minute
+	// kekRefreshInterval is how often a working command runs again. That finds new versions, and
+	// reveals a broken command before a restart depends on it.
+	kekRefreshInterval = 10 * time.Minute
+)
+
+// A kekCommand is a program that prints the key-encryption keys, followed by its arguments.
+type kekCommand []string
+
+// check returns an error if c is not empty and its program depends on PATH or the working directory.
+func (c kekCommand) check() error {
+	if len(c) > 0 && !filepath.IsAbs(c[0]) {
+		return fmt.Errorf("%q is not an absolute path: want one such as /usr/bin/vault", c[0])
+	}
+	return nil
+}
+
+// run runs the command and parses its output. Standard error is discarded, and errors quote neither
+// the output nor the arguments, because all of them may contain secrets.
+func (c kekCommand) run(ctx context.Context) (keys.KEKStore, error) {
+	ctx, cancelTimeout := context.WithTimeoutCause(ctx, kekCommandTimeout, fmt.Errorf("no result after %v", kekCommandTimeout))
+	defer cancelTimeout()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	out := &boundedOutput{buf: make([]byte, 0, maxKEKOutput), overflow: cancel}
+	defer func() { clear(out.buf) }()
+
+	cmd := exec.CommandContext(ctx, c[0], c[1:]...)
+	cmd.Dir = "/"
+	cmd.Stdout = out
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // so that Cancel reaches a script's children
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	cmd.WaitDelay = kekPipeTimeout
+	err := cmd.Run()
+	if ctx.Err() != nil {
+		err = context.Cause(ctx)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("run %s: %w", c[0], err)
+	}
+	store, err := keys.ParseKEKs(out.buf)
+	if err != nil {
+		return nil, fmt.Errorf("parse the output of %s: %w", c[0], err)
+	}
+	return store, nil
+}
+
+// A boundedOutput is a writer that never grows buf, so that no copy of a key is left in memory.
+type boundedOutput struct {
+	buf      []byte
+	overflow func(error) // called when buf is too small
+}
+
+func (w *boundedOutput) Write(p []byte) (int, error) {
+	if len(p) > cap(w.buf)-len(w.buf) {
+		err := fmt.Errorf("more than %d bytes of output", cap(w.buf))
+		w.overflow(err)
+		return 0, err
+	}
+	w.buf = append(w.buf, p...)
+	return len(p), nil
+}
+
+// parseKEKCommandFlag parses the value of --kek-command.
+func parseKEKCommandFlag(flag string) (kekCommand, error) {
+	c := kekCommand(strings.Fields(flag))
+	if len(c) == 0 || strings.ContainsAny(flag, `"'|`) {
+		return nil, cmdenv.Usagef("--kek-command: want a program and its arguments, without quotes or pipes: put anything else in a script")
+	}
+	if err := c.check(); err != nil {
+		return nil, cmdenv.Usagef("--kek-command: %w", err)
+	}
+	return c, nil
+}
+
+// runKEKCommandFlag runs the value of --kek-command. Commands other than "authd serve" run only what
+// is on their command line, because root types them and the node's user owns the configuration.
+func runKEKCommandFlag(ctx context.Context, flag string) (keys.KEKStore, error) {
+	c, err := parseKEKCommandFlag(flag)
+	if err != nil {
+		return nil, err
+	}
+	store, err := c.run(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("--kek-command: %w; run it yourself to see its messages", err)
+	}
+	return store, nil
+}
+
+// CheckKEKCommand returns an error if flag, the value of --kek-command, is malformed or contradicts
+// the configuration of the node on this machine.
+func CheckKEKCommand(flag string) error { return checkKEKCommandFlag(flag, configFile) }
+
+func checkKEKCommandFlag(flag, configPath string) error {
+	if flag == "" {
+		return nil
+	}
+	c, err := parseKEKCommandFlag(flag)
+	if err != nil || !exists(configPath) {
+		return err
+	}
+	config, err := peekConfig(configPath)
+	if err != nil {
+		return err
+	}
+	if !slices.Equal(c, config.Keys.KEKCommand) {
+		return fmt.Errorf("--kek-command: this machine is already a node with another setting: change keys.kek_command in %s, or leave the flag out", configPath)
+	}
+	return nil
+}
+
+// peekConfig is like [LoadConfig], but works even if the files that the configuration names are
+// missing.
+func peekConfig(path string) (*nodeConfig, error) {
+	text, err := tomlfile.Read(path)
+	if err != nil {
+		return nil, err
+	}
+	return readConfig(path, text, path)
+}
+
+// runKEKCommand runs keys.kek_command. As root, it refuses if another user could have chosen the
+// program. That includes the copy of the last good configuration in the data directory.
+func (c *startConfig) runKEKCommand(ctx context.Context) (keys.KEKStore, error) {
+	if os.Geteuid() == 0 {
+		if err := c.checkWriters(0); err != nil {
+			return nil, fmt.Errorf("not run as root: %w: run the node as its own user, or let only root write there", err)
+		}
+	}
+	return c.Keys.KEKCommand.run(ctx)
+}
+
+// checkWriters returns an error if a user other than root and uid could have chosen what
+// keys.kek_command runs.
+func (c *startConfig) checkWriters(uid int) error {
+	for _, path := range []string{c.path, c.Keys.KEKCommand[0]} {
+		if err := checkPathWriters(path, uid); err != nil {
+			return err
+		}
+	}
+	// The path may have led to another user's file when c was read.
+	text, err := tomlfile.Read(c.path)
+	if err != nil {
+		return err
+	}
+	if bytes.Equal(text, c.text) {
+		return nil
+	}
+	if now, err := parseConfig(c.path, text); err != nil || !slices.Equal(now.Keys.KEKCommand, c.Keys.KEKCommand) {
+		return fmt.Errorf("%s no longer names this command", c.path)
+	}
+	return nil
+}
+
+// checkPathWriters returns an error if a user other than root and uid can change the file at an
+// absolute path, or any directory or symbolic link that leads to it.
+func checkPathWriters(path string, uid int) error {
+	const maxLinks = 40 // as in Linux
+	dir := "/"          // contains no symbolic links, so filepath.Join resolves ".." correctly
+	rest := strings.Split(path, "/")
+	for links := 0; len(rest) > 0; {
+		next := filepath.Join(dir, rest[0])
+		rest = rest[1:]
+		info, err := os.Lstat(next)
+		if err != nil {
+			return err
+		}
+		if owner, _ := ownerOf(info); owner != 0 && owner != uid {
+			return fmt.Errorf("%s belongs to user %d", next, owner)
+		}
+		if info.Mode()&fs.ModeSymlink == 0 {
+			isSticky := info.IsDir() && info.Mode()&fs.ModeSticky != 0
+			if info.Mode().Perm()&0o022 != 0 && !isSticky {
+				return fmt.Errorf("%s is writable by its group or by others", next)
+			}
+			dir = next
+			continue
+		}
+		if links++; links > maxLinks {
+			return fmt.Errorf("%s: %w", path, syscall.ELOOP)
+		}
+		target, err := os.Readlink(next)
+		if err != nil {
+			return err
+		}
+		if filepath.IsAbs(target) {
+			dir = "/"
+		}
+		rest = append(strings.Split(target, "/"), rest...)
+	}
+	return nil
+}
+
+// commandKEKs is a [keys.KEKStore] with the keys of the last successful run of keys.kek_command.
+// Its KEKStore methods never wait for the command.
+type commandKEKs struct {
+	fetch    func(context.Context) (keys.KEKStore, error)
+	state    atomic.Pointer[kekState]
+	firstRun chan struct{} // closed when the first run has ended
+	endFirst func()
+}
+
+type kekState struct {
+	store keys.KEKStore
+	err   error // of the last run
+}
+
+var errKEKPending = errors.New("it has not finished yet")
+
+func newCommandKEKs(fetch func(context.Context) (keys.KEKStore, error)) *commandKEKs {
+	k := &commandKEKs{fetch: fetch, firstRun: make(chan struct{})}
+	k.endFirst = sync.OnceFunc(func() { close(k.firstRun) })
+	k.state.Store(&kekState{keys.NoKEKs(), errKEKPending})
+	return k
+}
+
+// refresh runs the command once. If that fails, k keeps its keys.
+func (k *commandKEKs) refresh(ctx context.Context) error {
+	defer k.endFirst()
+	store, err := k.fetch(ctx)
+	if err != nil {
+		store = k.store()
+	}
+	k.state.Store(&kekState{store, err})
+	return err
+}
+
+// keepFresh runs the command now and then periodically, until ctx is done.
+func (k *commandKEKs) keepFresh(ctx context.Context, logger *slog.Logger) {
+	backoff := minKEKBackoff
+	for {
+		delay := kekRefreshInterval
+		switch err := k.refresh(ctx); {
+		case ctx.Err() != nil:
+			return
+		case err != nil:
+			logger.Error("keys.kek_command failed", "error", err, "has_keys", len(k.Versions()) > 0, "retry_in", backoff)
+			delay = backoff
+			backoff = min(2*backoff, maxKEKBackoff)
+		case backoff > minKEKBackoff:
+			logger.Info("keys.kek_command works again")
+			backoff = minKEKBackoff
+		}
+		select {
+		case <-time.After(delay):
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// awaitFirstRun waits until the command has succeeded or failed once, or ctx is done.
+func (k *commandKEKs) awaitFirstRun(ctx context.Context) {
+	select {
+	case <-k.firstRun:
+	case <-ctx.Done():
+	}
+}
+
+// CommandError returns the error of the last run, for the node's health report.
+func (k *commandKEKs) CommandError() error { return k.state.Load().err }
+
+func (k *commandKEKs) store() keys.KEKStore { return k.state.Load().store }
+
+// Seal implements [keys.KEKStore].
+func (k *commandKEKs) Seal(random io.Reader, b keys.Binding, compact []byte) ([]byte, error) {
+	return k.store().Seal(random, b, compact)
+}
+
+// SealUnder implements [keys.KEKStore].
+func (k *commandKEKs) SealUnder(random io.Reader, version uint16, b keys.Binding, compact []byte) ([]byte, error) {
+	return k.store().SealUnder(random, version, b, compact)
+}
+
+// Open implements [keys.KEKStore].
+func (k *commandKEKs) Open(b keys.Binding, sealed []byte) ([]byte, error) {
+	return k.store().Open(b, sealed)
+}
+
+// MAC implements [keys.KEKStore].
+func (k *commandKEKs) MAC(version uint16, text []byte) ([32]byte, error) {
+	return k.store().MAC(version, text)
+}
+
+// Versions implements [keys.KEKStore].
+func (k *commandKEKs) Versions() []uint16 { return k.store().Versions() }
+
+// startKEKCommand runs keys.kek_command in the background, so that DNS does not wait for it. During
+// a reload it first waits for the keys: the old process has them, and answers DNS in the meantime.
+func (s *process) startKEKCommand(ctx context.Context) error {
+	if s.kekCommand == nil {
+		return nil
+	}
+	if s.takeOver && InUse(s.config.DataDir) {
+		if err := s.kekCommand.refresh(ctx); err != nil {
+			return fmt.Errorf("keys.kek_command: %w", err)
+		}
+	}
+	s.tasks.Go(func() { s.kekCommand.keepFresh(ctx, s.logger) })
+	return nil
+}
+
+// kekForJoin returns the file of key-encryption keys for a joining node, which writes it to its disk.
+func (s *process) kekForJoin() ([]byte, error) {
+	if s.kekCommand != nil {
+		return nil, errors.New("it comes from keys.kek_command, and the new node would write it to disk: type authd join with --kek-command")
+	}
+	return os.ReadFile(s.config.Keys.KEKFile)
+}
