@@ -34,6 +34,7 @@ const (
 // Actor is who asks for a write, for the audit.
 type Actor struct {
 	ID     string // token id
+	Kind   state.ActorKind
 	Source string // client address
 	Reason string
 	// Idempotency makes the commands happen once however often they are proposed; the
@@ -52,7 +53,7 @@ type Actor struct {
 func (n *Node) Propose(ctx context.Context, who Actor, commands ...state.Command) ([]state.Result, uint64, error) {
 	entries := make([]state.Entry, len(commands))
 	for i, c := range commands {
-		entries[i] = state.Entry{Actor: who.ID, Source: who.Source, Reason: who.Reason, Idempotency: who.Idempotency.At(i), If: who.If, Command: c}
+		entries[i] = state.Entry{Actor: who.ID, ActorKind: who.Kind, Source: who.Source, Reason: who.Reason, Idempotency: who.Idempotency.At(i), If: who.If, Command: c}
 	}
 	if len(entries) > 0 {
 		entries[0].Undo = who.Undo

@@ -142,6 +142,9 @@ func (w *writer) apply(e Entry) Result {
 		panic(fmt.Sprintf("log index %d holds a command of type %T that this program can't apply: install the release that the other nodes run", w.index, e.Command))
 	}
 	w.entry, w.cause = e, cause{}
+	if r := w.checkActor(); r != nil {
+		return refused(r)
+	}
 	if r := w.meets(e.If, kind, e.Command); r != nil {
 		return refused(r)
 	}

@@ -15,6 +15,7 @@ type Command interface {
 type Entry struct {
 	At          int64  // proposer's clock, seconds since 1970; machine time only moves forward
 	Actor       string // token id, "rotator", "dev", …
+	ActorKind   ActorKind
 	Source      string // client address, where there is one
 	Reason      string
 	Idempotency Idempotency // of a caller who may ask again; zero: none
@@ -24,6 +25,15 @@ type Entry struct {
 
 	body []byte // Command encoded; nil: not yet
 }
+
+// An ActorKind says how the actor of an entry was authenticated. The values are stored in the log.
+type ActorKind uint8
+
+const (
+	ActorNode  ActorKind = 0 // authd itself, or an operator on a node's local socket
+	ActorToken ActorKind = 1 // the access token whose ID is Entry.Actor
+	ActorLink  ActorKind = 2 // the holder of a set-up link
+)
 
 // SetSettings replaces the settings. ClusterID can be set once.
 type SetSettings struct {

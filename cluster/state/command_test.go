@@ -152,7 +152,7 @@ func TestEveryCommandSurvivesTheLog(t *testing.T) {
 	for _, c := range examples() {
 		t.Run(reflect.TypeOf(c).Name(), func(t *testing.T) {
 			requireEveryFieldSet(t, reflect.ValueOf(c), reflect.TypeOf(c).Name())
-			want := Entry{At: start, Actor: "admin-1", Source: "192.0.2.9:1234", Reason: "é", Idempotency: NewIdempotency("admin-1", "key", []byte("x")), If: Condition{Exists: true, Absent: true, Tags: []rule.Tag{1, 1 << 63}}, Command: c}
+			want := Entry{At: start, Actor: "admin-1", ActorKind: ActorToken, Source: "192.0.2.9:1234", Reason: "é", Idempotency: NewIdempotency("admin-1", "key", []byte("x")), If: Condition{Exists: true, Absent: true, Tags: []rule.Tag{1, 1 << 63}}, Command: c}
 			data, err := EncodeBatch([]Entry{want, want})
 			if err != nil {
 				t.Fatal(err)
@@ -222,19 +222,20 @@ func TestLogRefusesWhatThisReleaseDoesNotKnow(t *testing.T) {
 		"no entries":              raw([]any{}),
 		"not an array":            raw(map[int]int{}),
 		"an envelope too short":   raw([]any{[]any{ExpireDomain{}.Code(), 1, "", ""}}),
-		"an unknown code":         raw([]any{[]any{9999, 1, "", "", "", map[int]any{}, nil, nil}}),
-		"an unknown field":        raw([]any{[]any{ExpireDomain{}.Code(), 1, "", "", "", map[int]any{1: make([]byte, 16), 2: 1}, nil, nil}}),
-		"a short token":           raw([]any{[]any{ExpireDomain{}.Code(), 1, "", "", "", map[int]any{1: make([]byte, 15)}, nil, nil}}),
-		"a long token":            raw([]any{[]any{ExpireDomain{}.Code(), 1, "", "", "", map[int]any{1: make([]byte, 17)}, nil, nil}}),
-		"a number for a text":     raw([]any{[]any{accounts.AddTenant{}.Code(), 1, "", "", "", map[int]any{1: 5}, nil, nil}}),
-		"a time before 1970":      raw([]any{[]any{Reschedule{}.Code(), -1, "", "", "", map[int]any{}, nil, nil}}),
-		"a reason without bounds": raw([]any{[]any{Reschedule{}.Code(), 1, "", "", strings.Repeat("x", rule.MaxReason+1), map[int]any{}, nil, nil}}),
+		"an unknown code":         raw([]any{[]any{9999, 1, "", "", "", map[int]any{}, nil, nil, nil, 0}}),
+		"an unknown field":        raw([]any{[]any{ExpireDomain{}.Code(), 1, "", "", "", map[int]any{1: make([]byte, 16), 2: 1}, nil, nil, nil, 0}}),
+		"a short token":           raw([]any{[]any{ExpireDomain{}.Code(), 1, "", "", "", map[int]any{1: make([]byte, 15)}, nil, nil, nil, 0}}),
+		"a long token":            raw([]any{[]any{ExpireDomain{}.Code(), 1, "", "", "", map[int]any{1: make([]byte, 17)}, nil, nil, nil, 0}}),
+		"a number for a text":     raw([]any{[]any{accounts.AddTenant{}.Code(), 1, "", "", "", map[int]any{1: 5}, nil, nil, nil, 0}}),
+		"an unknown actor kind":   raw([]any{[]any{Reschedule{}.Code(), 1, "", "", "", map[int]any{}, nil, nil, nil, 3}}),
+		"a time before 1970":      raw([]any{[]any{Reschedule{}.Code(), -1, "", "", "", map[int]any{}, nil, nil, nil, 0}}),
+		"a reason without bounds": raw([]any{[]any{Reschedule{}.Code(), 1, "", "", strings.Repeat("x", rule.MaxReason+1), map[int]any{}, nil, nil, nil, 0}}),
 	} {
 		if entries, err := DecodeBatch(data); err == nil {
 			t.Errorf("%s: decoded as %+v", what, entries)
 		}
 	}
-	if _, err := DecodeBatch(raw([]any{[]any{9999, 1, "", "", "", map[int]any{}, nil, nil}})); err == nil || !strings.Contains(err.Error(), "install the release") {
+	if _, err := DecodeBatch(raw([]any{[]any{9999, 1, "", "", "", map[int]any{}, nil, nil, nil, 0}})); err == nil || !strings.Contains(err.Error(), "install the release") {
 		t.Errorf("an unknown code is refused with %v, which does not say what to do", err)
 	}
 }

@@ -25,12 +25,13 @@ type envelope struct {
 	Once   *Idempotency // nil: the entry has none
 	If     *Condition   // nil: the entry has none
 	Undo   []byte
+	Kind   ActorKind
 }
 
 // envelopeSize bounds what an entry takes beside its texts, tags and its command, in
 // bytes; tagSize what a tag takes.
 const (
-	envelopeSize = 112
+	envelopeSize = 114
 	tagSize      = 9
 )
 
@@ -66,7 +67,7 @@ func EncodeBatch(entries []Entry) ([]byte, error) {
 		if _, err := e.Encode(); err != nil {
 			return nil, fmt.Errorf("encoding batch: entry %d: %w", i, err)
 		}
-		out[i] = envelope{Code: e.Command.Code(), At: e.At, Actor: e.Actor, Source: e.Source, Reason: e.Reason, Body: e.body, Undo: e.Undo}
+		out[i] = envelope{Code: e.Command.Code(), At: e.At, Actor: e.Actor, Source: e.Source, Reason: e.Reason, Body: e.body, Undo: e.Undo, Kind: e.ActorKind}
 		if e.Idempotency.asked() {
 			out[i].Once = &entries[i].Idempotency
 		}
@@ -91,6 +92,8 @@ func (e Entry) check() error {
 		return fmt.Errorf("time %d is before 1970", e.At)
 	case len(e.Actor) > maxActor:
 		return fmt.Errorf("actor of %d bytes, at most %d", len(e.Actor), maxActor)
+	case e.ActorKind > ActorLink:
+		return fmt.Errorf("unknown actor kind %d", e.ActorKind)
 	case len(e.Source) > maxSource:
 		return fmt.Errorf("source of %d bytes, at most %d", len(e.Source), maxSource)
 	case len(e.Reason) > rule.MaxReason:
@@ -132,7 +135,7 @@ func DecodeBatch(data []byte) ([]Entry, error) {
 		if err != nil {
 			return nil, fmt.Errorf("decoding batch: entry %d: %w", i, err)
 		}
-		entries[i] = Entry{At: v.At, Actor: v.Actor, Source: v.Source, Reason: v.Reason, Undo: v.Undo, Command: c}
+		entries[i] = Entry{At: v.At, Actor: v.Actor, ActorKind: v.Kind, Source: v.Source, Reason: v.Reason, Undo: v.Undo, Command: c}
 		if v.Once != nil {
 			entries[i].Idempotency = *v.Once
 		}

@@ -28,11 +28,12 @@ type Kind uint8
 
 // Kinds of refusals, each with its HTTP status.
 const (
-	KindInvalid  Kind = 1 // 422
-	KindNotFound Kind = 2 // 404
-	KindConflict Kind = 3 // 409
-	KindStale    Kind = 4 // 412: a Condition or From does not fit any more
-	KindTooEarly Kind = 5 // 409 with a time
+	KindInvalid   Kind = 1 // 422
+	KindNotFound  Kind = 2 // 404
+	KindConflict  Kind = 3 // 409
+	KindStale     Kind = 4 // 412: a Condition or From does not fit any more
+	KindTooEarly  Kind = 5 // 409 with a time
+	KindForbidden Kind = 6 // 403
 )
 
 // Error makes a Refusal an error for callers that propagate it.
@@ -46,6 +47,11 @@ func Invalid(field, format string, args ...any) *Refusal {
 // NotFound says that something named in a command is not there.
 func NotFound(field, format string, args ...any) *Refusal {
 	return &Refusal{Kind: KindNotFound, Field: field, Message: fmt.Sprintf(format, args...)}
+}
+
+// Forbidden returns a refusal for a command that its actor is not authorized to apply.
+func Forbidden(field, format string, args ...any) *Refusal {
+	return &Refusal{Kind: KindForbidden, Field: field, Message: fmt.Sprintf(format, args...)}
 }
 
 // Conflict says what of the data is in the way.

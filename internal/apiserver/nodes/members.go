@@ -172,8 +172,7 @@ func (h *API) addNode(ctx context.Context, in *struct {
 const inviteLife = time.Hour
 
 func (h *API) actor(ctx context.Context, reason string) cluster.Actor {
-	req := request.From(ctx)
-	return cluster.Actor{ID: req.Who.ID, Source: req.Who.Source, Reason: reason}
+	return request.From(ctx).Who.Actor(reason)
 }
 
 func (h *API) inviteNode(ctx context.Context, in *struct {

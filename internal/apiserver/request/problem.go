@@ -99,11 +99,12 @@ func Refused(r *rule.Refusal) *Failure {
 		status int
 		code   string
 	}{
-		rule.KindInvalid:  {http.StatusUnprocessableEntity, api.CodeInvalid},
-		rule.KindNotFound: {http.StatusNotFound, api.CodeNotFound},
-		rule.KindConflict: {http.StatusConflict, api.CodeConflict},
-		rule.KindStale:    {http.StatusPreconditionFailed, api.CodeStale},
-		rule.KindTooEarly: {http.StatusConflict, api.CodeTooEarly},
+		rule.KindInvalid:   {http.StatusUnprocessableEntity, api.CodeInvalid},
+		rule.KindNotFound:  {http.StatusNotFound, api.CodeNotFound},
+		rule.KindConflict:  {http.StatusConflict, api.CodeConflict},
+		rule.KindStale:     {http.StatusPreconditionFailed, api.CodeStale},
+		rule.KindTooEarly:  {http.StatusConflict, api.CodeTooEarly},
+		rule.KindForbidden: {http.StatusForbidden, api.CodeForbidden},
 	}
 	k, ok := kinds[r.Kind]
 	if !ok {

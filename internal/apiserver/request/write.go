@@ -55,8 +55,19 @@ type Writer struct {
 // Propose replicates commands as one batch and gives their results, refusals
 // among them. The reply then carries the index.
 func (wr *Writer) Propose(ctx context.Context, reason string, commands ...state.Command) ([]state.Result, uint64, error) {
-	who := From(ctx).Who
-	return wr.ProposeFor(ctx, cluster.Actor{ID: who.ID, Source: who.Source, Reason: reason}, commands...)
+	return wr.ProposeFor(ctx, From(ctx).Who.Actor(reason), commands...)
+}
+
+// Actor returns the identity as the log records it. The state machine authorizes it again.
+func (i Identity) Actor(reason string) cluster.Actor {
+	kind := state.ActorToken
+	switch {
+	case i.Link != nil:
+		kind = state.ActorLink
+	case i.Token == nil && i.ID == LocalID:
+		kind = state.ActorNode
+	}
+	return cluster.Actor{ID: i.ID, Kind: kind, Source: i.Source, Reason: reason}
 }
 
 // ProposeFor is Propose for somebody else than the caller.

@@ -240,7 +240,7 @@ func (r *Replica) Propose(_ context.Context, who cluster.Actor, commands ...stat
 	}
 	entries := []state.Entry{}
 	for i, c := range commands {
-		entries = append(entries, state.Entry{At: r.At, Actor: who.ID, Source: who.Source, Reason: who.Reason, Idempotency: who.Idempotency.At(i), If: who.If, Command: c})
+		entries = append(entries, state.Entry{At: r.At, Actor: who.ID, ActorKind: who.Kind, Source: who.Source, Reason: who.Reason, Idempotency: who.Idempotency.At(i), If: who.If, Command: c})
 	}
 	if len(entries) > 0 {
 		entries[0].Undo = who.Undo

@@ -1,0 +1,34 @@
+package state
+
+import (
+	"authd/cluster/state/accounts"
+	"authd/cluster/state/rule"
+)
+
+// checkActor rejects an entry whose token has been revoked. A handler cannot do this, because the
+// leader may order the revocation before a write that another node has already accepted.
+//
+// Expiry is left to the handlers, so that a wrong cluster time cannot block every write.
+func (w *writer) checkActor() *rule.Refusal {
+	if w.entry.ActorKind != ActorToken {
+		return nil
+	}
+	if _, ok := w.accounts.Token(w.entry.Actor); !ok {
+		return rule.Forbidden("", "token %s was revoked before this change was applied; ask the operator for a new token", rule.Quote(w.entry.Actor))
+	}
+	return nil
+}
+
+// actorToken returns the rights of the current entry's actor. A node acts as an admin. A set-up
+// link gets the zero token, which allows nothing.
+func (w *writer) actorToken() *accounts.AccessToken {
+	switch w.entry.ActorKind {
+	case ActorNode:
+		return &accounts.AccessToken{Scope: accounts.ScopeAdmin}
+	case ActorToken:
+		if t, ok := w.accounts.Token(w.entry.Actor); ok {
+			return t
+		}
+	}
+	return &accounts.AccessToken{}
+}
