@@ -39,7 +39,7 @@ func (r Ring) Bring(m *Material, at int64) (Ring, error) {
 		}
 	}
 	if i := r.replaceable(m.Algorithm, m.PublicOnly, m.Selector); i >= 0 {
-		if wish, pending := r.PendingSwitch[m.Algorithm]; pending {
+		if wish, pending := r.PendingSwitch[m.Algorithm]; pending && !wish.Planned {
 			return Ring{}, fmt.Errorf("bringing key: an emergency for key %d waits for standby %q: bring the key when that signs", wish.Key, r.Keys[i].Selector)
 		}
 		if r.pasted(&r.Keys[i]) {

@@ -85,6 +85,10 @@ func (r Ring) RevokeCompromisedLeaving(a Algorithm, old OldKeyAction, at int64, 
 	if r.LeftAt == 0 {
 		return r
 	}
+	if i := r.left(a); i >= 0 && old == ActionRetire {
+		// Restoring the domain would make this key sign again, so it must be replaced then.
+		r = r.wishing(a, PendingSwitch{Key: r.Keys[i].ID, Old: old})
+	}
 	return r.withoutCompromised(a, old, at, p)
 }
 
@@ -116,7 +120,7 @@ func (r Ring) emergency(a Algorithm, from uint32, wish PendingSwitch, at int64, 
 	}
 	active, signing := r.Active(a)
 	if !wish.Drill {
-		r = r.markedID(cmp.Or(from, active.ID))
+		r = r.MarkKeyCompromised(cmp.Or(from, active.ID))
 	}
 	if from != 0 && (!signing || from != active.ID) {
 		return r.replaced(a, from, wish, at, p)

@@ -131,8 +131,8 @@ func (r Ring) MarkCompromised(at int64, storeLeaked bool) Ring {
 	})
 }
 
-// markedID returns the ring with the key that has the given ID, if any, marked as compromised.
-func (r Ring) markedID(id uint32) Ring {
+// MarkKeyCompromised returns the ring with the given key, if it exists, marked as compromised.
+func (r Ring) MarkKeyCompromised(id uint32) Ring {
 	return r.marked(func(k *Key) bool { return k.ID == id })
 }
 

@@ -16,7 +16,7 @@ func (r Ring) Revoke(id uint32, at int64) (Ring, error) { return r.revokeKey(id,
 // receivers may not see its record yet. Without a standby, nothing signs until the next key is ready.
 // Only a compromise justifies that, so RevokeAnyway marks the key as compromised.
 func (r Ring) RevokeAnyway(id uint32, at int64) (Ring, error) {
-	return r.markedID(id).revokeKey(id, at, true)
+	return r.MarkKeyCompromised(id).revokeKey(id, at, true)
 }
 
 func (r Ring) revokeKey(id uint32, at int64, anyway bool) (Ring, error) {

@@ -125,5 +125,19 @@ func (r Ring) removeAt(k *Key, p Policy) int64 {
 	if r.Mode == Slots {
 		return r.SlotFreeAt[k.Selector]
 	}
+	if r.PendingSwitch[k.Algorithm].Serious() && r.count(k.Algorithm) >= MaxKeys {
+		// Otherwise a thief could keep a stolen key active by filling the ring with revoked keys.
+		return k.RevokedAt
+	}
 	return k.RevokedAt + seconds(p.RevokedFor)
+}
+
+// count returns the number of keys of algorithm a.
+func (r Ring) count(a Algorithm) (n int) {
+	for i := range r.Keys {
+		if r.Keys[i].Algorithm == a {
+			n++
+		}
+	}
+	return n
 }

@@ -301,12 +301,7 @@ func (r Ring) mintable(m *Material) error {
 	if _, ok := r.RemovedAt[m.Selector]; ok {
 		return fmt.Errorf("selector %q was used before: mint another", m.Selector)
 	}
-	count := 0
-	for i := range r.Keys {
-		if r.Keys[i].Algorithm == m.Algorithm {
-			count++
-		}
-	}
+	count := r.count(m.Algorithm)
 	if len(r.RemovedAt)+len(r.Keys) >= maxNames {
 		return fmt.Errorf("%d selectors used of late, the most a domain keeps: wait a month", len(r.RemovedAt))
 	}

@@ -154,6 +154,9 @@ func (r *Ring) pasted(k *Key) bool {
 	return r.Mode == Slots && r.seen(k.Algorithm, k.Slot).Pasted == k.ID
 }
 
+// IsPasted reports whether the customer's DNS has a copy of the record of k.
+func (r Ring) IsPasted(k Key) bool { return r.pasted(&k) }
+
 // StillPasted lists the IDs of keys whose public keys the customer's DNS still shows, although they are
 // revoked, or will be when all mail servers have the next one. Whoever stole such a key can sign until
 // the customer removes the record.
