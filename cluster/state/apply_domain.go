@@ -308,9 +308,13 @@ func (w domainRules) patchDomain(c PatchDomain) Result {
 	if visible {
 		d.Serial = w.serialFor(old, d.Pool)
 	}
-	ring := old.Ring()
+	was := old.Ring()
+	ring := was
 	if d.Pool != old.Pool {
 		ring = ring.Moved(w.policy(old), w.policy(&d), w.time)
+		if d.State != Pending { // No mail server has had the key of a pending domain.
+			ring = renewAfterPoolChange(&d, was, ring)
+		}
 	}
 	branch, err := w.render(&d, ring)
 	if err != nil {
@@ -324,8 +328,12 @@ func (w domainRules) patchDomain(c PatchDomain) Result {
 		w.countPool(old, -1)
 		w.countPool(&d, 1)
 	}
-	w.put(old, &d, ring)
 	w.tellDomain("domain.changed", &d)
+	if old.Pool != d.Pool {
+		w.keepBranch(old, &d, was, ring)
+	} else {
+		w.put(old, &d, ring)
+	}
 	return Result{ID: c.ID, Changed: true}
 }
 

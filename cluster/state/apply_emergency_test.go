@@ -77,5 +77,6 @@ func TestEmergencyRefusalsNameTheInput(t *testing.T) {
 	w.refuse(replace("", 7), rule.KindInvalid, "key", "action 7")
 	w.refuse(RotateKeys{Domain: tok(9), To: ToNextInEmergency, Old: keys.ActionRetire}, rule.KindNotFound, "domain")
 	w.must(LeaveDomain{ID: tok(1)})
-	w.refuse(replace("", keys.ActionRetire), rule.KindConflict, "domain", "leaving")
+	w.refuse(replace("", 7), rule.KindInvalid, "key", "action 7")
+	w.refuse(RotateKeys{Domain: tok(1), To: ToNext}, rule.KindConflict, "domain", "was removed")
 }

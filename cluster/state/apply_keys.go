@@ -3,10 +3,12 @@ package state
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
 
+	"authd/cluster/state/accounts"
 	"authd/cluster/state/rule"
 	"authd/keys"
 	"authd/zone"
@@ -64,8 +66,8 @@ func (w keyRules) rotateKeys(c RotateKeys) Result {
 	switch {
 	case c.To < ToNext || c.To > ToNextInEmergency:
 		result.Refusal = rule.Invalid("", "the way to rotate has the unknown number %d", c.To)
-	case old.State == Leaving:
-		result.Refusal = rule.Conflict("domain", "%s is leaving, and nothing signs for it any more: restore it first, or revoke its keys one by one", rule.QuoteName(old.Name))
+	case !w.cause.emergency && old.State == Leaving:
+		result.Refusal = rule.Conflict("domain", "%s was removed and signs no mail; restore it first, or use an emergency rotation if a key was stolen", rule.QuoteName(old.Name))
 	case !w.cause.emergency && w.suspended(old):
 		result.Refusal = rule.Conflict("domain", "tenant %s of %s is suspended: resume it first; for a leaked key make it an emergency, which is carried out all the same", old.Tenant, rule.QuoteName(old.Name))
 	case c.From != "" && !known:
@@ -98,6 +100,9 @@ func (w keyRules) rotateKeys(c RotateKeys) Result {
 	if result.Refusal != nil && !(turned && c.To == ToPrevious) { // each algorithm that can goes back
 		return Result{ID: c.Domain, Refusal: result.Refusal}
 	}
+	if c.To == ToPrevious {
+		next = renewAfterPoolChange(old, ring, next)
+	}
 	did := result.Replaced
 	result = w.turn(old, ring, next)
 	result.Replaced = did
@@ -129,9 +134,16 @@ func (w keyRules) rotateKey(ring keys.Ring, a keys.Algorithm, from uint32, p key
 		next, err := ring.Back(a, from, w.time, p)
 		return next, did, err
 	}
+	if ring.LeftAt != 0 {
+		return rotateRemoved(ring, a, w.time, p, c)
+	}
 	alone := ring
 	alone.Rotation = 0 // what is asked for alone the way back of a rotation does not undo
-	next, err := inEmergency(alone, a, from, &RotationSpec{Old: c.Old, Store: c.Store}, w.time, p)
+	old := c.Old
+	if pending := ring.PendingSwitch[a]; pending.Serious() && old == keys.ActionRetire && w.actorToken().Scope != accounts.ScopeAdmin {
+		old = pending.Old // Only an admin may keep a key that is already due to be revoked.
+	}
+	next, err := inEmergency(alone, a, from, &RotationSpec{Old: old, Store: c.Store}, w.time, p)
 	if err != nil {
 		return ring, did, err
 	}
@@ -139,6 +151,19 @@ func (w keyRules) rotateKey(ring keys.Ring, a keys.Algorithm, from uint32, p key
 		next.Rotation = ring.Rotation // what else waits is part of it still
 	}
 	did.others(c, ring, next)
+	return next, did, nil
+}
+
+// rotateRemoved is an emergency rotation in a removed domain. No key signs there, so c.Old applies
+// to all retired keys.
+func rotateRemoved(ring keys.Ring, a keys.Algorithm, at int64, p keys.Policy, c *RotateKeys) (keys.Ring, ReplacedKey, error) {
+	if c.Old < keys.ActionRetire || c.Old > keys.ActionSwitch {
+		return ring, ReplacedKey{}, fmt.Errorf("%s is unknown", c.Old)
+	}
+	last, _ := ring.LastReplaced(a)
+	next := ring.RevokeCompromisedLeaving(a, c.Old, at, p)
+	did := ReplacedKey{Algorithm: a, Key: last.ID}
+	did.others(&RotateKeys{Old: c.Old, Store: true}, ring, next)
 	return next, did, nil
 }
 

@@ -62,7 +62,7 @@ func (w domainRules) restoreDomain(c RestoreDomain) Result {
 	if err != nil {
 		return Result{ID: c.ID, Refusal: keyRefusal(old, "keys", err)}
 	}
-	ring = w.copiedFirst(old, ring, w.time)
+	ring = renewAfterPoolChange(old, was, w.copiedFirst(old, ring, w.time))
 	d := *old
 	d.LeavingAt, d.RemovedBy, d.GoneAt = 0, "", 0
 	if d.ProvenAt == 0 {

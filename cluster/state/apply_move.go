@@ -2,10 +2,10 @@ package state
 
 import (
 	"authd/cluster/state/rule"
-	"authd/keys"
 )
 
-// moveDomain gives a domain to another tenant. What customers copied into their DNS stays as it is.
+// moveDomain gives a domain to another tenant and ends all its grants. The records in the customer's
+// own DNS remain valid.
 func (w domainRules) moveDomain(c MoveDomain) Result {
 	old, r := w.existing(c.ID)
 	if r != nil {
@@ -22,27 +22,21 @@ func (w domainRules) moveDomain(c MoveDomain) Result {
 		return result
 	}
 	ring := old.Ring()
-	next, err := withoutKnownKeys(ring, w.time, w.policy(&d))
+	e, err := w.endGrants(&d, ring, d.Grants(ring), 0)
 	if err != nil {
 		result.Refusal = keyRefusal(old, "domain", err)
 		return result
 	}
-	touched(&d)
-	branch, err := w.render(&d, next)
-	if err != nil {
-		result.Refusal = rule.Invalid("domain", "%v", err)
-		return result
-	}
-	d.Branch = branch
 	held, _ := w.domains.Get(d.ID.key())
 	w.accounts.Count(old.Tenant, -1, -held.unusual())
 	w.accounts.Count(d.Tenant, 1, held.unusual())
 	w.cause.emergency = true
 	w.tellDomain("domain.given_away", old) // to the tenant that had it
-	w.tellDomain("domain.moved", &d)
-	w.keepBranch(old, &d, ring, next)
-	w.tellReady(nil, &d, ring, next) // its new tenant has not heard of it
+	w.tellDomain("domain.moved", e.domain)
+	w.storeEnding(old, ring, e)
+	w.tellReady(nil, e.domain, ring, e.ring) // its new tenant has not heard of it
 	result.Changed = true
+	result.Removed = e.removed
 	return result
 }
 
@@ -66,26 +60,4 @@ func (w domainRules) checkMove(old, d *Domain) *rule.Refusal {
 		return w.checkOwnership(d, old)
 	}
 	return nil
-}
-
-// withoutKnownKeys replaces the keys of a ring whose private keys its domain's tenant may have: those
-// that signed, because mail servers get them, and those that were brought. The tenant gets no standby
-// of ours before it signs.
-func withoutKnownKeys(ring keys.Ring, at int64, p keys.Policy) (_ keys.Ring, err error) {
-	all := ring.Keys
-	for _, k := range all {
-		if k.Stage == keys.Standby && (k.Imported || k.PublicOnly) {
-			if ring, err = ring.Revoke(k.ID, at); err != nil {
-				return ring, err
-			}
-		}
-	}
-	for _, k := range all {
-		if k.Stage == keys.Active || k.Stage == keys.Retired {
-			if ring, err = ring.Emergency(k.Algorithm, k.ID, keys.ActionSwitch, at, p); err != nil {
-				return ring, err
-			}
-		}
-	}
-	return ring, nil
 }

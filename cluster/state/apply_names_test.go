@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"testing"
 
+	"authd/cluster/state/accounts"
 	"authd/cluster/state/rule"
 	"authd/zone"
 )
@@ -110,7 +111,6 @@ func TestAddedValuesHaveTheRulesOfTheRecordsTheyJoin(t *testing.T) {
 	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
 	w.must(SetRecords{Domain: tok(1), Replace: NoValues, Sets: []zone.RRset{sameTTL(rrset("send.customer.test", zone.TypeTXT, 300, "site-proof"))}})
 	w.held(placed{id: tok(1), owner: "send.customer.test"}, rrset("send.customer.test", zone.TypeTXT, zone.TTLMail, "site-proof"))
-	w.refuse(SetRecords{Domain: tok(1), Replace: NoValues, Sets: []zone.RRset{sameTTL(rrset("x.send.customer.test", zone.TypeNS, 300, "ns.other.test."))}}, rule.KindInvalid, "type", "admin")
 	w.refuse(SetRecords{Apex: name("p-dns.test"), Replace: NoValues, Sets: []zone.RRset{sameTTL(rrset("spf.p-dns.test", zone.TypeTXT, 300, "x"))}}, rule.KindInvalid, "name", "managed")
 	w.refuse(SetRecords{Apex: name("none.test"), Replace: NoValues, Sets: []zone.RRset{sameTTL(rrset("a.none.test", zone.TypeTXT, 300, "x"))}}, rule.KindNotFound, "zone")
 	w.refuse(SetRecords{Domain: tok(9), Replace: NoValues, Sets: []zone.RRset{sameTTL(rrset("a.none.test", zone.TypeTXT, 300, "x"))}}, rule.KindNotFound, "domain")
@@ -144,13 +144,14 @@ func TestWhoReplacesANameNeedsTheScopeOfEachChange(t *testing.T) {
 	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
 	p := placed{id: tok(1), owner: "sub.send.customer.test"}
 	ns, a := rrset(p.owner, zone.TypeNS, 300, "ns.other.test."), rrset(p.owner, zone.TypeA, 300, "192.0.2.1")
-	set := func(admin bool, set zone.RRset) SetRecords {
-		return SetRecords{Domain: tok(1), Replace: AllOfName, Sets: []zone.RRset{set}, Admin: admin}
+	set := func(set zone.RRset) SetRecords {
+		return SetRecords{Domain: tok(1), Replace: AllOfName, Sets: []zone.RRset{set}}
 	}
-	w.refuse(set(false, ns), rule.KindInvalid, "type", "admin")
-	w.must(set(true, ns))
-	w.refuse(set(false, a), rule.KindInvalid, "type", "admin")
+	tenant := w.addToken("own", accounts.AccessToken{Scope: "tenant:acme"})
+	w.as(tenant, func() { w.refuse(set(ns), rule.KindForbidden, "type", "admin") })
+	w.must(set(ns))
+	w.as(tenant, func() { w.refuse(set(a), rule.KindForbidden, "type", "admin") })
 	w.held(p, ns)
-	w.must(set(true, a))
+	w.must(set(a))
 	w.held(p, a)
 }

@@ -25,7 +25,7 @@ func (w recordRules) setRecords(c SetRecords) Result {
 		changed, r := w.zones.PutRecords(w, c.Apex, sets...)
 		return Result{Changed: changed, Refusal: r}
 	}
-	return w.putDomainRecords(c.Domain, c.Admin, sets...)
+	return w.putDomainRecords(c.Domain, sets...)
 }
 
 // storeRecords renders a domain whose records changed, and stores it; field is where
@@ -85,7 +85,7 @@ func lacking(list, others []zone.RRset, chosen func(zone.RRset) bool) (lacks []z
 
 // putDomainRecords sets extra RRsets of a delegated domain, or removes those without
 // data: all or none.
-func (w recordRules) putDomainRecords(id ID, admin bool, sets ...zone.RRset) Result {
+func (w recordRules) putDomainRecords(id ID, sets ...zone.RRset) Result {
 	old, r := w.existing(id)
 	if r != nil {
 		return refused(r)
@@ -98,7 +98,11 @@ func (w recordRules) putDomainRecords(id ID, admin bool, sets ...zone.RRset) Res
 	}
 	size, changed := rule.RecordsSize(d.Records), false
 	for _, set := range sets {
-		if r := checkExtra(set, d.Name, admin); r != nil {
+		if r := checkExtra(set, d.Name); r != nil {
+			result.Refusal = r.For(set)
+			return result
+		}
+		if r := w.authorizeGrant(old, Grant{Record: &set}); r != nil {
 			result.Refusal = r.For(set)
 			return result
 		}
@@ -120,12 +124,9 @@ func (w recordRules) putDomainRecords(id ID, admin bool, sets ...zone.RRset) Res
 }
 
 // checkExtra refuses what cannot be among the extra records of a delegated domain.
-func checkExtra(s zone.RRset, apex zone.Name, admin bool) *rule.Refusal {
+func checkExtra(s zone.RRset, apex zone.Name) *rule.Refusal {
 	if r := rule.CheckRecords(s, apex); r != nil {
 		return r
-	}
-	if s.Type == zone.TypeNS && !admin {
-		return rule.Invalid("type", "%s needs admin scope: it hands a part of the domain to others", s.Type)
 	}
 	if s.Owner == apex && s.Type == zone.TypeTXT && len(s.Data) > 0 && s.TTL != zone.TTLMail {
 		return rule.Invalid("ttl", "%d: TXT at %s joins the SPF record there, whose TTL is %d (RFC 2181 section 5.2): use that TTL", s.TTL, rule.QuoteName(apex), zone.TTLMail)

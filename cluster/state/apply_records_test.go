@@ -37,7 +37,6 @@ func TestExtraRecords(t *testing.T) {
 		{"managed key", put(rrset("2601-aaaaaa._domainkey.send.customer.test", zone.TypeTXT, 300, "x")), "values", "managed"},
 		{"managed MX", put(rrset("bounce.send.customer.test", zone.TypeMX, 300, "1 mx.test.")), "values", "managed"},
 		{"beside a CNAME", put(rrset("www.send.customer.test", zone.TypeCNAME, 300, "x.test.")), "type", "CNAME"},
-		{"NS without admin", put(ns), "type", "admin"},
 		{"TTL too low", put(zone.RRset{Owner: name("a.send.customer.test"), Type: zone.TypeA, TTL: 59, Data: [][]byte{{192, 0, 2, 1}}}), "ttl", "60"},
 		{"TTL too high", put(zone.RRset{Owner: name("a.send.customer.test"), Type: zone.TypeA, TTL: 86401, Data: [][]byte{{192, 0, 2, 1}}}), "ttl", "86400"},
 		{"TTL unlike SPF's", put(rrset("send.customer.test", zone.TypeTXT, 300, "x")), "ttl", "3600"},
@@ -52,7 +51,7 @@ func TestExtraRecords(t *testing.T) {
 		})
 	}
 	w.t = t
-	w.must(SetRecords{Domain: tok(1), Sets: []zone.RRset{ns}, Admin: true})
+	w.must(SetRecords{Domain: tok(1), Sets: []zone.RRset{ns}})
 	w.must(put(zone.RRset{Owner: name("www.send.customer.test"), Type: zone.TypeA}))
 	if _, ok := w.served(tok(1), "www.send.customer.test", zone.TypeA); ok {
 		t.Error("a removed record is answered")

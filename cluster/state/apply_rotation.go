@@ -3,6 +3,7 @@ package state
 import (
 	"cmp"
 
+	"authd/cluster/state/accounts"
 	"authd/cluster/state/rule"
 	"authd/keys"
 )
@@ -68,6 +69,8 @@ func (w keyRules) checkRotation(c StartRotation) *rule.Refusal {
 		return rule.Invalid("old", "%s is unknown, want retire, revoke or revoke_when_switched", c.Old)
 	case !emergency && c.Old != keys.ActionRetire:
 		return rule.Invalid("old", "%s is possible only in an emergency: set emergency, or leave this field out: then the old keys stay until all mail that they signed has arrived", c.Old)
+	case c.Stolen != nil && (!c.Emergency || c.Drill || c.Store || c.Old != keys.ActionSwitch || len(c.Scope.Domains) > 0):
+		return rule.Invalid("compromised", "a rotation for a stolen token must be a plain emergency")
 	case c.Store && (!emergency || c.Drill):
 		return rule.Invalid("compromised", "store is possible only in an emergency, and not in a drill")
 	case len(c.Canary) > maxStages || len(c.Canary) > 0 && c.Canary[len(c.Canary)-1] != 100:
@@ -203,7 +206,10 @@ func (w keyRules) controlRotation(c ControlRotation) Result {
 	}
 	next, result := *old, Result{ID: c.ID}
 	ended := rule.Conflict("id", "rotation %s is %s: it starts no more domains", c.ID, old.State)
+	mayStop := !old.Emergency || old.Drill || old.Actor == w.entry.Actor || w.actorToken().Scope == accounts.ScopeAdmin
 	switch {
+	case c.Verb != RotationResume && !mayStop:
+		result.Refusal = rule.Forbidden("state", "rotation %s is an emergency, so only an admin or the token that started it can stop it", c.ID)
 	case c.Verb == RotationPause && old.Ended(), c.Verb == RotationResume && old.Ended():
 		result.Refusal = ended
 	case c.Verb == RotationPause:

@@ -79,14 +79,15 @@ func (w keyRules) nextInRotation(r *Rotation) (list []*Domain, cursor string, wa
 // rotateOne begins with one domain.
 func (w keyRules) rotateOne(r *Rotation, old *Domain) {
 	ring := old.Ring()
-	next, turned := w.turned(r, old, r.mark(old, ring))
 	skipped := true
-	if turned {
+	if r.Stolen != nil {
+		skipped = !w.endStolenGrants(r, old)
+	} else if next, turned := w.turned(r, old, w.mark(r, old, ring)); turned {
 		next = next.Part(r.Number, ring)
 		refusal := w.keepRotated(r, old, ring, next)
 		skipped = refusal != nil || next.Rotation == 0 // nothing signs, and the next key does already all it can
 	} else if r.mustMark(old) {
-		w.turn(old, ring, r.mark(old, ring))
+		w.turn(old, ring, w.mark(r, old, ring))
 	}
 	w.editRotation(r.Number, func(r *Rotation) {
 		r.Begun++
@@ -103,7 +104,7 @@ func (w keyRules) rotateOne(r *Rotation, old *Domain) {
 func (w keyRules) turned(r *Rotation, d *Domain, ring keys.Ring) (next keys.Ring, turned bool) {
 	emergency, p := r.Emergency || r.Drill, w.policy(d)
 	switch {
-	case d.State == Leaving && r.Store:
+	case d.State == Leaving && r.Emergency && !r.Drill:
 		next = ring
 		for _, a := range d.Algorithms { // nothing to switch to, so it is skipped for the counts
 			next = next.RevokeCompromisedLeaving(a, r.Old, w.time, p)
@@ -170,6 +171,9 @@ func (w keyRules) returnOne(r *Rotation, old *Domain) {
 	if next.Rotation == r.Number {
 		next.Rotation = 0
 	}
+	if turned {
+		next = renewAfterPoolChange(old, ring, next)
+	}
 	switch {
 	case turned:
 		kept = w.keepRotated(r, old, ring, next) != nil || kept
@@ -186,11 +190,16 @@ func (w keyRules) returnOne(r *Rotation, old *Domain) {
 }
 
 // keepRotated stores one domain. The events of its keys are by whoever began the rotation.
-func (w keyRules) keepRotated(r *Rotation, old *Domain, ring, next keys.Ring) *rule.Refusal {
+func (w keyRules) keepRotated(r *Rotation, old *Domain, ring, next keys.Ring) (refusal *rule.Refusal) {
+	w.asRotation(r, func() { refusal = w.turn(old, ring, next).Refusal })
+	return refusal
+}
+
+// asRotation calls f, and attributes the events of f to r and to the actor who started r.
+func (w keyRules) asRotation(r *Rotation, f func()) {
 	by := w.entry
 	w.entry.Actor, w.entry.Source, w.entry.Reason = r.Actor, "", r.Reason
 	w.cause = cause{emergency: r.Emergency, rotation: r.ID.String()}
-	result := w.turn(old, ring, next)
+	f()
 	w.entry, w.cause = by, cause{}
-	return result.Refusal
 }

@@ -133,8 +133,7 @@ type NoteDNSCheck struct {
 
 func (NoteDNSCheck) Code() rule.Code { return 39 }
 
-// MoveDomain gives a domain to another tenant. Its ID and names stay. The keys that its tenant until
-// now could read are replaced as in an emergency.
+// MoveDomain gives a domain to another tenant. Its ID and names stay, and all its grants end.
 type MoveDomain struct {
 	ID     ID     `cbor:"1,keyasint"`
 	Tenant string `cbor:"2,keyasint"`
@@ -200,7 +199,6 @@ type SetRecords struct {
 	Sets    []zone.RRset `cbor:"3,keyasint"`
 	Replace Replaced     `cbor:"4,keyasint,omitempty"`
 	Remove  [][]byte     `cbor:"5,keyasint,omitempty"` // of NoValues
-	Admin   bool         `cbor:"6,keyasint,omitempty"` // NS records may change
 }
 
 // Replaced is what SetRecords takes away for the records that it sets.
@@ -261,8 +259,8 @@ type RotationTo uint8
 const (
 	ToNext     RotationTo = 1 // the standbys, now
 	ToPrevious RotationTo = 2 // the keys before, now
-	// ToNextInEmergency: the standbys, as soon as they can. Refused only if the domain is leaving, or if the key in From
-	// never signed.
+	// ToNextInEmergency: the standbys, as soon as they can. It is rejected only if the key in From never
+	// signed. In a removed domain, it ends the retired keys.
 	ToNextInEmergency RotationTo = 3
 )
 

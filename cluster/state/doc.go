@@ -64,6 +64,8 @@
 //     and apply_*.go have their rules. Package rule has what all of them need. idempotency.go has what was done before;
 //     condition.go which version of an object a writer must have seen;
 //     signer.go says whose keys sign.
+//   - Authorization: actor.go identifies the actor of a command, grants.go decides who can send as a
+//     domain, and stolen_token.go selects the grants of a compromised token.
 //   - Events: event_data.go says what each command did.
 //   - Rendering: plan.go turns a domain into a zone.Plan, publish.go takes the
 //     branches to the tree, customer.go is what a customer must add, shown.go what

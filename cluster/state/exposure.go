@@ -27,7 +27,7 @@ func (m Machine) Exposures(d *Domain, at int64) []keys.Exposure {
 	}
 	ring := d.Ring()
 	for _, r := range marking {
-		ring = r.mark(d, ring)
+		ring = t.mark(r, d, ring)
 	}
 	return ring.Exposures(at, t.policy(d))
 }
@@ -150,11 +150,19 @@ func (r *Rotation) mustMark(d *Domain) bool {
 }
 
 // mark returns ring, the ring of d, with the marks that r has yet to set.
-func (r *Rotation) mark(d *Domain, ring keys.Ring) keys.Ring {
+func (t *tables) mark(r *Rotation, d *Domain, ring keys.Ring) keys.Ring {
 	if !r.mustMark(d) {
 		return ring
 	}
-	return ring.MarkCompromised(r.StartedAt, r.Store)
+	if r.Stolen == nil {
+		return ring.MarkCompromised(r.StartedAt, r.Store)
+	}
+	for _, g := range (Machine{t: t}).StolenGrants(r.Stolen, d, ring) {
+		if g.Key != nil && g.Key.CreatedAt <= r.StartedAt {
+			ring = ring.MarkKeyCompromised(g.Key.ID)
+		}
+	}
+	return ring
 }
 
 // markNext marks the compromised keys of the next domains of r, which is not replacing keys now.
@@ -164,7 +172,7 @@ func (w keyRules) markNext(r *Rotation) {
 	list, cursor, walked := w.nextInRotation(&rest)
 	for _, d := range list {
 		ring := d.Ring()
-		w.turn(d, ring, r.mark(d, ring)) // no record changes, so nothing can be refused
+		w.turn(d, ring, w.mark(r, d, ring)) // no record changes, so nothing can be refused
 	}
 	w.editRotation(r.Number, func(r *Rotation) { r.advanceMarks(cursor, walked) })
 }

@@ -514,7 +514,7 @@ func (g *generator) patch(m Machine) Command {
 }
 
 func (g *generator) domainRecord(m Machine) Command {
-	c := SetRecords{Domain: g.id(m), Admin: g.flag("admin", 2)}
+	c := SetRecords{Domain: g.id(m)}
 	owner := g.pick("owner", "", "www.", "a.b.", "*.", "k._domainkey.", "bounce.")
 	domain := "send.customer.test"
 	if d, ok := m.Domain(c.Domain); ok {
@@ -551,7 +551,7 @@ func (g *generator) reshape(c Command) Command {
 }
 
 func (g *generator) domainRecords(m Machine) Command {
-	c := SetRecords{Domain: g.id(m), Admin: g.flag("admin", 2)}
+	c := SetRecords{Domain: g.id(m)}
 	for range rapid.IntRange(0, 4).Draw(g.t, "sets") {
 		one := g.domainRecord(m).(SetRecords).Sets[0]
 		if d, ok := m.Domain(c.Domain); ok && len(one.Data) > 0 && one.Owner.In(d.Name) {

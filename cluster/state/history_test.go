@@ -242,7 +242,7 @@ func writeHistory(t *testing.T, path string) {
 	w.edges()
 	w.must(ExpireDomain{tok(6)})
 	w.who.Idempotency, w.who.If = NewIdempotency("admin-1", "key-1", []byte("request")), Condition{Absent: true}
-	w.must(SetRecords{Domain: tok(1), Sets: []zone.RRset{rrset("sub.send.customer.test", zone.TypeNS, 300, "ns.other.test.")}, Admin: true})
+	w.must(SetRecords{Domain: tok(1), Sets: []zone.RRset{rrset("sub.send.customer.test", zone.TypeNS, 300, "ns.other.test.")}})
 	for suffix, data := range map[string][]byte{".snapshot": snapshot(t, w.m), ".log": log} {
 		if err := os.WriteFile(path+suffix, data, 0o644); err != nil {
 			t.Fatal(err)

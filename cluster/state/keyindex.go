@@ -181,6 +181,11 @@ func (w *writer) checkMaterial(d *Domain, was, ring keys.Ring, live bool) *rule.
 		if k.Payload == "" {
 			continue
 		}
+		if isForeign(&k) {
+			if r := w.authorizeGrant(d, Grant{Key: &k}); r != nil {
+				return r
+			}
+		}
 		if owner, err := d.keyOwner(k.Selector); err == nil && slices.ContainsFunc(d.Records, func(s zone.RRset) bool { return s.Owner == owner }) {
 			return inTheWay([]ID{d.ID}, "selector", "another sender's record stands at %s: use another selector, or remove that record first", rule.QuoteName(owner))
 		}

@@ -34,6 +34,8 @@ type Result struct {
 	Tag rule.Tag
 	// Replaced says what an emergency did. It is empty if First is set.
 	Replaced []ReplacedKey
+	// Removed lists the records that a transfer removed. It is empty if First is set.
+	Removed []zone.RRset
 }
 
 // ReplacedKey says what an emergency did to the keys of one algorithm, by their IDs.

@@ -111,6 +111,8 @@ type Domain struct {
 	// rotations of pools that it left and is in all the same, rising.
 	MovedAt int64
 	Parts   []uint32
+	// FormerPools lets a stolen token be traced to domains that have left its pools.
+	FormerPools []FormerPool
 	// KeysClearAt is when the last cache forgets what records of other senders, removed or
 	// changed since, said at selectors of the zone; 0: there were none.
 	KeysClearAt int64

@@ -90,6 +90,11 @@ func (d *Domain) fields(c *codec) {
 			c.uint32(&parts[i])
 		}
 	}
+	former := sized(c, &d.FormerPools)
+	for i := range former {
+		c.text(&former[i].ID)
+		c.time(&former[i].Until)
+	}
 	c.labels(&d.Labels)
 	algorithms := sized(c, &d.Algorithms)
 	for i := range algorithms {

@@ -83,6 +83,11 @@ type Rotation struct {
 	// back, because the keys stay compromised and must be reported after the rotation is forgotten.
 	Marking  bool   `cbor:"52,keyasint,omitempty"`
 	MarkNext string `cbor:"53,keyasint,omitempty"`
+
+	// GrantsEnded counts the grants of a stolen token that the rotation has ended or scheduled to
+	// end. GrantsLeft counts those that it failed to end.
+	GrantsEnded uint32 `cbor:"54,keyasint,omitempty"`
+	GrantsLeft  uint32 `cbor:"55,keyasint,omitempty"`
 }
 
 // Held is how many domains hold up the rotation. Whoever has to wait for a customer holds up nobody else: the ring keeps the wish, and
@@ -112,6 +117,9 @@ type RotationSpec struct {
 	// the last of them to have switched.
 	Total    uint32 `cbor:"14,keyasint"`
 	Expected int64  `cbor:"15,keyasint"`
+	// Stolen is set if the rotation ends the grants of a stolen token. Only those grants are
+	// affected, and only domains that the token could reach are in the rotation.
+	Stolen *StolenToken `cbor:"16,keyasint,omitempty"`
 }
 
 // RotationScope is one of its fields.
@@ -125,7 +133,7 @@ type RotationScope struct {
 // has says whether a domain is in a rotation. That is settled when the rotation begins: a
 // domain that leaves the pool later stays in it, and one that joins the pool does not enter.
 func (r *Rotation) has(d *Domain) bool {
-	if d.CreatedAt > r.StartedAt {
+	if d.CreatedAt > r.StartedAt || r.Stolen != nil && !r.Stolen.reaches(d) {
 		return false
 	}
 	switch s := &r.Scope; {
@@ -151,6 +159,7 @@ func (w *writer) moves(d *Domain) {
 		return true
 	})
 	d.Parts, d.MovedAt = parts, w.time
+	w.leavePool(d, d.Pool)
 }
 
 func compareIDKey(id ID, key string) int { return strings.Compare(id.key(), key) }
@@ -393,7 +402,12 @@ func wentBack(ring keys.Ring, number uint32) bool {
 func (r *Rotation) Direction() string { return either(r.Back, "rollback", "forward") }
 
 // Compromised says in the API's words what was stolen.
-func (r *RotationSpec) Compromised() string { return either(r.Store, "store", "key") }
+func (r *RotationSpec) Compromised() string {
+	if r.Stolen != nil {
+		return "token"
+	}
+	return either(r.Store, "store", "key")
+}
 
 // ETA is when the last domain will have switched: as expected at the start, and if it takes longer, at the speed so far.
 // 0: nothing is waited for, or the rotation rests.

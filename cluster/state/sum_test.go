@@ -33,7 +33,7 @@ func TestSumTellsMachinesApart(t *testing.T) {
 		nodes.PutSecret{Secret: nodes.Secret{Name: nodes.RootSecret, Sealed: make([]byte, 64)}},
 		accounts.AddWebhook{Webhook: accounts.Webhook{ID: "h1", URL: "https://hooks.example/"}},
 		accounts.AddAccessToken{Access: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeAdmin}},
-		SetRecords{Domain: tok(1), Sets: []zone.RRset{rrset("www.send.customer.test", zone.TypeA, 300, "192.0.2.1")}, Admin: true},
+		SetRecords{Domain: tok(1), Sets: []zone.RRset{rrset("www.send.customer.test", zone.TypeA, 300, "192.0.2.1")}},
 		LeaveDomain{ID: tok(1), Now: true},
 		CheckState{}, // nothing but the index, and that is enough
 	} {

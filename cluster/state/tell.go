@@ -80,6 +80,7 @@ func (w *writer) PlatformChanged(was, is *zones.Platform) {
 
 // PoolChanged publishes a pool, and has its domains' keys follow if they are due at other times now.
 func (w *writer) PoolChanged(was, is *zones.Pool) {
+	w.noteFormerAlsoSigns(was, is)
 	if is == nil {
 		w.delta.pool(was.Number, was.ID)
 		w.sweeps = slices.DeleteFunc(slices.Clone(w.sweeps), func(s sweep) bool { return s.Pool == was.Number })

@@ -172,7 +172,6 @@ func TestRotationsThatCannotBeAreRefusedWithTheRemedy(t *testing.T) {
 		"roll back a suspended":      {suspended.ID + "/rotate", `{"back":true}`, 409, "domain", "resume it first"},
 		"rotate a leaving":           {left.ID + "/rotate", `{}`, 409, "domain", "restore it first"},
 		"roll back a leaving":        {left.ID + "/rotate", `{"back":true}`, 409, "domain", "restore it first"},
-		"emergency of a leaving":     {left.ID + "/rotate", `{"emergency":true,"reason":"x"}`, 409, "domain", "restore it first"},
 		"rotate an unknown":          {"nobody.example/rotate", `{}`, 404, "domain", "nobody.example"},
 		"roll back an unknown":       {"nobody.example/rotate", `{"back":true}`, 404, "domain", "nobody.example"},
 		"rotate from no key":         {fresh.ID + "/rotate", `{"from":"nope"}`, 422, "from", `"nope"`},

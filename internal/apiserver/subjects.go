@@ -61,7 +61,7 @@ func (h *Handler) services(c *Config, w *request.Writer) []subject {
 			Writer: w, Walks: h.walks, Replica: c.Replica, Webhooks: c.Webhooks, Limits: h.allowed, Now: c.Now, Attempts: c.Leader.Attempts,
 			Identify: h.identify, Streams: h.streams, Heartbeat: c.Heartbeat, Ended: h.ended,
 		},
-		&tokens.API{Writer: w, Now: c.Now, Vendors: signing.VendorsWithKeys(), AdminMade: h.logins.admins.Inc},
+		&tokens.API{Writer: w, Now: c.Now, Vendors: state.VendorsWithKeys(), AdminMade: h.logins.admins.Inc},
 		// the cluster
 		h.health, h.wrongs, h.metrics,
 		&nodes.API{

@@ -17,7 +17,7 @@ import (
 
 // vendorFiles may name mail vendors besides the file that each has: two list them all, one has what their customers need in DNS, and one has the
 // records that their connectors may publish.
-var vendorFiles = []string{"internal/connector/vendor.go", "internal/mailvendor/mailvendor.go", "internal/dnscheck/spf.go", "internal/apiserver/signing/vendor_records.go"}
+var vendorFiles = []string{"internal/connector/vendor.go", "internal/mailvendor/mailvendor.go", "internal/dnscheck/spf.go", "cluster/state/vendor_records.go"}
 
 // TestEachMailVendorHasOneFile keeps it easy to add one. Sentences may name vendors as examples.
 func TestEachMailVendorHasOneFile(t *testing.T) {

@@ -195,8 +195,26 @@ func (a *Accounts) DropAccessToken(w rule.Writer, c DropAccessToken) (changed bo
 		return false, rule.NotFound("id", "no token %s", rule.Quote(c.ID))
 	}
 	a.dropToken(t)
+	kept := a.revoked[max(0, len(a.revoked)+1-MaxRevokedTokens):]
+	a.revoked = append(slices.Clip(kept), t.Rights())
 	tellToken(w, "token.revoked", t)
 	return true, nil
+}
+
+// RevokedToken returns the rights that a recently revoked token had. An operator often learns of a
+// theft only after revoking the token.
+func (a *Accounts) RevokedToken(id string) (*AccessToken, bool) {
+	for i := len(a.revoked) - 1; i >= 0; i-- {
+		if a.revoked[i].ID == id {
+			return &a.revoked[i], true
+		}
+	}
+	return nil, false
+}
+
+// Rights returns the fields of t that identify it and decide which grants it could reach.
+func (t *AccessToken) Rights() AccessToken {
+	return AccessToken{ID: t.ID, Scope: t.Scope, CreatedAt: t.CreatedAt, Tenant: t.Tenant, Pools: t.Pools, Vendor: t.Vendor}
 }
 
 func tellToken(w rule.Writer, kind string, t *AccessToken) {

@@ -21,6 +21,8 @@ type Accounts struct {
 
 	tokens fork.Table[string, *AccessToken]
 	byHash fork.Table[string, string] // the SHA-256 of a token's text, and its ID
+	// revoked holds the rights of the last revoked tokens, oldest first. It is never modified in place.
+	revoked []AccessToken
 
 	// webhooks are by ID; never changed in place.
 	webhooks []Webhook
@@ -52,15 +54,19 @@ type Header struct {
 	Webhooks     []Webhook      `cbor:"2,keyasint,omitempty"`
 	Appearance   Appearance     `cbor:"3,keyasint,omitzero"`
 	Ended        []EndedSession `cbor:"4,keyasint,omitempty"` // sessions of the console
+	Revoked      []AccessToken  `cbor:"5,keyasint,omitempty"`
 }
 
 // Header is for snapshots.
-func (a *Accounts) Header() Header { return Header{a.number, a.webhooks, a.appearance, a.ended} }
+func (a *Accounts) Header() Header {
+	return Header{a.number, a.webhooks, a.appearance, a.ended, a.revoked}
+}
 
 // Load begins to read a snapshot. It returns false if no cluster could have these data.
 func (a *Accounts) Load(s Header) bool {
 	a.number, a.webhooks, a.appearance, a.ended = s.TenantNumber, s.Webhooks, s.Appearance, s.Ended
-	return soundWebhooks(s.Webhooks) && s.Appearance.check() == nil && len(s.Ended) <= maxEnded
+	a.revoked = s.Revoked
+	return soundWebhooks(s.Webhooks) && s.Appearance.check() == nil && len(s.Ended) <= maxEnded && len(s.Revoked) <= MaxRevokedTokens
 }
 
 // LoadTenant adds a tenant from a snapshot, and LoadToken a token. They return false as Load does.

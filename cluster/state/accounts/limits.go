@@ -7,6 +7,8 @@ const (
 	maxTenantDomains = 20_000_000
 	maxSubnets       = 64 // of a token
 	MaxTokens        = 100_000
+	// MaxRevokedTokens is how many revoked tokens can still be reported as compromised.
+	MaxRevokedTokens = 500
 	// maxEnded is how many people can log out in 12 hours. After that, the sessions that would end first are forgotten.
 	maxEnded = 10_000
 	// DefaultTenantDomains is how many domains a tenant has, leaving ones too, past which

@@ -20,6 +20,9 @@ func (a *Accounts) KeepTokens(was *Accounts, own bool) {
 		a.keepToken(t)
 	}
 	a.ended = was.ended
+	if own {
+		a.revoked = was.revoked
+	}
 }
 
 // KeepWebhooks leaves a cluster its webhooks when a backup takes the place of its data. Those of another

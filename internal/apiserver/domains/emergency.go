@@ -121,7 +121,7 @@ func (h *rings) signersOnOld(ctx context.Context, m state.Machine, d *state.Doma
 // is not known yet.
 func awaited(d *state.Domain, r keys.Ring, a keys.Algorithm) (words string, at int64, waiting bool) {
 	_, emergency := r.PendingSwitch[a]
-	if _, signing := r.Active(a); signing && !emergency {
+	if _, signing := r.Active(a); signing && !emergency || r.LeftAt != 0 {
 		return "", 0, false
 	}
 	standby, ok := r.Standby(a)

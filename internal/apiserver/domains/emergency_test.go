@@ -116,7 +116,7 @@ func TestEmergencyRepeatedWithItsKeyIsToldOfTheSameKeys(t *testing.T) {
 	}
 }
 
-func TestEmergencyOfASuspendedTenantIsCarriedOutAndOfALeavingDomainRefused(t *testing.T) {
+func TestEmergencyCoversSuspendedAndRemovedDomains(t *testing.T) {
 	h := newHouse(t)
 	d := h.Claim("globex", "suspended.example", "cname")
 	h.Confirm(d.ID)
@@ -126,13 +126,12 @@ func TestEmergencyOfASuspendedTenantIsCarriedOutAndOfALeavingDomainRefused(t *te
 	}
 	left := h.Claim("acme", "left.example", "cname")
 	h.Must(http.StatusOK, "DELETE", "/v1/domains/"+left.ID, "")
-	before := h.Snapshot()
-	a := h.Ask("POST", "/v1/domains/"+left.ID+"/rotate", `{"emergency":true,"reason":"leaked"}`)
-	if a.Code != http.StatusConflict || a.Problem.Field != "domain" || !strings.Contains(a.Problem.Detail, "leaving") || string(before) != string(h.Snapshot()) {
-		t.Errorf("%d %s", a.Code, a.Body)
+	removed := h.Rotate(left.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`)
+	if e := removed.Emergency; len(servertest.Stages(removed.Domain)["retired"]) > 0 || len(e.Old) != 1 || e.WaitsFor != "" || e.ExposureEndsAt == nil {
+		t.Errorf("emergency in a removed domain = %+v with keys %+v, want the old key revoked", e, removed.Keys)
 	}
 	fresh := h.Claim("acme", "fresh.example", "cname")
-	a = h.Ask("POST", "/v1/domains/"+fresh.ID+"/rotate", `{"emergency":true,"from":"k2","reason":"leaked"}`)
+	a := h.Ask("POST", "/v1/domains/"+fresh.ID+"/rotate", `{"emergency":true,"from":"k2","reason":"leaked"}`)
 	if a.Code/100 != 4 || a.Problem.Field != "from" || !strings.Contains(a.Problem.Detail, "signed nothing") {
 		t.Errorf("from a standby: %d %s", a.Code, a.Body)
 	}

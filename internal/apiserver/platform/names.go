@@ -23,7 +23,6 @@ type holder struct {
 	domain  state.ID // of the domain
 	records []zone.RRset
 	served  func() []zone.RRset
-	admin   bool
 }
 
 // holding is the part of a path that names a holder.
@@ -36,7 +35,7 @@ func (in ZonePath) holder(_ *request.Request, m state.Machine) (holder, error) {
 	if err != nil {
 		return holder{}, err
 	}
-	return holder{apex: p.Apex, records: p.Records, served: p.Served, admin: true}, nil
+	return holder{apex: p.Apex, records: p.Records, served: p.Served}, nil
 }
 
 // ofDomain is the path of a domain.
@@ -47,7 +46,7 @@ func (in ofDomain) holder(r *request.Request, m state.Machine) (holder, error) {
 	if err != nil {
 		return holder{}, err
 	}
-	return holder{apex: d.Name, domain: d.ID, records: d.Records, served: func() []zone.RRset { return m.Served(d) }, admin: r.Who.IsAdmin()}, nil
+	return holder{apex: d.Name, domain: d.ID, records: d.Records, served: func() []zone.RRset { return m.Served(d) }}, nil
 }
 
 // in gives the fields by which a command names the holder.
@@ -233,11 +232,8 @@ func (in RecordWrite) read(o holder) (c state.SetRecords, err error) {
 	if err != nil {
 		return c, err
 	}
-	if err := o.mayCut(set.Type); err != nil {
-		return c, err
-	}
 	c.Apex, c.Domain = o.in()
-	c.Replace, c.Admin, set.TTL = state.NoValues, o.admin, body.TTL
+	c.Replace, set.TTL = state.NoValues, body.TTL
 	if set.Data, err = in.values(o.apex, "add", body.Add); err != nil {
 		return c, err
 	}
@@ -268,12 +264,4 @@ func within(field, was string, err error) error {
 		p.Field = field + p.Field[len(was):]
 	}
 	return err
-}
-
-// mayCut refuses what hands a part of a domain to others, where an admin alone may.
-func (o holder) mayCut(t zone.Type) error {
-	if t == zone.TypeNS && !o.admin {
-		return request.Forbidden("type", "%s records need scope admin", t)
-	}
-	return nil
 }

@@ -54,7 +54,7 @@ func (h *records) changeRecords(ctx context.Context, of holding, in RecordsChang
 	if err != nil {
 		return nil, err
 	}
-	c := state.SetRecords{Admin: o.admin}
+	c := state.SetRecords{}
 	c.Apex, c.Domain = o.in()
 	for i, one := range in.Body.Items {
 		spec := &api.RecordSpec{TTL: one.TTL, Values: one.Values}
@@ -62,7 +62,7 @@ func (h *records) changeRecords(ctx context.Context, of holding, in RecordsChang
 			spec = nil
 		}
 		set, err := RecordPath{one.Name, one.Type}.Read(o.apex, spec)
-		if err = cmp.Or(err, o.mayCut(set.Type)); err != nil {
+		if err != nil {
 			return nil, inItem(i, err)
 		}
 		c.Sets = append(c.Sets, set)
@@ -112,16 +112,8 @@ func (h *records) putRecord(ctx context.Context, of holding, in RecordReplacemen
 	c := state.SetRecords{}
 	if in.Only {
 		c.Replace = state.AllOfName
-		for _, s := range o.records {
-			if s.Owner == set.Owner {
-				err = cmp.Or(err, o.mayCut(s.Type))
-			}
-		}
 	}
-	if err == nil {
-		err = h.setRecord(ctx, o, c, set, in.Wait, in.Reason)
-	}
-	if err != nil {
+	if err := h.setRecord(ctx, o, c, set, in.Wait, in.Reason); err != nil {
 		return nil, err
 	}
 	return recordOf(set, o.apex), nil
@@ -146,10 +138,7 @@ func (h *records) dropRecord(ctx context.Context, of holding, in RecordRemoval) 
 }
 
 func (h *records) setRecord(ctx context.Context, o holder, c state.SetRecords, set zone.RRset, w request.Wait, why request.Reason) error {
-	if err := o.mayCut(set.Type); err != nil {
-		return err
-	}
-	c.Sets, c.Admin = []zone.RRset{set}, o.admin
+	c.Sets = []zone.RRset{set}
 	c.Apex, c.Domain = o.in()
 	_, err := h.Write(ctx, w, why.Reason, c)
 	return err

@@ -4,10 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"fmt"
-	"maps"
 	"net/http"
-	"regexp"
 	"slices"
 	"sync"
 	"time"
@@ -27,29 +24,11 @@ import (
 // Some mail vendors sign with keys of their own, and say which records they want in DNS. The vendor's connector brings these records, and authd
 // publishes them in the customer's delegated domain. Customers with CNAMEs add *._domainkey for the key, whatever its selector.
 //
-// Whoever can publish a key can sign for the customer. So the connector's token can publish only the records in ownRecords, in the pools that it is for.
+// Whoever can publish a key can sign for the customer. So the connector's token can publish only the records of state.IsVendorRecord, in the pools that it is for.
 // If it changes the keys of unusually many domains, all further changes wait until staff allow them. It never removes the last key of a domain.
 
-// ownRecord is a kind of record that a mail vendor wants.
-type ownRecord struct {
-	name  *regexp.Regexp // relative to the domain
-	kind  zone.Type
-	value string // empty: a DKIM key
-}
-
-// ownRecords are the records of each vendor that signs with its own keys, as its documentation has them.
-var ownRecords = map[string][]ownRecord{
-	"postmark": {
-		{regexp.MustCompile(`^[0-9]{14}pm\._domainkey$`), zone.TypeTXT, ""},
-		{regexp.MustCompile(`^pm-bounces$`), zone.TypeCNAME, "pm.mtasv.net."},
-	},
-}
-
-// OwnKeys says whether a mail vendor signs with keys of its own.
-func OwnKeys(vendor string) bool { return ownRecords[vendor] != nil }
-
-// VendorsWithKeys are the mail vendors that do, in order.
-func VendorsWithKeys() []string { return slices.Sorted(maps.Keys(ownRecords)) }
+// OwnKeys reports whether a mail vendor signs with its own keys.
+func OwnKeys(vendor string) bool { return slices.Contains(state.VendorsWithKeys(), vendor) }
 
 const (
 	// usualKeys is for how many registered domains a node takes new keys from a token within a day, or removes some, before staff have to allow more. With many
@@ -115,15 +94,14 @@ func (h *vendorRecords) put(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	own := ownRecords[req.Who.Token.Vendor]
-	sets, risky, err := changedRecords(d, own, in.Body.Items)
+	sets, risky, err := changedRecords(d, req.Who.Token.Vendor, in.Body.Items)
 	if err != nil {
 		return nil, err
 	}
 	if d.Mode == zone.CNAME {
 		return nil, h.putBehind(ctx, in.Wait, in.Name, d, in.Body.Items)
 	}
-	if takesLastKey(d, own, sets) {
+	if takesLastKey(d, req.Who.Token.Vendor, sets) {
 		return nil, request.Forbidden("items", "without this key, receivers refuse all mail from %s: bring the next one first. If you have left the vendor, an admin removes its keys: authd signer forget %s", d.Name.Host(), in.Name)
 	}
 	if len(sets) == 0 { // another node may still lack them
@@ -217,44 +195,45 @@ func signedFor(r *request.Request, text string) (*state.Domain, error) {
 }
 
 // takesLastKey says whether a change leaves a domain without any key of its vendor.
-func takesLastKey(d *state.Domain, own []ownRecord, sets []zone.RRset) bool {
+func takesLastKey(d *state.Domain, vendor string, sets []zone.RRset) bool {
 	isKey := func(s zone.RRset) bool {
-		return len(s.Data) > 0 && slices.ContainsFunc(own, func(r ownRecord) bool { return r.value == "" && r.is(s, d) })
+		return len(s.Data) > 0 && s.Type == zone.TypeTXT && state.IsVendorRecord(vendor, d, s)
 	}
 	stays := func(s zone.RRset) bool { return isKey(s) && !platform.Holds(sets, s) }
 	return slices.ContainsFunc(d.Records, isKey) && !slices.ContainsFunc(d.Records, stays) && !slices.ContainsFunc(sets, isKey)
 }
 
 // changedRecords are the records that differ from those of the domain. risky: one of them is a key that the domain did not have, or is removed.
-func changedRecords(d *state.Domain, may []ownRecord, items []api.VendorRecord) (sets []zone.RRset, risky bool, err error) {
+func changedRecords(d *state.Domain, vendor string, items []api.VendorRecord) (sets []zone.RRset, risky bool, err error) {
 	for i, item := range items {
 		field := request.Indexed("items", i)
-		at := slices.IndexFunc(may, func(r ownRecord) bool { return r.kind.String() == item.Type && r.name.MatchString(item.Name) })
-		if at < 0 {
+		path := platform.RecordPath{Name: item.Name, Type: item.Type}
+		set, err := path.Read(d.Name, nil)
+		if err != nil || !state.IsVendorRecord(vendor, d, set) {
 			return nil, false, request.Forbidden(field, "%s %s: the vendor's documentation has no such record", request.Bounded(item.Name), request.Bounded(item.Type))
 		}
-		path := platform.RecordPath{Name: item.Name, Type: item.Type}
 		if item.Value == "" {
-			set, err := path.Read(d.Name, nil)
-			if err != nil {
-				return nil, false, err
-			}
 			if platform.Holds(d.Records, set) {
 				sets, risky = append(sets, set), true
 			}
 			continue
 		}
-		if err := may[at].check(item.Value); err != nil {
-			return nil, false, request.Invalid(field+".value", "%s", err)
+		isKey := set.Type == zone.TypeTXT
+		if isKey {
+			if _, err := keys.ParsePublic(item.Value); err != nil {
+				return nil, false, request.Invalid(field+".value", "%s", err)
+			}
 		}
-		set, err := path.Read(d.Name, &api.RecordSpec{Values: []string{item.Value}})
-		if err != nil {
+		if set, err = path.Read(d.Name, &api.RecordSpec{Values: []string{item.Value}}); err != nil {
 			return nil, false, err
+		}
+		if !state.IsVendorRecord(vendor, d, set) {
+			return nil, false, request.Invalid(field+".value", "%s: the vendor's documentation has another value for %s", request.Bounded(item.Value), request.Bounded(item.Name))
 		}
 		if !slices.ContainsFunc(d.Records, func(s zone.RRset) bool {
 			return s.Owner == set.Owner && s.Type == set.Type && slices.EqualFunc(s.Data, set.Data, bytes.Equal)
 		}) {
-			sets, risky = append(sets, set), risky || may[at].value == ""
+			sets, risky = append(sets, set), risky || isKey
 		}
 	}
 	return sets, risky, nil
@@ -268,22 +247,6 @@ func questionsFor(d *state.Domain, items []api.VendorRecord) (list []zone.Questi
 		}
 	}
 	return list
-}
-
-// is says whether a record of a domain is of this kind.
-func (r ownRecord) is(s zone.RRset, d *state.Domain) bool {
-	return r.kind == s.Type && r.name.MatchString(request.Relative(s.Owner, d.Name))
-}
-
-func (r ownRecord) check(value string) error {
-	if r.value == "" {
-		_, err := keys.ParsePublic(value)
-		return err
-	}
-	if value != r.value {
-		return fmt.Errorf("%s: want %s", request.Bounded(value), r.value)
-	}
-	return nil
 }
 
 // mayChangeKey counts a domain that gets a new key, or loses one, and says whether it may. If not, staff read it at the vendor's account, and no
@@ -380,14 +343,14 @@ func (h *vendorRecords) drop(ctx context.Context, in *struct {
 	}
 	if r, ok := d.WildcardRecord(); ok {
 		k, used := d.Ring().BySelector(d.SlotLabel(r))
-		if used && k.PublicOnly && len(ownRecords[v.Account.Kind]) > 0 {
+		if used && k.PublicOnly && OwnKeys(v.Account.Kind) {
 			_, err := h.Write(ctx, request.Wait{}, in.Reason.Reason, state.RevokeKey{Domain: d.ID, Selector: k.Selector})
 			return nil, err
 		}
 	}
 	var sets []zone.RRset
 	for _, s := range d.Records {
-		if slices.ContainsFunc(ownRecords[v.Account.Kind], func(r ownRecord) bool { return r.is(s, d) }) {
+		if state.IsVendorRecord(v.Account.Kind, d, s) {
 			sets = append(sets, zone.RRset{Owner: s.Owner, Type: s.Type})
 		}
 	}

@@ -189,7 +189,7 @@ func TestTheKeyOfAMailVendorIsBehindTheWildcard(t *testing.T) {
 }
 
 func TestVendorsWithOwnKeysImplyWildcard(t *testing.T) {
-	for _, vendor := range signing.VendorsWithKeys() {
+	for _, vendor := range state.VendorsWithKeys() {
 		if pool := (zones.PoolSpec{Vendor: vendor}); !pool.NeedsWildcard() {
 			t.Errorf("PoolSpec{Vendor: %q}.NeedsWildcard() = false, want true", vendor)
 		}

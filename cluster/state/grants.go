@@ -1,0 +1,176 @@
+package state
+
+import (
+	"slices"
+
+	"authd/cluster/state/accounts"
+	"authd/cluster/state/rule"
+	"authd/keys"
+	"authd/zone"
+)
+
+// A Grant is a key or an extra record that may let someone outside the nodes pass DMARC as a
+// domain. Exactly one field is set.
+//
+// Every extra record is a grant, whatever its name and type. With relaxed alignment (RFC 9989), a
+// key or an SPF record at any name in the zone counts, and a wildcard or a CNAME can hide either.
+//
+// Grants have four operations: [Domain.Grants] lists them, authorizeGrant decides who may publish
+// one, [Machine.CanUseKey] decides who may use one, and endGrants ends them.
+type Grant struct {
+	Key    *keys.Key
+	Record *zone.RRset
+}
+
+// Grants returns the grants of d, whose ring is given. Together with the pool's records and the
+// standby keys that have never left the nodes, they are everything that authd serves for d.
+//
+// A revoked key is still a grant while the customer's DNS has a copy of its record.
+func (d *Domain) Grants(ring keys.Ring) []Grant {
+	var grants []Grant
+	for i := range ring.Keys {
+		k := &ring.Keys[i]
+		isExposed := k.ActivatedAt != 0 || isForeign(k)
+		if isExposed && (k.Stage != keys.Revoked || ring.IsPasted(*k)) {
+			grants = append(grants, Grant{Key: k})
+		}
+	}
+	for i := range d.Records {
+		grants = append(grants, Grant{Record: &d.Records[i]})
+	}
+	return grants
+}
+
+// isForeign reports whether k was generated outside the nodes.
+func isForeign(k *keys.Key) bool { return k.Imported || k.PublicOnly }
+
+// canPublish reports whether t may add g to d. It denies whatever it does not list.
+func canPublish(t *accounts.AccessToken, d *Domain, g Grant) bool {
+	switch {
+	case t.Scope == accounts.ScopeAdmin:
+		return true
+	case g.Key != nil && !g.Key.PublicOnly:
+		return false // An emergency rotation would promote a thief's private key.
+	case g.Record != nil && g.Record.Type == zone.TypeNS:
+		return false
+	case t.Scope.Tenant() != "":
+		return t.Scope.Tenant() == d.Tenant
+	case t.Scope == accounts.ScopeVendor && slices.Contains(t.Pools, d.Pool):
+		if g.Key != nil {
+			return d.Mode == zone.CNAME
+		}
+		return IsVendorRecord(t.Vendor, d, *g.Record)
+	}
+	return false
+}
+
+// authorizeGrant rejects g unless the actor of the current entry may publish it in d. It is called
+// wherever outside material enters a domain. Removing a record needs the same right as adding it.
+func (w *writer) authorizeGrant(d *Domain, g Grant) *rule.Refusal {
+	switch {
+	case canPublish(w.actorToken(), d, g):
+		return nil
+	case g.Key != nil && !g.Key.PublicOnly:
+		return rule.Forbidden("keys", "only an admin can import a private key for %s", rule.QuoteName(d.Name))
+	case g.Key != nil:
+		return rule.Forbidden("keys", "this token cannot publish a key for %s; use an admin token, or a token of the domain's tenant", rule.QuoteName(d.Name))
+	case g.Record.Type == zone.TypeNS:
+		return rule.Forbidden("type", "only an admin can change NS records, because they delegate part of %s to other servers", rule.QuoteName(d.Name))
+	}
+	return rule.Forbidden("name", "this token cannot change records of %s; use an admin token, or a token of the domain's tenant", rule.QuoteName(d.Name))
+}
+
+// A grantEnding is a domain from which endGrants has removed grants. It is not stored yet.
+type grantEnding struct {
+	domain  *Domain
+	ring    keys.Ring
+	removed []zone.RRset
+}
+
+// endGrants returns d and its ring without the given grants. It modifies neither.
+//
+// Records are removed, and keys that do not sign are revoked. A key that signs is replaced as in an
+// emergency rotation, so the domain's mail stays signed until the next key is ready. The switch
+// counts as part of the rotation with the given number, or of none if that is 0.
+func (w *writer) endGrants(d *Domain, ring keys.Ring, grants []Grant, rotation uint32) (grantEnding, error) {
+	next := *d
+	e := grantEnding{domain: &next, ring: ring}
+	ended := make(map[*zone.RRset]bool)
+	var signed []*keys.Key
+	var err error
+	for _, g := range grants {
+		switch {
+		case g.Record != nil:
+			ended[g.Record] = true
+			e.removed = append(e.removed, *g.Record)
+		case g.Key.Stage == keys.Standby:
+			// Standbys go first, or the emergency below could activate one of them.
+			if e.ring, err = e.ring.RevokeAnyway(g.Key.ID, w.time); err != nil {
+				return e, err
+			}
+		case g.Key.Stage != keys.Revoked:
+			signed = append(signed, g.Key)
+		}
+	}
+	isSwitching := slices.ContainsFunc(signed, func(k *keys.Key) bool { return k.Stage == keys.Active })
+	if isSwitching {
+		e.ring.Rotation = 0 // Rolling back an earlier rotation must not cancel this switch.
+	}
+	for _, k := range signed {
+		if _, hasActive := e.ring.Active(k.Algorithm); hasActive {
+			e.ring, err = e.ring.Emergency(k.Algorithm, k.ID, keys.ActionSwitch, w.time, w.policy(d))
+		} else {
+			// The domain is removed or unsigned, so mail servers have no key to switch to.
+			e.ring, err = e.ring.RevokeAnyway(k.ID, w.time)
+		}
+		if err != nil {
+			return e, err
+		}
+	}
+	if isSwitching {
+		e.ring = e.ring.Part(rotation, ring)
+	}
+	next.Records = nil
+	for i := range d.Records {
+		if !ended[&d.Records[i]] {
+			next.Records = append(next.Records, d.Records[i])
+		}
+	}
+	next.KeysClearAt = max(d.KeysClearAt, recordRules{w}.forgottenAt(d, &next))
+	e.ring = w.skipKeyCacheWait(e.ring)
+	touched(&next)
+	next.Branch, err = w.render(&next, e.ring)
+	return e, err
+}
+
+// storeEnding stores the result of endGrants in place of old, whose ring was the given one.
+func (w *writer) storeEnding(old *Domain, was keys.Ring, e grantEnding) {
+	w.keepBranch(old, e.domain, was, e.ring)
+	if len(e.removed) == 0 {
+		return
+	}
+	empty := make([]zone.RRset, len(e.removed))
+	for i, s := range e.removed {
+		empty[i] = zone.RRset{Owner: s.Owner, Type: s.Type}
+	}
+	f := rule.NewFacts()
+	f.Records(empty)
+	w.tellOf("domain.records_changed", e.domain, f)
+}
+
+// renewAfterPoolChange returns ring with a planned rotation of each active key that had already
+// signed when d last changed its pool, because the former pool's mail servers may have it. The ring
+// before the current command is was, since activating a key again resets its activation time.
+func renewAfterPoolChange(d *Domain, was, ring keys.Ring) keys.Ring {
+	for _, k := range ring.Signing() {
+		before, _ := was.ByID(k.ID)
+		if d.MovedAt == 0 || before.ActivatedAt == 0 || before.ActivatedAt > d.MovedAt {
+			continue
+		}
+		// Renew fails only if nothing signs here, which Signing has ruled out.
+		if next, err := ring.Renew(k.Algorithm); err == nil {
+			ring = next
+		}
+	}
+	return ring
+}

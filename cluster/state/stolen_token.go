@@ -1,0 +1,140 @@
+package state
+
+import (
+	"slices"
+
+	"authd/cluster/state/accounts"
+	"authd/cluster/state/zones"
+	"authd/keys"
+	"authd/zone"
+)
+
+// A StolenToken selects the grants that a rotation ends: those that the token could have read or
+// published. Authorship is not used, because editing a record changes its author.
+type StolenToken struct {
+	// Token holds the rights of the token, but not its hash.
+	Token accounts.AccessToken `cbor:"1,keyasint"`
+	// AlsoSigns lists the also_signs domains of the token's pools when the rotation started.
+	AlsoSigns []zone.Name `cbor:"2,keyasint,omitempty"`
+}
+
+// A FormerPool is a pool whose tokens could reach a domain until a time, in seconds since 1970.
+// Either the domain was in the pool, or it was the pool's also_signs domain.
+type FormerPool struct {
+	ID    string
+	Until int64
+}
+
+// StolenTokenRotation returns the rotation that ends the grants of t. It reports false if the scope
+// of t can neither use keys nor publish anything.
+func (m Machine) StolenTokenRotation(t *accounts.AccessToken) (RotationSpec, bool) {
+	stolen := &StolenToken{Token: t.Rights()}
+	spec := RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Old: keys.ActionSwitch, Stolen: stolen}
+	switch {
+	case t.Scope.Tenant() != "":
+		spec.Scope = RotationScope{Tenant: t.Scope.Tenant()}
+	case t.Scope == accounts.ScopeSigner:
+		for _, id := range t.Pools {
+			if p, ok := m.Zones().Pool(id); ok && p.AlsoSigns != "" {
+				stolen.AlsoSigns = append(stolen.AlsoSigns, p.AlsoSigns)
+			}
+		}
+	case t.Scope != accounts.ScopeAdmin && t.Scope != accounts.ScopeVendor:
+		return RotationSpec{}, false
+	}
+	return spec, true
+}
+
+// reaches reports whether d may have grants that s selects. It does not decode the keys.
+func (s *StolenToken) reaches(d *Domain) bool {
+	limits := TokenSender(&s.Token)
+	if slices.Contains(s.AlsoSigns, d.Name) {
+		return true
+	}
+	if !limits.AllowsTenant(d.Tenant) && !limits.AllowsTenant(d.Sender) {
+		return false
+	}
+	return limits.AllowsPool(d.Pool) || slices.ContainsFunc(d.FormerPools, func(p FormerPool) bool {
+		return p.Until >= s.Token.CreatedAt && limits.AllowsPool(p.ID)
+	})
+}
+
+// StolenGrants returns the grants of d that the token could have read or published, in the present
+// pool of d or in a former one.
+//
+// An admin could have published every record and external key, and ending those would stop every
+// customer's mail. They are left for the operator to review.
+func (m Machine) StolenGrants(s *StolenToken, d *Domain, ring keys.Ring) []Grant {
+	t := &s.Token
+	couldReach := func(d *Domain, g Grant) bool {
+		if g.Key != nil && m.CanUseKey(t, d, g.Key) {
+			return true
+		}
+		return t.Scope != accounts.ScopeAdmin && canPublish(t, d, g)
+	}
+	return slices.DeleteFunc(d.Grants(ring), func(g Grant) bool {
+		return !couldReach(d, g) && !slices.ContainsFunc(d.FormerPools, func(p FormerPool) bool {
+			if p.Until < t.CreatedAt || g.Key != nil && g.Key.CreatedAt > p.Until {
+				return false
+			}
+			former := *d
+			former.Pool = p.ID
+			return couldReach(&former, g)
+		})
+	})
+}
+
+// endStolenGrants ends the grants of one domain in a rotation for a stolen token. It reports
+// whether the domain now takes part in the rotation, to switch keys or to get a new standby.
+func (w keyRules) endStolenGrants(r *Rotation, old *Domain) bool {
+	ring := old.Ring()
+	grants := Machine{t: w.tables}.StolenGrants(r.Stolen, old, ring)
+	if len(grants) == 0 {
+		return false
+	}
+	e, err := w.endGrants(old, ring, grants, r.Number)
+	if err != nil {
+		// The rotation must not look complete while the thief can still send.
+		w.editRotation(r.Number, func(r *Rotation) { r.GrantsLeft += uint32(len(grants)) })
+		return false
+	}
+	var exposed int64
+	for _, g := range grants {
+		if g.Record != nil {
+			exposed = max(exposed, w.time+int64(g.Record.TTL))
+			continue
+		}
+		exposed = max(exposed, e.ring.ExposedUntil(g.Key.ID, w.policy(old)))
+	}
+	w.asRotation(r, func() {
+		w.storeEnding(old, ring, e)
+		w.tellReady(old, e.domain, ring, e.ring)
+	})
+	w.editRotation(r.Number, func(r *Rotation) {
+		r.GrantsEnded += uint32(len(grants))
+		r.Exposed = max(r.Exposed, exposed)
+	})
+	return e.ring.Rotation == r.Number
+}
+
+// leavePool records in d that the tokens of a pool cannot reach it from now on. The list has at
+// most one entry for each pool.
+func (w *writer) leavePool(d *Domain, pool string) {
+	others := slices.DeleteFunc(slices.Clone(d.FormerPools), func(p FormerPool) bool { return p.ID == pool })
+	d.FormerPools = append(others, FormerPool{ID: pool, Until: w.time})
+}
+
+// noteFormerAlsoSigns calls leavePool for the domain that stops signing for a pool when the pool
+// changes from was to is. If the pool was removed, is is nil.
+func (w *writer) noteFormerAlsoSigns(was, is *zones.Pool) {
+	if was == nil || was.AlsoSigns == "" || is != nil && is.AlsoSigns == was.AlsoSigns && is.AlsoSignsTenant == was.AlsoSignsTenant {
+		return
+	}
+	for _, old := range w.domainsNamed(was.AlsoSigns) {
+		if old.Tenant == was.AlsoSignsTenant {
+			d := *old
+			w.leavePool(&d, was.ID)
+			w.store(old, &d)
+		}
+	}
+}

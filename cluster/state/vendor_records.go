@@ -1,0 +1,39 @@
+package state
+
+import (
+	"slices"
+	"strings"
+
+	"authd/zone"
+)
+
+// The records that Postmark asks for, as its documentation describes them.
+const (
+	postmarkTimestampLen = len("20060102150405")
+	postmarkKeySuffix    = "pm"
+	postmarkBounceLabel  = "pm-bounces"
+	postmarkBounceHost   = "pm.mtasv.net."
+)
+
+// VendorsWithKeys returns the mail vendors that sign with their own keys, in order.
+func VendorsWithKeys() []string { return []string{"postmark"} }
+
+// IsVendorRecord reports whether s is one of the records that vendor's connector publishes in the
+// delegated domain d: a DKIM key at one of the vendor's selectors, or a record with a fixed value.
+// An RRset without data, which stands for a removal, is judged by its owner and type.
+func IsVendorRecord(vendor string, d *Domain, s zone.RRset) bool {
+	if vendor != "postmark" || s.Owner == d.Name || !s.Owner.In(d.Name) {
+		return false
+	}
+	label, parent := s.Owner.Label(), s.Owner.Parent()
+	switch s.Type {
+	case zone.TypeTXT:
+		stamp, ok := strings.CutSuffix(label, postmarkKeySuffix)
+		isSelector := ok && len(stamp) == postmarkTimestampLen && strings.Trim(stamp, "0123456789") == ""
+		return isSelector && parent != d.Name && parent.Label() == labelKeys && parent.Parent() == d.Name
+	case zone.TypeCNAME:
+		isFixed := len(s.Data) == 0 || slices.Equal(s.Values(), []string{postmarkBounceHost})
+		return isFixed && label == postmarkBounceLabel && parent == d.Name
+	}
+	return false
+}
