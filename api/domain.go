@@ -46,6 +46,7 @@ type Domain struct {
 	RepliesLost      bool              `json:"replies_lost,omitempty" doc:"Nobody can reply to mail from this delegated name, because its pool has no mail host for replies: set replies of the pool."`
 	VisibleAt        *time.Time        `json:"visible_at,omitempty" doc:"Until this time, caches may still report the customer's new records as missing. No key signs before then. Absent: all receivers see the records, or none was found yet."`
 	LeavingAt        *time.Time        `json:"leaving_at"`
+	RemovedRecords   []RecordRR        `json:"removed_records,omitempty" doc:"The extra records that a transfer to another tenant removed. Returned only by that request."`
 	RemovedBy        string            `json:"removed_by,omitempty" example:"4be0643f1d98573b" doc:"The token with which a leaving domain was removed. local: root on a node."`
 	GoneAt           *time.Time        `json:"gone_at" doc:"When authd deletes a pending or leaving domain. Null: it stays."`
 }

@@ -262,6 +262,6 @@ type RotationEvent struct {
 	Skipped     uint32 `json:"skipped,omitempty"`
 	Direction   string `json:"direction" enum:"forward,rollback"`
 	Old         string `json:"old" enum:"retire,revoke,revoke_when_switched" doc:"What happens to the keys that are replaced."`
-	Compromised string `json:"compromised" enum:"key,store" doc:"What was stolen."`
+	Compromised string `json:"compromised" enum:"key,store,token" doc:"What was stolen."`
 	AnyEvent
 }

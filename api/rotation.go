@@ -14,7 +14,10 @@ type FleetRotation struct {
 	Emergency   bool        `json:"emergency"`
 	Drill       bool        `json:"drill"`
 	Old         string      `json:"old"`
-	Compromised string      `json:"compromised" enum:"key,store"`
+	Compromised string      `json:"compromised" enum:"key,store,token"`
+	Token       string      `json:"token,omitempty" doc:"The ID of the stolen token whose grants the rotation ends. Only domains that the token could reach are in the rotation."`
+	GrantsEnded int         `json:"grants_ended,omitempty" doc:"The keys and records of the stolen token that have ended or are being replaced."`
+	GrantsLeft  int         `json:"grants_left,omitempty" doc:"The keys and records of the stolen token that authd failed to end. List each domain's grants to find them."`
 	Reason      string      `json:"reason"`
 	Actor       string      `json:"actor" doc:"ID of the token that began it."`
 	BegunBy     string      `json:"begun_by,omitempty" doc:"The tenant whose own token began it; left out: the platform did."`
@@ -62,6 +65,8 @@ type NewFleetRotation struct {
 // Of says in words which domains a rotation is of.
 func (r *FleetRotation) Of() string {
 	switch {
+	case r.Token != "":
+		return "the domains of token " + r.Token
 	case r.Scope.Tenant != "":
 		return "tenant " + r.Scope.Tenant
 	case r.Scope.Pool != "":

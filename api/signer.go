@@ -139,7 +139,7 @@ func AccountProblem(problem string) (meaning, do string) {
 	case AccountSilent:
 		return "does not answer", "See whether the vendor has an outage. Until then, send through another vendor."
 	case AccountManyKeys:
-		return "wants to publish unusually many new keys", "If you expect them, for example after an import: authd signer allow NAME. Otherwise somebody may have stolen its connector's token: authd token revoke ID"
+		return "wants to publish unusually many new keys", "If its connector's token was stolen: authd token revoke ID --compromised. If you expect the keys, for example after an import: authd signer allow NAME"
 	case ConnectorStopped:
 		return "gets no keys, because somebody stopped its connector", "Start the connector again: systemctl start authd-dns-connector, where it runs."
 	}

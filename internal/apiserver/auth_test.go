@@ -143,6 +143,7 @@ func TestScopesAllowWhatTheyAreFor(t *testing.T) {
 		{"POST", "/v1/cluster/leader", `{}`, 403, 403, 403, 403},
 		{"POST", "/v1/import", `{"items":[]}`, 403, 403, 403, 403},
 		{"GET", "/v1/audit", "", 403, 403, 200, 200},
+		{"GET", "/v1/domains/" + d.ID + "/grants", "", 200, 403, 200, 404},
 		{"GET", "/v1/domains/" + d.ID + "/timeline", "", 200, 403, 200, 404},
 	} {
 		for scope, want := range map[string]int{"read": c.read, "signer": c.signer, "tenant:acme": c.acme, "tenant:globex": c.foreign} {

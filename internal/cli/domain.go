@@ -194,13 +194,13 @@ func absolute(name string) string { return strings.TrimSuffix(name, ".") + "." }
 
 type domainSetCmd struct {
 	Domain    string            `arg:"" help:"Domain or its ID."`
-	Pool      *string           `help:"Move to this pool."`
+	Pool      *string           `help:"Move to this pool. A planned rotation replaces the key that the old pool's mail servers have."`
 	Label     map[string]string `placeholder:"NAME=VALUE" xor:"labels" help:"Labels. They replace all present ones."`
 	NoLabels  bool              `xor:"labels" help:"Remove all labels."`
 	DMARC     *string           `name:"dmarc" placeholder:"POLICY" help:"DMARC policy of the domain; empty: none."`
 	Mode      string            `enum:"delegated,cname," default:"" placeholder:"MODE" help:"delegated or cname, until the domain is first verified. The customer adds other records then."`
 	SignsUpTo *string           `placeholder:"NAME" help:"Highest From: domain that this domain signs for; empty: as high as the customer's DNS allows."`
-	Tenant    string            `alone:"" placeholder:"ID" help:"Give the domain to this tenant (admin). Its customer changes nothing. Keys that the old tenant could read are replaced, as after a theft."`
+	Tenant    string            `alone:"" placeholder:"ID" help:"Give the domain to this tenant (admin). Its customer changes nothing. Its keys are replaced as after a theft, and its extra records are removed."`
 	EndLinks  bool              `alone:"" help:"End all links to the domain's set-up page."`
 	Reason    string            `with:"tenant,end-links," help:"Why, for the audit."`
 }
@@ -238,7 +238,10 @@ func (c *domainSetCmd) Run(s *session) error {
 		if err != nil {
 			return err
 		}
-		return s.print(d, "%s belongs to tenant %s", d.Domain, c.Tenant)
+		return s.show(d, func(w io.Writer) {
+			fmt.Fprintf(w, "%s belongs to tenant %s\n", d.Domain, c.Tenant)
+			printRemoved(w, d.RemovedRecords)
+		})
 	case body == (api.DomainPatch{}):
 		return cmdenv.Usagef("nothing to change: give --pool, --label, --dmarc, --mode, --signs-up-to, --tenant or --end-links")
 	}

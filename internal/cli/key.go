@@ -111,6 +111,10 @@ func printEmergency(w io.Writer, e *api.Emergency) {
 		action = is + " revoked when all mail servers have the new key, and after the pool's emergency_wait (usually ten minutes) at the latest"
 	}
 	switch {
+	case e.WaitsFor == "" && active == "" && old == "":
+		fmt.Fprintln(w, "No key has signed for this domain.")
+	case e.WaitsFor == "" && active == "":
+		fmt.Fprintf(w, "The domain signs no mail; %s %s.\n", old, action)
 	case e.WaitsFor == "":
 		fmt.Fprintf(w, "Switched: %s %s now; %s %s.\n", active, signs, old, action)
 	case active == "":

@@ -112,7 +112,10 @@ func (c *rotateCmd) one(s *session) error {
 		fmt.Fprintf(s.Stdout, "%s of tenant %s:\n", rotated.Domain.Domain, rotated.Tenant)
 		printEmergency(s.Stdout, rotated.Emergency)
 		fmt.Fprintln(s.Stdout)
-		return s.show(rotated, func(w io.Writer) { printKeys(w, rotated.Keys) })
+		if err := s.show(rotated, func(w io.Writer) { printKeys(w, rotated.Keys) }); err != nil {
+			return err
+		}
+		return s.printKeptGrants(rotated.ID)
 	}
 	d, err := s.api.Domain(s.Ctx, rotated.ID)
 	if err != nil {

@@ -83,8 +83,8 @@ func rotationKind(r *api.FleetRotation) string {
 		return "rollback"
 	case r.Drill:
 		return "drill"
-	case r.Compromised == "store":
-		return "emergency, store"
+	case r.Compromised == "store", r.Compromised == "token":
+		return "emergency, " + r.Compromised
 	case r.Emergency:
 		return "emergency"
 	}
@@ -183,6 +183,12 @@ func printRotation(w io.Writer, r *api.FleetRotation) {
 	}
 	if r.Pasted > 0 {
 		row(w, "Stolen keys in customers' DNS", fmt.Sprintf("%d: authd rotation show %s --outcome switched", r.Pasted, r.ID))
+	}
+	if r.Token != "" {
+		row(w, "Grants ended", r.GrantsEnded)
+	}
+	if r.GrantsLeft > 0 {
+		row(w, "Grants NOT ended", fmt.Sprintf("%d: authd show DOMAIN lists them", r.GrantsLeft))
 	}
 	row(w, "Skipped", r.Skipped)
 	row(w, "Dropped", r.Dropped)

@@ -25,7 +25,8 @@ type domainShowCmd struct {
 }
 
 func (domainShowCmd) Help() string {
-	return `Prints the records that the customer must add, the domain's keys with what happens to each next, and whether its mail works.
+	return `Prints the records that the customer must add, the domain's keys with what happens to each next, whether its mail works,
+and its grants: everything that can let someone pass DMARC as the domain.
 All commands also accept the name that the customer typed: customer.example finds send.customer.example. If several
 tenants have it, give the domain's ID instead.
 
@@ -55,7 +56,19 @@ func (c *domainShowCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.showDomain(&d)
+	grants, err := s.api.Grants(s.Ctx, d.ID)
+	if err != nil {
+		return err
+	}
+	before := s.before(&d)
+	reply := struct {
+		api.Domain
+		Grants []api.Grant `json:"grants"`
+	}{d, grants}
+	return s.show(reply, func(w io.Writer) {
+		printDomain(w, &d, before)
+		printGrants(w, "Who can send as this domain:", grants)
+	})
 }
 
 // records prints what the customer adds, ready to send or to save.

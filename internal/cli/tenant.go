@@ -148,7 +148,7 @@ func (c *tenantSetCmd) Run(s *session) error {
 	case added:
 		return s.print(t, "tenant %s added", t.ID)
 	case c.Suspended != nil && t.Suspended:
-		return s.print(t, "tenant %s suspended", t.ID)
+		return s.print(t, "tenant %s suspended\nKeys that were already fetched stay valid, and so do its records. authd show DOMAIN lists them.", t.ID)
 	case c.Suspended != nil:
 		return s.print(t, "tenant %s signs again", t.ID)
 	case t.Name != before.Name:

@@ -148,14 +148,52 @@ func (c *tokenListCmd) Run(s *session) error {
 }
 
 type tokenRevokeCmd struct {
-	ID string `arg:"" help:"Id of the token, as list shows it."`
+	ID          string `arg:"" help:"ID of the token, as list shows it."`
+	Compromised bool   `help:"The token was stolen. Also end every key and record that it could have read or published."`
+	Reason      string `help:"Why, for the audit log."`
 }
 
-func (tokenRevokeCmd) Help() string { return "    authd token revoke 3f9a0c12\n" }
+func (tokenRevokeCmd) Help() string {
+	return `Revoking a token changes nothing in DNS, so keys that its holder has fetched stay valid.
+
+With --compromised, authd also replaces every key that the token could use, and removes every record and external key
+that it could publish, whoever added them. It prints what only a customer, a vendor or you can end. For an admin token,
+records and external keys stay for you to review. You can add --compromised after the token was revoked.
+
+    authd token revoke 3f9a0c12
+    authd token revoke 3f9a0c12 --compromised --reason "break-in on mx1"
+`
+}
 
 func (c *tokenRevokeCmd) Run(s *session) error {
-	if err := s.api.RevokeToken(s.Ctx, c.ID); err != nil {
+	if !c.Compromised {
+		if err := s.api.RevokeToken(s.Ctx, c.ID, api.Because(c.Reason)); err != nil {
+			return err
+		}
+		return s.print(nil, "token %s revoked", c.ID)
+	}
+	reply, err := s.api.RevokeCompromisedToken(s.Ctx, c.ID, api.Because(c.Reason))
+	if err != nil {
 		return err
 	}
-	return s.print(nil, "token %s revoked", c.ID)
+	return s.show(reply, func(w io.Writer) { printCompromised(w, c.ID, &reply) })
+}
+
+func printCompromised(w io.Writer, id string, reply *api.CompromisedToken) {
+	fmt.Fprintf(w, "token %s revoked\n", id)
+	if r := reply.Rotation; r == nil {
+		fmt.Fprintln(w, "Its scope can neither use keys nor publish records, so nothing changes in DNS.")
+	} else {
+		fmt.Fprintf(w, "Rotation %s ends its grants in %s. To see until when the thief can send:\n    authd rotation show %s\n", r.ID, plural(r.Total, "domain"), r.ID)
+	}
+	printRemoved(w, reply.Removed)
+	if len(reply.Remaining) > 0 {
+		fmt.Fprint(w, "\nauthd cannot end the following:\n")
+	}
+	for _, r := range reply.Remaining {
+		fmt.Fprintf(w, "- %s: %s\n", r.EndedBy, r.Remedy)
+	}
+	if reply.Truncated {
+		fmt.Fprintf(w, "\nThese lists are incomplete. To list all domains: authd rotation show %s --domains\n", reply.Rotation.ID)
+	}
 }

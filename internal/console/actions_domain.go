@@ -203,8 +203,17 @@ func askMove(v *visit) (question, error) {
 	d, q, err := v.about()
 	q.Title, q.Button, q.Harm = "Move it to another tenant?", "Move the domain", true
 	q.Then = [][]piece{
-		phrase("Its records stay, so the customer has nothing to do."), phrase("The links and the access of ", d.Tenant, " end."),
+		phrase("The records in the customer’s own DNS stay, so the customer has nothing to do."), phrase("The links and the access of ", d.Tenant, " end."),
 		phrase("Its keys are replaced as after a theft, because " + d.Tenant + " may have read them."),
+	}
+	if err != nil {
+		return q, err
+	}
+	grants, err := v.Grants(v.ctx, d.ID)
+	for _, g := range grants {
+		if g.Kind == api.GrantRecord {
+			q.Then = append(q.Then, phrase("This record is removed: ", g.Name+" "+g.Type+" "+strings.Join(g.Values, " ")))
+		}
 	}
 	q.Fields = []field{v.tenantField("The new tenant", "Type a part of its name", true), why(false)}
 	return q, err

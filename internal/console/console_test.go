@@ -118,11 +118,12 @@ func TestSentencesOfTheAPIHaveTheTimesOfTheBrowser(t *testing.T) {
 // Nobody knows thousands of IDs by heart.
 func TestATenantIsFoundByAPartOfItsName(t *testing.T) {
 	answers := map[string]any{
-		"GET /v1/tenants":       api.TenantList{Items: []api.Tenant{{ID: "7000", Name: "Acme"}}},
-		"GET /v1/search":        api.Found{Tenants: []api.Tenant{{ID: "7731", Name: "Corner Bakery"}, {ID: "7732", Name: "Corner Shop"}}},
-		"GET /v1/pools":         api.PoolList{Items: []api.Pool{{ID: "default"}}},
-		"GET /v1/tenants/corne": &api.Problem{Status: http.StatusNotFound, Code: api.CodeNotFound, Title: "Not Found", Detail: "there is no tenant"},
-		"GET /v1/domains/x":     api.Domain{ID: "x", Domain: "send.initech.example", Tenant: "7000"},
+		"GET /v1/tenants":          api.TenantList{Items: []api.Tenant{{ID: "7000", Name: "Acme"}}},
+		"GET /v1/search":           api.Found{Tenants: []api.Tenant{{ID: "7731", Name: "Corner Bakery"}, {ID: "7732", Name: "Corner Shop"}}},
+		"GET /v1/pools":            api.PoolList{Items: []api.Pool{{ID: "default"}}},
+		"GET /v1/tenants/corne":    &api.Problem{Status: http.StatusNotFound, Code: api.CodeNotFound, Title: "Not Found", Detail: "there is no tenant"},
+		"GET /v1/domains/x":        api.Domain{ID: "x", Domain: "send.initech.example", Tenant: "7000"},
+		"GET /v1/domains/x/grants": api.GrantList{},
 	}
 	for _, path := range []string{"/new/domain", "/new/token", "/new/rotation", "/domains/x/move"} {
 		offers := func(root *html.Node, element, kind string) (list []string) {
@@ -153,6 +154,7 @@ func TestDangerousChangesStandApart(t *testing.T) {
 		"GET /v1/domains":            api.DomainList{},
 		"GET /v1/tenants/acme":       api.Tenant{ID: "acme", Name: "Acme"},
 		"GET /v1/domains/x":          api.Domain{ID: "x", Domain: "send.initech.example", Tenant: "acme", State: "verified", Keys: []api.Key{{Selector: "k1", Stage: "retired", RetiredAt: &retired}}},
+		"GET /v1/domains/x/grants":   api.GrantList{Items: []api.Grant{{Kind: api.GrantRecord, Name: "a.send.initech.example", Type: "TXT", Values: []string{"planted"}}}},
 		"GET /v1/domains/x/timeline": api.Timeline{Domain: "send.initech.example", ID: "x", At: webuitest.Now()},
 		"GET /v1/rotations/r":        api.FleetRotation{ID: "r", State: "running", Direction: "forward", Total: 10},
 	}
@@ -171,6 +173,9 @@ func TestDangerousChangesStandApart(t *testing.T) {
 		apart := webuitest.FindAll(page, func(n *html.Node) bool { return webuitest.Attr(n, "id") == "danger" })
 		if len(apart) != 1 || strings.Join(links(apart[0]), " ") != want {
 			t.Fatalf("%s: want %s apart:\n%s", path, want, webuitest.Text(page))
+		}
+		if text := webuitest.Text(page); path == "/domains/x" && !strings.Contains(text, "planted") {
+			t.Errorf("%s does not list the domain's grant:\n%s", path, text)
 		}
 		apart[0].Parent.RemoveChild(apart[0])
 		for _, link := range links(page) {

@@ -30,6 +30,7 @@ type domainPage struct {
 	Rows      []recordRow
 	Servers   []serverRow
 	Unsure    string // why Servers may lack some; empty: it has all
+	Grants    []api.Grant
 	Tenant    api.Tenant
 	History   []change
 	Changes   int
@@ -125,6 +126,9 @@ func (v *visit) showDomain(seen *api.Domain) error {
 			row.Mark = badge{"wait", "Not checked"}
 		}
 		p.Rows = append(p.Rows, row)
+	}
+	if p.Grants, err = v.Grants(v.ctx, d.ID); err != nil {
+		return err
 	}
 	p.Servers, p.Unsure = v.servers(d, known)
 	p.Summary = p.summary(v.now)

@@ -65,6 +65,7 @@ var quickScripts = []string{
 	"../../testdata/scripts/first-steps.txtar",
 	"../../testdata/scripts/import-many.txtar",
 	"../../testdata/scripts/key-emergency.txtar",
+	"../../testdata/scripts/token-compromised.txtar",
 }
 
 func TestScripts(t *testing.T) {

@@ -8,6 +8,7 @@
 //   - Why mail fails: judge*.go for all views, explain*.go for one address, overview.go and troubles.go for many domains.
 //   - Keys of one domain: keys.go, key_page.go, key_waits.go, emergency.go, bring.go, needs_record.go, timeline.go.
 //   - Keys of many domains: rotations*.go.
+//   - Who can send as a domain: grants.go, stolen_token.go.
 //   - Certificates for link hosts: edges.go.
 package domains
 
@@ -117,7 +118,7 @@ func New(c Config) *API {
 		Writer: w, Walks: c.Walks, maker: maker, material: c.Material, dnsChecks: checks, rings: rings, judge: judge,
 		removals: newRemovals(), setupLink: c.SetupLink, words: c.Words, now: c.Now,
 		parts: []interface{ Register(*request.Routes) }{
-			checks, rings, &edges{c.Now}, &timeline{c.Walks},
+			checks, rings, &edges{c.Now}, &grants{c.Now}, &timeline{c.Walks},
 			&explainer{dnsChecks: checks, judge: judge, served: w.Await, parent: c.Leader.CheckParent, now: c.Now},
 			&importer{Writer: w, maker: maker, customers: c.Customers},
 			&console{c.Walks, checks, judge, c.Now},

@@ -96,8 +96,15 @@ func (h *API) patchDomain(ctx context.Context, in *struct {
 		if in.Body != (api.DomainPatch{Tenant: tenant}) {
 			return nil, request.Invalid("tenant", "give the domain to another tenant in a request of its own")
 		}
-		_, err := h.Write(ctx, in.Wait, in.Reason.Reason, state.MoveDomain{ID: d.ID, Tenant: *tenant})
-		return domainAfter(h.Writer, d.ID, err)
+		result, err := h.Write(ctx, in.Wait, in.Reason.Reason, state.MoveDomain{ID: d.ID, Tenant: *tenant})
+		out, err := domainAfter(h.Writer, d.ID, err)
+		if err != nil {
+			return nil, err
+		}
+		for _, s := range result.Removed {
+			out.Body.RemovedRecords = append(out.Body.RemovedRecords, viewRemoved(s))
+		}
+		return out, nil
 	}
 	command := state.PatchDomain{ID: d.ID, Pool: in.Body.Pool, Labels: in.Body.Labels, DMARC: in.Body.DMARC}
 	if command.DMARC != nil {

@@ -66,6 +66,12 @@ func (h *rotations) Register(to *request.Routes) {
 		OperationID: "change-rotation", Method: http.MethodPatch, Path: "/v1/rotations/{id}", Tags: tags,
 		Summary: "Pause a rotation, continue it, end it, or take it back",
 	}, request.Tenant, h.changeRotation)
+	request.Add(to, huma.Operation{
+		OperationID: "revoke-compromised-token", Method: http.MethodPost, Path: "/v1/tokens/{id}/compromise", Tags: []string{"Operating"}, DefaultStatus: http.StatusAccepted,
+		Summary: "Revoke a stolen token, and end everything that it could have read or published",
+		Description: "Starts an emergency rotation of every key that the token could use, and removes every record and external key that it could publish, whoever added them. " +
+			"For an admin token, records and external keys stay for you to review. The token may have expired, or have been revoked recently.",
+	}, request.Admin, h.revokeCompromised)
 }
 
 func (h *rotations) changeRotation(ctx context.Context, in *struct {
@@ -100,8 +106,8 @@ func (h *rotations) startRotation(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	if err := h.estimate(&spec); err != nil {
-		return nil, err
+	if h.estimate(&spec); spec.Total == 0 {
+		return nil, request.Invalid("scope", "it covers no domains: see authd list")
 	}
 	if err := h.afford(request.From(ctx), &spec); err != nil {
 		return nil, err
@@ -311,6 +317,8 @@ func leftOut(m state.Machine, r *state.Rotation, d *state.Domain, ring keys.Ring
 	t, ok := m.Accounts().Tenant(d.Tenant)
 	signs := func(k keys.Key) bool { return k.Stage == keys.Active }
 	switch {
+	case r.Stolen != nil:
+		return "the token could use no key that signs for it"
 	case d.State == state.Leaving:
 		return "the domain is leaving"
 	case ok && t.Suspended && !r.Emergency && !r.Drill:
@@ -367,6 +375,11 @@ func viewRotation(m state.Machine, r *state.Rotation) api.FleetRotation {
 		Standbys: api.FleetRefill{Refilled: int(r.Refilled), Of: int(r.Refilled + r.Refilling)},
 		Canary:   api.FleetCanary{Stages: []int{}, Stage: int(r.Stage) + 1, PausedSince: request.MomentOrNil(r.PausedAt)},
 		ETA:      request.MomentOrNil(r.ETA(m.Time())),
+	}
+	if r.Stolen != nil {
+		out.Token = r.Stolen.Token.ID
+		out.GrantsEnded = int(r.GrantsEnded)
+		out.GrantsLeft = int(r.GrantsLeft)
 	}
 	out.ExposureEndsAt, out.MailAtRisk = fleetExposure(r), fleetAtRisk(r)
 	if r.Walked && !r.Back {

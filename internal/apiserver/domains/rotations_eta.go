@@ -21,7 +21,7 @@ const (
 )
 
 // estimate counts a rotation's domains, and says when the last of them is expected to have switched.
-func (h *rotations) estimate(spec *state.RotationSpec) error {
+func (h *rotations) estimate(spec *state.RotationSpec) {
 	m := h.Replica.Machine()
 	r := &state.Rotation{RotationSpec: *spec, StartedAt: max(m.Time(), h.now().Unix())}
 	walked, slowest := 0, int64(1)
@@ -33,9 +33,6 @@ func (h *rotations) estimate(spec *state.RotationSpec) error {
 			slowest = max(slowest, switchWait(d.Ring(), a, spec, m.Policy(d), m.Time()))
 		}
 	}
-	if spec.Total == 0 {
-		return request.Invalid("scope", "it covers no domains: see authd list")
-	}
 	spec.Expected = r.StartedAt + slowest
 	switch {
 	case spec.Store: // each domain needs a new key
@@ -43,7 +40,6 @@ func (h *rotations) estimate(spec *state.RotationSpec) error {
 	case r.Planned() && !m.Settings().VerificationOff:
 		spec.Expected += int64(spec.Total / leader.SwitchChecks)
 	}
-	return nil
 }
 
 // switchWait is how many seconds one ring waits until its next key can sign.

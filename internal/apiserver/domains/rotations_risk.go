@@ -24,7 +24,7 @@ func replacing(r *state.Rotation) uint32 {
 // fleetExposure is when the last cache has let go of the last old record; nil
 // while domains still sign with theirs, as for a single one.
 func fleetExposure(r *state.Rotation) *time.Time {
-	if !isEmergency(r) || replacing(r) > 0 || r.Pasted > 0 {
+	if !isEmergency(r) || replacing(r) > 0 || r.Pasted > 0 || r.GrantsLeft > 0 {
 		return nil
 	}
 	return request.MomentOrNil(r.Exposed)

@@ -1,0 +1,107 @@
+package api
+
+import (
+	"context"
+	"net/http"
+	"strings"
+)
+
+// The kinds of a [Grant].
+const (
+	GrantKey         = "key"
+	GrantExternalKey = "external_key"
+	GrantRecord      = "record"
+	GrantSPF         = "spf"
+)
+
+// A Grant is something in DNS that can let its holder pass DMARC as a domain.
+type Grant struct {
+	Kind       string   `json:"kind" enum:"key,external_key,record,spf" doc:"key: a DKIM key that has signed or was imported. external_key: a DKIM key whose private key authd does not have. record: an extra record of any type, because it can hold or lead to a key or an SPF record. spf: the pool's SPF record, or its alias for the link host, whose target can publish one."`
+	Name       string   `json:"name" example:"2601-3kfkxn._domainkey.send.customer.example" doc:"The name that receivers look up. It can be a wildcard."`
+	Type       string   `json:"type" example:"TXT"`
+	Values     []string `json:"values" nullable:"false" doc:"The record's values. Empty for a revoked key."`
+	Selector   string   `json:"selector,omitempty" example:"2601-3kfkxn"`
+	Stage      string   `json:"stage,omitempty" enum:"standby,active,retired,revoked" doc:"The key's stage. A revoked key is listed only while it is pasted."`
+	Imported   bool     `json:"imported,omitempty" doc:"The key was generated outside authd, so others may have it."`
+	Pasted     bool     `json:"pasted,omitempty" doc:"The customer's DNS has a copy of the key. Only the customer can remove it."`
+	Tokens     []string `json:"tokens,omitempty" doc:"The IDs of up to 100 unexpired tokens that can read the key or sign with it. Returned only to staff."`
+	MoreTokens int      `json:"more_tokens,omitempty" doc:"The number of such tokens that are not listed."`
+}
+
+// Holder describes who can use g, in one line.
+func (g Grant) Holder() string {
+	var parts []string
+	switch g.Kind {
+	case GrantExternalKey:
+		parts = append(parts, "the holder of the private key, which authd does not have")
+	case GrantRecord:
+		return "anyone that the record authorizes: " + abbreviate(strings.Join(g.Values, " "))
+	case GrantSPF:
+		return "the pool's senders: " + abbreviate(strings.Join(g.Values, " "))
+	default:
+		if len(g.Tokens) == 0 {
+			parts = append(parts, "the platform's mail servers")
+			break
+		}
+		const maxShown = 5
+		shown := g.Tokens[:min(len(g.Tokens), maxShown)]
+		text := "tokens " + strings.Join(shown, ", ")
+		if len(shown) == 1 {
+			text = "token " + shown[0]
+		}
+		if more := len(g.Tokens) - len(shown) + g.MoreTokens; more > 0 {
+			text += " and " + count(more, "other")
+		}
+		parts = append(parts, text)
+	}
+	if g.Kind == GrantKey && g.Imported {
+		parts = append(parts, "anyone who had the key before it was imported")
+	}
+	if g.Pasted {
+		parts = append(parts, "valid until the customer deletes the TXT record")
+	}
+	return strings.Join(parts, "; ")
+}
+
+// abbreviate shortens a record's value for a table. Values in presentation format are ASCII.
+func abbreviate(value string) string {
+	const maxLen = 60
+	if len(value) > maxLen {
+		return value[:maxLen] + "…"
+	}
+	return value
+}
+
+// A GrantList holds all grants of a domain.
+type GrantList struct {
+	Items []Grant `json:"items" nullable:"false"`
+}
+
+// A CompromisedToken reports what authd does about a stolen token, and what it cannot do.
+type CompromisedToken struct {
+	Rotation  *FleetRotation   `json:"rotation" doc:"The rotation that ends the token's grants. Null if the token's scope can neither use keys nor publish records."`
+	Removed   []RecordRR       `json:"removed_records" nullable:"false" doc:"Up to 1000 of the records that the rotation removes, with absolute names. Add again those that the owners still need."`
+	Remaining []RemainingGrant `json:"remaining" nullable:"false" doc:"What authd cannot end. At most 1000 items concern single domains."`
+	Truncated bool             `json:"truncated,omitempty" doc:"One of the two lists is incomplete."`
+}
+
+// A RemainingGrant is access that a thief may keep until someone other than authd acts.
+type RemainingGrant struct {
+	Domain  string `json:"domain,omitempty" example:"customer.example" doc:"Absent if the item concerns no single domain."`
+	Name    string `json:"name,omitempty" example:"k1._domainkey.customer.example" doc:"The record in the customer's DNS, or the vendor account."`
+	EndedBy string `json:"ended_by" enum:"customer,vendor,operator"`
+	Remedy  string `json:"remedy"`
+}
+
+// Grants returns everything that can let someone pass DMARC as a domain.
+func (c *Client) Grants(ctx context.Context, domain string) ([]Grant, error) {
+	one := newCall(http.MethodGet, v1("domains", domain, "grants"))
+	list, err := finish[GrantList](ctx, c, one, nil)
+	return list.Items, err
+}
+
+// RevokeCompromisedToken revokes a token, unless it is revoked already, and starts a rotation that
+// ends everything that the token could have read or published.
+func (c *Client) RevokeCompromisedToken(ctx context.Context, id string, options ...Option) (CompromisedToken, error) {
+	return write[CompromisedToken](ctx, c, http.MethodPost, v1("tokens", id, "compromise"), nil, options)
+}

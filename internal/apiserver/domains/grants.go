@@ -1,0 +1,133 @@
+package domains
+
+import (
+	"context"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/internal/apiserver/request"
+	"authd/keys"
+	"authd/zone"
+)
+
+// maxGrantTokens is the number of tokens that are listed for one key.
+const maxGrantTokens = 100
+
+// grants lists who can send as a domain.
+type grants struct{ now func() time.Time }
+
+func (h *grants) Register(to *request.Routes) {
+	request.Add(to, huma.Operation{
+		OperationID: "list-grants", Method: http.MethodGet, Path: "/v1/domains/{domain}/grants", Tags: []string{"Keys"},
+		Summary: "List everything that can let someone pass DMARC as a domain",
+		Description: "The list covers what authd serves for the domain, and copies of its keys in the customer's DNS. " +
+			"Other domains with the same organizational domain have their own lists. The audit log says who added an item.",
+	}, request.Reader|request.Tenant, h.list)
+}
+
+func (h *grants) list(ctx context.Context, in *request.DomainPath) (*struct{ Body api.GrantList }, error) {
+	req := request.From(ctx)
+	d, err := req.Domain(in.Domain)
+	if err != nil {
+		return nil, err
+	}
+	out := api.GrantList{Items: []api.Grant{}}
+	ring := d.Ring()
+	for _, g := range d.Grants(ring) {
+		if g.Record != nil {
+			out.Items = append(out.Items, viewRecordGrant(api.GrantRecord, g.Record.Owner, *g.Record))
+			continue
+		}
+		item := viewKeyGrant(d, ring, g.Key)
+		if req.Who.IsStaff() {
+			item.Tokens, item.MoreTokens = keyUsers(req.Machine, d, g.Key, h.now())
+		}
+		out.Items = append(out.Items, item)
+	}
+	out.Items = append(out.Items, poolGrants(req.Machine, d)...)
+	return &struct{ Body api.GrantList }{out}, nil
+}
+
+func viewRecordGrant(kind string, name zone.Name, s zone.RRset) api.Grant {
+	return api.Grant{Kind: kind, Name: name.Host(), Type: s.Type.String(), Values: s.Values()}
+}
+
+func viewKeyGrant(d *state.Domain, ring keys.Ring, k *keys.Key) api.Grant {
+	g := api.Grant{
+		Kind: api.GrantKey, Name: keyHost(d, k), Type: zone.TypeTXT.String(), Values: []string{},
+		Selector: d.Selector(*k), Stage: k.Stage.String(), Imported: k.Imported, Pasted: ring.IsPasted(*k),
+	}
+	if k.PublicOnly {
+		g.Kind = api.GrantExternalKey
+	}
+	if k.Payload != "" {
+		g.Values = append(g.Values, k.Payload)
+	}
+	// Behind the customer's wildcard, the key verifies under any selector.
+	if r, ok := d.WildcardRecord(); ok && d.NeedsWildcard() && d.SlotLabel(r) == k.Selector && !g.Pasted {
+		g.Name = r.Owner.Host()
+	}
+	return g
+}
+
+// keyHost returns the name at which receivers look up k.
+func keyHost(d *state.Domain, k *keys.Key) string {
+	return d.Selector(*k) + "._domainkey." + d.Name.Host()
+}
+
+// keyUsers returns the first tokens that can use k at the given time, and the number of others.
+func keyUsers(m state.Machine, d *state.Domain, k *keys.Key, now time.Time) (ids []string, more int) {
+	for t := range m.Accounts().Tokens() {
+		switch {
+		case t.ExpiresAt != 0 && t.ExpiresAt <= now.Unix(), !m.CanUseKey(t, d, k):
+		case len(ids) == maxGrantTokens:
+			more++
+		default:
+			ids = append(ids, t.ID)
+		}
+	}
+	return ids, more
+}
+
+// poolGrants returns the SPF records and aliases that d has from its pool. It reads them from what
+// authd serves, so a new kind of pool record cannot be missed.
+func poolGrants(m state.Machine, d *state.Domain) []api.Grant {
+	// In CNAME mode, receivers look up the customer's name, and authd serves its target.
+	names := make(map[zone.Name]zone.Name)
+	for _, r := range d.CustomerRecords() {
+		if r.Purpose == state.PurposeBounce || r.Purpose == state.PurposeClick {
+			names[r.Target] = r.Owner
+		}
+	}
+	var list []api.Grant
+	for _, s := range m.Served(d) {
+		name, ok := names[s.Owner]
+		if d.Mode == zone.Delegated {
+			name, ok = s.Owner, s.Owner.In(d.Name)
+		}
+		if !ok || s.Type != zone.TypeTXT && s.Type != zone.TypeCNAME {
+			continue
+		}
+		i := slices.IndexFunc(d.Records, func(extra zone.RRset) bool { return extra.Owner == s.Owner && extra.Type == s.Type })
+		g := viewRecordGrant(api.GrantSPF, name, s)
+		g.Values = slices.DeleteFunc(g.Values, func(value string) bool {
+			isExtra := i >= 0 && slices.Contains(d.Records[i].Values(), value)
+			return isExtra || s.Type == zone.TypeTXT && !strings.HasPrefix(value, `"v=spf1`)
+		})
+		if len(g.Values) > 0 && s.Owner.Label() != "_dmarc" {
+			list = append(list, g)
+		}
+	}
+	return list
+}
+
+// viewRemoved returns a removed record with its absolute name.
+func viewRemoved(s zone.RRset) api.RecordRR {
+	return api.RecordRR{Name: s.Owner.String(), Type: s.Type.String(), TTL: s.TTL, Values: s.Values()}
+}

@@ -1,0 +1,103 @@
+package domains_test
+
+import (
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/internal/apiserver/servertest"
+)
+
+func tokenID(t *testing.T, h *servertest.House, scope string) string {
+	t.Helper()
+	return servertest.Read[api.Token](t, h.As(scope, "GET", "/v1/tokens/self", "")).ID
+}
+
+func TestListGrants(t *testing.T) {
+	h := servertest.New(t)
+	delegated := h.Claim("acme", "send.customer.example", "delegated")
+	cname := h.Claim("acme", "customer.example", "cname")
+	h.Must(http.StatusOK, "PUT", "/v1/domains/"+delegated.ID+"/records/@/TXT", `{"values":["proof"]}`)
+	h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"click":{"a":[],"aaaa":[],"cname":"edge.vendor.example"}}`)
+	recordName := func(purpose string) string {
+		return cname.Records[slices.IndexFunc(cname.Records, func(r api.Record) bool { return r.Purpose == purpose })].Name
+	}
+	for _, tt := range []struct {
+		domain api.Domain
+		want   []string
+	}{
+		{delegated, []string{"record send.customer.example", "spf send.customer.example", "spf bounce.send.customer.example", "spf click.send.customer.example"}},
+		{cname, []string{"spf " + recordName("bounce"), "spf " + recordName("click")}},
+	} {
+		path := "/v1/domains/" + tt.domain.ID + "/grants"
+		grants := servertest.Read[api.GrantList](t, h.Must(http.StatusOK, "GET", path, "")).Items
+		var got []string
+		for _, g := range grants {
+			got = append(got, g.Kind+" "+g.Name)
+		}
+		want := append(tt.want, "key "+servertest.Stages(tt.domain)["active"][0]+"._domainkey."+tt.domain.Domain)
+		if slices.Sort(got); !slices.Equal(got, slices.Sorted(slices.Values(want))) {
+			t.Errorf("GET %s = %q, want %q", path, got, want)
+		}
+		users := []string{tokenID(t, h, "admin"), tokenID(t, h, "signer"), tokenID(t, h, "tenant:acme")}
+		if slices.Sort(users); !slices.Equal(grants[0].Tokens, users) {
+			t.Errorf("tokens of the key = %q, want %q", grants[0].Tokens, users)
+		}
+		if body := h.As("tenant:acme", "GET", path, "").Body.String(); !strings.Contains(body, "v=DKIM1") || strings.Contains(body, tokenID(t, h, "admin")) {
+			t.Errorf("the tenant got %s, want grants without the platform's token IDs", body)
+		}
+		if code := h.As("tenant:globex", "GET", path, "").Code; code != http.StatusNotFound {
+			t.Errorf("another tenant got status %d, want 404", code)
+		}
+	}
+}
+
+func TestRevokeCompromisedToken(t *testing.T) {
+	for _, revokedBefore := range []bool{false, true} {
+		h := servertest.New(t)
+		delegated := h.Claim("acme", "send.customer.example", "delegated")
+		h.Must(http.StatusOK, "PUT", "/v1/domains/"+delegated.ID+"/records/x/TXT", `{"values":["planted"]}`)
+		h.ChecksDNS(true)
+		pasted := h.Claim("acme", "pasted.example", "cname")
+		h.Saw("pasted.example", state.SeenRecord{Status: state.Found, Proves: true, Key: 1})
+		id := tokenID(t, h, "tenant:acme")
+		if revokedBefore {
+			h.Must(http.StatusNoContent, "DELETE", "/v1/tokens/"+id, "")
+		}
+
+		reply := servertest.Read[api.CompromisedToken](t, h.Must(http.StatusAccepted, "POST", "/v1/tokens/"+id+"/compromise", ""))
+		if code := h.As("tenant:acme", "GET", "/v1/tokens/self", "").Code; code != http.StatusUnauthorized {
+			t.Errorf("the token gets status %d, want 401", code)
+		}
+		if len(reply.Removed) != 1 || reply.Removed[0].Name != "x.send.customer.example." || reply.Removed[0].Values[0] != `"planted"` {
+			t.Errorf("removed records = %+v, want the planted one", reply.Removed)
+		}
+		if !slices.ContainsFunc(reply.Remaining, func(r api.RemainingGrant) bool { return r.EndedBy == "customer" && r.Name == pasted.Records[0].Name }) {
+			t.Errorf("remaining = %+v, want the pasted key %s", reply.Remaining, pasted.Records[0].Name)
+		}
+		h.AdvanceRotations()
+		if r := h.Rotation(reply.Rotation.ID); r.Token != id || r.GrantsEnded != 3 || r.State == "done" {
+			t.Errorf("rotation = %+v, want 3 ended grants of %s, and not done while a key is pasted", r, id)
+		}
+		h.Must(http.StatusNotFound, "GET", "/v1/domains/"+delegated.ID+"/records/x/TXT", "")
+	}
+}
+
+func TestRevokeCompromisedTokenEdgeCases(t *testing.T) {
+	h := servertest.New(t)
+	compromise := func(id string) servertest.Answer { return h.Ask("POST", "/v1/tokens/"+id+"/compromise", "") }
+	if a := compromise("0000000000000000"); a.Code != http.StatusNotFound {
+		t.Errorf("unknown token: status %d, want 404", a.Code)
+	}
+	if reply := servertest.Read[api.CompromisedToken](t, compromise(tokenID(t, h, "metrics"))); reply.Rotation != nil {
+		t.Errorf("metrics token: rotation = %+v, want none", reply.Rotation)
+	}
+	// An admin can report its own token, even if there are no domains.
+	if reply := servertest.Read[api.CompromisedToken](t, compromise(tokenID(t, h, "admin"))); reply.Rotation == nil || len(reply.Remaining) == 0 {
+		t.Errorf("own token: reply = %+v, want a rotation and advice", reply)
+	}
+	h.Must(http.StatusUnauthorized, "GET", "/v1/tokens/self", "")
+}

@@ -1,0 +1,160 @@
+package domains
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/cluster/state/accounts"
+	"authd/cluster/state/rule"
+	"authd/internal/apiserver/request"
+)
+
+// maxReported bounds each list in the reply about a stolen token.
+const maxReported = 1000
+
+type compromisedReply struct{ Body api.CompromisedToken }
+
+// revokeCompromised revokes a token and starts the rotation that ends its grants. Both commands are
+// in one log entry, so the thief cannot act between them.
+func (h *rotations) revokeCompromised(ctx context.Context, in *struct {
+	ID string `path:"id" maxLength:"64"`
+	request.Wait
+	request.Reason
+}) (*compromisedReply, error) {
+	m := h.Replica.Machine()
+	t, isValid := m.Accounts().Token(in.ID)
+	if !isValid {
+		var ok bool
+		if t, ok = m.Accounts().RevokedToken(in.ID); !ok {
+			return nil, request.NotFound("id", "no token %q is valid or among the last %d revoked ones. Check the ID. For an older token, run: authd rotate --all --emergency",
+				request.Bounded(in.ID), accounts.MaxRevokedTokens)
+		}
+	}
+	out := api.CompromisedToken{Removed: []api.RecordRR{}, Remaining: remainingAccess(m, t)}
+	var commands []state.Command
+	spec, hasGrants := m.StolenTokenRotation(t)
+	if hasGrants {
+		id, err := h.material.NewID()
+		if err != nil {
+			return nil, err
+		}
+		h.estimate(&spec)
+		reportGrants(m, spec, &out)
+		// The rotation comes first, in case the caller is revoking its own token.
+		commands = append(commands, state.StartRotation{ID: id, RotationSpec: spec})
+	}
+	if isValid {
+		commands = append(commands, accounts.DropAccessToken{ID: t.ID})
+	}
+	if len(commands) == 0 {
+		return &compromisedReply{out}, nil
+	}
+	results, index, err := h.Propose(ctx, cmp.Or(in.Reason.Reason, "token "+t.ID+" was compromised"), commands...)
+	if err != nil {
+		return nil, err
+	}
+	// Another request may have revoked the token in the meantime.
+	if r := results[len(results)-1].Refusal; isValid && r != nil && r.Kind != rule.KindNotFound {
+		return nil, request.Refused(r)
+	}
+	if hasGrants {
+		if r := results[0].Refusal; r != nil {
+			p := request.Refused(r)
+			p.Detail = "the token is revoked, but its grants have not ended; repeat this request after fixing this: " + p.Detail
+			return nil, p
+		}
+		reply, err := h.rotationNow(ctx, results[0].ID)
+		if err != nil {
+			return nil, err
+		}
+		out.Rotation = &reply.Body
+	}
+	return &compromisedReply{out}, h.WaitServed(ctx, in.Wait, index)
+}
+
+// reportGrants adds the records that the rotation will remove, and the keys that it cannot end.
+func reportGrants(m state.Machine, spec state.RotationSpec, out *api.CompromisedToken) {
+	r := &state.Rotation{RotationSpec: spec, StartedAt: m.Time()}
+	walked, pasted, imported := 0, 0, 0
+	for d := range m.InRotation(r, state.ID{}, &walked) {
+		ring := d.Ring()
+		for _, g := range m.StolenGrants(spec.Stolen, d, ring) {
+			if g.Record != nil {
+				if len(out.Removed) == maxReported {
+					out.Truncated = true
+					continue
+				}
+				out.Removed = append(out.Removed, viewRemoved(*g.Record))
+				continue
+			}
+			if g.Key.Imported && !g.Key.PublicOnly {
+				imported++
+			}
+			if !ring.IsPasted(*g.Key) {
+				continue
+			}
+			if pasted++; pasted > maxReported {
+				out.Truncated = true
+				continue
+			}
+			name := keyHost(d, g.Key)
+			out.Remaining = append(out.Remaining, api.RemainingGrant{
+				Domain: d.Name.Host(), Name: name, EndedBy: "customer",
+				Remedy: fmt.Sprintf("The TXT record %s is a copy of a compromised key. Ask the customer to delete it and to add the records from: authd show %s", name, d.ID),
+			})
+		}
+	}
+	if imported > 0 {
+		out.Remaining = append(out.Remaining, api.RemainingGrant{
+			EndedBy: "customer",
+			Remedy: fmt.Sprintf("The token could use %s. Customers who have not moved to authd may still publish the same keys. Ask them to delete those records.",
+				request.Counted(uint32(imported), "imported key")),
+		})
+	}
+}
+
+// remainingAccess returns what the thief of t may still have, apart from grants in single domains.
+func remainingAccess(m state.Machine, t *accounts.AccessToken) []api.RemainingGrant {
+	list := []api.RemainingGrant{}
+	hasAccount := false
+	for v := range m.Vendors() {
+		if v.Token != t.ID {
+			continue
+		}
+		hasAccount = true
+		list = append(list, api.RemainingGrant{
+			Name: v.Name, EndedBy: "vendor",
+			Remedy: fmt.Sprintf("The connector for %s used this token. A thief who also took its vendor credentials can send through the vendor. Replace them at the vendor, then give the connector a new token.", v.Name),
+		})
+	}
+	if t.Scope == accounts.ScopeVendor {
+		if !hasAccount {
+			list = append(list, api.RemainingGrant{
+				Name: t.Vendor, EndedBy: "vendor",
+				Remedy: "A thief who also took the connector's vendor credentials can send through the vendor. Replace them at the vendor.",
+			})
+		}
+		list = append(list, api.RemainingGrant{
+			EndedBy: "operator",
+			Remedy:  "The vendor's keys are removed, so its mail fails DKIM until the connector publishes them again. Give the connector a new token, and run: authd signer allow NAME",
+		})
+	}
+	var review string
+	switch {
+	case t.Scope == accounts.ScopeAdmin:
+		review = "An admin can publish records and external keys, change pools, and add tokens, webhooks and nodes. These changes stay."
+	case t.Scope == accounts.ScopeApp, t.Scope.Tenant() != "":
+		review = "The token could add and remove domains, change their pools and DMARC policies, and create webhooks and set-up links. These changes stay."
+	case t.Scope == accounts.ScopeSupport:
+		review = "The token could create set-up links, which stay valid."
+	case t.Scope == accounts.ScopeBackup:
+		review = "The token could download backups. If the key-encryption key was stolen too, run: authd rotate --all --emergency --compromised store --reason REASON"
+		return append(list, api.RemainingGrant{EndedBy: "operator", Remedy: review})
+	default:
+		return list
+	}
+	return append(list, api.RemainingGrant{EndedBy: "operator", Remedy: review + " Review them with: authd log --by " + t.ID})
+}

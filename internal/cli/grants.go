@@ -1,0 +1,55 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+	"slices"
+
+	"authd/api"
+)
+
+// printGrants prints a table of grants under a heading, or nothing if there are none.
+func printGrants(w io.Writer, heading string, grants []api.Grant) {
+	if len(grants) == 0 {
+		return
+	}
+	fmt.Fprintf(w, "\n%s\n\n", heading)
+	row(w, "GRANT", "NAME", "TYPE", "USABLE BY")
+	for _, g := range grants {
+		row(w, g.Kind, g.Name, g.Type, g.Holder())
+	}
+}
+
+// printKeptGrants prints the grants that an emergency rotation of a domain does not end.
+func (s *session) printKeptGrants(domain string) error {
+	grants, err := s.api.Grants(s.Ctx, domain)
+	if err != nil {
+		return fmt.Errorf("the rotation has started, but listing the domain's other grants failed: %w", err)
+	}
+	grants = slices.DeleteFunc(grants, func(g api.Grant) bool {
+		return g.Kind == api.GrantSPF || g.Kind == api.GrantKey && !g.Imported
+	})
+	for i, g := range grants {
+		if g.Selector != "" {
+			grants[i].Type += " (" + g.Stage + " " + g.Selector + ")"
+		}
+	}
+	return s.show(nil, func(w io.Writer) {
+		printGrants(w, "These keys and records came from outside authd, and can still be used to send as the domain.\n"+
+			"Remove any that you do not recognize, or run: authd token revoke ID --compromised", grants)
+	})
+}
+
+// printRemoved prints the records that a transfer or a stolen token's rotation removes.
+func printRemoved(w io.Writer, records []api.RecordRR) {
+	if len(records) == 0 {
+		return
+	}
+	fmt.Fprint(w, "\nThese records are removed. Add again those that the owner needs (authd record set):\n\n")
+	row(w, "NAME", "TTL", "TYPE", "VALUE")
+	for _, r := range records {
+		for _, value := range r.Values {
+			row(w, r.Name, r.TTL, r.Type, value)
+		}
+	}
+}
