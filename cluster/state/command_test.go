@@ -46,7 +46,7 @@ func examples() []Command {
 	pool := zones.PoolSpec{
 		KeepPending: true,
 		AlsoSigns:   name("platform.test"), AlsoSignsTenant: "platform", Replies: name("mx2.p-dns.test"), CAA: []string{"ca.example"},
-		SPF: []string{"include:vendor.example"}, SPFIncludes: true, SPFAll: "~all", Vendor: "ses", OwnFrom: true, Delegated: true, Wildcard: true, MX: []zone.MX{{Preference: 10, Host: name("mx1.p-dns.test")}},
+		SPF: []string{"include:vendor.example"}, SPFIncludes: true, SPFAll: "~all", Vendor: "ses", OwnFrom: true, Delegated: true, Wildcard: true, VendorWildcard: true, MX: []zone.MX{{Preference: 10, Host: name("mx1.p-dns.test")}},
 		ClickA: addresses, ClickCNAME: name("edge.example"), DMARC: "v=DMARC1; p=none", Labels: labels, Tenants: []string{text}, Names: zones.NamePattern{DKIM: "acme{n}", Bounce: "bounce", Click: "links"}, Policy: keys.DefaultPolicy().After(keys.Policy{SignerHold: 2 * keys.DefaultPolicy().SignerHold}, start),
 	}
 	shown := accounts.Appearance{Name: "Acme", Color: "#1d56c9", Logo: "data:x", Home: "https://acme.example/", Return: "https://app.acme.example/", Help: "help@acme.example", Lead: "It is yours.", Address: "https://setup.acme.example", LeadLanguage: "en"}

@@ -31,8 +31,7 @@ func TestWildcardTarget(t *testing.T) {
 		want      string
 	}{
 		{"default", func(*zones.PoolSpec) {}, zone.CNAME, nil, ""},
-		{"other vendor", func(s *zones.PoolSpec) { s.Vendor = "ses" }, zone.CNAME, nil, ""},
-		{"postmark", func(s *zones.PoolSpec) { s.Vendor = "postmark" }, zone.CNAME, nil, "k3"},
+		{"vendor", func(s *zones.PoolSpec) { s.VendorWildcard = true }, zone.CNAME, nil, "k3"},
 		{"asked", ask, zone.CNAME, nil, "k3"},
 		{"three chosen selectors", ask, zone.CNAME, []string{"a", "b", "c"}, "k3"},
 		{"two chosen selectors", ask, zone.CNAME, []string{"a", "b"}, ""},

@@ -36,6 +36,9 @@ type PoolSpec struct {
 	Delegated bool `cbor:"18,keyasint,omitempty" event:"delegated"`
 	// Wildcard asks customers in CNAME mode to add *._domainkey. See [PoolSpec.NeedsWildcard].
 	Wildcard bool `cbor:"19,keyasint,omitempty" event:"wildcard"`
+	// VendorWildcard is true if Vendor cannot sign without *._domainkey. The API derives it from
+	// Vendor. It is separate from Wildcard so that it ends when the pool changes its vendor.
+	VendorWildcard bool `cbor:"25,keyasint,omitempty"`
 	// AlsoSigns is a domain of the platform's own that signs all mail of the pool too; empty: none.
 	AlsoSigns zone.Name `cbor:"11,keyasint,omitempty" event:"also_signs"`
 	// AlsoSignsTenant is the tenant that had verified AlsoSigns when an admin chose it. Domains of
@@ -47,9 +50,8 @@ type PoolSpec struct {
 	Policy keys.Policy `cbor:"8,keyasint" event:"dkim"` // each of its fields by its own name
 }
 
-// NeedsWildcard reports whether the pool's customers in CNAME mode must add *._domainkey. Postmark
-// chooses its own selector and cannot sign without the record, so its pools need no setting.
-func (s *PoolSpec) NeedsWildcard() bool { return s.Wildcard || s.Vendor == "postmark" }
+// NeedsWildcard reports whether the pool's customers in CNAME mode must add *._domainkey.
+func (s *PoolSpec) NeedsWildcard() bool { return s.Wildcard || s.VendorWildcard }
 
 // Takes says whether domains of a tenant may come into the pool.
 func (s *PoolSpec) Takes(tenant string) bool {

@@ -16,6 +16,7 @@ import (
 	"authd/cluster/state/zones"
 	"authd/internal/apiserver/request"
 	"authd/internal/dnscheck"
+	"authd/internal/mailvendor"
 	"authd/keys"
 	"authd/zone"
 )
@@ -227,6 +228,7 @@ func readPool(in api.PoolSpec) (zones.PoolSpec, error) {
 	out := zones.PoolSpec{SPF: in.SPF, SPFIncludes: zone.SPFLookups(in.SPF) > 0, SPFAll: in.SPFAll, CAA: in.CAA, DMARC: in.DMARC, Labels: in.Labels, Tenants: in.Tenants}
 	out.Vendor, out.OwnFrom, out.Delegated = in.Vendor, in.OwnFrom, in.Delegated
 	out.Wildcard = in.Wildcard
+	out.VendorWildcard = mailvendor.HasOwnKeys(in.Vendor)
 	out.KeepPending = in.KeepPending != nil && *in.KeepPending
 	out.Names = zones.NamePattern{DKIM: in.Names.DKIM, Bounce: in.Names.Bounce, Click: in.Names.Click}
 	if err := request.CheckPolicy(in.DMARC); err != nil {

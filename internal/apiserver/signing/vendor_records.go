@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"fmt"
 	"net/http"
 	"slices"
 	"sync"
@@ -177,7 +178,7 @@ func (h *vendorRecords) checkWildcard(ctx context.Context, vendor string, d *sta
 	}
 	remedy := ""
 	if !d.NeedsWildcard() {
-		remedy = ". The set-up page asks for it after: authd pool set " + d.Pool + " --wildcard"
+		remedy = fmt.Sprintf(". To have the set-up page ask for it, run: authd pool set %s --wildcard", d.Pool)
 	}
 	return request.Problem(http.StatusConflict, api.CodeConflict, "domain", "%s the record %s CNAME %s, through which %s finds its key%s", problem, r.Owner.Host(), r.Value, vendor, remedy)
 }

@@ -16,7 +16,6 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
-	"authd/cluster/state/zones"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/apiserver/signing"
 	"authd/keys"
@@ -188,10 +187,15 @@ func TestTheKeyOfAMailVendorIsBehindTheWildcard(t *testing.T) {
 	}
 }
 
+// A pool asks for the wildcard while its vendor needs it, and stops when the vendor changes.
 func TestVendorsWithOwnKeysImplyWildcard(t *testing.T) {
-	for _, vendor := range state.VendorsWithKeys() {
-		if pool := (zones.PoolSpec{Vendor: vendor}); !pool.NeedsWildcard() {
-			t.Errorf("PoolSpec{Vendor: %q}.NeedsWildcard() = false, want true", vendor)
+	h := newHouse(t)
+	d := servertest.Read[api.Domain](h, h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"customer.example"}`))
+	for _, vendor := range append(state.VendorsWithKeys(), "ses", "") {
+		h.Must(http.StatusOK, "PATCH", "/v1/pools/default", fmt.Sprintf(`{"vendor":%q}`, vendor))
+		got := slices.ContainsFunc(h.DomainOf("admin", d.ID).Records, func(r api.Record) bool { return strings.HasPrefix(r.Name, "*.") })
+		if want := slices.Contains(state.VendorsWithKeys(), vendor); got != want {
+			t.Errorf("vendor %q: records include the wildcard = %t, want %t", vendor, got, want)
 		}
 	}
 }
