@@ -41,6 +41,8 @@ type DomainFilter struct {
 	Troubled bool
 	// MailFails selects domains whose mail fails at a receiver where it passed before.
 	MailFails bool
+	// Compromised selects domains with a compromised key whose signatures still verify.
+	Compromised bool
 	// WaitingBefore selects pending domains that already waited for their customer at this time; zero: it does not matter.
 	WaitingBefore time.Time
 	// DNSChecks adds what the last DNS check of each domain found, and whether mail works.
@@ -63,6 +65,9 @@ func (f DomainFilter) query() url.Values {
 	}
 	if f.MailFails {
 		q.Set("mail_fails", "true")
+	}
+	if f.Compromised {
+		q.Set("compromised", "true")
 	}
 	if f.Mistaken {
 		q.Set("mistaken", "true")

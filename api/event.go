@@ -58,4 +58,6 @@ type Timeline struct {
 	// Complete is false where the domain is older than what is remembered.
 	Complete bool `json:"complete" doc:"false: older changes are only in the nodes' audit files."`
 	Policy   DKIM `json:"policy" doc:"How the domain's keys rotate, as its pool says."`
+
+	Compromised *Compromise `json:"compromised,omitempty" doc:"Same as the domain's mail.compromised."`
 }

@@ -18,6 +18,8 @@ type Explanation struct {
 	Unchecked bool            `json:"unchecked,omitempty" doc:"Same as the domain's mail.unchecked."`
 	Problem   *Cause          `json:"problem" doc:"What is wrong first. null: mail can be signed, and receivers can verify it. authd did not see the message itself, so that says nothing of its signature."`
 
+	Compromised []Compromise `json:"compromised,omitempty" doc:"Domains at, above or below the From: domain whose compromised keys still verify. This does not depend on problem."`
+
 	KeyRecords map[string]string `json:"key_records,omitempty" doc:"With keys: the TXT record of each key that receivers find, by the key's name. With them, anybody can verify the message."`
 }
 

@@ -19,6 +19,8 @@ type Mail struct {
 	// Unchecked limits what ready means.
 	Unchecked bool       `json:"unchecked,omitempty" doc:"authd does not check this customer's DNS, because an operator switched that off. So the records count as found, and nobody knows whether receivers can verify the mail."`
 	SeenAt    *time.Time `json:"seen_at" doc:"When this state was last confirmed, if it depends on reports to authd. null: it depends only on authd's own data."`
+
+	Compromised *Compromise `json:"compromised,omitempty" doc:"Forged mail verifies, because a compromised key is still in DNS or in caches. This does not affect state: the domain's own mail may work."`
 }
 
 // Ready says whether mail can be sent, signed and verified. It is false if nobody knows.

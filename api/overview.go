@@ -13,6 +13,8 @@ type Overview struct {
 	Domains  DomainCounts `json:"domains"`
 	Troubled []Domain     `json:"troubled" nullable:"false" doc:"The domains that need attention, the worst first, at most 20: those that are lost or degraded, those whose next key needs a record that the customer's DNS does not have, those where the last DNS check found something wrong that their state does not show, and pending ones whose customer made a mistake. domains.troubled counts them."`
 	More     bool         `json:"more" doc:"There are more such domains."`
+
+	Compromised []Compromise `json:"compromised,omitempty" doc:"Up to 20 domains whose compromised keys still verify. The list of domains has all of them, with compromised=true."`
 }
 
 // DomainCounts says how many domains are in each state. A tenant's token counts its own.

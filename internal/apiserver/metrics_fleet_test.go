@@ -34,9 +34,9 @@ func TestRotationsAreSeenInTheMetricsFromBeginToEnd(t *testing.T) {
 	h.scraped(`authd_rotation_domains_left{kind="emergency",state="running"} 2`)
 	h.Must(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID, `{"state":"paused"}`)
 	h.scraped(`authd_rotation_domains_left{kind="emergency",state="paused"} 2`, `authd_rotation_domains_left{kind="emergency",state="running"} 0`)
-	h.has("soon rotation_paused " + r.ID)
+	h.has("soon compromised_keys", "soon rotation_paused "+r.ID)
 	h.Later(4 * time.Hour)
-	h.has("now emergency_waits " + r.ID)
+	h.has("now emergency_waits "+r.ID, "soon compromised_keys")
 	h.Must(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID, `{"state":"aborted"}`)
 	h.scraped(`authd_rotation_domains_left{kind="emergency",state="paused"} 0`)
 }
@@ -52,5 +52,5 @@ func TestRotationsOfTenantsCallNobodyOut(t *testing.T) {
 	h.scraped(`authd_rotation_domains_left{kind="emergency",state="running"} 0`)
 	h.AdvanceRotations()
 	h.Later(4 * time.Hour)
-	h.has()
+	h.has("soon compromised_keys") // never "now", which pages somebody
 }

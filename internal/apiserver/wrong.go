@@ -113,7 +113,7 @@ func (h *wrongs) here() (list []api.Wrong) {
 // list asks all nodes, which takes a second at most.
 func (h *wrongs) list(ctx context.Context) []api.Wrong {
 	m, all := h.replica.Machine(), h.nodes.Status(ctx)
-	list := slices.Concat(ofNodes(m, all, h.replica.Leader()), signing.WrongAccounts(m, h.now().Unix()), ofTenants(m), ofTokens(m, h.now()), ofWork(m, h.now().Unix()), lacking(m, all, h.now()), h.ofMailServers(ctx, m))
+	list := slices.Concat(ofNodes(m, all, h.replica.Leader()), signing.WrongAccounts(m, h.now().Unix()), ofTenants(m), ofTokens(m, h.now()), ofCompromisedKeys(m, h.now()), ofWork(m, h.now().Unix()), lacking(m, all, h.now()), h.ofMailServers(ctx, m))
 	seen := map[[2]string]bool{}
 	list = slices.DeleteFunc(list, func(w api.Wrong) bool {
 		key := [2]string{w.Code, w.Of}
@@ -269,6 +269,40 @@ func ofTenants(m state.Machine) (list []api.Wrong) {
 	return list
 }
 
+// maxExposed is how many domains with compromised keys the list examines and counts.
+const maxExposed = 1000
+
+// ofCompromisedKeys returns one entry for all compromised keys that still verify. Tenants can cause
+// it, so it never pages anybody. A stuck emergency of the platform does, as emergency_waits.
+func ofCompromisedKeys(m state.Machine, now time.Time) []api.Wrong {
+	s := m.SummarizeExposures(request.TimeOf(m, now), maxExposed)
+	if !s.Exposed() {
+		return nil
+	}
+	var subjects []string
+	if len(s.Domains) > 0 {
+		var names []string
+		for _, d := range s.Domains[:min(len(s.Domains), maxNames)] {
+			names = append(names, d.Name.Host())
+		}
+		subject := named(len(s.Domains), "domain", names)
+		if s.More {
+			subject = "more than " + subject
+		}
+		subjects = append(subjects, subject)
+	}
+	if s.Marking {
+		subjects = append(subjects, "the domains that an emergency rotation has not reached")
+	}
+	if s.Deleted {
+		subjects = append(subjects, "a deleted domain")
+	}
+	w := entry("compromised_keys", "", 0, "receivers may still accept compromised keys of %s. %s",
+		strings.Join(subjects, " and of "), domains.ExposureEnd(s.Until, s.Pasted))
+	w.Until = request.MomentOrNil(s.Until)
+	return []api.Wrong{w}
+}
+
 // emergencyPatience is after how long stolen keys that still sign wake somebody.
 const emergencyPatience = 3 * 60 * 60 // seconds
 
@@ -300,9 +334,6 @@ func ofRotation(m state.Machine, r *state.Rotation, now int64) (list []api.Wrong
 		list = append(list, entry("emergency_waits", id, r.StartedAt, "stolen keys still sign for %s", namedDomains(int(r.Waiting), all, waits)))
 	} else if r.State == state.RotationPaused && (r.PausedAt == 0 || r.Pause == 0) { // otherwise, it continues by itself
 		list = append(list, entry("rotation_paused", id, r.PausedAt, "the rotation %s is paused, so it starts no further domains", id))
-	}
-	if r.Pasted > 0 {
-		list = append(list, entry("stolen_keys", id, r.StartedAt, "customers' DNS still has %s, so receivers believe the thief", i18n.Count(int(r.Pasted), "stolen key")))
 	}
 	if r.NeedsRecord > 0 {
 		which := namedDomains(int(r.NeedsRecord), all, func(d *state.Domain) bool { return waits(d) && len(d.Awaited(d.Ring())) > 0 })

@@ -79,7 +79,7 @@ var wrongKinds = map[string]wrongKind{
 	"backup_key":         {api.Soon, "Add the new version to the recovery file, and keep the old one there. When all keys have the new version: authd backup save FILE", "A new key-encryption key", 0, true},
 	"emergency_waits":    {api.Now, "This says what each waits for: authd rotation show --domains --outcome waiting NODE", "A rotation is stuck", 0, true},
 	"rotation_paused":    {api.Soon, "Continue it: authd rotation resume NODE", "A rotation is stuck", 0, true},
-	"stolen_keys":        {api.Soon, "Ask the customers to delete these TXT records: authd rotation show NODE", "A rotation is stuck", 0, true},
+	"compromised_keys":   {api.Soon, "This says for each domain why, and until when: authd list --compromised", "A key was stolen", 0, true},
 	"keys_need_records":  {api.Later, "Ask the customers to add them: authd rotation show --domains --outcome waiting NODE", "A rotation is stuck", 0, true},
 	"new_key_fails":      {api.Soon, "This names all of them: authd list --mail-fails", "Mail with a new key fails", 0, true},
 	"webhook":            {api.Soon, "This says what the receiver answered: authd webhook show NODE", "What is wrong", 0, true},

@@ -84,7 +84,7 @@ func troublesOfTheData() []trouble {
 			}
 		}},
 		{"emergency_waits", api.Now, `^Stolen keys still sign for 1 domain \(one\.example\)\.$`, func(h *house) { emergency(h); h.Later(3 * time.Hour) }},
-		{"stolen_keys", api.Soon, `still has 1 stolen key,`, func(h *house) { emergency(h) }},
+		{"compromised_keys", api.Soon, `compromised keys of 2 domains .* until the customer deletes the TXT record`, func(h *house) { emergency(h) }},
 		{"keys_need_records", api.Later, `at 1 domain \(one\.example\)\.`, func(h *house) { emergency(h) }},
 		{"rotation_paused", api.Soon, `is paused`, func(h *house) {
 			h.Must(http.StatusOK, "PATCH", "/v1/rotations/"+emergency(h), `{"state":"paused"}`)
@@ -226,7 +226,7 @@ func TestATenantSeesThatAStolenKeyIsStillInDNS(t *testing.T) {
 	h.AdvanceRotations()
 	desk := newDesk(h)
 	desk.signIn(h.Tokens["tenant:acme"])
-	if p := desk.open("GET", "/", nil); !strings.Contains(p.text, "still has 1 stolen key") {
+	if p := desk.open("GET", "/", nil); !strings.Contains(p.text, "until the customer deletes the TXT record") {
 		t.Errorf("the overview: %s", p.text)
 	}
 }

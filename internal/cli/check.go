@@ -27,7 +27,9 @@ type checkCmd struct {
 func (checkCmd) Help() string {
 	return `Follows mail from an address to its receivers: which domain signs, what the customer's DNS has now, which key signs, what all
 nodes answer, whether mail servers ask for keys, and the DMARC policy. It stops at the first thing that is wrong, and says who
-must do what. It asks the customer's name servers without a cache, so it may take some seconds. authd also checks automatically: one minute
+must do what. It also fails while a stolen key of the domain still verifies, and says until when.
+
+It asks the customer's name servers without a cache, so it may take some seconds. authd also checks automatically: one minute
 after a domain was added, and then less and less often. So type this if you don't want to wait.
 
     authd check orders@customer.example

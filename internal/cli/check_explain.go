@@ -38,11 +38,17 @@ func (c *checkCmd) explain(s *session) error {
 		return err
 	}
 	verified := message == nil || verifies(message, &found)
-	if err := s.show(found, func(w io.Writer) { printExplanation(w, &found, verified) }); err != nil {
+	if err := s.show(found, func(w io.Writer) {
+		printExplanation(w, &found, verified)
+		for i := range found.Compromised {
+			fmt.Fprintln(w)
+			printCompromise(w, &found.Compromised[i])
+		}
+	}); err != nil {
 		return err
 	}
 	if found.Problem != nil && found.Problem.Code == api.CauseNotMoved {
-		return nil
+		return compromisedError(&found)
 	}
 	if !s.json && found.ID != "" {
 		if err := s.showMissing(found.ID, found.Problem); err != nil {
@@ -50,7 +56,7 @@ func (c *checkCmd) explain(s *session) error {
 		}
 	}
 	if found.Problem == nil {
-		return nil
+		return compromisedError(&found)
 	}
 	switch {
 	case found.Problem.Code == dkimdiag.CauseMessageChanged, found.Problem.Code == dkimdiag.CauseSignatureInvalid:
@@ -112,6 +118,20 @@ func printExplanation(w io.Writer, found *api.Explanation, verified bool) {
 	if p.Until != nil {
 		fmt.Fprintf(w, "This clears up on %s.\n", when(p.Until))
 	}
+}
+
+// printCompromise prints the warning that compromised keys of a domain still verify.
+func printCompromise(w io.Writer, c *api.Compromise) {
+	printStep(w, false, c.Message)
+	fmt.Fprintln(w, whoMust(&c.Cause))
+}
+
+// compromisedError returns an error if forged mail from the checked address verifies.
+func compromisedError(found *api.Explanation) error {
+	if len(found.Compromised) == 0 {
+		return nil
+	}
+	return fmt.Errorf("a compromised key of %s still verifies", found.Compromised[0].Domain)
 }
 
 // whoMust says who must do what to end a problem.

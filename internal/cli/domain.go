@@ -63,6 +63,9 @@ func printDomain(w io.Writer, d *api.Domain, before *api.Preflight) {
 		fmt.Fprintln(w, text)
 	}
 	printMail(w, d.Mail)
+	if d.Mail != nil && d.Mail.Compromised != nil {
+		printCompromise(w, d.Mail.Compromised)
+	}
 	for _, v := range d.Vendors {
 		fmt.Fprintf(w, "%s at mail vendor %s since %s", v.State, v.Name, when(&v.Since))
 		if v.Reason != "" {

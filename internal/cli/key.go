@@ -154,7 +154,7 @@ type keyRevokeCmd struct {
 	Domain   string `arg:"" help:"Domain or its ID."`
 	Selector string `arg:"" help:"Selector of the key."`
 	Reason   string `required:"" help:"Why, for the audit."`
-	Force    bool   `help:"Even if no other key of the domain can sign (admin)."`
+	Force    bool   `help:"Even if no other key of the domain can sign (admin). The key then counts as compromised."`
 }
 
 func (keyRevokeCmd) Help() string {

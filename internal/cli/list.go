@@ -16,6 +16,8 @@ type domainListCmd struct {
 	MailFails bool   `help:"Only domains whose mail fails at a receiver where it passed before, as DMARC reports say."`
 	Pasted    bool   `help:"Only domains whose key can't rotate: the customer pasted it as a TXT record, and has not added a record for the next key."`
 	Mistaken  bool   `help:"Only domains whose customer has to fix a mistake, such as a record with a wrong name."`
+
+	Compromised bool `help:"Only domains with a stolen or otherwise compromised key whose signatures still verify."`
 }
 
 func (domainListCmd) Help() string {
@@ -38,6 +40,7 @@ Examples:
 func (c *domainListCmd) Run(s *session) error {
 	items, err := collect(s.api.Domains(s.Ctx, api.DomainFilter{
 		Tenant: c.Tenant, Pool: c.Pool, State: c.State, Mistaken: c.Mistaken, Pasted: c.Pasted, MailFails: c.MailFails, Troubled: c.Wrong, DNSChecks: true,
+		Compromised: c.Compromised,
 	}))
 	if err != nil {
 		return err
@@ -55,8 +58,11 @@ func (c *domainListCmd) Run(s *session) error {
 }
 
 // wrongWith says in one sentence why a domain's mail does not work; empty: it does, or the domain was removed, or has not moved to
-// authd yet.
+// authd yet. A compromised key takes precedence.
 func wrongWith(d *api.Domain) string {
+	if d.Mail != nil && d.Mail.Compromised != nil {
+		return d.Mail.Compromised.Message
+	}
 	if d.State == "leaving" || d.Mail == nil || d.Mail.Problem == nil || d.Mail.Problem.Code == api.CauseNotMoved {
 		return ""
 	}

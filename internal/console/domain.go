@@ -132,6 +132,9 @@ func (v *visit) showDomain(seen *api.Domain) error {
 	}
 	p.Servers, p.Unsure = v.servers(d, known)
 	p.Summary = p.summary(v.now)
+	if c := compromiseOf(&d); c != nil {
+		p.Summary = strings.TrimSpace(describeCompromise(c, v.now) + " " + p.Summary)
+	}
 	p.CanGoBack = slices.ContainsFunc(d.Keys, func(k api.Key) bool {
 		return k.Stage == "retired" && k.RetiredAt != nil && v.now.Before(k.RetiredAt.Add(durationOf(line.Policy.Rollback)))
 	})
@@ -212,6 +215,8 @@ func (p *domainPage) summary(now time.Time) string {
 		return "Mail can be signed. " + wrong
 	case len(d.Keys) == 0:
 		return "Its first key is being made."
+	case compromiseOf(d) != nil:
+		return ""
 	}
 	for _, k := range d.Keys {
 		if k.Stage == "retired" && k.DueAt != nil && k.DueAt.After(now) {

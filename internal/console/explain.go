@@ -15,6 +15,8 @@ type explainPage struct {
 	Link   bool   // the customer must do something, and this token can make them a set-up link
 	Adds   bool   // there is no such domain, and this token can add it
 	Audits bool   // there is none now, and this token may see whether there was one
+
+	Warnings []string // about compromised keys
 }
 
 // whoMust are those who can end a problem.
@@ -49,6 +51,10 @@ func (v *visit) explain() error {
 		explained.Steps[i].Message = timed(v.now, explained.Steps[i].Message)
 	}
 	p := explainPage{Explanation: explained, Title: "Mail from " + from + " can be signed", Path: "/domains/" + explained.ID}
+	for i := range p.Compromised {
+		p.Title = "Forged mail from " + from + " may verify"
+		p.Warnings = append(p.Warnings, describeCompromise(&p.Compromised[i], v.now))
+	}
 	if p.Problem != nil {
 		p.Problem.Message = timed(v.now, p.Problem.Message)
 		p.Title, p.Who = "Mail from "+from+" fails", whoMust[p.Problem.Who]

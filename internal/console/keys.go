@@ -19,6 +19,8 @@ type keyPicture struct {
 	Today string // a place: "51.2%"
 	From  time.Time
 	To    time.Time
+
+	Warning string // about compromised keys that the domain no longer has
 }
 
 type keyRow struct {
@@ -28,7 +30,8 @@ type keyRow struct {
 	Bars      []bar
 	Message   string // the same for those who do not see it
 	Next      string
-	Soon      bool // the next thing that happens
+	Warning   string // the key is compromised and still verifies
+	Soon      bool   // the next thing that happens
 	Over      bool
 }
 
@@ -58,7 +61,7 @@ const (
 
 // drawKeys makes the picture of a timeline. signs: keys of the domain sign now, and not only once its records are there.
 func drawKeys(t api.Timeline, signs bool, now time.Time) keyPicture {
-	p := keyPicture{signs: signs}
+	p := keyPicture{signs: signs, Warning: keyWarning(t.Compromised, 0, now)}
 	back := min(max(durationOf(t.Policy.Period)*7/6, shortBack), longBack)
 	p.From, p.To = now.Add(-back), now.Add(back)
 	if born := bornAt(t); born.After(p.From) { // of a young domain the plan is more than the past
@@ -95,6 +98,7 @@ func drawKeys(t api.Timeline, signs bool, now time.Time) keyPicture {
 		default:
 			row.Next, at = "Waits", time.Time{}
 		}
+		row.Warning = keyWarning(t.Compromised, k.ID, now)
 		if at.After(now) && (soon < 0 || at.Before(soonest)) {
 			soon, soonest = len(p.Rows), at
 		}
@@ -105,6 +109,23 @@ func drawKeys(t api.Timeline, signs bool, now time.Time) keyPicture {
 	}
 	p.Rows = p.Rows[max(0, len(p.Rows)-mostRows):]
 	return p
+}
+
+// keyWarning says until when the key with the given ID verifies, or returns "" if c does not list it.
+func keyWarning(c *api.Compromise, id uint32, now time.Time) string {
+	if c == nil {
+		return ""
+	}
+	i := slices.IndexFunc(c.Keys, func(k api.CompromisedKey) bool { return k.ID == id })
+	switch {
+	case i < 0:
+		return ""
+	case c.Keys[i].Exposure == "pasted":
+		return "Compromised. Verifies until the customer deletes its record."
+	case c.Keys[i].Until == nil:
+		return "Compromised. Verifies, and no end is known yet."
+	}
+	return "Compromised. May verify until " + timed(now, c.Keys[i].Until.Format(time.RFC3339)) + "."
 }
 
 // bornAt is when the first key was made, as far as it is known.

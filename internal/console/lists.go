@@ -46,7 +46,11 @@ type choiceOf struct {
 func (v *visit) rowsOf(list []api.Domain) (rows []domainRow) {
 	for _, d := range list {
 		added := d.CreatedAt.In(v.now.Location()).Format("2 Jan 2006")
-		rows = append(rows, domainRow{d, "/domains/" + d.ID, added, stateOf(d), strings.TrimSpace(troubleWith(&d, v.now) + " " + removal(&d, v.now))})
+		trouble := troubleWith(&d, v.now)
+		if c := compromiseOf(&d); c != nil {
+			trouble = timed(v.now, c.Message) + " " + trouble
+		}
+		rows = append(rows, domainRow{d, "/domains/" + d.ID, added, stateOf(d), strings.TrimSpace(trouble + " " + removal(&d, v.now))})
 	}
 	return rows
 }

@@ -46,7 +46,7 @@ var wrongMarks = map[string]badge{api.Now: {"bad", "Mail fails"}, api.Soon: {"wa
 
 // wrongPages are where staff see more of something, by its code.
 var wrongPages = map[string]string{
-	"emergency_waits": "/rotations/", "rotation_paused": "/rotations/", "stolen_keys": "/rotations/", "webhook": "/webhooks/", "tenant_suspended": "/tenants/",
+	"emergency_waits": "/rotations/", "rotation_paused": "/rotations/", "compromised_keys": "/domains/", "webhook": "/webhooks/", "tenant_suspended": "/tenants/",
 }
 
 // wrong lists what is wrong with the platform.

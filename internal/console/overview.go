@@ -49,6 +49,10 @@ func (v *visit) overview() error {
 		return err
 	}
 	p := overviewPage{Domains: all.Domains, Acts: v.changes(), Audits: v.helps()}
+	for _, c := range all.Compromised {
+		path := "/domains/" + c.ID
+		p.Todo = append(p.Todo, todo{Mark: compromisedBadge(), Name: c.Domain, Path: path, Text: describeCompromise(&c, v.now), Button: "See it", To: path})
+	}
 	for _, d := range all.Troubled {
 		p.Todo = append(p.Todo, v.todoOf(d))
 	}
@@ -100,10 +104,6 @@ func (v *visit) overview() error {
 		}
 		if r.State == "running" || r.State == "paused" {
 			p.Running++
-		}
-		if row := rotationOf(r, v.now); r.Pasted > 0 && v.ownTenant() != "" { // tenants can't read the list of what is wrong
-			text := "Your customers’ DNS still has " + i18n.Count(r.Pasted, "stolen key") + ". The customers have to delete them."
-			p.Todo = append(p.Todo, todo{Mark: badge{"bad", "Stolen key"}, Name: row.Name, Path: row.Path, Text: text, Button: "See the rotation", To: row.Path})
 		}
 		if len(p.Rotations) < 5 {
 			p.Rotations = append(p.Rotations, rotationOf(r, v.now))

@@ -19,6 +19,8 @@ type badge struct{ Class, Word string }
 // stateOf is a domain's state, the same on all pages. Only a domain whose mail can be sent, as far as authd knows, is live.
 func stateOf(d api.Domain) badge {
 	switch {
+	case compromiseOf(&d) != nil:
+		return compromisedBadge()
 	case d.State == "leaving":
 		return badge{"off", "Removed"}
 	case suspended(&d):
@@ -47,6 +49,21 @@ func stateOf(d api.Domain) badge {
 		return badge{"wait", "Not checked"}
 	}
 	return badge{"good", "Live"}
+}
+
+// compromiseOf returns the warning that compromised keys of d still verify, or nil.
+func compromiseOf(d *api.Domain) *api.Compromise {
+	if d.Mail == nil {
+		return nil
+	}
+	return d.Mail.Compromised
+}
+
+func compromisedBadge() badge { return badge{"bad", "Key compromised"} }
+
+// describeCompromise returns the warning and its remedy, with times in the reader's time zone.
+func describeCompromise(c *api.Compromise, now time.Time) string {
+	return timed(now, c.Message) + " " + whoMust[c.Who] + ": " + c.Do
 }
 
 // suspended says whether a domain's tenant may not send.

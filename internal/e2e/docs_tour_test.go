@@ -56,7 +56,11 @@ var items = []item{
 		n.reads("… leads now")
 		n.opens(n.list["Be a new customer"])
 		n.types(regexp.MustCompile(`authd serve .* &`).FindString(n.reads("… ended … Start it again:  authd serve … &")))
-		n.prints("authd status", "Nothing is wrong.")
+		n.awaits("authd status reports at most the stolen key, which caches may hold for an hour", func() bool {
+			problems, _, _ := strings.Cut(n.types("authd status"), "\n\n")
+			lines := strings.Split(problems, "\n")
+			return problems == "Nothing is wrong." || len(lines) == 2 && strings.Contains(lines[1], "compromised keys of 1 domain")
+		})
 	}},
 	{"Delete a record", func(n *newcomer, at string) {
 		page, _ := n.opens(at)

@@ -6,7 +6,7 @@
 //   - Domains: domains.go, domains_list.go, domain.go (how one is shown), add_domain.go, new_domain.go, importer*.go, removals.go.
 //   - DNS checks: dns_checks.go, preflight.go, questions.go.
 //   - Why mail fails: judge*.go for all views, explain*.go for one address, overview.go and troubles.go for many domains.
-//   - Keys of one domain: keys.go, key_page.go, key_waits.go, emergency.go, bring.go, needs_record.go, timeline.go.
+//   - Keys of one domain: keys.go, key_page.go, key_waits.go, emergency.go, bring.go, compromise.go, needs_record.go, timeline.go.
 //   - Keys of many domains: rotations*.go.
 //   - Who can send as a domain: grants.go, stolen_token.go.
 //   - Certificates for link hosts: edges.go.
@@ -118,7 +118,7 @@ func New(c Config) *API {
 		Writer: w, Walks: c.Walks, maker: maker, material: c.Material, dnsChecks: checks, rings: rings, judge: judge,
 		removals: newRemovals(), setupLink: c.SetupLink, words: c.Words, now: c.Now,
 		parts: []interface{ Register(*request.Routes) }{
-			checks, rings, &edges{c.Now}, &grants{c.Now}, &timeline{c.Walks},
+			checks, rings, &edges{c.Now}, &grants{c.Now}, &timeline{c.Walks, c.Now},
 			&explainer{dnsChecks: checks, judge: judge, served: w.Await, parent: c.Leader.CheckParent, now: c.Now},
 			&importer{Writer: w, maker: maker, customers: c.Customers},
 			&console{c.Walks, checks, judge, c.Now},

@@ -26,10 +26,12 @@ type domainsWanted struct {
 	Pasted        bool      `query:"pasted" doc:"Only verified domains whose next key cannot sign, because the customer's DNS has the key itself as a TXT record, and no record for the next key."`
 	Troubled      bool      `query:"troubled" doc:"Only domains that need attention, worst first: lost and degraded ones, verified ones where something is wrong with a key's record or with the customer's name servers, and pending ones whose customer made a mistake."`
 	DNSChecks     bool      `query:"dns_checks" doc:"Add what the last check of each customer's DNS found (dns_check, notes, and the advice for each record), and mail."`
+	Compromised   bool      `query:"compromised" doc:"Only domains with a compromised key whose signatures still verify."`
 	MailFails     bool      `query:"mail_fails" doc:"Only domains whose mail fails at a receiver where it passed before, as DMARC reports say."`
 	WaitingBefore time.Time `query:"waiting_before" doc:"Only pending domains that already waited for their customer's records at this time, and that end if the records do not come."`
 
 	doubted doubts
+	now     int64 // seconds since 1970
 }
 
 // has says whether somebody wants a domain in the list, and may see it.
@@ -38,6 +40,7 @@ func (in *domainsWanted) has(req *request.Request, d *state.Domain) bool {
 		(in.Pool == "" || in.Pool == d.Pool) && (in.State == "" || in.State == d.State.String()) &&
 		(!in.Incomplete || d.Group() == state.GroupIncomplete) && (!in.Mistaken || d.Group() == state.GroupMistaken) && (!in.MailFails || failsMail(req.Machine, d)) &&
 		(!in.Pasted || d.Group() == state.GroupPasted && len(d.Awaited(d.Ring())) > 0) &&
+		(!in.Compromised || len(req.Machine.Exposures(d, in.now)) > 0) &&
 		(in.WaitingBefore.IsZero() || waitsAt(req.Machine, d, in.WaitingBefore.Unix()))
 }
 
@@ -62,6 +65,7 @@ func (h *API) listDomains(ctx context.Context, in *domainsWanted) (*struct{ Body
 	if err != nil {
 		return nil, err
 	}
+	in.now = request.TimeOf(req.Machine, h.now())
 	if in.Troubled {
 		in.doubted = h.dnsChecks.doubted(ctx)
 	}

@@ -107,6 +107,7 @@ func (h *explainer) explain(ctx context.Context, in *explainInput) (*struct{ Bod
 			break
 		}
 	}
+	out.Compromised = viewCompromises(req, slices.Values(w.near()), h.now())
 	if w.d != nil {
 		out.KeyRecords = w.keyRecords()
 	}

@@ -48,6 +48,13 @@ func (h *mailJudge) steps() []step {
 
 // mail answers for a domain. seen is what the last DNS check found; zero: this leader has found nothing wrong.
 func (h *mailJudge) mail(ctx context.Context, m state.Machine, d *state.Domain, seen leader.DNSCheckState) *api.Mail {
+	out := h.ownMail(ctx, m, d, seen)
+	out.Compromised = viewCompromise(m, d, h.now())
+	return out
+}
+
+// ownMail is mail without the warning about compromised keys, which does not depend on the steps.
+func (h *mailJudge) ownMail(ctx context.Context, m state.Machine, d *state.Domain, seen leader.DNSCheckState) *api.Mail {
 	w := &way{req: request.From(ctx), m: m, d: d, ring: d.Ring(), from: d.Name, seen: seen}
 	if wrong := w.mayNot(d); wrong != nil {
 		return mailOf(w, "", wrong)

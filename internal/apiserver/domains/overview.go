@@ -3,6 +3,7 @@ package domains
 import (
 	"context"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -59,8 +60,11 @@ func (h *console) overview(ctx context.Context, _ *struct{}) (*struct{ Body api.
 			return nil, err
 		}
 		out.Domains, troubled = ofTenant(m, req.Who.Tenant, h.now().Add(-longWait).Unix(), doubted)
+		out.Compromised = viewCompromises(req, m.DomainsOf(req.Who.Tenant, state.ID{}), h.now())
 		done()
 	} else {
+		exposed := m.SummarizeExposures(request.TimeOf(m, h.now()), maxTroubled)
+		out.Compromised = viewCompromises(req, slices.Values(exposed.Domains), h.now())
 		out.Domains = countDomains(m.GroupCount)
 		out.Domains.WaitLong, out.Domains.Troubled = waitLong(m, h.now().Add(-longWait).Unix()), doubted.count(m)
 		for _, d := range doubted.all(m, 0, state.ID{}) {

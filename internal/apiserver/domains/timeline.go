@@ -3,6 +3,7 @@ package domains
 import (
 	"context"
 	"net/http"
+	"time"
 
 	"github.com/danielgtaylor/huma/v2"
 
@@ -13,7 +14,10 @@ import (
 )
 
 // timeline is the history of one domain.
-type timeline struct{ *request.Walks }
+type timeline struct {
+	*request.Walks
+	now func() time.Time
+}
 
 func (h *timeline) Register(to *request.Routes) {
 	request.Add(to, huma.Operation{
@@ -29,7 +33,7 @@ func (h *timeline) Register(to *request.Routes) {
 		out := api.Timeline{
 			Domain: d.Name.Host(), ID: d.ID.String(), At: request.Moment(m.Time()),
 			Keys: viewKeys(m, d, d.Ring()), Changes: []api.Event{},
-			Policy: platform.ViewPolicy(m.Policy(d)),
+			Policy: platform.ViewPolicy(m.Policy(d)), Compromised: viewCompromise(m, d, h.now()),
 		}
 		done, err := h.Walk(ctx)
 		if err != nil {

@@ -1,0 +1,23 @@
+package api
+
+import "time"
+
+// CauseKeyCompromised is the code of a [Compromise].
+const CauseKeyCompromised = "key_compromised"
+
+// A Compromise warns that signatures made with compromised keys of a domain still verify. A key is
+// compromised if it was declared stolen, or if a former tenant of the domain may have it.
+type Compromise struct {
+	Cause
+	Domain string           `json:"domain" example:"send.customer.example"`
+	ID     string           `json:"domain_id"`
+	Keys   []CompromisedKey `json:"keys" nullable:"false"`
+}
+
+// A CompromisedKey is one key of a [Compromise].
+type CompromisedKey struct {
+	ID       uint32     `json:"id,omitempty" doc:"Absent for keys that the domain no longer has."`
+	Selector string     `json:"selector,omitempty" example:"2601-3kfkxn"`
+	Exposure string     `json:"exposure" enum:"signing,published,cached,pasted" doc:"Why its signatures verify. signing: it is the active key. published: authd still serves it. cached: resolvers may still hold it. pasted: it is in a TXT record that only the customer can delete."`
+	Until    *time.Time `json:"until" doc:"When its signatures stop verifying at the latest, if all nodes and secondaries work. Null: not known."`
+}

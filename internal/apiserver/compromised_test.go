@@ -1,0 +1,510 @@
+package apiserver_test
+
+import (
+	"bytes"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/emersion/go-msgauth/dkim"
+
+	"authd/api"
+	"authd/cluster"
+	"authd/cluster/fairqueue"
+	"authd/cluster/state"
+	"authd/internal/apiserver/servertest"
+	"authd/keys"
+	"authd/zone"
+)
+
+// TestCompromisedKeyIsReported runs random emergencies while time passes. The oracle is a receiver
+// that verifies an attacker's mail with go-msgauth, through a cache that keeps every answer for its
+// full TTL. While the receiver accepts a forgery, every view must warn, and no view may state a time
+// before the last acceptance.
+func TestCompromisedKeyIsReported(t *testing.T) {
+	seeds := 40
+	if testing.Short() {
+		seeds = 1
+	}
+	exposures := map[string]int{}
+	for seed := range seeds {
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
+			w := newTheftWorld(t, uint64(seed), exposures)
+			for range 20 {
+				w.act()
+				w.check()
+				for range w.rand.IntN(3) {
+					w.pass(chooseFrom(w.rand, time.Second, 5*time.Minute, 50*time.Minute, 3*time.Hour, 9*24*time.Hour))
+					w.check()
+				}
+			}
+			w.cleanUp()
+		})
+	}
+	t.Logf("accepted forgeries by exposure: %v", exposures)
+	for _, kind := range []string{"signing", "published", "cached", "pasted", "dropped", "deleted"} {
+		if exposures[kind] == 0 && !testing.Short() {
+			t.Errorf("no seed reached the exposure %q", kind)
+		}
+	}
+}
+
+func chooseFrom[T any](r *rand.Rand, choices ...T) T { return choices[r.IntN(len(choices))] }
+
+// pastedTTL is the TTL of a customer's own TXT record in seconds. It is longer than authd's.
+const pastedTTL = 3 * 3600
+
+// A theftWorld is an API with its leader, its customers, an attacker and a receiver.
+type theftWorld struct {
+	*house
+	desk      *desk
+	rand      *rand.Rand
+	victims   []*theftVictim
+	rotation  string // the ID of the last rotation of many domains
+	exposures map[string]int
+	history   []string
+}
+
+// A theftVictim is a domain, its customer's DNS, and what the attacker and the receiver have of it.
+type theftVictim struct {
+	name      string
+	id        state.ID
+	targets   map[string]string           // all CNAME targets by owner; nil if delegated
+	aliases   map[string]string           // the CNAMEs that the customer has now
+	pasted    map[string]string           // the customer's TXT records
+	cache     map[string]map[string]int64 // expiry by owner and TXT value
+	signedID  uint32                      // the key that was last seen signing
+	declared  bool                        // an emergency was accepted for the domain
+	forgeries map[uint32]*forgedMail
+
+	// storeLeakedAt is the key that signed when the store last leaked. Repeating the request while
+	// that key signs reports the same theft, not a new one: see [keys.Ring.RevokeCompromised].
+	storeLeakedAt uint32
+}
+
+// A forgedMail is a message that the attacker signed with a stolen key.
+type forgedMail struct {
+	owner    string // of the key record
+	message  []byte
+	verdicts map[string]bool // by TXT value
+	deadline int64           // the earliest end that a view has stated since the last action, or 0
+}
+
+func newTheftWorld(t *testing.T, seed uint64, exposures map[string]int) *theftWorld {
+	w := &theftWorld{house: newHouse(t), rand: rand.New(rand.NewPCG(seed, 0)), exposures: exposures}
+	w.desk = newDesk(w.house)
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Log(strings.Join(w.history, "\n"))
+		}
+	})
+	for _, d := range []api.Domain{
+		w.Live("acme", "send.a.example"), w.Claim("acme", "b.example", "cname"), w.Claim("globex", "c.example", "cname"),
+	} {
+		v := &theftVictim{name: d.Domain, id: w.Named(d.Domain).ID, cache: map[string]map[string]int64{}, forgeries: map[uint32]*forgedMail{}}
+		if d.Mode == "cname" {
+			v.targets = map[string]string{}
+			for _, r := range d.Records[:3] {
+				v.targets[strings.TrimSuffix(r.Name, ".")] = strings.TrimSuffix(r.Value, ".")
+			}
+			v.aliases = v.targets
+		}
+		w.victims = append(w.victims, v)
+	}
+	w.pass(chooseFrom(w.rand, time.Second, 48*time.Hour))
+	return w
+}
+
+// do sends a request and reports whether it was accepted.
+func (w *theftWorld) do(method, path, body string) (servertest.Answer, bool) {
+	a := w.Ask(method, path, body)
+	w.history = append(w.history, fmt.Sprintf("%d %s %s %s: %d", w.At, method, path, body, a.Code))
+	return a, a.Code/100 == 2
+}
+
+// propose applies a command and reports whether it changed anything.
+func (w *theftWorld) propose(c state.Command) bool {
+	results, _, err := w.Propose(w.Context(), cluster.Actor{ID: "rotator"}, c)
+	if err != nil {
+		w.Fatal(err)
+	}
+	w.resolve()
+	return results[0].Refusal == nil && results[0].Changed
+}
+
+// act does one random thing that an operator or a customer can do.
+func (w *theftWorld) act() {
+	defer w.resolve()
+	w.resetDeadlines()
+	v := chooseFrom(w.rand, w.victims...)
+	d, exists := w.Machine().Domain(v.id)
+	if !exists {
+		return
+	}
+	path := "/v1/domains/" + v.id.String()
+	store := w.rand.IntN(3) == 0
+	emergency := fmt.Sprintf(`"emergency":true,"reason":"stolen","old":%q`, chooseFrom(w.rand, "retire", "revoke", "revoke_when_switched"))
+	if store {
+		emergency += `,"compromised":"store"`
+	}
+	stolen := func(v *theftVictim, k keys.Key) bool {
+		if store {
+			v.storeLeakedAt = v.signedID
+		}
+		return store || k.ID == v.signedID
+	}
+	before := w.Machine()
+	switch n := w.rand.IntN(20); {
+	case n < 5:
+		if _, ok := w.do("POST", path+"/rotate", "{"+emergency+"}"); ok && !(store && v.storeLeakedAt == v.signedID) {
+			w.steal(before, v, stolen)
+		}
+	case n < 7:
+		if a, ok := w.do("POST", "/v1/rotations", `{"scope":{"all":true},"canary":[30,100],`+emergency+"}"); ok {
+			w.rotation = servertest.Read[api.FleetRotation](w, a).ID
+			for _, v := range w.victims {
+				w.steal(before, v, stolen)
+			}
+		}
+		if w.rand.IntN(2) == 0 {
+			w.do("PATCH", "/v1/rotations/"+w.rotation, chooseFrom(w.rand, `{"state":"paused"}`, `{"state":"aborted"}`))
+		}
+	case n < 9 && w.rotation != "":
+		w.do("PATCH", "/v1/rotations/"+w.rotation, fmt.Sprintf(`{"state":%q}`, chooseFrom(w.rand, "running", "paused", "aborted", "rolled_back")))
+	case n < 10:
+		w.do("POST", "/v1/rotations", `{"scope":{"all":true},"drill":true,"reason":"practice"}`)
+	case n < 12:
+		w.do("POST", path+"/rotate", chooseFrom(w.rand, `{}`, `{"back":true}`))
+	case n < 13:
+		w.do("PATCH", "/v1/tenants/"+d.Tenant, fmt.Sprintf(`{"suspended":%t}`, w.rand.IntN(2) == 0))
+	case n < 15 && d.State == state.Leaving:
+		w.do("POST", path+"/restore", "")
+	case n < 15:
+		w.do("DELETE", path+chooseFrom(w.rand, "", "", "?now=true&reason=abuse"), "")
+	case n < 16:
+		w.history = append(w.history, fmt.Sprint(w.At, " transfer ", v.name))
+		if w.propose(state.MoveDomain{ID: v.id, Tenant: chooseFrom(w.rand, "acme", "globex")}) {
+			w.steal(before, v, func(_ *theftVictim, k keys.Key) bool { return k.Stage != keys.Standby })
+		}
+	case v.targets != nil:
+		w.editDNS(v, chooseFrom(w.rand, "aliases", "one alias", "paste"))
+	}
+}
+
+// editDNS changes the customer's DNS, and commits the DNS check that finds the change.
+func (w *theftWorld) editDNS(v *theftVictim, how string) {
+	d, exists := w.Machine().Domain(v.id)
+	if !exists {
+		return
+	}
+	active, _ := d.Ring().Active(keys.RSA2048)
+	w.history = append(w.history, fmt.Sprint(w.At, " customer ", v.name, ": ", how))
+	check := state.NoteDNSCheck{ID: v.id, Records: make([]state.SeenRecord, d.SeenCount())}
+	v.aliases = map[string]string{}
+	v.pasted = map[string]string{}
+	for i := range 3 {
+		owner := fmt.Sprintf("k%d._domainkey.%s", i+1, v.name)
+		switch signs := int(active.Slot) == i+1; {
+		case how == "paste" && signs:
+			v.pasted[owner] = active.Payload
+			check.Records[i] = state.SeenRecord{Status: state.Found, Proves: true, Key: active.ID, Sum: active.ID, Caches: pastedTTL}
+		case how == "one alias" && !signs:
+			check.Records[i] = state.SeenRecord{Status: state.Missing, Caches: 300}
+		default:
+			v.aliases[owner] = v.targets[owner]
+			check.Records[i] = state.SeenRecord{Status: state.Found, Proves: true}
+		}
+	}
+	w.propose(check)
+}
+
+// steal signs a forgery with each private key of v in m that matches.
+func (w *theftWorld) steal(m state.Machine, v *theftVictim, match func(*theftVictim, keys.Key) bool) {
+	d, exists := m.Domain(v.id)
+	if !exists {
+		return
+	}
+	v.declared = true
+	for _, k := range d.Ring().Keys {
+		if len(k.Sealed) == 0 || !match(v, k) || v.forgeries[k.ID] != nil {
+			continue
+		}
+		pair, err := w.OpenKey(d, k)
+		if err != nil {
+			w.Fatal(err)
+		}
+		var signed bytes.Buffer
+		message := strings.NewReader("From: ceo@" + v.name + "\r\n\r\nPay this invoice.\r\n")
+		if err := dkim.Sign(&signed, message, &dkim.SignOptions{Domain: v.name, Selector: d.Selector(k), Signer: pair.Signer()}); err != nil {
+			w.Fatal(err)
+		}
+		v.forgeries[k.ID] = &forgedMail{owner: d.Selector(k) + "._domainkey." + v.name, message: signed.Bytes(), verdicts: map[string]bool{}}
+	}
+}
+
+// resetDeadlines forgets the stated times, because an action such as a rollback can extend them.
+func (w *theftWorld) resetDeadlines() {
+	for _, v := range w.victims {
+		for _, f := range v.forgeries {
+			f.deadline = 0
+		}
+	}
+}
+
+// resolve lets the receiver cache every key record that it can resolve now.
+func (w *theftWorld) resolve() {
+	m := w.Machine()
+	for _, v := range w.victims {
+		keep := func(owner, text string, ttl uint32) {
+			if v.cache[owner] == nil {
+				v.cache[owner] = map[string]int64{}
+			}
+			v.cache[owner][text] = max(v.cache[owner][text], w.At+int64(ttl))
+		}
+		d, exists := m.Domain(v.id)
+		if !exists {
+			if v.pasted != nil {
+				v.cache = nil // authd cannot follow the customer's own records without the domain
+			}
+			continue
+		}
+		if k, ok := d.Ring().Active(keys.RSA2048); ok {
+			v.signedID = k.ID
+		}
+		for owner, text := range v.pasted {
+			keep(owner, text, pastedTTL)
+		}
+		for _, set := range m.Served(d) {
+			if set.Type != zone.TypeTXT {
+				continue
+			}
+			var text []byte
+			for data := set.Data[0]; len(data) > 0; data = data[1+int(data[0]):] {
+				text = append(text, data[1:1+int(data[0])]...)
+			}
+			keep(set.Owner.Host(), string(text), set.TTL)
+			for owner, target := range v.aliases {
+				if target == set.Owner.Host() {
+					keep(owner, string(text), set.TTL)
+				}
+			}
+		}
+	}
+}
+
+// acceptedUntil returns when the last cached record expires with which f verifies, or 0.
+func (v *theftVictim) acceptedUntil(f *forgedMail) (until int64) {
+	for text, expiry := range v.cache[f.owner] {
+		if _, known := f.verdicts[text]; !known {
+			lookup := func(string) ([]string, error) { return []string{text}, nil }
+			results, err := dkim.VerifyWithOptions(bytes.NewReader(f.message), &dkim.VerifyOptions{LookupTXT: lookup})
+			f.verdicts[text] = err == nil && len(results) == 1 && results[0].Err == nil
+		}
+		if f.verdicts[text] {
+			until = max(until, expiry)
+		}
+	}
+	return until
+}
+
+// pass advances the clock, and takes each of the leader's steps when it is due.
+func (w *theftWorld) pass(d time.Duration) {
+	w.history = append(w.history, fmt.Sprint(w.At, " pass ", d))
+	for end := w.At + int64(d/time.Second); ; {
+		w.resolve()
+		for w.lead() {
+		}
+		if w.At == end {
+			return
+		}
+		next := end
+		for d := range w.Machine().Domains(state.ID{}) {
+			times := []int64{d.GoneAt}
+			for _, k := range d.Ring().Keys {
+				times = append(times, k.SwitchBy)
+			}
+			for _, p := range d.Ring().Plan(w.Machine().Policy(d)) {
+				times = append(times, p.Due)
+			}
+			for _, at := range times {
+				if at > w.At {
+					next = min(next, at)
+				}
+			}
+		}
+		w.Later(time.Duration(next-w.At) * time.Second)
+	}
+}
+
+// lead takes one step that is due, and reports whether there was one.
+func (w *theftWorld) lead() bool {
+	if due := w.Machine().Rotations().Due(w.At); len(due) > 0 {
+		w.resetDeadlines()
+		return w.propose(state.AdvanceRotation{ID: due[0]})
+	}
+	for _, task := range w.Machine().DueAfter(state.Task{}, 100, w.At) {
+		if task.Expire {
+			return w.propose(state.ExpireDomain{ID: task.Domain})
+		}
+		c := state.StepKey{Domain: task.Domain, Step: task.Step}
+		switch task.Step.Kind {
+		case keys.StepRevoke:
+			// The attacker's mail causes queries, which postpone the revocation.
+			c.Step.Usage = &keys.Usage{Complete: true, AskedAt: w.At, Switched: w.rand.IntN(4) == 0}
+		case keys.StepPublish:
+			made, err := w.NextKeys(w.Context(), fairqueue.Flow{Share: "test"}, task.Domain, []keys.Algorithm{keys.RSA2048})
+			if err != nil {
+				w.Fatal(err)
+			}
+			c.Material = &made[0]
+		}
+		if w.propose(c) {
+			return true
+		}
+	}
+	return false
+}
+
+// check compares all views with the receiver's verdicts.
+func (w *theftWorld) check() {
+	w.Helper()
+	for _, v := range w.victims {
+		var accepted []uint32
+		for id, f := range v.forgeries {
+			until := v.acceptedUntil(f)
+			if f.deadline != 0 && until > f.deadline {
+				w.Fatalf("key %d of %s verifies until %d, but a view said %d", id, v.name, until, f.deadline)
+			}
+			if until > w.At {
+				accepted = append(accepted, id)
+			}
+		}
+		if len(accepted) > 0 {
+			w.checkWarnings(v, accepted)
+		} else if _, exists := w.Machine().Domain(v.id); exists && !v.declared {
+			if got := w.DomainOf("admin", v.id.String()).Mail.Compromised; got != nil {
+				w.Fatalf("%s had no emergency, but mail.compromised = %+v, want nil", v.name, got)
+			}
+		}
+	}
+}
+
+// checkWarnings checks that all views warn of v, whose keys with the given IDs verify forged mail.
+func (w *theftWorld) checkWarnings(v *theftVictim, accepted []uint32) {
+	w.Helper()
+	promise := func(until *time.Time, ids ...uint32) {
+		for _, id := range ids {
+			if f := v.forgeries[id]; until != nil && (f.deadline == 0 || until.Unix() < f.deadline) {
+				f.deadline = until.Unix()
+			}
+		}
+	}
+	status := w.entry("compromised_keys")
+	if status.Urgency == api.Later {
+		w.Fatalf("urgency = %q, so authd status says that nothing is wrong", status.Urgency)
+	}
+	promise(status.Until, accepted...)
+	if s := w.Machine().SummarizeExposures(w.At, 1); s.Until != 0 { // as if there were too many domains
+		promise(new(time.Unix(s.Until, 0)), accepted...)
+	}
+	clear(w.desk.cookies) // sessions expire as time passes
+	if page := w.desk.signIn(w.Tokens["admin"]); !strings.Contains(page.text, "compromised key") {
+		w.Fatalf("the console's overview does not warn of %s: %s", v.name, page.text)
+	}
+	d, exists := w.Machine().Domain(v.id)
+	if !exists {
+		w.exposures["deleted"]++
+		return
+	}
+
+	find := func(list []api.Compromise) *api.Compromise {
+		if i := slices.IndexFunc(list, func(c api.Compromise) bool { return c.Domain == v.name }); i >= 0 {
+			return &list[i]
+		}
+		return nil
+	}
+	path := "/domains/" + v.id.String()
+	timeline := servertest.Read[api.Timeline](w, w.Must(http.StatusOK, "GET", "/v1"+path+"/timeline", ""))
+	views := map[string]*api.Compromise{
+		"domain":   w.DomainOf("admin", v.id.String()).Mail.Compromised,
+		"check":    find(w.Explain("ceo@" + v.name).Compromised),
+		"timeline": timeline.Compromised,
+	}
+	if a := w.As("tenant:"+d.Tenant, "GET", "/v1/overview", ""); a.Code != http.StatusForbidden { // suspended
+		views["tenant's overview"] = find(servertest.Read[api.Overview](w, a).Compromised)
+	}
+	for name, c := range views {
+		if c == nil {
+			w.Fatalf("keys %v of %s verify forged mail, but the view %q does not warn", accepted, v.name, name)
+		}
+		promise(c.Until, accepted...)
+	}
+	for _, id := range accepted {
+		listedAs := id
+		if !slices.ContainsFunc(timeline.Keys, func(k api.Key) bool { return k.ID == id }) {
+			listedAs = 0
+			w.exposures["dropped"]++
+		}
+		i := slices.IndexFunc(timeline.Compromised.Keys, func(k api.CompromisedKey) bool { return k.ID == listedAs })
+		if i < 0 {
+			w.Fatalf("key %d of %s verifies forged mail, but the timeline lists %+v", id, v.name, timeline.Compromised.Keys)
+		}
+		key := timeline.Compromised.Keys[i]
+		w.exposures[key.Exposure]++
+		promise(key.Until, id)
+		if text, pasted := v.pasted[v.forgeries[id].owner]; pasted && v.forgeries[id].verdicts[text] {
+			if c := views["domain"]; c.Until != nil || !strings.Contains(c.Message, "customer deletes") {
+				w.Fatalf("key %d of %s is pasted, but the warning is %+v", id, v.name, c)
+			}
+		}
+	}
+	page := w.desk.open("GET", path, nil).text
+	if !strings.Contains(page, "Forged mail") || !strings.Contains(page, "Compromised.") || strings.Contains(page, "Nothing to do") {
+		w.Fatalf("the console's page of %s does not warn in its summary and its timeline: %s", v.name, page)
+	}
+}
+
+// cleanUp ends every exposure, and checks that time alone then clears the warning.
+func (w *theftWorld) cleanUp() {
+	w.Helper()
+	w.resetDeadlines()
+	for _, v := range w.victims {
+		if v.targets != nil {
+			w.editDNS(v, "aliases")
+		}
+	}
+	if _, ok := w.do("POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"compromised":"store","old":"revoke","reason":"stolen"}`); !ok && w.Machine().DomainCount() > 0 {
+		w.Fatal("the last emergency was refused")
+	}
+	w.pass(72 * time.Hour)
+	for _, entry := range w.ListWrong() {
+		if strings.Contains(entry, "compromised_keys") {
+			w.Errorf("after the clean-up, the list still has %+v", w.entry("compromised_keys"))
+		}
+	}
+}
+
+// A quiet cluster writes nothing, so the warning must end by the clock alone, at the stated time.
+func TestCompromisedKeyWarningEndsWithoutWrite(t *testing.T) {
+	h := newHouse(t)
+	d := h.Live("acme", "send.a.example")
+	h.Confirm(d.ID)
+	h.Later(2 * time.Hour)
+	h.Rotate(d.ID, `{"emergency":true,"old":"revoke","reason":"stolen"}`)
+	want := h.Now.Add(zone.TTLKey * time.Second)
+	h.Later(zone.TTLKey*time.Second - time.Second)
+	if got := h.entry("compromised_keys").Until; got == nil || !got.Equal(want) {
+		t.Errorf("until = %v, want %v", got, want)
+	}
+	h.Later(time.Second)
+	if got := h.ListWrong(); len(got) > 0 {
+		t.Errorf("ListWrong() = %q, want none", got)
+	}
+	if got := h.DomainOf("admin", d.ID).Mail.Compromised; got != nil {
+		t.Errorf("mail.compromised = %+v, want nil", got)
+	}
+}

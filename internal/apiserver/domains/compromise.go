@@ -1,0 +1,131 @@
+package domains
+
+import (
+	"fmt"
+	"iter"
+	"slices"
+	"strings"
+	"time"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/internal/apiserver/request"
+	"authd/keys"
+)
+
+// viewCompromise presents [state.Machine.Exposures], or returns nil if no key of d is exposed.
+func viewCompromise(m state.Machine, d *state.Domain, now time.Time) *api.Compromise {
+	exposures := m.Exposures(d, request.TimeOf(m, now))
+	if len(exposures) == 0 {
+		return nil
+	}
+	out := &api.Compromise{Domain: d.Name.Host(), ID: d.ID.String()}
+	out.Code = api.CauseKeyCompromised
+	out.Who = api.WhoNobody
+	ring := d.Ring()
+	var sentences, remedies []string
+	var until int64
+	openEnded, pasted := false, false
+	for _, e := range exposures {
+		key := api.CompromisedKey{ID: e.Key.ID, Exposure: e.Kind.String(), Until: request.MomentOrNil(e.Until)}
+		if e.Key.ID != 0 {
+			key.Selector = d.Selector(e.Key)
+		}
+		out.Keys = append(out.Keys, key)
+		sentences = append(sentences, describeExposure(d, e))
+		if who, do := remedyExposure(d, ring, e); do != "" && !slices.Contains(remedies, do) {
+			remedies = append(remedies, do)
+			if out.Who != api.WhoOperator {
+				out.Who = who
+			}
+		}
+		until = max(until, e.Until)
+		openEnded = openEnded || e.Until == 0
+		pasted = pasted || e.Kind == keys.ExposurePasted
+	}
+	if openEnded {
+		until = 0
+	}
+	if len(remedies) == 0 {
+		remedies = []string{"Wait."}
+	}
+	out.Until = request.MomentOrNil(until)
+	out.Message = strings.Join(append(sentences, ExposureEnd(until, pasted)), " ")
+	out.Do = strings.Join(remedies, " ") + " docs/runbook.md: A key was stolen."
+	return out
+}
+
+// ExposureEnd returns a sentence that says until when forged mail verifies. until is 0 if that is
+// not known, and pasted reports that a customer's DNS has one of the keys.
+func ExposureEnd(until int64, pasted bool) string {
+	switch {
+	case pasted:
+		return "Forged mail verifies until the customer deletes the TXT record with the key, which authd cannot change."
+	case until == 0:
+		return "Forged mail verifies, and it is not known yet until when."
+	}
+	return "Forged mail may verify until " + request.Moment(until).Format(time.RFC3339) + "."
+}
+
+// describeExposure returns a sentence that says why a compromised key still verifies.
+func describeExposure(d *state.Domain, e keys.Exposure) string {
+	if e.Key.ID == 0 {
+		return fmt.Sprintf("Caches may still hold a compromised key that %s no longer has.", d.Name.Host())
+	}
+	key := fmt.Sprintf("compromised key %s of %s", d.Selector(e.Key), d.Name.Host())
+	switch e.Kind {
+	case keys.ExposureSigning:
+		return "The " + key + " still signs."
+	case keys.ExposurePublished:
+		return "The " + key + " is still published."
+	case keys.ExposurePasted:
+		return "The " + key + " is in the customer's own DNS."
+	}
+	return "Caches may still hold the " + key + "."
+}
+
+// remedyExposure returns who can end an exposure sooner and how. do is empty if nobody can.
+func remedyExposure(d *state.Domain, ring keys.Ring, e keys.Exposure) (who, do string) {
+	k, name := e.Key, d.Name.Host()
+	if e.Kind == keys.ExposureCached {
+		return api.WhoNobody, ""
+	}
+	missing := state.Owners(d.Awaited(ring))
+	switch {
+	case k.Stage == keys.Active && !ring.PendingSwitch[k.Algorithm].Serious():
+		flags := "--emergency"
+		isStandby := func(o keys.Key) bool { return o.Compromised && o.Stage == keys.Standby }
+		if slices.ContainsFunc(ring.Keys, isStandby) {
+			flags += " --compromised store"
+		}
+		return api.WhoOperator, fmt.Sprintf("Replace the key: authd rotate %s %s --reason REASON.", name, flags)
+	case k.Stage == keys.Active && ring.NeedsRecord(k.Algorithm) && len(missing) > 0:
+		return api.WhoCustomer, "Add the record " + strings.Join(slices.Compact(missing), " or ") + ", so that the next key can sign."
+	case e.Kind == keys.ExposurePasted && k.Stage != keys.Active:
+		return api.WhoCustomer, fmt.Sprintf("Delete the TXT record %s._domainkey.%s.", d.Selector(k), name)
+	case e.Kind == keys.ExposurePasted:
+		return api.WhoCustomer, fmt.Sprintf("When the next key signs, delete the TXT record %s._domainkey.%s.", d.Selector(k), name)
+	case k.Stage != keys.Active && k.SwitchBy == 0:
+		return api.WhoOperator, fmt.Sprintf("Revoke the key: authd key revoke %s %s --reason REASON.", name, d.Selector(k))
+	case e.Until == 0:
+		return api.WhoOperator, fmt.Sprintf("If this lasts, see what the next step waits for: authd show %s.", name)
+	}
+	return api.WhoNobody, ""
+}
+
+// viewCompromises returns the warnings for the domains that the caller may see. It returns at most
+// maxTroubled warnings, and examines at most [request.MaxWalk] domains.
+func viewCompromises(req *request.Request, domains iter.Seq[*state.Domain], now time.Time) []api.Compromise {
+	var list []api.Compromise
+	examined := 0
+	for d := range domains {
+		if examined == request.MaxWalk || len(list) == maxTroubled {
+			break
+		}
+		examined++
+		if c := viewCompromise(req.Machine, d, now); c != nil && req.Who.Sees(d.Tenant) {
+			list = append(list, *c)
+		}
+	}
+	return list
+}
