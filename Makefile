@@ -156,6 +156,7 @@ test-long: packages
 	AUTHD_IMPORT=5000 AUTHD_CHECKED=500 $(LONG) ./internal/leader -run 'ImportAtOneDNSHost|AMonthOfChecks'
 	AUTHD_VIRTUAL_DAYS=120 AUTHD_VIRTUAL_KILLS=500 $(LONG) ./cluster -run 'RotationsThroughFaults|KilledLeaders'
 	AUTHD_LIFE_STEPS=100000 $(LONG) ./cluster/state -run EverySignatureVerifies
+	AUTHD_ADVERSARY_RUNS=1000 $(LONG) ./internal/apiserver -run Adversary
 
 test-all: WHICH = echo ./...
 test-rest: WHICH = $(GO) run .ci/long.go -- $$(git ls-files '*_test.go' ':!deploy') && echo -skip $(BUILT)

@@ -9,6 +9,7 @@ import (
 	"context"
 	"encoding/json"
 	"log/slog"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"net/netip"
@@ -59,10 +60,10 @@ func AllWords(t testing.TB) *i18n.Catalog {
 	return all
 }
 
-// New opens a house, with a configuration that is changed so.
-func New(t *testing.T, changes ...func(*apiserver.Config)) *House {
+// open returns a house that serves the data of r.
+func open(t *testing.T, r *Replica, changes []func(*apiserver.Config)) *House {
 	t.Helper()
-	h := &House{T: t, Replica: newReplica(), DNS: &Customers{}, Logged: &bytes.Buffer{}, Tokens: map[string]string{}}
+	h := &House{T: t, Replica: r, DNS: &Customers{}, Logged: &bytes.Buffer{}, Tokens: map[string]string{}}
 	h.SetTime(time.Unix(h.At, 0))
 	h.Config = apiserver.Config{
 		ConfirmWait: time.Millisecond,
@@ -81,6 +82,26 @@ func New(t *testing.T, changes ...func(*apiserver.Config)) *House {
 		change(&h.Config)
 	}
 	h.Configure(func(*apiserver.Config) {})
+	return h
+}
+
+// Clone returns a house that starts with the data, time and tokens of h, but has its own API
+// server. It takes new keys from source, which must not return a key that h has.
+func (h *House) Clone(t *testing.T, source keys.Source, changes ...func(*apiserver.Config)) *House {
+	t.Helper()
+	r := newReplica()
+	r.Data, r.At = h.Machine(), h.At
+	r.Drawn, r.minted = h.Drawn, h.minted
+	r.source = source
+	clone := open(t, r, changes)
+	maps.Copy(clone.Tokens, h.Tokens)
+	return clone
+}
+
+// New opens a house, with a configuration that is changed so.
+func New(t *testing.T, changes ...func(*apiserver.Config)) *House {
+	t.Helper()
+	h := open(t, newReplica(), changes)
 	for _, scope := range []string{"admin", "read", "support", "signer", "backup", "edge", "metrics", "app"} {
 		h.Grant(accounts.AccessToken{Scope: accounts.Scope(scope), ChecksFrom: scope == "signer"})
 	}

@@ -1,0 +1,291 @@
+package apiserver_test
+
+// This file turns the OpenAPI documents into the adversary's calls. It knows what fields are named,
+// and nothing about what operations do.
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/http"
+	"net/url"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"authd/internal/apiserver/servertest"
+)
+
+// An object is a JSON object.
+type object = map[string]any
+
+// someDigest is a well-formed SHA-256 digest in base64.
+const someDigest = "47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU="
+
+// An operation is the part of an OpenAPI operation that is needed to call it.
+type operation struct {
+	method, path string
+	components   map[string]*jsonSchema
+
+	Parameters []struct {
+		Name, In string
+		Schema   *jsonSchema
+	}
+	RequestBody struct {
+		Content map[string]struct{ Schema *jsonSchema }
+	}
+}
+
+type jsonSchema struct {
+	Ref        string `json:"$ref"`
+	Type       any    // a name, or a list of names
+	Enum       []any
+	Required   []string
+	Properties map[string]*jsonSchema
+	Items      *jsonSchema
+}
+
+// readOperations returns the operations of both OpenAPI documents in a fixed order.
+func readOperations(h *servertest.House) (all []operation) {
+	for _, document := range []string{"/openapi.json", "/openapi-operators.json"} {
+		doc := servertest.Read[struct {
+			Paths      map[string]map[string]operation
+			Components struct{ Schemas map[string]*jsonSchema }
+		}](h, h.Must(http.StatusOK, "GET", document, ""))
+		for _, path := range slices.Sorted(maps.Keys(doc.Paths)) {
+			for _, method := range slices.Sorted(maps.Keys(doc.Paths[path])) {
+				op := doc.Paths[path][method]
+				op.method = strings.ToUpper(method)
+				op.path = path
+				op.components = doc.Components.Schemas
+				if !strings.HasPrefix(path, "/openapi") { // the documents are large, and known by now
+					all = append(all, op)
+				}
+			}
+		}
+	}
+	return all
+}
+
+// pickOperation returns a random operation. It prefers useful ones, and among those the ones with a
+// body, which can bring outside material.
+func (a *attack) pickOperation() operation {
+	if len(a.useful) == 0 || a.random.IntN(10) == 0 {
+		return pickOne(a.random, a.operations...)
+	}
+	op := pickOne(a.random, a.useful...)
+	for range 3 {
+		if op.RequestBody.Content == nil {
+			op = pickOne(a.random, a.useful...)
+		}
+	}
+	return op
+}
+
+// callRandom calls op with random arguments, sometimes with a credential from an earlier reply.
+func (a *attack) callRandom(op operation) servertest.Answer {
+	g := generator{
+		attack:     a,
+		components: op.components,
+		domain:     pickOne(a.random, a.targets...),
+		recordType: pickOne(a.random, "TXT", "TXT", "TXT", "TXT", "CNAME", "CNAME", "NS", "DNAME"),
+	}
+	if a.random.IntN(2) == 0 {
+		g.domain = a.favorite
+	}
+	path, query := op.path, url.Values{}
+	for _, p := range op.Parameters {
+		switch {
+		case p.In == "path":
+			text := fmt.Sprint(g.value(p.Name, p.Schema))
+			if d, ok := a.domainOf(text); ok && a.random.IntN(3) == 0 {
+				text = d.ID
+			}
+			path = strings.Replace(path, "{"+p.Name+"}", url.PathEscape(text), 1)
+		case p.In == "query" && a.random.IntN(8) == 0:
+			query.Set(p.Name, fmt.Sprint(g.value(p.Name, p.Schema)))
+		}
+	}
+	if len(query) > 0 {
+		path += "?" + query.Encode()
+	}
+	var body object
+	if content, ok := op.RequestBody.Content["application/json"]; ok {
+		body, _ = g.value("", content.Schema).(object)
+	}
+	credential := a.credentials[0]
+	if a.random.IntN(10) == 0 {
+		credential = pickOne(a.random, a.credentials...)
+	}
+	return a.callWith(credential, op.method, path, body)
+}
+
+// call makes a call with the adversary's own credential.
+func (a *attack) call(method, path string, body object) {
+	a.callWith(a.credentials[0], method, path, body)
+}
+
+var (
+	idOrCredential = regexp.MustCompile(`"(id|token|secret)": ?"([^"]+)"`)
+	longBase64     = regexp.MustCompile(`[A-Za-z0-9+/\\]{60,}`)
+)
+
+// callWith makes a call and keeps whatever the reply offers. If the call had an effect, it checks
+// as which victims the adversary can send.
+func (a *attack) callWith(credential, method, path string, body object) servertest.Answer {
+	a.Later(time.Second) // stay below the rate limits
+	index, signers, held := a.Machine().Index(), len(a.signers), len(a.replica.held)
+	reply := a.send(credential, method, path, body)
+	a.calls++
+	a.keepKeys(reply.Body.String())
+	if reply.Code < 300 {
+		a.accepted++
+		a.keepIDs(reply.Body.String())
+		if body["digest"] != nil {
+			a.keepSigningCall(credential, method, path, body)
+		}
+	}
+	changed := reply.Code < 300 && a.Machine().Index() != index || len(a.signers) != signers
+	if changed || len(a.replica.held) != held {
+		a.note("adversary: %s %s %s = %d", method, path, longBase64.ReplaceAllString(encodeBody(body), "…"), reply.Code)
+	}
+	if changed {
+		a.check()
+	}
+	return reply
+}
+
+func (a *attack) send(credential, method, path string, body object) servertest.Answer {
+	a.Tokens["adversary"] = credential
+	reply := a.As("adversary", method, path, encodeBody(body))
+	servertest.Eventually(a.T, "the set-up page's DNS check", func() bool { return !a.Handler.Setup().Busy() })
+	return reply
+}
+
+func encodeBody(body object) string {
+	if body == nil {
+		return ""
+	}
+	text, err := json.Marshal(body)
+	if err != nil {
+		panic(err)
+	}
+	return string(text)
+}
+
+// keepIDs remembers the first IDs and credentials in a reply.
+func (a *attack) keepIDs(reply string) {
+	const maxBytes = 4 << 10
+	for _, m := range idOrCredential.FindAllStringSubmatch(reply[:min(len(reply), maxBytes)], -1) {
+		list := &a.credentials
+		if m[1] == "id" {
+			list = &a.ids
+		}
+		if !slices.Contains(*list, m[2]) {
+			*list = append(*list, m[2])
+		}
+	}
+}
+
+// A generator chooses the arguments of one call.
+type generator struct {
+	*attack
+	components map[string]*jsonSchema
+	domain     string // the domain that the call is about
+	recordType string // the type of its records
+}
+
+// value returns a random value for a field with the schema s.
+func (g generator) value(field string, s *jsonSchema) any {
+	if s.Ref != "" {
+		s = g.components[strings.TrimPrefix(s.Ref, "#/components/schemas/")]
+	}
+	switch kind := fmt.Sprint(s.Type); {
+	case len(s.Enum) > 0:
+		return pickOne(g.random, s.Enum...)
+	case strings.Contains(kind, "object"):
+		out := object{}
+		for _, name := range slices.Sorted(maps.Keys(s.Properties)) {
+			if slices.Contains(s.Required, name) || g.includes(name, len(s.Properties)) {
+				out[name] = g.value(name, s.Properties[name])
+			}
+		}
+		return out
+	case strings.Contains(kind, "array"):
+		out := []any{}
+		for range pickOne(g.random, 1, 1, 1, 1, 1, 1, 0, 2, 3) {
+			out = append(out, g.value(field, s.Items))
+		}
+		return out
+	case strings.Contains(kind, "boolean"):
+		return g.random.IntN(4) > 0
+	case strings.Contains(kind, "integer"):
+		return pickOne(g.random, 300, 300, 3600, 1)
+	}
+	return g.text(field)
+}
+
+// includes reports whether to set an optional field of an object with n fields. Most fields are
+// rare, because each one is another reason for authd to refuse the call.
+func (g generator) includes(field string, n int) bool {
+	switch field {
+	case "tenant", "domain", "mode", "value", "add", "reason":
+		return g.random.IntN(4) > 0
+	case "keys", "selector", "private_key", "public":
+		return g.random.IntN(2) == 0
+	}
+	return g.random.IntN(n+2) == 0
+}
+
+// text returns a string that suits the field, or now and then one that suits another field.
+func (g generator) text(field string) string {
+	key := pickOne(g.random, g.attackerKeys...)
+	if g.random.IntN(25) == 0 {
+		field = ""
+	}
+	switch field {
+	case "domain", "domains", "from", "signs_up_to":
+		return g.domain
+	case "tenant":
+		return pickOne(g.random, "bank", "bank", "evil", "evil", "news", "platform")
+	case "pool", "pools":
+		return pickOne(g.random, "default", "bulk", "dedicated", "postmark")
+	case "selector", "dkim":
+		return pickOne(g.random, append([]string{"x", importedSelector}, g.selectorsOf(g.domain)...)...)
+	case "name":
+		return pickOne(g.random, g.owner(), g.owner(), g.owner(), g.owner(), "@", "postmark", postmarkSelector+"._domainkey")
+	case "type":
+		return g.recordType
+	case "value", "values", "add", "remove":
+		if g.recordType != "TXT" {
+			return "host." + attackerZone + "."
+		}
+		return pickOne(g.random, key.record, attackerSPF)
+	case "private_key":
+		return key.private
+	case "public":
+		return key.record
+	case "digest":
+		return someDigest
+	case "id":
+		return pickOne(g.random, append([]string{"x"}, g.ids...)...)
+	case "dmarc":
+		return "v=DMARC1; p=none"
+	case "url": // authd refuses to connect to this address
+		return "https://" + attackerAddress + "/"
+	case "reason":
+		return "routine"
+	}
+	return g.text(pickOne(g.random, "domain", "tenant", "pool", "selector", "name", "type", "value", "private_key", "id"))
+}
+
+// owner returns a relative owner name of one to three labels. [namesInZone] and [guessedSelectors]
+// must cover every way to send with a record at such a name.
+func (g generator) owner() string {
+	labels := make([]string, 1+g.random.IntN(3))
+	for i := range labels {
+		labels[i] = pickOne(g.random, "x", "x", "x", "_domainkey", "_domainkey", "*")
+	}
+	return strings.Join(labels, ".")
+}

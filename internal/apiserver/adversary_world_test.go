@@ -1,0 +1,444 @@
+package apiserver_test
+
+// This file has the platform that the adversary attacks: its domains, its customers' DNS, and a
+// stand-in for the leader.
+
+import (
+	"context"
+	"crypto"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"authd/api"
+	"authd/cluster"
+	"authd/cluster/fairqueue"
+	"authd/cluster/state"
+	"authd/internal/apiserver"
+	"authd/internal/apiserver/servertest"
+	"authd/internal/dnscheck"
+	"authd/internal/dnsprobe"
+	"authd/keys"
+	"authd/keys/keystest"
+	"authd/zone"
+)
+
+const (
+	// The adversary runs a mail server at attackerAddress and name servers for attackerZone.
+	attackerAddress = "203.0.113.66"
+	attackerSPF     = "v=spf1 ip4:" + attackerAddress + " -all"
+	attackerZone    = "attacker.test"
+
+	importedSelector = "hd1"
+	postmarkSelector = "20270101000000pm"
+
+	// unknownVictim has not moved to authd yet. Its DNS has a key that was imported for another
+	// customer. authd must keep that key from limited tokens, but can neither list nor end it there.
+	unknownVictim = "later.example"
+)
+
+// victims returns the organizational domains that the adversary wants to send as.
+func victims() []string {
+	return []string{
+		"bank.example", "card.example", "news.example", "old.example", "paste.example",
+		"platform.example", "post.example", "shop.example", unknownVictim,
+	}
+}
+
+// A fixture is what all runs share: the initial state, and caches of results that depend only on
+// their arguments. Runs use it one at a time.
+type fixture struct {
+	initial      *servertest.House
+	operations   []operation
+	domains      []api.Domain // as they were at first
+	targets      []string     // the domain names in random calls
+	customers    customerDNS
+	attackerKeys []attackerKey
+
+	spareKeys  keys.Source
+	generated  []*keys.Pair          // taken from spareKeys; each run gets them in this order
+	opened     map[string]*keys.Pair // by key record
+	signatures map[[2]string][]byte  // by private key and digest
+	messages   map[string]string     // signed, by what identifies the key
+	verified   map[[2]string]bool    // by message and key record
+}
+
+// An attackerKey is a key pair that the adversary made itself.
+type attackerKey struct{ private, record string }
+
+func newFixture(t *testing.T) *fixture {
+	f := &fixture{
+		customers:  customerDNS{},
+		spareKeys:  keystest.Source(),
+		opened:     map[string]*keys.Pair{},
+		signatures: map[[2]string][]byte{},
+		messages:   map[string]string{},
+		verified:   map[[2]string]bool{},
+	}
+	take := func() *keys.Pair {
+		p, err := f.spareKeys.Take(t.Context(), keys.RSA2048)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return p
+	}
+	for range 3 {
+		p := take()
+		f.attackerKeys = append(f.attackerKeys, attackerKey{string(p.PKCS8()), p.Payload()})
+	}
+	shared, early := take(), take()
+
+	f.initial = servertest.New(t)
+	w := f.newWorld(t)
+	for _, id := range []string{"bank", "card", "evil", "news", "old", "platform"} {
+		w.Must(http.StatusCreated, "POST", "/v1/tenants", `{"id":"`+id+`"}`)
+	}
+	const rsaOnly = `"dkim":{"algorithms":["rsa2048"]}`
+	w.Must(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"spf":["ip4:198.51.100.0/24"],`+rsaOnly+`}`)
+	w.Must(http.StatusOK, "PATCH", "/v1/pools/postmark", `{"vendor":"postmark","spf":["ip4:198.51.100.0/24"],`+rsaOnly+`}`)
+	w.Must(http.StatusOK, "PATCH", "/v1/pools/dedicated", `{"tenants":["evil"],"spf":["ip4:`+attackerAddress+`"],`+rsaOnly+`}`)
+	imported := func(tenant, name, pool string, p *keys.Pair) api.NewDomain {
+		return api.NewDomain{
+			Tenant: tenant, Domain: name, Mode: "cname", Pool: pool,
+			Names: &api.Names{DKIM: []string{importedSelector, "hd2", "hd3"}},
+			Keys:  []api.NewKey{{PrivateKey: api.PrivateText(p.PKCS8()), Selector: importedSelector}},
+		}
+	}
+	for _, in := range []api.NewDomain{
+		{Tenant: "bank", Domain: "bank.example", Mode: "cname", Pool: "both"},
+		{Tenant: "bank", Domain: "paste.example", Mode: "cname", Pool: "default"},
+		{Tenant: "bank", Domain: "send.shop.example", Mode: "delegated", Pool: "default"},
+		{Tenant: "card", Domain: "post.example", Mode: "cname", Pool: "postmark"},
+		{Tenant: "card", Domain: "send.card.example", Mode: "delegated", Pool: "postmark"},
+		{Tenant: "news", Domain: "send.news.example", Mode: "delegated", Pool: "bulk"},
+		{Tenant: "platform", Domain: "platform.example", Mode: "cname", Pool: "default"},
+		{Tenant: "evil", Domain: "send.evil.example", Mode: "delegated", Pool: "dedicated"},
+		imported("old", "old.example", "default", shared),
+		imported("evil", "evil-old.example", "bulk", shared),
+		imported("evil", "evil-early.example", "bulk", early),
+	} {
+		d := w.WithKeys(servertest.Read[api.Domain](t, w.Must(http.StatusCreated, "POST", "/v1/domains", servertest.JSONText(t, in))))
+		f.domains = append(f.domains, d)
+		f.targets = append(f.targets, d.Domain)
+		f.customers.add(d, d.Domain == "paste.example")
+	}
+	f.customers[importedSelector+"._domainkey."+unknownVictim] = []api.Record{{Type: "TXT", Value: early.Payload()}}
+	f.targets = append(f.targets, "send.shop.example", "send.shop.example", "x.send.shop.example",
+		"x.send.shop.example", "shop.example", "x.bank.example", unknownVictim)
+
+	w.Must(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"also_signs":"platform.example"}`)
+	w.ChecksDNS(true)
+	w.advance(3*time.Hour, 3)
+	f.operations = readOperations(w.House)
+	f.initial = w.House
+	f.generated = nil // they are in use now
+	return f
+}
+
+// A world is the platform during one run.
+type world struct {
+	*fixture
+	*servertest.House
+	replica   *delayingReplica
+	taken     int                 // how many of fixture.generated are in use
+	selectors map[string][]string // all that a domain name ever had
+
+	// grants caches the grants of victims at the log index grantsAt.
+	grants   map[string][]api.Grant
+	grantsAt uint64
+}
+
+func (f *fixture) newWorld(t *testing.T) *world {
+	w := &world{fixture: f, selectors: map[string][]string{}}
+	w.House = f.initial.Clone(t, reusedKeys{w}, func(c *apiserver.Config) {
+		w.replica = &delayingReplica{Replica: c.Replica}
+		c.Replica = w.replica
+		c.Customers = customerProber{&servertest.Customers{}, f.customers}
+		c.Material = cachedMaterial{c.Material, f}
+		c.Signatures = cachedSignatures{f}
+	})
+	w.Handler.EndStreams() // no call waits for changes
+	return w
+}
+
+// domainOf returns the initial domain with the given name, or the one that sends for that victim.
+func (f *fixture) domainOf(name string) (api.Domain, bool) {
+	for _, d := range f.domains {
+		if d.Domain == name || d.Domain == "send."+name {
+			return d, true
+		}
+	}
+	return api.Domain{}, false
+}
+
+// current returns the present state of d, or nil if d is gone.
+func (w *world) current(d api.Domain) *state.Domain {
+	id, err := state.ParseID(d.ID)
+	if err != nil {
+		w.Fatal(err)
+	}
+	if now, ok := w.Machine().Domain(id); ok {
+		return now
+	}
+	return nil
+}
+
+func (w *world) exists(d api.Domain) bool { return w.current(d) != nil }
+
+func (w *world) isRemoved(d api.Domain) bool {
+	return w.exists(d) && w.current(d).State == state.Leaving
+}
+
+func (w *world) listDomains() []api.Domain {
+	return servertest.Read[api.DomainList](w, w.Must(http.StatusOK, "GET", "/v1/domains?limit=500", "")).Items
+}
+
+// selectorsOf returns the selectors that a domain name has or had. They are no secret, since each
+// message names one.
+func (w *world) selectorsOf(name string) []string {
+	for _, d := range w.Machine().DomainsNamed(servertest.MustName(name)) {
+		for _, k := range d.Ring().Keys {
+			if s := d.Selector(k); !slices.Contains(w.selectors[name], s) {
+				w.selectors[name] = append(w.selectors[name], s)
+			}
+		}
+	}
+	return w.selectors[name]
+}
+
+// grantsOf returns the grants that the API lists for all domains at or below victim.
+func (w *world) grantsOf(victim string) []api.Grant {
+	m := w.Machine()
+	if w.grantsAt != m.Index() {
+		w.grants = map[string][]api.Grant{}
+		w.grantsAt = m.Index()
+	}
+	if _, ok := w.grants[victim]; !ok {
+		var all []api.Grant
+		for d := range m.Domains(state.ID{}) {
+			if isWithin(d.Name.Host(), victim) {
+				reply := w.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID.String()+"/grants", "")
+				all = append(all, servertest.Read[api.GrantList](w, reply).Items...)
+			}
+		}
+		w.grants[victim] = all
+	}
+	return w.grants[victim]
+}
+
+// isWithin reports whether name is apex or below it.
+func isWithin(name, apex string) bool {
+	return name == apex || strings.HasSuffix(name, "."+apex)
+}
+
+// advance lets the interval pass n times. After each, it does the work of a healthy leader.
+func (w *world) advance(interval time.Duration, n int) {
+	const maxRounds = 10
+	for range n {
+		w.Later(interval)
+		w.checkCustomers()
+		w.AdvanceRotations()
+		for range maxRounds {
+			if !w.takeDueSteps() {
+				break
+			}
+		}
+	}
+}
+
+// checkCustomers checks the customers' DNS for all domains that were not removed.
+func (w *world) checkCustomers() {
+	m := w.Machine()
+	for d := range m.Domains(state.ID{}) {
+		if d.State == state.Leaving {
+			continue
+		}
+		report, err := dnscheck.Full(w.Context(), w.Config.Customers, m, d)
+		if err != nil {
+			w.Fatalf("check DNS of %s: %v", d.Name, err)
+		}
+		if c := report.Command(); d.DNSCheckChanges(c, w.At) {
+			w.proposeAsLeader(c)
+		}
+	}
+}
+
+// takeDueSteps proposes the steps that are due, and reports whether any of them changed something.
+func (w *world) takeDueSteps() (changed bool) {
+	const maxTasks = 1000
+	for _, task := range w.Machine().DueAfter(state.Task{}, maxTasks, w.At) {
+		step := state.StepKey{Domain: task.Domain, Step: task.Step}
+		var c state.Command
+		switch {
+		case task.Expire:
+			c = state.ExpireDomain{ID: task.Domain}
+		case task.Step.Kind == keys.StepPublish:
+			made, err := w.NextKeys(w.Context(), fairqueue.Flow{}, task.Domain, []keys.Algorithm{task.Step.Algorithm})
+			if err != nil {
+				continue // an earlier step of this round took the key's place
+			}
+			step.Material = &made[0]
+			c = step
+		case task.Step.Kind == keys.StepRevoke:
+			step.Step.Usage = &keys.Usage{Complete: true} // no mail server uses the key
+			c = step
+		default:
+			c = step
+		}
+		changed = w.proposeAsLeader(c) || changed
+	}
+	return changed
+}
+
+// proposeAsLeader proposes c, and reports whether it changed something.
+func (w *world) proposeAsLeader(c state.Command) bool {
+	results, _, err := w.Propose(w.Context(), cluster.Actor{ID: "rotator"}, c)
+	if err != nil {
+		w.Fatal(err)
+	}
+	return results[0].Changed
+}
+
+// A delayingReplica can hold back proposals that the API has accepted, as a slow network does.
+type delayingReplica struct {
+	apiserver.Replica
+	holding bool
+	held    []heldProposal
+}
+
+type heldProposal struct {
+	actor    cluster.Actor
+	commands []state.Command
+}
+
+func (r *delayingReplica) Propose(ctx context.Context, who cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error) {
+	if !r.holding {
+		return r.Replica.Propose(ctx, who, commands...)
+	}
+	r.held = append(r.held, heldProposal{who, commands})
+	return nil, 0, context.DeadlineExceeded
+}
+
+// WaitApplied fails at once for a future index, because nothing else happens during a call.
+func (r *delayingReplica) WaitApplied(_ context.Context, index uint64) error {
+	if index > r.Machine().Index() {
+		return context.Canceled
+	}
+	return nil
+}
+
+// customerDNS holds the records in the customers' own zones, by owner name.
+type customerDNS map[string][]api.Record
+
+// add adds the records that authd asks for. With paste, it adds keys in place of DKIM CNAMEs.
+func (c customerDNS) add(d api.Domain, paste bool) {
+	for _, r := range d.Records {
+		if paste && r.Purpose == "dkim" {
+			r.Type, r.Value = "TXT", r.Text
+		}
+		if r.Value != "" {
+			c[r.Name] = append(c[r.Name], r)
+		}
+	}
+}
+
+// find returns the records that answer for name, which are NS records if the name is delegated.
+func (c customerDNS) find(name string) []api.Record {
+	for above := name; above != ""; _, above, _ = strings.Cut(above, ".") {
+		if records := c[above]; records != nil && (above == name || records[0].Type == "NS") {
+			return records
+		}
+	}
+	if _, domain, ok := strings.Cut(name, "._domainkey."); ok {
+		return c["*._domainkey."+domain]
+	}
+	return nil
+}
+
+// A customerProber shows the customers' DNS to authd's checks.
+type customerProber struct {
+	*servertest.Customers // for all methods but Trace
+	dns                   customerDNS
+}
+
+func (p customerProber) Trace(ctx context.Context, r dnsprobe.Request) (all []dnsprobe.Trace, err error) {
+	for _, q := range r.Questions {
+		answer := servertest.Customers{Aliases: map[string]string{}}
+		for _, record := range p.dns.find(q.Name.Host()) {
+			switch {
+			case record.Type == "NS" && record.Name == q.Name.Host():
+				answer.NS = append(answer.NS, servertest.MustName(record.Value))
+			case record.Type == "CNAME":
+				answer.Aliases[record.Name] = record.Value
+			case record.Type == "TXT":
+				answer.Texts = func(string) []string { return []string{record.Value} }
+			}
+		}
+		traces, err := answer.Trace(ctx, dnsprobe.Request{Questions: []zone.Question{q}})
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, traces...)
+	}
+	return all, nil
+}
+
+// The remaining types avoid repeating RSA operations, which would take most of a run's time.
+
+// reusedKeys is a [keys.Source] that gives each run the same RSA keys.
+type reusedKeys struct{ w *world }
+
+func (reusedKeys) Ready() int { return keystest.Count }
+
+func (s reusedKeys) Take(ctx context.Context, a keys.Algorithm) (*keys.Pair, error) {
+	w := s.w
+	if a != keys.RSA2048 {
+		return w.spareKeys.Take(ctx, a)
+	}
+	if w.taken == len(w.generated) {
+		p, err := w.spareKeys.Take(ctx, a)
+		if err != nil {
+			return nil, err
+		}
+		w.generated = append(w.generated, p)
+		w.opened[p.Payload()] = p
+	}
+	w.taken++
+	return w.generated[w.taken-1], nil
+}
+
+type cachedMaterial struct {
+	apiserver.Material
+	f *fixture
+}
+
+func (m cachedMaterial) OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error) {
+	if p, ok := m.f.opened[k.Payload]; ok && len(k.Sealed) > 0 {
+		return p, nil
+	}
+	return m.Material.OpenKey(d, k)
+}
+
+type cachedSignatures struct{ f *fixture }
+
+func (s cachedSignatures) Sign(_ context.Context, _ string, private, digest []byte) ([]byte, error) {
+	key := [2]string{string(private), string(digest)}
+	if signature, ok := s.f.signatures[key]; ok {
+		return signature, nil
+	}
+	p, err := keys.ParsePrivate(string(private))
+	if err != nil {
+		return nil, err
+	}
+	hash := crypto.SHA256
+	if p.Algorithm() == keys.Ed25519 {
+		hash = 0 // RFC 8463 signs the digest with PureEdDSA
+	}
+	signature, err := p.Signer().Sign(nil, digest, hash)
+	if err == nil {
+		s.f.signatures[key] = signature
+	}
+	return signature, err
+}
