@@ -73,7 +73,8 @@ func (r Ring) Emergency(a Algorithm, from uint32, old OldKeyAction, at int64, p 
 // RevokeCompromised is an Emergency after a theft of all private keys. The standby was stolen, too,
 // so it is revoked at once, and the active key is replaced by a new one. old applies at once to keys
 // that retire. No rollback can bring them back. A second call for the same active key revokes
-// nothing, because the present standby was made after the theft.
+// nothing, because the present standby was made after the theft, unless that standby has been
+// marked as compromised since.
 func (r Ring) RevokeCompromised(a Algorithm, from uint32, old OldKeyAction, at int64, p Policy) (Ring, error) {
 	return r.inEmergency(a, from, PendingSwitch{Old: old, StoreLeaked: true}, at, p)
 }
@@ -125,7 +126,8 @@ func (r Ring) emergency(a Algorithm, from uint32, wish PendingSwitch, at int64, 
 	if from != 0 && (!signing || from != active.ID) {
 		return r.replaced(a, from, wish, at, p)
 	}
-	if wish.StoreLeaked && !r.PendingSwitch[a].StoreLeaked {
+	compromisedStandby := func(k Key) bool { return k.Algorithm == a && k.isStandby() && k.Compromised }
+	if wish.StoreLeaked && (!r.PendingSwitch[a].StoreLeaked || slices.ContainsFunc(r.Keys, compromisedStandby)) {
 		r = r.withoutCompromised(a, wish.Old, at, p)
 	}
 	wish.Key, wish.StoreLeaked = active.ID, wish.StoreLeaked || r.PendingSwitch[a].StoreLeaked
