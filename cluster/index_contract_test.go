@@ -309,9 +309,12 @@ func snapshotAfter(t *testing.T, writes int) (snapshot []byte, tenants []string)
 	c.startAll()
 	seed(t, c.leader())
 	claim(t, c.leader(), "send.customer.test.")
+	// A cluster that verifies domains accepts only the backup of one that does.
+	_, _, err := c.leader().Propose(within(t, ample), Actor{ID: "test"}, state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
+	must(t, err)
 	tenants, _ = writeMany(t, c.leader(), "kept", writes)
 	var b bytes.Buffer
-	_, err := c.leader().Backups.Save(within(t, ample), &b)
+	_, err = c.leader().Backups.Save(within(t, ample), &b)
 	must(t, err)
 	return b.Bytes(), append(tenants, "acme")
 }
