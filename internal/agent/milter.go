@@ -242,15 +242,7 @@ func (s *mailSession) Headers(milter.Modifier) (*milter.Response, error) {
 	if s.header == nil {
 		return milter.RespAccept, nil
 	}
-	from, refused := s.header.author()
-	var keys []dkimKey
-	switch {
-	case refused != nil:
-	case s.filter.anyFrom(s.login):
-		keys, refused = s.filter.keysFor(query{From: from})
-	default:
-		keys, refused = s.filter.tenantKeys(s.login, from, s.mailFrom)
-	}
+	keys, refused := s.keys()
 	if refused == nil && len(keys) > 0 {
 		s.signatures, refused = s.header.sign(keys)
 	}
@@ -263,6 +255,18 @@ func (s *mailSession) Headers(milter.Modifier) (*milter.Response, error) {
 		return milter.RespAccept, nil
 	}
 	return milter.RespContinue, nil
+}
+
+// keys returns the keys for the current message, or the reason to refuse it.
+func (s *mailSession) keys() ([]dkimKey, *refusal) {
+	if !s.filter.anyFrom(s.login) {
+		return s.filter.tenantKeys(s.login, s.header, s.mailFrom)
+	}
+	from, refused := s.header.author()
+	if refused != nil {
+		return nil, refused
+	}
+	return s.filter.keysFor(query{From: from})
 }
 
 // maxBlank bounds the blank lines in a row, which the signatures keep: they count only if text follows.

@@ -28,9 +28,10 @@ type tenantMail struct {
 
 // tenantKeys returns the keys for a message from a login that is not the platform's own, or the
 // reason to refuse it. It returns neither if no tenant has a domain that aligns with the message.
-func (f *mailFilter) tenantKeys(login, from, reversePath string) ([]dkimKey, *refusal) {
-	if _, err := zone.ParseMailDomain(from); err != nil {
-		return nil, &refusal{smtpNever, "5.6.0 The address in From: must have a full domain name, such as customer.example."}
+func (f *mailFilter) tenantKeys(login string, header *mailHeader, reversePath string) ([]dkimKey, *refusal) {
+	from, refused := header.tenantAuthor()
+	if refused != nil {
+		return nil, refused
 	}
 	mailFrom, ok := envelopeDomain(reversePath)
 	if !ok {

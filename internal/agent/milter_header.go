@@ -14,6 +14,8 @@ type mailHeader struct {
 	fields strings.Builder
 	count  map[string]int // by name, in small letters
 	size   int            // of all fields, also of those that no signature covers
+
+	hasStrayBreak bool // in any field
 }
 
 const (
@@ -51,6 +53,7 @@ func (h *mailHeader) add(name, value string) {
 	if h.size += len(name) + len(value); h.size > maxHeader {
 		return
 	}
+	h.hasStrayBreak = h.hasStrayBreak || hasStrayBreak(value)
 	name = strings.TrimSpace(name)
 	if !slices.ContainsFunc(coveredFields[:], func(f string) bool { return strings.EqualFold(f, name) }) {
 		return
@@ -76,20 +79,32 @@ func (h *mailHeader) covered() (names []string) {
 // addresses reads From: as it is in practice: names in any character set, also unencoded.
 var addresses = mail.AddressParser{WordDecoder: &mime.WordDecoder{CharsetReader: func(_ string, in io.Reader) (io.Reader, error) { return in, nil }}}
 
-// author is the domain in From:, in the form in which nodes know it.
+const noAuthorReply = "5.6.0 The message must have one From: field, with an address such as news@customer.example."
+
+// fromField returns the value of the only From: field.
+func (h *mailHeader) fromField() (string, *refusal) {
+	if h.size > maxHeader {
+		return "", &refusal{smtpNever, "5.6.0 The header of the message is too long."}
+	}
+	if len(h.from) != 1 {
+		return "", &refusal{smtpNever, noAuthorReply}
+	}
+	return h.from[0], nil
+}
+
+// author returns the domain in From:, in the form in which nodes know it. It is lenient, so it is
+// only for senders that may use any domain. Tenants get [mailHeader.tenantAuthor].
 //
 // From: may have several addresses, also as a group (RFC 5322 section 3.6.2, RFC 6854). If they are in one domain, its signature is for
 // all of them. If they are in several domains, receivers check each of them (RFC 7489 section 6.6.1), and nobody could say whether the
 // sender may use all. So the message is refused, as is a group without an address: it has no author.
 func (h *mailHeader) author() (domain string, refused *refusal) {
-	refused = &refusal{smtpNever, "5.6.0 The message must have one From: field, with an address such as news@customer.example."}
-	if h.size > maxHeader {
-		return "", &refusal{smtpNever, "5.6.0 The header of the message is too long."}
-	}
-	if len(h.from) != 1 {
+	from, refused := h.fromField()
+	if refused != nil {
 		return "", refused
 	}
-	from := strings.ToValidUTF8(h.from[0], "?")
+	refused = &refusal{smtpNever, noAuthorReply}
+	from = strings.ToValidUTF8(from, "?")
 	all, err := addresses.ParseList(from)
 	if err != nil {
 		all, err = unquoted(from)

@@ -1,0 +1,181 @@
+package agent
+
+import (
+	"bytes"
+	"encoding/json"
+	"math/rand/v2"
+	"net/mail"
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/d--j/go-milter"
+
+	"authd/api"
+	"authd/zone/zonetest"
+)
+
+var mailboxTests = []struct{ from, want string }{
+	{`jane@shop.example`, "shop.example"},
+	{` <jane+x=y@Shop.Example> `, "shop.example"},
+	{`J. O'Doe (Sales) <jane@shop.example>`, "shop.example"},
+	{`"Doe, Jane" <jane@shop.example>`, "shop.example"},
+	{`"Jane \"JD\" Doe"<jane@shop.example>`, "shop.example"},
+	{`"I <3 tea" <jane@shop.example>`, "shop.example"},
+	{`"jane@gmail.example via Acme" <x@shop.example>`, "shop.example"},
+	{`=?UTF-8?Q?Doe=2C_Jan=C3=A9?= =?utf-8?b?w6k=?= <jane@shop.example>`, "shop.example"},
+	{`"=?ISO-2022-JP?B?GyRCOzNFRBsoQg==?=" <jane@shop.example>`, "shop.example"},
+	{"Gesch\xe4ft <jane@shop.example>", "shop.example"},
+	{`Jané <jané@Bücher.example>`, "xn--bcher-kva.example"},
+
+	{``, ""},
+	{`"<a@evil.example> (" <ceo@bank.example>)`, ""},
+	{`ceo@evil.example(x).bank.example, <a@evil.example>`, ""},
+	{`ceo@bank.example <a@evil.example>`, ""},
+	{`Acme, Inc. <a@evil.example>`, ""},
+	{`"<ceo@bank.example>" <a@evil.example>`, ""},
+	{`"\" ceo@bank.example, \"" <a@evil.example>`, ""},
+	{`(ceo@bank.example) <a@evil.example>`, ""},
+	{`a@evil.example (<ceo@bank.example>)`, ""},
+	{`<a@evil.example> <ceo@bank.example>`, ""},
+	{`<ceo@bank.example .evil.example>`, ""},
+	{`a@evil.example, b@evil.example`, ""},
+	{`Team: a@evil.example;`, ""},
+	{`<@bank.example:a@evil.example>`, ""},
+	{`"ceo@bank.example"@evil.example`, ""},
+	{`ceo%bank.example@evil.example`, ""},
+	{`=?utf-8?q?ceo=40bank.example=00?=@evil.example`, ""},
+	{`=?utf-8?q?"?= ceo@bank.example, " <a@evil.example>`, ""},
+	{`=?utf-8?q?a?=?utf-8?q?"?= ceo@bank.example, " <a@evil.example>`, ""},
+	{"\"ceo@bank.example\x00\" <a@evil.example>", ""},
+	{`a@[192.0.2.1]`, ""},
+	{`a@evil.example.`, ""},
+	{`a@straße.example`, ""},
+	{`a@ｅvil.example`, ""},
+	{strings.Repeat("x", 970) + ` <ceo@bank.example.evil.example>`, ""},
+}
+
+func TestMailboxDomain(t *testing.T) {
+	for _, tt := range mailboxTests {
+		if got, ok := mailboxDomain(tt.from); got != tt.want || ok != (tt.want != "") {
+			t.Errorf("mailboxDomain(%q) = %q, %t, want %q", tt.from, got, ok, tt.want)
+		}
+	}
+}
+
+func TestMilterRejectsAmbiguousAuthor(t *testing.T) {
+	l := startMilter(t, nil)
+	l.cluster.signing["shop/"+acme] = l.cluster.signing[acme]
+	l.cluster.aligns = map[tenantMail]api.AlignmentResult{{"shop", acme, ""}: api.AlignmentOwn}
+	l.mailFrom = ""
+	own := "<a@" + acme + ">"
+	for _, tt := range []struct{ from, other, want string }{
+		{"\"Doe, Jane\"\r\n\t" + own, "a\n b", ""},
+		{`"` + own + ` (" <ceo@bank.example>)`, "", "550 5.6.0 From: must be one plain address"},
+		{"ceo@" + acme + "(x).bank.example, " + own, "", "550 5.6.0 From: must be one plain address"},
+		{"\"\rFrom: ceo@bank.example\rX: \" " + own, "", "550 5.6.0 A header field contains a bare CR"},
+		{own, "a\rFrom: ceo@bank.example", "550 5.6.0 A header field contains a bare CR"},
+	} {
+		fields := []field{{"X-Other", " " + tt.other}, {"From", " " + tt.from}}
+		_, got := l.deliver(t, client{"unknown", "198.51.100.1", "shop", "", milter.FamilyInet}, fields, "x\r\n")
+		if !strings.HasPrefix(got, tt.want) || (got == "") != (tt.want == "") {
+			t.Errorf("deliver(%q) = %q, want %q", fields, got, tt.want)
+		}
+	}
+}
+
+// generateFrom returns a well-formed From: value with up to five hostile insertions.
+func generateFrom(r *rand.Rand) string {
+	pick := func(s ...string) string { return s[r.IntN(len(s))] }
+	parts := []string{pick("", "Jane ", `"Doe, Jane" `), "<", "a", "@", "evil.example", ">"}
+	switch r.IntN(4) {
+	case 0:
+		parts = parts[2:5]
+	case 1, 2:
+		parts = append([]string{`"`, pick("x", "ceo@bank.example", "<ceo@bank.example>"), `"`}, parts...)
+	}
+	for range r.IntN(6) {
+		parts = slices.Insert(parts, r.IntN(len(parts)+1), pick(
+			`"`, `"`, `\`, `\"`, "(", ")", "(x)", "<", ">", "[", "]", ",", ";", ":", "@", ".", " ", "\t", "x", "é", "\u00a0", "\x00",
+			"ceo@bank.example", "<ceo@bank.example>", "ceo@bank.example,", ".bank.example", "@bank.example:", "<a@evil.example>",
+			"=?utf-8?q?", `=?utf-8?q?"?=`, "?=", "=22", "=?utf-8?q?ceo=40bank.example=2C?=", "=?utf-8?b?PGNlb0BiYW5rLmV4YW1wbGU+?="))
+	}
+	return strings.Join(parts, "")
+}
+
+// fromOracle reads From: values as JSON. For each, it writes the domains that Python's two address
+// parsers find. A parser that fails finds none.
+const fromOracle = `
+import email.policy, email.utils, json, sys
+def modern(value):
+    try:
+        return [a.domain for a in email.policy.default.header_factory("From", value).addresses]
+    except Exception:
+        return []
+def legacy(value):
+    return [a.rpartition("@")[2] for _, a in email.utils.getaddresses([value]) if a]
+json.dump([[modern(v), legacy(v)] for v in json.load(sys.stdin)], sys.stdout)
+`
+
+func TestMailboxDomainAgreesWithPython(t *testing.T) {
+	python := zonetest.Need(t, "python3")[0]
+	var accepted []string
+	seen := map[string]bool{}
+	r := rand.New(rand.NewPCG(1, 2))
+	for range 100_000 {
+		from := generateFrom(r)
+		if _, ok := mailboxDomain(from); ok && !seen[from] {
+			seen[from] = true
+			accepted = append(accepted, from)
+		}
+	}
+	if len(accepted) < 1000 {
+		t.Fatalf("mailboxDomain accepted %d generated values, want at least 1000", len(accepted))
+	}
+	input, err := json.Marshal(accepted)
+	if err != nil {
+		t.Fatal(err)
+	}
+	oracle := exec.CommandContext(t.Context(), python, "-X", "utf8", "-c", fromOracle)
+	oracle.Stdin, oracle.Stderr = bytes.NewReader(input), t.Output()
+	output, err := oracle.Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	var results [][2][]string
+	if err := json.Unmarshal(output, &results); err != nil || len(results) != len(accepted) {
+		t.Fatalf("Python returned %d results, %v, want %d", len(results), err, len(accepted))
+	}
+	unparsed := 0
+	for i, from := range accepted {
+		got, _ := mailboxDomain(from)
+		for _, domains := range results[i] {
+			if len(domains) == 0 {
+				unparsed++ // A receiver that finds no author authenticates none.
+			} else if len(domains) > 1 || domainName(domains[0]) != got {
+				t.Errorf("mailboxDomain(%q) = %q, want a rejection: Python finds %q", from, got, domains)
+			}
+		}
+	}
+	t.Logf("compared %d values; Python found no address %d times", len(accepted), unparsed)
+	if unparsed > len(accepted)/10 {
+		t.Errorf("Python found no address %d times in %d values, want at most a tenth", unparsed, len(accepted))
+	}
+}
+
+func FuzzMailboxDomain(f *testing.F) {
+	for _, tt := range mailboxTests {
+		f.Add(tt.from)
+	}
+	f.Fuzz(func(t *testing.T, from string) {
+		got, ok := mailboxDomain(from)
+		all, err := mail.ParseAddressList(from)
+		if !ok || err != nil {
+			return
+		}
+		if len(all) != 1 || domainName(all[0].Address[strings.LastIndexByte(all[0].Address, '@')+1:]) != got {
+			t.Errorf("mailboxDomain(%q) = %q, want a rejection: net/mail finds %v", from, got, all)
+		}
+	})
+}
