@@ -11,7 +11,7 @@ import (
 type Generator struct{}
 
 func (Generator) Run(a *cmdenv.Env) error {
-	if err := harden(); err != nil {
+	if err := Harden(); err != nil {
 		return err
 	}
 	return keys.RunGenerator(a.Ctx)
@@ -21,7 +21,7 @@ func (Generator) Run(a *cmdenv.Env) error {
 type Signatures struct{}
 
 func (Signatures) Run(*cmdenv.Env) error {
-	if err := harden(); err != nil {
+	if err := Harden(); err != nil {
 		return err
 	}
 	return keys.RunSignatures()

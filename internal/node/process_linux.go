@@ -9,9 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// harden keeps private keys out of core dumps and away from other processes of
+// Harden keeps private keys out of core dumps and away from other processes of
 // the same user: no core file, no ptrace, no /proc/PID/mem.
-func harden() error {
+func Harden() error {
 	if err := unix.Setrlimit(unix.RLIMIT_CORE, &unix.Rlimit{}); err != nil {
 		return fmt.Errorf("forbidding core dumps: %w", err)
 	}

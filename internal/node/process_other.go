@@ -7,8 +7,8 @@ import (
 	"net"
 )
 
-// harden does nothing: only authd dev runs nodes here, with keys that sign no real mail.
-func harden() error { return nil }
+// Harden does nothing: only authd dev runs nodes here, with keys that sign no real mail.
+func Harden() error { return nil }
 
 // notify does nothing: there is no systemd.
 func notify(string) error { return nil }

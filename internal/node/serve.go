@@ -93,7 +93,7 @@ func (c *Serve) Run(a *cmdenv.Env) error {
 		return err
 	}
 	logger = logger.With("node", config.ID)
-	if err := harden(); err != nil {
+	if err := Harden(); err != nil {
 		return err
 	}
 	s := &process{
