@@ -18,6 +18,7 @@
 //   - agent.go: starts and stops everything.
 //   - endpoint.go: answers the mail server. documents.go has what it answers, and says what is too old.
 //   - milter.go: signs the mail of Postfix and Sendmail. milter_header.go says what a signature covers, and who the author is.
+//     milter_from.go reads From: strictly, for mail from tenants.
 //     milter_align.go rejects a login that sends as another tenant.
 //     milter_sign.go signs, and milter_packet.go refuses what the library cannot read.
 //   - ahead.go: keys that the mail server has not asked for yet.
