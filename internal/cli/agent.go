@@ -6,6 +6,7 @@ import (
 
 	"authd/internal/agent"
 	"authd/internal/cmdenv"
+	"authd/internal/node"
 )
 
 // agentCmd runs beside a mail server.
@@ -35,6 +36,9 @@ Examples:
 func (c *agentCmd) Run(a *cmdenv.Env) error {
 	o := agent.Options{Config: c.Config, Once: c.Once, Logger: slog.New(slog.NewTextHandler(a.Stderr, nil))}
 	if c.Action != "check" {
+		if err := node.Harden(); err != nil {
+			return err
+		}
 		return agent.Run(a.Ctx, o)
 	}
 	troubles, err := agent.Check(a.Ctx, o, a.Stdout)

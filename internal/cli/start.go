@@ -84,7 +84,7 @@ func (c *startCmd) Run(a *cmdenv.Env) error {
 	if err != nil {
 		return err
 	}
-	err = c.setUp(a, running)
+	err = c.setUpWhileRunning(a, running)
 	if err != nil && a.Ctx.Err() != nil {
 		next := `"authd start" goes on from here`
 		if running.Foreground() {
@@ -149,6 +149,26 @@ const (
 	parentPoll = 2 * time.Second
 )
 
+// setUpWhileRunning calls setUp, and interrupts it if a node in the foreground ends.
+func (c *startCmd) setUpWhileRunning(a *cmdenv.Env, running *node.Running) error {
+	ctx, cancel := context.WithCancel(a.Ctx)
+	defer cancel()
+	go func() {
+		select {
+		case <-running.Ended():
+			cancel()
+		case <-ctx.Done():
+		}
+	}()
+	env := *a
+	env.Ctx = ctx
+	err := c.setUp(&env, running)
+	if err != nil && ctx.Err() != nil && a.Ctx.Err() == nil {
+		return errors.New("the node has stopped, so this machine does not answer DNS. To continue, run authd start again")
+	}
+	return err
+}
+
 // setUp makes the zone, and waits until the world finds it.
 func (c *startCmd) setUp(a *cmdenv.Env, running *node.Running) error {
 	s, err := newSession(a, &clientFlags{Addr: node.Socket, Yes: true})
@@ -161,8 +181,6 @@ func (c *startCmd) setUp(a *cmdenv.Env, running *node.Running) error {
 		select {
 		case <-s.Ctx.Done():
 			return s.Ctx.Err()
-		case <-running.Ended():
-			return nil // Wait has the reason
 		case <-time.After(startPoll):
 		}
 	}

@@ -41,6 +41,18 @@ api=$(sed -n 's/^nodes = \["\(.*\)"\]/\1/p' milter.toml)
 $milter sh -c 'curl -sf --cacert ca.pem -H "Authorization: Bearer $(cat token)" $0/v1/tokens/self' $api | grep '"scope": *"signer"'
 `
 
+// checkForegroundScript follows checkMilterScript. It fails unless the milter is cut off from the
+// session and the output of authd start, and from other processes of its own user.
+const checkForegroundScript = `
+[ /proc/$(awk '{print $6}' $pid/stat) = $pid ]
+[ $(readlink $pid/fd/0) = /dev/null ]
+[ -p $pid/fd/1 ]
+[ -p $pid/fd/2 ]
+grep -q '^NoNewPrivs:.1' $pid/status
+fails $milter cat $pid/environ
+fails grep -q for-root-only $pid/environ
+`
+
 // TestMilterDropsPrivileges runs authd start as root on a machine without systemd and without the
 // package's users. The tests of docs/install.md and docs/grow.md check the packaged service.
 func TestMilterDropsPrivileges(t *testing.T) {
@@ -68,14 +80,51 @@ func TestMilterDropsPrivileges(t *testing.T) {
 			}
 			return nil
 		})
-		h.shell(checkMilterScript + "fails grep -q for-root-only $pid/environ\n/root/authd agent check --config milter.toml")
+		h.shell(checkMilterScript + checkForegroundScript + "/root/authd agent check --config milter.toml")
 		return p
 	}
+	// noMilter waits until the milter's port is closed.
+	noMilter := func() {
+		h.eventually(labStart, "the end of the milter", func() error {
+			return h.command("bash", "-c", "! : </dev/tcp/127.0.0.1/8891").Run()
+		})
+	}
+	// logged waits until p has printed text n times.
+	logged := func(p *zonetest.Process, text string, n int) {
+		h.eventually(labStart, text, func() error {
+			if got := strings.Count(zonetest.Tail(p.Log, 1000), text); got < n {
+				return fmt.Errorf("printed %d times, want %d", got, n)
+			}
+			return nil
+		})
+	}
+	const signalNode = "kill -%s $(cat /var/lib/authd-dns/lock)"
 	p := start()
+
+	// The milter comes back after a crash, also once a reload has replaced the node's process. The
+	// script checks that the node still answers.
+	h.shell("old=$(cat /var/lib/authd-dns/lock); " + fmt.Sprintf(signalNode, "HUP") + "; timeout 120 tail --pid $old -f /dev/null")
+	h.shell(checkMilterScript + "kill -KILL ${pid#/proc/}")
+	logged(p, `msg="signing mail"`, 2)
+	h.shell(checkMilterScript + checkForegroundScript)
+
+	// authd start does not wait for the delegation of a node that has ended.
+	h.shell(fmt.Sprintf(signalNode, "TERM"))
+	logged(p, "the node has stopped", 1)
+	if <-p.Done; p.Err == nil {
+		t.Error("authd start succeeded after its node had stopped, want an error")
+	}
+	noMilter()
+	p = start()
 
 	// The next start replaces a revoked token.
 	h.shell(`/root/authd token revoke --yes $(/root/authd token list | awk '/milter on node-1/ {print $1}')`)
-	p.End(syscall.SIGTERM)
-	h.shell(": >" + p.Log)
-	start()
+	p.End(syscall.SIGINT)
+	noMilter()
+	p = start()
+
+	// The milter does not outlive authd start.
+	p.End(syscall.SIGKILL)
+	noMilter()
+	h.shell(fmt.Sprintf(signalNode, "KILL"))
 }

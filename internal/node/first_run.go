@@ -4,13 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
-
-	"golang.org/x/sync/errgroup"
+	"time"
 
 	"authd/internal/cmdenv"
 )
@@ -53,35 +54,46 @@ func Start(a *cmdenv.Env) (*Running, error) {
 	}
 	ctx, stop := context.WithCancel(a.Ctx)
 	r := &Running{stop: stop, milter: make(chan *syscall.Credential, 1), ended: make(chan struct{})}
-	children, ctx := errgroup.WithContext(ctx)
-	run := func(c *exec.Cmd) error {
-		c.Cancel = func() error { return c.Process.Signal(syscall.SIGTERM) }
-		c.Stdout, c.Stderr = cmdenv.Raw(a.Stderr), cmdenv.Raw(a.Stderr)
-		if err := c.Run(); err != nil && ctx.Err() == nil {
-			return fmt.Errorf("authd %s ended: %w", strings.Join(c.Args[1:], " "), err)
-		}
-		return nil
-	}
-	children.Go(func() error { return run(exec.CommandContext(ctx, program, "serve", "--config", configFile)) })
-	children.Go(func() error {
+	var milter sync.WaitGroup
+	milter.Go(func() {
 		select {
 		case <-ctx.Done():
-			return nil
 		case as := <-r.milter:
-			// The milter's user may be unable to enter the program's directory, such as /root.
-			c := exec.CommandContext(ctx, "/proc/self/exe", "agent", "--config", milterFile)
-			c.Args[0] = program
-			c.Dir = "/"
-			c.Env = []string{} // root's environment may hold an admin token
-			c.SysProcAttr = &syscall.SysProcAttr{Credential: as}
-			return run(c)
+			superviseMilter(ctx, a.Stderr, func() error { return runMilter(ctx, program, as, a.Stderr) })
 		}
 	})
 	go func() {
-		r.why = children.Wait()
+		r.why = runNode(ctx, program, a.Stderr)
+		stop()
+		milter.Wait()
 		close(r.ended)
 	}()
 	return r, nil
+}
+
+// successorPollInterval is how often runNode checks that the node's successor still runs.
+const successorPollInterval = time.Second
+
+// runNode runs the node until it ends or ctx is done.
+func runNode(ctx context.Context, program string, log io.Writer) error {
+	c := exec.CommandContext(ctx, program, "serve", "--config", configFile)
+	c.Cancel = func() error { return c.Process.Signal(syscall.SIGTERM) }
+	c.Stdout, c.Stderr = cmdenv.Raw(log), cmdenv.Raw(log)
+	if err := c.Run(); err != nil && ctx.Err() == nil {
+		return fmt.Errorf("authd %s ended: %w", strings.Join(c.Args[1:], " "), err)
+	}
+	// After a reload, the node goes on in a successor, which has the lock on the data directory.
+	dir := dataDir
+	if config, err := LoadConfig(configFile); err == nil {
+		dir = config.DataDir
+	}
+	for ctx.Err() == nil && InUse(dir) {
+		select {
+		case <-ctx.Done():
+		case <-time.After(successorPollInterval):
+		}
+	}
+	return nil
 }
 
 // Foreground says whether the node ends with this command.

@@ -39,6 +39,9 @@ const (
 	spareID = 65533
 
 	milterDialTimeout = 10 * time.Second
+	milterStopTimeout = 5 * time.Second
+	minMilterBackoff  = time.Second
+	maxMilterBackoff  = 30 * time.Second
 )
 
 // milterConfig is the template of milterFile. Its argument is the address of the node's API.
@@ -239,6 +242,47 @@ func (j Joined) StartMilter(a *cmdenv.Env) error {
 		return nil
 	}
 	return startMilterService(a.Ctx, newToken)
+}
+
+// runMilter runs the milter with the given credential until it ends or ctx is done.
+func runMilter(ctx context.Context, program string, as *syscall.Credential, log io.Writer) error {
+	// The milter's user may be unable to enter the program's directory, such as /root.
+	c := exec.CommandContext(ctx, "/proc/self/exe", "agent", "--config", milterFile)
+	c.Args[0] = program
+	c.Dir = "/"
+	c.Env = []string{} // root's environment may hold an admin token
+	c.Cancel = func() error { return c.Process.Signal(syscall.SIGTERM) }
+	c.WaitDelay = milterStopTimeout
+	// Plain is not a file, so the milter gets a pipe instead of root's terminal. It also keeps
+	// escape sequences from reaching the terminal.
+	c.Stdout = cmdenv.Plain{W: log}
+	c.Stderr = c.Stdout
+	return runConfined(c, as)
+}
+
+// superviseMilter calls run again whenever it returns, until ctx is done. The delay doubles up to
+// maxMilterBackoff, and starts over after a run that lasted at least that long.
+func superviseMilter(ctx context.Context, log io.Writer, run func() error) {
+	for backoff := minMilterBackoff; ; backoff = min(2*backoff, maxMilterBackoff) {
+		started := time.Now()
+		err := run()
+		if ctx.Err() != nil {
+			return
+		}
+		if time.Since(started) >= maxMilterBackoff {
+			backoff = minMilterBackoff
+		}
+		reason := "exit status 0"
+		if err != nil {
+			reason = err.Error()
+		}
+		fmt.Fprintf(log, "authd: warning: the milter ended (%s). Mail is delayed until it restarts in %v.\n", reason, backoff)
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(backoff):
+		}
+	}
 }
 
 // startMilterService enables the milter's unit. A running milter must restart to read a new token.

@@ -4,7 +4,10 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"runtime"
+	"syscall"
 
 	"golang.org/x/sys/unix"
 )
@@ -19,6 +22,25 @@ func Harden() error {
 		return fmt.Errorf("forbidding core dumps: %w", err)
 	}
 	return nil
+}
+
+// runConfined runs c with the given credential, or as this user if it is nil. The process cannot
+// gain privileges, and is killed when this one ends. It has its own session, because a process can
+// type commands into its controlling terminal (TIOCSTI).
+func runConfined(c *exec.Cmd, as *syscall.Credential) error {
+	c.SysProcAttr = &syscall.SysProcAttr{Credential: as, Setsid: true, Pdeathsig: syscall.SIGKILL}
+	done := make(chan error)
+	go func() {
+		// Pdeathsig and no_new_privs belong to the thread that starts the child. The goroutine
+		// never unlocks it, so that no other goroutine inherits the restriction.
+		runtime.LockOSThread()
+		if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
+			done <- fmt.Errorf("set no_new_privs: %w", err)
+			return
+		}
+		done <- c.Run()
+	}()
+	return <-done
 }
 
 // notify tells a service manager about a change of state, as sd_notify(3)

@@ -5,10 +5,15 @@ package node
 import (
 	"errors"
 	"net"
+	"os/exec"
+	"syscall"
 )
 
 // Harden does nothing: only authd dev runs nodes here, with keys that sign no real mail.
 func Harden() error { return nil }
+
+// runConfined returns an error, because only Linux runs the milter beside a node.
+func runConfined(*exec.Cmd, *syscall.Credential) error { return onLinux() }
 
 // notify does nothing: there is no systemd.
 func notify(string) error { return nil }
