@@ -74,7 +74,11 @@ func (c *Certificates) SetAuthority(ctx context.Context, who Actor, certificate,
 	if c.identity != nil && !trusted(pair.Leaf, c.identity.Roots()) {
 		return errors.New("setting the CA: this node does not trust it: add its certificate to link.ca_file on every node first")
 	}
-	a, err := SealAuthority(c.keks, c.material.KEKVersion(), pair.Leaf, private)
+	version, err := c.material.KEKVersion()
+	if err != nil {
+		return fmt.Errorf("setting the CA: %w", err)
+	}
+	a, err := SealAuthority(c.keks, version, pair.Leaf, private)
 	if err != nil {
 		return fmt.Errorf("setting the CA: %w", err)
 	}

@@ -22,7 +22,9 @@ import (
 // withAuthority gives the cluster its CA.
 func (c *testCluster) withAuthority() {
 	c.t.Helper()
-	a, err := SealAuthority(c.keks, c.leader().Material.KEKVersion(), c.ca.cert, c.ca.key)
+	version, err := c.leader().Material.KEKVersion()
+	must(c.t, err)
+	a, err := SealAuthority(c.keks, version, c.ca.cert, c.ca.key)
 	must(c.t, err)
 	settle(c.t, c.leader(), nodes.SetAuthority{Authority: a})
 	for _, n := range c.nodes { // whoever joins may ask any of them

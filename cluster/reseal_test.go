@@ -6,10 +6,12 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"authd/cluster/fairqueue"
 	"authd/cluster/state"
+	"authd/cluster/state/nodes"
 	"authd/keys"
 	"authd/zone"
 )
@@ -35,8 +37,8 @@ func TestAllPrivateHalvesAreSealedAnewAcrossLeaders(t *testing.T) {
 	derived := sharedKey(t, c)
 	version, err := keys.AddKEKVersion(path)
 	must(t, err)
-	if got := leader.Material.KEKVersion(); got != 1 {
-		t.Fatalf("version %d is used before the cluster was told to", got)
+	if got, err := leader.Material.KEKVersion(); got != 1 {
+		t.Fatalf("before the rotation, KEKVersion() = %d, %v, want 1", got, err)
 	}
 	for _, s := range leader.Members.Status(within(t, ample)) {
 		if len(s.KEKs) != 2 || s.KEKs[1] != version {
@@ -146,4 +148,52 @@ func sharedKey(t *testing.T, c *testCluster) (key [32]byte) {
 		return len(seen) == 1
 	})
 	return key
+}
+
+func TestLeaderWithWrongKEKDoesNotReseal(t *testing.T) {
+	parse := func(second string) keys.KEKStore {
+		store, err := keys.ParseKEKs([]byte("2 " + strings.Repeat(second, 42) + "A=\n1 " + strings.Repeat("B", 42) + "A=\n"))
+		must(t, err)
+		return store
+	}
+	right, wrong := parse("C"), parse("D")
+	c := newTestCluster(t, 1)
+	c.keks = right
+	c.startAll()
+	seed(t, c.leader())
+	sharedKey(t, c)
+	late, err := c.leader().Material.SealSecret("late", []byte("secret"))
+	must(t, err)
+	settle(t, c.leader(), state.SetKEK{Version: 2})
+	resealed := func() bool { return c.leader().Machine().ToReseal() == 0 }
+	eventually(t, "the root secret is resealed", resealed)
+
+	c.stop("node-1")
+	c.keks = wrong
+	opens := new(atomic.Int64)
+	c.config = func(config *Config) { config.KEKs = countedKEKs{config.KEKs, opens} }
+	c.start("node-1")
+	settle(t, c.leader(), nodes.PutSecret{Secret: late})
+	before := opens.Load()
+	eventually(t, "the leader tries to reseal", func() bool { return opens.Load() > before+2 || resealed() })
+
+	c.stop("node-1")
+	c.keks = right
+	c.start("node-1")
+	settle(t, c.leader(), state.SetKEK{Version: 2})
+	eventually(t, "the late secret is resealed", resealed)
+	if _, err := c.leader().Material.OpenSecret(late.Name); err != nil {
+		t.Errorf("OpenSecret() = %v, want nil", err)
+	}
+}
+
+// countedKEKs counts the calls of Open.
+type countedKEKs struct {
+	keys.KEKStore
+	opens *atomic.Int64
+}
+
+func (k countedKEKs) Open(b keys.Binding, sealed []byte) ([]byte, error) {
+	k.opens.Add(1)
+	return k.KEKStore.Open(b, sealed)
 }

@@ -24,6 +24,17 @@ type kekFile struct {
 	seen fs.FileInfo
 	// fault is why the file could not be read the last time; nil: it could.
 	fault error
+	guard KEKGuard // may be nil
+}
+
+// A KEKGuard returns an error if a store must keep its old keys instead of loading the next ones.
+type KEKGuard func(old, next KEKStore) error
+
+// SetGuard makes k consult guard whenever the file has changed. Fault returns the guard's error.
+func (k *kekFile) SetGuard(guard KEKGuard) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.guard = guard
 }
 
 // OpenKEKFile reads key-encryption keys from a file: lines "version base64(32
@@ -54,6 +65,9 @@ func (k *kekFile) now(again bool) *memoryKEKs {
 		return k.held
 	}
 	held, seen, err := readKEKFile(k.path)
+	if err == nil && k.guard != nil {
+		err = k.guard(k.held, held)
+	}
 	if k.fault = err; err == nil {
 		k.held, k.seen = held, seen
 	}

@@ -44,7 +44,11 @@ func (mk *Maker) NewDomainID(n zone.Name, tenant string) (state.ID, error) {
 	if _, err := io.ReadFull(mk.c.Random, id[:idRandom]); err != nil {
 		return id, fmt.Errorf("drawing ID: %w", err)
 	}
-	id, err := mk.proving(mk.sealer.version(), id, n, tenant)
+	version, err := mk.sealer.version()
+	if err != nil {
+		return id, err
+	}
+	id, err = mk.proving(version, id, n, tenant)
 	if err != nil {
 		return id, fmt.Errorf("making a domain's ID: %w", err)
 	}

@@ -1,6 +1,7 @@
 package material
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"authd/cluster/state"
+	"authd/cluster/state/nodes"
 	"authd/keys"
 )
 
@@ -31,15 +33,48 @@ type sealer struct {
 	problem string
 }
 
-func (s *sealer) seal(b keys.Binding, plain []byte) ([]byte, error) {
-	return s.c.KEKs.SealUnder(s.c.Random, s.version(), b, plain)
+// ErrWrongKEK means that a node lacks the cluster's key-encryption key.
+var ErrWrongKEK = errors.New("the key-encryption key is wrong or missing")
+
+// CheckKEK returns the version of the key-encryption key that seals the root secret of m, or 0 if m
+// has none yet. It returns an error that wraps [ErrWrongKEK] if k does not open that secret.
+//
+// Other sealed data prove nothing: after a restore without keys, no node can open the domains' keys.
+func CheckKEK(m state.Machine, k keys.KEKStore) (version uint16, err error) {
+	root, ok := m.Nodes().Secret(nodes.RootSecret)
+	if !ok {
+		return 0, nil
+	}
+	version = keys.SealedVersion(root.Sealed)
+	plain, err := k.Open(SecretBinding(root.Name), root.Sealed)
+	clear(plain)
+	if err != nil {
+		return 0, fmt.Errorf("%w: the root secret cannot be opened with version %d: put the cluster's key in keys.kek_file, or make keys.kek_command print it", ErrWrongKEK, version)
+	}
+	return version, nil
 }
 
-// version is what this node seals private keys under. A version that was
-// only added to a node's file is not used before the cluster is told to: other
-// nodes may not hold it. Where none was ever chosen it is the one in use.
-func (s *sealer) version() uint16 {
+func (s *sealer) seal(b keys.Binding, plain []byte) ([]byte, error) {
+	version, err := s.version()
+	if err != nil {
+		return nil, err
+	}
+	return s.c.KEKs.SealUnder(s.c.Random, version, b, plain)
+}
+
+// version returns the version to seal under. It is that of the root secret, the only one that the
+// node can check. A rotation reseals the root secret first.
+func (s *sealer) version() (uint16, error) {
 	m := s.c.Machine()
+	if v, err := CheckKEK(m, s.c.KEKs); v != 0 || err != nil {
+		return v, err
+	}
+	return s.firstVersion(m), nil
+}
+
+// firstVersion returns the version to seal under while m has no root secret: the chosen one, or else
+// the one that is used most. Other nodes may lack a version that was only added to this node's file.
+func (s *sealer) firstVersion(m state.Machine) uint16 {
 	if v := m.KEKVersion(); v != 0 {
 		return v
 	}
@@ -73,6 +108,9 @@ func (s *sealer) problemNow() string {
 func (s *sealer) try() string {
 	if why := Unheld(s.c.Machine(), s.c.KEKs.Versions(), "this node"); why != "" {
 		return why + "; signers that ask this node get no key"
+	}
+	if _, err := s.version(); err != nil {
+		return err.Error() + "; this node creates no keys, and signers that ask it get none"
 	}
 	next, found, why := openOne(s.c.Machine(), s.c.KEKs, s.next, sealsWalk)
 	s.next = next
@@ -128,6 +166,9 @@ func (mk *Maker) Opens(m state.Machine) string {
 	if _, why := Try(m, k); why != "" {
 		return why + ": the snapshot is sealed under another key-encryption key; prepare the cluster with that one, as DIR/kek before authd start --files"
 	}
+	if _, err := CheckKEK(m, k); err != nil {
+		return err.Error()
+	}
 	return ""
 }
 
@@ -137,8 +178,9 @@ func Try(m state.Machine, k keys.KEKStore) (found bool, why string) {
 	return found, why
 }
 
-// KEKVersion is the version of the key-encryption key with which this node encrypts.
-func (mk *Maker) KEKVersion() uint16 { return mk.sealer.version() }
+// KEKVersion returns the version of the key-encryption key to seal under, or an error that wraps
+// [ErrWrongKEK] if this node must not seal.
+func (mk *Maker) KEKVersion() (uint16, error) { return mk.sealer.version() }
 
 // SealingProblem says why this node can open no private keys; empty: it can.
 func (mk *Maker) SealingProblem() string { return mk.sealer.problemNow() }

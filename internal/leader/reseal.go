@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"authd/cluster"
+	"authd/cluster/material"
 	"authd/cluster/state"
 	"authd/keys"
 )
@@ -60,10 +61,12 @@ func (r *rotator) runReseal() {
 // resealSome proposes the next batch, and says where to go on and whether that went
 // well. At the end it begins anew: what changed meanwhile is behind it.
 func (r *rotator) resealSome(m state.Machine, from state.ID) (next state.ID, ok bool) {
-	var c state.Reseal
-	if from == (state.ID{}) {
-		c.Halves = append(r.resealedAuthority(m), r.resealedSecrets(m)...)
+	if _, err := material.CheckKEK(m, r.term.KEKs); err != nil {
+		r.term.Logger.Error("sealing a private key anew", "error", err)
+		return from, false
 	}
+	// The root secret is in the first batch, so that the next leader can check its new version.
+	c := state.Reseal{Halves: append(r.resealedAuthority(m), r.resealedSecrets(m)...)}
 	walked := 0
 	for d := range m.Domains(from) {
 		if walked == resealWalk || len(c.Halves) > state.MaxReseal-2*keys.MaxKeys {

@@ -18,6 +18,7 @@
 //     container; removed.go ends the answers of a node that was removed; collector.go, processors.go and process_linux.go fit the
 //     runtime to the machine; pidfile.go, log.go, cookies.go.
 //   - Preparing: first*.go make a machine the first node; files.go, join.go and recover.go are commands; nodefile.go,
-//     recovery.go and ca.go write what nodes need; kek.go, kek_command.go, snapshot.go, snapshot_file.go, version.go.
+//     recovery.go and ca.go write what nodes need; kek.go, kek_command.go, kek_guard.go, snapshot.go,
+//     snapshot_file.go, version.go.
 //   - lab.go is in lab builds alone.
 package node

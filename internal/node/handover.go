@@ -46,6 +46,8 @@ type handMessage struct {
 	TCP     bool           `json:"tcp,omitempty"`     // of handSocket, which carries a descriptor
 	Address netip.AddrPort `json:"address,omitzero"`
 	Reason  string         `json:"reason,omitempty"` // of handRefused
+
+	KEKs map[uint16]uint64 `json:"keks,omitempty"` // of handTakeOver: see kekFingerprints
 }
 
 // The kinds, in the order in which they are said. Spoken between releases: never
@@ -134,7 +136,7 @@ type predecessor struct {
 
 // takeOver asks the process that runs the node in a directory to let go; nil
 // where there is none.
-func takeOver(ctx context.Context, dir string) (*predecessor, error) {
+func takeOver(ctx context.Context, dir string, keks map[uint16]uint64) (*predecessor, error) {
 	address, done, err := handAddress(dir)
 	if err != nil {
 		if errors.Is(err, os.ErrNotExist) || errors.Is(err, errors.ErrUnsupported) {
@@ -158,7 +160,7 @@ func takeOver(ctx context.Context, dir string) (*predecessor, error) {
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
 	p := &predecessor{conn: conn, ended: make(chan struct{})}
-	if err := p.receive(); err != nil {
+	if err := p.receive(keks); err != nil {
 		p.Close()
 		return nil, fmt.Errorf("taking over: %w", err)
 	}
@@ -175,8 +177,8 @@ func freeRoom(dir string) (uint64, error) {
 }
 
 // receive asks, and takes what comes until the node is free.
-func (p *predecessor) receive() error {
-	if err := sendHand(p.conn, handMessage{Kind: handTakeOver, Version: handVersion, PID: os.Getpid()}, nil); err != nil {
+func (p *predecessor) receive(keks map[uint16]uint64) error {
+	if err := sendHand(p.conn, handMessage{Kind: handTakeOver, Version: handVersion, PID: os.Getpid(), KEKs: keks}, nil); err != nil {
 		return err
 	}
 	p.conn.SetReadDeadline(time.Now().Add(handPatience))

@@ -24,7 +24,7 @@ func TestLongDirectoryNamesHaveASocketToo(t *testing.T) {
 			conn.Close()
 		}
 	}()
-	if _, err := takeOver(t.Context(), dir); err == nil || !strings.Contains(err.Error(), "process 7 refuses: not today") {
+	if _, err := takeOver(t.Context(), dir, nil); err == nil || !strings.Contains(err.Error(), "process 7 refuses: not today") {
 		t.Errorf("error %v", err)
 	}
 }

@@ -227,6 +227,7 @@ func checkPathWriters(path string, uid int) error {
 type commandKEKs struct {
 	fetch    func(context.Context) (keys.KEKStore, error)
 	state    atomic.Pointer[kekState]
+	guard    atomic.Pointer[keys.KEKGuard]
 	firstRun chan struct{} // closed when the first run has ended
 	endFirst func()
 }
@@ -245,10 +246,16 @@ func newCommandKEKs(fetch func(context.Context) (keys.KEKStore, error)) *command
 	return k
 }
 
-// refresh runs the command once. If that fails, k keeps its keys.
+// SetGuard makes k consult guard after each successful run of the command.
+func (k *commandKEKs) SetGuard(guard keys.KEKGuard) { k.guard.Store(&guard) }
+
+// refresh runs the command once. If that fails, or the guard rejects the output, k keeps its keys.
 func (k *commandKEKs) refresh(ctx context.Context) error {
 	defer k.endFirst()
 	store, err := k.fetch(ctx)
+	if guard := k.guard.Load(); err == nil && guard != nil {
+		err = (*guard)(k.store(), store)
+	}
 	if err != nil {
 		store = k.store()
 	}

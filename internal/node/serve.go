@@ -140,6 +140,7 @@ type process struct {
 
 	lacks      []error      // files that DNS does not need, and that cannot be read
 	kekCommand *commandKEKs // nil if the keys are in a file
+	keks       keys.KEKStore
 	identity   *cluster.Identity
 	prober     *dnsprobe.Prober // asks customers' own servers
 
@@ -216,6 +217,7 @@ func (s *process) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	s.keks = keks
 	if err := s.startKEKCommand(ctx); err != nil {
 		return err
 	}
@@ -226,6 +228,7 @@ func (s *process) start(ctx context.Context) error {
 	if s.node, err = s.openNode(keks, source); err != nil {
 		return err // it says which node, and what
 	}
+	guardKEKs(keks, s.node.Machine)
 	s.shortfalls.to(s.node.SetConfigurationProblem)
 	s.webhooks, s.secondaries = s.newWebhooks(), newSecondaries(s.node, s.logger)
 	s.public = &publicCertificate{node: s.node, logger: s.logger}

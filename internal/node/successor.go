@@ -80,7 +80,7 @@ func (s *handover) Close() error {
 func (s *process) claim(ctx context.Context) error {
 	var err error
 	if s.takeOver {
-		if s.next.from, err = takeOver(ctx, s.config.DataDir); err != nil {
+		if s.next.from, err = takeOver(ctx, s.config.DataDir, kekFingerprints(s.keks)); err != nil {
 			return err
 		}
 	}
@@ -194,6 +194,10 @@ func (s *process) handOver(conn *net.UnixConn) error {
 	if m.Kind != handTakeOver || m.Version != handVersion {
 		reason := fmt.Sprintf("hand-over %q of version %d is not supported: stop this process and start the other", m.Kind, m.Version)
 		return errors.Join(errors.New(reason), sendHand(conn, handMessage{Kind: handRefused, PID: os.Getpid(), Reason: reason}, nil))
+	}
+	// A process that has left the cluster needs any successor, or its DNS answers grow stale.
+	if err := checkSuccessorKEKs(s.node.Machine(), s.keks, m.KEKs); err != nil && !s.needsSuccessor() {
+		return errors.Join(err, sendHand(conn, handMessage{Kind: handRefused, PID: os.Getpid(), Reason: err.Error()}, nil))
 	}
 	s.logger.Info("handing over", "to", m.PID)
 	sockets, err := s.dns.Load().Sockets()

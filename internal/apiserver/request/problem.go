@@ -14,6 +14,7 @@ import (
 
 	"authd/api"
 	"authd/cluster"
+	"authd/cluster/material"
 	"authd/cluster/state/rule"
 	"authd/keys"
 )
@@ -156,6 +157,9 @@ func AsFailure(err error) *Failure {
 	var early *keys.NotReady
 	if errors.As(err, &early) {
 		return Refused(&rule.Refusal{Kind: rule.KindTooEarly, Field: "keys", At: early.At, Message: early.Error()})
+	}
+	if errors.Is(err, material.ErrWrongKEK) {
+		return Problem(http.StatusServiceUnavailable, api.CodeNoKeys, "", "this attempt changed nothing: %s", err)
 	}
 	for _, known := range []error{cluster.ErrNoLeader, cluster.ErrNotCommitted, cluster.ErrUnknown} {
 		if errors.Is(err, known) {

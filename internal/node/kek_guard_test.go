@@ -1,0 +1,75 @@
+package node
+
+import (
+	"context"
+	"crypto/rand"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"authd/cluster/material"
+	"authd/cluster/state"
+	"authd/cluster/state/nodes"
+	"authd/keys"
+)
+
+func TestRightKEKIsNeverReplaced(t *testing.T) {
+	const other = " d3Jvbmcgd3Jvbmcgd3Jvbmcgd3Jvbmcgd3JvbmcgMTI="
+	const right, wrong = testKEKLine, "1" + other
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	parse := func(text string) keys.KEKStore {
+		store, err := keys.ParseKEKs([]byte(text))
+		must(err)
+		return store
+	}
+	binding := material.SecretBinding(nodes.RootSecret)
+	sealed, err := parse(right).Seal(rand.Reader, binding, []byte("secret"))
+	must(err)
+	m, _, _ := state.Empty().Apply(1, []state.Entry{{At: 1, Actor: "test", Command: nodes.PutSecret{Secret: nodes.Secret{Name: nodes.RootSecret, Sealed: sealed}}}})
+
+	for _, tt := range []struct {
+		name, old, next string
+		rejected        bool
+	}{
+		{"unchanged", right, right, false},
+		{"corrected", wrong, right, false},
+		{"new version", right, right + "\n2" + other, false},
+		{"unused version corrected", right + "\n2" + other, right + "\n2 " + testKEK, false},
+		{"other bytes", right, wrong, true},
+		{"version dropped", right, "2" + other, true},
+	} {
+		check := func(source string, store keys.KEKStore, err error) {
+			t.Helper()
+			if (err != nil) != tt.rejected {
+				t.Errorf("%s: %s = %v, want rejected = %t", tt.name, source, err, tt.rejected)
+			}
+			if _, err := store.Open(binding, sealed); err != nil {
+				t.Errorf("%s: after %s, Open() = %v, want nil", tt.name, source, err)
+			}
+		}
+
+		output := tt.old
+		command := newCommandKEKs(func(context.Context) (keys.KEKStore, error) { return parse(output), nil })
+		must(command.refresh(t.Context()))
+		guardKEKs(command, func() state.Machine { return m })
+		output = tt.next
+		check("refresh()", command, command.refresh(t.Context()))
+
+		path := filepath.Join(t.TempDir(), "kek")
+		must(os.WriteFile(path, []byte(tt.old), 0o600))
+		file, err := keys.OpenKEKFile(path)
+		must(err)
+		guardKEKs(file, func() state.Machine { return m })
+		must(os.WriteFile(path, []byte(tt.next+"\n"), 0o600)) // another size, in case the time is the same
+		check("Fault()", file, file.(keys.Faulty).Fault())
+
+		if err := checkSuccessorKEKs(m, parse(tt.old), kekFingerprints(parse(tt.next))); (err != nil) != tt.rejected {
+			t.Errorf("%s: checkSuccessorKEKs() = %v, want rejected = %t", tt.name, err, tt.rejected)
+		}
+	}
+}
