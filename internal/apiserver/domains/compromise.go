@@ -93,12 +93,12 @@ func remedyExposure(d *state.Domain, ring keys.Ring, e keys.Exposure) (who, do s
 	missing := state.Owners(d.Awaited(ring))
 	switch {
 	case k.Stage == keys.Active && !ring.PendingSwitch[k.Algorithm].Serious():
-		flags := "--emergency"
+		command := "authd rotate %s --emergency --reason REASON"
 		isStandby := func(o keys.Key) bool { return o.Compromised && o.Stage == keys.Standby }
 		if slices.ContainsFunc(ring.Keys, isStandby) {
-			flags += " --compromised store"
+			command = "authd rotate %s --emergency --compromised store --reason REASON"
 		}
-		return api.WhoOperator, fmt.Sprintf("Replace the key: authd rotate %s %s --reason REASON.", name, flags)
+		return api.WhoOperator, "Replace the key: " + fmt.Sprintf(command, name) + "."
 	case k.Stage == keys.Active && ring.NeedsRecord(k.Algorithm) && len(missing) > 0:
 		return api.WhoCustomer, "Add the record " + strings.Join(slices.Compact(missing), " or ") + ", so that the next key can sign."
 	case e.Kind == keys.ExposurePasted && k.Stage != keys.Active:
