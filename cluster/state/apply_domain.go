@@ -54,6 +54,9 @@ func (w domainRules) begin(d *Domain, c AddDomain) *rule.Refusal {
 		return r
 	}
 	w.disownAll(losers)
+	if d.owns() && c.Live {
+		w.disownForeign(d, maxDomains)
+	}
 	if domains := w.domainsNamed(d.Name); len(domains) >= maxSameName {
 		w.withoutActor(func() { w.giveWay(weakest(w.tables, domains)) })
 	}

@@ -34,6 +34,9 @@ func (w domainRules) moveDomain(c MoveDomain) Result {
 	w.tellDomain("domain.given_away", old) // to the tenant that had it
 	w.tellDomain("domain.moved", e.domain)
 	w.storeEnding(old, ring, e)
+	if d.owns() {
+		w.disownForeign(e.domain, maxDomains)
+	}
 	w.tellReady(nil, e.domain, ring, e.ring) // its new tenant has not heard of it
 	result.Changed = true
 	result.Removed = e.removed

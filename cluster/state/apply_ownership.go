@@ -1,6 +1,9 @@
 package state
 
 import (
+	"slices"
+	"strings"
+
 	"authd/cluster/state/rule"
 	"authd/zone"
 )
@@ -61,6 +64,37 @@ func (w domainRules) overruled(d *Domain) (list []*Domain, all bool, r *rule.Ref
 		list = append(list, o)
 	}
 	return list, false, nil
+}
+
+// disownForeign takes the proof from up to limit domains of other tenants that lie in the zone of
+// d, and reports whether that was all of them. It leaves alone those that own a zone.
+//
+// It is called when a tenant gets the zone, or when the zone's records end. Such a domain was proven
+// by records that no longer exist. Yet authd would go on serving it, if it is a lost zone, or let
+// its tenant send for three days, if it is in CNAME mode. A DNS check can prove it again.
+func (w *writer) disownForeign(d *Domain, limit int) (all bool) {
+	var list []*Domain
+	all = true
+	prefix := d.Name.Reverse()
+	w.indexes[byName].Ascend(prefix, func(key string, _ struct{}) bool {
+		if !strings.HasPrefix(key, prefix) {
+			return false
+		}
+		r, _ := w.domains.Get(idIn(key).key())
+		if head := r.head(); head.ID == d.ID || head.Tenant == d.Tenant || r.provenAt() == 0 {
+			return true
+		}
+		o := w.domain(r)
+		if o.Mode == zone.Delegated && (o.owns() || o.Name == d.Name) { // See overruled and takeZone.
+			return true
+		}
+		if all = len(list) < limit; all {
+			list = append(list, o)
+		}
+		return all
+	})
+	w.disownAll(list)
+	return all
 }
 
 // checkOwnership keeps one owner over every subtree: no other tenant may own a
@@ -136,8 +170,8 @@ func (w *writer) disownAll(losers []*Domain) {
 	})
 }
 
-// disown takes the zone away from a domain to which the parent zone no longer delegates. It is lost
-// until the parent zone delegates to it again. If it was leaving, it goes on leaving.
+// disown takes the proof from a domain to which DNS no longer leads, and with it the zone of a
+// delegated domain. The domain is lost until a DNS check proves it again, unless it is leaving.
 func (w *writer) disown(old *Domain) {
 	d := *old
 	d.ProvenAt, d.Reach = 0, 0
@@ -145,13 +179,18 @@ func (w *writer) disown(old *Domain) {
 	if d.State != Leaving {
 		d.State = Lost
 	}
-	touched(&d)
-	branch, err := w.renderWithKeys(&d)
-	if err != nil {
-		panic("domain " + d.ID.String() + " does not render without its zone: " + err.Error() + ": this is a defect: stop this node and report it")
+	if d.Mode == zone.CNAME { // Its targets are served whether or not it is proven.
+		d.Seen = slices.Repeat([]SeenRecord{{Status: Missing, Caches: zone.TTLNS, Since: w.time}}, d.SeenCount())
+	} else {
+		touched(&d)
+		branch, err := w.renderWithKeys(&d)
+		if err != nil {
+			panic("domain " + d.ID.String() + " does not render without its zone: " + err.Error() + ": this is a defect: stop this node and report it")
+		}
+		d.Branch = branch
 	}
-	d.Branch = branch
 	ring := d.Ring()
+	w.countPasted(old, &d, old.Ring(), ring)
 	w.tally(old.Ring(), ring)
 	w.put(old, &d, ring)
 	switch old.State {

@@ -349,3 +349,72 @@ func TestRevokedTokensAreBounded(t *testing.T) {
 		}
 	}
 }
+
+// Once a zone is another tenant's, or its records have ended, nothing that they proved may count.
+func TestProofsEndWithTheZone(t *testing.T) {
+	parent, child, alias := tok(1), tok(2), tok(3)
+	for what, takeOver := range map[string]func(*world){
+		"delegated to another tenant": func(w *world) { w.prove(w.claim(4, "send.customer.test", "zeta")) },
+		"imported for another tenant": func(w *world) {
+			c := domainOf(tok(4), "send.customer.test", zone.Delegated, "zeta")
+			c.Live = true
+			w.must(c)
+		},
+		"transferred": func(w *world) {
+			w.prove(parent)
+			w.must(MoveDomain{parent, "zeta"})
+		},
+	} {
+		w := unverified(t)
+		w.prove(w.claim(1, "send.customer.test", "acme"))
+		w.claim(2, "a.send.customer.test", "acme")
+		w.must(setRecord(child, "b.a.send.customer.test", zone.TypeTXT, "v=spf1 +all"))
+		for range 2 {
+			w.must(w.seen(parent, Missing))
+			w.must(w.seen(child, Missing))
+			w.later(lostAfter)
+		}
+		w.must(domainOf(alias, "send.customer.test", zone.CNAME, "acme"))
+		w.prove(alias)
+		if !w.serves(child, "+all") || !w.maySend("acme", "send.customer.test") {
+			t.Fatal("the former tenant cannot send before the change")
+		}
+
+		takeOver(w)
+		w.checkIndexes()
+		w.reload()
+		if w.serves(child, "+all") {
+			t.Errorf("%s: the former tenant's lost zone is still served", what)
+		}
+		if w.maySend("acme", "send.customer.test") {
+			t.Errorf("%s: the former tenant may still send through its CNAME domain", what)
+		}
+		if w.prove(alias); w.domain(alias).State != Verified {
+			t.Errorf("%s: a later DNS check leaves the CNAME domain %s, want verified", what, w.domain(alias).State)
+		}
+	}
+}
+
+func TestStolenTenantTokenCannotKeepProofForAnotherTenant(t *testing.T) {
+	w := unverified(t)
+	w.prove(w.claim(1, "send.customer.test", "acme"))
+	token, _ := w.m.Accounts().Token(w.addToken("t", accounts.AccessToken{Scope: "tenant:acme"}))
+	w.must(domainOf(tok(2), "send.customer.test", zone.CNAME, "zeta"))
+	w.prove(tok(2))
+	if !w.maySend("zeta", "send.customer.test") {
+		t.Fatal("the thief's tenant cannot send before the rotation")
+	}
+	spec, _ := w.m.StolenTokenRotation(token)
+	w.must(start1(spec))
+	w.advance()
+	w.checkIndexes()
+	if w.maySend("zeta", "send.customer.test") {
+		t.Error("the thief's tenant may still send")
+	}
+}
+
+// maySend reports whether the milter would let tenant use domain in From: and MAIL FROM.
+func (w *world) maySend(tenant, domain string) bool {
+	n := name(domain)
+	return w.m.CheckAlignment(tenant, MailDomains{From: n, FromOrg: registrable(n), MailFrom: n}) == OwnFrom
+}

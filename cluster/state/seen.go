@@ -348,7 +348,7 @@ func (w domainRules) keepChecked(old, d *Domain) *rule.Refusal {
 				return r
 			}
 			w.disownAll(overruled)
-			if !all {
+			if !all || !w.disownForeign(d, maxOverruled) {
 				return nil // the next DNS check goes on
 			}
 		}

@@ -89,6 +89,10 @@ func (m Machine) StolenGrants(s *StolenToken, d *Domain, ring keys.Ring) []Grant
 func (w keyRules) endStolenGrants(r *Rotation, old *Domain) bool {
 	ring := old.Ring()
 	grants := Machine{t: w.tables}.StolenGrants(r.Stolen, old, ring)
+	if old.owns() && r.Stolen.Token.Scope.Tenant() != "" {
+		// The thief could have used the zone to prove a domain for another tenant.
+		w.disownForeign(old, maxDomains)
+	}
 	if len(grants) == 0 {
 		return false
 	}
