@@ -32,3 +32,6 @@ func (w *writer) actorToken() *accounts.AccessToken {
 	}
 	return &accounts.AccessToken{}
 }
+
+// actorIsAdmin reports whether the current entry's actor is an admin or a node.
+func (w *writer) actorIsAdmin() bool { return w.actorToken().Scope == accounts.ScopeAdmin }

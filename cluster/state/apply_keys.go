@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"authd/cluster/state/accounts"
 	"authd/cluster/state/rule"
 	"authd/keys"
 	"authd/zone"
@@ -140,7 +139,7 @@ func (w keyRules) rotateKey(ring keys.Ring, a keys.Algorithm, from uint32, p key
 	alone := ring
 	alone.Rotation = 0 // what is asked for alone the way back of a rotation does not undo
 	old := c.Old
-	if pending := ring.PendingSwitch[a]; pending.Serious() && old == keys.ActionRetire && w.actorToken().Scope != accounts.ScopeAdmin {
+	if pending := ring.PendingSwitch[a]; pending.Serious() && old == keys.ActionRetire && !w.actorIsAdmin() {
 		old = pending.Old // Only an admin may keep a key that is already due to be revoked.
 	}
 	next, err := inEmergency(alone, a, from, &RotationSpec{Old: old, Store: c.Store}, w.time, p)
@@ -252,6 +251,11 @@ func (w keyRules) revokeKey(c RevokeKey) Result {
 		return result
 	}
 	if key.Stage == keys.Revoked {
+		return result
+	}
+	isNext := key.Stage == keys.Standby && !key.PublicOnly
+	if isNext && ring.PendingSwitch[key.Algorithm].Serious() && !w.actorIsAdmin() {
+		result.Refusal = rule.Forbidden("selector", "key %s is about to replace a compromised key of %s, so only an admin can revoke it", rule.Quote(c.Selector), rule.QuoteName(old.Name))
 		return result
 	}
 	revoke := ring.Revoke

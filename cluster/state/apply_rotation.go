@@ -3,7 +3,6 @@ package state
 import (
 	"cmp"
 
-	"authd/cluster/state/accounts"
 	"authd/cluster/state/rule"
 	"authd/keys"
 )
@@ -155,6 +154,9 @@ func (w keyRules) makeRoom(c StartRotation) *rule.Refusal {
 	if !c.Emergency {
 		running -= tenants.open
 	}
+	if c.Emergency && !w.actorIsAdmin() {
+		running, most = all.open-tenants.open, maxAppRotations
+	}
 	switch {
 	case own.open >= maxTenantRotations:
 		return rule.Conflict("scope", "%d rotations of tenant %s are under way, at most %d at a time: let one end, or abort it", own.open, rule.Quote(tenant), maxTenantRotations)
@@ -206,7 +208,7 @@ func (w keyRules) controlRotation(c ControlRotation) Result {
 	}
 	next, result := *old, Result{ID: c.ID}
 	ended := rule.Conflict("id", "rotation %s is %s: it starts no more domains", c.ID, old.State)
-	mayStop := !old.Emergency || old.Drill || old.Actor == w.entry.Actor || w.actorToken().Scope == accounts.ScopeAdmin
+	mayStop := !old.Emergency || old.Drill || old.Actor == w.entry.Actor || w.actorIsAdmin()
 	switch {
 	case c.Verb != RotationResume && !mayStop:
 		result.Refusal = rule.Forbidden("state", "rotation %s is an emergency, so only an admin or the token that started it can stop it", c.ID)

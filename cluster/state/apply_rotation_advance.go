@@ -125,7 +125,11 @@ func (w keyRules) turned(r *Rotation, d *Domain, ring keys.Ring) (next keys.Ring
 		var after keys.Ring
 		var err error
 		if emergency {
-			after, err = inEmergency(next, a, active.ID, &r.RotationSpec, w.time, p)
+			how := r.RotationSpec
+			if pending := next.PendingSwitch[a]; pending.Serious() && how.Old == keys.ActionRetire {
+				how.Old = pending.Old // The key is already due to be revoked.
+			}
+			after, err = inEmergency(next, a, active.ID, &how, w.time, p)
 		} else {
 			after, err = next.Renew(a)
 		}

@@ -331,10 +331,27 @@ func TestOnlyAdminWeakensEmergency(t *testing.T) {
 	}
 	w.advance()
 	w.as(app, func() { w.must(RotateKeys{Domain: tok(1), To: ToNextInEmergency, Old: keys.ActionRetire}) })
+	w.runDue()
+	standby, _ := w.domain(tok(1)).Ring().Standby(keys.RSA2048)
+	w.as(app, func() {
+		w.refuse(RevokeKey{Domain: tok(1), Selector: standby.Selector}, rule.KindForbidden, "selector", "admin")
+		w.must(StartRotation{tok(98), RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Store: true, Old: keys.ActionRetire}})
+	})
+	w.advance()
 	w.settle(4)
 	if w.serves(tok(1), stolen) {
 		t.Error("the stolen key is still served")
 	}
+}
+
+func TestAppCannotUseUpRotations(t *testing.T) {
+	w := newWorld(t)
+	app := w.addToken("app", accounts.AccessToken{Scope: accounts.ScopeApp})
+	spec := RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Old: keys.ActionSwitch}
+	for i := range uint64(MaxRotations) {
+		w.as(app, func() { w.do(StartRotation{tok(100 + i), spec}) })
+	}
+	w.must(start1(spec))
 }
 
 func TestRevokedTokensAreBounded(t *testing.T) {

@@ -46,6 +46,9 @@ const (
 	MaxRotations       = 64
 	maxPlainRotations  = 16
 	maxTenantRotations = 4
+	// maxAppRotations is the number of the platform's open rotations from which only an admin can
+	// start an emergency. Together with the tenants' half, it leaves room for the admin.
+	maxAppRotations = 24
 	// maxRotationList bounds a rotation's list of domains: 16 bytes each, kept.
 	maxRotationList = 5000
 	maxStages       = 8
