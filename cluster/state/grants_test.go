@@ -435,3 +435,26 @@ func (w *world) maySend(tenant, domain string) bool {
 	n := name(domain)
 	return w.m.CheckAlignment(tenant, MailDomains{From: n, FromOrg: registrable(n), MailFrom: n}) == OwnFrom
 }
+
+func TestRestoreRemembersFormerPools(t *testing.T) {
+	w := newWorld(t)
+	w.must(zones.PutPool{ID: "bulk", Spec: spec()})
+	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+	backup := string(snapshot(t, w.m))
+	token, _ := w.m.Accounts().Token(w.addToken("t", accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"bulk"}}))
+	stolen := w.activePayload(tok(1))
+	w.must(PatchDomain{ID: tok(1), Pool: new("bulk")})
+
+	restore, err := LoadRestore(strings.NewReader(backup), w.m, w.at, false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	w.m, _ = restore.Finish(w.m)
+	spec, _ := w.m.StolenTokenRotation(token)
+	w.must(start1(spec))
+	w.advance()
+	w.settle(4)
+	if w.serves(tok(1), stolen) {
+		t.Error("the key that the token read before the restore is still served")
+	}
+}

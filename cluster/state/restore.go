@@ -245,11 +245,18 @@ func (t *tables) takenOver(list []ID, was *tables, at int64) (out []takenOver) {
 			ring = ring.TakeOver(shown.Ring(), at).Moved(was.policy(shown), t.policy(old), at)
 			d.seenNow(shown, ring, at)
 			d.LinksRevoked = max(d.LinksRevoked, shown.LinksRevoked) // what was revoked since stays so
+			for _, p := range shown.FormerPools {
+				d.addFormerPool(p.ID, p.Until)
+			}
+			if shown.Pool != d.Pool {
+				d.addFormerPool(shown.Pool, at)
+			}
 		} else {
 			ring = ring.TakeOver(keys.Ring{}, at)
 		}
 		attachment := ring.Append(make([]byte, 0, usualRing))
-		if bytes.Equal(attachment, []byte(old.Branch.Attachment())) && slices.Equal(d.Seen, old.Seen) && d.LinksRevoked == old.LinksRevoked {
+		if bytes.Equal(attachment, []byte(old.Branch.Attachment())) && slices.Equal(d.Seen, old.Seen) && d.LinksRevoked == old.LinksRevoked &&
+			slices.Equal(d.FormerPools, old.FormerPools) {
 			continue
 		}
 		ring.Seen = d.seenByKeys(ring)

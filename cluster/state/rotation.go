@@ -159,7 +159,7 @@ func (w *writer) moves(d *Domain) {
 		return true
 	})
 	d.Parts, d.MovedAt = parts, w.time
-	w.leavePool(d, d.Pool)
+	d.addFormerPool(d.Pool, w.time)
 }
 
 func compareIDKey(id ID, key string) int { return strings.Compare(id.key(), key) }

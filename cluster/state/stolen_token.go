@@ -66,21 +66,29 @@ func (s *StolenToken) reaches(d *Domain) bool {
 // customer's mail. They are left for the operator to review.
 func (m Machine) StolenGrants(s *StolenToken, d *Domain, ring keys.Ring) []Grant {
 	t := &s.Token
-	couldReach := func(d *Domain, g Grant) bool {
-		if g.Key != nil && m.CanUseKey(t, d, g.Key) {
-			return true
-		}
-		return t.Scope != accounts.ScopeAdmin && canPublish(t, d, g)
-	}
 	return slices.DeleteFunc(d.Grants(ring), func(g Grant) bool {
-		return !couldReach(d, g) && !slices.ContainsFunc(d.FormerPools, func(p FormerPool) bool {
-			if p.Until < t.CreatedAt || g.Key != nil && g.Key.CreatedAt > p.Until {
-				return false
-			}
-			former := *d
-			former.Pool = p.ID
-			return couldReach(&former, g)
-		})
+		if g.Key != nil && m.CouldUseKey(t, d, g.Key) {
+			return false
+		}
+		return t.Scope == accounts.ScopeAdmin || !inAnyPool(t, d, g.Key, func(d *Domain) bool { return canPublish(t, d, g) })
+	})
+}
+
+// CouldUseKey is like [Machine.CanUseKey], but also considers the former pools of d.
+func (m Machine) CouldUseKey(t *accounts.AccessToken, d *Domain, k *keys.Key) bool {
+	return inAnyPool(t, d, k, func(d *Domain) bool { return m.CanUseKey(t, d, k) })
+}
+
+// inAnyPool reports whether allows is true for d in its present pool, or in one that it left after
+// both t and k were created. k may be nil.
+func inAnyPool(t *accounts.AccessToken, d *Domain, k *keys.Key, allows func(*Domain) bool) bool {
+	return allows(d) || slices.ContainsFunc(d.FormerPools, func(p FormerPool) bool {
+		if p.Until < t.CreatedAt || k != nil && p.Until < k.CreatedAt {
+			return false
+		}
+		former := *d
+		former.Pool = p.ID
+		return allows(&former)
 	})
 }
 
@@ -121,14 +129,20 @@ func (w keyRules) endStolenGrants(r *Rotation, old *Domain) bool {
 	return e.ring.Rotation == r.Number
 }
 
-// leavePool records in d that the tokens of a pool cannot reach it from now on. The list has at
-// most one entry for each pool.
-func (w *writer) leavePool(d *Domain, pool string) {
-	others := slices.DeleteFunc(slices.Clone(d.FormerPools), func(p FormerPool) bool { return p.ID == pool })
-	d.FormerPools = append(others, FormerPool{ID: pool, Until: w.time})
+// addFormerPool records that the tokens of a pool could reach d until the given time. The list has
+// at most one entry for each pool.
+func (d *Domain) addFormerPool(pool string, until int64) {
+	d.FormerPools = slices.Clone(d.FormerPools)
+	for i := range d.FormerPools {
+		if p := &d.FormerPools[i]; p.ID == pool {
+			p.Until = max(p.Until, until)
+			return
+		}
+	}
+	d.FormerPools = append(d.FormerPools, FormerPool{ID: pool, Until: until})
 }
 
-// noteFormerAlsoSigns calls leavePool for the domain that stops signing for a pool when the pool
+// noteFormerAlsoSigns calls addFormerPool for the domain that stops signing for a pool when the pool
 // changes from was to is. If the pool was removed, is is nil.
 func (w *writer) noteFormerAlsoSigns(was, is *zones.Pool) {
 	if was == nil || was.AlsoSigns == "" || is != nil && is.AlsoSigns == was.AlsoSigns && is.AlsoSignsTenant == was.AlsoSignsTenant {
@@ -137,7 +151,7 @@ func (w *writer) noteFormerAlsoSigns(was, is *zones.Pool) {
 	for _, old := range w.domainsNamed(was.AlsoSigns) {
 		if old.Tenant == was.AlsoSignsTenant {
 			d := *old
-			w.leavePool(&d, was.ID)
+			d.addFormerPool(was.ID, w.time)
 			w.store(old, &d)
 		}
 	}

@@ -119,6 +119,8 @@ func (c *backupRestoreCmd) Run(s *session) error {
 	_, err = fmt.Fprintf(s.Stdout, `restored %s
 If you replaced stolen keys since then, they sign again. Replace them again:
   authd rotate --all --emergency --compromised store --reason "stolen before the restore"
+Records and transfers are as in the backup too. Repeat each transfer since then, and for each stolen token:
+  authd token revoke ID --compromised
 `, summary)
 	return err
 }
