@@ -16,16 +16,17 @@ const (
 
 // A Grant is something in DNS that can let its holder pass DMARC as a domain.
 type Grant struct {
-	Kind       string   `json:"kind" enum:"key,external_key,record,spf" doc:"key: a DKIM key that has signed or was imported. external_key: a DKIM key whose private key authd does not have. record: an extra record of any type, because it can hold or lead to a key or an SPF record. spf: the pool's SPF record, or its alias for the link host, whose target can publish one."`
-	Name       string   `json:"name" example:"2601-3kfkxn._domainkey.send.customer.example" doc:"The name that receivers look up. It can be a wildcard."`
-	Type       string   `json:"type" example:"TXT"`
-	Values     []string `json:"values" nullable:"false" doc:"The record's values. Empty for a revoked key."`
-	Selector   string   `json:"selector,omitempty" example:"2601-3kfkxn"`
-	Stage      string   `json:"stage,omitempty" enum:"standby,active,retired,revoked" doc:"The key's stage. A revoked key is listed only while it is pasted."`
-	Imported   bool     `json:"imported,omitempty" doc:"The key was generated outside authd, so others may have it."`
-	Pasted     bool     `json:"pasted,omitempty" doc:"The customer's DNS has a copy of the key. Only the customer can remove it."`
-	Tokens     []string `json:"tokens,omitempty" doc:"The IDs of up to 100 unexpired tokens that can read the key or sign with it. Returned only to staff."`
-	MoreTokens int      `json:"more_tokens,omitempty" doc:"The number of such tokens that are not listed."`
+	Kind         string   `json:"kind" enum:"key,external_key,record,spf" doc:"key: a DKIM key that has signed or was imported. external_key: a DKIM key whose private key authd does not have. record: an extra record of any type, because it can hold or lead to a key or an SPF record. spf: the pool's SPF record, or its alias for the link host, whose target can publish one."`
+	Name         string   `json:"name" example:"2601-3kfkxn._domainkey.send.customer.example" doc:"The name that receivers look up. It can be a wildcard."`
+	Type         string   `json:"type" example:"TXT"`
+	Values       []string `json:"values" nullable:"false" doc:"The record's values. Empty for a revoked key."`
+	Selector     string   `json:"selector,omitempty" example:"2601-3kfkxn"`
+	Stage        string   `json:"stage,omitempty" enum:"standby,active,retired,revoked" doc:"The key's stage. A revoked key is listed only while it is pasted."`
+	Imported     bool     `json:"imported,omitempty" doc:"The key was generated outside authd, so others may have it."`
+	Pasted       bool     `json:"pasted,omitempty" doc:"The customer's DNS has a copy of the key. Only the customer can remove it."`
+	Tokens       []string `json:"tokens,omitempty" doc:"The IDs of up to 100 unexpired tokens that can read the key or sign with it. Returned only to staff."`
+	FormerTokens []string `json:"former_tokens,omitempty" doc:"The IDs of up to 100 tokens that may have read the key before they were revoked or expired, or before the domain left their pool. Returned only to staff."`
+	MoreTokens   int      `json:"more_tokens,omitempty" doc:"The number of tokens that the two lists leave out."`
 }
 
 // Holder describes who can use g, in one line.
@@ -41,18 +42,12 @@ func (g Grant) Holder() string {
 	default:
 		if len(g.Tokens) == 0 {
 			parts = append(parts, "the platform's mail servers")
-			break
+		} else {
+			parts = append(parts, listTokens(g.Tokens, g.MoreTokens))
 		}
-		const maxShown = 5
-		shown := g.Tokens[:min(len(g.Tokens), maxShown)]
-		text := "tokens " + strings.Join(shown, ", ")
-		if len(shown) == 1 {
-			text = "token " + shown[0]
+		if len(g.FormerTokens) > 0 {
+			parts = append(parts, "formerly "+listTokens(g.FormerTokens, 0))
 		}
-		if more := len(g.Tokens) - len(shown) + g.MoreTokens; more > 0 {
-			text += " and " + count(more, "other")
-		}
-		parts = append(parts, text)
 	}
 	if g.Kind == GrantKey && g.Imported {
 		parts = append(parts, "anyone who had the key before it was imported")
@@ -61,6 +56,20 @@ func (g Grant) Holder() string {
 		parts = append(parts, "valid until the customer deletes the TXT record")
 	}
 	return strings.Join(parts, "; ")
+}
+
+// listTokens names the first few tokens, and counts the rest together with more unlisted ones.
+func listTokens(ids []string, more int) string {
+	const maxShown = 5
+	if len(ids) == 1 && more == 0 {
+		return "token " + ids[0]
+	}
+	shown := ids[:min(len(ids), maxShown)]
+	text := "tokens " + strings.Join(shown, ", ")
+	if more += len(ids) - len(shown); more > 0 {
+		text += " and " + count(more, "other")
+	}
+	return text
 }
 
 // abbreviate shortens a record's value for a table. Values in presentation format are ASCII.

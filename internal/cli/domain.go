@@ -243,6 +243,9 @@ func (c *domainSetCmd) Run(s *session) error {
 		}
 		return s.show(d, func(w io.Writer) {
 			fmt.Fprintf(w, "%s belongs to tenant %s\n", d.Domain, c.Tenant)
+			if d.Mail != nil && d.Mail.Compromised != nil {
+				printCompromise(w, d.Mail.Compromised)
+			}
 			printRemoved(w, d.RemovedRecords)
 		})
 	case body == (api.DomainPatch{}):

@@ -1,6 +1,7 @@
 package accounts
 
 import (
+	"cmp"
 	"iter"
 	"net/netip"
 	"slices"
@@ -196,7 +197,9 @@ func (a *Accounts) DropAccessToken(w rule.Writer, c DropAccessToken) (changed bo
 	}
 	a.dropToken(t)
 	kept := a.revoked[max(0, len(a.revoked)+1-MaxRevokedTokens):]
-	a.revoked = append(slices.Clip(kept), t.Rights())
+	rights := t.Rights()
+	rights.ExpiresAt = min(w.Time(), cmp.Or(t.ExpiresAt, w.Time()))
+	a.revoked = append(slices.Clip(kept), rights)
 	tellToken(w, "token.revoked", t)
 	return true, nil
 }
@@ -211,6 +214,10 @@ func (a *Accounts) RevokedToken(id string) (*AccessToken, bool) {
 	}
 	return nil, false
 }
+
+// RevokedTokens returns the rights of the recently revoked tokens, oldest first. ExpiresAt is when
+// each stopped being valid. The caller must not modify the slice.
+func (a *Accounts) RevokedTokens() []AccessToken { return a.revoked }
 
 // Rights returns the fields of t that identify it and decide which grants it could reach.
 func (t *AccessToken) Rights() AccessToken {

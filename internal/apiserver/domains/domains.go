@@ -104,6 +104,11 @@ func (h *API) patchDomain(ctx context.Context, in *struct {
 		for _, s := range result.Removed {
 			out.Body.RemovedRecords = append(out.Body.RemovedRecords, viewRemoved(s))
 		}
+		// The reply must say until when the former tenant's keys verify.
+		m := h.Replica.Machine()
+		if d, ok := m.Domain(d.ID); ok {
+			out.Body.Mail = h.judge.mail(ctx, m, d, h.dnsChecks.Last(ctx, d, &out.Body))
+		}
 		return out, nil
 	}
 	command := state.PatchDomain{ID: d.ID, Pool: in.Body.Pool, Labels: in.Body.Labels, DMARC: in.Body.DMARC}

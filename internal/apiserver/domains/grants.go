@@ -11,6 +11,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
+	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/request"
 	"authd/keys"
 	"authd/zone"
@@ -46,7 +47,7 @@ func (h *grants) list(ctx context.Context, in *request.DomainPath) (*struct{ Bod
 		}
 		item := viewKeyGrant(d, ring, g.Key)
 		if req.Who.IsStaff() {
-			item.Tokens, item.MoreTokens = keyUsers(req.Machine, d, g.Key, h.now())
+			addKeyUsers(&item, req.Machine, d, g.Key, h.now().Unix())
 		}
 		out.Items = append(out.Items, item)
 	}
@@ -81,18 +82,29 @@ func keyHost(d *state.Domain, k *keys.Key) string {
 	return d.Selector(*k) + "._domainkey." + d.Name.Host()
 }
 
-// keyUsers returns the first tokens that can use k at the given time, and the number of others.
-func keyUsers(m state.Machine, d *state.Domain, k *keys.Key, now time.Time) (ids []string, more int) {
-	for t := range m.Accounts().Tokens() {
-		switch {
-		case t.ExpiresAt != 0 && t.ExpiresAt <= now.Unix(), !m.CanUseKey(t, d, k):
-		case len(ids) == maxGrantTokens:
-			more++
-		default:
-			ids = append(ids, t.ID)
+// addKeyUsers adds to g the tokens that can use k now, and those that may have read it earlier.
+func addKeyUsers(g *api.Grant, m state.Machine, d *state.Domain, k *keys.Key, now int64) {
+	add := func(t *accounts.AccessToken, isValid bool) {
+		list := &g.Tokens
+		if !isValid || !m.CanUseKey(t, d, k) {
+			sawKey := k.ActivatedAt != 0 && (isValid || t.ExpiresAt >= k.ActivatedAt)
+			if !sawKey || !m.CouldUseKey(t, d, k) {
+				return
+			}
+			list = &g.FormerTokens
 		}
+		if len(*list) == maxGrantTokens {
+			g.MoreTokens++
+			return
+		}
+		*list = append(*list, t.ID)
 	}
-	return ids, more
+	for t := range m.Accounts().Tokens() {
+		add(t, t.ExpiresAt == 0 || now < t.ExpiresAt)
+	}
+	for _, t := range m.Accounts().RevokedTokens() {
+		add(&t, false)
+	}
 }
 
 // poolGrants returns the SPF records and aliases that d has from its pool. It reads them from what

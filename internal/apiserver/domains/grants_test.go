@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"authd/api"
 	"authd/cluster/state"
@@ -100,4 +101,29 @@ func TestRevokeCompromisedTokenEdgeCases(t *testing.T) {
 		t.Errorf("own token: reply = %+v, want a rotation and advice", reply)
 	}
 	h.Must(http.StatusUnauthorized, "GET", "/v1/tokens/self", "")
+}
+
+// A plain revocation ends nothing, so the token's holder must stay on the list.
+func TestGrantsListFormerTokens(t *testing.T) {
+	h := servertest.New(t)
+	h.Must(http.StatusNoContent, "DELETE", "/v1/tokens/"+tokenID(t, h, "tenant:acme"), "")
+	h.Later(time.Minute)
+	d := h.Claim("acme", "send.customer.example", "delegated")
+	signer := tokenID(t, h, "signer")
+	h.Must(http.StatusNoContent, "DELETE", "/v1/tokens/"+signer, "")
+	key := servertest.Read[api.GrantList](t, h.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/grants", "")).Items[0]
+	if !slices.Equal(key.FormerTokens, []string{signer}) || !strings.Contains(key.Holder(), "formerly token "+signer) {
+		t.Errorf("former tokens = %q (%s), want only %s", key.FormerTokens, key.Holder(), signer)
+	}
+}
+
+func TestTransferReportsPastedKey(t *testing.T) {
+	h := servertest.New(t)
+	h.ChecksDNS(true)
+	d := h.Claim("acme", "pasted.example", "cname")
+	h.Saw("pasted.example", state.SeenRecord{Status: state.Found, Proves: true, Key: 1})
+	moved := servertest.Read[api.Domain](t, h.Must(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`))
+	if moved.Mail == nil || moved.Mail.Compromised == nil || moved.Mail.Compromised.Who != api.WhoCustomer {
+		t.Errorf("mail = %+v, want a compromised key that only the customer can end", moved.Mail)
+	}
 }
