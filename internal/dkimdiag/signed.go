@@ -77,7 +77,7 @@ func ReadMessage(in io.Reader) (*Message, error) {
 	raw = WithoutMark(raw)
 	head := Head(raw)
 	if bytes.IndexAny(head, " \t") == 0 {
-		return nil, errors.New("its first line is indented: want a header such as From:")
+		return nil, errors.New("its first line is indented: want a header field such as From")
 	}
 	m := &Message{Keys: []string{}, body: raw[len(head):], costly: TooCostly(raw)}
 	from := mail.Header{}
