@@ -1,6 +1,8 @@
 package e2e_test
 
 import (
+	"crypto/sha256"
+	"encoding/base32"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -45,9 +47,12 @@ func TestEverythingIsLostAndCustomersChangeNothing(t *testing.T) {
 	for i := range strangers {
 		apex := fmt.Sprintf("stranger%d.test.", i)
 		zones[apex] = strings.ReplaceAll(zones[fmt.Sprintf("customer%d.test.", i)], fmt.Sprintf("customer%d.test.", i), apex)
+		// Give the copied CNAMEs the names that authd looks for, so that only the ID is wrong.
+		copied := nameSuffix(fmt.Sprintf("customer%d.test", i), fmt.Sprintf("t%d", i%10))
+		zones[apex] = strings.ReplaceAll(zones[apex], copied, nameSuffix(strings.TrimSuffix(apex, "."), fmt.Sprintf("evil%d", i)))
 		fmt.Fprintf(&list, "evil%d,%s\n", i, strings.ReplaceAll(customerOf(i), "customer", "stranger"))
 	}
-	fmt.Fprintf(&list, "evil,%s\n", customerOf(1)) // somebody else's name
+	fmt.Fprintf(&list, "evil,%s\n", customerOf(0)) // somebody else's name
 	owner, _, _ := strings.Cut(zones["customer1.test."], " ")
 	zones["pasted.test."] = strings.NewReplacer("customer1", "pasted", "-nik4", "-2npu").Replace(owner) + " TXT \"v=DKIM1; p=AAAA\"\n"
 	list.WriteString("t1,pasted.test,cname\n")
@@ -149,4 +154,10 @@ func (w *world) verifiedAgain(ids map[string]string) {
 		}
 		return nil
 	})
+}
+
+// nameSuffix returns the suffix that authd gives the names of a tenant's CNAME records.
+func nameSuffix(domain, tenant string) string {
+	sum := sha256.Sum256([]byte(domain + " " + tenant))
+	return "-" + strings.ToLower(base32.StdEncoding.EncodeToString(sum[:])[:4])
 }
