@@ -415,7 +415,8 @@ func TestProofsEndWithTheZone(t *testing.T) {
 func TestStolenTenantTokenCannotKeepProofForAnotherTenant(t *testing.T) {
 	w := unverified(t)
 	w.prove(w.claim(1, "send.customer.test", "acme"))
-	token, _ := w.m.Accounts().Token(w.addToken("t", accounts.AccessToken{Scope: "tenant:acme"}))
+	id := w.addToken("t", accounts.AccessToken{Scope: "tenant:acme"})
+	token, _ := w.m.Accounts().Token(id)
 	w.must(domainOf(tok(2), "send.customer.test", zone.CNAME, "zeta"))
 	w.prove(tok(2))
 	if !w.maySend("zeta", "send.customer.test") {
@@ -441,7 +442,8 @@ func TestRestoreRemembersFormerPools(t *testing.T) {
 	w.must(zones.PutPool{ID: "bulk", Spec: spec()})
 	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
 	backup := string(snapshot(t, w.m))
-	token, _ := w.m.Accounts().Token(w.addToken("t", accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"bulk"}}))
+	id := w.addToken("t", accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"bulk"}})
+	token, _ := w.m.Accounts().Token(id)
 	stolen := w.activePayload(tok(1))
 	w.must(PatchDomain{ID: tok(1), Pool: new("bulk")})
 
