@@ -29,7 +29,8 @@ server that is missing, the command names it, and changes nothing.
 
 Records without an ID are those that you bound to a domain, and keys that customers pasted as text. For these domains, the list
 needs the columns targets, or key_file and selector. The command names each domain that it can't recover. Run it again at any
-time: it continues.
+time: it continues. List a transferred CNAME domain under its first tenant, whose ID is part of the record names, and
+transfer it again afterwards.
 
     authd domain recover customers.csv --dry-run
     authd domain recover customers.csv
