@@ -90,10 +90,31 @@ func KeyRecord(ctx context.Context, ask Prober, m state.Machine, d *state.Domain
 	if len(views) == 0 {
 		return "", fmt.Errorf("%w: %s", ErrUnasked, strings.Join(l.report.Silent, "; "))
 	}
-	for _, r := range views[0].Records {
+	records := views[0].Records
+	if views[0].Outcome == dnsprobe.Ours { // A trace stops at an alias into a platform zone.
+		records = l.servedTexts(views[0].End(name))
+	}
+	for _, r := range records {
 		if text := strings.Join(r.Strings, ""); strings.Contains(text, "p=") { // an empty one revokes the key
 			return text, nil
 		}
 	}
 	return "", nil
+}
+
+// servedTexts returns the TXT records that authd serves at name, which is in a platform zone: an
+// operator's records, or the key in a domain's slot.
+func (c *checker) servedTexts(name zone.Name) []dnsprobe.RR {
+	if texts := c.ownTexts(name); len(texts) > 0 {
+		return texts
+	}
+	d, ok := c.m.TargetOf(name)
+	if !ok {
+		return nil
+	}
+	text, ok := d.Branch.Text(name)
+	if !ok {
+		return nil
+	}
+	return []dnsprobe.RR{{Type: zone.TypeTXT, Strings: []string{text}}}
 }
