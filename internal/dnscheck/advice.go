@@ -22,7 +22,7 @@ func (c *checker) advise(ctx context.Context) {
 		if r.Answer == "" {
 			r.Answer, r.found.wildcard = c.standsAt(r.Owner)
 		}
-		if r.Purpose == state.PurposeWildcard && r.wanting() && r.Answer != "" {
+		if r.Purpose == state.PurposeWildcard && r.Seen.Status != state.Found && r.Answer != "" {
 			r.found.wildcard = c.inheritsWildcard(ctx, r.Owner)
 		}
 		if r.Purpose == state.PurposeDelegation {
@@ -107,6 +107,9 @@ func (c *checker) remedy(r *Record) (Fix, i18n.Message) {
 		return "", i18n.Message{}
 	case r.found.slip != "":
 		return FixName, c.about(r, r.found.slip, "zone", zone, "wrong", c.short(r.found.at))
+	case r.Seen.Status == state.Unknown && r.Answer != "" && r.found.wildcard:
+		// The broken alias is a wildcard that may serve another vendor. This name has no record.
+		return FixAdd, c.about(r, "record-wildcard")
 	case r.Seen.Status == state.Unknown && r.Answer != "" && !c.strange(r):
 		return FixValue, c.about(r, "value-unreachable")
 	case r.Seen.Status == state.Unknown:
