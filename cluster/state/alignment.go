@@ -40,7 +40,7 @@ type MailDomains struct {
 // A name belongs to the tenants whose active domains are closest to it, so several tenants can
 // share an organizational domain. Any other name is foreign if another tenant has proven a domain
 // in its organizational domain, whatever that domain's state is now: authd serves the SPF record
-// until the domain is gone. A claim never owns a name, and never blocks a proven domain's tenant.
+// until the domain is gone. A claim never owns a name, and never blocks an active domain's tenant.
 //
 // The cost does not depend on the total number of domains.
 func (m Machine) CheckAlignment(tenant string, mail MailDomains) Alignment {
@@ -107,8 +107,10 @@ func (t *tables) closestOwners(n zone.Name) []string {
 
 // A key of byOrg is an organizational domain, one of these ranks, a tenant and a domain's ID.
 const (
-	// rankProven is for domains that the customer has proven.
-	rankProven = "p"
+	// rankActive is for verified and degraded domains.
+	rankActive = "a"
+	// rankFormer is for domains that were proven, and are now lost or removed.
+	rankFormer = "f"
 	// rankBounce is for claims whose bounce record was found. It makes SPF pass, but it proves
 	// nothing: a stranger can claim a name below which the owner has such a record.
 	rankBounce = "b"
@@ -118,8 +120,10 @@ const (
 func (d *Domain) orgRank() string {
 	bounce := len(d.Targets.Keys)
 	switch {
+	case d.ProvenAt != 0 && (d.State == Verified || d.State == Degraded):
+		return rankActive
 	case d.ProvenAt != 0:
-		return rankProven
+		return rankFormer
 	case d.Mode == zone.CNAME && bounce < len(d.Seen) && d.Seen[bounce].Status == Found:
 		return rankBounce
 	}
@@ -127,7 +131,7 @@ func (d *Domain) orgRank() string {
 }
 
 // hasOtherTenant reports whether n is in an organizational domain in which a tenant whose key is
-// not own has a domain. Claims count only where no tenant has proven a domain.
+// not own has a domain. Claims count only where no domain is active.
 func (t *tables) hasOtherTenant(n zone.Name, own string) bool {
 	firstKey := func(start, prefix string) (first string) {
 		t.indexes[byOrg].Ascend(start, func(key string, _ struct{}) bool {
@@ -139,7 +143,7 @@ func (t *tables) hasOtherTenant(n zone.Name, own string) bool {
 		return first
 	}
 	for ; n != zone.Root; n = n.Parent() {
-		for _, rank := range [...]string{rankProven, rankBounce} {
+		for _, rank := range [...]string{rankFormer, rankActive, rankBounce} {
 			prefix := n.Reverse() + atName + rank
 			first := firstKey(prefix, prefix)
 			if first == "" {
@@ -149,7 +153,9 @@ func (t *tables) hasOtherTenant(n zone.Name, own string) bool {
 			if own == "" || !strings.HasPrefix(first, prefix+own) || firstKey(prefix+own+afterAllIDs, prefix) != "" {
 				return true
 			}
-			break
+			if rank == rankActive {
+				break
+			}
 		}
 	}
 	return false

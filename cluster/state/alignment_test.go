@@ -71,6 +71,10 @@ func TestCheckAlignment(t *testing.T) {
 	check("zeta", "half.test", "", ForeignFrom)
 	check("acme", "half.test", "", UnknownFrom)
 
+	// A former tenant's removed domain does not lift that protection.
+	w.must(LeaveDomain{ID: w.domainAt(8, "old.half.test", "zeta", "half.test")})
+	check("zeta", "half.test", "", ForeignFrom)
+
 	// In a shared organizational domain, the closest domain decides.
 	w.domainAt(6, "team.shop.test", "acme", "shop.test")
 	check("acme", "team.shop.test", "b.team.shop.test", OwnFrom)
@@ -100,8 +104,8 @@ func alignmentByScan(m Machine, all []*Domain, tenant string, mail MailDomains) 
 		best := far
 		for _, d := range all {
 			_, hasBounce := d.UsedHost(PurposeBounce)
-			isProvenBeside := func(o *Domain) bool { return o.ProvenAt != 0 && org(o) == org(d) }
-			protects := d.ProvenAt != 0 || d.Mode == zone.CNAME && hasBounce && !slices.ContainsFunc(all, isProvenBeside)
+			isActiveBeside := func(o *Domain) bool { return (o.State == Verified || o.State == Degraded) && org(o) == org(d) }
+			protects := d.ProvenAt != 0 || d.Mode == zone.CNAME && hasBounce && !slices.ContainsFunc(all, isActiveBeside)
 			if protects && d.Tenant != tenant && n.In(org(d)) {
 				foreign = true
 			}
