@@ -109,7 +109,8 @@ type Ring struct {
 	// LeftAt is when the domain began to leave: nothing signs, nothing new is
 	// published. 0 otherwise.
 	LeftAt int64
-	// DroppedUntil is until when caches may hold a compromised key that is no longer in Keys, or 0.
+	// DroppedUntil is until when caches may hold a compromised key that is no longer in Keys, or a
+	// removed record that may have had one. It is 0 if there is neither.
 	DroppedUntil int64
 	// Seen is what the customer's DNS shows of the keys. Append does not write it.
 	Seen Seen

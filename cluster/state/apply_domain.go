@@ -55,7 +55,7 @@ func (w domainRules) begin(d *Domain, c AddDomain) *rule.Refusal {
 	}
 	w.disownAll(losers)
 	if d.owns() && c.Live {
-		w.disownForeign(d, maxDomains)
+		w.disownForeign(d)
 	}
 	if domains := w.domainsNamed(d.Name); len(domains) >= maxSameName {
 		w.withoutActor(func() { w.giveWay(weakest(w.tables, domains)) })

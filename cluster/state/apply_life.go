@@ -32,8 +32,8 @@ func (w domainRules) leaveDomain(c LeaveDomain) Result {
 	was := old.Ring()
 	ring := was.Leave(w.time, w.policy(old))
 	d := *old
-	if old.State == Lost && old.Mode == zone.Delegated {
-		d.ProvenAt = 0 // another tenant may have a name above or below by now
+	if old.State == Lost {
+		d.ProvenAt = 0 // Another tenant may have the name by now, so a restore needs a new proof.
 	}
 	d.State, d.LeavingAt, d.RemovedBy = Leaving, w.time, plain(w.entry.Actor, maxActor)
 	d.GoneAt = max(w.time+leavingFor, ring.RetiredBy(w.policy(old)))

@@ -35,7 +35,7 @@ func (w domainRules) moveDomain(c MoveDomain) Result {
 	w.tellDomain("domain.moved", e.domain)
 	w.storeEnding(old, ring, e)
 	if d.owns() {
-		w.disownForeign(e.domain, maxDomains)
+		w.disownForeign(e.domain)
 	}
 	w.tellReady(nil, e.domain, ring, e.ring) // its new tenant has not heard of it
 	result.Changed = true

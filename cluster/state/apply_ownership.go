@@ -35,8 +35,9 @@ func (w *writer) takeZone(d *Domain) (losers []*Domain) {
 // would be the only one to answer for it. A zone of a name above ends if its own delegation is gone, or if it is
 // leaving: else its tenant would block the name for as long as it likes.
 //
-// all is false if there are more zones than one command ends.
-func (w domainRules) overruled(d *Domain) (list []*Domain, all bool, r *rule.Refusal) {
+// One command ends all of them. If it ended only some, their tenant could add new ones faster.
+// Each was added by a command of its own, which cost as much as ending it does.
+func (w domainRules) overruled(d *Domain) (list []*Domain, r *rule.Refusal) {
 	for n := d.Name.Parent(); n != zone.Root; n = n.Parent() {
 		o := w.ownerOf(n)
 		if o == nil {
@@ -46,15 +47,15 @@ func (w domainRules) overruled(d *Domain) (list []*Domain, all bool, r *rule.Ref
 			break // nobody else's is above it
 		}
 		if o.State != Leaving && o.shown() {
-			return nil, false, w.checkOwnership(d, w.ownerOf(d.Name))
+			return nil, w.checkOwnership(d, w.ownerOf(d.Name))
 		}
 		list = append(list, o)
 	}
 	prefix := d.Name.Reverse()
-	for from := prefix + belowName; len(list) < maxOverruled; {
+	for from := prefix + belowName; ; {
 		below := w.indexes[byOwned].first(from, prefix)
 		if len(below) == 0 {
-			return list, true, nil
+			return list, nil
 		}
 		o, _ := w.find(below[0])
 		if from = o.Name.Reverse() + belowName; o.Tenant == d.Tenant {
@@ -63,18 +64,16 @@ func (w domainRules) overruled(d *Domain) (list []*Domain, all bool, r *rule.Ref
 		}
 		list = append(list, o)
 	}
-	return list, false, nil
 }
 
-// disownForeign takes the proof from up to limit domains of other tenants that lie in the zone of
-// d, and reports whether that was all of them. It leaves alone those that own a zone.
+// disownForeign takes the proof from the domains of other tenants that lie in the zone of d. It
+// leaves alone those that own a zone.
 //
 // It is called when a tenant gets the zone, or when the zone's records end. Such a domain was proven
 // by records that no longer exist. Yet authd would go on serving it, if it is a lost zone, or let
 // its tenant send for three days, if it is in CNAME mode. A DNS check can prove it again.
-func (w *writer) disownForeign(d *Domain, limit int) (all bool) {
+func (w *writer) disownForeign(d *Domain) {
 	var list []*Domain
-	all = true
 	prefix := d.Name.Reverse()
 	w.indexes[byName].Ascend(prefix, func(key string, _ struct{}) bool {
 		if !strings.HasPrefix(key, prefix) {
@@ -88,13 +87,23 @@ func (w *writer) disownForeign(d *Domain, limit int) (all bool) {
 		if o.Mode == zone.Delegated && (o.owns() || o.Name == d.Name) { // See overruled and takeZone.
 			return true
 		}
-		if all = len(list) < limit; all {
-			list = append(list, o)
-		}
-		return all
+		list = append(list, o)
+		return true
 	})
 	w.disownAll(list)
-	return all
+}
+
+// checkFreshProof rejects the proof of a CNAME domain inside another tenant's zone while records
+// that ended in that zone may be cached. The DNS check may have started before they ended.
+func (w domainRules) checkFreshProof(d *Domain) *rule.Refusal {
+	owner := w.ownerAbove(d.Name)
+	if owner == nil || owner.Tenant == d.Tenant {
+		return nil
+	}
+	if until := owner.Ring().DroppedUntil; w.time < until {
+		return rule.TooEarly("domain", until, "%s cannot be verified yet, because compromised records were removed from its DNS zone", rule.QuoteName(d.Name))
+	}
+	return nil
 }
 
 // checkOwnership keeps one owner over every subtree: no other tenant may own a

@@ -226,22 +226,18 @@ func TestZoneAboveBlocksNobodyOnceItsDelegationIsGone(t *testing.T) {
 	}
 }
 
-func TestDNSCheckEndsABoundedNumberOfZones(t *testing.T) {
+func TestOneDNSCheckEndsAllZonesBelow(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
 	w := newWorld(t)
-	for n := range uint64(maxOverruled + 1) {
+	for n := range uint64(310) {
 		w.claim(n+10, fmt.Sprintf("n%d.send.customer.test", n), "zeta")
 	}
 	w.must(SetSettings{Settings: Settings{ClusterID: "test"}})
 	id := w.claim(1, "send.customer.test", "acme")
-	for _, want := range []DomainState{Pending, Verified} {
-		if r := w.prove(id); !r.Changed {
-			t.Error("nothing changed")
-		}
-		w.requireState(id, want)
-	}
+	w.prove(id)
+	w.requireState(id, Verified)
 	w.checkIndexes()
 }
 

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"authd/keys"
+	"authd/zone"
 )
 
 // Exposures returns the compromised keys of d whose signatures may verify at the given time, in
@@ -36,7 +37,12 @@ func (m Machine) Exposures(d *Domain, at int64) []keys.Exposure {
 // which the customer's DNS has no record, so that a stranger's claim raises no alert.
 func (d *Domain) reachable() bool {
 	found := func(s SeenRecord) bool { return s.Status == Found }
-	return !d.unproven() || slices.ContainsFunc(d.proofs(), found)
+	if !d.unproven() || slices.ContainsFunc(d.proofs(), found) {
+		return true
+	}
+	// In CNAME mode, a key is activated only after a proof, which the domain may have lost since.
+	hasSigned := func(k keys.Key) bool { return k.ActivatedAt != 0 }
+	return d.Mode == zone.CNAME && slices.ContainsFunc(d.Ring().Keys, hasSigned)
 }
 
 // An exposure rank orders the domains in the index byExposure, the highest rank first. If only

@@ -103,6 +103,8 @@ func (w *writer) endGrants(d *Domain, ring keys.Ring, grants []Grant, rotation u
 		case g.Record != nil:
 			ended[g.Record] = true
 			e.removed = append(e.removed, *g.Record)
+			// The record may hold a key, and caches may keep it for longer than any key of ours.
+			e.ring.DroppedUntil = max(e.ring.DroppedUntil, w.time+max(int64(g.Record.TTL), keys.TTLLong))
 		case g.Key.Stage == keys.Standby:
 			// Standbys go first, or the emergency below could activate one of them.
 			if e.ring, err = e.ring.RevokeAnyway(g.Key.ID, w.time); err != nil {

@@ -412,22 +412,60 @@ func TestProofsEndWithTheZone(t *testing.T) {
 	}
 }
 
-func TestStolenTenantTokenCannotKeepProofForAnotherTenant(t *testing.T) {
-	w := unverified(t)
-	w.prove(w.claim(1, "send.customer.test", "acme"))
-	id := w.addToken("t", accounts.AccessToken{Scope: "tenant:acme"})
-	token, _ := w.m.Accounts().Token(id)
-	w.must(domainOf(tok(2), "send.customer.test", zone.CNAME, "zeta"))
-	w.prove(tok(2))
-	if !w.maySend("zeta", "send.customer.test") {
-		t.Fatal("the thief's tenant cannot send before the rotation")
+// A thief can prove a domain for a tenant of its own with a record in the victim's zone.
+func TestStolenTokenKeepsNoProof(t *testing.T) {
+	const selector = "20260101000000pm._domainkey.send.customer.test"
+	for _, rights := range []accounts.AccessToken{
+		{Scope: "tenant:acme"},
+		{Scope: accounts.ScopeVendor, Vendor: "postmark", Pools: []string{"default"}},
+	} {
+		for _, isCheckInFlight := range []bool{false, true} {
+			w := unverified(t)
+			w.prove(w.claim(1, "send.customer.test", "acme"))
+			id := w.addToken("t", rights)
+			token, _ := w.m.Accounts().Token(id)
+			w.must(SetRecords{Domain: tok(1), Sets: []zone.RRset{rrset(selector, zone.TypeTXT, day, "KEY")}})
+			w.must(domainOf(tok(2), "send.customer.test", zone.CNAME, "zeta"))
+			check := w.seen(tok(2))
+			if !isCheckInFlight {
+				if w.must(check); !w.maySend("zeta", "send.customer.test") {
+					t.Fatal("the thief's tenant cannot send before the rotation")
+				}
+			}
+			spec, _ := w.m.StolenTokenRotation(token)
+			w.must(start1(spec))
+			w.advance()
+			w.do(check)
+			w.checkIndexes()
+			if w.maySend("zeta", "send.customer.test") {
+				t.Errorf("scope %s, check in flight %t: the thief's tenant may still send", rights.Scope, isCheckInFlight)
+			}
+			if got := w.m.SummarizeExposures(w.at+day-1, 10); !got.Exposed() {
+				t.Errorf("scope %s: no warning while caches may hold the removed record", rights.Scope)
+			}
+		}
 	}
-	spec, _ := w.m.StolenTokenRotation(token)
-	w.must(start1(spec))
-	w.advance()
+}
+
+func TestLostDomainAfterRemoval(t *testing.T) {
+	w := unverified(t)
+	w.must(domainOf(tok(1), "customer.test", zone.CNAME, "acme"))
+	w.prove(tok(1))
+	w.must(RotateKeys{Domain: tok(1), To: ToNextInEmergency, Old: keys.ActionRetire})
+	elsewhere := w.seen(tok(1), Wrong)
+	elsewhere.Elsewhere = true
+	w.must(elsewhere)
+	w.requireState(tok(1), Lost)
+
+	w.must(LeaveDomain{ID: tok(1)})
+	w.reload()
+	if !w.m.SummarizeExposures(w.at, 10).Exposed() {
+		t.Error("removing the domain hides its compromised key")
+	}
+	w.must(RestoreDomain{ID: tok(1)})
 	w.checkIndexes()
-	if w.maySend("zeta", "send.customer.test") {
-		t.Error("the thief's tenant may still send")
+	if w.maySend("acme", "customer.test") {
+		t.Error("removing and restoring the lost domain lets its tenant send again")
 	}
 }
 

@@ -29,9 +29,6 @@ const (
 	// mode, so that it takes as many tenants in league to reach it.
 	maxSameName = 256
 
-	// maxOverruled is how many zones of others one DNS check ends: at 100 µs each it is applied within 30 ms.
-	maxOverruled = 300
-
 	maxBrand = 20 // bytes
 
 	// MaxDomainRecords and maxDomainSize bound the extra records of one domain:

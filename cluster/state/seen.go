@@ -343,13 +343,15 @@ func (w domainRules) keepChecked(old, d *Domain) *rule.Refusal {
 	var losers []*Domain
 	if d.State == Verified && !old.owns() {
 		if d.Mode == zone.Delegated {
-			overruled, all, r := w.overruled(d)
+			overruled, r := w.overruled(d)
 			if r != nil {
 				return r
 			}
 			w.disownAll(overruled)
-			if !all || !w.disownForeign(d, maxOverruled) {
-				return nil // the next DNS check goes on
+			w.disownForeign(d)
+		} else if old.State == Pending || old.State == Lost {
+			if r := w.checkFreshProof(d); r != nil {
+				return r
 			}
 		}
 		if d.ProvenAt == 0 {

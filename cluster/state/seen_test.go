@@ -236,11 +236,7 @@ func TestLeavingAndRestoringInEachState(t *testing.T) {
 					w.checkIndexes()
 				}
 				w.must(RestoreDomain{ID: id})
-				if want := c.want; c.what == "lost" && mode == zone.CNAME {
-					w.requireState(id, Lost)
-				} else {
-					w.requireState(id, want)
-				}
+				w.requireState(id, c.want)
 				w.checkIndexes()
 				w.prove(id)
 				w.requireState(id, Verified)

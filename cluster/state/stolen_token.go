@@ -97,9 +97,9 @@ func inAnyPool(t *accounts.AccessToken, d *Domain, k *keys.Key, allows func(*Dom
 func (w keyRules) endStolenGrants(r *Rotation, old *Domain) bool {
 	ring := old.Ring()
 	grants := Machine{t: w.tables}.StolenGrants(r.Stolen, old, ring)
-	if old.owns() && r.Stolen.Token.Scope.Tenant() != "" {
+	if scope := r.Stolen.Token.Scope; old.owns() && (scope.Tenant() != "" || scope == accounts.ScopeVendor) {
 		// The thief could have used the zone to prove a domain for another tenant.
-		w.disownForeign(old, maxDomains)
+		w.disownForeign(old)
 	}
 	if len(grants) == 0 {
 		return false
@@ -113,7 +113,7 @@ func (w keyRules) endStolenGrants(r *Rotation, old *Domain) bool {
 	var exposed int64
 	for _, g := range grants {
 		if g.Record != nil {
-			exposed = max(exposed, w.time+int64(g.Record.TTL))
+			exposed = max(exposed, e.ring.DroppedUntil)
 			continue
 		}
 		exposed = max(exposed, e.ring.ExposedUntil(g.Key.ID, w.policy(old)))

@@ -70,7 +70,7 @@ func ExposureEnd(until int64, pasted bool) string {
 // describeExposure returns a sentence that says why a compromised key still verifies.
 func describeExposure(d *state.Domain, e keys.Exposure) string {
 	if e.Key.ID == 0 {
-		return fmt.Sprintf("Caches may still hold a compromised key that %s no longer has.", d.Name.Host())
+		return fmt.Sprintf("Caches may still hold a compromised key or record that %s no longer has.", d.Name.Host())
 	}
 	key := fmt.Sprintf("compromised key %s of %s", d.Selector(e.Key), d.Name.Host())
 	switch e.Kind {
