@@ -14,6 +14,7 @@ import (
 	"slices"
 	"time"
 
+	"authd/cluster/material"
 	"authd/cluster/state/nodes"
 	"authd/keys"
 )
@@ -84,9 +85,6 @@ func hostsOf(c *x509.Certificate) []string {
 	return hosts
 }
 
-// AuthorityBinding binds the sealed key of the cluster's CA to its place.
-func AuthorityBinding() keys.Binding { return keys.Binding{Selector: "cluster-authority"} }
-
 // SealAuthority makes what the machine keeps of a CA: the key only sealed under
 // a version of the key-encryption key.
 func SealAuthority(k keys.KEKStore, version uint16, ca *x509.Certificate, key *ecdsa.PrivateKey) (nodes.Authority, error) {
@@ -100,7 +98,7 @@ func SealAuthority(k keys.KEKStore, version uint16, ca *x509.Certificate, key *e
 	if err != nil {
 		return nodes.Authority{}, fmt.Errorf("sealing the CA's key: %w", err)
 	}
-	sealed, err := k.SealUnder(rand.Reader, version, AuthorityBinding(), plain)
+	sealed, err := k.SealUnder(rand.Reader, version, material.AuthorityBinding(), plain)
 	clear(plain)
 	if err != nil {
 		return nodes.Authority{}, fmt.Errorf("sealing the CA's key: %w", err)
@@ -120,7 +118,7 @@ func openAuthority(k keys.KEKStore, a nodes.Authority) (*x509.Certificate, *ecds
 	if err != nil {
 		return nil, nil, fmt.Errorf("reading the CA's certificate: %w", err)
 	}
-	plain, err := k.Open(AuthorityBinding(), a.Sealed)
+	plain, err := k.Open(material.AuthorityBinding(), a.Sealed)
 	if err != nil {
 		return nil, nil, fmt.Errorf("opening the CA's key: %w", err)
 	}

@@ -61,6 +61,10 @@ func (s *SealReader) Read(b []byte) (n int, err error) {
 // has no secrets yet makes no seal.
 func (b *Backups) Save(ctx context.Context, w io.Writer) (index uint64, err error) {
 	m, sum := b.data.Machine(), sha256.New()
+	// After the first byte, the API can no longer send an error to its client.
+	if _, err := b.material.KEKVersion(); err != nil {
+		return 0, fmt.Errorf("sealing snapshot: %w", err)
+	}
 	if err := m.WriteSnapshot(contextWriter{ctx, io.MultiWriter(w, sum)}); err != nil {
 		return 0, fmt.Errorf("saving snapshot: %w", err)
 	}

@@ -36,22 +36,67 @@ type sealer struct {
 // ErrWrongKEK means that a node lacks the cluster's key-encryption key.
 var ErrWrongKEK = errors.New("the key-encryption key is wrong or missing")
 
-// CheckKEK returns the version of the key-encryption key that seals the root secret of m, or 0 if m
-// has none yet. It returns an error that wraps [ErrWrongKEK] if k does not open that secret.
+// AuthorityBinding binds the sealed key of the cluster's CA to its place.
+func AuthorityBinding() keys.Binding { return keys.Binding{Selector: "cluster-authority"} }
+
+// CheckKEK returns the version of the key-encryption key that seals the root secret of m. It returns
+// an error that wraps [ErrWrongKEK] if k does not open that secret. While m has no root secret, the
+// CA's key takes its place. If m has neither, the version is 0.
 //
 // Other sealed data prove nothing: after a restore without keys, no node can open the domains' keys.
 func CheckKEK(m state.Machine, k keys.KEKStore) (version uint16, err error) {
 	root, ok := m.Nodes().Secret(nodes.RootSecret)
 	if !ok {
+		return CheckAuthorityKEK(m.Nodes().Authority(), k)
+	}
+	return checkOpens(k, "the root secret", SecretBinding(root.Name), root.Sealed)
+}
+
+// CheckAuthorityKEK is like [CheckKEK] for the key of a. It returns 0 if a has no key.
+func CheckAuthorityKEK(a nodes.Authority, k keys.KEKStore) (version uint16, err error) {
+	if len(a.Sealed) == 0 {
 		return 0, nil
 	}
-	version = keys.SealedVersion(root.Sealed)
-	plain, err := k.Open(SecretBinding(root.Name), root.Sealed)
+	return checkOpens(k, "the CA's key", AuthorityBinding(), a.Sealed)
+}
+
+func checkOpens(k keys.KEKStore, name string, b keys.Binding, sealed []byte) (version uint16, err error) {
+	version = keys.SealedVersion(sealed)
+	plain, err := k.Open(b, sealed)
 	clear(plain)
 	if err != nil {
-		return 0, fmt.Errorf("%w: the root secret cannot be opened with version %d: put the cluster's key in keys.kek_file, or make keys.kek_command print it", ErrWrongKEK, version)
+		return 0, fmt.Errorf("%w: %s cannot be opened with version %d: put the cluster's key in keys.kek_file, or make keys.kek_command print it", ErrWrongKEK, name, version)
 	}
 	return version, nil
+}
+
+// OpensVersion reports whether k opens anything in m that is sealed under version. It may visit
+// every domain.
+func OpensVersion(m state.Machine, k keys.KEKStore, version uint16) bool {
+	opens := func(b keys.Binding, sealed []byte) bool {
+		if len(sealed) == 0 || keys.SealedVersion(sealed) != version {
+			return false
+		}
+		plain, err := k.Open(b, sealed)
+		clear(plain)
+		return err == nil
+	}
+	for _, s := range m.Nodes().Secrets() {
+		if opens(SecretBinding(s.Name), s.Sealed) {
+			return true
+		}
+	}
+	if opens(AuthorityBinding(), m.Nodes().Authority().Sealed) {
+		return true
+	}
+	for d := range m.Domains(state.ID{}) {
+		for _, key := range d.Ring().Keys {
+			if opens(keys.Binding{Owner: d.ID.String(), Selector: key.Selector, KeyID: key.ID}, key.Sealed) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 func (s *sealer) seal(b keys.Binding, plain []byte) ([]byte, error) {
@@ -72,8 +117,9 @@ func (s *sealer) version() (uint16, error) {
 	return s.firstVersion(m), nil
 }
 
-// firstVersion returns the version to seal under while m has no root secret: the chosen one, or else
-// the one that is used most. Other nodes may lack a version that was only added to this node's file.
+// firstVersion returns the version to seal under while m has no root secret and no CA: the chosen
+// one, or else the one that is used most. Other nodes may lack a version that was only added to this
+// node's file.
 func (s *sealer) firstVersion(m state.Machine) uint16 {
 	if v := m.KEKVersion(); v != 0 {
 		return v

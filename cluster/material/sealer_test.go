@@ -11,6 +11,7 @@ import (
 
 	"authd/cluster/fairqueue"
 	"authd/cluster/state"
+	"authd/cluster/state/nodes"
 	"authd/keys"
 	"authd/keys/keystest"
 )
@@ -123,4 +124,33 @@ func TestSealsAfterRestoreWithoutKeys(t *testing.T) {
 	n.Maker = n.withKEKs(9)
 	n.addRootSecret()
 	n.addDomain("b.customer.test.")
+}
+
+func TestRootSecretNeedsKEKOfAuthority(t *testing.T) {
+	n := newNode(t, keystest.Source())
+	sealed, err := n.c.KEKs.Seal(rand.Reader, AuthorityBinding(), []byte("key"))
+	must(t, err)
+	n.apply(nodes.SetAuthority{Authority: nodes.Authority{Certificate: []byte("certificate"), Sealed: sealed}})
+	wrong := n.withKEKs(9)
+	if _, err := wrong.NewRootSecret(rand.Reader); !errors.Is(err, ErrWrongKEK) {
+		t.Errorf("NewRootSecret() = %v, want %v", err, ErrWrongKEK)
+	}
+	if wrong.SealingProblem() == "" {
+		t.Error(`SealingProblem() = "", want a problem`)
+	}
+	n.addRootSecret()
+}
+
+func TestOpensVersionTriesDomainKeys(t *testing.T) {
+	n := newNode(t, keystest.Source())
+	n.addDomain("a.customer.test.")
+	for _, tt := range []struct {
+		seeds   []byte
+		version uint16
+		want    bool
+	}{{[]byte{1, 2}, 1, true}, {[]byte{1, 2}, 2, false}, {[]byte{9, 2}, 1, false}} {
+		if got := OpensVersion(n.machine, n.withKEKs(tt.seeds...).c.KEKs, tt.version); got != tt.want {
+			t.Errorf("OpensVersion(%v, %d) = %t, want %t", tt.seeds, tt.version, got, tt.want)
+		}
+	}
 }

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"time"
 
-	"authd/cluster"
 	"authd/cluster/material"
 	"authd/cluster/state"
 	"authd/keys"
@@ -109,7 +108,7 @@ func (r *rotator) resealedAuthority(m state.Machine) []state.SealedHalf {
 	if len(a.Sealed) <= oldPart || keys.SealedVersion(a.Sealed) == m.KEKVersion() {
 		return nil
 	}
-	sealed, err := r.resealed(m.KEKVersion(), cluster.AuthorityBinding(), a.Sealed)
+	sealed, err := r.resealed(m.KEKVersion(), material.AuthorityBinding(), a.Sealed)
 	if err != nil {
 		r.term.Logger.Error("sealing the key of the cluster's CA anew", "error", err)
 		return nil

@@ -4,15 +4,18 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/hex"
+	"io"
 	"time"
 
 	"authd/cluster"
+	"authd/cluster/material"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/rule"
 	"authd/internal/apiserver/tokens"
 	"authd/internal/buildinfo"
+	"authd/keys"
 )
 
 // found makes the cluster's first state: its id and the first admin token, both from the
@@ -80,12 +83,38 @@ func (s *process) found(ctx context.Context) {
 // rootSecret is the command that makes the root secret. It comes before the first token, so that nobody can save a backup that the
 // cluster cannot seal.
 func (s *process) rootSecret() []state.Command {
-	c, err := s.node.Material.NewRootSecret(rand.Reader)
+	c, err := s.foundingMaker().NewRootSecret(rand.Reader)
 	if err != nil {
 		s.logger.Error("founding the cluster: backups have no seal yet", "error", err)
 		return nil
 	}
 	return []state.Command{c}
+}
+
+// A foundingMaker is a [material.Maker] that also checks the key-encryption key before the cluster
+// is founded, when the CA's key is only in bootstrap.authority_file.
+type foundingMaker struct {
+	*material.Maker
+	machine       func() state.Machine
+	keks          keys.KEKStore
+	authorityFile string
+}
+
+func (s *process) foundingMaker() foundingMaker {
+	return foundingMaker{s.node.Material, s.node.Machine, s.keks, s.config.Bootstrap.AuthorityFile}
+}
+
+// NewRootSecret returns an error if the node cannot open the CA's key. The leader tries again later.
+func (f foundingMaker) NewRootSecret(random io.Reader) (nodes.PutSecret, error) {
+	if !f.machine().Founded() {
+		// If the file is not set or cannot be read, the cluster is founded without a CA.
+		if a, err := readAuthority(f.authorityFile); err == nil {
+			if _, err := material.CheckAuthorityKEK(a, f.keks); err != nil {
+				return nodes.PutSecret{}, err
+			}
+		}
+	}
+	return f.Maker.NewRootSecret(random)
 }
 
 func (s *process) foundOnce(ctx context.Context, commands ...state.Command) {

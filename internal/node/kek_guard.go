@@ -3,26 +3,53 @@ package node
 import (
 	"encoding/binary"
 	"fmt"
+	"maps"
+	"slices"
+	"sync"
 
 	"authd/cluster/material"
 	"authd/cluster/state"
 	"authd/keys"
 )
 
-// guardKEKs keeps store from replacing keys that open the root secret with keys that do not.
+// guardKEKs keeps store from dropping or changing a version that opens something in the state.
 func guardKEKs(store keys.KEKStore, machine func() state.Machine) {
 	guarded, ok := store.(interface{ SetGuard(keys.KEKGuard) })
 	if !ok {
 		return
 	}
+	// A rejected file is checked again at each use, so the search through the domains is cached.
+	var proven sync.Map // fingerprints of versions that have opened something
 	guarded.SetGuard(func(old, next keys.KEKStore) error {
 		m := machine()
-		if _, err := material.CheckKEK(m, old); err != nil {
-			return nil // there is nothing to lose
+		for _, v := range versionsInUse(m) {
+			held := kekFingerprint(old, v)
+			if held == 0 || held == kekFingerprint(next, v) {
+				continue
+			}
+			if _, ok := proven.Load(held); ok || material.OpensVersion(m, old, v) {
+				proven.Store(held, true)
+				return fmt.Errorf("%w: version %d is still in use: put it back in keys.kek_file, or make keys.kek_command print it", material.ErrWrongKEK, v)
+			}
 		}
-		_, err := material.CheckKEK(m, next)
-		return err
+		return nil
 	})
+}
+
+// versionsInUse returns the versions that seal something in m, in ascending order.
+func versionsInUse(m state.Machine) []uint16 {
+	counts := m.SealedUnder()
+	maps.DeleteFunc(counts, func(_ uint16, n int) bool { return n == 0 })
+	return slices.Sorted(maps.Keys(counts))
+}
+
+// kekFingerprint returns a fingerprint of a version in store, or 0 if store lacks that version.
+func kekFingerprint(store keys.KEKStore, version uint16) uint64 {
+	sum, err := store.MAC(version, []byte("authd KEK fingerprint"))
+	if err != nil {
+		return 0
+	}
+	return binary.BigEndian.Uint64(sum[:])
 }
 
 // maxKEKFingerprints keeps a handMessage within handSize.
@@ -33,19 +60,19 @@ func kekFingerprints(store keys.KEKStore) map[uint16]uint64 {
 	prints := make(map[uint16]uint64)
 	versions := store.Versions()
 	for _, v := range versions[max(0, len(versions)-maxKEKFingerprints):] {
-		if sum, err := store.MAC(v, []byte("authd KEK fingerprint")); err == nil {
-			prints[v] = binary.BigEndian.Uint64(sum[:])
-		}
+		prints[v] = kekFingerprint(store, v)
 	}
 	return prints
 }
 
-// checkSuccessorKEKs returns an error if store opens the root secret of m, and a process with the
-// given fingerprints does not.
+// checkSuccessorKEKs returns an error if a process with the given fingerprints drops or changes a
+// version with which store opens something in m.
 func checkSuccessorKEKs(m state.Machine, store keys.KEKStore, prints map[uint16]uint64) error {
-	v, err := material.CheckKEK(m, store)
-	if err != nil || prints[v] == kekFingerprints(store)[v] {
-		return nil
+	own := kekFingerprints(store)
+	for _, v := range versionsInUse(m) {
+		if own[v] != 0 && own[v] != prints[v] && material.OpensVersion(m, store, v) {
+			return fmt.Errorf("version %d of the new process's key-encryption key is wrong or missing: correct keys.kek_file or keys.kek_command, and reload again", v)
+		}
 	}
-	return fmt.Errorf("version %d of the new process's key-encryption key is wrong or missing: correct keys.kek_file or keys.kek_command, and reload again", v)
+	return nil
 }

@@ -32,6 +32,16 @@ func TestRightKEKIsNeverReplaced(t *testing.T) {
 	must(err)
 	m, _, _ := state.Empty().Apply(1, []state.Entry{{At: 1, Actor: "test", Command: nodes.PutSecret{Secret: nodes.Secret{Name: nodes.RootSecret, Sealed: sealed}}}})
 
+	// The CA's key is under another version than the root secret, as during a rotation.
+	const third, wrongThird = "\n3 " + testKEK, "\n3" + other
+	caKey, err := parse(right+third).SealUnder(rand.Reader, 3, material.AuthorityBinding(), []byte("key"))
+	must(err)
+	m, _, _ = m.Apply(2, []state.Entry{{At: 2, Actor: "test", Command: nodes.SetAuthority{Authority: nodes.Authority{Certificate: []byte("certificate"), Sealed: caKey}}}})
+
+	if _, err := opens(m, []uint16{1, 3}, parse(wrong+third), "kek"); err == nil {
+		t.Error("opens() with a wrong key for the root secret = nil, want an error")
+	}
+
 	for _, tt := range []struct {
 		name, old, next string
 		rejected        bool
@@ -42,6 +52,9 @@ func TestRightKEKIsNeverReplaced(t *testing.T) {
 		{"unused version corrected", right + "\n2" + other, right + "\n2 " + testKEK, false},
 		{"other bytes", right, wrong, true},
 		{"version dropped", right, "2" + other, true},
+		{"second used version dropped", right + third, right, true},
+		{"second used version changed", right + third, right + wrongThird, true},
+		{"second used version corrected", right + wrongThird, right + third, false},
 	} {
 		check := func(source string, store keys.KEKStore, err error) {
 			t.Helper()

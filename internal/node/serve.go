@@ -233,7 +233,7 @@ func (s *process) start(ctx context.Context) error {
 	s.webhooks, s.secondaries = s.newWebhooks(), newSecondaries(s.node, s.logger)
 	s.public = &publicCertificate{node: s.node, logger: s.logger}
 	s.leader, err = leader.New(leader.Config{
-		Node: s.node, Serving: s.node.Serving, Material: s.node.Material, Usage: s.node.Usage, KEKs: keks, Logger: s.logger, Now: s.now, Random: rand.Reader, Deliver: s.webhooks.Deliver,
+		Node: s.node, Serving: s.node.Serving, Material: s.foundingMaker(), Usage: s.node.Usage, KEKs: keks, Logger: s.logger, Now: s.now, Random: rand.Reader, Deliver: s.webhooks.Deliver,
 		Customers: s.prober, Validates: s.prober.Validates, Parent: s.prober.Parent, Serves: s.prober.Serves, Fitting: s.prober.Fitting,
 		Notify: s.secondaries.notify, Serial: s.secondaries.serial, Certify: s.certify,
 	})

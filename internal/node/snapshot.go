@@ -131,11 +131,18 @@ func opens(m state.Machine, needed []uint16, store keys.KEKStore, source string)
 			return "", fmt.Errorf("%s lacks version %d of the key-encryption key: add its line, from the file kek of a node or from the safe place", source, v)
 		}
 	}
-	switch found, why := material.Try(m, store); {
-	case why != "":
+	found, why := material.Try(m, store)
+	if why != "" {
 		return "", fmt.Errorf("%s is the key-encryption key of another cluster: %s", source, why)
-	case !found:
-		return "was not tried: no domain has a private key yet", nil
 	}
-	return "opens the private keys", nil
+	version, err := material.CheckKEK(m, store)
+	switch {
+	case err != nil:
+		return "", fmt.Errorf("%s is the key-encryption key of another cluster: it does not open the backup's secrets", source)
+	case found:
+		return "opens the private keys", nil
+	case version != 0:
+		return "opens the backup's secrets; no domain has a private key yet", nil
+	}
+	return "was not tried: no domain has a private key yet", nil
 }

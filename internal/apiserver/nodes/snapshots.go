@@ -66,7 +66,7 @@ func (h *API) registerSnapshots(to *request.Routes) {
 		Description: "A snapshot whose private keys this node cannot open is refused: give every node its key-encryption key first. " +
 			"Writes continue meanwhile; those that are acknowledged before the state is replaced are lost with the rest. After any error but `outcome_unknown`, nothing has changed. The outcome is the same on all nodes.",
 		Parameters: []*huma.Param{{
-			Name: "without_keys", In: "query", Description: "Restore it anyway, for DNS only: no signer gets a key until the key-encryption key is available or each domain is rotated.",
+			Name: "without_keys", In: "query", Description: "Restore it anyway, for DNS only: no signer gets a domain's key until that domain is rotated. Use it on a new cluster. A cluster that has lost its own key-encryption key keeps a root secret that it cannot open, and creates no keys even after this restore.",
 			Schema: &huma.Schema{Type: huma.TypeBoolean},
 		}, {
 			Name: "unsealed", In: "query", Description: "Restore it even if it has no seal, or a wrong one: then somebody who is not the cluster may have written it, with access tokens of their own.",
