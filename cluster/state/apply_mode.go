@@ -42,7 +42,8 @@ func (w domainRules) changeMode(c ChangeMode) Result {
 	}
 	d, r := w.newDomain(anew)
 	if r == nil {
-		d.CreatedAt, d.Limit, d.LinksRevoked, d.Serial = old.CreatedAt, old.Limit, old.LinksRevoked, max(d.Serial, old.Serial+1)
+		d.CreatedAt, d.LinksRevoked, d.Serial = old.CreatedAt, old.LinksRevoked, max(d.Serial, old.Serial+1)
+		d.Limit = min(old.Limit, uint8(d.Name.Labels())) // The new name may be shorter.
 		r = w.begin(d, anew)
 	}
 	if r != nil {

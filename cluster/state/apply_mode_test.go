@@ -95,3 +95,14 @@ func TestWhatSomebodyGaveADomainKeepsItsMode(t *testing.T) {
 	}
 	checkMachine(t, w.m)
 }
+
+func TestChangeModeKeepsSnapshotReadable(t *testing.T) {
+	w := unverified(t)
+	id := w.claim(1, "send.customer.test", "acme")
+	w.must(PatchDomain{ID: id, SignsUpTo: new(name("send.customer.test"))})
+	w.must(ChangeMode{id, zone.CNAME})
+	if got := w.domain(id).Name; got != name("customer.test") {
+		t.Fatalf("name = %s, want customer.test", got)
+	}
+	w.reload()
+}
