@@ -64,7 +64,10 @@ func (m Machine) CheckAlignment(tenant string, mail MailDomains) Alignment {
 	if mail.MailFrom == "" {
 		return result
 	}
-	owners := t.closestOwners(mail.MailFrom)
+	owners := t.bounceHostOwners(mail.MailFrom)
+	if len(owners) == 0 {
+		owners = t.closestOwners(mail.MailFrom)
+	}
 	if d := t.domainOfBounceTarget(mail.MailFrom); d != nil {
 		owners = []string{d.sendingTenant()}
 	}
@@ -79,10 +82,12 @@ func (d *Domain) sendingTenant() string { return cmp.Or(d.Sender, d.Tenant) }
 
 // closestOwners returns the sending tenants of the verified or degraded domains that are closest to
 // n. Those are the domains named n, or else those below n that sign for it, or else the nearest
-// ones above it.
+// ones above it. Among these, a verified domain displaces a degraded one, whose customer may have
+// changed tenants.
 func (t *tables) closestOwners(n zone.Name) []string {
 	var owners []string
 	add := func(ids []ID, isBelow bool) {
+		var degraded []string
 		for _, id := range ids {
 			d, ok := t.headOf(id)
 			if !ok || d.State != Verified && d.State != Degraded {
@@ -91,7 +96,14 @@ func (t *tables) closestOwners(n zone.Name) []string {
 			if isBelow && d.Sender != "" {
 				continue // the platform lends the tenant one name, not the domain above it
 			}
-			owners = append(owners, d.sendingTenant())
+			if d.State == Degraded {
+				degraded = append(degraded, d.sendingTenant())
+			} else {
+				owners = append(owners, d.sendingTenant())
+			}
+		}
+		if len(owners) == 0 {
+			owners = degraded
 		}
 	}
 	add(t.indexes[byName].at(n), false)
@@ -101,6 +113,22 @@ func (t *tables) closestOwners(n zone.Name) []string {
 	for len(owners) == 0 && n != zone.Root {
 		n = n.Parent()
 		add(t.indexes[byName].at(n), false)
+	}
+	return owners
+}
+
+// bounceHostOwners returns the tenants of the active CNAME domains whose bounce record was found at
+// n. Other tenants with a domain of the same name must not use its SPF record.
+func (t *tables) bounceHostOwners(n zone.Name) []string {
+	var owners []string
+	for _, id := range t.indexes[byName].at(n.Parent()) {
+		if head, _ := t.headOf(id); head.Mode != zone.CNAME || head.State != Verified && head.State != Degraded {
+			continue
+		}
+		d, _ := t.find(id)
+		if host, isFound := d.UsedHost(PurposeBounce); isFound && host == n.Host() {
+			owners = append(owners, d.Tenant)
+		}
 	}
 	return owners
 }

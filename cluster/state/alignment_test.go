@@ -93,6 +93,26 @@ func TestCheckAlignment(t *testing.T) {
 	check("zeta", "bank.test", "", UnknownFrom)
 }
 
+// A customer who changes tenants withdraws the former tenant's right to send.
+func TestCheckAlignmentAfterChangeOfTenant(t *testing.T) {
+	w := unverified(t)
+	former := w.domainAt(1, "shop.test", "acme", "shop.test")
+	bounce, _ := w.domain(w.domainAt(2, "shop.test", "zeta", "shop.test")).UsedHost(PurposeBounce)
+	mail := mailDomains(name("shop.test"), name(bounce))
+	check := func(when, tenant string, want Alignment) {
+		t.Helper()
+		if got := w.m.CheckAlignment(tenant, mail); got != want {
+			t.Errorf("%s: CheckAlignment(%q) with the new tenant's bounce host = %d, want %d", when, tenant, got, want)
+		}
+	}
+	check("both verified", "acme", ForeignMailFrom)
+	check("both verified", "zeta", OwnFrom)
+	w.must(LeaveDomain{ID: former})
+	w.must(RestoreDomain{ID: former})
+	check("removed and restored", "acme", ForeignFrom)
+	check("removed and restored", "zeta", OwnFrom)
+}
+
 // alignmentByScan is the oracle for CheckAlignment. It looks at every domain and uses no index.
 func alignmentByScan(m Machine, all []*Domain, tenant string, mail MailDomains) Alignment {
 	if who, ok := m.Accounts().Tenant(tenant); !ok || who.Suspended {
@@ -117,6 +137,9 @@ func alignmentByScan(m Machine, all []*Domain, tenant string, mail MailDomains) 
 			case d.Sender == "" && d.Name.In(n) && n.In(d.SignsUpTo()):
 				distance = 1
 			}
+			if distance < far {
+				distance = 2*distance + either(d.State == Degraded, 1, 0)
+			}
 			isOwn := d.Sender == tenant || d.Sender == "" && d.Tenant == tenant
 			if distance < best {
 				best, own = distance, isOwn
@@ -135,6 +158,16 @@ func alignmentByScan(m Machine, all []*Domain, tenant string, mail MailDomains) 
 	}
 	if mail.MailFrom != "" {
 		_, foreign = judge(mail.MailFrom)
+		var users []string
+		for _, d := range all {
+			host, isFound := d.UsedHost(PurposeBounce)
+			if d.Mode == zone.CNAME && (d.State == Verified || d.State == Degraded) && isFound && host == mail.MailFrom.Host() {
+				users = append(users, d.Tenant)
+			}
+		}
+		if len(users) > 0 {
+			foreign = !slices.Contains(users, tenant)
+		}
 		if i := slices.IndexFunc(all, func(d *Domain) bool { return d.Targets.Bounce.Name == mail.MailFrom }); i >= 0 {
 			foreign = all[i].Tenant != tenant
 		}
@@ -163,7 +196,7 @@ func TestCheckAlignmentMatchesScan(t *testing.T) {
 		for _, d := range all {
 			tenants = append(tenants, d.Tenant)
 			if target := d.Targets.Bounce.Name; target != "" {
-				names = append(names, target)
+				names = append(names, target, name(d.Names.Bounce+"."+d.Name.Host()))
 			}
 			for n := d.Name; n.Labels() >= 2; n = n.Parent() {
 				names = append(names, n)
