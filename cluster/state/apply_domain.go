@@ -315,7 +315,7 @@ func (w domainRules) patchDomain(c PatchDomain) Result {
 	ring := was
 	if d.Pool != old.Pool {
 		ring = ring.Moved(w.policy(old), w.policy(&d), w.time)
-		if d.State != Pending { // No mail server has had the key of a pending domain.
+		if !d.isNewClaim(was) {
 			ring = renewAfterPoolChange(&d, was, ring)
 		}
 	}

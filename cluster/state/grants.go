@@ -176,3 +176,11 @@ func renewAfterPoolChange(d *Domain, was, ring keys.Ring) keys.Ring {
 	}
 	return ring
 }
+
+// isNewClaim reports whether d is a delegated domain that has never been verified, so that no mail
+// server has had its active key. A lost domain is pending again after it is removed and restored,
+// but its removal revoked a key.
+func (d *Domain) isNewClaim(ring keys.Ring) bool {
+	isRevoked := func(k keys.Key) bool { return k.Stage == keys.Revoked }
+	return d.State == Pending && d.Mode == zone.Delegated && len(ring.RemovedAt) == 0 && !slices.ContainsFunc(ring.Keys, isRevoked)
+}

@@ -498,3 +498,26 @@ func TestRestoreRemembersFormerPools(t *testing.T) {
 		t.Error("the key that the token read before the restore is still served")
 	}
 }
+
+func TestPoolChangeOfRestoredLostDomain(t *testing.T) {
+	for _, mode := range []zone.Mode{zone.Delegated, zone.CNAME} {
+		w := unverified(t)
+		w.must(zones.PutPool{ID: "bulk", Spec: spec()})
+		w.must(domainOf(tok(1), "send.customer.test", mode, "acme"))
+		w.prove(tok(1))
+		old := w.activePayload(tok(1))
+		for range 2 {
+			w.must(w.seen(tok(1), Missing))
+			w.later(lostAfter)
+		}
+		w.must(LeaveDomain{ID: tok(1)})
+		w.must(RestoreDomain{ID: tok(1)})
+		w.requireState(tok(1), Pending)
+		w.must(PatchDomain{ID: tok(1), Pool: new("bulk")})
+		w.prove(tok(1))
+		w.settle(7 * 24)
+		if w.activePayload(tok(1)) == old {
+			t.Errorf("mode %d: the former pool's key still signs after a week", mode)
+		}
+	}
+}
