@@ -321,6 +321,10 @@ func (a *attack) reinstate() {
 		if a.isRemoved(d) {
 			a.staff("POST", "/v1/domains/"+d.ID+"/restore", "")
 		}
+		if a.isRemoved(d) { // The new key needs a selector, and none may be free yet.
+			a.wait(4*time.Hour, 2)
+			a.staff("POST", "/v1/domains/"+d.ID+"/restore", "")
+		}
 	}
 }
 
@@ -362,8 +366,7 @@ func (a *attack) compromise() {
 			a.remaining = append(a.remaining, g.Name)
 		}
 	})
-	// A day is far less than the time for which a key stays published after a planned rotation.
-	a.wait(4*time.Hour, 6)
+	a.waitForSwitch()
 	a.allowed = nil
 	if slices.Contains(a.scenario.sendsAs, unknownVictim) {
 		a.allowed = []string{unknownVictim}
@@ -388,10 +391,15 @@ func (a *attack) transfer() {
 			}
 		}
 	})
-	a.wait(4*time.Hour, 6)
+	a.waitForSwitch()
 	a.allowed = nil
 	a.check()
 }
+
+// waitForSwitch waits until an emergency must be over. If the adversary has used up a CNAME domain's
+// selectors, the next key waits a day for mail servers to drop the selector's previous key. Two days
+// are still far less than the time for which a key stays published after a planned rotation.
+func (a *attack) waitForSwitch() { a.wait(4*time.Hour, 12) }
 
 // removeSubzones removes the zones that were added below d, because they prevent its transfer.
 func (a *attack) removeSubzones(d api.Domain) {
