@@ -47,7 +47,9 @@ type handMessage struct {
 	Address netip.AddrPort `json:"address,omitzero"`
 	Reason  string         `json:"reason,omitempty"` // of handRefused
 
-	KEKs map[uint16]uint64 `json:"keks,omitempty"` // of handTakeOver: see kekFingerprints
+	// KEKs is the result of kekFingerprints in handTakeOver. It is empty if the successor has no
+	// keys, and nil if it does not report them.
+	KEKs map[uint16]uint64 `json:"keks,omitzero"`
 }
 
 // The kinds, in the order in which they are said. Spoken between releases: never

@@ -196,7 +196,7 @@ func (s *process) handOver(conn *net.UnixConn) error {
 		return errors.Join(errors.New(reason), sendHand(conn, handMessage{Kind: handRefused, PID: os.Getpid(), Reason: reason}, nil))
 	}
 	// A process that has left the cluster needs any successor, or its DNS answers grow stale.
-	if err := checkSuccessorKEKs(s.node.Machine(), s.keks, m.KEKs); err != nil && !s.needsSuccessor() {
+	if err := checkSuccessorKEKs(s.node.Machine(), s.keks, m.KEKs); err != nil && m.KEKs != nil && !s.needsSuccessor() {
 		return errors.Join(err, sendHand(conn, handMessage{Kind: handRefused, PID: os.Getpid(), Reason: err.Error()}, nil))
 	}
 	s.logger.Info("handing over", "to", m.PID)
