@@ -8,6 +8,7 @@ import (
 
 	"authd/cluster/state"
 	"authd/internal/dnsprobe"
+	"authd/keys"
 	"authd/zone"
 )
 
@@ -103,7 +104,8 @@ func KeyRecord(ctx context.Context, ask Prober, m state.Machine, d *state.Domain
 }
 
 // servedTexts returns the TXT records that authd serves at name, which is in a platform zone: an
-// operator's records, or the key in a domain's slot.
+// operator's records, or the key in a domain's slot. It leaves out a standby key, which cannot have
+// signed a message.
 func (c *checker) servedTexts(name zone.Name) []dnsprobe.RR {
 	if texts := c.ownTexts(name); len(texts) > 0 {
 		return texts
@@ -113,7 +115,8 @@ func (c *checker) servedTexts(name zone.Name) []dnsprobe.RR {
 		return nil
 	}
 	text, ok := d.Branch.Text(name)
-	if !ok {
+	isStandby := func(k keys.Key) bool { return k.Payload == text && k.Stage == keys.Standby && !k.PublicOnly }
+	if !ok || slices.ContainsFunc(d.Ring().Keys, isStandby) {
 		return nil
 	}
 	return []dnsprobe.RR{{Type: zone.TypeTXT, Strings: []string{text}}}
