@@ -79,9 +79,9 @@ func (r Ring) RevokeCompromised(a Algorithm, from uint32, old OldKeyAction, at i
 	return r.inEmergency(a, from, PendingSwitch{Old: old, StoreLeaked: true}, at, p)
 }
 
-// RevokeCompromisedLeaving is RevokeCompromised for a domain that leaves. Its keys are retired or are
-// revoked, as old says. Revoked ones do not come back if the domain is restored. If the domain is
-// not leaving, nothing changes.
+// RevokeCompromisedLeaving is an emergency rotation in a removed domain. It applies old to all
+// retired keys. If the domain is restored, revoked keys stay revoked, and a key that signs again is
+// replaced as soon as possible. If the domain is not removed, nothing changes.
 func (r Ring) RevokeCompromisedLeaving(a Algorithm, old OldKeyAction, at int64, p Policy) Ring {
 	if r.LeftAt == 0 {
 		return r

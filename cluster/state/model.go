@@ -98,8 +98,8 @@ type Domain struct {
 	// LinksRevoked is how often all links to the domain's set-up page were revoked. Each link is signed with it.
 	LinksRevoked uint32
 	CreatedAt    int64
-	// ProvenAt is when the customer's DNS first led here; 0: never, or another tenant has
-	// proven the same zone since.
+	// ProvenAt is when the customer's DNS first led here. It is 0 if that never happened, if the
+	// domain lost its proof to another tenant's zone, or if it was removed while it was lost.
 	ProvenAt  int64
 	LeavingAt int64
 	RemovedBy string // the token with which a leaving domain was removed

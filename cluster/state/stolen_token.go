@@ -106,7 +106,7 @@ func (w keyRules) endStolenGrants(r *Rotation, old *Domain) bool {
 	}
 	e, err := w.endGrants(old, ring, grants, r.Number)
 	if err != nil {
-		// The rotation must not look complete while the thief can still send.
+		// The API reports these grants, and then states no time at which the exposure ends.
 		w.editRotation(r.Number, func(r *Rotation) { r.GrantsLeft += uint32(len(grants)) })
 		return false
 	}
@@ -143,7 +143,7 @@ func (d *Domain) addFormerPool(pool string, until int64) {
 }
 
 // noteFormerAlsoSigns calls addFormerPool for the domain that stops signing for a pool when the pool
-// changes from was to is. If the pool was removed, is is nil.
+// changes from was to is. A nil pool does not exist.
 func (w *writer) noteFormerAlsoSigns(was, is *zones.Pool) {
 	if was == nil || was.AlsoSigns == "" || is != nil && is.AlsoSigns == was.AlsoSigns && is.AlsoSignsTenant == was.AlsoSignsTenant {
 		return
