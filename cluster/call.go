@@ -3,22 +3,22 @@ package cluster
 import (
 	"errors"
 
-	"authd/cluster/link"
+	"authd/cluster/peer"
 )
 
 // What calls between nodes ask. Values are spoken between releases: never renumber.
 const (
-	callPropose   link.Kind = 1
-	callStatus    link.Kind = 2
-	callConfirm   link.Kind = 3
-	callChange    link.Kind = 4
-	callReach     link.Kind = 5
-	callReached   link.Kind = 6
-	callConfirmed link.Kind = 7
-	callSum       link.Kind = 60
-	callKeyUsage  link.Kind = 30
-	callLeader    link.Kind = 31
-	callHelp      link.Kind = 33
+	callPropose   peer.Kind = 1
+	callStatus    peer.Kind = 2
+	callConfirm   peer.Kind = 3
+	callChange    peer.Kind = 4
+	callReach     peer.Kind = 5
+	callReached   peer.Kind = 6
+	callConfirmed peer.Kind = 7
+	callSum       peer.Kind = 60
+	callKeyUsage  peer.Kind = 30
+	callLeader    peer.Kind = 31
+	callHelp      peer.Kind = 33
 )
 
 // Codes carry the kind of an error across. Values are spoken between releases: never renumber.

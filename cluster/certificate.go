@@ -14,7 +14,7 @@ import (
 	"slices"
 	"time"
 
-	"authd/cluster/material"
+	"authd/cluster/keyring"
 	"authd/cluster/state/nodes"
 	"authd/keys"
 )
@@ -98,7 +98,7 @@ func SealAuthority(k keys.KEKStore, version uint16, ca *x509.Certificate, key *e
 	if err != nil {
 		return nodes.Authority{}, fmt.Errorf("sealing the CA's key: %w", err)
 	}
-	sealed, err := k.SealUnder(rand.Reader, version, material.AuthorityBinding(), plain)
+	sealed, err := k.SealUnder(rand.Reader, version, keyring.AuthorityBinding(), plain)
 	clear(plain)
 	if err != nil {
 		return nodes.Authority{}, fmt.Errorf("sealing the CA's key: %w", err)
@@ -118,7 +118,7 @@ func openAuthority(k keys.KEKStore, a nodes.Authority) (*x509.Certificate, *ecds
 	if err != nil {
 		return nil, nil, fmt.Errorf("reading the CA's certificate: %w", err)
 	}
-	plain, err := k.Open(material.AuthorityBinding(), a.Sealed)
+	plain, err := k.Open(keyring.AuthorityBinding(), a.Sealed)
 	if err != nil {
 		return nil, nil, fmt.Errorf("opening the CA's key: %w", err)
 	}

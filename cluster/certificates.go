@@ -11,7 +11,7 @@ import (
 	"log/slog"
 	"time"
 
-	"authd/cluster/material"
+	"authd/cluster/keyring"
 	"authd/cluster/state/nodes"
 	"authd/keys"
 )
@@ -21,7 +21,7 @@ type Certificates struct {
 	self     string
 	identity *Identity // nil: this node's certificate is not renewed
 	keks     keys.KEKStore
-	material *material.Maker
+	material *keyring.Maker
 	data     replica
 	every    time.Duration   // how often the certificate is checked
 	life     context.Context // ends when the node closes

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"authd/cluster/state"
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 )
 
 const (
@@ -46,7 +46,7 @@ type checker struct {
 // ownSum is this node's sum at a place.
 type ownSum struct {
 	index uint64
-	sum   rule.Sum
+	sum   apply.Sum
 }
 
 // CheckReport is what one comparison found.
@@ -182,7 +182,7 @@ type sumAsk struct {
 }
 
 type sumReply struct {
-	Sum rule.Sum `cbor:"2,keyasint"`
+	Sum apply.Sum `cbor:"2,keyasint"`
 }
 
 // answer waits until this node has the sum of a place.
@@ -192,7 +192,7 @@ func (c *checker) answer(ctx context.Context, a sumAsk) (sumReply, error) {
 	for {
 		c.mu.Lock()
 		at := slices.IndexFunc(c.own, func(s ownSum) bool { return s.index == a.Index })
-		var sum rule.Sum
+		var sum apply.Sum
 		if at >= 0 {
 			sum = c.own[at].sum
 		}
@@ -212,7 +212,7 @@ func (c *checker) answer(ctx context.Context, a sumAsk) (sumReply, error) {
 type vote struct {
 	id    string
 	voter bool
-	sum   *rule.Sum
+	sum   *apply.Sum
 }
 
 // compare asks all others for their sums of a place.
@@ -243,7 +243,7 @@ func (c *checker) compare(own ownSum) CheckReport {
 func judge(index uint64, votes []vote) CheckReport {
 	r := CheckReport{Index: index, Verdict: Unclear}
 	voters := 0
-	by := make(map[rule.Sum]int)
+	by := make(map[apply.Sum]int)
 	for _, v := range votes {
 		if v.voter {
 			voters++
@@ -255,7 +255,7 @@ func judge(index uint64, votes []vote) CheckReport {
 			}
 		}
 	}
-	var right *rule.Sum
+	var right *apply.Sum
 	for sum, n := range by {
 		if n > voters/2 {
 			right = &sum

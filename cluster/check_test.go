@@ -10,8 +10,8 @@ import (
 
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/apply"
 	"authd/cluster/state/nodes"
-	"authd/cluster/state/rule"
 )
 
 // corrupt makes a node's machine differ from the others' without the log, as bad
@@ -202,8 +202,8 @@ func (c *testCluster) waitFor(index uint64, ids ...string) {
 }
 
 func TestJudge(t *testing.T) {
-	sum := func(s rule.Sum) *rule.Sum { return &s }
-	v := func(id string, voter bool, s *rule.Sum) vote { return vote{id, voter, s} }
+	sum := func(s apply.Sum) *apply.Sum { return &s }
+	v := func(id string, voter bool, s *apply.Sum) vote { return vote{id, voter, s} }
 	a, b, d := sum(1), sum(2), sum(3)
 	for name, x := range map[string]struct {
 		votes   []vote

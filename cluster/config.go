@@ -7,8 +7,8 @@ import (
 	"log/slog"
 	"time"
 
-	"authd/cluster/journal"
-	"authd/cluster/link"
+	"authd/cluster/auditlog"
+	"authd/cluster/peer"
 	"authd/keys"
 )
 
@@ -40,7 +40,7 @@ type Config struct {
 	// system, at most 1 GiB.
 	DiskReserve uint64
 	// Retention is how long audit files and the journal of key reads are kept.
-	Retention journal.Retention
+	Retention auditlog.Retention
 	// Alone is closed once no other process answers DNS with an older state of this
 	// node, as a predecessor does for a moment while it hands over; nil: none does.
 	// Until then the node confirms to nobody what it answers with.
@@ -151,7 +151,7 @@ type tuning struct {
 	// noSync leaves the log to the kernel, for tests that do not cut the power.
 	noSync bool
 	// network is what the node link runs over; nil: TCP.
-	network link.Network
+	network peer.Network
 	// now is the clock that certificates are judged by; nil: time.Now.
 	now func() time.Time
 }

@@ -9,8 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
-	"authd/cluster/usage"
 	"authd/internal/dnsprobe"
 	"authd/zone"
 )
@@ -120,7 +120,7 @@ func TestLeadersFollowACustomersDNSWithAnotherNodesEyes(t *testing.T) {
 
 		v.kill(leader.c.ID)
 		leader = v.waitLeader(v.others(leader.c.ID)...)
-		leader.Usage.HandedOut(id, 1, usage.Signer{Token: "mail"}) // so it is checked hourly
+		leader.Usage.HandedOut(id, 1, keyusage.Signer{Token: "mail"}) // so it is checked hourly
 		dns.end(d)
 		v.wait("the degraded domain", 90*time.Minute, in(state.Degraded))
 		if who := dns.askers(); len(who) != 2 {

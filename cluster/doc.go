@@ -9,7 +9,7 @@
 //
 // This package does not decide which domains, keys or records may exist: cluster/state does. It
 // speaks neither HTTP nor DNS, except that it asks other nodes' DNS servers, through zone. Only
-// this package, cluster/link and cluster/disk use hashicorp/raft.
+// this package, cluster/peer and cluster/disk use hashicorp/raft.
 //
 // # The index contract
 //
@@ -44,8 +44,8 @@
 // A Node opens, starts and closes its parts, and writes to the log. Each larger task has its own type:
 // Members, Serving, Backups, Certificates. Its fields say what it needs of the node.
 //
-// What needs neither Raft nor other parts of a node is a package: cluster/usage, cluster/material,
-// cluster/journal, cluster/disk and cluster/link. The types that stay here need Raft's leader, the
+// What needs neither Raft nor other parts of a node is a package: cluster/keyusage, cluster/keyring,
+// cluster/auditlog, cluster/disk and cluster/peer. The types that stay here need Raft's leader, the
 // members and the log. As packages they would need too many exported names.
 //
 // # Decisions
@@ -85,7 +85,7 @@
 //   - Backups (the type): restore.go saves and restores, restore_entries.go is a restore in the log.
 //   - Raft's messages: transport.go, reach.go, failure_detector.go and abdicate.go (elections without
 //     delay).
-//   - Between nodes, over cluster/link: call.go and peers.go are the questions.
+//   - Between nodes, over cluster/peer: call.go and peers.go are the questions.
 //   - Certificates (the type): certificates.go issues and renews them, certificate.go makes one, and
 //     identity.go reads those of this node from its files.
 //   - Members (the type): members.go lists and asks them, members_change.go adds and removes,
@@ -96,11 +96,11 @@
 //     an older node can't read.
 //   - The leader: term.go says when this node leads, and has internal/leader work. clock.go is the
 //     machine's time.
-//   - Private keys and secrets are made, encrypted and opened in cluster/material.
+//   - Private keys and secrets are made, encrypted and opened in cluster/keyring.
 //   - Serving (the type): serving.go says which nodes must answer DNS with a change, served.go asks
-//     whether they do. Which mail servers use which keys is in cluster/usage.
+//     whether they do. Which mail servers use which keys is in cluster/keyusage.
 //   - Files beside the log: journals.go (changes, and who was given a key), which
-//     package cluster/journal writes.
+//     package cluster/auditlog writes.
 //   - Agreement: check.go and scrub.go compare machines, diverged.go gives up one that
 //     is wrong; wrong.go has what a node says is wrong with it, stats.go its figures.
 //   - What goes to the log, and how often: hclog.go and log_limit.go.

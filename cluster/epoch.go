@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"authd/cluster/disk"
-	"authd/cluster/link"
+	"authd/cluster/peer"
 	"authd/cluster/state"
 )
 
@@ -32,7 +32,7 @@ const supersededFile = "superseded"
 const rivalTime = time.Minute
 
 // admits says why a node may not connect that has shown its certificate; nil: it may.
-func (n *Node) admits(peer string, theirs link.Hello) error {
+func (n *Node) admits(peer string, theirs peer.Hello) error {
 	own := n.hello(peer)
 	learnt, why := compareEpochs(peer, own, theirs, n.Members.mayConnect)
 	switch learnt {
@@ -66,7 +66,7 @@ const (
 
 // compareEpochs says what a peer's first words mean, and why the two cannot talk; nil: they can,
 // because they are of one epoch, or one of them is of none yet.
-func compareEpochs(peer string, own, theirs link.Hello, member func(id string) bool) (learnt, error) {
+func compareEpochs(peer string, own, theirs peer.Hello, member func(id string) bool) (learnt, error) {
 	switch {
 	case !own.State || !theirs.State:
 		return learntNothing, nil
@@ -106,10 +106,10 @@ func (r *rival) problem() string {
 }
 
 // hello is what this node tells a peer first.
-func (n *Node) hello(peer string) link.Hello {
+func (n *Node) hello(name string) peer.Hello {
 	m := n.Machine()
-	return link.Hello{
-		Epoch: m.Epoch(), State: m.Index() > 0, Index: m.Index(), Stranger: n.isStranger(peer),
+	return peer.Hello{
+		Epoch: m.Epoch(), State: m.Index() > 0, Index: m.Index(), Stranger: n.isStranger(name),
 		StorageVersion: m.StorageVersion().Number, Knows: state.KnownStorageVersion, Release: m.StorageVersion().Release,
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/link"
+	"authd/cluster/peer"
 )
 
 // recovered is a cluster of three of which node-3 was recovered alone, and runs.
@@ -157,19 +157,19 @@ func TestAlarmOfARivalEnds(t *testing.T) {
 // Nodes of two epochs of a cluster do not talk, and each is told why; one that has no state yet
 // belongs to either. A node that is no member ends no cluster, whatever it says of itself.
 func TestWhatAPeersEpochSays(t *testing.T) {
-	at := func(epoch uint32, index uint64) link.Hello {
-		return link.Hello{Epoch: epoch, State: true, Index: index}
+	at := func(epoch uint32, index uint64) peer.Hello {
+		return peer.Hello{Epoch: epoch, State: true, Index: index}
 	}
-	stranger := func(h link.Hello) link.Hello { h.Stranger = true; return h }
+	stranger := func(h peer.Hello) peer.Hello { h.Stranger = true; return h }
 	for name, c := range map[string]struct {
-		own, theirs link.Hello
+		own, theirs peer.Hello
 		member      bool
 		learnt      learnt
 		talk        bool
 	}{
 		"the same":                              {at(1, 5), at(1, 9), true, learntNothing, true},
-		"this one without state":                {link.Hello{}, at(1, 9), true, learntNothing, true},
-		"the other without state":               {at(1, 5), link.Hello{}, true, learntNothing, true},
+		"this one without state":                {peer.Hello{}, at(1, 9), true, learntNothing, true},
+		"the other without state":               {at(1, 5), peer.Hello{}, true, learntNothing, true},
 		"an earlier one":                        {at(1, 5), at(0, 9), true, learntOutdated, false},
 		"a later one":                           {at(1, 5), at(2, 9), true, learntSuperseded, false},
 		"a later one that is no member":         {at(1, 5), at(2, 9), false, learntNothing, false},

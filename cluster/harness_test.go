@@ -25,7 +25,7 @@ import (
 	"authd/cluster/fairqueue"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/zone"
@@ -419,10 +419,10 @@ func seed(t testing.TB, n *Node) {
 	apex := parseName(t, "p-dns.test.")
 	commands := []state.Command{
 		state.SetSettings{Settings: state.Settings{VerificationOff: true, ClusterID: "test"}},
-		zones.PutPlatform{Apex: apex, Contact: parseName(t, "hostmaster.p-dns.test.")},
-		zones.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}},
-		zones.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.54")}},
-		zones.PutPool{ID: "default", Spec: zones.PoolSpec{
+		platform.PutPlatform{Apex: apex, Contact: parseName(t, "hostmaster.p-dns.test.")},
+		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}},
+		platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.54")}},
+		platform.PutPool{ID: "default", Spec: platform.PoolSpec{
 			SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all",
 			MX:     []zone.MX{{Preference: 10, Host: parseName(t, "mx1.p-dns.test.")}},
 			ClickA: []netip.Addr{netip.MustParseAddr("192.0.2.80")},

@@ -10,7 +10,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/nodes"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -38,8 +38,8 @@ func TestNodeKeepsTheMachinesThatSecondariesHave(t *testing.T) {
 	if _, ok := n.MachineWith(apex, do(record(1))); ok {
 		t.Error("machines are kept although nobody needs them")
 	}
-	do(zones.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")},
-		Secret: &nodes.Secret{Name: zones.SecondarySecret("backup"), Sealed: make([]byte, 100)}})
+	do(platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")},
+		Secret: &nodes.Secret{Name: platform.SecondarySecret("backup"), Sealed: make([]byte, 100)}})
 	had := do(record(2))
 	now := do(record(3))
 	m, ok := n.MachineWith(apex, had)
@@ -79,9 +79,9 @@ func TestHistoryIsBounded(t *testing.T) {
 		m = next
 	}
 	apex := parseName(t, "p-dns.test.")
-	do(zones.PutPlatform{Apex: apex, Contact: parseName(t, "hostmaster.p-dns.test.")})
-	do(zones.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")},
-		Secret: &nodes.Secret{Name: zones.SecondarySecret("backup"), Sealed: make([]byte, 100)}})
+	do(platform.PutPlatform{Apex: apex, Contact: parseName(t, "hostmaster.p-dns.test.")})
+	do(platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")},
+		Secret: &nodes.Secret{Name: platform.SecondarySecret("backup"), Sealed: make([]byte, 100)}})
 	var h history
 	for i := range maxHistory + 5 {
 		do(state.RaiseSerial{Apex: apex, Past: uint32(i) + 100})

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"authd/cluster/disk"
-	"authd/cluster/link"
+	"authd/cluster/peer"
 )
 
 // Identity is what a node shows its peers and whom it trusts. It is read again
@@ -142,12 +142,12 @@ func (i *Identity) read() (bool, error) {
 		return false, fmt.Errorf("reading link.cert_file and link.key_file: %w", err)
 	}
 	h.pair = &pair
-	if name := link.NodeName(pair.Leaf); name != i.c.ID {
+	if name := peer.NodeName(pair.Leaf); name != i.c.ID {
 		return false, fmt.Errorf("reading link.cert_file: %s is the certificate of node %q, this is node %q", i.c.CertFile, name, i.c.ID)
 	}
 	// One that was renewed for a CA that is not trusted any more, or for another node
 	// of this machine, is not used.
-	if own, err := tls.X509KeyPair(renewed, renewed); err == nil && link.NodeName(own.Leaf) == i.c.ID &&
+	if own, err := tls.X509KeyPair(renewed, renewed); err == nil && peer.NodeName(own.Leaf) == i.c.ID &&
 		!own.Leaf.NotBefore.Before(pair.Leaf.NotBefore) && trusted(own.Leaf, roots) {
 		h.pair = &own
 	}

@@ -21,10 +21,10 @@ import (
 
 	"github.com/fxamacker/cbor/v2"
 
-	"authd/cluster/link"
+	"authd/cluster/peer"
 	"authd/cluster/state"
+	"authd/cluster/state/apply"
 	"authd/cluster/state/nodes"
-	"authd/cluster/state/rule"
 )
 
 // A new node has nothing but a join token. It makes its own key and connects to the member that made the token. The
@@ -212,7 +212,7 @@ func (n *Node) join(ctx context.Context, ask joinAsk, from string) (joinReply, e
 	}
 	if ask.Was != "" && ask.Was != invited.ID {
 		return joinReply{}, fmt.Errorf("the line is for a new node %s, and the new machine has the files of %s. If you no longer need them, type this there, and then the line again: systemctl stop authd-dns; rm -r /etc/authd-dns/* /var/lib/authd-dns/*",
-			invited.ID, rule.Quote(ask.Was))
+			invited.ID, apply.Quote(ask.Was))
 	}
 	if has := n.Machine().StorageVersion(); ask.StorageVersion < has.Number {
 		return joinReply{}, fmt.Errorf("the cluster's data have storage version %d, and the new node's program knows storage versions up to %d: install authd %s or later there", has.Number, ask.StorageVersion, has.Release)
@@ -309,9 +309,9 @@ func Join(ctx context.Context, address string, r JoinRequest) (Joined, error) {
 	return joinOver(ctx, nil, address, r)
 }
 
-func joinOver(ctx context.Context, over link.Network, address string, r JoinRequest) (Joined, error) {
+func joinOver(ctx context.Context, over peer.Network, address string, r JoinRequest) (Joined, error) {
 	var reply joinReply
-	err := link.Join(ctx, over, address, r.Token.verify, joinAsk{
+	err := peer.Join(ctx, over, address, r.Token.verify, joinAsk{
 		Secret: r.Token.Secret[:], CSR: r.CSR, StorageVersion: state.KnownStorageVersion, WantsKEK: r.WantsKEK, Was: r.Was,
 	}, &reply)
 	if err == nil && reply.Error != "" {

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/link"
+	"authd/cluster/peer"
 	"authd/cluster/state/nodes"
 )
 
@@ -373,8 +373,8 @@ func TestCertificateRenewsItselfBeforeItEnds(t *testing.T) {
 	eventually(t, "a renewed certificate", func() bool { return who.Certificate().Leaf.NotAfter.After(old.NotAfter) })
 	c.stopAll() // A running node would replace the broken file below.
 	leaf := who.Certificate().Leaf
-	if link.NodeName(leaf) != "node-1" || !slices.Equal(hostsOf(leaf), hostsOf(old)) || len(hostsOf(leaf)) != 2 {
-		t.Errorf("renewed for %s and %v", link.NodeName(leaf), hostsOf(leaf))
+	if peer.NodeName(leaf) != "node-1" || !slices.Equal(hostsOf(leaf), hostsOf(old)) || len(hostsOf(leaf)) != 2 {
+		t.Errorf("renewed for %s and %v", peer.NodeName(leaf), hostsOf(leaf))
 	}
 	if info, err := os.Stat(files.Renewed); err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("%v %v", info, err)

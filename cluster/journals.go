@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"authd/cluster/journal"
+	"authd/cluster/auditlog"
 	"authd/cluster/state/nodes"
 )
 
@@ -23,13 +23,13 @@ const (
 
 // journals keeps this node's files of changes and of key reads.
 type journals struct {
-	audit *journal.Audit
+	audit *auditlog.Audit
 	// auditProblem is why the audit is not written; nil: it is.
 	auditProblem atomic.Pointer[string]
-	reads        *journal.Reads
+	reads        *auditlog.Reads
 
 	self, dir string
-	retention journal.Retention
+	retention auditlog.Retention
 	data      replica
 	next      func() <-chan struct{} // closed by the next change of the data
 	space     *space
@@ -86,11 +86,11 @@ func (j *journals) auditProblems() []string {
 
 // keepFiles removes what is not to be kept any more.
 func (j *journals) keepFiles() {
-	if j.retention == (journal.Retention{}) {
+	if j.retention == (auditlog.Retention{}) {
 		return
 	}
 	for {
-		for _, dir := range []string{journal.AuditName, journal.ReadsName} {
+		for _, dir := range []string{auditlog.AuditName, auditlog.ReadsName} {
 			gone, err := j.retention.Prune(j.dir, dir, j.now())
 			if len(gone) > 0 {
 				j.logger.Info("old files were removed, as the configuration has it", "directory", dir, "files", gone)

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/journal"
+	"authd/cluster/auditlog"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 )
@@ -27,7 +27,7 @@ func TestEveryNodeNotesARestoreInItsAuditFiles(t *testing.T) {
 		t.Helper()
 		for id := range c.nodes {
 			eventually(t, id+" to write "+what, func() bool {
-				lines, _ := os.ReadFile(filepath.Join(c.data(id), journal.AuditName, "audit-0001.jsonl"))
+				lines, _ := os.ReadFile(filepath.Join(c.data(id), auditlog.AuditName, "audit-0001.jsonl"))
 				return bytes.Contains(lines, []byte(what))
 			})
 		}
@@ -130,7 +130,7 @@ func TestFirstReadAfterARestIsToldAtOnce(t *testing.T) {
 	}
 	c.startAll()
 	n := c.leader()
-	must(t, n.Reads.Release(journal.KeyRead{Token: "one", Key: 1}))
+	must(t, n.Reads.Release(auditlog.KeyRead{Token: "one", Key: 1}))
 	eventually(t, "the cluster knows", func() bool {
 		h, ok := n.Machine().Nodes().ReadsHead("node-1")
 		return ok && h.Seq == 1
@@ -145,7 +145,7 @@ func TestClusterLearnsWhereTheJournalsEnd(t *testing.T) {
 	c.start("node-1")
 	n := c.nodes["node-1"]
 	for range 2 {
-		must(t, n.Reads.Release(journal.KeyRead{Token: "one", Key: 1}))
+		must(t, n.Reads.Release(auditlog.KeyRead{Token: "one", Key: 1}))
 	}
 	seq, hash, repeats := n.Reads.Head()
 	if seq != 1 || repeats != 1 {
@@ -161,13 +161,13 @@ func TestClusterLearnsWhereTheJournalsEnd(t *testing.T) {
 		return true
 	})
 	c.stop("node-1")
-	must(t, os.RemoveAll(filepath.Join(c.data("node-1"), journal.ReadsName)))
+	must(t, os.RemoveAll(filepath.Join(c.data("node-1"), auditlog.ReadsName)))
 	c.start("node-1")
 	n = c.nodes["node-1"]
 	eventually(t, "the loss is noticed", func() bool {
 		return strings.Contains(problemsOf(n), "the cluster knows of 1 entries")
 	})
-	must(t, n.Reads.Release(journal.KeyRead{Token: "one", Key: 1}))
+	must(t, n.Reads.Release(auditlog.KeyRead{Token: "one", Key: 1}))
 	eventually(t, "the journal goes on", func() bool {
 		h, _ := c.nodes["node-2"].Machine().Nodes().ReadsHead("node-1")
 		return h.Seq == 2
@@ -177,8 +177,8 @@ func TestClusterLearnsWhereTheJournalsEnd(t *testing.T) {
 // written is the last event in a node's audit files, which are whole.
 func written(t *testing.T, dir string) uint64 {
 	t.Helper()
-	var chain journal.Chain
-	text, err := os.ReadFile(filepath.Join(dir, journal.AuditName, "audit-0001.jsonl"))
+	var chain auditlog.Chain
+	text, err := os.ReadFile(filepath.Join(dir, auditlog.AuditName, "audit-0001.jsonl"))
 	must(t, err)
 	for line := range bytes.Lines(text) {
 		if whole, ok := bytes.CutSuffix(line, []byte("\n")); ok {

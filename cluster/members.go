@@ -10,7 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"authd/cluster/link"
+	"authd/cluster/peer"
 	"authd/cluster/state"
 )
 
@@ -44,7 +44,7 @@ type Members struct {
 	stored     raft.Configuration // what the disk knew at the start
 	leadership leadership
 	data       replica
-	link       *link.Link
+	link       *peer.Link
 	own        func(peer string) statusReply // how this node is
 	met        *met
 	silent     silence
@@ -103,13 +103,13 @@ func (ms *Members) others() []Member {
 }
 
 // call asks a member by its ID.
-func (ms *Members) call(ctx context.Context, id string, kind link.Kind, ask, reply any) error {
+func (ms *Members) call(ctx context.Context, id string, kind peer.Kind, ask, reply any) error {
 	for _, m := range ms.all() {
 		if m.ID == id {
 			return ms.link.Call(ctx, m.ID, m.Address, kind, ask, reply)
 		}
 	}
-	return fmt.Errorf("%w: node %q is not a member", link.ErrNotSent, id)
+	return fmt.Errorf("%w: node %q is not a member", peer.ErrNotSent, id)
 }
 
 // ask asks other members how they are, all at once, for at most askTime.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"authd/cluster/link"
+	"authd/cluster/peer"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
 )
@@ -99,7 +99,7 @@ func (ms *Members) changeAnywhere(ctx context.Context, a changeAsk) error {
 		return kindError{ErrNoLeader, nil}
 	}
 	err := ms.call(ctx, leader, callChange, a, nil)
-	if errors.Is(err, link.ErrNotSent) {
+	if errors.Is(err, peer.ErrNotSent) {
 		return kindError{ErrNoLeader, err}
 	}
 	return err

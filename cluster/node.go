@@ -12,13 +12,13 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"authd/cluster/auditlog"
 	"authd/cluster/disk"
-	"authd/cluster/journal"
-	"authd/cluster/link"
-	"authd/cluster/material"
+	"authd/cluster/keyring"
+	"authd/cluster/keyusage"
+	"authd/cluster/peer"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
-	"authd/cluster/usage"
 	"authd/zone"
 )
 
@@ -49,12 +49,12 @@ type Node struct {
 	Members *Members
 	Serving *Serving
 	// Usage says which keys are in use. It is there from Open on.
-	Usage *usage.Record
+	Usage *keyusage.Record
 	// Material makes, encrypts and opens keys and secrets. It is there from Open on.
-	Material *material.Maker
+	Material *keyring.Maker
 	// Reads is the journal that each private key passes before it leaves this node. Backups saves and
 	// restores all data, and Certificates issues those of nodes. They are there from Open on.
-	Reads        *journal.Reads
+	Reads        *auditlog.Reads
 	Backups      *Backups
 	Certificates *Certificates
 
@@ -67,7 +67,7 @@ type Node struct {
 	fsm   *fsm
 	start start
 	met   *met
-	link  *link.Link
+	link  *peer.Link
 
 	// Set by Start.
 	library    atomic.Pointer[raft.Raft]
@@ -140,7 +140,7 @@ func open(c Config, t tuning) (n *Node, err error) {
 // openLink makes the node link, which asks the node about its peers. It does not listen
 // yet.
 func (n *Node) openLink() (err error) {
-	c := link.Config{
+	c := peer.Config{
 		TLS: n.c.TLS, Over: n.tuning.network, Logger: n.logger,
 		Hello: n.hello, Admits: n.admits, Meets: n.meets, MemberAt: func(address string) string { return n.Members.at(address) }, Refused: n.refused,
 		Answer: n.handle, Code: codeOf, Error: errorOf,
@@ -153,7 +153,7 @@ func (n *Node) openLink() (err error) {
 		c.TLS = c.TLS.Clone()
 		c.TLS.Time = n.tuning.now
 	}
-	n.link, err = link.New(c)
+	n.link, err = peer.New(c)
 	return err
 }
 
@@ -194,7 +194,7 @@ func (n *Node) openMembers(tree *zone.Tree) {
 
 // openUsage goes on with what this node remembers of keys in use.
 func (n *Node) openUsage() (err error) {
-	n.Usage, err = usage.Open(usage.Config{
+	n.Usage, err = keyusage.Open(keyusage.Config{
 		ID: n.c.ID, Dir: n.c.DataDir, Life: n.ctx,
 		Machine: n.Machine, Applied: n.WaitApplied, Alone: n.Serving.isAlone, AwaitAlone: n.Serving.waitAlone,
 		Serving: func() (ids []string) {
@@ -212,8 +212,8 @@ func (n *Node) openUsage() (err error) {
 }
 
 // newMaterial makes the part that makes keys.
-func (n *Node) newMaterial() *material.Maker {
-	return material.New(material.Config{
+func (n *Node) newMaterial() *keyring.Maker {
+	return keyring.New(keyring.Config{
 		Machine: n.Machine, KEKs: n.c.KEKs, Source: n.c.Source, Now: n.c.Now, Random: n.c.Random,
 	})
 }
@@ -225,9 +225,9 @@ func (n *Node) openParts() {
 	n.term.leader = nobody{}
 	n.Material = n.newMaterial()
 	n.checker = newChecker(n)
-	n.Reads = journal.NewReads(n.c.DataDir, n.c.ID, n.c.Now, func() (nodes.ReadsHead, bool) { return n.Machine().Nodes().ReadsHead(n.c.ID) })
+	n.Reads = auditlog.NewReads(n.c.DataDir, n.c.ID, n.c.Now, func() (nodes.ReadsHead, bool) { return n.Machine().Nodes().ReadsHead(n.c.ID) })
 	n.journals = &journals{
-		audit: journal.NewAudit(n.c.DataDir), reads: n.Reads, self: n.c.ID, dir: n.c.DataDir, retention: n.c.Retention,
+		audit: auditlog.NewAudit(n.c.DataDir), reads: n.Reads, self: n.c.ID, dir: n.c.DataDir, retention: n.c.Retention,
 		data: n, next: n.fsm.next, space: n.space, every: n.tuning.reads, life: n.ctx, now: n.c.Now, logger: n.logger,
 	}
 	if n.start.restored {

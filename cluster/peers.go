@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"authd/cluster/disk"
-	"authd/cluster/link"
+	"authd/cluster/peer"
 	"authd/cluster/state"
 )
 
@@ -21,7 +21,7 @@ const askTime = time.Second
 const Never = math.MaxUint64
 
 // handle answers the calls of other members.
-func (n *Node) handle(ctx context.Context, peer string, kind link.Kind, body []byte) (any, error) {
+func (n *Node) handle(ctx context.Context, peer string, kind peer.Kind, body []byte) (any, error) {
 	switch kind {
 	case callPropose:
 		return answer(body, func(a proposeAsk) (proposeReply, error) { return n.takeForwarded(ctx, a) })

@@ -10,7 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"authd/cluster/link"
+	"authd/cluster/peer"
 	"authd/cluster/state"
 )
 
@@ -178,7 +178,7 @@ func (n *Node) forward(ctx context.Context, leader string, b batch) outcome {
 		return outcome{results: reply.Results, index: reply.Index}
 	case err == nil:
 		return failed(ErrUnknown, fmt.Errorf("leader %s answered %d results for %d commands", leader, len(reply.Results), len(b.entries)))
-	case errors.Is(err, link.ErrNotSent):
+	case errors.Is(err, peer.ErrNotSent):
 		return failed(ErrNoLeader, fmt.Errorf("leader %s cannot be reached: %w", leader, err))
 	case errors.Is(err, ErrNotCommitted), errors.Is(err, ErrNoLeader), errors.Is(err, ErrUnknown):
 		return outcome{err: err}

@@ -11,7 +11,7 @@ import (
 
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 )
 
 func TestFollowersForwardAndHaveAppliedWhenTheyReturn(t *testing.T) {
@@ -35,7 +35,7 @@ func TestRefusalsComeBackThroughTheLeader(t *testing.T) {
 	if len(results) != 2 || results[0].Refusal != nil || results[1].Refusal == nil {
 		t.Fatalf("results %+v", results)
 	}
-	if r := results[1].Refusal; r.Kind != rule.KindNotFound || r.Message == "" {
+	if r := results[1].Refusal; r.Kind != apply.KindNotFound || r.Message == "" {
 		t.Errorf("refusal %+v", r)
 	}
 }

@@ -209,7 +209,7 @@ func (ms *Members) correctAddresses(ctx context.Context, own string) {
 	}
 }
 
-// guessPlaces notes where the others may be if all nodes moved while they were off. A wrong guess does no harm: see link.Moved.
+// guessPlaces notes where the others may be if all nodes moved while they were off. A wrong guess does no harm: see peer.Moved.
 func (n *Node) guessPlaces() {
 	address := cmp.Or(n.c.Advertise, n.c.Bind)
 	own, _ := netip.ParseAddrPort(address)

@@ -26,12 +26,12 @@ func (d *doors) set(address string, shut bool) {
 	d.shut[address] = shut
 }
 
-// Listen implements link.Network.
+// Listen implements peer.Network.
 func (d *doors) Listen(_ context.Context, address string) (net.Listener, error) {
 	return net.Listen("tcp", address)
 }
 
-// Dial implements link.Network.
+// Dial implements peer.Network.
 func (d *doors) Dial(ctx context.Context, address string) (net.Conn, error) {
 	d.mu.Lock()
 	shut, silent := d.shut[address], d.silent

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"authd/cluster/link"
+	"authd/cluster/peer"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
 	"authd/zone"
@@ -29,16 +29,16 @@ func (r *Recovery) Living(ctx context.Context, roots *x509.CertPool) []string {
 	return r.living(ctx, nil, roots)
 }
 
-func (r *Recovery) living(ctx context.Context, over link.Network, roots *x509.CertPool) []string {
+func (r *Recovery) living(ctx context.Context, over peer.Network, roots *x509.CertPool) []string {
 	return askEach(ctx, r.Lost, func(ctx context.Context, m Member) string {
-		shown, silent := link.Identify(ctx, over, m.Address)
+		shown, silent := peer.Identify(ctx, over, m.Address)
 		switch {
 		case silent:
 			return fmt.Sprintf("something at %s, the address of node %s, takes connections and does not say what it is", m.Address, m.ID)
 		case shown == nil || !trusted(shown, roots):
 			return ""
 		}
-		return fmt.Sprintf("node %s lives at %s", link.NodeName(shown), m.Address)
+		return fmt.Sprintf("node %s lives at %s", peer.NodeName(shown), m.Address)
 	})
 }
 

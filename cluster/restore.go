@@ -14,7 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"authd/cluster/disk"
-	"authd/cluster/material"
+	"authd/cluster/keyring"
 	"authd/cluster/state"
 )
 
@@ -23,7 +23,7 @@ type Backups struct {
 	leadership leadership
 	data       replica
 	members    *Members
-	material   *material.Maker
+	material   *keyring.Maker
 	clock      *timekeeper
 	space      *space
 	log        *disk.Log
@@ -134,7 +134,7 @@ func (b *Backups) readSnapshot(ctx context.Context, from io.Reader, accept Accep
 	}
 	if !accept.WithoutKeys {
 		for id, other := range b.members.ask(ctx, b.members.others()) {
-			if why := material.Unheld(m, other.KEKs, "node "+id); why != "" {
+			if why := keyring.Unheld(m, other.KEKs, "node "+id); why != "" {
 				return nil, errors.New(why)
 			}
 		}

@@ -17,7 +17,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/nodes"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/keys"
 )
 
@@ -123,7 +123,7 @@ func TestSerialsGoOnWhereWritesDoDuringARestore(t *testing.T) {
 				return
 			default:
 			}
-			_, _, err := n.Propose(n.ctx, Actor{ID: "test"}, zones.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.AddrFrom4([4]byte{192, 0, 2, i})}})
+			_, _, err := n.Propose(n.ctx, Actor{ID: "test"}, platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.AddrFrom4([4]byte{192, 0, 2, i})}})
 			must(t, err)
 		}
 	}()

@@ -11,7 +11,7 @@ import (
 
 	"authd/cluster/fairqueue"
 	"authd/cluster/state"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -127,7 +127,7 @@ func TestRotatorWorksInSlots(t *testing.T) {
 	algorithms := []keys.Algorithm{keys.RSA2048, keys.Ed25519}
 	policy := keys.DefaultPolicy()
 	policy.Algorithms = algorithms
-	both := zones.PutPool{ID: "both", Spec: zones.PoolSpec{SPFAll: "~all", SPF: []string{"ip4:192.0.2.0/24"}, Policy: policy}}
+	both := platform.PutPool{ID: "both", Spec: platform.PoolSpec{SPFAll: "~all", SPF: []string{"ip4:192.0.2.0/24"}, Policy: policy}}
 	active, standby, err := n.Material.FirstKeys(ctx, fairqueue.Flow{Share: "test"}, id, keys.Slots, algorithms)
 	must(t, err)
 	results, _, err := n.Propose(ctx, Actor{ID: "test"}, both, state.AddDomain{

@@ -12,7 +12,7 @@ import (
 	"io"
 	"strings"
 
-	"authd/cluster/material"
+	"authd/cluster/keyring"
 	"authd/cluster/state"
 )
 
@@ -69,7 +69,7 @@ func (b *Backups) Save(ctx context.Context, w io.Writer) (index uint64, err erro
 		return 0, fmt.Errorf("saving snapshot: %w", err)
 	}
 	seal, err := b.sealOf(m, sum.Sum(nil))
-	if errors.Is(err, material.ErrNoSecret) {
+	if errors.Is(err, keyring.ErrNoSecret) {
 		return m.Index(), nil
 	}
 	if err == nil {

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"authd/cluster/state"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -79,11 +79,11 @@ func TestListenerThatAnswersWhatWasBeforeHoldsWaitServed(t *testing.T) {
 	}{
 		{"a record of a platform zone", state.SetRecords{Apex: apex, Sets: []zone.RRset{www}}},
 		{"its removal", state.SetRecords{Apex: apex, Sets: []zone.RRset{{Owner: www.Owner, Type: www.Type}}}},
-		{"a contact", zones.PutPlatform{Apex: apex, Contact: parseName(t, "dns.p-dns.test.")}},
-		{"a name server's address", zones.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.55")}}},
-		{"a name server", zones.PutNameServer{Label: "ns3", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.56")}}},
-		{"its end", zones.DropNameServer{Label: "ns3"}},
-		{"a pool", zones.PutPool{ID: "default", Spec: spec}},
+		{"a contact", platform.PutPlatform{Apex: apex, Contact: parseName(t, "dns.p-dns.test.")}},
+		{"a name server's address", platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.55")}}},
+		{"a name server", platform.PutNameServer{Label: "ns3", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.56")}}},
+		{"its end", platform.DropNameServer{Label: "ns3"}},
+		{"a pool", platform.PutPool{ID: "default", Spec: spec}},
 		{"a record of a domain", state.SetRecords{Domain: delegated, Sets: []zone.RRset{extra}}},
 		{"the removal of that", state.SetRecords{Domain: delegated, Sets: []zone.RRset{{Owner: extra.Owner, Type: extra.Type}}}},
 		{"a policy", state.PatchDomain{ID: delegated, DMARC: &policy}},

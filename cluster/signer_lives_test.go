@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
-	"authd/cluster/usage"
 	"authd/keys"
 )
 
@@ -20,12 +20,12 @@ func TestMailServersAreGatheredFromAllNodes(t *testing.T) {
 	c.startAll()
 	leader, follower := c.leader(), c.follower()
 	began := clock.now().Unix()
-	mx1, mx2 := usage.Signer{Token: "t", Name: "mx1"}, mtaOf("t")
+	mx1, mx2 := keyusage.Signer{Token: "t", Name: "mx1"}, mtaOf("t")
 	leader.Usage.NoteSigner(mx1, began-30)
 	leader.Usage.HandedOut(state.ID{1}, 1, mx2)
 	clock.add(time.Minute)
 	follower.Usage.NoteSigner(mx1, 0)
-	want := []usage.SignerState{{Signer: mx2, SignerLife: usage.SignerLife{SeenAt: began, FirstAt: began}}, {Signer: mx1, SignerLife: usage.SignerLife{SeenAt: began + 60, CurrentAt: began - 30, FirstAt: began}}}
+	want := []keyusage.SignerState{{Signer: mx2, SignerLife: keyusage.SignerLife{SeenAt: began, FirstAt: began}}, {Signer: mx1, SignerLife: keyusage.SignerLife{SeenAt: began + 60, CurrentAt: began - 30, FirstAt: began}}}
 	if got, silent := leader.Usage.Signers(within(t, ample)); !slices.Equal(got, want) || len(silent) > 0 {
 		t.Errorf("%+v, want %+v; %v did not answer", got, want, silent)
 	}
@@ -56,9 +56,9 @@ func TestMailServerOnARevokedKeyIsNamed(t *testing.T) {
 	})
 	c.trusted(n)
 	clock.add(2 * day)
-	files := usage.Signer{Token: "mta", Name: "mx-3"}                     // it reads files, and its reload fails
-	stranger := usage.Signer{Token: "free", Name: "mx-9", Tenant: "acme"} // it can say what it likes
-	for _, s := range []usage.Signer{mta(1), mta(2), files, stranger} {
+	files := keyusage.Signer{Token: "mta", Name: "mx-3"}                     // it reads files, and its reload fails
+	stranger := keyusage.Signer{Token: "free", Name: "mx-9", Tenant: "acme"} // it can say what it likes
+	for _, s := range []keyusage.Signer{mta(1), mta(2), files, stranger} {
 		n.Usage.HandedOut(id, 1, s)
 	}
 	clock.add(time.Minute)
@@ -100,7 +100,7 @@ func TestMailServerIsNotTakenForItsNeighbour(t *testing.T) {
 			n := c.leader()
 			id := c.fleet(n, 1)[0]
 			nat := netip.MustParseAddr("192.0.2.1")
-			old, other := usage.SignerAt("revoked", nat), usage.SignerAt("other", nat)
+			old, other := keyusage.SignerAt("revoked", nat), keyusage.SignerAt("other", nat)
 			n.Usage.HandedOut(id, 1, old)
 			clock.add(time.Minute)
 			n.Usage.HandedOut(id, 1, other)

@@ -9,18 +9,18 @@ import (
 	"testing"
 	"time"
 
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
-	"authd/cluster/usage"
 	"authd/keys"
 )
 
 // mtaOf is a signer with a token and an address of its own.
-func mtaOf(token string) usage.Signer {
+func mtaOf(token string) keyusage.Signer {
 	sum := sha256.Sum256([]byte(token))
-	return usage.SignerAt(token, netip.AddrFrom4([4]byte{10, sum[0], sum[1], sum[2]}))
+	return keyusage.SignerAt(token, netip.AddrFrom4([4]byte{10, sum[0], sum[1], sum[2]}))
 }
 
-func tokensOf(list []usage.Signer) string {
+func tokensOf(list []keyusage.Signer) string {
 	var ids []string
 	for _, s := range list {
 		ids = append(ids, s.Token)
@@ -28,8 +28,8 @@ func tokensOf(list []usage.Signer) string {
 	return strings.Join(ids, " ")
 }
 
-func mta(n int) usage.Signer {
-	return usage.SignerAt("mta", netip.MustParseAddr(fmt.Sprintf("192.0.2.%d", n)))
+func mta(n int) keyusage.Signer {
+	return keyusage.SignerAt("mta", netip.MustParseAddr(fmt.Sprintf("192.0.2.%d", n)))
 }
 
 // TestEmergencyWaitsForEachMailServerOfAToken: three share one access token. One has the
@@ -52,8 +52,8 @@ func TestEmergencyWaitsForEachMailServerOfAToken(t *testing.T) {
 			c.trusted(leader)
 			clock.add(2 * day) // what nodes saw before they started no signer holds any more
 			nodes := []*Node{c.nodes["node-1"], c.nodes["node-2"], c.nodes["node-3"]}
-			named := usage.Signer{Token: "mta", Name: "mx-3"}
-			for i, s := range []usage.Signer{mta(1), mta(2), named} {
+			named := keyusage.Signer{Token: "mta", Name: "mx-3"}
+			for i, s := range []keyusage.Signer{mta(1), mta(2), named} {
 				nodes[i].Usage.HandedOut(id, 1, s)
 			}
 			clock.add(time.Minute)

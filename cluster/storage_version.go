@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"authd/cluster/link"
+	"authd/cluster/peer"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
 )
@@ -215,7 +215,7 @@ func (n *Node) aboveStorageVersion(entries []state.Entry) error {
 
 // compareStorageVersions says why this node and a peer can't talk; nil: they can. An ErrOtherRelease means
 // that this node's program is too old, else the peer's is.
-func compareStorageVersions(peer string, own, theirs link.Hello) error {
+func compareStorageVersions(peer string, own, theirs peer.Hello) error {
 	if theirs.StorageVersion > own.Knows {
 		return fmt.Errorf("node %q says: %w", peer, state.StorageVersion{Number: theirs.StorageVersion, Release: theirs.Release}.Check())
 	}

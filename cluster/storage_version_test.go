@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/link"
+	"authd/cluster/peer"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
 )
@@ -93,9 +93,9 @@ func TestANodeWhoseProgramIsTooOldKeepsItsJoinToken(t *testing.T) {
 }
 
 func TestNodesOfTwoReleasesHearWhoIsTooOld(t *testing.T) {
-	old := link.Hello{StorageVersion: 1, Knows: state.KnownStorageVersion}
-	raised := link.Hello{StorageVersion: state.KnownStorageVersion + 1, Knows: state.KnownStorageVersion + 1, Release: "v1.1.0"}
-	upgraded := link.Hello{StorageVersion: 1, Knows: state.KnownStorageVersion + 1}
+	old := peer.Hello{StorageVersion: 1, Knows: state.KnownStorageVersion}
+	raised := peer.Hello{StorageVersion: state.KnownStorageVersion + 1, Knows: state.KnownStorageVersion + 1, Release: "v1.1.0"}
+	upgraded := peer.Hello{StorageVersion: 1, Knows: state.KnownStorageVersion + 1}
 	if err := compareStorageVersions("node-2", old, raised); !errors.Is(err, state.ErrOtherRelease) || !strings.Contains(err.Error(), "install authd v1.1.0") {
 		t.Errorf("the old node hears: %v", err)
 	}

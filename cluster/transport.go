@@ -30,7 +30,7 @@ import (
 //     moment: see failureDetector.
 //   - A peer that returns gets at once what it missed: see reach.
 //   - A node can send messages only in its own name, the one in its certificate: see
-//     link.Hear.
+//     peer.Hear.
 //   - Messages of an election are sent again if the kept connection had ended, as after a
 //     peer's restart. The library tries only once, and the candidate would then wait for two
 //     to four seconds.

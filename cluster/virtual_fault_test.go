@@ -7,7 +7,7 @@ import (
 
 	"authd/cluster/fairqueue"
 	"authd/cluster/state"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -30,7 +30,7 @@ func (v *virtual) rotates() {
 	slots.Period = 8 * day
 	leader := v.waitLeader()
 	for id, policy := range map[string]keys.Policy{"default": minted, "slots": slots} {
-		results, _, err := leader.Propose(within(v.t, v.elected()), Actor{ID: "test"}, zones.PutPool{ID: id, Spec: zones.PoolSpec{
+		results, _, err := leader.Propose(within(v.t, v.elected()), Actor{ID: "test"}, platform.PutPool{ID: id, Spec: platform.PoolSpec{
 			SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: policy,
 		}})
 		must(v.t, err)

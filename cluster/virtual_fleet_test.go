@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"authd/cluster/fairqueue"
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
-	"authd/cluster/state/zones"
-	"authd/cluster/usage"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/zone"
@@ -67,7 +67,7 @@ func (v *virtual) found(domains int) (leader *Node) {
 	pool, _ := leader.Machine().Zones().Pool("default")
 	says := pool.PoolSpec
 	says.Policy.Algorithms = []keys.Algorithm{keys.Ed25519}
-	v.say(leader, zones.PutPool{ID: "default", Spec: says})
+	v.say(leader, platform.PutPool{ID: "default", Spec: says})
 	claimMany(v.t, leader, domains)
 	v.wait("confirmed standbys", 2*time.Hour, func() bool { return countKeys(leader, keys.Standby) == domains })
 	return leader
@@ -127,7 +127,7 @@ func TestDeadNodeDelaysNoDeadline(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it has a fleet: make test-all runs it")
 	}
-	const domains = 2*usage.MaxUses + 1
+	const domains = 2*keyusage.MaxUses + 1
 	const asking = 5 * time.Second // for what a dead node knows of keys
 	synctest.Test(t, func(t *testing.T) {
 		v := newVirtual(t, 3, hourly())

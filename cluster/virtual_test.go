@@ -18,7 +18,7 @@ import (
 
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/zone"
@@ -49,8 +49,8 @@ type virtual struct {
 	joined   map[string]bool
 	running  map[string]*Node
 	serials  map[serialOf]uint32
-	sums     map[uint64]map[string]rule.Sum // by index and node
-	at       map[string]uint64              // the furthest that a node was seen at
+	sums     map[uint64]map[string]apply.Sum // by index and node
+	at       map[string]uint64               // the furthest that a node was seen at
 	keys     map[keyRef]*keyLife
 	acked    map[string]uint64 // tenants by the index of their write
 	refused  map[string]bool   // tenants whose write did certainly not happen
@@ -178,7 +178,7 @@ func newVirtual(t *testing.T, size int, tuning tuning) *virtual {
 		wires: newWires(time.Millisecond), clocks: make(map[string]*steppedClock),
 		hosts: make(map[netip.AddrPort]string), files: make(map[string]IdentityConfig), log: &lastLines{}, began: time.Now(),
 		size: size, joined: make(map[string]bool), serials: make(map[serialOf]uint32),
-		running: make(map[string]*Node), sums: make(map[uint64]map[string]rule.Sum), at: make(map[string]uint64),
+		running: make(map[string]*Node), sums: make(map[uint64]map[string]apply.Sum), at: make(map[string]uint64),
 		keys: make(map[keyRef]*keyLife), acked: make(map[string]uint64), refused: make(map[string]bool),
 	}
 	for i := range size + spareHosts {

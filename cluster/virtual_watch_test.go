@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"authd/cluster/state"
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/keys"
 	"authd/zone"
 )
@@ -34,7 +34,7 @@ func (v *virtual) saw(n *Node, m state.Machine) {
 		return
 	}
 	if v.sums[index] == nil {
-		v.sums[index] = make(map[string]rule.Sum)
+		v.sums[index] = make(map[string]apply.Sum)
 	}
 	v.sums[index][id] = m.Sum()
 	for other, sum := range v.sums[index] {

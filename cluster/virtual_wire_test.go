@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"authd/cluster/link"
+	"authd/cluster/peer"
 )
 
 // wires are the network between nodes in virtual time: connections in memory that
@@ -98,14 +98,14 @@ func (w *wires) severedLocked(a, b string) bool {
 }
 
 // from is the network as a host has it.
-func (w *wires) from(host string) link.Network { return wireNetwork{w, host} }
+func (w *wires) from(host string) peer.Network { return wireNetwork{w, host} }
 
 type wireNetwork struct {
 	wires *wires
 	host  string
 }
 
-// Listen implements link.Network.
+// Listen implements peer.Network.
 func (n wireNetwork) Listen(_ context.Context, at string) (net.Listener, error) {
 	w := n.wires
 	w.mu.Lock()
@@ -118,7 +118,7 @@ func (n wireNetwork) Listen(_ context.Context, at string) (net.Listener, error) 
 	return l, nil
 }
 
-// Dial implements link.Network. Over a cut it tries again until ctx is done.
+// Dial implements peer.Network. Over a cut it tries again until ctx is done.
 func (n wireNetwork) Dial(ctx context.Context, to string) (net.Conn, error) {
 	host, _, err := net.SplitHostPort(to)
 	if err != nil {

@@ -17,7 +17,7 @@ import (
 
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -73,9 +73,9 @@ func (w *world) found(token []byte) error {
 	commands := []state.Command{
 		state.SetSettings{Settings: state.Settings{ClusterID: "bench", VerificationOff: true}},
 		accounts.AddAccessToken{Access: accounts.AccessToken{ID: "bench", Hash: hash, Scope: accounts.ScopeAdmin, CreatedAt: w.at}},
-		zones.PutPlatform{Apex: name(apex), Contact: name("hostmaster." + apex)},
-		zones.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.1"), netip.MustParseAddr("2001:db8::1")}},
-		zones.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.2"), netip.MustParseAddr("2001:db8::2")}},
+		platform.PutPlatform{Apex: name(apex), Contact: name("hostmaster." + apex)},
+		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.1"), netip.MustParseAddr("2001:db8::1")}},
+		platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.2"), netip.MustParseAddr("2001:db8::2")}},
 	}
 	for i, host := range []string{"mx1", "mx2"} {
 		set, err := zone.ParseRRset(name(host+"."+apex), zone.TypeA, 3600, []string{fmt.Sprintf("198.51.100.%d", 11+i)})
@@ -85,7 +85,7 @@ func (w *world) found(token []byte) error {
 		commands = append(commands, state.SetRecords{Apex: name(apex), Sets: []zone.RRset{set}})
 	}
 	for i := range pools {
-		commands = append(commands, zones.PutPool{ID: pool(i), Spec: zones.PoolSpec{
+		commands = append(commands, platform.PutPool{ID: pool(i), Spec: platform.PoolSpec{
 			SPF: []string{fmt.Sprintf("ip4:198.51.100.%d/28", i*16)}, SPFAll: "~all",
 			MX:     []zone.MX{{Preference: 10, Host: name("mx1." + apex)}, {Preference: 20, Host: name("mx2." + apex)}},
 			ClickA: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(i)}), netip.MustParseAddr(fmt.Sprintf("2001:db8:113::%x", i+1))},

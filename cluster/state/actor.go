@@ -2,19 +2,19 @@ package state
 
 import (
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 )
 
 // checkActor rejects an entry whose token has been revoked. A handler cannot do this, because the
 // leader may order the revocation before a write that another node has already accepted.
 //
 // Expiry is left to the handlers, so that a wrong cluster time cannot block every write.
-func (w *writer) checkActor() *rule.Refusal {
+func (w *writer) checkActor() *apply.Refusal {
 	if w.entry.ActorKind != ActorToken {
 		return nil
 	}
 	if _, ok := w.accounts.Token(w.entry.Actor); !ok {
-		return rule.Forbidden("", "token %s was revoked before this change was applied; ask the operator for a new token", rule.Quote(w.entry.Actor))
+		return apply.Forbidden("", "token %s was revoked before this change was applied; ask the operator for a new token", apply.Quote(w.entry.Actor))
 	}
 	return nil
 }

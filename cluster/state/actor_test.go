@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/zone"
 )
 
@@ -35,7 +35,7 @@ func TestRevokedTokenAppliesNoCommand(t *testing.T) {
 	for _, c := range examples() {
 		t.Run(reflect.TypeOf(c).Name(), func(t *testing.T) {
 			w.t = t
-			w.as(id, func() { w.refuse(c, rule.KindForbidden, "", "revoked") })
+			w.as(id, func() { w.refuse(c, apply.KindForbidden, "", "revoked") })
 		})
 	}
 }

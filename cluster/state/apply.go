@@ -4,10 +4,10 @@ import (
 	"fmt"
 
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/apply"
 	"authd/cluster/state/audit"
 	"authd/cluster/state/nodes"
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/keys"
 )
 
@@ -88,21 +88,21 @@ func in[R ~struct{ *writer }, C Command](rule func(R, C) Result) func(*writer, C
 }
 
 // ofAccounts, ofNodes and ofZones make a rule of a subject with a package of its own one that the table of commands can have.
-func ofAccounts[C Command](apply func(*accounts.Accounts, rule.Writer, C) (bool, *rule.Refusal)) func(*writer, C) Result {
+func ofAccounts[C Command](apply func(*accounts.Accounts, apply.Writer, C) (bool, *apply.Refusal)) func(*writer, C) Result {
 	return func(w *writer, c C) Result {
 		changed, r := apply(&w.accounts, w, c)
 		return Result{Changed: changed, Refusal: r}
 	}
 }
 
-func ofNodes[C Command](apply func(*nodes.Nodes, rule.Writer, C) (bool, *rule.Refusal)) func(*writer, C) Result {
+func ofNodes[C Command](apply func(*nodes.Nodes, apply.Writer, C) (bool, *apply.Refusal)) func(*writer, C) Result {
 	return func(w *writer, c C) Result {
 		changed, r := apply(&w.nodes, w, c)
 		return Result{Changed: changed, Refusal: r}
 	}
 }
 
-func ofZones[C Command](apply func(*zones.Zones, zones.Writer, C) (bool, *rule.Refusal)) func(*writer, C) Result {
+func ofZones[C Command](apply func(*platform.Zones, platform.Writer, C) (bool, *apply.Refusal)) func(*writer, C) Result {
 	return func(w *writer, c C) Result {
 		changed, r := apply(&w.zones, w, c)
 		return Result{Changed: changed, Refusal: r}
@@ -126,7 +126,7 @@ var (
 	same = Result{}
 )
 
-func refused(r *rule.Refusal) Result { return Result{Refusal: r} }
+func refused(r *apply.Refusal) Result { return Result{Refusal: r} }
 
 // apply carries out one command, unless the same request was done already, and keeps the
 // result for a repeated request. What changes something tells its events itself.

@@ -4,7 +4,7 @@ import (
 	"maps"
 	"slices"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/keys"
 	"authd/zone"
 )
@@ -27,7 +27,7 @@ func (w domainRules) addDomain(c AddDomain) Result {
 }
 
 // begin stores a new domain with its first keys; a refusal stores nothing.
-func (w domainRules) begin(d *Domain, c AddDomain) *rule.Refusal {
+func (w domainRules) begin(d *Domain, c AddDomain) *apply.Refusal {
 	if r := w.zones.CheckMode(d.Mode); r != nil {
 		return r
 	}
@@ -37,7 +37,7 @@ func (w domainRules) begin(d *Domain, c AddDomain) *rule.Refusal {
 	}
 	ring, err := keys.Start(d.ringMode(), keys.JitterOf(d.ID[:]), w.time, active, standby)
 	if err != nil {
-		return rule.Invalid("keys", "%v", err)
+		return apply.Invalid("keys", "%v", err)
 	}
 	if d.ProvenAt != 0 && !c.Live {
 		ring = w.copiedFirst(d, ring, w.time)
@@ -48,7 +48,7 @@ func (w domainRules) begin(d *Domain, c AddDomain) *rule.Refusal {
 	}
 	losers := w.takeZone(d) // only lost domains: others are in the way
 	if d.Branch, err = w.render(d, ring); err != nil {
-		return rule.Invalid("domain", "%v", err)
+		return apply.Invalid("domain", "%v", err)
 	}
 	if r := w.roomIn(d); r != nil {
 		return r
@@ -66,17 +66,17 @@ func (w domainRules) begin(d *Domain, c AddDomain) *rule.Refusal {
 }
 
 // newDomain checks what is asked for and makes the domain of it, still without keys.
-func (w domainRules) newDomain(c AddDomain) (*Domain, *rule.Refusal) {
+func (w domainRules) newDomain(c AddDomain) (*Domain, *apply.Refusal) {
 	if r := w.checkID(c.ID); r != nil {
 		return nil, r
 	}
 	if r := w.checkNewDomain(c); r != nil {
 		return nil, r
 	}
-	if r := rule.CheckLabels(c.Labels); r != nil {
+	if r := apply.CheckLabels(c.Labels); r != nil {
 		return nil, r
 	}
-	if r := rule.CheckDMARC("dmarc", c.DMARC); r != nil {
+	if r := apply.CheckDMARC("dmarc", c.DMARC); r != nil {
 		return nil, r
 	}
 	pool, _ := w.zones.Pool(c.Pool)
@@ -98,10 +98,10 @@ func (w domainRules) newDomain(c AddDomain) (*Domain, *rule.Refusal) {
 		}
 	} else {
 		if len(c.Bound.Keys) > 0 || c.Bound.Bounce != "" || c.Bound.Click != "" || c.Bound.DMARC != "" {
-			return nil, rule.Invalid("targets", "a delegated domain has no targets: they belong to mode cname")
+			return nil, apply.Invalid("targets", "a delegated domain has no targets: they belong to mode cname")
 		}
 		if !c.Names.empty() {
-			return nil, rule.Invalid("names", "a delegated domain has no names to choose: they belong to mode cname")
+			return nil, apply.Invalid("names", "a delegated domain has no names to choose: they belong to mode cname")
 		}
 		if r := w.giveServers(d, c); r != nil {
 			return nil, r
@@ -112,7 +112,7 @@ func (w domainRules) newDomain(c AddDomain) (*Domain, *rule.Refusal) {
 
 // countAsVerified makes a new domain verified without a DNS check: verification is off, an admin moves in with a
 // domain that is in use, or authd answers the zone above, which is the same tenant's.
-func (w domainRules) countAsVerified(d *Domain, c AddDomain) *rule.Refusal {
+func (w domainRules) countAsVerified(d *Domain, c AddDomain) *apply.Refusal {
 	if w.settings().Verifies(d) && !c.Live && !w.answersAbove(d) {
 		return nil
 	}
@@ -127,7 +127,7 @@ func (w domainRules) countAsVerified(d *Domain, c AddDomain) *rule.Refusal {
 		return nil
 	}
 	if len(c.Active) == 0 {
-		return rule.Invalid("live", "%s is in use, so it needs the key that its mail is signed with: give it in keys", rule.QuoteName(d.Name))
+		return apply.Invalid("live", "%s is in use, so it needs the key that its mail is signed with: give it in keys", apply.QuoteName(d.Name))
 	}
 	for i := range d.Seen {
 		d.Seen[i].Since = 0 // nobody has looked
@@ -145,8 +145,8 @@ func (w domainRules) countAsVerified(d *Domain, c AddDomain) *rule.Refusal {
 			}
 		}
 	}
-	if c.SignsUpTo != "" && (!rule.WellFormed(c.SignsUpTo) || !d.Name.In(c.SignsUpTo) || c.SignsUpTo.Labels() == 0) {
-		return rule.Invalid("signs_up_to", "%s is not %s or above it", rule.QuoteName(c.SignsUpTo), rule.QuoteName(d.Name))
+	if c.SignsUpTo != "" && (!apply.WellFormed(c.SignsUpTo) || !d.Name.In(c.SignsUpTo) || c.SignsUpTo.Labels() == 0) {
+		return apply.Invalid("signs_up_to", "%s is not %s or above it", apply.QuoteName(c.SignsUpTo), apply.QuoteName(d.Name))
 	}
 	d.Reach = reachOf(d, c.SignsUpTo)
 	return nil
@@ -188,39 +188,39 @@ func (d *Domain) limit() zone.Name {
 }
 
 // checkID refuses an ID that was ever used.
-func (w domainRules) checkID(id ID) *rule.Refusal {
+func (w domainRules) checkID(id ID) *apply.Refusal {
 	if id == (ID{}) {
-		return rule.Invalid("token", "a domain needs an ID")
+		return apply.Invalid("token", "a domain needs an ID")
 	}
 	switch w.startingWith(id.start()) {
 	case ID{}:
 	case id:
 		return inTheWay([]ID{id}, "token", "ID %s is in use", id)
 	default:
-		return rule.Conflict("token", "ID %s begins like another domain's: draw another", id)
+		return apply.Conflict("token", "ID %s begins like another domain's: draw another", id)
 	}
 	if w.gone.Has(id) {
-		return rule.Conflict("token", "ID %s belonged to a domain that ended: it is never used again", id)
+		return apply.Conflict("token", "ID %s belonged to a domain that ended: it is never used again", id)
 	}
 	return nil
 }
 
 // checkNewDomain checks who claims what, and that it may be claimed.
-func (w domainRules) checkNewDomain(c AddDomain) *rule.Refusal {
-	if r := rule.CheckHost("domain", c.Name); r != nil {
+func (w domainRules) checkNewDomain(c AddDomain) *apply.Refusal {
+	if r := apply.CheckHost("domain", c.Name); r != nil {
 		return r
 	}
 	if err := zone.CheckMailDomain(c.Name); err != nil {
-		return rule.Invalid("domain", "%v", err)
+		return apply.Invalid("domain", "%v", err)
 	}
 	if c.Mode != zone.Delegated && c.Mode != zone.CNAME {
-		return rule.Invalid("mode", "want delegated or cname")
+		return apply.Invalid("mode", "want delegated or cname")
 	}
 	if _, ok := w.accounts.Tenant(c.Tenant); !ok {
-		return rule.NotFound("tenant", "no tenant %s: add it first", rule.Quote(c.Tenant))
+		return apply.NotFound("tenant", "no tenant %s: add it first", apply.Quote(c.Tenant))
 	}
 	if _, ok := w.accounts.Tenant(c.Sender); c.Sender != "" && (!ok || c.Mode != zone.Delegated) {
-		return rule.Invalid("sender", "%s: want a tenant, and a delegated domain", rule.Quote(c.Sender))
+		return apply.Invalid("sender", "%s: want a tenant, and a delegated domain", apply.Quote(c.Sender))
 	}
 	if w.accounts.TenantOf(w.entry.Actor) != "" {
 		if r := w.accounts.RoomFor(c.Tenant); r != nil {
@@ -233,11 +233,11 @@ func (w domainRules) checkNewDomain(c AddDomain) *rule.Refusal {
 	}
 	if c.Mode == zone.CNAME {
 		if r := pool.CheckPace(true); r != nil {
-			return rule.Invalid("pool", "pool %s rotates too fast for mode cname: %s", rule.Quote(c.Pool), r.Message)
+			return apply.Invalid("pool", "pool %s rotates too fast for mode cname: %s", apply.Quote(c.Pool), r.Message)
 		}
 	}
 	if p := w.zones.Overlap(c.Name); p != nil {
-		return rule.Conflict("domain", "%s: the platform zone %s is there", rule.QuoteName(c.Name), p.Apex.Host())
+		return apply.Conflict("domain", "%s: the platform zone %s is there", apply.QuoteName(c.Name), p.Apex.Host())
 	}
 	if r := checkSuffix(c); r != nil {
 		return r
@@ -251,45 +251,45 @@ func (w domainRules) checkNewDomain(c AddDomain) *rule.Refusal {
 			continue
 		}
 		if o.State == Leaving {
-			return inTheWay([]ID{o.ID}, "domain", "%s was removed, and can still be restored: POST /v1/domains/%s/restore", rule.QuoteName(c.Name), o.ID)
+			return inTheWay([]ID{o.ID}, "domain", "%s was removed, and can still be restored: POST /v1/domains/%s/restore", apply.QuoteName(c.Name), o.ID)
 		}
-		return inTheWay([]ID{o.ID}, "domain", "%s is claimed by tenant %s already: domain %s", rule.QuoteName(c.Name), rule.Quote(c.Tenant), o.ID)
+		return inTheWay([]ID{o.ID}, "domain", "%s is claimed by tenant %s already: domain %s", apply.QuoteName(c.Name), apply.Quote(c.Tenant), o.ID)
 	}
 	if len(domains) >= maxSameName && weakest(w.tables, domains) == nil {
-		return rule.Conflict("domain", "%s has %d verified domains already: at most %d", rule.QuoteName(c.Name), len(domains), maxSameName)
+		return apply.Conflict("domain", "%s has %d verified domains already: at most %d", apply.QuoteName(c.Name), len(domains), maxSameName)
 	}
 	return nil
 }
 
 // roomForDomain bounds the domains that there are, and those that there ever were: of
 // each the ID stays.
-func roomForDomain(domains, ended int) *rule.Refusal {
+func roomForDomain(domains, ended int) *apply.Refusal {
 	if domains >= maxDomains {
-		return rule.Invalid("domain", "%d domains already: at most %d", domains, maxDomains)
+		return apply.Invalid("domain", "%d domains already: at most %d", domains, maxDomains)
 	}
 	if domains+ended >= maxTombstones {
-		return rule.Invalid("domain", "the cluster has %d domains and remembers %d removed ones, at most %d in all: restore a removed domain, or use another cluster", domains, ended, maxTombstones)
+		return apply.Invalid("domain", "the cluster has %d domains and remembers %d removed ones, at most %d in all: restore a removed domain, or use another cluster", domains, ended, maxTombstones)
 	}
 	return nil
 }
 
 // checkSuffix keeps public suffixes and registrable domains from being claimed
 // by accident. What they are, the proposer's list said.
-func checkSuffix(c AddDomain) *rule.Refusal {
-	if c.Registrable != "" && (!rule.WellFormed(c.Registrable) || !c.Name.In(c.Registrable)) {
-		return rule.Invalid("domain", "the registrable domain %s is not %s or above it", rule.QuoteName(c.Registrable), rule.QuoteName(c.Name))
+func checkSuffix(c AddDomain) *apply.Refusal {
+	if c.Registrable != "" && (!apply.WellFormed(c.Registrable) || !c.Name.In(c.Registrable)) {
+		return apply.Invalid("domain", "the registrable domain %s is not %s or above it", apply.QuoteName(c.Registrable), apply.QuoteName(c.Name))
 	}
-	if c.Paid != "" && (!rule.WellFormed(c.Paid) || !c.Name.In(c.Paid)) {
-		return rule.Invalid("domain", "the paid domain %s is not %s or above it", rule.QuoteName(c.Paid), rule.QuoteName(c.Name))
+	if c.Paid != "" && (!apply.WellFormed(c.Paid) || !c.Name.In(c.Paid)) {
+		return apply.Invalid("domain", "the paid domain %s is not %s or above it", apply.QuoteName(c.Paid), apply.QuoteName(c.Name))
 	}
 	if c.Override {
 		return nil
 	}
 	if c.Suffix {
-		return rule.Invalid("domain", "%s is a public suffix, which no customer owns: give a domain that is registered below it", rule.QuoteName(c.Name))
+		return apply.Invalid("domain", "%s is a public suffix, which no customer owns: give a domain that is registered below it", apply.QuoteName(c.Name))
 	}
 	if c.Mode == zone.Delegated && c.Name == c.Registrable {
-		return rule.Invalid("domain", "%s is the registered domain itself: delegating it would hand over all of its DNS: use a name below it, such as send.%s, or mode cname", rule.QuoteName(c.Name), c.Name.Host())
+		return apply.Invalid("domain", "%s is the registered domain itself: delegating it would hand over all of its DNS: use a name below it, such as send.%s, or mode cname", apply.QuoteName(c.Name), c.Name.Host())
 	}
 	return nil
 }
@@ -321,7 +321,7 @@ func (w domainRules) patchDomain(c PatchDomain) Result {
 	}
 	branch, err := w.render(&d, ring)
 	if err != nil {
-		return Result{ID: c.ID, Refusal: rule.Invalid("dmarc", "%v", err)}
+		return Result{ID: c.ID, Refusal: apply.Invalid("dmarc", "%v", err)}
 	}
 	d.Branch = branch
 	if r := w.roomIn(&d); r != nil {
@@ -341,7 +341,7 @@ func (w domainRules) patchDomain(c PatchDomain) Result {
 }
 
 // patch writes what changes into d, a copy of old.
-func (w domainRules) patch(d, old *Domain, c PatchDomain) (r *rule.Refusal) {
+func (w domainRules) patch(d, old *Domain, c PatchDomain) (r *apply.Refusal) {
 	if c.Pool != nil && *c.Pool != old.Pool {
 		pool, r := w.zones.PoolFor(*c.Pool, old.Tenant, w.accounts.TenantOf(w.entry.Actor) != "")
 		if r != nil {
@@ -349,7 +349,7 @@ func (w domainRules) patch(d, old *Domain, c PatchDomain) (r *rule.Refusal) {
 		}
 		if old.Mode == zone.CNAME {
 			if r := pool.CheckPace(true); r != nil {
-				return rule.Invalid("pool", "pool %s rotates too fast for mode cname: %s", rule.Quote(*c.Pool), r.Message)
+				return apply.Invalid("pool", "pool %s rotates too fast for mode cname: %s", apply.Quote(*c.Pool), r.Message)
 			}
 		}
 		w.moves(d)
@@ -357,21 +357,21 @@ func (w domainRules) patch(d, old *Domain, c PatchDomain) (r *rule.Refusal) {
 		d.poolWildcard = pool.NeedsWildcard()
 	}
 	if c.Labels != nil {
-		if r := rule.CheckLabels(*c.Labels); r != nil {
+		if r := apply.CheckLabels(*c.Labels); r != nil {
 			return r
 		}
 		d.Labels = maps.Clone(*c.Labels)
 	}
 	if c.DMARC != nil {
-		if r := rule.CheckDMARC("dmarc", *c.DMARC); r != nil {
+		if r := apply.CheckDMARC("dmarc", *c.DMARC); r != nil {
 			return r
 		}
 		d.DMARC = *c.DMARC
 	}
 	if c.SignsUpTo != nil {
 		top := *c.SignsUpTo
-		if top != "" && (!rule.WellFormed(top) || !old.Name.In(top) || top == zone.Root) {
-			return rule.Invalid("signs_up_to", "%s is not %s or above it", rule.QuoteName(top), rule.QuoteName(old.Name))
+		if top != "" && (!apply.WellFormed(top) || !old.Name.In(top) || top == zone.Root) {
+			return apply.Invalid("signs_up_to", "%s is not %s or above it", apply.QuoteName(top), apply.QuoteName(old.Name))
 		}
 		if d.Limit = 0; top != "" {
 			d.Limit = uint8(top.Labels())
@@ -387,12 +387,12 @@ func (w domainRules) patch(d, old *Domain, c PatchDomain) (r *rule.Refusal) {
 
 // patchedNames are the names of a domain after some were replaced. Once the customer's DNS has them,
 // they stay.
-func (w domainRules) patchedNames(d *Domain, asked Names) (Names, *rule.Refusal) {
+func (w domainRules) patchedNames(d *Domain, asked Names) (Names, *apply.Refusal) {
 	if d.Mode != zone.CNAME {
-		return d.Names, rule.Invalid("names", "a delegated domain has no names to choose: they belong to mode cname")
+		return d.Names, apply.Invalid("names", "a delegated domain has no names to choose: they belong to mode cname")
 	}
 	if d.ProvenAt != 0 {
-		return d.Names, rule.Conflict("names", "the customer's DNS has the names of %s already, so they stay", rule.QuoteName(d.Name))
+		return d.Names, apply.Conflict("names", "the customer's DNS has the names of %s already, so they stay", apply.QuoteName(d.Name))
 	}
 	return w.withAsked(d, d.Names, asked, w.namesTaken(d), d.Slots())
 }
@@ -409,12 +409,12 @@ func (w domainRules) serialFor(d *Domain, pool string) uint32 {
 }
 
 // existing finds the domain that a command is about.
-func (w *writer) existing(id ID) (*Domain, *rule.Refusal) {
+func (w *writer) existing(id ID) (*Domain, *apply.Refusal) {
 	if d, ok := w.find(id); ok {
 		return d, nil
 	}
 	if w.gone.Has(id) {
-		return nil, rule.NotFound("domain", "domain %s has ended: its names are never given again", id)
+		return nil, apply.NotFound("domain", "domain %s has ended: its names are never given again", id)
 	}
-	return nil, rule.NotFound("domain", "no domain %s", id)
+	return nil, apply.NotFound("domain", "no domain %s", id)
 }

@@ -3,18 +3,18 @@ package state
 import (
 	"slices"
 
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
 // giveServers chooses the NS set of a delegated domain: one name a name server,
 // over the platform zones in turn, ideally under several TLDs. It never changes.
-func (w domainRules) giveServers(d *Domain, c AddDomain) *rule.Refusal {
+func (w domainRules) giveServers(d *Domain, c AddDomain) *apply.Refusal {
 	platforms := w.zones.ForCustomers()
 	servers := slices.Collect(w.zones.NameServers())
 	if len(servers) == 0 || len(platforms) == 0 {
-		return rule.Conflict("domain", "a delegated domain needs a name server and a platform zone: add them first")
+		return apply.Conflict("domain", "a delegated domain needs a name server and a platform zone: add them first")
 	}
 	id := d.ID.text()
 	for i, s := range servers {
@@ -27,21 +27,21 @@ func (w domainRules) giveServers(d *Domain, c AddDomain) *rule.Refusal {
 		}
 		n, err := id.name(p.Apex, s.Label)
 		if err != nil {
-			return rule.Invalid("domain", "%v", err)
+			return apply.Invalid("domain", "%v", err)
 		}
 		if d.Servers = append(d.Servers, zone.ServerName{Name: n, Platform: p.Number, Server: s.Label}); len(d.Servers) == maxServerNames {
 			break
 		}
 	}
 	if len(d.Servers) == 0 {
-		return rule.Conflict("copied", "the customer's records point to name servers that are not there: add them first")
+		return apply.Conflict("copied", "the customer's records point to name servers that are not there: add them first")
 	}
 	return nil
 }
 
 // copiedIn is the platform zone that has the name with a new domain's ID and these labels to which its customer's records
 // point already; nil: they point to none.
-func (w domainRules) copiedIn(c AddDomain, labels ...string) *zones.Platform {
+func (w domainRules) copiedIn(c AddDomain, labels ...string) *platform.Platform {
 	if len(c.Copied) == 0 {
 		return nil
 	}
@@ -59,12 +59,12 @@ func (w domainRules) copiedIn(c AddDomain, labels ...string) *zones.Platform {
 //
 // The slots 1 and 3 and the bounce host lie in the first platform zone, slot 2 and the click host in
 // the second. So if one of the zones does not resolve, signing moves to the other.
-func (w domainRules) giveTargets(d *Domain, c AddDomain, pattern zones.NamePattern) *rule.Refusal {
+func (w domainRules) giveTargets(d *Domain, c AddDomain, pattern platform.NamePattern) *apply.Refusal {
 	platforms := w.zones.ForCustomers()
 	if len(platforms) == 0 {
-		return rule.Conflict("domain", "a domain in mode cname needs a platform zone: add one first")
+		return apply.Conflict("domain", "a domain in mode cname needs a platform zone: add one first")
 	}
-	b, slots := c.Bound, zones.UsualSlots
+	b, slots := c.Bound, platform.UsualSlots
 	for _, of := range []struct {
 		field string
 		given int
@@ -72,20 +72,20 @@ func (w domainRules) giveTargets(d *Domain, c AddDomain, pattern zones.NamePatte
 		if of.given == 0 {
 			continue
 		}
-		if slots = of.given / len(d.Algorithms); slots*len(d.Algorithms) != of.given || slots != 2 && slots != zones.UsualSlots {
-			return rule.Invalid(of.field, "%d names: want 2 or 3 for each of the pool's %d algorithms", of.given, len(d.Algorithms))
+		if slots = of.given / len(d.Algorithms); slots*len(d.Algorithms) != of.given || slots != 2 && slots != platform.UsualSlots {
+			return apply.Invalid(of.field, "%d names: want 2 or 3 for each of the pool's %d algorithms", of.given, len(d.Algorithms))
 		}
 	}
 	if n := len(c.Names.DKIM); n > 0 && len(b.Keys) > 0 && n != len(b.Keys) {
-		return rule.Invalid("names.dkim", "%d selectors for %d targets", n, len(b.Keys))
+		return apply.Invalid("names.dkim", "%d selectors for %d targets", n, len(b.Keys))
 	}
-	var r *rule.Refusal
+	var r *apply.Refusal
 	if d.Names, r = w.namesFor(d, c, pattern, slots); r != nil {
 		return r
 	}
 	var taken []zone.Name
 	id := d.ID.text()
-	give := func(field string, bound zone.Name, nth int, labels ...string) (zone.Target, *rule.Refusal) {
+	give := func(field string, bound zone.Name, nth int, labels ...string) (zone.Target, *apply.Refusal) {
 		if bound == "" {
 			p := w.copiedIn(c, labels...)
 			if p == nil {
@@ -93,7 +93,7 @@ func (w domainRules) giveTargets(d *Domain, c AddDomain, pattern zones.NamePatte
 			}
 			n, err := id.name(p.Apex, labels...)
 			if err != nil {
-				return zone.Target{}, rule.Invalid("domain", "%v", err)
+				return zone.Target{}, apply.Invalid("domain", "%v", err)
 			}
 			return zone.Target{Name: n, Platform: p.Number}, nil
 		}
@@ -102,7 +102,7 @@ func (w domainRules) giveTargets(d *Domain, c AddDomain, pattern zones.NamePatte
 			return zone.Target{}, r
 		}
 		if slices.Contains(taken, bound) {
-			return zone.Target{}, rule.Invalid(field, "%s is there twice", rule.QuoteName(bound))
+			return zone.Target{}, apply.Invalid(field, "%s is there twice", apply.QuoteName(bound))
 		}
 		taken = append(taken, bound)
 		return zone.Target{Name: bound, Platform: p.Number}, nil
@@ -112,60 +112,60 @@ func (w domainRules) giveTargets(d *Domain, c AddDomain, pattern zones.NamePatte
 		if len(b.Keys) > 0 {
 			bound = b.Keys[i]
 		}
-		t, r := give(rule.Element("targets.keys", i), bound, i%slots, slotLabelOf(d.Algorithms, slots, i), zones.LabelDKIM)
+		t, r := give(apply.Element("targets.keys", i), bound, i%slots, slotLabelOf(d.Algorithms, slots, i), platform.LabelDKIM)
 		if r != nil {
 			return r
 		}
 		d.Targets.Keys = append(d.Targets.Keys, t)
 	}
-	if d.Targets.Bounce, r = give("targets.bounce", b.Bounce, 0, zones.LabelBounce); r != nil {
+	if d.Targets.Bounce, r = give("targets.bounce", b.Bounce, 0, platform.LabelBounce); r != nil {
 		return r
 	}
-	if d.Targets.Click, r = give("targets.click", b.Click, 1, zones.LabelClick); r != nil {
+	if d.Targets.Click, r = give("targets.click", b.Click, 1, platform.LabelClick); r != nil {
 		return r
 	}
-	d.Targets.DMARC, r = give("targets.dmarc", b.DMARC, 0, zones.LabelDMARC)
+	d.Targets.DMARC, r = give("targets.dmarc", b.DMARC, 0, platform.LabelDMARC)
 	return r
 }
 
 // checkBound checks one owner name that an admin binds to a domain.
-func (w domainRules) checkBound(field string, n zone.Name) (*zones.Platform, *rule.Refusal) {
-	if !rule.WellFormed(n) {
-		return nil, rule.Invalid(field, "%s is not a domain name", rule.Quote(string(n)))
+func (w domainRules) checkBound(field string, n zone.Name) (*platform.Platform, *apply.Refusal) {
+	if !apply.WellFormed(n) {
+		return nil, apply.Invalid(field, "%s is not a domain name", apply.Quote(string(n)))
 	}
 	p := w.zones.PlatformOf(n)
 	if p == nil || p.Apex == n {
-		return nil, rule.Invalid(field, "%s is not below a platform zone", rule.QuoteName(n))
+		return nil, apply.Invalid(field, "%s is not below a platform zone", apply.QuoteName(n))
 	}
-	if !zones.Bindable(n, p.Apex) {
-		return nil, rule.Invalid(field, "%s is managed: authd itself answers ns1…, dkim, bounce, click, dmarc, and spf with all below it", rule.QuoteName(n))
+	if !platform.Bindable(n, p.Apex) {
+		return nil, apply.Invalid(field, "%s is managed: authd itself answers ns1…, dkim, bounce, click, dmarc, and spf with all below it", apply.QuoteName(n))
 	}
 	serial, _ := zone.SerialName(p.Apex)
-	if reports := w.settings().Reports; n == serial || reports != "" && n.In(reports) || slices.ContainsFunc(zones.WebNames(p.Apex), n.In) {
-		return nil, rule.Conflict(field, "authd itself answers %s: choose another name", rule.QuoteName(n))
+	if reports := w.settings().Reports; n == serial || reports != "" && n.In(reports) || slices.ContainsFunc(platform.WebNames(p.Apex), n.In) {
+		return nil, apply.Conflict(field, "authd itself answers %s: choose another name", apply.QuoteName(n))
 	}
 	if s := w.zones.SecondaryAbove(n, p.Apex); s != nil {
-		return nil, rule.Conflict(field, "%s belongs to the secondary %s", rule.QuoteName(n), s.Name)
+		return nil, apply.Conflict(field, "%s belongs to the secondary %s", apply.QuoteName(n), s.Name)
 	}
 	for rest := n; rest != p.Apex; rest = rest.Parent() {
 		// A label like an ID would be taken for a generated name.
 		if _, err := ParseID(rest.Label()); err == nil || rest.Label() == "*" {
-			return nil, rule.Invalid(field, "%s: bind a name that exists, without wildcards or labels of %d base32 characters", rule.QuoteName(n), IDLength)
+			return nil, apply.Invalid(field, "%s: bind a name that exists, without wildcards or labels of %d base32 characters", apply.QuoteName(n), IDLength)
 		}
 	}
 	if holder := w.indexes[byBound].at(n); holder != nil {
-		return nil, inTheWay(holder, field, "%s is bound to domain %s", rule.QuoteName(n), idList(holder))
+		return nil, inTheWay(holder, field, "%s is bound to domain %s", apply.QuoteName(n), idList(holder))
 	}
 	if w.goneBound.Has(hash16(string(n))) {
-		return nil, rule.Conflict(field, "%s was bound to a domain that ended: it is never given again", rule.QuoteName(n))
+		return nil, apply.Conflict(field, "%s was bound to a domain that ended: it is never given again", apply.QuoteName(n))
 	}
 	for i := range p.Records {
 		s := &p.Records[i]
 		if s.Owner == n {
-			return nil, rule.Conflict(field, "%s has %s records in the platform zone: remove them first. If CNAMEs of other customers point there too, leave this target out instead", rule.QuoteName(n), s.Type)
+			return nil, apply.Conflict(field, "%s has %s records in the platform zone: remove them first. If CNAMEs of other customers point there too, leave this target out instead", apply.QuoteName(n), s.Type)
 		}
 		if s.Type == zone.TypeNS && n.In(s.Owner) {
-			return nil, rule.Conflict(field, "%s lies below the %s records of %s", rule.QuoteName(n), s.Type, rule.QuoteName(s.Owner))
+			return nil, apply.Conflict(field, "%s lies below the %s records of %s", apply.QuoteName(n), s.Type, apply.QuoteName(s.Owner))
 		}
 	}
 	return p, nil

@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -60,7 +60,7 @@ func TestServerNamesAreFixedWithTheDomain(t *testing.T) {
 	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
 	before := w.domain(tok(1)).Servers
 	for _, n := range []string{"ns10", "ns3", "ns4"} {
-		w.must(zones.PutNameServer{Label: n, Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}})
+		w.must(platform.PutNameServer{Label: n, Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}})
 	}
 	if got := w.domain(tok(1)).Servers; !slices.Equal(got, before) {
 		t.Errorf("they are %v now, were %v", got, before)
@@ -93,7 +93,7 @@ func TestRecoveredDomainKeepsTheNamesThatItsCustomerCopied(t *testing.T) {
 		w.must(c)
 		return targets(tok(n))
 	}
-	w.must(zones.PutNameServer{Label: "ns3", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}})
+	w.must(platform.PutNameServer{Label: "ns3", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}})
 	for i, c := range []struct {
 		mode         zone.Mode
 		copied, want []string
@@ -110,7 +110,7 @@ func TestRecoveredDomainKeepsTheNamesThatItsCustomerCopied(t *testing.T) {
 	}
 	c := domainOf(tok(8), "send.customer8.test", zone.Delegated, "acme")
 	c.Copied = []zone.Name{name(tok(8).String() + ".ns8.p-dns.test"), name(tok(8).String() + ".ns9.p-dns.test")}
-	w.refuse(c, rule.KindConflict, "copied", "name servers that are not there")
+	w.refuse(c, apply.KindConflict, "copied", "name servers that are not there")
 }
 
 func TestCNAMEDomainIsServedAtOnce(t *testing.T) {
@@ -161,7 +161,7 @@ func TestDomainIsRefused(t *testing.T) {
 	w.must(LeaveDomain{ID: tok(4)})
 	fast := spec()
 	fast.Policy.Period = fast.Policy.RetireMax
-	w.must(zones.PutPool{ID: "fast", Spec: fast})
+	w.must(platform.PutPool{ID: "fast", Spec: fast})
 
 	change := func(mode zone.Mode, edit func(*AddDomain)) AddDomain {
 		c := domainOf(tok(9), "new.customer.test", mode, "acme")
@@ -172,39 +172,39 @@ func TestDomainIsRefused(t *testing.T) {
 	for _, c := range []struct {
 		what    string
 		command AddDomain
-		kind    rule.Kind
+		kind    apply.Kind
 		field   string
 		word    string
 	}{
-		{"no token", change(delegated, func(c *AddDomain) { c.ID = ID{} }), rule.KindInvalid, "token", ""},
-		{"an ID in use", change(delegated, func(c *AddDomain) { c.ID = tok(1) }), rule.KindConflict, "token", tok(1).String()},
-		{"a token that was used", change(delegated, func(c *AddDomain) { c.ID = tok(3) }), rule.KindConflict, "token", tok(3).String()},
-		{"no name", change(delegated, func(c *AddDomain) { c.Name = "" }), rule.KindInvalid, "domain", ""},
-		{"bytes that are no name", change(delegated, func(c *AddDomain) { c.Name = "\x03ab" }), rule.KindInvalid, "domain", ""},
-		{"a name in capitals", change(delegated, func(c *AddDomain) { c.Name = "\x02AB\x04test\x00" }), rule.KindInvalid, "domain", ""},
-		{"a wildcard", change(delegated, func(c *AddDomain) { c.Name = name("*.customer.test") }), rule.KindInvalid, "domain", "wildcard"},
-		{"one label", change(delegated, func(c *AddDomain) { c.Name = name("test") }), rule.KindInvalid, "domain", ""},
-		{"no mode", change(delegated, func(c *AddDomain) { c.Mode = 0 }), rule.KindInvalid, "mode", "cname"},
-		{"an unknown tenant", change(delegated, func(c *AddDomain) { c.Tenant = "nobody" }), rule.KindNotFound, "tenant", "nobody"},
-		{"an unknown pool", change(delegated, func(c *AddDomain) { c.Pool = "none" }), rule.KindInvalid, "pool", "none"},
-		{"a platform zone", change(delegated, func(c *AddDomain) { c.Name = name("p-dns.test"); c.Override = true }), rule.KindConflict, "domain", "p-dns.test"},
-		{"inside a platform zone", change(delegated, func(c *AddDomain) { c.Name = name("x.p-dns.test"); c.Registrable = "" }), rule.KindConflict, "domain", "p-dns.test"},
-		{"above a platform zone", change(cname, func(c *AddDomain) { c.Name = name("p-dns.test").Parent(); c.Registrable = "" }), rule.KindInvalid, "domain", ""},
-		{"a public suffix", change(cname, func(c *AddDomain) { c.Name = name("co.test"); c.Suffix = true; c.Registrable = "" }), rule.KindInvalid, "domain", "public suffix"},
-		{"the registrable domain", change(delegated, func(c *AddDomain) { c.Name = name("customer.test") }), rule.KindInvalid, "domain", "send.customer.test"},
-		{"a paid domain elsewhere", change(delegated, func(c *AddDomain) { c.Paid = name("other.test") }), rule.KindInvalid, "domain", "other.test"},
-		{"a registrable domain elsewhere", change(delegated, func(c *AddDomain) { c.Registrable = name("other.test") }), rule.KindInvalid, "domain", "other.test"},
-		{"the same again", change(delegated, func(c *AddDomain) { c.Name = name("send.customer.test") }), rule.KindConflict, "domain", tok(1).String()},
-		{"the same that is leaving", change(cname, func(c *AddDomain) { c.Name = name("left.customer.test") }), rule.KindConflict, "domain", "restore"},
-		{"a pool too fast for slots", change(cname, func(c *AddDomain) { c.Pool = "fast" }), rule.KindInvalid, "pool", "fast"},
-		{"targets in mode delegated", change(delegated, func(c *AddDomain) { c.Bound.Click = name("x.p-dns.test") }), rule.KindInvalid, "targets", "cname"},
-		{"a policy in two lines", change(delegated, func(c *AddDomain) { c.DMARC = "v=DMARC1;\np=none" }), rule.KindInvalid, "dmarc", "ASCII"},
-		{"a label without a name", change(delegated, func(c *AddDomain) { c.Labels = map[string]string{"": "x"} }), rule.KindInvalid, "labels", ""},
-		{"no active key", change(delegated, func(c *AddDomain) { c.Active = nil }), rule.KindInvalid, "keys", "rsa2048"},
-		{"two active keys", change(delegated, func(c *AddDomain) { c.Active = append(c.Active[:1:1], c.Active[0]) }), rule.KindInvalid, "keys", "2 active"},
-		{"a key of another algorithm", change(delegated, func(c *AddDomain) { c.Standby[0].Algorithm = keys.Ed25519 }), rule.KindInvalid, "keys", "ed25519"},
-		{"a bad selector", change(delegated, func(c *AddDomain) { c.Active[0].Selector = "no spaces" }), rule.KindInvalid, "keys", "selector"},
-		{"a payload with controls", change(delegated, func(c *AddDomain) { c.Active[0].Payload = "v=DKIM1; p=\n" }), rule.KindInvalid, "keys", ""},
+		{"no token", change(delegated, func(c *AddDomain) { c.ID = ID{} }), apply.KindInvalid, "token", ""},
+		{"an ID in use", change(delegated, func(c *AddDomain) { c.ID = tok(1) }), apply.KindConflict, "token", tok(1).String()},
+		{"a token that was used", change(delegated, func(c *AddDomain) { c.ID = tok(3) }), apply.KindConflict, "token", tok(3).String()},
+		{"no name", change(delegated, func(c *AddDomain) { c.Name = "" }), apply.KindInvalid, "domain", ""},
+		{"bytes that are no name", change(delegated, func(c *AddDomain) { c.Name = "\x03ab" }), apply.KindInvalid, "domain", ""},
+		{"a name in capitals", change(delegated, func(c *AddDomain) { c.Name = "\x02AB\x04test\x00" }), apply.KindInvalid, "domain", ""},
+		{"a wildcard", change(delegated, func(c *AddDomain) { c.Name = name("*.customer.test") }), apply.KindInvalid, "domain", "wildcard"},
+		{"one label", change(delegated, func(c *AddDomain) { c.Name = name("test") }), apply.KindInvalid, "domain", ""},
+		{"no mode", change(delegated, func(c *AddDomain) { c.Mode = 0 }), apply.KindInvalid, "mode", "cname"},
+		{"an unknown tenant", change(delegated, func(c *AddDomain) { c.Tenant = "nobody" }), apply.KindNotFound, "tenant", "nobody"},
+		{"an unknown pool", change(delegated, func(c *AddDomain) { c.Pool = "none" }), apply.KindInvalid, "pool", "none"},
+		{"a platform zone", change(delegated, func(c *AddDomain) { c.Name = name("p-dns.test"); c.Override = true }), apply.KindConflict, "domain", "p-dns.test"},
+		{"inside a platform zone", change(delegated, func(c *AddDomain) { c.Name = name("x.p-dns.test"); c.Registrable = "" }), apply.KindConflict, "domain", "p-dns.test"},
+		{"above a platform zone", change(cname, func(c *AddDomain) { c.Name = name("p-dns.test").Parent(); c.Registrable = "" }), apply.KindInvalid, "domain", ""},
+		{"a public suffix", change(cname, func(c *AddDomain) { c.Name = name("co.test"); c.Suffix = true; c.Registrable = "" }), apply.KindInvalid, "domain", "public suffix"},
+		{"the registrable domain", change(delegated, func(c *AddDomain) { c.Name = name("customer.test") }), apply.KindInvalid, "domain", "send.customer.test"},
+		{"a paid domain elsewhere", change(delegated, func(c *AddDomain) { c.Paid = name("other.test") }), apply.KindInvalid, "domain", "other.test"},
+		{"a registrable domain elsewhere", change(delegated, func(c *AddDomain) { c.Registrable = name("other.test") }), apply.KindInvalid, "domain", "other.test"},
+		{"the same again", change(delegated, func(c *AddDomain) { c.Name = name("send.customer.test") }), apply.KindConflict, "domain", tok(1).String()},
+		{"the same that is leaving", change(cname, func(c *AddDomain) { c.Name = name("left.customer.test") }), apply.KindConflict, "domain", "restore"},
+		{"a pool too fast for slots", change(cname, func(c *AddDomain) { c.Pool = "fast" }), apply.KindInvalid, "pool", "fast"},
+		{"targets in mode delegated", change(delegated, func(c *AddDomain) { c.Bound.Click = name("x.p-dns.test") }), apply.KindInvalid, "targets", "cname"},
+		{"a policy in two lines", change(delegated, func(c *AddDomain) { c.DMARC = "v=DMARC1;\np=none" }), apply.KindInvalid, "dmarc", "ASCII"},
+		{"a label without a name", change(delegated, func(c *AddDomain) { c.Labels = map[string]string{"": "x"} }), apply.KindInvalid, "labels", ""},
+		{"no active key", change(delegated, func(c *AddDomain) { c.Active = nil }), apply.KindInvalid, "keys", "rsa2048"},
+		{"two active keys", change(delegated, func(c *AddDomain) { c.Active = append(c.Active[:1:1], c.Active[0]) }), apply.KindInvalid, "keys", "2 active"},
+		{"a key of another algorithm", change(delegated, func(c *AddDomain) { c.Standby[0].Algorithm = keys.Ed25519 }), apply.KindInvalid, "keys", "ed25519"},
+		{"a bad selector", change(delegated, func(c *AddDomain) { c.Active[0].Selector = "no spaces" }), apply.KindInvalid, "keys", "selector"},
+		{"a payload with controls", change(delegated, func(c *AddDomain) { c.Active[0].Payload = "v=DKIM1; p=\n" }), apply.KindInvalid, "keys", ""},
 	} {
 		t.Run(c.what, func(t *testing.T) {
 			w.t = t
@@ -219,15 +219,15 @@ func TestDomainIsRefused(t *testing.T) {
 
 func TestDomainNeedsWhereToPointAt(t *testing.T) {
 	w := newWorld(t)
-	w.must(zones.DropNameServer{Label: "ns2"})
-	w.refuse(zones.DropNameServer{Label: "ns1"}, rule.KindConflict, "server", "last")
+	w.must(platform.DropNameServer{Label: "ns2"})
+	w.refuse(platform.DropNameServer{Label: "ns1"}, apply.KindConflict, "server", "last")
 	m := Empty()
 	w2 := &world{t: t, m: m, at: start}
 	w2.must(SetSettings{Settings: Settings{}})
-	w2.must(zones.PutPlatform{Apex: name("p-dns.test"), Contact: name("hostmaster.p-dns.test"), Own: false})
-	w2.must(zones.PutPool{ID: "default", Spec: spec()})
+	w2.must(platform.PutPlatform{Apex: name("p-dns.test"), Contact: name("hostmaster.p-dns.test"), Own: false})
+	w2.must(platform.PutPool{ID: "default", Spec: spec()})
 	w2.must(accounts.AddTenant{ID: "acme"})
-	w2.refuse(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"), rule.KindConflict, "domain", "name server")
+	w2.refuse(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"), apply.KindConflict, "domain", "name server")
 }
 
 func TestBoundTargets(t *testing.T) {
@@ -255,26 +255,26 @@ func TestBoundTargets(t *testing.T) {
 	for _, c := range []struct {
 		what  string
 		bound BoundTargets
-		kind  rule.Kind
+		kind  apply.Kind
 		field string
 		word  string
 	}{
-		{"outside", BoundTargets{Click: name("x.elsewhere.test")}, rule.KindInvalid, "targets.click", "platform zone"},
-		{"the apex", BoundTargets{Click: name("p-dns.test")}, rule.KindInvalid, "targets.click", "platform zone"},
-		{"no name", BoundTargets{Click: "\x07x"}, rule.KindInvalid, "targets.click", "not a domain name"},
-		{"dkim itself", BoundTargets{Click: name("dkim.p-dns.test")}, rule.KindInvalid, "targets.click", "managed"},
-		{"below spf", BoundTargets{Click: name("a.spf.p-dns.test")}, rule.KindInvalid, "targets.click", "managed"},
-		{"an ID below dkim", BoundTargets{Click: name("k1." + tok(9).String() + ".dkim.p-dns.test")}, rule.KindInvalid, "targets.click", "base32"},
-		{"a server", BoundTargets{Click: name("ns7.p-dns.test")}, rule.KindInvalid, "targets.click", "managed"},
-		{"spf itself", BoundTargets{Click: name("spf.p-dns.test")}, rule.KindInvalid, "targets.click", "managed"},
-		{"report names", BoundTargets{Click: name("a._report._dmarc.p-dns.test")}, rule.KindInvalid, "targets.click", "managed"},
-		{"a wildcard", BoundTargets{Click: name("*.p-dns.test")}, rule.KindInvalid, "targets.click", "wildcard"},
-		{"like a token", BoundTargets{Click: name(tok(5).String() + ".dkim.x.p-dns.test")}, rule.KindInvalid, "targets.click", "base32"},
-		{"operator's", BoundTargets{Click: name("www.p-dns.test")}, rule.KindConflict, "targets.click", "A records"},
-		{"below a delegation", BoundTargets{Click: name("x.lent.p-dns.test")}, rule.KindConflict, "targets.click", "lent"},
-		{"another domain's", BoundTargets{Click: keys3[0]}, rule.KindConflict, "targets.click", tok(1).String()},
-		{"twice", BoundTargets{Click: name("t.p-dns.test"), Bounce: name("t.p-dns.test")}, rule.KindInvalid, "targets.click", "twice"},
-		{"one key", BoundTargets{Keys: keys3[:1]}, rule.KindInvalid, "targets.keys", "2 or 3"},
+		{"outside", BoundTargets{Click: name("x.elsewhere.test")}, apply.KindInvalid, "targets.click", "platform zone"},
+		{"the apex", BoundTargets{Click: name("p-dns.test")}, apply.KindInvalid, "targets.click", "platform zone"},
+		{"no name", BoundTargets{Click: "\x07x"}, apply.KindInvalid, "targets.click", "not a domain name"},
+		{"dkim itself", BoundTargets{Click: name("dkim.p-dns.test")}, apply.KindInvalid, "targets.click", "managed"},
+		{"below spf", BoundTargets{Click: name("a.spf.p-dns.test")}, apply.KindInvalid, "targets.click", "managed"},
+		{"an ID below dkim", BoundTargets{Click: name("k1." + tok(9).String() + ".dkim.p-dns.test")}, apply.KindInvalid, "targets.click", "base32"},
+		{"a server", BoundTargets{Click: name("ns7.p-dns.test")}, apply.KindInvalid, "targets.click", "managed"},
+		{"spf itself", BoundTargets{Click: name("spf.p-dns.test")}, apply.KindInvalid, "targets.click", "managed"},
+		{"report names", BoundTargets{Click: name("a._report._dmarc.p-dns.test")}, apply.KindInvalid, "targets.click", "managed"},
+		{"a wildcard", BoundTargets{Click: name("*.p-dns.test")}, apply.KindInvalid, "targets.click", "wildcard"},
+		{"like a token", BoundTargets{Click: name(tok(5).String() + ".dkim.x.p-dns.test")}, apply.KindInvalid, "targets.click", "base32"},
+		{"operator's", BoundTargets{Click: name("www.p-dns.test")}, apply.KindConflict, "targets.click", "A records"},
+		{"below a delegation", BoundTargets{Click: name("x.lent.p-dns.test")}, apply.KindConflict, "targets.click", "lent"},
+		{"another domain's", BoundTargets{Click: keys3[0]}, apply.KindConflict, "targets.click", tok(1).String()},
+		{"twice", BoundTargets{Click: name("t.p-dns.test"), Bounce: name("t.p-dns.test")}, apply.KindInvalid, "targets.click", "twice"},
+		{"one key", BoundTargets{Keys: keys3[:1]}, apply.KindInvalid, "targets.keys", "2 or 3"},
 	} {
 		t.Run(c.what, func(t *testing.T) {
 			w.t = t
@@ -284,26 +284,26 @@ func TestBoundTargets(t *testing.T) {
 		})
 	}
 	w.t = t
-	w.refuse(SetRecords{Apex: name("p-dns.test"), Sets: []zone.RRset{rrset("s1.old.p-dns.test", zone.TypeA, 300, "192.0.2.9")}}, rule.KindConflict, "name", tok(1).String())
-	w.refuse(SetRecords{Apex: name("p-dns.test"), Sets: []zone.RRset{rrset("old.p-dns.test", zone.TypeNS, 300, "ns.other.test.")}}, rule.KindConflict, "name", "hide")
+	w.refuse(SetRecords{Apex: name("p-dns.test"), Sets: []zone.RRset{rrset("s1.old.p-dns.test", zone.TypeA, 300, "192.0.2.9")}}, apply.KindConflict, "name", tok(1).String())
+	w.refuse(SetRecords{Apex: name("p-dns.test"), Sets: []zone.RRset{rrset("old.p-dns.test", zone.TypeNS, 300, "ns.other.test.")}}, apply.KindConflict, "name", "hide")
 	w.must(SetRecords{Apex: name("p-dns.test"), Sets: []zone.RRset{rrset("old.p-dns.test", zone.TypeA, 300, "192.0.2.9")}})
 
 	w.who.Reason = "test"
 	w.must(LeaveDomain{ID: tok(1), Now: true})
 	again := bound(tok(2), BoundTargets{Keys: keys3})
-	w.refuse(again, rule.KindConflict, "targets.keys[0]", "ended")
-	w.refuse(SetRecords{Apex: name("p-dns.test"), Sets: []zone.RRset{rrset("s1.old.p-dns.test", zone.TypeA, 300, "192.0.2.9")}}, rule.KindConflict, "name", "ended")
+	w.refuse(again, apply.KindConflict, "targets.keys[0]", "ended")
+	w.refuse(SetRecords{Apex: name("p-dns.test"), Sets: []zone.RRset{rrset("s1.old.p-dns.test", zone.TypeA, 300, "192.0.2.9")}}, apply.KindConflict, "name", "ended")
 }
 
 func TestSerialNeverGoesBackWhenTheDomainMoves(t *testing.T) {
 	w := newWorld(t)
 	other := spec()
-	w.must(zones.PutPool{ID: "other", Spec: other})
+	w.must(platform.PutPool{ID: "other", Spec: other})
 	for i := range 5 {
 		p := spec()
 		p.ClickA = p.ClickA[:0]
 		p.MX[0].Preference = uint16(i)
-		w.must(zones.PutPool{ID: "default", Spec: p})
+		w.must(platform.PutPool{ID: "default", Spec: p})
 	}
 	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
 	soa := func() uint32 { return w.m.tables().zoneSerial(w.domain(tok(1))) }
@@ -314,8 +314,8 @@ func TestSerialNeverGoesBackWhenTheDomainMoves(t *testing.T) {
 			t.Errorf("moving to %s took the serial from %d to %d", pool, before, after)
 		}
 	}
-	w.refuse(zones.DropPool{ID: "other"}, rule.KindConflict, "pool", "1 domains")
-	w.must(zones.DropPool{ID: "default"})
+	w.refuse(platform.DropPool{ID: "other"}, apply.KindConflict, "pool", "1 domains")
+	w.must(platform.DropPool{ID: "default"})
 }
 
 func TestPatchChangesWhatIsGivenAlone(t *testing.T) {
@@ -331,11 +331,11 @@ func TestPatchChangesWhatIsGivenAlone(t *testing.T) {
 	if d.Labels["tier"] != "gold" || d.SignsUpTo() != signs || d.Pool != "default" {
 		t.Fatalf("%+v", d)
 	}
-	w.refuse(PatchDomain{ID: tok(8), Labels: &labels}, rule.KindNotFound, "domain")
+	w.refuse(PatchDomain{ID: tok(8), Labels: &labels}, apply.KindNotFound, "domain")
 	none := "none"
-	w.refuse(PatchDomain{ID: tok(1), Pool: &none}, rule.KindInvalid, "pool", "none")
+	w.refuse(PatchDomain{ID: tok(1), Pool: &none}, apply.KindInvalid, "pool", "none")
 	long := "v=DMARC1; p=none; x=" + strings.Repeat("y", 1000)
-	w.refuse(PatchDomain{ID: tok(1), DMARC: &long}, rule.KindInvalid, "dmarc", "450")
+	w.refuse(PatchDomain{ID: tok(1), DMARC: &long}, apply.KindInvalid, "dmarc", "450")
 	// What receivers read is the API's to know: nodes of two releases may not agree on it.
 	odd := "v=DMARC1; p=other"
 	w.must(PatchDomain{ID: tok(1), DMARC: &odd})
@@ -345,10 +345,10 @@ func TestTenantMayClaimANameOnceAMode(t *testing.T) {
 	w := newWorld(t)
 	w.must(domainOf(tok(1), "send.customer1.example", zone.Delegated, "acme"))
 	w.must(domainOf(tok(2), "send.customer1.example", zone.CNAME, "acme"))
-	w.refuse(domainOf(tok(3), "send.customer1.example", zone.CNAME, "acme"), rule.KindConflict, "domain", `claimed by tenant "acme" already`)
+	w.refuse(domainOf(tok(3), "send.customer1.example", zone.CNAME, "acme"), apply.KindConflict, "domain", `claimed by tenant "acme" already`)
 	like := tok(1)
 	like[len(like)-1] ^= 1
-	w.refuse(domainOf(like, "send.customer3.example", zone.Delegated, "zeta"), rule.KindConflict, "token", "begins like")
+	w.refuse(domainOf(like, "send.customer3.example", zone.Delegated, "zeta"), apply.KindConflict, "token", "begins like")
 }
 
 // Somebody with many accounts claims a name in all of them, and proves nothing. Others can claim it all the same.
@@ -433,7 +433,7 @@ func TestVerifiedDomainsWithOneNameAreBounded(t *testing.T) {
 			Entry{At: w.at, Command: domainOf(tok(uint64(n+1)), "customer1.example", zone.CNAME, id)})
 	}
 	w.all(entries)
-	w.refuse(domainOf(tok(maxSameName+1), "customer1.example", zone.CNAME, "acme"), rule.KindConflict, "domain", "at most 256")
+	w.refuse(domainOf(tok(maxSameName+1), "customer1.example", zone.CNAME, "acme"), apply.KindConflict, "domain", "at most 256")
 }
 
 // authd answers the zone above, so no record of anybody's is needed. Another tenant's zone above proves nothing.

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/keys"
 	"authd/zone"
 )
@@ -72,11 +72,11 @@ func TestEmergencyRefusalsNameTheInput(t *testing.T) {
 	replace := func(from string, old keys.OldKeyAction) RotateKeys {
 		return RotateKeys{Domain: tok(1), To: ToNextInEmergency, From: from, Old: old}
 	}
-	w.refuse(replace("nope", keys.ActionRetire), rule.KindInvalid, "from", "nope")
-	w.refuse(replace("k2", keys.ActionRetire), rule.KindStale, "from", "signed nothing")
-	w.refuse(replace("", 7), rule.KindInvalid, "key", "action 7")
-	w.refuse(RotateKeys{Domain: tok(9), To: ToNextInEmergency, Old: keys.ActionRetire}, rule.KindNotFound, "domain")
+	w.refuse(replace("nope", keys.ActionRetire), apply.KindInvalid, "from", "nope")
+	w.refuse(replace("k2", keys.ActionRetire), apply.KindStale, "from", "signed nothing")
+	w.refuse(replace("", 7), apply.KindInvalid, "key", "action 7")
+	w.refuse(RotateKeys{Domain: tok(9), To: ToNextInEmergency, Old: keys.ActionRetire}, apply.KindNotFound, "domain")
 	w.must(LeaveDomain{ID: tok(1)})
-	w.refuse(replace("", 7), rule.KindInvalid, "key", "action 7")
-	w.refuse(RotateKeys{Domain: tok(1), To: ToNext}, rule.KindConflict, "domain", "was removed")
+	w.refuse(replace("", 7), apply.KindInvalid, "key", "action 7")
+	w.refuse(RotateKeys{Domain: tok(1), To: ToNext}, apply.KindConflict, "domain", "was removed")
 }

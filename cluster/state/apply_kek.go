@@ -3,7 +3,7 @@ package state
 import (
 	"bytes"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/keys"
 )
 
@@ -33,7 +33,7 @@ func (m Machine) ToReseal() (left int) {
 // not, but that node gives no keys.
 func (w clusterRules) setKEK(c SetKEK) Result {
 	if c.Version == 0 {
-		return refused(rule.Invalid("version", "want the version of a key-encryption key, from 1"))
+		return refused(apply.Invalid("version", "want the version of a key-encryption key, from 1"))
 	}
 	if w.kek == c.Version {
 		return same
@@ -48,7 +48,7 @@ func (w clusterRules) setKEK(c SetKEK) Result {
 // are looked at again.
 func (w clusterRules) reseal(c Reseal) Result {
 	if len(c.Halves) > MaxReseal {
-		return refused(rule.Invalid("halves", "%d halves, at most %d", len(c.Halves), MaxReseal))
+		return refused(apply.Invalid("halves", "%d halves, at most %d", len(c.Halves), MaxReseal))
 	}
 	changed := false
 	for i := range c.Halves {
@@ -70,7 +70,7 @@ func (w clusterRules) resealOne(h *SealedHalf) bool {
 	}
 	was := old.Ring()
 	key, ok := was.ByID(h.Key)
-	if !ok || len(h.Sealed) > rule.MaxSealed || len(key.Sealed) != len(h.Sealed) || !bytes.HasPrefix(key.Sealed, h.Old) {
+	if !ok || len(h.Sealed) > apply.MaxSealed || len(key.Sealed) != len(h.Sealed) || !bytes.HasPrefix(key.Sealed, h.Old) {
 		return false
 	}
 	ring := was.Resealed(h.Key, h.Sealed)

@@ -4,8 +4,8 @@ import (
 	"bytes"
 	"testing"
 
+	"authd/cluster/state/apply"
 	"authd/cluster/state/nodes"
-	"authd/cluster/state/rule"
 	"authd/zone"
 )
 
@@ -47,8 +47,8 @@ func TestPrivateHalvesAreReplacedOnlyAsTheyWereSeen(t *testing.T) {
 	if now := w.domain(tok(1)).Serial; now != serial {
 		t.Errorf("the zone's serial rose from %d to %d though DNS answers the same", serial, now)
 	}
-	w.refuse(SetKEK{0}, rule.KindInvalid, "version")
-	w.refuse(Reseal{make([]SealedHalf, MaxReseal+1)}, rule.KindInvalid, "halves")
+	w.refuse(SetKEK{0}, apply.KindInvalid, "version")
+	w.refuse(Reseal{make([]SealedHalf, MaxReseal+1)}, apply.KindInvalid, "halves")
 	w.checkIndexes()
 }
 

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/keys"
 	"authd/zone"
 )
@@ -35,7 +35,7 @@ func (w keyRules) stepKey(c StepKey) Result {
 
 // checkDue refuses a step that is not due. If the pool's policy became slower in the meantime, the
 // domain also moves to its new place in the queue.
-func (w keyRules) checkDue(d *Domain, ring keys.Ring, policy keys.Policy, step keys.Step) *rule.Refusal {
+func (w keyRules) checkDue(d *Domain, ring keys.Ring, policy keys.Policy, step keys.Step) *apply.Refusal {
 	for _, p := range ring.Plan(policy) {
 		restored := step.CreatedAt != 0 && step.CreatedAt != p.CreatedAt // another key has its ID since a backup was restored
 		if p.Kind != step.Kind || p.Algorithm != step.Algorithm || p.Key != step.Key || restored {
@@ -48,9 +48,9 @@ func (w keyRules) checkDue(d *Domain, ring keys.Ring, policy keys.Policy, step k
 			next := *d
 			w.put(d, &next, ring)
 		}
-		return rule.TooEarly("key", p.Due, "%s of a key of %s is not due yet", step.Kind, rule.QuoteName(d.Name))
+		return apply.TooEarly("key", p.Due, "%s of a key of %s is not due yet", step.Kind, apply.QuoteName(d.Name))
 	}
-	return rule.Stale("key", "the keys of %s do not wait for that step (%s) now", rule.QuoteName(d.Name), step.Kind)
+	return apply.Stale("key", "the keys of %s do not wait for that step (%s) now", apply.QuoteName(d.Name), step.Kind)
 }
 
 // rotateKeys has other keys sign for a domain, because somebody asked for it.
@@ -64,15 +64,15 @@ func (w keyRules) rotateKeys(c RotateKeys) Result {
 	named, known := findKey(old, ring, c.From)
 	switch {
 	case c.To < ToNext || c.To > ToNextInEmergency:
-		result.Refusal = rule.Invalid("", "the way to rotate has the unknown number %d", c.To)
+		result.Refusal = apply.Invalid("", "the way to rotate has the unknown number %d", c.To)
 	case !w.cause.emergency && old.State == Leaving:
-		result.Refusal = rule.Conflict("domain", "%s was removed and signs no mail; restore it first, or use an emergency rotation if a key was stolen", rule.QuoteName(old.Name))
+		result.Refusal = apply.Conflict("domain", "%s was removed and signs no mail; restore it first, or use an emergency rotation if a key was stolen", apply.QuoteName(old.Name))
 	case !w.cause.emergency && w.suspended(old):
-		result.Refusal = rule.Conflict("domain", "tenant %s of %s is suspended: resume it first; for a leaked key make it an emergency, which is carried out all the same", old.Tenant, rule.QuoteName(old.Name))
+		result.Refusal = apply.Conflict("domain", "tenant %s of %s is suspended: resume it first; for a leaked key make it an emergency, which is carried out all the same", old.Tenant, apply.QuoteName(old.Name))
 	case c.From != "" && !known:
-		result.Refusal = rule.Invalid("from", "%s has no key with the selector %s: look at its keys, or leave from out", rule.QuoteName(old.Name), rule.Quote(c.From))
+		result.Refusal = apply.Invalid("from", "%s has no key with the selector %s: look at its keys, or leave from out", apply.QuoteName(old.Name), apply.Quote(c.From))
 	case c.From != "" && named.Stage == keys.Standby:
-		result.Refusal = rule.Stale("from", "%s is standby for %s and has signed nothing: name the key that signs; if the standby leaked, revoke it instead", rule.Quote(c.From), rule.QuoteName(old.Name))
+		result.Refusal = apply.Stale("from", "%s is standby for %s and has signed nothing: name the key that signs; if the standby leaked, revoke it instead", apply.Quote(c.From), apply.QuoteName(old.Name))
 	}
 	if result.Refusal != nil {
 		return result
@@ -188,20 +188,20 @@ func (out *ReplacedKey) others(c *RotateKeys, was, ring keys.Ring) {
 }
 
 // notRotated is why an algorithm cannot do what RotateKeys wants.
-func (d *Domain) notRotated(ring keys.Ring, a keys.Algorithm, to RotationTo, err error) *rule.Refusal {
+func (d *Domain) notRotated(ring keys.Ring, a keys.Algorithm, to RotationTo, err error) *apply.Refusal {
 	_, published := ring.Standby(a)
 	missing := d.Awaited(ring)
 	switch _, early := errors.AsType[*keys.NotReady](err); {
 	case to == ToNext && !published && ring.NeedsRecord(a) && len(missing) > 0:
-		return rule.Conflict("domain", "the next key of %s cannot sign before its customer adds the DNS record %s: authd show %s prints it",
+		return apply.Conflict("domain", "the next key of %s cannot sign before its customer adds the DNS record %s: authd show %s prints it",
 			d.Name.Host(), strings.Join(Owners(missing), " or "), d.Name.Host())
 	case early && to == ToNext && d.State == Pending:
-		return rule.TooEarly("domain", 0, "%s signs no mail yet: its customer has to add the DNS records first, and authd show %s prints them", d.Name.Host(), d.Name.Host())
+		return apply.TooEarly("domain", 0, "%s signs no mail yet: its customer has to add the DNS records first, and authd show %s prints them", d.Name.Host(), d.Name.Host())
 	case early && to == ToNext && d.slotsFull(ring, a):
-		return rule.TooEarly("key", 0, "all %d selectors of %s hold a key that mail may still need, so there is no next key until a retired one is revoked: authd key list %s says when",
+		return apply.TooEarly("key", 0, "all %d selectors of %s hold a key that mail may still need, so there is no next key until a retired one is revoked: authd key list %s says when",
 			d.Slots(), d.Name.Host(), d.Name.Host())
 	case to == ToPrevious && !early:
-		return rule.Conflict("domain", "%s: %s", rule.QuoteName(d.Name), d.withSelectors(err.Error()))
+		return apply.Conflict("domain", "%s: %s", apply.QuoteName(d.Name), d.withSelectors(err.Error()))
 	}
 	return keyRefusal(d, "key", err)
 }
@@ -247,7 +247,7 @@ func (w keyRules) revokeKey(c RevokeKey) Result {
 	ring := old.Ring()
 	key, ok := findKey(old, ring, c.Selector)
 	if !ok {
-		result.Refusal = rule.NotFound("selector", "%s has no key %s", rule.QuoteName(old.Name), rule.Quote(c.Selector))
+		result.Refusal = apply.NotFound("selector", "%s has no key %s", apply.QuoteName(old.Name), apply.Quote(c.Selector))
 		return result
 	}
 	if key.Stage == keys.Revoked {
@@ -255,7 +255,7 @@ func (w keyRules) revokeKey(c RevokeKey) Result {
 	}
 	isNext := key.Stage == keys.Standby && !key.PublicOnly
 	if isNext && ring.PendingSwitch[key.Algorithm].Serious() && !w.actorIsAdmin() {
-		result.Refusal = rule.Forbidden("selector", "key %s is about to replace a compromised key of %s, so only an admin can revoke it", rule.Quote(c.Selector), rule.QuoteName(old.Name))
+		result.Refusal = apply.Forbidden("selector", "key %s is about to replace a compromised key of %s, so only an admin can revoke it", apply.Quote(c.Selector), apply.QuoteName(old.Name))
 		return result
 	}
 	revoke := ring.Revoke
@@ -281,7 +281,7 @@ func findKey(d *Domain, ring keys.Ring, selector string) (keys.Key, bool) {
 
 // checkFirstKeys checks that a domain brings one active key an algorithm of its
 // pool, and at most one standby.
-func checkFirstKeys(c AddDomain, algorithms []keys.Algorithm) *rule.Refusal {
+func checkFirstKeys(c AddDomain, algorithms []keys.Algorithm) *apply.Refusal {
 	count := func(list []keys.Material, a keys.Algorithm) (n int) {
 		for _, m := range list {
 			if m.Algorithm == a {
@@ -295,10 +295,10 @@ func checkFirstKeys(c AddDomain, algorithms []keys.Algorithm) *rule.Refusal {
 			break // they are made later, so that an import need not wait
 		}
 		if n := count(c.Active, a); n != 1 {
-			return rule.Invalid("keys", "%d active keys of %s: want one", n, a)
+			return apply.Invalid("keys", "%d active keys of %s: want one", n, a)
 		}
 		if n := count(c.Standby, a); n > 1 {
-			return rule.Invalid("keys", "%d standby keys of %s: want at most one", n, a)
+			return apply.Invalid("keys", "%d standby keys of %s: want at most one", n, a)
 		}
 	}
 	for _, list := range [][]keys.Material{c.Active, c.Standby} {
@@ -308,7 +308,7 @@ func checkFirstKeys(c AddDomain, algorithms []keys.Algorithm) *rule.Refusal {
 				known = known || a == m.Algorithm
 			}
 			if !known {
-				return rule.Invalid("keys", "a key of %s: the pool signs with other algorithms", m.Algorithm)
+				return apply.Invalid("keys", "a key of %s: the pool signs with other algorithms", m.Algorithm)
 			}
 		}
 	}
@@ -324,11 +324,11 @@ func (w keyRules) bringKey(c BringKey) Result {
 	result := Result{ID: c.Domain}
 	switch {
 	case old.State == Leaving:
-		result.Refusal = rule.Conflict("domain", "%s is leaving and takes no keys: restore it first", rule.QuoteName(old.Name))
+		result.Refusal = apply.Conflict("domain", "%s is leaving and takes no keys: restore it first", apply.QuoteName(old.Name))
 	case !slices.Contains(old.Algorithms, c.Material.Algorithm):
-		result.Refusal = rule.Invalid("key", "it is of %s, and %s signs with other algorithms", c.Material.Algorithm, rule.QuoteName(old.Name))
+		result.Refusal = apply.Invalid("key", "it is of %s, and %s signs with other algorithms", c.Material.Algorithm, apply.QuoteName(old.Name))
 	case !c.Material.Imported:
-		result.Refusal = rule.Invalid("key", "it is not marked as one that an operator brought")
+		result.Refusal = apply.Invalid("key", "it is not marked as one that an operator brought")
 	}
 	if result.Refusal != nil {
 		return result
@@ -345,10 +345,10 @@ func (w keyRules) bringKey(c BringKey) Result {
 	return w.turn(old, ring, next)
 }
 
-func bringRefusal(d *Domain, err error) *rule.Refusal {
+func bringRefusal(d *Domain, err error) *apply.Refusal {
 	var used *keys.InUse
 	if errors.As(err, &used) {
-		return inTheWay([]ID{d.ID}, "key", "%s has this key already, at selector %s", rule.QuoteName(d.Name), rule.Quote(d.Selector(keys.Key{Selector: used.Selector})))
+		return inTheWay([]ID{d.ID}, "key", "%s has this key already, at selector %s", apply.QuoteName(d.Name), apply.Quote(d.Selector(keys.Key{Selector: used.Selector})))
 	}
 	return keyRefusal(d, "key", err)
 }
@@ -387,13 +387,13 @@ func sameStages(a, b keys.Ring) bool {
 
 // keep renders and stores a domain whose ring was another; a refusal stores
 // nothing.
-func (w *writer) keep(old, d *Domain, was, ring keys.Ring) *rule.Refusal {
+func (w *writer) keep(old, d *Domain, was, ring keys.Ring) *apply.Refusal {
 	if r := w.checkMaterial(d, was, ring, false); r != nil {
 		return r
 	}
 	branch, err := w.render(d, ring)
 	if err != nil {
-		return rule.Invalid("domain", "%v", err)
+		return apply.Invalid("domain", "%v", err)
 	}
 	d.Branch = branch
 	w.keepBranch(old, d, was, ring)
@@ -416,13 +416,13 @@ func (w *writer) keepBranch(old, d *Domain, was, ring keys.Ring) {
 }
 
 // keyRefusal makes a refusal of what the ring of a domain says.
-func keyRefusal(d *Domain, field string, err error) *rule.Refusal {
+func keyRefusal(d *Domain, field string, err error) *apply.Refusal {
 	text := d.withSelectors(err.Error())
 	var early *keys.NotReady
 	if errors.As(err, &early) {
-		return rule.TooEarly(field, early.At, "%s", text)
+		return apply.TooEarly(field, early.At, "%s", text)
 	}
-	return rule.Invalid(field, "%s", text)
+	return apply.Invalid(field, "%s", text)
 }
 
 // withSelectors puts the customer's selectors in place of the slots that a ring names.
@@ -430,7 +430,7 @@ func (d *Domain) withSelectors(text string) string {
 	var pairs []string // all at once: a customer may call the first slot k2
 	for i := range min(len(d.Targets.Keys), len(d.Names.DKIM)) {
 		slot, selector := d.slotLabel(i), d.Names.DKIM[i]
-		pairs = append(pairs, rule.Quote(slot), rule.Quote(selector), "("+slot+")", "("+selector+")", "slot "+slot, "slot "+selector)
+		pairs = append(pairs, apply.Quote(slot), apply.Quote(selector), "("+slot+")", "("+selector+")", "slot "+slot, "slot "+selector)
 	}
 	return strings.NewReplacer(pairs...).Replace(text)
 }

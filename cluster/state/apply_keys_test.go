@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -92,9 +92,9 @@ func TestManualRotationNeedsAReadyStandby(t *testing.T) {
 	w.prove(tok(1))
 	activate := RotateKeys{Domain: tok(1), To: ToNext, From: "2601-aaaaaa"}
 	scheduled := StepKey{Domain: tok(1), Step: keys.Step{Kind: keys.StepActivate, Algorithm: keys.RSA2048, Key: 2}}
-	w.refuse(activate, rule.KindTooEarly, "key", "confirmed")
+	w.refuse(activate, apply.KindTooEarly, "key", "confirmed")
 	w.must(StepKey{Domain: tok(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, Key: 2}})
-	r := w.refuse(scheduled, rule.KindTooEarly, "key")
+	r := w.refuse(scheduled, apply.KindTooEarly, "key")
 	if r.At <= w.at {
 		t.Errorf("too early, but for %d at %d", r.At, w.at)
 	}
@@ -117,10 +117,10 @@ func TestRevocationRestsOnKeyUsage(t *testing.T) {
 	}
 	silent := &keys.Usage{Complete: true}
 	w.later(15 * day)
-	w.refuse(revoke(silent), rule.KindTooEarly, "key")
+	w.refuse(revoke(silent), apply.KindTooEarly, "key")
 	w.later(day)
-	w.refuse(revoke(nil), rule.KindTooEarly, "key", "not every serving node")
-	w.refuse(revoke(&keys.Usage{AskedAt: w.at}), rule.KindTooEarly, "key", "not every serving node")
+	w.refuse(revoke(nil), apply.KindTooEarly, "key", "not every serving node")
+	w.refuse(revoke(&keys.Usage{AskedAt: w.at}), apply.KindTooEarly, "key", "not every serving node")
 	serial := w.domain(tok(1)).Serial
 	w.must(revoke(&keys.Usage{Complete: true, AskedAt: w.at - 3600}))
 	if k, _ := w.domain(tok(1)).Ring().ByID(1); k.Stage != keys.Retired || k.RetiredUntil != w.at-3600+2*day {
@@ -129,7 +129,7 @@ func TestRevocationRestsOnKeyUsage(t *testing.T) {
 	if now := w.domain(tok(1)).Serial; now != serial {
 		t.Error("a revocation put off raised the serial, though nothing is answered otherwise")
 	}
-	w.refuse(revoke(silent), rule.KindTooEarly, "key")
+	w.refuse(revoke(silent), apply.KindTooEarly, "key")
 	w.later(2 * day)
 	w.must(revoke(silent))
 	if k, _ := w.domain(tok(1)).Ring().ByID(1); k.Stage != keys.Revoked {
@@ -146,21 +146,21 @@ func TestStepsThatDoNotFitAreRefused(t *testing.T) {
 	}
 	publish := step(keys.StepPublish, 0)
 	publish.Material = &m
-	w.refuse(publish, rule.KindStale, "key", "do not wait")
-	w.refuse(step(keys.StepRevoke, 1), rule.KindStale, "key", "do not wait")
-	w.refuse(step(keys.StepRemove, 9), rule.KindStale, "key")
-	w.refuse(step(keys.StepConfirm, 0), rule.KindStale, "key")
-	w.refuse(StepKey{Domain: tok(5)}, rule.KindNotFound, "domain")
+	w.refuse(publish, apply.KindStale, "key", "do not wait")
+	w.refuse(step(keys.StepRevoke, 1), apply.KindStale, "key", "do not wait")
+	w.refuse(step(keys.StepRemove, 9), apply.KindStale, "key")
+	w.refuse(step(keys.StepConfirm, 0), apply.KindStale, "key")
+	w.refuse(StepKey{Domain: tok(5)}, apply.KindNotFound, "domain")
 	w.must(step(keys.StepConfirm, 2))
-	w.refuse(step(keys.StepConfirm, 2), rule.KindStale, "key")
+	w.refuse(step(keys.StepConfirm, 2), apply.KindStale, "key")
 }
 
 func TestRevoking(t *testing.T) {
 	w := newWorld(t)
 	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
 	w.prove(tok(1))
-	w.refuse(RevokeKey{Domain: tok(1), Selector: "nope"}, rule.KindNotFound, "selector", "nope")
-	w.refuse(RevokeKey{Domain: tok(1), Selector: "2601-aaaaaa"}, rule.KindTooEarly, "selector")
+	w.refuse(RevokeKey{Domain: tok(1), Selector: "nope"}, apply.KindNotFound, "selector", "nope")
+	w.refuse(RevokeKey{Domain: tok(1), Selector: "2601-aaaaaa"}, apply.KindTooEarly, "selector")
 	w.must(RevokeKey{Domain: tok(1), Selector: "2601-aaaaaa", Force: true})
 	s, ok := w.served(tok(1), "2601-aaaaaa._domainkey.send.customer.test", zone.TypeTXT)
 	if !ok || s.Values()[0] != `"v=DKIM1; k=rsa; p="` || s.TTL != zone.TTLKeyShort {
@@ -189,13 +189,13 @@ func TestImportedKeyBelongsToOneTenant(t *testing.T) {
 	}
 	w.must(bring(1, "a.customer.test", "acme"))
 	w.must(bring(2, "b.customer.test", "acme")) // a tenant may use one key for many
-	r := w.refuse(bring(3, "c.customer.test", "zeta"), rule.KindConflict, "keys", "another tenant")
+	r := w.refuse(bring(3, "c.customer.test", "zeta"), apply.KindConflict, "keys", "another tenant")
 	if len(r.Conflicts) != 1 {
 		t.Errorf("conflicts are %v", r.Conflicts)
 	}
 	w.who.Reason = "test"
 	w.must(LeaveDomain{ID: tok(1), Now: true})
-	w.refuse(bring(3, "c.customer.test", "zeta"), rule.KindConflict, "keys")
+	w.refuse(bring(3, "c.customer.test", "zeta"), apply.KindConflict, "keys")
 	w.must(LeaveDomain{ID: tok(2), Now: true})
 	w.must(bring(3, "c.customer.test", "zeta"))
 }
@@ -204,10 +204,10 @@ func TestTwoAlgorithmsHaveASetOfSlotsEach(t *testing.T) {
 	w := newWorld(t)
 	p := spec()
 	p.Policy.Algorithms = []keys.Algorithm{keys.RSA2048, keys.Ed25519}
-	w.must(zones.PutPool{ID: "both", Spec: p})
+	w.must(platform.PutPool{ID: "both", Spec: p})
 	c := domainOf(tok(1), "customer.test", zone.CNAME, "acme")
 	c.Pool = "both"
-	w.refuse(c, rule.KindInvalid, "keys", "ed25519")
+	w.refuse(c, apply.KindInvalid, "keys", "ed25519")
 	ed := keys.Material{Algorithm: keys.Ed25519, ID: 2, Payload: "v=DKIM1; k=ed25519; p=EEEE", Sealed: []byte("sealed")}
 	c.Active = append(c.Active, ed)
 	c.Standby[0].ID = 3
@@ -223,7 +223,7 @@ func TestTwoAlgorithmsHaveASetOfSlotsEach(t *testing.T) {
 		t.Errorf("ke3 answers %v", s)
 	}
 	// The pool's algorithms count for new domains: slots were fixed with this one.
-	w.must(zones.PutPool{ID: "both", Spec: spec()})
+	w.must(platform.PutPool{ID: "both", Spec: spec()})
 	if got := w.domain(tok(1)).Algorithms; len(got) != 2 {
 		t.Errorf("algorithms are %v", got)
 	}
@@ -237,7 +237,7 @@ func TestPolicyOfThePoolReachesItsDomains(t *testing.T) {
 	slow := w.domain(tok(1)).DueAt
 	p := spec()
 	p.Policy.Period /= 2
-	w.must(zones.PutPool{ID: "default", Spec: p})
+	w.must(platform.PutPool{ID: "default", Spec: p})
 	if !w.m.Rescheduling() {
 		t.Fatal("a new pace does not ask for rescheduling")
 	}
@@ -252,7 +252,7 @@ func TestPolicyOfThePoolReachesItsDomains(t *testing.T) {
 		t.Error("rescheduling with nothing to do changed something")
 	}
 	// A slower pace needs no sweep to be right: the step is refused when it comes.
-	w.must(zones.PutPool{ID: "default", Spec: spec()})
+	w.must(platform.PutPool{ID: "default", Spec: spec()})
 	w.at = fast
 	tasks := w.m.Due(10, w.at)
 	if len(tasks) != 1 {
@@ -260,7 +260,7 @@ func TestPolicyOfThePoolReachesItsDomains(t *testing.T) {
 	}
 	before := w.m
 	next, results, _ := before.Apply(w.index+1, []Entry{{At: w.at, Command: w.stepOf(tasks[0])}})
-	if results[0].Refusal == nil || results[0].Refusal.Kind != rule.KindTooEarly {
+	if results[0].Refusal == nil || results[0].Refusal.Kind != apply.KindTooEarly {
 		t.Fatalf("%s", results[0].text())
 	}
 	if d, _ := next.Domain(tok(1)); d.DueAt != slow {
@@ -281,16 +281,16 @@ func TestFloorsCountWithTheHoldThatSignersWereTold(t *testing.T) {
 		before  bool // the key is retired before that
 		leaves  bool
 	}{
-		"lowered while it is retired":  {zones.PutPool{ID: "default", Spec: short}, true, false},
-		"lowered before it is retired": {zones.PutPool{ID: "default", Spec: short}, false, false},
-		"lowered before it leaves":     {zones.PutPool{ID: "default", Spec: short}, false, true},
+		"lowered while it is retired":  {platform.PutPool{ID: "default", Spec: short}, true, false},
+		"lowered before it is retired": {platform.PutPool{ID: "default", Spec: short}, false, false},
+		"lowered before it leaves":     {platform.PutPool{ID: "default", Spec: short}, false, true},
 		"moved while it is retired":    {PatchDomain{ID: tok(1), Pool: &other}, true, false},
 		"moved before it is retired":   {PatchDomain{ID: tok(1), Pool: &other}, false, false},
 		"moved before it leaves":       {PatchDomain{ID: tok(1), Pool: &other}, false, true},
 	} {
 		w := newWorld(t)
-		w.must(zones.PutPool{ID: "default", Spec: long})
-		w.must(zones.PutPool{ID: other, Spec: short})
+		w.must(platform.PutPool{ID: "default", Spec: long})
+		w.must(platform.PutPool{ID: other, Spec: short})
 		w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
 		w.prove(tok(1))
 		w.must(StepKey{Domain: tok(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, Key: 2}})
@@ -361,9 +361,9 @@ func TestRefusedStepDoesNotCountAsAChange(t *testing.T) {
 	c.Standby = nil
 	w.must(c)
 	m := material(2, "", "AAAA"+tok(1).String())
-	w.refuse(StepKey{Domain: tok(2), Step: keys.Step{Kind: keys.StepPublish, Algorithm: keys.RSA2048}, Material: &m}, rule.KindConflict, "keys", "another tenant's")
+	w.refuse(StepKey{Domain: tok(2), Step: keys.Step{Kind: keys.StepPublish, Algorithm: keys.RSA2048}, Material: &m}, apply.KindConflict, "keys", "another tenant's")
 	m.Payload = "v=DKIM1; k=rsa; p=\x01"
-	w.refuse(StepKey{Domain: tok(2), Step: keys.Step{Kind: keys.StepPublish, Algorithm: keys.RSA2048}, Material: &m}, rule.KindInvalid, "keys", "printable")
+	w.refuse(StepKey{Domain: tok(2), Step: keys.Step{Kind: keys.StepPublish, Algorithm: keys.RSA2048}, Material: &m}, apply.KindInvalid, "keys", "printable")
 }
 
 // What the rotator may do it may do at its second, and not one before.
@@ -377,7 +377,7 @@ func TestScheduledStepsAreTakenAtTheirSecond(t *testing.T) {
 	}
 	task := Task{Domain: tok(1), Step: keys.Step{Kind: keys.StepActivate, Algorithm: keys.RSA2048, Key: 2}}
 	w.at = due - 1
-	w.refuse(w.stepOf(task), rule.KindTooEarly, "key", "not due")
+	w.refuse(w.stepOf(task), apply.KindTooEarly, "key", "not due")
 	w.at = due
 	w.must(w.stepOf(task))
 }
@@ -389,7 +389,7 @@ func TestSuspendedTenantsDomainIsNotRotatedByHand(t *testing.T) {
 	w.runDue()
 	w.must(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	step := RotateKeys{Domain: tok(1), To: ToNext}
-	w.refuse(step, rule.KindConflict, "domain", "suspended")
+	w.refuse(step, apply.KindConflict, "domain", "suspended")
 	w.must(RotateKeys{Domain: tok(1), To: ToNextInEmergency, Old: keys.ActionRetire})
 	if active, _ := w.domain(tok(1)).Ring().Active(keys.RSA2048); active.ID != 2 {
 		t.Errorf("key %d signs", active.ID)

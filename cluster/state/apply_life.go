@@ -3,8 +3,8 @@ package state
 import (
 	"slices"
 
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -21,7 +21,7 @@ func (w domainRules) leaveDomain(c LeaveDomain) Result {
 	result := Result{ID: c.ID, Changed: true}
 	if c.Now {
 		if w.entry.Reason == "" {
-			return Result{ID: c.ID, Refusal: rule.Invalid("reason", "removing %s at once needs a reason, because bounces of mail that was already sent are lost", rule.QuoteName(old.Name))}
+			return Result{ID: c.ID, Refusal: apply.Invalid("reason", "removing %s at once needs a reason, because bounces of mail that was already sent are lost", apply.QuoteName(old.Name))}
 		}
 		w.remove(old)
 		return result
@@ -55,7 +55,7 @@ func (w domainRules) restoreDomain(c RestoreDomain) Result {
 		return Result{ID: c.ID}
 	}
 	if pool, _ := w.zones.Pool(old.Pool); !pool.Takes(old.Tenant) {
-		return Result{ID: c.ID, Refusal: rule.Conflict("pool", "pool %s is limited to other tenants since %s left: move the domain to another pool, then restore it", rule.Quote(old.Pool), rule.QuoteName(old.Name))}
+		return Result{ID: c.ID, Refusal: apply.Conflict("pool", "pool %s is limited to other tenants since %s left: move the domain to another pool, then restore it", apply.Quote(old.Pool), apply.QuoteName(old.Name))}
 	}
 	was := old.Ring()
 	ring, err := was.Revive(w.time, old.Algorithms, c.Active)
@@ -102,9 +102,9 @@ func (w domainRules) expireDomain(c ExpireDomain) Result {
 	switch {
 	case !ok: // it has ended
 	case d.GoneAt == 0:
-		result.Refusal = rule.Stale("domain", "domain %s of %s neither waits for its proof nor is leaving", d.ID, rule.QuoteName(d.Name))
+		result.Refusal = apply.Stale("domain", "domain %s of %s neither waits for its proof nor is leaving", d.ID, apply.QuoteName(d.Name))
 	case d.GoneAt > w.time:
-		result.Refusal = rule.TooEarly("domain", d.GoneAt, "domain %s of %s ends later", d.ID, rule.QuoteName(d.Name))
+		result.Refusal = apply.TooEarly("domain", d.GoneAt, "domain %s of %s ends later", d.ID, apply.QuoteName(d.Name))
 	case d.State == Pending && w.keepsPending(d.Pool):
 		next := *d
 		next.GoneAt = w.time + pendingFor
@@ -179,11 +179,11 @@ func (d *Domain) boundNames() (names []zone.Name) {
 		}
 	}
 	for i, t := range d.Targets.Keys {
-		add(t, d.slotLabel(i), zones.LabelDKIM)
+		add(t, d.slotLabel(i), platform.LabelDKIM)
 	}
-	add(d.Targets.Bounce, zones.LabelBounce)
-	add(d.Targets.Click, zones.LabelClick)
-	add(d.Targets.DMARC, zones.LabelDMARC)
+	add(d.Targets.Bounce, platform.LabelBounce)
+	add(d.Targets.Click, platform.LabelClick)
+	add(d.Targets.DMARC, platform.LabelDMARC)
 	return names
 }
 

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -42,7 +42,7 @@ func TestLeavingIsNotInstantAndRestoreKeepsTheID(t *testing.T) {
 	if r := w.must(LeaveDomain{ID: tok(1)}); r.Changed {
 		t.Error("leaving twice changed something")
 	}
-	w.refuse(ExpireDomain{tok(1)}, rule.KindTooEarly, "domain")
+	w.refuse(ExpireDomain{tok(1)}, apply.KindTooEarly, "domain")
 	w.later(3 * day)
 	w.must(RestoreDomain{ID: tok(1)})
 	d = w.domain(tok(1))
@@ -55,19 +55,19 @@ func TestLeavingIsNotInstantAndRestoreKeepsTheID(t *testing.T) {
 	if r := w.must(RestoreDomain{ID: tok(1)}); r.Changed {
 		t.Error("restoring twice changed something")
 	}
-	w.refuse(ExpireDomain{tok(1)}, rule.KindStale, "domain")
+	w.refuse(ExpireDomain{tok(1)}, apply.KindStale, "domain")
 }
 
 func TestRestoreAfterTheKeysAreGoneNeedsNewOnes(t *testing.T) {
 	w := newWorld(t)
 	short := spec()
 	short.Policy.RetireMin, short.Policy.Retire = 7*24*time.Hour, 7*24*time.Hour
-	w.must(zones.PutPool{ID: "default", Spec: short})
+	w.must(platform.PutPool{ID: "default", Spec: short})
 	w.claim(1, "send.customer.test", "acme")
 	w.must(LeaveDomain{ID: tok(1)})
 	w.later(9 * day)
 	w.runDue()
-	w.refuse(RestoreDomain{ID: tok(1)}, rule.KindInvalid, "keys", "rsa2048")
+	w.refuse(RestoreDomain{ID: tok(1)}, apply.KindInvalid, "keys", "rsa2048")
 	m := material(3, "2601-cccccc", "CCCC")
 	w.must(RestoreDomain{ID: tok(1), Active: []keys.Material{m}})
 	if k, ok := w.domain(tok(1)).Ring().Active(keys.RSA2048); !ok || k.Payload != m.Payload {
@@ -82,8 +82,8 @@ func TestGoneIsForEver(t *testing.T) {
 	if _, ok := w.m.Domain(tok(1)); ok || !w.m.Tombstoned(tok(1)) || len(w.m.DomainsNamed(name("send.customer.test"))) != 0 {
 		t.Fatal("the domain is still there or has no tombstone")
 	}
-	w.refuse(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"), rule.KindConflict, "token", "never")
-	w.refuse(RestoreDomain{ID: tok(1)}, rule.KindNotFound, "domain", "ended")
+	w.refuse(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"), apply.KindConflict, "token", "never")
+	w.refuse(RestoreDomain{ID: tok(1)}, apply.KindNotFound, "domain", "ended")
 	if r := w.must(ExpireDomain{tok(1)}); r.Changed {
 		t.Error("ending twice changed something")
 	}
@@ -97,7 +97,7 @@ func TestPendingDomainExpires(t *testing.T) {
 	w := unverified(t)
 	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
 	w.later(14*day - 1)
-	w.refuse(ExpireDomain{tok(1)}, rule.KindTooEarly, "domain")
+	w.refuse(ExpireDomain{tok(1)}, apply.KindTooEarly, "domain")
 	w.later(1)
 	tasks := w.m.Due(10, w.at)
 	if len(tasks) != 1 || !tasks[0].Expire || tasks[0].Domain != tok(1) {
@@ -115,13 +115,13 @@ func TestPendingDomainExpires(t *testing.T) {
 func TestEndingAtOnceNeedsAReason(t *testing.T) {
 	w := newWorld(t)
 	w.must(domainOf(tok(1), "customer.test", zone.CNAME, "acme"))
-	w.refuse(LeaveDomain{ID: tok(1), Now: true}, rule.KindInvalid, "reason")
+	w.refuse(LeaveDomain{ID: tok(1), Now: true}, apply.KindInvalid, "reason")
 	w.who.Reason = "fraud"
 	w.must(LeaveDomain{ID: tok(1), Now: true})
 	if r := w.must(LeaveDomain{ID: tok(1), Now: true}); r.Changed {
 		t.Error("ending twice changed something")
 	}
-	w.refuse(LeaveDomain{ID: tok(7)}, rule.KindNotFound, "domain", tok(7).String())
+	w.refuse(LeaveDomain{ID: tok(7)}, apply.KindNotFound, "domain", tok(7).String())
 }
 
 // A domain that leaves is gone at its time, also where its keys have steps that
@@ -130,7 +130,7 @@ func TestLeavingDomainIsGoneInTime(t *testing.T) {
 	w := newWorld(t)
 	slow := spec()
 	slow.Policy.SignerHold, slow.Policy.RetireMin, slow.Policy.Retire = 7*24*time.Hour, 20*24*time.Hour, 21*24*time.Hour
-	w.must(zones.PutPool{ID: "slow", Spec: slow})
+	w.must(platform.PutPool{ID: "slow", Spec: slow})
 	for n, pool := range []string{"default", "slow"} {
 		c := domainOf(tok(uint64(n+1)), fmt.Sprintf("send.customer%d.example", n+1), zone.Delegated, "acme")
 		c.Pool = pool
@@ -143,7 +143,7 @@ func TestLeavingDomainIsGoneInTime(t *testing.T) {
 	}
 	w.at = left + leavingFor - 1
 	w.runDue() // its key is revoked, and would be removed a month later
-	w.refuse(ExpireDomain{tok(1)}, rule.KindTooEarly, "domain")
+	w.refuse(ExpireDomain{tok(1)}, apply.KindTooEarly, "domain")
 	w.later(1)
 	w.runDue()
 	if _, ok := w.m.Domain(tok(1)); ok {

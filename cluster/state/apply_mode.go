@@ -3,8 +3,8 @@ package state
 import (
 	"slices"
 
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -25,7 +25,7 @@ func (w domainRules) changeMode(c ChangeMode) Result {
 	}
 	name := old.Name
 	if c.Mode == zone.CNAME {
-		name = zones.FromOf(name)
+		name = platform.FromOf(name)
 	}
 	if pool, ok := w.zones.Pool(old.Pool); ok {
 		if name, result.Refusal = pool.NameFor(name, old.Registrable, c.Mode); result.Refusal != nil {
@@ -60,17 +60,17 @@ func (w domainRules) changeMode(c ChangeMode) Result {
 
 // checkRemake refuses to make a domain anew if the customer's DNS points to it already, or if something would
 // be lost that somebody gave it.
-func (w domainRules) checkRemake(d *Domain) *rule.Refusal {
+func (w domainRules) checkRemake(d *Domain) *apply.Refusal {
 	brought := func(k keys.Key) bool { return k.Imported || k.PublicOnly }
 	switch {
 	case d.State != Pending || d.ProvenAt != 0:
-		return inTheWay([]ID{d.ID}, "mode", "%s has been verified, so its mode stays: add the name in the other mode as another domain", rule.QuoteName(d.Name))
+		return inTheWay([]ID{d.ID}, "mode", "%s has been verified, so its mode stays: add the name in the other mode as another domain", apply.QuoteName(d.Name))
 	case len(d.boundNames()) > 0:
-		return inTheWay([]ID{d.ID}, "mode", "%s has targets that an admin chose, so its mode stays", rule.QuoteName(d.Name))
+		return inTheWay([]ID{d.ID}, "mode", "%s has targets that an admin chose, so its mode stays", apply.QuoteName(d.Name))
 	case slices.ContainsFunc(d.Ring().Keys, brought):
-		return inTheWay([]ID{d.ID}, "mode", "%s has keys that somebody brought, so its mode stays", rule.QuoteName(d.Name))
+		return inTheWay([]ID{d.ID}, "mode", "%s has keys that somebody brought, so its mode stays", apply.QuoteName(d.Name))
 	case len(d.Records) > 0:
-		return inTheWay([]ID{d.ID}, "mode", "%s has extra records, which only a delegated domain can have: remove them first", rule.QuoteName(d.Name))
+		return inTheWay([]ID{d.ID}, "mode", "%s has extra records, which only a delegated domain can have: remove them first", apply.QuoteName(d.Name))
 	}
 	return nil
 }

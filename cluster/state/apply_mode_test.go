@@ -5,8 +5,8 @@ import (
 	"slices"
 	"testing"
 
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -35,7 +35,7 @@ func TestTheModeChangesUntilTheDomainIsVerified(t *testing.T) {
 	}
 	w.must(ChangeMode{tok(50), zone.CNAME})
 	w.must(NoteDNSCheck{ID: tok(50), Records: slices.Repeat([]SeenRecord{{Status: Found, Proves: true}}, w.domain(tok(50)).SeenCount())})
-	w.refuse(ChangeMode{tok(50), zone.Delegated}, rule.KindConflict, "mode")
+	w.refuse(ChangeMode{tok(50), zone.Delegated}, apply.KindConflict, "mode")
 	if got := w.m.Modes(w.domain(tok(50))); !slices.Equal(got, []zone.Mode{zone.CNAME}) {
 		t.Errorf("modes of a verified domain: %v", got)
 	}
@@ -74,7 +74,7 @@ func TestWhatSomebodyGaveADomainKeepsItsMode(t *testing.T) {
 	w.must(SetRecords{Domain: tok(52), Sets: []zone.RRset{rrset("www.c.kept.test", zone.TypeA, 300, "192.0.2.1")}})
 	vendor := spec()
 	vendor.OwnFrom = true // so the customer can't write as whole.test from a name below it
-	w.must(zones.PutPool{ID: "vendor", Spec: vendor})
+	w.must(platform.PutPool{ID: "vendor", Spec: vendor})
 	add(53, "whole.test", zone.CNAME, func(c *AddDomain) { c.Registrable, c.Pool = name("whole.test"), "vendor" })
 	add(54, "both.kept.test", zone.CNAME, func(*AddDomain) {})
 	add(55, "both.kept.test", zone.Delegated, func(*AddDomain) {})

@@ -1,7 +1,7 @@
 package state
 
 import (
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 )
 
 // moveDomain gives a domain to another tenant and ends all its grants. The records in the customer's
@@ -44,19 +44,19 @@ func (w domainRules) moveDomain(c MoveDomain) Result {
 }
 
 // checkMove refuses a move to a tenant that cannot have the domain.
-func (w domainRules) checkMove(old, d *Domain) *rule.Refusal {
+func (w domainRules) checkMove(old, d *Domain) *apply.Refusal {
 	if _, ok := w.accounts.Tenant(d.Tenant); !ok {
-		return rule.NotFound("tenant", "no tenant %s: add it first", rule.Quote(d.Tenant))
+		return apply.NotFound("tenant", "no tenant %s: add it first", apply.Quote(d.Tenant))
 	}
 	if old.State == Leaving {
-		return inTheWay([]ID{d.ID}, "domain", "domain %s of %s is leaving: restore it first", d.ID, rule.QuoteName(d.Name))
+		return inTheWay([]ID{d.ID}, "domain", "domain %s of %s is leaving: restore it first", d.ID, apply.QuoteName(d.Name))
 	}
 	if _, r := w.zones.PoolFor(d.Pool, d.Tenant, false); r != nil {
 		return r
 	}
 	for _, o := range w.domainsNamed(d.Name) {
 		if o.Tenant == d.Tenant && o.Mode == d.Mode {
-			return inTheWay([]ID{o.ID}, "tenant", "tenant %s has %s already: domain %s", rule.Quote(d.Tenant), rule.QuoteName(d.Name), o.ID)
+			return inTheWay([]ID{o.ID}, "tenant", "tenant %s has %s already: domain %s", apply.Quote(d.Tenant), apply.QuoteName(d.Name), o.ID)
 		}
 	}
 	if d.owns() {

@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -76,26 +76,26 @@ func TestDomainIsNotMovedWhereItCannotBe(t *testing.T) {
 	if r := w.must(MoveDomain{id, "acme"}); r.Changed {
 		t.Error("moving it to its own tenant changed something")
 	}
-	w.refuse(MoveDomain{tok(9), "zeta"}, rule.KindNotFound, "domain")
-	w.refuse(MoveDomain{id, "nobody"}, rule.KindNotFound, "tenant", "nobody")
+	w.refuse(MoveDomain{tok(9), "zeta"}, apply.KindNotFound, "domain")
+	w.refuse(MoveDomain{id, "nobody"}, apply.KindNotFound, "tenant", "nobody")
 	own := w.claim(2, "send.customer.test", "zeta")
-	w.refuse(MoveDomain{id, "zeta"}, rule.KindConflict, "tenant", own.String())
+	w.refuse(MoveDomain{id, "zeta"}, apply.KindConflict, "tenant", own.String())
 	w.who.Reason = "test"
 	w.must(LeaveDomain{ID: own, Now: true})
 	nested := w.claim(3, "x.send.customer.test", "acme")
 	w.prove(nested)
-	if r := w.refuse(MoveDomain{id, "zeta"}, rule.KindConflict, "domain", nested.String()); strings.Contains(r.Message, "acme") {
+	if r := w.refuse(MoveDomain{id, "zeta"}, apply.KindConflict, "domain", nested.String()); strings.Contains(r.Message, "acme") {
 		t.Errorf("refused with %q", r.Message)
 	}
-	w.refuse(MoveDomain{nested, "zeta"}, rule.KindConflict, "domain", id.String())
+	w.refuse(MoveDomain{nested, "zeta"}, apply.KindConflict, "domain", id.String())
 	w.must(LeaveDomain{ID: nested, Now: true})
 	limited := spec()
 	limited.Tenants = []string{"acme"}
-	w.must(zones.PutPool{ID: "default", Spec: limited})
-	w.refuse(MoveDomain{id, "zeta"}, rule.KindInvalid, "pool")
-	w.must(zones.PutPool{ID: "default", Spec: spec()})
+	w.must(platform.PutPool{ID: "default", Spec: limited})
+	w.refuse(MoveDomain{id, "zeta"}, apply.KindInvalid, "pool")
+	w.must(platform.PutPool{ID: "default", Spec: spec()})
 	w.must(LeaveDomain{ID: id})
-	w.refuse(MoveDomain{id, "zeta"}, rule.KindConflict, "domain", "restore it first")
+	w.refuse(MoveDomain{id, "zeta"}, apply.KindConflict, "domain", "restore it first")
 	w.must(RestoreDomain{ID: id})
 	w.must(MoveDomain{id, "zeta"})
 	w.checkIndexes()

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/zone"
 )
 
@@ -96,24 +96,24 @@ func TestAddedValuesHaveTheRulesOfTheRecordsTheyJoin(t *testing.T) {
 			return SetRecords{Apex: p.apex, Domain: p.id, Replace: NoValues, Sets: []zone.RRset{s}}
 		}
 		full := zone.RRset{Owner: name(p.owner), Type: zone.TypeA, TTL: 300}
-		for i := range rule.MaxRRset {
+		for i := range apply.MaxRRset {
 			full.Data = append(full.Data, []byte{192, 0, 2, byte(i)})
 		}
 		w.must(change(full))
-		w.refuse(change(rrset(p.owner, zone.TypeA, 300, "198.51.100.1")), rule.KindInvalid, "values", "at most")
-		w.refuse(change(rrset(p.owner, zone.TypeCNAME, 300, "cdn.example.")), rule.KindInvalid, "type", "CNAME stands alone", "in one request")
+		w.refuse(change(rrset(p.owner, zone.TypeA, 300, "198.51.100.1")), apply.KindInvalid, "values", "at most")
+		w.refuse(change(rrset(p.owner, zone.TypeCNAME, 300, "cdn.example.")), apply.KindInvalid, "type", "CNAME stands alone", "in one request")
 		short := rrset(p.owner, zone.TypeA, 300, "192.0.2.1")
 		short.TTL = 59
-		w.refuse(change(short), rule.KindInvalid, "ttl", "59")
-		w.refuse(change(rrset("www.elsewhere.test", zone.TypeA, 300, "192.0.2.1")), rule.KindInvalid, "name", "not in")
+		w.refuse(change(short), apply.KindInvalid, "ttl", "59")
+		w.refuse(change(rrset("www.elsewhere.test", zone.TypeA, 300, "192.0.2.1")), apply.KindInvalid, "name", "not in")
 	})
 	w := newWorld(t)
 	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
 	w.must(SetRecords{Domain: tok(1), Replace: NoValues, Sets: []zone.RRset{sameTTL(rrset("send.customer.test", zone.TypeTXT, 300, "site-proof"))}})
 	w.held(placed{id: tok(1), owner: "send.customer.test"}, rrset("send.customer.test", zone.TypeTXT, zone.TTLMail, "site-proof"))
-	w.refuse(SetRecords{Apex: name("p-dns.test"), Replace: NoValues, Sets: []zone.RRset{sameTTL(rrset("spf.p-dns.test", zone.TypeTXT, 300, "x"))}}, rule.KindInvalid, "name", "managed")
-	w.refuse(SetRecords{Apex: name("none.test"), Replace: NoValues, Sets: []zone.RRset{sameTTL(rrset("a.none.test", zone.TypeTXT, 300, "x"))}}, rule.KindNotFound, "zone")
-	w.refuse(SetRecords{Domain: tok(9), Replace: NoValues, Sets: []zone.RRset{sameTTL(rrset("a.none.test", zone.TypeTXT, 300, "x"))}}, rule.KindNotFound, "domain")
+	w.refuse(SetRecords{Apex: name("p-dns.test"), Replace: NoValues, Sets: []zone.RRset{sameTTL(rrset("spf.p-dns.test", zone.TypeTXT, 300, "x"))}}, apply.KindInvalid, "name", "managed")
+	w.refuse(SetRecords{Apex: name("none.test"), Replace: NoValues, Sets: []zone.RRset{sameTTL(rrset("a.none.test", zone.TypeTXT, 300, "x"))}}, apply.KindNotFound, "zone")
+	w.refuse(SetRecords{Domain: tok(9), Replace: NoValues, Sets: []zone.RRset{sameTTL(rrset("a.none.test", zone.TypeTXT, 300, "x"))}}, apply.KindNotFound, "domain")
 }
 
 // A host that moves from addresses to a CDN and back is never without records.
@@ -132,9 +132,9 @@ func TestANameChangesItsTypeAtOnce(t *testing.T) {
 		}
 		w.must(set(a))
 		w.held(p, a)
-		w.refuse(set(), rule.KindInvalid, "values")
-		w.refuse(set(a, cname), rule.KindInvalid, "values")
-		w.refuse(set(zone.RRset{Owner: a.Owner, Type: a.Type}), rule.KindInvalid, "values")
+		w.refuse(set(), apply.KindInvalid, "values")
+		w.refuse(set(a, cname), apply.KindInvalid, "values")
+		w.refuse(set(zone.RRset{Owner: a.Owner, Type: a.Type}), apply.KindInvalid, "values")
 	})
 }
 
@@ -148,9 +148,9 @@ func TestWhoReplacesANameNeedsTheScopeOfEachChange(t *testing.T) {
 		return SetRecords{Domain: tok(1), Replace: AllOfName, Sets: []zone.RRset{set}}
 	}
 	tenant := w.addToken("own", accounts.AccessToken{Scope: "tenant:acme"})
-	w.as(tenant, func() { w.refuse(set(ns), rule.KindForbidden, "type", "admin") })
+	w.as(tenant, func() { w.refuse(set(ns), apply.KindForbidden, "type", "admin") })
 	w.must(set(ns))
-	w.as(tenant, func() { w.refuse(set(a), rule.KindForbidden, "type", "admin") })
+	w.as(tenant, func() { w.refuse(set(a), apply.KindForbidden, "type", "admin") })
 	w.held(p, ns)
 	w.must(set(a))
 	w.held(p, a)

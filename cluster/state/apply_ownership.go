@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/zone"
 )
 
@@ -37,7 +37,7 @@ func (w *writer) takeZone(d *Domain) (losers []*Domain) {
 //
 // One command ends all of them. If it ended only some, their tenant could add new ones faster.
 // Each was added by a command of its own, which cost as much as ending it does.
-func (w domainRules) overruled(d *Domain) (list []*Domain, r *rule.Refusal) {
+func (w domainRules) overruled(d *Domain) (list []*Domain, r *apply.Refusal) {
 	for n := d.Name.Parent(); n != zone.Root; n = n.Parent() {
 		o := w.ownerOf(n)
 		if o == nil {
@@ -95,13 +95,13 @@ func (w *writer) disownForeign(d *Domain) {
 
 // checkFreshProof rejects the proof of a CNAME domain inside another tenant's zone while records
 // that ended in that zone may be cached. The DNS check may have started before they ended.
-func (w domainRules) checkFreshProof(d *Domain) *rule.Refusal {
+func (w domainRules) checkFreshProof(d *Domain) *apply.Refusal {
 	owner := w.ownerAbove(d.Name)
 	if owner == nil || owner.Tenant == d.Tenant {
 		return nil
 	}
 	if until := owner.Ring().DroppedUntil; w.time < until {
-		return rule.TooEarly("domain", until, "%s cannot be verified yet, because compromised records were removed from its DNS zone", rule.QuoteName(d.Name))
+		return apply.TooEarly("domain", until, "%s cannot be verified yet, because compromised records were removed from its DNS zone", apply.QuoteName(d.Name))
 	}
 	return nil
 }
@@ -114,14 +114,14 @@ func (w domainRules) checkFreshProof(d *Domain) *rule.Refusal {
 // at each one's own subtree not at all, because the same rule held there; so the
 // cost is bounded by the zones that the same tenant has proven directly below.
 // Tenants read what it says, so it names no other: an admin finds it by the domain.
-func (t *tables) checkOwnership(d *Domain, owner *Domain) *rule.Refusal {
+func (t *tables) checkOwnership(d *Domain, owner *Domain) *apply.Refusal {
 	if o := t.ownerAbove(d.Name); o != nil && o.Tenant != d.Tenant && (owner == nil || o.ID != owner.ID) {
-		return inTheWay([]ID{o.ID}, "domain", "%s lies within %s, which another tenant has proven: domain %s", rule.QuoteName(d.Name), rule.QuoteName(o.Name), o.ID)
+		return inTheWay([]ID{o.ID}, "domain", "%s lies within %s, which another tenant has proven: domain %s", apply.QuoteName(d.Name), apply.QuoteName(o.Name), o.ID)
 	}
 	if owner != nil {
 		// It hides what is above it: look from the parent on.
 		if o := t.ownerAbove(d.Name.Parent()); o != nil && o.Tenant != d.Tenant {
-			return inTheWay([]ID{o.ID}, "domain", "%s lies within %s, which another tenant has proven: domain %s", rule.QuoteName(d.Name), rule.QuoteName(o.Name), o.ID)
+			return inTheWay([]ID{o.ID}, "domain", "%s lies within %s, which another tenant has proven: domain %s", apply.QuoteName(d.Name), apply.QuoteName(o.Name), o.ID)
 		}
 	}
 	prefix := d.Name.Reverse()
@@ -133,7 +133,7 @@ func (t *tables) checkOwnership(d *Domain, owner *Domain) *rule.Refusal {
 		r, _ := t.domains.Get(below[0].key())
 		o := r.head()
 		if o.Tenant != d.Tenant {
-			return inTheWay([]ID{o.ID}, "domain", "%s lies above %s, which another tenant has proven: domain %s", rule.QuoteName(d.Name), rule.QuoteName(o.Name), o.ID)
+			return inTheWay([]ID{o.ID}, "domain", "%s lies above %s, which another tenant has proven: domain %s", apply.QuoteName(d.Name), apply.QuoteName(o.Name), o.ID)
 		}
 		from = afterSubtree(o.Name)
 	}

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/zone"
 )
 
@@ -23,7 +23,7 @@ func (w *world) fill(id ID) {
 	for n := range 200 {
 		c.Sets = append(c.Sets, rrset(fmt.Sprintf("n%d.%s", n, w.domain(id).Name.Host()), zone.TypeA, 300, "192.0.2.1"))
 	}
-	slices.SortFunc(c.Sets, rule.CompareRecords)
+	slices.SortFunc(c.Sets, apply.CompareRecords)
 	w.must(c)
 }
 
@@ -44,7 +44,7 @@ func TestRefusedDNSCheckNamesNoOtherTenant(t *testing.T) {
 	w := unverified(t)
 	w.prove(w.claim(1, "x.customer.test", "acme"))
 	within := w.claim(2, "send.x.customer.test", "zeta")
-	if r := w.refuse(w.seen(within), rule.KindConflict, "domain"); strings.Contains(r.Message, "acme") {
+	if r := w.refuse(w.seen(within), apply.KindConflict, "domain"); strings.Contains(r.Message, "acme") {
 		t.Errorf("refused with %q", r.Message)
 	}
 }
@@ -119,7 +119,7 @@ func TestNoOtherTenantWithinAVerifiedZone(t *testing.T) {
 	middle := w.claim(1, "mail.dept.customer.test", "acme")
 	w.prove(middle)
 	below := w.claim(2, "a.b.mail.dept.customer.test", "zeta")
-	if r := w.refuse(w.seen(below), rule.KindConflict, "domain", middle.String()); !slices.Equal(r.Conflicts, []string{middle.String()}) {
+	if r := w.refuse(w.seen(below), apply.KindConflict, "domain", middle.String()); !slices.Equal(r.Conflicts, []string{middle.String()}) {
 		t.Errorf("conflicts are %v", r.Conflicts)
 	}
 	// Neighbours that merely look alike are no conflict.
@@ -166,10 +166,10 @@ func TestWithoutVerificationDomainsAreVerifiedButNotTwice(t *testing.T) {
 	if w.domain(a).State != Verified {
 		t.Error("not verified from the start")
 	}
-	w.refuse(domainOf(tok(2), "send.customer.test", zone.Delegated, "zeta"), rule.KindConflict, "domain", a.String())
-	w.refuse(domainOf(tok(2), "x.send.customer.test", zone.Delegated, "zeta"), rule.KindConflict, "domain", a.String())
+	w.refuse(domainOf(tok(2), "send.customer.test", zone.Delegated, "zeta"), apply.KindConflict, "domain", a.String())
+	w.refuse(domainOf(tok(2), "x.send.customer.test", zone.Delegated, "zeta"), apply.KindConflict, "domain", a.String())
 	w.must(domainOf(tok(2), "x.send.customer.test", zone.Delegated, "acme"))
-	w.refuse(SetSettings{Settings: Settings{ClusterID: "other"}}, rule.KindConflict, "cluster_id", "forever")
+	w.refuse(SetSettings{Settings: Settings{ClusterID: "other"}}, apply.KindConflict, "cluster_id", "forever")
 }
 
 // A tenant that owns a name below may own the name above it, and is held off by
@@ -181,7 +181,7 @@ func TestOwnershipIgnoresTheTenantsOwnZones(t *testing.T) {
 	w.prove(z)
 	top := domainOf(tok(3), "mail.customer.example", zone.Delegated, "acme")
 	top.Live = true // as an admin states, and no DNS check has found
-	w.refuse(top, rule.KindConflict, "domain", `lies above "b.mail.customer.example"`)
+	w.refuse(top, apply.KindConflict, "domain", `lies above "b.mail.customer.example"`)
 	w.who.Reason = "moved"
 	w.must(LeaveDomain{ID: z, Now: true})
 	w.must(top)
@@ -216,7 +216,7 @@ func TestZoneAboveBlocksNobodyOnceItsDelegationIsGone(t *testing.T) {
 		w := unverified(t)
 		agency, victim := w.claim(1, "send.customer.test", "zeta"), w.claim(2, "news.send.customer.test", "acme")
 		w.prove(agency)
-		w.refuse(w.seen(victim), rule.KindConflict, "domain", "lies within")
+		w.refuse(w.seen(victim), apply.KindConflict, "domain", "lies within")
 		end(w, agency)
 		w.prove(victim)
 		if w.domain(victim).State != Verified || w.domain(agency).ProvenAt != 0 {

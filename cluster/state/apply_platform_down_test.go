@@ -4,8 +4,8 @@ import (
 	"bytes"
 	"testing"
 
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -17,7 +17,7 @@ func TestKeysInAPlatformZoneThatIsDownAreNotFound(t *testing.T) {
 	found := func(id ID, slot int) bool { return w.domain(id).Ring().Seen.Records[0][slot].Found }
 	first := name("p-dns.test")
 	w.later(day)
-	w.must(zones.NoteZone{Apex: first, Down: true})
+	w.must(platform.NoteZone{Apex: first, Down: true})
 	if found(tok(1), 0) || !found(tok(1), 1) || found(tok(1), 2) {
 		t.Error("slots 1 and 3 are in the zone that is down, and slot 2 is not")
 	}
@@ -27,7 +27,7 @@ func TestKeysInAPlatformZoneThatIsDownAreNotFound(t *testing.T) {
 	if p, _ := w.m.Zones().Platform(first); p.DownSince != w.at {
 		t.Errorf("down since %d, want %d", p.DownSince, w.at)
 	}
-	if r := w.must(zones.NoteZone{Apex: first, Down: true}); r.Changed {
+	if r := w.must(platform.NoteZone{Apex: first, Down: true}); r.Changed {
 		t.Error("it was down already")
 	}
 	read, err := ReadSnapshot(bytes.NewReader(snapshot(t, w.m)))
@@ -44,19 +44,19 @@ func TestKeysInAPlatformZoneThatIsDownAreNotFound(t *testing.T) {
 	if due, turn := w.m.tables().dueAt(d, d.Ring()); d.DueAt != due || d.Turn != turn {
 		t.Error("the domain's keys are not due when its ring says")
 	}
-	w.must(zones.NoteZone{Apex: first})
+	w.must(platform.NoteZone{Apex: first})
 	if !found(tok(1), 0) || !found(tok(1), 2) {
 		t.Error("the zone is found again, and its keys are not")
 	}
-	w.refuse(zones.NoteZone{Apex: name("elsewhere.test")}, rule.KindNotFound, "zone")
-	w.refuse(zones.NoteZone{Apex: "\x07"}, rule.KindNotFound, "zone")
+	w.refuse(platform.NoteZone{Apex: name("elsewhere.test")}, apply.KindNotFound, "zone")
+	w.refuse(platform.NoteZone{Apex: "\x07"}, apply.KindNotFound, "zone")
 }
 
 // A TXT record in the customer's DNS does not lead into any platform zone.
 func TestPastedKeyIsFoundWhilePlatformZonesAreDown(t *testing.T) {
 	w, id := aliased(t)
 	w.saw(id, pasted(1), SeenRecord{Status: Found, Proves: true})
-	w.must(zones.NoteZone{Apex: name("p-dns.test"), Down: true})
+	w.must(platform.NoteZone{Apex: name("p-dns.test"), Down: true})
 	ring := w.domain(id).Ring()
 	if active, _ := ring.Active(keys.RSA2048); active.Selector != "k1" || !ring.Finds(active) {
 		t.Errorf("the customer pasted %s, and it counts as missing", active.Selector)
@@ -74,7 +74,7 @@ func TestPlatformZoneThatIsDownIsNotTheCustomersToMend(t *testing.T) {
 	if r := w.advance(); r.Waiting != 1 || r.NeedsRecord != 0 {
 		t.Fatalf("%+v", r)
 	}
-	w.must(zones.NoteZone{Apex: name("p-dns.example"), Down: true}) // slot 2 leads there
+	w.must(platform.NoteZone{Apex: name("p-dns.example"), Down: true}) // slot 2 leads there
 	if ring := w.domain(id).Ring(); ring.NeedsRecord(keys.RSA2048) || ring.Seen.Records[0][1].Found {
 		t.Errorf("%+v", ring.Seen)
 	}

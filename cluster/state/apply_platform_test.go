@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -38,17 +38,17 @@ func TestEveryVisibleChangeOfAPlatformZoneAdvancesItsSerial(t *testing.T) {
 	w.who.Reason = "test"
 	for _, c := range []Command{
 		SetRecords{Apex: apex, Sets: []zone.RRset{rrset("www.p-dns.test", zone.TypeA, 300, "192.0.2.9")}},
-		zones.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.54")}},
-		zones.PutNameServer{Label: "ns3", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.55")}},
+		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.54")}},
+		platform.PutNameServer{Label: "ns3", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.55")}},
 		domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"),
 		domainOf(tok(2), "customer.test", zone.CNAME, "acme"),
 		PatchDomain{ID: tok(2), DMARC: &policy},
 		RevokeKey{Domain: tok(2), Selector: "k1", Force: true},
 		LeaveDomain{ID: tok(2), Now: true},
 		LeaveDomain{ID: tok(1), Now: true},
-		zones.DropNameServer{Label: "ns3"},
-		zones.PutPool{ID: "default", Spec: long},
-		zones.PutPool{ID: "default", Spec: spec()},
+		platform.DropNameServer{Label: "ns3"},
+		platform.PutPool{ID: "default", Spec: long},
+		platform.PutPool{ID: "default", Spec: spec()},
 		SetRecords{Apex: apex, Sets: []zone.RRset{{Owner: name("www.p-dns.test"), Type: zone.TypeA}}},
 	} {
 		w.must(c)
@@ -67,14 +67,14 @@ func TestPlatformZonesAndDomainsLieApart(t *testing.T) {
 	w := newWorld(t)
 	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
 	for _, n := range []string{"customer.test", "send.customer.test", "x.send.customer.test"} {
-		r := w.refuse(zones.PutPlatform{Apex: name(n), Contact: name("hostmaster.p-dns.test")}, rule.KindConflict, "zone", tok(1).String())
+		r := w.refuse(platform.PutPlatform{Apex: name(n), Contact: name("hostmaster.p-dns.test")}, apply.KindConflict, "zone", tok(1).String())
 		if len(r.Conflicts) != 1 {
 			t.Errorf("conflicts are %v", r.Conflicts)
 		}
 	}
-	w.must(zones.PutPlatform{Apex: name("omer.test"), Contact: name("hostmaster.p-dns.test")}) // looks alike only
-	w.refuse(zones.DropPlatform{Apex: name("p-dns.example")}, rule.KindConflict, "zone", "1 domains")
-	w.refuse(zones.DropNameServer{Label: "ns1"}, rule.KindConflict, "server", "1 domains")
+	w.must(platform.PutPlatform{Apex: name("omer.test"), Contact: name("hostmaster.p-dns.test")}) // looks alike only
+	w.refuse(platform.DropPlatform{Apex: name("p-dns.example")}, apply.KindConflict, "zone", "1 domains")
+	w.refuse(platform.DropNameServer{Label: "ns1"}, apply.KindConflict, "server", "1 domains")
 }
 
 func TestPoolChangeIsOneObject(t *testing.T) {
@@ -85,7 +85,7 @@ func TestPoolChangeIsOneObject(t *testing.T) {
 	s := spec()
 	s.SPF = []string{"ip4:203.0.113.0/24"}
 	before := w.m
-	next, _, delta := w.m.Apply(w.index+1, []Entry{{At: w.at, Command: zones.PutPool{ID: "default", Spec: s}}})
+	next, _, delta := w.m.Apply(w.index+1, []Entry{{At: w.at, Command: platform.PutPool{ID: "default", Spec: s}}})
 	if len(delta.domains) != 0 || len(delta.pools) != 1 {
 		t.Errorf("it published %d domains and %d pools", len(delta.domains), len(delta.pools))
 	}
@@ -113,9 +113,9 @@ func TestTenants(t *testing.T) {
 	if r := w.must(accounts.AddTenant{ID: "acme", Name: "Acme"}); r.Changed {
 		t.Error("adding again changed something")
 	}
-	w.refuse(accounts.AddTenant{ID: "acme", Name: "Other"}, rule.KindConflict, "id", "acme")
-	w.refuse(accounts.AddTenant{ID: "Acme Ltd", Name: "x"}, rule.KindInvalid, "id")
-	w.refuse(accounts.AddTenant{ID: "a", Name: "x\n"}, rule.KindInvalid, "name")
+	w.refuse(accounts.AddTenant{ID: "acme", Name: "Other"}, apply.KindConflict, "id", "acme")
+	w.refuse(accounts.AddTenant{ID: "Acme Ltd", Name: "x"}, apply.KindInvalid, "id")
+	w.refuse(accounts.AddTenant{ID: "a", Name: "x\n"}, apply.KindInvalid, "name")
 	w.must(domainOf(tok(1), "customer.test", zone.CNAME, "acme"))
 	branch := w.domain(tok(1)).Branch
 	w.must(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
@@ -126,7 +126,7 @@ func TestTenants(t *testing.T) {
 		t.Error("suspending again changed something")
 	}
 	w.must(accounts.PatchTenant{ID: "acme", Suspended: new(false)})
-	w.refuse(accounts.PatchTenant{ID: "nobody", Suspended: new(true)}, rule.KindNotFound, "tenant", "nobody")
+	w.refuse(accounts.PatchTenant{ID: "nobody", Suspended: new(true)}, apply.KindNotFound, "tenant", "nobody")
 	w.later(day)
 	w.runDue() // rotations go on
 	if k, _ := w.domain(tok(1)).Ring().Standby(keys.RSA2048); k.ConfirmedAt == 0 {
@@ -150,21 +150,21 @@ func TestAccessTokens(t *testing.T) {
 		edit(&b)
 		return accounts.AddAccessToken{Access: b}
 	}
-	w.refuse(change(func(b *accounts.AccessToken) { b.ID = "a1" }), rule.KindConflict, "id")
-	w.refuse(change(func(b *accounts.AccessToken) { b.Hash = a.Hash }), rule.KindConflict, "id")
-	w.refuse(change(func(b *accounts.AccessToken) { b.ID = "" }), rule.KindInvalid, "id")
-	w.refuse(change(func(b *accounts.AccessToken) { b.Hash = [32]byte{} }), rule.KindInvalid, "id")
-	w.refuse(change(func(b *accounts.AccessToken) { b.Scope = "root" }), rule.KindInvalid, "scope", "root")
-	w.refuse(change(func(b *accounts.AccessToken) { b.Scope = "tenant:nobody" }), rule.KindInvalid, "scope", "nobody")
-	w.refuse(change(func(b *accounts.AccessToken) { b.ExpiresAt = start }), rule.KindInvalid, "expires_at")
-	w.refuse(change(func(b *accounts.AccessToken) { b.Subnets = []netip.Prefix{netip.MustParsePrefix("192.0.2.1/24")} }), rule.KindInvalid, "subnets[0]")
-	w.refuse(change(func(b *accounts.AccessToken) { b.Note = "\x00" }), rule.KindInvalid, "note")
+	w.refuse(change(func(b *accounts.AccessToken) { b.ID = "a1" }), apply.KindConflict, "id")
+	w.refuse(change(func(b *accounts.AccessToken) { b.Hash = a.Hash }), apply.KindConflict, "id")
+	w.refuse(change(func(b *accounts.AccessToken) { b.ID = "" }), apply.KindInvalid, "id")
+	w.refuse(change(func(b *accounts.AccessToken) { b.Hash = [32]byte{} }), apply.KindInvalid, "id")
+	w.refuse(change(func(b *accounts.AccessToken) { b.Scope = "root" }), apply.KindInvalid, "scope", "root")
+	w.refuse(change(func(b *accounts.AccessToken) { b.Scope = "tenant:nobody" }), apply.KindInvalid, "scope", "nobody")
+	w.refuse(change(func(b *accounts.AccessToken) { b.ExpiresAt = start }), apply.KindInvalid, "expires_at")
+	w.refuse(change(func(b *accounts.AccessToken) { b.Subnets = []netip.Prefix{netip.MustParsePrefix("192.0.2.1/24")} }), apply.KindInvalid, "subnets[0]")
+	w.refuse(change(func(b *accounts.AccessToken) { b.Note = "\x00" }), apply.KindInvalid, "note")
 	w.must(change(func(b *accounts.AccessToken) { b.Scope = "tenant:acme" }))
 	w.must(accounts.DropAccessToken{ID: "a1"})
 	if _, ok := w.m.Accounts().TokenByHash(a.Hash); ok {
 		t.Error("a dropped token is found")
 	}
-	w.refuse(accounts.DropAccessToken{ID: "a1"}, rule.KindNotFound, "id")
+	w.refuse(accounts.DropAccessToken{ID: "a1"}, apply.KindNotFound, "id")
 }
 
 func TestTimeOnlyMovesForward(t *testing.T) {
@@ -183,9 +183,9 @@ func TestTimeOnlyMovesForward(t *testing.T) {
 func TestCustomersGetNamesInTheirZonesAlone(t *testing.T) {
 	w := newWorld(t)
 	contact := name("hostmaster.p-dns.test")
-	w.refuse(zones.PutPlatform{Apex: name("p-dns.test"), Contact: contact, Own: true}, rule.KindConflict, "customers", "first platform zone")
+	w.refuse(platform.PutPlatform{Apex: name("p-dns.test"), Contact: contact, Own: true}, apply.KindConflict, "customers", "first platform zone")
 	for _, own := range []string{"2.0.192.in-addr.arpa", "old.test"} {
-		w.must(zones.PutPlatform{Apex: name(own), Contact: contact, Own: true})
+		w.must(platform.PutPlatform{Apex: name(own), Contact: contact, Own: true})
 	}
 	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
 	w.must(domainOf(tok(2), "customer.test", zone.CNAME, "acme"))

@@ -1,14 +1,14 @@
 package state
 
 import (
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/zone"
 )
 
 // setRecords changes records of a platform zone or of a domain.
 func (w recordRules) setRecords(c SetRecords) Result {
 	sets := c.Sets
-	var r *rule.Refusal
+	var r *apply.Refusal
 	switch c.Replace {
 	case SameType:
 	case NoValues:
@@ -16,7 +16,7 @@ func (w recordRules) setRecords(c SetRecords) Result {
 	case AllOfName:
 		sets, r = w.changedName(c)
 	default:
-		r = rule.Invalid("replace", "%d: unknown", c.Replace)
+		r = apply.Invalid("replace", "%d: unknown", c.Replace)
 	}
 	switch {
 	case r != nil:
@@ -30,18 +30,18 @@ func (w recordRules) setRecords(c SetRecords) Result {
 
 // storeRecords renders a domain whose records changed, and stores it; field is where
 // records that do not render came from. sets are those that changed.
-func (w recordRules) storeRecords(old, d *Domain, field string, sets []zone.RRset) *rule.Refusal {
+func (w recordRules) storeRecords(old, d *Domain, field string, sets []zone.RRset) *apply.Refusal {
 	touched(d)
 	d.KeysClearAt = max(d.KeysClearAt, w.forgottenAt(old, d))
 	var err error
 	if d.Branch, err = w.renderWithKeys(d); err != nil {
-		return rule.RenderRefusal(field, err)
+		return apply.RenderRefusal(field, err)
 	}
 	if r := w.roomIn(d); r != nil {
 		return r
 	}
 	w.store(old, d)
-	f := rule.NewFacts()
+	f := apply.NewFacts()
 	f.Records(sets)
 	w.tellOf("domain.records_changed", d, f)
 	return nil
@@ -76,7 +76,7 @@ func lacking(list, others []zone.RRset, chosen func(zone.RRset) bool) (lacks []z
 		}
 	}
 	for _, s := range others {
-		if chosen(s) && !rule.EqualRecords(s, there[place{s.Owner, s.Type}]) {
+		if chosen(s) && !apply.EqualRecords(s, there[place{s.Owner, s.Type}]) {
 			lacks = append(lacks, s)
 		}
 	}
@@ -93,10 +93,10 @@ func (w recordRules) putDomainRecords(id ID, sets ...zone.RRset) Result {
 	d := *old
 	result := Result{ID: id}
 	if d.Mode != zone.Delegated {
-		result.Refusal = rule.Invalid("name", "%s is in mode cname: its other records stay in the customer's own zone", rule.QuoteName(d.Name))
+		result.Refusal = apply.Invalid("name", "%s is in mode cname: its other records stay in the customer's own zone", apply.QuoteName(d.Name))
 		return result
 	}
-	size, changed := rule.RecordsSize(d.Records), false
+	size, changed := apply.RecordsSize(d.Records), false
 	for _, set := range sets {
 		if r := checkExtra(set, d.Name); r != nil {
 			result.Refusal = r.For(set)
@@ -106,7 +106,7 @@ func (w recordRules) putDomainRecords(id ID, sets ...zone.RRset) Result {
 			result.Refusal = r.For(set)
 			return result
 		}
-		edited, r := rule.EditRecords(&d.Records, &size, set, MaxDomainRecords, maxDomainSize)
+		edited, r := apply.EditRecords(&d.Records, &size, set, MaxDomainRecords, maxDomainSize)
 		if r != nil {
 			result.Refusal = r.For(set)
 			return result
@@ -116,7 +116,7 @@ func (w recordRules) putDomainRecords(id ID, sets ...zone.RRset) Result {
 	if !changed {
 		return result
 	}
-	if result.Refusal = rule.CheckAlone(d.Records, sets); result.Refusal == nil {
+	if result.Refusal = apply.CheckAlone(d.Records, sets); result.Refusal == nil {
 		result.Refusal = w.storeRecords(old, &d, "values", sets)
 	}
 	result.Changed = result.Refusal == nil
@@ -124,12 +124,12 @@ func (w recordRules) putDomainRecords(id ID, sets ...zone.RRset) Result {
 }
 
 // checkExtra refuses what cannot be among the extra records of a delegated domain.
-func checkExtra(s zone.RRset, apex zone.Name) *rule.Refusal {
-	if r := rule.CheckRecords(s, apex); r != nil {
+func checkExtra(s zone.RRset, apex zone.Name) *apply.Refusal {
+	if r := apply.CheckRecords(s, apex); r != nil {
 		return r
 	}
 	if s.Owner == apex && s.Type == zone.TypeTXT && len(s.Data) > 0 && s.TTL != zone.TTLMail {
-		return rule.Invalid("ttl", "%d: TXT at %s joins the SPF record there, whose TTL is %d (RFC 2181 section 5.2): use that TTL", s.TTL, rule.QuoteName(apex), zone.TTLMail)
+		return apply.Invalid("ttl", "%d: TXT at %s joins the SPF record there, whose TTL is %d (RFC 2181 section 5.2): use that TTL", s.TTL, apply.QuoteName(apex), zone.TTLMail)
 	}
 	return nil
 }

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/zone"
 )
 
@@ -47,7 +47,7 @@ func TestExtraRecords(t *testing.T) {
 	} {
 		t.Run(c.what, func(t *testing.T) {
 			w.t = t
-			w.refuse(c.command, rule.KindInvalid, c.field, c.word)
+			w.refuse(c.command, apply.KindInvalid, c.field, c.word)
 		})
 	}
 	w.t = t
@@ -67,18 +67,18 @@ func TestExtraRecordsAreBounded(t *testing.T) {
 	long := make([]byte, 60000)
 	for i := range 10 {
 		owner := name(fmt.Sprintf("r%d.send.customer.test", i))
-		if _, r := rule.EditRecords(&d, &size, zone.RRset{Owner: owner, Type: 99, TTL: 300, Data: [][]byte{long}}, 100, 300_000); r != nil {
+		if _, r := apply.EditRecords(&d, &size, zone.RRset{Owner: owner, Type: 99, TTL: 300, Data: [][]byte{long}}, 100, 300_000); r != nil {
 			if r.Field != "values" || i != 4 {
 				t.Fatalf("refused %d with %v", i, r)
 			}
 			break
 		}
 	}
-	if _, r := rule.EditRecords(&d, &size, rrset("z.send.customer.test", zone.TypeA, 300, "192.0.2.1"), len(d), 300_000); r == nil || r.Field != "name" {
+	if _, r := apply.EditRecords(&d, &size, rrset("z.send.customer.test", zone.TypeA, 300, "192.0.2.1"), len(d), 300_000); r == nil || r.Field != "name" {
 		t.Errorf("one more than the most: %v", r)
 	}
-	if size != rule.RecordsSize(d) {
-		t.Errorf("counted %d bytes of %d", size, rule.RecordsSize(d))
+	if size != apply.RecordsSize(d) {
+		t.Errorf("counted %d bytes of %d", size, apply.RecordsSize(d))
 	}
 }
 
@@ -98,7 +98,7 @@ func TestBytesOfRecordsAreBounded(t *testing.T) {
 	}
 	w.must(SetRecords{Domain: delegated, Sets: sets})
 	more := text("y.send.customer1.example")
-	w.refuse(SetRecords{Domain: delegated, Sets: []zone.RRset{more}}, rule.KindInvalid, "values", "bytes of records in all")
+	w.refuse(SetRecords{Domain: delegated, Sets: []zone.RRset{more}}, apply.KindInvalid, "values", "bytes of records in all")
 	w.must(SetRecords{Domain: delegated, Sets: []zone.RRset{{Owner: name("x00.send.customer1.example"), Type: zone.TypeTXT}}}) // one goes
 	w.must(SetRecords{Domain: delegated, Sets: []zone.RRset{more}})
 }

@@ -3,7 +3,7 @@ package state
 import (
 	"cmp"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/keys"
 )
 
@@ -36,7 +36,7 @@ func (w keyRules) startRotation(c StartRotation) Result {
 	}
 	begun := &Rotation{
 		ID: c.ID, Number: w.rotations.last, RotationSpec: spec,
-		Actor: plain(w.entry.Actor, maxActor), Reason: plain(w.entry.Reason, rule.MaxReason),
+		Actor: plain(w.entry.Actor, maxActor), Reason: plain(w.entry.Reason, apply.MaxReason),
 		StartedAt: w.time, State: RotationRunning, Tenant: w.scopeTenant(&spec.Scope), By: w.accounts.TenantOf(w.entry.Actor),
 		Marking: spec.Emergency && !spec.Drill,
 	}
@@ -58,34 +58,34 @@ func (w keyRules) scopeTenant(s *RotationScope) (owner string) {
 	return s.Tenant + owner // one of the two is empty
 }
 
-func (w keyRules) checkRotation(c StartRotation) *rule.Refusal {
+func (w keyRules) checkRotation(c StartRotation) *apply.Refusal {
 	if r := w.checkRotationScope(&c.Scope); r != nil {
 		return r
 	}
 	emergency := c.Emergency || c.Drill
 	switch {
 	case c.Old < keys.ActionRetire || c.Old > keys.ActionSwitch:
-		return rule.Invalid("old", "%s is unknown, want retire, revoke or revoke_when_switched", c.Old)
+		return apply.Invalid("old", "%s is unknown, want retire, revoke or revoke_when_switched", c.Old)
 	case !emergency && c.Old != keys.ActionRetire:
-		return rule.Invalid("old", "%s is possible only in an emergency: set emergency, or leave this field out: then the old keys stay until all mail that they signed has arrived", c.Old)
+		return apply.Invalid("old", "%s is possible only in an emergency: set emergency, or leave this field out: then the old keys stay until all mail that they signed has arrived", c.Old)
 	case c.Stolen != nil && (!c.Emergency || c.Drill || c.Store || c.Old != keys.ActionSwitch || len(c.Scope.Domains) > 0):
-		return rule.Invalid("compromised", "a rotation for a stolen token must be a plain emergency")
+		return apply.Invalid("compromised", "a rotation for a stolen token must be a plain emergency")
 	case c.Store && (!emergency || c.Drill):
-		return rule.Invalid("compromised", "store is possible only in an emergency, and not in a drill")
+		return apply.Invalid("compromised", "store is possible only in an emergency, and not in a drill")
 	case len(c.Canary) > maxStages || len(c.Canary) > 0 && c.Canary[len(c.Canary)-1] != 100:
-		return rule.Invalid("canary", "want at most %d stages in percent, rising, the last of them 100", maxStages)
+		return apply.Invalid("canary", "want at most %d stages in percent, rising, the last of them 100", maxStages)
 	case c.Pause < 0 || c.Pause > maxPause:
-		return rule.Invalid("pause", "%d s, want 0 to %d", c.Pause, maxPause)
+		return apply.Invalid("pause", "%d s, want 0 to %d", c.Pause, maxPause)
 	}
 	for i, share := range c.Canary {
 		if share == 0 || share > 100 || i > 0 && share <= c.Canary[i-1] {
-			return rule.Invalid("canary", "stage %d is %d %%: want percents that rise to 100", i+1, share)
+			return apply.Invalid("canary", "stage %d is %d %%: want percents that rise to 100", i+1, share)
 		}
 	}
 	return nil
 }
 
-func (w keyRules) checkRotationScope(s *RotationScope) *rule.Refusal {
+func (w keyRules) checkRotationScope(s *RotationScope) *apply.Refusal {
 	given := 0
 	for _, is := range []bool{s.Tenant != "", s.Pool != "", len(s.Domains) > 0, s.All} {
 		if is {
@@ -93,27 +93,27 @@ func (w keyRules) checkRotationScope(s *RotationScope) *rule.Refusal {
 		}
 	}
 	if given != 1 {
-		return rule.Invalid("scope", "choose one: a tenant, a pool, a list of domains, or all domains. %d are given", given)
+		return apply.Invalid("scope", "choose one: a tenant, a pool, a list of domains, or all domains. %d are given", given)
 	}
 	if s.Tenant != "" {
 		if _, ok := w.accounts.Tenant(s.Tenant); !ok {
-			return rule.NotFound("scope.tenant", "no tenant %s", rule.Quote(s.Tenant))
+			return apply.NotFound("scope.tenant", "no tenant %s", apply.Quote(s.Tenant))
 		}
 	}
 	if s.Pool != "" {
 		if _, ok := w.zones.Pool(s.Pool); !ok {
-			return rule.NotFound("scope.pool", "no pool %s", rule.Quote(s.Pool))
+			return apply.NotFound("scope.pool", "no pool %s", apply.Quote(s.Pool))
 		}
 	}
 	if len(s.Domains) > maxRotationList {
-		return rule.Invalid("scope.domains", "%d domains, at most %d in a list: use a tenant or a pool", len(s.Domains), maxRotationList)
+		return apply.Invalid("scope.domains", "%d domains, at most %d in a list: use a tenant or a pool", len(s.Domains), maxRotationList)
 	}
 	for i, id := range s.Domains {
 		if _, ok := w.domains.Get(id.key()); !ok {
-			return rule.NotFound("scope.domains", "no domain %s", id)
+			return apply.NotFound("scope.domains", "no domain %s", id)
 		}
 		if i > 0 && id.key() <= s.Domains[i-1].key() {
-			return rule.Invalid("scope.domains", "domain %s is not behind the one before: want them in order, each once", id)
+			return apply.Invalid("scope.domains", "domain %s is not behind the one before: want them in order, each once", id)
 		}
 	}
 	return nil
@@ -126,7 +126,7 @@ func (w keyRules) checkRotationScope(s *RotationScope) *rule.Refusal {
 // emergency of the platform needs. Emergencies and planned rotations have places of their own: a stranger can pause an
 // emergency for as long as they like. If tenants have all places of a kind, the rotation of that kind ends that has the
 // fewest domains left to begin with. Those that it began with go on.
-func (w keyRules) makeRoom(c StartRotation) *rule.Refusal {
+func (w keyRules) makeRoom(c StartRotation) *apply.Refusal {
 	most, places := MaxRotations, (MaxRotations-maxPlainRotations)/2
 	if !c.Emergency {
 		most, places = maxPlainRotations, maxPlainRotations/2
@@ -159,9 +159,9 @@ func (w keyRules) makeRoom(c StartRotation) *rule.Refusal {
 	}
 	switch {
 	case own.open >= maxTenantRotations:
-		return rule.Conflict("scope", "%d rotations of tenant %s are under way, at most %d at a time: let one end, or abort it", own.open, rule.Quote(tenant), maxTenantRotations)
+		return apply.Conflict("scope", "%d rotations of tenant %s are under way, at most %d at a time: let one end, or abort it", own.open, apply.Quote(tenant), maxTenantRotations)
 	case tenant == "" && running >= most:
-		return rule.Conflict("scope", "%d rotations are under way, at most %d at a time: let one end, or abort it", running, most)
+		return apply.Conflict("scope", "%d rotations are under way, at most %d at a time: let one end, or abort it", running, most)
 	case tenant != "" && alike >= places:
 		w.withoutActor(func() { w.abort(least) })
 		tenants.oldest = cmp.Or(tenants.oldest, least.Number)
@@ -204,14 +204,14 @@ func (h *keptRotations) add(number uint32, r *Rotation) {
 func (w keyRules) controlRotation(c ControlRotation) Result {
 	old, ok := w.rotations.Get(c.ID)
 	if !ok {
-		return refused(rule.NotFound("id", "no rotation %s: it never existed, or %d newer ones replaced it", c.ID, MaxRotations))
+		return refused(apply.NotFound("id", "no rotation %s: it never existed, or %d newer ones replaced it", c.ID, MaxRotations))
 	}
 	next, result := *old, Result{ID: c.ID}
-	ended := rule.Conflict("id", "rotation %s is %s: it starts no more domains", c.ID, old.State)
+	ended := apply.Conflict("id", "rotation %s is %s: it starts no more domains", c.ID, old.State)
 	mayStop := !old.Emergency || old.Drill || old.Actor == w.entry.Actor || w.actorIsAdmin()
 	switch {
 	case c.Verb != RotationResume && !mayStop:
-		result.Refusal = rule.Forbidden("state", "rotation %s is an emergency, so only an admin or the token that started it can stop it", c.ID)
+		result.Refusal = apply.Forbidden("state", "rotation %s is an emergency, so only an admin or the token that started it can stop it", c.ID)
 	case c.Verb == RotationPause && old.Ended(), c.Verb == RotationResume && old.Ended():
 		result.Refusal = ended
 	case c.Verb == RotationPause:
@@ -219,7 +219,7 @@ func (w keyRules) controlRotation(c ControlRotation) Result {
 	case c.Verb == RotationResume:
 		next.goOn()
 	case c.Verb == RotationAbort && old.State == RotationDone:
-		result.Refusal = rule.Conflict("id", "rotation %s is done: roll it back instead", c.ID)
+		result.Refusal = apply.Conflict("id", "rotation %s is done: roll it back instead", c.ID)
 	case c.Verb == RotationAbort:
 		next.State = RotationAborted
 		if next.EndedAt == 0 {
@@ -228,7 +228,7 @@ func (w keyRules) controlRotation(c ControlRotation) Result {
 	case c.Verb == RotationRollback:
 		result.Refusal = next.turnBack()
 	default:
-		result.Refusal = rule.Invalid("verb", "verb %d is unknown", c.Verb)
+		result.Refusal = apply.Invalid("verb", "verb %d is unknown", c.Verb)
 	}
 	if result.Refusal != nil || sameRotation(&next, old) {
 		return result
@@ -267,7 +267,7 @@ func (r *Rotation) goOn() {
 }
 
 // turnBack begins the way back over what was begun.
-func (r *Rotation) turnBack() *rule.Refusal {
+func (r *Rotation) turnBack() *apply.Refusal {
 	switch {
 	case r.Back && r.State == RotationAborted:
 		r.State, r.EndedAt = RotationRunning, 0 // where it was
@@ -275,9 +275,9 @@ func (r *Rotation) turnBack() *rule.Refusal {
 	case r.Back:
 		return nil
 	case r.Store:
-		return rule.Conflict("id", "the keys before rotation %s are in the leaked store: there is no way back to them", r.ID)
+		return apply.Conflict("id", "the keys before rotation %s are in the leaked store: there is no way back to them", r.ID)
 	case r.Emergency && !r.Drill && r.Old != keys.ActionRetire:
-		return rule.Conflict("id", "rotation %s revokes the old keys, and a revoked key never signs again: rotate forward instead", r.ID)
+		return apply.Conflict("id", "rotation %s revokes the old keys, and a revoked key never signs again: rotate forward instead", r.ID)
 	}
 	r.Back, r.State, r.PausedAt, r.EndedAt = true, RotationRunning, 0, 0
 	if !r.Walked {

@@ -1,7 +1,7 @@
 package state
 
 import (
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/keys"
 )
 
@@ -194,7 +194,7 @@ func (w keyRules) returnOne(r *Rotation, old *Domain) {
 }
 
 // keepRotated stores one domain. The events of its keys are by whoever began the rotation.
-func (w keyRules) keepRotated(r *Rotation, old *Domain, ring, next keys.Ring) (refusal *rule.Refusal) {
+func (w keyRules) keepRotated(r *Rotation, old *Domain, ring, next keys.Ring) (refusal *apply.Refusal) {
 	w.asRotation(r, func() { refusal = w.turn(old, ring, next).Refusal })
 	return refusal
 }

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -214,7 +214,7 @@ func TestRotationIsPausedAbortedAndTakenBack(t *testing.T) {
 		t.Fatalf("%+v", r)
 	}
 	w.must(ControlRotation{tok(99), RotationAbort})
-	w.refuse(ControlRotation{tok(99), RotationResume}, rule.KindConflict, "id", "aborted")
+	w.refuse(ControlRotation{tok(99), RotationResume}, apply.KindConflict, "id", "aborted")
 	if r := w.advance(); r.Begun != 10 || r.State != RotationAborted {
 		t.Fatalf("aborted: %+v", r)
 	}
@@ -303,7 +303,7 @@ func TestDomainsThatAreAddedLaterAreInNoRotation(t *testing.T) {
 // that come to the pool meanwhile have no part in it.
 func TestDomainsStayInTheRotationOfThePoolThatTheyLeave(t *testing.T) {
 	w := manyOf(t, 6)
-	w.must(zones.PutPool{ID: "other", Spec: spec()})
+	w.must(platform.PutPool{ID: "other", Spec: spec()})
 	move := func(n uint64, pool string) { w.must(PatchDomain{ID: tok(n), Pool: &pool}) }
 	move(6, "other")
 	w.later(60)
@@ -345,31 +345,31 @@ func TestRotationsThatCannotBeAreRefused(t *testing.T) {
 	all := RotationScope{All: true}
 	for says, c := range map[string]struct {
 		spec  RotationSpec
-		kind  rule.Kind
+		kind  apply.Kind
 		field string
 	}{
-		"0 are given":               {RotationSpec{}, rule.KindInvalid, "scope"},
-		"2 are given":               {RotationSpec{Scope: RotationScope{All: true, Pool: "default"}}, rule.KindInvalid, "scope"},
-		"no tenant":                 {RotationSpec{Scope: RotationScope{Tenant: "nobody"}}, rule.KindNotFound, "scope.tenant"},
-		"no pool":                   {RotationSpec{Scope: RotationScope{Pool: "nowhere"}}, rule.KindNotFound, "scope.pool"},
-		"no domain":                 {RotationSpec{Scope: RotationScope{Domains: []ID{tok(77)}}}, rule.KindNotFound, "scope.domains"},
-		"in order":                  {RotationSpec{Scope: RotationScope{Domains: []ID{tok(1), tok(1)}}}, rule.KindInvalid, "scope.domains"},
-		"at most 5000":              {RotationSpec{Scope: RotationScope{Domains: make([]ID, maxRotationList+1)}}, rule.KindInvalid, "scope.domains"},
-		"only in an emergency: set": {RotationSpec{Scope: all, Old: keys.ActionRevoke}, rule.KindInvalid, "old"},
-		"only in an emergency, and": {RotationSpec{Scope: all, Store: true}, rule.KindInvalid, "compromised"},
-		"not in a drill":            {RotationSpec{Scope: all, Store: true, Drill: true}, rule.KindInvalid, "compromised"},
-		"the last of them 100":      {RotationSpec{Scope: all, Canary: []uint8{1, 10}}, rule.KindInvalid, "canary"},
-		"rise to 100":               {RotationSpec{Scope: all, Canary: []uint8{10, 1, 100}}, rule.KindInvalid, "canary"},
-		"want 0 to":                 {RotationSpec{Scope: all, Pause: -1}, rule.KindInvalid, "pause"},
+		"0 are given":               {RotationSpec{}, apply.KindInvalid, "scope"},
+		"2 are given":               {RotationSpec{Scope: RotationScope{All: true, Pool: "default"}}, apply.KindInvalid, "scope"},
+		"no tenant":                 {RotationSpec{Scope: RotationScope{Tenant: "nobody"}}, apply.KindNotFound, "scope.tenant"},
+		"no pool":                   {RotationSpec{Scope: RotationScope{Pool: "nowhere"}}, apply.KindNotFound, "scope.pool"},
+		"no domain":                 {RotationSpec{Scope: RotationScope{Domains: []ID{tok(77)}}}, apply.KindNotFound, "scope.domains"},
+		"in order":                  {RotationSpec{Scope: RotationScope{Domains: []ID{tok(1), tok(1)}}}, apply.KindInvalid, "scope.domains"},
+		"at most 5000":              {RotationSpec{Scope: RotationScope{Domains: make([]ID, maxRotationList+1)}}, apply.KindInvalid, "scope.domains"},
+		"only in an emergency: set": {RotationSpec{Scope: all, Old: keys.ActionRevoke}, apply.KindInvalid, "old"},
+		"only in an emergency, and": {RotationSpec{Scope: all, Store: true}, apply.KindInvalid, "compromised"},
+		"not in a drill":            {RotationSpec{Scope: all, Store: true, Drill: true}, apply.KindInvalid, "compromised"},
+		"the last of them 100":      {RotationSpec{Scope: all, Canary: []uint8{1, 10}}, apply.KindInvalid, "canary"},
+		"rise to 100":               {RotationSpec{Scope: all, Canary: []uint8{10, 1, 100}}, apply.KindInvalid, "canary"},
+		"want 0 to":                 {RotationSpec{Scope: all, Pause: -1}, apply.KindInvalid, "pause"},
 	} {
 		w.refuse(start1(c.spec), c.kind, c.field, says)
 	}
-	w.refuse(ControlRotation{tok(99), RotationPause}, rule.KindNotFound, "id")
+	w.refuse(ControlRotation{tok(99), RotationPause}, apply.KindNotFound, "id")
 	for i := range maxPlainRotations {
 		w.must(StartRotation{tok(uint64(200 + i)), RotationSpec{Scope: all, Old: keys.ActionRetire}})
 		w.must(ControlRotation{tok(uint64(200 + i)), RotationPause})
 	}
-	w.refuse(start1(RotationSpec{Scope: all}), rule.KindConflict, "scope", "let one end, or abort it")
+	w.refuse(start1(RotationSpec{Scope: all}), apply.KindConflict, "scope", "let one end, or abort it")
 	w.must(start1(RotationSpec{Scope: all, Emergency: true}))
 	w.must(ControlRotation{tok(99), RotationAbort})
 	w.must(ControlRotation{tok(99), RotationAbort}) // again
@@ -402,7 +402,7 @@ func TestTenantHoldsNoPlacesOfOthersRotations(t *testing.T) {
 		w.who.Actor = fmt.Sprint("t", i%2)
 		w.must(StartRotation{tok(uint64(300 + i)), own})
 	}
-	w.refuse(StartRotation{tok(400), own}, rule.KindConflict, "scope", `tenant "acme"`, "at most 4", "abort it")
+	w.refuse(StartRotation{tok(400), own}, apply.KindConflict, "scope", `tenant "acme"`, "at most 4", "abort it")
 	w.who.Actor = "t2"
 	w.must(StartRotation{tok(401), all})
 	w.who.Actor = "t0"
@@ -614,5 +614,5 @@ func TestRotationThatRevokedIsNotRolledBack(t *testing.T) {
 	w := manyOf(t, 3)
 	w.who.Reason = "leaked"
 	w.must(start1(RotationSpec{Emergency: true, Old: keys.ActionRevoke, Scope: RotationScope{All: true}}))
-	w.refuse(ControlRotation{tok(99), RotationRollback}, rule.KindConflict, "id", "revoked key never signs again")
+	w.refuse(ControlRotation{tok(99), RotationRollback}, apply.KindConflict, "id", "revoked key never signs again")
 }

@@ -1,6 +1,6 @@
 package state
 
-import "authd/cluster/state/rule"
+import "authd/cluster/state/apply"
 
 // SetStorageVersion raises the storage version, and says whether it is pinned.
 type SetStorageVersion struct {
@@ -9,7 +9,7 @@ type SetStorageVersion struct {
 }
 
 // Code implements Command.
-func (SetStorageVersion) Code() rule.Code { return 6 }
+func (SetStorageVersion) Code() apply.Code { return 6 }
 
 // setStorageVersion never lowers the storage version. That every node's program knows the next one, the proposer has
 // asked. A program that doesn't know it stops before this entry: see decodeBody.
@@ -20,9 +20,9 @@ func (w clusterRules) setStorageVersion(c SetStorageVersion) Result {
 	}
 	switch {
 	case len(c.StorageVersion.Release) > maxReleaseName:
-		return refused(rule.Invalid("release", "%d bytes, at most %d", len(c.StorageVersion.Release), maxReleaseName))
+		return refused(apply.Invalid("release", "%d bytes, at most %d", len(c.StorageVersion.Release), maxReleaseName))
 	case raises && pinned:
-		return refused(rule.Conflict("storage_version", "the storage version is pinned at %d: authd node storage-version --unpin", w.storageVersion()))
+		return refused(apply.Conflict("storage_version", "the storage version is pinned at %d: authd node storage-version --unpin", w.storageVersion()))
 	case !raises && pinned == w.versionPinned:
 		return same
 	}
@@ -32,7 +32,7 @@ func (w clusterRules) setStorageVersion(c SetStorageVersion) Result {
 		}
 	}
 	w.versionPinned = pinned
-	f := rule.NewFacts()
+	f := apply.NewFacts()
 	f.Number("storage_version", int64(w.storageVersion()))
 	f.Flag("pinned", pinned)
 	w.Tell("cluster.storage_version_changed", "", f)
@@ -42,7 +42,7 @@ func (w clusterRules) setStorageVersion(c SetStorageVersion) Result {
 // raiseStorageVersion makes the answers of pools and platform zones by the rules of the new storage version, because
 // every node makes them anew when it starts. Domains keep their answers until they change: there
 // may be a million. When their keys are due is looked up again, in parts.
-func (w *writer) raiseStorageVersion(l StorageVersion) *rule.Refusal {
+func (w *writer) raiseStorageVersion(l StorageVersion) *apply.Refusal {
 	before := w.tables
 	w.tables = before.fork()
 	w.version = l

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/zone"
 )
 
@@ -30,7 +30,7 @@ func TestATenantsOwnTokensAddDomainsUpToItsBound(t *testing.T) {
 	}
 	full := func(n uint64, has, most string) {
 		t.Helper()
-		by("own").refuse(numbered(n), rule.KindConflict, "tenant", `"acme"`, has+" domains", "at most "+most, "ask the operator")
+		by("own").refuse(numbered(n), apply.KindConflict, "tenant", `"acme"`, has+" domains", "at most "+most, "ask the operator")
 	}
 	by("own").must(numbered(1))
 	by("own").must(numbered(2))
@@ -98,8 +98,8 @@ func TestATenantsOwnTokensFillMemoryUpToItsBound(t *testing.T) {
 	labels := map[string]string{"a": "1"}
 	heavy := domainOf(tok(2), "send2.customer.test", zone.Delegated, "acme")
 	heavy.Labels = make(map[string]string)
-	for n := range rule.MaxLabels {
-		heavy.Labels[fmt.Sprintf("label%d", n)] = strings.Repeat("x", rule.MaxLabelValue)
+	for n := range apply.MaxLabels {
+		heavy.Labels[fmt.Sprintf("label%d", n)] = strings.Repeat("x", apply.MaxLabelValue)
 	}
 	more := []Command{
 		SetRecords{Domain: tok(1), Sets: []zone.RRset{rrset("www."+domain, zone.TypeA, 300, "192.0.2.1")}},
@@ -108,7 +108,7 @@ func TestATenantsOwnTokensFillMemoryUpToItsBound(t *testing.T) {
 		heavy,
 	}
 	for _, c := range more {
-		by("own").refuse(c, rule.KindConflict, "tenant", `"acme"`, fmt.Sprintf("at most %d", bound), "remove records", "ask the operator")
+		by("own").refuse(c, apply.KindConflict, "tenant", `"acme"`, fmt.Sprintf("at most %d", bound), "remove records", "ask the operator")
 	}
 	if size() != int(bound) {
 		t.Errorf("refusals made it %d bytes", size())
@@ -151,5 +151,5 @@ func TestTenantsMemoryHasABoundByDefault(t *testing.T) {
 	f.accounts.Count("acme", 0, 16<<20)
 	f.established("acme")
 	w.m = Machine{t: forged}
-	w.refuse(SetRecords{Domain: tok(1), Sets: []zone.RRset{deep("a", "send.customer.test")}}, rule.KindConflict, "tenant", "at most 16777216")
+	w.refuse(SetRecords{Domain: tok(1), Sets: []zone.RRset{deep("a", "send.customer.test")}}, apply.KindConflict, "tenant", "at most 16777216")
 }

@@ -10,10 +10,10 @@ import (
 	"testing"
 
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/apply"
 	"authd/cluster/state/audit"
 	"authd/cluster/state/nodes"
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -43,7 +43,7 @@ func TestEveryChangeIsInTheAudit(t *testing.T) {
 func TestRefusalsAndWhatWasSoAlreadyAreNotInTheAudit(t *testing.T) {
 	w := newWorld(t)
 	before, _ := w.m.Audit().Head()
-	w.refuse(zones.DropPool{ID: "nobody"}, rule.KindNotFound, "pool")
+	w.refuse(platform.DropPool{ID: "nobody"}, apply.KindNotFound, "pool")
 	w.must(accounts.AddTenant{ID: "acme", Name: "Acme"})
 	if after, _ := w.m.Audit().Head(); after != before {
 		t.Errorf("%d entries for nothing", after-before)
@@ -123,7 +123,7 @@ func TestAuditHoldsNoSecrets(t *testing.T) {
 				t.Errorf("%q is in %q", secret, text)
 			}
 		}
-		if len(e.Data) > rule.MaxEventData+300 {
+		if len(e.Data) > apply.MaxEventData+300 {
 			t.Errorf("an event with %d bytes of data: %s", len(e.Data), text)
 		}
 	}

@@ -4,7 +4,7 @@ import (
 	"encoding/hex"
 	"iter"
 
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -73,10 +73,10 @@ func (m Machine) DelegatedZone(apex zone.Name) (soa zone.RRset, records []zone.R
 }
 
 // DelegatedSince lists the delegated zones that changed since an older machine.
-func (m Machine) DelegatedSince(old Machine) (list []zones.Followed) {
+func (m Machine) DelegatedSince(old Machine) (list []platform.Followed) {
 	is, was := m.tables(), old.tables()
-	pools := make(map[uint32]*zones.Pool) // by number
-	raised := make(map[uint32]bool)       // pools whose serial, which is a part of all its domains' serials, changed
+	pools := make(map[uint32]*platform.Pool) // by number
+	raised := make(map[uint32]bool)          // pools whose serial, which is a part of all its domains' serials, changed
 	for p := range is.zones.Pools() {
 		pools[p.Number] = p
 		if before, ok := was.zones.Pool(p.ID); ok && before.Serial != p.Serial {
@@ -88,7 +88,7 @@ func (m Machine) DelegatedSince(old Machine) (list []zones.Followed) {
 			return
 		}
 		if apex := r.branch.Zone(); apex != "" {
-			list = append(list, zones.Followed{Apex: apex, Serial: r.branch.Serial() + pools[r.branch.Pool()].Serial})
+			list = append(list, platform.Followed{Apex: apex, Serial: r.branch.Serial() + pools[r.branch.Pool()].Serial})
 		}
 	}
 	if len(raised) > 0 {

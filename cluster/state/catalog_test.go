@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -99,7 +99,7 @@ func TestCustomersZonesAreListedAndTheirNameServersHaveTheSecondarysAddress(t *t
 	if got := addresses(); slices.Contains(got, "3600 203.0.113.77") {
 		t.Errorf("it has no zone yet, and resolvers get %q", got)
 	}
-	w.must(zones.NoteSecondary{Name: "copier", Listed: new(true)})
+	w.must(platform.NoteSecondary{Name: "copier", Listed: new(true)})
 	if got := addresses(); len(got) != 2 || !slices.Contains(got, "3600 203.0.113.77") {
 		t.Errorf("it serves, and resolvers get %q", got)
 	}
@@ -110,8 +110,8 @@ func TestCustomersZonesAreListedAndTheirNameServersHaveTheSecondarysAddress(t *t
 	if !w.m.HidesQueries(w.domain(tok(1))) {
 		t.Error("nobody counts the queries that it gets, and old keys end as if somebody did")
 	}
-	w.refuse(zones.PutSecondary{Name: "copier", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.77")}}, rule.KindConflict, "delegated", "add another secondary")
-	w.must(zones.DropSecondary{Name: "copier"})
+	w.refuse(platform.PutSecondary{Name: "copier", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.77")}}, apply.KindConflict, "delegated", "add another secondary")
+	w.must(platform.DropSecondary{Name: "copier"})
 	if got := addresses(); len(got) != 1 {
 		t.Errorf("it leaves, and resolvers get %q", got)
 	}
@@ -210,7 +210,7 @@ func TestConfirmationFromBeforeTheDelegationIsRefused(t *testing.T) {
 	}
 	w.prove(id)
 	for _, c := range underWay {
-		w.refuse(c, rule.KindStale, "key")
+		w.refuse(c, apply.KindStale, "key")
 	}
 }
 
@@ -222,7 +222,7 @@ func TestSerialsOfDelegatedZonesPassThoseOfALostCluster(t *testing.T) {
 	for range 3 {
 		pool := spec()
 		pool.SPF = []string{"ip4:198.51.100." + strconv.Itoa(int(w.m.Index()))}
-		w.must(zones.PutPool{ID: "default", Spec: pool})
+		w.must(platform.PutPool{ID: "default", Spec: pool})
 	}
 	w.must(domainOf(tok(2), "send.other.test", zone.Delegated, "acme"))
 	lost, _, _ := w.m.DelegatedZone(name("send.customer.test"))
@@ -244,9 +244,9 @@ func TestZonesOfAPoolChangeWithItsAnswersAlone(t *testing.T) {
 	w := newWorld(t)
 	s := spec()
 	s.Tenants = []string{"acme"}
-	w.must(zones.PutPool{ID: "default", Spec: s})
+	w.must(platform.PutPool{ID: "default", Spec: s})
 	other := spec()
-	w.must(zones.PutPool{ID: "other", Spec: other})
+	w.must(platform.PutPool{ID: "other", Spec: other})
 	for n := range uint64(3) {
 		w.must(domainOf(tok(n+1), fmt.Sprintf("send.customer%d.test", n), zone.Delegated, "acme"))
 	}
@@ -261,10 +261,10 @@ func TestZonesOfAPoolChangeWithItsAnswersAlone(t *testing.T) {
 		command Command
 		changed int
 	}{
-		{"another tenant is admitted", zones.AdmitTenant{Pool: "default", Tenant: "zeta"}, 0},
-		{"keys retire later", zones.PutPool{ID: "default", Spec: slower}, 0},
-		{"another pool has other addresses", zones.PutPool{ID: "other", Spec: other}, 0},
-		{"the pool has other addresses", zones.PutPool{ID: "default", Spec: moved}, 3},
+		{"another tenant is admitted", platform.AdmitTenant{Pool: "default", Tenant: "zeta"}, 0},
+		{"keys retire later", platform.PutPool{ID: "default", Spec: slower}, 0},
+		{"another pool has other addresses", platform.PutPool{ID: "other", Spec: other}, 0},
+		{"the pool has other addresses", platform.PutPool{ID: "default", Spec: moved}, 3},
 	} {
 		before := w.m
 		w.later(60)

@@ -5,7 +5,7 @@ import (
 	"runtime"
 	"testing"
 
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -128,7 +128,7 @@ func changeWork(t *testing.T, size int) [4]work {
 		remove = append(remove, LeaveDomain{ID: c.ID, Now: true})
 		says := spec()
 		says.SPF = append(says.SPF, fmt.Sprintf("ip4:198.51.100.%d", i))
-		pool = append(pool, zones.PutPool{ID: "default", Spec: says})
+		pool = append(pool, platform.PutPool{ID: "default", Spec: says})
 	}
 	return [...]work{f.measure(add), f.measure(rotate), f.measure(remove), f.measure(pool)}
 }

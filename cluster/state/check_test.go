@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"authd/cluster/state/fork"
+	"authd/cluster/state/cow"
 	"authd/zone"
 )
 
@@ -252,7 +252,7 @@ func checkRotations(t failer, m Machine) {
 	}
 }
 
-func dump[K ~string | ~uint32, V any](m *fork.Table[K, V]) string {
+func dump[K ~string | ~uint32, V any](m *cow.Table[K, V]) string {
 	var b strings.Builder
 	m.Scan(func(k K, v V) bool {
 		fmt.Fprintf(&b, "%q %q\n", fmt.Sprint(k), fmt.Sprint(v))
@@ -266,7 +266,7 @@ func (x *keyIndex) dump() string {
 	var list []string
 	x.shards.Scan(func(number uint32, shard string) bool {
 		for ; shard != ""; shard = shard[keyEntrySize:] {
-			list = append(list, fmt.Sprintf("%04x%x", number/(fork.ArraySize>>16), shard[:keyEntrySize]))
+			list = append(list, fmt.Sprintf("%04x%x", number/(cow.ArraySize>>16), shard[:keyEntrySize]))
 		}
 		return true
 	})

@@ -5,7 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/zone"
 )
 
@@ -33,7 +33,7 @@ func reading(s string) codec { return codec{reads: true, s: s} }
 
 func (c *codec) fail() {
 	if c.err == nil {
-		c.err = rule.ErrDamaged
+		c.err = apply.ErrDamaged
 	}
 	c.s = ""
 }
@@ -89,7 +89,7 @@ func (c *codec) text(v *string) {
 	if c.reads {
 		*v = c.next()
 	} else {
-		c.b = rule.AppendText(c.b, *v)
+		c.b = apply.AppendText(c.b, *v)
 	}
 }
 

@@ -1,14 +1,14 @@
 package state
 
 import (
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/keys"
 	"authd/zone"
 )
 
 // Command is one change. The set is closed: each type below implements it.
 type Command interface {
-	Code() rule.Code
+	Code() apply.Code
 }
 
 // Entry is a command with what its proposer stamped on it.
@@ -38,11 +38,11 @@ const (
 // SetSettings replaces the settings. ClusterID can be set once.
 type SetSettings struct {
 	Settings Settings `cbor:"1,keyasint"`
-	// Was are the settings that Settings were made of: see rule.Merge.
+	// Was are the settings that Settings were made of: see apply.Merge.
 	Was *Settings `cbor:"2,keyasint,omitempty"`
 }
 
-func (SetSettings) Code() rule.Code { return 1 }
+func (SetSettings) Code() apply.Code { return 1 }
 
 // AddDomain claims a name for a tenant.
 type AddDomain struct {
@@ -80,7 +80,7 @@ type AddDomain struct {
 	Copied []zone.Name `cbor:"20,keyasint,omitempty"`
 }
 
-func (AddDomain) Code() rule.Code { return 37 }
+func (AddDomain) Code() apply.Code { return 37 }
 
 // BoundTargets are owner names chosen by an admin. Keys has two or three names an
 // algorithm, in slot order, or none.
@@ -104,7 +104,7 @@ type PatchDomain struct {
 	Names *Names `cbor:"7,keyasint"`
 }
 
-func (PatchDomain) Code() rule.Code { return 38 }
+func (PatchDomain) Code() apply.Code { return 38 }
 
 // NoteDNSCheck says what a DNS check found. The leader proposes it if it changes
 // something (Domain.DNSCheckChanges).
@@ -131,7 +131,7 @@ type NoteDNSCheck struct {
 	Zone uint8 `cbor:"9,keyasint,omitempty"`
 }
 
-func (NoteDNSCheck) Code() rule.Code { return 39 }
+func (NoteDNSCheck) Code() apply.Code { return 39 }
 
 // MoveDomain gives a domain to another tenant. Its ID and names stay, and all its grants end.
 type MoveDomain struct {
@@ -139,7 +139,7 @@ type MoveDomain struct {
 	Tenant string `cbor:"2,keyasint"`
 }
 
-func (MoveDomain) Code() rule.Code { return 40 }
+func (MoveDomain) Code() apply.Code { return 40 }
 
 // AddLink tells of a new link to a domain's set-up page. The link itself is kept nowhere: nodes check it by
 // the key that signed it.
@@ -148,14 +148,14 @@ type AddLink struct {
 	ExpiresAt int64 `cbor:"2,keyasint"` // 0: after LinkLife, by the cluster's time. So a node's wrong clock can't make it fail
 }
 
-func (AddLink) Code() rule.Code { return 41 }
+func (AddLink) Code() apply.Code { return 41 }
 
 // RevokeLinks ends all links to a domain's set-up page.
 type RevokeLinks struct {
 	Domain ID `cbor:"1,keyasint"`
 }
 
-func (RevokeLinks) Code() rule.Code { return 42 }
+func (RevokeLinks) Code() apply.Code { return 42 }
 
 // ChangeMode has a domain's customer add a delegation in place of CNAMEs, or CNAMEs in place of a
 // delegation, until the domain is first verified.
@@ -164,7 +164,7 @@ type ChangeMode struct {
 	Mode   zone.Mode `cbor:"2,keyasint"`
 }
 
-func (ChangeMode) Code() rule.Code { return 43 }
+func (ChangeMode) Code() apply.Code { return 43 }
 
 // LeaveDomain starts a domain's end; with Now (admin, reason) it ends at once.
 type LeaveDomain struct {
@@ -172,7 +172,7 @@ type LeaveDomain struct {
 	Now bool `cbor:"2,keyasint"`
 }
 
-func (LeaveDomain) Code() rule.Code { return 44 }
+func (LeaveDomain) Code() apply.Code { return 44 }
 
 // RestoreDomain revives a leaving domain. Active has a fresh key for each
 // algorithm whose active key left the ring meanwhile.
@@ -181,14 +181,14 @@ type RestoreDomain struct {
 	Active []keys.Material `cbor:"2,keyasint"`
 }
 
-func (RestoreDomain) Code() rule.Code { return 45 }
+func (RestoreDomain) Code() apply.Code { return 45 }
 
 // ExpireDomain ends a pending or leaving domain whose time has come.
 type ExpireDomain struct {
 	ID ID `cbor:"1,keyasint"`
 }
 
-func (ExpireDomain) Code() rule.Code { return 46 }
+func (ExpireDomain) Code() apply.Code { return 46 }
 
 // SetRecords changes the operator's records of the platform zone Apex or, if Apex is empty, the extra records of the
 // delegated domain Domain: all of it, or nothing.
@@ -214,7 +214,7 @@ const (
 	AllOfName Replaced = 2
 )
 
-func (SetRecords) Code() rule.Code { return 47 }
+func (SetRecords) Code() apply.Code { return 47 }
 
 // StepKey takes one step of a domain's ring that is due.
 type StepKey struct {
@@ -223,7 +223,7 @@ type StepKey struct {
 	Material *keys.Material `cbor:"3,keyasint"`
 }
 
-func (StepKey) Code() rule.Code { return 48 }
+func (StepKey) Code() apply.Code { return 48 }
 
 // RevokeKey answers a key with an empty p= at once. The active key is revoked
 // only where another of its algorithm can sign, unless Force.
@@ -233,7 +233,7 @@ type RevokeKey struct {
 	Force    bool   `cbor:"3,keyasint"`
 }
 
-func (RevokeKey) Code() rule.Code { return 49 }
+func (RevokeKey) Code() apply.Code { return 49 }
 
 // RotateKeys has other keys sign for a domain, because somebody asked for it.
 type RotateKeys struct {
@@ -251,7 +251,7 @@ type RotateKeys struct {
 	Store bool              `cbor:"6,keyasint"`
 }
 
-func (RotateKeys) Code() rule.Code { return 50 }
+func (RotateKeys) Code() apply.Code { return 50 }
 
 // RotationTo says which keys sign next, and from when on. Values are kept in the log: never renumber.
 type RotationTo uint8
@@ -271,7 +271,7 @@ type BringKey struct {
 	Material keys.Material `cbor:"2,keyasint"`
 }
 
-func (BringKey) Code() rule.Code { return 51 }
+func (BringKey) Code() apply.Code { return 51 }
 
 // StartRotation begins a rotation of many domains.
 type StartRotation struct {
@@ -279,14 +279,14 @@ type StartRotation struct {
 	RotationSpec `cbor:"2,keyasint"`
 }
 
-func (StartRotation) Code() rule.Code { return 52 }
+func (StartRotation) Code() apply.Code { return 52 }
 
 // AdvanceRotation rotates the next domains of a rotation. Propose it while the rotation is due.
 type AdvanceRotation struct {
 	ID ID `cbor:"1,keyasint"`
 }
 
-func (AdvanceRotation) Code() rule.Code { return 53 }
+func (AdvanceRotation) Code() apply.Code { return 53 }
 
 // ControlRotation pauses a rotation, lets it go on, ends it, or takes it back.
 type ControlRotation struct {
@@ -294,4 +294,4 @@ type ControlRotation struct {
 	Verb uint8 `cbor:"2,keyasint"` // RotationPause and the others
 }
 
-func (ControlRotation) Code() rule.Code { return 54 }
+func (ControlRotation) Code() apply.Code { return 54 }

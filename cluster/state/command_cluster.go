@@ -1,7 +1,7 @@
 package state
 
 import (
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/zone"
 )
 
@@ -13,14 +13,14 @@ type SetKEK struct {
 	Version uint16 `cbor:"1,keyasint"`
 }
 
-func (SetKEK) Code() rule.Code { return 5 }
+func (SetKEK) Code() apply.Code { return 5 }
 
 // Reseal replaces private keys by the same under the chosen version.
 type Reseal struct {
 	Halves []SealedHalf `cbor:"1,keyasint"`
 }
 
-func (Reseal) Code() rule.Code { return 9 }
+func (Reseal) Code() apply.Code { return 9 }
 
 // RaiseSerial raises a platform zone's serial past another one, which a secondary reported. Otherwise the
 // secondary would take its old copy of the zone for a newer one.
@@ -29,7 +29,7 @@ type RaiseSerial struct {
 	Past uint32    `cbor:"2,keyasint"`
 }
 
-func (RaiseSerial) Code() rule.Code { return 25 }
+func (RaiseSerial) Code() apply.Code { return 25 }
 
 // SealedHalf is a private key sealed anew. It takes the place of the one that
 // begins with Old: a version and a nonce, which no other has. The zero ID stands
@@ -46,7 +46,7 @@ type SealedHalf struct {
 // whose policy changed; propose it while Machine.Rescheduling.
 type Reschedule struct{}
 
-func (Reschedule) Code() rule.Code { return 2 }
+func (Reschedule) Code() apply.Code { return 2 }
 
 // Note tells of what happened outside the machine: to the members of the cluster, its leader,
 // its whole state. It changes nothing else.
@@ -60,10 +60,10 @@ type Note struct {
 	Lost []string `cbor:"5,keyasint"`
 }
 
-func (Note) Code() rule.Code { return 11 }
+func (Note) Code() apply.Code { return 11 }
 
 // CheckState changes nothing. Its index is a place at which all nodes compare
 // their machines, as they are after the log entry that it is in.
 type CheckState struct{}
 
-func (CheckState) Code() rule.Code { return 3 }
+func (CheckState) Code() apply.Code { return 3 }

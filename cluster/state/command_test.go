@@ -10,17 +10,17 @@ import (
 	"testing"
 
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/apply"
 	"authd/cluster/state/audit"
 	"authd/cluster/state/nodes"
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
 
 // pinned is every command that was ever in a release. Codes are in logs and
 // snapshots of running clusters.
-var pinned = map[rule.Code]string{
+var pinned = map[apply.Code]string{
 	1: "SetSettings", 2: "Reschedule", 3: "CheckState", 4: "SetCookieSecret", 5: "SetKEK", 6: "SetStorageVersion",
 	7: "SetAppearance", 8: "PutSecret", 9: "Reseal", 10: "SetReads", 11: "Note", 12: "SetAuthority", 13: "InviteNode",
 	14: "AdmitNode", 15: "SettleNode", 16: "SetOff", 17: "PutPlatform", 18: "DropPlatform", 19: "NoteZone",
@@ -42,19 +42,19 @@ func examples() []Command {
 	m.PublicOnly, m.Imported = true, true
 	addresses := []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::1")}
 	settings := Settings{VerificationOff: true, ClusterID: "c", Brand: "acme", RewriteBelow: name("notify.test"), RewriteTenant: "platform", DemoTenant: "initech",
-		Settings: zones.Settings{HiddenNodes: true, Reports: name("reports.p-dns.test"), Policy: name("_dmarc.reports.p-dns.test"), ACME: "https://ca.example/directory"}}
-	pool := zones.PoolSpec{
+		Settings: platform.Settings{HiddenNodes: true, Reports: name("reports.p-dns.test"), Policy: name("_dmarc.reports.p-dns.test"), ACME: "https://ca.example/directory"}}
+	pool := platform.PoolSpec{
 		KeepPending: true,
 		AlsoSigns:   name("platform.test"), AlsoSignsTenant: "platform", Replies: name("mx2.p-dns.test"), CAA: []string{"ca.example"},
 		SPF: []string{"include:vendor.example"}, SPFIncludes: true, SPFAll: "~all", Vendor: "ses", OwnFrom: true, Delegated: true, Wildcard: true, VendorWildcard: true, MX: []zone.MX{{Preference: 10, Host: name("mx1.p-dns.test")}},
-		ClickA: addresses, ClickCNAME: name("edge.example"), DMARC: "v=DMARC1; p=none", Labels: labels, Tenants: []string{text}, Names: zones.NamePattern{DKIM: "acme{n}", Bounce: "bounce", Click: "links"}, Policy: keys.DefaultPolicy().After(keys.Policy{SignerHold: 2 * keys.DefaultPolicy().SignerHold}, start),
+		ClickA: addresses, ClickCNAME: name("edge.example"), DMARC: "v=DMARC1; p=none", Labels: labels, Tenants: []string{text}, Names: platform.NamePattern{DKIM: "acme{n}", Bounce: "bounce", Click: "links"}, Policy: keys.DefaultPolicy().After(keys.Policy{SignerHold: 2 * keys.DefaultPolicy().SignerHold}, start),
 	}
 	shown := accounts.Appearance{Name: "Acme", Color: "#1d56c9", Logo: "data:x", Home: "https://acme.example/", Return: "https://app.acme.example/", Help: "help@acme.example", Lead: "It is yours.", Address: "https://setup.acme.example", LeadLanguage: "en"}
 	return []Command{
 		SetSettings{Settings: settings, Was: &settings},
-		zones.PutPlatform{Apex: name("p-dns.test"), Contact: name("hostmaster.p-dns.test"), Own: true},
-		zones.PutNameServer{Label: "ns1", Addresses: addresses},
-		zones.PutPool{ID: "default", Spec: pool, Was: &pool},
+		platform.PutPlatform{Apex: name("p-dns.test"), Contact: name("hostmaster.p-dns.test"), Own: true},
+		platform.PutNameServer{Label: "ns1", Addresses: addresses},
+		platform.PutPool{ID: "default", Spec: pool, Was: &pool},
 		accounts.AddTenant{ID: "acme", Name: "Acmé", MaxDomains: 7, MaxBytes: 8, MaxChanges: 9},
 		accounts.PatchTenant{ID: "acme", Suspended: new(true), MaxDomains: new(uint32(7)), MaxBytes: new(uint32(8)), MaxChanges: new(uint32(9)), Frames: &text, Language: &text, Name: &text},
 		AddDomain{
@@ -66,8 +66,8 @@ func examples() []Command {
 		PatchDomain{ID: tok(1), Pool: &text, Labels: &labels, DMARC: &text, SignsUpTo: &names[0], Names: &called},
 		NoteDNSCheck{tok(1), []SeenRecord{{Status: Wrong, Proves: true, Key: 1, Sum: 2, Caches: 3, Since: 4, ClearAt: 5}}, []string{"192.0.2.1:53"}, 2, true, 7, MistakeMade, 3600, 2},
 		MoveDomain{tok(1), "zeta"},
-		zones.NoteZone{Apex: name("p-dns.test"), Down: true},
-		zones.NoteParent{Apex: name("p-dns.test"), DS: true, Covered: true, Found: true},
+		platform.NoteZone{Apex: name("p-dns.test"), Down: true},
+		platform.NoteParent{Apex: name("p-dns.test"), DS: true, Covered: true, Found: true},
 		AddLink{tok(1), 5},
 		RevokeLinks{tok(1)},
 		WantLink{tok(1)},
@@ -101,16 +101,16 @@ func examples() []Command {
 		accounts.RotateWebhookSecret{ID: "h1", From: 1},
 		accounts.SetWebhook{ID: "h1", After: new(uint64(5)), Disable: "gone", Revision: 1},
 		accounts.NoteDeliveries{Places: []accounts.WebhookPlace{{ID: "h1", Revision: 1, After: 5, FailingSince: 6, RestoreAnnounced: true}}},
-		zones.PutSecondary{Name: "backup", Addresses: addresses, Secret: &nodes.Secret{Name: "secondary-backup", Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}, Delegated: true, Signs: true, Notify: addresses, Was: &zones.PutSecondary{Name: "backup"}},
-		zones.DropSecondary{Name: "backup", Off: true},
-		zones.NoteSecondary{Name: "backup", Listed: new(true), Off: new(true), Moved: addresses, Has: name("p-dns.test"), Awaits: []zone.Name{name("q-dns.test")}},
+		platform.PutSecondary{Name: "backup", Addresses: addresses, Secret: &nodes.Secret{Name: "secondary-backup", Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}, Delegated: true, Signs: true, Notify: addresses, Was: &platform.PutSecondary{Name: "backup"}},
+		platform.DropSecondary{Name: "backup", Off: true},
+		platform.NoteSecondary{Name: "backup", Listed: new(true), Off: new(true), Moved: addresses, Has: name("p-dns.test"), Awaits: []zone.Name{name("q-dns.test")}},
 		RaiseSerial{name("p-dns.test"), 7},
 		accounts.AddAccessToken{Access: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeAdmin, Subnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}, ExpiresAt: 5, CreatedAt: 6, Note: "note", Tenant: "acme", Pools: []string{"default"}, ChecksFrom: true, WithoutKeys: true, Rate: 600, Vendor: "postmark"}},
 		accounts.DropAccessToken{ID: "a1"},
 		accounts.EndSession{Session: accounts.EndedSession{Hash: [32]byte{1}, Until: 5}},
-		zones.DropPlatform{Apex: name("p-dns.test")},
-		zones.DropPool{ID: "default"}, zones.AdmitTenant{Pool: "default", Tenant: "acme", Out: true},
-		zones.DropNameServer{Label: "ns1"},
+		platform.DropPlatform{Apex: name("p-dns.test")},
+		platform.DropPool{ID: "default"}, platform.AdmitTenant{Pool: "default", Tenant: "acme", Out: true},
+		platform.DropNameServer{Label: "ns1"},
 		Reschedule{},
 		nodes.SetCookieSecret{Secret: secretOf(1)},
 		CheckState{},
@@ -131,10 +131,10 @@ func secretOf(n byte) (s zone.CookieSecret) {
 }
 
 func TestCommandsArePinned(t *testing.T) {
-	found, shown := make(map[rule.Code]string), make(map[rule.Code]string)
+	found, shown := make(map[apply.Code]string), make(map[apply.Code]string)
 	for code, c := range commands {
 		if c.name != "" {
-			found[rule.Code(code)] = c.name
+			found[apply.Code(code)] = c.name
 		}
 	}
 	for _, c := range examples() {
@@ -152,7 +152,7 @@ func TestEveryCommandSurvivesTheLog(t *testing.T) {
 	for _, c := range examples() {
 		t.Run(reflect.TypeOf(c).Name(), func(t *testing.T) {
 			requireEveryFieldSet(t, reflect.ValueOf(c), reflect.TypeOf(c).Name())
-			want := Entry{At: start, Actor: "admin-1", ActorKind: ActorToken, Source: "192.0.2.9:1234", Reason: "é", Idempotency: NewIdempotency("admin-1", "key", []byte("x")), If: Condition{Exists: true, Absent: true, Tags: []rule.Tag{1, 1 << 63}}, Command: c}
+			want := Entry{At: start, Actor: "admin-1", ActorKind: ActorToken, Source: "192.0.2.9:1234", Reason: "é", Idempotency: NewIdempotency("admin-1", "key", []byte("x")), If: Condition{Exists: true, Absent: true, Tags: []apply.Tag{1, 1 << 63}}, Command: c}
 			data, err := EncodeBatch([]Entry{want, want})
 			if err != nil {
 				t.Fatal(err)
@@ -208,7 +208,7 @@ func TestLogRefusesWhatThisReleaseDoesNotKnow(t *testing.T) {
 		t.Fatal(err)
 	}
 	raw := func(body any) []byte {
-		b, err := rule.Marshal(body)
+		b, err := apply.Marshal(body)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -229,7 +229,7 @@ func TestLogRefusesWhatThisReleaseDoesNotKnow(t *testing.T) {
 		"a number for a text":     raw([]any{[]any{accounts.AddTenant{}.Code(), 1, "", "", "", map[int]any{1: 5}, nil, nil, nil, 0}}),
 		"an unknown actor kind":   raw([]any{[]any{Reschedule{}.Code(), 1, "", "", "", map[int]any{}, nil, nil, nil, 3}}),
 		"a time before 1970":      raw([]any{[]any{Reschedule{}.Code(), -1, "", "", "", map[int]any{}, nil, nil, nil, 0}}),
-		"a reason without bounds": raw([]any{[]any{Reschedule{}.Code(), 1, "", "", strings.Repeat("x", rule.MaxReason+1), map[int]any{}, nil, nil, nil, 0}}),
+		"a reason without bounds": raw([]any{[]any{Reschedule{}.Code(), 1, "", "", strings.Repeat("x", apply.MaxReason+1), map[int]any{}, nil, nil, nil, 0}}),
 	} {
 		if entries, err := DecodeBatch(data); err == nil {
 			t.Errorf("%s: decoded as %+v", what, entries)
@@ -267,7 +267,7 @@ func TestBatchIsBounded(t *testing.T) {
 // alien is a command of no release.
 type alien struct{}
 
-func (alien) Code() rule.Code { return 9999 }
+func (alien) Code() apply.Code { return 9999 }
 
 func TestApplyStopsTheNodeAtACommandItDoesNotKnow(t *testing.T) {
 	defer func() {

@@ -5,9 +5,9 @@ import (
 	"reflect"
 
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/apply"
 	"authd/cluster/state/nodes"
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 )
 
 // commands is the one table of all commands, by code. A new command takes its type with a
@@ -31,22 +31,22 @@ var commands = tableOf(
 	entry[nodes.SettleNode]{apply: ofNodes((*nodes.Nodes).SettleNode)},
 	entry[nodes.SetOff]{apply: ofNodes((*nodes.Nodes).SetOff)},
 
-	entry[zones.PutPlatform]{apply: ofZones((*zones.Zones).PutPlatform), creates: true, tag: func(t *tables, c zones.PutPlatform) rule.Tag { return t.tagOfPlatform(c.Apex) }},
-	entry[zones.DropPlatform]{apply: ofZones((*zones.Zones).DropPlatform), tag: func(t *tables, c zones.DropPlatform) rule.Tag { return t.tagOfPlatform(c.Apex) }},
-	entry[zones.NoteZone]{apply: ofZones((*zones.Zones).NoteZone)},
-	entry[zones.NoteParent]{apply: ofZones((*zones.Zones).NoteParent), quiet: true},
-	entry[zones.PutNameServer]{apply: ofZones((*zones.Zones).PutNameServer), creates: true, tag: func(t *tables, c zones.PutNameServer) rule.Tag { return t.tagOfServer(c.Label) }},
-	entry[zones.DropNameServer]{apply: ofZones((*zones.Zones).DropNameServer), tag: func(t *tables, c zones.DropNameServer) rule.Tag { return t.tagOfServer(c.Label) }},
-	entry[zones.PutSecondary]{apply: ofZones((*zones.Zones).PutSecondary), creates: true, tag: func(t *tables, c zones.PutSecondary) rule.Tag { return t.tagOfSecondary(c.Name) }},
-	entry[zones.DropSecondary]{apply: ofZones((*zones.Zones).DropSecondary), tag: func(t *tables, c zones.DropSecondary) rule.Tag { return t.tagOfSecondary(c.Name) }},
-	entry[zones.NoteSecondary]{apply: ofZones((*zones.Zones).NoteSecondary), tag: func(t *tables, c zones.NoteSecondary) rule.Tag { return t.tagOfSecondary(c.Name) }},
+	entry[platform.PutPlatform]{apply: ofZones((*platform.Zones).PutPlatform), creates: true, tag: func(t *tables, c platform.PutPlatform) apply.Tag { return t.tagOfPlatform(c.Apex) }},
+	entry[platform.DropPlatform]{apply: ofZones((*platform.Zones).DropPlatform), tag: func(t *tables, c platform.DropPlatform) apply.Tag { return t.tagOfPlatform(c.Apex) }},
+	entry[platform.NoteZone]{apply: ofZones((*platform.Zones).NoteZone)},
+	entry[platform.NoteParent]{apply: ofZones((*platform.Zones).NoteParent), quiet: true},
+	entry[platform.PutNameServer]{apply: ofZones((*platform.Zones).PutNameServer), creates: true, tag: func(t *tables, c platform.PutNameServer) apply.Tag { return t.tagOfServer(c.Label) }},
+	entry[platform.DropNameServer]{apply: ofZones((*platform.Zones).DropNameServer), tag: func(t *tables, c platform.DropNameServer) apply.Tag { return t.tagOfServer(c.Label) }},
+	entry[platform.PutSecondary]{apply: ofZones((*platform.Zones).PutSecondary), creates: true, tag: func(t *tables, c platform.PutSecondary) apply.Tag { return t.tagOfSecondary(c.Name) }},
+	entry[platform.DropSecondary]{apply: ofZones((*platform.Zones).DropSecondary), tag: func(t *tables, c platform.DropSecondary) apply.Tag { return t.tagOfSecondary(c.Name) }},
+	entry[platform.NoteSecondary]{apply: ofZones((*platform.Zones).NoteSecondary), tag: func(t *tables, c platform.NoteSecondary) apply.Tag { return t.tagOfSecondary(c.Name) }},
 	entry[RaiseSerial]{apply: in(clusterRules.raiseSerial), quiet: true},
-	entry[zones.PutPool]{apply: ofZones((*zones.Zones).PutPool), creates: true, tag: func(t *tables, c zones.PutPool) rule.Tag { return t.tagOfPool(c.ID) }},
-	entry[zones.AdmitTenant]{apply: ofZones((*zones.Zones).AdmitTenant)},
-	entry[zones.DropPool]{apply: ofZones((*zones.Zones).DropPool), tag: func(t *tables, c zones.DropPool) rule.Tag { return t.tagOfPool(c.ID) }},
+	entry[platform.PutPool]{apply: ofZones((*platform.Zones).PutPool), creates: true, tag: func(t *tables, c platform.PutPool) apply.Tag { return t.tagOfPool(c.ID) }},
+	entry[platform.AdmitTenant]{apply: ofZones((*platform.Zones).AdmitTenant)},
+	entry[platform.DropPool]{apply: ofZones((*platform.Zones).DropPool), tag: func(t *tables, c platform.DropPool) apply.Tag { return t.tagOfPool(c.ID) }},
 
 	entry[accounts.AddTenant]{apply: ofAccounts((*accounts.Accounts).AddTenant)},
-	entry[accounts.PatchTenant]{apply: ofAccounts((*accounts.Accounts).PatchTenant), tag: func(t *tables, c accounts.PatchTenant) rule.Tag { return t.tagOfTenant(c.ID) }},
+	entry[accounts.PatchTenant]{apply: ofAccounts((*accounts.Accounts).PatchTenant), tag: func(t *tables, c accounts.PatchTenant) apply.Tag { return t.tagOfTenant(c.ID) }},
 	entry[accounts.AddAccessToken]{apply: ofAccounts((*accounts.Accounts).AddAccessToken)},
 	entry[accounts.DropAccessToken]{apply: ofAccounts((*accounts.Accounts).DropAccessToken)},
 	entry[accounts.EndSession]{apply: ofAccounts((*accounts.Accounts).EndSession), quiet: true},
@@ -58,21 +58,21 @@ var commands = tableOf(
 	entry[accounts.NoteDeliveries]{apply: ofAccounts((*accounts.Accounts).NoteDeliveries), quiet: true},
 
 	entry[AddDomain]{apply: in(domainRules.addDomain)},
-	entry[PatchDomain]{apply: in(domainRules.patchDomain), tag: func(t *tables, c PatchDomain) rule.Tag { return t.tagOfDomain(c.ID) }},
+	entry[PatchDomain]{apply: in(domainRules.patchDomain), tag: func(t *tables, c PatchDomain) apply.Tag { return t.tagOfDomain(c.ID) }},
 	entry[NoteDNSCheck]{apply: in(domainRules.noteDNSCheck)},
 	entry[MoveDomain]{apply: in(domainRules.moveDomain)},
 	entry[AddLink]{apply: in(domainRules.addLink)},
 	entry[RevokeLinks]{apply: in(domainRules.revokeLinks)},
 	entry[WantLink]{apply: in(domainRules.wantLink)},
-	entry[ChangeMode]{apply: in(domainRules.changeMode), tag: func(t *tables, c ChangeMode) rule.Tag { return t.tagOfDomain(c.Domain) }},
-	entry[LeaveDomain]{apply: in(domainRules.leaveDomain), tag: func(t *tables, c LeaveDomain) rule.Tag { return t.tagOfDomain(c.ID) }},
+	entry[ChangeMode]{apply: in(domainRules.changeMode), tag: func(t *tables, c ChangeMode) apply.Tag { return t.tagOfDomain(c.Domain) }},
+	entry[LeaveDomain]{apply: in(domainRules.leaveDomain), tag: func(t *tables, c LeaveDomain) apply.Tag { return t.tagOfDomain(c.ID) }},
 	entry[RestoreDomain]{apply: in(domainRules.restoreDomain)},
 	entry[ExpireDomain]{apply: in(domainRules.expireDomain)},
 	entry[NoteVendor]{apply: in(domainRules.noteVendor)},
 	entry[DropVendor]{apply: in(domainRules.dropVendor)},
 	entry[CountReport]{apply: in(domainRules.countReport)},
 
-	entry[SetRecords]{apply: in(recordRules.setRecords), creates: true, tag: func(t *tables, c SetRecords) rule.Tag { return t.tagOfRecords(c) }},
+	entry[SetRecords]{apply: in(recordRules.setRecords), creates: true, tag: func(t *tables, c SetRecords) apply.Tag { return t.tagOfRecords(c) }},
 
 	entry[StepKey]{apply: in(keyRules.stepKey)},
 	entry[RevokeKey]{apply: in(keyRules.revokeKey)},
@@ -92,7 +92,7 @@ type entry[C Command] struct {
 	quiet bool
 	// tag is that of the object which the command changes, as the object is now; 0 where it
 	// is not there. nil: the command takes no Condition.
-	tag func(*tables, C) rule.Tag
+	tag func(*tables, C) apply.Tag
 	// creates: it adds its object where that is not there. The others refuse it as not found.
 	creates bool
 	// since is the storage version that the command came with; 0: FirstStorageVersion. Fields that came later have a tag: see
@@ -106,13 +106,13 @@ type command struct {
 	decode  func(body []byte) (Command, error)
 	apply   func(*writer, Command) Result
 	quiet   bool
-	tag     func(*tables, Command) rule.Tag
+	tag     func(*tables, Command) apply.Tag
 	creates bool
 	since   uint16
 	tagged  bool // it has fields with a storageVersionTag
 }
 
-func (e entry[C]) command() (rule.Code, command) {
+func (e entry[C]) command() (apply.Code, command) {
 	var c C
 	out := command{
 		name: reflect.TypeFor[C]().Name(), decode: decodeBody[C], quiet: e.quiet, creates: e.creates,
@@ -120,12 +120,12 @@ func (e entry[C]) command() (rule.Code, command) {
 		apply: func(w *writer, c Command) Result { return e.apply(w, c.(C)) },
 	}
 	if e.tag != nil {
-		out.tag = func(t *tables, c Command) rule.Tag { return e.tag(t, c.(C)) }
+		out.tag = func(t *tables, c Command) apply.Tag { return e.tag(t, c.(C)) }
 	}
 	return c.Code(), out
 }
 
-func tableOf(entries ...interface{ command() (rule.Code, command) }) []command {
+func tableOf(entries ...interface{ command() (apply.Code, command) }) []command {
 	var table []command
 	for _, e := range entries {
 		code, c := e.command()
@@ -141,7 +141,7 @@ func tableOf(entries ...interface{ command() (rule.Code, command) }) []command {
 }
 
 // commandOf finds a command by its code.
-func commandOf(code rule.Code) (*command, bool) {
+func commandOf(code apply.Code) (*command, bool) {
 	if int(code) >= len(commands) || commands[code].apply == nil {
 		return nil, false
 	}
@@ -150,7 +150,7 @@ func commandOf(code rule.Code) (*command, bool) {
 
 func decodeBody[C Command](body []byte) (Command, error) {
 	var c C
-	if err := rule.Unmarshal(body, &c); err != nil {
+	if err := apply.Unmarshal(body, &c); err != nil {
 		return nil, otherRelease("command code %d: %w", c.Code(), err)
 	}
 	if next, ok := Command(c).(SetStorageVersion); ok {

@@ -1,7 +1,7 @@
 package state
 
 import (
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/zone"
 )
 
@@ -15,7 +15,7 @@ type Condition struct {
 	// Absent: the object is not there.
 	Absent bool
 	// Tags, where there are any, has the object's tag.
-	Tags []rule.Tag
+	Tags []apply.Tag
 }
 
 // MaxTags is how many tags one condition names.
@@ -31,19 +31,19 @@ const (
 
 // meets refuses a command whose condition does not hold. An object that is not there is
 // left to the command, where the command refuses that itself.
-func (t *tables) meets(c Condition, kind *command, of Command) *rule.Refusal {
+func (t *tables) meets(c Condition, kind *command, of Command) *apply.Refusal {
 	if !c.asked() {
 		return nil
 	}
 	if kind.tag == nil {
-		return rule.Invalid(IfField, "no condition is taken with this request: send it without")
+		return apply.Invalid(IfField, "no condition is taken with this request: send it without")
 	}
 	now := kind.tag(t, of)
 	switch {
 	case now != 0 && c.Absent:
-		return rule.Stale(IfNoneField, "it already exists: read it, then change it")
+		return apply.Stale(IfNoneField, "it already exists: read it, then change it")
 	case now == 0 && (c.Exists || len(c.Tags) > 0) && kind.creates:
-		return rule.Stale(IfField, "it does not exist, or was removed: read the current state")
+		return apply.Stale(IfField, "it does not exist, or was removed: read the current state")
 	case now == 0 || len(c.Tags) == 0:
 		return nil
 	}
@@ -52,15 +52,15 @@ func (t *tables) meets(c Condition, kind *command, of Command) *rule.Refusal {
 			return nil
 		}
 	}
-	return rule.Stale(IfField, "somebody else has changed it since you read it: read it again, and repeat your change")
+	return apply.Stale(IfField, "somebody else has changed it since you read it: read it again, and repeat your change")
 }
 
 // tagAfter is the tag of the object after a command; 0 if the object is gone, or the command has
 // none. With it, the caller can make the next change only if nobody else changed the object in
 // between.
-func (t *tables) tagAfter(kind *command, c Command) rule.Tag {
+func (t *tables) tagAfter(kind *command, c Command) apply.Tag {
 	if c, ok := c.(SetRecords); ok && c.Replace == SameType && len(c.Sets) == 1 { // the commonest: the records are at hand
-		return rule.TagOfRecords(c.Sets, c.Sets[0].Owner, c.Sets[0].Type)
+		return apply.TagOfRecords(c.Sets, c.Sets[0].Owner, c.Sets[0].Type)
 	}
 	if kind.tag == nil {
 		return 0
@@ -84,49 +84,49 @@ func (t *tables) recordsOf(apex zone.Name, id ID) []zone.RRset {
 }
 
 // tagOfRecords is of the records that a command names, as they are; 0: it names several.
-func (t *tables) tagOfRecords(c SetRecords) rule.Tag {
+func (t *tables) tagOfRecords(c SetRecords) apply.Tag {
 	if c.Replace > AllOfName || len(c.Sets) != 1 {
 		return 0
 	}
-	return rule.TagOfRecords(t.recordsOf(c.Apex, c.Domain), c.Sets[0].Owner, c.Sets[0].Type)
+	return apply.TagOfRecords(t.recordsOf(c.Apex, c.Domain), c.Sets[0].Owner, c.Sets[0].Type)
 }
 
-func (t *tables) tagOfPool(id string) rule.Tag {
+func (t *tables) tagOfPool(id string) apply.Tag {
 	if p, ok := t.zones.Pool(id); ok {
 		return p.Tag()
 	}
 	return 0
 }
 
-func (t *tables) tagOfPlatform(apex zone.Name) rule.Tag {
+func (t *tables) tagOfPlatform(apex zone.Name) apply.Tag {
 	if p, ok := t.zones.Platform(apex); ok {
 		return p.Tag()
 	}
 	return 0
 }
 
-func (t *tables) tagOfServer(label string) rule.Tag {
+func (t *tables) tagOfServer(label string) apply.Tag {
 	if s, ok := t.zones.NameServer(label); ok {
 		return s.Tag()
 	}
 	return 0
 }
 
-func (t *tables) tagOfSecondary(name string) rule.Tag {
+func (t *tables) tagOfSecondary(name string) apply.Tag {
 	if s, ok := t.zones.Secondary(name); ok {
 		return s.Tag()
 	}
 	return 0
 }
 
-func (t *tables) tagOfTenant(id string) rule.Tag {
+func (t *tables) tagOfTenant(id string) apply.Tag {
 	if n, ok := t.accounts.Tenant(id); ok {
 		return n.Tag()
 	}
 	return 0
 }
 
-func (t *tables) tagOfDomain(id ID) rule.Tag {
+func (t *tables) tagOfDomain(id ID) apply.Tag {
 	if d, ok := t.find(id); ok {
 		return d.Tag()
 	}
@@ -134,6 +134,6 @@ func (t *tables) tagOfDomain(id ID) rule.Tag {
 }
 
 // Tag is of what PATCH /v1/domains/{domain} sets.
-func (d *Domain) Tag() rule.Tag {
-	return rule.Tagged(rule.HashOfObject(rule.SumTag, PatchDomain{ID: d.ID, Pool: &d.Pool, Labels: &d.Labels, DMARC: &d.DMARC, SignsUpTo: new(d.limit()), Names: &d.Names}))
+func (d *Domain) Tag() apply.Tag {
+	return apply.Tagged(apply.HashOfObject(apply.SumTag, PatchDomain{ID: d.ID, Pool: &d.Pool, Labels: &d.Labels, DMARC: &d.DMARC, SignsUpTo: new(d.limit()), Names: &d.Names}))
 }

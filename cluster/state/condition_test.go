@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -14,15 +14,19 @@ import (
 // the object is.
 func TestWhoSawAnOlderVersionIsRefused(t *testing.T) {
 	one, two := "v=DMARC1; p=none", "v=DMARC1; p=reject"
-	pool := func(dmarc string) Command { s := spec(); s.DMARC = dmarc; return zones.PutPool{ID: "default", Spec: s} }
+	pool := func(dmarc string) Command {
+		s := spec()
+		s.DMARC = dmarc
+		return platform.PutPool{ID: "default", Spec: s}
+	}
 	server := func(address string) Command {
-		return zones.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr(address)}}
+		return platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr(address)}}
 	}
 	txt := func(owner string, values ...string) zone.RRset { return rrset(owner, zone.TypeTXT, 300, values...) }
 	const www, own = "www.p-dns.test", "www.send.customer.test"
 	for what, c := range map[string]struct{ first, second, gone Command }{
 		"pool":                       {pool(one), pool(two), nil},
-		"zone":                       {zones.PutPlatform{Apex: name("p-dns.test"), Contact: name("a.p-dns.test"), Own: false}, zones.PutPlatform{Apex: name("p-dns.test"), Contact: name("b.p-dns.test"), Own: false}, nil},
+		"zone":                       {platform.PutPlatform{Apex: name("p-dns.test"), Contact: name("a.p-dns.test"), Own: false}, platform.PutPlatform{Apex: name("p-dns.test"), Contact: name("b.p-dns.test"), Own: false}, nil},
 		"name server":                {server("192.0.2.1"), server("192.0.2.2"), nil},
 		"tenant":                     {accounts.PatchTenant{ID: "acme", Suspended: new(true)}, accounts.PatchTenant{ID: "acme", MaxDomains: new(uint32(5))}, nil},
 		"domain":                     {PatchDomain{ID: tok(1), DMARC: &one}, PatchDomain{ID: tok(1), DMARC: &two}, nil},
@@ -39,11 +43,11 @@ func TestWhoSawAnOlderVersionIsRefused(t *testing.T) {
 			if first.Tag == 0 || first.Tag == seen {
 				t.Fatalf("the first write left tag %s, there was %s", first.Tag, seen)
 			}
-			w.who.If = Condition{Tags: []rule.Tag{7, seen}}
-			w.refuse(c.second, rule.KindStale, IfField, "read it again")
+			w.who.If = Condition{Tags: []apply.Tag{7, seen}}
+			w.refuse(c.second, apply.KindStale, IfField, "read it again")
 			w.who.If = Condition{Absent: true}
-			w.refuse(c.second, rule.KindStale, IfNoneField, "already")
-			w.who.If = Condition{Tags: []rule.Tag{7, first.Tag}}
+			w.refuse(c.second, apply.KindStale, IfNoneField, "already")
+			w.who.If = Condition{Tags: []apply.Tag{7, first.Tag}}
 			second := w.must(c.second)
 			w.who.If = Condition{}
 			if again := w.must(c.second); again.Changed || again.Tag != second.Tag {
@@ -59,9 +63,9 @@ func TestWhoSawAnOlderVersionIsRefused(t *testing.T) {
 			if r := w.must(c.gone); r.Tag != 0 {
 				t.Errorf("what is gone has the tag %s", r.Tag)
 			}
-			w.refuse(c.second, rule.KindStale, IfField, "does not exist")
-			w.who.If = Condition{Tags: []rule.Tag{second.Tag}}
-			w.refuse(c.second, rule.KindStale, IfField, "does not exist")
+			w.refuse(c.second, apply.KindStale, IfField, "does not exist")
+			w.who.If = Condition{Tags: []apply.Tag{second.Tag}}
+			w.refuse(c.second, apply.KindStale, IfField, "does not exist")
 			w.who.If = Condition{Absent: true}
 			w.must(c.second)
 		})
@@ -73,13 +77,13 @@ func TestWhoSawAnOlderVersionIsRefused(t *testing.T) {
 func TestTagsAreOfWhatWritesSet(t *testing.T) {
 	w := newWorld(t)
 	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
-	tags := func() (all [4]rule.Tag) {
+	tags := func() (all [4]apply.Tag) {
 		m := w.m.tables()
-		return [4]rule.Tag{m.tagOfPool("default"), m.tagOfTenant("acme"), m.tagOfDomain(tok(1)), m.tagOfPlatform(name("p-dns.test"))}
+		return [4]apply.Tag{m.tagOfPool("default"), m.tagOfTenant("acme"), m.tagOfDomain(tok(1)), m.tagOfPlatform(name("p-dns.test"))}
 	}
 	before := tags()
 	w.must(domainOf(tok(2), "send.other.test", zone.CNAME, "acme"))
-	w.must(zones.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.9")}})
+	w.must(platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.9")}})
 	w.must(w.seen(tok(1), Missing))
 	w.must(RevokeKey{Domain: tok(1), Selector: "2601-bbbbbb"})
 	if after := tags(); after != before {
@@ -94,28 +98,28 @@ func TestTagsAreOfWhatWritesSet(t *testing.T) {
 // A condition is no answer to a request that is refused for another reason.
 func TestMissingObjectsAreNotFoundWhateverTheCondition(t *testing.T) {
 	w := newWorld(t)
-	w.who.If = Condition{Tags: []rule.Tag{7}}
-	w.refuse(zones.DropPool{ID: "none"}, rule.KindNotFound, "pool")
-	w.refuse(accounts.PatchTenant{ID: "none"}, rule.KindNotFound, "tenant")
-	w.refuse(PatchDomain{ID: tok(9)}, rule.KindNotFound, "domain")
-	w.refuse(Note{Event: "node.removed", Node: "node-1"}, rule.KindInvalid, IfField, "without")
+	w.who.If = Condition{Tags: []apply.Tag{7}}
+	w.refuse(platform.DropPool{ID: "none"}, apply.KindNotFound, "pool")
+	w.refuse(accounts.PatchTenant{ID: "none"}, apply.KindNotFound, "tenant")
+	w.refuse(PatchDomain{ID: tok(9)}, apply.KindNotFound, "domain")
+	w.refuse(Note{Event: "node.removed", Node: "node-1"}, apply.KindInvalid, IfField, "without")
 }
 
 func TestTagsHaveOneText(t *testing.T) {
-	for _, tag := range []rule.Tag{1, 0xabc, 1 << 63} {
-		if got, ok := rule.ParseTag(tag.String()); !ok || got != tag || len(tag.String()) != 16 {
+	for _, tag := range []apply.Tag{1, 0xabc, 1 << 63} {
+		if got, ok := apply.ParseTag(tag.String()); !ok || got != tag || len(tag.String()) != 16 {
 			t.Errorf("%d is written %q and read as %d", tag, tag, got)
 		}
 	}
 	for _, text := range []string{"", "1", "000000000000000G", "000000000000000A", "+00000000000000a", "00000000000000001", "000000000000000_"} {
-		if tag, ok := rule.ParseTag(text); ok {
+		if tag, ok := apply.ParseTag(text); ok {
 			t.Errorf("%q is read as %s", text, tag)
 		}
 	}
 }
 
 // tagNow is the tag of the object that a command changes.
-func tagNow(m Machine, c Command) rule.Tag { return commands[c.Code()].tag(m.tables(), c) }
+func tagNow(m Machine, c Command) apply.Tag { return commands[c.Code()].tag(m.tables(), c) }
 
 func TestTagOfADomainIsOfItsNamesToo(t *testing.T) {
 	w, id := aliased(t)

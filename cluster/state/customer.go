@@ -8,8 +8,8 @@ import (
 	"strconv"
 	"strings"
 
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -37,7 +37,7 @@ func (n Names) list() []string {
 // labelKeys is the label below which keys are (RFC 6376 section 3.6.2.1).
 const labelKeys = "_domainkey"
 
-func plainLabel(s string) bool { return rule.CheckID("", s) == nil }
+func plainLabel(s string) bool { return apply.CheckID("", s) == nil }
 
 // brand is the platform's word.
 func (t *tables) brand() string {
@@ -55,7 +55,7 @@ func (m Machine) Brand() string { return m.tables().brand() }
 
 // namesFor gives a new domain in mode cname the names that its customer adds: those that were asked for, or those of the pool with a tail
 // that nobody else has. So they never change, whatever the customer's DNS has or gets.
-func (w domainRules) namesFor(d *Domain, c AddDomain, pattern zones.NamePattern, slots int) (Names, *rule.Refusal) {
+func (w domainRules) namesFor(d *Domain, c AddDomain, pattern platform.NamePattern, slots int) (Names, *apply.Refusal) {
 	names := namesBy(pattern, w.brand(), d.Algorithms, slots).ending(tail(d.Name, d.Tenant))
 	return w.withAsked(d, names, c.Names, w.namesTaken(d), slots)
 }
@@ -77,7 +77,7 @@ func (n Names) ending(tail string) Names {
 }
 
 // namesBy are what a pool's pattern gives a domain.
-func namesBy(p zones.NamePattern, brand string, algorithms []keys.Algorithm, slots int) Names {
+func namesBy(p platform.NamePattern, brand string, algorithms []keys.Algorithm, slots int) Names {
 	names := Names{Bounce: p.Bounce, Click: p.Click}
 	if names.Bounce == "" {
 		names.Bounce = brand + "-bounce"
@@ -96,14 +96,14 @@ func namesBy(p zones.NamePattern, brand string, algorithms []keys.Algorithm, slo
 // withAsked puts the names that were asked for in place of the others.
 //
 // Whoever asks for names may have them, unless the customer's DNS has them for another domain.
-func (w domainRules) withAsked(d *Domain, names, asked Names, taken map[string]*Domain, slots int) (Names, *rule.Refusal) {
+func (w domainRules) withAsked(d *Domain, names, asked Names, taken map[string]*Domain, slots int) (Names, *apply.Refusal) {
 	if n := len(asked.DKIM); n > 0 {
 		if n != slots*len(d.Algorithms) {
-			return names, rule.Invalid("names.dkim", "%d selectors: want %d for each of the pool's %d algorithms", n, slots, len(d.Algorithms))
+			return names, apply.Invalid("names.dkim", "%d selectors: want %d for each of the pool's %d algorithms", n, slots, len(d.Algorithms))
 		}
 		for i, s := range asked.DKIM {
 			if err := keys.CheckSelector(s); err != nil {
-				return names, rule.Invalid(rule.Element("names.dkim", i), "%v", err)
+				return names, apply.Invalid(apply.Element("names.dkim", i), "%v", err)
 			}
 		}
 		names.DKIM = slices.Clone(asked.DKIM)
@@ -116,20 +116,20 @@ func (w domainRules) withAsked(d *Domain, names, asked Names, taken map[string]*
 			continue
 		}
 		if !plainLabel(of.name) {
-			return names, rule.Invalid(of.field, "%s: want one label of a-z, 0-9 and hyphens", rule.Quote(of.name))
+			return names, apply.Invalid(of.field, "%s: want one label of a-z, 0-9 and hyphens", apply.Quote(of.name))
 		}
 		*of.to = of.name
 	}
 	list := names.list()
 	for i, n := range list {
 		if slices.Contains(list[:i], n) {
-			return names, rule.Invalid("names", "%s is there twice", rule.Quote(n))
+			return names, apply.Invalid("names", "%s is there twice", apply.Quote(n))
 		}
 		if o := taken[n]; o != nil {
-			return names, inTheWay([]ID{o.ID}, "names", "domain %s has the name %s at %s already: choose another", o.ID, rule.Quote(n), rule.QuoteName(d.Name))
+			return names, inTheWay([]ID{o.ID}, "names", "domain %s has the name %s at %s already: choose another", o.ID, apply.Quote(n), apply.QuoteName(d.Name))
 		}
 		if _, err := d.Name.Child(strings.Split(n, ".")...); err != nil {
-			return names, rule.Invalid("domain", "%s is too long for the names below it: %v", rule.QuoteName(d.Name), err)
+			return names, apply.Invalid("domain", "%s is too long for the names below it: %v", apply.QuoteName(d.Name), err)
 		}
 	}
 	return names, nil
@@ -309,7 +309,7 @@ func (m Machine) Lacks(n zone.Name) (apex zone.Name, server string) {
 		if _, ok := m.Zones().Platform(n.Parent()); !ok {
 			apex = n.Parent()
 		}
-		if _, ok := m.Zones().NameServer(n.Label()); !ok && zones.IsServerLabel(n.Label()) {
+		if _, ok := m.Zones().NameServer(n.Label()); !ok && platform.IsServerLabel(n.Label()) {
 			server = n.Label()
 		}
 		break
@@ -408,7 +408,7 @@ func (d *Domain) UsedHost(p Purpose) (host string, customers bool) {
 		if len(d.Seen) == 0 || d.Seen[0].Status != Found {
 			return "", false
 		}
-		return either(p == PurposeBounce, zones.LabelBounce, zones.LabelClick) + "." + d.Name.Host(), true
+		return either(p == PurposeBounce, platform.LabelBounce, platform.LabelClick) + "." + d.Name.Host(), true
 	}
 	at, name, target := len(d.Targets.Keys), d.Names.Bounce, d.Targets.Bounce
 	if p == PurposeClick {

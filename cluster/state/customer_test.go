@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -22,8 +22,8 @@ func (w *world) requireNames(id ID, want Names) {
 func TestNamesComeFromTheBrandThePoolOrTheRequest(t *testing.T) {
 	w := unverified(t)
 	two := spec()
-	two.Names = zones.NamePattern{DKIM: "s{n}.mail", Bounce: "rp"}
-	w.must(zones.PutPool{ID: "two", Spec: two})
+	two.Names = platform.NamePattern{DKIM: "s{n}.mail", Bounce: "rp"}
+	w.must(platform.PutPool{ID: "two", Spec: two})
 	add := func(n uint64, domain string, edit func(*AddDomain)) ID {
 		c := domainOf(tok(n), domain, zone.CNAME, "acme")
 		edit(&c)
@@ -48,7 +48,7 @@ func TestTwoAlgorithmsHaveSlotsAndNamesOfTheirOwn(t *testing.T) {
 	w := unverified(t)
 	both := spec()
 	both.Policy.Algorithms = append(both.Policy.Algorithms, keys.Ed25519)
-	w.must(zones.PutPool{ID: "both", Spec: both})
+	w.must(platform.PutPool{ID: "both", Spec: both})
 	c := domainOf(tok(1), "customer.test", zone.CNAME, "acme")
 	c.Pool, c.Standby = "both", nil
 	c.Active = append(c.Active, keys.Material{Algorithm: keys.Ed25519, ID: 2, Payload: "v=DKIM1; k=ed25519; p=E", Sealed: []byte("sealed")})
@@ -87,7 +87,7 @@ func TestEachAccountHasNamesOfItsOwn(t *testing.T) {
 	c := domainOf(tok(4), "customer.test", zone.CNAME, "fourth")
 	w.must(accounts.AddTenant{ID: "fourth"})
 	c.Names = Names{Bounce: second.Bounce}
-	w.refuse(c, rule.KindConflict, "names", tok(2).String(), second.Bounce, "choose another")
+	w.refuse(c, apply.KindConflict, "names", tok(2).String(), second.Bounce, "choose another")
 }
 
 // A stranger adds the victim's domain with the names that the victim's DNS has had for years. It proves nothing, so the
@@ -104,7 +104,7 @@ func TestNamesOfDomainsThatProveNothingAreFree(t *testing.T) {
 	w.must(accounts.AddTenant{ID: "third"})
 	late := domainOf(tok(3), "customer.test", zone.CNAME, "third")
 	late.Names = Names{Bounce: "em77"}
-	w.refuse(late, rule.KindConflict, "names", "em77", "choose another")
+	w.refuse(late, apply.KindConflict, "names", "em77", "choose another")
 	w.checkIndexes()
 }
 
@@ -126,21 +126,21 @@ func TestBadNamesAreRefused(t *testing.T) {
 	} {
 		add := domainOf(tok(1), "customer.test", zone.CNAME, "acme")
 		add.Names = c.names
-		w.refuse(add, rule.KindInvalid, c.field, c.says)
+		w.refuse(add, apply.KindInvalid, c.field, c.says)
 	}
 	delegated := domainOf(tok(1), "send.customer.test", zone.Delegated, "acme")
 	delegated.Names.Bounce = "rp"
-	w.refuse(delegated, rule.KindInvalid, "names", "cname")
+	w.refuse(delegated, apply.KindInvalid, "names", "cname")
 	for _, c := range []struct {
-		pattern zones.NamePattern
+		pattern platform.NamePattern
 		field   string
 	}{
-		{zones.NamePattern{DKIM: "s"}, "names.dkim"}, {zones.NamePattern{DKIM: "{n}{n}"}, "names.dkim"}, {zones.NamePattern{DKIM: "-{n}"}, "names.dkim"},
-		{zones.NamePattern{Bounce: "a.b"}, "names.bounce"}, {zones.NamePattern{Click: "*"}, "names.click"},
+		{platform.NamePattern{DKIM: "s"}, "names.dkim"}, {platform.NamePattern{DKIM: "{n}{n}"}, "names.dkim"}, {platform.NamePattern{DKIM: "-{n}"}, "names.dkim"},
+		{platform.NamePattern{Bounce: "a.b"}, "names.bounce"}, {platform.NamePattern{Click: "*"}, "names.click"},
 	} {
 		pool := spec()
 		pool.Names = c.pattern
-		w.refuse(zones.PutPool{ID: "odd", Spec: pool}, rule.KindInvalid, c.field)
+		w.refuse(platform.PutPool{ID: "odd", Spec: pool}, apply.KindInvalid, c.field)
 	}
 }
 
@@ -148,7 +148,7 @@ func TestBadNamesAreRefused(t *testing.T) {
 func TestNamesThatDoNotFitAreRefused(t *testing.T) {
 	w := unverified(t)
 	long := strings.Repeat(strings.Repeat("x", 59)+".", 4) + "test"
-	w.refuse(domainOf(tok(1), long, zone.CNAME, "acme"), rule.KindInvalid, "domain", "too long")
+	w.refuse(domainOf(tok(1), long, zone.CNAME, "acme"), apply.KindInvalid, "domain", "too long")
 }
 
 func TestNamesChangeUntilTheDomainIsFirstVerified(t *testing.T) {
@@ -158,17 +158,17 @@ func TestNamesChangeUntilTheDomainIsFirstVerified(t *testing.T) {
 	w.must(w.seen(tok(1), Missing))
 	w.must(PatchDomain{ID: tok(1), Names: &Names{DKIM: []string{"x1", "x2", "x3"}, Click: "go"}})
 	w.requireNames(tok(1), Names{[]string{"x1", "x2", "x3"}, "acme-bounce-cxas", "go"})
-	w.refuse(PatchDomain{ID: tok(1), Names: &Names{DKIM: []string{"x1", "x2"}}}, rule.KindInvalid, "names.dkim", "want 3")
+	w.refuse(PatchDomain{ID: tok(1), Names: &Names{DKIM: []string{"x1", "x2"}}}, apply.KindInvalid, "names.dkim", "want 3")
 	w.prove(tok(1))
-	w.refuse(PatchDomain{ID: tok(2), Names: &Names{Click: "go"}}, rule.KindConflict, "names", tok(1).String())
-	w.refuse(PatchDomain{ID: tok(1), Names: &Names{Click: "links"}}, rule.KindConflict, "names", "stay")
+	w.refuse(PatchDomain{ID: tok(2), Names: &Names{Click: "go"}}, apply.KindConflict, "names", tok(1).String())
+	w.refuse(PatchDomain{ID: tok(1), Names: &Names{Click: "links"}}, apply.KindConflict, "names", "stay")
 	w.must(w.seen(tok(1), Missing))
-	w.refuse(PatchDomain{ID: tok(1), Names: &Names{Click: "links"}}, rule.KindConflict, "names", "stay")
+	w.refuse(PatchDomain{ID: tok(1), Names: &Names{Click: "links"}}, apply.KindConflict, "names", "stay")
 }
 
 func TestOnePlatformZoneIsEnough(t *testing.T) {
 	w := unverified(t)
-	w.must(zones.DropPlatform{Apex: name("p-dns.example")})
+	w.must(platform.DropPlatform{Apex: name("p-dns.example")})
 	w.must(domainOf(tok(1), "customer.test", zone.CNAME, "acme"))
 	for _, r := range w.domain(tok(1)).CustomerRecords() {
 		if !r.Target.In(name("p-dns.test")) {
@@ -177,7 +177,7 @@ func TestOnePlatformZoneIsEnough(t *testing.T) {
 	}
 	// More than two are of no use to a customer who adds five records.
 	for _, apex := range []string{"p-dns.example", "third.test"} {
-		w.must(zones.PutPlatform{Apex: name(apex), Contact: name("hostmaster.p-dns.test"), Own: false})
+		w.must(platform.PutPlatform{Apex: name(apex), Contact: name("hostmaster.p-dns.test"), Own: false})
 	}
 	w.must(domainOf(tok(2), "other.test", zone.CNAME, "acme"))
 	var numbers []uint32
@@ -207,9 +207,9 @@ func TestDomainInUseIsVerifiedFromTheStart(t *testing.T) {
 	}
 	odd := domainOf(tok(3), "send.customer3.test", zone.CNAME, "acme")
 	odd.Live, odd.SignsUpTo = true, name("customer2.test")
-	w.refuse(odd, rule.KindInvalid, "signs_up_to", "customer2.test")
+	w.refuse(odd, apply.KindInvalid, "signs_up_to", "customer2.test")
 	odd.SignsUpTo, odd.Active, odd.Standby = "", nil, nil
-	w.refuse(odd, rule.KindInvalid, "live", "key")
+	w.refuse(odd, apply.KindInvalid, "live", "key")
 	w.checkIndexes()
 }
 
@@ -221,7 +221,7 @@ func TestDomainInUseTakesTheZoneOfALostOne(t *testing.T) {
 	w.must(w.seen(old, Missing))
 	live := domainOf(tok(2), "send.customer.test", zone.Delegated, "zeta")
 	live.Live = true
-	w.refuse(live, rule.KindConflict, "domain", old.String())
+	w.refuse(live, apply.KindConflict, "domain", old.String())
 	w.later(lostAfter)
 	w.must(w.seen(old, Missing))
 	w.must(live)
@@ -242,7 +242,7 @@ func TestKeyIsFoundByTheSelectorThatSignersUse(t *testing.T) {
 	if k, ok := ring.BySelector("k2"); !ok || k.Stage != keys.Revoked {
 		t.Errorf("the key in the second slot is %s", k.Stage)
 	}
-	w.refuse(RevokeKey{Domain: tok(1), Selector: "k2"}, rule.KindTooEarly, "selector", `"k2"`) // it signs
+	w.refuse(RevokeKey{Domain: tok(1), Selector: "k2"}, apply.KindTooEarly, "selector", `"k2"`) // it signs
 }
 
 // An import of many customers does not wait for their keys.

@@ -3,7 +3,7 @@ package state
 import (
 	"testing"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/keys"
 	"authd/zone"
 )
@@ -38,7 +38,7 @@ func TestDemoSkipsCacheWait(t *testing.T) {
 		w.runDue()
 	}
 	// Old keys stay published as long as in production.
-	w.refuse(rotate, rule.KindTooEarly, "key", "all 3 selectors", "authd key list customer.test")
+	w.refuse(rotate, apply.KindTooEarly, "key", "all 3 selectors", "authd key list customer.test")
 }
 
 func TestDemoWaitsForAllNodes(t *testing.T) {
@@ -46,7 +46,7 @@ func TestDemoWaitsForAllNodes(t *testing.T) {
 	rotate := RotateKeys{Domain: tok(1), To: ToNext}
 	w.must(rotate)
 	w.must(w.stepOf(w.m.Due(1, w.at)[0])) // publishes the next key
-	w.refuse(rotate, rule.KindTooEarly, "key", "not every serving node has confirmed")
+	w.refuse(rotate, apply.KindTooEarly, "key", "not every serving node has confirmed")
 }
 
 func TestCacheWaitIsEnforcedOutsideDemo(t *testing.T) {
@@ -62,7 +62,7 @@ func TestCacheWaitIsEnforcedOutsideDemo(t *testing.T) {
 			rotate := RotateKeys{Domain: tok(1), To: ToNext}
 			for range 2 {
 				w.at += wait - 1
-				w.refuse(rotate, rule.KindTooEarly, "key")
+				w.refuse(rotate, apply.KindTooEarly, "key")
 				w.at += 1 + keys.ClockMargin
 				w.must(rotate)
 				w.runDue()

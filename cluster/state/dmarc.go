@@ -3,7 +3,7 @@ package state
 import (
 	"strings"
 
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -25,7 +25,7 @@ func (d *Domain) policyTarget() zone.Target {
 	}
 	server := d.Servers[0] // T.ns1.P
 	id := d.ID.text()
-	n, err := id.name(server.Name.Parent().Parent(), zones.LabelDMARC)
+	n, err := id.name(server.Name.Parent().Parent(), platform.LabelDMARC)
 	if err != nil {
 		panic("the name of " + d.ID.String() + " for a DMARC policy is too long: " + err.Error()) // it is as long as that of the server
 	}

@@ -16,8 +16,8 @@ import (
 
 	"pgregory.net/rapid"
 
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -180,12 +180,12 @@ func (w *world) edges() {
 		w.must(NoteDNSCheck{ID: tok(96), Records: make([]SeenRecord, w.domain(tok(96)).SeenCount())})
 	}
 
-	hidden := SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme", VerificationOff: true, Settings: zones.Settings{HiddenNodes: true}}}
+	hidden := SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme", VerificationOff: true, Settings: platform.Settings{HiddenNodes: true}}}
 	for i := range 2 {
-		w.refuse(hidden, rule.KindConflict, "hidden_nodes")
+		w.refuse(hidden, apply.KindConflict, "hidden_nodes")
 		label := "face" + strconv.Itoa(i)
-		w.must(zones.PutSecondary{Name: label, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, byte(i), 60})}, Secret: secondaryKey(label, 1), Delegated: true})
-		w.must(zones.NoteSecondary{Name: label, Listed: new(true)})
+		w.must(platform.PutSecondary{Name: label, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, byte(i), 60})}, Secret: secondaryKey(label, 1), Delegated: true})
+		w.must(platform.NoteSecondary{Name: label, Listed: new(true)})
 	}
 	w.must(hidden)
 	w.must(SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme", VerificationOff: true}})

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 
 	"github.com/fxamacker/cbor/v2"
 )
@@ -16,7 +16,7 @@ const batchVersion = 1
 // envelope is one entry in the log.
 type envelope struct {
 	_      struct{} `cbor:",toarray"`
-	Code   rule.Code
+	Code   apply.Code
 	At     int64
 	Actor  string
 	Source string
@@ -48,7 +48,7 @@ func (e *Entry) Encode() (size int, err error) {
 		return 0, err
 	}
 	if e.body == nil {
-		if e.body, err = rule.Marshal(e.Command); err != nil {
+		if e.body, err = apply.Marshal(e.Command); err != nil {
 			return 0, fmt.Errorf("code %d: %w", e.Command.Code(), err)
 		}
 	}
@@ -75,7 +75,7 @@ func EncodeBatch(entries []Entry) ([]byte, error) {
 			out[i].If = &entries[i].If
 		}
 	}
-	data, err := rule.Marshal(out)
+	data, err := apply.Marshal(out)
 	if err != nil {
 		return nil, fmt.Errorf("encoding batch: %w", err)
 	}
@@ -96,8 +96,8 @@ func (e Entry) check() error {
 		return fmt.Errorf("unknown actor kind %d", e.ActorKind)
 	case len(e.Source) > maxSource:
 		return fmt.Errorf("source of %d bytes, at most %d", len(e.Source), maxSource)
-	case len(e.Reason) > rule.MaxReason:
-		return fmt.Errorf("reason of %d bytes, at most %d", len(e.Reason), rule.MaxReason)
+	case len(e.Reason) > apply.MaxReason:
+		return fmt.Errorf("reason of %d bytes, at most %d", len(e.Reason), apply.MaxReason)
 	case len(e.Undo) > MaxUndo:
 		return fmt.Errorf("undo of %d bytes, at most %d", len(e.Undo), MaxUndo)
 	case len(e.If.Tags) > MaxTags:
@@ -119,7 +119,7 @@ func DecodeBatch(data []byte) ([]Entry, error) {
 		return nil, fmt.Errorf("decoding batch: %w", otherRelease("version %d, and this program reads %d", data[0], batchVersion))
 	}
 	var in []envelope
-	if err := rule.Unmarshal(data[1:], &in); err != nil {
+	if err := apply.Unmarshal(data[1:], &in); err != nil {
 		return nil, fmt.Errorf("decoding batch: %w", otherRelease("%w", err))
 	}
 	if len(in) == 0 || len(in) > MaxBatch {

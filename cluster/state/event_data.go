@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/keys"
 	"authd/zone"
 )
@@ -15,14 +15,14 @@ var noted = []string{"node.added", "node.removed", "cluster.leader_changed", "cl
 // note tells of a change that happened outside the machine.
 func (w clusterRules) note(c Note) Result {
 	if !slices.Contains(noted, c.Event) {
-		return refused(rule.Invalid("event", "%s: want one of %s", rule.Quote(c.Event), strings.Join(noted, ", ")))
+		return refused(apply.Invalid("event", "%s: want one of %s", apply.Quote(c.Event), strings.Join(noted, ", ")))
 	}
 	for _, text := range append([]string{c.Node, c.Address}, c.Lost...) {
-		if r := rule.CheckTitle("note", text); r != nil {
+		if r := apply.CheckTitle("note", text); r != nil {
 			return refused(r)
 		}
 	}
-	f := rule.NewFacts()
+	f := apply.NewFacts()
 	if c.Event == "node.added" || c.Event == "node.removed" {
 		f.Text("id", c.Node)
 		f.Text("address", c.Address)
@@ -38,7 +38,7 @@ func (w clusterRules) note(c Note) Result {
 
 // tellDomain tells what a domain is now; of a removed one what it was.
 func (w *writer) tellDomain(kind string, d *Domain) {
-	f := rule.NewFacts()
+	f := apply.NewFacts()
 	f.Text("state", either(kind == "domain.removed", "removed", d.State.String()))
 	f.Text("mode", either(d.Mode == zone.CNAME, "cname", "delegated"))
 	f.Text("pool", d.Pool)
@@ -57,7 +57,7 @@ func (w *writer) tellDomain(kind string, d *Domain) {
 }
 
 // seenFacts writes the names at which the customer's DNS does not have what it should.
-func seenFacts(f *rule.Facts, d *Domain) {
+func seenFacts(f *apply.Facts, d *Domain) {
 	missing, wrong := []string{}, []string{}
 	for i, r := range d.CustomerRecords() {
 		if d.Mode != zone.CNAME && i > 0 {
@@ -132,8 +132,8 @@ func (w *writer) tellKey(kind string, d *Domain, k keys.Key) {
 	w.tellOf(kind, d, w.factsOfKey(kind, d, k))
 }
 
-func (w *writer) factsOfKey(kind string, d *Domain, k keys.Key) *rule.Facts {
-	f := rule.NewFacts()
+func (w *writer) factsOfKey(kind string, d *Domain, k keys.Key) *apply.Facts {
+	f := apply.NewFacts()
 	if k.ID != 0 {
 		f.Text("selector", d.Selector(k))
 		f.Text("stage", either(kind == "key.removed", "removed", k.Stage.String()))
@@ -150,7 +150,7 @@ func (w *writer) factsOfKey(kind string, d *Domain, k keys.Key) *rule.Facts {
 }
 
 func (w *writer) tellRotation(kind string, r *Rotation) {
-	f := rule.NewFacts()
+	f := apply.NewFacts()
 	f.Text("id", r.ID.String())
 	f.Text("state", r.State.String())
 	f.Flag("emergency", r.Emergency)

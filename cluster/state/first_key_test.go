@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -87,7 +87,7 @@ func TestTheSecondAlgorithmSignsWhenItsRecordIsFound(t *testing.T) {
 	w := unverified(t)
 	both := spec()
 	both.Policy.Algorithms = append(both.Policy.Algorithms, keys.Ed25519)
-	w.must(zones.PutPool{ID: "both", Spec: both})
+	w.must(platform.PutPool{ID: "both", Spec: both})
 	c := domainOf(tok(1), "customer.test", zone.CNAME, "acme")
 	c.Pool, c.Standby = "both", nil
 	c.Active = append(c.Active, keys.Material{Algorithm: keys.Ed25519, ID: 2, Payload: "v=DKIM1; k=ed25519; p=E", Sealed: []byte("sealed")})

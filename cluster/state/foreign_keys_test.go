@@ -3,7 +3,7 @@ package state
 import (
 	"testing"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/keys"
 	"authd/zone"
 )
@@ -45,7 +45,7 @@ func TestOtherSendersKeysStandBesideOurs(t *testing.T) {
 		t.Error("a removed record is answered")
 	}
 	own := atSelector(before.Keys[0].Selector+"._domainkey.send.customer.test", zone.TypeCNAME, 300, "news.esp.test.")
-	w.refuse(own, rule.KindInvalid, "values", "a DKIM key of this domain's own is there")
+	w.refuse(own, apply.KindInvalid, "values", "a DKIM key of this domain's own is there")
 }
 
 func TestKeyIsNotBroughtWhereAnotherSendersRecordStands(t *testing.T) {
@@ -54,7 +54,7 @@ func TestKeyIsNotBroughtWhereAnotherSendersRecordStands(t *testing.T) {
 	bring := func(selector string) BringKey {
 		return brought(w, tok(1), "mine", func(m *keys.Material) { m.Selector = selector })
 	}
-	w.refuse(bring("news"), rule.KindConflict, "selector", "another sender's record stands at")
+	w.refuse(bring("news"), apply.KindConflict, "selector", "another sender's record stands at")
 	w.must(SetRecords{Domain: tok(1), Sets: []zone.RRset{{Owner: name(newsletter), Type: zone.TypeCNAME}}})
 	w.must(bring("news"))
 	// Caches may hold the CNAME for two hours yet, so the key does not sign before.

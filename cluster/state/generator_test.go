@@ -11,10 +11,10 @@ import (
 	"pgregory.net/rapid"
 
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/apply"
 	"authd/cluster/state/audit"
 	"authd/cluster/state/nodes"
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -51,7 +51,7 @@ func (g *generator) entry(m Machine) Entry {
 	}
 	if commands[e.Command.Code()].tag != nil && g.flag("condition", 4) {
 		tag := tagNow(m, e.Command)
-		e.If = rapid.SampledFrom([]Condition{{Exists: true}, {Absent: true}, {Tags: []rule.Tag{tag}}, {Tags: []rule.Tag{1, 2}}}).Draw(g.t, "if")
+		e.If = rapid.SampledFrom([]Condition{{Exists: true}, {Absent: true}, {Tags: []apply.Tag{tag}}, {Tags: []apply.Tag{1, 2}}}).Draw(g.t, "if")
 	}
 	return e
 }
@@ -133,18 +133,18 @@ func (g *generator) shared() Command {
 	g.next++
 	switch rapid.IntRange(0, 18).Draw(g.t, "shared") {
 	case 0:
-		return SetSettings{Settings: Settings{ClusterID: "test", VerificationOff: g.flag("off", 3), Brand: g.pick("brand", "", "acme", "other"), Settings: zones.Settings{HiddenNodes: g.flag("hidden", 3),
+		return SetSettings{Settings: Settings{ClusterID: "test", VerificationOff: g.flag("off", 3), Brand: g.pick("brand", "", "acme", "other"), Settings: platform.Settings{HiddenNodes: g.flag("hidden", 3),
 			Reports: rapid.SampledFrom([]zone.Name{"", "", name("in.p-dns.test"), name("reports.p-dns.test"), name("reports.elsewhere.test")}).Draw(g.t, "reports host"), ACME: g.pick("acme", "", "https://ca.example/directory")}}}
 	case 1:
-		return zones.PutPlatform{Apex: apex, Contact: name(g.pick("contact", "a.p-dns.test", "b.p-dns.test")), Own: false}
+		return platform.PutPlatform{Apex: apex, Contact: name(g.pick("contact", "a.p-dns.test", "b.p-dns.test")), Own: false}
 	case 2:
 		if g.flag("resolvers", 2) {
-			return zones.NoteZone{Apex: apex, Down: g.flag("down", 2)}
+			return platform.NoteZone{Apex: apex, Down: g.flag("down", 2)}
 		}
 		if g.flag("parent", 2) {
-			return zones.NoteParent{Apex: apex, DS: g.flag("ds", 2), Covered: g.flag("covered", 2)}
+			return platform.NoteParent{Apex: apex, DS: g.flag("ds", 2), Covered: g.flag("covered", 2)}
 		}
-		return zones.DropPlatform{Apex: apex}
+		return platform.DropPlatform{Apex: apex}
 	case 3, 4, 5:
 		owner := g.pick("owner", "www", "a.b", "b", "x.old", "s1.old", "old", "backup", "x.other", "ns1", "k.dkim", "*")
 		return g.reshape(SetRecords{Apex: apex, Sets: []zone.RRset{g.rrset(owner + "." + apex.Host())}})
@@ -152,13 +152,13 @@ func (g *generator) shared() Command {
 		if g.flag("secondary", 2) {
 			return g.secondary(apex)
 		}
-		return zones.PutNameServer{Label: server, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{192, 0, 2, byte(g.next)})}}
+		return platform.PutNameServer{Label: server, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{192, 0, 2, byte(g.next)})}}
 	case 7:
-		return zones.DropNameServer{Label: server}
+		return platform.DropNameServer{Label: server}
 	case 8, 9:
-		return zones.PutPool{ID: pool, Spec: g.spec()}
+		return platform.PutPool{ID: pool, Spec: g.spec()}
 	case 10:
-		return zones.DropPool{ID: pool}
+		return platform.DropPool{ID: pool}
 	case 11:
 		if g.flag("suspend", 2) {
 			return accounts.PatchTenant{ID: tenant, Suspended: new(g.flag("suspended", 2))}
@@ -187,7 +187,7 @@ func (g *generator) shared() Command {
 	case 17:
 		return nodes.SetAuthority{Authority: nodes.Authority{Certificate: []byte{1}, Sealed: []byte{byte(rapid.IntRange(0, 3).Draw(g.t, "sealed"))}}}
 	case 15:
-		return Note{Event: g.pick("note", "node.added", "cluster.restored", "domain.added"), Node: g.pick("node", "node-2", strings.Repeat("x", rule.MaxTitle+1))}
+		return Note{Event: g.pick("note", "node.added", "cluster.restored", "domain.added"), Node: g.pick("node", "node-2", strings.Repeat("x", apply.MaxTitle+1))}
 	case 13:
 		if g.flag("appearance", 3) {
 			return accounts.SetAppearance{Appearance: accounts.Appearance{Name: g.pick("name", "Acme", "", "A\n"), Logo: strings.Repeat("x", rapid.SampledFrom([]int{0, 9, 50_000 + 1}).Draw(g.t, "logo"))}, Tenant: g.pick("appearance of", "", "acme", "nobody")}
@@ -215,21 +215,21 @@ func (g *generator) secondary(apex zone.Name) Command {
 	label := g.pick("secondary", "backup", "other", "www", "ns3", "api")
 	switch rapid.IntRange(0, 5).Draw(g.t, "what") {
 	case 0:
-		return zones.DropSecondary{Name: label, Off: g.flag("off", 2)}
+		return platform.DropSecondary{Name: label, Off: g.flag("off", 2)}
 	case 1:
 		if g.flag("moved", 2) {
-			return zones.NoteSecondary{Name: label, Moved: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(g.next - 1)})}}
+			return platform.NoteSecondary{Name: label, Moved: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(g.next - 1)})}}
 		}
-		return zones.NoteSecondary{Name: label, Off: new(g.flag("off", 2))}
+		return platform.NoteSecondary{Name: label, Off: new(g.flag("off", 2))}
 	case 2:
 		if g.flag("has", 4) {
-			return zones.NoteSecondary{Name: label, Has: apex}
+			return platform.NoteSecondary{Name: label, Has: apex}
 		}
-		return zones.NoteSecondary{Name: label, Listed: new(!g.flag("not listed", 4))}
+		return platform.NoteSecondary{Name: label, Listed: new(!g.flag("not listed", 4))}
 	case 3:
 		return RaiseSerial{apex, uint32(g.at) + rapid.SampledFrom([]uint32{0, 5, 1 << 31}).Draw(g.t, "past")}
 	}
-	c := zones.PutSecondary{Name: label, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(g.next)})}, Delegated: g.flag("delegated", 3)}
+	c := platform.PutSecondary{Name: label, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(g.next)})}, Delegated: g.flag("delegated", 3)}
 	if g.flag("notify", 4) {
 		c.Notify = c.Addresses
 	}
@@ -257,7 +257,7 @@ func (g *generator) webhook() Command {
 	return accounts.AddWebhook{Webhook: accounts.Webhook{ID: id, URL: "https://hooks.example/", Tenant: g.pick("tenant", "", "acme", "nobody"), After: after}}
 }
 
-func (g *generator) spec() zones.PoolSpec {
+func (g *generator) spec() platform.PoolSpec {
 	s := spec()
 	for range rapid.SampledFrom([]int{0, 1, 40}).Draw(g.t, "mechanisms") {
 		g.next++
@@ -277,7 +277,7 @@ func (g *generator) spec() zones.PoolSpec {
 		s.Policy.Period /= 2
 	}
 	if g.flag("pattern", 3) {
-		s.Names = zones.NamePattern{DKIM: g.pick("pattern", "", "s{n}", "a.{n}b", "{n}{n}"), Bounce: g.pick("bounce", "", "rp")}
+		s.Names = platform.NamePattern{DKIM: g.pick("pattern", "", "s{n}", "a.{n}b", "{n}{n}"), Bounce: g.pick("bounce", "", "rp")}
 	}
 	if g.flag("both algorithms", 5) {
 		s.Policy.Algorithms = append(s.Policy.Algorithms, keys.Ed25519)
@@ -558,7 +558,7 @@ func (g *generator) domainRecords(m Machine) Command {
 			c.Sets = append(c.Sets, one)
 		}
 	}
-	slices.SortFunc(c.Sets, rule.CompareRecords)
+	slices.SortFunc(c.Sets, apply.CompareRecords)
 	return c
 }
 

@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/keys"
 	"authd/zone"
 )
@@ -66,18 +66,18 @@ func canPublish(t *accounts.AccessToken, d *Domain, g Grant) bool {
 
 // authorizeGrant rejects g unless the actor of the current entry may publish it in d. It is called
 // wherever outside material enters a domain. Removing a record needs the same right as adding it.
-func (w *writer) authorizeGrant(d *Domain, g Grant) *rule.Refusal {
+func (w *writer) authorizeGrant(d *Domain, g Grant) *apply.Refusal {
 	switch {
 	case canPublish(w.actorToken(), d, g):
 		return nil
 	case g.Key != nil && !g.Key.PublicOnly:
-		return rule.Forbidden("keys", "only an admin can import a private key for %s", rule.QuoteName(d.Name))
+		return apply.Forbidden("keys", "only an admin can import a private key for %s", apply.QuoteName(d.Name))
 	case g.Key != nil:
-		return rule.Forbidden("keys", "this token cannot publish a key for %s; use an admin token, or a token of the domain's tenant", rule.QuoteName(d.Name))
+		return apply.Forbidden("keys", "this token cannot publish a key for %s; use an admin token, or a token of the domain's tenant", apply.QuoteName(d.Name))
 	case g.Record.Type == zone.TypeNS:
-		return rule.Forbidden("type", "only an admin can change NS records, because they delegate part of %s to other servers", rule.QuoteName(d.Name))
+		return apply.Forbidden("type", "only an admin can change NS records, because they delegate part of %s to other servers", apply.QuoteName(d.Name))
 	}
-	return rule.Forbidden("name", "this token cannot change records of %s; use an admin token, or a token of the domain's tenant", rule.QuoteName(d.Name))
+	return apply.Forbidden("name", "this token cannot change records of %s; use an admin token, or a token of the domain's tenant", apply.QuoteName(d.Name))
 }
 
 // A grantEnding is a domain from which endGrants has removed grants. It is not stored yet.
@@ -155,7 +155,7 @@ func (w *writer) storeEnding(old *Domain, was keys.Ring, e grantEnding) {
 	for i, s := range e.removed {
 		empty[i] = zone.RRset{Owner: s.Owner, Type: s.Type}
 	}
-	f := rule.NewFacts()
+	f := apply.NewFacts()
 	f.Records(empty)
 	w.tellOf("domain.records_changed", e.domain, f)
 }

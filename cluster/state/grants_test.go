@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -108,7 +108,7 @@ func TestWhoMayPublish(t *testing.T) {
 			trial.who = actor
 			r := trial.do(command(&trial))
 			want := tt.allowed == "*" || slices.Contains(strings.Split(tt.allowed, ","), what)
-			if want && r.Refusal != nil || !want && (r.Refusal == nil || r.Refusal.Kind != rule.KindForbidden) {
+			if want && r.Refusal != nil || !want && (r.Refusal == nil || r.Refusal.Kind != apply.KindForbidden) {
 				t.Errorf("scope %q, pools %v: %s: got %q, want allowed = %t", tt.token.Scope, tt.token.Pools, what, r.text(), want)
 			}
 		}
@@ -120,7 +120,7 @@ func TestStolenTokenRotation(t *testing.T) {
 	w := newWorld(t)
 	w.must(accounts.AddTenant{ID: "platform"})
 	for _, pool := range []string{"bulk", "old"} {
-		w.must(zones.PutPool{ID: pool, Spec: spec()})
+		w.must(platform.PutPool{ID: pool, Spec: spec()})
 	}
 	type item struct {
 		domain ID
@@ -173,7 +173,7 @@ func TestStolenTokenRotation(t *testing.T) {
 		s := spec()
 		s.AlsoSigns = name("send." + label + ".test")
 		s.AlsoSignsTenant = "platform"
-		w.must(zones.PutPool{ID: "bulk", Spec: s})
+		w.must(platform.PutPool{ID: "bulk", Spec: s})
 	}
 	w.must(LeaveDomain{ID: removed})
 	w.must(PatchDomain{ID: moved, Pool: new("old")})
@@ -242,7 +242,7 @@ func TestPoolChangeReplacesSigningKey(t *testing.T) {
 	} {
 		for _, mode := range []zone.Mode{zone.Delegated, zone.CNAME} {
 			w := newWorld(t)
-			w.must(zones.PutPool{ID: "bulk", Spec: spec()})
+			w.must(platform.PutPool{ID: "bulk", Spec: spec()})
 			w.must(domainOf(tok(1), "send.customer.test", mode, "acme"))
 			w.settle(3)
 			old := w.activePayload(tok(1))
@@ -327,14 +327,14 @@ func TestOnlyAdminWeakensEmergency(t *testing.T) {
 	app := w.addToken("app", accounts.AccessToken{Scope: accounts.ScopeApp})
 	w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Old: keys.ActionSwitch}))
 	for _, verb := range []uint8{RotationPause, RotationAbort, RotationRollback} {
-		w.as(app, func() { w.refuse(ControlRotation{tok(99), verb}, rule.KindForbidden, "state", "admin") })
+		w.as(app, func() { w.refuse(ControlRotation{tok(99), verb}, apply.KindForbidden, "state", "admin") })
 	}
 	w.advance()
 	w.as(app, func() { w.must(RotateKeys{Domain: tok(1), To: ToNextInEmergency, Old: keys.ActionRetire}) })
 	w.runDue()
 	standby, _ := w.domain(tok(1)).Ring().Standby(keys.RSA2048)
 	w.as(app, func() {
-		w.refuse(RevokeKey{Domain: tok(1), Selector: standby.Selector}, rule.KindForbidden, "selector", "admin")
+		w.refuse(RevokeKey{Domain: tok(1), Selector: standby.Selector}, apply.KindForbidden, "selector", "admin")
 		w.must(StartRotation{tok(98), RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Store: true, Old: keys.ActionRetire}})
 	})
 	w.advance()
@@ -477,7 +477,7 @@ func (w *world) maySend(tenant, domain string) bool {
 
 func TestRestoreRemembersFormerPools(t *testing.T) {
 	w := newWorld(t)
-	w.must(zones.PutPool{ID: "bulk", Spec: spec()})
+	w.must(platform.PutPool{ID: "bulk", Spec: spec()})
 	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
 	backup := string(snapshot(t, w.m))
 	id := w.addToken("t", accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"bulk"}})
@@ -502,7 +502,7 @@ func TestRestoreRemembersFormerPools(t *testing.T) {
 func TestPoolChangeOfRestoredLostDomain(t *testing.T) {
 	for _, mode := range []zone.Mode{zone.Delegated, zone.CNAME} {
 		w := unverified(t)
-		w.must(zones.PutPool{ID: "bulk", Spec: spec()})
+		w.must(platform.PutPool{ID: "bulk", Spec: spec()})
 		w.must(domainOf(tok(1), "send.customer.test", mode, "acme"))
 		w.prove(tok(1))
 		old := w.activePayload(tok(1))

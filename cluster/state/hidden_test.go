@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -15,23 +15,23 @@ import (
 func TestHiddenNodesAreInNoAnswer(t *testing.T) {
 	w := newWorld(t)
 	w.must(domainOf(tok(1), "send.a.test", zone.Delegated, "acme"))
-	hide := Settings{ClusterID: w.m.Settings().ClusterID, VerificationOff: true, Settings: zones.Settings{HiddenNodes: true}}
+	hide := Settings{ClusterID: w.m.Settings().ClusterID, VerificationOff: true, Settings: platform.Settings{HiddenNodes: true}}
 	show := hide
 	show.HiddenNodes = false
 	face := func(label, address string) {
 		add := secondaryOf(label, address)
 		add.Delegated = true
 		w.must(add)
-		w.must(zones.NoteSecondary{Name: label, Listed: new(true)})
+		w.must(platform.NoteSecondary{Name: label, Listed: new(true)})
 	}
 	face("face1", "203.0.113.1")
-	w.refuse(SetSettings{Settings: hide}, rule.KindConflict, "hidden_nodes", "2 other name servers first, and there are 1")
+	w.refuse(SetSettings{Settings: hide}, apply.KindConflict, "hidden_nodes", "2 other name servers first, and there are 1")
 	face("face2", "203.0.113.2")
 	signs := secondaryOf("face1", "203.0.113.1")
 	signs.Delegated, signs.Signs = true, true
 	w.must(signs)
 	signs.Name, signs.Addresses, signs.Secret = "face2", []netip.Addr{netip.MustParseAddr("203.0.113.2")}, nil
-	w.refuse(signs, rule.KindConflict, "signs", "signs the zones already")
+	w.refuse(signs, apply.KindConflict, "signs", "signs the zones already")
 	customers := w.domain(tok(1)).Servers
 	check := func(when, ns, ns1, ns2 string, copied ...string) {
 		t.Helper()
@@ -67,14 +67,14 @@ func TestHiddenNodesAreInNoAnswer(t *testing.T) {
 	if _, _, ok := w.m.ZoneChanges(before, name("p-dns.test")); ok {
 		t.Error("secondaries get a difference without the customers' name servers")
 	}
-	w.must(zones.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("10.0.0.1")}})
+	w.must(platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("10.0.0.1")}})
 	check("a node moved", faces, "203.0.113.1", "203.0.113.2", face1, face2)
-	w.must(zones.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}})
+	w.must(platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}})
 
-	w.must(zones.DropSecondary{Name: "face1"})
+	w.must(platform.DropSecondary{Name: "face1"})
 	check("one face leaves", "face2.p-dns.test.", "203.0.113.2", "203.0.113.2", face2)
-	w.refuse(zones.DropSecondary{Name: "face2"}, rule.KindConflict, "name", "show the nodes again")
-	w.refuse(zones.NoteSecondary{Name: "face2", Off: new(true)}, rule.KindConflict, "name", "show the nodes again")
+	w.refuse(platform.DropSecondary{Name: "face2"}, apply.KindConflict, "name", "show the nodes again")
+	w.refuse(platform.NoteSecondary{Name: "face2", Off: new(true)}, apply.KindConflict, "name", "show the nodes again")
 	face("face1", "203.0.113.1")
 	w.must(SetSettings{Settings: show})
 	public("public again")
@@ -87,10 +87,10 @@ func TestCustomersWithCNAMEsNeedNoDelegatedZones(t *testing.T) {
 	company := secondaryOf("company", "203.0.113.1")
 	company.Addresses = append(company.Addresses, netip.MustParseAddr("198.18.0.1"))
 	w.must(company)
-	w.must(zones.NoteSecondary{Name: "company", Listed: new(true)})
-	hide := Settings{ClusterID: w.m.Settings().ClusterID, VerificationOff: true, Settings: zones.Settings{HiddenNodes: true}}
+	w.must(platform.NoteSecondary{Name: "company", Listed: new(true)})
+	hide := Settings{ClusterID: w.m.Settings().ClusterID, VerificationOff: true, Settings: platform.Settings{HiddenNodes: true}}
 	w.must(domainOf(tok(2), "send.b.test", zone.Delegated, "acme"))
-	w.refuse(SetSettings{Settings: hide}, rule.KindConflict, "hidden_nodes", "there are 0")
+	w.refuse(SetSettings{Settings: hide}, apply.KindConflict, "hidden_nodes", "there are 0")
 	for _, s := range w.domain(tok(2)).Servers {
 		if got := answered(t, zone.NewResponder(w.m.Tree(), ""), s.Name, zone.TypeA); len(got) != 1 || strings.Contains(got[0], "203.0.113.1") {
 			t.Errorf("the name that the customer copied leads to %q, and the company does not have the customer's zone", got)
@@ -102,13 +102,13 @@ func TestCustomersWithCNAMEsNeedNoDelegatedZones(t *testing.T) {
 	if got := platformSet(t, w.m, "p-dns.test", "p-dns.test", zone.TypeNS); !w.m.Zones().Hidden() || got != "company.p-dns.test." {
 		t.Errorf("hidden: %t, NS records %s", w.m.Zones().Hidden(), got)
 	}
-	w.refuse(domainOf(tok(3), "send.c.test", zone.Delegated, "acme"), rule.KindConflict, "mode", "use CNAMEs")
+	w.refuse(domainOf(tok(3), "send.c.test", zone.Delegated, "acme"), apply.KindConflict, "mode", "use CNAMEs")
 	w.must(domainOf(tok(4), "c.test", zone.CNAME, "acme"))
-	w.refuse(zones.DropSecondary{Name: "company"}, rule.KindConflict, "name", "show the nodes again")
+	w.refuse(platform.DropSecondary{Name: "company"}, apply.KindConflict, "name", "show the nodes again")
 	own := secondaryOf("face1", "203.0.113.2")
 	own.Delegated = true
 	w.must(own)
-	w.must(zones.NoteSecondary{Name: "face1", Listed: new(true)})
+	w.must(platform.NoteSecondary{Name: "face1", Listed: new(true)})
 	w.must(domainOf(tok(3), "send.c.test", zone.Delegated, "acme"))
-	w.refuse(zones.DropSecondary{Name: "face1"}, rule.KindConflict, "name", "show the nodes again")
+	w.refuse(platform.DropSecondary{Name: "face1"}, apply.KindConflict, "name", "show the nodes again")
 }

@@ -16,7 +16,7 @@ import (
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/audit"
 	"authd/cluster/state/nodes"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -146,23 +146,23 @@ func rarer(w *world) []Command {
 		accounts.SetAppearance{Appearance: accounts.Appearance{Name: "Initech", Help: "help@initech.example"}, Tenant: "acme"},
 		accounts.DropAccessToken{ID: "a1"},
 		accounts.EndSession{Session: accounts.EndedSession{Hash: [32]byte{1}, Until: start + 1_000_000}},
-		zones.PutNameServer{Label: "ns3", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")}},
-		zones.DropNameServer{Label: "ns3"},
-		zones.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.54")}, Secret: secondaryKey("backup", 1), Delegated: false, Signs: false, Notify: nil},
-		zones.PutSecondary{Name: "away", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.55")}, Secret: secondaryKey("away", 1), Delegated: false, Signs: false, Notify: nil},
-		zones.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")}},
-		zones.NoteSecondary{Name: "backup", Listed: new(true)},
-		zones.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.56")}},
-		zones.NoteSecondary{Name: "backup", Moved: []netip.Addr{netip.MustParseAddr("203.0.113.56")}},
-		zones.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.57")}},
-		zones.DropSecondary{Name: "away"},
+		platform.PutNameServer{Label: "ns3", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")}},
+		platform.DropNameServer{Label: "ns3"},
+		platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.54")}, Secret: secondaryKey("backup", 1), Delegated: false, Signs: false, Notify: nil},
+		platform.PutSecondary{Name: "away", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.55")}, Secret: secondaryKey("away", 1), Delegated: false, Signs: false, Notify: nil},
+		platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")}},
+		platform.NoteSecondary{Name: "backup", Listed: new(true)},
+		platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.56")}},
+		platform.NoteSecondary{Name: "backup", Moved: []netip.Addr{netip.MustParseAddr("203.0.113.56")}},
+		platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.57")}},
+		platform.DropSecondary{Name: "away"},
 		RaiseSerial{name("p-dns.test"), uint32(w.at) + 1000},
-		zones.PutPool{ID: "third", Spec: dedicated("acme").Spec}, zones.AdmitTenant{Pool: "third", Tenant: "zeta"}, zones.AdmitTenant{Pool: "third", Tenant: "zeta", Out: true},
-		zones.PutPool{ID: "third", Spec: signed}, zones.DropPool{ID: "third"},
-		zones.NoteZone{Apex: name("p-dns.example"), Down: true}, zones.NoteZone{Apex: name("p-dns.example"), Down: false}, Reschedule{},
-		zones.NoteParent{Apex: name("p-dns.test"), DS: true, Covered: true}, zones.NoteParent{Apex: name("p-dns.test"), DS: false, Covered: true},
-		zones.PutPlatform{Apex: name("third.example"), Contact: name("hostmaster.p-dns.test")},
-		zones.DropPlatform{Apex: name("third.example")},
+		platform.PutPool{ID: "third", Spec: dedicated("acme").Spec}, platform.AdmitTenant{Pool: "third", Tenant: "zeta"}, platform.AdmitTenant{Pool: "third", Tenant: "zeta", Out: true},
+		platform.PutPool{ID: "third", Spec: signed}, platform.DropPool{ID: "third"},
+		platform.NoteZone{Apex: name("p-dns.example"), Down: true}, platform.NoteZone{Apex: name("p-dns.example"), Down: false}, Reschedule{},
+		platform.NoteParent{Apex: name("p-dns.test"), DS: true, Covered: true}, platform.NoteParent{Apex: name("p-dns.test"), DS: false, Covered: true},
+		platform.PutPlatform{Apex: name("third.example"), Contact: name("hostmaster.p-dns.test")},
+		platform.DropPlatform{Apex: name("third.example")},
 		CheckState{},
 	}
 }
@@ -184,8 +184,8 @@ func rest() []Command {
 		ControlRotation{tok(91), RotationRollback},
 		AdvanceRotation{tok(91)},
 		nodes.SetOff{Node: "node-3", Off: true}, nodes.SetOff{Node: "node-3", Off: false},
-		zones.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.99")}},
-		zones.PutPlatform{Apex: name("p-dns.test"), Contact: name("dns.p-dns.test"), Own: false},
+		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.99")}},
+		platform.PutPlatform{Apex: name("p-dns.test"), Contact: name("dns.p-dns.test"), Own: false},
 		Note{Event: "node.removed", Node: "node-3"}, Note{Event: "cluster.leader_changed", Node: "node-2"},
 		SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme"}}, // a domain waits for its customer's records
 		domainOf(tok(92), "send.waits.test", zone.Delegated, "zeta"), ChangeMode{tok(92), zone.CNAME},

@@ -4,11 +4,11 @@ import (
 	"encoding/base32"
 	"fmt"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 )
 
 // ID identifies one domain of one tenant to one name: 128 bits that nobody can choose or guess, never
-// reused. It is in every name the customer is given. Package cluster/material makes it.
+// reused. It is in every name the customer is given. Package cluster/keyring makes it.
 type ID [16]byte
 
 // IDLength is the length of an ID's text.
@@ -28,11 +28,11 @@ func ParseID(text string) (ID, error) {
 	var id ID
 	raw, err := idText.DecodeString(text) // it skips line ends, so both lengths are checked
 	if err != nil || len(text) != IDLength || len(raw) != len(id) {
-		return id, fmt.Errorf("reading ID %s: want %d characters of a-z and 2-7", rule.Quote(text), IDLength)
+		return id, fmt.Errorf("reading ID %s: want %d characters of a-z and 2-7", apply.Quote(text), IDLength)
 	}
 	copy(id[:], raw)
 	if id.String() != text {
-		return ID{}, fmt.Errorf("reading ID %s: the last character carries unused bits", rule.Quote(text))
+		return ID{}, fmt.Errorf("reading ID %s: the last character carries unused bits", apply.Quote(text))
 	}
 	return id, nil
 }

@@ -5,8 +5,8 @@ import (
 	"encoding/binary"
 	"strconv"
 
-	"authd/cluster/state/fork"
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/cow"
 )
 
 // Idempotency makes a command happen at most once within resultsKept, however often it is
@@ -59,9 +59,9 @@ const resultsDrop = 8
 // object as it is now, and the secret of an access token is never shown twice.
 type results struct {
 	last  uint64 // number of the newest
-	sums  rule.Sum
-	byKey fork.Table[string, keptResult]
-	order fork.Table[uint64, string] // by number, which is by time too
+	sums  apply.Sum
+	byKey cow.Table[string, keptResult]
+	order cow.Table[uint64, string] // by number, which is by time too
 }
 
 // keptResult is pointer-free: there are many.
@@ -74,7 +74,7 @@ type keptResult struct {
 	changed bool
 }
 
-func (r *results) fork(o *fork.Owner) results {
+func (r *results) fork(o *cow.Owner) results {
 	return results{last: r.last, sums: r.sums, byKey: r.byKey.Fork(o), order: r.order.Fork(o)}
 }
 
@@ -124,7 +124,7 @@ func (t *tables) resultOf(o Idempotency) (Result, bool) {
 		return Result{}, false
 	}
 	if v.request != o.Request {
-		return Result{Refusal: rule.Invalid(IdempotencyField, "this key was used for another request less than an hour ago: send a new key with a new request")}, true
+		return Result{Refusal: apply.Invalid(IdempotencyField, "this key was used for another request less than an hour ago: send a new key with a new request")}, true
 	}
 	return Result{ID: v.id, Changed: v.changed, First: v.index}, true
 }

@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -30,16 +30,16 @@ func TestRequestWithAKeyHappensOnce(t *testing.T) {
 		t.Errorf("known as %+v, %t", known, ok)
 	}
 	w.who.Idempotency = NewIdempotency("a1", "key", []byte("POST"), []byte("another body"))
-	w.refuse(second, rule.KindInvalid, IdempotencyField, "new key")
+	w.refuse(second, apply.KindInvalid, IdempotencyField, "new key")
 	w.who.Idempotency = NewIdempotency("a2", "key", []byte("POST"), []byte("body"))
-	w.refuse(second, rule.KindConflict, "domain") // another caller's key
+	w.refuse(second, apply.KindConflict, "domain") // another caller's key
 }
 
 func TestRefusedRequestIsDecidedAnew(t *testing.T) {
 	w := newWorld(t)
 	w.who.Idempotency = NewIdempotency("a1", "key", []byte("x"))
-	w.refuse(zones.DropPool{ID: "nobody"}, rule.KindNotFound, "pool")
-	w.must(zones.PutPool{ID: "nobody", Spec: spec()})
+	w.refuse(platform.DropPool{ID: "nobody"}, apply.KindNotFound, "pool")
+	w.must(platform.PutPool{ID: "nobody", Spec: spec()})
 }
 
 func TestKeyIsForgottenAfterAnHour(t *testing.T) {

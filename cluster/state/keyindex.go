@@ -7,8 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"authd/cluster/state/fork"
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/cow"
 	"authd/keys"
 	"authd/zone"
 )
@@ -26,16 +26,16 @@ import (
 // Keys whose private key is elsewhere are not in it. Everybody can read a public key in DNS and publish it, so
 // it must not keep the key's owner from anything.
 type keyIndex struct {
-	shards fork.Array[string]
-	shared fork.Table[string, struct{}] // hash and the beginning of an ID
+	shards cow.Array[string]
+	shared cow.Table[string, struct{}] // hash and the beginning of an ID
 }
 
 const (
 	keyHashSize  = 7
-	keyRestAt    = fork.ArrayBits / 8 // the bytes before are the shard's number
+	keyRestAt    = cow.ArrayBits / 8 // the bytes before are the shard's number
 	keyRestSize  = keyHashSize - keyRestAt
-	keyRestOver  = fork.ArrayBits % 8 // first bits of the rest that the number has too
-	idStart      = 8                  // bytes of an ID that tell it apart
+	keyRestOver  = cow.ArrayBits % 8 // first bits of the rest that the number has too
+	idStart      = 8                 // bytes of an ID that tell it apart
 	keyEntrySize = keyRestSize + idStart
 	// maxKeyHolders bounds the domains that are looked at for one hash. Different keys
 	// with one hash do not happen by chance.
@@ -51,13 +51,13 @@ func hashOfKey(payload string) (h keyHash) {
 	return h
 }
 
-func (h keyHash) shard() uint32 { return binary.BigEndian.Uint32(h[:]) / (1 << 32 / fork.ArraySize) }
+func (h keyHash) shard() uint32 { return binary.BigEndian.Uint32(h[:]) / (1 << 32 / cow.ArraySize) }
 func (h keyHash) rest() string  { return string(h[keyRestAt:]) }
 
 // start is the beginning of an ID, as the index holds it.
 func (id ID) start() string { return string(id[:idStart]) }
 
-func (x *keyIndex) fork(o *fork.Owner) keyIndex {
+func (x *keyIndex) fork(o *cow.Owner) keyIndex {
 	return keyIndex{shards: x.shards.Fork(o), shared: x.shared.Fork(o)}
 }
 
@@ -170,13 +170,13 @@ func (t *tables) startingWith(start string) (id ID) {
 }
 
 // checkMaterial checks what a ring has that it did not have before. live: an operator moves in with keys in use.
-func (w *writer) checkMaterial(d *Domain, was, ring keys.Ring, live bool) *rule.Refusal {
+func (w *writer) checkMaterial(d *Domain, was, ring keys.Ring, live bool) *apply.Refusal {
 	for i, k := range ring.Keys {
 		if had, ok := was.ByID(k.ID); ok && had.Payload == k.Payload && len(had.Sealed) == len(k.Sealed) {
 			continue
 		}
-		if !rule.Printable(k.Payload) || len(k.Payload) > maxPayload || len(k.Sealed) > rule.MaxSealed {
-			return rule.Invalid("keys", "key %d: want at most %d bytes of printable ASCII", k.ID, maxPayload)
+		if !apply.Printable(k.Payload) || len(k.Payload) > maxPayload || len(k.Sealed) > apply.MaxSealed {
+			return apply.Invalid("keys", "key %d: want at most %d bytes of printable ASCII", k.ID, maxPayload)
 		}
 		if k.Payload == "" {
 			continue
@@ -187,11 +187,11 @@ func (w *writer) checkMaterial(d *Domain, was, ring keys.Ring, live bool) *rule.
 			}
 		}
 		if owner, err := d.keyOwner(k.Selector); err == nil && slices.ContainsFunc(d.Records, func(s zone.RRset) bool { return s.Owner == owner }) {
-			return inTheWay([]ID{d.ID}, "selector", "another sender's record stands at %s: use another selector, or remove that record first", rule.QuoteName(owner))
+			return inTheWay([]ID{d.ID}, "selector", "another sender's record stands at %s: use another selector, or remove that record first", apply.QuoteName(owner))
 		}
 		for _, o := range ring.Keys[:i] {
 			if o.Payload == k.Payload {
-				return inTheWay([]ID{d.ID}, "keys", "keys %s and %s of %s are the same: bring another", rule.Quote(d.Selector(o)), rule.Quote(d.Selector(k)), rule.QuoteName(d.Name))
+				return inTheWay([]ID{d.ID}, "keys", "keys %s and %s of %s are the same: bring another", apply.Quote(d.Selector(o)), apply.Quote(d.Selector(k)), apply.QuoteName(d.Name))
 			}
 		}
 		if r := w.checkForeign(d, k, live); r != nil {
@@ -204,7 +204,7 @@ func (w *writer) checkMaterial(d *Domain, was, ring keys.Ring, live bool) *rule.
 // checkForeign refuses a key that another tenant already has, because whoever has the private key
 // could sign for both. Only a private key counts: if others merely published the public key, the key's
 // owner can still bring it. An operator who moves in may have given one key to many tenants, but never one that authd made.
-func (w *writer) checkForeign(d *Domain, k keys.Key, live bool) *rule.Refusal {
+func (w *writer) checkForeign(d *Domain, k keys.Key, live bool) *apply.Refusal {
 	for _, id := range w.holders(hashOfKey(k.Payload)) {
 		o, ok := w.find(id)
 		if !ok || o.Tenant == d.Tenant {
@@ -212,7 +212,7 @@ func (w *writer) checkForeign(d *Domain, k keys.Key, live bool) *rule.Refusal {
 		}
 		for _, other := range o.Ring().Keys {
 			if other.Payload == k.Payload && !other.PublicOnly && !(live && other.Imported) {
-				return inTheWay([]ID{id}, "keys", "key %s is another tenant's already (domain %s): bring a key of its own", rule.Quote(d.Selector(k)), id)
+				return inTheWay([]ID{id}, "keys", "key %s is another tenant's already (domain %s): bring a key of its own", apply.Quote(d.Selector(k)), id)
 			}
 		}
 	}

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"testing"
 
-	"authd/cluster/state/fork"
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/cow"
 	"authd/keys"
 	"authd/zone"
 )
@@ -30,7 +30,7 @@ func TestKeyIndexIsASetOfPairs(t *testing.T) {
 		pair := string(h[:]) + id.key()
 		before := tables.keys
 		was := before.dump()
-		tables.keys = before.fork(new(fork.Owner))
+		tables.keys = before.fork(new(cow.Owner))
 		if model[pair] {
 			tables.keys.drop(h, id)
 			delete(model, pair)
@@ -144,9 +144,9 @@ func TestBroughtKeyBecomesTheStandby(t *testing.T) {
 		}
 		// Nobody may sign with it before every cache has let go of what was there.
 		activate := RotateKeys{Domain: tok(1), To: ToNext}
-		w.refuse(activate, rule.KindTooEarly, "key")
+		w.refuse(activate, apply.KindTooEarly, "key")
 		w.must(StepKey{Domain: tok(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, Key: standby.ID}})
-		w.refuse(activate, rule.KindTooEarly, "key")
+		w.refuse(activate, apply.KindTooEarly, "key")
 		gap := keys.GapMinted
 		if mode == zone.CNAME {
 			gap = keys.TTLShort + keys.TTLStretch
@@ -173,7 +173,7 @@ func TestPublicOnlyKeyTakesASlotAndSuspendsTheSchedule(t *testing.T) {
 	}
 	second := brought(w, tok(1), "MORE", nil)
 	second.Material.PublicOnly, second.Material.Sealed, second.Material.ID, second.Material.Selector = true, nil, 0, ""
-	w.refuse(second, rule.KindInvalid, "key", "revoke one first")
+	w.refuse(second, apply.KindInvalid, "key", "revoke one first")
 	// By hand it rotates: the standby is its own.
 	w.must(RotateKeys{Domain: tok(1), To: ToNext})
 	w.must(RevokeKey{Domain: tok(1), Selector: "k3"})
@@ -199,8 +199,8 @@ func TestKeyOfAnotherTenantIsRefused(t *testing.T) {
 	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
 	w.must(domainOf(tok(2), "send.other.test", zone.Delegated, "zeta"))
 	generated := w.domain(tok(1)).Ring().Keys[0].Payload[len("v=DKIM1; k=rsa; p="):]
-	w.refuse(brought(w, tok(2), generated, nil), rule.KindConflict, "keys", tok(1).String())
-	w.refuse(brought(w, tok(1), generated, nil), rule.KindConflict, "key", "2601-aaaaaa")
+	w.refuse(brought(w, tok(2), generated, nil), apply.KindConflict, "keys", tok(1).String())
+	w.refuse(brought(w, tok(1), generated, nil), apply.KindConflict, "key", "2601-aaaaaa")
 	// A public key proves nothing: whoever has the private one may bring it.
 	w.must(brought(w, tok(2), "COMMON", func(m *keys.Material) { m.PublicOnly, m.Selector = true, "squat" }))
 	w.must(brought(w, tok(1), "COMMON", nil))
@@ -228,7 +228,7 @@ func TestPublicHalvesOfStrangersKeepNoKeyFromItsOwner(t *testing.T) {
 	}
 	stranger := tok(5)
 	w.must(domainOf(stranger, "send.thief.test", zone.Delegated, "zeta"))
-	w.refuse(brought(w, stranger, "OWNERS", nil), rule.KindConflict, "keys", "another tenant's already")
+	w.refuse(brought(w, stranger, "OWNERS", nil), apply.KindConflict, "keys", "another tenant's already")
 	w.checkIndexes()
 }
 
@@ -243,7 +243,7 @@ func TestManyDomainsOfOneTenantShareAKey(t *testing.T) {
 		w.must(c)
 	}
 	w.must(domainOf(tok(1000), "send.other.test", zone.Delegated, "zeta"))
-	w.refuse(brought(w, tok(1000), "SHARED", nil), rule.KindConflict, "keys")
+	w.refuse(brought(w, tok(1000), "SHARED", nil), apply.KindConflict, "keys")
 	if got := len(w.m.tables().holders(hashOfKey("v=DKIM1; k=rsa; p=SHARED"))); got != maxKeyHolders {
 		t.Errorf("%d domains are checked, want %d", got, maxKeyHolders)
 	}
@@ -270,7 +270,7 @@ func TestManyTenantsShareAnImportedKey(t *testing.T) {
 	add(500, "zeta")
 	w.checkIndexes()
 	w.must(domainOf(tok(1000), "send.new.test", zone.Delegated, "zeta"))
-	w.refuse(brought(w, tok(1000), "SHARED", nil), rule.KindConflict, "keys")
+	w.refuse(brought(w, tok(1000), "SHARED", nil), apply.KindConflict, "keys")
 	w.who.Reason = "gone"
 	w.must(LeaveDomain{ID: tok(500), Now: true})
 	w.checkIndexes()

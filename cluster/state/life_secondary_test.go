@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"authd/cluster/state/nodes"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -64,14 +64,14 @@ var secondaryNames = [...]string{"backup1", copiesAll}
 const copiesAll = "backup2"
 
 func addSecondary(name string) Command {
-	secret := &nodes.Secret{Name: zones.SecondarySecret(name), Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}
-	return zones.PutSecondary{Name: name, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, name[len(name)-1]})}, Secret: secret, Delegated: name == copiesAll}
+	secret := &nodes.Secret{Name: platform.SecondarySecret(name), Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}
+	return platform.PutSecondary{Name: name, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, name[len(name)-1]})}, Secret: secret, Delegated: name == copiesAll}
 }
 
 // addedSecondaries are in the NS records from the beginning.
 func addedSecondaries() (list []Command) {
 	for _, name := range secondaryNames {
-		list = append(list, addSecondary(name), zones.NoteSecondary{Name: name, Listed: new(true)})
+		list = append(list, addSecondary(name), platform.NoteSecondary{Name: name, Listed: new(true)})
 	}
 	return list
 }
@@ -111,17 +111,17 @@ func (l *life) changeSecondary() {
 		s.stuck = true
 	case l.leader == nil:
 	case what == 3 && there && !s.up && !of.Off: // who says so knows that it answers nobody
-		l.commitNow(zones.NoteSecondary{Name: s.name, Off: new(true)})
+		l.commitNow(platform.NoteSecondary{Name: s.name, Off: new(true)})
 		l.counts.offs++
 	case what == 4 && there && of.LeavingAt == 0 && !of.Off:
-		l.commitNow(zones.DropSecondary{Name: s.name})
+		l.commitNow(platform.DropSecondary{Name: s.name})
 		l.counts.removals++
 	case what < 20 && !there && l.now >= s.askedUntil: // another server of the same name
 		l.commitNow(addSecondary(s.name))
 		s.begin(l)
 	case what < 20 && there && of.Off: // its old copies were removed before it was started
 		s.begin(l)
-		l.commitNow(zones.NoteSecondary{Name: s.name, Off: new(false)})
+		l.commitNow(platform.NoteSecondary{Name: s.name, Off: new(false)})
 	case what < 30 && there && !of.Off:
 		s.up, s.stuck = true, false
 	}
@@ -228,7 +228,7 @@ func (l *life) followSecondaries() {
 		case s.need == 0:
 			s.need = l.last().Index()
 		case s.applied >= s.need:
-			l.commitNow(zones.NoteSecondary{Name: s.name, Listed: new(true)})
+			l.commitNow(platform.NoteSecondary{Name: s.name, Listed: new(true)})
 			s.need = 0
 			l.counts.listings++
 		}
@@ -236,7 +236,7 @@ func (l *life) followSecondaries() {
 }
 
 // endSecondary ends a secondary when resolvers have forgotten it.
-func (l *life) endSecondary(s *lifeSecondary, of *zones.Secondary) {
+func (l *life) endSecondary(s *lifeSecondary, of *platform.Secondary) {
 	for _, o := range l.secondaries {
 		if other, ok := l.last().Zones().Secondary(o.name); ok && other.Asked() && l.at(o.applied).Time() <= of.LeavingAt && o.applied != l.last().Index() {
 			s.unnamed = 0
@@ -249,7 +249,7 @@ func (l *life) endSecondary(s *lifeSecondary, of *zones.Secondary) {
 			s.unnamed = l.now
 		}
 	case l.now-s.unnamed >= 48*3600:
-		l.commitNow(zones.DropSecondary{Name: s.name, Off: true})
+		l.commitNow(platform.DropSecondary{Name: s.name, Off: true})
 		l.counts.endings++
 	}
 }
@@ -278,7 +278,7 @@ func (l *life) secondariesAnswer(task Task, at int64) bool {
 }
 
 func (s *lifeSecondary) has(d *Domain) bool {
-	return (&zones.Secondary{Delegated: s.name == copiesAll}).HasKeys(d.Mode)
+	return (&platform.Secondary{Delegated: s.name == copiesAll}).HasKeys(d.Mode)
 }
 
 func (s *lifeSecondary) answers(l *life, id ID, k keys.Key) bool {

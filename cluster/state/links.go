@@ -1,6 +1,6 @@
 package state
 
-import "authd/cluster/state/rule"
+import "authd/cluster/state/apply"
 
 // How long a link to a set-up page is valid, in seconds: usually 30 days, and at most 90.
 const (
@@ -20,11 +20,11 @@ func (w domainRules) addLink(c AddLink) Result {
 	}
 	switch {
 	case d.State == Leaving:
-		result.Refusal = inTheWay([]ID{d.ID}, "domain", "%s is leaving, so there is nothing to set up: restore it first", rule.QuoteName(d.Name))
+		result.Refusal = inTheWay([]ID{d.ID}, "domain", "%s is leaving, so there is nothing to set up: restore it first", apply.QuoteName(d.Name))
 	case c.ExpiresAt <= w.time || c.ExpiresAt > w.time+MaxLinkLife+linkClocks:
-		result.Refusal = rule.Invalid("expires_at", "a link ends in the future, and at most %d days from now", MaxLinkLife/(24*3600))
+		result.Refusal = apply.Invalid("expires_at", "a link ends in the future, and at most %d days from now", MaxLinkLife/(24*3600))
 	default:
-		f := rule.NewFacts()
+		f := apply.NewFacts()
 		f.Moment("expires_at", c.ExpiresAt)
 		w.tellOf("domain.link_added", d, f)
 		result.Changed = true
@@ -44,7 +44,7 @@ func (w domainRules) revokeLinks(c RevokeLinks) Result {
 	d := *old
 	d.LinksRevoked++
 	w.store(old, &d)
-	w.tellOf("domain.links_revoked", &d, rule.NewFacts())
+	w.tellOf("domain.links_revoked", &d, apply.NewFacts())
 	return Result{ID: c.Domain, Changed: true}
 }
 
@@ -53,7 +53,7 @@ type WantLink struct {
 	Domain ID `cbor:"1,keyasint"`
 }
 
-func (WantLink) Code() rule.Code { return 59 }
+func (WantLink) Code() apply.Code { return 59 }
 
 // linkWantedPause is how long the platform hears no more of the same wish, in seconds. Whoever has an old link can ask
 // again and again.
@@ -68,7 +68,7 @@ func (w domainRules) wantLink(c WantLink) Result {
 		return refused(r)
 	}
 	if old.State == Leaving {
-		return refused(inTheWay([]ID{old.ID}, "domain", "%s is leaving, so there is nothing to set up", rule.QuoteName(old.Name)))
+		return refused(inTheWay([]ID{old.ID}, "domain", "%s is leaving, so there is nothing to set up", apply.QuoteName(old.Name)))
 	}
 	if old.WantsLink(w.time) {
 		return Result{ID: c.Domain}
@@ -76,6 +76,6 @@ func (w domainRules) wantLink(c WantLink) Result {
 	d := *old
 	d.LinkWantedAt = w.time
 	w.store(old, &d)
-	w.tellOf("domain.link_wanted", &d, rule.NewFacts())
+	w.tellOf("domain.link_wanted", &d, apply.NewFacts())
 	return Result{ID: c.Domain, Changed: true}
 }

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -252,7 +252,7 @@ func (m Machine) tops() iter.Seq[string] {
 
 // Outsiders walks the domains of a pool whose tenants are not in its list. They came
 // before the list did. It looks at every domain of the cluster.
-func (m Machine) Outsiders(pool *zones.Pool) iter.Seq[*Domain] {
+func (m Machine) Outsiders(pool *platform.Pool) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
 		if len(pool.Tenants) == 0 {
 			return

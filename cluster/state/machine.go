@@ -4,10 +4,10 @@ import (
 	"iter"
 
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/apply"
 	"authd/cluster/state/audit"
 	"authd/cluster/state/nodes"
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -21,7 +21,7 @@ type Machine struct {
 
 // Result is what a command came to. A refusal is a result like any other.
 type Result struct {
-	Refusal *rule.Refusal // nil: done
+	Refusal *apply.Refusal // nil: done
 	// ID is the domain that the command was about, for AddDomain the new one.
 	ID ID
 	// Changed is false where the state already was as asked.
@@ -31,7 +31,7 @@ type Result struct {
 	First uint64
 	// Tag is that of the object as the command left it; 0 where there is none, and where
 	// First is set.
-	Tag rule.Tag
+	Tag apply.Tag
 	// Replaced says what an emergency did. It is empty if First is set.
 	Replaced []ReplacedKey
 	// Removed lists the records that a transfer removed. It is empty if First is set.
@@ -116,7 +116,7 @@ func (m Machine) Accounts() *accounts.Accounts { return &m.tables().accounts }
 func (m Machine) Nodes() *nodes.Nodes { return &m.tables().nodes }
 
 // Zones are the platform zones, name servers, secondaries and pools. READ-ONLY.
-func (m Machine) Zones() *zones.Zones { return &m.tables().zones }
+func (m Machine) Zones() *platform.Zones { return &m.tables().zones }
 
 // WithoutSecrets is the machine as it is where nobody can open its secrets: the leader makes new
 // ones.

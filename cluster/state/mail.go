@@ -6,7 +6,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/keys"
 )
 
@@ -110,15 +110,15 @@ const (
 	Passes           // nearly all: if mail fails there later, that is news
 )
 
-func (CountReport) Code() rule.Code { return 57 }
+func (CountReport) Code() apply.Code { return 57 }
 
 // countReport leaves out domains that ended since, and keys that are gone.
 func (w domainRules) countReport(c CountReport) Result {
 	if c.Begin < 0 || c.End < c.Begin || c.End > w.time+oneDay {
-		return refused(rule.Invalid("end", "the report is about a time to come, or ends before it begins"))
+		return refused(apply.Invalid("end", "the report is about a time to come, or ends before it begins"))
 	}
 	if len(c.Domains) > MaxReportDomains || slices.ContainsFunc(c.Domains, func(d ReportedDomain) bool { return !d.sound() }) {
-		return refused(rule.Invalid("domains", "a report about %d domains, at most %d, and each with at most %d servers", len(c.Domains), MaxReportDomains, MaxMailSources))
+		return refused(apply.Invalid("domains", "a report about %d domains, at most %d, and each with at most %d servers", len(c.Domains), MaxReportDomains, MaxMailSources))
 	}
 	// Without a number, the bit is 0: Go shifts it out.
 	reported, result := opinion{report: &c, bit: 1 << (c.Receiver - 1)}, same

@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 	"iter"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/keys"
 )
 
@@ -145,7 +145,7 @@ func (w *writer) tellMail(d *Domain, reported *opinion, k keys.Key) {
 	if k.ID == 0 {
 		return
 	}
-	sum, f := reported.of(k.ID), rule.NewFacts()
+	sum, f := reported.of(k.ID), apply.NewFacts()
 	f.Text("selector", d.Selector(k))
 	f.Flag("new_key", d.Mail.failsNew(k))
 	f.Text("receiver", plain(reported.report.Sender, maxSender))

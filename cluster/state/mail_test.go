@@ -6,7 +6,7 @@ import (
 	"net/netip"
 	"testing"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/zone"
 )
 
@@ -119,14 +119,14 @@ func TestReportsThatMakeNoSense(t *testing.T) {
 	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
 	c := w.mailReport(1, tok(1), 1, 0)
 	c.End += 2 * day
-	w.refuse(c, rule.KindInvalid, "end", "time to come")
+	w.refuse(c, apply.KindInvalid, "end", "time to come")
 	c.End = c.Begin - 1
-	w.refuse(c, rule.KindInvalid, "end")
+	w.refuse(c, apply.KindInvalid, "end")
 	c = w.mailReport(1, tok(1), 1, 0)
 	c.Domains[0].Sources = []MailSource{{netip.MustParseAddr("fe80::1%eth0"), 1}}
-	w.refuse(c, rule.KindInvalid, "domains")
+	w.refuse(c, apply.KindInvalid, "domains")
 	c.Domains = make([]ReportedDomain, MaxReportDomains+1)
-	w.refuse(c, rule.KindInvalid, "domains")
+	w.refuse(c, apply.KindInvalid, "domains")
 }
 
 // A platform may have a million domains with two reports a day, two keys, and some forged mail. All sums must fit into 100 MiB.

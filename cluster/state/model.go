@@ -3,7 +3,7 @@ package state
 import (
 	"fmt"
 
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -125,7 +125,7 @@ type Domain struct {
 	// exposureRank is the domain's rank in the index byExposure, or 0 if it is not in it.
 	exposureRank int64
 	// down are the platform zones that resolvers cannot find now.
-	down []*zones.Platform
+	down []*platform.Platform
 	// poolWildcard is true if the pool asks for *._domainkey. It is derived, not stored.
 	poolWildcard bool
 }

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -99,7 +99,7 @@ func TestCustomerIsAskedForTheNextRecordAMonthBefore(t *testing.T) {
 type customerDNS struct {
 	*world
 	id      ID
-	records [zones.UsualSlots]SeenRecord
+	records [platform.UsualSlots]SeenRecord
 }
 
 func (c *customerDNS) edit(slot int, is SeenRecord) {

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/keys"
 	"authd/zone"
 )
@@ -66,7 +66,7 @@ func (d *Domain) keyOwner(selector string) (zone.Name, error) {
 	if at := d.slotAt(selector); at >= 0 {
 		return d.Targets.Keys[at].Name, nil
 	}
-	return "", fmt.Errorf("no target for selector %s", rule.Quote(selector))
+	return "", fmt.Errorf("no target for selector %s", apply.Quote(selector))
 }
 
 // KeyName is the name at which DNS answers a key of the domain.
@@ -118,11 +118,11 @@ func (t *tables) renderWithKeys(d *Domain) (zone.Branch, error) {
 func (t *tables) renderWith(d *Domain, plan func(tenant, pool uint32) (zone.Plan, error)) (zone.Branch, error) {
 	tenant, ok := t.accounts.Tenant(d.Tenant)
 	if !ok {
-		return "", fmt.Errorf("domain %s: no tenant %s", d.ID, rule.Quote(d.Tenant))
+		return "", fmt.Errorf("domain %s: no tenant %s", d.ID, apply.Quote(d.Tenant))
 	}
 	pool, ok := t.zones.Pool(d.Pool)
 	if !ok {
-		return "", fmt.Errorf("domain %s: no pool %s", d.ID, rule.Quote(d.Pool))
+		return "", fmt.Errorf("domain %s: no pool %s", d.ID, apply.Quote(d.Pool))
 	}
 	p, err := plan(tenant.Number, pool.Number)
 	if err != nil {

@@ -6,16 +6,16 @@ import (
 	"testing"
 
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
 // dedicated is a pool for some tenants.
-func dedicated(tenants ...string) zones.PutPool {
+func dedicated(tenants ...string) platform.PutPool {
 	s := spec()
 	s.Tenants = tenants
-	return zones.PutPool{ID: "dedicated", Spec: s}
+	return platform.PutPool{ID: "dedicated", Spec: s}
 }
 
 // into is a domain with a name in the dedicated pool.
@@ -30,11 +30,11 @@ func TestAPoolTakesDomainsOfItsTenantsAlone(t *testing.T) {
 	pool := "dedicated"
 	w.must(dedicated("acme"))
 	w.must(into(1, "acme"))
-	w.refuse(into(2, "zeta"), rule.KindInvalid, "pool", `"dedicated" is limited`, `"zeta"`, "authd pool set dedicated --add-tenant zeta")
+	w.refuse(into(2, "zeta"), apply.KindInvalid, "pool", `"dedicated" is limited`, `"zeta"`, "authd pool set dedicated --add-tenant zeta")
 
 	w.must(domainOf(tok(3), "send.customer3.example", zone.CNAME, "zeta"))
 	w.must(domainOf(tok(4), "send.customer4.example", zone.CNAME, "acme"))
-	w.refuse(PatchDomain{ID: tok(3), Pool: &pool}, rule.KindInvalid, "pool", "is limited")
+	w.refuse(PatchDomain{ID: tok(3), Pool: &pool}, apply.KindInvalid, "pool", "is limited")
 	w.must(PatchDomain{ID: tok(4), Pool: &pool})
 
 	w.must(dedicated()) // all again
@@ -53,7 +53,7 @@ func TestATenantsTokenDoesNotLearnWhichPoolsThereAre(t *testing.T) {
 		c := into(1, "zeta")
 		c.Pool = pool
 		for _, command := range []Command{c, PatchDomain{ID: tok(3), Pool: &pool}} {
-			if r := w.refuse(command, rule.KindInvalid, "pool"); r.Message != want {
+			if r := w.refuse(command, apply.KindInvalid, "pool"); r.Message != want {
 				t.Errorf("%T: %s", command, r.Message)
 			}
 		}
@@ -83,7 +83,7 @@ func TestDomainsStayInAPoolThatIsLimitedLater(t *testing.T) {
 	// One that left needs another pool to come back.
 	w.must(LeaveDomain{ID: tok(2)})
 	back := RestoreDomain{ID: tok(2)}
-	w.refuse(back, rule.KindConflict, "pool", `"dedicated" is limited`, "move the domain to another pool")
+	w.refuse(back, apply.KindConflict, "pool", `"dedicated" is limited`, "move the domain to another pool")
 	other := "default"
 	w.must(PatchDomain{ID: tok(2), Pool: &other})
 	w.must(back)
@@ -98,9 +98,9 @@ func TestADomainWithSlotsComesIntoNoPoolThatRotatesTooFast(t *testing.T) {
 	w.must(domainOf(tok(1), "customer.test", zone.CNAME, "acme"))
 	fast, pool := spec(), "fast"
 	fast.Policy.Period = fast.Policy.RetireMax
-	w.must(zones.PutPool{ID: pool, Spec: fast})
-	w.refuse(PatchDomain{ID: tok(1), Pool: &pool}, rule.KindInvalid, "pool", "too fast")
-	w.refuse(zones.PutPool{ID: "default", Spec: fast}, rule.KindInvalid, "dkim.period", "slots")
+	w.must(platform.PutPool{ID: pool, Spec: fast})
+	w.refuse(PatchDomain{ID: tok(1), Pool: &pool}, apply.KindInvalid, "pool", "too fast")
+	w.refuse(platform.PutPool{ID: "default", Spec: fast}, apply.KindInvalid, "dkim.period", "slots")
 }
 
 // Customers of a mail vendor send already, and may add authd's records when they like.
@@ -110,7 +110,7 @@ func TestPoolKeepsDomainsWithoutRecords(t *testing.T) {
 	keeps.Spec.KeepPending = true
 	anybody := dedicated()
 	anybody.Spec.KeepPending = true
-	w.refuse(anybody, rule.KindInvalid, "keep_pending")
+	w.refuse(anybody, apply.KindInvalid, "keep_pending")
 	w.must(keeps)
 	w.must(into(1, "acme"))
 	for range 3 {
@@ -122,7 +122,7 @@ func TestPoolKeepsDomainsWithoutRecords(t *testing.T) {
 			t.Fatalf("people read that the domain ends at %d, and it stays", at)
 		}
 	}
-	w.refuse(ExpireDomain{tok(1)}, rule.KindTooEarly, "domain")
+	w.refuse(ExpireDomain{tok(1)}, apply.KindTooEarly, "domain")
 	w.must(dedicated("acme"))
 	if d := w.domain(tok(1)); w.m.EndsAt(d) != d.GoneAt {
 		t.Error("the pool keeps no domains any more, and nobody reads when this one ends")

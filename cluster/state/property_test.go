@@ -8,7 +8,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/zone"
 )
 
@@ -229,7 +229,7 @@ func (r *run) checkRefused(before Machine, entries []Entry, results []Result) {
 		at = max(at, e.At)
 		e.At = at // what a refused command said of the time counts
 		_, step := e.Command.(StepKey)
-		if refusal := results[i].Refusal; refusal == nil || step && refusal.Kind == rule.KindTooEarly {
+		if refusal := results[i].Refusal; refusal == nil || step && refusal.Kind == apply.KindTooEarly {
 			rest = append(rest, e)
 		}
 	}

@@ -3,8 +3,8 @@ package state
 import (
 	"fmt"
 
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -18,7 +18,7 @@ type record struct {
 }
 
 func recordOf(d *Domain) record {
-	return record{string(d.appendTo(make([]byte, 0, usualMeta+rule.RecordsSize(d.Records)))), d.Branch} // one block for both
+	return record{string(d.appendTo(make([]byte, 0, usualMeta+apply.RecordsSize(d.Records)))), d.Branch} // one block for both
 }
 
 // unusual is how many bytes a domain takes past usualDomain.
@@ -27,7 +27,7 @@ func (r record) unusual() int { return max(0, len(r.meta)+len(r.branch)-usualDom
 // roomIn says whether a tenant's own token may make of a domain what it is in d. What is
 // counted is what nodes hold, not what was written: one record of a name with a hundred
 // labels makes a hundred names.
-func (w *writer) roomIn(d *Domain) *rule.Refusal {
+func (w *writer) roomIn(d *Domain) *apply.Refusal {
 	of, ok := w.accounts.Tenant(d.Tenant)
 	if !ok || w.accounts.TenantOf(w.entry.Actor) == "" {
 		return nil
@@ -37,8 +37,8 @@ func (w *writer) roomIn(d *Domain) *rule.Refusal {
 	if more <= 0 || of.Bytes+more <= of.ByteLimit() {
 		return nil
 	}
-	return rule.Conflict("tenant", "the domains of tenant %s would take %d bytes past %d each, at most %d with its own tokens: remove records, labels or names to sign for, or ask the operator to raise the limit",
-		rule.Quote(of.ID), of.Bytes+more, usualDomain, of.ByteLimit())
+	return apply.Conflict("tenant", "the domains of tenant %s would take %d bytes past %d each, at most %d with its own tokens: remove records, labels or names to sign for, or ask the operator to raise the limit",
+		apply.Quote(of.ID), of.Bytes+more, usualDomain, of.ByteLimit())
 }
 
 // recordVersion is the newest form of a domain's record. Another form gets another version, and a storage version
@@ -61,7 +61,7 @@ func (d *Domain) appendTo(b []byte) []byte {
 // decode reads what appendTo wrote into a domain that has nothing yet. Its texts alias meta.
 func (d *Domain) decode(meta string, t *tables) error {
 	if len(meta) < len(d.ID) {
-		return rule.ErrDamaged
+		return apply.ErrDamaged
 	}
 	copy(d.ID[:], meta)
 	c := codec{reads: true, s: meta[len(d.ID):], id: d.ID.text(), tables: t}
@@ -161,7 +161,7 @@ func (d *Domain) names(c *codec) {
 	}
 	targets := sized(c, &d.Targets.Keys)
 	for i := range targets {
-		c.target(&targets[i], d.slotLabel(i), zones.LabelDKIM)
+		c.target(&targets[i], d.slotLabel(i), platform.LabelDKIM)
 	}
 	if d.Mode == zone.CNAME {
 		selectors := sized(c, &d.Names.DKIM)
@@ -171,9 +171,9 @@ func (d *Domain) names(c *codec) {
 		c.text(&d.Names.Bounce)
 		c.text(&d.Names.Click)
 	}
-	c.target(&d.Targets.Bounce, zones.LabelBounce)
-	c.target(&d.Targets.Click, zones.LabelClick)
-	c.target(&d.Targets.DMARC, zones.LabelDMARC)
+	c.target(&d.Targets.Bounce, platform.LabelBounce)
+	c.target(&d.Targets.Click, platform.LabelClick)
+	c.target(&d.Targets.DMARC, platform.LabelDMARC)
 }
 
 // head reads only the first fields of a domain.

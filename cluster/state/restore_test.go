@@ -9,8 +9,8 @@ import (
 	"pgregory.net/rapid"
 
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -153,9 +153,9 @@ func TestWhatWasGivenUpSinceABackupStaysRevoked(t *testing.T) {
 		t.Error("the domain of the backup did not come back")
 	}
 	w.checkIndexes()
-	w.refuse(bound(2, "third.test", "three"), rule.KindConflict, "token")
-	w.refuse(bound(3, "third.test", "two"), rule.KindConflict, "targets.bounce", "ended")
-	w.refuse(bound(3, "third.test", "one"), rule.KindConflict, "targets.bounce", tok(1).String())
+	w.refuse(bound(2, "third.test", "three"), apply.KindConflict, "token")
+	w.refuse(bound(3, "third.test", "two"), apply.KindConflict, "targets.bounce", "ended")
+	w.refuse(bound(3, "third.test", "one"), apply.KindConflict, "targets.bounce", tok(1).String())
 	w.must(bound(3, "third.test", "three"))
 	if w.m.Sum() != w.m.Scrub(nil) {
 		t.Error("the sum does not follow")
@@ -243,9 +243,9 @@ func TestStandbyOfABackupIsConfirmedAnewWhereItWasNotServedMeanwhile(t *testing.
 		id := tok(uint64(i + 1))
 		confirm := StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, Key: 2}}
 		activate := RotateKeys{Domain: id, To: ToNext}
-		w.refuse(activate, rule.KindTooEarly, "key", "not every serving node has confirmed")
+		w.refuse(activate, apply.KindTooEarly, "key", "not every serving node has confirmed")
 		w.must(confirm)
-		if r := w.refuse(activate, rule.KindTooEarly, "key"); r.At != w.at+gap {
+		if r := w.refuse(activate, apply.KindTooEarly, "key"); r.At != w.at+gap {
 			t.Errorf("domain %d: ready %d s after its confirmation, want %d", i+1, r.At-w.at, gap)
 		}
 		w.later(gap)
@@ -273,7 +273,7 @@ func TestRestoredBackupGoesOnPastEverySerial(t *testing.T) {
 		for n := range changes {
 			pool := spec()
 			pool.SPF = []string{fmt.Sprintf("ip4:198.51.100.%d", n)}
-			w.must(zones.PutPool{ID: "default", Spec: pool})
+			w.must(platform.PutPool{ID: "default", Spec: pool})
 		}
 		now := w.m.NextEpoch(w.at)
 		shown, next := now.tables(), succeed(t, backup, from, now)
@@ -328,7 +328,7 @@ func TestConfirmationOfAKeyIsOfNoOtherThatABackupHas(t *testing.T) {
 	again := succeed(t, backup, w.m, w.m)
 	confirmable := w.m
 	w.m = again
-	w.refuse(confirm, rule.KindStale, "key", "do not wait")
+	w.refuse(confirm, apply.KindStale, "key", "do not wait")
 	w.m = confirmable
 	w.must(confirm)
 }
@@ -338,9 +338,9 @@ func TestFloorsCountWithTheHoldThatWasInForceBeforeARestore(t *testing.T) {
 	long, other := spec(), "long"
 	long.Policy.SignerHold = 5 * 24 * time.Hour
 	for what, longer := range map[string][]Command{
-		"of the pool":            {zones.PutPool{ID: "default", Spec: long}},
-		"of another pool":        {zones.PutPool{ID: other, Spec: long}, PatchDomain{ID: tok(1), Pool: &other}},
-		"of another pool, since": {zones.PutPool{ID: other, Spec: spec()}, PatchDomain{ID: tok(1), Pool: &other}, zones.PutPool{ID: other, Spec: long}},
+		"of the pool":            {platform.PutPool{ID: "default", Spec: long}},
+		"of another pool":        {platform.PutPool{ID: other, Spec: long}, PatchDomain{ID: tok(1), Pool: &other}},
+		"of another pool, since": {platform.PutPool{ID: other, Spec: spec()}, PatchDomain{ID: tok(1), Pool: &other}, platform.PutPool{ID: other, Spec: long}},
 	} {
 		w := newWorld(t)
 		w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))

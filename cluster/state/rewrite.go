@@ -3,8 +3,8 @@ package state
 import (
 	"slices"
 
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -47,7 +47,7 @@ func (m Machine) RewriteFor(tenant string) (r Rewrite, ok bool) {
 // stands says whether something of the platform's is at a name below its domain already. Tenants' IDs may come from
 // whoever opens an account, so one may be "www".
 func (t *tables) stands(name zone.Name, above *Domain) bool {
-	if label := name.Label(); label == zones.LabelBounce || label == zones.LabelClick {
+	if label := name.Label(); label == platform.LabelBounce || label == platform.LabelClick {
 		return true
 	}
 	below := func(s zone.RRset) bool { return s.Owner.In(name) }
@@ -80,16 +80,16 @@ func (t *tables) senderSuspended(d *Domain) bool {
 }
 
 // rewriteTenant is who has the domain below which tenants are to send. It refuses one for which authd does not answer.
-func (w clusterRules) rewriteTenant(n zone.Name) (string, *rule.Refusal) {
+func (w clusterRules) rewriteTenant(n zone.Name) (string, *apply.Refusal) {
 	if n == "" || n == w.settings().RewriteBelow {
 		return either(n == "", "", w.settings().RewriteTenant), nil
 	}
-	if !rule.WellFormed(n) {
-		return "", rule.Invalid("rewrite_below", "%s is no name of a domain", rule.QuoteName(n))
+	if !apply.WellFormed(n) {
+		return "", apply.Invalid("rewrite_below", "%s is no name of a domain", apply.QuoteName(n))
 	}
 	d := w.ownerOf(n)
 	if d == nil || d.State != Verified {
-		return "", rule.Conflict("rewrite_below", "%s is no delegated domain that is verified here: add it for a tenant of your own, and delegate it", rule.QuoteName(n))
+		return "", apply.Conflict("rewrite_below", "%s is no delegated domain that is verified here: add it for a tenant of your own, and delegate it", apply.QuoteName(n))
 	}
 	return d.Tenant, nil
 }

@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"strings"
 
-	"authd/cluster/state/fork"
+	"authd/cluster/state/cow"
 	"authd/keys"
 )
 
@@ -232,13 +232,13 @@ func (r *Rotation) Last() ID { return idOf(r.Next) }
 // Rotations are those that are kept: all that are under way, and the last ones that ended. READ-ONLY.
 type Rotations struct {
 	last     uint32 // number given last; never reused
-	byNumber fork.Table[uint32, *Rotation]
+	byNumber cow.Table[uint32, *Rotation]
 }
 
 // Rotations are the rotations of many domains.
 func (m Machine) Rotations() *Rotations { return &m.tables().rotations }
 
-func (x *Rotations) fork(o *fork.Owner) Rotations { return Rotations{x.last, x.byNumber.Fork(o)} }
+func (x *Rotations) fork(o *cow.Owner) Rotations { return Rotations{x.last, x.byNumber.Fork(o)} }
 
 // All walks the rotations, the oldest first.
 func (x *Rotations) All() iter.Seq[*Rotation] {

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -40,7 +40,7 @@ func TestStoreLeakedForAFleetReplacesActiveKeysFirstThenStandbys(t *testing.T) {
 	if r = w.rotation(); r.State != RotationDone || r.Switched != 6 || r.Refilled != 6 {
 		t.Errorf("%+v", r)
 	}
-	w.refuse(ControlRotation{tok(99), RotationRollback}, rule.KindConflict, "id", "leaked store")
+	w.refuse(ControlRotation{tok(99), RotationRollback}, apply.KindConflict, "id", "leaked store")
 	w.checkIndexes()
 }
 
@@ -56,7 +56,7 @@ func twoAlgorithms(t *testing.T) *world {
 	w := newWorld(t)
 	two := spec()
 	two.Policy.Algorithms = []keys.Algorithm{keys.RSA2048, keys.Ed25519}
-	w.must(zones.PutPool{ID: "default", Spec: two})
+	w.must(platform.PutPool{ID: "default", Spec: two})
 	c := domainOf(tok(1), "send.customer.test", zone.Delegated, "acme")
 	c.Active = append(c.Active, edKey(2, "2601-cccccc"))
 	c.Standby = []keys.Material{edKey(3, "2601-dddddd")}
@@ -247,7 +247,7 @@ func TestLeakedStoreTakesTheKeysOfDomainsThatLeave(t *testing.T) {
 func TestRotationByHandTurnsAllAlgorithmsOrNone(t *testing.T) {
 	w := twoAlgorithms(t)
 	w.must(StepKey{Domain: tok(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.Ed25519, Key: 3}})
-	w.refuse(RotateKeys{Domain: tok(1), To: ToNext}, rule.KindTooEarly, "key", "not published")
+	w.refuse(RotateKeys{Domain: tok(1), To: ToNext}, apply.KindTooEarly, "key", "not published")
 	if is := w.stageOf(tok(1), 3); is != keys.Standby {
 		t.Errorf("RSA has no next key, and that of Ed25519 is %s", is)
 	}
@@ -262,6 +262,6 @@ func TestRotationByHandTurnsAllAlgorithmsOrNone(t *testing.T) {
 	if is := w.stageOf(tok(1), 2); is != keys.Active {
 		t.Errorf("after the way back, the first key is %s", is)
 	}
-	w.refuse(RotateKeys{Domain: tok(1), To: ToPrevious}, rule.KindConflict, "domain", "nothing to go back to")
+	w.refuse(RotateKeys{Domain: tok(1), To: ToPrevious}, apply.KindConflict, "domain", "nothing to go back to")
 	w.checkIndexes()
 }

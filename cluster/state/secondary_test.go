@@ -7,19 +7,19 @@ import (
 	"strings"
 	"testing"
 
+	"authd/cluster/state/apply"
 	"authd/cluster/state/nodes"
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
 
 func secondaryKey(label string, fill byte) *nodes.Secret {
-	return &nodes.Secret{Name: zones.SecondarySecret(label), Sealed: bytes.Repeat([]byte{fill}, keys.SealedOverhead+32)}
+	return &nodes.Secret{Name: platform.SecondarySecret(label), Sealed: bytes.Repeat([]byte{fill}, keys.SealedOverhead+32)}
 }
 
-func secondaryOf(label, address string) zones.PutSecondary {
-	return zones.PutSecondary{Name: label, Addresses: []netip.Addr{netip.MustParseAddr(address)}, Secret: secondaryKey(label, 1), Delegated: false, Signs: false, Notify: nil}
+func secondaryOf(label, address string) platform.PutSecondary {
+	return platform.PutSecondary{Name: label, Addresses: []netip.Addr{netip.MustParseAddr(address)}, Secret: secondaryKey(label, 1), Delegated: false, Signs: false, Notify: nil}
 }
 
 // platformSet is what a platform zone answers for a name and type, as text.
@@ -44,16 +44,16 @@ func TestRestoreKeepsSecondaries(t *testing.T) {
 	w.must(secondaryOf("removed", "203.0.113.53"))
 	w.must(SetRecords{Apex: name("p-dns.test"), Sets: []zone.RRset{rrset("www.p-dns.test", zone.TypeA, 300, "192.0.2.1")}})
 	backup := w.m
-	w.must(zones.NoteParent{Apex: name("p-dns.test"), DS: true, Covered: true})
-	w.must(zones.DropSecondary{Name: "removed", Off: true})
+	w.must(platform.NoteParent{Apex: name("p-dns.test"), DS: true, Covered: true})
+	w.must(platform.DropSecondary{Name: "removed", Off: true})
 	w.must(SetRecords{Apex: name("p-dns.test"), Sets: []zone.RRset{{Owner: name("www.p-dns.test"), Type: zone.TypeA}}})
 	w.must(secondaryOf("www", "203.0.113.54"))
 	w.must(secondaryOf("added", "203.0.113.55"))
-	w.must(zones.NoteSecondary{Name: "added", Listed: new(true)})
+	w.must(platform.NoteSecondary{Name: "added", Listed: new(true)})
 	names := func(m Machine) (all []string) {
 		for s := range m.Zones().Secondaries() {
 			all = append(all, s.Name)
-			if _, ok := m.Nodes().Secret(zones.SecondarySecret(s.Name)); !ok {
+			if _, ok := m.Nodes().Secret(platform.SecondarySecret(s.Name)); !ok {
 				t.Errorf("%s has no key", s.Name)
 			}
 		}
@@ -88,13 +88,13 @@ func TestNoDomainIsBoundToTheNameOfASecondary(t *testing.T) {
 	for _, owner := range []string{"backup.p-dns.test", "x.y.backup.p-dns.test"} {
 		c := domainOf(tok(1), "first.test", zone.CNAME, "acme")
 		c.Bound.Bounce = name(owner)
-		w.refuse(c, rule.KindConflict, "targets.bounce", "secondary backup")
+		w.refuse(c, apply.KindConflict, "targets.bounce", "secondary backup")
 	}
 	bound := domainOf(tok(1), "first.test", zone.CNAME, "acme")
 	bound.Bound.Bounce = name("rp.mail.p-dns.test")
 	w.must(bound)
-	w.refuse(secondaryOf("mail", "203.0.113.54"), rule.KindConflict, "name", tok(1).String())
-	w.refuse(secondaryOf(tok(7).String(), "203.0.113.54"), rule.KindInvalid, "name", "ID")
+	w.refuse(secondaryOf("mail", "203.0.113.54"), apply.KindConflict, "name", tok(1).String())
+	w.refuse(secondaryOf(tok(7).String(), "203.0.113.54"), apply.KindInvalid, "name", "ID")
 }
 
 func TestSerialIsRaisedPastAnother(t *testing.T) {
@@ -114,5 +114,5 @@ func TestSerialIsRaisedPastAnother(t *testing.T) {
 	if serial() != far+1 {
 		t.Errorf("%d, want %d", serial(), far+1)
 	}
-	w.refuse(RaiseSerial{name("nowhere.test"), 1}, rule.KindNotFound, "zone")
+	w.refuse(RaiseSerial{name("nowhere.test"), 1}, apply.KindNotFound, "zone")
 }

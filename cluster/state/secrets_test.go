@@ -4,8 +4,8 @@ import (
 	"bytes"
 	"testing"
 
+	"authd/cluster/state/apply"
 	"authd/cluster/state/nodes"
-	"authd/cluster/state/rule"
 	"authd/keys"
 )
 
@@ -23,7 +23,7 @@ func TestSecretsOfThePlatform(t *testing.T) {
 	}
 	other := root
 	other.Secret.Sealed = sealed(1, 8)
-	w.refuse(other, rule.KindConflict, "name") // a second leader must not replace what the first made
+	w.refuse(other, apply.KindConflict, "name") // a second leader must not replace what the first made
 	other.Replace = true
 	w.must(other)
 	for name, c := range map[string]nodes.PutSecret{

@@ -3,8 +3,8 @@ package state
 import (
 	"slices"
 
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -116,7 +116,7 @@ const (
 // Slots is how many slots each algorithm has, in mode cname: 2 or 3.
 func (d *Domain) Slots() int {
 	if len(d.Algorithms) == 0 || len(d.Targets.Keys) == 0 {
-		return zones.UsualSlots
+		return platform.UsualSlots
 	}
 	return len(d.Targets.Keys) / len(d.Algorithms)
 }
@@ -219,7 +219,7 @@ func (d *Domain) seenByKeys(ring keys.Ring) keys.Seen {
 			r.Found = false
 		}
 		// A pasted key stands in the customer's DNS, and leads nowhere.
-		if r.Pasted == 0 && slices.ContainsFunc(d.down, func(p *zones.Platform) bool { return p.Number == d.Targets.Keys[i].Platform }) {
+		if r.Pasted == 0 && slices.ContainsFunc(d.down, func(p *platform.Platform) bool { return p.Number == d.Targets.Keys[i].Platform }) {
 			r = keys.SeenRecord{Down: r.Found}
 		}
 		seen.Records[row][i%slots] = r
@@ -244,11 +244,11 @@ func (w domainRules) noteDNSCheck(c NoteDNSCheck) Result {
 	}
 	result := Result{ID: c.ID}
 	if slices.ContainsFunc(c.Records, func(s SeenRecord) bool { return s.Status > Wrong }) || c.Mistake > MistakeMade {
-		result.Refusal = rule.Invalid("records", "a record of %s has a status that this version does not know", rule.QuoteName(old.Name))
+		result.Refusal = apply.Invalid("records", "a record of %s has a status that this version does not know", apply.QuoteName(old.Name))
 		return result
 	}
 	if len(c.Records) != old.SeenCount() {
-		result.Refusal = rule.Stale("domain", "%s has %d records by now, not %d: check again", rule.QuoteName(old.Name), old.SeenCount(), len(c.Records))
+		result.Refusal = apply.Stale("domain", "%s has %d records by now, not %d: check again", apply.QuoteName(old.Name), old.SeenCount(), len(c.Records))
 		return result
 	}
 	w.cause.asked = c.Servers
@@ -339,7 +339,7 @@ func (d *Domain) settle(elsewhere bool, at int64) {
 
 // keepChecked stores a domain after a DNS check. A delegated one that is verified now may take its zone
 // from another tenant's.
-func (w domainRules) keepChecked(old, d *Domain) *rule.Refusal {
+func (w domainRules) keepChecked(old, d *Domain) *apply.Refusal {
 	var losers []*Domain
 	if d.State == Verified && !old.owns() {
 		if d.Mode == zone.Delegated {
@@ -381,7 +381,7 @@ func (w domainRules) keepChecked(old, d *Domain) *rule.Refusal {
 		touched(d)
 		branch, err := w.render(d, is)
 		if err != nil {
-			return rule.Invalid("domain", "%v", err)
+			return apply.Invalid("domain", "%v", err)
 		}
 		d.Branch = branch
 		is.Seen = d.seenByKeys(is)

@@ -8,8 +8,8 @@ import (
 
 	"pgregory.net/rapid"
 
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -178,12 +178,12 @@ func TestDNSCheckOfRecordsOfAnotherTimeIsRefused(t *testing.T) {
 	w, id := aliased(t)
 	dnsCheck := w.seen(id)
 	dnsCheck.Records = dnsCheck.Records[1:]
-	w.refuse(dnsCheck, rule.KindStale, "domain", "check again")
+	w.refuse(dnsCheck, apply.KindStale, "domain", "check again")
 	if w.domain(id).DNSCheckChanges(dnsCheck, w.at) {
 		t.Error("the leader would propose it")
 	}
 	dnsCheck.ID = tok(9)
-	w.refuse(dnsCheck, rule.KindNotFound, "domain")
+	w.refuse(dnsCheck, apply.KindNotFound, "domain")
 }
 
 func TestLostDomainIsInNobodysWay(t *testing.T) {
@@ -470,7 +470,7 @@ func TestSigningLeavesAPlatformZoneThatDoesNotResolve(t *testing.T) {
 	w.prove(id)
 	w.later(10 * day)
 	w.runDue()
-	w.must(zones.NoteZone{Apex: name("p-dns.test"), Down: true})
+	w.must(platform.NoteZone{Apex: name("p-dns.test"), Down: true})
 	for w.m.Rescheduling() {
 		w.must(Reschedule{})
 	}
@@ -480,7 +480,7 @@ func TestSigningLeavesAPlatformZoneThatDoesNotResolve(t *testing.T) {
 		t.Errorf("it signs with %s", k.Selector)
 	}
 	w.requireState(id, Verified)
-	w.must(zones.NoteZone{Apex: name("p-dns.test"), Down: false})
+	w.must(platform.NoteZone{Apex: name("p-dns.test"), Down: false})
 	w.checkIndexes()
 }
 
@@ -490,7 +490,7 @@ func TestDNSCheckWithAnUnknownStatusIsRefused(t *testing.T) {
 	for _, status := range []RecordStatus{16, Wrong + 1, 255} {
 		dnsCheck := w.seen(id)
 		dnsCheck.Records[1] = SeenRecord{Status: status, Caches: hour}
-		w.refuse(dnsCheck, rule.KindInvalid, "records")
+		w.refuse(dnsCheck, apply.KindInvalid, "records")
 	}
 	w.requireState(id, Pending)
 }

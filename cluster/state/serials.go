@@ -4,8 +4,8 @@ import (
 	"maps"
 	"slices"
 
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -23,7 +23,7 @@ type before struct {
 	at       int64 // of the last command that was not refused
 	branches map[ID]zone.Branch
 	zones    map[uint32]*zone.Platform
-	pools    map[uint32]*zones.Pool
+	pools    map[uint32]*platform.Pool
 	past     map[uint32]uint32 // serials that those of platform zones are to pass, by RaiseSerial
 }
 
@@ -39,7 +39,7 @@ func keepFirst[K comparable, V any](m map[K]V, key K, was V) {
 
 func (w *writer) beginEntry() {
 	if w.before.branches == nil {
-		w.before = before{0, make(map[ID]zone.Branch), make(map[uint32]*zone.Platform), make(map[uint32]*zones.Pool), make(map[uint32]uint32)}
+		w.before = before{0, make(map[ID]zone.Branch), make(map[uint32]*zone.Platform), make(map[uint32]*platform.Pool), make(map[uint32]uint32)}
 	}
 	clear(w.before.branches)
 	clear(w.before.zones)
@@ -78,7 +78,7 @@ func (w *writer) raiseSerials() {
 	if catalog := w.zones.CatalogSerial(); catalog != 0 && len(members) > 0 {
 		w.zones.SetCatalogSerial(nextSerial(catalog, w.before.at))
 	}
-	w.setSerials(func(p *zones.Platform) uint32 {
+	w.setSerials(func(p *platform.Platform) uint32 {
 		serial := p.Serial
 		if changed[p.Number] {
 			serial = nextSerial(serial, w.before.at)
@@ -91,7 +91,7 @@ func (w *writer) raiseSerials() {
 	})
 }
 
-func (w *writer) setSerials(next func(*zones.Platform) uint32) {
+func (w *writer) setSerials(next func(*platform.Platform) uint32) {
 	for _, number := range w.zones.SetSerials(next) {
 		w.delta.serial(number)
 	}
@@ -112,7 +112,7 @@ func laterSerial(a, b uint32) uint32 {
 // jumpSerials raises the serials of all zones past those that anybody may have seen. was are the zones that
 // these take the place of.
 func (w *writer) jumpSerials(was *tables, at int64) {
-	w.setSerials(func(p *zones.Platform) uint32 {
+	w.setSerials(func(p *platform.Platform) uint32 {
 		serial := laterSerial(p.Serial, uint32(at))
 		if shown, ok := was.zones.Platform(p.Apex); ok {
 			serial = laterSerial(serial, shown.Serial)
@@ -140,7 +140,7 @@ func (w clusterRules) raiseSerial(c RaiseSerial) Result {
 	}
 	p, ok := w.zones.Platform(c.Apex)
 	if !ok {
-		return refused(rule.NotFound("zone", "no platform zone %s", rule.QuoteName(c.Apex)))
+		return refused(apply.NotFound("zone", "no platform zone %s", apply.QuoteName(c.Apex)))
 	}
 	past, ok := w.before.past[p.Number]
 	if int32(c.Past-p.Serial) < 0 || ok && laterSerial(past, c.Past) == past {

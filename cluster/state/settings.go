@@ -1,8 +1,8 @@
 package state
 
 import (
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -24,7 +24,7 @@ type Settings struct {
 	RewriteTenant string `cbor:"6,keyasint,omitempty" json:"-"`
 
 	// These shape the answers of platform zones. The machine has them in zones alone.
-	zones.Settings
+	platform.Settings
 
 	// DemoTenant is a tenant whose domains' records are looked for although VerificationOff, or EveryTenant; empty: there is none.
 	DemoTenant string `cbor:"9,keyasint,omitempty" json:"demo_tenant,omitempty"`
@@ -53,24 +53,24 @@ func (m Machine) Founded() bool { return m.tables().ownSettings.ClusterID != "" 
 
 // keepSettings stores all that zones has not.
 func (t *tables) keepSettings(s Settings) {
-	s.Settings = zones.Settings{}
+	s.Settings = platform.Settings{}
 	t.ownSettings = s
 }
 
 // setSettings replaces the settings.
 func (w clusterRules) setSettings(c SetSettings) Result {
 	was := w.settings()
-	s := rule.Merge(was, c.Was, c.Settings)
-	if r := rule.CheckTitle("cluster_id", s.ClusterID); r != nil {
+	s := apply.Merge(was, c.Was, c.Settings)
+	if r := apply.CheckTitle("cluster_id", s.ClusterID); r != nil {
 		return refused(r)
 	}
 	if was.ClusterID != "" && s.ClusterID != was.ClusterID {
-		return refused(rule.Conflict("cluster_id", "this cluster is %s forever: it cannot become %s", rule.Quote(was.ClusterID), rule.Quote(s.ClusterID)))
+		return refused(apply.Conflict("cluster_id", "this cluster is %s forever: it cannot become %s", apply.Quote(was.ClusterID), apply.Quote(s.ClusterID)))
 	}
 	if s.Brand != "" && (!plainLabel(s.Brand) || len(s.Brand) > maxBrand) {
-		return refused(rule.Invalid("brand", "%s: want one word of at most %d letters, digits and hyphens", rule.Quote(s.Brand), maxBrand))
+		return refused(apply.Invalid("brand", "%s: want one word of at most %d letters, digits and hyphens", apply.Quote(s.Brand), maxBrand))
 	}
-	var r *rule.Refusal
+	var r *apply.Refusal
 	if s.RewriteTenant, r = w.rewriteTenant(s.RewriteBelow); r != nil {
 		return refused(r)
 	}
@@ -86,7 +86,7 @@ func (w clusterRules) setSettings(c SetSettings) Result {
 }
 
 func (w *writer) tellCluster(kind string) {
-	f, is := rule.NewFacts(), w.settings()
+	f, is := apply.NewFacts(), w.settings()
 	f.Text("id", is.ClusterID)
 	f.Number("kek_version", int64(w.kek))
 	f.Flag("verification_off", is.VerificationOff)

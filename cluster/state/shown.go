@@ -3,8 +3,8 @@ package state
 import (
 	"slices"
 
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -25,15 +25,15 @@ func Shown(before, after Machine, c Command, r Result) []zone.Question {
 	switch c := c.(type) {
 	case SetRecords:
 		list = recordsShown(before, after, c)
-	case zones.PutPlatform:
+	case platform.PutPlatform:
 		list = zoneShown(c.Apex)
-	case zones.DropPlatform:
+	case platform.DropPlatform:
 		list = zoneShown(c.Apex)
-	case zones.PutNameServer:
+	case platform.PutNameServer:
 		list = serverShown(after, c.Label)
-	case zones.DropNameServer:
+	case platform.DropNameServer:
 		list = serverShown(after, c.Label)
-	case zones.PutPool:
+	case platform.PutPool:
 		list = poolShown(before, after, c.ID)
 	default:
 		if r.ID != (ID{}) { // the domain concerned
@@ -107,7 +107,7 @@ func difference(was, is []zone.RRset) (list []zone.Question) {
 	for _, one := range [][2][]zone.RRset{{is, was}, {was, is}} {
 		for _, s := range one[0] {
 			q := zone.Question{Name: s.Owner, Type: s.Type}
-			if s.Type != zone.TypeSOA && !slices.ContainsFunc(one[1], func(o zone.RRset) bool { return rule.EqualRecords(s, o) }) && !slices.Contains(list, q) {
+			if s.Type != zone.TypeSOA && !slices.ContainsFunc(one[1], func(o zone.RRset) bool { return apply.EqualRecords(s, o) }) && !slices.Contains(list, q) {
 				list = append(list, q)
 			}
 		}

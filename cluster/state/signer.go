@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -349,7 +349,7 @@ func (d *Domain) VerifiableAt(ring keys.Ring, at int64) bool {
 
 // PlatformSigner is the domain of the platform's own whose key signs all mail of a pool too. why says what
 // is wrong with it; empty: nothing, or there is none.
-func (m Machine) PlatformSigner(p *zones.Pool) (d *Domain, why string) {
+func (m Machine) PlatformSigner(p *platform.Pool) (d *Domain, why string) {
 	if p.AlsoSigns == "" {
 		return nil, ""
 	}

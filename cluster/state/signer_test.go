@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -80,9 +80,9 @@ func TestTenantLowersHowFarItsDomainSignsAndNeverRaisesIt(t *testing.T) {
 		w.checkIndexes()
 	}
 	other := name("d.customer.test")
-	w.refuse(PatchDomain{ID: id, SignsUpTo: &other}, rule.KindInvalid, "signs_up_to", "d.customer.test")
+	w.refuse(PatchDomain{ID: id, SignsUpTo: &other}, apply.KindInvalid, "signs_up_to", "d.customer.test")
 	below := name("x.a.b.c.customer.test")
-	w.refuse(PatchDomain{ID: id, SignsUpTo: &below}, rule.KindInvalid, "signs_up_to")
+	w.refuse(PatchDomain{ID: id, SignsUpTo: &below}, apply.KindInvalid, "signs_up_to")
 	// A DNS check finds a zone cut that is new.
 	dnsCheck := w.seen(id)
 	dnsCheck.Reach = 4
@@ -156,7 +156,7 @@ func TestStrangersUnprovenDomainsRefuseNobodysMail(t *testing.T) {
 
 func TestSenderGetsOnlyKeysOfItsOwnTenantsAndPools(t *testing.T) {
 	w := unverified(t)
-	w.must(zones.PutPool{ID: "bulk", Spec: spec()})
+	w.must(platform.PutPool{ID: "bulk", Spec: spec()})
 	acme := w.domainAt(1, "customer.test", "acme", "customer.test")
 	w.requireSigner("customer.test", by("zeta"), ID{})
 	zeta := w.domainAt(2, "send.customer.test", "zeta", "customer.test")

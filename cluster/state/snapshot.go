@@ -11,10 +11,10 @@ import (
 	"strings"
 
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/apply"
 	"authd/cluster/state/audit"
 	"authd/cluster/state/nodes"
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 )
 
 // Nodes load their own snapshots and those of other nodes: they check the sums and the shape
@@ -94,7 +94,7 @@ type snapshotMachine struct {
 	Audit          *audit.Chain    `cbor:"8,keyasint,omitempty"` // nil: nothing has changed yet
 	Accounts       accounts.Header `cbor:"9,keyasint"`
 	Nodes          nodes.Header    `cbor:"10,keyasint"`
-	Zones          zones.Header    `cbor:"11,keyasint"`
+	Zones          platform.Header `cbor:"11,keyasint"`
 	RotationNumber uint32          `cbor:"12,keyasint,omitempty"` // of the last rotation of many domains
 	Sweeps         []sweep         `cbor:"13,keyasint,omitempty"`
 	VendorNumber   uint32          `cbor:"14,keyasint,omitempty"` // of the last vendor
@@ -149,7 +149,7 @@ func (i *snapshotWriter) machine(t *tables) {
 		i.object(p)
 	}
 	i.begin(sectionServers)
-	for _, s := range slices.SortedFunc(t.zones.NameServers(), func(a, b *zones.NameServer) int { return strings.Compare(a.Label, b.Label) }) {
+	for _, s := range slices.SortedFunc(t.zones.NameServers(), func(a, b *platform.NameServer) int { return strings.Compare(a.Label, b.Label) }) {
 		i.object(s)
 	}
 	i.begin(sectionPools)
@@ -196,7 +196,7 @@ func (i *snapshotWriter) begin(section byte) {
 
 // object adds one CBOR object.
 func (i *snapshotWriter) object(v any) bool {
-	b, err := rule.Marshal(v)
+	b, err := apply.Marshal(v)
 	if err != nil && i.err == nil {
 		i.err = err
 	}
@@ -211,7 +211,7 @@ func (i *snapshotWriter) item(b []byte) bool {
 
 // domain adds the record and the branch of a domain.
 func (i *snapshotWriter) domain(r record) bool {
-	i.frame = rule.AppendText(rule.AppendText(i.frame, r.meta), string(r.branch))
+	i.frame = apply.AppendText(apply.AppendText(i.frame, r.meta), string(r.branch))
 	return i.full(len(r.branch))
 }
 

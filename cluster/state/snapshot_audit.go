@@ -3,8 +3,8 @@ package state
 import (
 	"fmt"
 
+	"authd/cluster/state/apply"
 	"authd/cluster/state/audit"
-	"authd/cluster/state/rule"
 )
 
 // snapshotResult is one result of a request with a key.
@@ -41,7 +41,7 @@ func (r *snapshotReader) history(w *writer, f frame) error {
 			switch f.section {
 			case sectionAudit:
 				if len(window) == audit.MaxEvents {
-					return rule.ErrDamaged
+					return apply.ErrDamaged
 				}
 				window = append(window, item)
 				return nil

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"sync"
 
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -28,7 +28,7 @@ type domainIndexes struct {
 	uses   []domainKeys // where answers are made anew; else the snapshot has the index of keys
 	keys   int          // whose private keys are here
 	sealed map[uint16]int
-	sum    rule.Sum // of the records
+	sum    apply.Sum // of the records
 
 	servers, pools, slots map[string]int
 	platforms             map[uint32]int
@@ -97,7 +97,7 @@ func (r *snapshotReader) domains(w *writer, f frame) (*domainIndexes, frame, err
 			}
 			key := c.meta[:len(ID{})]
 			if id := idOf(key); key <= last || strings.HasPrefix(last, key[:idStart]) || w.gone.Has(id) {
-				err = fmt.Errorf("domain %s: %w", id, rule.ErrDamaged)
+				err = fmt.Errorf("domain %s: %w", id, apply.ErrDamaged)
 			}
 			last = key
 		}
@@ -175,7 +175,7 @@ func cutText(b []byte) (text, rest []byte, err error) {
 	size := r.uvarint()
 	b = b[before-len(r.s):]
 	if r.err != nil || size > uint64(len(b)) {
-		return nil, nil, rule.ErrDamaged
+		return nil, nil, apply.ErrDamaged
 	}
 	return b[:size], b[size:], nil
 }
@@ -189,7 +189,7 @@ func (c *domainDecoder) decode(meta, branch []byte) (record, error) {
 		return r, err
 	}
 	if c.meta = d.appendTo(c.meta[:0]); !d.sound() || string(c.meta) != r.meta {
-		return r, fmt.Errorf("domain %s: %w", d.ID, rule.ErrDamaged)
+		return r, fmt.Errorf("domain %s: %w", d.ID, apply.ErrDamaged)
 	}
 	if err := c.inspector.Check(r.branch); err != nil {
 		return r, fmt.Errorf("domain %s: %w", d.ID, err)
@@ -208,7 +208,7 @@ func (c *domainDecoder) decode(meta, branch []byte) (record, error) {
 			r.branch = branch
 		}
 	} else if !c.tables.carries(d) {
-		return r, fmt.Errorf("domain %s: its answers are another's: %w", d.ID, rule.ErrDamaged)
+		return r, fmt.Errorf("domain %s: its answers are another's: %w", d.ID, apply.ErrDamaged)
 	}
 	c.add(c.tables, d)
 	c.sizes[d.Tenant] += r.unusual()
@@ -244,7 +244,7 @@ func (c *domainDecoder) ring(d *Domain) (keys.Ring, error) {
 		return ring, err
 	}
 	if ring.Mode != d.ringMode() {
-		return ring, rule.ErrDamaged
+		return ring, apply.ErrDamaged
 	}
 	ring.Seen = d.seenByKeys(ring)
 	return ring, nil
@@ -264,7 +264,7 @@ func (t *tables) carries(d *Domain) bool {
 func (s *domainIndexes) learn(id ID, ring keys.Ring, anew bool) error {
 	if anew {
 		if sharesWithin(ring) {
-			return fmt.Errorf("domain %s: %w", id, rule.ErrDamaged)
+			return fmt.Errorf("domain %s: %w", id, apply.ErrDamaged)
 		}
 		s.uses = append(s.uses, domainKeys{id, useOf(ring, keys.Ring{})})
 		return nil
@@ -390,20 +390,20 @@ func (w *writer) countAll(s *domainIndexes) {
 
 // sound says whether a decoded domain holds values that the machine can have.
 func (d *Domain) sound() bool {
-	ok := rule.WellFormed(d.Name) && (d.Registrable == "" || rule.WellFormed(d.Registrable)) && (d.Paid == "" || rule.WellFormed(d.Paid)) &&
+	ok := apply.WellFormed(d.Name) && (d.Registrable == "" || apply.WellFormed(d.Registrable)) && (d.Paid == "" || apply.WellFormed(d.Paid)) &&
 		(d.Mode == zone.Delegated || d.Mode == zone.CNAME) && d.State >= Pending && d.State <= Lost && d.Turn < turns &&
 		len(d.Algorithms) > 0
 	ok = ok && int(max(d.Reach, d.Limit, d.ZoneLabels)) <= d.Name.Labels() && (len(d.Seen) == 0 || len(d.Seen) == d.minSeenCount() || d.wildcardSlot() >= 0 && len(d.Seen) == d.minSeenCount()+1)
 	if d.Mode == zone.CNAME {
 		slots := d.Slots()
-		ok = ok && (slots == 2 || slots == zones.UsualSlots) && len(d.Targets.Keys) == slots*len(d.Algorithms) && len(d.Names.DKIM) == len(d.Targets.Keys)
+		ok = ok && (slots == 2 || slots == platform.UsualSlots) && len(d.Targets.Keys) == slots*len(d.Algorithms) && len(d.Names.DKIM) == len(d.Targets.Keys)
 	}
-	ok = ok && d.soundVendors() && d.soundMail() && rule.SoundRecords(d.Records) && len(d.Parts) <= MaxRotations
+	ok = ok && d.soundVendors() && d.soundMail() && apply.SoundRecords(d.Records) && len(d.Parts) <= MaxRotations
 	for _, t := range d.Targets.Keys {
-		ok = ok && rule.WellFormed(t.Name)
+		ok = ok && apply.WellFormed(t.Name)
 	}
 	for _, t := range []zone.Target{d.Targets.Bounce, d.Targets.Click, d.Targets.DMARC} {
-		ok = ok && (rule.WellFormed(t.Name) || d.Mode == zone.Delegated && t.Name == "")
+		ok = ok && (apply.WellFormed(t.Name) || d.Mode == zone.Delegated && t.Name == "")
 	}
 	return ok
 }

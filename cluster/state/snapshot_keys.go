@@ -4,8 +4,8 @@ import (
 	"encoding/binary"
 	"fmt"
 
-	"authd/cluster/state/fork"
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/cow"
 )
 
 // keyShardHead is the number in front of a shard.
@@ -25,16 +25,16 @@ func (i *snapshotWriter) keyIndex(x *keyIndex) {
 // is as well.
 func (r *snapshotReader) readKeyShard(w *writer, item string) error {
 	if len(item) < keyShardHead+keyEntrySize || (len(item)-keyShardHead)%keyEntrySize != 0 {
-		return rule.ErrDamaged
+		return apply.ErrDamaged
 	}
 	number, shard := binary.BigEndian.Uint32([]byte(item)), item[keyShardHead:]
-	if number >= fork.ArraySize {
-		return rule.ErrDamaged
+	if number >= cow.ArraySize {
+		return apply.ErrDamaged
 	}
 	last := ""
 	for rest := shard; rest != ""; rest = rest[keyEntrySize:] {
 		if rest[:keyRestSize] <= last || uint32(rest[0])>>(8-keyRestOver) != number%(1<<keyRestOver) {
-			return rule.ErrDamaged
+			return apply.ErrDamaged
 		}
 		last = rest[:keyRestSize]
 		r.keys--
@@ -49,7 +49,7 @@ func (r *snapshotReader) readKeyShard(w *writer, item string) error {
 
 func (r *snapshotReader) readKeyShared(w *writer, item string) error {
 	if len(item) != keyHashSize+idStart {
-		return rule.ErrDamaged
+		return apply.ErrDamaged
 	}
 	r.keys--
 	if r.anew {
@@ -59,7 +59,7 @@ func (r *snapshotReader) readKeyShared(w *writer, item string) error {
 	shard := w.keys.shards.Get(h.shard())
 	offset, found := h.at(shard)
 	if !found || shard[offset+keyRestSize:][:idStart] >= item[keyHashSize:] {
-		return rule.ErrDamaged // the shard names the first of those that share a key
+		return apply.ErrDamaged // the shard names the first of those that share a key
 	}
 	_, twice := w.keys.shared.Set(string([]byte(item)), struct{}{})
 	return damagedIf(twice)
@@ -68,7 +68,7 @@ func (r *snapshotReader) readKeyShared(w *writer, item string) error {
 // checkKeys says whether the index had as many keys as the domains.
 func (r *snapshotReader) checkKeys() error {
 	if !r.anew && r.keys != 0 {
-		return fmt.Errorf("the index of public keys does not fit the domains: %w", rule.ErrDamaged)
+		return fmt.Errorf("the index of public keys does not fit the domains: %w", apply.ErrDamaged)
 	}
 	return nil
 }

@@ -11,9 +11,9 @@ import (
 	"slices"
 
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/fork"
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/cow"
+	"authd/cluster/state/platform"
 )
 
 // ReadSnapshot reads what WriteSnapshot wrote, in this or a released version, and makes
@@ -63,7 +63,7 @@ func (r *snapshotReader) snapshot() (*tables, error) {
 		return nil, err
 	}
 	if (Machine{t: w.tables}).StorageVersion() != r.version {
-		return nil, fmt.Errorf("the storage version in the header is not that of the data: %w", rule.ErrDamaged)
+		return nil, fmt.Errorf("the storage version in the header is not that of the data: %w", apply.ErrDamaged)
 	}
 	indexes, next, err := r.domains(w, next)
 	if err != nil {
@@ -228,11 +228,11 @@ func (w *writer) readShared(section byte, item string) error {
 			return w.accounts.Load(m.Accounts) && w.nodes.Load(m.Nodes) && w.zones.Load(m.Zones) && w.readVendors(m.Vendors, m.VendorNumber)
 		})
 	case sectionPlatforms:
-		return object(item, func(p zones.Platform) bool { return w.zones.LoadPlatform(&p) })
+		return object(item, func(p platform.Platform) bool { return w.zones.LoadPlatform(&p) })
 	case sectionServers:
-		return object(item, func(s zones.NameServer) bool { return w.zones.LoadServer(&s) })
+		return object(item, func(s platform.NameServer) bool { return w.zones.LoadServer(&s) })
 	case sectionPools:
-		return object(item, func(p zones.Pool) bool { return w.zones.LoadPool(&p) })
+		return object(item, func(p platform.Pool) bool { return w.zones.LoadPool(&p) })
 	case sectionTenants:
 		return object(item, func(t accounts.Tenant) bool { return w.accounts.LoadTenant(&t) })
 	case sectionAccess:
@@ -251,16 +251,16 @@ var errSection = otherRelease("this program doesn't know the section")
 // object decodes one object and hands it on; keep says whether it is sound.
 func object[T any](item string, keep func(T) bool) error {
 	var v T
-	if err := rule.Unmarshal([]byte(item), &v); err != nil {
+	if err := apply.Unmarshal([]byte(item), &v); err != nil {
 		return otherRelease("%w", err) // the frame's checksum fits
 	}
 	return damagedIf(!keep(v))
 }
 
 // readTombstone adds a tombstone.
-func readTombstone[V ~[16]byte](set *fork.Set, add func(V), item string) error {
+func readTombstone[V ~[16]byte](set *cow.Set, add func(V), item string) error {
 	if len(item) != len(ID{}) || set.Has(idOf(item)) {
-		return rule.ErrDamaged
+		return apply.ErrDamaged
 	}
 	add(V(idOf(item)))
 	return nil
@@ -268,7 +268,7 @@ func readTombstone[V ~[16]byte](set *fork.Set, add func(V), item string) error {
 
 func damagedIf(bad bool) error {
 	if bad {
-		return rule.ErrDamaged
+		return apply.ErrDamaged
 	}
 	return nil
 }

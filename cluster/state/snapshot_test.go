@@ -16,7 +16,7 @@ import (
 	"testing/iotest"
 
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -50,7 +50,7 @@ func variety() []Command {
 	fast.Policy.Period /= 2
 	return []Command{
 		SetRecords{Apex: apex, Sets: []zone.RRset{rrset(`odd\200\000.p-dns.test`, zone.TypeTXT, 300, "x")}},
-		zones.PutPool{ID: "second", Spec: long},
+		platform.PutPool{ID: "second", Spec: long},
 		domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"),
 		SetRecords{Domain: tok(1), Sets: []zone.RRset{rrset("www.send.customer.test", zone.TypeA, 300, "192.0.2.1", "192.0.2.2")}},
 		domainOf(tok(2), "customer.test", zone.CNAME, "acme"),
@@ -61,11 +61,11 @@ func variety() []Command {
 		LeaveDomain{ID: tok(6)},
 		accounts.PatchTenant{ID: "zeta", Suspended: new(true)},
 		accounts.AddAccessToken{Access: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeRead, Subnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}}},
-		zones.PutPool{ID: "default", Spec: fast}, // leaves a sweep behind
+		platform.PutPool{ID: "default", Spec: fast}, // leaves a sweep behind
 		NoteVendor{Name: "ses-eu", Domains: []DomainAtVendor{{tok(1), ready(1)}, {tok(2), VendorReport{VendorWaiting, "PENDING", []uint32{1, 2}}}}, Queue: &VendorQueue{1, start + day}},
 		NoteVendor{Name: "mailgun", Domains: []DomainAtVendor{{tok(1), ready(1)}}},
 		DropVendor{"mailgun"}, // leaves its number behind
-		SetSettings{Settings: Settings{ClusterID: "test", VerificationOff: true, Settings: zones.Settings{Reports: name("reports.p-dns.test")}}},
+		SetSettings{Settings: Settings{ClusterID: "test", VerificationOff: true, Settings: platform.Settings{Reports: name("reports.p-dns.test")}}},
 		CountReport{7, start - day, start, []ReportedDomain{{tok(1), []ReportedKey{{1, 1200, 3, 2, Passes}}, 5, []MailSource{{netip.MustParseAddr("203.0.113.9"), 3}}}, {Domain: tok(2)}}, "dmarc@receiver.test", 1},
 	}
 }

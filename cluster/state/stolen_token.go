@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -144,7 +144,7 @@ func (d *Domain) addFormerPool(pool string, until int64) {
 
 // noteFormerAlsoSigns calls addFormerPool for the domain that stops signing for a pool when the pool
 // changes from was to is. A nil pool does not exist.
-func (w *writer) noteFormerAlsoSigns(was, is *zones.Pool) {
+func (w *writer) noteFormerAlsoSigns(was, is *platform.Pool) {
 	if was == nil || was.AlsoSigns == "" || is != nil && is.AlsoSigns == was.AlsoSigns && is.AlsoSignsTenant == was.AlsoSignsTenant {
 		return
 	}

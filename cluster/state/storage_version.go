@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"strings"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 )
 
 // What is new in replicated data or rules gets the next storage version. Set KnownStorageVersion. A new command has storage version in its entry of the table,
@@ -77,7 +77,7 @@ func ParseStorageVersion(text string) (l StorageVersion, err error) {
 	number, release, _ := strings.Cut(known, storageVersionRelease)
 	n, err := strconv.ParseUint(number, 10, 16)
 	if err != nil || n == 0 || !strings.HasPrefix(text, storageVersionWord) {
-		return l, fmt.Errorf("%s does not say a storage version", rule.Quote(text))
+		return l, fmt.Errorf("%s does not say a storage version", apply.Quote(text))
 	}
 	return StorageVersion{Number: uint16(n), Release: release[:min(len(release), maxReleaseName)]}, nil
 }

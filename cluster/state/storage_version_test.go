@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"authd/cluster/state/apply"
 	"authd/cluster/state/audit"
-	"authd/cluster/state/rule"
 )
 
 func TestStorageVersionStandsInFilesAsText(t *testing.T) {
@@ -33,7 +33,7 @@ func TestStorageVersionStandsInFilesAsText(t *testing.T) {
 }
 
 // setStorageVersion applies a command that a program which doesn't know the storage version would not even decode.
-func setStorageVersion(m Machine, c SetStorageVersion) (Machine, *rule.Refusal) {
+func setStorageVersion(m Machine, c SetStorageVersion) (Machine, *apply.Refusal) {
 	m, results, _ := m.Apply(m.Index()+1, []Entry{{At: m.Time(), Command: c}})
 	return m, results[0].Refusal
 }
@@ -43,7 +43,7 @@ func TestStorageVersionNeverFallsAndCanBePinned(t *testing.T) {
 	w := newWorld(t)
 	w.must(SetStorageVersion{Pin: new(true)})
 	pinned, r := setStorageVersion(w.m, SetStorageVersion{StorageVersion: next})
-	if r == nil || r.Kind != rule.KindConflict || pinned.StorageVersion() != FirstStorageVersion {
+	if r == nil || r.Kind != apply.KindConflict || pinned.StorageVersion() != FirstStorageVersion {
 		t.Errorf("raised while it is pinned: %v", r)
 	}
 	m, _ := setStorageVersion(w.m, SetStorageVersion{StorageVersion: next, Pin: new(false)})

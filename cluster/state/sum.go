@@ -3,24 +3,24 @@ package state
 import (
 	"encoding/binary"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/zone"
 )
 
-func (r record) sum() rule.Sum { return rule.HashOf(rule.SumDomain, r.meta, string(r.branch)) }
+func (r record) sum() apply.Sum { return apply.HashOf(apply.SumDomain, r.meta, string(r.branch)) }
 
-func (v keptResult) sum(key string) rule.Sum {
+func (v keptResult) sum(key string) apply.Sum {
 	b := append(v.request[:], v.id[:]...)
 	b = binary.BigEndian.AppendUint64(b, v.index)
 	b = binary.BigEndian.AppendUint64(b, uint64(v.at))
 	if v.changed {
 		b = append(b, 1)
 	}
-	return rule.HashOf(rule.SumResults, key, string(b))
+	return apply.HashOf(apply.SumResults, key, string(b))
 }
 
 // Sum is the sum of the machine at its index. It costs the same in any fleet.
-func (m Machine) Sum() rule.Sum {
+func (m Machine) Sum() apply.Sum {
 	t := m.tables()
 	return t.sums + t.accounts.Sum() + t.results.sums + t.headerSum()
 }
@@ -31,18 +31,18 @@ const scrubStep = 256
 // Scrub is the Sum computed anew from the whole machine, which shows memory that went
 // bad since. Every scrubStep entries it calls rest, unless that is nil; once rest says
 // false it stops, and its result means nothing.
-func (m Machine) Scrub(rest func() bool) rule.Sum {
+func (m Machine) Scrub(rest func() bool) apply.Sum {
 	t := m.tables()
-	var all rule.Sum
+	var all apply.Sum
 	entries := 0
-	add := func(v rule.Sum) bool {
+	add := func(v apply.Sum) bool {
 		all += v
 		entries++
 		return rest == nil || entries%scrubStep != 0 || rest()
 	}
 	t.domains.Scan(func(_ string, r record) bool { return add(r.sum()) })
-	t.gone.Scan(func(v [16]byte) bool { return add(rule.HashOf(rule.SumGone, string(v[:]))) })
-	t.goneBound.Scan(func(v [16]byte) bool { return add(rule.HashOf(rule.SumGoneBound, string(v[:]))) })
+	t.gone.Scan(func(v [16]byte) bool { return add(apply.HashOf(apply.SumGone, string(v[:]))) })
+	t.goneBound.Scan(func(v [16]byte) bool { return add(apply.HashOf(apply.SumGoneBound, string(v[:]))) })
 	t.accounts.Scrub(add)
 	t.results.byKey.Scan(func(key string, v keptResult) bool { return add(v.sum(key)) })
 	return all + t.headerSum()
@@ -50,8 +50,8 @@ func (m Machine) Scrub(rest func() bool) rule.Sum {
 
 // headerSum sums what is bounded by little: counters, platform zones, name servers,
 // pools, and where the chain of changes stands.
-func (t *tables) headerSum() rule.Sum {
-	return rule.HashOfObject(rule.SumHeader, t.snapshot()) + t.zones.Sum()
+func (t *tables) headerSum() apply.Sum {
+	return apply.HashOfObject(apply.SumHeader, t.snapshot()) + t.zones.Sum()
 }
 
 // The maps that have a sum are written by these alone.
@@ -66,7 +66,7 @@ func (t *tables) setDomain(r record) (old record) {
 }
 
 // loadDomains is setDomain for all domains, in order, none twice; sum is that of all.
-func (t *tables) loadDomains(lists [][]record, sum rule.Sum) {
+func (t *tables) loadDomains(lists [][]record, sum apply.Sum) {
 	t.domains.Fill(func(yield func(string, record) bool) {
 		for _, list := range lists {
 			for _, r := range list {
@@ -88,7 +88,7 @@ func (t *tables) dropDomain(id ID) (old record) {
 // addTombstone keeps an ID as a tombstone; addTombstoneName the hash of a name that was bound.
 func (t *tables) addTombstone(id ID) {
 	if t.gone.Add(id) {
-		t.sums += rule.HashOf(rule.SumGone, id.key())
+		t.sums += apply.HashOf(apply.SumGone, id.key())
 	}
 }
 
@@ -96,6 +96,6 @@ func (t *tables) addTombstoneName(n zone.Name) { t.addTombstoneHash(hash16(strin
 
 func (t *tables) addTombstoneHash(h [16]byte) {
 	if t.goneBound.Add(h) {
-		t.sums += rule.HashOf(rule.SumGoneBound, string(h[:]))
+		t.sums += apply.HashOf(apply.SumGoneBound, string(h[:]))
 	}
 }

@@ -6,9 +6,9 @@ import (
 	"testing"
 
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/apply"
 	"authd/cluster/state/nodes"
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -19,7 +19,7 @@ func TestSumTellsMachinesApart(t *testing.T) {
 	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
 	other := spec()
 	other.SPFAll = "-all"
-	seen := map[rule.Sum]string{w.m.Sum(): "the machine"}
+	seen := map[apply.Sum]string{w.m.Sum(): "the machine"}
 	for _, c := range []Command{
 		accounts.AddTenant{ID: "another", Name: "Another"},
 		accounts.PatchTenant{ID: "acme", Suspended: new(true)},
@@ -27,8 +27,8 @@ func TestSumTellsMachinesApart(t *testing.T) {
 		accounts.PatchTenant{ID: "acme", MaxBytes: new(uint32(7))},
 		accounts.PatchTenant{ID: "acme", MaxChanges: new(uint32(7))},
 		SetRecords{Apex: name("p-dns.test"), Sets: []zone.RRset{rrset("www.p-dns.test", zone.TypeA, 300, "192.0.2.1")}},
-		zones.PutPool{ID: "another", Spec: spec()},
-		zones.PutPool{ID: "default", Spec: other},
+		platform.PutPool{ID: "another", Spec: spec()},
+		platform.PutPool{ID: "default", Spec: other},
 		nodes.SetCookieSecret{Secret: secretOf(1)},
 		nodes.PutSecret{Secret: nodes.Secret{Name: nodes.RootSecret, Sealed: make([]byte, 64)}},
 		accounts.AddWebhook{Webhook: accounts.Webhook{ID: "h1", URL: "https://hooks.example/"}},

@@ -5,11 +5,11 @@ import (
 	"encoding/binary"
 
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/apply"
 	"authd/cluster/state/audit"
-	"authd/cluster/state/fork"
+	"authd/cluster/state/cow"
 	"authd/cluster/state/nodes"
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 )
 
 // tables is what a Machine points at. It never changes once Apply has returned it: a
@@ -25,11 +25,11 @@ type tables struct {
 	// version is zero for FirstStorageVersion. versionPinned: an operator keeps it as it is.
 	version       StorageVersion
 	versionPinned bool
-	vendors       fork.Table[uint32, *Vendor]
+	vendors       cow.Table[uint32, *Vendor]
 	// vendorNumber was given last; never reused.
 	vendorNumber uint32
 
-	domains fork.Table[string, record]
+	domains cow.Table[string, record]
 	indexes [indexCount]index // finds domains; see index.go
 	// groups counts the domains in each group.
 	groups [groups]int
@@ -40,19 +40,19 @@ type tables struct {
 	// kek is the version that private keys are to be sealed under.
 	kek uint16
 
-	gone      fork.Set // IDs of domains that ended
-	goneBound fork.Set // hashes of owner names that were bound to them
+	gone      cow.Set // IDs of domains that ended
+	goneBound cow.Set // hashes of owner names that were bound to them
 
 	accounts accounts.Accounts
 	nodes    nodes.Nodes
-	zones    zones.Zones
+	zones    platform.Zones
 
 	rotations Rotations
 	// deletedExposure is until when caches may hold a compromised key of a deleted domain.
 	deletedExposure int64
 
 	audit   audit.Log
-	sums    rule.Sum
+	sums    apply.Sum
 	results results // of commands with a key
 
 	// sweeps are the pools whose policy changed and whose domains are not all
@@ -68,7 +68,7 @@ type sweep struct {
 
 // fork gives tables that may be written.
 func (t *tables) fork() *tables {
-	n, o := *t, new(fork.Owner)
+	n, o := *t, new(cow.Owner)
 	n.vendors = t.vendors.Fork(o)
 	n.domains = t.domains.Fork(o)
 	for i := range n.indexes {

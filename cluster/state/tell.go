@@ -6,20 +6,20 @@ import (
 	"strings"
 	"time"
 
+	"authd/cluster/state/apply"
 	"authd/cluster/state/audit"
 	"authd/cluster/state/nodes"
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
-// These are for the rules of subjects with a package of their own: see rule.Writer.
+// These are for the rules of subjects with a package of their own: see apply.Writer.
 
 func (w *writer) Time() int64 { return w.time }
 
 func (w *writer) StorageVersion() uint16 { return w.storageVersion() }
 
-func (w *writer) Reason() string { return plain(w.entry.Reason, rule.MaxReason) }
+func (w *writer) Reason() string { return plain(w.entry.Reason, apply.MaxReason) }
 
 func (w *writer) LastEvent() uint64 {
 	last, _ := w.audit.Head()
@@ -27,11 +27,11 @@ func (w *writer) LastEvent() uint64 {
 }
 
 // Tell adds an event that concerns no domain.
-func (w *writer) Tell(kind, tenant string, data *rule.Facts) {
+func (w *writer) Tell(kind, tenant string, data *apply.Facts) {
 	w.event(&audit.Event{Type: kind, Tenant: tenant, Data: data.JSON()})
 }
 
-// And these are for the rules of platform zones and pools: see zones.Writer.
+// And these are for the rules of platform zones and pools: see platform.Writer.
 
 func (w *writer) HasTenant(id string) bool {
 	_, ok := w.accounts.Tenant(id)
@@ -63,7 +63,7 @@ func (w *writer) Bound(n zone.Name, below bool) []string {
 func (w *writer) WasBound(n zone.Name) bool { return w.goneBound.Has(hash16(string(n))) }
 
 // PlatformChanged publishes a platform zone, and has keys follow if resolvers find it again, or no more.
-func (w *writer) PlatformChanged(was, is *zones.Platform) {
+func (w *writer) PlatformChanged(was, is *platform.Platform) {
 	switch {
 	case was == nil:
 		w.delta.platform(is.Number)
@@ -79,7 +79,7 @@ func (w *writer) PlatformChanged(was, is *zones.Platform) {
 }
 
 // PoolChanged publishes a pool, and has its domains' keys follow if they are due at other times now.
-func (w *writer) PoolChanged(was, is *zones.Pool) {
+func (w *writer) PoolChanged(was, is *platform.Pool) {
 	w.noteFormerAlsoSigns(was, is)
 	if is == nil {
 		w.delta.pool(was.Number, was.ID)
@@ -97,7 +97,7 @@ func (w *writer) PoolChanged(was, is *zones.Pool) {
 }
 
 // tellOf adds an event of a domain.
-func (w *writer) tellOf(kind string, d *Domain, data *rule.Facts) {
+func (w *writer) tellOf(kind string, d *Domain, data *apply.Facts) {
 	w.event(&audit.Event{Type: kind, Domain: d.Name.Host(), DomainID: d.ID.String(), Tenant: d.Tenant, Data: data.JSON()})
 }
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -47,7 +47,7 @@ func (m Machine) shared() shared {
 	s.all = all.String()
 	for p := range m.Zones().Pools() {
 		spec := p.PoolSpec
-		spec.Policy.Algorithms, spec.Labels, spec.Names, spec.Tenants, spec.KeepPending = nil, nil, zones.NamePattern{}, nil, false // these are about new domains
+		spec.Policy.Algorithms, spec.Labels, spec.Names, spec.Tenants, spec.KeepPending = nil, nil, platform.NamePattern{}, nil, false // these are about new domains
 		s.pools[p.ID] = fmt.Sprintf("%+v", spec)
 	}
 	return s

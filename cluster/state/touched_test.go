@@ -10,7 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -77,7 +77,7 @@ func BenchmarkTouched(b *testing.B) {
 	p, _ := f.m.Zones().Pool("default")
 	other := p.PoolSpec
 	other.DMARC = "v=DMARC1; p=reject"
-	for _, c := range []Command{zones.PutPool{ID: "default", Spec: other}, accounts.PatchTenant{ID: "acme", Suspended: new(true)}} {
+	for _, c := range []Command{platform.PutPool{ID: "default", Spec: other}, accounts.PatchTenant{ID: "acme", Suspended: new(true)}} {
 		is, results, _ := f.m.Apply(f.m.Index()+1, []Entry{{At: start, Command: c}})
 		if results[0].Refusal != nil {
 			b.Fatal(results[0].Refusal)

@@ -6,7 +6,7 @@ import (
 	"iter"
 	"slices"
 
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -22,7 +22,7 @@ const MaxChangedDomains = 20_000
 
 // ZoneRecords walks the RRsets of a platform zone, those of domains included, each once and the apex's first. The
 // SOA record is not among them. Nothing is collected: a zone may have millions.
-func (m Machine) ZoneRecords(p *zones.Platform) iter.Seq[zone.RRset] {
+func (m Machine) ZoneRecords(p *platform.Platform) iter.Seq[zone.RRset] {
 	return func(yield func(zone.RRset) bool) {
 		t := m.tables()
 		e, ok := t.zones.PlatformNumbered(p.Number)
@@ -40,19 +40,19 @@ func (m Machine) ZoneRecords(p *zones.Platform) iter.Seq[zone.RRset] {
 }
 
 // ownRecords are those of no domain.
-func ownRecords(p *zones.Platform) []zone.RRset {
+func ownRecords(p *platform.Platform) []zone.RRset {
 	return slices.DeleteFunc(p.Served(), func(s zone.RRset) bool { return s.Type == zone.TypeSOA })
 }
 
 // zoneContent finds the records that domains have in one platform zone.
 type zoneContent struct {
 	t     *tables
-	p     *zones.Platform
-	pools map[uint32]*zones.Pool // by their numbers
+	p     *platform.Platform
+	pools map[uint32]*platform.Pool // by their numbers
 }
 
-func (t *tables) contentOf(p *zones.Platform) *zoneContent {
-	c := &zoneContent{t, p, make(map[uint32]*zones.Pool)}
+func (t *tables) contentOf(p *platform.Platform) *zoneContent {
+	c := &zoneContent{t, p, make(map[uint32]*platform.Pool)}
 	for pool := range t.zones.Pools() {
 		c.pools[pool.Number] = pool
 	}

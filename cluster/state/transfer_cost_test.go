@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -66,7 +66,7 @@ func TestZoneOfManyDomains(t *testing.T) {
 
 	pool := spec()
 	pool.SPF = []string{"ip4:198.51.100.0/24"}
-	changed, _, _ := m.Apply(m.Index()+1, []Entry{{At: start, Actor: "admin", Command: zones.PutPool{ID: "default", Spec: pool}}})
+	changed, _, _ := m.Apply(m.Index()+1, []Entry{{At: start, Actor: "admin", Command: platform.PutPool{ID: "default", Spec: pool}}})
 	began := time.Now()
 	if _, _, ok := changed.ZoneChanges(m, name("p-dns.test")); ok {
 		t.Error("a pool's change was sent as a difference")

@@ -11,7 +11,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -29,7 +29,7 @@ func recordData(s zone.RRset, data []byte) string {
 	return string(append(binary.BigEndian.AppendUint32(b, s.TTL), data...))
 }
 
-func dataOf(t failer, m Machine, p *zones.Platform) zoneData {
+func dataOf(t failer, m Machine, p *platform.Platform) zoneData {
 	t.Helper()
 	all, seen := make(zoneData), make(map[recordKey]bool)
 	for s := range m.ZoneRecords(p) {
@@ -104,7 +104,7 @@ func checkZones(t failer, m Machine, tree *zone.Tree) {
 
 // checkExistence asks for the names in a zone, for all above them and for made-up ones below. Each must exist
 // exactly if it or a name below it has a record (RFC 8020), or a wildcard covers it (RFC 4592).
-func checkExistence(t failer, r *zone.Responder, p *zones.Platform, names, owners map[zone.Name]bool) {
+func checkExistence(t failer, r *zone.Responder, p *platform.Platform, names, owners map[zone.Name]bool) {
 	t.Helper()
 	exists := map[zone.Name]bool{}
 	for n := range owners {
@@ -137,7 +137,7 @@ func checkExistence(t failer, r *zone.Responder, p *zones.Platform, names, owner
 }
 
 // namesIn are names in a zone that domains may have, whether they have records or not.
-func (m Machine) namesIn(p *zones.Platform) map[zone.Name]bool {
+func (m Machine) namesIn(p *platform.Platform) map[zone.Name]bool {
 	names := make(map[zone.Name]bool)
 	for d := range m.Domains(ID{}) {
 		for _, n := range d.Branch.Anchors() {
@@ -150,7 +150,7 @@ func (m Machine) namesIn(p *zones.Platform) map[zone.Name]bool {
 }
 
 // hidden says whether an operator delegated a name to servers of others.
-func hidden(p *zones.Platform, n zone.Name) bool {
+func hidden(p *platform.Platform, n zone.Name) bool {
 	return slices.ContainsFunc(p.Records, func(s zone.RRset) bool { return s.Type == zone.TypeNS && n.In(s.Owner) })
 }
 
@@ -237,7 +237,7 @@ func checkChanges(t failer, had, has zoneData, removed, added []zone.RRset) {
 func mayRise(before, after Machine, entries []Entry) bool {
 	for _, e := range entries {
 		switch e.Command.(type) {
-		case RaiseSerial, zones.PutPool, SetStorageVersion: // the last one changes all pools
+		case RaiseSerial, platform.PutPool, SetStorageVersion: // the last one changes all pools
 			return true
 		}
 	}
@@ -256,7 +256,7 @@ func mayRise(before, after Machine, entries []Entry) bool {
 	return false
 }
 
-func withoutSerial(m Machine, p *zones.Platform, all zoneData) (soa zone.RRset, records zoneData) {
+func withoutSerial(m Machine, p *platform.Platform, all zoneData) (soa zone.RRset, records zoneData) {
 	e, _ := m.tables().zones.PlatformNumbered(p.Number)
 	records = maps.Clone(all)
 	if text, ok := e.Answers().SerialRRset(p.Serial); ok {
@@ -270,7 +270,7 @@ func TestHostsTakeReportsAboutAllDomainsWithoutNamingThem(t *testing.T) {
 	w := newWorld(t)
 	pool := spec()
 	pool.DMARC = "v=DMARC1; p=none; rua=mailto:x@in.p-dns.test,mailto:x@elsewhere.test"
-	w.must(zones.PutPool{ID: "default", Spec: pool})
+	w.must(platform.PutPool{ID: "default", Spec: pool})
 	mx := func(host string) zone.RRset {
 		return zone.RRset{Owner: name(host), Type: zone.TypeMX, TTL: 300, Data: [][]byte{append([]byte{0, 5}, name("mx.example")...)}}
 	}

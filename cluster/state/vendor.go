@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 )
 
 // Vendor is an account at a mail vendor, such as Amazon SES in one region, that sends customers' mail. Mail servers are
@@ -118,7 +118,7 @@ type DomainAtVendor struct {
 	VendorReport
 }
 
-func (NoteVendor) Code() rule.Code { return 55 }
+func (NoteVendor) Code() apply.Code { return 55 }
 
 // DropVendor forgets a vendor whose account is gone. Domains keep what they say of its number until they change.
 // Nobody reads that.
@@ -126,7 +126,7 @@ type DropVendor struct {
 	Name string `cbor:"1,keyasint"`
 }
 
-func (DropVendor) Code() rule.Code { return 56 }
+func (DropVendor) Code() apply.Code { return 56 }
 
 // Vendors walks the vendors in the order in which they were first heard of.
 func (m Machine) Vendors() iter.Seq[*Vendor] {
@@ -217,7 +217,7 @@ func (w domainRules) noteVendor(c NoteVendor) Result {
 	v, known := w.vendorNamed(c.Name)
 	if !known {
 		if w.vendors.Len() >= maxVendors {
-			return refused(rule.Invalid("name", "%d mail vendors already: forget one that is gone: authd signer forget NAME", maxVendors))
+			return refused(apply.Invalid("name", "%d mail vendors already: forget one that is gone: authd signer forget NAME", maxVendors))
 		}
 		w.vendorNumber++
 		v = &Vendor{Number: w.vendorNumber, Name: c.Name}
@@ -251,7 +251,7 @@ func (w domainRules) noteVendor(c NoteVendor) Result {
 
 // tellVendor tells that the account has a problem, or none any more.
 func (w *writer) tellVendor(v *Vendor) {
-	f := rule.NewFacts()
+	f := apply.NewFacts()
 	f.Text("name", v.Name)
 	f.Text("problem", v.Account.Problem)
 	f.Text("message", v.Account.Message)
@@ -280,7 +280,7 @@ func (w *writer) setAtVendor(old *Domain, vendor uint32, reported VendorReport) 
 	w.store(old, &d)
 	if is.State != was.State || is.Reason != was.Reason {
 		v, _ := w.vendors.Get(vendor)
-		f := rule.NewFacts()
+		f := apply.NewFacts()
 		f.Text("vendor", v.Name)
 		f.Text("state", is.State.String())
 		f.Text("reason", is.Reason)
@@ -299,21 +299,21 @@ func (t *tables) readyAt(d *Domain) (names []string) {
 	return names
 }
 
-func checkVendorReport(c *NoteVendor) *rule.Refusal {
-	if r := rule.CheckTitle("name", c.Name); r != nil || c.Name == "" {
-		return cmp.Or(r, rule.Invalid("name", "a mail vendor needs a name"))
+func checkVendorReport(c *NoteVendor) *apply.Refusal {
+	if r := apply.CheckTitle("name", c.Name); r != nil || c.Name == "" {
+		return cmp.Or(r, apply.Invalid("name", "a mail vendor needs a name"))
 	}
 	if len(c.Domains) > MaxVendorReport {
-		return rule.Invalid("items", "%d domains, at most %d", len(c.Domains), MaxVendorReport)
+		return apply.Invalid("items", "%d domains, at most %d", len(c.Domains), MaxVendorReport)
 	}
 	if a := c.Account; a != nil && !a.sound() {
-		return rule.Invalid("account", "what is said of the account makes no sense")
+		return apply.Invalid("account", "what is said of the account makes no sense")
 	}
 	seen := make(map[ID]bool, len(c.Domains))
 	for i := range c.Domains {
 		d := &c.Domains[i]
 		if !d.sound() || d.State == VendorGone && (d.Reason != "" || len(d.Keys) > 0) || seen[d.Domain] {
-			return rule.Invalid("items", "what is said of domain %s makes no sense, or is said twice", d.Domain)
+			return apply.Invalid("items", "what is said of domain %s makes no sense, or is said twice", d.Domain)
 		}
 		seen[d.Domain] = true
 	}
@@ -324,23 +324,23 @@ func (a *VendorAccount) sound() bool {
 	word := func(s string) bool {
 		return len(s) <= maxVendorWord && strings.Trim(s, "abcdefghijklmnopqrstuvwxyz0123456789_-") == ""
 	}
-	return word(a.Kind) && word(a.Problem) && len(a.Message) <= MaxVendorReason && !rule.HasControl(a.Message) && (a.Problem != "" || a.Message == "")
+	return word(a.Kind) && word(a.Problem) && len(a.Message) <= MaxVendorReason && !apply.HasControl(a.Message) && (a.Problem != "" || a.Message == "")
 }
 
 // sound says whether the machine can have these values.
 func (s *VendorReport) sound() bool {
 	rising := slices.IsSorted(s.Keys) && len(slices.Compact(slices.Clone(s.Keys))) == len(s.Keys)
-	return s.State <= VendorFailed && len(s.Reason) <= MaxVendorReason && !rule.HasControl(s.Reason) && len(s.Keys) <= maxVendorKeys && rising
+	return s.State <= VendorFailed && len(s.Reason) <= MaxVendorReason && !apply.HasControl(s.Reason) && len(s.Keys) <= maxVendorKeys && rising
 }
 
 // dropVendor takes as long with a million domains as with none.
 func (w domainRules) dropVendor(c DropVendor) Result {
 	v, ok := w.vendorNamed(c.Name)
 	if !ok {
-		return refused(rule.NotFound("name", "no mail vendor %s: authd signer list shows them. Mail servers are forgotten by themselves", rule.Quote(c.Name)))
+		return refused(apply.NotFound("name", "no mail vendor %s: authd signer list shows them. Mail servers are forgotten by themselves", apply.Quote(c.Name)))
 	}
 	w.vendors.Delete(v.Number)
-	f := rule.NewFacts()
+	f := apply.NewFacts()
 	f.Text("name", v.Name)
 	w.Tell("vendor.removed", "", f)
 	return done
@@ -430,7 +430,7 @@ func (t *tables) readVendors(list []Vendor, last uint32) bool {
 		v := list[i]
 		_, named := t.vendorNamed(v.Name)
 		_, twice := t.vendors.Set(v.Number, &v)
-		if twice || named || v.Number == 0 || v.Number > last || v.Name == "" || rule.CheckTitle("name", v.Name) != nil || !v.Account.sound() {
+		if twice || named || v.Number == 0 || v.Number > last || v.Name == "" || apply.CheckTitle("name", v.Name) != nil || !v.Account.sound() {
 			return false
 		}
 	}

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/zone"
 )
 
@@ -106,15 +106,15 @@ func TestReportsOfVendorsThatMakeNoSense(t *testing.T) {
 		{Name: "ses", Domains: []DomainAtVendor{{tok(1), ready(1)}, {tok(1), ready(2)}}},
 		{Name: "ses", Domains: make([]DomainAtVendor, MaxVendorReport+1)},
 	} {
-		w.refuse(c, rule.KindInvalid, "items")
+		w.refuse(c, apply.KindInvalid, "items")
 	}
-	w.refuse(reported("", tok(1), ready(1)), rule.KindInvalid, "name")
-	w.refuse(reported("a\nb", tok(1), ready(1)), rule.KindInvalid, "name")
-	w.refuse(DropVendor{"ses"}, rule.KindNotFound, "name", "ses", "authd signer list")
+	w.refuse(reported("", tok(1), ready(1)), apply.KindInvalid, "name")
+	w.refuse(reported("a\nb", tok(1), ready(1)), apply.KindInvalid, "name")
+	w.refuse(DropVendor{"ses"}, apply.KindNotFound, "name", "ses", "authd signer list")
 	for i := range maxVendors {
 		w.must(reported(fmt.Sprint("ses-", i), tok(1), ready(1)))
 	}
-	w.refuse(reported("ses", tok(1), ready(1)), rule.KindInvalid, "name", "authd signer forget")
+	w.refuse(reported("ses", tok(1), ready(1)), apply.KindInvalid, "name", "authd signer forget")
 	w.checkIndexes()
 }
 
@@ -216,7 +216,7 @@ func TestAccountAtAVendorHasAProblem(t *testing.T) {
 	for what, a := range map[string]VendorAccount{
 		"words without a problem": {"ses", "", "fine"}, "a problem with blanks": {"ses", "access key", ""}, "control characters": {"ses", "x", "a\x1b[0m"}, "a long name": {strings.Repeat("s", 33), "", ""},
 	} {
-		if r := w.refuse(NoteVendor{Name: "ses", Account: &a}, rule.KindInvalid, "account"); r == nil {
+		if r := w.refuse(NoteVendor{Name: "ses", Account: &a}, apply.KindInvalid, "account"); r == nil {
 			t.Error(what)
 		}
 	}

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 )
 
 func TestAWebhookGetsTheEventsOfItsTenantAndTypes(t *testing.T) {
@@ -15,7 +15,7 @@ func TestAWebhookGetsTheEventsOfItsTenantAndTypes(t *testing.T) {
 	for _, c := range []Command{
 		accounts.AddTenant{ID: "beta", Name: "acme"}, // the name of another tenant is in its data
 		accounts.PatchTenant{ID: "acme", Suspended: new(true)},
-		zones.PutPool{ID: "another", Spec: spec()},
+		platform.PutPool{ID: "another", Spec: spec()},
 		accounts.PatchTenant{ID: "acme", Suspended: new(false)},
 	} {
 		w.must(c)

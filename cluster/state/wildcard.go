@@ -3,7 +3,7 @@ package state
 import (
 	"slices"
 
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -35,11 +35,11 @@ func (d *Domain) WildcardRecord() (Record, bool) {
 // The target is the third slot, which leaves two for authd's own keys. With two algorithms it is
 // the third RSA slot, because mail vendors use RSA.
 func (d *Domain) wildcardSlot() int {
-	if d.Mode != zone.CNAME || len(d.Targets.Keys) == 0 || d.Slots() != zones.UsualSlots {
+	if d.Mode != zone.CNAME || len(d.Targets.Keys) == 0 || d.Slots() != platform.UsualSlots {
 		return -1
 	}
 	algorithm := max(0, slices.Index(d.Algorithms, keys.RSA2048))
-	return (algorithm+1)*zones.UsualSlots - 1
+	return (algorithm+1)*platform.UsualSlots - 1
 }
 
 // poolNeedsWildcard reports whether the pool with the given ID asks customers for *._domainkey.

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -22,21 +22,21 @@ func wildcardTarget(d *Domain) string {
 }
 
 func TestWildcardTarget(t *testing.T) {
-	ask := func(s *zones.PoolSpec) { s.Wildcard = true }
+	ask := func(s *platform.PoolSpec) { s.Wildcard = true }
 	tests := []struct {
 		name      string
-		pool      func(*zones.PoolSpec)
+		pool      func(*platform.PoolSpec)
 		mode      zone.Mode
 		selectors []string
 		want      string
 	}{
-		{"default", func(*zones.PoolSpec) {}, zone.CNAME, nil, ""},
-		{"vendor", func(s *zones.PoolSpec) { s.VendorWildcard = true }, zone.CNAME, nil, "k3"},
+		{"default", func(*platform.PoolSpec) {}, zone.CNAME, nil, ""},
+		{"vendor", func(s *platform.PoolSpec) { s.VendorWildcard = true }, zone.CNAME, nil, "k3"},
 		{"asked", ask, zone.CNAME, nil, "k3"},
 		{"three chosen selectors", ask, zone.CNAME, []string{"a", "b", "c"}, "k3"},
 		{"two chosen selectors", ask, zone.CNAME, []string{"a", "b"}, ""},
 		{"delegated", ask, zone.Delegated, nil, ""},
-		{"two algorithms", func(s *zones.PoolSpec) {
+		{"two algorithms", func(s *platform.PoolSpec) {
 			s.Wildcard = true
 			s.Policy.Algorithms = []keys.Algorithm{keys.RSA2048, keys.Ed25519}
 		}, zone.CNAME, nil, "k3"},
@@ -46,7 +46,7 @@ func TestWildcardTarget(t *testing.T) {
 			w := unverified(t)
 			pool := spec()
 			tt.pool(&pool)
-			w.must(zones.PutPool{ID: "other", Spec: pool})
+			w.must(platform.PutPool{ID: "other", Spec: pool})
 			c := domainOf(tok(1), "mail.customer.test", tt.mode, "acme")
 			c.Pool = "other"
 			c.Names.DKIM = tt.selectors
@@ -67,7 +67,7 @@ func TestWildcardFollowsPool(t *testing.T) {
 	w := unverified(t)
 	pool := spec()
 	pool.Wildcard = true
-	w.must(zones.PutPool{ID: "wild", Spec: pool})
+	w.must(platform.PutPool{ID: "wild", Spec: pool})
 	c := domainOf(tok(1), "customer.test", zone.CNAME, "acme")
 	w.must(c)
 	w.must(w.seen(c.ID, Found, Found, Found, Found, Found))
@@ -96,6 +96,6 @@ func TestWildcardFollowsPool(t *testing.T) {
 	check("moved out", Found, Found, Found, Found, Found)
 	w.must(w.seen(c.ID, Found, Found, Found, Missing, Found))
 	check("checked again", Found, Found, Found, Missing, Found)
-	w.must(zones.PutPool{ID: c.Pool, Spec: pool})
+	w.must(platform.PutPool{ID: c.Pool, Spec: pool})
 	check("pool changed", Found, Found, Found, Missing, Found, Unknown)
 }

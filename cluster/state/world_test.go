@@ -9,9 +9,9 @@ import (
 	"testing"
 
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/apply"
 	"authd/cluster/state/nodes"
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -85,18 +85,18 @@ func (w *world) prove(id ID) Result {
 func founding() []Command {
 	return []Command{
 		SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme", VerificationOff: true}},
-		zones.PutPlatform{Apex: name("p-dns.test"), Contact: name("hostmaster.p-dns.test")},
-		zones.PutPlatform{Apex: name("p-dns.example"), Contact: name("hostmaster.p-dns.test")},
-		zones.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53"), netip.MustParseAddr("2001:db8::53")}},
-		zones.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.53")}},
-		zones.PutPool{ID: "default", Spec: spec()},
+		platform.PutPlatform{Apex: name("p-dns.test"), Contact: name("hostmaster.p-dns.test")},
+		platform.PutPlatform{Apex: name("p-dns.example"), Contact: name("hostmaster.p-dns.test")},
+		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53"), netip.MustParseAddr("2001:db8::53")}},
+		platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.53")}},
+		platform.PutPool{ID: "default", Spec: spec()},
 		accounts.AddTenant{ID: "acme", Name: "Acme"},
 		accounts.AddTenant{ID: "zeta", Name: "Zeta"},
 	}
 }
 
-func spec() zones.PoolSpec {
-	return zones.PoolSpec{
+func spec() platform.PoolSpec {
+	return platform.PoolSpec{
 		SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all",
 		MX:     []zone.MX{{Preference: 10, Host: name("mx1.p-dns.test")}},
 		ClickA: []netip.Addr{netip.MustParseAddr("192.0.2.80")},
@@ -221,7 +221,7 @@ func (w *world) must(c Command) Result {
 }
 
 // refuse applies a command that is refused in a given way.
-func (w *world) refuse(c Command, kind rule.Kind, field string, words ...string) *rule.Refusal {
+func (w *world) refuse(c Command, kind apply.Kind, field string, words ...string) *apply.Refusal {
 	w.t.Helper()
 	r := w.do(c).Refusal
 	if r == nil {

@@ -9,7 +9,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/internal/apiserver/servertest"
 )
 
@@ -87,7 +87,7 @@ func TestAWriteThatComesInBetweenIsNoticed(t *testing.T) {
 	p, _ := h.Machine().Zones().Pool("default")
 	other := p.PoolSpec
 	other.DMARC = "v=DMARC1; p=none"
-	h.Between = zones.PutPool{ID: "default", Spec: other}
+	h.Between = platform.PutPool{ID: "default", Spec: other}
 	if a := h.when("If-Match", seen, "PATCH", path, `{"spf":["ip4:192.0.2.1"]}`); a.Code != http.StatusPreconditionFailed {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}

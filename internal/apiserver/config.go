@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"authd/cluster"
-	"authd/cluster/journal"
-	"authd/cluster/material"
+	"authd/cluster/auditlog"
+	"authd/cluster/keyring"
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
-	"authd/cluster/usage"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/events"
 	"authd/internal/apiserver/listen"
@@ -50,21 +50,21 @@ type Serving interface {
 
 var _ Serving = (*cluster.Serving)(nil)
 
-// Reads is what the API needs of a *journal.Reads; see there for the contract.
+// Reads is what the API needs of a *auditlog.Reads; see there for the contract.
 type Reads interface {
-	Release(r journal.KeyRead) error
+	Release(r auditlog.KeyRead) error
 }
 
-var _ Reads = (*journal.Reads)(nil)
+var _ Reads = (*auditlog.Reads)(nil)
 
-// Material is what the API needs of a *material.Maker; see there for the contracts.
+// Material is what the API needs of a *keyring.Maker; see there for the contracts.
 type Material interface {
 	domains.Material
 	setup.Material
 	OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error)
 }
 
-var _ Material = (*material.Maker)(nil)
+var _ Material = (*keyring.Maker)(nil)
 
 // Signatures is what the API needs of a *keys.Signatures; see there for the contract.
 type Signatures interface {
@@ -73,18 +73,18 @@ type Signatures interface {
 
 var _ Signatures = (*keys.Signatures)(nil)
 
-// Usage is what the API needs of a *usage.Record; see there for the contracts.
+// Usage is what the API needs of a *keyusage.Record; see there for the contracts.
 type Usage interface {
 	domains.Usage
-	HandedOut(id state.ID, key uint32, to usage.Signer)
-	Signed(id state.ID, key uint32, by usage.Signer)
-	SignedBy(ctx context.Context, token string, made int64) (list []usage.SignedFor, silent []string)
-	Dropped(id state.ID, key uint32, by usage.Signer)
-	NoteSigner(s usage.Signer, current int64)
-	Signers(ctx context.Context) (list []usage.SignerState, silent []string)
+	HandedOut(id state.ID, key uint32, to keyusage.Signer)
+	Signed(id state.ID, key uint32, by keyusage.Signer)
+	SignedBy(ctx context.Context, token string, made int64) (list []keyusage.SignedFor, silent []string)
+	Dropped(id state.ID, key uint32, by keyusage.Signer)
+	NoteSigner(s keyusage.Signer, current int64)
+	Signers(ctx context.Context) (list []keyusage.SignerState, silent []string)
 }
 
-var _ Usage = (*usage.Record)(nil)
+var _ Usage = (*keyusage.Record)(nil)
 
 // Leader is what the API needs of a *leader.Leader; see there for the contracts.
 type Leader interface {

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/net/html"
 
 	"authd/api"
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
-	"authd/cluster/usage"
 	"authd/internal/apiserver/servertest"
 )
 
@@ -176,7 +176,7 @@ func TestAMailServerThatFollowsChangesNeedNotHaveKeys(t *testing.T) {
 	for i := range h.MailServers {
 		h.MailServers[i].CurrentAt = h.Now.Unix()
 	}
-	h.Uses = map[uint32]usage.KeyUse{1: {}}
+	h.Uses = map[uint32]keyusage.KeyUse{1: {}}
 	desk := newDesk(h)
 	desk.signIn(h.Tokens["admin"])
 	if p := desk.open("GET", "/domains/"+d.ID, nil); !strings.Contains(p.text, "No mail server has fetched a key of this domain yet. Mail servers that can get the key: 1.") || strings.Contains(p.text, "is signed") {

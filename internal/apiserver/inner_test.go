@@ -10,9 +10,9 @@ import (
 
 	"authd/api"
 	"authd/cluster"
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
-	"authd/cluster/usage"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/request"
 	"authd/internal/apiserver/servertest"
@@ -43,15 +43,15 @@ func innerHouse(t *testing.T) (h *house, d api.Domain, rotation string) {
 		t.Fatal(results, err)
 	}
 
-	server := usage.Signer{Token: "mta-token", Name: "mx-inner"}
-	byAddress := usage.Signer{Token: "mta-token", Address: netip.MustParseAddr("10.77.0.25")}
-	h.Uses = map[uint32]usage.KeyUse{}
+	server := keyusage.Signer{Token: "mta-token", Name: "mx-inner"}
+	byAddress := keyusage.Signer{Token: "mta-token", Address: netip.MustParseAddr("10.77.0.25")}
+	h.Uses = map[uint32]keyusage.KeyUse{}
 	for _, k := range d.Keys {
 		h.Waits = append(h.Waits, leader.PropagationWait{Domain: state.ID{}, Key: k.ID, Node: "fra-2", Since: h.At, Why: "10.77.0.2: timeout"})
-		h.Uses[k.ID] = usage.KeyUse{Missing: []string{"fra-2"}, HandedOut: h.At, Signers: []usage.SignerSeen{{Signer: server, At: h.At}, {Signer: byAddress, At: h.At}}}
+		h.Uses[k.ID] = keyusage.KeyUse{Missing: []string{"fra-2"}, HandedOut: h.At, Signers: []keyusage.SignerSeen{{Signer: server, At: h.At}, {Signer: byAddress, At: h.At}}}
 	}
-	h.Fleet = usage.FleetSigners{At: h.Now, OnOld: []usage.Signer{server, byAddress}, SilentNodes: []string{"fra-2"}}
-	h.MailServers = []usage.SignerState{{Signer: server, SignerLife: usage.SignerLife{SeenAt: h.At}}}
+	h.Fleet = keyusage.FleetSigners{At: h.Now, OnOld: []keyusage.Signer{server, byAddress}, SilentNodes: []string{"fra-2"}}
+	h.MailServers = []keyusage.SignerState{{Signer: server, SignerLife: keyusage.SignerLife{SeenAt: h.At}}}
 	h.Ended = []leader.EndedUse{{Signer: server, Keys: 3, Since: h.At}}
 	h.Copies = []leader.SecondaryState{{Name: "copy", Zone: servertest.MustName("p-dns.test"), Problem: "10.77.0.53: refused"}}
 	return h, d, rotation

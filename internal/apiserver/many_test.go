@@ -8,7 +8,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/internal/apiserver/servertest"
 )
 
@@ -26,7 +26,7 @@ func TestChangesOfManyDomainsAreAskedAbout(t *testing.T) {
 	}
 	h.Must(http.StatusOK, "PUT", "/v1/servers/copy", `{"addresses":["203.0.113.53"]}`)
 	h.Must(http.StatusOK, "PUT", "/v1/servers/other", `{"addresses":["203.0.113.54"]}`) // not in the NS records yet
-	h.Apply(zones.NoteSecondary{Name: "copy", Listed: new(true)})
+	h.Apply(platform.NoteSecondary{Name: "copy", Listed: new(true)})
 	ends := func(domain string, is state.VendorState) state.DomainAtVendor {
 		return state.DomainAtVendor{Domain: h.Named(domain).ID, VendorReport: state.VendorReport{State: is}}
 	}

@@ -71,7 +71,7 @@ func (h *Handler) services(c *Config, w *request.Writer) []subject {
 	}
 }
 
-// NewWebhooks writes and sends what webhooks get. key derives secrets: see material.Maker.DerivedKey.
+// NewWebhooks writes and sends what webhooks get. key derives secrets: see keyring.Maker.DerivedKey.
 func NewWebhooks(sender *webhook.Sender, key func(purpose string) ([32]byte, error), now func() time.Time) *events.Webhooks {
 	return &events.Webhooks{
 		Sender: sender, Key: key, Now: now, Domain: domains.View,

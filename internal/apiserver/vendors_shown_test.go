@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
-	"authd/cluster/usage"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/leader"
 )
@@ -30,7 +30,7 @@ func TestAllViewsSayTheSameOfADomainsMail(t *testing.T) {
 	}{
 		"mail servers get the key":                       {func(h *house) {}, api.MailReady, "", "Mail servers"},
 		"nobody gets keys":                               {func(h *house) { h.MailServers = nil }, api.MailFailed, "no_mail_server", "in the last week"},
-		"a mail server of others":                        {func(h *house) { h.MailServers[0].Signer = usage.Signer{Tenant: "globex", Name: "mx"} }, api.MailFailed, "no_mail_server", ""},
+		"a mail server of others":                        {func(h *house) { h.MailServers[0].Signer = keyusage.Signer{Tenant: "globex", Name: "mx"} }, api.MailFailed, "no_mail_server", ""},
 		"a mail server that stopped to ask":              {func(h *house) { h.MailServers[0].CurrentAt = h.At; h.Later(time.Hour) }, api.MailUnknown, "mail_servers_silent", "since"},
 		"a mail server that asks for each":               {func(h *house) { h.Later(time.Hour) }, api.MailReady, "", ""},
 		"a vendor without a connector":                   {atSES, api.MailFailed, "no_connector", "no connector has reported"},
@@ -67,11 +67,11 @@ func TestAllViewsSayTheSameOfADomainsMail(t *testing.T) {
 		}, api.MailFailed, "vendor_account", "strike"},
 		"a vendor in reserve": {func(h *house) {
 			h.AtVendor(domain, "ses-eu", state.VendorFailed, "")
-			h.Uses = map[uint32]usage.KeyUse{1: {Signers: []usage.SignerSeen{{Signer: usage.Signer{Token: "mta", Name: "mx-1"}, At: h.At}}}}
+			h.Uses = map[uint32]keyusage.KeyUse{1: {Signers: []keyusage.SignerSeen{{Signer: keyusage.Signer{Token: "mta", Name: "mx-1"}, At: h.At}}}}
 		}, api.MailReady, "", "needs no mail vendor"},
 		"a mail server that has the keys of a vendor's pool too": {func(h *house) {
 			atSES(h)
-			h.Uses = map[uint32]usage.KeyUse{1: {Signers: []usage.SignerSeen{{Signer: usage.Signer{Token: "mta", Name: "mx-1"}, At: h.At}}}}
+			h.Uses = map[uint32]keyusage.KeyUse{1: {Signers: []keyusage.SignerSeen{{Signer: keyusage.Signer{Token: "mta", Name: "mx-1"}, At: h.At}}}}
 		}, api.MailFailed, "no_connector", "no connector has reported"},
 		"records that vanished a minute ago": {func(h *house) {
 			h.DNS.Aliases = nil

@@ -15,9 +15,9 @@ import (
 
 	"authd/api"
 	"authd/cluster"
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
-	"authd/cluster/usage"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/nodes"
 	"authd/internal/apiserver/request"
@@ -37,7 +37,7 @@ type wrongs struct {
 	}
 	health  *health
 	nodes   nodes.Members
-	signers func(context.Context) (list []usage.SignerState, silent []string)
+	signers func(context.Context) (list []keyusage.SignerState, silent []string)
 	node    string // this one
 	now     func() time.Time
 

@@ -37,8 +37,8 @@ var layers = []packageSet{
 
 // clusterInternals are the packages with access to replicated state.
 var clusterInternals = packageSet{
-	"cluster", "cluster/disk", "cluster/journal", "cluster/link", "cluster/material",
-	"cluster/state/...", "cluster/usage",
+	"cluster", "cluster/disk", "cluster/auditlog", "cluster/peer", "cluster/keyring",
+	"cluster/state/...", "cluster/keyusage",
 	"internal/apiserver/...", "internal/leader", "internal/node",
 }
 
@@ -70,7 +70,7 @@ var forbiddenImports = []struct {
 
 // testSupport contains the packages that only tests may import. They belong to no layer.
 var testSupport = packageSet{
-	"cluster/state/rule/ruletest", "internal/connector/vendortest", "internal/apiserver/servertest",
+	"cluster/state/apply/applytest", "internal/connector/vendortest", "internal/apiserver/servertest",
 	"internal/webui/webuitest", "keys/keystest", "zone/zonetest",
 }
 
@@ -103,7 +103,7 @@ var restrictedImports = []struct {
 	{"github.com/emersion/go-smtp/...", packageSet{"internal/dmarc/inbox"}},
 	{"github.com/fxamacker/cbor/...", packageSet{"cluster/...", "internal/leader"}},
 	{"github.com/go-json-experiment/...", packageSet{"internal/apiserver/request"}},
-	{"github.com/hashicorp/...", packageSet{"cluster", "cluster/disk", "cluster/link"}},
+	{"github.com/hashicorp/...", packageSet{"cluster", "cluster/disk", "cluster/peer"}},
 	{"github.com/pelletier/go-toml/...", packageSet{"internal/node", "internal/tomlfile"}},
 	{"github.com/prometheus/procfs/...", packageSet{"internal/node"}},
 	{"github.com/prometheus/...", packageSet{"internal/apiserver/..."}},
@@ -208,7 +208,7 @@ func TestCheckImport(t *testing.T) {
 		{"cluster", "a.go", "m/internal/i18n", false},
 		{"cluster", "a_test.go", "m/internal/i18n", false},
 		{"cluster", "leader_test.go", "m/internal/leader", true},
-		{"cluster/state", "a.go", "m/cluster/state/rule", true},
+		{"cluster/state", "a.go", "m/cluster/state/apply", true},
 		{"cluster/state", "a.go", "m/cluster/disk", false},
 		{"zone", "a.go", "m/keys", false},
 		{"zone", "a.go", "m/zone/zonetest", false},

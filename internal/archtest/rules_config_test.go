@@ -26,7 +26,7 @@ var onlyTests = map[string]string{
 }
 
 // replaceable are fields for which one constructor has the same thing for everybody. Only that constructor reads them.
-var replaceable = []string{"cluster/link.Over", "internal/dnsprobe.Exchange", "internal/dnsprobe.Turns"}
+var replaceable = []string{"cluster/peer.Over", "internal/dnsprobe.Exchange", "internal/dnsprobe.Turns"}
 
 func TestTheProgramSetsWhatConstructorsTake(t *testing.T) {
 	fields, set := map[string]bool{}, map[string]bool{}

@@ -39,10 +39,10 @@ var pure = map[string][]string{
 	"cluster/state":          nil,
 	"cluster/state/accounts": nil,
 	"cluster/state/audit":    nil,
-	"cluster/state/fork":     nil,
+	"cluster/state/cow":      nil,
 	"cluster/state/nodes":    nil,
-	"cluster/state/rule":     nil,
-	"cluster/state/zones":    nil,
+	"cluster/state/apply":    nil,
+	"cluster/state/platform": nil,
 	"zone":                   {"server.go", "client.go", "server_*.go", "tcp*.go", "udp_*.go", "stats.go", "clock*.go", "cookie*.go"},
 	"keys":                   {"pair*.go", "private.go", "weak.go", "seal*.go", "child.go", "generator*.go", "signatures.go", "selector.go", "lab*.go", "source*.go"},
 }
@@ -180,7 +180,7 @@ func TestTheMachineMeetsNoClockNoEntropyNoDisk(t *testing.T) {
 
 // shown are the packages whose every exported name must have a user outside, tests included:
 // a wall is worth it when it hides more than it shows.
-var shown = []string{"internal/apiserver/domains", "internal/apiserver/setup", "cluster/disk", "cluster/journal", "internal/leader", "cluster/link", "cluster/material", "cluster/fairqueue", "cluster/usage"}
+var shown = []string{"internal/apiserver/domains", "internal/apiserver/setup", "cluster/disk", "cluster/auditlog", "internal/leader", "cluster/peer", "cluster/keyring", "cluster/fairqueue", "cluster/keyusage"}
 
 // TestWallsShowWhatOthersUse looks for names alone, not for what they are of: one that another
 // package uses for something else passes.

@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"authd/api"
-	"authd/cluster/journal"
+	"authd/cluster/auditlog"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/audit"
@@ -42,7 +42,7 @@ func auditLines(t *testing.T) [][]byte {
 	for e := range m.Audit().After(0) {
 		line, err := lineOf(e)
 		if e.Seq == 4 {
-			line, err = lineOf(journal.Line{Gap: &journal.Gap{After: 3, Until: 4, Why: "away"}, Hash: e.Hash})
+			line, err = lineOf(auditlog.Line{Gap: &auditlog.Gap{After: 3, Until: 4, Why: "away"}, Hash: e.Hash})
 		}
 		if err != nil {
 			t.Fatal(err)
@@ -52,7 +52,7 @@ func auditLines(t *testing.T) [][]byte {
 	return lines
 }
 
-func verified(t *testing.T, lines [][]byte) (*journal.Chain, error) {
+func verified(t *testing.T, lines [][]byte) (*auditlog.Chain, error) {
 	t.Helper()
 	name := filepath.Join(t.TempDir(), "audit-0001.jsonl")
 	if err := os.WriteFile(name, append(bytes.Join(lines, []byte("\n")), '\n'), 0o600); err != nil {
@@ -61,7 +61,7 @@ func verified(t *testing.T, lines [][]byte) (*journal.Chain, error) {
 	return verifyFiles([]string{name}, nil)
 }
 
-func endOf(c *journal.Chain) uint64 {
+func endOf(c *auditlog.Chain) uint64 {
 	seq, _ := c.End()
 	return seq
 }
@@ -137,7 +137,7 @@ func TestFilesAreWholeWithoutThoseBefore(t *testing.T) {
 		if err := json.Unmarshal(lines[i-1], &before); err != nil {
 			t.Fatal(err)
 		}
-		first, err := lineOf(journal.Line{Follows: before.Seq, Hash: before.Hash})
+		first, err := lineOf(auditlog.Line{Follows: before.Seq, Hash: before.Hash})
 		if err != nil {
 			t.Fatal(err)
 		}

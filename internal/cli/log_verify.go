@@ -8,7 +8,7 @@ import (
 	"os"
 
 	"authd/api"
-	"authd/cluster/journal"
+	"authd/cluster/auditlog"
 	"authd/cluster/state/audit"
 	"authd/internal/cmdenv"
 )
@@ -21,7 +21,7 @@ func (c *logCmd) verify(s *session) (err error) {
 			return err
 		}
 	}
-	var chain *journal.Chain
+	var chain *auditlog.Chain
 	if len(c.Files) == 0 {
 		chain, err = verifyWindow(s)
 	} else {
@@ -60,7 +60,7 @@ func since(what string, first uint64) string {
 }
 
 // verifyWindow checks what the cluster remembers.
-func verifyWindow(s *session) (*journal.Chain, error) {
+func verifyWindow(s *session) (*auditlog.Chain, error) {
 	page, err := s.api.Audit(s.Ctx, api.AuditFilter{}, -1, 1000)
 	if err != nil {
 		return nil, err
@@ -69,7 +69,7 @@ func verifyWindow(s *session) (*journal.Chain, error) {
 	if err != nil {
 		return nil, err
 	}
-	chain := journal.After(page.First-1, base)
+	chain := auditlog.After(page.First-1, base)
 	for {
 		for _, item := range page.Items {
 			e := audit.Event(item)
@@ -92,8 +92,8 @@ func verifyWindow(s *session) (*journal.Chain, error) {
 
 // verifyFiles checks files of one node, and that they have the entry that the cluster knows of;
 // known is nil where the cluster was not asked.
-func verifyFiles(names []string, known *api.ReadsJournal) (*journal.Chain, error) {
-	chain := new(journal.Chain)
+func verifyFiles(names []string, known *api.ReadsJournal) (*auditlog.Chain, error) {
+	chain := new(auditlog.Chain)
 	agrees := known == nil || known.Entries == 0
 	for _, name := range names {
 		err := eachLine(name, func(line []byte) error {

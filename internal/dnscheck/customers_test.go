@@ -13,7 +13,7 @@ import (
 	"github.com/rogpeppe/go-internal/txtar"
 
 	"authd/cluster/state"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/zone"
 	"authd/zone/zonetest"
 )
@@ -127,7 +127,7 @@ func readSituation(name, path string) (*situation, error) {
 				}
 			}
 		case f.Name == sectionReports:
-			s.must(state.SetSettings{Settings: state.Settings{ClusterID: "lab", Brand: "letters", Settings: zones.Settings{Reports: mustName(strings.TrimSpace(string(f.Data)))}}})
+			s.must(state.SetSettings{Settings: state.Settings{ClusterID: "lab", Brand: "letters", Settings: platform.Settings{Reports: mustName(strings.TrimSpace(string(f.Data)))}}})
 		case f.Name == sectionServers:
 			for line := range strings.Lines(string(f.Data)) {
 				words := strings.Fields(line)

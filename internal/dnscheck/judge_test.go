@@ -9,7 +9,7 @@ import (
 
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/internal/dnsprobe"
 	"authd/keys"
 	"authd/keys/keystest"
@@ -46,8 +46,8 @@ func customer(t *testing.T) (state.Machine, *state.Domain) {
 	m := state.Empty()
 	for _, c := range []state.Command{
 		state.SetSettings{Settings: state.Settings{ClusterID: "test"}},
-		zones.PutPlatform{Apex: parsed("p-dns.test"), Contact: parsed("mail.p-dns.test")},
-		zones.PutPool{ID: "default", Spec: zones.PoolSpec{Policy: keys.DefaultPolicy(), SPFAll: "~all"}},
+		platform.PutPlatform{Apex: parsed("p-dns.test"), Contact: parsed("mail.p-dns.test")},
+		platform.PutPool{ID: "default", Spec: platform.PoolSpec{Policy: keys.DefaultPolicy(), SPFAll: "~all"}},
 		accounts.AddTenant{ID: "acme"},
 		state.AddDomain{ID: state.ID{1}, Name: parsed("customer.test"), Mode: zone.CNAME, Tenant: "acme", Pool: "default", Registrable: parsed("customer.test")},
 	} {

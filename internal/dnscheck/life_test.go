@@ -13,8 +13,8 @@ import (
 
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/zone"
@@ -27,20 +27,20 @@ const start = 1767225600
 var foundation = sync.OnceValue(func() state.Machine {
 	l := &life{at: start, m: state.Empty()}
 	l.must(state.SetSettings{Settings: state.Settings{ClusterID: "lab", Brand: "letters"}})
-	l.must(zones.PutPlatform{Apex: mustName("letters.test"), Contact: mustName("hostmaster.letters.test")})
-	l.must(zones.PutPlatform{Apex: mustName("letters.example"), Contact: mustName("hostmaster.letters.test")})
-	l.must(zones.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr(platformAddress)}})
-	l.must(zones.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr(platformAddress)}})
-	l.must(zones.PutPool{ID: "default", Spec: zones.PoolSpec{
+	l.must(platform.PutPlatform{Apex: mustName("letters.test"), Contact: mustName("hostmaster.letters.test")})
+	l.must(platform.PutPlatform{Apex: mustName("letters.example"), Contact: mustName("hostmaster.letters.test")})
+	l.must(platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr(platformAddress)}})
+	l.must(platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr(platformAddress)}})
+	l.must(platform.PutPool{ID: "default", Spec: platform.PoolSpec{
 		SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all",
 		MX:     []zone.MX{{Preference: 10, Host: mustName("mx1.letters.test")}},
 		ClickA: []netip.Addr{netip.MustParseAddr("192.0.2.80")}, Policy: keys.DefaultPolicy(),
 	}})
-	l.must(zones.PutPool{ID: "cdn", Spec: zones.PoolSpec{
+	l.must(platform.PutPool{ID: "cdn", Spec: platform.PoolSpec{
 		SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", MX: []zone.MX{{Preference: 10, Host: mustName("mx1.letters.test")}},
 		ClickCNAME: mustName("edge.cdn-of-letters.test"), Policy: keys.DefaultPolicy(),
 	}})
-	l.must(zones.PutPool{ID: "wildcard", Spec: zones.PoolSpec{
+	l.must(platform.PutPool{ID: "wildcard", Spec: platform.PoolSpec{
 		SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", MX: []zone.MX{{Preference: 10, Host: mustName("mx1.letters.test")}},
 		ClickA: []netip.Addr{netip.MustParseAddr("192.0.2.80")}, Wildcard: true, Policy: keys.DefaultPolicy(),
 	}})
@@ -66,7 +66,7 @@ type life struct {
 func newLife(name string) *life { return &life{name: name, m: foundation(), at: start + 3600} }
 
 // do applies a command, and publishes what it changed.
-func (l *life) do(c state.Command) *rule.Refusal {
+func (l *life) do(c state.Command) *apply.Refusal {
 	next, results, changed := l.m.Apply(l.m.Index()+1, []state.Entry{{At: l.at, Actor: "admin-1", Command: c}})
 	old := l.m
 	l.m = next
@@ -230,7 +230,7 @@ func (l *life) pass(d time.Duration) {
 	for range 1000 {
 		due := l.m.DueAfter(state.Task{}, 64, until)
 		taken := len(due) == 0
-		var refused *rule.Refusal
+		var refused *apply.Refusal
 		for _, task := range due {
 			l.at = max(l.at, l.domainAt(task.Domain).DueAt)
 			if r := l.take(task); r != nil { // perhaps the steps before it changed the ring
@@ -258,7 +258,7 @@ func (l *life) domainAt(id state.ID) *state.Domain {
 	return d
 }
 
-func (l *life) take(task state.Task) *rule.Refusal {
+func (l *life) take(task state.Task) *apply.Refusal {
 	if task.Expire {
 		l.at = max(l.at, l.domainAt(task.Domain).GoneAt)
 		return l.do(state.ExpireDomain{ID: task.Domain})
@@ -271,7 +271,7 @@ func (l *life) take(task state.Task) *rule.Refusal {
 		d := l.domainAt(task.Domain)
 		place, err := d.Ring().Place(task.Step.Algorithm, l.at)
 		if err != nil {
-			return &rule.Refusal{Message: err.Error()}
+			return &apply.Refusal{Message: err.Error()}
 		}
 		m := l.material(place, d.Mode)
 		c.Material = &m

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"authd/cluster/state"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/internal/dnsprobe"
 	"authd/internal/i18n"
 	"authd/zone"
@@ -43,9 +43,9 @@ func TestLongAnswersMakeNoLongReports(t *testing.T) {
 	const most = 10 << 10 // without bounds, it was 19 KiB
 	m, d := customer(t)
 	for _, c := range []state.Command{
-		state.SetSettings{Settings: state.Settings{ClusterID: "test", Settings: zones.Settings{Reports: parsed("reports.p-dns.test")}}},
-		zones.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}},
-		zones.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.54")}},
+		state.SetSettings{Settings: state.Settings{ClusterID: "test", Settings: platform.Settings{Reports: parsed("reports.p-dns.test")}}},
+		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}},
+		platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.54")}},
 		state.AddDomain{ID: state.ID{2, 2, 2, 2, 2, 2, 2, 2, 2}, Name: parsed("send.customer.test"), Mode: zone.Delegated, Tenant: "acme", Pool: "default", Registrable: parsed("customer.test")},
 	} {
 		next, results, _ := m.Apply(m.Index()+1, []state.Entry{{At: 1767225600, Actor: "test", Command: c}})

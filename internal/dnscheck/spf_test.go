@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"authd/cluster/state"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/internal/dnsprobe"
 	"authd/internal/i18n"
 	"authd/keys"
@@ -118,8 +118,8 @@ func TestCustomersOfMailgunHearWhatTheirSPFRecordLacks(t *testing.T) {
 		{"include:mailgun.org", []string{"unknown"}, ""},
 		{"include:amazonses.com", nil, ""},
 	} {
-		next, results, _ := m.Apply(m.Index()+1, []state.Entry{{At: 1767225600, Actor: "test", Command: zones.PutPool{
-			ID: d.Pool, Spec: zones.PoolSpec{Policy: keys.DefaultPolicy(), SPF: []string{c.spf}, SPFIncludes: true, SPFAll: "~all"},
+		next, results, _ := m.Apply(m.Index()+1, []state.Entry{{At: 1767225600, Actor: "test", Command: platform.PutPool{
+			ID: d.Pool, Spec: platform.PoolSpec{Policy: keys.DefaultPolicy(), SPF: []string{c.spf}, SPFIncludes: true, SPFAll: "~all"},
 		}}})
 		if r := results[0].Refusal; r != nil {
 			t.Fatal(r.Message)

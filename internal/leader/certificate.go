@@ -14,10 +14,10 @@ import (
 	"github.com/fxamacker/cbor/v2"
 
 	"authd/cluster"
-	"authd/cluster/material"
+	"authd/cluster/keyring"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -62,7 +62,7 @@ func PublicCertificate(from interface {
 	OpenSecret(name string) ([]byte, error)
 }) (c Certificate, err error) {
 	plain, err := from.OpenSecret(CertificateSecret)
-	if errors.Is(err, material.ErrNoSecret) {
+	if errors.Is(err, keyring.ErrNoSecret) {
 		return c, nil
 	}
 	if err != nil {
@@ -147,7 +147,7 @@ func (c *certificates) renew() (problem string) {
 		}
 		return ""
 	}
-	names := zones.WebNames(p.Apex)
+	names := platform.WebNames(p.Apex)
 	renew, end := had.renewAt(names)
 	if had.CA == ca && now.Before(renew) {
 		return ""

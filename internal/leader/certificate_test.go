@@ -15,10 +15,10 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/material"
+	"authd/cluster/keyring"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -32,7 +32,7 @@ func (n *fakeNode) SealSecret(name string, plain []byte) (nodes.Secret, error) {
 func (n *fakeNode) OpenSecret(name string) ([]byte, error) {
 	s, ok := n.Machine().Nodes().Secret(name)
 	if !ok {
-		return nil, material.ErrNoSecret
+		return nil, keyring.ErrNoSecret
 	}
 	return slices.Clone(s.Sealed[keys.SealedOverhead:]), nil
 }
@@ -165,8 +165,8 @@ func TestCAIsNotAskedBeforeAllNameServersHaveTheProof(t *testing.T) {
 		t.Errorf("a node without the record: %s", why)
 	}
 	c.apply(
-		zones.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.1")}, Secret: &nodes.Secret{Name: zones.SecondarySecret("backup"), Sealed: make([]byte, 64)}},
-		zones.NoteSecondary{Name: "backup", Listed: new(true)},
+		platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.1")}, Secret: &nodes.Secret{Name: platform.SecondarySecret("backup"), Sealed: make([]byte, 64)}},
+		platform.NoteSecondary{Name: "backup", Listed: new(true)},
 	)
 	of.Ask = func(_ context.Context, server string, _ []zone.Name) ([]zone.TextAnswer, error) {
 		if strings.HasPrefix(server, "192.0.2.1:") {

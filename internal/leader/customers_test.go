@@ -18,7 +18,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/nodes"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/internal/dnscheck"
 	"authd/internal/dnsprobe"
 	"authd/keys"
@@ -209,8 +209,8 @@ func (n *fakeNode) entryCount() int {
 	return n.entries
 }
 
-// platform is a leader whose DNS checks run in a bubble of virtual time, with others that help it.
-type platform struct {
+// testCluster is a leader whose DNS checks run in a bubble of virtual time, with others that help it.
+type testCluster struct {
 	*fakeNode
 	t      testing.TB
 	dns    *customers
@@ -221,32 +221,32 @@ type platform struct {
 
 // newPlatform has domains in mode cname, as many of each tenant as are given. All of them are verified
 // and have all records, unless they are pending. Each helper sees DNS with eyes of its own.
-func newPlatform(t testing.TB, dns *customers, helpers []dnscheck.Prober) *platform {
+func newPlatform(t testing.TB, dns *customers, helpers []dnscheck.Prober) *testCluster {
 	t.Helper()
 	l, n := newLeader(t, func(c *Config) { c.Customers, c.Now = dns, time.Now })
 	l.term.Store(nil)
 	policy := keys.DefaultPolicy()
 	n.apply(
 		state.SetSettings{Settings: state.Settings{ClusterID: "test", Brand: "acme"}},
-		zones.PutPlatform{Apex: parseName(t, "p-dns.example."), Contact: parseName(t, "hostmaster.p-dns.test.")},
-		zones.PutPool{ID: "default", Spec: zones.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: policy}},
+		platform.PutPlatform{Apex: parseName(t, "p-dns.example."), Contact: parseName(t, "hostmaster.p-dns.test.")},
+		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: policy}},
 	)
 	for _, eyes := range helpers {
 		helper, err := New(Config{Node: n, Serving: n, Material: n, Usage: n, KEKs: l.c.KEKs, Logger: l.c.Logger, Now: l.c.Now, Random: l.c.Random, Customers: eyes})
 		must(t, err)
 		n.others = append(n.others, helper)
 	}
-	return &platform{fakeNode: n, t: t, dns: dns, leader: l}
+	return &testCluster{fakeNode: n, t: t, dns: dns, leader: l}
 }
 
 // add gives a tenant more domains, each below a registered one of its own.
-func (p *platform) add(tenant string, count int, verified bool) (ids []state.ID) {
+func (p *testCluster) add(tenant string, count int, verified bool) (ids []state.ID) {
 	p.t.Helper()
 	return p.addNamed(tenant, count, verified, func(i int) string { return fmt.Sprintf("send.%s%d.test.", tenant, i) })
 }
 
 // addNamed gives a tenant more domains. IDs are spread as those of production.
-func (p *platform) addNamed(tenant string, count int, verified bool, called func(i int) string) (ids []state.ID) {
+func (p *testCluster) addNamed(tenant string, count int, verified bool, called func(i int) string) (ids []state.ID) {
 	p.t.Helper()
 	if _, ok := p.Machine().Accounts().Tenant(tenant); !ok {
 		p.apply(accounts.AddTenant{ID: tenant, Name: tenant})
@@ -270,7 +270,7 @@ func (p *platform) addNamed(tenant string, count int, verified bool, called func
 }
 
 // point has a customer add all records.
-func (p *platform) point(id state.ID) {
+func (p *testCluster) point(id state.ID) {
 	d, _ := p.Machine().Domain(id)
 	p.dns.set(func() {
 		for _, r := range d.CustomerRecords() {
@@ -281,7 +281,7 @@ func (p *platform) point(id state.ID) {
 }
 
 // found is a check that found all records.
-func (p *platform) found(id state.ID) state.NoteDNSCheck {
+func (p *testCluster) found(id state.ID) state.NoteDNSCheck {
 	d, _ := p.Machine().Domain(id)
 	c := state.NoteDNSCheck{ID: id, Records: make([]state.SeenRecord, d.SeenCount()), Reach: uint8(d.Registrable.Labels())}
 	for i := range c.Records {
@@ -291,12 +291,12 @@ func (p *platform) found(id state.ID) state.NoteDNSCheck {
 }
 
 // unpoint has a customer remove all records.
-func (p *platform) unpoint(id state.ID) {
+func (p *testCluster) unpoint(id state.ID) {
 	d, _ := p.Machine().Domain(id)
 	p.dns.set(func() { p.dns.gone[zoneOf(d.Name)] = true })
 }
 
-func (p *platform) stateOf(id state.ID) state.DomainState {
+func (p *testCluster) stateOf(id state.ID) state.DomainState {
 	d, ok := p.Machine().Domain(id)
 	if !ok {
 		return 0
@@ -305,7 +305,7 @@ func (p *platform) stateOf(id state.ID) state.DomainState {
 }
 
 // lead begins a term, in which only DNS checks run.
-func (p *platform) lead() {
+func (p *testCluster) lead() {
 	ctx, end := context.WithCancel(context.Background())
 	of := &term{Config: p.leader.c, leader: p.leader, ctx: ctx}
 	of.dnsChecks, of.parents, of.rotator = newDNSChecks(of), &parentChecks{term: of}, newRotator(of)
@@ -322,7 +322,7 @@ func (p *platform) lead() {
 	}()
 }
 
-func (p *platform) fall() {
+func (p *testCluster) fall() {
 	p.end()
 	<-p.done
 }

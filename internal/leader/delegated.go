@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"authd/cluster/state"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -57,7 +57,7 @@ type lacking struct {
 }
 
 // takeIn notes the zones that changed.
-func (f *follower) takeIn(m state.Machine, one *zones.Secondary) {
+func (f *follower) takeIn(m state.Machine, one *platform.Secondary) {
 	if !one.Delegated {
 		f.delegated = delegated{}
 		return
@@ -122,7 +122,7 @@ func (f *follower) copied(index uint64) bool {
 
 // noteAnswer notes whether the secondary answered for the catalog. If it was away, it may have come back with older copies. So
 // it may lack changes in any zone until the leader has asked it for all.
-func (f *follower) noteAnswer(m state.Machine, one *zones.Secondary, answers bool) {
+func (f *follower) noteAnswer(m state.Machine, one *platform.Secondary, answers bool) {
 	if answers && f.silent {
 		f.delegated = delegated{}
 		f.takeIn(m, one)
@@ -131,7 +131,7 @@ func (f *follower) noteAnswer(m state.Machine, one *zones.Secondary, answers boo
 }
 
 // checkDelegated tells the secondary of changes in some of the zones, or asks it whether it has them.
-func (f *follower) checkDelegated(one *zones.Secondary) {
+func (f *follower) checkDelegated(one *platform.Secondary) {
 	for range delegatedBatches {
 		now := f.term.Now()
 		if len(f.turn) == 0 && !now.Before(f.next) {
@@ -169,7 +169,7 @@ func (f *follower) checkDelegated(one *zones.Secondary) {
 }
 
 // checkZone gives what the secondary lacks of a zone; the zero value: the zone is gone.
-func (f *follower) checkZone(one *zones.Secondary, apex zone.Name, z lacking) lacking {
+func (f *follower) checkZone(one *platform.Secondary, apex zone.Name, z lacking) lacking {
 	if _, _, ok := f.seen.DelegatedZone(apex); !ok {
 		return lacking{} // the customer left, even if the secondary still has an old copy
 	}

@@ -9,7 +9,7 @@ import (
 
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -17,10 +17,10 @@ import (
 // withDelegated is withSecondary for one that copies the delegated zones too. There are ten.
 func withDelegated(t *testing.T, test func(l *Leader, n *fakeNode, s *fakeSecondary)) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
-		backup := addBackup().(zones.PutSecondary)
+		backup := addBackup().(platform.PutSecondary)
 		backup.Delegated = true
 		n.apply(backup, state.SetSettings{Settings: state.Settings{ClusterID: "test", VerificationOff: true}},
-			zones.PutPool{ID: "default", Spec: zones.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: keys.DefaultPolicy()}},
+			platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: keys.DefaultPolicy()}},
 			accounts.AddTenant{ID: "acme", Name: "Acme"})
 		for i := range 10 {
 			n.delegate(t, i)
@@ -114,7 +114,7 @@ func TestSecondaryIsToldOfDelegatedZonesUntilItHasThem(t *testing.T) {
 			s.stuck = true
 		})
 		changed := n.Machine().Time()
-		n.apply(zones.PutPool{ID: "default", Spec: zones.PoolSpec{SPF: []string{"ip4:198.51.100.0/24"}, SPFAll: "~all", Policy: keys.DefaultPolicy()}})
+		n.apply(platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:198.51.100.0/24"}, SPFAll: "~all", Policy: keys.DefaultPolicy()}})
 		time.Sleep(10 * time.Minute)
 		if c := of(); c.BehindSince == 0 || c.Has(changed+1, 0) || !strings.Contains(c.Problem, "11 delegated zones") {
 			t.Errorf("it lacks a change of all zones: %+v", c)

@@ -11,7 +11,7 @@ import (
 
 // A customer's zone ended, and another one mistyped a key's record. Both domains are still verified.
 func TestLeaderTellsOfTroubleBeforeTheStateChanges(t *testing.T) {
-	inTerm(t, func(t *testing.T, p *platform) {
+	inTerm(t, func(t *testing.T, p *testCluster) {
 		ids := p.add("acme", 4, true)
 		silent, wrong := ids[1], ids[2]
 		p.lead()

@@ -9,7 +9,7 @@ import (
 )
 
 func TestPlannedSwitchWaitsForACheck(t *testing.T) {
-	inTerm(t, func(t *testing.T, p *platform) {
+	inTerm(t, func(t *testing.T, p *testCluster) {
 		id := p.add("acme", 1, true)[0]
 		d, _ := p.Machine().Domain(id)
 		second := d.CustomerRecords()[1]
@@ -51,7 +51,7 @@ func TestPlannedSwitchWaitsForACheck(t *testing.T) {
 }
 
 // rotating is a leader that also takes the steps of keys. Its domains have standbys that may sign.
-func (p *platform) rotating(domains int) (ids []state.ID) {
+func (p *testCluster) rotating(domains int) (ids []state.ID) {
 	ids = p.add("acme", domains, true)
 	for _, id := range ids {
 		publish := keys.Step{Kind: keys.StepPublish, Algorithm: keys.RSA2048}
@@ -70,7 +70,7 @@ func (p *platform) rotating(domains int) (ids []state.ID) {
 }
 
 // removeNext has customers remove the record of the next key.
-func (p *platform) removeNext(ids []state.ID) {
+func (p *testCluster) removeNext(ids []state.ID) {
 	for _, id := range ids {
 		d, _ := p.Machine().Domain(id)
 		next := d.CustomerRecords()[1]
@@ -79,7 +79,7 @@ func (p *platform) removeNext(ids []state.ID) {
 }
 
 // rotate begins a rotation of all domains.
-func (p *platform) rotate(spec state.RotationSpec) func() *state.Rotation {
+func (p *testCluster) rotate(spec state.RotationSpec) func() *state.Rotation {
 	id := state.ID{99}
 	spec.Scope.All, spec.Total = true, uint32(p.Machine().DomainCount())
 	p.apply(state.StartRotation{ID: id, RotationSpec: spec})
@@ -94,7 +94,7 @@ func TestPlannedRotationOfManyDomainsChecksFirst(t *testing.T) {
 		t.Skip("skipping slow test in short mode")
 	}
 	const domains, removed = 3 * maxAwaited, 7
-	inTerm(t, func(t *testing.T, p *platform) {
+	inTerm(t, func(t *testing.T, p *testCluster) {
 		ids := p.rotating(domains)
 		p.removeNext(ids[:removed])
 		p.dns.set(func() { p.dns.dead[zoneOf(parseName(t, "acme9.test."))] = true })
@@ -126,7 +126,7 @@ func TestEmergencyOfManyDomainsChecksAfterwards(t *testing.T) {
 		t.Skip("skipping slow test in short mode")
 	}
 	const domains = 300
-	inTerm(t, func(t *testing.T, p *platform) {
+	inTerm(t, func(t *testing.T, p *testCluster) {
 		ids := p.rotating(domains)
 		time.Sleep(time.Second)
 		p.removeNext(ids[:1])

@@ -86,7 +86,7 @@ func (h *dnsHost) exchange(_ context.Context, _ string, question *dns.Msg, to ne
 }
 
 // checkNow does what the API does if a person wants to know about a domain.
-func (p *platform) checkNow(ask dnscheck.Prober, id state.ID) (took time.Duration, complete bool) {
+func (p *testCluster) checkNow(ask dnscheck.Prober, id state.ID) (took time.Duration, complete bool) {
 	began := time.Now()
 	d, _ := p.Machine().Domain(id)
 	ctx, effort := dnsprobe.Begin(p.t.Context(), dnsprobe.ClaimNow)
@@ -96,7 +96,7 @@ func (p *platform) checkNow(ask dnscheck.Prober, id state.ID) (took time.Duratio
 }
 
 // newImport has customers who have added all records at one DNS host.
-func newImport(t *testing.T, domains, tenants int) (p *platform, host *dnsHost, ids []state.ID) {
+func newImport(t *testing.T, domains, tenants int) (p *testCluster, host *dnsHost, ids []state.ID) {
 	t.Helper()
 	played := newCustomers(1)
 	host, ask := newDNSHost(t, played)

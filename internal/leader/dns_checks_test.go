@@ -16,7 +16,7 @@ import (
 )
 
 // inTerm runs a test in virtual time, with two nodes that help the leader and see what it sees.
-func inTerm(t *testing.T, test func(t *testing.T, p *platform)) {
+func inTerm(t *testing.T, test func(t *testing.T, p *testCluster)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		dns := newCustomers(1)
@@ -42,7 +42,7 @@ func TestAMonthOfChecksFindsEveryRemovalAndNothingElse(t *testing.T) {
 		domains, whole = n, 30*day
 	}
 	active, removals := domains/5, domains/4
-	inTerm(t, func(t *testing.T, p *platform) {
+	inTerm(t, func(t *testing.T, p *testCluster) {
 		p.dns.timeouts = 5
 		p.dns.lame = func(server int) lameness {
 			switch server % 20 {
@@ -106,7 +106,7 @@ func TestAMonthOfChecksFindsEveryRemovalAndNothingElse(t *testing.T) {
 }
 
 func TestNewDomainIsVerifiedSoonAfterItsRecordsAppear(t *testing.T) {
-	inTerm(t, func(t *testing.T, p *platform) {
+	inTerm(t, func(t *testing.T, p *testCluster) {
 		id := p.add("acme", 1, false)[0]
 		p.lead()
 		time.Sleep(3 * time.Hour)
@@ -150,7 +150,7 @@ func TestNewDomainIsVerifiedSoonAfterItsRecordsAppear(t *testing.T) {
 
 // Whoever adds a domain is told when authd checks it, although the leader's next round is still to come.
 func TestFirstCheckIsPlannedWhenADomainIsAdded(t *testing.T) {
-	inTerm(t, func(t *testing.T, p *platform) {
+	inTerm(t, func(t *testing.T, p *testCluster) {
 		p.lead()
 		time.Sleep(10*time.Second + 500*time.Millisecond)
 		id, now := p.add("acme", 1, false)[0], time.Now().Unix()
@@ -166,7 +166,7 @@ func TestFirstCheckIsPlannedWhenADomainIsAdded(t *testing.T) {
 }
 
 func TestCustomerIsAskedInTimeForTheRecordOfTheNextKey(t *testing.T) {
-	inTerm(t, func(t *testing.T, p *platform) {
+	inTerm(t, func(t *testing.T, p *testCluster) {
 		id := p.add("acme", 1, false)[0]
 		p.point(id)
 		d, _ := p.Machine().Domain(id)
@@ -195,7 +195,7 @@ func TestCustomerIsAskedInTimeForTheRecordOfTheNextKey(t *testing.T) {
 // Somebody has the set-up pages of hundreds of domains open, in many accounts. Nobody is charged for the checks that this causes,
 // so there must be few. A customer whose domain was verified once is checked every minute all the same.
 func TestOpenPagesOfManyAccountsCauseFewChecks(t *testing.T) {
-	inTerm(t, func(t *testing.T, p *platform) {
+	inTerm(t, func(t *testing.T, p *testCluster) {
 		ids := p.add("acme", 1, true)
 		for n := range 2 * openAtOnce / openTenant {
 			ids = append(ids, p.add(fmt.Sprint("free", n), openTenant+1, false)...)
@@ -225,7 +225,7 @@ func TestDomainIsLostAfterThreeDaysAndVerifiedAgain(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	inTerm(t, func(t *testing.T, p *platform) {
+	inTerm(t, func(t *testing.T, p *testCluster) {
 		id := p.add("acme", 1, true)[0]
 		p.lead()
 		p.unpoint(id)
@@ -292,7 +292,7 @@ func TestOneNodeAloneCannotTakeADomainsState(t *testing.T) {
 }
 
 func TestSelfPreservationHoldsBadNewsOfManyDomains(t *testing.T) {
-	inTerm(t, func(t *testing.T, p *platform) {
+	inTerm(t, func(t *testing.T, p *testCluster) {
 		ids := slices.Concat(p.add("acme", 60, true), p.add("globex", 60, true))
 		p.active = ids
 		p.lead()
@@ -325,7 +325,7 @@ func TestSelfPreservationHoldsBadNewsOfManyDomains(t *testing.T) {
 }
 
 func TestBadNewsPassesAfterSixHours(t *testing.T) {
-	inTerm(t, func(t *testing.T, p *platform) {
+	inTerm(t, func(t *testing.T, p *testCluster) {
 		p.active = p.add("acme", 60, true)
 		p.lead()
 		p.dns.set(func() { p.dns.blind = true })
@@ -340,7 +340,7 @@ func TestBadNewsPassesAfterSixHours(t *testing.T) {
 
 // A tenant that removes the records of all its domains holds up no news, as long as others' records are found.
 func TestOneTenantAloneHoldsUpNoNews(t *testing.T) {
-	inTerm(t, func(t *testing.T, p *platform) {
+	inTerm(t, func(t *testing.T, p *testCluster) {
 		flood, other := p.add("flood", 200, true), p.add("acme", 20, true)
 		p.active = slices.Concat(flood, other)
 		p.lead()
@@ -361,7 +361,7 @@ func TestOneTenantAloneHoldsUpNoNews(t *testing.T) {
 
 // Strangers have several accounts, with many names below a few registered domains, and remove all of their records.
 func TestNamesBelowOneRegisteredDomainHoldUpNoNews(t *testing.T) {
-	inTerm(t, func(t *testing.T, p *platform) {
+	inTerm(t, func(t *testing.T, p *testCluster) {
 		others := p.add("acme", 20, true)
 		p.active = slices.Clone(others)
 		for i := range 4 {
@@ -390,7 +390,7 @@ func TestTenantsTakeTurns(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	inTerm(t, func(t *testing.T, p *platform) {
+	inTerm(t, func(t *testing.T, p *testCluster) {
 		flood := p.add("flood", 3000, false)
 		p.lead()
 		time.Sleep(30 * time.Second)
@@ -413,7 +413,7 @@ func TestTenantsTakeTurns(t *testing.T) {
 
 // A tenant has many domains, and each check of one of them takes as long as it may.
 func TestSlowServersOfOneTenantHoldUpNobodyElse(t *testing.T) {
-	inTerm(t, func(t *testing.T, p *platform) {
+	inTerm(t, func(t *testing.T, p *testCluster) {
 		p.dns.slow = "flood"
 		p.add("flood", 3000, false)
 		p.lead()
@@ -436,7 +436,7 @@ func TestUnprovenDomainsOfManyAccountsHoldUpNobodyElse(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	inTerm(t, func(t *testing.T, p *platform) {
+	inTerm(t, func(t *testing.T, p *testCluster) {
 		for i := range 100 {
 			p.add(fmt.Sprint("free", i), 100, false)
 		}
@@ -493,7 +493,7 @@ func TestUnansweredDomainIsUnresolvableIfItsHostAnswersForOthers(t *testing.T) {
 	}
 	for name, whole := range map[string]bool{"the domain is dead": false, "the DNS host is dead": true} {
 		t.Run(name, func(t *testing.T) {
-			inTerm(t, func(t *testing.T, p *platform) {
+			inTerm(t, func(t *testing.T, p *testCluster) {
 				ids := p.add("acme", 300, true)
 				p.active = ids
 				first := func(id state.ID) int {
@@ -543,7 +543,7 @@ func TestWalkGoesOnWithAnotherLeader(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	inTerm(t, func(t *testing.T, p *platform) {
+	inTerm(t, func(t *testing.T, p *testCluster) {
 		p.add("acme", 1000, true)
 		p.lead()
 		for range 24 {
@@ -579,7 +579,7 @@ func TestBadNewsOutlivesItsLeader(t *testing.T) {
 	}
 	for name, sends := range map[string]bool{"a domain that sends mail": true, "a quiet domain": false} {
 		t.Run(name, func(t *testing.T) {
-			inTerm(t, func(t *testing.T, p *platform) {
+			inTerm(t, func(t *testing.T, p *testCluster) {
 				ids := p.add("acme", 8, true)
 				if sends {
 					p.active = ids
@@ -613,7 +613,7 @@ func (c *dnsChecks) doubts(id state.ID) bool {
 
 // Good news that could not be written down is not forgotten until the walk comes again.
 func TestLeaderChecksAgainWhereAWriteFailed(t *testing.T) {
-	inTerm(t, func(t *testing.T, p *platform) {
+	inTerm(t, func(t *testing.T, p *testCluster) {
 		id := p.add("acme", 1, true)[0]
 		news := p.found(id)
 		news.Records[1] = state.SeenRecord{Status: state.Missing}
@@ -637,7 +637,7 @@ func TestLeaderChecksAgainWhereAWriteFailed(t *testing.T) {
 
 // A clock that is set back by seconds is not past midnight.
 func TestWalkGoesOnWhereTheClockIsSetBack(t *testing.T) {
-	inTerm(t, func(t *testing.T, p *platform) {
+	inTerm(t, func(t *testing.T, p *testCluster) {
 		p.add("acme", 300, true)
 		nobody := func(state.ID) bool { return false }
 		noon := time.Date(2030, 1, 1, 12, 0, 0, 0, time.UTC)
@@ -654,7 +654,7 @@ func TestWalkGoesOnWhereTheClockIsSetBack(t *testing.T) {
 
 // A customer who adds the records in the last minutes of the 14 days keeps the domain.
 func TestPendingDomainIsCheckedBeforeItEnds(t *testing.T) {
-	inTerm(t, func(t *testing.T, p *platform) {
+	inTerm(t, func(t *testing.T, p *testCluster) {
 		ids := p.add("acme", 40, false)
 		p.leader.c.Idle = 30 * time.Second // two weeks at the usual tick take too long to simulate
 		p.lead()

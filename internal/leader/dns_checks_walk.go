@@ -6,8 +6,8 @@ import (
 	"math/bits"
 	"time"
 
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
-	"authd/cluster/usage"
 	"authd/internal/dnsprobe"
 )
 
@@ -135,7 +135,7 @@ func (c *dnsChecks) askActive(now time.Time) {
 			if first := shareAt(now.Add(-walkBack)); first <= share {
 				c.again(c.term.Usage.Fetched(ctx, first, share, since))
 			} else { // past the hour
-				c.again(c.term.Usage.Fetched(ctx, first, usage.HandedShares, since))
+				c.again(c.term.Usage.Fetched(ctx, first, keyusage.HandedShares, since))
 				c.again(c.term.Usage.Fetched(ctx, 0, share, since))
 			}
 		}
@@ -147,5 +147,5 @@ func (c *dnsChecks) askActive(now time.Time) {
 
 // shareAt is the share of IDs that the hourly walk has reached at a time.
 func shareAt(now time.Time) int {
-	return int(placeAt(now, hourlyWalk)[0]) * usage.HandedShares / 256
+	return int(placeAt(now, hourlyWalk)[0]) * keyusage.HandedShares / 256
 }

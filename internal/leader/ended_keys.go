@@ -11,8 +11,8 @@ import (
 
 	"authd/cluster"
 	"authd/cluster/fairqueue"
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
-	"authd/cluster/usage"
 	"authd/keys"
 )
 
@@ -29,24 +29,24 @@ const (
 // EndedUse says that a mail server may still sign with keys that were revoked, or that an emergency replaced. Receivers
 // refuse such mail, now or within ten minutes.
 type EndedUse struct {
-	Signer usage.Signer `cbor:"1,keyasint"`
-	Keys   int          `cbor:"2,keyasint"`
-	Since  int64        `cbor:"3,keyasint"` // when the first of them ended, in seconds since 1970
+	Signer keyusage.Signer `cbor:"1,keyasint"`
+	Keys   int             `cbor:"2,keyasint"`
+	Since  int64           `cbor:"3,keyasint"` // when the first of them ended, in seconds since 1970
 }
 
 // endedKeys watches the keys that have just ended, whoever ended them. It finds them by the events, so a new leader knows
 // them too.
 type endedKeys struct {
 	term    *term
-	seq     uint64                // the last event that was checked
-	watched map[usage.KeyOf]int64 // when the key ended
+	seq     uint64                   // the last event that was checked
+	watched map[keyusage.KeyOf]int64 // when the key ended
 
 	mu    sync.Mutex // guards using
 	using []EndedUse // in order
 }
 
 func newEndedKeys(t *term) *endedKeys {
-	return &endedKeys{term: t, watched: make(map[usage.KeyOf]int64)}
+	return &endedKeys{term: t, watched: make(map[keyusage.KeyOf]int64)}
 }
 
 func (e *endedKeys) run() {
@@ -61,7 +61,7 @@ func (e *endedKeys) run() {
 // find watches the keys that ended since the last time.
 func (e *endedKeys) find() {
 	m := e.term.Node.Machine()
-	since := m.Time() - usage.LongestHold(m)
+	since := m.Time() - keyusage.LongestHold(m)
 	head, _ := m.Audit().Head()
 	room := fairqueue.NewRoom(maxEnded)
 	for of := range e.watched {
@@ -79,7 +79,7 @@ func (e *endedKeys) find() {
 		id, err := state.ParseID(event.DomainID)
 		if d, ok := m.Domain(id); err == nil && ok {
 			for _, k := range d.Ring().Keys {
-				at, of := endedAt(&k), usage.KeyOf{Domain: id, Key: k.ID}
+				at, of := endedAt(&k), keyusage.KeyOf{Domain: id, Key: k.ID}
 				if had, ok := e.watched[of]; at >= since && !k.PublicOnly && (ok && at < had || !ok && room.Take(shareOf(m, d.Tenant), 1)) {
 					e.watched[of] = at
 				}
@@ -100,16 +100,16 @@ func endedAt(k *keys.Key) int64 {
 // ask asks the nodes who still signs with the watched keys.
 func (e *endedKeys) ask() {
 	now := e.term.Now().Unix()
-	of := make([]usage.KeyOf, 0, len(e.watched))
+	of := make([]keyusage.KeyOf, 0, len(e.watched))
 	for k, at := range e.watched {
 		if now-at >= int64(endedGrace/time.Second) {
 			of = append(of, k)
 		}
 	}
-	by := make(map[usage.Signer]*EndedUse)
+	by := make(map[keyusage.Signer]*EndedUse)
 	if len(of) > 0 {
 		lives := e.lives()
-		for some := range slices.Chunk(of, usage.MaxUses) {
+		for some := range slices.Chunk(of, keyusage.MaxUses) {
 			m := e.term.Node.Machine()
 			for i, use := range e.term.Usage.UseAt(e.term.ctx, now, some) {
 				e.weigh(m, some[i], &use, now, lives, by)
@@ -127,8 +127,8 @@ func (e *endedKeys) ask() {
 }
 
 // lives is when each mail server was last heard of.
-func (e *endedKeys) lives() map[usage.Signer]int64 {
-	lives := make(map[usage.Signer]int64)
+func (e *endedKeys) lives() map[keyusage.Signer]int64 {
+	lives := make(map[keyusage.Signer]int64)
 	all, _ := e.term.Usage.Signers(e.term.ctx)
 	for _, s := range all {
 		lives[s.Signer] = s.SeenAt
@@ -140,7 +140,7 @@ func (e *endedKeys) lives() map[usage.Signer]int64 {
 //
 // A mail server without a name does not say what it signs with. If it was heard of since the key ended, it gets the next key
 // before it signs for the domain again. So it only counts while it is silent, for example because its token was revoked.
-func (e *endedKeys) weigh(m state.Machine, of usage.KeyOf, use *usage.KeyUse, now int64, lives map[usage.Signer]int64, by map[usage.Signer]*EndedUse) {
+func (e *endedKeys) weigh(m state.Machine, of keyusage.KeyOf, use *keyusage.KeyUse, now int64, lives map[keyusage.Signer]int64, by map[keyusage.Signer]*EndedUse) {
 	at := e.watched[of]
 	on := ofPlatform(use.OnOld(policyOf(m, of.Domain).Hold(m.Time()), now))
 	d, ok := m.Domain(of.Domain)
@@ -170,8 +170,8 @@ func (e *endedKeys) weigh(m state.Machine, of usage.KeyOf, use *usage.KeyUse, no
 
 // ofPlatform are the platform's own mail servers. Those of a tenant sign for its own domains alone, and anybody could have
 // the platform's staff called out by what a program of theirs says.
-func ofPlatform(on []usage.SignerSeen) []usage.SignerSeen {
-	return slices.DeleteFunc(on, func(s usage.SignerSeen) bool { return s.Signer.Tenant != "" })
+func ofPlatform(on []keyusage.SignerSeen) []keyusage.SignerSeen {
+	return slices.DeleteFunc(on, func(s keyusage.SignerSeen) bool { return s.Signer.Tenant != "" })
 }
 
 func (e *endedKeys) found() []EndedUse {

@@ -18,11 +18,11 @@ import (
 
 	"authd/cluster"
 	"authd/cluster/fairqueue"
-	"authd/cluster/material"
+	"authd/cluster/keyring"
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
-	"authd/cluster/state/zones"
-	"authd/cluster/usage"
+	"authd/cluster/state/platform"
 	"authd/internal/dnscheck"
 	"authd/keys"
 	"authd/zone"
@@ -51,7 +51,7 @@ type Serving interface {
 
 var _ Serving = (*cluster.Serving)(nil)
 
-// Material is what the leader needs of a *material.Maker; see there for the contracts.
+// Material is what the leader needs of a *keyring.Maker; see there for the contracts.
 type Material interface {
 	NewRootSecret(random io.Reader) (nodes.PutSecret, error)
 	NextKeys(ctx context.Context, of fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error)
@@ -59,16 +59,16 @@ type Material interface {
 	SealSecret(name string, plain []byte) (nodes.Secret, error)
 }
 
-var _ Material = (*material.Maker)(nil)
+var _ Material = (*keyring.Maker)(nil)
 
-// Usage is what the leader needs of a *usage.Record; see there for the contracts.
+// Usage is what the leader needs of a *keyusage.Record; see there for the contracts.
 type Usage interface {
-	UseAt(ctx context.Context, now int64, of []usage.KeyOf) []usage.KeyUse
+	UseAt(ctx context.Context, now int64, of []keyusage.KeyOf) []keyusage.KeyUse
 	Fetched(ctx context.Context, first, until int, since int64) []state.ID
-	Signers(ctx context.Context) (list []usage.SignerState, silent []string)
+	Signers(ctx context.Context) (list []keyusage.SignerState, silent []string)
 }
 
-var _ Usage = (*usage.Record)(nil)
+var _ Usage = (*keyusage.Record)(nil)
 
 // Config is what New needs. Every field is required unless it says otherwise.
 type Config struct {
@@ -98,8 +98,8 @@ type Config struct {
 	Deliver func(ctx context.Context, d Delivery) Answer
 	// Notify tells a secondary that a zone changed, and Serial asks it at one of its addresses which
 	// serial it has. nil: nobody follows secondaries.
-	Notify func(ctx context.Context, s *zones.Secondary, apex zone.Name) error
-	Serial func(ctx context.Context, server netip.Addr, s *zones.Secondary, apex zone.Name) (uint32, error)
+	Notify func(ctx context.Context, s *platform.Secondary, apex zone.Name) error
+	Serial func(ctx context.Context, server netip.Addr, s *platform.Secondary, apex zone.Name) (uint32, error)
 	// Certify gets a certificate from a CA. nil: there is no public certificate.
 	Certify func(ctx context.Context, r CertificateRequest) (CertificateReply, error)
 	// Logger takes what an operator must know.

@@ -12,10 +12,10 @@ import (
 	"time"
 
 	"authd/cluster"
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/zones"
-	"authd/cluster/usage"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -70,15 +70,15 @@ func (n *fakeNode) apply(commands ...state.Command) {
 }
 
 // newLeader is a leader in a term whose goroutines do not run, and its node, which has the
-// platform zone p-dns.test with ns1 and ns2.
+// testCluster zone p-dns.test with ns1 and ns2.
 func newLeader(t testing.TB, change func(*Config)) (*Leader, *fakeNode) {
 	t.Helper()
 	n := &fakeNode{t: t, machine: state.Empty()}
 	n.apply(
 		state.SetSettings{Settings: state.Settings{ClusterID: "test"}},
-		zones.PutPlatform{Apex: parseName(t, "p-dns.test."), Contact: parseName(t, "hostmaster.p-dns.test.")},
-		zones.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}},
-		zones.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.54")}},
+		platform.PutPlatform{Apex: parseName(t, "p-dns.test."), Contact: parseName(t, "hostmaster.p-dns.test.")},
+		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}},
+		platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.54")}},
 	)
 	c := Config{Node: n, Serving: n, Material: n, Usage: n, KEKs: keys.NewMemoryKEKs([32]byte{1}), Logger: slog.New(slog.DiscardHandler), Now: time.Now, Random: rand.Reader}
 	change(&c)
@@ -168,7 +168,7 @@ func theft(t *testing.T, tenants ...string) (l *Leader, n *fakeNode, stolen func
 	l, n = newLeader(t, func(*Config) {})
 	n.apply(
 		state.SetSettings{Settings: state.Settings{ClusterID: "test", VerificationOff: true}},
-		zones.PutPool{ID: "default", Spec: zones.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: keys.DefaultPolicy()}},
+		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: keys.DefaultPolicy()}},
 	)
 	for _, tenant := range tenants {
 		add := accounts.AddTenant{ID: tenant, Name: tenant}
@@ -228,7 +228,7 @@ func TestEndedKeysOfStrangersLeaveRoomForOthers(t *testing.T) {
 	}
 	e := l.term.Load().ended
 	e.find()
-	if _, ok := e.watched[usage.KeyOf{Domain: id, Key: 1}]; !ok || len(e.watched) > maxEnded/2+1 {
+	if _, ok := e.watched[keyusage.KeyOf{Domain: id, Key: 1}]; !ok || len(e.watched) > maxEnded/2+1 {
 		t.Errorf("%d keys are watched, the customer's among them: %t", len(e.watched), ok)
 	}
 }
@@ -238,12 +238,12 @@ func TestTheLeaderSaysWhatOnlyItSees(t *testing.T) {
 	l, n := newLeader(t, func(*Config) {})
 	of, now := l.term.Load(), time.Now()
 	apex := parseName(t, "p-dns.test.")
-	mx := usage.Signer{Name: "mx-1"}
+	mx := keyusage.Signer{Name: "mx-1"}
 	of.ended.using = []EndedUse{{Signer: mx, Keys: 1, Since: 1}}
 	of.certificate.why = "the CA does not answer"
 	of.dnsChecks.counts.preserved = 5
 	of.dnsChecks.known = map[state.ID]*watched{{1}: {due: now.Add(-time.Hour).Unix(), next: now.Unix()}}
-	if got, want := codes(append(l.Wrong(), lagging(map[usage.Signer]int{mx: 2})...)), "customer_dns, revoked_keys mx-1, dns_checks_late, public_certificate, mail_server_lags mx-1"; got != want {
+	if got, want := codes(append(l.Wrong(), lagging(map[keyusage.Signer]int{mx: 2})...)), "customer_dns, revoked_keys mx-1, dns_checks_late, public_certificate, mail_server_lags mx-1"; got != want {
 		t.Errorf("%s, want %s", got, want)
 	}
 
@@ -284,7 +284,7 @@ func TestTheLeaderSaysWhatOnlyItSees(t *testing.T) {
 	down := ParentCheck{Zone: apex, Status: parentDiffers, Down: "no server answers"}
 	for _, c := range []struct{ found, elsewhere, harm bool }{{false, false, false}, {true, false, true}, {true, true, false}} {
 		w.zones = map[zone.Name]*checkedParent{apex: {}}
-		n.apply(zones.NoteParent{Apex: apex, Found: c.found})
+		n.apply(platform.NoteParent{Apex: apex, Found: c.found})
 		down.elsewhere = c.elsewhere
 		w.note(down, now)
 		w.note(down, now)

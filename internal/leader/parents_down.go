@@ -8,7 +8,7 @@ import (
 
 	"authd/cluster"
 	"authd/cluster/state"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -100,7 +100,7 @@ func (w *parentChecks) lost(apex zone.Name, now time.Time) string {
 const notAsked = "the parent zone was not asked yet, or does not answer"
 
 // marks are the platform zones whose mark in the machine has to change.
-func (w *parentChecks) marks(m state.Machine, now time.Time) (list []zones.NoteZone) {
+func (w *parentChecks) marks(m state.Machine, now time.Time) (list []platform.NoteZone) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	// A zone counts as another one's stand-in only if it has no mark itself.
@@ -117,9 +117,9 @@ func (w *parentChecks) marks(m state.Machine, now time.Time) (list []zones.NoteZ
 		switch {
 		case !ok:
 		case p.DownSince == 0 && z.health.downs >= downAfter && standIn(apex) && m.StateCount(state.Verified) > 0:
-			return []zones.NoteZone{{Apex: apex, Down: true}}
+			return []platform.NoteZone{{Apex: apex, Down: true}}
 		case p.DownSince != 0 && z.health.up(now) && (now.Sub(z.health.upSince) >= upAfter || !standIn(apex)):
-			list = append(list, zones.NoteZone{Apex: apex})
+			list = append(list, platform.NoteZone{Apex: apex})
 		}
 	}
 	return list

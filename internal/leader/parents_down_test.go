@@ -43,7 +43,7 @@ func (f *fakeParents) ask(_ context.Context, apex zone.Name) (zone.ParentView, e
 
 // One log entry takes the keys of all domains out of a platform zone that resolvers do not find.
 func TestSigningMovesOutOfAPlatformZoneThatIsDown(t *testing.T) {
-	inTerm(t, func(t *testing.T, p *platform) {
+	inTerm(t, func(t *testing.T, p *testCluster) {
 		f := &fakeParents{down: map[zone.Name]bool{}}
 		p.leader.c.Parent = f.ask
 		id := p.add("acme", 50, true)[0]
@@ -87,7 +87,7 @@ func TestSigningMovesOutOfAPlatformZoneThatIsDown(t *testing.T) {
 
 // An operator makes two zones, and delegates the second one a day later.
 func TestZoneIsNotTakenOutBeforeAnybodysRecordsLeadThere(t *testing.T) {
-	inTerm(t, func(t *testing.T, p *platform) {
+	inTerm(t, func(t *testing.T, p *testCluster) {
 		second := parseName(t, "p-dns.example.")
 		p.leader.c.Parent = (&fakeParents{down: map[zone.Name]bool{second: true}}).ask
 		p.lead()

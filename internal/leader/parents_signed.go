@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"authd/cluster/state"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -168,7 +168,7 @@ func (c *ParentCheck) tooEarly(m state.Machine, servers []zone.ParentServer, vie
 }
 
 // noSignature is why resolvers that validate would refuse what a secondary answers at an address; empty: they would not.
-func noSignature(s *zones.Secondary, h zone.ParentHost, now time.Time) string {
+func noSignature(s *platform.Secondary, h zone.ParentHost, now time.Time) string {
 	switch {
 	case h.SignedUntil > now.Unix():
 		return ""
@@ -179,7 +179,7 @@ func noSignature(s *zones.Secondary, h zone.ParentHost, now time.Time) string {
 }
 
 // notSigned is why resolvers would refuse a secondary's answers, if they know a DS record of the zone.
-func (f *follower) notSigned(m state.Machine, one *zones.Secondary, apex zone.Name) string {
+func (f *follower) notSigned(m state.Machine, one *platform.Secondary, apex zone.Name) string {
 	now := f.term.Now()
 	if _, signs := m.Zones().Signer(); !signs || f.term.Serves == nil || rememberedDS(m, apex, now).IsZero() {
 		return ""
@@ -263,7 +263,7 @@ func rememberedDS(m state.Machine, apex zone.Name, now time.Time) time.Time {
 
 // above are the platform zones for which the machine has to note what their parents have. It is kept there, because it counts
 // for two days, and leaders change.
-func (w *parentChecks) above(m state.Machine) (list []zones.NoteParent) {
+func (w *parentChecks) above(m state.Machine) (list []platform.NoteParent) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	_, signs := m.Zones().Signer()
@@ -275,7 +275,7 @@ func (w *parentChecks) above(m state.Machine) (list []zones.NoteParent) {
 		_, others := uncovered(m, apex, z.last.Servers)
 		ds := slices.ContainsFunc(z.last.Servers, func(s zone.ParentServer) bool { return len(s.DS) > 0 })
 		_, reached := w.reached.Load(apex)
-		note := zones.NoteParent{Apex: apex, DS: signs && ds, Covered: signs && m.Zones().Hidden() && !others, Found: z.last.up || reached}
+		note := platform.NoteParent{Apex: apex, DS: signs && ds, Covered: signs && m.Zones().Hidden() && !others, Found: z.last.up || reached}
 		if note.DS != p.DS || note.Covered != (p.CoveredAt != 0) || note.Found && !p.Found {
 			list = append(list, note)
 		}

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"authd/cluster/state"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -36,17 +36,17 @@ func (z signedZone) check(t *testing.T) ParentCheck {
 	_, n := newLeader(t, func(*Config) {})
 	apex, delegation := parseName(t, "p-dns.test."), "face1=203.0.113.1 face2=203.0.113.2 "+z.also
 	for i, label := range []string{"face1", "face2"} {
-		add := addBackup().(zones.PutSecondary)
+		add := addBackup().(platform.PutSecondary)
 		add.Name, add.Addresses, add.Delegated, add.Signs = label, []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(i + 1)})}, true, i == 0
-		add.Secret.Name = zones.SecondarySecret(label)
-		n.apply(add, zones.NoteSecondary{Name: label, Listed: new(true)})
+		add.Secret.Name = platform.SecondarySecret(label)
+		n.apply(add, platform.NoteSecondary{Name: label, Listed: new(true)})
 	}
 	if z.public {
 		delegation += bothServers
 	} else {
 		settings := n.Machine().Settings()
 		settings.HiddenNodes = true
-		n.apply(state.SetSettings{Settings: settings}, zones.NoteParent{Apex: apex, Covered: true})
+		n.apply(state.SetSettings{Settings: settings}, platform.NoteParent{Apex: apex, Covered: true})
 	}
 	if z.covered == 0 {
 		z.covered = 72 * time.Hour
@@ -149,10 +149,10 @@ func TestDSRecordOfANewKeyWaitsForEachSecondary(t *testing.T) {
 		}
 	})
 	for i, label := range []string{"face1", "face2"} {
-		add := addBackup().(zones.PutSecondary)
+		add := addBackup().(platform.PutSecondary)
 		add.Name, add.Addresses, add.Signs = label, []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(i + 1)})}, i == 0
-		add.Secret.Name = zones.SecondarySecret(label)
-		n.apply(add, zones.NoteSecondary{Name: label, Listed: new(true)})
+		add.Secret.Name = platform.SecondarySecret(label)
+		n.apply(add, platform.NoteSecondary{Name: label, Listed: new(true)})
 	}
 	for _, c := range []struct {
 		copied             []string // the keys that face2 has
@@ -194,12 +194,12 @@ func TestZoneWhoseSignaturesEndedIsDown(t *testing.T) {
 // Whoever had hidden nodes before has given answers without signatures until now.
 func TestTwoDaysWithoutOtherNameServersBeginWithTheSignatures(t *testing.T) {
 	l, n := newLeader(t, func(*Config) {})
-	face := addBackup().(zones.PutSecondary)
+	face := addBackup().(platform.PutSecondary)
 	face.Delegated = true
-	n.apply(face, zones.NoteSecondary{Name: face.Name, Listed: new(true)})
-	other := addBackup().(zones.PutSecondary)
-	other.Name, other.Addresses, other.Delegated, other.Secret.Name = "backup2", []netip.Addr{netip.MustParseAddr("203.0.113.54")}, true, zones.SecondarySecret("backup2")
-	n.apply(other, zones.NoteSecondary{Name: other.Name, Listed: new(true)})
+	n.apply(face, platform.NoteSecondary{Name: face.Name, Listed: new(true)})
+	other := addBackup().(platform.PutSecondary)
+	other.Name, other.Addresses, other.Delegated, other.Secret.Name = "backup2", []netip.Addr{netip.MustParseAddr("203.0.113.54")}, true, platform.SecondarySecret("backup2")
+	n.apply(other, platform.NoteSecondary{Name: other.Name, Listed: new(true)})
 	settings := n.Machine().Settings()
 	settings.HiddenNodes = true
 	n.apply(state.SetSettings{Settings: settings})
@@ -221,7 +221,7 @@ func TestMachineRemembersADSRecordForTwoDays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, n := newLeader(t, func(c *Config) { c.Now = time.Now })
 		apex, w := parseName(t, "p-dns.test."), l.term.Load().parents
-		signer := addBackup().(zones.PutSecondary)
+		signer := addBackup().(platform.PutSecondary)
 		signer.Signs = true
 		n.apply(signer)
 		w.due(time.Now())

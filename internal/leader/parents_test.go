@@ -13,7 +13,7 @@ import (
 	"authd/cluster"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -154,8 +154,8 @@ func TestNewAddressesOfNameServersAreAsked(t *testing.T) {
 			return h
 		}
 	})
-	if _, _, err := n.Propose(t.Context(), cluster.Actor{ID: "test"}, zones.PutSecondary{Name: "amazon", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.5")},
-		Secret: &nodes.Secret{Name: zones.SecondarySecret("amazon"), Sealed: make([]byte, 100)}}); err != nil {
+	if _, _, err := n.Propose(t.Context(), cluster.Actor{ID: "test"}, platform.PutSecondary{Name: "amazon", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.5")},
+		Secret: &nodes.Secret{Name: platform.SecondarySecret("amazon"), Sealed: make([]byte, 100)}}); err != nil {
 		t.Fatal(err)
 	}
 	for address, want := range map[string]string{"192.0.2.5": "", "192.0.2.1": "", "192.0.2.2": "REFUSED", "192.0.2.3": "ns.old.example", "192.0.2.4": "no name server answers at 192.0.2.4"} {
@@ -174,11 +174,11 @@ func TestParentMayListSecondariesThatAnswer(t *testing.T) {
 		do            state.Command
 		with, without string // faults where the parent lists the secondary, and where it does not
 	}{
-		{do: zones.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")},
-			Secret: &nodes.Secret{Name: zones.SecondarySecret("backup"), Sealed: make([]byte, 100)}}},
-		{do: zones.NoteSecondary{Name: "backup", Listed: new(true)}, without: "missing backup.p-dns.test"},
-		{do: zones.DropSecondary{Name: "backup"}, with: "extra backup.p-dns.test"},
-		{do: zones.DropSecondary{Name: "backup", Off: true}, with: "extra backup.p-dns.test"},
+		{do: platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")},
+			Secret: &nodes.Secret{Name: platform.SecondarySecret("backup"), Sealed: make([]byte, 100)}}},
+		{do: platform.NoteSecondary{Name: "backup", Listed: new(true)}, without: "missing backup.p-dns.test"},
+		{do: platform.DropSecondary{Name: "backup"}, with: "extra backup.p-dns.test"},
+		{do: platform.DropSecondary{Name: "backup", Off: true}, with: "extra backup.p-dns.test"},
 	} {
 		if _, _, err := n.Propose(t.Context(), cluster.Actor{ID: "test"}, c.do); err != nil {
 			t.Fatal(err)

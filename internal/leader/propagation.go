@@ -13,7 +13,7 @@ import (
 
 	"authd/cluster"
 	"authd/cluster/state"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -191,7 +191,7 @@ func (b *propagation) ask(ctx context.Context, member cluster.Member, index uint
 }
 
 // askSecondary is ask for a secondary. Each of its addresses must answer, because other servers may be behind them.
-func (b *propagation) askSecondary(ctx context.Context, s *zones.Secondary, questions []record) []string {
+func (b *propagation) askSecondary(ctx context.Context, s *platform.Secondary, questions []record) []string {
 	whys := make([]string, len(questions))
 	has := func(q record) bool {
 		return q.name != "" && (q.of == nil || s.HasKeys(q.of.Mode)) && !slices.ContainsFunc(s.Awaits, q.name.In)

@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"time"
 
-	"authd/cluster/material"
+	"authd/cluster/keyring"
 	"authd/cluster/state"
 	"authd/keys"
 )
@@ -60,7 +60,7 @@ func (r *rotator) runReseal() {
 // resealSome proposes the next batch, and says where to go on and whether that went
 // well. At the end it begins anew: what changed meanwhile is behind it.
 func (r *rotator) resealSome(m state.Machine, from state.ID) (next state.ID, ok bool) {
-	if _, err := material.CheckKEK(m, r.term.KEKs); err != nil {
+	if _, err := keyring.CheckKEK(m, r.term.KEKs); err != nil {
 		r.term.Logger.Error("sealing a private key anew", "error", err)
 		return from, false
 	}
@@ -108,7 +108,7 @@ func (r *rotator) resealedAuthority(m state.Machine) []state.SealedHalf {
 	if len(a.Sealed) <= oldPart || keys.SealedVersion(a.Sealed) == m.KEKVersion() {
 		return nil
 	}
-	sealed, err := r.resealed(m.KEKVersion(), material.AuthorityBinding(), a.Sealed)
+	sealed, err := r.resealed(m.KEKVersion(), keyring.AuthorityBinding(), a.Sealed)
 	if err != nil {
 		r.term.Logger.Error("sealing the key of the cluster's CA anew", "error", err)
 		return nil

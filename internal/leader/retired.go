@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"authd/cluster"
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
-	"authd/cluster/usage"
 	"authd/keys"
 )
 
@@ -40,7 +40,7 @@ func (r *rotator) retired(c confirmation) {
 		return
 	}
 	now := r.term.Now().Unix()
-	var asks []usage.KeyOf
+	var asks []keyusage.KeyOf
 	var overdue, of []state.Task
 	for _, t := range c.tasks {
 		d, ok := m.Domain(t.Domain)
@@ -54,7 +54,7 @@ func (r *rotator) retired(c confirmation) {
 		case r.waitBeforeRevoking(m, t, now, nil) == 0:
 			overdue = append(overdue, t)
 		default:
-			asks, of = append(asks, usage.KeyOf{Domain: t.Domain, Key: k.ID}), append(of, t)
+			asks, of = append(asks, keyusage.KeyOf{Domain: t.Domain, Key: k.ID}), append(of, t)
 		}
 	}
 	if len(overdue) > 0 {
@@ -99,7 +99,7 @@ func (r *rotator) retired(c confirmation) {
 }
 
 // noteLagging notes which of the platform's mail servers still use an old key that is due to be revoked.
-func (r *rotator) noteLagging(k usage.KeyOf, on []usage.SignerSeen) {
+func (r *rotator) noteLagging(k keyusage.KeyOf, on []keyusage.SignerSeen) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if len(on) == 0 {
@@ -110,7 +110,7 @@ func (r *rotator) noteLagging(k usage.KeyOf, on []usage.SignerSeen) {
 }
 
 // lagging names the mail servers that keep old keys from being revoked.
-func lagging(signers map[usage.Signer]int) (list []cluster.Wrong) {
+func lagging(signers map[keyusage.Signer]int) (list []cluster.Wrong) {
 	for s, n := range signers {
 		name := cmp.Or(s.Name, s.From())
 		list = append(list, cluster.Wrong{Code: "mail_server_lags", Of: name, Message: fmt.Sprintf("the mail server %s still signs with %d old keys, so authd cannot revoke them", name, n)})
@@ -121,8 +121,8 @@ func lagging(signers map[usage.Signer]int) (list []cluster.Wrong) {
 
 // laggingSigners counts the old keys that each mail server still uses, of those that are due to be revoked.
 // It knows of maxLagging keys.
-func (l *Leader) laggingSigners(t *term) map[usage.Signer]int {
-	m, by := t.Node.Machine(), make(map[usage.Signer]int)
+func (l *Leader) laggingSigners(t *term) map[keyusage.Signer]int {
+	m, by := t.Node.Machine(), make(map[keyusage.Signer]int)
 	t.rotator.mu.Lock()
 	defer t.rotator.mu.Unlock()
 	for of, on := range t.rotator.lagging {

@@ -11,7 +11,7 @@ import (
 
 	"authd/cluster"
 	"authd/cluster/state"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -94,11 +94,11 @@ type secondaries struct {
 // site is a secondary at its addresses. While it moves, there are two.
 type site struct{ name, addresses string }
 
-func siteOf(s *zones.Secondary) site { return site{s.Name, fmt.Sprint(s.Addresses)} }
+func siteOf(s *platform.Secondary) site { return site{s.Name, fmt.Sprint(s.Addresses)} }
 
 // sites are the secondaries, and once more those that move, as new ones at their next addresses.
-func sites(m state.Machine) map[site]*zones.Secondary {
-	all := make(map[site]*zones.Secondary)
+func sites(m state.Machine) map[site]*platform.Secondary {
+	all := make(map[site]*platform.Secondary)
 	for one := range m.Zones().Secondaries() {
 		if next, ok := one.Moving(); ok {
 			all[siteOf(&next)] = &next
@@ -214,11 +214,11 @@ func (f *follower) soonest() time.Time {
 }
 
 // round goes through all zones that are due, and proposes what follows.
-func (f *follower) round(m state.Machine, one *zones.Secondary) {
+func (f *follower) round(m state.Machine, one *platform.Secondary) {
 	f.mu.Lock()
 	due := f.due(m, one)
 	f.mu.Unlock()
-	if slices.ContainsFunc(due, func(p zones.Followed) bool { return f.zones[p.Apex].behind() }) {
+	if slices.ContainsFunc(due, func(p platform.Followed) bool { return f.zones[p.Apex].behind() }) {
 		f.everywhere(m.Index()) // if a node is away, the secondary copies the zone from another one
 	}
 	for _, p := range due {
@@ -231,7 +231,7 @@ func (f *follower) round(m state.Machine, one *zones.Secondary) {
 }
 
 // due are the zones to ask about. It takes new ones in, and forgets those that are gone.
-func (f *follower) due(m state.Machine, one *zones.Secondary) (list []zones.Followed) {
+func (f *follower) due(m state.Machine, one *platform.Secondary) (list []platform.Followed) {
 	now, before := f.term.Now(), f.zones
 	f.zones = make(map[zone.Name]*followed)
 	for p := range m.Zones().Followed(one) {
@@ -249,7 +249,7 @@ func (f *follower) due(m state.Machine, one *zones.Secondary) (list []zones.Foll
 }
 
 // want notes the serial that the nodes have, and says whether it is news for a secondary that had everything.
-func (z *followed) want(m state.Machine, p zones.Followed, now time.Time) (news bool) {
+func (z *followed) want(m state.Machine, p platform.Followed, now time.Time) (news bool) {
 	had := z.Serial != 0 && !z.behind()
 	if z.Want = p.Serial; !z.behind() {
 		z.BehindSince, z.HasUntil = 0, m.Time()
@@ -289,7 +289,7 @@ func (f *follower) everywhere(index uint64) bool {
 }
 
 // check tells the secondary of a change that it lacks, and asks it for its serial.
-func (f *follower) check(m state.Machine, one *zones.Secondary, p zones.Followed) {
+func (f *follower) check(m state.Machine, one *platform.Secondary, p platform.Followed) {
 	z := f.zones[p.Apex]
 	var problem string
 	unsigned := false

@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"authd/cluster/state"
-	"authd/cluster/state/rule"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -16,7 +16,7 @@ import (
 // ask it. Zones that it refuses keep it out of no other zone's NS records.
 //
 // It must have every key that may sign. So keys first wait for it, and then it must get all changes until then.
-func (f *follower) join(one *zones.Secondary) {
+func (f *follower) join(one *platform.Secondary) {
 	f.mu.Lock()
 	refused, answers := f.refused()
 	// copied(1): it has had all delegated zones once
@@ -43,14 +43,14 @@ func (f *follower) join(one *zones.Secondary) {
 		return
 	}
 	if now, ok := f.term.Node.Machine().Zones().Secondary(f.name); ok && now.ListedAt != 0 {
-		f.propose(zones.NoteSecondary{Name: f.name, Moved: one.Addresses, Awaits: refused})
+		f.propose(platform.NoteSecondary{Name: f.name, Moved: one.Addresses, Awaits: refused})
 	} else {
-		f.propose(zones.NoteSecondary{Name: f.name, Listed: new(true), Awaits: refused})
+		f.propose(platform.NoteSecondary{Name: f.name, Listed: new(true), Awaits: refused})
 	}
 }
 
 // joinZones puts the secondary into the NS records of new platform zones, each once it answers the zone.
-func (f *follower) joinZones(one *zones.Secondary) {
+func (f *follower) joinZones(one *platform.Secondary) {
 	for _, apex := range one.Awaits {
 		f.mu.Lock()
 		z := f.zones[apex]
@@ -68,7 +68,7 @@ func (f *follower) joinZones(one *zones.Secondary) {
 		ready := int32(z.need-z.Serial) <= 0
 		f.mu.Unlock()
 		if ready {
-			f.propose(zones.NoteSecondary{Name: f.name, Has: apex})
+			f.propose(platform.NoteSecondary{Name: f.name, Has: apex})
 		}
 	}
 }
@@ -93,7 +93,7 @@ func (f *follower) refused() (list []zone.Name, answers bool) {
 func (z *followed) answers() bool { return z.Serial != 0 && (z.Problem == "" || z.unsigned) }
 
 // leave ends a secondary that is leaving when resolvers have forgotten it.
-func (f *follower) leave(m state.Machine, one *zones.Secondary) {
+func (f *follower) leave(m state.Machine, one *platform.Secondary) {
 	if one.LeavingAt == 0 || len(one.Next) > 0 { // it stays, or comes back elsewhere
 		f.unnamed = time.Time{}
 		return
@@ -122,13 +122,13 @@ func (f *follower) leave(m state.Machine, one *zones.Secondary) {
 }
 
 // end ends a secondary, unless somebody has changed it meanwhile.
-func (f *follower) end(one *zones.Secondary) {
-	f.proposeIf(state.Condition{Tags: []rule.Tag{one.Tag()}}, zones.DropSecondary{Name: f.name, Off: true})
+func (f *follower) end(one *platform.Secondary) {
+	f.proposeIf(state.Condition{Tags: []apply.Tag{one.Tag()}}, platform.DropSecondary{Name: f.name, Off: true})
 }
 
 // named says, for each zone, who still names a secondary that is leaving: the parent zone, or a secondary whose copy
 // is older than its removal.
-func (f *follower) named(m state.Machine, one *zones.Secondary) map[zone.Name]string {
+func (f *follower) named(m state.Machine, one *platform.Secondary) map[zone.Name]string {
 	by := make(map[zone.Name]string)
 	for p := range m.Zones().Platforms() {
 		host, err := p.Apex.Child(f.name)

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"sync"
 
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -46,7 +46,7 @@ func decisive(addresses []netip.Addr, silent func(netip.Addr) bool) []netip.Addr
 
 // reached is a secondary with the addresses that count. It awaits no zone for which keys wait for it already. Call it with the mutex, or
 // in the follower's goroutine.
-func (f *follower) reached(one *zones.Secondary) *zones.Secondary {
+func (f *follower) reached(one *platform.Secondary) *platform.Secondary {
 	if f == nil {
 		return one
 	}
@@ -65,7 +65,7 @@ type copyAt struct {
 }
 
 // ask asks a secondary at all of its addresses for the serial of its copy of a zone.
-func (f *follower) ask(one *zones.Secondary, apex zone.Name) []copyAt {
+func (f *follower) ask(one *platform.Secondary, apex zone.Name) []copyAt {
 	copies := make([]copyAt, len(one.Addresses))
 	var wg sync.WaitGroup
 	for i, address := range one.Addresses {
@@ -80,7 +80,7 @@ func (f *follower) ask(one *zones.Secondary, apex zone.Name) []copyAt {
 }
 
 // serial is the oldest serial that the secondary has at its addresses.
-func (f *follower) serial(one *zones.Secondary, apex zone.Name) (uint32, error) {
+func (f *follower) serial(one *platform.Secondary, apex zone.Name) (uint32, error) {
 	return oldest(f.ask(one, apex))
 }
 
@@ -97,7 +97,7 @@ func oldest(all []copyAt) (serial uint32, err error) {
 }
 
 // serialReached is serial for the addresses that count. It notes which ones do, and says why the others don't.
-func (f *follower) serialReached(one *zones.Secondary, apex zone.Name) (serial uint32, silent string, err error) {
+func (f *follower) serialReached(one *platform.Secondary, apex zone.Name) (serial uint32, silent string, err error) {
 	copies := f.ask(one, apex)
 	at := func(a netip.Addr) copyAt { return copies[slices.Index(one.Addresses, a)] }
 	count := decisive(one.Addresses, func(a netip.Addr) bool { return errors.Is(at(a).err, ErrSilent) })

@@ -9,7 +9,7 @@ import (
 
 	"authd/cluster"
 	"authd/cluster/state"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 )
 
 // What the leader says of secondaries.
@@ -42,7 +42,7 @@ func (s *secondaries) states() (list []SecondaryState) {
 }
 
 // at is what the leader knows of a secondary at its addresses. Call it with the mutex.
-func (s *secondaries) at(one *zones.Secondary) (list []SecondaryState) {
+func (s *secondaries) at(one *platform.Secondary) (list []SecondaryState) {
 	f := s.all[siteOf(one)]
 	if f == nil {
 		return nil
@@ -56,7 +56,7 @@ func (s *secondaries) at(one *zones.Secondary) (list []SecondaryState) {
 }
 
 // asked are the secondaries that resolvers may ask, or may ask soon, each with the addresses that count. One that moves may be there twice.
-func (s *secondaries) asked(m state.Machine) (list []*zones.Secondary) {
+func (s *secondaries) asked(m state.Machine) (list []*platform.Secondary) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for at, one := range sites(m) {

@@ -17,7 +17,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/nodes"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -67,7 +67,7 @@ func (s *fakeSecondary) serves(_ context.Context, at netip.Addr, apex zone.Name)
 	return host
 }
 
-func (s *fakeSecondary) notify(_ context.Context, one *zones.Secondary, apex zone.Name) error {
+func (s *fakeSecondary) notify(_ context.Context, one *platform.Secondary, apex zone.Name) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.told++; s.down || slices.Contains(one.Addresses, s.silent) || slices.Contains(one.Addresses, s.typo) {
@@ -102,7 +102,7 @@ func serialAt(m state.Machine, apex zone.Name) uint32 {
 	return serial
 }
 
-func (s *fakeSecondary) serial(_ context.Context, at netip.Addr, _ *zones.Secondary, apex zone.Name) (uint32, error) {
+func (s *fakeSecondary) serial(_ context.Context, at netip.Addr, _ *platform.Secondary, apex zone.Name) (uint32, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.asked++; s.down || at == s.typo {
@@ -157,7 +157,7 @@ func withSecondary(t *testing.T, test func(l *Leader, n *fakeNode, s *fakeSecond
 	})
 }
 
-func (n *fakeNode) backup(t testing.TB) zones.Secondary {
+func (n *fakeNode) backup(t testing.TB) platform.Secondary {
 	t.Helper()
 	s, ok := n.Machine().Zones().Secondary("backup1")
 	if !ok {
@@ -191,7 +191,7 @@ func TestSecondaryIsListedWhenItAnswersAllZones(t *testing.T) {
 func TestSecondaryMovesToAddressesWhereItAnswers(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		move := func(to string) {
-			next := addBackup().(zones.PutSecondary)
+			next := addBackup().(platform.PutSecondary)
 			next.Addresses, next.Secret = []netip.Addr{netip.MustParseAddr(to)}, nil
 			n.apply(next)
 		}
@@ -245,11 +245,11 @@ func TestSecondaryCountsByTheAddressesThatTheNodesReach(t *testing.T) {
 			withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 				time.Sleep(time.Minute)
 				of := l.term.Load().secondaries
-				next := addBackup().(zones.PutSecondary)
+				next := addBackup().(platform.PutSecondary)
 				next.Name, next.Addresses = "backup2", c.addresses
-				next.Secret = &nodes.Secret{Name: zones.SecondarySecret("backup2"), Sealed: next.Secret.Sealed}
+				next.Secret = &nodes.Secret{Name: platform.SecondarySecret("backup2"), Sealed: next.Secret.Sealed}
 				s.set(func() { s.silent = c.silent })
-				n.apply(zones.DropSecondary{Name: "backup1", Off: true}, next)
+				n.apply(platform.DropSecondary{Name: "backup1", Off: true}, next)
 				time.Sleep(2 * secondaryEvery)
 				asked := of.asked(n.Machine())
 				if c.counts == nil {
@@ -280,7 +280,7 @@ func TestNewZoneGetsASecondaryOnceItAnswers(t *testing.T) {
 		time.Sleep(time.Minute)
 		apex := parseName(t, "new.test.")
 		s.set(func() { s.missing = apex })
-		n.apply(zones.PutPlatform{Apex: apex, Contact: parseName(t, "hostmaster.new.test.")})
+		n.apply(platform.PutPlatform{Apex: apex, Contact: parseName(t, "hostmaster.new.test.")})
 		time.Sleep(10 * time.Minute)
 		one, of := n.backup(t), l.term.Load().secondaries
 		if asked := of.asked(n.Machine()); n.Machine().Zones().ServedBy(&one, apex) || len(asked) != 1 || !asked[0].Lacks(apex) {
@@ -300,10 +300,10 @@ func TestNewZoneGetsASecondaryOnceItAnswers(t *testing.T) {
 // One of two platform zones keeps a new secondary out of that zone alone.
 func TestPlatformZoneThatASecondaryRefusesCountsForItself(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
-		n.apply(zones.DropSecondary{Name: "backup1", Off: true})
+		n.apply(platform.DropSecondary{Name: "backup1", Off: true})
 		apex := parseName(t, "new.test.")
 		s.set(func() { s.missing = apex })
-		n.apply(zones.PutPlatform{Apex: apex, Contact: parseName(t, "hostmaster.new.test.")}, addBackup())
+		n.apply(platform.PutPlatform{Apex: apex, Contact: parseName(t, "hostmaster.new.test.")}, addBackup())
 		time.Sleep(secondaryLag + time.Minute)
 		if one := n.backup(t); one.ListedAt == 0 || !one.Lacks(apex) || one.Lacks(parseName(t, "p-dns.test.")) {
 			t.Errorf("it is to be in the NS records of the other zone: %+v, %+v", one, l.SecondaryStates())
@@ -319,9 +319,9 @@ func TestPlatformZoneThatASecondaryRefusesCountsForItself(t *testing.T) {
 // The secondary that signs the platform zones tells the others of changes. They may refuse to hear it from the nodes.
 func TestFollowerOfASigningSecondaryMayRefuseWhatNodesTell(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
-		signer := addBackup().(zones.PutSecondary)
+		signer := addBackup().(platform.PutSecondary)
 		signer.Name, signer.Addresses, signer.Signs = "signer1", []netip.Addr{netip.MustParseAddr("203.0.113.52")}, true
-		signer.Secret = &nodes.Secret{Name: zones.SecondarySecret("signer1"), Sealed: signer.Secret.Sealed}
+		signer.Secret = &nodes.Secret{Name: platform.SecondarySecret("signer1"), Sealed: signer.Secret.Sealed}
 		s.set(func() { s.follows = true })
 		n.apply(signer)
 		time.Sleep(time.Minute)
@@ -329,7 +329,7 @@ func TestFollowerOfASigningSecondaryMayRefuseWhatNodesTell(t *testing.T) {
 			t.Errorf("it never serves: %+v", l.SecondaryStates())
 		}
 		s.set(func() { s.stuck = true })
-		n.apply(zones.PutPlatform{Apex: parseName(t, "p-dns.test"), Contact: parseName(t, "other.p-dns.test.")})
+		n.apply(platform.PutPlatform{Apex: parseName(t, "p-dns.test"), Contact: parseName(t, "other.p-dns.test.")})
 		time.Sleep(time.Minute)
 		for _, c := range l.SecondaryStates() {
 			if c.BehindSince == 0 || (c.Problem != "") != (c.Name == "signer1") {
@@ -342,9 +342,9 @@ func TestFollowerOfASigningSecondaryMayRefuseWhatNodesTell(t *testing.T) {
 // By the DS record, resolvers would refuse its answers.
 func TestSecondaryWithoutSignaturesIsNotListedWhileThereIsADSRecord(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
-		signer := addBackup().(zones.PutSecondary)
+		signer := addBackup().(platform.PutSecondary)
 		signer.Signs, signer.Secret = true, nil
-		n.apply(signer, zones.NoteParent{Apex: parseName(t, "p-dns.test."), DS: true})
+		n.apply(signer, platform.NoteParent{Apex: parseName(t, "p-dns.test."), DS: true})
 		time.Sleep(10 * time.Minute)
 		if c := l.SecondaryStates()[0]; n.backup(t).ListedAt != 0 || c.BehindSince != 0 || !strings.Contains(c.Problem, "gives no valid signature at 203.0.113.53") {
 			t.Errorf("listed at %d: %+v", n.backup(t).ListedAt, c)
@@ -360,7 +360,7 @@ func TestSecondaryWithoutSignaturesIsNotListedWhileThereIsADSRecord(t *testing.T
 // Signatures end also where nothing changes.
 func TestServerThatSignsIsMissedInAQuietZone(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
-		signer := addBackup().(zones.PutSecondary)
+		signer := addBackup().(platform.PutSecondary)
 		signer.Signs, signer.Secret = true, nil
 		n.apply(signer)
 		time.Sleep(10 * time.Minute)
@@ -380,7 +380,7 @@ func TestServersOfADNSCompanyAreListedAlthoughTheyAreAlwaysBehind(t *testing.T) 
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		s.set(func() { s.unsigned = true })
 		for i := range 60 {
-			n.apply(zones.PutPlatform{Apex: parseName(t, "p-dns.test."), Contact: parseName(t, []string{"a.test.", "b.test."}[i%2])})
+			n.apply(platform.PutPlatform{Apex: parseName(t, "p-dns.test."), Contact: parseName(t, []string{"a.test.", "b.test."}[i%2])})
 			time.Sleep(10 * time.Second)
 		}
 		if c := l.SecondaryStates()[0]; n.backup(t).ListedAt == 0 || !strings.Contains(c.Problem, "does not sign its replies") {
@@ -396,7 +396,7 @@ func TestServersOfADNSCompanyAreListedAlthoughTheyAreAlwaysBehind(t *testing.T) 
 func TestSecondaryIsToldUntilItHasAChangeAndThenLeftInPeace(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		change := func(contact string) {
-			n.apply(zones.PutPlatform{Apex: parseName(t, "p-dns.test."), Contact: parseName(t, contact)})
+			n.apply(platform.PutPlatform{Apex: parseName(t, "p-dns.test."), Contact: parseName(t, contact)})
 		}
 		one := func() SecondaryState {
 			all := l.SecondaryStates()
@@ -467,7 +467,7 @@ func TestSecondaryThatLeavesCountsUntilResolversHaveForgottenIt(t *testing.T) {
 		n.mu.Unlock()
 		s.set(func() { s.delegated = bothServers + " backup1=203.0.113.53" })
 		time.Sleep(2 * parentEvery)
-		n.apply(zones.DropSecondary{Name: "backup1"})
+		n.apply(platform.DropSecondary{Name: "backup1"})
 		time.Sleep(secondaryForgotten + time.Hour)
 		if n.backup(t).LeavingAt == 0 || len(l.term.Load().secondaries.asked(n.Machine())) != 1 {
 			t.Error("keys do not wait for it, and the parent still lists it")
@@ -497,18 +497,18 @@ func TestSecondaryThatIsOffIsWaitedForByNothing(t *testing.T) {
 			t.Fatal("keys do not wait for a secondary that serves")
 		}
 		s.set(func() { s.down = true })
-		n.apply(zones.NoteSecondary{Name: "backup1", Off: new(true)})
+		n.apply(platform.NoteSecondary{Name: "backup1", Off: new(true)})
 		time.Sleep(time.Hour)
 		if one := n.backup(t); one.Listed() || len(of.asked(n.Machine())) != 0 || texts(of.wrong()) != "" {
 			t.Errorf("it is off: %+v, %s", one, texts(of.wrong()))
 		}
-		n.apply(zones.PutPlatform{Apex: parseName(t, "p-dns.test."), Contact: parseName(t, "other.p-dns.test.")})
+		n.apply(platform.PutPlatform{Apex: parseName(t, "p-dns.test."), Contact: parseName(t, "other.p-dns.test.")})
 		s.set(func() { s.down = false })
 		time.Sleep(2 * secondaryEvery)
 		if c := l.SecondaryStates()[0]; c.BehindSince != 0 {
 			t.Errorf("it runs again, and nobody told it of the changes: %+v", c)
 		}
-		n.apply(zones.NoteSecondary{Name: "backup1", Off: new(false)})
+		n.apply(platform.NoteSecondary{Name: "backup1", Off: new(false)})
 		if one := n.backup(t); !one.Listed() || len(of.asked(n.Machine())) != 1 {
 			t.Errorf("it is back, and does not count: %+v", one)
 		}
@@ -533,8 +533,8 @@ func TestKeysWaitForSecondariesAndEmergenciesForTenMinutes(t *testing.T) {
 		}
 	})
 	n.apply(state.SetSettings{Settings: state.Settings{ClusterID: "test"}},
-		addBackup(), zones.NoteSecondary{Name: "backup1", Listed: new(true)},
-		zones.PutPool{ID: "default", Spec: zones.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: keys.DefaultPolicy()}},
+		addBackup(), platform.NoteSecondary{Name: "backup1", Listed: new(true)},
+		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: keys.DefaultPolicy()}},
 		accounts.AddTenant{ID: "acme", Name: "Acme"})
 	ids, names := map[zone.Mode]state.ID{zone.CNAME: {1}, zone.Delegated: {2}}, map[zone.Mode]string{zone.CNAME: "send.a.example.", zone.Delegated: "send.b.example."}
 	for mode, id := range ids {
@@ -579,12 +579,12 @@ func TestKeysWaitForSecondariesAndEmergenciesForTenMinutes(t *testing.T) {
 		t.Errorf("after ten minutes an emergency still waits: %v", passed)
 	}
 	for i, name := range []string{"face1", "face2"} {
-		face := addBackup().(zones.PutSecondary)
+		face := addBackup().(platform.PutSecondary)
 		face.Name, face.Addresses, face.Delegated = name, []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(60 + i)})}, true
-		face.Secret = &nodes.Secret{Name: zones.SecondarySecret(name), Sealed: face.Secret.Sealed}
-		n.apply(face, zones.NoteSecondary{Name: name, Listed: new(true)})
+		face.Secret = &nodes.Secret{Name: platform.SecondarySecret(name), Sealed: face.Secret.Sealed}
+		n.apply(face, platform.NoteSecondary{Name: name, Listed: new(true)})
 	}
-	n.apply(state.SetSettings{Settings: state.Settings{ClusterID: "test", Settings: zones.Settings{HiddenNodes: true}}})
+	n.apply(state.SetSettings{Settings: state.Settings{ClusterID: "test", Settings: platform.Settings{HiddenNodes: true}}})
 	if passed := pass(zone.CNAME); !n.Machine().Zones().Hidden() || len(passed["secondary backup1"]) != 1 {
 		t.Errorf("the nodes are hidden: %t, and two of three secondaries are not enough for an emergency: %v", n.Machine().Zones().Hidden(), passed)
 	}
@@ -593,7 +593,7 @@ func TestKeysWaitForSecondariesAndEmergenciesForTenMinutes(t *testing.T) {
 		t.Errorf("a key passed that nobody answers whom receivers ask: %v", passed)
 	}
 	facesAnswer = true
-	n.apply(zones.NoteSecondary{Name: "backup1", Off: new(true)})
+	n.apply(platform.NoteSecondary{Name: "backup1", Off: new(true)})
 	if passed := pass(zone.CNAME); len(passed[""]) != 1 {
 		t.Errorf("a key waits for a secondary that is off: %v", passed)
 	}
@@ -607,9 +607,9 @@ func place(mode zone.Mode, minted, slot string) string {
 }
 
 func addBackup() state.Command {
-	return zones.PutSecondary{
+	return platform.PutSecondary{
 		Name: "backup1", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")},
-		Secret: &nodes.Secret{Name: zones.SecondarySecret("backup1"), Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)},
+		Secret: &nodes.Secret{Name: platform.SecondarySecret("backup1"), Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)},
 	}
 }
 

@@ -3,7 +3,7 @@ package leader
 import (
 	"bytes"
 
-	"authd/cluster/material"
+	"authd/cluster/keyring"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
 	"authd/keys"
@@ -30,7 +30,7 @@ func (r *rotator) resealedSecrets(m state.Machine) (halves []state.SealedHalf) {
 		if keys.SealedVersion(s.Sealed) == m.KEKVersion() {
 			continue
 		}
-		sealed, err := r.resealed(m.KEKVersion(), material.SecretBinding(s.Name), s.Sealed)
+		sealed, err := r.resealed(m.KEKVersion(), keyring.SecretBinding(s.Name), s.Sealed)
 		if err != nil {
 			r.term.Logger.Error("sealing a secret of the platform anew", "name", s.Name, "error", err)
 			continue

@@ -7,9 +7,9 @@ import (
 
 	"authd/cluster"
 	"authd/cluster/fairqueue"
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
-	"authd/cluster/state/rule"
-	"authd/cluster/usage"
+	"authd/cluster/state/apply"
 	"authd/keys"
 )
 
@@ -74,7 +74,7 @@ type rotator struct {
 	mu      sync.Mutex
 	waiting string // what confirmations wait for; empty: nothing
 	silent  string // whose key usage is missing; empty: nobody's
-	lagging map[usage.KeyOf][]usage.SignerSeen
+	lagging map[keyusage.KeyOf][]keyusage.SignerSeen
 	resting map[rest]time.Time
 }
 
@@ -100,7 +100,7 @@ func restOf(t state.Task) rest {
 func newRotator(t *term) *rotator {
 	return &rotator{
 		term: t, kick: make(chan struct{}, 1), confirm: make(chan confirmation), retire: make(chan confirmation),
-		resting: make(map[rest]time.Time), lagging: make(map[usage.KeyOf][]usage.SignerSeen),
+		resting: make(map[rest]time.Time), lagging: make(map[keyusage.KeyOf][]keyusage.SignerSeen),
 	}
 }
 
@@ -195,8 +195,8 @@ func (r *rotator) publishAll(tasks []state.Task) bool {
 }
 
 // keyTaken says whether a publication was refused for its key alone.
-func keyTaken(t state.Task, refusal *rule.Refusal) bool {
-	return t.Step.Kind == keys.StepPublish && refusal.Kind == rule.KindConflict && refusal.Field == "keys"
+func keyTaken(t state.Task, refusal *apply.Refusal) bool {
+	return t.Step.Kind == keys.StepPublish && refusal.Kind == apply.KindConflict && refusal.Field == "keys"
 }
 
 // shareOf says whose part of something scarce a tenant uses.
@@ -265,7 +265,7 @@ func (r *rotator) sort(w *work, t state.Task) {
 	case r.rests(t):
 	case !r.mayStep(t):
 	case !t.Expire && t.Step.Kind == keys.StepRevoke:
-		if len(w.retires.tasks) < usage.MaxUses {
+		if len(w.retires.tasks) < keyusage.MaxUses {
 			w.retires.tasks = append(w.retires.tasks, t)
 		}
 	case !t.Expire && t.Step.Kind == keys.StepConfirm:
@@ -297,13 +297,13 @@ func (r *rotator) publish(t state.Task) (state.Command, error) {
 // propose turns tasks into commands and proposes them. Those that are refused
 // rest for a while. It says whether any changed something.
 func (r *rotator) propose(tasks []state.Task, command func(state.Task) (state.Command, error)) bool {
-	did, _ := r.proposeEach(tasks, command, func(state.Task, *rule.Refusal) bool { return false })
+	did, _ := r.proposeEach(tasks, command, func(state.Task, *apply.Refusal) bool { return false })
 	return did
 }
 
 // proposeEach is propose for callers that retry some refused tasks themselves. It returns
 // the tasks for which again says so, and does not postpone them.
-func (r *rotator) proposeEach(tasks []state.Task, command func(state.Task) (state.Command, error), again func(state.Task, *rule.Refusal) bool) (did bool, back []state.Task) {
+func (r *rotator) proposeEach(tasks []state.Task, command func(state.Task) (state.Command, error), again func(state.Task, *apply.Refusal) bool) (did bool, back []state.Task) {
 	var of []state.Task
 	var commands []state.Command
 	began := time.Now()

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"authd/cluster/state"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -48,8 +48,8 @@ func (y *years) rotates(id byte) bool {
 // addRefusing adds a secondary that refuses one zone. It gives a function that says whether the secondary is still not in the NS records.
 func (y *years) addRefusing(apex zone.Name) func() bool {
 	y.set(func() { y.reject = apex; delete(y.copies, apex) })
-	add := addBackup().(zones.PutSecondary)
-	add.Name, add.Secret.Name, add.Addresses, add.Delegated = "backup2", zones.SecondarySecret("backup2"), []netip.Addr{netip.MustParseAddr("203.0.113.54")}, true
+	add := addBackup().(platform.PutSecondary)
+	add.Name, add.Secret.Name, add.Addresses, add.Delegated = "backup2", platform.SecondarySecret("backup2"), []netip.Addr{netip.MustParseAddr("203.0.113.54")}, true
 	y.must(add)
 	return func() bool { s, _ := y.Machine().Zones().Secondary(add.Name); return s.ListedAt == 0 }
 }
@@ -104,7 +104,7 @@ func TestNoWaitLastsAsLongAsItsTrouble(t *testing.T) {
 		}},
 		copiedPlatformZone: {0, hour, func(y *years, _ []*state.Domain) func() bool {
 			apex := parseName(y.t, "q-dns.example.")
-			y.must(zones.PutPlatform{Apex: apex, Contact: parseName(y.t, "hostmaster.p-dns.test.")})
+			y.must(platform.PutPlatform{Apex: apex, Contact: parseName(y.t, "hostmaster.p-dns.test.")})
 			return y.addRefusing(apex)
 		}},
 		emergencyCopy: {1, 6 * hour, func(y *years, _ []*state.Domain) func() bool {

@@ -9,8 +9,8 @@ import (
 
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/apply"
 	"authd/cluster/state/audit"
-	"authd/cluster/state/rule"
 )
 
 const (
@@ -375,7 +375,7 @@ func title(text string) string {
 		}
 		return r
 	}, strings.ToValidUTF8(text, "?"))
-	return strings.ToValidUTF8(text[:min(len(text), rule.MaxTitle)], "")
+	return strings.ToValidUTF8(text[:min(len(text), apply.MaxTitle)], "")
 }
 
 // noteLag is how far a webhook's place may be behind where only events passed that it does not get: far

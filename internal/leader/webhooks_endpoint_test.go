@@ -9,7 +9,7 @@ import (
 
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 )
 
 // receiver is an endpoint with a machine that has events, and a clock.
@@ -380,7 +380,7 @@ func TestReasonsOfReceiversFitIntoTheLog(t *testing.T) {
 			r.answered(&d, wrong, r.now, true)
 		}
 	}
-	if refused := rule.CheckTitle("disable", r.disable); refused != nil || !strings.Contains(r.disable, "x509: certificate  is valid") {
+	if refused := apply.CheckTitle("disable", r.disable); refused != nil || !strings.Contains(r.disable, "x509: certificate  is valid") {
 		t.Errorf("%v: %q", refused, r.disable)
 	}
 }

@@ -21,10 +21,10 @@ import (
 
 	"authd/cluster"
 	"authd/cluster/fairqueue"
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/zones"
-	"authd/cluster/usage"
+	"authd/cluster/state/platform"
 	"authd/internal/dnsprobe"
 	"authd/keys"
 	"authd/zone"
@@ -330,9 +330,9 @@ func (y *years) AskHelper(ctx context.Context, turn int, ask, reply any) bool {
 func (y *years) Fetched(context.Context, int, int, int64) (ids []state.ID) {
 	return nil
 }
-func (y *years) Signers(context.Context) ([]usage.SignerState, []string) { return nil, nil }
-func (y *years) UseAt(_ context.Context, now int64, of []usage.KeyOf) []usage.KeyUse {
-	uses := make([]usage.KeyUse, len(of))
+func (y *years) Signers(context.Context) ([]keyusage.SignerState, []string) { return nil, nil }
+func (y *years) UseAt(_ context.Context, now int64, of []keyusage.KeyOf) []keyusage.KeyUse {
+	uses := make([]keyusage.KeyUse, len(of))
 	for i := range uses {
 		uses[i].Since = now - 40*24*3600
 		for n := range y.quiet {
@@ -389,7 +389,7 @@ func (y *years) texts(_ context.Context, server string, names []zone.Name) ([]zo
 	return told, nil
 }
 
-func (y *years) notify(_ context.Context, _ *zones.Secondary, apex zone.Name) error {
+func (y *years) notify(_ context.Context, _ *platform.Secondary, apex zone.Name) error {
 	m := y.Machine()
 	y.w.Lock()
 	defer y.w.Unlock()
@@ -411,7 +411,7 @@ func (y *years) notify(_ context.Context, _ *zones.Secondary, apex zone.Name) er
 	return nil
 }
 
-func (y *years) serial(_ context.Context, _ netip.Addr, _ *zones.Secondary, apex zone.Name) (uint32, error) {
+func (y *years) serial(_ context.Context, _ netip.Addr, _ *platform.Secondary, apex zone.Name) (uint32, error) {
 	y.w.Lock()
 	defer y.w.Unlock()
 	if y.down {
@@ -442,13 +442,13 @@ func newYears(t testing.TB, seed uint64) *years {
 	}
 	policy := keys.DefaultPolicy()
 	policy.Period, policy.RetireMin, policy.Retire, policy.RetireMax = 30*24*time.Hour, 7*24*time.Hour, 7*24*time.Hour, 9*24*time.Hour
-	backup := addBackup().(zones.PutSecondary)
+	backup := addBackup().(platform.PutSecondary)
 	backup.Delegated = true
 	y.must(state.SetSettings{Settings: state.Settings{ClusterID: "test", Brand: "mailer"}},
-		zones.PutPlatform{Apex: parseName(t, "p-dns.example."), Contact: parseName(t, "hostmaster.p-dns.test.")},
-		zones.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}},
-		zones.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.54")}},
-		zones.PutPool{ID: "default", Spec: zones.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: policy}}, backup)
+		platform.PutPlatform{Apex: parseName(t, "p-dns.example."), Contact: parseName(t, "hostmaster.p-dns.test.")},
+		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}},
+		platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.54")}},
+		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: policy}}, backup)
 	for i := range 3 {
 		y.must(accounts.AddTenant{ID: fmt.Sprint("t", i), Name: fmt.Sprint("t", i)})
 	}

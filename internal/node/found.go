@@ -8,11 +8,11 @@ import (
 	"time"
 
 	"authd/cluster"
-	"authd/cluster/material"
+	"authd/cluster/keyring"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/apply"
 	"authd/cluster/state/nodes"
-	"authd/cluster/state/rule"
 	"authd/internal/apiserver/tokens"
 	"authd/internal/buildinfo"
 	"authd/keys"
@@ -91,10 +91,10 @@ func (s *process) rootSecret() []state.Command {
 	return []state.Command{c}
 }
 
-// A foundingMaker is a [material.Maker] that also checks the key-encryption key before the cluster
+// A foundingMaker is a [keyring.Maker] that also checks the key-encryption key before the cluster
 // is founded, when the CA's key is only in bootstrap.authority_file.
 type foundingMaker struct {
-	*material.Maker
+	*keyring.Maker
 	machine       func() state.Machine
 	keks          keys.KEKStore
 	authorityFile string
@@ -109,7 +109,7 @@ func (f foundingMaker) NewRootSecret(random io.Reader) (nodes.PutSecret, error) 
 	if !f.machine().Founded() {
 		// If the file is not set or cannot be read, the cluster is founded without a CA.
 		if a, err := readAuthority(f.authorityFile); err == nil {
-			if _, err := material.CheckAuthorityKEK(a, f.keks); err != nil {
+			if _, err := keyring.CheckAuthorityKEK(a, f.keks); err != nil {
 				return nodes.PutSecret{}, err
 			}
 		}
@@ -124,7 +124,7 @@ func (s *process) foundOnce(ctx context.Context, commands ...state.Command) {
 		return
 	}
 	for _, r := range results {
-		if r.Refusal != nil && r.Refusal.Kind != rule.KindConflict { // a conflict: another leader was faster
+		if r.Refusal != nil && r.Refusal.Kind != apply.KindConflict { // a conflict: another leader was faster
 			s.logger.Error("founding the cluster", "error", r.Refusal)
 		}
 	}

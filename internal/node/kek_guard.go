@@ -7,7 +7,7 @@ import (
 	"slices"
 	"sync"
 
-	"authd/cluster/material"
+	"authd/cluster/keyring"
 	"authd/cluster/state"
 	"authd/keys"
 )
@@ -27,9 +27,9 @@ func guardKEKs(store keys.KEKStore, machine func() state.Machine) {
 			if held == 0 || held == kekFingerprint(next, v) {
 				continue
 			}
-			if _, ok := proven.Load(held); ok || material.OpensVersion(m, old, v) {
+			if _, ok := proven.Load(held); ok || keyring.OpensVersion(m, old, v) {
 				proven.Store(held, true)
-				return fmt.Errorf("%w: version %d is still in use: put it back in keys.kek_file, or make keys.kek_command print it", material.ErrWrongKEK, v)
+				return fmt.Errorf("%w: version %d is still in use: put it back in keys.kek_file, or make keys.kek_command print it", keyring.ErrWrongKEK, v)
 			}
 		}
 		return nil
@@ -70,7 +70,7 @@ func kekFingerprints(store keys.KEKStore) map[uint16]uint64 {
 func checkSuccessorKEKs(m state.Machine, store keys.KEKStore, prints map[uint16]uint64) error {
 	own := kekFingerprints(store)
 	for _, v := range versionsInUse(m) {
-		if own[v] != 0 && own[v] != prints[v] && material.OpensVersion(m, store, v) {
+		if own[v] != 0 && own[v] != prints[v] && keyring.OpensVersion(m, store, v) {
 			return fmt.Errorf("version %d of the new process's key-encryption key is wrong or missing: correct keys.kek_file or keys.kek_command, and reload again", v)
 		}
 	}

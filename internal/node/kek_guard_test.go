@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"authd/cluster/material"
+	"authd/cluster/keyring"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
 	"authd/keys"
@@ -27,14 +27,14 @@ func TestRightKEKIsNeverReplaced(t *testing.T) {
 		must(err)
 		return store
 	}
-	binding := material.SecretBinding(nodes.RootSecret)
+	binding := keyring.SecretBinding(nodes.RootSecret)
 	sealed, err := parse(right).Seal(rand.Reader, binding, []byte("secret"))
 	must(err)
 	m, _, _ := state.Empty().Apply(1, []state.Entry{{At: 1, Actor: "test", Command: nodes.PutSecret{Secret: nodes.Secret{Name: nodes.RootSecret, Sealed: sealed}}}})
 
 	// The CA's key is under another version than the root secret, as during a rotation.
 	const third, wrongThird = "\n3 " + testKEK, "\n3" + other
-	caKey, err := parse(right+third).SealUnder(rand.Reader, 3, material.AuthorityBinding(), []byte("key"))
+	caKey, err := parse(right+third).SealUnder(rand.Reader, 3, keyring.AuthorityBinding(), []byte("key"))
 	must(err)
 	m, _, _ = m.Apply(2, []state.Entry{{At: 2, Actor: "test", Command: nodes.SetAuthority{Authority: nodes.Authority{Certificate: []byte("certificate"), Sealed: caKey}}}})
 

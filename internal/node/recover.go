@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"authd/cluster"
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/internal/cmdenv"
 	"authd/internal/i18n"
 )
@@ -125,8 +125,8 @@ func (c *Recover) agreed(a *cmdenv.Env, r *cluster.Recovery) error {
 			return errors.Join(errors.New("nothing was changed: without that statement, those nodes may run as a second cluster"), err)
 		}
 	}
-	if n := len(c.Reason); n > rule.MaxReason {
-		return fmt.Errorf("nothing was changed: the reason has %d bytes, at most %d", n, rule.MaxReason)
+	if n := len(c.Reason); n > apply.MaxReason {
+		return fmt.Errorf("nothing was changed: the reason has %d bytes, at most %d", n, apply.MaxReason)
 	}
 	if c.Yes {
 		return nil

@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"authd/cluster"
-	"authd/cluster/material"
+	"authd/cluster/keyring"
 	"authd/cluster/state"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/internal/leader"
 	"authd/zone"
 	"authd/zone/transfer"
@@ -52,7 +52,7 @@ func (s *secondaries) Key(name zone.Name) (transfer.Key, bool) {
 }
 
 // secondaryOf is the secondary that signs with a key.
-func secondaryOf(m state.Machine, key zone.Name) (*zones.Secondary, bool) {
+func secondaryOf(m state.Machine, key zone.Name) (*platform.Secondary, bool) {
 	if key.Parent() == zone.Root {
 		for one := range m.Zones().Secondaries() {
 			if one.KeyName() == key.Label() {
@@ -64,8 +64,8 @@ func secondaryOf(m state.Machine, key zone.Name) (*zones.Secondary, bool) {
 }
 
 // key gives the key of a secondary. If it cannot be opened, the log says so.
-func (s *secondaries) key(of *zones.Secondary) (transfer.Key, bool) {
-	secret := zones.SecondarySecret(of.Name)
+func (s *secondaries) key(of *platform.Secondary) (transfer.Key, bool) {
+	secret := platform.SecondarySecret(of.Name)
 	sealed, ok := s.node.Machine().Nodes().Secret(secret)
 	if !ok {
 		return transfer.Key{}, false
@@ -149,10 +149,10 @@ func (s *secondaries) any() bool {
 }
 
 // notify tells a secondary of a change in a zone, at each address where it hears of changes.
-func (s *secondaries) notify(ctx context.Context, to *zones.Secondary, apex zone.Name) error {
+func (s *secondaries) notify(ctx context.Context, to *platform.Secondary, apex zone.Name) error {
 	k, ok := s.key(to)
 	if !ok {
-		return material.ErrNoSecret
+		return keyring.ErrNoSecret
 	}
 	m := s.node.Machine()
 	z, ok := s.Zone(apex, k.Name)
@@ -186,10 +186,10 @@ func tellAll(addresses []netip.Addr, notify func(netip.Addr) error) error {
 }
 
 // serial asks a secondary for the serial of its copy of a zone.
-func (s *secondaries) serial(ctx context.Context, at netip.Addr, of *zones.Secondary, apex zone.Name) (uint32, error) {
+func (s *secondaries) serial(ctx context.Context, at netip.Addr, of *platform.Secondary, apex zone.Name) (uint32, error) {
 	k, ok := s.key(of)
 	if !ok {
-		return 0, material.ErrNoSecret
+		return 0, keyring.ErrNoSecret
 	}
 	m, server := s.node.Machine(), netip.AddrPortFrom(at, leader.SecondaryPort)
 	if _, ok := m.Zones().Platform(apex); !ok {

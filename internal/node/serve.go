@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"authd/cluster"
-	"authd/cluster/journal"
+	"authd/cluster/auditlog"
 	"authd/internal/apiserver/events"
 	"authd/internal/apiserver/listen"
 	"authd/internal/buildinfo"
@@ -412,7 +412,7 @@ func (s *process) openNode(keks keys.KEKStore, source keys.Source) (*cluster.Nod
 	}
 	return cluster.Open(cluster.Config{
 		ID: s.config.ID, DataDir: s.config.DataDir, DiskReserve: uint64(s.config.DiskReserve), Alone: alone,
-		Retention: journal.Retention{Age: time.Duration(s.config.Audit.Keep), Bytes: int64(s.config.Audit.MaxSize)},
+		Retention: auditlog.Retention{Age: time.Duration(s.config.Audit.Keep), Bytes: int64(s.config.Audit.MaxSize)},
 		Bind:      s.config.Link.Listen, Advertise: s.config.Link.Advertise,
 		Bootstrap: members, Identity: s.identity,
 		KEKs: keks, KEKText: s.kekForJoin, Source: source,

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"authd/cluster/material"
+	"authd/cluster/keyring"
 	"authd/cluster/state"
 	"authd/internal/cmdenv"
 	"authd/internal/i18n"
@@ -131,11 +131,11 @@ func opens(m state.Machine, needed []uint16, store keys.KEKStore, source string)
 			return "", fmt.Errorf("%s lacks version %d of the key-encryption key: add its line, from the file kek of a node or from the safe place", source, v)
 		}
 	}
-	found, why := material.Try(m, store)
+	found, why := keyring.Try(m, store)
 	if why != "" {
 		return "", fmt.Errorf("%s is the key-encryption key of another cluster: %s", source, why)
 	}
-	version, err := material.CheckKEK(m, store)
+	version, err := keyring.CheckKEK(m, store)
 	switch {
 	case err != nil:
 		return "", fmt.Errorf("%s is the key-encryption key of another cluster: it does not open the backup's secrets", source)

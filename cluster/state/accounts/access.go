@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 )
 
 // Scope is what an API token may do.
@@ -105,21 +105,21 @@ func (t *AccessToken) ScopeText() string {
 	return string(t.Scope)
 }
 
-func (t *AccessToken) sum() rule.Sum { return rule.HashOfObject(rule.SumAccess, t) }
+func (t *AccessToken) sum() apply.Sum { return apply.HashOfObject(apply.SumAccess, t) }
 
 // AddAccessToken adds an API credential.
-func (a *Accounts) AddAccessToken(w rule.Writer, c AddAccessToken) (changed bool, r *rule.Refusal) {
+func (a *Accounts) AddAccessToken(w apply.Writer, c AddAccessToken) (changed bool, r *apply.Refusal) {
 	t := c.Access
-	if r := rule.CheckID("id", t.ID); r != nil {
+	if r := apply.CheckID("id", t.ID); r != nil {
 		return false, r
 	}
 	if r := a.checkScope(t.Scope); r != nil {
 		return false, r
 	}
 	if (t.Scope == ScopeVendor) != (t.Vendor != "") || t.Scope == ScopeVendor && len(t.Pools) == 0 {
-		return false, rule.Invalid("scope", "%s: a mail vendor's token names the vendor and its pools", rule.Quote(string(t.Scope)))
+		return false, apply.Invalid("scope", "%s: a mail vendor's token names the vendor and its pools", apply.Quote(string(t.Scope)))
 	}
-	if r := rule.CheckTitle("note", t.Note); r != nil {
+	if r := apply.CheckTitle("note", t.Note); r != nil {
 		return false, r
 	}
 	if r := checkSubnets(t.Subnets); r != nil {
@@ -127,21 +127,21 @@ func (a *Accounts) AddAccessToken(w rule.Writer, c AddAccessToken) (changed bool
 	}
 	switch {
 	case t.Hash == [32]byte{}:
-		return false, rule.Invalid("id", "token %s has no hash", rule.Quote(t.ID))
+		return false, apply.Invalid("id", "token %s has no hash", apply.Quote(t.ID))
 	case t.ExpiresAt < 0 || t.ExpiresAt != 0 && t.ExpiresAt <= w.Time():
-		return false, rule.Invalid("expires_at", "token %s would have expired already", rule.Quote(t.ID))
+		return false, apply.Invalid("expires_at", "token %s would have expired already", apply.Quote(t.ID))
 	}
 	if old, ok := a.Token(t.ID); ok {
 		if old.Hash == t.Hash && old.Scope == t.Scope {
 			return false, nil
 		}
-		return false, rule.Conflict("id", "there is a token %s already", rule.Quote(t.ID))
+		return false, apply.Conflict("id", "there is a token %s already", apply.Quote(t.ID))
 	}
 	if _, ok := a.TokenByHash(t.Hash); ok {
-		return false, rule.Conflict("id", "token %s has the text of another token", rule.Quote(t.ID))
+		return false, apply.Conflict("id", "token %s has the text of another token", apply.Quote(t.ID))
 	}
 	if a.tokens.Len() >= MaxTokens {
-		return false, rule.Invalid("id", "%d tokens already: at most %d", a.tokens.Len(), MaxTokens)
+		return false, apply.Invalid("id", "%d tokens already: at most %d", a.tokens.Len(), MaxTokens)
 	}
 	t.CreatedAt = w.Time()
 	t.Subnets = slices.Clone(t.Subnets)
@@ -154,16 +154,16 @@ func (a *Accounts) AddAccessToken(w rule.Writer, c AddAccessToken) (changed bool
 const tenantScope = "tenant:"
 
 // checkScope refuses scopes that nothing gives a meaning to.
-func (a *Accounts) checkScope(s Scope) *rule.Refusal {
+func (a *Accounts) checkScope(s Scope) *apply.Refusal {
 	switch s {
 	case ScopeAdmin, ScopeApp, ScopeSupport, ScopeSigner, ScopeRead, ScopeBackup, ScopeEdge, ScopeMetrics, ScopeVendor:
 		return nil
 	}
 	if !strings.HasPrefix(string(s), tenantScope) {
-		return rule.Invalid("scope", "%s: want admin, app, support, signer, read, backup, edge, metrics, vendor or tenant:ID", rule.Quote(string(s)))
+		return apply.Invalid("scope", "%s: want admin, app, support, signer, read, backup, edge, metrics, vendor or tenant:ID", apply.Quote(string(s)))
 	}
 	if _, ok := a.tenants.Get(s.Tenant()); !ok {
-		return rule.Invalid("scope", "%s: no tenant %s", rule.Quote(string(s)), rule.Quote(s.Tenant()))
+		return apply.Invalid("scope", "%s: no tenant %s", apply.Quote(string(s)), apply.Quote(s.Tenant()))
 	}
 	return nil
 }
@@ -177,23 +177,23 @@ func (s Scope) Tenant() string {
 	return id
 }
 
-func checkSubnets(subnets []netip.Prefix) *rule.Refusal {
+func checkSubnets(subnets []netip.Prefix) *apply.Refusal {
 	if len(subnets) > maxSubnets {
-		return rule.Invalid("subnets", "%d subnets: at most %d", len(subnets), maxSubnets)
+		return apply.Invalid("subnets", "%d subnets: at most %d", len(subnets), maxSubnets)
 	}
 	for i, p := range subnets {
 		if !p.IsValid() || p != p.Masked() {
-			return rule.Invalid(rule.Element("subnets", i), "%s: want a prefix with no host bits set", rule.Quote(p.String()))
+			return apply.Invalid(apply.Element("subnets", i), "%s: want a prefix with no host bits set", apply.Quote(p.String()))
 		}
 	}
 	return nil
 }
 
 // DropAccessToken revokes an API credential.
-func (a *Accounts) DropAccessToken(w rule.Writer, c DropAccessToken) (changed bool, r *rule.Refusal) {
+func (a *Accounts) DropAccessToken(w apply.Writer, c DropAccessToken) (changed bool, r *apply.Refusal) {
 	t, ok := a.Token(c.ID)
 	if !ok {
-		return false, rule.NotFound("id", "no token %s", rule.Quote(c.ID))
+		return false, apply.NotFound("id", "no token %s", apply.Quote(c.ID))
 	}
 	a.dropToken(t)
 	kept := a.revoked[max(0, len(a.revoked)+1-MaxRevokedTokens):]
@@ -224,8 +224,8 @@ func (t *AccessToken) Rights() AccessToken {
 	return AccessToken{ID: t.ID, Scope: t.Scope, CreatedAt: t.CreatedAt, Tenant: t.Tenant, Pools: t.Pools, Vendor: t.Vendor}
 }
 
-func tellToken(w rule.Writer, kind string, t *AccessToken) {
-	f := rule.NewFacts()
+func tellToken(w apply.Writer, kind string, t *AccessToken) {
+	f := apply.NewFacts()
 	f.Text("id", t.ID)
 	f.Text("scope", t.ScopeText())
 	f.List("subnets", len(t.Subnets), func(i int) { f.Quoted(t.Subnets[i].String()) })

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"testing"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 )
 
 func TestTokenKeepsItsScope(t *testing.T) {
@@ -16,7 +16,7 @@ func TestTokenKeepsItsScope(t *testing.T) {
 		t.Error("the same token again is a change")
 	}
 	access.Scope = ScopeAdmin
-	w.Refuse(AddAccessToken{access}, rule.KindConflict, "id", "already")
+	w.Refuse(AddAccessToken{access}, apply.KindConflict, "id", "already")
 }
 
 func TestTokensAreBounded(t *testing.T) {
@@ -31,5 +31,5 @@ func TestTokensAreBounded(t *testing.T) {
 		w.a.keepToken(&one)
 	}
 	w.Must(AddAccessToken{token(MaxTokens)})
-	w.Refuse(AddAccessToken{token(MaxTokens + 1)}, rule.KindInvalid, "id", "at most 100000")
+	w.Refuse(AddAccessToken{token(MaxTokens + 1)}, apply.KindInvalid, "id", "at most 100000")
 }

@@ -7,20 +7,20 @@
 package accounts
 
 import (
-	"authd/cluster/state/fork"
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/cow"
 )
 
 // Accounts is all data of the package at one moment. What you read from it is READ-ONLY.
 type Accounts struct {
-	tenants     fork.Table[string, *Tenant]
+	tenants     cow.Table[string, *Tenant]
 	number      uint32 // of the last tenant; never given again
 	appearances int    // bytes of Tenant.Appearance, of all tenants
 	// appearance is the platform's.
 	appearance Appearance
 
-	tokens fork.Table[string, *AccessToken]
-	byHash fork.Table[string, string] // the SHA-256 of a token's text, and its ID
+	tokens cow.Table[string, *AccessToken]
+	byHash cow.Table[string, string] // the SHA-256 of a token's text, and its ID
 	// revoked holds the rights of the last revoked tokens, oldest first. It is never modified in place.
 	revoked []AccessToken
 
@@ -29,21 +29,21 @@ type Accounts struct {
 	// ended are the sessions that ended by logging out, and would be valid otherwise. Never changed in place.
 	ended []EndedSession
 
-	sum rule.Sum // of tenants and tokens
+	sum apply.Sum // of tenants and tokens
 }
 
 // Fork is a copy that may be written.
-func (a *Accounts) Fork(o *fork.Owner) Accounts {
+func (a *Accounts) Fork(o *cow.Owner) Accounts {
 	n := *a
 	n.tenants, n.tokens, n.byHash = a.tenants.Fork(o), a.tokens.Fork(o), a.byHash.Fork(o)
 	return n
 }
 
 // Sum is the sum of tenants and tokens, which is kept up to date with each change.
-func (a *Accounts) Sum() rule.Sum { return a.sum }
+func (a *Accounts) Sum() apply.Sum { return a.sum }
 
 // Scrub gives add the sum of each tenant and token anew, until it returns false.
-func (a *Accounts) Scrub(add func(rule.Sum) bool) {
+func (a *Accounts) Scrub(add func(apply.Sum) bool) {
 	a.tenants.Scan(func(_ string, t *Tenant) bool { return add(t.sum()) })
 	a.tokens.Scan(func(_ string, t *AccessToken) bool { return add(t.sum()) })
 }

@@ -1,6 +1,6 @@
 package accounts
 
-import "authd/cluster/state/rule"
+import "authd/cluster/state/apply"
 
 // Appearance is how the platform looks to its customers. api.Appearance says what each field is for. The
 // API checks that what is in them can be used.
@@ -43,33 +43,33 @@ func (a *Appearance) size() (bytes int) {
 	return bytes
 }
 
-func (a *Appearance) check() *rule.Refusal {
+func (a *Appearance) check() *apply.Refusal {
 	for _, of := range a.texts() {
-		if of[0] != "logo" && (len(of[1]) > maxText || rule.HasControl(of[1])) {
-			return rule.Invalid(of[0], "%s: at most %d bytes and no control characters", rule.Quote(of[1]), maxText)
+		if of[0] != "logo" && (len(of[1]) > maxText || apply.HasControl(of[1])) {
+			return apply.Invalid(of[0], "%s: at most %d bytes and no control characters", apply.Quote(of[1]), maxText)
 		}
 	}
-	if len(a.Logo) > maxLogo || !rule.Printable(a.Logo) {
-		return rule.Invalid("logo", "%d bytes: want a data URL of at most %d", len(a.Logo), maxLogo)
+	if len(a.Logo) > maxLogo || !apply.Printable(a.Logo) {
+		return apply.Invalid("logo", "%d bytes: want a data URL of at most %d", len(a.Logo), maxLogo)
 	}
 	return nil
 }
 
 // SetAppearance replaces how the platform looks, or a tenant.
-func (a *Accounts) SetAppearance(w rule.Writer, c SetAppearance) (changed bool, r *rule.Refusal) {
+func (a *Accounts) SetAppearance(w apply.Writer, c SetAppearance) (changed bool, r *apply.Refusal) {
 	now := a.appearance
 	if t, ok := a.tenants.Get(c.Tenant); ok {
 		now = t.Appearance
 	}
-	c.Appearance = rule.Merge(now, c.Was, c.Appearance)
+	c.Appearance = apply.Merge(now, c.Was, c.Appearance)
 	if r := c.Appearance.check(); r != nil {
 		return false, r
 	}
-	f := rule.NewFacts()
+	f := apply.NewFacts()
 	appearanceFacts(f, &c.Appearance)
 	if c.Tenant != "" {
 		if old, ok := a.tenants.Get(c.Tenant); ok && a.appearances-old.Appearance.size()+c.Appearance.size() > maxAppearances {
-			return false, rule.Invalid("logo", "the appearances of all tenants take %d bytes, and %d at most: use a smaller logo", a.appearances, maxAppearances)
+			return false, apply.Invalid("logo", "the appearances of all tenants take %d bytes, and %d at most: use a smaller logo", a.appearances, maxAppearances)
 		}
 		if changed, r = a.change(w, c.Tenant, "", func(t *Tenant) { t.Appearance = c.Appearance }); changed {
 			w.Tell("tenant.appearance_changed", c.Tenant, f)
@@ -84,7 +84,7 @@ func (a *Accounts) SetAppearance(w rule.Writer, c SetAppearance) (changed bool, 
 	return true, nil
 }
 
-func appearanceFacts(f *rule.Facts, a *Appearance) {
+func appearanceFacts(f *apply.Facts, a *Appearance) {
 	for _, of := range a.texts() {
 		if of[0] == "logo" { // too long for an event
 			f.Flag(of[0], of[1] != "")

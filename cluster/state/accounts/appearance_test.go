@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"testing"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 )
 
 func TestThePlatformsAppearance(t *testing.T) {
@@ -17,15 +17,15 @@ func TestThePlatformsAppearance(t *testing.T) {
 	for field, a := range map[string]Appearance{
 		"name": {Name: "a\nb"}, "logo": {Logo: string(make([]byte, 5))}, "lead": {Lead: string(bytes.Repeat([]byte("x"), maxText+1))},
 	} {
-		w.Refuse(SetAppearance{Appearance: a}, rule.KindInvalid, field)
+		w.Refuse(SetAppearance{Appearance: a}, apply.KindInvalid, field)
 	}
-	w.Refuse(SetAppearance{Appearance: Appearance{Logo: string(bytes.Repeat([]byte("x"), maxLogo+1))}}, rule.KindInvalid, "logo")
+	w.Refuse(SetAppearance{Appearance: Appearance{Logo: string(bytes.Repeat([]byte("x"), maxLogo+1))}}, apply.KindInvalid, "logo")
 	w.Must(SetAppearance{Appearance: own, Tenant: "acme"})
 	if acme, _ := w.a.Tenant("acme"); acme.Appearance != own {
 		t.Errorf("%+v", acme.Appearance)
 	}
-	w.Refuse(SetAppearance{Appearance: own, Tenant: "nobody"}, rule.KindNotFound, "tenant")
-	w.Refuse(PatchTenant{ID: "acme", Frames: new("https://a.example; script-src *")}, rule.KindInvalid, "frames")
+	w.Refuse(SetAppearance{Appearance: own, Tenant: "nobody"}, apply.KindNotFound, "tenant")
+	w.Refuse(PatchTenant{ID: "acme", Frames: new("https://a.example; script-src *")}, apply.KindInvalid, "frames")
 	w.Must(PatchTenant{ID: "acme", Frames: new("https://a.example https://b.example")})
 	w.check()
 }

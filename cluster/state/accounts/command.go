@@ -1,6 +1,6 @@
 package accounts
 
-import "authd/cluster/state/rule"
+import "authd/cluster/state/apply"
 
 // Codes of commands are pinned by command_test.go of package state.
 
@@ -13,7 +13,7 @@ type AddTenant struct {
 	MaxChanges uint32 `cbor:"5,keyasint,omitempty"` // 0: the default
 }
 
-func (AddTenant) Code() rule.Code { return 28 }
+func (AddTenant) Code() apply.Code { return 28 }
 
 // PatchTenant changes what is not nil: the tenant's name, whether the tenant is suspended, the bounds of what its own tokens may add (0: the
 // default), Tenant.Frames, and Tenant.Language.
@@ -28,28 +28,28 @@ type PatchTenant struct {
 	Name       *string `cbor:"8,keyasint,omitempty"`
 }
 
-func (PatchTenant) Code() rule.Code { return 29 }
+func (PatchTenant) Code() apply.Code { return 29 }
 
 // AddAccessToken adds an API credential.
 type AddAccessToken struct {
 	Access AccessToken `cbor:"1,keyasint"`
 }
 
-func (AddAccessToken) Code() rule.Code { return 30 }
+func (AddAccessToken) Code() apply.Code { return 30 }
 
 // DropAccessToken revokes an API credential.
 type DropAccessToken struct {
 	ID string `cbor:"1,keyasint"`
 }
 
-func (DropAccessToken) Code() rule.Code { return 31 }
+func (DropAccessToken) Code() apply.Code { return 31 }
 
 // EndSession ends a session of the console on all nodes, because its user has logged out.
 type EndSession struct {
 	Session EndedSession `cbor:"1,keyasint"`
 }
 
-func (EndSession) Code() rule.Code { return 61 }
+func (EndSession) Code() apply.Code { return 61 }
 
 // AddWebhook adds a webhook. Of Webhook it takes what whoever adds it says: ID, URL, Tenant, Types, Note
 // and After.
@@ -57,14 +57,14 @@ type AddWebhook struct {
 	Webhook Webhook `cbor:"1,keyasint"`
 }
 
-func (AddWebhook) Code() rule.Code { return 32 }
+func (AddWebhook) Code() apply.Code { return 32 }
 
 // DropWebhook removes a webhook.
 type DropWebhook struct {
 	ID string `cbor:"1,keyasint"`
 }
 
-func (DropWebhook) Code() rule.Code { return 33 }
+func (DropWebhook) Code() apply.Code { return 33 }
 
 // RotateWebhookSecret gives a webhook its next secret. From is the generation of the one that it has.
 type RotateWebhookSecret struct {
@@ -72,7 +72,7 @@ type RotateWebhookSecret struct {
 	From uint32 `cbor:"2,keyasint"`
 }
 
-func (RotateWebhookSecret) Code() rule.Code { return 34 }
+func (RotateWebhookSecret) Code() apply.Code { return 34 }
 
 // SetWebhook has a webhook go on at once, behind the event After if that is not nil. With Disable it gets no
 // more events, for that reason, unless somebody changed it since Revision.
@@ -83,14 +83,14 @@ type SetWebhook struct {
 	Revision uint32  `cbor:"4,keyasint,omitempty"`
 }
 
-func (SetWebhook) Code() rule.Code { return 35 }
+func (SetWebhook) Code() apply.Code { return 35 }
 
 // NoteDeliveries says how far webhooks are.
 type NoteDeliveries struct {
 	Places []WebhookPlace `cbor:"1,keyasint"`
 }
 
-func (NoteDeliveries) Code() rule.Code { return 36 }
+func (NoteDeliveries) Code() apply.Code { return 36 }
 
 // WebhookPlace is how far one webhook of a Revision is. RestoreAnnounced: its receiver knows that the state was restored.
 type WebhookPlace struct {
@@ -105,8 +105,8 @@ type WebhookPlace struct {
 type SetAppearance struct {
 	Appearance Appearance `cbor:"1,keyasint"`
 	Tenant     string     `cbor:"2,keyasint,omitempty"`
-	// Was is the appearance that Appearance was made of: see rule.Merge.
+	// Was is the appearance that Appearance was made of: see apply.Merge.
 	Was *Appearance `cbor:"3,keyasint,omitempty"`
 }
 
-func (SetAppearance) Code() rule.Code { return 7 }
+func (SetAppearance) Code() apply.Code { return 7 }

@@ -3,7 +3,7 @@ package accounts
 import (
 	"slices"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 )
 
 // A session of the console is a cookie, and no node keeps a list of them. So only those are listed that ended before their time.
@@ -20,7 +20,7 @@ func (a *Accounts) SessionEnded(hash [32]byte) bool {
 }
 
 // EndSession ends a session.
-func (a *Accounts) EndSession(w rule.Writer, c EndSession) (changed bool, r *rule.Refusal) {
+func (a *Accounts) EndSession(w apply.Writer, c EndSession) (changed bool, r *apply.Refusal) {
 	if c.Session.Until <= w.Time() || a.SessionEnded(c.Session.Hash) {
 		return false, nil
 	}

@@ -9,7 +9,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/zone"
 )
 
@@ -120,11 +120,11 @@ func (a *Accounts) Tenants(from string) iter.Seq[*Tenant] {
 func (a *Accounts) TenantCount() int { return a.tenants.Len() }
 
 // AddTenant adds a tenant.
-func (a *Accounts) AddTenant(w rule.Writer, c AddTenant) (changed bool, r *rule.Refusal) {
-	if r := rule.CheckID("id", c.ID); r != nil {
+func (a *Accounts) AddTenant(w apply.Writer, c AddTenant) (changed bool, r *apply.Refusal) {
+	if r := apply.CheckID("id", c.ID); r != nil {
 		return false, r
 	}
-	if r := rule.CheckTitle("name", c.Name); r != nil {
+	if r := apply.CheckTitle("name", c.Name); r != nil {
 		return false, r
 	}
 	if r := checkBounds(c.MaxDomains, c.MaxBytes, c.MaxChanges); r != nil {
@@ -133,18 +133,18 @@ func (a *Accounts) AddTenant(w rule.Writer, c AddTenant) (changed bool, r *rule.
 	switch old, ok := a.tenants.Get(c.ID); {
 	case !ok:
 	case old.Name != c.Name:
-		return false, rule.Conflict("id", "tenant %s is there already with the name %s: only a request with this name changes nothing", c.ID, rule.Quote(old.Name))
+		return false, apply.Conflict("id", "tenant %s is there already with the name %s: only a request with this name changes nothing", c.ID, apply.Quote(old.Name))
 	case c.MaxDomains != 0 && c.MaxDomains != old.MaxDomains:
-		return false, rule.Conflict("max_domains", "tenant %s already exists with at most %d domains: change the existing tenant's limit", c.ID, old.DomainLimit())
+		return false, apply.Conflict("max_domains", "tenant %s already exists with at most %d domains: change the existing tenant's limit", c.ID, old.DomainLimit())
 	case c.MaxBytes != 0 && c.MaxBytes != old.MaxBytes:
-		return false, rule.Conflict("max_bytes", "tenant %s already exists with at most %d bytes: change the existing tenant's limit", c.ID, old.ByteLimit())
+		return false, apply.Conflict("max_bytes", "tenant %s already exists with at most %d bytes: change the existing tenant's limit", c.ID, old.ByteLimit())
 	case c.MaxChanges != 0 && c.MaxChanges != old.MaxChanges:
-		return false, rule.Conflict("max_changes", "tenant %s already exists with at most %d changes an hour: change the existing tenant's limit", c.ID, old.ChangeLimit())
+		return false, apply.Conflict("max_changes", "tenant %s already exists with at most %d changes an hour: change the existing tenant's limit", c.ID, old.ChangeLimit())
 	default:
 		return false, nil
 	}
 	if a.tenants.Len() >= MaxTenants {
-		return false, rule.Invalid("id", "%d tenants already: at most %d", a.tenants.Len(), MaxTenants)
+		return false, apply.Invalid("id", "%d tenants already: at most %d", a.tenants.Len(), MaxTenants)
 	}
 	a.number++
 	added := &Tenant{Number: a.number, ID: c.ID, Name: c.Name, CreatedAt: w.Time(), MaxDomains: c.MaxDomains, MaxBytes: c.MaxBytes, MaxChanges: c.MaxChanges}
@@ -154,10 +154,10 @@ func (a *Accounts) AddTenant(w rule.Writer, c AddTenant) (changed bool, r *rule.
 }
 
 // change has a tenant changed, and tells an event of that kind; empty: none.
-func (a *Accounts) change(w rule.Writer, id, kind string, change func(*Tenant)) (changed bool, r *rule.Refusal) {
+func (a *Accounts) change(w apply.Writer, id, kind string, change func(*Tenant)) (changed bool, r *apply.Refusal) {
 	old, ok := a.tenants.Get(id)
 	if !ok {
-		return false, rule.NotFound("tenant", "no tenant %s", rule.Quote(id))
+		return false, apply.NotFound("tenant", "no tenant %s", apply.Quote(id))
 	}
 	next := *old
 	if change(&next); next == *old {
@@ -171,11 +171,11 @@ func (a *Accounts) change(w rule.Writer, id, kind string, change func(*Tenant)) 
 }
 
 // PatchTenant changes a tenant. A bound below what the tenant has takes nothing away.
-func (a *Accounts) PatchTenant(w rule.Writer, c PatchTenant) (changed bool, r *rule.Refusal) {
+func (a *Accounts) PatchTenant(w apply.Writer, c PatchTenant) (changed bool, r *apply.Refusal) {
 	if r := checkBounds(value(c.MaxDomains), value(c.MaxBytes), value(c.MaxChanges)); r != nil {
 		return false, r
 	}
-	if r := rule.CheckTitle("name", value(c.Name)); r != nil {
+	if r := apply.CheckTitle("name", value(c.Name)); r != nil {
 		return false, r
 	}
 	if r := checkFrames(value(c.Frames)); r != nil {
@@ -215,9 +215,9 @@ func set[T any](to, field *T) {
 }
 
 // checkFrames bounds what goes into a header of each set-up page. What an origin is, the API checks.
-func checkFrames(frames string) *rule.Refusal {
-	if len(frames) > maxFrames || !rule.Printable(frames) || strings.ContainsAny(frames, ";,'") {
-		return rule.Invalid("frames", "%s: want origins such as https://app.acme.example, %d bytes at most", rule.Quote(frames), maxFrames)
+func checkFrames(frames string) *apply.Refusal {
+	if len(frames) > maxFrames || !apply.Printable(frames) || strings.ContainsAny(frames, ";,'") {
+		return apply.Invalid("frames", "%s: want origins such as https://app.acme.example, %d bytes at most", apply.Quote(frames), maxFrames)
 	}
 	return nil
 }
@@ -226,12 +226,12 @@ func checkFrames(frames string) *rule.Refusal {
 const maxFrames = 1000
 
 // checkLanguage bounds what goes into the address of each set-up page. Which languages there are, the API knows.
-func checkLanguage(tag string) *rule.Refusal {
+func checkLanguage(tag string) *apply.Refusal {
 	other := func(r rune) bool {
 		return r != '-' && (r < '0' || r > '9') && (r < 'A' || r > 'Z') && (r < 'a' || r > 'z')
 	}
 	if len(tag) > maxLanguage || strings.ContainsFunc(tag, other) {
-		return rule.Invalid("language", "%s: want the name of a language, such as de or pt-BR", rule.Quote(tag))
+		return apply.Invalid("language", "%s: want the name of a language, such as de or pt-BR", apply.Quote(tag))
 	}
 	return nil
 }
@@ -239,15 +239,15 @@ func checkLanguage(tag string) *rule.Refusal {
 // maxLanguage bounds Tenant.Language, in bytes.
 const maxLanguage = 35
 
-func checkBounds(domains, size, changes uint32) *rule.Refusal {
+func checkBounds(domains, size, changes uint32) *apply.Refusal {
 	if domains > maxTenantDomains {
-		return rule.Invalid("max_domains", "%d: at most %d, or 0 for the default of %d", domains, maxTenantDomains, DefaultTenantDomains)
+		return apply.Invalid("max_domains", "%d: at most %d, or 0 for the default of %d", domains, maxTenantDomains, DefaultTenantDomains)
 	}
 	if size > maxTenantBytes {
-		return rule.Invalid("max_bytes", "%d: at most %d, or 0 for the default of %d", size, maxTenantBytes, defaultTenantBytes)
+		return apply.Invalid("max_bytes", "%d: at most %d, or 0 for the default of %d", size, maxTenantBytes, defaultTenantBytes)
 	}
 	if changes > maxTenantChanges {
-		return rule.Invalid("max_changes", "%d an hour: at most %d, or 0 for the default of %d", changes, maxTenantChanges, DefaultTenantChanges)
+		return apply.Invalid("max_changes", "%d an hour: at most %d, or 0 for the default of %d", changes, maxTenantChanges, DefaultTenantChanges)
 	}
 	return nil
 }
@@ -284,12 +284,12 @@ func (a *Accounts) edit(tenant string, change func(*Tenant)) {
 
 // RoomFor says whether a tenant's own token may add one more domain. Else one tenant
 // could fill the memory of all nodes; the platform's own tokens are not bound.
-func (a *Accounts) RoomFor(tenant string) *rule.Refusal {
+func (a *Accounts) RoomFor(tenant string) *apply.Refusal {
 	of, ok := a.tenants.Get(tenant)
 	if !ok || of.Domains < of.DomainLimit() {
 		return nil
 	}
-	return rule.Conflict("tenant", "tenant %s has %d domains, at most %d with its own tokens: remove one and wait until it is gone, have customers add their records, or ask the operator to raise the limit", rule.Quote(of.ID), of.Domains, of.DomainLimit())
+	return apply.Conflict("tenant", "tenant %s has %d domains, at most %d with its own tokens: remove one and wait until it is gone, have customers add their records, or ask the operator to raise the limit", apply.Quote(of.ID), of.Domains, of.DomainLimit())
 }
 
 // keepTenant sets a tenant, and says whether it was there.
@@ -304,9 +304,9 @@ func (a *Accounts) keepTenant(n *Tenant) (twice bool) {
 	return twice
 }
 
-func (t *Tenant) sum() rule.Sum {
+func (t *Tenant) sum() apply.Sum {
 	b := binary.BigEndian.AppendUint32(make([]byte, 0, 64), t.Number)
-	b = rule.AppendText(rule.AppendText(b, t.ID), t.Name)
+	b = apply.AppendText(apply.AppendText(b, t.ID), t.Name)
 	b = binary.AppendVarint(b, t.CreatedAt)
 	for _, n := range [...]int{int(t.MaxDomains), t.Domains, int(t.MaxBytes), t.Bytes, int(t.MaxChanges)} {
 		b = binary.AppendVarint(b, int64(n))
@@ -323,18 +323,18 @@ func (t *Tenant) sum() rule.Sum {
 	for _, text := range t.Appearance.texts() {
 		parts = append(parts, "\x01", text[1]) // which no text has
 	}
-	return rule.HashOf(rule.SumTenant, parts...)
+	return apply.HashOf(apply.SumTenant, parts...)
 }
 
 // Tag is of all but what is counted.
-func (t *Tenant) Tag() rule.Tag {
+func (t *Tenant) Tag() apply.Tag {
 	set := *t
 	set.Domains, set.Bytes, set.Proofs = 0, 0, [proofBits / 64]uint64{}
-	return rule.Tagged(set.sum())
+	return apply.Tagged(set.sum())
 }
 
-func tellTenant(w rule.Writer, kind string, t *Tenant) {
-	f := rule.NewFacts()
+func tellTenant(w apply.Writer, kind string, t *Tenant) {
+	f := apply.NewFacts()
 	f.Text("id", t.ID)
 	f.Text("name", t.Name)
 	f.Flag("suspended", t.Suspended)

@@ -3,8 +3,8 @@ package accounts
 import (
 	"testing"
 
-	"authd/cluster/state/fork"
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/cow"
 )
 
 // atMost sets the number of domains.
@@ -18,8 +18,8 @@ func TestTenantsHaveABoundByDefault(t *testing.T) {
 	if w.Must(atMost("acme", 0)) {
 		t.Error("the bound that it has changed something")
 	}
-	at := func(n int) *rule.Refusal {
-		a := w.a.Fork(new(fork.Owner))
+	at := func(n int) *apply.Refusal {
+		a := w.a.Fork(new(cow.Owner))
 		a.Count("acme", n, 0)
 		return a.RoomFor("acme")
 	}
@@ -41,7 +41,7 @@ func TestTenantsHaveABoundByDefault(t *testing.T) {
 func TestANewTenantHasATenthOfEachBound(t *testing.T) {
 	w := newWorld(t)
 	with := func(proven, below int) *Tenant {
-		a := w.a.Fork(new(fork.Owner))
+		a := w.a.Fork(new(cow.Owner))
 		for i := range proven {
 			a.CountCustomer("acme", registered(t, i%below))
 		}
@@ -64,24 +64,24 @@ func TestANewTenantHasATenthOfEachBound(t *testing.T) {
 
 func TestABoundOfATenantIsChecked(t *testing.T) {
 	w := newWorld(t)
-	w.Refuse(atMost("nobody", 1), rule.KindNotFound, "tenant", "nobody")
-	w.Refuse(atMost("acme", maxTenantDomains+1), rule.KindInvalid, "max_domains", "at most 20000000")
-	w.Refuse(AddTenant{ID: "new", MaxDomains: maxTenantDomains + 1}, rule.KindInvalid, "max_domains")
+	w.Refuse(atMost("nobody", 1), apply.KindNotFound, "tenant", "nobody")
+	w.Refuse(atMost("acme", maxTenantDomains+1), apply.KindInvalid, "max_domains", "at most 20000000")
+	w.Refuse(AddTenant{ID: "new", MaxDomains: maxTenantDomains + 1}, apply.KindInvalid, "max_domains")
 	tooMany := uint32(maxTenantBytes + 1)
-	w.Refuse(PatchTenant{ID: "acme", MaxBytes: &tooMany}, rule.KindInvalid, "max_bytes", "at most 1073741824")
-	w.Refuse(AddTenant{ID: "new", MaxBytes: tooMany}, rule.KindInvalid, "max_bytes")
+	w.Refuse(PatchTenant{ID: "acme", MaxBytes: &tooMany}, apply.KindInvalid, "max_bytes", "at most 1073741824")
+	w.Refuse(AddTenant{ID: "new", MaxBytes: tooMany}, apply.KindInvalid, "max_bytes")
 	tooMany = maxTenantChanges + 1
-	w.Refuse(PatchTenant{ID: "acme", MaxChanges: &tooMany}, rule.KindInvalid, "max_changes", "at most 3600000")
-	w.Refuse(AddTenant{ID: "new", MaxChanges: tooMany}, rule.KindInvalid, "max_changes")
+	w.Refuse(PatchTenant{ID: "acme", MaxChanges: &tooMany}, apply.KindInvalid, "max_changes", "at most 3600000")
+	w.Refuse(AddTenant{ID: "new", MaxChanges: tooMany}, apply.KindInvalid, "max_changes")
 	w.Must(AddTenant{ID: "new", MaxDomains: 3, MaxBytes: 5, MaxChanges: 7})
 	for _, again := range []AddTenant{{ID: "new", MaxDomains: 3, MaxBytes: 5}, {ID: "new"}} {
 		if w.Must(again) {
 			t.Errorf("adding %+v again changed something", again)
 		}
 	}
-	w.Refuse(AddTenant{ID: "new", MaxDomains: 4}, rule.KindConflict, "max_domains", "at most 3")
-	w.Refuse(AddTenant{ID: "new", MaxBytes: 6}, rule.KindConflict, "max_bytes", "at most 5")
-	w.Refuse(AddTenant{ID: "new", MaxChanges: 8}, rule.KindConflict, "max_changes", "at most 7")
+	w.Refuse(AddTenant{ID: "new", MaxDomains: 4}, apply.KindConflict, "max_domains", "at most 3")
+	w.Refuse(AddTenant{ID: "new", MaxBytes: 6}, apply.KindConflict, "max_bytes", "at most 5")
+	w.Refuse(AddTenant{ID: "new", MaxChanges: 8}, apply.KindConflict, "max_changes", "at most 7")
 	if w.Must(PatchTenant{ID: "new"}) {
 		t.Error("no bound at all changed something")
 	}

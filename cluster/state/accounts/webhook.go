@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 )
 
 // Webhook is an address that gets events. It has no queue: After is its place in the events that
@@ -97,17 +97,17 @@ func (a *Accounts) webhookAt(id string) (int, bool) {
 }
 
 // AddWebhook adds a webhook whose first event is the one after After.
-func (a *Accounts) AddWebhook(w rule.Writer, c AddWebhook) (changed bool, r *rule.Refusal) {
+func (a *Accounts) AddWebhook(w apply.Writer, c AddWebhook) (changed bool, r *apply.Refusal) {
 	h := c.Webhook
 	if r := h.check(); r != nil {
 		return false, r
 	}
 	if _, ok := a.tenants.Get(h.Tenant); !ok && h.Tenant != "" {
-		return false, rule.NotFound("tenant", "no tenant %s", rule.Quote(h.Tenant))
+		return false, apply.NotFound("tenant", "no tenant %s", apply.Quote(h.Tenant))
 	}
 	i, found := a.webhookAt(h.ID)
 	if found {
-		return false, rule.Conflict("id", "there is a webhook %s already", rule.Quote(h.ID))
+		return false, apply.Conflict("id", "there is a webhook %s already", apply.Quote(h.ID))
 	}
 	own, unproven := 0, 0
 	for _, other := range a.webhooks {
@@ -120,13 +120,13 @@ func (a *Accounts) AddWebhook(w rule.Writer, c AddWebhook) (changed bool, r *rul
 	}
 	switch {
 	case a.unproven(h.Tenant) && (own >= maxUnprovenWebhooks || unproven >= allUnprovenWebhooks):
-		return false, rule.Conflict("tenant", "until a domain of tenant %s is verified, it has %d webhooks at most, and all such tenants together have %d: remove one, or verify a domain first", rule.Quote(h.Tenant), maxUnprovenWebhooks, allUnprovenWebhooks)
+		return false, apply.Conflict("tenant", "until a domain of tenant %s is verified, it has %d webhooks at most, and all such tenants together have %d: remove one, or verify a domain first", apply.Quote(h.Tenant), maxUnprovenWebhooks, allUnprovenWebhooks)
 	case own >= maxTenantWebhooks:
-		return false, rule.Conflict("tenant", "tenant %s has %d webhooks already: remove one first", rule.Quote(h.Tenant), own)
+		return false, apply.Conflict("tenant", "tenant %s has %d webhooks already: remove one first", apply.Quote(h.Tenant), own)
 	case len(a.webhooks) >= MaxWebhooks, h.Tenant != "" && len(a.webhooks) >= MaxWebhooks-platformWebhooks:
-		return false, rule.Conflict("id", "there are %d webhooks already: remove one first", len(a.webhooks))
+		return false, apply.Conflict("id", "there are %d webhooks already: remove one first", len(a.webhooks))
 	case h.After > w.LastEvent():
-		return false, rule.Invalid("after", "%d is not an event yet: the last one is %d", h.After, w.LastEvent())
+		return false, apply.Invalid("after", "%d is not an event yet: the last one is %d", h.After, w.LastEvent())
 	}
 	h = Webhook{ID: h.ID, URL: h.URL, Tenant: h.Tenant, Types: h.Types, Note: h.Note, After: h.After, Generation: 1, CreatedAt: w.Time()}
 	a.webhooks = slices.Insert(slices.Clone(a.webhooks), i, h)
@@ -141,29 +141,29 @@ func (a *Accounts) unproven(tenant string) bool {
 }
 
 // check refuses what cannot be a webhook. What a URL may be, the API says.
-func (h *Webhook) check() *rule.Refusal {
-	if r := rule.CheckID("id", h.ID); r != nil {
+func (h *Webhook) check() *apply.Refusal {
+	if r := apply.CheckID("id", h.ID); r != nil {
 		return r
 	}
-	if r := rule.CheckTitle("note", h.Note); r != nil {
+	if r := apply.CheckTitle("note", h.Note); r != nil {
 		return r
 	}
-	if h.URL == "" || len(h.URL) > maxWebhookURL || rule.HasControl(h.URL) {
-		return rule.Invalid("url", "%s: want 1 to %d bytes without control characters", rule.Quote(h.URL), maxWebhookURL)
+	if h.URL == "" || len(h.URL) > maxWebhookURL || apply.HasControl(h.URL) {
+		return apply.Invalid("url", "%s: want 1 to %d bytes without control characters", apply.Quote(h.URL), maxWebhookURL)
 	}
 	if len(h.Types) > maxWebhookTypes {
-		return rule.Invalid("types", "%d types: at most %d; domain.* stands for all that begin with domain.", len(h.Types), maxWebhookTypes)
+		return apply.Invalid("types", "%d types: at most %d; domain.* stands for all that begin with domain.", len(h.Types), maxWebhookTypes)
 	}
 	for i, t := range h.Types {
-		if t == "" || len(t) > maxEventType || rule.HasControl(t) {
-			return rule.Invalid(rule.Element("types", i), "%s is not an event type", rule.Quote(t))
+		if t == "" || len(t) > maxEventType || apply.HasControl(t) {
+			return apply.Invalid(apply.Element("types", i), "%s is not an event type", apply.Quote(t))
 		}
 	}
 	return nil
 }
 
 // DropWebhook removes a webhook.
-func (a *Accounts) DropWebhook(w rule.Writer, c DropWebhook) (changed bool, r *rule.Refusal) {
+func (a *Accounts) DropWebhook(w apply.Writer, c DropWebhook) (changed bool, r *apply.Refusal) {
 	i, found := a.webhookAt(c.ID)
 	if !found {
 		return false, noWebhook(c.ID)
@@ -173,10 +173,12 @@ func (a *Accounts) DropWebhook(w rule.Writer, c DropWebhook) (changed bool, r *r
 	return true, nil
 }
 
-func noWebhook(id string) *rule.Refusal { return rule.NotFound("id", "no webhook %s", rule.Quote(id)) }
+func noWebhook(id string) *apply.Refusal {
+	return apply.NotFound("id", "no webhook %s", apply.Quote(id))
+}
 
 // RotateWebhookSecret gives a webhook its next secret, unless it has another by now than the caller saw.
-func (a *Accounts) RotateWebhookSecret(w rule.Writer, c RotateWebhookSecret) (changed bool, r *rule.Refusal) {
+func (a *Accounts) RotateWebhookSecret(w apply.Writer, c RotateWebhookSecret) (changed bool, r *apply.Refusal) {
 	i, found := a.webhookAt(c.ID)
 	if !found {
 		return false, noWebhook(c.ID)
@@ -192,16 +194,16 @@ func (a *Accounts) RotateWebhookSecret(w rule.Writer, c RotateWebhookSecret) (ch
 
 // SetWebhook moves a webhook to a place in the events, from where it goes on at once. With Disable it
 // gets no more events.
-func (a *Accounts) SetWebhook(w rule.Writer, c SetWebhook) (changed bool, r *rule.Refusal) {
+func (a *Accounts) SetWebhook(w apply.Writer, c SetWebhook) (changed bool, r *apply.Refusal) {
 	i, found := a.webhookAt(c.ID)
 	if !found {
 		return false, noWebhook(c.ID)
 	}
-	if r := rule.CheckTitle("disable", c.Disable); r != nil {
+	if r := apply.CheckTitle("disable", c.Disable); r != nil {
 		return false, r
 	}
 	if c.After != nil && *c.After > w.LastEvent() {
-		return false, rule.Invalid("after", "%d is not an event yet: the last one is %d", *c.After, w.LastEvent())
+		return false, apply.Invalid("after", "%d is not an event yet: the last one is %d", *c.After, w.LastEvent())
 	}
 	had := a.webhooks[i]
 	if c.Disable != "" && (had.Disabled != "" || had.Revision != c.Revision) {
@@ -224,7 +226,7 @@ func (a *Accounts) SetWebhook(w rule.Writer, c SetWebhook) (changed bool, r *rul
 
 // NoteDeliveries keeps how far webhooks are, so that the next leader goes on there. It tells no event:
 // otherwise each delivery would lead to the next one.
-func (a *Accounts) NoteDeliveries(w rule.Writer, c NoteDeliveries) (changed bool, r *rule.Refusal) {
+func (a *Accounts) NoteDeliveries(w apply.Writer, c NoteDeliveries) (changed bool, r *apply.Refusal) {
 	for _, p := range c.Places {
 		i, found := a.webhookAt(p.ID)
 		if !found || a.webhooks[i].Revision != p.Revision || p.After < a.webhooks[i].After || p.After > w.LastEvent() {
@@ -249,8 +251,8 @@ func (a *Accounts) editWebhook(i int) *Webhook {
 	return &a.webhooks[i]
 }
 
-func tellWebhook(w rule.Writer, kind string, h *Webhook) {
-	f := rule.NewFacts()
+func tellWebhook(w apply.Writer, kind string, h *Webhook) {
+	f := apply.NewFacts()
 	f.Text("id", h.ID)
 	address, _, _ := strings.Cut(h.URL, "?") // what follows may be a secret
 	f.Text("url", address)

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 )
 
 func TestWebhooksThatCannotBe(t *testing.T) {
@@ -22,23 +22,23 @@ func TestWebhooksThatCannotBe(t *testing.T) {
 	} {
 		h := good
 		change(&h)
-		w.Refuse(AddWebhook{h}, rule.KindInvalid, field)
+		w.Refuse(AddWebhook{h}, apply.KindInvalid, field)
 	}
 	stranger := good
 	stranger.Tenant = "nobody"
-	w.Refuse(AddWebhook{stranger}, rule.KindNotFound, "tenant")
+	w.Refuse(AddWebhook{stranger}, apply.KindNotFound, "tenant")
 	w.Must(AddWebhook{good})
-	w.Refuse(AddWebhook{good}, rule.KindConflict, "id")
+	w.Refuse(AddWebhook{good}, apply.KindConflict, "id")
 	for i := range maxTenantWebhooks {
 		if i == maxUnprovenWebhooks {
-			w.Refuse(AddWebhook{Webhook{ID: "own-early", URL: good.URL, Tenant: "acme"}}, rule.KindConflict, "tenant")
+			w.Refuse(AddWebhook{Webhook{ID: "own-early", URL: good.URL, Tenant: "acme"}}, apply.KindConflict, "tenant")
 			w.trusted("acme")
 		}
 		w.Must(AddWebhook{Webhook{ID: fmt.Sprint("own-", i), URL: good.URL, Tenant: "acme"}})
 	}
-	w.Refuse(AddWebhook{Webhook{ID: "own-more", URL: good.URL, Tenant: "acme"}}, rule.KindConflict, "tenant")
+	w.Refuse(AddWebhook{Webhook{ID: "own-more", URL: good.URL, Tenant: "acme"}}, apply.KindConflict, "tenant")
 	for _, c := range []any{DropWebhook{"x"}, RotateWebhookSecret{"x", 1}, SetWebhook{ID: "x"}} {
-		w.Refuse(c, rule.KindNotFound, "id")
+		w.Refuse(c, apply.KindNotFound, "id")
 	}
 }
 
@@ -63,7 +63,7 @@ func TestWebhooksOfManyAccountsLeaveRoom(t *testing.T) {
 			w.Must(add(fmt.Sprint(tenant, "-", n), tenant))
 		}
 	}
-	w.Refuse(AddWebhook{Webhook{ID: "customer", URL: "https://hooks.example/", Tenant: "acme"}}, rule.KindConflict, "tenant")
+	w.Refuse(AddWebhook{Webhook{ID: "customer", URL: "https://hooks.example/", Tenant: "acme"}}, apply.KindConflict, "tenant")
 	w.trusted("acme")
 	w.Must(add("customer", "acme"))
 	for i := 0; len(w.a.Webhooks()) < MaxWebhooks-platformWebhooks; i++ {
@@ -73,7 +73,7 @@ func TestWebhooksOfManyAccountsLeaveRoom(t *testing.T) {
 		w.Must(add(tenant, tenant))
 	}
 	w.trusted("zeta")
-	w.Refuse(AddWebhook{Webhook{ID: "one-more", URL: "https://hooks.example/", Tenant: "zeta"}}, rule.KindConflict, "id")
+	w.Refuse(AddWebhook{Webhook{ID: "one-more", URL: "https://hooks.example/", Tenant: "zeta"}}, apply.KindConflict, "id")
 	w.Must(AddWebhook{Webhook{ID: "platform", URL: "https://hooks.example/"}})
 }
 

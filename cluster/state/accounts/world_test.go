@@ -4,26 +4,26 @@ import (
 	"fmt"
 	"testing"
 
-	"authd/cluster/state/rule"
-	"authd/cluster/state/rule/ruletest"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/apply/applytest"
 	"authd/zone"
 )
 
 // world has two tenants, acme and zeta.
 type world struct {
-	*ruletest.World
+	*applytest.World
 	a *Accounts
 }
 
 func newWorld(t *testing.T) *world {
 	w := &world{a: new(Accounts)}
-	w.World = &ruletest.World{T: t, At: ruletest.Start, Apply: w.apply, Sum: w.a.Sum}
+	w.World = &applytest.World{T: t, At: applytest.Start, Apply: w.apply, Sum: w.a.Sum}
 	w.Must(AddTenant{ID: "acme", Name: "Acme"})
 	w.Must(AddTenant{ID: "zeta", Name: "Zeta"})
 	return w
 }
 
-func (w *world) apply(by *ruletest.World, c any) (changed bool, r *rule.Refusal) {
+func (w *world) apply(by *applytest.World, c any) (changed bool, r *apply.Refusal) {
 	switch c := c.(type) {
 	case AddTenant:
 		return w.a.AddTenant(by, c)

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 )
 
 // Event is one change: what is now so, who made it so, when and why. It never holds a secret. It
@@ -42,7 +42,7 @@ func (h Hash) String() string { return hex.EncodeToString(h[:]) }
 func ParseHash(text string) (h Hash, err error) {
 	b, err := hex.DecodeString(text)
 	if err != nil || len(b) != len(h) || hex.EncodeToString(b) != text {
-		return h, fmt.Errorf("reading hash: %s is not %d lower-case hexadecimal digits", rule.Quote(text), 2*len(h))
+		return h, fmt.Errorf("reading hash: %s is not %d lower-case hexadecimal digits", apply.Quote(text), 2*len(h))
 	}
 	copy(h[:], b)
 	return h, nil

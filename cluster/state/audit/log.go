@@ -14,8 +14,8 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"authd/cluster/state/fork"
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/cow"
 )
 
 const (
@@ -34,7 +34,7 @@ type Log struct {
 	head    Hash   // its hash
 	base    Hash   // of the last entry that was dropped; zero: none
 	size    int
-	entries fork.Window[string, marks]
+	entries cow.Window[string, marks]
 }
 
 // marks are short hashes of what an event is about.
@@ -43,7 +43,7 @@ type marks struct{ domain, tenant uint16 }
 func mark(text string) uint16 { return uint16(xxhash.Sum64String(text)) }
 
 // Fork is a copy that may be written.
-func (l *Log) Fork(o *fork.Owner) Log {
+func (l *Log) Fork(o *cow.Owner) Log {
 	n := *l
 	n.entries = l.entries.Fork(o)
 	return n
@@ -193,19 +193,19 @@ func (l *Log) Stored(yield func(string) bool) {
 // Load reads a log that Chain and Stored gave. The events must lead to the head that the chain has.
 func Load(chain Chain, window []string) (l Log, err error) {
 	if uint64(len(window)) > min(chain.Seq, MaxEvents) {
-		return l, fmt.Errorf("events: %w", rule.ErrDamaged)
+		return l, fmt.Errorf("events: %w", apply.ErrDamaged)
 	}
 	l.head, l.base, l.seq = chain.Base, chain.Base, chain.Seq-uint64(len(window))
 	room := make([]byte, 0, 1024)
 	for _, canonical := range window {
 		var e *Event
 		if e, room, err = readEvent(canonical, room); err != nil || e.Seq != l.seq+1 {
-			return l, fmt.Errorf("event %d: %w", l.seq+1, rule.ErrDamaged)
+			return l, fmt.Errorf("event %d: %w", l.seq+1, apply.ErrDamaged)
 		}
 		l.push(room) // which copies it
 	}
 	if l.head != chain.Head || l.base != chain.Base {
-		return l, fmt.Errorf("events: the chain of hashes does not end where the snapshot says: %w", rule.ErrDamaged)
+		return l, fmt.Errorf("events: the chain of hashes does not end where the snapshot says: %w", apply.ErrDamaged)
 	}
 	return l, nil
 }

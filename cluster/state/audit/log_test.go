@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 )
 
 // logOf has some events of two tenants.
@@ -115,11 +115,11 @@ func TestAForgedSnapshotIsRefused(t *testing.T) {
 		"no event":       func(string) string { return "1:1," },
 		"two numbers":    func(e string) string { return strings.Replace(e, "1:3,", "1:2,", 1) },
 	} {
-		if _, err := again(l, change); !errors.Is(err, rule.ErrDamaged) {
+		if _, err := again(l, change); !errors.Is(err, apply.ErrDamaged) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
-	if _, err := Load(Chain{Seq: 1}, make([]string, 2)); !errors.Is(err, rule.ErrDamaged) {
+	if _, err := Load(Chain{Seq: 1}, make([]string, 2)); !errors.Is(err, apply.ErrDamaged) {
 		t.Errorf("more events than there were: %v", err)
 	}
 }

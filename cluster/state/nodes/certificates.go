@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/zone"
 )
 
@@ -78,14 +78,14 @@ func (n *Nodes) invitationAt(id string) (int, bool) {
 }
 
 // SetAuthority sets the CA, or its key sealed anew.
-func (n *Nodes) SetAuthority(_ rule.Writer, c SetAuthority) (changed bool, r *rule.Refusal) {
+func (n *Nodes) SetAuthority(_ apply.Writer, c SetAuthority) (changed bool, r *apply.Refusal) {
 	a := c.Authority
 	for _, part := range []struct {
 		field string
 		text  []byte
 	}{{"certificate", a.Certificate}, {"sealed", a.Sealed}} {
 		if len(part.text) == 0 || len(part.text) > maxAuthority {
-			return false, rule.Invalid(part.field, "%d bytes are not between 1 and %d", len(part.text), maxAuthority)
+			return false, apply.Invalid(part.field, "%d bytes are not between 1 and %d", len(part.text), maxAuthority)
 		}
 	}
 	if slices.Equal(a.Certificate, n.authority.Certificate) && slices.Equal(a.Sealed, n.authority.Sealed) {
@@ -96,7 +96,7 @@ func (n *Nodes) SetAuthority(_ rule.Writer, c SetAuthority) (changed bool, r *ru
 }
 
 // InviteNode opens an invitation; one to the same node before is void.
-func (n *Nodes) InviteNode(w rule.Writer, c InviteNode) (changed bool, r *rule.Refusal) {
+func (n *Nodes) InviteNode(w apply.Writer, c InviteNode) (changed bool, r *apply.Refusal) {
 	i := c.Invitation
 	if r := soundNode(i.ID, i.Address); r != nil {
 		return false, r
@@ -106,13 +106,13 @@ func (n *Nodes) InviteNode(w rule.Writer, c InviteNode) (changed bool, r *rule.R
 	}
 	switch {
 	case i.Hash == [32]byte{}:
-		return false, rule.Invalid("hash", "the invitation of %s has no token", rule.Quote(i.ID))
+		return false, apply.Invalid("hash", "the invitation of %s has no token", apply.Quote(i.ID))
 	case i.AdmittedAt != 0:
-		return false, rule.Invalid("admitted_at", "the invitation of %s is used already", rule.Quote(i.ID))
+		return false, apply.Invalid("admitted_at", "the invitation of %s is used already", apply.Quote(i.ID))
 	case i.ExpiresAt <= w.Time() || i.ExpiresAt > w.Time()+MaxInvitationLife:
-		return false, rule.Invalid("expires_at", "a join token is good for 1 to %d seconds, not %d", MaxInvitationLife, i.ExpiresAt-w.Time())
+		return false, apply.Invalid("expires_at", "a join token is good for 1 to %d seconds, not %d", MaxInvitationLife, i.ExpiresAt-w.Time())
 	case len(n.authority.Certificate) == 0:
-		return false, rule.Invalid("", "the cluster has no CA to issue certificates with: set one first (authd node authority)")
+		return false, apply.Invalid("", "the cluster has no CA to issue certificates with: set one first (authd node authority)")
 	}
 	var open []Invitation
 	for _, other := range n.invitations {
@@ -125,7 +125,7 @@ func (n *Nodes) InviteNode(w rule.Writer, c InviteNode) (changed bool, r *rule.R
 		}
 	}
 	if len(open) >= maxInvitations {
-		return false, rule.Invalid("id", "%d nodes are invited already: at most %d", len(open), maxInvitations)
+		return false, apply.Invalid("id", "%d nodes are invited already: at most %d", len(open), maxInvitations)
 	}
 	n.keepInvitations(append(open, i))
 	tellNode(w, "node.invited", i)
@@ -139,19 +139,19 @@ func (n *Nodes) keepInvitations(all []Invitation) {
 }
 
 // AdmitNode uses an invitation up.
-func (n *Nodes) AdmitNode(w rule.Writer, c AdmitNode) (changed bool, r *rule.Refusal) {
+func (n *Nodes) AdmitNode(w apply.Writer, c AdmitNode) (changed bool, r *apply.Refusal) {
 	at, found := n.invitationAt(c.ID)
 	if !found {
-		return false, rule.NotFound("id", "%s is not invited: ask for a join token for it", rule.Quote(c.ID))
+		return false, apply.NotFound("id", "%s is not invited: ask for a join token for it", apply.Quote(c.ID))
 	}
 	i := n.invitations[at]
 	switch {
 	case subtle.ConstantTimeCompare(i.Hash[:], c.Hash[:]) == 0:
-		return false, rule.NotFound("token", "this is not the join token of %s", rule.Quote(c.ID))
+		return false, apply.NotFound("token", "this is not the join token of %s", apply.Quote(c.ID))
 	case i.AdmittedAt != 0:
-		return false, rule.Conflict("token", "the join token of %s was used before: a token is good once, ask for another", rule.Quote(c.ID))
+		return false, apply.Conflict("token", "the join token of %s was used before: a token is good once, ask for another", apply.Quote(c.ID))
 	case w.Time() >= i.ExpiresAt:
-		return false, rule.Conflict("token", "the join token of %s has expired: ask for another", rule.Quote(c.ID))
+		return false, apply.Conflict("token", "the join token of %s has expired: ask for another", apply.Quote(c.ID))
 	}
 	i.AdmittedAt = max(w.Time(), 1)
 	all := slices.Clone(n.invitations)
@@ -165,7 +165,7 @@ func (n *Nodes) AdmitNode(w rule.Writer, c AdmitNode) (changed bool, r *rule.Ref
 
 // SettleNode ends an invitation: the node has caught up, was removed, or is not awaited
 // any more.
-func (n *Nodes) SettleNode(w rule.Writer, c SettleNode) (changed bool, r *rule.Refusal) {
+func (n *Nodes) SettleNode(w apply.Writer, c SettleNode) (changed bool, r *apply.Refusal) {
 	if c.Removed {
 		changed = n.keepVoteless(c.ID, false) || numberOf(c.ID) > n.numbered
 		n.numbered = max(n.numbered, numberOf(c.ID))
@@ -223,8 +223,8 @@ func numberOf(id string) uint32 {
 	return uint32(number)
 }
 
-func tellNode(w rule.Writer, kind string, i Invitation) {
-	f := rule.NewFacts()
+func tellNode(w apply.Writer, kind string, i Invitation) {
+	f := apply.NewFacts()
 	f.Text("id", i.ID)
 	f.Text("address", i.Address)
 	f.Flag("voter", i.Voter)
@@ -233,31 +233,31 @@ func tellNode(w rule.Writer, kind string, i Invitation) {
 	w.Tell(kind, "", f)
 }
 
-func soundNode(id, address string) *rule.Refusal {
+func soundNode(id, address string) *apply.Refusal {
 	if id == "" || len(id) > maxNodeID {
-		return rule.Invalid("id", "%s must have 1 to %d characters", rule.Quote(id), maxNodeID)
+		return apply.Invalid("id", "%s must have 1 to %d characters", apply.Quote(id), maxNodeID)
 	}
 	for i := range len(id) {
 		b := id[i]
 		if ('a' > b || b > 'z') && ('0' > b || b > '9') && (b != '-' || i == 0 || i == len(id)-1) {
-			return rule.Invalid("id", "%s may only have a to z, 0 to 9 and, inside, hyphens", rule.Quote(id))
+			return apply.Invalid("id", "%s may only have a to z, 0 to 9 and, inside, hyphens", apply.Quote(id))
 		}
 	}
 	if address == "" || len(address) > maxAddress || !oneWord(address) {
-		return rule.Invalid("address", "%s is not the host:port of a node link", rule.Quote(address))
+		return apply.Invalid("address", "%s is not the host:port of a node link", apply.Quote(address))
 	}
 	return nil
 }
 
-func soundAPIHosts(all []string) *rule.Refusal {
+func soundAPIHosts(all []string) *apply.Refusal {
 	if len(all) > maxAPIHosts {
-		return rule.Invalid("api", "%d addresses and names of an API: at most %d", len(all), maxAPIHosts)
+		return apply.Invalid("api", "%d addresses and names of an API: at most %d", len(all), maxAPIHosts)
 	}
 	for _, text := range all {
 		if host, err := ParseAPIHost(text); err != nil {
-			return rule.Invalid("api", "%v", err)
+			return apply.Invalid("api", "%v", err)
 		} else if host != text {
-			return rule.Invalid("api", "%s is written %s", rule.Quote(text), host)
+			return apply.Invalid("api", "%s is written %s", apply.Quote(text), host)
 		}
 	}
 	return nil
@@ -269,7 +269,7 @@ func soundAPIHosts(all []string) *rule.Refusal {
 func ParseAPIHost(text string) (string, error) {
 	if ip, err := netip.ParseAddr(text); err == nil {
 		if ip.IsUnspecified() || ip.Zone() != "" {
-			return "", fmt.Errorf("%s is not an address that clients can ask: give the machine's own", rule.Quote(text))
+			return "", fmt.Errorf("%s is not an address that clients can ask: give the machine's own", apply.Quote(text))
 		}
 		return ip.Unmap().String(), nil
 	}

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"authd/cluster/state/rule"
-	"authd/cluster/state/rule/ruletest"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/apply/applytest"
 )
 
 func invitation(id string, secret byte, expires int64) Invitation {
@@ -15,23 +15,23 @@ func invitation(id string, secret byte, expires int64) Invitation {
 
 func TestJoinTokenIsGoodOnceForOneNodeAndNotForLong(t *testing.T) {
 	w := newWorld(t)
-	w.Refuse(InviteNode{invitation("node-4", 1, w.At+60)}, rule.KindInvalid, "", "no CA")
+	w.Refuse(InviteNode{invitation("node-4", 1, w.At+60)}, apply.KindInvalid, "", "no CA")
 	w.Must(SetAuthority{Authority{[]byte("certificate"), []byte("sealed")}})
 	w.Must(InviteNode{invitation("node-4", 1, w.At+60)})
 	w.Must(InviteNode{invitation("node-5", 2, w.At+60)})
 
-	w.Refuse(AdmitNode{"node-4", [32]byte{2}}, rule.KindNotFound, "token", "not the join token")
-	w.Refuse(AdmitNode{"node-6", [32]byte{1}}, rule.KindNotFound, "id", "not invited")
+	w.Refuse(AdmitNode{"node-4", [32]byte{2}}, apply.KindNotFound, "token", "not the join token")
+	w.Refuse(AdmitNode{"node-6", [32]byte{1}}, apply.KindNotFound, "id", "not invited")
 	w.Must(AdmitNode{"node-4", [32]byte{1}})
-	w.Refuse(AdmitNode{"node-4", [32]byte{1}}, rule.KindConflict, "token", "used before")
+	w.Refuse(AdmitNode{"node-4", [32]byte{1}}, apply.KindConflict, "token", "used before")
 	if i, ok := w.n.Invited("node-4"); !ok || i.AdmittedAt == 0 || !i.Voter || i.Good([32]byte{1}, w.At) {
 		t.Errorf("%+v", i)
 	}
 
 	w.later(60)
-	w.Refuse(AdmitNode{"node-5", [32]byte{2}}, rule.KindConflict, "token", "expired")
+	w.Refuse(AdmitNode{"node-5", [32]byte{2}}, apply.KindConflict, "token", "expired")
 	w.Must(InviteNode{invitation("node-5", 3, w.At+60)})
-	w.Refuse(AdmitNode{"node-5", [32]byte{2}}, rule.KindNotFound, "token")
+	w.Refuse(AdmitNode{"node-5", [32]byte{2}}, apply.KindNotFound, "token")
 	w.Must(AdmitNode{"node-5", [32]byte{3}})
 
 	w.Must(SettleNode{ID: "node-4"})
@@ -112,14 +112,14 @@ func TestInvitationsAreCheckedAndBounded(t *testing.T) {
 	} {
 		i := invitation("node-4", 1, w.At+60)
 		bad.change(&i)
-		w.Refuse(InviteNode{i}, rule.KindInvalid, bad.field)
+		w.Refuse(InviteNode{i}, apply.KindInvalid, bad.field)
 	}
-	w.Refuse(SetAuthority{}, rule.KindInvalid, "certificate")
-	w.Refuse(SetAuthority{Authority{[]byte("c"), make([]byte, maxAuthority+1)}}, rule.KindInvalid, "sealed")
+	w.Refuse(SetAuthority{}, apply.KindInvalid, "certificate")
+	w.Refuse(SetAuthority{Authority{[]byte("c"), make([]byte, maxAuthority+1)}}, apply.KindInvalid, "sealed")
 	for n := range maxInvitations {
 		w.Must(InviteNode{invitation("n"+strings.Repeat("x", n%60)+string(rune('a'+n/60)), byte(n+1), w.At+60)})
 	}
-	w.Refuse(InviteNode{invitation("more", 1, w.At+60)}, rule.KindInvalid, "id", "at most 64")
+	w.Refuse(InviteNode{invitation("more", 1, w.At+60)}, apply.KindInvalid, "id", "at most 64")
 	w.later(60)
 	w.Must(InviteNode{invitation("more", 1, w.At+60)}) // those before have expired
 	if n := len(w.n.Invitations()); n != 1 {
@@ -128,8 +128,8 @@ func TestInvitationsAreCheckedAndBounded(t *testing.T) {
 }
 
 func TestInvitationIsGoodForItsSecretUntilItEnds(t *testing.T) {
-	i := invitation("node-4", 1, ruletest.Start+60)
-	if !i.Good([32]byte{1}, ruletest.Start+59) || i.Good([32]byte{1}, ruletest.Start+60) || i.Good([32]byte{2}, ruletest.Start) {
+	i := invitation("node-4", 1, applytest.Start+60)
+	if !i.Good([32]byte{1}, applytest.Start+59) || i.Good([32]byte{1}, applytest.Start+60) || i.Good([32]byte{2}, applytest.Start) {
 		t.Error("an invitation is good for another secret, or past its end, or not before")
 	}
 	w := newWorld(t)

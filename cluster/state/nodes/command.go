@@ -1,8 +1,8 @@
 package nodes
 
 import (
+	"authd/cluster/state/apply"
 	"authd/cluster/state/audit"
-	"authd/cluster/state/rule"
 	"authd/zone"
 )
 
@@ -12,7 +12,7 @@ type PutSecret struct {
 	Replace bool   `cbor:"2,keyasint,omitempty"`
 }
 
-func (PutSecret) Code() rule.Code { return 8 }
+func (PutSecret) Code() apply.Code { return 8 }
 
 // SetReads keeps where a node's journal of key reads ends, so that what was cut
 // off it shows. It leaves no audit entry: the journal is one.
@@ -23,7 +23,7 @@ type SetReads struct {
 	Repeats uint64     `cbor:"4,keyasint"`
 }
 
-func (SetReads) Code() rule.Code { return 10 }
+func (SetReads) Code() apply.Code { return 10 }
 
 // SetCookieSecret gives the name servers a new secret for DNS cookies (RFC 9018).
 // The one before stays good for the cookies made with it. It is random, and in
@@ -32,7 +32,7 @@ type SetCookieSecret struct {
 	Secret zone.CookieSecret `cbor:"1,keyasint"`
 }
 
-func (SetCookieSecret) Code() rule.Code { return 4 }
+func (SetCookieSecret) Code() apply.Code { return 4 }
 
 // SetAuthority sets the CA that issues certificates of nodes, or its key sealed
 // anew.
@@ -40,14 +40,14 @@ type SetAuthority struct {
 	Authority Authority `cbor:"1,keyasint"`
 }
 
-func (SetAuthority) Code() rule.Code { return 12 }
+func (SetAuthority) Code() apply.Code { return 12 }
 
 // InviteNode lets a node join once with a token.
 type InviteNode struct {
 	Invitation Invitation `cbor:"1,keyasint"`
 }
 
-func (InviteNode) Code() rule.Code { return 13 }
+func (InviteNode) Code() apply.Code { return 13 }
 
 // AdmitNode uses an invitation up; the node that proposes it issues the
 // certificate. Of two that show one token, one is admitted.
@@ -56,7 +56,7 @@ type AdmitNode struct {
 	Hash [32]byte `cbor:"2,keyasint"`
 }
 
-func (AdmitNode) Code() rule.Code { return 14 }
+func (AdmitNode) Code() apply.Code { return 14 }
 
 // SettleNode forgets an invitation. Removed also forgets whether the node never votes.
 type SettleNode struct {
@@ -64,7 +64,7 @@ type SettleNode struct {
 	Removed bool   `cbor:"2,keyasint,omitempty"`
 }
 
-func (SettleNode) Code() rule.Code { return 15 }
+func (SettleNode) Code() apply.Code { return 15 }
 
 // SetOff states that nobody asks a node for answers, so that no change waits for it. The entry's Reason says
 // how the operator knows. Without Off, the statement ends.
@@ -73,4 +73,4 @@ type SetOff struct {
 	Off  bool   `cbor:"2,keyasint"`
 }
 
-func (SetOff) Code() rule.Code { return 16 }
+func (SetOff) Code() apply.Code { return 16 }

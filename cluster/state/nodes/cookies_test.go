@@ -3,7 +3,7 @@ package nodes
 import (
 	"testing"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/zone"
 )
 
@@ -17,10 +17,10 @@ func TestCookieSecretsRollOver(t *testing.T) {
 	if changed, r := w.Apply(w.World, SetCookieSecret{cookie(1)}); changed || r != nil {
 		t.Errorf("the same secret again: %+v", r)
 	}
-	if r := w.Refuse(SetCookieSecret{cookie(2)}, rule.KindTooEarly, "secret"); r.At != first+cookieFloor {
+	if r := w.Refuse(SetCookieSecret{cookie(2)}, apply.KindTooEarly, "secret"); r.At != first+cookieFloor {
 		t.Errorf("another at once: %+v", r)
 	}
-	w.Refuse(SetCookieSecret{}, rule.KindInvalid, "secret")
+	w.Refuse(SetCookieSecret{}, apply.KindInvalid, "secret")
 	w.At = first + 24*3600
 	if due := w.n.CookieSecrets().DueAt(); due != w.At {
 		t.Errorf("due at %d, want %d", due, w.At)
@@ -31,7 +31,7 @@ func TestCookieSecretsRollOver(t *testing.T) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 	w.At += 24 * 3600
-	w.Refuse(SetCookieSecret{cookie(1)}, rule.KindInvalid, "secret", "before this one")
+	w.Refuse(SetCookieSecret{cookie(1)}, apply.KindInvalid, "secret", "before this one")
 	w.check()
 }
 
@@ -39,7 +39,7 @@ func TestNextCookieSecretIsTakenOnceTheLastCookieIsOld(t *testing.T) {
 	w := newWorld(t)
 	w.Must(SetCookieSecret{cookie(1)})
 	w.later(cookieFloor - 1)
-	w.Refuse(SetCookieSecret{cookie(2)}, rule.KindTooEarly, "secret")
+	w.Refuse(SetCookieSecret{cookie(2)}, apply.KindTooEarly, "secret")
 	w.later(1)
 	w.Must(SetCookieSecret{cookie(2)})
 }

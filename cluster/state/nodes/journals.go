@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"slices"
 
+	"authd/cluster/state/apply"
 	"authd/cluster/state/audit"
-	"authd/cluster/state/rule"
 )
 
 // maxReadsHeads is how many nodes' journals of key reads are remembered: members
@@ -49,9 +49,9 @@ func (n *Nodes) ReadsHead(node string) (ReadsHead, bool) {
 
 // SetReads stores where a node's journal ends. A journal only grows, so if it ends earlier one day,
 // somebody cut it.
-func (n *Nodes) SetReads(w rule.Writer, c SetReads) (changed bool, r *rule.Refusal) {
+func (n *Nodes) SetReads(w apply.Writer, c SetReads) (changed bool, r *apply.Refusal) {
 	if c.Node == "" || len(c.Node) > maxNode {
-		return false, rule.Invalid("node", "%s: want the name of a node, of at most %d bytes", rule.Quote(c.Node), maxNode)
+		return false, apply.Invalid("node", "%s: want the name of a node, of at most %d bytes", apply.Quote(c.Node), maxNode)
 	}
 	next := ReadsHead{c.Node, c.Seq, c.Head, c.Repeats, w.Time()}
 	i, found := findReads(n.reads, c.Node)
@@ -59,9 +59,9 @@ func (n *Nodes) SetReads(w rule.Writer, c SetReads) (changed bool, r *rule.Refus
 		had := n.reads[i]
 		switch {
 		case c.Seq < had.Seq || c.Repeats < had.Repeats:
-			return false, rule.Stale("seq", "the journal of %s had %d entries and %d repeats already", rule.Quote(c.Node), had.Seq, had.Repeats)
+			return false, apply.Stale("seq", "the journal of %s had %d entries and %d repeats already", apply.Quote(c.Node), had.Seq, had.Repeats)
 		case c.Seq == had.Seq && c.Head != had.Head:
-			return false, rule.Conflict("head", "the journal of %s had another entry %d", rule.Quote(c.Node), had.Seq)
+			return false, apply.Conflict("head", "the journal of %s had another entry %d", apply.Quote(c.Node), had.Seq)
 		case c.Seq == had.Seq && c.Repeats == had.Repeats:
 			return false, nil
 		}

@@ -4,18 +4,18 @@ import (
 	"fmt"
 	"testing"
 
+	"authd/cluster/state/apply"
 	"authd/cluster/state/audit"
-	"authd/cluster/state/rule"
 )
 
 func TestHeadsOfJournalsOnlyGrow(t *testing.T) {
 	w := newWorld(t)
 	w.Must(SetReads{Node: "node-1", Seq: 5, Head: audit.Hash{5}, Repeats: 9})
 	w.Must(SetReads{Node: "node-1", Seq: 5, Head: audit.Hash{5}, Repeats: 10})
-	w.Refuse(SetReads{Node: "node-1", Seq: 4, Head: audit.Hash{4}, Repeats: 10}, rule.KindStale, "seq", "5 entries")
-	w.Refuse(SetReads{Node: "node-1", Seq: 6, Head: audit.Hash{6}, Repeats: 9}, rule.KindStale, "seq")
-	w.Refuse(SetReads{Node: "node-1", Seq: 5, Head: audit.Hash{6}, Repeats: 10}, rule.KindConflict, "head")
-	w.Refuse(SetReads{Seq: 5}, rule.KindInvalid, "node")
+	w.Refuse(SetReads{Node: "node-1", Seq: 4, Head: audit.Hash{4}, Repeats: 10}, apply.KindStale, "seq", "5 entries")
+	w.Refuse(SetReads{Node: "node-1", Seq: 6, Head: audit.Hash{6}, Repeats: 9}, apply.KindStale, "seq")
+	w.Refuse(SetReads{Node: "node-1", Seq: 5, Head: audit.Hash{6}, Repeats: 10}, apply.KindConflict, "head")
+	w.Refuse(SetReads{Seq: 5}, apply.KindInvalid, "node")
 	w.later(60)
 	w.Must(SetReads{Node: "node-1", Seq: 6, Head: audit.Hash{6}, Repeats: 10})
 	if h, ok := w.n.ReadsHead("node-1"); !ok || h.Seq != 6 || h.At != w.At {

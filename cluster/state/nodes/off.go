@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 )
 
 // OffNode is a node that an operator declared off: no change waits for it, because nobody asks it for answers.
@@ -24,7 +24,7 @@ func findOff(list []OffNode, id string) (int, bool) {
 // soundOff says whether what a snapshot holds could have been applied.
 func soundOff(list []OffNode) bool {
 	for i, o := range list {
-		if soundNode(o.ID, "any") != nil || len(o.Reason) > rule.MaxReason || i > 0 && list[i-1].ID >= o.ID {
+		if soundNode(o.ID, "any") != nil || len(o.Reason) > apply.MaxReason || i > 0 && list[i-1].ID >= o.ID {
 			return false
 		}
 	}
@@ -44,7 +44,7 @@ func (n *Nodes) Off(id string) (OffNode, bool) {
 }
 
 // SetOff declares a node off, or on again. The first reason stays: it is why nothing has waited since.
-func (n *Nodes) SetOff(w rule.Writer, c SetOff) (changed bool, r *rule.Refusal) {
+func (n *Nodes) SetOff(w apply.Writer, c SetOff) (changed bool, r *apply.Refusal) {
 	if r := soundNode(c.Node, "any"); r != nil {
 		return false, r
 	}
@@ -61,7 +61,7 @@ func (n *Nodes) SetOff(w rule.Writer, c SetOff) (changed bool, r *rule.Refusal) 
 		return false, nil
 	}
 	if len(n.off) >= maxOff {
-		return false, rule.Invalid("id", "%d nodes are off already: at most %d; put back or remove others", len(n.off), maxOff)
+		return false, apply.Invalid("id", "%d nodes are off already: at most %d; put back or remove others", len(n.off), maxOff)
 	}
 	n.off = slices.Insert(slices.Clone(n.off), at, OffNode{c.Node, w.Time(), w.Reason()})
 	tellNode(w, "node.off", Invitation{ID: c.Node})

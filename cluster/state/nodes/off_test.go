@@ -4,12 +4,12 @@ import (
 	"strings"
 	"testing"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 )
 
 func TestNothingWaitsForANodeThatIsOff(t *testing.T) {
 	w := newWorld(t)
-	w.Refuse(SetOff{"Node 3", true}, rule.KindInvalid, "id")
+	w.Refuse(SetOff{"Node 3", true}, apply.KindInvalid, "id")
 	if w.Must(SetOff{Node: "node-3"}) {
 		t.Error("a node that is on was put on again")
 	}
@@ -33,5 +33,5 @@ func TestNothingWaitsForANodeThatIsOff(t *testing.T) {
 	for n := range maxOff - 1 {
 		w.Must(SetOff{"n" + strings.Repeat("x", n%60) + string(rune('a'+n/60)), true})
 	}
-	w.Refuse(SetOff{"more", true}, rule.KindInvalid, "id", "at most 64")
+	w.Refuse(SetOff{"more", true}, apply.KindInvalid, "id", "at most 64")
 }

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/keys"
 	"authd/zone"
 )
@@ -74,9 +74,9 @@ func (n *Nodes) secretAt(name string) (int, bool) {
 
 // PutSecret adds a secret, or replaces it where the command says so. Two leaders, one after the
 // other, may both want to add the first one.
-func (n *Nodes) PutSecret(w rule.Writer, c PutSecret) (changed bool, r *rule.Refusal) {
+func (n *Nodes) PutSecret(w apply.Writer, c PutSecret) (changed bool, r *apply.Refusal) {
 	if changed, r = n.KeepSecret(c.Secret, c.Replace); changed {
-		f := rule.NewFacts()
+		f := apply.NewFacts()
 		f.Text("name", c.Secret.Name)
 		w.Tell("cluster.secret_changed", "", f)
 	}
@@ -84,21 +84,21 @@ func (n *Nodes) PutSecret(w rule.Writer, c PutSecret) (changed bool, r *rule.Ref
 }
 
 // KeepSecret is PutSecret without an event.
-func (n *Nodes) KeepSecret(s Secret, replace bool) (changed bool, r *rule.Refusal) {
-	if r := rule.CheckID("name", s.Name); r != nil {
+func (n *Nodes) KeepSecret(s Secret, replace bool) (changed bool, r *apply.Refusal) {
+	if r := apply.CheckID("name", s.Name); r != nil {
 		return false, r
 	}
 	if len(s.Sealed) < keys.SealedOverhead || len(s.Sealed) > maxSecret {
-		return false, rule.Invalid("sealed", "%d bytes are not between %d and %d", len(s.Sealed), keys.SealedOverhead, maxSecret)
+		return false, apply.Invalid("sealed", "%d bytes are not between %d and %d", len(s.Sealed), keys.SealedOverhead, maxSecret)
 	}
 	i, found := n.secretAt(s.Name)
 	switch {
 	case found && bytes.Equal(n.secrets[i].Sealed, s.Sealed):
 		return false, nil
 	case found && !replace:
-		return false, rule.Conflict("name", "there is a secret %s already", rule.Quote(s.Name))
+		return false, apply.Conflict("name", "there is a secret %s already", apply.Quote(s.Name))
 	case !found && len(n.secrets) >= maxSecrets:
-		return false, rule.Invalid("name", "%d secrets already: at most %d", len(n.secrets), maxSecrets)
+		return false, apply.Invalid("name", "%d secrets already: at most %d", len(n.secrets), maxSecrets)
 	}
 	n.secrets = slices.Clone(n.secrets)
 	if found {
@@ -142,17 +142,17 @@ func (n *Nodes) Reseal(name string, old, sealed []byte) bool {
 func (n *Nodes) CookieSecrets() CookieSecrets { return n.cookies }
 
 // SetCookieSecret makes a secret the current one.
-func (n *Nodes) SetCookieSecret(w rule.Writer, c SetCookieSecret) (changed bool, r *rule.Refusal) {
+func (n *Nodes) SetCookieSecret(w apply.Writer, c SetCookieSecret) (changed bool, r *apply.Refusal) {
 	had := n.cookies
 	switch {
 	case c.Secret == zone.CookieSecret{}:
-		return false, rule.Invalid("secret", "a secret of zeroes: want 16 random bytes")
+		return false, apply.Invalid("secret", "a secret of zeroes: want 16 random bytes")
 	case c.Secret == had.Current:
 		return false, nil
 	case c.Secret == had.Previous:
-		return false, rule.Invalid("secret", "the secret before this one: want 16 random bytes")
+		return false, apply.Invalid("secret", "the secret before this one: want 16 random bytes")
 	case had.CurrentAt != 0 && w.Time() < had.CurrentAt+cookieFloor:
-		return false, rule.TooEarly("secret", had.CurrentAt+cookieFloor, "a secret that is %d s old: cookies made with the one before it still count", w.Time()-had.CurrentAt)
+		return false, apply.TooEarly("secret", had.CurrentAt+cookieFloor, "a secret that is %d s old: cookies made with the one before it still count", w.Time()-had.CurrentAt)
 	}
 	n.cookies = CookieSecrets{Current: c.Secret, CurrentAt: w.Time(), Previous: had.Current}
 	return true, nil
@@ -161,7 +161,7 @@ func (n *Nodes) SetCookieSecret(w rule.Writer, c SetCookieSecret) (changed bool,
 // soundSecrets says whether what a snapshot holds could have been applied.
 func soundSecrets(all []Secret) bool {
 	for i, s := range all {
-		if rule.CheckID("name", s.Name) != nil || len(s.Sealed) < keys.SealedOverhead || len(s.Sealed) > maxSecret || i > 0 && all[i-1].Name >= s.Name {
+		if apply.CheckID("name", s.Name) != nil || len(s.Sealed) < keys.SealedOverhead || len(s.Sealed) > maxSecret || i > 0 && all[i-1].Name >= s.Name {
 			return false
 		}
 	}

@@ -5,25 +5,25 @@ import (
 	"reflect"
 	"testing"
 
-	"authd/cluster/state/rule"
-	"authd/cluster/state/rule/ruletest"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/apply/applytest"
 	"authd/zone"
 )
 
 type world struct {
-	*ruletest.World
+	*applytest.World
 	n *Nodes
 }
 
 func newWorld(t *testing.T) *world {
 	w := &world{n: new(Nodes)}
-	w.World = &ruletest.World{T: t, At: ruletest.Start, Apply: w.apply}
+	w.World = &applytest.World{T: t, At: applytest.Start, Apply: w.apply}
 	return w
 }
 
 func (w *world) later(seconds int64) { w.At += seconds }
 
-func (w *world) apply(by *ruletest.World, c any) (changed bool, r *rule.Refusal) {
+func (w *world) apply(by *applytest.World, c any) (changed bool, r *apply.Refusal) {
 	switch c := c.(type) {
 	case SetAuthority:
 		return w.n.SetAuthority(by, c)

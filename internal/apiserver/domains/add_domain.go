@@ -12,7 +12,7 @@ import (
 	"authd/api"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/internal/apiserver/request"
 	"authd/keys"
 	"authd/zone"
@@ -74,7 +74,7 @@ func checkTenant(req *request.Request, in *api.NewDomain) error {
 	if in.Tenant == "" {
 		return request.Invalid("tenant", "say which account will send mail from the domain: give the ID that your application has for it")
 	}
-	if r := rule.CheckTitle("tenant_name", in.TenantName); r != nil {
+	if r := apply.CheckTitle("tenant_name", in.TenantName); r != nil {
 		return request.Refused(r)
 	}
 	t, there := req.Machine.Accounts().Tenant(in.Tenant)
@@ -82,7 +82,7 @@ func checkTenant(req *request.Request, in *api.NewDomain) error {
 	case !there && req.Who.Tenant != "":
 		return request.NoTenant(in.Tenant)
 	case !there:
-		if r := rule.CheckID("tenant", in.Tenant); r != nil {
+		if r := apply.CheckID("tenant", in.Tenant); r != nil {
 			return request.Refused(r)
 		}
 	case req.Who.Tenant != "" && in.TenantName != "" && in.TenantName != t.Name:

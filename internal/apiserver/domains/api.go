@@ -21,9 +21,9 @@ import (
 	"authd/api"
 	"authd/cluster"
 	"authd/cluster/fairqueue"
-	"authd/cluster/material"
+	"authd/cluster/keyring"
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
-	"authd/cluster/usage"
 	"authd/internal/apiserver/request"
 	"authd/internal/apiserver/signing"
 	"authd/internal/dnscheck"
@@ -40,20 +40,20 @@ type Replica interface {
 	Wrong() []cluster.Wrong
 }
 
-// Material is what this package needs of a *material.Maker; see there for the contracts.
+// Material is what this package needs of a *keyring.Maker; see there for the contracts.
 type Material interface {
 	NewID() (state.ID, error)
 	NewDomainID(n zone.Name, tenant string) (state.ID, error)
-	Proves(id state.ID, n zone.Name, tenant string) material.Proof
+	Proves(id state.ID, n zone.Name, tenant string) keyring.Proof
 	FirstKeys(ctx context.Context, of fairqueue.Flow, id state.ID, mode keys.RingMode, algorithms []keys.Algorithm) (active, standby []keys.Material, err error)
 	NextKeys(ctx context.Context, of fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error)
 	Import(t state.ID, id uint32, selector string, p *keys.Pair) (keys.Material, error)
 }
 
-// Usage is what this package needs of a *usage.Record; see there for the contracts.
+// Usage is what this package needs of a *keyusage.Record; see there for the contracts.
 type Usage interface {
-	KeyUse(ctx context.Context, id state.ID, ids ...uint32) map[uint32]usage.KeyUse
-	FleetSigners(ctx context.Context, id state.ID) (usage.FleetSigners, bool)
+	KeyUse(ctx context.Context, id state.ID, ids ...uint32) map[uint32]keyusage.KeyUse
+	FleetSigners(ctx context.Context, id state.ID) (keyusage.FleetSigners, bool)
 }
 
 // Leader is what this package needs of a *leader.Leader; see there for the contracts.

@@ -13,7 +13,7 @@ import (
 	"authd/api"
 	"authd/cluster"
 	"authd/cluster/state"
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/internal/apiserver/request"
 	"authd/internal/dnscheck"
 	"authd/internal/dnsprobe"
@@ -116,7 +116,7 @@ func (h *DNSChecks) Verify(ctx context.Context, in *VerifyInput) (*verifyReply, 
 		if err != nil {
 			return nil, err
 		}
-		if r := results[0].Refusal; r != nil && r.Kind != rule.KindInvalid && r.Kind != rule.KindConflict {
+		if r := results[0].Refusal; r != nil && r.Kind != apply.KindInvalid && r.Kind != apply.KindConflict {
 			return nil, request.Refused(r)
 		} else if r != nil {
 			out.Detail = r.Message // an answer, and no error: another tenant has a part of the name

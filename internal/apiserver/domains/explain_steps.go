@@ -11,7 +11,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/internal/apiserver/reports"
 	"authd/internal/apiserver/request"
 	"authd/internal/dnscheck"
@@ -193,7 +193,7 @@ func (h *explainer) delegation(ctx context.Context, w *way) (string, *api.Cause)
 }
 
 // reached says whether receivers reach the name servers of a platform zone.
-func (h *explainer) reached(ctx context.Context, w *way, p *zones.Platform) (string, *api.Cause) {
+func (h *explainer) reached(ctx context.Context, w *way, p *platform.Platform) (string, *api.Cause) {
 	apex := p.Apex.Host()
 	if w.req.Who.Tenant != "" { // this asks the servers of the zone above, and a stranger could have that done all day
 		if p.DownSince != 0 {

@@ -11,8 +11,8 @@ import (
 
 	"authd/api"
 	"authd/cluster"
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
-	"authd/cluster/usage"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/request"
 	"authd/internal/apiserver/servertest"
@@ -166,12 +166,12 @@ func TestExplainNamesTheCause(t *testing.T) {
 		"a mail vendor in reserve, which refuses the domain": {"customer.example?message=true", func(h *house) {
 			h.SigningCustomer("customer.example", cname)
 			h.AtVendor("customer.example", "ses-eu", state.VendorFailed, "a quota of the account is used up")
-			h.Uses = map[uint32]usage.KeyUse{1: {Signers: []usage.SignerSeen{{Signer: h.MailServers[0].Signer, At: h.At}}}}
+			h.Uses = map[uint32]keyusage.KeyUse{1: {Signers: []keyusage.SignerSeen{{Signer: h.MailServers[0].Signer, At: h.At}}}}
 		}, "not_signed", api.WhoMailAdmin, ""},
 		"a mail vendor whose connector alone has the key": {"customer.example", func(h *house) {
 			h.SigningCustomer("customer.example", cname)
 			h.AtVendor("customer.example", "ses-eu", state.VendorFailed, "a quota of the account is used up")
-			h.Uses = map[uint32]usage.KeyUse{1: {Signers: []usage.SignerSeen{{Signer: usage.Signer{Token: "ses", Name: "ses-eu"}, At: h.At}}}}
+			h.Uses = map[uint32]keyusage.KeyUse{1: {Signers: []keyusage.SignerSeen{{Signer: keyusage.Signer{Token: "ses", Name: "ses-eu"}, At: h.At}}}}
 		}, "vendor_failed", api.WhoOperator, ""},
 
 		"no mail server": {"customer.example", func(h *house) { h.SigningCustomer("customer.example", cname); h.MailServers = nil }, "no_mail_server", api.WhoMailAdmin, "docs/signing.md"},

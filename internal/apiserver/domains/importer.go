@@ -9,7 +9,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/internal/apiserver/request"
 	"authd/internal/dnscheck"
 	"authd/zone"
@@ -203,7 +203,7 @@ func (r *importRun) propose(ctx context.Context, m state.Machine, plan []*planne
 // settleAll says what became of the items of a batch. Where the tenant of one could not
 // be added, that is the reason.
 func (r *importRun) settleAll(owners []*planned, commands []state.Command, results []state.Result) {
-	tenantless := map[string]*rule.Refusal{}
+	tenantless := map[string]*apply.Refusal{}
 	for i, result := range results {
 		p := owners[i]
 		if p == nil {

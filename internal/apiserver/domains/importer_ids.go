@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"authd/api"
-	"authd/cluster/material"
+	"authd/cluster/keyring"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/request"
@@ -113,7 +113,7 @@ func (h *importer) imagined(m state.Machine, c newDomain) (*state.Domain, error)
 // chosen is the ID that proves most, and the names that have it. A customer may have records for several domains.
 func (h *importer) chosen(m state.Machine, d *state.Domain, names []zone.Name) api.FoundID {
 	var best state.ID
-	var proof material.Proof
+	var proof keyring.Proof
 	for _, n := range names {
 		id, _ := state.IDIn(n)
 		if p := h.maker.Material.Proves(id, d.Name, d.Tenant); best == (state.ID{}) || p > proof {

@@ -12,7 +12,7 @@ import (
 	"authd/api"
 	"authd/cluster"
 	"authd/cluster/state"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/internal/apiserver/request"
 	"authd/internal/apiserver/signing"
 	"authd/internal/i18n"
@@ -181,7 +181,7 @@ func (h *mailJudge) records(_ context.Context, w *way) (string, *api.Cause) {
 
 // notBegun says whether a customer goes on with the records of the mail vendor alone. Only for such customers does a pool at a vendor keep
 // domains without records.
-func (w *way) notBegun(pool *zones.Pool) bool {
+func (w *way) notBegun(pool *platform.Pool) bool {
 	return w.d.State == state.Pending && !w.d.Mistaken && pool.Vendor != "" && pool.KeepPending && !slices.ContainsFunc(w.checkedRecords(), func(r checkedRecord) bool {
 		return r.Status == state.Found || r.Status == state.Wrong
 	})

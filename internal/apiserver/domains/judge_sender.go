@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
-	"authd/cluster/state/zones"
-	"authd/cluster/usage"
+	"authd/cluster/state/platform"
 	"authd/internal/apiserver/request"
 	"authd/internal/apiserver/signing"
 	"authd/keys"
@@ -45,7 +45,7 @@ type atVendor struct {
 }
 
 // vendors says whether a mail vendor signs for the domain. One that does is enough: the platform may have others in reserve.
-func (h *mailJudge) vendors(w *way, pool *zones.Pool, list []atVendor) (string, *api.Cause) {
+func (h *mailJudge) vendors(w *way, pool *platform.Pool, list []atVendor) (string, *api.Cause) {
 	now, name := h.now().Unix(), w.d.Name.Host()
 	if pool != nil && pool.OwnFrom && !w.from.In(w.d.Name) {
 		return "", request.Cause("vendor_refuses_from", api.WhoOperator,
@@ -154,7 +154,7 @@ func (h *rings) signedByServer(ctx context.Context, m state.Machine, d *state.Do
 	ctx, cancel := context.WithTimeout(ctx, request.NodesTime)
 	defer cancel()
 	for _, use := range h.uses.KeyUse(ctx, d.ID, ids...) {
-		if slices.ContainsFunc(use.Signers, func(s usage.SignerSeen) bool {
+		if slices.ContainsFunc(use.Signers, func(s keyusage.SignerSeen) bool {
 			_, vendor := m.Vendor(s.Signer.Name)
 			return s.At != 0 && !vendor
 		}) {

@@ -12,7 +12,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
-	"authd/cluster/usage"
+	"authd/cluster/keyusage"
 	"authd/internal/apiserver/request"
 	"authd/keys"
 )
@@ -66,7 +66,7 @@ func (h *rings) showKey(ctx context.Context, in *struct {
 	return &struct{ Body api.KeyPage }{out}, nil
 }
 
-func viewUse(who request.Identity, u *usage.KeyUse) api.KeyUse {
+func viewUse(who request.Identity, u *keyusage.KeyUse) api.KeyUse {
 	out := api.KeyUse{
 		SilentNodes: append([]string{}, u.Missing...), CountedSince: request.MomentOrNil(u.Since), LastAsked: request.MomentOrNil(u.LastAsked),
 		LastHandedOut: request.MomentOrNil(u.HandedOut), SignersUnsure: u.Unsure || len(u.Missing) > 0,
@@ -87,7 +87,7 @@ func viewUse(who request.Identity, u *usage.KeyUse) api.KeyUse {
 }
 
 // safeToRevoke says whether a key can be revoked without breaking mail, as far as is known.
-func safeToRevoke(r keys.Ring, k keys.Key, p keys.Policy, now int64, e *keys.Usage, u *usage.KeyUse) (bool, string) {
+func safeToRevoke(r keys.Ring, k keys.Key, p keys.Policy, now int64, e *keys.Usage, u *keyusage.KeyUse) (bool, string) {
 	switch k.Stage {
 	case keys.Revoked:
 		return true, "it is revoked already"
@@ -117,7 +117,7 @@ func safeToRevoke(r keys.Ring, k keys.Key, p keys.Policy, now int64, e *keys.Usa
 	return true, "all mail that it signed had time to arrive, and either it had no recent queries or retire_max has passed"
 }
 
-func inUse(p keys.Policy, now, until int64, e *keys.Usage, u *usage.KeyUse) string {
+func inUse(p keys.Policy, now, until int64, e *keys.Usage, u *keyusage.KeyUse) string {
 	at := request.Moment(until).Format(time.RFC3339)
 	switch {
 	case e.AskedAt == now && u.LastAsked != now:

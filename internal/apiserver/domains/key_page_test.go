@@ -10,14 +10,14 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
-	"authd/cluster/usage"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/leader"
 )
 
 // kumo is a mail server.
-var kumo = usage.SignerAt("kumo", netip.MustParseAddr("192.0.2.7"))
+var kumo = keyusage.SignerAt("kumo", netip.MustParseAddr("192.0.2.7"))
 
 func (h *house) keyPage(token, selector string) (p api.KeyPage) {
 	h.Helper()
@@ -33,7 +33,7 @@ func TestKeyPageSaysWhetherAKeyIsSafeToRevoke(t *testing.T) {
 	d := h.Live("acme", "send.customer.example")
 	by := servertest.Stages(d)
 	first, second := by["active"][0], by["standby"][0]
-	uses := func(u usage.KeyUse) { h.Uses = map[uint32]usage.KeyUse{1: u, 2: u} }
+	uses := func(u keyusage.KeyUse) { h.Uses = map[uint32]keyusage.KeyUse{1: u, 2: u} }
 	wants := func(selector string, safe bool, why string) {
 		t.Helper()
 		if p := h.keyPage(d.ID, selector); p.SafeToRevoke != safe || !strings.Contains(p.Why, why) {
@@ -41,7 +41,7 @@ func TestKeyPageSaysWhetherAKeyIsSafeToRevoke(t *testing.T) {
 		}
 	}
 	began := h.At
-	uses(usage.KeyUse{Since: began})
+	uses(keyusage.KeyUse{Since: began})
 	wants(first, false, "it signs")
 	wants(second, true, "signed nothing")
 	h.Confirm(d.ID)
@@ -50,21 +50,21 @@ func TestKeyPageSaysWhetherAKeyIsSafeToRevoke(t *testing.T) {
 
 	h.At += 17 * 86400
 	h.SetTime(time.Unix(h.At, 0))
-	uses(usage.KeyUse{Since: began, Missing: []string{"node-3"}})
+	uses(keyusage.KeyUse{Since: began, Missing: []string{"node-3"}})
 	wants(first, false, "node-3 did not say")
-	uses(usage.KeyUse{Since: h.At - 3600})
+	uses(keyusage.KeyUse{Since: h.At - 3600})
 	wants(first, false, "counts queries only since")
-	uses(usage.KeyUse{Since: began, LastAsked: h.At - 3600, Day: h.At / 86400, Days: [usage.AskedDays]uint32{4, 0, 2}, HandedOut: began,
-		Signers: []usage.SignerSeen{{Signer: kumo, At: began, Later: h.At}, {Signer: usage.Signer{Token: "other"}, Later: h.At}}})
+	uses(keyusage.KeyUse{Since: began, LastAsked: h.At - 3600, Day: h.At / 86400, Days: [keyusage.AskedDays]uint32{4, 0, 2}, HandedOut: began,
+		Signers: []keyusage.SignerSeen{{Signer: kumo, At: began, Later: h.At}, {Signer: keyusage.Signer{Token: "other"}, Later: h.At}}})
 	wants(first, false, "it was asked for on")
 	p := h.keyPage(d.ID, first)
-	if p.Selector != first || p.Stage != "retired" || len(p.Use.Asked) != usage.AskedDays || p.Use.Asked[0].Queries != 4 || p.Use.Asked[2].Queries != 2 ||
+	if p.Selector != first || p.Stage != "retired" || len(p.Use.Asked) != keyusage.AskedDays || p.Use.Asked[0].Queries != 4 || p.Use.Asked[2].Queries != 2 ||
 		p.Use.LastAsked.Unix() != h.At-3600 || p.Use.LastHandedOut.Unix() != began || len(p.Use.Signers) != 1 || p.Use.Signers[0].LaterAt == nil {
 		t.Errorf("%+v", p)
 	}
-	uses(usage.KeyUse{Since: began, HandedOut: h.At - 86400})
+	uses(keyusage.KeyUse{Since: began, HandedOut: h.At - 86400})
 	wants(first, false, "given to a signer")
-	uses(usage.KeyUse{Since: began, LastAsked: h.At - 3*86400})
+	uses(keyusage.KeyUse{Since: began, LastAsked: h.At - 3*86400})
 	wants(first, true, "had time to arrive")
 	h.Must(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/"+first+"/revoke", `{"reason":"done"}`)
 	wants(first, true, "already")
@@ -82,7 +82,7 @@ func TestSignersAreNotedAndAnEmergencyNamesThoseOnTheOldKey(t *testing.T) {
 	if len(h.Handed) != 1 || !strings.HasPrefix(h.Handed[0], d.ID+"/1 to ") || !strings.HasSuffix(h.Handed[0], " at 192.0.2.1") {
 		t.Errorf("handed out: %q", h.Handed)
 	}
-	h.Uses = map[uint32]usage.KeyUse{1: {Missing: []string{"node-2"}, Signers: []usage.SignerSeen{{Signer: kumo, At: h.At - 60}, {Signer: usage.Signer{Token: "gone"}, At: h.At - 10*86400}}}}
+	h.Uses = map[uint32]keyusage.KeyUse{1: {Missing: []string{"node-2"}, Signers: []keyusage.SignerSeen{{Signer: kumo, At: h.At - 60}, {Signer: keyusage.Signer{Token: "gone"}, At: h.At - 10*86400}}}}
 	h.Confirm(d.ID)
 	e := h.Rotate(d.ID, `{"emergency":true,"reason":"leaked"}`).Emergency
 	if !slices.Equal(e.SignersOnOld, []api.Signer{{Token: "kumo", Address: "192.0.2.7"}}) || strings.Join(e.SilentNodes, " ") != "node-2" || e.OldBecomes != "revoke_when_switched" {
@@ -97,7 +97,7 @@ func TestWaitingKeysAreSeenPerKeyAndInTheMetrics(t *testing.T) {
 	h := newHouse(t)
 	d := h.Live("acme", "send.customer.example")
 	id, _ := state.ParseID(d.ID)
-	h.Uses = map[uint32]usage.KeyUse{2: {}}
+	h.Uses = map[uint32]keyusage.KeyUse{2: {}}
 	h.Waits = []leader.PropagationWait{{Domain: id, Key: 2, Node: "node-3", Since: h.At - 90, Why: "it cannot be asked"}}
 	shown := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID, ""))
 	for _, k := range shown.Keys {
@@ -129,9 +129,9 @@ func TestOldKeyAfterAnEmergencySaysWhatItsRevocationWaitsFor(t *testing.T) {
 	d := h.Live("acme", "send.customer.example")
 	old := servertest.Stages(d)["active"][0]
 	h.Confirm(d.ID)
-	h.Uses = map[uint32]usage.KeyUse{1: {
+	h.Uses = map[uint32]keyusage.KeyUse{1: {
 		Missing: []string{"node-2"}, Unsure: true,
-		Signers: []usage.SignerSeen{{Signer: kumo, At: h.At - 60}, {Signer: usage.SignerAt("kumo", netip.MustParseAddr("192.0.2.8")), At: h.At - 60, Later: h.At}},
+		Signers: []keyusage.SignerSeen{{Signer: kumo, At: h.At - 60}, {Signer: keyusage.SignerAt("kumo", netip.MustParseAddr("192.0.2.8")), At: h.At - 60, Later: h.At}},
 	}}
 	h.Rotate(d.ID, `{"emergency":true,"reason":"leaked"}`)
 	shown := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID, ""))

@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"authd/api"
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
-	"authd/cluster/usage"
 	"authd/internal/apiserver/platform"
 	"authd/internal/apiserver/request"
 	"authd/keys"
@@ -100,7 +100,7 @@ func revocationWaits(k keys.Key, view *api.Key, now int64) bool {
 
 // waitingSigners fills in what the revocation of a retired key waits for, given what the
 // nodes saw of it.
-func (h *rings) waitingSigners(who request.Identity, m state.Machine, d *state.Domain, use *usage.KeyUse, view *api.Key) {
+func (h *rings) waitingSigners(who request.Identity, m state.Machine, d *state.Domain, use *keyusage.KeyUse, view *api.Key) {
 	k, _ := d.Ring().ByID(view.ID)
 	now := request.TimeOf(m, h.now())
 	if !revocationWaits(k, view, now) {

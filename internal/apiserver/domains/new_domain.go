@@ -9,7 +9,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/internal/apiserver/request"
 	"authd/keys"
 	"authd/zone"
@@ -90,7 +90,7 @@ func readNewDomain(m state.Machine, in api.NewDomain, admin bool) (newDomain, er
 }
 
 // readName reads which domain is meant, and how its customer sets it up.
-func (c *newDomain) readName(in api.NewDomain, pool *zones.Pool) (n zone.Name, mode zone.Mode, err error) {
+func (c *newDomain) readName(in api.NewDomain, pool *platform.Pool) (n zone.Name, mode zone.Mode, err error) {
 	if in.Mode != "" {
 		if mode, err = readMode(in.Mode); err != nil {
 			return "", 0, err

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
-	"authd/cluster/usage"
 	"authd/internal/apiserver/request"
 	"authd/internal/leader"
 	"authd/keys"
@@ -60,7 +60,7 @@ func switchWait(r keys.Ring, a keys.Algorithm, spec *state.RotationSpec, p keys.
 // one call a second, and so hours where the domains themselves switch in minutes.
 func (h *rotations) vendorEnd(ctx context.Context, r *state.Rotation, out *api.FleetRotation) {
 	var last *state.Vendor
-	var found usage.FleetSigners
+	var found keyusage.FleetSigners
 	for v := range request.From(ctx).Machine.Vendors() {
 		if v.Queue.Domains == 0 || r.State == state.RotationPaused || last != nil && v.Queue.DoneAt <= last.Queue.DoneAt {
 			continue
@@ -70,7 +70,7 @@ func (h *rotations) vendorEnd(ctx context.Context, r *state.Rotation, out *api.F
 			found, _ = h.uses.FleetSigners(bounded, r.ID)
 			cancel()
 		}
-		if slices.ContainsFunc(found.OnOld, func(s usage.Signer) bool { return s.Name == v.Name && s.Tenant == "" }) {
+		if slices.ContainsFunc(found.OnOld, func(s keyusage.Signer) bool { return s.Name == v.Name && s.Tenant == "" }) {
 			last = v
 		}
 	}

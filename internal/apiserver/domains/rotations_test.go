@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
-	"authd/cluster/usage"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/servertest"
 	"authd/keys"
@@ -93,7 +93,7 @@ func TestEmergencyOfAFleetSaysWhatItComesTo(t *testing.T) {
 		for i := range 3 {
 			h.Confirm(h.Claim("acme", fmt.Sprintf("c%d.customer.example", i), "delegated").ID)
 		}
-		h.Fleet = usage.FleetSigners{At: time.Unix(h.At, 500), OnOld: []usage.Signer{{Token: "mta-1"}}, SilentNodes: []string{"node-2"}}
+		h.Fleet = keyusage.FleetSigners{At: time.Unix(h.At, 500), OnOld: []keyusage.Signer{{Token: "mta-1"}}, SilentNodes: []string{"node-2"}}
 		r := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"old":"`+old+`","canary":[34,100],"reason":"leaked"}`))
 		if r.ExposureEndsAt != nil || !strings.HasPrefix(r.MailAtRisk, "none: no domain has switched. Until they switch, 3 domains sign by the old key") {
 			t.Errorf("%s, at first: %v, %q", old, r.ExposureEndsAt, r.MailAtRisk)

@@ -8,7 +8,7 @@ import (
 	"authd/api"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/internal/apiserver/request"
 )
 
@@ -57,7 +57,7 @@ func (h *rotations) revokeCompromised(ctx context.Context, in *struct {
 		return nil, err
 	}
 	// Another request may have revoked the token in the meantime.
-	if r := results[len(results)-1].Refusal; isValid && r != nil && r.Kind != rule.KindNotFound {
+	if r := results[len(results)-1].Refusal; isValid && r != nil && r.Kind != apply.KindNotFound {
 		return nil, request.Refused(r)
 	}
 	if hasGrants {

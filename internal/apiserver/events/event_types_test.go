@@ -14,7 +14,7 @@ import (
 	"authd/api"
 	"authd/cluster/state"
 	"authd/cluster/state/audit"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/keys"
 )
 
@@ -68,7 +68,7 @@ func TestEventsHaveAllFieldsOfAPool(t *testing.T) {
 		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
 		documented[name] = true
 	}
-	for field := range reflect.TypeFor[zones.PoolSpec]().Fields() {
+	for field := range reflect.TypeFor[platform.PoolSpec]().Fields() {
 		name, told := field.Tag.Lookup("event")
 		if told && name != "dkim" && !documented[name] { // the fields of dkim have their own names
 			t.Errorf("events have the field %s of a pool, and api.PoolEvent does not", name)

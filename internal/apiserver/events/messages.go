@@ -24,7 +24,7 @@ const maxMessage = 20_000
 type Webhooks struct {
 	// Sender posts them. Required, as are Key and Now.
 	Sender *webhook.Sender
-	// Key derives secrets: (*material.Maker).DerivedKey.
+	// Key derives secrets: (*keyring.Maker).DerivedKey.
 	Key func(purpose string) ([32]byte, error)
 	// Now is the clock.
 	Now func() time.Time

@@ -21,8 +21,8 @@ import (
 	"authd/cluster"
 	"authd/cluster/fairqueue"
 	"authd/cluster/state"
+	"authd/cluster/state/apply"
 	"authd/cluster/state/nodes"
-	"authd/cluster/state/rule"
 	"authd/internal/apiserver/request"
 )
 
@@ -204,7 +204,7 @@ func (h *API) inviteNode(ctx context.Context, in *struct {
 	}
 	m := cluster.Member{ID: cmp.Or(in.Body.ID, h.nameFor(all, address)), Address: address, Voter: !in.Body.NoVote}
 	token, until, err := h.Node.Invite(ctx, h.actor(ctx, in.Reason.Reason), m, hosts, life)
-	if refusal, ok := errors.AsType[*rule.Refusal](err); ok {
+	if refusal, ok := errors.AsType[*apply.Refusal](err); ok {
 		return nil, request.Refused(refusal)
 	}
 	if err != nil {

@@ -11,7 +11,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 	"authd/internal/apiserver/request"
 	"authd/zone"
 )
@@ -31,7 +31,7 @@ type holding interface {
 }
 
 func (in ZonePath) holder(_ *request.Request, m state.Machine) (holder, error) {
-	p, err := platform(m, in.Zone)
+	p, err := findZone(m, in.Zone)
 	if err != nil {
 		return holder{}, err
 	}
@@ -197,7 +197,7 @@ func showRecord(ctx context.Context, m state.Machine, of holding, in RecordPath)
 }
 
 func recordOf(s zone.RRset, apex zone.Name) *recordReply {
-	return &recordReply{request.ETag(rule.TagOfRecords([]zone.RRset{s}, s.Owner, s.Type)), viewRecord(s, apex)}
+	return &recordReply{request.ETag(apply.TagOfRecords([]zone.RRset{s}, s.Owner, s.Type)), viewRecord(s, apex)}
 }
 
 func (h *records) changeRecord(ctx context.Context, of holding, in RecordWrite) (*recordReply, error) {

@@ -27,7 +27,7 @@ func (h *platformZones) registerParents(to *request.Routes) {
 		Description: "The parent's own servers are asked now, which takes up to 20 seconds where they are silent. The leader checks every few minutes: GET /v1/wrong has what differs.",
 	}, request.Reader, func(ctx context.Context, in *ZonePath) (*struct{ Body api.ParentCheck }, error) {
 		m := request.From(ctx).Machine
-		p, err := platform(m, in.Zone)
+		p, err := findZone(m, in.Zone)
 		if err != nil {
 			return nil, err
 		}

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/internal/apiserver/request"
 	"authd/internal/dnscheck"
 	"authd/internal/dnsprobe"
@@ -20,7 +20,7 @@ const spfTime = 8 * time.Second
 // checkVendors refuses a pool whose SPF record receivers would reject because of the mail vendors in it: it needs too many
 // DNS look-ups, or points to a record that is not there. If nobody can be asked, there is only a warning. A vendor may change
 // its record at any time, so a pool's other fields can be changed without this check.
-func (h *pools) checkVendors(ctx context.Context, id string, spec zones.PoolSpec) (warnings []string, err error) {
+func (h *pools) checkVendors(ctx context.Context, id string, spec platform.PoolSpec) (warnings []string, err error) {
 	m := request.From(ctx).Machine
 	own, ok := m.Zones().SPFInclude(id)
 	if was, known := m.Zones().Pool(id); !ok || !spec.SPFIncludes || known && slices.Equal(was.SPF, spec.SPF) {
@@ -70,7 +70,7 @@ func (h *pools) countSPF(ctx context.Context, n zone.Name) dnscheck.SPFCost {
 }
 
 // ownLookups are those for the parts of a long record, and one for customers who include the pool's record in their own.
-func ownLookups(id string, own zone.Name, spec zones.PoolSpec) int {
+func ownLookups(id string, own zone.Name, spec platform.PoolSpec) int {
 	pool, err := zone.RenderPool(zone.PoolPlan{ID: id, SPF: spec.SPF, SPFAll: spec.SPFAll, IncludeBase: own})
 	if err != nil {
 		return 1 // the machine refuses it

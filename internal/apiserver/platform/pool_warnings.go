@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"authd/cluster/state"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/internal/apiserver/request"
 	"authd/zone"
 )
@@ -28,7 +28,7 @@ const (
 const maxOutsiders = 5
 
 // outsiders warns of domains that came into a pool before it was limited to others.
-func outsiders(m state.Machine, p *zones.Pool) []string {
+func outsiders(m state.Machine, p *platform.Pool) []string {
 	var names []string
 	count := 0
 	for d := range m.Outsiders(p) {
@@ -47,12 +47,12 @@ func outsiders(m state.Machine, p *zones.Pool) []string {
 
 // poolWarnings are what of a pool cannot work as the platform zones are now, and whose
 // domains are in it that could not come in today.
-func poolWarnings(m state.Machine, p *zones.Pool) []string {
+func poolWarnings(m state.Machine, p *platform.Pool) []string {
 	return append(poolFaults(m, p), outsiders(m, p)...)
 }
 
 // poolFaults are what of a pool cannot work as the platform zones are now.
-func poolFaults(m state.Machine, p *zones.Pool) (list []string) {
+func poolFaults(m state.Machine, p *platform.Pool) (list []string) {
 	if len(p.SPF) == 0 {
 		list = append(list, fmt.Sprintf("spf: the pool has no addresses, so receivers believe that no server may send for its domains: authd pool set %s --spf ip4:ADDRESS", p.ID))
 	}
@@ -109,7 +109,7 @@ func standing(m state.Machine, host zone.Name) (at hostState, apex zone.Name) {
 // standingIn is standing in one zone: by records of the name's own, or of a wildcard
 // above it. A wildcard that another name hides (RFC 4592 section 2.2.1) counts too:
 // better no warning than a wrong one.
-func standingIn(p *zones.Platform, host zone.Name) hostState {
+func standingIn(p *platform.Platform, host zone.Name) hostState {
 	at := hostBare
 	for i := range p.Records {
 		r := &p.Records[i]
@@ -131,7 +131,7 @@ func standingIn(p *zones.Platform, host zone.Name) hostState {
 func Faults(was, is state.Machine, commands []state.Command) (list []string) {
 	for p := range is.Zones().Pools() {
 		before, ok := was.Zones().Pool(p.ID)
-		if !ok || slices.ContainsFunc(commands, func(c state.Command) bool { put, is := c.(zones.PutPool); return is && put.ID == p.ID }) {
+		if !ok || slices.ContainsFunc(commands, func(c state.Command) bool { put, is := c.(platform.PutPool); return is && put.ID == p.ID }) {
 			continue
 		}
 		old := poolFaults(was, before)

@@ -13,7 +13,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/internal/apiserver/request"
 	"authd/internal/dnscheck"
 	"authd/internal/mailvendor"
@@ -46,7 +46,7 @@ func (h *pools) Register(to *request.Routes) {
 	}, request.Reader, func(ctx context.Context, in *request.Page) (*struct{ Body api.PoolList }, error) {
 		var out struct{ Body api.PoolList }
 		var err error
-		out.Body.Items, out.Body.Next, err = request.Paged(*in, request.From(ctx).Machine.Zones().Pools(), func(p *zones.Pool) string { return p.ID }, viewPool)
+		out.Body.Items, out.Body.Next, err = request.Paged(*in, request.From(ctx).Machine.Zones().Pools(), func(p *platform.Pool) string { return p.ID }, viewPool)
 		return &out, err
 	})
 	request.Add(to, huma.Operation{
@@ -75,7 +75,7 @@ func (h *pools) Register(to *request.Routes) {
 		request.Wait
 		request.Reason
 	}) (*struct{}, error) {
-		_, err := h.Write(ctx, in.Wait, in.Reason.Reason, zones.DropPool{ID: in.Pool})
+		_, err := h.Write(ctx, in.Wait, in.Reason.Reason, platform.DropPool{ID: in.Pool})
 		return nil, err
 	})
 	h.registerTenants(to)
@@ -97,7 +97,7 @@ func (h *pools) registerTenants(to *request.Routes) {
 		Description: "Send this for each customer who signs up. Nothing changes if the tenant is in the list already.",
 	}, request.Admin, func(ctx context.Context, in *poolTenantInput) (*struct{}, error) {
 		request.From(ctx).Undo = request.UndoByRemoving("/v1/pools/" + in.Pool + "/tenants/" + in.Tenant)
-		_, err := h.Write(ctx, in.Wait, in.Reason.Reason, zones.AdmitTenant{Pool: in.Pool, Tenant: in.Tenant})
+		_, err := h.Write(ctx, in.Wait, in.Reason.Reason, platform.AdmitTenant{Pool: in.Pool, Tenant: in.Tenant})
 		return nil, err
 	})
 	request.Add(to, huma.Operation{
@@ -105,7 +105,7 @@ func (h *pools) registerTenants(to *request.Routes) {
 		Summary: "Keep a tenant's new domains out of a pool. Those that are in it stay",
 	}, request.Admin, func(ctx context.Context, in *poolTenantInput) (*struct{}, error) {
 		request.From(ctx).Undo = &api.Undo{Method: http.MethodPut, Path: "/v1/pools/" + in.Pool + "/tenants/" + in.Tenant}
-		_, err := h.Write(ctx, in.Wait, in.Reason.Reason, zones.AdmitTenant{Pool: in.Pool, Tenant: in.Tenant, Out: true})
+		_, err := h.Write(ctx, in.Wait, in.Reason.Reason, platform.AdmitTenant{Pool: in.Pool, Tenant: in.Tenant, Out: true})
 		return nil, err
 	})
 }
@@ -163,7 +163,7 @@ func (h *pools) patchPool(ctx context.Context, in *struct {
 			was.Tenants, wants.Tenants = nil, nil
 		}
 	}
-	result, err := h.Write(ctx, in.Wait, in.Reason.Reason, zones.PutPool{ID: in.Pool, Spec: wants, Was: &was})
+	result, err := h.Write(ctx, in.Wait, in.Reason.Reason, platform.PutPool{ID: in.Pool, Spec: wants, Was: &was})
 	if err != nil {
 		return nil, err
 	}
@@ -199,7 +199,7 @@ func alsoSignsTenant(m state.Machine, n zone.Name) (string, error) {
 
 // checkLeftHosts refuses a pool that loses its mail vendor and keeps the vendor's mail hosts. They take only bounces, and would become the
 // MX of all delegated names. A host in a platform zone is not the vendor's.
-func checkLeftHosts(m state.Machine, was *zones.Pool, wants zones.PoolSpec) error {
+func checkLeftHosts(m state.Machine, was *platform.Pool, wants platform.PoolSpec) error {
 	if was.Vendor == "" || wants.Replies != "" {
 		return nil
 	}
@@ -224,13 +224,13 @@ func poolOf(m state.Machine, id string) (*poolReply, error) {
 
 // readPool turns names, addresses and durations into types, and asks whether receivers
 // will read the DMARC policy. What else a pool may say is decided by the machine.
-func readPool(in api.PoolSpec) (zones.PoolSpec, error) {
-	out := zones.PoolSpec{SPF: in.SPF, SPFIncludes: zone.SPFLookups(in.SPF) > 0, SPFAll: in.SPFAll, CAA: in.CAA, DMARC: in.DMARC, Labels: in.Labels, Tenants: in.Tenants}
+func readPool(in api.PoolSpec) (platform.PoolSpec, error) {
+	out := platform.PoolSpec{SPF: in.SPF, SPFIncludes: zone.SPFLookups(in.SPF) > 0, SPFAll: in.SPFAll, CAA: in.CAA, DMARC: in.DMARC, Labels: in.Labels, Tenants: in.Tenants}
 	out.Vendor, out.OwnFrom, out.Delegated = in.Vendor, in.OwnFrom, in.Delegated
 	out.Wildcard = in.Wildcard
 	out.VendorWildcard = mailvendor.HasOwnKeys(in.Vendor)
 	out.KeepPending = in.KeepPending != nil && *in.KeepPending
-	out.Names = zones.NamePattern{DKIM: in.Names.DKIM, Bounce: in.Names.Bounce, Click: in.Names.Click}
+	out.Names = platform.NamePattern{DKIM: in.Names.DKIM, Bounce: in.Names.Bounce, Click: in.Names.Click}
 	if err := request.CheckPolicy(in.DMARC); err != nil {
 		return out, err
 	}
@@ -318,7 +318,7 @@ func readPolicy(in api.DKIM) (keys.Policy, error) {
 	return p, nil
 }
 
-func viewPool(p *zones.Pool) api.Pool {
+func viewPool(p *platform.Pool) api.Pool {
 	out := api.Pool{ID: p.ID, Serial: p.Serial, PoolSpec: api.PoolSpec{
 		SPF: append([]string{}, p.SPF...), SPFAll: p.SPFAll, MX: []api.MX{}, Click: api.Click{A: []string{}, AAAA: []string{}},
 		CAA: append([]string{}, p.CAA...), DMARC: p.DMARC, DKIM: ViewPolicy(p.Policy), Labels: request.Labels(p.Labels), Tenants: append([]string{}, p.Tenants...),

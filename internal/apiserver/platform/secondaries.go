@@ -14,7 +14,7 @@ import (
 	"authd/api"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/internal/apiserver/request"
 	"authd/internal/leader"
 	"authd/zone"
@@ -69,7 +69,7 @@ func (h *servers) putSecondary(ctx context.Context, in *newServer) (*serverReply
 	if err != nil {
 		return nil, err
 	}
-	command := zones.PutSecondary{Name: in.Name}
+	command := platform.PutSecondary{Name: in.Name}
 	before, there := request.From(ctx).Machine.Zones().Secondary(in.Name)
 	if there {
 		command = before.Put()
@@ -118,7 +118,7 @@ func (h *servers) newSecondaryKey(name string) (nodes.Secret, error) {
 	plain := make([]byte, secondaryKeySize)
 	defer clear(plain)
 	rand.Read(plain) // never fails
-	return h.material.SealSecret(zones.SecondarySecret(name), plain)
+	return h.material.SealSecret(platform.SecondarySecret(name), plain)
 }
 
 func (h *servers) secondaryConfig(_ context.Context, in *ServerPath) (*struct{ Body api.SecondaryConfig }, error) {
@@ -127,7 +127,7 @@ func (h *servers) secondaryConfig(_ context.Context, in *ServerPath) (*struct{ B
 	if !ok {
 		return nil, request.NotFound("server", "there is no secondary %q", request.Bounded(in.Name))
 	}
-	secret, err := h.material.OpenSecret(zones.SecondarySecret(s.Name))
+	secret, err := h.material.OpenSecret(platform.SecondarySecret(s.Name))
 	if err != nil {
 		return nil, fmt.Errorf("reading the key of secondary %q: %w", s.Name, err)
 	}
@@ -152,7 +152,7 @@ func (h *servers) secondaryConfig(_ context.Context, in *ServerPath) (*struct{ B
 }
 
 // signing adds who signs the zones, or to whom the secondary gives what it signed.
-func (h *servers) signing(m state.Machine, s *zones.Secondary, out *api.SecondaryConfig) error {
+func (h *servers) signing(m state.Machine, s *platform.Secondary, out *api.SecondaryConfig) error {
 	signer, ok := m.Zones().Signer()
 	switch {
 	case !ok:
@@ -169,7 +169,7 @@ func (h *servers) signing(m state.Machine, s *zones.Secondary, out *api.Secondar
 		}
 		return nil
 	}
-	secret, err := h.material.OpenSecret(zones.SecondarySecret(signer.Name))
+	secret, err := h.material.OpenSecret(platform.SecondarySecret(signer.Name))
 	if err != nil {
 		return fmt.Errorf("reading the key of secondary %q: %w", signer.Name, err)
 	}
@@ -179,7 +179,7 @@ func (h *servers) signing(m state.Machine, s *zones.Secondary, out *api.Secondar
 }
 
 func (h *servers) switchSecondary(ctx context.Context, in *serverChange) (*serverReply, error) {
-	if zones.IsServerLabel(in.Name) {
+	if platform.IsServerLabel(in.Name) {
 		return nil, request.Invalid("server", "%s is a name of the nodes, and only a secondary can be off: for a node, there is PATCH /v1/cluster/nodes/{id}", in.Name)
 	}
 	off := in.Body.Off
@@ -194,14 +194,14 @@ func (h *servers) switchSecondary(ctx context.Context, in *serverChange) (*serve
 		}
 	}
 	request.From(ctx).Undo = request.UndoWith(http.MethodPatch, "/v1/servers/"+in.Name, api.ServerChange{Off: !off})
-	if _, err := h.Write(ctx, in.Wait, in.Reason.Reason, zones.NoteSecondary{Name: in.Name, Off: &off}); err != nil {
+	if _, err := h.Write(ctx, in.Wait, in.Reason.Reason, platform.NoteSecondary{Name: in.Name, Off: &off}); err != nil {
 		return nil, err
 	}
 	return h.secondary(ctx, in.Name)
 }
 
 // hasAll refuses to put a secondary back that lacks changes: it may not have the keys that sign now.
-func (h *servers) hasAll(ctx context.Context, s *zones.Secondary) error {
+func (h *servers) hasAll(ctx context.Context, s *platform.Secondary) error {
 	copies, _ := h.copies(ctx)
 	known := false
 	for _, c := range copies {
@@ -233,11 +233,11 @@ func (h *servers) dropSecondary(ctx context.Context, in *oldServer) (*struct{}, 
 	if err := h.ask.lastThatAnswers(ctx, request.From(ctx).Machine, in.Name); err != nil {
 		return nil, err
 	}
-	_, err := h.Write(ctx, in.Wait, in.Reason.Reason, zones.DropSecondary{Name: in.Name})
+	_, err := h.Write(ctx, in.Wait, in.Reason.Reason, platform.DropSecondary{Name: in.Name})
 	return nil, err
 }
 
-func viewSecondary(m state.Machine, s *zones.Secondary, copies []leader.SecondaryState) api.Secondary {
+func viewSecondary(m state.Machine, s *platform.Secondary, copies []leader.SecondaryState) api.Secondary {
 	out := api.Secondary{
 		Name: s.Name, Addresses: request.Texts(s.Addresses), Names: []string{}, State: "new", Zones: []api.SecondaryZone{},
 		Delegated: s.Delegated, Signs: s.Signs, Notify: request.Texts(s.Notify), Next: request.Texts(s.Next), AddedAt: request.Moment(s.AddedAt), ListedAt: request.MomentOrNil(s.ListedAt), LeavingAt: request.MomentOrNil(s.LeavingAt),

@@ -11,7 +11,7 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state/zones"
+	platformstate "authd/cluster/state/platform"
 	"authd/internal/apiserver/platform"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/leader"
@@ -23,7 +23,7 @@ func withSecondary(t *testing.T) *house {
 	t.Helper()
 	h := newHouse(t)
 	h.Must(http.StatusOK, "PUT", "/v1/servers/backup1", `{"addresses":["203.0.113.53"]}`)
-	results, _, err := h.Propose(t.Context(), cluster.Actor{ID: "secondaries"}, zones.NoteSecondary{Name: "backup1", Listed: new(true)})
+	results, _, err := h.Propose(t.Context(), cluster.Actor{ID: "secondaries"}, platformstate.NoteSecondary{Name: "backup1", Listed: new(true)})
 	if err != nil || results[0].Refusal != nil {
 		t.Fatal(err, results)
 	}
@@ -208,7 +208,7 @@ func TestHiddenNodesNeedSecondariesThatAnswer(t *testing.T) {
 	for _, s := range []string{"face1 203.0.113.61", "face2 203.0.113.62"} {
 		name, address, _ := strings.Cut(s, " ")
 		h.Must(http.StatusOK, "PUT", "/v1/servers/"+name, `{"addresses":["`+address+`"],"delegated":true}`)
-		h.Apply(zones.NoteSecondary{Name: name, Listed: new(true)})
+		h.Apply(platformstate.NoteSecondary{Name: name, Listed: new(true)})
 	}
 	refused := func(method, path, body, message string) {
 		t.Helper()
@@ -233,8 +233,8 @@ func TestSecondaryThatResolversAskSaysWhereItMoves(t *testing.T) {
 	h := newHouse(t)
 	h.Must(http.StatusOK, "PUT", "/v1/servers/signer1", `{"addresses":["203.0.113.53"],"signs":true}`)
 	h.Must(http.StatusOK, "PUT", "/v1/servers/face1", `{"addresses":["203.0.113.54"]}`)
-	h.Apply(zones.NoteSecondary{Name: "signer1", Listed: new(true)})
-	h.Apply(zones.NoteSecondary{Name: "face1", Listed: new(true)})
+	h.Apply(platformstate.NoteSecondary{Name: "signer1", Listed: new(true)})
+	h.Apply(platformstate.NoteSecondary{Name: "face1", Listed: new(true)})
 	h.Must(http.StatusOK, "PUT", "/v1/servers/face1", `{"addresses":["203.0.113.64"]}`)
 	one := servertest.Read[api.Secondary](h, h.Must(http.StatusOK, "PUT", "/v1/servers/signer1", `{"addresses":["203.0.113.63"]}`))
 	if one.State != "serving" || !slices.Equal(one.Addresses, []string{"203.0.113.53"}) || !slices.Equal(one.Next, []string{"203.0.113.63"}) {
@@ -259,7 +259,7 @@ func TestNodesWithPrivateAddressesStayHidden(t *testing.T) {
 	for _, s := range []string{"face1 203.0.113.61", "face2 203.0.113.62"} {
 		name, address, _ := strings.Cut(s, " ")
 		h.Must(http.StatusOK, "PUT", "/v1/servers/"+name, `{"addresses":["`+address+`"],"delegated":true}`)
-		h.Apply(zones.NoteSecondary{Name: name, Listed: new(true)})
+		h.Apply(platformstate.NoteSecondary{Name: name, Listed: new(true)})
 	}
 	h.Must(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_nodes":true}`)
 	h.Must(http.StatusOK, "PUT", "/v1/servers/ns1", `{"addresses":["10.0.0.11"]}`)

@@ -12,7 +12,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/internal/apiserver/request"
 	"authd/internal/leader"
 )
@@ -64,7 +64,7 @@ func (h *servers) Register(to *request.Routes) {
 		"ns1 to ns99 are names of the nodes. All others are secondaries: name servers that other software runs, with copies of the zones."), request.Reader, h.listServers)
 	request.Add(to, at("GET", "/{server}", "show-server", "Show a name server, and how far a secondary's copies are", ""), request.Reader,
 		func(ctx context.Context, in *ServerPath) (*serverReply, error) {
-			if zones.IsServerLabel(in.Name) {
+			if platform.IsServerLabel(in.Name) {
 				return serverOf(request.From(ctx).Machine, in.Name)
 			}
 			return h.secondary(ctx, in.Name)
@@ -73,7 +73,7 @@ func (h *servers) Register(to *request.Routes) {
 		"New addresses of the nodes are asked first, and refused if no name server of this cluster answers there. "+
 			"A new secondary gets a TSIG key, and a host name in each platform zone. It gets into the NS records when it answers all zones. If it is there already, other addresses are in next_addresses until it answers all zones there."),
 		request.Admin|request.Conditional, func(ctx context.Context, in *newServer) (*serverReply, error) {
-			if zones.IsServerLabel(in.Name) {
+			if platform.IsServerLabel(in.Name) {
 				return h.putNameServer(ctx, in)
 			}
 			return h.putSecondary(ctx, in)
@@ -84,7 +84,7 @@ func (h *servers) Register(to *request.Routes) {
 	request.Add(to, at("DELETE", "/{server}", "drop-server", "Remove a name server",
 		"A name of the nodes can go if no domain was given it. A secondary leaves the NS records at once, and ends when resolvers have forgotten it. Until then it must run."),
 		request.Admin|request.Conditional, func(ctx context.Context, in *oldServer) (*struct{}, error) {
-			if zones.IsServerLabel(in.Name) {
+			if platform.IsServerLabel(in.Name) {
 				return h.dropNameServer(ctx, in)
 			}
 			return h.dropSecondary(ctx, in)
@@ -141,7 +141,7 @@ func (h *servers) putNameServer(ctx context.Context, in *newServer) (*serverRepl
 			return nil, err
 		}
 	}
-	result, err := h.Write(ctx, in.Wait, in.Reason.Reason, zones.PutNameServer{Label: in.Name, Addresses: all})
+	result, err := h.Write(ctx, in.Wait, in.Reason.Reason, platform.PutNameServer{Label: in.Name, Addresses: all})
 	if err != nil {
 		return nil, err
 	}
@@ -156,7 +156,7 @@ func (h *servers) dropNameServer(ctx context.Context, in *oldServer) (*struct{},
 	if err := h.ask.lastThatAnswers(ctx, request.From(ctx).Machine, in.Name); err != nil {
 		return nil, err
 	}
-	_, err := h.Write(ctx, in.Wait, in.Reason.Reason, zones.DropNameServer{Label: in.Name})
+	_, err := h.Write(ctx, in.Wait, in.Reason.Reason, platform.DropNameServer{Label: in.Name})
 	return nil, err
 }
 
@@ -189,7 +189,7 @@ func serverOf(m state.Machine, label string) (*serverReply, error) {
 	return &serverReply{request.ETag(s.Tag()), viewServer(m, s)}, nil
 }
 
-func viewServer(m state.Machine, s *zones.NameServer) api.Server {
+func viewServer(m state.Machine, s *platform.NameServer) api.Server {
 	out := api.Server{Nodes: true, Secondary: api.Secondary{Name: s.Label, Addresses: request.Texts(s.Addresses), Names: []string{}, State: "serving", Zones: []api.SecondaryZone{}}}
 	for p := range m.Zones().Platforms() {
 		out.Names = append(out.Names, s.Label+"."+p.Apex.String())

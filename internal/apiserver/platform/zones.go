@@ -11,7 +11,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/internal/apiserver/request"
 	"authd/internal/leader"
 	"authd/zone"
@@ -46,8 +46,8 @@ func (h *platformZones) Register(to *request.Routes) {
 		var out struct{ Body api.ZoneList }
 		var err error
 		out.Body.Items, out.Body.Next, err = request.Paged(*in, m.Zones().Platforms(),
-			func(p *zones.Platform) string { return fmt.Sprintf("%010d", p.Number) },
-			func(p *zones.Platform) api.Zone { return viewZone(m, p) })
+			func(p *platform.Platform) string { return fmt.Sprintf("%010d", p.Number) },
+			func(p *platform.Platform) api.Zone { return viewZone(m, p) })
 		return &out, err
 	})
 	request.Add(to, huma.Operation{
@@ -71,11 +71,11 @@ func (h *platformZones) Register(to *request.Routes) {
 		if _, done, err := h.Again(ctx, in.Wait); done {
 			return nil, err
 		}
-		p, err := platform(request.From(ctx).Machine, in.Zone)
+		p, err := findZone(request.From(ctx).Machine, in.Zone)
 		if err != nil {
 			return nil, err
 		}
-		_, err = h.Write(ctx, in.Wait, in.Reason.Reason, zones.DropPlatform{Apex: p.Apex})
+		_, err = h.Write(ctx, in.Wait, in.Reason.Reason, platform.DropPlatform{Apex: p.Apex})
 		return nil, err
 	})
 }
@@ -102,7 +102,7 @@ func (h *platformZones) putZone(ctx context.Context, in *struct {
 	if body.Customers != nil {
 		own = !*body.Customers
 	}
-	result, err := h.Write(ctx, in.Wait, in.Reason.Reason, zones.PutPlatform{Apex: apex, Contact: rname, Own: own})
+	result, err := h.Write(ctx, in.Wait, in.Reason.Reason, platform.PutPlatform{Apex: apex, Contact: rname, Own: own})
 	if err != nil {
 		return nil, err
 	}
@@ -128,8 +128,8 @@ func forCustomers(m state.Machine, apex zone.Name) bool {
 	return count < 2 && !strings.HasSuffix(apex.Host(), ".arpa")
 }
 
-// platform finds a platform zone by the text of a path.
-func platform(m state.Machine, text string) (*zones.Platform, error) {
+// findZone finds a platform zone by the text of a path.
+func findZone(m state.Machine, text string) (*platform.Platform, error) {
 	apex, err := request.Host("zone", text)
 	if err != nil {
 		return nil, err
@@ -142,14 +142,14 @@ func platform(m state.Machine, text string) (*zones.Platform, error) {
 }
 
 func zoneOf(m state.Machine, text string) (*zoneReply, error) {
-	p, err := platform(m, text)
+	p, err := findZone(m, text)
 	if err != nil {
 		return nil, err
 	}
 	return &zoneReply{request.ETag(p.Tag()), viewZone(m, p)}, nil
 }
 
-func viewZone(m state.Machine, p *zones.Platform) api.Zone {
+func viewZone(m state.Machine, p *platform.Platform) api.Zone {
 	out := api.Zone{
 		Zone: p.Apex.Host(), Contact: mailbox(p.Contact), Customers: !p.Own, Serial: p.Serial,
 		NS: []api.ParentNS{}, Records: viewRecords(p.Records, p.Apex),

@@ -7,7 +7,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/cluster/state"
-	"authd/cluster/state/rule"
+	"authd/cluster/state/apply"
 )
 
 // Documentation of conditional writes and of what they compare with.
@@ -18,7 +18,7 @@ const (
 )
 
 // ETag is a tag as a header has it; empty for none.
-func ETag(t rule.Tag) string {
+func ETag(t apply.Tag) string {
 	if t == 0 {
 		return ""
 	}
@@ -76,7 +76,7 @@ func condition(r *http.Request, to route) (c state.Condition, p *Failure) {
 
 // readTags reads a list of entity tags (RFC 9110 section 8.8.3). One that is weak, or
 // was not made here, becomes 0, which matches nothing (section 13.1.1).
-func readTags(text string) (tags []rule.Tag, p *Failure) {
+func readTags(text string) (tags []apply.Tag, p *Failure) {
 	for rest := text; ; {
 		rest = strings.TrimLeft(rest, " \t,")
 		if rest == "" {
@@ -88,7 +88,7 @@ func readTags(text string) (tags []rule.Tag, p *Failure) {
 		if !strings.HasPrefix(strong, `"`) || !closed || after != "" && after[0] != ',' {
 			return nil, Invalid(state.IfField, "%s is not an ETag: send it with its quotes, as the reply had it", Bounded(text))
 		}
-		tag, ok := rule.ParseTag(opaque)
+		tag, ok := apply.ParseTag(opaque)
 		if weak || !ok {
 			tag = 0
 		}

@@ -8,7 +8,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -74,7 +74,7 @@ func NamesFor(n zone.Name) []zone.Name {
 		n = n.Parent()
 		all = append(all, n)
 	}
-	if below, r := new(zones.PoolSpec).NameFor(n, Registered(n), zone.Delegated); r == nil && below != n {
+	if below, r := new(platform.PoolSpec).NameFor(n, Registered(n), zone.Delegated); r == nil && below != n {
 		all = append(all, below)
 	}
 	return all

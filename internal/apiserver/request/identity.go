@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
-	"authd/cluster/usage"
 )
 
 // Access is the set of scopes that may enter a route. Admin may enter all.
@@ -87,7 +87,7 @@ type Identity struct {
 	Tenant  string       // of scope tenant:<id>
 	MadeFor state.Sender // the domains for which it acts
 	Source  string       // client address
-	Signer  usage.Signer
+	Signer  keyusage.Signer
 	Token   *accounts.AccessToken // nil: the local socket, or a link
 	Link    *Link                 // to a set-up page; nil: no link
 	Share   string                // Tenant.Share of the tenant
@@ -143,7 +143,7 @@ func Identify(m state.Machine, r *http.Request, at time.Time) (Identity, *Failur
 	}
 	same := subtle.ConstantTimeCompare(access.Hash[:], hash[:]) == 1
 	if IsLocal(r) && Secret(r) == "" {
-		return Identity{ID: LocalID, Scope: accounts.ScopeAdmin, MadeFor: state.AnySender(), Source: LocalID, Signer: usage.Signer{Token: LocalID}}, nil
+		return Identity{ID: LocalID, Scope: accounts.ScopeAdmin, MadeFor: state.AnySender(), Source: LocalID, Signer: keyusage.Signer{Token: LocalID}}, nil
 	}
 	if !m.Founded() {
 		return Identity{}, Problem(http.StatusServiceUnavailable, api.CodeNoLeader, "",
@@ -160,7 +160,7 @@ func Identify(m state.Machine, r *http.Request, at time.Time) (Identity, *Failur
 	if id, of := strings.CutPrefix(string(access.Scope), TenantScope); of {
 		who.Tenant, who.Share = id, ShareOf(m, id)
 	}
-	from := usage.SignerAt(access.ID, address)
+	from := keyusage.SignerAt(access.ID, address)
 	from.Tenant = who.Tenant
 	var bad *Failure
 	if who.Signer, bad = signerOf(r, from); bad != nil {
@@ -236,7 +236,7 @@ func IsLocal(r *http.Request) bool {
 }
 
 // signerOf is the mail server that makes a request: by its name if it says one, otherwise by its address.
-func signerOf(r *http.Request, address usage.Signer) (usage.Signer, *Failure) {
+func signerOf(r *http.Request, address keyusage.Signer) (keyusage.Signer, *Failure) {
 	names := r.Header.Values(api.SignerHeader)
 	if len(names) == 0 {
 		return address, nil
@@ -246,7 +246,7 @@ func signerOf(r *http.Request, address usage.Signer) (usage.Signer, *Failure) {
 		return address, Problem(http.StatusBadRequest, api.CodeMalformed, api.SignerHeader,
 			"the header is empty or repeated: send one name, such as mx-1, or omit the header")
 	}
-	return usage.Signer{Token: address.Token, Name: name, Tenant: address.Tenant}, CheckSignerName(api.SignerHeader, name)
+	return keyusage.Signer{Token: address.Token, Name: name, Tenant: address.Tenant}, CheckSignerName(api.SignerHeader, name)
 }
 
 // maxSignerName bounds what a mail server calls itself.
@@ -261,7 +261,7 @@ func CheckSignerName(field, name string) *Failure {
 }
 
 // ViewSigner shows a mail server. A tenant doesn't see where the platform's own are.
-func (i Identity) ViewSigner(s usage.Signer) api.Signer {
+func (i Identity) ViewSigner(s keyusage.Signer) api.Signer {
 	if i.Tenant != "" && s.Tenant != i.Tenant {
 		return api.Signer{Name: "a mail server of the platform"}
 	}

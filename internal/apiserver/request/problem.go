@@ -14,8 +14,8 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/material"
-	"authd/cluster/state/rule"
+	"authd/cluster/keyring"
+	"authd/cluster/state/apply"
 	"authd/keys"
 )
 
@@ -23,11 +23,11 @@ import (
 type Failure struct {
 	api.Problem
 	headers http.Header
-	refusal *rule.Refusal
+	refusal *apply.Refusal
 }
 
 // Refusal returns the state machine's refusal that caused p, or nil if p has another cause.
-func (p *Failure) Refusal() *rule.Refusal { return p.refusal }
+func (p *Failure) Refusal() *apply.Refusal { return p.refusal }
 
 // Error is the detail.
 func (p *Failure) Error() string { return p.Detail }
@@ -95,17 +95,17 @@ func (p *Failure) Write(w http.ResponseWriter) {
 }
 
 // Refused turns a refusal of the machine into a problem.
-func Refused(r *rule.Refusal) *Failure {
-	kinds := map[rule.Kind]struct {
+func Refused(r *apply.Refusal) *Failure {
+	kinds := map[apply.Kind]struct {
 		status int
 		code   string
 	}{
-		rule.KindInvalid:   {http.StatusUnprocessableEntity, api.CodeInvalid},
-		rule.KindNotFound:  {http.StatusNotFound, api.CodeNotFound},
-		rule.KindConflict:  {http.StatusConflict, api.CodeConflict},
-		rule.KindStale:     {http.StatusPreconditionFailed, api.CodeStale},
-		rule.KindTooEarly:  {http.StatusConflict, api.CodeTooEarly},
-		rule.KindForbidden: {http.StatusForbidden, api.CodeForbidden},
+		apply.KindInvalid:   {http.StatusUnprocessableEntity, api.CodeInvalid},
+		apply.KindNotFound:  {http.StatusNotFound, api.CodeNotFound},
+		apply.KindConflict:  {http.StatusConflict, api.CodeConflict},
+		apply.KindStale:     {http.StatusPreconditionFailed, api.CodeStale},
+		apply.KindTooEarly:  {http.StatusConflict, api.CodeTooEarly},
+		apply.KindForbidden: {http.StatusForbidden, api.CodeForbidden},
 	}
 	k, ok := kinds[r.Kind]
 	if !ok {
@@ -150,15 +150,15 @@ func AsFailure(err error) *Failure {
 	if errors.As(err, &p) {
 		return p
 	}
-	var r *rule.Refusal
+	var r *apply.Refusal
 	if errors.As(err, &r) {
 		return Refused(r)
 	}
 	var early *keys.NotReady
 	if errors.As(err, &early) {
-		return Refused(&rule.Refusal{Kind: rule.KindTooEarly, Field: "keys", At: early.At, Message: early.Error()})
+		return Refused(&apply.Refusal{Kind: apply.KindTooEarly, Field: "keys", At: early.At, Message: early.Error()})
 	}
-	if errors.Is(err, material.ErrWrongKEK) {
+	if errors.Is(err, keyring.ErrWrongKEK) {
 		return Problem(http.StatusServiceUnavailable, api.CodeNoKeys, "", "this attempt changed nothing: %s", err)
 	}
 	for _, known := range []error{cluster.ErrNoLeader, cluster.ErrNotCommitted, cluster.ErrUnknown} {

@@ -9,14 +9,14 @@ import (
 	"slices"
 
 	"authd/cluster/fairqueue"
-	"authd/cluster/material"
+	"authd/cluster/keyring"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
 	"authd/keys"
 	"authd/zone"
 )
 
-// This is what the API needs of a *material.Maker: IDs, keys and secrets.
+// This is what the API needs of a *keyring.Maker: IDs, keys and secrets.
 
 func (r *Replica) NewID() (state.ID, error) {
 	r.Mutex.Lock()
@@ -28,8 +28,8 @@ func (r *Replica) NewID() (state.ID, error) {
 func (r *Replica) NewDomainID(zone.Name, string) (state.ID, error) { return r.NewID() }
 
 // Proves takes the first byte of an ID for the proof.
-func (r *Replica) Proves(id state.ID, _ zone.Name, _ string) material.Proof {
-	return material.Proof(id[0] % 3)
+func (r *Replica) Proves(id state.ID, _ zone.Name, _ string) keyring.Proof {
+	return keyring.Proof(id[0] % 3)
 }
 
 func (r *Replica) DerivedKey(purpose string) (key [32]byte, err error) {
@@ -39,7 +39,7 @@ func (r *Replica) DerivedKey(purpose string) (key [32]byte, err error) {
 func (r *Replica) OpenSecret(name string) ([]byte, error) {
 	s, ok := r.Machine().Nodes().Secret(name)
 	if !ok {
-		return nil, material.ErrNoSecret
+		return nil, keyring.ErrNoSecret
 	}
 	return slices.Clone(s.Sealed[keys.SealedOverhead:]), nil
 }

@@ -15,9 +15,9 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/journal"
+	"authd/cluster/auditlog"
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
-	"authd/cluster/usage"
 	"authd/internal/dnscheck"
 	"authd/internal/leader"
 	"authd/keys"
@@ -57,7 +57,7 @@ type Replica struct {
 	Arrives func()
 	// Unwritable is what Release answers; Reads is what it was told.
 	Unwritable error
-	Reads      []journal.KeyRead
+	Reads      []auditlog.KeyRead
 	// Between is what others propose before the next command arrives; nil: nothing.
 	Between state.Command
 	// Since is what others propose, for the domain that the next command made or
@@ -70,18 +70,18 @@ type Replica struct {
 	Openings int
 	// Follows: another node leads, until leadership is asked for.
 	Follows   bool
-	Peers     []cluster.Status        // all nodes
-	Handed    []string                // which mail servers got which keys, or use them no more
-	Uses      map[uint32]usage.KeyUse // by the ID of a key
+	Peers     []cluster.Status           // all nodes
+	Handed    []string                   // which mail servers got which keys, or use them no more
+	Uses      map[uint32]keyusage.KeyUse // by the ID of a key
 	Waits     []leader.PropagationWait
 	LastCheck leader.DNSCheckState              // of all domains
 	LastSeen  map[state.ID]leader.DNSCheckState // of single domains; the others have LastCheck
 	InDoubt   []state.ID                        // domains with bad news that nobody has confirmed
 	Soon      []state.ID                        // of which a DNS check was asked for
-	Fleet     usage.FleetSigners
+	Fleet     keyusage.FleetSigners
 	// Noted is what NoteSigner was told; MailServers and Ended are what the nodes say of mail servers.
-	Noted       map[usage.Signer]int64
-	MailServers []usage.SignerState
+	Noted       map[keyusage.Signer]int64
+	MailServers []keyusage.SignerState
 	Ended       []leader.EndedUse
 	// ParentZone is what a check of a platform zone's parent comes to.
 	ParentZone leader.ParentCheck
@@ -165,56 +165,58 @@ func (r *Replica) ConfirmDNSChecks(context.Context) (int, bool) { return 3, true
 
 func (r *Replica) DNSCheckCounts() leader.DNSCheckCounts { return leader.DNSCheckCounts{} }
 
-func (r *Replica) Signed(id state.ID, _ uint32, _ usage.Signer) {
+func (r *Replica) Signed(id state.ID, _ uint32, _ keyusage.Signer) {
 	if r.Signatures == nil {
 		r.Signatures = map[state.ID]uint64{}
 	}
 	r.Signatures[id]++
 }
 
-func (r *Replica) SignedBy(context.Context, string, int64) (list []usage.SignedFor, silent []string) {
+func (r *Replica) SignedBy(context.Context, string, int64) (list []keyusage.SignedFor, silent []string) {
 	for id, n := range r.Signatures {
-		list = append(list, usage.SignedFor{Domain: id, Signatures: n, At: r.At})
+		list = append(list, keyusage.SignedFor{Domain: id, Signatures: n, At: r.At})
 	}
 	return list, nil
 }
 
-func (r *Replica) HandedOut(id state.ID, key uint32, to usage.Signer) {
+func (r *Replica) HandedOut(id state.ID, key uint32, to keyusage.Signer) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
 	r.Handed = append(r.Handed, fmt.Sprintf("%s/%d to %s", id, key, shownSigner(to)))
 }
 
-func shownSigner(s usage.Signer) api.Signer {
+func shownSigner(s keyusage.Signer) api.Signer {
 	return api.Signer{Name: s.Name, Token: s.Token, Address: s.From()}
 }
 
-func (r *Replica) Dropped(id state.ID, key uint32, by usage.Signer) {
+func (r *Replica) Dropped(id state.ID, key uint32, by keyusage.Signer) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
 	r.Handed = append(r.Handed, fmt.Sprintf("%s/%d dropped by %s", id, key, shownSigner(by)))
 }
 
-func (r *Replica) NoteSigner(s usage.Signer, current int64) {
+func (r *Replica) NoteSigner(s keyusage.Signer, current int64) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
 	if r.Noted == nil {
-		r.Noted = map[usage.Signer]int64{}
+		r.Noted = map[keyusage.Signer]int64{}
 	}
 	r.Noted[s] = max(r.Noted[s], current)
 }
 
-func (r *Replica) Signers(context.Context) ([]usage.SignerState, []string) { return r.MailServers, nil }
+func (r *Replica) Signers(context.Context) ([]keyusage.SignerState, []string) {
+	return r.MailServers, nil
+}
 
 func (r *Replica) EndedUses(context.Context) ([]leader.EndedUse, bool) { return r.Ended, true }
 
-func (r *Replica) KeyUse(context.Context, state.ID, ...uint32) map[uint32]usage.KeyUse {
+func (r *Replica) KeyUse(context.Context, state.ID, ...uint32) map[uint32]keyusage.KeyUse {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
 	return r.Uses
 }
 
-func (r *Replica) FleetSigners(context.Context, state.ID) (usage.FleetSigners, bool) {
+func (r *Replica) FleetSigners(context.Context, state.ID) (keyusage.FleetSigners, bool) {
 	return r.Fleet, !r.Fleet.At.IsZero()
 }
 
@@ -318,7 +320,7 @@ func (r *Replica) CheckState(context.Context) (cluster.CheckReport, error) {
 	return cluster.CheckReport{Index: r.Machine().Index(), Verdict: cluster.Agreed, Nodes: []cluster.NodeSum{{ID: "node-1", Sum: sum, Right: true}}}, nil
 }
 
-func (r *Replica) Release(read journal.KeyRead) error {
+func (r *Replica) Release(read auditlog.KeyRead) error {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
 	if r.Unwritable == nil {

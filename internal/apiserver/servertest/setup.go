@@ -8,9 +8,9 @@ import (
 
 	"authd/api"
 	"authd/cluster"
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
-	"authd/cluster/usage"
 )
 
 // SigningCustomer is a customer whose mail is signed, and a mail server that signs it.
@@ -35,9 +35,9 @@ func (h *House) AddMailServers() {
 
 // AddMailServer is one that asked for keys at a time.
 // AddMailServer has a mail server that last asked for keys at a time.
-func (h *House) AddMailServer(at time.Time, token string) usage.Signer {
-	s := usage.SignerAt(token, netip.MustParseAddr("192.0.2.25"))
-	h.MailServers = append(h.MailServers, usage.SignerState{Signer: s, SignerLife: usage.SignerLife{SeenAt: at.Unix()}})
+func (h *House) AddMailServer(at time.Time, token string) keyusage.Signer {
+	s := keyusage.SignerAt(token, netip.MustParseAddr("192.0.2.25"))
+	h.MailServers = append(h.MailServers, keyusage.SignerState{Signer: s, SignerLife: keyusage.SignerLife{SeenAt: at.Unix()}})
 	return s
 }
 

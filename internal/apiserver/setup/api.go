@@ -25,7 +25,7 @@ import (
 	"authd/internal/i18n"
 )
 
-// Material is what this package needs of a *material.Maker; see there for the contracts.
+// Material is what this package needs of a *keyring.Maker; see there for the contracts.
 type Material interface {
 	DerivedKey(purpose string) ([32]byte, error)
 	OpenSecret(name string) ([]byte, error)

@@ -14,9 +14,9 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
-	"authd/cluster/usage"
 	"authd/internal/apiserver/request"
 	"authd/internal/i18n"
 )
@@ -120,7 +120,7 @@ func (h *links) visitor(m state.Machine, r *http.Request, text string) (request.
 	}
 	address := request.ClientAddress(r)
 	id := request.LinkActor + l.Domain.String()
-	return request.Identity{ID: id, Scope: "set-up link", Tenant: d.Tenant, MadeFor: state.TenantSender(d.Tenant), Share: request.ShareOf(m, d.Tenant), Source: address.String(), Signer: usage.SignerAt(id, address), Link: &l}, nil
+	return request.Identity{ID: id, Scope: "set-up link", Tenant: d.Tenant, MadeFor: state.TenantSender(d.Tenant), Share: request.ShareOf(m, d.Tenant), Source: address.String(), Signer: keyusage.SignerAt(id, address), Link: &l}, nil
 }
 
 const wantLinkPath = "/v1/setup/link"

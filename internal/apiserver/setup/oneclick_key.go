@@ -12,7 +12,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
-	"authd/cluster/material"
+	"authd/cluster/keyring"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
 	"authd/internal/apiserver/platform"
@@ -73,7 +73,7 @@ func (h *oneClick) registerKey(to *request.Routes) {
 func (h *oneClick) connectKey() (connectKey, error) {
 	var k connectKey
 	plain, err := h.material.OpenSecret(connectSecret)
-	if errors.Is(err, material.ErrNoSecret) {
+	if errors.Is(err, keyring.ErrNoSecret) {
 		return k, request.NotFound("", "Domain Connect is not set up: authd settings --one-click YOUR-DOMAIN")
 	}
 	if err != nil {

@@ -31,7 +31,7 @@ import (
 	"authd/cluster/fairqueue"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/zones"
+	"authd/cluster/state/platform"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/listen"
 	"authd/internal/apiserver/servertest"
@@ -75,7 +75,7 @@ func signerNode(b *testing.B) (n *cluster.Node, secret string, c *tls.Config) {
 	for n.Leader() == "" && ctx.Err() == nil {
 		time.Sleep(10 * time.Millisecond)
 	}
-	domain, platform := benchName(b, "customer.example"), benchName(b, "p-dns.example")
+	domain, apex := benchName(b, "customer.example"), benchName(b, "p-dns.example")
 	id, err := n.Material.NewID()
 	must(err)
 	active, _, err := n.Material.FirstKeys(ctx, fairqueue.Flow{Share: "acme"}, id, keys.Slots, []keys.Algorithm{keys.RSA2048})
@@ -87,8 +87,8 @@ func signerNode(b *testing.B) (n *cluster.Node, secret string, c *tls.Config) {
 	}
 	for _, command := range []state.Command{
 		state.SetSettings{Settings: state.Settings{ClusterID: "bench"}},
-		zones.PutPlatform{Apex: platform, Contact: platform},
-		zones.PutPool{ID: "default", Spec: zones.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: keys.DefaultPolicy()}},
+		platform.PutPlatform{Apex: apex, Contact: apex},
+		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: keys.DefaultPolicy()}},
 		accounts.AddTenant{ID: "acme", Name: "Acme"},
 		state.AddDomain{ID: id, Name: domain, Mode: zone.CNAME, Tenant: "acme", Pool: "default", Registrable: domain, Active: active},
 		accounts.AddAccessToken{Access: accounts.AccessToken{ID: "mta", Hash: sha256.Sum256([]byte(secret)), Scope: accounts.ScopeSigner, ChecksFrom: true}},

@@ -13,7 +13,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
-	"authd/cluster/journal"
+	"authd/cluster/auditlog"
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
 	"authd/keys"
@@ -29,7 +29,7 @@ type keyRequest struct {
 // documents give mail servers the keys that sign now.
 type documents struct {
 	replica  Replica
-	give     func(journal.KeyRead) error
+	give     func(auditlog.KeyRead) error
 	openKey  func(*state.Domain, keys.Key) (*keys.Pair, error)
 	uses     Usage
 	behind   func() string
@@ -230,7 +230,7 @@ func (h *documents) signingKey(req *keyRequest, d *state.Domain, k keys.Key) (on
 
 // release writes down who gets a key. Every private key that leaves a node does so after this.
 func (h *documents) release(req *request.Request, k givenKey) error {
-	err := h.give(journal.KeyRead{
+	err := h.give(auditlog.KeyRead{
 		Token: req.Who.ID, Source: req.Who.Source, DomainID: k.id, Domain: k.name, Selector: k.selector, Key: k.key,
 	})
 	if err != nil {
@@ -272,7 +272,7 @@ func (h *documents) unreadable(w http.ResponseWriter, err error) {
 		api.WriteVaultErrors(w, http.StatusForbidden, err.Error())
 		return
 	}
-	if errors.Is(err, journal.ErrJournal) {
+	if errors.Is(err, auditlog.ErrJournal) {
 		w.Header().Set("Retry-After", "5")
 		api.WriteVaultErrors(w, http.StatusServiceUnavailable,
 			"this node cannot write down who reads the key, so it gives this token only keys that it has read before; ask another node. Its /health says why")

@@ -10,8 +10,8 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
-	"authd/cluster/usage"
 	"authd/internal/apiserver/request"
 	"authd/internal/leader"
 	"authd/keys"
@@ -56,12 +56,12 @@ const ServerSilence int64 = 600
 const signersListed = 7 * 24 * time.Hour
 
 func (h *signers) listSigners(ctx context.Context, _ *struct{}) (*struct{ Body api.SignerList }, error) {
-	return &struct{ Body api.SignerList }{h.among(ctx, h.sightings(ctx), func(s usage.Signer) bool { return s.Tenant == "" })}, nil
+	return &struct{ Body api.SignerList }{h.among(ctx, h.sightings(ctx), func(s keyusage.Signer) bool { return s.Tenant == "" })}, nil
 }
 
 // Sightings are what the nodes have seen of all mail servers.
 type Sightings struct {
-	servers []usage.SignerState
+	servers []keyusage.SignerState
 	silent  []string // nodes that did not say
 	ended   []leader.EndedUse
 	known   bool // the leader has said what ended
@@ -78,7 +78,7 @@ func (h *signers) sightings(ctx context.Context) (out Sightings) {
 }
 
 // among lists the mail servers that somebody asks about.
-func (h *signers) among(ctx context.Context, all Sightings, of func(usage.Signer) bool) api.SignerList {
+func (h *signers) among(ctx context.Context, all Sightings, of func(keyusage.Signer) bool) api.SignerList {
 	m := request.From(ctx).Machine
 	out := api.SignerList{Items: []api.SignerState{}, Vendors: listVendors(m, h.now().Unix()), SilentNodes: request.Merged(all.silent, nil), OldKeysKnown: all.known}
 	for _, s := range all.servers {
@@ -121,7 +121,7 @@ func (h *signers) keysInUse(ctx context.Context, in *struct {
 	if notVendor != nil && (in.Body.Queue != nil || in.Body.Account != nil || slices.ContainsFunc(in.Body.Items, func(d api.DomainInUse) bool { return d.Vendor != nil })) {
 		return nil, notVendor
 	}
-	by := usage.Signer{Token: req.Who.ID, Name: in.Name, Tenant: req.Who.Tenant}
+	by := keyusage.Signer{Token: req.Who.ID, Name: in.Name, Tenant: req.Who.Tenant}
 	may := newFeed(req.Machine, req.Who, 0)
 	report := newVendorReport(req, in.Name, &in.Body)
 	if notVendor == nil {
@@ -156,7 +156,7 @@ func (h *signers) keysInUse(ctx context.Context, in *struct {
 }
 
 // noteInUse notes for each key that mail servers may have whether one signs with it. It may still sign with a revoked one.
-func (h *signers) noteInUse(d *state.Domain, selectors []string, by usage.Signer) {
+func (h *signers) noteInUse(d *state.Domain, selectors []string, by keyusage.Signer) {
 	for _, k := range d.Ring().Keys {
 		switch {
 		case k.PublicOnly || k.Stage == keys.Standby:
@@ -170,7 +170,7 @@ func (h *signers) noteInUse(d *state.Domain, selectors []string, by usage.Signer
 
 // mayGet says whether a mail server's token gets keys of a domain. A token that is not there any more counts: its mail server
 // needs another one.
-func mayGet(m state.Machine, s usage.Signer, d *state.Domain) bool {
+func mayGet(m state.Machine, s keyusage.Signer, d *state.Domain) bool {
 	if _, vendor := m.Vendor(s.Name); vendor {
 		return false // it is an agent, which gives the keys to somebody else
 	}

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/cluster/keyusage"
 	"authd/cluster/state/accounts"
-	"authd/cluster/usage"
 	"authd/internal/apiserver/request"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/apiserver/signing"
@@ -75,12 +75,12 @@ func TestMailServersAreListed(t *testing.T) {
 
 	now := h.Now.Unix()
 	one := slices.Collect(maps.Keys(h.Noted))[0]
-	old, gone, long := usage.Signer{Token: "revoked", Name: "mx-2"}, usage.Signer{Token: "x", Name: "mx-3"}, usage.Signer{Token: "x", Name: "mx-4"}
+	old, gone, long := keyusage.Signer{Token: "revoked", Name: "mx-2"}, keyusage.Signer{Token: "x", Name: "mx-3"}, keyusage.Signer{Token: "x", Name: "mx-4"}
 	const week = 7 * 24 * 3600
-	h.MailServers = []usage.SignerState{
-		{Signer: one, SignerLife: usage.SignerLife{SeenAt: now, CurrentAt: now - 5}}, {Signer: old, SignerLife: usage.SignerLife{SeenAt: now - 600}},
-		{Signer: usage.Signer{Token: "free", Name: "mx-1", Tenant: "globex"}, SignerLife: usage.SignerLife{SeenAt: now}},
-		{Signer: gone, SignerLife: usage.SignerLife{SeenAt: now - week - 1}}, {Signer: long, SignerLife: usage.SignerLife{SeenAt: now - week - 1}},
+	h.MailServers = []keyusage.SignerState{
+		{Signer: one, SignerLife: keyusage.SignerLife{SeenAt: now, CurrentAt: now - 5}}, {Signer: old, SignerLife: keyusage.SignerLife{SeenAt: now - 600}},
+		{Signer: keyusage.Signer{Token: "free", Name: "mx-1", Tenant: "globex"}, SignerLife: keyusage.SignerLife{SeenAt: now}},
+		{Signer: gone, SignerLife: keyusage.SignerLife{SeenAt: now - week - 1}}, {Signer: long, SignerLife: keyusage.SignerLife{SeenAt: now - week - 1}},
 	}
 	h.Ended = []leader.EndedUse{{Signer: old, Keys: 3, Since: now - 300}, {Signer: long, Keys: 1, Since: now - 300}}
 	list := servertest.Read[api.SignerList](h, h.Must(http.StatusOK, "GET", "/v1/signers", ""))
@@ -136,7 +136,7 @@ func TestMailServersOfATenantAreItsOwn(t *testing.T) {
 	if bad != nil || who.Signer.Name != "mx-1" || who.Signer.Tenant != "acme" {
 		t.Errorf("%+v %v", who.Signer, bad)
 	}
-	platform := usage.Signer{Token: "kumo", Address: netip.MustParseAddr("10.0.0.7")}
+	platform := keyusage.Signer{Token: "kumo", Address: netip.MustParseAddr("10.0.0.7")}
 	if shown := who.ViewSigner(platform); shown.Address != "" || shown.Token != "" {
 		t.Errorf("a tenant reads %+v", shown)
 	}

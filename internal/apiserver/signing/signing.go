@@ -18,9 +18,9 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/journal"
+	"authd/cluster/auditlog"
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
-	"authd/cluster/usage"
 	"authd/internal/apiserver/request"
 	"authd/internal/dnscheck"
 	"authd/internal/leader"
@@ -39,7 +39,7 @@ type API struct {
 
 	// OpenKey decrypts a key. Release writes down who gets one, and Sign signs a digest in a process of its own.
 	OpenKey func(*state.Domain, keys.Key) (*keys.Pair, error)
-	Release func(journal.KeyRead) error
+	Release func(auditlog.KeyRead) error
 	Sign    func(ctx context.Context, who string, private, digest []byte) ([]byte, error)
 
 	// EndedUses are the keys that mail servers use although they ended. See leader.Leader.
@@ -57,14 +57,14 @@ type Replica interface {
 	WaitApplied(ctx context.Context, index uint64) error
 }
 
-// Usage is what signing needs of a *usage.Record; see there for the contracts.
+// Usage is what signing needs of a *keyusage.Record; see there for the contracts.
 type Usage interface {
-	HandedOut(id state.ID, key uint32, to usage.Signer)
-	Dropped(id state.ID, key uint32, by usage.Signer)
-	Signed(id state.ID, key uint32, by usage.Signer)
-	SignedBy(ctx context.Context, token string, made int64) (list []usage.SignedFor, silent []string)
-	NoteSigner(s usage.Signer, current int64)
-	Signers(ctx context.Context) (list []usage.SignerState, silent []string)
+	HandedOut(id state.ID, key uint32, to keyusage.Signer)
+	Dropped(id state.ID, key uint32, by keyusage.Signer)
+	Signed(id state.ID, key uint32, by keyusage.Signer)
+	SignedBy(ctx context.Context, token string, made int64) (list []keyusage.SignedFor, silent []string)
+	NoteSigner(s keyusage.Signer, current int64)
+	Signers(ctx context.Context) (list []keyusage.SignerState, silent []string)
 }
 
 // Register adds the operations.
@@ -88,5 +88,5 @@ func (h *API) Sightings(ctx context.Context) Sightings { return h.signers().sigh
 
 // Signers lists the mail servers that get the keys of a domain.
 func (h *API) Signers(ctx context.Context, all Sightings, m state.Machine, d *state.Domain) api.SignerList {
-	return h.signers().among(ctx, all, func(s usage.Signer) bool { return mayGet(m, s, d) })
+	return h.signers().among(ctx, all, func(s keyusage.Signer) bool { return mayGet(m, s, d) })
 }

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/journal"
+	"authd/cluster/auditlog"
 	"authd/cluster/state"
 	"authd/internal/apiserver/servertest"
 	"authd/keys"
@@ -151,7 +151,7 @@ func TestEveryReleaseIsNotedBeforeItLeaves(t *testing.T) {
 			t.Errorf("%s: noted %+v", path, h.Reads)
 		}
 	}
-	h.Unwritable = fmt.Errorf("%w: no space left on device", journal.ErrJournal)
+	h.Unwritable = fmt.Errorf("%w: no space left on device", auditlog.ErrJournal)
 	for path := range paths {
 		r := servertest.NewRequest("GET", path, "")
 		r.Header.Set("X-Vault-Token", h.Tokens["signer"])

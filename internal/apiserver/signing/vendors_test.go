@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/cluster/keyusage"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
-	"authd/cluster/usage"
 	"authd/internal/apiserver/servertest"
 )
 
@@ -242,7 +242,7 @@ func TestRotationEndsWhenTheLastVendorHasTheNewKeys(t *testing.T) {
 			t.Fatal(a.Body)
 		}
 	}
-	h.Fleet = usage.FleetSigners{At: h.Now, OnOld: []usage.Signer{{Token: "t", Name: "ses-us"}, {Token: "t", Name: "ses-eu"}, {Token: "a", Name: "mailgun", Tenant: "acme"}}}
+	h.Fleet = keyusage.FleetSigners{At: h.Now, OnOld: []keyusage.Signer{{Token: "t", Name: "ses-us"}, {Token: "t", Name: "ses-eu"}, {Token: "a", Name: "mailgun", Tenant: "acme"}}}
 	if r = h.Rotation(r.ID); r.Vendor != "ses-us" || r.ETA == nil || r.ETA.Year() != 2031 {
 		t.Errorf("it ends at %v, for %q", r.ETA, r.Vendor)
 	}

@@ -1,0 +1,116 @@
+package auditlog
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+)
+
+// files is a series of files, such as audit-0001.jsonl, of which the last one grows. What a
+// method wrote without an error is on the disk.
+type files struct {
+	dir, name string
+	limit     int64                // at which the next file is begun, in bytes
+	sync      func(*os.File) error // os.File.Sync, except in tests
+
+	file   *os.File // nil: not opened yet
+	number int
+	size   int64 // of whole lines that are on the disk
+	dirty  bool  // there may be more in the file than that
+}
+
+func newFiles(dataDir, name string, limit int64) files {
+	return files{dir: filepath.Join(dataDir, name), name: name, limit: limit, sync: (*os.File).Sync}
+}
+
+func (f *files) path(number int) string {
+	return filepath.Join(f.dir, fmt.Sprintf("%s-%04d.jsonl", f.name, number))
+}
+
+// open goes on in a file behind its first size bytes, which an earlier process may have left
+// without a sync.
+func (f *files) open(number int, size int64) error {
+	file, err := os.OpenFile(f.path(number), os.O_RDWR|os.O_CREATE, 0o600)
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(file.Truncate(size), f.sync(file), syncDir(f.dir)); err != nil {
+		return errors.Join(err, file.Close())
+	}
+	f.file, f.number, f.size, f.dirty = file, number, size, false
+	return nil
+}
+
+// put adds whole lines. first is the line with which a new file begins; nil: none.
+func (f *files) put(lines, first []byte) error {
+	if err := f.clean(); err != nil {
+		return err
+	}
+	if f.size > 0 && f.size+int64(len(lines)) > f.limit {
+		if err := f.rotate(); err != nil {
+			return err
+		}
+	}
+	if f.size == 0 && len(first) > 0 {
+		lines = append(first, lines...)
+	}
+	f.dirty = true
+	_, err := f.file.WriteAt(lines, f.size)
+	if err == nil {
+		err = f.sync(f.file)
+	}
+	if err != nil {
+		// So that no successor reads what was never promised, after the next kill; clean makes sure.
+		f.file.Truncate(f.size)
+		return err
+	}
+	f.size, f.dirty = f.size+int64(len(lines)), false
+	return nil
+}
+
+// clean removes what a failed put left behind the last good line. Those lines must be written
+// again: the kernel reports a failed write only once, so a second sync would succeed and prove
+// nothing.
+func (f *files) clean() error {
+	if !f.dirty {
+		return nil
+	}
+	if err := errors.Join(f.file.Truncate(f.size), f.sync(f.file)); err != nil {
+		return err
+	}
+	f.dirty = false
+	return nil
+}
+
+// rotate goes on in a new file.
+func (f *files) rotate() error {
+	next, err := os.OpenFile(f.path(f.number+1), os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	if err := syncDir(f.dir); err != nil {
+		return errors.Join(err, next.Close())
+	}
+	f.file.Close() // it is synced
+	f.file, f.number, f.size = next, f.number+1, 0
+	return nil
+}
+
+func (f *files) close() error {
+	if f.file == nil {
+		return nil
+	}
+	file := f.file
+	f.file = nil
+	return file.Close()
+}
+
+// syncDir makes the names of new files durable.
+func syncDir(dir string) error {
+	d, err := os.Open(dir)
+	if err != nil {
+		return err
+	}
+	return errors.Join(d.Sync(), d.Close())
+}

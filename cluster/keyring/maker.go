@@ -1,0 +1,194 @@
+package keyring
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"time"
+
+	"authd/cluster/fairqueue"
+	"authd/cluster/state"
+	"authd/keys"
+)
+
+// Config is what New needs. All fields are required.
+type Config struct {
+	// Machine is the state as applied here.
+	Machine func() state.Machine
+	// KEKs encrypts and decrypts, Source makes key pairs.
+	KEKs   keys.KEKStore
+	Source keys.Source
+	Now    func() time.Time
+	Random io.Reader
+}
+
+// Maker makes, encrypts and opens keys and secrets. Safe for concurrent use.
+type Maker struct {
+	c      Config
+	turns  *fairqueue.Queue // who gets the next key
+	sealer *sealer
+}
+
+// New returns a Maker.
+func New(c Config) *Maker {
+	return &Maker{c: c, turns: fairqueue.New(1), sealer: &sealer{c: c}}
+}
+
+// NewID draws an ID that proves nothing: for all that has one beside domains. See NewDomainID.
+func (mk *Maker) NewID() (state.ID, error) {
+	var id state.ID
+	if _, err := io.ReadFull(mk.c.Random, id[:]); err != nil {
+		return id, fmt.Errorf("drawing ID: %w", err)
+	}
+	return id, mk.unused(id)
+}
+
+// takePair takes a pair from the source. RSA pairs take time to make, so who wants one
+// waits for its turn: see Turns.
+func (mk *Maker) takePair(ctx context.Context, of fairqueue.Flow, a keys.Algorithm, emergency bool) (*keys.Pair, error) {
+	if a == keys.RSA2048 {
+		if err := mk.turns.Take(ctx, of, emergency); err != nil {
+			return nil, fmt.Errorf("taking a key of %s: %w", a, err)
+		}
+		defer mk.turns.Give()
+	}
+	var p *keys.Pair
+	var err error
+	if urgent, ok := mk.c.Source.(keys.UrgentSource); ok && emergency {
+		p, err = urgent.TakeNow(a) // on a busy host, Take yields only one pair a second
+	} else {
+		p, err = mk.c.Source.Take(ctx, a)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("taking a key of %s: %w", a, err)
+	}
+	return p, nil
+}
+
+// standbyPatience is how long a new domain waits for its second keys. A busy machine makes a key in one to two seconds.
+const standbyPatience = 3 * time.Second
+
+// FirstKeys makes the first keys of a new domain: an active one for each
+// algorithm, waiting for the source, and a standby for each, unless others wait for a
+// key or the source has none within standbyPatience. A standby that comes with the domain needs no
+// ready time, because its name was never answered before. Each key takes a turn of a flow.
+func (mk *Maker) FirstKeys(ctx context.Context, of fairqueue.Flow, t state.ID, mode keys.RingMode, algorithms []keys.Algorithm) (active, standby []keys.Material, err error) {
+	id := uint32(1) // keys.Start counts through active, then standby
+	for _, a := range algorithms {
+		p, err := mk.takePair(ctx, of, a, false)
+		if err != nil {
+			return nil, nil, err
+		}
+		m, err := mk.seal(t, firstPlace(mode, id, a, 1), p)
+		if err != nil {
+			return nil, nil, err
+		}
+		active, id = append(active, m), id+1
+	}
+	soon, cancel := context.WithTimeout(ctx, standbyPatience)
+	defer cancel()
+	for _, a := range algorithms {
+		if a == keys.RSA2048 && mk.turns.OthersWait(of) {
+			continue
+		}
+		p, err := mk.takePair(soon, of, a, false)
+		if err != nil {
+			continue
+		}
+		m, err := mk.seal(t, firstPlace(mode, id, a, 2), p)
+		if err != nil {
+			return nil, nil, err
+		}
+		standby, id = append(standby, m), id+1
+	}
+	return active, standby, nil
+}
+
+// firstPlace is where keys.Start puts a key of a new ring.
+func firstPlace(mode keys.RingMode, id uint32, a keys.Algorithm, slot uint8) keys.Place {
+	p := keys.Place{ID: id}
+	if mode == keys.Slots {
+		p.Selector = keys.SlotLabel(a, slot)
+	}
+	return p
+}
+
+// NextKeys makes sealed key material for a domain, a key of each algorithm, to be
+// put into its ring by one command in that order: takes checked pairs from the
+// source, mints selectors (in minted mode) and seals for the next places in the
+// ring as it is now. It takes a turn of a flow. In an emergency, that is one of the registered domain, and goes before the others.
+func (mk *Maker) NextKeys(ctx context.Context, of fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error) {
+	d, ok := mk.c.Machine().Domain(id)
+	if !ok {
+		return nil, fmt.Errorf("making keys: no domain %s", id)
+	}
+	ring := d.Ring()
+	at := mk.c.Now().Unix()
+	list := make([]keys.Material, len(algorithms))
+	for i, a := range algorithms {
+		place, err := ring.Place(a, max(at, mk.c.Machine().Time()))
+		if err != nil {
+			return nil, fmt.Errorf("finding a place for a key of %s: %w", a, err)
+		}
+		place.ID += uint32(i)
+		_, emergency := ring.PendingSwitch[a]
+		if emergency = emergency && d.State != state.Pending; emergency {
+			of = fairqueue.Flow{Share: string(cmp.Or(d.Paid, d.Name)), Account: d.Tenant}
+		}
+		p, err := mk.takePair(ctx, of, a, emergency)
+		if err != nil {
+			return nil, err
+		}
+		if list[i], err = mk.seal(id, place, p); err != nil {
+			return nil, err
+		}
+	}
+	return list, nil
+}
+
+// Import makes sealed key material from a pair that the operator brings with a
+// new domain, as its id-th key counted from 1. In slots mode selector is the slot.
+func (mk *Maker) Import(t state.ID, id uint32, selector string, p *keys.Pair) (keys.Material, error) {
+	if err := p.Check(); err != nil {
+		return keys.Material{}, fmt.Errorf("checking the key of selector %q: %w", selector, err)
+	}
+	m, err := mk.seal(t, keys.Place{ID: id, Selector: selector}, p)
+	m.Imported = true
+	return m, err
+}
+
+// seal seals a pair for a place, minting its selector where the place has none.
+// Pairs of a keys.Source were checked by signing already.
+func (mk *Maker) seal(id state.ID, place keys.Place, p *keys.Pair) (keys.Material, error) {
+	var err error
+	if place.Selector == "" {
+		if place.Selector, err = keys.MintSelector(mk.c.Random, mk.c.Now()); err != nil {
+			return keys.Material{}, err
+		}
+	}
+	sealed, err := mk.sealer.seal(keys.Binding{Owner: id.String(), Selector: place.Selector, KeyID: place.ID}, p.Compact())
+	if err != nil {
+		return keys.Material{}, fmt.Errorf("sealing key %q: %w", place.Selector, err)
+	}
+	return keys.Material{
+		Algorithm: p.Algorithm(), Selector: place.Selector, ID: place.ID,
+		Sealed: sealed, Payload: p.Payload(),
+	}, nil
+}
+
+// OpenKey opens the sealed key for a signer.
+func (mk *Maker) OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error) {
+	if k.PublicOnly {
+		return nil, fmt.Errorf("opening key %q: its private key is kept elsewhere", k.Selector)
+	}
+	compact, err := mk.c.KEKs.Open(keys.Binding{Owner: d.ID.String(), Selector: k.Selector, KeyID: k.ID}, k.Sealed)
+	if err != nil {
+		return nil, fmt.Errorf("opening key %q: %w", k.Selector, err)
+	}
+	p, err := keys.Restore(k.Payload, compact)
+	if err != nil {
+		return nil, fmt.Errorf("opening key %q: %w", k.Selector, err)
+	}
+	return p, nil
+}

@@ -1,0 +1,200 @@
+package keyring
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"net/netip"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"authd/cluster/fairqueue"
+	"authd/cluster/state"
+	"authd/cluster/state/accounts"
+	"authd/cluster/state/platform"
+	"authd/keys"
+	"authd/keys/keystest"
+	"authd/zone"
+)
+
+// node is a Maker of a node without a cluster.
+type node struct {
+	*Maker
+	t       testing.TB
+	machine state.Machine
+}
+
+func newNode(t testing.TB, source keys.Source) *node {
+	n := &node{t: t, machine: state.Empty()}
+	n.Maker = New(Config{
+		Machine: func() state.Machine { return n.machine },
+		KEKs:    keys.NewMemoryKEKs([32]byte{1}), Source: source, Now: time.Now, Random: rand.Reader,
+	})
+	return n
+}
+
+// A chanSource is a [keys.Source] that has only the pairs that a test sends to it.
+type chanSource chan *keys.Pair
+
+func (s chanSource) Take(ctx context.Context, _ keys.Algorithm) (*keys.Pair, error) {
+	select {
+	case p := <-s:
+		return p, nil
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+func (s chanSource) Ready() int { return len(s) }
+
+// addDomain adds a domain with its first keys.
+func (n *node) addDomain(name string) *state.Domain {
+	n.t.Helper()
+	id, err := n.NewID()
+	must(n.t, err)
+	active, standby, err := n.FirstKeys(n.t.Context(), fairqueue.Flow{Share: "acme"}, id, keys.Minted, []keys.Algorithm{keys.RSA2048})
+	must(n.t, err)
+	host := func(text string) zone.Name {
+		name, err := zone.ParseName(text)
+		must(n.t, err)
+		return name
+	}
+	commands := []state.Command{
+		state.SetSettings{Settings: state.Settings{VerificationOff: true, ClusterID: "test"}},
+		platform.PutPlatform{Apex: host("p-dns.test."), Contact: host("hostmaster.p-dns.test.")},
+		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}},
+		platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.54")}},
+		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: keys.DefaultPolicy()}},
+		accounts.AddTenant{ID: "acme", Name: "Acme"},
+	}
+	if n.machine.DomainCount() > 0 {
+		commands = nil // the platform is there
+	}
+	commands = append(commands, state.AddDomain{
+		ID: id, Name: host(name), Mode: zone.Delegated, Tenant: "acme", Pool: "default", Registrable: host("customer.test."),
+		Active: active, Standby: standby,
+	})
+	var entries []state.Entry
+	for _, c := range commands {
+		entries = append(entries, state.Entry{At: time.Now().Unix(), Actor: "test", Command: c})
+	}
+	m, results, _ := n.machine.Apply(n.machine.Index()+1, entries)
+	for i, r := range results {
+		if r.Refusal != nil {
+			n.t.Fatalf("%T: %v", entries[i].Command, r.Refusal)
+		}
+	}
+	n.machine = m
+	d, _ := m.Domain(id)
+	return d
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// One tenant's many domains hold up another's for a key or two, not for all of theirs.
+func TestNewKeysAreGivenInTurnByTenant(t *testing.T) {
+	const many = 12
+	synctest.Test(t, func(t *testing.T) {
+		source := make(chanSource, keystest.Count)
+		n := newNode(t, source)
+		done := make(chan string, many+1)
+		ask := func(who string) {
+			active, standby, err := n.FirstKeys(t.Context(), fairqueue.Flow{Share: who}, state.ID{1}, keys.Slots, []keys.Algorithm{keys.RSA2048})
+			if err != nil || len(active) != 1 {
+				t.Errorf("%s: %d keys, %v", who, len(active), err)
+			}
+			if len(standby) > 0 && n.turns.OthersWait(fairqueue.Flow{Share: who}) {
+				t.Errorf("%s has a second key while others wait for a first", who)
+			}
+			done <- who
+		}
+		for range many {
+			go ask("acme")
+		}
+		synctest.Wait() // the first waits for the source, and the others for their turns
+		go ask("globex")
+		synctest.Wait()
+		served := 0
+		for i := range 2 * (many + 1) {
+			source <- keystest.Pair(i)
+			if i > many {
+				continue // there may have been standbys
+			}
+			if who := <-done; who == "globex" {
+				served = i + 1
+			}
+		}
+		if served == 0 || served > 3 {
+			t.Errorf("globex had the key number %d, behind %d domains of acme", served, many)
+		}
+	})
+}
+
+// Two hundred new accounts wait for a key each. A customer with an account of longer standing does not wait for all of them.
+func TestManyNewAccountsHoldUpNobodysKeys(t *testing.T) {
+	const many = 200
+	synctest.Test(t, func(t *testing.T) {
+		source := make(chanSource, keystest.Count)
+		n := newNode(t, source)
+		var entries []state.Entry
+		for i := range many {
+			entries = append(entries, state.Entry{At: time.Now().Unix(), Actor: "test", Command: accounts.AddTenant{ID: fmt.Sprint("free", i)}})
+		}
+		entries = append(entries, state.Entry{At: time.Now().Unix(), Actor: "test", Command: accounts.AddTenant{ID: "agency", MaxChanges: 3600}})
+		n.machine, _, _ = n.machine.Apply(1, entries)
+		ctx, cancel := context.WithCancel(t.Context())
+		done := make(chan string, many+1)
+		ask := func(who string) {
+			tenant, _ := n.machine.Accounts().Tenant(who)
+			flow := fairqueue.Flow{Share: tenant.Share(), Account: who}
+			if _, _, err := n.FirstKeys(ctx, flow, state.ID{1}, keys.Slots, []keys.Algorithm{keys.RSA2048}); err == nil {
+				done <- who
+			}
+		}
+		for i := range many {
+			go ask(fmt.Sprint("free", i))
+		}
+		synctest.Wait()
+		go ask("agency")
+		synctest.Wait()
+		for i := range 3 {
+			source <- keystest.Pair(i)
+			synctest.Wait()
+		}
+		cancel()
+		synctest.Wait()
+		close(done)
+		served := false
+		for who := range done {
+			served = served || who == "agency"
+		}
+		if !served {
+			t.Error("the agency has none of the first three keys")
+		}
+	})
+}
+
+// A starvedSource is a generator whose child gets no CPU time.
+type starvedSource struct{ chanSource }
+
+func (starvedSource) TakeNow(keys.Algorithm) (*keys.Pair, error) { return keystest.Pair(0), nil }
+
+func TestOnlyEmergenciesBypassTheGenerator(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNode(t, starvedSource{})
+		for _, emergency := range []bool{true, false} {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			_, err := n.takePair(ctx, fairqueue.Flow{Share: "acme"}, keys.RSA2048, emergency)
+			cancel()
+			if got := err == nil; got != emergency {
+				t.Errorf("takePair(emergency=%t) = %v; got a pair: %t, want %t", emergency, err, got, emergency)
+			}
+		}
+	})
+}

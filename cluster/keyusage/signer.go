@@ -1,0 +1,163 @@
+package keyusage
+
+import (
+	"cmp"
+	"net/netip"
+)
+
+const (
+	// maxAddresses bounds the addresses that are told apart for one access token. A fleet
+	// whose machines come and go has many in usageKept.
+	maxAddresses = 256
+	// maxTenantAddresses is the same for a token of a tenant. Anybody may have hundreds of accounts, and
+	// a mail server may call itself what it likes.
+	maxTenantAddresses = 8
+	// maxSigners bounds all signers that a node remembers, at some 150 bytes each.
+	maxSigners = 1 << 16
+	// signerNet is how much of an IPv6 address counts: a host may use all of its /64.
+	signerNet = 64
+)
+
+// Signer is a mail server, as far as nodes tell them apart: by its access token and its name, or the
+// address it comes from. Mail servers behind one address look like one; with a token for
+// each they do not.
+//
+// The token alone would not do: platforms often give all mail servers the same one, and then
+// one server's fetch would let the key be revoked that the others still use. The address is
+// kept and not a hash of it: after a leak, an operator has to find the server that lags.
+type Signer struct {
+	Token   string     `cbor:"1,keyasint"` // id of the access token
+	Address netip.Addr `cbor:"2,keyasint"` // of IPv6 the first of its /64; zero: the node's own socket
+	// Others: further addresses of the token, for which there was no room. Nobody can say
+	// that all of them have fetched a key.
+	Others bool `cbor:"3,keyasint,omitempty"`
+	// Name is what a mail server calls itself that says which keys it uses. Such a server has no
+	// Address: several may share one. Empty: it does not say.
+	Name string `cbor:"4,keyasint,omitempty"`
+	// Tenant is whose access token it is; empty: it is the platform's. What a tenant says of its own mail
+	// servers concerns its own domains alone.
+	Tenant string `cbor:"5,keyasint,omitempty"`
+}
+
+// SignerAt is the signer with an access token at a client address.
+func SignerAt(token string, from netip.Addr) Signer {
+	if from.Is6() && !from.Is4In6() {
+		net, _ := from.Prefix(signerNet) // it has no zone, and so many bits
+		from = net.Addr()
+	}
+	return Signer{Token: token, Address: from.Unmap()}
+}
+
+// From is the address in words; empty for the node's own socket.
+func (s Signer) From() string {
+	switch {
+	case s.Others:
+		return "others"
+	case s.Address.Is6():
+		return netip.PrefixFrom(s.Address, signerNet).String()
+	case s.Address.IsValid():
+		return s.Address.String()
+	}
+	return ""
+}
+
+// Compare orders signers by token, then by name and address.
+func (s Signer) Compare(o Signer) int {
+	return cmp.Or(cmp.Compare(s.Token, o.Token), cmp.Compare(s.Name, o.Name), s.Address.Compare(o.Address), cmp.Compare(s.From(), o.From()))
+}
+
+// SignerLife is when a mail server was last heard of, in seconds since 1970.
+type SignerLife struct {
+	_ struct{} `cbor:",toarray"`
+	// SeenAt is its last request with a valid token.
+	SeenAt int64
+	// CurrentAt is until when it knows all changes of the keys that sign; 0: it does not follow them.
+	CurrentAt int64
+	// FirstAt is its first request.
+	FirstAt int64
+}
+
+// add takes what another node, or a later request, says.
+func (l *SignerLife) add(o SignerLife) {
+	l.SeenAt, l.CurrentAt, l.FirstAt = max(l.SeenAt, o.SeenAt), max(l.CurrentAt, o.CurrentAt), earlier(l.FirstAt, o.FirstAt)
+}
+
+// earlier is the first of two times. 0 is no time.
+func earlier(a, b int64) int64 {
+	if a == 0 || b == 0 {
+		return max(a, b)
+	}
+	return min(a, b)
+}
+
+// signerTable gives signers numbers, so that a hand-out takes 16 bytes.
+type signerTable struct {
+	list      []Signer // by number; zero: free
+	lives     []SignerLife
+	numbers   map[Signer]uint32
+	free      []uint32
+	addresses map[string]int // by access token
+}
+
+// tableOf is the table with these signers at their numbers; false where one is there twice.
+func tableOf(list []Signer, lives []SignerLife) (signerTable, bool) {
+	t := signerTable{list: list, lives: lives, numbers: make(map[Signer]uint32), addresses: make(map[string]int)}
+	if len(list) != len(lives) {
+		return t, false
+	}
+	for i, s := range list {
+		if _, twice := t.numbers[s]; twice {
+			return t, false
+		}
+		if s == (Signer{}) {
+			t.free = append(t.free, uint32(i))
+			continue
+		}
+		t.numbers[s] = uint32(i)
+		t.addresses[s.Token]++
+	}
+	return t, true
+}
+
+// number is that of a signer, new or not. One that finds no room counts among the others
+// of its token; false where there is none for these either.
+func (t *signerTable) number(s Signer) (uint32, bool) {
+	if n, ok := t.numbers[s]; ok {
+		return n, true
+	}
+	most, room := maxAddresses, maxSigners
+	if s.Tenant != "" {
+		most, room = maxTenantAddresses, maxSigners/2
+	}
+	if full := t.addresses[s.Token] >= most || len(t.numbers) >= room; full && !s.Others {
+		return t.number(Signer{Token: s.Token, Others: true, Tenant: s.Tenant})
+	}
+	if len(t.numbers) >= 2*maxSigners {
+		return 0, false
+	}
+	n := uint32(len(t.list))
+	if last := len(t.free) - 1; last >= 0 {
+		n, t.free = t.free[last], t.free[:last]
+		t.list[n], t.lives[n] = s, SignerLife{}
+	} else {
+		t.list, t.lives = append(t.list, s), append(t.lives, SignerLife{})
+	}
+	t.numbers[s] = n
+	t.addresses[s.Token]++
+	return n, true
+}
+
+// keep forgets the signers whose numbers are not in use, and that were last heard of before a time.
+func (t *signerTable) keep(used []bool, since int64) {
+	for i, s := range t.list {
+		if s == (Signer{}) || i < len(used) && used[i] || t.lives[i].SeenAt >= since {
+			continue
+		}
+		delete(t.numbers, s)
+		if t.addresses[s.Token]--; t.addresses[s.Token] == 0 {
+			delete(t.addresses, s.Token)
+		}
+		t.list[i], t.lives[i] = Signer{}, SignerLife{}
+		t.free = append(t.free, uint32(i))
+	}
+}

@@ -1,8 +1,0 @@
-//go:build !linux
-
-package link
-
-import "syscall"
-
-// control does nothing: keep-alive probes notice a dead connection too, only later.
-func control(string, string, syscall.RawConn) error { return nil }

@@ -1,0 +1,118 @@
+package peer
+
+import (
+	"context"
+	"encoding/binary"
+	"fmt"
+	"io"
+	"net"
+	"time"
+)
+
+// Hello is what nodes tell each other first.
+type Hello struct {
+	Epoch uint32 // of the cluster
+	// State: the node has any. A new node belongs to whichever cluster it joins.
+	State bool
+	Index uint64 // of its state
+	// Stranger: the node that is told this is no member, as far as the other knows.
+	Stranger bool
+	// StorageVersion is that of the node's data, and Knows the highest that its program knows. Release is a
+	// program that knows StorageVersion.
+	StorageVersion, Knows uint16
+	Release               string
+	// Address is where peers reach the node, as it says.
+	Address string
+}
+
+// A hello begins with its length, of two bytes. Then come flags, the epoch, the index, the storage versions,
+// the release, and the address. Later releases may add something behind that, which older ones don't read:
+// they must understand that they are too old.
+const (
+	helloFixed = 1 + 4 + 8 + 2 + 2 + 1 // up to the release, whose length is the last byte
+	maxHello   = 1 << 10
+)
+
+const (
+	helloState    = 1
+	helloStranger = 2
+)
+
+func (h Hello) encode() []byte {
+	flags := byte(0)
+	if h.State {
+		flags |= helloState
+	}
+	if h.Stranger {
+		flags |= helloStranger
+	}
+	release, address := h.Release[:min(len(h.Release), 255)], h.Address[:min(len(h.Address), 255)]
+	b := binary.BigEndian.AppendUint16(nil, uint16(helloFixed+len(release)+1+len(address)))
+	b = binary.BigEndian.AppendUint32(append(b, flags), h.Epoch)
+	b = binary.BigEndian.AppendUint64(b, h.Index)
+	b = binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint16(b, h.StorageVersion), h.Knows)
+	b = append(append(b, byte(len(release))), release...)
+	return append(append(b, byte(len(address))), address...)
+}
+
+func readHello(r io.Reader) (h Hello, err error) {
+	var size [2]byte
+	if _, err := io.ReadFull(r, size[:]); err != nil {
+		return h, err
+	}
+	b := make([]byte, binary.BigEndian.Uint16(size[:]))
+	if len(b) < helloFixed || len(b) > maxHello {
+		return h, fmt.Errorf("a greeting of %d bytes", len(b))
+	}
+	if _, err := io.ReadFull(r, b); err != nil {
+		return h, err
+	}
+	release, rest := text(b[helloFixed-1:])
+	address, _ := text(rest)
+	return Hello{
+		Epoch: binary.BigEndian.Uint32(b[1:]), Index: binary.BigEndian.Uint64(b[5:]),
+		State: b[0]&helloState != 0, Stranger: b[0]&helloStranger != 0,
+		StorageVersion: binary.BigEndian.Uint16(b[13:]), Knows: binary.BigEndian.Uint16(b[15:]),
+		Release: release, Address: address,
+	}, nil
+}
+
+// text reads a text behind its length of one byte. What is cut off is missing.
+func text(b []byte) (s string, rest []byte) {
+	if len(b) == 0 {
+		return "", nil
+	}
+	end := min(len(b), 1+int(b[0]))
+	return string(b[1:end]), b[end:]
+}
+
+// hello exchanges what nodes tell each other. The client speaks first: both at once would wait
+// forever where nothing is buffered.
+func (l *Link) hello(ctx context.Context, c net.Conn, peer string, client bool) (theirs Hello, err error) {
+	if until, ok := ctx.Deadline(); ok {
+		c.SetDeadline(until)
+	}
+	stop := context.AfterFunc(ctx, func() { c.SetDeadline(time.Unix(1, 0)) })
+	defer stop()
+	own := l.c.Hello(peer)
+	if l.advertise != nil {
+		own.Address = l.advertise.String()
+	}
+	greeting := own.encode()
+	if client {
+		_, err = c.Write(greeting)
+	}
+	if err == nil {
+		theirs, err = readHello(c)
+	}
+	if err == nil && !client {
+		_, err = c.Write(greeting)
+	}
+	if err != nil {
+		return theirs, fmt.Errorf("exchanging epochs: %w", err)
+	}
+	if !stop() {
+		return theirs, ctx.Err()
+	}
+	return theirs, c.SetDeadline(time.Time{})
+}

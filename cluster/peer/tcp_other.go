@@ -1,0 +1,8 @@
+//go:build !linux
+
+package peer
+
+import "syscall"
+
+// control does nothing: keep-alive probes notice a dead connection too, only later.
+func control(string, string, syscall.RawConn) error { return nil }

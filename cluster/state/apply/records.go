@@ -1,0 +1,199 @@
+package apply
+
+import (
+	"encoding/binary"
+	"errors"
+	"slices"
+	"sort"
+
+	"authd/zone"
+)
+
+// Operators add records to platform zones, and customers to their own zones. Both kinds follow these rules.
+
+// MaxRRset is the number of records in one RRset.
+const MaxRRset = 100
+
+// CheckRecords checks the records of a command: owner, type, TTL, number and order.
+// zone.Render decides which records can stand beside each other.
+func CheckRecords(s zone.RRset, apex zone.Name) *Refusal {
+	if !WellFormed(s.Owner) {
+		return Invalid("name", "%s is not a domain name", Quote(string(s.Owner)))
+	}
+	if !s.Owner.In(apex) {
+		return Invalid("name", "%s is not in %s", QuoteName(s.Owner), apex.Host())
+	}
+	if s.Type == 0 || s.Type == zone.TypeSOA || s.Type == 41 || s.Type >= 128 && s.Type <= 255 {
+		return Invalid("type", "%s cannot be added", s.Type)
+	}
+	if len(s.Data) == 0 {
+		return nil // a removal has no TTL either
+	}
+	if s.TTL < zone.MinTTL || s.TTL > zone.MaxTTL {
+		return Invalid("ttl", "%d: want %d to %d seconds", s.TTL, zone.MinTTL, zone.MaxTTL)
+	}
+	if len(s.Data) > MaxRRset {
+		return Invalid("values", "%d values: at most %d", len(s.Data), MaxRRset)
+	}
+	for i, data := range s.Data {
+		if len(data) > 65535 {
+			return Invalid(Element("values", i), "longer than a record can be")
+		}
+		if i > 0 && string(s.Data[i-1]) >= string(data) {
+			return Invalid(Element("values", i), "values are not in order or one is there twice")
+		}
+	}
+	return nil
+}
+
+// For records that r concerns the RRset s, and returns r.
+func (r *Refusal) For(s zone.RRset) *Refusal {
+	r.Owner, r.Type = s.Owner, s.Type
+	return r
+}
+
+// RenderRefusal converts an error of [zone.Render] or [zone.RenderPlatform] to a Refusal.
+func RenderRefusal(field string, err error) *Refusal {
+	r := Invalid(field, "%v", err)
+	if e, ok := errors.AsType[*zone.RRsetError](err); ok {
+		r.Owner, r.Type = e.Owner, e.Type
+	}
+	return r
+}
+
+// CheckAlone refuses a CNAME beside other types (RFC 1034 section 3.6.2) before the zone
+// is rendered, because there is a way out. sets are what was put into the list.
+func CheckAlone(list, sets []zone.RRset) *Refusal {
+	for _, s := range sets {
+		if len(s.Data) == 0 {
+			continue
+		}
+		for _, o := range list {
+			if o.Owner == s.Owner && o.Type != s.Type && (o.Type == zone.TypeCNAME || s.Type == zone.TypeCNAME) {
+				return Invalid("type", "%s has %s records, and a CNAME stands alone (RFC 1034 section 3.6.2): replace all records of the name in one request (authd record set --only), or remove those first", QuoteName(s.Owner), o.Type).For(s)
+			}
+		}
+	}
+	return nil
+}
+
+// recordBefore is the order in which records are kept: canonical order of
+// owners, then types.
+func recordBefore(a, b *zone.RRset) bool {
+	if a.Owner != b.Owner {
+		return a.Owner.Reverse() < b.Owner.Reverse()
+	}
+	return a.Type < b.Type
+}
+
+// CompareRecords compares by that order.
+func CompareRecords(a, b zone.RRset) int {
+	switch {
+	case recordBefore(&a, &b):
+		return -1
+	case recordBefore(&b, &a):
+		return 1
+	}
+	return 0
+}
+
+// EditRecords puts a set into, or (without data) removes it from, a list that is
+// shared with older machines, and says whether anything changed. total is the size of the list.
+func EditRecords(list *[]zone.RRset, total *int, set zone.RRset, most, mostBytes int) (bool, *Refusal) {
+	old := *list
+	at := sort.Search(len(old), func(i int) bool { return !recordBefore(&old[i], &set) })
+	there := at < len(old) && old[at].Owner == set.Owner && old[at].Type == set.Type
+	size := *total
+	if there {
+		if EqualRecords(old[at], set) {
+			return false, nil
+		}
+		size -= rrsetSize(old[at])
+	}
+	if len(set.Data) == 0 {
+		if !there {
+			return false, nil
+		}
+		*list, *total = slices.Delete(slices.Clone(old), at, at+1), size
+		return true, nil
+	}
+	size += rrsetSize(set)
+	if size > mostBytes {
+		return false, Invalid("values", "%d bytes of records in all: at most %d", size, mostBytes)
+	}
+	next := slices.Clone(old)
+	if there {
+		next[at] = set
+	} else {
+		if len(old) >= most {
+			return false, Invalid("name", "%d record sets already: at most %d", len(old), most)
+		}
+		next = slices.Insert(next, at, set)
+	}
+	*list, *total = next, size
+	return true, nil
+}
+
+func rrsetSize(s zone.RRset) int {
+	size := len(s.Owner) + 8
+	for _, data := range s.Data {
+		size += len(data)
+	}
+	return size
+}
+
+// RecordsSize is what a list counts against its bound, in bytes.
+func RecordsSize(sets []zone.RRset) (size int) {
+	for _, s := range sets {
+		size += rrsetSize(s)
+	}
+	return size
+}
+
+// EqualRecords says whether two RRsets are the same.
+func EqualRecords(a, b zone.RRset) bool {
+	return a.Owner == b.Owner && a.Type == b.Type && a.TTL == b.TTL && slices.EqualFunc(a.Data, b.Data, slices.Equal)
+}
+
+// SoundRecords says whether the names in a snapshot are ones.
+func SoundRecords(list []zone.RRset) bool {
+	return !slices.ContainsFunc(list, func(s zone.RRset) bool { return !WellFormed(s.Owner) })
+}
+
+// TagOfRecords is the tag of the RRset of one owner and type in a list, or of all that the
+// owner has where the type is 0; 0 where there is none.
+func TagOfRecords(list []zone.RRset, owner zone.Name, kind zone.Type) Tag {
+	var b []byte
+	for i := range list {
+		if s := &list[i]; s.Owner == owner && s.Type == kind && len(s.Data) > 0 {
+			b = AppendRecords(b, s)
+		}
+	}
+	if b == nil {
+		return 0
+	}
+	return Tagged(HashOf(SumTag, string(b)))
+}
+
+// AppendRecords writes an RRset without its owner, so that no two look alike.
+func AppendRecords(b []byte, s *zone.RRset) []byte {
+	b = binary.BigEndian.AppendUint16(b, uint16(s.Type))
+	b = binary.BigEndian.AppendUint32(b, s.TTL)
+	b = binary.BigEndian.AppendUint32(b, uint32(len(s.Data)))
+	for _, data := range s.Data {
+		b = AppendText(b, string(data))
+	}
+	return b
+}
+
+// Records writes records as they are now; those without values are gone.
+func (f *Facts) Records(sets []zone.RRset) {
+	f.List("records", len(sets), func(i int) {
+		f.Object(func() {
+			f.Text("name", sets[i].Owner.Host())
+			f.Text("type", sets[i].Type.String())
+			f.Number("ttl", int64(sets[i].TTL))
+			f.Number("values", int64(len(sets[i].Data)))
+		})
+	})
+}

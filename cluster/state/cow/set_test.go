@@ -1,0 +1,40 @@
+package cow
+
+import (
+	"bytes"
+	"testing"
+)
+
+func TestSetKeepsValuesThatShareTheirFirstHalf(t *testing.T) {
+	var s Set
+	var list [][16]byte
+	for i := range byte(5) {
+		list = append(list, [16]byte{0: 1, 15: 4 - i})
+	}
+	for i, v := range list {
+		if s.Has(v) {
+			t.Fatalf("value %d is there before it was added", i)
+		}
+		if !s.Add(v) || s.Add(v) {
+			t.Fatalf("value %d is not new once", i)
+		}
+	}
+	if s.Len() != len(list) {
+		t.Fatalf("%d values, want %d", s.Len(), len(list))
+	}
+	var last [16]byte
+	n := 0
+	s.Scan(func(v [16]byte) bool {
+		if n++; bytes.Compare(v[:], last[:]) < 0 {
+			t.Errorf("%x comes behind %x", v, last)
+		}
+		last = v
+		return true
+	})
+	if n != len(list) {
+		t.Errorf("%d values in order, want %d", n, len(list))
+	}
+	if s.Has([16]byte{0: 1, 3: 4}) {
+		t.Error("a value is there that was never added")
+	}
+}

@@ -1,0 +1,75 @@
+package cow
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"pgregory.net/rapid"
+)
+
+func TestWindowKeepsWhatItHeldInEveryFork(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		type kept struct {
+			window Window[string, uint16]
+			first  uint64
+			want   []string
+		}
+		first := rapid.Uint64Range(1, 40).Draw(t, "first")
+		versions := []kept{{first: first}}
+		for i := range rapid.IntRange(1, 12).Draw(t, "forks") {
+			v := versions[rapid.IntRange(0, len(versions)-1).Draw(t, "base")]
+			v.window, v.want = v.window.Fork(new(Owner)), slices.Clone(v.want)
+			for j := range rapid.SampledFrom([]int{1, 9, 70, 400}).Draw(t, "added") {
+				entry := fmt.Sprint(i, " ", j)
+				v.window.Push(v.first+uint64(len(v.want)), entry, uint16(len(entry)))
+				v.want = append(v.want, entry)
+			}
+			for range rapid.IntRange(0, len(v.want)).Draw(t, "dropped") {
+				if got := v.window.PopMin(); got != v.want[0] {
+					t.Fatalf("dropped %q, want %q", got, v.want[0])
+				}
+				v.first, v.want = v.first+1, v.want[1:]
+			}
+			versions = append(versions, v)
+		}
+		for _, v := range versions {
+			if v.window.Len() != len(v.want) {
+				t.Fatalf("%d entries, want %d", v.window.Len(), len(v.want))
+			}
+			from := rapid.Uint64Range(0, v.first+uint64(len(v.want))+1).Draw(t, "from")
+			next := max(from, v.first)
+			v.window.Ascend(from, func(number uint64, entry string) bool {
+				if number != next || entry != v.want[number-v.first] {
+					t.Fatalf("entry %d is %q, want the one of %d", number, entry, next)
+				}
+				next++
+				return true
+			})
+			if end := v.first + uint64(len(v.want)); next < end {
+				t.Fatalf("walked to %d of %d", next, end)
+			}
+			long := rapid.IntRange(3, 5).Draw(t, "long")
+			var want, got []string
+			for i, entry := range slices.Backward(v.want) {
+				if len(entry) == long && v.first+uint64(i) < from {
+					want = append(want, entry)
+				}
+			}
+			v.window.Backward(from, func(mark uint16) bool { return mark == uint16(long) }, func(entry string) bool {
+				got = append(got, entry)
+				return true
+			})
+			if !slices.Equal(got, want) {
+				t.Fatalf("backward from %d: %q, want %q", from, got, want)
+			}
+			for number := range v.first + uint64(len(v.want)) + 20 {
+				got, ok := v.window.Get(number)
+				in := number >= v.first && number-v.first < uint64(len(v.want))
+				if ok != in || in && got != v.want[number-v.first] {
+					t.Fatalf("entry %d is %q, %t", number, got, ok)
+				}
+			}
+		}
+	})
+}

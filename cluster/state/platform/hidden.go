@@ -1,0 +1,139 @@
+package platform
+
+import (
+	"iter"
+	"net/netip"
+	"slices"
+
+	"authd/cluster/state/apply"
+	"authd/zone"
+)
+
+// Nodes can be hidden: then resolvers ask secondaries alone, and the nodes need no public addresses. Customers copied
+// names such as ID.ns1.P, which can't change. So these names, and ns1.P itself, get the addresses of secondaries that have
+// the delegated zones. The NS records of the platform zones name the secondaries alone.
+//
+// In the data, ns1, ns2 and so on keep the addresses of the nodes. Secondaries copy the zones from there.
+
+// minPublicSecondaries is how many secondaries must answer for all customers before the nodes can be hidden.
+const minPublicSecondaries = 2
+
+// Hidden says whether resolvers ask secondaries alone. This needs a secondary that can be asked: after a restore there may be none.
+func (z *Zones) Hidden() bool { return z.settings.HiddenNodes && len(z.PublicSecondaries()) > 0 }
+
+// PublicServers are the name servers that the NS records of platform zones name, beside secondaries.
+func (z *Zones) PublicServers() iter.Seq[*NameServer] {
+	if z.Hidden() {
+		return func(func(*NameServer) bool) {}
+	}
+	return z.NameServers()
+}
+
+// PublicSecondaries are the secondaries that resolvers can ask for all customers. If none has delegated zones, they are all secondaries: such a
+// platform has customers with CNAMEs alone.
+func (z *Zones) PublicSecondaries() []*Secondary { return publicOf(z.secondaries) }
+
+func publicOf(secondaries []Secondary) (list []*Secondary) {
+	for _, all := range [...]bool{false, true} {
+		for i := range secondaries {
+			if s := &secondaries[i]; (s.Delegated || all) && s.Listed() {
+				list = append(list, s)
+			}
+		}
+		if len(list) > 0 {
+			break
+		}
+	}
+	return list
+}
+
+// places is how many name servers stand behind public, as far as their addresses say. The name servers of a DNS company are one
+// secondary.
+func places(public []*Secondary) int {
+	networks := map[netip.Prefix]bool{}
+	for _, secondary := range public {
+		for _, a := range secondary.Addresses {
+			if p, err := a.Prefix(24); err == nil && a.Is4() {
+				networks[p] = true
+			}
+		}
+	}
+	return max(len(public), len(networks))
+}
+
+// delegates says whether a customer delegated a name to authd.
+func (z *Zones) delegates() bool {
+	return slices.ContainsFunc(z.serversInOrder(), func(s *NameServer) bool { return s.domains > 0 })
+}
+
+// shownServers are the name servers with the addresses that resolvers get for them. also are those that the names have too
+// which customers copied.
+func (z *Zones) shownServers() (list []zone.NameServer, also []netip.Addr) {
+	public, servers := z.PublicSecondaries(), z.serversInOrder()
+	for at, s := range servers {
+		shown := zone.NameServer{Label: s.Label, Addresses: s.Addresses}
+		if z.Hidden() {
+			// Each name gets other secondaries, as far as there are enough: name servers should have addresses of their own.
+			shown.Addresses = nil
+			for i, secondary := range public {
+				if i%len(servers) == at || at%len(public) == i {
+					shown.Addresses = append(shown.Addresses, secondary.Addresses...)
+				}
+			}
+		}
+		list = append(list, shown)
+	}
+	if !z.Hidden() {
+		for _, secondary := range public {
+			if secondary.Delegated {
+				also = append(also, secondary.Addresses...)
+			}
+		}
+	}
+	return list, also
+}
+
+// ShowsServersAs says whether the names that customers copied have the same addresses as in older data.
+func (z *Zones) ShowsServersAs(old *Zones) bool {
+	servers, also := z.shownServers()
+	before, alsoBefore := old.shownServers()
+	return slices.Equal(also, alsoBefore) && !slices.ContainsFunc(servers, func(s zone.NameServer) bool {
+		is, _ := z.NameServer(s.Label)
+		was, ok := old.NameServer(s.Label)
+		return ok && is.domains > 0 && was.domains > 0 && !slices.ContainsFunc(before, func(b zone.NameServer) bool {
+			return b.Label == s.Label && slices.Equal(b.Addresses, s.Addresses)
+		})
+	})
+}
+
+// CheckMode refuses delegated domains that nobody would answer whom resolvers ask.
+func (z *Zones) CheckMode(mode zone.Mode) *apply.Refusal {
+	if public := z.PublicSecondaries(); mode == zone.Delegated && z.Hidden() && !public[0].Delegated {
+		return apply.Conflict("mode", "the nodes are hidden, and no secondary that resolvers ask has the zones of customers who delegated: use CNAMEs, or first add a secondary that has these zones")
+	}
+	return nil
+}
+
+// checkHidden refuses to hide the nodes while too few secondaries answer for all customers.
+func (z *Zones) checkHidden(next Settings) *apply.Refusal {
+	public := z.PublicSecondaries()
+	if !next.HiddenNodes || z.settings.HiddenNodes {
+		return nil
+	}
+	have := places(public)
+	if have > 0 && !public[0].Delegated && z.delegates() {
+		have = 0
+	}
+	if have < minPublicSecondaries {
+		return apply.Conflict("hidden_nodes", "resolvers need %d other name servers first, and there are %d: add secondaries that copy the delegated domains' zones too, and wait until authd server list says that they serve", minPublicSecondaries, have)
+	}
+	return nil
+}
+
+// checkLastPublicSecondary refuses to take away the last name server that resolvers can ask.
+func (z *Zones) checkLastPublicSecondary(next []Secondary) *apply.Refusal {
+	if public := publicOf(next); z.Hidden() && (len(public) == 0 || !public[0].Delegated && z.delegates()) {
+		return apply.Conflict("name", "the nodes are hidden, and no other secondary answers resolvers for all customers: add another that copies the delegated domains' zones first, or show the nodes again, as docs/hidden.md says")
+	}
+	return nil
+}

@@ -1,0 +1,175 @@
+package platform
+
+import (
+	"errors"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"authd/cluster/state/apply"
+	"authd/keys"
+	"authd/zone"
+)
+
+// CheckPace refuses a rotation policy that the keys cannot keep. slots: they are those of domains in CNAME mode.
+func (s *PoolSpec) CheckPace(slots bool) *apply.Refusal {
+	err := s.Policy.Check(slots)
+	if err == nil {
+		return nil
+	}
+	var bad *keys.PolicyError
+	if errors.As(err, &bad) {
+		return apply.Invalid("dkim."+bad.Field, "%s", bad.Message)
+	}
+	return apply.Invalid("dkim", "%v", err)
+}
+
+// checkSPF allows literal addresses and, if the pool says that it has them, the SPF records of mail vendors. All
+// else would cost receivers look-ups, of which they do ten (RFC 7208 section 4.6.4).
+func checkSPF(in []string, includes bool) ([]string, *apply.Refusal) {
+	if len(in) > MaxSPF {
+		return nil, apply.Invalid("spf", "%d mechanisms: at most %d", len(in), MaxSPF)
+	}
+	out := make([]string, 0, len(in))
+	for i, mechanism := range in {
+		one, r := checkMechanism(apply.Element("spf", i), mechanism, includes)
+		if r != nil {
+			return nil, r
+		}
+		if slices.Contains(out, one) {
+			return nil, apply.Invalid(apply.Element("spf", i), "%s is there twice", apply.Quote(mechanism))
+		}
+		out = append(out, one)
+	}
+	return out, nil
+}
+
+// checkMechanism also gives the mechanism as it is published.
+func checkMechanism(field, mechanism string, includes bool) (string, *apply.Refusal) {
+	kind, text, _ := strings.Cut(mechanism, ":")
+	if includes && kind == "include" {
+		n, err := zone.ParseHost(text)
+		if err != nil {
+			return "", apply.Invalid(field, "%v", err)
+		}
+		return "include:" + n.Host(), nil
+	}
+	prefix, err := parsePrefix(text)
+	switch {
+	case kind != "ip4" && kind != "ip6":
+		return "", apply.Invalid(field, "%s: want ip4:ADDRESS[/LENGTH], ip6:ADDRESS[/LENGTH] or, for a mail vendor, include:NAME: other mechanisms cost receivers more look-ups", apply.Quote(mechanism))
+	case err != nil || prefix.Addr().Is4() != (kind == "ip4"):
+		return "", apply.Invalid(field, "%s: not an address or prefix of that family", apply.Quote(mechanism))
+	case prefix != prefix.Masked():
+		return "", apply.Invalid(field, "%s: host bits are set: did you mean %s?", apply.Quote(mechanism), prefix.Masked())
+	case prefix.Bits() == 0:
+		return "", apply.Invalid(field, "%s would let everyone in the world send", apply.Quote(mechanism))
+	case prefix.IsSingleIP():
+		return kind + ":" + prefix.Addr().String(), nil
+	}
+	return kind + ":" + prefix.String(), nil
+}
+
+func parsePrefix(text string) (netip.Prefix, error) {
+	if strings.Contains(text, "/") {
+		return netip.ParsePrefix(text)
+	}
+	a, err := netip.ParseAddr(text)
+	if err != nil {
+		return netip.Prefix{}, err
+	}
+	if a.Zone() != "" || a.Is4In6() {
+		return netip.Prefix{}, apply.ErrDamaged
+	}
+	return netip.PrefixFrom(a, a.BitLen()), nil
+}
+
+func checkMX(in []zone.MX) ([]zone.MX, *apply.Refusal) {
+	if len(in) > maxMX {
+		return nil, apply.Invalid("mx", "%d hosts: at most %d", len(in), maxMX)
+	}
+	for i, mx := range in {
+		if mx.Host == zone.Root {
+			if len(in) > 1 || mx.Preference != 0 {
+				return nil, apply.Invalid(apply.Element("mx", i), "a null MX is written 0 . and stands alone (RFC 7505 section 3)")
+			}
+			continue
+		}
+		if r := apply.CheckHost(apply.Element("mx", i)+".host", mx.Host); r != nil {
+			return nil, r
+		}
+		for _, before := range in[:i] {
+			if before.Host == mx.Host {
+				return nil, apply.Invalid(apply.Element("mx", i)+".host", "%s is there twice", apply.QuoteName(mx.Host))
+			}
+		}
+	}
+	out := slices.Clone(in)
+	slices.SortFunc(out, func(a, b zone.MX) int {
+		if a.Preference != b.Preference {
+			return int(a.Preference) - int(b.Preference)
+		}
+		return strings.Compare(string(a.Host), string(b.Host))
+	})
+	return out, nil
+}
+
+// checkIssuers checks the CAs of a pool and gives them in order.
+func checkIssuers(s PoolSpec) ([]string, *apply.Refusal) {
+	if len(s.CAA) > 0 && s.ClickCNAME != "" {
+		return nil, apply.Invalid("caa", "beside click.cname there is no room for CAA records (RFC 1034 section 3.6.2): publish them at %s, and leave caa empty", apply.QuoteName(s.ClickCNAME))
+	}
+	if len(s.CAA) > maxIssuers {
+		return nil, apply.Invalid("caa", "%d CAs: at most %d", len(s.CAA), maxIssuers)
+	}
+	out := slices.Clone(s.CAA)
+	slices.Sort(out)
+	for i, ca := range out {
+		if ca == "" || len(ca) > maxIssuerText || !apply.Printable(ca) {
+			return nil, apply.Invalid("caa", "%s: want 1 to %d printable ASCII characters", apply.Quote(ca), maxIssuerText)
+		}
+		if i > 0 && ca == out[i-1] {
+			return nil, apply.Invalid("caa", "%s is there twice", apply.Quote(ca))
+		}
+	}
+	return out, nil
+}
+
+// NamePattern is how a pool names what customers add. What is empty follows from the brand.
+type NamePattern struct {
+	// DKIM is a selector with {n} in place of its number, as in "acme{n}".
+	DKIM   string `cbor:"1,keyasint,omitempty"`
+	Bounce string `cbor:"2,keyasint,omitempty"`
+	Click  string `cbor:"3,keyasint,omitempty"`
+}
+
+// Selector is the selector with a number.
+func (p NamePattern) Selector(brand, number string) string {
+	if p.DKIM == "" {
+		return brand + number
+	}
+	return strings.ReplaceAll(p.DKIM, numberMark, number)
+}
+
+// numberMark is what stands for the number of a selector in a pattern.
+const numberMark = "{n}"
+
+func (p NamePattern) check() *apply.Refusal {
+	if p.DKIM != "" {
+		if strings.Count(p.DKIM, numberMark) != 1 {
+			return apply.Invalid("names.dkim", "%s: want {n} once, where the number of the selector goes, as in acme{n}", apply.Quote(p.DKIM))
+		}
+		if err := keys.CheckSelector(strings.ReplaceAll(p.DKIM, numberMark, "1")); err != nil {
+			return apply.Invalid("names.dkim", "%v", err)
+		}
+	}
+	for _, of := range [...][2]string{{"names.bounce", p.Bounce}, {"names.click", p.Click}} {
+		if of[1] != "" && apply.CheckID("", of[1]) != nil {
+			return apply.Invalid(of[0], "%s: want one label of a-z, 0-9 and hyphens", apply.Quote(of[1]))
+		}
+	}
+	return nil
+}
+
+// UsualSlots is how many target names an algorithm has in mode cname, unless an import has two.
+const UsualSlots = 3

@@ -1,0 +1,83 @@
+package platform
+
+import (
+	"slices"
+
+	"authd/cluster/state/apply"
+)
+
+// A pool can be limited to tenants, because whoever has a domain in it has the pool's
+// addresses in that domain's SPF record. The list decides who comes in, whoever asks.
+// Domains that are in the pool when the list becomes shorter stay: their mail is under
+// way, and only the operator knows where it should go on. state.Machine.Outsiders names them.
+
+// checkTenants checks the tenants that a pool is limited to, and sorts them.
+func checkTenants(w Writer, list []string) ([]string, *apply.Refusal) {
+	if len(list) > maxPoolTenants {
+		return nil, apply.Invalid("tenants", "%d tenants: at most %d; or leave the list empty, for all", len(list), maxPoolTenants)
+	}
+	for i, id := range list {
+		if !w.HasTenant(id) {
+			return nil, apply.Invalid(apply.Element("tenants", i), "no tenant %s: add it first", apply.Quote(id))
+		}
+	}
+	sorted := slices.Sorted(slices.Values(list))
+	for i := 1; i < len(sorted); i++ {
+		if sorted[i] == sorted[i-1] {
+			return nil, apply.Invalid("tenants", "%s is there twice", apply.Quote(sorted[i]))
+		}
+	}
+	return sorted, nil
+}
+
+// AdmitTenant changes the list of a pool by one tenant. A platform does that for each of its customers who signs up, so the command
+// is small however long the list is.
+func (z *Zones) AdmitTenant(w Writer, c AdmitTenant) (changed bool, r *apply.Refusal) {
+	old, ok := z.pools.Get(c.Pool)
+	if !ok {
+		return false, apply.NotFound("pool", "no pool %s", apply.Quote(c.Pool))
+	}
+	if !w.HasTenant(c.Tenant) {
+		return false, apply.NotFound("tenant", "no tenant %s: add it first", apply.Quote(c.Tenant))
+	}
+	at, listed := slices.BinarySearch(old.Tenants, c.Tenant)
+	next := *old
+	switch {
+	case len(old.Tenants) == 0:
+		return false, apply.Conflict("pool", "all tenants can use pool %s: limit it first: authd pool set %s --tenants %s", old.ID, old.ID, c.Tenant)
+	case listed != c.Out:
+		return false, nil
+	case c.Out && len(old.Tenants) == 1:
+		return false, apply.Conflict("tenant", "%s is the only tenant that can use pool %s. Without any, all could: name another one first", c.Tenant, old.ID)
+	case c.Out:
+		next.Tenants = slices.Delete(slices.Clone(old.Tenants), at, at+1)
+	case len(old.Tenants) >= maxPoolTenants:
+		return false, apply.Conflict("tenant", "%d tenants can use pool %s already, and more have no room: use another pool", maxPoolTenants, old.ID)
+	default:
+		next.Tenants = slices.Insert(slices.Clone(old.Tenants), at, c.Tenant)
+	}
+	if r := z.keepPool(w, old, &next); r != nil {
+		return false, r
+	}
+	f := apply.NewFacts()
+	f.Text("id", next.ID)
+	f.Text("tenant", c.Tenant)
+	f.Flag("out", c.Out)
+	w.Tell("pool.tenant_changed", "", f)
+	return true, nil
+}
+
+// PoolFor finds the pool with an id, if a tenant's domain may join it. own says that the tenant's
+// own token asks. To that token, a pool for other tenants looks like one that does not exist.
+func (z *Zones) PoolFor(id, tenant string, own bool) (*Pool, *apply.Refusal) {
+	pool, ok := z.pools.Get(id)
+	switch {
+	case ok && pool.Takes(tenant):
+		return pool, nil
+	case own:
+		return nil, apply.Invalid("pool", "there is no pool %s for tenant %s: ask the operator which pools it can use", apply.Quote(id), apply.Quote(tenant))
+	case ok:
+		return nil, apply.Invalid("pool", "pool %s is limited to other tenants than %s: authd pool set %s --add-tenant %s, or name another pool", apply.Quote(id), apply.Quote(tenant), id, tenant)
+	}
+	return nil, apply.Invalid("pool", "no pool %s: add it first", apply.Quote(id))
+}

@@ -1,0 +1,161 @@
+package platform
+
+import (
+	"iter"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"authd/cluster/state/apply"
+	"authd/zone"
+)
+
+// Secondary is a name server that other software runs, with copies of the platform zones. Resolvers know it
+// as NAME.P in each platform zone P.
+type Secondary struct {
+	Name      string       `cbor:"1,keyasint"` // its label in every platform zone
+	Addresses []netip.Addr `cbor:"2,keyasint"` // where resolvers ask it
+	AddedAt   int64        `cbor:"3,keyasint"` // seconds since 1970, as all times here
+	// ListedAt is since when it is in the NS records; 0: it never answered all zones yet. Resolvers would
+	// wait for a server that is not set up.
+	ListedAt int64 `cbor:"4,keyasint,omitempty"`
+	// LeavingAt is since when it is out of the NS records again, to be removed; 0: it stays. Caches may still
+	// have those records, so changes wait for it until the leader ends it.
+	LeavingAt int64 `cbor:"5,keyasint,omitempty"`
+	// Off: an operator declared that it is off, so nothing waits for it.
+	Off bool `cbor:"6,keyasint,omitempty"`
+	// Delegated: it has copies of the delegated zones too, so resolvers ask it for them.
+	Delegated bool `cbor:"7,keyasint,omitempty"`
+	// Signs: it signs the platform zones (DNSSEC), and the other secondaries copy these from it. One does at most.
+	Signs bool `cbor:"8,keyasint,omitempty"`
+	// Notify is where NOTIFY goes, if not to Addresses. Many DNS companies have a server of their own for that.
+	Notify []netip.Addr `cbor:"9,keyasint,omitempty"`
+	// Next are other addresses to which it moves; none: it stays. Resolvers are sent there when it answers there, so a typing
+	// error reaches nobody.
+	Next []netip.Addr `cbor:"10,keyasint,omitempty"`
+	// Awaits are platform zones that came after the secondary got into the NS records, and that it does not answer yet. Their NS records do
+	// not have it.
+	Awaits []zone.Name `cbor:"11,keyasint,omitempty"`
+}
+
+// Wanted are the addresses that an operator gave it.
+func (s *Secondary) Wanted() []netip.Addr {
+	if len(s.Next) > 0 {
+		return s.Next
+	}
+	return s.Addresses
+}
+
+// Put is the command that leaves the secondary as it is.
+func (s *Secondary) Put() PutSecondary {
+	return PutSecondary{Name: s.Name, Addresses: s.Wanted(), Delegated: s.Delegated, Signs: s.Signs, Notify: s.Notify}
+}
+
+// Moving is the secondary as it will be at its next addresses: a new one, which is not in the NS records yet.
+func (s *Secondary) Moving() (next Secondary, ok bool) {
+	next = *s
+	next.Addresses, next.Next, next.ListedAt, next.LeavingAt, next.Awaits = s.Next, nil, 0, 0, nil
+	return next, len(s.Next) > 0
+}
+
+// NotifyAddresses is where the secondary hears of changes.
+func (s *Secondary) NotifyAddresses() []netip.Addr {
+	if len(s.Notify) > 0 {
+		return s.Notify
+	}
+	return s.Addresses
+}
+
+// Listed says whether the NS records of the platform zones have the secondary.
+func (s *Secondary) Listed() bool { return s.ListedAt != 0 && s.LeavingAt == 0 && !s.Off }
+
+// Lacks says whether the secondary does not answer a new platform zone yet.
+func (s *Secondary) Lacks(apex zone.Name) bool { return slices.Contains(s.Awaits, apex) }
+
+// Asked says whether resolvers may ask the secondary: they find it in NS records, or did so before it left.
+func (s *Secondary) Asked() bool { return s.ListedAt != 0 && !s.Off }
+
+// HasKeys says whether the secondary answers the keys of domains in a mode. In CNAME mode, they are in platform zones,
+// which each secondary has.
+func (s *Secondary) HasKeys(mode zone.Mode) bool { return mode == zone.CNAME || s.Delegated }
+
+// has notes that the secondary no longer waits for a platform zone.
+func (s *Secondary) has(apex zone.Name) {
+	s.Awaits = slices.DeleteFunc(slices.Clone(s.Awaits), func(a zone.Name) bool { return a == apex })
+}
+
+func (s *Secondary) equal(o *Secondary) bool {
+	return s.Name == o.Name && slices.Equal(s.Addresses, o.Addresses) && s.AddedAt == o.AddedAt &&
+		s.ListedAt == o.ListedAt && s.LeavingAt == o.LeavingAt && s.Off == o.Off && s.Delegated == o.Delegated && s.Signs == o.Signs &&
+		slices.Equal(s.Notify, o.Notify) && slices.Equal(s.Next, o.Next) && slices.Equal(s.Awaits, o.Awaits)
+}
+
+// Tag is of what people set, and of whether the secondary leaves: whoever ends it must know that it still does.
+func (s *Secondary) Tag() apply.Tag {
+	return apply.Tagged(apply.HashOfObject(apply.SumTag, Secondary{Addresses: s.Wanted(), LeavingAt: s.LeavingAt, Off: s.Off, Delegated: s.Delegated, Signs: s.Signs, Notify: s.Notify}))
+}
+
+// KeyName is the name of the TSIG key that the secondary shares with the nodes.
+func (s *Secondary) KeyName() string { return "authd-" + s.Name }
+
+// SecondarySecret is the name of a secondary's TSIG key in the platform's secrets.
+func SecondarySecret(name string) string { return "secondary-" + name }
+
+// Secondaries walks the secondaries in order of name.
+func (z *Zones) Secondaries() iter.Seq[*Secondary] {
+	return func(yield func(*Secondary) bool) {
+		for i := range z.secondaries {
+			if !yield(&z.secondaries[i]) {
+				return
+			}
+		}
+	}
+}
+
+// Secondary finds a secondary by its name.
+func (z *Zones) Secondary(name string) (*Secondary, bool) {
+	at, ok := z.secondaryAt(name)
+	if !ok {
+		return nil, false
+	}
+	return &z.secondaries[at], true
+}
+
+func (z *Zones) secondaryAt(name string) (int, bool) {
+	return slices.BinarySearchFunc(z.secondaries, name, func(s Secondary, name string) int { return strings.Compare(s.Name, name) })
+}
+
+// ServedBy says whether the NS records of a platform zone have a secondary. If the nodes are hidden, a new zone has all
+// secondaries, because it needs NS records.
+func (z *Zones) ServedBy(s *Secondary, apex zone.Name) bool {
+	return s.Listed() && (z.Hidden() || !s.Lacks(apex))
+}
+
+// Signer is the secondary that signs the platform zones.
+func (z *Zones) Signer() (*Secondary, bool) {
+	for i := range z.secondaries {
+		if z.secondaries[i].Signs {
+			return &z.secondaries[i], true
+		}
+	}
+	return nil, false
+}
+
+// CopiesDelegated says whether some secondary copies the delegated zones, will, or may again.
+func (z *Zones) CopiesDelegated() bool {
+	return slices.ContainsFunc(z.secondaries, func(s Secondary) bool { return s.Delegated })
+}
+
+// SecondaryAbove is the secondary whose host a name in a platform zone is, or lies below.
+func (z *Zones) SecondaryAbove(n, apex zone.Name) *Secondary {
+	if n == apex {
+		return nil
+	}
+	for n.Parent() != apex {
+		n = n.Parent()
+	}
+	if at, ok := z.secondaryAt(n.Label()); ok {
+		return &z.secondaries[at]
+	}
+	return nil
+}
