@@ -36,17 +36,17 @@ type Config struct {
 	Transport http.RoundTripper
 	// Patience is how long a call goes on while no node can carry it out; 0 means 15 s, and
 	// a negative time that each call is made once.
-	Patience time.Duration
+	RetryTimeout time.Duration
 	// WaitServed makes each change return only when all nodes answer DNS with it.
-	WaitServed bool
+	WaitForPropagation bool
 	// Signer is the name of a mail server that says which keys it uses (ReportInUse). Empty: it does not say.
-	Signer string
+	SignerName string
 	// UserAgent names the program in the logs of proxies. Empty: authd-client.
 	UserAgent string
 	// Language is that of the advice for customers, such as de. Empty: English.
 	Language string
 	// Careful has somebody hear what a change does to many customers; nil: nobody.
-	Careful *Careful
+	ConfirmOptions *ConfirmOptions
 }
 
 // Bounds of a call.
@@ -86,8 +86,8 @@ type endpoint struct {
 
 // NewClient makes a client. It does not call anybody yet.
 func NewClient(c Config) (*Client, error) {
-	if c.Patience == 0 {
-		c.Patience = defaultPatience
+	if c.RetryTimeout == 0 {
+		c.RetryTimeout = defaultPatience
 	}
 	if c.UserAgent == "" {
 		c.UserAgent = "authd-client"
@@ -165,7 +165,7 @@ func (c *Client) Close() {
 type Option func(*call)
 
 // Because gives the reason for a change. The audit keeps it.
-func Because(reason string) Option {
+func WithReason(reason string) Option {
 	return func(c *call) {
 		if reason != "" {
 			c.query.Set("reason", reason)
@@ -174,7 +174,7 @@ func Because(reason string) Option {
 }
 
 // InLanguage has a text for customers in a language, such as de.
-func InLanguage(tag string) Option {
+func WithLanguage(tag string) Option {
 	return func(c *call) {
 		if tag != "" {
 			c.query.Set("language", tag)
@@ -183,7 +183,7 @@ func InLanguage(tag string) Option {
 }
 
 // WhenServed returns only when all nodes answer DNS with the change.
-func WhenServed() Option { return func(c *call) { c.query.Set("wait", "served") } }
+func WaitForPropagation() Option { return func(c *call) { c.query.Set("wait", "served") } }
 
 // IfUnchanged carries the change out only if nobody changed the object since it was read:
 // etag is its ETag. Otherwise the error is a *Problem with the code CodeStale.
@@ -219,8 +219,8 @@ func (c *Client) change(method, path string, body any, options []Option) (*call,
 	one := newCall(method, path)
 	one.safe = true
 	one.header.Set(idempotencyKey, rand.Text())
-	c.config.Careful.ask(one)
-	if c.config.WaitServed {
+	c.config.ConfirmOptions.ask(one)
+	if c.config.WaitForPropagation {
 		one.query.Set("wait", "served")
 	}
 	return one, one.fill(body, options)
@@ -292,12 +292,12 @@ func finish[T any](ctx context.Context, c *Client, one *call, err error) (out T,
 }
 
 // Tagged is part of the objects that can be replaced as a whole.
-type Tagged struct {
+type ETagged struct {
 	// ETag stands for what the object was like when it was read; see IfUnchanged.
 	ETag string `json:"-"`
 }
 
-func (t *Tagged) tag(etag string) { t.ETag = etag }
+func (t *ETagged) tag(etag string) { t.ETag = etag }
 
 // reply is a reply of status 2xx.
 type reply struct {
@@ -318,7 +318,7 @@ func (c *Client) once(ctx context.Context, n *endpoint, one *call) (reply, error
 	if err != nil {
 		return reply{}, fmt.Errorf("reading the reply to %s %s: %w", one.method, one.path, err)
 	}
-	c.config.Careful.readWarnings(r.Header)
+	c.config.ConfirmOptions.readWarnings(r.Header)
 	return reply{text, r.Header.Get("ETag")}, nil
 }
 
@@ -344,8 +344,8 @@ func (c *Client) send(ctx context.Context, n *endpoint, one *call) (*http.Respon
 	if c.config.Language != "" {
 		r.Header.Set("Accept-Language", c.config.Language)
 	}
-	if c.config.Signer != "" {
-		r.Header.Set(SignerHeader, c.config.Signer)
+	if c.config.SignerName != "" {
+		r.Header.Set(SignerHeader, c.config.SignerName)
 	}
 	if c.config.Token != "" {
 		r.Header.Set("Authorization", "Bearer "+c.config.Token)

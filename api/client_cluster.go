@@ -27,8 +27,8 @@ func (c *Client) Cluster(ctx context.Context) (Cluster, error) {
 }
 
 // InviteNode makes a join token for a new node.
-func (c *Client) InviteNode(ctx context.Context, n NewInvitation, options ...Option) (MadeInvitation, error) {
-	return control[MadeInvitation](ctx, c, http.MethodPost, v1("cluster", "invitations"), n, options...)
+func (c *Client) InviteNode(ctx context.Context, n NewInvitation, options ...Option) (CreatedInvitation, error) {
+	return control[CreatedInvitation](ctx, c, http.MethodPost, v1("cluster", "invitations"), n, options...)
 }
 
 // AddNode adds a node that has a certificate already.
@@ -42,27 +42,27 @@ func (c *Client) RemoveNode(ctx context.Context, id string, options ...Option) (
 }
 
 // NodeOff declares that nobody asks a node for answers, so that no change waits for it. It needs a reason: Because.
-func (c *Client) NodeOff(ctx context.Context, id string, options ...Option) (Cluster, error) {
-	return control[Cluster](ctx, c, http.MethodPatch, v1("cluster", "nodes", id), NodeChange{Off: true}, options...)
+func (c *Client) MarkNodeDown(ctx context.Context, id string, options ...Option) (Cluster, error) {
+	return control[Cluster](ctx, c, http.MethodPatch, v1("cluster", "nodes", id), NodeChange{Down: true}, options...)
 }
 
 // NodeOn ends NodeOff.
-func (c *Client) NodeOn(ctx context.Context, id string, options ...Option) (Cluster, error) {
+func (c *Client) MarkNodeUp(ctx context.Context, id string, options ...Option) (Cluster, error) {
 	return control[Cluster](ctx, c, http.MethodPatch, v1("cluster", "nodes", id), NodeChange{}, options...)
 }
 
 // TransferLeader lets another node lead.
-func (c *Client) TransferLeader(ctx context.Context, to NewLeader) (Cluster, error) {
+func (c *Client) TransferLeadership(ctx context.Context, to LeadershipTransfer) (Cluster, error) {
 	return control[Cluster](ctx, c, http.MethodPost, v1("cluster", "leader"), to)
 }
 
 // CheckState compares the states of all nodes.
-func (c *Client) CheckState(ctx context.Context) (StateCheck, error) {
-	return control[StateCheck](ctx, c, http.MethodPost, v1("cluster", "check"), struct{}{})
+func (c *Client) CheckConsistency(ctx context.Context) (ConsistencyCheck, error) {
+	return control[ConsistencyCheck](ctx, c, http.MethodPost, v1("cluster", "check"), struct{}{})
 }
 
 // SetAuthority replaces the CA that issues the certificates of nodes.
-func (c *Client) SetAuthority(ctx context.Context, a NewAuthority, options ...Option) error {
+func (c *Client) SetClusterCA(ctx context.Context, a ClusterCA, options ...Option) error {
 	_, err := control[struct{}](ctx, c, http.MethodPut, v1("cluster", "authority"), a, options...)
 	return err
 }
@@ -73,7 +73,7 @@ func (c *Client) KEK(ctx context.Context) (KEKStatus, error) {
 }
 
 // RotateKEK seals all private keys under another key-encryption key.
-func (c *Client) RotateKEK(ctx context.Context, k NewKEK, options ...Option) (KEKStatus, error) {
+func (c *Client) RotateKEK(ctx context.Context, k KEKRotation, options ...Option) (KEKStatus, error) {
 	return control[KEKStatus](ctx, c, http.MethodPost, v1("cluster", "kek"), k, options...)
 }
 
@@ -108,7 +108,7 @@ func (c *Client) SaveSnapshot(ctx context.Context) (io.ReadCloser, error) {
 }
 
 // SnapshotSaved states that a snapshot is whole, and where it belongs. The list of what is wrong has backups that are old.
-func (c *Client) SnapshotSaved(ctx context.Context) error {
+func (c *Client) RecordSnapshotSaved(ctx context.Context) error {
 	_, err := control[struct{}](ctx, c, http.MethodPost, v1("cluster", "snapshot", "saved"), nil)
 	return err
 }
@@ -145,8 +145,8 @@ func (c *Client) Audit(ctx context.Context, f AuditFilter, after int64, limit in
 }
 
 // ReadsJournals shows where each node's journal of key reads ended.
-func (c *Client) ReadsJournals(ctx context.Context) (ReadsJournals, error) {
-	return get[ReadsJournals](ctx, c, v1("audit", "reads"))
+func (c *Client) KeyAccessLogs(ctx context.Context) (KeyAccessLogList, error) {
+	return get[KeyAccessLogList](ctx, c, v1("audit", "reads"))
 }
 
 // Events follows the changes as they happen: those after a change, or from now on if after

@@ -25,7 +25,7 @@ func (c *Client) Domain(ctx context.Context, domain string, options ...Option) (
 }
 
 // PublicKeys has Domain read the public keys too.
-func PublicKeys() Option { return func(c *call) { c.query.Set("keys", "true") } }
+func WithPublicKeys() Option { return func(c *call) { c.query.Set("keys", "true") } }
 
 // DomainFilter says which domains are listed. What is empty does not matter.
 type DomainFilter struct {
@@ -34,19 +34,19 @@ type DomainFilter struct {
 	// Incomplete selects verified domains whose DNS lacks a record that a next key needs.
 	Incomplete bool
 	// Mistaken selects pending domains whose customer has to change something that they did.
-	Mistaken bool
+	Misconfigured bool
 	// Pasted selects verified domains whose key is a TXT record in the customer's DNS, and which lack the record of the next key.
-	Pasted bool
+	NeedsTXTKey bool
 	// Troubled selects domains that need somebody, the worst first.
-	Troubled bool
+	NeedsAttention bool
 	// MailFails selects domains whose mail fails at a receiver where it passed before.
-	MailFails bool
+	DKIMFailing bool
 	// Compromised selects domains with a compromised key whose signatures still verify.
 	Compromised bool
 	// WaitingBefore selects pending domains that already waited for their customer at this time; zero: it does not matter.
-	WaitingBefore time.Time
+	PendingBefore time.Time
 	// DNSChecks adds what the last DNS check of each domain found, and whether mail works.
-	DNSChecks bool
+	IncludeDNSChecks bool
 }
 
 func (f DomainFilter) query() url.Values {
@@ -54,26 +54,26 @@ func (f DomainFilter) query() url.Values {
 	if f.Incomplete {
 		q.Set("incomplete", "true")
 	}
-	if f.Pasted {
+	if f.NeedsTXTKey {
 		q.Set("pasted", "true")
 	}
-	if f.Troubled {
+	if f.NeedsAttention {
 		q.Set("troubled", "true")
 	}
-	if f.DNSChecks {
+	if f.IncludeDNSChecks {
 		q.Set("dns_checks", "true")
 	}
-	if f.MailFails {
+	if f.DKIMFailing {
 		q.Set("mail_fails", "true")
 	}
 	if f.Compromised {
 		q.Set("compromised", "true")
 	}
-	if f.Mistaken {
+	if f.Misconfigured {
 		q.Set("mistaken", "true")
 	}
-	if !f.WaitingBefore.IsZero() {
-		q.Set("waiting_before", f.WaitingBefore.UTC().Format(time.RFC3339))
+	if !f.PendingBefore.IsZero() {
+		q.Set("waiting_before", f.PendingBefore.UTC().Format(time.RFC3339))
 	}
 	return q
 }
@@ -95,13 +95,13 @@ func (c *Client) RemoveDomain(ctx context.Context, domain string, options ...Opt
 
 // Removes says how many domains you remove in a row. Without it, the cluster lets a token remove 100 within an hour,
 // and then asks whether that is meant: the error has the code CodeConfirm.
-func Removes(domains int) Option {
+func WithConfirmCount(domains int) Option {
 	return func(c *call) { c.query.Set("removes", strconv.Itoa(domains)) }
 }
 
 // RemoveDomainNow ends a domain at once and forever. It needs an admin's token and a reason.
 func (c *Client) RemoveDomainNow(ctx context.Context, domain, reason string, options ...Option) error {
-	options = append(options, Because(reason), func(c *call) { c.query.Set("now", "true") })
+	options = append(options, WithReason(reason), func(c *call) { c.query.Set("now", "true") })
 	_, err := write[struct{}](ctx, c, http.MethodDelete, v1("domains", domain), nil, options)
 	return err
 }
@@ -112,18 +112,18 @@ func (c *Client) RestoreDomain(ctx context.Context, domain string, options ...Op
 }
 
 // MoveDomain gives a domain to another tenant. It needs an admin's token.
-func (c *Client) MoveDomain(ctx context.Context, domain, tenant string, options ...Option) (Domain, error) {
+func (c *Client) TransferDomain(ctx context.Context, domain, tenant string, options ...Option) (Domain, error) {
 	return c.ChangeDomain(ctx, domain, DomainPatch{Tenant: &tenant}, options...)
 }
 
 // VerifyDomain asks the customer's own name servers now for the records that the customer must add.
-func (c *Client) VerifyDomain(ctx context.Context, domain string, options ...Option) (Verification, error) {
-	return write[Verification](ctx, c, http.MethodPost, v1("domains", domain, "verify"), nil, options)
+func (c *Client) VerifyDomain(ctx context.Context, domain string, options ...Option) (VerificationResult, error) {
+	return write[VerificationResult](ctx, c, http.MethodPost, v1("domains", domain, "verify"), nil, options)
 }
 
 // ConfirmDNSChecks tells the leader that many customers' records are really gone. It needs an admin's token.
-func (c *Client) ConfirmDNSChecks(ctx context.Context, options ...Option) (ConfirmedDNSChecks, error) {
-	return write[ConfirmedDNSChecks](ctx, c, http.MethodPost, v1("dns-checks", "confirm"), nil, options)
+func (c *Client) ConfirmMissingRecords(ctx context.Context, options ...Option) (ConfirmMissingResponse, error) {
+	return write[ConfirmMissingResponse](ctx, c, http.MethodPost, v1("dns-checks", "confirm"), nil, options)
 }
 
 // DomainTimeline shows what happened to a domain and its keys.
@@ -132,70 +132,70 @@ func (c *Client) DomainTimeline(ctx context.Context, domain string) (Timeline, e
 }
 
 // Import adds many domains in one call. What was added before is not added again.
-func (c *Client) Import(ctx context.Context, in Import, options ...Option) (Imported, error) {
+func (c *Client) Import(ctx context.Context, in ImportRequest, options ...Option) (ImportResponse, error) {
 	one, err := c.change(http.MethodPost, v1("import"), in, options)
 	one.limit = bulkTime
-	return finish[Imported](ctx, c, one, err)
+	return finish[ImportResponse](ctx, c, one, err)
 }
 
 // FindIDs looks for the IDs of domains in their customers' DNS, after a loss of all data.
-func (c *Client) FindIDs(ctx context.Context, in Import) (FoundIDs, error) {
+func (c *Client) RecoverIDs(ctx context.Context, in ImportRequest) (RecoveredIDList, error) {
 	one := newCall(http.MethodPost, v1("import", "ids"))
 	one.safe, one.limit = true, bulkTime // it changes nothing
-	return finish[FoundIDs](ctx, c, one, one.fill(in, nil))
+	return finish[RecoveredIDList](ctx, c, one, one.fill(in, nil))
 }
 
 // RecordsOf says whose records are meant: those of a platform zone or of a delegated domain.
-type RecordsOf struct{ path string }
+type RecordOwner struct{ path string }
 
 // OfZone are the operator's records in a platform zone.
-func OfZone(zone string) RecordsOf { return RecordsOf{v1("zones", zone, "records")} }
+func ZoneRecords(zone string) RecordOwner { return RecordOwner{v1("zones", zone, "records")} }
 
 // OfDomain are the extra records of a delegated domain.
-func OfDomain(domain string) RecordsOf { return RecordsOf{v1("domains", domain, "records")} }
+func DomainRecords(domain string) RecordOwner { return RecordOwner{v1("domains", domain, "records")} }
 
 // at is the path of the records of one name and type.
-func (o RecordsOf) at(name, recordType string) string {
+func (o RecordOwner) at(name, recordType string) string {
 	return o.path + "/" + url.PathEscape(name) + "/" + url.PathEscape(recordType)
 }
 
 // Records lists the records that somebody added.
-func (c *Client) Records(ctx context.Context, of RecordsOf) (RecordList, error) {
+func (c *Client) Records(ctx context.Context, of RecordOwner) (RecordList, error) {
 	return get[RecordList](ctx, c, of.path)
 }
 
 // Served lists all records that DNS answers, also those that authd makes itself. Their names are absolute.
-func (c *Client) Served(ctx context.Context, of RecordsOf) (RecordList, error) {
+func (c *Client) ServedRecords(ctx context.Context, of RecordOwner) (RecordList, error) {
 	one := newCall(http.MethodGet, of.path)
 	one.query.Set("served", "true")
 	return finish[RecordList](ctx, c, one, nil)
 }
 
 // Record reads the records of one name and type. The name is relative; @ is the zone itself.
-func (c *Client) Record(ctx context.Context, of RecordsOf, name, recordType string) (RecordRR, error) {
-	return get[RecordRR](ctx, c, of.at(name, recordType))
+func (c *Client) Record(ctx context.Context, of RecordOwner, name, recordType string) (RRset, error) {
+	return get[RRset](ctx, c, of.at(name, recordType))
 }
 
 // OnlyType removes the records of other types at the name in the same step: for SetRecord.
-func OnlyType() Option { return func(c *call) { c.query.Set("only", "true") } }
+func ReplaceAllTypes() Option { return func(c *call) { c.query.Set("only", "true") } }
 
 // SetRecord replaces the records of one name and type.
-func (c *Client) SetRecord(ctx context.Context, of RecordsOf, name, recordType string, r RecordSpec, options ...Option) (RecordRR, error) {
-	return write[RecordRR](ctx, c, http.MethodPut, of.at(name, recordType), r, options)
+func (c *Client) SetRecord(ctx context.Context, of RecordOwner, name, recordType string, r RecordSpec, options ...Option) (RRset, error) {
+	return write[RRset](ctx, c, http.MethodPut, of.at(name, recordType), r, options)
 }
 
 // SetRecords sets several records in one step, and removes those without values.
-func (c *Client) SetRecords(ctx context.Context, of RecordsOf, list RecordList, options ...Option) (RecordList, error) {
+func (c *Client) SetRecords(ctx context.Context, of RecordOwner, list RecordList, options ...Option) (RecordList, error) {
 	return write[RecordList](ctx, c, http.MethodPatch, of.path, list, options)
 }
 
 // ChangeRecord adds and removes single values and leaves the others alone.
-func (c *Client) ChangeRecord(ctx context.Context, of RecordsOf, name, recordType string, r RecordChange, options ...Option) (RecordRR, error) {
-	return write[RecordRR](ctx, c, http.MethodPatch, of.at(name, recordType), r, options)
+func (c *Client) ChangeRecord(ctx context.Context, of RecordOwner, name, recordType string, r RecordChange, options ...Option) (RRset, error) {
+	return write[RRset](ctx, c, http.MethodPatch, of.at(name, recordType), r, options)
 }
 
 // RemoveRecord removes the records of one name and type.
-func (c *Client) RemoveRecord(ctx context.Context, of RecordsOf, name, recordType string, options ...Option) error {
+func (c *Client) RemoveRecord(ctx context.Context, of RecordOwner, name, recordType string, options ...Option) error {
 	_, err := write[struct{}](ctx, c, http.MethodDelete, of.at(name, recordType), nil, options)
 	return err
 }

@@ -39,7 +39,7 @@ func (c *Client) CheckZoneParent(ctx context.Context, zone string) (ParentCheck,
 }
 
 // Force gives a name server addresses at which no name server of the cluster answers yet.
-func Force() Option { return func(c *call) { c.query.Set("force", "true") } }
+func SkipAddressCheck() Option { return func(c *call) { c.query.Set("force", "true") } }
 
 // SetNameServer sets the public addresses of a name server.
 func (c *Client) SetNameServer(ctx context.Context, label string, s NameServerSpec, options ...Option) (NameServer, error) {
@@ -115,13 +115,13 @@ func (c *Client) Pools(ctx context.Context) iter.Seq2[Pool, error] {
 }
 
 // AdmitTenant lets one more tenant use a pool that is limited to some.
-func (c *Client) AdmitTenant(ctx context.Context, pool, tenant string, options ...Option) error {
+func (c *Client) AddPoolTenant(ctx context.Context, pool, tenant string, options ...Option) error {
 	_, err := write[struct{}](ctx, c, http.MethodPut, v1("pools", pool, "tenants", tenant), nil, options)
 	return err
 }
 
 // ExcludeTenant ends that. The tenant's domains in the pool stay.
-func (c *Client) ExcludeTenant(ctx context.Context, pool, tenant string, options ...Option) error {
+func (c *Client) RemovePoolTenant(ctx context.Context, pool, tenant string, options ...Option) error {
 	_, err := write[struct{}](ctx, c, http.MethodDelete, v1("pools", pool, "tenants", tenant), nil, options)
 	return err
 }
@@ -163,8 +163,8 @@ func (c *Client) ResumeTenant(ctx context.Context, tenant string, options ...Opt
 }
 
 // AddToken makes an access token. Only this reply has its secret.
-func (c *Client) AddToken(ctx context.Context, t NewToken, options ...Option) (MadeToken, error) {
-	return write[MadeToken](ctx, c, http.MethodPost, v1("tokens"), t, options)
+func (c *Client) AddToken(ctx context.Context, t NewToken, options ...Option) (CreatedToken, error) {
+	return write[CreatedToken](ctx, c, http.MethodPost, v1("tokens"), t, options)
 }
 
 // Tokens lists the access tokens, without their secrets.

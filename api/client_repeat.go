@@ -22,7 +22,7 @@ func repeat[T any](ctx context.Context, c *Client, one *call, try func(*endpoint
 			open = err
 		}
 		again, wait := one.repeatable(err)
-		if !again || ctx.Err() != nil || c.config.Patience < 0 {
+		if !again || ctx.Err() != nil || c.config.RetryTimeout < 0 {
 			return out, outcome(open, err)
 		}
 		c.last.CompareAndSwap(at, (at+1)%uint32(len(c.nodes)))
@@ -30,7 +30,7 @@ func repeat[T any](ctx context.Context, c *Client, one *call, try func(*endpoint
 			continue // the next node may be better off
 		}
 		wait = max(wait, pause)
-		if time.Since(began)+wait > c.config.Patience {
+		if time.Since(began)+wait > c.config.RetryTimeout {
 			return out, outcome(open, err)
 		}
 		select {
@@ -49,7 +49,7 @@ func (c *call) leavesOpen(err error) bool {
 	}
 	p, replied := errors.AsType[*Problem](err)
 	// A 5xx without a code is of a proxy, which may have passed the request on.
-	return !replied || p.Code == CodeUnknown || p.Code == "" && p.Status >= http.StatusInternalServerError
+	return !replied || p.Code == CodeOutcomeUnknown || p.Code == "" && p.Status >= http.StatusInternalServerError
 }
 
 // outcome is the error of a call after its last attempt. "Nothing was changed" is true of one attempt
@@ -58,10 +58,10 @@ func outcome(open, last error) error {
 	if open == nil || decides(last) {
 		return last
 	}
-	if !HasCode(open, CodeUnknown) {
+	if !HasCode(open, CodeOutcomeUnknown) {
 		open = fmt.Errorf("it is not known whether the change happened: %w", open)
 	}
-	if HasCode(last, CodeUnknown) || errors.Is(open, last) {
+	if HasCode(last, CodeOutcomeUnknown) || errors.Is(open, last) {
 		return open
 	}
 	return fmt.Errorf("%w; the last attempt: %v", open, last)
@@ -75,9 +75,9 @@ func decides(err error) bool {
 		return false
 	}
 	switch p.Code {
-	case CodeNotServed:
+	case CodePropagationTimeout:
 		return true
-	case CodeUnauthorized, CodeLinkExpired, CodeForbidden, CodeBusy:
+	case CodeUnauthorized, CodeSetupLinkExpired, CodeForbidden, CodeTooManyRequests:
 		return false // nobody examined the change
 	}
 	return p.Status < http.StatusInternalServerError
@@ -105,9 +105,9 @@ func (c *call) repeatable(err error) (again bool, wait time.Duration) {
 	switch p.Code {
 	case CodeNoLeader, CodeNotCommitted, CodeNoKeys:
 		return true, p.RetryAfter // nothing was changed
-	case CodeBusy:
+	case CodeTooManyRequests:
 		return true, max(p.RetryAfter, firstPause)
-	case CodeUnknown:
+	case CodeOutcomeUnknown:
 		return c.safe, 0
 	}
 	return false, 0

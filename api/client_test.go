@@ -17,7 +17,7 @@ import (
 // at is a client of some nodes.
 func at(t *testing.T, nodes ...string) *Client {
 	t.Helper()
-	c, err := NewClient(Config{Nodes: nodes, Token: "authd_x", Patience: 2 * time.Second})
+	c, err := NewClient(Config{Nodes: nodes, Token: "authd_x", RetryTimeout: 2 * time.Second})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -121,7 +121,7 @@ func TestAChangeWhoseReplyIsLostIsRepeatedWithItsKey(t *testing.T) {
 	if keys := takeKeys(); err != nil || slices.Contains(keys, first[0]) {
 		t.Errorf("%v: another change has the keys %q", err, keys)
 	}
-	_, err = c.TransferLeader(t.Context(), NewLeader{})
+	_, err = c.TransferLeadership(t.Context(), LeadershipTransfer{})
 	if keys := takeKeys(); err == nil || len(keys) != 1 {
 		t.Errorf("%v after %d attempts without a key", err, len(keys))
 	}
@@ -132,8 +132,8 @@ func TestAChangeWhoseReplyIsLostIsRepeatedWithItsKey(t *testing.T) {
 
 func TestWhichRefusalsAreTriedAgain(t *testing.T) {
 	for code, again := range map[string]bool{
-		CodeNoLeader: true, CodeNotCommitted: true, CodeNoKeys: true, CodeBusy: true, CodeUnknown: true,
-		CodeStopped: false, CodeInvalid: false, CodeConflict: false, CodeUnauthorized: false, CodeNotServed: false, CodeStale: false,
+		CodeNoLeader: true, CodeNotCommitted: true, CodeNoKeys: true, CodeTooManyRequests: true, CodeOutcomeUnknown: true,
+		CodeWritesStopped: false, CodeInvalid: false, CodeConflict: false, CodeUnauthorized: false, CodePropagationTimeout: false, CodePreconditionFailed: false,
 	} {
 		var asked atomic.Int32
 		node := serve(t, func(w http.ResponseWriter, r *http.Request) {
@@ -160,19 +160,19 @@ func TestAnUnknownOutcomeIsNotHiddenByTheNextAttempt(t *testing.T) {
 	with := func(status int, code string) func(http.ResponseWriter) {
 		return func(w http.ResponseWriter) { refuse(w, status, code) }
 	}
-	unknown := with(http.StatusServiceUnavailable, CodeUnknown)
+	unknown := with(http.StatusServiceUnavailable, CodeOutcomeUnknown)
 	for name, c := range map[string]struct {
 		first, then func(http.ResponseWriter)
 		open        bool
 	}{
 		"unknown, then no leader":        {unknown, with(http.StatusServiceUnavailable, CodeNoLeader), true},
 		"unknown, then not committed":    {unknown, with(http.StatusServiceUnavailable, CodeNotCommitted), true},
-		"unknown, then writes stopped":   {unknown, with(http.StatusServiceUnavailable, CodeStopped), true},
-		"unknown, then too many":         {unknown, with(http.StatusTooManyRequests, CodeBusy), true},
+		"unknown, then writes stopped":   {unknown, with(http.StatusServiceUnavailable, CodeWritesStopped), true},
+		"unknown, then too many":         {unknown, with(http.StatusTooManyRequests, CodeTooManyRequests), true},
 		"unknown, then the token ended":  {unknown, with(http.StatusUnauthorized, CodeUnauthorized), true},
 		"reply lost, then no leader":     {lose, with(http.StatusServiceUnavailable, CodeNoLeader), true},
 		"unknown, then refused":          {unknown, with(http.StatusConflict, CodeConflict), false},
-		"unknown, then done, not served": {unknown, with(http.StatusGatewayTimeout, CodeNotServed), false},
+		"unknown, then done, not served": {unknown, with(http.StatusGatewayTimeout, CodePropagationTimeout), false},
 		"no leader both times":           {with(http.StatusServiceUnavailable, CodeNoLeader), with(http.StatusServiceUnavailable, CodeNoLeader), false},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -184,13 +184,13 @@ func TestAnUnknownOutcomeIsNotHiddenByTheNextAttempt(t *testing.T) {
 				}
 				c.then(w)
 			})
-			client, err := NewClient(Config{Nodes: []string{node}, Patience: 4 * firstPause})
+			client, err := NewClient(Config{Nodes: []string{node}, RetryTimeout: 4 * firstPause})
 			if err != nil {
 				t.Fatal(err)
 			}
 			_, err = client.AddTenant(t.Context(), NewTenant{ID: "acme"})
 			p, replied := errors.AsType[*Problem](err)
-			open := HasCode(err, CodeUnknown) || err != nil && !replied && strings.Contains(err.Error(), "it is not known whether the change happened")
+			open := HasCode(err, CodeOutcomeUnknown) || err != nil && !replied && strings.Contains(err.Error(), "it is not known whether the change happened")
 			if open != c.open || asked.Load() < 2 {
 				t.Errorf("%v (%+v) after %d attempts", err, p, asked.Load())
 			}
@@ -216,7 +216,7 @@ func TestANodeThatDiesWithAChangeLeavesItOpen(t *testing.T) {
 func TestACallEndsWhenPatienceDoes(t *testing.T) {
 	down := httptest.NewServer(nil)
 	down.Close()
-	c, err := NewClient(Config{Nodes: []string{down.URL}, Patience: -1})
+	c, err := NewClient(Config{Nodes: []string{down.URL}, RetryTimeout: -1})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -227,7 +227,7 @@ func TestACallEndsWhenPatienceDoes(t *testing.T) {
 	busy := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		asked++
 		w.Header().Set("Retry-After", "3600")
-		refuse(w, http.StatusTooManyRequests, CodeBusy)
+		refuse(w, http.StatusTooManyRequests, CodeTooManyRequests)
 	})
 	var p *Problem
 	if _, err := at(t, busy).Tenant(t.Context(), "acme"); !errors.As(err, &p) || p.RetryAfter != time.Hour || asked != 1 {

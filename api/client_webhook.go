@@ -8,8 +8,8 @@ import (
 )
 
 // AddWebhook adds a webhook.
-func (c *Client) AddWebhook(ctx context.Context, w NewWebhook, options ...Option) (MadeWebhook, error) {
-	return write[MadeWebhook](ctx, c, http.MethodPost, v1("webhooks"), w, options)
+func (c *Client) AddWebhook(ctx context.Context, w NewWebhook, options ...Option) (CreatedWebhook, error) {
+	return write[CreatedWebhook](ctx, c, http.MethodPost, v1("webhooks"), w, options)
 }
 
 // Webhook shows one.

@@ -3,12 +3,12 @@ package api
 import "time"
 
 // CauseKeyCompromised is the code of a [Compromise].
-const CauseKeyCompromised = "key_compromised"
+const DiagnosisKeyCompromised = "key_compromised"
 
 // A Compromise warns that signatures made with compromised keys of a domain still verify. A key is
 // compromised if it was declared stolen, or if a former tenant of the domain may have it.
 type Compromise struct {
-	Cause
+	Diagnosis
 	Domain string           `json:"domain" example:"send.customer.example"`
 	ID     string           `json:"domain_id"`
 	Keys   []CompromisedKey `json:"keys" nullable:"false"`

@@ -9,7 +9,7 @@ import (
 
 // Domain is a name that one tenant added.
 type Domain struct {
-	Tagged
+	ETagged
 
 	Domain string `json:"domain" example:"send.customer.example"`
 	Tenant string `json:"tenant" example:"acme"`
@@ -18,54 +18,54 @@ type Domain struct {
 	ID     string `json:"id" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa" doc:"The domain's ID. It never changes, here or in DNS."`
 	State  string `json:"state" enum:"pending,verified,degraded,lost,leaving" doc:"pending: the customer has not added the records yet. verified: the customer's records point to authd. degraded: the records are gone, or DNS has not answered for a day. lost: the records have been gone for three days, or point to another tenant's domain. The domain no longer signs. leaving: the domain was removed. You can restore it until gone_at."`
 	// UsableForSigning is about receivers, and not about what mail servers get.
-	UsableForSigning bool              `json:"usable_for_signing" doc:"Receivers can verify what is signed now: the record of the active key was found in the customer's DNS."`
-	SignsUpTo        string            `json:"signs_up_to" example:"customer.example" doc:"The highest From: domain that this domain signs for. It also signs for all names below its own. The customer's DNS decides how high it is."`
-	OwnFrom          bool              `json:"own_from,omitempty" doc:"The pool's mail vendor refuses mail whose From: domain is above this one, although this domain could sign it. Add that name as a separate domain."`
-	Mistaken         bool              `json:"mistaken,omitempty" doc:"The domain is pending, and its customer has to correct a mistake, such as a record with a wrong name."`
-	Unresolvable     bool              `json:"unresolvable,omitempty" doc:"The domain is degraded, and the customer's name servers do not answer for it."`
-	Done             bool              `json:"done" doc:"The customer has nothing left to do: all records exist. The domain may be verified earlier, because that takes only one record."`
-	Pastes           bool              `json:"pastes,omitempty" doc:"The customer cannot add CNAMEs, and has added a key as a TXT record instead. authd cannot change it, so the customer adds each next key too. Absent: authd asks for CNAMEs. That includes customers who had a TXT record before the import."`
-	Records          []Record          `json:"records" nullable:"false" doc:"What the customer must add to their own DNS, once."`
-	Names            *Names            `json:"names,omitempty" doc:"The customer's names that point to authd, in mode cname. Returned for a single domain until it is first verified. Until then, PATCH can change them."`
-	Notes            []string          `json:"notes,omitempty" doc:"Other records in the customer's DNS that cause trouble."`
-	NotesData        []AdviceData      `json:"notes_data,omitempty" doc:"The notes as data, in the same order."`
-	DNSCheck         *DNSCheck         `json:"dns_check,omitempty" doc:"When authd checked the customer's DNS. Returned for a single domain, and in a list with dns_checks=true. Absent if there is no leader, or if verification is off."`
-	Keys             []Key             `json:"keys" nullable:"false"`
-	KeysExpectedAt   *time.Time        `json:"keys_expected_at,omitempty" doc:"When the first key is expected, after an import. Returned for a single domain. Absent: the key exists."`
-	NeedsRecord      *NeededRecord     `json:"needs_record,omitempty" doc:"The next key cannot sign, because the customer's DNS does not point to it. It signs automatically when the customer has added a record. Absent: no record is needed, or the key is due in more than a month."`
-	Received         *Received         `json:"received,omitempty" doc:"What receivers said of the domain's mail. Absent: nothing yet."`
-	Mail             *Mail             `json:"mail,omitempty" doc:"Whether the domain's mail can be sent, signed and verified now, and if not, who must do what. Returned for a single domain, and in a list with dns_checks=true."`
-	Vendors          []DomainVendor    `json:"vendors,omitempty" doc:"The domain's state at each mail vendor, such as Amazon SES. Mail can be sent through any vendor where it is ready. Absent: no vendor has it."`
-	NotRotating      string            `json:"not_rotating,omitempty" doc:"Why keys do not rotate by schedule. Absent: they do."`
-	Labels           map[string]string `json:"labels"`
-	DMARC            string            `json:"dmarc"`
-	Serial           uint32            `json:"serial" doc:"Changes with every change of what DNS answers."`
-	Registrable      string            `json:"registrable,omitempty"`
-	CreatedAt        time.Time         `json:"created_at"`
-	VerifiedAt       *time.Time        `json:"verified_at" doc:"When the customer's DNS first pointed to authd."`
-	RepliesLost      bool              `json:"replies_lost,omitempty" doc:"Nobody can reply to mail from this delegated name, because its pool has no mail host for replies: set replies of the pool."`
-	VisibleAt        *time.Time        `json:"visible_at,omitempty" doc:"Until this time, caches may still report the customer's new records as missing. No key signs before then. Absent: all receivers see the records, or none was found yet."`
-	LeavingAt        *time.Time        `json:"leaving_at"`
-	RemovedRecords   []RecordRR        `json:"removed_records,omitempty" doc:"The extra records that a transfer to another tenant removed. Returned only by that request."`
-	RemovedBy        string            `json:"removed_by,omitempty" example:"4be0643f1d98573b" doc:"The token with which a leaving domain was removed. local: root on a node."`
-	GoneAt           *time.Time        `json:"gone_at" doc:"When authd deletes a pending or leaving domain. Null: it stays."`
+	UsableForSigning    bool              `json:"usable_for_signing" doc:"Receivers can verify what is signed now: the record of the active key was found in the customer's DNS."`
+	SigningScope        string            `json:"signs_up_to" example:"customer.example" doc:"The highest From: domain that this domain signs for. It also signs for all names below its own. The customer's DNS decides how high it is."`
+	RequiresExactFrom   bool              `json:"own_from,omitempty" doc:"The pool's mail vendor refuses mail whose From: domain is above this one, although this domain could sign it. Add that name as a separate domain."`
+	Misconfigured       bool              `json:"mistaken,omitempty" doc:"The domain is pending, and its customer has to correct a mistake, such as a record with a wrong name."`
+	Unresolvable        bool              `json:"unresolvable,omitempty" doc:"The domain is degraded, and the customer's name servers do not answer for it."`
+	SetupDone           bool              `json:"done" doc:"The customer has nothing left to do: all records exist. The domain may be verified earlier, because that takes only one record."`
+	UsesTXTKeys         bool              `json:"pastes,omitempty" doc:"The customer cannot add CNAMEs, and has added a key as a TXT record instead. authd cannot change it, so the customer adds each next key too. Absent: authd asks for CNAMEs. That includes customers who had a TXT record before the import."`
+	Records             []Record          `json:"records" nullable:"false" doc:"What the customer must add to their own DNS, once."`
+	Names               *CNAMELabels      `json:"names,omitempty" doc:"The customer's names that point to authd, in mode cname. Returned for a single domain until it is first verified. Until then, PATCH can change them."`
+	Notes               []string          `json:"notes,omitempty" doc:"Other records in the customer's DNS that cause trouble."`
+	NotesData           []AdviceData      `json:"notes_data,omitempty" doc:"The notes as data, in the same order."`
+	DNSCheck            *DNSCheck         `json:"dns_check,omitempty" doc:"When authd checked the customer's DNS. Returned for a single domain, and in a list with dns_checks=true. Absent if there is no leader, or if verification is off."`
+	Keys                []Key             `json:"keys" nullable:"false"`
+	KeysExpectedAt      *time.Time        `json:"keys_expected_at,omitempty" doc:"When the first key is expected, after an import. Returned for a single domain. Absent: the key exists."`
+	NeedsRecord         *NeededRecord     `json:"needs_record,omitempty" doc:"The next key cannot sign, because the customer's DNS does not point to it. It signs automatically when the customer has added a record. Absent: no record is needed, or the key is due in more than a month."`
+	DMARCResults        *DMARCResults     `json:"received,omitempty" doc:"What receivers said of the domain's mail. Absent: nothing yet."`
+	Mail                *MailStatus       `json:"mail,omitempty" doc:"Whether the domain's mail can be sent, signed and verified now, and if not, who must do what. Returned for a single domain, and in a list with dns_checks=true."`
+	Vendors             []DomainVendor    `json:"vendors,omitempty" doc:"The domain's state at each mail vendor, such as Amazon SES. Mail can be sent through any vendor where it is ready. Absent: no vendor has it."`
+	NotRotatingReason   string            `json:"not_rotating,omitempty" doc:"Why keys do not rotate by schedule. Absent: they do."`
+	Labels              map[string]string `json:"labels"`
+	DMARC               string            `json:"dmarc"`
+	Serial              uint32            `json:"serial" doc:"Changes with every change of what DNS answers."`
+	RegisteredDomain    string            `json:"registrable,omitempty"`
+	CreatedAt           time.Time         `json:"created_at"`
+	VerifiedAt          *time.Time        `json:"verified_at" doc:"When the customer's DNS first pointed to authd."`
+	NoReplyHost         bool              `json:"replies_lost,omitempty" doc:"Nobody can reply to mail from this delegated name, because its pool has no mail host for replies: set replies of the pool."`
+	VisibleAt           *time.Time        `json:"visible_at,omitempty" doc:"Until this time, caches may still report the customer's new records as missing. No key signs before then. Absent: all receivers see the records, or none was found yet."`
+	DeletionScheduledAt *time.Time        `json:"leaving_at"`
+	RemovedRecords      []RRset           `json:"removed_records,omitempty" doc:"The extra records that a transfer to another tenant removed. Returned only by that request."`
+	RemovedBy           string            `json:"removed_by,omitempty" example:"4be0643f1d98573b" doc:"The token with which a leaving domain was removed. local: root on a node."`
+	DeleteAt            *time.Time        `json:"gone_at" doc:"When authd deletes a pending or leaving domain. Null: it stays."`
 }
 
 // AllSet says whether the customer has nothing left to do. The domain may be verified before: one record proves it, and the
 // others are for mail that comes back and for links.
-func (d *Domain) AllSet() bool {
-	if d.State != "verified" || len(d.Records) == 0 || d.Pastes && d.NeedsRecord != nil {
+func (d *Domain) IsSetupComplete() bool {
+	if d.State != "verified" || len(d.Records) == 0 || d.UsesTXTKeys && d.NeedsRecord != nil {
 		return false
 	}
-	key := !d.Pastes
+	key := !d.UsesTXTKeys
 	for _, r := range d.Records {
 		found := r.Status == "found"
 		switch {
 		case r.SafeToRemove:
 			return false
-		case d.Pastes && r.Purpose == "dkim": // one is enough, and the others are for later
+		case d.UsesTXTKeys && r.Purpose == "dkim": // one is enough, and the others are for later
 			key = key || found
-		case r.ForPaste(), d.Pastes && r.Purpose != "bounce": // the bounce host is judged as a whole, and its customer adds no other alias
+		case r.OnlyForTXTKeys(), d.UsesTXTKeys && r.Purpose != "bounce": // the bounce host is judged as a whole, and its customer adds no other alias
 		case r.Purpose == "dmarc" && r.Status == "unknown": // authd remembers only that it is missing
 		case !found:
 			return false
@@ -76,13 +76,13 @@ func (d *Domain) AllSet() bool {
 
 // Asked are the records as the customer has them, or has to add them: a key that is there as text, or that can only be added as text, is a TXT
 // record. Everybody who names a domain's records takes them from here.
-func (d *Domain) Asked() (list []Record) {
+func (d *Domain) CustomerRecords() (list []Record) {
 	for _, r := range d.Records {
 		switch key := r.Purpose == "dkim"; {
-		case key && d.Pastes && r.Text == "", !key && d.Pastes && r.Type == "CNAME", !d.Pastes && r.ForPaste():
+		case key && d.UsesTXTKeys && r.TXTValue == "", !key && d.UsesTXTKeys && r.Type == "CNAME", !d.UsesTXTKeys && r.OnlyForTXTKeys():
 			continue // there is no key at this selector now, or the customer adds other records
-		case key && (d.Pastes || r.Pasted && !r.SafeToRemove):
-			r.Type, r.Value = "TXT", r.TextQuoted
+		case key && (d.UsesTXTKeys || r.HasTXTKey && !r.SafeToRemove):
+			r.Type, r.Value = "TXT", r.QuotedTXTValue
 		}
 		list = append(list, r)
 	}
@@ -100,7 +100,7 @@ func (d *Domain) BounceStatus() string {
 }
 
 // Broke says what happened to the records of a degraded or lost domain.
-func (d *Domain) Broke() string {
+func (d *Domain) FailureSummary() string {
 	elsewhere := func(r Record) bool { return r.Status == "wrong" && (r.Purpose == "delegation" || r.Purpose == "dkim") }
 	if slices.ContainsFunc(d.Records, elsewhere) {
 		return "DNS has something else where the records for this domain were."
@@ -110,7 +110,7 @@ func (d *Domain) Broke() string {
 
 // CompareNames orders domains as people look for them: those of one registered name stand together.
 func (d Domain) CompareNames(other Domain) int {
-	return cmp.Or(strings.Compare(d.Registrable, other.Registrable), strings.Compare(d.Domain, other.Domain))
+	return cmp.Or(strings.Compare(d.RegisteredDomain, other.RegisteredDomain), strings.Compare(d.Domain, other.Domain))
 }
 
 // Record is one record that the customer must add, and what the customer's DNS has in its place.
@@ -130,10 +130,10 @@ type Record struct {
 	AdviceData *AdviceData `json:"advice_data,omitempty" doc:"The advice as data, for sentences of your own."`
 	Fix        string      `json:"fix,omitempty" enum:"add,name,value,type,wait,other" doc:"What the customer has to change: the record's name, value or type. add: the record is not there. wait: it is there, but not all name servers have it yet. other: other records, as advice says."`
 
-	Text         string `json:"text,omitempty" doc:"For a customer who cannot add a CNAME: the value of a TXT record with the same name, instead. authd cannot change such a key. So the customer adds a new one at each rotation. Absent if there is no key at this selector now. Without keys=true, only customers who have pasted a key have it."`
-	TextQuoted   string `json:"text_quoted,omitempty" doc:"The same as quoted strings, for DNS panels that take at most 255 characters."`
-	Pasted       bool   `json:"pasted,omitempty" doc:"The customer has pasted a key here, in place of the CNAME. authd cannot change it."`
-	SafeToRemove bool   `json:"safe_to_remove,omitempty" doc:"The customer can delete this TXT record: its key is not valid any more. After a theft, they must."`
+	TXTValue       string `json:"text,omitempty" doc:"For a customer who cannot add a CNAME: the value of a TXT record with the same name, instead. authd cannot change such a key. So the customer adds a new one at each rotation. Absent if there is no key at this selector now. Without keys=true, only customers who have pasted a key have it."`
+	QuotedTXTValue string `json:"text_quoted,omitempty" doc:"The same as quoted strings, for DNS panels that take at most 255 characters."`
+	HasTXTKey      bool   `json:"pasted,omitempty" doc:"The customer has pasted a key here, in place of the CNAME. authd cannot change it."`
+	SafeToRemove   bool   `json:"safe_to_remove,omitempty" doc:"The customer can delete this TXT record: its key is not valid any more. After a theft, they must."`
 }
 
 // AdviceData is advice as data. internal/i18n/en.json has the codes, with their sentences.
@@ -144,17 +144,21 @@ type AdviceData struct {
 
 // Doubtful says whether the last DNS check did not find a record that still counts as found. authd believes bad news
 // only after a second check.
-func (r *Record) Doubtful() bool { return r.Status == "found" && r.Fix != "" && r.Fix != "wait" }
+func (r *Record) HasUnconfirmedFailure() bool {
+	return r.Status == "found" && r.Fix != "" && r.Fix != "wait"
+}
 
 // IsWildcard reports whether r is *._domainkey, which only some pools ask for.
 func (r *Record) IsWildcard() bool { return r.Purpose == "wildcard" }
 
 // ForPaste says whether the record is only for customers who paste keys. It stands in for an alias of the bounce
 // host, which they cannot add.
-func (r *Record) ForPaste() bool { return r.Purpose == "mx" || r.Purpose == "spf" }
+func (r *Record) OnlyForTXTKeys() bool { return r.Purpose == "mx" || r.Purpose == "spf" }
 
 // PlainText is the value of a TXT record, without the quotation marks of a zone file.
-func (r *Record) PlainText() string { return strings.ReplaceAll(strings.Trim(r.Value, `"`), `" "`, "") }
+func (r *Record) UnquotedValue() string {
+	return strings.ReplaceAll(strings.Trim(r.Value, `"`), `" "`, "")
+}
 
 // NeededRecord is why a domain's next key cannot sign.
 type NeededRecord struct {
@@ -164,11 +168,11 @@ type NeededRecord struct {
 
 // DNSCheck is when authd checks a customer's DNS without being asked.
 type DNSCheck struct {
-	At     *time.Time `json:"at" doc:"The last one. Null: this leader has not checked yet."`
-	NextAt *time.Time `json:"next_at" doc:"The next one. A request to verify checks at once."`
-	Silent []string   `json:"silent,omitempty" doc:"Name servers that gave no answer, and why."`
+	At                 *time.Time `json:"at" doc:"The last one. Null: this leader has not checked yet."`
+	NextAt             *time.Time `json:"next_at" doc:"The next one. A request to verify checks at once."`
+	UnreachableServers []string   `json:"silent,omitempty" doc:"Name servers that gave no answer, and why."`
 	// SilentSince is about all of them.
-	SilentSince *time.Time `json:"silent_since,omitempty" doc:"When the customer's name servers stopped answering for the domain. Absent: one answered the last check."`
+	UnreachableSince *time.Time `json:"silent_since,omitempty" doc:"When the customer's name servers stopped answering for the domain. Absent: one answered the last check."`
 }
 
 // DomainList is one page of domains.
@@ -189,58 +193,58 @@ type NewDomain struct {
 	Tenant     string `json:"tenant,omitempty" maxLength:"63" example:"7731" doc:"The account at your platform that will send mail from the domain: the ID that your application has for it. If there is no tenant with this ID yet, it is added. A tenant's own token can leave it out."`
 	TenantName string `json:"tenant_name,omitempty" maxLength:"200" example:"Initech" doc:"The tenant's name. The set-up page tells the customer who wants to send. Without a name, the page says only that one of your customers does."`
 
-	From     string            `json:"from,omitempty" maxLength:"1024" example:"customer.example" doc:"What the customer typed: a domain, an e-mail address, or the address of a web page. The domain is the part after the @. Give either from or domain."`
-	Domain   string            `json:"domain,omitempty" maxLength:"1024" example:"send.customer.example" doc:"Exactly this domain, with a mode."`
-	Mode     string            `json:"mode,omitempty" enum:"delegated,cname" doc:"delegated: the customer adds NS records, and authd answers the whole zone. cname: the customer adds a few CNAMEs, and authd serves the names that they point to. Left out: as the pool says, usually cname. With from, a registered domain such as customer.example is delegated as send.customer.example."`
-	Pool     string            `json:"pool,omitempty" maxLength:"63" example:"default" doc:"Left out: the pool default."`
-	Labels   map[string]string `json:"labels,omitempty" maxProperties:"32"`
-	DMARC    string            `json:"dmarc,omitempty" maxLength:"1000" doc:"A policy of this domain's own. It also applies to the domain above a delegated one, if the customer added the DMARC record that authd offers."`
-	Override bool              `json:"override,omitempty" doc:"Allow the registrable domain itself in delegated mode. Needs scope admin."`
-	Names    *Names            `json:"names,omitempty" doc:"The customer's names that point to authd, in CNAME mode. A name that you leave out begins with the platform's brand word and ends with a unique suffix."`
-	Targets  *NewTargets       `json:"targets,omitempty" doc:"Names in a platform zone that the customer's CNAMEs already point to, in CNAME mode. Left out: new names. Needs scope admin."`
-	Keys     []NewKey          `json:"keys,omitempty" maxItems:"2" nullable:"false" doc:"Private keys that exist already, one for each algorithm. Needs scope admin. Left out: new keys. A key is assumed to be in use, so the domain is verified until a DNS check says otherwise."`
+	From                string            `json:"from,omitempty" maxLength:"1024" example:"customer.example" doc:"What the customer typed: a domain, an e-mail address, or the address of a web page. The domain is the part after the @. Give either from or domain."`
+	Domain              string            `json:"domain,omitempty" maxLength:"1024" example:"send.customer.example" doc:"Exactly this domain, with a mode."`
+	Mode                string            `json:"mode,omitempty" enum:"delegated,cname" doc:"delegated: the customer adds NS records, and authd answers the whole zone. cname: the customer adds a few CNAMEs, and authd serves the names that they point to. Left out: as the pool says, usually cname. With from, a registered domain such as customer.example is delegated as send.customer.example."`
+	Pool                string            `json:"pool,omitempty" maxLength:"63" example:"default" doc:"Left out: the pool default."`
+	Labels              map[string]string `json:"labels,omitempty" maxProperties:"32"`
+	DMARC               string            `json:"dmarc,omitempty" maxLength:"1000" doc:"A policy of this domain's own. It also applies to the domain above a delegated one, if the customer added the DMARC record that authd offers."`
+	OverrideSuffixCheck bool              `json:"override,omitempty" doc:"Allow the registrable domain itself in delegated mode. Needs scope admin."`
+	Names               *CNAMELabels      `json:"names,omitempty" doc:"The customer's names that point to authd, in CNAME mode. A name that you leave out begins with the platform's brand word and ends with a unique suffix."`
+	Targets             *NewTargets       `json:"targets,omitempty" doc:"Names in a platform zone that the customer's CNAMEs already point to, in CNAME mode. Left out: new names. Needs scope admin."`
+	Keys                []NewKey          `json:"keys,omitempty" maxItems:"2" nullable:"false" doc:"Private keys that exist already, one for each algorithm. Needs scope admin. Left out: new keys. A key is assumed to be in use, so the domain is verified until a DNS check says otherwise."`
 
-	SignsUpTo string `json:"signs_up_to,omitempty" maxLength:"1024" doc:"With keys: the highest From: domain that is signed with them. Left out: the domain itself."`
+	SigningScope string `json:"signs_up_to,omitempty" maxLength:"1024" doc:"With keys: the highest From: domain that is signed with them. Left out: the domain itself."`
 }
 
 // Names are relative to the domain.
-type Names struct {
-	DKIM   []string `json:"dkim,omitempty" maxItems:"6" nullable:"false" example:"[\"s1\",\"s2\"]" doc:"Two or three selectors, for each algorithm."`
-	Bounce string   `json:"bounce,omitempty" maxLength:"63" example:"em77"`
-	Click  string   `json:"click,omitempty" maxLength:"63" example:"links"`
+type CNAMELabels struct {
+	DKIM     []string `json:"dkim,omitempty" maxItems:"6" nullable:"false" example:"[\"s1\",\"s2\"]" doc:"Two or three selectors, for each algorithm."`
+	Bounce   string   `json:"bounce,omitempty" maxLength:"63" example:"em77"`
+	Tracking string   `json:"click,omitempty" maxLength:"63" example:"links"`
 }
 
 // NewTargets are owner names chosen by an admin; what is left out is generated.
 type NewTargets struct {
-	Keys   []string `json:"keys,omitempty" maxItems:"6" nullable:"false" doc:"Two or three for each algorithm, in the order of the selectors. Empty: authd chooses the name."`
-	Bounce string   `json:"bounce,omitempty"`
-	Click  string   `json:"click,omitempty"`
-	DMARC  string   `json:"dmarc,omitempty"`
+	Keys     []string `json:"keys,omitempty" maxItems:"6" nullable:"false" doc:"Two or three for each algorithm, in the order of the selectors. Empty: authd chooses the name."`
+	Bounce   string   `json:"bounce,omitempty"`
+	Tracking string   `json:"click,omitempty"`
+	DMARC    string   `json:"dmarc,omitempty"`
 }
 
 // DomainPatch is the body of PATCH /v1/domains/{domain}: what is left out stays.
 type DomainPatch struct {
-	Pool      *string            `json:"pool,omitempty" maxLength:"63"`
-	Labels    *map[string]string `json:"labels,omitempty" maxProperties:"32" doc:"Replaces all labels."`
-	DMARC     *string            `json:"dmarc,omitempty" maxLength:"1000" doc:"Empty: no policy of its own."`
-	SignsUpTo *string            `json:"signs_up_to,omitempty" maxLength:"1024" doc:"Lowers the highest From: domain that this domain signs for. Empty: as high as the customer's DNS allows."`
-	Names     *Names             `json:"names,omitempty" doc:"Until the domain is first verified."`
-	Mode      *string            `json:"mode,omitempty" enum:"delegated,cname" doc:"Only until the domain is first verified, and with no other field. The customer then adds different records, and custom names revert to the pool's. The ID stays."`
-	Tenant    *string            `json:"tenant,omitempty" minLength:"1" maxLength:"63" doc:"The domain's new tenant. Needs scope admin, and no other field. The names stay, and keys that the old tenant could read are replaced."`
+	Pool         *string            `json:"pool,omitempty" maxLength:"63"`
+	Labels       *map[string]string `json:"labels,omitempty" maxProperties:"32" doc:"Replaces all labels."`
+	DMARC        *string            `json:"dmarc,omitempty" maxLength:"1000" doc:"Empty: no policy of its own."`
+	SigningScope *string            `json:"signs_up_to,omitempty" maxLength:"1024" doc:"Lowers the highest From: domain that this domain signs for. Empty: as high as the customer's DNS allows."`
+	Names        *CNAMELabels       `json:"names,omitempty" doc:"Until the domain is first verified."`
+	Mode         *string            `json:"mode,omitempty" enum:"delegated,cname" doc:"Only until the domain is first verified, and with no other field. The customer then adds different records, and custom names revert to the pool's. The ID stays."`
+	Tenant       *string            `json:"tenant,omitempty" minLength:"1" maxLength:"63" doc:"The domain's new tenant. Needs scope admin, and no other field. The names stay, and keys that the old tenant could read are replaced."`
 }
 
 // Verification is what a check of the customer's DNS found. Each record has its status, what is there,
 // and what to do.
-type Verification struct {
-	Complete bool     `json:"complete" doc:"All records that the customer must add are there."`
-	Detail   string   `json:"detail"`
-	Zone     string   `json:"zone" example:"customer.example" doc:"Where the customer adds the records."`
-	Servers  []string `json:"servers" nullable:"false" doc:"Name servers that answered."`
-	Silent   []string `json:"silent" nullable:"false" doc:"Name servers that did not, and why."`
-	Domain   Domain   `json:"domain"`
+type VerificationResult struct {
+	Complete           bool     `json:"complete" doc:"All records that the customer must add are there."`
+	Detail             string   `json:"detail"`
+	Zone               string   `json:"zone" example:"customer.example" doc:"Where the customer adds the records."`
+	Servers            []string `json:"servers" nullable:"false" doc:"Name servers that answered."`
+	UnreachableServers []string `json:"silent" nullable:"false" doc:"Name servers that did not, and why."`
+	Domain             Domain   `json:"domain"`
 }
 
 // ConfirmedDNSChecks is what POST /v1/dns-checks/confirm released.
-type ConfirmedDNSChecks struct {
+type ConfirmMissingResponse struct {
 	Domains int `json:"domains" doc:"Domains that had kept their state although their records seemed to be gone."`
 }

@@ -26,26 +26,26 @@ type Event struct {
 // AuditPage is a part of the events that the cluster remembers. First and Last
 // are those of all, whoever asks.
 type AuditPage struct {
-	Items []Event `json:"items" nullable:"false"`
-	Next  *uint64 `json:"next,omitempty" doc:"For the next page, pass this as after (with latest: as before). Absent on the last page."`
-	First uint64  `json:"first" doc:"The oldest change that is remembered; older ones are in the nodes' audit files."`
-	Last  uint64  `json:"last" doc:"The newest change; 0: none yet."`
-	Base  string  `json:"base" doc:"The hash before the oldest change. Zeroes: it is the first change of all."`
-	Head  string  `json:"head" doc:"Hash of the newest change."`
+	Items    []Event `json:"items" nullable:"false"`
+	Next     *uint64 `json:"next,omitempty" doc:"For the next page, pass this as after (with latest: as before). Absent on the last page."`
+	First    uint64  `json:"first" doc:"The oldest change that is remembered; older ones are in the nodes' audit files."`
+	Last     uint64  `json:"last" doc:"The newest change; 0: none yet."`
+	BaseHash string  `json:"base" doc:"The hash before the oldest change. Zeroes: it is the first change of all."`
+	HeadHash string  `json:"head" doc:"Hash of the newest change."`
 }
 
 // ReadsJournal is where a node's journal of key reads ended when it last said so.
-type ReadsJournal struct {
-	Node    string    `json:"node" example:"node-1"`
-	Entries uint64    `json:"entries" doc:"First releases of a key to a token."`
-	Head    string    `json:"head" doc:"Hash of the last entry."`
-	Repeats uint64    `json:"repeats" doc:"Repeat releases, which are only counted."`
-	At      time.Time `json:"at"`
+type KeyAccessLog struct {
+	Node     string    `json:"node" example:"node-1"`
+	Entries  uint64    `json:"entries" doc:"First releases of a key to a token."`
+	HeadHash string    `json:"head" doc:"Hash of the last entry."`
+	Repeats  uint64    `json:"repeats" doc:"Repeat releases, which are only counted."`
+	At       time.Time `json:"at"`
 }
 
 // ReadsJournals are those of all nodes, also of some that left.
-type ReadsJournals struct {
-	Items []ReadsJournal `json:"items" nullable:"false"`
+type KeyAccessLogList struct {
+	Items []KeyAccessLog `json:"items" nullable:"false"`
 }
 
 // Timeline is everything that is remembered of a domain's keys.
@@ -56,8 +56,8 @@ type Timeline struct {
 	Keys    []Key     `json:"keys" nullable:"false" doc:"Keys that the domain has, with the times of their stages and what is next."`
 	Changes []Event   `json:"changes" nullable:"false" doc:"What happened to the domain, oldest first."`
 	// Complete is false where the domain is older than what is remembered.
-	Complete bool `json:"complete" doc:"false: older changes are only in the nodes' audit files."`
-	Policy   DKIM `json:"policy" doc:"How the domain's keys rotate, as its pool says."`
+	Complete bool       `json:"complete" doc:"false: older changes are only in the nodes' audit files."`
+	Policy   DKIMPolicy `json:"policy" doc:"How the domain's keys rotate, as its pool says."`
 
 	Compromised *Compromise `json:"compromised,omitempty" doc:"Same as the domain's mail.compromised."`
 }

@@ -93,10 +93,10 @@ func EventTypes() []EventType {
 		{"domain.moved", "belongs to tenant $tenant now", "An admin gave the domain to this tenant. Another tenant had it before.", DomainEvent{}},
 		{"domain.given_away", "no longer belongs to tenant $tenant", "An admin gave the domain to another tenant. The data shows the domain before the move.", DomainEvent{}},
 		{"domain.vendor_changed", "$state at mail vendor $vendor[: $reason][; mail can go through $ready_at]", "A domain's state changed at a mail vendor, such as Amazon SES. Once it is ready, mail can be sent through that vendor.", VendorEvent{}},
-		{"domain.mail_fails", "mail with key $selector fails[$new_key, which is new], says $receiver, where mail passed before", "DMARC reports show that much or most mail now fails DKIM at a receiver where it used to pass. Sent at most once per key.", MailEvent{}},
-		{"domain.link_added", "new link to the set-up page, until $expires_at", "Somebody made a link to the domain's set-up page.", LinkEvent{}},
-		{"domain.link_wanted", "the customer asks for a new link to the set-up page", "A customer's set-up link has ended, and they asked for a new one there. Sent once a day at most, however often they ask.", LinkEvent{}},
-		{"domain.links_revoked", "all links to the set-up page ended", "All links to the domain's set-up page ended.", LinkEvent{}},
+		{"domain.mail_fails", "mail with key $selector fails[$new_key, which is new], says $receiver, where mail passed before", "DMARC reports show that much or most mail now fails DKIM at a receiver where it used to pass. Sent at most once per key.", DKIMFailureEvent{}},
+		{"domain.link_added", "new link to the set-up page, until $expires_at", "Somebody made a link to the domain's set-up page.", SetupLinkEvent{}},
+		{"domain.link_wanted", "the customer asks for a new link to the set-up page", "A customer's set-up link has ended, and they asked for a new one there. Sent once a day at most, however often they ask.", SetupLinkEvent{}},
+		{"domain.links_revoked", "all links to the set-up page ended", "All links to the domain's set-up page ended.", SetupLinkEvent{}},
 		{"domain.leaving", "leaving, and signs no more[, ends at $gone_at]", "A domain is about to end. Nothing signs for it any more. It can be restored until gone_at.", DomainEvent{}},
 		{"domain.restored", "restored", "A leaving domain was restored.", DomainEvent{}},
 		{"domain.removed", "removed", "A domain ended. Only its ID is kept, so that nobody can use it again.", DomainEvent{}},
@@ -121,17 +121,17 @@ func EventTypes() []EventType {
 }
 
 // EventWord is a part of what an event says. Code is a value of its data, such as a name.
-type EventWord struct {
-	Text string
-	Code bool
+type MessagePart struct {
+	Text    string
+	IsValue bool
 }
 
 // Words says for people what happened. The domain, which Event has as a field, is not among them.
-func (e *Event) Words() (words []EventWord) {
+func (e *Event) MessageParts() (words []MessagePart) {
 	var data map[string]any
 	template := typeOf(e.Type).Message
 	if json.Unmarshal(e.Data, &data) != nil || template == "" { // of a newer server
-		return []EventWord{{e.Type + " " + string(e.Data), false}}
+		return []MessagePart{{e.Type + " " + string(e.Data), false}}
 	}
 	if e.Tenant != "" {
 		data["tenant"] = e.Tenant
@@ -147,7 +147,7 @@ func (e *Event) Words() (words []EventWord) {
 		template = after
 	}
 	if data["truncated"] == true {
-		words = append(words, EventWord{", and more", false})
+		words = append(words, MessagePart{", and more", false})
 	}
 	return words
 }
@@ -162,12 +162,12 @@ func typeOf(name string) EventType {
 }
 
 // fill puts the data into a form. It is whole if no field is absent.
-func fill(form string, data map[string]any) (words []EventWord, whole bool) {
+func fill(form string, data map[string]any) (words []MessagePart, whole bool) {
 	whole = true
 	for form != "" {
 		text, rest, field := strings.Cut(form, "$")
 		if text != "" {
-			words = append(words, EventWord{text, false})
+			words = append(words, MessagePart{text, false})
 		}
 		if !field {
 			break
@@ -175,7 +175,7 @@ func fill(form string, data map[string]any) (words []EventWord, whole bool) {
 		form = strings.TrimLeft(rest, "abcdefghijklmnopqrstuvwxyz_")
 		value, is := data[rest[:len(rest)-len(form)]]
 		if whole = whole && is; value != true {
-			words = append(words, EventWord{inWords(value), true})
+			words = append(words, MessagePart{inWords(value), true})
 		}
 	}
 	return words, whole

@@ -19,7 +19,7 @@ func Example() {
 	if err != nil {
 		panic(err)
 	}
-	d, err := c.AddDomain(ctx, api.NewDomain{Tenant: "7731", From: "initech.example"}, api.Because("new customer"))
+	d, err := c.AddDomain(ctx, api.NewDomain{Tenant: "7731", From: "initech.example"}, api.WithReason("new customer"))
 	if refusal, ok := errors.AsType[*api.Problem](err); ok {
 		fmt.Println("not added:", refusal.Field, refusal.Detail)
 		return

@@ -9,14 +9,14 @@ import (
 
 // Explanation follows mail from an address to its receivers, and stops at the first thing that is wrong.
 type Explanation struct {
-	From      string          `json:"from" example:"customer.example" doc:"The domain of the From: address."`
-	Domain    string          `json:"domain,omitempty" example:"send.customer.example" doc:"The customer's domain that signs this mail, or will sign it."`
-	ID        string          `json:"domain_id,omitempty" doc:"ID of that domain."`
-	Tenant    string          `json:"tenant,omitempty" example:"acme" doc:"Whose domain that is."`
-	Steps     []ExplainedStep `json:"steps" nullable:"false" doc:"What was checked, in this order."`
-	State     string          `json:"state,omitempty" enum:"ready,waiting,failed,unknown" doc:"Same as the domain's mail.state. Absent: no domain here signs."`
-	Unchecked bool            `json:"unchecked,omitempty" doc:"Same as the domain's mail.unchecked."`
-	Problem   *Cause          `json:"problem" doc:"What is wrong first. null: mail can be signed, and receivers can verify it. authd did not see the message itself, so that says nothing of its signature."`
+	From                 string            `json:"from" example:"customer.example" doc:"The domain of the From: address."`
+	Domain               string            `json:"domain,omitempty" example:"send.customer.example" doc:"The customer's domain that signs this mail, or will sign it."`
+	ID                   string            `json:"domain_id,omitempty" doc:"ID of that domain."`
+	Tenant               string            `json:"tenant,omitempty" example:"acme" doc:"Whose domain that is."`
+	Steps                []ExplanationStep `json:"steps" nullable:"false" doc:"What was checked, in this order."`
+	State                string            `json:"state,omitempty" enum:"ready,waiting,failed,unknown" doc:"Same as the domain's mail.state. Absent: no domain here signs."`
+	VerificationDisabled bool              `json:"unchecked,omitempty" doc:"Same as the domain's mail.unchecked."`
+	Problem              *Diagnosis        `json:"problem" doc:"What is wrong first. null: mail can be signed, and receivers can verify it. authd did not see the message itself, so that says nothing of its signature."`
 
 	Compromised []Compromise `json:"compromised,omitempty" doc:"Domains at, above or below the From: domain whose compromised keys still verify. This does not depend on problem."`
 
@@ -24,31 +24,31 @@ type Explanation struct {
 }
 
 // ExplainedStep is one part of the way.
-type ExplainedStep struct {
+type ExplanationStep struct {
 	Step    string `json:"step" enum:"signer,bounces,records,key,sender,answers,delegation,policy,receivers,message" doc:"signer: which domain may sign. bounces: what receivers do if nothing takes bounces or replies. records: what the customer's DNS has. key: which key signs. sender: who signs the mail: mail servers, or a mail vendor. answers: what nodes and secondaries answer. delegation: whether resolvers find the platform zones. policy: the customer's DMARC record. receivers: how much mail with the key passed, by their reports. message: the signatures of a message that was sent."`
 	OK      bool   `json:"ok"`
 	Message string `json:"message"`
 }
 
 // Cause is why mail fails, and who can end that.
-type Cause struct {
-	Code    string     `json:"code" example:"record_missing" doc:"Identifies the problem, for programs."`
-	Message string     `json:"message" doc:"What is wrong, in one sentence."`
-	Who     string     `json:"who" enum:"customer,operator,mail_admin,nobody" doc:"Who must act. nobody: the problem resolves itself."`
-	Do      string     `json:"do" doc:"What to do, in one sentence."`
-	Until   *time.Time `json:"until,omitempty" doc:"When the problem will end, if known."`
+type Diagnosis struct {
+	Code        string     `json:"code" example:"record_missing" doc:"Identifies the problem, for programs."`
+	Message     string     `json:"message" doc:"What is wrong, in one sentence."`
+	Responsible string     `json:"who" enum:"customer,operator,mail_admin,nobody" doc:"Who must act. nobody: the problem resolves itself."`
+	Remedy      string     `json:"do" doc:"What to do, in one sentence."`
+	Until       *time.Time `json:"until,omitempty" doc:"When the problem will end, if known."`
 }
 
 // Who must do something about a Cause.
 const (
-	WhoCustomer  = "customer"
-	WhoOperator  = "operator"
-	WhoMailAdmin = "mail_admin"
-	WhoNobody    = "nobody"
+	ResponsibleCustomer  = "customer"
+	ResponsibleOperator  = "operator"
+	ResponsibleMailAdmin = "mail_admin"
+	ResponsibleNone      = "nobody"
 )
 
 // CauseNotMoved is the code of a domain whose customer goes on with the records of the mail vendor. That is no mistake.
-const CauseNotMoved = "not_moved"
+const DiagnosisNotMigrated = "not_moved"
 
 // Explain says why mail from an address fails. tenant is who sends; empty: anybody.
 //

@@ -16,21 +16,21 @@ const (
 
 // A Grant is something in DNS that can let its holder pass DMARC as a domain.
 type Grant struct {
-	Kind         string   `json:"kind" enum:"key,external_key,record,spf" doc:"key: a DKIM key that has signed or was imported. external_key: a DKIM key whose private key authd does not have. record: an extra record of any type, because it can hold or lead to a key or an SPF record. spf: the pool's SPF record, or its alias for the link host, whose target can publish one."`
-	Name         string   `json:"name" example:"2601-3kfkxn._domainkey.send.customer.example" doc:"The name that receivers look up. It can be a wildcard."`
-	Type         string   `json:"type" example:"TXT"`
-	Values       []string `json:"values" nullable:"false" doc:"The record's values. Empty for a revoked key."`
-	Selector     string   `json:"selector,omitempty" example:"2601-3kfkxn"`
-	Stage        string   `json:"stage,omitempty" enum:"standby,active,retired,revoked" doc:"The key's stage. A revoked key is listed only while it is pasted."`
-	Imported     bool     `json:"imported,omitempty" doc:"The key was generated outside authd, so others may have it."`
-	Pasted       bool     `json:"pasted,omitempty" doc:"The customer's DNS has a copy of the key. Only the customer can remove it."`
-	Tokens       []string `json:"tokens,omitempty" doc:"The IDs of up to 100 unexpired tokens that can read the key or sign with it. Returned only to staff."`
-	FormerTokens []string `json:"former_tokens,omitempty" doc:"The IDs of up to 100 tokens that may have read the key before they were revoked or expired, or before the domain left their pool. Returned only to staff."`
-	MoreTokens   int      `json:"more_tokens,omitempty" doc:"The number of tokens that the two lists leave out."`
+	Kind          string   `json:"kind" enum:"key,external_key,record,spf" doc:"key: a DKIM key that has signed or was imported. external_key: a DKIM key whose private key authd does not have. record: an extra record of any type, because it can hold or lead to a key or an SPF record. spf: the pool's SPF record, or its alias for the link host, whose target can publish one."`
+	Name          string   `json:"name" example:"2601-3kfkxn._domainkey.send.customer.example" doc:"The name that receivers look up. It can be a wildcard."`
+	Type          string   `json:"type" example:"TXT"`
+	Values        []string `json:"values" nullable:"false" doc:"The record's values. Empty for a revoked key."`
+	Selector      string   `json:"selector,omitempty" example:"2601-3kfkxn"`
+	Stage         string   `json:"stage,omitempty" enum:"standby,active,retired,revoked" doc:"The key's stage. A revoked key is listed only while it is pasted."`
+	Imported      bool     `json:"imported,omitempty" doc:"The key was generated outside authd, so others may have it."`
+	HasTXTCopy    bool     `json:"pasted,omitempty" doc:"The customer's DNS has a copy of the key. Only the customer can remove it."`
+	Tokens        []string `json:"tokens,omitempty" doc:"The IDs of up to 100 unexpired tokens that can read the key or sign with it. Returned only to staff."`
+	FormerTokens  []string `json:"former_tokens,omitempty" doc:"The IDs of up to 100 tokens that may have read the key before they were revoked or expired, or before the domain left their pool. Returned only to staff."`
+	OmittedTokens int      `json:"more_tokens,omitempty" doc:"The number of tokens that the two lists leave out."`
 }
 
 // Holder describes who can use g, in one line.
-func (g Grant) Holder() string {
+func (g Grant) DescribeHolder() string {
 	var parts []string
 	switch g.Kind {
 	case GrantExternalKey:
@@ -43,7 +43,7 @@ func (g Grant) Holder() string {
 		if len(g.Tokens) == 0 {
 			parts = append(parts, "the platform's mail servers")
 		} else {
-			parts = append(parts, listTokens(g.Tokens, g.MoreTokens))
+			parts = append(parts, listTokens(g.Tokens, g.OmittedTokens))
 		}
 		if len(g.FormerTokens) > 0 {
 			parts = append(parts, "formerly "+listTokens(g.FormerTokens, 0))
@@ -52,7 +52,7 @@ func (g Grant) Holder() string {
 	if g.Kind == GrantKey && g.Imported {
 		parts = append(parts, "anyone who had the key before it was imported")
 	}
-	if g.Pasted {
+	if g.HasTXTCopy {
 		parts = append(parts, "valid until the customer deletes the TXT record")
 	}
 	return strings.Join(parts, "; ")
@@ -88,8 +88,8 @@ type GrantList struct {
 
 // A CompromisedToken reports what authd does about a stolen token, and what it cannot do.
 type CompromisedToken struct {
-	Rotation  *FleetRotation   `json:"rotation" doc:"The rotation that ends the token's grants. Null if the token's scope can neither use keys nor publish records."`
-	Removed   []RecordRR       `json:"removed_records" nullable:"false" doc:"Up to 1000 of the records that the rotation removes, with absolute names. Add again those that the owners still need."`
+	Rotation  *BulkRotation    `json:"rotation" doc:"The rotation that ends the token's grants. Null if the token's scope can neither use keys nor publish records."`
+	Removed   []RRset          `json:"removed_records" nullable:"false" doc:"Up to 1000 of the records that the rotation removes, with absolute names. Add again those that the owners still need."`
 	Remaining []RemainingGrant `json:"remaining" nullable:"false" doc:"What authd cannot end. At most 1000 items concern single domains."`
 	Truncated bool             `json:"truncated,omitempty" doc:"One of the two lists is incomplete."`
 }

@@ -9,5 +9,5 @@ type Health struct {
 	Leader   string   `json:"leader,omitempty" doc:"Absent if there is no leader: writes wait, DNS keeps working."`
 	Index    uint64   `json:"index,omitempty"`
 	Problems []string `json:"problems" nullable:"false" example:"[\"fence\"]" doc:"Codes for why the node is not ready. Send it no traffic."`
-	Wrong    []Wrong  `json:"wrong,omitempty" doc:"All that is wrong with this node. /v1/wrong has what is wrong with the platform."`
+	Issues   []Issue  `json:"wrong,omitempty" doc:"All that is wrong with this node. /v1/wrong has what is wrong with the platform."`
 }

@@ -12,11 +12,11 @@ type Key struct {
 	CreatedAt time.Time  `json:"created_at"`
 	ReadyAt   *time.Time `json:"ready_at" doc:"When it may become active."`
 	DueAt     *time.Time `json:"due_at" doc:"When its next step is due. For an old key after an emergency: when it is revoked at the latest."`
-	Next      string     `json:"next" doc:"Its next step; empty if it is waiting for another key."`
-	Public    string     `json:"public,omitempty" doc:"The TXT record that publishes it. In a domain, returned only with keys=true."`
+	NextStep  string     `json:"next" doc:"Its next step; empty if it is waiting for another key."`
+	PublicKey string     `json:"public,omitempty" doc:"The TXT record that publishes it. In a domain, returned only with keys=true."`
 
 	// Waiting is filled where one domain or one key is shown.
-	Waiting []KeyWait `json:"waiting,omitempty" doc:"What the key's next step waits for. For a standby: nodes that do not answer with its record yet. For an old key: nodes that have not reported whether it is in use, mail vendors that have it and, after an emergency, mail servers that have not fetched the next key. Absent if it waits for nothing."`
+	WaitingFor []KeyBlocker `json:"waiting,omitempty" doc:"What the key's next step waits for. For a standby: nodes that do not answer with its record yet. For an old key: nodes that have not reported whether it is in use, mail vendors that have it and, after an emergency, mail servers that have not fetched the next key. Absent if it waits for nothing."`
 
 	ActivatedAt *time.Time `json:"activated_at"`
 	RetiredAt   *time.Time `json:"retired_at"`
@@ -24,96 +24,96 @@ type Key struct {
 	Imported    bool       `json:"imported,omitempty"`
 	PublicOnly  bool       `json:"public_only,omitempty" doc:"The private key is elsewhere. authd only publishes the public key."`
 
-	Received *KeyReceived `json:"received,omitempty" doc:"What receivers reported about mail with this key. Absent: nothing yet."`
+	DMARCResults *KeyDMARCResults `json:"received,omitempty" doc:"What receivers reported about mail with this key. Absent: nothing yet."`
 }
 
 // NewKey is a private key that the operator brings.
 type NewKey struct {
-	Selector   string      `json:"selector,omitempty" maxLength:"63" doc:"The key's selector, in delegated mode. Left out: a new one. In CNAME mode authd chooses it, except for the public key of a mail vendor: that key is served through *._domainkey, and may have 1024 bits."`
-	PrivateKey PrivateText `json:"private_key" maxLength:"16384" doc:"Same as private_key in bring-key. Stored sealed."`
+	Selector   string       `json:"selector,omitempty" maxLength:"63" doc:"The key's selector, in delegated mode. Left out: a new one. In CNAME mode authd chooses it, except for the public key of a mail vendor: that key is served through *._domainkey, and may have 1024 bits."`
+	PrivateKey SecretString `json:"private_key" maxLength:"16384" doc:"Same as private_key in bring-key. Stored sealed."`
 }
 
 // BroughtKey is the body of POST /v1/domains/{domain}/keys.
-type BroughtKey struct {
-	PrivateKey PrivateText `json:"private_key,omitempty" maxLength:"16384" doc:"RSA of 2048 to 4096 bits, or Ed25519, unencrypted: PEM, base64 without header, an Ed25519 seed in base64, a K….private file of BIND, or a JSON document with one of them. Stored sealed."`
-	Public     string      `json:"public,omitempty" maxLength:"16384" doc:"A public key whose private key signs elsewhere, instead of private_key. It may be a DNS record, its p= value, PEM, or a DNSKEY record."`
-	Selector   string      `json:"selector,omitempty" maxLength:"63" doc:"The key's selector, in delegated mode. Left out: a new one; a public key needs it. In CNAME mode authd chooses it."`
-	Reason     string      `json:"reason,omitempty" maxLength:"500" doc:"Why, for the audit."`
+type ImportedKey struct {
+	PrivateKey SecretString `json:"private_key,omitempty" maxLength:"16384" doc:"RSA of 2048 to 4096 bits, or Ed25519, unencrypted: PEM, base64 without header, an Ed25519 seed in base64, a K….private file of BIND, or a JSON document with one of them. Stored sealed."`
+	PublicKey  string       `json:"public,omitempty" maxLength:"16384" doc:"A public key whose private key signs elsewhere, instead of private_key. It may be a DNS record, its p= value, PEM, or a DNSKEY record."`
+	Selector   string       `json:"selector,omitempty" maxLength:"63" doc:"The key's selector, in delegated mode. Left out: a new one; a public key needs it. In CNAME mode authd chooses it."`
+	Reason     string       `json:"reason,omitempty" maxLength:"500" doc:"Why, for the audit."`
 }
 
 // Rotation is the body of POST /v1/domains/{domain}/rotate.
-type Rotation struct {
-	From        string `json:"from,omitempty" maxLength:"63" doc:"The selector that you saw signing. If another key already signs, nothing happens. Left out: all active keys."`
-	Back        bool   `json:"back,omitempty" doc:"Let the previous key sign again, within the pool's rollback window, and only while that key is retired: a revoked key never signs again. The newer key is retired then."`
-	Emergency   bool   `json:"emergency,omitempty" doc:"The key was stolen. The next key signs as soon as it is ready. Needs a reason."`
-	Old         string `json:"old,omitempty" enum:"retire,revoke,revoke_when_switched" doc:"What happens to the old key in an emergency. revoke_when_switched, the default: it is revoked when all mail servers have the next key, after the pool's emergency_wait at the latest. revoke: it is revoked when the next key begins to sign. retire: it ends as in a normal rotation."`
-	Compromised string `json:"compromised,omitempty" enum:"key,store" doc:"What was stolen. key, the default: the active key. store: all keys, so the standby is revoked too, and a new key is made first. expected_at says when it signs."`
-	Reason      string `json:"reason,omitempty" maxLength:"500" doc:"Why, for the audit. An emergency needs it."`
+type RotateRequest struct {
+	From         string `json:"from,omitempty" maxLength:"63" doc:"The selector that you saw signing. If another key already signs, nothing happens. Left out: all active keys."`
+	Rollback     bool   `json:"back,omitempty" doc:"Let the previous key sign again, within the pool's rollback window, and only while that key is retired: a revoked key never signs again. The newer key is retired then."`
+	Emergency    bool   `json:"emergency,omitempty" doc:"The key was stolen. The next key signs as soon as it is ready. Needs a reason."`
+	OldKeyAction string `json:"old,omitempty" enum:"retire,revoke,revoke_when_switched" doc:"What happens to the old key in an emergency. revoke_when_switched, the default: it is revoked when all mail servers have the next key, after the pool's emergency_wait at the latest. revoke: it is revoked when the next key begins to sign. retire: it ends as in a normal rotation."`
+	Compromised  string `json:"compromised,omitempty" enum:"key,store" doc:"What was stolen. key, the default: the active key. store: all keys, so the standby is revoked too, and a new key is made first. expected_at says when it signs."`
+	Reason       string `json:"reason,omitempty" maxLength:"500" doc:"Why, for the audit. An emergency needs it."`
 }
 
 // Rotated is a domain after a rotation.
-type Rotated struct {
-	Signs        []string `json:"signs" nullable:"false" example:"[\"2612-jje2m2\"]" doc:"Selectors of the keys that sign now: one for each algorithm."`
-	Before       []string `json:"before" nullable:"false" example:"[\"2612-ku6ekc\"]" doc:"Selectors of the keys that signed before them. These stay in DNS until the last mail that they signed has arrived."`
-	CustomerMust []string `json:"customer_must" nullable:"false" doc:"Record names. The customer has to add one of them before the next key can sign. Empty: the customer has to do nothing."`
+type RotateResponse struct {
+	ActiveSelectors   []string `json:"signs" nullable:"false" example:"[\"2612-jje2m2\"]" doc:"Selectors of the keys that sign now: one for each algorithm."`
+	PreviousSelectors []string `json:"before" nullable:"false" example:"[\"2612-ku6ekc\"]" doc:"Selectors of the keys that signed before them. These stay in DNS until the last mail that they signed has arrived."`
+	RequiredRecords   []string `json:"customer_must" nullable:"false" doc:"Record names. The customer has to add one of them before the next key can sign. Empty: the customer has to do nothing."`
 	Domain
-	Emergency *Emergency `json:"emergency,omitempty" doc:"The result of an emergency rotation; absent otherwise."`
+	Emergency *EmergencyResult `json:"emergency,omitempty" doc:"The result of an emergency rotation; absent otherwise."`
 }
 
 // Emergency is what an emergency rotation did, and what is still to come.
-type Emergency struct {
-	Active         []string   `json:"active" nullable:"false" doc:"Selectors that sign now."`
-	Old            []string   `json:"old" nullable:"false" doc:"Selectors of the keys that are replaced. While they wait for the next key, they are in active too."`
-	OldBecomes     string     `json:"old_becomes" enum:"retire,revoke,revoke_when_switched"`
-	WaitsFor       string     `json:"waits_for" doc:"What the switch still waits for. It then happens automatically. Empty: the switch is done."`
-	ReadyAt        *time.Time `json:"ready_at" doc:"When the switch will happen. Null: it is done, or the time is not known yet."`
-	ExpectedAt     *time.Time `json:"expected_at" doc:"When the switch will happen, if the next key is made and confirmed without delay. Null: it is done."`
-	Revoked        []string   `json:"revoked" nullable:"false" doc:"Other keys that this request revoked, because they were stolen too: the next keys and, with old: revoke, older keys that were still published."`
-	Older          []string   `json:"older" nullable:"false" doc:"Earlier keys that still verify mail in transit. This request does not revoke them. If one may be stolen too, revoke it."`
-	ExposureEndsAt *time.Time `json:"exposure_ends_at" doc:"When the old key will have expired from all caches. Until then, a thief's signature may verify. Null: not known yet."`
-	MailAtRisk     string     `json:"mail_at_risk" doc:"Which mail fails DKIM, in words."`
-	StillPasted    []string   `json:"still_pasted" nullable:"false" doc:"TXT records in the customer's DNS that have a stolen key. authd cannot change them. Until the customer deletes them, the thief can sign."`
-	SPFAligns      bool       `json:"spf_aligns" doc:"SPF passes for the From: domain, even while receivers cannot verify the signature."`
-	SignersOnOld   []Signer   `json:"signers_on_old" nullable:"false" doc:"Mail servers that may still sign with an old key: they have fetched it within signer_hold, and no newer one."`
-	SilentNodes    []string   `json:"silent_nodes" nullable:"false" doc:"Nodes that did not say which mail servers fetched keys. So signers_on_old may not be complete."`
-	RevokedForSlot []string   `json:"revoked_for_slot" nullable:"false" doc:"Older keys that this request revoked, because all three selectors were in use."`
+type EmergencyResult struct {
+	Active           []string   `json:"active" nullable:"false" doc:"Selectors that sign now."`
+	Old              []string   `json:"old" nullable:"false" doc:"Selectors of the keys that are replaced. While they wait for the next key, they are in active too."`
+	OldKeyAction     string     `json:"old_becomes" enum:"retire,revoke,revoke_when_switched"`
+	WaitsFor         string     `json:"waits_for" doc:"What the switch still waits for. It then happens automatically. Empty: the switch is done."`
+	ReadyAt          *time.Time `json:"ready_at" doc:"When the switch will happen. Null: it is done, or the time is not known yet."`
+	ExpectedAt       *time.Time `json:"expected_at" doc:"When the switch will happen, if the next key is made and confirmed without delay. Null: it is done."`
+	Revoked          []string   `json:"revoked" nullable:"false" doc:"Other keys that this request revoked, because they were stolen too: the next keys and, with old: revoke, older keys that were still published."`
+	OlderSelectors   []string   `json:"older" nullable:"false" doc:"Earlier keys that still verify mail in transit. This request does not revoke them. If one may be stolen too, revoke it."`
+	ExposureEndsAt   *time.Time `json:"exposure_ends_at" doc:"When the old key will have expired from all caches. Until then, a thief's signature may verify. Null: not known yet."`
+	MailAtRisk       string     `json:"mail_at_risk" doc:"Which mail fails DKIM, in words."`
+	RemainingTXTKeys []string   `json:"still_pasted" nullable:"false" doc:"TXT records in the customer's DNS that have a stolen key. authd cannot change them. Until the customer deletes them, the thief can sign."`
+	SPFAligns        bool       `json:"spf_aligns" doc:"SPF passes for the From: domain, even while receivers cannot verify the signature."`
+	SignersOnOldKey  []Signer   `json:"signers_on_old" nullable:"false" doc:"Mail servers that may still sign with an old key: they have fetched it within signer_hold, and no newer one."`
+	UnreachableNodes []string   `json:"silent_nodes" nullable:"false" doc:"Nodes that did not say which mail servers fetched keys. So signers_on_old may not be complete."`
+	RevokedForSlot   []string   `json:"revoked_for_slot" nullable:"false" doc:"Older keys that this request revoked, because all three selectors were in use."`
 }
 
 // Revocation is the body of POST /v1/domains/{domain}/keys/{selector}/revoke.
-type Revocation struct {
+type RevokeRequest struct {
 	Reason string `json:"reason" minLength:"1" maxLength:"500"`
 	Force  bool   `json:"force,omitempty" doc:"Revoke the only key that can sign. Needs scope admin."`
 }
 
 // Rollback says from which key a domain goes back to the one before.
-type Rollback struct {
+type RollbackRequest struct {
 	From   string // the selector that you saw signing. If another one signs already, nothing happens. Empty: all that sign now and can go back
 	Reason string // for the audit
 }
 
 // KeyPage is one key with what the nodes saw of it.
-type KeyPage struct {
+type KeyDetail struct {
 	Key
-	Domain       string `json:"domain" example:"send.customer.example"`
-	ID           string `json:"id"`
-	Use          KeyUse `json:"use"`
-	SafeToRevoke bool   `json:"safe_to_revoke" doc:"Revoking it now breaks no mail, as far as authd knows."`
-	Why          string `json:"why" doc:"Why it is, or is not, safe to revoke, in words."`
+	Domain       string   `json:"domain" example:"send.customer.example"`
+	ID           string   `json:"id"`
+	Usage        KeyUsage `json:"use"`
+	SafeToRevoke bool     `json:"safe_to_revoke" doc:"Revoking it now breaks no mail, as far as authd knows."`
+	Reason       string   `json:"why" doc:"Why it is, or is not, safe to revoke, in words."`
 }
 
 // KeyUse is what the serving nodes saw of a key.
-type KeyUse struct {
-	SilentNodes   []string    `json:"silent_nodes" nullable:"false" doc:"Nodes that did not report their counts. So the other fields may be incomplete, and no key is revoked by schedule."`
-	CountedSince  *time.Time  `json:"counted_since" doc:"The counts are complete from this time on; null if no node answered."`
-	LastAsked     *time.Time  `json:"last_asked" doc:"Last query for its record. Counted while it is retired and while it is revoked."`
-	Asked         []DayCount  `json:"asked" nullable:"false" doc:"Queries per day (UTC), the latest first."`
-	LastHandedOut *time.Time  `json:"last_handed_out" doc:"When a mail server last fetched the private key, or may have done so."`
-	Signers       []KeySigner `json:"signers" nullable:"false" doc:"The mail servers that it was given to."`
-	SignersUnsure bool        `json:"signers_unsure" doc:"Other mail servers may have fetched it too, because a node lost count."`
+type KeyUsage struct {
+	UnreachableNodes  []string          `json:"silent_nodes" nullable:"false" doc:"Nodes that did not report their counts. So the other fields may be incomplete, and no key is revoked by schedule."`
+	CountedSince      *time.Time        `json:"counted_since" doc:"The counts are complete from this time on; null if no node answered."`
+	LastQueriedAt     *time.Time        `json:"last_asked" doc:"Last query for its record. Counted while it is retired and while it is revoked."`
+	QueriesByDay      []DailyQueryCount `json:"asked" nullable:"false" doc:"Queries per day (UTC), the latest first."`
+	LastFetchedAt     *time.Time        `json:"last_handed_out" doc:"When a mail server last fetched the private key, or may have done so."`
+	Signers           []KeySigner       `json:"signers" nullable:"false" doc:"The mail servers that it was given to."`
+	SignersIncomplete bool              `json:"signers_unsure" doc:"Other mail servers may have fetched it too, because a node lost count."`
 }
 
 // DayCount is how many queries a day had.
-type DayCount struct {
+type DailyQueryCount struct {
 	Day     string `json:"day" format:"date" example:"2026-11-20"`
 	Queries uint32 `json:"queries"`
 }
@@ -121,19 +121,21 @@ type DayCount struct {
 // KeySigner is who fetched a key.
 type KeySigner struct {
 	Signer
-	At      *time.Time `json:"at" doc:"When it last fetched this key, or said that it signs with it; null: never."`
-	LaterAt *time.Time `json:"later_at" doc:"When it last fetched a later key of the domain. With a name: when it last said that it does not sign with this key. null: never."`
+	FetchedAt         *time.Time `json:"at" doc:"When it last fetched this key, or said that it signs with it; null: never."`
+	NewerKeyFetchedAt *time.Time `json:"later_at" doc:"When it last fetched a later key of the domain. With a name: when it last said that it does not sign with this key. null: never."`
 }
 
 // Uses says whether the mail server may still sign with the key.
-func (s KeySigner) Uses() bool { return s.At != nil && (s.LaterAt == nil || s.At.After(*s.LaterAt)) }
+func (s KeySigner) MayUseKey() bool {
+	return s.FetchedAt != nil && (s.NewerKeyFetchedAt == nil || s.FetchedAt.After(*s.NewerKeyFetchedAt))
+}
 
 // KeyWait is a node or a signer that a key's next step waits for.
-type KeyWait struct {
+type KeyBlocker struct {
 	Node   string    `json:"node,omitempty" example:"node-3" doc:"A node, or a secondary. Tenants do not see the names of nodes."`
 	Signer *Signer   `json:"signer,omitempty"`
 	Since  time.Time `json:"since" doc:"For a signer: when it last fetched the key."`
-	Why    string    `json:"why"`
+	Reason string    `json:"why"`
 }
 
 // Signer is a mail server, as far as nodes tell them apart.

@@ -16,15 +16,15 @@ import (
 
 // Logo is the image in a data URL, as Appearance has it.
 type Logo struct {
-	Kind          string // PNG or SVG
+	Format        string // PNG or SVG
 	Bytes         int
 	Width, Height float64
 }
 
 // The data URLs of logos begin with one of these.
 const (
-	LogoPNG = "data:image/png;base64,"
-	LogoSVG = "data:image/svg+xml;base64,"
+	LogoPNGPrefix = "data:image/png;base64,"
+	LogoSVGPrefix = "data:image/svg+xml;base64,"
 )
 
 // Bounds of a logo. A page has little room beside it.
@@ -34,26 +34,26 @@ const (
 )
 
 // Wordmark says whether the logo is so wide that it has the platform's name in it.
-func (l Logo) Wordmark() bool { return l.Width >= 2*l.Height }
+func (l Logo) IsWordmark() bool { return l.Width >= 2*l.Height }
 
 // ReadLogo reads a data URL, and refuses what a page cannot show or what could do harm. Pages show logos only as <img>: there,
 // browsers run no script of an SVG, and load nothing for it. Scripts and what loads something are refused all the same, as far as
 // they are easy to find. So show a logo only as <img>: a checked SVG is still not safe within the HTML of a page.
-func ReadLogo(url string) (l Logo, err error) { return readLogo(url, readSVG) }
+func ParseLogo(url string) (l Logo, err error) { return readLogo(url, readSVG) }
 
 // LogoSize reads no more of a logo than its size. It is for logos that ReadLogo has read before: strangers can load pages with
 // them all day.
-func LogoSize(url string) (l Logo, err error) { return readLogo(url, readSVGSize) }
+func ParseLogoSize(url string) (l Logo, err error) { return readLogo(url, readSVGSize) }
 
 func readLogo(url string, svg func(raw []byte) (Logo, error)) (l Logo, err error) {
 	read := readPNG
-	encoded, ok := strings.CutPrefix(url, LogoPNG)
+	encoded, ok := strings.CutPrefix(url, LogoPNGPrefix)
 	if !ok {
 		read = svg
-		encoded, ok = strings.CutPrefix(url, LogoSVG)
+		encoded, ok = strings.CutPrefix(url, LogoSVGPrefix)
 	}
 	if !ok {
-		return l, fmt.Errorf("want a data URL of a PNG or SVG: it begins with %s or %s", LogoPNG, LogoSVG)
+		return l, fmt.Errorf("want a data URL of a PNG or SVG: it begins with %s or %s", LogoPNGPrefix, LogoSVGPrefix)
 	}
 	raw, err := base64.StdEncoding.Strict().DecodeString(encoded)
 	if err != nil || strings.ContainsAny(encoded, "\r\n") {
@@ -77,7 +77,7 @@ func readPNG(raw []byte) (Logo, error) {
 	if max(size.Width, size.Height) > maxLogoPixels {
 		return Logo{}, fmt.Errorf("it has %d x %d pixels: want %d at most in each direction", size.Width, size.Height, maxLogoPixels)
 	}
-	return Logo{Kind: "PNG", Width: float64(size.Width), Height: float64(size.Height)}, nil
+	return Logo{Format: "PNG", Width: float64(size.Width), Height: float64(size.Height)}, nil
 }
 
 func readSVGSize(raw []byte) (l Logo, err error) {
@@ -96,7 +96,7 @@ func readSVG(raw []byte) (l Logo, err error) {
 	d := xml.NewDecoder(bytes.NewReader(raw))
 	for {
 		token, err := d.Token()
-		if errors.Is(err, io.EOF) && l.Kind != "" {
+		if errors.Is(err, io.EOF) && l.Format != "" {
 			return l, nil
 		}
 		if err != nil {
@@ -115,7 +115,7 @@ func readSVG(raw []byte) (l Logo, err error) {
 			if err := harmless(t); err != nil {
 				return l, err
 			}
-			if l.Kind == "" {
+			if l.Format == "" {
 				if l, err = sizeOf(t); err != nil {
 					return l, err
 				}
@@ -168,7 +168,7 @@ func sizeOf(e xml.StartElement) (Logo, error) {
 			width, wrong := strconv.ParseFloat(box[2], 64)
 			height, wrongToo := strconv.ParseFloat(box[3], 64)
 			if wrong == nil && wrongToo == nil && min(width, height) > 0 && max(width, height) < math.MaxInt32 {
-				return Logo{Kind: "SVG", Width: width, Height: height}, nil
+				return Logo{Format: "SVG", Width: width, Height: height}, nil
 			}
 		}
 	}

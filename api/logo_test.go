@@ -15,12 +15,12 @@ func TestALogoIsReadBeforeAnybodySeesIt(t *testing.T) {
 		if err := png.Encode(&b, image.NewGray(image.Rect(0, 0, width, height))); err != nil {
 			t.Fatal(err)
 		}
-		return LogoPNG + base64.StdEncoding.EncodeToString(b.Bytes())
+		return LogoPNGPrefix + base64.StdEncoding.EncodeToString(b.Bytes())
 	}
 	svg := func(inside string) string {
-		return LogoSVG + base64.StdEncoding.EncodeToString([]byte(`<?xml version="1.0"?><!DOCTYPE svg PUBLIC "x" "y"><svg xmlns="http://www.w3.org/2000/svg" xmlns:xlink="http://www.w3.org/1999/xlink" viewBox="0 0 120,30">`+inside+`</svg>`))
+		return LogoSVGPrefix + base64.StdEncoding.EncodeToString([]byte(`<?xml version="1.0"?><!DOCTYPE svg PUBLIC "x" "y"><svg xmlns="http://www.w3.org/2000/svg" xmlns:xlink="http://www.w3.org/1999/xlink" viewBox="0 0 120,30">`+inside+`</svg>`))
 	}
-	text := func(text string) string { return LogoSVG + base64.StdEncoding.EncodeToString([]byte(text)) }
+	text := func(text string) string { return LogoSVGPrefix + base64.StdEncoding.EncodeToString([]byte(text)) }
 	for name, c := range map[string]struct {
 		url      string
 		wordmark bool
@@ -35,8 +35,8 @@ func TestALogoIsReadBeforeAnybodySeesIt(t *testing.T) {
 		"not a number":        {text(`<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 NaN NaN"/>`), false, "viewBox"},
 		"endless":             {text(`<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 Inf Inf"/>`), false, "viewBox"},
 		"another address":     {"https://acme.example/logo.png", false, "want a data URL"},
-		"cut":                 {LogoPNG + "A\nAA", false, "not base64"},
-		"not an image":        {LogoPNG + "AAAA", false, "not a PNG"},
+		"cut":                 {LogoPNGPrefix + "A\nAA", false, "not base64"},
+		"not an image":        {LogoPNGPrefix + "AAAA", false, "not a PNG"},
 		"text":                {text("hello"), false, "not an SVG"},
 		"a page":              {text(`<html xmlns="http://www.w3.org/1999/xhtml"/>`), false, "begins with the element html"},
 		"no size":             {text(`<svg xmlns="http://www.w3.org/2000/svg" width="10"/>`), false, "viewBox"},
@@ -55,8 +55,8 @@ func TestALogoIsReadBeforeAnybodySeesIt(t *testing.T) {
 		"an image elsewhere":  {svg(`<image href="https://tracker.example/x.png"/>`), false, "tracker.example"},
 		"entities":            {text(`<!DOCTYPE svg [<!ENTITY a "aaaa">]><svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 9 9"/>`), false, "entities"},
 	} {
-		l, err := ReadLogo(c.url)
-		if c.want == "" && (err != nil || l.Wordmark() != c.wordmark) || c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want)) {
+		l, err := ParseLogo(c.url)
+		if c.want == "" && (err != nil || l.IsWordmark() != c.wordmark) || c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want)) {
 			t.Errorf("%s: %+v, %v; want %q", name, l, err, c.want)
 		}
 	}
@@ -65,17 +65,17 @@ func TestALogoIsReadBeforeAnybodySeesIt(t *testing.T) {
 // Strangers can load a page with a logo all day.
 func TestTheSizeOfALogoCostsNoMoreThanItsBeginning(t *testing.T) {
 	svg := `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 20 10">` + strings.Repeat(`<g a="b"/>`, 3500) + `</svg>`
-	url := LogoSVG + base64.StdEncoding.EncodeToString([]byte(svg))
-	whole, err := ReadLogo(url)
-	size, worse := LogoSize(url)
-	if err != nil || worse != nil || size != whole || !size.Wordmark() {
+	url := LogoSVGPrefix + base64.StdEncoding.EncodeToString([]byte(svg))
+	whole, err := ParseLogo(url)
+	size, worse := ParseLogoSize(url)
+	if err != nil || worse != nil || size != whole || !size.IsWordmark() {
 		t.Errorf("%+v and %+v: %v, %v", whole, size, err, worse)
 	}
-	if n := testing.AllocsPerRun(10, func() { _, _ = LogoSize(url) }); n > 100 {
+	if n := testing.AllocsPerRun(10, func() { _, _ = ParseLogoSize(url) }); n > 100 {
 		t.Errorf("%v allocations", n)
 	}
-	for _, bad := range []string{"", "javascript:alert(1)", LogoSVG + "PGcvPg==", LogoSVG + "!"} {
-		if _, err := LogoSize(bad); err == nil {
+	for _, bad := range []string{"", "javascript:alert(1)", LogoSVGPrefix + "PGcvPg==", LogoSVGPrefix + "!"} {
+		if _, err := ParseLogoSize(bad); err == nil {
 			t.Errorf("%q has a size", bad)
 		}
 	}

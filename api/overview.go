@@ -10,32 +10,32 @@ import (
 
 // Overview is how many domains there are, and which ones need somebody.
 type Overview struct {
-	Domains  DomainCounts `json:"domains"`
-	Troubled []Domain     `json:"troubled" nullable:"false" doc:"The domains that need attention, the worst first, at most 20: those that are lost or degraded, those whose next key needs a record that the customer's DNS does not have, those where the last DNS check found something wrong that their state does not show, and pending ones whose customer made a mistake. domains.troubled counts them."`
-	More     bool         `json:"more" doc:"There are more such domains."`
+	Domains        DomainCounts `json:"domains"`
+	NeedsAttention []Domain     `json:"troubled" nullable:"false" doc:"The domains that need attention, the worst first, at most 20: those that are lost or degraded, those whose next key needs a record that the customer's DNS does not have, those where the last DNS check found something wrong that their state does not show, and pending ones whose customer made a mistake. domains.troubled counts them."`
+	HasMore        bool         `json:"more" doc:"There are more such domains."`
 
 	Compromised []Compromise `json:"compromised,omitempty" doc:"Up to 20 domains whose compromised keys still verify. The list of domains has all of them, with compromised=true."`
 }
 
 // DomainCounts says how many domains are in each state. A tenant's token counts its own.
 type DomainCounts struct {
-	Total      int `json:"total"`
-	Pending    int `json:"pending"`
-	Mistaken   int `json:"mistaken" doc:"Pending domains whose customer has to correct a mistake."`
-	WaitLong   int `json:"wait_long" doc:"Pending domains that have waited for their customer for more than a week, and that end after two. Counted among the 10,000 that wait longest."`
-	Verified   int `json:"verified"`
-	Degraded   int `json:"degraded"`
-	Lost       int `json:"lost"`
-	Leaving    int `json:"leaving"`
-	Troubled   int `json:"troubled" doc:"Domains that need attention: GET /v1/domains?troubled=true lists them."`
-	Incomplete int `json:"incomplete" doc:"Verified domains whose DNS lacks a record that a next key needs."`
+	Total          int `json:"total"`
+	Pending        int `json:"pending"`
+	Misconfigured  int `json:"mistaken" doc:"Pending domains whose customer has to correct a mistake."`
+	StalePending   int `json:"wait_long" doc:"Pending domains that have waited for their customer for more than a week, and that end after two. Counted among the 10,000 that wait longest."`
+	Verified       int `json:"verified"`
+	Degraded       int `json:"degraded"`
+	Lost           int `json:"lost"`
+	Deleting       int `json:"leaving"`
+	NeedsAttention int `json:"troubled" doc:"Domains that need attention: GET /v1/domains?troubled=true lists them."`
+	Incomplete     int `json:"incomplete" doc:"Verified domains whose DNS lacks a record that a next key needs."`
 }
 
 // Found is what a search found.
-type Found struct {
+type SearchResults struct {
 	Domains []Domain `json:"domains" nullable:"false"`
 	Tenants []Tenant `json:"tenants" nullable:"false"`
-	More    bool     `json:"more" doc:"There are more results: use a longer search text."`
+	HasMore bool     `json:"more" doc:"There are more results: use a longer search text."`
 }
 
 // Overview reads the counts of domains, and those that need somebody.
@@ -45,14 +45,14 @@ func (c *Client) Overview(ctx context.Context) (Overview, error) {
 
 // Search finds domains by the beginning of a name, by a name above them or by their ID, and tenants by
 // a part of their id or name.
-func (c *Client) Search(ctx context.Context, text string) (Found, error) {
+func (c *Client) Search(ctx context.Context, text string) (SearchResults, error) {
 	one := newCall(http.MethodGet, v1("search"))
 	one.query.Set("q", text)
-	return finish[Found](ctx, c, one, nil)
+	return finish[SearchResults](ctx, c, one, nil)
 }
 
 // Self shows the token that the Client has.
-func (c *Client) Self(ctx context.Context) (Token, error) {
+func (c *Client) CurrentToken(ctx context.Context) (Token, error) {
 	return get[Token](ctx, c, v1("tokens", "self"))
 }
 
@@ -67,8 +67,8 @@ func (c *Client) TenantPage(ctx context.Context, cursor string, limit int) (Tena
 }
 
 // RotationDomainPage reads one page of what became of the domains of a rotation.
-func (c *Client) RotationDomainPage(ctx context.Context, id, outcome, cursor string, limit int) (FleetOutcomeList, error) {
-	return onePage[FleetOutcomeList](ctx, c, v1("rotations", id, "domains"), url.Values{"outcome": {outcome}}, cursor, limit)
+func (c *Client) RotationDomainPage(ctx context.Context, id, outcome, cursor string, limit int) (RotationOutcomeList, error) {
+	return onePage[RotationOutcomeList](ctx, c, v1("rotations", id, "domains"), url.Values{"outcome": {outcome}}, cursor, limit)
 }
 
 func onePage[T any](ctx context.Context, c *Client, path string, query url.Values, cursor string, limit int) (T, error) {
@@ -90,8 +90,8 @@ type AuditFilter struct {
 	Type  string // "key.*" for all with that prefix
 	Actor string // the ID of an access token
 	// Domain is a name, also of domains that ended, or an ID.
-	Domain string
-	People bool // leaves out what authd did by itself
+	Domain     string
+	ManualOnly bool // leaves out what authd did by itself
 	// Since and Until are times between which the changes were made; zero: it does not matter.
 	Since, Until time.Time
 }
@@ -103,7 +103,7 @@ func (f *AuditFilter) call(limit int) *call {
 			one.query.Set(name, value)
 		}
 	}
-	if f.People {
+	if f.ManualOnly {
 		one.query.Set("people", "true")
 	}
 	for name, at := range map[string]time.Time{"since": f.Since, "until": f.Until} {

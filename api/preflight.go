@@ -8,36 +8,36 @@ import (
 // Preflight is what a customer's DNS has before somebody adds the name. It says nothing of whether
 // somebody did.
 type Preflight struct {
-	Domain      string   `json:"domain" example:"send.customer.example"`
-	Zone        string   `json:"zone" example:"customer.example" doc:"Where the customer adds records."`
-	NameServers []string `json:"name_servers" nullable:"false" doc:"Servers of that zone."`
-	Provider    string   `json:"provider,omitempty" example:"Gandi" doc:"The company that runs these servers, if it is a common one."`
-	FinalDot    bool     `json:"final_dot,omitempty" doc:"Their panel needs a dot at the end of each value that is a name."`
-	Panel       *Panel   `json:"panel,omitempty" doc:"What is known of their DNS settings."`
+	Domain           string            `json:"domain" example:"send.customer.example"`
+	Zone             string            `json:"zone" example:"customer.example" doc:"Where the customer adds records."`
+	NameServers      []string          `json:"name_servers" nullable:"false" doc:"Servers of that zone."`
+	Provider         string            `json:"provider,omitempty" example:"Gandi" doc:"The company that runs these servers, if it is a common one."`
+	NeedsTrailingDot bool              `json:"final_dot,omitempty" doc:"Their panel needs a dot at the end of each value that is a name."`
+	ProviderHints    *DNSProviderHints `json:"panel,omitempty" doc:"What is known of their DNS settings."`
 	// InTheWay are records at names that ours would take, and below a name that would be delegated.
-	InTheWay  []Existing   `json:"in_the_way" nullable:"false" doc:"Records that would stop working, those that receive mail first."`
-	Below     string       `json:"below,omitempty" enum:"none,some,unknown" doc:"Whether there are names below the one that would be delegated. They would stop working. some: at least one, even if in_the_way has none. unknown: the customer's name servers don't show it. Absent: the name would not be delegated."`
-	Wildcard  []string     `json:"wildcard,omitempty" nullable:"false" example:"[\"TXT \\\"v=DKIM1; p=\\\"\"]" doc:"Records that exist at *._domainkey, in CNAME mode. They conflict only with a pool that asks for the wildcard."`
-	CAA       []string     `json:"caa" nullable:"false" doc:"The only CAs that may issue certificates for the name (RFC 8659). Empty: all may."`
-	DMARC     string       `json:"dmarc" doc:"The policy that counts for the name. Empty: there is none."`
-	Notes     []string     `json:"notes" nullable:"false" doc:"What the customer should know or do, the most important first."`
-	NotesData []AdviceData `json:"notes_data" nullable:"false" doc:"The notes as data, in the same order."`
+	ConflictingRecords []ExistingRecord `json:"in_the_way" nullable:"false" doc:"Records that would stop working, those that receive mail first."`
+	NamesBelow         string           `json:"below,omitempty" enum:"none,some,unknown" doc:"Whether there are names below the one that would be delegated. They would stop working. some: at least one, even if in_the_way has none. unknown: the customer's name servers don't show it. Absent: the name would not be delegated."`
+	Wildcard           []string         `json:"wildcard,omitempty" nullable:"false" example:"[\"TXT \\\"v=DKIM1; p=\\\"\"]" doc:"Records that exist at *._domainkey, in CNAME mode. They conflict only with a pool that asks for the wildcard."`
+	CAA                []string         `json:"caa" nullable:"false" doc:"The only CAs that may issue certificates for the name (RFC 8659). Empty: all may."`
+	DMARC              string           `json:"dmarc" doc:"The policy that counts for the name. Empty: there is none."`
+	Notes              []string         `json:"notes" nullable:"false" doc:"What the customer should know or do, the most important first."`
+	NotesData          []AdviceData     `json:"notes_data" nullable:"false" doc:"The notes as data, in the same order."`
 }
 
 // Clear says whether our records end nothing. What is not known is not clear.
-func (p *Preflight) Clear() bool {
-	return len(p.InTheWay) == 0 && (p.Below == "" || p.Below == "none")
+func (p *Preflight) IsConflictFree() bool {
+	return len(p.ConflictingRecords) == 0 && (p.NamesBelow == "" || p.NamesBelow == "none")
 }
 
 // Panel is what a customer should know of the DNS settings at a provider.
-type Panel struct {
-	Help         string            `json:"help,omitempty" example:"https://www.godaddy.com/help/manage-dns-records-680" doc:"The provider's page on how to add records."`
-	Fields       map[string]string `json:"fields,omitempty" example:"{\"name\":\"Host\",\"CNAME\":\"Target\"}" doc:"What the provider calls fields that are not named Name and Value there, in English: \"name\", and the value by the type of the record."`
+type DNSProviderHints struct {
+	HelpURL      string            `json:"help,omitempty" example:"https://www.godaddy.com/help/manage-dns-records-680" doc:"The provider's page on how to add records."`
+	FieldLabels  map[string]string `json:"fields,omitempty" example:"{\"name\":\"Host\",\"CNAME\":\"Target\"}" doc:"What the provider calls fields that are not named Name and Value there, in English: \"name\", and the value by the type of the record."`
 	NoDelegation bool              `json:"no_delegation,omitempty" doc:"NS records for a name below the domain are not possible. Offer CNAMEs first."`
 }
 
 // Existing is what stands at a name.
-type Existing struct {
+type ExistingRecord struct {
 	Name    string   `json:"name" example:"send.customer.example"`
 	Records []string `json:"records" nullable:"false" example:"[\"MX 10 mail.customer.example\"]"`
 }

@@ -21,8 +21,8 @@ type Problem struct {
 	Errors    []FieldError `json:"errors,omitempty" doc:"Every error, where there are several."`
 	Conflicts []string     `json:"conflicts,omitempty" doc:"IDs of the domains in the way."`
 	// CanAskForLink is set where the page of an expired link may have a button.
-	CanAskForLink bool       `json:"can_ask_for_link,omitempty" doc:"For link_expired: POST /v1/setup/link asks for a new link, and a webhook receives the event domain.link_wanted."`
-	ReadyAt       *time.Time `json:"ready_at,omitempty" doc:"When the same request can succeed, where that is known."`
+	CanRequestLink bool       `json:"can_ask_for_link,omitempty" doc:"For link_expired: POST /v1/setup/link asks for a new link, and a webhook receives the event domain.link_wanted."`
+	ReadyAt        *time.Time `json:"ready_at,omitempty" doc:"When the same request can succeed, where that is known."`
 
 	// RetryAfter is how long the node asks to wait (RFC 9110 section 10.2.3). Client sets it.
 	RetryAfter time.Duration `json:"-"`
@@ -49,44 +49,44 @@ type FieldError struct {
 
 // Reasons why a new domain's name is invalid.
 const (
-	ReasonNoDomain     = "not_a_domain"
+	ReasonNotADomain   = "not_a_domain"
 	ReasonPublicSuffix = "public_suffix"
 	ReasonWholeDomain  = "whole_domain"
 	ReasonMailProvider = "mail_provider"
 )
 
 // NoSignerSuspended begins the detail of a problem with CodeNoSigner if the name's tenant is suspended.
-const NoSignerSuspended = CodeNoSigner + ": " + CodeSuspended
+const SuspendedDetailPrefix = CodeNoSigner + ": " + CodeSuspended
 
 // Codes of problems. A code never changes its meaning.
 const (
-	CodeMalformed    = "malformed"       // 400: not the JSON or HTTP that was expected
-	CodeUnauthorized = "unauthorized"    // 401
-	CodeLinkExpired  = "link_expired"    // 401: a set-up link that was valid
-	CodeForbidden    = "forbidden"       // 403
-	CodeSuspended    = "suspended"       // 403, 409: the tenant may not send now, so its customers set nothing up
-	CodeNotFound     = "not_found"       // 404
-	CodeNoSigner     = "no_signer"       // 404: nobody may sign mail From: that name, so refuse the message
-	CodeNoSender     = "no_sender"       // 403: the request for keys does not say which tenant sends the message
-	CodeMethod       = "method"          // 405
-	CodeConflict     = "conflict"        // 409
-	CodeAmbiguous    = "ambiguous"       // 409: a name that several domains have
-	CodeConfirm      = "confirm"         // 409: it was not done, because it concerns unusually many: say that it is meant
-	CodeMany         = "many_domains"    // 409: it was not done, because it concerns many domains, and the caller wanted to be asked: AskHeader
-	CodeTooEarly     = "too_early"       // 409
-	CodeGone         = "gone"            // 410: changes that are not remembered any more; a domain that was removed since
-	CodeStale        = "stale"           // 412
-	CodeTooLarge     = "too_large"       // 413, 414
-	CodeMediaType    = "media_type"      // 415
-	CodeInvalid      = "invalid"         // 422
-	CodeBusy         = "too_many"        // 429: streams, requests or writes
-	CodeInternal     = "internal"        // 500
-	CodeNotYet       = "not_implemented" // 501: a later release has it, or not all nodes are upgraded yet
-	CodeUnasked      = "could_not_ask"   // 502: the customer's servers gave no answer
-	CodeNoKeys       = "no_keys"         // 503: the write did not happen
-	CodeNoLeader     = "no_leader"       // 503: the write did not happen
-	CodeNotCommitted = "not_committed"   // 503: the write did not happen
-	CodeStopped      = "writes_stopped"  // 503: the write did not happen, for the reason that detail names
-	CodeUnknown      = "outcome_unknown" // 503: the write may have happened
-	CodeNotServed    = "not_served_yet"  // 504: committed, but not confirmed by every node
+	CodeMalformed            = "malformed"       // 400: not the JSON or HTTP that was expected
+	CodeUnauthorized         = "unauthorized"    // 401
+	CodeSetupLinkExpired     = "link_expired"    // 401: a set-up link that was valid
+	CodeForbidden            = "forbidden"       // 403
+	CodeSuspended            = "suspended"       // 403, 409: the tenant may not send now, so its customers set nothing up
+	CodeNotFound             = "not_found"       // 404
+	CodeNoSigner             = "no_signer"       // 404: nobody may sign mail From: that name, so refuse the message
+	CodeNoSender             = "no_sender"       // 403: the request for keys does not say which tenant sends the message
+	CodeMethodNotAllowed     = "method"          // 405
+	CodeConflict             = "conflict"        // 409
+	CodeAmbiguous            = "ambiguous"       // 409: a name that several domains have
+	CodeConfirmCountRequired = "confirm"         // 409: it was not done, because it concerns unusually many: say that it is meant
+	CodeConfirmationRequired = "many_domains"    // 409: it was not done, because it concerns many domains, and the caller wanted to be asked: AskHeader
+	CodeTooEarly             = "too_early"       // 409
+	CodeGone                 = "gone"            // 410: changes that are not remembered any more; a domain that was removed since
+	CodePreconditionFailed   = "stale"           // 412
+	CodeTooLarge             = "too_large"       // 413, 414
+	CodeUnsupportedMediaType = "media_type"      // 415
+	CodeInvalid              = "invalid"         // 422
+	CodeTooManyRequests      = "too_many"        // 429: streams, requests or writes
+	CodeInternal             = "internal"        // 500
+	CodeNotImplemented       = "not_implemented" // 501: a later release has it, or not all nodes are upgraded yet
+	CodeUpstreamDNSFailure   = "could_not_ask"   // 502: the customer's servers gave no answer
+	CodeNoKeys               = "no_keys"         // 503: the write did not happen
+	CodeNoLeader             = "no_leader"       // 503: the write did not happen
+	CodeNotCommitted         = "not_committed"   // 503: the write did not happen
+	CodeWritesStopped        = "writes_stopped"  // 503: the write did not happen, for the reason that detail names
+	CodeOutcomeUnknown       = "outcome_unknown" // 503: the write may have happened
+	CodePropagationTimeout   = "not_served_yet"  // 504: committed, but not confirmed by every node
 )

@@ -7,18 +7,18 @@ import (
 )
 
 // Received is what receivers said of a domain's mail in DMARC reports that were counted (POST /v1/reports).
-type Received struct {
+type DMARCResults struct {
 	Until time.Time `json:"until" doc:"The last day that a report covers."`
 
 	Failed      uint32         `json:"failed" doc:"Messages that did not pass DMARC in the last weeks. Others may have sent them."`
 	FailedSince *time.Time     `json:"failed_since"`
 	Sources     []FailedSource `json:"sources" nullable:"false" doc:"The servers that sent most of them."`
 
-	MailFails *MailFails `json:"mail_fails" doc:"Mail fails at a receiver where it passed before."`
+	DKIMFailure *DKIMFailure `json:"mail_fails" doc:"Mail fails at a receiver where it passed before."`
 }
 
 // MailFails says that the domain's own mail fails, at receivers where it passed before. Their reports were right for three weeks.
-type MailFails struct {
+type DKIMFailure struct {
 	Since     time.Time `json:"since"`
 	Selector  string    `json:"selector" example:"2611-rhrzwr" doc:"The key that signs this mail."`
 	NewKey    bool      `json:"new_key" doc:"It had signed for less than a week, and mail passed with the key before."`
@@ -26,34 +26,34 @@ type MailFails struct {
 }
 
 // Message is this in one sentence; empty: nothing fails.
-func (r *Received) Message() string {
-	if r == nil || r.MailFails == nil {
+func (r *DMARCResults) FailureMessage() string {
+	if r == nil || r.DKIMFailure == nil {
 		return ""
 	}
-	key := "the key " + r.MailFails.Selector
-	if r.MailFails.NewKey {
-		key = "the new key " + r.MailFails.Selector
+	key := "the key " + r.DKIMFailure.Selector
+	if r.DKIMFailure.NewKey {
+		key = "the new key " + r.DKIMFailure.Selector
 	}
-	return fmt.Sprintf("Since %s, mail with %s fails where it passed before, says %s.", r.MailFails.Since.Format("2 January 2006"), key, strings.Join(r.MailFails.Receivers, " and "))
+	return fmt.Sprintf("Since %s, mail with %s fails where it passed before, says %s.", r.DKIMFailure.Since.Format("2 January 2006"), key, strings.Join(r.DKIMFailure.Receivers, " and "))
 }
 
 // FailedSource is a server whose mail did not pass DMARC.
 type FailedSource struct {
 	Address  string `json:"address" example:"203.0.113.9"`
 	Messages uint32 `json:"messages"`
-	Whose    string `json:"whose" enum:"platform,other,unknown" doc:"platform: the SPF record of the domain's pool has the address. other: it does not. unknown: the address may be a mail vendor's, or the pool has no addresses."`
+	Owner    string `json:"whose" enum:"platform,other,unknown" doc:"platform: the SPF record of the domain's pool has the address. other: it does not. unknown: the address may be a mail vendor's, or the pool has no addresses."`
 }
 
 // KeyReceived is how many messages with a key receivers counted.
-type KeyReceived struct {
+type KeyDMARCResults struct {
 	Since  time.Time `json:"since" doc:"The first day that a report covers."`
 	Passed uint32    `json:"passed" doc:"Messages whose signature was valid."`
 	Failed uint32    `json:"failed" doc:"Messages whose signature was not valid. A few are normal: mailing lists and forwarders change messages."`
 }
 
 // ReceivedText is what receivers said of mail with the key, in one sentence. Empty: nothing yet.
-func (k *Key) ReceivedText() string {
-	r := k.Received
+func (k *Key) DMARCSummary() string {
+	r := k.DMARCResults
 	if r == nil {
 		return ""
 	}

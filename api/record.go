@@ -1,8 +1,8 @@
 package api
 
 // RecordRR is an RRset.
-type RecordRR struct {
-	Tagged
+type RRset struct {
+	ETagged
 
 	Name   string   `json:"name" example:"default._bimi" doc:"Relative to the zone; @ is the zone itself. If it is absolute, it has a final dot."`
 	Type   string   `json:"type" example:"TXT"`
@@ -18,7 +18,7 @@ type RecordSpec struct {
 
 // RecordList is the records of a platform zone or a domain.
 type RecordList struct {
-	Items []RecordRR `json:"items" nullable:"false"`
+	Items []RRset `json:"items" nullable:"false"`
 }
 
 // RecordChange is the body of a PATCH of records.

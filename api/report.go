@@ -8,7 +8,7 @@ import (
 
 // Report is a DMARC aggregate report: what one receiver saw of mail From: one domain and the names below it, usually in one
 // day (RFC 7489 appendix C, RFC 9990).
-type Report struct {
+type DMARCReport struct {
 	Sender   ReportSender `json:"sender"`
 	ID       string       `json:"id" doc:"The receiver's ID of the report. Empty: it has none."`
 	Begin    time.Time    `json:"begin" doc:"The mail arrived from this time on."`
@@ -21,10 +21,10 @@ type Report struct {
 
 // ReportSender says who sent a report. Anybody can send one, with any name in it.
 type ReportSender struct {
-	Address string `json:"address" example:"noreply-dmarc-support@google.com" doc:"The From: address of the message with the report. Empty: there is only the file."`
-	Proven  bool   `json:"proven" doc:"The message has a valid DKIM signature that aligns with this address."`
-	Why     string `json:"why,omitempty" doc:"Why it is not proven."`
-	Retry   bool   `json:"retry,omitempty" doc:"DNS did not answer. So it may be proven later."`
+	Address       string `json:"address" example:"noreply-dmarc-support@google.com" doc:"The From: address of the message with the report. Empty: there is only the file."`
+	Authenticated bool   `json:"proven" doc:"The message has a valid DKIM signature that aligns with this address."`
+	Reason        string `json:"why,omitempty" doc:"Why it is not proven."`
+	Retryable     bool   `json:"retry,omitempty" doc:"DNS did not answer. So it may be proven later."`
 }
 
 // ReportKey is what became of the signatures of one DKIM key.
@@ -43,30 +43,30 @@ type ReportRow struct {
 	DKIMAligns bool   `json:"dkim_aligns" doc:"A valid signature aligned with From:."`
 	SPFAligns  bool   `json:"spf_aligns" doc:"SPF passed, and aligned with From:."`
 
-	DKIM []ReportDKIM `json:"dkim" nullable:"false" doc:"The signatures."`
+	DKIM []ReportSignature `json:"dkim" nullable:"false" doc:"The signatures."`
 }
 
 // Passes says whether the messages passed DMARC.
-func (r *ReportRow) Passes() bool { return r.DKIMAligns || r.SPFAligns }
+func (r *ReportRow) PassesDMARC() bool { return r.DKIMAligns || r.SPFAligns }
 
 // ReportDKIM is a signature with its result.
-type ReportDKIM struct {
+type ReportSignature struct {
 	Domain   string `json:"domain"`
 	Selector string `json:"selector"`
 	Result   string `json:"result" example:"pass" doc:"As in RFC 8601: pass, fail, neutral, policy, temperror, permerror or none. Some receivers have words of their own."`
 }
 
 // CountedReport is the answer to POST /v1/reports.
-type CountedReport struct {
-	Sender     ReportSender `json:"sender"`
-	Counted    bool         `json:"counted" doc:"The numbers were added to the sums of the domains in the report."`
-	NotCounted string       `json:"not_counted,omitempty" doc:"Why they were not."`
+type SubmitReportResponse struct {
+	Sender           ReportSender `json:"sender"`
+	Counted          bool         `json:"counted" doc:"The numbers were added to the sums of the domains in the report."`
+	NotCountedReason string       `json:"not_counted,omitempty" doc:"Why they were not."`
 }
 
 // CountReport counts a DMARC report once, however often it is sent. message is the raw message with which a receiver sent it.
-func (c *Client) CountReport(ctx context.Context, message []byte) (CountedReport, error) {
+func (c *Client) SubmitDMARCReport(ctx context.Context, message []byte) (SubmitReportResponse, error) {
 	one := newCall(http.MethodPost, v1("reports"))
 	one.safe, one.body = true, message
 	one.header.Set("Content-Type", "message/rfc822")
-	return finish[CountedReport](ctx, c, one, nil)
+	return finish[SubmitReportResponse](ctx, c, one, nil)
 }

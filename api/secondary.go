@@ -10,40 +10,40 @@ import (
 
 // Secondary is a name server that other software runs, with copies of the platform zones.
 type Secondary struct {
-	Tagged
+	ETagged
 
-	Name      string     `json:"name" example:"backup1"`
-	Addresses []string   `json:"addresses" nullable:"false" example:"[\"203.0.113.53\"]"`
-	Names     []string   `json:"names" nullable:"false" example:"[\"backup1.p-dns.test.\"]" doc:"Its names, one per platform zone. Enter them at the registrar of each zone once the state is serving."`
-	Delegated bool       `json:"delegated,omitempty" doc:"It has copies of the delegated domains' zones too."`
-	Signs     bool       `json:"signs,omitempty" doc:"It signs the platform zones (DNSSEC), and the other secondaries copy them from it."`
-	Notify    []string   `json:"notify,omitempty" nullable:"false" example:"[\"203.0.113.99\"]" doc:"Where NOTIFY is sent, if not to its addresses."`
-	Next      []string   `json:"next_addresses,omitempty" nullable:"false" example:"[\"203.0.113.54\"]" doc:"The addresses that it is moving to. They replace addresses once it answers all platform zones there."`
-	State     string     `json:"state" enum:"new,serving,leaving,off" doc:"new: it has not answered all platform zones yet, so it is not in their NS records. leaving: it was removed from them, but still counts until resolvers have forgotten it. off: nothing waits for it."`
-	Silent    string     `json:"silent,omitempty" example:"no answer at 2001:db8:1::53: connect: network is unreachable" doc:"Its addresses that do not answer the leader, and why. New keys don't wait for these: usually, the nodes have no IPv6. Absent: all answer, or the secondary counts as silent."`
-	AddedAt   time.Time  `json:"added_at,omitzero" doc:"Of a secondary."`
-	ListedAt  *time.Time `json:"listed_at,omitempty" doc:"When it was added to the NS records."`
-	LeavingAt *time.Time `json:"leaving_at,omitempty" doc:"When it was removed from the NS records."`
+	Name                 string     `json:"name" example:"backup1"`
+	Addresses            []string   `json:"addresses" nullable:"false" example:"[\"203.0.113.53\"]"`
+	Names                []string   `json:"names" nullable:"false" example:"[\"backup1.p-dns.test.\"]" doc:"Its names, one per platform zone. Enter them at the registrar of each zone once the state is serving."`
+	ServesDelegated      bool       `json:"delegated,omitempty" doc:"It has copies of the delegated domains' zones too."`
+	SignsZones           bool       `json:"signs,omitempty" doc:"It signs the platform zones (DNSSEC), and the other secondaries copy them from it."`
+	Notify               []string   `json:"notify,omitempty" nullable:"false" example:"[\"203.0.113.99\"]" doc:"Where NOTIFY is sent, if not to its addresses."`
+	NextAddresses        []string   `json:"next_addresses,omitempty" nullable:"false" example:"[\"203.0.113.54\"]" doc:"The addresses that it is moving to. They replace addresses once it answers all platform zones there."`
+	State                string     `json:"state" enum:"new,serving,leaving,off" doc:"new: it has not answered all platform zones yet, so it is not in their NS records. leaving: it was removed from them, but still counts until resolvers have forgotten it. off: nothing waits for it."`
+	UnreachableAddresses string     `json:"silent,omitempty" example:"no answer at 2001:db8:1::53: connect: network is unreachable" doc:"Its addresses that do not answer the leader, and why. New keys don't wait for these: usually, the nodes have no IPv6. Absent: all answer, or the secondary counts as silent."`
+	AddedAt              time.Time  `json:"added_at,omitzero" doc:"Of a secondary."`
+	ListedAt             *time.Time `json:"listed_at,omitempty" doc:"When it was added to the NS records."`
+	DelistedAt           *time.Time `json:"leaving_at,omitempty" doc:"When it was removed from the NS records."`
 	// Zones are empty while no leader says what it knows.
 	Zones []SecondaryZone `json:"zones" nullable:"false" doc:"Its copies, as far as the leader knows. Empty: there is no leader, or it has not asked yet."`
 }
 
 // SecondaryZone is a secondary's copy of a platform zone.
 type SecondaryZone struct {
-	Zone        string     `json:"zone" example:"p-dns.test"`
-	New         bool       `json:"new,omitempty" doc:"The zone is newer than the secondary, which does not answer it yet. So it is not in the zone's NS records."`
-	Serial      uint32     `json:"serial" doc:"0: not reported yet."`
-	NodesSerial uint32     `json:"nodes_serial" doc:"The zone's serial on the nodes."`
-	BehindSince *time.Time `json:"behind_since,omitempty" doc:"When it fell behind. Absent: it is up to date."`
-	AnsweredAt  *time.Time `json:"answered_at,omitempty" doc:"When it last answered the leader."`
-	Problem     string     `json:"problem,omitempty" doc:"Why its last answer is missing or useless."`
-	NextProblem string     `json:"next_problem,omitempty" doc:"If it is moving: what is wrong at its next addresses."`
-	NamedBy     string     `json:"named_by,omitempty" doc:"If it is leaving: the servers that still refer resolvers to it."`
+	Zone          string     `json:"zone" example:"p-dns.test"`
+	Pending       bool       `json:"new,omitempty" doc:"The zone is newer than the secondary, which does not answer it yet. So it is not in the zone's NS records."`
+	Serial        uint32     `json:"serial" doc:"0: not reported yet."`
+	PrimarySerial uint32     `json:"nodes_serial" doc:"The zone's serial on the nodes."`
+	BehindSince   *time.Time `json:"behind_since,omitempty" doc:"When it fell behind. Absent: it is up to date."`
+	AnsweredAt    *time.Time `json:"answered_at,omitempty" doc:"When it last answered the leader."`
+	Problem       string     `json:"problem,omitempty" doc:"Why its last answer is missing or useless."`
+	NextProblem   string     `json:"next_problem,omitempty" doc:"If it is moving: what is wrong at its next addresses."`
+	ReferredBy    string     `json:"named_by,omitempty" doc:"If it is leaving: the servers that still refer resolvers to it."`
 }
 
 // Server is a name server in the NS records of the platform zones. The nodes answer at ns1 to ns99. All others are secondaries.
 type Server struct {
-	Nodes bool `json:"nodes" doc:"It is a name of the nodes, such as ns1: nodes come, go and move behind it, and customers' NS records never change. Otherwise it is a secondary, which other software runs."`
+	ServedByNodes bool `json:"nodes" doc:"It is a name of the nodes, such as ns1: nodes come, go and move behind it, and customers' NS records never change. Otherwise it is a secondary, which other software runs."`
 	Secondary
 }
 
@@ -58,16 +58,16 @@ type ServerSpec SecondarySpec
 
 // ServerChange is the body of PATCH /v1/servers/{server}.
 type ServerChange struct {
-	Off bool `json:"off" doc:"true: the secondary answers nobody, so new keys do not wait for it. false: it answers again, and is up to date. Then it is in the NS records again."`
+	Down bool `json:"off" doc:"true: the secondary answers nobody, so new keys do not wait for it. false: it answers again, and is up to date. Then it is in the NS records again."`
 }
 
 // SecondarySpec says where a secondary is, and what it does.
 type SecondarySpec struct {
 	Addresses []string `json:"addresses" minItems:"1" maxItems:"64" nullable:"false" example:"[\"203.0.113.53\",\"2001:db8:1::53\"]" doc:"Where resolvers query it. These must not be a node's addresses."`
 	// Delegated is nil to leave it as it is.
-	Delegated *bool `json:"delegated,omitempty" doc:"It copies the delegated domains' zones too, so that they resolve while all nodes are down. Absent: unchanged. It stays on while the secondary is in the NS records."`
+	ServesDelegated *bool `json:"delegated,omitempty" doc:"It copies the delegated domains' zones too, so that they resolve while all nodes are down. Absent: unchanged. It stays on while the secondary is in the NS records."`
 	// Signs is nil to leave it as it is.
-	Signs *bool `json:"signs,omitempty" doc:"It signs the platform zones (DNSSEC), and the other secondaries copy them from it. At most one secondary signs. Absent: unchanged. Signing can't stop while a parent zone has a DS record, or for two days after."`
+	SignsZones *bool `json:"signs,omitempty" doc:"It signs the platform zones (DNSSEC), and the other secondaries copy them from it. At most one secondary signs. Absent: unchanged. Signing can't stop while a parent zone has a DS record, or for two days after."`
 	// Notify is nil to leave it as it is.
 	Notify *[]string `json:"notify,omitempty" maxItems:"64" example:"[\"203.0.113.99\"]" doc:"Where NOTIFY is sent. Many DNS providers have a dedicated server for it. Absent: unchanged. Empty: to its addresses."`
 }
@@ -93,12 +93,12 @@ func (c *Client) SecondaryConfig(ctx context.Context, name string) (SecondaryCon
 }
 
 // SecondaryOff declares that a secondary answers nobody, so that nothing waits for it.
-func (c *Client) SecondaryOff(ctx context.Context, name string, options ...Option) (Secondary, error) {
-	return write[Secondary](ctx, c, http.MethodPatch, v1("servers", name), ServerChange{Off: true}, options)
+func (c *Client) MarkSecondaryDown(ctx context.Context, name string, options ...Option) (Secondary, error) {
+	return write[Secondary](ctx, c, http.MethodPatch, v1("servers", name), ServerChange{Down: true}, options)
 }
 
 // SecondaryOn ends SecondaryOff.
-func (c *Client) SecondaryOn(ctx context.Context, name string, options ...Option) (Secondary, error) {
+func (c *Client) MarkSecondaryUp(ctx context.Context, name string, options ...Option) (Secondary, error) {
 	return write[Secondary](ctx, c, http.MethodPatch, v1("servers", name), ServerChange{}, options)
 }
 

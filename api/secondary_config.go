@@ -15,36 +15,36 @@ var SecondarySoftware = [...]string{"knot", "bind", "nsd", "powerdns"}
 type SecondaryConfig struct {
 	Name string `json:"name" example:"backup1"`
 	// Key is the TSIG key (RFC 8945) that signs all messages between the secondary and the nodes.
-	Key       string      `json:"key" example:"authd-backup1" doc:"Name of the TSIG key."`
-	Algorithm string      `json:"algorithm" example:"hmac-sha256"`
-	Secret    PrivateText `json:"secret" doc:"The TSIG key in base64. Anyone who has it can read all platform zones."`
-	Primaries []string    `json:"primaries" nullable:"false" example:"[\"192.0.2.53\"]" doc:"Addresses of the nodes' name servers. Each of them has all zones."`
-	Zones     []string    `json:"zones" nullable:"false" example:"[\"p-dns.test\"]"`
-	Catalog   string      `json:"catalog,omitempty" example:"catalog.authd.invalid" doc:"Catalog zone (RFC 9432) with the delegated domains' zones. Absent: the secondary does not copy them."`
-	Signs     bool        `json:"signs,omitempty" doc:"It signs the platform zones."`
-	Followers []string    `json:"followers,omitempty" nullable:"false" example:"[\"198.51.100.53\"]" doc:"If it signs: addresses of the other secondaries, which copy the signed zones from it."`
+	Key        string       `json:"key" example:"authd-backup1" doc:"Name of the TSIG key."`
+	Algorithm  string       `json:"algorithm" example:"hmac-sha256"`
+	Secret     SecretString `json:"secret" doc:"The TSIG key in base64. Anyone who has it can read all platform zones."`
+	Primaries  []string     `json:"primaries" nullable:"false" example:"[\"192.0.2.53\"]" doc:"Addresses of the nodes' name servers. Each of them has all zones."`
+	Zones      []string     `json:"zones" nullable:"false" example:"[\"p-dns.test\"]"`
+	Catalog    string       `json:"catalog,omitempty" example:"catalog.authd.invalid" doc:"Catalog zone (RFC 9432) with the delegated domains' zones. Absent: the secondary does not copy them."`
+	SignsZones bool         `json:"signs,omitempty" doc:"It signs the platform zones."`
+	Followers  []string     `json:"followers,omitempty" nullable:"false" example:"[\"198.51.100.53\"]" doc:"If it signs: addresses of the other secondaries, which copy the signed zones from it."`
 	// Signer is nil if the secondary copies all zones from the nodes.
-	Signer *SecondarySigner `json:"signer,omitempty" doc:"The secondary that signs the platform zones. They are copied from it, and not from the nodes."`
+	Signer *SigningSecondary `json:"signer,omitempty" doc:"The secondary that signs the platform zones. They are copied from it, and not from the nodes."`
 }
 
 // SecondarySigner is the secondary from which others copy the signed zones.
-type SecondarySigner struct {
-	Key       string      `json:"key" example:"authd-signer1" doc:"Name of its TSIG key."`
-	Secret    PrivateText `json:"secret" doc:"Its TSIG key in base64."`
-	Addresses []string    `json:"addresses" nullable:"false" example:"[\"203.0.113.53\"]"`
+type SigningSecondary struct {
+	Key       string       `json:"key" example:"authd-signer1" doc:"Name of its TSIG key."`
+	Secret    SecretString `json:"secret" doc:"Its TSIG key in base64."`
+	Addresses []string     `json:"addresses" nullable:"false" example:"[\"203.0.113.53\"]"`
 }
 
 // source is from where the platform zones are copied, and with which key.
-func (c SecondaryConfig) source() SecondarySigner {
+func (c SecondaryConfig) source() SigningSecondary {
 	if c.Signer != nil {
 		return *c.Signer
 	}
-	return SecondarySigner{Key: c.Key, Secret: c.Secret, Addresses: c.Primaries}
+	return SigningSecondary{Key: c.Key, Secret: c.Secret, Addresses: c.Primaries}
 }
 
 // keys are the TSIG keys that the secondary needs, its own first.
-func (c SecondaryConfig) keys() []SecondarySigner {
-	list := []SecondarySigner{{Key: c.Key, Secret: c.Secret}}
+func (c SecondaryConfig) keys() []SigningSecondary {
+	list := []SigningSecondary{{Key: c.Key, Secret: c.Secret}}
 	if c.Signer != nil {
 		list = append(list, *c.Signer)
 	}
@@ -52,10 +52,10 @@ func (c SecondaryConfig) keys() []SecondarySigner {
 }
 
 // Text writes the configuration for one of SecondarySoftware, with comments that say where it belongs.
-func (c SecondaryConfig) Text(software string) (string, error) {
+func (c SecondaryConfig) Render(software string) (string, error) {
 	err := c.check()
 	if err == nil {
-		err = c.Fits(software)
+		err = c.CheckSoftware(software)
 	}
 	if err != nil {
 		return "", fmt.Errorf("writing the configuration of secondary %q: %w", c.Name, err)
@@ -72,10 +72,10 @@ func (c SecondaryConfig) Text(software string) (string, error) {
 }
 
 // Fits says why authd has no configuration for a software that does what this secondary has to do; nil: it has one.
-func (c SecondaryConfig) Fits(software string) error {
+func (c SecondaryConfig) CheckSoftware(software string) error {
 	able, what := SecondarySoftware[:], ""
 	switch { // the shortest list first: each is a part of the next
-	case c.Signs:
+	case c.SignsZones:
 		able, what = []string{"knot", "bind"}, " that signs the zones"
 	case c.Catalog != "":
 		able, what = []string{"knot", "bind", "powerdns"}, " with delegated domains"
@@ -105,7 +105,7 @@ func (c SecondaryConfig) check() error {
 			return fmt.Errorf("%q is not an address", a)
 		}
 	}
-	for _, secret := range []PrivateText{c.Secret, from.Secret} {
+	for _, secret := range []SecretString{c.Secret, from.Secret} {
 		if secret == "" || strings.Trim(string(secret), "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/=") != "" {
 			return errors.New("the secret is not base64")
 		}
@@ -116,7 +116,7 @@ func (c SecondaryConfig) check() error {
 // copyAnew are the commands with which a secondary copies the platform zones whole. It may copy them from another server now, and
 // differences from that one do not fit its old copy: signatures would be missing, or stay forever.
 func (c SecondaryConfig) copyAnew(command string) (commands string) {
-	if c.Signs {
+	if c.SignsZones {
 		return "" // it would lose its signatures meanwhile
 	}
 	for _, z := range c.Zones {
@@ -154,7 +154,7 @@ func (c SecondaryConfig) bind() string {
 		primaries(from, c.Signer.Key, c.Signer.Addresses)
 		keys += fmt.Sprintf(" key %q;", c.Signer.Key)
 	}
-	if c.Signs {
+	if c.SignsZones {
 		line("dnssec-policy \"authd\" {")
 		line("    keys { csk lifetime unlimited algorithm ecdsap256sha256; };")
 		line("    nsec3param iterations 0 optout no salt-length 0;")
@@ -185,7 +185,7 @@ func (c SecondaryConfig) bindZones(line func(format string, args ...any), from, 
 		line("    primaries { %q; };", from)
 		line("    allow-notify { %s };", keys)
 		line("    allow-transfer { key %q; };", c.Key)
-		if c.Signs {
+		if c.SignsZones {
 			line("    dnssec-policy \"authd\";")
 			line("    inline-signing yes;")
 		}

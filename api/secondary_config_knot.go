@@ -50,7 +50,7 @@ func (c SecondaryConfig) knot() string {
 		t.line("  - id: signer")
 		t.line("    key: %s", c.Signer.Key)
 		t.line("    action: notify")
-	case c.Signs:
+	case c.SignsZones:
 		template = "signed"
 		t.line("policy:")
 		t.line("  - id: authd")
@@ -69,7 +69,7 @@ func (c SecondaryConfig) knot() string {
 		t.line("  - id: signed")
 		t.line("    master: [%s]", signer)
 		t.line("    acl: [authd, signer]")
-	case c.Signs:
+	case c.SignsZones:
 		t.signing(nodes, followers)
 	}
 	t.line("zone:")

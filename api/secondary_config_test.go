@@ -23,8 +23,8 @@ func TestSecondaryConfigsAreAcceptedByTheServersOwnCheckers(t *testing.T) {
 	delegated := secondaryConfig()
 	delegated.Catalog = "catalog.authd.invalid"
 	signs, follows := delegated, delegated
-	signs.Signs, signs.Followers = true, []string{"198.51.100.53", "2001:db8:1::53"}
-	follows.Signer = &api.SecondarySigner{Key: "authd-signer1", Secret: delegated.Secret, Addresses: []string{"203.0.113.53"}}
+	signs.SignsZones, signs.Followers = true, []string{"198.51.100.53", "2001:db8:1::53"}
+	follows.Signer = &api.SigningSecondary{Key: "authd-signer1", Secret: delegated.Secret, Addresses: []string{"203.0.113.53"}}
 	followsPlainly := follows
 	followsPlainly.Catalog = ""
 	for _, c := range []struct {
@@ -45,11 +45,11 @@ func TestSecondaryConfigsAreAcceptedByTheServersOwnCheckers(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			command := c.command
-			text, err := c.config.Text(c.software)
+			text, err := c.config.Render(c.software)
 			if err != nil {
 				t.Fatal(err)
 			}
-			program := zonetest.Need(t, command[0])[0]
+			program := zonetest.RequirePrograms(t, command[0])[0]
 			file := filepath.Join(t.TempDir(), "conf")
 			if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 				t.Fatal(err)
@@ -65,7 +65,7 @@ func TestSecondaryConfigsAreAcceptedByTheServersOwnCheckers(t *testing.T) {
 func TestSecondaryConfigsNameEveryPrimaryAndZone(t *testing.T) {
 	c := secondaryConfig()
 	for _, software := range api.SecondarySoftware {
-		text, err := c.Text(software)
+		text, err := c.Render(software)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -88,21 +88,21 @@ func TestSecondaryConfigRefusesWhatIsNoNameOrAddress(t *testing.T) {
 	} {
 		c := secondaryConfig()
 		change(&c)
-		if _, err := c.Text("powerdns"); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := c.Render("powerdns"); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("the error is %v, want %q", err, want)
 		}
 	}
-	if _, err := secondaryConfig().Text("djbdns"); err == nil || !strings.Contains(err.Error(), `for djbdns: choose one of knot, bind, nsd, powerdns`) {
+	if _, err := secondaryConfig().Render("djbdns"); err == nil || !strings.Contains(err.Error(), `for djbdns: choose one of knot, bind, nsd, powerdns`) {
 		t.Errorf("the error is %v", err)
 	}
 	signs := secondaryConfig()
-	signs.Signs = true
-	if _, err := signs.Text("nsd"); err == nil || !strings.Contains(err.Error(), "signs the zones: choose one of knot, bind") {
+	signs.SignsZones = true
+	if _, err := signs.Render("nsd"); err == nil || !strings.Contains(err.Error(), "signs the zones: choose one of knot, bind") {
 		t.Errorf("the error is %v", err)
 	}
 	delegated := secondaryConfig()
 	delegated.Catalog = "catalog.authd.invalid"
-	if _, err := delegated.Text("nsd"); err == nil || !strings.Contains(err.Error(), "with delegated domains: choose one of knot, bind, powerdns") {
+	if _, err := delegated.Render("nsd"); err == nil || !strings.Contains(err.Error(), "with delegated domains: choose one of knot, bind, powerdns") {
 		t.Errorf("the error is %v", err)
 	}
 }

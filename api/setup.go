@@ -8,45 +8,45 @@ import (
 
 // Appearance is what customers see of the platform: on set-up pages, and in the console.
 type Appearance struct {
-	Tagged
+	ETagged
 
-	Name   string `json:"name" maxLength:"60" example:"Acme" doc:"The platform's name, as customers know it."`
-	Color  string `json:"color" pattern:"^#[0-9a-f]{6}$" example:"#1d56c9" doc:"Fills the main button. Text on it becomes white or black, whichever reads better."`
-	Logo   string `json:"logo,omitempty" maxLength:"50000" doc:"A data URL of a PNG or SVG, such as data:image/png;base64,… If its width is at least twice its height, it replaces the name. Left out: the first letter of the name."`
-	Home   string `json:"home,omitempty" maxLength:"500" example:"https://acme.example/" doc:"The address that the logo links to."`
-	Return string `json:"return,omitempty" maxLength:"500" example:"https://app.acme.example/" doc:"Where customers go when all is set up. In the platform's appearance, this site may also embed the set-up pages of all tenants."`
-	Help   string `json:"help,omitempty" maxLength:"500" example:"help@acme.example" doc:"An e-mail address, or the address of a page, for questions."`
-	Lead   string `json:"lead,omitempty" maxLength:"300" example:"Your newsletters and receipts then come from your own name." doc:"One sentence: what the customer gets."`
+	Name      string `json:"name" maxLength:"60" example:"Acme" doc:"The platform's name, as customers know it."`
+	Color     string `json:"color" pattern:"^#[0-9a-f]{6}$" example:"#1d56c9" doc:"Fills the main button. Text on it becomes white or black, whichever reads better."`
+	Logo      string `json:"logo,omitempty" maxLength:"50000" doc:"A data URL of a PNG or SVG, such as data:image/png;base64,… If its width is at least twice its height, it replaces the name. Left out: the first letter of the name."`
+	HomeURL   string `json:"home,omitempty" maxLength:"500" example:"https://acme.example/" doc:"The address that the logo links to."`
+	ReturnURL string `json:"return,omitempty" maxLength:"500" example:"https://app.acme.example/" doc:"Where customers go when all is set up. In the platform's appearance, this site may also embed the set-up pages of all tenants."`
+	Help      string `json:"help,omitempty" maxLength:"500" example:"help@acme.example" doc:"An e-mail address, or the address of a page, for questions."`
+	Tagline   string `json:"lead,omitempty" maxLength:"300" example:"Your newsletters and receipts then come from your own name." doc:"One sentence: what the customer gets."`
 	// LeadLanguage keeps a German sentence out of the Japanese page.
-	LeadLanguage string `json:"lead_language,omitempty" maxLength:"35" example:"en" doc:"The language of lead. Customers who read the page in another language see a sentence of authd instead."`
-	Address      string `json:"address,omitempty" maxLength:"500" example:"https://setup.acme.example" doc:"Where customers reach the pages. Set-up links begin with it."`
-	OfTenant     bool   `json:"of_tenant,omitempty" doc:"This is the tenant's own appearance, set by an admin, not the platform's."`
+	TaglineLanguage string `json:"lead_language,omitempty" maxLength:"35" example:"en" doc:"The language of lead. Customers who read the page in another language see a sentence of authd instead."`
+	Address         string `json:"address,omitempty" maxLength:"500" example:"https://setup.acme.example" doc:"Where customers reach the pages. Set-up links begin with it."`
+	TenantSpecific  bool   `json:"of_tenant,omitempty" doc:"This is the tenant's own appearance, set by an admin, not the platform's."`
 }
 
 // AppearanceChange is the body of PATCH /v1/appearance and /v1/tenants/{tenant}/appearance. What is left out stays as it is.
 type AppearanceChange struct {
-	Name         *string `json:"name,omitempty" maxLength:"60"`
-	Color        *string `json:"color,omitempty" pattern:"^(#[0-9a-f]{6})?$"`
-	Logo         *string `json:"logo,omitempty" maxLength:"50000"`
-	Home         *string `json:"home,omitempty" maxLength:"500"`
-	Return       *string `json:"return,omitempty" maxLength:"500"`
-	Help         *string `json:"help,omitempty" maxLength:"500"`
-	Lead         *string `json:"lead,omitempty" maxLength:"300"`
-	LeadLanguage *string `json:"lead_language,omitempty" maxLength:"35" doc:"Needed with a lead."`
-	Address      *string `json:"address,omitempty" maxLength:"500"`
+	Name            *string `json:"name,omitempty" maxLength:"60"`
+	Color           *string `json:"color,omitempty" pattern:"^(#[0-9a-f]{6})?$"`
+	Logo            *string `json:"logo,omitempty" maxLength:"50000"`
+	HomeURL         *string `json:"home,omitempty" maxLength:"500"`
+	ReturnURL       *string `json:"return,omitempty" maxLength:"500"`
+	Help            *string `json:"help,omitempty" maxLength:"500"`
+	Tagline         *string `json:"lead,omitempty" maxLength:"300"`
+	TaglineLanguage *string `json:"lead_language,omitempty" maxLength:"35" doc:"Needed with a lead."`
+	Address         *string `json:"address,omitempty" maxLength:"500"`
 }
 
 // NewLink is the body of POST /v1/domains/{domain}/links.
-type NewLink struct {
+type NewSetupLink struct {
 	ExpiresAt *time.Time `json:"expires_at,omitempty" doc:"At most 90 days from now. Left out: in 30 days."`
 	Language  string     `json:"language,omitempty" maxLength:"35" example:"de" doc:"The language of the page. Left out: that of the tenant, or else that of the customer's browser. The customer can choose another one."`
 }
 
 // Link is a secret address of a domain's set-up page.
-type Link struct {
-	URL       string      `json:"url,omitempty" example:"https://setup.acme.example/s/…" doc:"For the customer. Anyone who has it sees the records to add, and can ask authd to check them. Absent if the address of the pages is not set (PATCH /v1/appearance)."`
-	Secret    PrivateText `json:"secret" doc:"The last part of the address. With it as a token, a page of your own can call GET /v1/setup."`
-	ExpiresAt time.Time   `json:"expires_at"`
+type SetupLink struct {
+	URL       string       `json:"url,omitempty" example:"https://setup.acme.example/s/…" doc:"For the customer. Anyone who has it sees the records to add, and can ask authd to check them. Absent if the address of the pages is not set (PATCH /v1/appearance)."`
+	Secret    SecretString `json:"secret" doc:"The last part of the address. With it as a token, a page of your own can call GET /v1/setup."`
+	ExpiresAt time.Time    `json:"expires_at"`
 }
 
 // Setup is what a set-up page shows. GET /v1/setup gives it to whoever has a link.
@@ -55,30 +55,30 @@ type Setup struct {
 	Domain     Domain     `json:"domain" doc:"With the records to add, and what DNS has now."`
 	Account    string     `json:"account" example:"Initech" doc:"The name of the tenant that will send; empty if it has none. While domain.verified_at is null, nobody has proven that the tenant may use the domain. In that case, say that the request is from your customer, not from you."`
 	// Other says that somebody else sends too. Whoever edits the DNS must know.
-	Other bool `json:"other,omitempty" doc:"Another account here sends from the same addresses. Shown only once the domain is verified, so that strangers can't learn who is a customer."`
+	HasOtherAccount bool `json:"other,omitempty" doc:"Another account here sends from the same addresses. Shown only once the domain is verified, so that strangers can't learn who is a customer."`
 	// Sends is all that customers need to know of the platform's mail servers and vendors.
-	Sends       bool       `json:"sends" doc:"The domain's mail can be sent, signed and verified now. false: not yet, or nobody knows. If done is true, tell the customer that they have nothing left to do, and not that mail works."`
-	SendsAs     string     `json:"sends_as" example:"initech.example" doc:"The account will send from addresses of this domain and of the names below it."`
-	Zone        string     `json:"zone" example:"initech.example" doc:"The domain whose DNS settings the customer opens."`
-	Provider    string     `json:"provider,omitempty" example:"GoDaddy" doc:"Who has these DNS settings, as far as authd can tell."`
-	FinalDot    bool       `json:"final_dot,omitempty" doc:"The provider's DNS panel needs a dot at the end of each value that is a name."`
-	Panel       *Panel     `json:"panel,omitempty" doc:"What is known of the provider's DNS settings."`
-	OneClick    string     `json:"one_click,omitempty" doc:"An address at the provider where the customer agrees to the change, instead of copying records."`
-	Ways        []string   `json:"ways" nullable:"false" enum:"delegated,cname" doc:"How the customer may set it up. One way: there is no choice, because the domain has been verified, or is a registered domain itself, which nobody should delegate."`
-	Preflight   *Preflight `json:"preflight,omitempty" doc:"What is at the name now, and what would stop. Absent while it is not known."`
-	DMARCPolicy string     `json:"dmarc_policy,omitempty" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa.dmarc.p-dns.test" doc:"Customers without a DMARC record are offered a CNAME record that points to this name. Customers who undo the set-up delete it too."`
-	Frames      []string   `json:"frames,omitempty" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed this page."`
-	ExpiresAt   time.Time  `json:"expires_at" doc:"When the link ends."`
+	CanSend          bool              `json:"sends" doc:"The domain's mail can be sent, signed and verified now. false: not yet, or nobody knows. If done is true, tell the customer that they have nothing left to do, and not that mail works."`
+	SendsAs          string            `json:"sends_as" example:"initech.example" doc:"The account will send from addresses of this domain and of the names below it."`
+	Zone             string            `json:"zone" example:"initech.example" doc:"The domain whose DNS settings the customer opens."`
+	Provider         string            `json:"provider,omitempty" example:"GoDaddy" doc:"Who has these DNS settings, as far as authd can tell."`
+	NeedsTrailingDot bool              `json:"final_dot,omitempty" doc:"The provider's DNS panel needs a dot at the end of each value that is a name."`
+	ProviderHints    *DNSProviderHints `json:"panel,omitempty" doc:"What is known of the provider's DNS settings."`
+	OneClickURL      string            `json:"one_click,omitempty" doc:"An address at the provider where the customer agrees to the change, instead of copying records."`
+	Modes            []string          `json:"ways" nullable:"false" enum:"delegated,cname" doc:"How the customer may set it up. One way: there is no choice, because the domain has been verified, or is a registered domain itself, which nobody should delegate."`
+	Preflight        *Preflight        `json:"preflight,omitempty" doc:"What is at the name now, and what would stop. Absent while it is not known."`
+	DMARCPolicy      string            `json:"dmarc_policy,omitempty" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa.dmarc.p-dns.test" doc:"Customers without a DMARC record are offered a CNAME record that points to this name. Customers who undo the set-up delete it too."`
+	FrameAncestors   []string          `json:"frames,omitempty" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed this page."`
+	ExpiresAt        time.Time         `json:"expires_at" doc:"When the link ends."`
 }
 
 // Unproven says that the records of the domain were never found. Anybody can have an account with any name, and claim any domain. So until then,
 // whoever is asked to change DNS must read that a customer of the platform asks, and not the platform.
-func (s *Setup) Unproven() bool {
-	return !s.Appearance.OfTenant && s.Domain.VerifiedAt == nil && (s.Domain.State == "pending" || s.Domain.State == "leaving")
+func (s *Setup) IsUnproven() bool {
+	return !s.Appearance.TenantSpecific && s.Domain.VerifiedAt == nil && (s.Domain.State == "pending" || s.Domain.State == "leaving")
 }
 
 // WhoAsks is the code of the sentence that says so.
-func (s *Setup) WhoAsks() string {
+func (s *Setup) UnprovenMessageCode() string {
 	if s.Account == "" {
 		return "unproven-unnamed"
 	}
@@ -86,7 +86,7 @@ func (s *Setup) WhoAsks() string {
 }
 
 // SetupWay is the body of PUT /v1/setup/way.
-type SetupWay struct {
+type SetupMode struct {
 	Mode string `json:"mode" enum:"delegated,cname"`
 }
 
@@ -114,18 +114,18 @@ func (c *Client) ChangeTenantAppearance(ctx context.Context, tenant string, a Ap
 func ofTenant(tenant string) Option { return func(c *call) { c.query.Set("tenant", tenant) } }
 
 // WantLink asks the platform for a new link. The token may be the secret of one that has expired.
-func (c *Client) WantLink(ctx context.Context) error {
+func (c *Client) RequestSetupLink(ctx context.Context) error {
 	_, err := write[struct{}](ctx, c, http.MethodPost, v1("setup", "link"), nil, nil)
 	return err
 }
 
 // AddLink makes a link to a domain's set-up page.
-func (c *Client) AddLink(ctx context.Context, domain string, l NewLink, options ...Option) (Link, error) {
-	return write[Link](ctx, c, http.MethodPost, v1("domains", domain, "links"), l, options)
+func (c *Client) AddSetupLink(ctx context.Context, domain string, l NewSetupLink, options ...Option) (SetupLink, error) {
+	return write[SetupLink](ctx, c, http.MethodPost, v1("domains", domain, "links"), l, options)
 }
 
 // RevokeLinks ends all links to a domain's set-up page.
-func (c *Client) RevokeLinks(ctx context.Context, domain string, options ...Option) error {
+func (c *Client) RevokeSetupLinks(ctx context.Context, domain string, options ...Option) error {
 	_, err := write[struct{}](ctx, c, http.MethodDelete, v1("domains", domain, "links"), nil, options)
 	return err
 }
@@ -134,11 +134,11 @@ func (c *Client) RevokeLinks(ctx context.Context, domain string, options ...Opti
 func (c *Client) Setup(ctx context.Context) (Setup, error) { return get[Setup](ctx, c, v1("setup")) }
 
 // SetupCheck has authd check the customer's DNS now.
-func (c *Client) SetupCheck(ctx context.Context) (Setup, error) {
+func (c *Client) CheckSetup(ctx context.Context) (Setup, error) {
 	return write[Setup](ctx, c, http.MethodPost, v1("setup", "check"), nil, nil)
 }
 
 // SetupWay changes how the customer sets the domain up, until it is first verified.
-func (c *Client) SetupWay(ctx context.Context, w SetupWay) (Setup, error) {
+func (c *Client) SetSetupMode(ctx context.Context, w SetupMode) (Setup, error) {
 	return write[Setup](ctx, c, http.MethodPut, v1("setup", "way"), w, nil)
 }

@@ -7,7 +7,7 @@ import (
 
 func TestACustomerIsDoneWhenNothingIsLeftToAdd(t *testing.T) {
 	key := func(status string, pasted bool) Record {
-		return Record{Purpose: "dkim", Type: "CNAME", Status: status, Pasted: pasted}
+		return Record{Purpose: "dkim", Type: "CNAME", Status: status, HasTXTKey: pasted}
 	}
 	other := func(purpose, status string) Record { return Record{Purpose: purpose, Status: status} }
 	old := key("found", true)
@@ -30,14 +30,14 @@ func TestACustomerIsDoneWhenNothingIsLeftToAdd(t *testing.T) {
 		"a pasted key that is replaced":                       {records: []Record{key("found", true), key("missing", false)}, next: true},
 		"a pasted key that must be deleted":                   {records: []Record{old, key("found", true)}},
 	} {
-		d := Domain{State: "verified", Records: c.records, Pastes: strings.HasPrefix(name, "a pasted key")}
+		d := Domain{State: "verified", Records: c.records, UsesTXTKeys: strings.HasPrefix(name, "a pasted key")}
 		if c.next {
 			d.NeedsRecord = &NeededRecord{}
 		}
-		if got := d.AllSet(); got != c.want {
+		if got := d.IsSetupComplete(); got != c.want {
 			t.Errorf("%s: %t", name, got)
 		}
-		if d.State = "degraded"; d.AllSet() {
+		if d.State = "degraded"; d.IsSetupComplete() {
 			t.Errorf("%s: a degraded domain is all set", name)
 		}
 	}

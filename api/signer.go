@@ -14,30 +14,30 @@ import (
 // SigningChanges is a part of what mail servers follow: first all From: domains, then each change. The
 // rules for a program are in docs/signing.md.
 type SigningChanges struct {
-	Items    []SignedFrom `json:"items" nullable:"false" doc:"Each item fully describes one From: domain, and replaces earlier items for it."`
-	Next     string       `json:"next" doc:"Pass this as after in the next request, to any node. Save it with the items."`
-	First    bool         `json:"first,omitempty" doc:"The list of all From: domains begins here. When it is complete, forget the domains that it does not have."`
-	Complete bool         `json:"complete" doc:"false: the list of all From: domains continues in the next reply."`
+	Items    []FromDomainKeys `json:"items" nullable:"false" doc:"Each item fully describes one From: domain, and replaces earlier items for it."`
+	Next     string           `json:"next" doc:"Pass this as after in the next request, to any node. Save it with the items."`
+	First    bool             `json:"first,omitempty" doc:"The list of all From: domains begins here. When it is complete, forget the domains that it does not have."`
+	Complete bool             `json:"complete" doc:"false: the list of all From: domains continues in the next reply."`
 }
 
 // Values of SignedFrom.NoKey.
 const (
 	NoKeyDelay  = "delay"
-	NoKeyRefuse = "refuse"
+	NoKeyReject = "refuse"
 )
 
 // SignedFrom says which keys sign the mail From: one domain.
-type SignedFrom struct {
-	From       string            `json:"from" example:"customer.example" doc:"The domain of the From: address."`
-	Tenant     string            `json:"tenant,omitempty" example:"acme" doc:"Only for mail that this tenant sends. Absent: your token need not name the tenant when it asks for keys."`
-	Domain     string            `json:"domain,omitempty" example:"send.customer.example" doc:"The customer's domain that signs. Absent: none signs any more."`
-	Delegated  bool              `json:"delegated,omitempty" doc:"The customer delegated Domain to authd. Then authd can publish the records of a mail vendor there."`
-	Registered string            `json:"registered,omitempty" doc:"The registered domain that From is in. Absent: it is From. Use it to share limited capacity fairly: accounts are free, but registered domains cost money."`
-	Selectors  []SigningSelector `json:"selectors" nullable:"false" doc:"The keys that sign now, without their private keys. Empty: do not sign, and delete older keys."`
-	Imported   bool              `json:"imported,omitempty" doc:"Domain signs with an imported key. Never give it to a mail vendor. A token that is limited to a tenant or to pools gets no selectors, and no_key is delay."`
-	Replaced   []string          `json:"replaced,omitempty" nullable:"false" doc:"The sums of older keys of Domain that a planned rotation replaced, and whose signatures receivers still accept. If you sign with a key that is neither here nor in selectors, it may be stolen: change it before all others."`
-	AtVendors  []KeysAtVendor    `json:"at_vendors,omitempty" nullable:"false" doc:"What the connectors of mail vendors last reported about Domain. It is as old as this item. A connector that lost its disk continues from there. A tenant's own token does not get it."`
-	NoKey      string            `json:"no_key,omitempty" enum:"delay,refuse" doc:"Only without selectors. delay: the customer's DNS does not have the records yet, or this token may not use the imported key. Delay mail From: this domain or a name below it, if no other item signs it. refuse: the tenant is suspended. Refuse mail From: this domain or a name below it, whatever other items say. Absent: forget the domain. Refuse mail that no item signs."`
+type FromDomainKeys struct {
+	From             string            `json:"from" example:"customer.example" doc:"The domain of the From: address."`
+	Tenant           string            `json:"tenant,omitempty" example:"acme" doc:"Only for mail that this tenant sends. Absent: your token need not name the tenant when it asks for keys."`
+	Domain           string            `json:"domain,omitempty" example:"send.customer.example" doc:"The customer's domain that signs. Absent: none signs any more."`
+	Delegated        bool              `json:"delegated,omitempty" doc:"The customer delegated Domain to authd. Then authd can publish the records of a mail vendor there."`
+	RegisteredDomain string            `json:"registered,omitempty" doc:"The registered domain that From is in. Absent: it is From. Use it to share limited capacity fairly: accounts are free, but registered domains cost money."`
+	Selectors        []SigningSelector `json:"selectors" nullable:"false" doc:"The keys that sign now, without their private keys. Empty: do not sign, and delete older keys."`
+	Imported         bool              `json:"imported,omitempty" doc:"Domain signs with an imported key. Never give it to a mail vendor. A token that is limited to a tenant or to pools gets no selectors, and no_key is delay."`
+	Replaced         []string          `json:"replaced,omitempty" nullable:"false" doc:"The sums of older keys of Domain that a planned rotation replaced, and whose signatures receivers still accept. If you sign with a key that is neither here nor in selectors, it may be stolen: change it before all others."`
+	VendorKeys       []VendorKeys      `json:"at_vendors,omitempty" nullable:"false" doc:"What the connectors of mail vendors last reported about Domain. It is as old as this item. A connector that lost its disk continues from there. A tenant's own token does not get it."`
+	NoKey            string            `json:"no_key,omitempty" enum:"delay,refuse" doc:"Only without selectors. delay: the customer's DNS does not have the records yet, or this token may not use the imported key. Delay mail From: this domain or a name below it, if no other item signs it. refuse: the tenant is suspended. Refuse mail From: this domain or a name below it, whatever other items say. Absent: forget the domain. Refuse mail that no item signs."`
 }
 
 // SigningSelector is a key by its name.
@@ -45,11 +45,11 @@ type SigningSelector struct {
 	Selector  string `json:"selector" example:"2611-rhrzwr"`
 	Domain    string `json:"domain" doc:"The d= of this signature."`
 	Algorithm string `json:"alg" enum:"rsa,ed25519"`
-	Sum       string `json:"sum" doc:"Distinguishes the key from others that had the same selector: the first 16 characters of the base64url of the SHA-256 of the record's p=."`
+	Checksum  string `json:"sum" doc:"Distinguishes the key from others that had the same selector: the first 16 characters of the base64url of the SHA-256 of the record's p=."`
 }
 
 // KeySum is SigningSelector.Sum of a key with this p= in its record.
-func KeySum(public string) string {
+func KeyChecksum(public string) string {
 	sum := sha256.Sum256([]byte(public))
 	return base64.RawURLEncoding.EncodeToString(sum[:12])
 }
@@ -69,10 +69,10 @@ func (c *Client) SigningChangesAfter(ctx context.Context, after string, wait int
 // is empty. It asks any node, so it misses nothing when a node ends. If the place is not remembered any more, it begins
 // anew: the next part has First. It yields an error when no node answered for as long as Config.Patience, and then
 // tries again if the caller goes on. A part without news has no items; it shows that the cluster answers.
-func (c *Client) FollowSigning(ctx context.Context, after string) iter.Seq2[SigningChanges, error] {
+func (c *Client) FollowSigningChanges(ctx context.Context, after string) iter.Seq2[SigningChanges, error] {
 	return func(yield func(SigningChanges, error) bool) {
 		for ctx.Err() == nil {
-			part, err := c.SigningChangesAfter(ctx, after, SigningWait)
+			part, err := c.SigningChangesAfter(ctx, after, MaxLongPollSeconds)
 			if p, is := errors.AsType[*Problem](err); is && p.Code == CodeGone && after != "" {
 				after = ""
 				continue
@@ -91,29 +91,29 @@ func (c *Client) FollowSigning(ctx context.Context, after string) iter.Seq2[Sign
 }
 
 // SigningWait is for how many seconds at most a node waits for something new to tell.
-const SigningWait = 20
+const MaxLongPollSeconds = 20
 
 // SignerHeader is the header in which a mail server that says which keys it uses sends its name.
 const SignerHeader = "Authd-Signer"
 
 // KeysInUse says which keys a mail server signs with now: the body of POST /v1/signers/{name}/in-use.
-type KeysInUse struct {
-	Items []DomainInUse `json:"items" nullable:"false" maxItems:"1000" doc:"The domains that changed. Now and then, send all of them: a node may have lost count."`
-	Queue *VendorQueue  `json:"queue,omitempty" doc:"Only for a mail vendor: what is still to do there."`
+type KeyUsageReport struct {
+	Items []DomainKeyUsage `json:"items" nullable:"false" maxItems:"1000" doc:"The domains that changed. Now and then, send all of them: a node may have lost count."`
+	Queue *VendorQueue     `json:"queue,omitempty" doc:"Only for a mail vendor: what is still to do there."`
 	// Account comes with each report of a vendor's connector, once a minute at least.
 	Account *VendorAccount `json:"account,omitempty" doc:"Only for a mail vendor: the state of the whole account. Report it once a minute, even without items: if a connector is silent, its domains' state becomes unknown."`
 }
 
 // Values of VendorAccount.Problem.
 const (
-	AccountKeyRefused = "access_key"
-	AccountNoRight    = "rights"
-	AccountSuspended  = "suspended"
-	AccountSandbox    = "sandbox"
-	AccountFull       = "full"
-	AccountSilent     = "silent"
-	ConnectorStopped  = "stopped"
-	AccountManyKeys   = "many_keys"
+	AccountKeyRejected       = "access_key"
+	AccountMissingPermission = "rights"
+	AccountSuspended         = "suspended"
+	AccountSandbox           = "sandbox"
+	AccountFull              = "full"
+	AccountUnreachable       = "silent"
+	ConnectorStopped         = "stopped"
+	AccountTooManyKeys       = "many_keys"
 )
 
 // VendorAccount says how an account at a mail vendor stands, whatever its domains do.
@@ -124,11 +124,11 @@ type VendorAccount struct {
 }
 
 // AccountProblem says what a problem of VendorAccount means, with the vendor as the subject, and what ends it.
-func AccountProblem(problem string) (meaning, do string) {
+func DescribeAccountProblem(problem string) (meaning, do string) {
 	switch problem {
-	case AccountKeyRefused:
+	case AccountKeyRejected:
 		return "refuses the access key of its connector", "Make a new access key at the vendor, and write it into account_key_file. The connector reads it by itself."
-	case AccountNoRight:
+	case AccountMissingPermission:
 		return "says that the access key of its connector lacks a right", "Give the access key the rights in docs/vendors.md. authd-connector check names those that it lacks."
 	case AccountSuspended:
 		return "has suspended the account", "Ask the vendor why. Until then, send through another vendor."
@@ -136,9 +136,9 @@ func AccountProblem(problem string) (meaning, do string) {
 		return "sends only to addresses that were confirmed there", "Ask the vendor for production access."
 	case AccountFull:
 		return "has no room for more domains in the account", "Delete domains there that nobody uses, ask for a higher quota, or use another region."
-	case AccountSilent:
+	case AccountUnreachable:
 		return "does not answer", "See whether the vendor has an outage. Until then, send through another vendor."
-	case AccountManyKeys:
+	case AccountTooManyKeys:
 		return "wants to publish unusually many new keys", "If its connector's token was stolen: authd token revoke ID --compromised. If you expect the keys, for example after an import: authd signer allow NAME"
 	case ConnectorStopped:
 		return "gets no keys, because somebody stopped its connector", "Start the connector again: systemctl start authd-dns-connector, where it runs."
@@ -147,7 +147,7 @@ func AccountProblem(problem string) (meaning, do string) {
 }
 
 // LeaveVendor says what an operator who has left a mail vendor still has to do.
-func LeaveVendor(name string) string {
+func VendorExitAdvice(name string) string {
 	return "If you left this vendor, its keys are still valid. To end them: authd signer forget " + name
 }
 
@@ -158,18 +158,18 @@ type VendorQueue struct {
 }
 
 // KeysAtVendor says which keys of a domain a mail vendor has, and how the domain stands there.
-type KeysAtVendor struct {
+type VendorKeys struct {
 	Name string `json:"name" example:"ses-eu-west-1" doc:"What the vendor's connector calls itself."`
-	AtVendor
+	VendorStatus
 	Keys []SigningSelector `json:"keys" nullable:"false" doc:"The keys that the vendor may sign with, the latest last. The sum of a revoked key is that of an empty p=."`
 }
 
 // DomainInUse says which keys of one domain a mail server signs with now.
-type DomainInUse struct {
-	Domain    string    `json:"domain" maxLength:"254" example:"send.customer.example" doc:"The d= of the signatures."`
-	Selectors []string  `json:"selectors" nullable:"false" maxItems:"16" example:"[\"2611-rhrzwr\"]" doc:"All keys of the domain that the server signs with. Empty: none."`
-	Sums      []string  `json:"sums,omitempty" nullable:"false" maxItems:"16" doc:"The sum of each of these keys. Without it, a new key with the selector of an old one counts as in use too."`
-	Vendor    *AtVendor `json:"vendor,omitempty" doc:"Only for a mail vendor, such as Amazon SES: the domain's state there. It needs an access token of the platform. While nodes are upgraded to this release, it is not kept. Absent, and selectors empty: the vendor does not have the domain any more."`
+type DomainKeyUsage struct {
+	Domain    string        `json:"domain" maxLength:"254" example:"send.customer.example" doc:"The d= of the signatures."`
+	Selectors []string      `json:"selectors" nullable:"false" maxItems:"16" example:"[\"2611-rhrzwr\"]" doc:"All keys of the domain that the server signs with. Empty: none."`
+	Checksums []string      `json:"sums,omitempty" nullable:"false" maxItems:"16" doc:"The sum of each of these keys. Without it, a new key with the selector of an old one counts as in use too."`
+	Vendor    *VendorStatus `json:"vendor,omitempty" doc:"Only for a mail vendor, such as Amazon SES: the domain's state there. It needs an access token of the platform. While nodes are upgraded to this release, it is not kept. Absent, and selectors empty: the vendor does not have the domain any more."`
 }
 
 // Values of AtVendor.State.
@@ -180,7 +180,7 @@ const (
 )
 
 // AtVendor says how a domain stands at a mail vendor.
-type AtVendor struct {
+type VendorStatus struct {
 	State  string `json:"state" enum:"ready,waiting,failed" doc:"ready: the vendor signs the domain's mail with a key that receivers accept. waiting: it will, without anybody's help. failed: somebody has to do something."`
 	Reason string `json:"reason,omitempty" maxLength:"300" example:"SES says PENDING of the DKIM record" doc:"Why the domain is not ready, for people."`
 }
@@ -188,7 +188,7 @@ type AtVendor struct {
 // DomainVendor says how a domain stands at one mail vendor.
 type DomainVendor struct {
 	Name string `json:"name" example:"ses-eu-west-1" doc:"What the vendor's connector calls itself."`
-	AtVendor
+	VendorStatus
 	Since time.Time `json:"since" doc:"Since when the domain has this state there."`
 }
 
@@ -202,28 +202,28 @@ type Vendor struct {
 	Queue      *VendorQueue `json:"queue,omitempty" doc:"What is still to do there. Absent: nothing."`
 	ReportedAt time.Time    `json:"reported_at" doc:"When its connector last reported, to within two minutes."`
 	// Silent is decided by the node, so that all who show it agree.
-	Silent  bool          `json:"silent" doc:"The connector has not reported for five minutes, so the domains' state there is unknown."`
-	Account VendorAccount `json:"account" doc:"The state of the whole account."`
-	Since   *time.Time    `json:"since" doc:"Since when the account has this problem, or has none. null: its connector has not reported its state."`
+	ConnectorUnresponsive bool          `json:"silent" doc:"The connector has not reported for five minutes, so the domains' state there is unknown."`
+	Account               VendorAccount `json:"account" doc:"The state of the whole account."`
+	Since                 *time.Time    `json:"since" doc:"Since when the account has this problem, or has none. null: its connector has not reported its state."`
 }
 
 // SignerList is all mail servers that the nodes have heard of.
 type SignerList struct {
-	Items        []SignerState `json:"items" nullable:"false"`
-	Vendors      []Vendor      `json:"vendors" nullable:"false" doc:"The mail vendors. They are in the list until somebody has authd forget them."`
-	SilentNodes  []string      `json:"silent_nodes" nullable:"false" doc:"Nodes that did not answer. A mail server may have asked them later than the list says."`
-	OldKeysKnown bool          `json:"old_keys_known" doc:"false: no leader answered, so nobody knows old_keys."`
+	Items            []SignerStatus `json:"items" nullable:"false"`
+	Vendors          []Vendor       `json:"vendors" nullable:"false" doc:"The mail vendors. They are in the list until somebody has authd forget them."`
+	UnreachableNodes []string       `json:"silent_nodes" nullable:"false" doc:"Nodes that did not answer. A mail server may have asked them later than the list says."`
+	OldKeysKnown     bool           `json:"old_keys_known" doc:"false: no leader answered, so nobody knows old_keys."`
 }
 
 // SignerState says how far behind a mail server is.
-type SignerState struct {
+type SignerStatus struct {
 	Signer
-	TokenNote  string     `json:"token_note,omitempty" doc:"The note of its access token."`
-	TokenValid bool       `json:"token_valid" doc:"false: its token was revoked or has expired, so it gets no keys."`
-	SeenAt     time.Time  `json:"seen_at" doc:"Its last request with a valid token."`
-	CurrentAt  *time.Time `json:"current_at" doc:"It knows all signing key changes up to this time. null: it does not follow them, and asks for a key when it needs it."`
-	OldKeys    int        `json:"old_keys" doc:"How many keys it may still sign with although they were revoked, or replaced in an emergency, more than two minutes ago. Receivers refuse that mail."`
-	OldSince   *time.Time `json:"old_since" doc:"When the first of these keys ended. null: there is none."`
+	TokenNote     string     `json:"token_note,omitempty" doc:"The note of its access token."`
+	TokenValid    bool       `json:"token_valid" doc:"false: its token was revoked or has expired, so it gets no keys."`
+	LastRequestAt time.Time  `json:"seen_at" doc:"Its last request with a valid token."`
+	SyncedAt      *time.Time `json:"current_at" doc:"It knows all signing key changes up to this time. null: it does not follow them, and asks for a key when it needs it."`
+	OldKeys       int        `json:"old_keys" doc:"How many keys it may still sign with although they were revoked, or replaced in an emergency, more than two minutes ago. Receivers refuse that mail."`
+	OldKeysSince  *time.Time `json:"old_since" doc:"When the first of these keys ended. null: there is none."`
 }
 
 // Signers lists the mail servers.
@@ -251,13 +251,13 @@ type VendorRecord struct {
 
 // PutVendorRecords publishes what the vendor whose connector has the name Config.Signer wants for a domain.
 func (c *Client) PutVendorRecords(ctx context.Context, domain string, in VendorRecords, options ...Option) error {
-	one := newCall(http.MethodPut, v1("signers", c.config.Signer, "records", domain))
+	one := newCall(http.MethodPut, v1("signers", c.config.SignerName, "records", domain))
 	_, err := finish[struct{}](ctx, c, one, one.fill(in, options))
 	return err
 }
 
 // DropVendorRecords removes the records of a mail vendor from a domain.
-func (c *Client) DropVendorRecords(ctx context.Context, name, domain string, options ...Option) error {
+func (c *Client) RemoveVendorRecords(ctx context.Context, name, domain string, options ...Option) error {
 	_, err := write[struct{}](ctx, c, http.MethodDelete, v1("signers", name, "records", domain), nil, options)
 	return err
 }
@@ -269,13 +269,13 @@ func (c *Client) AllowVendorKeys(ctx context.Context, name string, options ...Op
 }
 
 // KeysInUseNoted is the reply to KeysInUse.
-type KeysInUseNoted struct {
+type KeyUsageResponse struct {
 	Unknown []string `json:"unknown" nullable:"false" doc:"Domains that no longer exist, or whose keys the token does not get. The others were noted."`
 }
 
 // ReportInUse says which keys the mail server with the name Config.Signer signs with.
-func (c *Client) ReportInUse(ctx context.Context, in KeysInUse) (KeysInUseNoted, error) {
-	one := newCall(http.MethodPost, v1("signers", c.config.Signer, "in-use"))
+func (c *Client) ReportKeyUsage(ctx context.Context, in KeyUsageReport) (KeyUsageResponse, error) {
+	one := newCall(http.MethodPost, v1("signers", c.config.SignerName, "in-use"))
 	one.safe = true
-	return finish[KeysInUseNoted](ctx, c, one, one.fill(in, nil))
+	return finish[KeyUsageResponse](ctx, c, one, one.fill(in, nil))
 }

@@ -13,12 +13,12 @@ import (
 
 // AtNodes is a private key that stays on the nodes, for a library that signs mail. sign has a node sign one digest: it is SignMail of a
 // Client, or calls it.
-func (k *SigningKey) AtNodes(from string, sign func(context.Context, ToSign) (Signed, error)) (crypto.Signer, error) {
+func (k *SigningKey) RemoteSigner(from string, sign func(context.Context, SignRequest) (SignResponse, error)) (crypto.Signer, error) {
 	text, err := base64.StdEncoding.DecodeString(k.PublicKey)
 	if err != nil {
 		return nil, fmt.Errorf("the public key %s of %s: %w", k.Selector, k.Domain, err)
 	}
-	far := &keyAtNodes{public: ed25519.PublicKey(text), message: ToSign{From: from, Domain: k.Domain, Selector: k.Selector}, sign: sign}
+	far := &keyAtNodes{public: ed25519.PublicKey(text), message: SignRequest{From: from, Domain: k.Domain, Selector: k.Selector}, sign: sign}
 	if k.Algorithm != "ed25519" {
 		far.public, err = x509.ParsePKIXPublicKey(text)
 	} else if len(text) != ed25519.PublicKeySize {
@@ -33,8 +33,8 @@ func (k *SigningKey) AtNodes(from string, sign func(context.Context, ToSign) (Si
 // keyAtNodes implements crypto.Signer.
 type keyAtNodes struct {
 	public  crypto.PublicKey
-	message ToSign // without the digest
-	sign    func(context.Context, ToSign) (Signed, error)
+	message SignRequest // without the digest
+	sign    func(context.Context, SignRequest) (SignResponse, error)
 }
 
 func (k *keyAtNodes) Public() crypto.PublicKey { return k.public }

@@ -8,7 +8,7 @@ import (
 
 // Template is a template of Domain Connect, as the public repository of templates has it. A DNS provider who
 // knows it adds its records when a customer agrees.
-type Template struct {
+type DomainConnectTemplate struct {
 	ProviderID          string           `json:"providerId" example:"acme.example" doc:"The platform."`
 	ProviderName        string           `json:"providerName" example:"Acme"`
 	ServiceID           string           `json:"serviceId" example:"mail-zone-3yfq2c7a"`
@@ -25,7 +25,7 @@ type Template struct {
 }
 
 // FileName is how the public repository wants the template's file to be named.
-func (t Template) FileName() string {
+func (t DomainConnectTemplate) FileName() string {
 	return strings.ToLower(t.ProviderID + "." + t.ServiceID + ".json")
 }
 
@@ -44,7 +44,7 @@ type DomainConnect struct {
 }
 
 // OneClick is whether a customer can add the records with one click, and where.
-type OneClick struct {
+type OneClickSetup struct {
 	URL      string `json:"url,omitempty" doc:"An address at the DNS provider, where the customer sees the change and agrees. Absent: see detail."`
 	Provider string `json:"provider,omitempty" example:"GoDaddy"`
 	Detail   string `json:"detail" doc:"Why there is no address, or what to do with it."`
@@ -61,16 +61,16 @@ func (c *Client) SetDomainConnect(ctx context.Context, provider string, options 
 }
 
 // Template is the template that fits a domain, and all domains with the same names.
-func (c *Client) Template(ctx context.Context, domain string) (Template, error) {
-	return get[Template](ctx, c, v1("domains", domain, "template"))
+func (c *Client) DomainConnectTemplate(ctx context.Context, domain string) (DomainConnectTemplate, error) {
+	return get[DomainConnectTemplate](ctx, c, v1("domains", domain, "template"))
 }
 
 // OneClick asks a customer's DNS provider whether it adds the records with one click. The customer comes back to
 // the address back; empty: nowhere.
-func (c *Client) OneClick(ctx context.Context, domain, back string) (OneClick, error) {
+func (c *Client) OneClickSetup(ctx context.Context, domain, back string) (OneClickSetup, error) {
 	one := newCall(http.MethodGet, v1("domains", domain, "one-click"))
 	if back != "" {
 		one.query.Set("return", back)
 	}
-	return finish[OneClick](ctx, c, one, nil)
+	return finish[OneClickSetup](ctx, c, one, nil)
 }

@@ -4,19 +4,19 @@ import "time"
 
 // Tenant is an account at the platform, with its own domains.
 type Tenant struct {
-	Tagged
+	ETagged
 
-	ID         string    `json:"id" example:"acme"`
-	Name       string    `json:"name" example:"Acme"`
-	Suspended  bool      `json:"suspended" doc:"DNS is unchanged, signing documents are empty."`
-	Domains    int       `json:"domains" doc:"Number of its domains, with those that are pending or leaving."`
-	MaxDomains int       `json:"max_domains" doc:"The most domains that the tenant's own tokens can add. After that they get 409 with field tenant. Admins and imports have no limit."`
-	Bytes      int       `json:"bytes" doc:"Memory of its domains on each node, in bytes, without the first 8192 of each domain. 0 for most tenants."`
-	MaxBytes   int       `json:"max_bytes" doc:"The most memory that the tenant's own tokens can fill, in bytes. After that they get 409 with field tenant. Admins and imports have no limit."`
-	MaxChanges int       `json:"max_changes" doc:"The most changes that the tenant's own tokens can make in an hour, through each node. After that they get 429 (too_many)."`
-	Frames     []string  `json:"frames" nullable:"false" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed the set-up pages of the tenant's customers."`
-	Language   string    `json:"language,omitempty" example:"de" doc:"The language of these pages, if a link has none of its own; absent: that of each customer's browser."`
-	CreatedAt  time.Time `json:"created_at"`
+	ID             string    `json:"id" example:"acme"`
+	Name           string    `json:"name" example:"Acme"`
+	Suspended      bool      `json:"suspended" doc:"DNS is unchanged, signing documents are empty."`
+	Domains        int       `json:"domains" doc:"Number of its domains, with those that are pending or leaving."`
+	MaxDomains     int       `json:"max_domains" doc:"The most domains that the tenant's own tokens can add. After that they get 409 with field tenant. Admins and imports have no limit."`
+	Bytes          int       `json:"bytes" doc:"Memory of its domains on each node, in bytes, without the first 8192 of each domain. 0 for most tenants."`
+	MaxBytes       int       `json:"max_bytes" doc:"The most memory that the tenant's own tokens can fill, in bytes. After that they get 409 with field tenant. Admins and imports have no limit."`
+	MaxChanges     int       `json:"max_changes" doc:"The most changes that the tenant's own tokens can make in an hour, through each node. After that they get 429 (too_many)."`
+	FrameAncestors []string  `json:"frames" nullable:"false" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed the set-up pages of the tenant's customers."`
+	Language       string    `json:"language,omitempty" example:"de" doc:"The language of these pages, if a link has none of its own; absent: that of each customer's browser."`
+	CreatedAt      time.Time `json:"created_at"`
 }
 
 // TenantList is one page of tenants.
@@ -43,7 +43,7 @@ type TenantPatch struct {
 	MaxBytes   *uint32 `json:"max_bytes,omitempty" maximum:"1073741824" example:"67108864" doc:"The most memory that the tenant's own tokens can fill, in bytes, without the first 8192 of each domain. 0: the default, 16777216. A new tenant gets part of it, as with max_domains."`
 	MaxChanges *uint32 `json:"max_changes,omitempty" maximum:"3600000" example:"36000" doc:"The sustained changes per hour that the tenant's own tokens can request through one node. 0: the default, 3600. A new tenant gets part of it, as with max_domains. Up to three hours' worth can be saved up. The peak rate is 20 a second, or a thousandth of this number if that is more."`
 
-	Frames *[]string `json:"frames,omitempty" maxItems:"10" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed the set-up pages of the tenant's customers. Replaces the whole list."`
+	FrameAncestors *[]string `json:"frames,omitempty" maxItems:"10" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed the set-up pages of the tenant's customers. Replaces the whole list."`
 
 	Language *string `json:"language,omitempty" maxLength:"35" example:"de" doc:"The language of the set-up pages of the tenant's customers, for links that are made from then on; empty: that of each customer's browser."`
 }

@@ -11,15 +11,15 @@ type Token struct {
 	CreatedAt time.Time  `json:"created_at"`
 	Note      string     `json:"note"`
 
-	Tenant     string   `json:"tenant,omitempty" doc:"A signer's token: the tenant whose keys it gets. Absent: all."`
-	Pools      []string `json:"pools,omitempty" doc:"A signer's token: the pools whose domains it gets keys of. Absent: all. A vendor's token: the pools in whose domains it publishes records."`
-	ChecksFrom bool     `json:"checks_from,omitempty" doc:"The mail servers with this token let each tenant use only the From: domains that authd lists for it."`
-	Keys       string   `json:"keys,omitempty" enum:"nodes" doc:"nodes: a signer's token that reads no private keys. Nodes sign for it."`
-	Rate       uint32   `json:"rate,omitempty" doc:"With keys=nodes: the most signatures per minute that each node makes for the token. A message has one for each algorithm."`
+	Tenant              string   `json:"tenant,omitempty" doc:"A signer's token: the tenant whose keys it gets. Absent: all."`
+	Pools               []string `json:"pools,omitempty" doc:"A signer's token: the pools whose domains it gets keys of. Absent: all. A vendor's token: the pools in whose domains it publishes records."`
+	EnforcesFrom        bool     `json:"checks_from,omitempty" doc:"The mail servers with this token let each tenant use only the From: domains that authd lists for it."`
+	KeyLocation         string   `json:"keys,omitempty" enum:"nodes" doc:"nodes: a signer's token that reads no private keys. Nodes sign for it."`
+	SignaturesPerMinute uint32   `json:"rate,omitempty" doc:"With keys=nodes: the most signatures per minute that each node makes for the token. A message has one for each algorithm."`
 }
 
 // ByAccount ends the note of a token that is made when somebody logs in.
-const ByAccount = ", by their account"
+const LoginNoteSuffix = ", by their account"
 
 // NewToken is the body of POST /v1/tokens.
 type NewToken struct {
@@ -29,17 +29,17 @@ type NewToken struct {
 	NeverExpires bool       `json:"never_expires,omitempty" doc:"An admin token that is valid until it is revoked."`
 	Note         string     `json:"note,omitempty" maxLength:"200"`
 
-	Tenant     string   `json:"tenant,omitempty" minLength:"1" maxLength:"63" doc:"Limit a signer's token to one tenant. A token that is limited to a tenant or to pools cannot use imported keys."`
-	Pools      []string `json:"pools,omitempty" maxItems:"100" nullable:"false" doc:"Limit a signer's token to pools, for example to keep transactional and bulk mail apart. With scope vendor:postmark: the pools in whose domains it publishes records."`
-	ChecksFrom bool     `json:"checks_from,omitempty" doc:"You state that the mail servers with this signer's token let each tenant use only the From: domains that authd lists for it. Without this, a request has to name the sending tenant."`
-	Keys       string   `json:"keys,omitempty" enum:"nodes" doc:"nodes: private keys stay on the nodes, which sign for the mail servers with this signer's token. Whoever steals such a mail server gets no key."`
-	Rate       uint32   `json:"rate,omitempty" example:"1000" doc:"With keys=nodes: the most signatures per minute that each node makes for the token. A message has one for each algorithm. Left out: no limit."`
+	Tenant              string   `json:"tenant,omitempty" minLength:"1" maxLength:"63" doc:"Limit a signer's token to one tenant. A token that is limited to a tenant or to pools cannot use imported keys."`
+	Pools               []string `json:"pools,omitempty" maxItems:"100" nullable:"false" doc:"Limit a signer's token to pools, for example to keep transactional and bulk mail apart. With scope vendor:postmark: the pools in whose domains it publishes records."`
+	EnforcesFrom        bool     `json:"checks_from,omitempty" doc:"You state that the mail servers with this signer's token let each tenant use only the From: domains that authd lists for it. Without this, a request has to name the sending tenant."`
+	KeyLocation         string   `json:"keys,omitempty" enum:"nodes" doc:"nodes: private keys stay on the nodes, which sign for the mail servers with this signer's token. Whoever steals such a mail server gets no key."`
+	SignaturesPerMinute uint32   `json:"rate,omitempty" example:"1000" doc:"With keys=nodes: the most signatures per minute that each node makes for the token. A message has one for each algorithm. Left out: no limit."`
 }
 
 // MadeToken is a token with its secret.
-type MadeToken struct {
-	Token  PrivateText `json:"token" example:"authd_…" doc:"The secret. Only its hash is stored."`
-	Access Token       `json:"access"`
+type CreatedToken struct {
+	Token   SecretString `json:"token" example:"authd_…" doc:"The secret. Only its hash is stored."`
+	Details Token        `json:"access"`
 	// Warning stands in for an error, which would lose the secret of a token that is valid.
 	Warning string `json:"warning,omitempty" doc:"With wait=served: why some nodes may not know the token yet. The token is valid."`
 }
@@ -51,14 +51,14 @@ type TokenList struct {
 }
 
 // SignedMail is what nodes signed for a token with keys=nodes.
-type SignedMail struct {
-	Items []SignedDomain `json:"items" nullable:"false" doc:"Sorted by signatures, highest first."`
+type SignatureCountList struct {
+	Items []SignatureCount `json:"items" nullable:"false" doc:"Sorted by signatures, highest first."`
 	// SilentNodes are nodes.
-	SilentNodes []string `json:"silent_nodes" nullable:"false" doc:"Nodes that do not answer, or may have lost counts after a crash: there may be more signatures. Nodes that were removed are not named, and their counts are gone."`
+	UnreachableNodes []string `json:"silent_nodes" nullable:"false" doc:"Nodes that do not answer, or may have lost counts after a crash: there may be more signatures. Nodes that were removed are not named, and their counts are gone."`
 }
 
 // SignedDomain is how many signatures nodes made for a token with the keys of one domain.
-type SignedDomain struct {
+type SignatureCount struct {
 	Domain     string    `json:"domain" example:"send.customer.example"`
 	ID         string    `json:"id"`
 	Signatures uint64    `json:"signatures" doc:"In the last 70 days. A message has one for each algorithm."`

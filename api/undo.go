@@ -7,15 +7,15 @@ import (
 )
 
 // Undo is the request that brings back what a change replaced. Revoked keys, ended tokens and secrets stay as they are.
-type Undo struct {
+type UndoRequest struct {
 	Method string          `json:"method"`
 	Path   string          `json:"path"`
 	Body   json.RawMessage `json:"body,omitempty"`
 }
 
 // Undo is the request that undoes the change; nil: there is none, or it was too long to be kept.
-func (e *Event) Undo() *Undo {
-	var data struct{ Undo *Undo }
+func (e *Event) Undo() *UndoRequest {
+	var data struct{ Undo *UndoRequest }
 	if json.Unmarshal(e.Data, &data) != nil {
 		return nil
 	}
@@ -23,7 +23,7 @@ func (e *Event) Undo() *Undo {
 }
 
 // Undo brings back what a change replaced, whoever changed the same since.
-func (c *Client) Undo(ctx context.Context, u Undo, options ...Option) error {
+func (c *Client) Undo(ctx context.Context, u UndoRequest, options ...Option) error {
 	at, err := url.Parse(u.Path)
 	if err != nil {
 		return err

@@ -30,19 +30,19 @@ type VaultReply[T any] struct {
 
 type (
 	// Secret has the keys that sign now, in the form of Vault's KV version 1.
-	Secret VaultReply[Signing]
+	VaultSigningReply VaultReply[SigningDocument]
 	// KeySecret has the key of one selector, in the same form.
-	KeySecret VaultReply[KeyDocument]
+	VaultKeyReply VaultReply[KeyDocument]
 )
 
 // Versioned is a document in the form of KV version 2. It is inside the envelope.
-type Versioned struct {
-	Data     any             `json:"data"`
-	Metadata VersionMetadata `json:"metadata"`
+type VaultVersioned struct {
+	Data     any                  `json:"data"`
+	Metadata VaultVersionMetadata `json:"metadata"`
 }
 
 // VersionMetadata says of which version a document is. Clients need each member.
-type VersionMetadata struct {
+type VaultVersionMetadata struct {
 	CreatedTime    time.Time `json:"created_time"`
 	CustomMetadata any       `json:"custom_metadata"`
 	DeletionTime   string    `json:"deletion_time"`
@@ -56,8 +56,8 @@ type VaultErrors struct {
 }
 
 // NewVersioned puts a document into the form of KV version 2. Keys are never changed, so each has one version.
-func NewVersioned(data any, created time.Time) Versioned {
-	return Versioned{data, VersionMetadata{CreatedTime: created.UTC().Truncate(time.Second), Version: 1}}
+func NewVaultVersioned(data any, created time.Time) VaultVersioned {
+	return VaultVersioned{data, VaultVersionMetadata{CreatedTime: created.UTC().Truncate(time.Second), Version: 1}}
 }
 
 // NewVaultReply puts a document into the envelope.
@@ -75,7 +75,7 @@ var vaultEnvelope = sync.OnceValue(func() [3][]byte {
 
 // WriteVault sends a document in the envelope. The document is JSON already: to write private keys as JSON takes most of the time of
 // a reply, so callers do it once, and keep the text.
-func WriteVault(w http.ResponseWriter, data []byte) {
+func WriteVaultReply(w http.ResponseWriter, data []byte) {
 	part := vaultEnvelope()
 	writeVault(w, http.StatusOK, slices.Concat(part[0], []byte(vaultRequestID()), part[1], data, part[2]))
 }
@@ -95,7 +95,7 @@ func WriteVaultMount(w http.ResponseWriter, path string) {
 			strings.ToValidUTF8(mount[:min(len(mount), longest)], "")+"/\"")
 		return
 	}
-	WriteVault(w, vaultJSON(map[string]any{"path": mount + "/", "type": "kv", "options": map[string]string{"version": version}}))
+	WriteVaultReply(w, vaultJSON(map[string]any{"path": mount + "/", "type": "kv", "options": map[string]string{"version": version}}))
 }
 
 func vaultJSON(v any) []byte {

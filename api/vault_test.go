@@ -11,7 +11,7 @@ import (
 // A document that is JSON already gets the same envelope as any other.
 func TestBothWaysIntoVaultsEnvelopeAreTheSame(t *testing.T) {
 	w := httptest.NewRecorder()
-	WriteVault(w, []byte(`{"domain":"ID.example"}`))
+	WriteVaultReply(w, []byte(`{"domain":"ID.example"}`))
 	var got VaultReply[any]
 	if err := json.Unmarshal(w.Body.Bytes(), &got); err != nil {
 		t.Fatalf("%v: %s", err, w.Body)

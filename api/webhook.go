@@ -12,7 +12,7 @@ type Webhook struct {
 	State           string     `json:"state" enum:"ok,failing,disabled"`
 	After           uint64     `json:"after" doc:"The receiver has all events up to this one. Another domain's later events may have arrived too."`
 	FailingSince    *time.Time `json:"failing_since,omitempty" doc:"When delivery of the next event began to fail. If the receiver accepts nothing for five days, the webhook is disabled."`
-	Disabled        string     `json:"disabled,omitempty" example:"the receiver says that it is gone (410)" doc:"Why it gets no events. Replay resumes it."`
+	DisabledReason  string     `json:"disabled,omitempty" example:"the receiver says that it is gone (410)" doc:"Why it gets no events. Replay resumes it."`
 	DisabledAt      *time.Time `json:"disabled_at,omitempty"`
 	CreatedAt       time.Time  `json:"created_at"`
 	SecretRotatedAt *time.Time `json:"secret_rotated_at,omitempty" doc:"For a day after that, the previous secret also signs."`
@@ -36,15 +36,15 @@ type NewWebhook struct {
 }
 
 // MadeWebhook is a webhook with its secret.
-type MadeWebhook struct {
-	Webhook Webhook     `json:"webhook"`
-	Secret  PrivateText `json:"secret" example:"whsec_…" doc:"It signs the messages. The receiver needs it."`
+type CreatedWebhook struct {
+	Webhook Webhook      `json:"webhook"`
+	Secret  SecretString `json:"secret" example:"whsec_…" doc:"It signs the messages. The receiver needs it."`
 }
 
 // WebhookSecret is what a receiver verifies messages with.
 type WebhookSecret struct {
-	Secret      PrivateText `json:"secret" example:"whsec_…"`
-	FormerUntil *time.Time  `json:"former_until,omitempty" doc:"Until then, each message also has a signature from the previous secret."`
+	Secret                  SecretString `json:"secret" example:"whsec_…"`
+	PreviousSecretExpiresAt *time.Time   `json:"former_until,omitempty" doc:"Until then, each message also has a signature from the previous secret."`
 }
 
 // WebhookAttempt is one try to deliver a message.
@@ -66,7 +66,7 @@ const (
 	// WebhookTest is a message that somebody requested, to see whether it arrives.
 	WebhookTest = "webhook.test"
 	// WebhookMissed says that events are missing.
-	WebhookMissed = "webhook.events_missed"
+	WebhookEventsMissed = "webhook.events_missed"
 )
 
 // WebhookMessage is the body of each request to a receiver.

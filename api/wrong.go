@@ -8,27 +8,27 @@ import (
 // Urgencies of what is wrong.
 const (
 	// Now: mail that worked fails, or will within a day. Only this wakes people.
-	Now = "now"
+	UrgencyNow = "now"
 	// Soon: mail works. It will fail on a day that is known, or if one more thing breaks.
-	Soon = "soon"
+	UrgencySoon = "soon"
 	// Later: it never worked yet, so nobody depends on it.
-	Later = "later"
+	UrgencyLater = "later"
 )
 
 // Wrong is one thing that is wrong with the platform. "authd status", the console, /ready, the metrics and the alerts show the same list.
-type Wrong struct {
-	Cause
-	Of      string     `json:"of,omitempty" example:"node-3" doc:"The node, vendor, tenant, zone or other thing that it is about. Absent: the whole platform."`
+type Issue struct {
+	Diagnosis
+	Subject string     `json:"of,omitempty" example:"node-3" doc:"The node, vendor, tenant, zone or other thing that it is about. Absent: the whole platform."`
 	Urgency string     `json:"urgency" enum:"now,soon,later" doc:"now: mail that worked fails, or will within a day. soon: mail works, and will fail on a day that is known, or if one more thing breaks. later: it never worked yet, so nobody depends on it."`
 	Since   *time.Time `json:"since,omitempty" doc:"Since when. If nobody knows when it began, this is when the node that answers first listed it. Only /health may lack it."`
 }
 
 // WrongList is all that is wrong.
-type WrongList struct {
-	Items []Wrong `json:"items" nullable:"false" doc:"The most urgent first."`
+type IssueList struct {
+	Items []Issue `json:"items" nullable:"false" doc:"The most urgent first."`
 }
 
 // Wrong lists what is wrong with the platform.
-func (c *Client) Wrong(ctx context.Context) (WrongList, error) {
-	return get[WrongList](ctx, c, v1("wrong"))
+func (c *Client) Issues(ctx context.Context) (IssueList, error) {
+	return get[IssueList](ctx, c, v1("wrong"))
 }

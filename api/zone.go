@@ -2,20 +2,20 @@ package api
 
 // Zone is a platform zone.
 type Zone struct {
-	Tagged
+	ETagged
 
-	Zone      string     `json:"zone" example:"p-dns.test"`
-	Contact   string     `json:"contact" example:"hostmaster@p-dns.test" doc:"Mailbox in charge of the zone (its SOA's RNAME)."`
-	Customers bool       `json:"customers" doc:"New customers copy names in this zone into their DNS, and keep them permanently."`
-	Serial    uint32     `json:"serial"`
-	NS        []ParentNS `json:"ns" nullable:"false" doc:"The name servers with their addresses. The registrar needs both: as NS records, and as glue."`
-	Records   []RecordRR `json:"records" nullable:"false" doc:"The operator's own records."`
+	Zone         string     `json:"zone" example:"p-dns.test"`
+	Contact      string     `json:"contact" example:"hostmaster@p-dns.test" doc:"Mailbox in charge of the zone (its SOA's RNAME)."`
+	ForCustomers bool       `json:"customers" doc:"New customers copy names in this zone into their DNS, and keep them permanently."`
+	Serial       uint32     `json:"serial"`
+	NS           []ParentNS `json:"ns" nullable:"false" doc:"The name servers with their addresses. The registrar needs both: as NS records, and as glue."`
+	Records      []RRset    `json:"records" nullable:"false" doc:"The operator's own records."`
 }
 
 // ZoneSpec is the body of PUT /v1/zones/{zone}.
 type ZoneSpec struct {
-	Contact   string `json:"contact,omitempty" maxLength:"320" example:"hostmaster@p-dns.test" doc:"Mailbox in charge; hostmaster@ the zone if left out."`
-	Customers *bool  `json:"customers,omitempty" doc:"Whether new customers get names in the zone. They copy these into their DNS, and keep them permanently. Left out: an existing zone is unchanged. The first two new zones are for customers; later zones and reverse zones are not."`
+	Contact      string `json:"contact,omitempty" maxLength:"320" example:"hostmaster@p-dns.test" doc:"Mailbox in charge; hostmaster@ the zone if left out."`
+	ForCustomers *bool  `json:"customers,omitempty" doc:"Whether new customers get names in the zone. They copy these into their DNS, and keep them permanently. Left out: an existing zone is unchanged. The first two new zones are for customers; later zones and reverse zones are not."`
 }
 
 // ZoneList is one page of platform zones.
@@ -25,10 +25,10 @@ type ZoneList struct {
 }
 
 // Parent is what the registrar of a platform zone must be given.
-type Parent struct {
+type ParentDelegation struct {
 	Zone    string     `json:"zone" example:"p-dns.test"`
 	NS      []ParentNS `json:"ns" nullable:"false"`
-	Records []RecordRR `json:"records" nullable:"false" doc:"The same as records of the parent zone."`
+	Records []RRset    `json:"records" nullable:"false" doc:"The same as records of the parent zone."`
 }
 
 // ParentNS is one name server with its glue.
@@ -39,7 +39,7 @@ type ParentNS struct {
 
 // NameServer is a Server at which the nodes answer: a name in every platform zone, with public addresses.
 type NameServer struct {
-	Tagged
+	ETagged
 
 	Label     string   `json:"name"`
 	Addresses []string `json:"addresses"`
@@ -53,25 +53,25 @@ type NameServerSpec struct {
 
 // ParentCheck is a platform zone beside what its parent zone has of it.
 type ParentCheck struct {
-	Zone        string             `json:"zone" example:"p-dns.test"`
-	Status      string             `json:"status" enum:"same,differs,unknown,none" doc:"unknown: no server gave a useful answer. That says nothing about the delegation. none: there is nothing to compare, and detail says why."`
-	Detail      string             `json:"detail,omitempty"`
-	Want        Parent             `json:"want" doc:"What the parent should have. If a secondary signs the zone, a DS record is among records. It is absent while resolvers may still get answers without signatures: detail says why."`
-	Parent      string             `json:"parent,omitempty" example:"test" doc:"The zone above."`
-	Servers     []ParentServer     `json:"servers" nullable:"false" doc:"The parent's own servers, and what each says."`
-	Differences []ParentDifference `json:"differences" nullable:"false" doc:"The worst first."`
-	Notes       []string           `json:"notes" nullable:"false" doc:"What could not be seen from this node, and which keys wait because of the zone."`
-	Silent      []ParentNS         `json:"silent,omitempty" doc:"authd's name servers, with the addresses that gave no answer to this node. Others may reach them."`
+	Zone               string             `json:"zone" example:"p-dns.test"`
+	Status             string             `json:"status" enum:"same,differs,unknown,none" doc:"unknown: no server gave a useful answer. That says nothing about the delegation. none: there is nothing to compare, and detail says why."`
+	Detail             string             `json:"detail,omitempty"`
+	Want               ParentDelegation   `json:"want" doc:"What the parent should have. If a secondary signs the zone, a DS record is among records. It is absent while resolvers may still get answers without signatures: detail says why."`
+	Parent             string             `json:"parent,omitempty" example:"test" doc:"The zone above."`
+	Servers            []ParentServer     `json:"servers" nullable:"false" doc:"The parent's own servers, and what each says."`
+	Differences        []ParentDifference `json:"differences" nullable:"false" doc:"The worst first."`
+	Notes              []string           `json:"notes" nullable:"false" doc:"What could not be seen from this node, and which keys wait because of the zone."`
+	UnreachableServers []ParentNS         `json:"silent,omitempty" doc:"authd's name servers, with the addresses that gave no answer to this node. Others may reach them."`
 }
 
 // ParentServer is one server of a parent zone.
 type ParentServer struct {
 	Server string     `json:"server" example:"a.nic.test./192.0.2.11"`
 	NS     []ParentNS `json:"ns" nullable:"false" doc:"What it delegates to, with the glue it gives."`
-	DS     bool       `json:"ds" doc:"It has a DS record."`
+	HasDS  bool       `json:"ds" doc:"It has a DS record."`
 	// DSRecords are their data.
-	DSRecords []string `json:"ds_records,omitempty" nullable:"false" example:"[\"12345 13 2 49FD46E6C4B45C55D4AC\"]" doc:"The DS records that it has."`
-	Unknown   string   `json:"unknown,omitempty" doc:"Why it gave no usable answer."`
+	DSRecords     []string `json:"ds_records,omitempty" nullable:"false" example:"[\"12345 13 2 49FD46E6C4B45C55D4AC\"]" doc:"The DS records that it has."`
+	UnknownReason string   `json:"unknown,omitempty" doc:"Why it gave no usable answer."`
 }
 
 // ParentDifference is one thing to change at the registrar.
@@ -79,5 +79,5 @@ type ParentDifference struct {
 	Kind    string `json:"kind" enum:"ds,undelegated,lame,glue,missing,extra"`
 	Name    string `json:"name" example:"ns1.p-dns.test." doc:"The name server, or the zone."`
 	Message string `json:"message" example:"the parent gives 192.0.2.9, authd has 192.0.2.53"`
-	Do      string `json:"do" example:"change its addresses to 192.0.2.53" doc:"What to enter at the registrar."`
+	Remedy  string `json:"do" example:"change its addresses to 192.0.2.53" doc:"What to enter at the registrar."`
 }

@@ -23,36 +23,36 @@ type applier struct {
 	// machine that was replaced.
 	replaced bool
 	before   audit.Log
-	restored state.Machine
-	tree     *zone.Tree
+	restored state.State
+	tree     *zone.Index
 }
 
 // begin starts a batch of entries on a machine.
-func (a *applier) begin(m state.Machine) {
-	a.machine, a.changes = m.Applier(), state.Delta{}
-	a.replaced, a.restored, a.tree = false, state.Machine{}, nil
+func (a *applier) begin(m state.State) {
+	a.machine, a.changes = m.NewApplier(), state.Delta{}
+	a.replaced, a.restored, a.tree = false, state.State{}, nil
 }
 
 // end ends the batch, and returns the new machine.
-func (a *applier) end() state.Machine {
-	m, delta := a.machine.Machine()
+func (a *applier) end() state.State {
+	m, delta := a.machine.Finish()
 	a.machine = nil
 	a.changes.Merge(delta)
 	return m
 }
 
 // here returns the machine as it is after the last entry. The batch goes on.
-func (a *applier) here() state.Machine {
+func (a *applier) here() state.State {
 	m := a.end()
-	a.machine = m.Applier()
+	a.machine = m.NewApplier()
 	return m
 }
 
 // restoredTree returns the DNS tree of m, the machine after a restore and the entries behind
 // it.
-func (a *applier) restoredTree(m state.Machine) *zone.Tree {
+func (a *applier) restoredTree(m state.State) *zone.Index {
 	if a.tree == nil {
-		return m.Tree()
+		return m.BuildIndex()
 	}
 	e := a.tree.Edit()
 	m.Publish(e, a.restored, a.changes)

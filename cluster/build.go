@@ -16,7 +16,7 @@ import (
 
 // start is what a node built from its own disk, before Raft ran.
 type start struct {
-	machine state.Machine
+	machine state.State
 	// members is the configuration that the disk knows, empty on a new node.
 	members raft.Configuration
 	// settled is the last of them that is surely committed.
@@ -72,7 +72,7 @@ func (b *builder) build() (start, error) {
 		return s, err
 	}
 	at, began := b.disk.Applied.Get(), time.Now()
-	m, meta, found, err := b.disk.Newest(at.Index)
+	m, meta, found, err := b.disk.LoadNewestSnapshot(at.Index)
 	if err != nil {
 		return s, err
 	}
@@ -149,7 +149,7 @@ func (b *builder) bounds() error {
 // void clears a log that a leader's snapshot replaced, if the process died before Raft could
 // clear it. A log that Raft wrote afterwards begins after the snapshot's index, and stays.
 func (b *builder) void() error {
-	base := b.disk.Applied.Get().Base
+	base := b.disk.Applied.Get().RestoreIndex
 	if err := b.bounds(); err != nil {
 		return err
 	}
@@ -203,7 +203,7 @@ func (b *builder) replay(s *start, until uint64) (whole bool, err error) {
 				b.logger.Error("the log has a hole; entries after it are not used", "missing", e.Index, "last", b.last)
 				return false, nil
 			}
-			if errors.Is(e.err, disk.ErrDamaged) {
+			if errors.Is(e.err, disk.ErrCorrupt) {
 				b.logger.Error("the log is damaged; entries from there on are not used", "error", e.err, "last", b.last)
 				return false, nil
 			}
@@ -235,7 +235,7 @@ func (b *builder) readLog(batches chan<- []replayed, done <-chan struct{}, until
 	for index := b.snapshot + 1; index <= b.last; index++ {
 		var e replayed
 		e.Index = index
-		if err := b.disk.Log.GetLog(index, &e.Log); errors.Is(err, raft.ErrLogNotFound) || errors.Is(err, disk.ErrDamaged) {
+		if err := b.disk.Log.GetLog(index, &e.Log); errors.Is(err, raft.ErrLogNotFound) || errors.Is(err, disk.ErrCorrupt) {
 			e.err = err
 		} else if err != nil {
 			e.err = fmt.Errorf("entry %d: %w; %s", index, err, replaceNode)
@@ -262,9 +262,9 @@ func (b *builder) readLog(batches chan<- []replayed, done <-chan struct{}, until
 // votes nor stands for election until it has all entries again. A log with a hole is deleted,
 // because Raft cannot start with it. To keep its first part would bring back the members of that time.
 func (b *builder) forfeit(whole bool) error {
-	owed := max(b.disk.Applied.Get().Owed, b.disk.Applied.Get().Index, b.last)
+	owed := max(b.disk.Applied.Get().CatchUpIndex, b.disk.Applied.Get().Index, b.last)
 	b.logger.Error("log entries are lost; the node takes no part in elections until it has caught up", "until", owed)
-	if err := b.disk.Applied.Set(func(v *disk.Position) { v.Owed = owed }); err != nil {
+	if err := b.disk.Applied.Update(func(v *disk.Position) { v.CatchUpIndex = owed }); err != nil {
 		return err
 	}
 	if whole || b.last == 0 {

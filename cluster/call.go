@@ -34,9 +34,9 @@ const (
 
 func codeOf(err error) uint8 {
 	switch {
-	case errors.Is(err, ErrUnknown):
+	case errors.Is(err, ErrOutcomeUnknown):
 		return codeUnknown
-	case errors.Is(err, ErrStopped):
+	case errors.Is(err, ErrWritesStopped):
 		return codeStopped
 	case errors.Is(err, ErrBusy):
 		return codeBusy
@@ -61,13 +61,13 @@ func errorOf(code uint8, text string) error {
 	case codeFailed:
 		return errors.New(text)
 	case codeStopped:
-		return &kindText{ErrStopped, text}
+		return &kindText{ErrWritesStopped, text}
 	case codeBusy:
 		return &kindText{ErrBusy, text}
 	case codeStorageVersion:
 		return &kindText{ErrStorageVersion, text}
 	default: // a code of a later release says nothing certain
-		return kindError{ErrUnknown, errors.New(text)}
+		return kindError{ErrOutcomeUnknown, errors.New(text)}
 	}
 }
 

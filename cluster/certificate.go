@@ -28,7 +28,7 @@ import (
 const (
 	// CertificateLife is how long a node's certificate is good. It is renewed after
 	// two thirds of that by the node itself.
-	CertificateLife = 90 * 24 * time.Hour
+	CertificateLifetime = 90 * 24 * time.Hour
 	// issueSlack: nodes' clocks may be behind the one that signed.
 	issueSlack = time.Hour
 )
@@ -87,30 +87,30 @@ func hostsOf(c *x509.Certificate) []string {
 
 // SealAuthority makes what the machine keeps of a CA: the key only sealed under
 // a version of the key-encryption key.
-func SealAuthority(k keys.KEKStore, version uint16, ca *x509.Certificate, key *ecdsa.PrivateKey) (nodes.Authority, error) {
+func SealCA(k keys.KEKStore, version uint16, ca *x509.Certificate, key *ecdsa.PrivateKey) (nodes.CA, error) {
 	if !key.PublicKey.Equal(ca.PublicKey) {
-		return nodes.Authority{}, errors.New("sealing the CA's key: it is not the key of that certificate")
+		return nodes.CA{}, errors.New("sealing the CA's key: it is not the key of that certificate")
 	}
 	if !ca.IsCA {
-		return nodes.Authority{}, errors.New("sealing the CA's key: the certificate is not a CA's")
+		return nodes.CA{}, errors.New("sealing the CA's key: the certificate is not a CA's")
 	}
 	plain, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
-		return nodes.Authority{}, fmt.Errorf("sealing the CA's key: %w", err)
+		return nodes.CA{}, fmt.Errorf("sealing the CA's key: %w", err)
 	}
-	sealed, err := k.SealUnder(rand.Reader, version, keyring.AuthorityBinding(), plain)
+	sealed, err := k.SealWithVersion(rand.Reader, version, keyring.CABinding(), plain)
 	clear(plain)
 	if err != nil {
-		return nodes.Authority{}, fmt.Errorf("sealing the CA's key: %w", err)
+		return nodes.CA{}, fmt.Errorf("sealing the CA's key: %w", err)
 	}
-	return nodes.Authority{Certificate: ca.Raw, Sealed: sealed}, nil
+	return nodes.CA{Certificate: ca.Raw, SealedKey: sealed}, nil
 }
 
 // errNoAuthority is a cluster that cannot issue certificates.
 var errNoAuthority = errors.New("the cluster has no CA to issue certificates with: set one with authd node authority")
 
 // openAuthority opens the CA that the machine knows.
-func openAuthority(k keys.KEKStore, a nodes.Authority) (*x509.Certificate, *ecdsa.PrivateKey, error) {
+func openAuthority(k keys.KEKStore, a nodes.CA) (*x509.Certificate, *ecdsa.PrivateKey, error) {
 	if len(a.Certificate) == 0 {
 		return nil, nil, errNoAuthority
 	}
@@ -118,7 +118,7 @@ func openAuthority(k keys.KEKStore, a nodes.Authority) (*x509.Certificate, *ecds
 	if err != nil {
 		return nil, nil, fmt.Errorf("reading the CA's certificate: %w", err)
 	}
-	plain, err := k.Open(keyring.AuthorityBinding(), a.Sealed)
+	plain, err := k.Open(keyring.CABinding(), a.SealedKey)
 	if err != nil {
 		return nil, nil, fmt.Errorf("opening the CA's key: %w", err)
 	}

@@ -21,7 +21,7 @@ type Certificates struct {
 	self     string
 	identity *Identity // nil: this node's certificate is not renewed
 	keks     keys.KEKStore
-	material *keyring.Maker
+	material *keyring.Keyring
 	data     replica
 	every    time.Duration   // how often the certificate is checked
 	life     context.Context // ends when the node closes
@@ -31,7 +31,7 @@ type Certificates struct {
 
 // authority is the certificate of the CA that nodes which join know by its fingerprint.
 func (c *Certificates) authority() ([]byte, error) {
-	if ca := c.data.Machine().Nodes().Authority().Certificate; len(ca) > 0 {
+	if ca := c.data.State().Nodes().CA().Certificate; len(ca) > 0 {
 		return ca, nil
 	}
 	return nil, errNoAuthority
@@ -40,20 +40,20 @@ func (c *Certificates) authority() ([]byte, error) {
 // issue signs a certificate for a node with the cluster's CA. It is the chain that
 // peers are shown: the certificate, and the CA's, which a joining node pins.
 func (c *Certificates) issue(public crypto.PublicKey, id string, hosts []string) ([][]byte, error) {
-	ca, key, err := openAuthority(c.keks, c.data.Machine().Nodes().Authority())
+	ca, key, err := openAuthority(c.keks, c.data.State().Nodes().CA())
 	if err != nil {
 		return nil, err
 	}
 	// Since machine time, which is never ahead: a certificate from a clock that runs
 	// ahead would not be valid yet for anybody else.
 	since, now := c.now(), c.now()
-	if machine := time.Unix(c.data.Machine().Time(), 0); machine.Unix() > 0 {
+	if machine := time.Unix(c.data.State().Time(), 0); machine.Unix() > 0 {
 		since = machine
 		if now.Before(machine) {
 			now = machine
 		}
 	}
-	der, err := IssueCertificate(ca, key, public, id, hosts, since, now.Add(CertificateLife))
+	der, err := IssueCertificate(ca, key, public, id, hosts, since, now.Add(CertificateLifetime))
 	if err != nil {
 		return nil, err
 	}
@@ -62,7 +62,7 @@ func (c *Certificates) issue(public crypto.PublicKey, id string, hosts []string)
 
 // SetAuthority makes another CA the one that issues, given in PEM. Nodes that do
 // not trust it keep their certificates.
-func (c *Certificates) SetAuthority(ctx context.Context, who Actor, certificate, key []byte) error {
+func (c *Certificates) SetCA(ctx context.Context, who Actor, certificate, key []byte) error {
 	pair, err := tls.X509KeyPair(certificate, key)
 	if err != nil {
 		return fmt.Errorf("setting the CA: %w", err)
@@ -78,13 +78,13 @@ func (c *Certificates) SetAuthority(ctx context.Context, who Actor, certificate,
 	if err != nil {
 		return fmt.Errorf("setting the CA: %w", err)
 	}
-	a, err := SealAuthority(c.keks, version, pair.Leaf, private)
+	a, err := SealCA(c.keks, version, pair.Leaf, private)
 	if err != nil {
 		return fmt.Errorf("setting the CA: %w", err)
 	}
-	results, _, err := c.data.Propose(ctx, who, nodes.SetAuthority{Authority: a})
-	if err == nil && results[0].Refusal != nil {
-		err = results[0].Refusal
+	results, _, err := c.data.Propose(ctx, who, nodes.SetCA{CA: a})
+	if err == nil && results[0].Rejection != nil {
+		err = results[0].Rejection
 	}
 	return err
 }
@@ -100,7 +100,7 @@ func (c *Certificates) Expiry() time.Time {
 
 // certificateWarning is how much of its life is left when a certificate that was
 // not renewed becomes a problem: a tenth, three weeks after it was due.
-const certificateWarning = CertificateLife / 10
+const certificateWarning = CertificateLifetime / 10
 
 // problem says what is wrong with this node's certificate, empty where
 // nothing is.
@@ -123,8 +123,8 @@ func (c *Certificates) problem() string {
 
 // authorityProblem says that the cluster's CA ends while a certificate that it issues now would still be valid.
 func (c *Certificates) authorityProblem() string {
-	ca, err := x509.ParseCertificate(c.data.Machine().Nodes().Authority().Certificate)
-	if err != nil || ca.NotAfter.Sub(c.now()) > CertificateLife {
+	ca, err := x509.ParseCertificate(c.data.State().Nodes().CA().Certificate)
+	if err != nil || ca.NotAfter.Sub(c.now()) > CertificateLifetime {
 		return "" // none: its nodes' certificates come from elsewhere
 	}
 	return fmt.Sprintf("the cluster's CA ends on %s, and no certificate of a node lasts longer: make another CA, and move to it with authd node authority", ca.NotAfter.UTC().Format(time.DateOnly))
@@ -168,7 +168,7 @@ func (c *Certificates) tend() error {
 	if changed {
 		c.logger.Info("certificate or CA read anew", "until", leaf.NotAfter)
 	}
-	authority := c.data.Machine().Nodes().Authority()
+	authority := c.data.State().Nodes().CA()
 	if len(authority.Certificate) == 0 {
 		if c.now().Before(renewal(leaf)) {
 			return nil

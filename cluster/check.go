@@ -29,70 +29,70 @@ const (
 // cryptographic hash, because nobody attacks their own memory.
 type checker struct {
 	node  *Node
-	taken chan state.Machine
+	taken chan state.State
 
 	// mu guards what follows.
 	mu       sync.Mutex
 	own      []ownSum // the last, oldest first
-	reports  []CheckReport
+	reports  []ConsistencyReport
 	changed  chan struct{} // closed by the next report
 	last     time.Time     // of the last place
 	alarm    string        // why no more is written; empty: nothing
 	diverged string        // others that are wrong; empty: none
 	memory   string        // why this node's own memory is not trusted; empty: it is
-	count    CheckCounts
+	count    ConsistencyCounts
 }
 
 // ownSum is this node's sum at a place.
 type ownSum struct {
 	index uint64
-	sum   apply.Sum
+	sum   apply.Checksum
 }
 
 // CheckReport is what one comparison found.
-type CheckReport struct {
+type ConsistencyReport struct {
 	Index   uint64
-	Verdict Verdict
-	Nodes   []NodeSum
+	Verdict ConsistencyVerdict
+	Nodes   []NodeChecksum
 }
 
 // NodeSum is one node in a comparison.
-type NodeSum struct {
+type NodeChecksum struct {
 	ID string
 	// Sum is empty where the node did not answer.
-	Sum string
+	Checksum string
 	// Right: it agrees with the majority of the voters.
-	Right bool
+	MatchesMajority bool
 }
 
 // Verdict is what a comparison came to.
-type Verdict string
+type ConsistencyVerdict string
 
 const (
 	// Agreed: all that answered are equal, and a majority of the voters did.
-	Agreed Verdict = "agreed"
+	VerdictAgreed ConsistencyVerdict = "agreed"
 	// Diverged: a majority of the voters is equal, and some node differs.
-	Diverged Verdict = "diverged"
+	VerdictDiverged ConsistencyVerdict = "diverged"
 	// Split: nodes differ, and no majority says who is right.
-	Split Verdict = "split"
+	VerdictSplit ConsistencyVerdict = "split"
 	// Unclear: too few answered to tell.
-	Unclear Verdict = "unclear"
+	VerdictInconclusive ConsistencyVerdict = "unclear"
 )
 
 // CheckCounts counts the comparisons that found a difference.
-type CheckCounts struct {
+type ConsistencyCounts struct {
 	Diverged, Split uint64
 	// Scrubs are how often the node read its whole memory again.
 	Scrubs uint64
 }
 
 func newChecker(n *Node) *checker {
-	return &checker{node: n, taken: make(chan state.Machine, keptSums), changed: make(chan struct{}), last: time.Now()}
+	return &checker{node: n, taken: make(chan state.State, keptSums), changed: make(chan struct{}), last: time.Now()}
 }
 
 // take is called with the machine of a marked place, from the goroutine that
 // applies. Where too many wait already the place is left out.
-func (c *checker) take(m state.Machine) {
+func (c *checker) take(m state.State) {
 	select {
 	case c.taken <- m:
 	default:
@@ -104,7 +104,7 @@ func (c *checker) run() {
 	for {
 		select {
 		case m := <-c.taken:
-			own := ownSum{m.Index(), m.Sum()}
+			own := ownSum{m.Index(), m.Checksum()}
 			c.mu.Lock()
 			c.own = append(c.own, own)
 			c.own = c.own[max(0, len(c.own)-keptSums):]
@@ -139,7 +139,7 @@ func (c *checker) propose() {
 			continue
 		}
 		ctx, cancel := context.WithTimeout(c.node.ctx, ownWriteTime)
-		_, _, err := c.node.Propose(ctx, Actor{ID: "checker"}, state.CheckState{})
+		_, _, err := c.node.Propose(ctx, Actor{ID: "checker"}, state.CheckConsistency{})
 		cancel()
 		if err != nil && c.node.ctx.Err() == nil {
 			c.node.logger.Warn("state check not committed, trying again", "error", err)
@@ -149,17 +149,17 @@ func (c *checker) propose() {
 
 // CheckState has all nodes compare their states now, and returns what this node
 // found.
-func (n *Node) CheckState(ctx context.Context) (CheckReport, error) {
-	_, index, err := n.Propose(ctx, Actor{ID: "checker"}, state.CheckState{})
+func (n *Node) CheckConsistency(ctx context.Context) (ConsistencyReport, error) {
+	_, index, err := n.Propose(ctx, Actor{ID: "checker"}, state.CheckConsistency{})
 	if err != nil {
-		return CheckReport{}, err
+		return ConsistencyReport{}, err
 	}
 	c := n.checker
 	for {
 		c.mu.Lock()
 		changed := c.changed
-		at := slices.IndexFunc(c.reports, func(r CheckReport) bool { return r.Index == index })
-		var found CheckReport
+		at := slices.IndexFunc(c.reports, func(r ConsistencyReport) bool { return r.Index == index })
+		var found ConsistencyReport
 		if at >= 0 {
 			found = c.reports[at]
 		}
@@ -170,9 +170,9 @@ func (n *Node) CheckState(ctx context.Context) (CheckReport, error) {
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return CheckReport{}, kindError{ErrUnknown, fmt.Errorf("comparing states at index %d: %w", index, ctx.Err())}
+			return ConsistencyReport{}, kindError{ErrOutcomeUnknown, fmt.Errorf("comparing states at index %d: %w", index, ctx.Err())}
 		case <-n.ctx.Done():
-			return CheckReport{}, kindError{ErrUnknown, errors.New("node closed")}
+			return ConsistencyReport{}, kindError{ErrOutcomeUnknown, errors.New("node closed")}
 		}
 	}
 }
@@ -182,7 +182,7 @@ type sumAsk struct {
 }
 
 type sumReply struct {
-	Sum apply.Sum `cbor:"2,keyasint"`
+	Checksum apply.Checksum `cbor:"2,keyasint"`
 }
 
 // answer waits until this node has the sum of a place.
@@ -192,7 +192,7 @@ func (c *checker) answer(ctx context.Context, a sumAsk) (sumReply, error) {
 	for {
 		c.mu.Lock()
 		at := slices.IndexFunc(c.own, func(s ownSum) bool { return s.index == a.Index })
-		var sum apply.Sum
+		var sum apply.Checksum
 		if at >= 0 {
 			sum = c.own[at].sum
 		}
@@ -212,11 +212,11 @@ func (c *checker) answer(ctx context.Context, a sumAsk) (sumReply, error) {
 type vote struct {
 	id    string
 	voter bool
-	sum   *apply.Sum
+	sum   *apply.Checksum
 }
 
 // compare asks all others for their sums of a place.
-func (c *checker) compare(own ownSum) CheckReport {
+func (c *checker) compare(own ownSum) ConsistencyReport {
 	ctx, cancel := context.WithTimeout(c.node.ctx, c.node.tuning.checkWait)
 	defer cancel()
 	members := c.node.Members.all()
@@ -231,7 +231,7 @@ func (c *checker) compare(own ownSum) CheckReport {
 		wg.Go(func() {
 			var r sumReply
 			if c.node.link.Call(ctx, m.ID, m.Address, callSum, sumAsk{own.index}, &r) == nil {
-				votes[i].sum = &r.Sum
+				votes[i].sum = &r.Checksum
 			}
 		})
 	}
@@ -240,10 +240,10 @@ func (c *checker) compare(own ownSum) CheckReport {
 }
 
 // judge says who is right.
-func judge(index uint64, votes []vote) CheckReport {
-	r := CheckReport{Index: index, Verdict: Unclear}
+func judge(index uint64, votes []vote) ConsistencyReport {
+	r := ConsistencyReport{Index: index, Verdict: VerdictInconclusive}
 	voters := 0
-	by := make(map[apply.Sum]int)
+	by := make(map[apply.Checksum]int)
 	for _, v := range votes {
 		if v.voter {
 			voters++
@@ -255,7 +255,7 @@ func judge(index uint64, votes []vote) CheckReport {
 			}
 		}
 	}
-	var right *apply.Sum
+	var right *apply.Checksum
 	for sum, n := range by {
 		if n > voters/2 {
 			right = &sum
@@ -263,17 +263,17 @@ func judge(index uint64, votes []vote) CheckReport {
 	}
 	switch {
 	case right != nil && len(by) == 1:
-		r.Verdict = Agreed
+		r.Verdict = VerdictAgreed
 	case right != nil:
-		r.Verdict = Diverged
+		r.Verdict = VerdictDiverged
 	case len(by) > 1:
-		r.Verdict = Split
+		r.Verdict = VerdictSplit
 	}
 	for _, v := range votes {
-		n := NodeSum{ID: v.id}
+		n := NodeChecksum{ID: v.id}
 		if v.sum != nil {
-			n.Sum = fmt.Sprintf("%016x", uint64(*v.sum))
-			n.Right = right != nil && *v.sum == *right
+			n.Checksum = fmt.Sprintf("%016x", uint64(*v.sum))
+			n.MatchesMajority = right != nil && *v.sum == *right
 		}
 		r.Nodes = append(r.Nodes, n)
 	}
@@ -281,23 +281,23 @@ func judge(index uint64, votes []vote) CheckReport {
 }
 
 // of finds a node in a report.
-func (r CheckReport) of(id string) NodeSum {
+func (r ConsistencyReport) of(id string) NodeChecksum {
 	for _, n := range r.Nodes {
 		if n.ID == id {
 			return n
 		}
 	}
-	return NodeSum{ID: id}
+	return NodeChecksum{ID: id}
 }
 
 // String names who answered what.
-func (r CheckReport) String() string {
+func (r ConsistencyReport) String() string {
 	var b strings.Builder
 	for i, n := range r.Nodes {
 		if i > 0 {
 			b.WriteString(", ")
 		}
-		sum := n.Sum
+		sum := n.Checksum
 		if sum == "" {
 			sum = "no answer"
 		}
@@ -307,9 +307,9 @@ func (r CheckReport) String() string {
 }
 
 // wrong lists the nodes that a majority contradicts.
-func (r CheckReport) wrong() (ids []string) {
+func (r ConsistencyReport) wrong() (ids []string) {
 	for _, n := range r.Nodes {
-		if r.Verdict == Diverged && n.Sum != "" && !n.Right {
+		if r.Verdict == VerdictDiverged && n.Checksum != "" && !n.MatchesMajority {
 			ids = append(ids, n.ID)
 		}
 	}
@@ -317,7 +317,7 @@ func (r CheckReport) wrong() (ids []string) {
 }
 
 // settle acts on a comparison.
-func (c *checker) settle(r CheckReport) {
+func (c *checker) settle(r ConsistencyReport) {
 	wrong := r.wrong()
 	if slices.Contains(wrong, c.node.c.ID) {
 		c.standDown(r)
@@ -325,13 +325,13 @@ func (c *checker) settle(r CheckReport) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch r.Verdict {
-	case Agreed:
+	case VerdictAgreed:
 		c.alarm, c.diverged = "", ""
-	case Diverged:
+	case VerdictDiverged:
 		c.count.Diverged++
 		c.alarm, c.diverged = "", fmt.Sprintf("state check at index %d: %s differs from the majority (%s): it fences itself off; see that its successor starts", r.Index, strings.Join(wrong, ", "), r)
 		c.node.logger.Error("a node's state has diverged", "index", r.Index, "nodes", wrong, "sums", r.String())
-	case Split:
+	case VerdictSplit:
 		c.count.Split++
 		c.alarm = fmt.Sprintf("state check at index %d: nodes differ and no majority agrees (%s): bring the missing nodes back; DNS keeps working", r.Index, r)
 		c.node.logger.Error("nodes differ and no majority agrees: writes are stopped", "index", r.Index, "sums", r.String())
@@ -356,5 +356,5 @@ func (n *Node) stopped() string {
 // checks says whether a batch only asks for a comparison. Such batches are taken even while
 // writes are stopped, because a comparison can end the stop.
 func (b batch) checks() bool {
-	return !slices.ContainsFunc(b.entries, func(e state.Entry) bool { _, is := e.Command.(state.CheckState); return !is })
+	return !slices.ContainsFunc(b.entries, func(e state.Entry) bool { _, is := e.Command.(state.CheckConsistency); return !is })
 }

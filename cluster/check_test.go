@@ -18,10 +18,10 @@ import (
 // memory or a defect would. Nothing may be under way.
 func corrupt(t testing.TB, n *Node) {
 	t.Helper()
-	m := n.Machine()
+	m := n.State()
 	bad, results, _ := m.Apply(m.Index(), []state.Entry{{At: m.Time(), Actor: "test", Command: accounts.AddTenant{ID: "ghost", Name: "Ghost"}}})
-	if results[0].Refusal != nil {
-		t.Fatal(results[0].Refusal)
+	if results[0].Rejection != nil {
+		t.Fatal(results[0].Rejection)
 	}
 	n.fsm.machine.Store(&bad)
 }
@@ -36,8 +36,8 @@ func (c *testCluster) quiet(n *Node) {
 
 // hasSecrets says whether the leader has made all that a new cluster needs.
 func hasSecrets(n *Node) bool {
-	_, root := n.Machine().Nodes().Secret(nodes.RootSecret)
-	return root && n.Machine().Nodes().CookieSecrets().CurrentAt != 0
+	_, root := n.State().Nodes().Secret(nodes.RootSecretName)
+	return root && n.State().Nodes().CookieSecrets().RotatedAt != 0
 }
 
 func TestNodesThatAgreeStayAsTheyAre(t *testing.T) {
@@ -47,16 +47,16 @@ func TestNodesThatAgreeStayAsTheyAre(t *testing.T) {
 	seed(t, leader)
 	claim(t, leader, "send.customer.test.")
 	for _, n := range c.nodes { // a follower may ask as well
-		r, err := n.CheckState(within(t, ample))
+		r, err := n.CheckConsistency(within(t, ample))
 		must(t, err)
-		if r.Verdict != Agreed || len(r.Nodes) != 3 || r.Nodes[0].Sum == "" || r.Nodes[0].Sum != r.Nodes[2].Sum {
+		if r.Verdict != VerdictAgreed || len(r.Nodes) != 3 || r.Nodes[0].Checksum == "" || r.Nodes[0].Checksum != r.Nodes[2].Checksum {
 			t.Errorf("%s found %+v", n.c.ID, r)
 		}
 		if k := wrongOf(n, "state_check"); n.fence.err() != nil || k != "" {
 			t.Errorf("%s: %v %v", n.c.ID, n.fence.err(), k)
 		}
 	}
-	if head, _ := leader.Machine().Audit().Head(); head == 0 {
+	if head, _ := leader.State().AuditLog().Head(); head == 0 {
 		t.Error("no audit entries at all")
 	}
 }
@@ -75,7 +75,7 @@ func checkMinority(t *testing.T, leads bool, choose func(leader *Node, c *testCl
 	if led != leads {
 		t.Fatalf("the bad one leads: %v", led)
 	}
-	go leader.CheckState(within(t, ample)) // where it is the bad one it gets no answer
+	go leader.CheckConsistency(within(t, ample)) // where it is the bad one it gets no answer
 	eventually(t, "the fence of the one that differs", func() bool { return bad.fence.err() != nil })
 	if h := problemsOf(bad); !strings.Contains(h, "state check at index") || !strings.Contains(h, "majority") {
 		t.Errorf("health %q does not say why", h)
@@ -83,7 +83,7 @@ func checkMinority(t *testing.T, leads bool, choose func(leader *Node, c *testCl
 	if led && bad.raft().State().String() == "Leader" {
 		t.Error("the diverged leader did not hand over before it was fenced")
 	}
-	if bad.Machine().DomainCount() != 1 {
+	if bad.State().DomainCount() != 1 {
 		t.Error("the fenced node stopped answering")
 	}
 	id := bad.c.ID
@@ -100,16 +100,16 @@ func checkMinority(t *testing.T, leads bool, choose func(leader *Node, c *testCl
 	// Its successor takes nothing over of what had diverged.
 	c.start(id)
 	again := c.nodes[id]
-	if again.Needs() == 0 || again.Machine().DomainCount() != 0 {
-		t.Errorf("it began with %d domains and needs index %d", again.Machine().DomainCount(), again.Needs())
+	if again.MinServingIndex() == 0 || again.State().DomainCount() != 0 {
+		t.Errorf("it began with %d domains and needs index %d", again.State().DomainCount(), again.MinServingIndex())
 	}
 	must(t, again.WaitApplied(within(t, ample), index))
 	if has(again, "ghost") {
 		t.Error("the divergence survived")
 	}
-	r, err := next.CheckState(within(t, ample))
+	r, err := next.CheckConsistency(within(t, ample))
 	must(t, err)
-	if r.Verdict != Agreed || r.of(id).Sum == "" {
+	if r.Verdict != VerdictAgreed || r.of(id).Checksum == "" {
 		t.Errorf("afterwards: %+v", r)
 	}
 	wantSame(t, again, next)
@@ -151,16 +151,16 @@ func TestWithoutAMajorityNobodyIsFencedAndWritesStop(t *testing.T) {
 	}
 	c.stop(away)
 	corrupt(t, bad)
-	r, err := leader.CheckState(within(t, ample))
+	r, err := leader.CheckConsistency(within(t, ample))
 	must(t, err)
-	if r.Verdict != Split {
+	if r.Verdict != VerdictSplit {
 		t.Fatalf("found %+v", r)
 	}
 	for _, n := range []*Node{leader, bad} {
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 		_, _, err := n.Propose(ctx, Actor{ID: "test"}, accounts.AddTenant{ID: "x", Name: "x"})
 		cancel()
-		if !errors.Is(err, ErrStopped) || !errors.Is(err, ErrNotCommitted) || errors.Is(err, ErrUnknown) || !strings.Contains(err.Error(), "no majority agrees") {
+		if !errors.Is(err, ErrWritesStopped) || !errors.Is(err, ErrNotCommitted) || errors.Is(err, ErrOutcomeUnknown) || !strings.Contains(err.Error(), "no majority agrees") {
 			t.Errorf("a write through %s: %v", n.c.ID, err)
 		}
 		if n.fence.err() != nil {
@@ -184,10 +184,10 @@ func TestWithoutAMajorityNobodyIsFencedAndWritesStop(t *testing.T) {
 func TestWritesStopUntilAMajorityAgrees(t *testing.T) {
 	n := newTestCluster(t, 1).open("node-1")
 	for _, s := range []struct {
-		verdict Verdict
+		verdict ConsistencyVerdict
 		stopped bool
-	}{{Unclear, false}, {Split, true}, {Unclear, true}, {Diverged, false}, {Split, true}, {Agreed, false}} {
-		n.checker.settle(CheckReport{Verdict: s.verdict})
+	}{{VerdictInconclusive, false}, {VerdictSplit, true}, {VerdictInconclusive, true}, {VerdictDiverged, false}, {VerdictSplit, true}, {VerdictAgreed, false}} {
+		n.checker.settle(ConsistencyReport{Verdict: s.verdict})
 		if (n.stopped() != "") != s.stopped {
 			t.Errorf("after %s writes are stopped: %q", s.verdict, n.stopped())
 		}
@@ -202,26 +202,26 @@ func (c *testCluster) waitFor(index uint64, ids ...string) {
 }
 
 func TestJudge(t *testing.T) {
-	sum := func(s apply.Sum) *apply.Sum { return &s }
-	v := func(id string, voter bool, s *apply.Sum) vote { return vote{id, voter, s} }
+	sum := func(s apply.Checksum) *apply.Checksum { return &s }
+	v := func(id string, voter bool, s *apply.Checksum) vote { return vote{id, voter, s} }
 	a, b, d := sum(1), sum(2), sum(3)
 	for name, x := range map[string]struct {
 		votes   []vote
-		verdict Verdict
+		verdict ConsistencyVerdict
 		wrong   string
 	}{
-		"one node":                           {[]vote{v("1", true, a)}, Agreed, ""},
-		"all agree":                          {[]vote{v("1", true, a), v("2", true, a), v("3", true, a)}, Agreed, ""},
-		"one away":                           {[]vote{v("1", true, a), v("2", true, a), v("3", true, nil)}, Agreed, ""},
-		"two away":                           {[]vote{v("1", true, a), v("2", true, nil), v("3", true, nil)}, Unclear, ""},
-		"one differs":                        {[]vote{v("1", true, a), v("2", true, b), v("3", true, a)}, Diverged, "2"},
-		"one differs and one is away":        {[]vote{v("1", true, a), v("2", true, b), v("3", true, nil)}, Split, ""},
-		"two of five differ":                 {[]vote{v("1", true, a), v("2", true, b), v("3", true, a), v("4", true, d), v("5", true, a)}, Diverged, "2 4"},
-		"two voters differ":                  {[]vote{v("1", true, a), v("2", true, b)}, Split, ""},
-		"a non-voter differs":                {[]vote{v("1", true, a), v("2", true, a), v("3", true, nil), v("4", false, b)}, Diverged, "4"},
-		"non-voters make no majority":        {[]vote{v("1", true, a), v("2", true, b), v("3", false, b), v("4", false, b)}, Split, ""},
-		"non-voters alone decide nothing":    {[]vote{v("1", true, nil), v("2", true, nil), v("3", false, a), v("4", false, a)}, Unclear, ""},
-		"three voters, three different sums": {[]vote{v("1", true, a), v("2", true, b), v("3", true, d)}, Split, ""},
+		"one node":                           {[]vote{v("1", true, a)}, VerdictAgreed, ""},
+		"all agree":                          {[]vote{v("1", true, a), v("2", true, a), v("3", true, a)}, VerdictAgreed, ""},
+		"one away":                           {[]vote{v("1", true, a), v("2", true, a), v("3", true, nil)}, VerdictAgreed, ""},
+		"two away":                           {[]vote{v("1", true, a), v("2", true, nil), v("3", true, nil)}, VerdictInconclusive, ""},
+		"one differs":                        {[]vote{v("1", true, a), v("2", true, b), v("3", true, a)}, VerdictDiverged, "2"},
+		"one differs and one is away":        {[]vote{v("1", true, a), v("2", true, b), v("3", true, nil)}, VerdictSplit, ""},
+		"two of five differ":                 {[]vote{v("1", true, a), v("2", true, b), v("3", true, a), v("4", true, d), v("5", true, a)}, VerdictDiverged, "2 4"},
+		"two voters differ":                  {[]vote{v("1", true, a), v("2", true, b)}, VerdictSplit, ""},
+		"a non-voter differs":                {[]vote{v("1", true, a), v("2", true, a), v("3", true, nil), v("4", false, b)}, VerdictDiverged, "4"},
+		"non-voters make no majority":        {[]vote{v("1", true, a), v("2", true, b), v("3", false, b), v("4", false, b)}, VerdictSplit, ""},
+		"non-voters alone decide nothing":    {[]vote{v("1", true, nil), v("2", true, nil), v("3", false, a), v("4", false, a)}, VerdictInconclusive, ""},
+		"three voters, three different sums": {[]vote{v("1", true, a), v("2", true, b), v("3", true, d)}, VerdictSplit, ""},
 	} {
 		r := judge(7, x.votes)
 		if r.Verdict != x.verdict || strings.Join(r.wrong(), " ") != x.wrong {
@@ -245,7 +245,7 @@ func TestANodeFindsThatItsMemoryWentBad(t *testing.T) {
 	}
 	c.quiet(n)
 	var snapshot bytes.Buffer
-	must(t, n.Machine().WriteSnapshot(&snapshot))
+	must(t, n.State().WriteSnapshot(&snapshot))
 	bad, err := state.ReadSnapshot(&snapshot)
 	must(t, err)
 	tenant, _ := bad.Accounts().Tenant("acme")
@@ -261,7 +261,7 @@ func TestANodeFindsThatItsMemoryWentBad(t *testing.T) {
 }
 
 // CheckCounts says what the checks have found so far.
-func (n *Node) CheckCounts() CheckCounts {
+func (n *Node) CheckCounts() ConsistencyCounts {
 	c := n.checker
 	c.mu.Lock()
 	defer c.mu.Unlock()

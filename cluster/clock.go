@@ -79,7 +79,7 @@ func (k *timekeeper) ask() {
 // stamp is the time that proposals carry, in seconds since 1970: this node's, or where
 // the others do not agree the machine's, so that time stands still.
 func (k *timekeeper) stamp() int64 {
-	machine := k.node.Machine().Time()
+	machine := k.node.State().Time()
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	now := k.read().Unix()
@@ -188,7 +188,7 @@ func (k *timekeeper) agrees() bool {
 	}
 	k.mu.Unlock()
 	if ask.Now != 0 {
-		k.node.Usage.CorrectFutureTimes(ask.Now)
+		k.node.KeyUsage.CorrectFutureTimes(ask.Now)
 	}
 	replies := k.node.Members.askWith(k.node.ctx, k.node.Members.others(), ask)
 	voters, agree := 0, 0

@@ -14,9 +14,9 @@ func TestThreeNodesAgreeOnEveryWrite(t *testing.T) {
 	claim(t, c.follower(), "send.customer.test.")
 	index := write(t, leader, "beta")
 	c.wantEverywhere(index, "acme", "beta")
-	must(t, leader.Serving.Wait(within(t, ample), index))
+	must(t, leader.Serving.WaitPropagated(within(t, ample), index))
 	for _, s := range c.follower().Members.Status(within(t, ample)) {
-		if !s.Healthy || s.Applied < index || !s.Voter {
+		if !s.Healthy || s.AppliedIndex < index || !s.Voter {
 			t.Errorf("status %+v", s)
 		}
 	}
@@ -67,7 +67,7 @@ func TestOneNodeAloneAnswersWithEveryServedWrite(t *testing.T) {
 		index = write(t, c.leader(), id)
 		want = append(want, id)
 	}
-	must(t, c.leader().Serving.Wait(within(t, ample), index))
+	must(t, c.leader().Serving.WaitPropagated(within(t, ample), index))
 	for _, m := range c.members {
 		c.kill(m.ID)
 	}
@@ -75,15 +75,15 @@ func TestOneNodeAloneAnswersWithEveryServedWrite(t *testing.T) {
 		n := c.open(m.ID) // Raft does not exist yet
 		wantTenants(t, n, want...)
 		wantNoDiff(t, n)
-		if n.Machine().DomainCount() != 1 {
-			t.Errorf("%s has %d domains, want 1", m.ID, n.Machine().DomainCount())
+		if n.State().DomainCount() != 1 {
+			t.Errorf("%s has %d domains, want 1", m.ID, n.State().DomainCount())
 		}
 		c.stop(m.ID)
 	}
 	// And goes on doing so with Raft running, but nobody to lead.
 	c.start("node-1")
 	n := c.nodes["node-1"]
-	if need := n.AskPeers(within(t, 5*time.Second)); need != 0 {
+	if need := n.QueryCatchUpIndex(within(t, 5*time.Second)); need != 0 {
 		t.Errorf("must wait for index %d though nobody answers", need)
 	}
 	wantTenants(t, n, want...)

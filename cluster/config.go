@@ -32,9 +32,9 @@ type Config struct {
 	// KEKs seals and opens private keys.
 	KEKs keys.KEKStore
 	// KEKText reads the file with the key-encryption key, for nodes that join; nil: operators carry it there by hand.
-	KEKText func() ([]byte, error)
+	ReadKEKFile func() ([]byte, error)
 	// Source gives new keys.
-	Source keys.Source
+	KeySource keys.PairSource
 	// DiskReserve is how many bytes must be free for the data directory; with less
 	// the node does not lead while another has room. 0: a twentieth of the file
 	// system, at most 1 GiB.
@@ -44,7 +44,7 @@ type Config struct {
 	// Alone is closed once no other process answers DNS with an older state of this
 	// node, as a predecessor does for a moment while it hands over; nil: none does.
 	// Until then the node confirms to nobody what it answers with.
-	Alone <-chan struct{}
+	PredecessorDone <-chan struct{}
 	// Release is the name of this program, such as v1.1.0, for messages; may be empty.
 	Release string
 	// LastBackup is when somebody last saved a backup through this node, and the oldest version of the key-encryption key that the backup
@@ -67,7 +67,7 @@ type Member struct {
 
 func (c *Config) check() error {
 	if c.Identity != nil {
-		c.TLS = c.Identity.TLS()
+		c.TLS = c.Identity.TLSConfig()
 	}
 	missing := func(field string) error { return fmt.Errorf("opening node: %s is not set", field) }
 	switch {
@@ -81,7 +81,7 @@ func (c *Config) check() error {
 		return missing("TLS")
 	case c.KEKs == nil:
 		return missing("KEKs")
-	case c.Source == nil:
+	case c.KeySource == nil:
 		return missing("Source")
 	case c.Logger == nil:
 		return missing("Logger")

@@ -17,9 +17,9 @@ func TestLeaderGivesTheNodesCookieSecrets(t *testing.T) {
 	c.startAll()
 	agreed := func(ok func(nodes.CookieSecrets) bool) (s nodes.CookieSecrets) {
 		eventually(t, "all nodes have the same cookie secrets", func() bool {
-			s = c.leader().Machine().Nodes().CookieSecrets()
+			s = c.leader().State().Nodes().CookieSecrets()
 			for _, n := range c.nodes {
-				if n.Machine().Nodes().CookieSecrets() != s {
+				if n.State().Nodes().CookieSecrets() != s {
 					return false
 				}
 			}
@@ -27,13 +27,13 @@ func TestLeaderGivesTheNodesCookieSecrets(t *testing.T) {
 		})
 		return s
 	}
-	first := agreed(func(s nodes.CookieSecrets) bool { return s.CurrentAt != 0 })
-	if first.CurrentAt != clock.Load() || first.Previous != (zone.CookieSecret{}) {
+	first := agreed(func(s nodes.CookieSecrets) bool { return s.RotatedAt != 0 })
+	if first.RotatedAt != clock.Load() || first.Previous != (zone.CookieSecret{}) {
 		t.Errorf("first secret %+v at %d", first, clock.Load())
 	}
 	clock.Add(24 * 3600)
-	second := agreed(func(s nodes.CookieSecrets) bool { return s.CurrentAt != first.CurrentAt })
-	if second.Previous != first.Current || second.CurrentAt != clock.Load() {
+	second := agreed(func(s nodes.CookieSecrets) bool { return s.RotatedAt != first.RotatedAt })
+	if second.Previous != first.Current || second.RotatedAt != clock.Load() {
 		t.Errorf("after a day %+v, before %+v", second, first)
 	}
 }

@@ -11,7 +11,7 @@ import (
 // CurrentAt is when this node last knew all changes, such as which tokens were revoked. It asks the leader at most once a second, and waits until it
 // has applied as much as the leader. Merely to hear from a leader is not enough: a node may have changes of minutes to apply, and a message that waited in its
 // socket while the machine stood still looks new.
-func (n *Node) CurrentAt(ctx context.Context) time.Time {
+func (n *Node) LastCaughtUp(ctx context.Context) time.Time {
 	if n.raft() == nil || n.fence.err() != nil {
 		return time.Time{}
 	}
@@ -93,7 +93,7 @@ func (n *Node) confirmed(ctx context.Context) (uint64, error) {
 	var entry raft.Log
 	for i := r.LastIndex(); i > 0; i-- {
 		if err := n.disk.Log.GetLog(i, &entry); err != nil {
-			return n.Machine().Index(), nil // a snapshot has the entries before
+			return n.State().Index(), nil // a snapshot has the entries before
 		}
 		if entry.Type == raft.LogCommand { // the library's own entries never reach the machine
 			return i, nil

@@ -14,8 +14,8 @@ func TestNodeIsCurrentWhenItHasAppliedAllThatWasConfirmed(t *testing.T) {
 		index := write(t, leader, fmt.Sprint("t", i))
 		for _, n := range c.nodes {
 			n.currency = currency{} // as if it had never asked
-			if at := n.CurrentAt(t.Context()); at.IsZero() || n.Machine().Index() < index {
-				t.Fatalf("%s says that it is current (%v) at index %d, and %d was confirmed", n.c.ID, at, n.Machine().Index(), index)
+			if at := n.LastCaughtUp(t.Context()); at.IsZero() || n.State().Index() < index {
+				t.Fatalf("%s says that it is current (%v) at index %d, and %d was confirmed", n.c.ID, at, n.State().Index(), index)
 			}
 		}
 	}
@@ -26,7 +26,7 @@ func TestNodeIsCurrentWhenItHasAppliedAllThatWasConfirmed(t *testing.T) {
 		}
 	}
 	follower.currency = currency{}
-	if at := follower.CurrentAt(t.Context()); !at.IsZero() {
+	if at := follower.LastCaughtUp(t.Context()); !at.IsZero() {
 		t.Errorf("without a leader, it is current at %v", at)
 	}
 }

@@ -38,8 +38,8 @@ func TestADamagedEntryIsNeverApplied(t *testing.T) {
 	if has(n, "damaged-1") {
 		t.Fatal("it applied what nobody wrote")
 	}
-	if n.Needs() < index {
-		t.Errorf("it would serve from %d on, it had served %d", n.Needs(), index)
+	if n.MinServingIndex() < index {
+		t.Errorf("it would serve from %d on, it had served %d", n.MinServingIndex(), index)
 	}
 	must(t, n.Start())
 	c.waitAll(write(t, c.leader(), "more"))
@@ -60,8 +60,8 @@ func TestALookAtASurvivorKeepsItsDamagedLog(t *testing.T) {
 	for _, commits := range []bool{false, true} {
 		r, err := OpenRecovery("node-1", c.data("node-1"), "", slog.New(slog.DiscardHandler))
 		must(t, err)
-		if r.Last != hurt-1 || r.Missing < last {
-			t.Errorf("it has entries up to %d, and misses %d; entry %d of %d is damaged", r.Last, r.Missing, hurt, last)
+		if r.LastIndex != hurt-1 || r.RequiredIndex < last {
+			t.Errorf("it has entries up to %d, and misses %d; entry %d of %d is damaged", r.LastIndex, r.RequiredIndex, hurt, last)
 		}
 		if commits {
 			must(t, r.Commit("the others are gone"))
@@ -92,8 +92,8 @@ func TestAFounderThatLostItsLogLeadsNoSecondCluster(t *testing.T) {
 	}
 	r, err := OpenRecovery("node-1", c.data("node-1"), "", slog.New(slog.DiscardHandler))
 	must(t, err)
-	if len(r.Lost) == 0 || len(r.Living(within(t, ample), nil)) > 0 {
-		t.Errorf("a recovery would give up %v: it must ask about nodes whose address it has lost", r.Lost)
+	if len(r.LostMembers) == 0 || len(r.FindLiveMembers(within(t, ample), nil)) > 0 {
+		t.Errorf("a recovery would give up %v: it must ask about nodes whose address it has lost", r.LostMembers)
 	}
 	must(t, r.Close())
 }
@@ -146,14 +146,14 @@ func TestADamagedEntryThatTheSnapshotCoversIsNotAskedFor(t *testing.T) {
 			t.Errorf("%s was fenced: %v", id, n.fence.err())
 		}
 	}
-	if damaged, _ := leader.disk.Log.Damages(); damaged == 0 {
+	if damaged, _ := leader.disk.Log.CorruptReads(); damaged == 0 {
 		t.Fatal("nobody asked for the damaged entry")
 	}
 	if k := wrongOf(leader, "log"); !strings.Contains(k, "damaged") {
 		t.Errorf("/ready says %+v", k)
 	}
 	c.onlySnapshots() // deletes what is damaged
-	if _, at := leader.disk.Log.Damages(); at > 0 && func() bool { first, _ := leader.disk.Log.FirstIndex(); return first > at }() {
+	if _, at := leader.disk.Log.CorruptReads(); at > 0 && func() bool { first, _ := leader.disk.Log.FirstIndex(); return first > at }() {
 		t.Errorf("entry %d is gone and still told of", at)
 	}
 }

@@ -17,7 +17,7 @@ const divergedFile = "diverged"
 
 // standDown takes this node out of the cluster because its data are wrong. It hands leadership
 // to a node that is right, marks its own data as void, and stops taking part.
-func (c *checker) standDown(r CheckReport) {
+func (c *checker) standDown(r ConsistencyReport) {
 	n := c.node
 	cause := fmt.Errorf("state check at index %d: this node's state differs from the majority's (%s)", r.Index, r)
 	if err := markDiverged(n.c.DataDir, cause.Error()); err != nil {
@@ -25,7 +25,7 @@ func (c *checker) standDown(r CheckReport) {
 	}
 	if n.leads() {
 		for _, m := range n.Members.all() {
-			if !m.Voter || !r.of(m.ID).Right {
+			if !m.Voter || !r.of(m.ID).MatchesMajority {
 				continue
 			}
 			ctx, cancel := context.WithTimeout(n.ctx, handOver)
@@ -63,10 +63,10 @@ func (b *builder) discard() error {
 		return fmt.Errorf("reading %s: %w", path, err)
 	}
 	b.logger.Error("what this node has on disk is void: it is given up, and taken anew from the others", "why", strings.TrimSpace(string(why)))
-	if err := b.disk.Applied.Set(func(v *disk.Position) { v.Owed, v.Base = max(v.Owed, v.Index, b.last), 0 }); err != nil {
+	if err := b.disk.Applied.Update(func(v *disk.Position) { v.CatchUpIndex, v.RestoreIndex = max(v.CatchUpIndex, v.Index, b.last), 0 }); err != nil {
 		return err
 	}
-	if err := b.disk.Snapshots.SetAllAside(); err != nil {
+	if err := b.disk.Snapshots.QuarantineAll(); err != nil {
 		return err
 	}
 	if b.last > 0 {

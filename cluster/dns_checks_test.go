@@ -28,32 +28,32 @@ type parentSeen struct {
 	node string
 }
 
-func (p parentSeen) Trace(_ context.Context, r dnsprobe.Request) ([]dnsprobe.Trace, error) {
+func (p parentSeen) Trace(_ context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.asked[p.node]++
 	traces := make([]dnsprobe.Trace, len(r.Questions))
 	for i, q := range r.Questions {
-		v := dnsprobe.View{Server: "ns.parent.test./192.0.2.1", Outcome: dnsprobe.NXDomain, TTL: 300}
+		v := dnsprobe.ServerView{Server: "ns.parent.test./192.0.2.1", Outcome: dnsprobe.OutcomeNXDomain, TTL: 300}
 		if servers := p.delegates[q.Name]; q.Type == zone.TypeNS && len(servers) > 0 {
-			v.Outcome = dnsprobe.Records
+			v.Outcome = dnsprobe.OutcomeRecords
 			for _, s := range servers {
 				v.Records = append(v.Records, dnsprobe.RR{Type: zone.TypeNS, Name: s.Name, Value: s.Name.String()})
 			}
 		}
-		traces[i] = dnsprobe.Trace{Question: q, Zone: q.Name.Parent(), Views: []dnsprobe.View{v}}
+		traces[i] = dnsprobe.Trace{Question: q, Zone: q.Name.Parent(), Views: []dnsprobe.ServerView{v}}
 	}
 	return traces, nil
 }
 
-func (p parentSeen) Cuts(context.Context, dnsprobe.Party, zone.Name, zone.Name) ([]zone.Name, error) {
+func (p parentSeen) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
 	return nil, nil
 }
 
-func (p parentSeen) Bogus(context.Context, zone.Question) (bool, error) { return false, nil }
+func (p parentSeen) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
 
 // Denial implements dnscheck.Prober.
-func (parentSeen) Denial(context.Context, dnsprobe.Party, zone.Name, zone.Name) (time.Duration, error) {
+func (parentSeen) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, nil
 }
 
@@ -98,7 +98,7 @@ func TestLeadersFollowACustomersDNSWithAnotherNodesEyes(t *testing.T) {
 		id := claim(t, leader, "send.customer.test.")
 		in := func(s state.DomainState) func() bool {
 			return func() bool {
-				d, ok := leader.Machine().Domain(id)
+				d, ok := leader.State().Domain(id)
 				return ok && d.State == s
 			}
 		}
@@ -111,23 +111,23 @@ func TestLeadersFollowACustomersDNSWithAnotherNodesEyes(t *testing.T) {
 		if who := dns.askers(); len(who) != 3 {
 			t.Errorf("the leader finds no records, and only %v have checked", who)
 		}
-		d, _ := leader.Machine().Domain(id)
+		d, _ := leader.State().Domain(id)
 		dns.delegate(d)
-		v.wait("the verified domain", 5*time.Minute, in(state.Verified))
+		v.wait("the verified domain", 5*time.Minute, in(state.DomainVerified))
 		if who := dns.askers(); !slices.Equal(who, []string{leader.c.ID}) {
 			t.Errorf("good news took the eyes of %v", who)
 		}
 
 		v.kill(leader.c.ID)
 		leader = v.waitLeader(v.others(leader.c.ID)...)
-		leader.Usage.HandedOut(id, 1, keyusage.Signer{Token: "mail"}) // so it is checked hourly
+		leader.KeyUsage.RecordDelivery(id, 1, keyusage.Signer{Token: "mail"}) // so it is checked hourly
 		dns.end(d)
-		v.wait("the degraded domain", 90*time.Minute, in(state.Degraded))
+		v.wait("the degraded domain", 90*time.Minute, in(state.DomainDegraded))
 		if who := dns.askers(); len(who) != 2 {
 			t.Errorf("bad news took the eyes of %v", who)
 		}
 		dns.delegate(d)
-		v.wait("the verified domain", 2*time.Hour, in(state.Verified))
+		v.wait("the verified domain", 2*time.Hour, in(state.DomainVerified))
 		v.end()
 	})
 }

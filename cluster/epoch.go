@@ -68,9 +68,9 @@ const (
 // because they are of one epoch, or one of them is of none yet.
 func compareEpochs(peer string, own, theirs peer.Hello, member func(id string) bool) (learnt, error) {
 	switch {
-	case !own.State || !theirs.State:
+	case !own.HasState || !theirs.HasState:
 		return learntNothing, nil
-	case own.Epoch == theirs.Epoch && theirs.Stranger && theirs.Index >= own.Index:
+	case own.Epoch == theirs.Epoch && theirs.PeerNotMember && theirs.Index >= own.Index:
 		return learntRemoved, nil
 	case own.Epoch == theirs.Epoch:
 		return learntNothing, nil
@@ -107,10 +107,10 @@ func (r *rival) problem() string {
 
 // hello is what this node tells a peer first.
 func (n *Node) hello(name string) peer.Hello {
-	m := n.Machine()
+	m := n.State()
 	return peer.Hello{
-		Epoch: m.Epoch(), State: m.Index() > 0, Index: m.Index(), Stranger: n.isStranger(name),
-		StorageVersion: m.StorageVersion().Number, Knows: state.KnownStorageVersion, Release: m.StorageVersion().Release,
+		Epoch: m.Epoch(), HasState: m.Index() > 0, Index: m.Index(), PeerNotMember: n.isStranger(name),
+		StorageVersion: m.StorageVersion().Number, MaxStorageVersion: state.MaxStorageVersion, Release: m.StorageVersion().Release,
 	}
 }
 
@@ -141,7 +141,7 @@ func (n *Node) superseded(why error) {
 // removed is called when a peer says that this node is no member. The peer has at least as much
 // of the log as this node. While this node is still catching up, that proves nothing.
 func (n *Node) removed(why error) {
-	if !n.joining() && n.fsm.current().Index() >= n.Needs() {
+	if !n.joining() && n.fsm.current().Index() >= n.MinServingIndex() {
 		n.outcast.met(why)
 	}
 }
@@ -149,11 +149,11 @@ func (n *Node) removed(why error) {
 // CheckData says why this program must not use a data directory: another release wrote it
 // (state.ErrOtherRelease), or its cluster was recovered without it. nil: it may. CheckData changes
 // nothing, and needs no lock, so a new process asks before the old one lets go.
-func CheckData(dir string) error {
+func CheckDataDir(dir string) error {
 	if err := disk.CheckStorageVersion(dir); err != nil {
 		return err
 	}
-	return Superseded(dir)
+	return CheckSuperseded(dir)
 }
 
 // HasData says whether a node has data from which it can answer DNS. It changes nothing, and needs no lock.
@@ -161,7 +161,7 @@ func HasData(dir string) bool { return disk.HasData(dir) }
 
 // Superseded says why a data directory must not be used any more: its cluster was
 // recovered without it. nil: it may.
-func Superseded(dir string) error {
+func CheckSuperseded(dir string) error {
 	path := filepath.Join(dir, supersededFile)
 	why, err := os.ReadFile(path)
 	if errors.Is(err, os.ErrNotExist) {

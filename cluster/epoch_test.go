@@ -21,7 +21,7 @@ func recovered(t *testing.T) *testCluster {
 	c.startAll()
 	c.withAuthority()
 	index := write(t, c.leader(), "acme")
-	must(t, c.leader().Serving.Wait(within(t, ample), index))
+	must(t, c.leader().Serving.WaitPropagated(within(t, ample), index))
 	c.kill("node-3")
 	c.waitAll(write(t, c.leader(), "without-3"))
 	c.kill("node-1")
@@ -33,7 +33,7 @@ func recovered(t *testing.T) *testCluster {
 	old := c.members
 	c.members = slices.DeleteFunc(slices.Clone(old), func(m Member) bool { return m.ID != "node-3" })
 	c.start("node-3")
-	if e := c.leader().Machine().Epoch(); e != 1 {
+	if e := c.leader().State().Epoch(); e != 1 {
 		t.Fatalf("epoch %d after a recovery", e)
 	}
 	c.members = old
@@ -53,7 +53,7 @@ func TestOldMembersCannotFormTheirClusterAgain(t *testing.T) {
 	for _, id := range []string{"node-1", "node-2"} {
 		n := c.nodes[id]
 		eventually(t, id+" to stand down", func() bool {
-			n.AskPeers(within(t, 5*time.Second)) // as a process does when it starts
+			n.QueryCatchUpIndex(within(t, 5*time.Second)) // as a process does when it starts
 			return n.fence.err() != nil
 		})
 		if err := n.fence.err().Error(); !strings.Contains(err, "epoch 1, here 0") || !strings.Contains(err, "delete its data directory") {
@@ -63,14 +63,14 @@ func TestOldMembersCannotFormTheirClusterAgain(t *testing.T) {
 			t.Errorf("%s took entries of another epoch", id)
 		}
 	}
-	if n := survivor; n.fence.err() != nil || !has(n, "after") || n.Machine().Index() < index {
-		t.Errorf("the recovered node: %v, index %d", n.fence.err(), n.Machine().Index())
+	if n := survivor; n.fence.err() != nil || !has(n, "after") || n.State().Index() < index {
+		t.Errorf("the recovered node: %v, index %d", n.fence.err(), n.State().Index())
 	}
 	if told := wrongOf(survivor, "epoch"); !strings.Contains(told, "before the cluster was recovered") {
 		t.Errorf("its operator reads %q", told)
 	}
-	if f := survivor.Stats(); survivor.Machine().Epoch() != 1 || f.LinkRefused == 0 {
-		t.Errorf("figures: epoch %d, refused %d", survivor.Machine().Epoch(), f.LinkRefused)
+	if f := survivor.Stats(); survivor.State().Epoch() != 1 || f.PeerRejections == 0 {
+		t.Errorf("figures: epoch %d, refused %d", survivor.State().Epoch(), f.PeerRejections)
 	}
 	// It is for good: the node does not start again, not even with nobody there.
 	c.stop("node-1")
@@ -107,7 +107,7 @@ func TestOldDiskDoesNotRejoinUnderItsName(t *testing.T) {
 	must(t, n.Start())
 	must(t, n.WaitApplied(within(t, ample), index))
 	wantTenants(t, n, "acme", "after")
-	if e := n.Machine().Epoch(); e != 1 {
+	if e := n.State().Epoch(); e != 1 {
 		t.Errorf("it joined in epoch %d", e)
 	}
 }
@@ -133,7 +133,7 @@ func TestARunningMajorityIsNotSuperseded(t *testing.T) {
 	})
 	c.waitAll(write(t, c.leader(), "goes-on"))
 	for _, n := range majority {
-		if n.fence.err() != nil || Superseded(n.c.DataDir) != nil {
+		if n.fence.err() != nil || CheckSuperseded(n.c.DataDir) != nil {
 			t.Errorf("%s gave up a cluster that works: %v", n.c.ID, n.fence.err())
 		}
 	}
@@ -158,9 +158,9 @@ func TestAlarmOfARivalEnds(t *testing.T) {
 // belongs to either. A node that is no member ends no cluster, whatever it says of itself.
 func TestWhatAPeersEpochSays(t *testing.T) {
 	at := func(epoch uint32, index uint64) peer.Hello {
-		return peer.Hello{Epoch: epoch, State: true, Index: index}
+		return peer.Hello{Epoch: epoch, HasState: true, Index: index}
 	}
-	stranger := func(h peer.Hello) peer.Hello { h.Stranger = true; return h }
+	stranger := func(h peer.Hello) peer.Hello { h.PeerNotMember = true; return h }
 	for name, c := range map[string]struct {
 		own, theirs peer.Hello
 		member      bool

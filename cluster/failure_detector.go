@@ -45,7 +45,7 @@ type failureDetector struct {
 }
 
 func newFailureDetector(n *Node) *failureDetector {
-	return &failureDetector{node: n, connected: n.link.ConnectedFrom, since: time.Now()}
+	return &failureDetector{node: n, connected: n.link.HasRaftConnFrom, since: time.Now()}
 }
 
 // Fractions of the heartbeat timeout.

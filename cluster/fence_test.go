@@ -35,7 +35,7 @@ func TestDiskErrorFencesTheLeaderAndTheOthersGoOn(t *testing.T) {
 		t.Errorf("a write on a fenced node: %v", err)
 	}
 	wantNoDiff(t, leader) // DNS goes on
-	if leader.Machine().DomainCount() != 1 {
+	if leader.State().DomainCount() != 1 {
 		t.Error("the fenced node lost its state")
 	}
 
@@ -58,7 +58,7 @@ func TestAppliedIndexThatCannotBeWrittenFences(t *testing.T) {
 	gone := func() error { return errors.New("the disk is gone") }
 	n.faults.applied.Store(&gone)
 	_, _, err := n.Propose(within(t, ample), Actor{ID: "test"}, accounts.AddTenant{ID: "x", Name: "x"})
-	if !errors.Is(err, ErrUnknown) {
+	if !errors.Is(err, ErrOutcomeUnknown) {
 		t.Errorf("%v: the entry is in the log, so its outcome is unknown", err)
 	}
 	if n.fence.err() == nil {
@@ -76,7 +76,7 @@ func TestEntryOfALaterReleaseFencesInsteadOfBeingSkipped(t *testing.T) {
 	if h := problemsOf(n); !strings.Contains(h, "install the release") {
 		t.Errorf("health %q does not say what to do", h)
 	}
-	if n.Machine().Index() >= n.raft().LastIndex() {
+	if n.State().Index() >= n.raft().LastIndex() {
 		t.Error("the entry was skipped")
 	}
 }

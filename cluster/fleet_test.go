@@ -19,17 +19,17 @@ func (c *testCluster) fleet(leader *Node, n int) []state.ID {
 	}
 	for _, id := range ids {
 		c.waitRing("a confirmed standby", leader, id, func(r keys.Ring) bool {
-			k, ok := r.Standby(keys.RSA2048)
+			k, ok := r.StandbyKey(keys.RSA2048)
 			return ok && k.ConfirmedAt > 0
 		})
 	}
 	return ids
 }
 
-func rotationOf(n *Node, id state.ID) state.Rotation {
-	r, ok := n.Machine().Rotations().Get(id)
+func rotationOf(n *Node, id state.ID) state.BulkRotation {
+	r, ok := n.State().Rotations().Get(id)
 	if !ok {
-		return state.Rotation{}
+		return state.BulkRotation{}
 	}
 	return *r
 }
@@ -37,7 +37,7 @@ func rotationOf(n *Node, id state.ID) state.Rotation {
 // startRotation begins one and returns its id.
 func startRotation(t testing.TB, n *Node, spec state.RotationSpec) state.ID {
 	t.Helper()
-	id, err := n.Material.NewID()
+	id, err := n.Keyring.NewID()
 	must(t, err)
 	settle(t, n, state.StartRotation{ID: id, RotationSpec: spec})
 	return id
@@ -50,31 +50,31 @@ func TestRotationOfAFleetGoesOnAfterItsLeaderIsKilled(t *testing.T) {
 	leader := c.leader()
 	ids := c.fleet(leader, 12)
 	id := startRotation(t, leader, state.RotationSpec{
-		Scope: state.RotationScope{All: true}, Emergency: true, Old: keys.ActionRevoke,
-		Canary: []uint8{25, 100}, Total: 12,
+		Scope: state.RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRevoke,
+		CanaryStages: []uint8{25, 100}, Total: 12,
 	})
 	eventually(t, "the first stage", func() bool { return rotationOf(leader, id).State == state.RotationPaused })
-	if r := rotationOf(leader, id); r.Switched != 3 || r.Begun != 3 {
+	if r := rotationOf(leader, id); r.Switched != 3 || r.Started != 3 {
 		t.Fatalf("%+v", r)
 	}
-	c.waitAll(leader.Machine().Index())
+	c.waitAll(leader.State().Index())
 	c.kill(leader.c.ID)
 	next := c.leader()
-	settle(t, next, state.ControlRotation{ID: id, Verb: state.RotationResume})
+	settle(t, next, state.ControlRotation{ID: id, Verb: state.VerbResume})
 	eventually(t, "the rest", func() bool { return rotationOf(next, id).State == state.RotationDone })
-	if r := rotationOf(next, id); r.Switched != 12 || r.Begun != 12 {
+	if r := rotationOf(next, id); r.Switched != 12 || r.Started != 12 {
 		t.Fatalf("%+v", r)
 	}
 	for _, id := range ids {
 		r := ring(t, next, id)
-		if k, _ := r.ByID(1); k.Stage != keys.Revoked {
+		if k, _ := r.KeyByID(1); k.Stage != keys.Revoked {
 			t.Errorf("domain %s: the leaked key is %s", id, k.Stage)
 		}
 	}
 	// The dead node holds every confirmation, but no publication: all get a key again.
 	c.start(leader.c.ID)
 	eventually(t, "a standby for everyone", func() bool { return rotationOf(next, id).Refilled == 12 })
-	c.waitAll(next.Machine().Index())
+	c.waitAll(next.State().Index())
 	for _, n := range c.nodes {
 		wantNoDiff(t, n)
 	}
@@ -89,16 +89,16 @@ func TestEmergencyOfAFleetNeedsNoClockToBeRight(t *testing.T) {
 	c.fleet(n, 2)
 	clock.add(-time.Hour)
 	n.fsm.announce()
-	eventually(t, "a word about the clock", func() bool { return !n.clock.serves(n.Machine().Time()) })
-	spec := state.RotationSpec{Scope: state.RotationScope{All: true}, Old: keys.ActionRetire, Total: 2}
+	eventually(t, "a word about the clock", func() bool { return !n.clock.serves(n.State().Time()) })
+	spec := state.RotationSpec{Scope: state.RotationScope{All: true}, OldKeyAction: keys.ActionRetire, Total: 2}
 	planned := startRotation(t, n, spec)
-	spec.Emergency, spec.Old = true, keys.ActionRevoke
+	spec.Emergency, spec.OldKeyAction = true, keys.ActionRevoke
 	emergency := startRotation(t, n, spec)
 	eventually(t, "the emergency", func() bool { return rotationOf(n, emergency).State == state.RotationDone })
 	if r := rotationOf(n, emergency); r.Switched != 2 {
 		t.Errorf("%+v", r)
 	}
-	if r := rotationOf(n, planned); r.Begun != 0 {
+	if r := rotationOf(n, planned); r.Started != 0 {
 		t.Errorf("a planned rotation goes on by a clock that is wrong: %+v", r)
 	}
 }

@@ -21,7 +21,7 @@ import (
 // fsm carries committed entries into the machine and the machine into the tree.
 // Raft calls its methods from one goroutine; readers come from anywhere.
 type fsm struct {
-	tree   *zone.Tree
+	tree   *zone.Index
 	disk   *disk.Applied
 	fence  *fence
 	logger *slog.Logger
@@ -38,9 +38,9 @@ type fsm struct {
 	// committed is called when entries are known to be committed, before they are applied.
 	committed func(index uint64)
 	// checks gets the machine after each entry at which all nodes compare their machines.
-	checks func(state.Machine)
+	checks func(state.State)
 
-	machine atomic.Pointer[state.Machine]
+	machine atomic.Pointer[state.State]
 	// restoring: a whole state is being read in.
 	restoring atomic.Bool
 	// open: an operator's restore has begun in the log and not ended.
@@ -71,12 +71,12 @@ type fsm struct {
 }
 
 // newFSM continues from the machine that was built from disk.
-func newFSM(built start, tree *zone.Tree, applied *disk.Applied, f *fence, logger *slog.Logger) *fsm {
+func newFSM(built start, tree *zone.Index, applied *disk.Applied, f *fence, logger *slog.Logger) *fsm {
 	s := &fsm{
 		tree: tree, disk: applied, fence: f, logger: logger,
 		adopted: func(*raft.SnapshotMeta) error { return nil }, void: func(string) error { return nil },
 		raised: func(state.StorageVersion) error { return nil }, restored: func() {}, replaced: func(audit.Log) {},
-		committed: func(uint64) {}, checks: func(state.Machine) {}, spent: func(time.Duration) {},
+		committed: func(uint64) {}, checks: func(state.State) {}, spent: func(time.Duration) {},
 		startedAt: built.machine.Index(),
 		applier:   applier{buildsTree: true, open: built.open},
 		changed:   make(chan struct{}),
@@ -141,7 +141,7 @@ func (s *fsm) apply(logs []*raft.Log) (responses []any, err error) {
 		if responses[i], err = a.take(l, e); err != nil {
 			return nil, err
 		}
-		if a.machine.Checks() { // nodes compare their machines at this entry, not at the batch's end
+		if a.machine.ConsistencyCheckRequested() { // nodes compare their machines at this entry, not at the batch's end
 			s.checks(a.here())
 		}
 		if s.history.wanted {
@@ -155,7 +155,7 @@ func (s *fsm) apply(logs []*raft.Log) (responses []any, err error) {
 
 // publish makes the result of the entries visible: first it writes the applied index, then it
 // changes the DNS answers, and last it replaces the machine.
-func (s *fsm) publish(old state.Machine) error {
+func (s *fsm) publish(old state.State) error {
 	m := s.applier.end()
 	if m.Index() == old.Index() {
 		return nil
@@ -178,15 +178,15 @@ func (s *fsm) publish(old state.Machine) error {
 	e := s.tree.Edit()
 	m.Publish(e, old, s.applier.changes)
 	e.Commit()
-	s.history.publish(m, s.applier.changes.Domains())
+	s.history.publish(m, s.applier.changes.DomainCount())
 	s.show(m)
 	return nil
 }
 
 // replace publishes a machine that may have nothing in common with the old one.
-func (s *fsm) replace(by string, tree *zone.Tree, old, m state.Machine) {
+func (s *fsm) replace(by string, tree *zone.Index, old, m state.State) {
 	s.history.restart(m)
-	s.tree.Take(tree)
+	s.tree.ReplaceWith(tree)
 	s.show(m)
 	// The old state is garbage now. An idle node would keep that memory for a long time.
 	go debug.FreeOSMemory()
@@ -195,13 +195,13 @@ func (s *fsm) replace(by string, tree *zone.Tree, old, m state.Machine) {
 
 // show makes a machine the current one. It comes last, because whoever reads the machine's
 // index may rely on two things: DNS answers with this state, and a restart does not lose it.
-func (s *fsm) show(m state.Machine) {
+func (s *fsm) show(m state.State) {
 	s.machine.Store(&m)
 	s.announce()
 }
 
 // current is the machine as published.
-func (s *fsm) current() state.Machine { return *s.machine.Load() }
+func (s *fsm) current() state.State { return *s.machine.Load() }
 
 // announce wakes the goroutines that wait for an index.
 func (s *fsm) announce() {
@@ -241,7 +241,7 @@ func (s *fsm) Restore(r io.ReadCloser) error {
 	s.restoring.Store(true)
 	s.installed.Add(1)
 	defer s.restoring.Store(false)
-	m, meta, err := disk.Read(r, s.current())
+	m, meta, err := disk.ReadSnapshot(r, s.current())
 	if err != nil {
 		return err // it says which snapshot
 	}
@@ -252,7 +252,7 @@ func (s *fsm) Restore(r io.ReadCloser) error {
 	// Write this before anybody sees the new state. From here on, the log up to this index is
 	// void, even if the process dies before Raft has cleared it.
 	if err = s.raised(m.StorageVersion()); err == nil {
-		err = s.disk.Set(func(v *disk.Position) { v.Index, v.Base = meta.Index, meta.Index })
+		err = s.disk.Update(func(v *disk.Position) { v.Index, v.RestoreIndex = meta.Index, meta.Index })
 	}
 	if err == nil {
 		err = s.adopted(meta)
@@ -265,8 +265,8 @@ func (s *fsm) Restore(r io.ReadCloser) error {
 	s.applier.giveUp() // no node makes a snapshot while a restore is open
 	s.open.Store(false)
 	old := s.current()
-	s.replaced(*old.Audit())
-	s.replace("a snapshot", m.Tree(), old, m)
+	s.replaced(*old.AuditLog())
+	s.replace("a snapshot", m.BuildIndex(), old, m)
 	return nil
 }
 
@@ -288,14 +288,14 @@ func (s *fsm) livelocked(meta *raft.SnapshotMeta) {
 
 // snapshot is a machine on its way into a snapshot.
 type snapshot struct {
-	machine   state.Machine
+	machine   state.State
 	fsm       *fsm
 	installed uint64 // fsm.installed when the snapshot was made
 }
 
 // Persist implements raft.FSMSnapshot.
 func (i *snapshot) Persist(sink raft.SnapshotSink) error {
-	if err := disk.Write(sink, i.machine); err != nil {
+	if err := disk.WriteSnapshot(sink, i.machine); err != nil {
 		return err // it says what
 	}
 	// If the leader's snapshot has replaced the state meanwhile, this snapshot is too old. Raft

@@ -23,7 +23,7 @@ func TestMachineIsNeverAheadOfItsAnswersOrItsAppliedIndex(t *testing.T) {
 	seed(t, n)
 	id := claim(t, n, "send.customer.test.")
 	owner := parseName(t, "n.send.customer.test.")
-	value := func(m state.Machine) string {
+	value := func(m state.State) string {
 		d, _ := m.Domain(id)
 		if len(d.Records) == 0 {
 			return ""
@@ -33,14 +33,14 @@ func TestMachineIsNeverAheadOfItsAnswersOrItsAppliedIndex(t *testing.T) {
 	stop := make(chan struct{})
 	var reading sync.WaitGroup
 	reading.Go(func() {
-		dns := zone.NewResponder(n.Tree(), "")
+		dns := zone.NewResponder(n.ZoneIndex(), "")
 		for {
 			select {
 			case <-stop:
 				return
 			default:
 			}
-			m := n.Machine()
+			m := n.State()
 			applied, told := n.disk.Applied.Get().Index, askText(dns, owner)
 			if applied < m.Index() {
 				t.Errorf("the machine is at %d, the applied index at %d", m.Index(), applied)
@@ -59,8 +59,8 @@ func TestMachineIsNeverAheadOfItsAnswersOrItsAppliedIndex(t *testing.T) {
 		r := zone.RRset{Owner: owner, Type: zone.TypeTXT, TTL: 60, Data: [][]byte{append([]byte{byte(len(text))}, text...)}}
 		results, _, err := n.Propose(within(t, ample), Actor{ID: "test"}, state.SetRecords{Domain: id, Sets: []zone.RRset{r}})
 		must(t, err)
-		if results[0].Refusal != nil {
-			t.Fatal(results[0].Refusal)
+		if results[0].Rejection != nil {
+			t.Fatal(results[0].Rejection)
 		}
 	}
 }
@@ -77,13 +77,13 @@ func TestMachineThatReplacesAnotherIsToldOfAndWrittenDownBeforeItIsShown(t *test
 	n.fsm.replaced = func(audit.Log) {
 		told++
 		on := n.disk.Applied.Get()
-		if at := n.Machine().Index(); at == 10 || on.Index != 10 || on.Base != 10 || n.disk.Applied.Behind() != 0 {
+		if at := n.State().Index(); at == 10 || on.Index != 10 || on.RestoreIndex != 10 || n.disk.Applied.NumUnsynced() != 0 {
 			t.Errorf("the machine is at %d, and on disk is %+v", at, on)
 		}
 	}
 	install(t, n, snapshot.Bytes(), 10)
-	if told != 1 || n.Machine().Index() != 10 {
-		t.Errorf("told %d times, and the machine is at %d", told, n.Machine().Index())
+	if told != 1 || n.State().Index() != 10 {
+		t.Errorf("told %d times, and the machine is at %d", told, n.State().Index())
 	}
 }
 

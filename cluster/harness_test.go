@@ -117,8 +117,8 @@ type testCluster struct {
 	members []Member
 	nodes   map[string]*Node
 	keks    keys.KEKStore
-	source  keys.Source   // of all nodes: each pair is given once
-	config  func(*Config) // last changes
+	source  keys.PairSource // of all nodes: each pair is given once
+	config  func(*Config)   // last changes
 	leads   func(*LeaderConfig)
 	leaders sync.Map // of nodes
 }
@@ -137,7 +137,7 @@ func anotherCluster(t testing.TB, size int) *testCluster {
 	c := &testCluster{
 		t: t, ca: newAuthority(t), dir: t.TempDir(), tuning: quick(),
 		nodes: make(map[string]*Node),
-		keks:  keys.NewMemoryKEKs([32]byte{1}), source: keystest.Source(),
+		keks:  keys.NewMemoryKEKs([32]byte{1}), source: keystest.NewSource(),
 		config: func(*Config) {}, leads: func(*LeaderConfig) {},
 	}
 	for i, address := range freeAddresses(t, size) {
@@ -187,7 +187,7 @@ func (c *testCluster) configOf(id string) Config {
 	config := Config{
 		Now: time.Now, Random: rand.Reader, ID: id, DataDir: c.data(id), Bind: c.member(id).Address,
 		Bootstrap: c.members, TLS: c.ca.tls(id),
-		KEKs: c.keks, Source: c.source,
+		KEKs: c.keks, KeySource: c.source,
 		Logger: slog.New(keysOnce{slog.NewTextHandler(logTo{c.t, id}, &slog.HandlerOptions{Level: slog.LevelInfo}), c.t, nil}).With("node", id),
 	}
 	c.config(&config)
@@ -199,8 +199,8 @@ func (c *testCluster) diskOf(id string) *disk.Store {
 	c.t.Helper()
 	logger := slog.New(slog.DiscardHandler)
 	s, err := disk.Open(disk.Config{
-		Dir: c.data(id), ID: id, Logger: logger, Library: raftLogger(logger), Failed: newFence(logger).trip,
-		Appended: func(int, int64) {}, RoomFor: func(int64) string { return "" }, Hurry: func() int { return 0 },
+		Dir: c.data(id), ID: id, Logger: logger, RaftLogger: raftLogger(logger), OnFailure: newFence(logger).trip,
+		OnAppend: func(int, int64) {}, SpaceProblem: func(int64) string { return "" }, SnapshotUrgency: func() int { return 0 },
 	})
 	must(c.t, err)
 	return s
@@ -343,12 +343,12 @@ func write(t testing.TB, n *Node, id string) uint64 {
 // a busy machine a leader may fall meanwhile. Each is done once.
 func settle(t testing.TB, n *Node, commands ...state.Command) (results []state.Result, index uint64) {
 	t.Helper()
-	request, err := n.Material.NewID()
+	request, err := n.Keyring.NewID()
 	must(t, err)
 	results, index = propose(t, n, Actor{ID: "test", Reason: "test", Idempotency: state.NewIdempotency("test", request.String())}, commands...)
 	for i, r := range results {
-		if r.Refusal != nil {
-			t.Fatalf("%T: %v", commands[i], r.Refusal)
+		if r.Rejection != nil {
+			t.Fatalf("%T: %v", commands[i], r.Rejection)
 		}
 	}
 	return results, index
@@ -375,18 +375,18 @@ func (c *testCluster) waitAll(index uint64) {
 }
 
 func has(n *Node, tenant string) bool {
-	_, ok := n.Machine().Accounts().Tenant(tenant)
+	_, ok := n.State().Accounts().Tenant(tenant)
 	return ok
 }
 
 func wantTenants(t testing.TB, n *Node, tenants ...string) {
 	t.Helper()
 	var have []string
-	for x := range n.Machine().Accounts().Tenants("") {
+	for x := range n.State().Accounts().Tenants("") {
 		have = append(have, x.ID)
 	}
 	if strings.Join(have, " ") != strings.Join(tenants, " ") {
-		t.Fatalf("%s at index %d has tenants %v, want %v", n.c.ID, n.Machine().Index(), have, tenants)
+		t.Fatalf("%s at index %d has tenants %v, want %v", n.c.ID, n.State().Index(), have, tenants)
 	}
 }
 
@@ -395,8 +395,8 @@ func wantTenants(t testing.TB, n *Node, tenants ...string) {
 func wantNoDiff(t testing.TB, n *Node) {
 	t.Helper()
 	for {
-		m, applied := n.Machine(), n.disk.Applied.Get().Index
-		diff := n.Tree().Diff(m.Tree())
+		m, applied := n.State(), n.disk.Applied.Get().Index
+		diff := n.ZoneIndex().Diff(m.BuildIndex())
 		if diff == nil {
 			return
 		}
@@ -418,15 +418,15 @@ func seed(t testing.TB, n *Node) {
 	t.Helper()
 	apex := parseName(t, "p-dns.test.")
 	commands := []state.Command{
-		state.SetSettings{Settings: state.Settings{VerificationOff: true, ClusterID: "test"}},
-		platform.PutPlatform{Apex: apex, Contact: parseName(t, "hostmaster.p-dns.test.")},
+		state.SetSettings{Settings: state.Settings{VerificationDisabled: true, ClusterID: "test"}},
+		platform.PutZone{Apex: apex, Contact: parseName(t, "hostmaster.p-dns.test.")},
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}},
 		platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.54")}},
 		platform.PutPool{ID: "default", Spec: platform.PoolSpec{
 			SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all",
-			MX:     []zone.MX{{Preference: 10, Host: parseName(t, "mx1.p-dns.test.")}},
-			ClickA: []netip.Addr{netip.MustParseAddr("192.0.2.80")},
-			Policy: keys.DefaultPolicy(),
+			MX:                []zone.MX{{Preference: 10, Host: parseName(t, "mx1.p-dns.test.")}},
+			TrackingAddresses: []netip.Addr{netip.MustParseAddr("192.0.2.80")},
+			Policy:            keys.DefaultPolicy(),
 		}},
 		accounts.AddTenant{ID: "acme", Name: "Acme"},
 	}
@@ -441,23 +441,23 @@ func claim(t testing.TB, n *Node, name string) state.ID {
 
 func claimFor(t testing.TB, n *Node, tenant, name string) state.ID {
 	t.Helper()
-	return claimAs(t, n, tenant, name, zone.Delegated)
+	return claimAs(t, n, tenant, name, zone.ModeDelegated)
 }
 
 func claimAs(t testing.TB, n *Node, tenant, name string, mode zone.Mode) state.ID {
 	t.Helper()
 	ctx := within(t, ample)
-	id, err := n.Material.NewID()
+	id, err := n.Keyring.NewID()
 	must(t, err)
-	ring := keys.Minted
-	if mode == zone.CNAME {
-		ring = keys.Slots
+	ring := keys.UniqueSelectors
+	if mode == zone.ModeCNAME {
+		ring = keys.FixedSlots
 	}
-	active, standby, err := n.Material.FirstKeys(ctx, fairqueue.Flow{Share: "test"}, id, ring, []keys.Algorithm{keys.RSA2048})
+	active, standby, err := n.Keyring.GenerateInitialKeys(ctx, fairqueue.Flow{Bucket: "test"}, id, ring, []keys.Algorithm{keys.RSA2048})
 	must(t, err)
 	settle(t, n, state.AddDomain{
 		ID: id, Name: parseName(t, name), Mode: mode, Tenant: tenant, Pool: "default",
-		Registrable: parseName(t, "customer.test."), Active: active, Standby: standby,
+		RegisteredDomain: parseName(t, "customer.test."), Active: active, Standby: standby,
 	})
 	return id
 }

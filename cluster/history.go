@@ -21,7 +21,7 @@ const maxHistory = 1000
 type history struct {
 	// wanted: there are secondaries. It and noted are of Raft's goroutine alone.
 	wanted bool
-	noted  []state.Machine // since the last publication
+	noted  []state.State // since the last publication
 
 	mu      sync.Mutex // guards what follows
 	all     []version
@@ -31,19 +31,19 @@ type history struct {
 // version is a machine, and how many domains changed since the one before it. The old answers of these are all that the
 // one before needs memory for.
 type version struct {
-	state.Machine
+	state.State
 	domains int
 }
 
 // note takes the machine after one log entry.
-func (h *history) note(m state.Machine) { h.noted = append(h.noted, m) }
+func (h *history) note(m state.State) { h.noted = append(h.noted, m) }
 
 // publish shows what was noted, before m is shown. domains is how many changed since the last publication.
-func (h *history) publish(m state.Machine, domains int) {
+func (h *history) publish(m state.State, domains int) {
 	noted := append(h.noted, m)
 	h.noted = nil
 	h.wanted = false
-	for range m.Zones().Secondaries() {
+	for range m.PlatformConfig().Secondaries() {
 		h.wanted = true
 	}
 	h.mu.Lock()
@@ -53,10 +53,10 @@ func (h *history) publish(m state.Machine, domains int) {
 		return
 	}
 	for _, m := range noted {
-		if last := len(h.all) - 1; last >= 0 && sameSerials(h.all[last].Machine, m) {
-			h.all[last].Machine = m
+		if last := len(h.all) - 1; last >= 0 && sameSerials(h.all[last].State, m) {
+			h.all[last].State = m
 		} else {
-			h.all = append(h.all, version{Machine: m})
+			h.all = append(h.all, version{State: m})
 		}
 	}
 	h.all[len(h.all)-1].domains += domains
@@ -68,7 +68,7 @@ func (h *history) publish(m state.Machine, domains int) {
 }
 
 // restart forgets all, because m follows from none of them.
-func (h *history) restart(m state.Machine) {
+func (h *history) restart(m state.State) {
 	h.mu.Lock()
 	h.all, h.domains = nil, 0
 	h.mu.Unlock()
@@ -77,29 +77,29 @@ func (h *history) restart(m state.Machine) {
 }
 
 // sameSerials says whether neither a platform zone nor the catalog changed between two machines.
-func sameSerials(a, b state.Machine) bool {
+func sameSerials(a, b state.State) bool {
 	return slices.Equal(serials(a), serials(b))
 }
 
 type zoneSerial struct{ number, serial uint32 }
 
-func serials(m state.Machine) (all []zoneSerial) {
-	all = append(all, zoneSerial{0, m.Zones().CatalogSerial()}) // no platform zone has the number 0
-	for p := range m.Zones().Platforms() {
+func serials(m state.State) (all []zoneSerial) {
+	all = append(all, zoneSerial{0, m.PlatformConfig().CatalogSerial()}) // no platform zone has the number 0
+	for p := range m.PlatformConfig().AllZones() {
 		all = append(all, zoneSerial{p.Number, p.Serial})
 	}
 	return all
 }
 
 // MachineWith is the machine in which a platform zone, or the catalog, had a serial, if this node still has it.
-func (n *Node) MachineWith(apex zone.Name, serial uint32) (state.Machine, bool) {
+func (n *Node) StateAtSerial(apex zone.Name, serial uint32) (state.State, bool) {
 	h := &n.fsm.history
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, v := range slices.Backward(h.all) {
-		if has, ok := v.Zones().SerialOf(apex); ok && has == serial {
-			return v.Machine, true
+		if has, ok := v.PlatformConfig().SerialOf(apex); ok && has == serial {
+			return v.State, true
 		}
 	}
-	return state.Machine{}, false
+	return state.State{}, false
 }

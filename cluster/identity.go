@@ -35,7 +35,7 @@ type IdentityConfig struct {
 	CAFile, CertFile, KeyFile string // the operator's, in PEM
 	// Renewed is where this node keeps the key and the certificate that it renewed
 	// itself; the later of it and CertFile is used.
-	Renewed string
+	RenewedFile string
 	// Now is the clock by which peers' certificates are judged.
 	Now func() time.Time
 }
@@ -60,12 +60,12 @@ func OpenIdentity(c IdentityConfig) (*Identity, error) {
 }
 
 // LateIdentity is for a node that has data, and whose files cannot be read now. Other nodes refuse it until they can.
-func LateIdentity(c IdentityConfig) (*Identity, error) {
+func NewFallbackIdentity(c IdentityConfig) (*Identity, error) {
 	key, err := NewCertificateKey()
 	if err != nil {
 		return nil, err
 	}
-	alone := &x509.Certificate{SerialNumber: big.NewInt(1), DNSNames: []string{c.ID}, NotBefore: c.Now(), NotAfter: c.Now().Add(CertificateLife)}
+	alone := &x509.Certificate{SerialNumber: big.NewInt(1), DNSNames: []string{c.ID}, NotBefore: c.Now(), NotAfter: c.Now().Add(CertificateLifetime)}
 	der, err := x509.CreateCertificate(rand.Reader, alone, alone, key.Public(), key)
 	if err != nil {
 		return nil, err
@@ -88,7 +88,7 @@ func (i *Identity) Certificate() *tls.Certificate { return i.held.Load().pair }
 func (i *Identity) Roots() *x509.CertPool { return i.held.Load().roots }
 
 // TLS is the configuration of both ends of the node link.
-func (i *Identity) TLS() *tls.Config {
+func (i *Identity) TLSConfig() *tls.Config {
 	roots := i.Roots()
 	return &tls.Config{
 		MinVersion:           tls.VersionTLS13,
@@ -129,7 +129,7 @@ func (i *Identity) read() (bool, error) {
 	if err != nil {
 		return false, fmt.Errorf("reading link.key_file: %w", err)
 	}
-	renewed, err := os.ReadFile(i.c.Renewed)
+	renewed, err := os.ReadFile(i.c.RenewedFile)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return false, fmt.Errorf("reading renewed certificate: %w", err)
 	}
@@ -174,7 +174,7 @@ func (i *Identity) install(chain [][]byte, key crypto.Signer) error {
 	if err != nil {
 		return err
 	}
-	err = disk.ReplaceFile(i.c.Renewed, func(w io.Writer) error { // with mode 0600, as os.CreateTemp makes it
+	err = disk.ReplaceFile(i.c.RenewedFile, func(w io.Writer) error { // with mode 0600, as os.CreateTemp makes it
 		err := pem.Encode(w, &pem.Block{Type: "PRIVATE KEY", Bytes: private})
 		for _, der := range chain {
 			err = errors.Join(err, pem.Encode(w, &pem.Block{Type: "CERTIFICATE", Bytes: der}))

@@ -87,9 +87,9 @@ func (c *testCluster) wantEverywhere(index uint64, tenants ...string) {
 // wantSame compares the machines of two nodes, once they are at one index.
 func wantSame(t testing.TB, a, b *Node) {
 	t.Helper()
-	var mine, theirs state.Machine
+	var mine, theirs state.State
 	eventually(t, "the same index on both", func() bool {
-		mine, theirs = a.Machine(), b.Machine()
+		mine, theirs = a.State(), b.State()
 		return mine.Index() == theirs.Index()
 	})
 	var x, y bytes.Buffer
@@ -123,8 +123,8 @@ func TestBrokenNewestSnapshotFallsBackToTheOlderOneAndTheLog(t *testing.T) {
 	n := c.open(id)
 	wantTenants(t, n, want...)
 	wantNoDiff(t, n)
-	if n.start.need != 0 || n.Machine().Index() < index {
-		t.Fatalf("at index %d, need %d; everything up to %d is on disk", n.Machine().Index(), n.start.need, index)
+	if n.start.need != 0 || n.State().Index() < index {
+		t.Fatalf("at index %d, need %d; everything up to %d is on disk", n.State().Index(), n.start.need, index)
 	}
 	listed, err := n.disk.Snapshots.List()
 	must(t, err)
@@ -155,7 +155,7 @@ func TestBrokenSnapshotWithoutItsLogWaitsForTheOthersAndDoesNotVote(t *testing.T
 
 	n := c.open(id)
 	if n.start.need < index {
-		t.Fatalf("node at index %d may serve from %d, but had applied %d", n.Machine().Index(), n.start.need, index)
+		t.Fatalf("node at index %d may serve from %d, but had applied %d", n.State().Index(), n.start.need, index)
 	}
 	if !n.abstains() {
 		t.Fatal("a node that lost acknowledged entries would vote")
@@ -164,7 +164,7 @@ func TestBrokenSnapshotWithoutItsLogWaitsForTheOthersAndDoesNotVote(t *testing.T
 		t.Errorf("health %q does not say that the state is not whole", h)
 	}
 	must(t, n.Start())
-	if need := n.AskPeers(within(t, ample)); need < index {
+	if need := n.QueryCatchUpIndex(within(t, ample)); need < index {
 		t.Errorf("peers say %d, want at least %d", need, index)
 	}
 	must(t, n.WaitApplied(within(t, ample), index))
@@ -245,10 +245,10 @@ func TestSnapshotLabelledWithAnotherIndexIsRefused(t *testing.T) {
 	c.startAll()
 	write(t, c.leader(), "a")
 	n := c.leader()
-	sink, err := n.disk.Snapshots.Create(1, n.Machine().Index()-1, 1, raft.Configuration{}, 1, n.transport)
+	sink, err := n.disk.Snapshots.Create(1, n.State().Index()-1, 1, raft.Configuration{}, 1, n.transport)
 	must(t, err)
 	defer sink.Cancel()
-	if err := (&snapshot{n.Machine(), n.fsm, 0}).Persist(sink); err == nil {
+	if err := (&snapshot{n.State(), n.fsm, 0}).Persist(sink); err == nil {
 		t.Fatal("a snapshot was written under a lower index: its entries would be applied twice")
 	}
 }
@@ -262,7 +262,7 @@ func TestSnapshotIsNotPastTheDurableAppliedIndex(t *testing.T) {
 	must(t, n.snapshot())
 	metas, err := n.disk.Snapshots.List()
 	must(t, err)
-	if at := n.disk.Applied.Get().Index - n.disk.Applied.Behind(); at < metas[0].Index {
+	if at := n.disk.Applied.Get().Index - n.disk.Applied.NumUnsynced(); at < metas[0].Index {
 		t.Errorf("a snapshot of %d, and durable is the applied index %d", metas[0].Index, at)
 	}
 }
@@ -285,7 +285,7 @@ func restoreInto(t *testing.T, snapshot []byte, wantFromSnapshot []string, older
 	after, index := writeMany(t, leader, "after", 3)
 	want := sorted(wantFromSnapshot, after)
 	c.wantEverywhere(index, want...)
-	must(t, leader.Serving.Wait(within(t, ample), index))
+	must(t, leader.Serving.WaitPropagated(within(t, ample), index))
 	for _, m := range c.members {
 		c.kill(m.ID)
 	}
@@ -293,8 +293,8 @@ func restoreInto(t *testing.T, snapshot []byte, wantFromSnapshot []string, older
 		n := c.open(m.ID)
 		wantTenants(t, n, want...)
 		wantNoDiff(t, n)
-		if n.Machine().Index() < index {
-			t.Errorf("%s starts at %d, want %d", m.ID, n.Machine().Index(), index)
+		if n.State().Index() < index {
+			t.Errorf("%s starts at %d, want %d", m.ID, n.State().Index(), index)
 		}
 		must(t, n.Start())
 	}
@@ -332,7 +332,7 @@ func TestNodeThatReplaysARestoreMakesASnapshotAndKeepsTheAudit(t *testing.T) {
 	if !n.tail.due(time.Now(), 0) {
 		t.Error("no snapshot is due")
 	}
-	must(t, n.journals.audit.Follow(n.Machine()))
+	must(t, n.journals.audit.WriteNew(n.State()))
 	files, err := filepath.Glob(filepath.Join(n.c.DataDir, "audit", "*"))
 	if err != nil || len(files) != 1 {
 		t.Fatal(files, err)
@@ -373,7 +373,7 @@ func TestDamagedSnapshotIsNotRestored(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
 	write(t, c.leader(), "kept")
-	_, err := c.leader().Backups.Restore(within(t, ample), Actor{}, bytes.NewReader(snapshot), Accept{Unsealed: true})
+	_, err := c.leader().Backups.Restore(within(t, ample), Actor{}, bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
 	if !errors.Is(err, ErrNotCommitted) {
 		t.Fatalf("restoring a damaged snapshot: %v, want it not committed", err)
 	}
@@ -403,7 +403,7 @@ func (c *testCluster) divergent(id string, count int) {
 // in the term before and not committed is divergent.
 func (c *testCluster) newTerm() {
 	c.t.Helper()
-	must(c.t, c.leader().Members.TransferLeader(within(c.t, ample), ""))
+	must(c.t, c.leader().Members.TransferLeadership(within(c.t, ample), ""))
 	c.leader()
 }
 
@@ -445,7 +445,7 @@ func TestInstallOverADivergentTailThenABrokenInstall(t *testing.T) {
 	must(t, n.Start())
 	must(t, n.WaitApplied(within(t, ample), index))
 	wantTenants(t, n, sorted(names)...)
-	if base := n.disk.Applied.Get().Base; base == 0 {
+	if base := n.disk.Applied.Get().RestoreIndex; base == 0 {
 		t.Fatal("the node caught up without an install: the test shows nothing")
 	}
 	more, index = writeMany(t, c.leader(), "c", 3)
@@ -466,7 +466,7 @@ func TestInstallOverADivergentTailThenABrokenInstall(t *testing.T) {
 		t.Fatal("the divergent tail came back")
 	}
 	if n.start.need < index || !n.abstains() {
-		t.Fatalf("at index %d: need %d (want %d), keeps out of elections: %v (want true)", n.Machine().Index(), n.start.need, index, n.abstains())
+		t.Fatalf("at index %d: need %d (want %d), keeps out of elections: %v (want true)", n.State().Index(), n.start.need, index, n.abstains())
 	}
 	must(t, n.Start())
 	c.wantEverywhere(write(t, c.leader(), "d"), sorted(names, []string{"d"})...)
@@ -523,7 +523,7 @@ func TestReceivedSnapshotThatWasNotTakenOverIsSetAside(t *testing.T) {
 	n := c.leader()
 	names, _ := writeMany(t, n, "a", 3)
 	// Written to the end, but the process dies before the machine was replaced.
-	sink, err := n.disk.Snapshots.Create(1, n.Machine().Index()+100, 99, raft.Configuration{}, 1, n.transport)
+	sink, err := n.disk.Snapshots.Create(1, n.State().Index()+100, 99, raft.Configuration{}, 1, n.transport)
 	must(t, err)
 	must(t, state.Empty().WriteSnapshot(sink))
 	must(t, sink.Close())
@@ -642,7 +642,7 @@ func TestSupersededTailIsNeverTakenForCommitted(t *testing.T) {
 	n := c.nodes[id]
 	from.to = n
 	must(t, from.install(meta, snapshot))
-	if _, stale := n.disk.Log.Ends(); !stale || n.raft().LastIndex() != index {
+	if _, stale := n.disk.Log.StaleTail(); !stale || n.raft().LastIndex() != index {
 		t.Fatalf("the superseded tail ends at %d, want %d: the test shows nothing", n.raft().LastIndex(), index)
 	}
 	last := entries[len(entries)-1]

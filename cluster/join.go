@@ -98,7 +98,7 @@ func ParseJoinToken(text string) (t JoinToken, err error) {
 func (t JoinToken) hash() [32]byte { return sha256.Sum256(t.Secret[:]) }
 
 // IsFor says whether the token is for the cluster of a CA, whose certificate is in DER.
-func (t JoinToken) IsFor(ca []byte) bool { return fingerprint(ca) == t.Fingerprint }
+func (t JoinToken) MatchesCA(ca []byte) bool { return fingerprint(ca) == t.Fingerprint }
 
 func fingerprint(ca []byte) [fingerprintSize]byte {
 	sum := sha256.Sum256(ca)
@@ -109,7 +109,7 @@ func fingerprint(ca []byte) [fingerprintSize]byte {
 // token brings it a new certificate and nothing else. The certificate names the node's id, the
 // host of its address, and api: more addresses and names by which clients ask its API.
 func (n *Node) Invite(ctx context.Context, who Actor, m Member, api []string, life time.Duration) (JoinToken, time.Time, error) {
-	authority := n.Machine().Nodes().Authority()
+	authority := n.State().Nodes().CA()
 	if len(authority.Certificate) == 0 {
 		return JoinToken{}, time.Time{}, errNoAuthority
 	}
@@ -119,10 +119,10 @@ func (n *Node) Invite(ctx context.Context, who Actor, m Member, api []string, li
 	}
 	until := n.c.Now().Add(life)
 	results, _, err := n.Propose(ctx, who, nodes.InviteNode{Invitation: nodes.Invitation{
-		ID: m.ID, Address: m.Address, Voter: m.Voter, Hash: t.hash(), ExpiresAt: until.Unix(), API: api,
+		ID: m.ID, Address: m.Address, Voter: m.Voter, Hash: t.hash(), ExpiresAt: until.Unix(), APIHosts: api,
 	}})
-	if err == nil && results[0].Refusal != nil {
-		err = fmt.Errorf("inviting %s: %w", m.ID, results[0].Refusal)
+	if err == nil && results[0].Rejection != nil {
+		err = fmt.Errorf("inviting %s: %w", m.ID, results[0].Rejection)
 	}
 	if err != nil {
 		return JoinToken{}, time.Time{}, err
@@ -153,12 +153,12 @@ func (n *Node) kekFor(t JoinToken) ([]byte, error) {
 	n.shared.mu.Lock()
 	_, shares := n.shared.until[t.hash()]
 	n.shared.mu.Unlock()
-	if !shares || n.c.KEKText == nil {
+	if !shares || n.c.ReadKEKFile == nil {
 		return nil, errors.New("this node does not hand over the key-encryption key, because the line was made on another node or over the network, or the node has restarted: " +
 			"as root on this node, type authd node add again; or copy the file kek from a node to the new machine, and type authd join with --kek kek; " +
 			"or, if a program prints the key, type authd join with --kek-command")
 	}
-	text, err := n.c.KEKText()
+	text, err := n.c.ReadKEKFile()
 	if err != nil {
 		return nil, fmt.Errorf("this node cannot hand over the key-encryption key: %w", err)
 	}
@@ -171,7 +171,7 @@ type joinAsk struct {
 	// StorageVersion is the highest storage version that the new node's program knows.
 	StorageVersion uint16 `cbor:"4,keyasint"`
 	WantsKEK       bool   `cbor:"5,keyasint"`
-	Was            string `cbor:"6,keyasint"`
+	PreviousID     string `cbor:"6,keyasint"`
 }
 
 type joinReply struct {
@@ -179,7 +179,7 @@ type joinReply struct {
 	Chain     [][]byte `cbor:"2,keyasint"`
 	ClusterID string   `cbor:"3,keyasint"`
 	Address   string   `cbor:"4,keyasint"` // the node's own, as the operator gave it
-	API       []string `cbor:"5,keyasint"` // its API's, likewise
+	APIHosts  []string `cbor:"5,keyasint"` // its API's, likewise
 	ID        string   `cbor:"6,keyasint"` // the node's
 	KEK       []byte   `cbor:"7,keyasint"` // the file with the key-encryption key
 }
@@ -210,11 +210,11 @@ func (n *Node) join(ctx context.Context, ask joinAsk, from string) (joinReply, e
 	if !ok {
 		return joinReply{}, refusedToken(invited, n.c.Now())
 	}
-	if ask.Was != "" && ask.Was != invited.ID {
+	if ask.PreviousID != "" && ask.PreviousID != invited.ID {
 		return joinReply{}, fmt.Errorf("the line is for a new node %s, and the new machine has the files of %s. If you no longer need them, type this there, and then the line again: systemctl stop authd-dns; rm -r /etc/authd-dns/* /var/lib/authd-dns/*",
-			invited.ID, apply.Quote(ask.Was))
+			invited.ID, apply.Quote(ask.PreviousID))
 	}
-	if has := n.Machine().StorageVersion(); ask.StorageVersion < has.Number {
+	if has := n.State().StorageVersion(); ask.StorageVersion < has.Number {
 		return joinReply{}, fmt.Errorf("the cluster's data have storage version %d, and the new node's program knows storage versions up to %d: install authd %s or later there", has.Number, ask.StorageVersion, has.Release)
 	}
 	request, err := x509.ParseCertificateRequest(ask.CSR)
@@ -229,7 +229,7 @@ func (n *Node) join(ctx context.Context, ask joinAsk, from string) (joinReply, e
 		return joinReply{}, fmt.Errorf("address of %s: %w", invited.ID, err)
 	}
 	// Before the token is spent: what can fail, fails now.
-	chain, err := n.Certificates.issue(request.PublicKey, invited.ID, append([]string{host}, invited.API...))
+	chain, err := n.Certificates.issue(request.PublicKey, invited.ID, append([]string{host}, invited.APIHosts...))
 	if err != nil {
 		return joinReply{}, err
 	}
@@ -240,8 +240,8 @@ func (n *Node) join(ctx context.Context, ask joinAsk, from string) (joinReply, e
 		}
 	}
 	results, _, err := n.Propose(ctx, Actor{ID: "join", Source: from}, nodes.AdmitNode{ID: invited.ID, Hash: t.hash()})
-	if err == nil && results[0].Refusal != nil {
-		err = results[0].Refusal
+	if err == nil && results[0].Rejection != nil {
+		err = results[0].Rejection
 	}
 	if err != nil {
 		return joinReply{}, fmt.Errorf("using the join token: %w", err)
@@ -252,7 +252,7 @@ func (n *Node) join(ctx context.Context, ask joinAsk, from string) (joinReply, e
 			return joinReply{}, fmt.Errorf("adding %s: %w; ask for another join token", invited.ID, err)
 		}
 	}
-	return joinReply{ID: invited.ID, Chain: chain, ClusterID: n.Machine().Settings().ClusterID, Address: invited.Address, API: invited.API, KEK: kek}, nil
+	return joinReply{ID: invited.ID, Chain: chain, ClusterID: n.State().Settings().ClusterID, Address: invited.Address, APIHosts: invited.APIHosts, KEK: kek}, nil
 }
 
 // refusedToken says why a join token is not good. invited is its invitation; without an ID, there is none.
@@ -273,9 +273,9 @@ func (n *Node) awaitInvitation(ctx context.Context, t JoinToken) (invited nodes.
 	defer cancel()
 	for {
 		changed := n.fsm.next()
-		all := n.Machine().Nodes().Invitations()
+		all := n.State().Nodes().Invitations()
 		if at := slices.IndexFunc(all, func(i nodes.Invitation) bool { return i.Hash == t.hash() }); at >= 0 {
-			return all[at], all[at].Good(t.hash(), n.c.Now().Unix())
+			return all[at], all[at].IsValid(t.hash(), n.c.Now().Unix())
 		}
 		select {
 		case <-changed:
@@ -286,33 +286,33 @@ func (n *Node) awaitInvitation(ctx context.Context, t JoinToken) (invited nodes.
 }
 
 // Joined is what a node gets that joins.
-type Joined struct {
+type JoinResult struct {
 	ID        string
 	Chain     [][]byte // its certificate and the CA's, DER
 	ClusterID string
 	Address   string // of its node link
 	// API are the addresses and names of its API that authd node add was given; often none.
-	API []string
-	KEK []byte // the file with the key-encryption key; nil: it was not asked for
+	APIHosts []string
+	KEK      []byte // the file with the key-encryption key; nil: it was not asked for
 }
 
 // JoinRequest is what a new node asks for.
 type JoinRequest struct {
-	Token    JoinToken
-	CSR      []byte // for its certificate
-	WantsKEK bool   // nobody carried the key-encryption key there by hand
-	Was      string // the name in the files of a node that are there already; empty: there are none
+	Token      JoinToken
+	CSR        []byte // for its certificate
+	WantsKEK   bool   // nobody carried the key-encryption key there by hand
+	PreviousID string // the name in the files of a node that are there already; empty: there are none
 }
 
 // Join asks a member at an address for a certificate.
-func Join(ctx context.Context, address string, r JoinRequest) (Joined, error) {
+func Join(ctx context.Context, address string, r JoinRequest) (JoinResult, error) {
 	return joinOver(ctx, nil, address, r)
 }
 
-func joinOver(ctx context.Context, over peer.Network, address string, r JoinRequest) (Joined, error) {
+func joinOver(ctx context.Context, over peer.Network, address string, r JoinRequest) (JoinResult, error) {
 	var reply joinReply
 	err := peer.Join(ctx, over, address, r.Token.verify, joinAsk{
-		Secret: r.Token.Secret[:], CSR: r.CSR, StorageVersion: state.KnownStorageVersion, WantsKEK: r.WantsKEK, Was: r.Was,
+		Secret: r.Token.Secret[:], CSR: r.CSR, StorageVersion: state.MaxStorageVersion, WantsKEK: r.WantsKEK, PreviousID: r.PreviousID,
 	}, &reply)
 	if err == nil && reply.Error != "" {
 		err = errors.New(reply.Error)
@@ -321,12 +321,12 @@ func joinOver(ctx context.Context, over peer.Network, address string, r JoinRequ
 		err = errors.New("the answer holds no certificate")
 	}
 	if err != nil {
-		return Joined{}, fmt.Errorf("joining by way of %s: %w", address, err)
+		return JoinResult{}, fmt.Errorf("joining by way of %s: %w", address, err)
 	}
 	if fingerprint(reply.Chain[1]) != r.Token.Fingerprint {
-		return Joined{}, fmt.Errorf("joining by way of %s: the certificate is of another CA than the join token names", address)
+		return JoinResult{}, fmt.Errorf("joining by way of %s: the certificate is of another CA than the join token names", address)
 	}
-	return Joined{ID: reply.ID, KEK: reply.KEK, Chain: reply.Chain, ClusterID: reply.ClusterID, Address: reply.Address, API: reply.API}, nil
+	return JoinResult{ID: reply.ID, KEK: reply.KEK, Chain: reply.Chain, ClusterID: reply.ClusterID, Address: reply.Address, APIHosts: reply.APIHosts}, nil
 }
 
 // verify accepts who shows the CA of the fingerprint and a certificate that it signed.

@@ -22,13 +22,13 @@ import (
 // withAuthority gives the cluster its CA.
 func (c *testCluster) withAuthority() {
 	c.t.Helper()
-	version, err := c.leader().Material.KEKVersion()
+	version, err := c.leader().Keyring.KEKVersion()
 	must(c.t, err)
-	a, err := SealAuthority(c.keks, version, c.ca.cert, c.ca.key)
+	a, err := SealCA(c.keks, version, c.ca.cert, c.ca.key)
 	must(c.t, err)
-	settle(c.t, c.leader(), nodes.SetAuthority{Authority: a})
+	settle(c.t, c.leader(), nodes.SetCA{CA: a})
 	for _, n := range c.nodes { // whoever joins may ask any of them
-		must(c.t, n.WaitApplied(within(c.t, ample), c.leader().Machine().Index()))
+		must(c.t, n.WaitApplied(within(c.t, ample), c.leader().State().Index()))
 	}
 }
 
@@ -50,7 +50,7 @@ func identity(t testing.TB, id string, ca []byte, chain [][]byte, key *ecdsa.Pri
 	must(t, err)
 	c := IdentityConfig{
 		ID: id, CAFile: filepath.Join(dir, "ca.pem"), CertFile: filepath.Join(dir, "cert.pem"),
-		KeyFile: filepath.Join(dir, "key.pem"), Renewed: filepath.Join(dir, "renewed.pem"), Now: time.Now,
+		KeyFile: filepath.Join(dir, "key.pem"), RenewedFile: filepath.Join(dir, "renewed.pem"), Now: time.Now,
 	}
 	must(t, os.WriteFile(c.CAFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: ca}), 0o600))
 	must(t, os.WriteFile(c.CertFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: chain[0]}), 0o600))
@@ -63,7 +63,7 @@ func (c *testCluster) identity(t *testing.T, hosts []string, begins time.Time) (
 	t.Helper()
 	key, err := NewCertificateKey()
 	must(t, err)
-	der, err := IssueCertificate(c.ca.cert, c.ca.key, key.Public(), "node-1", hosts, begins, begins.Add(CertificateLife))
+	der, err := IssueCertificate(c.ca.cert, c.ca.key, key.Public(), "node-1", hosts, begins, begins.Add(CertificateLifetime))
 	must(t, err)
 	files := identity(t, "node-1", c.ca.cert.Raw, [][]byte{der}, key)
 	who, err := OpenIdentity(files)
@@ -107,7 +107,7 @@ func (c *testCluster) startJoined(t *testing.T, id string) *Node {
 	t.Helper()
 	c.start(id)
 	n := c.nodes[id]
-	if index := n.AskPeers(within(t, ample)); index == Never {
+	if index := n.QueryCatchUpIndex(within(t, ample)); index == UnreachableIndex {
 		t.Fatalf("%s was not told that it is a member", id)
 	} else {
 		must(t, n.WaitApplied(within(t, ample), index))
@@ -210,7 +210,7 @@ func TestNodeThatJoinedAndIsNotReachedIsSaid(t *testing.T) {
 	c.drop("node-6")
 	for _, id := range []string{"node-4", "node-5"} {
 		n := c.startJoined(t, id)
-		eventually(t, id+" to count as any other", func() bool { return !joins(leader.Machine(), Member{ID: id}) })
+		eventually(t, id+" to count as any other", func() bool { return !joins(leader.State(), Member{ID: id}) })
 		must(t, n.Close(within(t, ample)))
 		delete(c.nodes, id)
 	}
@@ -337,14 +337,14 @@ func TestJoinTokenThatHasExpiredSaysSo(t *testing.T) {
 
 func TestOnlyTheNodeThatMadeATokenHandsOverTheKeyEncryptionKey(t *testing.T) {
 	c := newTestCluster(t, 3)
-	c.config = func(config *Config) { config.KEKText = func() ([]byte, error) { return []byte("1 secret\n"), nil } }
+	c.config = func(config *Config) { config.ReadKEKFile = func() ([]byte, error) { return []byte("1 secret\n"), nil } }
 	c.startAll()
 	c.withAuthority()
 	made := c.follower()
 	token, until, err := made.Invite(within(t, ample), Actor{}, Member{ID: "node-4", Address: "127.0.0.1:7304"}, nil, time.Hour)
 	must(t, err)
 	_, csr := request(t)
-	ask := func(via string) (Joined, error) {
+	ask := func(via string) (JoinResult, error) {
 		return Join(within(t, ample), c.member(via).Address, JoinRequest{Token: token, CSR: csr, WantsKEK: true})
 	}
 	if _, err := ask(made.c.ID); err == nil || !strings.Contains(err.Error(), "--kek") {
@@ -362,7 +362,7 @@ func TestOnlyTheNodeThatMadeATokenHandsOverTheKeyEncryptionKey(t *testing.T) {
 
 func TestCertificateRenewsItselfBeforeItEnds(t *testing.T) {
 	c := newTestCluster(t, 1)
-	who, files := c.identity(t, []string{"192.0.2.1", "ns.p-dns.test"}, time.Now().Add(-CertificateLife*3/4))
+	who, files := c.identity(t, []string{"192.0.2.1", "ns.p-dns.test"}, time.Now().Add(-CertificateLifetime*3/4))
 	old := who.Certificate().Leaf
 	c.config = func(config *Config) { config.Identity = who }
 	c.startAll()
@@ -376,7 +376,7 @@ func TestCertificateRenewsItselfBeforeItEnds(t *testing.T) {
 	if peer.NodeName(leaf) != "node-1" || !slices.Equal(hostsOf(leaf), hostsOf(old)) || len(hostsOf(leaf)) != 2 {
 		t.Errorf("renewed for %s and %v", peer.NodeName(leaf), hostsOf(leaf))
 	}
-	if info, err := os.Stat(files.Renewed); err != nil || info.Mode().Perm() != 0o600 {
+	if info, err := os.Stat(files.RenewedFile); err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("%v %v", info, err)
 	}
 	again, err := OpenIdentity(files)
@@ -385,7 +385,7 @@ func TestCertificateRenewsItselfBeforeItEnds(t *testing.T) {
 		t.Error("after a restart the old certificate is used")
 	}
 	// A renewed file that is broken is not used, and stops nothing.
-	must(t, os.WriteFile(files.Renewed, []byte("no PEM"), 0o600))
+	must(t, os.WriteFile(files.RenewedFile, []byte("no PEM"), 0o600))
 	if again, err = OpenIdentity(files); err != nil || !again.Certificate().Leaf.Equal(old) {
 		t.Errorf("with a broken renewed file: %v", err)
 	}
@@ -466,7 +466,7 @@ func TestClusterMovesToAnotherAuthority(t *testing.T) {
 	for _, at := range []struct {
 		left time.Duration
 		told bool
-	}{{CertificateLife + time.Hour, false}, {CertificateLife - time.Hour, true}, {-time.Hour, true}} {
+	}{{CertificateLifetime + time.Hour, false}, {CertificateLifetime - time.Hour, true}, {-time.Hour, true}} {
 		later.now = func() time.Time { return next.cert.NotAfter.Add(-at.left) }
 		if p := later.authorityProblem(); (p != "") != at.told {
 			t.Errorf("%s before the CA ends: %q", at.left, p)

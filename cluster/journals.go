@@ -23,10 +23,10 @@ const (
 
 // journals keeps this node's files of changes and of key reads.
 type journals struct {
-	audit *auditlog.Audit
+	audit *auditlog.EventWriter
 	// auditProblem is why the audit is not written; nil: it is.
 	auditProblem atomic.Pointer[string]
-	reads        *auditlog.Reads
+	reads        *auditlog.KeyAccessLog
 
 	self, dir string
 	retention auditlog.Retention
@@ -49,7 +49,7 @@ func (j *journals) keepAudit() {
 		if why := j.space.problem(); why != "" {
 			err = errors.New(why)
 		} else {
-			err = j.audit.Follow(j.data.Machine())
+			err = j.audit.WriteNew(j.data.State())
 		}
 		if err == nil {
 			j.auditProblem.Store(nil)
@@ -71,7 +71,7 @@ func (j *journals) keepAudit() {
 		pause.Stop()
 		break
 	}
-	if err := errors.Join(j.audit.Follow(j.data.Machine()), j.audit.Close()); err != nil {
+	if err := errors.Join(j.audit.WriteNew(j.data.State()), j.audit.Close()); err != nil {
 		j.logger.Error("closing the audit files", "error", err)
 	}
 }
@@ -90,7 +90,7 @@ func (j *journals) keepFiles() {
 		return
 	}
 	for {
-		for _, dir := range []string{auditlog.AuditName, auditlog.ReadsName} {
+		for _, dir := range []string{auditlog.EventLogName, auditlog.KeyAccessLogName} {
 			gone, err := j.retention.Prune(j.dir, dir, j.now())
 			if len(gone) > 0 {
 				j.logger.Info("old files were removed, as the configuration has it", "directory", dir, "files", gone)
@@ -113,14 +113,14 @@ func (j *journals) keepFiles() {
 func (j *journals) keepReads() {
 	tick := time.NewTicker(j.every)
 	defer tick.Stop()
-	grew := j.reads.Grew() // nil for a minute after the cluster was told
+	grew := j.reads.Appended() // nil for a minute after the cluster was told
 	for {
 		if err := j.reads.Check(); err != nil {
 			j.logger.Error("opening the journal of key reads", "error", err)
 		}
 		select {
 		case <-tick.C:
-			grew = j.reads.Grew()
+			grew = j.reads.Appended()
 		case <-grew:
 		case <-j.life.Done():
 			return
@@ -135,19 +135,19 @@ func (j *journals) keepReads() {
 // tellReads proposes where the journal ends, and says whether that was news.
 func (j *journals) tellReads() bool {
 	seq, hash, repeats := j.reads.Head()
-	had, _ := j.data.Machine().Nodes().ReadsHead(j.self)
+	had, _ := j.data.State().Nodes().KeyAccessHead(j.self)
 	if seq < had.Seq || seq == had.Seq && repeats <= had.Repeats {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(j.life, j.every)
 	defer cancel()
-	c := nodes.SetReads{Node: j.self, Seq: seq, Head: hash, Repeats: max(repeats, had.Repeats)}
+	c := nodes.RecordKeyAccessHead{Node: j.self, Seq: seq, Head: hash, Repeats: max(repeats, had.Repeats)}
 	results, _, err := j.data.Propose(ctx, Actor{ID: "journal"}, c)
 	switch {
 	case err != nil:
 		j.logger.Debug("telling the cluster where the journal of key reads ends", "error", err)
-	case results[0].Refusal != nil:
-		j.logger.Error("the cluster does not take the end of this node's journal of key reads", "reason", results[0].Refusal.Message)
+	case results[0].Rejection != nil:
+		j.logger.Error("the cluster does not take the end of this node's journal of key reads", "reason", results[0].Rejection.Message)
 	}
 	return true
 }

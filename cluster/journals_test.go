@@ -27,7 +27,7 @@ func TestEveryNodeNotesARestoreInItsAuditFiles(t *testing.T) {
 		t.Helper()
 		for id := range c.nodes {
 			eventually(t, id+" to write "+what, func() bool {
-				lines, _ := os.ReadFile(filepath.Join(c.data(id), auditlog.AuditName, "audit-0001.jsonl"))
+				lines, _ := os.ReadFile(filepath.Join(c.data(id), auditlog.EventLogName, "audit-0001.jsonl"))
 				return bytes.Contains(lines, []byte(what))
 			})
 		}
@@ -54,7 +54,7 @@ func TestEveryNodeWritesAllChanges(t *testing.T) {
 	must(t, c.nodes["node-1"].WaitApplied(within(t, ample), last))
 	eventually(t, "all nodes have written", func() bool {
 		for _, id := range []string{"node-1", "node-2", "node-3"} {
-			head, _ := c.nodes[id].Machine().Audit().Head()
+			head, _ := c.nodes[id].State().AuditLog().Head()
 			if written(t, c.data(id)) < head || head < 2 {
 				return false
 			}
@@ -78,7 +78,7 @@ func TestRetryAfterALostReplyHappensOnce(t *testing.T) {
 	}()
 	var done state.Result
 	eventually(t, "the write is committed", func() (ok bool) {
-		done, ok = n.Machine().ResultOf(who.Idempotency)
+		done, ok = n.State().PreviousResult(who.Idempotency)
 		return ok
 	})
 	cancel()
@@ -87,11 +87,11 @@ func TestRetryAfterALostReplyHappensOnce(t *testing.T) {
 	// Whichever node is asked.
 	for _, id := range []string{"node-2", "node-3", "node-1"} {
 		results, _ := propose(t, c.nodes[id], who, accounts.PatchTenant{ID: "acme", Suspended: new(true)})
-		if results[0].First != done.First || !results[0].Changed {
-			t.Errorf("%s: %+v, want what %d did", id, results[0], done.First)
+		if results[0].OriginalIndex != done.OriginalIndex || !results[0].Changed {
+			t.Errorf("%s: %+v, want what %d did", id, results[0], done.OriginalIndex)
 		}
 	}
-	if tenant, _ := n.Machine().Accounts().Tenant("acme"); tenant.Suspended {
+	if tenant, _ := n.State().Accounts().Tenant("acme"); tenant.Suspended {
 		t.Error("the retry happened again")
 	}
 }
@@ -104,14 +104,14 @@ func TestRacingDuplicatesHappenOnce(t *testing.T) {
 	var refused atomic.Int64
 	for i := range 9 {
 		racers.Go(func() {
-			if results, _ := propose(t, c.nodes[fmt.Sprintf("node-%d", i%3+1)], who, accounts.AddTenant{ID: "acme", Name: "Acme"}); results[0].Refusal != nil {
+			if results, _ := propose(t, c.nodes[fmt.Sprintf("node-%d", i%3+1)], who, accounts.AddTenant{ID: "acme", Name: "Acme"}); results[0].Rejection != nil {
 				refused.Add(1)
 			}
 		})
 	}
 	racers.Wait()
 	happened := 0
-	for e := range c.leader().Machine().Audit().After(0) {
+	for e := range c.leader().State().AuditLog().EventsAfter(0) {
 		if e.Type == "tenant.added" {
 			happened++
 		}
@@ -130,9 +130,9 @@ func TestFirstReadAfterARestIsToldAtOnce(t *testing.T) {
 	}
 	c.startAll()
 	n := c.leader()
-	must(t, n.Reads.Release(auditlog.KeyRead{Token: "one", Key: 1}))
+	must(t, n.KeyAccessLog.RecordKeyRead(auditlog.KeyRead{Token: "one", Key: 1}))
 	eventually(t, "the cluster knows", func() bool {
-		h, ok := n.Machine().Nodes().ReadsHead("node-1")
+		h, ok := n.State().Nodes().KeyAccessHead("node-1")
 		return ok && h.Seq == 1
 	})
 }
@@ -145,31 +145,31 @@ func TestClusterLearnsWhereTheJournalsEnd(t *testing.T) {
 	c.start("node-1")
 	n := c.nodes["node-1"]
 	for range 2 {
-		must(t, n.Reads.Release(auditlog.KeyRead{Token: "one", Key: 1}))
+		must(t, n.KeyAccessLog.RecordKeyRead(auditlog.KeyRead{Token: "one", Key: 1}))
 	}
-	seq, hash, repeats := n.Reads.Head()
+	seq, hash, repeats := n.KeyAccessLog.Head()
 	if seq != 1 || repeats != 1 {
 		t.Fatalf("%d entries, %d repeats", seq, repeats)
 	}
 	c.start("node-2", "node-3")
 	eventually(t, "all nodes know", func() bool {
 		for _, other := range c.nodes {
-			if h, ok := other.Machine().Nodes().ReadsHead("node-1"); !ok || h.Seq != seq || h.Head != hash || h.Repeats != repeats {
+			if h, ok := other.State().Nodes().KeyAccessHead("node-1"); !ok || h.Seq != seq || h.Head != hash || h.Repeats != repeats {
 				return false
 			}
 		}
 		return true
 	})
 	c.stop("node-1")
-	must(t, os.RemoveAll(filepath.Join(c.data("node-1"), auditlog.ReadsName)))
+	must(t, os.RemoveAll(filepath.Join(c.data("node-1"), auditlog.KeyAccessLogName)))
 	c.start("node-1")
 	n = c.nodes["node-1"]
 	eventually(t, "the loss is noticed", func() bool {
 		return strings.Contains(problemsOf(n), "the cluster knows of 1 entries")
 	})
-	must(t, n.Reads.Release(auditlog.KeyRead{Token: "one", Key: 1}))
+	must(t, n.KeyAccessLog.RecordKeyRead(auditlog.KeyRead{Token: "one", Key: 1}))
 	eventually(t, "the journal goes on", func() bool {
-		h, _ := c.nodes["node-2"].Machine().Nodes().ReadsHead("node-1")
+		h, _ := c.nodes["node-2"].State().Nodes().KeyAccessHead("node-1")
 		return h.Seq == 2
 	})
 }
@@ -177,18 +177,18 @@ func TestClusterLearnsWhereTheJournalsEnd(t *testing.T) {
 // written is the last event in a node's audit files, which are whole.
 func written(t *testing.T, dir string) uint64 {
 	t.Helper()
-	var chain auditlog.Chain
-	text, err := os.ReadFile(filepath.Join(dir, auditlog.AuditName, "audit-0001.jsonl"))
+	var chain auditlog.Verifier
+	text, err := os.ReadFile(filepath.Join(dir, auditlog.EventLogName, "audit-0001.jsonl"))
 	must(t, err)
 	for line := range bytes.Lines(text) {
 		if whole, ok := bytes.CutSuffix(line, []byte("\n")); ok {
-			_, err := chain.Line(whole)
+			_, err := chain.VerifyLine(whole)
 			must(t, err)
 		}
 	}
 	if len(chain.Gaps) > 0 || chain.Count > 0 && chain.First != 1 {
 		t.Fatalf("%d events from %d on, gaps %+v", chain.Count, chain.First, chain.Gaps)
 	}
-	seq, _ := chain.End()
+	seq, _ := chain.Head()
 	return seq
 }

@@ -18,7 +18,7 @@ func (c *testCluster) listen(n *Node) *zone.Server {
 	c.t.Helper()
 	s, err := zone.Listen(zone.ServerConfig{
 		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1,
-		Tree: n.Tree(), KeyQueries: n.Usage.KeyQueries(), Logger: slog.New(slog.DiscardHandler),
+		Index: n.ZoneIndex(), KeyQueries: n.KeyUsage.QueryCounter(), Logger: slog.New(slog.DiscardHandler),
 	})
 	must(c.t, err)
 	c.t.Cleanup(func() { s.Close(within(c.t, 5*time.Second)) })
@@ -35,7 +35,7 @@ func askTXT(t testing.TB, s *zone.Server, name zone.Name) []byte {
 	query := append([]byte{0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0}, name...)
 	_, err = conn.Write(append(query, 0, 16, 0, 1))
 	must(t, err)
-	reply := make([]byte, zone.MaxUDP)
+	reply := make([]byte, zone.MaxUDPSize)
 	n, err := conn.Read(reply)
 	must(t, err)
 	return reply[:n]
@@ -52,16 +52,16 @@ func clusterWithRetiredKey(t *testing.T) (c *testCluster, clock *testClock, id s
 	seed(t, leader)
 	id = claim(t, leader, "send.customer.test.")
 	c.waitRing("a confirmed standby", leader, id, func(r keys.Ring) bool {
-		k, ok := r.Standby(keys.RSA2048)
+		k, ok := r.StandbyKey(keys.RSA2048)
 		return ok && k.ConfirmedAt > 0
 	})
 	c.trusted(leader)
 	clock.add(100 * day)
 	r := c.waitRing("the activation", leader, id, func(r keys.Ring) bool {
-		a, ok := r.Active(keys.RSA2048)
+		a, ok := r.ActiveKey(keys.RSA2048)
 		return ok && a.ID != 1
 	})
-	old, _ = r.ByID(1)
+	old, _ = r.KeyByID(1)
 	if old.Stage != keys.Retired {
 		t.Fatalf("%+v", old)
 	}
@@ -79,32 +79,32 @@ func (c *testCluster) trusted(leader *Node) {
 
 func nameOf(t testing.TB, n *Node, id state.ID, k keys.Key) zone.Name {
 	t.Helper()
-	d, _ := n.Machine().Domain(id)
+	d, _ := n.State().Domain(id)
 	name, err := d.KeyName(k)
 	must(t, err)
 	return name
 }
 
 func stage(id uint32, want keys.Stage) func(keys.Ring) bool {
-	return func(r keys.Ring) bool { k, ok := r.ByID(id); return ok && k.Stage == want }
+	return func(r keys.Ring) bool { k, ok := r.KeyByID(id); return ok && k.Stage == want }
 }
 
 func TestKeyAskedForAtOneNodeStaysRetired(t *testing.T) {
 	c, clock, id, old := clusterWithRetiredKey(t)
 	leader := c.leader()
 	follower := c.follower()
-	c.waitAll(leader.Machine().Index())
+	c.waitAll(leader.State().Index())
 	clock.add(15 * day)
 	must(t, follower.WaitApplied(within(t, ample), write(t, leader, "later")))
 	askTXT(t, c.listen(follower), nameOf(t, follower, id, old))
 	asked := clock.now().Unix()
 	eventually(t, "the count", func() bool {
-		use := leader.Usage.KeyUse(within(t, ample), id, old.ID)[old.ID]
-		return use.LastAsked == asked && use.Days[0] == 1 && len(use.Missing) == 0
+		use := leader.KeyUsage.DomainKeyReports(within(t, ample), id, old.ID)[old.ID]
+		return use.LastQueryAt == asked && use.DailyQueries[0] == 1 && len(use.UnreachableNodes) == 0
 	})
 	clock.add(day + time.Hour) // its time is over, but it was asked for yesterday
-	r := c.waitRing("the revocation put off", leader, id, func(r keys.Ring) bool { k, _ := r.ByID(old.ID); return k.RetiredUntil != 0 })
-	if k, _ := r.ByID(old.ID); k.Stage != keys.Retired || k.RetiredUntil != asked+2*86400 {
+	r := c.waitRing("the revocation put off", leader, id, func(r keys.Ring) bool { k, _ := r.KeyByID(old.ID); return k.InUseUntil != 0 })
+	if k, _ := r.KeyByID(old.ID); k.Stage != keys.Retired || k.InUseUntil != asked+2*86400 {
 		t.Fatalf("%+v, want it put off until %d", k, asked+2*86400)
 	}
 	clock.add(day)
@@ -116,17 +116,17 @@ func TestKeyAtAMailVendorRetiredUntilTheVendorHasTheNextOne(t *testing.T) {
 	c, clock, id, old := clusterWithRetiredKey(t)
 	leader := c.leader()
 	says := func(key uint32) {
-		_, index := settle(t, leader, state.NoteVendor{Name: "ses", Domains: []state.DomainAtVendor{{Domain: id, VendorReport: state.VendorReport{State: state.VendorReady, Keys: []uint32{key}}}}})
+		_, index := settle(t, leader, state.RecordVendorStatus{Name: "ses", Domains: []state.VendorDomainReport{{Domain: id, VendorReport: state.VendorReport{State: state.VendorReady, Keys: []uint32{key}}}}})
 		c.waitAll(index)
 	}
 	says(old.ID)
 	for range 2 { // much longer than any mail server may hold a key
-		k, _ := ring(t, leader, id).ByID(old.ID)
+		k, _ := ring(t, leader, id).KeyByID(old.ID)
 		clock.add(40 * day)
 		now := clock.now().Unix()
 		c.waitRing("the revocation put off", leader, id, func(r keys.Ring) bool {
-			is, _ := r.ByID(old.ID)
-			return is.Stage == keys.Retired && is.RetiredUntil > max(k.RetiredUntil, now)
+			is, _ := r.KeyByID(old.ID)
+			return is.Stage == keys.Retired && is.InUseUntil > max(k.InUseUntil, now)
 		})
 	}
 	says(old.ID + 1)
@@ -148,7 +148,7 @@ func TestNodeThatDoesNotSayHoldsRevocationsAndNothingElse(t *testing.T) {
 		return strings.Contains(problemsOf(leader), "retired keys wait: "+down)
 	})
 	write(t, leader, "meanwhile")
-	if k, _ := ring(t, leader, id).ByID(old.ID); k.Stage != keys.Retired {
+	if k, _ := ring(t, leader, id).KeyByID(old.ID); k.Stage != keys.Retired {
 		t.Fatalf("%s was revoked without the word of %s: %+v", k.Selector, down, k)
 	}
 	c.start(down)
@@ -169,7 +169,7 @@ func TestWithoutQuorumRotationFreezesAndResumesByItself(t *testing.T) {
 	c, clock, domainID, old := clusterWithRetiredKey(t)
 	leader := c.leader()
 	c.waitRing("the next standby", leader, domainID, func(r keys.Ring) bool {
-		k, ok := r.Standby(keys.RSA2048)
+		k, ok := r.StandbyKey(keys.RSA2048)
 		return ok && k.ConfirmedAt > 0
 	})
 	clock.add(time.Hour)
@@ -186,8 +186,8 @@ func TestWithoutQuorumRotationFreezesAndResumesByItself(t *testing.T) {
 	eventually(t, "the loss of the leader", func() bool { return left.Leader() == "" })
 	left.fsm.announce()                // its leader looks for what is due
 	time.Sleep(500 * time.Millisecond) // and would find some
-	d, _ := left.Machine().Domain(domainID)
-	if after := d.Ring(); string(after.Append(nil)) != string(before.Append(nil)) {
+	d, _ := left.State().Domain(domainID)
+	if after := d.Ring(); string(after.AppendEncoded(nil)) != string(before.AppendEncoded(nil)) {
 		t.Errorf("the keys changed without a quorum:\n%+v\n%+v", before.Keys, after.Keys)
 	}
 	for _, k := range before.Keys {
@@ -195,11 +195,11 @@ func TestWithoutQuorumRotationFreezesAndResumesByItself(t *testing.T) {
 			t.Errorf("%s %s is not answered: %x", k.Stage, k.Selector, reply)
 		}
 	}
-	active, _ := before.Active(keys.RSA2048)
-	if _, err := left.Material.OpenKey(d, active); err != nil {
+	active, _ := before.ActiveKey(keys.RSA2048)
+	if _, err := left.Keyring.OpenKey(d, active); err != nil {
 		t.Errorf("a signer cannot read its key: %v", err)
 	}
-	left.Usage.HandedOut(domainID, active.ID, mtaOf("signer"))
+	left.KeyUsage.RecordDelivery(domainID, active.ID, mtaOf("signer"))
 
 	for _, m := range c.members {
 		if c.nodes[m.ID] == nil {
@@ -210,8 +210,8 @@ func TestWithoutQuorumRotationFreezesAndResumesByItself(t *testing.T) {
 	c.trusted(leader)
 	eventually(t, "the rotation going on", func() bool {
 		r := ring(t, leader, domainID)
-		now, _ := r.Active(keys.RSA2048)
-		k, ok := r.ByID(old.ID)
+		now, _ := r.ActiveKey(keys.RSA2048)
+		k, ok := r.KeyByID(old.ID)
 		return now.ID != active.ID && (!ok || k.Stage == keys.Revoked)
 	})
 }

@@ -13,19 +13,19 @@ import (
 // TestMain gives the tests of whole nodes their leader, which imports package cluster.
 func TestMain(m *testing.M) {
 	cluster.NewLeader = func(c cluster.LeaderConfig) (cluster.Leading, error) {
-		var deliver func(context.Context, leader.Delivery) leader.Answer
+		var deliver func(context.Context, leader.Delivery) leader.DeliveryResult
 		if c.Deliver != nil {
-			deliver = func(_ context.Context, d leader.Delivery) leader.Answer {
+			deliver = func(_ context.Context, d leader.Delivery) leader.DeliveryResult {
 				one := cluster.Delivered{ID: d.ID, From: d.From, To: d.To}
 				if d.Event != nil {
 					one.Seq, one.Domain = d.Event.Seq, d.Event.Domain
 				}
-				return leader.Answer{Status: c.Deliver(one)}
+				return leader.DeliveryResult{Status: c.Deliver(one)}
 			}
 		}
 		l, err := leader.New(leader.Config{
-			Node: c.Node, Serving: c.Node.Serving, Material: c.Node.Material, Usage: c.Node.Usage, KEKs: c.KEKs, Customers: c.Customers, Logger: c.Logger, Now: c.Now, Random: c.Random,
-			Sleep: c.Sleep, Refused: c.Refused, Ask: c.Ask, Deliver: deliver,
+			Node: c.Node, Serving: c.Node.Serving, Keyring: c.Node.Keyring, KeyUsage: c.Node.KeyUsage, KEKs: c.KEKs, Prober: c.Customers, Logger: c.Logger, Now: c.Now, Random: c.Random,
+			MaxRoundInterval: c.Sleep, RejectionBackoff: c.Refused, QueryTXT: c.Ask, DeliverWebhook: deliver,
 		})
 		return leading{l}, err
 	}
@@ -36,7 +36,7 @@ func TestMain(m *testing.M) {
 type leading struct{ *leader.Leader }
 
 func (l leading) Waits(ctx context.Context, id state.ID) (all []cluster.Wait) {
-	for _, w := range l.Waiting(ctx, id) {
+	for _, w := range l.DomainPropagationWaits(ctx, id) {
 		all = append(all, cluster.Wait(w))
 	}
 	return all
@@ -44,5 +44,5 @@ func (l leading) Waits(ctx context.Context, id state.ID) (all []cluster.Wait) {
 
 func (l leading) LastDNSCheck(ctx context.Context, id state.ID) (at, next int64, ok bool) {
 	s, ok := l.Leader.LastDNSCheck(ctx, id)
-	return s.At, s.Next, ok
+	return s.CheckedAt, s.NextCheckAt, ok
 }

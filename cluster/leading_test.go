@@ -29,7 +29,7 @@ type LeaderConfig struct {
 	Sleep, Refused time.Duration
 	// Deliver is called for each event on its way to a webhook; nil: nobody gets any.
 	Deliver func(Delivered) (status int)
-	Ask     func(ctx context.Context, server string, names []zone.Name) ([]zone.TextAnswer, error)
+	Ask     func(ctx context.Context, server string, names []zone.Name) ([]zone.TXTAnswer, error)
 }
 
 // Delivered is what tests see of a leader.Delivery.

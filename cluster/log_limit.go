@@ -15,7 +15,7 @@ const (
 // LogLimit keeps the log from filling with one thing: a peer that is turned away comes
 // again every second, for as long as nobody looks. Its zero value is ready, and it is safe
 // for concurrent use.
-type LogLimit struct {
+type LogLimiter struct {
 	mu    sync.Mutex // guards about
 	about map[string]*logged
 }
@@ -27,7 +27,7 @@ type logged struct {
 }
 
 // Allow is whether to say something of a subject now, and how often it was left out.
-func (s *LogLimit) Allow(subject string) (left int, ok bool) {
+func (s *LogLimiter) Allow(subject string) (left int, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
@@ -45,7 +45,7 @@ func (s *LogLimit) Allow(subject string) (left int, ok bool) {
 }
 
 // admit makes room for a subject. mu is held.
-func (s *LogLimit) admit(subject string, now time.Time) *logged {
+func (s *LogLimiter) admit(subject string, now time.Time) *logged {
 	if s.about == nil {
 		s.about = make(map[string]*logged)
 	}

@@ -37,7 +37,7 @@ func TestRefusedPeersAreToldOnceAMinuteEach(t *testing.T) {
 
 func TestSubjectsOfTheLogAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var s LogLimit
+		var s LogLimiter
 		said := 0
 		for i := range 10 * maxLogSubjects {
 			if _, ok := s.Allow(fmt.Sprintf("192.0.2.%d", i)); ok {

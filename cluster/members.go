@@ -32,7 +32,7 @@ type leadership interface {
 
 // replica is how parts of a node read and change the replicated data.
 type replica interface {
-	Machine() state.Machine
+	State() state.State
 	Propose(ctx context.Context, who Actor, commands ...state.Command) ([]state.Result, uint64, error)
 }
 
@@ -44,7 +44,7 @@ type Members struct {
 	stored     raft.Configuration // what the disk knew at the start
 	leadership leadership
 	data       replica
-	link       *peer.Link
+	link       *peer.Transport
 	own        func(peer string) statusReply // how this node is
 	met        *met
 	silent     silence
@@ -143,38 +143,38 @@ func (ms *Members) askWith(ctx context.Context, members []Member, ask statusAsk)
 }
 
 // Status is one node as seen from here.
-type Status struct {
+type MemberStatus struct {
 	Member
-	Leader  bool
-	Healthy bool   // answered within a second
-	Joining bool   // has used its join token and not yet caught up; where it is not Healthy, not started yet
-	Serving bool   // its DNS listeners are open
-	Applied uint64 // index of its machine; 0 where not known
+	Leader       bool
+	Healthy      bool   // answered within a second
+	Joining      bool   // has used its join token and not yet caught up; where it is not Healthy, not started yet
+	Serving      bool   // its DNS listeners are open
+	AppliedIndex uint64 // index of its machine; 0 where not known
 	// KEKs are the versions of the key-encryption key that it holds; nil where it
 	// did not answer.
-	KEKs     []uint16
-	Wrong    []Wrong   // what it knows to be wrong
-	Release  string    // of its program; empty: it did not answer
-	BackupAt time.Time // when somebody last saved a backup through it; zero: not known
+	KEKVersions  []uint16
+	Issues       []Issue   // what it knows to be wrong
+	Release      string    // of its program; empty: it did not answer
+	LastBackupAt time.Time // when somebody last saved a backup through it; zero: not known
 	// BackupKEK is the oldest version of the key-encryption key that this backup needs.
-	BackupKEK uint16
+	BackupKEKVersion uint16
 }
 
 // Status asks all nodes, for at most a second, how they are.
-func (ms *Members) Status(ctx context.Context) []Status {
+func (ms *Members) Status(ctx context.Context) []MemberStatus {
 	members := ms.all()
 	replies := ms.ask(ctx, ms.others())
 	replies[ms.self] = ms.own(ms.self)
 	leader := ms.leadership.Leader()
-	all := make([]Status, len(members))
+	all := make([]MemberStatus, len(members))
 	for i, m := range members {
 		r, ok := replies[m.ID]
-		all[i] = Status{
-			Member: m, Leader: m.ID == leader, Joining: joins(ms.data.Machine(), m),
-			Healthy: ok && !r.Fenced, Serving: r.Serving, Applied: r.Applied, KEKs: r.KEKs, Wrong: r.Wrong, Release: r.Release,
+		all[i] = MemberStatus{
+			Member: m, Leader: m.ID == leader, Joining: joins(ms.data.State(), m),
+			Healthy: ok && !r.Fenced, Serving: r.Serving, AppliedIndex: r.AppliedIndex, KEKVersions: r.KEKVersions, Issues: r.Issues, Release: r.Release,
 		}
-		if r.BackupAt > 0 {
-			all[i].BackupAt, all[i].BackupKEK = time.Unix(r.BackupAt, 0), r.BackupKEK
+		if r.LastBackupAt > 0 {
+			all[i].LastBackupAt, all[i].BackupKEKVersion = time.Unix(r.LastBackupAt, 0), r.BackupKEKVersion
 		}
 	}
 	return all

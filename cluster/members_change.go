@@ -54,7 +54,7 @@ func (ms *Members) Add(ctx context.Context, m Member) error {
 func (ms *Members) find(ctx context.Context, m Member) error {
 	ctx, cancel := context.WithTimeout(ctx, findTime)
 	defer cancel()
-	ms.link.Moved(m.ID, m.Address)
+	ms.link.SetPeerAddress(m.ID, m.Address)
 	tick := time.NewTicker(askTime)
 	defer tick.Stop()
 	for missed := 0; ms.leadership.Leader() == ""; {
@@ -83,7 +83,7 @@ func (ms *Members) Remove(ctx context.Context, id string) error {
 }
 
 // TransferLeader hands leadership to another voter; empty: the best one.
-func (ms *Members) TransferLeader(ctx context.Context, id string) error {
+func (ms *Members) TransferLeadership(ctx context.Context, id string) error {
 	return ms.changeAnywhere(ctx, changeAsk{Op: changeTransfer, Member: Member{ID: id}})
 }
 
@@ -158,9 +158,9 @@ func (ms *Members) afterRemoval(ctx context.Context) {
 // forget removes from the machine what it says about a removed node: its invitation, that it is off, that it never votes. An operator may
 // give the same name to another node later.
 func (ms *Members) forget(id string) {
-	commands := []state.Command{nodes.SettleNode{ID: id, Removed: true}}
-	if _, ok := ms.data.Machine().Nodes().Off(id); ok {
-		commands = append(commands, nodes.SetOff{Node: id})
+	commands := []state.Command{nodes.CloseInvitation{ID: id, Removed: true}}
+	if _, ok := ms.data.State().Nodes().MarkedDown(id); ok {
+		commands = append(commands, nodes.MarkDown{Node: id})
 	}
 	ctx, cancel := context.WithTimeout(ms.life, changeTime)
 	defer cancel()
@@ -185,8 +185,8 @@ func (ms *Members) transfer(ctx context.Context, to string) error {
 			return fmt.Errorf("transferring leadership to %s: not a voter", to)
 		case m.ID == to:
 			target = m
-		case to == "" && m.Voter && healthy && !r.Fenced && !r.DiskShort && (target.ID == "" || r.Applied > furthest):
-			target, furthest = m, r.Applied
+		case to == "" && m.Voter && healthy && !r.Fenced && !r.DiskLow && (target.ID == "" || r.AppliedIndex > furthest):
+			target, furthest = m, r.AppliedIndex
 		}
 	}
 	if target.ID == "" && to == "" {

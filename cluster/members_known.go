@@ -38,9 +38,9 @@ func (ms *Members) mayConnect(id string) bool {
 	p.asked = time.Now()
 	p.mu.Unlock()
 	vouched := make(map[string]bool)
-	own := ms.data.Machine().Index()
+	own := ms.data.State().Index()
 	for _, r := range ms.ask(ms.life, ms.others()) {
-		if r.Applied < own {
+		if r.AppliedIndex < own {
 			continue // knows less than this node
 		}
 		for _, m := range r.Members {
@@ -117,7 +117,7 @@ func (m *met) set(id string, known bool) error {
 // checkUnknown refuses to found a cluster that this node was in before.
 func (ms *Members) checkUnknown() error {
 	for id, r := range ms.ask(ms.life, ms.others()) {
-		if r.Knows {
+		if r.KnowsCaller {
 			return fmt.Errorf("node %s has taken part in this cluster before, says %s, but its data directory is empty: a voter that lost its log must not vote; remove it from the cluster and add it again", ms.self, id)
 		}
 	}

@@ -21,7 +21,7 @@ func TestNodeThatJoinsServesNothingUntilItHasCaughtUp(t *testing.T) {
 	c.config = func(config *Config) { config.Bootstrap = nil }
 	c.start("node-4")
 	n := c.nodes["node-4"]
-	if need := n.AskPeers(within(t, 300*time.Millisecond)); need != Never {
+	if need := n.QueryCatchUpIndex(within(t, 300*time.Millisecond)); need != UnreachableIndex {
 		t.Fatalf("may serve from index %d on, though nobody has added it", need)
 	}
 	if !n.abstains() {
@@ -30,11 +30,11 @@ func TestNodeThatJoinsServesNothingUntilItHasCaughtUp(t *testing.T) {
 	delete(c.nodes, "node-4") // not a member yet: it knows no leader
 	must(t, c.follower().Members.Add(within(t, ample), joining))
 	c.nodes["node-4"] = n
-	need := n.AskPeers(within(t, ample))
-	if n.Needs() < need {
-		t.Errorf("may serve what it has at %d, though those that it joined are at %d", n.Needs(), need)
+	need := n.QueryCatchUpIndex(within(t, ample))
+	if n.MinServingIndex() < need {
+		t.Errorf("may serve what it has at %d, though those that it joined are at %d", n.MinServingIndex(), need)
 	}
-	if need < index || need == Never {
+	if need < index || need == UnreachableIndex {
 		t.Fatalf("may serve from index %d on, want %d", need, index)
 	}
 	must(t, n.WaitApplied(within(t, ample), need))
@@ -43,7 +43,7 @@ func TestNodeThatJoinsServesNothingUntilItHasCaughtUp(t *testing.T) {
 
 	// It is a non-voter that takes writes and confirms like the others.
 	last := write(t, n, "through-the-new-one")
-	must(t, c.leader().Serving.Wait(within(t, ample), last))
+	must(t, c.leader().Serving.WaitPropagated(within(t, ample), last))
 	for _, s := range n.Members.Status(within(t, ample)) {
 		if !s.Healthy || s.Voter == (s.ID == "node-4") {
 			t.Errorf("status %+v", s)
@@ -60,14 +60,14 @@ func TestRemovedNodeIsToldSoAndKeptOut(t *testing.T) {
 	c.stop(id)
 	c.drop(id)
 	index := write(t, c.leader(), "after")
-	must(t, c.leader().Serving.Wait(within(t, ample), index)) // nobody waits for it
+	must(t, c.leader().Serving.WaitPropagated(within(t, ample), index)) // nobody waits for it
 
 	n := c.open(id)
 	must(t, n.Start())
 	delete(c.nodes, id)
 	defer n.Close(within(t, 10*time.Second))
 	// It still believes that it is a member; the others refuse it, and say why.
-	if need := n.AskPeers(within(t, 5*time.Second)); need != Never {
+	if need := n.QueryCatchUpIndex(within(t, 5*time.Second)); need != UnreachableIndex {
 		t.Errorf("it may answer from %d on, with what it had when it was removed", need)
 	}
 	if h := problemsOf(n); !strings.Contains(h, "says that this node is not a member") {
@@ -104,7 +104,7 @@ func TestVoterThatLostItsDiskMustNotFoundAgain(t *testing.T) {
 	delete(c.nodes, id)
 	must(t, c.leader().Members.Add(within(t, ample), m))
 	c.nodes[id] = n
-	need := n.AskPeers(within(t, ample))
+	need := n.QueryCatchUpIndex(within(t, ample))
 	must(t, n.WaitApplied(within(t, ample), need))
 	eventually(t, "voting again", func() bool { return !n.abstains() })
 	wantTenants(t, n, "before")
@@ -149,7 +149,7 @@ func TestIncompleteConfigurationNamesTheField(t *testing.T) {
 		"Bind":      func(c *Config) { c.Bind = "" },
 		"TLS":       func(c *Config) { c.TLS = nil },
 		"KEKs":      func(c *Config) { c.KEKs = nil },
-		"Source":    func(c *Config) { c.Source = nil },
+		"Source":    func(c *Config) { c.KeySource = nil },
 		"Logger":    func(c *Config) { c.Logger = nil },
 		"Bootstrap": func(c *Config) { c.Bootstrap = []Member{{ID: "other", Address: "127.0.0.1:1"}} },
 	} {
@@ -169,10 +169,10 @@ func TestLeadershipIsHandedOver(t *testing.T) {
 	eventually(t, "a hand-over", func() bool { // a busy machine may have elected another leader meanwhile
 		follower := c.follower()
 		to = follower.c.ID
-		return follower.Members.TransferLeader(within(t, ample), to) == nil
+		return follower.Members.TransferLeadership(within(t, ample), to) == nil
 	})
 	eventually(t, "the new leader", func() bool { return c.nodes[to].leads() })
-	if err := leader.Members.TransferLeader(within(t, ample), "nobody"); err == nil {
+	if err := leader.Members.TransferLeadership(within(t, ample), "nobody"); err == nil {
 		t.Error("handed over to a node that does not exist")
 	}
 	// A closing leader hands over as well: the others need not wait for a timeout.
@@ -190,20 +190,20 @@ func TestNothingIsConfirmedWhileAPredecessorAnswers(t *testing.T) {
 	alone := make(chan struct{})
 	c.config = func(config *Config) {
 		if config.ID == "node-2" {
-			config.Alone = alone
+			config.PredecessorDone = alone
 		}
 	}
 	c.startAll()
 	index := write(t, c.leader(), "acme")
 	c.waitAll(index)
 	for _, n := range c.nodes {
-		err := n.Serving.Wait(within(t, 300*time.Millisecond), index)
+		err := n.Serving.WaitPropagated(within(t, 300*time.Millisecond), index)
 		if err == nil || !strings.Contains(err.Error(), "node-2") {
 			t.Errorf("%s: two processes answer for node-2: %v", n.c.ID, err)
 		}
 	}
 	close(alone)
-	must(t, c.leader().Serving.Wait(within(t, ample), index))
+	must(t, c.leader().Serving.WaitPropagated(within(t, ample), index))
 }
 
 func TestWaitServedNamesWhomItWaitsFor(t *testing.T) {
@@ -212,14 +212,14 @@ func TestWaitServedNamesWhomItWaitsFor(t *testing.T) {
 	down := c.follower().c.ID
 	c.kill(down)
 	index := write(t, c.leader(), "a")
-	err := c.leader().Serving.Wait(within(t, 500*time.Millisecond), index)
+	err := c.leader().Serving.WaitPropagated(within(t, 500*time.Millisecond), index)
 	if err == nil || !strings.Contains(err.Error(), down) {
 		t.Fatalf("%v, want %s named", err, down)
 	}
 	c.start(down)
-	must(t, c.leader().Serving.Wait(within(t, ample), index))
-	if applied := c.nodes[down].disk.Applied; applied.Get().Index-applied.Behind() < index {
-		t.Errorf("%s confirmed %d and is %d behind that on disk", down, index, applied.Behind())
+	must(t, c.leader().Serving.WaitPropagated(within(t, ample), index))
+	if applied := c.nodes[down].disk.Applied; applied.Get().Index-applied.NumUnsynced() < index {
+		t.Errorf("%s confirmed %d and is %d behind that on disk", down, index, applied.NumUnsynced())
 	}
 }
 
@@ -238,12 +238,12 @@ func TestRestoreDoesNotTurnSerialsBack(t *testing.T) {
 		must(t, err)
 	}
 	serial := func() uint32 {
-		d, _ := n.Machine().Domain(id)
-		p, _ := n.Machine().Zones().Pool(d.Pool)
+		d, _ := n.State().Domain(id)
+		p, _ := n.State().PlatformConfig().Pool(d.Pool)
 		return d.Serial + p.Serial
 	}
 	platform := func() uint32 {
-		p, _ := n.Machine().Zones().Platform(parseName(t, "p-dns.test."))
+		p, _ := n.State().PlatformConfig().ZoneByApex(parseName(t, "p-dns.test."))
 		return p.Serial
 	}
 	before, beforePlatform := serial(), platform()
@@ -260,7 +260,7 @@ func TestRestoreDoesNotTurnSerialsBack(t *testing.T) {
 func TestRestoreIsForTheLeader(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	_, err := c.follower().Backups.Restore(within(t, ample), Actor{}, bytes.NewReader(nil), Accept{Unsealed: true})
+	_, err := c.follower().Backups.Restore(within(t, ample), Actor{}, bytes.NewReader(nil), RestoreOptions{AllowUnsealed: true})
 	if !errors.Is(err, ErrNoLeader) || !strings.Contains(err.Error(), c.leader().c.ID) {
 		t.Errorf("%v, want the leader named", err)
 	}

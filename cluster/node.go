@@ -27,10 +27,10 @@ var (
 	// ErrNotCommitted: the write certainly did not happen; try again.
 	ErrNotCommitted = errors.New("not committed")
 	// ErrUnknown: the write may or may not have happened; check before trying again.
-	ErrUnknown = errors.New("outcome unknown")
+	ErrOutcomeUnknown = errors.New("outcome unknown")
 	// ErrStopped: the cluster takes no writes for now, for a reason that the text
 	// names; it did not happen. It is an ErrNotCommitted.
-	ErrStopped = fmt.Errorf("%w: writes are stopped", ErrNotCommitted)
+	ErrWritesStopped = fmt.Errorf("%w: writes are stopped", ErrNotCommitted)
 	// ErrBusy: more is asked of the leader than it can do; it did not happen. It is
 	// an ErrNotCommitted.
 	ErrBusy = fmt.Errorf("%w: too many writes at once", ErrNotCommitted)
@@ -47,14 +47,14 @@ type Node struct {
 	// Members are the members of the cluster, and Serving those that must answer DNS. Both are there
 	// from Open on.
 	Members *Members
-	Serving *Serving
+	Serving *ServingNodes
 	// Usage says which keys are in use. It is there from Open on.
-	Usage *keyusage.Record
+	KeyUsage *keyusage.Tracker
 	// Material makes, encrypts and opens keys and secrets. It is there from Open on.
-	Material *keyring.Maker
+	Keyring *keyring.Keyring
 	// Reads is the journal that each private key passes before it leaves this node. Backups saves and
 	// restores all data, and Certificates issues those of nodes. They are there from Open on.
-	Reads        *auditlog.Reads
+	KeyAccessLog *auditlog.KeyAccessLog
 	Backups      *Backups
 	Certificates *Certificates
 
@@ -67,7 +67,7 @@ type Node struct {
 	fsm   *fsm
 	start start
 	met   *met
-	link  *peer.Link
+	link  *peer.Transport
 
 	// Set by Start.
 	library    atomic.Pointer[raft.Raft]
@@ -86,7 +86,7 @@ type Node struct {
 	outcast         rival // the last peer that said that this node is no member
 	removal         removal
 	refusals        atomic.Uint64 // connections and messages that were turned away
-	logs            LogLimit      // for log lines that would repeat every second
+	logs            LogLimiter    // for log lines that would repeat every second
 	clock           *timekeeper
 	term            term
 	journals        *journals
@@ -97,7 +97,7 @@ type Node struct {
 	currency        currency
 
 	configuration atomic.Value // a string, see SetConfigurationProblem
-	also          atomic.Pointer[func() []Wrong]
+	also          atomic.Pointer[func() []Issue]
 
 	faults struct{ log, applied, snapshots diskFault } // in tests
 
@@ -141,13 +141,13 @@ func open(c Config, t tuning) (n *Node, err error) {
 // yet.
 func (n *Node) openLink() (err error) {
 	c := peer.Config{
-		TLS: n.c.TLS, Over: n.tuning.network, Logger: n.logger,
-		Hello: n.hello, Admits: n.admits, Meets: n.meets, MemberAt: func(address string) string { return n.Members.at(address) }, Refused: n.refused,
-		Answer: n.handle, Code: codeOf, Error: errorOf,
-		Join: n.admit, Authority: func() ([]byte, error) { return n.Certificates.authority() },
+		TLS: n.c.TLS, Network: n.tuning.network, Logger: n.logger,
+		LocalHello: n.hello, Authorize: n.admits, OnRaftPeer: n.meets, MemberAt: func(address string) string { return n.Members.at(address) }, OnReject: n.refused,
+		Handler: n.handle, EncodeError: codeOf, DecodeError: errorOf,
+		HandleJoin: n.admit, CACert: func() ([]byte, error) { return n.Certificates.authority() },
 	}
 	if n.c.Identity != nil {
-		c.Roots = n.c.Identity.Roots
+		c.RootCAs = n.c.Identity.Roots
 	}
 	if n.tuning.now != nil {
 		c.TLS = c.TLS.Clone()
@@ -171,50 +171,50 @@ func (n *Node) refused(what, peer string, about ...any) {
 }
 
 // buildTree publishes the machine that was built from disk.
-func (n *Node) buildTree() *zone.Tree {
+func (n *Node) buildTree() *zone.Index {
 	began := time.Now()
-	tree := n.start.machine.Tree()
+	tree := n.start.machine.BuildIndex()
 	n.logger.Info("state built", "index", n.start.machine.Index(), "domains", n.start.machine.DomainCount(), "read", n.start.read,
 		"tail", n.start.tailEntries, "replay", n.start.took, "published", time.Since(began))
 	return tree
 }
 
 // openMembers makes what knows the other nodes.
-func (n *Node) openMembers(tree *zone.Tree) {
+func (n *Node) openMembers(tree *zone.Index) {
 	n.Members = &Members{
 		self: n.c.ID, founders: n.c.Bootstrap, stored: n.start.members, leadership: n, data: n, link: n.link,
 		own: n.status, met: n.met, life: n.ctx, now: n.c.Now, logger: n.logger,
 	}
 	n.guessPlaces()
-	n.Serving = &Serving{
-		self: n.c.ID, members: n.Members, machine: n.Machine, applied: n.WaitApplied, disk: n.disk.Applied,
-		client: zone.NewClient(tree), alone: n.c.Alone, fence: n.fence, life: n.ctx,
+	n.Serving = &ServingNodes{
+		self: n.c.ID, members: n.Members, machine: n.State, applied: n.WaitApplied, disk: n.disk.Applied,
+		client: zone.NewClient(tree), alone: n.c.PredecessorDone, fence: n.fence, life: n.ctx,
 	}
 }
 
 // openUsage goes on with what this node remembers of keys in use.
 func (n *Node) openUsage() (err error) {
-	n.Usage, err = keyusage.Open(keyusage.Config{
-		ID: n.c.ID, Dir: n.c.DataDir, Life: n.ctx,
-		Machine: n.Machine, Applied: n.WaitApplied, Alone: n.Serving.isAlone, AwaitAlone: n.Serving.waitAlone,
-		Serving: func() (ids []string) {
-			for _, m := range n.Serving.Set() {
+	n.KeyUsage, err = keyusage.Open(keyusage.Config{
+		ID: n.c.ID, Dir: n.c.DataDir, Context: n.ctx,
+		State: n.State, WaitApplied: n.WaitApplied, IsSoleProcess: n.Serving.isAlone, WaitSoleProcess: n.Serving.waitAlone,
+		ServingNodes: func() (ids []string) {
+			for _, m := range n.Serving.List() {
 				ids = append(ids, m.ID)
 			}
 			return ids
 		},
-		Ask: func(ctx context.Context, node string, ask, reply any) error {
+		CallNode: func(ctx context.Context, node string, ask, reply any) error {
 			return n.Members.call(ctx, node, callKeyUsage, ask, reply)
 		},
-		Count: n.tuning.count, Now: n.c.Now, Logger: n.logger,
+		CollectInterval: n.tuning.count, Now: n.c.Now, Logger: n.logger,
 	})
 	return err
 }
 
 // newMaterial makes the part that makes keys.
-func (n *Node) newMaterial() *keyring.Maker {
+func (n *Node) newMaterial() *keyring.Keyring {
 	return keyring.New(keyring.Config{
-		Machine: n.Machine, KEKs: n.c.KEKs, Source: n.c.Source, Now: n.c.Now, Random: n.c.Random,
+		State: n.State, KEKs: n.c.KEKs, Source: n.c.KeySource, Now: n.c.Now, Random: n.c.Random,
 	})
 }
 
@@ -223,22 +223,22 @@ func (n *Node) openParts() {
 	n.tail.init(n.start)
 	n.clock = newTimekeeper(n)
 	n.term.leader = nobody{}
-	n.Material = n.newMaterial()
+	n.Keyring = n.newMaterial()
 	n.checker = newChecker(n)
-	n.Reads = auditlog.NewReads(n.c.DataDir, n.c.ID, n.c.Now, func() (nodes.ReadsHead, bool) { return n.Machine().Nodes().ReadsHead(n.c.ID) })
+	n.KeyAccessLog = auditlog.NewKeyAccessLog(n.c.DataDir, n.c.ID, n.c.Now, func() (nodes.KeyAccessHead, bool) { return n.State().Nodes().KeyAccessHead(n.c.ID) })
 	n.journals = &journals{
-		audit: auditlog.NewAudit(n.c.DataDir), reads: n.Reads, self: n.c.ID, dir: n.c.DataDir, retention: n.c.Retention,
+		audit: auditlog.NewEventWriter(n.c.DataDir), reads: n.KeyAccessLog, self: n.c.ID, dir: n.c.DataDir, retention: n.c.Retention,
 		data: n, next: n.fsm.next, space: n.space, every: n.tuning.reads, life: n.ctx, now: n.c.Now, logger: n.logger,
 	}
 	if n.start.restored {
-		n.journals.audit.Replaced(n.start.before)
+		n.journals.audit.StateReplaced(n.start.before)
 	}
 	n.Backups = &Backups{
-		leadership: n, data: n, members: n.Members, material: n.Material, clock: n.clock, space: n.space, log: n.disk.Log,
+		leadership: n, data: n, members: n.Members, material: n.Keyring, clock: n.clock, space: n.space, log: n.disk.Log,
 		fence: n.fence, dir: n.c.DataDir, piece: n.tuning.piece, life: n.ctx, logger: n.logger,
 	}
 	n.Certificates = &Certificates{
-		self: n.c.ID, identity: n.c.Identity, keks: n.c.KEKs, material: n.Material, data: n,
+		self: n.c.ID, identity: n.c.Identity, keks: n.c.KEKs, material: n.Keyring, data: n,
 		every: n.tuning.certificates, life: n.ctx, now: n.c.Now, logger: n.logger,
 	}
 }
@@ -247,22 +247,22 @@ func (n *Node) openParts() {
 func (n *Node) connectMachine() {
 	n.fsm.spent, n.fsm.checks = n.tail.applied, n.checker.take
 	n.fsm.void = func(why string) error { return markDiverged(n.c.DataDir, why) }
-	n.fsm.adopted, n.fsm.raised = n.disk.TakeOver, n.disk.SetStorageVersion
+	n.fsm.adopted, n.fsm.raised = n.disk.MarkInstalled, n.disk.SetStorageVersion
 	n.fsm.restored = n.tail.restored
-	n.fsm.replaced = n.journals.audit.Replaced
+	n.fsm.replaced = n.journals.audit.StateReplaced
 }
 
 // openStores opens what is on disk and builds the machine from it. For recovers, see builder.
 func (n *Node) openStores(recovers bool) (err error) {
 	dir := n.c.DataDir
-	if err := CheckData(dir); err != nil {
+	if err := CheckDataDir(dir); err != nil {
 		return err
 	}
 	n.space = &space{node: n}
 	if n.disk, err = disk.Open(disk.Config{
-		Dir: dir, ID: n.c.ID, NoSync: n.tuning.noSync, Logger: n.logger, Library: raftLogger(n.logger),
-		Failed: n.fence.trip, Park: n.fence.park,
-		Appended: n.tail.add, Hurry: n.tail.presses, RoomFor: n.space.roomFor,
+		Dir: dir, ID: n.c.ID, NoSync: n.tuning.noSync, Logger: n.logger, RaftLogger: raftLogger(n.logger),
+		OnFailure: n.fence.trip, ExitGoroutine: n.fence.park,
+		OnAppend: n.tail.add, SnapshotUrgency: n.tail.presses, SpaceProblem: n.space.roomFor,
 		Faults: disk.Faults{Log: n.faults.log.meet, Applied: n.faults.applied.meet, Snapshots: n.faults.snapshots.meet},
 	}); err != nil {
 		return err
@@ -277,7 +277,7 @@ func (n *Node) openStores(recovers bool) (err error) {
 	if err := n.disk.SetStorageVersion(n.start.machine.StorageVersion()); err != nil {
 		return err
 	}
-	if broken := n.disk.Snapshots.Broken(); n.start.fresh && len(n.c.Bootstrap) > 0 && broken != "" {
+	if broken := n.disk.Snapshots.QuarantinePath(); n.start.fresh && len(n.c.Bootstrap) > 0 && broken != "" {
 		return fmt.Errorf("the snapshot in %s cannot be read, and the log is gone: this node has lost its data, and would answer that no domain exists; %s", broken, replaceNode)
 	}
 	return nil
@@ -295,9 +295,9 @@ func (n *Node) closeStores() error {
 //
 // A new node must first get as far as the cluster was when it joined. Before that, it would answer
 // that existing names do not exist.
-func (n *Node) Needs() uint64 {
+func (n *Node) MinServingIndex() uint64 {
 	if len(n.c.Bootstrap) == 0 {
-		return max(n.start.need, n.disk.Applied.Get().Owed)
+		return max(n.start.need, n.disk.Applied.Get().CatchUpIndex)
 	}
 	return n.start.need
 }
@@ -306,10 +306,10 @@ func (n *Node) Needs() uint64 {
 func (n *Node) raft() *raft.Raft { return n.library.Load() }
 
 // Tree is what DNS queries read. It is the same tree for the life of the node.
-func (n *Node) Tree() *zone.Tree { return n.fsm.tree }
+func (n *Node) ZoneIndex() *zone.Index { return n.fsm.tree }
 
 // Machine is the state as applied here. READ-ONLY.
-func (n *Node) Machine() state.Machine { return n.fsm.current() }
+func (n *Node) State() state.State { return n.fsm.current() }
 
 // meets notes that a node takes part in Raft.
 func (n *Node) meets(id string) {
@@ -344,12 +344,12 @@ func (n *Node) leads() bool {
 // answers (hashicorp/raft issue 503). A fenced node never counts as stalled: its writes hang on
 // purpose.
 func (n *Node) stalled() bool {
-	return n.fence.err() == nil && n.disk.Hangs(n.tuning.stall)
+	return n.fence.err() == nil && n.disk.IsStalled(n.tuning.stall)
 }
 
 // abstains says whether this node must keep out of elections.
 func (n *Node) abstains() bool {
-	_, stale := n.disk.Log.Ends()
+	_, stale := n.disk.Log.StaleTail()
 	return stale || n.fsm.current().Index() < n.owed()
 }
 
@@ -358,9 +358,9 @@ func (n *Node) abstains() bool {
 // the others are.
 func (n *Node) owed() uint64 {
 	if n.joining() && !n.joined.Load() {
-		return Never
+		return UnreachableIndex
 	}
-	return n.disk.Applied.Get().Owed
+	return n.disk.Applied.Get().CatchUpIndex
 }
 
 // joining says whether this node began with an empty disk and is no founder of the cluster.
@@ -368,8 +368,8 @@ func (n *Node) joining() bool { return n.start.fresh && len(n.c.Bootstrap) == 0 
 
 // Progress grows while this node receives what it lacks: log entries, or the bytes of a snapshot.
 // busy: it is reading a snapshot just now.
-func (n *Node) Progress() (progress uint64, busy bool) {
-	return n.fsm.current().Index() + uint64(n.disk.Snapshots.Arrived()), n.fsm.restoring.Load()
+func (n *Node) CatchUpProgress() (progress uint64, busy bool) {
+	return n.fsm.current().Index() + uint64(n.disk.Snapshots.BytesReceived()), n.fsm.restoring.Load()
 }
 
 // WaitApplied waits until this node has applied an index.

@@ -18,7 +18,7 @@ import (
 const askTime = time.Second
 
 // Never is an index that no node reaches. A node that must not answer DNS waits for it.
-const Never = math.MaxUint64
+const UnreachableIndex = math.MaxUint64
 
 // handle answers the calls of other members.
 func (n *Node) handle(ctx context.Context, peer string, kind peer.Kind, body []byte) (any, error) {
@@ -26,11 +26,11 @@ func (n *Node) handle(ctx context.Context, peer string, kind peer.Kind, body []b
 	case callPropose:
 		return answer(body, func(a proposeAsk) (proposeReply, error) { return n.takeForwarded(ctx, a) })
 	case callLeader:
-		return n.term.leader.Answer(body)
+		return n.term.leader.HandleLeaderCall(body)
 	case callHelp:
-		return n.term.leader.Help(ctx, body)
+		return n.term.leader.HandleHelperCall(ctx, body)
 	case callKeyUsage:
-		return n.Usage.Answer(ctx, body)
+		return n.KeyUsage.HandleRequest(ctx, body)
 	case callStatus:
 		return answer(body, func(a statusAsk) (statusReply, error) { return n.answerStatus(peer, a), nil })
 	case callConfirm:
@@ -70,32 +70,32 @@ type statusAsk struct {
 
 // statusReply is how a node is.
 type statusReply struct {
-	Applied uint64   `cbor:"1,keyasint"`
-	Serving bool     `cbor:"2,keyasint"`
-	Members []Member `cbor:"3,keyasint"`
-	Clock   int64    `cbor:"4,keyasint"` // seconds since 1970
+	AppliedIndex uint64   `cbor:"1,keyasint"`
+	Serving      bool     `cbor:"2,keyasint"`
+	Members      []Member `cbor:"3,keyasint"`
+	Clock        int64    `cbor:"4,keyasint"` // seconds since 1970
 	// Knows: the node that asks was a member here before, with a log.
-	Knows  bool `cbor:"5,keyasint"`
-	Fenced bool `cbor:"6,keyasint"`
+	KnowsCaller bool `cbor:"5,keyasint"`
+	Fenced      bool `cbor:"6,keyasint"`
 	// KEKs are the versions of the key-encryption key that it holds.
-	KEKs []uint16 `cbor:"43,keyasint"`
+	KEKVersions []uint16 `cbor:"43,keyasint"`
 	// DiskShort: it has no room, and had better not lead.
-	DiskShort bool `cbor:"60,keyasint,omitempty"`
+	DiskLow bool `cbor:"60,keyasint,omitempty"`
 	// DiskRoom is what is free beside its reserve, in bytes; 0: not known.
-	DiskRoom uint64 `cbor:"61,keyasint,omitempty"`
+	DiskAvailable uint64 `cbor:"61,keyasint,omitempty"`
 	// Wrong is what it knows to be wrong.
-	Wrong []Wrong `cbor:"70,keyasint,omitempty"`
+	Issues []Issue `cbor:"70,keyasint,omitempty"`
 	// Stranger: the node that asks is surely no member.
-	Stranger bool `cbor:"71,keyasint,omitempty"`
+	CallerNotMember bool `cbor:"71,keyasint,omitempty"`
 	// StorageVersion is the highest storage version that its program, Release, knows. StorageVersionRises is when the
 	// storage version rises, in seconds since 1970, if the node leads; 0: not known.
-	StorageVersion      uint16 `cbor:"72,keyasint,omitempty"`
-	Release             string `cbor:"73,keyasint,omitempty"`
-	StorageVersionRises int64  `cbor:"74,keyasint,omitempty"`
+	MaxStorageVersion     uint16 `cbor:"72,keyasint,omitempty"`
+	Release               string `cbor:"73,keyasint,omitempty"`
+	StorageVersionRaiseAt int64  `cbor:"74,keyasint,omitempty"`
 	// BackupAt is when somebody last saved a backup through it, in seconds since 1970; 0: not known.
-	BackupAt int64 `cbor:"75,keyasint,omitempty"`
+	LastBackupAt int64 `cbor:"75,keyasint,omitempty"`
 	// BackupKEK is the oldest version of the key-encryption key that this backup needs.
-	BackupKEK uint16 `cbor:"79,keyasint,omitempty"`
+	BackupKEKVersion uint16 `cbor:"79,keyasint,omitempty"`
 
 	// asked and heard are the times by this node's clock between which it was said.
 	asked, answered time.Time
@@ -120,31 +120,31 @@ func (n *Node) answerStatus(peer string, a statusAsk) statusReply {
 		n.transport.reach.reached(raft.ServerID(peer))
 	}
 	if a.Now != 0 {
-		n.Usage.CorrectFutureTimes(a.Now)
+		n.KeyUsage.CorrectFutureTimes(a.Now)
 	}
 	return n.status(peer)
 }
 
 func (n *Node) status(peer string) statusReply {
 	r := statusReply{
-		Applied:        n.fsm.current().Index(),
-		Serving:        n.Serving.listening.Load(),
-		Clock:          n.c.Now().Unix(),
-		Knows:          n.Members.met.has(peer),
-		Fenced:         n.fence.err() != nil,
-		KEKs:           n.c.KEKs.Versions(),
-		DiskShort:      n.space.isShort(),
-		DiskRoom:       n.space.room(),
-		Wrong:          n.wrongForPeers(),
-		Stranger:       n.isStranger(peer),
-		StorageVersion: state.KnownStorageVersion, Release: n.c.Release, StorageVersionRises: n.storageVersions.rises(n.tuning.storageVersionAfter),
+		AppliedIndex:      n.fsm.current().Index(),
+		Serving:           n.Serving.listening.Load(),
+		Clock:             n.c.Now().Unix(),
+		KnowsCaller:       n.Members.met.has(peer),
+		Fenced:            n.fence.err() != nil,
+		KEKVersions:       n.c.KEKs.Versions(),
+		DiskLow:           n.space.isShort(),
+		DiskAvailable:     n.space.room(),
+		Issues:            n.wrongForPeers(),
+		CallerNotMember:   n.isStranger(peer),
+		MaxStorageVersion: state.MaxStorageVersion, Release: n.c.Release, StorageVersionRaiseAt: n.storageVersions.rises(n.tuning.storageVersionAfter),
 	}
 	if !n.start.fresh || n.raft() != nil {
 		r.Members = n.Members.all()
 	}
 	if n.c.LastBackup != nil {
 		at, kek := n.c.LastBackup()
-		r.BackupAt, r.BackupKEK = max(0, at.Unix()), kek
+		r.LastBackupAt, r.BackupKEKVersion = max(0, at.Unix()), kek
 	}
 	return r
 }
@@ -153,27 +153,27 @@ func (n *Node) status(peer string) statusReply {
 // this node must reach before its DNS listeners open. That is 0 if nobody answered and the disk has
 // everything that this node ever answered with. It is Never if this node was removed from the
 // cluster, or was not added yet. Call it after Start.
-func (n *Node) AskPeers(ctx context.Context) uint64 {
+func (n *Node) QueryCatchUpIndex(ctx context.Context) uint64 {
 	need := n.start.need
 	if n.joining() && !n.awaitMembership(ctx) {
-		return Never
+		return UnreachableIndex
 	}
 	own := n.fsm.current().Index()
 	for id, r := range n.Members.ask(ctx, n.Members.others()) {
-		if r.Stranger && r.Applied >= own && n.Leader() == "" { // whom a leader speaks to is a member
+		if r.CallerNotMember && r.AppliedIndex >= own && n.Leader() == "" { // whom a leader speaks to is a member
 			n.logger.Error("not a member of the cluster any more: must not serve", "peer", id)
-			return Never
+			return UnreachableIndex
 		}
-		need = max(need, r.Applied)
+		need = max(need, r.AppliedIndex)
 	}
 	if why := n.outcast.problem(); why != "" && n.Leader() == "" {
 		n.logger.Error("not a member of the cluster any more: must not serve", "why", why)
-		return Never
+		return UnreachableIndex
 	}
 	if n.joining() && !n.joined.Load() {
-		if err := n.disk.Applied.Set(func(v *disk.Position) { v.Owed = need }); err != nil {
+		if err := n.disk.Applied.Update(func(v *disk.Position) { v.CatchUpIndex = need }); err != nil {
 			n.fence.trip(err)
-			return Never
+			return UnreachableIndex
 		}
 		n.joined.Store(true)
 	}

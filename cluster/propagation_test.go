@@ -17,12 +17,12 @@ import (
 func (c *testCluster) answers(n *Node) *zone.Server {
 	c.t.Helper()
 	s := c.listen(n)
-	n.Serving.AnswersAt(s.Addresses()[0])
+	n.Serving.SetDNSAddress(s.Addresses()[0])
 	return s
 }
 
 func confirmed(r keys.Ring) bool {
-	k, ok := r.Standby(keys.RSA2048)
+	k, ok := r.StandbyKey(keys.RSA2048)
 	return ok && k.ConfirmedAt > 0
 }
 
@@ -50,21 +50,21 @@ func TestNodeThatAppliedButAnswersTheOldHoldsNewKeysBack(t *testing.T) {
 	}
 	// Its machine applies everything; its listener has an index of nothing.
 	wrong, err := zone.Listen(zone.ServerConfig{
-		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1, Tree: zone.NewTree(), Logger: slog.New(slog.DiscardHandler),
+		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1, Index: zone.NewIndex(), Logger: slog.New(slog.DiscardHandler),
 	})
 	must(t, err)
 	t.Cleanup(func() { wrong.Close(within(t, 5*time.Second)) })
-	stale.Serving.AnswersAt(wrong.Addresses()[0])
+	stale.Serving.SetDNSAddress(wrong.Addresses()[0])
 
 	id := claim(t, leader, "send.customer.test.")
 	first := c.waitsFor(leader, id, stale.c.ID, "REFUSED")
-	if k, _ := ring(t, leader, id).Standby(keys.RSA2048); first.Key != k.ID || first.Since == 0 {
+	if k, _ := ring(t, leader, id).StandbyKey(keys.RSA2048); first.Key != k.ID || first.Since == 0 {
 		t.Errorf("%+v, standby %d", first, k.ID)
 	}
 	if confirmed(ring(t, leader, id)) {
 		t.Fatal("a standby was confirmed that one listener does not answer")
 	}
-	if _, ok := stale.Machine().Domain(id); !ok {
+	if _, ok := stale.State().Domain(id); !ok {
 		t.Error("the stale node has not applied the domain: the test shows nothing")
 	}
 	if got := c.waitsFor(stale, id, stale.c.ID, "REFUSED"); got.Since != first.Since {
@@ -123,10 +123,10 @@ func TestNodeSetOffHoldsNothing(t *testing.T) {
 	c, leader, down, id := claimWithNodeDown(t)
 	waited := make(chan error, 1)
 	index := write(t, leader, "acme-2")
-	go func() { waited <- leader.Serving.Wait(within(t, ample), index) }()
+	go func() { waited <- leader.Serving.WaitPropagated(within(t, ample), index) }()
 	set := func(is bool) uint64 {
 		t.Helper()
-		_, index := settle(t, leader, nodes.SetOff{Node: down, Off: is})
+		_, index := settle(t, leader, nodes.MarkDown{Node: down, Down: is})
 		return index
 	}
 	off := set(true)
@@ -151,13 +151,13 @@ func TestNodeSetOffHoldsNothing(t *testing.T) {
 	leader = c.leader() // it may have been the one that was killed
 	index = write(t, leader, "acme-3")
 	must(t, leader.WaitApplied(within(t, ample), index))
-	if err := leader.Serving.Wait(within(t, 300*time.Millisecond), index); err == nil || !strings.Contains(err.Error(), down) {
+	if err := leader.Serving.WaitPropagated(within(t, 300*time.Millisecond), index); err == nil || !strings.Contains(err.Error(), down) {
 		t.Errorf("it was put back, and nothing waits for it: %v", err)
 	}
 	set(true)
 	c.drop(down)
 	leader = c.leader()
-	eventually(t, "nothing is kept of a node that was removed", func() bool { return len(leader.Machine().Nodes().OffNodes()) == 0 })
+	eventually(t, "nothing is kept of a node that was removed", func() bool { return len(leader.State().Nodes().DownNodes()) == 0 })
 }
 
 func TestManyKeysAreAskedForAtOnce(t *testing.T) {
@@ -176,14 +176,14 @@ func TestManyKeysAreAskedForAtOnce(t *testing.T) {
 	var names []zone.Name
 	var texts []string
 	for _, id := range ids {
-		k, _ := ring(t, n, id).Standby(keys.RSA2048)
+		k, _ := ring(t, n, id).StandbyKey(keys.RSA2048)
 		names, texts = append(names, nameOf(t, n, id, k)), append(texts, k.Payload)
 	}
 	many := make([]zone.Name, 3000)
 	for i := range many {
 		many[i] = names[i%len(names)]
 	}
-	told, err := n.Serving.client.Texts(within(t, ample), s.Addresses()[0].String(), many)
+	told, err := n.Serving.client.QueryTXT(within(t, ample), s.Addresses()[0].String(), many)
 	if err != nil {
 		t.Fatal(err)
 	}

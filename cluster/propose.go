@@ -43,7 +43,7 @@ type Actor struct {
 	// Undo is the request that undoes the commands, as a JSON object. The first command's event has it.
 	Undo []byte
 	// If is what the object of the command must be like; it is for one command alone.
-	If state.Condition
+	Precondition state.Condition
 }
 
 // Propose sends commands to the leader, which adds the time and writes them to the log. When this
@@ -53,7 +53,7 @@ type Actor struct {
 func (n *Node) Propose(ctx context.Context, who Actor, commands ...state.Command) ([]state.Result, uint64, error) {
 	entries := make([]state.Entry, len(commands))
 	for i, c := range commands {
-		entries[i] = state.Entry{Actor: who.ID, ActorKind: who.Kind, Source: who.Source, Reason: who.Reason, Idempotency: who.Idempotency.At(i), If: who.If, Command: c}
+		entries[i] = state.Entry{Actor: who.ID, ActorKind: who.Kind, Source: who.Source, Reason: who.Reason, Idempotency: who.Idempotency.ForCommand(i), If: who.Precondition, Command: c}
 	}
 	if len(entries) > 0 {
 		entries[0].Undo = who.Undo
@@ -67,7 +67,7 @@ func (n *Node) Propose(ctx context.Context, who Actor, commands ...state.Command
 	for _, b := range batches {
 		done := n.proposeBatch(ctx, b)
 		if done.err != nil && len(results) > 0 {
-			return results, index, kindError{ErrUnknown,
+			return results, index, kindError{ErrOutcomeUnknown,
 				fmt.Errorf("%d of %d commands are committed at %d, then: %w", len(results), len(commands), index, done.err)}
 		}
 		if done.err != nil {
@@ -76,7 +76,7 @@ func (n *Node) Propose(ctx context.Context, who Actor, commands ...state.Command
 		results, index = append(results, done.results...), done.index
 	}
 	if err := n.WaitApplied(ctx, index); err != nil {
-		return results, index, kindError{ErrUnknown, fmt.Errorf("committed at %d, but not seen here yet: %w", index, err)}
+		return results, index, kindError{ErrOutcomeUnknown, fmt.Errorf("committed at %d, but not seen here yet: %w", index, err)}
 	}
 	return results, index, nil
 }
@@ -99,7 +99,7 @@ func cut(entries []state.Entry) ([]batch, error) {
 		if size > maxEntry {
 			return nil, fmt.Errorf("command %d has %d bytes, at most %d: cut it into smaller ones", i+1, size, maxEntry)
 		}
-		if len(b.entries) > 0 && (len(b.entries) >= state.MaxBatch || b.size+size > usualEntry) {
+		if len(b.entries) > 0 && (len(b.entries) >= state.MaxBatchCommands || b.size+size > usualEntry) {
 			batches, b = append(batches, b), batch{}
 		}
 		b.entries, b.size = append(b.entries, entries[i]), b.size+size
@@ -177,13 +177,13 @@ func (n *Node) forward(ctx context.Context, leader string, b batch) outcome {
 	case err == nil && len(reply.Results) == len(b.entries):
 		return outcome{results: reply.Results, index: reply.Index}
 	case err == nil:
-		return failed(ErrUnknown, fmt.Errorf("leader %s answered %d results for %d commands", leader, len(reply.Results), len(b.entries)))
+		return failed(ErrOutcomeUnknown, fmt.Errorf("leader %s answered %d results for %d commands", leader, len(reply.Results), len(b.entries)))
 	case errors.Is(err, peer.ErrNotSent):
 		return failed(ErrNoLeader, fmt.Errorf("leader %s cannot be reached: %w", leader, err))
-	case errors.Is(err, ErrNotCommitted), errors.Is(err, ErrNoLeader), errors.Is(err, ErrUnknown):
+	case errors.Is(err, ErrNotCommitted), errors.Is(err, ErrNoLeader), errors.Is(err, ErrOutcomeUnknown):
 		return outcome{err: err}
 	default:
-		return failed(ErrUnknown, fmt.Errorf("asking leader %s: %w", leader, err))
+		return failed(ErrOutcomeUnknown, fmt.Errorf("asking leader %s: %w", leader, err))
 	}
 }
 
@@ -291,13 +291,13 @@ func (b *batcher) submit(ctx context.Context, ba batch) outcome {
 		return failed(ErrStorageVersion, err)
 	}
 	if why := b.node.stopped(); why != "" && !ba.checks() {
-		return failed(ErrStopped, errors.New(why))
+		return failed(ErrWritesStopped, errors.New(why))
 	}
 	gone := func(cause error) outcome {
 		if p.taken.CompareAndSwap(false, true) {
 			return failed(ErrNotCommitted, cause)
 		}
-		return failed(ErrUnknown, cause)
+		return failed(ErrOutcomeUnknown, cause)
 	}
 	hung := *b.hung.Load()
 	select {
@@ -365,7 +365,7 @@ type group struct {
 func (g *group) full() bool { return g.left != nil }
 
 func (g *group) add(p *proposal) {
-	if len(g.list) > 0 && (g.commands+len(p.entries) > state.MaxBatch || g.size+p.size > usualEntry) {
+	if len(g.list) > 0 && (g.commands+len(p.entries) > state.MaxBatchCommands || g.size+p.size > usualEntry) {
 		g.left = p
 		return
 	}
@@ -420,7 +420,7 @@ func (b *batcher) result(f raft.ApplyFuture, commands int) outcome {
 	}
 	done, ok := f.Response().(applied)
 	if !ok || len(done.results) != commands {
-		return failed(ErrUnknown, fmt.Errorf("entry %d came back with %d results for %d commands", f.Index(), len(done.results), commands))
+		return failed(ErrOutcomeUnknown, fmt.Errorf("entry %d came back with %d results for %d commands", f.Index(), len(done.results), commands))
 	}
 	return outcome{results: done.results, index: done.index}
 }
@@ -435,6 +435,6 @@ func writeError(err error) error {
 		return kindError{ErrNotCommitted, err} // never appended
 	default:
 		// Leadership lost, node closed or fenced: the entry may be in the log of others.
-		return kindError{ErrUnknown, err}
+		return kindError{ErrOutcomeUnknown, err}
 	}
 }

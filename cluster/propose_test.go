@@ -21,8 +21,8 @@ func TestFollowersForwardAndHaveAppliedWhenTheyReturn(t *testing.T) {
 		n := c.follower()
 		id := fmt.Sprintf("t%d", i)
 		index := write(t, n, id)
-		if !has(n, id) || n.Machine().Index() < index {
-			t.Fatalf("write %d returned at index %d, and the node is at %d without it", i, index, n.Machine().Index())
+		if !has(n, id) || n.State().Index() < index {
+			t.Fatalf("write %d returned at index %d, and the node is at %d without it", i, index, n.State().Index())
 		}
 	}
 }
@@ -32,10 +32,10 @@ func TestRefusalsComeBackThroughTheLeader(t *testing.T) {
 	c.startAll()
 	results, _ := propose(t, c.follower(), Actor{ID: "test", Idempotency: state.NewIdempotency("test", "once")},
 		accounts.AddTenant{ID: "good", Name: "Good"}, accounts.PatchTenant{ID: "nobody", Suspended: new(true)})
-	if len(results) != 2 || results[0].Refusal != nil || results[1].Refusal == nil {
+	if len(results) != 2 || results[0].Rejection != nil || results[1].Rejection == nil {
 		t.Fatalf("results %+v", results)
 	}
-	if r := results[1].Refusal; r.Kind != apply.KindNotFound || r.Message == "" {
+	if r := results[1].Rejection; r.Kind != apply.KindNotFound || r.Message == "" {
 		t.Errorf("refusal %+v", r)
 	}
 }
@@ -56,13 +56,13 @@ func TestProposalsThatWaitTogetherShareLogEntries(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	entries := leader.Machine().Index() - before
+	entries := leader.State().Index() - before
 	t.Logf("%d writes in %d entries", writers*each, entries)
 	if entries > writers*each/2 {
 		t.Errorf("%d writes took %d log entries", writers*each, entries)
 	}
 	count := 0
-	for range leader.Machine().Accounts().Tenants("") {
+	for range leader.State().Accounts().Tenants("") {
 		count++
 	}
 	if count != writers*each+1 {
@@ -74,13 +74,13 @@ func TestManyCommandsAreCutIntoEntriesInOrder(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
 	var commands []state.Command
-	for i := range state.MaxBatch*2 + 10 {
+	for i := range state.MaxBatchCommands*2 + 10 {
 		commands = append(commands, accounts.AddTenant{ID: fmt.Sprintf("t%04d", i), Name: "x"})
 	}
 	results, index, err := c.leader().Propose(within(t, ample), Actor{ID: "test"}, commands...)
 	must(t, err)
-	if len(results) != len(commands) || c.leader().Machine().Index() < index {
-		t.Fatalf("%d results at %d, machine at %d", len(results), index, c.leader().Machine().Index())
+	if len(results) != len(commands) || c.leader().State().Index() < index {
+		t.Fatalf("%d results at %d, machine at %d", len(results), index, c.leader().State().Index())
 	}
 	batches, err := cut(make([]state.Entry, 0))
 	if err != nil || len(batches) != 0 {
@@ -104,7 +104,7 @@ func TestWriteWithoutALeaderDidNotHappen(t *testing.T) {
 	c.start("node-1")
 	began := time.Now()
 	_, _, err := c.nodes["node-1"].Propose(within(t, ample), Actor{ID: "test"}, accounts.AddTenant{ID: "x", Name: "x"})
-	if !errors.Is(err, ErrNoLeader) || errors.Is(err, ErrUnknown) {
+	if !errors.Is(err, ErrNoLeader) || errors.Is(err, ErrOutcomeUnknown) {
 		t.Errorf("%v, want no leader", err)
 	}
 	if took := time.Since(began); took > ample/2 {
@@ -140,13 +140,13 @@ func TestWriteThatLostItsQuorumIsUnknownAndMayHaveHappened(t *testing.T) {
 		maybe = fmt.Sprintf("maybe-%d", attempts)
 		last := leader.raft().LastIndex()
 		_, _, err = leader.Propose(within(t, ample), Actor{ID: "test"}, accounts.AddTenant{ID: maybe, Name: "x"})
-		if errors.Is(err, ErrNoLeader) && !errors.Is(err, ErrUnknown) {
+		if errors.Is(err, ErrNoLeader) && !errors.Is(err, ErrOutcomeUnknown) {
 			rejected = append(rejected, maybe)
 			return false
 		}
 		return leader.raft().LastIndex() > last
 	})
-	if !errors.Is(err, ErrUnknown) || errors.Is(err, ErrNotCommitted) || errors.Is(err, ErrNoLeader) {
+	if !errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrNotCommitted) || errors.Is(err, ErrNoLeader) {
 		t.Fatalf("%v, want unknown and nothing else", err)
 	}
 	if has(leader, maybe) {
@@ -184,7 +184,7 @@ func TestGivenUpBeforeItWasTakenDidNotHappen(t *testing.T) {
 	}()
 	p := <-idle.queue
 	cancel()
-	if o := <-done; !errors.Is(o.err, ErrNotCommitted) || errors.Is(o.err, ErrUnknown) {
+	if o := <-done; !errors.Is(o.err, ErrNotCommitted) || errors.Is(o.err, ErrOutcomeUnknown) {
 		t.Errorf("%v, want not committed", o.err)
 	}
 	var g group
@@ -199,7 +199,7 @@ func TestAGroupIsFullWhereTheNextDoesNotFit(t *testing.T) {
 		return &proposal{batch: batch{entries: make([]state.Entry, 1), size: size}}
 	}
 	for _, size := range []int{1, usualEntry / 4, usualEntry, 2 * usualEntry} {
-		fit := max(min(usualEntry/size, state.MaxBatch), 1)
+		fit := max(min(usualEntry/size, state.MaxBatchCommands), 1)
 		var g group
 		for range fit {
 			if g.full() {
@@ -224,7 +224,7 @@ func TestMoreWritesThanTheQueueHoldsAreTurnedAwayAtOnce(t *testing.T) {
 		b.queue <- &proposal{}
 	}
 	o := b.submit(context.Background(), batch{})
-	if !errors.Is(o.err, ErrBusy) || !errors.Is(o.err, ErrNotCommitted) || errors.Is(o.err, ErrUnknown) {
+	if !errors.Is(o.err, ErrBusy) || !errors.Is(o.err, ErrNotCommitted) || errors.Is(o.err, ErrOutcomeUnknown) {
 		t.Errorf("%v", o.err)
 	}
 	over := errorOf(codeOf(o.err), o.err.Error()) // as a follower hears it
@@ -257,7 +257,7 @@ func TestForwardedWritesEndWithTheLeadersTerm(t *testing.T) {
 	old.faults.log.Store(&hang)
 	ctx := within(t, 60*time.Second)
 	_, _, err := follower.Propose(ctx, Actor{ID: "test"}, accounts.AddTenant{ID: "hangs", Name: "hangs"})
-	if !errors.Is(err, ErrUnknown) || ctx.Err() != nil {
+	if !errors.Is(err, ErrOutcomeUnknown) || ctx.Err() != nil {
 		t.Fatalf("%v, context %v", err, ctx.Err())
 	}
 	eventually(t, "another leader", func() bool { now := follower.Leader(); return now != old.c.ID && now != "" })

@@ -27,20 +27,20 @@ const missesAllowed = 2
 
 // reachReply is where the node that is asked reached the one that asks; empty: it did not. Led: it knows a leader.
 type reachReply struct {
-	Address string `cbor:"1,keyasint,omitempty"`
-	Led     bool   `cbor:"2,keyasint,omitempty"`
+	Address   string `cbor:"1,keyasint,omitempty"`
+	HasLeader bool   `cbor:"2,keyasint,omitempty"`
 }
 
 // callBack calls the node that asks.
 func (ms *Members) callBack(ctx context.Context, peer string) reachReply {
 	ctx, cancel := context.WithTimeout(ctx, askTime)
 	defer cancel()
-	r := reachReply{Led: ms.leadership.Leader() != ""}
+	r := reachReply{HasLeader: ms.leadership.Leader() != ""}
 	if err := ms.call(ctx, peer, callStatus, statusAsk{}, nil); err != nil {
 		ms.logger.Debug("calling back", "peer", peer, "error", err)
 		return r
 	}
-	_, r.Address = ms.link.Place(peer)
+	_, r.Address = ms.link.PeerAddresses(peer)
 	return r
 }
 
@@ -77,7 +77,7 @@ func (ms *Members) reached(ctx context.Context) (r reachedBy) {
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			if r.led = r.led || its.Led; its.Address != "" {
+			if r.led = r.led || its.HasLeader; its.Address != "" {
 				r.by++
 				places[its.Address]++
 			}
@@ -188,7 +188,7 @@ func (n *Node) handOverToReachable() {
 // correctAddresses enters new addresses of nodes into the configuration of Raft. own is where the others reach this leader.
 func (ms *Members) correctAddresses(ctx context.Context, own string) {
 	for _, m := range ms.all() {
-		given, at := ms.link.Place(m.ID)
+		given, at := ms.link.PeerAddresses(m.ID)
 		if m.ID == ms.self {
 			given, at = own, own
 		}
@@ -221,14 +221,14 @@ func (n *Node) guessPlaces() {
 	}
 	for _, m := range n.Members.all() {
 		if at, err := netip.ParseAddrPort(m.Address); err == nil && m.ID != n.c.ID && own.IsValid() && own.Addr() != was.Addr() {
-			n.link.Moved(m.ID, netip.AddrPortFrom(renumbered(at.Addr(), was.Addr(), own.Addr()), at.Port()).String())
+			n.link.SetPeerAddress(m.ID, netip.AddrPortFrom(renumbered(at.Addr(), was.Addr(), own.Addr()), at.Port()).String())
 		}
 	}
 	// Whoever moves nodes may have edited this list. If it has this node at another address, it is that of the founding.
 	edited := slices.ContainsFunc(n.c.Bootstrap, func(m Member) bool { return m.ID == n.c.ID && m.Address == address })
 	for _, m := range n.c.Bootstrap {
 		if edited && contains(n.Members.all(), m.ID) && !slices.Contains(n.Members.all(), m) {
-			n.link.Moved(m.ID, m.Address)
+			n.link.SetPeerAddress(m.ID, m.Address)
 		}
 	}
 }

@@ -25,20 +25,20 @@ import (
 // node's stores open until Close; nothing changes before Commit.
 type Recovery struct {
 	// Member is the node, alone from then on; Lost are the others. One that only lost entries named has no address.
-	Member Member
-	Lost   []Member
+	Member      Member
+	LostMembers []Member
 	// Applied is the last log entry that this node had applied. Last is the end of its log. Other
 	// nodes may have acknowledged the entries between the two, so they are kept. Entries that only
 	// other nodes had are lost.
-	Applied, Last uint64
+	AppliedIndex, LastIndex uint64
 	// Missing is the index that this node had reached, if its disk has lost entries since.
-	Missing uint64
+	RequiredIndex uint64
 	// Domains is how many domains the state has.
-	Domains int
+	NumDomains int
 
 	dir     string
 	node    *Node
-	machine state.Machine
+	machine state.State
 	term    uint64
 }
 
@@ -58,7 +58,7 @@ func OpenRecovery(id, dir, address string, logger *slog.Logger) (r *Recovery, er
 		return nil, errors.New("the data directory holds no state: there is nothing to recover from")
 	}
 	r = &Recovery{
-		Applied: n.disk.Applied.Get().Index, Missing: n.start.need,
+		AppliedIndex: n.disk.Applied.Get().Index, RequiredIndex: n.start.need,
 		dir: dir, node: n, machine: n.start.machine,
 	}
 	for _, s := range n.start.members.Servers {
@@ -66,12 +66,12 @@ func OpenRecovery(id, dir, address string, logger *slog.Logger) (r *Recovery, er
 		if m.ID == id {
 			r.Member = m
 		} else {
-			r.Lost = append(r.Lost, m)
+			r.LostMembers = append(r.LostMembers, m)
 		}
 	}
 	for _, other := range n.met.others(id) {
-		if r.Missing > 0 && !contains(r.Lost, other) { // the lost entries may have added it
-			r.Lost = append(r.Lost, Member{ID: other})
+		if r.RequiredIndex > 0 && !contains(r.LostMembers, other) { // the lost entries may have added it
+			r.LostMembers = append(r.LostMembers, Member{ID: other})
 		}
 	}
 	if r.Member.ID == "" && address == "" {
@@ -84,14 +84,14 @@ func OpenRecovery(id, dir, address string, logger *slog.Logger) (r *Recovery, er
 	if err := r.readTail(); err != nil {
 		return nil, err
 	}
-	r.Domains = r.machine.DomainCount()
+	r.NumDomains = r.machine.DomainCount()
 	return r, nil
 }
 
 // readTail applies what the log holds past the applied index, up to the first hole.
 func (r *Recovery) readTail() error {
 	n := r.node
-	r.Last = n.start.machine.Index()
+	r.LastIndex = n.start.machine.Index()
 	snapshots, err := n.disk.Snapshots.List()
 	if err != nil {
 		return err
@@ -99,7 +99,7 @@ func (r *Recovery) readTail() error {
 	var covered uint64 // entries up to here are not needed, so they may be damaged
 	if len(snapshots) > 0 {
 		covered = snapshots[0].Index
-		r.Last, r.term = max(r.Last, snapshots[0].Index), snapshots[0].Term
+		r.LastIndex, r.term = max(r.LastIndex, snapshots[0].Index), snapshots[0].Term
 	}
 	last, err := n.disk.Log.LastIndex()
 	if err != nil {
@@ -113,12 +113,12 @@ func (r *Recovery) readTail() error {
 	}()
 	for index := covered + 1; index <= last; index++ {
 		var l raft.Log
-		if err := n.disk.Log.GetLog(index, &l); errors.Is(err, raft.ErrLogNotFound) || errors.Is(err, disk.ErrDamaged) {
+		if err := n.disk.Log.GetLog(index, &l); errors.Is(err, raft.ErrLogNotFound) || errors.Is(err, disk.ErrCorrupt) {
 			break // Missing says so
 		} else if err != nil {
 			return fmt.Errorf("entry %d: %w", index, err)
 		}
-		r.Last, r.term = max(r.Last, l.Index), max(r.term, l.Term)
+		r.LastIndex, r.term = max(r.LastIndex, l.Index), max(r.term, l.Term)
 		if index <= a.machine.Index() || l.Type != raft.LogCommand && l.Type != raft.LogConfiguration {
 			continue
 		}
@@ -146,7 +146,7 @@ func (r *Recovery) Commit(statement string) error {
 	alone := raft.Configuration{Servers: []raft.Server{server(r.Member)}}
 	_, nowhere := raft.NewInmemTransport(raft.ServerAddress(r.Member.Address)) // encodes addresses
 	defer nowhere.Close()
-	sink, err := n.disk.Snapshots.Create(raft.SnapshotVersionMax, r.Last, r.term, alone, r.Last, nowhere)
+	sink, err := n.disk.Snapshots.Create(raft.SnapshotVersionMax, r.LastIndex, r.term, alone, r.LastIndex, nowhere)
 	if err != nil {
 		return fmt.Errorf("writing snapshot: %w", err)
 	}
@@ -156,7 +156,7 @@ func (r *Recovery) Commit(statement string) error {
 	if err := sink.Close(); err != nil {
 		return fmt.Errorf("writing snapshot: %w", err)
 	}
-	err = n.disk.Applied.Set(func(v *disk.Position) { v.Index, v.Base, v.Owed = r.Last, r.Last, 0 })
+	err = n.disk.Applied.Update(func(v *disk.Position) { v.Index, v.RestoreIndex, v.CatchUpIndex = r.LastIndex, r.LastIndex, 0 })
 	if err != nil {
 		return err
 	}

@@ -25,12 +25,12 @@ const reachTime = 5 * time.Second
 // Living lists what lives of the cluster that is to be given up, as far as it can be
 // reached from here: processes at the node links of the others that show certificates
 // of one of roots. Empty: nothing.
-func (r *Recovery) Living(ctx context.Context, roots *x509.CertPool) []string {
+func (r *Recovery) FindLiveMembers(ctx context.Context, roots *x509.CertPool) []string {
 	return r.living(ctx, nil, roots)
 }
 
 func (r *Recovery) living(ctx context.Context, over peer.Network, roots *x509.CertPool) []string {
-	return askEach(ctx, r.Lost, func(ctx context.Context, m Member) string {
+	return askEach(ctx, r.LostMembers, func(ctx context.Context, m Member) string {
 		shown, silent := peer.Identify(ctx, over, m.Address)
 		switch {
 		case silent:
@@ -45,20 +45,20 @@ func (r *Recovery) living(ctx context.Context, over peer.Network, roots *x509.Ce
 // Answering lists the addresses of name servers that answer for a platform zone although
 // this node does not run: there the old cluster answers, or whatever took its place. Old
 // nodes may be reached there when their node links are not.
-func (r *Recovery) Answering(ctx context.Context) []string {
-	client := zone.NewClient(zone.NewTree())
+func (r *Recovery) FindLiveNameServers(ctx context.Context) []string {
+	client := zone.NewClient(zone.NewIndex())
 	defer client.Close()
-	return r.answering(ctx, client.Ask)
+	return r.answering(ctx, client.Query)
 }
 
 func (r *Recovery) answering(ctx context.Context, ask func(ctx context.Context, server string, q []zone.Question) ([][]byte, error)) []string {
 	var apex zone.Name
-	for p := range r.machine.Zones().Platforms() {
+	for p := range r.machine.PlatformConfig().AllZones() {
 		apex = p.Apex
 		break
 	}
 	var servers []string
-	for s := range r.machine.Zones().NameServers() {
+	for s := range r.machine.PlatformConfig().NameServers() {
 		for _, a := range s.Addresses {
 			servers = append(servers, net.JoinHostPort(a.String(), "53"))
 		}
@@ -94,21 +94,21 @@ func askEach[T any](ctx context.Context, whom []T, ask func(ctx context.Context,
 
 // recovered is the machine as it begins its next epoch: the audit has the operator's
 // statement, and nothing waits for the nodes that were given up.
-func (r *Recovery) recovered(statement string, at time.Time) state.Machine {
+func (r *Recovery) recovered(statement string, at time.Time) state.State {
 	who := func(c state.Command) state.Entry {
 		return state.Entry{Actor: "operator recover", Reason: statement, Command: c}
 	}
-	lost := make([]string, len(r.Lost))
-	for i, m := range r.Lost {
+	lost := make([]string, len(r.LostMembers))
+	for i, m := range r.LostMembers {
 		lost[i] = m.ID
 	}
-	entries := []state.Entry{who(state.Note{Event: "cluster.recovered", Node: r.Member.ID, Lost: lost})}
-	for _, m := range r.Lost {
+	entries := []state.Entry{who(state.RecordClusterEvent{Event: "cluster.recovered", Node: r.Member.ID, LostNodes: lost})}
+	for _, m := range r.LostMembers {
 		entries = append(entries,
-			who(nodes.SettleNode{ID: m.ID, Removed: true}),
-			who(nodes.SetOff{Node: m.ID}))
+			who(nodes.CloseInvitation{ID: m.ID, Removed: true}),
+			who(nodes.MarkDown{Node: m.ID}))
 	}
 	// Entries of Raft's own move no machine's index; the snapshot stands for them too.
-	m, _, _ := r.machine.Apply(r.Last, entries)
+	m, _, _ := r.machine.Apply(r.LastIndex, entries)
 	return m.NextEpoch(at.Unix())
 }

@@ -52,10 +52,10 @@ func TestRecoveryFindsWhoLives(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := &Recovery{Lost: []Member{{ID: "node-2", Address: c.at, Voter: true}}}
+			r := &Recovery{LostMembers: []Member{{ID: "node-2", Address: c.at, Voter: true}}}
 			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second) // so long it waits for one that hangs
 			defer cancel()
-			got := r.Living(ctx, ca.pool)
+			got := r.FindLiveMembers(ctx, ca.pool)
 			if c.want == "" && len(got) > 0 || c.want != "" && (len(got) != 1 || !strings.Contains(got[0], c.want)) {
 				t.Errorf("%q", got)
 			}
@@ -68,7 +68,7 @@ func TestRecoveryFindsWhoAnswersDNS(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
 	seed(t, c.leader())
-	must(t, c.leader().Serving.Wait(within(t, ample), c.leader().Machine().Index()))
+	must(t, c.leader().Serving.WaitPropagated(within(t, ample), c.leader().State().Index()))
 	c.kill("node-1")
 	r, err := OpenRecovery("node-1", c.data("node-1"), "", slog.New(slog.DiscardHandler))
 	must(t, err)
@@ -105,7 +105,7 @@ func TestRecoveryFindsWhoAnswersDNS(t *testing.T) {
 func TestRecoveryForgetsWhatWasSaidOfTheLost(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	_, index := settle(t, c.leader(), nodes.SetOff{Node: "node-2", Off: true})
+	_, index := settle(t, c.leader(), nodes.MarkDown{Node: "node-2", Down: true})
 	c.waitAll(index)
 	c.stop("node-1")
 	c.stop("node-2")
@@ -116,12 +116,12 @@ func TestRecoveryForgetsWhatWasSaidOfTheLost(t *testing.T) {
 	must(t, r.Close())
 	c.members = []Member{c.member("node-3")}
 	c.start("node-3")
-	m := c.leader().Machine()
-	if off := m.Nodes().OffNodes(); len(off) > 0 {
+	m := c.leader().State()
+	if off := m.Nodes().DownNodes(); len(off) > 0 {
 		t.Errorf("still off: %v", off)
 	}
 	told := false
-	for a := range m.Audit().After(0) {
+	for a := range m.AuditLog().EventsAfter(0) {
 		told = told || a.Type == "cluster.recovered" && a.Reason == "both are shredded" && strings.HasSuffix(string(a.Data), `"node":"node-3","lost":["node-1","node-2"]}`)
 	}
 	if !told {

@@ -14,7 +14,7 @@ func TestSurvivorBecomesAClusterAgain(t *testing.T) {
 	var want []string
 	for _, id := range []string{"acme", "beta", "gamma"} {
 		index := write(t, c.leader(), id)
-		must(t, c.leader().Serving.Wait(within(t, ample), index))
+		must(t, c.leader().Serving.WaitPropagated(within(t, ample), index))
 		want = append(want, id)
 	}
 	for _, id := range []string{"node-1", "node-2", "node-3"} {
@@ -23,7 +23,7 @@ func TestSurvivorBecomesAClusterAgain(t *testing.T) {
 
 	r, err := OpenRecovery("node-3", c.data("node-3"), "", slog.New(slog.DiscardHandler))
 	must(t, err)
-	if r.Member.ID != "node-3" || len(r.Lost) != 2 || r.Applied == 0 || r.Last < r.Applied || r.Missing != 0 {
+	if r.Member.ID != "node-3" || len(r.LostMembers) != 2 || r.AppliedIndex == 0 || r.LastIndex < r.AppliedIndex || r.RequiredIndex != 0 {
 		t.Errorf("%+v", r)
 	}
 	if _, err := open(c.configOf("node-3"), c.tuning); err == nil || !strings.Contains(err.Error(), "another process") {
@@ -44,7 +44,7 @@ func TestSurvivorBecomesAClusterAgain(t *testing.T) {
 	slices.Sort(want)
 	for _, id := range []string{"node-4", "node-5"} {
 		joined := c.join(t, id, true)
-		must(t, joined.WaitApplied(within(t, ample), n.Machine().Index()))
+		must(t, joined.WaitApplied(within(t, ample), n.State().Index()))
 		wantTenants(t, joined, want...)
 	}
 	c.waitVoters(3)
@@ -54,7 +54,7 @@ func TestRecoveryThatIsNotCommittedChangesNothing(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
 	index := write(t, c.leader(), "acme")
-	must(t, c.leader().Serving.Wait(within(t, ample), index))
+	must(t, c.leader().Serving.WaitPropagated(within(t, ample), index))
 	for _, id := range []string{"node-1", "node-2", "node-3"} {
 		c.kill(id)
 	}

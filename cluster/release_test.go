@@ -80,7 +80,7 @@ func TestAProgramThatCannotReadTheDataLeavesThemAsTheyAre(t *testing.T) {
 		before := contents(t, dir)
 		_, opened := Open(c.configOf("node-1"))
 		_, recovered := OpenRecovery("node-1", dir, "", c.configOf("node-1").Logger)
-		for how, err := range map[string]error{"start": opened, "recovery": recovered, "check": CheckData(dir)} {
+		for how, err := range map[string]error{"start": opened, "recovery": recovered, "check": CheckDataDir(dir)} {
 			if !errors.Is(err, state.ErrOtherRelease) || !strings.Contains(err.Error(), "install") {
 				t.Errorf("%s of another release, %s: %v", what, how, err)
 			}
@@ -106,7 +106,7 @@ func TestALogEntryOfAnotherReleaseStaysInTheLog(t *testing.T) {
 	var was raft.Log
 	must(t, store.Log.GetLog(last, &was))
 	must(t, store.Log.StoreLog(&raft.Log{Index: last, Term: was.Term, Type: raft.LogCommand, Data: []byte{2, 'x'}}))
-	must(t, store.Applied.Set(func(v *disk.Position) { v.Index = last }))
+	must(t, store.Applied.Update(func(v *disk.Position) { v.Index = last }))
 	must(t, store.Close())
 	if _, err := Open(c.configOf("node-1")); !errors.Is(err, state.ErrOtherRelease) || strings.Contains(err.Error(), "delete") {
 		t.Errorf("start: %v", err)
@@ -163,8 +163,8 @@ func TestAFollowerRefusesASnapshotOfAnotherReleaseByItsHeader(t *testing.T) {
 	if err := n.fence.err(); !errors.Is(err, state.ErrOtherRelease) {
 		t.Errorf("it says: %v", err)
 	}
-	if n.disk.Snapshots.Arrived() != 0 {
-		t.Errorf("%d bytes were stored", n.disk.Snapshots.Arrived())
+	if n.disk.Snapshots.BytesReceived() != 0 {
+		t.Errorf("%d bytes were stored", n.disk.Snapshots.BytesReceived())
 	}
 	c.stop(id)
 	if !maps.Equal(before, contents(t, snapshots)) {

@@ -50,7 +50,7 @@ func (n *Node) askWhetherRemoved() {
 	}
 	own := n.fsm.current().Index()
 	for id, r := range n.Members.ask(n.ctx, n.Members.others()) {
-		if r.Stranger && r.Applied >= own {
+		if r.CallerNotMember && r.AppliedIndex >= own {
 			n.removed(errStranger(id))
 		}
 	}
@@ -59,7 +59,7 @@ func (n *Node) askWhetherRemoved() {
 // Removed says why this node must not answer DNS any more: it was removed from the cluster.
 // Empty: it was not, as far as it knows. Ask every second or so: it counts for how long that
 // has been so.
-func (n *Node) Removed() string {
+func (n *Node) RemovalReason() string {
 	if n.Leader() == "" {
 		n.askWhetherRemoved()
 	}

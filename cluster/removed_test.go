@@ -10,7 +10,7 @@ import (
 // believes waits until a node takes itself for removed, asking as a process does.
 func (v *virtual) believes(n *Node, most time.Duration) (why string) {
 	for end := time.Now().Add(most); why == "" && time.Now().Before(end); time.Sleep(time.Second) {
-		why = n.Removed()
+		why = n.RemovalReason()
 	}
 	return why
 }
@@ -39,7 +39,7 @@ func TestRemovedNodeLearnsItWhileItRuns(t *testing.T) {
 		must(t, v.waitLeader().Members.Add(within(t, time.Minute), m))
 		v.part(id, true)
 		v.wait("the leader to be heard", 5*time.Minute, func() bool { return gone.Leader() != "" })
-		if why := gone.Removed(); why != "" {
+		if why := gone.RemovalReason(); why != "" {
 			t.Errorf("added again: %s", why)
 		}
 
@@ -94,7 +94,7 @@ func TestNodeThatHearsALeaderIsNotRemoved(t *testing.T) {
 		n := v.nodes[v.others(v.waitLeader().c.ID)[0]]
 		for range 120 {
 			n.outcast.met(errLeftOut)
-			if why := n.Removed(); why != "" {
+			if why := n.RemovalReason(); why != "" {
 				t.Fatalf("an old peer is believed against the leader: %s", why)
 			}
 			time.Sleep(time.Second)
@@ -111,7 +111,7 @@ func TestNodeThatHearsALeaderServesWhateverAPeerSays(t *testing.T) {
 		leader := v.waitLeader()
 		others := v.others(leader.c.ID)
 		back, behind := v.nodes[others[0]], v.nodes[others[1]]
-		back.AskPeers(within(t, time.Minute)) // opens the connection that is left
+		back.QueryCatchUpIndex(within(t, time.Minute)) // opens the connection that is left
 		v.remove(leader, back.c.ID)
 		must(t, v.write(v.waitLeader(), "after", time.Minute))
 		v.wait("the removal to be known", time.Minute, func() bool {
@@ -123,7 +123,7 @@ func TestNodeThatHearsALeaderServesWhateverAPeerSays(t *testing.T) {
 		}
 		v.part(behind.c.ID, false)
 		v.wait("the leader to fall silent", time.Minute, func() bool { return back.Leader() == "" })
-		if back.AskPeers(within(t, time.Minute)) != Never {
+		if back.QueryCatchUpIndex(within(t, time.Minute)) != UnreachableIndex {
 			t.Error("a node that was removed may serve")
 		}
 		before := back.fsm.machine.Load()
@@ -131,10 +131,10 @@ func TestNodeThatHearsALeaderServesWhateverAPeerSays(t *testing.T) {
 		v.wait("the leader to be heard", time.Minute, func() bool { return back.Leader() != "" })
 		time.Sleep(10 * time.Second)         // until the leader has written what follows from the new member
 		now := back.fsm.machine.Swap(before) // as long as it catches up
-		if r := back.Members.ask(back.ctx, back.Members.others())[behind.c.ID]; !r.Stranger || r.Applied < back.fsm.current().Index() {
+		if r := back.Members.ask(back.ctx, back.Members.others())[behind.c.ID]; !r.CallerNotMember || r.AppliedIndex < back.fsm.current().Index() {
 			t.Fatalf("the peer that lags behind does not say what it should: %+v", r)
 		}
-		if back.AskPeers(within(t, time.Minute)) == Never {
+		if back.QueryCatchUpIndex(within(t, time.Minute)) == UnreachableIndex {
 			t.Error("a member that hears the leader is taken for removed")
 		}
 		back.fsm.machine.Store(now)

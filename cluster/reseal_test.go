@@ -21,7 +21,7 @@ import (
 func TestAllPrivateHalvesAreSealedAnewAcrossLeaders(t *testing.T) {
 	c := newTestCluster(t, 3)
 	path := filepath.Join(c.dir, "kek")
-	must(t, keys.NewKEKFile(path, rand.Reader))
+	must(t, keys.CreateKEKFile(path, rand.Reader))
 	keks, err := keys.OpenKEKFile(path)
 	must(t, err)
 	c.keks = keks
@@ -37,20 +37,20 @@ func TestAllPrivateHalvesAreSealedAnewAcrossLeaders(t *testing.T) {
 	derived := sharedKey(t, c)
 	version, err := keys.AddKEKVersion(path)
 	must(t, err)
-	if got, err := leader.Material.KEKVersion(); got != 1 {
+	if got, err := leader.Keyring.KEKVersion(); got != 1 {
 		t.Fatalf("before the rotation, KEKVersion() = %d, %v, want 1", got, err)
 	}
 	for _, s := range leader.Members.Status(within(t, ample)) {
-		if len(s.KEKs) != 2 || s.KEKs[1] != version {
-			t.Errorf("%s says it holds %v", s.ID, s.KEKs)
+		if len(s.KEKVersions) != 2 || s.KEKVersions[1] != version {
+			t.Errorf("%s says it holds %v", s.ID, s.KEKVersions)
 		}
 	}
 	settle(t, leader, state.SetKEK{Version: version})
 	c.kill(leader.c.ID)
 	leader = c.leader()
 	eventually(t, "all is sealed anew", func() bool {
-		m := leader.Machine()
-		return m.KEKVersion() == version && m.ToReseal() == 0 && len(m.SealedUnder()) == 1
+		m := leader.State()
+		return m.KEKVersion() == version && m.ResealBacklog() == 0 && len(m.SealedCountByKEK()) == 1
 	})
 	for id, pem := range before {
 		if got := c.opened(leader, id); got != pem {
@@ -61,7 +61,7 @@ func TestAllPrivateHalvesAreSealedAnewAcrossLeaders(t *testing.T) {
 		t.Error("links and sessions ended, because the root secret is another now")
 	}
 	add := c.claim(leader, "later.test")
-	d, _ := leader.Machine().Domain(add)
+	d, _ := leader.State().Domain(add)
 	for _, k := range d.Ring().Keys {
 		if keys.SealedVersion(k.Sealed) != version {
 			t.Errorf("a new key is sealed under version %d", keys.SealedVersion(k.Sealed))
@@ -74,7 +74,7 @@ func TestAllPrivateHalvesAreSealedAnewAcrossLeaders(t *testing.T) {
 func TestOldKeyEncryptionKeyIsNotNeededForTheCA(t *testing.T) {
 	c := newTestCluster(t, 1)
 	path := filepath.Join(c.dir, "kek")
-	must(t, keys.NewKEKFile(path, rand.Reader))
+	must(t, keys.CreateKEKFile(path, rand.Reader))
 	open := func() {
 		keks, err := keys.OpenKEKFile(path)
 		must(t, err)
@@ -88,7 +88,7 @@ func TestOldKeyEncryptionKeyIsNotNeededForTheCA(t *testing.T) {
 	_, _, err = c.leader().Propose(within(t, ample), Actor{ID: "test"}, state.SetKEK{Version: version})
 	must(t, err)
 	eventually(t, "the CA's key and the root secret are sealed anew", func() bool {
-		under := c.leader().Machine().SealedUnder()
+		under := c.leader().State().SealedCountByKEK()
 		return len(under) == 1 && under[version] == 2
 	})
 	text, err := os.ReadFile(path)
@@ -110,11 +110,11 @@ func (c *testCluster) claim(n *Node, domain string) state.ID {
 	c.t.Helper()
 	name, err := zone.ParseName(domain)
 	must(c.t, err)
-	id, err := n.Material.NewID()
+	id, err := n.Keyring.NewID()
 	must(c.t, err)
-	add := state.AddDomain{ID: id, Name: name, Registrable: name, Mode: zone.CNAME, Tenant: "acme", Pool: "default"}
+	add := state.AddDomain{ID: id, Name: name, RegisteredDomain: name, Mode: zone.ModeCNAME, Tenant: "acme", Pool: "default"}
 	ctx := within(c.t, ample)
-	add.Active, add.Standby, err = n.Material.FirstKeys(ctx, fairqueue.Flow{Share: "test"}, id, keys.Slots, []keys.Algorithm{keys.RSA2048})
+	add.Active, add.Standby, err = n.Keyring.GenerateInitialKeys(ctx, fairqueue.Flow{Bucket: "test"}, id, keys.FixedSlots, []keys.Algorithm{keys.RSA2048})
 	must(c.t, err)
 	settle(c.t, n, add)
 	return id
@@ -123,12 +123,12 @@ func (c *testCluster) claim(n *Node, domain string) state.ID {
 // opened is the active private key of a domain.
 func (c *testCluster) opened(n *Node, id state.ID) string {
 	c.t.Helper()
-	d, ok := n.Machine().Domain(id)
+	d, ok := n.State().Domain(id)
 	if !ok {
 		c.t.Fatalf("no domain %s", id)
 	}
-	k, _ := d.Ring().Active(keys.RSA2048)
-	p, err := n.Material.OpenKey(d, k)
+	k, _ := d.Ring().ActiveKey(keys.RSA2048)
+	p, err := n.Keyring.OpenKey(d, k)
 	must(c.t, err)
 	return string(p.PKCS8())
 }
@@ -139,7 +139,7 @@ func sharedKey(t *testing.T, c *testCluster) (key [32]byte) {
 	eventually(t, "all nodes derive the same key", func() bool {
 		seen := map[[32]byte]bool{}
 		for _, n := range c.nodes {
-			k, err := n.Material.DerivedKey("a test")
+			k, err := n.Keyring.DerivedKey("a test")
 			if err != nil {
 				return false
 			}
@@ -162,10 +162,10 @@ func TestLeaderWithWrongKEKDoesNotReseal(t *testing.T) {
 	c.startAll()
 	seed(t, c.leader())
 	sharedKey(t, c)
-	late, err := c.leader().Material.SealSecret("late", []byte("secret"))
+	late, err := c.leader().Keyring.SealSecret("late", []byte("secret"))
 	must(t, err)
 	settle(t, c.leader(), state.SetKEK{Version: 2})
-	resealed := func() bool { return c.leader().Machine().ToReseal() == 0 }
+	resealed := func() bool { return c.leader().State().ResealBacklog() == 0 }
 	eventually(t, "the root secret is resealed", resealed)
 
 	c.stop("node-1")
@@ -182,7 +182,7 @@ func TestLeaderWithWrongKEKDoesNotReseal(t *testing.T) {
 	c.start("node-1")
 	settle(t, c.leader(), state.SetKEK{Version: 2})
 	eventually(t, "the late secret is resealed", resealed)
-	if _, err := c.leader().Material.OpenSecret(late.Name); err != nil {
+	if _, err := c.leader().Keyring.OpenSecret(late.Name); err != nil {
 		t.Errorf("OpenSecret() = %v, want nil", err)
 	}
 }
@@ -193,7 +193,7 @@ type countedKEKs struct {
 	opens *atomic.Int64
 }
 
-func (k countedKEKs) Open(b keys.Binding, sealed []byte) ([]byte, error) {
+func (k countedKEKs) Open(b keys.SealBinding, sealed []byte) ([]byte, error) {
 	k.opens.Add(1)
 	return k.KEKStore.Open(b, sealed)
 }

@@ -23,7 +23,7 @@ type Backups struct {
 	leadership leadership
 	data       replica
 	members    *Members
-	material   *keyring.Maker
+	material   *keyring.Keyring
 	clock      *timekeeper
 	space      *space
 	log        *disk.Log
@@ -60,12 +60,12 @@ const restoreTime = 10 * time.Minute
 const pieceEnqueue = 10 * time.Second
 
 // Accept says which backups are restored.
-type Accept struct {
+type RestoreOptions struct {
 	// WithoutKeys: also one whose private keys a node cannot open. Then DNS works, and signing does not. If only other nodes cannot,
 	// they sign again once the leader has encrypted all keys anew.
-	WithoutKeys bool
+	AllowMissingKeys bool
 	// Unsealed: also one that somebody without the key-encryption key may have written.
-	Unsealed bool
+	AllowUnsealed bool
 }
 
 // Restore replaces the cluster's state by a snapshot, and returns the log index of the
@@ -73,7 +73,7 @@ type Accept struct {
 // can restore; another node's error names the leader.
 //
 // If the outcome is unknown, either all nodes will have the restored state, or none.
-func (b *Backups) Restore(ctx context.Context, who Actor, r io.Reader, accept Accept) (index uint64, err error) {
+func (b *Backups) Restore(ctx context.Context, who Actor, r io.Reader, accept RestoreOptions) (index uint64, err error) {
 	if !b.leadership.leads() {
 		return 0, kindError{ErrNoLeader, fmt.Errorf("restoring snapshot: ask the leader, which is %q", b.leadership.Leader())}
 	}
@@ -110,31 +110,31 @@ type logSnapshot struct {
 // readSnapshot reads a snapshot whole, before anything is done with it, and writes it to a
 // file as this release has it: every answer made anew, so that others need not. The file
 // is nobody's once this process ends.
-func (b *Backups) readSnapshot(ctx context.Context, from io.Reader, accept Accept) (*logSnapshot, error) {
+func (b *Backups) readSnapshot(ctx context.Context, from io.Reader, accept RestoreOptions) (*logSnapshot, error) {
 	r := NewSealReader(from)
-	m, err := state.ReadSnapshotNear(r, b.data.Machine())
+	m, err := state.ReadSnapshotSharing(r, b.data.State())
 	if err != nil {
 		return nil, err
 	}
-	if has, needs := b.data.Machine().StorageVersion(), m.StorageVersion(); needs.Number > has.Number {
+	if has, needs := b.data.State().StorageVersion(), m.StorageVersion(); needs.Number > has.Number {
 		return nil, fmt.Errorf("the backup has storage version %d, and the cluster has storage version %d: upgrade all nodes, and raise the storage version with authd node storage-version --raise", needs.Number, has.Number)
 	}
-	if m.Settings().VerificationOff && !b.data.Machine().Settings().VerificationOff {
+	if m.Settings().VerificationDisabled && !b.data.State().Settings().VerificationDisabled {
 		return nil, errors.New("the backup comes from authd dev, which does not verify domains: restore it into authd dev, or add its domains to this cluster with authd domain import")
 	}
-	if why := b.material.Opens(m); why != "" {
-		if !accept.WithoutKeys {
+	if why := b.material.DecryptionProblem(m); why != "" {
+		if !accept.AllowMissingKeys {
 			return nil, errors.New(why)
 		}
 		m = m.WithoutSecrets()
-	} else if !accept.Unsealed {
+	} else if !accept.AllowUnsealed {
 		if err := b.checkSeal(m, r); err != nil {
 			return nil, err
 		}
 	}
-	if !accept.WithoutKeys {
+	if !accept.AllowMissingKeys {
 		for id, other := range b.members.ask(ctx, b.members.others()) {
-			if why := keyring.Unheld(m, other.KEKs, "node "+id); why != "" {
+			if why := keyring.MissingKEKProblem(m, other.KEKVersions, "node "+id); why != "" {
 				return nil, errors.New(why)
 			}
 		}
@@ -169,18 +169,18 @@ func (b *Backups) roomToRestore(ctx context.Context, size int64) error {
 	if why := b.space.roomFor(need); why != "" {
 		return errors.New(why)
 	}
-	used, err := b.log.Used()
+	used, err := b.log.UsedBytes()
 	if err != nil {
 		return err
 	}
-	if used+size > disk.MaxLog-disk.MaxLog/8 {
+	if used+size > disk.MaxLogSize-disk.MaxLogSize/8 {
 		return fmt.Errorf("the log holds %s, at most %s, and the snapshot has %s: try again when a snapshot has been made",
-			byteSize(uint64(used)), byteSize(disk.MaxLog), byteSize(uint64(size)))
+			byteSize(uint64(used)), byteSize(disk.MaxLogSize), byteSize(uint64(size)))
 	}
 	for id, r := range b.members.ask(ctx, b.members.others()) {
-		if r.DiskShort || r.DiskRoom > 0 && r.DiskRoom < uint64(need) {
+		if r.DiskLow || r.DiskAvailable > 0 && r.DiskAvailable < uint64(need) {
 			return fmt.Errorf("node %s has %s on its disk beside its reserve, and a restore takes %s: free space there",
-				id, byteSize(r.DiskRoom), byteSize(uint64(need)))
+				id, byteSize(r.DiskAvailable), byteSize(uint64(need)))
 		}
 	}
 	return nil
@@ -191,7 +191,7 @@ func (b *Backups) roomToRestore(ctx context.Context, size int64) error {
 func (b *Backups) restore(ctx context.Context, who Actor, i *logSnapshot) (index uint64, err error) {
 	term := b.leadership.raft().CurrentTerm()
 	index, sent, err := b.sendSnapshot(ctx, who, i)
-	if err = unproposed(err, sent); err == nil || errors.Is(err, ErrUnknown) {
+	if err = unproposed(err, sent); err == nil || errors.Is(err, ErrOutcomeUnknown) {
 		b.restoring.Store(false)
 		return index, err
 	}
@@ -212,7 +212,7 @@ func unproposed(err error, sent bool) error {
 		return kindError{ErrNotCommitted, err}
 	}
 	kind := writeError(err)
-	if !sent && errors.Is(kind, ErrUnknown) {
+	if !sent && errors.Is(kind, ErrOutcomeUnknown) {
 		return kindError{ErrNotCommitted, err}
 	}
 	return kind
@@ -233,7 +233,7 @@ func (b *Backups) sendSnapshot(ctx context.Context, who Actor, i *logSnapshot) (
 	}
 	after, err := state.EncodeBatch([]state.Entry{{
 		At: b.clock.stamp(), Actor: who.ID, Source: who.Source, Reason: who.Reason,
-		Command: state.Note{Event: "cluster.restored"},
+		Command: state.RecordClusterEvent{Event: "cluster.restored"},
 	}})
 	if err != nil {
 		return 0, false, err

@@ -134,7 +134,7 @@ type openRestore struct {
 const piecesAhead = 64
 
 // beginRestore begins a restore that will replace a machine. tree: build the DNS tree, too.
-func beginRestore(l *raft.Log, s *restoreStep, over state.Machine, tree bool) *openRestore {
+func beginRestore(l *raft.Log, s *restoreStep, over state.State, tree bool) *openRestore {
 	o := &openRestore{
 		id: l.Index, term: l.Term, size: s.size, until: s.until, sum: s.sum,
 		pieces: make(chan []byte, piecesAhead), loaded: make(chan struct{}),
@@ -147,7 +147,7 @@ func beginRestore(l *raft.Log, s *restoreStep, over state.Machine, tree bool) *o
 }
 
 // load reads the snapshot while its pieces come.
-func (o *openRestore) load(over state.Machine, tree bool) {
+func (o *openRestore) load(over state.State, tree bool) {
 	sum := sha256.New()
 	in := io.TeeReader(&pieces{from: o.pieces}, sum)
 	defer func() {
@@ -254,7 +254,7 @@ func (a *applier) endRestore(l *raft.Log, o *openRestore, after []state.Entry) (
 	m, tree := o.ready.Finish(now)
 	m = m.WithIndex(l.Index)
 	a.begin(m)
-	a.replaced, a.restored, a.tree, a.before = true, m, tree, *now.Audit()
+	a.replaced, a.restored, a.tree, a.before = true, m, tree, *now.AuditLog()
 	a.machine.Apply(l.Index, after)
 	return "", nil
 }

@@ -87,7 +87,7 @@ func (h *byHand) end() stepAnswer {
 }
 
 func (h *byHand) note() []byte {
-	batch, err := state.EncodeBatch([]state.Entry{{At: 1, Actor: "test", Command: state.Note{Event: "cluster.restored"}}})
+	batch, err := state.EncodeBatch([]state.Entry{{At: 1, Actor: "test", Command: state.RecordClusterEvent{Event: "cluster.restored"}}})
 	must(h.t, err)
 	return batch
 }
@@ -119,8 +119,8 @@ func TestNodeRestartedInTheMiddleOfARestoreGoesOnWithIt(t *testing.T) {
 		id := h.follower().c.ID
 		h.kill(id)
 		n := h.open(id)
-		if o := n.start.open; o == nil || o.id != h.id || o.got != int64(h.sent) || n.Machine().Index() < half.index {
-			t.Fatalf("started at %d with %+v open, want %d bytes of %d", n.Machine().Index(), o, h.sent, h.id)
+		if o := n.start.open; o == nil || o.id != h.id || o.got != int64(h.sent) || n.State().Index() < half.index {
+			t.Fatalf("started at %d with %+v open, want %d bytes of %d", n.State().Index(), o, h.sent, h.id)
 		}
 		must(t, n.Close(t.Context()))
 		h.start(id)
@@ -129,7 +129,7 @@ func TestNodeRestartedInTheMiddleOfARestoreGoesOnWithIt(t *testing.T) {
 		want := sorted(h.tenants, after)
 		h.wantEverywhere(index, want...)
 		for _, n := range h.nodes {
-			if n.disk.Applied.Get().Base > before {
+			if n.disk.Applied.Get().RestoreIndex > before {
 				t.Errorf("%s was sent a snapshot", n.c.ID)
 			}
 			must(t, n.snapshot())
@@ -204,7 +204,7 @@ func TestANewerRestoreEndsAnOlderOne(t *testing.T) {
 		}
 		h.waitAll(index)
 		said := ""
-		for e := range h.leader().Machine().Audit().After(0) {
+		for e := range h.leader().State().AuditLog().EventsAfter(0) {
 			if e.Index == index {
 				said = e.Actor + ": " + e.Type
 			}
@@ -241,7 +241,7 @@ func TestFollowerThatWasAwayForARestoreCatchesUpByTheLogOrASnapshot(t *testing.T
 				h.start(away)
 				n := h.nodes[away]
 				must(t, n.WaitApplied(within(t, ample), index))
-				if installed := n.disk.Applied.Get().Base > 0; installed != compact {
+				if installed := n.disk.Applied.Get().RestoreIndex > 0; installed != compact {
 					t.Errorf("sent a snapshot: %v", installed)
 				}
 				last := write(t, h.leader(), "last")
@@ -265,7 +265,7 @@ func TestRestoreOfWhatIsNotWholeChangesNothing(t *testing.T) {
 	piece := func(id uint64, at int, data []byte) []byte {
 		return append(encodePiece(id, int64(at), len(data)), data...)
 	}
-	batch, err := state.EncodeBatch([]state.Entry{{At: 1, Command: state.Note{}}})
+	batch, err := state.EncodeBatch([]state.Entry{{At: 1, Command: state.RecordClusterEvent{}}})
 	must(t, err)
 	begin := encodeBegin(int64(len(snapshot)), whenever, sha256.Sum256(snapshot))
 	whole := [][]byte{begin, piece(1, 0, snapshot[:half]), piece(1, half, snapshot[half:]), encodeEnd(1, batch)}
@@ -319,7 +319,7 @@ func TestRestoreOfWhatIsNotWholeChangesNothing(t *testing.T) {
 			case c.want != "" && (!strings.Contains(refused, c.want) || a.replaced):
 				t.Errorf("%q, want %q", refused, c.want)
 			}
-			if c.want != "" && m.WithIndex(0).Sum() != before.Sum() {
+			if c.want != "" && m.WithIndex(0).Checksum() != before.Checksum() {
 				t.Error("it changed something")
 			}
 			if m.Index() != uint64(len(c.entries)) || (a.open != nil) != (name == "another began") {

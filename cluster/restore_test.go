@@ -33,7 +33,7 @@ func saved(t testing.TB, n *Node) []byte {
 // restore restores a snapshot and returns the index at which it did.
 func restore(t testing.TB, n *Node, snapshot []byte) (index uint64) {
 	t.Helper()
-	index, err := n.Backups.Restore(within(t, ample), Actor{ID: "test"}, bytes.NewReader(snapshot), Accept{Unsealed: true})
+	index, err := n.Backups.Restore(within(t, ample), Actor{ID: "test"}, bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
 	must(t, err)
 	return index
 }
@@ -43,7 +43,7 @@ func (c *testCluster) restore(snapshot []byte) (index uint64) {
 	c.t.Helper()
 	eventually(c.t, "a restore", func() (ok bool) {
 		var err error
-		index, err = c.leader().Backups.Restore(within(c.t, ample), Actor{ID: "test"}, bytes.NewReader(snapshot), Accept{Unsealed: true})
+		index, err = c.leader().Backups.Restore(within(c.t, ample), Actor{ID: "test"}, bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
 		return err == nil
 	})
 	return index
@@ -56,7 +56,7 @@ func TestBackupThatTheClusterDidNotWriteIsNotRestored(t *testing.T) {
 	n := c.leader()
 	seed(t, n)
 	eventually(t, "the root secret", func() bool {
-		_, ok := n.Machine().Nodes().Secret(nodes.RootSecret)
+		_, ok := n.State().Nodes().Secret(nodes.RootSecretName)
 		return ok
 	})
 	sealed := saved(t, n)
@@ -67,7 +67,7 @@ func TestBackupThatTheClusterDidNotWriteIsNotRestored(t *testing.T) {
 	m, _, _ = m.Apply(m.Index()+1, []state.Entry{{At: m.Time(), Actor: "thief", Command: accounts.AddTenant{ID: "thief", Name: "Thief"}}})
 	must(t, m.WriteSnapshot(&planted))
 
-	try := func(snapshot []byte, accept Accept) error {
+	try := func(snapshot []byte, accept RestoreOptions) error {
 		_, err := n.Backups.Restore(within(t, ample), Actor{ID: "test"}, bytes.NewReader(snapshot), accept)
 		return err
 	}
@@ -76,15 +76,15 @@ func TestBackupThatTheClusterDidNotWriteIsNotRestored(t *testing.T) {
 		"seal of the b": append(bytes.Clone(planted.Bytes()), sealed[len(snapshot):]...),
 		"bytes behind":  append(bytes.Clone(sealed), '\n'),
 	} {
-		if err := try(bad, Accept{}); err == nil || !strings.Contains(err.Error(), what) {
+		if err := try(bad, RestoreOptions{}); err == nil || !strings.Contains(err.Error(), what) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
-	if _, ok := n.Machine().Accounts().Tenant("thief"); ok {
+	if _, ok := n.State().Accounts().Tenant("thief"); ok {
 		t.Error("the thief is in the cluster")
 	}
-	must(t, try(sealed, Accept{}))
-	must(t, try(snapshot, Accept{Unsealed: true}))
+	must(t, try(sealed, RestoreOptions{}))
+	must(t, try(snapshot, RestoreOptions{AllowUnsealed: true}))
 }
 
 // A backup of the demo contains domains that count as verified although nobody proved them.
@@ -98,11 +98,11 @@ func TestRestoreRejectsBackupWithoutVerification(t *testing.T) {
 
 	settle(t, n, state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
 	write(t, n, "later")
-	_, err := n.Backups.Restore(within(t, ample), Actor{ID: "test"}, bytes.NewReader(demo), Accept{WithoutKeys: true, Unsealed: true})
+	_, err := n.Backups.Restore(within(t, ample), Actor{ID: "test"}, bytes.NewReader(demo), RestoreOptions{AllowMissingKeys: true, AllowUnsealed: true})
 	if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "authd dev") {
 		t.Errorf("Restore(demo backup) = %v, want ErrNotCommitted that names authd dev", err)
 	}
-	if n.Machine().Settings().VerificationOff || !has(n, "later") {
+	if n.State().Settings().VerificationDisabled || !has(n, "later") {
 		t.Error("Restore(demo backup) changed the state, want no change")
 	}
 }
@@ -130,9 +130,9 @@ func TestSerialsGoOnWhereWritesDoDuringARestore(t *testing.T) {
 	go func() {
 		for last := uint32(0); ; {
 			changed := n.fsm.next()
-			p, _ := n.Machine().Zones().Platform(parseName(t, "p-dns.test."))
+			p, _ := n.State().PlatformConfig().ZoneByApex(parseName(t, "p-dns.test."))
 			if last != 0 && int32(p.Serial-last) < 0 {
-				t.Errorf("the serial went from %d to %d at index %d", last, p.Serial, n.Machine().Index())
+				t.Errorf("the serial went from %d to %d at index %d", last, p.Serial, n.State().Index())
 			}
 			last = p.Serial
 			select {
@@ -162,7 +162,7 @@ func (h *byHand) restoring(ctx context.Context, amid func(leader *Node)) error {
 	}
 	leader.faults.log.Store(&fault)
 	defer leader.faults.log.Store(nil)
-	_, err := leader.Backups.Restore(ctx, Actor{}, bytes.NewReader(h.snapshot), Accept{Unsealed: true})
+	_, err := leader.Backups.Restore(ctx, Actor{}, bytes.NewReader(h.snapshot), RestoreOptions{AllowUnsealed: true})
 	return err
 }
 
@@ -170,7 +170,7 @@ func TestOfTwoRestoresAtOnceOneIsRefused(t *testing.T) {
 	restoreByHand(t, 10, func(t *testing.T, h *byHand) {
 		var second error
 		must(t, h.restoring(within(t, ample), func(leader *Node) {
-			_, second = leader.Backups.Restore(within(t, time.Second), Actor{}, bytes.NewReader(h.snapshot), Accept{Unsealed: true})
+			_, second = leader.Backups.Restore(within(t, time.Second), Actor{}, bytes.NewReader(h.snapshot), RestoreOptions{AllowUnsealed: true})
 		}))
 		if !errors.Is(second, ErrNotCommitted) || !strings.Contains(second.Error(), "under way") {
 			t.Errorf("amid another: %v", second)
@@ -241,7 +241,7 @@ func TestSnapshotThatAnInstallOvertookIsNotTaken(t *testing.T) {
 	n.fsm.fed = n.fsm.startedAt
 	under, err := n.fsm.Snapshot()
 	must(t, err)
-	sink, err := n.disk.Snapshots.Create(1, n.Machine().Index(), 1, raft.Configuration{}, 1, n.transport)
+	sink, err := n.disk.Snapshots.Create(1, n.State().Index(), 1, raft.Configuration{}, 1, n.transport)
 	must(t, err)
 	defer sink.Cancel()
 	_, r := newestSnapshot(t, n)
@@ -276,7 +276,7 @@ func TestLeaderCutOffInARestore(t *testing.T) {
 						return
 					}
 					cut++
-					if errors.Is(err, ErrUnknown) {
+					if errors.Is(err, ErrOutcomeUnknown) {
 						unknown++
 					}
 					if v.operator.last.index > 0 {
@@ -317,7 +317,7 @@ func (v *virtual) cutOffAt(append int64, own, kill bool) error {
 	for _, id := range hooked {
 		v.nodes[id].faults.log.Store(&fault)
 	}
-	index, err := old.Backups.Restore(within(t, time.Hour), Actor{ID: "test"}, bytes.NewReader(snapshot.data), Accept{Unsealed: true})
+	index, err := old.Backups.Restore(within(t, time.Hour), Actor{ID: "test"}, bytes.NewReader(snapshot.data), RestoreOptions{AllowUnsealed: true})
 	for _, id := range hooked {
 		v.nodes[id].faults.log.Store(nil)
 	}
@@ -325,7 +325,7 @@ func (v *virtual) cutOffAt(append int64, own, kill bool) error {
 	switch {
 	case err == nil:
 		v.operator.last, goOn = tried{index: index, tenants: snapshot.tenants}, v.ids()
-	case !errors.Is(err, ErrUnknown) && !errors.Is(err, ErrNotCommitted):
+	case !errors.Is(err, ErrOutcomeUnknown) && !errors.Is(err, ErrNotCommitted):
 		t.Errorf("restored by a leader that was cut off: %v", err)
 	case !has(old, "since"):
 		t.Error("it shows what it does not know of others")
@@ -396,7 +396,7 @@ func TestBackupWhoseKeysAnotherNodeCannotOpenIsNotRestored(t *testing.T) {
 	backup := saved(t, n)
 	other := c.follower().c.ID
 	late[other].Store(true)
-	_, err := n.Backups.Restore(within(t, ample), Actor{ID: "test"}, bytes.NewReader(backup), Accept{Unsealed: true})
+	_, err := n.Backups.Restore(within(t, ample), Actor{ID: "test"}, bytes.NewReader(backup), RestoreOptions{AllowUnsealed: true})
 	if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "node "+other+" holds [7]") {
 		t.Errorf("%s lacks the key-encryption key, and the restore says: %v", other, err)
 	}

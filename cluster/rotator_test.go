@@ -58,7 +58,7 @@ func (c *testCluster) withClocks() map[string]*testClock {
 
 func ring(t testing.TB, n *Node, id state.ID) keys.Ring {
 	t.Helper()
-	d, ok := n.Machine().Domain(id)
+	d, ok := n.State().Domain(id)
 	if !ok {
 		t.Fatalf("%s has no domain %s", n.c.ID, id)
 	}
@@ -80,10 +80,10 @@ func TestRotatorActivatesPublishesAndConfirmsOnItsOwn(t *testing.T) {
 	seed(t, leader)
 	id := claim(t, leader, "send.customer.test.")
 	first := c.waitRing("a confirmed standby", leader, id, func(r keys.Ring) bool {
-		k, ok := r.Standby(keys.RSA2048)
+		k, ok := r.StandbyKey(keys.RSA2048)
 		return ok && k.ConfirmedAt > 0
 	})
-	standby, _ := first.Standby(keys.RSA2048)
+	standby, _ := first.StandbyKey(keys.RSA2048)
 	eventually(t, "trust in the clock", func() bool {
 		leader.clock.mu.Lock()
 		defer leader.clock.mu.Unlock()
@@ -92,19 +92,19 @@ func TestRotatorActivatesPublishesAndConfirmsOnItsOwn(t *testing.T) {
 
 	clock.add(100 * day)
 	after := c.waitRing("the activation and the next standby", leader, id, func(r keys.Ring) bool {
-		a, ok := r.Active(keys.RSA2048)
-		s, ok2 := r.Standby(keys.RSA2048)
+		a, ok := r.ActiveKey(keys.RSA2048)
+		s, ok2 := r.StandbyKey(keys.RSA2048)
 		return ok && ok2 && a.ID == standby.ID && s.ConfirmedAt > 0
 	})
-	next, _ := after.Standby(keys.RSA2048)
-	if next.ID == standby.ID || after.ReadyAt(next) < next.ConfirmedAt+keys.GapMinted {
+	next, _ := after.StandbyKey(keys.RSA2048)
+	if next.ID == standby.ID || after.ReadyAt(next) < next.ConfirmedAt+keys.UniquePublishInterval {
 		t.Errorf("next standby %+v: its name was absent, which caches may still say", next)
 	}
-	c.waitAll(leader.Machine().Index())
+	c.waitAll(leader.State().Index())
 	for _, n := range c.nodes {
-		d, _ := n.Machine().Domain(id)
+		d, _ := n.State().Domain(id)
 		for _, k := range d.Ring().Keys {
-			p, err := n.Material.OpenKey(d, k)
+			p, err := n.Keyring.OpenKey(d, k)
 			if err != nil {
 				t.Errorf("%s: key %s: %v", n.c.ID, k.Selector, err)
 			} else if p.Payload() != k.Payload {
@@ -122,27 +122,27 @@ func TestRotatorWorksInSlots(t *testing.T) {
 	n := c.leader()
 	seed(t, n)
 	ctx := within(t, ample)
-	id, err := n.Material.NewID()
+	id, err := n.Keyring.NewID()
 	must(t, err)
 	algorithms := []keys.Algorithm{keys.RSA2048, keys.Ed25519}
 	policy := keys.DefaultPolicy()
 	policy.Algorithms = algorithms
 	both := platform.PutPool{ID: "both", Spec: platform.PoolSpec{SPFAll: "~all", SPF: []string{"ip4:192.0.2.0/24"}, Policy: policy}}
-	active, standby, err := n.Material.FirstKeys(ctx, fairqueue.Flow{Share: "test"}, id, keys.Slots, algorithms)
+	active, standby, err := n.Keyring.GenerateInitialKeys(ctx, fairqueue.Flow{Bucket: "test"}, id, keys.FixedSlots, algorithms)
 	must(t, err)
 	results, _, err := n.Propose(ctx, Actor{ID: "test"}, both, state.AddDomain{
-		ID: id, Name: parseName(t, "customer.test."), Mode: zone.CNAME, Tenant: "acme", Pool: "both",
-		Registrable: parseName(t, "customer.test."), Active: active, Standby: standby,
+		ID: id, Name: parseName(t, "customer.test."), Mode: zone.ModeCNAME, Tenant: "acme", Pool: "both",
+		RegisteredDomain: parseName(t, "customer.test."), Active: active, Standby: standby,
 	})
 	must(t, err)
 	for _, r := range results {
-		if r.Refusal != nil {
-			t.Fatal(r.Refusal)
+		if r.Rejection != nil {
+			t.Fatal(r.Rejection)
 		}
 	}
 	c.waitRing("confirmed standbys", n, id, func(r keys.Ring) bool {
 		for _, a := range algorithms {
-			if k, ok := r.Standby(a); !ok || k.ConfirmedAt == 0 {
+			if k, ok := r.StandbyKey(a); !ok || k.ConfirmedAt == 0 {
 				return false
 			}
 		}
@@ -151,17 +151,17 @@ func TestRotatorWorksInSlots(t *testing.T) {
 	clock.add(100 * day)
 	c.waitRing("both algorithms rotated", n, id, func(r keys.Ring) bool {
 		for _, a := range algorithms {
-			k, ok := r.Active(a)
-			s, ok2 := r.Standby(a)
+			k, ok := r.ActiveKey(a)
+			s, ok2 := r.StandbyKey(a)
 			if !ok || !ok2 || k.ActivatedAt < clock.now().Unix()-int64(day/time.Second) || s.ConfirmedAt == 0 {
 				return false
 			}
 		}
 		return true
 	})
-	d, _ := n.Machine().Domain(id)
+	d, _ := n.State().Domain(id)
 	for _, k := range d.Ring().Keys {
-		if _, err := n.Material.OpenKey(d, k); err != nil {
+		if _, err := n.Keyring.OpenKey(d, k); err != nil {
 			t.Errorf("key %s: %v", k.Selector, err)
 		}
 	}
@@ -175,7 +175,7 @@ func TestMemberThatCannotBeAskedHoldsTheStandbyAndNothingElse(t *testing.T) {
 	seed(t, leader)
 	id := claim(t, leader, "send.customer.test.")
 	c.waitRing("a confirmed standby", leader, id, func(r keys.Ring) bool {
-		k, ok := r.Standby(keys.RSA2048)
+		k, ok := r.StandbyKey(keys.RSA2048)
 		return ok && k.ConfirmedAt > 0
 	})
 	eventually(t, "trust in the clock", func() bool {
@@ -188,17 +188,17 @@ func TestMemberThatCannotBeAskedHoldsTheStandbyAndNothingElse(t *testing.T) {
 
 	clock.add(100 * day)
 	held := c.waitRing("the activation and an unconfirmed standby", leader, id, func(r keys.Ring) bool {
-		k, ok := r.Standby(keys.RSA2048)
+		k, ok := r.StandbyKey(keys.RSA2048)
 		return ok && k.ConfirmedAt == 0
 	})
-	next, _ := held.Standby(keys.RSA2048)
+	next, _ := held.StandbyKey(keys.RSA2048)
 	eventually(t, "health that names the node", func() bool { return strings.Contains(problemsOf(leader), "standby keys wait: for "+down) })
-	if k, _ := ring(t, leader, id).Standby(keys.RSA2048); k.ConfirmedAt != 0 {
+	if k, _ := ring(t, leader, id).StandbyKey(keys.RSA2048); k.ConfirmedAt != 0 {
 		t.Fatalf("standby %s confirmed without %s", k.Selector, down)
 	}
 	c.start(down)
 	c.waitRing("its confirmation", leader, id, func(r keys.Ring) bool {
-		k, ok := r.Standby(keys.RSA2048)
+		k, ok := r.StandbyKey(keys.RSA2048)
 		return ok && k.ID == next.ID && k.ConfirmedAt > 0
 	})
 }
@@ -209,12 +209,12 @@ func TestClockBehindTheClusterRotatesNothing(t *testing.T) {
 	c.startAll()
 	n := c.leader()
 	write(t, n, "before")
-	at := n.Machine().Time()
+	at := n.State().Time()
 	clock.add(-time.Hour)
 	n.fsm.announce()
 	eventually(t, "a word about the clock", func() bool { return strings.Contains(problemsOf(n), "behind the cluster's time") })
 	write(t, n, "after")
-	if got := n.Machine().Time(); got != at {
+	if got := n.State().Time(); got != at {
 		t.Errorf("machine time went from %d to %d", at, got)
 	}
 }
@@ -228,11 +228,11 @@ func TestANewNodeThatIsNotReachedDoesNotStopTheClock(t *testing.T) {
 	c.admit(t, "node-4", false)
 	n := c.leader()
 	write(t, n, "before")
-	at := n.Machine().Time()
+	at := n.State().Time()
 	clock.add(time.Hour)
 	eventually(t, "the time to go on", func() bool {
 		write(t, n, "after")
-		return n.Machine().Time() >= at+3600
+		return n.State().Time() >= at+3600
 	})
 	if k := wrongOf(n, "clock"); k != "" {
 		t.Errorf("the clock is blamed: %s", k)
@@ -252,10 +252,10 @@ func TestNodeThatStartedWithAClockAheadLearnsTheTimeSoon(t *testing.T) {
 	clocks[id].add(10 * 365 * day)
 	c.start(id)
 	late := c.nodes[id]
-	late.Usage.NoteSigner(mta(1), 0)
+	late.KeyUsage.RecordSignerRequest(mta(1), 0)
 	latest := func() int64 {
-		heard, _ := late.Usage.Signers(within(t, ample))
-		return heard[0].SeenAt
+		heard, _ := late.KeyUsage.Signers(within(t, ample))
+		return heard[0].LastSeenAt
 	}
 	if now := clocks[leader.c.ID].now().Unix(); latest() < now+9*365*24*3600 {
 		t.Fatalf("noted %d s ahead, and this shows nothing", latest()-now)
@@ -274,7 +274,7 @@ func TestClockThatLeapsAloneDoesNotMoveTheCluster(t *testing.T) {
 	c.startAll()
 	leader := c.leader()
 	write(t, leader, "before")
-	at := leader.Machine().Time()
+	at := leader.State().Time()
 	k := leader.clock
 	k.mu.Lock()
 	clocks[leader.c.ID].add(10 * 365 * day)
@@ -285,7 +285,7 @@ func TestClockThatLeapsAloneDoesNotMoveTheCluster(t *testing.T) {
 		t.Fatal("agrees with the others ten years apart")
 	}
 	write(t, leader, "after")
-	if got := leader.Machine().Time(); got != at {
+	if got := leader.State().Time(); got != at {
 		t.Errorf("machine time leapt from %d to %d", at, got)
 	}
 	leader.fsm.announce()
@@ -333,13 +333,13 @@ func TestClockThatLeapsIsNotTrustedUntilTheOthersAgree(t *testing.T) {
 	k := leader.clock
 	eventually(t, "trust in the clock", func() bool { k.mu.Lock(); defer k.mu.Unlock(); return k.trusted })
 	write(t, leader, "before")
-	at := leader.Machine().Time()
+	at := leader.State().Time()
 	k.mu.Lock()
 	k.leapt = func(from, to time.Time) time.Duration { return to.Sub(from) } // no time passes but by leaps
 	k.mu.Unlock()
 	clocks[leader.c.ID].add(time.Hour)
 	write(t, leader, "after")
-	if got := leader.Machine().Time(); got != at {
+	if got := leader.State().Time(); got != at {
 		t.Errorf("one node's clock leapt an hour, and machine time went from %d to %d", at, got)
 	}
 	for _, n := range c.nodes {
@@ -349,7 +349,7 @@ func TestClockThatLeapsIsNotTrustedUntilTheOthersAgree(t *testing.T) {
 	}
 	eventually(t, "the hour that has passed for all", func() bool {
 		write(t, leader, "later")
-		return leader.Machine().Time() == at+3600
+		return leader.State().Time() == at+3600
 	})
 }
 
@@ -362,49 +362,49 @@ func TestPendingDomainsExpire(t *testing.T) {
 	_, _, err := n.Propose(within(t, ample), Actor{ID: "test"}, state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
 	must(t, err)
 	id := claim(t, n, "send.customer.test.")
-	if d, _ := n.Machine().Domain(id); d.State != state.Pending {
+	if d, _ := n.State().Domain(id); d.State != state.DomainPending {
 		t.Fatalf("state %d, want pending", d.State)
 	}
 	clock.add(15 * day)
-	eventually(t, "the domain's end", func() bool { _, there := n.Machine().Domain(id); return !there })
+	eventually(t, "the domain's end", func() bool { _, there := n.State().Domain(id); return !there })
 	wantNoDiff(t, n)
 }
 
 // repeatingSource gives a new domain one key, and none for a standby, which is the rotator's to make. Then it gives the same pair three
 // times more before it gives others.
 type repeatingSource struct {
-	keys.Source
+	keys.PairSource
 	mu    sync.Mutex // guards what follows
 	first *keys.Pair
 	taken int
 }
 
-func (s *repeatingSource) Take(ctx context.Context, a keys.Algorithm) (p *keys.Pair, err error) {
+func (s *repeatingSource) TakePair(ctx context.Context, a keys.Algorithm) (p *keys.Pair, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.taken++
 	switch {
 	case s.taken == 1:
-		s.first, err = s.Source.Take(ctx, a)
+		s.first, err = s.PairSource.TakePair(ctx, a)
 		return s.first, err
 	case s.taken == 2:
 		return nil, errors.New("none is ready in time")
 	case s.taken <= 5:
 		return s.first, nil
 	}
-	return s.Source.Take(ctx, a)
+	return s.PairSource.TakePair(ctx, a)
 }
 
 func TestStandbyWhoseKeyIsInUseGetsAnotherAtOnce(t *testing.T) {
 	c := newTestCluster(t, 1)
-	c.source = &repeatingSource{Source: c.source}
+	c.source = &repeatingSource{PairSource: c.source}
 	c.startAll()
 	n := c.leader()
 	seed(t, n)
 	id := claim(t, n, "send.customer.test.")
 	// Sooner than a step that was refused is tried again.
 	c.waitRing("a standby", n, id, func(r keys.Ring) bool {
-		_, ok := r.Standby(keys.RSA2048)
+		_, ok := r.StandbyKey(keys.RSA2048)
 		return ok
 	})
 }

@@ -26,9 +26,9 @@ func (c *checker) scrub() {
 		case <-n.ctx.Done():
 			return
 		}
-		m := n.Machine()
+		m := n.State()
 		began := time.Now()
-		counted := m.Scrub(func() bool {
+		counted := m.RecomputeChecksum(func() bool {
 			select {
 			case <-time.After(scrubShare * time.Since(began)):
 			case <-n.ctx.Done():
@@ -40,7 +40,7 @@ func (c *checker) scrub() {
 		if n.ctx.Err() != nil {
 			return
 		}
-		kept := m.Sum()
+		kept := m.Checksum()
 		c.mu.Lock()
 		c.count.Scrubs++
 		before := c.memory

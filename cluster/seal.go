@@ -60,7 +60,7 @@ func (s *SealReader) Read(b []byte) (n int, err error) {
 // Save writes a consistent snapshot of the cluster's state, as this node has applied it, with a seal behind it. A cluster that
 // has no secrets yet makes no seal.
 func (b *Backups) Save(ctx context.Context, w io.Writer) (index uint64, err error) {
-	m, sum := b.data.Machine(), sha256.New()
+	m, sum := b.data.State(), sha256.New()
 	// After the first byte, the API can no longer send an error to its client.
 	if _, err := b.material.KEKVersion(); err != nil {
 		return 0, fmt.Errorf("sealing snapshot: %w", err)
@@ -83,8 +83,8 @@ func (b *Backups) Save(ctx context.Context, w io.Writer) (index uint64, err erro
 
 // sealOf makes the seal of a snapshot with a sum. The key comes from the snapshot's own root secret, which opens only with the
 // key-encryption key.
-func (b *Backups) sealOf(m state.Machine, sum []byte) (string, error) {
-	key, err := b.material.DerivedKeyOf(m, "backups")
+func (b *Backups) sealOf(m state.State, sum []byte) (string, error) {
+	key, err := b.material.DerivedKeyFromState(m, "backups")
 	if err != nil {
 		return "", err
 	}
@@ -94,7 +94,7 @@ func (b *Backups) sealOf(m state.Machine, sum []byte) (string, error) {
 }
 
 // checkSeal says why somebody without the key-encryption key may have written a backup; nil: nobody has.
-func (b *Backups) checkSeal(m state.Machine, r *SealReader) error {
+func (b *Backups) checkSeal(m state.State, r *SealReader) error {
 	if r.seal == "" {
 		return errors.New("the backup has no seal, so a thief may have added an access token to it. If you know who wrote it: authd backup restore FILE --unsealed")
 	}

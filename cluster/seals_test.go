@@ -23,7 +23,7 @@ func (v versions) Versions() []uint16 { return v.held }
 // problemsOf is what a node says is wrong with it.
 func problemsOf(n *Node) string {
 	text := ""
-	for _, w := range n.Wrong() {
+	for _, w := range n.Issues() {
 		text += w.Message + "\n"
 	}
 	return text
@@ -31,7 +31,7 @@ func problemsOf(n *Node) string {
 
 // wrongOf is what a node says under a code; empty: nothing.
 func wrongOf(n *Node, code string) (says string) {
-	for _, w := range n.Wrong() {
+	for _, w := range n.Issues() {
 		if w.Code == code {
 			says += w.Message + "\n"
 		}
@@ -74,7 +74,7 @@ func TestReadyTellsThatPrivateHalvesCannotBeOpened(t *testing.T) {
 }
 
 // brokenGenerator is a source that makes nothing any more.
-type brokenGenerator struct{ keys.Source }
+type brokenGenerator struct{ keys.PairSource }
 
 func (brokenGenerator) Fault() error {
 	return errors.New("the key generator's child ended: no entropy today")
@@ -82,7 +82,7 @@ func (brokenGenerator) Fault() error {
 
 func TestReadyTellsThatNoKeysAreMade(t *testing.T) {
 	c := newTestCluster(t, 1)
-	c.source = brokenGenerator{keystest.Source()}
+	c.source = brokenGenerator{keystest.NewSource()}
 	c.startAll()
 	if k := wrongOf(c.leader(), "key_generator"); !strings.Contains(k, "no entropy today") {
 		t.Errorf("%+v", k)
@@ -92,7 +92,7 @@ func TestReadyTellsThatNoKeysAreMade(t *testing.T) {
 // A node lives on with the keys that it read, but a restart would lose them.
 func TestReadyTellsThatTheFileOfKeysIsGone(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "kek")
-	if err := keys.NewKEKFile(path, rand.Reader); err != nil {
+	if err := keys.CreateKEKFile(path, rand.Reader); err != nil {
 		t.Fatal(err)
 	}
 	good, err := os.ReadFile(path)

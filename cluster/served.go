@@ -32,7 +32,7 @@ const (
 // If a node cannot be reached, Wait waits until ctx is done, or until an operator takes
 // that the node is off. The error names the missing nodes, and says what is wrong
 // with each.
-func (s *Serving) Wait(ctx context.Context, index uint64, questions ...zone.Question) error {
+func (s *ServingNodes) WaitPropagated(ctx context.Context, index uint64, questions ...zone.Question) error {
 	// The others' answers are compared with this node's, so it must have the change first.
 	if err := s.applied(ctx, index); err != nil {
 		return fmt.Errorf("waiting for %s itself to serve index %d: %w", s.self, index, err)
@@ -40,7 +40,7 @@ func (s *Serving) Wait(ctx context.Context, index uint64, questions ...zone.Ques
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	var waiting []string
-	for _, m := range s.Set() {
+	for _, m := range s.List() {
 		wg.Go(func() {
 			if why := s.awaitOne(ctx, m.ID, index, questions); why != "" {
 				mu.Lock()
@@ -62,11 +62,11 @@ func (s *Serving) Wait(ctx context.Context, index uint64, questions ...zone.Ques
 }
 
 // awaitOne waits for one node. If it gives up, why says what was wrong with the node.
-func (s *Serving) awaitOne(ctx context.Context, id string, index uint64, questions []zone.Question) (why string) {
+func (s *ServingNodes) awaitOne(ctx context.Context, id string, index uint64, questions []zone.Question) (why string) {
 	var check *zone.PropagationCheck
 	pause := confirmPause
 	for {
-		serving := s.Set()
+		serving := s.List()
 		at := slices.IndexFunc(serving, func(m Member) bool { return m.ID == id })
 		if at < 0 {
 			return ""
@@ -102,32 +102,32 @@ func (s *Serving) awaitOne(ctx context.Context, id string, index uint64, questio
 
 // confirmed asks a node whether it has the change. If so, it returns the check of the node's
 // DNS listener, which has no questions if the listener is closed.
-func (s *Serving) confirmed(ctx context.Context, m Member, index uint64, questions []zone.Question) (*zone.PropagationCheck, string) {
+func (s *ServingNodes) confirmed(ctx context.Context, m Member, index uint64, questions []zone.Question) (*zone.PropagationCheck, string) {
 	ctx, cancel := context.WithTimeout(ctx, confirmTry)
 	defer cancel()
-	server, err := s.Confirm(ctx, m, index)
+	server, err := s.ConfirmApplied(ctx, m, index)
 	if err != nil {
 		return nil, err.Error()
 	}
 	if server == "" {
 		questions = nil // its listeners are closed, and open only once it is as far as its peers
 	}
-	return s.client.Check(server, questions), ""
+	return s.client.NewPropagationCheck(server, questions), ""
 }
 
 // Confirm asks a member, or this node, whether it has applied an index and would still have it
 // after a crash. server is the address of its DNS server; empty if its listeners are closed.
-func (s *Serving) Confirm(ctx context.Context, m Member, index uint64) (server string, err error) {
+func (s *ServingNodes) ConfirmApplied(ctx context.Context, m Member, index uint64) (server string, err error) {
 	r, err := s.askConfirm(ctx, m, index)
 	switch {
 	case err != nil:
 		return "", fmt.Errorf("it cannot be asked: %w", err)
-	case r.Applied < index:
-		return "", fmt.Errorf("it is at index %d of %d", r.Applied, index)
-	case r.Answers == "":
+	case r.AppliedIndex < index:
+		return "", fmt.Errorf("it is at index %d of %d", r.AppliedIndex, index)
+	case r.DNSAddress == "":
 		return "", nil
 	}
-	address, err := netip.ParseAddrPort(r.Answers)
+	address, err := netip.ParseAddrPort(r.DNSAddress)
 	if err != nil {
 		return "", errors.New("it says that it answers at no address")
 	}
@@ -137,11 +137,11 @@ func (s *Serving) Confirm(ctx context.Context, m Member, index uint64) (server s
 func askAgain(ctx context.Context, s *zone.PropagationCheck) (why string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, confirmTry)
 	defer cancel()
-	return s.Ask(ctx)
+	return s.Poll(ctx)
 }
 
 // askConfirm asks a member, or this node, once.
-func (s *Serving) askConfirm(ctx context.Context, m Member, index uint64) (r confirmReply, err error) {
+func (s *ServingNodes) askConfirm(ctx context.Context, m Member, index uint64) (r confirmReply, err error) {
 	if m.ID == s.self {
 		return s.confirm(ctx, confirmAsk{index})
 	}
@@ -152,10 +152,10 @@ func (s *Serving) askConfirm(ctx context.Context, m Member, index uint64) (r con
 // AnswersAt tells the node at which address its DNS listener can be asked, by itself and
 // by other nodes. A wildcard stands for the host of the node link, the zero address for
 // no listener. Call it before SetListening.
-func (s *Serving) AnswersAt(address netip.AddrPort) { s.address.Store(&address) }
+func (s *ServingNodes) SetDNSAddress(address netip.AddrPort) { s.address.Store(&address) }
 
 // answersAt is where this node answers; empty where it does not.
-func (s *Serving) answersAt() string {
+func (s *ServingNodes) answersAt() string {
 	if a := s.address.Load(); a != nil && a.IsValid() {
 		return a.String()
 	}
@@ -175,13 +175,13 @@ type confirmAsk struct {
 }
 
 type confirmReply struct {
-	Applied uint64 `cbor:"1,keyasint"`
-	Answers string `cbor:"2,keyasint,omitempty"` // where its DNS listener is; empty: closed
+	AppliedIndex uint64 `cbor:"1,keyasint"`
+	DNSAddress   string `cbor:"2,keyasint,omitempty"` // where its DNS listener is; empty: closed
 }
 
 // confirm returns once this node answers with an index applied, and would still
 // after a crash.
-func (s *Serving) confirm(ctx context.Context, a confirmAsk) (confirmReply, error) {
+func (s *ServingNodes) confirm(ctx context.Context, a confirmAsk) (confirmReply, error) {
 	if err := s.applied(ctx, a.Index); err != nil {
 		return confirmReply{}, err
 	}
@@ -192,11 +192,11 @@ func (s *Serving) confirm(ctx context.Context, a confirmAsk) (confirmReply, erro
 		s.fence.trip(err)
 		return confirmReply{}, err
 	}
-	return confirmReply{Applied: s.machine().Index(), Answers: s.answersAt()}, nil
+	return confirmReply{AppliedIndex: s.machine().Index(), DNSAddress: s.answersAt()}, nil
 }
 
 // waitAlone waits until no predecessor answers beside this process.
-func (s *Serving) waitAlone(ctx context.Context) error {
+func (s *ServingNodes) waitAlone(ctx context.Context) error {
 	if s.alone == nil {
 		return nil
 	}
@@ -213,7 +213,7 @@ func (s *Serving) waitAlone(ctx context.Context) error {
 }
 
 // isAlone says whether no predecessor answers beside this process.
-func (s *Serving) isAlone() bool {
+func (s *ServingNodes) isAlone() bool {
 	if s.alone == nil {
 		return true
 	}

@@ -19,23 +19,23 @@ import (
 // were it another process, or an index that was not told.
 type shadow struct {
 	t    testing.TB
-	tree *zone.Tree
+	tree *zone.Index
 }
 
 func newShadow(t testing.TB, of *Node) *shadow {
 	t.Helper()
-	s := &shadow{t: t, tree: of.Machine().Tree()}
+	s := &shadow{t: t, tree: of.State().BuildIndex()}
 	server, err := zone.Listen(zone.ServerConfig{
-		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1, Tree: s.tree, Logger: slog.New(slog.DiscardHandler),
+		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1, Index: s.tree, Logger: slog.New(slog.DiscardHandler),
 	})
 	must(t, err)
 	t.Cleanup(func() { server.Close(within(t, 5*time.Second)) })
-	of.Serving.AnswersAt(server.Addresses()[0])
+	of.Serving.SetDNSAddress(server.Addresses()[0])
 	return s
 }
 
 // follow makes it answer from a machine.
-func (s *shadow) follow(m state.Machine) { s.tree.Take(m.Tree()) }
+func (s *shadow) follow(m state.State) { s.tree.ReplaceWith(m.BuildIndex()) }
 
 // TestListenerThatAnswersWhatWasBeforeHoldsWaitServed, whatever was changed: its
 // node has applied and confirmed the index each time.
@@ -55,22 +55,22 @@ func TestListenerThatAnswersWhatWasBeforeHoldsWaitServed(t *testing.T) {
 	}
 	for _, id := range []state.ID{delegated, cname, gone} {
 		c.waitRing("confirmation", leader, id, func(r keys.Ring) bool {
-			_, ok := r.Standby(keys.RSA2048)
+			_, ok := r.StandbyKey(keys.RSA2048)
 			return !ok || confirmed(r)
 		})
 	}
 	stale := c.follower()
-	c.waitAll(leader.Machine().Index())
+	c.waitAll(leader.State().Index())
 	s := newShadow(t, stale)
 
 	www := zone.RRset{Owner: parseName(t, "www.p-dns.test."), Type: zone.TypeA, TTL: 300, Data: [][]byte{{192, 0, 2, 1}}}
 	extra := zone.RRset{Owner: parseName(t, "www.send.customer.test."), Type: zone.TypeA, TTL: 300, Data: [][]byte{{192, 0, 2, 2}}}
-	pool, _ := leader.Machine().Zones().Pool("default")
+	pool, _ := leader.State().PlatformConfig().Pool("default")
 	spec := pool.PoolSpec
 	spec.SPF = []string{"ip4:198.51.100.0/24"}
 	policy := "v=DMARC1; p=none"
 	selector := func(id state.ID) string {
-		k, _ := ring(t, leader, id).Active(keys.RSA2048)
+		k, _ := ring(t, leader, id).ActiveKey(keys.RSA2048)
 		return k.Selector
 	}
 	for _, change := range []struct {
@@ -79,37 +79,37 @@ func TestListenerThatAnswersWhatWasBeforeHoldsWaitServed(t *testing.T) {
 	}{
 		{"a record of a platform zone", state.SetRecords{Apex: apex, Sets: []zone.RRset{www}}},
 		{"its removal", state.SetRecords{Apex: apex, Sets: []zone.RRset{{Owner: www.Owner, Type: www.Type}}}},
-		{"a contact", platform.PutPlatform{Apex: apex, Contact: parseName(t, "dns.p-dns.test.")}},
+		{"a contact", platform.PutZone{Apex: apex, Contact: parseName(t, "dns.p-dns.test.")}},
 		{"a name server's address", platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.55")}}},
 		{"a name server", platform.PutNameServer{Label: "ns3", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.56")}}},
-		{"its end", platform.DropNameServer{Label: "ns3"}},
+		{"its end", platform.RemoveNameServer{Label: "ns3"}},
 		{"a pool", platform.PutPool{ID: "default", Spec: spec}},
 		{"a record of a domain", state.SetRecords{Domain: delegated, Sets: []zone.RRset{extra}}},
 		{"the removal of that", state.SetRecords{Domain: delegated, Sets: []zone.RRset{{Owner: extra.Owner, Type: extra.Type}}}},
 		{"a policy", state.PatchDomain{ID: delegated, DMARC: &policy}},
 		{"a key that is revoked", state.RevokeKey{Domain: delegated, Selector: selector(delegated), Force: true}},
 		{"a key in a slot that is revoked", state.RevokeKey{Domain: cname, Selector: selector(cname), Force: true}},
-		{"the end of a domain", state.LeaveDomain{ID: gone, Now: true}},
-		{"the end of targets", state.LeaveDomain{ID: cname, Now: true}},
+		{"the end of a domain", state.DeleteDomain{ID: gone, Immediate: true}},
+		{"the end of targets", state.DeleteDomain{ID: cname, Immediate: true}},
 	} {
-		before := leader.Machine()
+		before := leader.State()
 		results, index := settle(t, leader, change.command)
-		questions := state.Shown(before, leader.Machine(), change.command, results[0])
+		questions := state.ChangedQuestions(before, leader.State(), change.command, results[0])
 		if len(questions) == 0 {
 			t.Errorf("%s: nothing to ask", change.what)
 			continue
 		}
 		must(t, stale.WaitApplied(ctx, index))
 		eventually(t, change.what+" is waited for", func() bool { // on a busy machine some do not answer in time
-			err := leader.Serving.Wait(within(t, 100*time.Millisecond), index, questions...)
+			err := leader.Serving.WaitPropagated(within(t, 100*time.Millisecond), index, questions...)
 			if err == nil {
 				t.Fatalf("%s, %v: confirmed by a listener that answers what was before", change.what, questions)
 			}
 			said := err.Error()
 			return strings.Contains(said, stale.c.ID+" (") && strings.Contains(said, "answers otherwise to") && !strings.Contains(said, leader.c.ID)
 		})
-		s.follow(leader.Machine())
-		if err := leader.Serving.Wait(ctx, index, questions...); err != nil {
+		s.follow(leader.State())
+		if err := leader.Serving.WaitPropagated(ctx, index, questions...); err != nil {
 			t.Errorf("%s: %v", change.what, err)
 		}
 	}
@@ -126,11 +126,11 @@ func TestNameThatChangesAllTheTimeIsSeen(t *testing.T) {
 	}
 	apex, ctx := parseName(t, "p-dns.test."), within(t, 5*ample)
 	change := func(i int) (index uint64, q []zone.Question) {
-		before := leader.Machine()
+		before := leader.State()
 		set := zone.RRset{Owner: parseName(t, "www.p-dns.test."), Type: zone.TypeTXT, TTL: 300, Data: [][]byte{fmt.Appendf([]byte{4}, "%04d", i)}}
 		command := state.SetRecords{Apex: apex, Sets: []zone.RRset{set}}
 		results, index := settle(t, leader, command)
-		return index, state.Shown(before, leader.Machine(), command, results[0])
+		return index, state.ChangedQuestions(before, leader.State(), command, results[0])
 	}
 	index, questions := change(0)
 	stop, stopped := make(chan struct{}), make(chan struct{})
@@ -146,7 +146,7 @@ func TestNameThatChangesAllTheTimeIsSeen(t *testing.T) {
 		}
 	}()
 	for range 20 {
-		must(t, leader.Serving.Wait(ctx, index, questions...))
+		must(t, leader.Serving.WaitPropagated(ctx, index, questions...))
 	}
 	close(stop)
 	<-stopped
@@ -175,14 +175,14 @@ func BenchmarkServedOnAllThree(b *testing.B) {
 				i++
 				set := zone.RRset{Owner: parseName(b, fmt.Sprintf("n%d.p-dns.test.", i%100)), Type: zone.TypeTXT, TTL: 300, Data: [][]byte{fmt.Appendf([]byte{6}, "%06d", i)}}
 				command := state.SetRecords{Apex: apex, Sets: []zone.RRset{set}}
-				began, before := time.Now(), leader.Machine()
+				began, before := time.Now(), leader.State()
 				results, index, err := leader.Propose(b.Context(), Actor{ID: "test"}, command)
 				must(b, err)
 				var questions []zone.Question
 				if asked {
-					questions = state.Shown(before, leader.Machine(), command, results[0])
+					questions = state.ChangedQuestions(before, leader.State(), command, results[0])
 				}
-				must(b, leader.Serving.Wait(b.Context(), index, questions...))
+				must(b, leader.Serving.WaitPropagated(b.Context(), index, questions...))
 				took = append(took, time.Since(began))
 			}
 			b.ReportMetric(float64((processorTime()-used).Microseconds())/float64(b.N), "cpu-us/op")

@@ -15,10 +15,10 @@ import (
 
 // Serving knows which nodes must answer DNS with each change, and asks whether they do. Safe for
 // concurrent use.
-type Serving struct {
+type ServingNodes struct {
 	self    string
 	members *Members
-	machine func() state.Machine
+	machine func() state.State
 	applied func(ctx context.Context, index uint64) error // waits until this node has applied an index
 	disk    *disk.Applied
 	client  *zone.Client
@@ -31,18 +31,18 @@ type Serving struct {
 }
 
 // SetListening tells whether this node's DNS listeners are open.
-func (s *Serving) SetListening(open bool) { s.listening.Store(open) }
+func (s *ServingNodes) SetListening(open bool) { s.listening.Store(open) }
 
 // Set lists the members that may answer DNS. A node that is cut off may still answer, so
 // only nodes that an operator stated to be off are left out. If that leaves nobody, all members
 // count: otherwise an empty list would prove everything.
-func (s *Serving) Set() []Member {
+func (s *ServingNodes) List() []Member {
 	m, all := s.machine(), s.members.all()
-	if len(m.Nodes().OffNodes()) == 0 {
+	if len(m.Nodes().DownNodes()) == 0 {
 		return all
 	}
 	serving := slices.DeleteFunc(slices.Clone(all), func(member Member) bool {
-		_, off := m.Nodes().Off(member.ID)
+		_, off := m.Nodes().MarkedDown(member.ID)
 		return off
 	})
 	if len(serving) == 0 {
@@ -53,8 +53,8 @@ func (s *Serving) Set() []Member {
 
 // offProblem says, on a node that an operator declared off, that it may not be sent
 // traffic: changes do not wait for it.
-func (s *Serving) offProblem() string {
-	o, off := s.machine().Nodes().Off(s.self)
+func (s *ServingNodes) offProblem() string {
+	o, off := s.machine().Nodes().MarkedDown(s.self)
 	if !off {
 		return ""
 	}

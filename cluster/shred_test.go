@@ -44,7 +44,7 @@ func holders(t *testing.T, dir string, wanted []byte) (names []string) {
 func TestSealedHalfOfADeletedKeyIsDestroyed(t *testing.T) {
 	c := newTestCluster(t, 1)
 	path := filepath.Join(c.dir, "kek")
-	must(t, keys.NewKEKFile(path, rand.Reader))
+	must(t, keys.CreateKEKFile(path, rand.Reader))
 	var err error
 	c.keks, err = keys.OpenKEKFile(path)
 	must(t, err)
@@ -53,13 +53,13 @@ func TestSealedHalfOfADeletedKeyIsDestroyed(t *testing.T) {
 	seed(t, n)
 	id := c.claim(n, "gone.test")
 	kept := c.claim(n, "kept.test")
-	d, _ := n.Machine().Domain(id)
-	k, ok := d.Ring().Active(keys.RSA2048)
+	d, _ := n.State().Domain(id)
+	k, ok := d.Ring().ActiveKey(keys.RSA2048)
 	if !ok || len(k.Sealed) < 100 {
 		t.Fatalf("%d bytes are sealed", len(k.Sealed))
 	}
 	half := bytes.Clone(k.Sealed[14:]) // without the version and nonce, which Reseal repeats
-	binding := keys.Binding{Owner: id.String(), Selector: k.Selector, KeyID: k.ID}
+	binding := keys.SealBinding{Owner: id.String(), Selector: k.Selector, KeyID: k.ID}
 	sealed := bytes.Clone(k.Sealed)
 	compactions := 0
 	compact := func() {
@@ -85,13 +85,13 @@ func TestSealedHalfOfADeletedKeyIsDestroyed(t *testing.T) {
 		t.Helper()
 		results, _, err := n.Propose(within(t, ample), Actor{ID: "test", Reason: "test"}, command)
 		must(t, err)
-		if results[0].Refusal != nil {
-			t.Fatal(results[0].Refusal)
+		if results[0].Rejection != nil {
+			t.Fatal(results[0].Rejection)
 		}
 	}
-	propose(state.LeaveDomain{ID: id, Now: true})
+	propose(state.DeleteDomain{ID: id, Immediate: true})
 	var snapshot bytes.Buffer
-	must(t, n.Machine().WriteSnapshot(&snapshot))
+	must(t, n.State().WriteSnapshot(&snapshot))
 	if bytes.Contains(snapshot.Bytes(), half) {
 		t.Error("the half is in the snapshot of a machine without its key")
 	}
@@ -120,7 +120,7 @@ func TestSealedHalfOfADeletedKeyIsDestroyed(t *testing.T) {
 	version, err := keys.AddKEKVersion(path)
 	must(t, err)
 	propose(state.SetKEK{Version: version})
-	eventually(t, "all is sealed anew", func() bool { return len(n.Machine().SealedUnder()) == 1 && n.Machine().ToReseal() == 0 })
+	eventually(t, "all is sealed anew", func() bool { return len(n.State().SealedCountByKEK()) == 1 && n.State().ResealBacklog() == 0 })
 	if _, err := c.keks.Open(binding, sealed); err != nil {
 		t.Fatalf("while the old key is there: %v", err)
 	}

@@ -21,22 +21,22 @@ func TestMailServersAreGatheredFromAllNodes(t *testing.T) {
 	leader, follower := c.leader(), c.follower()
 	began := clock.now().Unix()
 	mx1, mx2 := keyusage.Signer{Token: "t", Name: "mx1"}, mtaOf("t")
-	leader.Usage.NoteSigner(mx1, began-30)
-	leader.Usage.HandedOut(state.ID{1}, 1, mx2)
+	leader.KeyUsage.RecordSignerRequest(mx1, began-30)
+	leader.KeyUsage.RecordDelivery(state.ID{1}, 1, mx2)
 	clock.add(time.Minute)
-	follower.Usage.NoteSigner(mx1, 0)
-	want := []keyusage.SignerState{{Signer: mx2, SignerLife: keyusage.SignerLife{SeenAt: began, FirstAt: began}}, {Signer: mx1, SignerLife: keyusage.SignerLife{SeenAt: began + 60, CurrentAt: began - 30, FirstAt: began}}}
-	if got, silent := leader.Usage.Signers(within(t, ample)); !slices.Equal(got, want) || len(silent) > 0 {
+	follower.KeyUsage.RecordSignerRequest(mx1, 0)
+	want := []keyusage.SignerStatus{{Signer: mx2, SignerActivity: keyusage.SignerActivity{LastSeenAt: began, FirstSeenAt: began}}, {Signer: mx1, SignerActivity: keyusage.SignerActivity{LastSeenAt: began + 60, SyncedAt: began - 30, FirstSeenAt: began}}}
+	if got, silent := leader.KeyUsage.Signers(within(t, ample)); !slices.Equal(got, want) || len(silent) > 0 {
 		t.Errorf("%+v, want %+v; %v did not answer", got, want, silent)
 	}
 	id := follower.c.ID
 	c.stop(id)
-	got, silent := leader.Usage.Signers(within(t, ample))
-	if !slices.Equal(silent, []string{id}) || len(got) != 2 || got[1].SeenAt != began {
+	got, silent := leader.KeyUsage.Signers(within(t, ample))
+	if !slices.Equal(silent, []string{id}) || len(got) != 2 || got[1].LastSeenAt != began {
 		t.Errorf("without %s: %+v, %v did not answer", id, got, silent)
 	}
 	c.start(id)
-	if got, _ := c.nodes[id].Usage.Signers(within(t, ample)); !slices.Equal(got, want) {
+	if got, _ := c.nodes[id].KeyUsage.Signers(within(t, ample)); !slices.Equal(got, want) {
 		t.Errorf("after a restart: %+v", got)
 	}
 }
@@ -51,7 +51,7 @@ func TestMailServerOnARevokedKeyIsNamed(t *testing.T) {
 	seed(t, n)
 	id := claim(t, n, "send.customer.test.")
 	c.waitRing("a confirmed standby", n, id, func(r keys.Ring) bool {
-		k, ok := r.Standby(keys.RSA2048)
+		k, ok := r.StandbyKey(keys.RSA2048)
 		return ok && k.ConfirmedAt > 0
 	})
 	c.trusted(n)
@@ -59,14 +59,14 @@ func TestMailServerOnARevokedKeyIsNamed(t *testing.T) {
 	files := keyusage.Signer{Token: "mta", Name: "mx-3"}                     // it reads files, and its reload fails
 	stranger := keyusage.Signer{Token: "free", Name: "mx-9", Tenant: "acme"} // it can say what it likes
 	for _, s := range []keyusage.Signer{mta(1), mta(2), files, stranger} {
-		n.Usage.HandedOut(id, 1, s)
+		n.KeyUsage.RecordDelivery(id, 1, s)
 	}
 	clock.add(time.Minute)
-	settle(t, n, state.RotateKeys{Domain: id, To: state.ToNextInEmergency, Old: keys.ActionRevoke})
+	settle(t, n, state.RotateKeys{Domain: id, To: state.RotateEmergency, OldKeyAction: keys.ActionRevoke})
 	c.waitRing("the revocation", n, id, stage(1, keys.Revoked))
 	clock.add(3 * time.Minute)
-	n.Usage.NoteSigner(mta(2), 0) // it had no mail of this customer since, and will ask before it signs
-	n.Usage.NoteSigner(files, 0)
+	n.KeyUsage.RecordSignerRequest(mta(2), 0) // it had no mail of this customer since, and will ask before it signs
+	n.KeyUsage.RecordSignerRequest(files, 0)
 	named := func(want ...string) {
 		t.Helper()
 		eventually(t, "the mail servers "+strings.Join(want, " and "), func() bool {
@@ -83,9 +83,9 @@ func TestMailServerOnARevokedKeyIsNamed(t *testing.T) {
 		})
 	}
 	named("192.0.2.1 ", "mx-3 ") // the first was silent since: perhaps its token is not valid any more
-	n.Usage.HandedOut(id, 2, mta(1))
+	n.KeyUsage.RecordDelivery(id, 2, mta(1))
 	named("mx-3 ")
-	n.Usage.Dropped(id, 1, files)
+	n.KeyUsage.RecordKeyDropped(id, 1, files)
 	named()
 }
 
@@ -100,22 +100,22 @@ func TestMailServerIsNotTakenForItsNeighbour(t *testing.T) {
 			n := c.leader()
 			id := c.fleet(n, 1)[0]
 			nat := netip.MustParseAddr("192.0.2.1")
-			old, other := keyusage.SignerAt("revoked", nat), keyusage.SignerAt("other", nat)
-			n.Usage.HandedOut(id, 1, old)
+			old, other := keyusage.SignerFromAddr("revoked", nat), keyusage.SignerFromAddr("other", nat)
+			n.KeyUsage.RecordDelivery(id, 1, old)
 			clock.add(time.Minute)
-			n.Usage.HandedOut(id, 1, other)
+			n.KeyUsage.RecordDelivery(id, 1, other)
 			clock.add(time.Minute)
 			if both {
-				n.Usage.NoteSigner(old, 0) // it follows changes, and has no mail of this customer
+				n.KeyUsage.RecordSignerRequest(old, 0) // it follows changes, and has no mail of this customer
 			}
 			clock.add(time.Minute)
-			rotation := startRotation(t, n, state.RotationSpec{Scope: state.RotationScope{Domains: []state.ID{id}}, Emergency: true, Old: keys.ActionRevoke, Total: 1})
+			rotation := startRotation(t, n, state.RotationSpec{Scope: state.RotationScope{Domains: []state.ID{id}}, Emergency: true, OldKeyAction: keys.ActionRevoke, Total: 1})
 			eventually(t, "the switch", func() bool { return rotationOf(n, rotation).State == state.RotationDone })
-			n.Usage.HandedOut(id, 2, other)
+			n.KeyUsage.RecordDelivery(id, 2, other)
 
-			all, _ := n.Usage.Signers(within(t, ample))
-			fleet, _ := n.Usage.FleetSigners(within(t, ample), rotation)
-			for view, list := range map[string]any{"all mail servers": all, "the key": n.Usage.KeyUse(within(t, ample), id, 1)[1].Signers, "the rotation": fleet.OnOld} {
+			all, _ := n.KeyUsage.Signers(within(t, ample))
+			fleet, _ := n.KeyUsage.RotationSigners(within(t, ample), rotation)
+			for view, list := range map[string]any{"all mail servers": all, "the key": n.KeyUsage.DomainKeyReports(within(t, ample), id, 1)[1].Signers, "the rotation": fleet.OnOldKeys} {
 				if text := fmt.Sprint(list); strings.Contains(text, old.Token) != both {
 					t.Errorf("%s: %s", view, text)
 				}

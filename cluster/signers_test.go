@@ -17,7 +17,7 @@ import (
 // mtaOf is a signer with a token and an address of its own.
 func mtaOf(token string) keyusage.Signer {
 	sum := sha256.Sum256([]byte(token))
-	return keyusage.SignerAt(token, netip.AddrFrom4([4]byte{10, sum[0], sum[1], sum[2]}))
+	return keyusage.SignerFromAddr(token, netip.AddrFrom4([4]byte{10, sum[0], sum[1], sum[2]}))
 }
 
 func tokensOf(list []keyusage.Signer) string {
@@ -29,7 +29,7 @@ func tokensOf(list []keyusage.Signer) string {
 }
 
 func mta(n int) keyusage.Signer {
-	return keyusage.SignerAt("mta", netip.MustParseAddr(fmt.Sprintf("192.0.2.%d", n)))
+	return keyusage.SignerFromAddr("mta", netip.MustParseAddr(fmt.Sprintf("192.0.2.%d", n)))
 }
 
 // TestEmergencyWaitsForEachMailServerOfAToken: three share one access token. One has the
@@ -46,7 +46,7 @@ func TestEmergencyWaitsForEachMailServerOfAToken(t *testing.T) {
 			seed(t, leader)
 			id := claim(t, leader, "send.customer.test.")
 			c.waitRing("a confirmed standby", leader, id, func(r keys.Ring) bool {
-				k, ok := r.Standby(keys.RSA2048)
+				k, ok := r.StandbyKey(keys.RSA2048)
 				return ok && k.ConfirmedAt > 0
 			})
 			c.trusted(leader)
@@ -54,44 +54,44 @@ func TestEmergencyWaitsForEachMailServerOfAToken(t *testing.T) {
 			nodes := []*Node{c.nodes["node-1"], c.nodes["node-2"], c.nodes["node-3"]}
 			named := keyusage.Signer{Token: "mta", Name: "mx-3"}
 			for i, s := range []keyusage.Signer{mta(1), mta(2), named} {
-				nodes[i].Usage.HandedOut(id, 1, s)
+				nodes[i].KeyUsage.RecordDelivery(id, 1, s)
 			}
 			clock.add(time.Minute)
 			c.waitAll(write(t, leader, "later"))
-			_, index := settle(t, leader, state.RotateKeys{Domain: id, To: state.ToNextInEmergency, Old: keys.ActionSwitch})
+			_, index := settle(t, leader, state.RotateKeys{Domain: id, To: state.RotateEmergency, OldKeyAction: keys.ActionRevokeWhenSwitched})
 			c.waitAll(index)
-			nodes[0].Usage.HandedOut(id, 2, mta(1))
+			nodes[0].KeyUsage.RecordDelivery(id, 2, mta(1))
 			held := func(by string) {
 				t.Helper()
 				for range 3 { // the leader asks again and again
 					leader.fsm.announce()
-					use := leader.Usage.KeyUse(within(t, ample), id, 1)[1]
+					use := leader.KeyUsage.DomainKeyReports(within(t, ample), id, 1)[1]
 					var on []string
-					for _, s := range use.OnOld(86400, clock.now().Unix()) {
-						on = append(on, cmp.Or(s.Signer.Name, s.Signer.From()))
+					for _, s := range use.SignersOnOldKey(86400, clock.now().Unix()) {
+						on = append(on, cmp.Or(s.Signer.Name, s.Signer.AddressString()))
 					}
 					if got := strings.Join(on, " "); got != by {
 						t.Fatalf("on the old key: %q, want %q", got, by)
 					}
 				}
-				if k, _ := ring(t, leader, id).ByID(1); k.Stage != keys.Retired {
+				if k, _ := ring(t, leader, id).KeyByID(1); k.Stage != keys.Retired {
 					t.Fatalf("the old key is %s while %s sign with it", k.Stage, by)
 				}
 			}
 			held("192.0.2.2 mx-3")
-			nodes[0].Usage.HandedOut(id, 2, mta(2)) // from another node than before
+			nodes[0].KeyUsage.RecordDelivery(id, 2, mta(2)) // from another node than before
 			held("mx-3")
-			nodes[1].Usage.HandedOut(id, 2, named) // it has the new key, and has not reloaded
+			nodes[1].KeyUsage.RecordDelivery(id, 2, named) // it has the new key, and has not reloaded
 			held("mx-3")
 			if all {
-				nodes[1].Usage.Dropped(id, 1, named)
+				nodes[1].KeyUsage.RecordKeyDropped(id, 1, named)
 			} else {
-				clock.add(keys.DefaultPolicy().EmergencyWait - 61*time.Second)
+				clock.add(keys.DefaultPolicy().EmergencyTimeout - 61*time.Second)
 				held("mx-3")
 				clock.add(2 * time.Minute)
 			}
 			eventually(t, "the revocation", func() bool {
-				k, _ := ring(t, leader, id).ByID(1)
+				k, _ := ring(t, leader, id).KeyByID(1)
 				return k.Stage == keys.Revoked
 			})
 		})

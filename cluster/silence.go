@@ -77,23 +77,23 @@ const silentFor = 5 * time.Second
 const startTime = 2 * time.Minute
 
 // silentNodes are those that this leader does not reach. Nodes that an operator stated to be off are left out.
-func (ms *Members) silentNodes() (list []Wrong) {
+func (ms *Members) silentNodes() (list []Issue) {
 	if !ms.leadership.leads() {
 		return nil
 	}
-	m := ms.data.Machine()
+	m := ms.data.State()
 	ms.silent.mu.Lock()
 	defer ms.silent.mu.Unlock()
 	for _, o := range ms.others() {
 		since, silent := ms.silent.since[o.ID]
-		if _, off := m.Nodes().Off(o.ID); !silent || off || ms.now().Sub(since) < silentFor || joins(m, o) && ms.now().Sub(since) < startTime {
+		if _, off := m.Nodes().MarkedDown(o.ID); !silent || off || ms.now().Sub(since) < silentFor || joins(m, o) && ms.now().Sub(since) < startTime {
 			continue
 		}
 		text := fmt.Sprintf("%s does not answer at %s", o.ID, o.Address)
 		if joins(m, o) || ms.silent.added[o.ID] && !ms.met.has(o.ID) {
 			text = fmt.Sprintf("%s was added, and has not answered at %s yet. If it votes, its vote is missing until then", o.ID, o.Address)
 		}
-		list = append(list, Wrong{Code: "node_silent", Of: o.ID, Since: since.Unix(), Message: text})
+		list = append(list, Issue{Code: "node_silent", Subject: o.ID, Since: since.Unix(), Message: text})
 	}
 	return list
 }

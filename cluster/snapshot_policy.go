@@ -136,7 +136,7 @@ func (n *Node) keepSnapshots() {
 		case <-n.ctx.Done():
 			return
 		}
-		due := n.tail.due(time.Now(), n.before()) || n.disk.Snapshots.Damaged()
+		due := n.tail.due(time.Now(), n.before()) || n.disk.Snapshots.IsCorrupt()
 		if due && !n.fsm.open.Load() && n.space.roomFor(n.disk.Snapshots.LastSize()) == "" {
 			n.snapshot()
 		}

@@ -31,17 +31,17 @@ type space struct {
 
 	// mu guards what follows.
 	mu     sync.Mutex
-	now    DiskState
+	now    DiskSpace
 	failed error
 	short  string // what is wrong here; empty: nothing
 	others string // why the leader takes no writes because of the others' disks
 }
 
 // DiskState is the space of the file system that holds the data directory.
-type DiskState struct {
+type DiskSpace struct {
 	Free, Total, Reserve uint64
 	// Short: less is free than the reserve.
-	Short bool
+	Low bool
 }
 
 // statfs reads the space of a file system, as one without privileges has it.
@@ -90,21 +90,21 @@ func (s *space) measure() {
 		reserve = min(total/diskShare, diskMost)
 	}
 	need := reserve
-	if s.now.Short {
+	if s.now.Low {
 		need += reserve / diskSlack
 	}
-	was := s.now.Short
-	s.now = DiskState{Free: free, Total: total, Reserve: reserve, Short: free < need}
+	was := s.now.Low
+	s.now = DiskSpace{Free: free, Total: total, Reserve: reserve, Low: free < need}
 	s.short = ""
-	if s.now.Short {
+	if s.now.Low {
 		s.short = fmt.Sprintf("%s has %s free, and %s are kept in reserve: free space there; DNS and reading keys keep working",
 			s.node.c.DataDir, byteSize(free), byteSize(reserve))
 	}
 	switch {
-	case s.now.Short && !was:
+	case s.now.Low && !was:
 		s.node.logger.Error("the disk is nearly full: snapshots and audit files wait, and this node does not lead while another has room",
 			"path", s.node.c.DataDir, "free", free, "reserve", reserve)
-	case !s.now.Short && was:
+	case !s.now.Low && was:
 		s.node.logger.Info("the disk has room again", "path", s.node.c.DataDir, "free", free)
 	}
 }
@@ -129,10 +129,10 @@ func (s *space) lead() {
 			if !s.isShort() {
 				room++
 			}
-		case answered && !r.DiskShort && !r.Fenced:
+		case answered && !r.DiskLow && !r.Fenced:
 			room++
-			if target == "" || r.Applied > furthest {
-				target, furthest = m.ID, r.Applied
+			if target == "" || r.AppliedIndex > furthest {
+				target, furthest = m.ID, r.AppliedIndex
 			}
 		case !answered:
 			room++ // not known to be short; whether it is there is the quorum's matter
@@ -217,7 +217,7 @@ func (s *space) room() uint64 {
 }
 
 // Disk is the space for the data directory, as last measured.
-func (n *Node) Disk() DiskState {
+func (n *Node) DiskSpace() DiskSpace {
 	n.space.mu.Lock()
 	defer n.space.mu.Unlock()
 	return n.space.now

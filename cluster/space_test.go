@@ -70,12 +70,12 @@ func TestLeaderShortOfSpaceHandsOverAndWritesGoOn(t *testing.T) {
 		t.Errorf("fenced: %v", short.fence.err())
 	}
 	d.set(short.c.DataDir, 1<<30+50<<20) // more than the reserve, but not by enough
-	eventually(t, "a measurement of the disk", func() bool { return short.Disk().Free > 1<<30 })
-	if !short.Disk().Short {
+	eventually(t, "a measurement of the disk", func() bool { return short.DiskSpace().Free > 1<<30 })
+	if !short.DiskSpace().Low {
 		t.Error("it counts as good at once: it would flap")
 	}
 	d.set(short.c.DataDir, 2<<30)
-	eventually(t, "room", func() bool { return !short.Disk().Short })
+	eventually(t, "room", func() bool { return !short.DiskSpace().Low })
 	must(t, short.snapshot())
 }
 
@@ -85,13 +85,13 @@ func TestWhereNoVoterHasRoomWritesAreRefusedWithTheReason(t *testing.T) {
 	leader := c.leader()
 	seed(t, leader)
 	claim(t, leader, "send.customer.test.")
-	c.waitAll(leader.Machine().Index())
+	c.waitAll(leader.State().Index())
 	for _, n := range c.nodes {
 		d.set(n.c.DataDir, 1<<20)
 	}
 	eventually(t, "all to notice", func() bool {
 		for _, n := range c.nodes {
-			if !n.Disk().Short {
+			if !n.DiskSpace().Low {
 				return false
 			}
 		}
@@ -100,11 +100,11 @@ func TestWhereNoVoterHasRoomWritesAreRefusedWithTheReason(t *testing.T) {
 	c.leader() // one that noticed first may have handed over
 	for _, n := range c.nodes {
 		_, _, err := n.Propose(within(t, ample), Actor{ID: "test"}, accounts.AddTenant{ID: "x", Name: "x"})
-		if !errors.Is(err, ErrStopped) || !strings.Contains(err.Error(), "has 1.0 MiB free") || !strings.Contains(err.Error(), c.dir) {
+		if !errors.Is(err, ErrWritesStopped) || !strings.Contains(err.Error(), "has 1.0 MiB free") || !strings.Contains(err.Error(), c.dir) {
 			t.Errorf("a write through %s: %v", n.c.ID, err)
 		}
 		wantNoDiff(t, n)
-		if n.Machine().DomainCount() != 1 || n.fence.err() != nil {
+		if n.State().DomainCount() != 1 || n.fence.err() != nil {
 			t.Errorf("%s: %v", n.c.ID, n.fence.err())
 		}
 	}
@@ -236,8 +236,8 @@ func TestARestoreWithoutRoomChangesNothing(t *testing.T) {
 	must(t, err)
 	write(t, n, "since")
 	d.set(n.c.DataDir, 1)
-	eventually(t, "the disk", func() bool { return n.Disk().Short })
-	_, err = n.Backups.Restore(within(t, ample), Actor{}, bytes.NewReader(snapshot.Bytes()), Accept{Unsealed: true})
+	eventually(t, "the disk", func() bool { return n.DiskSpace().Low })
+	_, err = n.Backups.Restore(within(t, ample), Actor{}, bytes.NewReader(snapshot.Bytes()), RestoreOptions{AllowUnsealed: true})
 	if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "free") {
 		t.Errorf("%v", err)
 	}
@@ -245,7 +245,7 @@ func TestARestoreWithoutRoomChangesNothing(t *testing.T) {
 		t.Errorf("it changed something: %v", n.fence.err())
 	}
 	d.set(n.c.DataDir, 10<<30)
-	eventually(t, "room", func() bool { return !n.Disk().Short })
+	eventually(t, "room", func() bool { return !n.DiskSpace().Low })
 	restore(t, n, snapshot.Bytes())
 	if has(n, "since") {
 		t.Error("not restored")
@@ -259,7 +259,7 @@ func TestNodeShortOfSpaceNeitherTakesASnapshotNorMakesOne(t *testing.T) {
 	install := raft.RPC{Command: &raft.InstallSnapshotRequest{Size: 1, LastLogIndex: write(t, n, "a") + 1}}
 	must(t, n.transport.refuses(install))
 	d.set(n.c.DataDir, 1)
-	eventually(t, "the disk", func() bool { return n.Disk().Short })
+	eventually(t, "the disk", func() bool { return n.DiskSpace().Low })
 	if err := n.transport.refuses(install); err == nil || !strings.Contains(err.Error(), "free") {
 		t.Errorf("it takes one: %v", err)
 	}
@@ -278,21 +278,21 @@ func TestARestoreNeedsRoomOnEveryNode(t *testing.T) {
 		t.Errorf("more than the leader has room for: %v", err)
 	}
 	d.set(follower.c.DataDir, 3<<30)
-	eventually(t, "the follower's disk", func() bool { return follower.Disk().Free == 3<<30 })
+	eventually(t, "the follower's disk", func() bool { return follower.DiskSpace().Free == 3<<30 })
 	must(t, leader.Backups.roomToRestore(t.Context(), 1<<30))
 	if err := leader.Backups.roomToRestore(t.Context(), 2<<30); err == nil || !strings.Contains(err.Error(), follower.c.ID) {
 		t.Errorf("more than a follower has room for: %v", err)
 	}
 	snapshot := saved(t, leader)
 	d.set(follower.c.DataDir, 1)
-	eventually(t, "the follower to be short", func() bool { return follower.Disk().Short })
-	_, err := leader.Backups.Restore(within(t, ample), Actor{}, bytes.NewReader(snapshot), Accept{Unsealed: true})
+	eventually(t, "the follower to be short", func() bool { return follower.DiskSpace().Low })
+	_, err := leader.Backups.Restore(within(t, ample), Actor{}, bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
 	if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), follower.c.ID) {
 		t.Errorf("with a follower that is short: %v", err)
 	}
 	for _, n := range c.nodes {
 		d.set(n.c.DataDir, 90<<30)
-		eventually(t, "room", func() bool { return n.Disk().Free == 90<<30 })
+		eventually(t, "room", func() bool { return n.DiskSpace().Free == 90<<30 })
 	}
 	if err := leader.Backups.roomToRestore(t.Context(), 15<<30); err == nil || !strings.Contains(err.Error(), "the log holds") {
 		t.Errorf("more than the log holds: %v", err)

@@ -38,7 +38,7 @@ func (n *Node) Start() error {
 	n.wg.Go(n.transport.detector.run)
 	n.wg.Go(n.batcher.run)
 	n.wg.Go(func() { n.clock.run(n.fsm.announce) }) // whoever waits for a change checks again
-	n.wg.Go(n.Usage.Run)
+	n.wg.Go(n.KeyUsage.Run)
 	n.wg.Go(n.keepSnapshots)
 	n.wg.Go(n.journals.keepAudit)
 	n.wg.Go(n.keepVotes)
@@ -67,13 +67,13 @@ func (n *Node) startRaft() error {
 		return err
 	}
 	logger := raftLogger(n.logger)
-	n.transport = newTransport(newNetwork(n.link.ForRaft(), logger), n.fence)
+	n.transport = newTransport(newNetwork(n.link.RaftStreamLayer(), logger), n.fence)
 	n.transport.abstains, n.transport.leads, n.transport.leader = n.abstains, n.leads, n.Leader
-	n.transport.broken = n.link.Broken
+	n.transport.broken = n.link.ConnErrors
 	n.transport.stalled = n.stalled
 	n.transport.feeds, n.transport.poll, n.transport.ended = n.feeds, n.tuning.lease, n.ctx.Done()
 	n.transport.roomFor = n.space.roomFor
-	n.transport.ends = n.disk.Log.Ends
+	n.transport.ends = n.disk.Log.StaleTail
 	n.transport.last = func() uint64 { return n.raft().LastIndex() }
 	n.transport.applied = func() uint64 { return n.fsm.current().Index() }
 	n.transport.detector = newFailureDetector(n)
@@ -82,7 +82,7 @@ func (n *Node) startRaft() error {
 	n.wg.Go(n.transport.run)
 	n.wg.Go(func() {
 		over := func(s raft.StreamLayer) *raft.NetworkTransport { return newNetwork(s, logger) }
-		n.link.Hear(over, n.transport.vouched, n.transport.stop)
+		n.link.ServeRaft(over, n.transport.vouched, n.transport.stop)
 	})
 
 	c := n.raftConfig()
@@ -96,13 +96,13 @@ func (n *Node) startRaft() error {
 		return err
 	}
 	n.batcher = newBatcher(n)
-	n.disk.Log.ForRaft()
+	n.disk.Log.EnableFencing()
 	r, err := newRaft(c, n.fsm, cache, n.disk.Log, n.disk.Snapshots, n.transport)
 	if err != nil {
 		return err
 	}
 	n.library.Store(r)
-	n.link.Accept()
+	n.link.Start()
 	return nil
 }
 
@@ -270,5 +270,5 @@ func (n *Node) close(ctx context.Context) error {
 	err := n.link.Close()
 	n.wg.Wait()
 	surely := n.fence.err() == nil // otherwise nobody knows what happened
-	return errors.Join(err, n.Usage.Close(surely), n.Reads.Close(), n.closeStores())
+	return errors.Join(err, n.KeyUsage.Close(surely), n.KeyAccessLog.Close(), n.closeStores())
 }

@@ -65,11 +65,11 @@ func TestLeaderNamesTheNodeItDoesNotReach(t *testing.T) {
 		t.Errorf("a follower says %q", said)
 	}
 	for _, s := range other.Members.Status(t.Context()) {
-		if said := len(s.Wrong) == 1 && s.Wrong[0].Of == gone.c.ID; said != (s.ID == leader.c.ID) {
-			t.Errorf("%s: %+v", s.ID, s.Wrong)
+		if said := len(s.Issues) == 1 && s.Issues[0].Subject == gone.c.ID; said != (s.ID == leader.c.ID) {
+			t.Errorf("%s: %+v", s.ID, s.Issues)
 		}
 	}
-	settle(t, leader, nodes.SetOff{Node: gone.c.ID, Off: true})
+	settle(t, leader, nodes.MarkDown{Node: gone.c.ID, Down: true})
 	if said := wrongOf(leader, "node_silent"); said != "" {
 		t.Errorf("stated to be off: %s", said)
 	}

@@ -34,16 +34,16 @@ type StorageVersionStatus struct {
 	// Next is the highest storage version that all members know. The leader raises the storage version to it at RisesAt;
 	// zero: not known, or not yet.
 	Next    state.StorageVersion
-	RisesAt time.Time
+	RaiseAt time.Time
 	// Waits says what keeps the storage version from rising; empty: nothing, or there is no higher one.
-	Waits string
+	BlockedReason string
 }
 
 // NodeStorageVersion is what a member's program knows.
 type NodeStorageVersion struct {
-	ID      string
-	Knows   uint16 // the highest storage version; 0: the node did not say
-	Release string // its program
+	ID           string
+	MaxSupported uint16 // the highest storage version; 0: the node did not say
+	Release      string // its program
 }
 
 // storageVersions is what this node has learnt about the members' programs while it leads.
@@ -56,37 +56,37 @@ type storageVersions struct {
 
 // StorageVersion asks all members which storage version they know.
 func (n *Node) StorageVersion(ctx context.Context) StorageVersionStatus {
-	m := n.Machine()
+	m := n.State()
 	s := StorageVersionStatus{StorageVersion: m.StorageVersion(), Pinned: m.StorageVersionPinned()}
 	replies := n.Members.ask(ctx, n.Members.others())
 	replies[n.c.ID] = n.status(n.c.ID)
 	for _, member := range n.Members.all() {
 		r := replies[member.ID]
-		s.Nodes = append(s.Nodes, NodeStorageVersion{member.ID, r.StorageVersion, r.Release})
-		if r.StorageVersionRises != 0 && member.ID == n.Leader() {
-			s.RisesAt = time.Unix(r.StorageVersionRises, 0).UTC()
+		s.Nodes = append(s.Nodes, NodeStorageVersion{member.ID, r.MaxStorageVersion, r.Release})
+		if r.StorageVersionRaiseAt != 0 && member.ID == n.Leader() {
+			s.RaiseAt = time.Unix(r.StorageVersionRaiseAt, 0).UTC()
 		}
 	}
-	s.judge(state.KnownStorageVersion, m, n.c.Now())
+	s.judge(state.MaxStorageVersion, m, n.c.Now())
 	s.Next.Release = n.c.Release
 	return s
 }
 
 // judge finds out what the next storage version is, and what it waits for. known is the highest storage version of this
 // program.
-func (s *StorageVersionStatus) judge(known uint16, m state.Machine, now time.Time) {
+func (s *StorageVersionStatus) judge(known uint16, m state.State, now time.Time) {
 	highest := s.StorageVersion.Number
 	s.Next.Number = known
 	var silent, old []string
 	for _, node := range s.Nodes {
-		highest = max(highest, node.Knows)
-		s.Next.Number = min(s.Next.Number, node.Knows)
+		highest = max(highest, node.MaxSupported)
+		s.Next.Number = min(s.Next.Number, node.MaxSupported)
 	}
 	for _, node := range s.Nodes {
 		switch {
-		case node.Knows == 0:
+		case node.MaxSupported == 0:
 			silent = append(silent, node.ID)
-		case node.Knows < highest:
+		case node.MaxSupported < highest:
 			old = append(old, node.ID)
 		}
 	}
@@ -96,14 +96,14 @@ func (s *StorageVersionStatus) judge(known uint16, m state.Machine, now time.Tim
 	s.Next.Number = max(s.Next.Number, s.StorageVersion.Number)
 	switch {
 	case len(silent) > 0:
-		s.Waits = strings.Join(silent, ", ") + " did not say which storage version its program knows: start it, or remove it from the cluster"
+		s.BlockedReason = strings.Join(silent, ", ") + " did not say which storage version its program knows: start it, or remove it from the cluster"
 	case len(old) > 0 && s.Next.Number == s.StorageVersion.Number:
-		s.Waits = strings.Join(old, ", ") + " has an older program: upgrade it"
+		s.BlockedReason = strings.Join(old, ", ") + " has an older program: upgrade it"
 	case highest == s.StorageVersion.Number:
 	case joins:
-		s.Waits = "a node was invited and has not caught up yet"
+		s.BlockedReason = "a node was invited and has not caught up yet"
 	case s.Pinned:
-		s.Waits = "an operator pinned it: authd node storage-version --unpin"
+		s.BlockedReason = "an operator pinned it: authd node storage-version --unpin"
 	}
 }
 
@@ -121,11 +121,11 @@ func (n *Node) keepStorageVersion() {
 			n.storageVersions.forget()
 			continue
 		}
-		m, after := n.Machine(), n.tuning.storageVersionAfter
+		m, after := n.State(), n.tuning.storageVersionAfter
 		if m.DomainCount() == 0 {
 			after = 0 // a new cluster, with which nobody wants to go back
 		}
-		next, due := n.storageVersions.learn(state.KnownStorageVersion, n.StorageVersion(n.ctx), m, n.c.Now(), after)
+		next, due := n.storageVersions.learn(state.MaxStorageVersion, n.StorageVersion(n.ctx), m, n.c.Now(), after)
 		if !due {
 			continue
 		}
@@ -135,8 +135,8 @@ func (n *Node) keepStorageVersion() {
 		switch {
 		case err != nil:
 			n.logger.Warn("raising the storage version, trying again", "storage_version", next.Number, "error", err)
-		case results[0].Refusal != nil:
-			n.logger.Warn("the storage version does not rise", "storage_version", next.Number, "reason", results[0].Refusal.Message)
+		case results[0].Rejection != nil:
+			n.logger.Warn("the storage version does not rise", "storage_version", next.Number, "reason", results[0].Rejection.Message)
 		default:
 			n.logger.Info("the storage version was raised: programs that don't know it can't read the data", "storage_version", next.Number)
 		}
@@ -152,21 +152,21 @@ func (l *storageVersions) forget() {
 
 // learn takes what members said. A member that is off counts with what it said last. It returns the
 // next storage version, and whether the time for it has come. known is as for judge.
-func (l *storageVersions) learn(known uint16, s StorageVersionStatus, m state.Machine, now time.Time, after time.Duration) (next state.StorageVersion, due bool) {
+func (l *storageVersions) learn(known uint16, s StorageVersionStatus, m state.State, now time.Time, after time.Duration) (next state.StorageVersion, due bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	versions := make(map[string]NodeStorageVersion, len(s.Nodes))
 	for i, node := range s.Nodes {
-		if node.Knows == 0 {
+		if node.MaxSupported == 0 {
 			node = l.versions[node.ID]
 			node.ID = s.Nodes[i].ID
 		}
 		s.Nodes[i], versions[node.ID] = node, node
 	}
 	l.versions = versions
-	s.Waits = ""
+	s.BlockedReason = ""
 	s.judge(known, m, now)
-	if s.Waits != "" || s.Next.Number <= s.StorageVersion.Number {
+	if s.BlockedReason != "" || s.Next.Number <= s.StorageVersion.Number {
 		l.since = time.Time{}
 		return s.Next, false
 	}
@@ -191,7 +191,7 @@ func (l *storageVersions) behind(version uint16) (ids []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for id, node := range l.versions {
-		if node.Knows < version {
+		if node.MaxSupported < version {
 			ids = append(ids, id)
 		}
 	}
@@ -202,7 +202,7 @@ func (l *storageVersions) behind(version uint16) (ids []string) {
 // aboveStorageVersion says why entries must not be written to the log yet; nil: they may. The leader has
 // applied the present storage version, and every new entry comes after it, so no node gets what it can't read.
 func (n *Node) aboveStorageVersion(entries []state.Entry) error {
-	needs, has := state.Needs(entries), n.Machine().StorageVersion().Number
+	needs, has := state.RequiredStorageVersion(entries), n.State().StorageVersion().Number
 	if needs <= has {
 		return nil
 	}
@@ -216,11 +216,11 @@ func (n *Node) aboveStorageVersion(entries []state.Entry) error {
 // compareStorageVersions says why this node and a peer can't talk; nil: they can. An ErrOtherRelease means
 // that this node's program is too old, else the peer's is.
 func compareStorageVersions(peer string, own, theirs peer.Hello) error {
-	if theirs.StorageVersion > own.Knows {
+	if theirs.StorageVersion > own.MaxStorageVersion {
 		return fmt.Errorf("node %q says: %w", peer, state.StorageVersion{Number: theirs.StorageVersion, Release: theirs.Release}.Check())
 	}
-	if own.StorageVersion > theirs.Knows {
-		return fmt.Errorf("node %q has a program that knows storage versions up to %d, and the data have storage version %d: upgrade that node", peer, theirs.Knows, own.StorageVersion)
+	if own.StorageVersion > theirs.MaxStorageVersion {
+		return fmt.Errorf("node %q has a program that knows storage versions up to %d, and the data have storage version %d: upgrade that node", peer, theirs.MaxStorageVersion, own.StorageVersion)
 	}
 	return nil
 }
@@ -228,7 +228,7 @@ func compareStorageVersions(peer string, own, theirs peer.Hello) error {
 // TooOld says that this node's program can't read the cluster's data, and names the release that
 // can. nil: it can, as far as the node knows. Such a node must not begin to answer DNS: its answers
 // would grow old.
-func (n *Node) TooOld() error {
+func (n *Node) CheckRelease() error {
 	if err := n.fence.err(); errors.Is(err, state.ErrOtherRelease) {
 		return err
 	}

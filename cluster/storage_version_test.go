@@ -14,14 +14,14 @@ import (
 func TestStorageVersionRisesWhenAllMembersHaveKnownItForADay(t *testing.T) {
 	at := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	m := state.Empty()
-	ca := nodes.SetAuthority{Authority: nodes.Authority{Certificate: []byte{1}, Sealed: []byte{2}}}
+	ca := nodes.SetCA{CA: nodes.CA{Certificate: []byte{1}, SealedKey: []byte{2}}}
 	invited, _, _ := m.Apply(1, []state.Entry{{At: at.Unix(), Command: ca}, {At: at.Unix(), Command: nodes.InviteNode{Invitation: nodes.Invitation{
 		ID: "node-4", Address: "192.0.2.14:7301", Hash: [32]byte{1}, ExpiresAt: at.Add(time.Hour).Unix(),
 	}}}})
 	pinned, _, _ := m.Apply(1, []state.Entry{{At: at.Unix(), Command: state.SetStorageVersion{Pin: new(true)}}})
 	for _, c := range []struct {
 		what    string
-		machine state.Machine
+		machine state.State
 		knows   [3]uint16
 		waits   string
 	}{
@@ -33,11 +33,11 @@ func TestStorageVersionRisesWhenAllMembersHaveKnownItForADay(t *testing.T) {
 	} {
 		s := StorageVersionStatus{StorageVersion: c.machine.StorageVersion(), Pinned: c.machine.StorageVersionPinned()}
 		for i, knows := range c.knows {
-			s.Nodes = append(s.Nodes, NodeStorageVersion{ID: []string{"node-1", "node-2", "node-3"}[i], Knows: knows})
+			s.Nodes = append(s.Nodes, NodeStorageVersion{ID: []string{"node-1", "node-2", "node-3"}[i], MaxSupported: knows})
 		}
 		s.judge(2, c.machine, at)
-		if c.waits == "" && (s.Waits != "" || s.Next.Number != 2) || !strings.Contains(s.Waits, c.waits) {
-			t.Errorf("%s: next %d, waits for %q", c.what, s.Next.Number, s.Waits)
+		if c.waits == "" && (s.BlockedReason != "" || s.Next.Number != 2) || !strings.Contains(s.BlockedReason, c.waits) {
+			t.Errorf("%s: next %d, waits for %q", c.what, s.Next.Number, s.BlockedReason)
 		}
 	}
 }
@@ -47,7 +47,7 @@ func TestTheLeaderCountsADayAndRemembersWhoIsOff(t *testing.T) {
 	said := func(knows ...uint16) StorageVersionStatus {
 		s := StorageVersionStatus{StorageVersion: state.FirstStorageVersion}
 		for i, k := range knows {
-			s.Nodes = append(s.Nodes, NodeStorageVersion{ID: []string{"node-1", "node-2"}[i], Knows: k})
+			s.Nodes = append(s.Nodes, NodeStorageVersion{ID: []string{"node-1", "node-2"}[i], MaxSupported: k})
 		}
 		return s
 	}
@@ -93,9 +93,9 @@ func TestANodeWhoseProgramIsTooOldKeepsItsJoinToken(t *testing.T) {
 }
 
 func TestNodesOfTwoReleasesHearWhoIsTooOld(t *testing.T) {
-	old := peer.Hello{StorageVersion: 1, Knows: state.KnownStorageVersion}
-	raised := peer.Hello{StorageVersion: state.KnownStorageVersion + 1, Knows: state.KnownStorageVersion + 1, Release: "v1.1.0"}
-	upgraded := peer.Hello{StorageVersion: 1, Knows: state.KnownStorageVersion + 1}
+	old := peer.Hello{StorageVersion: 1, MaxStorageVersion: state.MaxStorageVersion}
+	raised := peer.Hello{StorageVersion: state.MaxStorageVersion + 1, MaxStorageVersion: state.MaxStorageVersion + 1, Release: "v1.1.0"}
+	upgraded := peer.Hello{StorageVersion: 1, MaxStorageVersion: state.MaxStorageVersion + 1}
 	if err := compareStorageVersions("node-2", old, raised); !errors.Is(err, state.ErrOtherRelease) || !strings.Contains(err.Error(), "install authd v1.1.0") {
 		t.Errorf("the old node hears: %v", err)
 	}

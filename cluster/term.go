@@ -6,33 +6,33 @@ import (
 )
 
 // Leader does what nobody requests while this node leads: see internal/leader.
-type Leader interface {
+type LeaderJobs interface {
 	// Lead works until the term ends, and returns when nothing of that work goes on.
 	Lead(term context.Context)
 	// Answer answers a question that another node has for the leader, in CBOR.
-	Answer(ask []byte) (reply any, err error)
+	HandleLeaderCall(ask []byte) (reply any, err error)
 	// Help does a part of the leader's work that another node has to do. It is asked where this
 	// node does not lead. Both are in CBOR.
-	Help(ctx context.Context, ask []byte) (reply any, err error)
+	HandleHelperCall(ctx context.Context, ask []byte) (reply any, err error)
 	// Wrong is what only a leader can know to be wrong.
-	Wrong() []Wrong
+	Issues() []Issue
 }
 
 // nobody leads on a node that was given no leader.
 type nobody struct{}
 
-func (nobody) Lead(term context.Context)  { <-term.Done() }
-func (nobody) Answer([]byte) (any, error) { return nil, nil }
-func (nobody) Wrong() []Wrong             { return nil }
+func (nobody) Lead(term context.Context)            { <-term.Done() }
+func (nobody) HandleLeaderCall([]byte) (any, error) { return nil, nil }
+func (nobody) Issues() []Issue                      { return nil }
 
-func (nobody) Help(context.Context, []byte) (any, error) { return nil, nil }
+func (nobody) HandleHelperCall(context.Context, []byte) (any, error) { return nil, nil }
 
 // Lead has a leader work in each term of this node. Call it before Start.
-func (n *Node) Lead(l Leader) { n.term.leader = l }
+func (n *Node) SetLeaderJobs(l LeaderJobs) { n.term.leader = l }
 
 // term is the time in which this node leads.
 type term struct {
-	leader Leader
+	leader LeaderJobs
 
 	mu sync.Mutex // guards what follows
 	// end ends the term that goes on; nil: none does. done is closed when the work of the last
@@ -80,11 +80,11 @@ func (n *Node) updateTerm() {
 func (n *Node) Changed() <-chan struct{} { return n.fsm.next() }
 
 // TimeMoves says whether this leader's clock may decide what is due: most nodes agree with it.
-func (n *Node) TimeMoves() bool { return n.clock.serves(n.Machine().Time()) }
+func (n *Node) ClockTrusted() bool { return n.clock.serves(n.State().Time()) }
 
 // AskLeader asks another node, the leader, something that only the leader knows. It returns false
 // if there is no leader, or if the leader does not answer within a second.
-func (n *Node) AskLeader(ctx context.Context, ask, reply any) bool {
+func (n *Node) CallLeader(ctx context.Context, ask, reply any) bool {
 	ctx, cancel := context.WithTimeout(ctx, askTime)
 	defer cancel()
 	leader := n.Leader()
@@ -94,7 +94,7 @@ func (n *Node) AskLeader(ctx context.Context, ask, reply any) bool {
 // AskHelper asks one of the other members to do a part of this leader's work: Leader.Help there gets
 // the question. turn chooses the member, so that a caller that counts on asks all of them in turn. It
 // returns false if there is no other member, or if this one gives no answer.
-func (n *Node) AskHelper(ctx context.Context, turn int, ask, reply any) bool {
+func (n *Node) CallHelper(ctx context.Context, turn int, ask, reply any) bool {
 	others := n.Members.others()
 	if len(others) == 0 {
 		return false

@@ -34,7 +34,7 @@ func TestTermEndsWithAHangingDiskAndWithTheFence(t *testing.T) {
 	c := newTestCluster(t, 1) // nobody else could be elected
 	n := c.open("node-1")
 	l := termsSeen{began: make(chan struct{}, 10), ended: make(chan struct{}, 10)}
-	n.Lead(l)
+	n.SetLeaderJobs(l)
 	must(t, n.Start())
 	l.wait(t, "the first term", l.began)
 	write(t, n, "before") // so that the next operation on the log is an append

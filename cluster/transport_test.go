@@ -50,7 +50,7 @@ func TestVotesAreAskedForOfAPeerThatWasRestarted(t *testing.T) {
 	c.startAll()
 	before := c.leader()
 	c.waitAll(write(t, before, "acme"))
-	must(t, before.Members.TransferLeader(within(t, ample), ""))
+	must(t, before.Members.TransferLeadership(within(t, ample), ""))
 	var restarted string
 	eventually(t, "another leader", func() bool { return c.leader() != before })
 	for id, n := range c.nodes {
@@ -63,11 +63,11 @@ func TestVotesAreAskedForOfAPeerThatWasRestarted(t *testing.T) {
 	c.waitAll(write(t, c.leader(), "zeta"))
 	header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(before.c.ID), Addr: []byte(before.transport.LocalAddr())}
 	at := raft.ServerAddress(c.member(restarted).Address)
-	broken := before.link.Broken()
+	broken := before.link.ConnErrors()
 	if err := before.transport.RequestVote(raft.ServerID(restarted), at, &raft.RequestVoteRequest{RPCHeader: header}, new(raft.RequestVoteResponse)); err != nil {
 		t.Errorf("asking for a vote: %v", err)
 	}
-	if before.link.Broken() == broken {
+	if before.link.ConnErrors() == broken {
 		t.Error("no connection had ended: the test shows nothing")
 	}
 }

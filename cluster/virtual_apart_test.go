@@ -39,16 +39,16 @@ func TestOldMembersOutOfReachRetireNothing(t *testing.T) {
 		v.mu.Unlock()
 		v.start(id)
 		alone, old := v.waitLeader(id), v.waitLeader(v.others(id)...)
-		split := old.Machine()
+		split := old.State()
 		time.Sleep(20 * day)
 
 		old = v.waitLeader(v.others(id)...)
 		must(t, v.write(old, "of-the-old", time.Minute))
-		for d := range old.Machine().Domains(state.ID{}) {
+		for d := range old.State().Domains(state.ID{}) {
 			was, _ := split.Domain(d.ID)
 			switched := 0
 			for _, k := range d.Ring().Keys {
-				before, known := was.Ring().ByID(k.ID)
+				before, known := was.Ring().KeyByID(k.ID)
 				if k.ActivatedAt > split.Time() {
 					switched++
 				}
@@ -59,9 +59,9 @@ func TestOldMembersOutOfReachRetireNothing(t *testing.T) {
 			if switched > 1 {
 				t.Errorf("%s: the old half switched %s %d times", v.now(), d.Name, switched)
 			}
-			lone, _ := alone.Machine().Domain(d.ID)
-			mine, _ := lone.Ring().Active(keys.RSA2048)
-			theirs, _ := d.Ring().Active(keys.RSA2048)
+			lone, _ := alone.State().Domain(d.ID)
+			mine, _ := lone.Ring().ActiveKey(keys.RSA2048)
+			theirs, _ := d.Ring().ActiveKey(keys.RSA2048)
 			if mine.Selector == theirs.Selector {
 				t.Errorf("%s: the recovered half does not turn the keys of %s", v.now(), d.Name)
 			}

@@ -31,7 +31,7 @@ func TestNodesMayBeFarApart(t *testing.T) {
 						began := time.Now()
 						must(t, v.write(at, fmt.Sprintf("%s-%d", name, i), time.Minute))
 						stored += time.Since(began) / changes
-						must(t, leader.Serving.Wait(context.Background(), leader.Machine().Index()))
+						must(t, leader.Serving.WaitPropagated(context.Background(), leader.State().Index()))
 						visible += time.Since(began) / changes
 						time.Sleep(time.Second)
 					}

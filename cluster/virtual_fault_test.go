@@ -25,7 +25,7 @@ func hourly() tuning {
 func (v *virtual) rotates() {
 	v.t.Helper()
 	minted := keys.DefaultPolicy()
-	minted.Period, minted.RetireMin, minted.Retire, minted.RetireMax, minted.RevokedFor = 5*day, 7*day, 7*day, 7*day, day
+	minted.Period, minted.MinRetireInterval, minted.RetireInterval, minted.MaxRetireInterval, minted.RevokedPeriod = 5*day, 7*day, 7*day, 7*day, day
 	slots := minted
 	slots.Period = 8 * day
 	leader := v.waitLeader()
@@ -34,22 +34,22 @@ func (v *virtual) rotates() {
 			SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: policy,
 		}})
 		must(v.t, err)
-		if r := results[0].Refusal; r != nil {
+		if r := results[0].Rejection; r != nil {
 			v.t.Fatal(r)
 		}
 	}
 	claim(v.t, leader, "send.customer.test.")
 	claim(v.t, leader, "post.customer.test.")
-	domainID, err := leader.Material.NewID()
+	domainID, err := leader.Keyring.NewID()
 	must(v.t, err)
-	active, standby, err := leader.Material.FirstKeys(within(v.t, v.elected()), fairqueue.Flow{Share: "test"}, domainID, keys.Slots, []keys.Algorithm{keys.RSA2048})
+	active, standby, err := leader.Keyring.GenerateInitialKeys(within(v.t, v.elected()), fairqueue.Flow{Bucket: "test"}, domainID, keys.FixedSlots, []keys.Algorithm{keys.RSA2048})
 	must(v.t, err)
 	results, _, err := leader.Propose(within(v.t, v.elected()), Actor{ID: "test"}, state.AddDomain{
-		ID: domainID, Name: parseName(v.t, "slots.test."), Mode: zone.CNAME, Tenant: "acme", Pool: "slots",
-		Registrable: parseName(v.t, "slots.test."), Active: active, Standby: standby,
+		ID: domainID, Name: parseName(v.t, "slots.test."), Mode: zone.ModeCNAME, Tenant: "acme", Pool: "slots",
+		RegisteredDomain: parseName(v.t, "slots.test."), Active: active, Standby: standby,
 	})
 	must(v.t, err)
-	if r := results[0].Refusal; r != nil {
+	if r := results[0].Rejection; r != nil {
 		v.t.Fatal(r)
 	}
 }
@@ -179,7 +179,7 @@ func TestFollowerThatWasAwayInstallsASnapshot(t *testing.T) {
 			before := v.total().installs
 			v.start(away)
 			v.wait("the snapshot", time.Minute, func() bool { return v.total().installs > before })
-			v.wait("what came after it", time.Minute, func() bool { return v.nodes[away].Machine().Index() >= leader.Machine().Index() })
+			v.wait("what came after it", time.Minute, func() bool { return v.nodes[away].State().Index() >= leader.State().Index() })
 			v.settle()
 			if got := v.total().installs; got != before+1 {
 				t.Errorf("%d installs, want one", got-before)
@@ -208,8 +208,8 @@ func TestNodeThatReturnsIsFedAtOnce(t *testing.T) {
 			v.start(id)
 			began = time.Now()
 			n := v.nodes[id] // does as serve does before it opens listeners
-			must(t, n.WaitApplied(within(t, time.Minute), n.AskPeers(t.Context())))
-			if got, want := n.Machine().Index(), leader.Machine().Index(); got < want {
+			must(t, n.WaitApplied(within(t, time.Minute), n.QueryCatchUpIndex(t.Context())))
+			if got, want := n.State().Index(), leader.State().Index(); got < want {
 				t.Errorf("after %s away it would serve %d, its leader is at %d", away, got, want)
 			}
 			if took := time.Since(began); took > 200*time.Millisecond {
@@ -225,7 +225,7 @@ func TestNothingRetiresWithoutQuorumForAMonth(t *testing.T) {
 		time.Sleep(12 * day) // keys are retired, and new ones wait
 		before, machines := v.total(), make(map[string]uint64)
 		for id, n := range v.nodes {
-			machines[id] = n.Machine().Index()
+			machines[id] = n.State().Index()
 			v.isolate(id)
 		}
 		v.count.faults++
@@ -239,7 +239,7 @@ func TestNothingRetiresWithoutQuorumForAMonth(t *testing.T) {
 			}
 		}
 		for id, n := range v.nodes {
-			if ran := n.Machine().Index() - machines[id]; ran > 8 {
+			if ran := n.State().Index() - machines[id]; ran > 8 {
 				t.Errorf("%s applied %d entries alone", id, ran)
 			}
 		}

@@ -19,14 +19,14 @@ import (
 
 // pacedSource gives Ed25519 pairs, each after some time.
 type pacedSource struct {
-	keys.Source
+	keys.PairSource
 	pace func() time.Duration
 }
 
-func (s *pacedSource) Take(ctx context.Context, a keys.Algorithm) (*keys.Pair, error) {
+func (s *pacedSource) TakePair(ctx context.Context, a keys.Algorithm) (*keys.Pair, error) {
 	select {
 	case <-time.After(s.pace()):
-		return s.Source.Take(ctx, a)
+		return s.PairSource.TakePair(ctx, a)
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
@@ -43,13 +43,13 @@ func claimManyFor(t testing.TB, n *Node, tenant string, count int) {
 	}
 	var batch []state.Command
 	for i := range count {
-		id, err := n.Material.NewID()
+		id, err := n.Keyring.NewID()
 		must(t, err)
-		active, standby, err := n.Material.FirstKeys(n.ctx, fairqueue.Flow{Share: "test"}, id, keys.Minted, []keys.Algorithm{keys.Ed25519})
+		active, standby, err := n.Keyring.GenerateInitialKeys(n.ctx, fairqueue.Flow{Bucket: "test"}, id, keys.UniqueSelectors, []keys.Algorithm{keys.Ed25519})
 		must(t, err)
 		batch = append(batch, state.AddDomain{
-			ID: id, Name: parseName(t, fmt.Sprintf("send.%s-%d.test.", label, i)), Mode: zone.Delegated, Tenant: tenant, Pool: "default",
-			Registrable: parseName(t, fmt.Sprintf("%s-%d.test.", label, i)), Active: active, Standby: standby,
+			ID: id, Name: parseName(t, fmt.Sprintf("send.%s-%d.test.", label, i)), Mode: zone.ModeDelegated, Tenant: tenant, Pool: "default",
+			RegisteredDomain: parseName(t, fmt.Sprintf("%s-%d.test.", label, i)), Active: active, Standby: standby,
 		})
 	}
 	for share := range slices.Chunk(batch, 100) {
@@ -64,7 +64,7 @@ func (v *virtual) found(domains int) (leader *Node) {
 	v.startAll()
 	leader = v.waitLeader()
 	seed(v.t, leader)
-	pool, _ := leader.Machine().Zones().Pool("default")
+	pool, _ := leader.State().PlatformConfig().Pool("default")
 	says := pool.PoolSpec
 	says.Policy.Algorithms = []keys.Algorithm{keys.Ed25519}
 	v.say(leader, platform.PutPool{ID: "default", Spec: says})
@@ -75,7 +75,7 @@ func (v *virtual) found(domains int) (leader *Node) {
 
 // countKeys is how many keys are at a stage; of standbys, how many are confirmed.
 func countKeys(n *Node, stage keys.Stage) (count int) {
-	for d := range n.Machine().Domains(state.ID{}) {
+	for d := range n.State().Domains(state.ID{}) {
 		for _, k := range d.Ring().Keys {
 			if k.Stage == stage && (stage != keys.Standby || k.ConfirmedAt != 0) {
 				count++
@@ -95,11 +95,11 @@ func TestDomainsSwitchWhileKeysOfOthersAreMade(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		v := newVirtual(t, 3, hourly())
 		quick := time.Duration(0)
-		v.source = &pacedSource{keystest.Source(), func() time.Duration { return quick }}
+		v.source = &pacedSource{keystest.NewSource(), func() time.Duration { return quick }}
 		leader := v.found(domains)
 
 		quick = pace
-		spec := state.RotationSpec{Scope: state.RotationScope{All: true}, Emergency: true, Store: true, Old: keys.ActionRevoke, Total: domains}
+		spec := state.RotationSpec{Scope: state.RotationScope{All: true}, Emergency: true, StoreCompromised: true, OldKeyAction: keys.ActionRevoke, Total: domains}
 		id := startRotation(t, leader, spec)
 		began := time.Now()
 		var first time.Duration
@@ -111,7 +111,7 @@ func TestDomainsSwitchWhileKeysOfOthersAreMade(t *testing.T) {
 			return r.State == state.RotationDone
 		})
 		r := rotationOf(leader, id)
-		if most := time.Duration(keys.GapMinted)*time.Second + 20*time.Second; first > most {
+		if most := time.Duration(keys.UniquePublishInterval)*time.Second + 20*time.Second; first > most {
 			t.Errorf("the first domain switched after %s, want %s", first, most)
 		}
 		if r.Switched != domains {
@@ -127,17 +127,17 @@ func TestDeadNodeDelaysNoDeadline(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it has a fleet: make test-all runs it")
 	}
-	const domains = 2*keyusage.MaxUses + 1
+	const domains = 2*keyusage.MaxKeysPerRequest + 1
 	const asking = 5 * time.Second // for what a dead node knows of keys
 	synctest.Test(t, func(t *testing.T) {
 		v := newVirtual(t, 3, hourly())
 		leader := v.found(domains)
 		v.isolate(v.others(leader.c.ID)[0])
-		id := startRotation(t, leader, state.RotationSpec{Scope: state.RotationScope{All: true}, Emergency: true, Old: keys.ActionSwitch, Total: domains})
+		id := startRotation(t, leader, state.RotationSpec{Scope: state.RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRevokeWhenSwitched, Total: domains})
 		v.wait("the switch", time.Minute, func() bool { return rotationOf(leader, id).State == state.RotationDone })
 		switched := time.Now()
 		v.wait("the end of the old keys", time.Hour, func() bool { return countKeys(leader, keys.Revoked) == domains })
-		if took := time.Since(switched); took > keys.DefaultPolicy().EmergencyWait+asking+2*time.Second {
+		if took := time.Since(switched); took > keys.DefaultPolicy().EmergencyTimeout+asking+2*time.Second {
 			t.Errorf("the last old key was revoked %s after the switch", took)
 		}
 		v.end()

@@ -49,7 +49,7 @@ func TestMembersComeAndGoThroughFaultsForAMonth(t *testing.T) {
 			v.wantNoWait()
 		}
 		for _, id := range v.ids() {
-			if left := time.Until(v.nodes[id].Certificates.Expiry()); left < CertificateLife/3-2*day {
+			if left := time.Until(v.nodes[id].Certificates.Expiry()); left < CertificateLifetime/3-2*day {
 				t.Errorf("the certificate of %s ends in %s and was not renewed", id, left)
 			}
 		}
@@ -81,19 +81,19 @@ func (v *virtual) wantNoneOverdue(changed time.Time) {
 	v.t.Helper()
 	const away = 4 * day // what faults in a row may keep a node away
 	v.wait("all that is due", 6*time.Hour, func() bool {
-		m := v.waitLeader().Machine()
-		return len(m.DueAfter(state.Task{}, 1, time.Now().Add(-10*time.Minute).Unix())) == 0
+		m := v.waitLeader().State()
+		return len(m.DueTasksAfter(state.DueTask{}, 1, time.Now().Add(-10*time.Minute).Unix())) == 0
 	})
-	m := v.waitLeader().Machine()
+	m := v.waitLeader().State()
 	for d := range m.Domains(state.ID{}) {
-		pool, _ := m.Zones().Pool(d.Pool)
+		pool, _ := m.PlatformConfig().Pool(d.Pool)
 		for _, k := range d.Ring().Keys {
 			since := time.Unix(k.RetiredAt, 0)
 			if since.Before(changed) {
 				since = changed
 			}
-			most := since.Add(away + pool.Policy.SignerHold + pool.Policy.RetireMin)
-			if until := time.Unix(k.RetiredUntil, 0); until.After(most) {
+			most := since.Add(away + pool.Policy.SignerCacheTTL + pool.Policy.MinRetireInterval)
+			if until := time.Unix(k.InUseUntil, 0); until.After(most) {
 				v.t.Errorf("%s: key %s of %s is retired since %s and until %s, at most until %s", v.now(), k.Selector, d.Name, time.Unix(k.RetiredAt, 0).UTC(), until.UTC(), most.UTC())
 			}
 		}
@@ -109,7 +109,7 @@ func (v *virtual) wantNoWait() {
 		v.t.Errorf("%s: all nodes run, and the leader says: %s", v.now(), says)
 	}
 	for _, m := range leader.Members.all() {
-		if _, open := leader.Machine().Nodes().Invited(m.ID); open || !slices.Contains(v.ids(), m.ID) {
+		if _, open := leader.State().Nodes().InvitationFor(m.ID); open || !slices.Contains(v.ids(), m.ID) {
 			v.t.Errorf("%s: %s is still invited, or should be no member", v.now(), m.ID)
 		}
 	}
@@ -195,7 +195,7 @@ func (v *virtual) join(leader *Node, via, id string, voter bool) {
 	token, _, err := leader.Invite(within(v.t, time.Minute), Actor{ID: "test"}, m, nil, time.Hour)
 	must(v.t, err)
 	key, csr := request(v.t)
-	ask := func() (Joined, error) {
+	ask := func() (JoinResult, error) {
 		return joinOver(within(v.t, time.Minute), v.wires.from(id), v.member(via).Address, JoinRequest{Token: token, CSR: csr})
 	}
 	joined, err := ask()
@@ -205,11 +205,11 @@ func (v *virtual) join(leader *Node, via, id string, voter bool) {
 	}
 	v.files[id] = identity(v.t, id, joined.Chain[1], joined.Chain, key)
 	v.joined[id] = true
-	began := leader.Machine().Index()
+	began := leader.State().Index()
 	v.start(id)
 	n := v.nodes[id]
 	v.wait(id+" to open its listeners", v.elected(), n.Serving.listening.Load)
-	if at := n.Machine().Index(); at < began {
+	if at := n.State().Index(); at < began {
 		v.t.Errorf("%s: %s opened its listeners at %d, and the cluster was at %d when it joined", v.now(), id, at, began)
 	}
 	v.part(id, true)
@@ -332,14 +332,14 @@ func (v *virtual) anotherAnswersWithoutAVote(r *rand.Rand) {
 	leader := v.waitLeader(v.others(fresh)...)
 	soon, cancel := context.WithTimeout(context.Background(), time.Hour)
 	defer cancel()
-	if err := leader.Serving.Wait(soon, index); err == nil {
+	if err := leader.Serving.WaitPropagated(soon, index); err == nil {
 		v.t.Errorf("%s: all answer with %d, it is said, and %s is cut off", v.now(), index, fresh)
 	}
-	v.say(leader, nodes.SetOff{Node: fresh, Off: true})
-	must(v.t, leader.Serving.Wait(within(v.t, v.elected()), index))
+	v.say(leader, nodes.MarkDown{Node: fresh, Down: true})
+	must(v.t, leader.Serving.WaitPropagated(within(v.t, v.elected()), index))
 	v.heal()
-	v.wait(fresh+" to catch up", v.elected(), func() bool { return v.nodes[fresh].Machine().Index() >= leader.Machine().Index() })
-	v.say(leader, nodes.SetOff{Node: fresh})
+	v.wait(fresh+" to catch up", v.elected(), func() bool { return v.nodes[fresh].State().Index() >= leader.State().Index() })
+	v.say(leader, nodes.MarkDown{Node: fresh})
 	gone := v.some(r)
 	for gone == fresh {
 		gone = v.some(r)
@@ -373,7 +373,7 @@ func (v *virtual) say(leader *Node, c state.Command) {
 	v.t.Helper()
 	results, _, err := leader.Propose(within(v.t, v.elected()), Actor{ID: "test"}, c)
 	must(v.t, err)
-	if r := results[0].Refusal; r != nil {
+	if r := results[0].Rejection; r != nil {
 		v.t.Fatal(r)
 	}
 }

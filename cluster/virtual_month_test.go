@@ -156,7 +156,7 @@ func (v *virtual) writeServed(n *Node, tenant string, patience time.Duration) {
 	// A node that is away is asked again and again, which an hour of would be most of the run.
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	if n.Serving.Wait(ctx, index) != nil {
+	if n.Serving.WaitPropagated(ctx, index) != nil {
 		return
 	}
 	v.mu.Lock()
@@ -167,7 +167,7 @@ func (v *virtual) writeServed(n *Node, tenant string, patience time.Duration) {
 		if other == nil || !slices.Contains(v.in, id) {
 			continue // it went since
 		}
-		if at := other.Machine().Index(); at < index {
+		if at := other.State().Index(); at < index {
 			v.t.Errorf("%s: %s was said to answer with %d, and is at %d", v.now(), id, index, at)
 		}
 	}
@@ -331,9 +331,9 @@ func (v *virtual) leap(leader *Node, id string, wrong time.Duration, i int) {
 	v.wait("machine time to be the time again", 3*time.Hour, func() bool {
 		leader = v.waitLeader()
 		v.write(leader, fmt.Sprintf("right-%s-%d-%d", id, i, time.Now().Unix()), time.Minute)
-		return time.Now().Unix()-leader.Machine().Time() < 60
+		return time.Now().Unix()-leader.State().Time() < 60
 	})
-	v.wait(id+" to take part over new connections", 3*time.Hour, func() bool { return v.nodes[id].Machine().Index() == leader.Machine().Index() })
+	v.wait(id+" to take part over new connections", 3*time.Hour, func() bool { return v.nodes[id].State().Index() == leader.State().Index() })
 }
 
 // reconnect ends all connections of a node.
@@ -348,13 +348,13 @@ func (v *virtual) stands(leader *Node, want bool, name string) {
 	v.t.Helper()
 	time.Sleep(5 * time.Minute)
 	must(v.t, v.write(leader, "first-"+name, time.Minute))
-	from, before := leader.Machine().Time(), v.total()
+	from, before := leader.State().Time(), v.total()
 	const hours = 2 // a leader in doubt asks the others every second
 	for i := range hours {
 		time.Sleep(time.Hour)
 		must(v.t, v.write(leader, fmt.Sprintf("hour-%s-%d", name, i), time.Minute))
 	}
-	went := time.Duration(leader.Machine().Time()-from) * time.Second
+	went := time.Duration(leader.State().Time()-from) * time.Second
 	after := v.total()
 	switch {
 	case !want && (went-hours*time.Hour).Abs() > time.Second: // of which stamps have whole ones

@@ -111,7 +111,7 @@ func (v *virtual) snapshot(n *Node) savedSnapshot {
 	must(v.t, err)
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if sum, ok := v.sums[index][n.c.ID]; m.Index() != index || ok && sum != m.Sum() {
+	if sum, ok := v.sums[index][n.c.ID]; m.Index() != index || ok && sum != m.Checksum() {
 		v.t.Errorf("%s: the snapshot of %s at %d is of %d, or differs", v.now(), n.c.ID, index, m.Index())
 	}
 	snapshot := savedSnapshot{text, make(map[string]bool)}
@@ -204,14 +204,14 @@ func (v *virtual) restoreOn(n *Node, snapshot savedSnapshot, t *tried, slow time
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Hour)
 	defer cancel()
-	t.index, t.err = n.Backups.Restore(ctx, Actor{ID: "test"}, bytes.NewReader(snapshot.data), Accept{Unsealed: true})
+	t.index, t.err = n.Backups.Restore(ctx, Actor{ID: "test"}, bytes.NewReader(snapshot.data), RestoreOptions{AllowUnsealed: true})
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	switch {
 	case t.err == nil:
 		v.count.restores++
 		v.operator.last = *t
-	case errors.Is(t.err, ErrUnknown):
+	case errors.Is(t.err, ErrOutcomeUnknown):
 		v.count.restoresUnknown++
 		v.operator.open = t
 	case errors.Is(t.err, ErrNotCommitted), errors.Is(t.err, ErrNoLeader):
@@ -232,10 +232,10 @@ func (v *virtual) resolve(n *Node) {
 	if t == nil || has(n, t.witness) {
 		return
 	}
-	if !errors.Is(t.err, ErrUnknown) {
+	if !errors.Is(t.err, ErrOutcomeUnknown) {
 		v.t.Errorf("%s: a restore came to be of which was said: %v", v.now(), t.err)
 	}
-	for e := range n.Machine().Audit().After(0) {
+	for e := range n.State().AuditLog().EventsAfter(0) {
 		if e.Actor == "test" && e.Type == "cluster.restored" {
 			t.index = e.Index
 		}

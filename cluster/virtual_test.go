@@ -49,8 +49,8 @@ type virtual struct {
 	joined   map[string]bool
 	running  map[string]*Node
 	serials  map[serialOf]uint32
-	sums     map[uint64]map[string]apply.Sum // by index and node
-	at       map[string]uint64               // the furthest that a node was seen at
+	sums     map[uint64]map[string]apply.Checksum // by index and node
+	at       map[string]uint64                    // the furthest that a node was seen at
 	keys     map[keyRef]*keyLife
 	acked    map[string]uint64 // tenants by the index of their write
 	refused  map[string]bool   // tenants whose write did certainly not happen
@@ -173,12 +173,12 @@ func newVirtual(t *testing.T, size int, tuning tuning) *virtual {
 		testCluster: &testCluster{
 			t: t, ca: newAuthority(t), dir: memoryDir(t), tuning: tuning,
 			nodes: make(map[string]*Node),
-			keks:  keys.NewMemoryKEKs([32]byte{1}), source: keystest.Source(),
+			keks:  keys.NewMemoryKEKs([32]byte{1}), source: keystest.NewSource(),
 		},
 		wires: newWires(time.Millisecond), clocks: make(map[string]*steppedClock),
 		hosts: make(map[netip.AddrPort]string), files: make(map[string]IdentityConfig), log: &lastLines{}, began: time.Now(),
 		size: size, joined: make(map[string]bool), serials: make(map[serialOf]uint32),
-		running: make(map[string]*Node), sums: make(map[uint64]map[string]apply.Sum), at: make(map[string]uint64),
+		running: make(map[string]*Node), sums: make(map[uint64]map[string]apply.Checksum), at: make(map[string]uint64),
 		keys: make(map[keyRef]*keyLife), acked: make(map[string]uint64), refused: make(map[string]bool),
 	}
 	for i := range size + spareHosts {
@@ -204,7 +204,7 @@ func newVirtual(t *testing.T, size int, tuning tuning) *virtual {
 	}
 	v.leads = func(c *LeaderConfig) {
 		id := c.Node.c.ID
-		c.Ask = func(ctx context.Context, server string, names []zone.Name) ([]zone.TextAnswer, error) {
+		c.Ask = func(ctx context.Context, server string, names []zone.Name) ([]zone.TXTAnswer, error) {
 			return v.ask(ctx, id, server, names)
 		}
 		c.Sleep = min(tuning.heartbeat, 10*time.Minute) // of calm tests; others have seconds
@@ -225,7 +225,7 @@ func (v *virtual) certificate(t *testing.T, id string) IdentityConfig {
 	t.Helper()
 	key, err := NewCertificateKey()
 	must(t, err)
-	der, err := IssueCertificate(v.ca.cert, v.ca.key, key.Public(), id, nil, time.Now().Add(-40*day), time.Now().Add(CertificateLife-40*day))
+	der, err := IssueCertificate(v.ca.cert, v.ca.key, key.Public(), id, nil, time.Now().Add(-40*day), time.Now().Add(CertificateLifetime-40*day))
 	must(t, err)
 	return identity(t, id, v.ca.cert.Raw, [][]byte{der}, key)
 }
@@ -273,14 +273,14 @@ func (v *virtual) start(ids ...string) {
 	for _, id := range ids {
 		n := v.open(id)
 		v.mu.Lock()
-		if at := n.Machine().Index(); at < v.at[id] {
+		if at := n.State().Index(); at < v.at[id] {
 			v.t.Errorf("%s: %s starts at %d and had been at %d", v.now(), id, at, v.at[id])
 		}
 		v.mu.Unlock()
 		must(v.t, n.Start())
 		for i, m := range v.members {
 			if m.ID == id {
-				n.Serving.AnswersAt(answersAt(i))
+				n.Serving.SetDNSAddress(answersAt(i))
 			}
 		}
 		v.nodes[id] = n
@@ -296,7 +296,7 @@ func (v *virtual) start(ids ...string) {
 
 // openListeners lets a node answer once it has what its peers have.
 func (v *virtual) openListeners(n *Node) {
-	if need := n.AskPeers(n.ctx); need != Never && n.WaitApplied(n.ctx, need) == nil {
+	if need := n.QueryCatchUpIndex(n.ctx); need != UnreachableIndex && n.WaitApplied(n.ctx, need) == nil {
 		n.Serving.SetListening(true)
 	}
 }
@@ -307,7 +307,7 @@ func (v *virtual) startAll() { v.start(v.ids()...) }
 func (v *virtual) stop(id string) {
 	n := v.nodes[id]
 	v.down(id, v.testCluster.stop)
-	must(v.t, n.Usage.Complete())
+	must(v.t, n.KeyUsage.MarkCleanShutdown())
 }
 func (v *virtual) kill(id string) { v.down(id, v.testCluster.kill) }
 
@@ -417,12 +417,12 @@ func (v *virtual) write(n *Node, tenant string, patience time.Duration) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	switch {
-	case err == nil && results[0].Refusal != nil:
-		v.t.Errorf("%s: adding tenant %s: %v", v.now(), tenant, results[0].Refusal)
+	case err == nil && results[0].Rejection != nil:
+		v.t.Errorf("%s: adding tenant %s: %v", v.now(), tenant, results[0].Rejection)
 	case err == nil:
 		v.count.acked++
 		v.acked[tenant] = index
-	case errors.Is(err, ErrUnknown):
+	case errors.Is(err, ErrOutcomeUnknown):
 		v.count.unknown++
 	case errors.Is(err, ErrNotCommitted), errors.Is(err, ErrNoLeader):
 		v.count.refused++
@@ -452,7 +452,7 @@ func (v *virtual) settle() {
 		leader := v.waitLeader()
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
-		return leader.Serving.Wait(ctx, leader.Machine().Index()) == nil
+		return leader.Serving.WaitPropagated(ctx, leader.State().Index()) == nil
 	})
 	synctest.Wait()
 	v.resolve(v.waitLeader())
@@ -470,7 +470,7 @@ func (v *virtual) settle() {
 }
 
 // ask is zone.Client.Texts in virtual time.
-func (v *virtual) ask(ctx context.Context, caller, server string, names []zone.Name) ([]zone.TextAnswer, error) {
+func (v *virtual) ask(ctx context.Context, caller, server string, names []zone.Name) ([]zone.TXTAnswer, error) {
 	address, err := netip.ParseAddrPort(server)
 	if err != nil {
 		return nil, err
@@ -489,8 +489,8 @@ func (v *virtual) ask(ctx context.Context, caller, server string, names []zone.N
 	if n == nil || !n.Serving.listening.Load() {
 		return nil, syscall.ECONNREFUSED
 	}
-	dns := zone.NewResponder(n.Tree(), id)
-	told := make([]zone.TextAnswer, len(names))
+	dns := zone.NewResponder(n.ZoneIndex(), id)
+	told := make([]zone.TXTAnswer, len(names))
 	for i, name := range names {
 		told[i] = askText(dns, name)
 	}
@@ -498,7 +498,7 @@ func (v *virtual) ask(ctx context.Context, caller, server string, names []zone.N
 }
 
 // askText is one question and its answer as bytes (RFC 1035 section 4).
-func askText(dns *zone.Responder, name zone.Name) zone.TextAnswer {
+func askText(dns *zone.Responder, name zone.Name) zone.TXTAnswer {
 	q := []byte{0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0}
 	for label := range strings.SplitSeq(strings.TrimSuffix(name.String(), "."), ".") {
 		q = append(append(q, byte(len(label))), label...)
@@ -506,7 +506,7 @@ func askText(dns *zone.Responder, name zone.Name) zone.TextAnswer {
 	q = append(q, 0, 0, 16, 0, 1) // TXT IN
 	r := dns.Reply(nil, q, true)
 	if rcode := r[3] & 15; rcode != 0 || binary.BigEndian.Uint16(r[6:]) != 1 {
-		return zone.TextAnswer{Problem: fmt.Sprintf("rcode %d, %d records", rcode, binary.BigEndian.Uint16(r[6:]))}
+		return zone.TXTAnswer{Problem: fmt.Sprintf("rcode %d, %d records", rcode, binary.BigEndian.Uint16(r[6:]))}
 	}
 	const fixed = 2 + 2 + 2 + 4 // a pointer to the question's name, type, class, TTL
 	r = r[len(q)+fixed:]
@@ -516,5 +516,5 @@ func askText(dns *zone.Responder, name zone.Name) zone.TextAnswer {
 		text.Write(data[1:n])
 		data = data[n:]
 	}
-	return zone.TextAnswer{Text: text.String()}
+	return zone.TXTAnswer{Text: text.String()}
 }

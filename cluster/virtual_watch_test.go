@@ -15,7 +15,7 @@ import (
 func (v *virtual) watch(n *Node) {
 	for {
 		changed := n.fsm.next()
-		v.saw(n, n.Machine())
+		v.saw(n, n.State())
 		select {
 		case <-changed:
 		case <-n.ctx.Done():
@@ -24,7 +24,7 @@ func (v *virtual) watch(n *Node) {
 	}
 }
 
-func (v *virtual) saw(n *Node, m state.Machine) {
+func (v *virtual) saw(n *Node, m state.State) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	id, index := n.c.ID, m.Index()
@@ -34,11 +34,11 @@ func (v *virtual) saw(n *Node, m state.Machine) {
 		return
 	}
 	if v.sums[index] == nil {
-		v.sums[index] = make(map[string]apply.Sum)
+		v.sums[index] = make(map[string]apply.Checksum)
 	}
-	v.sums[index][id] = m.Sum()
+	v.sums[index][id] = m.Checksum()
 	for other, sum := range v.sums[index] {
-		if sum != m.Sum() {
+		if sum != m.Checksum() {
 			v.t.Errorf("%s: %s and %s differ at index %d", v.now(), id, other, index)
 		}
 	}
@@ -46,15 +46,15 @@ func (v *virtual) saw(n *Node, m state.Machine) {
 		v.t.Errorf("%s: machine time is %s ahead", v.now(), ahead)
 	}
 	for d := range m.Domains(state.ID{}) {
-		pool, _ := m.Zones().Pool(d.Pool)
-		if d.Mode == zone.Delegated && d.State != state.Pending { // else no zone is answered
+		pool, _ := m.PlatformConfig().Pool(d.Pool)
+		if d.Mode == zone.ModeDelegated && d.State != state.DomainPending { // else no zone is answered
 			v.sawSerial(serialOf{id, d.Name}, d.Serial+pool.Serial)
 		}
 		for _, k := range d.Ring().Keys {
 			v.sawKey(id, m, d, k)
 		}
 	}
-	for p := range m.Zones().Platforms() {
+	for p := range m.PlatformConfig().AllZones() {
 		v.sawSerial(serialOf{id, p.Apex}, p.Serial)
 	}
 }
@@ -69,7 +69,7 @@ func (v *virtual) sawSerial(of serialOf, serial uint32) {
 }
 
 // sawKey follows a key through its stages.
-func (v *virtual) sawKey(id string, m state.Machine, d *state.Domain, k keys.Key) {
+func (v *virtual) sawKey(id string, m state.State, d *state.Domain, k keys.Key) {
 	ref := keyRef{d.ID, k.ID, k.CreatedAt}
 	life := v.keys[ref]
 	if life == nil {
@@ -90,7 +90,7 @@ func (v *virtual) sawKey(id string, m state.Machine, d *state.Domain, k keys.Key
 	if k.ConfirmedAt != 0 && !life.passed && !life.excused {
 		life.passed = true
 		for _, member := range v.in {
-			if _, off := m.Nodes().Off(member); off {
+			if _, off := m.Nodes().MarkedDown(member); off {
 				life.answered[member] = v.began // nobody asks it, as an operator has stated
 			} else if life.answered[member].IsZero() {
 				complain("confirmed, and %s has never answered it", member)
@@ -105,11 +105,11 @@ func (v *virtual) sawKey(id string, m state.Machine, d *state.Domain, k keys.Key
 	case k.Stage == keys.Active && life.active.IsZero():
 		life.active = now
 		v.count.activated++
-		if k.Gap == 0 || life.excused {
+		if k.PublishInterval == 0 || life.excused {
 			return // it came with the domain
 		}
 		for _, member := range v.in {
-			if since := life.answered[member]; since.IsZero() || now.Sub(since) < time.Duration(k.Gap-keys.ClockMargin)*time.Second {
+			if since := life.answered[member]; since.IsZero() || now.Sub(since) < time.Duration(k.PublishInterval-keys.ClockMargin)*time.Second {
 				complain("active, and %s answers it since %s", member, since)
 			}
 		}
@@ -121,10 +121,10 @@ func (v *virtual) sawKey(id string, m state.Machine, d *state.Domain, k keys.Key
 		if life.excused {
 			return
 		}
-		pool, _ := m.Zones().Pool(d.Pool)
+		pool, _ := m.PlatformConfig().Pool(d.Pool)
 		// The time of an entry is that of its proposal: it is with the others while its
 		// leader leads, at the latest.
-		least := pool.Policy.SignerHold + pool.Policy.Retire - clockApart - v.tuning.lease
+		least := pool.Policy.SignerCacheTTL + pool.Policy.RetireInterval - clockApart - v.tuning.lease
 		first := now
 		for _, member := range v.in {
 			since := life.retired[member]
@@ -144,12 +144,12 @@ func (v *virtual) sawKey(id string, m state.Machine, d *state.Domain, k keys.Key
 // the past can have led to.
 func (v *virtual) wantNoneRetiredLong(id string, n *Node) {
 	v.t.Helper()
-	m := n.Machine()
+	m := n.State()
 	for d := range m.Domains(state.ID{}) {
-		pool, _ := m.Zones().Pool(d.Pool)
-		most := time.Now().Add(pool.Policy.SignerHold + max(pool.Policy.RetireMin, pool.Policy.RetireMax) + time.Minute)
+		pool, _ := m.PlatformConfig().Pool(d.Pool)
+		most := time.Now().Add(pool.Policy.SignerCacheTTL + max(pool.Policy.MinRetireInterval, pool.Policy.MaxRetireInterval) + time.Minute)
 		for _, k := range d.Ring().Keys {
-			if until := time.Unix(k.RetiredUntil, 0); k.Stage == keys.Retired && until.After(most) {
+			if until := time.Unix(k.InUseUntil, 0); k.Stage == keys.Retired && until.After(most) {
 				v.t.Errorf("%s: %s, key %s of %s: is retired until %s, %s from now", v.now(), id, k.Selector, d.Name, until.UTC(), time.Until(until))
 			}
 		}
@@ -159,9 +159,9 @@ func (v *virtual) wantNoneRetiredLong(id string, n *Node) {
 // wantAnswers asks a node for all keys that its machine has.
 func (v *virtual) wantAnswers(id string, n *Node) {
 	v.t.Helper()
-	m, dns := n.Machine(), zone.NewResponder(n.Tree(), id)
+	m, dns := n.State(), zone.NewResponder(n.ZoneIndex(), id)
 	for d := range m.Domains(state.ID{}) {
-		if d.State == state.Pending {
+		if d.State == state.DomainPending {
 			continue
 		}
 		for _, k := range d.Ring().Keys {

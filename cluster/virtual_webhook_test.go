@@ -80,14 +80,14 @@ func TestAReceiverThatWasAwayGetsEverythingInOrder(t *testing.T) {
 		v.replaceLeader()
 
 		want := map[uint64]string{} // numbers of events, and their domains
-		m := v.waitLeader().Machine()
+		m := v.waitLeader().State()
 		h, _ := m.Accounts().Webhook("h1")
 		last := uint64(0)
-		for e := range m.Audit().For(h.Tenant, h.WantsType, 0, math.MaxUint64) {
+		for e := range m.AuditLog().EventsMatching(h.Tenant, h.SubscribesToType, 0, math.MaxUint64) {
 			want[e.Seq], last = e.Domain, e.Seq
 		}
 		v.wait("the last event", 3*time.Hour, func() bool {
-			h, _ := v.waitLeader().Machine().Accounts().Webhook("h1")
+			h, _ := v.waitLeader().State().Accounts().Webhook("h1")
 			return h.After >= last && h.FailingSince == 0
 		})
 		hook.mu.Lock()
@@ -120,7 +120,7 @@ func TestASlowReceiverDelaysNoOther(t *testing.T) {
 		seed(t, v.waitLeader())
 		v.withAuthority()
 		leader := v.waitLeader()
-		after, _ := leader.Machine().Audit().Head()
+		after, _ := leader.State().AuditLog().Head()
 		for _, id := range []string{"quick", "slow-1", "slow-2"} {
 			v.say(leader, accounts.AddWebhook{Webhook: accounts.Webhook{ID: id, URL: "https://hooks.example/", Types: []string{"tenant.*"}, After: after}})
 		}

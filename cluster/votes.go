@@ -20,8 +20,8 @@ const promoteLag = 250
 
 // joins says whether a member has used its join token and was not yet seen to have caught
 // up: most often nobody has started it yet.
-func joins(m state.Machine, member Member) bool {
-	i, ok := m.Nodes().Invited(member.ID)
+func joins(m state.State, member Member) bool {
+	i, ok := m.Nodes().InvitationFor(member.ID)
 	return ok && i.AdmittedAt != 0 && !member.Voter
 }
 
@@ -29,16 +29,16 @@ func joins(m state.Machine, member Member) bool {
 const catchUpTime = time.Hour
 
 // lateNodes says, on the leader, which new nodes have not caught up for long. Only an operator ends that wait.
-func (ms *Members) lateNodes() (list []Wrong) {
+func (ms *Members) lateNodes() (list []Issue) {
 	if !ms.leadership.leads() {
 		return nil
 	}
-	m := ms.data.Machine()
+	m := ms.data.State()
 	for _, o := range ms.others() {
-		i, _ := m.Nodes().Invited(o.ID)
-		if _, off := m.Nodes().Off(o.ID); !off && joins(m, o) && ms.now().Sub(time.Unix(i.AdmittedAt, 0)) >= catchUpTime {
+		i, _ := m.Nodes().InvitationFor(o.ID)
+		if _, off := m.Nodes().MarkedDown(o.ID); !off && joins(m, o) && ms.now().Sub(time.Unix(i.AdmittedAt, 0)) >= catchUpTime {
 			message := fmt.Sprintf("the cluster waits for the new node %s to catch up and to answer DNS. To give it up: authd node remove %s", o.ID, o.ID)
-			list = append(list, Wrong{Code: "waits", Of: o.ID, Since: i.AdmittedAt, Message: message})
+			list = append(list, Issue{Code: "waits", Subject: o.ID, Since: i.AdmittedAt, Message: message})
 		}
 	}
 	return list
@@ -96,16 +96,16 @@ func (ms *Members) caughtUp(ctx context.Context) []Member {
 	replies := ms.ask(ctx, near)
 	return slices.DeleteFunc(near, func(m Member) bool {
 		r, ok := replies[m.ID]
-		return !ok || !r.Serving || r.Fenced || r.Applied+promoteLag < ms.data.Machine().Index()
+		return !ok || !r.Serving || r.Fenced || r.AppliedIndex+promoteLag < ms.data.State().Index()
 	})
 }
 
 // settle ends the invitations of nodes that have caught up.
 func (ms *Members) settle(ctx context.Context, near []Member) error {
 	var ended []state.Command
-	for _, i := range ms.data.Machine().Nodes().Invitations() {
+	for _, i := range ms.data.State().Nodes().Invitations() {
 		if i.AdmittedAt != 0 && (contains(near, i.ID) || ms.votes(i.ID)) {
-			ended = append(ended, nodes.SettleNode{ID: i.ID})
+			ended = append(ended, nodes.CloseInvitation{ID: i.ID})
 		}
 	}
 	if len(ended) == 0 {
@@ -164,7 +164,7 @@ func (ms *Members) makeVotesOdd(ctx context.Context) error {
 
 // wantVotes leaves out nodes that have a vote by now, and those that an operator added without one.
 func (ms *Members) wantVotes(ready []Member) []Member {
-	return slices.DeleteFunc(slices.Clone(ready), func(m Member) bool { return ms.votes(m.ID) || ms.data.Machine().Nodes().NeverVotes(m.ID) })
+	return slices.DeleteFunc(slices.Clone(ready), func(m Member) bool { return ms.votes(m.ID) || ms.data.State().Nodes().IsPermanentNonvoter(m.ID) })
 }
 
 // leastUseful is the voter that the cluster misses least: one that does not answer, or else the one with the oldest data.
@@ -172,7 +172,7 @@ func (ms *Members) leastUseful(ctx context.Context, voters []Member) (least Memb
 	voters = slices.DeleteFunc(voters, func(m Member) bool { return m.ID == ms.self })
 	replies := ms.ask(ctx, voters)
 	for _, m := range voters {
-		if least.ID == "" || replies[m.ID].Applied < replies[least.ID].Applied {
+		if least.ID == "" || replies[m.ID].AppliedIndex < replies[least.ID].AppliedIndex {
 			least = m
 		}
 	}

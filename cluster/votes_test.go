@@ -39,7 +39,7 @@ func (c *testCluster) waitVoters(count int) {
 func (c *testCluster) waitSettled(id string) {
 	c.t.Helper()
 	eventually(c.t, "the end of the invitation of "+id, func() bool {
-		_, open := c.leader().Machine().Nodes().Invited(id)
+		_, open := c.leader().State().Nodes().InvitationFor(id)
 		return !open
 	})
 }

@@ -163,7 +163,7 @@ func leaderWhoseDiskHangs(t *testing.T, fault func(*Node) *diskFault) {
 	if !errors.Is(err, ErrNoLeader) {
 		t.Errorf("a write meanwhile: %v", err)
 	}
-	if m := old.Machine(); m.DomainCount() != 0 || !has(old, "before") {
+	if m := old.State(); m.DomainCount() != 0 || !has(old, "before") {
 		t.Error("answers are gone")
 	}
 	c.anotherLeads(old)
@@ -172,7 +172,7 @@ func leaderWhoseDiskHangs(t *testing.T, fault func(*Node) *diskFault) {
 	index := write(t, c.leader(), "after")
 	c.waitAll(index)
 	switch applied := has(old, "stuck"); {
-	case errors.Is(err, ErrUnknown):
+	case errors.Is(err, ErrOutcomeUnknown):
 	case err == nil && applied:
 	case errors.Is(err, ErrNotCommitted) && !applied: // it was queued behind the entry that hung
 	default:
@@ -196,7 +196,7 @@ func targetOfHangingDisk(t *testing.T, fault func(*Node) *diskFault) {
 	thaw := hold(t, fault(old))
 	_, _, err := old.Propose(within(t, time.Minute), Actor{ID: "test"}, accounts.AddTenant{ID: "stuck", Name: "x"})
 	// Not committed, where it still waited for an entry before it.
-	if !errors.Is(err, ErrUnknown) && !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "the disk hangs") {
+	if !errors.Is(err, ErrOutcomeUnknown) && !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "the disk hangs") {
 		t.Errorf("the write that hung: %v", err)
 	}
 	c.anotherLeads(old)

@@ -7,20 +7,20 @@ import (
 )
 
 // Wrong is one thing that is wrong, as the node says it that found out. How urgent it is, and what to do, is in internal/apiserver/wrong_kinds.go, by the code.
-type Wrong struct {
-	Code    string `cbor:"1,keyasint"`
-	Of      string `cbor:"2,keyasint,omitempty"` // the node, zone or other thing that it is about; empty: the node that says it, or all
-	Message string `cbor:"3,keyasint"`
-	Since   int64  `cbor:"4,keyasint,omitempty"` // seconds since 1970; 0: not known
-	Harm    bool   `cbor:"5,keyasint,omitempty"` // mail that worked fails
+type Issue struct {
+	Code       string `cbor:"1,keyasint"`
+	Subject    string `cbor:"2,keyasint,omitempty"` // the node, zone or other thing that it is about; empty: the node that says it, or all
+	Message    string `cbor:"3,keyasint"`
+	Since      int64  `cbor:"4,keyasint,omitempty"` // seconds since 1970; 0: not known
+	BreaksMail bool   `cbor:"5,keyasint,omitempty"` // mail that worked fails
 }
 
 // Wrong lists what this node knows to be wrong, always in the same order. To add something, add a line here; if only the
 // leader can know it, add it to Wrong in internal/leader.
-func (n *Node) Wrong() (list []Wrong) {
+func (n *Node) Issues() (list []Issue) {
 	add := func(code, text string) {
 		if text != "" {
-			list = append(list, Wrong{Code: code, Message: text})
+			list = append(list, Issue{Code: code, Message: text})
 		}
 	}
 	when := func(bad bool, format string, args ...any) string {
@@ -48,7 +48,7 @@ func (n *Node) Wrong() (list []Wrong) {
 	list = append(list, n.Members.silentNodes()...)
 	list = append(list, n.offNodes()...)
 	list = append(list, n.Members.lateNodes()...)
-	_, at := n.disk.Log.Damages()
+	_, at := n.disk.Log.CorruptReads()
 	switch {
 	case n.stalled():
 		add("log", "a write to the disk of "+n.c.DataDir+" hangs")
@@ -62,24 +62,24 @@ func (n *Node) Wrong() (list []Wrong) {
 	add("state_check", differs)
 	add("memory", memory)
 	add("clock", n.clock.health())
-	add("link", n.link.Problem())
+	add("link", n.link.ListenProblem())
 	configuration, _ := n.configuration.Load().(string)
 	add("configuration", configuration)
 	add("certificate", n.Certificates.problem())
-	add("kek", n.Material.SealingProblem())
-	add("kek_file", n.Material.FileProblem())
-	add("kek_command", n.Material.KEKCommandProblem())
-	add("key_generator", n.Material.GeneratorProblem())
+	add("kek", n.Keyring.SealingProblem())
+	add("kek_file", n.Keyring.KEKFileProblem())
+	add("kek_command", n.Keyring.KEKCommandProblem())
+	add("key_generator", n.Keyring.GeneratorProblem())
 	add("epoch", n.rival.problem())
-	list = append(list, n.term.leader.Wrong()...)
+	list = append(list, n.term.leader.Issues()...)
 	add("audit", strings.Join(n.journals.auditProblems(), "; "))
-	add("key_usage", strings.Join(n.Usage.Problems(), "; "))
-	add("reads", strings.Join(n.Reads.Problems(), "; "))
+	add("key_usage", strings.Join(n.KeyUsage.Problems(), "; "))
+	add("reads", strings.Join(n.KeyAccessLog.Problems(), "; "))
 	return list
 }
 
 // Also adds for other nodes what something else on this machine knows to be wrong, such as the API.
-func (n *Node) Also(wrong func() []Wrong) { n.also.Store(&wrong) }
+func (n *Node) SetExtraIssues(wrong func() []Issue) { n.also.Store(&wrong) }
 
 // SetConfigurationProblem says which part of this machine's configuration has no effect; empty: all has.
 func (n *Node) SetConfigurationProblem(problem string) { n.configuration.Store(problem) }
@@ -88,8 +88,8 @@ func (n *Node) SetConfigurationProblem(problem string) { n.configuration.Store(p
 const maxWrongText = 400
 
 // wrongForPeers is what other nodes hear of Wrong.
-func (n *Node) wrongForPeers() []Wrong {
-	list := n.Wrong()
+func (n *Node) wrongForPeers() []Issue {
+	list := n.Issues()
 	if also := n.also.Load(); also != nil {
 		list = append(list, (*also)()...)
 	}
@@ -102,12 +102,12 @@ func (n *Node) wrongForPeers() []Wrong {
 
 // offNodes says, on the leader, which nodes an operator declared off, so that
 // nobody forgets them.
-func (n *Node) offNodes() (list []Wrong) {
+func (n *Node) offNodes() (list []Issue) {
 	if !n.leads() {
 		return nil
 	}
-	for _, o := range n.Machine().Nodes().OffNodes() {
-		list = append(list, Wrong{Code: "node_off", Of: o.ID, Since: o.Since, Message: fmt.Sprintf("%s is declared off, so no change waits for it: %s", o.ID, o.Reason)})
+	for _, o := range n.State().Nodes().DownNodes() {
+		list = append(list, Issue{Code: "node_off", Subject: o.ID, Since: o.Since, Message: fmt.Sprintf("%s is declared off, so no change waits for it: %s", o.ID, o.Reason)})
 	}
 	return list
 }

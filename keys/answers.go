@@ -6,16 +6,16 @@ package keys
 type Record struct {
 	Selector string
 	Payload  string
-	Short    bool // the short TTL: standby, revoked, or an empty slot
+	ShortTTL bool // the short TTL: standby, revoked, or an empty slot
 	// Counted: count the queries. The key no longer signs, so a query means that a receiver checks
 	// old mail.
-	Counted bool
+	CountQueries bool
 }
 
 // Records lists every selector of the ring that answers. Minted: the keys by ID.
 // Slots: every slot of every algorithm in the order given, a key or an empty p=.
 func (r Ring) Records(algorithms []Algorithm) []Record {
-	if r.Mode == Minted {
+	if r.Mode == UniqueSelectors {
 		records := make([]Record, 0, len(r.Keys))
 		for i := range r.Keys {
 			records = append(records, r.Keys[i].record())
@@ -26,10 +26,10 @@ func (r Ring) Records(algorithms []Algorithm) []Record {
 	for _, a := range algorithms {
 		for slot := uint8(1); slot <= slotCount; slot++ {
 			label := SlotLabel(a, slot)
-			if key, ok := r.BySelector(label); ok {
+			if key, ok := r.KeyBySelector(label); ok {
 				records = append(records, key.record())
 			} else if slot <= r.slots() {
-				records = append(records, Record{Selector: label, Payload: RevokedPayload(a), Short: true})
+				records = append(records, Record{Selector: label, Payload: RevokedPayload(a), ShortTTL: true})
 			}
 		}
 	}
@@ -38,14 +38,14 @@ func (r Ring) Records(algorithms []Algorithm) []Record {
 
 func (k Key) record() Record {
 	if k.Stage == Revoked {
-		return Record{Selector: k.Selector, Payload: RevokedPayload(k.Algorithm), Short: true, Counted: true}
+		return Record{Selector: k.Selector, Payload: RevokedPayload(k.Algorithm), ShortTTL: true, CountQueries: true}
 	}
-	return Record{Selector: k.Selector, Payload: k.Payload, Short: k.Stage == Standby, Counted: k.Stage == Retired}
+	return Record{Selector: k.Selector, Payload: k.Payload, ShortTTL: k.Stage == Standby, CountQueries: k.Stage == Retired}
 }
 
 // ttl is how long caches hold what the key's name answers.
 func (k Key) ttl() int64 {
-	if k.record().Short {
+	if k.record().ShortTTL {
 		return TTLShort
 	}
 	return TTLLong

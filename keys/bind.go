@@ -48,22 +48,22 @@ func notOfBIND(algorithm string) error {
 
 // publicFromDNSKEY reads a DNSKEY record: flags, protocol, algorithm, key (RFC 4034
 // section 2.2).
-func publicFromDNSKEY(text string) (Public, error) {
+func publicFromDNSKEY(text string) (PublicKey, error) {
 	_, data, _ := strings.Cut(text, "DNSKEY")
 	data, _, _ = strings.Cut(data, ";")
 	fields := strings.Fields(strings.NewReplacer("(", " ", ")", " ").Replace(data))
 	if len(fields) < 4 {
-		return Public{}, errors.New("the DNSKEY record is cut short")
+		return PublicKey{}, errors.New("the DNSKEY record is cut short")
 	}
 	key, ok := fromBase64(strings.Join(fields[3:], ""))
 	if !ok {
-		return Public{}, errors.New("the DNSKEY record is damaged: its key is not base64")
+		return PublicKey{}, errors.New("the DNSKEY record is damaged: its key is not base64")
 	}
 	if fields[2] == bindEd25519 {
 		return publicEd25519(key)
 	}
 	if !bindRSA[fields[2]] {
-		return Public{}, notOfBIND(fields[2])
+		return PublicKey{}, notOfBIND(fields[2])
 	}
 	// RFC 3110 section 2: the exponent's length in one byte, or in two after a zero.
 	length, rest := int(key[0]), key[1:]
@@ -71,11 +71,11 @@ func publicFromDNSKEY(text string) (Public, error) {
 		length, rest = int(rest[0])<<8|int(rest[1]), rest[2:]
 	}
 	if length == 0 || length >= len(rest) {
-		return Public{}, errors.New("the DNSKEY record is damaged: it has no modulus")
+		return PublicKey{}, errors.New("the DNSKEY record is damaged: it has no modulus")
 	}
 	e, n := new(big.Int).SetBytes(rest[:length]), new(big.Int).SetBytes(rest[length:])
 	if err := checkRSAPublic(n, e); err != nil {
-		return Public{}, err
+		return PublicKey{}, err
 	}
-	return Public{Algorithm: RSA2048, rsa: &rsa.PublicKey{N: n, E: int(e.Int64())}}, nil
+	return PublicKey{Algorithm: RSA2048, rsa: &rsa.PublicKey{N: n, E: int(e.Int64())}}, nil
 }

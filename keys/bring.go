@@ -20,16 +20,16 @@ const maxPublicOnly = 8
 //
 // A public-only key is published, but never signs here, and is no standby; see activateAt. In slots mode, its Selector may be the
 // standby's: then it takes that place.
-func (r Ring) Bring(m *Material, at int64) (Ring, error) {
+func (r Ring) Import(m *Material, at int64) (Ring, error) {
 	switch {
 	case at <= 0:
 		return Ring{}, fmt.Errorf("bringing key: time %d is not after 1970", at)
-	case r.LeftAt != 0:
+	case r.DeletingSince != 0:
 		return Ring{}, errors.New("bringing key: the domain is leaving")
 	}
 	for i := range r.Keys {
 		if r.Keys[i].Payload == m.Payload {
-			return Ring{}, &InUse{Selector: r.Keys[i].Selector}
+			return Ring{}, &DuplicateKeyError{Selector: r.Keys[i].Selector}
 		}
 	}
 	next := r
@@ -40,16 +40,16 @@ func (r Ring) Bring(m *Material, at int64) (Ring, error) {
 	}
 	if i := r.replaceable(m.Algorithm, m.PublicOnly, m.Selector); i >= 0 {
 		if wish, pending := r.PendingSwitch[m.Algorithm]; pending && !wish.Planned {
-			return Ring{}, fmt.Errorf("bringing key: an emergency for key %d waits for standby %q: bring the key when that signs", wish.Key, r.Keys[i].Selector)
+			return Ring{}, fmt.Errorf("bringing key: an emergency for key %d waits for standby %q: bring the key when that signs", wish.KeyID, r.Keys[i].Selector)
 		}
 		if r.pasted(&r.Keys[i]) {
 			return Ring{}, fmt.Errorf("bringing key: the customer's DNS has standby %q as a TXT record, which nothing here can change: bring the key when that signs", r.Keys[i].Selector)
 		}
-		if r.Mode == Minted {
+		if r.Mode == UniqueSelectors {
 			next = r.revoked(i, at)
 		} else {
 			next = r.clone()
-			next.DroppedUntil = r.dropping(&r.Keys[i], at)
+			next.DroppedCachedUntil = r.dropping(&r.Keys[i], at)
 			next.Keys = slices.Delete(next.Keys, i, i+1)
 		}
 	}
@@ -62,35 +62,35 @@ func (r Ring) Bring(m *Material, at int64) (Ring, error) {
 
 // AfterCaches returns the ring with a delay: its newest key does not sign before the given time.
 // Until then, a cache may have another sender's record for the same selector.
-func (r Ring) AfterCaches(until int64) Ring {
+func (r Ring) DelayNewestKey(until int64) Ring {
 	next := r.clone()
 	k := &next.Keys[len(next.Keys)-1]
-	k.Gap = max(k.Gap, until+ClockMargin-k.CreatedAt)
+	k.PublishInterval = max(k.PublishInterval, until+ClockMargin-k.CreatedAt)
 	return next
 }
 
 // InUse is why a key is refused: the ring has it already.
-type InUse struct {
+type DuplicateKeyError struct {
 	Selector string // of the ring
 }
 
 // Error names the selector.
-func (e *InUse) Error() string {
+func (e *DuplicateKeyError) Error() string {
 	return fmt.Sprintf("the domain has this key already, at selector %q", e.Selector)
 }
 
 // PlaceBrought says where Bring would put a key.
-func (r Ring) PlaceBrought(a Algorithm, publicOnly bool, at int64) (Place, error) {
-	if i := r.replaceable(a, publicOnly, ""); i >= 0 && r.Mode == Slots {
-		return Place{ID: r.NextID, Selector: r.Keys[i].Selector}, nil
+func (r Ring) ImportPlacement(a Algorithm, publicOnly bool, at int64) (Placement, error) {
+	if i := r.replaceable(a, publicOnly, ""); i >= 0 && r.Mode == FixedSlots {
+		return Placement{ID: r.NextID, Selector: r.Keys[i].Selector}, nil
 	}
-	return r.Place(a, at)
+	return r.NextPlacement(a, at)
 }
 
 // replaceable is the index of the standby whose place a key takes; -1 where there is none.
 func (r Ring) replaceable(a Algorithm, publicOnly bool, selector string) int {
 	i := r.standby(a)
-	if publicOnly && (i < 0 || r.Mode == Minted || r.Keys[i].Selector != selector) {
+	if publicOnly && (i < 0 || r.Mode == UniqueSelectors || r.Keys[i].Selector != selector) {
 		return -1
 	}
 	return i
@@ -112,7 +112,7 @@ func (r Ring) elsewhere(a Algorithm) (n int) {
 
 func (r Ring) roomForPublic(a Algorithm) error {
 	most := maxPublicOnly
-	if r.Mode == Slots {
+	if r.Mode == FixedSlots {
 		most = 1
 	}
 	if n := r.elsewhere(a); n >= most {

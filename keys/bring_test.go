@@ -13,34 +13,34 @@ func TestKeysThatOperatorsBringAreRefusedWhereThereIsNoPlace(t *testing.T) {
 	public := func(selector string) *Material {
 		return &Material{Algorithm: RSA2048, Selector: selector, Payload: "v=DKIM1; k=rsa; p=public" + selector, PublicOnly: true, Imported: true}
 	}
-	r := readyPair(t, Minted)
-	if _, err := r.Leave(late, DefaultPolicy()).Bring(&brought, late); err == nil || !strings.Contains(err.Error(), "leaving") {
+	r := readyPair(t, UniqueSelectors)
+	if _, err := r.BeginDeletion(late, DefaultPolicy()).Import(&brought, late); err == nil || !strings.Contains(err.Error(), "leaving") {
 		t.Errorf("while leaving: %v", err)
 	}
 	same := testMaterial(3, RSA2048, "s9")
 	same.Payload = r.Keys[0].Payload
-	var used *InUse
-	if _, err := r.Bring(&same, late); !errors.As(err, &used) || used.Selector != "s1" {
+	var used *DuplicateKeyError
+	if _, err := r.Import(&same, late); !errors.As(err, &used) || used.Selector != "s1" {
 		t.Errorf("the same key: %v", err)
 	}
-	wish, err := r.Emergency(RSA2048, 1, ActionRetire, someTime, DefaultPolicy()) // its standby is not ready
+	wish, err := r.RotateEmergency(RSA2048, 1, ActionRetire, someTime, DefaultPolicy()) // its standby is not ready
 	if err != nil || len(wish.PendingSwitch) != 1 {
 		t.Fatalf("%+v, %v", wish.PendingSwitch, err)
 	}
-	if _, err := wish.Bring(&brought, someTime); err == nil || !strings.Contains(err.Error(), "emergency") {
+	if _, err := wish.Import(&brought, someTime); err == nil || !strings.Contains(err.Error(), "emergency") {
 		t.Errorf("in place of the standby that an emergency waits for: %v", err)
 	}
-	for mode, most := range map[RingMode]int{Minted: maxPublicOnly, Slots: 1} {
-		full, err := Start(mode, 0, someTime, []Material{testMaterial(1, RSA2048, map[RingMode]string{Minted: "s1"}[mode])}, nil)
+	for mode, most := range map[SelectorMode]int{UniqueSelectors: maxPublicOnly, FixedSlots: 1} {
+		full, err := NewRing(mode, 0, someTime, []Material{testMaterial(1, RSA2048, map[SelectorMode]string{UniqueSelectors: "s1"}[mode])}, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
 		for i := range most + 1 {
 			m := public("")
-			if m.Payload += string(rune('a' + i)); mode == Minted {
+			if m.Payload += string(rune('a' + i)); mode == UniqueSelectors {
 				m.Selector = "p" + string(rune('a'+i))
 			}
-			next, err := full.Bring(m, late)
+			next, err := full.Import(m, late)
 			if (err == nil) != (i < most) {
 				t.Fatalf("%s: public-only key %d: %v", mode, i+1, err)
 			}
@@ -53,23 +53,23 @@ func TestKeysThatOperatorsBringAreRefusedWhereThereIsNoPlace(t *testing.T) {
 
 func TestPublicOnlyKeyIsNeverReplacedOnSchedule(t *testing.T) {
 	public := Material{Algorithm: RSA2048, Selector: "elsewhere", Payload: "v=DKIM1; k=rsa; p=key1", PublicOnly: true, Imported: true}
-	r, err := Start(Minted, 0, someTime, []Material{public}, []Material{testMaterial(2, RSA2048, "s2")})
+	r, err := NewRing(UniqueSelectors, 0, someTime, []Material{public}, []Material{testMaterial(2, RSA2048, "s2")})
 	if err != nil {
 		t.Fatal(err)
 	}
 	p := DefaultPolicy()
-	r, err = r.Take(Step{Kind: StepConfirm, Algorithm: RSA2048, Key: 2}, someTime, p, nil)
+	r, err = r.ApplyStep(Step{Kind: StepConfirm, Algorithm: RSA2048, KeyID: 2}, someTime, p, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if step, due, ok := r.Next(p); ok {
+	if step, due, ok := r.NextStep(p); ok {
 		t.Errorf("%s is planned at %d", step.Kind, due)
 	}
-	r, err = r.Take(Step{Kind: StepActivate, Algorithm: RSA2048, Key: 2}, someTime, p, nil)
+	r, err = r.ApplyStep(Step{Kind: StepActivate, Algorithm: RSA2048, KeyID: 2}, someTime, p, nil)
 	if err != nil {
 		t.Fatalf("a person may move it: %v", err)
 	}
-	if k, _ := r.ByID(1); k.Stage != Retired || !k.PublicOnly || !k.Imported {
+	if k, _ := r.KeyByID(1); k.Stage != Retired || !k.PublicOnly || !k.Imported {
 		t.Errorf("%+v", k)
 	}
 }

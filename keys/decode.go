@@ -11,11 +11,11 @@ import (
 // a selector, and is not asked for revoked keys. Selectors and sealed keys
 // alias b: the latter are READ-ONLY.
 func DecodeRing(b string, payload func(selector string) string) (Ring, error) {
-	return Ring{}.DecodeAgain(b, payload)
+	return Ring{}.DecodeReusing(b, payload)
 }
 
 // DecodeAgain is DecodeRing in the memory of a ring that is nobody's any more.
-func (spent Ring) DecodeAgain(b string, payload func(selector string) string) (Ring, error) {
+func (spent Ring) DecodeReusing(b string, payload func(selector string) string) (Ring, error) {
 	d := ringDecoder{rest: b}
 	r, err := d.ring(spent, payload)
 	if err != nil {
@@ -38,8 +38,8 @@ func (d *ringDecoder) ring(spent Ring, payload func(string) string) (Ring, error
 	if d.err == nil && version != ringVersion && version != pendingVersion {
 		return Ring{}, fmt.Errorf("version %d is newer than this release", version)
 	}
-	r := Ring{Mode: RingMode(d.byte())}
-	if d.err == nil && r.Mode != Minted && r.Mode != Slots {
+	r := Ring{Mode: SelectorMode(d.byte())}
+	if d.err == nil && r.Mode != UniqueSelectors && r.Mode != FixedSlots {
 		return Ring{}, fmt.Errorf("%s is unknown", r.Mode)
 	}
 	r.NextID = d.uint32()
@@ -48,7 +48,7 @@ func (d *ringDecoder) ring(spent Ring, payload func(string) string) (Ring, error
 		return Ring{}, fmt.Errorf("jitter %d", jitter)
 	}
 	r.Jitter = int16(jitter)
-	r.LeftAt = d.varint()
+	r.DeletingSince = d.varint()
 	count := d.count(2 * MaxKeys)
 	r.Keys = slices.Grow(spent.Keys[:0], count)
 	var before Key
@@ -65,12 +65,12 @@ func (d *ringDecoder) ring(spent Ring, payload func(string) string) (Ring, error
 		r.Keys = append(r.Keys, key)
 		before = key
 	}
-	if names := readTimes(d, maxNames, sameTime); r.Mode == Slots {
+	if names := readTimes(d, maxNames, sameTime); r.Mode == FixedSlots {
 		r.SlotFreeAt = names
 	} else {
 		r.RemovedAt = names
 	}
-	d.rolled(&r, spent.RolledFrom)
+	d.rolled(&r, spent.RollbackTarget)
 	if version == pendingVersion {
 		d.pendingSwitches(&r)
 	}
@@ -80,14 +80,14 @@ func (d *ringDecoder) ring(spent Ring, payload func(string) string) (Ring, error
 	return r, d.err
 }
 
-func (d *ringDecoder) key(mode RingMode, before *Key) Key {
+func (d *ringDecoder) key(mode SelectorMode, before *Key) Key {
 	flags := d.flags()
 	if flags >= isCompromised<<1 {
 		d.fail(fmt.Errorf("key flags %#x", flags))
 	}
 	k := Key{
 		Algorithm: Algorithm(d.byte()), Stage: Stage(d.byte()),
-		PublicOnly: flags&isPublicOnly != 0, Imported: flags&isImported != 0, Outdated: flags&isOutdated != 0,
+		PublicOnly: flags&isPublicOnly != 0, Imported: flags&isImported != 0, RoutinelyRetired: flags&isOutdated != 0,
 		Compromised: flags&isCompromised != 0,
 	}
 	step := d.uint32()
@@ -103,7 +103,7 @@ func (d *ringDecoder) key(mode RingMode, before *Key) Key {
 			d.fail(errors.New("optional number is 0"))
 		}
 	}
-	if mode == Slots {
+	if mode == FixedSlots {
 		if k.Slot = d.byte(); k.Slot < 1 || k.Slot > slotCount {
 			d.fail(fmt.Errorf("slot %d", k.Slot))
 			return k
@@ -148,8 +148,8 @@ func readTimes[V any](d *ringDecoder, most int, value func(number int64) V) (tim
 func (d *ringDecoder) rolled(r *Ring, spent map[Algorithm]uint32) {
 	count := d.count(2)
 	if clear(spent); count > 0 {
-		if r.RolledFrom = spent; spent == nil {
-			r.RolledFrom = make(map[Algorithm]uint32, count)
+		if r.RollbackTarget = spent; spent == nil {
+			r.RollbackTarget = make(map[Algorithm]uint32, count)
 		}
 	}
 	last := Algorithm(0)
@@ -159,20 +159,20 @@ func (d *ringDecoder) rolled(r *Ring, spent map[Algorithm]uint32) {
 			d.fail(errors.New("algorithms are not in order"))
 			return
 		}
-		r.RolledFrom[a] = d.uint32()
+		r.RollbackTarget[a] = d.uint32()
 		last = a
 	}
 }
 
 func (d *ringDecoder) pendingSwitches(r *Ring) {
-	r.Rotation = d.uint32()
-	r.DroppedUntil = d.varint()
-	if r.LastGivenOut = readTimes(d, 2*slotCount, givenOut); len(r.LastGivenOut) > 0 && r.Mode != Slots {
+	r.BulkRotation = d.uint32()
+	r.DroppedCachedUntil = d.varint()
+	if r.LastDeliveries = readTimes(d, 2*slotCount, givenOut); len(r.LastDeliveries) > 0 && r.Mode != FixedSlots {
 		d.fail(errors.New("slots in a ring that has none"))
 	}
 	count := d.count(2)
 	if count == 0 {
-		if r.Rotation == 0 && r.DroppedUntil == 0 && len(r.LastGivenOut) == 0 {
+		if r.BulkRotation == 0 && r.DroppedCachedUntil == 0 && len(r.LastDeliveries) == 0 {
 			d.fail(errors.New("no emergency waits: version 1 would do"))
 		}
 		return
@@ -185,13 +185,13 @@ func (d *ringDecoder) pendingSwitches(r *Ring) {
 			d.fail(errors.New("algorithms are not in order"))
 			return
 		}
-		wish := PendingSwitch{Old: OldKeyAction(d.byte())}
+		wish := PendingSwitch{OldKeyAction: OldKeyAction(d.byte())}
 		flags := d.byte()
 		if flags&^(isStoreLeaked|isPlanned|isDrill) != 0 {
 			d.fail(fmt.Errorf("wish flags %#x", flags))
 		}
-		wish.StoreLeaked, wish.Planned, wish.Drill = flags&isStoreLeaked != 0, flags&isPlanned != 0, flags&isDrill != 0
-		wish.Key, wish.ClearBy = d.uint32(), d.varint()
+		wish.StoreCompromised, wish.Planned, wish.Drill = flags&isStoreLeaked != 0, flags&isPlanned != 0, flags&isDrill != 0
+		wish.KeyID, wish.CacheDeadline = d.uint32(), d.varint()
 		r.PendingSwitch[a] = wish
 		last = a
 	}
@@ -280,9 +280,9 @@ func (r Ring) check() error {
 			return fmt.Errorf("key %d: %s is unknown", k.ID, k.Stage)
 		case k.ID >= r.NextID:
 			return fmt.Errorf("key %d is not below the next ID %d", k.ID, r.NextID)
-		case (k.SwitchBy != 0 || k.RetiredUntil != 0) && k.Stage != Retired:
+		case (k.RevokeDeadline != 0 || k.InUseUntil != 0) && k.Stage != Retired:
 			return fmt.Errorf("key %d is %s and has a time until which it stays retired", k.ID, k.Stage)
-		case k.Outdated && (k.Stage != Retired || r.Mode != Minted):
+		case k.RoutinelyRetired && (k.Stage != Retired || r.Mode != UniqueSelectors):
 			return fmt.Errorf("key %d is %s and counts as replaced", k.ID, k.Stage)
 		case k.PublicOnly && len(k.Sealed) > 0:
 			return fmt.Errorf("key %d is public-only with a sealed key", k.ID)
@@ -294,32 +294,32 @@ func (r Ring) check() error {
 		}
 		// In slots, a key can wait for the customer's record beside the standby. And before the first key signs, all wait:
 		// see Reconfirm.
-		if k.isStandby() && r.Mode == Minted && r.has(k.Algorithm, Active) || k.Stage == Active {
+		if k.isStandby() && r.Mode == UniqueSelectors && r.has(k.Algorithm, Active) || k.Stage == Active {
 			if single[k.Algorithm][k.Stage] {
 				return fmt.Errorf("two %s keys of %s", k.Stage, k.Algorithm)
 			}
 			single[k.Algorithm][k.Stage] = true
 		}
-		if r.Mode == Minted {
+		if r.Mode == UniqueSelectors {
 			if err := CheckSelector(k.Selector); err != nil {
 				return fmt.Errorf("key %d: %w", k.ID, err)
 			}
 		}
 	}
-	for a := range r.RolledFrom {
+	for a := range r.RollbackTarget {
 		if !a.known() {
 			return fmt.Errorf("rolled from: %s is unknown", a)
 		}
 	}
 	for a, wish := range r.PendingSwitch {
-		if !wish.Old.known() {
-			return fmt.Errorf("pending switch: %s is unknown", wish.Old)
+		if !wish.OldKeyAction.known() {
+			return fmt.Errorf("pending switch: %s is unknown", wish.OldKeyAction)
 		}
-		k, _ := r.ByID(wish.Key)
-		signs := k.Stage == Active && r.LeftAt == 0
-		signed := k.Stage == Retired && r.LeftAt != 0 && k.RetiredAt == r.LeftAt
+		k, _ := r.KeyByID(wish.KeyID)
+		signs := k.Stage == Active && r.DeletingSince == 0
+		signed := k.Stage == Retired && r.DeletingSince != 0 && k.RetiredAt == r.DeletingSince
 		if k.Algorithm != a || !signs && !signed {
-			return fmt.Errorf("pending switch: key %d of %s is not active", wish.Key, a)
+			return fmt.Errorf("pending switch: key %d of %s is not active", wish.KeyID, a)
 		}
 	}
 	return nil

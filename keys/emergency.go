@@ -16,10 +16,10 @@ const (
 	ActionRevoke OldKeyAction = 2 // it is answered with an empty p= in the change that activates the next
 	// ActionSwitch: it is retired, and is revoked once every signer has fetched the next
 	// key, at most Policy.EmergencyWait later.
-	ActionSwitch OldKeyAction = 3
+	ActionRevokeWhenSwitched OldKeyAction = 3
 )
 
-func (f OldKeyAction) known() bool { return f >= ActionRetire && f <= ActionSwitch }
+func (f OldKeyAction) known() bool { return f >= ActionRetire && f <= ActionRevokeWhenSwitched }
 
 // String is the action's name in the API.
 func (f OldKeyAction) String() string {
@@ -28,7 +28,7 @@ func (f OldKeyAction) String() string {
 		return "retire"
 	case ActionRevoke:
 		return "revoke"
-	case ActionSwitch:
+	case ActionRevokeWhenSwitched:
 		return "revoke_when_switched"
 	}
 	return fmt.Sprintf("action %d", uint8(f))
@@ -37,11 +37,11 @@ func (f OldKeyAction) String() string {
 // PendingSwitch is an emergency that waits for its standby: the next key signs from its
 // ready time on, without publish safety.
 type PendingSwitch struct {
-	Key uint32 // ID of the active key that is to be replaced
-	Old OldKeyAction
+	KeyID        uint32 // ID of the active key that is to be replaced
+	OldKeyAction OldKeyAction
 	// StoreLeaked: the sealed store leaked, so the standby of that time was revoked with the
 	// wish. The same wish again revokes nothing more.
-	StoreLeaked bool
+	StoreCompromised bool
 	// Planned: a rotation, no emergency, so the next key is in DNS for the time of publish safety before it signs.
 	Planned bool
 	// Drill: an emergency for practice, so no older key is revoked to make room.
@@ -49,12 +49,12 @@ type PendingSwitch struct {
 	// ClearBy is until when the next key may have to wait for what the customer's DNS had at its slot:
 	// seconds since 1970. If caches keep that for longer, the next key takes the stolen one's slot. 0:
 	// there is no hurry.
-	ClearBy int64
+	CacheDeadline int64
 }
 
 // Serious says whether a key is believed to have leaked: then a lesser request must
 // not replace the wish.
-func (u PendingSwitch) Serious() bool { return u.Key != 0 && !u.Planned && !u.Drill }
+func (u PendingSwitch) IsEmergency() bool { return u.KeyID != 0 && !u.Planned && !u.Drill }
 
 // Emergency replaces an active key as soon as receivers can see the next one. If the standby is
 // ready, it signs at once; otherwise StepActivate activates it at its ready time. Only two cases
@@ -66,8 +66,8 @@ func (u PendingSwitch) Serious() bool { return u.Key != 0 && !u.Planned && !u.Dr
 //
 // In slots mode, the next standby needs a free slot. If there is none, the key that has retired
 // longest is revoked.
-func (r Ring) Emergency(a Algorithm, from uint32, old OldKeyAction, at int64, p Policy) (Ring, error) {
-	return r.inEmergency(a, from, PendingSwitch{Old: old}, at, p)
+func (r Ring) RotateEmergency(a Algorithm, from uint32, old OldKeyAction, at int64, p Policy) (Ring, error) {
+	return r.inEmergency(a, from, PendingSwitch{OldKeyAction: old}, at, p)
 }
 
 // RevokeCompromised is an Emergency after a theft of all private keys. The standby was stolen, too,
@@ -75,31 +75,31 @@ func (r Ring) Emergency(a Algorithm, from uint32, old OldKeyAction, at int64, p 
 // that retire. No rollback can bring them back. A second call for the same active key revokes
 // nothing, because the present standby was made after the theft, unless that standby has been
 // marked as compromised since.
-func (r Ring) RevokeCompromised(a Algorithm, from uint32, old OldKeyAction, at int64, p Policy) (Ring, error) {
-	return r.inEmergency(a, from, PendingSwitch{Old: old, StoreLeaked: true}, at, p)
+func (r Ring) RotateAfterStoreCompromise(a Algorithm, from uint32, old OldKeyAction, at int64, p Policy) (Ring, error) {
+	return r.inEmergency(a, from, PendingSwitch{OldKeyAction: old, StoreCompromised: true}, at, p)
 }
 
 // RevokeCompromisedLeaving is an emergency rotation in a removed domain. It applies old to all
 // retired keys. If the domain is restored, revoked keys stay revoked, and a key that signs again is
 // replaced as soon as possible. If the domain is not removed, nothing changes.
-func (r Ring) RevokeCompromisedLeaving(a Algorithm, old OldKeyAction, at int64, p Policy) Ring {
-	if r.LeftAt == 0 {
+func (r Ring) RevokeCompromisedWhileDeleting(a Algorithm, old OldKeyAction, at int64, p Policy) Ring {
+	if r.DeletingSince == 0 {
 		return r
 	}
 	if i := r.left(a); i >= 0 && old == ActionRetire {
 		// Restoring the domain would make this key sign again, so it must be replaced then.
-		r = r.wishing(a, PendingSwitch{Key: r.Keys[i].ID, Old: old})
+		r = r.wishing(a, PendingSwitch{KeyID: r.Keys[i].ID, OldKeyAction: old})
 	}
 	return r.withoutCompromised(a, old, at, p)
 }
 
 // Drill is an Emergency for practice. It revokes no key, not even to free a slot, because real mail
 // was signed with it. If a real emergency is waiting, the drill changes nothing.
-func (r Ring) Drill(a Algorithm, from uint32, at int64, p Policy) (Ring, error) {
-	if r.PendingSwitch[a].Serious() {
+func (r Ring) RotateDrill(a Algorithm, from uint32, at int64, p Policy) (Ring, error) {
+	if r.PendingSwitch[a].IsEmergency() {
 		return r, nil
 	}
-	return r.inEmergency(a, from, PendingSwitch{Old: ActionRetire, Drill: true}, at, p)
+	return r.inEmergency(a, from, PendingSwitch{OldKeyAction: ActionRetire, Drill: true}, at, p)
 }
 
 func (r Ring) inEmergency(a Algorithm, from uint32, wish PendingSwitch, at int64, p Policy) (Ring, error) {
@@ -114,12 +114,12 @@ func (r Ring) emergency(a Algorithm, from uint32, wish PendingSwitch, at int64, 
 	switch {
 	case at <= 0:
 		return Ring{}, fmt.Errorf("time %d is not after 1970", at)
-	case !wish.Old.known():
-		return Ring{}, fmt.Errorf("%s is unknown", wish.Old)
-	case r.LeftAt != 0:
+	case !wish.OldKeyAction.known():
+		return Ring{}, fmt.Errorf("%s is unknown", wish.OldKeyAction)
+	case r.DeletingSince != 0:
 		return Ring{}, errors.New("the domain is leaving: nothing signs any more")
 	}
-	active, signing := r.Active(a)
+	active, signing := r.ActiveKey(a)
 	if !wish.Drill {
 		r = r.MarkKeyCompromised(cmp.Or(from, active.ID))
 	}
@@ -127,15 +127,15 @@ func (r Ring) emergency(a Algorithm, from uint32, wish PendingSwitch, at int64, 
 		return r.replaced(a, from, wish, at, p)
 	}
 	compromisedStandby := func(k Key) bool { return k.Algorithm == a && k.isStandby() && k.Compromised }
-	if wish.StoreLeaked && (!r.PendingSwitch[a].StoreLeaked || slices.ContainsFunc(r.Keys, compromisedStandby)) {
-		r = r.withoutCompromised(a, wish.Old, at, p)
+	if wish.StoreCompromised && (!r.PendingSwitch[a].StoreCompromised || slices.ContainsFunc(r.Keys, compromisedStandby)) {
+		r = r.withoutCompromised(a, wish.OldKeyAction, at, p)
 	}
-	wish.Key, wish.StoreLeaked = active.ID, wish.StoreLeaked || r.PendingSwitch[a].StoreLeaked
+	wish.KeyID, wish.StoreCompromised = active.ID, wish.StoreCompromised || r.PendingSwitch[a].StoreCompromised
 	if signing {
-		wish.ClearBy = r.clearBy(a, wish, at)
+		wish.CacheDeadline = r.clearBy(a, wish, at)
 		r = r.wishing(a, wish)
 	}
-	standby, ok := r.Standby(a)
+	standby, ok := r.StandbyKey(a)
 	switch {
 	case r.inPlace(a) >= 0:
 		return r, nil // the step that makes the next key is due now
@@ -152,24 +152,24 @@ func (r Ring) emergency(a Algorithm, from uint32, wish PendingSwitch, at int64, 
 // clearBy is PendingSwitch.ClearBy of an emergency. Asking for the same again gives no more time.
 func (r Ring) clearBy(a Algorithm, wish PendingSwitch, at int64) int64 {
 	switch had := r.PendingSwitch[a]; {
-	case r.Mode != Slots || !wish.Serious() || wish.Old == ActionRetire:
+	case r.Mode != FixedSlots || !wish.IsEmergency() || wish.OldKeyAction == ActionRetire:
 		return 0
-	case had.ClearBy != 0:
-		return had.ClearBy
+	case had.CacheDeadline != 0:
+		return had.CacheDeadline
 	}
-	return at + TTLLong + TTLStretch // what a slot that was in use needs anyway
+	return at + TTLLong + TTLOverrunMargin // what a slot that was in use needs anyway
 }
 
 // withoutCompromised ends all stolen keys but the active one. If none has signed yet, nobody knows their names,
 // so the next keys can get these at once.
 func (r Ring) withoutCompromised(a Algorithm, old OldKeyAction, at int64, p Policy) Ring {
 	r = r.marked(func(k *Key) bool { return k.Algorithm == a && !k.PublicOnly })
-	if r.Mode == Slots && !r.signed(a) {
+	if r.Mode == FixedSlots && !r.signed(a) {
 		r = r.clone()
 		r.Keys = slices.DeleteFunc(r.Keys, func(k Key) bool {
 			unused := k.Algorithm == a && k.isStandby() && !r.pasted(&k)
 			if unused && r.finds(&k) {
-				r.DroppedUntil = r.dropping(&k, at)
+				r.DroppedCachedUntil = r.dropping(&k, at)
 			}
 			return unused
 		})
@@ -181,7 +181,7 @@ func (r Ring) withoutCompromised(a Algorithm, old OldKeyAction, at int64, p Poli
 		case k.Algorithm != a || k.Stage != Retired || k.PublicOnly:
 		case old == ActionRevoke:
 			r = r.revoked(i, at)
-		case old == ActionSwitch && k.SwitchBy == 0:
+		case old == ActionRevokeWhenSwitched && k.RevokeDeadline == 0:
 			r = r.switching(i, at, p)
 		}
 	}
@@ -190,11 +190,11 @@ func (r Ring) withoutCompromised(a Algorithm, old OldKeyAction, at int64, p Poli
 
 // noWayBack closes the rollback window of an algorithm.
 func (r Ring) noWayBack(a Algorithm) Ring {
-	if _, ok := r.RolledFrom[a]; !ok {
+	if _, ok := r.RollbackTarget[a]; !ok {
 		return r
 	}
 	next := r.clone()
-	delete(next.RolledFrom, a)
+	delete(next.RollbackTarget, a)
 	return next
 }
 
@@ -203,7 +203,7 @@ func (r Ring) wishing(a Algorithm, wish PendingSwitch) Ring {
 	next := r.clone()
 	if len(next.PendingSwitch) == 0 {
 		next.PendingSwitch = make(map[Algorithm]PendingSwitch, 1)
-		next.Rotation = 0 // the ring's part in that rotation is over: it switched
+		next.BulkRotation = 0 // the ring's part in that rotation is over: it switched
 	}
 	next.PendingSwitch[a] = wish
 	return next
@@ -215,29 +215,29 @@ func (r Ring) wishing(a Algorithm, wish PendingSwitch) Ring {
 //
 // Renew is refused if the domain is leaving, if no key signs, or if the private key is kept elsewhere,
 // because its signer would not learn of the change.
-func (r Ring) Renew(a Algorithm) (Ring, error) {
-	active, signing := r.Active(a)
+func (r Ring) RequestRotation(a Algorithm) (Ring, error) {
+	active, signing := r.ActiveKey(a)
 	switch {
-	case r.LeftAt != 0:
+	case r.DeletingSince != 0:
 		return Ring{}, errors.New("rotating: the domain is leaving: nothing signs any more")
 	case !signing:
 		return Ring{}, fmt.Errorf("rotating: no key of %s signs", a)
 	case active.PublicOnly:
 		return Ring{}, fmt.Errorf("rotating: the private key of %s is kept elsewhere", a)
-	case r.PendingSwitch[a].Key != 0:
+	case r.PendingSwitch[a].KeyID != 0:
 		return r, nil
 	}
-	return r.wishing(a, PendingSwitch{Key: active.ID, Old: ActionRetire, Planned: true}), nil
+	return r.wishing(a, PendingSwitch{KeyID: active.ID, OldKeyAction: ActionRetire, Planned: true}), nil
 }
 
 // Part notes that the ring takes part in the rotation of many domains with this number. before is the
 // ring before the rotation: keys that sign now and did not then were brought by it.
-func (r Ring) Part(number uint32, before Ring) Ring {
-	r.Rotation, r.Keys = number, slices.Clone(r.Keys)
+func (r Ring) JoinBulkRotation(number uint32, before Ring) Ring {
+	r.BulkRotation, r.Keys = number, slices.Clone(r.Keys)
 	for i := range r.Keys {
 		k := &r.Keys[i]
-		if was, _ := before.ByID(k.ID); k.Stage == Active && was.Stage != Active {
-			k.BroughtBy = int64(number)
+		if was, _ := before.KeyByID(k.ID); k.Stage == Active && was.Stage != Active {
+			k.ActivatedByRotation = int64(number)
 		}
 	}
 	return r.settled()
@@ -245,7 +245,7 @@ func (r Ring) Part(number uint32, before Ring) Ring {
 
 // Withdraw forgets the wish for the next key of an algorithm: the active one
 // signs on until its period is over.
-func (r Ring) Withdraw(a Algorithm) Ring {
+func (r Ring) CancelPendingSwitch(a Algorithm) Ring {
 	if _, ok := r.PendingSwitch[a]; !ok {
 		return r
 	}
@@ -266,9 +266,9 @@ func (r Ring) replaced(a Algorithm, from uint32, wish PendingSwitch, at int64, p
 	}
 	switch {
 	case k.Stage != Retired || !r.has(a, Active):
-	case wish.Old == ActionRevoke:
+	case wish.OldKeyAction == ActionRevoke:
 		return r.revoked(i, at), nil
-	case wish.Old == ActionSwitch && k.SwitchBy == 0:
+	case wish.OldKeyAction == ActionRevokeWhenSwitched && k.RevokeDeadline == 0:
 		return r.switching(i, at, p), nil
 	case !wish.Drill:
 		return r.distrusted(i), nil
@@ -280,8 +280,8 @@ func (r Ring) replaced(a Algorithm, from uint32, wish PendingSwitch, at int64, p
 func (r Ring) distrusted(i int) Ring {
 	next := r.clone()
 	k := &next.Keys[i]
-	if k.Outdated = false; r.Mode == Slots && r.Seen.Known && !r.stolen(k) {
-		next.LastGivenOut[k.Selector] = r.lastGivenOut(k)
+	if k.RoutinelyRetired = false; r.Mode == FixedSlots && r.Observed.Checked && !r.stolen(k) {
+		next.LastDeliveries[k.Selector] = r.lastGivenOut(k)
 	}
 	return next
 }
@@ -291,47 +291,47 @@ func (r Ring) distrusted(i int) Ring {
 func (r Ring) switching(i int, at int64, p Policy) Ring {
 	next := r.clone()
 	next.Keys[i].Compromised = true
-	next.Keys[i].SwitchBy = at + seconds(p.EmergencyWait)
+	next.Keys[i].RevokeDeadline = at + seconds(p.EmergencyTimeout)
 	// It is to be revoked, so there is no way back to it.
-	delete(next.RolledFrom, next.Keys[i].Algorithm)
+	delete(next.RollbackTarget, next.Keys[i].Algorithm)
 	return next
 }
 
 // Outlook is the earliest time at which the next key of an algorithm can sign, if it is made and
 // confirmed without delay. 0: as things are, never; the customer may have to add a record first.
-func (r Ring) Outlook(a Algorithm, at int64, p Policy) int64 {
+func (r Ring) EarliestSwitchAt(a Algorithm, at int64, p Policy) int64 {
 	if r.inPlace(a) >= 0 {
 		return at
 	}
-	if standby, ok := r.Standby(a); ok {
-		if ready := r.ReadyAt(standby); ready != 0 || !r.Finds(standby) {
+	if standby, ok := r.StandbyKey(a); ok {
+		if ready := r.ReadyAt(standby); ready != 0 || !r.IsResolvable(standby) {
 			return ready
 		}
 		at = max(at, standby.CreatedAt)
-		return max(at+standby.Gap, r.letGo(standby.Selector, at, p), r.seen(a, standby.Slot).ClearAt)
+		return max(at+standby.PublishInterval, r.letGo(standby.Selector, at, p), r.seen(a, standby.Slot).CacheClearAt)
 	}
 	due, ok := r.publishAt(a, p)
 	if !ok {
 		return r.afterRevoked(a, at, p)
 	}
 	due = max(due, at)
-	place, err := r.Place(a, due)
+	place, err := r.NextPlacement(a, due)
 	slot := slotOf(a, place.Selector)
 	switch {
 	case err != nil:
 		return 0
-	case r.Mode == Slots && r.rank(a, slot) != leadsHere, r.Mode == Minted && r.NeedsRecord(a):
+	case r.Mode == FixedSlots && r.rank(a, slot) != leadsHere, r.Mode == UniqueSelectors && r.NeedsCustomerRecord(a):
 		return 0
 	case !r.isFirst(a, place.Selector):
 		due = max(due+r.gap(place.Selector), r.letGo(place.Selector, due, p))
 	}
-	return max(due, r.seen(a, slot).ClearAt)
+	return max(due, r.seen(a, slot).CacheClearAt)
 }
 
 // letGo is when no mail server can have a slot's old key any more, if the slot's next key is confirmed
 // at the given time.
 func (r Ring) letGo(slot string, at int64, p Policy) int64 {
-	last, ok := r.LastGivenOut[slot]
+	last, ok := r.LastDeliveries[slot]
 	if !ok {
 		return 0
 	}
@@ -345,11 +345,11 @@ func (r Ring) letGo(slot string, at int64, p Policy) int64 {
 func (r Ring) afterRevoked(a Algorithm, at int64, p Policy) (soonest int64) {
 	for i := range r.Keys {
 		k := &r.Keys[i]
-		if r.Mode != Slots || k.Algorithm != a || k.Stage != Revoked || r.rank(a, k.Slot) != leadsHere {
+		if r.Mode != FixedSlots || k.Algorithm != a || k.Stage != Revoked || r.rank(a, k.Slot) != leadsHere {
 			continue
 		}
 		free := max(at, r.SlotFreeAt[k.Selector])
-		if ready := max(free+TTLLong+TTLStretch, r.letGo(k.Selector, free, p), r.seen(a, k.Slot).ClearAt); soonest == 0 || ready < soonest {
+		if ready := max(free+TTLLong+TTLOverrunMargin, r.letGo(k.Selector, free, p), r.seen(a, k.Slot).CacheClearAt); soonest == 0 || ready < soonest {
 			soonest = ready
 		}
 	}
@@ -361,7 +361,7 @@ func (r Ring) afterRevoked(a Algorithm, at int64, p Policy) (soonest int64) {
 // planned, and the record's TTL. 0 where that is not known yet, as long as the customer's DNS has the
 // key as a TXT record.
 func (r Ring) ExposedUntil(id uint32, p Policy) int64 {
-	k, ok := r.ByID(id)
+	k, ok := r.KeyByID(id)
 	if !ok || r.pasted(&k) {
 		return 0
 	}
@@ -369,13 +369,13 @@ func (r Ring) ExposedUntil(id uint32, p Policy) int64 {
 	case Revoked:
 		return k.RevokedAt + TTLLong
 	case Retired:
-		if k.SwitchBy != 0 {
-			return k.SwitchBy + TTLLong
+		if k.RevokeDeadline != 0 {
+			return k.RevokeDeadline + TTLLong
 		}
 		return r.revokeAt(&k, p) + TTLLong
 	case Active:
-		standby, ok := r.Standby(k.Algorithm)
-		if wish := r.PendingSwitch[k.Algorithm]; !ok || wish.Key != id || r.ReadyAt(standby) == 0 {
+		standby, ok := r.StandbyKey(k.Algorithm)
+		if wish := r.PendingSwitch[k.Algorithm]; !ok || wish.KeyID != id || r.ReadyAt(standby) == 0 {
 			return 0
 		}
 		return r.replace(r.index(standby.ID), r.ReadyAt(standby), p).ExposedUntil(id, p)

@@ -8,7 +8,7 @@ import (
 
 // TestEmergencyIsRefusedForWhatIsNoKeyOfTheDomain and changes nothing then.
 func TestEmergencyIsRefusedForWhatIsNoKeyOfTheDomain(t *testing.T) {
-	r, err := Start(Minted, 0, someTime, []Material{testMaterial(1, RSA2048, "s1"), testMaterial(2, Ed25519, "s2")}, nil)
+	r, err := NewRing(UniqueSelectors, 0, someTime, []Material{testMaterial(1, RSA2048, "s1"), testMaterial(2, Ed25519, "s2")}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -23,7 +23,7 @@ func TestEmergencyIsRefusedForWhatIsNoKeyOfTheDomain(t *testing.T) {
 		"no such action":   {1, 0, someTime, "action 0"},
 		"a time before us": {1, ActionRetire, 0, "1970"},
 	} {
-		if _, err := r.Emergency(RSA2048, c.from, c.old, c.at, DefaultPolicy()); err == nil || !strings.Contains(err.Error(), c.says) {
+		if _, err := r.RotateEmergency(RSA2048, c.from, c.old, c.at, DefaultPolicy()); err == nil || !strings.Contains(err.Error(), c.says) {
 			t.Errorf("%s: %v, want …%s…", what, err, c.says)
 		}
 	}
@@ -33,44 +33,44 @@ func TestEmergencyIsRefusedForWhatIsNoKeyOfTheDomain(t *testing.T) {
 // plain rotation does not take away its urgency.
 func TestRepeatedWishesChangeNothing(t *testing.T) {
 	late := int64(someTime + 10_000)
-	r, err := readyPair(t, Minted).Emergency(RSA2048, 1, ActionSwitch, late, DefaultPolicy())
+	r, err := readyPair(t, UniqueSelectors).RotateEmergency(RSA2048, 1, ActionRevokeWhenSwitched, late, DefaultPolicy())
 	if err != nil {
 		t.Fatal(err)
 	}
-	again, err := r.Emergency(RSA2048, 1, ActionSwitch, late+60, DefaultPolicy())
-	if k, _ := again.ByID(1); err != nil || k.SwitchBy != late+seconds(DefaultPolicy().EmergencyWait) {
-		t.Errorf("revoked at %d at the latest, %v", k.SwitchBy-late, err)
+	again, err := r.RotateEmergency(RSA2048, 1, ActionRevokeWhenSwitched, late+60, DefaultPolicy())
+	if k, _ := again.KeyByID(1); err != nil || k.RevokeDeadline != late+seconds(DefaultPolicy().EmergencyTimeout) {
+		t.Errorf("revoked at %d at the latest, %v", k.RevokeDeadline-late, err)
 	}
-	waiting, err := Start(Minted, 0, someTime, []Material{testMaterial(1, RSA2048, "s1")}, nil)
+	waiting, err := NewRing(UniqueSelectors, 0, someTime, []Material{testMaterial(1, RSA2048, "s1")}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if waiting, err = waiting.Emergency(RSA2048, 0, ActionRevoke, late, DefaultPolicy()); err != nil {
+	if waiting, err = waiting.RotateEmergency(RSA2048, 0, ActionRevoke, late, DefaultPolicy()); err != nil {
 		t.Fatal(err)
 	}
-	renewed, err := waiting.Renew(RSA2048)
+	renewed, err := waiting.RequestRotation(RSA2048)
 	if err != nil || !maps.Equal(renewed.PendingSwitch, waiting.PendingSwitch) {
 		t.Errorf("%+v became %+v, %v", waiting.PendingSwitch, renewed.PendingSwitch, err)
 	}
 	// Nothing signs yet: the old key stays until something does.
-	bare, err := r.RevokeAnyway(2, late)
+	bare, err := r.ForceRevoke(2, late)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if kept, err := bare.Emergency(RSA2048, 1, ActionRevoke, late, DefaultPolicy()); err != nil {
+	if kept, err := bare.RotateEmergency(RSA2048, 1, ActionRevoke, late, DefaultPolicy()); err != nil {
 		t.Error(err)
-	} else if k, _ := kept.ByID(1); k.Stage != Retired {
+	} else if k, _ := kept.KeyByID(1); k.Stage != Retired {
 		t.Errorf("no key signs, and key 1 is %s", k.Stage)
 	}
 }
 
 func TestRenewalIsRefusedForKeysKeptElsewhere(t *testing.T) {
 	public := Material{Algorithm: RSA2048, Selector: "elsewhere", Payload: "v=DKIM1; k=rsa; p=key1", PublicOnly: true, Imported: true}
-	r, err := Start(Minted, 0, someTime, []Material{public}, []Material{testMaterial(2, RSA2048, "s2")})
+	r, err := NewRing(UniqueSelectors, 0, someTime, []Material{public}, []Material{testMaterial(2, RSA2048, "s2")})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := r.Renew(RSA2048); err == nil || !strings.Contains(err.Error(), "elsewhere") {
+	if _, err := r.RequestRotation(RSA2048); err == nil || !strings.Contains(err.Error(), "elsewhere") {
 		t.Errorf("%v", err)
 	}
 }
@@ -79,14 +79,14 @@ func TestRenewalIsRefusedForKeysKeptElsewhere(t *testing.T) {
 // another key that signs elsewhere has the third slot.
 func TestEmergencyThatRetiresSparesTheKeyItReplaces(t *testing.T) {
 	late := int64(someTime + 10_000)
-	r, err := readyPair(t, Slots).Bring(&Material{Algorithm: RSA2048, Payload: "v=DKIM1; k=rsa; p=elsewhere", PublicOnly: true, Imported: true}, late)
+	r, err := readyPair(t, FixedSlots).Import(&Material{Algorithm: RSA2048, Payload: "v=DKIM1; k=rsa; p=elsewhere", PublicOnly: true, Imported: true}, late)
 	if err != nil || len(r.Keys) != slotCount {
 		t.Fatalf("%d keys, %v", len(r.Keys), err)
 	}
-	if r, err = r.Emergency(RSA2048, 1, ActionRetire, late, DefaultPolicy()); err != nil {
+	if r, err = r.RotateEmergency(RSA2048, 1, ActionRetire, late, DefaultPolicy()); err != nil {
 		t.Fatal(err)
 	}
-	if k, _ := r.ByID(1); k.Stage != Retired {
+	if k, _ := r.KeyByID(1); k.Stage != Retired {
 		t.Errorf("it is %s", k.Stage)
 	}
 }
@@ -94,49 +94,49 @@ func TestEmergencyThatRetiresSparesTheKeyItReplaces(t *testing.T) {
 // What is said of the next key's time comes true where nothing is in the way.
 func TestOutlookIsWhenTheNextKeyIsReady(t *testing.T) {
 	for _, c := range []struct {
-		mode   RingMode
+		mode   SelectorMode
 		freeAt map[string]int64
-		given  map[string]GivenOut
+		given  map[string]LastDelivery
 	}{
-		{Minted, nil, nil},
-		{Slots, map[string]int64{"k2": someTime + 900, "k3": someTime + 700}, nil},
-		{Slots, map[string]int64{"k2": someTime + 900, "k3": someTime + 700}, map[string]GivenOut{"k3": {someTime - 500, true}}},
+		{UniqueSelectors, nil, nil},
+		{FixedSlots, map[string]int64{"k2": someTime + 900, "k3": someTime + 700}, nil},
+		{FixedSlots, map[string]int64{"k2": someTime + 900, "k3": someTime + 700}, map[string]LastDelivery{"k3": {someTime - 500, true}}},
 	} {
 		mode := c.mode
-		r, err := Start(mode, 0, someTime, []Material{testMaterial(1, RSA2048, map[RingMode]string{Minted: "s1"}[mode])}, nil)
+		r, err := NewRing(mode, 0, someTime, []Material{testMaterial(1, RSA2048, map[SelectorMode]string{UniqueSelectors: "s1"}[mode])}, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.SlotFreeAt, r.LastGivenOut = c.freeAt, c.given
-		said := r.Outlook(RSA2048, someTime, DefaultPolicy())
-		_, due, ok := r.Next(DefaultPolicy())
-		m := testMaterial(2, RSA2048, map[RingMode]string{Minted: "s2"}[mode])
+		r.SlotFreeAt, r.LastDeliveries = c.freeAt, c.given
+		said := r.EarliestSwitchAt(RSA2048, someTime, DefaultPolicy())
+		_, due, ok := r.NextStep(DefaultPolicy())
+		m := testMaterial(2, RSA2048, map[SelectorMode]string{UniqueSelectors: "s2"}[mode])
 		if !ok {
 			t.Fatalf("%s: nothing is planned", mode)
 		}
-		if r, err = r.Take(Step{Kind: StepPublish, Algorithm: RSA2048}, due, DefaultPolicy(), &m); err != nil {
+		if r, err = r.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, due, DefaultPolicy(), &m); err != nil {
 			t.Fatal(err)
 		}
-		if again := r.Outlook(RSA2048, due, DefaultPolicy()); again != said {
+		if again := r.EarliestSwitchAt(RSA2048, due, DefaultPolicy()); again != said {
 			t.Errorf("%s: said %d, once it was published %d", mode, said-someTime, again-someTime)
 		}
-		r = stepped(t, r, due, Step{Kind: StepConfirm, Key: 2})
-		if k, _ := r.Standby(RSA2048); r.ReadyAt(k) != said {
+		r = stepped(t, r, due, Step{Kind: StepConfirm, KeyID: 2})
+		if k, _ := r.StandbyKey(RSA2048); r.ReadyAt(k) != said {
 			t.Errorf("%s: said %d, ready %d seconds on", mode, said-someTime, r.ReadyAt(k)-someTime)
 		}
 	}
 	// Where every slot holds a key, the first to be free is the one that was revoked.
-	full := stepped(t, readyPair(t, Slots), someTime+10_000, Step{Kind: StepActivate, Key: 2})
-	full, err := full.Bring(&Material{Algorithm: RSA2048, Payload: "v=DKIM1; k=rsa; p=elsewhere", PublicOnly: true, Imported: true}, someTime+10_000)
+	full := stepped(t, readyPair(t, FixedSlots), someTime+10_000, Step{Kind: StepActivate, KeyID: 2})
+	full, err := full.Import(&Material{Algorithm: RSA2048, Payload: "v=DKIM1; k=rsa; p=elsewhere", PublicOnly: true, Imported: true}, someTime+10_000)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if full, err = full.Revoke(1, someTime+10_000); err != nil {
 		t.Fatal(err)
 	}
-	said, free := full.Outlook(RSA2048, someTime+10_000, DefaultPolicy()), full.SlotFreeAt["k1"]
-	full = stepped(t, full, free, Step{Kind: StepRemove, Key: 1})
-	if again := full.Outlook(RSA2048, free, DefaultPolicy()); said != again || said <= free {
+	said, free := full.EarliestSwitchAt(RSA2048, someTime+10_000, DefaultPolicy()), full.SlotFreeAt["k1"]
+	full = stepped(t, full, free, Step{Kind: StepRemove, KeyID: 1})
+	if again := full.EarliestSwitchAt(RSA2048, free, DefaultPolicy()); said != again || said <= free {
 		t.Errorf("said %d, once the slot was free %d", said-free, again-free)
 	}
 }
@@ -144,13 +144,13 @@ func TestOutlookIsWhenTheNextKeyIsReady(t *testing.T) {
 // A key that comes back by hand is of no rotation, though one waits for its standby.
 func TestKeyThatIsRolledBackWasBroughtByNoRotation(t *testing.T) {
 	const at = someTime + 10_000
-	before := stepped(t, readyPair(t, Minted), at, Step{Kind: StepActivate, Key: 2})
-	waits, err := before.Renew(RSA2048)
+	before := stepped(t, readyPair(t, UniqueSelectors), at, Step{Kind: StepActivate, KeyID: 2})
+	waits, err := before.RequestRotation(RSA2048)
 	if err != nil || len(waits.PendingSwitch) == 0 {
 		t.Fatal(err, waits.PendingSwitch)
 	}
-	back := stepped(t, waits.Part(7, before), at, Step{Kind: StepActivate, Key: 1})
-	if k, _ := back.ByID(1); k.Stage != Active || k.BroughtBy != 0 {
-		t.Errorf("%s, brought by %d", k.Stage, k.BroughtBy)
+	back := stepped(t, waits.JoinBulkRotation(7, before), at, Step{Kind: StepActivate, KeyID: 1})
+	if k, _ := back.KeyByID(1); k.Stage != Active || k.ActivatedByRotation != 0 {
+		t.Errorf("%s, brought by %d", k.Stage, k.ActivatedByRotation)
 	}
 }

@@ -45,42 +45,42 @@ const (
 // PendingSwitch by algorithm.
 // Numbers are varints in their shortest form. A key's times are relative to its creation, and that is relative to
 // the previous key's.
-func (r Ring) Append(dst []byte) []byte {
+func (r Ring) AppendEncoded(dst []byte) []byte {
 	version := byte(ringVersion)
-	if len(r.PendingSwitch) > 0 || r.Rotation != 0 || r.DroppedUntil != 0 || len(r.LastGivenOut) > 0 {
+	if len(r.PendingSwitch) > 0 || r.BulkRotation != 0 || r.DroppedCachedUntil != 0 || len(r.LastDeliveries) > 0 {
 		version = pendingVersion
 	}
 	dst = append(dst, version, byte(r.Mode))
 	dst = binary.AppendUvarint(dst, uint64(r.NextID))
 	dst = binary.AppendVarint(dst, int64(r.Jitter))
-	dst = binary.AppendVarint(dst, r.LeftAt)
+	dst = binary.AppendVarint(dst, r.DeletingSince)
 	dst = binary.AppendUvarint(dst, uint64(len(r.Keys)))
 	var before Key
 	for i := range r.Keys {
 		dst = r.Keys[i].append(dst, r.Mode, &before)
 		before = r.Keys[i]
 	}
-	if r.Mode == Slots {
+	if r.Mode == FixedSlots {
 		dst = appendTimes(dst, r.SlotFreeAt, sameTime)
 	} else {
 		dst = appendTimes(dst, r.RemovedAt, sameTime)
 	}
-	dst = binary.AppendUvarint(dst, uint64(len(r.RolledFrom)))
-	for _, a := range slices.Sorted(maps.Keys(r.RolledFrom)) {
+	dst = binary.AppendUvarint(dst, uint64(len(r.RollbackTarget)))
+	for _, a := range slices.Sorted(maps.Keys(r.RollbackTarget)) {
 		dst = append(dst, byte(a))
-		dst = binary.AppendUvarint(dst, uint64(r.RolledFrom[a]))
+		dst = binary.AppendUvarint(dst, uint64(r.RollbackTarget[a]))
 	}
 	if version == ringVersion {
 		return dst
 	}
-	dst = binary.AppendUvarint(dst, uint64(r.Rotation))
-	dst = binary.AppendVarint(dst, r.DroppedUntil)
-	dst = appendTimes(dst, r.LastGivenOut, GivenOut.number)
+	dst = binary.AppendUvarint(dst, uint64(r.BulkRotation))
+	dst = binary.AppendVarint(dst, r.DroppedCachedUntil)
+	dst = appendTimes(dst, r.LastDeliveries, LastDelivery.number)
 	dst = binary.AppendUvarint(dst, uint64(len(r.PendingSwitch)))
 	for _, a := range slices.Sorted(maps.Keys(r.PendingSwitch)) {
-		dst = append(dst, byte(a), byte(r.PendingSwitch[a].Old), r.PendingSwitch[a].flags())
-		dst = binary.AppendUvarint(dst, uint64(r.PendingSwitch[a].Key))
-		dst = binary.AppendVarint(dst, r.PendingSwitch[a].ClearBy)
+		dst = append(dst, byte(a), byte(r.PendingSwitch[a].OldKeyAction), r.PendingSwitch[a].flags())
+		dst = binary.AppendUvarint(dst, uint64(r.PendingSwitch[a].KeyID))
+		dst = binary.AppendVarint(dst, r.PendingSwitch[a].CacheDeadline)
 	}
 	return dst
 }
@@ -93,7 +93,7 @@ const (
 )
 
 func (u PendingSwitch) flags() (flags byte) {
-	if u.StoreLeaked {
+	if u.StoreCompromised {
 		flags |= isStoreLeaked
 	}
 	if u.Planned {
@@ -117,21 +117,21 @@ func appendTimes[V any](dst []byte, times map[string]V, number func(V) int64) []
 func sameTime(at int64) int64 { return at }
 
 // number is the time, negative unless it is confirmed.
-func (g GivenOut) number() int64 {
+func (g LastDelivery) number() int64 {
 	if g.Confirmed {
 		return g.At
 	}
 	return -g.At
 }
 
-func givenOut(number int64) GivenOut { return GivenOut{max(number, -number), number >= 0} }
+func givenOut(number int64) LastDelivery { return LastDelivery{max(number, -number), number >= 0} }
 
 func appendString[T string | []byte](dst []byte, s T) []byte {
 	dst = binary.AppendUvarint(dst, uint64(len(s)))
 	return append(dst, s...)
 }
 
-func (k *Key) append(dst []byte, mode RingMode, before *Key) []byte {
+func (k *Key) append(dst []byte, mode SelectorMode, before *Key) []byte {
 	var flags uint16
 	for _, part := range k.parts() {
 		if *part.value != 0 {
@@ -144,7 +144,7 @@ func (k *Key) append(dst []byte, mode RingMode, before *Key) []byte {
 	if k.Imported {
 		flags |= isImported
 	}
-	if k.Outdated {
+	if k.RoutinelyRetired {
 		flags |= isOutdated
 	}
 	if k.Compromised {
@@ -159,7 +159,7 @@ func (k *Key) append(dst []byte, mode RingMode, before *Key) []byte {
 			dst = binary.AppendVarint(dst, *part.value-part.base)
 		}
 	}
-	if mode == Slots {
+	if mode == FixedSlots {
 		dst = append(dst, k.Slot)
 	} else {
 		dst = appendString(dst, k.Selector)
@@ -177,13 +177,13 @@ type keyPart struct {
 func (k *Key) parts() [9]keyPart {
 	return [9]keyPart{
 		{hasConfirmed, &k.ConfirmedAt, k.CreatedAt},
-		{hasGap, &k.Gap, 0},
+		{hasGap, &k.PublishInterval, 0},
 		{hasActivated, &k.ActivatedAt, k.CreatedAt},
 		{hasRetired, &k.RetiredAt, k.CreatedAt},
 		{hasRevoked, &k.RevokedAt, k.CreatedAt},
-		{hasSwitchBy, &k.SwitchBy, k.CreatedAt},
-		{hasRetiredUntil, &k.RetiredUntil, k.CreatedAt},
-		{hasBroughtBy, &k.BroughtBy, 0},
-		{hasSignersHoldUntil, &k.SignersHoldUntil, k.CreatedAt},
+		{hasSwitchBy, &k.RevokeDeadline, k.CreatedAt},
+		{hasRetiredUntil, &k.InUseUntil, k.CreatedAt},
+		{hasBroughtBy, &k.ActivatedByRotation, 0},
+		{hasSignersHoldUntil, &k.SignerCachedUntil, k.CreatedAt},
 	}
 }

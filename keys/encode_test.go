@@ -11,9 +11,9 @@ import (
 )
 
 func TestEncodedRingDecodesToTheSameRing(t *testing.T) {
-	for _, mode := range []RingMode{Minted, Slots} {
+	for _, mode := range []SelectorMode{UniqueSelectors, FixedSlots} {
 		r := testRing(t, mode)
-		encoded := r.Append(nil)
+		encoded := r.AppendEncoded(nil)
 		again, err := DecodeRing(string(encoded), payloads(r))
 		if err != nil {
 			t.Fatal(err)
@@ -25,9 +25,9 @@ func TestEncodedRingDecodesToTheSameRing(t *testing.T) {
 }
 
 func TestEncodedRingIsSmall(t *testing.T) {
-	for mode, most := range map[RingMode]int{Minted: 88, Slots: 48} {
+	for mode, most := range map[SelectorMode]int{UniqueSelectors: 88, FixedSlots: 48} {
 		r := testRing(t, mode)
-		length := len(r.Append(nil))
+		length := len(r.AppendEncoded(nil))
 		for _, k := range r.Keys {
 			length -= len(k.Sealed)
 		}
@@ -38,15 +38,15 @@ func TestEncodedRingIsSmall(t *testing.T) {
 }
 
 func TestEqualRingsEncodeToEqualBytes(t *testing.T) {
-	a, b := testRing(t, Minted), testRing(t, Minted)
-	b.RemovedAt, b.RolledFrom = map[string]int64{}, map[Algorithm]uint32{}
-	if !bytes.Equal(a.Append(nil), b.Append(nil)) {
+	a, b := testRing(t, UniqueSelectors), testRing(t, UniqueSelectors)
+	b.RemovedAt, b.RollbackTarget = map[string]int64{}, map[Algorithm]uint32{}
+	if !bytes.Equal(a.AppendEncoded(nil), b.AppendEncoded(nil)) {
 		t.Error("nil and empty maps encode differently")
 	}
 	a.RemovedAt = map[string]int64{"a": 1, "b": 2, "c": 3, "d": 4}
-	want := a.Append(nil)
+	want := a.AppendEncoded(nil)
 	for range 20 {
-		if !bytes.Equal(a.Append(nil), want) {
+		if !bytes.Equal(a.AppendEncoded(nil), want) {
 			t.Fatal("the order of a map shows in the bytes")
 		}
 	}
@@ -55,8 +55,8 @@ func TestEqualRingsEncodeToEqualBytes(t *testing.T) {
 // What no sequence of steps makes is not read: snapshots have rings.
 func TestRingsThatNoStepsMakeAreNotRead(t *testing.T) {
 	p := DefaultPolicy()
-	plain := stepped(t, readyPair(t, Minted), someTime+10_000, Step{Kind: StepActivate, Key: 2})
-	if _, err := DecodeRing(string(plain.Append(nil)), payloads(plain)); err != nil {
+	plain := stepped(t, readyPair(t, UniqueSelectors), someTime+10_000, Step{Kind: StepActivate, KeyID: 2})
+	if _, err := DecodeRing(string(plain.AppendEncoded(nil)), payloads(plain)); err != nil {
 		t.Fatal(err)
 	}
 	for name, c := range map[string]struct {
@@ -65,30 +65,32 @@ func TestRingsThatNoStepsMakeAreNotRead(t *testing.T) {
 	}{
 		"an ID that is to come":           {func(r *Ring) { r.NextID = 2 }, "next ID"},
 		"the same ID twice":               {func(r *Ring) { r.Keys[1].ID = 1 }, "do not rise"},
-		"two active keys":                 {func(r *Ring) { r.Keys[0].Stage, r.Keys[0].Outdated = Active, false }, "two active"},
+		"two active keys":                 {func(r *Ring) { r.Keys[0].Stage, r.Keys[0].RoutinelyRetired = Active, false }, "two active"},
 		"the same selector twice":         {func(r *Ring) { r.Keys[1].Selector = "s1" }, "same selector"},
-		"a deadline of an active":         {func(r *Ring) { r.Keys[1].SwitchBy = someTime }, "stays retired"},
-		"key usage against an active":     {func(r *Ring) { r.Keys[1].RetiredUntil = someTime + 20_000 }, "stays retired"},
-		"an active key that was replaced": {func(r *Ring) { r.Keys[1].Outdated = true }, "replaced"},
+		"a deadline of an active":         {func(r *Ring) { r.Keys[1].RevokeDeadline = someTime }, "stays retired"},
+		"key usage against an active":     {func(r *Ring) { r.Keys[1].InUseUntil = someTime + 20_000 }, "stays retired"},
+		"an active key that was replaced": {func(r *Ring) { r.Keys[1].RoutinelyRetired = true }, "replaced"},
 		"a sealed public-only key":        {func(r *Ring) { r.Keys[0].PublicOnly = true }, "public-only"},
 		"a wish while leaving": {func(r *Ring) {
-			r.PendingSwitch, r.LeftAt = map[Algorithm]PendingSwitch{RSA2048: {Key: 2, Old: ActionRetire}}, someTime
+			r.PendingSwitch, r.DeletingSince = map[Algorithm]PendingSwitch{RSA2048: {KeyID: 2, OldKeyAction: ActionRetire}}, someTime
 		}, "not active"},
-		"a wish for another key": {func(r *Ring) { r.PendingSwitch = map[Algorithm]PendingSwitch{RSA2048: {Key: 1, Old: ActionRetire}} }, "not active"},
+		"a wish for another key": {func(r *Ring) {
+			r.PendingSwitch = map[Algorithm]PendingSwitch{RSA2048: {KeyID: 1, OldKeyAction: ActionRetire}}
+		}, "not active"},
 	} {
 		r := plain.clone()
 		r.Keys = slices.Clone(r.Keys)
 		c.change(&r)
-		if _, err := DecodeRing(string(r.Append(nil)), payloads(plain)); err == nil || !strings.Contains(err.Error(), c.says) {
+		if _, err := DecodeRing(string(r.AppendEncoded(nil)), payloads(plain)); err == nil || !strings.Contains(err.Error(), c.says) {
 			t.Errorf("%s: %v, want …%s…", name, err, c.says)
 		}
 	}
-	active, err := Start(Minted, 0, someTime, []Material{testMaterial(1, RSA2048, "s1")}, nil)
+	active, err := NewRing(UniqueSelectors, 0, someTime, []Material{testMaterial(1, RSA2048, "s1")}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	active.RemovedAt = map[string]int64{"zzza": 1, "zzzb": 1}
-	encoded := string(active.Append(nil))
+	encoded := string(active.AppendEncoded(nil))
 	const flags, afterCreated = 6, 6 + 4 + 5 // of the only key; see Append
 	if encoded[flags] != hasActivated {
 		t.Fatalf("%x has no key's flags at %d", encoded, flags)
@@ -106,7 +108,7 @@ func TestRingsThatNoStepsMakeAreNotRead(t *testing.T) {
 	last := plain.clone()
 	last.NextID = 1<<32 - 1
 	m := testMaterial(1<<32-1, RSA2048, "s9")
-	if _, err := last.Take(Step{Kind: StepPublish, Algorithm: RSA2048}, someTime+20_000, p, &m); err == nil || !strings.Contains(err.Error(), "used up") {
+	if _, err := last.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, someTime+20_000, p, &m); err == nil || !strings.Contains(err.Error(), "used up") {
 		t.Errorf("%v", err)
 	}
 	full := plain.clone()
@@ -114,33 +116,33 @@ func TestRingsThatNoStepsMakeAreNotRead(t *testing.T) {
 		full.RemovedAt["f"+big.NewInt(int64(i)).String()] = 1
 	}
 	m = testMaterial(3, RSA2048, "s9")
-	if _, err := full.Take(Step{Kind: StepPublish, Algorithm: RSA2048}, someTime+20_000, p, &m); err == nil || !strings.Contains(err.Error(), "wait a month") {
+	if _, err := full.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, someTime+20_000, p, &m); err == nil || !strings.Contains(err.Error(), "wait a month") {
 		t.Errorf("%v", err)
 	}
 	delete(full.RemovedAt, "f0")
-	if _, err := full.Take(Step{Kind: StepPublish, Algorithm: RSA2048}, someTime+20_000, p, &m); err != nil {
+	if _, err := full.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, someTime+20_000, p, &m); err != nil {
 		t.Error(err)
 	}
 }
 
 // TestRingWithAnEmergencyIsReadOnlyInItsOneForm: version 2 where one waits, 1 otherwise.
 func TestRingWithAnEmergencyIsReadOnlyInItsOneForm(t *testing.T) {
-	r, err := Start(Minted, 0, someTime, []Material{testMaterial(1, RSA2048, "s1"), testMaterial(2, Ed25519, "s2")}, nil)
+	r, err := NewRing(UniqueSelectors, 0, someTime, []Material{testMaterial(1, RSA2048, "s1"), testMaterial(2, Ed25519, "s2")}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	calm := string(r.Append(nil))
+	calm := string(r.AppendEncoded(nil))
 	for _, a := range []Algorithm{Ed25519, RSA2048} {
-		if r, err = r.Emergency(a, 0, ActionRevoke, someTime, DefaultPolicy()); err != nil {
+		if r, err = r.RotateEmergency(a, 0, ActionRevoke, someTime, DefaultPolicy()); err != nil {
 			t.Fatal(err)
 		}
 	}
-	waiting := string(r.Append(nil))
+	waiting := string(r.AppendEncoded(nil))
 	if calm[0] != ringVersion || waiting[0] != pendingVersion {
 		t.Fatalf("versions %d and %d", calm[0], waiting[0])
 	}
 	again, err := DecodeRing(waiting, payloads(r))
-	if err != nil || again.PendingSwitch[RSA2048] != (PendingSwitch{Key: 1, Old: ActionRevoke}) || again.PendingSwitch[Ed25519] != (PendingSwitch{Key: 2, Old: ActionRevoke}) {
+	if err != nil || again.PendingSwitch[RSA2048] != (PendingSwitch{KeyID: 1, OldKeyAction: ActionRevoke}) || again.PendingSwitch[Ed25519] != (PendingSwitch{KeyID: 2, OldKeyAction: ActionRevoke}) {
 		t.Fatalf("%+v, %v", again.PendingSwitch, err)
 	}
 	body := waiting[1 : len(waiting)-13] // without slots and the list of two

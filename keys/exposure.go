@@ -9,7 +9,7 @@ const (
 	ExposureSigning   ExposureKind = iota + 1 // the key is active
 	ExposurePublished                         // the key is a standby or retired, so DNS serves it
 	ExposureCached                            // DNS no longer serves the key, but caches may hold it
-	ExposurePasted                            // the customer's DNS has the key in a TXT record
+	ExposureTXTKey                            // the customer's DNS has the key in a TXT record
 )
 
 // String returns the name of the kind in the API.
@@ -41,8 +41,8 @@ func (r Ring) Exposures(at int64, p Policy) []Exposure {
 			list = append(list, e)
 		}
 	}
-	if at < r.DroppedUntil {
-		list = append(list, Exposure{Kind: ExposureCached, Until: r.DroppedUntil})
+	if at < r.DroppedCachedUntil {
+		list = append(list, Exposure{Kind: ExposureCached, Until: r.DroppedCachedUntil})
 	}
 	return list
 }
@@ -51,7 +51,7 @@ func (r Ring) exposure(k *Key, at int64, p Policy) Exposure {
 	e := Exposure{Key: *k, Kind: ExposurePublished}
 	switch {
 	case r.pasted(k):
-		e.Kind = ExposurePasted
+		e.Kind = ExposureTXTKey
 		return e
 	case k.Stage == Active:
 		e.Kind = ExposureSigning
@@ -70,17 +70,17 @@ func (r Ring) revokedBy(k *Key, at int64, p Policy) int64 {
 	case Revoked:
 		return k.RevokedAt
 	case Retired:
-		due := k.SwitchBy
+		due := k.RevokeDeadline
 		if due == 0 {
 			// Queries postpone the revocation up to RetireMax, and an attacker's mail causes queries.
-			due = max(r.revokeAt(k, p), retiredFrom(k, p)+seconds(p.RetireMax))
+			due = max(r.revokeAt(k, p), retiredFrom(k, p)+seconds(p.MaxRetireInterval))
 		}
 		if at <= due+stepMargin {
 			return due + stepMargin
 		}
 	case Active:
 		i := r.standby(k.Algorithm)
-		if i < 0 || !r.PendingSwitch[k.Algorithm].Serious() || r.inPlace(k.Algorithm) >= 0 {
+		if i < 0 || !r.PendingSwitch[k.Algorithm].IsEmergency() || r.inPlace(k.Algorithm) >= 0 {
 			return 0
 		}
 		if due := r.readyAt(&r.Keys[i]); due != 0 && at <= due+stepMargin {
@@ -93,16 +93,16 @@ func (r Ring) revokedBy(k *Key, at int64, p Policy) int64 {
 
 // cachedUntil returns when the last cache drops k if authd stops serving it at the given time.
 func (r *Ring) cachedUntil(k *Key, withdrawn int64) int64 {
-	if r.Mode == Slots {
+	if r.Mode == FixedSlots {
 		// The customer may have deleted a pasted copy, which has a TTL of its own.
-		return max(withdrawn+TTLLong, r.seen(k.Algorithm, k.Slot).ClearAt)
+		return max(withdrawn+TTLLong, r.seen(k.Algorithm, k.Slot).CacheClearAt)
 	}
 	return withdrawn + TTLLong
 }
 
 // dropping returns the value of DroppedUntil after k leaves the ring at the given time.
 func (r *Ring) dropping(k *Key, at int64) int64 {
-	until := r.DroppedUntil
+	until := r.DroppedCachedUntil
 	switch {
 	case k.Compromised && k.Stage == Revoked:
 		until = max(until, r.cachedUntil(k, k.RevokedAt))
@@ -127,7 +127,7 @@ func (r Ring) MarkCompromised(at int64, storeLeaked bool) Ring {
 		if k.ActivatedAt == 0 || k.ActivatedAt > at {
 			return false
 		}
-		return k.Stage == Active || k.RetiredAt >= at || k.RetiredAt == r.LeftAt
+		return k.Stage == Active || k.RetiredAt >= at || k.RetiredAt == r.DeletingSince
 	})
 }
 
@@ -150,7 +150,7 @@ func (r Ring) marked(match func(*Key) bool) Ring {
 // keepCompromised copies to r, the ring of a backup, what the present ring knows about compromised
 // keys. It modifies r's keys in place.
 func (r *Ring) keepCompromised(present Ring, at int64) {
-	r.DroppedUntil = max(r.DroppedUntil, present.DroppedUntil)
+	r.DroppedCachedUntil = max(r.DroppedCachedUntil, present.DroppedCachedUntil)
 	for i := range present.Keys {
 		k := &present.Keys[i]
 		if !k.Compromised {
@@ -160,6 +160,6 @@ func (r *Ring) keepCompromised(present Ring, at int64) {
 		if j := r.index(k.ID); j >= 0 && (r.publishes(k) || r.Keys[j].CreatedAt == k.CreatedAt) {
 			r.Keys[j].Compromised = true
 		}
-		r.DroppedUntil = max(r.DroppedUntil, present.dropping(k, at))
+		r.DroppedCachedUntil = max(r.DroppedCachedUntil, present.dropping(k, at))
 	}
 }

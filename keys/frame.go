@@ -17,7 +17,7 @@ const (
 
 // writePair sends a pair in one write.
 func writePair(to io.Writer, p *Pair) error {
-	compact := p.Compact()
+	compact := p.CompactPrivateKey()
 	defer clear(compact)
 	length := pairHead + len(p.payload) + len(compact)
 	if length > maxFrame-frameHead {
@@ -58,7 +58,7 @@ func readPair(from io.Reader) (*Pair, error) {
 	if size > len(rest) {
 		return nil, fmt.Errorf("payload of %d bytes in a pair of %d", size, length)
 	}
-	p, err := Restore(string(rest[:size]), rest[size:])
+	p, err := PairFromCompact(string(rest[:size]), rest[size:])
 	if err != nil {
 		return nil, err
 	}

@@ -13,7 +13,7 @@ func FuzzDecodeRing(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if again := r.Append(nil); string(again) != encoded {
+		if again := r.AppendEncoded(nil); string(again) != encoded {
 			t.Fatalf("%x is read and encodes to %x", encoded, again)
 		}
 		if len(r.Keys) > 2*MaxKeys || len(r.SlotFreeAt)+len(r.RemovedAt) > maxNames {
@@ -22,15 +22,15 @@ func FuzzDecodeRing(f *testing.F) {
 		// Whatever was read can be used.
 		policy := DefaultPolicy()
 		r.Records([]Algorithm{RSA2048, Ed25519})
-		for _, planned := range r.Plan(policy) {
+		for _, planned := range r.PlannedSteps(policy) {
 			m := testMaterial(r.NextID, planned.Algorithm, "s1")
 			material := &m
 			if planned.Kind != StepPublish {
 				material = nil
 			}
-			_, _ = r.Take(planned.Step, planned.Due, policy, material)
+			_, _ = r.ApplyStep(planned.Step, planned.Due, policy, material)
 		}
-		r.Leave(someTime, DefaultPolicy())
+		r.BeginDeletion(someTime, DefaultPolicy())
 	})
 }
 
@@ -58,10 +58,10 @@ func FuzzParsePrivate(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if err := p.Check(); err != nil {
+		if err := p.SelfTest(); err != nil {
 			t.Fatal(err)
 		}
-		again, err := Restore(p.Payload(), p.Compact())
+		again, err := PairFromCompact(p.Payload(), p.CompactPrivateKey())
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -18,22 +18,22 @@ import (
 )
 
 // Source gives checked pairs.
-type Source interface {
+type PairSource interface {
 	// Take gives a pair that nobody else gets, waiting for one until ctx is done.
-	Take(ctx context.Context, a Algorithm) (*Pair, error)
+	TakePair(ctx context.Context, a Algorithm) (*Pair, error)
 	// Ready says how many RSA pairs could be taken without waiting.
-	Ready() int
+	NumReady() int
 }
 
 // An UrgentSource is a [Source] that can bypass its low-priority key generation.
-type UrgentSource interface {
-	Source
+type UrgentPairSource interface {
+	PairSource
 	// TakeNow is like Take, but generates a pair at the caller's priority if none is ready.
-	TakeNow(a Algorithm) (*Pair, error)
+	TakePairNow(a Algorithm) (*Pair, error)
 }
 
 // Faulty is a Source, or a KEKStore, that can fail as a whole.
-type Faulty interface {
+type FaultReporter interface {
 	// Fault is why a Source makes no keys at the moment, or why a KEKStore could not read its file
 	// again. It is nil if all is well, and while a Source has enough keys ready.
 	Fault() error
@@ -45,16 +45,16 @@ type GeneratorConfig struct {
 	// RunGenerator. Required.
 	Command []string
 	// Stock is how many ready RSA pairs are kept, from 1 to MaxStock.
-	Stock int
+	BufferedPairs int
 	// Logger takes what the child complains of, and its end. Required.
 	Logger *slog.Logger
 }
 
 // MaxStock bounds the pool of ready pairs.
-const MaxStock = 500
+const MaxBufferedPairs = 500
 
 // DefaultStock is the Stock where nobody chose one.
-const DefaultStock = 64
+const DefaultBufferedPairs = 64
 
 const (
 	// A child that dies is started again after firstPause, and twice as long each
@@ -99,8 +99,8 @@ func StartGenerator(c GeneratorConfig) (*Generator, error) {
 	if c.Logger == nil {
 		return nil, errors.New("starting key generator: Logger is nil")
 	}
-	if c.Stock < 1 || c.Stock > MaxStock {
-		return nil, fmt.Errorf("starting key generator: Stock is %d, want 1 to %d", c.Stock, MaxStock)
+	if c.BufferedPairs < 1 || c.BufferedPairs > MaxBufferedPairs {
+		return nil, fmt.Errorf("starting key generator: Stock is %d, want 1 to %d", c.BufferedPairs, MaxBufferedPairs)
 	}
 	if _, err := exec.LookPath(c.Command[0]); err != nil {
 		return nil, fmt.Errorf("starting key generator: %w", err)
@@ -109,7 +109,7 @@ func StartGenerator(c GeneratorConfig) (*Generator, error) {
 	m := &Generator{
 		config: c, cancel: cancel,
 		done: make(chan struct{}), silence: generatorSilence,
-		stock: make(chan *Pair, c.Stock),
+		stock: make(chan *Pair, c.BufferedPairs),
 		last:  time.Now(),
 	}
 	go m.keep(ctx)
@@ -118,7 +118,7 @@ func StartGenerator(c GeneratorConfig) (*Generator, error) {
 }
 
 // Take implements Source. Ed25519 pairs are made on the spot.
-func (m *Generator) Take(ctx context.Context, a Algorithm) (*Pair, error) {
+func (m *Generator) TakePair(ctx context.Context, a Algorithm) (*Pair, error) {
 	if a != RSA2048 {
 		return fresh(a)
 	}
@@ -141,7 +141,7 @@ func (m *Generator) Take(ctx context.Context, a Algorithm) (*Pair, error) {
 }
 
 // TakeNow implements [UrgentSource].
-func (m *Generator) TakeNow(a Algorithm) (*Pair, error) {
+func (m *Generator) TakePairNow(a Algorithm) (*Pair, error) {
 	if a == RSA2048 {
 		if p, ok := m.takeReady(); ok {
 			return p, nil
@@ -150,7 +150,7 @@ func (m *Generator) TakeNow(a Algorithm) (*Pair, error) {
 	return fresh(a)
 }
 
-var _ UrgentSource = (*Generator)(nil)
+var _ UrgentPairSource = (*Generator)(nil)
 
 // fresh makes a checked pair in this process.
 func fresh(a Algorithm) (*Pair, error) {
@@ -158,7 +158,7 @@ func fresh(a Algorithm) (*Pair, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := p.Check(); err != nil {
+	if err := p.SelfTest(); err != nil {
 		return nil, err
 	}
 	return p, nil
@@ -175,7 +175,7 @@ func (m *Generator) takeReady() (*Pair, bool) {
 }
 
 // Ready implements Source.
-func (m *Generator) Ready() int { return len(m.stock) }
+func (m *Generator) NumReady() int { return len(m.stock) }
 
 // Fault implements Faulty.
 func (m *Generator) Fault() error {
@@ -184,7 +184,7 @@ func (m *Generator) Fault() error {
 	switch {
 	case m.lastErr != nil:
 		return fmt.Errorf("the key generator's child ended: %w", m.lastErr)
-	case !m.full && m.Ready() < min(enoughPairs, cap(m.stock)) && time.Since(m.last) > m.silence:
+	case !m.full && m.NumReady() < min(enoughPairs, cap(m.stock)) && time.Since(m.last) > m.silence:
 		return fmt.Errorf("the key generator's child has made nothing for %s", time.Since(m.last).Round(time.Second))
 	}
 	return nil
@@ -231,7 +231,7 @@ func (m *Generator) help(ctx context.Context) {
 			return
 		case <-late.C:
 		}
-		if m.count() == before && m.Ready() < min(enoughPairs, cap(m.stock)) {
+		if m.count() == before && m.NumReady() < min(enoughPairs, cap(m.stock)) {
 			if p, err := fresh(RSA2048); err == nil {
 				select {
 				case m.stock <- p:

@@ -41,7 +41,7 @@ func generatorChild(what string, args []string) int {
 			return 1
 		}
 	case "generator-signs":
-		if err := RunSignatures(); err != nil {
+		if err := RunSigningProcess(); err != nil {
 			return 1
 		}
 	case "generator-never-signs": // reports that it is ready, and ignores all tasks
@@ -68,11 +68,11 @@ func generatorChild(what string, args []string) int {
 		os.Stdout.Close()
 		time.Sleep(time.Hour) // without cgo, the runtime would end an empty select as a deadlock
 	case "generator-parent": // starts a key generator, tells its child's ID, and waits to be killed
-		m, err := StartGenerator(GeneratorConfig{Command: []string{args[0], "generator-real"}, Stock: 1, Logger: slog.New(slog.DiscardHandler)})
+		m, err := StartGenerator(GeneratorConfig{Command: []string{args[0], "generator-real"}, BufferedPairs: 1, Logger: slog.New(slog.DiscardHandler)})
 		if err != nil {
 			return 1
 		}
-		if _, err := m.Take(context.Background(), RSA2048); err != nil {
+		if _, err := m.TakePair(context.Background(), RSA2048); err != nil {
 			return 1
 		}
 		os.Stdout.WriteString("started " + children() + "\n")
@@ -147,7 +147,7 @@ func (j *journal) wait(t *testing.T, want string) {
 func startGenerator(t *testing.T, what string, stock int) (*Generator, *journal) {
 	t.Helper()
 	log := newJournal()
-	m, err := StartGenerator(GeneratorConfig{Command: []string{self(t), what}, Stock: stock, Logger: slog.New(slog.NewTextHandler(log, nil))})
+	m, err := StartGenerator(GeneratorConfig{Command: []string{self(t), what}, BufferedPairs: stock, Logger: slog.New(slog.NewTextHandler(log, nil))})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -170,11 +170,11 @@ func TestGeneratorGivesDistinctPairsThatSign(t *testing.T) {
 	m, _ := startGenerator(t, "generator-real", 2)
 	seen := map[string]bool{}
 	for range 4 {
-		p, err := m.Take(soon(t), RSA2048)
+		p, err := m.TakePair(soon(t), RSA2048)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := p.Check(); err != nil {
+		if err := p.SelfTest(); err != nil {
 			t.Error(err)
 		}
 		if seen[p.Payload()] {
@@ -182,7 +182,7 @@ func TestGeneratorGivesDistinctPairsThatSign(t *testing.T) {
 		}
 		seen[p.Payload()] = true
 	}
-	p, err := m.Take(soon(t), Ed25519)
+	p, err := m.TakePair(soon(t), Ed25519)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -194,7 +194,7 @@ func TestGeneratorGivesDistinctPairsThatSign(t *testing.T) {
 func TestGeneratorIsStartedAgainWhenItsChildDies(t *testing.T) {
 	m, log := startGenerator(t, "generator-once", 8)
 	for range 3 { // three children
-		if _, err := m.Take(soon(t), RSA2048); err != nil {
+		if _, err := m.TakePair(soon(t), RSA2048); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -208,7 +208,7 @@ func TestGeneratorSaysWhyItsChildDies(t *testing.T) {
 	cancel()
 	var err error
 	for err == nil { // what this process made has gone
-		_, err = m.Take(ctx, RSA2048)
+		_, err = m.TakePair(ctx, RSA2048)
 	}
 	if !errors.Is(err, context.Canceled) || !strings.Contains(err.Error(), "no entropy today") {
 		t.Errorf("%v", err)
@@ -261,12 +261,12 @@ func TestGeneratorSaysThatItMakesNothing(t *testing.T) {
 // Other programs have all processors, so the child makes nothing. Customers can be added all the same.
 func TestSomePairsAreReadyWithoutTheChild(t *testing.T) {
 	m, _ := startGenerator(t, "generator-silent", 2)
-	for end := time.Now().Add(ample); m.Ready() < 2; time.Sleep(10 * time.Millisecond) {
+	for end := time.Now().Add(ample); m.NumReady() < 2; time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("%d pairs are ready, want 2", m.Ready())
+			t.Fatalf("%d pairs are ready, want 2", m.NumReady())
 		}
 	}
-	if p, err := m.Take(soon(t), RSA2048); err != nil || p.Check() != nil {
+	if p, err := m.TakePair(soon(t), RSA2048); err != nil || p.SelfTest() != nil {
 		t.Error(err)
 	}
 }
@@ -276,7 +276,7 @@ func TestTakeNowDoesNotWaitForStock(t *testing.T) {
 	ready := generate(t, RSA2048)
 	m.stock <- ready
 	for _, wantReady := range []bool{true, false} {
-		p, err := m.TakeNow(RSA2048)
+		p, err := m.TakePairNow(RSA2048)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -289,7 +289,7 @@ func TestTakeNowDoesNotWaitForStock(t *testing.T) {
 func TestGeneratorTrustsNoPairWhoseHalvesDiffer(t *testing.T) {
 	m, log := startGenerator(t, "generator-lies", 1)
 	log.wait(t, "halves do not match")
-	if p, err := m.Take(soon(t), RSA2048); err != nil || p.Check() != nil {
+	if p, err := m.TakePair(soon(t), RSA2048); err != nil || p.SelfTest() != nil {
 		t.Errorf("the pair was given: %v", err)
 	}
 }
@@ -310,7 +310,7 @@ func TestClosedGeneratorGivesNothing(t *testing.T) {
 	if err := m.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := m.Take(soon(t), RSA2048); !errors.Is(err, errGeneratorClosed) {
+	if _, err := m.TakePair(soon(t), RSA2048); !errors.Is(err, errGeneratorClosed) {
 		t.Errorf("%v", err)
 	}
 }
@@ -489,11 +489,11 @@ func TestStartGeneratorRefusesWhatCannotWork(t *testing.T) {
 		config GeneratorConfig
 		want   string
 	}{
-		"no command":   {GeneratorConfig{Logger: logger, Stock: 1}, "Command is empty"},
+		"no command":   {GeneratorConfig{Logger: logger, BufferedPairs: 1}, "Command is empty"},
 		"no logger":    {GeneratorConfig{Command: []string{self(t)}}, "Logger is nil"},
-		"stock":        {GeneratorConfig{Command: []string{self(t)}, Logger: logger, Stock: MaxStock + 1}, "Stock is 501"},
+		"stock":        {GeneratorConfig{Command: []string{self(t)}, Logger: logger, BufferedPairs: MaxBufferedPairs + 1}, "Stock is 501"},
 		"no stock":     {GeneratorConfig{Command: []string{self(t)}, Logger: logger}, "Stock is 0"},
-		"no such file": {GeneratorConfig{Command: []string{"/nonexistent/authd"}, Logger: logger, Stock: 1}, "/nonexistent/authd"},
+		"no such file": {GeneratorConfig{Command: []string{"/nonexistent/authd"}, Logger: logger, BufferedPairs: 1}, "/nonexistent/authd"},
 	} {
 		if m, err := StartGenerator(test.config); err == nil {
 			_ = m.Close()

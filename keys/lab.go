@@ -21,7 +21,7 @@ const labPrime = newRSABits / 2 / 8
 // distinct, of production size, derived from a seed, some microseconds each. The
 // same seed gives the same pairs in the same order. Only a build with the tag lab
 // has it.
-func LabSource(seed uint64) (Source, bool) { return &labSource{seed: seed}, true }
+func NewLabSource(seed uint64) (PairSource, bool) { return &labSource{seed: seed}, true }
 
 type labSource struct {
 	seed uint64
@@ -29,7 +29,7 @@ type labSource struct {
 }
 
 // Take implements Source and never waits.
-func (s *labSource) Take(_ context.Context, a Algorithm) (*Pair, error) {
+func (s *labSource) TakePair(_ context.Context, a Algorithm) (*Pair, error) {
 	if !a.known() {
 		return nil, fmt.Errorf("taking lab pair: %s is unknown", a)
 	}
@@ -47,13 +47,13 @@ func (s *labSource) Take(_ context.Context, a Algorithm) (*Pair, error) {
 }
 
 // Ready implements Source: there are always more.
-func (s *labSource) Ready() int { return MaxStock }
+func (s *labSource) NumReady() int { return MaxBufferedPairs }
 
 // LabSigners gives real RSA pairs that cost a millisecond, each of two primes out of a
 // list of a few hundred: they sign and verify as any other, and keep nothing secret,
 // because two public keys with a common prime give both away. The seed says where in
 // the list of all pairs they begin.
-func LabSigners(seed uint64, primes []*big.Int) (Source, error) {
+func NewLabSigningSource(seed uint64, primes []*big.Int) (PairSource, error) {
 	if len(primes) < 2 {
 		return nil, fmt.Errorf("lab signers: %d primes, want two or more", len(primes))
 	}
@@ -67,9 +67,9 @@ type labSigners struct {
 }
 
 // Take implements Source and never waits.
-func (s *labSigners) Take(ctx context.Context, a Algorithm) (*Pair, error) {
+func (s *labSigners) TakePair(ctx context.Context, a Algorithm) (*Pair, error) {
 	if a != RSA2048 {
-		return s.labSource.Take(ctx, a)
+		return s.labSource.TakePair(ctx, a)
 	}
 	count := uint64(len(s.primes))
 	n := (s.seed%(count*count) + s.next.Add(1)) % (count * (count - 1) / 2)
@@ -100,7 +100,7 @@ func labPair(compact []byte) *Pair {
 	modulus[0] |= 0xc0
 	modulus[len(modulus)-1] |= 1
 	copy(spki[at+len(modulus):], labTail)
-	public := Public{Algorithm: RSA2048, rsa: &rsa.PublicKey{N: new(big.Int).SetBytes(modulus), E: minRSAExponent}}
+	public := PublicKey{Algorithm: RSA2048, rsa: &rsa.PublicKey{N: new(big.Int).SetBytes(modulus), E: minRSAExponent}}
 	payload := payloadPrefix(RSA2048) + base64.StdEncoding.EncodeToString(spki[:])
 	return &Pair{public: public, payload: payload, reveal: func() *secret { return &secret{lab: compact} }}
 }

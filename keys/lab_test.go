@@ -12,16 +12,16 @@ import (
 )
 
 func TestLabPairsHaveTheShapeOfKeysAndCannotSign(t *testing.T) {
-	source, ok := LabSource(7)
+	source, ok := NewLabSource(7)
 	if !ok {
 		t.Fatal("this build has no lab source")
 	}
-	again, _ := LabSource(7)
-	other, _ := LabSource(8)
+	again, _ := NewLabSource(7)
+	other, _ := NewLabSource(8)
 	seen := map[string]bool{}
 	sound := generate(t, RSA2048)
 	for range 1000 {
-		p, err := source.Take(context.Background(), RSA2048)
+		p, err := source.TakePair(context.Background(), RSA2048)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -29,21 +29,21 @@ func TestLabPairsHaveTheShapeOfKeysAndCannotSign(t *testing.T) {
 			t.Fatal("a pair was given twice")
 		}
 		seen[p.Payload()] = true
-		if len(p.Payload()) != len(sound.Payload()) || len(p.Compact()) != len(sound.Compact()) || p.public.rsa.N.BitLen() != newRSABits {
-			t.Fatalf("payload of %d bytes, compact form of %d", len(p.Payload()), len(p.Compact()))
+		if len(p.Payload()) != len(sound.Payload()) || len(p.CompactPrivateKey()) != len(sound.CompactPrivateKey()) || p.public.rsa.N.BitLen() != newRSABits {
+			t.Fatalf("payload of %d bytes, compact form of %d", len(p.Payload()), len(p.CompactPrivateKey()))
 		}
 		if p.Payload() != p.public.Payload() {
 			t.Fatalf("the payload %s is not that of its public key", p.Payload())
 		}
-		if same, _ := again.Take(context.Background(), RSA2048); same.Payload() != p.Payload() {
+		if same, _ := again.TakePair(context.Background(), RSA2048); same.Payload() != p.Payload() {
 			t.Fatal("the same seed gives another pair")
 		}
-		if o, _ := other.Take(context.Background(), RSA2048); o.Payload() == p.Payload() {
+		if o, _ := other.TakePair(context.Background(), RSA2048); o.Payload() == p.Payload() {
 			t.Fatal("another seed gives the same pair")
 		}
 	}
-	p, _ := source.Take(context.Background(), RSA2048)
-	if err := p.Check(); !errors.Is(err, errLab) {
+	p, _ := source.TakePair(context.Background(), RSA2048)
+	if err := p.SelfTest(); !errors.Is(err, errLab) {
 		t.Errorf("check: %v", err)
 	}
 	if _, err := p.Signer().Sign(nil, nil, nil); !errors.Is(err, errLab) {
@@ -52,14 +52,14 @@ func TestLabPairsHaveTheShapeOfKeysAndCannotSign(t *testing.T) {
 	if _, err := ParsePrivate(string(p.PKCS8())); err == nil {
 		t.Error("it is read as a key")
 	}
-	restored, err := Restore(p.Payload(), p.Compact())
+	restored, err := PairFromCompact(p.Payload(), p.CompactPrivateKey())
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !bytes.Equal(restored.Compact(), p.Compact()) || restored.Payload() != p.Payload() {
+	if !bytes.Equal(restored.CompactPrivateKey(), p.CompactPrivateKey()) || restored.Payload() != p.Payload() {
 		t.Error("restored to another pair")
 	}
-	if ed, err := source.Take(context.Background(), Ed25519); err != nil || ed.Check() != nil {
+	if ed, err := source.TakePair(context.Background(), Ed25519); err != nil || ed.SelfTest() != nil {
 		t.Error("ed25519 pairs are real")
 	}
 }
@@ -73,13 +73,13 @@ func TestLabSignersSign(t *testing.T) {
 		}
 		primes = append(primes, p)
 	}
-	source, err := LabSigners(12345, primes)
+	source, err := NewLabSigningSource(12345, primes)
 	if err != nil {
 		t.Fatal(err)
 	}
 	seen := map[string]bool{}
 	for range len(primes) * (len(primes) - 1) / 2 {
-		p, err := source.Take(context.Background(), RSA2048)
+		p, err := source.TakePair(context.Background(), RSA2048)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -87,26 +87,26 @@ func TestLabSignersSign(t *testing.T) {
 			t.Error("a pair was given twice before all were given once")
 		}
 		seen[p.Payload()] = true
-		restored, err := Restore(p.Payload(), p.Compact())
+		restored, err := PairFromCompact(p.Payload(), p.CompactPrivateKey())
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := restored.Check(); err != nil {
+		if err := restored.SelfTest(); err != nil {
 			t.Error(err)
 		}
 	}
-	if ed, err := source.Take(context.Background(), Ed25519); err != nil || ed.Check() != nil {
+	if ed, err := source.TakePair(context.Background(), Ed25519); err != nil || ed.SelfTest() != nil {
 		t.Error("ed25519 pairs are real")
 	}
-	if _, err := LabSigners(1, primes[:1]); err == nil {
+	if _, err := NewLabSigningSource(1, primes[:1]); err == nil {
 		t.Error("one prime is enough for it")
 	}
 }
 
 func BenchmarkLabPair(b *testing.B) {
-	source, _ := LabSource(1)
+	source, _ := NewLabSource(1)
 	for b.Loop() {
-		if _, err := source.Take(context.Background(), RSA2048); err != nil {
+		if _, err := source.TakePair(context.Background(), RSA2048); err != nil {
 			b.Fatal(err)
 		}
 	}

@@ -15,7 +15,7 @@ func (r Ring) Revoke(id uint32, at int64) (Ring, error) { return r.revokeKey(id,
 // RevokeAnyway is Revoke, but does not wait for the standby. The standby signs at once, although some
 // receivers may not see its record yet. Without a standby, nothing signs until the next key is ready.
 // Only a compromise justifies that, so RevokeAnyway marks the key as compromised.
-func (r Ring) RevokeAnyway(id uint32, at int64) (Ring, error) {
+func (r Ring) ForceRevoke(id uint32, at int64) (Ring, error) {
 	return r.MarkKeyCompromised(id).revokeKey(id, at, true)
 }
 
@@ -42,7 +42,7 @@ func (r Ring) revokeActive(i int, at int64, anyway bool) (Ring, error) {
 			return r.revoked(i, at), nil
 		}
 		return Ring{}, fmt.Errorf("revoking active %q: %w", k.Selector,
-			&NotReady{What: fmt.Sprintf("a standby of %s", k.Algorithm), Why: "none is published yet"})
+			&NotReadyError{Subject: fmt.Sprintf("a standby of %s", k.Algorithm), Reason: "none is published yet"})
 	}
 	if err := r.notReady(&r.Keys[j], at); err != nil && !anyway {
 		return Ring{}, fmt.Errorf("revoking active %q: %w", k.Selector, err)
@@ -55,22 +55,24 @@ func (r Ring) revokeActive(i int, at int64, anyway bool) (Ring, error) {
 // standbys are revoked. If no key of an algorithm has signed yet, its keys stay as they are. If an emergency with ActionRevoke or ActionSwitch was waiting, its action
 // begins now, and the key does not come back if the domain is restored. An emergency with
 // ActionRetire goes on waiting, and continues if the domain is restored.
-func (r Ring) Leave(at int64, p Policy) Ring {
-	if r.LeftAt != 0 {
+func (r Ring) BeginDeletion(at int64, p Policy) Ring {
+	if r.DeletingSince != 0 {
 		return r
 	}
 	next := r.clone()
-	next.LeftAt, next.Rotation = at, 0
-	maps.DeleteFunc(next.PendingSwitch, func(_ Algorithm, wish PendingSwitch) bool { return !wish.Serious() || wish.Old == ActionSwitch })
+	next.DeletingSince, next.BulkRotation = at, 0
+	maps.DeleteFunc(next.PendingSwitch, func(_ Algorithm, wish PendingSwitch) bool {
+		return !wish.IsEmergency() || wish.OldKeyAction == ActionRevokeWhenSwitched
+	})
 	for i := range next.Keys {
 		k := &next.Keys[i]
 		wish := r.PendingSwitch[k.Algorithm]
 		switch {
-		case k.Stage == Active && wish.Old == ActionRevoke:
+		case k.Stage == Active && wish.OldKeyAction == ActionRevoke:
 			next = next.revoked(i, at)
 		case k.Stage == Active:
 			k.Stage, k.RetiredAt = Retired, at
-			if wish.Old == ActionSwitch {
+			if wish.OldKeyAction == ActionRevokeWhenSwitched {
 				next = next.switching(i, at, p)
 			}
 		case k.Stage == Standby && r.signed(k.Algorithm):
@@ -81,7 +83,7 @@ func (r Ring) Leave(at int64, p Policy) Ring {
 }
 
 // RetiredBy is when the last of the retired keys is past its floor; 0: none is retired.
-func (r Ring) RetiredBy(p Policy) (last int64) {
+func (r Ring) AllRevocableAt(p Policy) (last int64) {
 	for i := range r.Keys {
 		if k := &r.Keys[i]; k.Stage == Retired {
 			last = max(last, floorAt(k, p))
@@ -92,7 +94,7 @@ func (r Ring) RetiredBy(p Policy) (last int64) {
 
 // Moved is the ring of a domain that changes its pool. Mail servers may keep a key that they
 // already have for as long as the old pool's policy said.
-func (r Ring) Moved(from, to Policy, at int64) Ring {
+func (r Ring) ChangePool(from, to Policy, at int64) Ring {
 	next := r.clone()
 	for i := range next.Keys {
 		k := &next.Keys[i]
@@ -101,7 +103,7 @@ func (r Ring) Moved(from, to Policy, at int64) Ring {
 			last = k.RetiredAt
 		}
 		if held := last + from.holdFrom(last); (k.Stage == Active || k.Stage == Retired) && held > last+to.holdFrom(last) {
-			k.SignersHoldUntil = max(k.SignersHoldUntil, held)
+			k.SignerCachedUntil = max(k.SignerCachedUntil, held)
 		}
 	}
 	return next
@@ -109,7 +111,7 @@ func (r Ring) Moved(from, to Policy, at int64) Ring {
 
 // ReviveNeeds lists the algorithms for which Revive needs a new key, because the old one has been
 // revoked since the domain began to leave. If none has signed yet, it needs none now.
-func (r Ring) ReviveNeeds(algorithms []Algorithm) []Algorithm {
+func (r Ring) AlgorithmsNeedingKey(algorithms []Algorithm) []Algorithm {
 	var needed []Algorithm
 	for _, a := range algorithms {
 		if r.NextID > 1 && r.left(a) < 0 && !r.has(a, Active) && r.standby(a) < 0 {
@@ -126,7 +128,7 @@ func (r Ring) left(a Algorithm) int {
 	found := -1
 	for i := range r.Keys {
 		k := &r.Keys[i]
-		if r.LeftAt == 0 || k.Algorithm != a || k.Stage != Retired || k.RetiredAt != r.LeftAt || k.SwitchBy != 0 {
+		if r.DeletingSince == 0 || k.Algorithm != a || k.Stage != Retired || k.RetiredAt != r.DeletingSince || k.RevokeDeadline != 0 {
 			continue
 		}
 		if found < 0 || k.ActivatedAt >= r.Keys[found].ActivatedAt {
@@ -142,20 +144,20 @@ func (r Ring) left(a Algorithm) int {
 // In minted mode, the new key signs at once, because no cache has an old answer for its name. In
 // slots mode, caches may still have the empty p= of its name. So the new key is a standby until it
 // is ready, and nothing signs in the meantime.
-func (r Ring) Revive(at int64, algorithms []Algorithm, material []Material) (Ring, error) {
-	if r.LeftAt == 0 {
+func (r Ring) Undelete(at int64, algorithms []Algorithm, material []Material) (Ring, error) {
+	if r.DeletingSince == 0 {
 		return r, nil
 	}
-	needed := r.ReviveNeeds(algorithms)
+	needed := r.AlgorithmsNeedingKey(algorithms)
 	next := r.clone()
 	for _, a := range algorithms {
 		if i := r.left(a); i >= 0 {
 			k := &next.Keys[i]
-			k.Stage, k.RetiredAt, k.SwitchBy, k.RetiredUntil, k.Outdated = Active, 0, 0, 0, false
+			k.Stage, k.RetiredAt, k.RevokeDeadline, k.InUseUntil, k.RoutinelyRetired = Active, 0, 0, 0, false
 		}
 	}
-	next.LeftAt = 0
-	maps.DeleteFunc(next.PendingSwitch, func(a Algorithm, wish PendingSwitch) bool { k, _ := next.Active(a); return k.ID != wish.Key })
+	next.DeletingSince = 0
+	maps.DeleteFunc(next.PendingSwitch, func(a Algorithm, wish PendingSwitch) bool { k, _ := next.ActiveKey(a); return k.ID != wish.KeyID })
 	for i := range material {
 		m := &material[i]
 		if !slices.Contains(needed, m.Algorithm) {
@@ -165,8 +167,8 @@ func (r Ring) Revive(at int64, algorithms []Algorithm, material []Material) (Rin
 		if err != nil {
 			return Ring{}, fmt.Errorf("reviving ring: %s: %w", m.Algorithm, err)
 		}
-		if next.Mode == Minted {
-			key.Stage, key.ActivatedAt, key.Gap = Active, at, 0
+		if next.Mode == UniqueSelectors {
+			key.Stage, key.ActivatedAt, key.PublishInterval = Active, at, 0
 		}
 		next = next.with(key)
 		needed = slices.DeleteFunc(needed, func(a Algorithm) bool { return a == m.Algorithm })

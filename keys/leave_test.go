@@ -8,7 +8,7 @@ import (
 // holding is the default policy with another signer_hold.
 func holding(d time.Duration) Policy {
 	p := DefaultPolicy()
-	p.SignerHold = d
+	p.SignerCacheTTL = d
 	return p
 }
 
@@ -18,12 +18,12 @@ func TestKeysOfADomainThatMovesAreHeldAsSignersWereTold(t *testing.T) {
 	const at, moves = someTime + 10_000, someTime + 10_000 + 2*86400
 	const fiveDays = 5 * 86400
 	long, short := holding(5*day), holding(time.Hour)
-	retires := stepped(t, readyPair(t, Slots), at, Step{Kind: StepActivate, Key: 2})
-	r := retires.Moved(long, short, moves)
-	if old, active := r.Keys[0], r.Keys[1]; old.SignersHoldUntil != at+fiveDays || active.SignersHoldUntil != moves+fiveDays {
-		t.Errorf("held until %d and %d s after the switch", old.SignersHoldUntil-at, active.SignersHoldUntil-at)
+	retires := stepped(t, readyPair(t, FixedSlots), at, Step{Kind: StepActivate, KeyID: 2})
+	r := retires.ChangePool(long, short, moves)
+	if old, active := r.Keys[0], r.Keys[1]; old.SignerCachedUntil != at+fiveDays || active.SignerCachedUntil != moves+fiveDays {
+		t.Errorf("held until %d and %d s after the switch", old.SignerCachedUntil-at, active.SignerCachedUntil-at)
 	}
-	if r := retires.Moved(short, long, moves); r.Keys[0].SignersHoldUntil != 0 || r.Keys[1].SignersHoldUntil != 0 {
+	if r := retires.ChangePool(short, long, moves); r.Keys[0].SignerCachedUntil != 0 || r.Keys[1].SignerCachedUntil != 0 {
 		t.Error("a longer hold of the pool that it moves to does not count alone")
 	}
 	// The next key of its slot would be signed for with the revoked one.
@@ -34,13 +34,13 @@ func TestKeysOfADomainThatMovesAreHeldAsSignersWereTold(t *testing.T) {
 
 func TestADomainStaysUntilTheLastOfItsKeysIsPastItsFloor(t *testing.T) {
 	const at = someTime + 10_000
-	r := stepped(t, readyPair(t, Minted), at, Step{Kind: StepActivate, Key: 2})
-	r.Keys[0].SignersHoldUntil = at + 20*86400 // longer than that of the retired key after it
+	r := stepped(t, readyPair(t, UniqueSelectors), at, Step{Kind: StepActivate, KeyID: 2})
+	r.Keys[0].SignerCachedUntil = at + 20*86400 // longer than that of the retired key after it
 	p := DefaultPolicy()
-	if last := r.Leave(at, DefaultPolicy()).RetiredBy(p); last != at+20*86400+seconds(p.RetireMin) {
+	if last := r.BeginDeletion(at, DefaultPolicy()).AllRevocableAt(p); last != at+20*86400+seconds(p.MinRetireInterval) {
 		t.Errorf("%d s after it began to leave", last-at)
 	}
-	if last := readyPair(t, Minted).RetiredBy(p); last != 0 {
+	if last := readyPair(t, UniqueSelectors).AllRevocableAt(p); last != 0 {
 		t.Errorf("no key is retired, and the last is past its floor at %d", last)
 	}
 }

@@ -53,7 +53,7 @@ func (a Algorithm) known() bool { return a == RSA2048 || a == Ed25519 }
 // Pair is a private key with its public key. It prints as its public key.
 // Safe for concurrent use.
 type Pair struct {
-	public  Public
+	public  PublicKey
 	payload string
 	// reveal hides the private key behind a function, so that even a struct that holds
 	// a Pair in an unexported field, where fmt asks no method of ours, prints an address.
@@ -67,7 +67,7 @@ type secret struct {
 	lab []byte // compact form of a lab pair, which cannot sign
 }
 
-func newPair(public Public, s secret) *Pair {
+func newPair(public PublicKey, s secret) *Pair {
 	return &Pair{public: public, payload: public.Payload(), reveal: func() *secret { return &s }}
 }
 
@@ -94,12 +94,12 @@ func Generate(random io.Reader, a Algorithm) (*Pair, error) {
 }
 
 func newRSA(key *rsa.PrivateKey) *Pair {
-	public := Public{Algorithm: RSA2048, rsa: &key.PublicKey}
+	public := PublicKey{Algorithm: RSA2048, rsa: &key.PublicKey}
 	return newPair(public, secret{rsa: key})
 }
 
 func newEd25519(key ed25519.PrivateKey) *Pair {
-	public := Public{Algorithm: Ed25519, ed: key.Public().(ed25519.PublicKey)}
+	public := PublicKey{Algorithm: Ed25519, ed: key.Public().(ed25519.PublicKey)}
 	return newPair(public, secret{ed: key})
 }
 
@@ -131,7 +131,7 @@ func rsaFromPrime(public *rsa.PublicKey, prime *big.Int) (*rsa.PrivateKey, error
 
 // Restore makes the pair again from its payload and compact form. The compact
 // form stays the caller's, who should clear it.
-func Restore(payload string, compact []byte) (*Pair, error) {
+func PairFromCompact(payload string, compact []byte) (*Pair, error) {
 	if p, ok := restoreLab(payload, compact); ok {
 		return p, nil
 	}
@@ -163,7 +163,7 @@ const checkMessage = "From: check@authd.example\r\nTo: check@authd.example\r\nSu
 
 // Check signs a message with the pair and verifies it against Payload, through
 // go-msgauth as a receiver would.
-func (p *Pair) Check() error {
+func (p *Pair) SelfTest() error {
 	if p.reveal().lab != nil {
 		return fmt.Errorf("checking pair: %w", errLab)
 	}
@@ -196,10 +196,10 @@ func (p *Pair) Check() error {
 func (p *Pair) Algorithm() Algorithm { return p.public.Algorithm }
 
 // CheckNew refuses RSA of fewer than 2,048 bits, which is too short for a new key.
-func (p *Pair) CheckNew() error { return p.public.CheckNew() }
+func (p *Pair) CheckNewKeySize() error { return p.public.CheckNewKeySize() }
 
 // CheckNew is Pair.CheckNew for a public key.
-func (p Public) CheckNew() error {
+func (p PublicKey) CheckNewKeySize() error {
 	if p.rsa != nil && p.rsa.N.BitLen() < newRSABits {
 		return fmt.Errorf("rsa key of %d bits, at least %d wanted: make a new one", p.rsa.N.BitLen(), newRSABits)
 	}
@@ -212,7 +212,7 @@ func (p *Pair) Payload() string { return p.payload }
 // Compact is the private key in its smallest form: RSA one prime (the rest
 // follows from the public key), Ed25519 the seed. Handle like the key itself:
 // the caller clears it after use.
-func (p *Pair) Compact() []byte {
+func (p *Pair) CompactPrivateKey() []byte {
 	switch {
 	case p.reveal().lab != nil:
 		return bytes.Clone(p.reveal().lab)
@@ -244,7 +244,7 @@ func (p *Pair) PKCS8() []byte {
 // Seed is an Ed25519 pair's 32-byte seed in base64, as rspamd reads it; empty
 // for RSA. One in 64 begins with a slash. rspamd would take it for the path of a
 // file, and not sign, so this one begins with a line end, which base64 ignores.
-func (p *Pair) Seed() string {
+func (p *Pair) SeedBase64() string {
 	if p.reveal().ed == nil {
 		return ""
 	}

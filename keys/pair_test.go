@@ -32,7 +32,7 @@ func generate(t *testing.T, a Algorithm) *Pair {
 func TestPairSignsAndVerifiesAsAReceiverWould(t *testing.T) {
 	for _, a := range []Algorithm{RSA2048, Ed25519} {
 		p := generate(t, a)
-		if err := p.Check(); err != nil {
+		if err := p.SelfTest(); err != nil {
 			t.Errorf("%s: %v", a, err)
 		}
 	}
@@ -42,7 +42,7 @@ func TestCheckFailsWhereHalvesDoNotMatch(t *testing.T) {
 	for _, a := range []Algorithm{RSA2048, Ed25519} {
 		p, other := generate(t, a), generate(t, a)
 		p.payload = other.payload
-		if err := p.Check(); err == nil {
+		if err := p.SelfTest(); err == nil {
 			t.Errorf("%s: a pair with another's public key passes", a)
 		}
 	}
@@ -51,25 +51,25 @@ func TestCheckFailsWhereHalvesDoNotMatch(t *testing.T) {
 func TestRestoreGivesTheSameKey(t *testing.T) {
 	for _, a := range []Algorithm{RSA2048, Ed25519} {
 		p := generate(t, a)
-		compact := p.Compact()
-		again, err := Restore(p.Payload(), compact)
+		compact := p.CompactPrivateKey()
+		again, err := PairFromCompact(p.Payload(), compact)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if !bytes.Equal(again.PKCS8(), p.PKCS8()) {
 			t.Errorf("%s: restored key differs", a)
 		}
-		if again.Seed() != p.Seed() || (p.Seed() == "") != (a == RSA2048) {
-			t.Errorf("%s: seed %q, restored %q", a, p.Seed(), again.Seed())
+		if again.SeedBase64() != p.SeedBase64() || (p.SeedBase64() == "") != (a == RSA2048) {
+			t.Errorf("%s: seed %q, restored %q", a, p.SeedBase64(), again.SeedBase64())
 		}
 		if want := map[Algorithm]int{RSA2048: 128, Ed25519: 32}[a]; len(compact) != want {
 			t.Errorf("%s: compact form has %d bytes, want %d", a, len(compact), want)
 		}
-		if _, err := Restore(generate(t, a).Payload(), compact); err == nil {
+		if _, err := PairFromCompact(generate(t, a).Payload(), compact); err == nil {
 			t.Errorf("%s: restored with another key's public key", a)
 		}
 		for _, broken := range [][]byte{nil, {0}, {1}, compact[1:], append(bytes.Clone(compact), 0)} {
-			if _, err := Restore(p.Payload(), broken); err == nil {
+			if _, err := PairFromCompact(p.Payload(), broken); err == nil {
 				t.Errorf("%s: restored from a compact form of %d bytes", a, len(broken))
 			}
 		}
@@ -88,10 +88,10 @@ func TestPEMRoundTrip(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if again.Payload() != p.Payload() || !bytes.Equal(again.Compact(), p.Compact()) {
+			if again.Payload() != p.Payload() || !bytes.Equal(again.CompactPrivateKey(), p.CompactPrivateKey()) {
 				t.Errorf("%s: PEM gives another key", a)
 			}
-			if half, err := PublicHalf(string(text)); err != nil || half.Payload() != p.Payload() {
+			if half, err := PublicKeyFromPrivatePEM(string(text)); err != nil || half.Payload() != p.Payload() {
 				t.Errorf("%s: the public half is %v, %v", a, half, err)
 			}
 		}
@@ -103,13 +103,13 @@ func TestImportedKeyOf4096BitsSigns(t *testing.T) {
 		t.Skip("skipping slow test in short mode")
 	}
 	p := pairOfBits(t, 4096)
-	if err := p.Check(); err != nil {
+	if err := p.SelfTest(); err != nil {
 		t.Error(err)
 	}
 	if p.Algorithm() != RSA2048 || p.public.rsa.N.BitLen() != 4096 {
 		t.Errorf("%s of %d bits", p.Algorithm(), p.public.rsa.N.BitLen())
 	}
-	again, err := Restore(p.Payload(), p.Compact())
+	again, err := PairFromCompact(p.Payload(), p.CompactPrivateKey())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -306,7 +306,7 @@ func TestPrivateHalvesNeverPrint(t *testing.T) {
 	for _, a := range []Algorithm{RSA2048, Ed25519} {
 		p := generate(t, a)
 		var secrets []string
-		forms := [][]byte{p.Compact(), kek[:]}
+		forms := [][]byte{p.CompactPrivateKey(), kek[:]}
 		if a == RSA2048 {
 			forms = append(forms, p.reveal().rsa.D.Bytes(), p.reveal().rsa.Primes[1].Bytes())
 		}
@@ -363,7 +363,7 @@ func TestEd25519IsMadeFromTheRandomSourceGiven(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !bytes.Equal(p.Compact(), seed) {
+	if !bytes.Equal(p.CompactPrivateKey(), seed) {
 		t.Error("the seed is another")
 	}
 	if _, err := Generate(bytes.NewReader(seed[1:]), Ed25519); err == nil {

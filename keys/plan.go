@@ -9,8 +9,8 @@ import (
 
 // Next says which step is due next and when, and whether there is any. It knows of no
 // propagation check: StepConfirm is due at once, and whoever proposes it has asked the nodes.
-func (r Ring) Next(p Policy) (step Step, due int64, ok bool) {
-	planned := r.Plan(p)
+func (r Ring) NextStep(p Policy) (step Step, due int64, ok bool) {
+	planned := r.PlannedSteps(p)
 	if len(planned) == 0 {
 		return Step{}, 0, false
 	}
@@ -19,8 +19,8 @@ func (r Ring) Next(p Policy) (step Step, due int64, ok bool) {
 
 // Plan lists the steps that the ring waits for, one a key at most, the earliest
 // first. A caller whose nodes don't all answer, so that a StepConfirm has to wait, goes on with the others.
-func (r Ring) Plan(p Policy) []Planned {
-	var list []Planned
+func (r Ring) PlannedSteps(p Policy) []PlannedStep {
+	var list []PlannedStep
 	for i := range r.Keys {
 		if next, ok := r.nextOf(&r.Keys[i], p); ok {
 			list = append(list, next)
@@ -28,22 +28,22 @@ func (r Ring) Plan(p Policy) []Planned {
 	}
 	for _, a := range []Algorithm{RSA2048, Ed25519} {
 		if due, ok := r.publishAt(a, p); ok {
-			list = append(list, Planned{Step{Kind: StepPublish, Algorithm: a}, due})
+			list = append(list, PlannedStep{Step{Kind: StepPublish, Algorithm: a}, due})
 		}
 	}
-	slices.SortStableFunc(list, func(a, b Planned) int { return cmp.Compare(a.Due, b.Due) })
+	slices.SortStableFunc(list, func(a, b PlannedStep) int { return cmp.Compare(a.Due, b.Due) })
 	return list
 }
 
 // nextOf is the step that one key waits for.
-func (r Ring) nextOf(k *Key, p Policy) (Planned, bool) {
+func (r Ring) nextOf(k *Key, p Policy) (PlannedStep, bool) {
 	if r.unconfirmed(k) {
 		return planned(StepConfirm, k, k.CreatedAt), true
 	}
 	switch k.Stage {
 	case Standby:
 		if next := r.standby(k.Algorithm); next >= 0 && r.Keys[next].ID != k.ID {
-			return Planned{}, false // another standby signs before it
+			return PlannedStep{}, false // another standby signs before it
 		}
 		due, ok := r.activateAt(k, p)
 		return planned(StepActivate, k, due), ok
@@ -51,18 +51,18 @@ func (r Ring) nextOf(k *Key, p Policy) (Planned, bool) {
 		if due, ok := r.returnAt(k); ok {
 			return planned(StepActivate, k, due), true
 		}
-		if k.SwitchBy != 0 {
+		if k.RevokeDeadline != 0 {
 			return planned(StepRevoke, k, k.RetiredAt), true // due until key usage says that all signers switched
 		}
 		return planned(StepRevoke, k, r.revokeAt(k, p)), true
 	case Revoked:
 		return planned(StepRemove, k, r.removeAt(k, p)), !r.pasted(k)
 	}
-	return Planned{}, false
+	return PlannedStep{}, false
 }
 
-func planned(kind StepKind, k *Key, due int64) Planned {
-	return Planned{Step{Kind: kind, Algorithm: k.Algorithm, Key: k.ID, CreatedAt: k.CreatedAt}, due}
+func planned(kind StepKind, k *Key, due int64) PlannedStep {
+	return PlannedStep{Step{Kind: kind, Algorithm: k.Algorithm, KeyID: k.ID, CreatedAt: k.CreatedAt}, due}
 }
 
 // activateAt is when a confirmed standby is due to sign, and whether it ever is by
@@ -70,7 +70,7 @@ func planned(kind StepKind, k *Key, due int64) Planned {
 // by schedule: its signer would not know. In slots it also holds one of three, with
 // which the others can hardly turn: rotation is by hand until it is revoked.
 func (r Ring) activateAt(standby *Key, p Policy) (int64, bool) {
-	if standby.PublicOnly || r.LeftAt != 0 {
+	if standby.PublicOnly || r.DeletingSince != 0 {
 		return 0, false
 	}
 	ready := r.readyAt(standby)
@@ -80,7 +80,7 @@ func (r Ring) activateAt(standby *Key, p Policy) (int64, bool) {
 	if r.lost(standby.Algorithm) {
 		return ready, true
 	}
-	active, ok := r.Active(standby.Algorithm)
+	active, ok := r.ActiveKey(standby.Algorithm)
 	if wish, pending := r.PendingSwitch[standby.Algorithm]; pending {
 		if wish.Planned {
 			return ready + seconds(p.PublishSafety), true
@@ -90,7 +90,7 @@ func (r Ring) activateAt(standby *Key, p Policy) (int64, bool) {
 	switch {
 	case !ok:
 		return ready, true // it is the first key, or the domain came back
-	case active.PublicOnly || r.Mode == Slots && r.elsewhere(standby.Algorithm) > 0:
+	case active.PublicOnly || r.Mode == FixedSlots && r.elsewhere(standby.Algorithm) > 0:
 		return 0, false
 	}
 	return max(active.ActivatedAt+r.period(p), ready+seconds(p.PublishSafety)), true
@@ -104,32 +104,32 @@ func (r Ring) period(p Policy) int64 {
 
 // retiredFrom is when a retired key's last signature may have been made.
 func retiredFrom(k *Key, p Policy) int64 {
-	return max(k.RetiredAt+p.holdFrom(k.RetiredAt), k.SignersHoldUntil)
+	return max(k.RetiredAt+p.holdFrom(k.RetiredAt), k.SignerCachedUntil)
 }
 
 // floorAt is the earliest that a retired key may be revoked as a step.
-func floorAt(k *Key, p Policy) int64 { return retiredFrom(k, p) + seconds(p.RetireMin) }
+func floorAt(k *Key, p Policy) int64 { return retiredFrom(k, p) + seconds(p.MinRetireInterval) }
 
 // revokeAt is when a retired key is due to be revoked; that of a domain that leaves
 // is at its floor already.
 func (r Ring) revokeAt(k *Key, p Policy) int64 {
-	due := max(floorAt(k, p), k.RetiredUntil)
-	if r.LeftAt != 0 {
+	due := max(floorAt(k, p), k.InUseUntil)
+	if r.DeletingSince != 0 {
 		return due
 	}
-	return max(due, retiredFrom(k, p)+seconds(p.Retire))
+	return max(due, retiredFrom(k, p)+seconds(p.RetireInterval))
 }
 
 // removeAt is when a revoked key leaves the ring; its slot is empty then.
 func (r Ring) removeAt(k *Key, p Policy) int64 {
-	if r.Mode == Slots {
+	if r.Mode == FixedSlots {
 		return r.SlotFreeAt[k.Selector]
 	}
-	if r.PendingSwitch[k.Algorithm].Serious() && r.count(k.Algorithm) >= MaxKeys {
+	if r.PendingSwitch[k.Algorithm].IsEmergency() && r.count(k.Algorithm) >= MaxKeys {
 		// Otherwise a thief could keep a stolen key active by filling the ring with revoked keys.
 		return k.RevokedAt
 	}
-	return k.RevokedAt + seconds(p.RevokedFor)
+	return k.RevokedAt + seconds(p.RevokedPeriod)
 }
 
 // count returns the number of keys of algorithm a.

@@ -10,21 +10,21 @@ import (
 // Policy is how the keys of a pool are rotated. The zero value is not usable:
 // see DefaultPolicy. All are whole seconds.
 type Policy struct {
-	Period        time.Duration `cbor:"1,keyasint"` // from one activation to the next
-	PublishSafety time.Duration `cbor:"2,keyasint"` // ready standby to scheduled activation
-	Rollback      time.Duration `cbor:"3,keyasint"` // previous key may come back
-	SignerHold    time.Duration `cbor:"4,keyasint"` // longest a signer may cache a key
-	RetireMin     time.Duration `cbor:"5,keyasint"` // shortest time to revocation after the last possible signature
-	Retire        time.Duration `cbor:"6,keyasint"` // usual time from retirement to revocation
-	RetireMax     time.Duration `cbor:"7,keyasint"` // longest wait for queries to stop
-	RevokedFor    time.Duration `cbor:"8,keyasint"` // empty p= before removal (minted)
+	Period            time.Duration `cbor:"1,keyasint"` // from one activation to the next
+	PublishSafety     time.Duration `cbor:"2,keyasint"` // ready standby to scheduled activation
+	RollbackPeriod    time.Duration `cbor:"3,keyasint"` // previous key may come back
+	SignerCacheTTL    time.Duration `cbor:"4,keyasint"` // longest a signer may cache a key
+	MinRetireInterval time.Duration `cbor:"5,keyasint"` // shortest time to revocation after the last possible signature
+	RetireInterval    time.Duration `cbor:"6,keyasint"` // usual time from retirement to revocation
+	MaxRetireInterval time.Duration `cbor:"7,keyasint"` // longest wait for queries to stop
+	RevokedPeriod     time.Duration `cbor:"8,keyasint"` // empty p= before removal (minted)
 	// Quiet is how long nobody may have asked for a retired key before it is revoked.
-	Quiet time.Duration `cbor:"10,keyasint"`
+	QuietPeriod time.Duration `cbor:"10,keyasint"`
 	// Before is the longest SignerHold that was in force before this one and that signers
 	// may go by still. It follows from the policy's changes: see After.
-	Before Hold `cbor:"11,keyasint"`
+	PreviousCacheTTL SupersededTTL `cbor:"11,keyasint"`
 	// EmergencyWait is how long ActionSwitch waits for mail servers that still use a stolen key.
-	EmergencyWait time.Duration `cbor:"12,keyasint"`
+	EmergencyTimeout time.Duration `cbor:"12,keyasint"`
 	// Algorithms are what the pool's domains sign with.
 	Algorithms []Algorithm `cbor:"9,keyasint"`
 
@@ -34,36 +34,36 @@ type Policy struct {
 }
 
 // Hold is for how long, in seconds, signers could keep what they fetched until a time.
-type Hold struct {
-	For   int64 `cbor:"1,keyasint,omitempty"`
-	Until int64 `cbor:"2,keyasint,omitempty"`
+type SupersededTTL struct {
+	TTL          int64 `cbor:"1,keyasint,omitempty"`
+	SupersededAt int64 `cbor:"2,keyasint,omitempty"`
 }
 
 // After is a policy that takes the place of another at a time: a signer that fetched a key
 // before goes by what it was told then.
-func (p Policy) After(old Policy, at int64) Policy {
-	p.Before = old.Before
-	if p.Before.Until+p.Before.For+seconds(mostRetireMax) < at {
-		p.Before = Hold{} // any floor that counts with it has passed
+func (p Policy) Supersede(old Policy, at int64) Policy {
+	p.PreviousCacheTTL = old.PreviousCacheTTL
+	if p.PreviousCacheTTL.SupersededAt+p.PreviousCacheTTL.TTL+seconds(mostRetireMax) < at {
+		p.PreviousCacheTTL = SupersededTTL{} // any floor that counts with it has passed
 	}
-	if held := seconds(old.SignerHold); held > seconds(p.SignerHold) {
-		p.Before = Hold{For: max(held, p.Before.For), Until: at}
+	if held := seconds(old.SignerCacheTTL); held > seconds(p.SignerCacheTTL) {
+		p.PreviousCacheTTL = SupersededTTL{TTL: max(held, p.PreviousCacheTTL.TTL), SupersededAt: at}
 	}
 	return p
 }
 
 // holdFrom is for how long, from a time on, a signer may sign with what it fetched by then.
 func (p Policy) holdFrom(at int64) int64 {
-	return max(seconds(p.SignerHold), min(at, p.Before.Until)+p.Before.For-at)
+	return max(seconds(p.SignerCacheTTL), min(at, p.PreviousCacheTTL.SupersededAt)+p.PreviousCacheTTL.TTL-at)
 }
 
 // Hold is how long ago, at a time, a signer may have fetched a key that it signs with, in
 // seconds.
-func (p Policy) Hold(at int64) int64 {
-	if at < p.Before.Until+p.Before.For {
-		return max(seconds(p.SignerHold), p.Before.For)
+func (p Policy) EffectiveCacheTTL(at int64) int64 {
+	if at < p.PreviousCacheTTL.SupersededAt+p.PreviousCacheTTL.TTL {
+		return max(seconds(p.SignerCacheTTL), p.PreviousCacheTTL.TTL)
 	}
-	return seconds(p.SignerHold)
+	return seconds(p.SignerCacheTTL)
 }
 
 const day = 24 * time.Hour
@@ -72,17 +72,17 @@ const day = 24 * time.Hour
 // signers' caches.
 func DefaultPolicy() Policy {
 	return Policy{
-		Period:        90 * day,
-		PublishSafety: day,
-		Rollback:      day,
-		SignerHold:    day,
-		RetireMin:     15 * day, // DKIM2 signatures count for 14 days (draft-ietf-dkim-dkim2-spec)
-		Retire:        15 * day,
-		RetireMax:     21 * day,
-		RevokedFor:    30 * day,
-		Quiet:         2 * day,
-		EmergencyWait: 10 * time.Minute,
-		Algorithms:    []Algorithm{RSA2048},
+		Period:            90 * day,
+		PublishSafety:     day,
+		RollbackPeriod:    day,
+		SignerCacheTTL:    day,
+		MinRetireInterval: 15 * day, // DKIM2 signatures count for 14 days (draft-ietf-dkim-dkim2-spec)
+		RetireInterval:    15 * day,
+		MaxRetireInterval: 21 * day,
+		RevokedPeriod:     30 * day,
+		QuietPeriod:       2 * day,
+		EmergencyTimeout:  10 * time.Minute,
+		Algorithms:        []Algorithm{RSA2048},
 	}
 }
 
@@ -113,7 +113,7 @@ const (
 )
 
 // Delay is one of a policy's durations, with its name in the API and in events.
-type Delay struct {
+type PolicyDuration struct {
 	Name  string
 	Value *time.Duration
 
@@ -122,32 +122,32 @@ type Delay struct {
 }
 
 // Delays is the one list of a policy's durations. The API reads and shows them by it, and events tell them.
-func (p *Policy) Delays() []Delay { return p.delays(false) }
+func (p *Policy) Durations() []PolicyDuration { return p.delays(false) }
 
 // delays has the bounds in one of the ring modes: slots need a period of at least retire_max and a day,
 // minted selectors five days.
-func (p *Policy) delays(slots bool) []Delay {
+func (p *Policy) delays(slots bool) []PolicyDuration {
 	shortest, why := minPeriodMinted, "with minted selectors"
 	if slots {
-		shortest, why = max(minPeriodMinted, p.RetireMax+day), "in slots: retire_max and a day"
+		shortest, why = max(minPeriodMinted, p.MaxRetireInterval+day), "in slots: retire_max and a day"
 	}
-	return []Delay{
-		{"retire_max", &p.RetireMax, leastRetireMin, mostRetireMax, ""},
-		{"retire_min", &p.RetireMin, leastRetireMin, p.RetireMax, "the most is retire_max"},
-		{"retire", &p.Retire, p.RetireMin, p.RetireMax, "between retire_min and retire_max"},
-		{"signer_hold", &p.SignerHold, minSignerHold, maxSignerHold, ""},
+	return []PolicyDuration{
+		{"retire_max", &p.MaxRetireInterval, leastRetireMin, mostRetireMax, ""},
+		{"retire_min", &p.MinRetireInterval, leastRetireMin, p.MaxRetireInterval, "the most is retire_max"},
+		{"retire", &p.RetireInterval, p.MinRetireInterval, p.MaxRetireInterval, "between retire_min and retire_max"},
+		{"signer_hold", &p.SignerCacheTTL, minSignerHold, maxSignerHold, ""},
 		{"period", &p.Period, shortest, maxPeriod, why},
 		{"publish_safety", &p.PublishSafety, 0, min(mostPublishSafety, p.Period), "and never longer than the period"},
-		{"rollback", &p.Rollback, 0, p.RetireMin, "the most is retire_min"},
-		{"revoked_for", &p.RevokedFor, minRevokedFor, maxRevokedFor, ""},
-		{"quiet", &p.Quiet, minQuiet, p.RetireMin, "the most is retire_min"},
-		{"emergency_wait", &p.EmergencyWait, minEmergencyWait, maxEmergencyWait, ""},
+		{"rollback", &p.RollbackPeriod, 0, p.MinRetireInterval, "the most is retire_min"},
+		{"revoked_for", &p.RevokedPeriod, minRevokedFor, maxRevokedFor, ""},
+		{"quiet", &p.QuietPeriod, minQuiet, p.MinRetireInterval, "the most is retire_min"},
+		{"emergency_wait", &p.EmergencyTimeout, minEmergencyWait, maxEmergencyWait, ""},
 	}
 }
 
 // SamePace says whether two policies make the same steps due at the same time.
-func (p Policy) SamePace(other Policy) bool {
-	return slices.EqualFunc(p.Delays(), other.Delays(), func(a, b Delay) bool { return *a.Value == *b.Value })
+func (p Policy) EqualDurations(other Policy) bool {
+	return slices.EqualFunc(p.Durations(), other.Durations(), func(a, b PolicyDuration) bool { return *a.Value == *b.Value })
 }
 
 // Check refuses a policy that cannot be kept in one of the ring modes. The error (a *PolicyError) names the field and
@@ -161,7 +161,7 @@ func (p Policy) Check(slots bool) error {
 	return p.checkAlgorithms()
 }
 
-func (d *Delay) check() error {
+func (d *PolicyDuration) check() error {
 	value, why := *d.Value, d.why
 	if why != "" {
 		why = " (" + why + ")"
@@ -199,7 +199,7 @@ const jitterShare = 0.1
 
 // JitterOf derives a ring's jitter from its domain's ID, so that the domains of
 // an import do not all rotate on one day.
-func JitterOf(token []byte) int16 {
+func JitterForID(token []byte) int16 {
 	h := fnv.New64a()
 	_, _ = h.Write(token) // a hash never fails
 	return int16(h.Sum64()%2001) - 1000

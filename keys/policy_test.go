@@ -10,24 +10,24 @@ import (
 // A bound's last value is allowed, the next is not.
 func TestPolicyBoundsAreAllowedThemselves(t *testing.T) {
 	wide := DefaultPolicy()
-	wide.Period, wide.RetireMin, wide.Retire, wide.RetireMax = 100*day, 20*day, 30*day, 60*day
+	wide.Period, wide.MinRetireInterval, wide.RetireInterval, wide.MaxRetireInterval = 100*day, 20*day, 30*day, 60*day
 	for name, c := range map[string]struct {
 		set         func(*Policy, time.Duration)
 		least, most time.Duration
 		slots       bool
 	}{
-		"retire_max":  {set: func(p *Policy, d time.Duration) { p.RetireMax = d }, least: 30 * day, most: 60 * day},
-		"retire_min":  {set: func(p *Policy, d time.Duration) { p.RetireMin = d }, least: 7 * day, most: 30 * day},
-		"retire":      {set: func(p *Policy, d time.Duration) { p.Retire = d }, least: 20 * day, most: 60 * day},
-		"signer_hold": {set: func(p *Policy, d time.Duration) { p.SignerHold = d }, least: time.Minute, most: 7 * day},
+		"retire_max":  {set: func(p *Policy, d time.Duration) { p.MaxRetireInterval = d }, least: 30 * day, most: 60 * day},
+		"retire_min":  {set: func(p *Policy, d time.Duration) { p.MinRetireInterval = d }, least: 7 * day, most: 30 * day},
+		"retire":      {set: func(p *Policy, d time.Duration) { p.RetireInterval = d }, least: 20 * day, most: 60 * day},
+		"signer_hold": {set: func(p *Policy, d time.Duration) { p.SignerCacheTTL = d }, least: time.Minute, most: 7 * day},
 		"period":      {set: func(p *Policy, d time.Duration) { p.Period = d }, least: 5 * day, most: 730 * day},
 		"period in slots": {set: func(p *Policy, d time.Duration) { p.Period = d }, slots: true,
 			least: 61 * day, most: 730 * day},
 		"publish_safety":            {set: func(p *Policy, d time.Duration) { p.PublishSafety = d }, least: 0, most: 30 * day},
 		"publish safety and period": {set: func(p *Policy, d time.Duration) { p.Period, p.PublishSafety = 6*day, d }, least: 0, most: 6 * day},
-		"rollback":                  {set: func(p *Policy, d time.Duration) { p.Rollback = d }, least: 0, most: 20 * day},
-		"revoked_for":               {set: func(p *Policy, d time.Duration) { p.RevokedFor = d }, least: day, most: 90 * day},
-		"quiet":                     {set: func(p *Policy, d time.Duration) { p.Quiet = d }, least: time.Hour, most: 20 * day},
+		"rollback":                  {set: func(p *Policy, d time.Duration) { p.RollbackPeriod = d }, least: 0, most: 20 * day},
+		"revoked_for":               {set: func(p *Policy, d time.Duration) { p.RevokedPeriod = d }, least: day, most: 90 * day},
+		"quiet":                     {set: func(p *Policy, d time.Duration) { p.QuietPeriod = d }, least: time.Hour, most: 20 * day},
 	} {
 		for value, ok := range map[time.Duration]bool{c.least: true, c.most: true, c.least - time.Second: false, c.most + time.Second: false} {
 			p := wide
@@ -43,15 +43,15 @@ func TestPolicyBoundsAreAllowedThemselves(t *testing.T) {
 // and for no longer than any floor needs it.
 func TestHoldsOfPoliciesBeforeCountWhileSignersGoByThem(t *testing.T) {
 	const at, later = someTime, someTime + 86400
-	p := holding(time.Hour).After(holding(5*day), at)
-	p = holding(30*time.Minute).After(p, later)
+	p := holding(time.Hour).Supersede(holding(5*day), at)
+	p = holding(30*time.Minute).Supersede(p, later)
 	if left := p.holdFrom(later); left < 4*86400 {
 		t.Errorf("a key that was fetched for five days, four of them to come, is held for %d s", left)
 	}
-	over := p.Before.Until + p.Before.For + seconds(mostRetireMax)
+	over := p.PreviousCacheTTL.SupersededAt + p.PreviousCacheTTL.TTL + seconds(mostRetireMax)
 	for when, kept := range map[int64]bool{over: true, over + 1: false} {
-		if p := p.After(p, when); (p.Before != Hold{}) != kept {
-			t.Errorf("%d s past what any floor needs: %+v", when-over, p.Before)
+		if p := p.Supersede(p, when); (p.PreviousCacheTTL != SupersededTTL{}) != kept {
+			t.Errorf("%d s past what any floor needs: %+v", when-over, p.PreviousCacheTTL)
 		}
 	}
 }
@@ -59,11 +59,11 @@ func TestHoldsOfPoliciesBeforeCountWhileSignersGoByThem(t *testing.T) {
 func TestJitterSpreadsIDsEvenly(t *testing.T) {
 	var buckets [10]int
 	for i := range 10000 {
-		j := JitterOf(fmt.Appendf(nil, "token %d", i))
+		j := JitterForID(fmt.Appendf(nil, "token %d", i))
 		if j < -1000 || j > 1000 {
 			t.Fatalf("jitter %d", j)
 		}
-		if j != JitterOf(fmt.Appendf(nil, "token %d", i)) {
+		if j != JitterForID(fmt.Appendf(nil, "token %d", i)) {
 			t.Fatal("jitter is not a function of the ID")
 		}
 		buckets[min(9, (int(j)+1000)/200)]++
@@ -87,13 +87,13 @@ func TestPolicyErrorsNameTheField(t *testing.T) {
 	for field, change := range map[string]func(*Policy){
 		"period":         func(p *Policy) { p.Period = 731 * day },
 		"publish_safety": func(p *Policy) { p.PublishSafety = -1 },
-		"rollback":       func(p *Policy) { p.Rollback = 16 * day },
-		"signer_hold":    func(p *Policy) { p.SignerHold = 8 * day },
-		"retire_min":     func(p *Policy) { p.RetireMin = 22 * day },
-		"retire":         func(p *Policy) { p.Retire = 22 * day },
-		"retire_max":     func(p *Policy) { p.RetireMax = 61 * day },
-		"revoked_for":    func(p *Policy) { p.RevokedFor = day + time.Millisecond },
-		"emergency_wait": func(p *Policy) { p.EmergencyWait = 8 * day },
+		"rollback":       func(p *Policy) { p.RollbackPeriod = 16 * day },
+		"signer_hold":    func(p *Policy) { p.SignerCacheTTL = 8 * day },
+		"retire_min":     func(p *Policy) { p.MinRetireInterval = 22 * day },
+		"retire":         func(p *Policy) { p.RetireInterval = 22 * day },
+		"retire_max":     func(p *Policy) { p.MaxRetireInterval = 61 * day },
+		"revoked_for":    func(p *Policy) { p.RevokedPeriod = day + time.Millisecond },
+		"emergency_wait": func(p *Policy) { p.EmergencyTimeout = 8 * day },
 		"algorithms":     func(p *Policy) { p.Algorithms = nil },
 	} {
 		p := DefaultPolicy()

@@ -216,7 +216,7 @@ type pkcs1Key struct {
 	Version             int
 	N, E, D, P, Q       *big.Int
 	DP, DQ, Coefficient *big.Int
-	More                asn1.RawValue `asn1:"optional"`
+	OtherPrimeInfos     asn1.RawValue `asn1:"optional"`
 }
 
 func parsePKCS1(der []byte) (*Pair, error) {
@@ -224,7 +224,7 @@ func parsePKCS1(der []byte) (*Pair, error) {
 	if err := unmarshalAll(der, &key); err != nil {
 		return nil, fmt.Errorf("PKCS #1: %w", err)
 	}
-	if key.Version != 0 || len(key.More.FullBytes) > 0 {
+	if key.Version != 0 || len(key.OtherPrimeInfos.FullBytes) > 0 {
 		return nil, errors.New("rsa key of more than two primes: make one of two")
 	}
 	return rsaFromNumbers(key.N, key.E, key.D, key.P, key.Q)

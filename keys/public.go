@@ -23,28 +23,28 @@ import (
 //   - a JSON document with one of these.
 //
 // It refuses what ParseRecord refuses, and a private key, which has no business here.
-func ParsePublic(text string) (Public, error) {
+func ParsePublic(text string) (PublicKey, error) {
 	p, err := parsePublic(text, 0)
 	if err != nil {
-		return Public{}, fmt.Errorf("reading public key: %w", err)
+		return PublicKey{}, fmt.Errorf("reading public key: %w", err)
 	}
 	return p, nil
 }
 
 // PublicHalf reads the public key that belongs to a private key in PEM. It takes a hundredth of the time of ParsePrivate, which
 // also checks the private half.
-func PublicHalf(private string) (Public, error) {
+func PublicKeyFromPrivatePEM(private string) (PublicKey, error) {
 	blocks, err := pemBlocks(private)
 	if err != nil {
-		return Public{}, err
+		return PublicKey{}, err
 	}
 	blocks = labelled(blocks, "PRIVATE KEY")
 	if len(blocks) != 1 {
-		return Public{}, fmt.Errorf("%d private keys in PEM, want 1", len(blocks))
+		return PublicKey{}, fmt.Errorf("%d private keys in PEM, want 1", len(blocks))
 	}
 	der, err := blocks[0].der()
 	if err != nil {
-		return Public{}, err
+		return PublicKey{}, err
 	}
 	defer clear(der)
 	key, err := x509.ParsePKCS8PrivateKey(der)
@@ -52,41 +52,41 @@ func PublicHalf(private string) (Public, error) {
 		key, err = x509.ParsePKCS1PrivateKey(der)
 	}
 	if err != nil {
-		return Public{}, err
+		return PublicKey{}, err
 	}
 	signer, ok := key.(crypto.Signer)
 	if !ok {
-		return Public{}, fmt.Errorf("a %T does not sign", key)
+		return PublicKey{}, fmt.Errorf("a %T does not sign", key)
 	}
 	public, err := x509.MarshalPKIXPublicKey(signer.Public())
 	if err != nil {
-		return Public{}, err
+		return PublicKey{}, err
 	}
 	return publicOf(public)
 }
 
-func parsePublic(text string, wraps int) (Public, error) {
+func parsePublic(text string, wraps int) (PublicKey, error) {
 	if len(text) > maxText {
-		return Public{}, fmt.Errorf("%d bytes, at most %d: that is no key", len(text), maxText)
+		return PublicKey{}, fmt.Errorf("%d bytes, at most %d: that is no key", len(text), maxText)
 	}
 	text = trimmed(text)
 	switch {
 	case text == "":
-		return Public{}, errors.New("it is empty: want the TXT payload, its p=, or PEM")
+		return PublicKey{}, errors.New("it is empty: want the TXT payload, its p=, or PEM")
 	case wraps > maxWraps:
-		return Public{}, errors.New("it is wrapped too often: bring the key alone")
+		return PublicKey{}, errors.New("it is wrapped too often: bring the key alone")
 	case strings.HasPrefix(text, "{") || strings.HasPrefix(text, "["):
 		return publicFromJSON(text, wraps)
 	case strings.Contains(text, pemBegin):
 		return publicFromPEM(text)
 	case strings.HasPrefix(text, bindPrivate):
-		return Public{}, errors.New(kindPKCS8.instead())
+		return PublicKey{}, errors.New(kindPKCS8.instead())
 	case strings.Contains(text, "DNSKEY"):
 		return publicFromDNSKEY(text)
 	}
 	payload, err := recordPayload(text)
 	if err != nil {
-		return Public{}, err
+		return PublicKey{}, err
 	}
 	if strings.Contains(payload, ";") || strings.Contains(payload, "p=") {
 		return ParseRecord(payload)
@@ -149,14 +149,14 @@ func quotedStrings(text string) (string, error) {
 
 func isDecimal(text string) bool { return strings.Trim(text, "0123456789") == "" }
 
-func publicFromBase64(text string, wraps int) (Public, error) {
+func publicFromBase64(text string, wraps int) (PublicKey, error) {
 	if found := kindOfText(text); found != kindUnknown {
-		return Public{}, errors.New(found.instead())
+		return PublicKey{}, errors.New(found.instead())
 	}
 	data, ok := fromBase64(escapes.Replace(text))
 	switch {
 	case !ok:
-		return Public{}, errors.New("neither a TXT payload, nor base64, nor PEM")
+		return PublicKey{}, errors.New("neither a TXT payload, nor base64, nor PEM")
 	case len(data) == ed25519.PublicKeySize:
 		return publicEd25519(data)
 	case strings.Contains(string(data), pemBegin):
@@ -165,49 +165,49 @@ func publicFromBase64(text string, wraps int) (Public, error) {
 	return publicFromDER(data)
 }
 
-func publicFromDER(der []byte) (Public, error) {
+func publicFromDER(der []byte) (PublicKey, error) {
 	switch found := kindOfDER(der); found {
 	case kindPublicPKCS1, kindSPKI, kindUnknown:
 		return publicOf(der)
 	default:
-		return Public{}, errors.New(found.instead())
+		return PublicKey{}, errors.New(found.instead())
 	}
 }
 
-func publicFromPEM(text string) (Public, error) {
+func publicFromPEM(text string) (PublicKey, error) {
 	blocks, err := pemBlocks(text)
 	if err != nil {
-		return Public{}, err
+		return PublicKey{}, err
 	}
 	public := labelled(blocks, "PUBLIC KEY")
 	switch {
 	case len(labelled(blocks, "PRIVATE KEY")) > 0:
-		return Public{}, errors.New(kindPKCS8.instead())
+		return PublicKey{}, errors.New(kindPKCS8.instead())
 	case len(public) > 1:
-		return Public{}, fmt.Errorf("there are %d public keys: bring them one by one", len(public))
+		return PublicKey{}, fmt.Errorf("there are %d public keys: bring them one by one", len(public))
 	case len(public) == 0 && labels[blocks[0].label] != kindUnknown:
-		return Public{}, errors.New(labels[blocks[0].label].instead())
+		return PublicKey{}, errors.New(labels[blocks[0].label].instead())
 	case len(public) == 0:
-		return Public{}, fmt.Errorf("the PEM block is %q, want PUBLIC KEY", clip(blocks[0].label))
+		return PublicKey{}, fmt.Errorf("the PEM block is %q, want PUBLIC KEY", clip(blocks[0].label))
 	}
 	der, err := public[0].der()
 	if err != nil {
-		return Public{}, err
+		return PublicKey{}, err
 	}
 	return publicFromDER(der)
 }
 
-func publicFromJSON(text string, wraps int) (Public, error) {
+func publicFromJSON(text string, wraps int) (PublicKey, error) {
 	paths, values, err := jsonTexts(text, func(member, value string) bool {
 		return strings.Contains(member, "pub") || strings.Contains(value, "PUBLIC KEY-----") || strings.Contains(value, "p=")
 	})
 	if err != nil {
-		return Public{}, err
+		return PublicKey{}, err
 	}
-	return onlyKey(paths, values, func(value string) (Public, error) { return parsePublic(value, wraps+1) })
+	return onlyKey(paths, values, func(value string) (PublicKey, error) { return parsePublic(value, wraps+1) })
 }
 
-func publicOf(der []byte) (Public, error) {
+func publicOf(der []byte) (PublicKey, error) {
 	key, err := x509.ParsePKIXPublicKey(der)
 	if err != nil {
 		if plain, plainErr := x509.ParsePKCS1PublicKey(der); plainErr == nil {
@@ -217,13 +217,13 @@ func publicOf(der []byte) (Public, error) {
 	switch key := key.(type) {
 	case *rsa.PublicKey:
 		if err := checkRSAPublic(key.N, big.NewInt(int64(key.E))); err != nil {
-			return Public{}, err
+			return PublicKey{}, err
 		}
-		return Public{Algorithm: RSA2048, rsa: key}, nil
+		return PublicKey{Algorithm: RSA2048, rsa: key}, nil
 	case ed25519.PublicKey:
 		return publicEd25519(key)
 	case *ecdsa.PublicKey:
-		return Public{}, errors.New(kindEC.instead())
+		return PublicKey{}, errors.New(kindEC.instead())
 	}
-	return Public{}, errors.New("it is no public key that DKIM has: want RSA or Ed25519")
+	return PublicKey{}, errors.New("it is no public key that DKIM has: want RSA or Ed25519")
 }

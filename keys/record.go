@@ -20,14 +20,14 @@ const (
 
 	// TTLStretch is added in slots, whose names answered something before, for
 	// resolvers that keep records longer than they may.
-	TTLStretch = 3600
+	TTLOverrunMargin = 3600
 
 	// ClockMargin is added to the negative TTL: two leaders in a row, each with a
 	// clock that most nodes agree with, may be so much apart.
 	ClockMargin = 60
 	// GapMinted is how long after its confirmation a minted selector's record may
 	// still be missing in a cache.
-	GapMinted = TTLNegative + ClockMargin
+	UniquePublishInterval = TTLNegative + ClockMargin
 )
 
 const (
@@ -43,14 +43,14 @@ const (
 var errRevokedPayload = errors.New("key record is revoked: p= is empty")
 
 // Public is the public key. It is safe to print.
-type Public struct {
+type PublicKey struct {
 	Algorithm Algorithm
 	rsa       *rsa.PublicKey
 	ed        ed25519.PublicKey
 }
 
 // Payload is the TXT payload that publishes the key (RFC 6376 section 3.6.1).
-func (p Public) Payload() string {
+func (p PublicKey) Payload() string {
 	if p.Algorithm == Ed25519 {
 		return payloadPrefix(Ed25519) + base64.StdEncoding.EncodeToString(p.ed)
 	}
@@ -76,17 +76,17 @@ func payloadPrefix(a Algorithm) string {
 // receiver should trust: the sizes (ShortKey) and exponents that ParsePrivate refuses, even
 // moduli, moduli with a small factor, Ed25519 points of small order, records for other services
 // or hashes. Errors do not quote the text: it may be a private key. Unknown tags and notes are dropped: Public.Payload is the plain form.
-func ParseRecord(text string) (Public, error) {
+func ParseRecord(text string) (PublicKey, error) {
 	if len(text) > maxPayload {
-		return Public{}, fmt.Errorf("reading key record: %d bytes, at most %d", len(text), maxPayload)
+		return PublicKey{}, fmt.Errorf("reading key record: %d bytes, at most %d", len(text), maxPayload)
 	}
 	tags, err := parseTags(text)
 	if err != nil {
-		return Public{}, fmt.Errorf("reading key record: %w", err)
+		return PublicKey{}, fmt.Errorf("reading key record: %w", err)
 	}
 	p, err := publicFromTags(tags)
 	if err != nil {
-		return Public{}, fmt.Errorf("reading key record: %w", err)
+		return PublicKey{}, fmt.Errorf("reading key record: %w", err)
 	}
 	return p, nil
 }
@@ -125,27 +125,27 @@ func parseTags(text string) (map[string]string, error) {
 	return tags, nil
 }
 
-func publicFromTags(tags map[string]string) (Public, error) {
+func publicFromTags(tags map[string]string) (PublicKey, error) {
 	if v, ok := tags["v"]; ok && v != "DKIM1" {
-		return Public{}, fmt.Errorf("v=%s, want DKIM1", clip(v))
+		return PublicKey{}, fmt.Errorf("v=%s, want DKIM1", clip(v))
 	}
 	if h, ok := tags["h"]; ok && !listed(h, "sha256") {
-		return Public{}, fmt.Errorf("h=%s does not allow sha256", clip(h))
+		return PublicKey{}, fmt.Errorf("h=%s does not allow sha256", clip(h))
 	}
 	if s, ok := tags["s"]; ok && !listed(s, "email") && !listed(s, "*") {
-		return Public{}, fmt.Errorf("s=%s is not for email", clip(s))
+		return PublicKey{}, fmt.Errorf("s=%s is not for email", clip(s))
 	}
 	text, ok := tags["p"]
 	if !ok {
-		return Public{}, errors.New("no p= tag")
+		return PublicKey{}, errors.New("no p= tag")
 	}
 	text = strings.NewReplacer(" ", "", "\t", "", "\r", "", "\n", "").Replace(text)
 	if text == "" {
-		return Public{}, errRevokedPayload
+		return PublicKey{}, errRevokedPayload
 	}
 	data, err := base64.StdEncoding.Strict().DecodeString(text)
 	if err != nil {
-		return Public{}, fmt.Errorf("p= is not base64: %w", err)
+		return PublicKey{}, fmt.Errorf("p= is not base64: %w", err)
 	}
 	k, ok := tags["k"]
 	switch {
@@ -154,7 +154,7 @@ func publicFromTags(tags map[string]string) (Public, error) {
 	case k == "ed25519":
 		return publicEd25519(data)
 	}
-	return Public{}, fmt.Errorf("k=%s, want rsa or ed25519", clip(k))
+	return PublicKey{}, fmt.Errorf("k=%s, want rsa or ed25519", clip(k))
 }
 
 // listed says whether a colon-separated tag value has an item.
@@ -167,33 +167,33 @@ func listed(list, item string) bool {
 	return false
 }
 
-func publicRSA(der []byte) (Public, error) {
+func publicRSA(der []byte) (PublicKey, error) {
 	key, err := x509.ParsePKIXPublicKey(der)
 	if err != nil {
 		// RFC 6376 names RSAPublicKey, its erratum 3017 SubjectPublicKeyInfo:
 		// both are in use, and we publish the second.
 		plain, plainErr := x509.ParsePKCS1PublicKey(der)
 		if plainErr != nil {
-			return Public{}, fmt.Errorf("p= is not an RSA public key: %w", err)
+			return PublicKey{}, fmt.Errorf("p= is not an RSA public key: %w", err)
 		}
 		key = plain
 	}
 	public, ok := key.(*rsa.PublicKey)
 	if !ok {
-		return Public{}, fmt.Errorf("p= is a %T, but k= says rsa", key)
+		return PublicKey{}, fmt.Errorf("p= is a %T, but k= says rsa", key)
 	}
 	if err := checkRSAPublic(public.N, big.NewInt(int64(public.E))); err != nil {
-		return Public{}, err
+		return PublicKey{}, err
 	}
-	return Public{Algorithm: RSA2048, rsa: public}, nil
+	return PublicKey{Algorithm: RSA2048, rsa: public}, nil
 }
 
-func publicEd25519(data []byte) (Public, error) {
+func publicEd25519(data []byte) (PublicKey, error) {
 	if len(data) != ed25519.PublicKeySize {
-		return Public{}, fmt.Errorf("ed25519 key of %d bytes, want %d", len(data), ed25519.PublicKeySize)
+		return PublicKey{}, fmt.Errorf("ed25519 key of %d bytes, want %d", len(data), ed25519.PublicKeySize)
 	}
 	if err := checkPoint(data); err != nil {
-		return Public{}, err
+		return PublicKey{}, err
 	}
-	return Public{Algorithm: Ed25519, ed: ed25519.PublicKey(data)}, nil
+	return PublicKey{Algorithm: Ed25519, ed: ed25519.PublicKey(data)}, nil
 }

@@ -108,11 +108,11 @@ func TestRFC6376KeySizes(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		public := Public{Algorithm: RSA2048, rsa: &key.PublicKey}
+		public := PublicKey{Algorithm: RSA2048, rsa: &key.PublicKey}
 		if _, err := ParseRecord(public.Payload()); err != nil {
 			t.Errorf("%d bits: %v", bits, err)
 		}
-		if err := public.CheckNew(); (err == nil) != ok {
+		if err := public.CheckNewKeySize(); (err == nil) != ok {
 			t.Errorf("%d bits for a new key: %v", bits, err)
 		}
 	}

@@ -26,10 +26,10 @@ func TestRFC8463ExampleKey(t *testing.T) {
 	if p.Payload() != rfc8463Record {
 		t.Errorf("record %q, want %q", p.Payload(), rfc8463Record)
 	}
-	if p.Seed() != rfc8463Seed {
-		t.Errorf("seed %q, want %q", p.Seed(), rfc8463Seed)
+	if p.SeedBase64() != rfc8463Seed {
+		t.Errorf("seed %q, want %q", p.SeedBase64(), rfc8463Seed)
 	}
-	if err := p.Check(); err != nil {
+	if err := p.SelfTest(); err != nil {
 		t.Error(err)
 	}
 	public, err := ParseRecord(rfc8463Record)
@@ -79,7 +79,7 @@ func TestSeedIsNeverTheNameOfAFile(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	text := p.Seed()
+	text := p.SeedBase64()
 	if text[0] == '/' {
 		t.Errorf("rspamd would look for a file %q", text)
 	}

@@ -47,7 +47,7 @@ type Key struct {
 	Imported bool
 	// Outdated: a planned rotation replaced the key, so nobody believes that it was stolen. It is only written with minted
 	// selectors: with slots, stolen says it.
-	Outdated bool
+	RoutinelyRetired bool
 	// Compromised reports that somebody who must not sign for the domain may have the private key.
 	// Emergencies and [Ring.RevokeAnyway] set it, and drills do not. Nothing clears it, not even a
 	// rollback. See [Ring.Exposures].
@@ -58,20 +58,20 @@ type Key struct {
 	// Gap is how many seconds after ConfirmedAt a cache may still hold an older answer for the
 	// name. It is 0 if nobody can have asked for the name before, the negative TTL if the name did
 	// not exist, and an hour more than the slot's earlier TTL otherwise.
-	Gap         int64
-	ActivatedAt int64
-	RetiredAt   int64 // left Active
-	RevokedAt   int64
+	PublishInterval int64
+	ActivatedAt     int64
+	RetiredAt       int64 // left Active
+	RevokedAt       int64
 	// SwitchBy is set by an emergency with ActionSwitch: the retired key is revoked at this time
 	// at the latest. 0 otherwise.
-	SwitchBy int64
+	RevokeDeadline int64
 	// RetiredUntil: the retired key is still in use, so it is not revoked before this time.
-	RetiredUntil int64
+	InUseUntil int64
 	// SignersHoldUntil: the domain was in another pool, whose policy let mail servers keep the key until this
 	// time. 0: the present pool's policy counts.
-	SignersHoldUntil int64
+	SignerCachedUntil int64
 	// BroughtBy is the number of the rotation of many domains that activated the key; 0: none did.
-	BroughtBy int64
+	ActivatedByRotation int64
 
 	Sealed  []byte // sealed compact private key; empty once revoked
 	Payload string // TXT payload of the public key; empty once revoked
@@ -80,7 +80,7 @@ type Key struct {
 // Ring is the keys of one domain: an immutable value. Methods that change anything
 // return another ring. Times are seconds since 1970.
 type Ring struct {
-	Mode   RingMode
+	Mode   SelectorMode
 	NextID uint32
 	Keys   []Key // by ID
 	// SlotFreeAt says for each slot that had a key when the last cache forgets the slot's old answer. Only
@@ -95,29 +95,29 @@ type Ring struct {
 	//
 	// A mail server may keep the old key and sign with it under the slot's new record. So
 	// the slot's next key must wait for SignerHold after this time.
-	LastGivenOut map[string]GivenOut
+	LastDeliveries map[string]LastDelivery
 	// Jitter spreads the period, -1000 to 1000 thousandths of jitterShare,
 	// derived from the domain's ID: JitterOf.
 	Jitter int16
 	// RolledFrom has, by algorithm, the ID of the previous key, to which a rollback can return.
-	RolledFrom map[Algorithm]uint32
+	RollbackTarget map[Algorithm]uint32
 	// PendingSwitch are the emergencies that wait for their standby, by algorithm.
 	PendingSwitch map[Algorithm]PendingSwitch
 	// Rotation is the number of the rotation of many domains that the ring takes part in, until every
 	// algorithm has a standby again; 0: none. It is only for counts: no step depends on it.
-	Rotation uint32
+	BulkRotation uint32
 	// LeftAt is when the domain began to leave: nothing signs, nothing new is
 	// published. 0 otherwise.
-	LeftAt int64
+	DeletingSince int64
 	// DroppedUntil is until when caches may hold a compromised key that is no longer in Keys, or a
 	// removed record that may have had one. It is 0 if there is neither.
-	DroppedUntil int64
+	DroppedCachedUntil int64
 	// Seen is what the customer's DNS shows of the keys. Append does not write it.
-	Seen Seen
+	Observed Observed
 }
 
 // GivenOut is until when nodes may have given a private key to mail servers.
-type GivenOut struct {
+type LastDelivery struct {
 	// At is when the key stopped signing or, if Confirmed, when all nodes knew that.
 	At int64
 	// Confirmed: no node gives the key out after At. Otherwise, some nodes may not know yet that it stopped signing.
@@ -125,19 +125,19 @@ type GivenOut struct {
 }
 
 // RingMode says how selectors are named.
-type RingMode uint8
+type SelectorMode uint8
 
 const (
-	Minted RingMode = 1 // a fresh selector for every key, never reused
-	Slots  RingMode = 2 // three fixed selectors per algorithm
+	UniqueSelectors SelectorMode = 1 // a fresh selector for every key, never reused
+	FixedSlots      SelectorMode = 2 // three fixed selectors per algorithm
 )
 
 // String is the mode's name in scenarios and errors.
-func (m RingMode) String() string {
+func (m SelectorMode) String() string {
 	switch m {
-	case Minted:
+	case UniqueSelectors:
 		return "minted"
-	case Slots:
+	case FixedSlots:
 		return "slots"
 	}
 	return fmt.Sprintf("ring mode %d", uint8(m))
@@ -203,8 +203,8 @@ func slotOf(a Algorithm, label string) uint8 {
 // Usually there is one active key and at most one standby per algorithm. With no active key, all are
 // standbys, and Begin chooses the one that signs first. With no keys, the ring is empty. Plan then asks for
 // the first key of each algorithm.
-func Start(mode RingMode, jitter int16, at int64, active, standby []Material) (Ring, error) {
-	if mode != Minted && mode != Slots {
+func NewRing(mode SelectorMode, jitter int16, at int64, active, standby []Material) (Ring, error) {
+	if mode != UniqueSelectors && mode != FixedSlots {
 		return Ring{}, fmt.Errorf("starting ring: %s is unknown", mode)
 	}
 	if at <= 0 {
@@ -244,7 +244,7 @@ func (r Ring) newKey(m *Material, at int64) (Key, error) {
 	if err != nil {
 		return Key{}, err
 	}
-	if r.Mode == Minted {
+	if r.Mode == UniqueSelectors {
 		return key, r.mintable(m)
 	}
 	slot, err := r.slotFor(m.Algorithm, m.Selector, at)
@@ -296,7 +296,7 @@ func (r Ring) mintable(m *Material) error {
 	if err := CheckSelector(m.Selector); err != nil {
 		return err
 	}
-	if _, ok := r.BySelector(m.Selector); ok {
+	if _, ok := r.KeyBySelector(m.Selector); ok {
 		return fmt.Errorf("selector %q is in use", m.Selector)
 	}
 	if _, ok := r.RemovedAt[m.Selector]; ok {
@@ -313,27 +313,27 @@ func (r Ring) mintable(m *Material) error {
 }
 
 // NotReady is why a step is refused that fits the ring but not yet the time.
-type NotReady struct {
-	At   int64  // when it can be done; 0 where that is not known yet
-	What string // what is waited for: "standby 2611-abcdef"
-	Why  string // further words where the time is not known; may be empty
+type NotReadyError struct {
+	ReadyAt int64  // when it can be done; 0 where that is not known yet
+	Subject string // what is waited for: "standby 2611-abcdef"
+	Reason  string // further words where the time is not known; may be empty
 }
 
 // Error says what is waited for, and until when.
-func (e *NotReady) Error() string {
-	if e.At == 0 {
-		if e.Why == "" {
-			return e.What + " is not free yet"
+func (e *NotReadyError) Error() string {
+	if e.ReadyAt == 0 {
+		if e.Reason == "" {
+			return e.Subject + " is not free yet"
 		}
-		return e.What + " is not ready: " + e.Why
+		return e.Subject + " is not ready: " + e.Reason
 	}
-	return fmt.Sprintf("%s is not ready before %s", e.What, time.Unix(e.At, 0).UTC().Format(time.RFC3339))
+	return fmt.Sprintf("%s is not ready before %s", e.Subject, time.Unix(e.ReadyAt, 0).UTC().Format(time.RFC3339))
 }
 
 // LastReplaced is the key of an algorithm that another one replaced last, or is about to replace.
-func (r Ring) LastReplaced(a Algorithm) (last Key, ok bool) {
+func (r Ring) LastReplacedKey(a Algorithm) (last Key, ok bool) {
 	if wish, waits := r.PendingSwitch[a]; waits {
-		return r.ByID(wish.Key)
+		return r.KeyByID(wish.KeyID)
 	}
 	for _, k := range r.Keys {
 		if k.Algorithm == a && k.Stage != Active && k.RetiredAt != 0 && k.RetiredAt >= last.RetiredAt {
@@ -351,7 +351,7 @@ func (r Ring) with(k Key) Ring {
 }
 
 // Active is the signing key of an algorithm, if any.
-func (r Ring) Active(a Algorithm) (Key, bool) {
+func (r Ring) ActiveKey(a Algorithm) (Key, bool) {
 	if i := r.active(a); i >= 0 {
 		return r.Keys[i], true
 	}
@@ -368,9 +368,9 @@ func (r *Ring) active(a Algorithm) int {
 }
 
 // Signing are the keys that sign here, one an algorithm, RSA first.
-func (r Ring) Signing() (list []Key) {
+func (r Ring) SigningKeys() (list []Key) {
 	for _, a := range []Algorithm{RSA2048, Ed25519} {
-		if k, ok := r.Active(a); ok && !k.PublicOnly {
+		if k, ok := r.ActiveKey(a); ok && !k.PublicOnly {
 			list = append(list, k)
 		}
 	}
@@ -379,9 +379,9 @@ func (r Ring) Signing() (list []Key) {
 
 // Standby is the standby of an algorithm, if any: the key that signs next. A public-only key never is.
 // In slots mode, neither is a key that receivers cannot find.
-func (r Ring) Standby(a Algorithm) (Key, bool) {
+func (r Ring) StandbyKey(a Algorithm) (Key, bool) {
 	i := r.standby(a)
-	if i < 0 || r.Mode == Slots && !r.finds(&r.Keys[i]) {
+	if i < 0 || r.Mode == FixedSlots && !r.finds(&r.Keys[i]) {
 		return Key{}, false
 	}
 	return r.Keys[i], true
@@ -410,12 +410,12 @@ func (r Ring) has(a Algorithm, s Stage) bool {
 	if s == Active {
 		return r.active(a) >= 0
 	}
-	_, ok := r.Standby(a)
+	_, ok := r.StandbyKey(a)
 	return ok
 }
 
 // ByID finds a key.
-func (r Ring) ByID(id uint32) (Key, bool) {
+func (r Ring) KeyByID(id uint32) (Key, bool) {
 	for i := range r.Keys {
 		if r.Keys[i].ID == id {
 			return r.Keys[i], true
@@ -425,7 +425,7 @@ func (r Ring) ByID(id uint32) (Key, bool) {
 }
 
 // BySelector finds a key.
-func (r Ring) BySelector(selector string) (Key, bool) {
+func (r Ring) KeyBySelector(selector string) (Key, bool) {
 	for i := range r.Keys {
 		if r.Keys[i].Selector == selector {
 			return r.Keys[i], true
@@ -447,12 +447,12 @@ func (r Ring) index(id uint32) int {
 // clone is a copy that may be changed before it is handed out.
 func (r Ring) clone() Ring {
 	r.Keys = slices.Clone(r.Keys)
-	if r.Mode == Slots {
+	if r.Mode == FixedSlots {
 		r.SlotFreeAt = roomy(r.SlotFreeAt)
 	} else {
 		r.RemovedAt = roomy(r.RemovedAt)
 	}
-	r.RolledFrom, r.LastGivenOut = roomy(r.RolledFrom), roomy(r.LastGivenOut)
+	r.RollbackTarget, r.LastDeliveries = roomy(r.RollbackTarget), roomy(r.LastDeliveries)
 	r.PendingSwitch = maps.Clone(r.PendingSwitch)
 	return r
 }

@@ -15,13 +15,13 @@ func testMaterial(id uint32, a Algorithm, selector string) Material {
 		Payload: fmt.Sprintf("%skey%d", RevokedPayload(a), id)}
 }
 
-func testRing(t *testing.T, mode RingMode) Ring {
+func testRing(t *testing.T, mode SelectorMode) Ring {
 	t.Helper()
 	selectors := [4]string{"2611-aaaaaa", "2611-bbbbbb", "2611-cccccc", "2611-dddddd"}
-	if mode == Slots {
+	if mode == FixedSlots {
 		selectors = [4]string{}
 	}
-	r, err := Start(mode, -7, someTime,
+	r, err := NewRing(mode, -7, someTime,
 		[]Material{testMaterial(1, RSA2048, selectors[0]), testMaterial(2, Ed25519, selectors[1])},
 		[]Material{testMaterial(3, RSA2048, selectors[2]), testMaterial(4, Ed25519, selectors[3])})
 	if err != nil {
@@ -33,7 +33,7 @@ func testRing(t *testing.T, mode RingMode) Ring {
 // payloads answers as DNS does for a ring.
 func payloads(r Ring) func(string) string {
 	return func(selector string) string {
-		k, _ := r.BySelector(selector)
+		k, _ := r.KeyBySelector(selector)
 		return k.Payload
 	}
 }
@@ -47,34 +47,34 @@ func TestStartRefusesWhatIsNoRing(t *testing.T) {
 	}
 	second := testMaterial(2, RSA2048, "s2")
 	for name, test := range map[string]struct {
-		mode            RingMode
+		mode            SelectorMode
 		jitter          int16
 		at              int64
 		active, standby []Material
 		want            string
 	}{
 		"mode":             {7, 0, someTime, []Material{good}, nil, "ring mode 7 is unknown"},
-		"time":             {Minted, 0, 0, []Material{good}, nil, "not after 1970"},
-		"jitter":           {Minted, 1001, someTime, []Material{good}, nil, "jitter 1001"},
-		"two active":       {Minted, 0, someTime, []Material{good, second}, nil, "two active keys of rsa2048"},
-		"two standby":      {Minted, 0, someTime, []Material{good}, []Material{second, testMaterial(3, RSA2048, "s3")}, "two standby keys"},
-		"same selector":    {Minted, 0, someTime, []Material{good}, []Material{testMaterial(2, RSA2048, "s1")}, `"s1" is in use`},
-		"algorithm":        {Minted, 0, someTime, with(func(m *Material) { m.Algorithm = 9 }), nil, "algorithm 9 is unknown"},
-		"no selector":      {Minted, 0, someTime, with(func(m *Material) { m.Selector = "" }), nil, "no selector"},
-		"bad selector":     {Minted, 0, someTime, with(func(m *Material) { m.Selector = "S1" }), nil, "lower-case"},
-		"no payload":       {Minted, 0, someTime, with(func(m *Material) { m.Payload = "" }), nil, "no payload"},
-		"revoked payload":  {Minted, 0, someTime, with(func(m *Material) { m.Payload = RevokedPayload(RSA2048) }), nil, "no payload"},
-		"long payload":     {Minted, 0, someTime, with(func(m *Material) { m.Payload = strings.Repeat("a", 2049) }), nil, "at most 2048"},
-		"nothing sealed":   {Minted, 0, someTime, with(func(m *Material) { m.Sealed = nil }), nil, "no sealed private key"},
-		"too much sealed":  {Minted, 0, someTime, with(func(m *Material) { m.Sealed = make([]byte, 1025) }), nil, "at most 1024"},
-		"public and seal":  {Minted, 0, someTime, with(func(m *Material) { m.PublicOnly = true }), nil, "public-only key with a sealed"},
-		"sealed for other": {Minted, 0, someTime, with(func(m *Material) { m.ID = 2 }), nil, "sealed for key 2, but the next key is 1"},
-		"no such slot":     {Slots, 0, someTime, with(func(m *Material) { m.Selector = "ke1" }), nil, "want k1 to k3"},
-		"slot taken": {Slots, 0, someTime, with(func(m *Material) { m.Selector = "k2" }),
+		"time":             {UniqueSelectors, 0, 0, []Material{good}, nil, "not after 1970"},
+		"jitter":           {UniqueSelectors, 1001, someTime, []Material{good}, nil, "jitter 1001"},
+		"two active":       {UniqueSelectors, 0, someTime, []Material{good, second}, nil, "two active keys of rsa2048"},
+		"two standby":      {UniqueSelectors, 0, someTime, []Material{good}, []Material{second, testMaterial(3, RSA2048, "s3")}, "two standby keys"},
+		"same selector":    {UniqueSelectors, 0, someTime, []Material{good}, []Material{testMaterial(2, RSA2048, "s1")}, `"s1" is in use`},
+		"algorithm":        {UniqueSelectors, 0, someTime, with(func(m *Material) { m.Algorithm = 9 }), nil, "algorithm 9 is unknown"},
+		"no selector":      {UniqueSelectors, 0, someTime, with(func(m *Material) { m.Selector = "" }), nil, "no selector"},
+		"bad selector":     {UniqueSelectors, 0, someTime, with(func(m *Material) { m.Selector = "S1" }), nil, "lower-case"},
+		"no payload":       {UniqueSelectors, 0, someTime, with(func(m *Material) { m.Payload = "" }), nil, "no payload"},
+		"revoked payload":  {UniqueSelectors, 0, someTime, with(func(m *Material) { m.Payload = RevokedPayload(RSA2048) }), nil, "no payload"},
+		"long payload":     {UniqueSelectors, 0, someTime, with(func(m *Material) { m.Payload = strings.Repeat("a", 2049) }), nil, "at most 2048"},
+		"nothing sealed":   {UniqueSelectors, 0, someTime, with(func(m *Material) { m.Sealed = nil }), nil, "no sealed private key"},
+		"too much sealed":  {UniqueSelectors, 0, someTime, with(func(m *Material) { m.Sealed = make([]byte, 1025) }), nil, "at most 1024"},
+		"public and seal":  {UniqueSelectors, 0, someTime, with(func(m *Material) { m.PublicOnly = true }), nil, "public-only key with a sealed"},
+		"sealed for other": {UniqueSelectors, 0, someTime, with(func(m *Material) { m.ID = 2 }), nil, "sealed for key 2, but the next key is 1"},
+		"no such slot":     {FixedSlots, 0, someTime, with(func(m *Material) { m.Selector = "ke1" }), nil, "want k1 to k3"},
+		"slot taken": {FixedSlots, 0, someTime, with(func(m *Material) { m.Selector = "k2" }),
 			[]Material{testMaterial(2, RSA2048, "k2")}, "slot k2 is not free"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			_, err := Start(test.mode, test.jitter, test.at, test.active, test.standby)
+			_, err := NewRing(test.mode, test.jitter, test.at, test.active, test.standby)
 			if err == nil {
 				t.Fatal("it started")
 			}
@@ -86,26 +86,26 @@ func TestStartRefusesWhatIsNoRing(t *testing.T) {
 }
 
 func TestMoveInKeepsTheSlotsThatKeysHave(t *testing.T) {
-	r, err := Start(Slots, 0, someTime, []Material{testMaterial(1, RSA2048, "k3")}, []Material{testMaterial(2, RSA2048, "k1")})
+	r, err := NewRing(FixedSlots, 0, someTime, []Material{testMaterial(1, RSA2048, "k3")}, []Material{testMaterial(2, RSA2048, "k1")})
 	if err != nil {
 		t.Fatal(err)
 	}
-	active, _ := r.Active(RSA2048)
-	standby, _ := r.Standby(RSA2048)
+	active, _ := r.ActiveKey(RSA2048)
+	standby, _ := r.StandbyKey(RSA2048)
 	if active.Selector != "k3" || standby.Selector != "k1" {
 		t.Errorf("active %s, standby %s", active.Selector, standby.Selector)
 	}
-	place, err := r.Place(RSA2048, someTime)
+	place, err := r.NextPlacement(RSA2048, someTime)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if want := (Place{ID: 3, Selector: "k2"}); place != want {
+	if want := (Placement{ID: 3, Selector: "k2"}); place != want {
 		t.Errorf("the next key goes to %+v, want %+v", place, want)
 	}
 }
 
 func TestMaterialSealedForAnotherPlaceIsRefused(t *testing.T) {
-	r, err := Start(Slots, 0, someTime, []Material{testMaterial(1, RSA2048, "")}, nil)
+	r, err := NewRing(FixedSlots, 0, someTime, []Material{testMaterial(1, RSA2048, "")}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -115,16 +115,16 @@ func TestMaterialSealedForAnotherPlaceIsRefused(t *testing.T) {
 		"a taken slot":      testMaterial(2, RSA2048, "k1"),
 		"another algorithm": testMaterial(2, Ed25519, "ke1"),
 	} {
-		if _, err := r.Take(publish, someTime, DefaultPolicy(), &m); err == nil {
+		if _, err := r.ApplyStep(publish, someTime, DefaultPolicy(), &m); err == nil {
 			t.Errorf("material for %s was taken", name)
 		}
 	}
 	m := testMaterial(2, RSA2048, "k3")
-	next, err := r.Take(publish, someTime, DefaultPolicy(), &m)
+	next, err := r.ApplyStep(publish, someTime, DefaultPolicy(), &m)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if k, _ := next.Standby(RSA2048); k.Selector != "k3" {
+	if k, _ := next.StandbyKey(RSA2048); k.Selector != "k3" {
 		t.Errorf("sealed for k3, published at %s", k.Selector)
 	}
 }
@@ -132,23 +132,23 @@ func TestMaterialSealedForAnotherPlaceIsRefused(t *testing.T) {
 func TestRemovedSelectorsStayReserved(t *testing.T) {
 	p := DefaultPolicy()
 	at := time.Date(2026, 11, 1, 0, 0, 0, 0, time.UTC).Unix()
-	r, err := Start(Minted, 0, at, []Material{testMaterial(1, RSA2048, "2611-aaaaaa")}, []Material{testMaterial(2, RSA2048, "chosen")})
+	r, err := NewRing(UniqueSelectors, 0, at, []Material{testMaterial(1, RSA2048, "2611-aaaaaa")}, []Material{testMaterial(2, RSA2048, "chosen")})
 	if err != nil {
 		t.Fatal(err)
 	}
 	for r.has(RSA2048, Standby) {
-		k, _ := r.Standby(RSA2048)
+		k, _ := r.StandbyKey(RSA2048)
 		if r, err = r.Revoke(k.ID, at); err != nil {
 			t.Fatal(err)
 		}
-		if r, err = r.Take(Step{Kind: StepRemove, Algorithm: RSA2048, Key: k.ID}, at+int64(p.RevokedFor/time.Second), p, nil); err != nil {
+		if r, err = r.ApplyStep(Step{Kind: StepRemove, Algorithm: RSA2048, KeyID: k.ID}, at+int64(p.RevokedPeriod/time.Second), p, nil); err != nil {
 			t.Fatal(err)
 		}
 		if k.Selector == "2611-bbbbbb" {
 			break
 		}
 		m := testMaterial(r.NextID, RSA2048, "2611-bbbbbb")
-		if r, err = r.Take(Step{Kind: StepPublish, Algorithm: RSA2048}, at, p, &m); err != nil {
+		if r, err = r.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, at, p, &m); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -159,7 +159,7 @@ func TestRemovedSelectorsStayReserved(t *testing.T) {
 		"2611-cccccc": "month long past", // nothing tells it from one that was forgotten
 	} {
 		m := testMaterial(r.NextID, RSA2048, selector)
-		_, err := r.Take(Step{Kind: StepPublish, Algorithm: RSA2048}, year, p, &m)
+		_, err := r.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, year, p, &m)
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %q", selector, err, want)
 		}
@@ -170,21 +170,21 @@ func TestRemovedSelectorsAreForgottenOnceTheirMonthIsPast(t *testing.T) {
 	p := DefaultPolicy()
 	random := rand.New(rand.NewSource(1))
 	at := time.Date(2026, 11, 1, 0, 0, 0, 0, time.UTC)
-	first, err := MintSelector(random, at)
+	first, err := NewUniqueSelector(random, at)
 	if err != nil {
 		t.Fatal(err)
 	}
-	r, err := Start(Minted, 0, at.Unix(), []Material{testMaterial(1, RSA2048, first)}, nil)
+	r, err := NewRing(UniqueSelectors, 0, at.Unix(), []Material{testMaterial(1, RSA2048, first)}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	most := 0
 	for range 400 { // steps: some thirty years of rotations
-		step, due, _ := r.Next(p)
+		step, due, _ := r.NextStep(p)
 		now := max(due, at.Unix())
 		var m *Material
 		if step.Kind == StepPublish {
-			selector, err := MintSelector(random, time.Unix(now, 0))
+			selector, err := NewUniqueSelector(random, time.Unix(now, 0))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -192,7 +192,7 @@ func TestRemovedSelectorsAreForgottenOnceTheirMonthIsPast(t *testing.T) {
 			m = &material
 		}
 		step.Usage = &Usage{Complete: true}
-		if r, err = r.Take(step, now, p, m); err != nil {
+		if r, err = r.ApplyStep(step, now, p, m); err != nil {
 			t.Fatal(err)
 		}
 		most = max(most, len(r.RemovedAt))
@@ -207,14 +207,14 @@ func TestRemovedSelectorsAreForgottenOnceTheirMonthIsPast(t *testing.T) {
 
 func TestKeysOfOneAlgorithmAreBounded(t *testing.T) {
 	p := DefaultPolicy()
-	r, err := Start(Minted, 0, someTime, []Material{testMaterial(1, RSA2048, "s1")}, nil)
+	r, err := NewRing(UniqueSelectors, 0, someTime, []Material{testMaterial(1, RSA2048, "s1")}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	at := int64(someTime)
 	publish := func() error {
 		m := testMaterial(r.NextID, RSA2048, fmt.Sprintf("s%d", r.NextID))
-		next, err := r.Take(Step{Kind: StepPublish, Algorithm: RSA2048}, at, p, &m)
+		next, err := r.ApplyStep(Step{Kind: StepPublish, Algorithm: RSA2048}, at, p, &m)
 		if err == nil {
 			r = next
 		}
@@ -224,18 +224,18 @@ func TestKeysOfOneAlgorithmAreBounded(t *testing.T) {
 		if err := publish(); err != nil {
 			t.Fatal(err)
 		}
-		k, _ := r.Standby(RSA2048)
+		k, _ := r.StandbyKey(RSA2048)
 		for _, kind := range []StepKind{StepConfirm, StepActivate} {
-			if r, err = r.Take(Step{Kind: kind, Algorithm: RSA2048, Key: k.ID}, at, p, nil); err != nil {
+			if r, err = r.ApplyStep(Step{Kind: kind, Algorithm: RSA2048, KeyID: k.ID}, at, p, nil); err != nil {
 				t.Fatal(err)
 			}
-			at += GapMinted
+			at += UniquePublishInterval
 		}
 	}
 	if err := publish(); err == nil {
 		t.Errorf("a domain has %d keys of one algorithm", len(r.Keys))
 	}
-	if step, _, _ := r.Next(p); step.Kind != StepRevoke {
+	if step, _, _ := r.NextStep(p); step.Kind != StepRevoke {
 		t.Errorf("%s is planned, want revoke: nothing else makes room", step.Kind)
 	}
 }
@@ -258,12 +258,12 @@ func TestSelectorsAreForgottenWhenTheirMonthsAreOver(t *testing.T) {
 
 // Of what a domain that comes back is brought, only what it lacks is taken.
 func TestRevivalIgnoresMaterialBeyondItsNeeds(t *testing.T) {
-	r := testRing(t, Minted).Leave(someTime+100, DefaultPolicy())
-	back, err := r.Revive(someTime+200, []Algorithm{RSA2048, Ed25519}, []Material{testMaterial(5, RSA2048, "2611-eeeeee")})
+	r := testRing(t, UniqueSelectors).BeginDeletion(someTime+100, DefaultPolicy())
+	back, err := r.Undelete(someTime+200, []Algorithm{RSA2048, Ed25519}, []Material{testMaterial(5, RSA2048, "2611-eeeeee")})
 	if err != nil || len(back.Keys) != len(r.Keys) {
 		t.Errorf("%d keys became %d: %v", len(r.Keys), len(back.Keys), err)
 	}
-	if needs := back.ReviveNeeds([]Algorithm{RSA2048, Ed25519}); len(needs) > 0 {
+	if needs := back.AlgorithmsNeedingKey([]Algorithm{RSA2048, Ed25519}); len(needs) > 0 {
 		t.Errorf("a ring that signs needs %v", needs)
 	}
 }
@@ -272,16 +272,16 @@ func TestRevivalIgnoresMaterialBeyondItsNeeds(t *testing.T) {
 // else, is counted.
 func TestOnlyKeysThatSignNoMoreAreCounted(t *testing.T) {
 	late := int64(someTime + 10_000)
-	r := stepped(t, readyPair(t, Slots), late, Step{Kind: StepActivate, Key: 2})
+	r := stepped(t, readyPair(t, FixedSlots), late, Step{Kind: StepActivate, KeyID: 2})
 	counted := func(r Ring) (selectors string) {
 		for _, record := range r.Records([]Algorithm{RSA2048}) {
-			if record.Counted {
+			if record.CountQueries {
 				selectors += record.Selector + " "
 			}
 		}
 		return selectors
 	}
-	if got := counted(readyPair(t, Slots)); got != "" {
+	if got := counted(readyPair(t, FixedSlots)); got != "" {
 		t.Errorf("an active key, a standby and an empty slot: %sis watched", got)
 	}
 	if got := counted(r); got != "k1 " {

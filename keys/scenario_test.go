@@ -95,23 +95,23 @@ func (s *scenario) refused(rest string) error {
 		}
 		until, words = s.start+offset, words[2:]
 	}
-	before := s.ring.Append(nil)
+	before := s.ring.AppendEncoded(nil)
 	err := s.do(words)
 	if err == nil {
 		return errors.New("it was not refused")
 	}
-	if !bytes.Equal(before, s.ring.Append(nil)) {
+	if !bytes.Equal(before, s.ring.AppendEncoded(nil)) {
 		return errors.New("it was refused and changed the ring")
 	}
 	if want = strings.TrimSpace(want); !strings.Contains(err.Error(), want) {
 		return fmt.Errorf("refused with %q, want %q", err, want)
 	}
-	var early *NotReady
+	var early *NotReadyError
 	if until != 0 && !errors.As(err, &early) {
 		return fmt.Errorf("refused with %q, which names no time", err)
 	}
-	if until != 0 && early.At != until {
-		return fmt.Errorf("refused until %s, want %s", s.offset(early.At), s.offset(until))
+	if until != 0 && early.ReadyAt != until {
+		return fmt.Errorf("refused until %s, want %s", s.offset(early.ReadyAt), s.offset(until))
 	}
 	return nil
 }
@@ -136,7 +136,7 @@ func (s *scenario) do(words []string) error {
 		next, err = s.run(words[1:])
 	case "revoke":
 		anyway := words[1] == "anyway"
-		key, ok := s.ring.BySelector(words[len(words)-1])
+		key, ok := s.ring.KeyBySelector(words[len(words)-1])
 		if !ok {
 			return errors.New("no such key")
 		}
@@ -148,12 +148,12 @@ func (s *scenario) do(words []string) error {
 		switch a, err = ParseAlgorithm(words[1]); {
 		case err != nil:
 		case words[0] == "drill":
-			next, err = s.ring.Drill(a, 0, s.now, s.policy)
+			next, err = s.ring.RotateDrill(a, 0, s.now, s.policy)
 		default:
-			next, err = s.ring.Renew(a)
+			next, err = s.ring.RequestRotation(a)
 		}
 	case "leave":
-		next = s.ring.Leave(s.now, s.policy)
+		next = s.ring.BeginDeletion(s.now, s.policy)
 	case "restore":
 		var material []Material
 		for _, word := range words[1:] {
@@ -163,7 +163,7 @@ func (s *scenario) do(words []string) error {
 			}
 			material = append(material, s.material(s.ring, a, len(material)))
 		}
-		next, err = s.ring.Revive(s.now, s.algorithms, material)
+		next, err = s.ring.Undelete(s.now, s.algorithms, material)
 	default:
 		return errors.New("unknown command")
 	}
@@ -182,7 +182,7 @@ func (s *scenario) emergency(words []string, compromised bool) (Ring, error) {
 	}
 	var from uint32
 	if len(words) == 3 {
-		key, ok := s.ring.BySelector(words[2])
+		key, ok := s.ring.KeyBySelector(words[2])
 		if !ok {
 			return Ring{}, errors.New("no such key")
 		}
@@ -196,25 +196,25 @@ func (s *scenario) emergency(words []string, compromised bool) (Ring, error) {
 		return Ring{}, fmt.Errorf("unknown action %q", words[1])
 	}
 	if compromised {
-		return s.ring.RevokeCompromised(a, from, old, s.now, s.policy)
+		return s.ring.RotateAfterStoreCompromise(a, from, old, s.now, s.policy)
 	}
-	return s.ring.Emergency(a, from, old, s.now, s.policy)
+	return s.ring.RotateEmergency(a, from, old, s.now, s.policy)
 }
 
 // recode sends the ring through its encoded form, as every command of the machine does.
 func (s *scenario) recode() error {
-	encoded := s.ring.Append(nil)
+	encoded := s.ring.AppendEncoded(nil)
 	again, err := DecodeRing(string(encoded), func(selector string) string {
-		k, _ := s.ring.BySelector(selector)
+		k, _ := s.ring.KeyBySelector(selector)
 		return k.Payload
 	})
 	if err != nil {
 		return err
 	}
-	if !bytes.Equal(again.Append(nil), encoded) {
+	if !bytes.Equal(again.AppendEncoded(nil), encoded) {
 		return errors.New("the ring does not encode to the same bytes again")
 	}
-	again.Seen = s.ring.Seen
+	again.Observed = s.ring.Observed
 	s.ring = again
 	return nil
 }
@@ -223,18 +223,18 @@ var seenText = regexp.MustCompile(`^(delegation|ke?[123])=(?:(alias|found)|missi
 
 // setSeen reads "[slots=2] [SELECTOR=alias|missing|keyN[@TIME]]… [delegation=found|missing[@TIME]]".
 func (s *scenario) setSeen(words []string) error {
-	seen := &s.ring.Seen
-	if !seen.Known {
+	seen := &s.ring.Observed
+	if !seen.Checked {
 		for a := range seen.Records {
 			for slot := range seen.Records[a] {
 				seen.Records[a][slot].Found = true
 			}
 		}
 	}
-	seen.Known, seen.At = true, s.now
+	seen.Checked, seen.ChangedAt = true, s.now
 	for _, word := range words {
 		if word == "slots=2" {
-			seen.Slots = 2
+			seen.NumSlots = 2
 			continue
 		}
 		match := seenText.FindStringSubmatch(word)
@@ -246,7 +246,7 @@ func (s *scenario) setSeen(words []string) error {
 			record = &seen.Records[strings.Count(match[1], "e")][slot]
 		}
 		id, _ := strconv.Atoi("0" + match[3])
-		*record = SeenRecord{Found: match[2] != "" || id != 0, Pasted: uint32(id)}
+		*record = ObservedRecord{Found: match[2] != "" || id != 0, TXTKeyID: uint32(id)}
 		if match[4] == "" {
 			continue
 		}
@@ -254,7 +254,7 @@ func (s *scenario) setSeen(words []string) error {
 		if err != nil {
 			return err
 		}
-		record.ClearAt = s.start + clear
+		record.CacheClearAt = s.start + clear
 	}
 	return nil
 }
@@ -262,9 +262,9 @@ func (s *scenario) setSeen(words []string) error {
 func (s *scenario) setPolicy(words []string) error {
 	before := s.policy
 	fields := map[string]*time.Duration{
-		"period": &s.policy.Period, "publish_safety": &s.policy.PublishSafety, "rollback": &s.policy.Rollback,
-		"signer_hold": &s.policy.SignerHold, "retire_min": &s.policy.RetireMin, "retire": &s.policy.Retire,
-		"retire_max": &s.policy.RetireMax, "revoked_for": &s.policy.RevokedFor, "quiet": &s.policy.Quiet,
+		"period": &s.policy.Period, "publish_safety": &s.policy.PublishSafety, "rollback": &s.policy.RollbackPeriod,
+		"signer_hold": &s.policy.SignerCacheTTL, "retire_min": &s.policy.MinRetireInterval, "retire": &s.policy.RetireInterval,
+		"retire_max": &s.policy.MaxRetireInterval, "revoked_for": &s.policy.RevokedPeriod, "quiet": &s.policy.QuietPeriod,
 	}
 	for _, word := range words {
 		name, value, _ := strings.Cut(word, "=")
@@ -278,7 +278,7 @@ func (s *scenario) setPolicy(words []string) error {
 		*fields[name] = time.Duration(span) * time.Second
 	}
 	if len(s.ring.Keys) > 0 {
-		s.policy = s.policy.After(before, s.now)
+		s.policy = s.policy.Supersede(before, s.now)
 	}
 	return nil
 }
@@ -293,7 +293,7 @@ func (s *scenario) setUsage(words []string) error {
 			s.usage.Complete = false
 			continue
 		case "switched":
-			s.usage.Switched = true
+			s.usage.SignersSwitched = true
 			continue
 		}
 		offset, err := parseOffset(value)
@@ -302,9 +302,9 @@ func (s *scenario) setUsage(words []string) error {
 		}
 		switch name {
 		case "asked":
-			s.usage.AskedAt = s.start + offset
+			s.usage.LastQueryAt = s.start + offset
 		case "handed":
-			s.usage.HandedOutAt = s.start + offset
+			s.usage.LastDeliveryAt = s.start + offset
 		default:
 			return fmt.Errorf("unknown key usage %q", name)
 		}
@@ -314,9 +314,9 @@ func (s *scenario) setUsage(words []string) error {
 
 // startRing reads "MODE ALGORITHM… [without standby|keys] [jitter=N]".
 func (s *scenario) startRing(words []string) (Ring, error) {
-	mode := Minted
+	mode := UniqueSelectors
 	if words[0] == "slots" {
-		mode = Slots
+		mode = FixedSlots
 	}
 	var jitter int16
 	standby, first := true, true
@@ -341,7 +341,7 @@ func (s *scenario) startRing(words []string) (Ring, error) {
 	}
 	s.policy.Algorithms = s.algorithms
 	if !first {
-		return Start(mode, jitter, s.now, nil, nil)
+		return NewRing(mode, jitter, s.now, nil, nil)
 	}
 	var active, ready []Material
 	empty := Ring{Mode: mode, NextID: 1}
@@ -353,7 +353,7 @@ func (s *scenario) startRing(words []string) (Ring, error) {
 			ready = append(ready, s.material(empty, a, len(active)+i))
 		}
 	}
-	if mode == Slots {
+	if mode == FixedSlots {
 		for i := range active {
 			active[i].Selector = ""
 		}
@@ -361,7 +361,7 @@ func (s *scenario) startRing(words []string) (Ring, error) {
 			ready[i].Selector = ""
 		}
 	}
-	return Start(mode, jitter, s.now, active, ready)
+	return NewRing(mode, jitter, s.now, active, ready)
 }
 
 // material is what the key gets whose ID is so many past the ring's next: the
@@ -369,7 +369,7 @@ func (s *scenario) startRing(words []string) (Ring, error) {
 func (s *scenario) material(r Ring, a Algorithm, ahead int) Material {
 	id := r.NextID + uint32(ahead)
 	m := Material{Algorithm: a, ID: id, Sealed: fmt.Appendf(nil, "sealed %d", id), Payload: fmt.Sprintf("%skey%d", RevokedPayload(a), id)}
-	if r.Mode == Minted {
+	if r.Mode == UniqueSelectors {
 		m.Selector = fmt.Sprintf("s%d", id)
 	}
 	return m
@@ -378,7 +378,7 @@ func (s *scenario) material(r Ring, a Algorithm, ahead int) Material {
 // step takes the next step, which must be due, or the one named.
 func (s *scenario) step(words []string) (Ring, error) {
 	if len(words) == 0 {
-		next, due, ok := s.ring.Next(s.policy)
+		next, due, ok := s.ring.NextStep(s.policy)
 		if !ok {
 			return Ring{}, errors.New("no step is planned")
 		}
@@ -403,11 +403,11 @@ func (s *scenario) parseStep(words []string) (Step, error) {
 			a, err := ParseAlgorithm(words[1])
 			return Step{Kind: kind, Algorithm: a}, err
 		}
-		key, ok := s.ring.BySelector(words[1])
+		key, ok := s.ring.KeyBySelector(words[1])
 		if !ok {
 			return Step{}, fmt.Errorf("no key %s", words[1])
 		}
-		return Step{Kind: kind, Algorithm: key.Algorithm, Key: key.ID}, nil
+		return Step{Kind: kind, Algorithm: key.Algorithm, KeyID: key.ID}, nil
 	}
 	return Step{}, fmt.Errorf("unknown step %q", words[0])
 }
@@ -421,7 +421,7 @@ func (s *scenario) take(r Ring, step Step, at int64) (Ring, error) {
 	if usage := s.usage; step.Kind == StepRevoke {
 		step.Usage = &usage
 	}
-	return r.Take(step, at, s.policy, m)
+	return r.ApplyStep(step, at, s.policy, m)
 }
 
 // run takes every step as it falls due, up to now: "run", "run except confirm".
@@ -431,9 +431,9 @@ func (s *scenario) run(words []string) (Ring, error) {
 		except = words[1]
 	}
 	r := s.ring
-	clock := max(s.start, s.ring.Seen.At) // nothing that rests on the customer's DNS happened before
+	clock := max(s.start, s.ring.Observed.ChangedAt) // nothing that rests on the customer's DNS happened before
 	for range 1000 {
-		planned := slices.DeleteFunc(r.Plan(s.policy), func(p Planned) bool { return p.Kind.String() == except })
+		planned := slices.DeleteFunc(r.PlannedSteps(s.policy), func(p PlannedStep) bool { return p.Kind.String() == except })
 		if len(planned) == 0 || planned[0].Due > s.now {
 			return r, nil
 		}
@@ -453,18 +453,18 @@ func (s *scenario) expect(words []string) error {
 		return s.expectStep(words[1:])
 	case "stage":
 		got := "gone"
-		if key, ok := s.ring.BySelector(words[1]); ok {
+		if key, ok := s.ring.KeyBySelector(words[1]); ok {
 			got = key.Stage.String()
 		}
 		return same(got, words[2])
 	case "ready":
-		key, _ := s.ring.BySelector(words[1])
+		key, _ := s.ring.KeyBySelector(words[1])
 		if s.ring.ReadyAt(key) == 0 {
 			return same("unknown", words[2])
 		}
 		return same(s.offset(s.ring.ReadyAt(key)), words[2])
 	case "verifiable":
-		key, _ := s.ring.BySelector(words[1])
+		key, _ := s.ring.KeyBySelector(words[1])
 		until := s.ring.VerifiableAt(key)
 		if until == 0 {
 			return same("unknown", words[2])
@@ -475,15 +475,15 @@ func (s *scenario) expect(words []string) error {
 		if err != nil {
 			return err
 		}
-		return same(map[bool]string{true: "yes", false: "no"}[s.ring.NeedsRecord(a)], words[2])
+		return same(map[bool]string{true: "yes", false: "no"}[s.ring.NeedsCustomerRecord(a)], words[2])
 	case "pasted":
 		got := []string{}
-		for _, id := range s.ring.StillPasted() {
+		for _, id := range s.ring.RevokedTXTKeys() {
 			got = append(got, fmt.Sprintf("key%d", id))
 		}
 		return same(cmp.Or(strings.Join(got, " "), "none"), strings.Join(words[1:], " "))
 	case "exposed":
-		key, _ := s.ring.BySelector(words[1])
+		key, _ := s.ring.KeyBySelector(words[1])
 		until := s.ring.ExposedUntil(key.ID, s.policy)
 		if until == 0 {
 			return same("unknown", words[2])
@@ -498,7 +498,7 @@ func (s *scenario) expect(words []string) error {
 				if value == "" {
 					got[0] = "empty"
 				}
-				if record.Short {
+				if record.ShortTTL {
 					got[1] = "short"
 				}
 			}
@@ -509,12 +509,12 @@ func (s *scenario) expect(words []string) error {
 }
 
 func (s *scenario) expectStep(words []string) error {
-	next, due, ok := s.ring.Next(s.policy)
+	next, due, ok := s.ring.NextStep(s.policy)
 	if !ok {
 		return same("none", strings.Join(words, " "))
 	}
 	subject := next.Algorithm.String()
-	if key, ok := s.ring.ByID(next.Key); ok {
+	if key, ok := s.ring.KeyByID(next.KeyID); ok {
 		subject = key.Selector
 	}
 	return same(fmt.Sprintf("%s %s %s", next.Kind, subject, s.offset(max(due, s.start))), strings.Join(words, " "))
@@ -574,6 +574,6 @@ func (s *scenario) offset(at int64) string {
 // that a test can tell the two apart.
 func shortRetirement() Policy {
 	p := DefaultPolicy()
-	p.RetireMin, p.Retire = leastRetireMin, 10*day
+	p.MinRetireInterval, p.RetireInterval = leastRetireMin, 10*day
 	return p
 }

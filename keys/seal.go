@@ -24,7 +24,7 @@ import (
 
 // Binding is the associated data of a sealed key: a ciphertext opens only for
 // the key it was made for.
-type Binding struct {
+type SealBinding struct {
 	Owner    string // the domain's ID, text form
 	Selector string
 	KeyID    uint32
@@ -36,12 +36,12 @@ type KEKStore interface {
 	// Seal encrypts a compact private key under the current key-encryption
 	// key, with a fresh nonce from random. The version of that key is part of
 	// the result and of the associated data.
-	Seal(random io.Reader, b Binding, compact []byte) ([]byte, error)
+	Seal(random io.Reader, b SealBinding, compact []byte) ([]byte, error)
 	// Open decrypts what Seal made. It fails for another binding, for a version
 	// it does not hold (the error says which) and for altered bytes.
-	Open(b Binding, sealed []byte) ([]byte, error)
+	Open(b SealBinding, sealed []byte) ([]byte, error)
 	// SealUnder is Seal under a version that need not be the current one.
-	SealUnder(random io.Reader, version uint16, b Binding, compact []byte) ([]byte, error)
+	SealWithVersion(random io.Reader, version uint16, b SealBinding, compact []byte) ([]byte, error)
 	// Versions are the key-encryption keys that it holds now, the current one last.
 	Versions() []uint16
 	// MAC is an HMAC-SHA256 of a text, under a key that follows from a version of the key-encryption key. So whoever has
@@ -106,8 +106,8 @@ func newAEAD(key []byte) cipher.AEAD {
 }
 
 // Seal implements KEKStore: version, nonce, ciphertext and tag.
-func (k *memoryKEKs) Seal(random io.Reader, b Binding, compact []byte) ([]byte, error) {
-	return k.SealUnder(random, k.current, b, compact)
+func (k *memoryKEKs) Seal(random io.Reader, b SealBinding, compact []byte) ([]byte, error) {
+	return k.SealWithVersion(random, k.current, b, compact)
 }
 
 // Versions implements KEKStore.
@@ -126,7 +126,7 @@ func (k *memoryKEKs) Versions() []uint16 {
 }
 
 // SealUnder implements KEKStore.
-func (k *memoryKEKs) SealUnder(random io.Reader, version uint16, b Binding, compact []byte) ([]byte, error) {
+func (k *memoryKEKs) SealWithVersion(random io.Reader, version uint16, b SealBinding, compact []byte) ([]byte, error) {
 	aead, ok := k.versions[version]
 	if !ok {
 		return nil, fmt.Errorf("sealing private key: this node does not hold key-encryption key version %d", version)
@@ -143,7 +143,7 @@ func (k *memoryKEKs) SealUnder(random io.Reader, version uint16, b Binding, comp
 }
 
 // Open implements KEKStore.
-func (k *memoryKEKs) Open(b Binding, sealed []byte) ([]byte, error) {
+func (k *memoryKEKs) Open(b SealBinding, sealed []byte) ([]byte, error) {
 	if len(sealed) <= SealedOverhead {
 		return nil, fmt.Errorf("opening private key of key %d (%s): %d bytes, more than %d wanted", b.KeyID, b.Selector, len(sealed), SealedOverhead)
 	}
@@ -172,7 +172,7 @@ func (k *memoryKEKs) MAC(version uint16, text []byte) (sum [32]byte, err error) 
 
 // associated encodes the binding and the version so that no two differ in meaning
 // and agree in bytes: texts are preceded by their length.
-func (b Binding) associated(version uint16) []byte {
+func (b SealBinding) associated(version uint16) []byte {
 	data := []byte("authd private key 1\x00")
 	data = binary.BigEndian.AppendUint16(data, version)
 	data = binary.BigEndian.AppendUint32(data, b.KeyID)
@@ -253,7 +253,7 @@ func ParseKEKs(text []byte) (KEKStore, error) {
 }
 
 // NoKEKs returns a store that holds no key.
-func NoKEKs() KEKStore { return &memoryKEKs{} }
+func EmptyKEKStore() KEKStore { return &memoryKEKs{} }
 
 func parseKEKFile(text []byte) (*memoryKEKs, error) {
 	if len(text) > maxKEKFile {
@@ -292,7 +292,7 @@ func kekLines(text string) iter.Seq2[int, string] {
 }
 
 // KEKLines are the key-encryption keys of a recovery file, as the file of a node has them.
-func KEKLines(recovery []byte) (file []byte) {
+func ExtractKEKFile(recovery []byte) (file []byte) {
 	for _, line := range kekLines(string(recovery)) {
 		file = append(file, line+"\n"...)
 	}
@@ -328,7 +328,7 @@ func (k *memoryKEKs) add(line string) error {
 // NewKEKFile writes a fresh key-encryption key, version 1, to a new file of
 // mode 0600, durably. It never replaces a file: what was sealed under a key that
 // is gone is gone.
-func NewKEKFile(path string, random io.Reader) error {
+func CreateKEKFile(path string, random io.Reader) error {
 	var key [kekSize]byte
 	defer clear(key[:])
 	if _, err := io.ReadFull(random, key[:]); err != nil {
@@ -362,7 +362,7 @@ func syncDir(path string) error {
 
 // Resealed is the ring with a private key that was sealed anew, in the place of
 // the one that the key had.
-func (r Ring) Resealed(id uint32, sealed []byte) Ring {
+func (r Ring) WithSealedKey(id uint32, sealed []byte) Ring {
 	i := r.index(id)
 	if i < 0 || len(r.Keys[i].Sealed) == 0 {
 		return r

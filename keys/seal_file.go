@@ -49,7 +49,7 @@ func OpenKEKFile(path string) (KEKStore, error) {
 }
 
 // LateKEKFile is the store of a file that cannot be read now. It holds no key until the file can be read.
-func LateKEKFile(path string) KEKStore {
+func DeferredKEKFile(path string) KEKStore {
 	return &kekFile{path: path, held: &memoryKEKs{}}
 }
 
@@ -84,17 +84,17 @@ func (k *kekFile) Fault() error {
 }
 
 // Seal implements KEKStore.
-func (k *kekFile) Seal(random io.Reader, b Binding, compact []byte) ([]byte, error) {
+func (k *kekFile) Seal(random io.Reader, b SealBinding, compact []byte) ([]byte, error) {
 	return k.now(false).Seal(random, b, compact)
 }
 
 // SealUnder implements KEKStore.
-func (k *kekFile) SealUnder(random io.Reader, version uint16, b Binding, compact []byte) ([]byte, error) {
-	return k.holding(version).SealUnder(random, version, b, compact)
+func (k *kekFile) SealWithVersion(random io.Reader, version uint16, b SealBinding, compact []byte) ([]byte, error) {
+	return k.holding(version).SealWithVersion(random, version, b, compact)
 }
 
 // Open implements KEKStore.
-func (k *kekFile) Open(b Binding, sealed []byte) ([]byte, error) {
+func (k *kekFile) Open(b SealBinding, sealed []byte) ([]byte, error) {
 	return k.holding(SealedVersion(sealed)).Open(b, sealed)
 }
 

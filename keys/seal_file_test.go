@@ -14,7 +14,7 @@ import (
 // it is told to.
 func TestKEKStoreSeesVersionsAddedToItsFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "kek")
-	if err := NewKEKFile(path, rand.Reader); err != nil {
+	if err := CreateKEKFile(path, rand.Reader); err != nil {
 		t.Fatal(err)
 	}
 	keks, err := OpenKEKFile(path)
@@ -25,7 +25,7 @@ func TestKEKStoreSeesVersionsAddedToItsFile(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := Binding{"token", "s1", 1}
+	b := SealBinding{"token", "s1", 1}
 	first, err := keks.Seal(rand.Reader, b, []byte("half"))
 	if err != nil {
 		t.Fatal(err)
@@ -40,7 +40,7 @@ func TestKEKStoreSeesVersionsAddedToItsFile(t *testing.T) {
 	if got := keks.Versions(); !slices.Equal(got, []uint16{1, 2}) {
 		t.Errorf("it holds %v", got)
 	}
-	second, err := keks.SealUnder(rand.Reader, 2, b, []byte("half"))
+	second, err := keks.SealWithVersion(rand.Reader, 2, b, []byte("half"))
 	if err != nil || SealedVersion(second) != 2 || SealedVersion(first) != 1 {
 		t.Fatalf("%v", err)
 	}
@@ -49,7 +49,7 @@ func TestKEKStoreSeesVersionsAddedToItsFile(t *testing.T) {
 			t.Errorf("%q, %v", compact, err)
 		}
 	}
-	if _, err := keks.SealUnder(rand.Reader, 3, b, []byte("half")); err == nil || !strings.Contains(err.Error(), "version 3") {
+	if _, err := keks.SealWithVersion(rand.Reader, 3, b, []byte("half")); err == nil || !strings.Contains(err.Error(), "version 3") {
 		t.Errorf("%v", err)
 	}
 	// A file that became bad changes nothing for a node that runs.
@@ -80,7 +80,7 @@ func TestVersionIsAddedBehindALineWithoutAnEnd(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if sealed, err := keks.Seal(rand.Reader, Binding{"token", "s1", 1}, []byte("half")); err != nil || SealedVersion(sealed) != 8 || !slices.Equal(keks.Versions(), []uint16{7, 8}) {
+	if sealed, err := keks.Seal(rand.Reader, SealBinding{"token", "s1", 1}, []byte("half")); err != nil || SealedVersion(sealed) != 8 || !slices.Equal(keks.Versions(), []uint16{7, 8}) {
 		t.Errorf("%v, %v", keks.Versions(), err)
 	}
 	if text, err := os.ReadFile(path); err != nil || strings.Count(string(text), "\n") != 2 {

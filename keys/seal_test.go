@@ -23,7 +23,7 @@ func kekStoreForTest(t *testing.T) KEKStore {
 
 func TestSealedHalfOpensForItsKeyAlone(t *testing.T) {
 	keks := kekStoreForTest(t)
-	binding := Binding{Owner: "abcdefghijklmnopqrstuvwxyz", Selector: "2611-abcdef", KeyID: 7}
+	binding := SealBinding{Owner: "abcdefghijklmnopqrstuvwxyz", Selector: "2611-abcdef", KeyID: 7}
 	compact := []byte("one prime, the rest follows")
 	sealed, err := keks.Seal(rand.Reader, binding, compact)
 	if err != nil {
@@ -39,7 +39,7 @@ func TestSealedHalfOpensForItsKeyAlone(t *testing.T) {
 	if err != nil || !bytes.Equal(got, compact) {
 		t.Fatalf("opened to %q, %v", got, err)
 	}
-	for name, other := range map[string]Binding{
+	for name, other := range map[string]SealBinding{
 		"token":           {"bbcdefghijklmnopqrstuvwxyz", binding.Selector, 7},
 		"selector":        {binding.Owner, "2611-abcdeg", 7},
 		"key ID":          {binding.Owner, binding.Selector, 8},
@@ -71,7 +71,7 @@ func TestEverySealHasAFreshNonce(t *testing.T) {
 	keks := kekStoreForTest(t)
 	seen := map[string]bool{}
 	for range 100 {
-		sealed, err := keks.Seal(rand.Reader, Binding{}, []byte("half"))
+		sealed, err := keks.Seal(rand.Reader, SealBinding{}, []byte("half"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -80,10 +80,10 @@ func TestEverySealHasAFreshNonce(t *testing.T) {
 	if len(seen) != 100 {
 		t.Errorf("%d nonces in 100 seals", len(seen))
 	}
-	if _, err := keks.Seal(strings.NewReader("short"), Binding{}, []byte("half")); err == nil {
+	if _, err := keks.Seal(strings.NewReader("short"), SealBinding{}, []byte("half")); err == nil {
 		t.Error("sealed without a whole nonce")
 	}
-	if _, err := keks.Seal(rand.Reader, Binding{}, nil); err == nil {
+	if _, err := keks.Seal(rand.Reader, SealBinding{}, nil); err == nil {
 		t.Error("sealed nothing")
 	}
 }
@@ -113,20 +113,20 @@ func TestKEKFileSealsUnderItsLastVersionAndOpensAll(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	old, err := first.Seal(rand.Reader, Binding{KeyID: 1}, []byte("half"))
+	old, err := first.Seal(rand.Reader, SealBinding{KeyID: 1}, []byte("half"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	recent, err := both.Seal(rand.Reader, Binding{KeyID: 1}, []byte("half"))
+	recent, err := both.Seal(rand.Reader, SealBinding{KeyID: 1}, []byte("half"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, sealed := range [][]byte{old, recent} {
-		if got, err := both.Open(Binding{KeyID: 1}, sealed); err != nil || string(got) != "half" {
+		if got, err := both.Open(SealBinding{KeyID: 1}, sealed); err != nil || string(got) != "half" {
 			t.Errorf("opened to %q, %v", got, err)
 		}
 	}
-	if _, err := first.Open(Binding{KeyID: 1}, recent); err == nil || !strings.Contains(err.Error(), "version 2, which this node does not hold") {
+	if _, err := first.Open(SealBinding{KeyID: 1}, recent); err == nil || !strings.Contains(err.Error(), "version 2, which this node does not hold") {
 		t.Errorf("opening under an older KEK store: %v", err)
 	}
 	// The same key under another version is another associated data.
@@ -135,7 +135,7 @@ func TestKEKFileSealsUnderItsLastVersionAndOpensAll(t *testing.T) {
 		t.Fatal(err)
 	}
 	old[1] = 2
-	if _, err := renamed.Open(Binding{KeyID: 1}, old); err == nil {
+	if _, err := renamed.Open(SealBinding{KeyID: 1}, old); err == nil {
 		t.Error("a sealed key opens under a version that was changed")
 	}
 }
@@ -210,7 +210,7 @@ func TestTheGroupMayReadAFileOfRoots(t *testing.T) {
 
 func TestNewKEKFileIsPrivateAndNeverReplaced(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "kek")
-	if err := NewKEKFile(path, rand.Reader); err != nil {
+	if err := CreateKEKFile(path, rand.Reader); err != nil {
 		t.Fatal(err)
 	}
 	info, err := os.Stat(path)
@@ -227,7 +227,7 @@ func TestNewKEKFileIsPrivateAndNeverReplaced(t *testing.T) {
 	if _, err := OpenKEKFile(path); err != nil {
 		t.Error(err)
 	}
-	if err := NewKEKFile(path, rand.Reader); err == nil {
+	if err := CreateKEKFile(path, rand.Reader); err == nil {
 		t.Error("the file was replaced")
 	}
 	after, err := os.ReadFile(path)
@@ -235,7 +235,7 @@ func TestNewKEKFileIsPrivateAndNeverReplaced(t *testing.T) {
 		t.Errorf("the file has changed, %v", err)
 	}
 	missing := filepath.Join(t.TempDir(), "none")
-	if err := NewKEKFile(missing, strings.NewReader("short")); err == nil {
+	if err := CreateKEKFile(missing, strings.NewReader("short")); err == nil {
 		t.Error("written without a whole key")
 	}
 	if _, err := os.Stat(missing); err == nil {

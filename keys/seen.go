@@ -8,57 +8,57 @@ import (
 // Seen says where receivers can find a ring's keys, because the customer's DNS leads there. Whoever
 // decodes a ring sets it; Append does not write it. The zero value is that of a domain whose DNS was
 // never checked: each selector counts as found.
-type Seen struct {
-	Known bool // the customer's DNS was checked
+type Observed struct {
+	Checked bool // the customer's DNS was checked
 	// At is when Records last changed, in seconds since 1970; 0: not known. It decides one thing: if
 	// the record of the active key vanishes and the standby is not ready, signing returns to the key
 	// before.
-	At    int64
-	Slots uint8 // how many slots an algorithm has: 2 or 3; 0 means 3
+	ChangedAt int64
+	NumSlots  uint8 // how many slots an algorithm has: 2 or 3; 0 means 3
 	// Records are by algorithm, RSA first, and by slot. With minted selectors, the first one counts
 	// for all keys: it is the delegation.
-	Records [2][slotCount]SeenRecord
+	Records [2][slotCount]ObservedRecord
 }
 
 // SeenRecord is what the customer's DNS shows for one selector.
-type SeenRecord struct {
-	Found   bool  // a receiver who resolves the selector gets what we serve there, or the pasted key
-	ClearAt int64 // when the last cache forgets what stood there before; seconds since 1970
+type ObservedRecord struct {
+	Found        bool  // a receiver who resolves the selector gets what we serve there, or the pasted key
+	CacheClearAt int64 // when the last cache forgets what stood there before; seconds since 1970
 	// VisibleAt is when the last cache forgets that there was no such name, also if it was never asked for that name: see
 	// state.Domain.Denied. 0: no cache says that.
-	VisibleAt int64
-	Pasted    uint32 // ID of the key whose public key the customer pasted as a TXT record; 0: an alias points to the slot
-	Down      bool   // not found only because the platform zone is down into which the customer's alias leads
+	VisibleAt        int64
+	TXTKeyID         uint32 // ID of the key whose public key the customer pasted as a TXT record; 0: an alias points to the slot
+	PlatformZoneDown bool   // not found only because the platform zone is down into which the customer's alias leads
 }
 
 // slots is how many slots an algorithm has.
 func (r *Ring) slots() uint8 {
-	if r.Seen.Slots == 0 {
+	if r.Observed.NumSlots == 0 {
 		return slotCount
 	}
-	return r.Seen.Slots
+	return r.Observed.NumSlots
 }
 
 // seen is what the customer's DNS shows for a slot; minted selectors have the slot 0.
-func (r *Ring) seen(a Algorithm, slot uint8) SeenRecord {
+func (r *Ring) seen(a Algorithm, slot uint8) ObservedRecord {
 	switch {
-	case !r.Seen.Known:
-		return SeenRecord{Found: true}
-	case r.Mode == Minted:
-		return r.Seen.Records[0][0]
+	case !r.Observed.Checked:
+		return ObservedRecord{Found: true}
+	case r.Mode == UniqueSelectors:
+		return r.Observed.Records[0][0]
 	case a == Ed25519:
-		return r.Seen.Records[1][slot-1]
+		return r.Observed.Records[1][slot-1]
 	}
-	return r.Seen.Records[0][slot-1]
+	return r.Observed.Records[0][slot-1]
 }
 
 // Finds says whether receivers can find a key: an alias points to its slot, or the customer pasted this
 // very key.
-func (r Ring) Finds(k Key) bool { return r.finds(&k) }
+func (r Ring) IsResolvable(k Key) bool { return r.finds(&k) }
 
 func (r *Ring) finds(k *Key) bool {
 	s := r.seen(k.Algorithm, k.Slot)
-	return s.Found && (s.Pasted == 0 || s.Pasted == k.ID)
+	return s.Found && (s.TXTKeyID == 0 || s.TXTKeyID == k.ID)
 }
 
 // ReadyAt is from when on a key may become active: all nodes answer its record, the customer's DNS
@@ -70,22 +70,22 @@ func (r *Ring) readyAt(k *Key) int64 {
 	case k.ConfirmedAt == 0:
 		return 0
 	case r.evenUnseen(k):
-		return k.ConfirmedAt + k.Gap
+		return k.ConfirmedAt + k.PublishInterval
 	case !r.finds(k):
 		return 0
 	}
 	if r.active(k.Algorithm) < 0 {
 		// No mail was signed yet, so no receiver asked for the name. Only caches that deny names without having asked matter.
-		return max(k.ConfirmedAt+k.Gap, r.seen(k.Algorithm, k.Slot).VisibleAt)
+		return max(k.ConfirmedAt+k.PublishInterval, r.seen(k.Algorithm, k.Slot).VisibleAt)
 	}
-	return max(k.ConfirmedAt+k.Gap, r.seen(k.Algorithm, k.Slot).ClearAt)
+	return max(k.ConfirmedAt+k.PublishInterval, r.seen(k.Algorithm, k.Slot).CacheClearAt)
 }
 
 // Begin activates the first key of each algorithm that has none that signs: one whose record all serving nodes
 // answer and receivers can find. If there is no such key yet, StepActivate follows when there is.
-func (r Ring) Begin(at int64, p Policy) Ring {
+func (r Ring) ActivateFirstKeys(at int64, p Policy) Ring {
 	for _, a := range []Algorithm{RSA2048, Ed25519} {
-		k, ok := r.Standby(a)
+		k, ok := r.StandbyKey(a)
 		if !ok || r.has(a, Active) {
 			continue
 		}
@@ -99,12 +99,12 @@ func (r Ring) Begin(at int64, p Policy) Ring {
 // afterFirst gives the standbys beside the first key that signs the Gap of later keys. Until now they had none, because each
 // could have been the first. With minted selectors they need none: no mail named them, and their names had no empty record.
 func (r Ring) afterFirst(a Algorithm) {
-	if r.Mode == Minted {
+	if r.Mode == UniqueSelectors {
 		return
 	}
 	for i := range r.Keys {
 		if k := &r.Keys[i]; k.Algorithm == a && k.Stage == Standby {
-			k.Gap = max(k.Gap, r.gap(k.Selector))
+			k.PublishInterval = max(k.PublishInterval, r.gap(k.Selector))
 		}
 	}
 }
@@ -113,12 +113,12 @@ func (r Ring) afterFirst(a Algorithm) {
 // emergency with minted selectors: without the delegation, nobody can find the stolen key either, and
 // it must go.
 func (r *Ring) evenUnseen(k *Key) bool {
-	return r.Mode == Minted && r.PendingSwitch[k.Algorithm].Serious()
+	return r.Mode == UniqueSelectors && r.PendingSwitch[k.Algorithm].IsEmergency()
 }
 
 // unfound is why a key must not sign that receivers cannot find.
 func unfound(k *Key) error {
-	return &NotReady{What: fmt.Sprintf("%s %q", k.Stage, k.Selector), Why: "receivers do not find the record of that selector"}
+	return &NotReadyError{Subject: fmt.Sprintf("%s %q", k.Stage, k.Selector), Reason: "receivers do not find the record of that selector"}
 }
 
 // notReady says why a key must not sign yet: some receiver may not see it.
@@ -128,9 +128,9 @@ func (r *Ring) notReady(k *Key, at int64) error {
 	case !r.evenUnseen(k) && !r.finds(k):
 		return unfound(k)
 	case k.ConfirmedAt == 0:
-		return &NotReady{What: what, Why: "not every serving node has confirmed that it answers the record"}
+		return &NotReadyError{Subject: what, Reason: "not every serving node has confirmed that it answers the record"}
 	case at < ready:
-		return &NotReady{What: what, At: ready}
+		return &NotReadyError{Subject: what, ReadyAt: ready}
 	}
 	return nil
 }
@@ -138,12 +138,12 @@ func (r *Ring) notReady(k *Key, at int64) error {
 // NeedsRecord says whether the next key of an algorithm waits for the customer's DNS: no slot beside the
 // active key's leads here. With minted selectors, the delegation is missing. The rotation goes on by
 // itself when the record appears.
-func (r Ring) NeedsRecord(a Algorithm) bool {
+func (r Ring) NeedsCustomerRecord(a Algorithm) bool {
 	switch {
-	case !r.Seen.Known || r.LeftAt != 0:
+	case !r.Observed.Checked || r.DeletingSince != 0:
 		return false
-	case r.Mode == Minted:
-		return !r.seen(a, 0).Found && !r.PendingSwitch[a].Serious()
+	case r.Mode == UniqueSelectors:
+		return !r.seen(a, 0).Found && !r.PendingSwitch[a].IsEmergency()
 	}
 	return !r.has(a, Standby) && !r.otherSlot(a, true, math.MaxInt64) && r.inPlace(a) < 0
 }
@@ -151,19 +151,19 @@ func (r Ring) NeedsRecord(a Algorithm) bool {
 // pasted says whether the customer's DNS has a key's public key as a TXT record. Nothing that authd
 // answers can change what receivers see there.
 func (r *Ring) pasted(k *Key) bool {
-	return r.Mode == Slots && r.seen(k.Algorithm, k.Slot).Pasted == k.ID
+	return r.Mode == FixedSlots && r.seen(k.Algorithm, k.Slot).TXTKeyID == k.ID
 }
 
 // IsPasted reports whether the customer's DNS has a copy of the record of k.
-func (r Ring) IsPasted(k Key) bool { return r.pasted(&k) }
+func (r Ring) IsTXTKey(k Key) bool { return r.pasted(&k) }
 
 // StillPasted lists the IDs of keys whose public keys the customer's DNS still shows, although they are
 // revoked, or will be when all mail servers have the next one. Whoever stole such a key can sign until
 // the customer removes the record.
-func (r Ring) StillPasted() []uint32 {
+func (r Ring) RevokedTXTKeys() []uint32 {
 	var list []uint32
 	for i := range r.Keys {
-		if k := &r.Keys[i]; (k.Stage == Revoked || k.SwitchBy != 0) && r.pasted(k) {
+		if k := &r.Keys[i]; (k.Stage == Revoked || k.RevokeDeadline != 0) && r.pasted(k) {
 			list = append(list, k.ID)
 		}
 	}
@@ -171,36 +171,36 @@ func (r Ring) StillPasted() []uint32 {
 }
 
 // KnowsPasted says whether the customer pasted a key of the ring at a slot.
-func (r Ring) KnowsPasted(a Algorithm, slot uint8) bool { return r.seen(a, slot).Pasted != 0 }
+func (r Ring) SlotHasTXTKey(a Algorithm, slot uint8) bool { return r.seen(a, slot).TXTKeyID != 0 }
 
 // Unconfirmed says whether a key waits for StepConfirm: a standby, or the active key that took its
 // predecessor's slot in an emergency.
-func (r Ring) Unconfirmed(k Key) bool { return r.unconfirmed(&k) }
+func (r Ring) NeedsConfirmation(k Key) bool { return r.unconfirmed(&k) }
 
 func (r *Ring) unconfirmed(k *Key) bool {
 	if k.ConfirmedAt != 0 {
 		return false
 	}
-	_, replaced := r.LastGivenOut[k.Selector]
-	return k.Stage == Standby || k.Stage == Active && k.Gap != 0 && replaced
+	_, replaced := r.LastDeliveries[k.Selector]
+	return k.Stage == Standby || k.Stage == Active && k.PublishInterval != 0 && replaced
 }
 
 // VerifiableAt is from when on receivers can verify what an active key signs, if its record was there
 // before. 0: that is not known yet, because its record is not found, or not every serving node has
 // confirmed it.
 func (r Ring) VerifiableAt(k Key) int64 {
-	if !r.Finds(k) || r.Unconfirmed(k) {
+	if !r.IsResolvable(k) || r.NeedsConfirmation(k) {
 		return 0
 	}
 	answered := k.ConfirmedAt
 	if answered == 0 {
 		answered = k.CreatedAt // a domain's first key
 	}
-	return answered + k.Gap
+	return answered + k.PublishInterval
 }
 
 // Verifiable says whether receivers can verify what an active key signs at a time.
-func (r Ring) Verifiable(at int64) bool {
+func (r Ring) IsVerifiable(at int64) bool {
 	for i := range r.Keys {
 		if r.Keys[i].Stage != Active {
 			continue
@@ -213,8 +213,8 @@ func (r Ring) Verifiable(at int64) bool {
 }
 
 // DueAt is when the active key of an algorithm is to be replaced by schedule; 0: as soon as that is possible.
-func (r Ring) DueAt(a Algorithm, p Policy) int64 {
-	active, ok := r.Active(a)
+func (r Ring) RotationDueAt(a Algorithm, p Policy) int64 {
+	active, ok := r.ActiveKey(a)
 	if _, waits := r.PendingSwitch[a]; !ok || waits {
 		return 0
 	}
@@ -224,7 +224,7 @@ func (r Ring) DueAt(a Algorithm, p Policy) int64 {
 // SwitchCanWait says whether the next switch of an algorithm is a planned one: receivers can find the key
 // that signs, and nobody believes that it was stolen.
 func (r Ring) SwitchCanWait(a Algorithm) bool {
-	return r.has(a, Active) && !r.lost(a) && !r.PendingSwitch[a].Serious()
+	return r.has(a, Active) && !r.lost(a) && !r.PendingSwitch[a].IsEmergency()
 }
 
 // lost says whether receivers cannot find the active key of an algorithm any more. Then signing moves
@@ -236,39 +236,39 @@ func (r *Ring) lost(a Algorithm) bool {
 
 // neverConfirmed says whether a key replaced a stolen one in its slot, and stopped signing before every
 // serving node confirmed it. Some nodes may answer the stolen key there still.
-func neverConfirmed(k *Key) bool { return k.ConfirmedAt == 0 && k.Gap != 0 }
+func neverConfirmed(k *Key) bool { return k.ConfirmedAt == 0 && k.PublishInterval != 0 }
 
 // returnAt is when signing returns to a retired key, because the customer's DNS lost the record of the
 // key that replaced it. It does not if the standby was ready at the time of the loss, and never to a key
 // that an emergency replaced.
 func (r *Ring) returnAt(k *Key) (int64, bool) {
-	if r.RolledFrom[k.Algorithm] != k.ID || k.PublicOnly || r.stolen(k) || neverConfirmed(k) || !r.lost(k.Algorithm) || !r.finds(k) {
+	if r.RollbackTarget[k.Algorithm] != k.ID || k.PublicOnly || r.stolen(k) || neverConfirmed(k) || !r.lost(k.Algorithm) || !r.finds(k) {
 		return 0, false
 	}
 	if i := r.standby(k.Algorithm); i >= 0 {
-		if ready := r.readyAt(&r.Keys[i]); ready != 0 && ready <= r.Seen.At {
+		if ready := r.readyAt(&r.Keys[i]); ready != 0 && ready <= r.Observed.ChangedAt {
 			return 0, false
 		}
 	}
-	return max(k.RetiredAt, r.seen(k.Algorithm, k.Slot).ClearAt), true
+	return max(k.RetiredAt, r.seen(k.Algorithm, k.Slot).CacheClearAt), true
 }
 
 // stolen says whether an emergency replaced a retired key: replace notes that in LastGivenOut. A person
 // can still roll back to it, as when it was a false alarm.
 func (r *Ring) stolen(k *Key) bool {
-	return r.LastGivenOut[k.Selector].At >= k.RetiredAt
+	return r.LastDeliveries[k.Selector].At >= k.RetiredAt
 }
 
 // MayGoOn says whether a mail vendor may go on with a retired key if it does not find the record of the next one. A
 // planned rotation must have replaced the key last.
-func (r Ring) MayGoOn(k Key) bool {
-	planned := k.Outdated || r.Mode == Slots && r.Seen.Known && !r.stolen(&k)
-	return planned && k.Stage == Retired && r.RolledFrom[k.Algorithm] == k.ID && !k.PublicOnly && !neverConfirmed(&k)
+func (r Ring) VendorMayKeepSigning(k Key) bool {
+	planned := k.RoutinelyRetired || r.Mode == FixedSlots && r.Observed.Checked && !r.stolen(&k)
+	return planned && k.Stage == Retired && r.RollbackTarget[k.Algorithm] == k.ID && !k.PublicOnly && !neverConfirmed(&k)
 }
 
 // wayBack is the ID of the retired key to which signing returns; 0: there is none.
 func (r *Ring) wayBack(a Algorithm) uint32 {
-	if i := r.index(r.RolledFrom[a]); i >= 0 && r.Keys[i].Stage == Retired {
+	if i := r.index(r.RollbackTarget[a]); i >= 0 && r.Keys[i].Stage == Retired {
 		if _, ok := r.returnAt(&r.Keys[i]); ok {
 			return r.Keys[i].ID
 		}

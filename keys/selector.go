@@ -17,7 +17,7 @@ var selectorBase32 = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").With
 
 // MintSelector draws a selector: the month as YYMM, a hyphen and six random
 // base32 characters.
-func MintSelector(random io.Reader, at time.Time) (string, error) {
+func NewUniqueSelector(random io.Reader, at time.Time) (string, error) {
 	var bits [5]byte // 8 characters, of which 6 are used
 	if _, err := io.ReadFull(random, bits[:]); err != nil {
 		return "", fmt.Errorf("minting selector: %w", err)

@@ -12,7 +12,7 @@ func TestMintedSelectorsCarryTheirMonth(t *testing.T) {
 	random := rand.New(rand.NewSource(1))
 	seen := map[string]bool{}
 	for range 1000 {
-		selector, err := MintSelector(random, at)
+		selector, err := NewUniqueSelector(random, at)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -27,7 +27,7 @@ func TestMintedSelectorsCarryTheirMonth(t *testing.T) {
 	if len(seen) < 999 {
 		t.Errorf("%d of 1000 selectors differ", len(seen))
 	}
-	if _, err := MintSelector(strings.NewReader("abc"), at); err == nil {
+	if _, err := NewUniqueSelector(strings.NewReader("abc"), at); err == nil {
 		t.Error("a random source that ends early gives a selector")
 	}
 	for _, selector := range []string{"s1", "2613-abcdef", "2600-abcdef", "2611-abcde1", "2611_abcdef", "26x1-abcdef"} {

@@ -27,7 +27,7 @@ import (
 // request that the child does not answer in time.
 //
 // A Signatures is safe for concurrent use.
-type Signatures struct {
+type SigningService struct {
 	command []string
 	logger  *slog.Logger
 	timeout time.Duration // childReplyTimeout, except in tests
@@ -74,8 +74,8 @@ var ErrBusy = errors.New("this node has too many signatures to make")
 
 // StartSignatures starts the child in the background, and restarts it until [Signatures.Close] is
 // called. The command must run a program that calls [RunSignatures].
-func StartSignatures(command []string, logger *slog.Logger) *Signatures {
-	s := &Signatures{
+func StartSigningService(command []string, logger *slog.Logger) *SigningService {
+	s := &SigningService{
 		command:  command,
 		logger:   logger,
 		timeout:  childReplyTimeout,
@@ -93,7 +93,7 @@ func StartSignatures(command []string, logger *slog.Logger) *Signatures {
 
 // Sign signs a SHA-256 digest with a private key in any form that ParsePrivate reads, as DKIM does (RFC 6376 section 3.3, RFC 8463
 // section 3). who is for whom.
-func (s *Signatures) Sign(ctx context.Context, who string, private, digest []byte) ([]byte, error) {
+func (s *SigningService) Sign(ctx context.Context, who string, private, digest []byte) ([]byte, error) {
 	if s.over.Err() != nil {
 		return nil, ErrBusy
 	}
@@ -128,7 +128,7 @@ func (s *Signatures) Sign(ctx context.Context, who string, private, digest []byt
 }
 
 // signLocally signs in this process.
-func (s *Signatures) signLocally(ctx context.Context, private, digest []byte) ([]byte, error) {
+func (s *SigningService) signLocally(ctx context.Context, private, digest []byte) ([]byte, error) {
 	select {
 	case s.localSem <- struct{}{}:
 		defer func() { <-s.localSem }()
@@ -140,7 +140,7 @@ func (s *Signatures) signLocally(ctx context.Context, private, digest []byte) ([
 
 // enter adds a task, if there is room. The channel down is closed if no child is ready, or when the
 // current one exits.
-func (s *Signatures) enter(who string, reply chan<- signed, private, digest []byte) (id uint64, down <-chan struct{}, ok bool) {
+func (s *SigningService) enter(who string, reply chan<- signed, private, digest []byte) (id uint64, down <-chan struct{}, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.asked[who] >= maxSignTasks-len(s.waiting) {
@@ -158,7 +158,7 @@ func (s *Signatures) enter(who string, reply chan<- signed, private, digest []by
 }
 
 // next is the task that has waited longest.
-func (s *Signatures) next() (t signTask, ok bool) {
+func (s *SigningService) next() (t signTask, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.tasks) == 0 {
@@ -169,7 +169,7 @@ func (s *Signatures) next() (t signTask, ok bool) {
 }
 
 // leave forgets a task, so that nobody fills the places by giving up.
-func (s *Signatures) leave(who string, id uint64) {
+func (s *SigningService) leave(who string, id uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.waiting, id)
@@ -180,14 +180,14 @@ func (s *Signatures) leave(who string, id uint64) {
 }
 
 // Close ends the child.
-func (s *Signatures) Close() error {
+func (s *SigningService) Close() error {
 	s.end()
 	s.ended.Wait()
 	return nil
 }
 
 // keep runs one child after the other.
-func (s *Signatures) keep() {
+func (s *SigningService) keep() {
 	for pause := firstPause; s.over.Err() == nil; pause = min(2*pause, maxPause) {
 		err := runChild(s.over, s.command, func(to io.Writer, from io.Reader) error {
 			replies := gob.NewDecoder(from)
@@ -209,7 +209,7 @@ func (s *Signatures) keep() {
 }
 
 // talk gives tasks to the child, and its replies to those who wait for them.
-func (s *Signatures) talk(to io.Writer, replies *gob.Decoder) error {
+func (s *SigningService) talk(to io.Writer, replies *gob.Decoder) error {
 	gone := make(chan struct{})
 	s.mu.Lock()
 	s.down = gone
@@ -256,7 +256,7 @@ const signerNice = 5
 
 // RunSignatures is the main function of the child. It lowers the priority of the calling process,
 // and signs the tasks on standard input until that ends.
-func RunSignatures() error {
+func RunSigningProcess() error {
 	if err := addNice(signerNice); err != nil {
 		return fmt.Errorf("lower the signer's priority: %w", err)
 	}

@@ -15,16 +15,16 @@ import (
 	"time"
 )
 
-func startSignatures(t *testing.T, command ...string) *Signatures {
+func startSignatures(t *testing.T, command ...string) *SigningService {
 	t.Helper()
-	s := StartSignatures(command, slog.New(slog.DiscardHandler))
+	s := StartSigningService(command, slog.New(slog.DiscardHandler))
 	s.timeout = time.Hour
 	t.Cleanup(func() { s.Close() })
 	return s
 }
 
 // waitForSigner waits until the child of s is ready, and returns its process ID.
-func waitForSigner(t *testing.T, s *Signatures) int {
+func waitForSigner(t *testing.T, s *SigningService) int {
 	t.Helper()
 	waitFor(t, "the signer to be ready", func() bool {
 		s.mu.Lock()
@@ -40,7 +40,7 @@ func waitForSigner(t *testing.T, s *Signatures) int {
 }
 
 // signAndVerify has s sign a digest, and verifies the signature with the standard library.
-func signAndVerify(ctx context.Context, s *Signatures, p *Pair) error {
+func signAndVerify(ctx context.Context, s *SigningService, p *Pair) error {
 	digest := sha256.Sum256([]byte("a message"))
 	signature, err := s.Sign(ctx, "mx", p.PKCS8(), digest[:])
 	if err != nil {

@@ -18,7 +18,7 @@ const (
 
 func (r *Ring) rank(a Algorithm, slot uint8) slotRank {
 	switch s := r.seen(a, slot); {
-	case s.Pasted != 0:
+	case s.TXTKeyID != 0:
 		return isOccupied
 	case !s.Found:
 		return isMissing
@@ -34,9 +34,9 @@ func (r *Ring) otherFound(a Algorithm) bool { return r.otherSlot(a, false, math.
 // their part. If caches forget only after clearBy what the customer's DNS had at a slot, it does not count.
 func (r *Ring) otherSlot(a Algorithm, down bool, clearBy int64) bool {
 	for slot := uint8(1); slot <= r.slots(); slot++ {
-		k, used := r.BySelector(SlotLabel(a, slot))
-		here := r.rank(a, slot) == leadsHere || down && r.seen(a, slot).Down
-		if here && r.seen(a, slot).ClearAt <= clearBy && (!used || k.isStandby() || k.Stage == Retired || k.Stage == Revoked) {
+		k, used := r.KeyBySelector(SlotLabel(a, slot))
+		here := r.rank(a, slot) == leadsHere || down && r.seen(a, slot).PlatformZoneDown
+		if here && r.seen(a, slot).CacheClearAt <= clearBy && (!used || k.isStandby() || k.Stage == Retired || k.Stage == Revoked) {
 			return true
 		}
 	}
@@ -48,7 +48,7 @@ func (r *Ring) otherSlot(a Algorithm, down bool, clearBy int64) bool {
 // slot that is not.
 func (r *Ring) worstRank(a Algorithm) slotRank {
 	unfound := func(k Key) bool { return k.Algorithm == a && k.isStandby() && !r.finds(&k) }
-	if !r.Seen.Known || r.otherFound(a) || slices.ContainsFunc(r.Keys, unfound) {
+	if !r.Observed.Checked || r.otherFound(a) || slices.ContainsFunc(r.Keys, unfound) {
 		return leadsHere
 	}
 	return isOccupied
@@ -60,20 +60,20 @@ func (r Ring) slotFor(a Algorithm, wanted string, at int64) (uint8, error) {
 	if found := slotOf(a, wanted); wanted != "" && (found == 0 || found > r.slots()) {
 		return 0, fmt.Errorf("selector %q is no slot of %s, want %s to %s", clip(wanted), a, SlotLabel(a, 1), SlotLabel(a, r.slots()))
 	}
-	soonest := NotReady{What: fmt.Sprintf("a slot of %s", a)}
+	soonest := NotReadyError{Subject: fmt.Sprintf("a slot of %s", a)}
 	worst := r.worstRank(a)
 	best, bestRank := uint8(0), noSlot
-	clearAt := func(slot uint8) int64 { return max(at, r.seen(a, slot).ClearAt) }
+	clearAt := func(slot uint8) int64 { return max(at, r.seen(a, slot).CacheClearAt) }
 	for slot := uint8(1); slot <= r.slots(); slot++ {
 		label, rank := SlotLabel(a, slot), r.rank(a, slot)
 		if wanted != "" && label != wanted {
 			continue
 		}
 		if rank > worst && wanted == "" {
-			soonest.Why = "the customer's DNS does not have the record of a free one"
+			soonest.Reason = "the customer's DNS does not have the record of a free one"
 			continue
 		}
-		k, used := r.BySelector(label)
+		k, used := r.KeyBySelector(label)
 		freed := r.SlotFreeAt[label]
 		if !used && freed <= at {
 			if rank < bestRank || rank == bestRank && clearAt(slot) < clearAt(best) {
@@ -85,38 +85,38 @@ func (r Ring) slotFor(a Algorithm, wanted string, at int64) (uint8, error) {
 			continue
 		}
 		// A revoked key is removed, and its slot empty, once it has left all caches.
-		if freed = max(freed, at); soonest.At == 0 || freed < soonest.At {
-			soonest.At = freed
+		if freed = max(freed, at); soonest.ReadyAt == 0 || freed < soonest.ReadyAt {
+			soonest.ReadyAt = freed
 		}
 	}
 	if best != 0 {
 		return best, nil
 	}
 	if wanted != "" {
-		soonest.What = "slot " + wanted
+		soonest.Subject = "slot " + wanted
 	}
 	return 0, &soonest
 }
 
 // Place is where a ring puts its next key: what a private key is sealed for.
-type Place struct {
+type Placement struct {
 	ID       uint32
 	Selector string // empty in minted mode: the caller mints one
 }
 
 // Place says where StepPublish of an algorithm would put the key.
-func (r Ring) Place(a Algorithm, at int64) (Place, error) {
-	if r.Mode == Minted {
-		return Place{ID: r.NextID}, nil
+func (r Ring) NextPlacement(a Algorithm, at int64) (Placement, error) {
+	if r.Mode == UniqueSelectors {
+		return Placement{ID: r.NextID}, nil
 	}
 	if i := r.inPlace(a); i >= 0 {
-		return Place{ID: r.NextID, Selector: r.Keys[i].Selector}, nil
+		return Placement{ID: r.NextID, Selector: r.Keys[i].Selector}, nil
 	}
 	slot, err := r.slotFor(a, "", at)
 	if err != nil {
-		return Place{}, err
+		return Placement{}, err
 	}
-	return Place{ID: r.NextID, Selector: SlotLabel(a, slot)}, nil
+	return Placement{ID: r.NextID, Selector: SlotLabel(a, slot)}, nil
 }
 
 // laterKey is newKey for a ring that has had keys before: names may be in caches.
@@ -125,10 +125,10 @@ func (r Ring) laterKey(m *Material, at int64) (Key, error) {
 	if err != nil {
 		return Key{}, err
 	}
-	if r.Mode == Minted && forgotten(key.Selector, at) {
+	if r.Mode == UniqueSelectors && forgotten(key.Selector, at) {
 		return Key{}, fmt.Errorf("selector %q is of a month long past and may have been used: mint another", key.Selector)
 	}
-	key.Gap = r.gap(key.Selector)
+	key.PublishInterval = r.gap(key.Selector)
 	return key, nil
 }
 
@@ -146,15 +146,15 @@ func (r Ring) signed(a Algorithm) bool {
 
 // gap is how long caches hold what a name answers before its next key.
 func (r Ring) gap(selector string) int64 {
-	if r.Mode == Minted {
-		return GapMinted
+	if r.Mode == UniqueSelectors {
+		return UniquePublishInterval
 	}
 	// A slot that was used answers a short empty p= by now, but nobody has
 	// confirmed since when: its key may have been served up to this moment.
 	if _, used := r.SlotFreeAt[selector]; used {
-		return TTLLong + TTLStretch
+		return TTLLong + TTLOverrunMargin
 	}
-	return TTLShort + TTLStretch
+	return TTLShort + TTLOverrunMargin
 }
 
 // publishAt is when an algorithm is due to get its first key, or a standby.
@@ -169,15 +169,15 @@ func (r Ring) publishAt(a Algorithm, p Policy) (int64, bool) {
 	switch {
 	case r.inPlace(a) >= 0:
 		return latest, true
-	case r.LeftAt != 0 || r.has(a, Standby) || count == 0 && !slices.Contains(p.Algorithms, a):
+	case r.DeletingSince != 0 || r.has(a, Standby) || count == 0 && !slices.Contains(p.Algorithms, a):
 		return 0, false
-	case r.Mode == Minted:
+	case r.Mode == UniqueSelectors:
 		return latest, count < MaxKeys
 	}
 	free, worst, best := int64(0), r.worstRank(a), noSlot
 	for slot := uint8(1); slot <= r.slots(); slot++ {
 		label, rank := SlotLabel(a, slot), r.rank(a, slot)
-		if _, used := r.BySelector(label); used || rank > worst || rank > best {
+		if _, used := r.KeyBySelector(label); used || rank > worst || rank > best {
 			continue
 		}
 		if freed := r.SlotFreeAt[label]; rank < best || freed < free {
@@ -190,7 +190,7 @@ func (r Ring) publishAt(a Algorithm, p Policy) (int64, bool) {
 // freeSlot makes room for a standby: if no slot that the customer's DNS points to is free, it revokes
 // the key that has been retired longest in one. It never revokes the key with the ID spared.
 func (r Ring) freeSlot(a Algorithm, spared uint32, at int64) Ring {
-	if r.Mode != Slots {
+	if r.Mode != FixedSlots {
 		return r
 	}
 	oldest := -1
@@ -198,7 +198,7 @@ func (r Ring) freeSlot(a Algorithm, spared uint32, at int64) Ring {
 		if r.rank(a, slot) != leadsHere {
 			continue
 		}
-		k, used := r.BySelector(SlotLabel(a, slot))
+		k, used := r.KeyBySelector(SlotLabel(a, slot))
 		if !used || k.Stage == Revoked {
 			return r
 		}
@@ -219,11 +219,11 @@ func (r Ring) freeSlot(a Algorithm, spared uint32, at int64) Ring {
 // If the customer pasted the key, replacing it here would change nothing for receivers.
 func (r *Ring) inPlace(a Algorithm) int {
 	wish := r.PendingSwitch[a]
-	if r.Mode != Slots || !r.Seen.Known || r.LeftAt != 0 || !wish.Serious() || wish.Old == ActionRetire {
+	if r.Mode != FixedSlots || !r.Observed.Checked || r.DeletingSince != 0 || !wish.IsEmergency() || wish.OldKeyAction == ActionRetire {
 		return -1
 	}
-	i := r.index(wish.Key)
-	if i < 0 || r.Keys[i].Stage != Active || r.pasted(&r.Keys[i]) || r.otherSoon(a, wish.ClearBy) {
+	i := r.index(wish.KeyID)
+	if i < 0 || r.Keys[i].Stage != Active || r.pasted(&r.Keys[i]) || r.otherSoon(a, wish.CacheDeadline) {
 		return -1
 	}
 	return i
@@ -232,8 +232,8 @@ func (r *Ring) inPlace(a Algorithm) int {
 // otherSoon says whether the next key can get another slot than the active one's, of which caches forget
 // by a given time what the customer's DNS had there. If there is a standby, its slot decides.
 func (r *Ring) otherSoon(a Algorithm, by int64) bool {
-	if k, ok := r.Standby(a); ok {
-		return r.seen(a, k.Slot).ClearAt <= by
+	if k, ok := r.StandbyKey(a); ok {
+		return r.seen(a, k.Slot).CacheClearAt <= by
 	}
 	return r.otherSlot(a, false, by)
 }
@@ -251,13 +251,13 @@ func (r Ring) replaceInPlace(i int, m *Material, at int64) (Ring, error) {
 		return Ring{}, err
 	}
 	key.Slot, key.Selector = old.Slot, old.Selector
-	key.Stage, key.ActivatedAt, key.Gap = Active, at, TTLLong+TTLStretch
-	key.BroughtBy = int64(r.Rotation)
+	key.Stage, key.ActivatedAt, key.PublishInterval = Active, at, TTLLong+TTLOverrunMargin
+	key.ActivatedByRotation = int64(r.BulkRotation)
 	next := r.clone()
-	next.LastGivenOut[old.Selector] = GivenOut{At: at}
-	delete(next.RolledFrom, old.Algorithm)
+	next.LastDeliveries[old.Selector] = LastDelivery{At: at}
+	delete(next.RollbackTarget, old.Algorithm)
 	delete(next.PendingSwitch, old.Algorithm)
-	next.DroppedUntil = r.dropping(old, at)
+	next.DroppedCachedUntil = r.dropping(old, at)
 	next.Keys = slices.Delete(next.Keys, i, i+1)
 	return next.with(key).settled(), nil
 }

@@ -60,12 +60,12 @@ func startSlots(t *testing.T, seed uint64, algorithms []Algorithm) *slotWorld {
 		Rand: rand.New(rand.NewPCG(seed, 4)), policy: DefaultPolicy(), algorithms: algorithms, now: someTime,
 		past: map[string][]slotValue{}, handed: map[string]int64{}, signed: map[Algorithm]int{},
 	}
-	w.policy.Period = w.policy.RetireMax + 24*time.Hour // the shortest that a pool may have in slots
+	w.policy.Period = w.policy.MaxRetireInterval + 24*time.Hour // the shortest that a pool may have in slots
 	var first []Material
 	for i, a := range algorithms {
 		first = append(first, testMaterial(uint32(i+1), a, ""))
 	}
-	ring, err := Start(Slots, 0, w.now, first, nil)
+	ring, err := NewRing(FixedSlots, 0, w.now, first, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -89,11 +89,11 @@ func (w *slotWorld) step(t *testing.T) {
 	case 1, 2:
 		w.now += w.Int64N(2 * 86400)
 		a := w.algorithms[w.IntN(len(w.algorithms))]
-		emergency := Ring.Emergency
+		emergency := Ring.RotateEmergency
 		if w.IntN(2) == 0 {
-			emergency = Ring.RevokeCompromised
+			emergency = Ring.RotateAfterStoreCompromise
 		}
-		next, err := emergency(w.ring, a, 0, []OldKeyAction{ActionRetire, ActionRevoke, ActionSwitch}[w.IntN(3)], w.now, w.policy)
+		next, err := emergency(w.ring, a, 0, []OldKeyAction{ActionRetire, ActionRevoke, ActionRevokeWhenSwitched}[w.IntN(3)], w.now, w.policy)
 		if err != nil {
 			t.Fatalf("an emergency was refused: %v", err)
 		}
@@ -106,7 +106,7 @@ func (w *slotWorld) step(t *testing.T) {
 		}
 		return
 	}
-	for _, planned := range w.ring.Plan(w.policy) {
+	for _, planned := range w.ring.PlannedSteps(w.policy) {
 		due := max(w.now, planned.Due)
 		if planned.Kind == StepConfirm || planned.Kind == StepRevoke {
 			due = max(due, w.heldUntil)
@@ -133,10 +133,10 @@ func (w *slotWorld) take(t *testing.T, step Step, at int64) bool {
 		material := testMaterial(w.ring.NextID, step.Algorithm, "")
 		m = &material
 	case StepRevoke:
-		k, _ := w.ring.ByID(step.Key)
-		step.Usage = &Usage{Complete: at >= w.heldUntil, Switched: true, AskedAt: at - w.Int64N(5*86400), HandedOutAt: w.handed[k.Selector]}
+		k, _ := w.ring.KeyByID(step.KeyID)
+		step.Usage = &Usage{Complete: at >= w.heldUntil, SignersSwitched: true, LastQueryAt: at - w.Int64N(5*86400), LastDeliveryAt: w.handed[k.Selector]}
 	}
-	next, err := w.ring.Take(step, at, w.policy, m)
+	next, err := w.ring.ApplyStep(step, at, w.policy, m)
 	if err != nil {
 		return false
 	}
@@ -154,7 +154,7 @@ func (w *slotWorld) become(t *testing.T, next Ring) {
 	}
 	for _, r := range records {
 		ttl := int64(TTLLong)
-		if r.Short {
+		if r.ShortTTL {
 			ttl = TTLShort
 		}
 		list := w.past[r.Selector]
@@ -170,7 +170,7 @@ func (w *slotWorld) become(t *testing.T, next Ring) {
 		}
 	}
 	for _, k := range next.Keys {
-		switch was, _ := w.ring.ByID(k.ID); {
+		switch was, _ := w.ring.KeyByID(k.ID); {
 		case k.Stage == Active && was.Stage != Active:
 			w.signs(t, k)
 		case k.Stage != Active && was.Stage == Active:
@@ -190,7 +190,7 @@ func (w *slotWorld) changes(t *testing.T, r Record, past []slotValue) {
 		if v.payload == RevokedPayload(RSA2048) || v.payload == RevokedPayload(Ed25519) {
 			continue
 		}
-		if free := v.until + v.ttl + TTLStretch; w.now < free {
+		if free := v.until + v.ttl + TTLOverrunMargin; w.now < free {
 			t.Fatalf("slot %s is filled again at %d, though caches may have its key before (value %d of %d) until %d", r.Selector, w.now, i+1, len(past), free)
 		}
 	}
@@ -208,14 +208,14 @@ func (w *slotWorld) signs(t *testing.T, k Key) {
 		return // the domain's own, and one that signs again
 	}
 	// A signer that keeps keys by their selectors may have the one before.
-	if until, ok := w.handed[k.Selector]; ok && w.now < until+seconds(w.policy.SignerHold) {
-		t.Fatalf("key %d in slot %s signs at %d, though a signer may have the key before until %d", k.ID, k.Selector, w.now, until+seconds(w.policy.SignerHold))
+	if until, ok := w.handed[k.Selector]; ok && w.now < until+seconds(w.policy.SignerCacheTTL) {
+		t.Fatalf("key %d in slot %s signs at %d, though a signer may have the key before until %d", k.ID, k.Selector, w.now, until+seconds(w.policy.SignerCacheTTL))
 	}
 	for _, v := range w.past[k.Selector] {
 		if v.payload == k.Payload {
 			continue
 		}
-		if ready := max(v.until, k.ConfirmedAt) + v.ttl + TTLStretch; w.now < ready {
+		if ready := max(v.until, k.ConfirmedAt) + v.ttl + TTLOverrunMargin; w.now < ready {
 			t.Fatalf("key %d in slot %s signs at %d, though caches may have another answer until %d", k.ID, k.Selector, w.now, ready)
 		}
 	}
@@ -223,16 +223,16 @@ func (w *slotWorld) signs(t *testing.T, k Key) {
 
 // Of several empty slots the next standby goes to the one that is free first.
 func TestNextStandbyTakesTheSlotThatIsFreeFirst(t *testing.T) {
-	r, err := Start(Slots, 0, someTime, []Material{testMaterial(1, RSA2048, "")}, nil)
+	r, err := NewRing(FixedSlots, 0, someTime, []Material{testMaterial(1, RSA2048, "")}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	r.SlotFreeAt = map[string]int64{"k2": someTime + 9000, "k3": someTime + 5000}
-	if _, due, ok := r.Next(DefaultPolicy()); !ok || due != someTime+5000 {
+	if _, due, ok := r.NextStep(DefaultPolicy()); !ok || due != someTime+5000 {
 		t.Errorf("due at %d, %v", due-someTime, ok)
 	}
 	r.SlotFreeAt = map[string]int64{"k2": someTime + 5000, "k3": someTime + 9000}
-	if _, due, ok := r.Next(DefaultPolicy()); !ok || due != someTime+5000 {
+	if _, due, ok := r.NextStep(DefaultPolicy()); !ok || due != someTime+5000 {
 		t.Errorf("due at %d, %v", due-someTime, ok)
 	}
 }

@@ -40,7 +40,7 @@ func (k StepKind) String() string {
 type Step struct {
 	Kind      StepKind  `cbor:"1,keyasint"`
 	Algorithm Algorithm `cbor:"2,keyasint"`
-	Key       uint32    `cbor:"3,keyasint"` // ID; 0 for StepPublish
+	KeyID     uint32    `cbor:"3,keyasint"` // ID; 0 for StepPublish
 	// Usage is what StepRevoke rests on; nil: nothing is known.
 	Usage *Usage `cbor:"4,keyasint,omitempty"`
 	// CreatedAt is the key's, in seconds since 1970, where the step rests on what was asked
@@ -49,7 +49,7 @@ type Step struct {
 }
 
 // Planned is a step and when it is due.
-type Planned struct {
+type PlannedStep struct {
 	Step
 	Due int64 // seconds since 1970
 }
@@ -63,7 +63,7 @@ type Planned struct {
 // still in use, the step is taken and puts the revocation off: see Usage.
 // StepActivate of the key that the active one replaced rolls back, within the policy's
 // window, or later if receivers cannot find the active key. m is nil except for StepPublish.
-func (r Ring) Take(s Step, at int64, p Policy, m *Material) (Ring, error) {
+func (r Ring) ApplyStep(s Step, at int64, p Policy, m *Material) (Ring, error) {
 	next, err := r.take(s, at, p, m)
 	if err != nil {
 		return Ring{}, fmt.Errorf("%s %s: %w", s.Kind, r.name(s), err)
@@ -76,10 +76,10 @@ func (r Ring) name(s Step) string {
 	if s.Kind == StepPublish {
 		return s.Algorithm.String()
 	}
-	if k, ok := r.ByID(s.Key); ok {
+	if k, ok := r.KeyByID(s.KeyID); ok {
 		return fmt.Sprintf("key %d (%s)", k.ID, k.Selector)
 	}
-	return fmt.Sprintf("key %d", s.Key)
+	return fmt.Sprintf("key %d", s.KeyID)
 }
 
 func (r Ring) take(s Step, at int64, p Policy, m *Material) (Ring, error) {
@@ -92,7 +92,7 @@ func (r Ring) take(s Step, at int64, p Policy, m *Material) (Ring, error) {
 	if s.Kind == StepPublish {
 		return r.publish(s, at, m)
 	}
-	i := r.index(s.Key)
+	i := r.index(s.KeyID)
 	if i < 0 {
 		return Ring{}, errors.New("no such key in the ring")
 	}
@@ -116,32 +116,32 @@ func (r Ring) take(s Step, at int64, p Policy, m *Material) (Ring, error) {
 // Rotate has the standby of an algorithm sign now, although that is not due yet. from is the ID of the key that the
 // caller saw active, or 0 for the one that is active now. If another one signs by now, nothing changes.
 func (r Ring) Rotate(a Algorithm, from uint32, at int64, p Policy) (Ring, error) {
-	if active, ok := r.Active(a); ok && from != 0 && from != active.ID {
+	if active, ok := r.ActiveKey(a); ok && from != 0 && from != active.ID {
 		return r, nil
 	}
-	standby, ok := r.Standby(a)
+	standby, ok := r.StandbyKey(a)
 	if i := r.standby(a); !ok && i >= 0 {
 		return Ring{}, unfound(&r.Keys[i])
 	}
 	if !ok {
-		return Ring{}, &NotReady{What: fmt.Sprintf("the next key of %s", a), Why: "it is not published yet"}
+		return Ring{}, &NotReadyError{Subject: fmt.Sprintf("the next key of %s", a), Reason: "it is not published yet"}
 	}
-	return r.Take(Step{Kind: StepActivate, Key: standby.ID}, at, p, nil)
+	return r.ApplyStep(Step{Kind: StepActivate, KeyID: standby.ID}, at, p, nil)
 }
 
 // Back has the key before the active one sign again, within the policy's rollback window. from is as for Rotate.
-func (r Ring) Back(a Algorithm, from uint32, at int64, p Policy) (Ring, error) {
-	active, ok := r.Active(a)
+func (r Ring) Rollback(a Algorithm, from uint32, at int64, p Policy) (Ring, error) {
+	active, ok := r.ActiveKey(a)
 	if !ok {
 		return Ring{}, fmt.Errorf("no key of %s signs: there is nothing to go back from", a)
 	}
 	if from != 0 && from != active.ID {
 		return r, nil
 	}
-	if r.RolledFrom[a] != 0 {
-		return r.Take(Step{Kind: StepActivate, Key: r.RolledFrom[a]}, at, p, nil)
+	if r.RollbackTarget[a] != 0 {
+		return r.ApplyStep(Step{Kind: StepActivate, KeyID: r.RollbackTarget[a]}, at, p, nil)
 	}
-	if last, _ := r.LastReplaced(a); last.Stage == Revoked {
+	if last, _ := r.LastReplacedKey(a); last.Stage == Revoked {
 		return Ring{}, fmt.Errorf("%q is %s%s", last.Selector, last.Stage, last.neverAgain())
 	}
 	return Ring{}, fmt.Errorf("the key of %s that signs replaced none, or was gone back to already: there is nothing to go back to; rotate to the standby instead", a)
@@ -151,13 +151,13 @@ func (r Ring) publish(s Step, at int64, m *Material) (Ring, error) {
 	if m.Algorithm != s.Algorithm {
 		return Ring{}, fmt.Errorf("material is of %s", m.Algorithm)
 	}
-	if r.LeftAt != 0 {
+	if r.DeletingSince != 0 {
 		return Ring{}, errors.New("the domain is leaving")
 	}
 	if i := r.inPlace(m.Algorithm); i >= 0 {
 		return r.replaceInPlace(i, m, at)
 	}
-	if k, ok := r.Standby(m.Algorithm); ok {
+	if k, ok := r.StandbyKey(m.Algorithm); ok {
 		return Ring{}, fmt.Errorf("%q is standby already", k.Selector)
 	}
 	key, err := r.laterKey(m, at)
@@ -165,7 +165,7 @@ func (r Ring) publish(s Step, at int64, m *Material) (Ring, error) {
 		return Ring{}, err
 	}
 	if r.isFirst(m.Algorithm, key.Selector) {
-		key.Gap = 0
+		key.PublishInterval = 0
 	}
 	return r.with(key).settled(), nil
 }
@@ -179,13 +179,13 @@ func (r Ring) confirm(i int, at int64, p Policy) (Ring, error) {
 	next := r.clone()
 	k := &next.Keys[i]
 	k.ConfirmedAt = at
-	for slot, since := range r.LastGivenOut {
+	for slot, since := range r.LastDeliveries {
 		if !since.Confirmed && (slot == k.Selector || k.publishedAfter(since.At, slotOf(k.Algorithm, slot) != 0)) {
-			next.LastGivenOut[slot] = GivenOut{at, true} // all nodes are past what took the key away
+			next.LastDeliveries[slot] = LastDelivery{at, true} // all nodes are past what took the key away
 		}
 	}
-	if last, ok := next.LastGivenOut[k.Selector]; ok {
-		k.Gap = max(k.Gap, last.At+p.holdFrom(last.At)-at)
+	if last, ok := next.LastDeliveries[k.Selector]; ok {
+		k.PublishInterval = max(k.PublishInterval, last.At+p.holdFrom(last.At)-at)
 	}
 	return next, nil
 }
@@ -193,13 +193,13 @@ func (r Ring) confirm(i int, at int64, p Policy) (Ring, error) {
 // lastGivenOut is the value of LastGivenOut for a key that is revoked now. If all nodes
 // confirmed a key that was published after this one stopped signing, they also knew that it
 // had stopped. Then the value is the time of that confirmation.
-func (r Ring) lastGivenOut(k *Key) GivenOut {
-	until := GivenOut{At: k.RetiredAt}
+func (r Ring) lastGivenOut(k *Key) LastDelivery {
+	until := LastDelivery{At: k.RetiredAt}
 	for i := range r.Keys {
 		o := &r.Keys[i]
 		since := o.ActivatedAt != k.RetiredAt && o.ConfirmedAt != 0 && o.publishedAfter(k.RetiredAt, o.Algorithm == k.Algorithm)
 		if since && (!until.Confirmed || o.ConfirmedAt < until.At) {
-			until = GivenOut{o.ConfirmedAt, true}
+			until = LastDelivery{o.ConfirmedAt, true}
 		}
 	}
 	return until
@@ -213,7 +213,7 @@ func (k *Key) publishedAfter(retired int64, sameAlgorithm bool) bool {
 
 func (r Ring) activate(i int, at int64, p Policy) (Ring, error) {
 	k := &r.Keys[i]
-	if r.LeftAt != 0 {
+	if r.DeletingSince != 0 {
 		return Ring{}, errors.New("the domain is leaving")
 	}
 	if k.Stage == Retired {
@@ -248,72 +248,72 @@ func (r Ring) replace(i int, at int64, p Policy) Ring {
 	if !r.has(a, Active) {
 		next.afterFirst(a)
 	}
-	if old := r.index(wish.Key); wish.Serious() && r.Mode == Slots && r.Seen.Known {
-		next.LastGivenOut[r.Keys[old].Selector] = GivenOut{At: at} // so that signing does not return to it: see stolen
+	if old := r.index(wish.KeyID); wish.IsEmergency() && r.Mode == FixedSlots && r.Observed.Checked {
+		next.LastDeliveries[r.Keys[old].Selector] = LastDelivery{At: at} // so that signing does not return to it: see stolen
 	}
-	if old := next.index(next.RolledFrom[a]); old >= 0 && r.Mode == Minted {
-		next.Keys[old].Outdated = !wish.Serious()
+	if old := next.index(next.RollbackTarget[a]); old >= 0 && r.Mode == UniqueSelectors {
+		next.Keys[old].RoutinelyRetired = !wish.IsEmergency()
 	}
-	if wish.StoreLeaked {
+	if wish.StoreCompromised {
 		next = next.noWayBack(a)
 	}
 	switch {
 	case !pending || wish.Planned || wish.Drill:
 		return next // the older keys stay until their time is over: a slot can wait
-	case wish.Old == ActionRevoke:
-		return next.revoked(next.index(wish.Key), at)
-	case wish.Old == ActionSwitch:
-		next = next.switching(next.index(wish.Key), at, p)
+	case wish.OldKeyAction == ActionRevoke:
+		return next.revoked(next.index(wish.KeyID), at)
+	case wish.OldKeyAction == ActionRevokeWhenSwitched:
+		next = next.switching(next.index(wish.KeyID), at, p)
 	}
-	return next.freeSlot(a, wish.Key, at)
+	return next.freeSlot(a, wish.KeyID, at)
 }
 
 // succeed makes a key active and retires the one before it.
 func (r Ring) succeed(i int, at int64) Ring {
 	next := r.clone()
 	k := &next.Keys[i]
-	if k.BroughtBy = 0; r.PendingSwitch[k.Algorithm].Key != 0 {
-		k.BroughtBy = int64(r.Rotation)
+	if k.ActivatedByRotation = 0; r.PendingSwitch[k.Algorithm].KeyID != 0 {
+		k.ActivatedByRotation = int64(r.BulkRotation)
 	}
-	delete(next.RolledFrom, k.Algorithm)
+	delete(next.RollbackTarget, k.Algorithm)
 	delete(next.PendingSwitch, k.Algorithm)
 	for j := range next.Keys {
 		old := &next.Keys[j]
 		if old.Algorithm == k.Algorithm && old.Stage == Active {
 			old.Stage, old.RetiredAt = Retired, at
-			next.RolledFrom[k.Algorithm] = old.ID
+			next.RollbackTarget[k.Algorithm] = old.ID
 		}
 	}
-	k.Stage, k.ActivatedAt, k.RetiredAt, k.SwitchBy, k.RetiredUntil, k.Outdated = Active, at, 0, 0, 0, false
-	delete(next.LastGivenOut, k.Selector)
+	k.Stage, k.ActivatedAt, k.RetiredAt, k.RevokeDeadline, k.InUseUntil, k.RoutinelyRetired = Active, at, 0, 0, 0, false
+	delete(next.LastDeliveries, k.Selector)
 	return next
 }
 
 // rollBack makes the key active again that the active one replaced.
 func (r Ring) rollBack(i int, at int64, p Policy) (Ring, error) {
 	k := &r.Keys[i]
-	if r.RolledFrom[k.Algorithm] != k.ID {
+	if r.RollbackTarget[k.Algorithm] != k.ID {
 		return Ring{}, errors.New("it is retired and not the key that the active one replaced")
 	}
 	if !r.finds(k) { // also in an emergency, in which the next key need not be found
 		return Ring{}, unfound(k)
 	}
 	if neverConfirmed(k) {
-		return Ring{}, &NotReady{What: fmt.Sprintf("retired %q", k.Selector), Why: "not every serving node has confirmed that it answers the record"}
+		return Ring{}, &NotReadyError{Subject: fmt.Sprintf("retired %q", k.Selector), Reason: "not every serving node has confirmed that it answers the record"}
 	}
 	_, returns := r.returnAt(k)
-	if until := k.RetiredAt + seconds(p.Rollback); at > until && !returns {
-		return Ring{}, fmt.Errorf("it stopped signing too long ago: its rollback window of %s ended at %s; rotate to the standby instead", p.Rollback, time.Unix(until, 0).UTC().Format(time.RFC3339))
+	if until := k.RetiredAt + seconds(p.RollbackPeriod); at > until && !returns {
+		return Ring{}, fmt.Errorf("it stopped signing too long ago: its rollback window of %s ended at %s; rotate to the standby instead", p.RollbackPeriod, time.Unix(until, 0).UTC().Format(time.RFC3339))
 	}
-	if clear := r.seen(k.Algorithm, k.Slot).ClearAt; at < clear {
-		return Ring{}, &NotReady{What: fmt.Sprintf("retired %q", k.Selector), At: clear}
+	if clear := r.seen(k.Algorithm, k.Slot).CacheClearAt; at < clear {
+		return Ring{}, &NotReadyError{Subject: fmt.Sprintf("retired %q", k.Selector), ReadyAt: clear}
 	}
 	next := r.replace(i, at, p)
-	next.Keys[i].BroughtBy = 0
-	delete(next.RolledFrom, k.Algorithm) // the newer key is retired: no rollback of the rollback
+	next.Keys[i].ActivatedByRotation = 0
+	delete(next.RollbackTarget, k.Algorithm) // the newer key is retired: no rollback of the rollback
 	if returns {
 		// The key was replaced for a reason, so the next one follows as soon as it can.
-		next = next.wishing(k.Algorithm, PendingSwitch{Key: k.ID, Old: ActionRetire, Planned: true})
+		next = next.wishing(k.Algorithm, PendingSwitch{KeyID: k.ID, OldKeyAction: ActionRetire, Planned: true})
 	}
 	return next, nil
 }
@@ -322,22 +322,22 @@ func (r Ring) rollBack(i int, at int64, p Policy) (Ring, error) {
 func (r Ring) revoked(i int, at int64) Ring {
 	next := r.clone()
 	k := &next.Keys[i]
-	if next.Mode == Slots {
-		next.SlotFreeAt[k.Selector] = max(next.SlotFreeAt[k.Selector], at+k.ttl()+TTLStretch, k.SignersHoldUntil)
+	if next.Mode == FixedSlots {
+		next.SlotFreeAt[k.Selector] = max(next.SlotFreeAt[k.Selector], at+k.ttl()+TTLOverrunMargin, k.SignerCachedUntil)
 	}
 	if k.Stage == Active {
 		k.RetiredAt = at
 	}
-	if next.Mode == Slots && k.ActivatedAt != 0 {
-		next.LastGivenOut[k.Selector] = r.lastGivenOut(k)
+	if next.Mode == FixedSlots && k.ActivatedAt != 0 {
+		next.LastDeliveries[k.Selector] = r.lastGivenOut(k)
 	}
-	if next.RolledFrom[k.Algorithm] == k.ID {
-		delete(next.RolledFrom, k.Algorithm)
+	if next.RollbackTarget[k.Algorithm] == k.ID {
+		delete(next.RollbackTarget, k.Algorithm)
 	}
-	if next.PendingSwitch[k.Algorithm].Key == k.ID {
+	if next.PendingSwitch[k.Algorithm].KeyID == k.ID {
 		delete(next.PendingSwitch, k.Algorithm)
 	}
-	k.Stage, k.RevokedAt, k.SwitchBy, k.RetiredUntil, k.Outdated, k.Sealed, k.Payload = Revoked, at, 0, 0, false, nil, ""
+	k.Stage, k.RevokedAt, k.RevokeDeadline, k.InUseUntil, k.RoutinelyRetired, k.Sealed, k.Payload = Revoked, at, 0, 0, false, nil, ""
 	return next
 }
 
@@ -347,27 +347,27 @@ func (r Ring) remove(i int, at int64, p Policy) (Ring, error) {
 		return Ring{}, fmt.Errorf("it is %s, not revoked", k.Stage)
 	}
 	if r.pasted(k) {
-		return Ring{}, &NotReady{What: fmt.Sprintf("removing revoked %q", k.Selector), Why: "the customer's DNS still has its public key as a TXT record"}
+		return Ring{}, &NotReadyError{Subject: fmt.Sprintf("removing revoked %q", k.Selector), Reason: "the customer's DNS still has its public key as a TXT record"}
 	}
 	if due := r.removeAt(k, p); at < due {
-		return Ring{}, &NotReady{What: fmt.Sprintf("removing revoked %q", k.Selector), At: due}
+		return Ring{}, &NotReadyError{Subject: fmt.Sprintf("removing revoked %q", k.Selector), ReadyAt: due}
 	}
 	next := r.clone()
-	if next.Mode == Minted {
+	if next.Mode == UniqueSelectors {
 		maps.DeleteFunc(next.RemovedAt, func(name string, _ int64) bool { return forgotten(name, at) })
 		next.RemovedAt[k.Selector] = at
 	}
-	next.DroppedUntil = r.dropping(k, at)
+	next.DroppedCachedUntil = r.dropping(k, at)
 	next.Keys = slices.Delete(next.Keys, i, i+1)
 	return next, nil
 }
 
 // settled removes Rotation from the ring when the rotation has nothing left to do here.
 func (r Ring) settled() Ring {
-	if r.Rotation == 0 || r.LeftAt == 0 && (len(r.PendingSwitch) > 0 || r.lacksStandby()) {
+	if r.BulkRotation == 0 || r.DeletingSince == 0 && (len(r.PendingSwitch) > 0 || r.lacksStandby()) {
 		return r
 	}
-	r.Rotation = 0
+	r.BulkRotation = 0
 	return r
 }
 

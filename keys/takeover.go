@@ -7,38 +7,38 @@ import "maps"
 // backup that DNS does not answer now must be confirmed again, and wait for caches. A rollback to a
 // key that was revoked since the backup is not possible. What the customer's DNS shows is taken from
 // the present ring.
-func (r Ring) TakeOver(now Ring, at int64) Ring {
+func (r Ring) RestoreOver(now Ring, at int64) Ring {
 	next := r.clone()
 	next.keepCompromised(now, at)
-	if r.Mode == Slots {
+	if r.Mode == FixedSlots {
 		for slot, until := range now.SlotFreeAt {
 			next.SlotFreeAt[slot] = max(next.SlotFreeAt[slot], until)
 		}
-		maps.Copy(next.LastGivenOut, now.LastGivenOut)
+		maps.Copy(next.LastDeliveries, now.LastDeliveries)
 		for i := range now.Keys {
 			k := &now.Keys[i]
 			if r.publishes(k) {
 				continue
 			}
-			next.SlotFreeAt[k.Selector] = max(next.SlotFreeAt[k.Selector], at+k.ttl()+TTLStretch)
+			next.SlotFreeAt[k.Selector] = max(next.SlotFreeAt[k.Selector], at+k.ttl()+TTLOverrunMargin)
 			if k.ActivatedAt != 0 && k.Stage != Revoked {
-				next.LastGivenOut[k.Selector] = GivenOut{At: at}
+				next.LastDeliveries[k.Selector] = LastDelivery{At: at}
 			}
 		}
 	}
 	for i := range next.Keys {
 		k := &next.Keys[i]
-		if before, _ := now.ByID(k.ID); k.Stage == Standby && (!now.publishes(k) || before.ConfirmedAt != k.ConfirmedAt) {
-			k.ConfirmedAt, k.Gap = 0, max(k.Gap, next.gap(k.Selector))
+		if before, _ := now.KeyByID(k.ID); k.Stage == Standby && (!now.publishes(k) || before.ConfirmedAt != k.ConfirmedAt) {
+			k.ConfirmedAt, k.PublishInterval = 0, max(k.PublishInterval, next.gap(k.Selector))
 		}
 	}
 	if now.Mode != 0 {
-		next.Seen = now.Seen
+		next.Observed = now.Observed
 		next.forgetPasted(now)
 	}
-	for a, id := range r.RolledFrom {
-		if k, ok := r.ByID(id); !ok || !now.publishes(&k) {
-			delete(next.RolledFrom, a)
+	for a, id := range r.RollbackTarget {
+		if k, ok := r.KeyByID(id); !ok || !now.publishes(&k) {
+			delete(next.RollbackTarget, a)
 		}
 	}
 	return next
@@ -47,11 +47,11 @@ func (r Ring) TakeOver(now Ring, at int64) Ring {
 // forgetPasted is for a ring of a backup: a key that the customer pasted since is not in it. Another key
 // will have its ID, and must not be taken for it.
 func (r *Ring) forgetPasted(now Ring) {
-	for a := range r.Seen.Records {
-		for slot := range r.Seen.Records[a] {
-			record := &r.Seen.Records[a][slot]
-			if k, ok := now.ByID(record.Pasted); record.Pasted != 0 && (!ok || !r.publishes(&k)) {
-				*record = SeenRecord{ClearAt: record.ClearAt}
+	for a := range r.Observed.Records {
+		for slot := range r.Observed.Records[a] {
+			record := &r.Observed.Records[a][slot]
+			if k, ok := now.KeyByID(record.TXTKeyID); record.TXTKeyID != 0 && (!ok || !r.publishes(&k)) {
+				*record = ObservedRecord{CacheClearAt: record.CacheClearAt}
 			}
 		}
 	}
@@ -59,7 +59,7 @@ func (r *Ring) forgetPasted(now Ring) {
 
 // publishes says whether a ring answers a key's record, as that key's.
 func (r Ring) publishes(k *Key) bool {
-	own, ok := r.ByID(k.ID)
+	own, ok := r.KeyByID(k.ID)
 	return ok && k.Payload != "" && own.Selector == k.Selector && own.Payload == k.Payload
 }
 
@@ -70,7 +70,7 @@ func (r Ring) publishes(k *Key) bool {
 // emergency would not find it among the keys that wait.
 //
 // Older standbys count as published now. So a confirmation that is under way, and did not ask the new servers, is refused.
-func (r Ring) Reconfirm(since, at int64) Ring {
+func (r Ring) RequireReconfirmation(since, at int64) Ring {
 	next := r.clone()
 	for i := range next.Keys {
 		k := &next.Keys[i]
@@ -93,11 +93,11 @@ func (r Ring) Reconfirm(since, at int64) Ring {
 
 // Unasked is for a domain that receivers find from now on. Nobody asked for its keys before, so those that all servers answer already
 // need not wait for caches.
-func (r Ring) Unasked() Ring {
+func (r Ring) SkipCacheWait() Ring {
 	next := r.clone()
 	for i := range next.Keys {
 		if k := &next.Keys[i]; k.Stage == Standby && k.ConfirmedAt != 0 {
-			k.Gap = 0
+			k.PublishInterval = 0
 		}
 	}
 	return next

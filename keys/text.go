@@ -31,7 +31,7 @@ const (
 
 // FileText is what a key file holds, as text that ParsePrivate and ParsePublic read: a
 // file in UTF-16, as PowerShell writes it, becomes UTF-8, and a binary one base64.
-func FileText(data []byte) string {
+func KeyFileToText(data []byte) string {
 	little := strings.HasPrefix(string(data), "\xff\xfe")
 	if (little || strings.HasPrefix(string(data), "\xfe\xff")) && len(data)%2 == 0 {
 		units := make([]uint16, 0, len(data)/2)

@@ -35,7 +35,7 @@ func TestKeysOfOtherToolsAreReadWithTheirPublicHalves(t *testing.T) {
 			t.Errorf("%s: %v", private, err)
 			continue
 		}
-		if err := p.Check(); err != nil {
+		if err := p.SelfTest(); err != nil {
 			t.Errorf("%s: %v", private, err)
 		}
 		half, err := ParsePublic(fromTool(t, public))
@@ -117,9 +117,9 @@ func wrappings(t *testing.T, pem string) map[string]string {
 		"a JSON string":             `"` + escaped + `"`,
 		"a JSON document":           string(document),
 		"a Kubernetes secret":       `{"kind":"Secret","data":{"tls.key":"` + base64.StdEncoding.EncodeToString([]byte(pem)) + `"}}`,
-		"a binary file":             FileText(der),
-		"a file of PowerShell":      FileText(utf16File),
-		"a file that needs nothing": FileText([]byte(pem)),
+		"a binary file":             KeyFileToText(der),
+		"a file of PowerShell":      KeyFileToText(utf16File),
+		"a file that needs nothing": KeyFileToText([]byte(pem)),
 	}
 }
 
@@ -159,10 +159,10 @@ func TestEd25519KeysAreReadAsSignersHaveThem(t *testing.T) {
 	want := generate(t, Ed25519)
 	both := append(append([]byte{}, want.reveal().ed.Seed()...), want.public.ed...)
 	for name, text := range map[string]string{
-		"as this server gives it to signers": want.Seed(),
+		"as this server gives it to signers": want.SeedBase64(),
 		"seed and public key, of rspamd":     base64.StdEncoding.EncodeToString(both),
-		"with a line end":                    want.Seed() + "\r\n",
-		"a document for signers":             `{"data":{"selectors":[{"key":` + quoted(want.Seed()) + `,"pubkey":` + quoted(generate(t, Ed25519).Seed()) + `}],"key":` + quoted(string(want.PKCS8())) + `}}`,
+		"with a line end":                    want.SeedBase64() + "\r\n",
+		"a document for signers":             `{"data":{"selectors":[{"key":` + quoted(want.SeedBase64()) + `,"pubkey":` + quoted(generate(t, Ed25519).SeedBase64()) + `}],"key":` + quoted(string(want.PKCS8())) + `}}`,
 	} {
 		got, err := ParsePrivate(text)
 		if err != nil || got.Payload() != want.Payload() {

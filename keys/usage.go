@@ -11,12 +11,12 @@ type Usage struct {
 	Complete bool `cbor:"1,keyasint"`
 	// AskedAt is the last query for the key's record that a node saw, or may have
 	// missed because its count was not whole; 0: none.
-	AskedAt int64 `cbor:"2,keyasint"`
+	LastQueryAt int64 `cbor:"2,keyasint"`
 	// HandedOutAt is when a node last gave the private key to a signer, or may have.
-	HandedOutAt int64 `cbor:"3,keyasint"`
+	LastDeliveryAt int64 `cbor:"3,keyasint"`
 	// Switched: every signer that fetched the key within the policy's SignerHold has
 	// fetched a later one.
-	Switched bool `cbor:"4,keyasint"`
+	SignersSwitched bool `cbor:"4,keyasint"`
 }
 
 // revokeOrPostpone revokes a retired key. If the key is still in use, it sets RetiredUntil
@@ -29,13 +29,13 @@ func (r Ring) revokeOrPostpone(i int, at int64, p Policy, e *Usage) (Ring, error
 	}
 	if until <= at {
 		next := r.revoked(i, at)
-		if k.SwitchBy == 0 { // key usage shows that no mail server has it any more
-			delete(next.LastGivenOut, k.Selector)
+		if k.RevokeDeadline == 0 { // key usage shows that no mail server has it any more
+			delete(next.LastDeliveries, k.Selector)
 		}
 		return next, nil
 	}
 	next := r.clone()
-	next.Keys[i].RetiredUntil = until
+	next.Keys[i].InUseUntil = until
 	return next, nil
 }
 
@@ -55,14 +55,14 @@ func (r Ring) revocable(k *Key, at int64, p Policy, e *Usage) (int64, error) {
 	switch {
 	case k.Stage != Retired:
 		return 0, fmt.Errorf("it is %s, not retired", k.Stage)
-	case k.SwitchBy != 0 && (at >= k.SwitchBy || e != nil && e.Complete && e.Switched):
+	case k.RevokeDeadline != 0 && (at >= k.RevokeDeadline || e != nil && e.Complete && e.SignersSwitched):
 		return at, nil
-	case k.SwitchBy != 0:
-		return 0, &NotReady{What: what, At: k.SwitchBy}
+	case k.RevokeDeadline != 0:
+		return 0, &NotReadyError{Subject: what, ReadyAt: k.RevokeDeadline}
 	case at < floorAt(k, p):
-		return 0, &NotReady{What: what, At: floorAt(k, p)}
+		return 0, &NotReadyError{Subject: what, ReadyAt: floorAt(k, p)}
 	case e == nil || !e.Complete:
-		return 0, &NotReady{What: what, Why: "not every serving node has said whether it is still asked for"}
+		return 0, &NotReadyError{Subject: what, Reason: "not every serving node has said whether it is still asked for"}
 	}
 	return max(at, r.inUseUntil(k, p, e)), nil
 }
@@ -71,11 +71,11 @@ func (r Ring) revocable(k *Key, at int64, p Policy, e *Usage) (int64, error) {
 // policy's ceiling at most. A private key that was given out late delays it without limit.
 func (r Ring) inUseUntil(k *Key, p Policy, e *Usage) int64 {
 	var until int64
-	if e.HandedOutAt > k.RetiredAt {
-		until = e.HandedOutAt + p.holdFrom(e.HandedOutAt) + seconds(p.RetireMin)
+	if e.LastDeliveryAt > k.RetiredAt {
+		until = e.LastDeliveryAt + p.holdFrom(e.LastDeliveryAt) + seconds(p.MinRetireInterval)
 	}
-	if e.AskedAt > 0 && r.LeftAt == 0 {
-		until = max(until, min(e.AskedAt+seconds(p.Quiet), retiredFrom(k, p)+seconds(p.RetireMax)))
+	if e.LastQueryAt > 0 && r.DeletingSince == 0 {
+		until = max(until, min(e.LastQueryAt+seconds(p.QuietPeriod), retiredFrom(k, p)+seconds(p.MaxRetireInterval)))
 	}
 	return until
 }

@@ -14,17 +14,17 @@ import (
 const smallFactorBound = 2000
 
 // ShortKey is why an RSA key is refused that is too short for receivers. It is the key's size in bits.
-type ShortKey int
+type ShortKeyError int
 
 // Error says how long a key must be.
-func (bits ShortKey) Error() string {
+func (bits ShortKeyError) Error() string {
 	return fmt.Sprintf("rsa key of %d bits, at least %d wanted: make a new one", int(bits), minRSABits)
 }
 
 // checkRSAPublic refuses public keys that are known to be weak.
 func checkRSAPublic(n, e *big.Int) error {
 	if n.Sign() <= 0 || n.BitLen() < minRSABits {
-		return ShortKey(n.BitLen())
+		return ShortKeyError(n.BitLen())
 	}
 	if n.BitLen() > maxRSABits {
 		return fmt.Errorf("rsa key of %d bits, at most %d wanted: make a new one", n.BitLen(), maxRSABits)

@@ -2,7 +2,7 @@ package zone
 
 // addresses fills the additional section: the addresses of the hosts that MX, SRV, NS, SVCB and HTTPS
 // records in the answer or the authority section name (RFC 1034 section 4.3.2 step 6).
-func (t *Tree) addresses(a *answer) {
+func (t *Index) addresses(a *answer) {
 	filled, hosts := a.answers+a.authority, 0
 	for i := range filled {
 		r := &a.refs[i]
@@ -23,7 +23,7 @@ func (t *Tree) addresses(a *answer) {
 				p, at = a.name, r.owner // the service is at the owner itself (RFC 9460 section 2.5.2)
 			}
 			t.address(a, filled, p, at, r.t)
-			enough := a.used >= filled+maxAddresses && a.outcome != Referral
+			enough := a.used >= filled+maxAddresses && a.outcome != OutcomeReferral
 			if hosts++; hosts == maxHosts || a.labels > maxFollowed || enough {
 				return
 			}
@@ -32,7 +32,7 @@ func (t *Tree) addresses(a *answer) {
 }
 
 // address adds the addresses of one host that a record of a type names.
-func (t *Tree) address(a *answer, filled int, p *path, at place, by Type) {
+func (t *Index) address(a *answer, filled int, p *path, at place, by Type) {
 	a.labels += p.count
 	host := p.hash[p.count]
 	for i := filled; i < a.used; i++ {
@@ -45,7 +45,7 @@ func (t *Tree) address(a *answer, filled int, p *path, at place, by Type) {
 	if !ok || v.anchor.kind != anchorPlatform && (!a.bound || u32(v.b, atTenant) != a.tenant) {
 		return
 	}
-	if !n.there() || n.has(nodeHidden) && a.outcome != Referral {
+	if !n.there() || n.has(nodeHidden) && a.outcome != OutcomeReferral {
 		return // below a cut we are no authority: only as glue of a delegation
 	}
 	types := [perHost]Type{TypeA, TypeAAAA}

@@ -4,12 +4,12 @@ package zone
 type Outcome uint8
 
 const (
-	Found    Outcome = 1 // the RRset asked for
-	Alias    Outcome = 2 // a CNAME whose end lies outside what we may follow
-	Referral Outcome = 3 // the name lies at or below a cut (RFC 1034 section 4.3.2 step 3b)
-	NoData   Outcome = 4 // the name exists, the type does not (RFC 2308 section 2.2)
-	NXDomain Outcome = 5 // the name does not exist (RFC 2308 section 2.1)
-	Refused  Outcome = 6 // no zone of ours
+	OutcomeFound    Outcome = 1 // the RRset asked for
+	OutcomeAlias    Outcome = 2 // a CNAME whose end lies outside what we may follow
+	OutcomeReferral Outcome = 3 // the name lies at or below a cut (RFC 1034 section 4.3.2 step 3b)
+	OutcomeNoData   Outcome = 4 // the name exists, the type does not (RFC 2308 section 2.2)
+	OutcomeNXDomain Outcome = 5 // the name does not exist (RFC 2308 section 2.1)
+	OutcomeRefused  Outcome = 6 // no zone of ours
 )
 
 // answer is what a look-up found: references into branches, pools and platform
@@ -98,7 +98,7 @@ type soa struct {
 }
 
 func (a *answer) reset(q *query) {
-	a.outcome, a.rcode, a.aa, a.minimal = Refused, rcodeRefused, false, false
+	a.outcome, a.rcode, a.aa, a.minimal = OutcomeRefused, rcodeRefused, false, false
 	a.used, a.answers, a.authority = 0, 0, 0
 	a.tenant, a.bound, a.hops, a.labels = 0, false, 0, 0
 	a.name = q.prefetched

@@ -206,13 +206,13 @@ func (s *scenario) pool(t *testing.T, fields []string) func([]string, string) {
 			}
 		case "mx":
 			p.MX = append(p.MX, MX{uint16(parseNumber(t, fields[1])), name(t, fields[2])})
-			p.Replies = p.MX
+			p.ReplyMX = p.MX
 		case "click":
 			if a, err := netip.ParseAddr(fields[1]); err == nil {
-				p.ClickA = append(p.ClickA, a)
-				p.ClickA = append(p.ClickA, parseAddresses(t, fields[2:])...)
+				p.TrackingAddresses = append(p.TrackingAddresses, a)
+				p.TrackingAddresses = append(p.TrackingAddresses, parseAddresses(t, fields[2:])...)
 			} else {
-				p.ClickCNAME = name(t, fields[1])
+				p.TrackingCNAME = name(t, fields[1])
 			}
 		case "dmarc":
 			p.DMARC = strings.TrimPrefix(line, "dmarc ")
@@ -243,7 +243,7 @@ func (s *scenario) plan(t *testing.T, mode Mode, o map[string]string) *Plan {
 
 func (s *scenario) delegated(t *testing.T, fields []string) func([]string, string) {
 	o := options(fields[1:], "tenant=acme", "serial=5", "id="+idOf("acme"))
-	p := s.plan(t, Delegated, o)
+	p := s.plan(t, ModeDelegated, o)
 	p.Zone, p.Proven = name(t, fields[0]), o["unproven"] == ""
 	for i, ns := range s.servers[:min(len(s.servers), maxServers)] {
 		z := s.platforms[i%len(s.platforms)]
@@ -264,7 +264,7 @@ func (s *scenario) delegated(t *testing.T, fields []string) func([]string, strin
 
 func (s *scenario) cname(t *testing.T, fields []string) func([]string, string) {
 	o := options(fields, "tenant=blog", "serial=5", "id="+idOf("blog"))
-	p := s.plan(t, CNAME, o)
+	p := s.plan(t, ModeCNAME, o)
 	apex := s.platforms[0].Apex.String()
 	for _, slot := range []string{"k1", "k2", "k3"} {
 		target := Target{name(t, slot+"."+o["id"]+".dkim."+apex), 1}
@@ -272,7 +272,7 @@ func (s *scenario) cname(t *testing.T, fields []string) func([]string, string) {
 		p.Keys = append(p.Keys, KeyRecord{Owner: target.Name, TTL: TTLKeyShort, Payload: "v=DKIM1; p="})
 	}
 	p.Targets.Bounce = Target{name(t, o["id"]+".bounce."+apex), 1}
-	p.Targets.Click = Target{name(t, o["id"]+".click."+apex), 1}
+	p.Targets.Tracking = Target{name(t, o["id"]+".click."+apex), 1}
 	p.Targets.DMARC = Target{name(t, o["id"]+".dmarc."+apex), 1}
 	return func(fields []string, line string) {
 		slot := -1
@@ -289,7 +289,7 @@ func (s *scenario) cname(t *testing.T, fields []string) func([]string, string) {
 			case "bounce":
 				p.Targets.Bounce = target
 			case "click":
-				p.Targets.Click = target
+				p.Targets.Tracking = target
 			case "dmarc":
 				p.Targets.DMARC = target
 			default:
@@ -304,9 +304,9 @@ func (s *scenario) cname(t *testing.T, fields []string) func([]string, string) {
 }
 
 // tree builds what the scenario describes.
-func (s *scenario) tree(t *testing.T) *Tree {
+func (s *scenario) tree(t *testing.T) *Index {
 	t.Helper()
-	tree := NewTree()
+	tree := NewIndex()
 	e := tree.Edit()
 	for _, p := range s.pools {
 		pool := mustRenderPool(t, *p)

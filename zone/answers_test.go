@@ -55,7 +55,7 @@ func runScenario(t *testing.T, file string) {
 		return
 	}
 	server, err := Listen(ServerConfig{Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")},
-		Workers: 1, Tree: tree, Logger: slog.New(slog.DiscardHandler)})
+		Workers: 1, Index: tree, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -75,12 +75,12 @@ func message(q scenarioQuestion, way string) *dns.Msg {
 	m.Id = 4711
 	m.Question = []dns.Question{{Name: q.name, Qtype: uint16(q.qtype), Qclass: dns.ClassINET}}
 	if way != "udp512" {
-		m.SetEdns0(MaxUDP, false)
+		m.SetEdns0(MaxUDPSize, false)
 	}
 	return m
 }
 
-func replyTo(t *testing.T, tree *Tree, m *dns.Msg, tcp bool) *dns.Msg {
+func replyTo(t *testing.T, tree *Index, m *dns.Msg, tcp bool) *dns.Msg {
 	t.Helper()
 	packet, err := m.Pack()
 	if err != nil {
@@ -91,7 +91,7 @@ func replyTo(t *testing.T, tree *Tree, m *dns.Msg, tcp bool) *dns.Msg {
 	if err := reply.Unpack(out); err != nil {
 		t.Fatalf("unpacking %x: %v", out, err)
 	}
-	if limit := map[bool]int{true: MaxTCP, false: MaxUDP}[tcp]; len(out) > limit || m.IsEdns0() == nil && len(out) > MinUDP {
+	if limit := map[bool]int{true: MaxTCPSize, false: MaxUDPSize}[tcp]; len(out) > limit || m.IsEdns0() == nil && len(out) > MinUDPSize {
 		t.Errorf("a reply of %d octets", len(out))
 	}
 	return reply
@@ -99,7 +99,7 @@ func replyTo(t *testing.T, tree *Tree, m *dns.Msg, tcp bool) *dns.Msg {
 
 func exchange(t *testing.T, address string, m *dns.Msg, tcp bool) *dns.Msg {
 	t.Helper()
-	client := dns.Client{Net: "udp", Timeout: 10 * time.Second, UDPSize: MaxUDP}
+	client := dns.Client{Net: "udp", Timeout: 10 * time.Second, UDPSize: MaxUDPSize}
 	if tcp {
 		client.Net = "tcp"
 	}
@@ -160,7 +160,7 @@ func printReply(m *dns.Msg) []string {
 
 // updateScenario writes the file with the replies that are given now. Read the
 // difference before you commit it.
-func updateScenario(t *testing.T, file, text string, s *scenario, tree *Tree) {
+func updateScenario(t *testing.T, file, text string, s *scenario, tree *Index) {
 	var out []string
 	asked := 0
 	skip := false

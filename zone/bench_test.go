@@ -27,7 +27,7 @@ func BenchmarkReply(b *testing.B) {
 		b.Run(c.name, func(b *testing.B) {
 			message := ask(b, c.qname, dns.TypeTXT, edns(1232))
 			responder := NewResponder(tree, "")
-			buffer := make([]byte, 0, MaxUDP)
+			buffer := make([]byte, 0, MaxUDPSize)
 			b.ReportAllocs()
 			for b.Loop() {
 				responder.Reply(buffer, message, false)
@@ -45,7 +45,7 @@ func BenchmarkGuarded(b *testing.B) {
 		return ask(b, "key.p-dns.test.", dns.TypeTXT, edns(1232, cookieOption(cookie)))
 	}
 	r := guarded(b, RateLimit{Total: maxRate})
-	buffer := make([]byte, 0, MaxUDP)
+	buffer := make([]byte, 0, MaxUDPSize)
 	good := cookieOf(unpack(b, r.reply(nil, with(clientCookie), udpFrom("192.0.2.1"))))
 	for _, c := range []struct {
 		name    string
@@ -97,7 +97,7 @@ func BenchmarkServerUDP(b *testing.B) {
 
 func askMany(conn net.Conn, message []byte, n, window int) error {
 	conn.SetDeadline(time.Now().Add(time.Minute))
-	buffer := make([]byte, MaxUDP)
+	buffer := make([]byte, MaxUDPSize)
 	for sent, got := 0, 0; got < n; got++ {
 		for ; sent < n && sent-got < window; sent++ {
 			if _, err := conn.Write(message); err != nil {

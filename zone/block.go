@@ -249,6 +249,6 @@ func findWildcard(b block, a int, parent uint64, labels []byte) (node, bool) {
 const entMark = 0xff
 
 // entBranch is what a slot of the tree holds for an empty non-terminal.
-func entBranch(n Name) Branch { return Branch(append([]byte{entMark}, n...)) }
+func entBranch(n Name) Answers { return Answers(append([]byte{entMark}, n...)) }
 
-func isENT(b Branch) bool { return b[atForm] == entMark }
+func isENT(b Answers) bool { return b[atForm] == entMark }

@@ -11,11 +11,11 @@ import (
 // same plan always renders to the same bytes. The zero value holds nothing.
 //
 // Its octets are a block, whose layout has the version blockForm.
-type Branch string
+type Answers string
 
 // Anchors are the names under which a tree finds the branch: the zone of a
 // proven delegated domain, the server names, the targets.
-func (b Branch) Anchors() []Name {
+func (b Answers) Anchors() []Name {
 	var names []Name
 	for _, a := range b.anchors() {
 		names = append(names, Name(a.name))
@@ -24,7 +24,7 @@ func (b Branch) Anchors() []Name {
 }
 
 // anchors are those under which the branch is found.
-func (b Branch) anchors() []anchor {
+func (b Answers) anchors() []anchor {
 	if b == "" {
 		return nil
 	}
@@ -32,7 +32,7 @@ func (b Branch) anchors() []anchor {
 }
 
 // Attachment is the Plan's Attachment, aliasing the branch's memory.
-func (b Branch) Attachment() string {
+func (b Answers) Attachment() string {
 	if b == "" {
 		return ""
 	}
@@ -40,7 +40,7 @@ func (b Branch) Attachment() string {
 }
 
 // With is the branch of a plan that differs in its serial and attachment alone.
-func (b Branch) With(serial uint32, attachment []byte) Branch {
+func (b Answers) WithSerialAndAttachment(serial uint32, attachment []byte) Answers {
 	end := int(u32(block(b), atAttachment))
 	var number [4]byte
 	binary.LittleEndian.PutUint32(number[:], serial)
@@ -50,13 +50,13 @@ func (b Branch) With(serial uint32, attachment []byte) Branch {
 	out.Write(number[:])
 	out.WriteString(string(b[atSerial+len(number) : end]))
 	out.Write(attachment)
-	return Branch(out.String())
+	return Answers(out.String())
 }
 
 // Text is the joined text of the first TXT record that the branch itself (not
 // its pool) holds at owner, and whether there is one. It finds records of a zone
 // that is not proven, too.
-func (b Branch) Text(owner Name) (string, bool) {
+func (b Answers) LookupTXT(owner Name) (string, bool) {
 	if b == "" || owner == "" {
 		return "", false
 	}

@@ -17,7 +17,7 @@ const (
 
 // renderCAA publishes the CAs at the link hosts.
 func (p *Pool) renderCAA(plan *PoolPlan) error {
-	if len(plan.CAA) > 0 && plan.ClickCNAME != "" {
+	if len(plan.CAA) > 0 && plan.TrackingCNAME != "" {
 		return fmt.Errorf("caa: beside a CNAME there are no other records (RFC 1034 section 3.6.2)")
 	}
 	if len(plan.CAA) > maxIssuers {
@@ -30,7 +30,7 @@ func (p *Pool) renderCAA(plan *PoolPlan) error {
 		}
 		data = append(data, caaData(ca))
 	}
-	p.caa = wireRecords(TypeCAA, TTLClick, sortData(data))
+	p.caa = wireRecords(TypeCAA, TTLTracking, sortData(data))
 	return nil
 }
 
@@ -39,7 +39,7 @@ func caaData(issuer string) []byte { return append([]byte("\x00\x05issue"), issu
 
 // CheckIssuer refuses what is not the domain of a CA, as the CA says it, with parameters after it if there are any:
 // "ca.example; accounturi=https://ca.example/acct/1". Only the API calls it, as CheckRecord.
-func CheckIssuer(text string) error {
+func CheckCAAIssuer(text string) error {
 	for _, c := range text {
 		if c < ' ' || c > '~' {
 			return fmt.Errorf("CA %s: %q in it: only printable ASCII is allowed", quote(text), c)

@@ -64,7 +64,7 @@ func TestCustomersCAADoesNotStopTheCertificateOfALinkHost(t *testing.T) {
 
 func TestPoolTakesTheDomainsOfCAs(t *testing.T) {
 	for _, good := range []string{"letsencrypt.org", "ca.example; accounturi=https://ca.example/acct/1", "ca.example;validationmethods=http-01,tls-alpn-01; account=230123"} {
-		if err := CheckIssuer(good); err != nil {
+		if err := CheckCAAIssuer(good); err != nil {
 			t.Errorf("%s: %v", good, err)
 		}
 	}
@@ -81,12 +81,12 @@ func TestPoolTakesTheDomainsOfCAs(t *testing.T) {
 		"ca.example\n":                "printable ASCII",
 		"ca.exämple":                  "printable ASCII",
 	} {
-		if err := CheckIssuer(bad); err == nil || !strings.Contains(err.Error(), says) {
+		if err := CheckCAAIssuer(bad); err == nil || !strings.Contains(err.Error(), says) {
 			t.Errorf("%q: %v, want %q", bad, err, says)
 		}
 	}
 	pool := testPool(t)
-	pool.CAA, pool.ClickA, pool.ClickCNAME = []string{"ca.example"}, nil, name(t, "edge.example")
+	pool.CAA, pool.TrackingAddresses, pool.TrackingCNAME = []string{"ca.example"}, nil, name(t, "edge.example")
 	if _, err := RenderPool(pool); err == nil {
 		t.Error("a pool has CAA records beside a CNAME")
 	}

@@ -3,7 +3,7 @@ package zone
 import "fmt"
 
 // Catalog is the name of the zone that lists delegated zones for secondaries (RFC 9432). Nobody else asks for it.
-const Catalog Name = "\x07catalog\x05authd\x07invalid\x00"
+const CatalogName Name = "\x07catalog\x05authd\x07invalid\x00"
 
 const (
 	// labelMembers is the name below which the catalog has its zones (RFC 9432 section 4.1).
@@ -17,13 +17,13 @@ const (
 // CatalogSOA is the catalog's SOA record.
 func CatalogSOA(serial uint32) RRset {
 	s := soa{mname: noServer, rname: noServer, serial: serial}
-	return RRset{Owner: Catalog, Type: TypeSOA, TTL: TTLSOA, Data: [][]byte{s.appendData(nil)}}
+	return RRset{Owner: CatalogName, Type: TypeSOA, TTL: TTLSOA, Data: [][]byte{s.appendData(nil)}}
 }
 
 // CatalogHead has the records of the catalog that are always there, without the SOA record.
-func CatalogHead() []RRset {
+func CatalogBaseRecords() []RRset {
 	return []RRset{
-		namesRRset(Catalog, TypeNS, TTLNS, []Name{noServer}),
+		namesRRset(CatalogName, TypeNS, TTLNS, []Name{noServer}),
 		TextRRset(catalogName("version"), TTLNS, catalogVersion),
 	}
 }
@@ -34,7 +34,7 @@ func CatalogMember(label string, apex Name) RRset {
 }
 
 func catalogName(labels ...string) Name {
-	n, err := Catalog.Child(labels...)
+	n, err := CatalogName.Child(labels...)
 	if err != nil {
 		panic(fmt.Sprintf("a name in the catalog: %v", err)) // the callers' labels are short
 	}

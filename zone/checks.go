@@ -33,7 +33,7 @@ func (b *builder) records(p *Plan, m managedNames) error {
 }
 
 // CheckManaged refuses a record of a delegated domain where the domain's own are.
-func CheckManaged(apex Name, s RRset) error { return managedNamesOf(apex).check(apex, s) }
+func CheckManagedConflict(apex Name, s RRset) error { return managedNamesOf(apex).check(apex, s) }
 
 // check refuses a record where the zone's own are.
 func (m managedNames) check(apex Name, s RRset) error {
@@ -57,7 +57,7 @@ func checkForeignKey(s RRset) error {
 	if s.Type != TypeTXT && s.Type != TypeCNAME {
 		return fmt.Errorf("%s %s: below %s are DKIM keys alone: TXT, or a CNAME to one", s.Owner, s.Type, labelKeys)
 	}
-	if s.Owner.Label() == "*" {
+	if s.Owner.FirstLabel() == "*" {
 		return fmt.Errorf("%s %s: a wildcard would answer for every selector: name the selector", s.Owner, s.Type)
 	}
 	return nil
@@ -98,7 +98,7 @@ func (b *builder) extra(anchor int, s RRset) error {
 		return fmt.Errorf("%s %s: %w", s.Owner, s.Type, err)
 	}
 	at := b.node(anchor, s.Owner)
-	if s.Owner.Label() == "*" && (s.Type == TypeNS || s.Type == TypeDS) {
+	if s.Owner.FirstLabel() == "*" && (s.Type == TypeNS || s.Type == TypeDS) {
 		return fmt.Errorf("%s %s: a wildcard cannot be a cut (RFC 4592 sections 4.2 and 4.4)", s.Owner, s.Type)
 	}
 	if at.flags&nodeKey != 0 {
@@ -161,7 +161,7 @@ func (b *builder) checkCut(s RRset) error {
 func checkReferral(s RRset) error {
 	labels := 0
 	for _, d := range s.Data {
-		labels += Name(d).Labels()
+		labels += Name(d).NumLabels()
 	}
 	if len(s.Data) > maxHosts || labels > maxFollowed {
 		return fmt.Errorf("%s NS: %d name servers, whose names have %d labels together: write at most %d name servers and %d labels", s.Owner, len(s.Data), labels, maxHosts, maxFollowed)

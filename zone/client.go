@@ -65,9 +65,9 @@ type askServer struct {
 }
 
 // NewClient makes a Client whose PropagationCheck compares replies with those of a tree. Close it.
-func NewClient(t *Tree) *Client {
+func NewClient(t *Index) *Client {
 	a := &Client{servers: make(map[string]*askServer)}
-	a.mirrors.New = func() any { return &mirror{NewResponder(t, ""), make([]byte, 0, MaxTCP)} }
+	a.mirrors.New = func() any { return &mirror{NewResponder(t, ""), make([]byte, 0, MaxTCPSize)} }
 	return a
 }
 
@@ -85,7 +85,7 @@ func (a *Client) Close() {
 
 // Ask gives a server's replies, in the order of the questions, with ID 0. The error
 // is of the connection: nothing is known then.
-func (a *Client) Ask(ctx context.Context, server string, questions []Question) ([][]byte, error) {
+func (a *Client) Query(ctx context.Context, server string, questions []Question) ([][]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, askDeadline)
 	defer cancel()
 	var replies [][]byte
@@ -315,23 +315,23 @@ func (c *askConn) deliver(id uint16, reply []byte) bool {
 }
 
 // TextAnswer is what a server answered for a name's TXT.
-type TextAnswer struct {
+type TXTAnswer struct {
 	Text string // of the one record, its strings joined
 	// Problem is why there is no Text: "NXDOMAIN", "no TXT record"; empty otherwise.
 	Problem string
 }
 
 // Texts asks a server for the TXT of names, in their order.
-func (a *Client) Texts(ctx context.Context, server string, names []Name) ([]TextAnswer, error) {
+func (a *Client) QueryTXT(ctx context.Context, server string, names []Name) ([]TXTAnswer, error) {
 	questions := make([]Question, len(names))
 	for i, n := range names {
 		questions[i] = Question{n, TypeTXT}
 	}
-	replies, err := a.Ask(ctx, server, questions)
+	replies, err := a.Query(ctx, server, questions)
 	if err != nil {
 		return nil, err
 	}
-	answers := make([]TextAnswer, len(replies))
+	answers := make([]TXTAnswer, len(replies))
 	for i, reply := range replies {
 		var m dns.Msg
 		if err := m.Unpack(reply); err != nil {
@@ -342,18 +342,18 @@ func (a *Client) Texts(ctx context.Context, server string, names []Name) ([]Text
 	return answers, nil
 }
 
-func textAnswer(m *dns.Msg) TextAnswer {
+func textAnswer(m *dns.Msg) TXTAnswer {
 	switch {
 	case m.Rcode != dns.RcodeSuccess:
-		return TextAnswer{Problem: dns.RcodeToString[m.Rcode]}
+		return TXTAnswer{Problem: dns.RcodeToString[m.Rcode]}
 	case !m.Authoritative:
-		return TextAnswer{Problem: "an answer without authority"}
+		return TXTAnswer{Problem: "an answer without authority"}
 	case len(m.Answer) != 1:
-		return TextAnswer{Problem: fmt.Sprintf("%d records", len(m.Answer))}
+		return TXTAnswer{Problem: fmt.Sprintf("%d records", len(m.Answer))}
 	}
 	txt, ok := m.Answer[0].(*dns.TXT)
 	if !ok {
-		return TextAnswer{Problem: "no TXT record"}
+		return TXTAnswer{Problem: "no TXT record"}
 	}
-	return TextAnswer{Text: strings.Join(txt.Txt, "")}
+	return TXTAnswer{Text: strings.Join(txt.Txt, "")}
 }

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-func asked(t testing.TB, tree *Tree) (*Client, context.Context) {
+func asked(t testing.TB, tree *Index) (*Client, context.Context) {
 	t.Helper()
 	a := NewClient(tree)
 	t.Cleanup(a.Close)
@@ -48,7 +48,7 @@ func TestClientSharesOneConnection(t *testing.T) {
 	for i := range 40 {
 		wg.Go(func() {
 			own := append(questions[i%len(questions):len(questions):len(questions)], questions[:i%len(questions)]...)
-			replies, err := a.Ask(ctx, s.Addresses()[0].String(), own)
+			replies, err := a.Query(ctx, s.Addresses()[0].String(), own)
 			if err != nil {
 				t.Error(err)
 				return
@@ -72,7 +72,7 @@ func TestClientGoesOnWhereAServerEndsItsConnection(t *testing.T) {
 	s := serve(t, l, "127.0.0.1")
 	a, ctx := asked(t, packetTree(t))
 	for range 20 {
-		if _, err := a.Ask(ctx, s.Addresses()[0].String(), questionsOf(t)); err != nil {
+		if _, err := a.Query(ctx, s.Addresses()[0].String(), questionsOf(t)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -81,7 +81,7 @@ func TestClientGoesOnWhereAServerEndsItsConnection(t *testing.T) {
 	for len(questions) < 3*askReused {
 		questions = append(questions, questionsOf(t)...)
 	}
-	if replies, err := a.Ask(ctx, many.Addresses()[0].String(), questions); err != nil || len(replies) != len(questions) {
+	if replies, err := a.Query(ctx, many.Addresses()[0].String(), questions); err != nil || len(replies) != len(questions) {
 		t.Errorf("%d replies to %d questions: %v", len(replies), len(questions), err)
 	}
 }
@@ -129,11 +129,11 @@ func TestClientBelievesNoReplyToAnotherQuestion(t *testing.T) {
 		reply[headerSize+1] ^= 1 // another name
 		return reply
 	})
-	if _, err := a.Ask(ctx, server, questionsOf(t)[:1]); err == nil || !strings.Contains(err.Error(), server) {
+	if _, err := a.Query(ctx, server, questionsOf(t)[:1]); err == nil || !strings.Contains(err.Error(), server) {
 		t.Error(err)
 	}
 	short := fakeServer(t, func(query []byte) []byte { return query[:headerSize-1] })
-	if _, err := a.Ask(ctx, short, questionsOf(t)[:1]); err == nil {
+	if _, err := a.Query(ctx, short, questionsOf(t)[:1]); err == nil {
 		t.Error("a reply without a header was taken")
 	}
 }
@@ -155,7 +155,7 @@ func TestClientLeavesASilentConnection(t *testing.T) {
 	})
 	bounded, cancel := context.WithTimeout(ctx, askSilence+100*time.Millisecond)
 	defer cancel()
-	if _, err := a.Ask(bounded, server, questionsOf(t)[:1]); err == nil {
+	if _, err := a.Query(bounded, server, questionsOf(t)[:1]); err == nil {
 		t.Fatal("no reply is taken for one")
 	}
 	mu.Lock()
@@ -167,7 +167,7 @@ func TestClientLeavesASilentConnection(t *testing.T) {
 			break
 		}
 	}
-	if _, err := a.Ask(ctx, server, questionsOf(t)[:1]); err != nil {
+	if _, err := a.Query(ctx, server, questionsOf(t)[:1]); err != nil {
 		t.Error(err)
 	}
 }
@@ -181,19 +181,19 @@ func TestPropagationCheckHoldsWhatAServerSaysAgainstTheTree(t *testing.T) {
 	e.SetSerial(1, 4711)
 	e.Commit()
 	a, ctx := asked(t, same)
-	if why, err := a.Check(s.Addresses()[0].String(), questionsOf(t)).Ask(ctx); why != "" || err != nil {
+	if why, err := a.NewPropagationCheck(s.Addresses()[0].String(), questionsOf(t)).Poll(ctx); why != "" || err != nil {
 		t.Errorf("%s, %v", why, err)
 	}
-	empty, ctx := asked(t, NewTree())
-	check := empty.Check(s.Addresses()[0].String(), questionsOf(t))
-	why, err := check.Ask(ctx)
+	empty, ctx := asked(t, NewIndex())
+	check := empty.NewPropagationCheck(s.Addresses()[0].String(), questionsOf(t))
+	why, err := check.Poll(ctx)
 	if err != nil || !strings.Contains(why, "answers otherwise to TXT of short.p-dns.test.: 1 records") {
 		t.Errorf("%s, %v", why, err)
 	}
 	if len(check.open) != len(questionsOf(t))-1 { // both refuse elsewhere.example
 		t.Errorf("%d are open", len(check.open))
 	}
-	if why, err := check.Ask(ctx); why == "" || err != nil {
+	if why, err := check.Poll(ctx); why == "" || err != nil {
 		t.Errorf("a second question: %q, %v", why, err)
 	}
 }

@@ -14,12 +14,12 @@ const comparePart = 100
 
 // Difference is a question that two servers answer differently.
 type Difference struct {
-	At       int // in the list of questions
+	Index    int // in the list of questions
 	Old, New string
 }
 
 // Nothing is the answer in a Difference if there are no such records.
-const Nothing = "nothing"
+const NoRecords = "nothing"
 
 // Compare asks two servers the same questions, and lists where their records differ. TTLs, the order
 // of records, and where a text is cut do not count.
@@ -29,7 +29,7 @@ func (a *Client) Compare(ctx context.Context, old, new string, questions []Quest
 		part := questions[at:min(at+comparePart, len(questions))]
 		var answers [2][]string
 		for i, server := range []string{old, new} {
-			replies, err := a.Ask(ctx, server, part)
+			replies, err := a.Query(ctx, server, part)
 			if err != nil {
 				return list, err
 			}
@@ -43,7 +43,7 @@ func (a *Client) Compare(ctx context.Context, old, new string, questions []Quest
 		}
 		for n := range part {
 			if answers[0][n] != answers[1][n] {
-				list = append(list, Difference{At: at + n, Old: answers[0][n], New: answers[1][n]})
+				list = append(list, Difference{Index: at + n, Old: answers[0][n], New: answers[1][n]})
 			}
 		}
 	}
@@ -80,5 +80,5 @@ func recordsIn(reply []byte, t Type) (string, error) {
 	case alias != "":
 		return alias, nil // into a zone that the server does not answer
 	}
-	return Nothing, nil
+	return NoRecords, nil
 }

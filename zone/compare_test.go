@@ -73,7 +73,7 @@ func TestCompareListsWhatTwoServersAnswerDifferently(t *testing.T) {
 	}
 	var got strings.Builder
 	for _, d := range list {
-		fmt.Fprintf(&got, "%s: %s, %s\n", questions[d.At].Name.Host(), d.Old, d.New)
+		fmt.Fprintf(&got, "%s: %s, %s\n", questions[d.Index].Name.Host(), d.Old, d.New)
 	}
 	const want = `moved.old.test: 192.0.2.1, 192.0.2.2
 alias.old.test: alias of elsewhere.test., 192.0.2.9

@@ -38,7 +38,7 @@ const (
 // asks all three the same questions. Each difference has to be explained by one
 // of the rules in differential_rules_test.go, and each rule has to explain some.
 func TestDifferentialAgainstKnotAndNSD(t *testing.T) {
-	zonetest.Need(t, "knotd", "nsd")
+	zonetest.RequirePrograms(t, "knotd", "nsd")
 	c := &comparison{used: make([]int, len(differences))}
 	for i := range uint64(realms) {
 		seed := *realmSeed + i
@@ -200,7 +200,7 @@ func loopback(t *testing.T) (at, address, port string) {
 // start runs a server until the test ends.
 func (w *realm) start(program, at string, arguments ...string) *peer {
 	p := &peer{T: w.T, name: program, at: at, log: &journal{}, exited: make(chan struct{})}
-	file, err := zonetest.Find(program)
+	file, err := zonetest.FindProgram(program)
 	if err != nil {
 		w.Fatal(err)
 	}

@@ -14,7 +14,7 @@ import (
 type realm struct {
 	*testing.T
 	random *rand.Rand
-	tree   *Tree
+	tree   *Index
 	zones  []realmZone
 	owners []Name // of records, and the names above them
 	cuts   []Name // owners of NS that are no apex
@@ -37,14 +37,14 @@ const (
 // newRealm draws zones of three tenants, domains in mode CNAME and a platform
 // zone, all with extra records of many kinds.
 func newRealm(t *testing.T, seed uint64) *realm {
-	w := &realm{T: t, random: rand.New(rand.NewPCG(seed, 1)), tree: NewTree()}
+	w := &realm{T: t, random: rand.New(rand.NewPCG(seed, 1)), tree: NewIndex()}
 	e := w.tree.Edit()
 	pool := mustRenderPool(t, testPool(t))
 	e.SetPool(1, pool)
 	platform := w.platform()
 	rendered := mustRenderPlatform(t, platform)
 	e.SetPlatform(1, rendered)
-	own := realmZone{apex: platform.Apex, sets: rendered.Served(platform.Serial)}
+	own := realmZone{apex: platform.Apex, sets: rendered.RRsets(platform.Serial)}
 	for i := range realmZones {
 		apex := fmt.Sprintf("z%d.customer.test", i)
 		if i >= realmZones-2 { // within another of the same tenant
@@ -69,7 +69,7 @@ func newRealm(t *testing.T, seed uint64) *realm {
 		b := mustRender(t, p)
 		e.Put("", b)
 		zone := realmZone{apex: p.Zone, tenant: p.Tenant}
-		for _, s := range Served(b, pool, []*Platform{rendered}) {
+		for _, s := range ServedRRsets(b, pool, []*Platform{rendered}) {
 			if s.Owner.In(p.Zone) {
 				zone.sets = append(zone.sets, s)
 			} else {
@@ -86,7 +86,7 @@ func newRealm(t *testing.T, seed uint64) *realm {
 		}
 		b := mustRender(t, p)
 		e.Put("", b)
-		own.sets = append(own.sets, Served(b, pool, []*Platform{rendered})...)
+		own.sets = append(own.sets, ServedRRsets(b, pool, []*Platform{rendered})...)
 	}
 	e.Commit()
 	w.zones = append(w.zones, own)
@@ -328,7 +328,7 @@ func (w *realm) askedName() Name {
 	label := func() string { return w.pick("nothing", "a", "b", "*", "ns", "xyz", `q\.q`, "0") }
 	below := func(n Name, labels ...string) Name {
 		for _, l := range labels {
-			if out, err := n.Child(name(w.T, l).Label()); err == nil {
+			if out, err := n.Child(name(w.T, l).FirstLabel()); err == nil {
 				n = out
 			}
 		}
@@ -346,7 +346,7 @@ func (w *realm) askedName() Name {
 	case 4:
 		return w.cuts[w.random.IntN(len(w.cuts))]
 	case 5:
-		if n.Label() == "*" {
+		if n.FirstLabel() == "*" {
 			return below(n.Parent(), label())
 		}
 	case 6:

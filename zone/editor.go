@@ -9,7 +9,7 @@ import (
 // Editor collects changes to a tree. It is not safe for concurrent use, and
 // only one may be open at a time.
 type Editor struct {
-	tree   *Tree
+	tree   *Index
 	common *common        // a copy; published by Commit
 	owned  bool           // the copy's pools and platforms are copies, too
 	shared bool           // a pool or a platform zone was replaced: see recount
@@ -19,7 +19,7 @@ type Editor struct {
 }
 
 // Edit opens an editor.
-func (t *Tree) Edit() *Editor {
+func (t *Index) Edit() *Editor {
 	c := *t.common.Load()
 	return &Editor{tree: t, common: &c, shards: make(map[int]*shard), ents: make(map[Name]int32)}
 }
@@ -39,7 +39,7 @@ func (e *Editor) own() {
 
 // Put replaces the branch old by the branch new, under all names at which they are found. Either may be
 // zero. old must be in the tree exactly as given, because the tree counts the names above it.
-func (e *Editor) Put(old, new Branch) {
+func (e *Editor) Put(old, new Answers) {
 	before, after := old.anchors(), new.anchors()
 	if slices.Equal(before, after) {
 		for _, key := range e.keys(after) {
@@ -150,7 +150,7 @@ func (e *Editor) shard(key uint64) *shard {
 const minSlots = 4
 
 // insert adds a branch under a key. It is there once, however often inserted.
-func (s *shard) insert(key uint64, b Branch) {
+func (s *shard) insert(key uint64, b Answers) {
 	if (s.used+1)*5 > len(s.slots)*4 {
 		s.resize(max(minSlots, len(s.slots)*3/2))
 	}
@@ -165,7 +165,7 @@ func (s *shard) insert(key uint64, b Branch) {
 }
 
 // replace puts a branch in the place of another.
-func (s *shard) replace(key uint64, old, new Branch) {
+func (s *shard) replace(key uint64, old, new Answers) {
 	if i, ok := s.index(key, old); ok {
 		s.slots[i].branch = new
 		return
@@ -175,7 +175,7 @@ func (s *shard) replace(key uint64, old, new Branch) {
 
 // remove takes a branch away and closes the gap, so that probing never has to
 // step over what is gone.
-func (s *shard) remove(key uint64, b Branch) {
+func (s *shard) remove(key uint64, b Answers) {
 	gap, ok := s.index(key, b)
 	if !ok {
 		return
@@ -194,7 +194,7 @@ func (s *shard) remove(key uint64, b Branch) {
 	}
 }
 
-func (s *shard) index(key uint64, b Branch) (int, bool) {
+func (s *shard) index(key uint64, b Answers) (int, bool) {
 	if len(s.slots) == 0 {
 		return 0, false
 	}

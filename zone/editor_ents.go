@@ -12,7 +12,7 @@ import "fmt"
 const minENT = 3
 
 // count counts a branch's records for the names above them.
-func (e *Editor) count(b Branch, by int32) {
+func (e *Editor) count(b Answers, by int32) {
 	if b == "" {
 		return
 	}
@@ -24,7 +24,7 @@ func (e *Editor) count(b Branch, by int32) {
 }
 
 // countIn is count with the pools and platform zones of c.
-func (e *Editor) countIn(c *common, b Branch, by int32) {
+func (e *Editor) countIn(c *common, b Answers, by int32) {
 	v := view{b: block(b), pool: c.pools[b.Pool()]}
 	for _, a := range b.anchors() {
 		e.path.setName(a.name)
@@ -45,7 +45,7 @@ func (e *Editor) countIn(c *common, b Branch, by int32) {
 
 // countAbove counts for a name and those above it.
 func (e *Editor) countAbove(n Name, by int32) {
-	for ; n.Labels() >= minENT; n = n.Parent() {
+	for ; n.NumLabels() >= minENT; n = n.Parent() {
 		e.ents[n] += by
 	}
 }

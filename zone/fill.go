@@ -8,7 +8,7 @@ import (
 
 // Fill is Put("", b) for every branch of a list, on all cores where nothing is in
 // the tree yet: a million branches at the start of a node.
-func (e *Editor) Fill(list []Branch) {
+func (e *Editor) BulkLoad(list []Answers) {
 	parts := runtime.GOMAXPROCS(0)
 	if len(list) < 1000*parts || !e.blank() {
 		for _, b := range list {
@@ -20,7 +20,7 @@ func (e *Editor) Fill(list []Branch) {
 }
 
 // fillOn fills an editor without shards on some cores.
-func (e *Editor) fillOn(parts int, list []Branch) {
+func (e *Editor) fillOn(parts int, list []Answers) {
 	fills := make([]*fill, parts)
 	var all sync.WaitGroup
 	for i := range fills {
@@ -74,7 +74,7 @@ type fill struct {
 	begin []int32 // where a shard's slots begin; one more at the end
 }
 
-func (f *fill) collect(list []Branch) {
+func (f *fill) collect(list []Answers) {
 	found := make([]slot, 0, len(list)+len(list)/2)
 	for _, b := range list {
 		anchors := b.anchors()

@@ -34,10 +34,10 @@ type sent struct {
 }
 
 // flooded serves a tree with the limits of production.
-func flooded(t testing.TB, tree *Tree) *Server {
+func flooded(t testing.TB, tree *Index) *Server {
 	t.Helper()
 	s, err := listen(ServerConfig{
-		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1, Tree: tree,
+		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1, Index: tree,
 		RateLimit: RateLimit{Exempt: []netip.Prefix{netip.MustParsePrefix("127.200.0.0/16")}},
 		Logger:    slog.New(slog.DiscardHandler),
 	}, defaultLimits())
@@ -91,7 +91,7 @@ func waitForReplies(conn *net.UDPConn, total *sent) {
 
 // read counts the replies that come to a socket until it is closed.
 func (total *sent) read(conn *net.UDPConn) {
-	buffer := make([]byte, MaxTCP)
+	buffer := make([]byte, MaxTCPSize)
 	for {
 		n, err := conn.Read(buffer)
 		if err != nil {

@@ -158,7 +158,7 @@ const (
 
 // ReservedLabel says whether nothing else may have a label directly below a platform zone's apex: authd
 // answers ns1, ns2, …, dkim, bounce, click, dmarc and spf itself.
-func ReservedLabel(label string) bool { return reservedLabel(label) }
+func IsReservedLabel(label string) bool { return reservedLabel(label) }
 
 // reservedLabel says whether a label directly below a platform zone's apex
 // belongs to authd: the parents of targets and the name servers' names.

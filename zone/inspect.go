@@ -7,7 +7,7 @@ import (
 
 // Inspector checks branches that come from a file, not from Render. It allocates
 // nothing when it is used again. Not safe for concurrent use.
-type Inspector struct {
+type AnswersValidator struct {
 	path path
 	b    block
 }
@@ -18,7 +18,7 @@ var errShape = errors.New("damaged answers")
 // Check is nil where the octets have the shape of a block:
 // no question then makes a reader leave it or fail. What its answers say is not
 // looked at.
-func (i *Inspector) Check(b Branch) error {
+func (i *AnswersValidator) Check(b Answers) error {
 	if len(b) < blockHeader || b[atForm] != blockForm {
 		return fmt.Errorf("%w: no branch of form %d", errShape, blockForm)
 	}
@@ -58,7 +58,7 @@ func (i *Inspector) Check(b Branch) error {
 }
 
 // node checks the node at an offset; all of it lies before end.
-func (i *Inspector) node(at, end int, anchors []string, hash uint32) bool {
+func (i *AnswersValidator) node(at, end int, anchors []string, hash uint32) bool {
 	if at+nodeHead > end {
 		return false
 	}
@@ -88,7 +88,7 @@ func (i *Inspector) node(at, end int, anchors []string, hash uint32) bool {
 }
 
 // sets checks a node's RRsets.
-func (i *Inspector) sets(n node, at, end int) bool {
+func (i *AnswersValidator) sets(n node, at, end int) bool {
 	for range n.sets() {
 		if at+rrsetHead > end || at+rrsetHead+u16(i.b, at+4) > end {
 			return false
@@ -157,11 +157,11 @@ func wholeLabels(s string) bool {
 }
 
 // Tenant is the number of the Plan's tenant; Pool and Serial are the Plan's, too.
-func (b Branch) Tenant() uint32 { return b.number(atTenant) }
-func (b Branch) Pool() uint32   { return b.number(atPool) }
-func (b Branch) Serial() uint32 { return b.number(atSerial) }
+func (b Answers) Tenant() uint32 { return b.number(atTenant) }
+func (b Answers) Pool() uint32   { return b.number(atPool) }
+func (b Answers) Serial() uint32 { return b.number(atSerial) }
 
-func (b Branch) number(at int) uint32 {
+func (b Answers) number(at int) uint32 {
 	if b == "" {
 		return 0
 	}

@@ -16,7 +16,7 @@ func TestInspectorAcceptsWhatRenderMakes(t *testing.T) {
 		w := newWorld(t)
 		have := domains{}
 		w.change(w.tree(), have, 6)
-		var i Inspector
+		var i AnswersValidator
 		for _, p := range have {
 			b := must(Render(*p))
 			if err := i.Check(b); err != nil {
@@ -37,7 +37,7 @@ func TestInspectedBranchesAnswerWhateverTheyHold(t *testing.T) {
 		w := newWorld(t)
 		have := domains{}
 		w.change(w.tree(), have, 4)
-		var i Inspector
+		var i AnswersValidator
 		for _, d := range slices.Sorted(maps.Keys(have)) { // in order, so that a failure can be drawn again
 			data := []byte(must(Render(*have[d])))
 			for range rapid.IntRange(1, 3).Draw(t, "changes") {
@@ -46,7 +46,7 @@ func TestInspectedBranchesAnswerWhateverTheyHold(t *testing.T) {
 			if rapid.IntRange(0, 7).Draw(t, "cut") == 0 {
 				data = data[:rapid.IntRange(0, len(data)).Draw(t, "length")]
 			}
-			b := Branch(data)
+			b := Answers(data)
 			if err := i.Check(b); err != nil {
 				if !errors.Is(err, errShape) {
 					t.Fatal(err)
@@ -69,7 +69,7 @@ func TestInspectedFlagsHarmNothing(t *testing.T) {
 	for _, plan := range []Plan{delegatedPlan(t, "mail.shop.example", "abc"), cnamePlan(t, "abc")} {
 		whole := must(Render(plan))
 		var names []Name
-		for _, set := range Served(whole, mustRenderPool(t, testPool(t)), []*Platform{mustRenderPlatform(t, testPlatform(t))}) {
+		for _, set := range ServedRRsets(whole, mustRenderPool(t, testPool(t)), []*Platform{mustRenderPlatform(t, testPlatform(t))}) {
 			names = append(names, set.Owner)
 		}
 		for i := range int(u32(block(whole), atNodes)) {
@@ -77,11 +77,11 @@ func TestInspectedFlagsHarmNothing(t *testing.T) {
 			for flag := range 16 {
 				data := []byte(whole)
 				binary.LittleEndian.PutUint16(data[at:], binary.LittleEndian.Uint16(data[at:])^1<<flag)
-				b := Branch(data)
-				if err := new(Inspector).Check(b); err != nil {
+				b := Answers(data)
+				if err := new(AnswersValidator).Check(b); err != nil {
 					continue
 				}
-				for _, tree := range []*Tree{NewTree(), testTree(t)} {
+				for _, tree := range []*Index{NewIndex(), testTree(t)} {
 					askAround(t, tree, b, names)
 				}
 			}
@@ -90,17 +90,17 @@ func TestInspectedFlagsHarmNothing(t *testing.T) {
 }
 
 // askAll puts a branch into a tree and asks for everything around it.
-func (w *world) askAll(t *rapid.T, b Branch) {
+func (w *world) askAll(t *rapid.T, b Answers) {
 	askAround(t, w.tree(), b, w.names)
 	for _, n := range w.names {
-		b.Text(n)
+		b.LookupTXT(n)
 	}
 }
 
 // askAround puts a branch into a tree, lists it, and asks for its anchors and other names.
-func askAround(t interface{ Fatalf(string, ...any) }, tree *Tree, b Branch, names []Name) {
+func askAround(t interface{ Fatalf(string, ...any) }, tree *Index, b Answers, names []Name) {
 	e := tree.Edit()
-	e.fillOn(1, []Branch{b})
+	e.fillOn(1, []Answers{b})
 	e.Commit()
 	r := NewResponder(tree, "")
 	buffer := make([]byte, 0, 4096)
@@ -112,5 +112,5 @@ func askAround(t interface{ Fatalf(string, ...any) }, tree *Tree, b Branch, name
 			}
 		}
 	}
-	Served(b, nil, nil)
+	ServedRRsets(b, nil, nil)
 }

@@ -25,7 +25,7 @@ const judgedRecords = 3000
 // A secondary refuses a whole zone for one record that it takes for malformed. So all four programs load every record that
 // is accepted, as authd writes it and as it answers with it. The records are drawn, right and wrong ones, the same each time.
 func TestSecondariesLoadWhatIsAccepted(t *testing.T) {
-	zonetest.Need(t, "named-checkzone", "kzonecheck", "nsd-checkzone", "pdnsutil", "sqlite3", "dig")
+	zonetest.RequirePrograms(t, "named-checkzone", "kzonecheck", "nsd-checkzone", "pdnsutil", "sqlite3", "dig")
 	apex := name(t, "judged.test")
 	sets, refused := drawRecords(t, recordDraw{rand.New(rand.NewPCG(2026, 0))}, apex)
 	sets = append(sets, valid(t, apex)...)
@@ -101,7 +101,7 @@ func loadZone(t *testing.T, what string, apex Name, records string) {
 		{"pdnsutil", "--config-dir=" + dir, "load-zone", apex.Host(), file},
 		{"pdnsutil", "--config-dir=" + dir, "check-zone", apex.Host()},
 	} {
-		program, err := zonetest.Find(command[0])
+		program, err := zonetest.FindProgram(command[0])
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -126,7 +126,7 @@ func digAll(t *testing.T, apex Name, sets []RRset) string {
 	plan := delegatedPlan(t, apex.Host(), strings.Repeat("a", idLength))
 	plan.Records = sets
 	server, err := listen(ServerConfig{
-		Workers: 1, Tree: testTree(t, plan), Logger: slog.New(slog.NewTextHandler(t.Output(), nil)),
+		Workers: 1, Index: testTree(t, plan), Logger: slog.New(slog.NewTextHandler(t.Output(), nil)),
 		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")},
 	}, defaultLimits())
 	if err != nil {

@@ -79,7 +79,7 @@ func (s *keyQueryShard) note(hash uint64) {
 // Take hands over, by NameHash, what was counted up to the Take before this one: by
 // now no worker is still adding to that table. lost is how many queries found no room
 // in it. The caller keeps the sum and comes at intervals longer than any query.
-func (w *KeyQueryCounter) Take(add func(hash, count uint64)) (lost uint64) {
+func (w *KeyQueryCounter) Drain(add func(hash, count uint64)) (lost uint64) {
 	w.taking.Lock()
 	defer w.taking.Unlock()
 	for i := range w.shards {

@@ -9,7 +9,7 @@ import (
 func counted(w *KeyQueryCounter) (sum map[uint64]uint64, lost uint64) {
 	sum = make(map[uint64]uint64)
 	for range 2 {
-		lost += w.Take(func(hash, count uint64) { sum[hash] += count })
+		lost += w.Drain(func(hash, count uint64) { sum[hash] += count })
 	}
 	return sum, lost
 }
@@ -17,12 +17,12 @@ func counted(w *KeyQueryCounter) (sum map[uint64]uint64, lost uint64) {
 func TestOnlyQueriesForRetiredKeysAreCounted(t *testing.T) {
 	p := delegatedPlan(t, "send.customer.test", testID)
 	active := p.Keys[0]
-	old := KeyRecord{Owner: name(t, "old._domainkey.send.customer.test."), TTL: TTLKey, Payload: "v=DKIM1; p=", Counted: true}
+	old := KeyRecord{Owner: name(t, "old._domainkey.send.customer.test."), TTL: TTLKey, Payload: "v=DKIM1; p=", CountQueries: true}
 	p.Keys = append(p.Keys, old)
 	w := NewKeyQueryCounter()
 	r := NewResponder(testTree(t, p), "")
 	r.queries = &w.shards[0]
-	out := make([]byte, 0, MaxUDP)
+	out := make([]byte, 0, MaxUDPSize)
 	for _, q := range []struct {
 		name  string
 		qtype uint16

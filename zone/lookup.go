@@ -29,7 +29,7 @@ const (
 // It is the algorithm of RFC 1034 section 4.3.2, with RFC 2308, RFC 4592 and
 // RFC 6604. Chains cross within one tenant's zones and the platform's
 // only.
-func (t *Tree) lookup(q *query, a *answer) {
+func (t *Index) lookup(q *query, a *answer) {
 	a.reset(q)
 	var v view
 	for {
@@ -39,7 +39,7 @@ func (t *Tree) lookup(q *query, a *answer) {
 		}
 		if !ok || !a.enter(&v) {
 			if a.hops > 0 {
-				a.end(Alias, rcodeSuccess)
+				a.end(OutcomeAlias, rcodeSuccess)
 			}
 			break
 		}
@@ -61,7 +61,7 @@ func (t *Tree) lookup(q *query, a *answer) {
 // Views are filled field by field where they are: one that is put together
 // elsewhere and copied is read before it was written, which the processor waits
 // for longer than all else here takes.
-func (t *Tree) locate(v *view, p *path, ds bool) (n node, from int, ok bool) {
+func (t *Index) locate(v *view, p *path, ds bool) (n node, from int, ok bool) {
 	c := t.common.Load()
 	skipped := 0
 	for d := c.anchors.atMost(p.count); d > 0; d = c.anchors.atMost(d - 1) {
@@ -101,7 +101,7 @@ func (v *view) around(p *path) (n node, from int) {
 }
 
 // viewAt sets v to the anchor or platform zone with exactly the suffix of d labels.
-func (t *Tree) viewAt(v *view, c *common, p *path, d int) bool {
+func (t *Index) viewAt(v *view, c *common, p *path, d int) bool {
 	if key, ok := p.idKey(d); ok {
 		if b, a, ok := t.find(p, d, key); ok {
 			return t.view(v, b, a, p, d)
@@ -132,7 +132,7 @@ func (v *view) of(z *platformEntry, c *common) {
 
 // view sets v to a branch seen through one of its anchors. The shared tables are
 // read anew: they were published before the branch was.
-func (t *Tree) view(v *view, b Branch, an anchor, p *path, d int) bool {
+func (t *Index) view(v *view, b Answers, an anchor, p *path, d int) bool {
 	c := t.common.Load()
 	v.b, v.anchor = block(b), an
 	v.depth, v.apex = d, d
@@ -163,7 +163,7 @@ func (a *answer) enter(v *view) bool {
 
 // search asks one zone for the last name of the chain, which has the node n
 // there, if any, and of which the suffix of from labels exists and is no cut.
-func (t *Tree) search(q *query, a *answer, v *view, n node, from int) step {
+func (t *Index) search(q *query, a *answer, v *view, n node, from int) step {
 	p := a.name
 	exists, d := n.there(), p.count
 	if !exists { // go on with the last name on the way to it that has a node, of d labels
@@ -181,7 +181,7 @@ func (t *Tree) search(q *query, a *answer, v *view, n node, from int) step {
 	}
 	encloser := t.encloser(v, p, d) // RFC 4592 section 3.3.1
 	if encloser == p.count || v.parent {
-		return v.negative(a, NoData, rcodeSuccess)
+		return v.negative(a, OutcomeNoData, rcodeSuccess)
 	}
 	labels := p.name[p.offset[encloser] : p.length-len(v.anchor.name)]
 	if n, ok := findWildcard(v.b, v.anchor.index, p.hash[encloser], labels); ok {
@@ -189,12 +189,12 @@ func (t *Tree) search(q *query, a *answer, v *view, n node, from int) step {
 		return v.answer(q, a, n)
 	}
 	a.from(p.hash[v.apex])
-	return v.negative(a, NXDomain, rcodeNXDomain)
+	return v.negative(a, OutcomeNXDomain, rcodeNXDomain)
 }
 
 // encloser is how many labels the closest encloser of a name has, of which d
 // have a node: anchors of others may lie below it.
-func (t *Tree) encloser(v *view, p *path, d int) int {
+func (t *Index) encloser(v *view, p *path, d int) int {
 	exists := func(d int) bool { return v.common.depths.has(d) && t.ent(p, d) }
 	if d == p.count || !exists(d+1) { // nearly always, and each look leaves the caches
 		return d
@@ -309,7 +309,7 @@ func (v *view) answer(q *query, a *answer, n node) step {
 	}
 	if a.add(alias, a.owner) {
 		if q.qtype == TypeCNAME || q.qtype == TypeANY { // the alias is the answer (RFC 8482 section 4.2)
-			a.end(Found, rcodeSuccess)
+			a.end(OutcomeFound, rcodeSuccess)
 			return done
 		}
 		a.name.setName(alias.wire[recordHead:])
@@ -317,10 +317,10 @@ func (v *view) answer(q *query, a *answer, n node) step {
 	}
 	if q.qtype == TypeANY {
 		if !v.hasData(n) {
-			return v.negative(a, NoData, rcodeSuccess)
+			return v.negative(a, OutcomeNoData, rcodeSuccess)
 		}
 		a.minimal = true
-		a.end(Found, rcodeSuccess)
+		a.end(OutcomeFound, rcodeSuccess)
 		return done
 	}
 	if q.qtype == TypeTXT && n.has(nodeCounted) {
@@ -334,9 +334,9 @@ func (v *view) answer(q *query, a *answer, n node) step {
 	found = a.add(v.shared(n, q.qtype), a.owner) || found
 	found = a.add(n.set(q.qtype), a.owner) || found
 	if !found {
-		return v.negative(a, NoData, rcodeSuccess)
+		return v.negative(a, OutcomeNoData, rcodeSuccess)
 	}
-	a.end(Found, rcodeSuccess)
+	a.end(OutcomeFound, rcodeSuccess)
 	return done
 }
 
@@ -360,12 +360,12 @@ func (a *answer) alias() step {
 	hash := a.name.hash[a.name.count]
 	for _, seen := range a.seen[:a.hops] {
 		if seen == hash {
-			a.end(Alias, rcodeSuccess) // a loop: what was found so far is all there is
+			a.end(OutcomeAlias, rcodeSuccess) // a loop: what was found so far is all there is
 			return done
 		}
 	}
 	if a.labels += a.name.count; a.hops == maxHops || a.labels > maxFollowed {
-		a.end(Alias, rcodeSuccess)
+		a.end(OutcomeAlias, rcodeSuccess)
 		return done
 	}
 	a.seen[a.hops] = hash
@@ -382,7 +382,7 @@ func (v *view) refer(a *answer, n node, d int) step {
 	if a.hops == 0 {
 		a.aa = false
 	}
-	a.end(Referral, rcodeSuccess)
+	a.end(OutcomeReferral, rcodeSuccess)
 	return done
 }
 

@@ -17,25 +17,25 @@ func TestLookupDoesNotAllocate(t *testing.T) {
 		t       Type
 		outcome Outcome
 	}{
-		{"2511-abcdef._domainkey.send.customer.test", TypeTXT, Found},
-		{"k1." + otherID + ".dkim.p.example", TypeTXT, Found},
-		{"send.customer.test", TypeNS, Found},
-		{"send.customer.test", TypeMX, Found},
-		{"send.customer.test", TypeSOA, Found},
-		{"www.send.customer.test", TypeA, Found},
-		{"a.w.send.customer.test", TypeTXT, Found},
-		{"bounce.old.send.customer.test", TypeMX, NXDomain},
-		{"x.sub.send.customer.test", TypeA, Referral},
-		{"_domainkey.send.customer.test", TypeTXT, NoData},
-		{"nothing.send.customer.test", TypeA, NXDomain},
-		{"x." + otherID + ".dkim.p.example", TypeTXT, NXDomain},
-		{"elsewhere.test", TypeA, Refused},
+		{"2511-abcdef._domainkey.send.customer.test", TypeTXT, OutcomeFound},
+		{"k1." + otherID + ".dkim.p.example", TypeTXT, OutcomeFound},
+		{"send.customer.test", TypeNS, OutcomeFound},
+		{"send.customer.test", TypeMX, OutcomeFound},
+		{"send.customer.test", TypeSOA, OutcomeFound},
+		{"www.send.customer.test", TypeA, OutcomeFound},
+		{"a.w.send.customer.test", TypeTXT, OutcomeFound},
+		{"bounce.old.send.customer.test", TypeMX, OutcomeNXDomain},
+		{"x.sub.send.customer.test", TypeA, OutcomeReferral},
+		{"_domainkey.send.customer.test", TypeTXT, OutcomeNoData},
+		{"nothing.send.customer.test", TypeA, OutcomeNXDomain},
+		{"x." + otherID + ".dkim.p.example", TypeTXT, OutcomeNXDomain},
+		{"elsewhere.test", TypeA, OutcomeRefused},
 	} {
 		q, a := questionOf(t, c.name, c.t), new(answer)
-		buffer := make([]byte, 0, MaxTCP)
+		buffer := make([]byte, 0, MaxTCPSize)
 		allocations := testing.AllocsPerRun(100, func() {
 			tree.lookup(q, a)
-			appendAnswer(appendQuestion(buffer, q), 0, q, a, MaxUDP)
+			appendAnswer(appendQuestion(buffer, q), 0, q, a, MaxUDPSize)
 		})
 		if allocations != 0 || a.outcome != c.outcome {
 			t.Errorf("%s %s: %v allocations, outcome %d, want none and %d", c.name, c.t, allocations, a.outcome, c.outcome)
@@ -65,7 +65,7 @@ func TestReadersSeeWholeBranches(t *testing.T) {
 	after.Serial, after.Keys[0].Payload = before.Serial+1, "v=DKIM1; p="
 	plans := []Plan{before, after}
 	tree := testTree(t, before)
-	branches := [2]Branch{mustRender(t, before), mustRender(t, after)}
+	branches := [2]Answers{mustRender(t, before), mustRender(t, after)}
 	pool := mustRenderPool(t, testPool(t))
 	stop := make(chan struct{})
 	var readers sync.WaitGroup
@@ -81,7 +81,7 @@ func TestReadersSeeWholeBranches(t *testing.T) {
 				default:
 				}
 				tree.lookup(q, a)
-				if a.outcome != Found || a.answers != 1 {
+				if a.outcome != OutcomeFound || a.answers != 1 {
 					t.Errorf("outcome %d", a.outcome)
 					return
 				}
@@ -107,7 +107,7 @@ func TestReadersSeeWholeBranches(t *testing.T) {
 }
 
 // fleet is a tree of n domains, half of them in each mode, with what to ask.
-func fleet(b testing.TB, n int) (*Tree, []*query) {
+func fleet(b testing.TB, n int) (*Index, []*query) {
 	tree := testTree(b)
 	e := tree.Edit()
 	var questions []*query
@@ -138,14 +138,14 @@ func mapDigits(text string) string {
 func BenchmarkLookup(b *testing.B) {
 	tree, questions := fleet(b, 100_000)
 	a := new(answer)
-	buffer := make([]byte, 0, MaxUDP)
+	buffer := make([]byte, 0, MaxUDPSize)
 	b.ReportAllocs()
 	i := uint32(1)
 	for b.Loop() {
 		i = i*1664525 + 1013904223 // another domain each time: what a cache holds does not help
 		q := questions[int(uint64(i)*uint64(len(questions))>>32)]
 		tree.lookup(q, a)
-		appendAnswer(appendQuestion(buffer, q), 0, q, a, MaxUDP)
+		appendAnswer(appendQuestion(buffer, q), 0, q, a, MaxUDPSize)
 	}
 }
 
@@ -159,7 +159,7 @@ func BenchmarkBatch(b *testing.B) {
 			for i, q := range questions {
 				messages[i] = ask(b, Name(q.asked).String(), uint16(q.qtype), edns(1232))
 			}
-			r, buffer := NewResponder(tree, ""), make([]byte, 0, MaxUDP)
+			r, buffer := NewResponder(tree, ""), make([]byte, 0, MaxUDPSize)
 			batch, left, i := make([][]byte, prefetchMost), 0, uint32(1)
 			b.ReportAllocs()
 			for b.Loop() {

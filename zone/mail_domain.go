@@ -11,7 +11,7 @@ import (
 func CheckMailDomain(n Name) error {
 	var at Name // the highest label with an underscore
 	for rest := n; rest != Root; rest = rest.Parent() {
-		if strings.Contains(rest.Label(), "_") {
+		if strings.Contains(rest.FirstLabel(), "_") {
 			at = rest
 		}
 	}
@@ -20,10 +20,10 @@ func CheckMailDomain(n Name) error {
 	}
 	above := at.Parent()
 	instead := "name the domain from which mail is sent"
-	if above.Labels() > 1 {
+	if above.NumLabels() > 1 {
 		instead = fmt.Sprintf("add %s itself, in mode cname", above.Host())
 	}
-	switch label := at.Label(); {
+	switch label := at.FirstLabel(); {
 	case label == "_domainkey":
 		return fmt.Errorf("%s is not a mail domain: it has the DKIM keys of all services that send as %s, and they would end: %s", n.Host(), above.Host(), instead)
 	case label == "_dmarc":

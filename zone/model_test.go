@@ -39,7 +39,7 @@ func newModel(platforms []*PlatformPlan, pools []*PoolPlan, plans []*Plan) *mode
 		z.add(namesRRset(p.Apex, TypeNS, TTLNS, p.NS))
 		for _, s := range p.Servers {
 			servers[s.Label] = s
-			z.addresses(child(p.Apex, s.Label), TTLServer, s)
+			z.addresses(child(p.Apex, s.Label), TTLNameServer, s)
 		}
 		for _, s := range p.Records {
 			z.add(s)
@@ -49,9 +49,9 @@ func newModel(platforms []*PlatformPlan, pools []*PoolPlan, plans []*Plan) *mode
 	for _, p := range plans {
 		for _, s := range p.Servers {
 			z := numbers[s.Platform]
-			z.target(s.Name, p.Tenant, func() { z.addresses(s.Name, TTLServer, servers[s.Server]) })
+			z.target(s.Name, p.Tenant, func() { z.addresses(s.Name, TTLNameServer, servers[s.Server]) })
 		}
-		if p.Mode == CNAME {
+		if p.Mode == ModeCNAME {
 			m.addTargets(numbers, p)
 		} else if p.Proven {
 			m.addZone(p, contact[p.Servers[0].Platform])
@@ -126,12 +126,12 @@ func (z *modelZone) addClick(n Name, pool *PoolPlan) {
 	if pool == nil {
 		return
 	}
-	if pool.ClickCNAME != "" {
-		z.add(namesRRset(n, TypeCNAME, TTLClick, []Name{pool.ClickCNAME}))
+	if pool.TrackingCNAME != "" {
+		z.add(namesRRset(n, TypeCNAME, TTLTracking, []Name{pool.TrackingCNAME}))
 	}
-	z.addresses(n, TTLClick, NameServer{Addresses: pool.ClickA})
+	z.addresses(n, TTLTracking, NameServer{Addresses: pool.TrackingAddresses})
 	for _, ca := range pool.CAA {
-		z.add(RRset{Owner: n, Type: TypeCAA, TTL: TTLClick, Data: [][]byte{append([]byte{0, 5, 'i', 's', 's', 'u', 'e'}, ca...)}})
+		z.add(RRset{Owner: n, Type: TypeCAA, TTL: TTLTracking, Data: [][]byte{append([]byte{0, 5, 'i', 's', 's', 'u', 'e'}, ca...)}})
 	}
 }
 
@@ -146,7 +146,7 @@ func (m *model) addTargets(numbers map[uint32]*modelZone, p *Plan) {
 	}
 	for _, t := range p.Targets.Keys {
 		put(t, func(z *modelZone) {
-			if up := t.Name.Parent(); len(up.Label()) == idLength {
+			if up := t.Name.Parent(); len(up.FirstLabel()) == idLength {
 				z.owners[up] = p.Tenant // empty, but this tenant's
 			}
 			for _, k := range p.Keys {
@@ -157,9 +157,9 @@ func (m *model) addTargets(numbers map[uint32]*modelZone, p *Plan) {
 		})
 	}
 	put(p.Targets.Bounce, func(z *modelZone) { z.addMail(p.Targets.Bounce.Name, pool, bounces) })
-	put(p.Targets.Click, func(z *modelZone) { z.addClick(p.Targets.Click.Name, pool) })
+	put(p.Targets.Tracking, func(z *modelZone) { z.addClick(p.Targets.Tracking.Name, pool) })
 	if p.DMARC != "" {
-		put(p.Targets.DMARC, func(z *modelZone) { z.add(TextRRset(p.Targets.DMARC.Name, TTLPolicy, p.DMARC)) })
+		put(p.Targets.DMARC, func(z *modelZone) { z.add(TextRRset(p.Targets.DMARC.Name, TTLDMARC, p.DMARC)) })
 	}
 }
 
@@ -175,15 +175,15 @@ func (m *model) addZone(p *Plan, contact Name) {
 		ns = append(ns, s.Name)
 	}
 	z.add(namesRRset(p.Zone, TypeNS, TTLNS, ns))
-	z.addMail(p.Zone, pool, func(pool *PoolPlan) []MX { return pool.Replies })
+	z.addMail(p.Zone, pool, func(pool *PoolPlan) []MX { return pool.ReplyMX })
 	z.addMail(child(p.Zone, "bounce"), pool, bounces)
 	z.addClick(child(p.Zone, "click"), pool)
 	z.empty[child(p.Zone, "_domainkey")] = true
 	switch {
 	case p.DMARC != "":
-		z.add(TextRRset(child(p.Zone, "_dmarc"), TTLPolicy, p.DMARC))
+		z.add(TextRRset(child(p.Zone, "_dmarc"), TTLDMARC, p.DMARC))
 	case pool != nil && pool.DMARC != "":
-		z.add(TextRRset(child(p.Zone, "_dmarc"), TTLPolicy, pool.DMARC))
+		z.add(TextRRset(child(p.Zone, "_dmarc"), TTLDMARC, pool.DMARC))
 	}
 	for _, k := range p.Keys {
 		z.add(TextRRset(k.Owner, k.TTL, k.Payload))
@@ -258,7 +258,7 @@ func (z *modelZone) set(n Name, t Type) (RRset, bool) {
 func (m *model) closest(n Name, above bool) *modelZone {
 	var best *modelZone
 	for _, z := range m.zones {
-		if n.In(z.apex) && (!above || n != z.apex) && (best == nil || z.apex.Labels() > best.apex.Labels()) {
+		if n.In(z.apex) && (!above || n != z.apex) && (best == nil || z.apex.NumLabels() > best.apex.NumLabels()) {
 			best = z
 		}
 	}

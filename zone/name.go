@@ -112,12 +112,12 @@ func ParseHost(text string) (Name, error) {
 	if err != nil {
 		return "", err
 	}
-	if n.Labels() < 2 {
+	if n.NumLabels() < 2 {
 		return "", fmt.Errorf("parsing host name %s: it needs at least two labels, such as customer.example", quote(text))
 	}
 	top := ""
 	for rest := n; rest != Root; rest = rest.Parent() {
-		l := rest.Label()
+		l := rest.FirstLabel()
 		if l[0] == '-' || l[len(l)-1] == '-' {
 			return "", fmt.Errorf("parsing host name %s: a label begins or ends with a hyphen", quote(text))
 		}
@@ -141,7 +141,7 @@ func (n Name) String() string {
 	var b strings.Builder
 	b.Grow(len(n))
 	for rest := n; len(rest) > 1; rest = rest.Parent() {
-		for _, c := range []byte(rest.Label()) {
+		for _, c := range []byte(rest.FirstLabel()) {
 			switch {
 			case c != '.' && hostCharacter(c) || c == '*' || c == '/': // what every program reads as it is
 				b.WriteByte(c)
@@ -167,7 +167,7 @@ func (n Name) Host() string {
 
 // HostIn is the name to enter in the DNS settings of a zone: without the zone's own name, which these add. A name that is not in the zone
 // stays whole.
-func (n Name) HostIn(apex Name) string {
+func (n Name) RelativeHost(apex Name) string {
 	if n == apex {
 		return "@"
 	}
@@ -196,7 +196,7 @@ func (n Name) Parent() Name {
 }
 
 // Label is the first label without its length octet; empty for the root.
-func (n Name) Label() string {
+func (n Name) FirstLabel() string {
 	if len(n) < 2 {
 		return ""
 	}
@@ -204,7 +204,7 @@ func (n Name) Label() string {
 }
 
 // Labels counts the labels without the root's.
-func (n Name) Labels() int {
+func (n Name) NumLabels() int {
 	count := 0
 	for rest := n; len(rest) > 1; rest = rest.Parent() {
 		count++
@@ -244,13 +244,13 @@ func (n Name) Child(labels ...string) (Name, error) {
 //
 // Labels are written from the last to the first, each ended by an octet that
 // sorts before all others: 0 and 1 inside a label become 1,1 and 1,2.
-func (n Name) Reverse() string {
+func (n Name) SortKey() string {
 	var room [300]byte // most fit
-	return string(n.AppendReverse(room[:0]))
+	return string(n.AppendSortKey(room[:0]))
 }
 
 // AppendReverse appends Reverse to a key.
-func (n Name) AppendReverse(key []byte) []byte {
+func (n Name) AppendSortKey(key []byte) []byte {
 	var begins [maxLabels]uint8
 	count := 0
 	for at := 0; at+1 < len(n); at += 1 + int(n[at]) {
@@ -258,7 +258,7 @@ func (n Name) AppendReverse(key []byte) []byte {
 		count++
 	}
 	for i := count - 1; i >= 0; i-- {
-		for _, c := range []byte(n[begins[i]:].Label()) {
+		for _, c := range []byte(n[begins[i]:].FirstLabel()) {
 			if c <= 1 {
 				key = append(key, 1, c+1)
 			} else {

@@ -104,10 +104,10 @@ func TestTheTreeOfNames(t *testing.T) {
 	if name(t, `y\008customer.test`).In(zone) {
 		t.Error("a tail inside a label is no apex")
 	}
-	if n.Parent() != name(t, "b.customer.test") || Root.Parent() != Root || n.Label() != "a" || Root.Label() != "" {
+	if n.Parent() != name(t, "b.customer.test") || Root.Parent() != Root || n.FirstLabel() != "a" || Root.FirstLabel() != "" {
 		t.Error("Parent or Label")
 	}
-	if n.Labels() != 4 || Root.Labels() != 0 {
+	if n.NumLabels() != 4 || Root.NumLabels() != 0 {
 		t.Error("Labels")
 	}
 	c, err := zone.Child("T", "dkim")
@@ -137,14 +137,14 @@ func TestReverseIsCanonicalOrder(t *testing.T) {
 		names = append(names, name(t, text))
 	}
 	slices.Reverse(names)
-	slices.SortFunc(names, func(a, b Name) int { return strings.Compare(a.Reverse(), b.Reverse()) })
+	slices.SortFunc(names, func(a, b Name) int { return strings.Compare(a.SortKey(), b.SortKey()) })
 	for i, n := range names {
 		if n.String() != want[i] {
 			t.Errorf("position %d: %s, want %s", i, n, want[i])
 		}
 	}
-	if a, b := name(t, `a\000b.test`).Reverse(), name(t, `b.a.test`).Reverse(); strings.HasPrefix(a, name(t, "a.test").Reverse()) ||
-		!strings.HasPrefix(b, name(t, "a.test").Reverse()) {
+	if a, b := name(t, `a\000b.test`).SortKey(), name(t, `b.a.test`).SortKey(); strings.HasPrefix(a, name(t, "a.test").SortKey()) ||
+		!strings.HasPrefix(b, name(t, "a.test").SortKey()) {
 		t.Error("names below, and only they, have the prefix")
 	}
 }
@@ -172,7 +172,7 @@ func FuzzName(f *testing.F) {
 		if !n.In(n.Parent()) || n != Root && n.Parent().In(n) {
 			t.Fatalf("%q: In and Parent disagree", n)
 		}
-		if !strings.HasPrefix(n.Reverse(), n.Parent().Reverse()) {
+		if !strings.HasPrefix(n.SortKey(), n.Parent().SortKey()) {
 			t.Fatalf("%q: Reverse does not follow its parent", n)
 		}
 	})

@@ -10,7 +10,7 @@ import (
 
 // packetTree serves p-dns.test with what the tests of packets and sockets ask
 // for: a short TXT, one past what UDP carries, one past 512 octets.
-func packetTree(t testing.TB) *Tree {
+func packetTree(t testing.TB) *Index {
 	t.Helper()
 	apex := mustName(t, "p-dns.test")
 	text := func(owner string, length int) RRset {
@@ -27,7 +27,7 @@ func packetTree(t testing.TB) *Tree {
 	if err != nil {
 		t.Fatal(err)
 	}
-	tree := NewTree()
+	tree := NewIndex()
 	edit := tree.Edit()
 	edit.SetPlatform(1, platform)
 	edit.Commit()
@@ -67,7 +67,7 @@ func edns(size uint16, options ...dns.EDNS0) func(*dns.Msg) {
 }
 
 // respond is the reply of a fresh responder, nil where there is none.
-func respond(t testing.TB, tree *Tree, message []byte, tcp bool) *dns.Msg {
+func respond(t testing.TB, tree *Index, message []byte, tcp bool) *dns.Msg {
 	t.Helper()
 	b := NewResponder(tree, "node-1").Reply(nil, message, tcp)
 	if len(b) == 0 {

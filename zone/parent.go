@@ -4,19 +4,19 @@ import "net/netip"
 
 // ParentView is what the zone above one of ours says of it: its own servers were asked.
 type ParentView struct {
-	Parent  Name
-	Servers []ParentServer
-	Hosts   []ParentHost // what answers at the addresses that they give
-	Own     []ParentHost // what answers at addresses that only the zone's operator has
+	Parent        Name
+	Servers       []ParentServer
+	Hosts         []ParentHost // what answers at the addresses that they give
+	OperatorHosts []ParentHost // what answers at addresses that only the zone's operator has
 	// Fitting are the data of all DS records that fit the keys with which the zone is signed, the best first. NoKeys is why
 	// they are not known.
-	Fitting []string
-	NoKeys  string
+	MatchingDS  []string
+	KeysProblem string
 	// Wanted is the one that the server that signs asks for (CDS, RFC 7344). While a new key takes the place of an old one,
 	// it changes as soon as all resolvers know the new key. Empty: the server asks for none, or a copy lacks the key.
-	Wanted string
+	RequestedDS string
 	// Lacking is why resolvers could not check all answers by the DS record that would be next; empty: they could.
-	Lacking string
+	ValidationProblem string
 }
 
 // ParentServer is one of the parent zone's servers, and what it says.
@@ -29,9 +29,9 @@ type ParentServer struct {
 	Glue []Glue
 	DS   []string // data of its DS records
 	// Same: it answers for the zone below itself, so its delegation cannot be seen.
-	Same bool
+	ServesChildZone bool
 	// Unknown is why it said nothing that counts: it was silent, or answered SERVFAIL.
-	Unknown string
+	QueryProblem string
 }
 
 // Glue is an address that a parent gives of a name server in the zone below.
@@ -42,10 +42,10 @@ type Glue struct {
 
 // ParentHost is what answers at a name server's address.
 type ParentHost struct {
-	Address netip.Addr
-	Primary Name   // the first name of its SOA record (MNAME); empty: it does not serve the zone
-	Answer  string // what it answers instead
-	Unknown string // why it said nothing that counts
+	Address      netip.Addr
+	Primary      Name   // the first name of its SOA record (MNAME); empty: it does not serve the zone
+	Answer       string // what it answers instead
+	QueryProblem string // why it said nothing that counts
 	// SignedUntil is when the signature of the SOA record ends, in seconds since 1970; 0: it has none.
 	SignedUntil int64
 }

@@ -6,8 +6,8 @@ import "net/netip"
 type Mode uint8
 
 const (
-	Delegated Mode = 1 // the customer delegates a zone: we serve it
-	CNAME     Mode = 2 // the customer's CNAMEs point at target names we serve
+	ModeDelegated Mode = 1 // the customer delegates a zone: we serve it
+	ModeCNAME     Mode = 2 // the customer's CNAMEs point at target names we serve
 )
 
 // ServerName is one of the name-server names given to a customer:
@@ -27,18 +27,18 @@ type Target struct {
 
 // Targets are the names of a domain in CNAME mode. A delegated domain has DMARC alone, if it has a policy of its own.
 type Targets struct {
-	Keys   []Target // one a slot; the owner of a KeyRecord is one of these
-	Bounce Target
-	Click  Target
-	DMARC  Target
+	Keys     []Target // one a slot; the owner of a KeyRecord is one of these
+	Bounce   Target
+	Tracking Target
+	DMARC    Target
 }
 
 // KeyRecord is a DKIM key record (RFC 6376 section 3.6.1) as keys hands it over.
 type KeyRecord struct {
-	Owner   Name   // delegated: <selector>._domainkey.<zone>, which may have dots; CNAME: a target
-	TTL     uint32 // seconds
-	Payload string // "v=DKIM1; …", any length
-	Counted bool   // queries are counted: see KeyQueryCounter
+	Owner        Name   // delegated: <selector>._domainkey.<zone>, which may have dots; CNAME: a target
+	TTL          uint32 // seconds
+	Payload      string // "v=DKIM1; …", any length
+	CountQueries bool   // queries are counted: see KeyQueryCounter
 }
 
 // Plan is what one domain should have in DNS. Render turns it into answers.
@@ -67,23 +67,23 @@ type Plan struct {
 
 	// KeysOf is a branch of the same delegated domain, whose keys and attachment are
 	// taken in place of Keys and Attachment: what changes is something else.
-	KeysOf Branch
+	KeysFrom Answers
 }
 
 // PoolPlan is what the domains of one pool share.
 type PoolPlan struct {
-	StorageVersion uint16 // as in Plan
-	Number         uint32
-	ID             string
-	Serial         uint32
-	SPF            []string     // mechanisms: "ip4:192.0.2.0/24", "include:vendor.example"
-	SPFAll         string       // "~all" or "-all"
-	MX             []MX         // of bounce hosts
-	Replies        []MX         // of delegated names, from which people write
-	ClickA         []netip.Addr // both families
-	ClickCNAME     Name         // instead of addresses
-	CAA            []string     // CAs that may issue certificates for link hosts: "ca.example; accounturi=…"
-	DMARC          string
+	StorageVersion    uint16 // as in Plan
+	Number            uint32
+	ID                string
+	Serial            uint32
+	SPF               []string     // mechanisms: "ip4:192.0.2.0/24", "include:vendor.example"
+	SPFAll            string       // "~all" or "-all"
+	MX                []MX         // of bounce hosts
+	ReplyMX           []MX         // of delegated names, from which people write
+	TrackingAddresses []netip.Addr // both families
+	TrackingCNAME     Name         // instead of addresses
+	CAA               []string     // CAs that may issue certificates for link hosts: "ca.example; accounturi=…"
+	DMARC             string
 	// IncludeBase is the name in a platform zone at which the SPF record is published
 	// for others to include. The parts of one past SPFLimit are below it:
 	// 1.<IncludeBase>, 2.<IncludeBase>, …
@@ -92,7 +92,7 @@ type PoolPlan struct {
 
 // SPFLimit is the longest SPF text published in one record, in octets, so that
 // the answer stays within 512 (RFC 7208 section 3.4).
-const SPFLimit = 450
+const MaxSPFLength = 450
 
 // MX is one mail exchanger (RFC 1035 section 3.3.9).
 type MX struct {
@@ -120,10 +120,10 @@ type PlatformPlan struct {
 	Secondaries []NameServer
 	// Also are the addresses of secondaries that answer for delegated domains. The names of name servers that these
 	// domains were given have them too, beside the server's own. The server's name in the zone has not.
-	Also     []netip.Addr
-	Records  []RRset // operator's records
-	Includes []RRset // parts of pools' SPF records, from Pool.Includes
+	DelegatedSecondaryAddrs []netip.Addr
+	Records                 []RRset // operator's records
+	Includes                []RRset // parts of pools' SPF records, from Pool.Includes
 	// Policy has the DMARC policy of all domains without one of their own. *.dmarc.<apex> points to it, so that a customer's record can
 	// have the name of their domain here from the first day. Empty: there is none.
-	Policy Name
+	DefaultDMARCTarget Name
 }

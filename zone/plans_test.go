@@ -45,7 +45,7 @@ func testPlatform(t testing.TB) PlatformPlan {
 func testPool(t testing.TB) PoolPlan {
 	return PoolPlan{
 		Number: 1, ID: "default", Serial: 100, SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all",
-		MX: []MX{{10, name(t, "mx1.p.example")}}, Replies: []MX{{10, name(t, "mx1.p.example")}}, ClickA: []netip.Addr{netip.MustParseAddr("192.0.2.80")},
+		MX: []MX{{10, name(t, "mx1.p.example")}}, ReplyMX: []MX{{10, name(t, "mx1.p.example")}}, TrackingAddresses: []netip.Addr{netip.MustParseAddr("192.0.2.80")},
 		IncludeBase: name(t, "default.spf.p.example"),
 	}
 }
@@ -57,26 +57,26 @@ func delegatedPlan(t testing.TB, zone, id string) Plan {
 		t.Fatal(err)
 	}
 	return Plan{
-		Mode: Delegated, Tenant: 1, Pool: 1, Serial: 5, Zone: apex, Proven: true,
+		Mode: ModeDelegated, Tenant: 1, Pool: 1, Serial: 5, Zone: apex, Proven: true,
 		Servers: []ServerName{{name(t, id+".ns1.p.example"), 1, "ns1"}, {name(t, id+".ns2.p.example"), 1, "ns2"}},
 		Keys:    []KeyRecord{{Owner: key, TTL: TTLKey, Payload: rsaPayload}},
 	}
 }
 
 func cnamePlan(t testing.TB, id string) Plan {
-	p := Plan{Mode: CNAME, Tenant: 2, Pool: 1, Serial: 5}
+	p := Plan{Mode: ModeCNAME, Tenant: 2, Pool: 1, Serial: 5}
 	for _, slot := range []string{"k1", "k2", "k3"} {
 		target := Target{name(t, slot+"."+id+".dkim.p.example"), 1}
 		p.Targets.Keys = append(p.Targets.Keys, target)
 		p.Keys = append(p.Keys, KeyRecord{Owner: target.Name, TTL: TTLKey, Payload: rsaPayload})
 	}
 	p.Targets.Bounce = Target{name(t, id+".bounce.p.example"), 1}
-	p.Targets.Click = Target{name(t, id+".click.p.example"), 1}
+	p.Targets.Tracking = Target{name(t, id+".click.p.example"), 1}
 	p.Targets.DMARC = Target{name(t, id+".dmarc.p.example"), 1}
 	return p
 }
 
-func mustRender(t testing.TB, p Plan) Branch        { t.Helper(); return rendered(t, Render, p) }
+func mustRender(t testing.TB, p Plan) Answers       { t.Helper(); return rendered(t, Render, p) }
 func mustRenderPool(t testing.TB, p PoolPlan) *Pool { t.Helper(); return rendered(t, RenderPool, p) }
 func mustRenderPlatform(t testing.TB, p PlatformPlan) *Platform {
 	t.Helper()
@@ -93,9 +93,9 @@ func rendered[P, A any](t testing.TB, render func(P) (A, error), p P) A {
 }
 
 // testTree has a pool, a platform zone and the branches.
-func testTree(t testing.TB, plans ...Plan) *Tree {
+func testTree(t testing.TB, plans ...Plan) *Index {
 	t.Helper()
-	tree := NewTree()
+	tree := NewIndex()
 	e := tree.Edit()
 	e.SetPool(1, mustRenderPool(t, testPool(t)))
 	e.SetPlatform(1, mustRenderPlatform(t, testPlatform(t)))

@@ -40,13 +40,13 @@ func (p *Platform) server(label string) *serverAnswers {
 // operator's records at reserved names (the apex SOA and NS, ns1…, dkim, bounce,
 // click, dmarc, spf and what lies below them).
 func RenderPlatform(p PlatformPlan) (*Platform, error) {
-	if p.Apex == "" || p.Apex.Labels() < 2 {
+	if p.Apex == "" || p.Apex.NumLabels() < 2 {
 		return nil, fmt.Errorf("rendering %q: a platform zone needs at least two labels", p.Apex)
 	}
 	if n, ok := nameIn([]byte(p.Contact)); !ok || n != p.Contact {
 		return nil, fmt.Errorf("rendering %s: contact %q is no name", p.Apex, p.Contact)
 	}
-	out := &Platform{number: p.Number, apex: p.Apex, labels: p.Apex.Labels(),
+	out := &Platform{number: p.Number, apex: p.Apex, labels: p.Apex.NumLabels(),
 		contact: p.Contact, mname: p.Apex, serial: p.Serial}
 	if len(p.NS) > 0 {
 		out.mname = p.NS[0]
@@ -105,7 +105,7 @@ func (p *Platform) renderServers(b *builder, plan *PlatformPlan) error {
 			return fmt.Errorf("name server %s: %w", s.Label, err)
 		}
 		all := serverAnswers{label: s.Label}
-		if all.a, all.aaaa, err = addressRecords(TTLServer, slices.Concat(s.Addresses, plan.Also)); err != nil {
+		if all.a, all.aaaa, err = addressRecords(TTLNameServer, slices.Concat(s.Addresses, plan.DelegatedSecondaryAddrs)); err != nil {
 			return fmt.Errorf("name server %s with secondaries for delegated domains: %w", s.Label, err)
 		}
 		p.servers = append(p.servers, all)
@@ -141,10 +141,10 @@ func renderSecondaries(b *builder, plan *PlatformPlan) error {
 // addresses adds the addresses of a name server to its name.
 func (b *builder) addresses(n Name, four, six [][]byte) error {
 	at := b.node(0, n)
-	if err := at.add(RRset{Owner: n, Type: TypeA, TTL: TTLServer, Data: four}); err != nil {
+	if err := at.add(RRset{Owner: n, Type: TypeA, TTL: TTLNameServer, Data: four}); err != nil {
 		return err
 	}
-	return at.add(RRset{Owner: n, Type: TypeAAAA, TTL: TTLServer, Data: six})
+	return at.add(RRset{Owner: n, Type: TypeAAAA, TTL: TTLNameServer, Data: six})
 }
 
 func renderIncludes(b *builder, plan *PlatformPlan) error {
@@ -165,14 +165,14 @@ func renderIncludes(b *builder, plan *PlatformPlan) error {
 
 // renderPolicy adds the shared DMARC policy. A domain's own one stands at the domain's name, and hides the wildcard there.
 func renderPolicy(b *builder, plan *PlatformPlan) error {
-	if plan.Policy == "" {
+	if plan.DefaultDMARCTarget == "" {
 		return nil
 	}
 	n, err := plan.Apex.Child("*", "dmarc")
 	if err != nil {
 		return err
 	}
-	return b.extra(0, namesRRset(n, TypeCNAME, TTLPolicy, []Name{plan.Policy}))
+	return b.extra(0, namesRRset(n, TypeCNAME, TTLDMARC, []Name{plan.DefaultDMARCTarget}))
 }
 
 func renderOperators(b *builder, plan *PlatformPlan) error {
@@ -202,7 +202,7 @@ func checkOperators(apex Name, s RRset) error {
 	for first.Parent() != apex {
 		first = first.Parent()
 	}
-	if reservedLabel(first.Label()) {
+	if reservedLabel(first.FirstLabel()) {
 		return fmt.Errorf("%s %s: %s and what lies below it is reserved", s.Owner, s.Type, first)
 	}
 	return nil

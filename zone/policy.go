@@ -14,7 +14,7 @@ const policyVersion = "v=DMARC1"
 // way than it was meant (RFC 9989 section 4.7; formerly RFC 7489 section 6.3). psd= is
 // never ours to say: it would change what receivers take for the organisational domain.
 // Only the API calls it, as CheckRecord, so a later release may refuse more.
-func CheckPolicy(text string) error {
+func CheckDMARCPolicy(text string) error {
 	for _, c := range text {
 		if c < ' ' || c > '~' {
 			return fmt.Errorf("DMARC policy %s: %q in it: only printable ASCII is allowed", quote(text), c)
@@ -28,7 +28,7 @@ func CheckPolicy(text string) error {
 		return fmt.Errorf("DMARC policy %s: it must begin with %s; and nothing in front of it", quote(text), policyVersion)
 	}
 	seen := make(map[string]bool)
-	for _, tag := range PolicyTags(text) {
+	for _, tag := range ParseTagList(text) {
 		name, value := tag[0], tag[1]
 		if name == "" || value == "" {
 			return fmt.Errorf("DMARC policy %s: write tags as name=value, separated by semicolons", quote(text))
@@ -49,15 +49,15 @@ func CheckPolicy(text string) error {
 
 // checkPolicySize is all that Render wants of a policy: that the answer fits (SPFLimit).
 func checkPolicySize(text string) error {
-	if len(text) > SPFLimit {
-		return fmt.Errorf("DMARC policy of %d octets: at most %d", len(text), SPFLimit)
+	if len(text) > MaxSPFLength {
+		return fmt.Errorf("DMARC policy of %d octets: at most %d", len(text), MaxSPFLength)
 	}
 	return nil
 }
 
 // PolicyTags splits a tag list (RFC 6376 section 3.2) into names and values, both
 // trimmed, names in lower case.
-func PolicyTags(text string) (tags [][2]string) {
+func ParseTagList(text string) (tags [][2]string) {
 	for part := range strings.SplitSeq(text, ";") {
 		part = strings.TrimSpace(part)
 		if part == "" {

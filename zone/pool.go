@@ -65,7 +65,7 @@ func (p *Pool) renderSPF(plan *PoolPlan) error {
 		}
 	}
 	text := spfText(plan.SPF, plan.SPFAll)
-	if len(text) > SPFLimit {
+	if len(text) > MaxSPFLength {
 		if plan.IncludeBase == "" {
 			return fmt.Errorf("spf: %d octets, and without a platform zone it cannot be split", len(text))
 		}
@@ -74,7 +74,7 @@ func (p *Pool) renderSPF(plan *PoolPlan) error {
 			return err
 		}
 	}
-	if asks := SPFLookups(plan.SPF) + len(p.includes); asks > maxParts || len(text) > SPFLimit {
+	if asks := CountSPFLookups(plan.SPF) + len(p.includes); asks > maxParts || len(text) > MaxSPFLength {
 		return fmt.Errorf("spf: %d mechanisms need %d includes, and receivers follow %d (RFC 7208 section 4.6.4): merge address ranges, or include fewer vendors",
 			len(plan.SPF), asks, maxParts)
 	}
@@ -110,7 +110,7 @@ func checkMechanism(m string) error {
 }
 
 // SPFLookups is how many of a pool's mechanisms cost receivers a look-up.
-func SPFLookups(mechanisms []string) (count int) {
+func CountSPFLookups(mechanisms []string) (count int) {
 	for _, m := range mechanisms {
 		if strings.HasPrefix(m, "include:") {
 			count++
@@ -129,7 +129,7 @@ func (p *Pool) splitSPF(plan *PoolPlan) (string, error) {
 	var includes []string
 	for rest := plan.SPF; len(rest) > 0; {
 		n := len(rest)
-		for len(spfText(rest[:n], "-all")) > SPFLimit {
+		for len(spfText(rest[:n], "-all")) > MaxSPFLength {
 			n--
 		}
 		owner, err := plan.IncludeBase.Child(strconv.Itoa(len(includes) + 1))
@@ -145,7 +145,7 @@ func (p *Pool) splitSPF(plan *PoolPlan) (string, error) {
 
 func (p *Pool) renderMX(plan *PoolPlan) (err error) {
 	if p.mx, err = mxRecords(plan.MX); err == nil {
-		p.replies, err = mxRecords(plan.Replies)
+		p.replies, err = mxRecords(plan.ReplyMX)
 	}
 	return err
 }
@@ -168,18 +168,18 @@ func mxRecords(list []MX) (records, error) {
 }
 
 func (p *Pool) renderClick(plan *PoolPlan) error {
-	if plan.ClickCNAME != "" {
-		if len(plan.ClickA) > 0 {
+	if plan.TrackingCNAME != "" {
+		if len(plan.TrackingAddresses) > 0 {
 			return fmt.Errorf("click: addresses beside a CNAME; give one of the two (RFC 1034 section 3.6.2)")
 		}
-		if n, ok := nameIn([]byte(plan.ClickCNAME)); !ok || n != plan.ClickCNAME || n == Root {
-			return fmt.Errorf("click: CNAME %q is no name of a host", plan.ClickCNAME)
+		if n, ok := nameIn([]byte(plan.TrackingCNAME)); !ok || n != plan.TrackingCNAME || n == Root {
+			return fmt.Errorf("click: CNAME %q is no name of a host", plan.TrackingCNAME)
 		}
-		p.clickCNAME = wireRecords(TypeCNAME, TTLClick, [][]byte{[]byte(plan.ClickCNAME)})
+		p.clickCNAME = wireRecords(TypeCNAME, TTLTracking, [][]byte{[]byte(plan.TrackingCNAME)})
 		return nil
 	}
 	var err error
-	p.clickA, p.clickAAAA, err = addressRecords(TTLClick, plan.ClickA)
+	p.clickA, p.clickAAAA, err = addressRecords(TTLTracking, plan.TrackingAddresses)
 	if err != nil {
 		return fmt.Errorf("click: %w", err)
 	}
@@ -193,7 +193,7 @@ func (p *Pool) renderPolicy(plan *PoolPlan) error {
 	if err := checkPolicySize(plan.DMARC); err != nil {
 		return err
 	}
-	p.policy = textRecords(TTLPolicy, plan.DMARC)
+	p.policy = textRecords(TTLDMARC, plan.DMARC)
 	return nil
 }
 

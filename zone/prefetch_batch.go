@@ -43,7 +43,7 @@ type prefetchBatch struct {
 
 // Prefetched says which message of the last batch is replied to next. Its name was parsed by
 // Prefetch and is not parsed again.
-func (r *Responder) Prefetched(index int) {
+func (r *Responder) UsePrefetched(index int) {
 	r.query.prefetched = nil
 	if index < r.prefetched.used && r.prefetched.paths[index].length > 0 {
 		r.query.prefetched = &r.prefetched.paths[index]

@@ -29,9 +29,9 @@ func TestPrefetchingChangesNoAnswer(t *testing.T) {
 			part := batch[from:min(from+size, len(batch))]
 			prefetching.Prefetch(part)
 			for i, m := range part {
-				want := plain.Reply(make([]byte, 0, MaxUDP), m, false)
-				prefetching.Prefetched(i)
-				if got := prefetching.Reply(make([]byte, 0, MaxUDP), m, false); !bytes.Equal(got, want) {
+				want := plain.Reply(make([]byte, 0, MaxUDPSize), m, false)
+				prefetching.UsePrefetched(i)
+				if got := prefetching.Reply(make([]byte, 0, MaxUDPSize), m, false); !bytes.Equal(got, want) {
 					t.Fatalf("%x in a batch of %d is answered with %x, alone with %x", m, len(part), got, want)
 				}
 			}

@@ -31,7 +31,7 @@ type checkedQuestion struct {
 }
 
 // Check begins to watch a server.
-func (a *Client) Check(server string, questions []Question) *PropagationCheck {
+func (a *Client) NewPropagationCheck(server string, questions []Question) *PropagationCheck {
 	s := &PropagationCheck{client: a, server: server}
 	for _, q := range questions {
 		s.open = append(s.open, checkedQuestion{question: q})
@@ -41,7 +41,7 @@ func (a *Client) Check(server string, questions []Question) *PropagationCheck {
 
 // Ask asks the questions that have not passed yet. why says what is wrong with an answer; it is
 // empty when all have passed. An error means that the server could not be asked.
-func (s *PropagationCheck) Ask(ctx context.Context) (why string, err error) {
+func (s *PropagationCheck) Poll(ctx context.Context) (why string, err error) {
 	if len(s.open) == 0 {
 		return "", nil
 	}
@@ -49,7 +49,7 @@ func (s *PropagationCheck) Ask(ctx context.Context) (why string, err error) {
 	for i, o := range s.open {
 		questions[i] = o.question
 	}
-	replies, err := s.client.Ask(ctx, s.server, questions)
+	replies, err := s.client.Query(ctx, s.server, questions)
 	if err != nil {
 		return "", err
 	}

@@ -90,7 +90,7 @@ const (
 // message we answer was understood.
 func (q *query) parse(message []byte) verdict {
 	q.opcode, q.rd, q.asked, q.qtype, q.class, q.end = 0, false, nil, 0, 0, headerSize
-	q.edns, q.version, q.do, q.size, q.nsid = false, 0, false, MinUDP, false
+	q.edns, q.version, q.do, q.size, q.nsid = false, 0, false, MinUDPSize, false
 	q.keepalive, q.cookie = false, nil
 	q.tsig = signature{}
 
@@ -212,7 +212,7 @@ func (q *query) records(message []byte, authority, additional int) bool {
 // do not know are passed over. What another version has for options is not ours to
 // judge: it is told that we do not know it (section 6.1.3).
 func (q *query) opt(record []byte) bool {
-	q.size = max(MinUDP, binary.BigEndian.Uint16(record[2:]))
+	q.size = max(MinUDPSize, binary.BigEndian.Uint16(record[2:]))
 	q.version = record[5]
 	q.do = record[6]&optDO != 0
 	return q.version != 0 || q.options(record[recordFixed:])

@@ -104,7 +104,7 @@ func compareEDNS(q *query, m *dns.Msg) string {
 		return fmt.Sprintf("cookie %x keepalive %t, want %s", q.cookie, q.keepalive, opt)
 	}
 	nsid := has(dns.EDNS0NSID)
-	if q.version != opt.Version() || q.do != opt.Do() || q.size != max(MinUDP, opt.UDPSize()) || q.nsid != nsid {
+	if q.version != opt.Version() || q.do != opt.Do() || q.size != max(MinUDPSize, opt.UDPSize()) || q.nsid != nsid {
 		return fmt.Sprintf("EDNS version %d DO %t size %d NSID %t, want %s", q.version, q.do, q.size, q.nsid, opt)
 	}
 	return ""

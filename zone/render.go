@@ -16,16 +16,16 @@ import (
 //
 // A rule about what people should write belongs in CheckRecord or CheckPolicy. Only the API calls
 // these, before it proposes a command.
-func Render(p Plan) (Branch, error) {
+func Render(p Plan) (Answers, error) {
 	b := builder{tenant: p.Tenant, pool: p.Pool, serial: p.Serial, attachment: p.Attachment}
-	if p.KeysOf != "" {
-		b.attachment = []byte(p.KeysOf.Attachment())
+	if p.KeysFrom != "" {
+		b.attachment = []byte(p.KeysFrom.Attachment())
 	}
 	var err error
 	switch p.Mode {
-	case Delegated:
+	case ModeDelegated:
 		err = b.delegated(&p)
-	case CNAME:
+	case ModeCNAME:
 		err = b.cname(&p)
 	default:
 		err = fmt.Errorf("mode %d is neither delegated nor CNAME", p.Mode)
@@ -37,7 +37,7 @@ func Render(p Plan) (Branch, error) {
 	if err != nil {
 		return "", fmt.Errorf("rendering %s: %w", p.subject(), err)
 	}
-	return Branch(out), nil
+	return Answers(out), nil
 }
 
 // subject is how errors name a plan.
@@ -56,13 +56,13 @@ const maxServers = 4
 
 func (b *builder) delegated(p *Plan) error {
 	switch {
-	case p.Zone == "" || p.Zone.Labels() < 2:
+	case p.Zone == "" || p.Zone.NumLabels() < 2:
 		return fmt.Errorf("the zone %q needs at least two labels", p.Zone)
 	case len(p.Servers) == 0 || len(p.Servers) > maxServers:
 		return fmt.Errorf("%d name servers, a delegated domain has 1 to %d", len(p.Servers), maxServers)
-	case p.KeysOf != "" && (len(p.Keys) > 0 || len(p.Attachment) > 0):
+	case p.KeysFrom != "" && (len(p.Keys) > 0 || len(p.Attachment) > 0):
 		return fmt.Errorf("keys, and a branch to take them of")
-	case len(p.Targets.Keys) > 0 || p.Targets.Bounce.Name != "" || p.Targets.Click.Name != "":
+	case len(p.Targets.Keys) > 0 || p.Targets.Bounce.Name != "" || p.Targets.Tracking.Name != "":
 		return fmt.Errorf("a delegated domain has no targets but that of its policy")
 	}
 	kind := anchorHidden
@@ -146,10 +146,10 @@ func (b *builder) managed(p *Plan) (m managedNames, err error) {
 			return m, err
 		}
 	}
-	if p.KeysOf == "" {
+	if p.KeysFrom == "" {
 		return m, nil
 	}
-	return m, b.keysOf(block(p.KeysOf))
+	return m, b.keysOf(block(p.KeysFrom))
 }
 
 // keysOf takes the keys as a branch has them.
@@ -175,7 +175,7 @@ func (b *builder) policy(at *buildNode, text string) error {
 		return err
 	}
 	at.flags &^= nodePolicy
-	return at.add(TextRRset(at.name, TTLPolicy, text))
+	return at.add(TextRRset(at.name, TTLDMARC, text))
 }
 
 // key gives a node a key's record.
@@ -188,14 +188,14 @@ func (b *builder) key(at *buildNode, k KeyRecord) error {
 		return err
 	}
 	at.flags |= nodeKey
-	if k.Counted {
+	if k.CountQueries {
 		at.flags |= nodeCounted
 	}
 	return at.add(s)
 }
 
 func (b *builder) cname(p *Plan) error {
-	if p.Zone != "" || len(p.Servers) > 0 || len(p.Records) > 0 || p.KeysOf != "" {
+	if p.Zone != "" || len(p.Servers) > 0 || len(p.Records) > 0 || p.KeysFrom != "" {
 		return fmt.Errorf("a domain in CNAME mode has neither zone nor servers nor extra records")
 	}
 	for _, t := range p.Targets.Keys {
@@ -218,7 +218,7 @@ func (b *builder) cname(p *Plan) error {
 	for _, c := range []struct {
 		target Target
 		flags  int
-	}{{p.Targets.Bounce, nodeMail}, {p.Targets.Click, nodeClick}} {
+	}{{p.Targets.Bounce, nodeMail}, {p.Targets.Tracking, nodeClick}} {
 		if c.target.Name == "" {
 			continue
 		}
@@ -258,11 +258,11 @@ func hasTarget(list []Target, n Name) bool {
 // target adds the node of a target. Slots of one domain share an anchor: their
 // parent, T.dkim.P, where T is an ID; any other target is its own anchor.
 func (b *builder) target(t Target) (*buildNode, error) {
-	if b.nodes.at(t.Name) != nil || t.Name.Labels() < 3 {
+	if b.nodes.at(t.Name) != nil || t.Name.NumLabels() < 3 {
 		return nil, fmt.Errorf("target %s: used twice, or not below a platform zone", t.Name)
 	}
 	parent := t.Name.Parent()
-	if !idShaped([]byte(parent.Label())) || parent.Parent().Label() != "dkim" {
+	if !idShaped([]byte(parent.FirstLabel())) || parent.Parent().FirstLabel() != "dkim" {
 		return b.anchorAt(anchorTarget, t.Platform, t.Name), nil
 	}
 	b.anchorAt(anchorTarget, t.Platform, parent)

@@ -156,7 +156,7 @@ func TestPlansThatAreRefused(t *testing.T) {
 		"a zone":                     {func(p *Plan) { p.Zone = name(t, "a.test") }, "neither zone"},
 		"extra records":              {func(p *Plan) { p.Records = []RRset{set(t, "a.test", TypeA, 300, "192.0.2.1")} }, "extra records"},
 		"a slot without target":      {func(p *Plan) { p.Targets.Keys[1] = Target{} }, "without a target"},
-		"a target twice":             {func(p *Plan) { p.Targets.Bounce = p.Targets.Click }, "twice"},
+		"a target twice":             {func(p *Plan) { p.Targets.Bounce = p.Targets.Tracking }, "twice"},
 		"a key at no target":         {func(p *Plan) { p.Keys[0].Owner = name(t, "k9."+testID+".dkim.p.example") }, "not one of the targets"},
 		"a key at the bounce target": {func(p *Plan) { p.Keys[0].Owner = p.Targets.Bounce.Name }, "not one of the targets"},
 		"a policy without target":    {func(p *Plan) { p.DMARC, p.Targets.DMARC = "v=DMARC1; p=none", Target{} }, "without a target"},
@@ -172,14 +172,14 @@ func TestPlansThatAreRefused(t *testing.T) {
 // nodes that did not know it. All of that renders as it did: see Render.
 func TestWhatPeopleShouldNotWriteIsRendered(t *testing.T) {
 	for _, policy := range []string{"p=none", "v=DMARC1; p=drop", "v=DMARC1; p=none; psd=n"} {
-		if CheckPolicy(policy) == nil {
+		if CheckDMARCPolicy(policy) == nil {
 			t.Fatalf("%q is taken from people: choose one that is not", policy)
 		}
 		p, pool := delegatedPlan(t, "send.customer.test", testID), testPool(t)
 		p.DMARC, pool.DMARC = policy, policy
 		if b, err := Render(p); err != nil {
 			t.Errorf("a domain's policy %q: %v", policy, err)
-		} else if text, _ := b.Text(name(t, "_dmarc.send.customer.test")); text != policy {
+		} else if text, _ := b.LookupTXT(name(t, "_dmarc.send.customer.test")); text != policy {
 			t.Errorf("a domain's policy %q is answered as %q", policy, text)
 		}
 		if _, err := RenderPool(pool); err != nil {
@@ -234,8 +234,8 @@ func TestPoolsThatAreRefused(t *testing.T) {
 		"nowhere to split to":       {func(p *PoolPlan) { p.SPF, p.IncludeBase = ranges(40), "" }, "cannot be split"},
 		"an exchanger without name": {func(p *PoolPlan) { p.MX[0].Host = "" }, "no name"},
 		"a null MX among others":    {func(p *PoolPlan) { p.MX = append(p.MX, MX{0, Root}) }, "null MX"},
-		"click twice":               {func(p *PoolPlan) { p.ClickCNAME = name(t, "edge.test") }, "one of the two"},
-		"a mapped click address":    {func(p *PoolPlan) { p.ClickA = []netip.Addr{netip.MustParseAddr("::ffff:192.0.2.1")} }, "neither"},
+		"click twice":               {func(p *PoolPlan) { p.TrackingCNAME = name(t, "edge.test") }, "one of the two"},
+		"a mapped click address":    {func(p *PoolPlan) { p.TrackingAddresses = []netip.Addr{netip.MustParseAddr("::ffff:192.0.2.1")} }, "neither"},
 		"a long policy":             {func(p *PoolPlan) { p.DMARC = "v=DMARC1; " + strings.Repeat("x", 500) }, "at most"},
 	} {
 		p := testPool(t)
@@ -300,7 +300,7 @@ func TestALongSPFRecordIsSplit(t *testing.T) {
 	}
 	for _, s := range parts {
 		text := joinText(string(s.Data[0]))
-		if len(text) > SPFLimit || !strings.HasSuffix(text, " -all") {
+		if len(text) > MaxSPFLength || !strings.HasSuffix(text, " -all") {
 			t.Errorf("a part of %d octets: %s", len(text), text)
 		}
 		fields := strings.Fields(text)
@@ -324,19 +324,19 @@ func TestABranchKeepsWhatItWasMadeOf(t *testing.T) {
 	if b.Attachment() != string(p.Attachment) {
 		t.Errorf("attachment %q", b.Attachment())
 	}
-	if text, ok := b.Text(p.Keys[1].Owner); !ok || text != rsaPayload {
+	if text, ok := b.LookupTXT(p.Keys[1].Owner); !ok || text != rsaPayload {
 		t.Errorf("text of %s: %q, %v", p.Keys[1].Owner, text, ok)
 	}
-	if text, ok := b.Text(p.Targets.Bounce.Name); ok {
+	if text, ok := b.LookupTXT(p.Targets.Bounce.Name); ok {
 		t.Errorf("the pool's text %q is not the branch's", text)
 	}
-	if _, ok := b.Text(name(t, "elsewhere.test")); ok || Branch("").Attachment() != "" || Branch("").Anchors() != nil {
+	if _, ok := b.LookupTXT(name(t, "elsewhere.test")); ok || Answers("").Attachment() != "" || Answers("").Anchors() != nil {
 		t.Error("text, attachment or anchors of nothing")
 	}
 	unproven := delegatedPlan(t, "send.customer.test", testID)
 	unproven.Proven = false
 	b = mustRender(t, unproven)
-	if _, ok := b.Text(unproven.Keys[0].Owner); !ok {
+	if _, ok := b.LookupTXT(unproven.Keys[0].Owner); !ok {
 		t.Error("the keys of a zone that is not proven are lost")
 	}
 	for _, a := range b.Anchors() {

@@ -10,13 +10,13 @@ import (
 // Responder answers messages from a tree. Each worker has its own: it holds the
 // buffers of the query at hand and is not safe for concurrent use.
 type Responder struct {
-	tree    *Tree
+	tree    *Index
 	nsid    string
 	query   query
 	answer  answer
 	queries *keyQueryShard // nil: queries for keys are not counted
 	tally   tally          // taken by the worker that owns the responder
-	signed  SignedHandler  // nil: we share no key with anyone
+	signed  TSIGHandler    // nil: we share no key with anyone
 
 	// What begin reads once for a batch.
 	guard   *guard // nil: nothing is limited, cookies are not looked at
@@ -28,7 +28,7 @@ type Responder struct {
 	options replyOptions
 	cookie  [cookieSize]byte // where options has optionsCookie
 	// transfer is the reply in place of what reply appended, which is nothing; the caller takes it.
-	transfer Transfer
+	transfer TransferFunc
 
 	prefetched prefetchBatch // of the batch at hand
 }
@@ -61,10 +61,10 @@ const (
 )
 
 // NewResponder makes a responder; nsid may be empty, and is cut at MaxNSID.
-func NewResponder(t *Tree, nsid string) *Responder { return newResponder(t, nsid, nil) }
+func NewResponder(t *Index, nsid string) *Responder { return newResponder(t, nsid, nil) }
 
-func newResponder(t *Tree, nsid string, g *guard) *Responder {
-	return &Responder{tree: t, nsid: nsid[:min(len(nsid), MaxNSID)], guard: g}
+func newResponder(t *Index, nsid string, g *guard) *Responder {
+	return &Responder{tree: t, nsid: nsid[:min(len(nsid), MaxNSIDLength)], guard: g}
 }
 
 // begin reads what holds for a batch of messages.
@@ -78,13 +78,13 @@ func (r *Responder) begin(now time.Time) {
 
 // Sizes of messages in octets.
 const (
-	MaxUDP = 1232 // what we send at most over UDP, and offer in EDNS (DNS flag day 2020)
-	MinUDP = 512  // without EDNS (RFC 1035 section 2.3.4)
-	MaxTCP = 65535
+	MaxUDPSize = 1232 // what we send at most over UDP, and offer in EDNS (DNS flag day 2020)
+	MinUDPSize = 512  // without EDNS (RFC 1035 section 2.3.4)
+	MaxTCPSize = 65535
 
 	// MaxNSID is the longest server identifier: with it an error about the
 	// longest name still fits in MinUDP.
-	MaxNSID = 128
+	MaxNSIDLength = 128
 )
 
 // Response codes (RFC 6895 section 2.3). The upper bits of those past 15 are in
@@ -200,7 +200,7 @@ func (r *Responder) choose(v verdict, cookie cookieState, from *source) {
 	// Over UDP the option means nothing (RFC 7828 section 3.2.1).
 	r.options.keepalive = q.keepalive && from.tcp && r.guard != nil
 	switch {
-	case v == genuine && r.answer.outcome == Refused:
+	case v == genuine && r.answer.outcome == OutcomeRefused:
 		r.options.extended = notAuthoritative
 	case v == refused || v == notImplemented:
 		r.options.extended = notSupported
@@ -216,7 +216,7 @@ func (r *Responder) limited(v verdict, from *source) bool {
 	class, owner := classError, uint64(0)
 	if r.cuttable(v) {
 		class, owner = classAnswer, r.answer.origin
-		if r.answer.outcome == NXDomain {
+		if r.answer.outcome == OutcomeNXDomain {
 			class = classNXDomain
 		}
 	}
@@ -233,7 +233,9 @@ func (r *Responder) limited(v verdict, from *source) bool {
 
 // cuttable says whether the reply has anything that a limit may cut off. An error has
 // nothing but its options: TC would only make its sender ask again over TCP.
-func (r *Responder) cuttable(v verdict) bool { return v == genuine && r.answer.outcome != Refused }
+func (r *Responder) cuttable(v verdict) bool {
+	return v == genuine && r.answer.outcome != OutcomeRefused
+}
 
 // cutRcode is the response code of an answer past its limit: NOERROR, with TC; or
 // BADCOOKIE to a client whose cookie is not ours any more (RFC 7873 section 5.2.3),
@@ -268,11 +270,11 @@ func (v verdict) rcode() int {
 func (q *query) limit(tcp bool) int {
 	switch {
 	case tcp:
-		return MaxTCP
+		return MaxTCPSize
 	case q.edns:
-		return min(int(q.size), MaxUDP)
+		return min(int(q.size), MaxUDPSize)
 	}
-	return MinUDP
+	return MinUDPSize
 }
 
 // appendHead appends the header and, where one was understood, the question as
@@ -317,7 +319,7 @@ func (r *Responder) appendOPT(dst []byte, start, rcode int) []byte {
 		do = optDO
 	}
 	length, o := r.optLength()-optSize, &r.options
-	dst = append(dst, 0, 0, byte(typeOPT), MaxUDP>>8, MaxUDP&0xff, byte(rcode>>4), 0, do, 0, byte(length>>8), byte(length))
+	dst = append(dst, 0, 0, byte(typeOPT), MaxUDPSize>>8, MaxUDPSize&0xff, byte(rcode>>4), 0, do, 0, byte(length>>8), byte(length))
 	if o.nsid {
 		dst = append(dst, 0, optionNSID, 0, byte(len(r.nsid)))
 		dst = append(dst, r.nsid...)

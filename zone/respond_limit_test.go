@@ -280,7 +280,7 @@ func TestFloodInTheNameOfAPrefixIsNotAmplified(t *testing.T) {
 	message := ask(t, "key.p-dns.test.", dns.TypeTXT, edns(1232))
 	client := ask(t, "key.p-dns.test.", dns.TypeTXT, edns(1232), func(m *dns.Msg) { m.Id = 77 })
 	tcp := sourceOf(netip.MustParseAddr("192.0.2.77"), true)
-	buffer := make([]byte, 0, MaxTCP)
+	buffer := make([]byte, 0, MaxTCPSize)
 	in, out, full, resolved, tries := 0, 0, 0, 0, 0
 	for i := range seconds * perSecond {
 		if i%batch == 0 { // which share a reading of the clock
@@ -321,7 +321,7 @@ func TestFloodInTheNameOfAPrefixIsNotAmplified(t *testing.T) {
 // Nothing that a limit or an option adds may break what holds for every reply.
 func TestEverythingOnAllocatesNothing(t *testing.T) {
 	r := guarded(t, RateLimit{Exempt: []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24")}})
-	buffer := make([]byte, 0, MaxTCP)
+	buffer := make([]byte, 0, MaxTCPSize)
 	good := cookieOf(unpack(t, r.reply(nil, ask(t, "short.p-dns.test.", dns.TypeTXT, edns(1232, cookieOption(clientCookie))), udpFrom("192.0.2.1"))))
 	all := func(cookie string) func(*dns.Msg) {
 		return edns(1232, &dns.EDNS0_NSID{Code: dns.EDNS0NSID}, cookieOption(cookie), &dns.EDNS0_TCP_KEEPALIVE{Code: dns.EDNS0TCPKEEPALIVE})
@@ -350,7 +350,7 @@ func FuzzGuardedReply(f *testing.F) {
 		f.Add(seed, true)
 	}
 	r := guarded(f, RateLimit{})
-	buffer := make([]byte, 0, MaxTCP)
+	buffer := make([]byte, 0, MaxTCPSize)
 	f.Fuzz(func(t *testing.T, message []byte, tcp bool) {
 		from := sourceOf(netip.MustParseAddr("192.0.2.1"), tcp)
 		reply := r.reply(buffer, message, &from)

@@ -67,7 +67,7 @@ func TestLimitsOfLength(t *testing.T) {
 			message := ask(t, c.name+".p-dns.test.", dns.TypeTXT, change...)
 			reply := NewResponder(tree, "").Reply(nil, message, c.tcp)
 			m := unpack(t, reply)
-			limit := map[bool]int{false: min(MaxUDP, max(MinUDP, c.size)), true: MaxTCP}[c.tcp]
+			limit := map[bool]int{false: min(MaxUDPSize, max(MinUDPSize, c.size)), true: MaxTCPSize}[c.tcp]
 			if len(reply) > limit || m.Truncated != c.tc {
 				t.Errorf("%d octets, TC %t; want at most %d, TC %t", len(reply), m.Truncated, limit, c.tc)
 			}
@@ -93,7 +93,7 @@ func TestEDNSIsAnsweredInOurTerms(t *testing.T) {
 		m.IsEdns0().SetZ(0x1234)
 	})
 	opt := respond(t, tree, message, false).IsEdns0()
-	if opt.UDPSize() != MaxUDP || opt.Version() != 0 || !opt.Do() || opt.Z() != 0 || len(opt.Option) != 0 {
+	if opt.UDPSize() != MaxUDPSize || opt.Version() != 0 || !opt.Do() || opt.Z() != 0 || len(opt.Option) != 0 {
 		t.Errorf("got %s, want our size, DO and nothing else", opt)
 	}
 	if opt := respond(t, tree, ask(t, "short.p-dns.test.", dns.TypeTXT, edns(1232)), false).IsEdns0(); opt.Do() {
@@ -135,7 +135,7 @@ func TestNSIDCountsTowardsTheLimit(t *testing.T) {
 	// The longest NSID fits in 512 octets beside an error about the longest name,
 	// and pushes an answer over the limit rather than past it.
 	tree := packetTree(t)
-	nsid := string(bytes.Repeat([]byte("n"), MaxNSID+50))
+	nsid := string(bytes.Repeat([]byte("n"), MaxNSIDLength+50))
 	for _, name := range []string{"key.p-dns.test.", "medium.p-dns.test.", "short.p-dns.test."} {
 		message := ask(t, name, dns.TypeTXT, edns(512, &dns.EDNS0_NSID{Code: dns.EDNS0NSID}))
 		reply := NewResponder(tree, nsid).Reply(nil, message, false)
@@ -191,7 +191,7 @@ func TestRepliesToMutatedQueriesAreSound(t *testing.T) {
 		ask(t, "short.p-dns.test.", dns.TypeTXT, edns(1232)), ask(t, "big.p-dns.test.", dns.TypeTXT),
 		ask(t, "medium.p-dns.test.", dns.TypeTXT, edns(700)))
 	responder := NewResponder(packetTree(t), "")
-	buffer := make([]byte, 0, MaxTCP)
+	buffer := make([]byte, 0, MaxTCPSize)
 	for i := range mutations {
 		message := mutate(random, seeds)
 		reply := responder.Reply(buffer, message, i%2 == 0)
@@ -223,7 +223,7 @@ func TestRepliesToMutatedQueriesAreSound(t *testing.T) {
 
 func TestRepliesAllocateNothing(t *testing.T) {
 	responder := NewResponder(packetTree(t), "node-1")
-	buffer := make([]byte, 0, MaxTCP)
+	buffer := make([]byte, 0, MaxTCPSize)
 	for name, message := range map[string][]byte{
 		"answer":    ask(t, "short.p-dns.test.", dns.TypeTXT, edns(1232, &dns.EDNS0_NSID{Code: dns.EDNS0NSID})),
 		"truncated": ask(t, "big.p-dns.test.", dns.TypeTXT, edns(1232)),
@@ -254,8 +254,8 @@ func TestReplyIsCutAtTheOctetPastItsLimit(t *testing.T) {
 		t       Type
 		outcome Outcome
 	}{
-		{"t.send.customer.test", TypeTXT, Found}, {"nothing.send.customer.test", TypeA, NXDomain},
-		{"send.customer.test", TypeSOA, Found}, {"old.send.customer.test", TypeA, Alias},
+		{"t.send.customer.test", TypeTXT, OutcomeFound}, {"nothing.send.customer.test", TypeA, OutcomeNXDomain},
+		{"send.customer.test", TypeSOA, OutcomeFound}, {"old.send.customer.test", TypeA, OutcomeAlias},
 	} {
 		q, a := questionOf(t, c.name, c.t), new(answer)
 		tree.lookup(q, a)
@@ -263,10 +263,10 @@ func TestReplyIsCutAtTheOctetPastItsLimit(t *testing.T) {
 			t.Fatalf("%s: outcome %d", c.name, a.outcome)
 		}
 		reply := func(limit int) ([]byte, bool) {
-			out := appendAnswer(appendQuestion(make([]byte, 0, MaxTCP), q), 0, q, a, limit)
+			out := appendAnswer(appendQuestion(make([]byte, 0, MaxTCPSize), q), 0, q, a, limit)
 			return out, out[2]&flagTC != 0
 		}
-		whole, _ := reply(MaxTCP)
+		whole, _ := reply(MaxTCPSize)
 		if exact, cut := reply(len(whole)); cut || len(exact) != len(whole) {
 			t.Errorf("%s %s: %d octets are cut at %d", c.name, c.t, len(whole), len(whole))
 		}
@@ -283,11 +283,11 @@ func TestReplyIsCutAtTheOctetPastItsLimit(t *testing.T) {
 }
 
 func TestServerIdentifierIsCutAtItsBound(t *testing.T) {
-	r := NewResponder(packetTree(t), strings.Repeat("n", MaxNSID+1))
+	r := NewResponder(packetTree(t), strings.Repeat("n", MaxNSIDLength+1))
 	m := unpack(t, r.Reply(nil, ask(t, "short.p-dns.test.", dns.TypeTXT, edns(1232, &dns.EDNS0_NSID{Code: dns.EDNS0NSID})), false))
 	for _, o := range m.IsEdns0().Option {
 		if id, ok := o.(*dns.EDNS0_NSID); ok {
-			if len(id.Nsid) != 2*MaxNSID {
+			if len(id.Nsid) != 2*MaxNSIDLength {
 				t.Errorf("%d octets", len(id.Nsid)/2)
 			}
 			return

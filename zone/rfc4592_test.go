@@ -22,14 +22,14 @@ func TestRFC4592Section221(t *testing.T) {
 		outcome  Outcome
 		sentence string
 	}{
-		{"host3", TypeMX, Found, "the answer will be a \"host3.example. IN MX ...\""},
-		{"host3", TypeA, NoData, "the answer will reflect \"no error, but no data\" because there is no A RRSet at *.example."},
-		{"foo.bar", TypeTXT, Found, "the answer will be \"foo.bar.example. IN TXT ...\" because bar.example. does not exist, but the wildcard does"},
-		{"host1", TypeMX, NoData, "because host1.example. exists"},
-		{"sub.*", TypeMX, NoData, "because sub.*.example. exists"},
-		{"_telnet._tcp.host1", TypeSRV, NXDomain, "because _tcp.host1.example. exists (without data)"},
-		{"host.subdel", TypeA, Referral, "because subdel.example. exists (and is a zone cut)"},
-		{"ghost.*", TypeMX, NXDomain, "because *.example. exists"},
+		{"host3", TypeMX, OutcomeFound, "the answer will be a \"host3.example. IN MX ...\""},
+		{"host3", TypeA, OutcomeNoData, "the answer will reflect \"no error, but no data\" because there is no A RRSet at *.example."},
+		{"foo.bar", TypeTXT, OutcomeFound, "the answer will be \"foo.bar.example. IN TXT ...\" because bar.example. does not exist, but the wildcard does"},
+		{"host1", TypeMX, OutcomeNoData, "because host1.example. exists"},
+		{"sub.*", TypeMX, OutcomeNoData, "because sub.*.example. exists"},
+		{"_telnet._tcp.host1", TypeSRV, OutcomeNXDomain, "because _tcp.host1.example. exists (without data)"},
+		{"host.subdel", TypeA, OutcomeReferral, "because subdel.example. exists (and is a zone cut)"},
+		{"ghost.*", TypeMX, OutcomeNXDomain, "because *.example. exists"},
 	} {
 		q, a := questionOf(t, c.qname+"."+zone, c.qtype), new(answer)
 		tree.lookup(q, a)

@@ -171,7 +171,7 @@ func TestValuesThatSayOneThingAndHoldAnotherAreRefused(t *testing.T) {
 		}
 	}
 	for _, policy := range []string{"v=DMARC1; PSD=y", "v=DMARC1; p=none; psd=n", "v=DMARC1;\tp=none", "p=none"} {
-		if err := CheckPolicy(policy); err == nil {
+		if err := CheckDMARCPolicy(policy); err == nil {
 			t.Errorf("policy %q is taken", policy)
 		}
 	}

@@ -11,7 +11,7 @@ import (
 // zones, as a query would see it, in canonical order: for the API, tests and
 // exports, never on the query path. Delegations and their glue are listed as the
 // zone holds them. The pool may be nil.
-func Served(b Branch, pool *Pool, platforms []*Platform) []RRset {
+func ServedRRsets(b Answers, pool *Pool, platforms []*Platform) []RRset {
 	if b == "" {
 		return nil
 	}
@@ -31,7 +31,7 @@ func Served(b Branch, pool *Pool, platforms []*Platform) []RRset {
 
 // Served lists every RRset of the platform zone itself, with a serial, in canonical
 // order. The names of domains in it are not among them.
-func (p *Platform) Served(serial uint32) []RRset {
+func (p *Platform) RRsets(serial uint32) []RRset {
 	v := &view{b: p.block, anchor: anchors(p.block)[0], platform: p.with(serial), common: &common{}}
 	return servedBy(p.block, map[int]*view{0: v})
 }
@@ -46,7 +46,7 @@ func (p *Platform) SOA(serial uint32) RRset {
 
 // Targets gives each RRset that a branch answers within the platform zone: those of targets, and of the name
 // servers' names that a delegated domain was given. It stops where yield says false, and says so.
-func (p *Platform) Targets(b Branch, pool *Pool, yield func(RRset) bool) bool {
+func (p *Platform) VisitTargetRRsets(b Answers, pool *Pool, yield func(RRset) bool) bool {
 	all := anchors(block(b))
 	if !slices.ContainsFunc(all, p.has) {
 		return true
@@ -75,7 +75,7 @@ func (p *Platform) Targets(b Branch, pool *Pool, yield func(RRset) bool) bool {
 func (p *Platform) has(a anchor) bool { return a.kind == anchorTarget && a.platform == p.number }
 
 // Zone is the delegated zone that a branch answers; empty: none.
-func (b Branch) Zone() Name {
+func (b Answers) Zone() Name {
 	if b == "" {
 		return ""
 	}
@@ -100,14 +100,14 @@ func (p *Pool) SameAnswers(o *Pool) bool {
 // SameRecords says whether two platform zones have the same records besides those of domains.
 func (p *Platform) SameRecords(o *Platform) bool {
 	return p == o || p.mname == o.mname && p.contact == o.contact && (p.block == o.block ||
-		slices.EqualFunc(p.Served(0), o.Served(0), func(a, b RRset) bool {
+		slices.EqualFunc(p.RRsets(0), o.RRsets(0), func(a, b RRset) bool {
 			return a.Owner == b.Owner && a.Type == b.Type && a.TTL == b.TTL && slices.EqualFunc(a.Data, b.Data, slices.Equal)
 		}))
 }
 
 // ChangedTargets are the numbers of the platform zones in which two branches have different records of their own, or
 // records of different pools.
-func ChangedTargets(old, new Branch) (changed []uint32) {
+func ChangedPlatformZones(old, new Answers) (changed []uint32) {
 	if old != "" && new != "" && old.Pool() == new.Pool() &&
 		old[blockHeader:u32(block(old), atAttachment)] == new[blockHeader:u32(block(new), atAttachment)] {
 		return nil
@@ -127,7 +127,7 @@ func ChangedTargets(old, new Branch) (changed []uint32) {
 }
 
 // targets has, for each platform zone, the octets that say which records a branch has there.
-func (b Branch) targets() map[uint32]string {
+func (b Answers) targets() map[uint32]string {
 	if b == "" {
 		return nil
 	}
@@ -171,7 +171,7 @@ func servedBy(b block, views map[int]*view) []RRset {
 func sortSets(sets []RRset) {
 	keys := make(map[Name]string, len(sets))
 	for _, s := range sets {
-		keys[s.Owner] = s.Owner.Reverse()
+		keys[s.Owner] = s.Owner.SortKey()
 	}
 	slices.SortFunc(sets, func(x, y RRset) int {
 		return cmp.Or(strings.Compare(keys[x.Owner], keys[y.Owner]), cmp.Compare(x.Type, y.Type))

@@ -27,10 +27,10 @@ func TestServedIsWhatQueriesSee(t *testing.T) {
 		var own [][]RRset
 		for _, z := range w.platforms {
 			platforms = append(platforms, must(RenderPlatform(*z)))
-			own = append(own, platforms[len(platforms)-1].Served(platforms[len(platforms)-1].serial))
+			own = append(own, platforms[len(platforms)-1].RRsets(platforms[len(platforms)-1].serial))
 		}
-		mine := Served(b, pool, platforms)
-		if p.Mode == Delegated && !p.Proven {
+		mine := ServedRRsets(b, pool, platforms)
+		if p.Mode == ModeDelegated && !p.Proven {
 			for _, s := range mine {
 				if s.Owner.In(p.Zone) {
 					t.Fatalf("%s %s of a zone that is not proven", s.Owner, s.Type)
@@ -43,7 +43,7 @@ func TestServedIsWhatQueriesSee(t *testing.T) {
 		for i, list := range append(own, mine) {
 			for at, s := range list {
 				served[fmt.Sprint(s.Owner, s.Type)] = true
-				if at > 0 && list[at-1].Owner.Reverse() > s.Owner.Reverse() {
+				if at > 0 && list[at-1].Owner.SortKey() > s.Owner.SortKey() {
 					t.Fatalf("%s after %s", s.Owner, list[at-1].Owner)
 				}
 				want := print("answer", s.Owner, s)
@@ -73,13 +73,13 @@ func answers(lines []string) []string {
 }
 
 func TestServedOfNothing(t *testing.T) {
-	if s := Served("", nil, nil); s != nil {
+	if s := ServedRRsets("", nil, nil); s != nil {
 		t.Errorf("an empty branch serves %v", s)
 	}
 	// Without the pool and the platform zones only the zone's own records remain.
 	p := delegatedPlan(t, "send.customer.test", testID)
 	var got []string
-	for _, s := range Served(mustRender(t, p), nil, nil) {
+	for _, s := range ServedRRsets(mustRender(t, p), nil, nil) {
 		got = append(got, s.Owner.String()+" "+s.Type.String())
 	}
 	want := []string{"send.customer.test. NS", "send.customer.test. SOA", "2511-abcdef._domainkey.send.customer.test. TXT"}

@@ -25,7 +25,7 @@ type ServerConfig struct {
 	// Workers is the number of UDP readers an address; 0 means one a processor.
 	Workers int
 	// Tree is what is answered. Required.
-	Tree *Tree
+	Index *Index
 	// NSID identifies this node to those who ask (RFC 5001), at most MaxNSID
 	// octets; empty: not sent.
 	NSID string
@@ -34,7 +34,7 @@ type ServerConfig struct {
 	// RateLimit bounds what one source gets; the zero value is the defaults.
 	RateLimit RateLimit
 	// Signed answers messages that are signed with a shared key; nil: nobody shares one.
-	Signed SignedHandler
+	TSIGHandler TSIGHandler
 	// Inherited are sockets of a predecessor (Sockets), read in place of new ones where
 	// their address is in Listen. Listen closes these files, also where it fails.
 	Inherited []Socket
@@ -48,10 +48,10 @@ func (c *ServerConfig) check() error {
 		return errors.New("no address to answer on in Listen")
 	case c.Workers < 0 || c.Workers > MaxWorkers:
 		return fmt.Errorf("%d Workers are not between 0 and %d", c.Workers, MaxWorkers)
-	case c.Tree == nil:
+	case c.Index == nil:
 		return errors.New("no Tree to answer from")
-	case len(c.NSID) > MaxNSID:
-		return fmt.Errorf("%d octets of NSID, at most %d fit", len(c.NSID), MaxNSID)
+	case len(c.NSID) > MaxNSIDLength:
+		return fmt.Errorf("%d octets of NSID, at most %d fit", len(c.NSID), MaxNSIDLength)
 	case c.Logger == nil:
 		return errors.New("no Logger to tell the operator with")
 	}
@@ -103,7 +103,7 @@ type Server struct {
 	config    ServerConfig
 	limits    limits
 	addresses []netip.AddrPort
-	missing   []Missing
+	missing   []FailedAddress
 	workers   []*udpWorker
 	listeners []*tcpListener
 	counters  []*counters
@@ -133,13 +133,13 @@ type Server struct {
 }
 
 // Missing is an address on which a Server doesn't answer, because it could not be opened.
-type Missing struct {
+type FailedAddress struct {
 	Address netip.AddrPort
-	Why     error
+	Err     error
 }
 
 // Missing are the addresses on which the server doesn't answer.
-func (s *Server) Missing() []Missing { return s.missing }
+func (s *Server) FailedAddresses() []FailedAddress { return s.missing }
 
 // Listen opens the sockets and starts answering. If some of the addresses cannot be opened, the server answers on the
 // others. If none can, the error names the first.
@@ -166,12 +166,12 @@ func listen(c ServerConfig, l limits) (*Server, error) {
 	s.shared.Store(len(c.Inherited) > 0)
 	for _, address := range c.Listen {
 		if err := s.open(address); err != nil {
-			s.missing = append(s.missing, Missing{address, fmt.Errorf("opening DNS on %s: %w", address, err)})
+			s.missing = append(s.missing, FailedAddress{address, fmt.Errorf("opening DNS on %s: %w", address, err)})
 		}
 	}
 	if len(s.missing) > 0 && len(s.listeners) == 0 {
 		s.release()
-		return nil, s.missing[0].Why
+		return nil, s.missing[0].Err
 	}
 	for _, w := range s.workers {
 		s.running.Go(w.run)
@@ -199,8 +199,8 @@ func newServer(c ServerConfig, l limits) *Server {
 
 // responder makes the responder of a worker.
 func (s *Server) responder() *Responder {
-	r := newResponder(s.config.Tree, s.config.NSID, s.guard)
-	r.signed = s.config.Signed
+	r := newResponder(s.config.Index, s.config.NSID, s.guard)
+	r.signed = s.config.TSIGHandler
 	if s.config.KeyQueries != nil {
 		r.queries = &s.config.KeyQueries.shards[s.made.Add(1)%keyQueryShards]
 	}

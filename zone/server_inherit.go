@@ -55,7 +55,7 @@ func (s *Server) Sockets() (all []Socket, err error) {
 
 // Own tells the server that the predecessor whose sockets it inherited has ended. Until
 // then Close does not shut the sockets, since that would shut them for both.
-func (s *Server) Own() { s.shared.Store(false) }
+func (s *Server) TakeSocketOwnership() { s.shared.Store(false) }
 
 // pause is a time in which nothing is taken from the sockets.
 type pause struct {

@@ -22,7 +22,7 @@ func succeed(t *testing.T, first *Server, listen ...netip.AddrPort) *Server {
 		t.Fatal(err)
 	}
 	second, err := Listen(ServerConfig{
-		Listen: listen, Inherited: sockets, Workers: 1, Tree: packetTree(t),
+		Listen: listen, Inherited: sockets, Workers: 1, Index: packetTree(t),
 		RateLimit: RateLimit{Off: true}, Logger: slog.New(slog.DiscardHandler),
 	})
 	if err != nil {
@@ -89,7 +89,7 @@ func askFor(to netip.AddrPort, tcp bool, query []byte) ([]byte, error) {
 	if _, err := conn.Write(query); err != nil {
 		return nil, err
 	}
-	reply := make([]byte, MaxTCP)
+	reply := make([]byte, MaxTCPSize)
 	n, err := conn.Read(reply)
 	return reply[:n], err
 }
@@ -129,7 +129,7 @@ func TestPausedServerAnswersNothingUntilItGoesOn(t *testing.T) {
 				t.Error("the first answers while it is paused")
 			}
 		}
-		if _, err := waits.Read(make([]byte, MaxUDP)); err != nil {
+		if _, err := waits.Read(make([]byte, MaxUDPSize)); err != nil {
 			t.Errorf("what came during the pause: %v", err)
 		}
 		if err := second.Pause(t.Context()); err != nil {
@@ -171,7 +171,7 @@ func TestSocketOfAnotherKindIsRefused(t *testing.T) {
 	for i := range sockets {
 		sockets[i].TCP = !sockets[i].TCP
 	}
-	s, err := Listen(ServerConfig{Listen: first.Addresses(), Inherited: sockets, Tree: packetTree(t), Logger: slog.New(slog.DiscardHandler)})
+	s, err := Listen(ServerConfig{Listen: first.Addresses(), Inherited: sockets, Index: packetTree(t), Logger: slog.New(slog.DiscardHandler)})
 	if err == nil {
 		s.Close(t.Context())
 		t.Fatal("a listener was taken for a datagram socket")

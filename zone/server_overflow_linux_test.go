@@ -26,7 +26,7 @@ func TestFullSocketIsCountedAndAnswersTheRest(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	dropped := w.server.Stats().Overflowed
+	dropped := w.server.Stats().KernelDropped
 	w.rounds()
 	answered := w.server.Stats().Responses["udp/NOERROR"]
 	if dropped == 0 || answered == 0 || dropped+answered+w.server.Stats().Dropped != floods {
@@ -40,11 +40,11 @@ func TestFullSocketIsCountedAndAnswersTheRest(t *testing.T) {
 	if _, err := later.Read(make([]byte, 1500)); err != nil {
 		t.Error(err)
 	}
-	if now := w.server.Stats().Overflowed; now != dropped {
+	if now := w.server.Stats().KernelDropped; now != dropped {
 		t.Errorf("%d dropped, %d before", now, dropped)
 	}
 	w.close()
-	if n := w.server.Stats().Overflowed; n != 0 {
+	if n := w.server.Stats().KernelDropped; n != 0 {
 		t.Errorf("%d of a closed socket", n)
 	}
 }

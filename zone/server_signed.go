@@ -10,34 +10,34 @@ import (
 // SignedHandler answers messages that are signed with a shared key (TSIG, RFC 8945): those of name servers
 // that copy zones. The server only recognises them. Reply and Refused are called by the threads that answer
 // queries, so they must not wait.
-type SignedHandler interface {
+type TSIGHandler interface {
 	// Knows says whether there is a key of this name, which is in wire form, in the case of the message.
-	Knows(key []byte) bool
+	HasKey(key []byte) bool
 	// Reply appends the reply to a message, or nothing to leave it unanswered. Over TCP it may give a
 	// transfer in its place. Neither may keep the message.
-	Reply(dst, message []byte, from netip.Addr, tcp bool) ([]byte, Transfer)
+	Reply(dst, message []byte, from netip.Addr, tcp bool) ([]byte, TransferFunc)
 	// Refused is told of a request for a zone that the server refused, and of a signature with an unknown key.
-	Refused(from netip.Addr, why string)
+	ReportRejection(from netip.Addr, why string)
 }
 
 // Transfer writes a reply that has several messages. write waits for the reader, and fails if the reader is
 // too slow or the server closes. The message may be changed after it.
-type Transfer func(write func(message []byte) error) error
+type TransferFunc func(write func(message []byte) error) error
 
 // hand gives a signed message to the handler, and says whether there is nothing more to do.
 func (r *Responder) hand(v verdict, dst, message []byte, from *source) ([]byte, bool) {
 	q := &r.query
 	copies := q.end > headerSize && (q.qtype == typeAXFR || q.qtype == typeIXFR)
 	switch {
-	case v == unknownKey && q.tsig.key != nil && r.signed.Knows(q.tsig.key):
+	case v == unknownKey && q.tsig.key != nil && r.signed.HasKey(q.tsig.key):
 	case v == unknownKey:
-		r.signed.Refused(from.addr(), "a signature with a key that is not known here")
+		r.signed.ReportRejection(from.addr(), "a signature with a key that is not known here")
 		return dst, false
 	case copies && v == malformed:
-		r.signed.Refused(from.addr(), "a request for a zone that is malformed or cut off")
+		r.signed.ReportRejection(from.addr(), "a request for a zone that is malformed or cut off")
 		return dst, false
 	case copies:
-		r.signed.Refused(from.addr(), "a request for a zone without a signature")
+		r.signed.ReportRejection(from.addr(), "a request for a zone without a signature")
 		return dst, false
 	default:
 		return dst, false

@@ -21,15 +21,15 @@ type sharer struct {
 	ended   chan error
 }
 
-func (s *sharer) Knows(key []byte) bool { return strings.EqualFold(string(key), "\x05known\x00") }
+func (s *sharer) HasKey(key []byte) bool { return strings.EqualFold(string(key), "\x05known\x00") }
 
-func (s *sharer) Refused(_ netip.Addr, why string) {
+func (s *sharer) ReportRejection(_ netip.Addr, why string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.refused = append(s.refused, why)
 }
 
-func (s *sharer) Reply(dst, message []byte, _ netip.Addr, tcp bool) ([]byte, Transfer) {
+func (s *sharer) Reply(dst, message []byte, _ netip.Addr, tcp bool) ([]byte, TransferFunc) {
 	reply := append([]byte(nil), message...)
 	reply[2] |= 0x80
 	if m := new(dns.Msg); !tcp || m.Unpack(message) != nil || m.Question[0].Qtype != dns.TypeAXFR {
@@ -51,8 +51,8 @@ func share(t *testing.T, l limits) (*Server, *sharer) {
 	h := &sharer{ended: make(chan error, 100)}
 	l.last = 0
 	s, err := listen(ServerConfig{
-		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1, Tree: packetTree(t),
-		RateLimit: RateLimit{Exempt: []netip.Prefix{}}, Signed: h, Logger: slog.New(slog.DiscardHandler),
+		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1, Index: packetTree(t),
+		RateLimit: RateLimit{Exempt: []netip.Prefix{}}, TSIGHandler: h, Logger: slog.New(slog.DiscardHandler),
 	}, l)
 	if err != nil {
 		t.Fatal(err)

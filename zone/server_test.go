@@ -22,7 +22,7 @@ func serve(t testing.TB, l limits, addresses ...string) *Server {
 	if l.last == drainLast {
 		l.last = 0 // tests close many
 	}
-	c := ServerConfig{Workers: 2, Tree: packetTree(t), NSID: "node-1", Logger: slog.New(slog.NewTextHandler(t.Output(), nil))}
+	c := ServerConfig{Workers: 2, Index: packetTree(t), NSID: "node-1", Logger: slog.New(slog.NewTextHandler(t.Output(), nil))}
 	for _, a := range addresses {
 		c.Listen = append(c.Listen, netip.AddrPortFrom(netip.MustParseAddr(a), 0))
 	}
@@ -58,7 +58,7 @@ func exchangeUDP(t testing.TB, conn net.Conn, message []byte) []byte {
 	if _, err := conn.Write(message); err != nil {
 		t.Fatal(err)
 	}
-	buffer := make([]byte, MaxTCP)
+	buffer := make([]byte, MaxTCPSize)
 	n, err := conn.Read(buffer)
 	if err != nil {
 		t.Fatal(err)
@@ -129,7 +129,7 @@ func TestWildcardRepliesFromTheAddressAsked(t *testing.T) {
 			if _, err := conn.WriteToUDPAddrPort(ask(t, "short.p-dns.test.", dns.TypeTXT), to); err != nil {
 				t.Fatal(err)
 			}
-			buffer := make([]byte, MaxUDP)
+			buffer := make([]byte, MaxUDPSize)
 			n, source, err := conn.ReadFromUDPAddrPort(buffer)
 			if err != nil {
 				t.Fatal(err)
@@ -159,7 +159,7 @@ func TestBatchOfDatagramsIsAnsweredEachOnItsOwn(t *testing.T) {
 			conn.Write(message)
 		}
 	}
-	buffer := make([]byte, MaxUDP)
+	buffer := make([]byte, MaxUDPSize)
 	for j, conn := range conns {
 		seen := map[byte]bool{}
 		for range each {
@@ -182,7 +182,7 @@ func TestBatchOfDatagramsIsAnsweredEachOnItsOwn(t *testing.T) {
 func TestMalformedDatagramsLeaveTheServerAnswering(t *testing.T) {
 	s := serve(t, defaultLimits(), "127.0.0.1")
 	conn := dial(t, "udp", s.Addresses()[0])
-	buffer := make([]byte, MaxTCP)
+	buffer := make([]byte, MaxTCPSize)
 	for _, shape := range shapes(t) {
 		conn.Write(shape.message)
 		if shape.want == "silence" {
@@ -314,7 +314,7 @@ func TestEveryMessageHasADuration(t *testing.T) {
 
 func TestServerLimitsAndRecognisesItsClients(t *testing.T) {
 	s, err := Listen(ServerConfig{
-		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0"), netip.MustParseAddrPort("[::1]:0")}, Tree: packetTree(t),
+		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0"), netip.MustParseAddrPort("[::1]:0")}, Index: packetTree(t),
 		RateLimit: RateLimit{Answers: 1, NXDomains: 1, Errors: 1, Exempt: []netip.Prefix{}}, Logger: slog.New(slog.DiscardHandler),
 	})
 	if err != nil {
@@ -335,7 +335,7 @@ func TestServerLimitsAndRecognisesItsClients(t *testing.T) {
 			t.Errorf("%s: with our cookie %s", address, m)
 		}
 	}
-	waitFor(t, func() bool { return s.Stats().Limited["answer"] >= 20 })
+	waitFor(t, func() bool { return s.Stats().RateLimited["answer"] >= 20 })
 }
 
 func TestClosedServerIsSilentAndFreesItsPort(t *testing.T) {
@@ -378,7 +378,7 @@ func TestClosingServerLeavesNoQueryWithoutAWord(t *testing.T) {
 			for range clients {
 				conn := dial(t, "udp", address)
 				wg.Go(func() {
-					reply := make([]byte, MaxUDP)
+					reply := make([]byte, MaxUDPSize)
 					for {
 						_, err := conn.Write(query)
 						if err == nil {
@@ -407,15 +407,15 @@ func TestClosingServerLeavesNoQueryWithoutAWord(t *testing.T) {
 }
 
 func TestErrorsOfListenNameTheirCause(t *testing.T) {
-	good := ServerConfig{Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Tree: NewTree(), Logger: slog.New(slog.DiscardHandler)}
+	good := ServerConfig{Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Index: NewIndex(), Logger: slog.New(slog.DiscardHandler)}
 	for _, c := range []struct {
 		want   string
 		change func(*ServerConfig)
 	}{
 		{"Listen", func(c *ServerConfig) { c.Listen = nil }},
 		{"Workers", func(c *ServerConfig) { c.Workers = -1 }},
-		{"Tree", func(c *ServerConfig) { c.Tree = nil }},
-		{"NSID", func(c *ServerConfig) { c.NSID = strings.Repeat("n", MaxNSID+1) }},
+		{"Tree", func(c *ServerConfig) { c.Index = nil }},
+		{"NSID", func(c *ServerConfig) { c.NSID = strings.Repeat("n", MaxNSIDLength+1) }},
 		{"Logger", func(c *ServerConfig) { c.Logger = nil }},
 		{"RateLimit: answers", func(c *ServerConfig) { c.RateLimit.Answers = -1 }},
 		{"RateLimit: exempt", func(c *ServerConfig) { c.RateLimit.Exempt = []netip.Prefix{{}} }},
@@ -436,12 +436,12 @@ func TestErrorsOfListenNameTheirCause(t *testing.T) {
 // An address that the machine has lost, or not got yet, does not keep a server from answering on the others.
 func TestAServerAnswersWhereItCan(t *testing.T) {
 	gone := netip.MustParseAddrPort("192.0.2.1:5353")
-	s, err := Listen(ServerConfig{Listen: []netip.AddrPort{gone, netip.MustParseAddrPort("127.0.0.1:0")}, Tree: NewTree(), Logger: slog.New(slog.DiscardHandler)})
+	s, err := Listen(ServerConfig{Listen: []netip.AddrPort{gone, netip.MustParseAddrPort("127.0.0.1:0")}, Index: NewIndex(), Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer s.Close(t.Context())
-	if missing, open := s.Missing(), s.Addresses(); len(missing) != 1 || missing[0].Address != gone || len(open) != 1 || !open[0].Addr().IsLoopback() {
+	if missing, open := s.FailedAddresses(), s.Addresses(); len(missing) != 1 || missing[0].Address != gone || len(open) != 1 || !open[0].Addr().IsLoopback() {
 		t.Errorf("missing %v, open %v", missing, open)
 	}
 }
@@ -478,7 +478,7 @@ func TestAPortOfTheKernelsChoiceIsOneServers(t *testing.T) {
 	var servers []*Server
 	taken := map[netip.AddrPort]bool{}
 	for range 300 { // without the rule, some two share one in most runs
-		s, err := Listen(ServerConfig{Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 2, Tree: NewTree(), Logger: slog.New(slog.DiscardHandler)})
+		s, err := Listen(ServerConfig{Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 2, Index: NewIndex(), Logger: slog.New(slog.DiscardHandler)})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -21,7 +21,7 @@ type costly struct {
 
 // shapesTree is a fleet with zones of one tenant that have the most of everything
 // that answering one question may look at.
-func shapesTree(t testing.TB, domains int) (*Tree, [][]byte) {
+func shapesTree(t testing.TB, domains int) (*Index, [][]byte) {
 	tree, questions := fleet(t, domains)
 	mix := make([][]byte, len(questions))
 	for i, q := range questions {
@@ -142,7 +142,7 @@ func costliest(t testing.TB) []costly {
 // time, without sockets: go test -run '^$' -bench Shapes ./zone
 func BenchmarkShapes(b *testing.B) {
 	tree, mix := shapesTree(b, 50_000)
-	r, buffer := NewResponder(tree, ""), make([]byte, 0, MaxUDP)
+	r, buffer := NewResponder(tree, ""), make([]byte, 0, MaxUDPSize)
 	batch, mail := make([][]byte, prefetchMost), 0.0
 	measure := func(name string, messages [][]byte) {
 		b.Run(name, func(b *testing.B) {
@@ -159,7 +159,7 @@ func BenchmarkShapes(b *testing.B) {
 					left = len(batch)
 				}
 				left--
-				r.Prefetched(left)
+				r.UsePrefetched(left)
 				r.Reply(buffer, batch[left], false)
 			}
 			cost := float64(threadTime(b)-began) / float64(b.N)
@@ -194,11 +194,11 @@ func TestShapesAreAnsweredWithinBounds(t *testing.T) {
 		"MX with 60 hosts without addresses": 60, "8 aliases of 121 labels to MX with hosts of 121 labels": 3,
 		"MX with 16 times a host of 32 types": 16, "last of 32 types": 1, "a name like seven others": 1}
 	for _, s := range costliest(t) {
-		if n := testing.AllocsPerRun(10, func() { r.Reply(make([]byte, 0, MaxTCP), s.message, false) }); n > 1 {
+		if n := testing.AllocsPerRun(10, func() { r.Reply(make([]byte, 0, MaxTCPSize), s.message, false) }); n > 1 {
 			t.Errorf("%s: %v allocations, want that of the buffer at most", s.name, n)
 		}
 		r.answer = answer{}
-		reply := r.Reply(make([]byte, 0, MaxTCP), s.message, true)
+		reply := r.Reply(make([]byte, 0, MaxTCPSize), s.message, true)
 		if a := &r.answer; a.used > maxRefs || a.hops > maxHops {
 			t.Errorf("%s: %d RRsets, %d hops", s.name, a.used, a.hops)
 		}

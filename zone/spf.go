@@ -10,8 +10,8 @@ import (
 // checkText refuses the text of a TXT record that is meant for receivers of mail, and
 // that they would not read.
 func checkText(owner Name, text string) error {
-	if owner.Label() == labelDMARC {
-		return CheckPolicy(text)
+	if owner.FirstLabel() == labelDMARC {
+		return CheckDMARCPolicy(text)
 	}
 	if strings.Contains(string(owner), "\x0a"+labelKeys) {
 		return checkKeyText(text)
@@ -244,7 +244,7 @@ type SPFTerm struct {
 }
 
 // SPFTerms lists the terms of an SPF record that cost receivers a look-up each. The record must be one that they accept.
-func SPFTerms(record string) (terms []SPFTerm, err error) {
+func SPFLookupTerms(record string) (terms []SPFTerm, err error) {
 	if !IsSPF(record) {
 		return nil, fmt.Errorf("it does not begin with %s", spfVersion)
 	}

@@ -8,14 +8,14 @@ import (
 
 // Stats are counters since the start, merged over the workers when read.
 type Stats struct {
-	Queries   map[string]uint64    // by "proto/family/type-group"
-	Responses map[string]uint64    // by "proto/rcode mnemonic"
-	Limited   map[string]uint64    // past a rate limit, by what was limited
-	Durations map[string]Durations // from batch in to batch out, by proto
-	Dropped   uint64               // datagrams that got no reply
+	Queries     map[string]uint64            // by "proto/family/type-group"
+	Responses   map[string]uint64            // by "proto/rcode mnemonic"
+	RateLimited map[string]uint64            // past a rate limit, by what was limited
+	Durations   map[string]DurationHistogram // from batch in to batch out, by proto
+	Dropped     uint64                       // datagrams that got no reply
 	// Overflowed are datagrams that the kernel dropped, since they came faster than they
 	// were answered and the socket was full.
-	Overflowed uint64
+	KernelDropped uint64
 
 	Connections ConnectionStats
 }
@@ -25,11 +25,11 @@ type ConnectionStats struct {
 	Open     int
 	Accepted uint64
 	Evicted  uint64 // closed to make room for a new one
-	Refused  uint64 // new ones turned away
+	Rejected uint64 // new ones turned away
 }
 
 // Durations is a histogram.
-type Durations struct {
+type DurationHistogram struct {
 	Bounds []time.Duration // upper ones; the last bucket has none
 	Counts []uint64        // of each bucket alone: one a bound, and one more
 	Sum    time.Duration
@@ -140,12 +140,12 @@ func limitNames() [limitSlots]string {
 func (s *Server) Stats() Stats {
 	merged := Stats{
 		Queries: map[string]uint64{}, Responses: map[string]uint64{},
-		Limited: map[string]uint64{}, Durations: map[string]Durations{},
+		RateLimited: map[string]uint64{}, Durations: map[string]DurationHistogram{},
 		Connections: s.connectionStats(),
 	}
 	groups, rcodes, limits := typeGroupNames(), rcodeNames(), limitNames()
 	for _, w := range s.workers {
-		merged.Overflowed += overflowed(w.socket)
+		merged.KernelDropped += overflowed(w.socket)
 	}
 	for _, c := range s.counters {
 		merge := func(into map[string]uint64, prefix string, names []string, first int) {
@@ -157,14 +157,14 @@ func (s *Server) Stats() Stats {
 		}
 		merge(merged.Queries, c.proto+"/"+c.family+"/", groups[:], slotTypes)
 		merge(merged.Responses, c.proto+"/", rcodes[:], slotRcodes)
-		merge(merged.Limited, "", limits[:], slotLimited)
+		merge(merged.RateLimited, "", limits[:], slotLimited)
 		merged.Dropped += c.slots[slotDropped].Load()
 		merged.Durations[c.proto] = c.addDurations(merged.Durations[c.proto])
 	}
 	return merged
 }
 
-func (c *counters) addDurations(to Durations) Durations {
+func (c *counters) addDurations(to DurationHistogram) DurationHistogram {
 	if to.Counts == nil {
 		to.Counts = make([]uint64, buckets+1)
 		for i := range buckets {

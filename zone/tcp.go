@@ -43,7 +43,7 @@ type tcpConn struct {
 	began  time.Time // when the message in buffer began
 	asked  int       // messages so far
 
-	transfer Transfer // the reply to the last message, which is not written yet
+	transfer TransferFunc // the reply to the last message, which is not written yet
 }
 
 const (
@@ -213,7 +213,7 @@ func (s *Server) choose(set map[*tcpConn]struct{}) (chosen *tcpConn, state int64
 func (s *Server) connectionStats() ConnectionStats {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return ConnectionStats{Open: len(s.conns), Accepted: s.accepted, Evicted: s.evicted, Refused: s.refused}
+	return ConnectionStats{Open: len(s.conns), Accepted: s.accepted, Evicted: s.evicted, Rejected: s.refused}
 }
 
 // closeIdle closes every connection that waits for a message or reads a transfer: another node sends the

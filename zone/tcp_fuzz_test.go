@@ -29,7 +29,7 @@ func FuzzTCPStream(f *testing.F) {
 	f.Add([]byte{0xff, 0xff, 0}, uint16(2))
 	s := serve(f, defaultLimits(), "127.0.0.1")
 	address := s.Addresses()[0]
-	model := newResponder(s.config.Tree, s.config.NSID, s.guard)
+	model := newResponder(s.config.Index, s.config.NSID, s.guard)
 	f.Fuzz(func(t *testing.T, stream []byte, cut uint16) {
 		if len(stream) > 4*maxTCPQuery {
 			return // socket buffers hold this much and its replies

@@ -26,7 +26,7 @@ import (
 func crowd(t testing.TB, l limits) *Server {
 	t.Helper()
 	s, err := listen(ServerConfig{
-		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1, Tree: packetTree(t),
+		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1, Index: packetTree(t),
 		RateLimit: RateLimit{Exempt: []netip.Prefix{netip.MustParsePrefix("127.200.0.0/16")}},
 		Logger:    slog.New(slog.DiscardHandler),
 	}, l)
@@ -235,7 +235,7 @@ func TestConnectionThatWaitsForAnotherTurnMakesRoom(t *testing.T) {
 	<-s.turns
 	mustRead(t, first)
 	mustRead(t, second)
-	if got := s.Stats().Connections; got != (ConnectionStats{Open: 2, Accepted: 4, Evicted: 2, Refused: 1}) {
+	if got := s.Stats().Connections; got != (ConnectionStats{Open: 2, Accepted: 4, Evicted: 2, Rejected: 1}) {
 		t.Errorf("counted %+v", got)
 	}
 }
@@ -313,7 +313,7 @@ func testCrowd(t *testing.T, l limits, c crowdOf, tries int) {
 	}
 	waitFor(t, func() bool {
 		had := s.Stats().Connections
-		return had.Accepted+had.Refused >= uint64(c.idle+c.slow+c.greedy)
+		return had.Accepted+had.Rejected >= uint64(c.idle+c.slow+c.greedy)
 	})
 	answered, failures := 0, map[string]int{}
 	var longest time.Duration

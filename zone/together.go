@@ -34,7 +34,7 @@ func checkOneOf(s RRset) error {
 		if IsSPF(text) {
 			spf++
 		}
-		if s.Owner.Label() == labelDMARC && len(text) >= len(policyVersion) && text[:len(policyVersion)] == policyVersion {
+		if s.Owner.FirstLabel() == labelDMARC && len(text) >= len(policyVersion) && text[:len(policyVersion)] == policyVersion {
 			policies++
 		}
 	}

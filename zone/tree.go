@@ -13,7 +13,7 @@ import (
 // One writer at a time changes it through an Editor; any number of readers look
 // names up meanwhile. A reader may see one change before its neighbour's, never
 // half a branch.
-type Tree struct {
+type Index struct {
 	// common is what all branches share. It is published before the shards, so
 	// that a reader who finds a branch finds its pool.
 	common atomic.Pointer[common]
@@ -94,7 +94,7 @@ type shard struct {
 // slot is one key of one branch; free where the branch is empty.
 type slot struct {
 	hash   uint64
-	branch Branch
+	branch Answers
 }
 
 func shardOf(hash uint64) int { return int(hash >> (64 - shardBits)) }
@@ -105,15 +105,15 @@ func (s *shard) home(hash uint64) int {
 }
 
 // NewTree returns an empty tree, which refuses every question.
-func NewTree() *Tree {
-	t := &Tree{ents: make(map[Name]int32)}
+func NewIndex() *Index {
+	t := &Index{ents: make(map[Name]int32)}
 	t.common.Store(&common{})
 	return t
 }
 
 // Take shows what another tree holds in place of what was there. No editor of either may be
 // open, and nothing may be done with the other afterwards.
-func (t *Tree) Take(other *Tree) {
+func (t *Index) ReplaceWith(other *Index) {
 	t.common.Store(other.common.Load())
 	for i := range t.shards {
 		t.shards[i].Store(other.shards[i].Load())
@@ -123,7 +123,7 @@ func (t *Tree) Take(other *Tree) {
 
 // find finds the branch with an anchor of exactly the suffix of d labels, under
 // a key.
-func (t *Tree) find(p *path, d int, key uint64) (Branch, anchor, bool) {
+func (t *Index) find(p *path, d int, key uint64) (Answers, anchor, bool) {
 	s := t.shards[shardOf(key)].Load()
 	if s == nil {
 		return "", anchor{}, false
@@ -146,7 +146,7 @@ func (t *Tree) find(p *path, d int, key uint64) (Branch, anchor, bool) {
 
 // ent says whether the suffix of d labels is an empty non-terminal because of
 // anchors below it.
-func (t *Tree) ent(p *path, d int) bool {
+func (t *Index) ent(p *path, d int) bool {
 	key := p.hash[d]
 	s := t.shards[shardOf(key)].Load()
 	if s == nil {
@@ -168,7 +168,7 @@ func (t *Tree) ent(p *path, d int) bool {
 
 // Diff says where two trees differ, for tests: nil when every name has the same
 // answers in both.
-func (t *Tree) Diff(other *Tree) []string {
+func (t *Index) Diff(other *Index) []string {
 	surplus := make(map[slot]int)
 	t.countSlots(surplus, 1)
 	other.countSlots(surplus, -1)
@@ -188,7 +188,7 @@ func (t *Tree) Diff(other *Tree) []string {
 }
 
 // countSlots adds a number to the count of each slot that has a branch.
-func (t *Tree) countSlots(counts map[slot]int, by int) {
+func (t *Index) countSlots(counts map[slot]int, by int) {
 	for i := range t.shards {
 		s := t.shards[i].Load()
 		if s == nil {

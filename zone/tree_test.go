@@ -89,15 +89,15 @@ func (w *world) pool(number uint32) *PoolPlan {
 		p.MX = []MX{{10, rapid.SampledFrom(w.names).Draw(w.t, "host")}, {20, parsed("mx.p.example")}}
 	}
 	if rapid.Bool().Draw(w.t, "replies") {
-		p.Replies = []MX{{10, parsed("replies.p.example")}}
+		p.ReplyMX = []MX{{10, parsed("replies.p.example")}}
 	}
 	switch rapid.IntRange(0, 2).Draw(w.t, "click") {
 	case 1:
-		p.ClickA = []netip.Addr{netip.MustParseAddr("192.0.2.80"), netip.MustParseAddr("2001:db8::80")}
+		p.TrackingAddresses = []netip.Addr{netip.MustParseAddr("192.0.2.80"), netip.MustParseAddr("2001:db8::80")}
 	case 2:
-		p.ClickCNAME = rapid.SampledFrom(w.names).Draw(w.t, "edge")
+		p.TrackingCNAME = rapid.SampledFrom(w.names).Draw(w.t, "edge")
 	}
-	if p.ClickCNAME == "" && rapid.Bool().Draw(w.t, "caa") {
+	if p.TrackingCNAME == "" && rapid.Bool().Draw(w.t, "caa") {
 		p.CAA = []string{"ca.example", "ca.example; accounturi=https://ca.example/1"}
 	}
 	if rapid.Bool().Draw(w.t, "policy") {
@@ -136,14 +136,14 @@ func (w *world) records(apex Name, owners []string, accepted func([]RRset) bool)
 // plan draws the plan of the i-th domain. Domains never share a target; two to
 // the same zone are not both proven, which used sees to.
 func (w *world) plan(i int, used map[Name]bool) *Plan {
-	p := &Plan{Mode: Delegated, Tenant: rapid.Uint32Range(1, 2).Draw(w.t, "tenant"), Serial: rapid.Uint32().Draw(w.t, "serial"),
+	p := &Plan{Mode: ModeDelegated, Tenant: rapid.Uint32Range(1, 2).Draw(w.t, "tenant"), Serial: rapid.Uint32().Draw(w.t, "serial"),
 		Pool: rapid.Uint32Range(1, 3).Draw(w.t, "pool"), Attachment: rapid.SliceOfN(rapid.Byte(), 0, 20).Draw(w.t, "attachment")}
 	if rapid.Bool().Draw(w.t, "policy") {
 		p.DMARC = "v=DMARC1; p=reject"
 	}
 	id := worldID(i)
 	if rapid.IntRange(0, 2).Draw(w.t, "mode") == 0 {
-		p.Mode = CNAME
+		p.Mode = ModeCNAME
 		w.targets(p, id, used)
 		return p
 	}
@@ -184,12 +184,12 @@ func (w *world) targets(p *Plan, id string, used map[Name]bool) {
 		p.Keys = append(p.Keys, KeyRecord{Owner: t.Name, TTL: TTLKey, Payload: "v=DKIM1; p=" + slot})
 	}
 	p.Targets.Bounce = take(id+".bounce.p.example", 1)
-	p.Targets.Click = take(id+".click.q.example", 2)
+	p.Targets.Tracking = take(id+".click.q.example", 2)
 	p.Targets.DMARC = take(id+".dmarc.p.example", 1)
 }
 
-func (w *world) tree() *Tree {
-	tree := NewTree()
+func (w *world) tree() *Index {
+	tree := NewIndex()
 	e := tree.Edit()
 	for _, p := range w.platforms {
 		e.SetPlatform(p.Number, must(RenderPlatform(*p)))
@@ -220,7 +220,7 @@ func (c domains) used(but int) map[Name]bool {
 		if p.Proven {
 			used[p.Zone] = true
 		}
-		for _, t := range append(slices.Clone(p.Targets.Keys), p.Targets.Bounce, p.Targets.Click, p.Targets.DMARC) {
+		for _, t := range append(slices.Clone(p.Targets.Keys), p.Targets.Bounce, p.Targets.Tracking, p.Targets.DMARC) {
 			used[t.Name] = true
 		}
 	}
@@ -255,7 +255,7 @@ func TestTreeEqualsTheTreeRebuilt(t *testing.T) {
 		}
 		filled := w.tree()
 		e = filled.Edit()
-		var list []Branch
+		var list []Answers
 		for _, p := range have {
 			list = append(list, must(Render(*p)))
 		}
@@ -279,11 +279,11 @@ func TestTreeEqualsTheTreeRebuilt(t *testing.T) {
 }
 
 // change makes n random changes in commits of one to three.
-func (w *world) change(tree *Tree, have domains, n int) {
+func (w *world) change(tree *Index, have domains, n int) {
 	e := tree.Edit()
 	for range n {
 		i := rapid.IntRange(0, 7).Draw(w.t, "domain")
-		var old, next Branch
+		var old, next Answers
 		if p := have[i]; p != nil {
 			old = must(Render(*p))
 		}
@@ -433,16 +433,16 @@ func TestDeepNamesAreAnsweredAsShallowOnes(t *testing.T) {
 		name string
 		want Outcome
 	}{
-		{chain(90) + "a.deep.test", Found},
-		{chain(91) + "a.deep.test", NXDomain},
-		{chain(45) + "a.deep.test", NoData},
-		{"y." + chain(70) + "a.deep.test", Found},
-		{"y.y.y." + chain(70) + "a.deep.test", Found},
-		{"y." + chain(71) + "a.deep.test", NXDomain},
-		{"cut." + chain(80) + "a.deep.test", Referral},
-		{chain(10) + "cut." + chain(80) + "a.deep.test", Referral},
-		{"ns." + chain(20) + "cut." + chain(80) + "a.deep.test", Referral},
-		{"below.ns." + chain(20) + "cut." + chain(80) + "a.deep.test", Referral},
+		{chain(90) + "a.deep.test", OutcomeFound},
+		{chain(91) + "a.deep.test", OutcomeNXDomain},
+		{chain(45) + "a.deep.test", OutcomeNoData},
+		{"y." + chain(70) + "a.deep.test", OutcomeFound},
+		{"y.y.y." + chain(70) + "a.deep.test", OutcomeFound},
+		{"y." + chain(71) + "a.deep.test", OutcomeNXDomain},
+		{"cut." + chain(80) + "a.deep.test", OutcomeReferral},
+		{chain(10) + "cut." + chain(80) + "a.deep.test", OutcomeReferral},
+		{"ns." + chain(20) + "cut." + chain(80) + "a.deep.test", OutcomeReferral},
+		{"below.ns." + chain(20) + "cut." + chain(80) + "a.deep.test", OutcomeReferral},
 	} {
 		var q query
 		if v := q.parse(ask(t, c.name+".", uint16(TypeTXT))); v != genuine {
@@ -462,14 +462,14 @@ func TestShardFindsWhatItHolds(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 1))
 	for range 200 {
 		s := new(shard)
-		held := make(map[uint64]Branch)
+		held := make(map[uint64]Answers)
 		for step := range 100 {
 			key := uint64(random.IntN(12)) << 28 // of 2^32: they share homes
 			if b, ok := held[key]; ok {
 				s.remove(key, b)
 				delete(held, key)
 			} else {
-				held[key] = Branch(fmt.Sprint(key, step))
+				held[key] = Answers(fmt.Sprint(key, step))
 				s.insert(key, held[key])
 			}
 			if s.used != len(held) {

@@ -90,7 +90,7 @@ type udpWorker struct {
 	control         [batchSize][controlWords]uint64
 	messages        [batchSize][]byte // those of the batch, in queries
 	queries         *[batchSize][querySize]byte
-	replies         *[batchSize][MaxUDP]byte
+	replies         *[batchSize][MaxUDPSize]byte
 }
 
 func (s *Server) newUDPWorker(socket *udpSocket, address netip.AddrPort) (*udpWorker, error) {
@@ -109,7 +109,7 @@ func (s *Server) newUDPWorker(socket *udpSocket, address netip.AddrPort) (*udpWo
 		wildcard:  address.Addr().IsUnspecified(),
 		received:  batchSize,
 		queries:   new([batchSize][querySize]byte),
-		replies:   new([batchSize][MaxUDP]byte),
+		replies:   new([batchSize][MaxUDPSize]byte),
 	}
 	for i := range batchSize {
 		w.inData[i].Base = &w.queries[i][0]
@@ -258,7 +258,7 @@ func (w *udpWorker) answer(n int) int {
 			continue
 		}
 		w.source(i, &from)
-		w.responder.Prefetched(i)
+		w.responder.UsePrefetched(i)
 		reply := w.responder.reply(w.replies[ready][:0], w.messages[i], &from)
 		if len(reply) == 0 {
 			continue

@@ -15,7 +15,7 @@ import (
 // idleWorker is a worker whose socket fills up until the test runs a round.
 func idleWorker(t *testing.T, address string) *udpWorker {
 	t.Helper()
-	s := newServer(ServerConfig{Tree: packetTree(t), Logger: slog.New(slog.DiscardHandler)}, defaultLimits())
+	s := newServer(ServerConfig{Index: packetTree(t), Logger: slog.New(slog.DiscardHandler)}, defaultLimits())
 	at := netip.AddrPortFrom(netip.MustParseAddr(address), 0)
 	socket, err := listenUDP(at)
 	if err != nil {
@@ -72,7 +72,7 @@ func testBatch(t *testing.T, address string) {
 	if n := w.rounds(); n < 2 || n > clients*each*2/batchSize+1 {
 		t.Errorf("%d rounds, want full batches", n)
 	}
-	buffer := make([]byte, MaxUDP)
+	buffer := make([]byte, MaxUDPSize)
 	for j, conn := range conns {
 		for i := range each {
 			n, err := conn.Read(buffer)
@@ -101,7 +101,7 @@ func TestClosingWorkerAnswersWhatWaits(t *testing.T) {
 	var running sync.WaitGroup
 	running.Go(w.run)
 	running.Wait()
-	buffer := make([]byte, MaxUDP)
+	buffer := make([]byte, MaxUDPSize)
 	for i := range waiting {
 		if _, err := conn.Read(buffer); err != nil {
 			t.Fatalf("after %d replies: %v", i, err)
@@ -112,7 +112,7 @@ func TestClosingWorkerAnswersWhatWaits(t *testing.T) {
 func TestRoundAllocatesNothing(t *testing.T) {
 	w := idleWorker(t, "127.0.0.1")
 	conn := dial(t, "udp", w.socket.address)
-	message, buffer := ask(t, "short.p-dns.test.", dns.TypeTXT), make([]byte, MaxUDP)
+	message, buffer := ask(t, "short.p-dns.test.", dns.TypeTXT), make([]byte, MaxUDPSize)
 	var answered bool
 	round := func(fd uintptr) { answered = w.round(fd) }
 	allocations := testing.AllocsPerRun(100, func() {
@@ -141,7 +141,7 @@ func TestSuccessorReadsWhatItsPredecessorLeft(t *testing.T) {
 	}
 	second := succeed(t, first, address)
 	idle.close()
-	if n, err := conn.Read(make([]byte, MaxUDP)); err != nil || n == 0 {
+	if n, err := conn.Read(make([]byte, MaxUDPSize)); err != nil || n == 0 {
 		t.Errorf("the question that waited got %d octets, %v", n, err)
 	}
 	if got := second.Addresses(); len(got) != 1 || got[0] != address {

@@ -57,7 +57,7 @@ func (w *udpWorker) shut() {}
 
 func (w *udpWorker) run() {
 	defer w.close()
-	query, reply := make([]byte, querySize), make([]byte, 0, MaxUDP)
+	query, reply := make([]byte, querySize), make([]byte, 0, MaxUDPSize)
 	for {
 		if w.server.park() {
 			if w.server.closing.Load() {

@@ -31,7 +31,7 @@ func ParseOwner(text string, apex Name) (Name, error) {
 		return n, nil
 	}
 	// A mistake that zone files make famous: the zone's name is appended once more.
-	for up := apex; up.Labels() > 1; up = up.Parent() {
+	for up := apex; up.NumLabels() > 1; up = up.Parent() {
 		if n.In(up) {
 			return "", fmt.Errorf("%s is relative to %s and would become %s.%s: write it without %s, or the whole name with a final dot",
 				quote(text), apex, n.Host(), apex, up.Host())
@@ -144,11 +144,11 @@ func aLabels(text string) string {
 }
 
 // ReadHost reads the name of a host or domain as people write it. Other than ParseHost, it takes what HostText does.
-func ReadHost(text string) (Name, error) { return ParseHost(HostText(text)) }
+func ParseHostInput(text string) (Name, error) { return ParseHost(NormalizeHostInput(text)) }
 
 // HostText is the name in what a person typed or pasted: it takes blanks around the name, an international name, a mail
 // address and the address of a web page. Nothing that the replicated machine does may depend on it: see aLabels.
-func HostText(text string) string {
+func NormalizeHostInput(text string) string {
 	text = strings.TrimFunc(text, func(c rune) bool { return unicode.IsSpace(c) || unicode.Is(unicode.Cf, c) })
 	if a, err := mail.ParseAddress(text); err == nil { // as mail programs copy it, with a name
 		text = a.Address
@@ -186,7 +186,7 @@ func (n Name) raw() string {
 		if b.Len() > 0 {
 			b.WriteByte('.')
 		}
-		b.WriteString(rest.Label())
+		b.WriteString(rest.FirstLabel())
 	}
 	return b.String()
 }

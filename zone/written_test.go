@@ -40,13 +40,13 @@ func TestOwnersAreNamesThatCanBeAskedFor(t *testing.T) {
 func TestHostsAreReadAsPeopleWriteThem(t *testing.T) {
 	for _, text := range []string{"send.xn--bcher-kva.example", "Send.Bücher.example.", " send.bücher.example\u00a0", "\u200bsend.bücher.example",
 		"https://send.bücher.example/login?from=x", "info@send.bücher.example", "mailto:info@send.bücher.example", "send.bücher.example:443", "send.bücher.example/path"} {
-		if n, err := ReadHost(text); err != nil || n.Host() != "send.xn--bcher-kva.example" {
+		if n, err := ParseHostInput(text); err != nil || n.Host() != "send.xn--bcher-kva.example" {
 			t.Errorf("%q is %s, %v", text, n.Host(), err)
 		}
 	}
 	for text, says := range map[string]string{"": "empty", "https://192.0.2.1/": "an address is not a name", "customer": "two labels", "*.customer.example": "wildcard",
 		"a.example, b.example": "',' is not", "info@": "'@'", "bü cher.example": "A-label form", "a..example": "empty label"} {
-		if n, err := ReadHost(text); err == nil || !strings.Contains(err.Error(), says) {
+		if n, err := ParseHostInput(text); err == nil || !strings.Contains(err.Error(), says) {
 			t.Errorf("%q is %s, %v; want an error with %q", text, n, err, says)
 		}
 	}
@@ -141,7 +141,7 @@ func TestPoliciesThatReceiversIgnoreAreRefused(t *testing.T) {
 		"v=DMARC1; p=drop":                                                 "quarantine",
 		"v=DMARC1; sp=none":                                                "add p=none",
 	} {
-		if err := CheckPolicy(text); err == nil || !strings.Contains(err.Error(), says) {
+		if err := CheckDMARCPolicy(text); err == nil || !strings.Contains(err.Error(), says) {
 			t.Errorf("%q: %v, want an error with %q", text, err, says)
 		}
 	}

@@ -17,35 +17,35 @@ import (
 
 // result is one run of one fault, as a line of the progress file.
 type result struct {
-	Fault     string        `json:"fault"`
-	Seed      uint64        `json:"seed"`
-	Ops       int           `json:"ops"`
-	Succeeded int           `json:"succeeded"`
-	Lost      int           `json:"lost"`
-	Wrong     int           `json:"wrong"`
-	Illegal   bool          `json:"illegal,omitempty"`
-	Undecided bool          `json:"undecided,omitempty"`
-	Differ    bool          `json:"differ,omitempty"`
-	Asked     int64         `json:"asked"`
-	Left      int64         `json:"left"`           // of them at nodes that were left alone
-	Failed    int64         `json:"failed"`         // at nodes that were left alone
-	Late      int64         `json:"late,omitempty"` // of failed, answered after more than patience
-	Own       int64         `json:"own"`            // at the node that was hurt
-	WriteGap  time.Duration `json:"write_gap"`
-	Back      time.Duration `json:"back"`
-	AnswerGap time.Duration `json:"answer_gap"`
-	Forgotten int           `json:"forgotten,omitempty"`
-	ByHand    int           `json:"by_hand,omitempty"`
-	Stuck     string        `json:"stuck,omitempty"`
+	Fault           string        `json:"fault"`
+	Seed            uint64        `json:"seed"`
+	Ops             int           `json:"ops"`
+	Succeeded       int           `json:"succeeded"`
+	LostWrites      int           `json:"lost"`
+	WrongAnswers    int           `json:"wrong"`
+	NotLinearizable bool          `json:"illegal,omitempty"`
+	CheckTimedOut   bool          `json:"undecided,omitempty"`
+	StatesDiffer    bool          `json:"differ,omitempty"`
+	Queries         int64         `json:"asked"`
+	HealthyQueries  int64         `json:"left"`           // of them at nodes that were left alone
+	HealthyFailures int64         `json:"failed"`         // at nodes that were left alone
+	LateAnswers     int64         `json:"late,omitempty"` // of failed, answered after more than patience
+	FaultyFailures  int64         `json:"own"`            // at the node that was hurt
+	WriteGap        time.Duration `json:"write_gap"`
+	WriteRecovery   time.Duration `json:"back"`
+	AnswerGap       time.Duration `json:"answer_gap"`
+	ForgottenWrites int           `json:"forgotten,omitempty"`
+	ManualRestarts  int           `json:"by_hand,omitempty"`
+	AbortReason     string        `json:"stuck,omitempty"`
 }
 
 // good says whether nothing was found.
 func (r *result) good() bool {
-	return r.Lost == 0 && r.Wrong == 0 && !r.Illegal && !r.Undecided && !r.Differ && r.Failed == 0 && r.Stuck == ""
+	return r.LostWrites == 0 && r.WrongAnswers == 0 && !r.NotLinearizable && !r.CheckTimedOut && !r.StatesDiffer && r.HealthyFailures == 0 && r.AbortReason == ""
 }
 
 // counts says whether enough succeeded for the run to prove anything.
-func (r *result) counts() bool { return r.Stuck == "" && 2*r.Succeeded >= r.Ops }
+func (r *result) counts() bool { return r.AbortReason == "" && 2*r.Succeeded >= r.Ops }
 
 // campaign is runs of faults, one after the other.
 type campaign struct {
@@ -109,7 +109,7 @@ func (c *campaign) untilAsked(selected []fault) func(yield func(fault) bool) {
 func (c *campaign) asked(f fault) (sum int64) {
 	for i := range c.results {
 		if c.results[i].Fault == f.name {
-			sum += c.results[i].Left
+			sum += c.results[i].HealthyQueries
 		}
 	}
 	return sum
@@ -196,14 +196,14 @@ func (c *campaign) show(number int, r result) {
 	state := "good"
 	if !r.good() {
 		state = "BAD"
-		if r.Failed > 0 {
-			state = fmt.Sprintf("BAD, %d of %d queries that failed were answered late", r.Late, r.Failed)
+		if r.HealthyFailures > 0 {
+			state = fmt.Sprintf("BAD, %d of %d queries that failed were answered late", r.LateAnswers, r.HealthyFailures)
 		}
 	} else if !r.counts() {
 		state = "good, but too little succeeded to count"
 	}
 	fmt.Fprintf(c.out, "%4d %-20s seed %-20d %5d of %5d writes, gap %6.2fs, back %6.2fs, %6d queries, %6d of them at nodes left alone, own failures %5d: %s\n", number, r.Fault, r.Seed,
-		r.Succeeded, r.Ops, r.WriteGap.Seconds(), r.Back.Seconds(), r.Asked, r.Left, r.Own, state)
+		r.Succeeded, r.Ops, r.WriteGap.Seconds(), r.WriteRecovery.Seconds(), r.Queries, r.HealthyQueries, r.FaultyFailures, state)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	const most = 12
@@ -227,7 +227,7 @@ func (c *campaign) complain(format string, args ...any) {
 func (c *campaign) one(f fault, seed uint64) (r result) {
 	r = result{Fault: f.name, Seed: seed}
 	stuck := func(err error) result {
-		r.Stuck = err.Error()
+		r.AbortReason = err.Error()
 		c.complain("%v", err)
 		c.complain("logs: %s", c.keepLogs(f.name))
 		c.abandon()
@@ -257,7 +257,7 @@ func (c *campaign) one(f fault, seed uint64) (r result) {
 		return stuck(fmt.Errorf("%s: %w", f.name, err))
 	}
 	pause(c.ctx, 300*time.Millisecond)
-	r.WriteGap, r.Back = c.load.gaps()
+	r.WriteGap, r.WriteRecovery = c.load.gaps()
 
 	c.load.running.Lock()
 	defer c.load.running.Unlock()
@@ -282,18 +282,18 @@ func (c *campaign) one(f fault, seed uint64) (r result) {
 // fill sums up a run.
 func (c *campaign) fill(r *result, t *trial, v verdict) {
 	r.Ops, r.Succeeded = c.load.past.Load().tallied()
-	r.Lost, r.Wrong = v.lost+t.found.lost, v.wrong+t.found.wrong
-	r.Illegal, r.Undecided, r.Differ, r.Forgotten, r.ByHand = v.illegal, v.undecided, v.differ, t.forgotten, t.byHand
+	r.LostWrites, r.WrongAnswers = v.lost+t.found.lost, v.wrong+t.found.wrong
+	r.NotLinearizable, r.CheckTimedOut, r.StatesDiffer, r.ForgottenWrites, r.ManualRestarts = v.illegal, v.undecided, v.differ, t.forgotten, t.byHand
 	for _, tally := range c.probes.take() {
-		r.Asked += tally.asked
-		r.Left += tally.left
-		r.Failed += tally.failed
-		r.Late += tally.late
+		r.Queries += tally.asked
+		r.HealthyQueries += tally.left
+		r.HealthyFailures += tally.failed
+		r.LateAnswers += tally.late
 		if c.busy {
-			r.Failed -= min(tally.late, tally.failed)
+			r.HealthyFailures -= min(tally.late, tally.failed)
 		}
-		r.Own += tally.own
-		r.Wrong += int(tally.wrong)
+		r.FaultyFailures += tally.own
+		r.WrongAnswers += int(tally.wrong)
 		r.AnswerGap = max(r.AnswerGap, tally.gap)
 	}
 	for _, line := range append(v.complaints, t.found.complaints...) {

@@ -162,9 +162,9 @@ func TestRepliesAreRead(t *testing.T) {
 func TestTotalsAddUp(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "totals.md")
 	first := sumUp([]result{
-		{Fault: "leader-kill", Ops: 10, Succeeded: 9, WriteGap: 4 * time.Second, Back: 3 * time.Second, Asked: 100, Left: 70},
-		{Fault: "leader-kill", Ops: 10, Succeeded: 4, Lost: 1},
-		{Fault: "restore", Ops: 10, Succeeded: 10, Illegal: true, Failed: 2},
+		{Fault: "leader-kill", Ops: 10, Succeeded: 9, WriteGap: 4 * time.Second, WriteRecovery: 3 * time.Second, Queries: 100, HealthyQueries: 70},
+		{Fault: "leader-kill", Ops: 10, Succeeded: 4, LostWrites: 1},
+		{Fault: "restore", Ops: 10, Succeeded: 10, NotLinearizable: true, HealthyFailures: 2},
 	}, "abc", 7)
 	for range 2 {
 		if err := addTotals(path, first); err != nil {

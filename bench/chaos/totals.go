@@ -40,8 +40,8 @@ func sumUp(results []result, commit string, seed uint64) (rows []row) {
 				continue
 			}
 			r.add(x)
-			if x.Back > 0 {
-				backs = append(backs, x.Back)
+			if x.WriteRecovery > 0 {
+				backs = append(backs, x.WriteRecovery)
 			}
 		}
 		if r.runs == 0 {
@@ -59,17 +59,17 @@ func sumUp(results []result, commit string, seed uint64) (rows []row) {
 func (r *row) add(x result) {
 	r.runs++
 	r.ops += x.Succeeded
-	r.lost += x.Lost
-	r.wrong += x.Wrong
-	r.asked += x.Asked
-	r.left += x.Left
-	r.failed += x.Failed
-	r.own += x.Own
+	r.lost += x.LostWrites
+	r.wrong += x.WrongAnswers
+	r.asked += x.Queries
+	r.left += x.HealthyQueries
+	r.failed += x.HealthyFailures
+	r.own += x.FaultyFailures
 	r.worst = max(r.worst, x.WriteGap)
 	switch {
-	case x.Stuck != "":
+	case x.AbortReason != "":
 		r.stuck++
-	case x.Illegal || x.Differ || x.Undecided:
+	case x.NotLinearizable || x.StatesDiffer || x.CheckTimedOut:
 		r.illegal++
 	case x.counts():
 		r.histories++

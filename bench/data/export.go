@@ -28,11 +28,11 @@ func (w *world) export() error {
 		return err
 	}
 	for d := range w.machine.Domains([16]byte{}) {
-		sets := w.machine.Served(d)
+		sets := w.machine.ServedRRsets(d)
 		if len(sets) == 0 {
 			return fmt.Errorf("%s: nothing is served", d.Name)
 		}
-		if err := w.exportZone(d.Name, sets, out, d.Mode == zone.Delegated); err != nil {
+		if err := w.exportZone(d.Name, sets, out, d.Mode == zone.ModeDelegated); err != nil {
 			return err
 		}
 	}
@@ -42,19 +42,19 @@ func (w *world) export() error {
 // exportPlatform writes the head of the platform zone, as zone.RenderPlatform
 // makes it; bench/agree holds authd to it.
 func (w *world) exportPlatform(out *bufio.Writer) error {
-	p, ok := w.machine.Zones().Platform(name(apex))
+	p, ok := w.machine.PlatformConfig().ZoneByApex(name(apex))
 	if !ok {
 		return errors.New("no platform zone")
 	}
 	fmt.Fprintf(out, "%[1]s. %[2]d IN SOA ns1.%[1]s. %[3]s %[4]d 7200 1800 1209600 %[5]d\n", apex, zone.TTLSOA, p.Contact, p.Serial, zone.TTLNegative)
-	for s := range w.machine.Zones().NameServers() {
+	for s := range w.machine.PlatformConfig().NameServers() {
 		fmt.Fprintf(out, "%[1]s. %[2]d IN NS %[3]s.%[1]s.\n", apex, zone.TTLNS, s.Label)
 		for _, a := range s.Addresses {
 			t := "A"
 			if a.Is6() {
 				t = "AAAA"
 			}
-			fmt.Fprintf(out, "%s.%s. %d IN %s %s\n", s.Label, apex, zone.TTLServer, t, a)
+			fmt.Fprintf(out, "%s.%s. %d IN %s %s\n", s.Label, apex, zone.TTLNameServer, t, a)
 		}
 	}
 	for _, s := range p.Records {

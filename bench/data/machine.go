@@ -39,14 +39,14 @@ type customer struct {
 // world is the machine while it grows, as a cluster's leader would make it.
 type world struct {
 	options
-	machine   state.Machine
-	founded   state.Machine // before the first domain
+	machine   state.State
+	founded   state.State // before the first domain
 	index     uint64
 	at        int64
 	random    *rand.Rand
 	entropy   *rand.ChaCha8
 	keks      keys.KEKStore
-	source    keys.Source
+	source    keys.PairSource
 	customers []customer // CNAME customers, then delegated domains
 }
 
@@ -59,7 +59,7 @@ func newWorld(o options) (*world, error) {
 	if w.keks, err = keys.OpenKEKFile(filepath.Join(o.cluster, "kek")); err != nil {
 		return nil, err
 	}
-	w.source, _ = keys.LabSource(o.seed)
+	w.source, _ = keys.NewLabSource(o.seed)
 	token, err := os.ReadFile(filepath.Join(o.cluster, "admin.token"))
 	if err != nil {
 		return nil, err
@@ -71,9 +71,9 @@ func newWorld(o options) (*world, error) {
 func (w *world) found(token []byte) error {
 	hash := sha256.Sum256(token)
 	commands := []state.Command{
-		state.SetSettings{Settings: state.Settings{ClusterID: "bench", VerificationOff: true}},
-		accounts.AddAccessToken{Access: accounts.AccessToken{ID: "bench", Hash: hash, Scope: accounts.ScopeAdmin, CreatedAt: w.at}},
-		platform.PutPlatform{Apex: name(apex), Contact: name("hostmaster." + apex)},
+		state.SetSettings{Settings: state.Settings{ClusterID: "bench", VerificationDisabled: true}},
+		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "bench", Hash: hash, Scope: accounts.ScopeAdmin, CreatedAt: w.at}},
+		platform.PutZone{Apex: name(apex), Contact: name("hostmaster." + apex)},
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.1"), netip.MustParseAddr("2001:db8::1")}},
 		platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.2"), netip.MustParseAddr("2001:db8::2")}},
 	}
@@ -87,9 +87,9 @@ func (w *world) found(token []byte) error {
 	for i := range pools {
 		commands = append(commands, platform.PutPool{ID: pool(i), Spec: platform.PoolSpec{
 			SPF: []string{fmt.Sprintf("ip4:198.51.100.%d/28", i*16)}, SPFAll: "~all",
-			MX:     []zone.MX{{Preference: 10, Host: name("mx1." + apex)}, {Preference: 20, Host: name("mx2." + apex)}},
-			ClickA: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(i)}), netip.MustParseAddr(fmt.Sprintf("2001:db8:113::%x", i+1))},
-			Policy: keys.DefaultPolicy(),
+			MX:                []zone.MX{{Preference: 10, Host: name("mx1." + apex)}, {Preference: 20, Host: name("mx2." + apex)}},
+			TrackingAddresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(i)}), netip.MustParseAddr(fmt.Sprintf("2001:db8:113::%x", i+1))},
+			Policy:            keys.DefaultPolicy(),
 		}})
 	}
 	for i := range tenants {
@@ -126,8 +126,8 @@ func (w *world) apply(commands []state.Command) error {
 	w.index++
 	next, results, _ := w.machine.Apply(w.index, entries)
 	for i, r := range results {
-		if r.Refusal != nil {
-			return fmt.Errorf("%T refused: %w", commands[i], r.Refusal)
+		if r.Rejection != nil {
+			return fmt.Errorf("%T refused: %w", commands[i], r.Rejection)
 		}
 	}
 	w.machine = next
@@ -150,9 +150,9 @@ func (w *world) populate() error {
 			commands = append(commands, add)
 			confirms = append(confirms, state.StepKey{
 				Domain: add.ID,
-				Step:   keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, Key: add.Standby[0].ID},
+				Step:   keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: add.Standby[0].ID},
 			})
-			activations = append(activations, state.RotateKeys{Domain: add.ID, To: state.ToNext})
+			activations = append(activations, state.RotateKeys{Domain: add.ID, To: state.RotateToNext})
 			third, err := w.third(add)
 			if err != nil {
 				return err
@@ -176,7 +176,7 @@ func (w *world) populate() error {
 		}
 		for k := range confirms {
 			c := confirms[k].(state.StepKey)
-			c.Step.Key = 3
+			c.Step.KeyID = 3
 			confirms[k] = c
 		}
 		if err := w.apply(confirms); err != nil {
@@ -194,9 +194,9 @@ func (w *world) third(add state.AddDomain) (state.StepKey, error) {
 		return c, nil
 	}
 	selector := "k3"
-	if add.Mode == zone.Delegated {
+	if add.Mode == zone.ModeDelegated {
 		var err error
-		if selector, err = keys.MintSelector(w.entropy, time.Unix(w.at, 0)); err != nil {
+		if selector, err = keys.NewUniqueSelector(w.entropy, time.Unix(w.at, 0)); err != nil {
 			return c, err
 		}
 	}
@@ -207,20 +207,20 @@ func (w *world) third(add state.AddDomain) (state.StepKey, error) {
 
 // claim makes the i-th domain: CNAME customers come first.
 func (w *world) claim(i int) (state.AddDomain, error) {
-	c := state.AddDomain{Mode: zone.CNAME, Tenant: tenant(i), Pool: pool(i)}
+	c := state.AddDomain{Mode: zone.ModeCNAME, Tenant: tenant(i), Pool: pool(i)}
 	if _, err := io.ReadFull(w.entropy, c.ID[:]); err != nil {
 		return c, err
 	}
-	c.Registrable = name(fmt.Sprintf("k%07d.test", i))
-	c.Name = c.Registrable
+	c.RegisteredDomain = name(fmt.Sprintf("k%07d.test", i))
+	c.Name = c.RegisteredDomain
 	selectors := [2]string{"k1", "k2"}
 	if i >= w.cnames {
-		c.Mode = zone.Delegated
+		c.Mode = zone.ModeDelegated
 		c.Name = name(zoneOf(i - w.cnames))
-		c.Registrable = c.Name.Parent()
+		c.RegisteredDomain = c.Name.Parent()
 		for j := range selectors {
 			var err error
-			if selectors[j], err = keys.MintSelector(w.entropy, time.Unix(w.at, 0)); err != nil {
+			if selectors[j], err = keys.NewUniqueSelector(w.entropy, time.Unix(w.at, 0)); err != nil {
 				return c, err
 			}
 		}
@@ -243,11 +243,11 @@ func zoneOf(i int) string { return fmt.Sprintf("em.c%07d.test", i) }
 
 // key seals a pair of the lab for its place, as a node would.
 func (w *world) key(t state.ID, id uint32, selector string) (keys.Material, error) {
-	p, err := w.source.Take(context.Background(), keys.RSA2048)
+	p, err := w.source.TakePair(context.Background(), keys.RSA2048)
 	if err != nil {
 		return keys.Material{}, err
 	}
-	sealed, err := w.keks.Seal(w.entropy, keys.Binding{Owner: t.String(), Selector: selector, KeyID: id}, p.Compact())
+	sealed, err := w.keks.Seal(w.entropy, keys.SealBinding{Owner: t.String(), Selector: selector, KeyID: id}, p.CompactPrivateKey())
 	if err != nil {
 		return keys.Material{}, err
 	}

@@ -47,7 +47,7 @@ func (w *world) snapshot() error {
 	return nil
 }
 
-func snapshotTo(dir string, machine state.Machine, members raft.Configuration) error {
+func snapshotTo(dir string, machine state.State, members raft.Configuration) error {
 	store, err := raft.NewFileSnapshotStoreWithLogger(dir, 1, hclog.NewNullLogger())
 	if err != nil {
 		return err

@@ -73,12 +73,12 @@ func run(snapshot, questions, profile string, rounds int) error {
 
 // answer answers all messages in batches, as a worker does.
 func answer(r *zone.Responder, messages [][]byte) (size int) {
-	var buffers [64][zone.MaxUDP]byte
+	var buffers [64][zone.MaxUDPSize]byte
 	for len(messages) > 0 {
 		batch := messages[:min(64, len(messages))]
 		r.Prefetch(batch)
 		for i, m := range batch {
-			r.Prefetched(i)
+			r.UsePrefetched(i)
 			size += len(r.Reply(buffers[i][:0], m, false))
 		}
 		messages = messages[len(batch):]
@@ -95,18 +95,18 @@ func cpu() time.Duration {
 	return time.Duration(r.Utime.Nano() + r.Stime.Nano())
 }
 
-func load(snapshot string) (*zone.Tree, error) {
+func load(snapshot string) (*zone.Index, error) {
 	f, err := os.Open(snapshot)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
-	m, err := state.LoadSnapshot(bufio.NewReaderSize(f, 1<<20), state.Machine{})
+	m, err := state.LoadSnapshot(bufio.NewReaderSize(f, 1<<20), state.State{})
 	if err != nil {
 		return nil, err
 	}
 	fmt.Printf("%d domains\n", m.DomainCount())
-	tree := zone.NewTree()
+	tree := zone.NewIndex()
 	e := tree.Edit()
 	m.PublishAll(e)
 	e.Commit()

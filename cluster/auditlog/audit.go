@@ -17,7 +17,7 @@ import (
 
 const (
 	// AuditName names the audit's directory in the data directory, and its files.
-	AuditName = "audit"
+	EventLogName = "audit"
 	// auditFile is the size at which a file is closed and the next one begun. Retention
 	// says when files are removed.
 	auditFile = 64 << 20
@@ -29,7 +29,7 @@ const (
 
 // Audit writes the events of the machine to files: all, in order, each once. It belongs to one
 // goroutine, Replaced apart.
-type Audit struct {
+type EventWriter struct {
 	files
 	// restored: another machine took the place of the one before, and may know less.
 	restored atomic.Bool
@@ -42,15 +42,15 @@ type Audit struct {
 }
 
 // NewAudit makes the writer of a node. Follow opens the files.
-func NewAudit(dataDir string) *Audit {
-	return &Audit{files: newFiles(dataDir, AuditName, auditFile)}
+func NewEventWriter(dataDir string) *EventWriter {
+	return &EventWriter{files: newFiles(dataDir, EventLogName, auditFile)}
 }
 
 // maxLeft is how many replaced machines' events wait to be written. Usually it is one, for a second.
 const maxLeft = 4
 
 // Replaced says that another machine takes the place of the one with these events, as after a restore.
-func (a *Audit) Replaced(events audit.Log) {
+func (a *EventWriter) StateReplaced(events audit.Log) {
 	a.restored.Store(true)
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -60,13 +60,13 @@ func (a *Audit) Replaced(events audit.Log) {
 }
 
 // Follow writes the events that are not written yet: those of replaced machines, and then those of m.
-func (a *Audit) Follow(m state.Machine) error {
+func (a *EventWriter) WriteNew(m state.State) error {
 	for {
 		a.mu.Lock()
 		left := a.left
 		a.mu.Unlock()
 		if len(left) == 0 {
-			return a.follow(m.Audit())
+			return a.follow(m.AuditLog())
 		}
 		if err := a.follow(&left[0]); err != nil {
 			return err
@@ -77,7 +77,7 @@ func (a *Audit) Follow(m state.Machine) error {
 	}
 }
 
-func (a *Audit) follow(events *audit.Log) error {
+func (a *EventWriter) follow(events *audit.Log) error {
 	if a.file == nil {
 		if err := a.find(); err != nil {
 			return err
@@ -89,7 +89,7 @@ func (a *Audit) follow(events *audit.Log) error {
 	}
 	if why := a.missing(events); why != "" {
 		base, hash := events.Base()
-		line, err := appendLine(nil, Line{Gap: &Gap{After: a.seq, Until: base, Why: why}, Hash: hash.String()})
+		line, err := appendLine(nil, Line{Gap: &Gap{After: a.seq, Until: base, Reason: why}, Hash: hash.String()})
 		if err != nil {
 			return err
 		}
@@ -100,7 +100,7 @@ func (a *Audit) follow(events *audit.Log) error {
 	var chunk, line []byte
 	var err error
 	seq, hash := a.seq, a.hash
-	for e := range events.After(a.seq) {
+	for e := range events.EventsAfter(a.seq) {
 		if line, err = appendEvent(line[:0], e); err != nil {
 			return err
 		}
@@ -123,7 +123,7 @@ func (a *Audit) follow(events *audit.Log) error {
 }
 
 // missing says why the files cannot go on with the next event; empty: they can.
-func (a *Audit) missing(events *audit.Log) string {
+func (a *EventWriter) missing(events *audit.Log) string {
 	if base, _ := events.Base(); a.seq < base {
 		return "this node was away for longer than the cluster remembers: another node's files have these"
 	}
@@ -134,11 +134,11 @@ func (a *Audit) missing(events *audit.Log) string {
 }
 
 // write adds whole lines, which end with the event seq.
-func (a *Audit) write(lines []byte, seq uint64, hash audit.Hash) error {
+func (a *EventWriter) write(lines []byte, seq uint64, hash audit.Hash) error {
 	var first []byte
 	if a.seq > 0 {
 		var err error
-		if first, err = appendLine(nil, Line{Follows: a.seq, Hash: a.hash.String()}); err != nil {
+		if first, err = appendLine(nil, Line{PreviousSeq: a.seq, Hash: a.hash.String()}); err != nil {
 			return err
 		}
 	}
@@ -151,7 +151,7 @@ func (a *Audit) write(lines []byte, seq uint64, hash audit.Hash) error {
 
 // find opens the files where earlier processes ended. A line cut short, by a kill, is written
 // again.
-func (a *Audit) find() error {
+func (a *EventWriter) find() error {
 	if err := os.MkdirAll(a.dir, 0o700); err != nil {
 		return err
 	}
@@ -175,7 +175,7 @@ func (a *Audit) find() error {
 }
 
 // readEnd takes over the last whole line of a file, and gives how many bytes its whole lines are.
-func (a *Audit) readEnd(number int) (size int64, err error) {
+func (a *EventWriter) readEnd(number int) (size int64, err error) {
 	file, err := os.Open(a.path(number))
 	if errors.Is(err, fs.ErrNotExist) {
 		return 0, nil // archived
@@ -204,7 +204,7 @@ func (a *Audit) readEnd(number int) (size int64, err error) {
 	return from + int64(whole), a.takeOver(last[bytes.LastIndexByte(last, '\n')+1:])
 }
 
-func (a *Audit) takeOver(line []byte) error {
+func (a *EventWriter) takeOver(line []byte) error {
 	var l Line
 	if err := json.Unmarshal(line, &l); err != nil {
 		return err
@@ -217,8 +217,8 @@ func (a *Audit) takeOver(line []byte) error {
 	switch {
 	case l.Gap != nil:
 		a.seq = l.Gap.Until
-	case l.Follows != 0:
-		a.seq = l.Follows
+	case l.PreviousSeq != 0:
+		a.seq = l.PreviousSeq
 	case l.Event != nil:
 		a.seq = l.Seq
 	}
@@ -226,4 +226,4 @@ func (a *Audit) takeOver(line []byte) error {
 }
 
 // Close closes the files. Follow opens them again.
-func (a *Audit) Close() error { return a.close() }
+func (a *EventWriter) Close() error { return a.close() }

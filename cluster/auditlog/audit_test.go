@@ -17,15 +17,15 @@ import (
 )
 
 // changing is a machine with some changes.
-func changing(t *testing.T, m state.Machine, changes int) state.Machine {
+func changing(t *testing.T, m state.State, changes int) state.State {
 	t.Helper()
 	for i := range changes {
 		var results []state.Result
 		m, results, _ = m.Apply(m.Index()+1, []state.Entry{{
 			At: 1_800_000_000, Actor: "a1", Command: accounts.AddTenant{ID: fmt.Sprintf("t%d-%d", m.Index(), i), Name: "T"},
 		}})
-		if results[0].Refusal != nil {
-			t.Fatal(results[0].Refusal)
+		if results[0].Rejection != nil {
+			t.Fatal(results[0].Rejection)
 		}
 	}
 	return m
@@ -34,14 +34,14 @@ func changing(t *testing.T, m state.Machine, changes int) state.Machine {
 // readAudit checks all files, and gives how many events and gaps they have.
 func readAudit(t testing.TB, dir string) (events int, gaps []Gap) {
 	t.Helper()
-	c, err := chainOf(filepath.Join(dir, AuditName))
+	c, err := chainOf(filepath.Join(dir, EventLogName))
 	must(t, err)
 	return c.Count, c.Gaps
 }
 
 // chainOf follows the files of a directory as an auditor would.
-func chainOf(dir string) (*Chain, error) {
-	c := new(Chain)
+func chainOf(dir string) (*Verifier, error) {
+	c := new(Verifier)
 	files, _ := filepath.Glob(filepath.Join(dir, "*.jsonl"))
 	for _, f := range files {
 		text, err := os.ReadFile(f)
@@ -49,12 +49,12 @@ func chainOf(dir string) (*Chain, error) {
 			return c, err
 		}
 		for line := range bytes.Lines(text) {
-			if _, err := c.Line(bytes.TrimSuffix(line, []byte("\n"))); err != nil {
+			if _, err := c.VerifyLine(bytes.TrimSuffix(line, []byte("\n"))); err != nil {
 				return c, fmt.Errorf("%s: %w", filepath.Base(f), err)
 			}
 		}
 	}
-	return c, c.Empty()
+	return c, c.CheckNotEmpty()
 }
 
 func must(t testing.TB, err error) {
@@ -64,11 +64,11 @@ func must(t testing.TB, err error) {
 	}
 }
 
-func followed(t *testing.T, dir string, limit int64, m state.Machine) *Audit {
+func followed(t *testing.T, dir string, limit int64, m state.State) *EventWriter {
 	t.Helper()
-	tr := NewAudit(dir)
+	tr := NewEventWriter(dir)
 	tr.limit = limit
-	must(t, tr.Follow(m))
+	must(t, tr.WriteNew(m))
 	return tr
 }
 
@@ -80,7 +80,7 @@ func TestAuditFilesResumeWithoutGapOrDuplicate(t *testing.T) {
 	must(t, os.Truncate(tr.path(1), tr.size-7))
 	m = changing(t, m, 10)
 	tr = followed(t, dir, auditFile, m)
-	must(t, tr.Follow(m))
+	must(t, tr.WriteNew(m))
 	must(t, tr.Close())
 	followed(t, dir, auditFile, m)
 	if changes, gaps := readAudit(t, dir); changes != 20 || len(gaps) != 0 {
@@ -93,7 +93,7 @@ func TestAuditFilesResumeWithoutGapOrDuplicate(t *testing.T) {
 func TestWhatAFailedSyncLostIsWrittenAgain(t *testing.T) {
 	for failing := 1; failing <= 12; failing++ {
 		dir := t.TempDir()
-		tr := NewAudit(dir)
+		tr := NewEventWriter(dir)
 		tr.limit = 2000
 		syncs, good := 0, make(map[string]int64)
 		tr.sync = func(f *os.File) error {
@@ -111,14 +111,14 @@ func TestWhatAFailedSyncLostIsWrittenAgain(t *testing.T) {
 		m, failed := state.Empty(), 0
 		for range 8 {
 			m = changing(t, m, 5)
-			if err := tr.Follow(m); err == nil {
+			if err := tr.WriteNew(m); err == nil {
 				continue
 			}
 			failed++
 			if info, err := os.Stat(tr.path(tr.number)); err == nil && info.Size() > good[tr.path(tr.number)] {
 				t.Errorf("sync %d failed: a successor would read %d bytes, of which %d are kept", failing, info.Size(), good[tr.path(tr.number)])
 			}
-			must(t, tr.Follow(m))
+			must(t, tr.WriteNew(m))
 		}
 		must(t, tr.Close())
 		if changes, gaps := readAudit(t, dir); failed != 1 || changes != 40 || len(gaps) != 0 {
@@ -134,7 +134,7 @@ func TestAuditFilesRotate(t *testing.T) {
 		m = changing(t, m, 5)
 		followed(t, dir, 2000, m)
 	}
-	files, err := filepath.Glob(filepath.Join(dir, AuditName, "*"))
+	files, err := filepath.Glob(filepath.Join(dir, EventLogName, "*"))
 	must(t, err)
 	if len(files) < 5 {
 		t.Errorf("%d files", len(files))
@@ -166,20 +166,20 @@ func TestAuditFilesNoteWhatIsMissing(t *testing.T) {
 	m := changing(t, state.Empty(), 5)
 	followed(t, dir, auditFile, m)
 	// Away for longer than the machine remembers.
-	for n := 0; n < audit.MaxEvents+10; n += state.MaxBatch {
-		entries := make([]state.Entry, state.MaxBatch)
+	for n := 0; n < audit.MaxEvents+10; n += state.MaxBatchCommands {
+		entries := make([]state.Entry, state.MaxBatchCommands)
 		for i := range entries {
 			entries[i] = state.Entry{At: 1_800_000_000, Command: accounts.PatchTenant{ID: "t0-0", Suspended: new(i%2 == 0)}}
 		}
 		m, _, _ = m.Apply(m.Index()+1, entries)
 	}
 	tr := followed(t, dir, auditFile, m)
-	base, _ := m.Audit().Base()
+	base, _ := m.AuditLog().Base()
 	changes, gaps := readAudit(t, dir)
-	if changes != audit.MaxEvents+5 || len(gaps) != 1 || gaps[0].After != 5 || gaps[0].Until != base || gaps[0].Why == "" {
+	if changes != audit.MaxEvents+5 || len(gaps) != 1 || gaps[0].After != 5 || gaps[0].Until != base || gaps[0].Reason == "" {
 		t.Errorf("%d changes, %+v", changes, gaps)
 	}
-	must(t, tr.Follow(m))
+	must(t, tr.WriteNew(m))
 	if again, _ := readAudit(t, dir); again != changes {
 		t.Error("written twice")
 	}
@@ -191,15 +191,15 @@ func TestAuditFilesNoteThatABackupReplacedTheState(t *testing.T) {
 	written := changing(t, common, 5)
 	tr := followed(t, dir, auditFile, written)
 	// Behind, as after a power cut: it catches up.
-	must(t, tr.Follow(changing(t, common, 2)))
+	must(t, tr.WriteNew(changing(t, common, 2)))
 	if tr.seq != 8 {
 		t.Fatalf("it went back to %d", tr.seq)
 	}
 	// In the second before a restore, two more events came. They belong into the files too.
-	tr.Replaced(*changing(t, written, 2).Audit())
-	must(t, tr.Follow(common))
+	tr.StateReplaced(*changing(t, written, 2).AuditLog())
+	must(t, tr.WriteNew(common))
 	other, _, _ := common.Apply(common.Index()+1, []state.Entry{{At: 1_900_000_000, Command: accounts.AddTenant{ID: "other", Name: "O"}}})
-	must(t, tr.Follow(other))
+	must(t, tr.WriteNew(other))
 	changes, gaps := readAudit(t, dir)
 	if changes != 8+2+3+1 || len(gaps) != 1 || gaps[0].After != 10 || gaps[0].Until != 0 {
 		t.Errorf("%d changes, %+v", changes, gaps)
@@ -208,8 +208,8 @@ func TestAuditFilesNoteThatABackupReplacedTheState(t *testing.T) {
 
 func TestDiskThatTakesNoAuditFilesIsAProblem(t *testing.T) {
 	dir := t.TempDir()
-	must(t, os.WriteFile(filepath.Join(dir, AuditName), nil, 0o600))
-	if err := NewAudit(dir).Follow(changing(t, state.Empty(), 1)); err == nil {
+	must(t, os.WriteFile(filepath.Join(dir, EventLogName), nil, 0o600))
+	if err := NewEventWriter(dir).WriteNew(changing(t, state.Empty(), 1)); err == nil {
 		t.Error("nothing was wrong")
 	}
 }

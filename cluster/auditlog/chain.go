@@ -11,7 +11,7 @@ import (
 
 // Chain checks the lines of files one after the other. The zero value begins with whatever line
 // comes first: older files may be archived elsewhere.
-type Chain struct {
+type Verifier struct {
 	seq   uint64
 	hash  audit.Hash
 	begun bool
@@ -19,19 +19,21 @@ type Chain struct {
 	Gaps []Gap
 	// Count is the number of entries seen, First that of the first one, and Reads says that they
 	// are key reads.
-	Count int
-	First uint64
-	Reads bool
+	Count       int
+	First       uint64
+	HasKeyReads bool
 }
 
 // After is a chain that goes on behind an entry.
-func After(seq uint64, hash audit.Hash) Chain { return Chain{seq: seq, hash: hash, begun: true} }
+func NewVerifierAfter(seq uint64, hash audit.Hash) Verifier {
+	return Verifier{seq: seq, hash: hash, begun: true}
+}
 
 // End is the last entry's number, and the hash that the chain has with it.
-func (c *Chain) End() (uint64, audit.Hash) { return c.seq, c.hash }
+func (c *Verifier) Head() (uint64, audit.Hash) { return c.seq, c.hash }
 
 // Line checks one line, to the byte, without its end.
-func (c *Chain) Line(line []byte) (*Line, error) {
+func (c *Verifier) VerifyLine(line []byte) (*Line, error) {
 	if len(line) >= maxLine {
 		return nil, fmt.Errorf("behind entry %d: a line of %d bytes", c.seq, len(line))
 	}
@@ -51,14 +53,14 @@ func (c *Chain) Line(line []byte) (*Line, error) {
 	switch {
 	case l.Gap != nil:
 		err = c.gap(l.Gap, hash)
-	case l.Follows != 0:
-		err = c.follows(l.Follows, hash)
+	case l.PreviousSeq != 0:
+		err = c.follows(l.PreviousSeq, hash)
 	case l.Read != nil:
-		c.Reads = true
+		c.HasKeyReads = true
 		err = c.entry(l.Read.Seq, hash, func(before audit.Hash) (audit.Hash, error) { return nextRead(before, read), nil })
 	default:
 		l.Event.Hash = l.Hash
-		err = c.Event(l.Event)
+		err = c.VerifyEvent(l.Event)
 	}
 	return &l, err
 }
@@ -79,7 +81,7 @@ func rawRead(line []byte) []byte {
 // one says whether a line is one thing.
 func (l *Line) one() bool {
 	things := 0
-	for _, is := range []bool{l.Event != nil, l.Read != nil, l.Gap != nil, l.Follows != 0} {
+	for _, is := range []bool{l.Event != nil, l.Read != nil, l.Gap != nil, l.PreviousSeq != 0} {
 		if is {
 			things++
 		}
@@ -88,15 +90,15 @@ func (l *Line) one() bool {
 }
 
 // Event checks an event that did not come as a line.
-func (c *Chain) Event(e *audit.Event) error {
+func (c *Verifier) VerifyEvent(e *audit.Event) error {
 	hash, err := audit.ParseHash(e.Hash)
 	if err != nil {
 		return fmt.Errorf("entry %d: %w", e.Seq, err)
 	}
-	return c.entry(e.Seq, hash, func(before audit.Hash) (audit.Hash, error) { return e.Next(before), nil })
+	return c.entry(e.Seq, hash, func(before audit.Hash) (audit.Hash, error) { return e.ChainHash(before), nil })
 }
 
-func (c *Chain) entry(seq uint64, hash audit.Hash, next func(before audit.Hash) (audit.Hash, error)) error {
+func (c *Verifier) entry(seq uint64, hash audit.Hash, next func(before audit.Hash) (audit.Hash, error)) error {
 	if seq == 0 || c.begun && seq != c.seq+1 {
 		return fmt.Errorf("entry %d follows entry %d: entries were added or taken away", seq, c.seq)
 	}
@@ -118,7 +120,7 @@ func (c *Chain) entry(seq uint64, hash audit.Hash, next func(before audit.Hash) 
 }
 
 // gap goes on behind what is missing. After a restore of a backup that is an earlier place.
-func (c *Chain) gap(g *Gap, hash audit.Hash) error {
+func (c *Verifier) gap(g *Gap, hash audit.Hash) error {
 	if c.begun && g.After != c.seq || g.Until > 1<<62 {
 		return fmt.Errorf("a gap after entry %d follows entry %d", g.After, c.seq)
 	}
@@ -128,7 +130,7 @@ func (c *Chain) gap(g *Gap, hash audit.Hash) error {
 }
 
 // follows checks that no file is missing between two.
-func (c *Chain) follows(seq uint64, hash audit.Hash) error {
+func (c *Verifier) follows(seq uint64, hash audit.Hash) error {
 	if seq > 1<<62 || c.begun && (seq != c.seq || hash != c.hash) {
 		return fmt.Errorf("this file follows entry %d, the one before it ends with entry %d: a file between them is missing, or was altered", seq, c.seq)
 	}
@@ -137,7 +139,7 @@ func (c *Chain) follows(seq uint64, hash audit.Hash) error {
 }
 
 // Empty says that there was nothing to check.
-func (c *Chain) Empty() error {
+func (c *Verifier) CheckNotEmpty() error {
 	if c.Count == 0 && len(c.Gaps) == 0 {
 		return errors.New("no entries in the files given")
 	}

@@ -21,7 +21,7 @@ type Line struct {
 	Gap  *Gap     `json:"gap,omitempty"`
 	// Follows is the number of the last entry of the files before. It begins a file, so that the
 	// file can be checked without them.
-	Follows uint64 `json:"follows,omitempty"`
+	PreviousSeq uint64 `json:"follows,omitempty"`
 	// Hash is the chain's: of an entry SHA-256 of the hash before it and the entry (Next), of
 	// the others that of the last entry before the next one.
 	Hash string `json:"hash"`
@@ -30,9 +30,9 @@ type Line struct {
 // Gap says that the entries between (After, Until] are not in the files, or are not what they
 // were.
 type Gap struct {
-	After uint64 `json:"after"`
-	Until uint64 `json:"until"`
-	Why   string `json:"why"`
+	After  uint64 `json:"after"`
+	Until  uint64 `json:"until"`
+	Reason string `json:"why"`
 }
 
 // KeyRead is the first release of a private key to an access token on a node.
@@ -50,7 +50,7 @@ type KeyRead struct {
 
 // Next is the hash of a key read that follows an entry with the hash before: SHA-256 of that
 // hash and the JSON of the read as it stands in its line.
-func (r *KeyRead) Next(before audit.Hash) (audit.Hash, error) {
+func (r *KeyRead) HashAfter(before audit.Hash) (audit.Hash, error) {
 	text, err := marshal(r)
 	if err != nil {
 		return before, err

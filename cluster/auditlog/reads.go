@@ -14,7 +14,7 @@ import (
 
 const (
 	// ReadsName names the directory of key reads in the data directory, and its files.
-	ReadsName = "reads"
+	KeyAccessLogName = "reads"
 	// readsFile is the size at which a file is closed and the next one begun, some
 	// 100,000 entries. Retention says when files are removed.
 	readsFile = 32 << 20
@@ -24,7 +24,7 @@ const (
 )
 
 // ErrJournal: the key must not leave, because that cannot be written down.
-var ErrJournal = errors.New("the journal of key reads cannot be written")
+var ErrKeyAccessLog = errors.New("the journal of key reads cannot be written")
 
 // Reads writes down which key was first released to whom, before it leaves.
 // Whoever takes a node's disk or a token can read keys, and this is how one finds
@@ -34,13 +34,13 @@ var ErrJournal = errors.New("the journal of key reads cannot be written")
 //
 // The journal is the node's own, so that mail servers get keys without a quorum. How far it
 // goes is written to the log once a minute, so that nobody can cut off its end unseen.
-type Reads struct {
+type KeyAccessLog struct {
 	// files is the writer's alone, or of who holds mu while nobody writes.
 	files
 	node string
 	now  func() time.Time
 	// committed is where the cluster says that the journal ended, and from when on.
-	committed func() (nodes.ReadsHead, bool)
+	committed func() (nodes.KeyAccessHead, bool)
 	grew      chan struct{} // has a value once there are entries that nobody was told of
 
 	mu      sync.Mutex // guards all below
@@ -79,25 +79,25 @@ type readBatch struct {
 
 // NewReads makes the journal of a node. committed says where the cluster knows that the journal
 // ended, and false where the cluster knows nothing.
-func NewReads(dataDir, node string, now func() time.Time, committed func() (nodes.ReadsHead, bool)) *Reads {
-	return &Reads{
-		files: newFiles(dataDir, ReadsName, readsFile), node: node, now: now,
+func NewKeyAccessLog(dataDir, node string, now func() time.Time, committed func() (nodes.KeyAccessHead, bool)) *KeyAccessLog {
+	return &KeyAccessLog{
+		files: newFiles(dataDir, KeyAccessLogName, readsFile), node: node, now: now,
 		committed: committed, known: make(map[readID]struct{}), grew: make(chan struct{}, 1),
 	}
 }
 
 // Grew has a value once there are entries that nobody was told of.
-func (j *Reads) Grew() <-chan struct{} { return j.grew }
+func (j *KeyAccessLog) Appended() <-chan struct{} { return j.grew }
 
 // Release notes that a private key is about to leave this node. It waits until a first release
 // is on the disk; others are counted. Where it fails the key must not leave: ErrJournal.
-func (j *Reads) Release(r KeyRead) error {
+func (j *KeyAccessLog) RecordKeyRead(r KeyRead) error {
 	r.Node, r.At = j.node, j.now().UTC().Truncate(time.Second)
 	id := idOf(&r)
 	j.mu.Lock()
 	if err := j.ready(); err != nil {
 		j.mu.Unlock()
-		return fmt.Errorf("%w: %w", ErrJournal, err)
+		return fmt.Errorf("%w: %w", ErrKeyAccessLog, err)
 	}
 	if _, ok := j.known[id]; ok {
 		j.repeats++
@@ -112,13 +112,13 @@ func (j *Reads) Release(r KeyRead) error {
 	j.mu.Unlock()
 	<-b.done
 	if b.err != nil {
-		return fmt.Errorf("%w: %w", ErrJournal, b.err)
+		return fmt.Errorf("%w: %w", ErrKeyAccessLog, b.err)
 	}
 	return nil
 }
 
 // join puts a first release into the batch that is to be written with it.
-func (j *Reads) join(r *KeyRead, id readID) *readBatch {
+func (j *KeyAccessLog) join(r *KeyRead, id readID) *readBatch {
 	for _, b := range []*readBatch{j.current, j.batch} {
 		if b == nil {
 			continue
@@ -138,7 +138,7 @@ func (j *Reads) join(r *KeyRead, id readID) *readBatch {
 
 // ready opens the files. What was released before is in them, so that without
 // them nothing is known to be a repeat.
-func (j *Reads) ready() error {
+func (j *KeyAccessLog) ready() error {
 	if j.opened {
 		return nil
 	}
@@ -148,7 +148,7 @@ func (j *Reads) ready() error {
 }
 
 // write writes batches until none waits. It holds mu but while the disk works.
-func (j *Reads) write() {
+func (j *KeyAccessLog) write() {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	for j.batch != nil {
@@ -172,13 +172,13 @@ func (j *Reads) write() {
 }
 
 // add writes entries. Of seq and hash the writer is the only user but for Head.
-func (j *Reads) add(reads []*KeyRead) error {
+func (j *KeyAccessLog) add(reads []*KeyRead) error {
 	var lines []byte
 	seq, hash := j.seq, j.hash
 	for _, r := range reads {
 		seq++
 		r.Seq = seq
-		next, err := r.Next(hash)
+		next, err := r.HashAfter(hash)
 		if err != nil {
 			return err
 		}
@@ -190,7 +190,7 @@ func (j *Reads) add(reads []*KeyRead) error {
 	var first []byte
 	if j.seq > 0 {
 		var err error
-		if first, err = appendLine(nil, Line{Follows: j.seq, Hash: j.hash.String()}); err != nil {
+		if first, err = appendLine(nil, Line{PreviousSeq: j.seq, Hash: j.hash.String()}); err != nil {
 			return err
 		}
 	}
@@ -208,14 +208,14 @@ func (j *Reads) add(reads []*KeyRead) error {
 }
 
 // Head is where the journal ends, and how often what it has was read again.
-func (j *Reads) Head() (seq uint64, hash audit.Hash, repeats uint64) {
+func (j *KeyAccessLog) Head() (seq uint64, hash audit.Hash, repeats uint64) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return j.seq, j.hash, j.repeats
 }
 
 // Problems says why first releases are refused, and what is missing.
-func (j *Reads) Problems() (list []string) {
+func (j *KeyAccessLog) Problems() (list []string) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.failed != nil {

@@ -13,7 +13,7 @@ import (
 
 // find reads what the last files have and opens them where they end. A line cut short, by a
 // kill, was never released. Called with mu held.
-func (j *Reads) find() (err error) {
+func (j *KeyAccessLog) find() (err error) {
 	if err := os.MkdirAll(j.dir, 0o700); err != nil {
 		return err
 	}
@@ -45,10 +45,10 @@ func (j *Reads) find() (err error) {
 // readEnd reads the last two files, and says whether the newest is damaged and
 // whether the entry that the cluster knows of is among what was read, as it was.
 // Of older files nothing is remembered: their keys are noted anew when read.
-func (j *Reads) readEnd(all []numberedFile, committed nodes.ReadsHead) (last int, size int64, damaged, agrees bool) {
+func (j *KeyAccessLog) readEnd(all []numberedFile, committed nodes.KeyAccessHead) (last int, size int64, damaged, agrees bool) {
 	last = 1
 	agrees = committed.Seq == 0
-	chain := Chain{}
+	chain := Verifier{}
 	for i, f := range all[max(0, len(all)-2):] {
 		var err error
 		last = f.number
@@ -58,7 +58,7 @@ func (j *Reads) readEnd(all []numberedFile, committed nodes.ReadsHead) (last int
 		})
 		if damaged = err != nil; damaged {
 			j.cut = fmt.Errorf("%s: %w", j.path(last), err)
-			chain = Chain{seq: chain.seq, hash: chain.hash}
+			chain = Verifier{seq: chain.seq, hash: chain.hash}
 		}
 		j.seq, j.hash = chain.seq, chain.hash
 	}
@@ -68,8 +68,8 @@ func (j *Reads) readEnd(all []numberedFile, committed nodes.ReadsHead) (last int
 // goOn notes that entries are missing, and goes on behind all that the cluster knows
 // of. Keys are released all the same: that is what the node is for, and nothing can
 // undo what happened. Called with mu held.
-func (j *Reads) goOn(committed nodes.ReadsHead, why error) error {
-	gap := Gap{After: j.seq, Until: max(j.seq, committed.Seq), Why: why.Error()}
+func (j *KeyAccessLog) goOn(committed nodes.KeyAccessHead, why error) error {
+	gap := Gap{After: j.seq, Until: max(j.seq, committed.Seq), Reason: why.Error()}
 	hash := j.hash
 	if committed.Seq >= j.seq {
 		hash = committed.Head
@@ -87,7 +87,7 @@ func (j *Reads) goOn(committed nodes.ReadsHead, why error) error {
 
 // Check opens the files, and notes where the cluster came to know of more than
 // they have: a node that starts may learn that only later.
-func (j *Reads) Check() error {
+func (j *KeyAccessLog) Check() error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if err := j.ready(); err != nil || j.writing {
@@ -100,7 +100,7 @@ func (j *Reads) Check() error {
 }
 
 // Close closes the files, unless they are being written to. The next release opens them again.
-func (j *Reads) Close() error {
+func (j *KeyAccessLog) Close() error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if !j.opened || j.writing {
@@ -111,7 +111,7 @@ func (j *Reads) Close() error {
 }
 
 // read follows the whole lines of a file, and gives how many bytes they are.
-func (j *Reads) read(number int, chain *Chain, each func(*Line)) (size int64, err error) {
+func (j *KeyAccessLog) read(number int, chain *Verifier, each func(*Line)) (size int64, err error) {
 	file, err := os.Open(j.path(number))
 	if err != nil {
 		return 0, err
@@ -129,7 +129,7 @@ func (j *Reads) read(number int, chain *Chain, each func(*Line)) (size int64, er
 		if end < 0 {
 			return size, nil
 		}
-		l, err := chain.Line(text[:end])
+		l, err := chain.VerifyLine(text[:end])
 		if err != nil {
 			return size, err
 		}

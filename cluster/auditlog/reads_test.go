@@ -18,21 +18,21 @@ import (
 
 // diary is a journal in a directory of its own, with what the cluster knows of it.
 type diary struct {
-	*Reads
+	*KeyAccessLog
 	t         testing.TB
-	committed nodes.ReadsHead
+	committed nodes.KeyAccessHead
 }
 
 func newDiary(t testing.TB) *diary {
 	t.Helper()
 	d := &diary{t: t}
-	d.Reads = d.open(t.TempDir())
+	d.KeyAccessLog = d.open(t.TempDir())
 	return d
 }
 
-func (d *diary) open(dir string) *Reads {
-	return NewReads(dir, "node-1", func() time.Time { return time.Unix(1_800_000_000, 0) },
-		func() (nodes.ReadsHead, bool) { return d.committed, d.committed.Seq > 0 })
+func (d *diary) open(dir string) *KeyAccessLog {
+	return NewKeyAccessLog(dir, "node-1", func() time.Time { return time.Unix(1_800_000_000, 0) },
+		func() (nodes.KeyAccessHead, bool) { return d.committed, d.committed.Seq > 0 })
 }
 
 // again is the same directory after a restart.
@@ -41,12 +41,12 @@ func (d *diary) again() {
 	if err := d.Close(); err != nil {
 		d.t.Fatal(err)
 	}
-	d.Reads = d.open(filepath.Dir(d.dir))
+	d.KeyAccessLog = d.open(filepath.Dir(d.dir))
 }
 
 func (d *diary) read(token string, key uint32) {
 	d.t.Helper()
-	if err := d.Release(readOf(token, key)); err != nil {
+	if err := d.RecordKeyRead(readOf(token, key)); err != nil {
 		d.t.Fatal(err)
 	}
 }
@@ -110,7 +110,7 @@ func TestWhatAFailedSyncLeftIsNoEntryOfAFileThatIsFull(t *testing.T) {
 	d := newDiary(t)
 	d.read("one", 1)
 	d.sync = func(*os.File) error { return errors.New("input/output error") }
-	if err := d.Release(readOf("two", 1)); !errors.Is(err, ErrJournal) {
+	if err := d.RecordKeyRead(readOf("two", 1)); !errors.Is(err, ErrKeyAccessLog) {
 		t.Fatalf("%v", err)
 	}
 	d.sync = (*os.File).Sync
@@ -133,7 +133,7 @@ func TestWhatAKilledNodeLeftUnsyncedIsSyncedBeforeItCounts(t *testing.T) {
 	d.read("one", 1)
 	d.again()
 	d.sync = func(*os.File) error { return errors.New("input/output error") }
-	if err := d.Release(readOf("one", 1)); !errors.Is(err, ErrJournal) {
+	if err := d.RecordKeyRead(readOf("one", 1)); !errors.Is(err, ErrKeyAccessLog) {
 		t.Errorf("released as a repeat, of which nobody knows whether it is on disk: %v", err)
 	}
 	d.sync = (*os.File).Sync
@@ -144,9 +144,9 @@ func TestWhatAKilledNodeLeftUnsyncedIsSyncedBeforeItCounts(t *testing.T) {
 // Nor does a process that begins where this one ends find what was never released.
 func TestWhatASyncFailedForIsNotLeftInTheFile(t *testing.T) {
 	for name, fails := range map[string]func(d *diary) error{
-		"an entry": func(d *diary) error { return d.Release(readOf("two", 1)) },
+		"an entry": func(d *diary) error { return d.RecordKeyRead(readOf("two", 1)) },
 		"a gap": func(d *diary) error {
-			d.committed = nodes.ReadsHead{Node: "node-1", Seq: 1 << 60}
+			d.committed = nodes.KeyAccessHead{Node: "node-1", Seq: 1 << 60}
 			return d.Check()
 		},
 	} {
@@ -159,7 +159,7 @@ func TestWhatASyncFailedForIsNotLeftInTheFile(t *testing.T) {
 		if info, err := os.Stat(d.path(1)); err != nil || info.Size() != d.size {
 			t.Errorf("%s: the file has %d bytes, of which %d count (%v)", name, info.Size(), d.size, err)
 		}
-		d.sync, d.committed = (*os.File).Sync, nodes.ReadsHead{}
+		d.sync, d.committed = (*os.File).Sync, nodes.KeyAccessHead{}
 		d.read("three", 1)
 		d.again()
 		d.read("three", 1)
@@ -172,7 +172,7 @@ func TestReleasesAtOnceShareASyncAndEachIsWrittenOnce(t *testing.T) {
 	var all sync.WaitGroup
 	for n := range 400 {
 		all.Go(func() {
-			if err := d.Release(readOf(fmt.Sprint(n%20), uint32(n%5))); err != nil {
+			if err := d.RecordKeyRead(readOf(fmt.Sprint(n%20), uint32(n%5))); err != nil {
 				t.Error(err)
 			}
 		})
@@ -193,7 +193,7 @@ func TestFullDiskStopsFirstReleasesAndNoOthers(t *testing.T) {
 	d.sync = func(*os.File) error { return full }
 	long := readOf("two", 1)
 	long.Domain = strings.Repeat("a.", 100) + "test."
-	if err := d.Release(long); !errors.Is(err, ErrJournal) || !errors.Is(err, full) {
+	if err := d.RecordKeyRead(long); !errors.Is(err, ErrKeyAccessLog) || !errors.Is(err, full) {
 		t.Fatalf("%v", err)
 	}
 	d.read("one", 1)
@@ -288,7 +288,7 @@ func TestWhatIsMissingShows(t *testing.T) {
 			if err := damage(d.path(1), text); err != nil {
 				t.Fatal(err)
 			}
-			d.Reads = d.open(filepath.Dir(d.dir))
+			d.KeyAccessLog = d.open(filepath.Dir(d.dir))
 			d.read("two", 7)
 			if p := d.Problems(); len(p) != 1 {
 				t.Errorf("problems: %q", p)
@@ -311,7 +311,7 @@ func TestWhatIsMissingShows(t *testing.T) {
 func TestJournalNoticesLaterWhatTheClusterKnows(t *testing.T) {
 	d := newDiary(t)
 	d.read("one", 1)
-	d.committed = nodes.ReadsHead{Node: "node-1", Seq: 9, Head: audit.Hash{9}, Repeats: 4}
+	d.committed = nodes.KeyAccessHead{Node: "node-1", Seq: 9, Head: audit.Hash{9}, Repeats: 4}
 	if err := d.Check(); err != nil {
 		t.Fatal(err)
 	}
@@ -353,14 +353,14 @@ func TestAFieldOfALaterReleaseIsNoTampering(t *testing.T) {
 		return []byte(`{"read":` + read + `,"hash":"` + hash.String() + `"}`)
 	}
 	first, second := line(`{"seq":1,"token":"a1","planet":"Mars"}`), line(`{"seq":2,"token":"a1"}`)
-	var c Chain
+	var c Verifier
 	for _, l := range [][]byte{first, second} {
-		if _, err := c.Line(l); err != nil {
+		if _, err := c.VerifyLine(l); err != nil {
 			t.Errorf("%s: %v", l, err)
 		}
 	}
 	for _, bad := range []string{strings.Replace(string(first), "Mars", "Moon", 1), strings.Replace(string(first), `,"hash"`, `,"follows":9,"hash"`, 1)} {
-		if _, err := new(Chain).Line([]byte(bad)); err == nil {
+		if _, err := new(Verifier).VerifyLine([]byte(bad)); err == nil {
 			t.Errorf("%s was taken", bad)
 		}
 	}

@@ -25,9 +25,9 @@ const keptFiles = 2
 // zero value keeps all, forever.
 type Retention struct {
 	// Age removes a file once its last line is older; 0: none is too old.
-	Age time.Duration
+	MaxAge time.Duration
 	// Bytes removes the oldest files of a directory that has more; 0: as many as come.
-	Bytes int64
+	MaxBytes int64
 }
 
 // Prune removes the oldest files of a directory, one after the other, so that what is left
@@ -44,8 +44,8 @@ func (r Retention) Prune(dataDir, name string, now time.Time) (gone []string, er
 		total += f.info.Size()
 	}
 	for _, f := range files[:max(0, len(files)-keptFiles)] {
-		old := r.Age > 0 && now.Sub(f.info.ModTime()) > r.Age
-		if !old && (r.Bytes == 0 || total <= r.Bytes) {
+		old := r.MaxAge > 0 && now.Sub(f.info.ModTime()) > r.MaxAge
+		if !old && (r.MaxBytes == 0 || total <= r.MaxBytes) {
 			break
 		}
 		if err := os.Remove(filepath.Join(dir, f.info.Name())); err != nil {

@@ -37,12 +37,12 @@ func TestOldFilesAreRemovedByAgeAndBySize(t *testing.T) {
 		gone int
 	}{
 		"nothing unless asked":           {Retention{}, 0},
-		"older than five days":           {Retention{Age: 5*24*time.Hour + time.Hour}, 3},
-		"more than 450 bytes":            {Retention{Bytes: 450}, 4},
-		"exactly 400 bytes":              {Retention{Bytes: 400}, 4},
-		"either":                         {Retention{Age: 7*24*time.Hour + time.Hour, Bytes: 650}, 2},
-		"the two newest stay, how old":   {Retention{Age: time.Second}, 6},
-		"the two newest stay, how large": {Retention{Bytes: 1}, 6},
+		"older than five days":           {Retention{MaxAge: 5*24*time.Hour + time.Hour}, 3},
+		"more than 450 bytes":            {Retention{MaxBytes: 450}, 4},
+		"exactly 400 bytes":              {Retention{MaxBytes: 400}, 4},
+		"either":                         {Retention{MaxAge: 7*24*time.Hour + time.Hour, MaxBytes: 650}, 2},
+		"the two newest stay, how old":   {Retention{MaxAge: time.Second}, 6},
+		"the two newest stay, how large": {Retention{MaxBytes: 1}, 6},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := aged(t, now, series...)
@@ -60,7 +60,7 @@ func TestOldFilesAreRemovedByAgeAndBySize(t *testing.T) {
 			}
 		})
 	}
-	if gone, err := (Retention{Bytes: 1}).Prune(t.TempDir(), "audit", now); err != nil || gone != nil {
+	if gone, err := (Retention{MaxBytes: 1}).Prune(t.TempDir(), "audit", now); err != nil || gone != nil {
 		t.Errorf("no directory: %q, %v", gone, err)
 	}
 }
@@ -72,14 +72,14 @@ func TestAuditFilesGoOnWhereOldOnesAreRemoved(t *testing.T) {
 	for range 20 {
 		m = changing(t, m, 5)
 		followed(t, dir, 2000, m)
-		_, err := Retention{Bytes: 5000}.Prune(dir, "audit", time.Now())
+		_, err := Retention{MaxBytes: 5000}.Prune(dir, "audit", time.Now())
 		must(t, err)
 	}
-	files, err := numbered(filepath.Join(dir, AuditName), "audit")
+	files, err := numbered(filepath.Join(dir, EventLogName), "audit")
 	if must(t, err); len(files) < 2 || len(files) > 3 || files[0].number == 1 {
 		t.Fatalf("%d files, the first %d", len(files), files[0].number)
 	}
-	text, err := os.ReadFile(filepath.Join(dir, AuditName, files[0].info.Name()))
+	text, err := os.ReadFile(filepath.Join(dir, EventLogName, files[0].info.Name()))
 	if must(t, err); !strings.HasPrefix(string(text), `{"follows":`) {
 		t.Errorf("the first file that is left does not say what it follows: %.80s", text)
 	}
@@ -95,7 +95,7 @@ func TestJournalOfKeyReadsIsWholeFromItsFirstFileOn(t *testing.T) {
 		d.read("one", n)
 	}
 	d.told()
-	gone, err := Retention{Bytes: 3000}.Prune(filepath.Dir(d.dir), "reads", time.Now())
+	gone, err := Retention{MaxBytes: 3000}.Prune(filepath.Dir(d.dir), "reads", time.Now())
 	if err != nil || len(gone) == 0 {
 		t.Fatalf("removed %q, %v", gone, err)
 	}

@@ -43,10 +43,10 @@ type Position struct {
 	// Base is the index of the last snapshot that replaced the machine at run
 	// time. Log entries up to it were superseded by that snapshot, and may even
 	// be of a tail that never was committed: they are not to be replayed.
-	Base uint64
+	RestoreIndex uint64
 	// Owed is set where this node lost entries that it may have acknowledged:
 	// it neither votes nor stands until its machine has reached this index.
-	Owed uint64
+	CatchUpIndex uint64
 }
 
 // Applied is the open file of the applied index.
@@ -159,8 +159,8 @@ func encodeSlot(v Position, sequence uint64) []byte {
 	b = append(b, slotMagic...)
 	b = binary.BigEndian.AppendUint64(b, sequence)
 	b = binary.BigEndian.AppendUint64(b, v.Index)
-	b = binary.BigEndian.AppendUint64(b, v.Base)
-	b = binary.BigEndian.AppendUint64(b, v.Owed)
+	b = binary.BigEndian.AppendUint64(b, v.RestoreIndex)
+	b = binary.BigEndian.AppendUint64(b, v.CatchUpIndex)
 	b = binary.BigEndian.AppendUint32(b, crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)))
 	return append(b, 0, 0, 0, 0)
 }
@@ -171,8 +171,8 @@ func decodeSlot(b []byte) (v Position, sequence uint64, ok bool) {
 		return v, 0, false
 	}
 	v.Index = binary.BigEndian.Uint64(b[16:])
-	v.Base = binary.BigEndian.Uint64(b[24:])
-	v.Owed = binary.BigEndian.Uint64(b[32:])
+	v.RestoreIndex = binary.BigEndian.Uint64(b[24:])
+	v.CatchUpIndex = binary.BigEndian.Uint64(b[32:])
 	return v, binary.BigEndian.Uint64(b[8:]), true
 }
 
@@ -184,7 +184,7 @@ func (a *Applied) Get() Position {
 }
 
 // Behind is how many applied entries would be forgotten if the machine lost power now.
-func (a *Applied) Behind() uint64 {
+func (a *Applied) NumUnsynced() uint64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.value.Index - min(a.synced.Index, a.value.Index)
@@ -197,7 +197,7 @@ func (a *Applied) Advance(index uint64) error {
 }
 
 // Set changes the position and returns once it is on disk.
-func (a *Applied) Set(change func(*Position)) error {
+func (a *Applied) Update(change func(*Position)) error {
 	if err := a.write(change); err != nil {
 		return err
 	}

@@ -121,8 +121,8 @@ func TestAppliedIndexOfAnotherReleaseIsRefused(t *testing.T) {
 
 func TestAppliedIndexKeepsBaseAndDebt(t *testing.T) {
 	m, path := newApplied(t)
-	want := Position{Index: 9, Base: 8, Owed: 12}
-	must(t, m.Set(func(v *Position) { *v = want }))
+	want := Position{Index: 9, RestoreIndex: 8, CatchUpIndex: 12}
+	must(t, m.Update(func(v *Position) { *v = want }))
 	must(t, m.Advance(10))
 	want.Index = 10
 	if got := reopen(t, path).Get(); got != want {
@@ -150,7 +150,7 @@ func must(t testing.TB, err error) {
 }
 
 func FuzzDecodeSlot(f *testing.F) {
-	f.Add(encodeSlot(Position{Index: 1, Base: 2, Owed: 3}, 4))
+	f.Add(encodeSlot(Position{Index: 1, RestoreIndex: 2, CatchUpIndex: 3}, 4))
 	f.Add(make([]byte, slotSize))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if len(b) < slotSize {

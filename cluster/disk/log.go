@@ -28,7 +28,7 @@ const (
 	// MaxLog bounds the log's file, in bytes: bbolt fails, and the node stops taking part,
 	// before the disk is full of log that compaction did not keep up with. It has room for the
 	// snapshot of an operator's restore beside that.
-	MaxLog = 16 << 30
+	MaxLogSize = 16 << 30
 )
 
 // Log is Raft's log, and what Raft keeps beside it (its stable store), in bbolt. Once Raft
@@ -63,7 +63,7 @@ func openLog(c Config) (*Log, error) {
 			NoFreelistSync:  true, // otherwise every commit writes the whole list
 			FreelistType:    bbolt.FreelistMapType,
 			InitialMmapSize: mapSize,
-			MaxSize:         MaxLog,
+			MaxSize:         MaxLogSize,
 		},
 	})
 	if errors.Is(err, berrors.ErrTimeout) {
@@ -80,7 +80,7 @@ func openLog(c Config) (*Log, error) {
 
 // ForRaft is called when Raft begins to use the log: from then on an error of the disk ends
 // the node's part in the cluster.
-func (s *Log) ForRaft() { s.running.Store(true) }
+func (s *Log) EnableFencing() { s.running.Store(true) }
 
 // guard runs one operation of bbolt. An error of the disk never returns to Raft.
 func (s *Log) guard(what string, do func() error) error {
@@ -91,8 +91,8 @@ func (s *Log) guard(what string, do func() error) error {
 	if !s.running.Load() {
 		return fmt.Errorf("%s in %s: %w", what, raftFile, err)
 	}
-	s.c.Failed(fmt.Errorf("%s in %s: %w", what, raftFile, err))
-	s.c.Park()
+	s.c.OnFailure(fmt.Errorf("%s in %s: %w", what, raftFile, err))
+	s.c.ExitGoroutine()
 	return err
 }
 
@@ -177,7 +177,7 @@ func (s *Log) damage(index uint64, cause error) {
 
 // Damages is how often damaged entries were read, and the highest index of one that is still
 // in the log; 0 if there is none.
-func (s *Log) Damages() (count, at uint64) {
+func (s *Log) CorruptReads() (count, at uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.damaged, s.damagedAt
@@ -214,7 +214,7 @@ func (b *logBase) stand(index uint64, l *raft.Log) bool {
 
 // Used is how many bytes of the log's file are in use. The file never gets smaller; what is
 // free in it is used again.
-func (s *Log) Used() (bytes int64, err error) {
+func (s *Log) UsedBytes() (bytes int64, err error) {
 	info, err := os.Stat(s.path)
 	if err != nil {
 		return 0, fmt.Errorf("reading the size of %s: %w", raftFile, err)
@@ -238,7 +238,7 @@ func (s *Log) StoreLogs(logs []*raft.Log) error {
 	for _, l := range logs {
 		size += int64(len(l.Data))
 	}
-	s.c.Appended(len(logs), size)
+	s.c.OnAppend(len(logs), size)
 	return err
 }
 
@@ -318,7 +318,7 @@ func (s *Log) superseded(index, term uint64) error {
 // Ends finds out whether Raft's library still believes in old entries at the log's end that a
 // snapshot has replaced. If stale is true, it does, and index is the log's real end. If stale
 // is false, index has no meaning.
-func (s *Log) Ends() (index uint64, stale bool) {
+func (s *Log) StaleTail() (index uint64, stale bool) {
 	base := s.base.Load()
 	if base == nil || base.stale == 0 {
 		return 0, false

@@ -15,7 +15,7 @@ import (
 // be counted for another node.
 
 // ErrDamaged marks what is not as it was written.
-var ErrDamaged = errors.New("damaged on disk")
+var ErrCorrupt = errors.New("damaged on disk")
 
 const sumSize = 4
 
@@ -46,7 +46,7 @@ func checkEntry(index uint64, l *raft.Log) error {
 	sum := l.Extensions
 	l.Extensions = nil
 	if l.Index != index || string(sum) != string(entrySum(l)) {
-		return fmt.Errorf("entry %d: %w", index, ErrDamaged)
+		return fmt.Errorf("entry %d: %w", index, ErrCorrupt)
 	}
 	return nil
 }
@@ -61,7 +61,7 @@ func sumValue(key, value []byte) []byte {
 func checkValue(key, stored []byte) ([]byte, error) {
 	n := len(stored) - sumSize
 	if n < 0 || string(sumValue(key, stored[:n])) != string(stored) {
-		return nil, fmt.Errorf("value of %q: %w", key, ErrDamaged)
+		return nil, fmt.Errorf("value of %q: %w", key, ErrCorrupt)
 	}
 	return stored[:n], nil
 }
@@ -95,7 +95,7 @@ func (s *Log) GetUint64(key []byte) (uint64, error) {
 		return 0, err
 	}
 	if len(value) != 8 {
-		return 0, s.guard("reading state", func() error { return fmt.Errorf("value of %q: %w", key, ErrDamaged) })
+		return 0, s.guard("reading state", func() error { return fmt.Errorf("value of %q: %w", key, ErrCorrupt) })
 	}
 	return binary.BigEndian.Uint64(value), nil
 }

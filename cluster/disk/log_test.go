@@ -13,9 +13,9 @@ import (
 
 func testConfig(t *testing.T) Config {
 	return Config{
-		Dir: t.TempDir(), ID: "node-1", NoSync: true, Logger: slog.New(slog.DiscardHandler), Library: hclog.NewNullLogger(),
-		Failed:   func(err error) { t.Errorf("the disk failed: %v", err) },
-		Appended: func(int, int64) {}, RoomFor: func(int64) string { return "" }, Hurry: func() int { return 0 },
+		Dir: t.TempDir(), ID: "node-1", NoSync: true, Logger: slog.New(slog.DiscardHandler), RaftLogger: hclog.NewNullLogger(),
+		OnFailure: func(err error) { t.Errorf("the disk failed: %v", err) },
+		OnAppend:  func(int, int64) {}, SpaceProblem: func(int64) string { return "" }, SnapshotUrgency: func() int { return 0 },
 	}
 }
 
@@ -32,7 +32,7 @@ func TestADamagedVoteIsNoVote(t *testing.T) {
 	stored = bytes.Clone(stored)
 	stored[7] ^= 1
 	must(t, s.bolt.Set([]byte("term"), stored))
-	if term, err := s.GetUint64([]byte("term")); !errors.Is(err, ErrDamaged) {
+	if term, err := s.GetUint64([]byte("term")); !errors.Is(err, ErrCorrupt) {
 		t.Errorf("%d, %v", term, err)
 	}
 }
@@ -66,7 +66,7 @@ func TestClearingAnEmptyLogEnds(t *testing.T) {
 // encoding once fenced off a leader again and again.
 func TestNoChangedByteOfACoveredEntryStopsANode(t *testing.T) {
 	c := testConfig(t)
-	c.Park = func() {}
+	c.ExitGoroutine = func() {}
 	written := &raft.Log{Index: 5, Term: 2, Data: []byte("a change")}
 	s, err := openLog(c)
 	must(t, err)
@@ -90,7 +90,7 @@ func TestNoChangedByteOfACoveredEntryStopsANode(t *testing.T) {
 		must(t, err)
 		var read raft.Log
 		s.continues(written.Index+1, written.Term)
-		s.ForRaft()
+		s.EnableFencing()
 		err = s.GetLog(written.Index, &read)
 		same := err == nil && read.Term == written.Term && read.Type == written.Type && bytes.Equal(read.Data, written.Data)
 		if !same && !errors.Is(err, raft.ErrLogNotFound) {

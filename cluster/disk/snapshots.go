@@ -47,7 +47,7 @@ type Snapshots struct {
 }
 
 func openSnapshots(c Config, written func(index, term uint64)) (*Snapshots, error) {
-	files, err := raft.NewFileSnapshotStoreWithLogger(c.Dir, keptSnapshots+1, c.Library) // see reap
+	files, err := raft.NewFileSnapshotStoreWithLogger(c.Dir, keptSnapshots+1, c.RaftLogger) // see reap
 	if err != nil {
 		return nil, fmt.Errorf("opening snapshots in %s: %w", c.Dir, err)
 	}
@@ -75,7 +75,7 @@ func (s *Snapshots) sweep() error {
 // its index is at most adopted (0: any). It sets damaged ones aside, and lists the one
 // it returns from then on. ok is false where there is none. One of another release is no damage,
 // but an error: state.ErrOtherRelease.
-func (s *Snapshots) newest(adopted uint64) (m state.Machine, meta *raft.SnapshotMeta, ok bool, err error) {
+func (s *Snapshots) newest(adopted uint64) (m state.State, meta *raft.SnapshotMeta, ok bool, err error) {
 	// A snapshot set aside makes room for an older one in the store's list.
 	for {
 		metas, err := s.files.List()
@@ -106,21 +106,21 @@ func (s *Snapshots) newest(adopted uint64) (m state.Machine, meta *raft.Snapshot
 
 var errNotAdopted = errors.New("it was received or restored, but the node stopped before it took it over")
 
-func (s *Snapshots) load(meta *raft.SnapshotMeta, adopted uint64) (state.Machine, error) {
+func (s *Snapshots) load(meta *raft.SnapshotMeta, adopted uint64) (state.State, error) {
 	if adopted != 0 && meta.Index > adopted {
-		return state.Machine{}, errNotAdopted
+		return state.State{}, errNotAdopted
 	}
 	r, err := s.snapshot(meta)
 	if err != nil {
-		return state.Machine{}, err
+		return state.State{}, err
 	}
 	defer r.Close()
-	return loadSnapshot(r, meta.Index, state.Machine{})
+	return loadSnapshot(r, meta.Index, state.State{})
 }
 
 // loadSnapshot reads a snapshot and gives it the index that Raft gave the snapshot.
 // The snapshot's own is that of the cluster and the moment it was written in.
-func loadSnapshot(r io.Reader, index uint64, near state.Machine) (state.Machine, error) {
+func loadSnapshot(r io.Reader, index uint64, near state.State) (state.State, error) {
 	m, err := state.LoadSnapshot(r, near)
 	if err != nil {
 		return m, err
@@ -149,7 +149,7 @@ func (s *Snapshots) setAside(id string) error {
 
 // Broken is where a snapshot lies that was set aside, now or at an earlier start; empty: none
 // was.
-func (s *Snapshots) Broken() string {
+func (s *Snapshots) QuarantinePath() string {
 	path := filepath.Join(s.dir, brokenDir)
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
 		return ""
@@ -158,7 +158,7 @@ func (s *Snapshots) Broken() string {
 }
 
 // SetAllAside moves every snapshot out of the store.
-func (s *Snapshots) SetAllAside() error {
+func (s *Snapshots) QuarantineAll() error {
 	for {
 		metas, err := s.files.List()
 		if err != nil {
@@ -202,7 +202,7 @@ func (s *Snapshots) LastSize() int64 {
 }
 
 // Arrived counts the bytes of snapshots that came from elsewhere.
-func (s *Snapshots) Arrived() int64 { return s.arrived.Load() }
+func (s *Snapshots) BytesReceived() int64 { return s.arrived.Load() }
 
 // openSnapshot carries the metadata to Read, because the library gives the state machine
 // a reader alone (index contract, rule 5).
@@ -241,7 +241,7 @@ func (s *Snapshots) check(meta *raft.SnapshotMeta) error {
 	if !listed { // it has just arrived, and Read checks it
 		return nil
 	}
-	if s.Damaged() { // the library asks many times a second
+	if s.IsCorrupt() { // the library asks many times a second
 		return fmt.Errorf("snapshot %s is not sent: this node makes a new one", meta.ID)
 	}
 	r, err := s.snapshot(meta)
@@ -257,7 +257,7 @@ func (s *Snapshots) check(meta *raft.SnapshotMeta) error {
 }
 
 // Damaged says whether a follower needs a snapshot that cannot be read any more. That ends when this node has written a new one.
-func (s *Snapshots) Damaged() bool { return s.damaged.Load() }
+func (s *Snapshots) IsCorrupt() bool { return s.damaged.Load() }
 
 // snapshot opens the state in a snapshot. The library would read the file twice, the
 // first time for a checksum of its own: every frame of a snapshot has one.
@@ -279,7 +279,7 @@ func (s *Snapshots) snapshot(meta *raft.SnapshotMeta) (*os.File, error) {
 
 // Read reads the machine from a snapshot that Open gave, near another that has much in common
 // with it: see state.LoadSnapshot.
-func Read(r io.ReadCloser, near state.Machine) (m state.Machine, meta *raft.SnapshotMeta, err error) {
+func ReadSnapshot(r io.ReadCloser, near state.State) (m state.State, meta *raft.SnapshotMeta, err error) {
 	meta, ok := metaOf(r)
 	if !ok {
 		return m, nil, errors.New("restoring snapshot: its metadata is not known")
@@ -292,7 +292,7 @@ func Read(r io.ReadCloser, near state.Machine) (m state.Machine, meta *raft.Snap
 
 // Write writes a machine of this node's own into a snapshot that Create began, which must be of
 // the machine's index: otherwise entries would be applied twice after a restore.
-func Write(sink raft.SnapshotSink, m state.Machine) error {
+func WriteSnapshot(sink raft.SnapshotSink, m state.State) error {
 	if own, ok := sink.(*snapshotSink); ok {
 		if own.index != m.Index() {
 			return fmt.Errorf("writing snapshot: Raft calls it %d, the machine is at %d", own.index, m.Index())
@@ -340,7 +340,7 @@ func (s *snapshotSink) Write(b []byte) (int, error) {
 		return s.write(b)
 	}
 	s.head = append(s.head, b...)
-	if len(s.head) < state.SnapshotHeader && !bytes.ContainsRune(s.head, '\n') {
+	if len(s.head) < state.MaxSnapshotHeaderSize && !bytes.ContainsRune(s.head, '\n') {
 		return len(b), nil // the header is not complete yet
 	}
 	version, err := state.SnapshotStorageVersion(s.head)
@@ -348,7 +348,7 @@ func (s *snapshotSink) Write(b []byte) (int, error) {
 		err = version.Check()
 	}
 	if errors.Is(err, state.ErrOtherRelease) {
-		s.store.c.Failed(fmt.Errorf("a snapshot came from the leader: %w", err))
+		s.store.c.OnFailure(fmt.Errorf("a snapshot came from the leader: %w", err))
 	}
 	if err != nil {
 		return 0, err
@@ -377,7 +377,7 @@ func (s *snapshotSink) rests() int {
 	if !s.own {
 		return 0 // the leader waits
 	}
-	return max(paceRest-s.store.c.Hurry(), 0)
+	return max(paceRest-s.store.c.SnapshotUrgency(), 0)
 }
 
 // Cancel implements raft.SnapshotSink.
@@ -393,7 +393,7 @@ func (s *Snapshots) Create(version raft.SnapshotVersion, index, term uint64, c r
 	if err := meet(s.c.Faults.Snapshots); err != nil {
 		return nil, err
 	}
-	if why := s.c.RoomFor(0); why != "" {
+	if why := s.c.SpaceProblem(0); why != "" {
 		return nil, fmt.Errorf("making room for snapshot: %s", why)
 	}
 	sink, err := s.files.Create(version, index, term, c, configIndex, t)

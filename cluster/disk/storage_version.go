@@ -72,7 +72,7 @@ func snapshotStorageVersion(path string) (state.StorageVersion, error) {
 		return state.StorageVersion{}, err
 	}
 	defer f.Close()
-	head := make([]byte, state.SnapshotHeader)
+	head := make([]byte, state.MaxSnapshotHeaderSize)
 	n, err := io.ReadFull(f, head)
 	if err != nil && !errors.Is(err, io.ErrUnexpectedEOF) {
 		return state.StorageVersion{}, err

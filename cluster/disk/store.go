@@ -23,20 +23,20 @@ type Config struct {
 	NoSync bool
 	Logger *slog.Logger
 	// Library takes what the library's own file store logs.
-	Library hclog.Logger
+	RaftLogger hclog.Logger
 
 	// Failed is told of a disk that fails while Raft runs. Park is called next, and must end
 	// the goroutine: Raft panics on an error of its store, and a success would be untrue.
-	Failed func(cause error)
-	Park   func()
+	OnFailure     func(cause error)
+	ExitGoroutine func()
 
 	// Appended is told of entries that were stored.
-	Appended func(entries int, bytes int64)
+	OnAppend func(entries int, bytes int64)
 	// RoomFor says why a file of a size should not be written now; empty: there is room.
-	RoomFor func(size int64) string
+	SpaceProblem func(size int64) string
 	// Hurry is how much a snapshot presses while it is written: 0 not at all, so that commits
 	// hardly feel it; from 2 on it is written without a rest.
-	Hurry func() int
+	SnapshotUrgency func() int
 
 	// Faults, in tests, come before operations on the disk, and fail them or hold them up.
 	Faults Faults
@@ -84,7 +84,7 @@ func Open(c Config) (_ *Store, err error) {
 	if err := s.Log.checkOwner(c.Dir, c.ID); err != nil {
 		return nil, err
 	}
-	if s.Applied, err = openApplied(filepath.Join(c.Dir, appliedFile), c.Faults.Applied, c.Failed); err != nil {
+	if s.Applied, err = openApplied(filepath.Join(c.Dir, appliedFile), c.Faults.Applied, c.OnFailure); err != nil {
 		return nil, err
 	}
 	if s.Snapshots, err = openSnapshots(c, s.Log.continues); err != nil {
@@ -96,7 +96,7 @@ func Open(c Config) (_ *Store, err error) {
 // Newest finds the newest snapshot that can be read and that this node took over: its index is
 // at most applied (0: any). It sets others aside, and lists the one it returns from then on.
 // ok is false where there is none.
-func (s *Store) Newest(applied uint64) (m state.Machine, meta *raft.SnapshotMeta, ok bool, err error) {
+func (s *Store) LoadNewestSnapshot(applied uint64) (m state.State, meta *raft.SnapshotMeta, ok bool, err error) {
 	if m, meta, ok, err = s.Snapshots.newest(applied); ok {
 		s.Log.continues(meta.Index, meta.Term)
 	}
@@ -105,14 +105,14 @@ func (s *Store) Newest(applied uint64) (m state.Machine, meta *raft.SnapshotMeta
 
 // TakeOver notes that a snapshot that came from elsewhere has replaced the machine, and the log
 // up to it.
-func (s *Store) TakeOver(meta *raft.SnapshotMeta) error {
+func (s *Store) MarkInstalled(meta *raft.SnapshotMeta) error {
 	s.Snapshots.adopt(meta.ID)
 	return s.Log.superseded(meta.Index, meta.Term)
 }
 
 // Hangs says whether an append, or a write of the applied index, has been waiting for the disk
 // longer than limit.
-func (s *Store) Hangs(limit time.Duration) bool {
+func (s *Store) IsStalled(limit time.Duration) bool {
 	return s.Log.under.longer(limit) || s.Applied.under.longer(limit)
 }
 

@@ -21,7 +21,7 @@ import (
 // something that somebody pays for, and all accounts behind it divide the share.
 type Flow struct {
 	// Share is a registered domain, a contract, or a network. All who have nothing like that have the same.
-	Share string
+	Bucket string
 	// Account is one of those with this share; empty: there is only one.
 	Account string
 }
@@ -29,11 +29,11 @@ type Flow struct {
 // Queue lets a few do something at a time, such as make a key. Flows take turns: if an account asks for a thousand keys at once, another
 // one waits for one of them, not for all. Emergencies go first, unless their flow had many lately. Safe for concurrent use.
 type Queue struct {
-	mu      sync.Mutex // guards what follows
-	free    int        // places that nobody has; 0 while somebody waits
-	waiting []*turn    // in the order in which they came
-	given   uint64     // counts the turns
-	urgent  Recent     // emergencies that went first
+	mu      sync.Mutex  // guards what follows
+	free    int         // places that nobody has; 0 while somebody waits
+	waiting []*turn     // in the order in which they came
+	given   uint64      // counts the turns
+	urgent  RecentUsage // emergencies that went first
 }
 
 // turn is one who waits.
@@ -46,10 +46,10 @@ type turn struct {
 }
 
 // New has as many places as do something at a time.
-func New(places int) *Queue { return &Queue{free: places, urgent: Recent{}} }
+func New(places int) *Queue { return &Queue{free: places, urgent: RecentUsage{}} }
 
 // Take waits for a place until ctx is done. After use, give the place back with Give.
-func (t *Queue) Take(ctx context.Context, of Flow, urgent bool) error {
+func (t *Queue) Acquire(ctx context.Context, of Flow, urgent bool) error {
 	own := t.join(of, urgent)
 	if own == nil {
 		return nil
@@ -60,7 +60,7 @@ func (t *Queue) Take(ctx context.Context, of Flow, urgent bool) error {
 	case <-ctx.Done():
 	}
 	if !t.leave(own) {
-		t.Give() // it came at the same moment
+		t.Release() // it came at the same moment
 	}
 	return fmt.Errorf("waiting for a turn behind others: %w", ctx.Err())
 }
@@ -70,8 +70,8 @@ func (t *Queue) join(of Flow, urgent bool) *turn {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if now := time.Now(); urgent {
-		urgent = !t.urgent.Over(of.Share, now)
-		t.urgent.Took(of.Share, now)
+		urgent = !t.urgent.OverQuota(of.Bucket, now)
+		t.urgent.Record(of.Bucket, now)
 	}
 	if t.free > 0 {
 		t.free--
@@ -94,7 +94,7 @@ func (t *Queue) leave(own *turn) bool {
 }
 
 // Give gives a place back, to the next who waits.
-func (t *Queue) Give() {
+func (t *Queue) Release() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if len(t.waiting) == 0 {
@@ -105,7 +105,7 @@ func (t *Queue) Give() {
 	t.waiting = slices.DeleteFunc(t.waiting, func(w *turn) bool { return w == next })
 	t.given++
 	for _, w := range t.waiting {
-		if w.flow.Share == next.flow.Share {
+		if w.flow.Bucket == next.flow.Bucket {
 			w.share = t.given
 		}
 		if w.flow == next.flow {
@@ -127,7 +127,7 @@ func (w *turn) compare(o *turn) int {
 }
 
 // OthersWait says whether anybody else than an account waits.
-func (t *Queue) OthersWait(than Flow) bool {
+func (t *Queue) HasOtherWaiters(than Flow) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return slices.ContainsFunc(t.waiting, func(w *turn) bool { return w.flow != than })

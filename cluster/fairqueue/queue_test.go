@@ -22,15 +22,15 @@ func queue(t *testing.T, turns *Queue, all ...string) func() string {
 	order := make(chan string, len(all))
 	for _, who := range all {
 		go func() {
-			if turns.Take(t.Context(), flow(who), strings.HasSuffix(who, "!")) == nil {
+			if turns.Acquire(t.Context(), flow(who), strings.HasSuffix(who, "!")) == nil {
 				order <- who
-				turns.Give()
+				turns.Release()
 			}
 		}()
 		synctest.Wait() // it waits now
 	}
 	return func() string {
-		turns.Give()
+		turns.Release()
 		synctest.Wait()
 		close(order)
 		var had []string
@@ -44,14 +44,14 @@ func queue(t *testing.T, turns *Queue, all ...string) func() string {
 func TestFlowsTakeTurns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		turns := New(1)
-		if err := turns.Take(t.Context(), flow("first"), false); err != nil {
+		if err := turns.Acquire(t.Context(), flow("first"), false); err != nil {
 			t.Fatal(err)
 		}
 		run := queue(t, turns, "a", "a", "a", "a", "b", "a", "b", "c")
 		if got := run(); got != "a b c a b a a a" {
 			t.Error(got)
 		}
-		if turns.free != 1 || len(turns.waiting) != 0 || turns.OthersWait(Flow{}) {
+		if turns.free != 1 || len(turns.waiting) != 0 || turns.HasOtherWaiters(Flow{}) {
 			t.Errorf("left behind: %+v", turns)
 		}
 	})
@@ -61,7 +61,7 @@ func TestFlowsTakeTurns(t *testing.T) {
 func TestAccountsWithOneShareTakeItsTurns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		turns := New(1)
-		if err := turns.Take(t.Context(), flow("first"), false); err != nil {
+		if err := turns.Acquire(t.Context(), flow("first"), false); err != nil {
 			t.Fatal(err)
 		}
 		if got := queue(t, turns, "a/1", "a/1", "a/2", "a/3", "b", "b", "c")(); got != "a/1 b c a/2 b a/3 a/1" {
@@ -75,11 +75,11 @@ func TestAccountsWithOneShareTakeItsTurns(t *testing.T) {
 func TestOwnRequestsAreNotOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		turns := New(1)
-		if err := turns.Take(t.Context(), flow("acme"), false); err != nil {
+		if err := turns.Acquire(t.Context(), flow("acme"), false); err != nil {
 			t.Fatal(err)
 		}
 		run := queue(t, turns, "acme", "acme")
-		if turns.OthersWait(flow("acme")) || !turns.OthersWait(flow("globex")) {
+		if turns.HasOtherWaiters(flow("acme")) || !turns.HasOtherWaiters(flow("globex")) {
 			t.Error("only acme waits")
 		}
 		run()
@@ -89,7 +89,7 @@ func TestOwnRequestsAreNotOthers(t *testing.T) {
 func TestEmergenciesGoFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		turns := New(1)
-		if err := turns.Take(t.Context(), flow("first"), false); err != nil {
+		if err := turns.Acquire(t.Context(), flow("first"), false); err != nil {
 			t.Fatal(err)
 		}
 		if got := queue(t, turns, "a", "a", "b", "a!", "c!")(); got != "a! c! b a a" {
@@ -102,14 +102,14 @@ func TestWhoWaitsNoMoreKeepsNoPlace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		turns := New(2)
 		for range 2 {
-			if err := turns.Take(t.Context(), flow("first"), false); err != nil {
+			if err := turns.Acquire(t.Context(), flow("first"), false); err != nil {
 				t.Fatal(err)
 			}
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		gone := make(chan error, 4)
 		for i, who := range []string{"a", "a", "b", "c"} {
-			go func() { gone <- turns.Take(ctx, flow(who), i == 3) }()
+			go func() { gone <- turns.Acquire(ctx, flow(who), i == 3) }()
 		}
 		synctest.Wait()
 		run := queue(t, turns, "a")
@@ -122,8 +122,8 @@ func TestWhoWaitsNoMoreKeepsNoPlace(t *testing.T) {
 		if got := run(); got != "a" {
 			t.Errorf("served: %q", got)
 		}
-		turns.Give()
-		if turns.free != 2 || turns.OthersWait(Flow{}) {
+		turns.Release()
+		if turns.free != 2 || turns.HasOtherWaiters(Flow{}) {
 			t.Errorf("left behind: %+v", turns)
 		}
 	})
@@ -142,15 +142,15 @@ func TestNoPlaceIsLostWhereManyGiveUp(t *testing.T) {
 				go cancel()
 			}
 			defer cancel()
-			if turns.Take(ctx, flow(fmt.Sprint("share", i%5)), i%7 == 0) == nil {
-				turns.Give()
+			if turns.Acquire(ctx, flow(fmt.Sprint("share", i%5)), i%7 == 0) == nil {
+				turns.Release()
 			}
 		}()
 	}
 	for range waiters {
 		<-all
 	}
-	if turns.free != places || turns.OthersWait(Flow{}) {
+	if turns.free != places || turns.HasOtherWaiters(Flow{}) {
 		t.Errorf("%d of %d places are free: %+v", turns.free, places, turns)
 	}
 }
@@ -160,19 +160,19 @@ func TestEmergenciesOfOneShareDoNotGoFirstForever(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		turns := New(1)
 		for range recentTurns + 1 {
-			if err := turns.Take(t.Context(), flow("greedy/1"), true); err != nil {
+			if err := turns.Acquire(t.Context(), flow("greedy/1"), true); err != nil {
 				t.Fatal(err)
 			}
-			turns.Give()
+			turns.Release()
 		}
-		if err := turns.Take(t.Context(), flow("first"), false); err != nil {
+		if err := turns.Acquire(t.Context(), flow("first"), false); err != nil {
 			t.Fatal(err)
 		}
 		if got := queue(t, turns, "greedy/2!", "greedy/3!", "a", "b!")(); got != "b! greedy/2! a greedy/3!" {
 			t.Error(got)
 		}
 		time.Sleep(time.Hour)
-		if err := turns.Take(t.Context(), flow("first"), false); err != nil {
+		if err := turns.Acquire(t.Context(), flow("first"), false); err != nil {
 			t.Fatal(err)
 		}
 		if got := queue(t, turns, "a", "greedy/2!")(); got != "greedy/2! a" {

@@ -7,7 +7,7 @@ import (
 
 // Recent counts how many turns each share had lately. A share that had more than its part waits until the others had theirs, whatever it
 // needs: anybody may say that all of their keys were stolen, again and again. Not safe for concurrent use.
-type Recent map[string]recent
+type RecentUsage map[string]recent
 
 type recent struct {
 	turns float64
@@ -25,7 +25,7 @@ func (s recent) now(now time.Time) float64 {
 }
 
 // Took counts a turn of a share.
-func (r Recent) Took(share string, now time.Time) {
+func (r RecentUsage) Record(share string, now time.Time) {
 	if len(r) >= mostRecent {
 		for name, one := range r {
 			if one.now(now) < 1 {
@@ -37,4 +37,6 @@ func (r Recent) Took(share string, now time.Time) {
 }
 
 // Over says whether a share had more than its part.
-func (r Recent) Over(share string, now time.Time) bool { return r[share].now(now) > recentTurns }
+func (r RecentUsage) OverQuota(share string, now time.Time) bool {
+	return r[share].now(now) > recentTurns
+}

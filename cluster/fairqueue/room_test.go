@@ -8,9 +8,9 @@ import (
 
 func TestThereIsRoomBehindAnyFlood(t *testing.T) {
 	const limit = 1000
-	r := NewRoom(limit)
+	r := NewSemaphore(limit)
 	fill := func(share string) (n int) {
-		for r.Take(share, 1) {
+		for r.TryAcquire(share, 1) {
 			n++
 		}
 		return n
@@ -25,17 +25,17 @@ func TestThereIsRoomBehindAnyFlood(t *testing.T) {
 		t.Errorf("behind 21 others, there is room for %d", n)
 	}
 	for share := range r.by {
-		r.Give(share, r.Of(share))
+		r.Release(share, r.HeldBy(share))
 	}
-	if r.Free() != limit || len(r.by) != 0 {
+	if r.Available() != limit || len(r.by) != 0 {
 		t.Errorf("left behind: %+v", r)
 	}
-	if r.Take("a", limit+1) || r.TakeBut(1, "a", limit) || !r.Fits("a", limit) || !r.Take("a", limit) || r.Take("b", 1) || !r.Take("b", 0) {
+	if r.TryAcquire("a", limit+1) || r.TryAcquireReserving(1, "a", limit) || !r.CanAcquire("a", limit) || !r.TryAcquire("a", limit) || r.TryAcquire("b", 1) || !r.TryAcquire("b", 0) {
 		t.Error("what fits and what does not")
 	}
-	r.Give("a", limit)
-	r.Has("a", limit+5) // it was there before, such as domains at a vendor
-	if r.Free() != -5 || r.Take("b", 1) {
+	r.Release("a", limit)
+	r.ForceAcquire("a", limit+5) // it was there before, such as domains at a vendor
+	if r.Available() != -5 || r.TryAcquire("b", 1) {
 		t.Errorf("%+v", r)
 	}
 }
@@ -52,7 +52,7 @@ func TestTheLargestShareMakesRoom(t *testing.T) {
 		{"b", 3}: {{"a", 1}, {"b", 4}, {"b", 3}, {"c", 2}},
 		{"c", 5}: {{"a", 1}, {"c", 7}, {"b", 3}, {"c", 5}, {"c", 6}, {"b", 2}},
 	} {
-		if got := Leaves(slices.Values(all), about); got != want {
+		if got := ChooseVictim(slices.Values(all), about); got != want {
 			t.Errorf("%v leaves, and not %v", got, want)
 		}
 	}

@@ -24,11 +24,11 @@ const (
 )
 
 // Proof is what an ID says about a name and a tenant.
-type Proof uint8
+type IDProof uint8
 
 const (
 	// provesNothing: the ID is another name's, or the key-encryption key from that time is not here.
-	provesNothing Proof = iota
+	provesNothing IDProof = iota
 	// provesName: the ID was made for the name, and for another tenant. The domain may have moved.
 	provesName
 	// provesTenant: the ID was made for the name and the tenant.
@@ -36,10 +36,10 @@ const (
 )
 
 // String is the word that the API has.
-func (p Proof) String() string { return [...]string{"none", "name", "tenant"}[p] }
+func (p IDProof) String() string { return [...]string{"none", "name", "tenant"}[p] }
 
 // NewDomainID draws the ID of a new domain.
-func (mk *Maker) NewDomainID(n zone.Name, tenant string) (state.ID, error) {
+func (mk *Keyring) NewDomainID(n zone.Name, tenant string) (state.ID, error) {
 	var id state.ID
 	if _, err := io.ReadFull(mk.c.Random, id[:idRandom]); err != nil {
 		return id, fmt.Errorf("drawing ID: %w", err)
@@ -56,9 +56,9 @@ func (mk *Maker) NewDomainID(n zone.Name, tenant string) (state.ID, error) {
 }
 
 // proving gives an ID the proof behind its random bytes.
-func (mk *Maker) proving(version uint16, id state.ID, n zone.Name, tenant string) (state.ID, error) {
+func (mk *Keyring) proving(version uint16, id state.ID, n zone.Name, tenant string) (state.ID, error) {
 	text := append([]byte("authd domain ID\x00"), id[:idRandom]...)
-	n = platform.FromOf(n) // the customer may choose the other mode
+	n = platform.FromDomainOf(n) // the customer may choose the other mode
 	text = append(binary.BigEndian.AppendUint16(text, uint16(len(n))), n...)
 	ofName, err := mk.c.KEKs.MAC(version, text)
 	if err != nil {
@@ -71,7 +71,7 @@ func (mk *Maker) proving(version uint16, id state.ID, n zone.Name, tenant string
 }
 
 // Proves says whether an ID was made for a name and a tenant. It tries all key-encryption keys that this node has.
-func (mk *Maker) Proves(id state.ID, n zone.Name, tenant string) (best Proof) {
+func (mk *Keyring) VerifyDomainID(id state.ID, n zone.Name, tenant string) (best IDProof) {
 	for _, version := range mk.c.KEKs.Versions() {
 		made, err := mk.proving(version, id, n, tenant)
 		switch {
@@ -86,9 +86,9 @@ func (mk *Maker) Proves(id state.ID, n zone.Name, tenant string) (best Proof) {
 }
 
 // unused refuses an ID that was drawn before.
-func (mk *Maker) unused(id state.ID) error {
-	m := mk.c.Machine()
-	if _, used := m.Domain(id); used || m.Tombstoned(id) {
+func (mk *Keyring) unused(id state.ID) error {
+	m := mk.c.State()
+	if _, used := m.Domain(id); used || m.IsTombstoned(id) {
 		return errors.New("making an ID: the new one is in use already, so this machine's random numbers are broken")
 	}
 	return nil

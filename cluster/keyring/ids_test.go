@@ -11,23 +11,23 @@ import (
 )
 
 func TestIDProvesForWhichNameAndTenantItWasMade(t *testing.T) {
-	n := newNode(t, keystest.Source())
+	n := newNode(t, keystest.NewSource())
 	host := func(text string) zone.Name {
 		name, err := zone.ParseName(text)
 		must(t, err)
 		return name
 	}
 	path := filepath.Join(t.TempDir(), "kek")
-	must(t, keys.NewKEKFile(path, n.c.Random))
+	must(t, keys.CreateKEKFile(path, n.c.Random))
 	open := func(path string) {
 		t.Helper()
 		keks, err := keys.OpenKEKFile(path)
 		must(t, err)
 		n.c.KEKs, n.sealer.c.KEKs = keks, keks
 	}
-	proves := func(when string, id state.ID, name, tenant string, want Proof) {
+	proves := func(when string, id state.ID, name, tenant string, want IDProof) {
 		t.Helper()
-		if got := n.Proves(id, host(name), tenant); got != want {
+		if got := n.VerifyDomainID(id, host(name), tenant); got != want {
 			t.Errorf("%s: to %s of %s, the ID proves %s, want %s", when, name, tenant, got, want)
 		}
 	}
@@ -50,7 +50,7 @@ func TestIDProvesForWhichNameAndTenantItWasMade(t *testing.T) {
 	must(t, err)
 	proves("a random ID", random, "send.customer.test.", "acme", provesNothing)
 	lost := filepath.Join(t.TempDir(), "kek")
-	must(t, keys.NewKEKFile(lost, n.c.Random))
+	must(t, keys.CreateKEKFile(lost, n.c.Random))
 	open(lost)
 	proves("with another key-encryption key", id, "send.customer.test.", "acme", provesNothing)
 }

@@ -15,28 +15,28 @@ import (
 // Config is what New needs. All fields are required.
 type Config struct {
 	// Machine is the state as applied here.
-	Machine func() state.Machine
+	State func() state.State
 	// KEKs encrypts and decrypts, Source makes key pairs.
 	KEKs   keys.KEKStore
-	Source keys.Source
+	Source keys.PairSource
 	Now    func() time.Time
 	Random io.Reader
 }
 
 // Maker makes, encrypts and opens keys and secrets. Safe for concurrent use.
-type Maker struct {
+type Keyring struct {
 	c      Config
 	turns  *fairqueue.Queue // who gets the next key
 	sealer *sealer
 }
 
 // New returns a Maker.
-func New(c Config) *Maker {
-	return &Maker{c: c, turns: fairqueue.New(1), sealer: &sealer{c: c}}
+func New(c Config) *Keyring {
+	return &Keyring{c: c, turns: fairqueue.New(1), sealer: &sealer{c: c}}
 }
 
 // NewID draws an ID that proves nothing: for all that has one beside domains. See NewDomainID.
-func (mk *Maker) NewID() (state.ID, error) {
+func (mk *Keyring) NewID() (state.ID, error) {
 	var id state.ID
 	if _, err := io.ReadFull(mk.c.Random, id[:]); err != nil {
 		return id, fmt.Errorf("drawing ID: %w", err)
@@ -46,19 +46,19 @@ func (mk *Maker) NewID() (state.ID, error) {
 
 // takePair takes a pair from the source. RSA pairs take time to make, so who wants one
 // waits for its turn: see Turns.
-func (mk *Maker) takePair(ctx context.Context, of fairqueue.Flow, a keys.Algorithm, emergency bool) (*keys.Pair, error) {
+func (mk *Keyring) takePair(ctx context.Context, of fairqueue.Flow, a keys.Algorithm, emergency bool) (*keys.Pair, error) {
 	if a == keys.RSA2048 {
-		if err := mk.turns.Take(ctx, of, emergency); err != nil {
+		if err := mk.turns.Acquire(ctx, of, emergency); err != nil {
 			return nil, fmt.Errorf("taking a key of %s: %w", a, err)
 		}
-		defer mk.turns.Give()
+		defer mk.turns.Release()
 	}
 	var p *keys.Pair
 	var err error
-	if urgent, ok := mk.c.Source.(keys.UrgentSource); ok && emergency {
-		p, err = urgent.TakeNow(a) // on a busy host, Take yields only one pair a second
+	if urgent, ok := mk.c.Source.(keys.UrgentPairSource); ok && emergency {
+		p, err = urgent.TakePairNow(a) // on a busy host, Take yields only one pair a second
 	} else {
-		p, err = mk.c.Source.Take(ctx, a)
+		p, err = mk.c.Source.TakePair(ctx, a)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("taking a key of %s: %w", a, err)
@@ -73,7 +73,7 @@ const standbyPatience = 3 * time.Second
 // algorithm, waiting for the source, and a standby for each, unless others wait for a
 // key or the source has none within standbyPatience. A standby that comes with the domain needs no
 // ready time, because its name was never answered before. Each key takes a turn of a flow.
-func (mk *Maker) FirstKeys(ctx context.Context, of fairqueue.Flow, t state.ID, mode keys.RingMode, algorithms []keys.Algorithm) (active, standby []keys.Material, err error) {
+func (mk *Keyring) GenerateInitialKeys(ctx context.Context, of fairqueue.Flow, t state.ID, mode keys.SelectorMode, algorithms []keys.Algorithm) (active, standby []keys.Material, err error) {
 	id := uint32(1) // keys.Start counts through active, then standby
 	for _, a := range algorithms {
 		p, err := mk.takePair(ctx, of, a, false)
@@ -89,7 +89,7 @@ func (mk *Maker) FirstKeys(ctx context.Context, of fairqueue.Flow, t state.ID, m
 	soon, cancel := context.WithTimeout(ctx, standbyPatience)
 	defer cancel()
 	for _, a := range algorithms {
-		if a == keys.RSA2048 && mk.turns.OthersWait(of) {
+		if a == keys.RSA2048 && mk.turns.HasOtherWaiters(of) {
 			continue
 		}
 		p, err := mk.takePair(soon, of, a, false)
@@ -106,9 +106,9 @@ func (mk *Maker) FirstKeys(ctx context.Context, of fairqueue.Flow, t state.ID, m
 }
 
 // firstPlace is where keys.Start puts a key of a new ring.
-func firstPlace(mode keys.RingMode, id uint32, a keys.Algorithm, slot uint8) keys.Place {
-	p := keys.Place{ID: id}
-	if mode == keys.Slots {
+func firstPlace(mode keys.SelectorMode, id uint32, a keys.Algorithm, slot uint8) keys.Placement {
+	p := keys.Placement{ID: id}
+	if mode == keys.FixedSlots {
 		p.Selector = keys.SlotLabel(a, slot)
 	}
 	return p
@@ -118,8 +118,8 @@ func firstPlace(mode keys.RingMode, id uint32, a keys.Algorithm, slot uint8) key
 // put into its ring by one command in that order: takes checked pairs from the
 // source, mints selectors (in minted mode) and seals for the next places in the
 // ring as it is now. It takes a turn of a flow. In an emergency, that is one of the registered domain, and goes before the others.
-func (mk *Maker) NextKeys(ctx context.Context, of fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error) {
-	d, ok := mk.c.Machine().Domain(id)
+func (mk *Keyring) GenerateNextKeys(ctx context.Context, of fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error) {
+	d, ok := mk.c.State().Domain(id)
 	if !ok {
 		return nil, fmt.Errorf("making keys: no domain %s", id)
 	}
@@ -127,14 +127,14 @@ func (mk *Maker) NextKeys(ctx context.Context, of fairqueue.Flow, id state.ID, a
 	at := mk.c.Now().Unix()
 	list := make([]keys.Material, len(algorithms))
 	for i, a := range algorithms {
-		place, err := ring.Place(a, max(at, mk.c.Machine().Time()))
+		place, err := ring.NextPlacement(a, max(at, mk.c.State().Time()))
 		if err != nil {
 			return nil, fmt.Errorf("finding a place for a key of %s: %w", a, err)
 		}
 		place.ID += uint32(i)
 		_, emergency := ring.PendingSwitch[a]
-		if emergency = emergency && d.State != state.Pending; emergency {
-			of = fairqueue.Flow{Share: string(cmp.Or(d.Paid, d.Name)), Account: d.Tenant}
+		if emergency = emergency && d.State != state.DomainPending; emergency {
+			of = fairqueue.Flow{Bucket: string(cmp.Or(d.PaidDomain, d.Name)), Account: d.Tenant}
 		}
 		p, err := mk.takePair(ctx, of, a, emergency)
 		if err != nil {
@@ -149,25 +149,25 @@ func (mk *Maker) NextKeys(ctx context.Context, of fairqueue.Flow, id state.ID, a
 
 // Import makes sealed key material from a pair that the operator brings with a
 // new domain, as its id-th key counted from 1. In slots mode selector is the slot.
-func (mk *Maker) Import(t state.ID, id uint32, selector string, p *keys.Pair) (keys.Material, error) {
-	if err := p.Check(); err != nil {
+func (mk *Keyring) SealImportedKey(t state.ID, id uint32, selector string, p *keys.Pair) (keys.Material, error) {
+	if err := p.SelfTest(); err != nil {
 		return keys.Material{}, fmt.Errorf("checking the key of selector %q: %w", selector, err)
 	}
-	m, err := mk.seal(t, keys.Place{ID: id, Selector: selector}, p)
+	m, err := mk.seal(t, keys.Placement{ID: id, Selector: selector}, p)
 	m.Imported = true
 	return m, err
 }
 
 // seal seals a pair for a place, minting its selector where the place has none.
 // Pairs of a keys.Source were checked by signing already.
-func (mk *Maker) seal(id state.ID, place keys.Place, p *keys.Pair) (keys.Material, error) {
+func (mk *Keyring) seal(id state.ID, place keys.Placement, p *keys.Pair) (keys.Material, error) {
 	var err error
 	if place.Selector == "" {
-		if place.Selector, err = keys.MintSelector(mk.c.Random, mk.c.Now()); err != nil {
+		if place.Selector, err = keys.NewUniqueSelector(mk.c.Random, mk.c.Now()); err != nil {
 			return keys.Material{}, err
 		}
 	}
-	sealed, err := mk.sealer.seal(keys.Binding{Owner: id.String(), Selector: place.Selector, KeyID: place.ID}, p.Compact())
+	sealed, err := mk.sealer.seal(keys.SealBinding{Owner: id.String(), Selector: place.Selector, KeyID: place.ID}, p.CompactPrivateKey())
 	if err != nil {
 		return keys.Material{}, fmt.Errorf("sealing key %q: %w", place.Selector, err)
 	}
@@ -178,15 +178,15 @@ func (mk *Maker) seal(id state.ID, place keys.Place, p *keys.Pair) (keys.Materia
 }
 
 // OpenKey opens the sealed key for a signer.
-func (mk *Maker) OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error) {
+func (mk *Keyring) OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error) {
 	if k.PublicOnly {
 		return nil, fmt.Errorf("opening key %q: its private key is kept elsewhere", k.Selector)
 	}
-	compact, err := mk.c.KEKs.Open(keys.Binding{Owner: d.ID.String(), Selector: k.Selector, KeyID: k.ID}, k.Sealed)
+	compact, err := mk.c.KEKs.Open(keys.SealBinding{Owner: d.ID.String(), Selector: k.Selector, KeyID: k.ID}, k.Sealed)
 	if err != nil {
 		return nil, fmt.Errorf("opening key %q: %w", k.Selector, err)
 	}
-	p, err := keys.Restore(k.Payload, compact)
+	p, err := keys.PairFromCompact(k.Payload, compact)
 	if err != nil {
 		return nil, fmt.Errorf("opening key %q: %w", k.Selector, err)
 	}

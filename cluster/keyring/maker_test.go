@@ -20,16 +20,16 @@ import (
 
 // node is a Maker of a node without a cluster.
 type node struct {
-	*Maker
+	*Keyring
 	t       testing.TB
-	machine state.Machine
+	machine state.State
 }
 
-func newNode(t testing.TB, source keys.Source) *node {
+func newNode(t testing.TB, source keys.PairSource) *node {
 	n := &node{t: t, machine: state.Empty()}
-	n.Maker = New(Config{
-		Machine: func() state.Machine { return n.machine },
-		KEKs:    keys.NewMemoryKEKs([32]byte{1}), Source: source, Now: time.Now, Random: rand.Reader,
+	n.Keyring = New(Config{
+		State: func() state.State { return n.machine },
+		KEKs:  keys.NewMemoryKEKs([32]byte{1}), Source: source, Now: time.Now, Random: rand.Reader,
 	})
 	return n
 }
@@ -37,7 +37,7 @@ func newNode(t testing.TB, source keys.Source) *node {
 // A chanSource is a [keys.Source] that has only the pairs that a test sends to it.
 type chanSource chan *keys.Pair
 
-func (s chanSource) Take(ctx context.Context, _ keys.Algorithm) (*keys.Pair, error) {
+func (s chanSource) TakePair(ctx context.Context, _ keys.Algorithm) (*keys.Pair, error) {
 	select {
 	case p := <-s:
 		return p, nil
@@ -46,14 +46,14 @@ func (s chanSource) Take(ctx context.Context, _ keys.Algorithm) (*keys.Pair, err
 	}
 }
 
-func (s chanSource) Ready() int { return len(s) }
+func (s chanSource) NumReady() int { return len(s) }
 
 // addDomain adds a domain with its first keys.
 func (n *node) addDomain(name string) *state.Domain {
 	n.t.Helper()
 	id, err := n.NewID()
 	must(n.t, err)
-	active, standby, err := n.FirstKeys(n.t.Context(), fairqueue.Flow{Share: "acme"}, id, keys.Minted, []keys.Algorithm{keys.RSA2048})
+	active, standby, err := n.GenerateInitialKeys(n.t.Context(), fairqueue.Flow{Bucket: "acme"}, id, keys.UniqueSelectors, []keys.Algorithm{keys.RSA2048})
 	must(n.t, err)
 	host := func(text string) zone.Name {
 		name, err := zone.ParseName(text)
@@ -61,8 +61,8 @@ func (n *node) addDomain(name string) *state.Domain {
 		return name
 	}
 	commands := []state.Command{
-		state.SetSettings{Settings: state.Settings{VerificationOff: true, ClusterID: "test"}},
-		platform.PutPlatform{Apex: host("p-dns.test."), Contact: host("hostmaster.p-dns.test.")},
+		state.SetSettings{Settings: state.Settings{VerificationDisabled: true, ClusterID: "test"}},
+		platform.PutZone{Apex: host("p-dns.test."), Contact: host("hostmaster.p-dns.test.")},
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}},
 		platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.54")}},
 		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: keys.DefaultPolicy()}},
@@ -72,7 +72,7 @@ func (n *node) addDomain(name string) *state.Domain {
 		commands = nil // the platform is there
 	}
 	commands = append(commands, state.AddDomain{
-		ID: id, Name: host(name), Mode: zone.Delegated, Tenant: "acme", Pool: "default", Registrable: host("customer.test."),
+		ID: id, Name: host(name), Mode: zone.ModeDelegated, Tenant: "acme", Pool: "default", RegisteredDomain: host("customer.test."),
 		Active: active, Standby: standby,
 	})
 	var entries []state.Entry
@@ -81,8 +81,8 @@ func (n *node) addDomain(name string) *state.Domain {
 	}
 	m, results, _ := n.machine.Apply(n.machine.Index()+1, entries)
 	for i, r := range results {
-		if r.Refusal != nil {
-			n.t.Fatalf("%T: %v", entries[i].Command, r.Refusal)
+		if r.Rejection != nil {
+			n.t.Fatalf("%T: %v", entries[i].Command, r.Rejection)
 		}
 	}
 	n.machine = m
@@ -101,15 +101,15 @@ func must(t testing.TB, err error) {
 func TestNewKeysAreGivenInTurnByTenant(t *testing.T) {
 	const many = 12
 	synctest.Test(t, func(t *testing.T) {
-		source := make(chanSource, keystest.Count)
+		source := make(chanSource, keystest.NumPairs)
 		n := newNode(t, source)
 		done := make(chan string, many+1)
 		ask := func(who string) {
-			active, standby, err := n.FirstKeys(t.Context(), fairqueue.Flow{Share: who}, state.ID{1}, keys.Slots, []keys.Algorithm{keys.RSA2048})
+			active, standby, err := n.GenerateInitialKeys(t.Context(), fairqueue.Flow{Bucket: who}, state.ID{1}, keys.FixedSlots, []keys.Algorithm{keys.RSA2048})
 			if err != nil || len(active) != 1 {
 				t.Errorf("%s: %d keys, %v", who, len(active), err)
 			}
-			if len(standby) > 0 && n.turns.OthersWait(fairqueue.Flow{Share: who}) {
+			if len(standby) > 0 && n.turns.HasOtherWaiters(fairqueue.Flow{Bucket: who}) {
 				t.Errorf("%s has a second key while others wait for a first", who)
 			}
 			done <- who
@@ -140,7 +140,7 @@ func TestNewKeysAreGivenInTurnByTenant(t *testing.T) {
 func TestManyNewAccountsHoldUpNobodysKeys(t *testing.T) {
 	const many = 200
 	synctest.Test(t, func(t *testing.T) {
-		source := make(chanSource, keystest.Count)
+		source := make(chanSource, keystest.NumPairs)
 		n := newNode(t, source)
 		var entries []state.Entry
 		for i := range many {
@@ -152,8 +152,8 @@ func TestManyNewAccountsHoldUpNobodysKeys(t *testing.T) {
 		done := make(chan string, many+1)
 		ask := func(who string) {
 			tenant, _ := n.machine.Accounts().Tenant(who)
-			flow := fairqueue.Flow{Share: tenant.Share(), Account: who}
-			if _, _, err := n.FirstKeys(ctx, flow, state.ID{1}, keys.Slots, []keys.Algorithm{keys.RSA2048}); err == nil {
+			flow := fairqueue.Flow{Bucket: tenant.QuotaBucket(), Account: who}
+			if _, _, err := n.GenerateInitialKeys(ctx, flow, state.ID{1}, keys.FixedSlots, []keys.Algorithm{keys.RSA2048}); err == nil {
 				done <- who
 			}
 		}
@@ -183,14 +183,14 @@ func TestManyNewAccountsHoldUpNobodysKeys(t *testing.T) {
 // A starvedSource is a generator whose child gets no CPU time.
 type starvedSource struct{ chanSource }
 
-func (starvedSource) TakeNow(keys.Algorithm) (*keys.Pair, error) { return keystest.Pair(0), nil }
+func (starvedSource) TakePairNow(keys.Algorithm) (*keys.Pair, error) { return keystest.Pair(0), nil }
 
 func TestOnlyEmergenciesBypassTheGenerator(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t, starvedSource{})
 		for _, emergency := range []bool{true, false} {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-			_, err := n.takePair(ctx, fairqueue.Flow{Share: "acme"}, keys.RSA2048, emergency)
+			_, err := n.takePair(ctx, fairqueue.Flow{Bucket: "acme"}, keys.RSA2048, emergency)
 			cancel()
 			if got := err == nil; got != emergency {
 				t.Errorf("takePair(emergency=%t) = %v; got a pair: %t, want %t", emergency, err, got, emergency)

@@ -37,30 +37,30 @@ type sealer struct {
 var ErrWrongKEK = errors.New("the key-encryption key is wrong or missing")
 
 // AuthorityBinding binds the sealed key of the cluster's CA to its place.
-func AuthorityBinding() keys.Binding { return keys.Binding{Selector: "cluster-authority"} }
+func CABinding() keys.SealBinding { return keys.SealBinding{Selector: "cluster-authority"} }
 
 // CheckKEK returns the version of the key-encryption key that seals the root secret of m. It returns
 // an error that wraps [ErrWrongKEK] if k does not open that secret. While m has no root secret, the
 // CA's key takes its place. If m has neither, the version is 0.
 //
 // Other sealed data prove nothing: after a restore without keys, no node can open the domains' keys.
-func CheckKEK(m state.Machine, k keys.KEKStore) (version uint16, err error) {
-	root, ok := m.Nodes().Secret(nodes.RootSecret)
+func CheckKEK(m state.State, k keys.KEKStore) (version uint16, err error) {
+	root, ok := m.Nodes().Secret(nodes.RootSecretName)
 	if !ok {
-		return CheckAuthorityKEK(m.Nodes().Authority(), k)
+		return CheckKEKOpensCA(m.Nodes().CA(), k)
 	}
 	return checkOpens(k, "the root secret", SecretBinding(root.Name), root.Sealed)
 }
 
 // CheckAuthorityKEK is like [CheckKEK] for the key of a. It returns 0 if a has no key.
-func CheckAuthorityKEK(a nodes.Authority, k keys.KEKStore) (version uint16, err error) {
-	if len(a.Sealed) == 0 {
+func CheckKEKOpensCA(a nodes.CA, k keys.KEKStore) (version uint16, err error) {
+	if len(a.SealedKey) == 0 {
 		return 0, nil
 	}
-	return checkOpens(k, "the CA's key", AuthorityBinding(), a.Sealed)
+	return checkOpens(k, "the CA's key", CABinding(), a.SealedKey)
 }
 
-func checkOpens(k keys.KEKStore, name string, b keys.Binding, sealed []byte) (version uint16, err error) {
+func checkOpens(k keys.KEKStore, name string, b keys.SealBinding, sealed []byte) (version uint16, err error) {
 	version = keys.SealedVersion(sealed)
 	plain, err := k.Open(b, sealed)
 	clear(plain)
@@ -72,8 +72,8 @@ func checkOpens(k keys.KEKStore, name string, b keys.Binding, sealed []byte) (ve
 
 // OpensVersion reports whether k opens anything in m that is sealed under version. It may visit
 // every domain.
-func OpensVersion(m state.Machine, k keys.KEKStore, version uint16) bool {
-	opens := func(b keys.Binding, sealed []byte) bool {
+func CanOpenVersion(m state.State, k keys.KEKStore, version uint16) bool {
+	opens := func(b keys.SealBinding, sealed []byte) bool {
 		if len(sealed) == 0 || keys.SealedVersion(sealed) != version {
 			return false
 		}
@@ -86,12 +86,12 @@ func OpensVersion(m state.Machine, k keys.KEKStore, version uint16) bool {
 			return true
 		}
 	}
-	if opens(AuthorityBinding(), m.Nodes().Authority().Sealed) {
+	if opens(CABinding(), m.Nodes().CA().SealedKey) {
 		return true
 	}
 	for d := range m.Domains(state.ID{}) {
 		for _, key := range d.Ring().Keys {
-			if opens(keys.Binding{Owner: d.ID.String(), Selector: key.Selector, KeyID: key.ID}, key.Sealed) {
+			if opens(keys.SealBinding{Owner: d.ID.String(), Selector: key.Selector, KeyID: key.ID}, key.Sealed) {
 				return true
 			}
 		}
@@ -99,18 +99,18 @@ func OpensVersion(m state.Machine, k keys.KEKStore, version uint16) bool {
 	return false
 }
 
-func (s *sealer) seal(b keys.Binding, plain []byte) ([]byte, error) {
+func (s *sealer) seal(b keys.SealBinding, plain []byte) ([]byte, error) {
 	version, err := s.version()
 	if err != nil {
 		return nil, err
 	}
-	return s.c.KEKs.SealUnder(s.c.Random, version, b, plain)
+	return s.c.KEKs.SealWithVersion(s.c.Random, version, b, plain)
 }
 
 // version returns the version to seal under. It is that of the root secret, the only one that the
 // node can check. A rotation reseals the root secret first.
 func (s *sealer) version() (uint16, error) {
-	m := s.c.Machine()
+	m := s.c.State()
 	if v, err := CheckKEK(m, s.c.KEKs); v != 0 || err != nil {
 		return v, err
 	}
@@ -120,12 +120,12 @@ func (s *sealer) version() (uint16, error) {
 // firstVersion returns the version to seal under while m has no root secret and no CA: the chosen
 // one, or else the one that is used most. Other nodes may lack a version that was only added to this
 // node's file.
-func (s *sealer) firstVersion(m state.Machine) uint16 {
+func (s *sealer) firstVersion(m state.State) uint16 {
 	if v := m.KEKVersion(); v != 0 {
 		return v
 	}
 	used, most := uint16(0), 0
-	for v, count := range m.SealedUnder() {
+	for v, count := range m.SealedCountByKEK() {
 		if count > most || count == most && v > used {
 			used, most = v, count
 		}
@@ -152,13 +152,13 @@ func (s *sealer) problemNow() string {
 }
 
 func (s *sealer) try() string {
-	if why := Unheld(s.c.Machine(), s.c.KEKs.Versions(), "this node"); why != "" {
+	if why := MissingKEKProblem(s.c.State(), s.c.KEKs.Versions(), "this node"); why != "" {
 		return why + "; signers that ask this node get no key"
 	}
 	if _, err := s.version(); err != nil {
 		return err.Error() + "; this node creates no keys, and signers that ask it get none"
 	}
-	next, found, why := openOne(s.c.Machine(), s.c.KEKs, s.next, sealsWalk)
+	next, found, why := openOne(s.c.State(), s.c.KEKs, s.next, sealsWalk)
 	s.next = next
 	switch {
 	case why != "":
@@ -170,8 +170,8 @@ func (s *sealer) try() string {
 }
 
 // Unheld says which version of the key-encryption key a machine needs that a node does not hold; empty: none.
-func Unheld(m state.Machine, held []uint16, node string) string {
-	under := m.SealedUnder()
+func MissingKEKProblem(m state.State, held []uint16, node string) string {
+	under := m.SealedCountByKEK()
 	for _, v := range slices.Sorted(maps.Keys(under)) {
 		if under[v] > 0 && !slices.Contains(held, v) {
 			return fmt.Sprintf("%d private keys are sealed under version %d of the key-encryption key, and %s holds %d: add that version to its keys.kek_file, or to the output of its keys.kek_command", under[v], v, node, held)
@@ -182,7 +182,7 @@ func Unheld(m state.Machine, held []uint16, node string) string {
 
 // openOne opens one private key of a machine, of the first domain from an ID on
 // that has any, and says where to go on: after it, or with it where it does not open.
-func openOne(m state.Machine, k keys.KEKStore, from state.ID, walk int) (next state.ID, found bool, why string) {
+func openOne(m state.State, k keys.KEKStore, from state.ID, walk int) (next state.ID, found bool, why string) {
 	walked := 0
 	for d := range m.Domains(from) {
 		if walked++; walked > walk {
@@ -192,7 +192,7 @@ func openOne(m state.Machine, k keys.KEKStore, from state.ID, walk int) (next st
 			if len(key.Sealed) == 0 {
 				continue
 			}
-			compact, err := k.Open(keys.Binding{Owner: d.ID.String(), Selector: key.Selector, KeyID: key.ID}, key.Sealed)
+			compact, err := k.Open(keys.SealBinding{Owner: d.ID.String(), Selector: key.Selector, KeyID: key.ID}, key.Sealed)
 			clear(compact)
 			if err != nil {
 				return d.ID, true, fmt.Sprintf("the key of selector %q of %s cannot be opened: %v", key.Selector, d.Name, err)
@@ -204,12 +204,12 @@ func openOne(m state.Machine, k keys.KEKStore, from state.ID, walk int) (next st
 }
 
 // Opens says why this node could give the keys of a machine to no mail server; empty: it can.
-func (mk *Maker) Opens(m state.Machine) string {
+func (mk *Keyring) DecryptionProblem(m state.State) string {
 	k := mk.c.KEKs
-	if why := Unheld(m, k.Versions(), "this node"); why != "" {
+	if why := MissingKEKProblem(m, k.Versions(), "this node"); why != "" {
 		return why
 	}
-	if _, why := Try(m, k); why != "" {
+	if _, why := TryOpenKey(m, k); why != "" {
 		return why + ": the snapshot is sealed under another key-encryption key; prepare the cluster with that one, as DIR/kek before authd start --files"
 	}
 	if _, err := CheckKEK(m, k); err != nil {
@@ -219,34 +219,34 @@ func (mk *Maker) Opens(m state.Machine) string {
 }
 
 // Try opens one private key of a machine, and says why that fails; empty: it does not. Found is false if there is no key.
-func Try(m state.Machine, k keys.KEKStore) (found bool, why string) {
+func TryOpenKey(m state.State, k keys.KEKStore) (found bool, why string) {
 	_, found, why = openOne(m, k, state.ID{}, m.DomainCount())
 	return found, why
 }
 
 // KEKVersion returns the version of the key-encryption key to seal under, or an error that wraps
 // [ErrWrongKEK] if this node must not seal.
-func (mk *Maker) KEKVersion() (uint16, error) { return mk.sealer.version() }
+func (mk *Keyring) KEKVersion() (uint16, error) { return mk.sealer.version() }
 
 // SealingProblem says why this node can open no private keys; empty: it can.
-func (mk *Maker) SealingProblem() string { return mk.sealer.problemNow() }
+func (mk *Keyring) SealingProblem() string { return mk.sealer.problemNow() }
 
 // GeneratorProblem says what is wrong with the key generator; empty if nothing is, or if it
 // cannot tell.
-func (mk *Maker) GeneratorProblem() string {
-	s, ok := mk.c.Source.(keys.Faulty)
+func (mk *Keyring) GeneratorProblem() string {
+	s, ok := mk.c.Source.(keys.FaultReporter)
 	if !ok {
 		return ""
 	}
 	if err := s.Fault(); err != nil {
-		return fmt.Sprintf("no keys are made: %v; %d are left, and without any, adding domains and rotations wait", err, mk.c.Source.Ready())
+		return fmt.Sprintf("no keys are made: %v; %d are left, and without any, adding domains and rotations wait", err, mk.c.Source.NumReady())
 	}
 	return ""
 }
 
 // FileProblem says that the file of key-encryption keys cannot be read any more.
-func (mk *Maker) FileProblem() string {
-	if k, ok := mk.c.KEKs.(keys.Faulty); ok {
+func (mk *Keyring) KEKFileProblem() string {
+	if k, ok := mk.c.KEKs.(keys.FaultReporter); ok {
 		if err := k.Fault(); err != nil && len(mk.c.KEKs.Versions()) == 0 {
 			return fmt.Sprintf("keys.kek_file cannot be read: %v; this node answers DNS, and gives no key to mail servers: copy the file of another node", err)
 		} else if err != nil {
@@ -258,7 +258,7 @@ func (mk *Maker) FileProblem() string {
 
 // KEKCommandProblem describes why the program that prints the key-encryption keys has failed. It
 // returns "" if the program works, or if the keys come from a file.
-func (mk *Maker) KEKCommandProblem() string {
+func (mk *Keyring) KEKCommandProblem() string {
 	k, ok := mk.c.KEKs.(interface{ CommandError() error })
 	if !ok {
 		return ""

@@ -18,7 +18,7 @@ import (
 
 // Each check tries the key of another domain, so one that cannot be opened is found in time.
 func TestAKeyThatCannotBeOpenedIsFoundInTime(t *testing.T) {
-	n := newNode(t, keystest.Source())
+	n := newNode(t, keystest.NewSource())
 	n.addDomain("a.customer.test.")
 	n.addDomain("b.customer.test.")
 	check := func() string {
@@ -32,9 +32,9 @@ func TestAKeyThatCannotBeOpenedIsFoundInTime(t *testing.T) {
 	}
 	c := n.c
 	c.KEKs = keys.NewMemoryKEKs([32]byte{2})
-	strange := &node{Maker: New(c), t: t, machine: state.Empty()}
+	strange := &node{Keyring: New(c), t: t, machine: state.Empty()}
 	strange.addDomain("alone.customer.test.")
-	if why := n.Opens(strange.machine); !strings.Contains(why, "cannot be opened") {
+	if why := n.DecryptionProblem(strange.machine); !strings.Contains(why, "cannot be opened") {
 		t.Errorf("a backup of another cluster: %q", why)
 	}
 	strange.machine = n.machine
@@ -49,13 +49,13 @@ func TestAKeyThatCannotBeOpenedIsFoundInTime(t *testing.T) {
 	if found == 0 {
 		t.Error("the key of another cluster was not found")
 	}
-	if why := n.Opens(state.Empty()); why != "" {
+	if why := n.DecryptionProblem(state.Empty()); why != "" {
 		t.Errorf("a backup without keys: %q", why)
 	}
 }
 
 // withKEKs returns a Maker for the state of n whose version i+1 is derived from seeds[i].
-func (n *node) withKEKs(seeds ...byte) *Maker {
+func (n *node) withKEKs(seeds ...byte) *Keyring {
 	var text []byte
 	for i, seed := range seeds {
 		key := [32]byte{seed}
@@ -71,7 +71,7 @@ func (n *node) withKEKs(seeds ...byte) *Maker {
 func (n *node) apply(c state.Command) {
 	n.t.Helper()
 	m, results, _ := n.machine.Apply(n.machine.Index()+1, []state.Entry{{At: time.Now().Unix(), Actor: "test", Command: c}})
-	if r := results[0].Refusal; r != nil {
+	if r := results[0].Rejection; r != nil {
 		n.t.Fatalf("Apply(%T) = %v", c, r)
 	}
 	n.machine = m
@@ -84,17 +84,17 @@ func (n *node) addRootSecret() {
 }
 
 func TestWrongKEKSealsNothing(t *testing.T) {
-	n := newNode(t, keystest.Source())
+	n := newNode(t, keystest.NewSource())
 	n.addRootSecret()
 	wrong := n.withKEKs(9)
-	if wrong.SealingProblem() == "" || wrong.Opens(n.machine) == "" {
-		t.Errorf("without domains, SealingProblem() = %q and Opens() = %q, want problems", wrong.SealingProblem(), wrong.Opens(n.machine))
+	if wrong.SealingProblem() == "" || wrong.DecryptionProblem(n.machine) == "" {
+		t.Errorf("without domains, SealingProblem() = %q and Opens() = %q, want problems", wrong.SealingProblem(), wrong.DecryptionProblem(n.machine))
 	}
 	d := n.addDomain("a.customer.test.")
 	algorithms := []keys.Algorithm{keys.RSA2048}
 	errs := make(map[string]error)
-	_, _, errs["FirstKeys"] = wrong.FirstKeys(t.Context(), fairqueue.Flow{}, state.ID{1}, keys.Minted, algorithms)
-	_, errs["Import"] = wrong.Import(d.ID, 9, "old", keystest.Pair(0))
+	_, _, errs["FirstKeys"] = wrong.GenerateInitialKeys(t.Context(), fairqueue.Flow{}, state.ID{1}, keys.UniqueSelectors, algorithms)
+	_, errs["Import"] = wrong.SealImportedKey(d.ID, 9, "old", keystest.Pair(0))
 	_, errs["SealSecret"] = wrong.SealSecret("other", []byte("secret"))
 	_, errs["NewDomainID"] = wrong.NewDomainID(d.Name, "acme")
 	_, errs["KEKVersion"] = wrong.KEKVersion()
@@ -107,7 +107,7 @@ func TestWrongKEKSealsNothing(t *testing.T) {
 
 // A node cannot check a new version until the leader has resealed the root secret.
 func TestUncheckedKEKVersionIsNotUsed(t *testing.T) {
-	n := newNode(t, keystest.Source())
+	n := newNode(t, keystest.NewSource())
 	n.addRootSecret()
 	n.apply(state.SetKEK{Version: 2})
 	s, err := n.withKEKs(1, 9).SealSecret("other", []byte("secret"))
@@ -119,18 +119,18 @@ func TestUncheckedKEKVersionIsNotUsed(t *testing.T) {
 
 // After a restore without keys, the domains' keys are under another cluster's version 1.
 func TestSealsAfterRestoreWithoutKeys(t *testing.T) {
-	n := newNode(t, keystest.Source())
+	n := newNode(t, keystest.NewSource())
 	n.addDomain("a.customer.test.")
-	n.Maker = n.withKEKs(9)
+	n.Keyring = n.withKEKs(9)
 	n.addRootSecret()
 	n.addDomain("b.customer.test.")
 }
 
 func TestRootSecretNeedsKEKOfAuthority(t *testing.T) {
-	n := newNode(t, keystest.Source())
-	sealed, err := n.c.KEKs.Seal(rand.Reader, AuthorityBinding(), []byte("key"))
+	n := newNode(t, keystest.NewSource())
+	sealed, err := n.c.KEKs.Seal(rand.Reader, CABinding(), []byte("key"))
 	must(t, err)
-	n.apply(nodes.SetAuthority{Authority: nodes.Authority{Certificate: []byte("certificate"), Sealed: sealed}})
+	n.apply(nodes.SetCA{CA: nodes.CA{Certificate: []byte("certificate"), SealedKey: sealed}})
 	wrong := n.withKEKs(9)
 	if _, err := wrong.NewRootSecret(rand.Reader); !errors.Is(err, ErrWrongKEK) {
 		t.Errorf("NewRootSecret() = %v, want %v", err, ErrWrongKEK)
@@ -142,14 +142,14 @@ func TestRootSecretNeedsKEKOfAuthority(t *testing.T) {
 }
 
 func TestOpensVersionTriesDomainKeys(t *testing.T) {
-	n := newNode(t, keystest.Source())
+	n := newNode(t, keystest.NewSource())
 	n.addDomain("a.customer.test.")
 	for _, tt := range []struct {
 		seeds   []byte
 		version uint16
 		want    bool
 	}{{[]byte{1, 2}, 1, true}, {[]byte{1, 2}, 2, false}, {[]byte{9, 2}, 1, false}} {
-		if got := OpensVersion(n.machine, n.withKEKs(tt.seeds...).c.KEKs, tt.version); got != tt.want {
+		if got := CanOpenVersion(n.machine, n.withKEKs(tt.seeds...).c.KEKs, tt.version); got != tt.want {
 			t.Errorf("OpensVersion(%v, %d) = %t, want %t", tt.seeds, tt.version, got, tt.want)
 		}
 	}

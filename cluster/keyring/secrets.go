@@ -19,13 +19,13 @@ var ErrNoSecret = errors.New("the cluster has no such secret yet")
 // DerivedKey is a key for one purpose, the same on all nodes for as long as the platform's root
 // secret stays (RFC 5869). So nothing is stored for what it signs or seals. Purposes are constants
 // of the callers, such as "set-up links".
-func (mk *Maker) DerivedKey(purpose string) (key [32]byte, err error) {
-	return mk.DerivedKeyOf(mk.c.Machine(), purpose)
+func (mk *Keyring) DerivedKey(purpose string) (key [32]byte, err error) {
+	return mk.DerivedKeyFromState(mk.c.State(), purpose)
 }
 
 // DerivedKeyOf is DerivedKey with the root secret of another machine, such as that of a backup.
-func (mk *Maker) DerivedKeyOf(m state.Machine, purpose string) (key [32]byte, err error) {
-	root, err := mk.openSecret(m, nodes.RootSecret)
+func (mk *Keyring) DerivedKeyFromState(m state.State, purpose string) (key [32]byte, err error) {
+	root, err := mk.openSecret(m, nodes.RootSecretName)
 	if err != nil {
 		return key, err
 	}
@@ -39,9 +39,9 @@ func (mk *Maker) DerivedKeyOf(m state.Machine, purpose string) (key [32]byte, er
 }
 
 // OpenSecret decrypts one of the platform's secrets. The error is ErrNoSecret where there is none.
-func (mk *Maker) OpenSecret(name string) ([]byte, error) { return mk.openSecret(mk.c.Machine(), name) }
+func (mk *Keyring) OpenSecret(name string) ([]byte, error) { return mk.openSecret(mk.c.State(), name) }
 
-func (mk *Maker) openSecret(m state.Machine, name string) ([]byte, error) {
+func (mk *Keyring) openSecret(m state.State, name string) ([]byte, error) {
 	s, ok := m.Nodes().Secret(name)
 	if !ok {
 		return nil, fmt.Errorf("opening the secret %q: %w", name, ErrNoSecret)
@@ -54,18 +54,18 @@ func (mk *Maker) openSecret(m state.Machine, name string) ([]byte, error) {
 }
 
 // NewRootSecret makes the command that gives a cluster its root secret, if there is none yet.
-func (mk *Maker) NewRootSecret(random io.Reader) (nodes.PutSecret, error) {
+func (mk *Keyring) NewRootSecret(random io.Reader) (nodes.PutSecret, error) {
 	plain := make([]byte, 32)
 	defer clear(plain)
 	if _, err := io.ReadFull(random, plain); err != nil {
 		return nodes.PutSecret{}, fmt.Errorf("drawing the platform's root secret: %w", err)
 	}
-	s, err := mk.SealSecret(nodes.RootSecret, plain)
+	s, err := mk.SealSecret(nodes.RootSecretName, plain)
 	return nodes.PutSecret{Secret: s}, err
 }
 
 // SealSecret encrypts a secret of the platform, for nodes.PutSecret.
-func (mk *Maker) SealSecret(name string, plain []byte) (nodes.Secret, error) {
+func (mk *Keyring) SealSecret(name string, plain []byte) (nodes.Secret, error) {
 	sealed, err := mk.sealer.seal(SecretBinding(name), plain)
 	if err != nil {
 		return nodes.Secret{}, fmt.Errorf("sealing the secret %q: %w", name, err)
@@ -74,6 +74,6 @@ func (mk *Maker) SealSecret(name string, plain []byte) (nodes.Secret, error) {
 }
 
 // SecretBinding binds a sealed secret to its name.
-func SecretBinding(name string) keys.Binding {
-	return keys.Binding{Owner: name, Selector: "platform-secret"}
+func SecretBinding(name string) keys.SealBinding {
+	return keys.SealBinding{Owner: name, Selector: "platform-secret"}
 }

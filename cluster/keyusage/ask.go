@@ -14,13 +14,13 @@ const gatherTime = 5 * time.Second
 // question is what one node asks another about its Record. Without a field, it asks which mail
 // servers the node knows.
 type question struct {
-	Keys   *keysAsk   `cbor:"1,keyasint,omitempty"`
-	Handed *handedAsk `cbor:"2,keyasint,omitempty"`
-	Signed *signedAsk `cbor:"3,keyasint,omitempty"`
+	Keys       *keysAsk   `cbor:"1,keyasint,omitempty"`
+	Deliveries *handedAsk `cbor:"2,keyasint,omitempty"`
+	Signatures *signedAsk `cbor:"3,keyasint,omitempty"`
 }
 
 // Answer answers what another node's Record asks.
-func (r *Record) Answer(ctx context.Context, ask []byte) (any, error) {
+func (r *Tracker) HandleRequest(ctx context.Context, ask []byte) (any, error) {
 	var q question
 	if err := cbor.Unmarshal(ask, &q); err != nil {
 		return nil, err
@@ -28,25 +28,25 @@ func (r *Record) Answer(ctx context.Context, ask []byte) (any, error) {
 	return r.answer(ctx, q)
 }
 
-func (r *Record) answer(ctx context.Context, q question) (any, error) {
+func (r *Tracker) answer(ctx context.Context, q question) (any, error) {
 	switch {
 	case q.Keys != nil:
 		return r.tellKeys(ctx, *q.Keys)
-	case q.Handed != nil:
-		return r.tellHanded(ctx, *q.Handed)
-	case q.Signed != nil:
-		return r.tellSigned(ctx, *q.Signed)
+	case q.Deliveries != nil:
+		return r.tellHanded(ctx, *q.Deliveries)
+	case q.Signatures != nil:
+		return r.tellSigned(ctx, *q.Signatures)
 	}
 	return r.tellSigners(), nil
 }
 
 // askAll asks every serving node, this one included. take gets one answer after the other.
-func askAll[Reply any](ctx context.Context, r *Record, q question, take func(node string, reply Reply, err error)) {
+func askAll[Reply any](ctx context.Context, r *Tracker, q question, take func(node string, reply Reply, err error)) {
 	ctx, cancel := context.WithTimeout(ctx, gatherTime)
 	defer cancel()
 	var mu sync.Mutex // held while take runs
 	var wg sync.WaitGroup
-	for _, node := range r.c.Serving() {
+	for _, node := range r.c.ServingNodes() {
 		wg.Go(func() {
 			var reply Reply
 			var err error
@@ -55,7 +55,7 @@ func askAll[Reply any](ctx context.Context, r *Record, q question, take func(nod
 				own, err = r.answer(ctx, q)
 				reply, _ = own.(Reply)
 			} else {
-				err = r.c.Ask(ctx, node, q, &reply)
+				err = r.c.CallNode(ctx, node, q, &reply)
 			}
 			mu.Lock()
 			defer mu.Unlock()

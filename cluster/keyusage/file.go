@@ -18,16 +18,16 @@ import (
 // its parts are those of the memory; there is no other reader. Hand-outs are encoded one
 // share at a time, so that no mail server waits for all of them.
 type usageFile struct {
-	Version int               `cbor:"1,keyasint"`
-	Saved   savedAs           `cbor:"2,keyasint"`
-	Machine int64             `cbor:"3,keyasint"` // machine time of the node when it was written
-	Since   int64             `cbor:"4,keyasint"`
-	Gaps    []gap             `cbor:"5,keyasint"`
-	Asked   map[uint64]asked  `cbor:"6,keyasint"`
-	Handed  []cbor.RawMessage `cbor:"7,keyasint"` // handedBy
-	Latest  int64             `cbor:"8,keyasint"`
-	Signers []Signer          `cbor:"9,keyasint"` // by the numbers of Handed
-	Lives   []SignerLife      `cbor:"10,keyasint"`
+	Version      int               `cbor:"1,keyasint"`
+	Completeness savedAs           `cbor:"2,keyasint"`
+	StateTime    int64             `cbor:"3,keyasint"` // machine time of the node when it was written
+	Since        int64             `cbor:"4,keyasint"`
+	Gaps         []gap             `cbor:"5,keyasint"`
+	Queries      map[uint64]asked  `cbor:"6,keyasint"`
+	Deliveries   []cbor.RawMessage `cbor:"7,keyasint"` // handedBy
+	Latest       int64             `cbor:"8,keyasint"`
+	Signers      []Signer          `cbor:"9,keyasint"` // by the numbers of Handed
+	Activity     []SignerActivity  `cbor:"10,keyasint"`
 }
 
 // savedAs says what happened after a file was written.
@@ -47,8 +47,8 @@ const (
 
 // save writes the counts. The machine's time is read first: what it says was
 // applied when the counts were taken.
-func (e *Record) save(as savedAs) error {
-	f := usageFile{Version: usageVersion, Saved: as, Machine: e.c.Machine().Time()}
+func (e *Tracker) save(as savedAs) error {
+	f := usageFile{Version: usageVersion, Completeness: as, StateTime: e.c.State().Time()}
 	for i := range e.handed {
 		e.mu.Lock()
 		share, err := cbor.Marshal(e.handed[i])
@@ -56,10 +56,10 @@ func (e *Record) save(as savedAs) error {
 		if err != nil {
 			return fmt.Errorf("encoding key usage: %w", err)
 		}
-		f.Handed = append(f.Handed, share)
+		f.Deliveries = append(f.Deliveries, share)
 	}
 	e.mu.Lock()
-	f.Since, f.Gaps, f.Asked, f.Latest, f.Signers, f.Lives = e.since, e.gaps, e.asked, e.latest, e.signers.list, e.signers.lives
+	f.Since, f.Gaps, f.Queries, f.Latest, f.Signers, f.Activity = e.since, e.gaps, e.asked, e.latest, e.signers.list, e.signers.lives
 	body, err := cbor.Marshal(f)
 	e.mu.Unlock()
 	if err != nil {
@@ -78,7 +78,7 @@ func (e *Record) save(as savedAs) error {
 }
 
 // load reads the saved counts. If the file is not complete, the time since it was saved is unknown.
-func (e *Record) load(now int64) error {
+func (e *Tracker) load(now int64) error {
 	info, err := os.Stat(e.path)
 	if errors.Is(err, os.ErrNotExist) {
 		e.lost(0, now)
@@ -99,18 +99,18 @@ func (e *Record) load(now int64) error {
 		return err
 	}
 	e.since, e.gaps, e.latest = f.Since, f.Gaps, f.Latest
-	if f.Asked != nil {
-		e.asked = f.Asked
+	if f.Queries != nil {
+		e.asked = f.Queries
 	}
 	if e.handed, e.signers, e.entries, err = f.handed(); err != nil {
 		return err
 	}
-	switch f.Saved {
+	switch f.Completeness {
 	case savedAll:
 	case savedHanded:
 		e.since, e.latest = now, max(e.latest, now)
 	default:
-		e.lost(f.Machine, now)
+		e.lost(f.StateTime, now)
 	}
 	return nil
 }
@@ -143,12 +143,12 @@ func usageMode() cbor.DecMode {
 // handed decodes the hand-outs. It refuses those to signers that are not in the list.
 func (f *usageFile) handed() (by handedBy, signers signerTable, entries int, err error) {
 	by = newHanded()
-	signers, ok := tableOf(f.Signers, f.Lives)
-	if !ok || len(f.Handed) != handedShares {
+	signers, ok := tableOf(f.Signers, f.Activity)
+	if !ok || len(f.Deliveries) != handedShares {
 		return by, signers, 0, errors.New("a signer is there twice, or hand-outs are missing")
 	}
 	mode := usageMode()
-	for i, share := range f.Handed {
+	for i, share := range f.Deliveries {
 		if err := mode.Unmarshal(share, &by[i]); err != nil {
 			return by, signers, 0, err
 		}

@@ -32,18 +32,18 @@ const (
 
 // handedAsk asks for the hand-outs of the domains in a range of shares.
 type handedAsk struct {
-	Index uint64 `cbor:"1,keyasint"` // to have been applied before the answer
-	First int    `cbor:"2,keyasint"`
-	Until int    `cbor:"3,keyasint"` // the share behind the last
-	Since int64  `cbor:"4,keyasint"` // earlier ones do not matter
+	Index      uint64 `cbor:"1,keyasint"` // to have been applied before the answer
+	FirstShard int    `cbor:"2,keyasint"`
+	EndShard   int    `cbor:"3,keyasint"` // the share behind the last
+	Since      int64  `cbor:"4,keyasint"` // earlier ones do not matter
 }
 
 type handedReply struct {
-	Signers []Signer    `cbor:"1,keyasint"`
-	First   []int64     `cbor:"4,keyasint"` // the first request of each
-	Last    []int64     `cbor:"5,keyasint"` // and the last
-	Rows    []handedRow `cbor:"2,keyasint"`
-	Unsure  int64       `cbor:"3,keyasint"` // there may have been more until then
+	Signers         []Signer    `cbor:"1,keyasint"`
+	FirstSeenAt     []int64     `cbor:"4,keyasint"` // the first request of each
+	LastSeenAt      []int64     `cbor:"5,keyasint"` // and the last
+	Rows            []handedRow `cbor:"2,keyasint"`
+	IncompleteUntil int64       `cbor:"3,keyasint"` // there may have been more until then
 }
 
 // handedRow is a hand-out to a signer, by its place in the list.
@@ -58,23 +58,23 @@ type handedRow struct {
 }
 
 // tellHanded says whom this node gave keys to.
-func (e *Record) tellHanded(ctx context.Context, a handedAsk) (handedReply, error) {
+func (e *Tracker) tellHanded(ctx context.Context, a handedAsk) (handedReply, error) {
 	if err := e.whole(ctx, a.Index); err != nil {
 		return handedReply{}, err
 	}
 	var r handedReply
 	place := make(map[uint32]int)
-	for share := max(a.First, 0); share < min(a.Until, handedShares); share++ {
+	for share := max(a.FirstShard, 0); share < min(a.EndShard, handedShares); share++ {
 		e.tellShare(share, a.Since, place, &r)
 	}
 	return r, nil
 }
 
-func (e *Record) tellShare(share int, since int64, place map[uint32]int, r *handedReply) {
+func (e *Tracker) tellShare(share int, since int64, place map[uint32]int, r *handedReply) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	for _, g := range e.gaps {
-		r.Unsure = max(r.Unsure, g.Until)
+		r.IncompleteUntil = max(r.IncompleteUntil, g.Until)
 	}
 	for id, list := range e.handed[share] {
 		for _, h := range list {
@@ -82,7 +82,7 @@ func (e *Record) tellShare(share int, since int64, place map[uint32]int, r *hand
 				continue
 			}
 			if len(r.Rows) >= maxHandedRows {
-				r.Unsure = math.MaxInt64
+				r.IncompleteUntil = math.MaxInt64
 				return
 			}
 			i, ok := place[h.Signer]
@@ -90,26 +90,26 @@ func (e *Record) tellShare(share int, since int64, place map[uint32]int, r *hand
 				i = len(place)
 				place[h.Signer] = i
 				life := e.signers.lives[h.Signer]
-				r.Signers, r.First, r.Last = append(r.Signers, e.signers.list[h.Signer]), append(r.First, life.FirstAt), append(r.Last, life.SeenAt)
+				r.Signers, r.FirstSeenAt, r.LastSeenAt = append(r.Signers, e.signers.list[h.Signer]), append(r.FirstSeenAt, life.FirstSeenAt), append(r.LastSeenAt, life.LastSeenAt)
 			}
-			r.Rows = append(r.Rows, handedRow{Domain: id, Signer: i, Key: h.Key, At: h.At, Dropped: h.Dropped, Signed: h.Signed > 0})
+			r.Rows = append(r.Rows, handedRow{Domain: id, Signer: i, Key: h.Key, At: h.At, Dropped: h.Dropped, Signed: h.Signatures > 0})
 		}
 	}
 }
 
 // FleetSigners is who signs with keys that a rotation replaces.
-type FleetSigners struct {
-	At    time.Time
-	OnOld []Signer // in order
+type RotationSigners struct {
+	At        time.Time
+	OnOldKeys []Signer // in order
 	// SilentNodes are nodes that did not say, or do not know, whom they gave keys to.
-	SilentNodes []string
+	UnreportedNodes []string
 }
 
 // signersWalk is what is known of one rotation's signers, as of the last walk.
 type signersWalk struct {
 	running chan struct{} // closed at the end of the walk that is under way; nil: none
 	known   bool
-	last    FleetSigners
+	last    RotationSigners
 	next    time.Time // the earliest that another walk begins
 }
 
@@ -123,15 +123,15 @@ type walks struct {
 // nodes which keys they gave out. That takes long, so it happens only now and then, and takes at
 // most a twentieth of the time. In between, FleetSigners returns the last result. False: there is
 // no result yet.
-func (e *Record) FleetSigners(ctx context.Context, id state.ID) (FleetSigners, bool) {
+func (e *Tracker) RotationSigners(ctx context.Context, id state.ID) (RotationSigners, bool) {
 	s := &e.walks
 	s.mu.Lock()
-	m := e.c.Machine()
+	m := e.c.State()
 	maps.DeleteFunc(s.of, func(id state.ID, _ *signersWalk) bool { _, kept := m.Rotations().Get(id); return !kept })
 	r, ok := m.Rotations().Get(id)
 	if !ok {
 		s.mu.Unlock()
-		return FleetSigners{}, false
+		return RotationSigners{}, false
 	}
 	w := s.of[id]
 	if w == nil {
@@ -158,8 +158,8 @@ func (e *Record) FleetSigners(ctx context.Context, id state.ID) (FleetSigners, b
 	return w.last, w.known
 }
 
-func (e *Record) walkSigners(w *signersWalk, m state.Machine, r *state.Rotation) {
-	ctx, cancel := context.WithTimeout(e.c.Life, walkTime)
+func (e *Tracker) walkSigners(w *signersWalk, m state.State, r *state.BulkRotation) {
+	ctx, cancel := context.WithTimeout(e.c.Context, walkTime)
 	defer cancel()
 	began := time.Now()
 	found := e.signersOn(ctx, m, r)
@@ -171,14 +171,14 @@ func (e *Record) walkSigners(w *signersWalk, m state.Machine, r *state.Rotation)
 }
 
 // signersOn asks all nodes for what they handed out, some domains at a time.
-func (e *Record) signersOn(ctx context.Context, m state.Machine, r *state.Rotation) FleetSigners {
+func (e *Tracker) signersOn(ctx context.Context, m state.State, r *state.BulkRotation) RotationSigners {
 	now := e.c.Now()
-	s := signerSearch{m: m, r: r, now: now.Unix(), on: make(map[Signer]bool), lives: make(map[Signer]SignerLife), silent: make(map[string]bool)}
+	s := signerSearch{m: m, r: r, now: now.Unix(), on: make(map[Signer]bool), lives: make(map[Signer]SignerActivity), silent: make(map[string]bool)}
 	for first, step := 0, handedFirst; first < handedShares && ctx.Err() == nil; {
 		until := min(first+step, handedShares)
 		rows := 0
-		ask := handedAsk{m.Index(), first, until, s.now - LongestHold(m)}
-		for id, by := range e.gatherHanded(ctx, ask, max(ask.Since, r.Oldest), s.lives, s.silent) {
+		ask := handedAsk{m.Index(), first, until, s.now - MaxSignerCacheTTL(m)}
+		for id, by := range e.gatherHanded(ctx, ask, max(ask.Since, r.OldestDomainCreatedAt), s.lives, s.silent) {
 			s.weigh(id, by)
 			rows += len(by)
 		}
@@ -187,30 +187,30 @@ func (e *Record) signersOn(ctx context.Context, m state.Machine, r *state.Rotati
 	if ctx.Err() != nil {
 		s.silent[e.c.ID] = true // there was no time to ask for all
 	}
-	return FleetSigners{At: now, OnOld: slices.SortedFunc(maps.Keys(s.on), Signer.Compare), SilentNodes: slices.Sorted(maps.Keys(s.silent))}
+	return RotationSigners{At: now, OnOldKeys: slices.SortedFunc(maps.Keys(s.on), Signer.Compare), UnreportedNodes: slices.Sorted(maps.Keys(s.silent))}
 }
 
 // LongestHold is for how long, in seconds, any mail server may use what it fetched.
-func LongestHold(m state.Machine) int64 {
-	hold := keys.DefaultPolicy().Hold(m.Time())
-	for p := range m.Zones().Pools() {
-		hold = max(hold, p.Policy.Hold(m.Time()))
+func MaxSignerCacheTTL(m state.State) int64 {
+	hold := keys.DefaultPolicy().EffectiveCacheTTL(m.Time())
+	for p := range m.PlatformConfig().Pools() {
+		hold = max(hold, p.Policy.EffectiveCacheTTL(m.Time()))
 	}
 	return hold
 }
 
 // gatherHanded is what all nodes handed out of the domains in a range, by signer.
 // What a node lost before a time does not matter. lives gets when each signer was heard of.
-func (e *Record) gatherHanded(ctx context.Context, ask handedAsk, matters int64, lives map[Signer]SignerLife, silent map[string]bool) map[state.ID]map[Signer][]handed {
+func (e *Tracker) gatherHanded(ctx context.Context, ask handedAsk, matters int64, lives map[Signer]SignerActivity, silent map[string]bool) map[state.ID]map[Signer][]handed {
 	all := make(map[state.ID]map[Signer][]handed)
-	askAll(ctx, e, question{Handed: &ask}, func(node string, r handedReply, err error) {
-		if err != nil || r.Unsure > matters {
+	askAll(ctx, e, question{Deliveries: &ask}, func(node string, r handedReply, err error) {
+		if err != nil || r.IncompleteUntil > matters {
 			silent[node] = true
 		}
-		for i, s := range r.Signers[:min(len(r.Signers), len(r.First), len(r.Last))] {
+		for i, s := range r.Signers[:min(len(r.Signers), len(r.FirstSeenAt), len(r.LastSeenAt))] {
 			life := lives[s]
-			life.FirstAt = earlier(life.FirstAt, r.First[i])
-			life.SeenAt = max(life.SeenAt, r.Last[i])
+			life.FirstSeenAt = earlier(life.FirstSeenAt, r.FirstSeenAt[i])
+			life.LastSeenAt = max(life.LastSeenAt, r.LastSeenAt[i])
 			lives[s] = life
 		}
 		for _, row := range r.Rows {
@@ -232,23 +232,23 @@ func (e *Record) gatherHanded(ctx context.Context, ask handedAsk, matters int64,
 }
 
 // HandedShares is the number of parts in which Fetched lists the domains.
-const HandedShares = handedShares
+const NumShards = handedShares
 
 // Fetched lists the domains of which a mail server got a key since a time, from any node. It lists those in the
 // shares from first on and before until. A share has the domains whose IDs begin with that byte. Nodes that do not
 // answer are left out.
-func (e *Record) Fetched(ctx context.Context, first, until int, since int64) []state.ID {
-	ask := handedAsk{Index: e.c.Machine().Index(), First: first, Until: until, Since: since}
-	return slices.Collect(maps.Keys(e.gatherHanded(ctx, ask, since, make(map[Signer]SignerLife), make(map[string]bool))))
+func (e *Tracker) FetchedDomains(ctx context.Context, first, until int, since int64) []state.ID {
+	ask := handedAsk{Index: e.c.State().Index(), FirstShard: first, EndShard: until, Since: since}
+	return slices.Collect(maps.Keys(e.gatherHanded(ctx, ask, since, make(map[Signer]SignerActivity), make(map[string]bool))))
 }
 
 // signerSearch looks for signers that are on the old key of any domain.
 type signerSearch struct {
-	m      state.Machine
-	r      *state.Rotation
+	m      state.State
+	r      *state.BulkRotation
 	now    int64
 	on     map[Signer]bool
-	lives  map[Signer]SignerLife
+	lives  map[Signer]SignerActivity
 	silent map[string]bool
 }
 
@@ -257,14 +257,14 @@ type signerSearch struct {
 func (s *signerSearch) weigh(t state.ID, by map[Signer][]handed) {
 	dropReplaced(s.m, by, s.lives)
 	maps.DeleteFunc(by, func(id Signer, list []handed) bool {
-		return s.on[id] || !id.Others && id.Name == "" && s.fetchedSince(list)
+		return s.on[id] || !id.Overflow && id.Name == "" && s.fetchedSince(list)
 	})
 	d, ok := s.m.Domain(t)
 	if len(by) == 0 || !ok {
 		return
 	}
 	ring := d.Ring()
-	for _, old := range s.r.Replaced(d, ring) {
+	for _, old := range s.r.ReplacedKeys(d, ring) {
 		ask := askOf(s.m, d, ring, old)
 		for id, list := range by {
 			if onOld(id, list, ask, s.now) {
@@ -283,9 +283,9 @@ func (s *signerSearch) fetchedSince(list []handed) bool {
 // onOld says whether a signer has an old key and no later one since, as
 // KeyUse.OnOld does.
 func onOld(id Signer, list []handed, old keyAsk, now int64) bool {
-	seen := SignerSeen{Signer: id}
+	seen := SignerFetch{Signer: id}
 	for _, h := range list {
 		seen.note(&old, h)
 	}
-	return seen.onOld(old.Hold, now)
+	return seen.onOld(old.CacheTTL, now)
 }

@@ -10,7 +10,7 @@ import (
 // A rotation was rolled back: every signer fetched a later key once, and signs with
 // the one before again.
 func TestSignerThatWentBackToAKeyIsOnIt(t *testing.T) {
-	ask := keyAsk{Key: 1, Hold: 100, Later: []uint32{2, 3}}
+	ask := keyAsk{Key: 1, CacheTTL: 100, NewerKeys: []uint32{2, 3}}
 	for name, c := range map[string]struct {
 		list []handed
 		on   bool
@@ -34,10 +34,10 @@ func TestSignerThatWentBackToAKeyIsOnIt(t *testing.T) {
 func TestSignersOfAFleetAreNotSoughtAtEachRequest(t *testing.T) {
 	n := newNode(t, 1_800_000_000)
 	id := state.ID{5}
-	n.apply(state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: state.RotationScope{All: true}, Old: keys.ActionRetire, Total: 1}})
-	first, known := n.FleetSigners(t.Context(), id)
+	n.apply(state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: state.RotationScope{All: true}, OldKeyAction: keys.ActionRetire, Total: 1}})
+	first, known := n.RotationSigners(t.Context(), id)
 	n.at += 60
-	again, _ := n.FleetSigners(t.Context(), id)
+	again, _ := n.RotationSigners(t.Context(), id)
 	if !known || !again.At.Equal(first.At) {
 		t.Errorf("%+v (%t), and at once after that %+v", first, known, again)
 	}

@@ -39,30 +39,30 @@ const (
 )
 
 // AskedDays is for how many days queries are counted.
-const AskedDays = 7
+const QueryHistoryDays = 7
 
 // Config is what Open needs. All fields are required.
 type Config struct {
 	// ID is this node's name, and Dir its data directory.
 	ID, Dir string
 	// Life ends when the node closes.
-	Life context.Context
+	Context context.Context
 	// Machine is the state as applied here.
-	Machine func() state.Machine
+	State func() state.State
 	// Applied waits until this node has applied an index.
-	Applied func(ctx context.Context, index uint64) error
+	WaitApplied func(ctx context.Context, index uint64) error
 	// Alone says whether no other process answers for this node, as its predecessor does for a moment
 	// while it hands over. AwaitAlone waits for that.
-	Alone      func() bool
-	AwaitAlone func(ctx context.Context) error
+	IsSoleProcess   func() bool
+	WaitSoleProcess func(ctx context.Context) error
 	// Serving lists the nodes that may answer DNS and give out keys, this one included. Ask asks the
 	// Record of another one: see Record.Answer.
-	Serving func() []string
-	Ask     func(ctx context.Context, node string, ask, reply any) error
+	ServingNodes func() []string
+	CallNode     func(ctx context.Context, node string, ask, reply any) error
 	// Count is how often the counts of the DNS workers are added up.
-	Count  time.Duration
-	Now    func() time.Time
-	Logger *slog.Logger
+	CollectInterval time.Duration
+	Now             func() time.Time
+	Logger          *slog.Logger
 }
 
 // Record is what this node saw of keys in use: DNS queries for old keys, and which mail server
@@ -71,7 +71,7 @@ type Config struct {
 //
 // Its size is bounded. If something finds no room, the count is unknown from then on, which
 // delays revocations. It is never taken for "not used".
-type Record struct {
+type Tracker struct {
 	c       Config
 	path    string
 	queries *zone.KeyQueryCounter
@@ -93,8 +93,8 @@ type Record struct {
 // asked are the queries for one name.
 type asked struct {
 	Last int64
-	Day  int64             // since 1970, of Days[0]
-	Days [AskedDays]uint32 // the latest first
+	Day  int64                    // since 1970, of Days[0]
+	Days [QueryHistoryDays]uint32 // the latest first
 }
 
 // handed is when a signer last got a key, or said that it signs with it.
@@ -106,7 +106,7 @@ type handed struct {
 	// Dropped: it is when the signer last said that it does not sign with the key.
 	Dropped bool
 	// Signed is how many signatures this node made for it, because it has no private keys.
-	Signed uint64
+	Signatures uint64
 }
 
 // handedBy is who got keys, by domain; of returns the part that a domain is in.
@@ -127,7 +127,7 @@ type gap struct{ From, Until int64 }
 
 // Open goes on with what the file has. If that is damaged, the count begins anew. A file of
 // another release is not touched: state.ErrOtherRelease.
-func Open(c Config) (*Record, error) {
+func Open(c Config) (*Tracker, error) {
 	e := empty(c)
 	now := e.now()
 	if err := e.load(now); errors.Is(err, state.ErrOtherRelease) {
@@ -145,8 +145,8 @@ func Open(c Config) (*Record, error) {
 	return e, nil
 }
 
-func empty(c Config) *Record {
-	e := &Record{
+func empty(c Config) *Tracker {
+	e := &Tracker{
 		c: c, path: filepath.Join(c.Dir, "key_usage"), queries: zone.NewKeyQueryCounter(),
 		asked: make(map[uint64]asked), handed: newHanded(),
 	}
@@ -156,12 +156,12 @@ func empty(c Config) *Record {
 
 // now is this node's clock, or machine time if that is later. If a use were noted with too early
 // a time, the key could be revoked too early.
-func (e *Record) now() int64 { return max(e.c.Now().Unix(), e.c.Machine().Time()) }
+func (e *Tracker) now() int64 { return max(e.c.Now().Unix(), e.c.State().Time()) }
 
 // CorrectFutureTimes changes all recorded times that lie in the future to now. They were noted
 // while this node's clock ran ahead, and would delay revocations until then. now is the leader's
 // time, which most nodes agree with.
-func (e *Record) CorrectFutureTimes(now int64) {
+func (e *Tracker) CorrectFutureTimes(now int64) {
 	limit := now + clocksApart
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -189,12 +189,12 @@ func (e *Record) CorrectFutureTimes(now int64) {
 		}
 	}
 	for i, l := range e.signers.lives {
-		e.signers.lives[i] = SignerLife{SeenAt: min(l.SeenAt, limit), CurrentAt: min(l.CurrentAt, limit), FirstAt: min(l.FirstAt, limit)}
+		e.signers.lives[i] = SignerActivity{LastSeenAt: min(l.LastSeenAt, limit), SyncedAt: min(l.SyncedAt, limit), FirstSeenAt: min(l.FirstSeenAt, limit)}
 	}
 }
 
 // lost notes that the record of key usage has a gap that ends now.
-func (e *Record) lost(from, now int64) {
+func (e *Tracker) lost(from, now int64) {
 	e.since, e.latest = now, max(e.latest, now)
 	if len(e.gaps) == maxGaps {
 		e.gaps = append([]gap{{e.gaps[0].From, e.gaps[1].Until}}, e.gaps[2:]...)
@@ -203,14 +203,14 @@ func (e *Record) lost(from, now int64) {
 }
 
 // Run adds up and writes down until the node closes.
-func (e *Record) Run() {
-	tick := time.NewTicker(e.c.Count)
+func (e *Tracker) Run() {
+	tick := time.NewTicker(e.c.CollectInterval)
 	defer tick.Stop()
 	saved := time.Now()
 	for {
 		select {
 		case <-tick.C:
-		case <-e.c.Life.Done():
+		case <-e.c.Context.Done():
 			return
 		}
 		e.add()
@@ -224,7 +224,7 @@ func (e *Record) Run() {
 }
 
 // note keeps what is wrong with the file, for the check "key_usage".
-func (e *Record) note(err error) {
+func (e *Tracker) note(err error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if err == nil {
@@ -238,7 +238,7 @@ func (e *Record) note(err error) {
 }
 
 // Problems are what the check "key_usage" says.
-func (e *Record) Problems() []string {
+func (e *Tracker) Problems() []string {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.failed == "" {
@@ -248,12 +248,12 @@ func (e *Record) Problems() []string {
 }
 
 // add takes what the DNS workers counted.
-func (e *Record) add() {
+func (e *Tracker) add() {
 	now := e.now()
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.latest = max(e.latest, now)
-	lost := e.queries.Take(func(hash, count uint64) {
+	lost := e.queries.Drain(func(hash, count uint64) {
 		a, ok := e.asked[hash]
 		if !ok && len(e.asked) >= maxAsked {
 			e.since = now
@@ -261,7 +261,7 @@ func (e *Record) add() {
 		}
 		e.asked[hash] = a.plus(now, count)
 	})
-	if lost > 0 || !e.c.Alone() {
+	if lost > 0 || !e.c.IsSoleProcess() {
 		e.since = now
 	}
 }
@@ -280,8 +280,8 @@ func (a asked) on(day int64) asked {
 	if day <= a.Day {
 		return a
 	}
-	var days [AskedDays]uint32
-	if shift := day - a.Day; shift < AskedDays {
+	var days [QueryHistoryDays]uint32
+	if shift := day - a.Day; shift < QueryHistoryDays {
 		copy(days[shift:], a.Days[:])
 	}
 	a.Day, a.Days = day, days
@@ -289,7 +289,7 @@ func (a asked) on(day int64) asked {
 }
 
 // forget drops what is too old to matter.
-func (e *Record) forget() {
+func (e *Tracker) forget() {
 	old := e.now() - usageKept
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -319,15 +319,21 @@ func (e *Record) forget() {
 }
 
 // HandedOut notes that a signer got the private key from this node, or says that it signs with the key.
-func (e *Record) HandedOut(id state.ID, key uint32, to Signer) { e.noteUse(id, key, to, false, 0) }
+func (e *Tracker) RecordDelivery(id state.ID, key uint32, to Signer) {
+	e.noteUse(id, key, to, false, 0)
+}
 
 // Signed notes that this node made a signature for a signer without keys.
-func (e *Record) Signed(id state.ID, key uint32, by Signer) { e.noteUse(id, key, by, false, 1) }
+func (e *Tracker) RecordSignature(id state.ID, key uint32, by Signer) {
+	e.noteUse(id, key, by, false, 1)
+}
 
 // Dropped notes that a signer with a name says that it does not sign with a key.
-func (e *Record) Dropped(id state.ID, key uint32, by Signer) { e.noteUse(id, key, by, true, 0) }
+func (e *Tracker) RecordKeyDropped(id state.ID, key uint32, by Signer) {
+	e.noteUse(id, key, by, true, 0)
+}
 
-func (e *Record) noteUse(id state.ID, key uint32, to Signer, dropped bool, signed uint64) {
+func (e *Tracker) noteUse(id state.ID, key uint32, to Signer, dropped bool, signed uint64) {
 	now := e.now()
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -335,12 +341,12 @@ func (e *Record) noteUse(id state.ID, key uint32, to Signer, dropped bool, signe
 	list := e.handed.of(id)[id]
 	signer, ok := e.signers.number(to)
 	if ok {
-		e.signers.lives[signer].add(SignerLife{SeenAt: now, FirstAt: now})
+		e.signers.lives[signer].add(SignerActivity{LastSeenAt: now, FirstSeenAt: now})
 	}
 	for i := range list {
 		if ok && list[i].Key == key && list[i].Signer == signer && list[i].Dropped == dropped {
 			list[i].At = max(list[i].At, now)
-			list[i].Signed += signed
+			list[i].Signatures += signed
 			return
 		}
 	}
@@ -350,16 +356,16 @@ func (e *Record) noteUse(id state.ID, key uint32, to Signer, dropped bool, signe
 		}
 		return
 	}
-	e.handed.of(id)[id] = append(list, handed{Signer: signer, Key: key, At: now, Dropped: dropped, Signed: signed})
+	e.handed.of(id)[id] = append(list, handed{Signer: signer, Key: key, At: now, Dropped: dropped, Signatures: signed})
 	e.entries++
 }
 
 // KeyQueries counts queries for this node; the DNS server is told to use it.
-func (e *Record) KeyQueries() *zone.KeyQueryCounter { return e.queries }
+func (e *Tracker) QueryCounter() *zone.KeyQueryCounter { return e.queries }
 
 // Close writes the last counts to disk, when the node gives out no more keys. Its DNS listeners may
 // still answer. surely: it is known what happened until now, because the node did not fail.
-func (e *Record) Close(surely bool) error {
+func (e *Tracker) Close(surely bool) error {
 	e.add()
 	if !surely {
 		return e.save(savedSome)
@@ -370,7 +376,7 @@ func (e *Record) Close(surely bool) error {
 // Complete writes the counts once more, and notes that nothing happened since. Call it when the node
 // and its DNS listeners have closed, and no other process has taken over. Without this call, the next
 // start takes the time until then for unknown.
-func (e *Record) Complete() error {
+func (e *Tracker) MarkCleanShutdown() error {
 	e.add() // once for the tables that were left before, once for those in use
 	e.add()
 	return e.save(savedAll)

@@ -30,7 +30,7 @@ type Signer struct {
 	Address netip.Addr `cbor:"2,keyasint"` // of IPv6 the first of its /64; zero: the node's own socket
 	// Others: further addresses of the token, for which there was no room. Nobody can say
 	// that all of them have fetched a key.
-	Others bool `cbor:"3,keyasint,omitempty"`
+	Overflow bool `cbor:"3,keyasint,omitempty"`
 	// Name is what a mail server calls itself that says which keys it uses. Such a server has no
 	// Address: several may share one. Empty: it does not say.
 	Name string `cbor:"4,keyasint,omitempty"`
@@ -40,7 +40,7 @@ type Signer struct {
 }
 
 // SignerAt is the signer with an access token at a client address.
-func SignerAt(token string, from netip.Addr) Signer {
+func SignerFromAddr(token string, from netip.Addr) Signer {
 	if from.Is6() && !from.Is4In6() {
 		net, _ := from.Prefix(signerNet) // it has no zone, and so many bits
 		from = net.Addr()
@@ -49,9 +49,9 @@ func SignerAt(token string, from netip.Addr) Signer {
 }
 
 // From is the address in words; empty for the node's own socket.
-func (s Signer) From() string {
+func (s Signer) AddressString() string {
 	switch {
-	case s.Others:
+	case s.Overflow:
 		return "others"
 	case s.Address.Is6():
 		return netip.PrefixFrom(s.Address, signerNet).String()
@@ -63,23 +63,23 @@ func (s Signer) From() string {
 
 // Compare orders signers by token, then by name and address.
 func (s Signer) Compare(o Signer) int {
-	return cmp.Or(cmp.Compare(s.Token, o.Token), cmp.Compare(s.Name, o.Name), s.Address.Compare(o.Address), cmp.Compare(s.From(), o.From()))
+	return cmp.Or(cmp.Compare(s.Token, o.Token), cmp.Compare(s.Name, o.Name), s.Address.Compare(o.Address), cmp.Compare(s.AddressString(), o.AddressString()))
 }
 
 // SignerLife is when a mail server was last heard of, in seconds since 1970.
-type SignerLife struct {
+type SignerActivity struct {
 	_ struct{} `cbor:",toarray"`
 	// SeenAt is its last request with a valid token.
-	SeenAt int64
+	LastSeenAt int64
 	// CurrentAt is until when it knows all changes of the keys that sign; 0: it does not follow them.
-	CurrentAt int64
+	SyncedAt int64
 	// FirstAt is its first request.
-	FirstAt int64
+	FirstSeenAt int64
 }
 
 // add takes what another node, or a later request, says.
-func (l *SignerLife) add(o SignerLife) {
-	l.SeenAt, l.CurrentAt, l.FirstAt = max(l.SeenAt, o.SeenAt), max(l.CurrentAt, o.CurrentAt), earlier(l.FirstAt, o.FirstAt)
+func (l *SignerActivity) add(o SignerActivity) {
+	l.LastSeenAt, l.SyncedAt, l.FirstSeenAt = max(l.LastSeenAt, o.LastSeenAt), max(l.SyncedAt, o.SyncedAt), earlier(l.FirstSeenAt, o.FirstSeenAt)
 }
 
 // earlier is the first of two times. 0 is no time.
@@ -93,14 +93,14 @@ func earlier(a, b int64) int64 {
 // signerTable gives signers numbers, so that a hand-out takes 16 bytes.
 type signerTable struct {
 	list      []Signer // by number; zero: free
-	lives     []SignerLife
+	lives     []SignerActivity
 	numbers   map[Signer]uint32
 	free      []uint32
 	addresses map[string]int // by access token
 }
 
 // tableOf is the table with these signers at their numbers; false where one is there twice.
-func tableOf(list []Signer, lives []SignerLife) (signerTable, bool) {
+func tableOf(list []Signer, lives []SignerActivity) (signerTable, bool) {
 	t := signerTable{list: list, lives: lives, numbers: make(map[Signer]uint32), addresses: make(map[string]int)}
 	if len(list) != len(lives) {
 		return t, false
@@ -129,8 +129,8 @@ func (t *signerTable) number(s Signer) (uint32, bool) {
 	if s.Tenant != "" {
 		most, room = maxTenantAddresses, maxSigners/2
 	}
-	if full := t.addresses[s.Token] >= most || len(t.numbers) >= room; full && !s.Others {
-		return t.number(Signer{Token: s.Token, Others: true, Tenant: s.Tenant})
+	if full := t.addresses[s.Token] >= most || len(t.numbers) >= room; full && !s.Overflow {
+		return t.number(Signer{Token: s.Token, Overflow: true, Tenant: s.Tenant})
 	}
 	if len(t.numbers) >= 2*maxSigners {
 		return 0, false
@@ -138,9 +138,9 @@ func (t *signerTable) number(s Signer) (uint32, bool) {
 	n := uint32(len(t.list))
 	if last := len(t.free) - 1; last >= 0 {
 		n, t.free = t.free[last], t.free[:last]
-		t.list[n], t.lives[n] = s, SignerLife{}
+		t.list[n], t.lives[n] = s, SignerActivity{}
 	} else {
-		t.list, t.lives = append(t.list, s), append(t.lives, SignerLife{})
+		t.list, t.lives = append(t.list, s), append(t.lives, SignerActivity{})
 	}
 	t.numbers[s] = n
 	t.addresses[s.Token]++
@@ -150,14 +150,14 @@ func (t *signerTable) number(s Signer) (uint32, bool) {
 // keep forgets the signers whose numbers are not in use, and that were last heard of before a time.
 func (t *signerTable) keep(used []bool, since int64) {
 	for i, s := range t.list {
-		if s == (Signer{}) || i < len(used) && used[i] || t.lives[i].SeenAt >= since {
+		if s == (Signer{}) || i < len(used) && used[i] || t.lives[i].LastSeenAt >= since {
 			continue
 		}
 		delete(t.numbers, s)
 		if t.addresses[s.Token]--; t.addresses[s.Token] == 0 {
 			delete(t.addresses, s.Token)
 		}
-		t.list[i], t.lives[i] = Signer{}, SignerLife{}
+		t.list[i], t.lives[i] = Signer{}, SignerActivity{}
 		t.free = append(t.free, uint32(i))
 	}
 }

@@ -32,10 +32,10 @@ const (
 type Kind uint8
 
 type callRequest struct {
-	ID   uint64          `cbor:"1,keyasint"`
-	Kind Kind            `cbor:"2,keyasint"`
-	Wait int64           `cbor:"3,keyasint"` // milliseconds that the caller waits
-	Body cbor.RawMessage `cbor:"4,keyasint"`
+	ID            uint64          `cbor:"1,keyasint"`
+	Kind          Kind            `cbor:"2,keyasint"`
+	TimeoutMillis int64           `cbor:"3,keyasint"` // milliseconds that the caller waits
+	Body          cbor.RawMessage `cbor:"4,keyasint"`
 }
 
 type callReply struct {
@@ -85,7 +85,7 @@ func readFrameOf(r *bufio.Reader, v any, most uint32) error {
 type Handler func(ctx context.Context, peer string, kind Kind, body []byte) (reply any, err error)
 
 // serveCalls answers calls on a connection until it ends.
-func (l *Link) serveCalls(peer string, c net.Conn) {
+func (l *Transport) serveCalls(peer string, c net.Conn) {
 	ctx, cancel := context.WithCancel(l.ctx)
 	r, w := bufio.NewReader(c), bufio.NewWriter(c)
 	var wg sync.WaitGroup
@@ -111,24 +111,24 @@ func (l *Link) serveCalls(peer string, c net.Conn) {
 	}
 }
 
-func (l *Link) answer(ctx context.Context, peer string, q callRequest) callReply {
-	wait := min(max(time.Duration(q.Wait)*time.Millisecond, 0), callTime)
+func (l *Transport) answer(ctx context.Context, peer string, q callRequest) callReply {
+	wait := min(max(time.Duration(q.TimeoutMillis)*time.Millisecond, 0), callTime)
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 	reply := callReply{ID: q.ID}
-	body, err := l.c.Answer(ctx, peer, q.Kind, q.Body)
+	body, err := l.c.Handler(ctx, peer, q.Kind, q.Body)
 	if err == nil && body != nil {
 		reply.Body, err = cbor.Marshal(body)
 	}
 	if err != nil {
-		reply.Code, reply.Text, reply.Body = l.c.Code(err), err.Error(), nil
+		reply.Code, reply.Text, reply.Body = l.c.EncodeError(err), err.Error(), nil
 	}
 	return reply
 }
 
 // Call asks the node that is reached at an address, and waits. The error is or wraps ErrNotSent
 // where that node certainly did not get the request.
-func (l *Link) Call(ctx context.Context, id, address string, kind Kind, ask, reply any) error {
+func (l *Transport) Call(ctx context.Context, id, address string, kind Kind, ask, reply any) error {
 	c, err := l.caller(id, address)
 	if err != nil {
 		return err
@@ -138,14 +138,14 @@ func (l *Link) Call(ctx context.Context, id, address string, kind Kind, ask, rep
 	case err != nil:
 		return err
 	case r.Code != 0:
-		return l.c.Error(r.Code, r.Text)
+		return l.c.DecodeError(r.Code, r.Text)
 	case reply == nil:
 		return nil
 	}
 	return cbor.Unmarshal(r.Body, reply)
 }
 
-func (l *Link) caller(id, address string) (*caller, error) {
+func (l *Transport) caller(id, address string) (*caller, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.callers == nil {
@@ -160,7 +160,7 @@ func (l *Link) caller(id, address string) (*caller, error) {
 	return c, nil
 }
 
-func (l *Link) closeCallers() {
+func (l *Transport) closeCallers() {
 	l.mu.Lock()
 	callers := l.callers
 	l.callers = nil
@@ -202,7 +202,7 @@ func (c *caller) call(ctx context.Context, kind Kind, ask any) (*callReply, erro
 	if deadline, ok := ctx.Deadline(); ok {
 		wait = time.Until(deadline)
 	}
-	return conn.exchange(ctx, callRequest{Kind: kind, Wait: wait.Milliseconds(), Body: body})
+	return conn.exchange(ctx, callRequest{Kind: kind, TimeoutMillis: wait.Milliseconds(), Body: body})
 }
 
 func (c *caller) live() *callConn {

@@ -8,7 +8,7 @@ import (
 )
 
 // track counts a connection in, within the bound for one peer.
-func (l *Link) track(c net.Conn, p peerConn) error {
+func (l *Transport) track(c net.Conn, p peerConn) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.ctx.Err() != nil || p.protocol == protocolRaft && l.raftCtx.Err() != nil {
@@ -29,7 +29,7 @@ func (l *Link) track(c net.Conn, p peerConn) error {
 
 // ConnectedFrom says whether a peer has connections of Raft to this node. A process that
 // leads has, and all of them end with it.
-func (l *Link) ConnectedFrom(peer string) bool {
+func (l *Transport) HasRaftConnFrom(peer string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, c := range l.open {
@@ -41,16 +41,16 @@ func (l *Link) ConnectedFrom(peer string) bool {
 }
 
 // Broken counts kept connections that had ended when they were used.
-func (l *Link) Broken() uint64 { return l.broken.Load() }
+func (l *Transport) ConnErrors() uint64 { return l.broken.Load() }
 
 // note counts an error of a connection that is not only slow.
-func (l *Link) note(err error) {
+func (l *Transport) note(err error) {
 	if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
 		l.broken.Add(1)
 	}
 }
 
-func (l *Link) forget(c net.Conn) {
+func (l *Transport) forget(c net.Conn) {
 	l.mu.Lock()
 	delete(l.open, c)
 	l.mu.Unlock()
@@ -60,7 +60,7 @@ func (l *Link) forget(c net.Conn) {
 // trackedConn leaves the count when it is closed.
 type trackedConn struct {
 	net.Conn
-	link *Link
+	link *Transport
 	peer string
 }
 

@@ -13,14 +13,14 @@ import (
 type Hello struct {
 	Epoch uint32 // of the cluster
 	// State: the node has any. A new node belongs to whichever cluster it joins.
-	State bool
-	Index uint64 // of its state
+	HasState bool
+	Index    uint64 // of its state
 	// Stranger: the node that is told this is no member, as far as the other knows.
-	Stranger bool
+	PeerNotMember bool
 	// StorageVersion is that of the node's data, and Knows the highest that its program knows. Release is a
 	// program that knows StorageVersion.
-	StorageVersion, Knows uint16
-	Release               string
+	StorageVersion, MaxStorageVersion uint16
+	Release                           string
 	// Address is where peers reach the node, as it says.
 	Address string
 }
@@ -40,17 +40,17 @@ const (
 
 func (h Hello) encode() []byte {
 	flags := byte(0)
-	if h.State {
+	if h.HasState {
 		flags |= helloState
 	}
-	if h.Stranger {
+	if h.PeerNotMember {
 		flags |= helloStranger
 	}
 	release, address := h.Release[:min(len(h.Release), 255)], h.Address[:min(len(h.Address), 255)]
 	b := binary.BigEndian.AppendUint16(nil, uint16(helloFixed+len(release)+1+len(address)))
 	b = binary.BigEndian.AppendUint32(append(b, flags), h.Epoch)
 	b = binary.BigEndian.AppendUint64(b, h.Index)
-	b = binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint16(b, h.StorageVersion), h.Knows)
+	b = binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint16(b, h.StorageVersion), h.MaxStorageVersion)
 	b = append(append(b, byte(len(release))), release...)
 	return append(append(b, byte(len(address))), address...)
 }
@@ -71,8 +71,8 @@ func readHello(r io.Reader) (h Hello, err error) {
 	address, _ := text(rest)
 	return Hello{
 		Epoch: binary.BigEndian.Uint32(b[1:]), Index: binary.BigEndian.Uint64(b[5:]),
-		State: b[0]&helloState != 0, Stranger: b[0]&helloStranger != 0,
-		StorageVersion: binary.BigEndian.Uint16(b[13:]), Knows: binary.BigEndian.Uint16(b[15:]),
+		HasState: b[0]&helloState != 0, PeerNotMember: b[0]&helloStranger != 0,
+		StorageVersion: binary.BigEndian.Uint16(b[13:]), MaxStorageVersion: binary.BigEndian.Uint16(b[15:]),
 		Release: release, Address: address,
 	}, nil
 }
@@ -88,13 +88,13 @@ func text(b []byte) (s string, rest []byte) {
 
 // hello exchanges what nodes tell each other. The client speaks first: both at once would wait
 // forever where nothing is buffered.
-func (l *Link) hello(ctx context.Context, c net.Conn, peer string, client bool) (theirs Hello, err error) {
+func (l *Transport) hello(ctx context.Context, c net.Conn, peer string, client bool) (theirs Hello, err error) {
 	if until, ok := ctx.Deadline(); ok {
 		c.SetDeadline(until)
 	}
 	stop := context.AfterFunc(ctx, func() { c.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
-	own := l.c.Hello(peer)
+	own := l.c.LocalHello(peer)
 	if l.advertise != nil {
 		own.Address = l.advertise.String()
 	}

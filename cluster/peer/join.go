@@ -53,7 +53,7 @@ func Join(ctx context.Context, over Network, address string, verify func(shown [
 
 // welcomeJoin answers a node that has no certificate yet. Until its request is there, it is a stranger like any other: if there are
 // too many, the oldest has to go. So connections that say nothing keep no new node out. met ends that.
-func (l *Link) welcomeJoin(c net.Conn, met func()) {
+func (l *Transport) welcomeJoin(c net.Conn, met func()) {
 	defer c.Close()
 	ctx, cancel := context.WithTimeout(l.ctx, joinTime)
 	defer cancel()
@@ -65,7 +65,7 @@ func (l *Link) welcomeJoin(c net.Conn, met func()) {
 	met()
 	c.SetDeadline(time.Now().Add(joinTime))
 	if err != nil {
-		l.c.Refused("reading a request to join", hostOf(c), "from", from, "error", err)
+		l.c.OnReject("reading a request to join", hostOf(c), "from", from, "error", err)
 		return
 	}
 	select {
@@ -74,18 +74,18 @@ func (l *Link) welcomeJoin(c net.Conn, met func()) {
 	default:
 		return // it tries again
 	}
-	if err := writeFrame(c, bufio.NewWriter(c), l.c.Join(ctx, from, ask)); err != nil {
+	if err := writeFrame(c, bufio.NewWriter(c), l.c.HandleJoin(ctx, from, ask)); err != nil {
 		l.c.Logger.Warn("answering a request to join", "from", from, "error", err)
 	}
 }
 
 // joinConfig asks for no certificate and shows the CA's behind our own.
-func (l *Link) joinConfig(t *tls.Config, hello *tls.ClientHelloInfo) (*tls.Config, error) {
+func (l *Transport) joinConfig(t *tls.Config, hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	j := t.Clone()
 	j.GetConfigForClient = nil
 	j.ClientAuth = tls.NoClientCert
 	j.NextProtos = []string{protocolJoin}
-	ca, err := l.c.Authority()
+	ca, err := l.c.CACert()
 	if err != nil {
 		return nil, err
 	}

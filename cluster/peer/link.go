@@ -42,40 +42,40 @@ type Config struct {
 	// its pools hold the cluster's own CA.
 	TLS *tls.Config
 	// Roots are the CAs trusted now; nil: those of TLS.
-	Roots func() *x509.CertPool
+	RootCAs func() *x509.CertPool
 	// Over is what the link runs over; nil: TCP.
-	Over Network
+	Network Network
 	// Logger takes what an operator must know.
 	Logger *slog.Logger
 
 	// Hello is what this node tells a peer of itself, before anything else.
-	Hello func(peer string) Hello
+	LocalHello func(peer string) Hello
 	// Admits says why a peer may not connect that has shown its certificate and said hello;
 	// nil: it may.
-	Admits func(peer string, theirs Hello) error
+	Authorize func(peer string, theirs Hello) error
 	// Meets is told of every node that takes part in Raft.
-	Meets func(peer string)
+	OnRaftPeer func(peer string)
 	// MemberAt is the node that is reached at an address; empty: not known.
 	MemberAt func(address string) string
 	// Refused is told of a connection or a message that was turned away, with attributes for
 	// the log. peer is a node, or the host of one that did not say who it is.
-	Refused func(what, peer string, about ...any)
+	OnReject func(what, peer string, about ...any)
 
 	// Answer answers the calls of peers.
-	Answer Handler
+	Handler Handler
 	// Code and Error carry an error to the node that called: 0 is for nil alone.
-	Code  func(err error) uint8
-	Error func(code uint8, text string) error
+	EncodeError func(err error) uint8
+	DecodeError func(code uint8, text string) error
 
 	// Join answers a node that has no certificate yet; nil: none can join here. Authority is
 	// the certificate of the CA that issues, which such a node knows by its fingerprint.
-	Join      func(ctx context.Context, from string, ask []byte) (reply any)
-	Authority func() ([]byte, error)
+	HandleJoin func(ctx context.Context, from string, ask []byte) (reply any)
+	CACert     func() ([]byte, error)
 }
 
 // Link is one TLS listener for Raft and for calls between nodes, and the dialer to the
 // others. Both ends show certificates of the cluster's CA. Safe for concurrent use.
-type Link struct {
+type Transport struct {
 	c   Config
 	tls *tls.Config
 	// broken counts connections that turned out to have ended when they were used.
@@ -110,15 +110,15 @@ type peerConn struct {
 }
 
 // New checks the TLS configuration. The link does not listen yet.
-func New(c Config) (*Link, error) {
+func New(c Config) (*Transport, error) {
 	if c.TLS.RootCAs == nil {
 		return nil, errors.New("TLS: RootCAs is not set; it must hold the cluster's own CA")
 	}
 	if len(c.TLS.Certificates) == 0 && (c.TLS.GetCertificate == nil || c.TLS.GetClientCertificate == nil) {
 		return nil, errors.New("TLS: no certificate of this node")
 	}
-	if c.Over == nil {
-		c.Over = tcp{}
+	if c.Network == nil {
+		c.Network = tcp{}
 	}
 	t := c.TLS.Clone()
 	t.MinVersion = tls.VersionTLS13
@@ -132,7 +132,7 @@ func New(c Config) (*Link, error) {
 	t.ClientSessionCache = nil
 	ctx, cancel := context.WithCancel(context.Background())
 	raftCtx, endRaft := context.WithCancel(ctx)
-	return &Link{
+	return &Transport{
 		c: c, tls: t, ctx: ctx, cancel: cancel, raftCtx: raftCtx, endRaft: endRaft, patience: handshakeTime,
 		raft:    make(chan *trackedConn),
 		joins:   make(chan struct{}, maxJoins),
@@ -145,8 +145,8 @@ func New(c Config) (*Link, error) {
 // Listen binds the address that the node listens on. advertise is what peers dial; empty: the
 // same. Accept starts taking connections. If late is set and the address cannot be bound now, that is no error:
 // Accept tries again until it can.
-func (l *Link) Listen(bind, advertise string, late bool) error {
-	listener, err := l.c.Over.Listen(l.ctx, bind)
+func (l *Transport) Listen(bind, advertise string, late bool) error {
+	listener, err := l.c.Network.Listen(l.ctx, bind)
 	if err != nil {
 		err = fmt.Errorf("listening for nodes: %w", err)
 	}
@@ -167,7 +167,7 @@ func (l *Link) Listen(bind, advertise string, late bool) error {
 }
 
 // deaf notes why the link does not listen; nil: it does.
-func (l *Link) deaf(why error) {
+func (l *Transport) deaf(why error) {
 	if why == nil {
 		l.problem.Store(nil)
 		return
@@ -179,7 +179,7 @@ func (l *Link) deaf(why error) {
 }
 
 // Problem says why other nodes cannot connect to this node; empty: it listens.
-func (l *Link) Problem() string {
+func (l *Transport) ListenProblem() string {
 	if why := l.problem.Load(); why != nil {
 		return *why
 	}
@@ -187,14 +187,14 @@ func (l *Link) Problem() string {
 }
 
 // listenLate tries to bind the address until it can, or the link closes: false.
-func (l *Link) listenLate() bool {
+func (l *Transport) listenLate() bool {
 	for l.listener == nil {
 		select {
 		case <-time.After(listenPause):
 		case <-l.ctx.Done():
 			return false
 		}
-		listener, err := l.c.Over.Listen(l.ctx, l.bind)
+		listener, err := l.c.Network.Listen(l.ctx, l.bind)
 		if err != nil {
 			l.deaf(fmt.Errorf("listening for nodes: %w", err))
 			continue
@@ -212,7 +212,7 @@ func (l *Link) listenLate() bool {
 }
 
 // Accept takes connections from now on.
-func (l *Link) Accept() {
+func (l *Transport) Start() {
 	l.wg.Add(1)
 	go func() {
 		defer l.wg.Done()
@@ -240,7 +240,7 @@ func (l *Link) Accept() {
 }
 
 // meet counts a stranger in, for whom the oldest may have to go.
-func (l *Link) meet(c net.Conn) {
+func (l *Transport) meet(c net.Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.strangers = append(l.strangers, c)
@@ -251,14 +251,14 @@ func (l *Link) meet(c net.Conn) {
 }
 
 // met counts out who is none any more.
-func (l *Link) met(c net.Conn) {
+func (l *Transport) met(c net.Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.strangers = slices.DeleteFunc(l.strangers, func(s net.Conn) bool { return s == c })
 }
 
 // welcome finds out who connects, and what for.
-func (l *Link) welcome(c net.Conn) {
+func (l *Transport) welcome(c net.Conn) {
 	defer l.wg.Done()
 	server := tls.Server(c, l.serverConfig())
 	peer, err := l.handshake(server, false)
@@ -268,13 +268,13 @@ func (l *Link) welcome(c net.Conn) {
 	}
 	l.met(c)
 	if err != nil {
-		l.c.Refused("node connection refused", hostOf(c), "from", c.RemoteAddr().String(), "error", err)
+		l.c.OnReject("node connection refused", hostOf(c), "from", c.RemoteAddr().String(), "error", err)
 		c.Close()
 		return
 	}
 	protocol := server.ConnectionState().NegotiatedProtocol
 	if err := l.track(server, peerConn{peer, protocol, true}); err != nil {
-		l.c.Refused("node connection refused", peer, "from", c.RemoteAddr().String(), "peer", peer, "error", err)
+		l.c.OnReject("node connection refused", peer, "from", c.RemoteAddr().String(), "peer", peer, "error", err)
 		c.Close()
 		return
 	}
@@ -283,7 +283,7 @@ func (l *Link) welcome(c net.Conn) {
 		l.serveCalls(peer, server)
 		return
 	}
-	l.c.Meets(peer)
+	l.c.OnRaftPeer(peer)
 	select {
 	case l.raft <- &trackedConn{Conn: server, link: l, peer: peer}:
 	case <-l.ctx.Done():
@@ -301,20 +301,20 @@ func hostOf(c net.Conn) string {
 }
 
 // config is the TLS configuration with the CAs trusted now.
-func (l *Link) config() *tls.Config {
+func (l *Transport) config() *tls.Config {
 	t := l.tls.Clone()
-	if l.c.Roots != nil {
-		t.RootCAs = l.c.Roots()
+	if l.c.RootCAs != nil {
+		t.RootCAs = l.c.RootCAs()
 		t.ClientCAs = t.RootCAs
 	}
 	return t
 }
 
-func (l *Link) serverConfig() *tls.Config {
+func (l *Transport) serverConfig() *tls.Config {
 	t := l.config()
 	t.NextProtos = []string{protocolRaft, protocolCall}
 	t.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		if len(hello.SupportedProtos) != 1 || hello.SupportedProtos[0] != protocolJoin || l.c.Join == nil {
+		if len(hello.SupportedProtos) != 1 || hello.SupportedProtos[0] != protocolJoin || l.c.HandleJoin == nil {
 			return nil, nil
 		}
 		return l.joinConfig(t, hello)
@@ -323,7 +323,7 @@ func (l *Link) serverConfig() *tls.Config {
 }
 
 // handshake says whose certificate the other end has shown.
-func (l *Link) handshake(c *tls.Conn, client bool) (peer string, err error) {
+func (l *Transport) handshake(c *tls.Conn, client bool) (peer string, err error) {
 	ctx, cancel := context.WithTimeout(l.ctx, l.patience)
 	defer cancel()
 	if err := c.HandshakeContext(ctx); err != nil {
@@ -344,11 +344,11 @@ func (l *Link) handshake(c *tls.Conn, client bool) (peer string, err error) {
 	if err != nil {
 		return "", err
 	}
-	if err := l.c.Admits(peer, theirs); err != nil {
+	if err := l.c.Authorize(peer, theirs); err != nil {
 		return "", err
 	}
 	if theirs.Address != "" {
-		l.Moved(peer, theirs.Address)
+		l.SetPeerAddress(peer, theirs.Address)
 	}
 	return peer, nil
 }
@@ -362,7 +362,7 @@ func NodeName(c *x509.Certificate) string {
 }
 
 // dial connects to a node at one address. An empty id is any member.
-func (l *Link) dial(ctx context.Context, id, target, protocol string) (*trackedConn, error) {
+func (l *Transport) dial(ctx context.Context, id, target, protocol string) (*trackedConn, error) {
 	t := l.config()
 	t.NextProtos = []string{protocol}
 	t.ServerName = id
@@ -370,7 +370,7 @@ func (l *Link) dial(ctx context.Context, id, target, protocol string) (*trackedC
 		t.InsecureSkipVerify = true // the name alone: the chain is checked here
 		t.VerifyConnection = func(s tls.ConnectionState) error { return verifyChain(s, t.RootCAs) }
 	}
-	c, err := l.c.Over.Dial(ctx, target)
+	c, err := l.c.Network.Dial(ctx, target)
 	if err != nil {
 		return nil, err
 	}
@@ -388,7 +388,7 @@ func (l *Link) dial(ctx context.Context, id, target, protocol string) (*trackedC
 	}
 	l.reachedAt(peer, target)
 	if protocol == protocolRaft {
-		l.c.Meets(peer)
+		l.c.OnRaftPeer(peer)
 	}
 	return &trackedConn{Conn: client, link: l, peer: peer}, nil
 }
@@ -403,18 +403,18 @@ func verifyChain(s tls.ConnectionState, roots *x509.CertPool) error {
 }
 
 // closeRaft ends Raft's part of the link, for good.
-func (l *Link) closeRaft() {
+func (l *Transport) closeRaft() {
 	l.endRaft()
 	l.end(func(p peerConn) bool { return p.protocol == protocolRaft })
 }
 
 // Disconnect ends all connections of a peer that is no member any more.
-func (l *Link) Disconnect(peer string) {
+func (l *Transport) Disconnect(peer string) {
 	l.end(func(p peerConn) bool { return p.peer == peer })
 }
 
 // end closes those connections that are now open.
-func (l *Link) end(those func(peerConn) bool) {
+func (l *Transport) end(those func(peerConn) bool) {
 	var gone []net.Conn
 	l.mu.Lock()
 	for c, p := range l.open {
@@ -429,7 +429,7 @@ func (l *Link) end(those func(peerConn) bool) {
 }
 
 // Close ends everything and waits for it.
-func (l *Link) Close() error {
+func (l *Transport) Close() error {
 	l.closeCallers()
 	l.cancel()
 	var err error

@@ -86,40 +86,40 @@ func within(t testing.TB, d time.Duration) context.Context {
 
 // testLink is one end of a node link, and counts what it refuses.
 type testLink struct {
-	*Link
+	*Transport
 	refused atomic.Int64
 }
 
 // newLink is an end that admits members.
 func newLink(t *testing.T, c *tls.Config, members ...string) *testLink {
 	t.Helper()
-	return newLinkWith(t, c, func(*Link) {}, members...)
+	return newLinkWith(t, c, func(*Transport) {}, members...)
 }
 
 // newLinkWith is one that is changed before it listens.
-func newLinkWith(t *testing.T, c *tls.Config, change func(*Link), members ...string) *testLink {
+func newLinkWith(t *testing.T, c *tls.Config, change func(*Transport), members ...string) *testLink {
 	t.Helper()
 	l := &testLink{}
 	var err error
-	l.Link, err = New(Config{
+	l.Transport, err = New(Config{
 		TLS: c, Logger: slog.New(slog.DiscardHandler),
-		Hello: func(string) Hello { return Hello{} },
-		Admits: func(peer string, _ Hello) error {
+		LocalHello: func(string) Hello { return Hello{} },
+		Authorize: func(peer string, _ Hello) error {
 			if !slices.Contains(members, peer) {
 				return errors.New("no member")
 			}
 			return nil
 		},
-		Meets: func(string) {}, MemberAt: func(string) string { return "" },
-		Refused: func(string, string, ...any) { l.refused.Add(1) },
-		Answer:  func(_ context.Context, peer string, _ Kind, _ []byte) (any, error) { return peer, nil },
-		Code:    func(error) uint8 { return 1 },
-		Error:   func(_ uint8, text string) error { return errors.New(text) },
+		OnRaftPeer: func(string) {}, MemberAt: func(string) string { return "" },
+		OnReject:    func(string, string, ...any) { l.refused.Add(1) },
+		Handler:     func(_ context.Context, peer string, _ Kind, _ []byte) (any, error) { return peer, nil },
+		EncodeError: func(error) uint8 { return 1 },
+		DecodeError: func(_ uint8, text string) error { return errors.New(text) },
 	})
 	must(t, err)
-	change(l.Link)
+	change(l.Transport)
 	must(t, l.Listen("127.0.0.1:0", "", false))
-	l.Accept()
+	l.Start()
 	t.Cleanup(func() { l.Close() })
 	return l
 }
@@ -193,9 +193,9 @@ func TestPeerSpeaksForTheFirstNameOfItsCertificateAlone(t *testing.T) {
 func TestWhatNodesSayOfThemselvesDecidesWhetherTheyTalk(t *testing.T) {
 	ca := newAuthority(t)
 	end := func(id string, says Hello, wants uint32) *testLink {
-		return newLinkWith(t, ca.tls(id), func(l *Link) {
-			l.c.Hello = func(string) Hello { return says }
-			l.c.Admits = func(_ string, theirs Hello) error {
+		return newLinkWith(t, ca.tls(id), func(l *Transport) {
+			l.c.LocalHello = func(string) Hello { return says }
+			l.c.Authorize = func(_ string, theirs Hello) error {
 				if theirs.Epoch != wants {
 					return fmt.Errorf("epoch %d", theirs.Epoch)
 				}
@@ -212,13 +212,13 @@ func TestWhatNodesSayOfThemselvesDecidesWhetherTheyTalk(t *testing.T) {
 		"who is called does":   {2, 2, false},
 		"neither is contented": {1, 2, false},
 	} {
-		one := end("node-1", Hello{Epoch: 1, State: true, Index: 7}, c.here)
-		_, err := ask(t, one, end("node-2", Hello{Epoch: 2, State: true, Stranger: true}, c.there), "node-2")
+		one := end("node-1", Hello{Epoch: 1, HasState: true, Index: 7}, c.here)
+		_, err := ask(t, one, end("node-2", Hello{Epoch: 2, HasState: true, PeerNotMember: true}, c.there), "node-2")
 		if (err == nil) != c.ok {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	for _, h := range []Hello{{}, {Epoch: 1 << 31, State: true, Index: 1 << 63, Stranger: true}, {State: true}, {Stranger: true}, {StorageVersion: 1, Knows: 2, Release: "v1.1.0"}} {
+	for _, h := range []Hello{{}, {Epoch: 1 << 31, HasState: true, Index: 1 << 63, PeerNotMember: true}, {HasState: true}, {PeerNotMember: true}, {StorageVersion: 1, MaxStorageVersion: 2, Release: "v1.1.0"}} {
 		if got, err := readHello(bytes.NewReader(append(h.encode(), "more"...))); err != nil || got != h {
 			t.Errorf("%+v arrives as %+v", h, got)
 		}
@@ -262,7 +262,7 @@ func isTimeout(err error) bool {
 
 func TestSilentConnectionsAreBoundedAndDropped(t *testing.T) {
 	ca := newAuthority(t)
-	l := newLinkWith(t, ca.tls("node-1"), func(l *Link) { l.patience = 2 * time.Second }, "node-1", "node-2")
+	l := newLinkWith(t, ca.tls("node-1"), func(l *Transport) { l.patience = 2 * time.Second }, "node-1", "node-2")
 	conns := make([]net.Conn, maxStrangers+8)
 	for i := range conns {
 		c, err := net.Dial("tcp", l.listener.Addr().String())
@@ -287,7 +287,7 @@ func TestSilentConnectionsAreBoundedAndDropped(t *testing.T) {
 // Strangers who say nothing keep no member away, and do not fill memory.
 func TestMembersGetThroughAFloodOfStrangers(t *testing.T) {
 	ca := newAuthority(t)
-	l := newLinkWith(t, ca.tls("node-1"), func(l *Link) { l.patience = time.Minute }, "node-1", "node-2")
+	l := newLinkWith(t, ca.tls("node-1"), func(l *Transport) { l.patience = time.Minute }, "node-1", "node-2")
 	const strangers = 3 * maxStrangers
 	for range strangers {
 		c, err := net.Dial("tcp", l.listener.Addr().String())
@@ -313,10 +313,10 @@ func TestMembersGetThroughAFloodOfStrangers(t *testing.T) {
 // Strangers who want to join, and say nothing, keep no new node out.
 func TestNewNodesGetThroughAFloodOfStrangers(t *testing.T) {
 	ca := newAuthority(t)
-	l := newLinkWith(t, ca.tls("node-1"), func(l *Link) {
+	l := newLinkWith(t, ca.tls("node-1"), func(l *Transport) {
 		l.patience = time.Minute
-		l.c.Authority = func() ([]byte, error) { return ca.cert.Raw, nil }
-		l.c.Join = func(context.Context, string, []byte) any { return "welcome" }
+		l.c.CACert = func() ([]byte, error) { return ca.cert.Raw, nil }
+		l.c.HandleJoin = func(context.Context, string, []byte) any { return "welcome" }
 	})
 	to := l.listener.Addr().String()
 	for range maxStrangers + 1 {
@@ -356,8 +356,8 @@ func TestCallsOverlapOnOneConnection(t *testing.T) {
 	here, there := net.Pipe()
 	release := make(chan struct{})
 	const slowly, quickly Kind = 1, 2
-	l := newLinkWith(t, newAuthority(t).tls("node-1"), func(l *Link) {
-		l.c.Answer = func(_ context.Context, _ string, kind Kind, _ []byte) (any, error) {
+	l := newLinkWith(t, newAuthority(t).tls("node-1"), func(l *Transport) {
+		l.c.Handler = func(_ context.Context, _ string, kind Kind, _ []byte) (any, error) {
 			if kind == slowly {
 				<-release
 			}

@@ -20,20 +20,20 @@ type places struct {
 
 // Moved notes where a peer is, as an operator says. A wrong address does no harm, because whoever answers there needs the peer's
 // certificate.
-func (l *Link) Moved(peer, address string) {
+func (l *Transport) SetPeerAddress(peer, address string) {
 	l.places.mu.Lock()
 	defer l.places.mu.Unlock()
 	l.places.given[peer] = address
 }
 
 // Place is the address that a peer gave last as its own, and the one where this node reached it last; both may be empty.
-func (l *Link) Place(peer string) (given, reached string) {
+func (l *Transport) PeerAddresses(peer string) (given, reached string) {
 	l.places.mu.Lock()
 	defer l.places.mu.Unlock()
 	return l.places.given[peer], l.places.reached[peer]
 }
 
-func (l *Link) reachedAt(peer, address string) {
+func (l *Transport) reachedAt(peer, address string) {
 	l.places.mu.Lock()
 	defer l.places.mu.Unlock()
 	l.places.reached[peer] = address
@@ -41,11 +41,11 @@ func (l *Link) reachedAt(peer, address string) {
 
 // connect connects to a node at its configured address. If that fails or takes long, it also tries the address that the node gave last.
 // id may be empty if only the address is known: then any member may answer there.
-func (l *Link) connect(ctx context.Context, id, target, protocol string) (*trackedConn, error) {
+func (l *Transport) connect(ctx context.Context, id, target, protocol string) (*trackedConn, error) {
 	if id == "" {
 		id = l.c.MemberAt(target)
 	}
-	given, _ := l.Place(id)
+	given, _ := l.PeerAddresses(id)
 	if given == "" || given == target {
 		return l.dial(ctx, id, target, protocol)
 	}
@@ -87,9 +87,9 @@ func (l *Link) connect(ctx context.Context, id, target, protocol string) (*track
 }
 
 // ownerOf is the member that is known at an address; empty: none, or one that has moved away.
-func (l *Link) ownerOf(address string) string {
+func (l *Transport) ownerOf(address string) string {
 	owner := l.c.MemberAt(address)
-	if given, _ := l.Place(owner); given != "" && given != address {
+	if given, _ := l.PeerAddresses(owner); given != "" && given != address {
 		return ""
 	}
 	return owner

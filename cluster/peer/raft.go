@@ -16,10 +16,10 @@ import (
 // header that names another is refused.
 
 // ForRaft is the stream layer of a transport that only sends: see Hear.
-func (l *Link) ForRaft() raft.StreamLayer { return outgoing{l} }
+func (l *Transport) RaftStreamLayer() raft.StreamLayer { return outgoing{l} }
 
 // outgoing implements raft.StreamLayer over the link.
-type outgoing struct{ link *Link }
+type outgoing struct{ link *Transport }
 
 // Accept implements net.Listener.
 func (s outgoing) Accept() (net.Conn, error) {
@@ -65,7 +65,7 @@ func (s sender) Close() error { return nil }
 // Hear passes on what peers say of Raft, each in its own name, until stop is closed or the link
 // is. It makes a transport over the connections of each peer; how many there are is bounded by
 // how many members the cluster had.
-func (l *Link) Hear(over func(raft.StreamLayer) *raft.NetworkTransport, checked chan<- raft.RPC, stop <-chan struct{}) {
+func (l *Transport) ServeRaft(over func(raft.StreamLayer) *raft.NetworkTransport, checked chan<- raft.RPC, stop <-chan struct{}) {
 	ctx, cancel := context.WithCancel(l.ctx)
 	defer cancel()
 	senders := make(map[string]sender)
@@ -100,12 +100,12 @@ func (l *Link) Hear(over func(raft.StreamLayer) *raft.NetworkTransport, checked 
 }
 
 // vouch passes on what a peer says in its own name.
-func (l *Link) vouch(ctx context.Context, peer string, received <-chan raft.RPC, checked chan<- raft.RPC) {
+func (l *Transport) vouch(ctx context.Context, peer string, received <-chan raft.RPC, checked chan<- raft.RPC) {
 	for {
 		select {
 		case rpc := <-received:
 			if err := l.speaksFor(peer, rpc); err != nil {
-				l.c.Refused("message of Raft refused", peer, "peer", peer, "error", err)
+				l.c.OnReject("message of Raft refused", peer, "peer", peer, "error", err)
 				rpc.Respond(nil, err)
 				continue
 			}
@@ -122,7 +122,7 @@ func (l *Link) vouch(ctx context.Context, peer string, received <-chan raft.RPC,
 
 // speaksFor is nil where the header of a message names the node that sent it, at
 // an address that is no other member's.
-func (l *Link) speaksFor(peer string, rpc raft.RPC) error {
+func (l *Transport) speaksFor(peer string, rpc raft.RPC) error {
 	message, ok := rpc.Command.(raft.WithRPCHeader)
 	if !ok {
 		return fmt.Errorf("message %T has no header", rpc.Command)

@@ -20,15 +20,15 @@ func transportOver(s raft.StreamLayer) *raft.NetworkTransport {
 func TestNodeCannotSpeakForAnother(t *testing.T) {
 	ca := newAuthority(t)
 	members := []string{"node-1", "node-2", "node-3"}
-	hearing := newLinkWith(t, ca.tls("node-1"), func(l *Link) {
+	hearing := newLinkWith(t, ca.tls("node-1"), func(l *Transport) {
 		l.c.MemberAt = func(address string) string {
 			return map[string]string{"192.0.2.2:7301": "node-2", "192.0.2.3:7301": "node-3"}[address]
 		}
 	}, members...)
 	heard, stop := make(chan raft.RPC), make(chan struct{})
 	defer close(stop)
-	go hearing.Hear(transportOver, heard, stop)
-	from := transportOver(newLink(t, ca.tls("node-2"), members...).ForRaft())
+	go hearing.ServeRaft(transportOver, heard, stop)
+	from := transportOver(newLink(t, ca.tls("node-2"), members...).RaftStreamLayer())
 	defer from.Close()
 	at := raft.ServerAddress(hearing.listener.Addr().String())
 

@@ -9,7 +9,7 @@ import (
 // leader may order the revocation before a write that another node has already accepted.
 //
 // Expiry is left to the handlers, so that a wrong cluster time cannot block every write.
-func (w *writer) checkActor() *apply.Refusal {
+func (w *writer) checkActor() *apply.Rejection {
 	if w.entry.ActorKind != ActorToken {
 		return nil
 	}

@@ -14,7 +14,7 @@ func (w *world) addToken(id string, t accounts.AccessToken) string {
 	w.t.Helper()
 	t.ID = id
 	copy(t.Hash[:], id)
-	w.as("", func() { w.must(accounts.AddAccessToken{Access: t}) })
+	w.as("", func() { w.must(accounts.AddAccessToken{Token: t}) })
 	return id
 }
 
@@ -28,10 +28,10 @@ func (w *world) as(token string, f func()) {
 
 func TestRevokedTokenAppliesNoCommand(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	id := w.addToken("stolen", accounts.AccessToken{Scope: accounts.ScopeAdmin})
 	w.as(id, func() { w.must(accounts.AddTenant{ID: "before"}) })
-	w.must(accounts.DropAccessToken{ID: id})
+	w.must(accounts.RevokeAccessToken{ID: id})
 	for _, c := range examples() {
 		t.Run(reflect.TypeOf(c).Name(), func(t *testing.T) {
 			w.t = t

@@ -18,13 +18,13 @@ type Alignment uint8
 
 const (
 	// ForeignFrom means that the From: domain aligns with a domain that the tenant may not use.
-	ForeignFrom Alignment = iota
+	AlignmentForeignFrom Alignment = iota
 	// ForeignMailFrom means that the MAIL FROM domain does.
-	ForeignMailFrom
+	AlignmentForeignMailFrom
 	// OwnFrom means that neither does, and that the tenant has proven the From: domain.
-	OwnFrom
+	AlignmentOwnFrom
 	// UnknownFrom means that neither does, and that no active domain covers the From: domain.
-	UnknownFrom
+	AlignmentUnknownFrom
 )
 
 // MailDomains are the domains that DMARC compares in a message.
@@ -43,7 +43,7 @@ type MailDomains struct {
 // until the domain is gone. A claim never owns a name, and never blocks an active domain's tenant.
 //
 // The cost does not depend on the total number of domains.
-func (m Machine) CheckAlignment(tenant string, mail MailDomains) Alignment {
+func (m State) CheckAlignment(tenant string, mail MailDomains) Alignment {
 	t := m.tables()
 	own := "" // the tenant's key in byOrg
 	if who, ok := t.accounts.Tenant(tenant); ok && !who.Suspended {
@@ -52,13 +52,13 @@ func (m Machine) CheckAlignment(tenant string, mail MailDomains) Alignment {
 		tenant = ""
 	}
 
-	result := OwnFrom
+	result := AlignmentOwnFrom
 	switch owners := t.closestOwners(mail.From); {
 	case slices.Contains(owners, tenant):
 	case len(owners) > 0, t.hasOtherTenant(mail.From, own), t.hasPlatformZoneIn(mail.FromOrg):
-		return ForeignFrom
+		return AlignmentForeignFrom
 	default:
-		result = UnknownFrom
+		result = AlignmentUnknownFrom
 	}
 
 	if mail.MailFrom == "" {
@@ -72,13 +72,13 @@ func (m Machine) CheckAlignment(tenant string, mail MailDomains) Alignment {
 		owners = []string{d.sendingTenant()}
 	}
 	if !slices.Contains(owners, tenant) && (len(owners) > 0 || t.hasOtherTenant(mail.MailFrom, own)) {
-		return ForeignMailFrom
+		return AlignmentForeignMailFrom
 	}
 	return result
 }
 
 // sendingTenant returns the tenant that sends as d. For a [Rewrite], that is not d's own tenant.
-func (d *Domain) sendingTenant() string { return cmp.Or(d.Sender, d.Tenant) }
+func (d *Domain) sendingTenant() string { return cmp.Or(d.SendingTenant, d.Tenant) }
 
 // closestOwners returns the sending tenants of the verified or degraded domains that are closest to
 // n. Those are the domains named n, or else those below n that sign for it, or else the nearest
@@ -90,13 +90,13 @@ func (t *tables) closestOwners(n zone.Name) []string {
 		var degraded []string
 		for _, id := range ids {
 			d, ok := t.headOf(id)
-			if !ok || d.State != Verified && d.State != Degraded {
+			if !ok || d.State != DomainVerified && d.State != DomainDegraded {
 				continue
 			}
-			if isBelow && d.Sender != "" {
+			if isBelow && d.SendingTenant != "" {
 				continue // the platform lends the tenant one name, not the domain above it
 			}
-			if d.State == Degraded {
+			if d.State == DomainDegraded {
 				degraded = append(degraded, d.sendingTenant())
 			} else {
 				owners = append(owners, d.sendingTenant())
@@ -122,11 +122,11 @@ func (t *tables) closestOwners(n zone.Name) []string {
 func (t *tables) bounceHostOwners(n zone.Name) []string {
 	var owners []string
 	for _, id := range t.indexes[byName].at(n.Parent()) {
-		if head, _ := t.headOf(id); head.Mode != zone.CNAME || head.State != Verified && head.State != Degraded {
+		if head, _ := t.headOf(id); head.Mode != zone.ModeCNAME || head.State != DomainVerified && head.State != DomainDegraded {
 			continue
 		}
 		d, _ := t.find(id)
-		if host, isFound := d.UsedHost(PurposeBounce); isFound && host == n.Host() {
+		if host, isFound := d.EffectiveHost(PurposeBounce); isFound && host == n.Host() {
 			owners = append(owners, d.Tenant)
 		}
 	}
@@ -148,11 +148,11 @@ const (
 func (d *Domain) orgRank() string {
 	bounce := len(d.Targets.Keys)
 	switch {
-	case d.ProvenAt != 0 && (d.State == Verified || d.State == Degraded):
+	case d.VerifiedAt != 0 && (d.State == DomainVerified || d.State == DomainDegraded):
 		return rankActive
-	case d.ProvenAt != 0:
+	case d.VerifiedAt != 0:
 		return rankFormer
-	case d.Mode == zone.CNAME && bounce < len(d.Seen) && d.Seen[bounce].Status == Found:
+	case d.Mode == zone.ModeCNAME && bounce < len(d.Observed) && d.Observed[bounce].Status == StatusFound:
 		return rankBounce
 	}
 	return ""
@@ -172,7 +172,7 @@ func (t *tables) hasOtherTenant(n zone.Name, own string) bool {
 	}
 	for ; n != zone.Root; n = n.Parent() {
 		for _, rank := range [...]string{rankFormer, rankActive, rankBounce} {
-			prefix := n.Reverse() + atName + rank
+			prefix := n.SortKey() + atName + rank
 			first := firstKey(prefix, prefix)
 			if first == "" {
 				continue
@@ -195,7 +195,7 @@ const afterAllIDs = "\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xf
 // hasPlatformZoneIn reports whether a platform zone is at or below org. The bounce targets in such
 // a zone have SPF records, and would let any tenant pass DMARC as the platform.
 func (t *tables) hasPlatformZoneIn(org zone.Name) bool {
-	for p := range t.zones.Platforms() {
+	for p := range t.zones.AllZones() {
 		if p.Apex.In(org) {
 			return true
 		}
@@ -207,7 +207,7 @@ func (t *tables) hasPlatformZoneIn(org zone.Name) bool {
 // n as MAIL FROM until the customer has added that record (see [Domain.UsedHost]).
 func (t *tables) domainOfBounceTarget(n zone.Name) *Domain {
 	ids := t.indexes[byBound].at(n)
-	if id, err := ParseID(n.Label()); err == nil {
+	if id, err := ParseID(n.FirstLabel()); err == nil {
 		ids = append(ids, id)
 	}
 	for _, id := range ids {

@@ -29,75 +29,75 @@ func TestCheckAlignment(t *testing.T) {
 		}
 	}
 	bank := tok(1)
-	w.must(domainOf(bank, "send.bank.test", zone.Delegated, "acme"))
+	w.must(domainOf(bank, "send.bank.test", zone.ModeDelegated, "acme"))
 	w.prove(bank)
 	shop := w.domainAt(2, "shop.test", "zeta", "shop.test")
 
 	// A delegated subdomain aligns with its parent and its siblings.
-	check("acme", "bank.test", "bounce.send.bank.test", OwnFrom)
-	check("acme", "news.bank.test", "bounce.send.bank.test", UnknownFrom)
+	check("acme", "bank.test", "bounce.send.bank.test", AlignmentOwnFrom)
+	check("acme", "news.bank.test", "bounce.send.bank.test", AlignmentUnknownFrom)
 	for _, tenant := range []string{"zeta", "nobody", ""} {
 		for _, domain := range []string{"bank.test", "send.bank.test", "news.bank.test", "a.send.bank.test"} {
-			check(tenant, domain, "", ForeignFrom)
-			check(tenant, "unknown.test", domain, ForeignMailFrom)
+			check(tenant, domain, "", AlignmentForeignFrom)
+			check(tenant, "unknown.test", domain, AlignmentForeignMailFrom)
 		}
-		check(tenant, "unknown.test", "unknown.test", UnknownFrom)
-		check(tenant, "p-dns.test", "", ForeignFrom)
+		check(tenant, "unknown.test", "unknown.test", AlignmentUnknownFrom)
+		check(tenant, "p-dns.test", "", AlignmentForeignFrom)
 	}
 
 	// A bounce target in a platform zone belongs to its domain's tenant.
 	target := w.domain(shop).Targets.Bounce.Name.Host()
-	check("zeta", "shop.test", target, OwnFrom)
-	check("zeta", target, target, ForeignFrom)
-	check("acme", "bank.test", target, ForeignMailFrom)
+	check("zeta", "shop.test", target, AlignmentOwnFrom)
+	check("zeta", target, target, AlignmentForeignFrom)
+	check("acme", "bank.test", target, AlignmentForeignMailFrom)
 
 	// A claim neither blocks the owner nor helps the claimant.
-	w.must(domainOf(tok(3), "news.bank.test", zone.CNAME, "zeta"))
-	w.must(domainOf(tok(4), "unknown.test", zone.CNAME, "zeta"))
-	check("acme", "news.bank.test", "", UnknownFrom)
-	check("zeta", "news.bank.test", "", ForeignFrom)
-	check("acme", "unknown.test", "", UnknownFrom)
+	w.must(domainOf(tok(3), "news.bank.test", zone.ModeCNAME, "zeta"))
+	w.must(domainOf(tok(4), "unknown.test", zone.ModeCNAME, "zeta"))
+	check("acme", "news.bank.test", "", AlignmentUnknownFrom)
+	check("zeta", "news.bank.test", "", AlignmentForeignFrom)
+	check("acme", "unknown.test", "", AlignmentUnknownFrom)
 
 	// A bounce record alone makes SPF pass, so it protects a domain that is still pending.
 	claimWithBounce := func(id ID, domain, tenant string) {
-		w.must(domainOf(id, domain, zone.CNAME, tenant))
-		seen := w.seen(id, Wrong)
-		seen.Records[len(w.domain(id).Targets.Keys)] = SeenRecord{Status: Found}
+		w.must(domainOf(id, domain, zone.ModeCNAME, tenant))
+		seen := w.seen(id, StatusWrong)
+		seen.Records[len(w.domain(id).Targets.Keys)] = ObservedRecord{Status: StatusFound}
 		w.must(seen)
 	}
 	claimWithBounce(tok(5), "half.test", "acme")
 	claimWithBounce(tok(7), "send.bank.test", "zeta")
-	check("acme", "news.bank.test", "", UnknownFrom)
-	check("zeta", "half.test", "", ForeignFrom)
-	check("acme", "half.test", "", UnknownFrom)
+	check("acme", "news.bank.test", "", AlignmentUnknownFrom)
+	check("zeta", "half.test", "", AlignmentForeignFrom)
+	check("acme", "half.test", "", AlignmentUnknownFrom)
 
 	// A former tenant's removed domain does not lift that protection.
-	w.must(LeaveDomain{ID: w.domainAt(8, "old.half.test", "zeta", "half.test")})
-	check("zeta", "half.test", "", ForeignFrom)
+	w.must(DeleteDomain{ID: w.domainAt(8, "old.half.test", "zeta", "half.test")})
+	check("zeta", "half.test", "", AlignmentForeignFrom)
 
 	// In a shared organizational domain, the closest domain decides.
 	w.domainAt(6, "team.shop.test", "acme", "shop.test")
-	check("acme", "team.shop.test", "b.team.shop.test", OwnFrom)
-	check("acme", "shop.test", "b.team.shop.test", ForeignFrom)
-	check("zeta", "team.shop.test", "", ForeignFrom)
-	check("zeta", "news.shop.test", "shop.test", OwnFrom)
+	check("acme", "team.shop.test", "b.team.shop.test", AlignmentOwnFrom)
+	check("acme", "shop.test", "b.team.shop.test", AlignmentForeignFrom)
+	check("zeta", "team.shop.test", "", AlignmentForeignFrom)
+	check("zeta", "news.shop.test", "shop.test", AlignmentOwnFrom)
 
 	// The SPF record outlasts a suspension and a removal.
 	w.must(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
-	check("zeta", "bank.test", "", ForeignFrom)
-	check("acme", "news.bank.test", "bounce.send.bank.test", ForeignFrom)
-	w.must(LeaveDomain{ID: bank})
-	check("zeta", "bank.test", "", ForeignFrom)
+	check("zeta", "bank.test", "", AlignmentForeignFrom)
+	check("acme", "news.bank.test", "bounce.send.bank.test", AlignmentForeignFrom)
+	w.must(DeleteDomain{ID: bank})
+	check("zeta", "bank.test", "", AlignmentForeignFrom)
 	w.who.Reason = "test"
-	w.must(LeaveDomain{ID: bank, Now: true})
-	check("zeta", "bank.test", "", UnknownFrom)
+	w.must(DeleteDomain{ID: bank, Immediate: true})
+	check("zeta", "bank.test", "", AlignmentUnknownFrom)
 }
 
 // A customer who changes tenants withdraws the former tenant's right to send.
 func TestCheckAlignmentAfterChangeOfTenant(t *testing.T) {
 	w := unverified(t)
 	former := w.domainAt(1, "shop.test", "acme", "shop.test")
-	bounce, _ := w.domain(w.domainAt(2, "shop.test", "zeta", "shop.test")).UsedHost(PurposeBounce)
+	bounce, _ := w.domain(w.domainAt(2, "shop.test", "zeta", "shop.test")).EffectiveHost(PurposeBounce)
 	mail := mailDomains(name("shop.test"), name(bounce))
 	check := func(when, tenant string, want Alignment) {
 		t.Helper()
@@ -105,42 +105,44 @@ func TestCheckAlignmentAfterChangeOfTenant(t *testing.T) {
 			t.Errorf("%s: CheckAlignment(%q) with the new tenant's bounce host = %d, want %d", when, tenant, got, want)
 		}
 	}
-	check("both verified", "acme", ForeignMailFrom)
-	check("both verified", "zeta", OwnFrom)
-	w.must(LeaveDomain{ID: former})
+	check("both verified", "acme", AlignmentForeignMailFrom)
+	check("both verified", "zeta", AlignmentOwnFrom)
+	w.must(DeleteDomain{ID: former})
 	w.must(RestoreDomain{ID: former})
-	check("removed and restored", "acme", ForeignFrom)
-	check("removed and restored", "zeta", OwnFrom)
+	check("removed and restored", "acme", AlignmentForeignFrom)
+	check("removed and restored", "zeta", AlignmentOwnFrom)
 }
 
 // alignmentByScan is the oracle for CheckAlignment. It looks at every domain and uses no index.
-func alignmentByScan(m Machine, all []*Domain, tenant string, mail MailDomains) Alignment {
+func alignmentByScan(m State, all []*Domain, tenant string, mail MailDomains) Alignment {
 	if who, ok := m.Accounts().Tenant(tenant); !ok || who.Suspended {
 		tenant = "no tenant"
 	}
-	org := func(d *Domain) zone.Name { return cmp.Or(d.Registrable, d.Name) }
+	org := func(d *Domain) zone.Name { return cmp.Or(d.RegisteredDomain, d.Name) }
 	judge := func(n zone.Name) (own, foreign bool) {
 		const far = 1000
 		best := far
 		for _, d := range all {
-			_, hasBounce := d.UsedHost(PurposeBounce)
-			isActiveBeside := func(o *Domain) bool { return (o.State == Verified || o.State == Degraded) && org(o) == org(d) }
-			protects := d.ProvenAt != 0 || d.Mode == zone.CNAME && hasBounce && !slices.ContainsFunc(all, isActiveBeside)
+			_, hasBounce := d.EffectiveHost(PurposeBounce)
+			isActiveBeside := func(o *Domain) bool {
+				return (o.State == DomainVerified || o.State == DomainDegraded) && org(o) == org(d)
+			}
+			protects := d.VerifiedAt != 0 || d.Mode == zone.ModeCNAME && hasBounce && !slices.ContainsFunc(all, isActiveBeside)
 			if protects && d.Tenant != tenant && n.In(org(d)) {
 				foreign = true
 			}
 			distance := far
 			switch {
-			case d.State != Verified && d.State != Degraded:
+			case d.State != DomainVerified && d.State != DomainDegraded:
 			case n.In(d.Name):
-				distance = 2 * (n.Labels() - d.Name.Labels())
-			case d.Sender == "" && d.Name.In(n) && n.In(d.SignsUpTo()):
+				distance = 2 * (n.NumLabels() - d.Name.NumLabels())
+			case d.SendingTenant == "" && d.Name.In(n) && n.In(d.SigningScope()):
 				distance = 1
 			}
 			if distance < far {
-				distance = 2*distance + either(d.State == Degraded, 1, 0)
+				distance = 2*distance + either(d.State == DomainDegraded, 1, 0)
 			}
-			isOwn := d.Sender == tenant || d.Sender == "" && d.Tenant == tenant
+			isOwn := d.SendingTenant == tenant || d.SendingTenant == "" && d.Tenant == tenant
 			if distance < best {
 				best, own = distance, isOwn
 			} else if distance == best && best < far {
@@ -150,18 +152,18 @@ func alignmentByScan(m Machine, all []*Domain, tenant string, mail MailDomains) 
 		return own, !own && (foreign || best < far)
 	}
 	own, foreign := judge(mail.From)
-	for p := range m.Zones().Platforms() {
+	for p := range m.PlatformConfig().AllZones() {
 		foreign = foreign || !own && registrable(p.Apex) == mail.FromOrg
 	}
 	if foreign {
-		return ForeignFrom
+		return AlignmentForeignFrom
 	}
 	if mail.MailFrom != "" {
 		_, foreign = judge(mail.MailFrom)
 		var users []string
 		for _, d := range all {
-			host, isFound := d.UsedHost(PurposeBounce)
-			if d.Mode == zone.CNAME && (d.State == Verified || d.State == Degraded) && isFound && host == mail.MailFrom.Host() {
+			host, isFound := d.EffectiveHost(PurposeBounce)
+			if d.Mode == zone.ModeCNAME && (d.State == DomainVerified || d.State == DomainDegraded) && isFound && host == mail.MailFrom.Host() {
 				users = append(users, d.Tenant)
 			}
 		}
@@ -174,11 +176,11 @@ func alignmentByScan(m Machine, all []*Domain, tenant string, mail MailDomains) 
 	}
 	switch {
 	case foreign:
-		return ForeignMailFrom
+		return AlignmentForeignMailFrom
 	case own:
-		return OwnFrom
+		return AlignmentOwnFrom
 	}
-	return UnknownFrom
+	return AlignmentUnknownFrom
 }
 
 // TestCheckAlignmentMatchesScan applies random commands, and then asks about every name at, above,
@@ -198,7 +200,7 @@ func TestCheckAlignmentMatchesScan(t *testing.T) {
 			if target := d.Targets.Bounce.Name; target != "" {
 				names = append(names, target, name(d.Names.Bounce+"."+d.Name.Host()))
 			}
-			for n := d.Name; n.Labels() >= 2; n = n.Parent() {
+			for n := d.Name; n.NumLabels() >= 2; n = n.Parent() {
 				names = append(names, n)
 				if child, err := n.Child("other"); err == nil {
 					names = append(names, child)
@@ -233,13 +235,13 @@ func TestCheckAlignmentSkipsOwnDomains(t *testing.T) {
 		w.domainAt(i+1, domain, "acme", domain)
 	}
 	mail := mailDomains(name("uni.test"), "")
-	if got := w.m.CheckAlignment("acme", mail); got != UnknownFrom {
-		t.Errorf("CheckAlignment as the only tenant = %d, want %d", got, UnknownFrom)
+	if got := w.m.CheckAlignment("acme", mail); got != AlignmentUnknownFrom {
+		t.Errorf("CheckAlignment as the only tenant = %d, want %d", got, AlignmentUnknownFrom)
 	}
 	w.domainAt(9, "law.uni.test", "zeta", "law.uni.test")
 	for _, tenant := range []string{"acme", "zeta"} {
-		if got := w.m.CheckAlignment(tenant, mail); got != ForeignFrom {
-			t.Errorf("CheckAlignment(%q) = %d, want %d", tenant, got, ForeignFrom)
+		if got := w.m.CheckAlignment(tenant, mail); got != AlignmentForeignFrom {
+			t.Errorf("CheckAlignment(%q) = %d, want %d", tenant, got, AlignmentForeignFrom)
 		}
 	}
 }

@@ -14,10 +14,10 @@ import (
 // Apply gives the machine after the entries of one log entry, with a result
 // each, and what changed. It depends on nothing but its arguments. An entry
 // that cannot be applied at all (a defect or a divergence) panics.
-func (m Machine) Apply(index uint64, entries []Entry) (Machine, []Result, Delta) {
-	a := m.Applier()
+func (m State) Apply(index uint64, entries []Entry) (State, []Result, Delta) {
+	a := m.NewApplier()
 	results := a.Apply(index, entries)
-	next, delta := a.Machine()
+	next, delta := a.Finish()
 	return next, results, delta
 }
 
@@ -26,7 +26,7 @@ func (m Machine) Apply(index uint64, entries []Entry) (Machine, []Result, Delta)
 type Applier struct{ w *writer }
 
 // Applier begins after a machine, which stays as it is.
-func (m Machine) Applier() *Applier {
+func (m State) NewApplier() *Applier {
 	return &Applier{&writer{tables: m.tables().fork()}}
 }
 
@@ -45,17 +45,17 @@ func (a *Applier) Apply(index uint64, entries []Entry) []Result {
 
 // Machine ends the applier: it gives the machine after all entries, and what they
 // changed together.
-func (a *Applier) Machine() (Machine, Delta) {
+func (a *Applier) Finish() (State, Delta) {
 	w := a.w
 	a.w = nil
-	return Machine{t: w.tables}, w.delta
+	return State{t: w.tables}, w.delta
 }
 
 // Index is that of the last entry.
 func (a *Applier) Index() uint64 { return a.w.index }
 
 // Checks says whether nodes compare their machines after the last entry.
-func (a *Applier) Checks() bool { return a.w.delta.check }
+func (a *Applier) ConsistencyCheckRequested() bool { return a.w.delta.check }
 
 // writer is a fork of the machine's tables while one batch is applied. Each
 // method named for a command checks everything first and then writes, so that a
@@ -88,24 +88,24 @@ func in[R ~struct{ *writer }, C Command](rule func(R, C) Result) func(*writer, C
 }
 
 // ofAccounts, ofNodes and ofZones make a rule of a subject with a package of its own one that the table of commands can have.
-func ofAccounts[C Command](apply func(*accounts.Accounts, apply.Writer, C) (bool, *apply.Refusal)) func(*writer, C) Result {
+func ofAccounts[C Command](apply func(*accounts.Accounts, apply.Writer, C) (bool, *apply.Rejection)) func(*writer, C) Result {
 	return func(w *writer, c C) Result {
 		changed, r := apply(&w.accounts, w, c)
-		return Result{Changed: changed, Refusal: r}
+		return Result{Changed: changed, Rejection: r}
 	}
 }
 
-func ofNodes[C Command](apply func(*nodes.Nodes, apply.Writer, C) (bool, *apply.Refusal)) func(*writer, C) Result {
+func ofNodes[C Command](apply func(*nodes.Nodes, apply.Writer, C) (bool, *apply.Rejection)) func(*writer, C) Result {
 	return func(w *writer, c C) Result {
 		changed, r := apply(&w.nodes, w, c)
-		return Result{Changed: changed, Refusal: r}
+		return Result{Changed: changed, Rejection: r}
 	}
 }
 
-func ofZones[C Command](apply func(*platform.Zones, platform.Writer, C) (bool, *apply.Refusal)) func(*writer, C) Result {
+func ofZones[C Command](apply func(*platform.Config, platform.Writer, C) (bool, *apply.Rejection)) func(*writer, C) Result {
 	return func(w *writer, c C) Result {
 		changed, r := apply(&w.zones, w, c)
-		return Result{Changed: changed, Refusal: r}
+		return Result{Changed: changed, Rejection: r}
 	}
 }
 
@@ -126,7 +126,7 @@ var (
 	same = Result{}
 )
 
-func refused(r *apply.Refusal) Result { return Result{Refusal: r} }
+func refused(r *apply.Rejection) Result { return Result{Rejection: r} }
 
 // apply carries out one command, unless the same request was done already, and keeps the
 // result for a repeated request. What changes something tells its events itself.
@@ -149,17 +149,17 @@ func (w *writer) apply(e Entry) Result {
 		return refused(r)
 	}
 	result := kind.apply(w, e.Command)
-	if result.Refusal != nil {
+	if result.Rejection != nil {
 		return result
 	}
 	w.before.at = w.time
-	result.Tag = w.tagAfter(kind, e.Command)
+	result.ETag = w.tagAfter(kind, e.Command)
 	w.remember(e.Idempotency, result)
 	return result
 }
 
 // checkState marks the place at which nodes compare their machines.
-func (w clusterRules) checkState(CheckState) Result {
+func (w clusterRules) checkState(CheckConsistency) Result {
 	w.delta.check = true
 	return same
 }
@@ -167,7 +167,7 @@ func (w clusterRules) checkState(CheckState) Result {
 // put stores a domain whose branch is made, and when the rotator has to look at
 // it. old is the domain as it was, nil for a new one; ring is its keys.
 func (w *writer) put(old, d *Domain, ring keys.Ring) {
-	d.DueAt, d.Turn = w.dueAt(d, ring)
+	d.DueAt, d.Priority = w.dueAt(d, ring)
 	d.exposureRank = w.rankExposure(d, ring)
 	w.store(old, d)
 }
@@ -177,10 +177,10 @@ func (w *writer) store(old, d *Domain) {
 	w.settleVendors(old, d)
 	r := recordOf(d)
 	was := w.setDomain(r)
-	w.accounts.Count(d.Tenant, 0, r.unusual()-was.unusual())
+	w.accounts.AdjustTenantUsage(d.Tenant, 0, r.unusual()-was.unusual())
 	w.reindex(old, d)
 	w.countListed(old, d)
-	if old == nil || old.Branch != d.Branch {
+	if old == nil || old.Answers != d.Answers {
 		w.delta.domain(d.ID)
 		keepFirst(w.before.branches, d.ID, was.branch)
 	}
@@ -189,10 +189,10 @@ func (w *writer) store(old, d *Domain) {
 // wakeAt is when the rotator has to look at a domain: the earlier of its ring's
 // next step and its own end; 0: never.
 func (d *Domain) wakeAt() int64 {
-	if d.GoneAt != 0 && (d.DueAt == 0 || d.GoneAt < d.DueAt) {
-		return d.GoneAt
+	if d.DeleteAt != 0 && (d.DueAt == 0 || d.DeleteAt < d.DueAt) {
+		return d.DeleteAt
 	}
-	return d.DueAt + int64(d.Turn)*turnAfter
+	return d.DueAt + int64(d.Priority)*turnAfter
 }
 
 // touched advances a domain's own counter, for a visible change. With its pool's, it makes the serial of a
@@ -219,7 +219,7 @@ func (d *Domain) platformNumbers() (numbers []uint32) {
 		add(t.Platform)
 	}
 	add(d.Targets.Bounce.Platform)
-	add(d.Targets.Click.Platform)
+	add(d.Targets.Tracking.Platform)
 	add(d.Targets.DMARC.Platform)
 	return numbers
 }

@@ -27,34 +27,34 @@ func (w domainRules) addDomain(c AddDomain) Result {
 }
 
 // begin stores a new domain with its first keys; a refusal stores nothing.
-func (w domainRules) begin(d *Domain, c AddDomain) *apply.Refusal {
+func (w domainRules) begin(d *Domain, c AddDomain) *apply.Rejection {
 	if r := w.zones.CheckMode(d.Mode); r != nil {
 		return r
 	}
 	active, standby := c.Active, c.Standby
-	if d.Mode == zone.CNAME && d.State == Pending {
+	if d.Mode == zone.ModeCNAME && d.State == DomainPending {
 		active, standby = nil, slices.Concat(active, standby) // the customer's DNS decides which one signs first
 	}
-	ring, err := keys.Start(d.ringMode(), keys.JitterOf(d.ID[:]), w.time, active, standby)
+	ring, err := keys.NewRing(d.ringMode(), keys.JitterForID(d.ID[:]), w.time, active, standby)
 	if err != nil {
 		return apply.Invalid("keys", "%v", err)
 	}
-	if d.ProvenAt != 0 && !c.Live {
+	if d.VerifiedAt != 0 && !c.AlreadyInUse {
 		ring = w.copiedFirst(d, ring, w.time)
 	}
-	ring.Seen = d.seenByKeys(ring)
-	if r := w.checkMaterial(d, keys.Ring{}, ring, c.Live); r != nil {
+	ring.Observed = d.seenByKeys(ring)
+	if r := w.checkMaterial(d, keys.Ring{}, ring, c.AlreadyInUse); r != nil {
 		return r
 	}
 	losers := w.takeZone(d) // only lost domains: others are in the way
-	if d.Branch, err = w.render(d, ring); err != nil {
+	if d.Answers, err = w.render(d, ring); err != nil {
 		return apply.Invalid("domain", "%v", err)
 	}
 	if r := w.roomIn(d); r != nil {
 		return r
 	}
 	w.disownAll(losers)
-	if d.owns() && c.Live {
+	if d.owns() && c.AlreadyInUse {
 		w.disownForeign(d)
 	}
 	if domains := w.domainsNamed(d.Name); len(domains) >= maxSameName {
@@ -66,7 +66,7 @@ func (w domainRules) begin(d *Domain, c AddDomain) *apply.Refusal {
 }
 
 // newDomain checks what is asked for and makes the domain of it, still without keys.
-func (w domainRules) newDomain(c AddDomain) (*Domain, *apply.Refusal) {
+func (w domainRules) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
 	if r := w.checkID(c.ID); r != nil {
 		return nil, r
 	}
@@ -81,9 +81,9 @@ func (w domainRules) newDomain(c AddDomain) (*Domain, *apply.Refusal) {
 	}
 	pool, _ := w.zones.Pool(c.Pool)
 	d := &Domain{
-		ID: c.ID, Name: c.Name, Mode: c.Mode, State: Pending, Tenant: c.Tenant, Pool: c.Pool,
+		ID: c.ID, Name: c.Name, Mode: c.Mode, State: DomainPending, Tenant: c.Tenant, Pool: c.Pool,
 		Labels: maps.Clone(c.Labels), DMARC: c.DMARC, Algorithms: slices.Clone(pool.Policy.Algorithms),
-		Serial: w.firstSerial(), Registrable: c.Registrable, Paid: c.Paid, Override: c.Override, Sender: c.Sender, CreatedAt: w.time, GoneAt: w.time + pendingFor,
+		Serial: w.firstSerial(), RegisteredDomain: c.RegisteredDomain, PaidDomain: c.PaidDomain, OverrideSuffixCheck: c.OverrideSuffixCheck, SendingTenant: c.SendingTenant, CreatedAt: w.time, DeleteAt: w.time + pendingFor,
 		poolWildcard: pool.NeedsWildcard(),
 	}
 	if len(d.Labels) == 0 {
@@ -92,12 +92,12 @@ func (w domainRules) newDomain(c AddDomain) (*Domain, *apply.Refusal) {
 	if r := checkFirstKeys(c, d.Algorithms); r != nil {
 		return nil, r
 	}
-	if c.Mode == zone.CNAME {
+	if c.Mode == zone.ModeCNAME {
 		if r := w.giveTargets(d, c, pool.Names); r != nil {
 			return nil, r
 		}
 	} else {
-		if len(c.Bound.Keys) > 0 || c.Bound.Bounce != "" || c.Bound.Click != "" || c.Bound.DMARC != "" {
+		if len(c.BoundTargets.Keys) > 0 || c.BoundTargets.Bounce != "" || c.BoundTargets.Tracking != "" || c.BoundTargets.DMARC != "" {
 			return nil, apply.Invalid("targets", "a delegated domain has no targets: they belong to mode cname")
 		}
 		if !c.Names.empty() {
@@ -112,43 +112,43 @@ func (w domainRules) newDomain(c AddDomain) (*Domain, *apply.Refusal) {
 
 // countAsVerified makes a new domain verified without a DNS check: verification is off, an admin moves in with a
 // domain that is in use, or authd answers the zone above, which is the same tenant's.
-func (w domainRules) countAsVerified(d *Domain, c AddDomain) *apply.Refusal {
-	if w.settings().Verifies(d) && !c.Live && !w.answersAbove(d) {
+func (w domainRules) countAsVerified(d *Domain, c AddDomain) *apply.Rejection {
+	if w.settings().RequiresVerification(d) && !c.AlreadyInUse && !w.answersAbove(d) {
 		return nil
 	}
-	if d.Mode == zone.Delegated {
+	if d.Mode == zone.ModeDelegated {
 		if r := w.checkOwnership(d, nil); r != nil {
 			return r
 		}
 	}
-	d.State, d.ProvenAt, d.GoneAt, d.Seen = Verified, w.time, 0, d.allFound(w.time)
-	if !c.Live {
-		d.Reach = reachOf(d, either(w.settings().Verifies(d), d.Name, d.Registrable))
+	d.State, d.VerifiedAt, d.DeleteAt, d.Observed = DomainVerified, w.time, 0, d.allFound(w.time)
+	if !c.AlreadyInUse {
+		d.ScopeLabels = reachOf(d, either(w.settings().RequiresVerification(d), d.Name, d.RegisteredDomain))
 		return nil
 	}
 	if len(c.Active) == 0 {
 		return apply.Invalid("live", "%s is in use, so it needs the key that its mail is signed with: give it in keys", apply.QuoteName(d.Name))
 	}
-	for i := range d.Seen {
-		d.Seen[i].Since = 0 // nobody has looked
+	for i := range d.Observed {
+		d.Observed[i].Since = 0 // nobody has looked
 	}
-	if d.Mode == zone.CNAME { // of the others nothing is known yet
-		for i := range d.Seen {
+	if d.Mode == zone.ModeCNAME { // of the others nothing is known yet
+		for i := range d.Observed {
 			at := slices.IndexFunc(c.Active, func(m keys.Material) bool { return d.slotLabel(i) == firstSlot(m) })
 			switch {
 			case at < 0:
-				d.Seen[i] = SeenRecord{}
-			case i >= len(c.Bound.Keys) || c.Bound.Keys[i] == "":
+				d.Observed[i] = ObservedRecord{}
+			case i >= len(c.BoundTargets.Keys) || c.BoundTargets.Keys[i] == "":
 				// The record is not an alias of ours. So receivers get this very key, until the customer
 				// changes the record.
-				d.Seen[i].Key = uint32(at) + 1
+				d.Observed[i].TXTKeyID = uint32(at) + 1
 			}
 		}
 	}
-	if c.SignsUpTo != "" && (!apply.WellFormed(c.SignsUpTo) || !d.Name.In(c.SignsUpTo) || c.SignsUpTo.Labels() == 0) {
-		return apply.Invalid("signs_up_to", "%s is not %s or above it", apply.QuoteName(c.SignsUpTo), apply.QuoteName(d.Name))
+	if c.SigningScope != "" && (!apply.IsCanonicalName(c.SigningScope) || !d.Name.In(c.SigningScope) || c.SigningScope.NumLabels() == 0) {
+		return apply.Invalid("signs_up_to", "%s is not %s or above it", apply.QuoteName(c.SigningScope), apply.QuoteName(d.Name))
 	}
-	d.Reach = reachOf(d, c.SignsUpTo)
+	d.ScopeLabels = reachOf(d, c.SigningScope)
 	return nil
 }
 
@@ -156,7 +156,7 @@ func (w domainRules) countAsVerified(d *Domain, c AddDomain) *apply.Refusal {
 // answers for the same tenant.
 func (w domainRules) answersAbove(d *Domain) bool {
 	above := w.ownerAbove(d.Name.Parent())
-	return d.Mode == zone.Delegated && above != nil && above.Tenant == d.Tenant && above.State == Verified
+	return d.Mode == zone.ModeDelegated && above != nil && above.Tenant == d.Tenant && above.State == DomainVerified
 }
 
 // firstSlot is the slot that a new domain's active key gets.
@@ -172,23 +172,23 @@ func reachOf(d *Domain, top zone.Name) uint8 {
 	if top == "" {
 		top = d.Name
 	}
-	return uint8(top.Labels())
+	return uint8(top.NumLabels())
 }
 
 // limit is the highest name that the domain's tenant lets it sign for; empty: it sets no limit.
 func (d *Domain) limit() zone.Name {
-	if d.Limit == 0 {
+	if d.ScopeLimitLabels == 0 {
 		return ""
 	}
 	n := d.Name
-	for n.Labels() > int(d.Limit) {
+	for n.NumLabels() > int(d.ScopeLimitLabels) {
 		n = n.Parent()
 	}
 	return n
 }
 
 // checkID refuses an ID that was ever used.
-func (w domainRules) checkID(id ID) *apply.Refusal {
+func (w domainRules) checkID(id ID) *apply.Rejection {
 	if id == (ID{}) {
 		return apply.Invalid("token", "a domain needs an ID")
 	}
@@ -206,37 +206,37 @@ func (w domainRules) checkID(id ID) *apply.Refusal {
 }
 
 // checkNewDomain checks who claims what, and that it may be claimed.
-func (w domainRules) checkNewDomain(c AddDomain) *apply.Refusal {
+func (w domainRules) checkNewDomain(c AddDomain) *apply.Rejection {
 	if r := apply.CheckHost("domain", c.Name); r != nil {
 		return r
 	}
 	if err := zone.CheckMailDomain(c.Name); err != nil {
 		return apply.Invalid("domain", "%v", err)
 	}
-	if c.Mode != zone.Delegated && c.Mode != zone.CNAME {
+	if c.Mode != zone.ModeDelegated && c.Mode != zone.ModeCNAME {
 		return apply.Invalid("mode", "want delegated or cname")
 	}
 	if _, ok := w.accounts.Tenant(c.Tenant); !ok {
 		return apply.NotFound("tenant", "no tenant %s: add it first", apply.Quote(c.Tenant))
 	}
-	if _, ok := w.accounts.Tenant(c.Sender); c.Sender != "" && (!ok || c.Mode != zone.Delegated) {
-		return apply.Invalid("sender", "%s: want a tenant, and a delegated domain", apply.Quote(c.Sender))
+	if _, ok := w.accounts.Tenant(c.SendingTenant); c.SendingTenant != "" && (!ok || c.Mode != zone.ModeDelegated) {
+		return apply.Invalid("sender", "%s: want a tenant, and a delegated domain", apply.Quote(c.SendingTenant))
 	}
-	if w.accounts.TenantOf(w.entry.Actor) != "" {
-		if r := w.accounts.RoomFor(c.Tenant); r != nil {
+	if w.accounts.TenantOfToken(w.entry.Actor) != "" {
+		if r := w.accounts.CheckDomainQuota(c.Tenant); r != nil {
 			return r
 		}
 	}
-	pool, r := w.zones.PoolFor(c.Pool, c.Tenant, w.accounts.TenantOf(w.entry.Actor) != "")
+	pool, r := w.zones.PoolForTenant(c.Pool, c.Tenant, w.accounts.TenantOfToken(w.entry.Actor) != "")
 	if r != nil {
 		return r
 	}
-	if c.Mode == zone.CNAME {
-		if r := pool.CheckPace(true); r != nil {
+	if c.Mode == zone.ModeCNAME {
+		if r := pool.CheckRotationPolicy(true); r != nil {
 			return apply.Invalid("pool", "pool %s rotates too fast for mode cname: %s", apply.Quote(c.Pool), r.Message)
 		}
 	}
-	if p := w.zones.Overlap(c.Name); p != nil {
+	if p := w.zones.OverlappingZone(c.Name); p != nil {
 		return apply.Conflict("domain", "%s: the platform zone %s is there", apply.QuoteName(c.Name), p.Apex.Host())
 	}
 	if r := checkSuffix(c); r != nil {
@@ -250,7 +250,7 @@ func (w domainRules) checkNewDomain(c AddDomain) *apply.Refusal {
 		if o.Tenant != c.Tenant || o.Mode != c.Mode {
 			continue
 		}
-		if o.State == Leaving {
+		if o.State == DomainDeleting {
 			return inTheWay([]ID{o.ID}, "domain", "%s was removed, and can still be restored: POST /v1/domains/%s/restore", apply.QuoteName(c.Name), o.ID)
 		}
 		return inTheWay([]ID{o.ID}, "domain", "%s is claimed by tenant %s already: domain %s", apply.QuoteName(c.Name), apply.Quote(c.Tenant), o.ID)
@@ -263,7 +263,7 @@ func (w domainRules) checkNewDomain(c AddDomain) *apply.Refusal {
 
 // roomForDomain bounds the domains that there are, and those that there ever were: of
 // each the ID stays.
-func roomForDomain(domains, ended int) *apply.Refusal {
+func roomForDomain(domains, ended int) *apply.Rejection {
 	if domains >= maxDomains {
 		return apply.Invalid("domain", "%d domains already: at most %d", domains, maxDomains)
 	}
@@ -275,20 +275,20 @@ func roomForDomain(domains, ended int) *apply.Refusal {
 
 // checkSuffix keeps public suffixes and registrable domains from being claimed
 // by accident. What they are, the proposer's list said.
-func checkSuffix(c AddDomain) *apply.Refusal {
-	if c.Registrable != "" && (!apply.WellFormed(c.Registrable) || !c.Name.In(c.Registrable)) {
-		return apply.Invalid("domain", "the registrable domain %s is not %s or above it", apply.QuoteName(c.Registrable), apply.QuoteName(c.Name))
+func checkSuffix(c AddDomain) *apply.Rejection {
+	if c.RegisteredDomain != "" && (!apply.IsCanonicalName(c.RegisteredDomain) || !c.Name.In(c.RegisteredDomain)) {
+		return apply.Invalid("domain", "the registrable domain %s is not %s or above it", apply.QuoteName(c.RegisteredDomain), apply.QuoteName(c.Name))
 	}
-	if c.Paid != "" && (!apply.WellFormed(c.Paid) || !c.Name.In(c.Paid)) {
-		return apply.Invalid("domain", "the paid domain %s is not %s or above it", apply.QuoteName(c.Paid), apply.QuoteName(c.Name))
+	if c.PaidDomain != "" && (!apply.IsCanonicalName(c.PaidDomain) || !c.Name.In(c.PaidDomain)) {
+		return apply.Invalid("domain", "the paid domain %s is not %s or above it", apply.QuoteName(c.PaidDomain), apply.QuoteName(c.Name))
 	}
-	if c.Override {
+	if c.OverrideSuffixCheck {
 		return nil
 	}
-	if c.Suffix {
+	if c.IsPublicSuffix {
 		return apply.Invalid("domain", "%s is a public suffix, which no customer owns: give a domain that is registered below it", apply.QuoteName(c.Name))
 	}
-	if c.Mode == zone.Delegated && c.Name == c.Registrable {
+	if c.Mode == zone.ModeDelegated && c.Name == c.RegisteredDomain {
 		return apply.Invalid("domain", "%s is the registered domain itself: delegating it would hand over all of its DNS: use a name below it, such as send.%s, or mode cname", apply.QuoteName(c.Name), c.Name.Host())
 	}
 	return nil
@@ -302,10 +302,10 @@ func (w domainRules) patchDomain(c PatchDomain) Result {
 	}
 	d := *old
 	if r := w.patch(&d, old, c); r != nil {
-		return Result{ID: c.ID, Refusal: r}
+		return Result{ID: c.ID, Rejection: r}
 	}
 	visible := d.Pool != old.Pool || d.DMARC != old.DMARC
-	if !visible && maps.Equal(d.Labels, old.Labels) && d.Limit == old.Limit && slices.Equal(d.Names.list(), old.Names.list()) {
+	if !visible && maps.Equal(d.Labels, old.Labels) && d.ScopeLimitLabels == old.ScopeLimitLabels && slices.Equal(d.Names.list(), old.Names.list()) {
 		return Result{ID: c.ID}
 	}
 	if visible {
@@ -314,18 +314,18 @@ func (w domainRules) patchDomain(c PatchDomain) Result {
 	was := old.Ring()
 	ring := was
 	if d.Pool != old.Pool {
-		ring = ring.Moved(w.policy(old), w.policy(&d), w.time)
+		ring = ring.ChangePool(w.policy(old), w.policy(&d), w.time)
 		if !d.isNewClaim(was) {
 			ring = renewAfterPoolChange(&d, was, ring)
 		}
 	}
 	branch, err := w.render(&d, ring)
 	if err != nil {
-		return Result{ID: c.ID, Refusal: apply.Invalid("dmarc", "%v", err)}
+		return Result{ID: c.ID, Rejection: apply.Invalid("dmarc", "%v", err)}
 	}
-	d.Branch = branch
+	d.Answers = branch
 	if r := w.roomIn(&d); r != nil {
-		return Result{ID: c.ID, Refusal: r}
+		return Result{ID: c.ID, Rejection: r}
 	}
 	if old.Pool != d.Pool {
 		w.countPool(old, -1)
@@ -341,14 +341,14 @@ func (w domainRules) patchDomain(c PatchDomain) Result {
 }
 
 // patch writes what changes into d, a copy of old.
-func (w domainRules) patch(d, old *Domain, c PatchDomain) (r *apply.Refusal) {
+func (w domainRules) patch(d, old *Domain, c PatchDomain) (r *apply.Rejection) {
 	if c.Pool != nil && *c.Pool != old.Pool {
-		pool, r := w.zones.PoolFor(*c.Pool, old.Tenant, w.accounts.TenantOf(w.entry.Actor) != "")
+		pool, r := w.zones.PoolForTenant(*c.Pool, old.Tenant, w.accounts.TenantOfToken(w.entry.Actor) != "")
 		if r != nil {
 			return r
 		}
-		if old.Mode == zone.CNAME {
-			if r := pool.CheckPace(true); r != nil {
+		if old.Mode == zone.ModeCNAME {
+			if r := pool.CheckRotationPolicy(true); r != nil {
 				return apply.Invalid("pool", "pool %s rotates too fast for mode cname: %s", apply.Quote(*c.Pool), r.Message)
 			}
 		}
@@ -368,13 +368,13 @@ func (w domainRules) patch(d, old *Domain, c PatchDomain) (r *apply.Refusal) {
 		}
 		d.DMARC = *c.DMARC
 	}
-	if c.SignsUpTo != nil {
-		top := *c.SignsUpTo
-		if top != "" && (!apply.WellFormed(top) || !old.Name.In(top) || top == zone.Root) {
+	if c.SigningScope != nil {
+		top := *c.SigningScope
+		if top != "" && (!apply.IsCanonicalName(top) || !old.Name.In(top) || top == zone.Root) {
 			return apply.Invalid("signs_up_to", "%s is not %s or above it", apply.QuoteName(top), apply.QuoteName(old.Name))
 		}
-		if d.Limit = 0; top != "" {
-			d.Limit = uint8(top.Labels())
+		if d.ScopeLimitLabels = 0; top != "" {
+			d.ScopeLimitLabels = uint8(top.NumLabels())
 		}
 	}
 	if c.Names != nil {
@@ -387,14 +387,14 @@ func (w domainRules) patch(d, old *Domain, c PatchDomain) (r *apply.Refusal) {
 
 // patchedNames are the names of a domain after some were replaced. Once the customer's DNS has them,
 // they stay.
-func (w domainRules) patchedNames(d *Domain, asked Names) (Names, *apply.Refusal) {
-	if d.Mode != zone.CNAME {
+func (w domainRules) patchedNames(d *Domain, asked CustomerNames) (CustomerNames, *apply.Rejection) {
+	if d.Mode != zone.ModeCNAME {
 		return d.Names, apply.Invalid("names", "a delegated domain has no names to choose: they belong to mode cname")
 	}
-	if d.ProvenAt != 0 {
+	if d.VerifiedAt != 0 {
 		return d.Names, apply.Conflict("names", "the customer's DNS has the names of %s already, so they stay", apply.QuoteName(d.Name))
 	}
-	return w.withAsked(d, d.Names, asked, w.namesTaken(d), d.Slots())
+	return w.withAsked(d, d.Names, asked, w.namesTaken(d), d.SlotCount())
 }
 
 // serialFor is the domain's counter in another pool: high enough that the sum of
@@ -409,7 +409,7 @@ func (w domainRules) serialFor(d *Domain, pool string) uint32 {
 }
 
 // existing finds the domain that a command is about.
-func (w *writer) existing(id ID) (*Domain, *apply.Refusal) {
+func (w *writer) existing(id ID) (*Domain, *apply.Rejection) {
 	if d, ok := w.find(id); ok {
 		return d, nil
 	}

@@ -10,8 +10,8 @@ import (
 
 // giveServers chooses the NS set of a delegated domain: one name a name server,
 // over the platform zones in turn, ideally under several TLDs. It never changes.
-func (w domainRules) giveServers(d *Domain, c AddDomain) *apply.Refusal {
-	platforms := w.zones.ForCustomers()
+func (w domainRules) giveServers(d *Domain, c AddDomain) *apply.Rejection {
+	platforms := w.zones.ZonesForCustomers()
 	servers := slices.Collect(w.zones.NameServers())
 	if len(servers) == 0 || len(platforms) == 0 {
 		return apply.Conflict("domain", "a delegated domain needs a name server and a platform zone: add them first")
@@ -19,7 +19,7 @@ func (w domainRules) giveServers(d *Domain, c AddDomain) *apply.Refusal {
 	id := d.ID.text()
 	for i, s := range servers {
 		p := w.copiedIn(c, s.Label)
-		if p == nil && len(c.Copied) > 1 {
+		if p == nil && len(c.ExistingTargets) > 1 {
 			continue // this name server is newer than the customer's records
 		}
 		if p == nil {
@@ -41,13 +41,13 @@ func (w domainRules) giveServers(d *Domain, c AddDomain) *apply.Refusal {
 
 // copiedIn is the platform zone that has the name with a new domain's ID and these labels to which its customer's records
 // point already; nil: they point to none.
-func (w domainRules) copiedIn(c AddDomain, labels ...string) *platform.Platform {
-	if len(c.Copied) == 0 {
+func (w domainRules) copiedIn(c AddDomain, labels ...string) *platform.Zone {
+	if len(c.ExistingTargets) == 0 {
 		return nil
 	}
 	id := c.ID.text()
-	for p := range w.zones.Platforms() {
-		if n, err := id.name(p.Apex, labels...); err == nil && slices.Contains(c.Copied, n) {
+	for p := range w.zones.AllZones() {
+		if n, err := id.name(p.Apex, labels...); err == nil && slices.Contains(c.ExistingTargets, n) {
 			return p
 		}
 	}
@@ -59,12 +59,12 @@ func (w domainRules) copiedIn(c AddDomain, labels ...string) *platform.Platform 
 //
 // The slots 1 and 3 and the bounce host lie in the first platform zone, slot 2 and the click host in
 // the second. So if one of the zones does not resolve, signing moves to the other.
-func (w domainRules) giveTargets(d *Domain, c AddDomain, pattern platform.NamePattern) *apply.Refusal {
-	platforms := w.zones.ForCustomers()
+func (w domainRules) giveTargets(d *Domain, c AddDomain, pattern platform.NamePattern) *apply.Rejection {
+	platforms := w.zones.ZonesForCustomers()
 	if len(platforms) == 0 {
 		return apply.Conflict("domain", "a domain in mode cname needs a platform zone: add one first")
 	}
-	b, slots := c.Bound, platform.UsualSlots
+	b, slots := c.BoundTargets, platform.DefaultSlotCount
 	for _, of := range []struct {
 		field string
 		given int
@@ -72,20 +72,20 @@ func (w domainRules) giveTargets(d *Domain, c AddDomain, pattern platform.NamePa
 		if of.given == 0 {
 			continue
 		}
-		if slots = of.given / len(d.Algorithms); slots*len(d.Algorithms) != of.given || slots != 2 && slots != platform.UsualSlots {
+		if slots = of.given / len(d.Algorithms); slots*len(d.Algorithms) != of.given || slots != 2 && slots != platform.DefaultSlotCount {
 			return apply.Invalid(of.field, "%d names: want 2 or 3 for each of the pool's %d algorithms", of.given, len(d.Algorithms))
 		}
 	}
 	if n := len(c.Names.DKIM); n > 0 && len(b.Keys) > 0 && n != len(b.Keys) {
 		return apply.Invalid("names.dkim", "%d selectors for %d targets", n, len(b.Keys))
 	}
-	var r *apply.Refusal
+	var r *apply.Rejection
 	if d.Names, r = w.namesFor(d, c, pattern, slots); r != nil {
 		return r
 	}
 	var taken []zone.Name
 	id := d.ID.text()
-	give := func(field string, bound zone.Name, nth int, labels ...string) (zone.Target, *apply.Refusal) {
+	give := func(field string, bound zone.Name, nth int, labels ...string) (zone.Target, *apply.Rejection) {
 		if bound == "" {
 			p := w.copiedIn(c, labels...)
 			if p == nil {
@@ -112,7 +112,7 @@ func (w domainRules) giveTargets(d *Domain, c AddDomain, pattern platform.NamePa
 		if len(b.Keys) > 0 {
 			bound = b.Keys[i]
 		}
-		t, r := give(apply.Element("targets.keys", i), bound, i%slots, slotLabelOf(d.Algorithms, slots, i), platform.LabelDKIM)
+		t, r := give(apply.IndexedField("targets.keys", i), bound, i%slots, slotLabelOf(d.Algorithms, slots, i), platform.LabelDKIM)
 		if r != nil {
 			return r
 		}
@@ -121,7 +121,7 @@ func (w domainRules) giveTargets(d *Domain, c AddDomain, pattern platform.NamePa
 	if d.Targets.Bounce, r = give("targets.bounce", b.Bounce, 0, platform.LabelBounce); r != nil {
 		return r
 	}
-	if d.Targets.Click, r = give("targets.click", b.Click, 1, platform.LabelClick); r != nil {
+	if d.Targets.Tracking, r = give("targets.click", b.Tracking, 1, platform.LabelTracking); r != nil {
 		return r
 	}
 	d.Targets.DMARC, r = give("targets.dmarc", b.DMARC, 0, platform.LabelDMARC)
@@ -129,27 +129,27 @@ func (w domainRules) giveTargets(d *Domain, c AddDomain, pattern platform.NamePa
 }
 
 // checkBound checks one owner name that an admin binds to a domain.
-func (w domainRules) checkBound(field string, n zone.Name) (*platform.Platform, *apply.Refusal) {
-	if !apply.WellFormed(n) {
+func (w domainRules) checkBound(field string, n zone.Name) (*platform.Zone, *apply.Rejection) {
+	if !apply.IsCanonicalName(n) {
 		return nil, apply.Invalid(field, "%s is not a domain name", apply.Quote(string(n)))
 	}
-	p := w.zones.PlatformOf(n)
+	p := w.zones.EnclosingZone(n)
 	if p == nil || p.Apex == n {
 		return nil, apply.Invalid(field, "%s is not below a platform zone", apply.QuoteName(n))
 	}
-	if !platform.Bindable(n, p.Apex) {
+	if !platform.IsBindable(n, p.Apex) {
 		return nil, apply.Invalid(field, "%s is managed: authd itself answers ns1…, dkim, bounce, click, dmarc, and spf with all below it", apply.QuoteName(n))
 	}
 	serial, _ := zone.SerialName(p.Apex)
-	if reports := w.settings().Reports; n == serial || reports != "" && n.In(reports) || slices.ContainsFunc(platform.WebNames(p.Apex), n.In) {
+	if reports := w.settings().DMARCReportHost; n == serial || reports != "" && n.In(reports) || slices.ContainsFunc(platform.WebNames(p.Apex), n.In) {
 		return nil, apply.Conflict(field, "authd itself answers %s: choose another name", apply.QuoteName(n))
 	}
-	if s := w.zones.SecondaryAbove(n, p.Apex); s != nil {
+	if s := w.zones.SecondaryOwningName(n, p.Apex); s != nil {
 		return nil, apply.Conflict(field, "%s belongs to the secondary %s", apply.QuoteName(n), s.Name)
 	}
 	for rest := n; rest != p.Apex; rest = rest.Parent() {
 		// A label like an ID would be taken for a generated name.
-		if _, err := ParseID(rest.Label()); err == nil || rest.Label() == "*" {
+		if _, err := ParseID(rest.FirstLabel()); err == nil || rest.FirstLabel() == "*" {
 			return nil, apply.Invalid(field, "%s: bind a name that exists, without wildcards or labels of %d base32 characters", apply.QuoteName(n), IDLength)
 		}
 	}

@@ -16,10 +16,10 @@ import (
 
 func TestDelegatedZoneIsAnsweredOnceItIsDelegated(t *testing.T) {
 	w := unverified(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	d := w.domain(tok(1))
-	if d.State != Pending || d.GoneAt != start+14*day {
-		t.Fatalf("state %d until %d, want pending until %d", d.State, d.GoneAt, start+14*day)
+	if d.State != DomainPending || d.DeleteAt != start+14*day {
+		t.Fatalf("state %d until %d, want pending until %d", d.State, d.DeleteAt, start+14*day)
 	}
 	if _, ok := w.served(tok(1), "send.customer.test", zone.TypeMX); ok {
 		t.Error("a zone that is not delegated is answered")
@@ -28,7 +28,7 @@ func TestDelegatedZoneIsAnsweredOnceItIsDelegated(t *testing.T) {
 		t.Error("the server name of a pending domain is not answered: the parent could not delegate to it")
 	}
 	w.prove(tok(1))
-	if d = w.domain(tok(1)); d.State != Verified || d.ProvenAt != start || d.GoneAt != 0 {
+	if d = w.domain(tok(1)); d.State != DomainVerified || d.VerifiedAt != start || d.DeleteAt != 0 {
 		t.Fatalf("after the DNS check: %+v", d)
 	}
 	if _, ok := w.served(tok(1), "send.customer.test", zone.TypeMX); !ok {
@@ -41,7 +41,7 @@ func TestDelegatedZoneIsAnsweredOnceItIsDelegated(t *testing.T) {
 
 func TestServerNamesGoOverThePlatformZonesInTurn(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	var got []string
 	for _, r := range w.domain(tok(1)).CustomerRecords() {
 		got = append(got, fmt.Sprint(r.Owner, " ", r.Type, " ", r.Value, " ", r.TTL))
@@ -57,7 +57,7 @@ func TestServerNamesGoOverThePlatformZonesInTurn(t *testing.T) {
 
 func TestServerNamesAreFixedWithTheDomain(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	before := w.domain(tok(1)).Servers
 	for _, n := range []string{"ns10", "ns3", "ns4"} {
 		w.must(platform.PutNameServer{Label: n, Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}})
@@ -65,7 +65,7 @@ func TestServerNamesAreFixedWithTheDomain(t *testing.T) {
 	if got := w.domain(tok(1)).Servers; !slices.Equal(got, before) {
 		t.Errorf("they are %v now, were %v", got, before)
 	}
-	w.must(domainOf(tok(2), "send.other.test", zone.Delegated, "acme"))
+	w.must(domainOf(tok(2), "send.other.test", zone.ModeDelegated, "acme"))
 	var labels []string
 	for _, s := range w.domain(tok(2)).Servers {
 		labels = append(labels, s.Server)
@@ -88,7 +88,7 @@ func TestRecoveredDomainKeepsTheNamesThatItsCustomerCopied(t *testing.T) {
 		t.Helper()
 		c := domainOf(tok(n), fmt.Sprintf("send.customer%d.test", n), mode, "acme")
 		for _, text := range copied {
-			c.Copied = append(c.Copied, name(strings.ReplaceAll(text, "ID", tok(n).String())))
+			c.ExistingTargets = append(c.ExistingTargets, name(strings.ReplaceAll(text, "ID", tok(n).String())))
 		}
 		w.must(c)
 		return targets(tok(n))
@@ -98,24 +98,24 @@ func TestRecoveredDomainKeepsTheNamesThatItsCustomerCopied(t *testing.T) {
 		mode         zone.Mode
 		copied, want []string
 	}{
-		{zone.Delegated, []string{"ID.ns1.p-dns.test", "ID.ns2.p-dns.test"}, []string{"ID.ns1.p-dns.test.", "ID.ns2.p-dns.test."}}, // there was one zone, and no ns3
-		{zone.Delegated, []string{"ID.ns2.p-dns.test"}, []string{"ID.ns1.p-dns.test.", "ID.ns2.p-dns.test.", "ID.ns3.p-dns.test."}},
-		{zone.CNAME, []string{"k2.ID.dkim.p-dns.test", "ID.click.p-dns.test"}, []string{"k1.ID.dkim.p-dns.test.", "k2.ID.dkim.p-dns.test.", "k3.ID.dkim.p-dns.test.", "ID.bounce.p-dns.test.", "ID.click.p-dns.test."}},
-		{zone.CNAME, []string{"k1.ID.dkim.p-dns.example"}, []string{"k1.ID.dkim.p-dns.example.", "k2.ID.dkim.p-dns.example.", "k3.ID.dkim.p-dns.test.", "ID.bounce.p-dns.test.", "ID.click.p-dns.example."}},
-		{zone.CNAME, []string{"k2." + tok(9).String() + ".dkim.p-dns.test"}, []string{"k1.ID.dkim.p-dns.test.", "k2.ID.dkim.p-dns.example.", "k3.ID.dkim.p-dns.test.", "ID.bounce.p-dns.test.", "ID.click.p-dns.example."}}, // another domain's
+		{zone.ModeDelegated, []string{"ID.ns1.p-dns.test", "ID.ns2.p-dns.test"}, []string{"ID.ns1.p-dns.test.", "ID.ns2.p-dns.test."}}, // there was one zone, and no ns3
+		{zone.ModeDelegated, []string{"ID.ns2.p-dns.test"}, []string{"ID.ns1.p-dns.test.", "ID.ns2.p-dns.test.", "ID.ns3.p-dns.test."}},
+		{zone.ModeCNAME, []string{"k2.ID.dkim.p-dns.test", "ID.click.p-dns.test"}, []string{"k1.ID.dkim.p-dns.test.", "k2.ID.dkim.p-dns.test.", "k3.ID.dkim.p-dns.test.", "ID.bounce.p-dns.test.", "ID.click.p-dns.test."}},
+		{zone.ModeCNAME, []string{"k1.ID.dkim.p-dns.example"}, []string{"k1.ID.dkim.p-dns.example.", "k2.ID.dkim.p-dns.example.", "k3.ID.dkim.p-dns.test.", "ID.bounce.p-dns.test.", "ID.click.p-dns.example."}},
+		{zone.ModeCNAME, []string{"k2." + tok(9).String() + ".dkim.p-dns.test"}, []string{"k1.ID.dkim.p-dns.test.", "k2.ID.dkim.p-dns.example.", "k3.ID.dkim.p-dns.test.", "ID.bounce.p-dns.test.", "ID.click.p-dns.example."}}, // another domain's
 	} {
 		if got := add(uint64(i+1), c.mode, c.copied...); !slices.Equal(got, c.want) {
 			t.Errorf("copied %q: the customer's records are %q, want %q", c.copied, got, c.want)
 		}
 	}
-	c := domainOf(tok(8), "send.customer8.test", zone.Delegated, "acme")
-	c.Copied = []zone.Name{name(tok(8).String() + ".ns8.p-dns.test"), name(tok(8).String() + ".ns9.p-dns.test")}
+	c := domainOf(tok(8), "send.customer8.test", zone.ModeDelegated, "acme")
+	c.ExistingTargets = []zone.Name{name(tok(8).String() + ".ns8.p-dns.test"), name(tok(8).String() + ".ns9.p-dns.test")}
 	w.refuse(c, apply.KindConflict, "copied", "name servers that are not there")
 }
 
 func TestCNAMEDomainIsServedAtOnce(t *testing.T) {
 	w := unverified(t)
-	w.must(domainOf(tok(1), "customer.test", zone.CNAME, "acme"))
+	w.must(domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme"))
 	d := w.domain(tok(1))
 	T := tok(1).String()
 	var got []string
@@ -129,7 +129,7 @@ func TestCNAMEDomainIsServedAtOnce(t *testing.T) {
 		"acme-bounce-cxas.customer.test. bounce " + T + ".bounce.p-dns.test.",
 		"links-cxas.customer.test. click " + T + ".click.p-dns.example.",
 	}
-	if d.State != Pending || !slices.Equal(got, want) {
+	if d.State != DomainPending || !slices.Equal(got, want) {
 		t.Fatalf("state %d, records %q, want %q", d.State, got, want)
 	}
 	for slot, want := range map[string]string{"k1." + T + ".dkim.p-dns.test": "v=DKIM1; k=rsa; p=AAAA" + T, "k2." + T + ".dkim.p-dns.example": "v=DKIM1; k=rsa; p=BBBB" + T, "k3." + T + ".dkim.p-dns.test": "v=DKIM1; k=rsa; p="} {
@@ -151,16 +151,16 @@ func TestCNAMEDomainIsServedAtOnce(t *testing.T) {
 
 func TestDomainIsRefused(t *testing.T) {
 	w := unverified(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
-	w.must(domainOf(tok(2), "customer.test", zone.CNAME, "acme"))
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
+	w.must(domainOf(tok(2), "customer.test", zone.ModeCNAME, "acme"))
 	w.who.Reason = "test"
-	w.must(domainOf(tok(3), "gone.customer.test", zone.CNAME, "acme"))
+	w.must(domainOf(tok(3), "gone.customer.test", zone.ModeCNAME, "acme"))
 	w.prove(tok(3))
-	w.must(LeaveDomain{ID: tok(3), Now: true})
-	w.must(domainOf(tok(4), "left.customer.test", zone.CNAME, "acme"))
-	w.must(LeaveDomain{ID: tok(4)})
+	w.must(DeleteDomain{ID: tok(3), Immediate: true})
+	w.must(domainOf(tok(4), "left.customer.test", zone.ModeCNAME, "acme"))
+	w.must(DeleteDomain{ID: tok(4)})
 	fast := spec()
-	fast.Policy.Period = fast.Policy.RetireMax
+	fast.Policy.Period = fast.Policy.MaxRetireInterval
 	w.must(platform.PutPool{ID: "fast", Spec: fast})
 
 	change := func(mode zone.Mode, edit func(*AddDomain)) AddDomain {
@@ -168,11 +168,11 @@ func TestDomainIsRefused(t *testing.T) {
 		edit(&c)
 		return c
 	}
-	const delegated, cname = zone.Delegated, zone.CNAME
+	const delegated, cname = zone.ModeDelegated, zone.ModeCNAME
 	for _, c := range []struct {
 		what    string
 		command AddDomain
-		kind    apply.Kind
+		kind    apply.RejectionKind
 		field   string
 		word    string
 	}{
@@ -187,17 +187,17 @@ func TestDomainIsRefused(t *testing.T) {
 		{"no mode", change(delegated, func(c *AddDomain) { c.Mode = 0 }), apply.KindInvalid, "mode", "cname"},
 		{"an unknown tenant", change(delegated, func(c *AddDomain) { c.Tenant = "nobody" }), apply.KindNotFound, "tenant", "nobody"},
 		{"an unknown pool", change(delegated, func(c *AddDomain) { c.Pool = "none" }), apply.KindInvalid, "pool", "none"},
-		{"a platform zone", change(delegated, func(c *AddDomain) { c.Name = name("p-dns.test"); c.Override = true }), apply.KindConflict, "domain", "p-dns.test"},
-		{"inside a platform zone", change(delegated, func(c *AddDomain) { c.Name = name("x.p-dns.test"); c.Registrable = "" }), apply.KindConflict, "domain", "p-dns.test"},
-		{"above a platform zone", change(cname, func(c *AddDomain) { c.Name = name("p-dns.test").Parent(); c.Registrable = "" }), apply.KindInvalid, "domain", ""},
-		{"a public suffix", change(cname, func(c *AddDomain) { c.Name = name("co.test"); c.Suffix = true; c.Registrable = "" }), apply.KindInvalid, "domain", "public suffix"},
+		{"a platform zone", change(delegated, func(c *AddDomain) { c.Name = name("p-dns.test"); c.OverrideSuffixCheck = true }), apply.KindConflict, "domain", "p-dns.test"},
+		{"inside a platform zone", change(delegated, func(c *AddDomain) { c.Name = name("x.p-dns.test"); c.RegisteredDomain = "" }), apply.KindConflict, "domain", "p-dns.test"},
+		{"above a platform zone", change(cname, func(c *AddDomain) { c.Name = name("p-dns.test").Parent(); c.RegisteredDomain = "" }), apply.KindInvalid, "domain", ""},
+		{"a public suffix", change(cname, func(c *AddDomain) { c.Name = name("co.test"); c.IsPublicSuffix = true; c.RegisteredDomain = "" }), apply.KindInvalid, "domain", "public suffix"},
 		{"the registrable domain", change(delegated, func(c *AddDomain) { c.Name = name("customer.test") }), apply.KindInvalid, "domain", "send.customer.test"},
-		{"a paid domain elsewhere", change(delegated, func(c *AddDomain) { c.Paid = name("other.test") }), apply.KindInvalid, "domain", "other.test"},
-		{"a registrable domain elsewhere", change(delegated, func(c *AddDomain) { c.Registrable = name("other.test") }), apply.KindInvalid, "domain", "other.test"},
+		{"a paid domain elsewhere", change(delegated, func(c *AddDomain) { c.PaidDomain = name("other.test") }), apply.KindInvalid, "domain", "other.test"},
+		{"a registrable domain elsewhere", change(delegated, func(c *AddDomain) { c.RegisteredDomain = name("other.test") }), apply.KindInvalid, "domain", "other.test"},
 		{"the same again", change(delegated, func(c *AddDomain) { c.Name = name("send.customer.test") }), apply.KindConflict, "domain", tok(1).String()},
 		{"the same that is leaving", change(cname, func(c *AddDomain) { c.Name = name("left.customer.test") }), apply.KindConflict, "domain", "restore"},
 		{"a pool too fast for slots", change(cname, func(c *AddDomain) { c.Pool = "fast" }), apply.KindInvalid, "pool", "fast"},
-		{"targets in mode delegated", change(delegated, func(c *AddDomain) { c.Bound.Click = name("x.p-dns.test") }), apply.KindInvalid, "targets", "cname"},
+		{"targets in mode delegated", change(delegated, func(c *AddDomain) { c.BoundTargets.Tracking = name("x.p-dns.test") }), apply.KindInvalid, "targets", "cname"},
 		{"a policy in two lines", change(delegated, func(c *AddDomain) { c.DMARC = "v=DMARC1;\np=none" }), apply.KindInvalid, "dmarc", "ASCII"},
 		{"a label without a name", change(delegated, func(c *AddDomain) { c.Labels = map[string]string{"": "x"} }), apply.KindInvalid, "labels", ""},
 		{"no active key", change(delegated, func(c *AddDomain) { c.Active = nil }), apply.KindInvalid, "keys", "rsa2048"},
@@ -212,22 +212,22 @@ func TestDomainIsRefused(t *testing.T) {
 		})
 	}
 	w.t = t
-	override := domainOf(tok(9), "whole.test", zone.Delegated, "acme")
-	override.Override = true
+	override := domainOf(tok(9), "whole.test", zone.ModeDelegated, "acme")
+	override.OverrideSuffixCheck = true
 	w.must(override)
 }
 
 func TestDomainNeedsWhereToPointAt(t *testing.T) {
 	w := newWorld(t)
-	w.must(platform.DropNameServer{Label: "ns2"})
-	w.refuse(platform.DropNameServer{Label: "ns1"}, apply.KindConflict, "server", "last")
+	w.must(platform.RemoveNameServer{Label: "ns2"})
+	w.refuse(platform.RemoveNameServer{Label: "ns1"}, apply.KindConflict, "server", "last")
 	m := Empty()
 	w2 := &world{t: t, m: m, at: start}
 	w2.must(SetSettings{Settings: Settings{}})
-	w2.must(platform.PutPlatform{Apex: name("p-dns.test"), Contact: name("hostmaster.p-dns.test"), Own: false})
+	w2.must(platform.PutZone{Apex: name("p-dns.test"), Contact: name("hostmaster.p-dns.test"), Internal: false})
 	w2.must(platform.PutPool{ID: "default", Spec: spec()})
 	w2.must(accounts.AddTenant{ID: "acme"})
-	w2.refuse(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"), apply.KindConflict, "domain", "name server")
+	w2.refuse(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"), apply.KindConflict, "domain", "name server")
 }
 
 func TestBoundTargets(t *testing.T) {
@@ -235,8 +235,8 @@ func TestBoundTargets(t *testing.T) {
 	w.must(SetRecords{Apex: name("p-dns.test"), Sets: []zone.RRset{rrset("www.p-dns.test", zone.TypeA, 300, "192.0.2.9")}})
 	w.must(SetRecords{Apex: name("p-dns.test"), Sets: []zone.RRset{rrset("lent.p-dns.test", zone.TypeNS, 300, "ns.other.test.")}})
 	bound := func(id ID, b BoundTargets) AddDomain {
-		c := domainOf(id, "bound.test", zone.CNAME, "acme")
-		c.Bound = b
+		c := domainOf(id, "bound.test", zone.ModeCNAME, "acme")
+		c.BoundTargets = b
 		return c
 	}
 	keys3 := []zone.Name{name("s1.old.p-dns.test"), name("s2.old.p-dns.test"), name("s3.old.p-dns.example")}
@@ -246,8 +246,8 @@ func TestBoundTargets(t *testing.T) {
 	if d.Targets.Keys[2] != (zone.Target{Name: keys3[2], Platform: 2}) || d.Targets.Bounce.Name != name("rp.old.p-dns.test") {
 		t.Fatalf("targets %+v", d.Targets)
 	}
-	if d.Targets.Click.Name != name(tok(1).String()+".click.p-dns.example") {
-		t.Errorf("the target that was not bound is %s", d.Targets.Click.Name)
+	if d.Targets.Tracking.Name != name(tok(1).String()+".click.p-dns.example") {
+		t.Errorf("the target that was not bound is %s", d.Targets.Tracking.Name)
 	}
 	if s, ok := w.served(tok(1), "s1.old.p-dns.test", zone.TypeTXT); !ok || !strings.Contains(s.Values()[0], "AAAA") {
 		t.Errorf("the bound slot answers %v", s)
@@ -255,31 +255,31 @@ func TestBoundTargets(t *testing.T) {
 	for _, c := range []struct {
 		what  string
 		bound BoundTargets
-		kind  apply.Kind
+		kind  apply.RejectionKind
 		field string
 		word  string
 	}{
-		{"outside", BoundTargets{Click: name("x.elsewhere.test")}, apply.KindInvalid, "targets.click", "platform zone"},
-		{"the apex", BoundTargets{Click: name("p-dns.test")}, apply.KindInvalid, "targets.click", "platform zone"},
-		{"no name", BoundTargets{Click: "\x07x"}, apply.KindInvalid, "targets.click", "not a domain name"},
-		{"dkim itself", BoundTargets{Click: name("dkim.p-dns.test")}, apply.KindInvalid, "targets.click", "managed"},
-		{"below spf", BoundTargets{Click: name("a.spf.p-dns.test")}, apply.KindInvalid, "targets.click", "managed"},
-		{"an ID below dkim", BoundTargets{Click: name("k1." + tok(9).String() + ".dkim.p-dns.test")}, apply.KindInvalid, "targets.click", "base32"},
-		{"a server", BoundTargets{Click: name("ns7.p-dns.test")}, apply.KindInvalid, "targets.click", "managed"},
-		{"spf itself", BoundTargets{Click: name("spf.p-dns.test")}, apply.KindInvalid, "targets.click", "managed"},
-		{"report names", BoundTargets{Click: name("a._report._dmarc.p-dns.test")}, apply.KindInvalid, "targets.click", "managed"},
-		{"a wildcard", BoundTargets{Click: name("*.p-dns.test")}, apply.KindInvalid, "targets.click", "wildcard"},
-		{"like a token", BoundTargets{Click: name(tok(5).String() + ".dkim.x.p-dns.test")}, apply.KindInvalid, "targets.click", "base32"},
-		{"operator's", BoundTargets{Click: name("www.p-dns.test")}, apply.KindConflict, "targets.click", "A records"},
-		{"below a delegation", BoundTargets{Click: name("x.lent.p-dns.test")}, apply.KindConflict, "targets.click", "lent"},
-		{"another domain's", BoundTargets{Click: keys3[0]}, apply.KindConflict, "targets.click", tok(1).String()},
-		{"twice", BoundTargets{Click: name("t.p-dns.test"), Bounce: name("t.p-dns.test")}, apply.KindInvalid, "targets.click", "twice"},
+		{"outside", BoundTargets{Tracking: name("x.elsewhere.test")}, apply.KindInvalid, "targets.click", "platform zone"},
+		{"the apex", BoundTargets{Tracking: name("p-dns.test")}, apply.KindInvalid, "targets.click", "platform zone"},
+		{"no name", BoundTargets{Tracking: "\x07x"}, apply.KindInvalid, "targets.click", "not a domain name"},
+		{"dkim itself", BoundTargets{Tracking: name("dkim.p-dns.test")}, apply.KindInvalid, "targets.click", "managed"},
+		{"below spf", BoundTargets{Tracking: name("a.spf.p-dns.test")}, apply.KindInvalid, "targets.click", "managed"},
+		{"an ID below dkim", BoundTargets{Tracking: name("k1." + tok(9).String() + ".dkim.p-dns.test")}, apply.KindInvalid, "targets.click", "base32"},
+		{"a server", BoundTargets{Tracking: name("ns7.p-dns.test")}, apply.KindInvalid, "targets.click", "managed"},
+		{"spf itself", BoundTargets{Tracking: name("spf.p-dns.test")}, apply.KindInvalid, "targets.click", "managed"},
+		{"report names", BoundTargets{Tracking: name("a._report._dmarc.p-dns.test")}, apply.KindInvalid, "targets.click", "managed"},
+		{"a wildcard", BoundTargets{Tracking: name("*.p-dns.test")}, apply.KindInvalid, "targets.click", "wildcard"},
+		{"like a token", BoundTargets{Tracking: name(tok(5).String() + ".dkim.x.p-dns.test")}, apply.KindInvalid, "targets.click", "base32"},
+		{"operator's", BoundTargets{Tracking: name("www.p-dns.test")}, apply.KindConflict, "targets.click", "A records"},
+		{"below a delegation", BoundTargets{Tracking: name("x.lent.p-dns.test")}, apply.KindConflict, "targets.click", "lent"},
+		{"another domain's", BoundTargets{Tracking: keys3[0]}, apply.KindConflict, "targets.click", tok(1).String()},
+		{"twice", BoundTargets{Tracking: name("t.p-dns.test"), Bounce: name("t.p-dns.test")}, apply.KindInvalid, "targets.click", "twice"},
 		{"one key", BoundTargets{Keys: keys3[:1]}, apply.KindInvalid, "targets.keys", "2 or 3"},
 	} {
 		t.Run(c.what, func(t *testing.T) {
 			w.t = t
 			add := bound(tok(2), c.bound)
-			add.Name, add.Registrable = name("second.test"), name("second.test")
+			add.Name, add.RegisteredDomain = name("second.test"), name("second.test")
 			w.refuse(add, c.kind, c.field, c.word)
 		})
 	}
@@ -289,7 +289,7 @@ func TestBoundTargets(t *testing.T) {
 	w.must(SetRecords{Apex: name("p-dns.test"), Sets: []zone.RRset{rrset("old.p-dns.test", zone.TypeA, 300, "192.0.2.9")}})
 
 	w.who.Reason = "test"
-	w.must(LeaveDomain{ID: tok(1), Now: true})
+	w.must(DeleteDomain{ID: tok(1), Immediate: true})
 	again := bound(tok(2), BoundTargets{Keys: keys3})
 	w.refuse(again, apply.KindConflict, "targets.keys[0]", "ended")
 	w.refuse(SetRecords{Apex: name("p-dns.test"), Sets: []zone.RRset{rrset("s1.old.p-dns.test", zone.TypeA, 300, "192.0.2.9")}}, apply.KindConflict, "name", "ended")
@@ -301,11 +301,11 @@ func TestSerialNeverGoesBackWhenTheDomainMoves(t *testing.T) {
 	w.must(platform.PutPool{ID: "other", Spec: other})
 	for i := range 5 {
 		p := spec()
-		p.ClickA = p.ClickA[:0]
+		p.TrackingAddresses = p.TrackingAddresses[:0]
 		p.MX[0].Preference = uint16(i)
 		w.must(platform.PutPool{ID: "default", Spec: p})
 	}
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	soa := func() uint32 { return w.m.tables().zoneSerial(w.domain(tok(1))) }
 	for _, pool := range []string{"other", "default", "other"} {
 		before := soa()
@@ -314,21 +314,21 @@ func TestSerialNeverGoesBackWhenTheDomainMoves(t *testing.T) {
 			t.Errorf("moving to %s took the serial from %d to %d", pool, before, after)
 		}
 	}
-	w.refuse(platform.DropPool{ID: "other"}, apply.KindConflict, "pool", "1 domains")
-	w.must(platform.DropPool{ID: "default"})
+	w.refuse(platform.RemovePool{ID: "other"}, apply.KindConflict, "pool", "1 domains")
+	w.must(platform.RemovePool{ID: "default"})
 }
 
 func TestPatchChangesWhatIsGivenAlone(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	labels := map[string]string{"tier": "gold"}
 	signs := name("send.customer.test")
-	w.must(PatchDomain{ID: tok(1), Labels: &labels, SignsUpTo: &signs})
-	if r := w.must(PatchDomain{ID: tok(1), Labels: &labels, SignsUpTo: &signs}); r.Changed {
+	w.must(PatchDomain{ID: tok(1), Labels: &labels, SigningScope: &signs})
+	if r := w.must(PatchDomain{ID: tok(1), Labels: &labels, SigningScope: &signs}); r.Changed {
 		t.Error("the same again changed something")
 	}
 	d := w.domain(tok(1))
-	if d.Labels["tier"] != "gold" || d.SignsUpTo() != signs || d.Pool != "default" {
+	if d.Labels["tier"] != "gold" || d.SigningScope() != signs || d.Pool != "default" {
 		t.Fatalf("%+v", d)
 	}
 	w.refuse(PatchDomain{ID: tok(8), Labels: &labels}, apply.KindNotFound, "domain")
@@ -343,12 +343,12 @@ func TestPatchChangesWhatIsGivenAlone(t *testing.T) {
 
 func TestTenantMayClaimANameOnceAMode(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer1.example", zone.Delegated, "acme"))
-	w.must(domainOf(tok(2), "send.customer1.example", zone.CNAME, "acme"))
-	w.refuse(domainOf(tok(3), "send.customer1.example", zone.CNAME, "acme"), apply.KindConflict, "domain", `claimed by tenant "acme" already`)
+	w.must(domainOf(tok(1), "send.customer1.example", zone.ModeDelegated, "acme"))
+	w.must(domainOf(tok(2), "send.customer1.example", zone.ModeCNAME, "acme"))
+	w.refuse(domainOf(tok(3), "send.customer1.example", zone.ModeCNAME, "acme"), apply.KindConflict, "domain", `claimed by tenant "acme" already`)
 	like := tok(1)
 	like[len(like)-1] ^= 1
-	w.refuse(domainOf(like, "send.customer3.example", zone.Delegated, "zeta"), apply.KindConflict, "token", "begins like")
+	w.refuse(domainOf(like, "send.customer3.example", zone.ModeDelegated, "zeta"), apply.KindConflict, "token", "begins like")
 }
 
 // Somebody with many accounts claims a name in all of them, and proves nothing. Others can claim it all the same.
@@ -360,32 +360,32 @@ func TestDomainsWithoutProofGiveWay(t *testing.T) {
 	for n := range maxSameName - 2 {
 		id := fmt.Sprintf("t%d", n)
 		add(accounts.AddTenant{ID: id, Name: id})
-		add(domainOf(tok(uint64(n+1)), wanted, zone.CNAME, id))
+		add(domainOf(tok(uint64(n+1)), wanted, zone.ModeCNAME, id))
 	}
-	add(domainOf(tok(1001), wanted, zone.CNAME, "acme")) // the customer's own
-	add(domainOf(tok(1002), wanted, zone.Delegated, "t7"))
+	add(domainOf(tok(1001), wanted, zone.ModeCNAME, "acme")) // the customer's own
+	add(domainOf(tok(1002), wanted, zone.ModeDelegated, "t7"))
 	w.all(entries)
 	w.prove(tok(1001))
-	w.must(LeaveDomain{ID: tok(5)})
+	w.must(DeleteDomain{ID: tok(5)})
 	w.must(accounts.AddTenant{ID: "third"})
 	before := len(w.m.DomainsNamed(name(wanted)))
 
 	w.who = Entry{Actor: "somebody", Source: "192.0.2.1", Reason: "secret"}
-	w.must(domainOf(tok(2001), wanted, zone.CNAME, "third"))
+	w.must(domainOf(tok(2001), wanted, zone.ModeCNAME, "third"))
 	w.gone(tok(5), "that was leaving")
-	w.must(domainOf(tok(2002), wanted, zone.Delegated, "zeta"))
+	w.must(domainOf(tok(2002), wanted, zone.ModeDelegated, "zeta"))
 	w.gone(tok(8), "the older one of the tenant with two")
-	for e := range w.m.Audit().Of(tok(8).String()) {
+	for e := range w.m.AuditLog().EventsOfDomain(tok(8).String()) {
 		if e.Type == "domain.removed" && (e.Actor != actorCluster || e.Source != "" || e.Reason != "") {
 			t.Errorf("the tenant whose claim went reads who came: %+v", e)
 		}
 	}
-	w.must(domainOf(tok(2003), wanted, zone.Delegated, "third"))
+	w.must(domainOf(tok(2003), wanted, zone.ModeDelegated, "third"))
 	w.gone(tok(1), "the one that has waited longest")
 	if n := len(w.m.DomainsNamed(name(wanted))); n != before || n != maxSameName {
 		t.Errorf("%d domains have the name, before there were %d", n, before)
 	}
-	if d := w.domain(tok(1001)); d.State != Verified {
+	if d := w.domain(tok(1001)); d.State != DomainVerified {
 		t.Errorf("the customer's own domain is %s", d.State)
 	}
 	w.checkIndexes()
@@ -398,17 +398,17 @@ func TestUnprovenDomainsOfATenantWithCustomersStay(t *testing.T) {
 	}
 	w := unverified(t)
 	for n := range uint64(9) {
-		w.must(domainOf(tok(n+1), fmt.Sprintf("send.c%d.example", n), zone.CNAME, "acme"))
+		w.must(domainOf(tok(n+1), fmt.Sprintf("send.c%d.example", n), zone.ModeCNAME, "acme"))
 		if n%2 == 0 {
 			w.prove(tok(n + 1))
 		}
 	}
-	w.must(domainOf(tok(100), "send.wanted.example", zone.CNAME, "acme"))
+	w.must(domainOf(tok(100), "send.wanted.example", zone.ModeCNAME, "acme"))
 	var entries []Entry
 	for n := range 2 * maxSameName {
 		id := fmt.Sprintf("t%d", n)
 		entries = append(entries, Entry{At: w.at, Command: accounts.AddTenant{ID: id, Name: id}},
-			Entry{At: w.at, Command: domainOf(tok(uint64(n+1000)), "send.wanted.example", zone.CNAME, id)})
+			Entry{At: w.at, Command: domainOf(tok(uint64(n+1000)), "send.wanted.example", zone.ModeCNAME, id)})
 	}
 	w.all(entries)
 	if _, ok := w.m.Domain(tok(100)); !ok {
@@ -419,7 +419,7 @@ func TestUnprovenDomainsOfATenantWithCustomersStay(t *testing.T) {
 // gone wants a domain to have ended.
 func (w *world) gone(id ID, which string) {
 	w.t.Helper()
-	if _, ok := w.m.Domain(id); ok || w.m.Tombstoned(id) {
+	if _, ok := w.m.Domain(id); ok || w.m.IsTombstoned(id) {
 		w.t.Errorf("the claim %s is still there, or takes up room for ever", which)
 	}
 }
@@ -430,10 +430,10 @@ func TestVerifiedDomainsWithOneNameAreBounded(t *testing.T) {
 	for n := range maxSameName {
 		id := fmt.Sprintf("t%d", n)
 		entries = append(entries, Entry{At: w.at, Command: accounts.AddTenant{ID: id, Name: id}},
-			Entry{At: w.at, Command: domainOf(tok(uint64(n+1)), "customer1.example", zone.CNAME, id)})
+			Entry{At: w.at, Command: domainOf(tok(uint64(n+1)), "customer1.example", zone.ModeCNAME, id)})
 	}
 	w.all(entries)
-	w.refuse(domainOf(tok(maxSameName+1), "customer1.example", zone.CNAME, "acme"), apply.KindConflict, "domain", "at most 256")
+	w.refuse(domainOf(tok(maxSameName+1), "customer1.example", zone.ModeCNAME, "acme"), apply.KindConflict, "domain", "at most 256")
 }
 
 // authd answers the zone above, so no record of anybody's is needed. Another tenant's zone above proves nothing.
@@ -444,13 +444,13 @@ func TestNameBelowATenantsOwnDelegationIsVerifiedAtOnce(t *testing.T) {
 		w.must(domainOf(tok(id), domain, mode, tenant))
 		return tok(id)
 	}
-	above := add(1, "send.notify.test", "acme", zone.Delegated)
-	w.requireState(add(2, "early.send.notify.test", "acme", zone.Delegated), Pending)
+	above := add(1, "send.notify.test", "acme", zone.ModeDelegated)
+	w.requireState(add(2, "early.send.notify.test", "acme", zone.ModeDelegated), DomainPending)
 	w.prove(above)
-	w.requireState(add(3, "one.send.notify.test", "acme", zone.Delegated), Verified)
-	w.requireState(add(4, "two.send.notify.test", "zeta", zone.Delegated), Pending)
-	w.requireState(add(5, "three.send.notify.test", "acme", zone.CNAME), Pending)
-	if top := w.domain(tok(3)).SignsUpTo(); top != name("one.send.notify.test") {
+	w.requireState(add(3, "one.send.notify.test", "acme", zone.ModeDelegated), DomainVerified)
+	w.requireState(add(4, "two.send.notify.test", "zeta", zone.ModeDelegated), DomainPending)
+	w.requireState(add(5, "three.send.notify.test", "acme", zone.ModeCNAME), DomainPending)
+	if top := w.domain(tok(3)).SigningScope(); top != name("one.send.notify.test") {
 		t.Errorf("it signs for %s without a DNS check", top)
 	}
 	w.checkIndexes()
@@ -459,13 +459,13 @@ func TestNameBelowATenantsOwnDelegationIsVerifiedAtOnce(t *testing.T) {
 // A platform may have moved in with a name for each of its customers.
 func TestACustomerMayBeCalledSerial(t *testing.T) {
 	w := newWorld(t)
-	c := domainOf(tok(1), "bound.test", zone.CNAME, "acme")
-	c.Bound.Keys = []zone.Name{name("serial.dkim.p-dns.test"), name("s2.old.p-dns.test"), name("s3.old.p-dns.example")}
+	c := domainOf(tok(1), "bound.test", zone.ModeCNAME, "acme")
+	c.BoundTargets.Keys = []zone.Name{name("serial.dkim.p-dns.test"), name("s2.old.p-dns.test"), name("s3.old.p-dns.example")}
 	w.must(c)
-	p, _ := w.m.Zones().Platform(name("p-dns.test"))
+	p, _ := w.m.PlatformConfig().ZoneByApex(name("p-dns.test"))
 	var texts []string
 	for s := range w.m.ZoneRecords(p) {
-		if s.Owner == c.Bound.Keys[0] {
+		if s.Owner == c.BoundTargets.Keys[0] {
 			texts = append(texts, s.Values()...)
 		}
 	}

@@ -8,19 +8,19 @@ import (
 )
 
 // MaxReseal is how many private keys one Reseal seals anew.
-const MaxReseal = 200
+const MaxResealBatch = 200
 
 // KEKVersion is the version of the key-encryption key that private keys are to
 // be sealed under; 0 while none was ever chosen.
-func (m Machine) KEKVersion() uint16 { return m.tables().kek }
+func (m State) KEKVersion() uint16 { return m.tables().kek }
 
 // ToReseal is how many private keys are not sealed under the chosen version.
-func (m Machine) ToReseal() (left int) {
+func (m State) ResealBacklog() (left int) {
 	t := m.tables()
 	if t.kek == 0 {
 		return 0
 	}
-	for v, count := range m.SealedUnder() {
+	for v, count := range m.SealedCountByKEK() {
 		if v != t.kek {
 			left += count
 		}
@@ -47,33 +47,33 @@ func (w clusterRules) setKEK(c SetKEK) Result {
 // that are still as the proposer saw them. Others were replaced, or are gone, and
 // are looked at again.
 func (w clusterRules) reseal(c Reseal) Result {
-	if len(c.Halves) > MaxReseal {
-		return refused(apply.Invalid("halves", "%d halves, at most %d", len(c.Halves), MaxReseal))
+	if len(c.Keys) > MaxResealBatch {
+		return refused(apply.Invalid("halves", "%d halves, at most %d", len(c.Keys), MaxResealBatch))
 	}
 	changed := false
-	for i := range c.Halves {
-		changed = w.resealOne(&c.Halves[i]) || changed
+	for i := range c.Keys {
+		changed = w.resealOne(&c.Keys[i]) || changed
 	}
 	return Result{Changed: changed}
 }
 
-func (w clusterRules) resealOne(h *SealedHalf) bool {
-	if keys.SealedVersion(h.Sealed) != w.kek || len(h.Old) == 0 {
+func (w clusterRules) resealOne(h *ResealedKey) bool {
+	if keys.SealedVersion(h.Sealed) != w.kek || len(h.OldPrefix) == 0 {
 		return false
 	}
 	if h.Domain == (ID{}) {
-		return w.nodes.Reseal(h.Secret, h.Old, h.Sealed)
+		return w.nodes.Reseal(h.Secret, h.OldPrefix, h.Sealed)
 	}
 	old, ok := w.find(h.Domain)
 	if !ok {
 		return false
 	}
 	was := old.Ring()
-	key, ok := was.ByID(h.Key)
-	if !ok || len(h.Sealed) > apply.MaxSealed || len(key.Sealed) != len(h.Sealed) || !bytes.HasPrefix(key.Sealed, h.Old) {
+	key, ok := was.KeyByID(h.Key)
+	if !ok || len(h.Sealed) > apply.MaxSealedKeySize || len(key.Sealed) != len(h.Sealed) || !bytes.HasPrefix(key.Sealed, h.OldPrefix) {
 		return false
 	}
-	ring := was.Resealed(h.Key, h.Sealed)
+	ring := was.WithSealedKey(h.Key, h.Sealed)
 	d := *old
 	return w.keep(old, &d, was, ring) == nil
 }

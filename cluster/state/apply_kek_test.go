@@ -16,39 +16,39 @@ func under(version uint16, sealed []byte) []byte {
 
 func TestPrivateHalvesAreReplacedOnlyAsTheyWereSeen(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	had := w.domain(tok(1)).Ring().Keys[0].Sealed
 	half := func(version uint16, old []byte) Reseal {
-		return Reseal{[]SealedHalf{{Domain: tok(1), Key: 1, Old: old, Sealed: under(version, had)}}}
+		return Reseal{[]ResealedKey{{Domain: tok(1), Key: 1, OldPrefix: old, Sealed: under(version, had)}}}
 	}
 	unchanged := func(what string, c Reseal) {
 		t.Helper()
-		if r := w.do(c); r.Refusal != nil || r.Changed {
+		if r := w.do(c); r.Rejection != nil || r.Changed {
 			t.Errorf("%s: %+v", what, r)
 		}
 	}
 	unchanged("before a version is chosen", half(2, had[:14]))
 	w.must(SetKEK{2})
-	if left := w.m.ToReseal(); left != 2 {
+	if left := w.m.ResealBacklog(); left != 2 {
 		t.Errorf("%d left", left)
 	}
 	serial := w.domain(tok(1)).Serial
 	unchanged("another half was seen", half(2, bytes.Repeat([]byte{9}, 14)))
 	unchanged("nothing was seen", half(2, nil))
 	unchanged("another version", half(3, had[:14]))
-	unchanged("a key that is gone", Reseal{[]SealedHalf{{Domain: tok(1), Key: 9, Old: had[:14], Sealed: under(2, had)}}})
-	unchanged("a domain that is gone", Reseal{[]SealedHalf{{Domain: tok(9), Key: 1, Old: had[:14], Sealed: under(2, had)}}})
-	unchanged("another length", Reseal{[]SealedHalf{{Domain: tok(1), Key: 1, Old: had[:14], Sealed: under(2, append(bytes.Clone(had), 0))}}})
+	unchanged("a key that is gone", Reseal{[]ResealedKey{{Domain: tok(1), Key: 9, OldPrefix: had[:14], Sealed: under(2, had)}}})
+	unchanged("a domain that is gone", Reseal{[]ResealedKey{{Domain: tok(9), Key: 1, OldPrefix: had[:14], Sealed: under(2, had)}}})
+	unchanged("another length", Reseal{[]ResealedKey{{Domain: tok(1), Key: 1, OldPrefix: had[:14], Sealed: under(2, append(bytes.Clone(had), 0))}}})
 	w.must(half(2, had[:14]))
 	unchanged("it was replaced already", half(2, had[:14]))
-	if got := w.domain(tok(1)).Ring().Keys[0].Sealed; !bytes.Equal(got, under(2, had)) || w.m.ToReseal() != 1 || w.m.SealedUnder()[2] != 1 {
-		t.Errorf("%q, %d left, %v", got, w.m.ToReseal(), w.m.SealedUnder())
+	if got := w.domain(tok(1)).Ring().Keys[0].Sealed; !bytes.Equal(got, under(2, had)) || w.m.ResealBacklog() != 1 || w.m.SealedCountByKEK()[2] != 1 {
+		t.Errorf("%q, %d left, %v", got, w.m.ResealBacklog(), w.m.SealedCountByKEK())
 	}
 	if now := w.domain(tok(1)).Serial; now != serial {
 		t.Errorf("the zone's serial rose from %d to %d though DNS answers the same", serial, now)
 	}
 	w.refuse(SetKEK{0}, apply.KindInvalid, "version")
-	w.refuse(Reseal{make([]SealedHalf, MaxReseal+1)}, apply.KindInvalid, "halves")
+	w.refuse(Reseal{make([]ResealedKey, MaxResealBatch+1)}, apply.KindInvalid, "halves")
 	w.checkIndexes()
 }
 
@@ -56,21 +56,21 @@ func TestPrivateHalvesAreReplacedOnlyAsTheyWereSeen(t *testing.T) {
 // nor among the counts.
 func TestSealedHalvesOfRevokedKeysAreNowhere(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	w.later(1)
 	sealed := w.domain(tok(1)).Ring().Keys[0].Sealed
 	if !bytes.Contains(snapshot(t, w.m), sealed) {
 		t.Fatal("the half is not in the snapshot while the key signs")
 	}
 	w.must(RevokeKey{Domain: tok(1), Selector: "2601-aaaaaa", Force: true})
-	if bytes.Contains([]byte(w.domain(tok(1)).Branch), sealed) || bytes.Contains(snapshot(t, w.m), sealed) {
+	if bytes.Contains([]byte(w.domain(tok(1)).Answers), sealed) || bytes.Contains(snapshot(t, w.m), sealed) {
 		t.Error("the half of a revoked key is still there")
 	}
 	standby := w.domain(tok(1)).Ring().Keys[1].Sealed
 	w.who.Reason = "gone"
-	w.must(LeaveDomain{ID: tok(1), Now: true})
-	if bytes.Contains(snapshot(t, w.m), standby) || len(w.m.SealedUnder()) > 0 {
-		t.Errorf("the half of a domain that is gone is still there: %v", w.m.SealedUnder())
+	w.must(DeleteDomain{ID: tok(1), Immediate: true})
+	if bytes.Contains(snapshot(t, w.m), standby) || len(w.m.SealedCountByKEK()) > 0 {
+		t.Errorf("the half of a domain that is gone is still there: %v", w.m.SealedCountByKEK())
 	}
 }
 
@@ -79,33 +79,33 @@ func TestSealedHalvesOfRevokedKeysAreNowhere(t *testing.T) {
 func TestKeyOfTheCAIsSealedAnewAsItWasSeen(t *testing.T) {
 	w := newWorld(t)
 	had := under(1, []byte("..a nonce of 12 and the key"))
-	w.must(nodes.SetAuthority{Authority: nodes.Authority{Certificate: []byte("certificate"), Sealed: had}})
+	w.must(nodes.SetCA{CA: nodes.CA{Certificate: []byte("certificate"), SealedKey: had}})
 	w.must(SetKEK{2})
-	if w.m.ToReseal() != 1 || w.m.SealedUnder()[1] != 1 {
-		t.Fatalf("%d left, %v", w.m.ToReseal(), w.m.SealedUnder())
+	if w.m.ResealBacklog() != 1 || w.m.SealedCountByKEK()[1] != 1 {
+		t.Fatalf("%d left, %v", w.m.ResealBacklog(), w.m.SealedCountByKEK())
 	}
-	seen := Reseal{[]SealedHalf{{Old: had[:14], Sealed: under(2, had)}}}
+	seen := Reseal{[]ResealedKey{{OldPrefix: had[:14], Sealed: under(2, had)}}}
 	other := under(1, []byte("..another nonce and another"))
-	w.must(nodes.SetAuthority{Authority: nodes.Authority{Certificate: []byte("another CA"), Sealed: other}})
-	if r := w.do(seen); r.Changed || !bytes.Equal(w.m.Nodes().Authority().Sealed, other) {
+	w.must(nodes.SetCA{CA: nodes.CA{Certificate: []byte("another CA"), SealedKey: other}})
+	if r := w.do(seen); r.Changed || !bytes.Equal(w.m.Nodes().CA().SealedKey, other) {
 		t.Fatal("the key of a CA that is gone took the place of another's")
 	}
-	w.must(nodes.SetAuthority{Authority: nodes.Authority{Certificate: []byte("certificate"), Sealed: had}})
+	w.must(nodes.SetCA{CA: nodes.CA{Certificate: []byte("certificate"), SealedKey: had}})
 	w.must(seen)
-	if a := w.m.Nodes().Authority(); !bytes.Equal(a.Sealed, under(2, had)) || string(a.Certificate) != "certificate" || w.m.ToReseal() != 0 {
-		t.Errorf("%q, %d left", a, w.m.ToReseal())
+	if a := w.m.Nodes().CA(); !bytes.Equal(a.SealedKey, under(2, had)) || string(a.Certificate) != "certificate" || w.m.ResealBacklog() != 0 {
+		t.Errorf("%q, %d left", a, w.m.ResealBacklog())
 	}
 }
 
 // Somebody may have had a copy of the key-encryption key from before.
 func TestRestoreKeepsTheKeyEncryptionKeyInUse(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	w.must(SetKEK{1})
 	backup := w.m
 	w.later(60)
 	w.must(SetKEK{2})
-	if next := succeed(t, backup, w.m, w.m); next.KEKVersion() != 2 || next.ToReseal() != 2 {
-		t.Errorf("version %d, want 2, and %d keys are to be encrypted anew, want 2", next.KEKVersion(), next.ToReseal())
+	if next := succeed(t, backup, w.m, w.m); next.KEKVersion() != 2 || next.ResealBacklog() != 2 {
+		t.Errorf("version %d, want 2, and %d keys are to be encrypted anew, want 2", next.KEKVersion(), next.ResealBacklog())
 	}
 }

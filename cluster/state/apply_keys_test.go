@@ -33,7 +33,7 @@ func (w *world) runDue() {
 }
 
 // stepOf is the command for a task, with key material where it needs some.
-func (w *world) stepOf(task Task) StepKey {
+func (w *world) stepOf(task DueTask) StepKey {
 	c := StepKey{Domain: task.Domain, Step: task.Step}
 	if c.Step.Kind == keys.StepRevoke {
 		c.Step.Usage = &keys.Usage{Complete: true}
@@ -41,7 +41,7 @@ func (w *world) stepOf(task Task) StepKey {
 	if task.Step.Kind == keys.StepPublish {
 		ring := w.domain(task.Domain).Ring()
 		selector := ""
-		if ring.Mode == keys.Minted {
+		if ring.Mode == keys.UniqueSelectors {
 			selector = mintSelector(w.at, ring.NextID)
 		}
 		m := material(ring.NextID, selector, fmt.Sprintf("P%dx%s", ring.NextID, task.Domain))
@@ -56,27 +56,27 @@ func mintSelector(at int64, n uint32) string {
 }
 
 func TestRotationTakesItsSteps(t *testing.T) {
-	for _, mode := range []zone.Mode{zone.Delegated, zone.CNAME} {
+	for _, mode := range []zone.Mode{zone.ModeDelegated, zone.ModeCNAME} {
 		w := newWorld(t)
-		w.must(domainOf(tok(1), "customer.test", zone.CNAME, "acme"))
-		w.must(domainOf(tok(2), "send.customer.test", zone.Delegated, "acme"))
+		w.must(domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme"))
+		w.must(domainOf(tok(2), "send.customer.test", zone.ModeDelegated, "acme"))
 		w.prove(tok(2))
 		id := tok(1)
-		if mode == zone.Delegated {
+		if mode == zone.ModeDelegated {
 			id = tok(2)
 		}
-		first, _ := w.domain(id).Ring().Active(keys.RSA2048)
+		first, _ := w.domain(id).Ring().ActiveKey(keys.RSA2048)
 		serial := w.domain(id).Serial
 		for range 130 {
 			w.later(day)
 			w.runDue()
 		}
 		ring := w.domain(id).Ring()
-		second, ok := ring.Active(keys.RSA2048)
+		second, ok := ring.ActiveKey(keys.RSA2048)
 		if !ok || second.ID == first.ID {
 			t.Fatalf("mode %d: after 130 days %d is active still", mode, second.ID)
 		}
-		if _, ok := ring.Standby(keys.RSA2048); !ok {
+		if _, ok := ring.StandbyKey(keys.RSA2048); !ok {
 			t.Errorf("mode %d: no standby", mode)
 		}
 		if int32(w.domain(id).Serial-serial) <= 0 {
@@ -88,18 +88,18 @@ func TestRotationTakesItsSteps(t *testing.T) {
 
 func TestManualRotationNeedsAReadyStandby(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	w.prove(tok(1))
-	activate := RotateKeys{Domain: tok(1), To: ToNext, From: "2601-aaaaaa"}
-	scheduled := StepKey{Domain: tok(1), Step: keys.Step{Kind: keys.StepActivate, Algorithm: keys.RSA2048, Key: 2}}
+	activate := RotateKeys{Domain: tok(1), To: RotateToNext, FromSelector: "2601-aaaaaa"}
+	scheduled := StepKey{Domain: tok(1), Step: keys.Step{Kind: keys.StepActivate, Algorithm: keys.RSA2048, KeyID: 2}}
 	w.refuse(activate, apply.KindTooEarly, "key", "confirmed")
-	w.must(StepKey{Domain: tok(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, Key: 2}})
+	w.must(StepKey{Domain: tok(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}})
 	r := w.refuse(scheduled, apply.KindTooEarly, "key")
-	if r.At <= w.at {
-		t.Errorf("too early, but for %d at %d", r.At, w.at)
+	if r.RetryAt <= w.at {
+		t.Errorf("too early, but for %d at %d", r.RetryAt, w.at)
 	}
 	w.must(activate)
-	if k, _ := w.domain(tok(1)).Ring().Active(keys.RSA2048); k.ID != 2 {
+	if k, _ := w.domain(tok(1)).Ring().ActiveKey(keys.RSA2048); k.ID != 2 {
 		t.Fatalf("active is %d", k.ID)
 	}
 	if r := w.must(activate); r.Changed {
@@ -109,21 +109,21 @@ func TestManualRotationNeedsAReadyStandby(t *testing.T) {
 
 func TestRevocationRestsOnKeyUsage(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
-	w.must(StepKey{Domain: tok(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, Key: 2}})
-	w.must(RotateKeys{Domain: tok(1), To: ToNext, From: "2601-aaaaaa"})
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
+	w.must(StepKey{Domain: tok(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}})
+	w.must(RotateKeys{Domain: tok(1), To: RotateToNext, FromSelector: "2601-aaaaaa"})
 	revoke := func(e *keys.Usage) StepKey {
-		return StepKey{Domain: tok(1), Step: keys.Step{Kind: keys.StepRevoke, Algorithm: keys.RSA2048, Key: 1, Usage: e}}
+		return StepKey{Domain: tok(1), Step: keys.Step{Kind: keys.StepRevoke, Algorithm: keys.RSA2048, KeyID: 1, Usage: e}}
 	}
 	silent := &keys.Usage{Complete: true}
 	w.later(15 * day)
 	w.refuse(revoke(silent), apply.KindTooEarly, "key")
 	w.later(day)
 	w.refuse(revoke(nil), apply.KindTooEarly, "key", "not every serving node")
-	w.refuse(revoke(&keys.Usage{AskedAt: w.at}), apply.KindTooEarly, "key", "not every serving node")
+	w.refuse(revoke(&keys.Usage{LastQueryAt: w.at}), apply.KindTooEarly, "key", "not every serving node")
 	serial := w.domain(tok(1)).Serial
-	w.must(revoke(&keys.Usage{Complete: true, AskedAt: w.at - 3600}))
-	if k, _ := w.domain(tok(1)).Ring().ByID(1); k.Stage != keys.Retired || k.RetiredUntil != w.at-3600+2*day {
+	w.must(revoke(&keys.Usage{Complete: true, LastQueryAt: w.at - 3600}))
+	if k, _ := w.domain(tok(1)).Ring().KeyByID(1); k.Stage != keys.Retired || k.InUseUntil != w.at-3600+2*day {
 		t.Errorf("put off: %+v", k)
 	}
 	if now := w.domain(tok(1)).Serial; now != serial {
@@ -132,17 +132,17 @@ func TestRevocationRestsOnKeyUsage(t *testing.T) {
 	w.refuse(revoke(silent), apply.KindTooEarly, "key")
 	w.later(2 * day)
 	w.must(revoke(silent))
-	if k, _ := w.domain(tok(1)).Ring().ByID(1); k.Stage != keys.Revoked {
+	if k, _ := w.domain(tok(1)).Ring().KeyByID(1); k.Stage != keys.Revoked {
 		t.Errorf("asked no more: %+v", k)
 	}
 }
 
 func TestStepsThatDoNotFitAreRefused(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	m := material(3, "2601-cccccc", "CCCC")
 	step := func(kind keys.StepKind, key uint32) StepKey {
-		return StepKey{Domain: tok(1), Step: keys.Step{Kind: kind, Algorithm: keys.RSA2048, Key: key}}
+		return StepKey{Domain: tok(1), Step: keys.Step{Kind: kind, Algorithm: keys.RSA2048, KeyID: key}}
 	}
 	publish := step(keys.StepPublish, 0)
 	publish.Material = &m
@@ -157,7 +157,7 @@ func TestStepsThatDoNotFitAreRefused(t *testing.T) {
 
 func TestRevoking(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	w.prove(tok(1))
 	w.refuse(RevokeKey{Domain: tok(1), Selector: "nope"}, apply.KindNotFound, "selector", "nope")
 	w.refuse(RevokeKey{Domain: tok(1), Selector: "2601-aaaaaa"}, apply.KindTooEarly, "selector")
@@ -166,16 +166,16 @@ func TestRevoking(t *testing.T) {
 	if !ok || s.Values()[0] != `"v=DKIM1; k=rsa; p="` || s.TTL != zone.TTLKeyShort {
 		t.Errorf("the revoked key answers %v", s)
 	}
-	if k, _ := w.domain(tok(1)).Ring().Active(keys.RSA2048); k.ID != 2 {
+	if k, _ := w.domain(tok(1)).Ring().ActiveKey(keys.RSA2048); k.ID != 2 {
 		t.Errorf("active is %d", k.ID)
 	}
 	if r := w.must(RevokeKey{Domain: tok(1), Selector: "2601-aaaaaa"}); r.Changed {
 		t.Error("revoking twice changed something")
 	}
-	w.must(domainOf(tok(2), "customer.test", zone.CNAME, "zeta"))
-	w.must(domainOf(tok(3), "customer.test", zone.CNAME, "acme"))
+	w.must(domainOf(tok(2), "customer.test", zone.ModeCNAME, "zeta"))
+	w.must(domainOf(tok(3), "customer.test", zone.ModeCNAME, "acme"))
 	w.must(RevokeKey{Domain: tok(3), Selector: "acme2-cxas"}) // the name that signers and receivers know
-	if k, _ := w.domain(tok(3)).Ring().BySelector("k2"); k.Stage != keys.Revoked {
+	if k, _ := w.domain(tok(3)).Ring().KeyBySelector("k2"); k.Stage != keys.Revoked {
 		t.Errorf("k2 is %s", k.Stage)
 	}
 }
@@ -183,7 +183,7 @@ func TestRevoking(t *testing.T) {
 func TestImportedKeyBelongsToOneTenant(t *testing.T) {
 	w := newWorld(t)
 	bring := func(n uint64, domain, tenant string) AddDomain {
-		c := domainOf(tok(n), domain, zone.Delegated, tenant)
+		c := domainOf(tok(n), domain, zone.ModeDelegated, tenant)
 		c.Active[0].Imported, c.Active[0].Payload = true, "v=DKIM1; k=rsa; p=SHARED"
 		return c
 	}
@@ -194,9 +194,9 @@ func TestImportedKeyBelongsToOneTenant(t *testing.T) {
 		t.Errorf("conflicts are %v", r.Conflicts)
 	}
 	w.who.Reason = "test"
-	w.must(LeaveDomain{ID: tok(1), Now: true})
+	w.must(DeleteDomain{ID: tok(1), Immediate: true})
 	w.refuse(bring(3, "c.customer.test", "zeta"), apply.KindConflict, "keys")
-	w.must(LeaveDomain{ID: tok(2), Now: true})
+	w.must(DeleteDomain{ID: tok(2), Immediate: true})
 	w.must(bring(3, "c.customer.test", "zeta"))
 }
 
@@ -205,7 +205,7 @@ func TestTwoAlgorithmsHaveASetOfSlotsEach(t *testing.T) {
 	p := spec()
 	p.Policy.Algorithms = []keys.Algorithm{keys.RSA2048, keys.Ed25519}
 	w.must(platform.PutPool{ID: "both", Spec: p})
-	c := domainOf(tok(1), "customer.test", zone.CNAME, "acme")
+	c := domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme")
 	c.Pool = "both"
 	w.refuse(c, apply.KindInvalid, "keys", "ed25519")
 	ed := keys.Material{Algorithm: keys.Ed25519, ID: 2, Payload: "v=DKIM1; k=ed25519; p=EEEE", Sealed: []byte("sealed")}
@@ -231,17 +231,17 @@ func TestTwoAlgorithmsHaveASetOfSlotsEach(t *testing.T) {
 
 func TestPolicyOfThePoolReachesItsDomains(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	w.prove(tok(1))
-	w.must(StepKey{Domain: tok(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, Key: 2}})
+	w.must(StepKey{Domain: tok(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}})
 	slow := w.domain(tok(1)).DueAt
 	p := spec()
 	p.Policy.Period /= 2
 	w.must(platform.PutPool{ID: "default", Spec: p})
-	if !w.m.Rescheduling() {
+	if !w.m.IsRescheduling() {
 		t.Fatal("a new pace does not ask for rescheduling")
 	}
-	for w.m.Rescheduling() {
+	for w.m.IsRescheduling() {
 		w.must(Reschedule{})
 	}
 	fast := w.domain(tok(1)).DueAt
@@ -260,7 +260,7 @@ func TestPolicyOfThePoolReachesItsDomains(t *testing.T) {
 	}
 	before := w.m
 	next, results, _ := before.Apply(w.index+1, []Entry{{At: w.at, Command: w.stepOf(tasks[0])}})
-	if results[0].Refusal == nil || results[0].Refusal.Kind != apply.KindTooEarly {
+	if results[0].Rejection == nil || results[0].Rejection.Kind != apply.KindTooEarly {
 		t.Fatalf("%s", results[0].text())
 	}
 	if d, _ := next.Domain(tok(1)); d.DueAt != slow {
@@ -272,9 +272,9 @@ func TestPolicyOfThePoolReachesItsDomains(t *testing.T) {
 // whichever pool the domain is.
 func TestFloorsCountWithTheHoldThatSignersWereTold(t *testing.T) {
 	short := spec()
-	short.Policy.SignerHold = time.Hour
+	short.Policy.SignerCacheTTL = time.Hour
 	long := spec()
-	long.Policy.SignerHold = 5 * 24 * time.Hour
+	long.Policy.SignerCacheTTL = 5 * 24 * time.Hour
 	other := "short"
 	for what, c := range map[string]struct {
 		shorten Command
@@ -291,12 +291,12 @@ func TestFloorsCountWithTheHoldThatSignersWereTold(t *testing.T) {
 		w := newWorld(t)
 		w.must(platform.PutPool{ID: "default", Spec: long})
 		w.must(platform.PutPool{ID: other, Spec: short})
-		w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+		w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
 		w.prove(tok(1))
-		w.must(StepKey{Domain: tok(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, Key: 2}})
-		retire := Command(RotateKeys{Domain: tok(1), To: ToNext})
+		w.must(StepKey{Domain: tok(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}})
+		retire := Command(RotateKeys{Domain: tok(1), To: RotateToNext})
 		if c.leaves {
-			retire = LeaveDomain{ID: tok(1)}
+			retire = DeleteDomain{ID: tok(1)}
 		}
 		told := w.at + 5*day // what is fetched now is used until then
 		if c.before {
@@ -322,12 +322,12 @@ func TestFloorsCountWithTheHoldThatSignersWereTold(t *testing.T) {
 func TestDueListsAreBoundedAndGoOn(t *testing.T) {
 	w := newWorld(t)
 	for n := range uint64(7) {
-		w.must(domainOf(tok(n+1), fmt.Sprintf("c%d.test", n), zone.CNAME, "acme"))
+		w.must(domainOf(tok(n+1), fmt.Sprintf("c%d.test", n), zone.ModeCNAME, "acme"))
 	}
 	seen := make(map[ID]bool)
-	var last Task
+	var last DueTask
 	for range 10 {
-		tasks := w.m.DueAfter(last, 2, w.at)
+		tasks := w.m.DueTasksAfter(last, 2, w.at)
 		if len(tasks) == 0 {
 			break
 		}
@@ -356,8 +356,8 @@ func timeOf(at int64) time.Time { return time.Unix(at, 0).UTC() }
 // names of the domain are in platform zones, which count their changes.
 func TestRefusedStepDoesNotCountAsAChange(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "customer1.example", zone.CNAME, "acme"))
-	c := domainOf(tok(2), "customer2.example", zone.CNAME, "zeta")
+	w.must(domainOf(tok(1), "customer1.example", zone.ModeCNAME, "acme"))
+	c := domainOf(tok(2), "customer2.example", zone.ModeCNAME, "zeta")
 	c.Standby = nil
 	w.must(c)
 	m := material(2, "", "AAAA"+tok(1).String())
@@ -369,13 +369,13 @@ func TestRefusedStepDoesNotCountAsAChange(t *testing.T) {
 // What the rotator may do it may do at its second, and not one before.
 func TestScheduledStepsAreTakenAtTheirSecond(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer1.example", zone.Delegated, "acme"))
+	w.must(domainOf(tok(1), "send.customer1.example", zone.ModeDelegated, "acme"))
 	w.runDue() // the standby is confirmed
-	_, due, ok := w.domain(tok(1)).Ring().Next(keys.DefaultPolicy())
+	_, due, ok := w.domain(tok(1)).Ring().NextStep(keys.DefaultPolicy())
 	if !ok || due <= w.at {
 		t.Fatalf("nothing is planned: %d", due)
 	}
-	task := Task{Domain: tok(1), Step: keys.Step{Kind: keys.StepActivate, Algorithm: keys.RSA2048, Key: 2}}
+	task := DueTask{Domain: tok(1), Step: keys.Step{Kind: keys.StepActivate, Algorithm: keys.RSA2048, KeyID: 2}}
 	w.at = due - 1
 	w.refuse(w.stepOf(task), apply.KindTooEarly, "key", "not due")
 	w.at = due
@@ -385,13 +385,13 @@ func TestScheduledStepsAreTakenAtTheirSecond(t *testing.T) {
 // A suspended tenant's domain is not rotated by hand; a leaked key is replaced.
 func TestSuspendedTenantsDomainIsNotRotatedByHand(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer1.example", zone.Delegated, "acme"))
+	w.must(domainOf(tok(1), "send.customer1.example", zone.ModeDelegated, "acme"))
 	w.runDue()
 	w.must(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
-	step := RotateKeys{Domain: tok(1), To: ToNext}
+	step := RotateKeys{Domain: tok(1), To: RotateToNext}
 	w.refuse(step, apply.KindConflict, "domain", "suspended")
-	w.must(RotateKeys{Domain: tok(1), To: ToNextInEmergency, Old: keys.ActionRetire})
-	if active, _ := w.domain(tok(1)).Ring().Active(keys.RSA2048); active.ID != 2 {
+	w.must(RotateKeys{Domain: tok(1), To: RotateEmergency, OldKeyAction: keys.ActionRetire})
+	if active, _ := w.domain(tok(1)).Ring().ActiveKey(keys.RSA2048); active.ID != 2 {
 		t.Errorf("key %d signs", active.ID)
 	}
 }
@@ -401,7 +401,7 @@ func TestSuspendedTenantsDomainIsNotRotatedByHand(t *testing.T) {
 func TestKeysOfAnImportStandBehindEverythingElse(t *testing.T) {
 	w := unverified(t)
 	keyless := func(n uint64) ID {
-		c := domainOf(tok(n), fmt.Sprintf("c%d.test", n), zone.CNAME, "acme")
+		c := domainOf(tok(n), fmt.Sprintf("c%d.test", n), zone.ModeCNAME, "acme")
 		c.Active, c.Standby = nil, nil
 		w.must(c)
 		return c.ID
@@ -411,13 +411,13 @@ func TestKeysOfAnImportStandBehindEverythingElse(t *testing.T) {
 	}
 	all := w.m.Due(100, w.at)
 	last := all[len(all)-1].Domain
-	if n, waits := w.m.KeysBefore(w.domain(last)); len(all) != 20 || n != 19 || !waits {
+	if n, waits := w.m.FirstKeyQueuePosition(w.domain(last)); len(all) != 20 || n != 19 || !waits {
 		t.Errorf("%d keys are made before the last one, %t", n, waits)
 	}
 	w.at += 100
-	ready := domainOf(tok(50), "ready.test", zone.CNAME, "acme")
+	ready := domainOf(tok(50), "ready.test", zone.ModeCNAME, "acme")
 	w.must(ready)
-	if tasks := w.m.Due(1, w.at); len(tasks) == 0 || tasks[0].Domain != ready.ID || tasks[0].CanWait() {
+	if tasks := w.m.Due(1, w.at); len(tasks) == 0 || tasks[0].Domain != ready.ID || tasks[0].IsLowPriority() {
 		t.Errorf("first is %+v, not the standby to be confirmed", tasks)
 	}
 
@@ -425,19 +425,19 @@ func TestKeysOfAnImportStandBehindEverythingElse(t *testing.T) {
 	d := w.domain(all[10].Domain)
 	w.must(w.seen(d.ID))
 	tasks := w.m.Due(100, w.at)
-	if tasks[0].Domain != d.ID || tasks[0].Step.Kind != keys.StepPublish || tasks[0].CanWait() {
+	if tasks[0].Domain != d.ID || tasks[0].Step.Kind != keys.StepPublish || tasks[0].IsLowPriority() {
 		t.Errorf("first is %+v, not the key of the verified domain", tasks[0])
 	}
-	if n, waits := w.m.KeysBefore(w.domain(d.ID)); n != 0 || !waits {
+	if n, waits := w.m.FirstKeyQueuePosition(w.domain(d.ID)); n != 0 || !waits {
 		t.Errorf("%d keys are made before that of the verified domain, %t", n, waits)
 	}
-	if end := tasks[len(tasks)-1]; len(tasks) != 22 || end.Domain != last || !end.CanWait() {
+	if end := tasks[len(tasks)-1]; len(tasks) != 22 || end.Domain != last || !end.IsLowPriority() {
 		t.Errorf("%d tasks; the last is %+v", len(tasks), end)
 	}
 
 	// A tenant says that the keys of claims were stolen. Nobody waits for their next keys.
 	for _, task := range all[11:13] {
-		w.must(RotateKeys{Domain: task.Domain, To: ToNextInEmergency, Old: keys.ActionSwitch})
+		w.must(RotateKeys{Domain: task.Domain, To: RotateEmergency, OldKeyAction: keys.ActionRevokeWhenSwitched})
 	}
 	if next := w.m.Due(2, w.at); next[0].Domain != d.ID && next[1].Domain != d.ID {
 		t.Errorf("first are %+v, not the key of the verified domain", next)
@@ -445,7 +445,7 @@ func TestKeysOfAnImportStandBehindEverythingElse(t *testing.T) {
 
 	// Nobody added the records of the others: they end, though they still wait for keys.
 	w.at += pendingFor
-	if tasks := w.m.Due(100, w.at); !slices.ContainsFunc(tasks, func(t Task) bool { return t.Expire && t.Domain == last }) {
+	if tasks := w.m.Due(100, w.at); !slices.ContainsFunc(tasks, func(t DueTask) bool { return t.Expire && t.Domain == last }) {
 		t.Errorf("a domain that waits for its key never ends: %+v", tasks)
 	}
 }
@@ -454,8 +454,8 @@ func TestKeysOfAnImportStandBehindEverythingElse(t *testing.T) {
 func (w *world) revocableAt(id ID, key uint32) int64 {
 	d := w.domain(id)
 	_, err := d.Ring().RevocableAt(key, w.at, w.m.Policy(d), &keys.Usage{Complete: true})
-	if early, ok := errors.AsType[*keys.NotReady](err); ok {
-		return early.At
+	if early, ok := errors.AsType[*keys.NotReadyError](err); ok {
+		return early.ReadyAt
 	}
 	return w.at
 }

@@ -10,36 +10,36 @@ import (
 )
 
 // leaveDomain starts a domain's end, or ends it at once.
-func (w domainRules) leaveDomain(c LeaveDomain) Result {
+func (w domainRules) leaveDomain(c DeleteDomain) Result {
 	old, r := w.existing(c.ID)
 	if r != nil {
-		if c.Now && w.gone.Has(c.ID) {
+		if c.Immediate && w.gone.Has(c.ID) {
 			return Result{ID: c.ID} // it is gone, as asked
 		}
 		return refused(r)
 	}
 	result := Result{ID: c.ID, Changed: true}
-	if c.Now {
+	if c.Immediate {
 		if w.entry.Reason == "" {
-			return Result{ID: c.ID, Refusal: apply.Invalid("reason", "removing %s at once needs a reason, because bounces of mail that was already sent are lost", apply.QuoteName(old.Name))}
+			return Result{ID: c.ID, Rejection: apply.Invalid("reason", "removing %s at once needs a reason, because bounces of mail that was already sent are lost", apply.QuoteName(old.Name))}
 		}
 		w.remove(old)
 		return result
 	}
-	if old.State == Leaving {
+	if old.State == DomainDeleting {
 		return Result{ID: c.ID}
 	}
 	was := old.Ring()
-	ring := was.Leave(w.time, w.policy(old))
+	ring := was.BeginDeletion(w.time, w.policy(old))
 	d := *old
-	if old.State == Lost {
-		d.ProvenAt = 0 // Another tenant may have the name by now, so a restore needs a new proof.
+	if old.State == DomainLost {
+		d.VerifiedAt = 0 // Another tenant may have the name by now, so a restore needs a new proof.
 	}
-	d.State, d.LeavingAt, d.RemovedBy = Leaving, w.time, plain(w.entry.Actor, maxActor)
-	d.GoneAt = max(w.time+leavingFor, ring.RetiredBy(w.policy(old)))
+	d.State, d.DeletingSince, d.DeletedBy = DomainDeleting, w.time, plain(w.entry.Actor, maxActor)
+	d.DeleteAt = max(w.time+leavingFor, ring.AllRevocableAt(w.policy(old)))
 	touched(&d)
 	if r := w.keep(old, &d, was, ring); r != nil {
-		return Result{ID: c.ID, Refusal: r}
+		return Result{ID: c.ID, Rejection: r}
 	}
 	w.tellDomain("domain.leaving", &d)
 	return result
@@ -51,32 +51,32 @@ func (w domainRules) restoreDomain(c RestoreDomain) Result {
 	if r != nil {
 		return refused(r)
 	}
-	if old.State != Leaving {
+	if old.State != DomainDeleting {
 		return Result{ID: c.ID}
 	}
-	if pool, _ := w.zones.Pool(old.Pool); !pool.Takes(old.Tenant) {
-		return Result{ID: c.ID, Refusal: apply.Conflict("pool", "pool %s is limited to other tenants since %s left: move the domain to another pool, then restore it", apply.Quote(old.Pool), apply.QuoteName(old.Name))}
+	if pool, _ := w.zones.Pool(old.Pool); !pool.AllowsTenant(old.Tenant) {
+		return Result{ID: c.ID, Rejection: apply.Conflict("pool", "pool %s is limited to other tenants since %s left: move the domain to another pool, then restore it", apply.Quote(old.Pool), apply.QuoteName(old.Name))}
 	}
 	was := old.Ring()
-	ring, err := was.Revive(w.time, old.Algorithms, c.Active)
+	ring, err := was.Undelete(w.time, old.Algorithms, c.Active)
 	if err != nil {
-		return Result{ID: c.ID, Refusal: keyRefusal(old, "keys", err)}
+		return Result{ID: c.ID, Rejection: keyRefusal(old, "keys", err)}
 	}
 	ring = renewAfterPoolChange(old, was, w.copiedFirst(old, ring, w.time))
 	d := *old
-	d.LeavingAt, d.RemovedBy, d.GoneAt = 0, "", 0
-	if d.ProvenAt == 0 {
-		d.State, d.GoneAt = Pending, w.time+pendingFor
+	d.DeletingSince, d.DeletedBy, d.DeleteAt = 0, "", 0
+	if d.VerifiedAt == 0 {
+		d.State, d.DeleteAt = DomainPending, w.time+pendingFor
 	} else {
-		d.State = Degraded
-		if w.settings().Verifies(&d) {
-			d.Seen = unconfirmed(d.Seen)
+		d.State = DomainDegraded
+		if w.settings().RequiresVerification(&d) {
+			d.Observed = unconfirmed(d.Observed)
 		}
 		d.settle(false, w.time)
 	}
 	touched(&d)
 	if r := w.keep(old, &d, was, ring); r != nil {
-		return Result{ID: c.ID, Refusal: r}
+		return Result{ID: c.ID, Rejection: r}
 	}
 	w.tellDomain("domain.restored", &d)
 	w.tellReady(old, &d, was, ring)
@@ -85,11 +85,11 @@ func (w domainRules) restoreDomain(c RestoreDomain) Result {
 
 // unconfirmed is what was seen, without what was found: nobody checks a domain that is leaving, and its records may be
 // gone by now.
-func unconfirmed(seen []SeenRecord) []SeenRecord {
+func unconfirmed(seen []ObservedRecord) []ObservedRecord {
 	seen = slices.Clone(seen)
 	for i := range seen {
-		if seen[i].Status == Found {
-			seen[i].Status, seen[i].Proves = Unknown, false
+		if seen[i].Status == StatusFound {
+			seen[i].Status, seen[i].ProvesOwnership = StatusUnknown, false
 		}
 	}
 	return seen
@@ -101,13 +101,13 @@ func (w domainRules) expireDomain(c ExpireDomain) Result {
 	d, ok := w.find(c.ID)
 	switch {
 	case !ok: // it has ended
-	case d.GoneAt == 0:
-		result.Refusal = apply.Stale("domain", "domain %s of %s neither waits for its proof nor is leaving", d.ID, apply.QuoteName(d.Name))
-	case d.GoneAt > w.time:
-		result.Refusal = apply.TooEarly("domain", d.GoneAt, "domain %s of %s ends later", d.ID, apply.QuoteName(d.Name))
-	case d.State == Pending && w.keepsPending(d.Pool):
+	case d.DeleteAt == 0:
+		result.Rejection = apply.Stale("domain", "domain %s of %s neither waits for its proof nor is leaving", d.ID, apply.QuoteName(d.Name))
+	case d.DeleteAt > w.time:
+		result.Rejection = apply.TooEarly("domain", d.DeleteAt, "domain %s of %s ends later", d.ID, apply.QuoteName(d.Name))
+	case d.State == DomainPending && w.keepsPending(d.Pool):
 		next := *d
-		next.GoneAt = w.time + pendingFor
+		next.DeleteAt = w.time + pendingFor
 		w.store(d, &next) // nobody has to hear of it
 	default:
 		w.remove(d)
@@ -118,13 +118,13 @@ func (w domainRules) expireDomain(c ExpireDomain) Result {
 
 // EndsAt is when a pending or leaving domain ends; 0: it stays. A pending domain whose pool keeps such domains has a GoneAt too, and
 // gets another one then.
-func (m Machine) EndsAt(d *Domain) int64 { return m.tables().endsAt(d) }
+func (m State) ExpiryTime(d *Domain) int64 { return m.tables().endsAt(d) }
 
 func (t *tables) endsAt(d *Domain) int64 {
-	if d.State == Pending && t.keepsPending(d.Pool) {
+	if d.State == DomainPending && t.keepsPending(d.Pool) {
 		return 0
 	}
-	return d.GoneAt
+	return d.DeleteAt
 }
 
 func (t *tables) keepsPending(pool string) bool {
@@ -165,7 +165,7 @@ func (w *writer) unlink(d *Domain) {
 	w.countListed(d, nil)
 	w.settleVendors(d, nil)
 	was := w.dropDomain(d.ID)
-	w.accounts.Count(d.Tenant, 0, -was.unusual())
+	w.accounts.AdjustTenantUsage(d.Tenant, 0, -was.unusual())
 	w.delta.domain(d.ID)
 	keepFirst(w.before.branches, d.ID, was.branch)
 }
@@ -182,7 +182,7 @@ func (d *Domain) boundNames() (names []zone.Name) {
 		add(t, d.slotLabel(i), platform.LabelDKIM)
 	}
 	add(d.Targets.Bounce, platform.LabelBounce)
-	add(d.Targets.Click, platform.LabelClick)
+	add(d.Targets.Tracking, platform.LabelTracking)
 	add(d.Targets.DMARC, platform.LabelDMARC)
 	return names
 }
@@ -190,15 +190,15 @@ func (d *Domain) boundNames() (names []zone.Name) {
 // count keeps how many domains use an object, so that none in use is removed.
 func (w *writer) count(d *Domain, by int) {
 	w.countPool(d, by)
-	w.accounts.Count(d.Tenant, by, 0)
+	w.accounts.AdjustTenantUsage(d.Tenant, by, 0)
 	for _, s := range d.Servers {
-		w.zones.CountServer(s.Server, by)
+		w.zones.AdjustServerUsage(s.Server, by)
 	}
 	for _, number := range d.platformNumbers() {
-		w.zones.CountPlatform(number, by)
+		w.zones.AdjustZoneUsage(number, by)
 	}
 }
 
 func (w *writer) countPool(d *Domain, by int) {
-	w.zones.CountPool(d.Pool, by, either(d.Mode == zone.CNAME, by, 0))
+	w.zones.AdjustPoolUsage(d.Pool, by, either(d.Mode == zone.ModeCNAME, by, 0))
 }

@@ -16,40 +16,40 @@ func leaving(t *testing.T) *world {
 	t.Helper()
 	w := newWorld(t)
 	w.claim(1, "send.customer.test", "acme")
-	w.must(LeaveDomain{ID: tok(1)})
+	w.must(DeleteDomain{ID: tok(1)})
 	return w
 }
 
 func TestLeavingIsNotInstantAndRestoreKeepsTheID(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	before := w.domain(tok(1))
 	w.later(100 * day)
-	w.must(LeaveDomain{ID: tok(1)})
+	w.must(DeleteDomain{ID: tok(1)})
 	d := w.domain(tok(1))
-	if d.State != Leaving || d.GoneAt != w.at+leavingFor {
+	if d.State != DomainDeleting || d.DeleteAt != w.at+leavingFor {
 		t.Fatalf("%+v", d)
 	}
 	if int32(d.Serial-before.Serial) <= 0 {
 		t.Errorf("serial went from %d to %d", before.Serial, d.Serial)
 	}
-	if ok, _ := w.m.SignerFor(name("send.customer.test"), AnySender()); ok != nil {
+	if ok, _ := w.m.SigningDomainFor(name("send.customer.test"), AnySender()); ok != nil {
 		t.Error("a leaving domain signs")
 	}
 	if _, ok := w.served(tok(1), "bounce.send.customer.test", zone.TypeMX); !ok {
 		t.Error("the bounce MX of a leaving domain is gone")
 	}
-	if r := w.must(LeaveDomain{ID: tok(1)}); r.Changed {
+	if r := w.must(DeleteDomain{ID: tok(1)}); r.Changed {
 		t.Error("leaving twice changed something")
 	}
 	w.refuse(ExpireDomain{tok(1)}, apply.KindTooEarly, "domain")
 	w.later(3 * day)
 	w.must(RestoreDomain{ID: tok(1)})
 	d = w.domain(tok(1))
-	if d.State != Verified || d.ProvenAt != start || d.GoneAt != 0 || d.LeavingAt != 0 {
+	if d.State != DomainVerified || d.VerifiedAt != start || d.DeleteAt != 0 || d.DeletingSince != 0 {
 		t.Fatalf("restored as %+v", d)
 	}
-	if k, ok := d.Ring().Active(keys.RSA2048); !ok || k.Selector != "2601-aaaaaa" {
+	if k, ok := d.Ring().ActiveKey(keys.RSA2048); !ok || k.Selector != "2601-aaaaaa" {
 		t.Errorf("the key that signs again is %v", k.Selector)
 	}
 	if r := w.must(RestoreDomain{ID: tok(1)}); r.Changed {
@@ -61,16 +61,16 @@ func TestLeavingIsNotInstantAndRestoreKeepsTheID(t *testing.T) {
 func TestRestoreAfterTheKeysAreGoneNeedsNewOnes(t *testing.T) {
 	w := newWorld(t)
 	short := spec()
-	short.Policy.RetireMin, short.Policy.Retire = 7*24*time.Hour, 7*24*time.Hour
+	short.Policy.MinRetireInterval, short.Policy.RetireInterval = 7*24*time.Hour, 7*24*time.Hour
 	w.must(platform.PutPool{ID: "default", Spec: short})
 	w.claim(1, "send.customer.test", "acme")
-	w.must(LeaveDomain{ID: tok(1)})
+	w.must(DeleteDomain{ID: tok(1)})
 	w.later(9 * day)
 	w.runDue()
 	w.refuse(RestoreDomain{ID: tok(1)}, apply.KindInvalid, "keys", "rsa2048")
 	m := material(3, "2601-cccccc", "CCCC")
 	w.must(RestoreDomain{ID: tok(1), Active: []keys.Material{m}})
-	if k, ok := w.domain(tok(1)).Ring().Active(keys.RSA2048); !ok || k.Payload != m.Payload {
+	if k, ok := w.domain(tok(1)).Ring().ActiveKey(keys.RSA2048); !ok || k.Payload != m.Payload {
 		t.Errorf("active is %+v", k)
 	}
 }
@@ -79,10 +79,10 @@ func TestGoneIsForEver(t *testing.T) {
 	w := leaving(t)
 	w.later(leavingFor)
 	w.runDue()
-	if _, ok := w.m.Domain(tok(1)); ok || !w.m.Tombstoned(tok(1)) || len(w.m.DomainsNamed(name("send.customer.test"))) != 0 {
+	if _, ok := w.m.Domain(tok(1)); ok || !w.m.IsTombstoned(tok(1)) || len(w.m.DomainsNamed(name("send.customer.test"))) != 0 {
 		t.Fatal("the domain is still there or has no tombstone")
 	}
-	w.refuse(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"), apply.KindConflict, "token", "never")
+	w.refuse(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"), apply.KindConflict, "token", "never")
 	w.refuse(RestoreDomain{ID: tok(1)}, apply.KindNotFound, "domain", "ended")
 	if r := w.must(ExpireDomain{tok(1)}); r.Changed {
 		t.Error("ending twice changed something")
@@ -90,12 +90,12 @@ func TestGoneIsForEver(t *testing.T) {
 	if tasks := w.m.Due(10, w.at+1000*day); len(tasks) != 0 {
 		t.Errorf("the queue still holds %v", tasks)
 	}
-	w.must(domainOf(tok(2), "send.customer.test", zone.Delegated, "zeta"))
+	w.must(domainOf(tok(2), "send.customer.test", zone.ModeDelegated, "zeta"))
 }
 
 func TestPendingDomainExpires(t *testing.T) {
 	w := unverified(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	w.later(14*day - 1)
 	w.refuse(ExpireDomain{tok(1)}, apply.KindTooEarly, "domain")
 	w.later(1)
@@ -104,7 +104,7 @@ func TestPendingDomainExpires(t *testing.T) {
 		t.Fatalf("due are %+v", tasks)
 	}
 	w.must(ExpireDomain{tok(1)})
-	if _, ok := w.m.Domain(tok(1)); ok || w.m.Tombstoned(tok(1)) {
+	if _, ok := w.m.Domain(tok(1)); ok || w.m.IsTombstoned(tok(1)) {
 		t.Error("the domain is still there, or takes memory for ever")
 	}
 	if r := w.must(ExpireDomain{tok(1)}); r.Changed {
@@ -114,14 +114,14 @@ func TestPendingDomainExpires(t *testing.T) {
 
 func TestEndingAtOnceNeedsAReason(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "customer.test", zone.CNAME, "acme"))
-	w.refuse(LeaveDomain{ID: tok(1), Now: true}, apply.KindInvalid, "reason")
+	w.must(domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme"))
+	w.refuse(DeleteDomain{ID: tok(1), Immediate: true}, apply.KindInvalid, "reason")
 	w.who.Reason = "fraud"
-	w.must(LeaveDomain{ID: tok(1), Now: true})
-	if r := w.must(LeaveDomain{ID: tok(1), Now: true}); r.Changed {
+	w.must(DeleteDomain{ID: tok(1), Immediate: true})
+	if r := w.must(DeleteDomain{ID: tok(1), Immediate: true}); r.Changed {
 		t.Error("ending twice changed something")
 	}
-	w.refuse(LeaveDomain{ID: tok(7)}, apply.KindNotFound, "domain", tok(7).String())
+	w.refuse(DeleteDomain{ID: tok(7)}, apply.KindNotFound, "domain", tok(7).String())
 }
 
 // A domain that leaves is gone at its time, also where its keys have steps that
@@ -129,16 +129,16 @@ func TestEndingAtOnceNeedsAReason(t *testing.T) {
 func TestLeavingDomainIsGoneInTime(t *testing.T) {
 	w := newWorld(t)
 	slow := spec()
-	slow.Policy.SignerHold, slow.Policy.RetireMin, slow.Policy.Retire = 7*24*time.Hour, 20*24*time.Hour, 21*24*time.Hour
+	slow.Policy.SignerCacheTTL, slow.Policy.MinRetireInterval, slow.Policy.RetireInterval = 7*24*time.Hour, 20*24*time.Hour, 21*24*time.Hour
 	w.must(platform.PutPool{ID: "slow", Spec: slow})
 	for n, pool := range []string{"default", "slow"} {
-		c := domainOf(tok(uint64(n+1)), fmt.Sprintf("send.customer%d.example", n+1), zone.Delegated, "acme")
+		c := domainOf(tok(uint64(n+1)), fmt.Sprintf("send.customer%d.example", n+1), zone.ModeDelegated, "acme")
 		c.Pool = pool
 		w.must(c)
-		w.must(LeaveDomain{ID: c.ID})
+		w.must(DeleteDomain{ID: c.ID})
 	}
 	left := w.at
-	if first, second := w.domain(tok(1)).GoneAt, w.domain(tok(2)).GoneAt; first != left+leavingFor || second != left+27*day {
+	if first, second := w.domain(tok(1)).DeleteAt, w.domain(tok(2)).DeleteAt; first != left+leavingFor || second != left+27*day {
 		t.Errorf("gone after %d and %d s", first-left, second-left)
 	}
 	w.at = left + leavingFor - 1

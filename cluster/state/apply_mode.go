@@ -20,15 +20,15 @@ func (w domainRules) changeMode(c ChangeMode) Result {
 	if old.Mode == c.Mode {
 		return result
 	}
-	if result.Refusal = w.checkRemake(old); result.Refusal != nil {
+	if result.Rejection = w.checkRemake(old); result.Rejection != nil {
 		return result
 	}
 	name := old.Name
-	if c.Mode == zone.CNAME {
-		name = platform.FromOf(name)
+	if c.Mode == zone.ModeCNAME {
+		name = platform.FromDomainOf(name)
 	}
 	if pool, ok := w.zones.Pool(old.Pool); ok {
-		if name, result.Refusal = pool.NameFor(name, old.Registrable, c.Mode); result.Refusal != nil {
+		if name, result.Rejection = pool.SetupNameFor(name, old.RegisteredDomain, c.Mode); result.Rejection != nil {
 			return result
 		}
 	}
@@ -38,17 +38,17 @@ func (w domainRules) changeMode(c ChangeMode) Result {
 	w.unlink(old)
 	anew := AddDomain{
 		ID: old.ID, Name: name, Mode: c.Mode, Tenant: old.Tenant, Pool: old.Pool, Labels: old.Labels, DMARC: old.DMARC,
-		Registrable: old.Registrable, Paid: old.Paid, Override: old.Override,
+		RegisteredDomain: old.RegisteredDomain, PaidDomain: old.PaidDomain, OverrideSuffixCheck: old.OverrideSuffixCheck,
 	}
 	d, r := w.newDomain(anew)
 	if r == nil {
-		d.CreatedAt, d.LinksRevoked, d.Serial = old.CreatedAt, old.LinksRevoked, max(d.Serial, old.Serial+1)
-		d.Limit = min(old.Limit, uint8(d.Name.Labels())) // The new name may be shorter.
+		d.CreatedAt, d.LinkGeneration, d.Serial = old.CreatedAt, old.LinkGeneration, max(d.Serial, old.Serial+1)
+		d.ScopeLimitLabels = min(old.ScopeLimitLabels, uint8(d.Name.NumLabels())) // The new name may be shorter.
 		r = w.begin(d, anew)
 	}
 	if r != nil {
 		w.tables, w.delta = before, delta
-		result.Refusal = r
+		result.Rejection = r
 		return result
 	}
 	w.delta.Merge(delta)
@@ -60,10 +60,10 @@ func (w domainRules) changeMode(c ChangeMode) Result {
 
 // checkRemake refuses to make a domain anew if the customer's DNS points to it already, or if something would
 // be lost that somebody gave it.
-func (w domainRules) checkRemake(d *Domain) *apply.Refusal {
+func (w domainRules) checkRemake(d *Domain) *apply.Rejection {
 	brought := func(k keys.Key) bool { return k.Imported || k.PublicOnly }
 	switch {
-	case d.State != Pending || d.ProvenAt != 0:
+	case d.State != DomainPending || d.VerifiedAt != 0:
 		return inTheWay([]ID{d.ID}, "mode", "%s has been verified, so its mode stays: add the name in the other mode as another domain", apply.QuoteName(d.Name))
 	case len(d.boundNames()) > 0:
 		return inTheWay([]ID{d.ID}, "mode", "%s has targets that an admin chose, so its mode stays", apply.QuoteName(d.Name))
@@ -76,10 +76,10 @@ func (w domainRules) checkRemake(d *Domain) *apply.Refusal {
 }
 
 // Modes are those in which the customer can set a domain up, the domain's own among them.
-func (m Machine) Modes(d *Domain) []zone.Mode {
+func (m State) AvailableModes(d *Domain) []zone.Mode {
 	modes := make([]zone.Mode, 0, 2)
-	for _, mode := range [...]zone.Mode{zone.Delegated, zone.CNAME} {
-		if _, results, _ := m.Apply(m.Index()+1, []Entry{{Command: ChangeMode{d.ID, mode}}}); results[0].Refusal == nil {
+	for _, mode := range [...]zone.Mode{zone.ModeDelegated, zone.ModeCNAME} {
+		if _, results, _ := m.Apply(m.Index()+1, []Entry{{Command: ChangeMode{d.ID, mode}}}); results[0].Rejection == nil {
 			modes = append(modes, mode)
 		}
 	}

@@ -6,7 +6,7 @@ import (
 
 // moveDomain gives a domain to another tenant and ends all its grants. The records in the customer's
 // own DNS remain valid.
-func (w domainRules) moveDomain(c MoveDomain) Result {
+func (w domainRules) moveDomain(c TransferDomain) Result {
 	old, r := w.existing(c.ID)
 	if r != nil {
 		return refused(r)
@@ -16,20 +16,20 @@ func (w domainRules) moveDomain(c MoveDomain) Result {
 		return result
 	}
 	d := *old
-	d.Tenant, d.Sender, d.Mail, d.LinkWantedAt, d.RecordWantedAt = c.Tenant, "", Mail{}, 0, 0
-	d.LinksRevoked++ // links of the former tenant stay dead, also if the domain comes back
-	if result.Refusal = w.checkMove(old, &d); result.Refusal != nil {
+	d.Tenant, d.SendingTenant, d.DMARCTotals, d.LinkRequestedAt, d.RecordRequestedAt = c.Tenant, "", DMARCTotals{}, 0, 0
+	d.LinkGeneration++ // links of the former tenant stay dead, also if the domain comes back
+	if result.Rejection = w.checkMove(old, &d); result.Rejection != nil {
 		return result
 	}
 	ring := old.Ring()
 	e, err := w.endGrants(&d, ring, d.Grants(ring), 0)
 	if err != nil {
-		result.Refusal = keyRefusal(old, "domain", err)
+		result.Rejection = keyRefusal(old, "domain", err)
 		return result
 	}
 	held, _ := w.domains.Get(d.ID.key())
-	w.accounts.Count(old.Tenant, -1, -held.unusual())
-	w.accounts.Count(d.Tenant, 1, held.unusual())
+	w.accounts.AdjustTenantUsage(old.Tenant, -1, -held.unusual())
+	w.accounts.AdjustTenantUsage(d.Tenant, 1, held.unusual())
 	w.cause.emergency = true
 	w.tellDomain("domain.given_away", old) // to the tenant that had it
 	w.tellDomain("domain.moved", e.domain)
@@ -44,14 +44,14 @@ func (w domainRules) moveDomain(c MoveDomain) Result {
 }
 
 // checkMove refuses a move to a tenant that cannot have the domain.
-func (w domainRules) checkMove(old, d *Domain) *apply.Refusal {
+func (w domainRules) checkMove(old, d *Domain) *apply.Rejection {
 	if _, ok := w.accounts.Tenant(d.Tenant); !ok {
 		return apply.NotFound("tenant", "no tenant %s: add it first", apply.Quote(d.Tenant))
 	}
-	if old.State == Leaving {
+	if old.State == DomainDeleting {
 		return inTheWay([]ID{d.ID}, "domain", "domain %s of %s is leaving: restore it first", d.ID, apply.QuoteName(d.Name))
 	}
-	if _, r := w.zones.PoolFor(d.Pool, d.Tenant, false); r != nil {
+	if _, r := w.zones.PoolForTenant(d.Pool, d.Tenant, false); r != nil {
 		return r
 	}
 	for _, o := range w.domainsNamed(d.Name) {

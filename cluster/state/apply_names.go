@@ -13,9 +13,9 @@ import (
 const newTTL = 300
 
 // changedValues is an RRset with some values more, and others less.
-func (w recordRules) changedValues(c SetRecords) ([]zone.RRset, *apply.Refusal) {
-	if len(c.Sets) != 1 || len(c.Sets[0].Data) > apply.MaxRRset || len(c.Remove) > apply.MaxRRset {
-		return nil, apply.Invalid("add", "want values of one name and type: at most %d to add, and %d to remove", apply.MaxRRset, apply.MaxRRset)
+func (w recordRules) changedValues(c SetRecords) ([]zone.RRset, *apply.Rejection) {
+	if len(c.Sets) != 1 || len(c.Sets[0].Data) > apply.MaxRecordsPerRRset || len(c.Remove) > apply.MaxRecordsPerRRset {
+		return nil, apply.Invalid("add", "want values of one name and type: at most %d to add, and %d to remove", apply.MaxRecordsPerRRset, apply.MaxRecordsPerRRset)
 	}
 	next := c.Sets[0]
 	next.Data = slices.Clone(next.Data)
@@ -46,7 +46,7 @@ func (w recordRules) changedValues(c SetRecords) ([]zone.RRset, *apply.Refusal) 
 }
 
 // changedName are the RRsets that change if a name has the one of a command and no others. So a tenant may replace what is beside it.
-func (w recordRules) changedName(c SetRecords) ([]zone.RRset, *apply.Refusal) {
+func (w recordRules) changedName(c SetRecords) ([]zone.RRset, *apply.Rejection) {
 	if len(c.Sets) != 1 || len(c.Sets[0].Data) == 0 {
 		return nil, apply.Invalid("values", "want records of one name and type, and no others there")
 	}

@@ -24,7 +24,7 @@ func inBothPlaces(t *testing.T, run func(t *testing.T, w *world, p placed)) {
 	} {
 		t.Run(what, func(t *testing.T) {
 			w := newWorld(t)
-			w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+			w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
 			run(t, w, p)
 		})
 	}
@@ -56,11 +56,11 @@ func TestValuesComeAndGoAlone(t *testing.T) {
 		txt := func(ttl uint32, values ...string) zone.RRset { return rrset(p.owner, zone.TypeTXT, ttl, values...) }
 		some := func(values ...string) zone.RRset { return sameTTL(txt(300, values...)) }
 		add := func(s zone.RRset) SetRecords {
-			return SetRecords{Apex: p.apex, Domain: p.id, Replace: NoValues, Sets: []zone.RRset{s}}
+			return SetRecords{Apex: p.apex, Domain: p.id, Replace: ReplaceListedValues, Sets: []zone.RRset{s}}
 		}
 		drop := func(values ...string) SetRecords {
 			s := some(values...)
-			return SetRecords{Apex: p.apex, Domain: p.id, Replace: NoValues, Sets: []zone.RRset{{Owner: s.Owner, Type: s.Type}}, Remove: s.Data}
+			return SetRecords{Apex: p.apex, Domain: p.id, Replace: ReplaceListedValues, Sets: []zone.RRset{{Owner: s.Owner, Type: s.Type}}, Remove: s.Data}
 		}
 		w.must(add(some("name")))
 		w.held(p, txt(newTTL, "name"))
@@ -80,8 +80,8 @@ func TestValuesComeAndGoAlone(t *testing.T) {
 		swap.Sets = []zone.RRset{some("fifth")}
 		w.must(swap)
 		w.held(p, txt(60, "fifth", "wildcard"))
-		if r := w.must(drop("fifth", "wildcard")); r.Tag != 0 {
-			t.Errorf("nothing has the tag %s", r.Tag)
+		if r := w.must(drop("fifth", "wildcard")); r.ETag != 0 {
+			t.Errorf("nothing has the tag %s", r.ETag)
 		}
 		w.held(p)
 		if r := w.must(drop("wildcard")); r.Changed {
@@ -93,10 +93,10 @@ func TestValuesComeAndGoAlone(t *testing.T) {
 func TestAddedValuesHaveTheRulesOfTheRecordsTheyJoin(t *testing.T) {
 	inBothPlaces(t, func(t *testing.T, w *world, p placed) {
 		change := func(s zone.RRset) SetRecords {
-			return SetRecords{Apex: p.apex, Domain: p.id, Replace: NoValues, Sets: []zone.RRset{s}}
+			return SetRecords{Apex: p.apex, Domain: p.id, Replace: ReplaceListedValues, Sets: []zone.RRset{s}}
 		}
 		full := zone.RRset{Owner: name(p.owner), Type: zone.TypeA, TTL: 300}
-		for i := range apply.MaxRRset {
+		for i := range apply.MaxRecordsPerRRset {
 			full.Data = append(full.Data, []byte{192, 0, 2, byte(i)})
 		}
 		w.must(change(full))
@@ -108,12 +108,12 @@ func TestAddedValuesHaveTheRulesOfTheRecordsTheyJoin(t *testing.T) {
 		w.refuse(change(rrset("www.elsewhere.test", zone.TypeA, 300, "192.0.2.1")), apply.KindInvalid, "name", "not in")
 	})
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
-	w.must(SetRecords{Domain: tok(1), Replace: NoValues, Sets: []zone.RRset{sameTTL(rrset("send.customer.test", zone.TypeTXT, 300, "site-proof"))}})
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
+	w.must(SetRecords{Domain: tok(1), Replace: ReplaceListedValues, Sets: []zone.RRset{sameTTL(rrset("send.customer.test", zone.TypeTXT, 300, "site-proof"))}})
 	w.held(placed{id: tok(1), owner: "send.customer.test"}, rrset("send.customer.test", zone.TypeTXT, zone.TTLMail, "site-proof"))
-	w.refuse(SetRecords{Apex: name("p-dns.test"), Replace: NoValues, Sets: []zone.RRset{sameTTL(rrset("spf.p-dns.test", zone.TypeTXT, 300, "x"))}}, apply.KindInvalid, "name", "managed")
-	w.refuse(SetRecords{Apex: name("none.test"), Replace: NoValues, Sets: []zone.RRset{sameTTL(rrset("a.none.test", zone.TypeTXT, 300, "x"))}}, apply.KindNotFound, "zone")
-	w.refuse(SetRecords{Domain: tok(9), Replace: NoValues, Sets: []zone.RRset{sameTTL(rrset("a.none.test", zone.TypeTXT, 300, "x"))}}, apply.KindNotFound, "domain")
+	w.refuse(SetRecords{Apex: name("p-dns.test"), Replace: ReplaceListedValues, Sets: []zone.RRset{sameTTL(rrset("spf.p-dns.test", zone.TypeTXT, 300, "x"))}}, apply.KindInvalid, "name", "managed")
+	w.refuse(SetRecords{Apex: name("none.test"), Replace: ReplaceListedValues, Sets: []zone.RRset{sameTTL(rrset("a.none.test", zone.TypeTXT, 300, "x"))}}, apply.KindNotFound, "zone")
+	w.refuse(SetRecords{Domain: tok(9), Replace: ReplaceListedValues, Sets: []zone.RRset{sameTTL(rrset("a.none.test", zone.TypeTXT, 300, "x"))}}, apply.KindNotFound, "domain")
 }
 
 // A host that moves from addresses to a CDN and back is never without records.
@@ -121,7 +121,7 @@ func TestANameChangesItsTypeAtOnce(t *testing.T) {
 	inBothPlaces(t, func(t *testing.T, w *world, p placed) {
 		a, cname := rrset(p.owner, zone.TypeA, 300, "192.0.2.1"), rrset(p.owner, zone.TypeCNAME, 300, "cdn.example.")
 		set := func(sets ...zone.RRset) SetRecords {
-			return SetRecords{Apex: p.apex, Domain: p.id, Replace: AllOfName, Sets: sets}
+			return SetRecords{Apex: p.apex, Domain: p.id, Replace: ReplaceAllTypes, Sets: sets}
 		}
 		w.must(SetRecords{Apex: p.apex, Domain: p.id, Sets: []zone.RRset{a}})
 		w.must(SetRecords{Apex: p.apex, Domain: p.id, Sets: []zone.RRset{rrset(p.owner, zone.TypeAAAA, 300, "2001:db8::1")}})
@@ -141,11 +141,11 @@ func TestANameChangesItsTypeAtOnce(t *testing.T) {
 // NS records that an admin set stay if a tenant wants to replace them.
 func TestWhoReplacesANameNeedsTheScopeOfEachChange(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	p := placed{id: tok(1), owner: "sub.send.customer.test"}
 	ns, a := rrset(p.owner, zone.TypeNS, 300, "ns.other.test."), rrset(p.owner, zone.TypeA, 300, "192.0.2.1")
 	set := func(set zone.RRset) SetRecords {
-		return SetRecords{Domain: tok(1), Replace: AllOfName, Sets: []zone.RRset{set}}
+		return SetRecords{Domain: tok(1), Replace: ReplaceAllTypes, Sets: []zone.RRset{set}}
 	}
 	tenant := w.addToken("own", accounts.AccessToken{Scope: "tenant:acme"})
 	w.as(tenant, func() { w.refuse(set(ns), apply.KindForbidden, "type", "admin") })

@@ -18,7 +18,7 @@ func (w *writer) takeZone(d *Domain) (losers []*Domain) {
 		return nil
 	}
 	for _, o := range w.domainsNamed(d.Name) {
-		if o.ID == d.ID || o.Mode != zone.Delegated || o.ProvenAt == 0 {
+		if o.ID == d.ID || o.Mode != zone.ModeDelegated || o.VerifiedAt == 0 {
 			continue
 		}
 		losers = append(losers, o)
@@ -37,7 +37,7 @@ func (w *writer) takeZone(d *Domain) (losers []*Domain) {
 //
 // One command ends all of them. If it ended only some, their tenant could add new ones faster.
 // Each was added by a command of its own, which cost as much as ending it does.
-func (w domainRules) overruled(d *Domain) (list []*Domain, r *apply.Refusal) {
+func (w domainRules) overruled(d *Domain) (list []*Domain, r *apply.Rejection) {
 	for n := d.Name.Parent(); n != zone.Root; n = n.Parent() {
 		o := w.ownerOf(n)
 		if o == nil {
@@ -46,19 +46,19 @@ func (w domainRules) overruled(d *Domain) (list []*Domain, r *apply.Refusal) {
 		if o.Tenant == d.Tenant {
 			break // nobody else's is above it
 		}
-		if o.State != Leaving && o.shown() {
+		if o.State != DomainDeleting && o.shown() {
 			return nil, w.checkOwnership(d, w.ownerOf(d.Name))
 		}
 		list = append(list, o)
 	}
-	prefix := d.Name.Reverse()
+	prefix := d.Name.SortKey()
 	for from := prefix + belowName; ; {
 		below := w.indexes[byOwned].first(from, prefix)
 		if len(below) == 0 {
 			return list, nil
 		}
 		o, _ := w.find(below[0])
-		if from = o.Name.Reverse() + belowName; o.Tenant == d.Tenant {
+		if from = o.Name.SortKey() + belowName; o.Tenant == d.Tenant {
 			from = afterSubtree(o.Name)
 			continue
 		}
@@ -74,7 +74,7 @@ func (w domainRules) overruled(d *Domain) (list []*Domain, r *apply.Refusal) {
 // its tenant send for three days, if it is in CNAME mode. A DNS check can prove it again.
 func (w *writer) disownForeign(d *Domain) {
 	var list []*Domain
-	prefix := d.Name.Reverse()
+	prefix := d.Name.SortKey()
 	w.indexes[byName].Ascend(prefix, func(key string, _ struct{}) bool {
 		if !strings.HasPrefix(key, prefix) {
 			return false
@@ -84,7 +84,7 @@ func (w *writer) disownForeign(d *Domain) {
 			return true
 		}
 		o := w.domain(r)
-		if o.Mode == zone.Delegated && (o.owns() || o.Name == d.Name) { // See overruled and takeZone.
+		if o.Mode == zone.ModeDelegated && (o.owns() || o.Name == d.Name) { // See overruled and takeZone.
 			return true
 		}
 		list = append(list, o)
@@ -95,12 +95,12 @@ func (w *writer) disownForeign(d *Domain) {
 
 // checkFreshProof rejects the proof of a CNAME domain inside another tenant's zone while records
 // that ended in that zone may be cached. The DNS check may have started before they ended.
-func (w domainRules) checkFreshProof(d *Domain) *apply.Refusal {
+func (w domainRules) checkFreshProof(d *Domain) *apply.Rejection {
 	owner := w.ownerAbove(d.Name)
 	if owner == nil || owner.Tenant == d.Tenant {
 		return nil
 	}
-	if until := owner.Ring().DroppedUntil; w.time < until {
+	if until := owner.Ring().DroppedCachedUntil; w.time < until {
 		return apply.TooEarly("domain", until, "%s cannot be verified yet, because compromised records were removed from its DNS zone", apply.QuoteName(d.Name))
 	}
 	return nil
@@ -114,7 +114,7 @@ func (w domainRules) checkFreshProof(d *Domain) *apply.Refusal {
 // at each one's own subtree not at all, because the same rule held there; so the
 // cost is bounded by the zones that the same tenant has proven directly below.
 // Tenants read what it says, so it names no other: an admin finds it by the domain.
-func (t *tables) checkOwnership(d *Domain, owner *Domain) *apply.Refusal {
+func (t *tables) checkOwnership(d *Domain, owner *Domain) *apply.Rejection {
 	if o := t.ownerAbove(d.Name); o != nil && o.Tenant != d.Tenant && (owner == nil || o.ID != owner.ID) {
 		return inTheWay([]ID{o.ID}, "domain", "%s lies within %s, which another tenant has proven: domain %s", apply.QuoteName(d.Name), apply.QuoteName(o.Name), o.ID)
 	}
@@ -124,7 +124,7 @@ func (t *tables) checkOwnership(d *Domain, owner *Domain) *apply.Refusal {
 			return inTheWay([]ID{o.ID}, "domain", "%s lies within %s, which another tenant has proven: domain %s", apply.QuoteName(d.Name), apply.QuoteName(o.Name), o.ID)
 		}
 	}
-	prefix := d.Name.Reverse()
+	prefix := d.Name.SortKey()
 	for from := prefix + belowName; ; {
 		below := t.indexes[byOwned].first(from, prefix)
 		if len(below) == 0 {
@@ -142,7 +142,7 @@ func (t *tables) checkOwnership(d *Domain, owner *Domain) *apply.Refusal {
 // owns says whether the domain is the proven owner of its name. A leaving domain stays the owner
 // until it is gone, or until the parent zone delegates to another. A lost one is in nobody's way.
 func (d *Domain) owns() bool {
-	return d.Mode == zone.Delegated && d.ProvenAt != 0 && d.State != Lost
+	return d.Mode == zone.ModeDelegated && d.VerifiedAt != 0 && d.State != DomainLost
 }
 
 // ownerOf is the proven domain with exactly a name.
@@ -183,28 +183,28 @@ func (w *writer) disownAll(losers []*Domain) {
 // delegated domain. The domain is lost until a DNS check proves it again, unless it is leaving.
 func (w *writer) disown(old *Domain) {
 	d := *old
-	d.ProvenAt, d.Reach = 0, 0
-	d.Seen = []SeenRecord{{Status: Wrong, Caches: zone.TTLNS, Since: w.time}}
-	if d.State != Leaving {
-		d.State = Lost
+	d.VerifiedAt, d.ScopeLabels = 0, 0
+	d.Observed = []ObservedRecord{{Status: StatusWrong, CacheTTL: zone.TTLNS, Since: w.time}}
+	if d.State != DomainDeleting {
+		d.State = DomainLost
 	}
-	if d.Mode == zone.CNAME { // Its targets are served whether or not it is proven.
-		d.Seen = slices.Repeat([]SeenRecord{{Status: Missing, Caches: zone.TTLNS, Since: w.time}}, d.SeenCount())
+	if d.Mode == zone.ModeCNAME { // Its targets are served whether or not it is proven.
+		d.Observed = slices.Repeat([]ObservedRecord{{Status: StatusMissing, CacheTTL: zone.TTLNS, Since: w.time}}, d.ObservedCount())
 	} else {
 		touched(&d)
 		branch, err := w.renderWithKeys(&d)
 		if err != nil {
 			panic("domain " + d.ID.String() + " does not render without its zone: " + err.Error() + ": this is a defect: stop this node and report it")
 		}
-		d.Branch = branch
+		d.Answers = branch
 	}
 	ring := d.Ring()
 	w.countPasted(old, &d, old.Ring(), ring)
 	w.tally(old.Ring(), ring)
 	w.put(old, &d, ring)
 	switch old.State {
-	case Lost: // its own DNS check was first, and told of it
-	case Leaving:
+	case DomainLost: // its own DNS check was first, and told of it
+	case DomainDeleting:
 		w.tellDomain("domain.dns_changed", &d) // somebody removed it, and expects to lose the name
 	default:
 		w.tellDomain("domain.lost", &d)

@@ -12,7 +12,7 @@ import (
 
 func (w *world) claim(n uint64, domain, tenant string) ID {
 	w.t.Helper()
-	w.must(domainOf(tok(n), domain, zone.Delegated, tenant))
+	w.must(domainOf(tok(n), domain, zone.ModeDelegated, tenant))
 	return tok(n)
 }
 
@@ -23,7 +23,7 @@ func (w *world) fill(id ID) {
 	for n := range 200 {
 		c.Sets = append(c.Sets, rrset(fmt.Sprintf("n%d.%s", n, w.domain(id).Name.Host()), zone.TypeA, 300, "192.0.2.1"))
 	}
-	slices.SortFunc(c.Sets, apply.CompareRecords)
+	slices.SortFunc(c.Sets, apply.CompareRRsets)
 	w.must(c)
 }
 
@@ -34,7 +34,7 @@ func TestPendingDomainsExcludeNobody(t *testing.T) {
 		t.Fatalf("%d domains", n)
 	}
 	w.prove(b)
-	if w.domain(a).State != Pending || w.domain(b).State != Verified {
+	if w.domain(a).State != DomainPending || w.domain(b).State != DomainVerified {
 		t.Error("the wrong one is verified")
 	}
 }
@@ -60,7 +60,7 @@ func TestZoneMovesWithTheDelegation(t *testing.T) {
 	b := w.claim(2, "send.customer.test", "zeta")
 	w.later(5)
 	w.prove(b)
-	if d := w.domain(a); d.State != Lost || d.ProvenAt != 0 || d.GoneAt != 0 || w.m.Signs(d) {
+	if d := w.domain(a); d.State != DomainLost || d.VerifiedAt != 0 || d.DeleteAt != 0 || w.m.CanSign(d) {
 		t.Errorf("the loser is %+v", d)
 	}
 	if _, ok := w.served(a, "send.customer.test", zone.TypeMX); ok {
@@ -74,7 +74,7 @@ func TestZoneMovesWithTheDelegation(t *testing.T) {
 	}
 	w.checkIndexes()
 	w.prove(a) // and back
-	if w.domain(a).State != Verified || w.domain(b).State != Lost {
+	if w.domain(a).State != DomainVerified || w.domain(b).State != DomainLost {
 		t.Error("it did not move back")
 	}
 	w.checkIndexes()
@@ -85,11 +85,11 @@ func TestLostDomainIsToldOnce(t *testing.T) {
 	w := unverified(t)
 	a, b := w.claim(1, "send.customer.test", "acme"), w.claim(2, "send.customer.test", "zeta")
 	w.prove(a)
-	gone := w.seen(a, Wrong)
-	gone.Elsewhere = true
+	gone := w.seen(a, StatusWrong)
+	gone.PointsToOtherTenant = true
 	w.must(gone)
 	w.prove(b)
-	if told := strings.Join(w.told(a, 0), "\n"); strings.Count(told, "domain.lost") != 1 || w.domain(a).ProvenAt != 0 {
+	if told := strings.Join(w.told(a, 0), "\n"); strings.Count(told, "domain.lost") != 1 || w.domain(a).VerifiedAt != 0 {
 		t.Errorf("told\n%s", told)
 	}
 }
@@ -98,17 +98,17 @@ func TestLeavingOwnerLosesTheZoneToANewDelegation(t *testing.T) {
 	w := unverified(t)
 	a := w.claim(1, "send.customer.test", "acme")
 	w.prove(a)
-	w.must(LeaveDomain{ID: a})
+	w.must(DeleteDomain{ID: a})
 	b := w.claim(2, "send.customer.test", "zeta")
 	w.prove(b)
-	if d := w.domain(a); d.State != Leaving || d.ProvenAt != 0 || d.GoneAt != start+leavingFor {
+	if d := w.domain(a); d.State != DomainDeleting || d.VerifiedAt != 0 || d.DeleteAt != start+leavingFor {
 		t.Errorf("the loser is %+v", d)
 	}
 	if told := strings.Join(w.told(a, 0), "\n"); strings.Contains(told, "domain.lost") || !strings.Contains(told, "domain.dns_changed") {
 		t.Errorf("its customer removed it, and is told\n%s", told)
 	}
 	w.must(RestoreDomain{ID: a})
-	if d := w.domain(a); d.State != Pending || d.GoneAt != start+14*day {
+	if d := w.domain(a); d.State != DomainPending || d.DeleteAt != start+14*day {
 		t.Errorf("restored as %+v: want pending, as another owns the name", d)
 	}
 	w.checkIndexes()
@@ -130,7 +130,7 @@ func TestNoOtherTenantWithinAVerifiedZone(t *testing.T) {
 	w.prove(w.claim(20, "own.mail.dept.customer.test", "acme"))
 	w.prove(w.claim(21, "deep.own.mail.dept.customer.test", "acme"))
 	w.who.Reason = "test"
-	w.must(LeaveDomain{ID: middle, Now: true})
+	w.must(DeleteDomain{ID: middle, Immediate: true})
 	w.prove(w.claim(22, "x.mail.dept.customer.test", "zeta"))
 }
 
@@ -142,8 +142,8 @@ func TestZoneThatMovesTakesThoseBelowItAlong(t *testing.T) {
 	w.prove(nested)
 	b := w.claim(3, "send.customer.test", "zeta")
 	w.prove(b)
-	w.requireState(a, Lost)
-	w.requireState(nested, Lost)
+	w.requireState(a, DomainLost)
+	w.requireState(nested, DomainLost)
 	w.checkIndexes()
 }
 
@@ -152,10 +152,10 @@ func TestCNAMEDomainMayLieInAnothersVerifiedZone(t *testing.T) {
 	w.prove(w.claim(1, "send.customer.test", "acme"))
 	for n, domain := range []string{"send.customer.test", "x.send.customer.test"} {
 		id := tok(uint64(n + 2))
-		w.must(domainOf(id, domain, zone.CNAME, "zeta"))
+		w.must(domainOf(id, domain, zone.ModeCNAME, "zeta"))
 		w.prove(id)
 	}
-	if w.domain(tok(1)).State != Verified {
+	if w.domain(tok(1)).State != DomainVerified {
 		t.Error("the owner of the zone lost it")
 	}
 }
@@ -163,12 +163,12 @@ func TestCNAMEDomainMayLieInAnothersVerifiedZone(t *testing.T) {
 func TestWithoutVerificationDomainsAreVerifiedButNotTwice(t *testing.T) {
 	w := newWorld(t)
 	a := w.claim(1, "send.customer.test", "acme")
-	if w.domain(a).State != Verified {
+	if w.domain(a).State != DomainVerified {
 		t.Error("not verified from the start")
 	}
-	w.refuse(domainOf(tok(2), "send.customer.test", zone.Delegated, "zeta"), apply.KindConflict, "domain", a.String())
-	w.refuse(domainOf(tok(2), "x.send.customer.test", zone.Delegated, "zeta"), apply.KindConflict, "domain", a.String())
-	w.must(domainOf(tok(2), "x.send.customer.test", zone.Delegated, "acme"))
+	w.refuse(domainOf(tok(2), "send.customer.test", zone.ModeDelegated, "zeta"), apply.KindConflict, "domain", a.String())
+	w.refuse(domainOf(tok(2), "x.send.customer.test", zone.ModeDelegated, "zeta"), apply.KindConflict, "domain", a.String())
+	w.must(domainOf(tok(2), "x.send.customer.test", zone.ModeDelegated, "acme"))
 	w.refuse(SetSettings{Settings: Settings{ClusterID: "other"}}, apply.KindConflict, "cluster_id", "forever")
 }
 
@@ -179,11 +179,11 @@ func TestOwnershipIgnoresTheTenantsOwnZones(t *testing.T) {
 	a, z := w.claim(1, "a.mail.customer.example", "acme"), w.claim(2, "b.mail.customer.example", "zeta")
 	w.prove(a)
 	w.prove(z)
-	top := domainOf(tok(3), "mail.customer.example", zone.Delegated, "acme")
-	top.Live = true // as an admin states, and no DNS check has found
+	top := domainOf(tok(3), "mail.customer.example", zone.ModeDelegated, "acme")
+	top.AlreadyInUse = true // as an admin states, and no DNS check has found
 	w.refuse(top, apply.KindConflict, "domain", `lies above "b.mail.customer.example"`)
 	w.who.Reason = "moved"
-	w.must(LeaveDomain{ID: z, Now: true})
+	w.must(DeleteDomain{ID: z, Immediate: true})
 	w.must(top)
 }
 
@@ -195,12 +195,12 @@ func TestDelegationEndsThoseBelowIt(t *testing.T) {
 	for _, id := range []ID{agency, nested, leaving, own, beside} {
 		w.prove(id)
 	}
-	w.must(LeaveDomain{ID: leaving})
+	w.must(DeleteDomain{ID: leaving})
 	w.prove(w.claim(6, "send.customer.test", "acme"))
-	for id, want := range map[ID]DomainState{agency: Lost, nested: Lost, leaving: Leaving, own: Verified, beside: Verified, tok(6): Verified} {
+	for id, want := range map[ID]DomainState{agency: DomainLost, nested: DomainLost, leaving: DomainDeleting, own: DomainVerified, beside: DomainVerified, tok(6): DomainVerified} {
 		w.requireState(id, want)
-		if d := w.domain(id); (d.ProvenAt != 0) != (want == Verified) {
-			t.Errorf("%s is proven since %d", d.Name, d.ProvenAt)
+		if d := w.domain(id); (d.VerifiedAt != 0) != (want == DomainVerified) {
+			t.Errorf("%s is proven since %d", d.Name, d.VerifiedAt)
 		}
 	}
 	w.checkIndexes()
@@ -210,8 +210,8 @@ func TestDelegationEndsThoseBelowIt(t *testing.T) {
 // ever. One whose delegation is there is in the way: only caches that are late could show another below it.
 func TestZoneAboveBlocksNobodyOnceItsDelegationIsGone(t *testing.T) {
 	for what, end := range map[string]func(w *world, agency ID){
-		"gone":    func(w *world, agency ID) { w.must(w.seen(agency, Missing)) },
-		"leaving": func(w *world, agency ID) { w.must(LeaveDomain{ID: agency}) },
+		"gone":    func(w *world, agency ID) { w.must(w.seen(agency, StatusMissing)) },
+		"leaving": func(w *world, agency ID) { w.must(DeleteDomain{ID: agency}) },
 	} {
 		w := unverified(t)
 		agency, victim := w.claim(1, "send.customer.test", "zeta"), w.claim(2, "news.send.customer.test", "acme")
@@ -219,7 +219,7 @@ func TestZoneAboveBlocksNobodyOnceItsDelegationIsGone(t *testing.T) {
 		w.refuse(w.seen(victim), apply.KindConflict, "domain", "lies within")
 		end(w, agency)
 		w.prove(victim)
-		if w.domain(victim).State != Verified || w.domain(agency).ProvenAt != 0 {
+		if w.domain(victim).State != DomainVerified || w.domain(agency).VerifiedAt != 0 {
 			t.Errorf("%s: the agency still has the zone", what)
 		}
 		w.checkIndexes()
@@ -237,7 +237,7 @@ func TestOneDNSCheckEndsAllZonesBelow(t *testing.T) {
 	w.must(SetSettings{Settings: Settings{ClusterID: "test"}})
 	id := w.claim(1, "send.customer.test", "acme")
 	w.prove(id)
-	w.requireState(id, Verified)
+	w.requireState(id, DomainVerified)
 	w.checkIndexes()
 }
 

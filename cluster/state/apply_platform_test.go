@@ -17,9 +17,9 @@ func TestEveryVisibleChangeOfAPlatformZoneAdvancesItsSerial(t *testing.T) {
 	w := newWorld(t)
 	apex := name("p-dns.test")
 	serial := func() uint32 {
-		p, _ := w.m.Zones().Platform(apex)
+		p, _ := w.m.PlatformConfig().ZoneByApex(apex)
 		shown := ""
-		for _, s := range p.Served() {
+		for _, s := range p.ServedRRsets() {
 			if s.Type == zone.TypeSOA {
 				shown = s.Values()[0]
 			}
@@ -40,13 +40,13 @@ func TestEveryVisibleChangeOfAPlatformZoneAdvancesItsSerial(t *testing.T) {
 		SetRecords{Apex: apex, Sets: []zone.RRset{rrset("www.p-dns.test", zone.TypeA, 300, "192.0.2.9")}},
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.54")}},
 		platform.PutNameServer{Label: "ns3", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.55")}},
-		domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"),
-		domainOf(tok(2), "customer.test", zone.CNAME, "acme"),
+		domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"),
+		domainOf(tok(2), "customer.test", zone.ModeCNAME, "acme"),
 		PatchDomain{ID: tok(2), DMARC: &policy},
 		RevokeKey{Domain: tok(2), Selector: "k1", Force: true},
-		LeaveDomain{ID: tok(2), Now: true},
-		LeaveDomain{ID: tok(1), Now: true},
-		platform.DropNameServer{Label: "ns3"},
+		DeleteDomain{ID: tok(2), Immediate: true},
+		DeleteDomain{ID: tok(1), Immediate: true},
+		platform.RemoveNameServer{Label: "ns3"},
 		platform.PutPool{ID: "default", Spec: long},
 		platform.PutPool{ID: "default", Spec: spec()},
 		SetRecords{Apex: apex, Sets: []zone.RRset{{Owner: name("www.p-dns.test"), Type: zone.TypeA}}},
@@ -57,7 +57,7 @@ func TestEveryVisibleChangeOfAPlatformZoneAdvancesItsSerial(t *testing.T) {
 		}
 		last = serial()
 	}
-	if p, _ := w.m.Zones().Platform(apex); len(p.Records) != 0 {
+	if p, _ := w.m.PlatformConfig().ZoneByApex(apex); len(p.Records) != 0 {
 		t.Errorf("records left: %v", p.Records)
 	}
 }
@@ -65,22 +65,22 @@ func TestEveryVisibleChangeOfAPlatformZoneAdvancesItsSerial(t *testing.T) {
 // A platform zone must not take the names of customers.
 func TestPlatformZonesAndDomainsLieApart(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	for _, n := range []string{"customer.test", "send.customer.test", "x.send.customer.test"} {
-		r := w.refuse(platform.PutPlatform{Apex: name(n), Contact: name("hostmaster.p-dns.test")}, apply.KindConflict, "zone", tok(1).String())
+		r := w.refuse(platform.PutZone{Apex: name(n), Contact: name("hostmaster.p-dns.test")}, apply.KindConflict, "zone", tok(1).String())
 		if len(r.Conflicts) != 1 {
 			t.Errorf("conflicts are %v", r.Conflicts)
 		}
 	}
-	w.must(platform.PutPlatform{Apex: name("omer.test"), Contact: name("hostmaster.p-dns.test")}) // looks alike only
-	w.refuse(platform.DropPlatform{Apex: name("p-dns.example")}, apply.KindConflict, "zone", "1 domains")
-	w.refuse(platform.DropNameServer{Label: "ns1"}, apply.KindConflict, "server", "1 domains")
+	w.must(platform.PutZone{Apex: name("omer.test"), Contact: name("hostmaster.p-dns.test")}) // looks alike only
+	w.refuse(platform.RemoveZone{Apex: name("p-dns.example")}, apply.KindConflict, "zone", "1 domains")
+	w.refuse(platform.RemoveNameServer{Label: "ns1"}, apply.KindConflict, "server", "1 domains")
 }
 
 func TestPoolChangeIsOneObject(t *testing.T) {
 	w := newWorld(t)
 	for n := range uint64(20) {
-		w.must(domainOf(tok(n+1), fmt.Sprintf("c%d.test", n), zone.CNAME, "acme"))
+		w.must(domainOf(tok(n+1), fmt.Sprintf("c%d.test", n), zone.ModeCNAME, "acme"))
 	}
 	s := spec()
 	s.SPF = []string{"ip4:203.0.113.0/24"}
@@ -98,7 +98,7 @@ func TestPoolChangeIsOneObject(t *testing.T) {
 	}
 	d, _ := next.Domain(tok(1))
 	answered := ""
-	for _, set := range next.Served(d) {
+	for _, set := range next.ServedRRsets(d) {
 		if set.Owner == d.Targets.Bounce.Name && set.Type == zone.TypeTXT {
 			answered = set.Values()[0]
 		}
@@ -116,10 +116,10 @@ func TestTenants(t *testing.T) {
 	w.refuse(accounts.AddTenant{ID: "acme", Name: "Other"}, apply.KindConflict, "id", "acme")
 	w.refuse(accounts.AddTenant{ID: "Acme Ltd", Name: "x"}, apply.KindInvalid, "id")
 	w.refuse(accounts.AddTenant{ID: "a", Name: "x\n"}, apply.KindInvalid, "name")
-	w.must(domainOf(tok(1), "customer.test", zone.CNAME, "acme"))
-	branch := w.domain(tok(1)).Branch
+	w.must(domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme"))
+	branch := w.domain(tok(1)).Answers
 	w.must(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
-	if tenant, _ := w.m.Accounts().Tenant("acme"); !tenant.Suspended || w.domain(tok(1)).Branch != branch {
+	if tenant, _ := w.m.Accounts().Tenant("acme"); !tenant.Suspended || w.domain(tok(1)).Answers != branch {
 		t.Error("suspending did not do what it should, and that alone")
 	}
 	if r := w.must(accounts.PatchTenant{ID: "acme", Suspended: new(true)}); r.Changed {
@@ -129,7 +129,7 @@ func TestTenants(t *testing.T) {
 	w.refuse(accounts.PatchTenant{ID: "nobody", Suspended: new(true)}, apply.KindNotFound, "tenant", "nobody")
 	w.later(day)
 	w.runDue() // rotations go on
-	if k, _ := w.domain(tok(1)).Ring().Standby(keys.RSA2048); k.ConfirmedAt == 0 {
+	if k, _ := w.domain(tok(1)).Ring().StandbyKey(keys.RSA2048); k.ConfirmedAt == 0 {
 		t.Error("no step was taken")
 	}
 }
@@ -137,18 +137,18 @@ func TestTenants(t *testing.T) {
 func TestAccessTokens(t *testing.T) {
 	w := newWorld(t)
 	a := accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeAdmin, Subnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}, ExpiresAt: start + 1, Note: "ci"}
-	w.must(accounts.AddAccessToken{Access: a})
+	w.must(accounts.AddAccessToken{Token: a})
 	if got, ok := w.m.Accounts().TokenByHash(a.Hash); !ok || got.ID != "a1" || got.CreatedAt != start {
 		t.Fatalf("found %+v", got)
 	}
-	if r := w.must(accounts.AddAccessToken{Access: a}); r.Changed {
+	if r := w.must(accounts.AddAccessToken{Token: a}); r.Changed {
 		t.Error("adding again changed something")
 	}
 	change := func(edit func(*accounts.AccessToken)) accounts.AddAccessToken {
 		b := a
 		b.ID, b.Hash = "a2", [32]byte{2}
 		edit(&b)
-		return accounts.AddAccessToken{Access: b}
+		return accounts.AddAccessToken{Token: b}
 	}
 	w.refuse(change(func(b *accounts.AccessToken) { b.ID = "a1" }), apply.KindConflict, "id")
 	w.refuse(change(func(b *accounts.AccessToken) { b.Hash = a.Hash }), apply.KindConflict, "id")
@@ -160,11 +160,11 @@ func TestAccessTokens(t *testing.T) {
 	w.refuse(change(func(b *accounts.AccessToken) { b.Subnets = []netip.Prefix{netip.MustParsePrefix("192.0.2.1/24")} }), apply.KindInvalid, "subnets[0]")
 	w.refuse(change(func(b *accounts.AccessToken) { b.Note = "\x00" }), apply.KindInvalid, "note")
 	w.must(change(func(b *accounts.AccessToken) { b.Scope = "tenant:acme" }))
-	w.must(accounts.DropAccessToken{ID: "a1"})
+	w.must(accounts.RevokeAccessToken{ID: "a1"})
 	if _, ok := w.m.Accounts().TokenByHash(a.Hash); ok {
 		t.Error("a dropped token is found")
 	}
-	w.refuse(accounts.DropAccessToken{ID: "a1"}, apply.KindNotFound, "id")
+	w.refuse(accounts.RevokeAccessToken{ID: "a1"}, apply.KindNotFound, "id")
 }
 
 func TestTimeOnlyMovesForward(t *testing.T) {
@@ -183,12 +183,12 @@ func TestTimeOnlyMovesForward(t *testing.T) {
 func TestCustomersGetNamesInTheirZonesAlone(t *testing.T) {
 	w := newWorld(t)
 	contact := name("hostmaster.p-dns.test")
-	w.refuse(platform.PutPlatform{Apex: name("p-dns.test"), Contact: contact, Own: true}, apply.KindConflict, "customers", "first platform zone")
+	w.refuse(platform.PutZone{Apex: name("p-dns.test"), Contact: contact, Internal: true}, apply.KindConflict, "customers", "first platform zone")
 	for _, own := range []string{"2.0.192.in-addr.arpa", "old.test"} {
-		w.must(platform.PutPlatform{Apex: name(own), Contact: contact, Own: true})
+		w.must(platform.PutZone{Apex: name(own), Contact: contact, Internal: true})
 	}
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
-	w.must(domainOf(tok(2), "customer.test", zone.CNAME, "acme"))
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
+	w.must(domainOf(tok(2), "customer.test", zone.ModeCNAME, "acme"))
 	for _, id := range []ID{tok(1), tok(2)} {
 		for _, r := range w.domain(id).CustomerRecords() {
 			if r.Target.In(name("in-addr.arpa")) || r.Target.In(name("old.test")) {

@@ -8,12 +8,12 @@ import (
 // setRecords changes records of a platform zone or of a domain.
 func (w recordRules) setRecords(c SetRecords) Result {
 	sets := c.Sets
-	var r *apply.Refusal
+	var r *apply.Rejection
 	switch c.Replace {
-	case SameType:
-	case NoValues:
+	case ReplaceSameType:
+	case ReplaceListedValues:
 		sets, r = w.changedValues(c)
-	case AllOfName:
+	case ReplaceAllTypes:
 		sets, r = w.changedName(c)
 	default:
 		r = apply.Invalid("replace", "%d: unknown", c.Replace)
@@ -23,26 +23,26 @@ func (w recordRules) setRecords(c SetRecords) Result {
 		return refused(r)
 	case c.Apex != "":
 		changed, r := w.zones.PutRecords(w, c.Apex, sets...)
-		return Result{Changed: changed, Refusal: r}
+		return Result{Changed: changed, Rejection: r}
 	}
 	return w.putDomainRecords(c.Domain, sets...)
 }
 
 // storeRecords renders a domain whose records changed, and stores it; field is where
 // records that do not render came from. sets are those that changed.
-func (w recordRules) storeRecords(old, d *Domain, field string, sets []zone.RRset) *apply.Refusal {
+func (w recordRules) storeRecords(old, d *Domain, field string, sets []zone.RRset) *apply.Rejection {
 	touched(d)
-	d.KeysClearAt = max(d.KeysClearAt, w.forgottenAt(old, d))
+	d.SelectorCacheExpiry = max(d.SelectorCacheExpiry, w.forgottenAt(old, d))
 	var err error
-	if d.Branch, err = w.renderWithKeys(d); err != nil {
-		return apply.RenderRefusal(field, err)
+	if d.Answers, err = w.renderWithKeys(d); err != nil {
+		return apply.RejectRenderError(field, err)
 	}
 	if r := w.roomIn(d); r != nil {
 		return r
 	}
 	w.store(old, d)
-	f := apply.NewFacts()
-	f.Records(sets)
+	f := apply.NewEventData()
+	f.AddRRsets(sets)
 	w.tellOf("domain.records_changed", d, f)
 	return nil
 }
@@ -76,7 +76,7 @@ func lacking(list, others []zone.RRset, chosen func(zone.RRset) bool) (lacks []z
 		}
 	}
 	for _, s := range others {
-		if chosen(s) && !apply.EqualRecords(s, there[place{s.Owner, s.Type}]) {
+		if chosen(s) && !apply.EqualRRsets(s, there[place{s.Owner, s.Type}]) {
 			lacks = append(lacks, s)
 		}
 	}
@@ -92,23 +92,23 @@ func (w recordRules) putDomainRecords(id ID, sets ...zone.RRset) Result {
 	}
 	d := *old
 	result := Result{ID: id}
-	if d.Mode != zone.Delegated {
-		result.Refusal = apply.Invalid("name", "%s is in mode cname: its other records stay in the customer's own zone", apply.QuoteName(d.Name))
+	if d.Mode != zone.ModeDelegated {
+		result.Rejection = apply.Invalid("name", "%s is in mode cname: its other records stay in the customer's own zone", apply.QuoteName(d.Name))
 		return result
 	}
-	size, changed := apply.RecordsSize(d.Records), false
+	size, changed := apply.TotalRRsetSize(d.Records), false
 	for _, set := range sets {
 		if r := checkExtra(set, d.Name); r != nil {
-			result.Refusal = r.For(set)
+			result.Rejection = r.WithRRset(set)
 			return result
 		}
 		if r := w.authorizeGrant(old, Grant{Record: &set}); r != nil {
-			result.Refusal = r.For(set)
+			result.Rejection = r.WithRRset(set)
 			return result
 		}
-		edited, r := apply.EditRecords(&d.Records, &size, set, MaxDomainRecords, maxDomainSize)
+		edited, r := apply.UpdateRRsets(&d.Records, &size, set, MaxDomainRRsets, maxDomainSize)
 		if r != nil {
-			result.Refusal = r.For(set)
+			result.Rejection = r.WithRRset(set)
 			return result
 		}
 		changed = changed || edited
@@ -116,16 +116,16 @@ func (w recordRules) putDomainRecords(id ID, sets ...zone.RRset) Result {
 	if !changed {
 		return result
 	}
-	if result.Refusal = apply.CheckAlone(d.Records, sets); result.Refusal == nil {
-		result.Refusal = w.storeRecords(old, &d, "values", sets)
+	if result.Rejection = apply.CheckCNAMEExclusive(d.Records, sets); result.Rejection == nil {
+		result.Rejection = w.storeRecords(old, &d, "values", sets)
 	}
-	result.Changed = result.Refusal == nil
+	result.Changed = result.Rejection == nil
 	return result
 }
 
 // checkExtra refuses what cannot be among the extra records of a delegated domain.
-func checkExtra(s zone.RRset, apex zone.Name) *apply.Refusal {
-	if r := apply.CheckRecords(s, apex); r != nil {
+func checkExtra(s zone.RRset, apex zone.Name) *apply.Rejection {
+	if r := apply.CheckRRset(s, apex); r != nil {
 		return r
 	}
 	if s.Owner == apex && s.Type == zone.TypeTXT && len(s.Data) > 0 && s.TTL != zone.TTLMail {

@@ -11,8 +11,8 @@ import (
 
 func TestExtraRecords(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
-	w.must(domainOf(tok(2), "customer.test", zone.CNAME, "acme"))
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
+	w.must(domainOf(tok(2), "customer.test", zone.ModeCNAME, "acme"))
 	put := func(s zone.RRset) SetRecords { return SetRecords{Domain: tok(1), Sets: []zone.RRset{s}} }
 	w.must(put(rrset("www.send.customer.test", zone.TypeA, 300, "192.0.2.1")))
 	if r := w.must(put(rrset("www.send.customer.test", zone.TypeA, 300, "192.0.2.1"))); r.Changed {
@@ -67,18 +67,18 @@ func TestExtraRecordsAreBounded(t *testing.T) {
 	long := make([]byte, 60000)
 	for i := range 10 {
 		owner := name(fmt.Sprintf("r%d.send.customer.test", i))
-		if _, r := apply.EditRecords(&d, &size, zone.RRset{Owner: owner, Type: 99, TTL: 300, Data: [][]byte{long}}, 100, 300_000); r != nil {
+		if _, r := apply.UpdateRRsets(&d, &size, zone.RRset{Owner: owner, Type: 99, TTL: 300, Data: [][]byte{long}}, 100, 300_000); r != nil {
 			if r.Field != "values" || i != 4 {
 				t.Fatalf("refused %d with %v", i, r)
 			}
 			break
 		}
 	}
-	if _, r := apply.EditRecords(&d, &size, rrset("z.send.customer.test", zone.TypeA, 300, "192.0.2.1"), len(d), 300_000); r == nil || r.Field != "name" {
+	if _, r := apply.UpdateRRsets(&d, &size, rrset("z.send.customer.test", zone.TypeA, 300, "192.0.2.1"), len(d), 300_000); r == nil || r.Field != "name" {
 		t.Errorf("one more than the most: %v", r)
 	}
-	if size != apply.RecordsSize(d) {
-		t.Errorf("counted %d bytes of %d", size, apply.RecordsSize(d))
+	if size != apply.TotalRRsetSize(d) {
+		t.Errorf("counted %d bytes of %d", size, apply.TotalRRsetSize(d))
 	}
 }
 
@@ -111,7 +111,7 @@ func BenchmarkChangeAllRecordsOfADomain(b *testing.B) {
 	var commands [2]SetRecords
 	for i := range commands {
 		commands[i] = SetRecords{Domain: d}
-		for n := range MaxDomainRecords {
+		for n := range MaxDomainRRsets {
 			owner := fmt.Sprintf("s%03d._domainkey.send.customer1.example", n)
 			commands[i].Sets = append(commands[i].Sets, rrset(owner, zone.TypeCNAME, uint32(300+i), "key.other.example."))
 		}
@@ -120,7 +120,7 @@ func BenchmarkChangeAllRecordsOfADomain(b *testing.B) {
 	for b.Loop() {
 		_, results, _ := w.m.Apply(w.index+1, []Entry{{At: w.at, Command: commands[1]}})
 		if !results[0].Changed {
-			b.Fatalf("nothing changed: %v", results[0].Refusal)
+			b.Fatalf("nothing changed: %v", results[0].Rejection)
 		}
 	}
 }

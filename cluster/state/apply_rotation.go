@@ -9,10 +9,10 @@ import (
 
 // Verbs of ControlRotation. Kept in the log: never renumber.
 const (
-	RotationPause    uint8 = 1
-	RotationResume   uint8 = 2 // or go on to the next stage, whatever is waited for
-	RotationAbort    uint8 = 3
-	RotationRollback uint8 = 4
+	VerbPause    uint8 = 1
+	VerbResume   uint8 = 2 // or go on to the next stage, whatever is waited for
+	VerbAbort    uint8 = 3
+	VerbRollback uint8 = 4
 )
 
 // startRotation takes a rotation up; AdvanceRotation carries it out.
@@ -29,16 +29,16 @@ func (w keyRules) startRotation(c StartRotation) Result {
 	w.rotations.last++
 	spec := c.RotationSpec
 	if spec.Drill {
-		spec.Old = keys.ActionRetire
+		spec.OldKeyAction = keys.ActionRetire
 	}
-	if len(spec.Canary) == 0 {
-		spec.Canary = []uint8{100}
+	if len(spec.CanaryStages) == 0 {
+		spec.CanaryStages = []uint8{100}
 	}
-	begun := &Rotation{
+	begun := &BulkRotation{
 		ID: c.ID, Number: w.rotations.last, RotationSpec: spec,
-		Actor: plain(w.entry.Actor, maxActor), Reason: plain(w.entry.Reason, apply.MaxReason),
-		StartedAt: w.time, State: RotationRunning, Tenant: w.scopeTenant(&spec.Scope), By: w.accounts.TenantOf(w.entry.Actor),
-		Marking: spec.Emergency && !spec.Drill,
+		Actor: plain(w.entry.Actor, maxActor), Reason: plain(w.entry.Reason, apply.MaxReasonLen),
+		StartedAt: w.time, State: RotationRunning, Tenant: w.scopeTenant(&spec.Scope), StartedByTenant: w.accounts.TenantOfToken(w.entry.Actor),
+		MarkingCompromised: spec.Emergency && !spec.Drill,
 	}
 	w.rotations.byNumber.Set(begun.Number, begun)
 	w.tellRotation("rotation.started", begun)
@@ -58,34 +58,34 @@ func (w keyRules) scopeTenant(s *RotationScope) (owner string) {
 	return s.Tenant + owner // one of the two is empty
 }
 
-func (w keyRules) checkRotation(c StartRotation) *apply.Refusal {
+func (w keyRules) checkRotation(c StartRotation) *apply.Rejection {
 	if r := w.checkRotationScope(&c.Scope); r != nil {
 		return r
 	}
 	emergency := c.Emergency || c.Drill
 	switch {
-	case c.Old < keys.ActionRetire || c.Old > keys.ActionSwitch:
-		return apply.Invalid("old", "%s is unknown, want retire, revoke or revoke_when_switched", c.Old)
-	case !emergency && c.Old != keys.ActionRetire:
-		return apply.Invalid("old", "%s is possible only in an emergency: set emergency, or leave this field out: then the old keys stay until all mail that they signed has arrived", c.Old)
-	case c.Stolen != nil && (!c.Emergency || c.Drill || c.Store || c.Old != keys.ActionSwitch || len(c.Scope.Domains) > 0):
+	case c.OldKeyAction < keys.ActionRetire || c.OldKeyAction > keys.ActionRevokeWhenSwitched:
+		return apply.Invalid("old", "%s is unknown, want retire, revoke or revoke_when_switched", c.OldKeyAction)
+	case !emergency && c.OldKeyAction != keys.ActionRetire:
+		return apply.Invalid("old", "%s is possible only in an emergency: set emergency, or leave this field out: then the old keys stay until all mail that they signed has arrived", c.OldKeyAction)
+	case c.CompromisedToken != nil && (!c.Emergency || c.Drill || c.StoreCompromised || c.OldKeyAction != keys.ActionRevokeWhenSwitched || len(c.Scope.Domains) > 0):
 		return apply.Invalid("compromised", "a rotation for a stolen token must be a plain emergency")
-	case c.Store && (!emergency || c.Drill):
+	case c.StoreCompromised && (!emergency || c.Drill):
 		return apply.Invalid("compromised", "store is possible only in an emergency, and not in a drill")
-	case len(c.Canary) > maxStages || len(c.Canary) > 0 && c.Canary[len(c.Canary)-1] != 100:
+	case len(c.CanaryStages) > maxStages || len(c.CanaryStages) > 0 && c.CanaryStages[len(c.CanaryStages)-1] != 100:
 		return apply.Invalid("canary", "want at most %d stages in percent, rising, the last of them 100", maxStages)
-	case c.Pause < 0 || c.Pause > maxPause:
-		return apply.Invalid("pause", "%d s, want 0 to %d", c.Pause, maxPause)
+	case c.PauseDuration < 0 || c.PauseDuration > maxPause:
+		return apply.Invalid("pause", "%d s, want 0 to %d", c.PauseDuration, maxPause)
 	}
-	for i, share := range c.Canary {
-		if share == 0 || share > 100 || i > 0 && share <= c.Canary[i-1] {
+	for i, share := range c.CanaryStages {
+		if share == 0 || share > 100 || i > 0 && share <= c.CanaryStages[i-1] {
 			return apply.Invalid("canary", "stage %d is %d %%: want percents that rise to 100", i+1, share)
 		}
 	}
 	return nil
 }
 
-func (w keyRules) checkRotationScope(s *RotationScope) *apply.Refusal {
+func (w keyRules) checkRotationScope(s *RotationScope) *apply.Rejection {
 	given := 0
 	for _, is := range []bool{s.Tenant != "", s.Pool != "", len(s.Domains) > 0, s.All} {
 		if is {
@@ -126,26 +126,26 @@ func (w keyRules) checkRotationScope(s *RotationScope) *apply.Refusal {
 // emergency of the platform needs. Emergencies and planned rotations have places of their own: a stranger can pause an
 // emergency for as long as they like. If tenants have all places of a kind, the rotation of that kind ends that has the
 // fewest domains left to begin with. Those that it began with go on.
-func (w keyRules) makeRoom(c StartRotation) *apply.Refusal {
+func (w keyRules) makeRoom(c StartRotation) *apply.Rejection {
 	most, places := MaxRotations, (MaxRotations-maxPlainRotations)/2
 	if !c.Emergency {
 		most, places = maxPlainRotations, maxPlainRotations/2
 	}
 	all, tenants, own := keptRotations{}, keptRotations{}, keptRotations{}
-	tenant := w.accounts.TenantOf(w.entry.Actor)
-	alike := 0          // those of tenants under way that are of the new one's kind
-	var least *Rotation // of them
-	w.rotations.byNumber.Scan(func(number uint32, r *Rotation) bool {
+	tenant := w.accounts.TenantOfToken(w.entry.Actor)
+	alike := 0              // those of tenants under way that are of the new one's kind
+	var least *BulkRotation // of them
+	w.rotations.byNumber.Scan(func(number uint32, r *BulkRotation) bool {
 		all.add(number, r)
-		if r.By != "" {
+		if r.StartedByTenant != "" {
 			tenants.add(number, r)
-			if !r.Ended() && r.Emergency == c.Emergency {
+			if !r.HasEnded() && r.Emergency == c.Emergency {
 				if alike++; least == nil || r.left() < least.left() {
 					least = r
 				}
 			}
 		}
-		if tenant != "" && r.By == tenant {
+		if tenant != "" && r.StartedByTenant == tenant {
 			own.add(number, r)
 		}
 		return true
@@ -178,7 +178,7 @@ func (w keyRules) makeRoom(c StartRotation) *apply.Refusal {
 }
 
 // abort ends a rotation. Nothing more of it is begun.
-func (w keyRules) abort(r *Rotation) {
+func (w keyRules) abort(r *BulkRotation) {
 	next := *r
 	next.State, next.EndedAt = RotationAborted, w.time
 	w.rotations.byNumber.Set(next.Number, &next)
@@ -191,9 +191,9 @@ type keptRotations struct {
 	oldest    uint32 // of those that have ended
 }
 
-func (h *keptRotations) add(number uint32, r *Rotation) {
+func (h *keptRotations) add(number uint32, r *BulkRotation) {
 	h.all++
-	if !r.Ended() {
+	if !r.HasEnded() {
 		h.open++
 	} else if h.oldest == 0 {
 		h.oldest = number
@@ -210,27 +210,27 @@ func (w keyRules) controlRotation(c ControlRotation) Result {
 	ended := apply.Conflict("id", "rotation %s is %s: it starts no more domains", c.ID, old.State)
 	mayStop := !old.Emergency || old.Drill || old.Actor == w.entry.Actor || w.actorIsAdmin()
 	switch {
-	case c.Verb != RotationResume && !mayStop:
-		result.Refusal = apply.Forbidden("state", "rotation %s is an emergency, so only an admin or the token that started it can stop it", c.ID)
-	case c.Verb == RotationPause && old.Ended(), c.Verb == RotationResume && old.Ended():
-		result.Refusal = ended
-	case c.Verb == RotationPause:
+	case c.Verb != VerbResume && !mayStop:
+		result.Rejection = apply.Forbidden("state", "rotation %s is an emergency, so only an admin or the token that started it can stop it", c.ID)
+	case c.Verb == VerbPause && old.HasEnded(), c.Verb == VerbResume && old.HasEnded():
+		result.Rejection = ended
+	case c.Verb == VerbPause:
 		next.State, next.PausedAt = RotationPaused, 0 // a pause between stages would end by itself
-	case c.Verb == RotationResume:
+	case c.Verb == VerbResume:
 		next.goOn()
-	case c.Verb == RotationAbort && old.State == RotationDone:
-		result.Refusal = apply.Conflict("id", "rotation %s is done: roll it back instead", c.ID)
-	case c.Verb == RotationAbort:
+	case c.Verb == VerbAbort && old.State == RotationDone:
+		result.Rejection = apply.Conflict("id", "rotation %s is done: roll it back instead", c.ID)
+	case c.Verb == VerbAbort:
 		next.State = RotationAborted
 		if next.EndedAt == 0 {
 			next.EndedAt = w.time
 		}
-	case c.Verb == RotationRollback:
-		result.Refusal = next.turnBack()
+	case c.Verb == VerbRollback:
+		result.Rejection = next.turnBack()
 	default:
-		result.Refusal = apply.Invalid("verb", "verb %d is unknown", c.Verb)
+		result.Rejection = apply.Invalid("verb", "verb %d is unknown", c.Verb)
 	}
-	if result.Refusal != nil || sameRotation(&next, old) {
+	if result.Rejection != nil || sameRotation(&next, old) {
 		return result
 	}
 	w.rotations.byNumber.Set(next.Number, &next)
@@ -242,56 +242,56 @@ func (w keyRules) controlRotation(c ControlRotation) Result {
 
 func verbEvent(verb uint8) string {
 	switch verb {
-	case RotationPause:
+	case VerbPause:
 		return "rotation.paused"
-	case RotationResume:
+	case VerbResume:
 		return "rotation.resumed"
-	case RotationAbort:
+	case VerbAbort:
 		return "rotation.aborted"
 	}
 	return "rotation.rolled_back"
 }
 
 // sameRotation compares what a verb changes.
-func sameRotation(a, b *Rotation) bool {
-	return a.State == b.State && a.PausedAt == b.PausedAt && a.Stage == b.Stage && a.Back == b.Back
+func sameRotation(a, b *BulkRotation) bool {
+	return a.State == b.State && a.PausedAt == b.PausedAt && a.Stage == b.Stage && a.RollingBack == b.RollingBack
 }
 
 // goOn ends a pause, a hold, or a stage that waits for its last domains.
-func (r *Rotation) goOn() {
-	stageOver := r.PausedAt != 0 || r.passed() >= r.limit() && (r.State == RotationRunning || r.Held() == 0)
-	if stageOver && int(r.Stage)+1 < len(r.Canary) {
+func (r *BulkRotation) goOn() {
+	stageOver := r.PausedAt != 0 || r.passed() >= r.limit() && (r.State == RotationRunning || r.BlockingCount() == 0)
+	if stageOver && int(r.Stage)+1 < len(r.CanaryStages) {
 		r.Stage++
 	}
 	r.State, r.PausedAt = RotationRunning, 0
 }
 
 // turnBack begins the way back over what was begun.
-func (r *Rotation) turnBack() *apply.Refusal {
+func (r *BulkRotation) turnBack() *apply.Rejection {
 	switch {
-	case r.Back && r.State == RotationAborted:
+	case r.RollingBack && r.State == RotationAborted:
 		r.State, r.EndedAt = RotationRunning, 0 // where it was
 		return nil
-	case r.Back:
+	case r.RollingBack:
 		return nil
-	case r.Store:
+	case r.StoreCompromised:
 		return apply.Conflict("id", "the keys before rotation %s are in the leaked store: there is no way back to them", r.ID)
-	case r.Emergency && !r.Drill && r.Old != keys.ActionRetire:
+	case r.Emergency && !r.Drill && r.OldKeyAction != keys.ActionRetire:
 		return apply.Conflict("id", "rotation %s revokes the old keys, and a revoked key never signs again: rotate forward instead", r.ID)
 	}
-	r.Back, r.State, r.PausedAt, r.EndedAt = true, RotationRunning, 0, 0
-	if !r.Walked {
-		r.Until = r.Next
-		if r.Until == "" { // nothing was begun
-			r.Until = "\x00"
+	r.RollingBack, r.State, r.PausedAt, r.EndedAt = true, RotationRunning, 0, 0
+	if !r.ScanDone {
+		r.RollbackEnd = r.Cursor
+		if r.RollbackEnd == "" { // nothing was begun
+			r.RollbackEnd = "\x00"
 		}
 	}
-	r.Next, r.Walked = "", false
+	r.Cursor, r.ScanDone = "", false
 	return nil
 }
 
 // editRotation changes a rotation that is kept.
-func (w *writer) editRotation(number uint32, change func(*Rotation)) {
+func (w *writer) editRotation(number uint32, change func(*BulkRotation)) {
 	if old, ok := w.rotations.byNumber.Get(number); ok {
 		next := *old
 		change(&next)
@@ -302,16 +302,16 @@ func (w *writer) editRotation(number uint32, change func(*Rotation)) {
 // settleRotation ends a rotation, or its present stage, when nothing is left to do there.
 func (w *writer) settleRotation(number uint32) {
 	r, ok := w.rotations.byNumber.Get(number)
-	if !ok || r.State != RotationRunning || r.Held() > 0 && !r.Back {
+	if !ok || r.State != RotationRunning || r.BlockingCount() > 0 && !r.RollingBack {
 		return
 	}
 	switch {
-	case r.Walked && r.Pasted > 0 && !r.Back: // whoever stole these keys can still sign
-	case r.Walked:
-		w.editRotation(number, func(r *Rotation) { r.State, r.EndedAt = RotationDone, w.time })
+	case r.ScanDone && r.RemainingTXTKeys > 0 && !r.RollingBack: // whoever stole these keys can still sign
+	case r.ScanDone:
+		w.editRotation(number, func(r *BulkRotation) { r.State, r.EndedAt = RotationDone, w.time })
 		w.tellNow("rotation.done", number)
 	case r.passed() >= r.limit():
-		w.editRotation(number, func(r *Rotation) { r.State, r.PausedAt = RotationPaused, max(w.time, 1) })
+		w.editRotation(number, func(r *BulkRotation) { r.State, r.PausedAt = RotationPaused, max(w.time, 1) })
 		w.tellNow("rotation.paused", number)
 	}
 }

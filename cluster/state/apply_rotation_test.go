@@ -21,12 +21,12 @@ func manyOf(t testing.TB, n int) *world {
 	var entries []Entry
 	add := func(c Command) { entries = append(entries, Entry{At: w.at, Actor: "admin-1", Command: c}) }
 	for i := range n {
-		id, mode := tok(uint64(i+1)), zone.Delegated
+		id, mode := tok(uint64(i+1)), zone.ModeDelegated
 		if i%2 == 1 {
-			mode = zone.CNAME
+			mode = zone.ModeCNAME
 		}
 		add(domainOf(id, fmt.Sprintf("c%d.customer.test", i), mode, "acme"))
-		add(StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, Key: 2}})
+		add(StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}})
 	}
 	w.all(entries)
 	return w
@@ -38,8 +38,8 @@ func (w *world) all(entries []Entry) {
 	w.index++
 	next, results, _ := w.m.Apply(w.index, entries)
 	for i, r := range results {
-		if r.Refusal != nil {
-			w.t.Fatalf("%T refused: %s", entries[i].Command, r.Refusal.Message)
+		if r.Rejection != nil {
+			w.t.Fatalf("%T refused: %s", entries[i].Command, r.Rejection.Message)
 		}
 	}
 	w.m = next
@@ -57,7 +57,7 @@ func (w *world) dueAll() {
 	}
 }
 
-func (w *world) rotation() *Rotation {
+func (w *world) rotation() *BulkRotation {
 	w.t.Helper()
 	r, ok := w.m.Rotations().Get(tok(99))
 	if !ok {
@@ -67,10 +67,10 @@ func (w *world) rotation() *Rotation {
 }
 
 // advance does what the leader does, until nothing is due.
-func (w *world) advance() *Rotation {
+func (w *world) advance() *BulkRotation {
 	w.t.Helper()
 	for range 10_000 {
-		due := w.m.Rotations().Due(w.at)
+		due := w.m.Rotations().DueIDs(w.at)
 		if len(due) == 0 {
 			return w.rotation()
 		}
@@ -89,8 +89,8 @@ func (w *world) refill() {
 }
 
 func start1(spec RotationSpec) StartRotation {
-	if spec.Old == 0 {
-		spec.Old = keys.ActionRetire
+	if spec.OldKeyAction == 0 {
+		spec.OldKeyAction = keys.ActionRetire
 	}
 	return StartRotation{ID: tok(99), RotationSpec: spec}
 }
@@ -98,18 +98,18 @@ func start1(spec RotationSpec) StartRotation {
 func TestEmergencyOfAFleetSwitchesEveryDomainInEntriesOfBoundedWork(t *testing.T) {
 	const n = 2*rotateShare + 10
 	w := manyOf(t, n)
-	w.must(start1(RotationSpec{Scope: RotationScope{Tenant: "acme"}, Emergency: true, Old: keys.ActionRevoke, Total: n}))
+	w.must(start1(RotationSpec{Scope: RotationScope{Tenant: "acme"}, Emergency: true, OldKeyAction: keys.ActionRevoke, Total: n}))
 	entries := 0
-	for len(w.m.Rotations().Due(w.at)) > 0 {
-		before := w.rotation().Begun
+	for len(w.m.Rotations().DueIDs(w.at)) > 0 {
+		before := w.rotation().Started
 		w.must(AdvanceRotation{tok(99)})
-		if did := w.rotation().Begun - before; did > rotateShare {
+		if did := w.rotation().Started - before; did > rotateShare {
 			t.Fatalf("one entry rotated %d domains", did)
 		}
 		entries++
 	}
 	r := w.rotation()
-	if r.State != RotationDone || r.Switched != n || r.Begun != n || r.Refilling != n || entries != 3 {
+	if r.State != RotationDone || r.Switched != n || r.Started != n || r.Refilling != n || entries != 3 {
 		t.Fatalf("%d entries, %+v", entries, r)
 	}
 	for d := range w.m.Domains(ID{}) {
@@ -118,7 +118,7 @@ func TestEmergencyOfAFleetSwitchesEveryDomainInEntriesOfBoundedWork(t *testing.T
 		}
 	}
 	told := 0
-	for e := range w.m.Audit().Of(tok(1).String()) {
+	for e := range w.m.AuditLog().EventsOfDomain(tok(1).String()) {
 		if e.Type == "key.activated" && strings.Contains(string(e.Data), `"rotation":"`+tok(99).String()+`"`) {
 			told++
 		}
@@ -140,13 +140,13 @@ func TestTwoAdvancesInOneEntryShareItsBound(t *testing.T) {
 	w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Total: rotateShare + 5}))
 	one := Entry{At: w.at, Actor: "rotator", Command: AdvanceRotation{tok(99)}}
 	m, _, _ := w.m.Apply(w.index+1, []Entry{one, one})
-	if r, _ := m.Rotations().Get(tok(99)); r.Begun != rotateShare {
-		t.Errorf("one log entry rotated %d domains", r.Begun)
+	if r, _ := m.Rotations().Get(tok(99)); r.Started != rotateShare {
+		t.Errorf("one log entry rotated %d domains", r.Started)
 	}
 }
 
 // publishing is a domain's step of publication that is due.
-func (w *world) publishing(id ID) Task {
+func (w *world) publishing(id ID) DueTask {
 	w.t.Helper()
 	for _, task := range w.m.Due(10_000, w.at) {
 		if task.Domain == id && task.Step.Kind == keys.StepPublish {
@@ -154,14 +154,14 @@ func (w *world) publishing(id ID) Task {
 		}
 	}
 	w.t.Fatalf("domain %s publishes nothing", id)
-	return Task{}
+	return DueTask{}
 }
 
 func TestPlainRotationWaitsForPublishSafetyAndLeavesSuspendedTenantsAlone(t *testing.T) {
 	w := manyOf(t, 4)
-	w.must(domainOf(tok(50), "suspended.test", zone.CNAME, "zeta"))
+	w.must(domainOf(tok(50), "suspended.test", zone.ModeCNAME, "zeta"))
 	w.must(accounts.PatchTenant{ID: "zeta", Suspended: new(true)})
-	w.must(LeaveDomain{ID: tok(2)})
+	w.must(DeleteDomain{ID: tok(2)})
 	w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Total: 5}))
 	r := w.advance()
 	if r.Waiting != 3 || r.Skipped != 2 || r.Switched != 0 {
@@ -180,17 +180,17 @@ func TestPlainRotationWaitsForPublishSafetyAndLeavesSuspendedTenantsAlone(t *tes
 func TestCanaryStagesHoldAndGoOnByHandOrByThemselves(t *testing.T) {
 	for _, pause := range []int64{0, 600} {
 		w := manyOf(t, 20)
-		w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Drill: true, Old: keys.ActionRevoke, Canary: []uint8{1, 10, 100}, Pause: pause, Total: 20}))
+		w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Drill: true, OldKeyAction: keys.ActionRevoke, CanaryStages: []uint8{1, 10, 100}, PauseDuration: pause, Total: 20}))
 		for stage, want := range []uint32{1, 2, 20} {
 			r := w.advance()
-			if r.Begun != want || int(r.Stage) != stage || (r.State == RotationPaused) != (want < 20) {
+			if r.Started != want || int(r.Stage) != stage || (r.State == RotationPaused) != (want < 20) {
 				t.Fatalf("pause %d, stage %d: %+v", pause, stage, r)
 			}
 			if w.later(pause + 1); pause == 0 && want < 20 {
-				if w.advance().Begun != want {
+				if w.advance().Started != want {
 					t.Fatal("it went on by itself")
 				}
-				w.must(ControlRotation{tok(99), RotationResume})
+				w.must(ControlRotation{tok(99), VerbResume})
 			}
 		}
 		if r := w.rotation(); r.State != RotationDone || r.Switched != 20 {
@@ -204,30 +204,30 @@ func TestCanaryStagesHoldAndGoOnByHandOrByThemselves(t *testing.T) {
 
 func TestRotationIsPausedAbortedAndTakenBack(t *testing.T) {
 	w := manyOf(t, 20)
-	w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Canary: []uint8{50, 100}, Total: 20}))
-	w.must(ControlRotation{tok(99), RotationPause})
-	if r := w.advance(); r.Begun != 0 || r.State != RotationPaused {
+	w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, CanaryStages: []uint8{50, 100}, Total: 20}))
+	w.must(ControlRotation{tok(99), VerbPause})
+	if r := w.advance(); r.Started != 0 || r.State != RotationPaused {
 		t.Fatalf("paused: %+v", r)
 	}
-	w.must(ControlRotation{tok(99), RotationResume})
-	if r := w.advance(); r.Begun != 10 {
+	w.must(ControlRotation{tok(99), VerbResume})
+	if r := w.advance(); r.Started != 10 {
 		t.Fatalf("%+v", r)
 	}
-	w.must(ControlRotation{tok(99), RotationAbort})
-	w.refuse(ControlRotation{tok(99), RotationResume}, apply.KindConflict, "id", "aborted")
-	if r := w.advance(); r.Begun != 10 || r.State != RotationAborted {
+	w.must(ControlRotation{tok(99), VerbAbort})
+	w.refuse(ControlRotation{tok(99), VerbResume}, apply.KindConflict, "id", "aborted")
+	if r := w.advance(); r.Started != 10 || r.State != RotationAborted {
 		t.Fatalf("aborted: %+v", r)
 	}
 	w.later(3600)
-	w.must(ControlRotation{tok(99), RotationRollback})
+	w.must(ControlRotation{tok(99), VerbRollback})
 	r := w.advance()
-	if r.State != RotationDone || !r.Back || r.Returned != 10 || r.Kept != 0 {
+	if r.State != RotationDone || !r.RollingBack || r.RolledBack != 10 || r.NotRolledBack != 0 {
 		t.Fatalf("taken back: %+v", r)
 	}
 	back, rest := 0, 0
 	for d := range w.m.Domains(ID{}) {
 		switch r.Outcome(d) {
-		case OutcomeReturned:
+		case OutcomeRolledBack:
 			back++
 		case OutcomeOutstanding:
 			rest++
@@ -247,11 +247,11 @@ func TestRollbackOfAFleetAfterTheWindowKeepsTheNewKeys(t *testing.T) {
 	w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Total: 3}))
 	w.advance()
 	w.later(2 * day)
-	w.must(ControlRotation{tok(99), RotationRollback})
-	if r := w.advance(); r.Kept != 3 || r.Returned != 0 || r.State != RotationDone {
+	w.must(ControlRotation{tok(99), VerbRollback})
+	if r := w.advance(); r.NotRolledBack != 3 || r.RolledBack != 0 || r.State != RotationDone {
 		t.Errorf("%+v", r)
 	}
-	w.must(LeaveDomain{ID: tok(1)})
+	w.must(DeleteDomain{ID: tok(1)})
 	if got := w.outcomeOf(tok(1)); got == OutcomeReplaced {
 		t.Errorf("the key of a domain that leaves is %s", got)
 	}
@@ -270,15 +270,15 @@ func TestRollbackOfAFleetLeavesDomainsThatWereRotatedSince(t *testing.T) {
 	w.advance()
 	w.refill()
 	w.later(3 * 3600)
-	w.must(RotateKeys{Domain: tok(1), To: ToNextInEmergency, Old: keys.ActionRetire})
+	w.must(RotateKeys{Domain: tok(1), To: RotateEmergency, OldKeyAction: keys.ActionRetire})
 	if w.stageOf(tok(1), 3) != keys.Active || w.outcomeOf(tok(1)) != OutcomeSwitched {
 		t.Fatalf("the emergency did not switch: %s, %s", w.stageOf(tok(1), 3), w.outcomeOf(tok(1)))
 	}
-	w.must(ControlRotation{tok(99), RotationRollback})
-	if r := w.advance(); r.State != RotationDone || r.Returned != 2 || r.Kept != 1 {
+	w.must(ControlRotation{tok(99), VerbRollback})
+	if r := w.advance(); r.State != RotationDone || r.RolledBack != 2 || r.NotRolledBack != 1 {
 		t.Errorf("%+v", r)
 	}
-	if w.stageOf(tok(1), 3) != keys.Active || w.outcomeOf(tok(1)) != OutcomeReplaced || w.outcomeOf(tok(2)) != OutcomeReturned {
+	if w.stageOf(tok(1), 3) != keys.Active || w.outcomeOf(tok(1)) != OutcomeReplaced || w.outcomeOf(tok(2)) != OutcomeRolledBack {
 		t.Errorf("the key of the later emergency is %s; outcomes %s and %s", w.stageOf(tok(1), 3), w.outcomeOf(tok(1)), w.outcomeOf(tok(2)))
 	}
 	w.checkIndexes()
@@ -287,13 +287,13 @@ func TestRollbackOfAFleetLeavesDomainsThatWereRotatedSince(t *testing.T) {
 func TestDomainsThatAreAddedLaterAreInNoRotation(t *testing.T) {
 	for what, scope := range map[string]RotationScope{"all": {All: true}, "tenant": {Tenant: "acme"}, "pool": {Pool: "default"}} {
 		w := manyOf(t, 2)
-		w.must(start1(RotationSpec{Scope: scope, Emergency: true, Canary: []uint8{50, 100}, Total: 2}))
+		w.must(start1(RotationSpec{Scope: scope, Emergency: true, CanaryStages: []uint8{50, 100}, Total: 2}))
 		w.advance()
 		w.later(60)
 		w.prove(w.claim(7, "late.customer.test", "acme"))
-		w.must(StepKey{Domain: tok(7), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, Key: 2}})
-		w.must(ControlRotation{tok(99), RotationResume})
-		if r := w.advance(); r.State != RotationDone || r.Begun != 2 || w.stageOf(tok(7), 1) != keys.Active {
+		w.must(StepKey{Domain: tok(7), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}})
+		w.must(ControlRotation{tok(99), VerbResume})
+		if r := w.advance(); r.State != RotationDone || r.Started != 2 || w.stageOf(tok(7), 1) != keys.Active {
 			t.Errorf("%s: the first key of the domain that came later is %s; %+v", what, w.stageOf(tok(7), 1), r)
 		}
 	}
@@ -307,7 +307,7 @@ func TestDomainsStayInTheRotationOfThePoolThatTheyLeave(t *testing.T) {
 	move := func(n uint64, pool string) { w.must(PatchDomain{ID: tok(n), Pool: &pool}) }
 	move(6, "other")
 	w.later(60)
-	w.must(start1(RotationSpec{Scope: RotationScope{Pool: "default"}, Emergency: true, Canary: []uint8{20, 100}, Total: 5}))
+	w.must(start1(RotationSpec{Scope: RotationScope{Pool: "default"}, Emergency: true, CanaryStages: []uint8{20, 100}, Total: 5}))
 	w.advance()
 	w.later(60)
 	move(6, "default")
@@ -320,12 +320,12 @@ func TestDomainsStayInTheRotationOfThePoolThatTheyLeave(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.m = again
-	w.must(ControlRotation{tok(99), RotationResume})
-	if r := w.advance(); r.State != RotationDone || r.Switched != 5 || r.Begun != 5 {
+	w.must(ControlRotation{tok(99), VerbResume})
+	if r := w.advance(); r.State != RotationDone || r.Switched != 5 || r.Started != 5 {
 		t.Errorf("%+v", r)
 	}
 	walked := 0
-	for d := range w.m.InRotation(w.rotation(), ID{}, &walked) {
+	for d := range w.m.DomainsInRotation(w.rotation(), ID{}, &walked) {
 		if d.ID == tok(6) || w.outcomeOf(d.ID) != OutcomeSwitched {
 			t.Errorf("%s: %s", d.Name.Host(), w.outcomeOf(d.ID))
 		}
@@ -333,8 +333,8 @@ func TestDomainsStayInTheRotationOfThePoolThatTheyLeave(t *testing.T) {
 	if w.stageOf(tok(6), 1) != keys.Active {
 		t.Error("a domain that came later was rotated")
 	}
-	w.must(ControlRotation{tok(99), RotationRollback})
-	if r := w.advance(); r.Returned != 5 || r.Kept != 0 {
+	w.must(ControlRotation{tok(99), VerbRollback})
+	if r := w.advance(); r.RolledBack != 5 || r.NotRolledBack != 0 {
 		t.Errorf("taken back: %+v", r)
 	}
 	w.checkIndexes()
@@ -345,7 +345,7 @@ func TestRotationsThatCannotBeAreRefused(t *testing.T) {
 	all := RotationScope{All: true}
 	for says, c := range map[string]struct {
 		spec  RotationSpec
-		kind  apply.Kind
+		kind  apply.RejectionKind
 		field string
 	}{
 		"0 are given":               {RotationSpec{}, apply.KindInvalid, "scope"},
@@ -355,28 +355,28 @@ func TestRotationsThatCannotBeAreRefused(t *testing.T) {
 		"no domain":                 {RotationSpec{Scope: RotationScope{Domains: []ID{tok(77)}}}, apply.KindNotFound, "scope.domains"},
 		"in order":                  {RotationSpec{Scope: RotationScope{Domains: []ID{tok(1), tok(1)}}}, apply.KindInvalid, "scope.domains"},
 		"at most 5000":              {RotationSpec{Scope: RotationScope{Domains: make([]ID, maxRotationList+1)}}, apply.KindInvalid, "scope.domains"},
-		"only in an emergency: set": {RotationSpec{Scope: all, Old: keys.ActionRevoke}, apply.KindInvalid, "old"},
-		"only in an emergency, and": {RotationSpec{Scope: all, Store: true}, apply.KindInvalid, "compromised"},
-		"not in a drill":            {RotationSpec{Scope: all, Store: true, Drill: true}, apply.KindInvalid, "compromised"},
-		"the last of them 100":      {RotationSpec{Scope: all, Canary: []uint8{1, 10}}, apply.KindInvalid, "canary"},
-		"rise to 100":               {RotationSpec{Scope: all, Canary: []uint8{10, 1, 100}}, apply.KindInvalid, "canary"},
-		"want 0 to":                 {RotationSpec{Scope: all, Pause: -1}, apply.KindInvalid, "pause"},
+		"only in an emergency: set": {RotationSpec{Scope: all, OldKeyAction: keys.ActionRevoke}, apply.KindInvalid, "old"},
+		"only in an emergency, and": {RotationSpec{Scope: all, StoreCompromised: true}, apply.KindInvalid, "compromised"},
+		"not in a drill":            {RotationSpec{Scope: all, StoreCompromised: true, Drill: true}, apply.KindInvalid, "compromised"},
+		"the last of them 100":      {RotationSpec{Scope: all, CanaryStages: []uint8{1, 10}}, apply.KindInvalid, "canary"},
+		"rise to 100":               {RotationSpec{Scope: all, CanaryStages: []uint8{10, 1, 100}}, apply.KindInvalid, "canary"},
+		"want 0 to":                 {RotationSpec{Scope: all, PauseDuration: -1}, apply.KindInvalid, "pause"},
 	} {
 		w.refuse(start1(c.spec), c.kind, c.field, says)
 	}
-	w.refuse(ControlRotation{tok(99), RotationPause}, apply.KindNotFound, "id")
+	w.refuse(ControlRotation{tok(99), VerbPause}, apply.KindNotFound, "id")
 	for i := range maxPlainRotations {
-		w.must(StartRotation{tok(uint64(200 + i)), RotationSpec{Scope: all, Old: keys.ActionRetire}})
-		w.must(ControlRotation{tok(uint64(200 + i)), RotationPause})
+		w.must(StartRotation{tok(uint64(200 + i)), RotationSpec{Scope: all, OldKeyAction: keys.ActionRetire}})
+		w.must(ControlRotation{tok(uint64(200 + i)), VerbPause})
 	}
 	w.refuse(start1(RotationSpec{Scope: all}), apply.KindConflict, "scope", "let one end, or abort it")
 	w.must(start1(RotationSpec{Scope: all, Emergency: true}))
-	w.must(ControlRotation{tok(99), RotationAbort})
-	w.must(ControlRotation{tok(99), RotationAbort}) // again
+	w.must(ControlRotation{tok(99), VerbAbort})
+	w.must(ControlRotation{tok(99), VerbAbort}) // again
 	for i := range 2 * MaxRotations {
 		id := tok(uint64(300 + i))
-		w.must(StartRotation{id, RotationSpec{Scope: all, Emergency: true, Old: keys.ActionRetire}})
-		w.must(ControlRotation{id, RotationAbort})
+		w.must(StartRotation{id, RotationSpec{Scope: all, Emergency: true, OldKeyAction: keys.ActionRetire}})
+		w.must(ControlRotation{id, VerbAbort})
 	}
 	kept := 0
 	for range w.m.Rotations().All() {
@@ -392,12 +392,12 @@ func TestRotationsThatCannotBeAreRefused(t *testing.T) {
 func TestTenantHoldsNoPlacesOfOthersRotations(t *testing.T) {
 	w := manyOf(t, 1)
 	for i, scope := range []accounts.Scope{"tenant:acme", "tenant:acme", "tenant:zeta"} {
-		w.must(accounts.AddAccessToken{Access: accounts.AccessToken{ID: fmt.Sprint("t", i), Hash: [32]byte{byte(i + 1)}, Scope: scope}})
+		w.must(accounts.AddAccessToken{Token: accounts.AccessToken{ID: fmt.Sprint("t", i), Hash: [32]byte{byte(i + 1)}, Scope: scope}})
 	}
-	all := RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Old: keys.ActionRetire}
-	own := RotationSpec{Scope: RotationScope{Tenant: "acme"}, Emergency: true, Old: keys.ActionRetire, Canary: []uint8{1, 100}}
+	all := RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRetire}
+	own := RotationSpec{Scope: RotationScope{Tenant: "acme"}, Emergency: true, OldKeyAction: keys.ActionRetire, CanaryStages: []uint8{1, 100}}
 	w.must(StartRotation{tok(200), all})
-	w.must(ControlRotation{tok(200), RotationAbort})
+	w.must(ControlRotation{tok(200), VerbAbort})
 	for i := range maxTenantRotations {
 		w.who.Actor = fmt.Sprint("t", i%2)
 		w.must(StartRotation{tok(uint64(300 + i)), own})
@@ -407,7 +407,7 @@ func TestTenantHoldsNoPlacesOfOthersRotations(t *testing.T) {
 	w.must(StartRotation{tok(401), all})
 	w.who.Actor = "t0"
 	for i := range 2 * MaxRotations {
-		w.must(ControlRotation{tok(uint64(300 + i)), RotationAbort})
+		w.must(ControlRotation{tok(uint64(300 + i)), VerbAbort})
 		w.must(StartRotation{tok(uint64(300 + i + maxTenantRotations)), own})
 	}
 	w.who.Actor = "an admin's"
@@ -429,18 +429,18 @@ func TestTenantHoldsNoPlacesOfOthersRotations(t *testing.T) {
 // Many accounts together neither keep the platform from an emergency, nor push out its rotations.
 func TestManyTenantsHoldNoPlacesOfThePlatformsRotations(t *testing.T) {
 	w := manyOf(t, 1)
-	everybody := RotationSpec{Scope: RotationScope{All: true}, Old: keys.ActionRetire}
+	everybody := RotationSpec{Scope: RotationScope{All: true}, OldKeyAction: keys.ActionRetire}
 	w.must(StartRotation{tok(200), everybody})
-	w.must(ControlRotation{tok(200), RotationAbort})
+	w.must(ControlRotation{tok(200), VerbAbort})
 	start := func(i, n int, total uint32) StartRotation {
 		tenant := fmt.Sprint("free", i)
-		return StartRotation{tok(uint64(1000 + 10*i + n)), RotationSpec{Scope: RotationScope{Tenant: tenant}, Emergency: n > 0, Old: keys.ActionRetire, Canary: []uint8{1, 100}, Total: total}}
+		return StartRotation{tok(uint64(1000 + 10*i + n)), RotationSpec{Scope: RotationScope{Tenant: tenant}, Emergency: n > 0, OldKeyAction: keys.ActionRetire, CanaryStages: []uint8{1, 100}, Total: total}}
 	}
 	account := func(i int) {
 		tenant := fmt.Sprint("free", i)
 		w.who.Actor = ""
 		w.must(accounts.AddTenant{ID: tenant})
-		w.must(accounts.AddAccessToken{Access: accounts.AccessToken{ID: tenant, Hash: [32]byte{byte(i + 1)}, Scope: accounts.Scope("tenant:" + tenant)}})
+		w.must(accounts.AddAccessToken{Token: accounts.AccessToken{ID: tenant, Hash: [32]byte{byte(i + 1)}, Scope: accounts.Scope("tenant:" + tenant)}})
 		w.who.Actor = tenant
 	}
 	account(0)
@@ -449,19 +449,19 @@ func TestManyTenantsHoldNoPlacesOfThePlatformsRotations(t *testing.T) {
 		account(i)
 		for n := range maxTenantRotations {
 			c := start(i, n, 2)
-			if r := w.do(c); r.Refusal == nil && i%2 == 0 {
-				w.must(ControlRotation{c.ID, RotationAbort})
+			if r := w.do(c); r.Rejection == nil && i%2 == 0 {
+				w.must(ControlRotation{c.ID, VerbAbort})
 			}
 		}
 	}
 	account(MaxRotations)
 	w.must(start(MaxRotations, 1, 1)) // one with little left to do made way
-	if r, ok := w.m.Rotations().Get(large.ID); !ok || r.Ended() {
+	if r, ok := w.m.Rotations().Get(large.ID); !ok || r.HasEnded() {
 		t.Error("the rotation of an agency ended because strangers have many")
 	}
 	w.who.Actor = ""
 	for i := range MaxRotations + 1 {
-		w.must(accounts.DropAccessToken{ID: fmt.Sprint("free", i)})
+		w.must(accounts.RevokeAccessToken{ID: fmt.Sprint("free", i)})
 	}
 	w.who.Actor = "an admin's"
 	for i := range maxPlainRotations {
@@ -484,20 +484,20 @@ func TestPausedEmergenciesOfStrangersLeavePlacesForPlannedRotations(t *testing.T
 		tenant := fmt.Sprint("free", i)
 		w.who.Actor = ""
 		w.must(accounts.AddTenant{ID: tenant})
-		w.must(accounts.AddAccessToken{Access: accounts.AccessToken{ID: tenant, Hash: [32]byte{byte(i + 1)}, Scope: accounts.Scope("tenant:" + tenant)}})
+		w.must(accounts.AddAccessToken{Token: accounts.AccessToken{ID: tenant, Hash: [32]byte{byte(i + 1)}, Scope: accounts.Scope("tenant:" + tenant)}})
 		w.who.Actor = tenant
-		spec := RotationSpec{Scope: RotationScope{Tenant: tenant}, Emergency: i < strangers, Old: keys.ActionRetire, Canary: []uint8{1, 100}}
+		spec := RotationSpec{Scope: RotationScope{Tenant: tenant}, Emergency: i < strangers, OldKeyAction: keys.ActionRetire, CanaryStages: []uint8{1, 100}}
 		for n := range maxTenantRotations {
 			c := StartRotation{tok(uint64(1000 + 10*i + n)), spec}
 			w.must(c)
 			if i < strangers {
-				w.must(ControlRotation{c.ID, RotationPause})
+				w.must(ControlRotation{c.ID, VerbPause})
 			}
 		}
 	}
 	open := 0
 	for r := range w.m.Rotations().All() {
-		if !r.Ended() {
+		if !r.HasEnded() {
 			open++
 		}
 	}
@@ -510,23 +510,23 @@ func TestPausedEmergenciesOfStrangersLeavePlacesForPlannedRotations(t *testing.T
 // alone would have been told.
 func TestRotationSumsUntilWhenOldKeysAreExposed(t *testing.T) {
 	policy := spec().Policy
-	retires := int64((policy.SignerHold + policy.Retire) / time.Second)
-	for action, after := range map[keys.OldKeyAction]int64{keys.ActionRevoke: 0, keys.ActionSwitch: int64(keys.DefaultPolicy().EmergencyWait.Seconds()), keys.ActionRetire: retires} {
+	retires := int64((policy.SignerCacheTTL + policy.RetireInterval) / time.Second)
+	for action, after := range map[keys.OldKeyAction]int64{keys.ActionRevoke: 0, keys.ActionRevokeWhenSwitched: int64(keys.DefaultPolicy().EmergencyTimeout.Seconds()), keys.ActionRetire: retires} {
 		w := manyOf(t, 4)
-		w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Old: action, Canary: []uint8{50, 100}, Total: 4}))
+		w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: action, CanaryStages: []uint8{50, 100}, Total: 4}))
 		first := w.at
-		if r := w.advance(); r.Exposed != first+after+keys.TTLLong {
-			t.Errorf("%s: exposed until %d, want %d", action, r.Exposed, first+after+keys.TTLLong)
+		if r := w.advance(); r.ExposedUntil != first+after+keys.TTLLong {
+			t.Errorf("%s: exposed until %d, want %d", action, r.ExposedUntil, first+after+keys.TTLLong)
 		}
 		w.later(600)
-		w.must(ControlRotation{tok(99), RotationResume})
+		w.must(ControlRotation{tok(99), VerbResume})
 		w.advance()
 		latest := int64(0)
 		for d := range w.m.Domains(ID{}) {
 			latest = max(latest, d.Ring().ExposedUntil(1, policy))
 		}
-		if r := w.rotation(); r.Exposed != w.at+after+keys.TTLLong || r.Exposed != latest {
-			t.Errorf("%s: exposed until %d, the latest domain until %d", action, r.Exposed, latest)
+		if r := w.rotation(); r.ExposedUntil != w.at+after+keys.TTLLong || r.ExposedUntil != latest {
+			t.Errorf("%s: exposed until %d, the latest domain until %d", action, r.ExposedUntil, latest)
 		}
 	}
 }
@@ -534,39 +534,39 @@ func TestRotationSumsUntilWhenOldKeysAreExposed(t *testing.T) {
 func TestKeyThatIsPutOffExposesItsRotationForLonger(t *testing.T) {
 	for what, scope := range map[string]RotationScope{"all": {All: true}, "tenant": {Tenant: "acme"}, "list": {Domains: []ID{tok(1)}}} {
 		w := manyOf(t, 2)
-		w.must(start1(RotationSpec{Scope: scope, Emergency: true, Old: keys.ActionRetire, Total: 2}))
-		planned := w.advance().Exposed
+		w.must(start1(RotationSpec{Scope: scope, Emergency: true, OldKeyAction: keys.ActionRetire, Total: 2}))
+		planned := w.advance().ExposedUntil
 		w.later(planned - keys.TTLLong - w.at)
 		w.must(StepKey{Domain: tok(1), Step: keys.Step{
-			Kind: keys.StepRevoke, Algorithm: keys.RSA2048, Key: 1, Usage: &keys.Usage{Complete: true, AskedAt: w.at - 60},
+			Kind: keys.StepRevoke, Algorithm: keys.RSA2048, KeyID: 1, Usage: &keys.Usage{Complete: true, LastQueryAt: w.at - 60},
 		}})
-		k, _ := w.domain(tok(1)).Ring().ByID(1)
-		if r := w.rotation(); k.RetiredUntil <= w.at || r.Exposed != k.RetiredUntil+keys.TTLLong {
-			t.Errorf("%s: is retired until %d, exposed until %d, planned %d", what, k.RetiredUntil, r.Exposed, planned)
+		k, _ := w.domain(tok(1)).Ring().KeyByID(1)
+		if r := w.rotation(); k.InUseUntil <= w.at || r.ExposedUntil != k.InUseUntil+keys.TTLLong {
+			t.Errorf("%s: is retired until %d, exposed until %d, planned %d", what, k.InUseUntil, r.ExposedUntil, planned)
 		}
 	}
 }
 
 func TestRotationCountsOlderKeysRevokedForTheirSlots(t *testing.T) {
 	w := manyOf(t, 4) // two in slots
-	w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Old: keys.ActionRetire, Total: 4}))
+	w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRetire, Total: 4}))
 	w.advance()
 	w.later(3 * 3600)
 	w.refill()
 	w.later(3 * 3600)
 	w.refill()
-	second := StartRotation{tok(98), RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Old: keys.ActionRetire, Total: 4}}
+	second := StartRotation{tok(98), RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRetire, Total: 4}}
 	w.must(second)
 	w.must(AdvanceRotation{tok(98)})
 	r, _ := w.m.Rotations().Get(tok(98))
-	if w.rotation().ForSlot != 0 || r.ForSlot != 2 || w.stageOf(tok(2), 1) != keys.Revoked || w.stageOf(tok(1), 1) != keys.Retired {
-		t.Errorf("%d older keys revoked, first rotation %d; %s and %s", r.ForSlot, w.rotation().ForSlot, w.stageOf(tok(2), 1), w.stageOf(tok(1), 1))
+	if w.rotation().RevokedForSlot != 0 || r.RevokedForSlot != 2 || w.stageOf(tok(2), 1) != keys.Revoked || w.stageOf(tok(1), 1) != keys.Retired {
+		t.Errorf("%d older keys revoked, first rotation %d; %s and %s", r.RevokedForSlot, w.rotation().RevokedForSlot, w.stageOf(tok(2), 1), w.stageOf(tok(1), 1))
 	}
 }
 
 func BenchmarkRotationApply(b *testing.B) {
 	w := manyOf(b, rotateShare)
-	w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Old: keys.ActionRevoke, Total: rotateShare}))
+	w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRevoke, Total: rotateShare}))
 	one := []Entry{{At: w.at, Actor: "rotator", Command: AdvanceRotation{tok(99)}}}
 	b.ReportAllocs()
 	for b.Loop() {
@@ -578,17 +578,17 @@ func BenchmarkRotationApply(b *testing.B) {
 // A stage holds and goes on by itself after a while, unless somebody says to stop.
 func TestPauseEndsTheHoldBetweenStages(t *testing.T) {
 	w := manyOf(t, 20)
-	w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Canary: []uint8{10, 100}, Pause: 600, Total: 20}))
-	if r := w.advance(); r.Begun != 2 || r.PausedAt == 0 {
+	w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, CanaryStages: []uint8{10, 100}, PauseDuration: 600, Total: 20}))
+	if r := w.advance(); r.Started != 2 || r.PausedAt == 0 {
 		t.Fatalf("%+v", r)
 	}
-	w.must(ControlRotation{tok(99), RotationPause})
+	w.must(ControlRotation{tok(99), VerbPause})
 	w.later(day)
-	if r := w.advance(); r.Begun != 2 || r.State != RotationPaused {
+	if r := w.advance(); r.Started != 2 || r.State != RotationPaused {
 		t.Fatalf("paused: %+v", r)
 	}
-	w.must(ControlRotation{tok(99), RotationResume})
-	if r := w.advance(); r.Begun != 20 || r.State != RotationDone {
+	w.must(ControlRotation{tok(99), VerbResume})
+	if r := w.advance(); r.Started != 20 || r.State != RotationDone {
 		t.Errorf("resumed: %+v", r)
 	}
 }
@@ -598,13 +598,13 @@ func TestWayBackThatWasAbortedGoesOn(t *testing.T) {
 	w := manyOf(t, 3)
 	w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Total: 3}))
 	w.advance()
-	w.must(ControlRotation{tok(99), RotationRollback})
-	w.must(ControlRotation{tok(99), RotationAbort})
-	if r := w.advance(); r.State != RotationAborted || r.Returned != 0 {
+	w.must(ControlRotation{tok(99), VerbRollback})
+	w.must(ControlRotation{tok(99), VerbAbort})
+	if r := w.advance(); r.State != RotationAborted || r.RolledBack != 0 {
 		t.Fatalf("%+v", r)
 	}
-	w.must(ControlRotation{tok(99), RotationRollback})
-	if r := w.advance(); r.State != RotationDone || r.Returned != 3 {
+	w.must(ControlRotation{tok(99), VerbRollback})
+	if r := w.advance(); r.State != RotationDone || r.RolledBack != 3 {
 		t.Errorf("%+v", r)
 	}
 }
@@ -613,6 +613,6 @@ func TestWayBackThatWasAbortedGoesOn(t *testing.T) {
 func TestRotationThatRevokedIsNotRolledBack(t *testing.T) {
 	w := manyOf(t, 3)
 	w.who.Reason = "leaked"
-	w.must(start1(RotationSpec{Emergency: true, Old: keys.ActionRevoke, Scope: RotationScope{All: true}}))
-	w.refuse(ControlRotation{tok(99), RotationRollback}, apply.KindConflict, "id", "revoked key never signs again")
+	w.must(start1(RotationSpec{Emergency: true, OldKeyAction: keys.ActionRevoke, Scope: RotationScope{All: true}}))
+	w.refuse(ControlRotation{tok(99), VerbRollback}, apply.KindConflict, "id", "revoked key never signs again")
 }

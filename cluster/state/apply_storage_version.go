@@ -32,17 +32,17 @@ func (w clusterRules) setStorageVersion(c SetStorageVersion) Result {
 		}
 	}
 	w.versionPinned = pinned
-	f := apply.NewFacts()
-	f.Number("storage_version", int64(w.storageVersion()))
-	f.Flag("pinned", pinned)
-	w.Tell("cluster.storage_version_changed", "", f)
+	f := apply.NewEventData()
+	f.AddInt("storage_version", int64(w.storageVersion()))
+	f.AddBool("pinned", pinned)
+	w.Emit("cluster.storage_version_changed", "", f)
 	return done
 }
 
 // raiseStorageVersion makes the answers of pools and platform zones by the rules of the new storage version, because
 // every node makes them anew when it starts. Domains keep their answers until they change: there
 // may be a million. When their keys are due is looked up again, in parts.
-func (w *writer) raiseStorageVersion(l StorageVersion) *apply.Refusal {
+func (w *writer) raiseStorageVersion(l StorageVersion) *apply.Rejection {
 	before := w.tables
 	w.tables = before.fork()
 	w.version = l
@@ -57,4 +57,4 @@ func (w *writer) raiseStorageVersion(l StorageVersion) *apply.Refusal {
 func (t *tables) storageVersion() uint16 { return max(t.version.Number, FirstStorageVersion.Number) }
 
 // StorageVersionPinned says whether an operator pinned the storage version.
-func (m Machine) StorageVersionPinned() bool { return m.tables().versionPinned }
+func (m State) StorageVersionPinned() bool { return m.tables().versionPinned }

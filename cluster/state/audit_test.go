@@ -18,14 +18,14 @@ import (
 )
 
 // entries are the changes that a machine remembers.
-func entriesOf(m Machine) []*audit.Event { return slices.Collect(m.Audit().After(0)) }
+func entriesOf(m State) []*audit.Event { return slices.Collect(m.AuditLog().EventsAfter(0)) }
 
 func TestEveryChangeIsInTheAudit(t *testing.T) {
 	w := unverified(t)
 	w.who = Entry{Actor: "a1", Source: "192.0.2.9", Reason: "new customer"}
-	before, _ := w.m.Audit().Head()
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
-	got := slices.Collect(w.m.Audit().After(before))
+	before, _ := w.m.AuditLog().Head()
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
+	got := slices.Collect(w.m.AuditLog().EventsAfter(before))
 	if len(got) != 1 {
 		t.Fatalf("%d entries for one change", len(got))
 	}
@@ -42,17 +42,17 @@ func TestEveryChangeIsInTheAudit(t *testing.T) {
 
 func TestRefusalsAndWhatWasSoAlreadyAreNotInTheAudit(t *testing.T) {
 	w := newWorld(t)
-	before, _ := w.m.Audit().Head()
-	w.refuse(platform.DropPool{ID: "nobody"}, apply.KindNotFound, "pool")
+	before, _ := w.m.AuditLog().Head()
+	w.refuse(platform.RemovePool{ID: "nobody"}, apply.KindNotFound, "pool")
 	w.must(accounts.AddTenant{ID: "acme", Name: "Acme"})
-	if after, _ := w.m.Audit().Head(); after != before {
+	if after, _ := w.m.AuditLog().Head(); after != before {
 		t.Errorf("%d entries for nothing", after-before)
 	}
 }
 
 // told are the events of a domain after some change, as "type data".
 func (w *world) told(id ID, after uint64) (list []string) {
-	for e := range w.m.Audit().Of(id.String()) {
+	for e := range w.m.AuditLog().EventsOfDomain(id.String()) {
 		if e.Seq > after {
 			list = append(list, e.Type+" "+string(e.Data))
 		}
@@ -69,8 +69,8 @@ func (w *world) requireTold(id ID, after uint64, want ...string) {
 
 func TestEachKeyWhoseStageChangesIsTold(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "customer.test", zone.CNAME, "acme"))
-	before, _ := w.m.Audit().Head()
+	w.must(domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme"))
+	before, _ := w.m.AuditLog().Head()
 	w.must(RevokeKey{Domain: tok(1), Selector: "k2"})
 	w.requireTold(tok(1), before, `key.revoked {"selector":"acme2-cxas","stage":"revoked","algorithm":"rsa2048"}`)
 	w.later(10 * day)
@@ -83,9 +83,9 @@ func TestEachKeyWhoseStageChangesIsTold(t *testing.T) {
 
 func TestDomainThatEndsIsNamedInTheAudit(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "customer.test", zone.CNAME, "acme"))
+	w.must(domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme"))
 	w.who.Reason = "fraud"
-	w.must(LeaveDomain{ID: tok(1), Now: true})
+	w.must(DeleteDomain{ID: tok(1), Immediate: true})
 	last := entriesOf(w.m)[len(entriesOf(w.m))-1]
 	if last.Type != "domain.removed" || last.Domain != "customer.test" || last.Tenant != "acme" || last.Reason != "fraud" {
 		t.Errorf("%+v", last)
@@ -96,8 +96,8 @@ func TestDomainThatEndsIsNamedInTheAudit(t *testing.T) {
 func TestChangesOfATenantsTokensAreTheTenants(t *testing.T) {
 	for scope, tenant := range map[accounts.Scope]string{"tenant:acme": "acme", accounts.ScopeSigner: ""} {
 		w := newWorld(t)
-		w.must(accounts.AddAccessToken{Access: accounts.AccessToken{ID: "t1", Hash: [32]byte{1}, Scope: scope}})
-		w.must(accounts.DropAccessToken{ID: "t1"})
+		w.must(accounts.AddAccessToken{Token: accounts.AccessToken{ID: "t1", Hash: [32]byte{1}, Scope: scope}})
+		w.must(accounts.RevokeAccessToken{ID: "t1"})
 		told := entriesOf(w.m)
 		told = told[len(told)-2:]
 		if told[0].Type != "token.added" || told[1].Type != "token.revoked" || told[0].Tenant != tenant || told[1].Tenant != tenant {
@@ -116,14 +116,14 @@ func TestAuditHoldsNoSecrets(t *testing.T) {
 	}
 	w.later(day)
 	w.must(nodes.SetCookieSecret{Secret: secretOf(7)})
-	for e := range w.m.Audit().After(0) {
+	for e := range w.m.AuditLog().EventsAfter(0) {
 		text := fmt.Sprintf("%+v %s", *e, e.Data)
 		for _, secret := range []string{"sealed key", "AAAA", "BBBB", strings.Repeat("\x07", 4), string(make([]byte, 8))} {
 			if strings.Contains(text, secret) {
 				t.Errorf("%q is in %q", secret, text)
 			}
 		}
-		if len(e.Data) > apply.MaxEventData+300 {
+		if len(e.Data) > apply.MaxEventDataSize+300 {
 			t.Errorf("an event with %d bytes of data: %s", len(e.Data), text)
 		}
 	}
@@ -177,7 +177,7 @@ func TestChangesOfASubjectAreItsOwn(t *testing.T) {
 	w.claim(1, "send.customer1.example", "acme")
 	w.who.Reason = "as for " + tok(1).String()
 	w.claim(2, "send.customer2.example", "acme")
-	found := slices.Collect(w.m.Audit().Of(tok(1).String()))
+	found := slices.Collect(w.m.AuditLog().EventsOfDomain(tok(1).String()))
 	if len(found) != 1 || found[0].Domain != "send.customer1.example" {
 		t.Errorf("%d changes: %+v", len(found), found)
 	}

@@ -13,9 +13,9 @@ import (
 // customers appear at the secondary by themselves, and those of customers who left disappear.
 
 // CatalogRecords walks all records of the catalog but its SOA record.
-func (m Machine) CatalogRecords() iter.Seq[zone.RRset] {
+func (m State) CatalogRecords() iter.Seq[zone.RRset] {
 	return func(yield func(zone.RRset) bool) {
-		for _, s := range zone.CatalogHead() {
+		for _, s := range zone.CatalogBaseRecords() {
 			if !yield(s) {
 				return
 			}
@@ -35,7 +35,7 @@ func memberRecord(apex zone.Name) zone.RRset {
 }
 
 // CatalogChanges says which records turn the catalog of an older machine into this one's; false: send all of it.
-func (m Machine) CatalogChanges(old Machine) (removed, added []zone.RRset, ok bool) {
+func (m State) CatalogChanges(old State) (removed, added []zone.RRset, ok bool) {
 	is, was := m.tables(), old.tables()
 	ids, ok := changedDomains(is, was)
 	if !ok {
@@ -54,12 +54,12 @@ func (m Machine) CatalogChanges(old Machine) (removed, added []zone.RRset, ok bo
 }
 
 // DelegatedZone is a delegated zone as it is answered; ok is false if there is none of this name.
-func (m Machine) DelegatedZone(apex zone.Name) (soa zone.RRset, records []zone.RRset, ok bool) {
+func (m State) DelegatedZone(apex zone.Name) (soa zone.RRset, records []zone.RRset, ok bool) {
 	for _, d := range m.DomainsNamed(apex) {
-		if d.Branch.Zone() != apex {
+		if d.Answers.Zone() != apex {
 			continue
 		}
-		for _, s := range m.Served(d) { // its names in platform zones are among them
+		for _, s := range m.ServedRRsets(d) { // its names in platform zones are among them
 			switch {
 			case s.Owner == apex && s.Type == zone.TypeSOA:
 				soa, ok = s, true
@@ -73,7 +73,7 @@ func (m Machine) DelegatedZone(apex zone.Name) (soa zone.RRset, records []zone.R
 }
 
 // DelegatedSince lists the delegated zones that changed since an older machine.
-func (m Machine) DelegatedSince(old Machine) (list []platform.Followed) {
+func (m State) DelegatedZonesChangedSince(old State) (list []platform.ZoneSerial) {
 	is, was := m.tables(), old.tables()
 	pools := make(map[uint32]*platform.Pool) // by number
 	raised := make(map[uint32]bool)          // pools whose serial, which is a part of all its domains' serials, changed
@@ -88,13 +88,13 @@ func (m Machine) DelegatedSince(old Machine) (list []platform.Followed) {
 			return
 		}
 		if apex := r.branch.Zone(); apex != "" {
-			list = append(list, platform.Followed{Apex: apex, Serial: r.branch.Serial() + pools[r.branch.Pool()].Serial})
+			list = append(list, platform.ZoneSerial{Apex: apex, Serial: r.branch.Serial() + pools[r.branch.Pool()].Serial})
 		}
 	}
 	if len(raised) > 0 {
 		is.domains.Scan(func(id string, r record) bool { visit(id, r); return true })
 	} else {
-		is.domains.Since(&was.domains, visit)
+		is.domains.ScanChanged(&was.domains, visit)
 	}
 	return list
 }
@@ -103,8 +103,8 @@ func (m Machine) DelegatedSince(old Machine) (list []platform.Followed) {
 // secondary that has not copied the zone yet may say that they don't exist: it has the zone as it was before, or the one
 // above it.
 func (t *tables) copiedFirst(d *Domain, ring keys.Ring, since int64) keys.Ring {
-	if d.Mode != zone.Delegated || !t.zones.CopiesDelegated() {
+	if d.Mode != zone.ModeDelegated || !t.zones.HasDelegatedSecondary() {
 		return ring
 	}
-	return ring.Reconfirm(since, t.time)
+	return ring.RequireReconfirmation(since, t.time)
 }

@@ -13,20 +13,20 @@ import (
 // fleet is a machine with its published tree, changed as a node changes them.
 type fleet struct {
 	testing.TB
-	m    Machine
-	tree *zone.Tree
+	m    State
+	tree *zone.Index
 	next uint64 // number of the last domain
 }
 
 func newFleet(t testing.TB, domains int) *fleet {
-	f := &fleet{TB: t, m: newWorld(t).m, tree: zone.NewTree()}
+	f := &fleet{TB: t, m: newWorld(t).m, tree: zone.NewIndex()}
 	e := f.tree.Edit()
 	f.m.PublishAll(e)
 	e.Commit()
-	f.apply(SetSettings{Settings: Settings{ClusterID: "test", VerificationOff: true}})
+	f.apply(SetSettings{Settings: Settings{ClusterID: "test", VerificationDisabled: true}})
 	for domains > 0 {
 		var batch []Command
-		for range min(domains, MaxBatch) {
+		for range min(domains, MaxBatchCommands) {
 			batch = append(batch, f.claim())
 		}
 		domains -= len(batch)
@@ -38,9 +38,9 @@ func newFleet(t testing.TB, domains int) *fleet {
 // claim is the next domain, every tenth a zone of its own.
 func (f *fleet) claim() AddDomain {
 	f.next++
-	mode := zone.CNAME
+	mode := zone.ModeCNAME
 	if f.next%10 == 0 {
-		mode = zone.Delegated
+		mode = zone.ModeDelegated
 	}
 	return domainOf(tok(f.next), fmt.Sprintf("send.customer-%09d.test", f.next), mode, "acme")
 }
@@ -54,8 +54,8 @@ func (f *fleet) apply(commands ...Command) {
 	}
 	next, results, delta := f.m.Apply(f.m.Index()+1, entries)
 	for i, r := range results {
-		if r.Refusal != nil {
-			f.Fatalf("%T: %s", commands[i], r.Refusal.Message)
+		if r.Rejection != nil {
+			f.Fatalf("%T: %s", commands[i], r.Rejection.Message)
 		}
 	}
 	e := f.tree.Edit()
@@ -124,8 +124,8 @@ func changeWork(t *testing.T, size int) [4]work {
 	for i := range fleetSample {
 		c := f.claim()
 		add = append(add, c)
-		rotate = append(rotate, StepKey{Domain: c.ID, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, Key: 2}})
-		remove = append(remove, LeaveDomain{ID: c.ID, Now: true})
+		rotate = append(rotate, StepKey{Domain: c.ID, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}})
+		remove = append(remove, DeleteDomain{ID: c.ID, Immediate: true})
 		says := spec()
 		says.SPF = append(says.SPF, fmt.Sprintf("ip4:198.51.100.%d", i))
 		pool = append(pool, platform.PutPool{ID: "default", Spec: says})

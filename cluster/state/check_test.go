@@ -19,7 +19,7 @@ func (w *world) checkIndexes() {
 	checkMachine(w.t, w.m)
 }
 
-func checkMachine(t failer, m Machine) {
+func checkMachine(t failer, m State) {
 	t.Helper()
 	written := snapshot(t, m)
 	again, err := ReadSnapshot(bytes.NewReader(written))
@@ -29,7 +29,7 @@ func checkMachine(t failer, m Machine) {
 	if !bytes.Equal(snapshot(t, again), written) {
 		t.Fatal("the snapshot of the snapshot differs")
 	}
-	loaded, err := LoadSnapshot(bytes.NewReader(written), Machine{})
+	loaded, err := LoadSnapshot(bytes.NewReader(written), State{})
 	if err != nil {
 		t.Fatalf("its snapshot does not load: %v", err)
 	}
@@ -37,7 +37,7 @@ func checkMachine(t failer, m Machine) {
 	if err != nil {
 		t.Fatalf("its snapshot does not load beside it: %v", err)
 	}
-	for _, other := range []Machine{again, loaded, near} {
+	for _, other := range []State{again, loaded, near} {
 		compareMachines(t, m, other)
 	}
 	checkOwners(t, m)
@@ -47,7 +47,7 @@ func checkMachine(t failer, m Machine) {
 }
 
 // checkSigners finds out by the rules, for the names of all domains and those around them, who signs.
-func checkSigners(t failer, m Machine) {
+func checkSigners(t failer, m State) {
 	t.Helper()
 	var all []*Domain
 	senders := map[string]Sender{"": AnySender(), "nobody at all": {}}
@@ -66,7 +66,7 @@ func checkSigners(t failer, m Machine) {
 	for n := range from {
 		for who, sender := range senders {
 			want, why := signerByTheRules(m, all, n, sender)
-			got, gotWhy := m.SignerFor(n, sender)
+			got, gotWhy := m.SigningDomainFor(n, sender)
 			if why != gotWhy || (want == nil) != (got == nil) || want != nil && want.ID != got.ID {
 				t.Fatalf("%s signs for %s, sent by %q (%d), want %s (%d)", idOfAny(got), n, who, gotWhy, idOfAny(want), why)
 			}
@@ -82,7 +82,7 @@ func idOfAny(d *Domain) string {
 }
 
 // signerByTheRules is SignerFor without an index.
-func signerByTheRules(m Machine, all []*Domain, from zone.Name, s Sender) (best *Domain, why Unsigned) {
+func signerByTheRules(m State, all []*Domain, from zone.Name, s Sender) (best *Domain, why UnsignedReason) {
 	var above, below []*Domain // the domains of the senders that sign for the name
 	silenced, silencedBelow := false, false
 	for _, d := range all {
@@ -90,9 +90,9 @@ func signerByTheRules(m Machine, all []*Domain, from zone.Name, s Sender) (best 
 			continue
 		}
 		allowed := s.AnyPool || slices.Contains(s.Pools, d.Pool)
-		reaches := d.Name != from && d.Name.In(from) && d.ProvenAt != 0 && d.Reach != 0 && from.Labels() >= int(d.Reach) && from.Labels() >= int(d.Limit)
+		reaches := d.Name != from && d.Name.In(from) && d.VerifiedAt != 0 && d.ScopeLabels != 0 && from.NumLabels() >= int(d.ScopeLabels) && from.NumLabels() >= int(d.ScopeLimitLabels)
 		tenant, _ := m.Accounts().Tenant(d.Tenant)
-		switch proven := d.State == Verified || d.State == Degraded; {
+		switch proven := d.State == DomainVerified || d.State == DomainDegraded; {
 		case tenant.Suspended:
 			silenced = silenced || proven && from.In(d.Name)
 			silencedBelow = silencedBelow || proven && reaches
@@ -101,16 +101,16 @@ func signerByTheRules(m Machine, all []*Domain, from zone.Name, s Sender) (best 
 			above = append(above, d)
 		case proven && reaches:
 			below = append(below, d)
-		case d.State == Pending || d.State == Lost:
+		case d.State == DomainPending || d.State == DomainLost:
 			for n := from; n != zone.Root; n = n.Parent() {
-				if d.Name.In(n) && (d.Name == n || n.In(d.WillSignUpTo(d.Registrable))) {
-					why = Awaited
+				if d.Name.In(n) && (d.Name == n || n.In(d.ExpectedSigningScope(d.RegisteredDomain))) {
+					why = UnsignedAwaitingRecords
 				}
 			}
 		}
 	}
 	if silenced {
-		return nil, Silenced
+		return nil, UnsignedSuspended
 	}
 	if !silencedBelow {
 		above = append(above, below...)
@@ -119,33 +119,33 @@ func signerByTheRules(m Machine, all []*Domain, from zone.Name, s Sender) (best 
 		return cmp.Or(slices.Compare(rankOf(a, from), rankOf(b, from)), cmp.Compare(a.ID.key(), b.ID.key()))
 	})
 	if len(above) > 0 {
-		return above[0], NoSigner
+		return above[0], UnsignedNoDomain
 	}
 	return nil, why
 }
 
 // rankOf has the smallest first: a key that receivers find, the closest name, verified first.
 func rankOf(d *Domain, from zone.Name) []int64 {
-	unseen, apart := int64(1), int64(d.Name.Labels()-from.Labels())
-	if d.Verifiable() {
+	unseen, apart := int64(1), int64(d.Name.NumLabels()-from.NumLabels())
+	if d.IsVerifiable() {
 		unseen = 0
 	}
-	return []int64{unseen, max(apart, -apart), d.ProvenAt}
+	return []int64{unseen, max(apart, -apart), d.VerifiedAt}
 }
 
 // checkStates counts the domains in each state and those that wait for records, and lists the names
 // above domains that these sign for.
-func checkStates(t failer, m Machine) {
+func checkStates(t failer, m State) {
 	t.Helper()
-	var states [Lost + 1]int
+	var states [DomainLost + 1]int
 	waiting, above := make(map[ID]int64), make(map[string]bool)
 	answers := make(map[zone.Name]ID)
 	for d := range m.Domains(ID{}) {
 		states[d.State]++
 		switch d.State {
-		case Pending:
-			waiting[d.ID] = d.GoneAt - pendingFor
-		case Lost:
+		case DomainPending:
+			waiting[d.ID] = d.DeleteAt - pendingFor
+		case DomainLost:
 			waiting[d.ID] = d.CreatedAt
 			for _, s := range d.proofs() {
 				waiting[d.ID] = max(waiting[d.ID], s.Since)
@@ -156,13 +156,13 @@ func checkStates(t failer, m Machine) {
 				above[nameKey(n, d.ID)] = true
 			}
 		}
-		if ends := d.State == Pending || d.State == Leaving; (d.GoneAt != 0) != ends || (d.LeavingAt != 0) != (d.State == Leaving) {
-			t.Fatalf("domain %s is %s since %d, gone at %d", d.ID, d.State, d.LeavingAt, d.GoneAt)
+		if ends := d.State == DomainPending || d.State == DomainDeleting; (d.DeleteAt != 0) != ends || (d.DeletingSince != 0) != (d.State == DomainDeleting) {
+			t.Fatalf("domain %s is %s since %d, gone at %d", d.ID, d.State, d.DeletingSince, d.DeleteAt)
 		}
-		if signs := d.State == Verified || d.State == Degraded; signs && d.ProvenAt == 0 || d.State == Pending && d.ProvenAt != 0 {
-			t.Fatalf("domain %s is %s, verified at %d", d.ID, d.State, d.ProvenAt)
+		if signs := d.State == DomainVerified || d.State == DomainDegraded; signs && d.VerifiedAt == 0 || d.State == DomainPending && d.VerifiedAt != 0 {
+			t.Fatalf("domain %s is %s, verified at %d", d.ID, d.State, d.VerifiedAt)
 		}
-		if d.Mode == zone.Delegated && d.ProvenAt != 0 {
+		if d.Mode == zone.ModeDelegated && d.VerifiedAt != 0 {
 			if other, ok := answers[d.Name]; ok {
 				t.Fatalf("domains %s and %s both answer %s", other, d.ID, d.Name)
 			}
@@ -175,7 +175,7 @@ func checkStates(t failer, m Machine) {
 		}
 	}
 	last := int64(0)
-	for w := range m.Waiting(Waiting{}) {
+	for w := range m.WaitingDomains(WaitingDomain{}) {
 		if since, ok := waiting[w.Domain]; !ok || since != w.Since || since < last {
 			t.Fatalf("domain %s waits since %d by the index, after one since %d; by its state since %d", w.Domain, w.Since, last, since)
 		}
@@ -198,7 +198,7 @@ func checkStates(t failer, m Machine) {
 }
 
 // compareMachines holds all that the second keeps to what the first does.
-func compareMachines(t failer, m, again Machine) {
+func compareMachines(t failer, m, again State) {
 	t.Helper()
 	a, b := m.tables(), again.tables()
 	for _, c := range []struct{ what, kept, follows string }{
@@ -220,19 +220,19 @@ func compareMachines(t failer, m, again Machine) {
 }
 
 // checkRotations counts again what rotations say of their domains.
-func checkRotations(t failer, m Machine) {
+func checkRotations(t failer, m State) {
 	t.Helper()
 	waiting, refilling, needs := map[uint32]uint32{}, map[uint32]uint32{}, map[uint32]uint32{}
 	for d := range m.Domains(ID{}) {
 		ring := d.Ring()
 		if waitsForCustomer(ring) {
-			needs[ring.Rotation]++
+			needs[ring.BulkRotation]++
 		}
 		switch partOf(ring) {
 		case partWaits:
-			waiting[ring.Rotation]++
+			waiting[ring.BulkRotation]++
 		case partRefills:
-			refilling[ring.Rotation]++
+			refilling[ring.BulkRotation]++
 		}
 	}
 	for r := range m.Rotations().All() {
@@ -242,11 +242,11 @@ func checkRotations(t failer, m Machine) {
 		if r.Waiting != waiting[r.Number] || r.Refilling != refilling[r.Number] {
 			t.Fatalf("rotation %d says %d wait and %d lack a standby, but it is %d and %d", r.Number, r.Waiting, r.Refilling, waiting[r.Number], refilling[r.Number])
 		}
-		if r.Begun != r.Waiting+r.Switched+r.Skipped+r.Dropped {
-			t.Fatalf("rotation %d began with %d domains, but %d wait, %d switched, %d were skipped, %d dropped", r.Number, r.Begun, r.Waiting, r.Switched, r.Skipped, r.Dropped)
+		if r.Started != r.Waiting+r.Switched+r.Skipped+r.Dropped {
+			t.Fatalf("rotation %d began with %d domains, but %d wait, %d switched, %d were skipped, %d dropped", r.Number, r.Started, r.Waiting, r.Switched, r.Skipped, r.Dropped)
 		}
 		// A planned rotation ends without the domains that wait for their customers: see Rotation.Held.
-		if r.State == RotationDone && r.Emergency && r.Waiting > 0 && !r.Back {
+		if r.State == RotationDone && r.Emergency && r.Waiting > 0 && !r.RollingBack {
 			t.Fatalf("emergency %d is done, but %d domains wait", r.Number, r.Waiting)
 		}
 	}
@@ -299,25 +299,25 @@ func counts(t *tables) string {
 	var b strings.Builder
 	uses := func(of any, field string) int64 { return reflect.ValueOf(of).Elem().FieldByName(field).Int() }
 	for p := range t.zones.Pools() {
-		fmt.Fprintln(&b, "pool", p.ID, p.Domains(), uses(p, "slots"))
+		fmt.Fprintln(&b, "pool", p.ID, p.DomainCount(), uses(p, "slots"))
 	}
 	for s := range t.zones.NameServers() {
 		fmt.Fprintln(&b, "server", s.Label, uses(s, "domains"))
 	}
 	for e := range t.accounts.Tenants("") {
-		fmt.Fprintln(&b, "tenant", e.ID, e.Domains, e.Unproven, e.Bytes)
+		fmt.Fprintln(&b, "tenant", e.ID, e.DomainCount, e.UnprovenCount, e.ExcessBytes)
 	}
-	t.vendors.Scan(func(k uint32, v *Vendor) bool { fmt.Fprintln(&b, "vendor", k, v.Domains); return true })
-	for p := range t.zones.Platforms() {
-		fmt.Fprintln(&b, "platform", p.Number, p.Domains())
+	t.vendors.Scan(func(k uint32, v *Vendor) bool { fmt.Fprintln(&b, "vendor", k, v.DomainCounts); return true })
+	for p := range t.zones.AllZones() {
+		fmt.Fprintln(&b, "platform", p.Number, p.DomainCount())
 	}
 	return b.String()
 }
 
-func filled(m Machine) *zone.Tree { return m.Tree() }
+func filled(m State) *zone.Index { return m.BuildIndex() }
 
 // checkOwners holds the namespace to its rule: every subtree has one owner.
-func checkOwners(t failer, m Machine) {
+func checkOwners(t failer, m State) {
 	t.Helper()
 	type owned struct {
 		name   zone.Name
@@ -329,7 +329,7 @@ func checkOwners(t failer, m Machine) {
 			all = append(all, owned{d.Name, d.Tenant})
 		}
 	}
-	slices.SortFunc(all, func(a, b owned) int { return strings.Compare(a.name.Reverse(), b.name.Reverse()) })
+	slices.SortFunc(all, func(a, b owned) int { return strings.Compare(a.name.SortKey(), b.name.SortKey()) })
 	for i, a := range all {
 		for _, b := range all[i+1:] {
 			if !b.name.In(a.name) {
@@ -344,5 +344,5 @@ func checkOwners(t failer, m Machine) {
 
 // SignsFor says whether the domain may sign a message From: a name, by the customer's DNS.
 func (d *Domain) SignsFor(from zone.Name) bool {
-	return from.In(d.Name) || d.Name.In(from) && from.In(d.SignsUpTo())
+	return from.In(d.Name) || d.Name.In(from) && from.In(d.SigningScope())
 }

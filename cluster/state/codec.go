@@ -33,7 +33,7 @@ func reading(s string) codec { return codec{reads: true, s: s} }
 
 func (c *codec) fail() {
 	if c.err == nil {
-		c.err = apply.ErrDamaged
+		c.err = apply.ErrCorrupt
 	}
 	c.s = ""
 }
@@ -89,7 +89,7 @@ func (c *codec) text(v *string) {
 	if c.reads {
 		*v = c.next()
 	} else {
-		c.b = apply.AppendText(c.b, *v)
+		c.b = apply.AppendLengthPrefixed(c.b, *v)
 	}
 }
 

@@ -37,88 +37,88 @@ var pinned = map[apply.Code]string{
 // examples has one command of each code with every field set.
 func examples() []Command {
 	text, labels, names := "x", map[string]string{"b": "2", "a": "1"}, []zone.Name{name("customer.test")}
-	called := Names{[]string{"acme1", "acme2"}, "bounce", "links"}
+	called := CustomerNames{[]string{"acme1", "acme2"}, "bounce", "links"}
 	m := material(1, "2601-aaaaaa", "AAAA")
 	m.PublicOnly, m.Imported = true, true
 	addresses := []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::1")}
-	settings := Settings{VerificationOff: true, ClusterID: "c", Brand: "acme", RewriteBelow: name("notify.test"), RewriteTenant: "platform", DemoTenant: "initech",
-		Settings: platform.Settings{HiddenNodes: true, Reports: name("reports.p-dns.test"), Policy: name("_dmarc.reports.p-dns.test"), ACME: "https://ca.example/directory"}}
+	settings := Settings{VerificationDisabled: true, ClusterID: "c", Brand: "acme", FallbackParent: name("notify.test"), FallbackTenant: "platform", DemoTenant: "initech",
+		Settings: platform.Settings{HiddenNodes: true, DMARCReportHost: name("reports.p-dns.test"), DMARCPolicyName: name("_dmarc.reports.p-dns.test"), ACMEDirectoryURL: "https://ca.example/directory"}}
 	pool := platform.PoolSpec{
-		KeepPending: true,
-		AlsoSigns:   name("platform.test"), AlsoSignsTenant: "platform", Replies: name("mx2.p-dns.test"), CAA: []string{"ca.example"},
-		SPF: []string{"include:vendor.example"}, SPFIncludes: true, SPFAll: "~all", Vendor: "ses", OwnFrom: true, Delegated: true, Wildcard: true, VendorWildcard: true, MX: []zone.MX{{Preference: 10, Host: name("mx1.p-dns.test")}},
-		ClickA: addresses, ClickCNAME: name("edge.example"), DMARC: "v=DMARC1; p=none", Labels: labels, Tenants: []string{text}, Names: platform.NamePattern{DKIM: "acme{n}", Bounce: "bounce", Click: "links"}, Policy: keys.DefaultPolicy().After(keys.Policy{SignerHold: 2 * keys.DefaultPolicy().SignerHold}, start),
+		KeepPending:     true,
+		CosigningDomain: name("platform.test"), CosigningTenant: "platform", ReplyHost: name("mx2.p-dns.test"), CAA: []string{"ca.example"},
+		SPF: []string{"include:vendor.example"}, SPFIncludes: true, SPFAll: "~all", Vendor: "ses", RequiresExactFrom: true, PrefersDelegation: true, Wildcard: true, VendorWildcard: true, MX: []zone.MX{{Preference: 10, Host: name("mx1.p-dns.test")}},
+		TrackingAddresses: addresses, TrackingCNAME: name("edge.example"), DMARC: "v=DMARC1; p=none", Labels: labels, Tenants: []string{text}, Names: platform.NamePattern{DKIM: "acme{n}", Bounce: "bounce", Tracking: "links"}, Policy: keys.DefaultPolicy().Supersede(keys.Policy{SignerCacheTTL: 2 * keys.DefaultPolicy().SignerCacheTTL}, start),
 	}
-	shown := accounts.Appearance{Name: "Acme", Color: "#1d56c9", Logo: "data:x", Home: "https://acme.example/", Return: "https://app.acme.example/", Help: "help@acme.example", Lead: "It is yours.", Address: "https://setup.acme.example", LeadLanguage: "en"}
+	shown := accounts.Appearance{Name: "Acme", Color: "#1d56c9", Logo: "data:x", HomeURL: "https://acme.example/", ReturnURL: "https://app.acme.example/", Help: "help@acme.example", Tagline: "It is yours.", Address: "https://setup.acme.example", TaglineLanguage: "en"}
 	return []Command{
-		SetSettings{Settings: settings, Was: &settings},
-		platform.PutPlatform{Apex: name("p-dns.test"), Contact: name("hostmaster.p-dns.test"), Own: true},
+		SetSettings{Settings: settings, Base: &settings},
+		platform.PutZone{Apex: name("p-dns.test"), Contact: name("hostmaster.p-dns.test"), Internal: true},
 		platform.PutNameServer{Label: "ns1", Addresses: addresses},
-		platform.PutPool{ID: "default", Spec: pool, Was: &pool},
+		platform.PutPool{ID: "default", Spec: pool, Base: &pool},
 		accounts.AddTenant{ID: "acme", Name: "Acmé", MaxDomains: 7, MaxBytes: 8, MaxChanges: 9},
-		accounts.PatchTenant{ID: "acme", Suspended: new(true), MaxDomains: new(uint32(7)), MaxBytes: new(uint32(8)), MaxChanges: new(uint32(9)), Frames: &text, Language: &text, Name: &text},
+		accounts.PatchTenant{ID: "acme", Suspended: new(true), MaxDomains: new(uint32(7)), MaxBytes: new(uint32(8)), MaxChanges: new(uint32(9)), FrameAncestors: &text, Language: &text, Name: &text},
 		AddDomain{
-			ID: tok(1), Name: name("send.customer.test"), Mode: zone.CNAME, Tenant: "acme", Pool: "default", Labels: labels,
-			DMARC: "v=DMARC1; p=none", Registrable: name("customer.test"), Suffix: true, Override: true,
-			Bound:  BoundTargets{Keys: names, Bounce: names[0], Click: names[0], DMARC: names[0]},
-			Active: []keys.Material{m}, Standby: []keys.Material{m}, Names: called, Live: true, SignsUpTo: names[0], Sender: "zeta", Paid: name("customer.test"), Copied: names,
+			ID: tok(1), Name: name("send.customer.test"), Mode: zone.ModeCNAME, Tenant: "acme", Pool: "default", Labels: labels,
+			DMARC: "v=DMARC1; p=none", RegisteredDomain: name("customer.test"), IsPublicSuffix: true, OverrideSuffixCheck: true,
+			BoundTargets: BoundTargets{Keys: names, Bounce: names[0], Tracking: names[0], DMARC: names[0]},
+			Active:       []keys.Material{m}, Standby: []keys.Material{m}, Names: called, AlreadyInUse: true, SigningScope: names[0], SendingTenant: "zeta", PaidDomain: name("customer.test"), ExistingTargets: names,
 		},
-		PatchDomain{ID: tok(1), Pool: &text, Labels: &labels, DMARC: &text, SignsUpTo: &names[0], Names: &called},
-		NoteDNSCheck{tok(1), []SeenRecord{{Status: Wrong, Proves: true, Key: 1, Sum: 2, Caches: 3, Since: 4, ClearAt: 5}}, []string{"192.0.2.1:53"}, 2, true, 7, MistakeMade, 3600, 2},
-		MoveDomain{tok(1), "zeta"},
-		platform.NoteZone{Apex: name("p-dns.test"), Down: true},
-		platform.NoteParent{Apex: name("p-dns.test"), DS: true, Covered: true, Found: true},
-		AddLink{tok(1), 5},
-		RevokeLinks{tok(1)},
-		WantLink{tok(1)},
-		ChangeMode{tok(1), zone.CNAME},
-		accounts.SetAppearance{Appearance: shown, Tenant: "acme", Was: &shown},
-		LeaveDomain{tok(1), true},
+		PatchDomain{ID: tok(1), Pool: &text, Labels: &labels, DMARC: &text, SigningScope: &names[0], Names: &called},
+		RecordDNSCheck{tok(1), []ObservedRecord{{Status: StatusWrong, ProvesOwnership: true, TXTKeyID: 1, TXTKeyChecksum: 2, CacheTTL: 3, Since: 4, CacheExpiry: 5}}, []string{"192.0.2.1:53"}, 2, true, 7, MisconfigurationFound, 3600, 2},
+		TransferDomain{tok(1), "zeta"},
+		platform.RecordZoneStatus{Apex: name("p-dns.test"), Unresolvable: true},
+		platform.RecordParentStatus{Apex: name("p-dns.test"), HasDS: true, FullySigned: true, Resolvable: true},
+		AddSetupLink{tok(1), 5},
+		RevokeSetupLinks{tok(1)},
+		RequestSetupLink{tok(1)},
+		ChangeMode{tok(1), zone.ModeCNAME},
+		accounts.SetAppearance{Appearance: shown, Tenant: "acme", Base: &shown},
+		DeleteDomain{tok(1), true},
 		RestoreDomain{tok(1), []keys.Material{m}},
 		ExpireDomain{tok(1)},
-		NoteVendor{"ses", []DomainAtVendor{{tok(1), VendorReport{VendorFailed, "é", []uint32{1, 2}}}}, &VendorQueue{7, 8}, &VendorAccount{"ses", "access_key", "é"}, 9, "t"},
-		DropVendor{"ses"},
-		CountReport{1, start, start + 1, []ReportedDomain{{tok(1), []ReportedKey{{1, 2, 3, 4, Passes}}, 4, []MailSource{{addresses[0], 4}}}}, "a@b.test", 1},
-		Note{"node.added", "node-4", "192.0.2.14:7301", true, []string{"node-3"}},
-		SetRecords{name("p-dns.test"), tok(1), []zone.RRset{rrset(`a\200\000b.p-dns.test`, zone.TypeTXT, 300, "x")}, AllOfName, [][]byte{{1}}},
-		StepKey{tok(1), keys.Step{Kind: keys.StepPublish, Algorithm: keys.Ed25519, Key: 3, Usage: &keys.Usage{Complete: true, AskedAt: 1, HandedOutAt: 2, Switched: true}, CreatedAt: 4}, &m},
+		RecordVendorStatus{"ses", []VendorDomainReport{{tok(1), VendorReport{VendorFailed, "é", []uint32{1, 2}}}}, &VendorQueue{7, 8}, &VendorAccount{"ses", "access_key", "é"}, 9, "t"},
+		ForgetVendor{"ses"},
+		RecordDMARCReport{1, start, start + 1, []ReportedDomain{{tok(1), []ReportedKey{{1, 2, 3, 4, VerdictPassing}}, 4, []FailureSource{{addresses[0], 4}}}}, "a@b.test", 1},
+		RecordClusterEvent{"node.added", "node-4", "192.0.2.14:7301", true, []string{"node-3"}},
+		SetRecords{name("p-dns.test"), tok(1), []zone.RRset{rrset(`a\200\000b.p-dns.test`, zone.TypeTXT, 300, "x")}, ReplaceAllTypes, [][]byte{{1}}},
+		StepKey{tok(1), keys.Step{Kind: keys.StepPublish, Algorithm: keys.Ed25519, KeyID: 3, Usage: &keys.Usage{Complete: true, LastQueryAt: 1, LastDeliveryAt: 2, SignersSwitched: true}, CreatedAt: 4}, &m},
 		RevokeKey{tok(1), "2601-aaaaaa", true},
-		RotateKeys{tok(1), ToNextInEmergency, "2601-aaaaaa", []uint32{1}, keys.ActionRevoke, true},
-		BringKey{tok(1), m},
+		RotateKeys{tok(1), RotateEmergency, "2601-aaaaaa", []uint32{1}, keys.ActionRevoke, true},
+		ImportKey{tok(1), m},
 		StartRotation{tok(1), RotationSpec{
-			Scope: RotationScope{"acme", "default", []ID{tok(1)}, true}, Emergency: true, Drill: true, Store: true,
-			Old: keys.ActionRevoke, Canary: []uint8{1, 100}, Pause: 60, Total: 7, Expected: 8, Stolen: &StolenToken{Token: accounts.AccessToken{ID: "a1", Pools: []string{"default"}}, AlsoSigns: names},
+			Scope: RotationScope{"acme", "default", []ID{tok(1)}, true}, Emergency: true, Drill: true, StoreCompromised: true,
+			OldKeyAction: keys.ActionRevoke, CanaryStages: []uint8{1, 100}, PauseDuration: 60, Total: 7, ExpectedEndAt: 8, CompromisedToken: &CompromisedToken{Token: accounts.AccessToken{ID: "a1", Pools: []string{"default"}}, CosigningDomains: names},
 		}},
 		AdvanceRotation{tok(1)},
-		ControlRotation{tok(1), RotationRollback},
+		ControlRotation{tok(1), VerbRollback},
 		SetKEK{2},
 		SetStorageVersion{StorageVersion{1, "v1.1.0"}, new(true)},
-		Reseal{[]SealedHalf{{tok(1), 1, []byte{0, 1}, []byte{0, 2}, "root"}}},
+		Reseal{[]ResealedKey{{tok(1), 1, []byte{0, 1}, []byte{0, 2}, "root"}}},
 		nodes.PutSecret{Secret: nodes.Secret{Name: "root", Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}, Replace: true},
-		nodes.SetReads{Node: "node-1", Seq: 5, Head: audit.Hash{1}, Repeats: 7},
-		accounts.AddWebhook{Webhook: accounts.Webhook{ID: "h1", URL: "https://hooks.example/", Tenant: "acme", Types: []string{"domain.*"}, Note: "note", After: 5, Generation: 6, RotatedAt: 7, CreatedAt: 8, FailingSince: 9, Disabled: "gone", DisabledAt: 10, Revision: 11, Restored: true}},
-		accounts.DropWebhook{ID: "h1"},
-		accounts.RotateWebhookSecret{ID: "h1", From: 1},
-		accounts.SetWebhook{ID: "h1", After: new(uint64(5)), Disable: "gone", Revision: 1},
-		accounts.NoteDeliveries{Places: []accounts.WebhookPlace{{ID: "h1", Revision: 1, After: 5, FailingSince: 6, RestoreAnnounced: true}}},
-		platform.PutSecondary{Name: "backup", Addresses: addresses, Secret: &nodes.Secret{Name: "secondary-backup", Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}, Delegated: true, Signs: true, Notify: addresses, Was: &platform.PutSecondary{Name: "backup"}},
-		platform.DropSecondary{Name: "backup", Off: true},
-		platform.NoteSecondary{Name: "backup", Listed: new(true), Off: new(true), Moved: addresses, Has: name("p-dns.test"), Awaits: []zone.Name{name("q-dns.test")}},
+		nodes.RecordKeyAccessHead{Node: "node-1", Seq: 5, Head: audit.Hash{1}, Repeats: 7},
+		accounts.AddWebhook{Webhook: accounts.Webhook{ID: "h1", URL: "https://hooks.example/", Tenant: "acme", Types: []string{"domain.*"}, Note: "note", After: 5, Generation: 6, RotatedAt: 7, CreatedAt: 8, FailingSince: 9, DisabledReason: "gone", DisabledAt: 10, Revision: 11, RestoreNoticePending: true}},
+		accounts.RemoveWebhook{ID: "h1"},
+		accounts.RotateWebhookSecret{ID: "h1", FromGeneration: 1},
+		accounts.SetWebhook{ID: "h1", After: new(uint64(5)), DisableReason: "gone", Revision: 1},
+		accounts.RecordDeliveries{Cursors: []accounts.WebhookCursor{{ID: "h1", Revision: 1, After: 5, FailingSince: 6, RestoreAnnounced: true}}},
+		platform.PutSecondary{Name: "backup", Addresses: addresses, Secret: &nodes.Secret{Name: "secondary-backup", Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}, ServesDelegated: true, SignsZones: true, Notify: addresses, Base: &platform.PutSecondary{Name: "backup"}},
+		platform.RemoveSecondary{Name: "backup", Immediate: true},
+		platform.RecordSecondaryStatus{Name: "backup", Listed: new(true), MarkedDown: new(true), VerifiedAddresses: addresses, LoadedZone: name("p-dns.test"), PendingZones: []zone.Name{name("q-dns.test")}},
 		RaiseSerial{name("p-dns.test"), 7},
-		accounts.AddAccessToken{Access: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeAdmin, Subnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}, ExpiresAt: 5, CreatedAt: 6, Note: "note", Tenant: "acme", Pools: []string{"default"}, ChecksFrom: true, WithoutKeys: true, Rate: 600, Vendor: "postmark"}},
-		accounts.DropAccessToken{ID: "a1"},
-		accounts.EndSession{Session: accounts.EndedSession{Hash: [32]byte{1}, Until: 5}},
-		platform.DropPlatform{Apex: name("p-dns.test")},
-		platform.DropPool{ID: "default"}, platform.AdmitTenant{Pool: "default", Tenant: "acme", Out: true},
-		platform.DropNameServer{Label: "ns1"},
+		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeAdmin, Subnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}, ExpiresAt: 5, CreatedAt: 6, Note: "note", Tenant: "acme", Pools: []string{"default"}, EnforcesFrom: true, RemoteSigningOnly: true, MaxSignaturesPerMinute: 600, Vendor: "postmark"}},
+		accounts.RevokeAccessToken{ID: "a1"},
+		accounts.EndSession{Session: accounts.EndedSession{Hash: [32]byte{1}, ExpiresAt: 5}},
+		platform.RemoveZone{Apex: name("p-dns.test")},
+		platform.RemovePool{ID: "default"}, platform.SetPoolTenant{Pool: "default", Tenant: "acme", Remove: true},
+		platform.RemoveNameServer{Label: "ns1"},
 		Reschedule{},
 		nodes.SetCookieSecret{Secret: secretOf(1)},
-		CheckState{},
-		nodes.SetAuthority{Authority: nodes.Authority{Certificate: []byte{1}, Sealed: []byte{2}}},
-		nodes.InviteNode{Invitation: nodes.Invitation{ID: "node-4", Address: "192.0.2.14:7301", Voter: true, Hash: [32]byte{1}, ExpiresAt: 5, AdmittedAt: 6, API: []string{"10.0.0.14"}}},
+		CheckConsistency{},
+		nodes.SetCA{CA: nodes.CA{Certificate: []byte{1}, SealedKey: []byte{2}}},
+		nodes.InviteNode{Invitation: nodes.Invitation{ID: "node-4", Address: "192.0.2.14:7301", Voter: true, Hash: [32]byte{1}, ExpiresAt: 5, AdmittedAt: 6, APIHosts: []string{"10.0.0.14"}}},
 		nodes.AdmitNode{ID: "node-4", Hash: [32]byte{1}},
-		nodes.SettleNode{ID: "node-4", Removed: true},
-		nodes.SetOff{Node: "node-4", Off: true},
+		nodes.CloseInvitation{ID: "node-4", Removed: true},
+		nodes.MarkDown{Node: "node-4", Down: true},
 	}
 }
 
@@ -152,7 +152,7 @@ func TestEveryCommandSurvivesTheLog(t *testing.T) {
 	for _, c := range examples() {
 		t.Run(reflect.TypeOf(c).Name(), func(t *testing.T) {
 			requireEveryFieldSet(t, reflect.ValueOf(c), reflect.TypeOf(c).Name())
-			want := Entry{At: start, Actor: "admin-1", ActorKind: ActorToken, Source: "192.0.2.9:1234", Reason: "é", Idempotency: NewIdempotency("admin-1", "key", []byte("x")), If: Condition{Exists: true, Absent: true, Tags: []apply.Tag{1, 1 << 63}}, Command: c}
+			want := Entry{At: start, Actor: "admin-1", ActorKind: ActorToken, Source: "192.0.2.9:1234", Reason: "é", Idempotency: NewIdempotency("admin-1", "key", []byte("x")), If: Condition{Exists: true, Absent: true, ETags: []apply.ETag{1, 1 << 63}}, Command: c}
 			data, err := EncodeBatch([]Entry{want, want})
 			if err != nil {
 				t.Fatal(err)
@@ -229,7 +229,7 @@ func TestLogRefusesWhatThisReleaseDoesNotKnow(t *testing.T) {
 		"a number for a text":     raw([]any{[]any{accounts.AddTenant{}.Code(), 1, "", "", "", map[int]any{1: 5}, nil, nil, nil, 0}}),
 		"an unknown actor kind":   raw([]any{[]any{Reschedule{}.Code(), 1, "", "", "", map[int]any{}, nil, nil, nil, 3}}),
 		"a time before 1970":      raw([]any{[]any{Reschedule{}.Code(), -1, "", "", "", map[int]any{}, nil, nil, nil, 0}}),
-		"a reason without bounds": raw([]any{[]any{Reschedule{}.Code(), 1, "", "", strings.Repeat("x", apply.MaxReason+1), map[int]any{}, nil, nil, nil, 0}}),
+		"a reason without bounds": raw([]any{[]any{Reschedule{}.Code(), 1, "", "", strings.Repeat("x", apply.MaxReasonLen+1), map[int]any{}, nil, nil, nil, 0}}),
 	} {
 		if entries, err := DecodeBatch(data); err == nil {
 			t.Errorf("%s: decoded as %+v", what, entries)
@@ -242,7 +242,7 @@ func TestLogRefusesWhatThisReleaseDoesNotKnow(t *testing.T) {
 
 func TestBatchIsBounded(t *testing.T) {
 	e := Entry{At: 1, Command: Reschedule{}}
-	many := make([]Entry, MaxBatch+1)
+	many := make([]Entry, MaxBatchCommands+1)
 	for i := range many {
 		many[i] = e
 	}

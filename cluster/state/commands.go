@@ -15,69 +15,69 @@ import (
 var commands = tableOf(
 	entry[SetSettings]{apply: in(clusterRules.setSettings)},
 	entry[Reschedule]{apply: in(clusterRules.reschedule), quiet: true},
-	entry[CheckState]{apply: in(clusterRules.checkState), quiet: true},
+	entry[CheckConsistency]{apply: in(clusterRules.checkState), quiet: true},
 	entry[nodes.SetCookieSecret]{apply: telling("cluster.cookie_secret_changed", ofNodes((*nodes.Nodes).SetCookieSecret))},
 	entry[SetKEK]{apply: in(clusterRules.setKEK)},
 	entry[SetStorageVersion]{apply: in(clusterRules.setStorageVersion)},
 	entry[accounts.SetAppearance]{apply: ofAccounts((*accounts.Accounts).SetAppearance)},
 	entry[nodes.PutSecret]{apply: ofNodes((*nodes.Nodes).PutSecret)},
 	entry[Reseal]{apply: in(clusterRules.reseal), quiet: true},
-	entry[nodes.SetReads]{apply: ofNodes((*nodes.Nodes).SetReads), quiet: true},
-	entry[Note]{apply: in(clusterRules.note)},
+	entry[nodes.RecordKeyAccessHead]{apply: ofNodes((*nodes.Nodes).RecordKeyAccessHead), quiet: true},
+	entry[RecordClusterEvent]{apply: in(clusterRules.note)},
 
-	entry[nodes.SetAuthority]{apply: telling("cluster.ca_changed", ofNodes((*nodes.Nodes).SetAuthority))},
+	entry[nodes.SetCA]{apply: telling("cluster.ca_changed", ofNodes((*nodes.Nodes).SetCA))},
 	entry[nodes.InviteNode]{apply: ofNodes((*nodes.Nodes).InviteNode)},
 	entry[nodes.AdmitNode]{apply: ofNodes((*nodes.Nodes).AdmitNode)},
-	entry[nodes.SettleNode]{apply: ofNodes((*nodes.Nodes).SettleNode)},
-	entry[nodes.SetOff]{apply: ofNodes((*nodes.Nodes).SetOff)},
+	entry[nodes.CloseInvitation]{apply: ofNodes((*nodes.Nodes).CloseInvitation)},
+	entry[nodes.MarkDown]{apply: ofNodes((*nodes.Nodes).MarkDown)},
 
-	entry[platform.PutPlatform]{apply: ofZones((*platform.Zones).PutPlatform), creates: true, tag: func(t *tables, c platform.PutPlatform) apply.Tag { return t.tagOfPlatform(c.Apex) }},
-	entry[platform.DropPlatform]{apply: ofZones((*platform.Zones).DropPlatform), tag: func(t *tables, c platform.DropPlatform) apply.Tag { return t.tagOfPlatform(c.Apex) }},
-	entry[platform.NoteZone]{apply: ofZones((*platform.Zones).NoteZone)},
-	entry[platform.NoteParent]{apply: ofZones((*platform.Zones).NoteParent), quiet: true},
-	entry[platform.PutNameServer]{apply: ofZones((*platform.Zones).PutNameServer), creates: true, tag: func(t *tables, c platform.PutNameServer) apply.Tag { return t.tagOfServer(c.Label) }},
-	entry[platform.DropNameServer]{apply: ofZones((*platform.Zones).DropNameServer), tag: func(t *tables, c platform.DropNameServer) apply.Tag { return t.tagOfServer(c.Label) }},
-	entry[platform.PutSecondary]{apply: ofZones((*platform.Zones).PutSecondary), creates: true, tag: func(t *tables, c platform.PutSecondary) apply.Tag { return t.tagOfSecondary(c.Name) }},
-	entry[platform.DropSecondary]{apply: ofZones((*platform.Zones).DropSecondary), tag: func(t *tables, c platform.DropSecondary) apply.Tag { return t.tagOfSecondary(c.Name) }},
-	entry[platform.NoteSecondary]{apply: ofZones((*platform.Zones).NoteSecondary), tag: func(t *tables, c platform.NoteSecondary) apply.Tag { return t.tagOfSecondary(c.Name) }},
+	entry[platform.PutZone]{apply: ofZones((*platform.Config).PutZone), creates: true, tag: func(t *tables, c platform.PutZone) apply.ETag { return t.tagOfPlatform(c.Apex) }},
+	entry[platform.RemoveZone]{apply: ofZones((*platform.Config).RemoveZone), tag: func(t *tables, c platform.RemoveZone) apply.ETag { return t.tagOfPlatform(c.Apex) }},
+	entry[platform.RecordZoneStatus]{apply: ofZones((*platform.Config).RecordZoneStatus)},
+	entry[platform.RecordParentStatus]{apply: ofZones((*platform.Config).RecordParentStatus), quiet: true},
+	entry[platform.PutNameServer]{apply: ofZones((*platform.Config).PutNameServer), creates: true, tag: func(t *tables, c platform.PutNameServer) apply.ETag { return t.tagOfServer(c.Label) }},
+	entry[platform.RemoveNameServer]{apply: ofZones((*platform.Config).RemoveNameServer), tag: func(t *tables, c platform.RemoveNameServer) apply.ETag { return t.tagOfServer(c.Label) }},
+	entry[platform.PutSecondary]{apply: ofZones((*platform.Config).PutSecondary), creates: true, tag: func(t *tables, c platform.PutSecondary) apply.ETag { return t.tagOfSecondary(c.Name) }},
+	entry[platform.RemoveSecondary]{apply: ofZones((*platform.Config).RemoveSecondary), tag: func(t *tables, c platform.RemoveSecondary) apply.ETag { return t.tagOfSecondary(c.Name) }},
+	entry[platform.RecordSecondaryStatus]{apply: ofZones((*platform.Config).RecordSecondaryStatus), tag: func(t *tables, c platform.RecordSecondaryStatus) apply.ETag { return t.tagOfSecondary(c.Name) }},
 	entry[RaiseSerial]{apply: in(clusterRules.raiseSerial), quiet: true},
-	entry[platform.PutPool]{apply: ofZones((*platform.Zones).PutPool), creates: true, tag: func(t *tables, c platform.PutPool) apply.Tag { return t.tagOfPool(c.ID) }},
-	entry[platform.AdmitTenant]{apply: ofZones((*platform.Zones).AdmitTenant)},
-	entry[platform.DropPool]{apply: ofZones((*platform.Zones).DropPool), tag: func(t *tables, c platform.DropPool) apply.Tag { return t.tagOfPool(c.ID) }},
+	entry[platform.PutPool]{apply: ofZones((*platform.Config).PutPool), creates: true, tag: func(t *tables, c platform.PutPool) apply.ETag { return t.tagOfPool(c.ID) }},
+	entry[platform.SetPoolTenant]{apply: ofZones((*platform.Config).SetPoolTenant)},
+	entry[platform.RemovePool]{apply: ofZones((*platform.Config).RemovePool), tag: func(t *tables, c platform.RemovePool) apply.ETag { return t.tagOfPool(c.ID) }},
 
 	entry[accounts.AddTenant]{apply: ofAccounts((*accounts.Accounts).AddTenant)},
-	entry[accounts.PatchTenant]{apply: ofAccounts((*accounts.Accounts).PatchTenant), tag: func(t *tables, c accounts.PatchTenant) apply.Tag { return t.tagOfTenant(c.ID) }},
+	entry[accounts.PatchTenant]{apply: ofAccounts((*accounts.Accounts).PatchTenant), tag: func(t *tables, c accounts.PatchTenant) apply.ETag { return t.tagOfTenant(c.ID) }},
 	entry[accounts.AddAccessToken]{apply: ofAccounts((*accounts.Accounts).AddAccessToken)},
-	entry[accounts.DropAccessToken]{apply: ofAccounts((*accounts.Accounts).DropAccessToken)},
+	entry[accounts.RevokeAccessToken]{apply: ofAccounts((*accounts.Accounts).RevokeAccessToken)},
 	entry[accounts.EndSession]{apply: ofAccounts((*accounts.Accounts).EndSession), quiet: true},
 
 	entry[accounts.AddWebhook]{apply: ofAccounts((*accounts.Accounts).AddWebhook)},
-	entry[accounts.DropWebhook]{apply: ofAccounts((*accounts.Accounts).DropWebhook)},
+	entry[accounts.RemoveWebhook]{apply: ofAccounts((*accounts.Accounts).RemoveWebhook)},
 	entry[accounts.RotateWebhookSecret]{apply: ofAccounts((*accounts.Accounts).RotateWebhookSecret)},
 	entry[accounts.SetWebhook]{apply: ofAccounts((*accounts.Accounts).SetWebhook)},
-	entry[accounts.NoteDeliveries]{apply: ofAccounts((*accounts.Accounts).NoteDeliveries), quiet: true},
+	entry[accounts.RecordDeliveries]{apply: ofAccounts((*accounts.Accounts).RecordDeliveries), quiet: true},
 
 	entry[AddDomain]{apply: in(domainRules.addDomain)},
-	entry[PatchDomain]{apply: in(domainRules.patchDomain), tag: func(t *tables, c PatchDomain) apply.Tag { return t.tagOfDomain(c.ID) }},
-	entry[NoteDNSCheck]{apply: in(domainRules.noteDNSCheck)},
-	entry[MoveDomain]{apply: in(domainRules.moveDomain)},
-	entry[AddLink]{apply: in(domainRules.addLink)},
-	entry[RevokeLinks]{apply: in(domainRules.revokeLinks)},
-	entry[WantLink]{apply: in(domainRules.wantLink)},
-	entry[ChangeMode]{apply: in(domainRules.changeMode), tag: func(t *tables, c ChangeMode) apply.Tag { return t.tagOfDomain(c.Domain) }},
-	entry[LeaveDomain]{apply: in(domainRules.leaveDomain), tag: func(t *tables, c LeaveDomain) apply.Tag { return t.tagOfDomain(c.ID) }},
+	entry[PatchDomain]{apply: in(domainRules.patchDomain), tag: func(t *tables, c PatchDomain) apply.ETag { return t.tagOfDomain(c.ID) }},
+	entry[RecordDNSCheck]{apply: in(domainRules.noteDNSCheck)},
+	entry[TransferDomain]{apply: in(domainRules.moveDomain)},
+	entry[AddSetupLink]{apply: in(domainRules.addLink)},
+	entry[RevokeSetupLinks]{apply: in(domainRules.revokeLinks)},
+	entry[RequestSetupLink]{apply: in(domainRules.wantLink)},
+	entry[ChangeMode]{apply: in(domainRules.changeMode), tag: func(t *tables, c ChangeMode) apply.ETag { return t.tagOfDomain(c.Domain) }},
+	entry[DeleteDomain]{apply: in(domainRules.leaveDomain), tag: func(t *tables, c DeleteDomain) apply.ETag { return t.tagOfDomain(c.ID) }},
 	entry[RestoreDomain]{apply: in(domainRules.restoreDomain)},
 	entry[ExpireDomain]{apply: in(domainRules.expireDomain)},
-	entry[NoteVendor]{apply: in(domainRules.noteVendor)},
-	entry[DropVendor]{apply: in(domainRules.dropVendor)},
-	entry[CountReport]{apply: in(domainRules.countReport)},
+	entry[RecordVendorStatus]{apply: in(domainRules.noteVendor)},
+	entry[ForgetVendor]{apply: in(domainRules.dropVendor)},
+	entry[RecordDMARCReport]{apply: in(domainRules.countReport)},
 
-	entry[SetRecords]{apply: in(recordRules.setRecords), creates: true, tag: func(t *tables, c SetRecords) apply.Tag { return t.tagOfRecords(c) }},
+	entry[SetRecords]{apply: in(recordRules.setRecords), creates: true, tag: func(t *tables, c SetRecords) apply.ETag { return t.tagOfRecords(c) }},
 
 	entry[StepKey]{apply: in(keyRules.stepKey)},
 	entry[RevokeKey]{apply: in(keyRules.revokeKey)},
 	entry[RotateKeys]{apply: in(keyRules.rotateKeys)},
-	entry[BringKey]{apply: in(keyRules.bringKey)},
+	entry[ImportKey]{apply: in(keyRules.bringKey)},
 	entry[StartRotation]{apply: in(keyRules.startRotation)},
 	entry[AdvanceRotation]{apply: in(keyRules.advanceRotation)},
 	entry[ControlRotation]{apply: in(keyRules.controlRotation)},
@@ -92,7 +92,7 @@ type entry[C Command] struct {
 	quiet bool
 	// tag is that of the object which the command changes, as the object is now; 0 where it
 	// is not there. nil: the command takes no Condition.
-	tag func(*tables, C) apply.Tag
+	tag func(*tables, C) apply.ETag
 	// creates: it adds its object where that is not there. The others refuse it as not found.
 	creates bool
 	// since is the storage version that the command came with; 0: FirstStorageVersion. Fields that came later have a tag: see
@@ -106,7 +106,7 @@ type command struct {
 	decode  func(body []byte) (Command, error)
 	apply   func(*writer, Command) Result
 	quiet   bool
-	tag     func(*tables, Command) apply.Tag
+	tag     func(*tables, Command) apply.ETag
 	creates bool
 	since   uint16
 	tagged  bool // it has fields with a storageVersionTag
@@ -120,7 +120,7 @@ func (e entry[C]) command() (apply.Code, command) {
 		apply: func(w *writer, c Command) Result { return e.apply(w, c.(C)) },
 	}
 	if e.tag != nil {
-		out.tag = func(t *tables, c Command) apply.Tag { return e.tag(t, c.(C)) }
+		out.tag = func(t *tables, c Command) apply.ETag { return e.tag(t, c.(C)) }
 	}
 	return c.Code(), out
 }

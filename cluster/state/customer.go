@@ -16,22 +16,22 @@ import (
 
 // Names are what a customer calls the names that lead here, in mode cname. They are relative to the
 // domain.
-type Names struct {
+type CustomerNames struct {
 	// DKIM has the selectors: one for each slot, and an algorithm after the other.
-	DKIM   []string `cbor:"1,keyasint,omitempty"`
-	Bounce string   `cbor:"2,keyasint,omitempty"`
-	Click  string   `cbor:"3,keyasint,omitempty"`
+	DKIM     []string `cbor:"1,keyasint,omitempty"`
+	Bounce   string   `cbor:"2,keyasint,omitempty"`
+	Tracking string   `cbor:"3,keyasint,omitempty"`
 }
 
-func (n Names) empty() bool { return len(n.DKIM) == 0 && n.Bounce == "" && n.Click == "" }
+func (n CustomerNames) empty() bool { return len(n.DKIM) == 0 && n.Bounce == "" && n.Tracking == "" }
 
 // list has all names as they are below the domain.
-func (n Names) list() []string {
+func (n CustomerNames) list() []string {
 	var list []string
 	for _, s := range n.DKIM {
 		list = append(list, s+"."+labelKeys)
 	}
-	return append(list, n.Bounce, n.Click)
+	return append(list, n.Bounce, n.Tracking)
 }
 
 // labelKeys is the label below which keys are (RFC 6376 section 3.6.2.1).
@@ -44,18 +44,18 @@ func (t *tables) brand() string {
 	if t.settings().Brand != "" {
 		return t.settings().Brand
 	}
-	if first, ok := t.zones.First(); ok {
-		return first.Apex.Label()
+	if first, ok := t.zones.FirstZone(); ok {
+		return first.Apex.FirstLabel()
 	}
 	return "mail"
 }
 
 // Brand is the platform's word.
-func (m Machine) Brand() string { return m.tables().brand() }
+func (m State) Brand() string { return m.tables().brand() }
 
 // namesFor gives a new domain in mode cname the names that its customer adds: those that were asked for, or those of the pool with a tail
 // that nobody else has. So they never change, whatever the customer's DNS has or gets.
-func (w domainRules) namesFor(d *Domain, c AddDomain, pattern platform.NamePattern, slots int) (Names, *apply.Refusal) {
+func (w domainRules) namesFor(d *Domain, c AddDomain, pattern platform.NamePattern, slots int) (CustomerNames, *apply.Rejection) {
 	names := namesBy(pattern, w.brand(), d.Algorithms, slots).ending(tail(d.Name, d.Tenant))
 	return w.withAsked(d, names, c.Names, w.namesTaken(d), slots)
 }
@@ -68,8 +68,8 @@ func tail(domain zone.Name, tenant string) string {
 }
 
 // ending is the same names with a tail.
-func (n Names) ending(tail string) Names {
-	out := Names{Bounce: n.Bounce + tail, Click: n.Click + tail}
+func (n CustomerNames) ending(tail string) CustomerNames {
+	out := CustomerNames{Bounce: n.Bounce + tail, Tracking: n.Tracking + tail}
 	for _, s := range n.DKIM {
 		out.DKIM = append(out.DKIM, s+tail)
 	}
@@ -77,13 +77,13 @@ func (n Names) ending(tail string) Names {
 }
 
 // namesBy are what a pool's pattern gives a domain.
-func namesBy(p platform.NamePattern, brand string, algorithms []keys.Algorithm, slots int) Names {
-	names := Names{Bounce: p.Bounce, Click: p.Click}
+func namesBy(p platform.NamePattern, brand string, algorithms []keys.Algorithm, slots int) CustomerNames {
+	names := CustomerNames{Bounce: p.Bounce, Tracking: p.Tracking}
 	if names.Bounce == "" {
 		names.Bounce = brand + "-bounce"
 	}
-	if names.Click == "" {
-		names.Click = "links"
+	if names.Tracking == "" {
+		names.Tracking = "links"
 	}
 	for _, a := range algorithms {
 		for slot := range slots {
@@ -96,14 +96,14 @@ func namesBy(p platform.NamePattern, brand string, algorithms []keys.Algorithm, 
 // withAsked puts the names that were asked for in place of the others.
 //
 // Whoever asks for names may have them, unless the customer's DNS has them for another domain.
-func (w domainRules) withAsked(d *Domain, names, asked Names, taken map[string]*Domain, slots int) (Names, *apply.Refusal) {
+func (w domainRules) withAsked(d *Domain, names, asked CustomerNames, taken map[string]*Domain, slots int) (CustomerNames, *apply.Rejection) {
 	if n := len(asked.DKIM); n > 0 {
 		if n != slots*len(d.Algorithms) {
 			return names, apply.Invalid("names.dkim", "%d selectors: want %d for each of the pool's %d algorithms", n, slots, len(d.Algorithms))
 		}
 		for i, s := range asked.DKIM {
 			if err := keys.CheckSelector(s); err != nil {
-				return names, apply.Invalid(apply.Element("names.dkim", i), "%v", err)
+				return names, apply.Invalid(apply.IndexedField("names.dkim", i), "%v", err)
 			}
 		}
 		names.DKIM = slices.Clone(asked.DKIM)
@@ -111,7 +111,7 @@ func (w domainRules) withAsked(d *Domain, names, asked Names, taken map[string]*
 	for _, of := range []struct {
 		field, name string
 		to          *string
-	}{{"names.bounce", asked.Bounce, &names.Bounce}, {"names.click", asked.Click, &names.Click}} {
+	}{{"names.bounce", asked.Bounce, &names.Bounce}, {"names.click", asked.Tracking, &names.Tracking}} {
 		if of.name == "" {
 			continue
 		}
@@ -140,7 +140,7 @@ func (w domainRules) withAsked(d *Domain, names, asked Names, taken map[string]*
 func (t *tables) namesTaken(d *Domain) map[string]*Domain {
 	taken := make(map[string]*Domain)
 	for _, o := range t.domainsNamed(d.Name) {
-		if o.Mode == zone.CNAME && o.ID != d.ID && o.shown() {
+		if o.Mode == zone.ModeCNAME && o.ID != d.ID && o.shown() {
 			for _, n := range o.Names.list() {
 				taken[n] = o
 			}
@@ -157,7 +157,7 @@ const (
 	PurposeDelegation Purpose = "delegation"
 	PurposeDKIM       Purpose = "dkim"
 	PurposeBounce     Purpose = "bounce"
-	PurposeClick      Purpose = "click"
+	PurposeTracking   Purpose = "click"
 	PurposeWildcard   Purpose = "wildcard"
 	PurposeMX         Purpose = "mx"
 	PurposeSPF        Purpose = "spf"
@@ -165,7 +165,7 @@ const (
 )
 
 // Record is one record the customer must add to their own DNS.
-type Record struct {
+type CustomerRecord struct {
 	// Owner is the name that receivers look up.
 	Owner   zone.Name
 	Type    string
@@ -175,7 +175,7 @@ type Record struct {
 	// Target is where the record leads.
 	Target zone.Name
 	// Seen is the record's place in Domain.Seen; -1: it has none.
-	Seen int
+	ObservedIndex int
 }
 
 // CustomerTTL is the TTL proposed to customers, in seconds. What changes lies behind their records, so
@@ -183,28 +183,28 @@ type Record struct {
 const CustomerTTL = 3600
 
 // CustomerRecords is what the customer of a domain must add, once.
-func (d *Domain) CustomerRecords() []Record {
-	if d.Mode == zone.Delegated {
-		records := make([]Record, 0, len(d.Servers))
+func (d *Domain) CustomerRecords() []CustomerRecord {
+	if d.Mode == zone.ModeDelegated {
+		records := make([]CustomerRecord, 0, len(d.Servers))
 		for _, s := range d.Servers {
-			records = append(records, Record{Owner: d.Name, Type: "NS", Value: s.Name.String(), TTL: CustomerTTL, Purpose: PurposeDelegation, Target: s.Name})
+			records = append(records, CustomerRecord{Owner: d.Name, Type: "NS", Value: s.Name.String(), TTL: CustomerTTL, Purpose: PurposeDelegation, Target: s.Name})
 		}
 		return records
 	}
-	var records []Record
+	var records []CustomerRecord
 	add := func(p Purpose, seen int, t zone.Target, name string) {
 		if t.Name == "" {
 			return
 		}
 		if n, err := d.Name.Child(strings.Split(name, ".")...); err == nil { // AddDomain refuses names without room
-			records = append(records, Record{Owner: n, Type: "CNAME", Value: t.Name.String(), TTL: CustomerTTL, Purpose: p, Target: t.Name, Seen: seen})
+			records = append(records, CustomerRecord{Owner: n, Type: "CNAME", Value: t.Name.String(), TTL: CustomerTTL, Purpose: p, Target: t.Name, ObservedIndex: seen})
 		}
 	}
 	for i, t := range d.Targets.Keys {
 		add(PurposeDKIM, i, t, d.Names.DKIM[i]+"."+labelKeys)
 	}
 	add(PurposeBounce, len(d.Targets.Keys), d.Targets.Bounce, d.Names.Bounce)
-	add(PurposeClick, len(d.Targets.Keys)+1, d.Targets.Click, d.Names.Click)
+	add(PurposeTracking, len(d.Targets.Keys)+1, d.Targets.Tracking, d.Names.Tracking)
 	if r, ok := d.WildcardRecord(); ok && d.NeedsWildcard() {
 		records = append(records, r)
 	}
@@ -215,11 +215,11 @@ func (d *Domain) CustomerRecords() []Record {
 }
 
 // Status is what the last DNS check that changed something found in place of a record.
-func (d *Domain) Status(r Record) SeenRecord {
-	if r.Seen < 0 || r.Seen >= len(d.Seen) {
-		return SeenRecord{}
+func (d *Domain) Observation(r CustomerRecord) ObservedRecord {
+	if r.ObservedIndex < 0 || r.ObservedIndex >= len(d.Observed) {
+		return ObservedRecord{}
 	}
-	return d.Seen[r.Seen]
+	return d.Observed[r.ObservedIndex]
 }
 
 // slotAt is the place of a slot among the targets of keys, by its label in the ring: "k1"; -1: none.
@@ -234,7 +234,7 @@ func (d *Domain) slotAt(label string) int {
 
 // slotLabel is the ring's name of the i-th key target.
 func (d *Domain) slotLabel(i int) string {
-	return slotLabelOf(d.Algorithms, d.Slots(), i)
+	return slotLabelOf(d.Algorithms, d.SlotCount(), i)
 }
 
 func slotLabelOf(algorithms []keys.Algorithm, slots, i int) string {
@@ -245,7 +245,7 @@ func slotLabelOf(algorithms []keys.Algorithm, slots, i int) string {
 }
 
 // KeyAt finds a key of the domain's ring by the selector that signers use.
-func (d *Domain) KeyAt(ring keys.Ring, selector string) (keys.Key, bool) {
+func (d *Domain) KeyBySelector(ring keys.Ring, selector string) (keys.Key, bool) {
 	for _, k := range ring.Keys {
 		if d.Selector(k) == selector {
 			return k, true
@@ -257,7 +257,7 @@ func (d *Domain) KeyAt(ring keys.Ring, selector string) (keys.Key, bool) {
 // Selector is the selector that signers put into signatures and receivers ask
 // for: the key's own in a delegated zone, the customer's name of its slot in mode cname.
 func (d *Domain) Selector(k keys.Key) string {
-	if d.Mode != zone.CNAME {
+	if d.Mode != zone.ModeCNAME {
 		return k.Selector
 	}
 	if at := d.slotAt(k.Selector); at >= 0 && at < len(d.Names.DKIM) {
@@ -267,29 +267,29 @@ func (d *Domain) Selector(k keys.Key) string {
 }
 
 // SlotLabel is the ring's name of the slot that a record of a key points to: "k1".
-func (d *Domain) SlotLabel(r Record) string {
+func (d *Domain) SlotLabel(r CustomerRecord) string {
 	if r.Purpose == PurposeWildcard {
 		return d.slotLabel(d.wildcardSlot())
 	}
-	return d.slotLabel(r.Seen)
+	return d.slotLabel(r.ObservedIndex)
 }
 
 // TargetOf finds the domain whose customers' records point to a name in a platform zone.
-func (m Machine) TargetOf(n zone.Name) (*Domain, bool) {
+func (m State) DomainOfTarget(n zone.Name) (*Domain, bool) {
 	t := m.tables()
 	if holder := t.indexes[byBound].at(n); len(holder) > 0 {
 		return t.find(holder[0])
 	}
-	if id, ok := IDIn(n); ok {
+	if id, ok := FindIDInName(n); ok {
 		return t.find(id)
 	}
 	return nil, false
 }
 
 // IDIn is the ID in a name that authd gave to a customer.
-func IDIn(n zone.Name) (ID, bool) {
+func FindIDInName(n zone.Name) (ID, bool) {
 	for ; n != zone.Root; n = n.Parent() {
-		if id, err := ParseID(n.Label()); err == nil {
+		if id, err := ParseID(n.FirstLabel()); err == nil {
 			return id, true
 		}
 	}
@@ -298,19 +298,19 @@ func IDIn(n zone.Name) (ID, bool) {
 
 // Lacks says what a name that authd once gave to a customer needs, and is not there: a platform zone, or a name server's
 // label. Both empty: nothing is missing.
-func (m Machine) Lacks(n zone.Name) (apex zone.Name, server string) {
+func (m State) MissingPrerequisites(n zone.Name) (apex zone.Name, server string) {
 	for ; n != zone.Root; n = n.Parent() {
-		if _, err := ParseID(n.Label()); err != nil {
+		if _, err := ParseID(n.FirstLabel()); err != nil {
 			continue
 		}
 		if n = n.Parent(); n == zone.Root { // one label follows the ID, and then the zone
 			break
 		}
-		if _, ok := m.Zones().Platform(n.Parent()); !ok {
+		if _, ok := m.PlatformConfig().ZoneByApex(n.Parent()); !ok {
 			apex = n.Parent()
 		}
-		if _, ok := m.Zones().NameServer(n.Label()); !ok && platform.IsServerLabel(n.Label()) {
-			server = n.Label()
+		if _, ok := m.PlatformConfig().NameServer(n.FirstLabel()); !ok && platform.IsServerLabel(n.FirstLabel()) {
+			server = n.FirstLabel()
 		}
 		break
 	}
@@ -322,25 +322,25 @@ func (m Machine) Lacks(n zone.Name) (apex zone.Name, server string) {
 
 // Awaited are the records of which the customer has to add one, so that the next key can sign; none: it
 // does not wait for the customer. ring is the domain's.
-func (d *Domain) Awaited(ring keys.Ring) []Record {
-	needs := func(a keys.Algorithm) bool { return ring.NeedsRecord(a) }
+func (d *Domain) AwaitedRecords(ring keys.Ring) []CustomerRecord {
+	needs := func(a keys.Algorithm) bool { return ring.NeedsCustomerRecord(a) }
 	if !slices.ContainsFunc(d.Algorithms, needs) {
 		return nil
 	}
-	return slices.DeleteFunc(d.CustomerRecords(), func(r Record) bool {
+	return slices.DeleteFunc(d.CustomerRecords(), func(r CustomerRecord) bool {
 		switch {
 		case r.Purpose == PurposeDelegation:
-			return !d.Status(r).bad()
-		case r.Purpose != PurposeDKIM || !needs(d.Algorithms[r.Seen/d.Slots()]):
+			return !d.Observation(r).bad()
+		case r.Purpose != PurposeDKIM || !needs(d.Algorithms[r.ObservedIndex/d.SlotCount()]):
 			return true
 		}
-		active, _ := ring.Active(d.Algorithms[r.Seen/d.Slots()])
-		return d.SlotLabel(r) == active.Selector || !d.Status(r).bad() && !d.SafeToRemove(r, ring)
+		active, _ := ring.ActiveKey(d.Algorithms[r.ObservedIndex/d.SlotCount()])
+		return d.SlotLabel(r) == active.Selector || !d.Observation(r).bad() && !d.SafeToRemove(r, ring)
 	})
 }
 
 // Owners are the names of records.
-func Owners(records []Record) (names []string) {
+func OwnerNames(records []CustomerRecord) (names []string) {
 	for _, r := range records {
 		names = append(names, r.Owner.Host())
 	}
@@ -349,53 +349,53 @@ func Owners(records []Record) (names []string) {
 
 // SafeToRemove says whether the customer can delete a record: it is a TXT record with a key that is not
 // valid any more.
-func (d *Domain) SafeToRemove(r Record, ring keys.Ring) bool {
-	seen := d.Status(r)
-	if r.Purpose != PurposeDKIM || seen.Status != Found || seen.Key == 0 {
+func (d *Domain) SafeToRemove(r CustomerRecord, ring keys.Ring) bool {
+	seen := d.Observation(r)
+	if r.Purpose != PurposeDKIM || seen.Status != StatusFound || seen.TXTKeyID == 0 {
 		return false
 	}
-	k, ok := ring.ByID(seen.Key)
+	k, ok := ring.KeyByID(seen.TXTKeyID)
 	return !ok || k.Stage == keys.Revoked
 }
 
 // StillPasted are the customer's TXT records whose keys must not be used any more.
-func (d *Domain) StillPasted(ring keys.Ring) []Record {
-	stolen := ring.StillPasted()
+func (d *Domain) CompromisedTXTKeyRecords(ring keys.Ring) []CustomerRecord {
+	stolen := ring.RevokedTXTKeys()
 	if len(stolen) == 0 {
 		return nil
 	}
-	return slices.DeleteFunc(d.CustomerRecords(), func(r Record) bool {
-		return r.Purpose != PurposeDKIM || !slices.Contains(stolen, d.Status(r).Key)
+	return slices.DeleteFunc(d.CustomerRecords(), func(r CustomerRecord) bool {
+		return r.Purpose != PurposeDKIM || !slices.Contains(stolen, d.Observation(r).TXTKeyID)
 	})
 }
 
 // HasPasted says whether the customer has keys as TXT records.
-func (d *Domain) HasPasted() bool {
-	return d.Mode == zone.CNAME && slices.ContainsFunc(d.proofs(), func(s SeenRecord) bool { return s.Status == Found && s.Key != 0 })
+func (d *Domain) HasTXTKeys() bool {
+	return d.Mode == zone.ModeCNAME && slices.ContainsFunc(d.proofs(), func(s ObservedRecord) bool { return s.Status == StatusFound && s.TXTKeyID != 0 })
 }
 
 // Pastes says whether the customer pastes keys because they cannot add aliases: authd asked for aliases, and there are only TXT
 // records. One that is older than the domain says nothing, because authd had not asked for anything yet.
-func (d *Domain) Pastes() bool {
-	alias := func(s SeenRecord) bool { return s.Status == Found && s.Key == 0 }
-	chosen := func(s SeenRecord) bool { return s.Status == Found && s.Since >= d.CreatedAt }
-	return d.HasPasted() && !slices.ContainsFunc(d.proofs(), alias) && slices.ContainsFunc(d.proofs(), chosen)
+func (d *Domain) UsesTXTKeys() bool {
+	alias := func(s ObservedRecord) bool { return s.Status == StatusFound && s.TXTKeyID == 0 }
+	chosen := func(s ObservedRecord) bool { return s.Status == StatusFound && s.Since >= d.CreatedAt }
+	return d.HasTXTKeys() && !slices.ContainsFunc(d.proofs(), alias) && slices.ContainsFunc(d.proofs(), chosen)
 }
 
 // HadBefore says whether the customer had a record before the domain was added: it was imported.
-func (d *Domain) HadBefore(r Record) bool {
-	seen := d.Status(r)
-	return seen.Status == Found && seen.Since < d.CreatedAt
+func (d *Domain) IsPreexisting(r CustomerRecord) bool {
+	seen := d.Observation(r)
+	return seen.Status == StatusFound && seen.Since < d.CreatedAt
 }
 
 // KeyText is the value of a TXT record that a customer can add in place of the alias to a key; empty:
 // there is no key for that record now.
-func (d *Domain) KeyText(r Record, ring keys.Ring) string {
+func (d *Domain) KeyTXTValue(r CustomerRecord, ring keys.Ring) string {
 	if r.Purpose != PurposeDKIM {
 		return ""
 	}
-	k, ok := ring.BySelector(d.SlotLabel(r))
-	if ok && (k.Stage == keys.Active || k.Stage == keys.Standby || k.Stage == keys.Retired && d.Status(r).Key == k.ID) {
+	k, ok := ring.KeyBySelector(d.SlotLabel(r))
+	if ok && (k.Stage == keys.Active || k.Stage == keys.Standby || k.Stage == keys.Retired && d.Observation(r).TXTKeyID == k.ID) {
 		return k.Payload
 	}
 	return ""
@@ -403,18 +403,18 @@ func (d *Domain) KeyText(r Record, ring keys.Ring) string {
 
 // UsedHost is the host for bounces or for links that works now, and whether it is the customer's: their
 // record was found. Otherwise it is one of ours.
-func (d *Domain) UsedHost(p Purpose) (host string, customers bool) {
-	if d.Mode == zone.Delegated {
-		if len(d.Seen) == 0 || d.Seen[0].Status != Found {
+func (d *Domain) EffectiveHost(p Purpose) (host string, customers bool) {
+	if d.Mode == zone.ModeDelegated {
+		if len(d.Observed) == 0 || d.Observed[0].Status != StatusFound {
 			return "", false
 		}
-		return either(p == PurposeBounce, platform.LabelBounce, platform.LabelClick) + "." + d.Name.Host(), true
+		return either(p == PurposeBounce, platform.LabelBounce, platform.LabelTracking) + "." + d.Name.Host(), true
 	}
 	at, name, target := len(d.Targets.Keys), d.Names.Bounce, d.Targets.Bounce
-	if p == PurposeClick {
-		at, name, target = at+1, d.Names.Click, d.Targets.Click
+	if p == PurposeTracking {
+		at, name, target = at+1, d.Names.Tracking, d.Targets.Tracking
 	}
-	if target.Name != "" && at < len(d.Seen) && d.Seen[at].Status == Found {
+	if target.Name != "" && at < len(d.Observed) && d.Observed[at].Status == StatusFound {
 		return name + "." + d.Name.Host(), true
 	}
 	return target.Name.Host(), false

@@ -12,7 +12,7 @@ import (
 	"authd/zone"
 )
 
-func (w *world) requireNames(id ID, want Names) {
+func (w *world) requireNames(id ID, want CustomerNames) {
 	w.t.Helper()
 	if got := w.domain(id).Names; !slices.Equal(got.list(), want.list()) {
 		w.t.Errorf("the customer adds %v, want %v", got, want)
@@ -25,22 +25,22 @@ func TestNamesComeFromTheBrandThePoolOrTheRequest(t *testing.T) {
 	two.Names = platform.NamePattern{DKIM: "s{n}.mail", Bounce: "rp"}
 	w.must(platform.PutPool{ID: "two", Spec: two})
 	add := func(n uint64, domain string, edit func(*AddDomain)) ID {
-		c := domainOf(tok(n), domain, zone.CNAME, "acme")
+		c := domainOf(tok(n), domain, zone.ModeCNAME, "acme")
 		edit(&c)
 		w.must(c)
 		return c.ID
 	}
 	brand := add(1, "a.test", func(*AddDomain) {})
-	w.requireNames(brand, Names{[]string{"acme1-wjkd", "acme2-wjkd", "acme3-wjkd"}, "acme-bounce-wjkd", "links-wjkd"})
+	w.requireNames(brand, CustomerNames{[]string{"acme1-wjkd", "acme2-wjkd", "acme3-wjkd"}, "acme-bounce-wjkd", "links-wjkd"})
 	pool := add(2, "b.test", func(c *AddDomain) { c.Pool = "two" })
-	w.requireNames(pool, Names{[]string{"s1.mail-sqld", "s2.mail-sqld", "s3.mail-sqld"}, "rp-sqld", "links-sqld"})
-	asked := add(3, "c.test", func(c *AddDomain) { c.Names = Names{DKIM: []string{"s1", "s2"}, Bounce: "em77"} })
-	w.requireNames(asked, Names{[]string{"s1", "s2"}, "em77", "links-27t3"})
-	if d := w.domain(asked); d.Slots() != 2 || d.SeenCount() != 4 {
-		t.Errorf("%d slots, %d records to check", d.Slots(), d.SeenCount())
+	w.requireNames(pool, CustomerNames{[]string{"s1.mail-sqld", "s2.mail-sqld", "s3.mail-sqld"}, "rp-sqld", "links-sqld"})
+	asked := add(3, "c.test", func(c *AddDomain) { c.Names = CustomerNames{DKIM: []string{"s1", "s2"}, Bounce: "em77"} })
+	w.requireNames(asked, CustomerNames{[]string{"s1", "s2"}, "em77", "links-27t3"})
+	if d := w.domain(asked); d.SlotCount() != 2 || d.ObservedCount() != 4 {
+		t.Errorf("%d slots, %d records to check", d.SlotCount(), d.ObservedCount())
 	}
 	w.must(SetSettings{Settings: Settings{ClusterID: "test"}})
-	w.requireNames(add(4, "d.test", func(*AddDomain) {}), Names{[]string{"p-dns1-bpjg", "p-dns2-bpjg", "p-dns3-bpjg"}, "p-dns-bounce-bpjg", "links-bpjg"})
+	w.requireNames(add(4, "d.test", func(*AddDomain) {}), CustomerNames{[]string{"p-dns1-bpjg", "p-dns2-bpjg", "p-dns3-bpjg"}, "p-dns-bounce-bpjg", "links-bpjg"})
 	w.checkIndexes()
 }
 
@@ -49,29 +49,29 @@ func TestTwoAlgorithmsHaveSlotsAndNamesOfTheirOwn(t *testing.T) {
 	both := spec()
 	both.Policy.Algorithms = append(both.Policy.Algorithms, keys.Ed25519)
 	w.must(platform.PutPool{ID: "both", Spec: both})
-	c := domainOf(tok(1), "customer.test", zone.CNAME, "acme")
+	c := domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme")
 	c.Pool, c.Standby = "both", nil
 	c.Active = append(c.Active, keys.Material{Algorithm: keys.Ed25519, ID: 2, Payload: "v=DKIM1; k=ed25519; p=E", Sealed: []byte("sealed")})
 	w.must(c)
 	d := w.domain(tok(1))
-	w.requireNames(d.ID, Names{[]string{"acme1-cxas", "acme2-cxas", "acme3-cxas", "acme-ed1-cxas", "acme-ed2-cxas", "acme-ed3-cxas"}, "acme-bounce-cxas", "links-cxas"})
+	w.requireNames(d.ID, CustomerNames{[]string{"acme1-cxas", "acme2-cxas", "acme3-cxas", "acme-ed1-cxas", "acme-ed2-cxas", "acme-ed3-cxas"}, "acme-bounce-cxas", "links-cxas"})
 	for _, k := range d.Ring().Keys {
 		want := map[keys.Algorithm]string{keys.RSA2048: "acme1-cxas", keys.Ed25519: "acme-ed1-cxas"}[k.Algorithm]
 		if got := d.Selector(k); got != want {
 			t.Errorf("the key of %s has the selector %s, want %s", k.Algorithm, got, want)
 		}
 	}
-	w.must(w.seen(d.ID, Missing, Missing, Missing, Found, Missing, Missing, Missing, Missing))
-	if d = w.domain(tok(1)); d.State != Verified || !d.Verifiable() || d.Ring().Seen.Slots != 3 {
-		t.Errorf("%s, verifiable: %t", d.State, d.Verifiable())
+	w.must(w.seen(d.ID, StatusMissing, StatusMissing, StatusMissing, StatusFound, StatusMissing, StatusMissing, StatusMissing, StatusMissing))
+	if d = w.domain(tok(1)); d.State != DomainVerified || !d.IsVerifiable() || d.Ring().Observed.NumSlots != 3 {
+		t.Errorf("%s, verifiable: %t", d.State, d.IsVerifiable())
 	}
 }
 
 // Two accounts have the same customer, or a stranger claims the name. Nobody's records ever change for that.
 func TestEachAccountHasNamesOfItsOwn(t *testing.T) {
 	w := unverified(t)
-	w.must(domainOf(tok(1), "customer.test", zone.CNAME, "zeta"))
-	w.must(domainOf(tok(2), "customer.test", zone.CNAME, "acme"))
+	w.must(domainOf(tok(1), "customer.test", zone.ModeCNAME, "zeta"))
+	w.must(domainOf(tok(2), "customer.test", zone.ModeCNAME, "acme"))
 	first, second := w.domain(tok(1)).Names, w.domain(tok(2)).Names
 	for _, n := range first.list() {
 		if slices.Contains(second.list(), n) {
@@ -84,9 +84,9 @@ func TestEachAccountHasNamesOfItsOwn(t *testing.T) {
 	w.requireNames(tok(2), second)
 	w.checkIndexes()
 
-	c := domainOf(tok(4), "customer.test", zone.CNAME, "fourth")
+	c := domainOf(tok(4), "customer.test", zone.ModeCNAME, "fourth")
 	w.must(accounts.AddTenant{ID: "fourth"})
-	c.Names = Names{Bounce: second.Bounce}
+	c.Names = CustomerNames{Bounce: second.Bounce}
 	w.refuse(c, apply.KindConflict, "names", tok(2).String(), second.Bounce, "choose another")
 }
 
@@ -94,16 +94,16 @@ func TestEachAccountHasNamesOfItsOwn(t *testing.T) {
 // victim can still move in with these names.
 func TestNamesOfDomainsThatProveNothingAreFree(t *testing.T) {
 	w := unverified(t)
-	names := Names{DKIM: []string{"s1", "s2", "s3"}, Bounce: "em77", Click: "go"}
-	stranger, victim := domainOf(tok(1), "customer.test", zone.CNAME, "zeta"), domainOf(tok(2), "customer.test", zone.CNAME, "acme")
+	names := CustomerNames{DKIM: []string{"s1", "s2", "s3"}, Bounce: "em77", Tracking: "go"}
+	stranger, victim := domainOf(tok(1), "customer.test", zone.ModeCNAME, "zeta"), domainOf(tok(2), "customer.test", zone.ModeCNAME, "acme")
 	stranger.Names, victim.Names = names, names
 	w.must(stranger)
 	w.must(victim)
 	w.requireNames(tok(2), names)
 	w.prove(tok(2))
 	w.must(accounts.AddTenant{ID: "third"})
-	late := domainOf(tok(3), "customer.test", zone.CNAME, "third")
-	late.Names = Names{Bounce: "em77"}
+	late := domainOf(tok(3), "customer.test", zone.ModeCNAME, "third")
+	late.Names = CustomerNames{Bounce: "em77"}
 	w.refuse(late, apply.KindConflict, "names", "em77", "choose another")
 	w.checkIndexes()
 }
@@ -111,24 +111,24 @@ func TestNamesOfDomainsThatProveNothingAreFree(t *testing.T) {
 func TestBadNamesAreRefused(t *testing.T) {
 	w := unverified(t)
 	for _, c := range []struct {
-		names Names
+		names CustomerNames
 		field string
 		says  string
 	}{
-		{Names{DKIM: []string{"a", "b", "c", "d"}}, "names.dkim", "2 or 3"},
-		{Names{DKIM: []string{"a"}}, "names.dkim", "2 or 3"},
-		{Names{DKIM: []string{"a", "b", "a"}}, "names", "twice"},
-		{Names{DKIM: []string{"a", "b c"}}, "names.dkim[1]", "b c"},
-		{Names{DKIM: []string{"a", ""}}, "names.dkim[1]", "no selector"},
-		{Names{Bounce: "a.b"}, "names.bounce", "one label"},
-		{Names{Click: "_x"}, "names.click", "one label"},
-		{Names{Bounce: "links", Click: "links"}, "names", "twice"},
+		{CustomerNames{DKIM: []string{"a", "b", "c", "d"}}, "names.dkim", "2 or 3"},
+		{CustomerNames{DKIM: []string{"a"}}, "names.dkim", "2 or 3"},
+		{CustomerNames{DKIM: []string{"a", "b", "a"}}, "names", "twice"},
+		{CustomerNames{DKIM: []string{"a", "b c"}}, "names.dkim[1]", "b c"},
+		{CustomerNames{DKIM: []string{"a", ""}}, "names.dkim[1]", "no selector"},
+		{CustomerNames{Bounce: "a.b"}, "names.bounce", "one label"},
+		{CustomerNames{Tracking: "_x"}, "names.click", "one label"},
+		{CustomerNames{Bounce: "links", Tracking: "links"}, "names", "twice"},
 	} {
-		add := domainOf(tok(1), "customer.test", zone.CNAME, "acme")
+		add := domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme")
 		add.Names = c.names
 		w.refuse(add, apply.KindInvalid, c.field, c.says)
 	}
-	delegated := domainOf(tok(1), "send.customer.test", zone.Delegated, "acme")
+	delegated := domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme")
 	delegated.Names.Bounce = "rp"
 	w.refuse(delegated, apply.KindInvalid, "names", "cname")
 	for _, c := range []struct {
@@ -136,7 +136,7 @@ func TestBadNamesAreRefused(t *testing.T) {
 		field   string
 	}{
 		{platform.NamePattern{DKIM: "s"}, "names.dkim"}, {platform.NamePattern{DKIM: "{n}{n}"}, "names.dkim"}, {platform.NamePattern{DKIM: "-{n}"}, "names.dkim"},
-		{platform.NamePattern{Bounce: "a.b"}, "names.bounce"}, {platform.NamePattern{Click: "*"}, "names.click"},
+		{platform.NamePattern{Bounce: "a.b"}, "names.bounce"}, {platform.NamePattern{Tracking: "*"}, "names.click"},
 	} {
 		pool := spec()
 		pool.Names = c.pattern
@@ -148,28 +148,28 @@ func TestBadNamesAreRefused(t *testing.T) {
 func TestNamesThatDoNotFitAreRefused(t *testing.T) {
 	w := unverified(t)
 	long := strings.Repeat(strings.Repeat("x", 59)+".", 4) + "test"
-	w.refuse(domainOf(tok(1), long, zone.CNAME, "acme"), apply.KindInvalid, "domain", "too long")
+	w.refuse(domainOf(tok(1), long, zone.ModeCNAME, "acme"), apply.KindInvalid, "domain", "too long")
 }
 
 func TestNamesChangeUntilTheDomainIsFirstVerified(t *testing.T) {
 	w := unverified(t)
-	w.must(domainOf(tok(1), "customer.test", zone.CNAME, "acme"))
-	w.must(domainOf(tok(2), "customer.test", zone.CNAME, "zeta"))
-	w.must(w.seen(tok(1), Missing))
-	w.must(PatchDomain{ID: tok(1), Names: &Names{DKIM: []string{"x1", "x2", "x3"}, Click: "go"}})
-	w.requireNames(tok(1), Names{[]string{"x1", "x2", "x3"}, "acme-bounce-cxas", "go"})
-	w.refuse(PatchDomain{ID: tok(1), Names: &Names{DKIM: []string{"x1", "x2"}}}, apply.KindInvalid, "names.dkim", "want 3")
+	w.must(domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme"))
+	w.must(domainOf(tok(2), "customer.test", zone.ModeCNAME, "zeta"))
+	w.must(w.seen(tok(1), StatusMissing))
+	w.must(PatchDomain{ID: tok(1), Names: &CustomerNames{DKIM: []string{"x1", "x2", "x3"}, Tracking: "go"}})
+	w.requireNames(tok(1), CustomerNames{[]string{"x1", "x2", "x3"}, "acme-bounce-cxas", "go"})
+	w.refuse(PatchDomain{ID: tok(1), Names: &CustomerNames{DKIM: []string{"x1", "x2"}}}, apply.KindInvalid, "names.dkim", "want 3")
 	w.prove(tok(1))
-	w.refuse(PatchDomain{ID: tok(2), Names: &Names{Click: "go"}}, apply.KindConflict, "names", tok(1).String())
-	w.refuse(PatchDomain{ID: tok(1), Names: &Names{Click: "links"}}, apply.KindConflict, "names", "stay")
-	w.must(w.seen(tok(1), Missing))
-	w.refuse(PatchDomain{ID: tok(1), Names: &Names{Click: "links"}}, apply.KindConflict, "names", "stay")
+	w.refuse(PatchDomain{ID: tok(2), Names: &CustomerNames{Tracking: "go"}}, apply.KindConflict, "names", tok(1).String())
+	w.refuse(PatchDomain{ID: tok(1), Names: &CustomerNames{Tracking: "links"}}, apply.KindConflict, "names", "stay")
+	w.must(w.seen(tok(1), StatusMissing))
+	w.refuse(PatchDomain{ID: tok(1), Names: &CustomerNames{Tracking: "links"}}, apply.KindConflict, "names", "stay")
 }
 
 func TestOnePlatformZoneIsEnough(t *testing.T) {
 	w := unverified(t)
-	w.must(platform.DropPlatform{Apex: name("p-dns.example")})
-	w.must(domainOf(tok(1), "customer.test", zone.CNAME, "acme"))
+	w.must(platform.RemoveZone{Apex: name("p-dns.example")})
+	w.must(domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme"))
 	for _, r := range w.domain(tok(1)).CustomerRecords() {
 		if !r.Target.In(name("p-dns.test")) {
 			t.Errorf("%s leads to %s", r.Owner, r.Target)
@@ -177,9 +177,9 @@ func TestOnePlatformZoneIsEnough(t *testing.T) {
 	}
 	// More than two are of no use to a customer who adds five records.
 	for _, apex := range []string{"p-dns.example", "third.test"} {
-		w.must(platform.PutPlatform{Apex: name(apex), Contact: name("hostmaster.p-dns.test"), Own: false})
+		w.must(platform.PutZone{Apex: name(apex), Contact: name("hostmaster.p-dns.test"), Internal: false})
 	}
-	w.must(domainOf(tok(2), "other.test", zone.CNAME, "acme"))
+	w.must(domainOf(tok(2), "other.test", zone.ModeCNAME, "acme"))
 	var numbers []uint32
 	for _, k := range w.domain(tok(2)).Targets.Keys {
 		numbers = append(numbers, k.Platform)
@@ -192,23 +192,23 @@ func TestOnePlatformZoneIsEnough(t *testing.T) {
 // An import brings a customer whose records have stood for years.
 func TestDomainInUseIsVerifiedFromTheStart(t *testing.T) {
 	w := unverified(t)
-	live := domainOf(tok(1), "send.customer.test", zone.CNAME, "acme")
-	live.Live = true
+	live := domainOf(tok(1), "send.customer.test", zone.ModeCNAME, "acme")
+	live.AlreadyInUse = true
 	w.must(live)
 	d := w.domain(tok(1))
-	if d.State != Verified || !d.Verifiable() || d.SignsUpTo() != d.Name || d.Seen[1] != (SeenRecord{}) {
+	if d.State != DomainVerified || !d.IsVerifiable() || d.SigningScope() != d.Name || d.Observed[1] != (ObservedRecord{}) {
 		t.Errorf("%+v", d)
 	}
-	third := domainOf(tok(2), "send.customer2.test", zone.CNAME, "acme")
-	third.Live, third.Active[0].Selector, third.SignsUpTo = true, "k3", name("customer2.test")
+	third := domainOf(tok(2), "send.customer2.test", zone.ModeCNAME, "acme")
+	third.AlreadyInUse, third.Active[0].Selector, third.SigningScope = true, "k3", name("customer2.test")
 	w.must(third)
-	if d := w.domain(tok(2)); !d.Verifiable() || d.SignsUpTo() != name("customer2.test") || d.Seen[0] != (SeenRecord{}) {
+	if d := w.domain(tok(2)); !d.IsVerifiable() || d.SigningScope() != name("customer2.test") || d.Observed[0] != (ObservedRecord{}) {
 		t.Errorf("%+v", d)
 	}
-	odd := domainOf(tok(3), "send.customer3.test", zone.CNAME, "acme")
-	odd.Live, odd.SignsUpTo = true, name("customer2.test")
+	odd := domainOf(tok(3), "send.customer3.test", zone.ModeCNAME, "acme")
+	odd.AlreadyInUse, odd.SigningScope = true, name("customer2.test")
 	w.refuse(odd, apply.KindInvalid, "signs_up_to", "customer2.test")
-	odd.SignsUpTo, odd.Active, odd.Standby = "", nil, nil
+	odd.SigningScope, odd.Active, odd.Standby = "", nil, nil
 	w.refuse(odd, apply.KindInvalid, "live", "key")
 	w.checkIndexes()
 }
@@ -218,14 +218,14 @@ func TestDomainInUseTakesTheZoneOfALostOne(t *testing.T) {
 	w := unverified(t)
 	old := w.claim(1, "send.customer.test", "acme")
 	w.prove(old)
-	w.must(w.seen(old, Missing))
-	live := domainOf(tok(2), "send.customer.test", zone.Delegated, "zeta")
-	live.Live = true
+	w.must(w.seen(old, StatusMissing))
+	live := domainOf(tok(2), "send.customer.test", zone.ModeDelegated, "zeta")
+	live.AlreadyInUse = true
 	w.refuse(live, apply.KindConflict, "domain", old.String())
 	w.later(lostAfter)
-	w.must(w.seen(old, Missing))
+	w.must(w.seen(old, StatusMissing))
 	w.must(live)
-	if _, ok := w.served(old, "send.customer.test", zone.TypeMX); ok || w.domain(old).ProvenAt != 0 {
+	if _, ok := w.served(old, "send.customer.test", zone.TypeMX); ok || w.domain(old).VerifiedAt != 0 {
 		t.Error("two domains answer one zone")
 	}
 	w.checkIndexes()
@@ -234,12 +234,12 @@ func TestDomainInUseTakesTheZoneOfALostOne(t *testing.T) {
 // A customer's k2 may be the first slot's name. Then k2 is that key, for everybody.
 func TestKeyIsFoundByTheSelectorThatSignersUse(t *testing.T) {
 	w := newWorld(t)
-	c := domainOf(tok(1), "customer.test", zone.CNAME, "acme")
+	c := domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme")
 	c.Names.DKIM = []string{"k2", "k3", "k1"}
 	w.must(c)
 	w.must(RevokeKey{Domain: tok(1), Selector: "k3"})
 	ring := w.domain(tok(1)).Ring()
-	if k, ok := ring.BySelector("k2"); !ok || k.Stage != keys.Revoked {
+	if k, ok := ring.KeyBySelector("k2"); !ok || k.Stage != keys.Revoked {
 		t.Errorf("the key in the second slot is %s", k.Stage)
 	}
 	w.refuse(RevokeKey{Domain: tok(1), Selector: "k2"}, apply.KindTooEarly, "selector", `"k2"`) // it signs
@@ -247,18 +247,18 @@ func TestKeyIsFoundByTheSelectorThatSignersUse(t *testing.T) {
 
 // An import of many customers does not wait for their keys.
 func TestDomainWithoutKeysGetsThemAndSigns(t *testing.T) {
-	for _, mode := range []zone.Mode{zone.CNAME, zone.Delegated} {
+	for _, mode := range []zone.Mode{zone.ModeCNAME, zone.ModeDelegated} {
 		w := unverified(t)
 		c := domainOf(tok(1), "send.customer.test", mode, "acme")
 		c.Active, c.Standby = nil, nil
 		w.must(c)
 		w.prove(tok(1))
-		if d := w.domain(tok(1)); d.State != Verified || d.Verifiable() {
-			t.Errorf("%s, verifiable: %t", d.State, d.Verifiable())
+		if d := w.domain(tok(1)); d.State != DomainVerified || d.IsVerifiable() {
+			t.Errorf("%s, verifiable: %t", d.State, d.IsVerifiable())
 		}
 		w.checkIndexes()
 		w.runDue()
-		if d := w.domain(tok(1)); !d.Verifiable() {
+		if d := w.domain(tok(1)); !d.IsVerifiable() {
 			t.Errorf("in mode %d its keys are %+v", mode, d.Ring().Keys)
 		}
 		w.checkIndexes()

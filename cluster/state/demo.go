@@ -13,7 +13,7 @@ import (
 // A production cluster cannot get there: a node with VerificationOff starts only if it listens on
 // loopback alone, the API can set neither field, and the cluster refuses backups of the demo.
 func (s Settings) SkipsCacheWait() bool {
-	return s.VerificationOff && s.DemoTenant == EveryTenant
+	return s.VerificationDisabled && s.DemoTenant == AllTenants
 }
 
 // skipKeyCacheWait returns ring unchanged, except in the demo, where confirmed standby keys do not
@@ -22,18 +22,18 @@ func (t *tables) skipKeyCacheWait(ring keys.Ring) keys.Ring {
 	if !t.settings().SkipsCacheWait() {
 		return ring
 	}
-	return ring.Unasked()
+	return ring.SkipCacheWait()
 }
 
 // skipRecordCacheWait returns seen unchanged, except in the demo, where keys do not wait for caches
 // to drop the previous answer of the customer's DNS.
-func (t *tables) skipRecordCacheWait(seen []SeenRecord) []SeenRecord {
+func (t *tables) skipRecordCacheWait(seen []ObservedRecord) []ObservedRecord {
 	if !t.settings().SkipsCacheWait() {
 		return seen
 	}
 	seen = slices.Clone(seen)
 	for i := range seen {
-		seen[i].ClearAt = 0
+		seen[i].CacheExpiry = 0
 	}
 	return seen
 }

@@ -10,14 +10,14 @@ import (
 
 var (
 	productionSettings = Settings{ClusterID: "test", Brand: "acme"}
-	demoSettings       = Settings{ClusterID: "test", Brand: "acme", VerificationOff: true, DemoTenant: EveryTenant}
+	demoSettings       = Settings{ClusterID: "test", Brand: "acme", VerificationDisabled: true, DemoTenant: AllTenants}
 )
 
 // withNewCustomer returns a cluster with one CNAME domain, tok(1), whose records were found just now.
 func withNewCustomer(t *testing.T, s Settings) *world {
 	w := newWorld(t)
 	w.must(SetSettings{Settings: s})
-	w.must(domainOf(tok(1), "customer.test", zone.CNAME, "acme"))
+	w.must(domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme"))
 	w.prove(tok(1))
 	w.runDue()
 	return w
@@ -25,14 +25,14 @@ func withNewCustomer(t *testing.T, s Settings) *world {
 
 func TestDemoSkipsCacheWait(t *testing.T) {
 	w := withNewCustomer(t, demoSettings)
-	rotate := RotateKeys{Domain: tok(1), To: ToNext}
+	rotate := RotateKeys{Domain: tok(1), To: RotateToNext}
 	for _, want := range []string{"k2", "k3"} {
 		w.must(rotate)
 		ring := w.domain(tok(1)).Ring()
-		if got, _ := ring.Active(keys.RSA2048); got.Selector != want {
+		if got, _ := ring.ActiveKey(keys.RSA2048); got.Selector != want {
 			t.Fatalf("active key = %q, want %q", got.Selector, want)
 		}
-		if !ring.Verifiable(w.at) {
+		if !ring.IsVerifiable(w.at) {
 			t.Errorf("Verifiable(now) = false with %s active, want true", want)
 		}
 		w.runDue()
@@ -43,7 +43,7 @@ func TestDemoSkipsCacheWait(t *testing.T) {
 
 func TestDemoWaitsForAllNodes(t *testing.T) {
 	w := withNewCustomer(t, demoSettings)
-	rotate := RotateKeys{Domain: tok(1), To: ToNext}
+	rotate := RotateKeys{Domain: tok(1), To: RotateToNext}
 	w.must(rotate)
 	w.must(w.stepOf(w.m.Due(1, w.at)[0])) // publishes the next key
 	w.refuse(rotate, apply.KindTooEarly, "key", "not every serving node has confirmed")
@@ -54,12 +54,12 @@ func TestCacheWaitIsEnforcedOutsideDemo(t *testing.T) {
 	const wait = 65 * 60
 	for name, s := range map[string]Settings{
 		"production":          productionSettings,
-		"demo_tenant alone":   {ClusterID: "test", Brand: "acme", DemoTenant: EveryTenant},
-		"dev --examples mode": {ClusterID: "test", Brand: "acme", VerificationOff: true, DemoTenant: "acme"},
+		"demo_tenant alone":   {ClusterID: "test", Brand: "acme", DemoTenant: AllTenants},
+		"dev --examples mode": {ClusterID: "test", Brand: "acme", VerificationDisabled: true, DemoTenant: "acme"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := withNewCustomer(t, s)
-			rotate := RotateKeys{Domain: tok(1), To: ToNext}
+			rotate := RotateKeys{Domain: tok(1), To: RotateToNext}
 			for range 2 {
 				w.at += wait - 1
 				w.refuse(rotate, apply.KindTooEarly, "key")

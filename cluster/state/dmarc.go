@@ -9,8 +9,8 @@ import (
 
 // OfferedPolicy is the name to which a domain's customer can point a DMARC record that is missing; empty: there is none. It is the domain's
 // own, so a policy for this one customer needs no other change of their DNS. Domains with the DMARC name of an old system share one.
-func (m Machine) OfferedPolicy(d *Domain) zone.Name {
-	shared, _ := m.Zones().ReportsPolicy()
+func (m State) OfferedDMARCTarget(d *Domain) zone.Name {
+	shared, _ := m.PlatformConfig().SharedDMARCPolicy()
 	if own := d.policyTarget().Name; shared != "" && strings.Contains(own.Host(), d.ID.String()) {
 		return own
 	}
@@ -20,7 +20,7 @@ func (m Machine) OfferedPolicy(d *Domain) zone.Name {
 // policyTarget is the name in a platform zone at which the domain's own DMARC policy is. A delegated domain has it in its zone, too. But
 // receivers want one for the registered domain above it, and the customer can point that here.
 func (d *Domain) policyTarget() zone.Target {
-	if d.Mode == zone.CNAME {
+	if d.Mode == zone.ModeCNAME {
 		return d.Targets.DMARC
 	}
 	server := d.Servers[0] // T.ns1.P

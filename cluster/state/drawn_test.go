@@ -86,19 +86,19 @@ func unzipped(t *testing.T, path string) []byte {
 }
 
 // appendDrawn adds an entry to such a log. m is the machine after it.
-func appendDrawn(b, entry []byte, m Machine) []byte {
+func appendDrawn(b, entry []byte, m State) []byte {
 	return append(append(binary.BigEndian.AppendUint32(b, uint32(len(entry))), entry...), sumOf(m)...)
 }
 
 // sumOf is a hash of a machine and of all that DNS answers with it.
-func sumOf(m Machine) []byte {
+func sumOf(m State) []byte {
 	h := sha256.New()
 	_ = m.WriteSnapshot(h) // a hash takes all
-	for p := range m.Zones().Platforms() {
-		fmt.Fprint(h, p.Served())
+	for p := range m.PlatformConfig().AllZones() {
+		fmt.Fprint(h, p.ServedRRsets())
 	}
 	for d := range m.Domains(ID{}) {
-		fmt.Fprint(h, m.Served(d))
+		fmt.Fprint(h, m.ServedRRsets(d))
 	}
 	return h.Sum(nil)[:drawnSum]
 }
@@ -141,17 +141,17 @@ func (w *world) edges() {
 	w.t.Helper()
 	for _, wait := range []int64{0, linkWantedPause - 1, 1} {
 		w.later(wait)
-		w.must(WantLink{tok(5)})
+		w.must(RequestSetupLink{tok(5)})
 	}
 	done := w.at
 	for _, later := range []int64{0, doneAtMoves - 1, doneAtMoves} {
-		w.must(NoteVendor{Name: "ses", Queue: &VendorQueue{5, done + later}})
+		w.must(RecordVendorStatus{Name: "ses", Queue: &VendorQueue{5, done + later}})
 	}
 
 	// A known receiver and a new one say the same of two domains.
 	w.later(hour) // reports are of whole days
-	w.must(domainOf(tok(94), "send.early.test", zone.Delegated, "zeta"))
-	w.must(domainOf(tok(95), "send.late.test", zone.Delegated, "zeta"))
+	w.must(domainOf(tok(94), "send.early.test", zone.ModeDelegated, "zeta"))
+	w.must(domainOf(tok(95), "send.late.test", zone.ModeDelegated, "zeta"))
 	for _, one := range []struct {
 		id             ID
 		days           int64 // after the one before
@@ -172,21 +172,21 @@ func (w *world) edges() {
 
 	// The customer has added one record, and needs another for the next key.
 	w.must(SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme"}})
-	w.must(domainOf(tok(96), "asked.test", zone.CNAME, "zeta"))
-	w.saw(tok(96), SeenRecord{Status: Found, Proves: true})
+	w.must(domainOf(tok(96), "asked.test", zone.ModeCNAME, "zeta"))
+	w.saw(tok(96), ObservedRecord{Status: StatusFound, ProvesOwnership: true})
 	w.later(20 * day)
-	for w.domain(tok(96)).RecordWantedAt == 0 {
+	for w.domain(tok(96)).RecordRequestedAt == 0 {
 		w.later(day)
-		w.must(NoteDNSCheck{ID: tok(96), Records: make([]SeenRecord, w.domain(tok(96)).SeenCount())})
+		w.must(RecordDNSCheck{ID: tok(96), Records: make([]ObservedRecord, w.domain(tok(96)).ObservedCount())})
 	}
 
-	hidden := SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme", VerificationOff: true, Settings: platform.Settings{HiddenNodes: true}}}
+	hidden := SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme", VerificationDisabled: true, Settings: platform.Settings{HiddenNodes: true}}}
 	for i := range 2 {
 		w.refuse(hidden, apply.KindConflict, "hidden_nodes")
 		label := "face" + strconv.Itoa(i)
-		w.must(platform.PutSecondary{Name: label, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, byte(i), 60})}, Secret: secondaryKey(label, 1), Delegated: true})
-		w.must(platform.NoteSecondary{Name: label, Listed: new(true)})
+		w.must(platform.PutSecondary{Name: label, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, byte(i), 60})}, Secret: secondaryKey(label, 1), ServesDelegated: true})
+		w.must(platform.RecordSecondaryStatus{Name: label, Listed: new(true)})
 	}
 	w.must(hidden)
-	w.must(SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme", VerificationOff: true}})
+	w.must(SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme", VerificationDisabled: true}})
 }

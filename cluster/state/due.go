@@ -9,12 +9,12 @@ import (
 
 // Turn is a part of the queue of due steps. An import of 100,000 customers needs keys that take
 // hours to make. So these keys stand behind everything else that is due.
-type Turn uint8
+type Priority uint8
 
 const (
-	TurnByTime  Turn = iota // everything else, in order of time
-	TurnStandby             // the next key of a domain that has one already
-	TurnLast                // keys of a domain whose customer has not added the records yet
+	PriorityNormal        Priority = iota // everything else, in order of time
+	PriorityStandbyKey                    // the next key of a domain that has one already
+	PriorityPendingDomain                 // keys of a domain whose customer has not added the records yet
 	turns
 )
 
@@ -22,7 +22,7 @@ const (
 const turnAfter = 1 << 40
 
 // Task is one step that is due, as DueAfter found it.
-type Task struct {
+type DueTask struct {
 	Domain ID
 	Tenant string    // of the domain
 	Expire bool      // the domain itself ends (ExpireDomain)
@@ -32,10 +32,10 @@ type Task struct {
 }
 
 // CanWait says that a task's domain waits for a key that nobody misses yet.
-func (t Task) CanWait() bool { return t.wake >= turnAfter }
+func (t DueTask) IsLowPriority() bool { return t.wake >= turnAfter }
 
 // Behind says whether a task's domain stands behind another's in the queue.
-func (t Task) Behind(other Task) bool {
+func (t DueTask) IsQueuedAfter(other DueTask) bool {
 	return dueKey(t.wake, t.Domain) > dueKey(other.wake, other.Domain)
 }
 
@@ -43,13 +43,13 @@ func (t Task) Behind(other Task) bool {
 // others. It begins behind the domain of
 // the given task, so that a caller can get past tasks that have to wait. The zero Task is the
 // beginning. The list has at most limit tasks, and the remaining tasks of its last domain.
-func (m Machine) DueAfter(last Task, limit int, at int64) (list []Task) {
+func (m State) DueTasksAfter(last DueTask, limit int, at int64) (list []DueTask) {
 	t := m.tables()
 	from := ""
-	if last != (Task{}) {
+	if last != (DueTask{}) {
 		from = dueKey(last.wake, last.Domain) + "\x00"
 	}
-	for turn := Turn(last.wake / turnAfter); turn < turns; turn++ {
+	for turn := Priority(last.wake / turnAfter); turn < turns; turn++ {
 		t.indexes[byDue].Ascend(max(from, dueKey(int64(turn)*turnAfter, ID{})), func(key string, _ struct{}) bool {
 			wake := wakeOf(key)
 			if wake > at+int64(turn)*turnAfter || len(list) >= limit {
@@ -66,25 +66,25 @@ func (m Machine) DueAfter(last Task, limit int, at int64) (list []Task) {
 func wakeOf(key string) int64 { return int64(binary.BigEndian.Uint64([]byte(key[:8]))) }
 
 // AwaitsFirstKey says whether the first key of a domain is not made yet.
-func (m Machine) AwaitsFirstKey(d *Domain) bool {
+func (m State) AwaitsFirstKey(d *Domain) bool {
 	ring := d.Ring()
-	step, _, ok := ring.Next(m.tables().policy(d))
-	_, signs := ring.Active(step.Algorithm)
+	step, _, ok := ring.NextStep(m.tables().policy(d))
+	_, signs := ring.ActiveKey(step.Algorithm)
 	return ok && !signs && step.Kind == keys.StepPublish
 }
 
 // KeysBefore is how many keys are made before the first one of a domain. False: the domain does not
 // wait for its first key.
-func (m Machine) KeysBefore(d *Domain) (n int, waits bool) {
+func (m State) FirstKeyQueuePosition(d *Domain) (n int, waits bool) {
 	t := m.tables()
 	if !m.AwaitsFirstKey(d) {
 		return 0, false
 	}
-	if d.Turn == TurnByTime {
+	if d.Priority == PriorityNormal {
 		return 0, true
 	}
 	own := dueKey(d.wakeAt(), d.ID)
-	for turn := TurnStandby; turn <= d.Turn; turn++ {
+	for turn := PriorityStandbyKey; turn <= d.Priority; turn++ {
 		t.indexes[byDue].Ascend(dueKey(int64(turn)*turnAfter, ID{}), func(key string, _ struct{}) bool {
 			if key >= own || wakeOf(key) > t.time+int64(turn)*turnAfter {
 				return false
@@ -97,53 +97,53 @@ func (m Machine) KeysBefore(d *Domain) (n int, waits bool) {
 }
 
 // tasks are what is due for one domain.
-func (t *tables) tasks(id ID, wake, at int64) []Task {
+func (t *tables) tasks(id ID, wake, at int64) []DueTask {
 	d, ok := t.find(id)
 	if !ok {
 		panic("the queue names domain " + id.String() + " which is not there: stop this node and restore it from a snapshot")
 	}
-	if d.GoneAt != 0 && d.GoneAt <= at {
-		return []Task{{Domain: id, Expire: true, wake: wake}}
+	if d.DeleteAt != 0 && d.DeleteAt <= at {
+		return []DueTask{{Domain: id, Expire: true, wake: wake}}
 	}
-	var list []Task
-	planned := d.Ring().Plan(t.policy(d))
+	var list []DueTask
+	planned := d.Ring().PlannedSteps(t.policy(d))
 	for _, p := range planned {
 		if p.Due <= at {
-			list = append(list, Task{Domain: id, Tenant: d.Tenant, Step: p.Step, wake: wake})
+			list = append(list, DueTask{Domain: id, Tenant: d.Tenant, Step: p.Step, wake: wake})
 		}
 	}
 	if len(list) == 0 && len(planned) > 0 {
 		// The pool's policy was slowed down meanwhile. The command is refused as too
 		// early and puts the domain where it belongs now.
-		list = append(list, Task{Domain: id, Tenant: d.Tenant, Step: planned[0].Step, wake: wake})
+		list = append(list, DueTask{Domain: id, Tenant: d.Tenant, Step: planned[0].Step, wake: wake})
 	}
 	return list
 }
 
 // dueAt is when the next step of a domain's ring is due, and its part of the queue; 0: none.
-func (t *tables) dueAt(d *Domain, ring keys.Ring) (int64, Turn) {
-	step, due, ok := ring.Next(t.policy(d))
+func (t *tables) dueAt(d *Domain, ring keys.Ring) (int64, Priority) {
+	step, due, ok := ring.NextStep(t.policy(d))
 	if !ok {
-		return 0, TurnByTime
+		return 0, PriorityNormal
 	}
 	return max(due, 1), turnOf(d, ring, step)
 }
 
 // turnOf is the part of the queue in which a domain waits for a step.
-func turnOf(d *Domain, ring keys.Ring, step keys.Step) Turn {
+func turnOf(d *Domain, ring keys.Ring, step keys.Step) Priority {
 	_, urgent := ring.PendingSwitch[step.Algorithm]
-	active, signs := ring.Active(step.Algorithm)
+	active, signs := ring.ActiveKey(step.Algorithm)
 	switch {
 	case step.Kind != keys.StepPublish:
-		return TurnByTime
-	case d.State == Pending: // it signs nothing, so nothing of it is urgent, whatever its tenant says
-		return TurnLast
+		return PriorityNormal
+	case d.State == DomainPending: // it signs nothing, so nothing of it is urgent, whatever its tenant says
+		return PriorityPendingDomain
 	case urgent:
-		return TurnByTime
-	case signs && ring.Finds(active):
-		return TurnStandby
+		return PriorityNormal
+	case signs && ring.IsResolvable(active):
+		return PriorityStandbyKey
 	}
-	return TurnByTime // receivers can verify nothing before
+	return PriorityNormal // receivers can verify nothing before
 }
 
 // sweepShare is how many domains one Reschedule looks at: some milliseconds' work.
@@ -166,12 +166,12 @@ func (w clusterRules) reschedule(Reschedule) Result {
 	s := w.sweeps[0]
 	rest := slices.Clone(w.sweeps[1:])
 	id := ""
-	if pool, ok := w.zones.PoolNumbered(s.Pool); ok {
+	if pool, ok := w.zones.PoolByNumber(s.Pool); ok {
 		id = pool.ID
 	}
 	walked, next := 0, ""
 	var moved []*Domain
-	w.domains.Ascend(s.Next, func(key string, r record) bool {
+	w.domains.Ascend(s.Cursor, func(key string, r record) bool {
 		if walked == sweepShare {
 			next = key
 			return false
@@ -182,7 +182,7 @@ func (w clusterRules) reschedule(Reschedule) Result {
 			return true
 		}
 		ring := d.Ring()
-		if due, turn := w.dueAt(d, ring); due != d.DueAt || turn != d.Turn || w.rankExposure(d, ring) != d.exposureRank {
+		if due, turn := w.dueAt(d, ring); due != d.DueAt || turn != d.Priority || w.rankExposure(d, ring) != d.exposureRank {
 			moved = append(moved, d)
 		}
 		return true
@@ -192,7 +192,7 @@ func (w clusterRules) reschedule(Reschedule) Result {
 		w.put(&old, d, d.Ring())
 	}
 	if next != "" {
-		rest = append([]sweep{{Pool: s.Pool, Next: next}}, rest...)
+		rest = append([]sweep{{Pool: s.Pool, Cursor: next}}, rest...)
 	}
 	w.sweeps = rest
 	return done

@@ -15,17 +15,17 @@ const batchVersion = 1
 
 // envelope is one entry in the log.
 type envelope struct {
-	_      struct{} `cbor:",toarray"`
-	Code   apply.Code
-	At     int64
-	Actor  string
-	Source string
-	Reason string
-	Body   cbor.RawMessage
-	Once   *Idempotency // nil: the entry has none
-	If     *Condition   // nil: the entry has none
-	Undo   []byte
-	Kind   ActorKind
+	_           struct{} `cbor:",toarray"`
+	Code        apply.Code
+	At          int64
+	Actor       string
+	Source      string
+	Reason      string
+	Body        cbor.RawMessage
+	Idempotency *Idempotency // nil: the entry has none
+	If          *Condition   // nil: the entry has none
+	Undo        []byte
+	Kind        ActorKind
 }
 
 // envelopeSize bounds what an entry takes beside its texts, tags and its command, in
@@ -36,7 +36,7 @@ const (
 )
 
 // MaxUndo bounds Entry.Undo, in bytes. A part of it would do harm, so a longer one is left out.
-const MaxUndo = 8 << 10
+const MaxUndoSize = 8 << 10
 
 // Encode checks the entry and encodes its command for EncodeBatch, so that this does
 // not happen twice. It says how many bytes the entry takes in a batch at most.
@@ -52,14 +52,14 @@ func (e *Entry) Encode() (size int, err error) {
 			return 0, fmt.Errorf("code %d: %w", e.Command.Code(), err)
 		}
 	}
-	return len(e.body) + len(e.Actor) + len(e.Source) + len(e.Reason) + len(e.Undo) + len(e.If.Tags)*tagSize + envelopeSize, nil
+	return len(e.body) + len(e.Actor) + len(e.Source) + len(e.Reason) + len(e.Undo) + len(e.If.ETags)*tagSize + envelopeSize, nil
 }
 
 // EncodeBatch packs entries into one log entry's data. Equal entries encode to
 // equal bytes. It refuses more than MaxBatch entries and maxBatchBytes bytes.
 func EncodeBatch(entries []Entry) ([]byte, error) {
-	if len(entries) == 0 || len(entries) > MaxBatch {
-		return nil, fmt.Errorf("encoding batch: %d commands, want 1 to %d", len(entries), MaxBatch)
+	if len(entries) == 0 || len(entries) > MaxBatchCommands {
+		return nil, fmt.Errorf("encoding batch: %d commands, want 1 to %d", len(entries), MaxBatchCommands)
 	}
 	out := make([]envelope, len(entries))
 	for i := range entries {
@@ -69,7 +69,7 @@ func EncodeBatch(entries []Entry) ([]byte, error) {
 		}
 		out[i] = envelope{Code: e.Command.Code(), At: e.At, Actor: e.Actor, Source: e.Source, Reason: e.Reason, Body: e.body, Undo: e.Undo, Kind: e.ActorKind}
 		if e.Idempotency.asked() {
-			out[i].Once = &entries[i].Idempotency
+			out[i].Idempotency = &entries[i].Idempotency
 		}
 		if e.If.asked() {
 			out[i].If = &entries[i].If
@@ -92,16 +92,16 @@ func (e Entry) check() error {
 		return fmt.Errorf("time %d is before 1970", e.At)
 	case len(e.Actor) > maxActor:
 		return fmt.Errorf("actor of %d bytes, at most %d", len(e.Actor), maxActor)
-	case e.ActorKind > ActorLink:
+	case e.ActorKind > ActorSetupLink:
 		return fmt.Errorf("unknown actor kind %d", e.ActorKind)
 	case len(e.Source) > maxSource:
 		return fmt.Errorf("source of %d bytes, at most %d", len(e.Source), maxSource)
-	case len(e.Reason) > apply.MaxReason:
-		return fmt.Errorf("reason of %d bytes, at most %d", len(e.Reason), apply.MaxReason)
-	case len(e.Undo) > MaxUndo:
-		return fmt.Errorf("undo of %d bytes, at most %d", len(e.Undo), MaxUndo)
-	case len(e.If.Tags) > MaxTags:
-		return fmt.Errorf("condition with %d tags, at most %d", len(e.If.Tags), MaxTags)
+	case len(e.Reason) > apply.MaxReasonLen:
+		return fmt.Errorf("reason of %d bytes, at most %d", len(e.Reason), apply.MaxReasonLen)
+	case len(e.Undo) > MaxUndoSize:
+		return fmt.Errorf("undo of %d bytes, at most %d", len(e.Undo), MaxUndoSize)
+	case len(e.If.ETags) > MaxETags:
+		return fmt.Errorf("condition with %d tags, at most %d", len(e.If.ETags), MaxETags)
 	}
 	return nil
 }
@@ -122,8 +122,8 @@ func DecodeBatch(data []byte) ([]Entry, error) {
 	if err := apply.Unmarshal(data[1:], &in); err != nil {
 		return nil, fmt.Errorf("decoding batch: %w", otherRelease("%w", err))
 	}
-	if len(in) == 0 || len(in) > MaxBatch {
-		return nil, fmt.Errorf("decoding batch: %d commands, want 1 to %d", len(in), MaxBatch)
+	if len(in) == 0 || len(in) > MaxBatchCommands {
+		return nil, fmt.Errorf("decoding batch: %d commands, want 1 to %d", len(in), MaxBatchCommands)
 	}
 	entries := make([]Entry, len(in))
 	for i, v := range in {
@@ -136,8 +136,8 @@ func DecodeBatch(data []byte) ([]Entry, error) {
 			return nil, fmt.Errorf("decoding batch: entry %d: %w", i, err)
 		}
 		entries[i] = Entry{At: v.At, Actor: v.Actor, ActorKind: v.Kind, Source: v.Source, Reason: v.Reason, Undo: v.Undo, Command: c}
-		if v.Once != nil {
-			entries[i].Idempotency = *v.Once
+		if v.Idempotency != nil {
+			entries[i].Idempotency = *v.Idempotency
 		}
 		if v.If != nil {
 			entries[i].If = *v.If

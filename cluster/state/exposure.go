@@ -12,12 +12,12 @@ import (
 //
 // It does not matter whether d is leaving or its tenant is suspended: an attacker needs only the
 // public key in DNS.
-func (m Machine) Exposures(d *Domain, at int64) []keys.Exposure {
+func (m State) Exposures(d *Domain, at int64) []keys.Exposure {
 	t := m.tables()
 	if !d.reachable() {
 		return nil
 	}
-	var marking []*Rotation
+	var marking []*BulkRotation
 	for r := range t.rotations.All() {
 		if r.mustMark(d) {
 			marking = append(marking, r)
@@ -36,13 +36,13 @@ func (m Machine) Exposures(d *Domain, at int64) []keys.Exposure {
 // reachable reports whether receivers may ever have found a key of d. It is false for a claim of
 // which the customer's DNS has no record, so that a stranger's claim raises no alert.
 func (d *Domain) reachable() bool {
-	found := func(s SeenRecord) bool { return s.Status == Found }
+	found := func(s ObservedRecord) bool { return s.Status == StatusFound }
 	if !d.unproven() || slices.ContainsFunc(d.proofs(), found) {
 		return true
 	}
 	// In CNAME mode, a key is activated only after a proof, which the domain may have lost since.
 	hasSigned := func(k keys.Key) bool { return k.ActivatedAt != 0 }
-	return d.Mode == zone.CNAME && slices.ContainsFunc(d.Ring().Keys, hasSigned)
+	return d.Mode == zone.ModeCNAME && slices.ContainsFunc(d.Ring().Keys, hasSigned)
 }
 
 // An exposure rank orders the domains in the index byExposure, the highest rank first. If only
@@ -78,39 +78,41 @@ type ExposureSummary struct {
 	// Domains are domains with exposed keys, starting with those for which no end is planned.
 	Domains []*Domain
 	// More reports that the limit cut Domains short.
-	More bool
+	HasMore bool
 	// Marking reports that an emergency rotation has not marked the keys of all its domains yet.
-	Marking bool
+	MarkingCompromised bool
 	// Deleted reports that caches may hold a compromised key of a domain that no longer exists.
 	Deleted bool
 	// Pasted reports that only the customer can end the exposure of one of Domains.
-	Pasted bool
+	HasTXTKeys bool
 	// Until is when the last exposure ends, or 0 if that is not known.
 	Until int64
 }
 
 // Exposed reports whether any compromised key may verify.
-func (s ExposureSummary) Exposed() bool { return len(s.Domains) > 0 || s.Marking || s.Deleted }
+func (s ExposureSummary) Exposed() bool {
+	return len(s.Domains) > 0 || s.MarkingCompromised || s.Deleted
+}
 
 // SummarizeExposures summarizes [Machine.Exposures] over all domains. Its cost depends on limit,
 // the number of domains that it examines, and not on the number of domains that exist.
-func (m Machine) SummarizeExposures(at int64, limit int) ExposureSummary {
+func (m State) SummarizeExposures(at int64, limit int) ExposureSummary {
 	t := m.tables()
 	s := ExposureSummary{Deleted: at < t.deletedExposure}
 	for r := range t.rotations.All() {
-		s.Marking = s.Marking || r.Marking
+		s.MarkingCompromised = s.MarkingCompromised || r.MarkingCompromised
 	}
 	if s.Deleted {
 		s.Until = t.deletedExposure
 	}
-	openEnded := s.Marking
+	openEnded := s.MarkingCompromised
 	examined := 0
 	t.indexes[byExposure].Scan(func(key string, _ struct{}) bool {
 		if exposureOrder(wakeOf(key)) <= at {
 			return false
 		}
 		if examined == limit {
-			s.More = true
+			s.HasMore = true
 			return false
 		}
 		examined++
@@ -121,7 +123,7 @@ func (m Machine) SummarizeExposures(at int64, limit int) ExposureSummary {
 		}
 		for _, e := range exposures {
 			s.Until = max(s.Until, e.Until)
-			s.Pasted = s.Pasted || e.Kind == keys.ExposurePasted
+			s.HasTXTKeys = s.HasTXTKeys || e.Kind == keys.ExposureTXTKey
 			openEnded = openEnded || e.Until == 0
 		}
 		return true
@@ -132,7 +134,7 @@ func (m Machine) SummarizeExposures(at int64, limit int) ExposureSummary {
 		return false
 	})
 	// After a change of policy, the index has the old order until the sweep is over.
-	if openEnded || s.More && m.Rescheduling() {
+	if openEnded || s.HasMore && m.IsRescheduling() {
 		s.Until = 0
 	}
 	return s
@@ -141,7 +143,7 @@ func (m Machine) SummarizeExposures(at int64, limit int) ExposureSummary {
 // noteDeletedExposure remembers for how long caches may hold compromised keys of d, which is about
 // to be deleted. A pasted key cannot be followed any further, because DNS checks need the domain.
 func (w *writer) noteDeletedExposure(d *Domain) {
-	for _, e := range (Machine{t: w.tables}).Exposures(d, w.time) {
+	for _, e := range (State{t: w.tables}).Exposures(d, w.time) {
 		until := w.time + keys.TTLLong
 		if e.Kind == keys.ExposureCached {
 			until = e.Until
@@ -151,19 +153,19 @@ func (w *writer) noteDeletedExposure(d *Domain) {
 }
 
 // mustMark reports whether r declared keys of d compromised and has yet to mark them.
-func (r *Rotation) mustMark(d *Domain) bool {
-	return r.Marking && d.ID.key() >= r.MarkNext && r.has(d)
+func (r *BulkRotation) mustMark(d *Domain) bool {
+	return r.MarkingCompromised && d.ID.key() >= r.MarkCursor && r.has(d)
 }
 
 // mark returns ring, the ring of d, with the marks that r has yet to set.
-func (t *tables) mark(r *Rotation, d *Domain, ring keys.Ring) keys.Ring {
+func (t *tables) mark(r *BulkRotation, d *Domain, ring keys.Ring) keys.Ring {
 	if !r.mustMark(d) {
 		return ring
 	}
-	if r.Stolen == nil {
-		return ring.MarkCompromised(r.StartedAt, r.Store)
+	if r.CompromisedToken == nil {
+		return ring.MarkCompromised(r.StartedAt, r.StoreCompromised)
 	}
-	for _, g := range (Machine{t: t}).StolenGrants(r.Stolen, d, ring) {
+	for _, g := range (State{t: t}).CompromisedGrants(r.CompromisedToken, d, ring) {
 		if g.Key != nil && g.Key.CreatedAt <= r.StartedAt {
 			ring = ring.MarkKeyCompromised(g.Key.ID)
 		}
@@ -172,22 +174,22 @@ func (t *tables) mark(r *Rotation, d *Domain, ring keys.Ring) keys.Ring {
 }
 
 // markNext marks the compromised keys of the next domains of r, which is not replacing keys now.
-func (w keyRules) markNext(r *Rotation) {
+func (w keyRules) markNext(r *BulkRotation) {
 	rest := *r
-	rest.Next, rest.Until, rest.Back, rest.Begun, rest.Canary = r.MarkNext, "", false, 0, nil
+	rest.Cursor, rest.RollbackEnd, rest.RollingBack, rest.Started, rest.CanaryStages = r.MarkCursor, "", false, 0, nil
 	list, cursor, walked := w.nextInRotation(&rest)
 	for _, d := range list {
 		ring := d.Ring()
 		w.turn(d, ring, w.mark(r, d, ring)) // no record changes, so nothing can be refused
 	}
-	w.editRotation(r.Number, func(r *Rotation) { r.advanceMarks(cursor, walked) })
+	w.editRotation(r.Number, func(r *BulkRotation) { r.advanceMarks(cursor, walked) })
 }
 
 // advanceMarks notes that all domains before cursor are marked, or all of them if walked is set.
-func (r *Rotation) advanceMarks(cursor string, walked bool) {
-	if !r.Marking || walked {
-		r.Marking, r.MarkNext = false, ""
+func (r *BulkRotation) advanceMarks(cursor string, walked bool) {
+	if !r.MarkingCompromised || walked {
+		r.MarkingCompromised, r.MarkCursor = false, ""
 		return
 	}
-	r.MarkNext = max(r.MarkNext, cursor)
+	r.MarkCursor = max(r.MarkCursor, cursor)
 }

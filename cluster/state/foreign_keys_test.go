@@ -19,7 +19,7 @@ func atSelector(owner string, t zone.Type, ttl uint32, value string) SetRecords 
 
 func delegatedWorld(t *testing.T) *world {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	w.prove(tok(1))
 	return w
 }
@@ -51,7 +51,7 @@ func TestOtherSendersKeysStandBesideOurs(t *testing.T) {
 func TestKeyIsNotBroughtWhereAnotherSendersRecordStands(t *testing.T) {
 	w := delegatedWorld(t)
 	w.must(atSelector(newsletter, zone.TypeCNAME, 7200, "news.esp.test."))
-	bring := func(selector string) BringKey {
+	bring := func(selector string) ImportKey {
 		return brought(w, tok(1), "mine", func(m *keys.Material) { m.Selector = selector })
 	}
 	w.refuse(bring("news"), apply.KindConflict, "selector", "another sender's record stands at")
@@ -59,10 +59,10 @@ func TestKeyIsNotBroughtWhereAnotherSendersRecordStands(t *testing.T) {
 	w.must(bring("news"))
 	// Caches may hold the CNAME for two hours yet, so the key does not sign before.
 	ring := w.domain(tok(1)).Ring()
-	key, _ := ring.BySelector("news")
-	w.must(StepKey{Domain: tok(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, Key: key.ID}})
+	key, _ := ring.KeyBySelector("news")
+	w.must(StepKey{Domain: tok(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: key.ID}})
 	ring = w.domain(tok(1)).Ring()
-	key, _ = ring.BySelector("news")
+	key, _ = ring.KeyBySelector("news")
 	if ready := ring.ReadyAt(key); ready < w.at+7200 {
 		t.Errorf("it is ready %d s after the record was removed", ready-w.at)
 	}
@@ -75,7 +75,7 @@ func TestSelectorsWithDotsArePublished(t *testing.T) {
 	if s, ok := w.served(tok(1), "feb2009.myesp._domainkey.send.customer.test", zone.TypeTXT); !ok {
 		t.Errorf("its record is %v", s.Values())
 	}
-	if k, ok := w.domain(tok(1)).Ring().BySelector("feb2009.myesp"); !ok || k.Payload != "v=DKIM1; k=rsa; p=mine" {
+	if k, ok := w.domain(tok(1)).Ring().KeyBySelector("feb2009.myesp"); !ok || k.Payload != "v=DKIM1; k=rsa; p=mine" {
 		t.Errorf("the ring has %+v", k)
 	}
 }

@@ -48,7 +48,7 @@ func FuzzDecodeBatch(f *testing.F) {
 
 // FuzzReadSnapshot gives the reader bytes as they are.
 func FuzzReadSnapshot(f *testing.F) {
-	for _, m := range []Machine{Empty(), newWorld(f).m} {
+	for _, m := range []State{Empty(), newWorld(f).m} {
 		whole := snapshot(f, m)
 		f.Add(whole)
 		f.Add(whole[:len(whole)/2])
@@ -75,8 +75,8 @@ func FuzzSnapshotSections(f *testing.F) {
 // readWrite: what reads is a machine that writes itself, answers and reads back.
 func readWrite(t *testing.T, data []byte) {
 	m, err := ReadSnapshot(bytes.NewReader(data))
-	loaded, failed := LoadSnapshot(bytes.NewReader(data), Machine{})
-	if err != nil && m != (Machine{}) || failed != nil && loaded != (Machine{}) {
+	loaded, failed := LoadSnapshot(bytes.NewReader(data), State{})
+	if err != nil && m != (State{}) || failed != nil && loaded != (State{}) {
 		t.Fatal("something of a damaged snapshot was returned")
 	}
 	if err == nil {
@@ -88,7 +88,7 @@ func readWrite(t *testing.T, data []byte) {
 }
 
 // useRead asks a machine that was read for all it can say.
-func useRead(t *testing.T, m Machine) {
+func useRead(t *testing.T, m State) {
 	written := snapshot(t, m)
 	again, err := LoadSnapshot(bytes.NewReader(written), m)
 	if err != nil {
@@ -101,10 +101,10 @@ func useRead(t *testing.T, m Machine) {
 	buffer := make([]byte, 0, 4096)
 	for d := range m.Domains(ID{}) {
 		_ = fmt.Sprint(d.CustomerRecords())
-		for _, s := range m.Served(d) {
+		for _, s := range m.ServedRRsets(d) {
 			r.Reply(buffer, questionFor(s.Owner, s.Type), false)
 		}
-		for _, n := range d.Branch.Anchors() {
+		for _, n := range d.Answers.Anchors() {
 			for _, typ := range []zone.Type{zone.TypeTXT, zone.TypeA, zone.TypeSOA, zone.TypeNS, zone.TypeANY} {
 				r.Reply(buffer, questionFor(n, typ), false)
 				r.Reply(buffer, questionFor("\x01x"+n, typ), false)

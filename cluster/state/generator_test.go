@@ -34,7 +34,7 @@ func (g *generator) flag(what string, oneIn int) bool {
 	return rapid.IntRange(1, oneIn).Draw(g.t, what) == 1
 }
 
-func (g *generator) entry(m Machine) Entry {
+func (g *generator) entry(m State) Entry {
 	g.at += rapid.SampledFrom([]int64{0, 1, 1, 60, 3600, day, 3 * day}).Draw(g.t, "later")
 	e := Entry{At: g.at, Actor: "admin-1", Command: g.command(m)}
 	if g.flag("tenant's own", 4) {
@@ -51,13 +51,13 @@ func (g *generator) entry(m Machine) Entry {
 	}
 	if commands[e.Command.Code()].tag != nil && g.flag("condition", 4) {
 		tag := tagNow(m, e.Command)
-		e.If = rapid.SampledFrom([]Condition{{Exists: true}, {Absent: true}, {Tags: []apply.Tag{tag}}, {Tags: []apply.Tag{1, 2}}}).Draw(g.t, "if")
+		e.If = rapid.SampledFrom([]Condition{{Exists: true}, {Absent: true}, {ETags: []apply.ETag{tag}}, {ETags: []apply.ETag{1, 2}}}).Draw(g.t, "if")
 	}
 	return e
 }
 
-func (g *generator) command(m Machine) Command {
-	if m.Rescheduling() && g.flag("reschedule", 3) {
+func (g *generator) command(m State) Command {
+	if m.IsRescheduling() && g.flag("reschedule", 3) {
 		return Reschedule{}
 	}
 	switch n := rapid.IntRange(0, 99).Draw(g.t, "command"); {
@@ -69,21 +69,21 @@ func (g *generator) command(m Machine) Command {
 		return g.dnsCheck(m)
 	case n < 54:
 		if g.flag("move", 3) {
-			return MoveDomain{g.id(m), g.pick("tenant", "acme", "zeta", "third", "nobody")}
+			return TransferDomain{g.id(m), g.pick("tenant", "acme", "zeta", "third", "nobody")}
 		}
 		if g.flag("link", 4) {
-			return RevokeLinks{g.id(m)}
+			return RevokeSetupLinks{g.id(m)}
 		}
 		if g.flag("mode", 3) {
-			return ChangeMode{g.id(m), rapid.SampledFrom([]zone.Mode{zone.Delegated, zone.CNAME, 9}).Draw(g.t, "mode")}
+			return ChangeMode{g.id(m), rapid.SampledFrom([]zone.Mode{zone.ModeDelegated, zone.ModeCNAME, 9}).Draw(g.t, "mode")}
 		}
 		if g.flag("new link", 4) {
 			if g.flag("wanted", 3) {
-				return WantLink{g.id(m)}
+				return RequestSetupLink{g.id(m)}
 			}
-			return AddLink{g.id(m), g.at + rapid.SampledFrom([]int64{-g.at, -1, day, 1000 * day}).Draw(g.t, "ends")}
+			return AddSetupLink{g.id(m), g.at + rapid.SampledFrom([]int64{-g.at, -1, day, 1000 * day}).Draw(g.t, "ends")}
 		}
-		return LeaveDomain{ID: g.id(m), Now: g.flag("now", 2)}
+		return DeleteDomain{ID: g.id(m), Immediate: g.flag("now", 2)}
 	case n < 58:
 		return g.restore(m)
 	case n < 60:
@@ -107,7 +107,7 @@ func (g *generator) command(m Machine) Command {
 			return g.reseal(m)
 		}
 		if g.flag("reads", 8) {
-			return nodes.SetReads{Node: g.pick("node", "node-1", "node-2"), Seq: uint64(rapid.IntRange(0, 9).Draw(g.t, "seq")), Head: audit.Hash{1}, Repeats: 3}
+			return nodes.RecordKeyAccessHead{Node: g.pick("node", "node-1", "node-2"), Seq: uint64(rapid.IntRange(0, 9).Draw(g.t, "seq")), Head: audit.Hash{1}, Repeats: 3}
 		}
 		if g.flag("bring", 4) {
 			return g.bring(m)
@@ -133,18 +133,18 @@ func (g *generator) shared() Command {
 	g.next++
 	switch rapid.IntRange(0, 18).Draw(g.t, "shared") {
 	case 0:
-		return SetSettings{Settings: Settings{ClusterID: "test", VerificationOff: g.flag("off", 3), Brand: g.pick("brand", "", "acme", "other"), Settings: platform.Settings{HiddenNodes: g.flag("hidden", 3),
-			Reports: rapid.SampledFrom([]zone.Name{"", "", name("in.p-dns.test"), name("reports.p-dns.test"), name("reports.elsewhere.test")}).Draw(g.t, "reports host"), ACME: g.pick("acme", "", "https://ca.example/directory")}}}
+		return SetSettings{Settings: Settings{ClusterID: "test", VerificationDisabled: g.flag("off", 3), Brand: g.pick("brand", "", "acme", "other"), Settings: platform.Settings{HiddenNodes: g.flag("hidden", 3),
+			DMARCReportHost: rapid.SampledFrom([]zone.Name{"", "", name("in.p-dns.test"), name("reports.p-dns.test"), name("reports.elsewhere.test")}).Draw(g.t, "reports host"), ACMEDirectoryURL: g.pick("acme", "", "https://ca.example/directory")}}}
 	case 1:
-		return platform.PutPlatform{Apex: apex, Contact: name(g.pick("contact", "a.p-dns.test", "b.p-dns.test")), Own: false}
+		return platform.PutZone{Apex: apex, Contact: name(g.pick("contact", "a.p-dns.test", "b.p-dns.test")), Internal: false}
 	case 2:
 		if g.flag("resolvers", 2) {
-			return platform.NoteZone{Apex: apex, Down: g.flag("down", 2)}
+			return platform.RecordZoneStatus{Apex: apex, Unresolvable: g.flag("down", 2)}
 		}
 		if g.flag("parent", 2) {
-			return platform.NoteParent{Apex: apex, DS: g.flag("ds", 2), Covered: g.flag("covered", 2)}
+			return platform.RecordParentStatus{Apex: apex, HasDS: g.flag("ds", 2), FullySigned: g.flag("covered", 2)}
 		}
-		return platform.DropPlatform{Apex: apex}
+		return platform.RemoveZone{Apex: apex}
 	case 3, 4, 5:
 		owner := g.pick("owner", "www", "a.b", "b", "x.old", "s1.old", "old", "backup", "x.other", "ns1", "k.dkim", "*")
 		return g.reshape(SetRecords{Apex: apex, Sets: []zone.RRset{g.rrset(owner + "." + apex.Host())}})
@@ -154,17 +154,17 @@ func (g *generator) shared() Command {
 		}
 		return platform.PutNameServer{Label: server, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{192, 0, 2, byte(g.next)})}}
 	case 7:
-		return platform.DropNameServer{Label: server}
+		return platform.RemoveNameServer{Label: server}
 	case 8, 9:
 		return platform.PutPool{ID: pool, Spec: g.spec()}
 	case 10:
-		return platform.DropPool{ID: pool}
+		return platform.RemovePool{ID: pool}
 	case 11:
 		if g.flag("suspend", 2) {
 			return accounts.PatchTenant{ID: tenant, Suspended: new(g.flag("suspended", 2))}
 		}
 		if g.flag("frames", 4) {
-			return accounts.PatchTenant{ID: tenant, Frames: new(g.pick("frames", "", "https://app.acme.example", "'none'"))}
+			return accounts.PatchTenant{ID: tenant, FrameAncestors: new(g.pick("frames", "", "https://app.acme.example", "'none'"))}
 		}
 		if g.flag("limit", 2) {
 			c := accounts.PatchTenant{ID: tenant}
@@ -181,55 +181,55 @@ func (g *generator) shared() Command {
 		if g.flag("webhook", 2) {
 			return g.webhook()
 		}
-		return CheckState{}
+		return CheckConsistency{}
 	case 18:
 		return g.member()
 	case 17:
-		return nodes.SetAuthority{Authority: nodes.Authority{Certificate: []byte{1}, Sealed: []byte{byte(rapid.IntRange(0, 3).Draw(g.t, "sealed"))}}}
+		return nodes.SetCA{CA: nodes.CA{Certificate: []byte{1}, SealedKey: []byte{byte(rapid.IntRange(0, 3).Draw(g.t, "sealed"))}}}
 	case 15:
-		return Note{Event: g.pick("note", "node.added", "cluster.restored", "domain.added"), Node: g.pick("node", "node-2", strings.Repeat("x", apply.MaxTitle+1))}
+		return RecordClusterEvent{Event: g.pick("note", "node.added", "cluster.restored", "domain.added"), Node: g.pick("node", "node-2", strings.Repeat("x", apply.MaxDisplayTextLen+1))}
 	case 13:
 		if g.flag("appearance", 3) {
 			return accounts.SetAppearance{Appearance: accounts.Appearance{Name: g.pick("name", "Acme", "", "A\n"), Logo: strings.Repeat("x", rapid.SampledFrom([]int{0, 9, 50_000 + 1}).Draw(g.t, "logo"))}, Tenant: g.pick("appearance of", "", "acme", "nobody")}
 		}
 		if g.flag("platform's", 2) {
 			sealed := bytes.Repeat([]byte{byte(rapid.IntRange(0, 3).Draw(g.t, "sealed"))}, keys.SealedOverhead+rapid.IntRange(-1, 32).Draw(g.t, "size"))
-			return nodes.PutSecret{Secret: nodes.Secret{Name: g.pick("name", nodes.RootSecret, "x", ""), Sealed: sealed}, Replace: g.flag("replace", 2)}
+			return nodes.PutSecret{Secret: nodes.Secret{Name: g.pick("name", nodes.RootSecretName, "x", ""), Sealed: sealed}, Replace: g.flag("replace", 2)}
 		}
 		return nodes.SetCookieSecret{Secret: zone.CookieSecret{byte(rapid.IntRange(0, 3).Draw(g.t, "secret"))}}
 	case 14:
 		if g.flag("level", 2) {
-			return SetStorageVersion{StorageVersion: StorageVersion{Number: KnownStorageVersion}, Pin: new(g.flag("pin", 2))}
+			return SetStorageVersion{StorageVersion: StorageVersion{Number: MaxStorageVersion}, Pin: new(g.flag("pin", 2))}
 		}
 	case 12:
 		scope := accounts.Scope(g.pick("scope", "admin", "signer", "read", "tenant:acme", "tenant:nobody", "root"))
-		return accounts.AddAccessToken{Access: accounts.AccessToken{ID: g.pick("id", "a1", "a2", "a3"), Hash: [32]byte{byte(g.next)}, Scope: scope}}
+		return accounts.AddAccessToken{Token: accounts.AccessToken{ID: g.pick("id", "a1", "a2", "a3"), Hash: [32]byte{byte(g.next)}, Scope: scope}}
 	}
 	if g.flag("log out", 2) {
-		return accounts.EndSession{Session: accounts.EndedSession{Hash: [32]byte{byte(g.next)}, Until: start + int64(rapid.IntRange(0, 1000).Draw(g.t, "until"))}}
+		return accounts.EndSession{Session: accounts.EndedSession{Hash: [32]byte{byte(g.next)}, ExpiresAt: start + int64(rapid.IntRange(0, 1000).Draw(g.t, "until"))}}
 	}
-	return accounts.DropAccessToken{ID: g.pick("id", "a1", "a2", "a3")}
+	return accounts.RevokeAccessToken{ID: g.pick("id", "a1", "a2", "a3")}
 }
 
 func (g *generator) secondary(apex zone.Name) Command {
 	label := g.pick("secondary", "backup", "other", "www", "ns3", "api")
 	switch rapid.IntRange(0, 5).Draw(g.t, "what") {
 	case 0:
-		return platform.DropSecondary{Name: label, Off: g.flag("off", 2)}
+		return platform.RemoveSecondary{Name: label, Immediate: g.flag("off", 2)}
 	case 1:
 		if g.flag("moved", 2) {
-			return platform.NoteSecondary{Name: label, Moved: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(g.next - 1)})}}
+			return platform.RecordSecondaryStatus{Name: label, VerifiedAddresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(g.next - 1)})}}
 		}
-		return platform.NoteSecondary{Name: label, Off: new(g.flag("off", 2))}
+		return platform.RecordSecondaryStatus{Name: label, MarkedDown: new(g.flag("off", 2))}
 	case 2:
 		if g.flag("has", 4) {
-			return platform.NoteSecondary{Name: label, Has: apex}
+			return platform.RecordSecondaryStatus{Name: label, LoadedZone: apex}
 		}
-		return platform.NoteSecondary{Name: label, Listed: new(!g.flag("not listed", 4))}
+		return platform.RecordSecondaryStatus{Name: label, Listed: new(!g.flag("not listed", 4))}
 	case 3:
 		return RaiseSerial{apex, uint32(g.at) + rapid.SampledFrom([]uint32{0, 5, 1 << 31}).Draw(g.t, "past")}
 	}
-	c := platform.PutSecondary{Name: label, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(g.next)})}, Delegated: g.flag("delegated", 3)}
+	c := platform.PutSecondary{Name: label, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(g.next)})}, ServesDelegated: g.flag("delegated", 3)}
 	if g.flag("notify", 4) {
 		c.Notify = c.Addresses
 	}
@@ -244,15 +244,15 @@ func (g *generator) webhook() Command {
 	after := uint64(rapid.IntRange(0, 50).Draw(g.t, "after"))
 	switch rapid.IntRange(0, 6).Draw(g.t, "what") {
 	case 0:
-		return accounts.DropWebhook{ID: id}
+		return accounts.RemoveWebhook{ID: id}
 	case 1:
-		return accounts.RotateWebhookSecret{ID: id, From: uint32(rapid.IntRange(0, 2).Draw(g.t, "generation"))}
+		return accounts.RotateWebhookSecret{ID: id, FromGeneration: uint32(rapid.IntRange(0, 2).Draw(g.t, "generation"))}
 	case 2:
 		return accounts.SetWebhook{ID: id, After: &after}
 	case 3:
-		return accounts.SetWebhook{ID: id, Disable: "it is gone", Revision: uint32(rapid.IntRange(0, 2).Draw(g.t, "revision"))}
+		return accounts.SetWebhook{ID: id, DisableReason: "it is gone", Revision: uint32(rapid.IntRange(0, 2).Draw(g.t, "revision"))}
 	case 4:
-		return accounts.NoteDeliveries{Places: []accounts.WebhookPlace{{ID: id, After: after, FailingSince: int64(rapid.IntRange(0, 1).Draw(g.t, "failing"))}}}
+		return accounts.RecordDeliveries{Cursors: []accounts.WebhookCursor{{ID: id, After: after, FailingSince: int64(rapid.IntRange(0, 1).Draw(g.t, "failing"))}}}
 	}
 	return accounts.AddWebhook{Webhook: accounts.Webhook{ID: id, URL: "https://hooks.example/", Tenant: g.pick("tenant", "", "acme", "nobody"), After: after}}
 }
@@ -268,11 +268,11 @@ func (g *generator) spec() platform.PoolSpec {
 		s.Tenants = []string{g.pick("tenant", "acme", "zeta", "nobody")}
 	}
 	if g.flag("cname", 4) {
-		s.ClickA, s.ClickCNAME = nil, name("edge.example")
+		s.TrackingAddresses, s.TrackingCNAME = nil, name("edge.example")
 	}
 	switch rapid.IntRange(0, 3).Draw(g.t, "period") {
 	case 0:
-		s.Policy.Period = s.Policy.RetireMax // too fast for slots
+		s.Policy.Period = s.Policy.MaxRetireInterval // too fast for slots
 	case 1:
 		s.Policy.Period /= 2
 	}
@@ -306,7 +306,7 @@ func (g *generator) rrset(owner string) zone.RRset {
 }
 
 // id draws a domain's ID, or one of nobody.
-func (g *generator) id(m Machine) ID {
+func (g *generator) id(m State) ID {
 	if m.DomainCount() == 0 || g.flag("stranger", 15) {
 		return tok(rapid.Uint64Range(0, g.next+1).Draw(g.t, "token"))
 	}
@@ -321,7 +321,7 @@ func (g *generator) id(m Machine) ID {
 	return domainID
 }
 
-func (g *generator) addDomain(m Machine) Command {
+func (g *generator) addDomain(m State) Command {
 	g.next++
 	id := tok(g.next)
 	if g.flag("old token", 12) {
@@ -329,20 +329,20 @@ func (g *generator) addDomain(m Machine) Command {
 	}
 	domain := g.pick("domain", "customer.test", "send.customer.test", "x.send.customer.test", "y.x.send.customer.test",
 		"mail.customer.test", "send.other.test", "a.send.other.test", "p-dns.test", "x.third.test")
-	mode := rapid.SampledFrom([]zone.Mode{zone.Delegated, zone.CNAME}).Draw(g.t, "mode")
+	mode := rapid.SampledFrom([]zone.Mode{zone.ModeDelegated, zone.ModeCNAME}).Draw(g.t, "mode")
 	c := domainOf(id, domain, mode, g.pick("tenant", "acme", "zeta", "third"))
 	c.Pool = g.pick("pool", "default", "default", "second")
 	c.DMARC = g.policy()
-	c.Override = g.flag("override", 2)
-	if mode == zone.CNAME && g.flag("names", 3) {
+	c.OverrideSuffixCheck = g.flag("override", 2)
+	if mode == zone.ModeCNAME && g.flag("names", 3) {
 		c.Names = g.names(1)
 	}
-	if c.Live = g.flag("live", 8); c.Live && g.flag("signs above", 2) {
-		c.SignsUpTo = name(g.pick("signs up to", "customer.test", "other.test", "send.customer.test"))
+	if c.AlreadyInUse = g.flag("live", 8); c.AlreadyInUse && g.flag("signs above", 2) {
+		c.SigningScope = name(g.pick("signs up to", "customer.test", "other.test", "send.customer.test"))
 	}
-	if pool, ok := m.Zones().Pool(c.Pool); ok && len(pool.Policy.Algorithms) == 2 {
+	if pool, ok := m.PlatformConfig().Pool(c.Pool); ok && len(pool.Policy.Algorithms) == 2 {
 		ed := keys.Material{Algorithm: keys.Ed25519, ID: 2, Payload: "v=DKIM1; k=ed25519; p=E" + id.String(), Sealed: []byte("sealed")}
-		if mode == zone.Delegated {
+		if mode == zone.ModeDelegated {
 			ed.Selector = "2601-eeeeee"
 		}
 		c.Active = append(c.Active, ed)
@@ -355,17 +355,17 @@ func (g *generator) addDomain(m Machine) Command {
 		c.Active[0].Imported, c.Active[0].Payload = true, "v=DKIM1; k=rsa; p="+g.pick("key", "SHARED1", "SHARED2")
 	}
 	if g.flag("copied", 6) {
-		c.Copied = []zone.Name{name(id.String() + ".ns2.p-dns.test"), name("k2." + id.String() + ".dkim.p-dns.test"), name("www.p-dns.test")}
+		c.ExistingTargets = []zone.Name{name(id.String() + ".ns2.p-dns.test"), name("k2." + id.String() + ".dkim.p-dns.test"), name("www.p-dns.test")}
 	}
 	if g.flag("no keys", 6) {
 		c.Active, c.Standby = nil, nil
 	}
-	if mode == zone.CNAME && g.flag("bound", 2) {
-		c.Bound.Bounce = name(g.pick("bounce", "old", "x.old", "b.old", "www", "c") + ".p-dns.test")
+	if mode == zone.ModeCNAME && g.flag("bound", 2) {
+		c.BoundTargets.Bounce = name(g.pick("bounce", "old", "x.old", "b.old", "www", "c") + ".p-dns.test")
 		if g.flag("bound keys", 2) {
 			prefix := g.pick("keys", "one", "two", "three")
 			for i := range 3 {
-				c.Bound.Keys = append(c.Bound.Keys, name(fmt.Sprintf("s%d.%s.p-dns.example", i, prefix)))
+				c.BoundTargets.Keys = append(c.BoundTargets.Keys, name(fmt.Sprintf("s%d.%s.p-dns.example", i, prefix)))
 			}
 		}
 	}
@@ -373,27 +373,27 @@ func (g *generator) addDomain(m Machine) Command {
 }
 
 // dnsCheck draws what somebody found in a customer's DNS.
-func (g *generator) dnsCheck(m Machine) Command {
-	c := NoteDNSCheck{ID: g.id(m), Elsewhere: g.flag("elsewhere", 8), SilentSince: int64(either(g.flag("silent", 8), start, 0))}
+func (g *generator) dnsCheck(m State) Command {
+	c := RecordDNSCheck{ID: g.id(m), PointsToOtherTenant: g.flag("elsewhere", 8), UnreachableSince: int64(either(g.flag("silent", 8), start, 0))}
 	d, ok := m.Domain(c.ID)
 	if !ok {
 		return c
 	}
-	c.Reach = uint8(rapid.IntRange(0, d.Name.Labels()).Draw(g.t, "reach"))
-	c.Zone = uint8(rapid.IntRange(0, d.Name.Labels()).Draw(g.t, "zone"))
-	c.Mistake = Mistake(rapid.IntRange(0, 2).Draw(g.t, "mistake"))
-	c.Records = make([]SeenRecord, d.SeenCount())
+	c.ScopeLabels = uint8(rapid.IntRange(0, d.Name.NumLabels()).Draw(g.t, "reach"))
+	c.ZoneLabels = uint8(rapid.IntRange(0, d.Name.NumLabels()).Draw(g.t, "zone"))
+	c.Misconfiguration = Misconfiguration(rapid.IntRange(0, 2).Draw(g.t, "mistake"))
+	c.Records = make([]ObservedRecord, d.ObservedCount())
 	if g.flag("outdated", 15) {
 		c.Records = c.Records[1:]
 	}
 	all := RecordStatus(rapid.IntRange(0, 4).Draw(g.t, "all"))
 	for i := range c.Records {
-		r := SeenRecord{Status: all, Proves: !g.flag("proves nothing", 5), Caches: uint32(rapid.SampledFrom([]int{0, 60, 3600, 1 << 30}).Draw(g.t, "caches"))}
-		if all > Wrong {
+		r := ObservedRecord{Status: all, ProvesOwnership: !g.flag("proves nothing", 5), CacheTTL: uint32(rapid.SampledFrom([]int{0, 60, 3600, 1 << 30}).Draw(g.t, "caches"))}
+		if all > StatusWrong {
 			r.Status = RecordStatus(rapid.IntRange(0, 3).Draw(g.t, "status"))
 		}
-		if r.Status == Found && d.Mode == zone.CNAME && g.flag("pasted", 4) {
-			r.Key, r.Sum = uint32(rapid.IntRange(0, 4).Draw(g.t, "pasted key")), uint32(rapid.IntRange(1, 3).Draw(g.t, "sum"))
+		if r.Status == StatusFound && d.Mode == zone.ModeCNAME && g.flag("pasted", 4) {
+			r.TXTKeyID, r.TXTKeyChecksum = uint32(rapid.IntRange(0, 4).Draw(g.t, "pasted key")), uint32(rapid.IntRange(1, 3).Draw(g.t, "sum"))
 		}
 		c.Records[i] = r
 	}
@@ -401,19 +401,19 @@ func (g *generator) dnsCheck(m Machine) Command {
 }
 
 // vendor draws what the connector of a mail vendor reports.
-func (g *generator) vendor(m Machine) Command {
+func (g *generator) vendor(m State) Command {
 	name := g.pick("vendor", "ses", "ses", "mailgun", "")
 	if g.flag("forget", 6) {
-		return DropVendor{name}
+		return ForgetVendor{name}
 	}
-	c := NoteVendor{Name: name}
+	c := RecordVendorStatus{Name: name}
 	for range rapid.IntRange(0, 3).Draw(g.t, "reported") {
 		says := VendorReport{State: VendorState(rapid.IntRange(0, 4).Draw(g.t, "state"))}
-		if says.State != VendorGone || g.flag("gone with keys", 8) {
+		if says.State != VendorRemoved || g.flag("gone with keys", 8) {
 			says.Reason = g.pick("reason", "", "PENDING", "a\nb")
 			says.Keys = rapid.SampledFrom([][]uint32{nil, {1}, {1, 2}, {2, 1}}).Draw(g.t, "keys there")
 		}
-		c.Domains = append(c.Domains, DomainAtVendor{g.id(m), says})
+		c.Domains = append(c.Domains, VendorDomainReport{g.id(m), says})
 	}
 	if g.flag("queue", 3) {
 		c.Queue = &VendorQueue{uint32(rapid.IntRange(0, 2).Draw(g.t, "queued")), g.at}
@@ -425,8 +425,8 @@ func (g *generator) vendor(m Machine) Command {
 }
 
 // report draws what a receiver reports.
-func (g *generator) report(m Machine) Command {
-	c := CountReport{Report: uint32(rapid.IntRange(1, 3).Draw(g.t, "report")), End: g.at - day*int64(rapid.IntRange(-2, 8).Draw(g.t, "ended"))}
+func (g *generator) report(m State) Command {
+	c := RecordDMARCReport{ReportHash: uint32(rapid.IntRange(1, 3).Draw(g.t, "report")), End: g.at - day*int64(rapid.IntRange(-2, 8).Draw(g.t, "ended"))}
 	c.Begin, c.Sender, c.Receiver = max(c.End-day, 0), "a@receiver.test", uint8(rapid.IntRange(0, 2).Draw(g.t, "receiver"))
 	number := func(what string) uint32 {
 		return rapid.SampledFrom([]uint32{0, 1, 300, math.MaxUint32}).Draw(g.t, what)
@@ -440,7 +440,7 @@ func (g *generator) report(m Machine) Command {
 			})
 		}
 		for range rapid.IntRange(0, 5).Draw(g.t, "sources") {
-			d.Sources = append(d.Sources, MailSource{netip.AddrFrom4([4]byte{192, 0, 2, byte(rapid.IntRange(0, 5).Draw(g.t, "source"))}), number("from there")})
+			d.Sources = append(d.Sources, FailureSource{netip.AddrFrom4([4]byte{192, 0, 2, byte(rapid.IntRange(0, 5).Draw(g.t, "source"))}), number("from there")})
 		}
 		c.Domains = append(c.Domains, d)
 	}
@@ -448,14 +448,14 @@ func (g *generator) report(m Machine) Command {
 }
 
 // names draws what a customer calls the names that lead here.
-func (g *generator) names(algorithms int) (n Names) {
+func (g *generator) names(algorithms int) (n CustomerNames) {
 	if g.flag("selectors", 2) {
 		prefix, slots := g.pick("selector", "acme", "s", "a.b", "-", "acme1"), rapid.IntRange(2, 4).Draw(g.t, "slots")
 		for i := range slots * algorithms {
 			n.DKIM = append(n.DKIM, fmt.Sprint(prefix, i+1))
 		}
 	}
-	n.Bounce, n.Click = g.pick("bounce", "", "", "em77", "links", "_"), g.pick("click", "", "", "links", "go")
+	n.Bounce, n.Tracking = g.pick("bounce", "", "", "em77", "links", "_"), g.pick("click", "", "", "links", "go")
 	return n
 }
 
@@ -466,17 +466,17 @@ func (g *generator) material(ring keys.Ring, a keys.Algorithm) keys.Material {
 	if a == keys.Ed25519 {
 		m.Algorithm, m.Payload = a, fmt.Sprint("v=DKIM1; k=ed25519; p=M", g.next)
 	}
-	if ring.Mode == keys.Minted {
+	if ring.Mode == keys.UniqueSelectors {
 		m.Selector = mintSelector(g.at, uint32(g.next))
 	}
 	return m
 }
 
-func (g *generator) restore(m Machine) Command {
+func (g *generator) restore(m State) Command {
 	c := RestoreDomain{ID: g.id(m)}
 	if d, ok := m.Domain(c.ID); ok && !g.flag("no material", 4) {
 		ring := d.Ring()
-		for i, a := range ring.ReviveNeeds(d.Algorithms) {
+		for i, a := range ring.AlgorithmsNeedingKey(d.Algorithms) {
 			material := g.material(ring, a)
 			material.ID += uint32(i)
 			c.Active = append(c.Active, material)
@@ -485,7 +485,7 @@ func (g *generator) restore(m Machine) Command {
 	return c
 }
 
-func (g *generator) patch(m Machine) Command {
+func (g *generator) patch(m State) Command {
 	c := PatchDomain{ID: g.id(m)}
 	if g.flag("pool", 3) {
 		pool := g.pick("to pool", "default", "second", "third")
@@ -504,7 +504,7 @@ func (g *generator) patch(m Machine) Command {
 		if g.flag("limit", 2) {
 			top = name(g.pick("signs up to", "customer.test", "other.test", "send.customer.test"))
 		}
-		c.SignsUpTo = &top
+		c.SigningScope = &top
 	}
 	if g.flag("names", 6) {
 		names := g.names(1)
@@ -513,7 +513,7 @@ func (g *generator) patch(m Machine) Command {
 	return c
 }
 
-func (g *generator) domainRecord(m Machine) Command {
+func (g *generator) domainRecord(m State) Command {
 	c := SetRecords{Domain: g.id(m)}
 	owner := g.pick("owner", "", "www.", "a.b.", "*.", "k._domainkey.", "bounce.")
 	domain := "send.customer.test"
@@ -537,7 +537,7 @@ func (g *generator) reshape(c Command) Command {
 	set := one.Sets[0]
 	switch rapid.IntRange(0, 3).Draw(g.t, "shape") {
 	case 0:
-		one.Replace = NoValues
+		one.Replace = ReplaceListedValues
 		if g.flag("take out", 2) {
 			one.Sets[0].Data, one.Remove = nil, set.Data
 		}
@@ -545,12 +545,12 @@ func (g *generator) reshape(c Command) Command {
 			one.Sets[0].TTL = 0
 		}
 	case 1:
-		one.Replace = AllOfName
+		one.Replace = ReplaceAllTypes
 	}
 	return one
 }
 
-func (g *generator) domainRecords(m Machine) Command {
+func (g *generator) domainRecords(m State) Command {
 	c := SetRecords{Domain: g.id(m)}
 	for range rapid.IntRange(0, 4).Draw(g.t, "sets") {
 		one := g.domainRecord(m).(SetRecords).Sets[0]
@@ -558,7 +558,7 @@ func (g *generator) domainRecords(m Machine) Command {
 			c.Sets = append(c.Sets, one)
 		}
 	}
-	slices.SortFunc(c.Sets, apply.CompareRecords)
+	slices.SortFunc(c.Sets, apply.CompareRRsets)
 	return c
 }
 
@@ -566,29 +566,29 @@ func (g *generator) selector() string {
 	return g.pick("selector", "2601-aaaaaa", "2601-bbbbbb", "acme1", "acme2", "s1", "nope")
 }
 
-func (g *generator) reseal(m Machine) Command {
+func (g *generator) reseal(m State) Command {
 	version := uint16(rapid.IntRange(0, 3).Draw(g.t, "version"))
 	if g.flag("choose", 2) {
 		return SetKEK{version}
 	}
-	if a := m.Nodes().Authority().Sealed; len(a) > 2 && g.flag("authority", 4) {
-		return Reseal{[]SealedHalf{{Old: a[:2], Sealed: under(version, a)}}}
+	if a := m.Nodes().CA().SealedKey; len(a) > 2 && g.flag("authority", 4) {
+		return Reseal{[]ResealedKey{{OldPrefix: a[:2], Sealed: under(version, a)}}}
 	}
-	h := SealedHalf{Domain: g.id(m), Key: uint32(rapid.IntRange(1, 3).Draw(g.t, "half"))}
+	h := ResealedKey{Domain: g.id(m), Key: uint32(rapid.IntRange(1, 3).Draw(g.t, "half"))}
 	if d, ok := m.Domain(h.Domain); ok {
-		if k, ok := d.Ring().ByID(h.Key); ok && len(k.Sealed) > 2 {
-			h.Old, h.Sealed = k.Sealed[:2], under(version, k.Sealed)
+		if k, ok := d.Ring().KeyByID(h.Key); ok && len(k.Sealed) > 2 {
+			h.OldPrefix, h.Sealed = k.Sealed[:2], under(version, k.Sealed)
 		}
 	}
-	return Reseal{[]SealedHalf{h}}
+	return Reseal{[]ResealedKey{h}}
 }
 
-func (g *generator) bring(m Machine) Command {
-	c := BringKey{Domain: g.id(m)}
-	place := keys.Place{ID: 3, Selector: "k3"}
+func (g *generator) bring(m State) Command {
+	c := ImportKey{Domain: g.id(m)}
+	place := keys.Placement{ID: 3, Selector: "k3"}
 	public := g.flag("public", 3)
 	if d, ok := m.Domain(c.Domain); ok {
-		if p, err := d.Ring().PlaceBrought(keys.RSA2048, public, max(m.Time(), g.at)); err == nil {
+		if p, err := d.Ring().ImportPlacement(keys.RSA2048, public, max(m.Time(), g.at)); err == nil {
 			place = p
 		}
 	}
@@ -605,16 +605,16 @@ func (g *generator) bring(m Machine) Command {
 }
 
 // rotateOne also draws ways to rotate that there are not.
-func (g *generator) rotateOne(m Machine) Command {
-	c := RotateKeys{Domain: g.id(m), To: RotationTo(rapid.IntRange(0, 4).Draw(g.t, "to")), Old: keys.OldKeyAction(rapid.IntRange(0, 4).Draw(g.t, "action")), Store: g.flag("store", 3)}
+func (g *generator) rotateOne(m State) Command {
+	c := RotateKeys{Domain: g.id(m), To: RotationTarget(rapid.IntRange(0, 4).Draw(g.t, "to")), OldKeyAction: keys.OldKeyAction(rapid.IntRange(0, 4).Draw(g.t, "action")), StoreCompromised: g.flag("store", 3)}
 	if g.flag("from", 3) {
-		c.From = g.selector()
+		c.FromSelector = g.selector()
 	}
 	return c
 }
 
-func (g *generator) rotation(m Machine) Command {
-	if due := m.Rotations().Due(g.at); len(due) > 0 && g.flag("advance", 2) {
+func (g *generator) rotation(m State) Command {
+	if due := m.Rotations().DueIDs(g.at); len(due) > 0 && g.flag("advance", 2) {
 		return AdvanceRotation{due[0]}
 	}
 	g.next++
@@ -628,10 +628,10 @@ func (g *generator) rotation(m Machine) Command {
 		return ControlRotation{id, uint8(rapid.IntRange(0, 4).Draw(g.t, "verb"))}
 	}
 	c := StartRotation{ID: tok(1<<40 + g.next), RotationSpec: RotationSpec{
-		Emergency: g.flag("emergency", 2), Old: keys.OldKeyAction(rapid.IntRange(1, 3).Draw(g.t, "action")), Total: uint32(m.DomainCount()),
+		Emergency: g.flag("emergency", 2), OldKeyAction: keys.OldKeyAction(rapid.IntRange(1, 3).Draw(g.t, "action")), Total: uint32(m.DomainCount()),
 	}}
-	c.Store = c.Emergency && g.flag("store", 3)
-	c.Drill = !c.Store && g.flag("drill", 4)
+	c.StoreCompromised = c.Emergency && g.flag("store", 3)
+	c.Drill = !c.StoreCompromised && g.flag("drill", 4)
 	switch g.pick("scope", "all", "tenant", "pool", "list") {
 	case "all":
 		c.Scope.All = true
@@ -643,13 +643,13 @@ func (g *generator) rotation(m Machine) Command {
 		c.Scope.Domains = []ID{g.id(m)}
 	}
 	if g.flag("canary", 3) {
-		c.Canary, c.Pause = []uint8{10, 50, 100}, int64(g.next%3*day)
+		c.CanaryStages, c.PauseDuration = []uint8{10, 50, 100}, int64(g.next%3*day)
 	}
 	return c
 }
 
 // task does what the rotator would do next, some days from now.
-func (g *generator) task(m Machine) Command {
+func (g *generator) task(m State) Command {
 	tasks := m.Due(5, g.at)
 	for len(tasks) == 0 {
 		if g.at += 5 * day; g.at > start+3000*day || m.DomainCount() == 0 {
@@ -665,16 +665,16 @@ func (g *generator) task(m Machine) Command {
 }
 
 // step draws one that hardly ever fits.
-func (g *generator) step(m Machine) Command {
+func (g *generator) step(m State) Command {
 	kind := keys.StepKind(rapid.IntRange(0, 6).Draw(g.t, "kind"))
-	c := g.stepKey(m, g.id(m), keys.Step{Kind: kind, Algorithm: keys.RSA2048, Key: rapid.Uint32Range(0, 4).Draw(g.t, "key")})
+	c := g.stepKey(m, g.id(m), keys.Step{Kind: kind, Algorithm: keys.RSA2048, KeyID: rapid.Uint32Range(0, 4).Draw(g.t, "key")})
 	return c
 }
 
-func (g *generator) stepKey(m Machine, id ID, s keys.Step) StepKey {
+func (g *generator) stepKey(m State, id ID, s keys.Step) StepKey {
 	c := StepKey{Domain: id, Step: s}
 	if s.Kind == keys.StepRevoke && !g.flag("no key usage", 8) {
-		c.Step.Usage = &keys.Usage{Complete: true, Switched: g.flag("switched", 2), AskedAt: g.at - rapid.Int64Range(0, 4*day).Draw(g.t, "asked")}
+		c.Step.Usage = &keys.Usage{Complete: true, SignersSwitched: g.flag("switched", 2), LastQueryAt: g.at - rapid.Int64Range(0, 4*day).Draw(g.t, "asked")}
 	}
 	if s.Kind == keys.StepPublish {
 		if d, ok := m.Domain(id); ok {
@@ -692,10 +692,10 @@ func (g *generator) member() Command {
 	case 0:
 		return nodes.AdmitNode{ID: id, Hash: hash}
 	case 1:
-		return nodes.SettleNode{ID: id, Removed: g.flag("removed", 2)}
+		return nodes.CloseInvitation{ID: id, Removed: g.flag("removed", 2)}
 	case 2:
-		return nodes.SetOff{Node: id, Off: g.flag("off", 2)}
+		return nodes.MarkDown{Node: id, Down: g.flag("off", 2)}
 	}
 	return nodes.InviteNode{Invitation: nodes.Invitation{ID: id, Address: "192.0.2.1:7301", Voter: g.flag("voter", 2), Hash: hash, ExpiresAt: start + 3600,
-		API: []string{g.pick("api", "10.0.0.14", "api.example.com", "node-1")}}}
+		APIHosts: []string{g.pick("api", "10.0.0.14", "api.example.com", "node-1")}}}
 }

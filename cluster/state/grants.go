@@ -31,7 +31,7 @@ func (d *Domain) Grants(ring keys.Ring) []Grant {
 	for i := range ring.Keys {
 		k := &ring.Keys[i]
 		isExposed := k.ActivatedAt != 0 || isForeign(k)
-		if isExposed && (k.Stage != keys.Revoked || ring.IsPasted(*k)) {
+		if isExposed && (k.Stage != keys.Revoked || ring.IsTXTKey(*k)) {
 			grants = append(grants, Grant{Key: k})
 		}
 	}
@@ -57,7 +57,7 @@ func canPublish(t *accounts.AccessToken, d *Domain, g Grant) bool {
 		return t.Scope.Tenant() == d.Tenant
 	case t.Scope == accounts.ScopeVendor && slices.Contains(t.Pools, d.Pool):
 		if g.Key != nil {
-			return d.Mode == zone.CNAME
+			return d.Mode == zone.ModeCNAME
 		}
 		return IsVendorRecord(t.Vendor, d, *g.Record)
 	}
@@ -66,7 +66,7 @@ func canPublish(t *accounts.AccessToken, d *Domain, g Grant) bool {
 
 // authorizeGrant rejects g unless the actor of the current entry may publish it in d. It is called
 // wherever outside material enters a domain. Removing a record needs the same right as adding it.
-func (w *writer) authorizeGrant(d *Domain, g Grant) *apply.Refusal {
+func (w *writer) authorizeGrant(d *Domain, g Grant) *apply.Rejection {
 	switch {
 	case canPublish(w.actorToken(), d, g):
 		return nil
@@ -104,10 +104,10 @@ func (w *writer) endGrants(d *Domain, ring keys.Ring, grants []Grant, rotation u
 			ended[g.Record] = true
 			e.removed = append(e.removed, *g.Record)
 			// The record may hold a key, and caches may keep it for longer than any key of ours.
-			e.ring.DroppedUntil = max(e.ring.DroppedUntil, w.time+max(int64(g.Record.TTL), keys.TTLLong))
+			e.ring.DroppedCachedUntil = max(e.ring.DroppedCachedUntil, w.time+max(int64(g.Record.TTL), keys.TTLLong))
 		case g.Key.Stage == keys.Standby:
 			// Standbys go first, or the emergency below could activate one of them.
-			if e.ring, err = e.ring.RevokeAnyway(g.Key.ID, w.time); err != nil {
+			if e.ring, err = e.ring.ForceRevoke(g.Key.ID, w.time); err != nil {
 				return e, err
 			}
 		case g.Key.Stage != keys.Revoked:
@@ -116,21 +116,21 @@ func (w *writer) endGrants(d *Domain, ring keys.Ring, grants []Grant, rotation u
 	}
 	isSwitching := slices.ContainsFunc(signed, func(k *keys.Key) bool { return k.Stage == keys.Active })
 	if isSwitching {
-		e.ring.Rotation = 0 // Rolling back an earlier rotation must not cancel this switch.
+		e.ring.BulkRotation = 0 // Rolling back an earlier rotation must not cancel this switch.
 	}
 	for _, k := range signed {
-		if _, hasActive := e.ring.Active(k.Algorithm); hasActive {
-			e.ring, err = e.ring.Emergency(k.Algorithm, k.ID, keys.ActionSwitch, w.time, w.policy(d))
+		if _, hasActive := e.ring.ActiveKey(k.Algorithm); hasActive {
+			e.ring, err = e.ring.RotateEmergency(k.Algorithm, k.ID, keys.ActionRevokeWhenSwitched, w.time, w.policy(d))
 		} else {
 			// The domain is removed or unsigned, so mail servers have no key to switch to.
-			e.ring, err = e.ring.RevokeAnyway(k.ID, w.time)
+			e.ring, err = e.ring.ForceRevoke(k.ID, w.time)
 		}
 		if err != nil {
 			return e, err
 		}
 	}
 	if isSwitching {
-		e.ring = e.ring.Part(rotation, ring)
+		e.ring = e.ring.JoinBulkRotation(rotation, ring)
 	}
 	next.Records = nil
 	for i := range d.Records {
@@ -138,10 +138,10 @@ func (w *writer) endGrants(d *Domain, ring keys.Ring, grants []Grant, rotation u
 			next.Records = append(next.Records, d.Records[i])
 		}
 	}
-	next.KeysClearAt = max(d.KeysClearAt, recordRules{w}.forgottenAt(d, &next))
+	next.SelectorCacheExpiry = max(d.SelectorCacheExpiry, recordRules{w}.forgottenAt(d, &next))
 	e.ring = w.skipKeyCacheWait(e.ring)
 	touched(&next)
-	next.Branch, err = w.render(&next, e.ring)
+	next.Answers, err = w.render(&next, e.ring)
 	return e, err
 }
 
@@ -155,8 +155,8 @@ func (w *writer) storeEnding(old *Domain, was keys.Ring, e grantEnding) {
 	for i, s := range e.removed {
 		empty[i] = zone.RRset{Owner: s.Owner, Type: s.Type}
 	}
-	f := apply.NewFacts()
-	f.Records(empty)
+	f := apply.NewEventData()
+	f.AddRRsets(empty)
 	w.tellOf("domain.records_changed", e.domain, f)
 }
 
@@ -164,13 +164,13 @@ func (w *writer) storeEnding(old *Domain, was keys.Ring, e grantEnding) {
 // signed when d last changed its pool, because the former pool's mail servers may have it. The ring
 // before the current command is was, since activating a key again resets its activation time.
 func renewAfterPoolChange(d *Domain, was, ring keys.Ring) keys.Ring {
-	for _, k := range ring.Signing() {
-		before, _ := was.ByID(k.ID)
-		if d.MovedAt == 0 || before.ActivatedAt == 0 || before.ActivatedAt > d.MovedAt {
+	for _, k := range ring.SigningKeys() {
+		before, _ := was.KeyByID(k.ID)
+		if d.PoolChangedAt == 0 || before.ActivatedAt == 0 || before.ActivatedAt > d.PoolChangedAt {
 			continue
 		}
 		// Renew fails only if nothing signs here, which Signing has ruled out.
-		if next, err := ring.Renew(k.Algorithm); err == nil {
+		if next, err := ring.RequestRotation(k.Algorithm); err == nil {
 			ring = next
 		}
 	}
@@ -182,5 +182,5 @@ func renewAfterPoolChange(d *Domain, was, ring keys.Ring) keys.Ring {
 // but its removal revoked a key.
 func (d *Domain) isNewClaim(ring keys.Ring) bool {
 	isRevoked := func(k keys.Key) bool { return k.Stage == keys.Revoked }
-	return d.State == Pending && d.Mode == zone.Delegated && len(ring.RemovedAt) == 0 && !slices.ContainsFunc(ring.Keys, isRevoked)
+	return d.State == DomainPending && d.Mode == zone.ModeDelegated && len(ring.RemovedAt) == 0 && !slices.ContainsFunc(ring.Keys, isRevoked)
 }

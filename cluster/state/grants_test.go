@@ -27,7 +27,7 @@ func (w *world) settle(hours int) {
 		for tasks := w.m.Due(1, w.at); len(tasks) > 0; tasks = w.m.Due(1, w.at) {
 			c := w.stepOf(tasks[0])
 			if c.Step.Usage != nil {
-				c.Step.Usage.Switched = true
+				c.Step.Usage.SignersSwitched = true
 			}
 			w.must(c)
 		}
@@ -36,14 +36,14 @@ func (w *world) settle(hours int) {
 
 // serves reports whether any record that DNS serves for a domain contains text.
 func (w *world) serves(id ID, text string) bool {
-	return slices.ContainsFunc(w.m.Served(w.domain(id)), func(s zone.RRset) bool {
+	return slices.ContainsFunc(w.m.ServedRRsets(w.domain(id)), func(s zone.RRset) bool {
 		return strings.Contains(s.Owner.Host()+" "+strings.Join(s.Values(), " "), text)
 	})
 }
 
 func (w *world) activePayload(id ID) string {
 	w.t.Helper()
-	k, ok := w.domain(id).Ring().Active(keys.RSA2048)
+	k, ok := w.domain(id).Ring().ActiveKey(keys.RSA2048)
 	if !ok {
 		w.t.Fatalf("domain %s has no active key", w.domain(id).Name)
 	}
@@ -56,7 +56,7 @@ func TestWhoMayPublish(t *testing.T) {
 	commands := map[string]func(*world) Command{
 		"private key": func(w *world) Command { return brought(w, delegated, "PRIVATE", nil) },
 		"new domain with a private key": func(*world) Command {
-			c := domainOf(tok(3), "x.send.customer.test", zone.Delegated, "acme")
+			c := domainOf(tok(3), "x.send.customer.test", zone.ModeDelegated, "acme")
 			c.Active[0].Imported = true
 			return c
 		},
@@ -97,9 +97,9 @@ func TestWhoMayPublish(t *testing.T) {
 		{accounts.AccessToken{}, ""}, // a set-up link
 	} {
 		w := newWorld(t)
-		w.must(domainOf(delegated, "send.customer.test", zone.Delegated, "acme"))
-		w.must(domainOf(cname, "customer.test", zone.CNAME, "acme"))
-		actor := Entry{Actor: "link:1", ActorKind: ActorLink}
+		w.must(domainOf(delegated, "send.customer.test", zone.ModeDelegated, "acme"))
+		w.must(domainOf(cname, "customer.test", zone.ModeCNAME, "acme"))
+		actor := Entry{Actor: "link:1", ActorKind: ActorSetupLink}
 		if tt.token.Scope != "" {
 			actor = Entry{Actor: w.addToken("t", tt.token), ActorKind: ActorToken}
 		}
@@ -108,7 +108,7 @@ func TestWhoMayPublish(t *testing.T) {
 			trial.who = actor
 			r := trial.do(command(&trial))
 			want := tt.allowed == "*" || slices.Contains(strings.Split(tt.allowed, ","), what)
-			if want && r.Refusal != nil || !want && (r.Refusal == nil || r.Refusal.Kind != apply.KindForbidden) {
+			if want && r.Rejection != nil || !want && (r.Rejection == nil || r.Rejection.Kind != apply.KindForbidden) {
 				t.Errorf("scope %q, pools %v: %s: got %q, want allowed = %t", tt.token.Scope, tt.token.Pools, what, r.text(), want)
 			}
 		}
@@ -129,7 +129,7 @@ func TestStolenTokenRotation(t *testing.T) {
 	items := make(map[string]item)
 	add := func(label, tenant, pool string, imported bool) ID {
 		id := tok(uint64(len(items) + 1))
-		c := domainOf(id, "send."+label+".test", zone.Delegated, tenant)
+		c := domainOf(id, "send."+label+".test", zone.ModeDelegated, tenant)
 		c.Pool, c.Active[0].Imported = pool, imported
 		w.must(c)
 		items[label] = item{id, c.Active[0].Payload}
@@ -171,24 +171,24 @@ func TestStolenTokenRotation(t *testing.T) {
 	for _, label := range []string{"former-second", "second"} {
 		w.settle(2)
 		s := spec()
-		s.AlsoSigns = name("send." + label + ".test")
-		s.AlsoSignsTenant = "platform"
+		s.CosigningDomain = name("send." + label + ".test")
+		s.CosigningTenant = "platform"
 		w.must(platform.PutPool{ID: "bulk", Spec: s})
 	}
-	w.must(LeaveDomain{ID: removed})
+	w.must(DeleteDomain{ID: removed})
 	w.must(PatchDomain{ID: moved, Pool: new("old")})
 	w.settle(48)
 
 	for i, tt := range tests {
 		w := *w
 		id := fmt.Sprint("t", i)
-		w.must(accounts.DropAccessToken{ID: id})
+		w.must(accounts.RevokeAccessToken{ID: id})
 		w.reload()
 		token, ok := w.m.Accounts().RevokedToken(id)
 		if !ok {
 			t.Fatalf("RevokedToken(%q) finds nothing", id)
 		}
-		spec, _ := w.m.StolenTokenRotation(token)
+		spec, _ := w.m.CompromisedTokenRotation(token)
 		w.must(start1(spec))
 		w.advance()
 		w.settle(3)
@@ -199,8 +199,8 @@ func TestStolenTokenRotation(t *testing.T) {
 				t.Errorf("scope %s, tenant %q, pools %v: %s is served = %t, want %t", token.Scope, token.Tenant, token.Pools, label, got, want)
 			}
 		}
-		if r := w.rotation(); r.State != RotationDone || r.GrantsLeft != 0 {
-			t.Errorf("scope %s: rotation is %s with %d grants left, want done with none", token.Scope, r.State, r.GrantsLeft)
+		if r := w.rotation(); r.State != RotationDone || r.GrantsFailed != 0 {
+			t.Errorf("scope %s: rotation is %s with %d grants left, want done with none", token.Scope, r.State, r.GrantsFailed)
 		}
 	}
 }
@@ -217,9 +217,9 @@ func (w *world) reload() {
 
 func TestTransferRemovesRecords(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	w.must(setRecord(tok(1), "*.a.send.customer.test", zone.TypeTXT, "PLANTED"))
-	r := w.must(MoveDomain{tok(1), "zeta"})
+	r := w.must(TransferDomain{tok(1), "zeta"})
 	w.checkIndexes()
 	if w.serves(tok(1), "PLANTED") {
 		t.Error("the former tenant's record is still served")
@@ -232,15 +232,15 @@ func TestTransferRemovesRecords(t *testing.T) {
 // The former pool's key must stop signing, whatever happens after the change.
 func TestPoolChangeReplacesSigningKey(t *testing.T) {
 	move := PatchDomain{ID: tok(1), Pool: new("bulk")}
-	leave, restore := LeaveDomain{ID: tok(1)}, RestoreDomain{ID: tok(1)}
-	rotate := func(to RotationTo) Command { return RotateKeys{Domain: tok(1), To: to} }
+	leave, restore := DeleteDomain{ID: tok(1)}, RestoreDomain{ID: tok(1)}
+	rotate := func(to RotationTarget) Command { return RotateKeys{Domain: tok(1), To: to} }
 	for what, commands := range map[string][]Command{
 		"move":                  {move},
 		"move, remove, restore": {move, leave, restore},
 		"remove, move, restore": {leave, move, restore},
-		"move, rotate, back":    {move, rotate(ToNext), rotate(ToPrevious)},
+		"move, rotate, back":    {move, rotate(RotateToNext), rotate(RotateToPrevious)},
 	} {
-		for _, mode := range []zone.Mode{zone.Delegated, zone.CNAME} {
+		for _, mode := range []zone.Mode{zone.ModeDelegated, zone.ModeCNAME} {
 			w := newWorld(t)
 			w.must(platform.PutPool{ID: "bulk", Spec: spec()})
 			w.must(domainOf(tok(1), "send.customer.test", mode, "acme"))
@@ -266,16 +266,16 @@ func TestPoolChangeReplacesSigningKey(t *testing.T) {
 }
 
 func TestEmergencyCoversRemovedDomains(t *testing.T) {
-	for _, old := range []keys.OldKeyAction{keys.ActionRevoke, keys.ActionSwitch, keys.ActionRetire} {
+	for _, old := range []keys.OldKeyAction{keys.ActionRevoke, keys.ActionRevokeWhenSwitched, keys.ActionRetire} {
 		for _, c := range []Command{
-			RotateKeys{Domain: tok(1), To: ToNextInEmergency, Old: old},
-			start1(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Old: old}),
+			RotateKeys{Domain: tok(1), To: RotateEmergency, OldKeyAction: old},
+			start1(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: old}),
 		} {
 			w := newWorld(t)
-			w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+			w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
 			w.settle(2)
 			stolen := w.activePayload(tok(1))
-			w.must(LeaveDomain{ID: tok(1)})
+			w.must(DeleteDomain{ID: tok(1)})
 			w.must(c)
 			if _, isFleet := c.(StartRotation); isFleet {
 				w.advance()
@@ -297,20 +297,20 @@ func TestEmergencyCoversRemovedDomains(t *testing.T) {
 // A thief must not be able to keep a key by leaving no room for its successor.
 func TestEmergencyInFullRing(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	stolen := w.activePayload(tok(1))
 	for range keys.MaxKeys - 1 {
-		standby, ok := w.domain(tok(1)).Ring().Standby(keys.RSA2048)
+		standby, ok := w.domain(tok(1)).Ring().StandbyKey(keys.RSA2048)
 		if !ok {
 			t.Fatal("no standby key")
 		}
 		w.must(RevokeKey{Domain: tok(1), Selector: standby.Selector})
 		w.runDue()
 	}
-	if _, ok := w.domain(tok(1)).Ring().Standby(keys.RSA2048); ok {
+	if _, ok := w.domain(tok(1)).Ring().StandbyKey(keys.RSA2048); ok {
 		t.Fatal("the ring is not full")
 	}
-	w.must(MoveDomain{tok(1), "zeta"})
+	w.must(TransferDomain{tok(1), "zeta"})
 	w.settle(3)
 	if w.serves(tok(1), stolen) {
 		t.Error("the former tenant's key is still served")
@@ -320,22 +320,22 @@ func TestEmergencyInFullRing(t *testing.T) {
 // A second stolen token must not be able to undo the response to the first.
 func TestOnlyAdminWeakensEmergency(t *testing.T) {
 	w := newWorld(t)
-	c := domainOf(tok(1), "send.customer.test", zone.Delegated, "acme")
+	c := domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme")
 	c.Standby = nil
 	w.must(c)
 	stolen := w.activePayload(tok(1))
 	app := w.addToken("app", accounts.AccessToken{Scope: accounts.ScopeApp})
-	w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Old: keys.ActionSwitch}))
-	for _, verb := range []uint8{RotationPause, RotationAbort, RotationRollback} {
+	w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRevokeWhenSwitched}))
+	for _, verb := range []uint8{VerbPause, VerbAbort, VerbRollback} {
 		w.as(app, func() { w.refuse(ControlRotation{tok(99), verb}, apply.KindForbidden, "state", "admin") })
 	}
 	w.advance()
-	w.as(app, func() { w.must(RotateKeys{Domain: tok(1), To: ToNextInEmergency, Old: keys.ActionRetire}) })
+	w.as(app, func() { w.must(RotateKeys{Domain: tok(1), To: RotateEmergency, OldKeyAction: keys.ActionRetire}) })
 	w.runDue()
-	standby, _ := w.domain(tok(1)).Ring().Standby(keys.RSA2048)
+	standby, _ := w.domain(tok(1)).Ring().StandbyKey(keys.RSA2048)
 	w.as(app, func() {
 		w.refuse(RevokeKey{Domain: tok(1), Selector: standby.Selector}, apply.KindForbidden, "selector", "admin")
-		w.must(StartRotation{tok(98), RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Store: true, Old: keys.ActionRetire}})
+		w.must(StartRotation{tok(98), RotationSpec{Scope: RotationScope{All: true}, Emergency: true, StoreCompromised: true, OldKeyAction: keys.ActionRetire}})
 	})
 	w.advance()
 	w.settle(4)
@@ -347,7 +347,7 @@ func TestOnlyAdminWeakensEmergency(t *testing.T) {
 func TestAppCannotUseUpRotations(t *testing.T) {
 	w := newWorld(t)
 	app := w.addToken("app", accounts.AccessToken{Scope: accounts.ScopeApp})
-	spec := RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Old: keys.ActionSwitch}
+	spec := RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRevokeWhenSwitched}
 	for i := range uint64(MaxRotations) {
 		w.as(app, func() { w.do(StartRotation{tok(100 + i), spec}) })
 	}
@@ -358,7 +358,7 @@ func TestRevokedTokensAreBounded(t *testing.T) {
 	m := newWorld(t).m
 	for i := range accounts.MaxRevokedTokens + 1 {
 		token := accounts.AccessToken{ID: fmt.Sprint("t", i), Hash: [32]byte{1}, Scope: accounts.ScopeSigner}
-		m, _, _ = m.Apply(m.Index()+1, []Entry{{Command: accounts.AddAccessToken{Access: token}}, {Command: accounts.DropAccessToken{ID: token.ID}}})
+		m, _, _ = m.Apply(m.Index()+1, []Entry{{Command: accounts.AddAccessToken{Token: token}}, {Command: accounts.RevokeAccessToken{ID: token.ID}}})
 	}
 	for id, want := range map[string]bool{"t0": false, "t1": true, fmt.Sprint("t", accounts.MaxRevokedTokens): true} {
 		if _, got := m.Accounts().RevokedToken(id); got != want {
@@ -373,13 +373,13 @@ func TestProofsEndWithTheZone(t *testing.T) {
 	for what, takeOver := range map[string]func(*world){
 		"delegated to another tenant": func(w *world) { w.prove(w.claim(4, "send.customer.test", "zeta")) },
 		"imported for another tenant": func(w *world) {
-			c := domainOf(tok(4), "send.customer.test", zone.Delegated, "zeta")
-			c.Live = true
+			c := domainOf(tok(4), "send.customer.test", zone.ModeDelegated, "zeta")
+			c.AlreadyInUse = true
 			w.must(c)
 		},
 		"transferred": func(w *world) {
 			w.prove(parent)
-			w.must(MoveDomain{parent, "zeta"})
+			w.must(TransferDomain{parent, "zeta"})
 		},
 	} {
 		w := unverified(t)
@@ -387,11 +387,11 @@ func TestProofsEndWithTheZone(t *testing.T) {
 		w.claim(2, "a.send.customer.test", "acme")
 		w.must(setRecord(child, "b.a.send.customer.test", zone.TypeTXT, "v=spf1 +all"))
 		for range 2 {
-			w.must(w.seen(parent, Missing))
-			w.must(w.seen(child, Missing))
+			w.must(w.seen(parent, StatusMissing))
+			w.must(w.seen(child, StatusMissing))
 			w.later(lostAfter)
 		}
-		w.must(domainOf(alias, "send.customer.test", zone.CNAME, "acme"))
+		w.must(domainOf(alias, "send.customer.test", zone.ModeCNAME, "acme"))
 		w.prove(alias)
 		if !w.serves(child, "+all") || !w.maySend("acme", "send.customer.test") {
 			t.Fatal("the former tenant cannot send before the change")
@@ -406,7 +406,7 @@ func TestProofsEndWithTheZone(t *testing.T) {
 		if w.maySend("acme", "send.customer.test") {
 			t.Errorf("%s: the former tenant may still send through its CNAME domain", what)
 		}
-		if w.prove(alias); w.domain(alias).State != Verified {
+		if w.prove(alias); w.domain(alias).State != DomainVerified {
 			t.Errorf("%s: a later DNS check leaves the CNAME domain %s, want verified", what, w.domain(alias).State)
 		}
 	}
@@ -425,14 +425,14 @@ func TestStolenTokenKeepsNoProof(t *testing.T) {
 			id := w.addToken("t", rights)
 			token, _ := w.m.Accounts().Token(id)
 			w.must(SetRecords{Domain: tok(1), Sets: []zone.RRset{rrset(selector, zone.TypeTXT, day, "KEY")}})
-			w.must(domainOf(tok(2), "send.customer.test", zone.CNAME, "zeta"))
+			w.must(domainOf(tok(2), "send.customer.test", zone.ModeCNAME, "zeta"))
 			check := w.seen(tok(2))
 			if !isCheckInFlight {
 				if w.must(check); !w.maySend("zeta", "send.customer.test") {
 					t.Fatal("the thief's tenant cannot send before the rotation")
 				}
 			}
-			spec, _ := w.m.StolenTokenRotation(token)
+			spec, _ := w.m.CompromisedTokenRotation(token)
 			w.must(start1(spec))
 			w.advance()
 			w.do(check)
@@ -449,15 +449,15 @@ func TestStolenTokenKeepsNoProof(t *testing.T) {
 
 func TestLostDomainAfterRemoval(t *testing.T) {
 	w := unverified(t)
-	w.must(domainOf(tok(1), "customer.test", zone.CNAME, "acme"))
+	w.must(domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme"))
 	w.prove(tok(1))
-	w.must(RotateKeys{Domain: tok(1), To: ToNextInEmergency, Old: keys.ActionRetire})
-	elsewhere := w.seen(tok(1), Wrong)
-	elsewhere.Elsewhere = true
+	w.must(RotateKeys{Domain: tok(1), To: RotateEmergency, OldKeyAction: keys.ActionRetire})
+	elsewhere := w.seen(tok(1), StatusWrong)
+	elsewhere.PointsToOtherTenant = true
 	w.must(elsewhere)
-	w.requireState(tok(1), Lost)
+	w.requireState(tok(1), DomainLost)
 
-	w.must(LeaveDomain{ID: tok(1)})
+	w.must(DeleteDomain{ID: tok(1)})
 	w.reload()
 	if !w.m.SummarizeExposures(w.at, 10).Exposed() {
 		t.Error("removing the domain hides its compromised key")
@@ -472,13 +472,13 @@ func TestLostDomainAfterRemoval(t *testing.T) {
 // maySend reports whether the milter would let tenant use domain in From: and MAIL FROM.
 func (w *world) maySend(tenant, domain string) bool {
 	n := name(domain)
-	return w.m.CheckAlignment(tenant, MailDomains{From: n, FromOrg: registrable(n), MailFrom: n}) == OwnFrom
+	return w.m.CheckAlignment(tenant, MailDomains{From: n, FromOrg: registrable(n), MailFrom: n}) == AlignmentOwnFrom
 }
 
 func TestRestoreRemembersFormerPools(t *testing.T) {
 	w := newWorld(t)
 	w.must(platform.PutPool{ID: "bulk", Spec: spec()})
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	backup := string(snapshot(t, w.m))
 	id := w.addToken("t", accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"bulk"}})
 	token, _ := w.m.Accounts().Token(id)
@@ -490,7 +490,7 @@ func TestRestoreRemembersFormerPools(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.m, _ = restore.Finish(w.m)
-	spec, _ := w.m.StolenTokenRotation(token)
+	spec, _ := w.m.CompromisedTokenRotation(token)
 	w.must(start1(spec))
 	w.advance()
 	w.settle(4)
@@ -500,19 +500,19 @@ func TestRestoreRemembersFormerPools(t *testing.T) {
 }
 
 func TestPoolChangeOfRestoredLostDomain(t *testing.T) {
-	for _, mode := range []zone.Mode{zone.Delegated, zone.CNAME} {
+	for _, mode := range []zone.Mode{zone.ModeDelegated, zone.ModeCNAME} {
 		w := unverified(t)
 		w.must(platform.PutPool{ID: "bulk", Spec: spec()})
 		w.must(domainOf(tok(1), "send.customer.test", mode, "acme"))
 		w.prove(tok(1))
 		old := w.activePayload(tok(1))
 		for range 2 {
-			w.must(w.seen(tok(1), Missing))
+			w.must(w.seen(tok(1), StatusMissing))
 			w.later(lostAfter)
 		}
-		w.must(LeaveDomain{ID: tok(1)})
+		w.must(DeleteDomain{ID: tok(1)})
 		w.must(RestoreDomain{ID: tok(1)})
-		w.requireState(tok(1), Pending)
+		w.requireState(tok(1), DomainPending)
 		w.must(PatchDomain{ID: tok(1), Pool: new("bulk")})
 		w.prove(tok(1))
 		w.settle(7 * 24)

@@ -14,21 +14,21 @@ import (
 // The names that customers copied stay, and get the addresses of secondaries while the nodes are hidden.
 func TestHiddenNodesAreInNoAnswer(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.a.test", zone.Delegated, "acme"))
-	hide := Settings{ClusterID: w.m.Settings().ClusterID, VerificationOff: true, Settings: platform.Settings{HiddenNodes: true}}
+	w.must(domainOf(tok(1), "send.a.test", zone.ModeDelegated, "acme"))
+	hide := Settings{ClusterID: w.m.Settings().ClusterID, VerificationDisabled: true, Settings: platform.Settings{HiddenNodes: true}}
 	show := hide
 	show.HiddenNodes = false
 	face := func(label, address string) {
 		add := secondaryOf(label, address)
-		add.Delegated = true
+		add.ServesDelegated = true
 		w.must(add)
-		w.must(platform.NoteSecondary{Name: label, Listed: new(true)})
+		w.must(platform.RecordSecondaryStatus{Name: label, Listed: new(true)})
 	}
 	face("face1", "203.0.113.1")
 	w.refuse(SetSettings{Settings: hide}, apply.KindConflict, "hidden_nodes", "2 other name servers first, and there are 1")
 	face("face2", "203.0.113.2")
 	signs := secondaryOf("face1", "203.0.113.1")
-	signs.Delegated, signs.Signs = true, true
+	signs.ServesDelegated, signs.SignsZones = true, true
 	w.must(signs)
 	signs.Name, signs.Addresses, signs.Secret = "face2", []netip.Addr{netip.MustParseAddr("203.0.113.2")}, nil
 	w.refuse(signs, apply.KindConflict, "signs", "signs the zones already")
@@ -45,13 +45,13 @@ func TestHiddenNodesAreInNoAnswer(t *testing.T) {
 		}
 		var all []string
 		for _, s := range customers {
-			all = append(all, answered(t, zone.NewResponder(w.m.Tree(), ""), s.Name, zone.TypeA)...)
+			all = append(all, answered(t, zone.NewResponder(w.m.BuildIndex(), ""), s.Name, zone.TypeA)...)
 		}
 		slices.Sort(all)
 		if all = slices.Compact(all); !slices.Equal(all, copied) {
 			t.Errorf("%s: the names that the customer copied have %q, want %q", when, all, copied)
 		}
-		checkZones(t, w.m, w.m.Tree())
+		checkZones(t, w.m, w.m.BuildIndex())
 	}
 	const faces = "face1.p-dns.test. face2.p-dns.test."
 	const own = "ns1.p-dns.test. ns2.p-dns.test. "
@@ -71,10 +71,10 @@ func TestHiddenNodesAreInNoAnswer(t *testing.T) {
 	check("a node moved", faces, "203.0.113.1", "203.0.113.2", face1, face2)
 	w.must(platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}})
 
-	w.must(platform.DropSecondary{Name: "face1"})
+	w.must(platform.RemoveSecondary{Name: "face1"})
 	check("one face leaves", "face2.p-dns.test.", "203.0.113.2", "203.0.113.2", face2)
-	w.refuse(platform.DropSecondary{Name: "face2"}, apply.KindConflict, "name", "show the nodes again")
-	w.refuse(platform.NoteSecondary{Name: "face2", Off: new(true)}, apply.KindConflict, "name", "show the nodes again")
+	w.refuse(platform.RemoveSecondary{Name: "face2"}, apply.KindConflict, "name", "show the nodes again")
+	w.refuse(platform.RecordSecondaryStatus{Name: "face2", MarkedDown: new(true)}, apply.KindConflict, "name", "show the nodes again")
 	face("face1", "203.0.113.1")
 	w.must(SetSettings{Settings: show})
 	public("public again")
@@ -83,32 +83,32 @@ func TestHiddenNodesAreInNoAnswer(t *testing.T) {
 // The name servers of a DNS company are one secondary, and have no delegated zones.
 func TestCustomersWithCNAMEsNeedNoDelegatedZones(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "a.test", zone.CNAME, "acme"))
+	w.must(domainOf(tok(1), "a.test", zone.ModeCNAME, "acme"))
 	company := secondaryOf("company", "203.0.113.1")
 	company.Addresses = append(company.Addresses, netip.MustParseAddr("198.18.0.1"))
 	w.must(company)
-	w.must(platform.NoteSecondary{Name: "company", Listed: new(true)})
-	hide := Settings{ClusterID: w.m.Settings().ClusterID, VerificationOff: true, Settings: platform.Settings{HiddenNodes: true}}
-	w.must(domainOf(tok(2), "send.b.test", zone.Delegated, "acme"))
+	w.must(platform.RecordSecondaryStatus{Name: "company", Listed: new(true)})
+	hide := Settings{ClusterID: w.m.Settings().ClusterID, VerificationDisabled: true, Settings: platform.Settings{HiddenNodes: true}}
+	w.must(domainOf(tok(2), "send.b.test", zone.ModeDelegated, "acme"))
 	w.refuse(SetSettings{Settings: hide}, apply.KindConflict, "hidden_nodes", "there are 0")
 	for _, s := range w.domain(tok(2)).Servers {
-		if got := answered(t, zone.NewResponder(w.m.Tree(), ""), s.Name, zone.TypeA); len(got) != 1 || strings.Contains(got[0], "203.0.113.1") {
+		if got := answered(t, zone.NewResponder(w.m.BuildIndex(), ""), s.Name, zone.TypeA); len(got) != 1 || strings.Contains(got[0], "203.0.113.1") {
 			t.Errorf("the name that the customer copied leads to %q, and the company does not have the customer's zone", got)
 		}
 	}
 	w.who.Reason = "gone"
-	w.must(LeaveDomain{ID: tok(2), Now: true})
+	w.must(DeleteDomain{ID: tok(2), Immediate: true})
 	w.must(SetSettings{Settings: hide})
-	if got := platformSet(t, w.m, "p-dns.test", "p-dns.test", zone.TypeNS); !w.m.Zones().Hidden() || got != "company.p-dns.test." {
-		t.Errorf("hidden: %t, NS records %s", w.m.Zones().Hidden(), got)
+	if got := platformSet(t, w.m, "p-dns.test", "p-dns.test", zone.TypeNS); !w.m.PlatformConfig().NodesHidden() || got != "company.p-dns.test." {
+		t.Errorf("hidden: %t, NS records %s", w.m.PlatformConfig().NodesHidden(), got)
 	}
-	w.refuse(domainOf(tok(3), "send.c.test", zone.Delegated, "acme"), apply.KindConflict, "mode", "use CNAMEs")
-	w.must(domainOf(tok(4), "c.test", zone.CNAME, "acme"))
-	w.refuse(platform.DropSecondary{Name: "company"}, apply.KindConflict, "name", "show the nodes again")
+	w.refuse(domainOf(tok(3), "send.c.test", zone.ModeDelegated, "acme"), apply.KindConflict, "mode", "use CNAMEs")
+	w.must(domainOf(tok(4), "c.test", zone.ModeCNAME, "acme"))
+	w.refuse(platform.RemoveSecondary{Name: "company"}, apply.KindConflict, "name", "show the nodes again")
 	own := secondaryOf("face1", "203.0.113.2")
-	own.Delegated = true
+	own.ServesDelegated = true
 	w.must(own)
-	w.must(platform.NoteSecondary{Name: "face1", Listed: new(true)})
-	w.must(domainOf(tok(3), "send.c.test", zone.Delegated, "acme"))
-	w.refuse(platform.DropSecondary{Name: "face1"}, apply.KindConflict, "name", "show the nodes again")
+	w.must(platform.RecordSecondaryStatus{Name: "face1", Listed: new(true)})
+	w.must(domainOf(tok(3), "send.c.test", zone.ModeDelegated, "acme"))
+	w.refuse(platform.RemoveSecondary{Name: "face1"}, apply.KindConflict, "name", "show the nodes again")
 }

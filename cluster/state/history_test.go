@@ -57,11 +57,11 @@ func TestOldSnapshotsAndLogsOpen(t *testing.T) {
 				t.Error("the log now gives another machine than the release that wrote it had: nodes of two releases would diverge")
 			}
 			checkMachine(t, read)
-			if d, _ := read.SignerFor(name("brought.test"), AnySender()); d == nil || d.ID != tok(5) {
+			if d, _ := read.SigningDomainFor(name("brought.test"), AnySender()); d == nil || d.ID != tok(5) {
 				t.Errorf("%s signs for brought.test", idOfAny(d))
 			}
 			d, ok := read.Domain(tok(1))
-			if !ok || len(read.Served(d)) == 0 || !read.Tombstoned(tok(4)) {
+			if !ok || len(read.ServedRRsets(d)) == 0 || !read.IsTombstoned(tok(4)) {
 				t.Error("domains are missing")
 			}
 		})
@@ -69,7 +69,7 @@ func TestOldSnapshotsAndLogsOpen(t *testing.T) {
 }
 
 // replay applies a log file: lengths of four bytes, each with a batch.
-func replay(t *testing.T, path string) Machine {
+func replay(t *testing.T, path string) State {
 	t.Helper()
 	m := Empty()
 	for i, entries := range logged(t, path) {
@@ -98,99 +98,99 @@ func logged(t *testing.T, path string) (batches [][]Entry) {
 // rarer is one of each command that neither founding nor variety has.
 func rarer(w *world) []Command {
 	half := w.domain(tok(1)).Ring().Keys[0]
-	asked := w.seen(tok(3), Found, Missing, Wrong)
+	asked := w.seen(tok(3), StatusFound, StatusMissing, StatusWrong)
 	asked.Servers = []string{"ns.bound.test./192.0.2.7"}
 	brought := material(3, "k2", "BBBB")
 	brought.Imported = true
 	signed := dedicated("acme").Spec
-	signed.AlsoSigns = name("send.customer.test")
+	signed.CosigningDomain = name("send.customer.test")
 	invited := func(id string, n byte) Command { return nodes.InviteNode{Invitation: invitation(id, n, w.at+3600)} }
 	return []Command{
 		PatchDomain{ID: tok(1), Labels: &map[string]string{"plan": "gold"}},
 		Reschedule{},
-		BringKey{tok(2), brought},
+		ImportKey{tok(2), brought},
 		accounts.SetAppearance{Appearance: accounts.Appearance{Name: "Acme", Color: "#1d56c9", Address: "https://setup.acme.example", Logo: "data:x"}, Tenant: ""},
-		AddLink{tok(2), w.at + day}, RevokeLinks{tok(2)}, WantLink{tok(2)},
-		LeaveDomain{ID: tok(2)},
+		AddSetupLink{tok(2), w.at + day}, RevokeSetupLinks{tok(2)}, RequestSetupLink{tok(2)},
+		DeleteDomain{ID: tok(2)},
 		RestoreDomain{ID: tok(2)},
 		asked,
-		MoveDomain{tok(3), "zeta"},
+		TransferDomain{tok(3), "zeta"},
 		SetRecords{Domain: tok(1), Sets: []zone.RRset{rrset("www.send.customer.test", zone.TypeA, 300, "192.0.2.3")}},
-		SetRecords{Apex: name("p-dns.test"), Replace: NoValues, Sets: []zone.RRset{rrset("proof.p-dns.test", zone.TypeTXT, 300, "a", "b")}, Remove: [][]byte{{1, 'b'}}},
-		SetRecords{Domain: tok(1), Replace: AllOfName, Sets: []zone.RRset{rrset("www.send.customer.test", zone.TypeCNAME, 300, "cdn.example.")}},
-		Note{Event: "node.added", Node: "node-3", Address: "192.0.2.13:7301", Voter: true},
+		SetRecords{Apex: name("p-dns.test"), Replace: ReplaceListedValues, Sets: []zone.RRset{rrset("proof.p-dns.test", zone.TypeTXT, 300, "a", "b")}, Remove: [][]byte{{1, 'b'}}},
+		SetRecords{Domain: tok(1), Replace: ReplaceAllTypes, Sets: []zone.RRset{rrset("www.send.customer.test", zone.TypeCNAME, 300, "cdn.example.")}},
+		RecordClusterEvent{Event: "node.added", Node: "node-3", Address: "192.0.2.13:7301", Voter: true},
 		nodes.SetCookieSecret{Secret: secretOf(1)},
-		nodes.SetReads{Node: "node-1", Seq: 5, Head: audit.Hash{5}, Repeats: 9},
-		nodes.PutSecret{Secret: nodes.Secret{Name: nodes.RootSecret, Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}},
+		nodes.RecordKeyAccessHead{Node: "node-1", Seq: 5, Head: audit.Hash{5}, Repeats: 9},
+		nodes.PutSecret{Secret: nodes.Secret{Name: nodes.RootSecretName, Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}},
 		accounts.AddWebhook{Webhook: accounts.Webhook{ID: "h1", URL: "https://hooks.example/authd?key=abc", Tenant: "acme", Types: []string{"domain.*"}, Note: "help desk", After: 1}},
 		accounts.AddWebhook{Webhook: accounts.Webhook{ID: "h2", URL: "https://hooks.example/all"}},
-		accounts.RotateWebhookSecret{ID: "h1", From: 1},
-		accounts.NoteDeliveries{Places: []accounts.WebhookPlace{{ID: "h1", After: 2, FailingSince: 5}}},
-		accounts.SetWebhook{ID: "h1", Disable: "the receiver says that it is gone (410)"},
+		accounts.RotateWebhookSecret{ID: "h1", FromGeneration: 1},
+		accounts.RecordDeliveries{Cursors: []accounts.WebhookCursor{{ID: "h1", After: 2, FailingSince: 5}}},
+		accounts.SetWebhook{ID: "h1", DisableReason: "the receiver says that it is gone (410)"},
 		accounts.SetWebhook{ID: "h1", After: new(uint64(1))},
-		accounts.DropWebhook{ID: "h2"},
+		accounts.RemoveWebhook{ID: "h2"},
 		SetKEK{2},
 		SetStorageVersion{Pin: new(true)}, SetStorageVersion{Pin: new(false)},
-		Reseal{[]SealedHalf{{Domain: tok(1), Key: half.ID, Old: half.Sealed[:14], Sealed: under(2, half.Sealed)}}},
+		Reseal{[]ResealedKey{{Domain: tok(1), Key: half.ID, OldPrefix: half.Sealed[:14], Sealed: under(2, half.Sealed)}}},
 		RevokeKey{Domain: tok(3), Selector: "k2", Force: true},
-		RotateKeys{Domain: tok(1), To: ToNextInEmergency, Old: keys.ActionSwitch, Store: true},
-		StartRotation{tok(90), RotationSpec{Scope: RotationScope{Tenant: "acme"}, Emergency: true, Old: keys.ActionRevoke, Canary: []uint8{50, 100}, Total: 3}},
+		RotateKeys{Domain: tok(1), To: RotateEmergency, OldKeyAction: keys.ActionRevokeWhenSwitched, StoreCompromised: true},
+		StartRotation{tok(90), RotationSpec{Scope: RotationScope{Tenant: "acme"}, Emergency: true, OldKeyAction: keys.ActionRevoke, CanaryStages: []uint8{50, 100}, Total: 3}},
 		AdvanceRotation{tok(90)},
-		ControlRotation{tok(90), RotationPause},
-		nodes.SetAuthority{Authority: nodes.Authority{Certificate: []byte("certificate"), Sealed: []byte("sealed")}},
+		ControlRotation{tok(90), VerbPause},
+		nodes.SetCA{CA: nodes.CA{Certificate: []byte("certificate"), SealedKey: []byte("sealed")}},
 		invited("node-4", 1), invited("node-5", 2),
 		nodes.AdmitNode{ID: "node-4", Hash: [32]byte{1}},
-		nodes.SettleNode{ID: "node-4"},
-		nodes.SetOff{Node: "node-3", Off: true},
-		accounts.PatchTenant{ID: "acme", MaxDomains: new(uint32(500)), MaxBytes: new(uint32(1 << 20)), MaxChanges: new(uint32(7200)), Frames: new("https://app.acme.example"), Language: new("pt-BR")},
+		nodes.CloseInvitation{ID: "node-4"},
+		nodes.MarkDown{Node: "node-3", Down: true},
+		accounts.PatchTenant{ID: "acme", MaxDomains: new(uint32(500)), MaxBytes: new(uint32(1 << 20)), MaxChanges: new(uint32(7200)), FrameAncestors: new("https://app.acme.example"), Language: new("pt-BR")},
 		accounts.SetAppearance{Appearance: accounts.Appearance{Name: "Initech", Help: "help@initech.example"}, Tenant: "acme"},
-		accounts.DropAccessToken{ID: "a1"},
-		accounts.EndSession{Session: accounts.EndedSession{Hash: [32]byte{1}, Until: start + 1_000_000}},
+		accounts.RevokeAccessToken{ID: "a1"},
+		accounts.EndSession{Session: accounts.EndedSession{Hash: [32]byte{1}, ExpiresAt: start + 1_000_000}},
 		platform.PutNameServer{Label: "ns3", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")}},
-		platform.DropNameServer{Label: "ns3"},
-		platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.54")}, Secret: secondaryKey("backup", 1), Delegated: false, Signs: false, Notify: nil},
-		platform.PutSecondary{Name: "away", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.55")}, Secret: secondaryKey("away", 1), Delegated: false, Signs: false, Notify: nil},
+		platform.RemoveNameServer{Label: "ns3"},
+		platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.54")}, Secret: secondaryKey("backup", 1), ServesDelegated: false, SignsZones: false, Notify: nil},
+		platform.PutSecondary{Name: "away", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.55")}, Secret: secondaryKey("away", 1), ServesDelegated: false, SignsZones: false, Notify: nil},
 		platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")}},
-		platform.NoteSecondary{Name: "backup", Listed: new(true)},
+		platform.RecordSecondaryStatus{Name: "backup", Listed: new(true)},
 		platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.56")}},
-		platform.NoteSecondary{Name: "backup", Moved: []netip.Addr{netip.MustParseAddr("203.0.113.56")}},
+		platform.RecordSecondaryStatus{Name: "backup", VerifiedAddresses: []netip.Addr{netip.MustParseAddr("203.0.113.56")}},
 		platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.57")}},
-		platform.DropSecondary{Name: "away"},
+		platform.RemoveSecondary{Name: "away"},
 		RaiseSerial{name("p-dns.test"), uint32(w.at) + 1000},
-		platform.PutPool{ID: "third", Spec: dedicated("acme").Spec}, platform.AdmitTenant{Pool: "third", Tenant: "zeta"}, platform.AdmitTenant{Pool: "third", Tenant: "zeta", Out: true},
-		platform.PutPool{ID: "third", Spec: signed}, platform.DropPool{ID: "third"},
-		platform.NoteZone{Apex: name("p-dns.example"), Down: true}, platform.NoteZone{Apex: name("p-dns.example"), Down: false}, Reschedule{},
-		platform.NoteParent{Apex: name("p-dns.test"), DS: true, Covered: true}, platform.NoteParent{Apex: name("p-dns.test"), DS: false, Covered: true},
-		platform.PutPlatform{Apex: name("third.example"), Contact: name("hostmaster.p-dns.test")},
-		platform.DropPlatform{Apex: name("third.example")},
-		CheckState{},
+		platform.PutPool{ID: "third", Spec: dedicated("acme").Spec}, platform.SetPoolTenant{Pool: "third", Tenant: "zeta"}, platform.SetPoolTenant{Pool: "third", Tenant: "zeta", Remove: true},
+		platform.PutPool{ID: "third", Spec: signed}, platform.RemovePool{ID: "third"},
+		platform.RecordZoneStatus{Apex: name("p-dns.example"), Unresolvable: true}, platform.RecordZoneStatus{Apex: name("p-dns.example"), Unresolvable: false}, Reschedule{},
+		platform.RecordParentStatus{Apex: name("p-dns.test"), HasDS: true, FullySigned: true}, platform.RecordParentStatus{Apex: name("p-dns.test"), HasDS: false, FullySigned: true},
+		platform.PutZone{Apex: name("third.example"), Contact: name("hostmaster.p-dns.test")},
+		platform.RemoveZone{Apex: name("third.example")},
+		CheckConsistency{},
 	}
 }
 
 // rest is what tells the events that neither of the others tells.
 func rest() []Command {
-	all := func(s SeenRecord) []SeenRecord { return slices.Repeat([]SeenRecord{s}, 5) } // of the domain in mode cname
+	all := func(s ObservedRecord) []ObservedRecord { return slices.Repeat([]ObservedRecord{s}, 5) } // of the domain in mode cname
 	return []Command{
-		NoteVendor{Name: "ses-us", Account: &VendorAccount{"ses", "access_key", "the key is expired"}},
-		NoteDNSCheck{ID: tok(3), Records: all(SeenRecord{Status: Missing})},
-		NoteDNSCheck{ID: tok(3), Records: all(SeenRecord{Status: Missing}), Elsewhere: true},
-		NoteDNSCheck{ID: tok(3), Records: all(SeenRecord{Status: Found, Proves: true})},
-		NoteDNSCheck{ID: tok(3), Records: append([]SeenRecord{pasted(1)}, all(SeenRecord{Status: Missing})[1:]...)},
-		ControlRotation{tok(90), RotationResume},
-		ControlRotation{tok(90), RotationAbort},
+		RecordVendorStatus{Name: "ses-us", Account: &VendorAccount{"ses", "access_key", "the key is expired"}},
+		RecordDNSCheck{ID: tok(3), Records: all(ObservedRecord{Status: StatusMissing})},
+		RecordDNSCheck{ID: tok(3), Records: all(ObservedRecord{Status: StatusMissing}), PointsToOtherTenant: true},
+		RecordDNSCheck{ID: tok(3), Records: all(ObservedRecord{Status: StatusFound, ProvesOwnership: true})},
+		RecordDNSCheck{ID: tok(3), Records: append([]ObservedRecord{pasted(1)}, all(ObservedRecord{Status: StatusMissing})[1:]...)},
+		ControlRotation{tok(90), VerbResume},
+		ControlRotation{tok(90), VerbAbort},
 		accounts.PatchTenant{ID: "zeta", Suspended: new(false)},
-		StartRotation{tok(91), RotationSpec{Scope: RotationScope{Tenant: "zeta"}, Old: keys.ActionRetire, Canary: []uint8{100}, Total: 1}},
+		StartRotation{tok(91), RotationSpec{Scope: RotationScope{Tenant: "zeta"}, OldKeyAction: keys.ActionRetire, CanaryStages: []uint8{100}, Total: 1}},
 		AdvanceRotation{tok(91)},
-		ControlRotation{tok(91), RotationRollback},
+		ControlRotation{tok(91), VerbRollback},
 		AdvanceRotation{tok(91)},
-		nodes.SetOff{Node: "node-3", Off: true}, nodes.SetOff{Node: "node-3", Off: false},
+		nodes.MarkDown{Node: "node-3", Down: true}, nodes.MarkDown{Node: "node-3", Down: false},
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.99")}},
-		platform.PutPlatform{Apex: name("p-dns.test"), Contact: name("dns.p-dns.test"), Own: false},
-		Note{Event: "node.removed", Node: "node-3"}, Note{Event: "cluster.leader_changed", Node: "node-2"},
+		platform.PutZone{Apex: name("p-dns.test"), Contact: name("dns.p-dns.test"), Internal: false},
+		RecordClusterEvent{Event: "node.removed", Node: "node-3"}, RecordClusterEvent{Event: "cluster.leader_changed", Node: "node-2"},
 		SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme"}}, // a domain waits for its customer's records
-		domainOf(tok(92), "send.waits.test", zone.Delegated, "zeta"), ChangeMode{tok(92), zone.CNAME},
-		SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme", VerificationOff: true}},
-		Note{Event: "cluster.restored"}, Note{Event: "cluster.recovered", Node: "node-1", Lost: []string{"node-2"}},
+		domainOf(tok(92), "send.waits.test", zone.ModeDelegated, "zeta"), ChangeMode{tok(92), zone.ModeCNAME},
+		SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme", VerificationDisabled: true}},
+		RecordClusterEvent{Event: "cluster.restored"}, RecordClusterEvent{Event: "cluster.recovered", Node: "node-1", LostNodes: []string{"node-2"}},
 	}
 }
 
@@ -235,7 +235,7 @@ func writeHistory(t *testing.T, path string) {
 	for _, c := range rest() {
 		w.must(c)
 	}
-	signs, _ := w.domain(tok(5)).Ring().Active(keys.RSA2048)
+	signs, _ := w.domain(tok(5)).Ring().ActiveKey(keys.RSA2048)
 	w.must(w.reportOf(tok(5), "large.test", signs.ID, 90, 0))
 	w.later(21 * day)
 	w.must(w.reportOf(tok(5), "large.test", signs.ID, 0, 90))

@@ -39,7 +39,7 @@ func NewIdempotency(caller, key string, request ...[]byte) Idempotency {
 }
 
 // At is the Idempotency of the i-th command of a request.
-func (o Idempotency) At(i int) Idempotency {
+func (o Idempotency) ForCommand(i int) Idempotency {
 	if i > 0 && o.asked() {
 		o.Key = hash16(string(o.Key[:]) + strconv.Itoa(i))
 	}
@@ -59,7 +59,7 @@ const resultsDrop = 8
 // object as it is now, and the secret of an access token is never shown twice.
 type results struct {
 	last  uint64 // number of the newest
-	sums  apply.Sum
+	sums  apply.Checksum
 	byKey cow.Table[string, keptResult]
 	order cow.Table[uint64, string] // by number, which is by time too
 }
@@ -113,7 +113,7 @@ func (r *results) trim(now int64) {
 
 // ResultOf finds what a request came to, where it was made with the same key less
 // than resultsKept ago. A refusal means that the key was another request's.
-func (m Machine) ResultOf(o Idempotency) (Result, bool) { return m.tables().resultOf(o) }
+func (m State) PreviousResult(o Idempotency) (Result, bool) { return m.tables().resultOf(o) }
 
 func (t *tables) resultOf(o Idempotency) (Result, bool) {
 	if !o.asked() {
@@ -124,9 +124,9 @@ func (t *tables) resultOf(o Idempotency) (Result, bool) {
 		return Result{}, false
 	}
 	if v.request != o.Request {
-		return Result{Refusal: apply.Invalid(IdempotencyField, "this key was used for another request less than an hour ago: send a new key with a new request")}, true
+		return Result{Rejection: apply.Invalid(IdempotencyField, "this key was used for another request less than an hour ago: send a new key with a new request")}, true
 	}
-	return Result{ID: v.id, Changed: v.changed, First: v.index}, true
+	return Result{ID: v.id, Changed: v.changed, OriginalIndex: v.index}, true
 }
 
 // remember keeps what a command with a key came to.

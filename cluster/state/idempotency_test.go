@@ -13,20 +13,20 @@ import (
 
 func TestRequestWithAKeyHappensOnce(t *testing.T) {
 	w := newWorld(t)
-	first, second := domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"), domainOf(tok(2), "send.customer.test", zone.Delegated, "acme")
+	first, second := domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"), domainOf(tok(2), "send.customer.test", zone.ModeDelegated, "acme")
 	w.who.Idempotency = NewIdempotency("a1", "key", []byte("POST"), []byte("body"))
 	done := w.must(first)
 	at := w.index
 	w.later(resultsKept - 1)
 	again := w.must(second)
-	if again.ID != tok(1) || again.First != at || !again.Changed || done.First != 0 {
+	if again.ID != tok(1) || again.OriginalIndex != at || !again.Changed || done.OriginalIndex != 0 {
 		t.Errorf("first %+v, then %+v", done, again)
 	}
 	if _, ok := w.m.Domain(tok(2)); ok {
 		t.Error("it happened twice")
 	}
 	// Before asking at all.
-	if known, ok := w.m.ResultOf(w.who.Idempotency); !ok || known.ID != tok(1) {
+	if known, ok := w.m.PreviousResult(w.who.Idempotency); !ok || known.ID != tok(1) {
 		t.Errorf("known as %+v, %t", known, ok)
 	}
 	w.who.Idempotency = NewIdempotency("a1", "key", []byte("POST"), []byte("another body"))
@@ -38,7 +38,7 @@ func TestRequestWithAKeyHappensOnce(t *testing.T) {
 func TestRefusedRequestIsDecidedAnew(t *testing.T) {
 	w := newWorld(t)
 	w.who.Idempotency = NewIdempotency("a1", "key", []byte("x"))
-	w.refuse(platform.DropPool{ID: "nobody"}, apply.KindNotFound, "pool")
+	w.refuse(platform.RemovePool{ID: "nobody"}, apply.KindNotFound, "pool")
 	w.must(platform.PutPool{ID: "nobody", Spec: spec()})
 }
 
@@ -47,10 +47,10 @@ func TestKeyIsForgottenAfterAnHour(t *testing.T) {
 	w.who.Idempotency = NewIdempotency("a1", "key", []byte("x"))
 	w.must(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	w.later(resultsKept)
-	if _, ok := w.m.ResultOf(w.who.Idempotency); ok && w.m.Time() >= w.at {
+	if _, ok := w.m.PreviousResult(w.who.Idempotency); ok && w.m.Time() >= w.at {
 		t.Error("it is known still")
 	}
-	if r := w.must(accounts.PatchTenant{ID: "acme", Suspended: new(false)}); r.First != 0 || !r.Changed {
+	if r := w.must(accounts.PatchTenant{ID: "acme", Suspended: new(false)}); r.OriginalIndex != 0 || !r.Changed {
 		t.Errorf("%+v", r)
 	}
 	if n := w.m.tables().results.order.Len(); n != 1 || w.m.tables().results.byKey.Len() != 1 {
@@ -65,7 +65,7 @@ func TestResultsAreBoundedAndExpire(t *testing.T) {
 	m, index := newWorld(t).m, uint64(100)
 	apply := func(at int64, n, from int) {
 		for n > 0 {
-			entries := make([]Entry, min(n, MaxBatch))
+			entries := make([]Entry, min(n, MaxBatchCommands))
 			for i := range entries {
 				entries[i] = Entry{At: at, Idempotency: NewIdempotency("a", fmt.Sprint(from)), Command: accounts.PatchTenant{ID: "acme", Suspended: new(from%2 == 0)}}
 				from++

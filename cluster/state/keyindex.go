@@ -146,7 +146,7 @@ func (t *tables) holders(h keyHash) (list []ID) {
 
 // WithKey walks the domains that have a key, by its public key in the form that ours have. If a platform gave all customers the same key,
 // it walks maxKeyHolders of them.
-func (m Machine) WithKey(payload string) iter.Seq[*Domain] {
+func (m State) DomainsWithKey(payload string) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
 		t := m.tables()
 		for _, id := range t.holders(hashOfKey(payload)) {
@@ -170,12 +170,12 @@ func (t *tables) startingWith(start string) (id ID) {
 }
 
 // checkMaterial checks what a ring has that it did not have before. live: an operator moves in with keys in use.
-func (w *writer) checkMaterial(d *Domain, was, ring keys.Ring, live bool) *apply.Refusal {
+func (w *writer) checkMaterial(d *Domain, was, ring keys.Ring, live bool) *apply.Rejection {
 	for i, k := range ring.Keys {
-		if had, ok := was.ByID(k.ID); ok && had.Payload == k.Payload && len(had.Sealed) == len(k.Sealed) {
+		if had, ok := was.KeyByID(k.ID); ok && had.Payload == k.Payload && len(had.Sealed) == len(k.Sealed) {
 			continue
 		}
-		if !apply.Printable(k.Payload) || len(k.Payload) > maxPayload || len(k.Sealed) > apply.MaxSealed {
+		if !apply.IsPrintableASCII(k.Payload) || len(k.Payload) > maxPayload || len(k.Sealed) > apply.MaxSealedKeySize {
 			return apply.Invalid("keys", "key %d: want at most %d bytes of printable ASCII", k.ID, maxPayload)
 		}
 		if k.Payload == "" {
@@ -204,7 +204,7 @@ func (w *writer) checkMaterial(d *Domain, was, ring keys.Ring, live bool) *apply
 // checkForeign refuses a key that another tenant already has, because whoever has the private key
 // could sign for both. Only a private key counts: if others merely published the public key, the key's
 // owner can still bring it. An operator who moves in may have given one key to many tenants, but never one that authd made.
-func (w *writer) checkForeign(d *Domain, k keys.Key, live bool) *apply.Refusal {
+func (w *writer) checkForeign(d *Domain, k keys.Key, live bool) *apply.Rejection {
 	for _, id := range w.holders(hashOfKey(k.Payload)) {
 		o, ok := w.find(id)
 		if !ok || o.Tenant == d.Tenant {
@@ -245,7 +245,7 @@ type keyUse struct {
 // useOf leaves out what another ring has as well.
 func useOf(ring, other keys.Ring) (u keyUse) {
 	for _, k := range ring.Keys {
-		o, _ := other.ByID(k.ID)
+		o, _ := other.KeyByID(k.ID)
 		if k.Payload != "" && k.Payload != o.Payload && !k.PublicOnly {
 			if h := hashOfKey(k.Payload); !slices.Contains(u.hashes, h) {
 				u.hashes = append(u.hashes, h)
@@ -304,14 +304,14 @@ func (t *tables) countSealed(versions []uint16, by int) {
 
 // SealedUnder counts the private keys, that of the cluster's CA among them, by
 // the version of the key-encryption key that they are sealed under.
-func (m Machine) SealedUnder() map[uint16]int {
+func (m State) SealedCountByKEK() map[uint16]int {
 	t := m.tables()
 	out := make(map[uint16]int)
 	for _, c := range t.sealed {
 		out[c.version] = c.count
 	}
-	if ca := t.nodes.Authority(); len(ca.Sealed) > 0 {
-		out[keys.SealedVersion(ca.Sealed)]++
+	if ca := t.nodes.CA(); len(ca.SealedKey) > 0 {
+		out[keys.SealedVersion(ca.SealedKey)]++
 	}
 	for _, s := range t.nodes.Secrets() {
 		out[keys.SealedVersion(s.Sealed)]++

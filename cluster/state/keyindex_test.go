@@ -96,7 +96,7 @@ func liveBytes() uint64 {
 	return s.HeapAlloc
 }
 
-func brought(w *world, id ID, payload string, change func(*keys.Material)) BringKey {
+func brought(w *world, id ID, payload string, change func(*keys.Material)) ImportKey {
 	w.t.Helper()
 	d, ok := w.m.Domain(id)
 	if !ok {
@@ -107,7 +107,7 @@ func brought(w *world, id ID, payload string, change func(*keys.Material)) Bring
 	if change != nil {
 		change(&m)
 	}
-	place, err := d.Ring().PlaceBrought(m.Algorithm, m.PublicOnly, w.at)
+	place, err := d.Ring().ImportPlacement(m.Algorithm, m.PublicOnly, w.at)
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -121,35 +121,35 @@ func brought(w *world, id ID, payload string, change func(*keys.Material)) Bring
 	if m.PublicOnly {
 		m.Sealed, m.ID = nil, 0
 	}
-	return BringKey{id, m}
+	return ImportKey{id, m}
 }
 
 func TestBroughtKeyBecomesTheStandby(t *testing.T) {
-	for _, mode := range []zone.Mode{zone.Delegated, zone.CNAME} {
+	for _, mode := range []zone.Mode{zone.ModeDelegated, zone.ModeCNAME} {
 		w := newWorld(t)
 		w.must(domainOf(tok(1), "send.customer.test", mode, "acme"))
 		w.later(day)
 		w.must(brought(w, tok(1), "MINE", nil))
 		ring := w.domain(tok(1)).Ring()
-		standby, ok := ring.Standby(keys.RSA2048)
+		standby, ok := ring.StandbyKey(keys.RSA2048)
 		if !ok || !standby.Imported || standby.Payload != "v=DKIM1; k=rsa; p=MINE" || ring.ReadyAt(standby) != 0 {
 			t.Errorf("the standby is %+v", standby)
 		}
-		if mode == zone.Delegated {
-			if old, _ := ring.BySelector("2601-bbbbbb"); old.Stage != keys.Revoked || len(old.Sealed) > 0 {
+		if mode == zone.ModeDelegated {
+			if old, _ := ring.KeyBySelector("2601-bbbbbb"); old.Stage != keys.Revoked || len(old.Sealed) > 0 {
 				t.Errorf("the standby before it is %+v", old)
 			}
 		} else if standby.Selector != "k2" || len(ring.Keys) != 2 {
 			t.Errorf("it is at %s of %d keys", standby.Selector, len(ring.Keys))
 		}
 		// Nobody may sign with it before every cache has let go of what was there.
-		activate := RotateKeys{Domain: tok(1), To: ToNext}
+		activate := RotateKeys{Domain: tok(1), To: RotateToNext}
 		w.refuse(activate, apply.KindTooEarly, "key")
-		w.must(StepKey{Domain: tok(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, Key: standby.ID}})
+		w.must(StepKey{Domain: tok(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: standby.ID}})
 		w.refuse(activate, apply.KindTooEarly, "key")
-		gap := keys.GapMinted
-		if mode == zone.CNAME {
-			gap = keys.TTLShort + keys.TTLStretch
+		gap := keys.UniquePublishInterval
+		if mode == zone.ModeCNAME {
+			gap = keys.TTLShort + keys.TTLOverrunMargin
 		}
 		w.later(int64(gap))
 		w.must(activate)
@@ -159,23 +159,23 @@ func TestBroughtKeyBecomesTheStandby(t *testing.T) {
 
 func TestPublicOnlyKeyTakesASlotAndSuspendsTheSchedule(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "customer.test", zone.CNAME, "acme"))
-	w.must(StepKey{Domain: tok(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, Key: 2}})
+	w.must(domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme"))
+	w.must(StepKey{Domain: tok(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}})
 	public := func(m *keys.Material) { m.PublicOnly = true }
 	w.must(brought(w, tok(1), "THEIRS", public))
 	d := w.domain(tok(1))
-	k, ok := d.Ring().BySelector("k3")
+	k, ok := d.Ring().KeyBySelector("k3")
 	if !ok || !k.PublicOnly || k.Stage != keys.Standby {
 		t.Fatalf("k3 is %+v", k)
 	}
-	if tasks := w.m.Due(10, w.at+1000*day); len(tasks) != 1 || tasks[0].Step.Kind != keys.StepConfirm || tasks[0].Step.Key != k.ID {
+	if tasks := w.m.Due(10, w.at+1000*day); len(tasks) != 1 || tasks[0].Step.Kind != keys.StepConfirm || tasks[0].Step.KeyID != k.ID {
 		t.Errorf("planned: %+v; want its own confirmation alone", tasks)
 	}
 	second := brought(w, tok(1), "MORE", nil)
 	second.Material.PublicOnly, second.Material.Sealed, second.Material.ID, second.Material.Selector = true, nil, 0, ""
 	w.refuse(second, apply.KindInvalid, "key", "revoke one first")
 	// By hand it rotates: the standby is its own.
-	w.must(RotateKeys{Domain: tok(1), To: ToNext})
+	w.must(RotateKeys{Domain: tok(1), To: RotateToNext})
 	w.must(RevokeKey{Domain: tok(1), Selector: "k3"})
 	if len(w.m.Due(10, w.at+1000*day)) < 2 {
 		t.Error("the schedule does not go on after it is revoked")
@@ -185,19 +185,19 @@ func TestPublicOnlyKeyTakesASlotAndSuspendsTheSchedule(t *testing.T) {
 
 func TestPublicOnlyKeyOfADelegatedDomainDoesNotStopRotation(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
-	w.must(StepKey{Domain: tok(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, Key: 2}})
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
+	w.must(StepKey{Domain: tok(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}})
 	w.must(brought(w, tok(1), "THEIRS", func(m *keys.Material) { m.PublicOnly, m.Selector = true, "elsewhere" }))
-	planned := w.domain(tok(1)).Ring().Plan(keys.DefaultPolicy())
-	if !slices.ContainsFunc(planned, func(p keys.Planned) bool { return p.Kind == keys.StepActivate && p.Key == 2 }) {
+	planned := w.domain(tok(1)).Ring().PlannedSteps(keys.DefaultPolicy())
+	if !slices.ContainsFunc(planned, func(p keys.PlannedStep) bool { return p.Kind == keys.StepActivate && p.KeyID == 2 }) {
 		t.Errorf("planned: %+v", planned)
 	}
 }
 
 func TestKeyOfAnotherTenantIsRefused(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
-	w.must(domainOf(tok(2), "send.other.test", zone.Delegated, "zeta"))
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
+	w.must(domainOf(tok(2), "send.other.test", zone.ModeDelegated, "zeta"))
 	generated := w.domain(tok(1)).Ring().Keys[0].Payload[len("v=DKIM1; k=rsa; p="):]
 	w.refuse(brought(w, tok(2), generated, nil), apply.KindConflict, "keys", tok(1).String())
 	w.refuse(brought(w, tok(1), generated, nil), apply.KindConflict, "key", "2601-aaaaaa")
@@ -214,20 +214,20 @@ func TestPublicHalvesOfStrangersKeepNoKeyFromItsOwner(t *testing.T) {
 	public := func(m *keys.Material) { m.PublicOnly, m.Selector = true, "squat" }
 	for n := range uint64(maxKeyHolders) {
 		id := tok(n + 10)
-		w.must(domainOf(id, fmt.Sprintf("send.stranger-%d.test", n), zone.Delegated, "zeta"))
+		w.must(domainOf(id, fmt.Sprintf("send.stranger-%d.test", n), zone.ModeDelegated, "zeta"))
 		w.must(brought(w, id, "OWNERS", public))
 	}
 	for n, change := range []func(*keys.Material){nil, public} {
 		id := tok(uint64(n) + 1)
-		w.must(domainOf(id, fmt.Sprintf("send.customer%d.test", n), zone.Delegated, "acme"))
+		w.must(domainOf(id, fmt.Sprintf("send.customer%d.test", n), zone.ModeDelegated, "acme"))
 		w.must(brought(w, id, "OWNERS", change))
 	}
 	d := w.domain(tok(1))
-	if k, ok := d.Ring().Standby(keys.RSA2048); !ok || !k.Imported || k.PublicOnly {
+	if k, ok := d.Ring().StandbyKey(keys.RSA2048); !ok || !k.Imported || k.PublicOnly {
 		t.Errorf("the owner has the key %+v", k)
 	}
 	stranger := tok(5)
-	w.must(domainOf(stranger, "send.thief.test", zone.Delegated, "zeta"))
+	w.must(domainOf(stranger, "send.thief.test", zone.ModeDelegated, "zeta"))
 	w.refuse(brought(w, stranger, "OWNERS", nil), apply.KindConflict, "keys", "another tenant's already")
 	w.checkIndexes()
 }
@@ -238,18 +238,18 @@ func TestManyDomainsOfOneTenantShareAKey(t *testing.T) {
 	w := newWorld(t)
 	const domains = 2 * maxKeyHolders
 	for n := range uint64(domains) {
-		c := domainOf(tok(n+1), fmt.Sprintf("send.customer-%d.test", n), zone.Delegated, "acme")
+		c := domainOf(tok(n+1), fmt.Sprintf("send.customer-%d.test", n), zone.ModeDelegated, "acme")
 		c.Active[0].Payload, c.Active[0].Imported = "v=DKIM1; k=rsa; p=SHARED", true
 		w.must(c)
 	}
-	w.must(domainOf(tok(1000), "send.other.test", zone.Delegated, "zeta"))
+	w.must(domainOf(tok(1000), "send.other.test", zone.ModeDelegated, "zeta"))
 	w.refuse(brought(w, tok(1000), "SHARED", nil), apply.KindConflict, "keys")
 	if got := len(w.m.tables().holders(hashOfKey("v=DKIM1; k=rsa; p=SHARED"))); got != maxKeyHolders {
 		t.Errorf("%d domains are checked, want %d", got, maxKeyHolders)
 	}
 	for n := range uint64(domains) {
 		w.who.Reason = "gone"
-		w.must(LeaveDomain{ID: tok(n + 1), Now: true})
+		w.must(DeleteDomain{ID: tok(n + 1), Immediate: true})
 	}
 	w.must(brought(w, tok(1000), "SHARED", nil))
 	w.checkIndexes()
@@ -260,8 +260,8 @@ func TestManyTenantsShareAnImportedKey(t *testing.T) {
 	const payload = "v=DKIM1; k=rsa; p=SHARED"
 	w := newWorld(t)
 	add := func(n uint64, tenant string) {
-		c := domainOf(tok(n), fmt.Sprintf("send.customer-%d.test", n), zone.Delegated, tenant)
-		c.Active[0].Payload, c.Active[0].Imported, c.Live = payload, true, true
+		c := domainOf(tok(n), fmt.Sprintf("send.customer-%d.test", n), zone.ModeDelegated, tenant)
+		c.Active[0].Payload, c.Active[0].Imported, c.AlreadyInUse = payload, true, true
 		w.must(c)
 	}
 	for n := range uint64(maxKeyHolders + 1) {
@@ -269,15 +269,15 @@ func TestManyTenantsShareAnImportedKey(t *testing.T) {
 	}
 	add(500, "zeta")
 	w.checkIndexes()
-	w.must(domainOf(tok(1000), "send.new.test", zone.Delegated, "zeta"))
+	w.must(domainOf(tok(1000), "send.new.test", zone.ModeDelegated, "zeta"))
 	w.refuse(brought(w, tok(1000), "SHARED", nil), apply.KindConflict, "keys")
 	w.who.Reason = "gone"
-	w.must(LeaveDomain{ID: tok(500), Now: true})
+	w.must(DeleteDomain{ID: tok(500), Immediate: true})
 	w.checkIndexes()
 	for n := range uint64(maxKeyHolders + 1) {
-		w.must(LeaveDomain{ID: tok(n + 1), Now: true})
+		w.must(DeleteDomain{ID: tok(n + 1), Immediate: true})
 	}
-	if len(slices.Collect(w.m.WithKey(payload))) > 0 {
+	if len(slices.Collect(w.m.DomainsWithKey(payload))) > 0 {
 		t.Error("a key that nobody has is remembered")
 	}
 	w.checkIndexes()

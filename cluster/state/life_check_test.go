@@ -21,11 +21,11 @@ func (l *life) observe() {
 				continue
 			}
 			drawn := n.drawn[d.ID]
-			if drawn.branch != d.Branch || len(l.names[d.ID]) != n.known(d.ID, l) {
-				active, _ := d.Ring().Active(keys.RSA2048)
-				drawn = drawnDomain{d.Branch, active.ID}
+			if drawn.branch != d.Answers || len(l.names[d.ID]) != n.known(d.ID, l) {
+				active, _ := d.Ring().ActiveKey(keys.RSA2048)
+				drawn = drawnDomain{d.Answers, active.ID}
 				n.drawn[d.ID] = drawn
-				first := d.Mode == zone.Delegated && n.known(d.ID, l) == 0
+				first := d.Mode == zone.ModeDelegated && n.known(d.ID, l) == 0
 				l.draw(n, m, d)
 				for _, name := range l.names[d.ID] {
 					if first { // until now it refused, which no cache keeps
@@ -33,7 +33,7 @@ func (l *life) observe() {
 					}
 				}
 			}
-			if d.State != Pending {
+			if d.State != DomainPending {
 				n.said[lifeKey{d.ID, drawn.signs}] = l.now
 			}
 		}
@@ -42,7 +42,7 @@ func (l *life) observe() {
 }
 
 // refuses says whether a node refuses questions for a domain's zone. Then receivers ask another node.
-func refuses(d *Domain) bool { return d.Mode == zone.Delegated && d.ProvenAt == 0 }
+func refuses(d *Domain) bool { return d.Mode == zone.ModeDelegated && d.VerifiedAt == 0 }
 
 // known counts the names of a domain that the node's cache has.
 func (n *lifeNode) known(id ID, l *life) (count int) {
@@ -55,9 +55,9 @@ func (n *lifeNode) known(id ID, l *life) (count int) {
 }
 
 // draw fills a cache from what a node answers now.
-func (l *life) draw(n *lifeNode, m Machine, d *Domain) {
+func (l *life) draw(n *lifeNode, m State, d *Domain) {
 	answers := map[zone.Name]remembered{}
-	for _, set := range m.Served(d) {
+	for _, set := range m.ServedRRsets(d) {
 		if set.Type != zone.TypeTXT || !strings.Contains(set.Owner.String(), "_domainkey") && !strings.Contains(set.Owner.String(), ".dkim.") {
 			continue
 		}
@@ -103,7 +103,7 @@ func (l *life) check() {
 // checkSignature verifies what the reader's signers sign now through every cache.
 func (l *life) checkSignature(reader *lifeNode, d *Domain) {
 	ring := d.Ring()
-	active, ok := ring.Active(keys.RSA2048)
+	active, ok := ring.ActiveKey(keys.RSA2048)
 	if !ok { // it is new: checkMoves finds one that signed before
 		return
 	}
@@ -111,7 +111,7 @@ func (l *life) checkSignature(reader *lifeNode, d *Domain) {
 		return
 	}
 	// A record that was away and is back is in no cache's way any more at ClearAt.
-	if at := ring.VerifiableAt(active); at == 0 || max(at, d.RecordOf(active).ClearAt) > l.now {
+	if at := ring.VerifiableAt(active); at == 0 || max(at, d.RecordOf(active).CacheExpiry) > l.now {
 		l.counts.unclaimed++
 		return // nobody says that all receivers can verify it
 	}
@@ -158,7 +158,7 @@ func (l *life) checkRing(d *Domain) {
 	taken := map[uint8]bool{}
 	policy := l.last().Policy(d)
 	for _, k := range ring.Keys {
-		if ring.Mode == keys.Slots {
+		if ring.Mode == keys.FixedSlots {
 			if k.Slot < 1 || k.Slot > 3 || taken[k.Slot] {
 				l.t.Fatalf("%s: slot %d is taken twice or none", d.Name, k.Slot)
 			}
@@ -168,7 +168,7 @@ func (l *life) checkRing(d *Domain) {
 		if k.Stage != keys.Revoked || l.requested[lifeKey{d.ID, k.ID}] {
 			continue
 		}
-		floor := int64((policy.SignerHold + policy.RetireMin).Seconds()) - keys.ClockMargin
+		floor := int64((policy.SignerCacheTTL + policy.MinRetireInterval).Seconds()) - keys.ClockMargin
 		for _, n := range l.nodes {
 			if said, ok := n.said[lifeKey{d.ID, k.ID}]; ok && k.RevokedAt-said < floor {
 				l.t.Fatalf("%s: key %s was revoked %d s after node %d last gave it to a signer, want %d", d.Name, k.Selector, k.RevokedAt-said, n.id, floor)
@@ -191,18 +191,18 @@ func (l *life) forget() {
 }
 
 // RecordOf is what the customer's DNS holds for a key.
-func (d *Domain) RecordOf(k keys.Key) SeenRecord {
+func (d *Domain) RecordOf(k keys.Key) ObservedRecord {
 	at := 0
-	if d.Mode == zone.CNAME {
+	if d.Mode == zone.ModeCNAME {
 		at = d.slotAt(k.Selector)
 	}
 	return d.seenAt(at)
 }
 
 // seenAt is the i-th of the records in the customer's DNS, as the last DNS check that changed something found it.
-func (d *Domain) seenAt(i int) SeenRecord {
-	if i < 0 || i >= len(d.Seen) {
-		return SeenRecord{}
+func (d *Domain) seenAt(i int) ObservedRecord {
+	if i < 0 || i >= len(d.Observed) {
+		return ObservedRecord{}
 	}
-	return d.Seen[i]
+	return d.Observed[i]
 }

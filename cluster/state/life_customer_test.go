@@ -66,7 +66,7 @@ func (l *life) editDNS() {
 		}
 		if to == "pasted" {
 			k, ok := l.last().keyAt(d, i)
-			if d.Mode != zone.CNAME || !ok || k.Payload == "" {
+			if d.Mode != zone.ModeCNAME || !ok || k.Payload == "" {
 				continue
 			}
 			next.text = k.Payload
@@ -86,8 +86,8 @@ func (l *life) absentFor(id ID, usual int64) int64 {
 }
 
 // keyAt is the key in the slot of a customer's i-th record.
-func (m Machine) keyAt(d *Domain, i int) (keys.Key, bool) {
-	return d.Ring().BySelector(d.slotLabel(i))
+func (m State) keyAt(d *Domain, i int) (keys.Key, bool) {
+	return d.Ring().KeyBySelector(d.slotLabel(i))
 }
 
 // dnsCheck lets the leader check some domains, and propose what changed.
@@ -101,7 +101,7 @@ func (l *life) dnsCheck() {
 	}
 	for n := range lifeDomains {
 		d, _ := l.last().Domain(tok(uint64(n + 1)))
-		c := NoteDNSCheck{ID: d.ID, Reach: d.Reach, Records: make([]SeenRecord, d.SeenCount())}
+		c := RecordDNSCheck{ID: d.ID, ScopeLabels: d.ScopeLabels, Records: make([]ObservedRecord, d.ObservedCount())}
 		saw := make([]*shownValue, len(l.customers[d.ID]))
 		for i, r := range l.customers[d.ID] {
 			switch rapid.IntRange(0, 19).Draw(l.t, "server") {
@@ -112,7 +112,7 @@ func (l *life) dnsCheck() {
 					saw[i] = &r.was // it is outdated
 				}
 			case 2:
-				if was := d.seenAt(i); r.is.value == leadsHere && was.Status == Found && was.Key == 0 {
+				if was := d.seenAt(i); r.is.value == leadsHere && was.Status == StatusFound && was.TXTKeyID == 0 {
 					saw[i] = &shownValue{leadsPartly, "", 3600}
 				}
 			}
@@ -120,15 +120,15 @@ func (l *life) dnsCheck() {
 				saw[i] = &r.is
 			}
 			c.Records[i] = judged(d, i, *saw[i])
-			if c.Records[i].Status == Found && d.seenAt(i).Status != Found {
-				c.Denied = uint32(l.denied[d.ID])
+			if c.Records[i].Status == StatusFound && d.seenAt(i).Status != StatusFound {
+				c.AggressiveNSECTTL = uint32(l.denied[d.ID])
 			}
 		}
 		l.counts.dnsChecks++
-		if d.DNSCheckChanges(c, at) {
+		if d.IsChangedByCheck(c, at) {
 			l.counts.changed++
-			if r := l.commit(at, "leader", c); r.Refusal != nil {
-				l.t.Fatalf("a DNS check at %s was refused: %s", d.Name, r.Refusal.Message)
+			if r := l.commit(at, "leader", c); r.Rejection != nil {
+				l.t.Fatalf("a DNS check at %s was refused: %s", d.Name, r.Rejection.Message)
 			}
 		}
 		for i, value := range saw {
@@ -150,24 +150,24 @@ func (r *shownRecord) sighted(value shownValue, index uint64, now int64) {
 }
 
 // judged is what a DNS check makes of a value, as package dnscheck does.
-func judged(d *Domain, i int, value shownValue) SeenRecord {
-	s := SeenRecord{Status: Wrong, Caches: uint32(value.ttl)}
+func judged(d *Domain, i int, value shownValue) ObservedRecord {
+	s := ObservedRecord{Status: StatusWrong, CacheTTL: uint32(value.ttl)}
 	switch value.value {
 	case leadsHere:
-		s.Status, s.Proves = Found, true
+		s.Status, s.ProvesOwnership = StatusFound, true
 	case leadsPartly:
-		s.Status, s.Proves, s.Partly = Found, true, true
+		s.Status, s.ProvesOwnership, s.Partial = StatusFound, true, true
 	case isAbsent:
-		s.Status = Missing
+		s.Status = StatusMissing
 	case "pasted":
 		sum := uint32(len(value.text))
 		for _, c := range []byte(value.text) {
 			sum = sum*31 + uint32(c)
 		}
-		if k, ok := d.Ring().BySelector(d.slotLabel(i)); ok && k.Payload == value.text {
-			s.Status, s.Proves, s.Key, s.Sum = Found, true, k.ID, sum
-		} else if was := d.seenAt(i); was.Key != 0 && was.Sum == sum { // the key ended, and stands there still
-			s.Status, s.Key, s.Sum = Found, was.Key, sum
+		if k, ok := d.Ring().KeyBySelector(d.slotLabel(i)); ok && k.Payload == value.text {
+			s.Status, s.ProvesOwnership, s.TXTKeyID, s.TXTKeyChecksum = StatusFound, true, k.ID, sum
+		} else if was := d.seenAt(i); was.TXTKeyID != 0 && was.TXTKeyChecksum == sum { // the key ended, and stands there still
+			s.Status, s.TXTKeyID, s.TXTKeyChecksum = StatusFound, was.TXTKeyID, sum
 		}
 	}
 	return s
@@ -183,7 +183,7 @@ func (l *life) known(id ID, i int, index uint64) (list []sighting) {
 		if n+1 == len(all) || all[n+1].index > index {
 			s.until = 0 // as far as that machine knows, it is there
 		}
-		if d, _ := l.last().Domain(id); d.Mode == zone.Delegated && s.until != 0 && s.index < l.first[id] {
+		if d, _ := l.last().Domain(id); d.Mode == zone.ModeDelegated && s.until != 0 && s.index < l.first[id] {
 			continue // whoever does not see the delegation finds no key, whichever signs
 		}
 		if s.until == 0 || s.until > l.now {
@@ -195,7 +195,7 @@ func (l *life) known(id ID, i int, index uint64) (list []sighting) {
 
 // place is which of a customer's records leads to a key.
 func (d *Domain) place(k keys.Key) int {
-	if d.Mode == zone.CNAME {
+	if d.Mode == zone.ModeCNAME {
 		return d.slotAt(k.Selector)
 	}
 	return 0
@@ -216,16 +216,16 @@ func (l *life) checkCustomer(reader *lifeNode, d *Domain, k keys.Key) (led bool)
 }
 
 // checkMoves holds every change of the key that signs against the customer's DNS.
-func (l *life) checkMoves(before, after Machine, c Command) {
+func (l *life) checkMoves(before, after State, c Command) {
 	for id := range l.customers {
 		was, _ := before.Domain(id)
 		is, _ := after.Domain(id)
-		if was.Branch == is.Branch {
+		if was.Answers == is.Answers {
 			continue
 		}
-		old, had := was.Ring().Active(keys.RSA2048)
-		k, ok := is.Ring().Active(keys.RSA2048)
-		had, ok = had && was.State != Pending, ok && is.State != Pending // mail servers get no key of a pending domain
+		old, had := was.Ring().ActiveKey(keys.RSA2048)
+		k, ok := is.Ring().ActiveKey(keys.RSA2048)
+		had, ok = had && was.State != DomainPending, ok && is.State != DomainPending // mail servers get no key of a pending domain
 		switch {
 		case !had && !ok:
 			continue
@@ -240,19 +240,19 @@ func (l *life) checkMoves(before, after Machine, c Command) {
 		case old.Selector == k.Selector:
 			l.counts.inPlace++
 			l.requested[lifeKey{id, old.ID}] = true
-			if !was.Ring().PendingSwitch[keys.RSA2048].Serious() {
+			if !was.Ring().PendingSwitch[keys.RSA2048].IsEmergency() {
 				l.t.Fatalf("%s: %T replaced the key behind %s without an emergency", is.Name, c, k.Selector)
 			}
 			continue
-		case is.Mode == zone.Delegated && was.Ring().PendingSwitch[keys.RSA2048].Serious():
+		case is.Mode == zone.ModeDelegated && was.Ring().PendingSwitch[keys.RSA2048].IsEmergency():
 			continue // the stolen key must go, and nobody finds it either
 		}
-		if r, ok := c.(RotateKeys); ok && r.To == ToNextInEmergency && is.Mode == zone.Delegated {
+		if r, ok := c.(RotateKeys); ok && r.To == RotateEmergency && is.Mode == zone.ModeDelegated {
 			continue
 		}
 		for _, s := range l.known(id, is.place(k), after.Index()) {
 			// A delegation that some servers lack is the same for each key of the zone.
-			if s.value != leadsHere && s.text != k.Payload && !(is.Mode == zone.Delegated && s.value == leadsPartly) {
+			if s.value != leadsHere && s.text != k.Payload && !(is.Mode == zone.ModeDelegated && s.value == leadsPartly) {
 				l.t.Fatalf("%s: %T moved signing from %s to %s, where the customer's DNS has %s", is.Name, c, old.Selector, k.Selector, s.value)
 			}
 		}
@@ -268,15 +268,15 @@ func (l *life) checkFirst(d *Domain, k keys.Key, c Command) {
 	seen := l.customers[d.ID][at].seen
 	last := seen[len(seen)-1]
 	found := last.value == leadsHere || last.value == leadsPartly || last.text == k.Payload
-	if dnsCheck, ok := c.(NoteDNSCheck); ok && dnsCheck.Records[at].Status != Unknown {
-		found = dnsCheck.Records[at].Status == Found
+	if dnsCheck, ok := c.(RecordDNSCheck); ok && dnsCheck.Records[at].Status != StatusUnknown {
+		found = dnsCheck.Records[at].Status == StatusFound
 	}
 	for _, s := range seen[:len(seen)-1] {
 		if l.denied[d.ID] != 0 && s.value == isAbsent && s.until > l.now {
 			l.t.Fatalf("%s: %T lets key %d sign first, and caches may deny its name for %d s more, without having asked for it", d.Name, c, k.ID, s.until-l.now)
 		}
 	}
-	if !found || d.Ring().Unconfirmed(k) {
+	if !found || d.Ring().NeedsConfirmation(k) {
 		l.t.Fatalf("%s: %T lets key %d at %s sign first, where the customer's DNS has %s; confirmed at %d", d.Name, c, k.ID, k.Selector, last.value, k.ConfirmedAt)
 	}
 	for _, n := range l.servers() {
@@ -291,14 +291,14 @@ func (l *life) checkFirst(d *Domain, k keys.Key, c Command) {
 // checkPlan: if receivers cannot find the key that signs, and can find another one, signing moves now.
 func (l *life) checkPlan(d *Domain) {
 	ring := d.Ring()
-	active, ok := ring.Active(keys.RSA2048)
+	active, ok := ring.ActiveKey(keys.RSA2048)
 	if !ok || slices.ContainsFunc(l.known(d.ID, d.place(active), l.last().Index()), func(s sighting) bool {
 		return s.value == leadsHere || s.value == leadsPartly || s.text == active.Payload
 	}) {
 		return
 	}
-	standby, ok := ring.Standby(keys.RSA2048)
-	if !ok || standby.ConfirmedAt == 0 || standby.ConfirmedAt+standby.Gap > l.now {
+	standby, ok := ring.StandbyKey(keys.RSA2048)
+	if !ok || standby.ConfirmedAt == 0 || standby.ConfirmedAt+standby.PublishInterval > l.now {
 		return
 	}
 	for _, s := range l.known(d.ID, d.place(standby), l.last().Index()) {
@@ -306,7 +306,7 @@ func (l *life) checkPlan(d *Domain) {
 			return
 		}
 	}
-	planned := slices.ContainsFunc(ring.Plan(l.last().Policy(d)), func(p keys.Planned) bool {
+	planned := slices.ContainsFunc(ring.PlannedSteps(l.last().Policy(d)), func(p keys.PlannedStep) bool {
 		return p.Kind == keys.StepActivate && p.Due <= l.now+day+2*keys.ClockMargin
 	})
 	if !planned {

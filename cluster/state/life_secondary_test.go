@@ -64,14 +64,14 @@ var secondaryNames = [...]string{"backup1", copiesAll}
 const copiesAll = "backup2"
 
 func addSecondary(name string) Command {
-	secret := &nodes.Secret{Name: platform.SecondarySecret(name), Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}
-	return platform.PutSecondary{Name: name, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, name[len(name)-1]})}, Secret: secret, Delegated: name == copiesAll}
+	secret := &nodes.Secret{Name: platform.SecondarySecretName(name), Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}
+	return platform.PutSecondary{Name: name, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, name[len(name)-1]})}, Secret: secret, ServesDelegated: name == copiesAll}
 }
 
 // addedSecondaries are in the NS records from the beginning.
 func addedSecondaries() (list []Command) {
 	for _, name := range secondaryNames {
-		list = append(list, addSecondary(name), platform.NoteSecondary{Name: name, Listed: new(true)})
+		list = append(list, addSecondary(name), platform.RecordSecondaryStatus{Name: name, Listed: new(true)})
 	}
 	return list
 }
@@ -102,7 +102,7 @@ func (l *life) servers() (all []*lifeNode) {
 // changeSecondary lets something happen to a secondary.
 func (l *life) changeSecondary() {
 	s := l.secondaries[rapid.IntRange(0, len(l.secondaries)-1).Draw(l.t, "secondary")]
-	of, there := l.last().Zones().Secondary(s.name)
+	of, there := l.last().PlatformConfig().Secondary(s.name)
 	switch what := rapid.IntRange(0, 59).Draw(l.t, "what of it"); {
 	case what == 0 && s.up:
 		s.stop(l.now)
@@ -110,27 +110,27 @@ func (l *life) changeSecondary() {
 	case what < 3:
 		s.stuck = true
 	case l.leader == nil:
-	case what == 3 && there && !s.up && !of.Off: // who says so knows that it answers nobody
-		l.commitNow(platform.NoteSecondary{Name: s.name, Off: new(true)})
+	case what == 3 && there && !s.up && !of.MarkedDown: // who says so knows that it answers nobody
+		l.commitNow(platform.RecordSecondaryStatus{Name: s.name, MarkedDown: new(true)})
 		l.counts.offs++
-	case what == 4 && there && of.LeavingAt == 0 && !of.Off:
-		l.commitNow(platform.DropSecondary{Name: s.name})
+	case what == 4 && there && of.DeletingSince == 0 && !of.MarkedDown:
+		l.commitNow(platform.RemoveSecondary{Name: s.name})
 		l.counts.removals++
 	case what < 20 && !there && l.now >= s.askedUntil: // another server of the same name
 		l.commitNow(addSecondary(s.name))
 		s.begin(l)
-	case what < 20 && there && of.Off: // its old copies were removed before it was started
+	case what < 20 && there && of.MarkedDown: // its old copies were removed before it was started
 		s.begin(l)
-		l.commitNow(platform.NoteSecondary{Name: s.name, Off: new(false)})
-	case what < 30 && there && !of.Off:
+		l.commitNow(platform.RecordSecondaryStatus{Name: s.name, MarkedDown: new(false)})
+	case what < 30 && there && !of.MarkedDown:
 		s.up, s.stuck = true, false
 	}
 }
 
 func (l *life) commitNow(c Command) {
 	at, _ := l.stamp()
-	if r := l.commit(at, "admin-1", c); r.Refusal != nil {
-		l.t.Fatalf("%T was refused: %s", c, r.Refusal.Message)
+	if r := l.commit(at, "admin-1", c); r.Rejection != nil {
+		l.t.Fatalf("%T was refused: %s", c, r.Rejection.Message)
 	}
 }
 
@@ -158,7 +158,7 @@ func (s *lifeSecondary) begin(l *life) {
 // copyZones lets the secondaries copy the zones from some node.
 func (l *life) copyZones() {
 	for _, s := range l.secondaries {
-		if _, there := l.last().Zones().Secondary(s.name); !there || !s.up {
+		if _, there := l.last().PlatformConfig().Secondary(s.name); !there || !s.up {
 			continue
 		}
 		from := l.some("copies from")
@@ -173,7 +173,7 @@ func (l *life) copyZones() {
 func (l *life) observeSecondaries() {
 	for _, s := range l.secondaries {
 		for _, n := range l.servers() {
-			if of, ok := l.at(n.applied).Zones().Secondary(s.name); ok && n.up && of.Listed() && !of.Off {
+			if of, ok := l.at(n.applied).PlatformConfig().Secondary(s.name); ok && n.up && of.IsListed() && !of.MarkedDown {
 				s.askedUntil = l.now + zone.TTLNS
 			}
 		}
@@ -198,10 +198,10 @@ func (l *life) observeSecondaries() {
 func (l *life) drawSecondary(s *lifeSecondary) {
 	m := l.at(s.applied)
 	for d := range m.Domains(ID{}) {
-		if !s.has(d) || s.drawn[d.ID].branch == d.Branch && len(l.names[d.ID]) == s.known(d.ID, l) {
+		if !s.has(d) || s.drawn[d.ID].branch == d.Answers && len(l.names[d.ID]) == s.known(d.ID, l) {
 			continue
 		}
-		s.drawn[d.ID] = drawnDomain{branch: d.Branch}
+		s.drawn[d.ID] = drawnDomain{branch: d.Answers}
 		l.draw(&s.lifeNode, m, d)
 	}
 }
@@ -215,11 +215,11 @@ func (l *life) followSecondaries() {
 		if s.leader != l.leader {
 			s.leader, s.need, s.unnamed = l.leader, 0, 0
 		}
-		of, there := l.last().Zones().Secondary(s.name)
+		of, there := l.last().PlatformConfig().Secondary(s.name)
 		switch {
-		case !there || of.Off:
+		case !there || of.MarkedDown:
 			s.need, s.unnamed = 0, 0
-		case of.LeavingAt != 0:
+		case of.DeletingSince != 0:
 			l.endSecondary(s, of)
 		case of.ListedAt != 0:
 			s.unnamed = 0
@@ -228,7 +228,7 @@ func (l *life) followSecondaries() {
 		case s.need == 0:
 			s.need = l.last().Index()
 		case s.applied >= s.need:
-			l.commitNow(platform.NoteSecondary{Name: s.name, Listed: new(true)})
+			l.commitNow(platform.RecordSecondaryStatus{Name: s.name, Listed: new(true)})
 			s.need = 0
 			l.counts.listings++
 		}
@@ -238,7 +238,7 @@ func (l *life) followSecondaries() {
 // endSecondary ends a secondary when resolvers have forgotten it.
 func (l *life) endSecondary(s *lifeSecondary, of *platform.Secondary) {
 	for _, o := range l.secondaries {
-		if other, ok := l.last().Zones().Secondary(o.name); ok && other.Asked() && l.at(o.applied).Time() <= of.LeavingAt && o.applied != l.last().Index() {
+		if other, ok := l.last().PlatformConfig().Secondary(o.name); ok && other.MayBeQueried() && l.at(o.applied).Time() <= of.DeletingSince && o.applied != l.last().Index() {
 			s.unnamed = 0
 			return
 		}
@@ -249,23 +249,23 @@ func (l *life) endSecondary(s *lifeSecondary, of *platform.Secondary) {
 			s.unnamed = l.now
 		}
 	case l.now-s.unnamed >= 48*3600:
-		l.commitNow(platform.DropSecondary{Name: s.name, Off: true})
+		l.commitNow(platform.RemoveSecondary{Name: s.name, Immediate: true})
 		l.counts.endings++
 	}
 }
 
 // secondariesAnswer says whether a key can be confirmed as far as secondaries go.
-func (l *life) secondariesAnswer(task Task, at int64) bool {
+func (l *life) secondariesAnswer(task DueTask, at int64) bool {
 	d, _ := l.last().Domain(task.Domain)
 	ring := d.Ring()
-	k, _ := ring.ByID(task.Step.Key)
+	k, _ := ring.KeyByID(task.Step.KeyID)
 	var without []string
 	for _, s := range l.secondaries {
-		of, there := l.last().Zones().Secondary(s.name)
-		if !there || !s.has(d) || of.Off || !of.Asked() && s.need == 0 || s.up && s.answers(l, d.ID, k) {
+		of, there := l.last().PlatformConfig().Secondary(s.name)
+		if !there || !s.has(d) || of.MarkedDown || !of.MayBeQueried() && s.need == 0 || s.up && s.answers(l, d.ID, k) {
 			continue
 		}
-		if !ring.PendingSwitch[k.Algorithm].Serious() || at < k.CreatedAt+SecondaryTime {
+		if !ring.PendingSwitch[k.Algorithm].IsEmergency() || at < k.CreatedAt+EmergencySecondaryTimeout {
 			return false
 		}
 		without = append(without, s.name)
@@ -278,7 +278,7 @@ func (l *life) secondariesAnswer(task Task, at int64) bool {
 }
 
 func (s *lifeSecondary) has(d *Domain) bool {
-	return (&platform.Secondary{Delegated: s.name == copiesAll}).HasKeys(d.Mode)
+	return (&platform.Secondary{ServesDelegated: s.name == copiesAll}).ServesKeys(d.Mode)
 }
 
 func (s *lifeSecondary) answers(l *life, id ID, k keys.Key) bool {
@@ -286,7 +286,7 @@ func (s *lifeSecondary) answers(l *life, id ID, k keys.Key) bool {
 	if !ok || refuses(d) {
 		return false
 	}
-	has, ok := d.Ring().ByID(k.ID)
+	has, ok := d.Ring().KeyByID(k.ID)
 	return ok && has.Payload == k.Payload
 }
 
@@ -302,7 +302,7 @@ func (l *life) checkSecondaries(reader *lifeNode, d *Domain, name zone.Name, k k
 		case slices.Contains(l.without[lifeKey{d.ID, k.ID}], s.name):
 			l.counts.mailWithout++ // an emergency that could not wait
 		default:
-			of, _ := l.last().Zones().Secondary(s.name)
+			of, _ := l.last().PlatformConfig().Secondary(s.name)
 			l.t.Fatalf("%s signs with %s by node %d, and at %s %s (%s)", d.Name, name, reader.id, s.name, why, fmt.Sprintf("%+v", of))
 		}
 	}

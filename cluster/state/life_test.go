@@ -91,7 +91,7 @@ func (c *lifeCounts) add(o lifeCounts) {
 // life is one history.
 type life struct {
 	t      *rapid.T
-	log    []Machine // log[i] is the machine at index base+i
+	log    []State // log[i] is the machine at index base+i
 	base   uint64
 	now    int64 // true time, which nobody knows
 	nodes  []*lifeNode
@@ -128,7 +128,7 @@ type lifeNode struct {
 
 // drawnDomain is what a cache was filled from.
 type drawnDomain struct {
-	branch zone.Branch
+	branch zone.Answers
 	signs  uint32 // ID of the active key
 }
 
@@ -146,12 +146,12 @@ type aged struct {
 }
 
 // lifeFounded is the machine that every history begins with.
-func lifeFounded(t *testing.T) Machine {
+func lifeFounded(t *testing.T) State {
 	w := newWorld(t)
 	for i := range lifeDomains {
-		mode := zone.Delegated
+		mode := zone.ModeDelegated
 		if i%2 == 1 {
-			mode = zone.CNAME
+			mode = zone.ModeCNAME
 		}
 		if i == lifeDomains-lifeNew {
 			w.all([]Entry{{At: start, Actor: "admin-1", Command: SetSettings{Settings: Settings{ClusterID: "test"}}}})
@@ -164,16 +164,16 @@ func lifeFounded(t *testing.T) Machine {
 	return w.m
 }
 
-func newLife(t *rapid.T, founded Machine) *life {
+func newLife(t *rapid.T, founded State) *life {
 	l := &life{t: t, now: start, requested: map[lifeKey]bool{}, names: map[ID][]zone.Name{}, customers: map[ID][]*shownRecord{}, denied: map[ID]int64{}, first: map[ID]uint64{}}
-	l.log, l.base = []Machine{founded}, founded.Index()
+	l.log, l.base = []State{founded}, founded.Index()
 	for d := range founded.Domains(ID{}) {
-		if d.State == Pending {
+		if d.State == DomainPending {
 			l.denied[d.ID] = rapid.SampledFrom([]int64{0, 60, 3600, maxDenied}).Draw(t, "signed with NSEC")
 		}
 		for range max(1, len(d.Targets.Keys)) {
 			led := shownValue{leadsHere, "", CustomerTTL}
-			if d.State == Pending {
+			if d.State == DomainPending {
 				led = shownValue{isAbsent, "", l.absentFor(d.ID, CustomerTTL)}
 			}
 			l.customers[d.ID] = append(l.customers[d.ID], &shownRecord{is: led, seen: []sighting{{led, l.base, 0}}})
@@ -186,9 +186,9 @@ func newLife(t *rapid.T, founded Machine) *life {
 	return l
 }
 
-func (l *life) last() Machine { return l.log[len(l.log)-1] }
+func (l *life) last() State { return l.log[len(l.log)-1] }
 
-func (l *life) at(index uint64) Machine { return l.log[index-l.base] }
+func (l *life) at(index uint64) State { return l.log[index-l.base] }
 
 // join adds a node, which serves once it is as far as the others.
 func (l *life) join() {
@@ -256,7 +256,7 @@ func (l *life) pass() {
 	default:
 		soonest := int64(0)
 		for d := range l.last().Domains(ID{}) {
-			if _, due, ok := d.Ring().Next(l.last().Policy(d)); ok && due > l.now && (soonest == 0 || due < soonest) {
+			if _, due, ok := d.Ring().NextStep(l.last().Policy(d)); ok && due > l.now && (soonest == 0 || due < soonest) {
 				soonest = due
 			}
 		}
@@ -448,7 +448,7 @@ func (l *life) rotate() {
 	barrier := l.served()
 	for _, task := range l.last().Due(64, at) {
 		if d, _ := l.last().Domain(task.Domain); task.Expire {
-			if d.State != Pending {
+			if d.State != DomainPending {
 				l.t.Fatalf("domain %s expires", task.Domain)
 			}
 			continue // its customer may still come
@@ -468,7 +468,7 @@ func (l *life) rotate() {
 			m := l.material(task.Domain)
 			c.Material = &m
 		}
-		if r := l.commit(at, "rotator", c); r.Refusal != nil {
+		if r := l.commit(at, "rotator", c); r.Rejection != nil {
 			continue // the tasks before it changed the ring
 		}
 		switch c.Step.Kind {
@@ -482,14 +482,14 @@ func (l *life) rotate() {
 	}
 }
 
-func (l *life) usage(task Task) *keys.Usage {
-	e := &keys.Usage{Complete: true, Switched: rapid.Bool().Draw(l.t, "switched")}
-	e.AskedAt = l.now - int64(rapid.IntRange(0, 6*86400).Draw(l.t, "asked"))
-	if d, _ := l.last().Domain(task.Domain); l.last().HidesQueries(d) {
-		e.AskedAt = l.now
+func (l *life) usage(task DueTask) *keys.Usage {
+	e := &keys.Usage{Complete: true, SignersSwitched: rapid.Bool().Draw(l.t, "switched")}
+	e.LastQueryAt = l.now - int64(rapid.IntRange(0, 6*86400).Draw(l.t, "asked"))
+	if d, _ := l.last().Domain(task.Domain); l.last().HasUncountedQueries(d) {
+		e.LastQueryAt = l.now
 	}
 	for _, n := range l.nodes {
-		e.HandedOutAt = max(e.HandedOutAt, n.said[lifeKey{task.Domain, task.Step.Key}])
+		e.LastDeliveryAt = max(e.LastDeliveryAt, n.said[lifeKey{task.Domain, task.Step.KeyID}])
 	}
 	return e
 }
@@ -498,7 +498,7 @@ func (l *life) material(id ID) keys.Material {
 	d, _ := l.last().Domain(id)
 	ring := d.Ring()
 	selector := ""
-	if ring.Mode == keys.Minted {
+	if ring.Mode == keys.UniqueSelectors {
 		selector = mintSelector(l.last().Time(), ring.NextID)
 	}
 	return material(ring.NextID, selector, fmt.Sprintf("P%dx%s", ring.NextID, id))
@@ -516,27 +516,27 @@ func (l *life) emergency() {
 	}
 	at, _ := l.stamp()
 	d := l.claim()
-	active, ok := d.Ring().Active(keys.RSA2048)
-	c := RotateKeys{Domain: d.ID, To: ToNextInEmergency}
+	active, ok := d.Ring().ActiveKey(keys.RSA2048)
+	c := RotateKeys{Domain: d.ID, To: RotateEmergency}
 	if ok {
-		c.From = d.Selector(active)
+		c.FromSelector = d.Selector(active)
 	}
-	c.Old = rapid.SampledFrom([]keys.OldKeyAction{keys.ActionRetire, keys.ActionRevoke, keys.ActionSwitch}).Draw(l.t, "action")
-	c.Store = rapid.IntRange(0, 3).Draw(l.t, "store") == 0
+	c.OldKeyAction = rapid.SampledFrom([]keys.OldKeyAction{keys.ActionRetire, keys.ActionRevoke, keys.ActionRevokeWhenSwitched}).Draw(l.t, "action")
+	c.StoreCompromised = rapid.IntRange(0, 3).Draw(l.t, "store") == 0
 	before := d.Ring()
-	if r := l.commit(at, "admin-1", c); r.Refusal != nil {
-		l.t.Fatalf("an emergency of %s was refused: %s", d.Name, r.Refusal.Message)
+	if r := l.commit(at, "admin-1", c); r.Rejection != nil {
+		l.t.Fatalf("an emergency of %s was refused: %s", d.Name, r.Rejection.Message)
 	}
 	l.counts.emergencies++
-	if c.Old != keys.ActionRetire {
+	if c.OldKeyAction != keys.ActionRetire {
 		l.requested[lifeKey{d.ID, active.ID}] = true
 	}
 	after, _ := l.last().Domain(d.ID)
 	for _, k := range before.Keys { // revoked with the store, or to make room
-		now, ok := after.Ring().ByID(k.ID)
+		now, ok := after.Ring().KeyByID(k.ID)
 		// In slots a retired key makes room for the next, now or when that is made;
 		// one that leaked with the store waits for its signers at most.
-		if !ok || now.Stage == keys.Revoked || now.SwitchBy != 0 || after.Ring().Mode == keys.Slots && now.Stage == keys.Retired {
+		if !ok || now.Stage == keys.Revoked || now.RevokeDeadline != 0 || after.Ring().Mode == keys.FixedSlots && now.Stage == keys.Retired {
 			l.requested[lifeKey{d.ID, k.ID}] = true
 		}
 	}
@@ -552,14 +552,14 @@ func (l *life) byHand() {
 	switch rapid.IntRange(0, 3).Draw(l.t, "by hand") {
 	case 0: // as many domains are: where its standby is not ready the ring keeps the wish
 		id := tok(1<<40 + l.last().Index())
-		spec := RotationSpec{Scope: RotationScope{Domains: []ID{d.ID}}, Old: keys.ActionRetire, Drill: rapid.Bool().Draw(l.t, "drill")}
-		if r := l.commit(at, "admin-1", StartRotation{id, spec}); r.Refusal != nil {
-			l.t.Fatalf("a planned rotation of %s was refused: %s", d.Name, r.Refusal.Message)
+		spec := RotationSpec{Scope: RotationScope{Domains: []ID{d.ID}}, OldKeyAction: keys.ActionRetire, Drill: rapid.Bool().Draw(l.t, "drill")}
+		if r := l.commit(at, "admin-1", StartRotation{id, spec}); r.Rejection != nil {
+			l.t.Fatalf("a planned rotation of %s was refused: %s", d.Name, r.Rejection.Message)
 		}
 		l.commit(at, "rotator", AdvanceRotation{ID: id})
 		return
 	case 1:
-		l.commit(at, "admin-1", RotateKeys{Domain: d.ID, To: ToNext})
+		l.commit(at, "admin-1", RotateKeys{Domain: d.ID, To: RotateToNext})
 		return
 	}
 	list := d.Ring().Keys
@@ -567,7 +567,7 @@ func (l *life) byHand() {
 		return // the store leaked before the first key signed
 	}
 	k := list[rapid.IntRange(0, len(list)-1).Draw(l.t, "key")]
-	if r := l.commit(at, "admin-1", RevokeKey{Domain: d.ID, Selector: d.Selector(k)}); r.Refusal == nil {
+	if r := l.commit(at, "admin-1", RevokeKey{Domain: d.ID, Selector: d.Selector(k)}); r.Rejection == nil {
 		l.requested[lifeKey{d.ID, k.ID}] = true
 	}
 }

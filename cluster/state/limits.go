@@ -5,7 +5,7 @@ package state
 const (
 	// MaxBatch is the number of commands in one log entry: at 50 µs each an entry
 	// is applied within 20 ms.
-	MaxBatch = 256
+	MaxBatchCommands = 256
 	// maxBatchBytes is the size of one encoded log entry.
 	maxBatchBytes = 4 << 20
 
@@ -33,8 +33,8 @@ const (
 
 	// MaxDomainRecords and maxDomainSize bound the extra records of one domain:
 	// all are rendered again with each change of one.
-	MaxDomainRecords = 1000
-	maxDomainSize    = 256 << 10
+	MaxDomainRRsets = 1000
+	maxDomainSize   = 256 << 10
 
 	// MaxRotations is how many rotations of many domains are kept, and under way at
 	// most; plain ones leave room for emergencies.

@@ -20,8 +20,8 @@ func TestDocumentNamesLimits(t *testing.T) {
 	}
 	for what, limit := range map[string]int{
 		"Domains": maxDomains, "Tenants": accounts.MaxTenants, "Domains that a tenant adds with its own tokens": accounts.DefaultTenantDomains,
-		"Platform zones": platform.MaxPlatforms, "Pools": platform.MaxPools, "Addresses and networks in the SPF record of a pool": platform.MaxSPF,
-		"Your own records in a platform zone": platform.MaxPlatformRecords, "A domain's own records": MaxDomainRecords,
+		"Platform zones": platform.MaxZones, "Pools": platform.MaxPools, "Addresses and networks in the SPF record of a pool": platform.MaxSPFMechanisms,
+		"Your own records in a platform zone": platform.MaxZoneRRsets, "A domain's own records": MaxDomainRRsets,
 		"Access tokens": accounts.MaxTokens, "Webhooks": accounts.MaxWebhooks, "Rotations of many domains at once": MaxRotations,
 		"Entries that `authd log` shows; the files keep all": audit.MaxEvents,
 	} {

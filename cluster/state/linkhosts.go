@@ -25,14 +25,14 @@ const (
 
 // LinkHost is the domain whose host for links a name is, if the customer's DNS proved the domain once, and still has the
 // record of the host. In a delegated zone this record is the delegation. A domain that was removed has no such host.
-func (m Machine) LinkHost(host zone.Name) (*Domain, bool) {
+func (m State) DomainOfTrackingHost(host zone.Name) (*Domain, bool) {
 	t := m.tables()
 	for _, id := range t.indexes[byName].at(host.Parent()) { // the host has one label more than the domain
 		d, ok := t.find(id)
-		if !ok || d.State == Leaving || d.ProvenAt == 0 || d.Mode == zone.Delegated && !d.owns() {
+		if !ok || d.State == DomainDeleting || d.VerifiedAt == 0 || d.Mode == zone.ModeDelegated && !d.owns() {
 			continue
 		}
-		if used, customers := d.UsedHost(PurposeClick); customers && used == host.Host() {
+		if used, customers := d.EffectiveHost(PurposeTracking); customers && used == host.Host() {
 			return d, true
 		}
 	}
@@ -40,13 +40,13 @@ func (m Machine) LinkHost(host zone.Name) (*Domain, bool) {
 }
 
 // CertificateFrom is from when on web servers get a certificate for the link host of a domain that was proven.
-func (m Machine) CertificateFrom(d *Domain) int64 {
-	t, below := m.tables(), d.Registrable
+func (m State) CertificateAllowedAt(d *Domain) int64 {
+	t, below := m.tables(), d.RegisteredDomain
 	if below == "" {
 		below = d.Name
 	}
 	var proven []int64 // also removed ones, as long as they are here: they had their certificates
-	prefix, left := below.Reverse(), maxLinkHosts
+	prefix, left := below.SortKey(), maxLinkHosts
 	t.indexes[byName].Ascend(prefix, func(pair string, _ struct{}) bool {
 		if !strings.HasPrefix(pair, prefix) {
 			return false
@@ -60,14 +60,14 @@ func (m Machine) CertificateFrom(d *Domain) int64 {
 		if at == 0 {
 			return true // claims must not hide the domains behind them
 		}
-		if at < d.ProvenAt || at == d.ProvenAt && id.key() < d.ID.key() {
+		if at < d.VerifiedAt || at == d.VerifiedAt && id.key() < d.ID.key() {
 			proven = append(proven, at)
 		}
 		left--
 		return left > 0
 	})
 	slices.Sort(proven)
-	proven = append(proven, d.ProvenAt)
+	proven = append(proven, d.VerifiedAt)
 	for i := weeklyLinkHosts; i < len(proven); i++ {
 		proven[i] = max(proven[i], proven[i-weeklyLinkHosts]+linkHostWeek)
 	}

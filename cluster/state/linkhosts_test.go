@@ -15,37 +15,37 @@ func TestOnlyHostsWhoseRecordWasFoundLeadLinks(t *testing.T) {
 	must := func(when string, want bool, hosts ...string) {
 		t.Helper()
 		for _, host := range hosts {
-			if _, got := w.m.LinkHost(name(host)); got != want {
+			if _, got := w.m.DomainOfTrackingHost(name(host)); got != want {
 				t.Errorf("%s: %s leads links: %t", when, host, got)
 			}
 		}
 	}
-	alias := w.must(domainOf(tok(1), "customer.test", zone.CNAME, "acme")).ID
-	cut := w.must(domainOf(tok(2), "send.other.test", zone.Delegated, "acme")).ID
+	alias := w.must(domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme")).ID
+	cut := w.must(domainOf(tok(2), "send.other.test", zone.ModeDelegated, "acme")).ID
 	must("before the records are there", false, "links-cxas.customer.test", "click.send.other.test")
-	w.must(w.seen(alias, Missing, Missing, Missing, Missing, Found))
+	w.must(w.seen(alias, StatusMissing, StatusMissing, StatusMissing, StatusMissing, StatusFound))
 	must("with its own record, in a domain that was never proven", false, "links-cxas.customer.test")
 
-	w.must(w.seen(alias, Found, Found, Found, Found, Missing))
+	w.must(w.seen(alias, StatusFound, StatusFound, StatusFound, StatusFound, StatusMissing))
 	must("without its own record", false, "links-cxas.customer.test")
-	w.must(w.seen(alias, Missing, Missing, Missing, Missing, Found))
+	w.must(w.seen(alias, StatusMissing, StatusMissing, StatusMissing, StatusMissing, StatusFound))
 	must("with its own record alone", true, "links-cxas.customer.test")
 	w.prove(cut)
 	must("when the delegation is there", true, "click.send.other.test")
 	must("whoever is asked about", false, "customer.test", "a.links-cxas.customer.test", "acme-bounce-cxas.customer.test", "links.send.other.test",
-		"send.other.test", "bounce.send.other.test", "test", ".", strings.Repeat("a.", 100)+"test", w.domain(alias).Targets.Click.Name.String())
+		"send.other.test", "bounce.send.other.test", "test", ".", strings.Repeat("a.", 100)+"test", w.domain(alias).Targets.Tracking.Name.String())
 
 	w.must(accounts.AddTenant{ID: "third"})
-	w.must(domainOf(tok(3), "send.other.test", zone.Delegated, "third"))
+	w.must(domainOf(tok(3), "send.other.test", zone.ModeDelegated, "third"))
 	must("although another tenant wants the name", true, "click.send.other.test")
 	w.must(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	must("while the tenant may not send", true, "links-cxas.customer.test")
 
-	w.must(w.seen(alias, Found, Found, Found, Found, Wrong))
+	w.must(w.seen(alias, StatusFound, StatusFound, StatusFound, StatusFound, StatusWrong))
 	must("when the record leads elsewhere", false, "links-cxas.customer.test")
 	w.must(w.seen(alias))
-	w.must(LeaveDomain{ID: alias})
-	w.must(LeaveDomain{ID: cut})
+	w.must(DeleteDomain{ID: alias})
+	w.must(DeleteDomain{ID: cut})
 	must("after the customer was removed", false, "links-cxas.customer.test", "click.send.other.test")
 }
 
@@ -57,10 +57,10 @@ func TestNewLinkHostsBelowOneDomainHaveAPace(t *testing.T) {
 	w := unverified(t)
 	prove := func(n uint64, domain string) *Domain {
 		t.Helper()
-		c := domainOf(tok(n), domain, zone.CNAME, "acme")
-		c.Registrable = name("customer.test")
+		c := domainOf(tok(n), domain, zone.ModeCNAME, "acme")
+		c.RegisteredDomain = name("customer.test")
 		if !strings.HasSuffix(domain, "customer.test") {
-			c.Registrable = name("other.test")
+			c.RegisteredDomain = name("other.test")
 		}
 		w.must(c)
 		w.prove(tok(n))
@@ -68,8 +68,8 @@ func TestNewLinkHostsBelowOneDomainHaveAPace(t *testing.T) {
 	}
 	from := func(d *Domain, want int64, what string) {
 		t.Helper()
-		if got := w.m.CertificateFrom(d); got != want {
-			t.Errorf("%s may have a certificate %d s after it was verified, want %d", what, got-d.ProvenAt, want-d.ProvenAt)
+		if got := w.m.CertificateAllowedAt(d); got != want {
+			t.Errorf("%s may have a certificate %d s after it was verified, want %d", what, got-d.VerifiedAt, want-d.VerifiedAt)
 		}
 	}
 	var all []*Domain
@@ -80,21 +80,21 @@ func TestNewLinkHostsBelowOneDomainHaveAPace(t *testing.T) {
 	// Claims stand before the others, and are not counted.
 	var unproven []Entry
 	for n := range uint64(maxLinkHosts) {
-		c := domainOf(tok(n+10_000), fmt.Sprintf("a%d.customer.test", n), zone.CNAME, "zeta")
+		c := domainOf(tok(n+10_000), fmt.Sprintf("a%d.customer.test", n), zone.ModeCNAME, "zeta")
 		unproven = append(unproven, Entry{At: w.at, Command: c})
 	}
 	w.all(unproven)
 	for n, d := range all {
-		want := d.ProvenAt
+		want := d.VerifiedAt
 		if n >= weeklyLinkHosts {
-			want = all[n%weeklyLinkHosts].ProvenAt + int64(n/weeklyLinkHosts)*linkHostWeek
+			want = all[n%weeklyLinkHosts].VerifiedAt + int64(n/weeklyLinkHosts)*linkHostWeek
 		}
 		from(d, want, d.Name.Host())
 	}
 	other := prove(5000, "n.other.test")
-	from(other, other.ProvenAt, "a host of another customer")
+	from(other, other.VerifiedAt, "a host of another customer")
 	w.at += 4 * linkHostWeek
 	late := prove(5001, "late.customer.test")
-	from(late, late.ProvenAt, "one more after a month")
-	from(all[0], all[0].ProvenAt, "the first one, as before")
+	from(late, late.VerifiedAt, "one more after a month")
+	from(all[0], all[0].VerifiedAt, "the first one, as before")
 }

@@ -4,28 +4,28 @@ import "authd/cluster/state/apply"
 
 // How long a link to a set-up page is valid, in seconds: usually 30 days, and at most 90.
 const (
-	LinkLife    = 30 * 24 * 3600
-	MaxLinkLife = 90 * 24 * 3600
+	DefaultSetupLinkTTL = 30 * 24 * 3600
+	MaxSetupLinkTTL     = 90 * 24 * 3600
 )
 
 // addLink tells of a new link to a domain's set-up page. Nothing else changes.
-func (w domainRules) addLink(c AddLink) Result {
+func (w domainRules) addLink(c AddSetupLink) Result {
 	d, r := w.existing(c.Domain)
 	if r != nil {
 		return refused(r)
 	}
 	result := Result{ID: c.Domain}
 	if c.ExpiresAt == 0 {
-		c.ExpiresAt = w.time + LinkLife
+		c.ExpiresAt = w.time + DefaultSetupLinkTTL
 	}
 	switch {
-	case d.State == Leaving:
-		result.Refusal = inTheWay([]ID{d.ID}, "domain", "%s is leaving, so there is nothing to set up: restore it first", apply.QuoteName(d.Name))
-	case c.ExpiresAt <= w.time || c.ExpiresAt > w.time+MaxLinkLife+linkClocks:
-		result.Refusal = apply.Invalid("expires_at", "a link ends in the future, and at most %d days from now", MaxLinkLife/(24*3600))
+	case d.State == DomainDeleting:
+		result.Rejection = inTheWay([]ID{d.ID}, "domain", "%s is leaving, so there is nothing to set up: restore it first", apply.QuoteName(d.Name))
+	case c.ExpiresAt <= w.time || c.ExpiresAt > w.time+MaxSetupLinkTTL+linkClocks:
+		result.Rejection = apply.Invalid("expires_at", "a link ends in the future, and at most %d days from now", MaxSetupLinkTTL/(24*3600))
 	default:
-		f := apply.NewFacts()
-		f.Moment("expires_at", c.ExpiresAt)
+		f := apply.NewEventData()
+		f.AddTime("expires_at", c.ExpiresAt)
 		w.tellOf("domain.link_added", d, f)
 		result.Changed = true
 	}
@@ -36,46 +36,46 @@ func (w domainRules) addLink(c AddLink) Result {
 const linkClocks = 3600
 
 // revokeLinks ends all links to a domain's set-up page. Nobody knows how many there are.
-func (w domainRules) revokeLinks(c RevokeLinks) Result {
+func (w domainRules) revokeLinks(c RevokeSetupLinks) Result {
 	old, r := w.existing(c.Domain)
 	if r != nil {
 		return refused(r)
 	}
 	d := *old
-	d.LinksRevoked++
+	d.LinkGeneration++
 	w.store(old, &d)
-	w.tellOf("domain.links_revoked", &d, apply.NewFacts())
+	w.tellOf("domain.links_revoked", &d, apply.NewEventData())
 	return Result{ID: c.Domain, Changed: true}
 }
 
 // WantLink tells that a domain's customer asks for a new link to the set-up page: their own has ended.
-type WantLink struct {
+type RequestSetupLink struct {
 	Domain ID `cbor:"1,keyasint"`
 }
 
-func (WantLink) Code() apply.Code { return 59 }
+func (RequestSetupLink) Code() apply.Code { return 59 }
 
 // linkWantedPause is how long the platform hears no more of the same wish, in seconds. Whoever has an old link can ask
 // again and again.
 const linkWantedPause = 24 * 3600
 
 // WantsLink says whether the customer asked for a new link within the last day.
-func (d *Domain) WantsLink(at int64) bool { return at < d.LinkWantedAt+linkWantedPause }
+func (d *Domain) RequestedLinkRecently(at int64) bool { return at < d.LinkRequestedAt+linkWantedPause }
 
-func (w domainRules) wantLink(c WantLink) Result {
+func (w domainRules) wantLink(c RequestSetupLink) Result {
 	old, r := w.existing(c.Domain)
 	if r != nil {
 		return refused(r)
 	}
-	if old.State == Leaving {
+	if old.State == DomainDeleting {
 		return refused(inTheWay([]ID{old.ID}, "domain", "%s is leaving, so there is nothing to set up", apply.QuoteName(old.Name)))
 	}
-	if old.WantsLink(w.time) {
+	if old.RequestedLinkRecently(w.time) {
 		return Result{ID: c.Domain}
 	}
 	d := *old
-	d.LinkWantedAt = w.time
+	d.LinkRequestedAt = w.time
 	w.store(old, &d)
-	w.tellOf("domain.link_wanted", &d, apply.NewFacts())
+	w.tellOf("domain.link_wanted", &d, apply.NewEventData())
 	return Result{ID: c.Domain, Changed: true}
 }

@@ -15,69 +15,69 @@ import (
 // them. The others are in an index by group. One more index has the domains of each tenant.
 
 // Group sorts domains by what there is to do for them.
-type Group uint8
+type DomainGroup uint8
 
 const (
-	GroupWell       Group = iota // verified, with all records that its keys need
-	GroupLost                    //
-	GroupDegraded                //
-	GroupIncomplete              // verified, and a record is missing or wrong that a next key needs
-	GroupPasted                  // the same, of a customer who pastes a record for each key
-	GroupPending                 // the customer has added nothing yet, or not all
-	GroupMistaken                // pending, and the customer did something wrong
-	GroupLeaving                 //
+	GroupHealthy       DomainGroup = iota // verified, with all records that its keys need
+	GroupLost                             //
+	GroupDegraded                         //
+	GroupIncomplete                       // verified, and a record is missing or wrong that a next key needs
+	GroupTXTKeys                          // the same, of a customer who pastes a record for each key
+	GroupPending                          // the customer has added nothing yet, or not all
+	GroupMisconfigured                    // pending, and the customer did something wrong
+	GroupDeleting                         //
 	groups
 )
 
 // State is the one that all domains of a group have.
-func (g Group) State() DomainState {
+func (g DomainGroup) State() DomainState {
 	switch g {
-	case GroupPending, GroupMistaken:
-		return Pending
+	case GroupPending, GroupMisconfigured:
+		return DomainPending
 	case GroupDegraded:
-		return Degraded
+		return DomainDegraded
 	case GroupLost:
-		return Lost
-	case GroupLeaving:
-		return Leaving
+		return DomainLost
+	case GroupDeleting:
+		return DomainDeleting
 	}
-	return Verified
+	return DomainVerified
 }
 
 // String is the name of that state.
-func (g Group) String() string { return g.State().String() }
+func (g DomainGroup) String() string { return g.State().String() }
 
 // Group is the one that a domain is in.
-func (d *Domain) Group() Group {
+func (d *Domain) Group() DomainGroup {
 	switch d.State {
-	case Pending:
-		if d.Mistaken {
-			return GroupMistaken
+	case DomainPending:
+		if d.Misconfigured {
+			return GroupMisconfigured
 		}
 		return GroupPending
-	case Degraded:
+	case DomainDegraded:
 		return GroupDegraded
-	case Lost:
+	case DomainLost:
 		return GroupLost
-	case Leaving:
-		return GroupLeaving
+	case DomainDeleting:
+		return GroupDeleting
 	}
 	switch {
-	case !slices.ContainsFunc(d.proofs(), SeenRecord.bad):
-		return GroupWell
-	case d.HasPasted():
-		return GroupPasted
+	case !slices.ContainsFunc(d.proofs(), ObservedRecord.bad):
+		return GroupHealthy
+	case d.HasTXTKeys():
+		return GroupTXTKeys
 	}
 	return GroupIncomplete
 }
 
 // GroupCount is how many domains are in a group.
-func (m Machine) GroupCount(g Group) int { return m.tables().groups[g] }
+func (m State) GroupCount(g DomainGroup) int { return m.tables().groups[g] }
 
 // StateCount is how many domains are in a state.
-func (m Machine) StateCount(s DomainState) (n int) {
+func (m State) StateCount(s DomainState) (n int) {
 	for g, count := range m.tables().groups {
-		if Group(g).State() == s {
+		if DomainGroup(g).State() == s {
 			n += count
 		}
 	}
@@ -85,13 +85,13 @@ func (m Machine) StateCount(s DomainState) (n int) {
 }
 
 // InGroup walks the domains of a group in order of ID, from an ID on.
-func (m Machine) InGroup(g Group, from ID) iter.Seq[*Domain] {
-	if g != GroupWell {
+func (m State) DomainsInGroup(g DomainGroup, from ID) iter.Seq[*Domain] {
+	if g != GroupHealthy {
 		return m.listed(&m.tables().indexes[byGroup], string(g), from)
 	}
 	return func(yield func(*Domain) bool) {
 		for d := range m.Domains(from) {
-			if d.Group() == GroupWell && !yield(d) {
+			if d.Group() == GroupHealthy && !yield(d) {
 				return
 			}
 		}
@@ -100,7 +100,7 @@ func (m Machine) InGroup(g Group, from ID) iter.Seq[*Domain] {
 
 // DomainsByName walks all domains in order of their names, and of ID where several have a name. It begins at a
 // name and an ID; empty: at the first one. Names with the same end stand together.
-func (m Machine) DomainsByName(name zone.Name, id ID) iter.Seq[*Domain] {
+func (m State) DomainsByName(name zone.Name, id ID) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
 		t, from := m.tables(), ""
 		if name != "" {
@@ -114,7 +114,7 @@ func (m Machine) DomainsByName(name zone.Name, id ID) iter.Seq[*Domain] {
 }
 
 // DomainsOf walks the domains of a tenant in order of ID, from an ID on.
-func (m Machine) DomainsOf(tenant string, from ID) iter.Seq[*Domain] {
+func (m State) DomainsOfTenant(tenant string, from ID) iter.Seq[*Domain] {
 	t, ok := m.Accounts().Tenant(tenant)
 	if !ok {
 		return func(func(*Domain) bool) {}
@@ -140,7 +140,7 @@ func (t *tables) domainIDsOf(tenant string, limit int) (list []ID) {
 }
 
 // listed walks the domains of an index whose keys begin with a prefix, and end with the ID.
-func (m Machine) listed(index *index, prefix string, from ID) iter.Seq[*Domain] {
+func (m State) listed(index *index, prefix string, from ID) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
 		t := m.tables()
 		index.Ascend(prefix+from.key(), func(key string, _ struct{}) bool {
@@ -161,14 +161,14 @@ func tenantKey(number uint32) string {
 func (w *writer) countListed(old, d *Domain) {
 	if claimed, unproven := old != nil && old.unproven(), d != nil && d.unproven(); claimed != unproven || unproven && old.Tenant != d.Tenant {
 		if claimed {
-			w.accounts.CountUnproven(old.Tenant, -1)
+			w.accounts.AdjustUnprovenCount(old.Tenant, -1)
 		}
 		if unproven {
-			w.accounts.CountUnproven(d.Tenant, 1)
+			w.accounts.AdjustUnprovenCount(d.Tenant, 1)
 		}
 	}
 	if d != nil && !d.unproven() {
-		w.accounts.CountCustomer(d.Tenant, cmp.Or(d.Paid, d.Registrable, d.Name))
+		w.accounts.AddRegisteredDomain(d.Tenant, cmp.Or(d.PaidDomain, d.RegisteredDomain, d.Name))
 	}
 	if old != nil {
 		w.groups[old.Group()]--
@@ -191,7 +191,7 @@ var secondLevels = [...]string{"", "co", "com", "net", "org", "ac", "edu", "gov"
 // "send.initec" and "send.initech.example" all find send.initech.example. It looks into the index of
 // names once for each top-level domain, so it costs the same in any fleet. visible says which domains
 // count; walked bounds how many are asked about.
-func (m Machine) Search(text string, limit, walked int, visible func(*Domain) bool) (found []*Domain, more bool) {
+func (m State) SearchDomains(text string, limit, walked int, visible func(*Domain) bool) (found []*Domain, more bool) {
 	text = strings.Trim(strings.ToLower(text), ".")
 	if text == "" || len(text) > maxText {
 		return nil, false
@@ -213,7 +213,7 @@ func (m Machine) Search(text string, limit, walked int, visible func(*Domain) bo
 		})
 		return !more
 	}
-	if n, err := zone.ParseName(text); err == nil && !take(n.Reverse()) { // the name itself, and those below it
+	if n, err := zone.ParseName(text); err == nil && !take(n.SortKey()) { // the name itself, and those below it
 		return found, more
 	}
 	labels := strings.Split(text, ".")
@@ -233,7 +233,7 @@ func (m Machine) Search(text string, limit, walked int, visible func(*Domain) bo
 }
 
 // tops walks the top-level domains that customers' names are in, each as Reverse has it.
-func (m Machine) tops() iter.Seq[string] {
+func (m State) tops() iter.Seq[string] {
 	return func(yield func(string) bool) {
 		from := ""
 		for range maxTops {
@@ -252,14 +252,14 @@ func (m Machine) tops() iter.Seq[string] {
 
 // Outsiders walks the domains of a pool whose tenants are not in its list. They came
 // before the list did. It looks at every domain of the cluster.
-func (m Machine) Outsiders(pool *platform.Pool) iter.Seq[*Domain] {
+func (m State) DomainsOfUnlistedTenants(pool *platform.Pool) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
 		if len(pool.Tenants) == 0 {
 			return
 		}
 		m.tables().domains.Scan(func(_ string, r record) bool {
 			d := r.head()
-			return d.Pool != pool.ID || pool.Takes(d.Tenant) || yield(&d)
+			return d.Pool != pool.ID || pool.AllowsTenant(d.Tenant) || yield(&d)
 		})
 	}
 }

@@ -12,21 +12,21 @@ import (
 
 // Mail is what receivers said of a domain's mail in DMARC reports: a small sum, and no list of reports. All times are the
 // beginnings of days.
-type Mail struct {
+type DMARCTotals struct {
 	// Until is the last day of which a report told; 0: there was no report.
-	Until int64
+	LastReportDay int64
 	// Keys are by ID, rising. They are in the domain's ring.
-	Keys []KeyMail
+	Keys []KeyTotals
 	// Failed is how many messages did not pass DMARC since FailedSince. These are also messages that others sent.
 	Failed      uint32
 	FailedSince int64
 	// Sources sent most of them: the largest first.
-	Sources []MailSource
+	Sources []FailureSource
 	// Passes and Fails have a bit for each large receiver: where mail passed once, and where it fails now.
-	Passes, Fails uint32
+	PassedReceivers, FailingReceivers uint32
 	// FailsKey signs the mail that fails, from the day FailsSince to FailsUntil. All are 0 if Fails is.
-	FailsKey               uint32
-	FailsSince, FailsUntil int64
+	FailingKey                   uint32
+	FailingSince, LastFailingDay int64
 	// LastFailedKey is the newest key of which an event told that its mail fails.
 	LastFailedKey uint32
 	// counted has the reports that count already, countedSize bytes each: the end of the report's hash, and three bits of its last day.
@@ -34,14 +34,14 @@ type Mail struct {
 }
 
 // KeyMail is how many messages were signed with a key.
-type KeyMail struct {
+type KeyTotals struct {
 	Key            uint32 // its ID
 	Since          int64
 	Passed, Failed uint32 // math.MaxUint32: or more
 }
 
 // MailSource is a server from which messages came that did not pass DMARC.
-type MailSource struct {
+type FailureSource struct {
 	Address netip.Addr `cbor:"1,keyasint"`
 	Failed  uint32     `cbor:"2,keyasint"`
 }
@@ -49,7 +49,7 @@ type MailSource struct {
 const (
 	// ReportCounts is for how long after its last day a report counts, in seconds. Receivers send a report within hours, and their mail
 	// servers try for some days. So a domain remembers reports for no longer than this, and yet none counts twice.
-	ReportCounts = 5 * oneDay
+	MaxReportAge = 5 * oneDay
 	// maxCounted bounds the reports that a domain remembers. Only the largest senders have as many in five days.
 	maxCounted = 400
 	// countedSize is for 21 bits of a hash, and 3 of the day. Of a hundred reports that a domain gets in a day, two have the same hash once a
@@ -58,7 +58,7 @@ const (
 	// failedFor is for how long failed messages are added up before the sum begins anew, in seconds.
 	failedFor = 30 * oneDay
 	// MaxMailSources is how many servers a sum has.
-	MaxMailSources = 4
+	MaxFailureSources = 4
 	// MaxReportDomains bounds the domains of one report. It is about one name and those below it.
 	MaxReportDomains = 100
 
@@ -67,9 +67,9 @@ const (
 
 // CountReport adds a DMARC report to the sums of the domains in it, unless the domain has it already. It changes nothing that DNS or mail
 // servers see. The node that read the report judges it, so each release may judge in another way.
-type CountReport struct {
+type RecordDMARCReport struct {
 	// Report is a hash of what tells the report from others.
-	Report uint32 `cbor:"1,keyasint"`
+	ReportHash uint32 `cbor:"1,keyasint"`
 	// The mail arrived in this time.
 	Begin   int64            `cbor:"2,keyasint"`
 	End     int64            `cbor:"3,keyasint"`
@@ -82,10 +82,10 @@ type CountReport struct {
 
 // ReportedDomain is what a report says of one domain.
 type ReportedDomain struct {
-	Domain  ID            `cbor:"1,keyasint"`
-	Keys    []ReportedKey `cbor:"2,keyasint,omitempty"`
-	Failed  uint32        `cbor:"3,keyasint,omitempty"`
-	Sources []MailSource  `cbor:"4,keyasint,omitempty"`
+	Domain  ID              `cbor:"1,keyasint"`
+	Keys    []ReportedKey   `cbor:"2,keyasint,omitempty"`
+	Failed  uint32          `cbor:"3,keyasint,omitempty"`
+	Sources []FailureSource `cbor:"4,keyasint,omitempty"`
 }
 
 // ReportedKey is what a report says of one key.
@@ -94,7 +94,7 @@ type ReportedKey struct {
 	Passed uint32 `cbor:"2,keyasint,omitempty"`
 	Failed uint32 `cbor:"3,keyasint,omitempty"`
 	// Others failed too, and came from servers that are not the platform's: mailing lists change messages, and anybody can make up a signature.
-	Others uint32 `cbor:"4,keyasint,omitempty"`
+	FailedElsewhere uint32 `cbor:"4,keyasint,omitempty"`
 	// Verdict is what Passed and Failed mean.
 	Verdict Verdict `cbor:"5,keyasint,omitempty"`
 }
@@ -104,35 +104,35 @@ type Verdict uint8
 
 // The higher, the better.
 const (
-	Unclear  Verdict = iota
-	Fails            // far too much of it
-	Improves         // most passes: this ends a failure
-	Passes           // nearly all: if mail fails there later, that is news
+	VerdictUnclear       Verdict = iota
+	VerdictFailing               // far too much of it
+	VerdictMostlyPassing         // most passes: this ends a failure
+	VerdictPassing               // nearly all: if mail fails there later, that is news
 )
 
-func (CountReport) Code() apply.Code { return 57 }
+func (RecordDMARCReport) Code() apply.Code { return 57 }
 
 // countReport leaves out domains that ended since, and keys that are gone.
-func (w domainRules) countReport(c CountReport) Result {
+func (w domainRules) countReport(c RecordDMARCReport) Result {
 	if c.Begin < 0 || c.End < c.Begin || c.End > w.time+oneDay {
 		return refused(apply.Invalid("end", "the report is about a time to come, or ends before it begins"))
 	}
 	if len(c.Domains) > MaxReportDomains || slices.ContainsFunc(c.Domains, func(d ReportedDomain) bool { return !d.sound() }) {
-		return refused(apply.Invalid("domains", "a report about %d domains, at most %d, and each with at most %d servers", len(c.Domains), MaxReportDomains, MaxMailSources))
+		return refused(apply.Invalid("domains", "a report about %d domains, at most %d, and each with at most %d servers", len(c.Domains), MaxReportDomains, MaxFailureSources))
 	}
 	// Without a number, the bit is 0: Go shifts it out.
 	reported, result := opinion{report: &c, bit: 1 << (c.Receiver - 1)}, same
 	for i := range c.Domains {
 		old, ok := w.find(c.Domains[i].Domain)
-		if !ok || c.End < w.time-ReportCounts {
+		if !ok || c.End < w.time-MaxReportAge {
 			continue
 		}
 		d, ring := *old, old.Ring()
 		reported.domain = &c.Domains[i]
-		if !d.Mail.count(&c, reported.domain, ring, w.time) {
+		if !d.DMARCTotals.count(&c, reported.domain, ring, w.time) {
 			continue
 		}
-		fails := d.Mail.addReport(&reported, ring)
+		fails := d.DMARCTotals.addReport(&reported, ring)
 		w.store(old, &d)
 		w.tellMail(&d, &reported, fails)
 		result = done
@@ -141,20 +141,20 @@ func (w domainRules) countReport(c CountReport) Result {
 }
 
 func (d *ReportedDomain) sound() bool {
-	return len(d.Sources) <= MaxMailSources && !slices.ContainsFunc(d.Sources, func(s MailSource) bool { return !s.Address.IsValid() || s.Address.Zone() != "" })
+	return len(d.Sources) <= MaxFailureSources && !slices.ContainsFunc(d.Sources, func(s FailureSource) bool { return !s.Address.IsValid() || s.Address.Zone() != "" })
 }
 
 // count adds what a report says. False: the report counts already.
-func (m *Mail) count(c *CountReport, reported *ReportedDomain, ring keys.Ring, now int64) bool {
+func (m *DMARCTotals) count(c *RecordDMARCReport, reported *ReportedDomain, ring keys.Ring, now int64) bool {
 	if !m.remember(c, now) {
 		return false
 	}
-	m.Until = max(m.Until, dayOf(c.End))
-	all := make([]KeyMail, 0, len(m.Keys)+len(reported.Keys))
+	m.LastReportDay = max(m.LastReportDay, dayOf(c.End))
+	all := make([]KeyTotals, 0, len(m.Keys)+len(reported.Keys))
 	for i := range ring.Keys {
 		k := &ring.Keys[i]
-		sum := KeyMail{Key: k.ID}
-		if at, ok := slices.BinarySearchFunc(m.Keys, k.ID, func(s KeyMail, id uint32) int { return cmp.Compare(s.Key, id) }); ok {
+		sum := KeyTotals{Key: k.ID}
+		if at, ok := slices.BinarySearchFunc(m.Keys, k.ID, func(s KeyTotals, id uint32) int { return cmp.Compare(s.Key, id) }); ok {
 			sum = m.Keys[at]
 		}
 		for _, more := range reported.Keys {
@@ -166,21 +166,21 @@ func (m *Mail) count(c *CountReport, reported *ReportedDomain, ring keys.Ring, n
 			all = append(all, sum)
 		}
 	}
-	slices.SortFunc(all, func(a, b KeyMail) int { return cmp.Compare(a.Key, b.Key) })
+	slices.SortFunc(all, func(a, b KeyTotals) int { return cmp.Compare(a.Key, b.Key) })
 	m.Keys = all
 	m.countFailed(reported, dayOf(c.Begin), now)
 	return true
 }
 
-func (s *KeyMail) add(more ReportedKey, since int64) {
-	s.Passed, s.Failed = plus(s.Passed, more.Passed), plus(s.Failed, plus(more.Failed, more.Others))
+func (s *KeyTotals) add(more ReportedKey, since int64) {
+	s.Passed, s.Failed = plus(s.Passed, more.Passed), plus(s.Failed, plus(more.Failed, more.FailedElsewhere))
 	if s.Since == 0 || since < s.Since {
 		s.Since = since
 	}
 }
 
 // countFailed adds messages that did not pass. A server that is smaller than the largest few is forgotten.
-func (m *Mail) countFailed(reported *ReportedDomain, since, now int64) {
+func (m *DMARCTotals) countFailed(reported *ReportedDomain, since, now int64) {
 	if m.FailedSince < now-failedFor {
 		m.Failed, m.FailedSince, m.Sources = 0, 0, nil
 	}
@@ -193,33 +193,33 @@ func (m *Mail) countFailed(reported *ReportedDomain, since, now int64) {
 	m.Failed = plus(m.Failed, reported.Failed)
 	sources := slices.Clone(m.Sources)
 	for _, more := range reported.Sources {
-		at := slices.IndexFunc(sources, func(s MailSource) bool { return s.Address == more.Address })
+		at := slices.IndexFunc(sources, func(s FailureSource) bool { return s.Address == more.Address })
 		if at < 0 {
 			sources = append(sources, more)
 		} else {
 			sources[at].Failed = plus(sources[at].Failed, more.Failed)
 		}
 	}
-	m.Sources = LargestSources(sources)
+	m.Sources = TopFailureSources(sources)
 }
 
 // LargestSources are those that a sum keeps, the largest first. It changes the list.
-func LargestSources(list []MailSource) []MailSource {
-	slices.SortFunc(list, func(a, b MailSource) int {
+func TopFailureSources(list []FailureSource) []FailureSource {
+	slices.SortFunc(list, func(a, b FailureSource) int {
 		return cmp.Or(cmp.Compare(b.Failed, a.Failed), a.Address.Compare(b.Address))
 	})
-	return list[:min(len(list), MaxMailSources)]
+	return list[:min(len(list), MaxFailureSources)]
 }
 
 // remember notes a report, and forgets those that are too old to come again. False: it was noted before.
-func (m *Mail) remember(c *CountReport, now int64) bool {
-	last, tomorrow := m.Until/oneDay, now/oneDay+1 // a report may end tomorrow, by the clock of its receiver
-	hash := c.Report<<3 | uint32(c.End/oneDay)&7
+func (m *DMARCTotals) remember(c *RecordDMARCReport, now int64) bool {
+	last, tomorrow := m.LastReportDay/oneDay, now/oneDay+1 // a report may end tomorrow, by the clock of its receiver
+	hash := c.ReportHash<<3 | uint32(c.End/oneDay)&7
 	one := string([]byte{byte(hash >> 16), byte(hash >> 8), byte(hash)})
 	kept := make([]byte, 0, len(m.counted)+countedSize)
 	for all := m.counted; all != ""; all = all[countedSize:] {
 		day := last - (last-int64(all[countedSize-1]))&7 // none was older than a week when the last one came
-		if tomorrow-day > ReportCounts/oneDay+1 {
+		if tomorrow-day > MaxReportAge/oneDay+1 {
 			continue
 		}
 		if all[:countedSize] == one {
@@ -233,13 +233,13 @@ func (m *Mail) remember(c *CountReport, now int64) bool {
 }
 
 // HasReport says whether a report counts already for all domains in it.
-func (m Machine) HasReport(c *CountReport) bool {
+func (m State) HasReport(c *RecordDMARCReport) bool {
 	return !slices.ContainsFunc(c.Domains, func(reported ReportedDomain) bool {
 		d, ok := m.Domain(reported.Domain)
 		if !ok {
 			return false
 		}
-		mail := d.Mail
+		mail := d.DMARCTotals
 		return mail.remember(c, m.Time())
 	})
 }
@@ -251,32 +251,32 @@ func plus(a, b uint32) uint32 { return a + min(b, math.MaxUint32-a) }
 
 // mail is the last part of a record.
 func (d *Domain) mail(c *codec) {
-	m := &d.Mail
-	if c.day(&m.Until); m.Until == 0 {
+	m := &d.DMARCTotals
+	if c.day(&m.LastReportDay); m.LastReportDay == 0 {
 		return
 	}
 	all := sized(c, &m.Keys)
 	for i := range all {
 		k := &all[i]
 		c.uint32(&k.Key)
-		c.before(m.Until, &k.Since)
+		c.before(m.LastReportDay, &k.Since)
 		c.uint32(&k.Passed)
 		c.uint32(&k.Failed)
 	}
 	if c.uint32(&m.Failed); m.Failed > 0 {
-		c.before(m.Until, &m.FailedSince)
+		c.before(m.LastReportDay, &m.FailedSince)
 		sources := sized(c, &m.Sources)
 		for i := range sources {
 			c.address(&sources[i].Address)
 			c.uint32(&sources[i].Failed)
 		}
 	}
-	c.uint32(&m.Passes)
+	c.uint32(&m.PassedReceivers)
 	c.uint32(&m.LastFailedKey)
-	if c.uint32(&m.Fails); m.Fails != 0 {
-		c.uint32(&m.FailsKey)
-		c.before(m.Until, &m.FailsSince)
-		c.before(m.Until, &m.FailsUntil)
+	if c.uint32(&m.FailingReceivers); m.FailingReceivers != 0 {
+		c.uint32(&m.FailingKey)
+		c.before(m.LastReportDay, &m.FailingSince)
+		c.before(m.LastReportDay, &m.LastFailingDay)
 	}
 	c.text(&m.counted)
 }
@@ -308,13 +308,13 @@ func (c *codec) address(a *netip.Addr) {
 
 // soundMail says whether a domain's sums could have been made.
 func (d *Domain) soundMail() bool {
-	m := &d.Mail
+	m := &d.DMARCTotals
 	for i, k := range m.Keys {
 		if k.Since <= 0 || i > 0 && m.Keys[i-1].Key >= k.Key {
 			return false
 		}
 	}
-	valid := !slices.ContainsFunc(m.Sources, func(s MailSource) bool { return !s.Address.IsValid() })
-	valid = valid && m.FailedSince >= 0 && m.FailsSince >= 0 && m.FailsUntil >= 0
-	return valid && len(m.Sources) <= MaxMailSources && len(m.counted)%countedSize == 0 && len(m.counted) <= maxCounted*countedSize
+	valid := !slices.ContainsFunc(m.Sources, func(s FailureSource) bool { return !s.Address.IsValid() })
+	valid = valid && m.FailedSince >= 0 && m.FailingSince >= 0 && m.LastFailingDay >= 0
+	return valid && len(m.Sources) <= MaxFailureSources && len(m.counted)%countedSize == 0 && len(m.counted) <= maxCounted*countedSize
 }

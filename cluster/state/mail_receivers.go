@@ -22,7 +22,7 @@ const (
 
 // opinion is what a receiver says of a domain.
 type opinion struct {
-	report *CountReport
+	report *RecordDMARCReport
 	domain *ReportedDomain
 	bit    uint32 // that of a large receiver; 0: it is another one
 }
@@ -39,37 +39,37 @@ func (o *opinion) of(key uint32) ReportedKey {
 
 // addReport takes what a receiver says of the keys. fails is the key of an event; zero: there is nothing to tell. If a message has signatures of two
 // keys, one that passes is enough: some receivers cannot verify Ed25519.
-func (m *Mail) addReport(reported *opinion, ring keys.Ring) (fails keys.Key) {
+func (m *DMARCTotals) addReport(reported *opinion, ring keys.Ring) (fails keys.Key) {
 	day, passes := dayOf(reported.report.End), false
-	if m.FailsUntil < day-failsFor {
-		m.Fails = 0
+	if m.LastFailingDay < day-failsFor {
+		m.FailingReceivers = 0
 	}
 	for _, k := range ring.Keys {
 		v := reported.of(k.ID).Verdict
-		if v == Passes {
-			m.Passes |= reported.bit
+		if v == VerdictPassing {
+			m.PassedReceivers |= reported.bit
 		}
-		if k.Stage != keys.Active && (m.Fails == 0 || k.ID != m.FailsKey) { // of the key before, reports come for some days
+		if k.Stage != keys.Active && (m.FailingReceivers == 0 || k.ID != m.FailingKey) { // of the key before, reports come for some days
 			continue
 		}
-		passes = passes || k.Stage == keys.Active && v >= Improves
-		if v == Fails && k.ID > fails.ID {
+		passes = passes || k.Stage == keys.Active && v >= VerdictMostlyPassing
+		if v == VerdictFailing && k.ID > fails.ID {
 			fails = k
 		}
 	}
-	if passes || fails.ID == 0 || m.Passes&reported.bit == 0 {
-		if day > m.FailsUntil { // a receiver may send several reports of one day, about several names
-			m.Fails &^= reported.bit
+	if passes || fails.ID == 0 || m.PassedReceivers&reported.bit == 0 {
+		if day > m.LastFailingDay { // a receiver may send several reports of one day, about several names
+			m.FailingReceivers &^= reported.bit
 		}
-		if m.Fails == 0 {
-			m.FailsKey, m.FailsSince, m.FailsUntil = 0, 0, 0
+		if m.FailingReceivers == 0 {
+			m.FailingKey, m.FailingSince, m.LastFailingDay = 0, 0, 0
 		}
 		return keys.Key{}
 	}
-	if m.Fails == 0 || m.Fails&reported.bit == 0 && m.FailsSince < dayOf(fails.ActivatedAt) { // what failed before was another key
-		m.FailsSince = day
+	if m.FailingReceivers == 0 || m.FailingReceivers&reported.bit == 0 && m.FailingSince < dayOf(fails.ActivatedAt) { // what failed before was another key
+		m.FailingSince = day
 	}
-	m.Fails, m.FailsKey, m.FailsUntil = m.Fails|reported.bit, fails.ID, max(m.FailsUntil, day)
+	m.FailingReceivers, m.FailingKey, m.LastFailingDay = m.FailingReceivers|reported.bit, fails.ID, max(m.LastFailingDay, day)
 	if fails.ID <= m.LastFailedKey {
 		return keys.Key{}
 	}
@@ -79,25 +79,25 @@ func (m *Mail) addReport(reported *opinion, ring keys.Ring) (fails keys.Key) {
 
 // mailFails is the key with which the domain's mail fails, if that key still signs.
 func (d *Domain) mailFails() (key keys.Key, ok bool) {
-	if d.Mail.Fails == 0 {
+	if d.DMARCTotals.FailingReceivers == 0 {
 		return key, false
 	}
-	key, _ = d.Ring().ByID(d.Mail.FailsKey)
+	key, _ = d.Ring().KeyByID(d.DMARCTotals.FailingKey)
 	return key, key.Stage == keys.Active
 }
 
 // failsNew says whether mail fails since the key is new: it did not fail with the key before.
-func (m *Mail) failsNew(k keys.Key) bool {
-	return m.FailsSince >= dayOf(k.ActivatedAt) && m.FailsSince < k.ActivatedAt+newKeyFor
+func (m *DMARCTotals) failsNew(k keys.Key) bool {
+	return m.FailingSince >= dayOf(k.ActivatedAt) && m.FailingSince < k.ActivatedAt+newKeyFor
 }
 
 // MailFails is the key with which a domain's mail fails, and whether it fails since the key is new. False: no mail fails.
-func (m Machine) MailFails(d *Domain) (key keys.Key, isNew, ok bool) {
+func (m State) FailingKey(d *Domain) (key keys.Key, isNew, ok bool) {
 	key, ok = d.mailFails()
-	if !ok || d.Mail.FailsUntil < dayOf(m.Time())-failsFor {
+	if !ok || d.DMARCTotals.LastFailingDay < dayOf(m.Time())-failsFor {
 		return keys.Key{}, false, false
 	}
-	return key, d.Mail.failsNew(key), true
+	return key, d.DMARCTotals.failsNew(key), true
 }
 
 // The index of domains whose mail fails has each twice: by ID, and by whether the key is new and the last day of which a report said it.
@@ -114,19 +114,19 @@ func (d *Domain) failing() []string {
 		return nil
 	}
 	kind := failsOld
-	if d.Mail.failsNew(key) {
+	if d.DMARCTotals.failsNew(key) {
 		kind = failsNew
 	}
-	return []string{failsByID, failsKey(kind, d.Mail.FailsUntil)}
+	return []string{failsByID, failsKey(kind, d.DMARCTotals.LastFailingDay)}
 }
 
 // WhoseMailFails walks the domains whose mail fails in order of ID, from an ID on. Those of which no report said it for failsFor are among them.
-func (m Machine) WhoseMailFails(from ID) iter.Seq[*Domain] {
+func (m State) DomainsWithFailingMail(from ID) iter.Seq[*Domain] {
 	return m.listed(&m.tables().indexes[byFailing], failsByID, from)
 }
 
 // CountMailFails is how many domains' mail fails, since their key is new or not, and most if there are more.
-func (m Machine) CountMailFails(isNew bool, most int) (n int) {
+func (m State) CountFailingMail(isNew bool, most int) (n int) {
 	kind := failsOld
 	if isNew {
 		kind = failsNew
@@ -145,11 +145,11 @@ func (w *writer) tellMail(d *Domain, reported *opinion, k keys.Key) {
 	if k.ID == 0 {
 		return
 	}
-	sum, f := reported.of(k.ID), apply.NewFacts()
-	f.Text("selector", d.Selector(k))
-	f.Flag("new_key", d.Mail.failsNew(k))
-	f.Text("receiver", plain(reported.report.Sender, maxSender))
-	f.Number("passed", int64(sum.Passed))
-	f.Number("failed", int64(sum.Failed))
+	sum, f := reported.of(k.ID), apply.NewEventData()
+	f.AddString("selector", d.Selector(k))
+	f.AddBool("new_key", d.DMARCTotals.failsNew(k))
+	f.AddString("receiver", plain(reported.report.Sender, maxSender))
+	f.AddInt("passed", int64(sum.Passed))
+	f.AddInt("failed", int64(sum.Failed))
 	w.tellOf("domain.mail_fails", d, f)
 }

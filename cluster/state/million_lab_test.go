@@ -31,13 +31,13 @@ const (
 )
 
 // labMaterial is key material of production size that signs nothing.
-func labMaterial(random *rand.ChaCha8, ring keys.RingMode, id uint32) keys.Material {
+func labMaterial(random *rand.ChaCha8, ring keys.SelectorMode, id uint32) keys.Material {
 	public, sealed := make([]byte, 294), make([]byte, 128+keys.SealedOverhead)
 	_, _ = random.Read(public)
 	_, _ = random.Read(sealed)
 	binary.BigEndian.PutUint16(sealed, 1) // one version for all, as in a cluster
 	m := keys.Material{Algorithm: keys.RSA2048, ID: id, Sealed: sealed, Payload: "v=DKIM1; k=rsa; p=" + base64.StdEncoding.EncodeToString(public)}
-	if ring == keys.Minted {
+	if ring == keys.UniqueSelectors {
 		m.Selector = fmt.Sprintf("2601-%s", ID(public[:16]).String()[:6])
 	}
 	return m
@@ -47,11 +47,11 @@ func labMaterial(random *rand.ChaCha8, ring keys.RingMode, id uint32) keys.Mater
 func labDomain(t testing.TB, w *writer, random *rand.ChaCha8, n int) (*Domain, keys.Ring) {
 	var id ID
 	_, _ = random.Read(id[:])
-	c := AddDomain{ID: id, Tenant: fmt.Sprintf("tenant-%d", n%10_000), Pool: "default", Mode: zone.CNAME}
+	c := AddDomain{ID: id, Tenant: fmt.Sprintf("tenant-%d", n%10_000), Pool: "default", Mode: zone.ModeCNAME}
 	registered := name(fmt.Sprintf("customer-%d.test", n))
-	c.Name, c.Registrable = registered, registered
+	c.Name, c.RegisteredDomain = registered, registered
 	if n >= millionCNAME {
-		c.Mode, c.Name = zone.Delegated, name(fmt.Sprintf("send.customer-%d.test", n))
+		c.Mode, c.Name = zone.ModeDelegated, name(fmt.Sprintf("send.customer-%d.test", n))
 	}
 	mode := (&Domain{Mode: c.Mode}).ringMode()
 	c.Active = []keys.Material{labMaterial(random, mode, 1)}
@@ -60,21 +60,21 @@ func labDomain(t testing.TB, w *writer, random *rand.ChaCha8, n int) (*Domain, k
 	if r != nil {
 		t.Fatal(r)
 	}
-	ring, err := keys.Start(mode, keys.JitterOf(id[:]), start, c.Active, c.Standby)
+	ring, err := keys.NewRing(mode, keys.JitterForID(id[:]), start, c.Active, c.Standby)
 	third := labMaterial(random, mode, 3)
-	for i, s := range []keys.Step{{Kind: keys.StepConfirm, Key: 2}, {Kind: keys.StepActivate, Key: 2}, {Kind: keys.StepPublish}} {
+	for i, s := range []keys.Step{{Kind: keys.StepConfirm, KeyID: 2}, {Kind: keys.StepActivate, KeyID: 2}, {Kind: keys.StepPublish}} {
 		var m *keys.Material
 		if s.Algorithm = keys.RSA2048; s.Kind == keys.StepPublish {
 			m = &third
 		}
 		if err == nil {
-			ring, err = ring.Take(s, start+int64(i)+1, keys.DefaultPolicy(), m)
+			ring, err = ring.ApplyStep(s, start+int64(i)+1, keys.DefaultPolicy(), m)
 		}
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	if d.Branch, err = w.render(d, ring); err != nil {
+	if d.Answers, err = w.render(d, ring); err != nil {
 		t.Fatal(err)
 	}
 	return d, ring
@@ -88,7 +88,7 @@ func TestMillionDomains(t *testing.T) {
 	defer runtime.UnlockOSThread()
 	debug.SetGCPercent(gcPercent)
 	base := newWorld(t)
-	base.must(SetSettings{Settings: Settings{ClusterID: "test", VerificationOff: true}})
+	base.must(SetSettings{Settings: Settings{ClusterID: "test", VerificationDisabled: true}})
 	w := &writer{tables: base.m.tables().fork()}
 	for n := range 10_000 {
 		w.entry = Entry{At: start}
@@ -96,9 +96,9 @@ func TestMillionDomains(t *testing.T) {
 	}
 	random := rand.NewChaCha8([32]byte{1})
 	began := time.Now()
-	tree := zone.NewTree()
-	m := Machine{t: w.tables}
-	published := Machine{}
+	tree := zone.NewIndex()
+	m := State{t: w.tables}
+	published := State{}
 	var branchBytes, metaBytes int
 	for n := range millionCNAME + millionDelegated {
 		d, ring := labDomain(t, w, random, n)
@@ -106,7 +106,7 @@ func TestMillionDomains(t *testing.T) {
 		w.put(nil, d, ring)
 		if n%10_000 == 9_999 {
 			e := tree.Edit()
-			m = Machine{t: w.tables}
+			m = State{t: w.tables}
 			if published.t == nil {
 				m.PublishAll(e)
 			} else {
@@ -124,7 +124,7 @@ func TestMillionDomains(t *testing.T) {
 	})
 	count := m.DomainCount()
 	t.Logf("built and published %d domains in %s; a branch has %d bytes, a record %d", count, time.Since(began).Round(time.Second), branchBytes/count, metaBytes/count)
-	w, published = nil, Machine{}
+	w, published = nil, State{}
 	report(t, "at rest, garbage returned to the system", true)
 
 	debug.SetGCPercent(-1)
@@ -138,7 +138,7 @@ func TestMillionDomains(t *testing.T) {
 }
 
 // idFrom draws a domain's ID.
-func idFrom(m Machine, random *rand.Rand) ID {
+func idFrom(m State, random *rand.Rand) ID {
 	var from ID
 	binary.BigEndian.PutUint64(from[:], random.Uint64())
 	for d := range m.Domains(from) {
@@ -148,7 +148,7 @@ func idFrom(m Machine, random *rand.Rand) ID {
 }
 
 // changes measures Apply, Publish and Commit of one command each.
-func changes(t *testing.T, m Machine, tree *zone.Tree, many int, when string) Machine {
+func changes(t *testing.T, m State, tree *zone.Index, many int, when string) State {
 	runtime.GC()
 	random := rand.New(rand.NewPCG(1, 2))
 	var took [3]time.Duration
@@ -163,7 +163,7 @@ func changes(t *testing.T, m Machine, tree *zone.Tree, many int, when string) Ma
 			labels := map[string]string{"change": fmt.Sprint(m.Index())}
 			c = PatchDomain{ID: id, Labels: &labels}
 		case 1:
-			c = StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, Key: 3}}
+			c = StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 3}}
 		case 2:
 			policy := fmt.Sprintf("v=DMARC1; p=none; x=%d", m.Index())
 			c = PatchDomain{ID: id, DMARC: &policy}
@@ -174,8 +174,8 @@ func changes(t *testing.T, m Machine, tree *zone.Tree, many int, when string) Ma
 		next.Publish(e, m, delta)
 		e.Commit()
 		d := cpuTime(t) - began
-		if results[0].Refusal != nil {
-			t.Fatal(results[0].Refusal)
+		if results[0].Rejection != nil {
+			t.Fatal(results[0].Rejection)
 		}
 		took[kind] += d
 		counts[kind]++
@@ -206,7 +206,7 @@ func changes(t *testing.T, m Machine, tree *zone.Tree, many int, when string) Ma
 }
 
 // lookups measures answers out of the tree, message to message.
-func lookups(t *testing.T, m Machine, tree *zone.Tree) {
+func lookups(t *testing.T, m State, tree *zone.Index) {
 	const many = 200_000
 	random := rand.New(rand.NewPCG(3, 4))
 	questions := make([][]byte, many)
@@ -249,7 +249,7 @@ func cpuTime(t testing.TB) time.Duration {
 }
 
 // snapshotOf measures a snapshot and the way back.
-func snapshotOf(t *testing.T, m Machine) {
+func snapshotOf(t *testing.T, m State) {
 	path := t.TempDir() + "/snapshot"
 	f, err := os.Create(path)
 	if err != nil {
@@ -264,13 +264,13 @@ func snapshotOf(t *testing.T, m Machine) {
 	report(t, "after writing the snapshot", false)
 	_, _ = f.Seek(0, 0)
 	began = time.Now()
-	again, err := LoadSnapshot(f, Machine{})
+	again, err := LoadSnapshot(f, State{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Logf("loaded in %s", time.Since(began).Round(time.Millisecond))
 	began = time.Now()
-	tree := zone.NewTree()
+	tree := zone.NewIndex()
 	e := tree.Edit()
 	again.PublishAll(e)
 	e.Commit()

@@ -39,13 +39,13 @@ func TestMillionSums(t *testing.T) {
 	sizeOf(t, "without sums", w.tables)
 	mail := usualMail(t)
 	var all []ID
-	for d := range (Machine{t: w.tables}).Domains(ID{}) {
+	for d := range (State{t: w.tables}).Domains(ID{}) {
 		all = append(all, d.ID)
 	}
 	for n, id := range all {
 		old, _ := w.find(id)
 		d := *old
-		d.Mail = mail
+		d.DMARCTotals = mail
 		w.store(old, &d)
 		w = next(w, n)
 	}
@@ -61,19 +61,19 @@ func next(w *writer, n int) *writer {
 }
 
 // usualMail is the sum of a domain with two reports a day, two keys, and some forged mail.
-func usualMail(t *testing.T) Mail {
+func usualMail(t *testing.T) DMARCTotals {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	for n := range uint32(40) {
 		c := w.mailReport(n*7919, tok(1), 5000, 20)
 		c.Domains[0].Keys = append(c.Domains[0].Keys, ReportedKey{Key: 2, Passed: 5000, Failed: 20})
 		if n%10 == 0 {
-			c.Domains[0].Failed, c.Domains[0].Sources = 7, []MailSource{{netip.AddrFrom4([4]byte{203, 0, 113, byte(n)}), 7}}
+			c.Domains[0].Failed, c.Domains[0].Sources = 7, []FailureSource{{netip.AddrFrom4([4]byte{203, 0, 113, byte(n)}), 7}}
 		}
 		w.must(c)
 		w.later(day / 2)
 	}
-	return w.domain(tok(1)).Mail
+	return w.domain(tok(1)).DMARCTotals
 }
 
 // sizeOf says what a machine takes in memory and as a snapshot, and how long a node needs to load that.
@@ -88,7 +88,7 @@ func sizeOf(t *testing.T, what string, tables *tables) {
 		t.Fatal(err)
 	}
 	defer file.Close()
-	if err := (Machine{t: tables}).WriteSnapshot(file); err != nil {
+	if err := (State{t: tables}).WriteSnapshot(file); err != nil {
 		t.Fatal(err)
 	}
 	size, _ := file.Seek(0, 1)
@@ -96,7 +96,7 @@ func sizeOf(t *testing.T, what string, tables *tables) {
 		t.Fatal(err)
 	}
 	cpu, began := cpuOfAll(t), time.Now()
-	m, err := LoadSnapshot(bufio.NewReader(file), Machine{})
+	m, err := LoadSnapshot(bufio.NewReader(file), State{})
 	if err != nil {
 		t.Fatal(err)
 	}

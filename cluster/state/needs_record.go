@@ -13,31 +13,31 @@ const noticeShare = 3
 // needsRecord says whether a verified domain's next key waits for its customer. In other states, the domain
 // itself does.
 func (d *Domain) needsRecord(ring keys.Ring) bool {
-	return d.State == Verified && len(d.Awaited(ring)) > 0
+	return d.State == DomainVerified && len(d.AwaitedRecords(ring)) > 0
 }
 
 // WantsRecord says whether the customer should add a record for the next key by now. ring and p are the domain's.
-func (d *Domain) WantsRecord(ring keys.Ring, p keys.Policy, at int64) bool {
+func (d *Domain) IsRecordDue(ring keys.Ring, p keys.Policy, at int64) bool {
 	soon := func(a keys.Algorithm) bool {
-		return ring.NeedsRecord(a) && ring.DueAt(a, p)-int64(p.Period.Seconds())/noticeShare <= at
+		return ring.NeedsCustomerRecord(a) && ring.RotationDueAt(a, p)-int64(p.Period.Seconds())/noticeShare <= at
 	}
 	return slices.ContainsFunc(d.Algorithms, soon) && d.needsRecord(ring)
 }
 
 // AsksForRecord says whether the next DNS check of a domain has its platform told that the customer should add a record. Time
 // alone can bring that about.
-func (m Machine) AsksForRecord(d *Domain, at int64) bool {
-	return d.RecordWantedAt == 0 && d.WantsRecord(d.Ring(), m.Policy(d), at)
+func (m State) NeedsRecordReminder(d *Domain, at int64) bool {
+	return d.RecordRequestedAt == 0 && d.IsRecordDue(d.Ring(), m.Policy(d), at)
 }
 
 // wantRecord notes since when the customer should add a record for the next key, and says whether that begins.
 func (w *writer) wantRecord(old, d *Domain, was, ring keys.Ring) (begins bool) {
-	wants := d.WantsRecord(ring, w.policy(d), w.time)
-	begins = wants && d.RecordWantedAt == 0
+	wants := d.IsRecordDue(ring, w.policy(d), w.time)
+	begins = wants && d.RecordRequestedAt == 0
 	if begins {
-		d.RecordWantedAt = w.time
+		d.RecordRequestedAt = w.time
 	} else if !wants {
-		d.RecordWantedAt = 0
+		d.RecordRequestedAt = 0
 	}
 	return begins
 }
@@ -55,13 +55,13 @@ func (w *writer) remind(old *Domain) bool {
 
 // tellNeedsRecord tells that a domain's next key waits for its customer.
 func (w *writer) tellNeedsRecord(d *Domain, ring keys.Ring) {
-	names := Owners(d.Awaited(ring))
+	names := OwnerNames(d.AwaitedRecords(ring))
 	for _, a := range d.Algorithms {
-		if ring.NeedsRecord(a) {
-			k, _ := ring.Active(a)
+		if ring.NeedsCustomerRecord(a) {
+			k, _ := ring.ActiveKey(a)
 			k.Algorithm = a
 			f := w.factsOfKey("key.needs_record", d, k)
-			f.Texts("missing", names)
+			f.AddStrings("missing", names)
 			w.tellOf("key.needs_record", d, f)
 			return
 		}

@@ -12,27 +12,27 @@ import (
 // they began to wait. So the leader finds them, and the oldest one, at the same cost in any fleet.
 
 // Waiting is a domain that waits for its customer's records, since a time.
-type Waiting struct {
+type WaitingDomain struct {
 	Domain ID
 	Since  int64
 }
 
 // Waiting walks the pending and lost domains, those that wait longest first, from one of them on. Its ID may be zero.
-func (m Machine) Waiting(from Waiting) iter.Seq[Waiting] {
-	return func(yield func(Waiting) bool) {
+func (m State) WaitingDomains(from WaitingDomain) iter.Seq[WaitingDomain] {
+	return func(yield func(WaitingDomain) bool) {
 		m.tables().indexes[byWait].Ascend(dueKey(max(from.Since, 0), from.Domain), func(key string, _ struct{}) bool {
-			return yield(Waiting{Domain: idOf(key[8:]), Since: int64(binary.BigEndian.Uint64([]byte(key[:8])))})
+			return yield(WaitingDomain{Domain: idOf(key[8:]), Since: int64(binary.BigEndian.Uint64([]byte(key[:8])))})
 		})
 	}
 }
 
 // WaitsSince is since when a domain waits for its customer's records; 0 for any other, and nil.
-func (d *Domain) WaitsSince() (since int64) {
+func (d *Domain) WaitingSince() (since int64) {
 	switch {
 	case d == nil:
-	case d.State == Pending:
-		return max(1, d.GoneAt-pendingFor)
-	case d.State == Lost:
+	case d.State == DomainPending:
+		return max(1, d.DeleteAt-pendingFor)
+	case d.State == DomainLost:
 		since = d.CreatedAt // after a restore, nobody knows more
 		for _, s := range d.proofs() {
 			since = max(since, s.Since)
@@ -42,14 +42,14 @@ func (d *Domain) WaitsSince() (since int64) {
 }
 
 // Delegated are the domains that an NS set names: T.nsN.P for a platform zone P.
-func (m Machine) Delegated(ns []zone.Name) []ID {
+func (m State) IDsInNSRecords(ns []zone.Name) []ID {
 	var seen []ID
 	for _, n := range ns {
-		id, err := ParseID(n.Label())
+		id, err := ParseID(n.FirstLabel())
 		if err != nil || slices.Contains(seen, id) {
 			continue
 		}
-		if _, ours := m.Zones().Platform(n.Parent().Parent()); ours {
+		if _, ours := m.PlatformConfig().ZoneByApex(n.Parent().Parent()); ours {
 			seen = append(seen, id)
 		}
 	}

@@ -18,7 +18,7 @@ const usualRing, usualMeta = 768, 256
 // again from a snapshot is the branch that was.
 func (d *Domain) plan(tenant, pool uint32, ring keys.Ring) (zone.Plan, error) {
 	p := d.planWithoutKeys(tenant, pool)
-	p.Attachment = ring.Append(make([]byte, 0, usualRing))
+	p.Attachment = ring.AppendEncoded(make([]byte, 0, usualRing))
 	records := ring.Records(d.Algorithms)
 	p.Keys = make([]zone.KeyRecord, 0, len(records))
 	for _, r := range records {
@@ -27,10 +27,10 @@ func (d *Domain) plan(tenant, pool uint32, ring keys.Ring) (zone.Plan, error) {
 			return zone.Plan{}, err
 		}
 		ttl := uint32(zone.TTLKey)
-		if r.Short {
+		if r.ShortTTL {
 			ttl = zone.TTLKeyShort
 		}
-		p.Keys = append(p.Keys, zone.KeyRecord{Owner: owner, TTL: ttl, Payload: r.Payload, Counted: r.Counted})
+		p.Keys = append(p.Keys, zone.KeyRecord{Owner: owner, TTL: ttl, Payload: r.Payload, CountQueries: r.CountQueries})
 	}
 	return p, nil
 }
@@ -43,8 +43,8 @@ func (d *Domain) planWithoutKeys(tenant, pool uint32) zone.Plan {
 		Serial: d.Serial,
 		DMARC:  d.DMARC,
 	}
-	if d.Mode == zone.Delegated {
-		p.Zone, p.Servers, p.Proven, p.Records = d.Name, d.Servers, d.ProvenAt != 0, d.Records
+	if d.Mode == zone.ModeDelegated {
+		p.Zone, p.Servers, p.Proven, p.Records = d.Name, d.Servers, d.VerifiedAt != 0, d.Records
 		if d.DMARC != "" {
 			p.Targets.DMARC = d.policyTarget()
 		}
@@ -56,7 +56,7 @@ func (d *Domain) planWithoutKeys(tenant, pool uint32) zone.Plan {
 
 // keyOwner is the name at which DNS answers for a selector of the ring.
 func (d *Domain) keyOwner(selector string) (zone.Name, error) {
-	if d.Mode == zone.Delegated {
+	if d.Mode == zone.ModeDelegated {
 		if !strings.Contains(selector, ".") {
 			return d.Name.Child(selector, "_domainkey")
 		}
@@ -73,20 +73,20 @@ func (d *Domain) keyOwner(selector string) (zone.Name, error) {
 func (d *Domain) KeyName(k keys.Key) (zone.Name, error) { return d.keyOwner(k.Selector) }
 
 // ringMode is how selectors are named in a domain's mode.
-func (d *Domain) ringMode() keys.RingMode {
-	if d.Mode == zone.CNAME {
-		return keys.Slots
+func (d *Domain) ringMode() keys.SelectorMode {
+	if d.Mode == zone.ModeCNAME {
+		return keys.FixedSlots
 	}
-	return keys.Minted
+	return keys.UniqueSelectors
 }
 
 // Ring decodes the domain's keys. It costs a few microseconds.
 func (d *Domain) Ring() keys.Ring {
-	r, err := keys.DecodeRing(d.Branch.Attachment(), d.payload)
+	r, err := keys.DecodeRing(d.Answers.Attachment(), d.payload)
 	if err != nil {
 		panic(fmt.Sprintf("the keys of domain %s do not decode: %v: stop this node and restore it from a snapshot", d.ID, err))
 	}
-	r.Seen = d.seenByKeys(r)
+	r.Observed = d.seenByKeys(r)
 	return r
 }
 
@@ -96,26 +96,26 @@ func (d *Domain) payload(selector string) string {
 	if err != nil {
 		return ""
 	}
-	text, _ := d.Branch.Text(owner)
+	text, _ := d.Answers.LookupTXT(owner)
 	return text
 }
 
 // render makes a domain's branch.
-func (t *tables) render(d *Domain, ring keys.Ring) (zone.Branch, error) {
+func (t *tables) render(d *Domain, ring keys.Ring) (zone.Answers, error) {
 	return t.renderWith(d, func(tenant, pool uint32) (zone.Plan, error) { return d.plan(tenant, pool, ring) })
 }
 
 // renderWithKeys is render with the keys as they are in the domain's branch, which spares
 // decoding them.
-func (t *tables) renderWithKeys(d *Domain) (zone.Branch, error) {
+func (t *tables) renderWithKeys(d *Domain) (zone.Answers, error) {
 	return t.renderWith(d, func(tenant, pool uint32) (zone.Plan, error) {
 		p := d.planWithoutKeys(tenant, pool)
-		p.KeysOf = d.Branch
+		p.KeysFrom = d.Answers
 		return p, nil
 	})
 }
 
-func (t *tables) renderWith(d *Domain, plan func(tenant, pool uint32) (zone.Plan, error)) (zone.Branch, error) {
+func (t *tables) renderWith(d *Domain, plan func(tenant, pool uint32) (zone.Plan, error)) (zone.Answers, error) {
 	tenant, ok := t.accounts.Tenant(d.Tenant)
 	if !ok {
 		return "", fmt.Errorf("domain %s: no tenant %s", d.ID, apply.Quote(d.Tenant))
@@ -133,7 +133,7 @@ func (t *tables) renderWith(d *Domain, plan func(tenant, pool uint32) (zone.Plan
 }
 
 // Policy is the rotation policy of a domain, by which its ring decides.
-func (m Machine) Policy(d *Domain) keys.Policy { return m.tables().policy(d) }
+func (m State) Policy(d *Domain) keys.Policy { return m.tables().policy(d) }
 
 // policy is Policy. Its algorithms were fixed with the domain, because slots were.
 func (t *tables) policy(d *Domain) keys.Policy {

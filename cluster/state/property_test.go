@@ -62,17 +62,17 @@ func TestNewsIsAppliedAsProposed(t *testing.T) {
 			if r.g.flag("vendor", 2) {
 				c = r.g.vendor(m)
 			}
-			news := func(m Machine) (Command, bool) {
+			news := func(m State) (Command, bool) {
 				switch report := c.(type) {
-				case NoteVendor:
-					return m.VendorNews(report, r.g.at)
-				case NoteDNSCheck:
+				case RecordVendorStatus:
+					return m.DiffVendorReport(report, r.g.at)
+				case RecordDNSCheck:
 					d, ok := m.Domain(report.ID)
-					return c, ok && d.DNSCheckChanges(report, r.g.at)
+					return c, ok && d.IsChangedByCheck(report, r.g.at)
 				}
 				return nil, false
 			}
-			if report, ok := c.(NoteVendor); ok && checkVendorReport(&report) != nil {
+			if report, ok := c.(RecordVendorStatus); ok && checkVendorReport(&report) != nil {
 				continue
 			}
 			proposed, is := news(m)
@@ -80,7 +80,7 @@ func TestNewsIsAppliedAsProposed(t *testing.T) {
 				continue
 			}
 			next, results, _ := m.Apply(m.Index()+1, []Entry{{At: r.g.at + 1, Actor: "admin-1", Command: proposed}})
-			if results[0].Refusal != nil {
+			if results[0].Rejection != nil {
 				continue
 			}
 			if again, is := news(next); !results[0].Changed || is {
@@ -99,10 +99,10 @@ func TestNewsIsAppliedAsProposed(t *testing.T) {
 type run struct {
 	t         *rapid.T
 	g         generator
-	machines  [3]Machine
-	tree      *zone.Tree // of the first machine, change by change
-	published Machine    // what the tree shows
-	delta     Delta      // and what came since
+	machines  [3]State
+	tree      *zone.Index // of the first machine, change by change
+	published State       // what the tree shows
+	delta     Delta       // and what came since
 	index     uint64
 	commands  int
 	refusals  int
@@ -114,7 +114,7 @@ type run struct {
 }
 
 func newRun(t *rapid.T) *run {
-	r := &run{t: t, tree: zone.NewTree(), everIDs: make(map[ID]bool), everBound: make(map[zone.Name]bool)}
+	r := &run{t: t, tree: zone.NewIndex(), everIDs: make(map[ID]bool), everBound: make(map[zone.Name]bool)}
 	r.g = generator{t: t, at: start}
 	for i := range r.machines {
 		r.machines[i] = Empty()
@@ -159,7 +159,7 @@ func (r *run) apply(entries []Entry) {
 	r.index++
 	before := r.machines[0]
 	if r.together == nil {
-		r.together = before.Applier()
+		r.together = before.NewApplier()
 	}
 	var first []Result
 	for i := range r.machines {
@@ -190,7 +190,7 @@ func (r *run) apply(entries []Entry) {
 	r.written = appendDrawn(r.written, data, r.machines[0])
 	r.commands += len(entries)
 	for i, result := range first {
-		if result.Refusal != nil {
+		if result.Rejection != nil {
 			r.refusals++
 			if result.Changed {
 				r.t.Fatalf("%T was refused, and says that it changed something: %s", entries[i].Command, result.text())
@@ -209,12 +209,12 @@ func (r *run) apply(entries []Entry) {
 // checkSums compares the sums that were kept up to date with those counted anew,
 // and those of machines that came from a snapshot with those that never did.
 func (r *run) checkSums() {
-	want := r.machines[0].Sum()
+	want := r.machines[0].Checksum()
 	for i, m := range r.machines {
-		if m.Sum() != want {
-			r.t.Fatalf("the sum of machine %d is %x, of the first %x", i, m.Sum(), want)
+		if m.Checksum() != want {
+			r.t.Fatalf("the sum of machine %d is %x, of the first %x", i, m.Checksum(), want)
 		}
-		if again := m.Scrub(nil); again != want {
+		if again := m.RecomputeChecksum(nil); again != want {
 			r.t.Fatalf("the sum of machine %d is kept as %x, counted %x", i, want, again)
 		}
 	}
@@ -222,14 +222,14 @@ func (r *run) checkSums() {
 
 // checkRefused applies the batch without what was refused: nothing may differ. A
 // step that was too early is left in, because it may move the domain in the queue.
-func (r *run) checkRefused(before Machine, entries []Entry, results []Result) {
+func (r *run) checkRefused(before State, entries []Entry, results []Result) {
 	var rest []Entry
 	at := before.Time()
 	for i, e := range entries {
 		at = max(at, e.At)
 		e.At = at // what a refused command said of the time counts
 		_, step := e.Command.(StepKey)
-		if refusal := results[i].Refusal; refusal == nil || step && refusal.Kind == apply.KindTooEarly {
+		if refusal := results[i].Rejection; refusal == nil || step && refusal.Kind == apply.KindTooEarly {
 			rest = append(rest, e)
 		}
 	}
@@ -240,10 +240,10 @@ func (r *run) checkRefused(before Machine, entries []Entry, results []Result) {
 }
 
 // checkForEver sees to it that nothing of a domain that ended comes back.
-func (r *run) checkForEver(before Machine) {
+func (r *run) checkForEver(before State) {
 	now := r.machines[0]
 	for d := range before.Domains(ID{}) {
-		if d.State == Lost && len(d.boundNames()) == 0 {
+		if d.State == DomainLost && len(d.boundNames()) == 0 {
 			continue // in the same entry it may have left, and been removed as a claim, whose ID nobody has to remember
 		}
 		if _, ok := now.Domain(d.ID); !ok && (!d.unproven() || len(d.boundNames()) > 0) {
@@ -254,7 +254,7 @@ func (r *run) checkForEver(before Machine) {
 		}
 	}
 	for id := range r.everIDs {
-		if _, ok := now.Domain(id); ok || !now.Tombstoned(id) {
+		if _, ok := now.Domain(id); ok || !now.IsTombstoned(id) {
 			r.t.Fatalf("ID %s came back", id)
 		}
 	}
@@ -268,9 +268,9 @@ func (r *run) checkForEver(before Machine) {
 }
 
 func (r *run) publish() {
-	together, delta := r.together.Machine()
+	together, delta := r.together.Finish()
 	r.together = nil
-	if !bytes.Equal(snapshot(r.t, together), snapshot(r.t, r.machines[0])) || together.Sum() != r.machines[0].Sum() {
+	if !bytes.Equal(snapshot(r.t, together), snapshot(r.t, r.machines[0])) || together.Checksum() != r.machines[0].Checksum() {
 		r.t.Fatal("entries applied together make another machine than one by one")
 	}
 	if delta.check = false; fmt.Sprint(delta) != fmt.Sprint(r.delta) {

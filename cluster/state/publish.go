@@ -14,7 +14,7 @@ type Delta struct {
 }
 
 // Domains is how many domains changed.
-func (d Delta) Domains() int { return len(d.domains) }
+func (d Delta) DomainCount() int { return len(d.domains) }
 
 func (d *Delta) domain(id ID) {
 	if d.domains == nil {
@@ -68,7 +68,7 @@ func (d *Delta) Merge(other Delta) {
 
 // Publish carries a delta from old to m into the index that queries read. The
 // caller commits the editor.
-func (m Machine) Publish(e *zone.Editor, old Machine, d Delta) {
+func (m State) Publish(e *zone.Editor, old State, d Delta) {
 	was, is := old.tables(), m.tables()
 	// Shared answers are added before the branches that name them, and removed after.
 	for number, id := range d.pools {
@@ -77,7 +77,7 @@ func (m Machine) Publish(e *zone.Editor, old Machine, d Delta) {
 		}
 	}
 	for number, all := range d.platforms {
-		if p, ok := is.zones.PlatformNumbered(number); ok {
+		if p, ok := is.zones.ZoneByNumber(number); ok {
 			if all {
 				e.SetPlatform(number, p.Answers())
 			}
@@ -92,7 +92,7 @@ func (m Machine) Publish(e *zone.Editor, old Machine, d Delta) {
 		}
 	}
 	for number := range d.platforms {
-		if _, ok := is.zones.PlatformNumbered(number); !ok {
+		if _, ok := is.zones.ZoneByNumber(number); !ok {
 			e.SetPlatform(number, nil)
 		}
 	}
@@ -104,8 +104,8 @@ func (m Machine) Publish(e *zone.Editor, old Machine, d Delta) {
 }
 
 // Tree is an index of the whole machine.
-func (m Machine) Tree() *zone.Tree {
-	tree := zone.NewTree()
+func (m State) BuildIndex() *zone.Index {
+	tree := zone.NewIndex()
 	e := tree.Edit()
 	m.PublishAll(e)
 	e.Commit()
@@ -113,19 +113,19 @@ func (m Machine) Tree() *zone.Tree {
 }
 
 // PublishAll fills an empty index. The caller commits the editor.
-func (m Machine) PublishAll(e *zone.Editor) {
+func (m State) PublishAll(e *zone.Editor) {
 	t := m.tables()
 	for p := range t.zones.Pools() {
 		e.SetPool(p.Number, p.Answers())
 	}
-	for p := range t.zones.Platforms() {
+	for p := range t.zones.AllZones() {
 		e.SetPlatform(p.Number, p.Answers())
 		e.SetSerial(p.Number, p.Serial)
 	}
-	branches := make([]zone.Branch, 0, t.domains.Len())
+	branches := make([]zone.Answers, 0, t.domains.Len())
 	t.domains.Scan(func(_ string, r record) bool {
 		branches = append(branches, r.branch)
 		return true
 	})
-	e.Fill(branches)
+	e.BulkLoad(branches)
 }

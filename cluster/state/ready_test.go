@@ -19,7 +19,7 @@ func TestEachWayToBecomeReadyIsToldOnce(t *testing.T) {
 			index++
 			m, _, _ = m.Apply(index, []Entry{e})
 			heard := map[ID]int{}
-			for event := range m.Audit().After(last(before)) {
+			for event := range m.AuditLog().EventsAfter(last(before)) {
 				if id, err := ParseID(event.DomainID); err == nil && event.Type == "domain.verified" {
 					heard[id]++
 					told++
@@ -55,26 +55,26 @@ func TestEachWayToBecomeReadyIsToldOnce(t *testing.T) {
 func TestDomainsThatAreReadyAtOnceSaySo(t *testing.T) {
 	for how, do := range map[string]func(*world) ID{
 		"below a domain of the same tenant": func(w *world) ID {
-			w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+			w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
 			w.prove(tok(1))
-			w.must(domainOf(tok(2), "news.send.customer.test", zone.Delegated, "acme"))
+			w.must(domainOf(tok(2), "news.send.customer.test", zone.ModeDelegated, "acme"))
 			return tok(2)
 		},
 		"imported with its mail": func(w *world) ID {
-			c := domainOf(tok(1), "send.customer.test", zone.Delegated, "acme")
-			c.Live = true
+			c := domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme")
+			c.AlreadyInUse = true
 			w.must(c)
 			return tok(1)
 		},
 		"without verification": func(w *world) ID {
-			w.must(SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme", VerificationOff: true}})
-			w.must(domainOf(tok(1), "customer.test", zone.CNAME, "acme"))
+			w.must(SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme", VerificationDisabled: true}})
+			w.must(domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme"))
 			return tok(1)
 		},
 		"given to another tenant": func(w *world) ID {
-			w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+			w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
 			w.prove(tok(1))
-			w.must(MoveDomain{tok(1), "zeta"})
+			w.must(TransferDomain{tok(1), "zeta"})
 			return tok(1)
 		},
 	} {
@@ -91,7 +91,7 @@ func TestDomainsThatAreReadyAtOnceSaySo(t *testing.T) {
 }
 
 // last is the number of a machine's last event.
-func last(m Machine) uint64 {
-	seq, _ := m.Audit().Head()
+func last(m State) uint64 {
+	seq, _ := m.AuditLog().Head()
 	return seq
 }

@@ -14,11 +14,11 @@ type record struct {
 	// meta begins with the ID's 16 bytes, and has all of the domain but its branch: see Domain.fields. Equal domains
 	// have equal bytes.
 	meta   string
-	branch zone.Branch
+	branch zone.Answers
 }
 
 func recordOf(d *Domain) record {
-	return record{string(d.appendTo(make([]byte, 0, usualMeta+apply.RecordsSize(d.Records)))), d.Branch} // one block for both
+	return record{string(d.appendTo(make([]byte, 0, usualMeta+apply.TotalRRsetSize(d.Records)))), d.Answers} // one block for both
 }
 
 // unusual is how many bytes a domain takes past usualDomain.
@@ -27,18 +27,18 @@ func (r record) unusual() int { return max(0, len(r.meta)+len(r.branch)-usualDom
 // roomIn says whether a tenant's own token may make of a domain what it is in d. What is
 // counted is what nodes hold, not what was written: one record of a name with a hundred
 // labels makes a hundred names.
-func (w *writer) roomIn(d *Domain) *apply.Refusal {
+func (w *writer) roomIn(d *Domain) *apply.Rejection {
 	of, ok := w.accounts.Tenant(d.Tenant)
-	if !ok || w.accounts.TenantOf(w.entry.Actor) == "" {
+	if !ok || w.accounts.TenantOfToken(w.entry.Actor) == "" {
 		return nil
 	}
 	was, _ := w.domains.Get(d.ID.key())
 	more := recordOf(d).unusual() - was.unusual()
-	if more <= 0 || of.Bytes+more <= of.ByteLimit() {
+	if more <= 0 || of.ExcessBytes+more <= of.ByteLimit() {
 		return nil
 	}
 	return apply.Conflict("tenant", "the domains of tenant %s would take %d bytes past %d each, at most %d with its own tokens: remove records, labels or names to sign for, or ask the operator to raise the limit",
-		apply.Quote(of.ID), of.Bytes+more, usualDomain, of.ByteLimit())
+		apply.Quote(of.ID), of.ExcessBytes+more, usualDomain, of.ByteLimit())
 }
 
 // recordVersion is the newest form of a domain's record. Another form gets another version, and a storage version
@@ -61,7 +61,7 @@ func (d *Domain) appendTo(b []byte) []byte {
 // decode reads what appendTo wrote into a domain that has nothing yet. Its texts alias meta.
 func (d *Domain) decode(meta string, t *tables) error {
 	if len(meta) < len(d.ID) {
-		return apply.ErrDamaged
+		return apply.ErrCorrupt
 	}
 	copy(d.ID[:], meta)
 	c := codec{reads: true, s: meta[len(d.ID):], id: d.ID.text(), tables: t}
@@ -79,13 +79,13 @@ func (d *Domain) decode(meta string, t *tables) error {
 func (d *Domain) fields(c *codec) {
 	d.head(c)
 	d.life(c)
-	if d.LeavingAt != 0 {
-		c.text(&d.RemovedBy)
+	if d.DeletingSince != 0 {
+		c.text(&d.DeletedBy)
 	}
-	c.byte((*byte)(&d.Turn))
-	c.time(&d.KeysClearAt)
-	if c.time(&d.MovedAt); d.MovedAt != 0 {
-		parts := sized(c, &d.Parts)
+	c.byte((*byte)(&d.Priority))
+	c.time(&d.SelectorCacheExpiry)
+	if c.time(&d.PoolChangedAt); d.PoolChangedAt != 0 {
+		parts := sized(c, &d.FormerPoolRotations)
 		for i := range parts {
 			c.uint32(&parts[i])
 		}
@@ -103,11 +103,11 @@ func (d *Domain) fields(c *codec) {
 	d.names(c)
 	c.rrsets(&d.Records)
 	d.atVendors(c)
-	c.flag(&d.Mistaken)
+	c.flag(&d.Misconfigured)
 	d.mail(c)
-	c.time(&d.LinkWantedAt)
-	c.time(&d.RecordWantedAt)
-	c.uint32(&d.Denied)
+	c.time(&d.LinkRequestedAt)
+	c.time(&d.RecordRequestedAt)
+	c.uint32(&d.AggressiveNSECTTL)
 	c.time(&d.exposureRank)
 }
 
@@ -121,9 +121,9 @@ func (d *Domain) head(c *codec) {
 	}
 	c.byte((*byte)(&d.Mode))
 	c.byte((*byte)(&d.State))
-	c.flag(&d.Override)
+	c.flag(&d.OverrideSuffixCheck)
 	c.text((*string)(&d.Name))
-	for _, end := range [...]*zone.Name{&d.Registrable, &d.Paid} { // both are ends of the name
+	for _, end := range [...]*zone.Name{&d.RegisteredDomain, &d.PaidDomain} { // both are ends of the name
 		size := uint32(len(*end))
 		if c.uint32(&size); int(size) > len(d.Name) {
 			c.fail()
@@ -133,7 +133,7 @@ func (d *Domain) head(c *codec) {
 	}
 	c.text(&d.Tenant)
 	c.text(&d.Pool)
-	c.text(&d.Sender)
+	c.text(&d.SendingTenant)
 }
 
 // life has what DNS checks saw, and when things happened.
@@ -141,11 +141,11 @@ func (d *Domain) life(c *codec) {
 	c.text(&d.DMARC)
 	d.seen(c)
 	c.uint32(&d.Serial)
-	c.uint32(&d.LinksRevoked)
+	c.uint32(&d.LinkGeneration)
 	c.time(&d.CreatedAt)
-	c.time(&d.ProvenAt)
-	c.time(&d.LeavingAt)
-	c.time(&d.GoneAt)
+	c.time(&d.VerifiedAt)
+	c.time(&d.DeletingSince)
+	c.time(&d.DeleteAt)
 	c.time(&d.DueAt)
 }
 
@@ -163,16 +163,16 @@ func (d *Domain) names(c *codec) {
 	for i := range targets {
 		c.target(&targets[i], d.slotLabel(i), platform.LabelDKIM)
 	}
-	if d.Mode == zone.CNAME {
+	if d.Mode == zone.ModeCNAME {
 		selectors := sized(c, &d.Names.DKIM)
 		for i := range selectors {
 			c.text(&selectors[i])
 		}
 		c.text(&d.Names.Bounce)
-		c.text(&d.Names.Click)
+		c.text(&d.Names.Tracking)
 	}
 	c.target(&d.Targets.Bounce, platform.LabelBounce)
-	c.target(&d.Targets.Click, platform.LabelClick)
+	c.target(&d.Targets.Tracking, platform.LabelTracking)
 	c.target(&d.Targets.DMARC, platform.LabelDMARC)
 }
 
@@ -190,7 +190,7 @@ func (r record) provenAt() int64 {
 	c := reading(r.meta[len(d.ID):])
 	d.head(&c)
 	d.life(&c)
-	return d.ProvenAt
+	return d.VerifiedAt
 }
 
 // Flags of a record in the customer's DNS, above the two bits of its status.
@@ -204,47 +204,47 @@ const (
 
 // seen takes a byte for each record of a customer who added all of them at once.
 func (d *Domain) seen(c *codec) {
-	c.byte(&d.Reach)
-	c.byte(&d.Limit)
+	c.byte(&d.ScopeLabels)
+	c.byte(&d.ScopeLimitLabels)
 	c.byte(&d.ZoneLabels)
-	c.time(&d.SilentSince)
-	n := byte(len(d.Seen))
+	c.time(&d.UnreachableSince)
+	n := byte(len(d.Observed))
 	if c.byte(&n); c.reads && n > 0 && int(n) <= len(c.s) { // the check of the whole record finds a damaged one
-		d.Seen = make([]SeenRecord, n)
+		d.Observed = make([]ObservedRecord, n)
 	}
-	var before SeenRecord
-	for i := range d.Seen {
-		s := &d.Seen[i]
+	var before ObservedRecord
+	for i := range d.Observed {
+		s := &d.Observed[i]
 		flags := s.flags(before)
 		if c.byte(&flags); c.reads {
-			s.Status, s.Proves, s.Partly = RecordStatus(flags&seenStatus), flags&seenProves != 0, flags&seenPartly != 0
-			s.Since, s.ClearAt, s.Caches = before.Since, before.ClearAt, before.Caches
+			s.Status, s.ProvesOwnership, s.Partial = RecordStatus(flags&seenStatus), flags&seenProves != 0, flags&seenPartly != 0
+			s.Since, s.CacheExpiry, s.CacheTTL = before.Since, before.CacheExpiry, before.CacheTTL
 		}
 		if flags&seenAtOnce == 0 {
 			c.time(&s.Since)
-			c.time(&s.ClearAt)
-			c.uint32(&s.Caches)
+			c.time(&s.CacheExpiry)
+			c.uint32(&s.CacheTTL)
 		}
 		if flags&seenPasted != 0 {
-			c.uint32(&s.Key)
-			c.uint32(&s.Sum)
+			c.uint32(&s.TXTKeyID)
+			c.uint32(&s.TXTKeyChecksum)
 		}
 		before = *s
 	}
 }
 
-func (s *SeenRecord) flags(before SeenRecord) byte {
+func (s *ObservedRecord) flags(before ObservedRecord) byte {
 	flags := byte(s.Status)
-	if s.Proves {
+	if s.ProvesOwnership {
 		flags |= seenProves
 	}
-	if s.Partly {
+	if s.Partial {
 		flags |= seenPartly
 	}
-	if s.Key != 0 || s.Sum != 0 {
+	if s.TXTKeyID != 0 || s.TXTKeyChecksum != 0 {
 		flags |= seenPasted
 	}
-	if s.Since == before.Since && s.ClearAt == before.ClearAt && s.Caches == before.Caches {
+	if s.Since == before.Since && s.CacheExpiry == before.CacheExpiry && s.CacheTTL == before.CacheTTL {
 		flags |= seenAtOnce
 	}
 	return flags
@@ -283,7 +283,7 @@ func (c *codec) target(t *zone.Target, labels ...string) {
 
 // generated is the name in a platform zone that follows from the ID.
 func (c *codec) generated(platform uint32, labels ...string) zone.Name {
-	p, ok := c.tables.zones.PlatformNumbered(platform)
+	p, ok := c.tables.zones.ZoneByNumber(platform)
 	if !ok || len(labels) == 0 || labels[0] == "" {
 		c.fail()
 		return ""
@@ -319,12 +319,12 @@ func (t *idLabel) isIn(target zone.Target, labels ...string) bool {
 	n := target.Name
 	for i, l := range labels {
 		if i == len(labels)-1 {
-			if n.Label() != string(t[:]) {
+			if n.FirstLabel() != string(t[:]) {
 				return false
 			}
 			n = n.Parent()
 		}
-		if n.Label() != l {
+		if n.FirstLabel() != l {
 			return false
 		}
 		n = n.Parent()

@@ -22,23 +22,23 @@ func BenchmarkReplay(b *testing.B) {
 		domains = n
 	}
 	base := newWorld(b)
-	base.must(SetSettings{Settings: Settings{ClusterID: "test", VerificationOff: true}})
+	base.must(SetSettings{Settings: Settings{ClusterID: "test", VerificationDisabled: true}})
 	random := rand.NewChaCha8([32]byte{1})
 	m, n := base.m, 0
 	claim := func() AddDomain {
 		var id ID
 		_, _ = random.Read(id[:])
-		c := AddDomain{ID: id, Tenant: "acme", Pool: "default", Mode: zone.CNAME}
+		c := AddDomain{ID: id, Tenant: "acme", Pool: "default", Mode: zone.ModeCNAME}
 		c.Name = name(fmt.Sprintf("customer-%d.test", n))
-		c.Registrable = c.Name
-		c.Active = []keys.Material{labMaterial(random, keys.Slots, 1)}
-		c.Standby = []keys.Material{labMaterial(random, keys.Slots, 2)}
+		c.RegisteredDomain = c.Name
+		c.Active = []keys.Material{labMaterial(random, keys.FixedSlots, 1)}
+		c.Standby = []keys.Material{labMaterial(random, keys.FixedSlots, 2)}
 		n++
 		return c
 	}
 	for n < domains {
 		var batch []Entry
-		for range MaxBatch {
+		for range MaxBatchCommands {
 			batch = append(batch, Entry{At: start, Actor: "admin-1", Command: claim()})
 		}
 		m, _, _ = m.Apply(m.Index()+1, batch)
@@ -58,8 +58,8 @@ func BenchmarkReplay(b *testing.B) {
 			b.Fatal(err)
 		}
 		var results []Result
-		if m, results, _ = m.Apply(m.Index()+1, entries); results[0].Refusal != nil {
-			b.Fatal(results[0].Refusal)
+		if m, results, _ = m.Apply(m.Index()+1, entries); results[0].Rejection != nil {
+			b.Fatal(results[0].Rejection)
 		}
 	}
 }

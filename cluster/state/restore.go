@@ -19,15 +19,15 @@ import (
 //
 // The result depends on the machine at the beginning, so all nodes must begin at the same index.
 type Restore struct {
-	from Machine    // as it was when it began
-	next Machine    // what would take its place
-	at   int64      // when that is, or later
-	tree *zone.Tree // of next; nil: none was asked for
+	from State       // as it was when it began
+	next State       // what would take its place
+	at   int64       // when that is, or later
+	tree *zone.Index // of next; nil: none was asked for
 }
 
 // LoadRestore reads the snapshot of a backup (see LoadSnapshot) that will replace the machine from, at
 // the time by at the latest. tree: build the DNS tree, too, which takes some time.
-func LoadRestore(r io.Reader, from Machine, by int64, tree bool) (*Restore, error) {
+func LoadRestore(r io.Reader, from State, by int64, tree bool) (*Restore, error) {
 	m, err := LoadSnapshot(r, from)
 	if err != nil {
 		return nil, err
@@ -37,22 +37,22 @@ func LoadRestore(r io.Reader, from Machine, by int64, tree bool) (*Restore, erro
 	was := from.tables()
 	w.follow(new(tables), was, s.at)
 	w.takeOver(w.differ(was), was, s.at)
-	s.next = Machine{t: w.tables}
+	s.next = State{t: w.tables}
 	if tree {
-		s.tree = s.next.Tree()
+		s.tree = s.next.BuildIndex()
 	}
 	return s, nil
 }
 
 // Finish returns the machine that replaces now, and its DNS tree if LoadRestore was asked for one. It
 // raises the zones' serials past those of now, because a serial must not decrease (RFC 1982).
-func (s *Restore) Finish(now Machine) (Machine, *zone.Tree) {
+func (s *Restore) Finish(now State) (State, *zone.Index) {
 	w := &writer{tables: s.next.tables().fork()}
 	since, was := s.from.tables(), now.tables()
 	w.follow(since, was, s.at)
 	w.takeOver(w.changed(since, was), was, s.at)
 	w.jumpSerials(was, s.at)
-	next := Machine{t: w.tables}
+	next := State{t: w.tables}
 	if s.tree != nil {
 		e := s.tree.Edit()
 		next.Publish(e, s.next, w.delta)
@@ -72,20 +72,20 @@ func (w *writer) follow(since, was *tables, at int64) {
 	w.pass(since, was)
 	w.addTombstonesOf(since, was)
 	if is, had := w.settings().ClusterID, was.settings().ClusterID; had != "" {
-		w.accounts.KeepTokens(&was.accounts, is == had)
+		w.accounts.CarryOverTokens(&was.accounts, is == had)
 	}
 	own := w.settings().ClusterID == was.settings().ClusterID
-	w.accounts.KeepWebhooks(&was.accounts, own && w.settings().ClusterID != "", w.LastEvent(), w.time)
+	w.accounts.CarryOverWebhooks(&was.accounts, own && w.settings().ClusterID != "", w.LastEventSeq(), w.time)
 	w.epoch = was.epoch
 	w.deletedExposure = max(w.deletedExposure, was.deletedExposure)
 	if own && was.kek != 0 {
 		w.kek = was.kek // the one before it may have been stolen
 	}
-	w.nodes.Restore(&was.nodes, own)
+	w.nodes.CarryOver(&was.nodes, own)
 	if own && w.settings().ClusterID != "" {
-		w.zones.Restore(w, &was.zones, &was.nodes)
+		w.zones.CarryOverSecondaries(w, &was.zones, &was.nodes)
 	}
-	w.zones.KeepHolds(&was.zones, at)
+	w.zones.CarryOverSignerCacheTTLs(&was.zones, at)
 }
 
 // pass raises the serials of delegated zones whose present serial is as high or higher.
@@ -102,36 +102,36 @@ func (w *writer) pass(since, was *tables) {
 			raise[p.ID] = behind
 		}
 	}
-	was.domains.Since(&since.domains, func(id string, r record) {
+	was.domains.ScanChanged(&since.domains, func(id string, r record) {
 		if before, _ := since.domains.Get(id); before == r {
 			return
 		}
 		shown := was.domain(r)
-		if shown.Mode != zone.Delegated {
+		if shown.Mode != zone.ModeDelegated {
 			return
 		}
 		for _, d := range w.domainsNamed(shown.Name) {
 			// 0 or more in the arithmetic of RFC 1982: shown is not older.
-			if ahead := int32(was.zoneSerial(shown) - w.zoneSerial(d) - behind); d.Mode == zone.Delegated && ahead >= 0 {
+			if ahead := int32(was.zoneSerial(shown) - w.zoneSerial(d) - behind); d.Mode == zone.ModeDelegated && ahead >= 0 {
 				raise[d.Pool] = max(raise[d.Pool], behind+uint32(ahead)+1)
 			}
 		}
 	})
 	for _, id := range slices.Sorted(maps.Keys(raise)) {
-		w.zones.RaisePool(w, id, raise[id])
+		w.zones.RaisePoolSerial(w, id, raise[id])
 	}
 }
 
 // addTombstonesOf keeps the tombstones that are newer than the backup. It leaves out names that the
 // backup gives back to their old domains.
 func (w *writer) addTombstonesOf(since, was *tables) {
-	was.gone.Since(&since.gone, func(v [16]byte) {
+	was.gone.ScanChanged(&since.gone, func(v [16]byte) {
 		if _, back := w.domains.Get(ID(v).key()); !back {
 			w.addTombstone(ID(v))
 		}
 	})
 	var held map[[16]byte]bool // names that are bound in the backup
-	was.goneBound.Since(&since.goneBound, func(v [16]byte) {
+	was.goneBound.ScanChanged(&since.goneBound, func(v [16]byte) {
 		if held == nil {
 			held = w.boundHashes()
 		}
@@ -176,8 +176,8 @@ func (t *tables) changed(since, was *tables) []ID {
 			found[idOf(id)] = struct{}{}
 		}
 	}
-	was.domains.Since(&since.domains, visit)
-	since.domains.Since(&was.domains, visit)
+	was.domains.ScanChanged(&since.domains, visit)
+	since.domains.ScanChanged(&was.domains, visit)
 	if policiesDiffer(since, was) {
 		for _, id := range t.differ(was) {
 			if shown, ok := was.find(id); ok {
@@ -195,7 +195,7 @@ func (t *tables) changed(since, was *tables) []ID {
 func policiesDiffer(since, was *tables) bool {
 	for p := range was.zones.Pools() {
 		before, ok := since.zones.Pool(p.ID)
-		if ok && (p.Policy.SignerHold != before.Policy.SignerHold || p.Policy.Before != before.Policy.Before) {
+		if ok && (p.Policy.SignerCacheTTL != before.Policy.SignerCacheTTL || p.Policy.PreviousCacheTTL != before.Policy.PreviousCacheTTL) {
 			return true
 		}
 	}
@@ -242,9 +242,9 @@ func (t *tables) takenOver(list []ID, was *tables, at int64) (out []takenOver) {
 		old, _ := t.find(id)
 		ring, d := old.Ring(), *old
 		if shown, ok := was.find(id); ok {
-			ring = ring.TakeOver(shown.Ring(), at).Moved(was.policy(shown), t.policy(old), at)
+			ring = ring.RestoreOver(shown.Ring(), at).ChangePool(was.policy(shown), t.policy(old), at)
 			d.seenNow(shown, ring, at)
-			d.LinksRevoked = max(d.LinksRevoked, shown.LinksRevoked) // what was revoked since stays so
+			d.LinkGeneration = max(d.LinkGeneration, shown.LinkGeneration) // what was revoked since stays so
 			for _, p := range shown.FormerPools {
 				d.addFormerPool(p.ID, p.Until)
 			}
@@ -252,15 +252,15 @@ func (t *tables) takenOver(list []ID, was *tables, at int64) (out []takenOver) {
 				d.addFormerPool(shown.Pool, at)
 			}
 		} else {
-			ring = ring.TakeOver(keys.Ring{}, at)
+			ring = ring.RestoreOver(keys.Ring{}, at)
 		}
-		attachment := ring.Append(make([]byte, 0, usualRing))
-		if bytes.Equal(attachment, []byte(old.Branch.Attachment())) && slices.Equal(d.Seen, old.Seen) && d.LinksRevoked == old.LinksRevoked &&
+		attachment := ring.AppendEncoded(make([]byte, 0, usualRing))
+		if bytes.Equal(attachment, []byte(old.Answers.Attachment())) && slices.Equal(d.Observed, old.Observed) && d.LinkGeneration == old.LinkGeneration &&
 			slices.Equal(d.FormerPools, old.FormerPools) {
 			continue
 		}
-		ring.Seen = d.seenByKeys(ring)
-		d.Branch = old.Branch.With(d.Serial, attachment)
+		ring.Observed = d.seenByKeys(ring)
+		d.Answers = old.Answers.WithSerialAndAttachment(d.Serial, attachment)
 		out = append(out, takenOver{old, &d, ring})
 	}
 	return out
@@ -269,14 +269,14 @@ func (t *tables) takenOver(list []ID, was *tables, at int64) (out []takenOver) {
 // seenNow gives a domain of a backup what the customer's DNS shows now. A key that the customer pasted since
 // the backup is not in the ring, and another key will get its ID. ring is what TakeOver made.
 func (d *Domain) seenNow(shown *Domain, ring keys.Ring, at int64) {
-	if d.State != shown.State || d.ProvenAt == 0 || shown.minSeenCount() != d.minSeenCount() {
-		d.Seen = nil // the next DNS check finds out all, and gives the domain its state
+	if d.State != shown.State || d.VerifiedAt == 0 || shown.minSeenCount() != d.minSeenCount() {
+		d.Observed = nil // the next DNS check finds out all, and gives the domain its state
 		return
 	}
-	d.Seen = slices.Clone(shown.Seen)
-	for i, s := range d.Seen {
-		if s.Key != 0 && i < len(d.Targets.Keys) && !ring.KnowsPasted(d.Algorithms[i/d.Slots()], uint8(i%d.Slots())+1) {
-			d.Seen[i] = SeenRecord{Status: Wrong, Caches: s.Caches, Since: at, ClearAt: s.ClearAt}
+	d.Observed = slices.Clone(shown.Observed)
+	for i, s := range d.Observed {
+		if s.TXTKeyID != 0 && i < len(d.Targets.Keys) && !ring.SlotHasTXTKey(d.Algorithms[i/d.SlotCount()], uint8(i%d.SlotCount())+1) {
+			d.Observed[i] = ObservedRecord{Status: StatusWrong, CacheTTL: s.CacheTTL, Since: at, CacheExpiry: s.CacheExpiry}
 		}
 	}
 }

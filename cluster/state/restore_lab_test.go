@@ -21,14 +21,14 @@ import (
 
 // labFleet is a machine with domains as in a million, AUTHD_LAB_DOMAINS of them or
 // 100,000, and a snapshot of it.
-func labFleet(t *testing.T, seed byte) (Machine, []byte) {
+func labFleet(t *testing.T, seed byte) (State, []byte) {
 	t.Helper()
 	domains := 100_000
 	if n, err := strconv.Atoi(os.Getenv("AUTHD_LAB_DOMAINS")); err == nil {
 		domains = n
 	}
 	base := newWorld(t)
-	base.must(SetSettings{Settings: Settings{ClusterID: "test", VerificationOff: true}})
+	base.must(SetSettings{Settings: Settings{ClusterID: "test", VerificationDisabled: true}})
 	w := &writer{tables: base.m.tables().fork()}
 	w.entry = Entry{At: start}
 	for n := range 10_000 {
@@ -43,7 +43,7 @@ func labFleet(t *testing.T, seed byte) (Machine, []byte) {
 		w.link(d, useOf(ring, keys.Ring{}))
 		w.put(nil, d, ring)
 	}
-	m := Machine{t: w.tables}
+	m := State{t: w.tables}
 	var b bytes.Buffer
 	if err := m.WriteSnapshot(&b); err != nil {
 		t.Fatal(err)
@@ -80,7 +80,7 @@ func TestLabRestore(t *testing.T) {
 	own, snapshot := labFleet(t, 1)
 	_, foreign := labFleet(t, 2)
 	random := rand.New(rand.NewPCG(1, 2))
-	changed := func(m Machine, many int) Machine {
+	changed := func(m State, many int) State {
 		entries := make([]Entry, many)
 		for k := range entries {
 			policy := fmt.Sprint("v=DMARC1; p=none; x=", m.Index(), k)
@@ -91,7 +91,7 @@ func TestLabRestore(t *testing.T) {
 	}
 	for what, c := range map[string]struct {
 		backup []byte
-		from   Machine
+		from   State
 	}{
 		"the same cluster's":                      {snapshot, own},
 		"the same cluster's, a tenth has changed": {snapshot, changed(own, own.DomainCount()/10)},
@@ -118,13 +118,13 @@ func TestLabRestore(t *testing.T) {
 func TestLabStart(t *testing.T) {
 	_, snapshot := labFleet(t, 1)
 	for range 3 {
-		var m Machine
+		var m State
 		labTimed(t, "snapshot read", func() {
 			var err error
-			if m, err = LoadSnapshot(bytes.NewReader(snapshot), Machine{}); err != nil {
+			if m, err = LoadSnapshot(bytes.NewReader(snapshot), State{}); err != nil {
 				t.Fatal(err)
 			}
 		})
-		labTimed(t, "index made", func() { m.Tree() })
+		labTimed(t, "index made", func() { m.BuildIndex() })
 	}
 }

@@ -16,17 +16,17 @@ import (
 )
 
 // succeed is what takes the place of now where a backup began to when it was from.
-func succeed(t failer, backup, from, now Machine) Machine {
+func succeed(t failer, backup, from, now State) State {
 	t.Helper()
 	s, err := LoadRestore(bytes.NewReader(snapshot(t, backup)), from, now.Time(), true)
 	if err != nil {
 		t.Fatalf("the backup does not load: %v", err)
 	}
 	next, tree := s.Finish(now)
-	if diff := tree.Diff(next.Tree()); diff != nil {
+	if diff := tree.Diff(next.BuildIndex()); diff != nil {
 		t.Fatalf("its index is another's: %v", diff)
 	}
-	if next.Sum() != next.Scrub(nil) {
+	if next.Checksum() != next.RecomputeChecksum(nil) {
 		t.Fatalf("its sum does not follow")
 	}
 	checkMachine(t, next)
@@ -41,7 +41,7 @@ func TestRestorePassesWhatCameSinceItBegan(t *testing.T) {
 	}
 	rapid.Check(t, func(t *rapid.T) {
 		run := newRun(t)
-		batches := func() Machine {
+		batches := func() State {
 			for range rapid.IntRange(0, 5).Draw(t, "batches") {
 				run.batch()
 			}
@@ -70,23 +70,23 @@ func TestRestorePassesWhatCameSinceItBegan(t *testing.T) {
 }
 
 // checkPassed holds a machine to what one that it takes the place of has shown.
-func checkPassed(t failer, next, now Machine) {
+func checkPassed(t failer, next, now State) {
 	t.Helper()
 	is, was := next.tables(), now.tables()
 	for d := range now.Domains(ID{}) {
 		for _, own := range is.domainsNamed(d.Name) {
-			if d.Mode == zone.Delegated && own.Mode == zone.Delegated && int32(is.zoneSerial(own)-was.zoneSerial(d)) <= 0 {
+			if d.Mode == zone.ModeDelegated && own.Mode == zone.ModeDelegated && int32(is.zoneSerial(own)-was.zoneSerial(d)) <= 0 {
 				t.Fatalf("%s showed %d and shows %d", d.Name, was.zoneSerial(d), is.zoneSerial(own))
 			}
 		}
 	}
-	for p := range now.Zones().Platforms() {
-		if own, ok := is.zones.Platform(p.Apex); ok && int32(own.Serial-p.Serial) <= 0 {
+	for p := range now.PlatformConfig().AllZones() {
+		if own, ok := is.zones.ZoneByApex(p.Apex); ok && int32(own.Serial-p.Serial) <= 0 {
 			t.Fatalf("%s showed %d and shows %d", p.Apex, p.Serial, own.Serial)
 		}
 	}
 	was.gone.Scan(func(v [16]byte) bool {
-		if _, back := next.Domain(ID(v)); !back && !next.Tombstoned(ID(v)) {
+		if _, back := next.Domain(ID(v)); !back && !next.IsTombstoned(ID(v)) {
 			t.Fatalf("ID %s is free again", ID(v))
 		}
 		return true
@@ -99,7 +99,7 @@ func checkPassed(t failer, next, now Machine) {
 		return true
 	})
 	for own := range is.zones.Pools() {
-		if p, ok := now.Zones().Pool(own.ID); ok && own.Policy.Hold(now.Time()) < p.Policy.Hold(now.Time()) {
+		if p, ok := now.PlatformConfig().Pool(own.ID); ok && own.Policy.EffectiveCacheTTL(now.Time()) < p.Policy.EffectiveCacheTTL(now.Time()) {
 			t.Fatalf("pool %s: signers were told longer", own.ID)
 		}
 	}
@@ -120,8 +120,8 @@ func checkAsCareful(t failer, ring, other keys.Ring) {
 	}
 	for i := range other.Keys {
 		k := &other.Keys[i]
-		got, ok := ring.ByID(k.ID)
-		if !ok || got.Stage != k.Stage || got.Selector != k.Selector || got.ConfirmedAt != 0 && got.ConfirmedAt != k.ConfirmedAt || got.Gap < k.Gap || got.SignersHoldUntil < k.SignersHoldUntil {
+		got, ok := ring.KeyByID(k.ID)
+		if !ok || got.Stage != k.Stage || got.Selector != k.Selector || got.ConfirmedAt != 0 && got.ConfirmedAt != k.ConfirmedAt || got.PublishInterval < k.PublishInterval || got.SignerCachedUntil < k.SignerCachedUntil {
 			t.Fatalf("key %d is %+v, not %+v", k.ID, got, k)
 		}
 	}
@@ -132,9 +132,9 @@ func checkAsCareful(t failer, ring, other keys.Ring) {
 func TestWhatWasGivenUpSinceABackupStaysRevoked(t *testing.T) {
 	w := newWorld(t)
 	bound := func(n uint64, domain, label string) AddDomain {
-		c := domainOf(tok(n), domain, zone.CNAME, "acme")
-		c.Name, c.Registrable = name(domain), name(domain)
-		c.Bound = BoundTargets{Bounce: name(label + ".p-dns.test")}
+		c := domainOf(tok(n), domain, zone.ModeCNAME, "acme")
+		c.Name, c.RegisteredDomain = name(domain), name(domain)
+		c.BoundTargets = BoundTargets{Bounce: name(label + ".p-dns.test")}
 		return c
 	}
 	w.must(bound(1, "first.test", "one"))
@@ -142,14 +142,14 @@ func TestWhatWasGivenUpSinceABackupStaysRevoked(t *testing.T) {
 	w.must(bound(2, "second.test", "two"))
 	w.who.Reason = "test"
 	for n := range uint64(2) {
-		w.must(LeaveDomain{ID: tok(n + 1), Now: true})
+		w.must(DeleteDomain{ID: tok(n + 1), Immediate: true})
 	}
-	if !w.m.Tombstoned(tok(1)) || !w.m.Tombstoned(tok(2)) {
+	if !w.m.IsTombstoned(tok(1)) || !w.m.IsTombstoned(tok(2)) {
 		t.Fatal("nothing was given up")
 	}
 	// As it is restored: by its snapshot.
 	w.m = succeed(t, backup, w.m, w.m)
-	if _, ok := w.m.Domain(tok(1)); !ok || w.m.Tombstoned(tok(1)) {
+	if _, ok := w.m.Domain(tok(1)); !ok || w.m.IsTombstoned(tok(1)) {
 		t.Error("the domain of the backup did not come back")
 	}
 	w.checkIndexes()
@@ -157,18 +157,18 @@ func TestWhatWasGivenUpSinceABackupStaysRevoked(t *testing.T) {
 	w.refuse(bound(3, "third.test", "two"), apply.KindConflict, "targets.bounce", "ended")
 	w.refuse(bound(3, "third.test", "one"), apply.KindConflict, "targets.bounce", tok(1).String())
 	w.must(bound(3, "third.test", "three"))
-	if w.m.Sum() != w.m.Scrub(nil) {
+	if w.m.Checksum() != w.m.RecomputeChecksum(nil) {
 		t.Error("the sum does not follow")
 	}
 }
 
 func TestRestoreBringsNoRevokedLinkBack(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	backup := w.m
-	w.must(RevokeLinks{tok(1)})
+	w.must(RevokeSetupLinks{tok(1)})
 	w.m = succeed(t, backup, w.m, w.m)
-	if n := w.domain(tok(1)).LinksRevoked; n != 1 {
+	if n := w.domain(tok(1)).LinkGeneration; n != 1 {
 		t.Errorf("the links were revoked %d times: those of before are good again", n)
 	}
 	w.checkIndexes()
@@ -177,19 +177,19 @@ func TestRestoreBringsNoRevokedLinkBack(t *testing.T) {
 // Whoever stole a token that was revoked waits for the day of a restore.
 func TestRestoreBringsNoRevokedTokenBack(t *testing.T) {
 	access := func(n byte, scope accounts.Scope) accounts.AddAccessToken {
-		return accounts.AddAccessToken{Access: accounts.AccessToken{ID: fmt.Sprintf("t%d", n), Hash: [32]byte{n}, Scope: scope}}
+		return accounts.AddAccessToken{Token: accounts.AccessToken{ID: fmt.Sprintf("t%d", n), Hash: [32]byte{n}, Scope: scope}}
 	}
 	w := newWorld(t)
 	for n, scope := range []accounts.Scope{accounts.ScopeAdmin, accounts.ScopeSigner, "tenant:acme"} {
 		w.must(access(byte(n+1), scope))
 	}
 	backup := w.m
-	w.must(accounts.DropAccessToken{ID: "t1"})
-	w.must(accounts.EndSession{Session: accounts.EndedSession{Hash: [32]byte{7}, Until: w.at + 3600}})
+	w.must(accounts.RevokeAccessToken{ID: "t1"})
+	w.must(accounts.EndSession{Session: accounts.EndedSession{Hash: [32]byte{7}, ExpiresAt: w.at + 3600}})
 	w.must(access(4, accounts.ScopeAdmin))
 	w.must(accounts.AddTenant{ID: "late", Name: "Late"})
 	w.must(access(5, "tenant:late")) // whom the backup does not have
-	ids := func(m Machine) (ids string) {
+	ids := func(m State) (ids string) {
 		for a := range m.Accounts().Tokens() {
 			if found, ok := m.Accounts().TokenByHash(a.Hash); !ok || found.ID != a.ID {
 				t.Errorf("%s is not found by its hash", a.ID)
@@ -220,39 +220,39 @@ func TestRestoreBringsNoRevokedTokenBack(t *testing.T) {
 // meanwhile, nothing or another key, caches may hold.
 func TestStandbyOfABackupIsConfirmedAnewWhereItWasNotServedMeanwhile(t *testing.T) {
 	w := newWorld(t)
-	modes := []zone.Mode{zone.Delegated, zone.CNAME, zone.Delegated}
+	modes := []zone.Mode{zone.ModeDelegated, zone.ModeCNAME, zone.ModeDelegated}
 	for i, mode := range modes {
 		id := tok(uint64(i + 1))
 		w.must(domainOf(id, []string{"send.one.test", "two.test", "send.three.test"}[i], mode, "acme"))
-		w.must(StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, Key: 2}})
+		w.must(StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}})
 	}
 	backup := w.m
 	w.later(3600)
 	w.must(RevokeKey{Domain: tok(1), Selector: "2601-bbbbbb"})
 	brought := material(3, "k2", "CCCC")
 	brought.Imported = true
-	w.must(BringKey{Domain: tok(2), Material: brought})
+	w.must(ImportKey{Domain: tok(2), Material: brought})
 	w.later(60)
 	w.m = succeed(t, backup, w.m, w.m)
-	confirmed, _ := w.domain(tok(3)).Ring().ByID(2)
+	confirmed, _ := w.domain(tok(3)).Ring().KeyByID(2)
 	if confirmed.ConfirmedAt == 0 {
 		t.Error("the standby that was served all the while is asked for again")
 	}
-	w.must(RotateKeys{Domain: tok(3), To: ToNextInEmergency, Old: keys.ActionRetire})
-	for i, gap := range []int64{keys.GapMinted, keys.TTLLong + keys.TTLStretch} {
+	w.must(RotateKeys{Domain: tok(3), To: RotateEmergency, OldKeyAction: keys.ActionRetire})
+	for i, gap := range []int64{keys.UniquePublishInterval, keys.TTLLong + keys.TTLOverrunMargin} {
 		id := tok(uint64(i + 1))
-		confirm := StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, Key: 2}}
-		activate := RotateKeys{Domain: id, To: ToNext}
+		confirm := StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}}
+		activate := RotateKeys{Domain: id, To: RotateToNext}
 		w.refuse(activate, apply.KindTooEarly, "key", "not every serving node has confirmed")
 		w.must(confirm)
-		if r := w.refuse(activate, apply.KindTooEarly, "key"); r.At != w.at+gap {
-			t.Errorf("domain %d: ready %d s after its confirmation, want %d", i+1, r.At-w.at, gap)
+		if r := w.refuse(activate, apply.KindTooEarly, "key"); r.RetryAt != w.at+gap {
+			t.Errorf("domain %d: ready %d s after its confirmation, want %d", i+1, r.RetryAt-w.at, gap)
 		}
 		w.later(gap)
 		w.must(activate)
 	}
 	w.checkIndexes()
-	if w.m.Sum() != w.m.Scrub(nil) {
+	if w.m.Checksum() != w.m.RecomputeChecksum(nil) {
 		t.Error("the sum does not follow")
 	}
 }
@@ -263,7 +263,7 @@ func TestRestoredBackupGoesOnPastEverySerial(t *testing.T) {
 		w := newWorld(t)
 		delegated := w.claim(1, "send.customer1.example", "acme")
 		w.prove(delegated)
-		w.must(domainOf(tok(2), "customer2.example", zone.CNAME, "acme"))
+		w.must(domainOf(tok(2), "customer2.example", zone.ModeCNAME, "acme"))
 		backup := w.m
 		for n := range changes {
 			w.must(SetRecords{Domain: delegated, Sets: []zone.RRset{rrset(fmt.Sprintf("x%d.send.customer1.example", n), zone.TypeA, 300, "192.0.2.1")}})
@@ -283,8 +283,8 @@ func TestRestoredBackupGoesOnPastEverySerial(t *testing.T) {
 		if got, was := is.zoneSerial(d), shown.zoneSerial(before); int32(got-was) <= 0 {
 			t.Errorf("%d changes: the zone showed %d and shows %d", changes, was, got)
 		}
-		got, _ := is.zones.Platform(name("p-dns.test"))
-		was, _ := shown.zones.Platform(name("p-dns.test"))
+		got, _ := is.zones.ZoneByApex(name("p-dns.test"))
+		was, _ := shown.zones.ZoneByApex(name("p-dns.test"))
 		if int32(got.Serial-was.Serial) <= 0 {
 			t.Errorf("%d changes: the platform zone showed %d and shows %d", changes, was.Serial, got.Serial)
 		}
@@ -299,7 +299,7 @@ func TestRestoredBackupGoesOnPastEverySerial(t *testing.T) {
 		if diff := filled(next).Diff(filled(again)); diff != nil {
 			t.Errorf("%d changes: it answers otherwise than its snapshot: %v", changes, diff)
 		}
-		if next.Sum() != again.Sum() || next.Sum() != next.Scrub(nil) {
+		if next.Checksum() != again.Checksum() || next.Checksum() != next.RecomputeChecksum(nil) {
 			t.Error("its sum is not that of its snapshot")
 		}
 	}
@@ -309,7 +309,7 @@ func TestRestoredBackupGoesOnPastEverySerial(t *testing.T) {
 // nodes confirmed is not confirmed of another key with the same number.
 func TestConfirmationOfAKeyIsOfNoOtherThatABackupHas(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	w.must(RevokeKey{Domain: tok(1), Selector: "2601-bbbbbb"})
 	begun := w.m
 	standby := func() StepKey {
@@ -336,29 +336,29 @@ func TestConfirmationOfAKeyIsOfNoOtherThatABackupHas(t *testing.T) {
 // What signers were told before a restore they go by after it.
 func TestFloorsCountWithTheHoldThatWasInForceBeforeARestore(t *testing.T) {
 	long, other := spec(), "long"
-	long.Policy.SignerHold = 5 * 24 * time.Hour
+	long.Policy.SignerCacheTTL = 5 * 24 * time.Hour
 	for what, longer := range map[string][]Command{
 		"of the pool":            {platform.PutPool{ID: "default", Spec: long}},
 		"of another pool":        {platform.PutPool{ID: other, Spec: long}, PatchDomain{ID: tok(1), Pool: &other}},
 		"of another pool, since": {platform.PutPool{ID: other, Spec: spec()}, PatchDomain{ID: tok(1), Pool: &other}, platform.PutPool{ID: other, Spec: long}},
 	} {
 		w := newWorld(t)
-		w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
-		w.must(StepKey{Domain: tok(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, Key: 2}})
+		w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
+		w.must(StepKey{Domain: tok(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}})
 		backup := w.m
-		var from Machine // before the last of them
+		var from State // before the last of them
 		for _, c := range longer {
 			from = w.m
 			w.must(c)
 		}
 		w.m = succeed(t, backup, from, w.m)
 		told := w.at + 5*day
-		w.must(RotateKeys{Domain: tok(1), To: ToNext})
+		w.must(RotateKeys{Domain: tok(1), To: RotateToNext})
 		w.at = told + 6*day
 		if at := w.revocableAt(tok(1), 1); at != told+15*day {
 			t.Errorf("%s: it can be revoked at %d, want %d", what, at, told+15*day)
 		}
-		if w.m.Sum() != w.m.Scrub(nil) {
+		if w.m.Checksum() != w.m.RecomputeChecksum(nil) {
 			t.Errorf("%s: the sum does not follow", what)
 		}
 	}
@@ -370,16 +370,16 @@ func TestLostDomainOfABackupWaitsForItsRecords(t *testing.T) {
 	w, id := aliased(t)
 	w.prove(id)
 	w.later(day)
-	w.must(w.seen(id, Missing))
+	w.must(w.seen(id, StatusMissing))
 	w.later(lostAfter)
-	w.must(w.seen(id, Missing))
-	w.requireState(id, Lost)
+	w.must(w.seen(id, StatusMissing))
+	w.requireState(id, DomainLost)
 	backup := w.m
 	w.later(day)
 	w.prove(id)
 	w.m = succeed(t, backup, w.m, w.m)
-	w.requireState(id, Lost)
-	for waiting := range w.m.Waiting(Waiting{}) {
+	w.requireState(id, DomainLost)
+	for waiting := range w.m.WaitingDomains(WaitingDomain{}) {
 		if waiting.Domain == id && waiting.Since == start {
 			return
 		}

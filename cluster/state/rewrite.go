@@ -14,40 +14,40 @@ import (
 
 // RewritePolicy is the DMARC policy of these names. It is strict, because they share a registered domain:
 // otherwise, one tenant's signature would count for another's name.
-const RewritePolicy = "v=DMARC1; p=reject; adkim=s; aspf=s"
+const FallbackDMARCPolicy = "v=DMARC1; p=reject; adkim=s; aspf=s"
 
 // Rewrite is the name as which a tenant can send.
-type Rewrite struct {
-	Name  zone.Name
-	Above *Domain // the platform's domain that the name is below
+type FallbackDomain struct {
+	Name   zone.Name
+	Parent *Domain // the platform's domain that the name is below
 	// Domain is nil until the tenant needs the name for the first time.
 	Domain *Domain
 }
 
 // RewriteFor is the name as which a tenant can send if no domain of its own can sign. ok is false if there is none.
-func (m Machine) RewriteFor(tenant string) (r Rewrite, ok bool) {
+func (m State) FallbackFor(tenant string) (r FallbackDomain, ok bool) {
 	t := m.tables()
-	if t.settings().RewriteBelow == "" {
+	if t.settings().FallbackParent == "" {
 		return r, false
 	}
 	who, known := t.accounts.Tenant(tenant)
-	if r.Above = t.ownerOf(t.settings().RewriteBelow); !known || who.Suspended || r.Above == nil || r.Above.Tenant != t.settings().RewriteTenant || !m.Signs(r.Above) {
+	if r.Parent = t.ownerOf(t.settings().FallbackParent); !known || who.Suspended || r.Parent == nil || r.Parent.Tenant != t.settings().FallbackTenant || !m.CanSign(r.Parent) {
 		return r, false
 	}
-	name, err := r.Above.Name.Child(tenant)
+	name, err := r.Parent.Name.Child(tenant)
 	if err != nil {
 		return r, false // it is too long
 	}
 	if r.Name, r.Domain = name, t.rewriteOf(tenant); r.Domain == nil {
-		return r, !t.stands(name, r.Above)
+		return r, !t.stands(name, r.Parent)
 	}
-	return r, m.Signs(r.Domain)
+	return r, m.CanSign(r.Domain)
 }
 
 // stands says whether something of the platform's is at a name below its domain already. Tenants' IDs may come from
 // whoever opens an account, so one may be "www".
 func (t *tables) stands(name zone.Name, above *Domain) bool {
-	if label := name.Label(); label == platform.LabelBounce || label == platform.LabelClick {
+	if label := name.FirstLabel(); label == platform.LabelBounce || label == platform.LabelTracking {
 		return true
 	}
 	below := func(s zone.RRset) bool { return s.Owner.In(name) }
@@ -55,18 +55,18 @@ func (t *tables) stands(name zone.Name, above *Domain) bool {
 }
 
 // RewriteOf is the domain as which a tenant sends, also while it is suspended; nil: none was made.
-func (m Machine) RewriteOf(tenant string) *Domain { return m.tables().rewriteOf(tenant) }
+func (m State) ExistingFallback(tenant string) *Domain { return m.tables().rewriteOf(tenant) }
 
 func (t *tables) rewriteOf(tenant string) *Domain {
-	if t.settings().RewriteBelow == "" {
+	if t.settings().FallbackParent == "" {
 		return nil
 	}
-	name, err := t.settings().RewriteBelow.Child(tenant)
+	name, err := t.settings().FallbackParent.Child(tenant)
 	if err != nil {
 		return nil
 	}
 	for _, d := range t.domainsNamed(name) {
-		if d.Tenant == t.settings().RewriteTenant && d.Sender == tenant {
+		if d.Tenant == t.settings().FallbackTenant && d.SendingTenant == tenant {
 			return d
 		}
 	}
@@ -75,20 +75,20 @@ func (t *tables) rewriteOf(tenant string) *Domain {
 
 // senderSuspended says whether the tenant is suspended that sends as a name of the platform's.
 func (t *tables) senderSuspended(d *Domain) bool {
-	sender, ok := t.accounts.Tenant(d.Sender)
+	sender, ok := t.accounts.Tenant(d.SendingTenant)
 	return ok && sender.Suspended
 }
 
 // rewriteTenant is who has the domain below which tenants are to send. It refuses one for which authd does not answer.
-func (w clusterRules) rewriteTenant(n zone.Name) (string, *apply.Refusal) {
-	if n == "" || n == w.settings().RewriteBelow {
-		return either(n == "", "", w.settings().RewriteTenant), nil
+func (w clusterRules) rewriteTenant(n zone.Name) (string, *apply.Rejection) {
+	if n == "" || n == w.settings().FallbackParent {
+		return either(n == "", "", w.settings().FallbackTenant), nil
 	}
-	if !apply.WellFormed(n) {
+	if !apply.IsCanonicalName(n) {
 		return "", apply.Invalid("rewrite_below", "%s is no name of a domain", apply.QuoteName(n))
 	}
 	d := w.ownerOf(n)
-	if d == nil || d.State != Verified {
+	if d == nil || d.State != DomainVerified {
 		return "", apply.Conflict("rewrite_below", "%s is no delegated domain that is verified here: add it for a tenant of your own, and delegate it", apply.QuoteName(n))
 	}
 	return d.Tenant, nil

@@ -22,7 +22,7 @@ import (
 // The domains of a rotation are settled when it begins. If a domain moves to another pool
 // later, it stays in the rotation, because its own keys may have leaked. IDs are random, so
 // the first domains are a fair sample of all.
-type Rotation struct {
+type BulkRotation struct {
 	ID     ID     `cbor:"1,keyasint"`
 	Number uint32 `cbor:"2,keyasint"` // as rings have it; never reused
 	RotationSpec
@@ -33,23 +33,23 @@ type Rotation struct {
 
 	State RotationState `cbor:"20,keyasint"`
 	// Back: it is being rolled back; the cursor began anew.
-	Back bool `cbor:"21,keyasint"`
+	RollingBack bool `cbor:"21,keyasint"`
 	// Stage is the index in Canary of the share that is being rotated, or was last.
 	Stage uint8 `cbor:"22,keyasint"`
 	// PausedAt is when a stage was done and the pause before the next began; 0: no pause.
 	PausedAt int64 `cbor:"23,keyasint"`
 	// Next is the ID to go on from, as a key; Walked: there are no more.
-	Next   string `cbor:"24,keyasint"`
-	Walked bool   `cbor:"25,keyasint"`
+	Cursor   string `cbor:"24,keyasint"`
+	ScanDone bool   `cbor:"25,keyasint"`
 	// Until is the cursor where a rollback ends: what was not begun stays.
-	Until string `cbor:"26,keyasint"`
+	RollbackEnd string `cbor:"26,keyasint"`
 
 	// Counts of domains. Begun is all that the cursor passed; each of them was
 	// Switched, is Waiting for its next key, was Skipped (it leaves, is of a
 	// suspended tenant, waits for an emergency, or has nothing to rotate), or Dropped
 	// what it waited for (it left meanwhile, or another rotation or an emergency of its
 	// own took it over).
-	Begun    uint32 `cbor:"30,keyasint"`
+	Started  uint32 `cbor:"30,keyasint"`
 	Waiting  uint32 `cbor:"31,keyasint"`
 	Switched uint32 `cbor:"32,keyasint"`
 	Skipped  uint32 `cbor:"33,keyasint"`
@@ -58,41 +58,41 @@ type Rotation struct {
 	Refilling uint32 `cbor:"35,keyasint"`
 	Refilled  uint32 `cbor:"36,keyasint"`
 	// Returned and Kept are what a rollback came to.
-	Returned uint32 `cbor:"37,keyasint"`
-	Kept     uint32 `cbor:"38,keyasint"`
+	RolledBack    uint32 `cbor:"37,keyasint"`
+	NotRolledBack uint32 `cbor:"38,keyasint"`
 
 	// Exposed is when the last cache lets go of the last key that it replaced, as
 	// planned when that was replaced, or put off since. A key that is revoked sooner
 	// does not bring it forward.
-	Exposed int64 `cbor:"40,keyasint"`
+	ExposedUntil int64 `cbor:"40,keyasint"`
 	// ForSlot is how many older retired keys it revoked to free their slots.
-	ForSlot uint32 `cbor:"41,keyasint"`
+	RevokedForSlot uint32 `cbor:"41,keyasint"`
 	// Oldest is when the oldest of the domains that it began with was added.
-	Oldest int64 `cbor:"42,keyasint"`
+	OldestDomainCreatedAt int64 `cbor:"42,keyasint"`
 	// Tenant is whose it is: all its domains are of that tenant. Empty: the platform's.
 	Tenant string `cbor:"48,keyasint"`
 	// NeedsRecord are those of Waiting whose customers have to add a record first. Pasted is how many keys that
 	// it replaced in an emergency are still in customers' DNS: until they are gone, it is not done.
-	NeedsRecord uint32 `cbor:"49,keyasint"`
-	Pasted      uint32 `cbor:"50,keyasint"`
+	NeedsRecord      uint32 `cbor:"49,keyasint"`
+	RemainingTXTKeys uint32 `cbor:"50,keyasint"`
 	// By is the tenant whose own access token began it; empty: it was the platform's.
-	By string `cbor:"51,keyasint,omitempty"`
+	StartedByTenant string `cbor:"51,keyasint,omitempty"`
 
 	// Marking reports that an emergency has yet to mark the compromised keys of the domains from
 	// the cursor MarkNext on. Marking continues while the rotation is paused, aborted or rolled
 	// back, because the keys stay compromised and must be reported after the rotation is forgotten.
-	Marking  bool   `cbor:"52,keyasint,omitempty"`
-	MarkNext string `cbor:"53,keyasint,omitempty"`
+	MarkingCompromised bool   `cbor:"52,keyasint,omitempty"`
+	MarkCursor         string `cbor:"53,keyasint,omitempty"`
 
 	// GrantsEnded counts the grants of a stolen token that the rotation has ended or scheduled to
 	// end. GrantsLeft counts those that it failed to end.
-	GrantsEnded uint32 `cbor:"54,keyasint,omitempty"`
-	GrantsLeft  uint32 `cbor:"55,keyasint,omitempty"`
+	GrantsEnded  uint32 `cbor:"54,keyasint,omitempty"`
+	GrantsFailed uint32 `cbor:"55,keyasint,omitempty"`
 }
 
 // Held is how many domains hold up the rotation. Whoever has to wait for a customer holds up nobody else: the ring keeps the wish, and
 // the rotation goes on without it. Only an emergency waits.
-func (r *Rotation) Held() uint32 {
+func (r *BulkRotation) BlockingCount() uint32 {
 	if r.Emergency {
 		return r.Waiting
 	}
@@ -100,26 +100,26 @@ func (r *Rotation) Held() uint32 {
 }
 
 // left is how many domains it has not begun with.
-func (r *Rotation) left() uint32 { return r.Total - min(r.Total, r.Begun) }
+func (r *BulkRotation) left() uint32 { return r.Total - min(r.Total, r.Started) }
 
 // RotationSpec is what a rotation is to do.
 type RotationSpec struct {
-	Scope     RotationScope     `cbor:"3,keyasint"`
-	Emergency bool              `cbor:"4,keyasint"`
-	Drill     bool              `cbor:"5,keyasint"` // as an emergency, but nothing is revoked
-	Store     bool              `cbor:"6,keyasint"` // the sealed store leaked: standbys are revoked
-	Old       keys.OldKeyAction `cbor:"7,keyasint"`
+	Scope            RotationScope     `cbor:"3,keyasint"`
+	Emergency        bool              `cbor:"4,keyasint"`
+	Drill            bool              `cbor:"5,keyasint"` // as an emergency, but nothing is revoked
+	StoreCompromised bool              `cbor:"6,keyasint"` // the sealed store leaked: standbys are revoked
+	OldKeyAction     keys.OldKeyAction `cbor:"7,keyasint"`
 	// Canary are the stages, in percent, rising to 100. Pause is how long, in seconds,
 	// the rotation rests between them; 0: until it is resumed.
-	Canary []uint8 `cbor:"8,keyasint"`
-	Pause  int64   `cbor:"9,keyasint"`
+	CanaryStages  []uint8 `cbor:"8,keyasint"`
+	PauseDuration int64   `cbor:"9,keyasint"`
 	// Total is how many domains the proposer counted, and Expected when it expected
 	// the last of them to have switched.
-	Total    uint32 `cbor:"14,keyasint"`
-	Expected int64  `cbor:"15,keyasint"`
+	Total         uint32 `cbor:"14,keyasint"`
+	ExpectedEndAt int64  `cbor:"15,keyasint"`
 	// Stolen is set if the rotation ends the grants of a stolen token. Only those grants are
 	// affected, and only domains that the token could reach are in the rotation.
-	Stolen *StolenToken `cbor:"16,keyasint,omitempty"`
+	CompromisedToken *CompromisedToken `cbor:"16,keyasint,omitempty"`
 }
 
 // RotationScope is one of its fields.
@@ -132,15 +132,15 @@ type RotationScope struct {
 
 // has says whether a domain is in a rotation. That is settled when the rotation begins: a
 // domain that leaves the pool later stays in it, and one that joins the pool does not enter.
-func (r *Rotation) has(d *Domain) bool {
-	if d.CreatedAt > r.StartedAt || r.Stolen != nil && !r.Stolen.reaches(d) {
+func (r *BulkRotation) has(d *Domain) bool {
+	if d.CreatedAt > r.StartedAt || r.CompromisedToken != nil && !r.CompromisedToken.reaches(d) {
 		return false
 	}
 	switch s := &r.Scope; {
 	case s.Tenant != "":
 		return d.Tenant == s.Tenant
 	case s.Pool != "":
-		return d.Pool == s.Pool && d.MovedAt <= r.StartedAt || slices.Contains(d.Parts, r.Number)
+		return d.Pool == s.Pool && d.PoolChangedAt <= r.StartedAt || slices.Contains(d.FormerPoolRotations, r.Number)
 	case s.All:
 		return true
 	}
@@ -152,13 +152,13 @@ func (r *Rotation) has(d *Domain) bool {
 // at most MaxRotations entries, because it names only rotations that are kept.
 func (w *writer) moves(d *Domain) {
 	var parts []uint32
-	w.rotations.byNumber.Scan(func(number uint32, r *Rotation) bool {
+	w.rotations.byNumber.Scan(func(number uint32, r *BulkRotation) bool {
 		if r.Scope.Pool != "" && r.has(d) {
 			parts = append(parts, number)
 		}
 		return true
 	})
-	d.Parts, d.MovedAt = parts, w.time
+	d.FormerPoolRotations, d.PoolChangedAt = parts, w.time
 	d.addFormerPool(d.Pool, w.time)
 }
 
@@ -190,67 +190,69 @@ func (s RotationState) String() string {
 }
 
 // Ended says whether nothing more is begun.
-func (r *Rotation) Ended() bool { return r.State == RotationDone || r.State == RotationAborted }
+func (r *BulkRotation) HasEnded() bool { return r.State == RotationDone || r.State == RotationAborted }
 
 // limit is how many domains the present stage ends at.
-func (r *Rotation) limit() uint32 {
-	if r.Back || int(r.Stage) >= len(r.Canary) || r.Canary[r.Stage] >= 100 {
+func (r *BulkRotation) limit() uint32 {
+	if r.RollingBack || int(r.Stage) >= len(r.CanaryStages) || r.CanaryStages[r.Stage] >= 100 {
 		return 1<<32 - 1
 	}
-	return uint32((uint64(r.Total)*uint64(r.Canary[r.Stage]) + 99) / 100)
+	return uint32((uint64(r.Total)*uint64(r.CanaryStages[r.Stage]) + 99) / 100)
 }
 
 // passed is how many domains the rotation, or its rollback, has handled.
-func (r *Rotation) passed() uint32 {
-	if r.Back {
-		return r.Returned + r.Kept
+func (r *BulkRotation) passed() uint32 {
+	if r.RollingBack {
+		return r.RolledBack + r.NotRolledBack
 	}
-	return r.Begun
+	return r.Started
 }
 
 // Due says whether AdvanceRotation would do anything at a time.
-func (r *Rotation) Due(at int64) bool { return r.Marking || r.switchDue(at) }
+func (r *BulkRotation) IsDue(at int64) bool { return r.MarkingCompromised || r.switchDue(at) }
 
 // switchDue reports whether the rotation, or its rollback, has domains to switch at the given time.
-func (r *Rotation) switchDue(at int64) bool {
+func (r *BulkRotation) switchDue(at int64) bool {
 	switch r.State {
 	case RotationRunning:
-		return !r.Walked && r.passed() < r.limit()
+		return !r.ScanDone && r.passed() < r.limit()
 	case RotationPaused:
-		return r.PausedAt != 0 && r.Pause != 0 && r.PausedAt+r.Pause <= at
+		return r.PausedAt != 0 && r.PauseDuration != 0 && r.PausedAt+r.PauseDuration <= at
 	}
 	return false
 }
 
 // Planned says whether the rotation switches domains as a scheduled step does. An emergency, a drill and a
 // rollback do not wait.
-func (r *Rotation) Planned() bool { return !r.Emergency && !r.Drill && !r.Back }
+func (r *BulkRotation) IsPlanned() bool { return !r.Emergency && !r.Drill && !r.RollingBack }
 
 // Last is the last domain that the rotation has handled; zero: none.
-func (r *Rotation) Last() ID { return idOf(r.Next) }
+func (r *BulkRotation) LastDomainID() ID { return idOf(r.Cursor) }
 
 // Rotations are those that are kept: all that are under way, and the last ones that ended. READ-ONLY.
-type Rotations struct {
+type RotationTable struct {
 	last     uint32 // number given last; never reused
-	byNumber cow.Table[uint32, *Rotation]
+	byNumber cow.Table[uint32, *BulkRotation]
 }
 
 // Rotations are the rotations of many domains.
-func (m Machine) Rotations() *Rotations { return &m.tables().rotations }
+func (m State) Rotations() *RotationTable { return &m.tables().rotations }
 
-func (x *Rotations) fork(o *cow.Owner) Rotations { return Rotations{x.last, x.byNumber.Fork(o)} }
+func (x *RotationTable) fork(o *cow.Owner) RotationTable {
+	return RotationTable{x.last, x.byNumber.Fork(o)}
+}
 
 // All walks the rotations, the oldest first.
-func (x *Rotations) All() iter.Seq[*Rotation] {
-	return func(yield func(*Rotation) bool) {
-		x.byNumber.Scan(func(_ uint32, r *Rotation) bool { return yield(r) })
+func (x *RotationTable) All() iter.Seq[*BulkRotation] {
+	return func(yield func(*BulkRotation) bool) {
+		x.byNumber.Scan(func(_ uint32, r *BulkRotation) bool { return yield(r) })
 	}
 }
 
 // Due are the rotations that AdvanceRotation would move at a time.
-func (x *Rotations) Due(at int64) (list []ID) {
+func (x *RotationTable) DueIDs(at int64) (list []ID) {
 	for r := range x.All() {
-		if r.Due(at) {
+		if r.IsDue(at) {
 			list = append(list, r.ID)
 		}
 	}
@@ -258,7 +260,7 @@ func (x *Rotations) Due(at int64) (list []ID) {
 }
 
 // Get finds a rotation by its id. There are few.
-func (x *Rotations) Get(id ID) (*Rotation, bool) {
+func (x *RotationTable) Get(id ID) (*BulkRotation, bool) {
 	for r := range x.All() {
 		if r.ID == id {
 			return r, true
@@ -270,7 +272,7 @@ func (x *Rotations) Get(id ID) (*Rotation, bool) {
 // InRotation walks the domains of a rotation in order of ID, from an ID on:
 // those of its scope that were there when it began. Where a rotation looks at few
 // of many domains the caller bounds the walk: walked counts all of them.
-func (m Machine) InRotation(r *Rotation, from ID, walked *int) iter.Seq[*Domain] {
+func (m State) DomainsInRotation(r *BulkRotation, from ID, walked *int) iter.Seq[*Domain] {
 	t := m.tables()
 	return func(yield func(*Domain) bool) {
 		t.inRotation(r, from.key(), func(d *Domain, in bool) bool {
@@ -281,7 +283,7 @@ func (m Machine) InRotation(r *Rotation, from ID, walked *int) iter.Seq[*Domain]
 }
 
 // FirstInRotation is InRotation among the first most domains of the fleet. So it takes little time, also if none of them is in the rotation.
-func (m Machine) FirstInRotation(r *Rotation, most int) iter.Seq[*Domain] {
+func (m State) SampleRotationDomains(r *BulkRotation, most int) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
 		left := most
 		m.tables().inRotation(r, ID{}.key(), func(d *Domain, in bool) bool {
@@ -292,7 +294,7 @@ func (m Machine) FirstInRotation(r *Rotation, most int) iter.Seq[*Domain] {
 }
 
 // inRotation walks the domains that may be in a rotation, and says which are.
-func (t *tables) inRotation(r *Rotation, from string, each func(d *Domain, in bool) bool) {
+func (t *tables) inRotation(r *BulkRotation, from string, each func(d *Domain, in bool) bool) {
 	if len(r.Scope.Domains) > 0 {
 		at, _ := slices.BinarySearchFunc(r.Scope.Domains, from, compareIDKey)
 		for _, id := range r.Scope.Domains[at:] {
@@ -314,44 +316,44 @@ const (
 	OutcomeWaiting     = "waiting"     // for its next key
 	OutcomeSwitched    = "switched"
 	OutcomeSkipped     = "skipped"
-	OutcomeReturned    = "rolled_back"
+	OutcomeRolledBack  = "rolled_back"
 	// OutcomeReplaced: the rotation is rolled back, but another key had replaced the
 	// one that it brought.
 	OutcomeReplaced = "replaced_since"
 )
 
 // Outcome is what became of a domain in a rotation, as its ring tells.
-func (r *Rotation) Outcome(d *Domain) string {
+func (r *BulkRotation) Outcome(d *Domain) string {
 	ring := d.Ring()
-	begun := r.Walked || r.Back || d.ID.key() < r.Next
+	begun := r.ScanDone || r.RollingBack || d.ID.key() < r.Cursor
 	switch {
-	case r.Back && d.ID.key() >= r.Until && r.Until != "":
+	case r.RollingBack && d.ID.key() >= r.RollbackEnd && r.RollbackEnd != "":
 		return OutcomeOutstanding
-	case ring.Rotation == r.Number && len(ring.PendingSwitch) > 0:
+	case ring.BulkRotation == r.Number && len(ring.PendingSwitch) > 0:
 		return OutcomeWaiting
-	case r.Back && wentBack(ring, r.Number):
-		return OutcomeReturned
-	case r.Back && broughtBefore(ring, r.Number):
+	case r.RollingBack && wentBack(ring, r.Number):
+		return OutcomeRolledBack
+	case r.RollingBack && broughtBefore(ring, r.Number):
 		return OutcomeReplaced
 	case begun && signsSince(ring, r.StartedAt):
 		return OutcomeSwitched
 	case !begun:
 		return OutcomeOutstanding
-	case r.Back && d.State != Leaving:
-		return OutcomeReturned // its wish was withdrawn
+	case r.RollingBack && d.State != DomainDeleting:
+		return OutcomeRolledBack // its wish was withdrawn
 	}
 	return OutcomeSkipped
 }
 
 // Replaced are the keys of a domain, whose ring is given, that the rotation replaced
 // or is to replace.
-func (r *Rotation) Replaced(d *Domain, ring keys.Ring) (list []keys.Key) {
+func (r *BulkRotation) ReplacedKeys(d *Domain, ring keys.Ring) (list []keys.Key) {
 	if !r.has(d) {
 		return nil
 	}
-	outstanding := !r.Ended() && r.Outcome(d) == OutcomeOutstanding
+	outstanding := !r.HasEnded() && r.Outcome(d) == OutcomeOutstanding
 	for _, k := range ring.Keys {
-		waits := ring.Rotation == r.Number && ring.PendingSwitch[k.Algorithm].Key == k.ID
+		waits := ring.BulkRotation == r.Number && ring.PendingSwitch[k.Algorithm].KeyID == k.ID
 		gone := k.Stage == keys.Retired || k.Stage == keys.Revoked && k.ActivatedAt != 0
 		switch {
 		case k.Stage == keys.Active && (waits || outstanding):
@@ -386,46 +388,46 @@ func replacedAt(ring keys.Ring, a keys.Algorithm, at int64) bool {
 // broughtBefore says whether a rotation brought a key which another has replaced since.
 func broughtBefore(ring keys.Ring, number uint32) bool {
 	return slices.ContainsFunc(ring.Keys, func(k keys.Key) bool {
-		return k.BroughtBy == int64(number) && k.Stage != keys.Active && ring.LeftAt == 0
+		return k.ActivatedByRotation == int64(number) && k.Stage != keys.Active && ring.DeletingSince == 0
 	})
 }
 
 // wentBack says whether an older key signs again than the one that a rotation brought.
 func wentBack(ring keys.Ring, number uint32) bool {
 	return slices.ContainsFunc(ring.Keys, func(k keys.Key) bool {
-		active, ok := ring.Active(k.Algorithm)
-		return ok && k.BroughtBy == int64(number) && active.ID < k.ID
+		active, ok := ring.ActiveKey(k.Algorithm)
+		return ok && k.ActivatedByRotation == int64(number) && active.ID < k.ID
 	})
 }
 
 // Direction says in the API's words whether the rotation is rolled back.
-func (r *Rotation) Direction() string { return either(r.Back, "rollback", "forward") }
+func (r *BulkRotation) Direction() string { return either(r.RollingBack, "rollback", "forward") }
 
 // Compromised says in the API's words what was stolen.
-func (r *RotationSpec) Compromised() string {
-	if r.Stolen != nil {
+func (r *RotationSpec) CompromiseKind() string {
+	if r.CompromisedToken != nil {
 		return "token"
 	}
-	return either(r.Store, "store", "key")
+	return either(r.StoreCompromised, "store", "key")
 }
 
 // ETA is when the last domain will have switched: as expected at the start, and if it takes longer, at the speed so far.
 // 0: nothing is waited for, or the rotation rests.
-func (r *Rotation) ETA(now int64) int64 {
+func (r *BulkRotation) ETA(now int64) int64 {
 	left := int64(r.Outstanding() + r.Waiting)
 	switch {
-	case r.Back || r.State != RotationRunning || left == 0:
+	case r.RollingBack || r.State != RotationRunning || left == 0:
 		return 0
-	case now < r.Expected || r.Switched == 0:
-		return max(now, r.Expected)
+	case now < r.ExpectedEndAt || r.Switched == 0:
+		return max(now, r.ExpectedEndAt)
 	}
 	return now + (now-r.StartedAt)*left/int64(r.Switched)
 }
 
 // Outstanding is how many domains are not begun.
-func (r *Rotation) Outstanding() uint32 {
-	if r.Walked || r.Ended() {
+func (r *BulkRotation) Outstanding() uint32 {
+	if r.ScanDone || r.HasEnded() {
 		return 0
 	}
-	return max(r.Total, r.Begun) - r.Begun
+	return max(r.Total, r.Started) - r.Started
 }

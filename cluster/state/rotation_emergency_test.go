@@ -13,7 +13,7 @@ import (
 
 func TestStoreLeakedForAFleetReplacesActiveKeysFirstThenStandbys(t *testing.T) {
 	w := manyOf(t, 6)
-	w.must(start1(RotationSpec{Scope: RotationScope{Pool: "default"}, Emergency: true, Store: true, Old: keys.ActionRevoke, Total: 6}))
+	w.must(start1(RotationSpec{Scope: RotationScope{Pool: "default"}, Emergency: true, StoreCompromised: true, OldKeyAction: keys.ActionRevoke, Total: 6}))
 	r := w.advance()
 	if r.State != RotationRunning || r.Waiting != 6 || r.Switched != 0 {
 		t.Fatalf("%+v", r)
@@ -28,7 +28,7 @@ func TestStoreLeakedForAFleetReplacesActiveKeysFirstThenStandbys(t *testing.T) {
 	if r = w.rotation(); r.Waiting != 6 {
 		t.Fatalf("%+v", r)
 	}
-	w.later(keys.GapMinted + 1)
+	w.later(keys.UniquePublishInterval + 1)
 	w.dueAll()
 	if r = w.rotation(); r.Switched != 3 { // the minted ones
 		t.Fatalf("%+v", r)
@@ -40,7 +40,7 @@ func TestStoreLeakedForAFleetReplacesActiveKeysFirstThenStandbys(t *testing.T) {
 	if r = w.rotation(); r.State != RotationDone || r.Switched != 6 || r.Refilled != 6 {
 		t.Errorf("%+v", r)
 	}
-	w.refuse(ControlRotation{tok(99), RotationRollback}, apply.KindConflict, "id", "leaked store")
+	w.refuse(ControlRotation{tok(99), VerbRollback}, apply.KindConflict, "id", "leaked store")
 	w.checkIndexes()
 }
 
@@ -57,7 +57,7 @@ func twoAlgorithms(t *testing.T) *world {
 	two := spec()
 	two.Policy.Algorithms = []keys.Algorithm{keys.RSA2048, keys.Ed25519}
 	w.must(platform.PutPool{ID: "default", Spec: two})
-	c := domainOf(tok(1), "send.customer.test", zone.Delegated, "acme")
+	c := domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme")
 	c.Active = append(c.Active, edKey(2, "2601-cccccc"))
 	c.Standby = []keys.Material{edKey(3, "2601-dddddd")}
 	w.must(c)
@@ -69,7 +69,7 @@ func twoAlgorithms(t *testing.T) *world {
 func TestEmergencyOfOneAlgorithmIsNoPartOfTheRotationThatTheOtherWaitsIn(t *testing.T) {
 	w := twoAlgorithms(t)
 	step := func(kind keys.StepKind, id uint32) StepKey {
-		return StepKey{Domain: tok(1), Step: keys.Step{Kind: kind, Algorithm: keys.Ed25519, Key: id}}
+		return StepKey{Domain: tok(1), Step: keys.Step{Kind: kind, Algorithm: keys.Ed25519, KeyID: id}}
 	}
 	w.must(step(keys.StepConfirm, 3))
 	w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Total: 1}))
@@ -80,12 +80,12 @@ func TestEmergencyOfOneAlgorithmIsNoPartOfTheRotationThatTheOtherWaitsIn(t *test
 	publish.Material = &m
 	w.must(publish)
 	w.must(step(keys.StepConfirm, 4))
-	w.later(keys.GapMinted)
-	w.must(RotateKeys{Domain: tok(1), To: ToNextInEmergency, From: "2601-dddddd", Old: keys.ActionRetire})
+	w.later(keys.UniquePublishInterval)
+	w.must(RotateKeys{Domain: tok(1), To: RotateEmergency, FromSelector: "2601-dddddd", OldKeyAction: keys.ActionRetire})
 	if r := w.rotation(); r.Waiting != 1 || w.stageOf(tok(1), 4) != keys.Active {
 		t.Fatalf("the other algorithm left the rotation: %+v", r)
 	}
-	w.must(ControlRotation{tok(99), RotationRollback})
+	w.must(ControlRotation{tok(99), VerbRollback})
 	w.advance()
 	if ring := w.domain(tok(1)).Ring(); len(ring.PendingSwitch) != 0 || w.stageOf(tok(1), 4) != keys.Active {
 		t.Errorf("wishes %v, and the key of the emergency is %s", ring.PendingSwitch, w.stageOf(tok(1), 4))
@@ -95,13 +95,13 @@ func TestEmergencyOfOneAlgorithmIsNoPartOfTheRotationThatTheOtherWaitsIn(t *test
 // TestEmergencyOfARetiredKeyLeavesTheDomainInItsRotation, where it waits for a standby.
 func TestEmergencyOfARetiredKeyLeavesTheDomainInItsRotation(t *testing.T) {
 	w := manyOf(t, 1)
-	w.must(RotateKeys{Domain: tok(1), To: ToNext})
+	w.must(RotateKeys{Domain: tok(1), To: RotateToNext})
 	w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Total: 1}))
 	if r := w.advance(); r.Waiting != 1 {
 		t.Fatalf("%+v", r)
 	}
-	old, _ := w.domain(tok(1)).Ring().ByID(1)
-	w.must(RotateKeys{Domain: tok(1), To: ToNextInEmergency, From: old.Selector, Old: keys.ActionRevoke})
+	old, _ := w.domain(tok(1)).Ring().KeyByID(1)
+	w.must(RotateKeys{Domain: tok(1), To: RotateEmergency, FromSelector: old.Selector, OldKeyAction: keys.ActionRevoke})
 	if r := w.rotation(); r.Waiting != 1 || w.stageOf(tok(1), 1) != keys.Revoked {
 		t.Errorf("the key is %s; %+v", w.stageOf(tok(1), 1), r)
 	}
@@ -113,7 +113,7 @@ func TestEmergencyTakesADomainOverFromAPlainRotation(t *testing.T) {
 	w := manyOf(t, 3)
 	w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Total: 3}))
 	w.advance()
-	second := StartRotation{tok(98), RotationSpec{Scope: RotationScope{Domains: []ID{tok(1)}}, Emergency: true, Old: keys.ActionRevoke, Total: 1}}
+	second := StartRotation{tok(98), RotationSpec{Scope: RotationScope{Domains: []ID{tok(1)}}, Emergency: true, OldKeyAction: keys.ActionRevoke, Total: 1}}
 	w.must(second)
 	w.advance()
 	a := w.rotation()
@@ -134,14 +134,14 @@ func TestEmergencyThatWaitsIsNotTakenOverByLess(t *testing.T) {
 		"a drill that says nothing": {Drill: true},
 	} {
 		w := newWorld(t)
-		w.must(domainOf(tok(1), "one.customer.test", zone.CNAME, "acme")) // nobody confirmed its standby
-		w.must(RotateKeys{Domain: tok(1), To: ToNextInEmergency, Old: keys.ActionRevoke})
+		w.must(domainOf(tok(1), "one.customer.test", zone.ModeCNAME, "acme")) // nobody confirmed its standby
+		w.must(RotateKeys{Domain: tok(1), To: RotateEmergency, OldKeyAction: keys.ActionRevoke})
 		spec.Scope, spec.Total = RotationScope{All: true}, 1
 		w.must(start1(spec))
 		if r := w.advance(); r.Skipped != 1 || r.Waiting != 0 {
 			t.Errorf("%s: %+v", name, r)
 		}
-		w.must(ControlRotation{tok(99), RotationRollback})
+		w.must(ControlRotation{tok(99), VerbRollback})
 		w.advance()
 		w.refill()
 		if stage := w.stageOf(tok(1), 1); stage != keys.Revoked {
@@ -152,19 +152,19 @@ func TestEmergencyThatWaitsIsNotTakenOverByLess(t *testing.T) {
 
 // TestEmergencyOfOneDomainIsNotWithdrawnWithARotation that waited for the same standby.
 func TestEmergencyOfOneDomainIsNotWithdrawnWithARotation(t *testing.T) {
-	for _, old := range []keys.OldKeyAction{keys.ActionRetire, keys.ActionRevoke, keys.ActionSwitch} {
+	for _, old := range []keys.OldKeyAction{keys.ActionRetire, keys.ActionRevoke, keys.ActionRevokeWhenSwitched} {
 		w := newWorld(t)
-		w.must(domainOf(tok(1), "one.customer.test", zone.CNAME, "acme"))
+		w.must(domainOf(tok(1), "one.customer.test", zone.ModeCNAME, "acme"))
 		w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Drill: true, Total: 1}))
 		if r := w.advance(); r.Waiting != 1 {
 			t.Fatalf("%+v", r)
 		}
-		w.must(RotateKeys{Domain: tok(1), To: ToNextInEmergency, Old: old})
-		w.must(ControlRotation{tok(99), RotationRollback})
+		w.must(RotateKeys{Domain: tok(1), To: RotateEmergency, OldKeyAction: old})
+		w.must(ControlRotation{tok(99), VerbRollback})
 		if r := w.advance(); r.State != RotationDone || r.Waiting != 0 || r.Dropped != 1 {
 			t.Errorf("%s: %+v", old, r)
 		}
-		if wish := w.domain(tok(1)).Ring().PendingSwitch[keys.RSA2048]; !wish.Serious() || wish.Old != old {
+		if wish := w.domain(tok(1)).Ring().PendingSwitch[keys.RSA2048]; !wish.IsEmergency() || wish.OldKeyAction != old {
 			t.Errorf("%s: what waits is %+v", old, wish)
 		}
 		w.checkIndexes()
@@ -180,10 +180,10 @@ func TestDrillOfAFleetRevokesNothing(t *testing.T) {
 		w.later(3 * 3600)
 		w.refill()
 	}
-	w.must(StartRotation{tok(98), RotationSpec{Scope: RotationScope{All: true}, Drill: true, Old: keys.ActionRetire, Total: 4}})
+	w.must(StartRotation{tok(98), RotationSpec{Scope: RotationScope{All: true}, Drill: true, OldKeyAction: keys.ActionRetire, Total: 4}})
 	w.advance()
 	r, _ := w.m.Rotations().Get(tok(98))
-	if r.Switched != 4 || r.ForSlot != 0 {
+	if r.Switched != 4 || r.RevokedForSlot != 0 {
 		t.Errorf("%+v", r)
 	}
 	for i := range uint64(4) {
@@ -199,23 +199,23 @@ func TestDrillOfAFleetRevokesNothing(t *testing.T) {
 // none of them was revoked for its slot.
 func TestLeakedStoreTakesTheRetiredKeys(t *testing.T) {
 	policy := spec().Policy
-	retires := int64((policy.SignerHold + policy.Retire) / time.Second)
-	for old, exposed := range map[keys.OldKeyAction]int64{keys.ActionRevoke: 0, keys.ActionSwitch: int64(keys.DefaultPolicy().EmergencyWait.Seconds()), keys.ActionRetire: retires - 6*3600} {
+	retires := int64((policy.SignerCacheTTL + policy.RetireInterval) / time.Second)
+	for old, exposed := range map[keys.OldKeyAction]int64{keys.ActionRevoke: 0, keys.ActionRevokeWhenSwitched: int64(keys.DefaultPolicy().EmergencyTimeout.Seconds()), keys.ActionRetire: retires - 6*3600} {
 		w := manyOf(t, 4)
-		w.must(StartRotation{tok(98), RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Old: keys.ActionRetire, Total: 4}})
+		w.must(StartRotation{tok(98), RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRetire, Total: 4}})
 		w.must(AdvanceRotation{tok(98)})
 		for range 2 {
 			w.later(3 * 3600)
 			w.refill()
 		}
-		w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Store: true, Old: old, Total: 4}))
-		if r := w.advance(); r.Waiting != 4 || r.ForSlot != 0 || r.Exposed != w.at+exposed+keys.TTLLong {
-			t.Errorf("%s: %d s from now, want %d: %+v", old, r.Exposed-keys.TTLLong-w.at, exposed, r)
+		w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, StoreCompromised: true, OldKeyAction: old, Total: 4}))
+		if r := w.advance(); r.Waiting != 4 || r.RevokedForSlot != 0 || r.ExposedUntil != w.at+exposed+keys.TTLLong {
+			t.Errorf("%s: %d s from now, want %d: %+v", old, r.ExposedUntil-keys.TTLLong-w.at, exposed, r)
 		}
 		for i := range uint64(4) {
-			k, _ := w.domain(tok(i + 1)).Ring().ByID(1)
-			if (k.Stage == keys.Revoked) != (old == keys.ActionRevoke) || (k.SwitchBy != 0) != (old == keys.ActionSwitch) {
-				t.Errorf("%s: the key of before is %s, until %d", old, k.Stage, k.SwitchBy)
+			k, _ := w.domain(tok(i + 1)).Ring().KeyByID(1)
+			if (k.Stage == keys.Revoked) != (old == keys.ActionRevoke) || (k.RevokeDeadline != 0) != (old == keys.ActionRevokeWhenSwitched) {
+				t.Errorf("%s: the key of before is %s, until %d", old, k.Stage, k.RevokeDeadline)
 			}
 		}
 		w.checkIndexes()
@@ -225,18 +225,18 @@ func TestLeakedStoreTakesTheRetiredKeys(t *testing.T) {
 // TestLeakedStoreTakesTheKeysOfDomainsThatLeave, which have no next key: they are
 // published until their floor, and would sign again if the domain came back.
 func TestLeakedStoreTakesTheKeysOfDomainsThatLeave(t *testing.T) {
-	for _, old := range []keys.OldKeyAction{keys.ActionRetire, keys.ActionRevoke, keys.ActionSwitch} {
+	for _, old := range []keys.OldKeyAction{keys.ActionRetire, keys.ActionRevoke, keys.ActionRevokeWhenSwitched} {
 		w := manyOf(t, 2)
-		w.must(LeaveDomain{ID: tok(1)})
-		w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Store: true, Old: old, Total: 2}))
+		w.must(DeleteDomain{ID: tok(1)})
+		w.must(start1(RotationSpec{Scope: RotationScope{All: true}, Emergency: true, StoreCompromised: true, OldKeyAction: old, Total: 2}))
 		if r := w.advance(); r.Skipped != 1 || r.Waiting != 1 {
 			t.Errorf("%s: %+v", old, r)
 		}
-		k, _ := w.domain(tok(1)).Ring().ByID(1)
-		if (k.Stage == keys.Revoked) != (old == keys.ActionRevoke) || (k.SwitchBy != 0) != (old == keys.ActionSwitch) {
-			t.Errorf("%s: %s, until %d", old, k.Stage, k.SwitchBy)
+		k, _ := w.domain(tok(1)).Ring().KeyByID(1)
+		if (k.Stage == keys.Revoked) != (old == keys.ActionRevoke) || (k.RevokeDeadline != 0) != (old == keys.ActionRevokeWhenSwitched) {
+			t.Errorf("%s: %s, until %d", old, k.Stage, k.RevokeDeadline)
 		}
-		needs := len(w.domain(tok(1)).Ring().ReviveNeeds([]keys.Algorithm{keys.RSA2048}))
+		needs := len(w.domain(tok(1)).Ring().AlgorithmsNeedingKey([]keys.Algorithm{keys.RSA2048}))
 		if (needs == 0) != (old == keys.ActionRetire) {
 			t.Errorf("%s: the domain comes back with %d new keys", old, needs)
 		}
@@ -246,22 +246,22 @@ func TestLeakedStoreTakesTheKeysOfDomainsThatLeave(t *testing.T) {
 
 func TestRotationByHandTurnsAllAlgorithmsOrNone(t *testing.T) {
 	w := twoAlgorithms(t)
-	w.must(StepKey{Domain: tok(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.Ed25519, Key: 3}})
-	w.refuse(RotateKeys{Domain: tok(1), To: ToNext}, apply.KindTooEarly, "key", "not published")
+	w.must(StepKey{Domain: tok(1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.Ed25519, KeyID: 3}})
+	w.refuse(RotateKeys{Domain: tok(1), To: RotateToNext}, apply.KindTooEarly, "key", "not published")
 	if is := w.stageOf(tok(1), 3); is != keys.Standby {
 		t.Errorf("RSA has no next key, and that of Ed25519 is %s", is)
 	}
-	r := w.must(RotateKeys{Domain: tok(1), To: ToNext, From: "2601-cccccc"})
+	r := w.must(RotateKeys{Domain: tok(1), To: RotateToNext, FromSelector: "2601-cccccc"})
 	if len(r.Replaced) != 1 || r.Replaced[0].Algorithm != keys.Ed25519 || r.Replaced[0].Key != 2 || w.stageOf(tok(1), 3) != keys.Active {
 		t.Errorf("%+v", r)
 	}
-	if again := w.must(RotateKeys{Domain: tok(1), To: ToNext, From: "2601-cccccc"}); again.Changed {
+	if again := w.must(RotateKeys{Domain: tok(1), To: RotateToNext, FromSelector: "2601-cccccc"}); again.Changed {
 		t.Error("the same request rotated twice")
 	}
-	w.must(RotateKeys{Domain: tok(1), To: ToPrevious}) // RSA has nothing to go back to
+	w.must(RotateKeys{Domain: tok(1), To: RotateToPrevious}) // RSA has nothing to go back to
 	if is := w.stageOf(tok(1), 2); is != keys.Active {
 		t.Errorf("after the way back, the first key is %s", is)
 	}
-	w.refuse(RotateKeys{Domain: tok(1), To: ToPrevious}, apply.KindConflict, "domain", "nothing to go back to")
+	w.refuse(RotateKeys{Domain: tok(1), To: RotateToPrevious}, apply.KindConflict, "domain", "nothing to go back to")
 	w.checkIndexes()
 }

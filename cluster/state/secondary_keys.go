@@ -4,13 +4,13 @@ package state
 
 // SecondaryTime is how long, in seconds, an emergency waits for secondaries to answer the new key. Whoever stole
 // the old one signs in the customer's name meanwhile.
-const SecondaryTime = 10 * 60
+const EmergencySecondaryTimeout = 10 * 60
 
 // HidesQueries says whether receivers may ask secondaries for a domain's keys. Nobody counts these queries. So an old
 // key counts as asked for, until the policy's ceiling.
-func (m Machine) HidesQueries(d *Domain) bool {
-	for s := range m.Zones().Secondaries() {
-		if s.Asked() && s.HasKeys(d.Mode) {
+func (m State) HasUncountedQueries(d *Domain) bool {
+	for s := range m.PlatformConfig().Secondaries() {
+		if s.MayBeQueried() && s.ServesKeys(d.Mode) {
 			return true
 		}
 	}

@@ -15,21 +15,21 @@ import (
 )
 
 func secondaryKey(label string, fill byte) *nodes.Secret {
-	return &nodes.Secret{Name: platform.SecondarySecret(label), Sealed: bytes.Repeat([]byte{fill}, keys.SealedOverhead+32)}
+	return &nodes.Secret{Name: platform.SecondarySecretName(label), Sealed: bytes.Repeat([]byte{fill}, keys.SealedOverhead+32)}
 }
 
 func secondaryOf(label, address string) platform.PutSecondary {
-	return platform.PutSecondary{Name: label, Addresses: []netip.Addr{netip.MustParseAddr(address)}, Secret: secondaryKey(label, 1), Delegated: false, Signs: false, Notify: nil}
+	return platform.PutSecondary{Name: label, Addresses: []netip.Addr{netip.MustParseAddr(address)}, Secret: secondaryKey(label, 1), ServesDelegated: false, SignsZones: false, Notify: nil}
 }
 
 // platformSet is what a platform zone answers for a name and type, as text.
-func platformSet(t *testing.T, m Machine, apex, owner string, typ zone.Type) string {
+func platformSet(t *testing.T, m State, apex, owner string, typ zone.Type) string {
 	t.Helper()
-	p, ok := m.Zones().Platform(name(apex))
+	p, ok := m.PlatformConfig().ZoneByApex(name(apex))
 	if !ok {
 		t.Fatalf("no platform zone %s", apex)
 	}
-	for _, s := range p.Served() {
+	for _, s := range p.ServedRRsets() {
 		if s.Owner == name(owner) && s.Type == typ {
 			return strings.Join(s.Values(), " ")
 		}
@@ -44,16 +44,16 @@ func TestRestoreKeepsSecondaries(t *testing.T) {
 	w.must(secondaryOf("removed", "203.0.113.53"))
 	w.must(SetRecords{Apex: name("p-dns.test"), Sets: []zone.RRset{rrset("www.p-dns.test", zone.TypeA, 300, "192.0.2.1")}})
 	backup := w.m
-	w.must(platform.NoteParent{Apex: name("p-dns.test"), DS: true, Covered: true})
-	w.must(platform.DropSecondary{Name: "removed", Off: true})
+	w.must(platform.RecordParentStatus{Apex: name("p-dns.test"), HasDS: true, FullySigned: true})
+	w.must(platform.RemoveSecondary{Name: "removed", Immediate: true})
 	w.must(SetRecords{Apex: name("p-dns.test"), Sets: []zone.RRset{{Owner: name("www.p-dns.test"), Type: zone.TypeA}}})
 	w.must(secondaryOf("www", "203.0.113.54"))
 	w.must(secondaryOf("added", "203.0.113.55"))
-	w.must(platform.NoteSecondary{Name: "added", Listed: new(true)})
-	names := func(m Machine) (all []string) {
-		for s := range m.Zones().Secondaries() {
+	w.must(platform.RecordSecondaryStatus{Name: "added", Listed: new(true)})
+	names := func(m State) (all []string) {
+		for s := range m.PlatformConfig().Secondaries() {
 			all = append(all, s.Name)
-			if _, ok := m.Nodes().Secret(platform.SecondarySecret(s.Name)); !ok {
+			if _, ok := m.Nodes().Secret(platform.SecondarySecretName(s.Name)); !ok {
 				t.Errorf("%s has no key", s.Name)
 			}
 		}
@@ -69,14 +69,14 @@ func TestRestoreKeepsSecondaries(t *testing.T) {
 	if got := platformSet(t, next, "p-dns.test", "p-dns.test", zone.TypeNS); !strings.HasSuffix(got, " added.p-dns.test.") {
 		t.Errorf("NS records %s", got)
 	}
-	above := func(m Machine) [2]bool {
-		p, _ := m.Zones().Platform(name("p-dns.test"))
-		return [2]bool{p.DS && p.DSAt != 0, p.CoveredAt != 0}
+	above := func(m State) [2]bool {
+		p, _ := m.PlatformConfig().ZoneByApex(name("p-dns.test"))
+		return [2]bool{p.HasDS && p.DSChangedAt != 0, p.FullySignedSince != 0}
 	}
 	if got := above(next); got != [2]bool{true, true} {
 		t.Errorf("the parent has a DS record, and after the restore that is %v", got)
 	}
-	fresh := Machine{t: new(tables)}
+	fresh := State{t: new(tables)}
 	if got := names(succeed(t, backup, fresh, fresh)); !slices.Equal(got, []string{"removed"}) {
 		t.Errorf("restored in a new cluster: %v", got)
 	}
@@ -86,12 +86,12 @@ func TestNoDomainIsBoundToTheNameOfASecondary(t *testing.T) {
 	w := newWorld(t)
 	w.must(secondaryOf("backup", "203.0.113.53"))
 	for _, owner := range []string{"backup.p-dns.test", "x.y.backup.p-dns.test"} {
-		c := domainOf(tok(1), "first.test", zone.CNAME, "acme")
-		c.Bound.Bounce = name(owner)
+		c := domainOf(tok(1), "first.test", zone.ModeCNAME, "acme")
+		c.BoundTargets.Bounce = name(owner)
 		w.refuse(c, apply.KindConflict, "targets.bounce", "secondary backup")
 	}
-	bound := domainOf(tok(1), "first.test", zone.CNAME, "acme")
-	bound.Bound.Bounce = name("rp.mail.p-dns.test")
+	bound := domainOf(tok(1), "first.test", zone.ModeCNAME, "acme")
+	bound.BoundTargets.Bounce = name("rp.mail.p-dns.test")
 	w.must(bound)
 	w.refuse(secondaryOf("mail", "203.0.113.54"), apply.KindConflict, "name", tok(1).String())
 	w.refuse(secondaryOf(tok(7).String(), "203.0.113.54"), apply.KindInvalid, "name", "ID")
@@ -99,7 +99,7 @@ func TestNoDomainIsBoundToTheNameOfASecondary(t *testing.T) {
 
 func TestSerialIsRaisedPastAnother(t *testing.T) {
 	w := newWorld(t)
-	serial := func() uint32 { p, _ := w.m.Zones().Platform(name("p-dns.test")); return p.Serial }
+	serial := func() uint32 { p, _ := w.m.PlatformConfig().ZoneByApex(name("p-dns.test")); return p.Serial }
 	had := serial()
 	if w.must(RaiseSerial{name("p-dns.test"), had - 1}).Changed || serial() != had {
 		t.Error("raised past an older serial")

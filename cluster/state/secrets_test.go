@@ -16,7 +16,7 @@ func TestSecretsOfThePlatform(t *testing.T) {
 		b[0], b[1] = byte(version>>8), byte(version)
 		return b
 	}
-	root := nodes.PutSecret{Secret: nodes.Secret{Name: nodes.RootSecret, Sealed: sealed(1, 7)}}
+	root := nodes.PutSecret{Secret: nodes.Secret{Name: nodes.RootSecretName, Sealed: sealed(1, 7)}}
 	w.must(root)
 	if w.must(root).Changed {
 		t.Error("the same secret again changed something")
@@ -31,28 +31,28 @@ func TestSecretsOfThePlatform(t *testing.T) {
 		"too short": {Secret: nodes.Secret{Name: "x", Sealed: make([]byte, 5)}},
 		"too long":  {Secret: nodes.Secret{Name: "x", Sealed: make([]byte, 32<<10+1)}},
 	} {
-		if r := w.do(c); r.Refusal == nil {
+		if r := w.do(c); r.Rejection == nil {
 			t.Errorf("%s: accepted", name)
 		}
 	}
 	w.must(SetKEK{2})
-	if left := w.m.ToReseal(); left != 1 {
+	if left := w.m.ResealBacklog(); left != 1 {
 		t.Errorf("%d to seal anew, want the secret", left)
 	}
 	old := other.Secret.Sealed
-	for name, h := range map[string]SealedHalf{
-		"another was seen": {Secret: nodes.RootSecret, Old: sealed(1, 7)[:14], Sealed: sealed(2, 9)},
-		"no such secret":   {Secret: "x", Old: old[:14], Sealed: sealed(2, 9)},
+	for name, h := range map[string]ResealedKey{
+		"another was seen": {Secret: nodes.RootSecretName, OldPrefix: sealed(1, 7)[:14], Sealed: sealed(2, 9)},
+		"no such secret":   {Secret: "x", OldPrefix: old[:14], Sealed: sealed(2, 9)},
 	} {
-		if w.must(Reseal{[]SealedHalf{h}}).Changed {
+		if w.must(Reseal{[]ResealedKey{h}}).Changed {
 			t.Errorf("%s: replaced", name)
 		}
 	}
-	w.must(Reseal{[]SealedHalf{{Secret: nodes.RootSecret, Old: old[:14], Sealed: sealed(2, 9)}}})
-	if s, ok := w.m.Nodes().Secret(nodes.RootSecret); !ok || !bytes.Equal(s.Sealed, sealed(2, 9)) || w.m.ToReseal() != 0 {
-		t.Errorf("after it was sealed anew: %v, %d left", s, w.m.ToReseal())
+	w.must(Reseal{[]ResealedKey{{Secret: nodes.RootSecretName, OldPrefix: old[:14], Sealed: sealed(2, 9)}}})
+	if s, ok := w.m.Nodes().Secret(nodes.RootSecretName); !ok || !bytes.Equal(s.Sealed, sealed(2, 9)) || w.m.ResealBacklog() != 0 {
+		t.Errorf("after it was sealed anew: %v, %d left", s, w.m.ResealBacklog())
 	}
-	if _, ok := w.m.WithoutSecrets().Nodes().Secret(nodes.RootSecret); ok {
+	if _, ok := w.m.WithoutSecrets().Nodes().Secret(nodes.RootSecretName); ok {
 		t.Error("a machine without secrets has one")
 	}
 }
@@ -65,13 +65,13 @@ func TestARestoreKeepsSecretsTogetherWithTheirRecords(t *testing.T) {
 	}
 	put("domain-connect", 1)
 	early := w.m // before the leader made the root secret
-	put(nodes.RootSecret, 2)
+	put(nodes.RootSecretName, 2)
 	backup := w.m
 	put("domain-connect", 3)
-	put(nodes.RootSecret, 4)
-	for name, m := range map[string]Machine{"with a root secret": backup, "without": early} {
+	put(nodes.RootSecretName, 4)
+	for name, m := range map[string]State{"with a root secret": backup, "without": early} {
 		next := succeed(t, m, w.m, w.m)
-		root, _ := next.Nodes().Secret(nodes.RootSecret)
+		root, _ := next.Nodes().Secret(nodes.RootSecretName)
 		other, _ := next.Nodes().Secret("domain-connect")
 		if len(next.Nodes().Secrets()) != 2 || root.Sealed[0] != 4 || other.Sealed[0] != 1 {
 			t.Errorf("a backup %s: the root secret is %v, the other %v", name, root, other)
@@ -81,9 +81,9 @@ func TestARestoreKeepsSecretsTogetherWithTheirRecords(t *testing.T) {
 
 func TestRestoredBackupKeepsTheClustersOwnAuthority(t *testing.T) {
 	here, backup := newWorld(t), newWorld(t)
-	here.must(nodes.SetAuthority{Authority: nodes.Authority{Certificate: []byte("ours"), Sealed: []byte("sealed")}})
-	backup.must(nodes.SetAuthority{Authority: nodes.Authority{Certificate: []byte("theirs"), Sealed: []byte("sealed")}})
-	if got := string(succeed(t, backup.m, here.m, here.m).Nodes().Authority().Certificate); got != "ours" {
+	here.must(nodes.SetCA{CA: nodes.CA{Certificate: []byte("ours"), SealedKey: []byte("sealed")}})
+	backup.must(nodes.SetCA{CA: nodes.CA{Certificate: []byte("theirs"), SealedKey: []byte("sealed")}})
+	if got := string(succeed(t, backup.m, here.m, here.m).Nodes().CA().Certificate); got != "ours" {
 		t.Errorf("authority %q", got)
 	}
 }
@@ -91,11 +91,11 @@ func TestRestoredBackupKeepsTheClustersOwnAuthority(t *testing.T) {
 // A backup that was made before knows nothing of a node that was declared off since, nor of one that is on again.
 func TestARestoreKeepsWhichNodesAreOff(t *testing.T) {
 	w := newWorld(t)
-	w.must(nodes.SetOff{Node: "node-2", Off: true})
+	w.must(nodes.MarkDown{Node: "node-2", Down: true})
 	backup := w.m
-	w.must(nodes.SetOff{Node: "node-3", Off: true})
-	w.must(nodes.SetOff{Node: "node-2"})
-	if off := succeed(t, backup, w.m, w.m).Nodes().OffNodes(); len(off) != 1 || off[0].ID != "node-3" {
+	w.must(nodes.MarkDown{Node: "node-3", Down: true})
+	w.must(nodes.MarkDown{Node: "node-2"})
+	if off := succeed(t, backup, w.m, w.m).Nodes().DownNodes(); len(off) != 1 || off[0].ID != "node-3" {
 		t.Errorf("after a restore, %+v are off", off)
 	}
 }

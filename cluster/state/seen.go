@@ -17,77 +17,77 @@ import (
 type RecordStatus uint8
 
 const (
-	Unknown RecordStatus = 0 // nobody has checked, or nobody could be asked
-	Found   RecordStatus = 1 // who resolves the name gets what authd serves
-	Missing RecordStatus = 2 // the name or the type does not exist
-	Wrong   RecordStatus = 3 // something else is there
+	StatusUnknown RecordStatus = 0 // nobody has checked, or nobody could be asked
+	StatusFound   RecordStatus = 1 // who resolves the name gets what authd serves
+	StatusMissing RecordStatus = 2 // the name or the type does not exist
+	StatusWrong   RecordStatus = 3 // something else is there
 )
 
 // String is the status's name in the API.
 func (s RecordStatus) String() string {
 	switch s {
-	case Found:
+	case StatusFound:
 		return "found"
-	case Missing:
+	case StatusMissing:
 		return "missing"
-	case Wrong:
+	case StatusWrong:
 		return "wrong"
 	}
 	return "unknown"
 }
 
 // Mistake says whether a customer who sets up a domain did something wrong. Values are kept in the log.
-type Mistake uint8
+type Misconfiguration uint8
 
 const (
-	MistakeUnknown Mistake = 0 // a DNS check does not say
-	MistakeNone    Mistake = 1 // what is missing was not added yet
-	MistakeMade    Mistake = 2 // such as a record at a wrong name
+	MisconfigurationUnknown Misconfiguration = 0 // a DNS check does not say
+	MisconfigurationNone    Misconfiguration = 1 // what is missing was not added yet
+	MisconfigurationFound   Misconfiguration = 2 // such as a record at a wrong name
 )
 
 // SeenRecord is one record in the customer's DNS, as the last DNS check that changed something found it.
-type SeenRecord struct {
+type ObservedRecord struct {
 	_      struct{} `cbor:",toarray"`
 	Status RecordStatus
 	// Proves: the record leads here through a name that only this domain has, or has a key whose private key only its tenant
 	// has. So the customer let the tenant in.
-	Proves bool
+	ProvesOwnership bool
 	// Partly: the record was found, and some of the customer's name servers no longer show it. A key
 	// that signs goes on, but signing does not move there. Of a delegation: some of its NS records are missing.
-	Partly bool
+	Partial bool
 	// Key is the ID of the key whose public key the customer pasted; 0: an alias leads here. Sum
 	// tells the pasted text from others, also when the ring has forgotten it.
-	Key, Sum uint32
+	TXTKeyID, TXTKeyChecksum uint32
 	// Caches is for how many seconds caches keep what stands there. Of an alias that leads here it
 	// does not matter: 0.
-	Caches uint32
+	CacheTTL uint32
 	// Since is when a DNS check first found the record so; a record that is missing and then wrong was
 	// never found in between, so its Since stays. 0: no check has, see Unseen. ClearAt is when the last cache
 	// forgets what stood there before. Both are seconds since 1970, and Apply sets them.
-	Since, ClearAt int64
+	Since, CacheExpiry int64
 }
 
 // then is a record after a DNS check that found it as is.
-func (s SeenRecord) then(is SeenRecord, at int64) SeenRecord {
-	if is.Status == Unknown {
+func (s ObservedRecord) then(is ObservedRecord, at int64) ObservedRecord {
+	if is.Status == StatusUnknown {
 		return s
 	}
-	is.Caches, is.Since, is.ClearAt = min(is.Caches, maxCaches), s.Since, s.ClearAt
+	is.CacheTTL, is.Since, is.CacheExpiry = min(is.CacheTTL, maxCaches), s.Since, s.CacheExpiry
 	switch {
-	case is.Partly: // what the other servers say instead, the DNS check does not tell
-		is.Caches = max(is.Caches, unknownCaches)
-	case is.Status == Found && is.Sum == 0 && is.Key == 0:
-		is.Caches = 0
+	case is.Partial: // what the other servers say instead, the DNS check does not tell
+		is.CacheTTL = max(is.CacheTTL, unknownCaches)
+	case is.Status == StatusFound && is.TXTKeyChecksum == 0 && is.TXTKeyID == 0:
+		is.CacheTTL = 0
 	}
-	if s.Status == is.Status && s.Proves == is.Proves && s.Partly == is.Partly && s.Key == is.Key && s.Sum == is.Sum {
-		is.Caches = max(is.Caches, s.Caches)
+	if s.Status == is.Status && s.ProvesOwnership == is.ProvesOwnership && s.Partial == is.Partial && s.TXTKeyID == is.TXTKeyID && s.TXTKeyChecksum == is.TXTKeyChecksum {
+		is.CacheTTL = max(is.CacheTTL, s.CacheTTL)
 		return is
 	}
-	if s.Status == Unknown {
-		s.Caches = unknownCaches
+	if s.Status == StatusUnknown {
+		s.CacheTTL = unknownCaches
 	}
-	if s.Caches > 0 {
-		is.ClearAt = max(s.ClearAt, at+int64(s.Caches)+keys.ClockMargin)
+	if s.CacheTTL > 0 {
+		is.CacheExpiry = max(s.CacheExpiry, at+int64(s.CacheTTL)+keys.ClockMargin)
 	}
 	if !s.bad() || !is.bad() {
 		is.Since = at
@@ -96,7 +96,7 @@ func (s SeenRecord) then(is SeenRecord, at int64) SeenRecord {
 }
 
 // bad says whether the record is known not to work.
-func (s SeenRecord) bad() bool { return s.Status == Missing || s.Status == Wrong }
+func (s ObservedRecord) bad() bool { return s.Status == StatusMissing || s.Status == StatusWrong }
 
 const (
 	// lostAfter is how long, in seconds, all records that can prove a domain must have been gone
@@ -114,15 +114,15 @@ const (
 )
 
 // Slots is how many slots each algorithm has, in mode cname: 2 or 3.
-func (d *Domain) Slots() int {
+func (d *Domain) SlotCount() int {
 	if len(d.Algorithms) == 0 || len(d.Targets.Keys) == 0 {
-		return platform.UsualSlots
+		return platform.DefaultSlotCount
 	}
 	return len(d.Targets.Keys) / len(d.Algorithms)
 }
 
 // SeenCount is how many records Seen has, once somebody has checked.
-func (d *Domain) SeenCount() int {
+func (d *Domain) ObservedCount() int {
 	if d.NeedsWildcard() {
 		return d.minSeenCount() + 1
 	}
@@ -132,38 +132,38 @@ func (d *Domain) SeenCount() int {
 // minSeenCount returns the number of records in Seen without the wildcard, which is last. After a
 // change of the pool, Seen may lack the wildcard's entry or keep one that is no longer used.
 func (d *Domain) minSeenCount() int {
-	if d.Mode == zone.CNAME {
+	if d.Mode == zone.ModeCNAME {
 		return len(d.Targets.Keys) + 2 // the bounce and the click host
 	}
 	return 1
 }
 
 // proofs are the records that can prove the domain: the delegation, or those of keys.
-func (d *Domain) proofs() []SeenRecord {
-	return d.Seen[:min(len(d.Seen), max(1, len(d.Targets.Keys)))]
+func (d *Domain) proofs() []ObservedRecord {
+	return d.Observed[:min(len(d.Observed), max(1, len(d.Targets.Keys)))]
 }
 
 // Unseen says whether the domain is verified only because somebody imported it with its key. No DNS check has found its records yet.
-func (d *Domain) Unseen() bool {
-	return slices.ContainsFunc(d.proofs(), func(s SeenRecord) bool { return s.Status == Found && s.Since == 0 })
+func (d *Domain) IsVerifiedByImportOnly() bool {
+	return slices.ContainsFunc(d.proofs(), func(s ObservedRecord) bool { return s.Status == StatusFound && s.Since == 0 })
 }
 
 // shown says whether the customer's DNS shows that the domain's tenant may use the name.
 func (d *Domain) shown() bool {
-	return slices.ContainsFunc(d.proofs(), func(s SeenRecord) bool { return s.Status == Found && s.Proves })
+	return slices.ContainsFunc(d.proofs(), func(s ObservedRecord) bool { return s.Status == StatusFound && s.ProvesOwnership })
 }
 
 // FoundForeign says whether the customer's DNS has keys for the domain, and none of them shows that its tenant may use the name: the
 // private keys are elsewhere, or the keys have ended.
-func (d *Domain) FoundForeign() bool {
-	return !d.shown() && slices.ContainsFunc(d.proofs(), func(s SeenRecord) bool { return s.Status == Found })
+func (d *Domain) HasOnlyForeignKeys() bool {
+	return !d.shown() && slices.ContainsFunc(d.proofs(), func(s ObservedRecord) bool { return s.Status == StatusFound })
 }
 
 // VisibleAt is from when on all receivers see the records that prove the domain, in seconds since 1970; 0: since they are
 // there. Until then, no key signs, and the domain is not ready.
 func (d *Domain) VisibleAt() (at int64) {
 	for _, s := range d.proofs() {
-		if visible := d.visibleAt(s); s.Status == Found && s.Proves && (at == 0 || visible < at) {
+		if visible := d.visibleAt(s); s.Status == StatusFound && s.ProvesOwnership && (at == 0 || visible < at) {
 			at = visible
 		}
 	}
@@ -171,11 +171,11 @@ func (d *Domain) VisibleAt() (at int64) {
 }
 
 // visibleAt is when the last cache forgets that there was no such name; 0: no cache says that without having asked.
-func (d *Domain) visibleAt(s SeenRecord) int64 {
-	if d.Denied == 0 || s.Status != Found {
+func (d *Domain) visibleAt(s ObservedRecord) int64 {
+	if d.AggressiveNSECTTL == 0 || s.Status != StatusFound {
 		return 0
 	}
-	return s.Since + int64(d.Denied) + keys.ClockMargin
+	return s.Since + int64(d.AggressiveNSECTTL) + keys.ClockMargin
 }
 
 // badSince is since when none of the records that can prove the domain is found; 0: one is.
@@ -190,37 +190,37 @@ func (d *Domain) badSince() (since int64) {
 }
 
 // seenByKeys is what the keys in the domain's ring go by.
-func (d *Domain) seenByKeys(ring keys.Ring) keys.Seen {
-	seen := keys.Seen{Known: true}
-	for _, s := range d.Seen {
-		seen.At = max(seen.At, s.Since)
+func (d *Domain) seenByKeys(ring keys.Ring) keys.Observed {
+	seen := keys.Observed{Checked: true}
+	for _, s := range d.Observed {
+		seen.ChangedAt = max(seen.ChangedAt, s.Since)
 	}
-	of := func(s SeenRecord) keys.SeenRecord {
-		return keys.SeenRecord{Found: s.Status == Found, Pasted: s.Key, ClearAt: s.ClearAt, VisibleAt: d.visibleAt(s)}
+	of := func(s ObservedRecord) keys.ObservedRecord {
+		return keys.ObservedRecord{Found: s.Status == StatusFound, TXTKeyID: s.TXTKeyID, CacheClearAt: s.CacheExpiry, VisibleAt: d.visibleAt(s)}
 	}
-	if d.Mode != zone.CNAME {
-		if len(d.Seen) > 0 {
-			seen.Records[0][0] = of(d.Seen[0])
+	if d.Mode != zone.ModeCNAME {
+		if len(d.Observed) > 0 {
+			seen.Records[0][0] = of(d.Observed[0])
 		}
 		return seen
 	}
-	slots := d.Slots()
-	seen.Slots = uint8(slots)
+	slots := d.SlotCount()
+	seen.NumSlots = uint8(slots)
 	for _, p := range d.down {
-		seen.At = max(seen.At, p.DownSince)
+		seen.ChangedAt = max(seen.ChangedAt, p.UnresolvableSince)
 	}
-	for i := range min(len(d.Seen), len(d.Targets.Keys)) {
+	for i := range min(len(d.Observed), len(d.Targets.Keys)) {
 		row := 0
 		if d.Algorithms[i/slots] == keys.Ed25519 {
 			row = 1
 		}
-		r := of(d.Seen[i])
-		if k, ok := ring.Active(d.Algorithms[i/slots]); d.Seen[i].Partly && (!ok || k.Selector != d.slotLabel(i)) {
+		r := of(d.Observed[i])
+		if k, ok := ring.ActiveKey(d.Algorithms[i/slots]); d.Observed[i].Partial && (!ok || k.Selector != d.slotLabel(i)) {
 			r.Found = false
 		}
 		// A pasted key stands in the customer's DNS, and leads nowhere.
-		if r.Pasted == 0 && slices.ContainsFunc(d.down, func(p *platform.Platform) bool { return p.Number == d.Targets.Keys[i].Platform }) {
-			r = keys.SeenRecord{Down: r.Found}
+		if r.TXTKeyID == 0 && slices.ContainsFunc(d.down, func(p *platform.Zone) bool { return p.Number == d.Targets.Keys[i].Platform }) {
+			r = keys.ObservedRecord{PlatformZoneDown: r.Found}
 		}
 		seen.Records[row][i%slots] = r
 	}
@@ -228,27 +228,27 @@ func (d *Domain) seenByKeys(ring keys.Ring) keys.Seen {
 }
 
 // allFound is Seen of a domain whose records all count as found.
-func (d *Domain) allFound(at int64) []SeenRecord {
-	seen := make([]SeenRecord, d.SeenCount())
+func (d *Domain) allFound(at int64) []ObservedRecord {
+	seen := make([]ObservedRecord, d.ObservedCount())
 	for i := range seen {
-		seen[i] = SeenRecord{Status: Found, Proves: i < max(1, len(d.Targets.Keys)), Since: at}
+		seen[i] = ObservedRecord{Status: StatusFound, ProvesOwnership: i < max(1, len(d.Targets.Keys)), Since: at}
 	}
 	return seen
 }
 
 // noteDNSCheck takes in what a DNS check found, and what follows for the domain.
-func (w domainRules) noteDNSCheck(c NoteDNSCheck) Result {
+func (w domainRules) noteDNSCheck(c RecordDNSCheck) Result {
 	old, r := w.existing(c.ID)
 	if r != nil {
 		return refused(r)
 	}
 	result := Result{ID: c.ID}
-	if slices.ContainsFunc(c.Records, func(s SeenRecord) bool { return s.Status > Wrong }) || c.Mistake > MistakeMade {
-		result.Refusal = apply.Invalid("records", "a record of %s has a status that this version does not know", apply.QuoteName(old.Name))
+	if slices.ContainsFunc(c.Records, func(s ObservedRecord) bool { return s.Status > StatusWrong }) || c.Misconfiguration > MisconfigurationFound {
+		result.Rejection = apply.Invalid("records", "a record of %s has a status that this version does not know", apply.QuoteName(old.Name))
 		return result
 	}
-	if len(c.Records) != old.SeenCount() {
-		result.Refusal = apply.Stale("domain", "%s has %d records by now, not %d: check again", apply.QuoteName(old.Name), old.SeenCount(), len(c.Records))
+	if len(c.Records) != old.ObservedCount() {
+		result.Rejection = apply.Stale("domain", "%s has %d records by now, not %d: check again", apply.QuoteName(old.Name), old.ObservedCount(), len(c.Records))
 		return result
 	}
 	w.cause.asked = c.Servers
@@ -257,14 +257,14 @@ func (w domainRules) noteDNSCheck(c NoteDNSCheck) Result {
 		result.Changed = w.remind(old)
 		return result
 	}
-	result.Refusal = w.keepChecked(old, d)
-	result.Changed = result.Refusal == nil
+	result.Rejection = w.keepChecked(old, d)
+	result.Changed = result.Rejection == nil
 	return result
 }
 
 // DNSCheckChanges says whether a DNS check that is committed at a time would change something.
-func (d *Domain) DNSCheckChanges(c NoteDNSCheck, at int64) bool {
-	if len(c.Records) != d.SeenCount() {
+func (d *Domain) IsChangedByCheck(c RecordDNSCheck, at int64) bool {
+	if len(c.Records) != d.ObservedCount() {
 		return false
 	}
 	_, changed := d.checked(c, at)
@@ -272,8 +272,8 @@ func (d *Domain) DNSCheckChanges(c NoteDNSCheck, at int64) bool {
 }
 
 // StateAfter is the domain's state after a DNS check that is committed at a time.
-func (d *Domain) StateAfter(c NoteDNSCheck, at int64) DomainState {
-	if len(c.Records) != d.SeenCount() {
+func (d *Domain) StateAfterCheck(c RecordDNSCheck, at int64) DomainState {
+	if len(c.Records) != d.ObservedCount() {
 		return d.State
 	}
 	next, _ := d.checked(c, at)
@@ -281,112 +281,112 @@ func (d *Domain) StateAfter(c NoteDNSCheck, at int64) DomainState {
 }
 
 // checked is the domain after a DNS check.
-func (d *Domain) checked(c NoteDNSCheck, at int64) (*Domain, bool) {
-	next, seen := *d, make([]SeenRecord, len(c.Records))
-	copy(seen, d.Seen)
+func (d *Domain) checked(c RecordDNSCheck, at int64) (*Domain, bool) {
+	next, seen := *d, make([]ObservedRecord, len(c.Records))
+	copy(seen, d.Observed)
 	for i, is := range c.Records {
 		now := seen[i].then(is, at)
-		if seen[i].Since == 0 && seen[i].Status == Found && is.Status == Found { // it was there when the domain was imported
+		if seen[i].Since == 0 && seen[i].Status == StatusFound && is.Status == StatusFound { // it was there when the domain was imported
 			now.Since = d.CreatedAt - 1
 		}
 		if now != seen[i] {
-			seen[i], next.Seen = now, seen
+			seen[i], next.Observed = now, seen
 		}
 	}
-	answered := slices.ContainsFunc(c.Records, func(s SeenRecord) bool { return s.Status != Unknown })
+	answered := slices.ContainsFunc(c.Records, func(s ObservedRecord) bool { return s.Status != StatusUnknown })
 	switch {
-	case c.SilentSince != 0 && d.SilentSince == 0:
-		next.SilentSince = min(c.SilentSince, at)
-	case c.SilentSince == 0 && answered:
-		next.SilentSince = 0
+	case c.UnreachableSince != 0 && d.UnreachableSince == 0:
+		next.UnreachableSince = min(c.UnreachableSince, at)
+	case c.UnreachableSince == 0 && answered:
+		next.UnreachableSince = 0
 	}
-	if c.Reach != 0 {
-		next.Reach = min(c.Reach, uint8(d.Name.Labels()))
+	if c.ScopeLabels != 0 {
+		next.ScopeLabels = min(c.ScopeLabels, uint8(d.Name.NumLabels()))
 	}
-	if c.Zone != 0 {
-		next.ZoneLabels = min(c.Zone, uint8(d.Name.Labels()))
+	if c.ZoneLabels != 0 {
+		next.ZoneLabels = min(c.ZoneLabels, uint8(d.Name.NumLabels()))
 	}
-	if c.Denied != 0 {
-		next.Denied = min(c.Denied, maxDenied)
+	if c.AggressiveNSECTTL != 0 {
+		next.AggressiveNSECTTL = min(c.AggressiveNSECTTL, maxDenied)
 	}
-	next.settle(c.Elsewhere, at)
-	if next.State != Pending {
-		next.Mistaken = false
-	} else if c.Mistake != MistakeUnknown {
-		next.Mistaken = c.Mistake == MistakeMade
+	next.settle(c.PointsToOtherTenant, at)
+	if next.State != DomainPending {
+		next.Misconfigured = false
+	} else if c.Misconfiguration != MisconfigurationUnknown {
+		next.Misconfigured = c.Misconfiguration == MisconfigurationFound
 	}
-	return &next, next.State != d.State || next.SilentSince != d.SilentSince || next.Reach != d.Reach || next.ZoneLabels != d.ZoneLabels || next.Denied != d.Denied || next.Mistaken != d.Mistaken ||
-		!slices.Equal(next.Seen, d.Seen)
+	return &next, next.State != d.State || next.UnreachableSince != d.UnreachableSince || next.ScopeLabels != d.ScopeLabels || next.ZoneLabels != d.ZoneLabels || next.AggressiveNSECTTL != d.AggressiveNSECTTL || next.Misconfigured != d.Misconfigured ||
+		!slices.Equal(next.Observed, d.Observed)
 }
 
 // Unresolvable says whether the domain is degraded and nobody can be asked about it.
-func (d *Domain) Unresolvable() bool { return d.State == Degraded && d.SilentSince != 0 }
+func (d *Domain) IsUnresolvable() bool { return d.State == DomainDegraded && d.UnreachableSince != 0 }
 
 // settle gives the domain the state that follows from what was seen.
 func (d *Domain) settle(elsewhere bool, at int64) {
-	silent := d.SilentSince != 0 && d.SilentSince+silentFor <= at
+	silent := d.UnreachableSince != 0 && d.UnreachableSince+silentFor <= at
 	switch {
-	case d.State == Leaving:
+	case d.State == DomainDeleting:
 	case d.shown() && !silent:
-		d.State = Verified
-	case d.State == Verified:
-		d.State = Degraded
+		d.State = DomainVerified
+	case d.State == DomainVerified:
+		d.State = DomainDegraded
 	}
-	if bad := d.badSince(); d.State == Degraded && bad != 0 && (elsewhere || bad+lostAfter <= at) {
-		d.State = Lost
+	if bad := d.badSince(); d.State == DomainDegraded && bad != 0 && (elsewhere || bad+lostAfter <= at) {
+		d.State = DomainLost
 	}
 }
 
 // keepChecked stores a domain after a DNS check. A delegated one that is verified now may take its zone
 // from another tenant's.
-func (w domainRules) keepChecked(old, d *Domain) *apply.Refusal {
+func (w domainRules) keepChecked(old, d *Domain) *apply.Rejection {
 	var losers []*Domain
-	if d.State == Verified && !old.owns() {
-		if d.Mode == zone.Delegated {
+	if d.State == DomainVerified && !old.owns() {
+		if d.Mode == zone.ModeDelegated {
 			overruled, r := w.overruled(d)
 			if r != nil {
 				return r
 			}
 			w.disownAll(overruled)
 			w.disownForeign(d)
-		} else if old.State == Pending || old.State == Lost {
+		} else if old.State == DomainPending || old.State == DomainLost {
 			if r := w.checkFreshProof(d); r != nil {
 				return r
 			}
 		}
-		if d.ProvenAt == 0 {
-			d.ProvenAt, d.GoneAt = w.time, 0
+		if d.VerifiedAt == 0 {
+			d.VerifiedAt, d.DeleteAt = w.time, 0
 		}
 		losers = w.takeZone(d)
 	}
-	if d.Mode == zone.Delegated && d.ProvenAt != 0 && old.State == Pending {
+	if d.Mode == zone.ModeDelegated && d.VerifiedAt != 0 && old.State == DomainPending {
 		// A cache that denies the delegation finds neither this key nor the next one. So the next one need not wait for it.
 		// With CNAMEs, each key has a record of its own: a cache may deny one and have the other.
-		d.Seen = []SeenRecord{d.Seen[0]}
-		d.Seen[0].ClearAt = 0
+		d.Observed = []ObservedRecord{d.Observed[0]}
+		d.Observed[0].CacheExpiry = 0
 	}
-	d.Seen = w.skipRecordCacheWait(d.Seen)
+	d.Observed = w.skipRecordCacheWait(d.Observed)
 	was, is := old.Ring(), d.Ring()
-	if old.ProvenAt == 0 && d.ProvenAt != 0 {
-		if d.Mode == zone.Delegated {
-			is = is.Unasked()
+	if old.VerifiedAt == 0 && d.VerifiedAt != 0 {
+		if d.Mode == zone.ModeDelegated {
+			is = is.SkipCacheWait()
 		}
 		is = w.visibleFirst(d, w.copiedFirst(d, is, 0))
 	}
-	if d.State == Verified {
-		is = w.renewShared(is.Begin(w.time, w.policy(d)))
+	if d.State == DomainVerified {
+		is = w.renewShared(is.ActivateFirstKeys(w.time, w.policy(d)))
 		is = w.skipKeyCacheWait(is)
 	}
-	if !sameStages(was, is) || d.Mode == zone.Delegated && d.ProvenAt != old.ProvenAt {
+	if !sameStages(was, is) || d.Mode == zone.ModeDelegated && d.VerifiedAt != old.VerifiedAt {
 		touched(d)
 		branch, err := w.render(d, is)
 		if err != nil {
 			return apply.Invalid("domain", "%v", err)
 		}
-		d.Branch = branch
-		is.Seen = d.seenByKeys(is)
+		d.Answers = branch
+		is.Observed = d.seenByKeys(is)
 	} else if len(was.PendingSwitch) != len(is.PendingSwitch) {
-		d.Branch = old.Branch.With(d.Serial, is.Append(make([]byte, 0, usualRing)))
+		d.Answers = old.Answers.WithSerialAndAttachment(d.Serial, is.AppendEncoded(make([]byte, 0, usualRing)))
 	}
 	w.disownAll(losers)
 	w.trackKeys(d.ID, was, is)
@@ -406,11 +406,11 @@ func (w domainRules) keepChecked(old, d *Domain) *apply.Refusal {
 // renewShared replaces an imported key that other domains have too as soon as the customer's DNS lets another one sign: whoever steals
 // it can sign for all of them.
 func (w domainRules) renewShared(ring keys.Ring) keys.Ring {
-	for _, k := range ring.Signing() {
-		if !k.Imported || ring.NeedsRecord(k.Algorithm) || w.keys.next(hashOfKey(k.Payload)) == "" {
+	for _, k := range ring.SigningKeys() {
+		if !k.Imported || ring.NeedsCustomerRecord(k.Algorithm) || w.keys.next(hashOfKey(k.Payload)) == "" {
 			continue
 		}
-		if next, err := ring.Renew(k.Algorithm); err == nil {
+		if next, err := ring.RequestRotation(k.Algorithm); err == nil {
 			ring = next
 		}
 	}
@@ -419,13 +419,13 @@ func (w domainRules) renewShared(ring keys.Ring) keys.Ring {
 
 // visibleFirst has the key of a delegated domain wait until all receivers see the delegation. With CNAMEs, no key signs yet.
 func (w domainRules) visibleFirst(d *Domain, ring keys.Ring) keys.Ring {
-	if d.Mode != zone.Delegated || d.VisibleAt() <= w.time || !signs(ring) {
+	if d.Mode != zone.ModeDelegated || d.VisibleAt() <= w.time || !signs(ring) {
 		return ring
 	}
 	if len(ring.PendingSwitch) > 0 { // the key was to be replaced, perhaps because it was stolen: the next one signs first
-		return ring.Reconfirm(0, w.time)
+		return ring.RequireReconfirmation(0, w.time)
 	}
-	return ring.Reconfirm(d.CreatedAt, w.time)
+	return ring.RequireReconfirmation(d.CreatedAt, w.time)
 }
 
 // checkEvent is the type of the event that tells of a DNS check.
@@ -433,9 +433,9 @@ func checkEvent(old, d *Domain, was, ring keys.Ring) string {
 	switch {
 	case !old.ready(was) && d.ready(ring):
 		return "domain.verified"
-	case old.State == d.State, d.State == Verified: // "domain.verified" follows with the first key that can sign
+	case old.State == d.State, d.State == DomainVerified: // "domain.verified" follows with the first key that can sign
 		return "domain.dns_changed"
-	case d.State == Degraded:
+	case d.State == DomainDegraded:
 		return "domain.degraded"
 	}
 	return "domain.lost"
@@ -443,7 +443,9 @@ func checkEvent(old, d *Domain, was, ring keys.Ring) string {
 
 // ready says whether mail from a domain with these keys can be signed and verified. Programs wait for that moment, however it comes.
 // So whatever changes a domain's state or its keys tells "domain.verified" then: with checkEvent, or with tellReady.
-func (d *Domain) ready(ring keys.Ring) bool { return d != nil && d.State == Verified && signs(ring) }
+func (d *Domain) ready(ring keys.Ring) bool {
+	return d != nil && d.State == DomainVerified && signs(ring)
+}
 
 // tellReady tells that a domain is ready, if it was not with its old state and keys. old is nil for a tenant that did not have it.
 func (w *writer) tellReady(old, d *Domain, was, ring keys.Ring) {

@@ -19,7 +19,7 @@ const hour = 3600
 // aliased is a world with a domain in mode cname of acme, which nobody has checked yet.
 func aliased(t testing.TB) (*world, ID) {
 	w := unverified(t)
-	w.must(domainOf(tok(1), "customer.test", zone.CNAME, "acme"))
+	w.must(domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme"))
 	return w, tok(1)
 }
 
@@ -32,14 +32,14 @@ func (w *world) requireState(id ID, want DomainState) {
 
 func TestDomainIsVerifiedOnceOneRecordProvesIt(t *testing.T) {
 	w, id := aliased(t)
-	w.must(w.seen(id, Missing))
-	w.requireState(id, Pending)
-	bounce := w.seen(id, Missing, Missing, Missing, Found, Found)
+	w.must(w.seen(id, StatusMissing))
+	w.requireState(id, DomainPending)
+	bounce := w.seen(id, StatusMissing, StatusMissing, StatusMissing, StatusFound, StatusFound)
 	w.must(bounce)
-	w.requireState(id, Pending)
+	w.requireState(id, DomainPending)
 	w.later(hour)
-	w.must(w.seen(id, Missing, Found, Missing, Found, Found))
-	if d := w.domain(id); d.State != Verified || d.ProvenAt != w.at || d.GoneAt != 0 {
+	w.must(w.seen(id, StatusMissing, StatusFound, StatusMissing, StatusFound, StatusFound))
+	if d := w.domain(id); d.State != DomainVerified || d.VerifiedAt != w.at || d.DeleteAt != 0 {
 		t.Errorf("%+v", d)
 	}
 	w.checkIndexes()
@@ -50,42 +50,42 @@ func TestRecordThatProvesNothingVerifiesNothing(t *testing.T) {
 	w, id := aliased(t)
 	dnsCheck := w.seen(id)
 	for i := range dnsCheck.Records {
-		dnsCheck.Records[i].Proves = false
+		dnsCheck.Records[i].ProvesOwnership = false
 	}
 	w.must(dnsCheck)
-	w.requireState(id, Pending)
+	w.requireState(id, DomainPending)
 	// A domain that was verified is not lost while its records work.
 	w.prove(id)
 	w.must(dnsCheck)
-	w.requireState(id, Degraded)
+	w.requireState(id, DomainDegraded)
 	w.later(100 * day)
 	w.must(dnsCheck)
-	w.requireState(id, Degraded)
+	w.requireState(id, DomainDegraded)
 }
 
 func TestDomainWithoutItsRecordsIsLostAfterThreeDays(t *testing.T) {
-	for _, mode := range []zone.Mode{zone.CNAME, zone.Delegated} {
+	for _, mode := range []zone.Mode{zone.ModeCNAME, zone.ModeDelegated} {
 		w := unverified(t)
 		w.must(domainOf(tok(1), "send.customer.test", mode, "acme"))
 		id := tok(1)
 		w.prove(id)
 		w.later(day)
 		bad := w.at
-		w.must(w.seen(id, Missing))
-		w.requireState(id, Degraded)
+		w.must(w.seen(id, StatusMissing))
+		w.requireState(id, DomainDegraded)
 		w.later(2 * day)
-		w.must(w.seen(id, Wrong)) // they were never found in between
+		w.must(w.seen(id, StatusWrong)) // they were never found in between
 		w.at = bad + lostAfter - 1
-		if w.domain(id).DNSCheckChanges(w.seen(id, Wrong), w.at) {
+		if w.domain(id).IsChangedByCheck(w.seen(id, StatusWrong), w.at) {
 			t.Fatal("a DNS check changes something a second before three days have passed")
 		}
 		w.later(1)
-		w.must(w.seen(id, Wrong))
-		w.requireState(id, Lost)
-		if d := w.domain(id); w.m.Signs(d) || d.GoneAt != 0 {
+		w.must(w.seen(id, StatusWrong))
+		w.requireState(id, DomainLost)
+		if d := w.domain(id); w.m.CanSign(d) || d.DeleteAt != 0 {
 			t.Errorf("a lost domain signs, or ends: %+v", d)
 		}
-		if mode == zone.Delegated {
+		if mode == zone.ModeDelegated {
 			if _, ok := w.served(id, "send.customer.test", zone.TypeMX); !ok {
 				t.Error("the zone of a lost domain is not answered, and nobody else has it")
 			}
@@ -93,7 +93,7 @@ func TestDomainWithoutItsRecordsIsLostAfterThreeDays(t *testing.T) {
 		w.checkIndexes()
 		w.later(day)
 		w.prove(id)
-		if d := w.domain(id); d.State != Verified || d.ProvenAt != start {
+		if d := w.domain(id); d.State != DomainVerified || d.VerifiedAt != start {
 			t.Errorf("%+v", d)
 		}
 		w.checkIndexes()
@@ -103,72 +103,72 @@ func TestDomainWithoutItsRecordsIsLostAfterThreeDays(t *testing.T) {
 func TestOneRecordThatIsFoundAgainEndsTheWaitForTheLoss(t *testing.T) {
 	w, id := aliased(t)
 	w.prove(id)
-	w.must(w.seen(id, Missing))
+	w.must(w.seen(id, StatusMissing))
 	w.later(2 * day)
-	w.must(w.seen(id, Missing, Missing, Found, Missing, Missing))
-	w.requireState(id, Verified)
+	w.must(w.seen(id, StatusMissing, StatusMissing, StatusFound, StatusMissing, StatusMissing))
+	w.requireState(id, DomainVerified)
 	w.later(2 * day)
-	w.must(w.seen(id, Missing))
-	w.requireState(id, Degraded)
+	w.must(w.seen(id, StatusMissing))
+	w.requireState(id, DomainDegraded)
 	w.later(lostAfter - 1)
-	w.must(w.seen(id, Missing))
-	w.requireState(id, Degraded)
+	w.must(w.seen(id, StatusMissing))
+	w.requireState(id, DomainDegraded)
 	w.later(1)
-	w.must(w.seen(id, Missing))
-	w.requireState(id, Lost)
+	w.must(w.seen(id, StatusMissing))
+	w.requireState(id, DomainLost)
 }
 
 func TestRecordsThatLeadToAnotherTenantLoseTheDomainAtOnce(t *testing.T) {
 	w, id := aliased(t)
-	dnsCheck := w.seen(id, Wrong)
-	dnsCheck.Elsewhere = true
+	dnsCheck := w.seen(id, StatusWrong)
+	dnsCheck.PointsToOtherTenant = true
 	w.must(dnsCheck)
-	w.requireState(id, Pending) // it was never verified
+	w.requireState(id, DomainPending) // it was never verified
 	w.prove(id)
-	partly := w.seen(id, Wrong, Found, Unknown, Unknown, Unknown)
-	partly.Elsewhere = true
+	partly := w.seen(id, StatusWrong, StatusFound, StatusUnknown, StatusUnknown, StatusUnknown)
+	partly.PointsToOtherTenant = true
 	w.must(partly)
-	w.requireState(id, Verified)
+	w.requireState(id, DomainVerified)
 	w.must(dnsCheck)
-	w.requireState(id, Lost)
+	w.requireState(id, DomainLost)
 }
 
 func TestUnresolvableDomainIsDegradedAndSignsOn(t *testing.T) {
 	w, id := aliased(t)
 	w.prove(id)
-	dnsCheck := w.seen(id, Unknown)
-	dnsCheck.SilentSince = w.at
+	dnsCheck := w.seen(id, StatusUnknown)
+	dnsCheck.UnreachableSince = w.at
 	w.later(hour)
 	w.must(dnsCheck)
-	w.requireState(id, Verified)
+	w.requireState(id, DomainVerified)
 	w.later(day - hour - 1)
-	dnsCheck.SilentSince = w.at // another leader, which heard nobody since then
-	if w.domain(id).DNSCheckChanges(dnsCheck, w.at) {
+	dnsCheck.UnreachableSince = w.at // another leader, which heard nobody since then
+	if w.domain(id).IsChangedByCheck(dnsCheck, w.at) {
 		t.Error("it is degraded before a day has passed")
 	}
 	w.later(1)
 	w.must(dnsCheck)
-	w.requireState(id, Degraded)
-	if d := w.domain(id); !d.Unresolvable() || !w.m.Signs(d) || !d.Verifiable() {
+	w.requireState(id, DomainDegraded)
+	if d := w.domain(id); !d.IsUnresolvable() || !w.m.CanSign(d) || !d.IsVerifiable() {
 		t.Errorf("%+v", d)
 	}
 	w.later(100 * day)
 	w.must(dnsCheck)
-	w.requireState(id, Degraded)
-	w.must(w.seen(id, Unknown))
-	w.requireState(id, Degraded)
-	w.must(w.seen(id, Unknown, Found)) // somebody answers, and says nothing new
-	w.requireState(id, Verified)
+	w.requireState(id, DomainDegraded)
+	w.must(w.seen(id, StatusUnknown))
+	w.requireState(id, DomainDegraded)
+	w.must(w.seen(id, StatusUnknown, StatusFound)) // somebody answers, and says nothing new
+	w.requireState(id, DomainVerified)
 }
 
 func TestDNSCheckThatFindsOutNothingChangesNothing(t *testing.T) {
 	w, id := aliased(t)
-	for _, before := range [][]RecordStatus{{Unknown}, {Missing}, {Found}, {Wrong}, {Found, Wrong, Missing}} {
+	for _, before := range [][]RecordStatus{{StatusUnknown}, {StatusMissing}, {StatusFound}, {StatusWrong}, {StatusFound, StatusWrong, StatusMissing}} {
 		w.must(w.seen(id, before...))
 		w.later(hour)
-		dnsCheck := w.seen(id, Unknown)
-		dnsCheck.Reach = 0
-		if w.domain(id).DNSCheckChanges(dnsCheck, w.at) || w.must(dnsCheck).Changed {
+		dnsCheck := w.seen(id, StatusUnknown)
+		dnsCheck.ScopeLabels = 0
+		if w.domain(id).IsChangedByCheck(dnsCheck, w.at) || w.must(dnsCheck).Changed {
 			t.Errorf("after %v it changed something", before)
 		}
 	}
@@ -179,7 +179,7 @@ func TestDNSCheckOfRecordsOfAnotherTimeIsRefused(t *testing.T) {
 	dnsCheck := w.seen(id)
 	dnsCheck.Records = dnsCheck.Records[1:]
 	w.refuse(dnsCheck, apply.KindStale, "domain", "check again")
-	if w.domain(id).DNSCheckChanges(dnsCheck, w.at) {
+	if w.domain(id).IsChangedByCheck(dnsCheck, w.at) {
 		t.Error("the leader would propose it")
 	}
 	dnsCheck.ID = tok(9)
@@ -190,56 +190,56 @@ func TestLostDomainIsInNobodysWay(t *testing.T) {
 	w := unverified(t)
 	old := w.claim(1, "send.customer.test", "acme")
 	w.prove(old)
-	w.must(w.seen(old, Missing))
+	w.must(w.seen(old, StatusMissing))
 	x, y := w.claim(2, "x.send.customer.test", "zeta"), w.claim(3, "y.send.customer.test", "zeta")
 	w.later(lostAfter)
-	w.must(w.seen(old, Missing))
+	w.must(w.seen(old, StatusMissing))
 	w.prove(x)
 	w.prove(y)
 	w.checkIndexes()
 	w.prove(old) // its delegation is back, so those below it are not
-	w.requireState(x, Lost)
-	w.requireState(y, Lost)
+	w.requireState(x, DomainLost)
+	w.requireState(y, DomainLost)
 }
 
 func TestLeavingAndRestoringInEachState(t *testing.T) {
-	for _, mode := range []zone.Mode{zone.CNAME, zone.Delegated} {
+	for _, mode := range []zone.Mode{zone.ModeCNAME, zone.ModeDelegated} {
 		for _, c := range []struct {
 			what   string
 			before func(*world, ID)
 			meant  func(*world, ID) // while it leaves
 			want   DomainState
 		}{
-			{"pending", func(w *world, id ID) {}, nil, Pending},
-			{"pending, found meanwhile", func(w *world, id ID) {}, func(w *world, id ID) { w.prove(id) }, Pending},
-			{"verified", func(w *world, id ID) { w.prove(id) }, nil, Degraded},
-			{"verified, missing meanwhile", func(w *world, id ID) { w.prove(id) }, func(w *world, id ID) { w.must(w.seen(id, Missing)) }, Degraded},
-			{"verified, missing for long", func(w *world, id ID) { w.prove(id); w.must(w.seen(id, Missing)) }, func(w *world, id ID) { w.later(4 * day) }, Lost},
-			{"degraded, found meanwhile", func(w *world, id ID) { w.prove(id); w.must(w.seen(id, Missing)) }, func(w *world, id ID) { w.prove(id) }, Degraded},
+			{"pending", func(w *world, id ID) {}, nil, DomainPending},
+			{"pending, found meanwhile", func(w *world, id ID) {}, func(w *world, id ID) { w.prove(id) }, DomainPending},
+			{"verified", func(w *world, id ID) { w.prove(id) }, nil, DomainDegraded},
+			{"verified, missing meanwhile", func(w *world, id ID) { w.prove(id) }, func(w *world, id ID) { w.must(w.seen(id, StatusMissing)) }, DomainDegraded},
+			{"verified, missing for long", func(w *world, id ID) { w.prove(id); w.must(w.seen(id, StatusMissing)) }, func(w *world, id ID) { w.later(4 * day) }, DomainLost},
+			{"degraded, found meanwhile", func(w *world, id ID) { w.prove(id); w.must(w.seen(id, StatusMissing)) }, func(w *world, id ID) { w.prove(id) }, DomainDegraded},
 			{"lost", func(w *world, id ID) {
 				w.prove(id)
-				w.must(w.seen(id, Missing))
+				w.must(w.seen(id, StatusMissing))
 				w.later(lostAfter)
-				w.must(w.seen(id, Missing))
-			}, nil, Pending},
+				w.must(w.seen(id, StatusMissing))
+			}, nil, DomainPending},
 		} {
 			t.Run(fmt.Sprint(mode, " ", c.what), func(t *testing.T) {
 				w := unverified(t)
 				id := tok(1)
 				w.must(domainOf(id, "send.customer.test", mode, "acme"))
 				c.before(w, id)
-				w.must(LeaveDomain{ID: id})
+				w.must(DeleteDomain{ID: id})
 				w.checkIndexes()
 				if c.meant != nil {
 					c.meant(w, id)
-					w.requireState(id, Leaving)
+					w.requireState(id, DomainDeleting)
 					w.checkIndexes()
 				}
 				w.must(RestoreDomain{ID: id})
 				w.requireState(id, c.want)
 				w.checkIndexes()
 				w.prove(id)
-				w.requireState(id, Verified)
+				w.requireState(id, DomainVerified)
 				w.checkIndexes()
 			})
 		}
@@ -249,52 +249,52 @@ func TestLeavingAndRestoringInEachState(t *testing.T) {
 // What stood at a name before lives on in caches, for as long as it said.
 func TestRecordIsClearOnceCachesHaveForgottenWhatWasThere(t *testing.T) {
 	w, id := aliased(t)
-	dnsCheck := func(caches uint32, s RecordStatus, key uint32) SeenRecord {
+	dnsCheck := func(caches uint32, s RecordStatus, key uint32) ObservedRecord {
 		t.Helper()
 		c := w.seen(id, s)
 		for i := range c.Records {
-			c.Records[i].Caches = caches
-			if c.Records[i].Key = key; key != 0 {
-				c.Records[i].Sum = 7
+			c.Records[i].CacheTTL = caches
+			if c.Records[i].TXTKeyID = key; key != 0 {
+				c.Records[i].TXTKeyChecksum = 7
 			}
 		}
 		w.must(c)
-		return w.domain(id).Seen[1]
+		return w.domain(id).Observed[1]
 	}
 	w.prove(id)
-	if s := w.domain(id).Seen[1]; s.ClearAt != w.at+unknownCaches+keys.ClockMargin {
-		t.Errorf("found by the first DNS check, it is clear %d s later", s.ClearAt-w.at)
+	if s := w.domain(id).Observed[1]; s.CacheExpiry != w.at+unknownCaches+keys.ClockMargin {
+		t.Errorf("found by the first DNS check, it is clear %d s later", s.CacheExpiry-w.at)
 	}
 	w.later(10 * day)
-	dnsCheck(2*day, Wrong, 0)
+	dnsCheck(2*day, StatusWrong, 0)
 	w.later(hour)
 	gone := w.at
-	dnsCheck(60, Missing, 0)
+	dnsCheck(60, StatusMissing, 0)
 	w.later(60)
-	if s := dnsCheck(hour, Found, 0); s.ClearAt != gone+2*day+keys.ClockMargin || s.Since != w.at {
-		t.Errorf("clear at %d, want %d, when the last cache forgets the wrong record", s.ClearAt, gone+2*day)
+	if s := dnsCheck(hour, StatusFound, 0); s.CacheExpiry != gone+2*day+keys.ClockMargin || s.Since != w.at {
+		t.Errorf("clear at %d, want %d, when the last cache forgets the wrong record", s.CacheExpiry, gone+2*day)
 	}
 	w.later(10 * day)
-	dnsCheck(300, Missing, 0)
+	dnsCheck(300, StatusMissing, 0)
 	w.later(hour)
-	dnsCheck(5*hour, Missing, 0) // the zone says another time now
+	dnsCheck(5*hour, StatusMissing, 0) // the zone says another time now
 	w.later(hour)
-	if s := dnsCheck(hour, Found, 0); s.ClearAt != w.at+5*hour+keys.ClockMargin {
-		t.Errorf("clear %d s after it was found", s.ClearAt-w.at)
+	if s := dnsCheck(hour, StatusFound, 0); s.CacheExpiry != w.at+5*hour+keys.ClockMargin {
+		t.Errorf("clear %d s after it was found", s.CacheExpiry-w.at)
 	}
 	// A pasted key is replaced by an alias.
 	w.later(10 * day)
-	dnsCheck(7*hour, Found, 2)
+	dnsCheck(7*hour, StatusFound, 2)
 	w.later(day)
-	if s := dnsCheck(hour, Found, 0); s.ClearAt != w.at+7*hour+keys.ClockMargin {
-		t.Errorf("clear %d s after the pasted key went", s.ClearAt-w.at)
+	if s := dnsCheck(hour, StatusFound, 0); s.CacheExpiry != w.at+7*hour+keys.ClockMargin {
+		t.Errorf("clear %d s after the pasted key went", s.CacheExpiry-w.at)
 	}
 	w.later(30 * day)
-	dnsCheck(1<<31, Missing, 0)
-	if s := dnsCheck(hour, Found, 0); s.ClearAt != w.at+maxCaches+keys.ClockMargin {
-		t.Errorf("clear %d s after an answer that counts for years", s.ClearAt-w.at)
+	dnsCheck(1<<31, StatusMissing, 0)
+	if s := dnsCheck(hour, StatusFound, 0); s.CacheExpiry != w.at+maxCaches+keys.ClockMargin {
+		t.Errorf("clear %d s after an answer that counts for years", s.CacheExpiry-w.at)
 	}
-	if seen := w.domain(id).Ring().Seen; !seen.Known || seen.Records[0][1] != (keys.SeenRecord{Found: true, ClearAt: w.at + maxCaches + keys.ClockMargin}) {
+	if seen := w.domain(id).Ring().Observed; !seen.Checked || seen.Records[0][1] != (keys.ObservedRecord{Found: true, CacheClearAt: w.at + maxCaches + keys.ClockMargin}) {
 		t.Errorf("the ring is told %+v", seen)
 	}
 }
@@ -315,20 +315,20 @@ func TestDNSCheckChangesIsWhatTheMachineSays(t *testing.T) {
 			apply(c)
 		}
 		apply(SetSettings{Settings: Settings{ClusterID: "test"}})
-		apply(domainOf(tok(1), "customer.test", zone.CNAME, "acme"))
-		apply(domainOf(tok(2), "send.customer.test", zone.Delegated, "zeta"))
+		apply(domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme"))
+		apply(domainOf(tok(2), "send.customer.test", zone.ModeDelegated, "zeta"))
 		g := generator{t: t}
 		for range 20 {
 			at += rapid.SampledFrom([]int64{1, hour, day, 3 * day}).Draw(t, "later")
-			c := g.dnsCheck(m).(NoteDNSCheck)
+			c := g.dnsCheck(m).(RecordDNSCheck)
 			d, ok := m.Domain(c.ID)
 			if !ok {
 				continue
 			}
-			want := d.DNSCheckChanges(c, at)
-			if r := apply(c); r.Refusal == nil && r.Changed != want {
+			want := d.IsChangedByCheck(c, at)
+			if r := apply(c); r.Rejection == nil && r.Changed != want {
 				t.Fatalf("DNSCheckChanges says %t, and the machine: %s", want, r.text())
-			} else if r.Refusal != nil && want {
+			} else if r.Rejection != nil && want {
 				t.Fatalf("refused, though it would change something: %s", r.text())
 			}
 			if want {
@@ -336,8 +336,8 @@ func TestDNSCheckChangesIsWhatTheMachineSays(t *testing.T) {
 			} else {
 				same++
 			}
-			if again, _ := m.Domain(c.ID); again.DNSCheckChanges(c, at) {
-				t.Fatalf("the same DNS check changes something again: %+v after %+v", c, again.Seen)
+			if again, _ := m.Domain(c.ID); again.IsChangedByCheck(c, at) {
+				t.Fatalf("the same DNS check changes something again: %+v after %+v", c, again.Observed)
 			}
 		}
 	})
@@ -352,17 +352,17 @@ func TestSigningDoesNotMoveToARecordThatIsThereInPart(t *testing.T) {
 	w.prove(id)
 	finds := func() (active, standby bool) {
 		ring := w.domain(id).Ring()
-		return ring.Finds(ring.Keys[0]), ring.Finds(ring.Keys[1])
+		return ring.IsResolvable(ring.Keys[0]), ring.IsResolvable(ring.Keys[1])
 	}
 	dnsCheck := w.seen(id)
 	for i := range dnsCheck.Records {
-		dnsCheck.Records[i].Partly = true
+		dnsCheck.Records[i].Partial = true
 	}
 	w.must(dnsCheck)
 	if active, standby := finds(); !active || standby {
 		t.Errorf("with one outdated name server, the key that signs is found: %t, the next one: %t", active, standby)
 	}
-	w.requireState(id, Verified)
+	w.requireState(id, DomainVerified)
 	w.prove(id)
 	if active, standby := finds(); !active || !standby {
 		t.Errorf("afterwards, the key that signs is found: %t, the next one: %t", active, standby)
@@ -371,13 +371,13 @@ func TestSigningDoesNotMoveToARecordThatIsThereInPart(t *testing.T) {
 
 func TestWhatWasSeenSurvivesEncoding(t *testing.T) {
 	w, id := aliased(t)
-	dnsCheck := w.seen(id, Found, Missing, Wrong, Unknown, Found)
-	dnsCheck.Reach, dnsCheck.SilentSince = 1, start
-	dnsCheck.Records[0].Key, dnsCheck.Records[0].Sum, dnsCheck.Records[0].Partly = 1, 1<<32-1, true
-	dnsCheck.Records[1].Caches, dnsCheck.Records[2].Caches = 60, 1<<31
+	dnsCheck := w.seen(id, StatusFound, StatusMissing, StatusWrong, StatusUnknown, StatusFound)
+	dnsCheck.ScopeLabels, dnsCheck.UnreachableSince = 1, start
+	dnsCheck.Records[0].TXTKeyID, dnsCheck.Records[0].TXTKeyChecksum, dnsCheck.Records[0].Partial = 1, 1<<32-1, true
+	dnsCheck.Records[1].CacheTTL, dnsCheck.Records[2].CacheTTL = 60, 1<<31
 	w.must(dnsCheck)
 	top := name("customer.test")
-	w.must(PatchDomain{ID: id, SignsUpTo: &top})
+	w.must(PatchDomain{ID: id, SigningScope: &top})
 	want := w.domain(id)
 	again, err := ReadSnapshot(bytes.NewReader(snapshot(t, w.m)))
 	if err != nil {
@@ -386,17 +386,17 @@ func TestWhatWasSeenSurvivesEncoding(t *testing.T) {
 	if got, _ := again.Domain(id); !reflect.DeepEqual(got, want) {
 		t.Errorf("read as\n%+v\nwant\n%+v", got, want)
 	}
-	if want.Seen[0].Key != 1 || !want.Seen[0].Partly || want.Seen[2].Caches != maxCaches || want.Reach != 1 || want.Limit != 2 || want.SilentSince != start {
+	if want.Observed[0].TXTKeyID != 1 || !want.Observed[0].Partial || want.Observed[2].CacheTTL != maxCaches || want.ScopeLabels != 1 || want.ScopeLimitLabels != 2 || want.UnreachableSince != start {
 		t.Errorf("%+v", want)
 	}
 }
 
 // A million customers who added their records at once cost few bytes each.
 func TestRecordsThatWereAllFoundAtOnceAreShort(t *testing.T) {
-	d := &Domain{Mode: zone.CNAME}
+	d := &Domain{Mode: zone.ModeCNAME}
 	none := len(d.appendTo(nil))
 	for range 5 {
-		d.Seen = append(d.Seen, SeenRecord{Status: Found, Proves: true, Since: start, ClearAt: start + hour})
+		d.Observed = append(d.Observed, ObservedRecord{Status: StatusFound, ProvesOwnership: true, Since: start, CacheExpiry: start + hour})
 	}
 	if n := len(d.appendTo(nil)) - none; n > 5+11 {
 		t.Errorf("%d bytes", n)
@@ -409,16 +409,16 @@ func TestRestoredDomainIsVerifiedByANewDNSCheck(t *testing.T) {
 	w, agency := aliased(t)
 	w.prove(agency)
 	w.later(day)
-	w.must(domainOf(tok(2), "customer.test", zone.CNAME, "zeta"))
+	w.must(domainOf(tok(2), "customer.test", zone.ModeCNAME, "zeta"))
 	w.prove(tok(2))
-	w.must(LeaveDomain{ID: agency})
+	w.must(DeleteDomain{ID: agency})
 	w.later(10 * day)
 	w.must(RestoreDomain{ID: agency})
-	w.requireState(agency, Degraded)
+	w.requireState(agency, DomainDegraded)
 	w.requireSigner("customer.test", AnySender(), tok(2))
 	w.prove(agency)
-	w.requireState(agency, Verified)
-	if !w.domain(agency).Verifiable() {
+	w.requireState(agency, DomainVerified)
+	if !w.domain(agency).IsVerifiable() {
 		t.Error("receivers cannot verify what it signs")
 	}
 	w.checkIndexes()
@@ -430,14 +430,14 @@ func TestSigningMovesAtOnceToTheRecordThatIsFound(t *testing.T) {
 	w.prove(id)
 	w.later(10 * day)
 	w.runDue()
-	if k, _ := w.domain(id).Ring().Active(keys.RSA2048); k.Selector != "k1" {
+	if k, _ := w.domain(id).Ring().ActiveKey(keys.RSA2048); k.Selector != "k1" {
 		t.Fatalf("it signs with %s", k.Selector)
 	}
-	w.must(w.seen(id, Missing, Found, Missing, Missing, Found))
-	w.requireState(id, Verified)
+	w.must(w.seen(id, StatusMissing, StatusFound, StatusMissing, StatusMissing, StatusFound))
+	w.requireState(id, DomainVerified)
 	w.runDue()
 	d := w.domain(id)
-	if k, _ := d.Ring().Active(keys.RSA2048); k.Selector != "k2" || !d.Verifiable() {
+	if k, _ := d.Ring().ActiveKey(keys.RSA2048); k.Selector != "k2" || !d.IsVerifiable() {
 		t.Errorf("it signs with %s", k.Selector)
 	}
 	w.checkIndexes()
@@ -446,11 +446,11 @@ func TestSigningMovesAtOnceToTheRecordThatIsFound(t *testing.T) {
 // Where the customer added one record alone, the key that signs stays, and the rotation waits.
 func TestSigningNeverMovesToARecordThatIsMissing(t *testing.T) {
 	w, id := aliased(t)
-	w.must(w.seen(id, Found, Missing))
+	w.must(w.seen(id, StatusFound, StatusMissing))
 	for range 20 {
 		w.later(30 * day)
 		w.runDue()
-		if k, ok := w.domain(id).Ring().Active(keys.RSA2048); !ok || k.ID != 1 {
+		if k, ok := w.domain(id).Ring().ActiveKey(keys.RSA2048); !ok || k.ID != 1 {
 			t.Fatalf("key %d at %s signs", k.ID, k.Selector)
 		}
 	}
@@ -459,7 +459,7 @@ func TestSigningNeverMovesToARecordThatIsMissing(t *testing.T) {
 	w.runDue()
 	w.later(2 * day)
 	w.runDue()
-	if k, _ := w.domain(id).Ring().Active(keys.RSA2048); k.ID == 1 {
+	if k, _ := w.domain(id).Ring().ActiveKey(keys.RSA2048); k.ID == 1 {
 		t.Error("the rotation does not go on by itself")
 	}
 }
@@ -470,27 +470,27 @@ func TestSigningLeavesAPlatformZoneThatDoesNotResolve(t *testing.T) {
 	w.prove(id)
 	w.later(10 * day)
 	w.runDue()
-	w.must(platform.NoteZone{Apex: name("p-dns.test"), Down: true})
-	for w.m.Rescheduling() {
+	w.must(platform.RecordZoneStatus{Apex: name("p-dns.test"), Unresolvable: true})
+	for w.m.IsRescheduling() {
 		w.must(Reschedule{})
 	}
 	w.checkIndexes()
 	w.runDue()
-	if k, _ := w.domain(id).Ring().Active(keys.RSA2048); k.Selector != "k2" {
+	if k, _ := w.domain(id).Ring().ActiveKey(keys.RSA2048); k.Selector != "k2" {
 		t.Errorf("it signs with %s", k.Selector)
 	}
-	w.requireState(id, Verified)
-	w.must(platform.NoteZone{Apex: name("p-dns.test"), Down: false})
+	w.requireState(id, DomainVerified)
+	w.must(platform.RecordZoneStatus{Apex: name("p-dns.test"), Unresolvable: false})
 	w.checkIndexes()
 }
 
 // Another version may know more. What this one cannot store must not reach its memory, which would not decode.
 func TestDNSCheckWithAnUnknownStatusIsRefused(t *testing.T) {
 	w, id := aliased(t)
-	for _, status := range []RecordStatus{16, Wrong + 1, 255} {
+	for _, status := range []RecordStatus{16, StatusWrong + 1, 255} {
 		dnsCheck := w.seen(id)
-		dnsCheck.Records[1] = SeenRecord{Status: status, Caches: hour}
+		dnsCheck.Records[1] = ObservedRecord{Status: status, CacheTTL: hour}
 		w.refuse(dnsCheck, apply.KindInvalid, "records")
 	}
-	w.requireState(id, Pending)
+	w.requireState(id, DomainPending)
 }

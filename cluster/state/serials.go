@@ -21,7 +21,7 @@ const serialMargin = 1 << 20
 // before is what one log entry found, of what it changed.
 type before struct {
 	at       int64 // of the last command that was not refused
-	branches map[ID]zone.Branch
+	branches map[ID]zone.Answers
 	zones    map[uint32]*zone.Platform
 	pools    map[uint32]*platform.Pool
 	past     map[uint32]uint32 // serials that those of platform zones are to pass, by RaiseSerial
@@ -39,7 +39,7 @@ func keepFirst[K comparable, V any](m map[K]V, key K, was V) {
 
 func (w *writer) beginEntry() {
 	if w.before.branches == nil {
-		w.before = before{0, make(map[ID]zone.Branch), make(map[uint32]*zone.Platform), make(map[uint32]*platform.Pool), make(map[uint32]uint32)}
+		w.before = before{0, make(map[ID]zone.Answers), make(map[uint32]*zone.Platform), make(map[uint32]*platform.Pool), make(map[uint32]uint32)}
 	}
 	clear(w.before.branches)
 	clear(w.before.zones)
@@ -51,15 +51,15 @@ func (w *writer) beginEntry() {
 func (w *writer) raiseSerials() {
 	changed := make(map[uint32]bool)
 	for number, was := range w.before.zones {
-		if is, ok := w.zones.PlatformNumbered(number); ok && !is.Answers().SameRecords(was) {
+		if is, ok := w.zones.ZoneByNumber(number); ok && !is.Answers().SameRecords(was) {
 			changed[number] = true
 		}
 	}
 	for number, was := range w.before.pools {
-		if is, ok := w.zones.Pool(was.ID); ok && is.Number == number && !is.SameInPlatforms(was) {
+		if is, ok := w.zones.Pool(was.ID); ok && is.Number == number && !is.SameTargetRecords(was) {
 			// In which zones the pool's domains have names is not counted.
-			for p := range w.zones.Platforms() {
-				changed[p.Number] = changed[p.Number] || p.Domains() > 0
+			for p := range w.zones.AllZones() {
+				changed[p.Number] = changed[p.Number] || p.DomainCount() > 0
 			}
 		}
 	}
@@ -70,7 +70,7 @@ func (w *writer) raiseSerials() {
 			members[was]--
 			members[is]++
 		}
-		for _, number := range zone.ChangedTargets(was, r.branch) {
+		for _, number := range zone.ChangedPlatformZones(was, r.branch) {
 			changed[number] = true
 		}
 	}
@@ -78,7 +78,7 @@ func (w *writer) raiseSerials() {
 	if catalog := w.zones.CatalogSerial(); catalog != 0 && len(members) > 0 {
 		w.zones.SetCatalogSerial(nextSerial(catalog, w.before.at))
 	}
-	w.setSerials(func(p *platform.Platform) uint32 {
+	w.setSerials(func(p *platform.Zone) uint32 {
 		serial := p.Serial
 		if changed[p.Number] {
 			serial = nextSerial(serial, w.before.at)
@@ -91,7 +91,7 @@ func (w *writer) raiseSerials() {
 	})
 }
 
-func (w *writer) setSerials(next func(*platform.Platform) uint32) {
+func (w *writer) setSerials(next func(*platform.Zone) uint32) {
 	for _, number := range w.zones.SetSerials(next) {
 		w.delta.serial(number)
 	}
@@ -112,9 +112,9 @@ func laterSerial(a, b uint32) uint32 {
 // jumpSerials raises the serials of all zones past those that anybody may have seen. was are the zones that
 // these take the place of.
 func (w *writer) jumpSerials(was *tables, at int64) {
-	w.setSerials(func(p *platform.Platform) uint32 {
+	w.setSerials(func(p *platform.Zone) uint32 {
 		serial := laterSerial(p.Serial, uint32(at))
-		if shown, ok := was.zones.Platform(p.Apex); ok {
+		if shown, ok := was.zones.ZoneByApex(p.Apex); ok {
 			serial = laterSerial(serial, shown.Serial)
 		}
 		return serial + serialMargin
@@ -125,27 +125,27 @@ func (w *writer) jumpSerials(was *tables, at int64) {
 	}
 	w.zones.SetCatalogSerial(laterSerial(laterSerial(own, shown), uint32(at)) + serialMargin)
 	for _, p := range slices.Collect(w.zones.Pools()) {
-		w.zones.RaisePool(w, p.ID, serialMargin)
+		w.zones.RaisePoolSerial(w, p.ID, serialMargin)
 	}
 }
 
 // raiseSerial has the serial of a platform zone, or of the catalog, pass another one.
 func (w clusterRules) raiseSerial(c RaiseSerial) Result {
-	if catalog := w.zones.CatalogSerial(); c.Apex == zone.Catalog && catalog != 0 {
-		if int32(c.Past-catalog) < 0 {
+	if catalog := w.zones.CatalogSerial(); c.Apex == zone.CatalogName && catalog != 0 {
+		if int32(c.ReportedSerial-catalog) < 0 {
 			return same
 		}
-		w.zones.SetCatalogSerial(catalog + min(c.Past-catalog+1, 1<<31-1))
+		w.zones.SetCatalogSerial(catalog + min(c.ReportedSerial-catalog+1, 1<<31-1))
 		return done
 	}
-	p, ok := w.zones.Platform(c.Apex)
+	p, ok := w.zones.ZoneByApex(c.Apex)
 	if !ok {
 		return refused(apply.NotFound("zone", "no platform zone %s", apply.QuoteName(c.Apex)))
 	}
 	past, ok := w.before.past[p.Number]
-	if int32(c.Past-p.Serial) < 0 || ok && laterSerial(past, c.Past) == past {
+	if int32(c.ReportedSerial-p.Serial) < 0 || ok && laterSerial(past, c.ReportedSerial) == past {
 		return same
 	}
-	w.before.past[p.Number] = c.Past
+	w.before.past[p.Number] = c.ReportedSerial
 	return done
 }

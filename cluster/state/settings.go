@@ -10,7 +10,7 @@ import (
 type Settings struct {
 	// VerificationOff counts all records that customers have to add as found. Only
 	// authd dev chooses it.
-	VerificationOff bool `cbor:"1,keyasint,omitempty" json:"verification_off"`
+	VerificationDisabled bool `cbor:"1,keyasint,omitempty" json:"verification_off"`
 	// ClusterID tells clusters apart, forever.
 	ClusterID string `cbor:"2,keyasint" json:"cluster_id"`
 	// Brand is the platform's word. The names that customers add begin with it, so that they
@@ -18,10 +18,10 @@ type Settings struct {
 	Brand string `cbor:"3,keyasint,omitempty" json:"brand"`
 	// RewriteBelow is a domain of the platform's own. Tenants send as names below it while their customers'
 	// domains cannot sign. Empty: there is none.
-	RewriteBelow zone.Name `cbor:"5,keyasint,omitempty" json:"rewrite_below,omitempty"`
+	FallbackParent zone.Name `cbor:"5,keyasint,omitempty" json:"rewrite_below,omitempty"`
 	// RewriteTenant had that domain when it was chosen. If another tenant proves the domain later, because its
 	// registration ended, nobody sends as names below it any more. The machine sets it.
-	RewriteTenant string `cbor:"6,keyasint,omitempty" json:"-"`
+	FallbackTenant string `cbor:"6,keyasint,omitempty" json:"-"`
 
 	// These shape the answers of platform zones. The machine has them in zones alone.
 	platform.Settings
@@ -31,15 +31,15 @@ type Settings struct {
 }
 
 // EveryTenant is the DemoTenant of a cluster whose customers all have their DNS at authd dev.
-const EveryTenant = "*"
+const AllTenants = "*"
 
 // Verifies says whether a domain has to be proven by its customer's DNS.
-func (s Settings) Verifies(d *Domain) bool {
-	return !s.VerificationOff || s.DemoTenant == EveryTenant || s.DemoTenant != "" && d.Tenant == s.DemoTenant
+func (s Settings) RequiresVerification(d *Domain) bool {
+	return !s.VerificationDisabled || s.DemoTenant == AllTenants || s.DemoTenant != "" && d.Tenant == s.DemoTenant
 }
 
 // Settings are the cluster's settings.
-func (m Machine) Settings() Settings { return m.tables().settings() }
+func (m State) Settings() Settings { return m.tables().settings() }
 
 func (t *tables) settings() Settings {
 	s := t.ownSettings
@@ -49,7 +49,7 @@ func (t *tables) settings() Settings {
 
 // Founded says whether the cluster has its first state. Before that, a node knows no token and no domain, because it waits for the
 // other nodes. A cluster that was founded can be without any token: root on a node needs none.
-func (m Machine) Founded() bool { return m.tables().ownSettings.ClusterID != "" }
+func (m State) Bootstrapped() bool { return m.tables().ownSettings.ClusterID != "" }
 
 // keepSettings stores all that zones has not.
 func (t *tables) keepSettings(s Settings) {
@@ -60,8 +60,8 @@ func (t *tables) keepSettings(s Settings) {
 // setSettings replaces the settings.
 func (w clusterRules) setSettings(c SetSettings) Result {
 	was := w.settings()
-	s := apply.Merge(was, c.Was, c.Settings)
-	if r := apply.CheckTitle("cluster_id", s.ClusterID); r != nil {
+	s := apply.Merge(was, c.Base, c.Settings)
+	if r := apply.CheckDisplayText("cluster_id", s.ClusterID); r != nil {
 		return refused(r)
 	}
 	if was.ClusterID != "" && s.ClusterID != was.ClusterID {
@@ -70,11 +70,11 @@ func (w clusterRules) setSettings(c SetSettings) Result {
 	if s.Brand != "" && (!plainLabel(s.Brand) || len(s.Brand) > maxBrand) {
 		return refused(apply.Invalid("brand", "%s: want one word of at most %d letters, digits and hyphens", apply.Quote(s.Brand), maxBrand))
 	}
-	var r *apply.Refusal
-	if s.RewriteTenant, r = w.rewriteTenant(s.RewriteBelow); r != nil {
+	var r *apply.Rejection
+	if s.FallbackTenant, r = w.rewriteTenant(s.FallbackParent); r != nil {
 		return refused(r)
 	}
-	if s.Settings = s.Settings.After(was.Settings); s == was {
+	if s.Settings = s.Settings.WithDerivedPolicy(was.Settings); s == was {
 		return same
 	}
 	if r := w.zones.SetSettings(w, s.Settings); r != nil {
@@ -86,16 +86,16 @@ func (w clusterRules) setSettings(c SetSettings) Result {
 }
 
 func (w *writer) tellCluster(kind string) {
-	f, is := apply.NewFacts(), w.settings()
-	f.Text("id", is.ClusterID)
-	f.Number("kek_version", int64(w.kek))
-	f.Flag("verification_off", is.VerificationOff)
-	f.Flag("hidden_nodes", is.HiddenNodes)
-	if is.Reports != "" {
-		f.Text("reports", is.Reports.Host())
+	f, is := apply.NewEventData(), w.settings()
+	f.AddString("id", is.ClusterID)
+	f.AddInt("kek_version", int64(w.kek))
+	f.AddBool("verification_off", is.VerificationDisabled)
+	f.AddBool("hidden_nodes", is.HiddenNodes)
+	if is.DMARCReportHost != "" {
+		f.AddString("reports", is.DMARCReportHost.Host())
 	}
-	if is.ACME != "" {
-		f.Text("acme", is.ACME)
+	if is.ACMEDirectoryURL != "" {
+		f.AddString("acme", is.ACMEDirectoryURL)
 	}
-	w.Tell(kind, "", f)
+	w.Emit(kind, "", f)
 }

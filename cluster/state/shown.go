@@ -20,34 +20,34 @@ const (
 // change has taken effect. If many domains share a change, as after a change of a pool, one of them
 // stands for all. before is a machine from before the command, after one that has applied it. The
 // list is empty if no DNS answer changed.
-func Shown(before, after Machine, c Command, r Result) []zone.Question {
+func ChangedQuestions(before, after State, c Command, r Result) []zone.Question {
 	var list []zone.Question
 	switch c := c.(type) {
 	case SetRecords:
 		list = recordsShown(before, after, c)
-	case platform.PutPlatform:
+	case platform.PutZone:
 		list = zoneShown(c.Apex)
-	case platform.DropPlatform:
+	case platform.RemoveZone:
 		list = zoneShown(c.Apex)
 	case platform.PutNameServer:
 		list = serverShown(after, c.Label)
-	case platform.DropNameServer:
+	case platform.RemoveNameServer:
 		list = serverShown(after, c.Label)
 	case platform.PutPool:
 		list = poolShown(before, after, c.ID)
 	default:
 		if r.ID != (ID{}) { // the domain concerned
-			list = DomainShown(before, after, r.ID)
+			list = ChangedDomainQuestions(before, after, r.ID)
 		}
 	}
 	return list[:min(len(list), maxShown)]
 }
 
-func recordsShown(before, after Machine, c SetRecords) (list []zone.Question) {
+func recordsShown(before, after State, c SetRecords) (list []zone.Question) {
 	for _, s := range c.Sets {
 		list = append(list, zone.Question{Name: s.Owner, Type: s.Type})
 	}
-	if c.Replace == AllOfName {
+	if c.Replace == ReplaceAllTypes {
 		for _, s := range before.tables().recordsOf(c.Apex, c.Domain) {
 			if s.Owner == c.Sets[0].Owner && s.Type != c.Sets[0].Type {
 				list = append(list, zone.Question{Name: s.Owner, Type: s.Type})
@@ -61,8 +61,8 @@ func zoneShown(apex zone.Name) []zone.Question {
 	return []zone.Question{{Name: apex, Type: zone.TypeSOA}, {Name: apex, Type: zone.TypeNS}}
 }
 
-func serverShown(m Machine, label string) []zone.Question {
-	p, ok := m.tables().zones.First()
+func serverShown(m State, label string) []zone.Question {
+	p, ok := m.tables().zones.FirstZone()
 	if !ok {
 		return nil
 	}
@@ -75,11 +75,11 @@ func serverShown(m Machine, label string) []zone.Question {
 
 // poolShown asks about a domain that uses the pool. Where so few do that shownWalk domains
 // have none, it asks nothing.
-func poolShown(before, after Machine, id string) []zone.Question {
+func poolShown(before, after State, id string) []zone.Question {
 	walked := 0
 	for d := range after.Domains(ID{}) {
-		if d.Pool == id && (d.Mode == zone.CNAME || d.ProvenAt != 0) {
-			return difference(before.Served(d), after.Served(d))
+		if d.Pool == id && (d.Mode == zone.ModeCNAME || d.VerifiedAt != 0) {
+			return difference(before.ServedRRsets(d), after.ServedRRsets(d))
 		}
 		if walked++; walked == shownWalk {
 			break
@@ -90,13 +90,13 @@ func poolShown(before, after Machine, id string) []zone.Question {
 
 // DomainShown lists what a domain's answers differ in; with an empty machine before,
 // all of them.
-func DomainShown(before, after Machine, id ID) []zone.Question {
+func ChangedDomainQuestions(before, after State, id ID) []zone.Question {
 	var was, is []zone.RRset
 	if d, ok := before.Domain(id); ok {
-		was = before.Served(d)
+		was = before.ServedRRsets(d)
 	}
 	if d, ok := after.Domain(id); ok {
-		is = after.Served(d)
+		is = after.ServedRRsets(d)
 	}
 	return difference(was, is)
 }
@@ -107,7 +107,7 @@ func difference(was, is []zone.RRset) (list []zone.Question) {
 	for _, one := range [][2][]zone.RRset{{is, was}, {was, is}} {
 		for _, s := range one[0] {
 			q := zone.Question{Name: s.Owner, Type: s.Type}
-			if s.Type != zone.TypeSOA && !slices.ContainsFunc(one[1], func(o zone.RRset) bool { return apply.EqualRecords(s, o) }) && !slices.Contains(list, q) {
+			if s.Type != zone.TypeSOA && !slices.ContainsFunc(one[1], func(o zone.RRset) bool { return apply.EqualRRsets(s, o) }) && !slices.Contains(list, q) {
 				list = append(list, q)
 			}
 		}

@@ -68,7 +68,7 @@ func (s Sender) Covers(o Sender) bool {
 //
 // Tokens that are limited to a tenant or to pools never get an imported key, because authd cannot
 // know for which other domains that key is published.
-func (m Machine) CanUseKey(t *accounts.AccessToken, d *Domain, k *keys.Key) bool {
+func (m State) CanUseKey(t *accounts.AccessToken, d *Domain, k *keys.Key) bool {
 	if t == nil || k.PublicOnly {
 		return false
 	}
@@ -87,23 +87,23 @@ func (m Machine) CanUseKey(t *accounts.AccessToken, d *Domain, k *keys.Key) bool
 		return true
 	case !s.AnyTenant:
 		// The tenant's mail servers also sign for the name that the platform lends it (see Rewrite).
-		return d.Sender == s.Tenant && s.AllowsPool(d.Pool)
+		return d.SendingTenant == s.Tenant && s.AllowsPool(d.Pool)
 	}
 	return slices.ContainsFunc(s.Pools, func(id string) bool {
-		p, ok := m.Zones().Pool(id)
-		return ok && p.AlsoSigns == d.Name && p.AlsoSignsTenant == d.Tenant
+		p, ok := m.PlatformConfig().Pool(id)
+		return ok && p.CosigningDomain == d.Name && p.CosigningTenant == d.Tenant
 	})
 }
 
 // Signs says whether mail servers get the domain's keys.
-func (m Machine) Signs(d *Domain) bool {
-	return (d.State == Verified || d.State == Degraded) && !m.tables().suspended(d)
+func (m State) CanSign(d *Domain) bool {
+	return (d.State == DomainVerified || d.State == DomainDegraded) && !m.tables().suspended(d)
 }
 
 // SignsUpTo is the highest name that the domain signs for: its own, or one above it.
-func (d *Domain) SignsUpTo() zone.Name {
-	top := max(d.Reach, d.Limit)
-	if d.Reach == 0 || d.ProvenAt == 0 {
+func (d *Domain) SigningScope() zone.Name {
+	top := max(d.ScopeLabels, d.ScopeLimitLabels)
+	if d.ScopeLabels == 0 || d.VerifiedAt == 0 {
 		return d.Name
 	}
 	return above(d.Name, int(top))
@@ -111,26 +111,26 @@ func (d *Domain) SignsUpTo() zone.Name {
 
 // above is the name at or above another that has so many labels.
 func above(n zone.Name, labels int) zone.Name {
-	for n.Labels() > labels {
+	for n.NumLabels() > labels {
 		n = n.Parent()
 	}
 	return n
 }
 
 // Zone is the DNS zone in which the customer adds the records, as the DNS checks found it.
-func (d *Domain) Zone() zone.Name {
+func (d *Domain) CustomerZone() zone.Name {
 	if d.ZoneLabels == 0 {
-		return cmp.Or(d.Registrable, d.Name)
+		return cmp.Or(d.RegisteredDomain, d.Name)
 	}
 	return above(d.Name, int(d.ZoneLabels))
 }
 
 // WillSignUpTo is SignsUpTo once the customer has added the records in a DNS zone.
-func (d *Domain) WillSignUpTo(in zone.Name) zone.Name {
-	if d.ProvenAt != 0 || !d.Name.In(in) {
-		return d.SignsUpTo()
+func (d *Domain) ExpectedSigningScope(in zone.Name) zone.Name {
+	if d.VerifiedAt != 0 || !d.Name.In(in) {
+		return d.SigningScope()
 	}
-	return above(d.Name, max(in.Labels(), int(d.Limit)))
+	return above(d.Name, max(in.NumLabels(), int(d.ScopeLimitLabels)))
 }
 
 const (
@@ -145,16 +145,16 @@ const (
 )
 
 // Unsigned says why nobody signs a message.
-type Unsigned uint8
+type UnsignedReason uint8
 
 // NoSigner is final: nobody may sign for the name. Awaited passes.
 const (
 	// NoSigner: no domain of the senders could sign for the name.
-	NoSigner Unsigned = iota
+	UnsignedNoDomain UnsignedReason = iota
 	// Awaited: a domain signs for the name once the customer's DNS has its records.
-	Awaited
+	UnsignedAwaitingRecords
 	// Silenced: a suspended tenant has proven the name or one above it, and may be the sender.
-	Silenced
+	UnsignedSuspended
 )
 
 // SignerFor finds the domain whose key signs a message From: a name. Of several, a domain whose key
@@ -163,27 +163,27 @@ const (
 //
 // If a suspended tenant has proven the name or one above it, nobody signs: the message may be that tenant's, and would
 // go on with another tenant's signature. Where the request says that another tenant is sending, this does not count.
-func (m Machine) SignerFor(from zone.Name, s Sender) (best *Domain, why Unsigned) {
+func (m State) SigningDomainFor(from zone.Name, s Sender) (best *Domain, why UnsignedReason) {
 	for n := from; n != zone.Root; n = n.Parent() {
-		if m.IsSilenced(n, s) {
-			return nil, Silenced
+		if m.IsBlockedBySuspension(n, s) {
+			return nil, UnsignedSuspended
 		}
 	}
-	if best = m.BestSigner(from, s); best != nil {
-		return best, NoSigner
+	if best = m.BestSigningDomain(from, s); best != nil {
+		return best, UnsignedNoDomain
 	}
 	for n := from; n != zone.Root; n = n.Parent() {
-		if m.Awaits(n, s) {
-			return nil, Awaited
+		if m.HasPendingSigningDomain(n, s) {
+			return nil, UnsignedAwaitingRecords
 		}
 	}
-	return nil, NoSigner
+	return nil, UnsignedNoDomain
 }
 
 // IsSilenced says whether a suspended tenant that may be the sender has proven a domain with exactly this name.
 // An unproven claim does not count, nor one whose records are gone. The domain's pool does not matter: the tenant may
 // send through any mail server.
-func (m Machine) IsSilenced(n zone.Name, s Sender) bool {
+func (m State) IsBlockedBySuspension(n zone.Name, s Sender) bool {
 	t := m.tables()
 	return slices.ContainsFunc(t.indexes[byName].at(n), func(id ID) bool { return t.silences(id, s) })
 }
@@ -191,12 +191,12 @@ func (m Machine) IsSilenced(n zone.Name, s Sender) bool {
 // silences says whether a domain is proven and belongs to a suspended tenant that may be the sender.
 func (t *tables) silences(id ID, s Sender) bool {
 	d, ok := t.headOf(id)
-	return ok && s.AllowsTenant(d.Tenant) && (d.State == Verified || d.State == Degraded) && t.suspended(&d)
+	return ok && s.AllowsTenant(d.Tenant) && (d.State == DomainVerified || d.State == DomainDegraded) && t.suspended(&d)
 }
 
 // Awaits says whether a domain with this name, or one below it, signs for the name once the customer's DNS has its
 // records.
-func (m Machine) Awaits(n zone.Name, s Sender) bool {
+func (m State) HasPendingSigningDomain(n zone.Name, s Sender) bool {
 	t := m.tables()
 	if few := t.indexes[byName].within(n, manyBelow); len(few) == manyBelow && t.registeredBelow(few[0], n) && t.registeredBelow(few[manyBelow-1], n) {
 		return false // it is a name such as com, for which none of them signs
@@ -207,27 +207,27 @@ func (m Machine) Awaits(n zone.Name, s Sender) bool {
 	}
 	awaited := slices.ContainsFunc(some, func(id ID) bool {
 		d, ok := t.headOf(id)
-		if !ok || !d.Name.In(n) || !s.Allows(&d) || d.State != Pending && d.State != Lost || t.suspended(&d) {
+		if !ok || !d.Name.In(n) || !s.Allows(&d) || d.State != DomainPending && d.State != DomainLost || t.suspended(&d) {
 			return false
 		}
 		if d.Name == n {
 			return true
 		}
 		r, _ := t.domains.Get(id.key())
-		return n.In(t.domain(r).WillSignUpTo(d.Registrable))
+		return n.In(t.domain(r).ExpectedSigningScope(d.RegisteredDomain))
 	})
 	if awaited || len(some) < maxBelow {
 		return awaited
 	}
 	// A customer's domain may stand behind thousands of claims. Mail that waits can be sent later, and refused mail cannot.
 	last, _ := t.headOf(some[maxBelow-1])
-	return last.Registrable != "" && n.In(last.Registrable)
+	return last.RegisteredDomain != "" && n.In(last.RegisteredDomain)
 }
 
 // registeredBelow says whether the registered domain of a domain is below a name.
 func (t *tables) registeredBelow(id ID, n zone.Name) bool {
 	d, ok := t.headOf(id)
-	return ok && d.Registrable != n && d.Registrable.In(n)
+	return ok && d.RegisteredDomain != n && d.RegisteredDomain.In(n)
 }
 
 // headOf is the first part of a domain: its state, names, tenant and pool.
@@ -240,14 +240,14 @@ func (t *tables) headOf(id ID) (d Domain, ok bool) {
 }
 
 // BestSigner is SignerFor without asking IsSilenced.
-func (m Machine) BestSigner(from zone.Name, s Sender) (best *Domain) {
+func (m State) BestSigningDomain(from zone.Name, s Sender) (best *Domain) {
 	t := m.tables()
 	compared := 0
 	consider := func(ids []ID) {
 		for _, id := range ids {
 			// Claims that never proved anything must not fill the room of those that did.
 			d, ok := t.headOf(id)
-			if !ok || compared == maxSigners || !s.Allows(&d) || !m.Signs(&d) {
+			if !ok || compared == maxSigners || !s.Allows(&d) || !m.CanSign(&d) {
 				continue
 			}
 			compared++
@@ -270,12 +270,12 @@ func (m Machine) BestSigner(from zone.Name, s Sender) (best *Domain) {
 }
 
 // SentByOther says whether a domain of another tenant signs for addresses for which a domain does, wherever its records are.
-func (m Machine) SentByOther(d *Domain) bool {
-	t, top := m.tables(), d.SignsUpTo()
+func (m State) OverlapsOtherTenant(d *Domain) bool {
+	t, top := m.tables(), d.SigningScope()
 	others := func(ids []ID) bool {
 		return slices.ContainsFunc(ids, func(id ID) bool {
 			o, ok := t.find(id)
-			return ok && o.Tenant != d.Tenant && o.ProvenAt != 0 && m.Signs(o)
+			return ok && o.Tenant != d.Tenant && o.VerifiedAt != 0 && m.CanSign(o)
 		})
 	}
 	for n := top; n != zone.Root; n = n.Parent() {
@@ -286,7 +286,7 @@ func (m Machine) SentByOther(d *Domain) bool {
 	if others(t.indexes[bySigned].some(top, maxSigners)) {
 		return true
 	}
-	from, prefix := top.Reverse()+belowName, top.Reverse()
+	from, prefix := top.SortKey()+belowName, top.SortKey()
 	for range maxSigners {
 		below := t.indexes[byOwned].first(from, prefix)
 		if len(below) == 0 || others(below) {
@@ -300,12 +300,12 @@ func (m Machine) SentByOther(d *Domain) bool {
 
 // signsBefore orders two domains that may both sign a message.
 func (d *Domain) signsBefore(o *Domain, from zone.Name) bool {
-	order := compareBools(o.Verifiable(), d.Verifiable())
+	order := compareBools(o.IsVerifiable(), d.IsVerifiable())
 	if order == 0 {
 		order = cmp.Compare(apart(d.Name, from), apart(o.Name, from))
 	}
 	if order == 0 {
-		order = cmp.Compare(d.ProvenAt, o.ProvenAt)
+		order = cmp.Compare(d.VerifiedAt, o.VerifiedAt)
 	}
 	if order == 0 {
 		order = cmp.Compare(d.ID.key(), o.ID.key())
@@ -324,17 +324,17 @@ func compareBools(a, b bool) int {
 }
 
 // apart is by how many labels two names differ, one of which is in the other.
-func apart(a, b zone.Name) int { return max(a.Labels()-b.Labels(), b.Labels()-a.Labels()) }
+func apart(a, b zone.Name) int { return max(a.NumLabels()-b.NumLabels(), b.NumLabels()-a.NumLabels()) }
 
 // Verifiable says whether receivers can verify what the domain signs now: the record of a key that
 // signs was found in the customer's DNS.
-func (d *Domain) Verifiable() bool {
-	if d.ProvenAt == 0 {
+func (d *Domain) IsVerifiable() bool {
+	if d.VerifiedAt == 0 {
 		return false
 	}
 	ring := d.Ring()
 	for _, a := range d.Algorithms {
-		if k, ok := ring.Active(a); ok && !k.PublicOnly && ring.VerifiableAt(k) != 0 {
+		if k, ok := ring.ActiveKey(a); ok && !k.PublicOnly && ring.VerifiableAt(k) != 0 {
 			return true
 		}
 	}
@@ -343,21 +343,21 @@ func (d *Domain) Verifiable() bool {
 
 // VerifiableAt says whether receivers can verify at a time what the domain, whose ring is given, signs.
 // Other than Verifiable, it knows of caches that still have a stolen key which was replaced in its place.
-func (d *Domain) VerifiableAt(ring keys.Ring, at int64) bool {
-	return d.ProvenAt != 0 && ring.Verifiable(at)
+func (d *Domain) IsVerifiableAt(ring keys.Ring, at int64) bool {
+	return d.VerifiedAt != 0 && ring.IsVerifiable(at)
 }
 
 // PlatformSigner is the domain of the platform's own whose key signs all mail of a pool too. why says what
 // is wrong with it; empty: nothing, or there is none.
-func (m Machine) PlatformSigner(p *platform.Pool) (d *Domain, why string) {
-	if p.AlsoSigns == "" {
+func (m State) CosigningDomain(p *platform.Pool) (d *Domain, why string) {
+	if p.CosigningDomain == "" {
 		return nil, ""
 	}
-	why = "is not a domain of the tenant " + p.AlsoSignsTenant
-	for _, one := range m.DomainsNamed(p.AlsoSigns) {
+	why = "is not a domain of the tenant " + p.CosigningTenant
+	for _, one := range m.DomainsNamed(p.CosigningDomain) {
 		switch {
-		case one.Tenant != p.AlsoSignsTenant: // any tenant may claim the name
-		case m.Signs(one):
+		case one.Tenant != p.CosigningTenant: // any tenant may claim the name
+		case m.CanSign(one):
 			return one, ""
 		case m.tables().suspended(one):
 			why = "is of a suspended tenant"

@@ -15,9 +15,9 @@ import (
 func (w *world) domainAt(n uint64, domain, tenant, upTo string) ID {
 	w.t.Helper()
 	id := tok(n)
-	w.must(domainOf(id, domain, zone.CNAME, tenant))
+	w.must(domainOf(id, domain, zone.ModeCNAME, tenant))
 	dnsCheck := w.seen(id)
-	dnsCheck.Reach = uint8(name(upTo).Labels())
+	dnsCheck.ScopeLabels = uint8(name(upTo).NumLabels())
 	w.must(dnsCheck)
 	w.later(1)
 	return id
@@ -26,16 +26,16 @@ func (w *world) domainAt(n uint64, domain, tenant, upTo string) ID {
 // requireSigner checks whose key signs a message From: a name; the zero ID: nobody's.
 func (w *world) requireSigner(from string, s Sender, want ID) {
 	w.t.Helper()
-	got, _ := w.m.SignerFor(name(from), s)
+	got, _ := w.m.SigningDomainFor(name(from), s)
 	if got == nil && want != (ID{}) || got != nil && got.ID != want {
 		w.t.Errorf("From: %s by %v: %s signs, want %s", from, s, idOfAny(got), want)
 	}
 }
 
 // requireUnsigned checks why nobody signs a message From: a name.
-func (w *world) requireUnsigned(from string, s Sender, want Unsigned) {
+func (w *world) requireUnsigned(from string, s Sender, want UnsignedReason) {
 	w.t.Helper()
-	if got, why := w.m.SignerFor(name(from), s); got != nil || why != want {
+	if got, why := w.m.SigningDomainFor(name(from), s); got != nil || why != want {
 		w.t.Errorf("From: %s by %v: %s signs, because of %d; want nobody and %d", from, s, idOfAny(got), why, want)
 	}
 }
@@ -55,7 +55,7 @@ func TestDomainSignsBelowItsNameAndAboveAsFarAsItsZoneReaches(t *testing.T) {
 		}
 		w.requireSigner(from, by("acme"), want)
 	}
-	if top := w.domain(id).SignsUpTo(); top != name("physics.uni.test") {
+	if top := w.domain(id).SigningScope(); top != name("physics.uni.test") {
 		t.Errorf("it signs up to %s", top)
 	}
 }
@@ -64,7 +64,7 @@ func TestDomainSignsBelowItsNameAndAboveAsFarAsItsZoneReaches(t *testing.T) {
 func TestTenantLowersHowFarItsDomainSignsAndNeverRaisesIt(t *testing.T) {
 	w := unverified(t)
 	id := w.domainAt(1, "a.b.c.customer.test", "acme", "c.customer.test")
-	limit := func(top zone.Name) { w.must(PatchDomain{ID: id, SignsUpTo: &top}) }
+	limit := func(top zone.Name) { w.must(PatchDomain{ID: id, SigningScope: &top}) }
 	for _, c := range []struct{ limit, want string }{
 		{"b.c.customer.test", "b.c.customer.test"}, {"a.b.c.customer.test", "a.b.c.customer.test"},
 		{"customer.test", "c.customer.test"}, {"", "c.customer.test"},
@@ -74,18 +74,18 @@ func TestTenantLowersHowFarItsDomainSignsAndNeverRaisesIt(t *testing.T) {
 			top = name(c.limit)
 		}
 		limit(top)
-		if got := w.domain(id).SignsUpTo(); got != name(c.want) {
+		if got := w.domain(id).SigningScope(); got != name(c.want) {
 			t.Errorf("limited to %q it signs up to %s, want %s", c.limit, got, c.want)
 		}
 		w.checkIndexes()
 	}
 	other := name("d.customer.test")
-	w.refuse(PatchDomain{ID: id, SignsUpTo: &other}, apply.KindInvalid, "signs_up_to", "d.customer.test")
+	w.refuse(PatchDomain{ID: id, SigningScope: &other}, apply.KindInvalid, "signs_up_to", "d.customer.test")
 	below := name("x.a.b.c.customer.test")
-	w.refuse(PatchDomain{ID: id, SignsUpTo: &below}, apply.KindInvalid, "signs_up_to")
+	w.refuse(PatchDomain{ID: id, SigningScope: &below}, apply.KindInvalid, "signs_up_to")
 	// A DNS check finds a zone cut that is new.
 	dnsCheck := w.seen(id)
-	dnsCheck.Reach = 4
+	dnsCheck.ScopeLabels = 4
 	w.must(dnsCheck)
 	w.requireSigner("c.customer.test", by("acme"), ID{})
 	w.checkIndexes()
@@ -94,30 +94,30 @@ func TestTenantLowersHowFarItsDomainSignsAndNeverRaisesIt(t *testing.T) {
 // A mail server refuses a message that nobody will ever sign, and delays one that waits for the customer's records.
 func TestMailWaitsForTheRecordsOfADomainAndForNothingElse(t *testing.T) {
 	w := unverified(t)
-	w.must(domainOf(tok(1), "customer.test", zone.CNAME, "acme"))
-	w.requireUnsigned("customer.test", by("acme"), Awaited)
-	w.requireUnsigned("below.customer.test", by("acme"), Awaited)
-	w.requireUnsigned("customer.test", by("zeta"), NoSigner)
-	w.requireUnsigned("other.test", AnySender(), NoSigner)
+	w.must(domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme"))
+	w.requireUnsigned("customer.test", by("acme"), UnsignedAwaitingRecords)
+	w.requireUnsigned("below.customer.test", by("acme"), UnsignedAwaitingRecords)
+	w.requireUnsigned("customer.test", by("zeta"), UnsignedNoDomain)
+	w.requireUnsigned("other.test", AnySender(), UnsignedNoDomain)
 
 	// Most customers write From: the name above the domain that they delegate.
-	delegated := domainOf(tok(2), "send.other.test", zone.Delegated, "acme")
-	delegated.Registrable = name("other.test")
+	delegated := domainOf(tok(2), "send.other.test", zone.ModeDelegated, "acme")
+	delegated.RegisteredDomain = name("other.test")
 	w.must(delegated)
-	w.requireUnsigned("other.test", by("acme"), Awaited)
-	w.requireUnsigned("test", by("acme"), NoSigner)
+	w.requireUnsigned("other.test", by("acme"), UnsignedAwaitingRecords)
+	w.requireUnsigned("test", by("acme"), UnsignedNoDomain)
 	w.must(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
-	w.requireUnsigned("other.test", by("acme"), NoSigner)
+	w.requireUnsigned("other.test", by("acme"), UnsignedNoDomain)
 	w.must(accounts.PatchTenant{ID: "acme", Suspended: new(false)})
 
 	w.prove(tok(1))
 	w.requireSigner("customer.test", by("acme"), tok(1))
-	dnsCheck := w.seen(tok(1), Wrong)
-	dnsCheck.Elsewhere = true
+	dnsCheck := w.seen(tok(1), StatusWrong)
+	dnsCheck.PointsToOtherTenant = true
 	w.must(dnsCheck)
-	w.requireUnsigned("customer.test", by("acme"), Awaited) // lost, and it signs again when the records are back
-	w.must(LeaveDomain{ID: tok(1)})
-	w.requireUnsigned("customer.test", by("acme"), NoSigner)
+	w.requireUnsigned("customer.test", by("acme"), UnsignedAwaitingRecords) // lost, and it signs again when the records are back
+	w.must(DeleteDomain{ID: tok(1)})
+	w.requireUnsigned("customer.test", by("acme"), UnsignedNoDomain)
 }
 
 // Nobody looks at all domains below com to find out that none of them signs for it.
@@ -125,12 +125,12 @@ func TestMailFromAPublicSuffixWaitsForNobody(t *testing.T) {
 	w := unverified(t)
 	var many []Entry
 	for i := range uint64(manyBelow + 1) {
-		many = append(many, Entry{At: w.at, Command: domainOf(tok(i+10), fmt.Sprintf("customer%d.test", i), zone.CNAME, "acme")})
+		many = append(many, Entry{At: w.at, Command: domainOf(tok(i+10), fmt.Sprintf("customer%d.test", i), zone.ModeCNAME, "acme")})
 	}
 	w.all(many)
-	w.requireUnsigned("test", by("acme"), NoSigner)
-	w.requireUnsigned("nobodys.test", by("acme"), NoSigner)
-	w.requireUnsigned("customer7.test", by("acme"), Awaited)
+	w.requireUnsigned("test", by("acme"), UnsignedNoDomain)
+	w.requireUnsigned("nobodys.test", by("acme"), UnsignedNoDomain)
+	w.requireUnsigned("customer7.test", by("acme"), UnsignedAwaitingRecords)
 }
 
 // A stranger's mail From: a customer's address must not get the customer's signature (VU#244112).
@@ -141,16 +141,16 @@ func TestStrangersUnprovenDomainsRefuseNobodysMail(t *testing.T) {
 		t.Skip("skipping slow test in short mode")
 	}
 	w := unverified(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.CNAME, "acme"))
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeCNAME, "acme"))
 	var unproven []Entry
 	for i := range maxBelow {
-		unproven = append(unproven, Entry{At: w.at, Command: domainOf(tok(uint64(i+2)), fmt.Sprintf("a%d.customer.test", i), zone.CNAME, "zeta")})
+		unproven = append(unproven, Entry{At: w.at, Command: domainOf(tok(uint64(i+2)), fmt.Sprintf("a%d.customer.test", i), zone.ModeCNAME, "zeta")})
 	}
 	w.all(unproven)
 	w.must(accounts.PatchTenant{ID: "zeta", Suspended: new(true)}) // so that nothing awaits these
 	for _, s := range []Sender{by("acme"), AnySender()} {
-		w.requireUnsigned("customer.test", s, Awaited)
-		w.requireUnsigned("other.test", s, NoSigner)
+		w.requireUnsigned("customer.test", s, UnsignedAwaitingRecords)
+		w.requireUnsigned("other.test", s, UnsignedNoDomain)
 	}
 }
 
@@ -184,10 +184,10 @@ func TestMailOfASuspendedTenantIsNotSignedByAnother(t *testing.T) {
 	w.requireSigner("team.parent.test", AnySender(), team)
 	w.must(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	for _, from := range []string{"team.parent.test", "y.team.parent.test", "x.team.parent.test"} {
-		w.requireUnsigned(from, AnySender(), Silenced)
-		w.requireUnsigned(from, Sender{AnyTenant: true, Pools: []string{"default"}}, Silenced)
+		w.requireUnsigned(from, AnySender(), UnsignedSuspended)
+		w.requireUnsigned(from, Sender{AnyTenant: true, Pools: []string{"default"}}, UnsignedSuspended)
 	}
-	w.requireUnsigned("team.parent.test", Sender{AnyTenant: true, Pools: []string{"other"}}, Silenced) // it may send through any mail server
+	w.requireUnsigned("team.parent.test", Sender{AnyTenant: true, Pools: []string{"other"}}, UnsignedSuspended) // it may send through any mail server
 	w.requireSigner("parent.test", AnySender(), parent)
 	w.requireSigner("z.parent.test", AnySender(), parent)
 	w.must(accounts.PatchTenant{ID: "acme", Suspended: new(false)})
@@ -196,8 +196,8 @@ func TestMailOfASuspendedTenantIsNotSignedByAnother(t *testing.T) {
 
 	// Once the customer's DNS leads there no more, it is not the suspended tenant's name any more.
 	w.must(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
-	dnsCheck := w.seen(team, Wrong)
-	dnsCheck.Elsewhere = true
+	dnsCheck := w.seen(team, StatusWrong)
+	dnsCheck.PointsToOtherTenant = true
 	w.must(dnsCheck)
 	w.requireSigner("team.parent.test", AnySender(), parent)
 }
@@ -228,15 +228,15 @@ func TestSuspendedTenantSilencesNoOther(t *testing.T) {
 	w.requireSigner("customer.test", AnySender(), ID{})
 	w.must(accounts.PatchTenant{ID: "acme", Suspended: new(false)})
 	w.requireSigner("customer.test", AnySender(), first)
-	w.must(LeaveDomain{ID: first})
+	w.must(DeleteDomain{ID: first})
 	w.requireSigner("customer.test", AnySender(), second)
 }
 
 // Accounts are free, and so are claims: they silence nobody.
 func TestDomainThatWasNeverVerifiedSilencesNobody(t *testing.T) {
 	w := unverified(t)
-	w.must(domainOf(tok(1), "customer.test", zone.CNAME, "acme"))
-	w.must(domainOf(tok(2), "d.customer.test", zone.CNAME, "acme"))
+	w.must(domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme"))
+	w.must(domainOf(tok(2), "d.customer.test", zone.ModeCNAME, "acme"))
 	proven := w.domainAt(3, "customer.test", "zeta", "customer.test")
 	for _, suspended := range []bool{false, true} {
 		w.must(accounts.PatchTenant{ID: "acme", Suspended: new(suspended)})
@@ -251,13 +251,13 @@ func TestDomainWhoseKeyIsFoundSignsBeforeOthers(t *testing.T) {
 	former := w.domainAt(1, "customer.test", "acme", "customer.test")
 	live := w.domainAt(2, "send.customer.test", "zeta", "customer.test")
 	w.requireSigner("customer.test", AnySender(), former)
-	w.must(w.seen(former, Missing, Missing, Found, Missing, Missing)) // verified, and the key that signs is not there
+	w.must(w.seen(former, StatusMissing, StatusMissing, StatusFound, StatusMissing, StatusMissing)) // verified, and the key that signs is not there
 	w.requireSigner("customer.test", AnySender(), live)
-	if d := w.domain(former); d.State != Verified || d.Verifiable() {
-		t.Errorf("%s, verifiable: %t", d.State, d.Verifiable())
+	if d := w.domain(former); d.State != DomainVerified || d.IsVerifiable() {
+		t.Errorf("%s, verifiable: %t", d.State, d.IsVerifiable())
 	}
 	// Where nothing would verify, the last key is handed out all the same.
-	w.must(w.seen(live, Missing))
+	w.must(w.seen(live, StatusMissing))
 	w.requireSigner("customer.test", AnySender(), former)
 	w.prove(live)
 	w.prove(former)
@@ -284,14 +284,14 @@ func TestLostDomainSignsNoMoreAndOthersDo(t *testing.T) {
 	w := unverified(t)
 	old := w.domainAt(1, "customer.test", "acme", "customer.test")
 	other := w.domainAt(2, "send.customer.test", "acme", "customer.test")
-	dnsCheck := w.seen(old, Wrong)
-	dnsCheck.Elsewhere = true
+	dnsCheck := w.seen(old, StatusWrong)
+	dnsCheck.PointsToOtherTenant = true
 	w.must(dnsCheck)
 	w.requireSigner("customer.test", by("acme"), other)
-	w.must(w.seen(other, Missing))
+	w.must(w.seen(other, StatusMissing))
 	w.requireSigner("customer.test", by("acme"), other) // degraded, until it is lost
 	w.later(lostAfter)
-	w.must(w.seen(other, Missing))
+	w.must(w.seen(other, StatusMissing))
 	w.requireSigner("customer.test", by("acme"), ID{})
 }
 
@@ -310,9 +310,9 @@ func TestIDsThatAreKeptForEverAreBounded(t *testing.T) {
 	}
 	w := newWorld(t)
 	for i := range uint64(3) {
-		w.must(domainOf(tok(i+1), "customer.test", zone.CNAME, "acme"))
+		w.must(domainOf(tok(i+1), "customer.test", zone.ModeCNAME, "acme"))
 		w.who.Reason = "churn"
-		w.must(LeaveDomain{ID: tok(i + 1), Now: true})
+		w.must(DeleteDomain{ID: tok(i + 1), Immediate: true})
 	}
 	if n := w.m.tables().gone.Len(); n != 3 {
 		t.Errorf("%d tombstones of 3 domains", n)

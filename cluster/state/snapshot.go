@@ -35,14 +35,14 @@ import (
 const (
 	snapshotTitle = "authd snapshot, " // before the storage version
 	// SnapshotHeader is the longest header, in bytes.
-	SnapshotHeader = 128
+	MaxSnapshotHeaderSize = 128
 )
 
 func (l StorageVersion) snapshotHeader() []byte { return []byte(snapshotTitle + l.String() + "\n") }
 
 // SnapshotStorageVersion reads the storage version from the first bytes of a snapshot: SnapshotHeader of them, or all.
 func SnapshotStorageVersion(head []byte) (StorageVersion, error) {
-	line, _, whole := strings.Cut(string(head[:min(len(head), SnapshotHeader)]), "\n")
+	line, _, whole := strings.Cut(string(head[:min(len(head), MaxSnapshotHeaderSize)]), "\n")
 	text, ok := strings.CutPrefix(line, snapshotTitle)
 	switch {
 	case !whole && strings.HasPrefix(snapshotTitle, line[:min(len(line), len(snapshotTitle))]):
@@ -84,28 +84,28 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // snapshotMachine is what is small of a machine, as the snapshot holds it. New fields get new keys; old keys stay.
 type snapshotMachine struct {
-	Index          uint64          `cbor:"1,keyasint"`
-	Time           int64           `cbor:"2,keyasint"`
-	Epoch          uint32          `cbor:"3,keyasint,omitempty"`
-	StorageVersion StorageVersion  `cbor:"4,keyasint,omitzero"` // zero: FirstStorageVersion
-	VersionPinned  bool            `cbor:"5,keyasint,omitempty"`
-	Settings       Settings        `cbor:"6,keyasint"` // but those of Zones
-	KEK            uint16          `cbor:"7,keyasint,omitempty"`
-	Audit          *audit.Chain    `cbor:"8,keyasint,omitempty"` // nil: nothing has changed yet
-	Accounts       accounts.Header `cbor:"9,keyasint"`
-	Nodes          nodes.Header    `cbor:"10,keyasint"`
-	Zones          platform.Header `cbor:"11,keyasint"`
-	RotationNumber uint32          `cbor:"12,keyasint,omitempty"` // of the last rotation of many domains
-	Sweeps         []sweep         `cbor:"13,keyasint,omitempty"`
-	VendorNumber   uint32          `cbor:"14,keyasint,omitempty"` // of the last vendor
-	Vendors        []Vendor        `cbor:"15,keyasint,omitempty"`
+	Index          uint64                  `cbor:"1,keyasint"`
+	Time           int64                   `cbor:"2,keyasint"`
+	Epoch          uint32                  `cbor:"3,keyasint,omitempty"`
+	StorageVersion StorageVersion          `cbor:"4,keyasint,omitzero"` // zero: FirstStorageVersion
+	VersionPinned  bool                    `cbor:"5,keyasint,omitempty"`
+	Settings       Settings                `cbor:"6,keyasint"` // but those of Zones
+	KEK            uint16                  `cbor:"7,keyasint,omitempty"`
+	Audit          *audit.Chain            `cbor:"8,keyasint,omitempty"` // nil: nothing has changed yet
+	Accounts       accounts.SnapshotHeader `cbor:"9,keyasint"`
+	Nodes          nodes.SnapshotHeader    `cbor:"10,keyasint"`
+	PlatformConfig platform.SnapshotHeader `cbor:"11,keyasint"`
+	RotationNumber uint32                  `cbor:"12,keyasint,omitempty"` // of the last rotation of many domains
+	Sweeps         []sweep                 `cbor:"13,keyasint,omitempty"`
+	VendorNumber   uint32                  `cbor:"14,keyasint,omitempty"` // of the last vendor
+	Vendors        []Vendor                `cbor:"15,keyasint,omitempty"`
 
 	DeletedExposure int64 `cbor:"16,keyasint,omitempty"`
 }
 
 // WriteSnapshot writes the snapshot format: versioned, checksummed, the same bytes
 // for the same machine.
-func (m Machine) WriteSnapshot(w io.Writer) error {
+func (m State) WriteSnapshot(w io.Writer) error {
 	i := &snapshotWriter{w: bufio.NewWriterSize(w, 64<<10)}
 	i.head(m.StorageVersion().snapshotHeader())
 	i.machine(m.tables())
@@ -145,7 +145,7 @@ func (i *snapshotWriter) machine(t *tables) {
 	i.begin(sectionMachine)
 	i.object(t.snapshot())
 	i.begin(sectionPlatforms)
-	for p := range t.zones.Platforms() {
+	for p := range t.zones.AllZones() {
 		i.object(p)
 	}
 	i.begin(sectionServers)
@@ -172,7 +172,7 @@ func (i *snapshotWriter) machine(t *tables) {
 	t.domains.Scan(func(_ string, r record) bool { return i.domain(r) })
 	i.audit(t)
 	i.begin(sectionRotations)
-	t.rotations.byNumber.Scan(func(_ uint32, r *Rotation) bool { return i.object(r) })
+	t.rotations.byNumber.Scan(func(_ uint32, r *BulkRotation) bool { return i.object(r) })
 	i.keyIndex(&t.keys)
 	i.flush()
 }
@@ -182,7 +182,7 @@ func (t *tables) snapshot() snapshotMachine {
 	return snapshotMachine{
 		Index: t.index, Time: t.time, Epoch: t.epoch, StorageVersion: t.version, VersionPinned: t.versionPinned,
 		Settings: t.ownSettings, KEK: t.kek, Audit: t.audit.Chain(),
-		Accounts: t.accounts.Header(), Nodes: t.nodes.Header(), Zones: t.zones.Header(),
+		Accounts: t.accounts.SnapshotHeader(), Nodes: t.nodes.SnapshotHeader(), PlatformConfig: t.zones.SnapshotHeader(),
 		RotationNumber: t.rotations.last, Sweeps: t.sweeps, VendorNumber: t.vendorNumber, Vendors: t.vendorList(),
 		DeletedExposure: t.deletedExposure,
 	}
@@ -211,7 +211,7 @@ func (i *snapshotWriter) item(b []byte) bool {
 
 // domain adds the record and the branch of a domain.
 func (i *snapshotWriter) domain(r record) bool {
-	i.frame = apply.AppendText(apply.AppendText(i.frame, r.meta), string(r.branch))
+	i.frame = apply.AppendLengthPrefixed(apply.AppendLengthPrefixed(i.frame, r.meta), string(r.branch))
 	return i.full(len(r.branch))
 }
 

@@ -21,7 +21,7 @@ type snapshotResult struct {
 // results in order of age.
 func (i *snapshotWriter) audit(t *tables) {
 	i.begin(sectionAudit)
-	t.audit.Stored(func(event string) bool { return i.item([]byte(event)) })
+	t.audit.ScanCanonical(func(event string) bool { return i.item([]byte(event)) })
 	i.begin(sectionResults)
 	t.results.order.Scan(func(_ uint64, key string) bool {
 		v, _ := t.results.byKey.Get(key)
@@ -41,7 +41,7 @@ func (r *snapshotReader) history(w *writer, f frame) error {
 			switch f.section {
 			case sectionAudit:
 				if len(window) == audit.MaxEvents {
-					return apply.ErrDamaged
+					return apply.ErrCorrupt
 				}
 				window = append(window, item)
 				return nil
@@ -71,10 +71,10 @@ func (r *snapshotReader) history(w *writer, f frame) error {
 	return err
 }
 
-func (w *writer) readRotation(r Rotation) bool {
+func (w *writer) readRotation(r BulkRotation) bool {
 	_, twice := w.rotations.byNumber.Set(r.Number, &r)
 	return !twice && r.Number > 0 && r.Number <= w.rotations.last && w.rotations.byNumber.Len() <= MaxRotations &&
-		r.State >= RotationRunning && r.State <= RotationAborted && len(r.Canary) > 0
+		r.State >= RotationRunning && r.State <= RotationAborted && len(r.CanaryStages) > 0
 }
 
 func (w *writer) readResult(v snapshotResult) bool {

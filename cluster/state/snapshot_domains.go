@@ -28,7 +28,7 @@ type domainIndexes struct {
 	uses   []domainKeys // where answers are made anew; else the snapshot has the index of keys
 	keys   int          // whose private keys are here
 	sealed map[uint16]int
-	sum    apply.Sum // of the records
+	sum    apply.Checksum // of the records
 
 	servers, pools, slots map[string]int
 	platforms             map[uint32]int
@@ -97,7 +97,7 @@ func (r *snapshotReader) domains(w *writer, f frame) (*domainIndexes, frame, err
 			}
 			key := c.meta[:len(ID{})]
 			if id := idOf(key); key <= last || strings.HasPrefix(last, key[:idStart]) || w.gone.Has(id) {
-				err = fmt.Errorf("domain %s: %w", id, apply.ErrDamaged)
+				err = fmt.Errorf("domain %s: %w", id, apply.ErrCorrupt)
 			}
 			last = key
 		}
@@ -140,7 +140,7 @@ type domainDecoder struct {
 	tables    *tables
 	near      *tables
 	anew      bool
-	inspector zone.Inspector
+	inspector zone.AnswersValidator
 	domainIndexes
 
 	// Of the domain being decoded.
@@ -175,7 +175,7 @@ func cutText(b []byte) (text, rest []byte, err error) {
 	size := r.uvarint()
 	b = b[before-len(r.s):]
 	if r.err != nil || size > uint64(len(b)) {
-		return nil, nil, apply.ErrDamaged
+		return nil, nil, apply.ErrCorrupt
 	}
 	return b[:size], b[size:], nil
 }
@@ -189,12 +189,12 @@ func (c *domainDecoder) decode(meta, branch []byte) (record, error) {
 		return r, err
 	}
 	if c.meta = d.appendTo(c.meta[:0]); !d.sound() || string(c.meta) != r.meta {
-		return r, fmt.Errorf("domain %s: %w", d.ID, apply.ErrDamaged)
+		return r, fmt.Errorf("domain %s: %w", d.ID, apply.ErrCorrupt)
 	}
 	if err := c.inspector.Check(r.branch); err != nil {
 		return r, fmt.Errorf("domain %s: %w", d.ID, err)
 	}
-	d.Branch = r.branch
+	d.Answers = r.branch
 	ring, err := c.ring(d)
 	if err != nil {
 		return r, fmt.Errorf("domain %s: %w", d.ID, err)
@@ -208,7 +208,7 @@ func (c *domainDecoder) decode(meta, branch []byte) (record, error) {
 			r.branch = branch
 		}
 	} else if !c.tables.carries(d) {
-		return r, fmt.Errorf("domain %s: its answers are another's: %w", d.ID, apply.ErrDamaged)
+		return r, fmt.Errorf("domain %s: its answers are another's: %w", d.ID, apply.ErrCorrupt)
 	}
 	c.add(c.tables, d)
 	c.sizes[d.Tenant] += r.unusual()
@@ -227,7 +227,7 @@ func (c *domainDecoder) own(meta, branch []byte) (r record) {
 		r.meta = string(meta)
 	}
 	if string(r.branch) != string(branch) {
-		r.branch = zone.Branch(branch)
+		r.branch = zone.Answers(branch)
 	}
 	return r
 }
@@ -239,32 +239,32 @@ func (c *domainDecoder) ring(d *Domain) (keys.Ring, error) {
 	if !c.anew {
 		payload = func(string) string { return "not looked for" }
 	}
-	ring, err := c.held.DecodeAgain(d.Branch.Attachment(), payload)
+	ring, err := c.held.DecodeReusing(d.Answers.Attachment(), payload)
 	if c.held = ring; err != nil {
 		return ring, err
 	}
 	if ring.Mode != d.ringMode() {
-		return ring, apply.ErrDamaged
+		return ring, apply.ErrCorrupt
 	}
-	ring.Seen = d.seenByKeys(ring)
+	ring.Observed = d.seenByKeys(ring)
 	return ring, nil
 }
 
 // carries says whether a branch is one of the domain's: its tenant's, its pool's.
 func (t *tables) carries(d *Domain) bool {
 	tenant, ok := t.accounts.Tenant(d.Tenant)
-	if !ok || tenant.Number != d.Branch.Tenant() {
+	if !ok || tenant.Number != d.Answers.Tenant() {
 		return false
 	}
 	pool, ok := t.zones.Pool(d.Pool)
-	return ok && pool.Number == d.Branch.Pool() && d.Serial == d.Branch.Serial()
+	return ok && pool.Number == d.Answers.Pool() && d.Serial == d.Answers.Serial()
 }
 
 // learn adds what the indexes hold of a ring.
 func (s *domainIndexes) learn(id ID, ring keys.Ring, anew bool) error {
 	if anew {
 		if sharesWithin(ring) {
-			return fmt.Errorf("domain %s: %w", id, apply.ErrDamaged)
+			return fmt.Errorf("domain %s: %w", id, apply.ErrCorrupt)
 		}
 		s.uses = append(s.uses, domainKeys{id, useOf(ring, keys.Ring{})})
 		return nil
@@ -295,7 +295,7 @@ func (s *domainIndexes) add(t *tables, d *Domain) {
 	for _, at := range d.awaited() {
 		s.vendors[vendorState{at.Vendor, at.State}]++
 	}
-	if d.Mode == zone.CNAME {
+	if d.Mode == zone.ModeCNAME {
 		s.slots[d.Pool]++
 	}
 	for _, server := range d.Servers {
@@ -354,7 +354,7 @@ func (w *writer) indexAll(s *domainIndexes) *sync.WaitGroup {
 // decoded they lie between garbage, whose pages they would keep.
 func fillSorted(t *index, list []string) {
 	slices.Sort(list)
-	t.Fill(func(yield func(string, struct{}) bool) {
+	t.BulkLoad(func(yield func(string, struct{}) bool) {
 		for _, key := range slices.Compact(list) {
 			yield(strings.Clone(key), struct{}{})
 		}
@@ -371,39 +371,39 @@ func (w *writer) countAll(s *domainIndexes) {
 		w.countSealed([]uint16{version}, n)
 	}
 	for id, n := range s.pools {
-		w.zones.CountPool(id, n, s.slots[id])
+		w.zones.AdjustPoolUsage(id, n, s.slots[id])
 	}
 	for id, n := range s.tenants {
-		w.accounts.Count(id, n, s.sizes[id])
-		w.accounts.CountUnproven(id, s.unproven[id])
+		w.accounts.AdjustTenantUsage(id, n, s.sizes[id])
+		w.accounts.AdjustUnprovenCount(id, s.unproven[id])
 	}
 	for at, n := range s.vendors {
 		w.countVendor(at.vendor, at.state, n)
 	}
 	for label, n := range s.servers {
-		w.zones.CountServer(label, n)
+		w.zones.AdjustServerUsage(label, n)
 	}
 	for number, n := range s.platforms {
-		w.zones.CountPlatform(number, n)
+		w.zones.AdjustZoneUsage(number, n)
 	}
 }
 
 // sound says whether a decoded domain holds values that the machine can have.
 func (d *Domain) sound() bool {
-	ok := apply.WellFormed(d.Name) && (d.Registrable == "" || apply.WellFormed(d.Registrable)) && (d.Paid == "" || apply.WellFormed(d.Paid)) &&
-		(d.Mode == zone.Delegated || d.Mode == zone.CNAME) && d.State >= Pending && d.State <= Lost && d.Turn < turns &&
+	ok := apply.IsCanonicalName(d.Name) && (d.RegisteredDomain == "" || apply.IsCanonicalName(d.RegisteredDomain)) && (d.PaidDomain == "" || apply.IsCanonicalName(d.PaidDomain)) &&
+		(d.Mode == zone.ModeDelegated || d.Mode == zone.ModeCNAME) && d.State >= DomainPending && d.State <= DomainLost && d.Priority < turns &&
 		len(d.Algorithms) > 0
-	ok = ok && int(max(d.Reach, d.Limit, d.ZoneLabels)) <= d.Name.Labels() && (len(d.Seen) == 0 || len(d.Seen) == d.minSeenCount() || d.wildcardSlot() >= 0 && len(d.Seen) == d.minSeenCount()+1)
-	if d.Mode == zone.CNAME {
-		slots := d.Slots()
-		ok = ok && (slots == 2 || slots == platform.UsualSlots) && len(d.Targets.Keys) == slots*len(d.Algorithms) && len(d.Names.DKIM) == len(d.Targets.Keys)
+	ok = ok && int(max(d.ScopeLabels, d.ScopeLimitLabels, d.ZoneLabels)) <= d.Name.NumLabels() && (len(d.Observed) == 0 || len(d.Observed) == d.minSeenCount() || d.wildcardSlot() >= 0 && len(d.Observed) == d.minSeenCount()+1)
+	if d.Mode == zone.ModeCNAME {
+		slots := d.SlotCount()
+		ok = ok && (slots == 2 || slots == platform.DefaultSlotCount) && len(d.Targets.Keys) == slots*len(d.Algorithms) && len(d.Names.DKIM) == len(d.Targets.Keys)
 	}
-	ok = ok && d.soundVendors() && d.soundMail() && apply.SoundRecords(d.Records) && len(d.Parts) <= MaxRotations
+	ok = ok && d.soundVendors() && d.soundMail() && apply.ValidOwnerNames(d.Records) && len(d.FormerPoolRotations) <= MaxRotations
 	for _, t := range d.Targets.Keys {
-		ok = ok && apply.WellFormed(t.Name)
+		ok = ok && apply.IsCanonicalName(t.Name)
 	}
-	for _, t := range []zone.Target{d.Targets.Bounce, d.Targets.Click, d.Targets.DMARC} {
-		ok = ok && (apply.WellFormed(t.Name) || d.Mode == zone.Delegated && t.Name == "")
+	for _, t := range []zone.Target{d.Targets.Bounce, d.Targets.Tracking, d.Targets.DMARC} {
+		ok = ok && (apply.IsCanonicalName(t.Name) || d.Mode == zone.ModeDelegated && t.Name == "")
 	}
 	return ok
 }

@@ -25,16 +25,16 @@ func (i *snapshotWriter) keyIndex(x *keyIndex) {
 // is as well.
 func (r *snapshotReader) readKeyShard(w *writer, item string) error {
 	if len(item) < keyShardHead+keyEntrySize || (len(item)-keyShardHead)%keyEntrySize != 0 {
-		return apply.ErrDamaged
+		return apply.ErrCorrupt
 	}
 	number, shard := binary.BigEndian.Uint32([]byte(item)), item[keyShardHead:]
 	if number >= cow.ArraySize {
-		return apply.ErrDamaged
+		return apply.ErrCorrupt
 	}
 	last := ""
 	for rest := shard; rest != ""; rest = rest[keyEntrySize:] {
 		if rest[:keyRestSize] <= last || uint32(rest[0])>>(8-keyRestOver) != number%(1<<keyRestOver) {
-			return apply.ErrDamaged
+			return apply.ErrCorrupt
 		}
 		last = rest[:keyRestSize]
 		r.keys--
@@ -49,7 +49,7 @@ func (r *snapshotReader) readKeyShard(w *writer, item string) error {
 
 func (r *snapshotReader) readKeyShared(w *writer, item string) error {
 	if len(item) != keyHashSize+idStart {
-		return apply.ErrDamaged
+		return apply.ErrCorrupt
 	}
 	r.keys--
 	if r.anew {
@@ -59,7 +59,7 @@ func (r *snapshotReader) readKeyShared(w *writer, item string) error {
 	shard := w.keys.shards.Get(h.shard())
 	offset, found := h.at(shard)
 	if !found || shard[offset+keyRestSize:][:idStart] >= item[keyHashSize:] {
-		return apply.ErrDamaged // the shard names the first of those that share a key
+		return apply.ErrCorrupt // the shard names the first of those that share a key
 	}
 	_, twice := w.keys.shared.Set(string([]byte(item)), struct{}{})
 	return damagedIf(twice)
@@ -68,7 +68,7 @@ func (r *snapshotReader) readKeyShared(w *writer, item string) error {
 // checkKeys says whether the index had as many keys as the domains.
 func (r *snapshotReader) checkKeys() error {
 	if !r.anew && r.keys != 0 {
-		return fmt.Errorf("the index of public keys does not fit the domains: %w", apply.ErrDamaged)
+		return fmt.Errorf("the index of public keys does not fit the domains: %w", apply.ErrCorrupt)
 	}
 	return nil
 }

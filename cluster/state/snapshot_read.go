@@ -20,17 +20,17 @@ import (
 // every answer anew: whatever a snapshot from outside claims, DNS answers nothing
 // that Render would not make. It fails on any damage; nothing of a damaged snapshot
 // is returned.
-func ReadSnapshot(r io.Reader) (Machine, error) { return ReadSnapshotNear(r, Machine{}) }
+func ReadSnapshot(r io.Reader) (State, error) { return ReadSnapshotSharing(r, State{}) }
 
 // ReadSnapshotNear is ReadSnapshot where domains that near has just the same share its memory.
-func ReadSnapshotNear(r io.Reader, near Machine) (Machine, error) {
+func ReadSnapshotSharing(r io.Reader, near State) (State, error) {
 	return read(&snapshotReader{anew: true, near: near.tables()}, r)
 }
 
 // LoadSnapshot reads a snapshot of this node or of a peer. Answers of this release's Form
 // are taken as they are, after a check of their shape. Domains that near has just the
 // same share its memory.
-func LoadSnapshot(r io.Reader, near Machine) (Machine, error) {
+func LoadSnapshot(r io.Reader, near State) (State, error) {
 	return read(&snapshotReader{near: near.tables()}, r)
 }
 
@@ -44,13 +44,13 @@ func CheckSnapshot(r io.Reader) error {
 	return err
 }
 
-func read(i *snapshotReader, r io.Reader) (Machine, error) {
+func read(i *snapshotReader, r io.Reader) (State, error) {
 	i.r = bufio.NewReaderSize(r, 64<<10)
 	t, err := i.snapshot()
 	if err != nil {
-		return Machine{}, fmt.Errorf("reading snapshot: %w", err)
+		return State{}, fmt.Errorf("reading snapshot: %w", err)
 	}
-	return Machine{t: t}, nil
+	return State{t: t}, nil
 }
 
 func (r *snapshotReader) snapshot() (*tables, error) {
@@ -62,8 +62,8 @@ func (r *snapshotReader) snapshot() (*tables, error) {
 	if err != nil {
 		return nil, err
 	}
-	if (Machine{t: w.tables}).StorageVersion() != r.version {
-		return nil, fmt.Errorf("the storage version in the header is not that of the data: %w", apply.ErrDamaged)
+	if (State{t: w.tables}).StorageVersion() != r.version {
+		return nil, fmt.Errorf("the storage version in the header is not that of the data: %w", apply.ErrCorrupt)
 	}
 	indexes, next, err := r.domains(w, next)
 	if err != nil {
@@ -82,7 +82,7 @@ func (r *snapshotReader) snapshot() (*tables, error) {
 }
 
 func (r *snapshotReader) header() error {
-	head, err := r.r.Peek(SnapshotHeader)
+	head, err := r.r.Peek(MaxSnapshotHeaderSize)
 	if err != nil && err != io.EOF {
 		return err
 	}
@@ -225,12 +225,12 @@ func (w *writer) readShared(section byte, item string) error {
 			w.deletedExposure = m.DeletedExposure
 			w.keepSettings(m.Settings)
 			w.kek, w.chain, w.rotations.last, w.sweeps = m.KEK, m.Audit, m.RotationNumber, m.Sweeps
-			return w.accounts.Load(m.Accounts) && w.nodes.Load(m.Nodes) && w.zones.Load(m.Zones) && w.readVendors(m.Vendors, m.VendorNumber)
+			return w.accounts.LoadHeader(m.Accounts) && w.nodes.LoadHeader(m.Nodes) && w.zones.LoadHeader(m.PlatformConfig) && w.readVendors(m.Vendors, m.VendorNumber)
 		})
 	case sectionPlatforms:
-		return object(item, func(p platform.Platform) bool { return w.zones.LoadPlatform(&p) })
+		return object(item, func(p platform.Zone) bool { return w.zones.LoadZone(&p) })
 	case sectionServers:
-		return object(item, func(s platform.NameServer) bool { return w.zones.LoadServer(&s) })
+		return object(item, func(s platform.NameServer) bool { return w.zones.LoadNameServer(&s) })
 	case sectionPools:
 		return object(item, func(p platform.Pool) bool { return w.zones.LoadPool(&p) })
 	case sectionTenants:
@@ -260,7 +260,7 @@ func object[T any](item string, keep func(T) bool) error {
 // readTombstone adds a tombstone.
 func readTombstone[V ~[16]byte](set *cow.Set, add func(V), item string) error {
 	if len(item) != len(ID{}) || set.Has(idOf(item)) {
-		return apply.ErrDamaged
+		return apply.ErrCorrupt
 	}
 	add(V(idOf(item)))
 	return nil
@@ -268,7 +268,7 @@ func readTombstone[V ~[16]byte](set *cow.Set, add func(V), item string) error {
 
 func damagedIf(bad bool) error {
 	if bad {
-		return apply.ErrDamaged
+		return apply.ErrCorrupt
 	}
 	return nil
 }

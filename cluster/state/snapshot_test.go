@@ -39,34 +39,34 @@ func variety() []Command {
 	for i := range 60 {
 		long.SPF = append(long.SPF, fmt.Sprintf("ip4:198.51.%d.0/24", 100+i))
 	}
-	bound := domainOf(tok(3), "bound.test", zone.CNAME, "acme")
-	bound.Bound = BoundTargets{Bounce: name("rp.old.p-dns.test")}
+	bound := domainOf(tok(3), "bound.test", zone.ModeCNAME, "acme")
+	bound.BoundTargets = BoundTargets{Bounce: name("rp.old.p-dns.test")}
 	bound.DMARC, bound.Labels = "v=DMARC1; p=none; rua=mailto:x@in.p-dns.test", map[string]string{"z": "1", "y": "2"}
-	gone := domainOf(tok(4), "gone.test", zone.CNAME, "acme")
-	gone.Bound = BoundTargets{Click: name("ct.old.p-dns.test")}
-	brought := domainOf(tok(5), "send.brought.test", zone.Delegated, "zeta")
+	gone := domainOf(tok(4), "gone.test", zone.ModeCNAME, "acme")
+	gone.BoundTargets = BoundTargets{Tracking: name("ct.old.p-dns.test")}
+	brought := domainOf(tok(5), "send.brought.test", zone.ModeDelegated, "zeta")
 	brought.Active[0].Imported = true
 	fast := spec()
 	fast.Policy.Period /= 2
 	return []Command{
 		SetRecords{Apex: apex, Sets: []zone.RRset{rrset(`odd\200\000.p-dns.test`, zone.TypeTXT, 300, "x")}},
 		platform.PutPool{ID: "second", Spec: long},
-		domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"),
+		domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"),
 		SetRecords{Domain: tok(1), Sets: []zone.RRset{rrset("www.send.customer.test", zone.TypeA, 300, "192.0.2.1", "192.0.2.2")}},
-		domainOf(tok(2), "customer.test", zone.CNAME, "acme"),
-		StepKey{Domain: tok(2), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, Key: 2}},
+		domainOf(tok(2), "customer.test", zone.ModeCNAME, "acme"),
+		StepKey{Domain: tok(2), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}},
 		bound, gone, brought,
-		LeaveDomain{ID: tok(4), Now: true},
-		domainOf(tok(6), "customer.test", zone.CNAME, "zeta"),
-		LeaveDomain{ID: tok(6)},
+		DeleteDomain{ID: tok(4), Immediate: true},
+		domainOf(tok(6), "customer.test", zone.ModeCNAME, "zeta"),
+		DeleteDomain{ID: tok(6)},
 		accounts.PatchTenant{ID: "zeta", Suspended: new(true)},
-		accounts.AddAccessToken{Access: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeRead, Subnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}}},
+		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeRead, Subnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}}},
 		platform.PutPool{ID: "default", Spec: fast}, // leaves a sweep behind
-		NoteVendor{Name: "ses-eu", Domains: []DomainAtVendor{{tok(1), ready(1)}, {tok(2), VendorReport{VendorWaiting, "PENDING", []uint32{1, 2}}}}, Queue: &VendorQueue{1, start + day}},
-		NoteVendor{Name: "mailgun", Domains: []DomainAtVendor{{tok(1), ready(1)}}},
-		DropVendor{"mailgun"}, // leaves its number behind
-		SetSettings{Settings: Settings{ClusterID: "test", VerificationOff: true, Settings: platform.Settings{Reports: name("reports.p-dns.test")}}},
-		CountReport{7, start - day, start, []ReportedDomain{{tok(1), []ReportedKey{{1, 1200, 3, 2, Passes}}, 5, []MailSource{{netip.MustParseAddr("203.0.113.9"), 3}}}, {Domain: tok(2)}}, "dmarc@receiver.test", 1},
+		RecordVendorStatus{Name: "ses-eu", Domains: []VendorDomainReport{{tok(1), ready(1)}, {tok(2), VendorReport{VendorWaiting, "PENDING", []uint32{1, 2}}}}, Queue: &VendorQueue{1, start + day}},
+		RecordVendorStatus{Name: "mailgun", Domains: []VendorDomainReport{{tok(1), ready(1)}}},
+		ForgetVendor{"mailgun"}, // leaves its number behind
+		SetSettings{Settings: Settings{ClusterID: "test", VerificationDisabled: true, Settings: platform.Settings{DMARCReportHost: name("reports.p-dns.test")}}},
+		RecordDMARCReport{7, start - day, start, []ReportedDomain{{tok(1), []ReportedKey{{1, 1200, 3, 2, VerdictPassing}}, 5, []FailureSource{{netip.MustParseAddr("203.0.113.9"), 3}}}, {Domain: tok(2)}}, "dmarc@receiver.test", 1},
 	}
 }
 
@@ -77,11 +77,11 @@ func TestSnapshotHoldsTheWholeMachine(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if again.Index() != w.m.Index() || again.Time() != w.m.Time() || again.Settings() != w.m.Settings() || !again.Rescheduling() {
+	if again.Index() != w.m.Index() || again.Time() != w.m.Time() || again.Settings() != w.m.Settings() || !again.IsRescheduling() {
 		t.Error("index, time, settings or sweeps differ")
 	}
 	// It goes on as the other does.
-	entries := []Entry{{At: w.at + day, Command: domainOf(tok(9), "next.test", zone.CNAME, "acme")}, {At: w.at + day, Command: Reschedule{}}}
+	entries := []Entry{{At: w.at + day, Command: domainOf(tok(9), "next.test", zone.ModeCNAME, "acme")}, {At: w.at + day, Command: Reschedule{}}}
 	a, _, _ := w.m.Apply(99, entries)
 	b, _, _ := again.Apply(99, entries)
 	if !bytes.Equal(snapshot(t, a), snapshot(t, b)) {
@@ -90,7 +90,7 @@ func TestSnapshotHoldsTheWholeMachine(t *testing.T) {
 }
 
 func TestSnapshotOfNothing(t *testing.T) {
-	for _, m := range []Machine{{}, Empty()} {
+	for _, m := range []State{{}, Empty()} {
 		again, err := ReadSnapshot(bytes.NewReader(snapshot(t, m)))
 		if err != nil || again.DomainCount() != 0 {
 			t.Errorf("%d domains, %v", again.DomainCount(), err)
@@ -139,7 +139,7 @@ func TestSnapshotWithAnyByteChangedIsRefused(t *testing.T) {
 
 func TestSnapshotSaysWhatIsWrong(t *testing.T) {
 	whole := snapshot(t, variedWorld(t).m)
-	newer := bytes.Replace(whole, FirstStorageVersion.snapshotHeader(), StorageVersion{KnownStorageVersion + 1, "v7.0.0"}.snapshotHeader(), 1)
+	newer := bytes.Replace(whole, FirstStorageVersion.snapshotHeader(), StorageVersion{MaxStorageVersion + 1, "v7.0.0"}.snapshotHeader(), 1)
 	other := append([]byte("something else\n"), whole...)
 	header := FirstStorageVersion.snapshotHeader()
 	for what, c := range map[string]struct {
@@ -248,7 +248,7 @@ func TestOldMachinesAreReadWhileNewOnesAreMade(t *testing.T) {
 			for i := range 30 {
 				next := old
 				for k := range 3 {
-					next, _, _ = next.Apply(uint64(100+k), []Entry{{At: w.at, Command: domainOf(tok(10_000+1000*n+uint64(10*i+k)), fmt.Sprintf("c%d-%d.test", i, k), zone.CNAME, "acme")}})
+					next, _, _ = next.Apply(uint64(100+k), []Entry{{At: w.at, Command: domainOf(tok(10_000+1000*n+uint64(10*i+k)), fmt.Sprintf("c%d-%d.test", i, k), zone.ModeCNAME, "acme")}})
 				}
 				if next.DomainCount() != old.DomainCount()+3 {
 					t.Errorf("%d domains", next.DomainCount())
@@ -262,7 +262,7 @@ func TestOldMachinesAreReadWhileNewOnesAreMade(t *testing.T) {
 					t.Errorf("the old machine changed: %v", err)
 				}
 				for d := range old.Domains(ID{}) {
-					old.Served(d)
+					old.ServedRRsets(d)
 				}
 				old.Due(10, w.at+1000*day)
 			}
@@ -275,10 +275,10 @@ func TestOldMachinesAreReadWhileNewOnesAreMade(t *testing.T) {
 func TestDomainInAnUnknownPartOfTheQueueIsDamaged(t *testing.T) {
 	w, id := aliased(t)
 	d := w.domain(id)
-	if d.Turn = turns - 1; !d.sound() {
+	if d.Priority = turns - 1; !d.sound() {
 		t.Error("the last part counts as damaged")
 	}
-	if d.Turn = turns; d.sound() {
+	if d.Priority = turns; d.sound() {
 		t.Error("a part that does not exist counts as sound")
 	}
 }

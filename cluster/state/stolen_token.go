@@ -11,11 +11,11 @@ import (
 
 // A StolenToken selects the grants that a rotation ends: those that the token could have read or
 // published. Authorship is not used, because editing a record changes its author.
-type StolenToken struct {
+type CompromisedToken struct {
 	// Token holds the rights of the token, but not its hash.
 	Token accounts.AccessToken `cbor:"1,keyasint"`
 	// AlsoSigns lists the also_signs domains of the token's pools when the rotation started.
-	AlsoSigns []zone.Name `cbor:"2,keyasint,omitempty"`
+	CosigningDomains []zone.Name `cbor:"2,keyasint,omitempty"`
 }
 
 // A FormerPool is a pool whose tokens could reach a domain until a time, in seconds since 1970.
@@ -27,16 +27,16 @@ type FormerPool struct {
 
 // StolenTokenRotation returns the rotation that ends the grants of t. It reports false if the scope
 // of t can neither use keys nor publish anything.
-func (m Machine) StolenTokenRotation(t *accounts.AccessToken) (RotationSpec, bool) {
-	stolen := &StolenToken{Token: t.Rights()}
-	spec := RotationSpec{Scope: RotationScope{All: true}, Emergency: true, Old: keys.ActionSwitch, Stolen: stolen}
+func (m State) CompromisedTokenRotation(t *accounts.AccessToken) (RotationSpec, bool) {
+	stolen := &CompromisedToken{Token: t.Rights()}
+	spec := RotationSpec{Scope: RotationScope{All: true}, Emergency: true, OldKeyAction: keys.ActionRevokeWhenSwitched, CompromisedToken: stolen}
 	switch {
 	case t.Scope.Tenant() != "":
 		spec.Scope = RotationScope{Tenant: t.Scope.Tenant()}
 	case t.Scope == accounts.ScopeSigner:
 		for _, id := range t.Pools {
-			if p, ok := m.Zones().Pool(id); ok && p.AlsoSigns != "" {
-				stolen.AlsoSigns = append(stolen.AlsoSigns, p.AlsoSigns)
+			if p, ok := m.PlatformConfig().Pool(id); ok && p.CosigningDomain != "" {
+				stolen.CosigningDomains = append(stolen.CosigningDomains, p.CosigningDomain)
 			}
 		}
 	case t.Scope != accounts.ScopeAdmin && t.Scope != accounts.ScopeVendor:
@@ -46,12 +46,12 @@ func (m Machine) StolenTokenRotation(t *accounts.AccessToken) (RotationSpec, boo
 }
 
 // reaches reports whether d may have grants that s selects. It does not decode the keys.
-func (s *StolenToken) reaches(d *Domain) bool {
+func (s *CompromisedToken) reaches(d *Domain) bool {
 	limits := TokenSender(&s.Token)
-	if slices.Contains(s.AlsoSigns, d.Name) {
+	if slices.Contains(s.CosigningDomains, d.Name) {
 		return true
 	}
-	if !limits.AllowsTenant(d.Tenant) && !limits.AllowsTenant(d.Sender) {
+	if !limits.AllowsTenant(d.Tenant) && !limits.AllowsTenant(d.SendingTenant) {
 		return false
 	}
 	return limits.AllowsPool(d.Pool) || slices.ContainsFunc(d.FormerPools, func(p FormerPool) bool {
@@ -64,7 +64,7 @@ func (s *StolenToken) reaches(d *Domain) bool {
 //
 // An admin could have published every record and external key, and ending those would stop every
 // customer's mail. They are left for the operator to review.
-func (m Machine) StolenGrants(s *StolenToken, d *Domain, ring keys.Ring) []Grant {
+func (m State) CompromisedGrants(s *CompromisedToken, d *Domain, ring keys.Ring) []Grant {
 	t := &s.Token
 	return slices.DeleteFunc(d.Grants(ring), func(g Grant) bool {
 		if g.Key != nil && m.CouldUseKey(t, d, g.Key) {
@@ -75,7 +75,7 @@ func (m Machine) StolenGrants(s *StolenToken, d *Domain, ring keys.Ring) []Grant
 }
 
 // CouldUseKey is like [Machine.CanUseKey], but also considers the former pools of d.
-func (m Machine) CouldUseKey(t *accounts.AccessToken, d *Domain, k *keys.Key) bool {
+func (m State) CouldUseKey(t *accounts.AccessToken, d *Domain, k *keys.Key) bool {
 	return inAnyPool(t, d, k, func(d *Domain) bool { return m.CanUseKey(t, d, k) })
 }
 
@@ -94,10 +94,10 @@ func inAnyPool(t *accounts.AccessToken, d *Domain, k *keys.Key, allows func(*Dom
 
 // endStolenGrants ends the grants of one domain in a rotation for a stolen token. It reports
 // whether the domain now takes part in the rotation, to switch keys or to get a new standby.
-func (w keyRules) endStolenGrants(r *Rotation, old *Domain) bool {
+func (w keyRules) endStolenGrants(r *BulkRotation, old *Domain) bool {
 	ring := old.Ring()
-	grants := Machine{t: w.tables}.StolenGrants(r.Stolen, old, ring)
-	if scope := r.Stolen.Token.Scope; old.owns() && (scope.Tenant() != "" || scope == accounts.ScopeVendor) {
+	grants := State{t: w.tables}.CompromisedGrants(r.CompromisedToken, old, ring)
+	if scope := r.CompromisedToken.Token.Scope; old.owns() && (scope.Tenant() != "" || scope == accounts.ScopeVendor) {
 		// The thief could have used the zone to prove a domain for another tenant.
 		w.disownForeign(old)
 	}
@@ -107,13 +107,13 @@ func (w keyRules) endStolenGrants(r *Rotation, old *Domain) bool {
 	e, err := w.endGrants(old, ring, grants, r.Number)
 	if err != nil {
 		// The API reports these grants, and then states no time at which the exposure ends.
-		w.editRotation(r.Number, func(r *Rotation) { r.GrantsLeft += uint32(len(grants)) })
+		w.editRotation(r.Number, func(r *BulkRotation) { r.GrantsFailed += uint32(len(grants)) })
 		return false
 	}
 	var exposed int64
 	for _, g := range grants {
 		if g.Record != nil {
-			exposed = max(exposed, e.ring.DroppedUntil)
+			exposed = max(exposed, e.ring.DroppedCachedUntil)
 			continue
 		}
 		exposed = max(exposed, e.ring.ExposedUntil(g.Key.ID, w.policy(old)))
@@ -122,11 +122,11 @@ func (w keyRules) endStolenGrants(r *Rotation, old *Domain) bool {
 		w.storeEnding(old, ring, e)
 		w.tellReady(old, e.domain, ring, e.ring)
 	})
-	w.editRotation(r.Number, func(r *Rotation) {
+	w.editRotation(r.Number, func(r *BulkRotation) {
 		r.GrantsEnded += uint32(len(grants))
-		r.Exposed = max(r.Exposed, exposed)
+		r.ExposedUntil = max(r.ExposedUntil, exposed)
 	})
-	return e.ring.Rotation == r.Number
+	return e.ring.BulkRotation == r.Number
 }
 
 // addFormerPool records that the tokens of a pool could reach d until the given time. The list has
@@ -145,11 +145,11 @@ func (d *Domain) addFormerPool(pool string, until int64) {
 // noteFormerAlsoSigns calls addFormerPool for the domain that stops signing for a pool when the pool
 // changes from was to is. A nil pool does not exist.
 func (w *writer) noteFormerAlsoSigns(was, is *platform.Pool) {
-	if was == nil || was.AlsoSigns == "" || is != nil && is.AlsoSigns == was.AlsoSigns && is.AlsoSignsTenant == was.AlsoSignsTenant {
+	if was == nil || was.CosigningDomain == "" || is != nil && is.CosigningDomain == was.CosigningDomain && is.CosigningTenant == was.CosigningTenant {
 		return
 	}
-	for _, old := range w.domainsNamed(was.AlsoSigns) {
-		if old.Tenant == was.AlsoSignsTenant {
+	for _, old := range w.domainsNamed(was.CosigningDomain) {
+		if old.Tenant == was.CosigningTenant {
 			d := *old
 			d.addFormerPool(was.ID, w.time)
 			w.store(old, &d)

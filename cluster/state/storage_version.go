@@ -18,7 +18,7 @@ import (
 // running cluster from each release.
 
 // KnownStorageVersion is the highest storage version that this program reads and writes.
-const KnownStorageVersion = 1
+const MaxStorageVersion = 1
 
 // StorageVersion says which programs can read the replicated data. Commands, fields and rules that come with
 // a new release have the next number, and are not used before the cluster's data have that storage version.
@@ -40,14 +40,14 @@ var ErrOtherRelease = errors.New("another release of authd wrote this")
 // Check returns an ErrOtherRelease that names the release to install, if this program doesn't know
 // the storage version.
 func (l StorageVersion) Check() error {
-	if l.Number <= KnownStorageVersion {
+	if l.Number <= MaxStorageVersion {
 		return nil
 	}
 	release := "the release that the other nodes run"
 	if l.Release != "" {
 		release = "authd " + l.Release + " or later"
 	}
-	return fmt.Errorf("%w: the data have storage version %d, and this program knows storage versions up to %d: install %s", ErrOtherRelease, l.Number, KnownStorageVersion, release)
+	return fmt.Errorf("%w: the data have storage version %d, and this program knows storage versions up to %d: install %s", ErrOtherRelease, l.Number, MaxStorageVersion, release)
 }
 
 // otherRelease is an ErrOtherRelease where nobody knows which release it was.

@@ -12,7 +12,7 @@ const storageVersionTag = "since"
 
 // Needs is the storage version that the data must have before entries may be written to the log: the highest
 // one of their commands, and of the fields that are not empty.
-func Needs(entries []Entry) uint16 {
+func RequiredStorageVersion(entries []Entry) uint16 {
 	needs := FirstStorageVersion.Number
 	for i := range entries {
 		c, ok := commandOf(entries[i].Command.Code())
@@ -59,8 +59,8 @@ func tagOf(f reflect.StructField) uint16 {
 		return 0
 	}
 	version, err := strconv.ParseUint(text, 10, 16)
-	if err != nil || version > KnownStorageVersion {
-		panic(fmt.Sprintf("field %s has the tag since:%q, and KnownStorageVersion is %d", f.Name, text, KnownStorageVersion))
+	if err != nil || version > MaxStorageVersion {
+		panic(fmt.Sprintf("field %s has the tag since:%q, and KnownStorageVersion is %d", f.Name, text, MaxStorageVersion))
 	}
 	return uint16(version)
 }

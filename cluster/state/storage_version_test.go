@@ -26,16 +26,16 @@ func TestStorageVersionStandsInFilesAsText(t *testing.T) {
 			t.Errorf("%q is read as %+v", text, l)
 		}
 	}
-	err := StorageVersion{KnownStorageVersion + 1, "v1.1.0"}.Check()
+	err := StorageVersion{MaxStorageVersion + 1, "v1.1.0"}.Check()
 	if !errors.Is(err, ErrOtherRelease) || !strings.Contains(err.Error(), "install authd v1.1.0 or later") {
 		t.Errorf("a storage version that is not known: %v", err)
 	}
 }
 
 // setStorageVersion applies a command that a program which doesn't know the storage version would not even decode.
-func setStorageVersion(m Machine, c SetStorageVersion) (Machine, *apply.Refusal) {
+func setStorageVersion(m State, c SetStorageVersion) (State, *apply.Rejection) {
 	m, results, _ := m.Apply(m.Index()+1, []Entry{{At: m.Time(), Command: c}})
-	return m, results[0].Refusal
+	return m, results[0].Rejection
 }
 
 func TestStorageVersionNeverFallsAndCanBePinned(t *testing.T) {
@@ -57,21 +57,21 @@ func TestStorageVersionNeverFallsAndCanBePinned(t *testing.T) {
 // storage version. So all do when it rises.
 func TestALogGivesTheSameMachineOverARiseOfTheStorageVersion(t *testing.T) {
 	before := variedWorld(t).m
-	m, r := setStorageVersion(before, SetStorageVersion{StorageVersion: StorageVersion{KnownStorageVersion + 1, "v1.1.0"}})
+	m, r := setStorageVersion(before, SetStorageVersion{StorageVersion: StorageVersion{MaxStorageVersion + 1, "v1.1.0"}})
 	if r != nil {
 		t.Fatal(r)
 	}
-	if m.Scrub(nil) != m.Sum() || m.Sum() == before.Sum() {
+	if m.RecomputeChecksum(nil) != m.Checksum() || m.Checksum() == before.Checksum() {
 		t.Error("the sum is not that of the machine")
 	}
 	if diff := filled(before).Diff(filled(m)); len(diff) != 0 {
 		t.Errorf("no rule asks for the next storage version, and the answers change: %v", diff)
 	}
-	again, _ := setStorageVersion(before, SetStorageVersion{StorageVersion: StorageVersion{KnownStorageVersion + 1, "v1.1.0"}})
+	again, _ := setStorageVersion(before, SetStorageVersion{StorageVersion: StorageVersion{MaxStorageVersion + 1, "v1.1.0"}})
 	if !bytes.Equal(snapshot(t, m), snapshot(t, again)) {
 		t.Error("the same log gives another machine")
 	}
-	if text := snapshot(t, m); !bytes.HasPrefix(text, fmt.Appendf(nil, "authd snapshot, storage version %d for authd v1.1.0\n", KnownStorageVersion+1)) {
+	if text := snapshot(t, m); !bytes.HasPrefix(text, fmt.Appendf(nil, "authd snapshot, storage version %d for authd v1.1.0\n", MaxStorageVersion+1)) {
 		t.Errorf("the snapshot begins with %q", text[:40])
 	}
 	if _, err := ReadSnapshot(bytes.NewReader(snapshot(t, m))); !errors.Is(err, ErrOtherRelease) {
@@ -80,7 +80,7 @@ func TestALogGivesTheSameMachineOverARiseOfTheStorageVersion(t *testing.T) {
 }
 
 func TestARaiseThatThisProgramDoesNotKnowIsNotDecoded(t *testing.T) {
-	batch, err := EncodeBatch([]Entry{{At: 1, Command: SetStorageVersion{StorageVersion: StorageVersion{KnownStorageVersion + 1, "v1.1.0"}}}})
+	batch, err := EncodeBatch([]Entry{{At: 1, Command: SetStorageVersion{StorageVersion: StorageVersion{MaxStorageVersion + 1, "v1.1.0"}}}})
 	if err != nil {
 		t.Fatal(err)
 	}

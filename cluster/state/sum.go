@@ -7,22 +7,24 @@ import (
 	"authd/zone"
 )
 
-func (r record) sum() apply.Sum { return apply.HashOf(apply.SumDomain, r.meta, string(r.branch)) }
+func (r record) sum() apply.Checksum {
+	return apply.HashStrings(apply.SeedDomain, r.meta, string(r.branch))
+}
 
-func (v keptResult) sum(key string) apply.Sum {
+func (v keptResult) sum(key string) apply.Checksum {
 	b := append(v.request[:], v.id[:]...)
 	b = binary.BigEndian.AppendUint64(b, v.index)
 	b = binary.BigEndian.AppendUint64(b, uint64(v.at))
 	if v.changed {
 		b = append(b, 1)
 	}
-	return apply.HashOf(apply.SumResults, key, string(b))
+	return apply.HashStrings(apply.SeedResult, key, string(b))
 }
 
 // Sum is the sum of the machine at its index. It costs the same in any fleet.
-func (m Machine) Sum() apply.Sum {
+func (m State) Checksum() apply.Checksum {
 	t := m.tables()
-	return t.sums + t.accounts.Sum() + t.results.sums + t.headerSum()
+	return t.sums + t.accounts.Checksum() + t.results.sums + t.headerSum()
 }
 
 // scrubStep is how many entries Scrub reads between two rests.
@@ -31,18 +33,18 @@ const scrubStep = 256
 // Scrub is the Sum computed anew from the whole machine, which shows memory that went
 // bad since. Every scrubStep entries it calls rest, unless that is nil; once rest says
 // false it stops, and its result means nothing.
-func (m Machine) Scrub(rest func() bool) apply.Sum {
+func (m State) RecomputeChecksum(rest func() bool) apply.Checksum {
 	t := m.tables()
-	var all apply.Sum
+	var all apply.Checksum
 	entries := 0
-	add := func(v apply.Sum) bool {
+	add := func(v apply.Checksum) bool {
 		all += v
 		entries++
 		return rest == nil || entries%scrubStep != 0 || rest()
 	}
 	t.domains.Scan(func(_ string, r record) bool { return add(r.sum()) })
-	t.gone.Scan(func(v [16]byte) bool { return add(apply.HashOf(apply.SumGone, string(v[:]))) })
-	t.goneBound.Scan(func(v [16]byte) bool { return add(apply.HashOf(apply.SumGoneBound, string(v[:]))) })
+	t.gone.Scan(func(v [16]byte) bool { return add(apply.HashStrings(apply.SeedIDTombstone, string(v[:]))) })
+	t.goneBound.Scan(func(v [16]byte) bool { return add(apply.HashStrings(apply.SeedNameTombstone, string(v[:]))) })
 	t.accounts.Scrub(add)
 	t.results.byKey.Scan(func(key string, v keptResult) bool { return add(v.sum(key)) })
 	return all + t.headerSum()
@@ -50,8 +52,8 @@ func (m Machine) Scrub(rest func() bool) apply.Sum {
 
 // headerSum sums what is bounded by little: counters, platform zones, name servers,
 // pools, and where the chain of changes stands.
-func (t *tables) headerSum() apply.Sum {
-	return apply.HashOfObject(apply.SumHeader, t.snapshot()) + t.zones.Sum()
+func (t *tables) headerSum() apply.Checksum {
+	return apply.HashObject(apply.SeedHeader, t.snapshot()) + t.zones.Checksum()
 }
 
 // The maps that have a sum are written by these alone.
@@ -66,8 +68,8 @@ func (t *tables) setDomain(r record) (old record) {
 }
 
 // loadDomains is setDomain for all domains, in order, none twice; sum is that of all.
-func (t *tables) loadDomains(lists [][]record, sum apply.Sum) {
-	t.domains.Fill(func(yield func(string, record) bool) {
+func (t *tables) loadDomains(lists [][]record, sum apply.Checksum) {
+	t.domains.BulkLoad(func(yield func(string, record) bool) {
 		for _, list := range lists {
 			for _, r := range list {
 				yield(r.meta[:len(ID{})], r)
@@ -88,7 +90,7 @@ func (t *tables) dropDomain(id ID) (old record) {
 // addTombstone keeps an ID as a tombstone; addTombstoneName the hash of a name that was bound.
 func (t *tables) addTombstone(id ID) {
 	if t.gone.Add(id) {
-		t.sums += apply.HashOf(apply.SumGone, id.key())
+		t.sums += apply.HashStrings(apply.SeedIDTombstone, id.key())
 	}
 }
 
@@ -96,6 +98,6 @@ func (t *tables) addTombstoneName(n zone.Name) { t.addTombstoneHash(hash16(strin
 
 func (t *tables) addTombstoneHash(h [16]byte) {
 	if t.goneBound.Add(h) {
-		t.sums += apply.HashOf(apply.SumGoneBound, string(h[:]))
+		t.sums += apply.HashStrings(apply.SeedNameTombstone, string(h[:]))
 	}
 }

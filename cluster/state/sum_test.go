@@ -15,11 +15,11 @@ import (
 // Whatever differs between two machines shows in their sums.
 func TestSumTellsMachinesApart(t *testing.T) {
 	w := newWorld(t)
-	w.must(SetSettings{Settings: Settings{ClusterID: "test", VerificationOff: true}})
-	w.must(domainOf(tok(1), "send.customer.test", zone.Delegated, "acme"))
+	w.must(SetSettings{Settings: Settings{ClusterID: "test", VerificationDisabled: true}})
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	other := spec()
 	other.SPFAll = "-all"
-	seen := map[apply.Sum]string{w.m.Sum(): "the machine"}
+	seen := map[apply.Checksum]string{w.m.Checksum(): "the machine"}
 	for _, c := range []Command{
 		accounts.AddTenant{ID: "another", Name: "Another"},
 		accounts.PatchTenant{ID: "acme", Suspended: new(true)},
@@ -30,53 +30,53 @@ func TestSumTellsMachinesApart(t *testing.T) {
 		platform.PutPool{ID: "another", Spec: spec()},
 		platform.PutPool{ID: "default", Spec: other},
 		nodes.SetCookieSecret{Secret: secretOf(1)},
-		nodes.PutSecret{Secret: nodes.Secret{Name: nodes.RootSecret, Sealed: make([]byte, 64)}},
+		nodes.PutSecret{Secret: nodes.Secret{Name: nodes.RootSecretName, Sealed: make([]byte, 64)}},
 		accounts.AddWebhook{Webhook: accounts.Webhook{ID: "h1", URL: "https://hooks.example/"}},
-		accounts.AddAccessToken{Access: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeAdmin}},
+		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Scope: accounts.ScopeAdmin}},
 		SetRecords{Domain: tok(1), Sets: []zone.RRset{rrset("www.send.customer.test", zone.TypeA, 300, "192.0.2.1")}},
-		LeaveDomain{ID: tok(1), Now: true},
-		CheckState{}, // nothing but the index, and that is enough
+		DeleteDomain{ID: tok(1), Immediate: true},
+		CheckConsistency{}, // nothing but the index, and that is enough
 	} {
 		next, results, _ := w.m.Apply(w.m.Index()+1, []Entry{{At: w.m.Time(), Actor: "a", Reason: "a test", Command: c}})
-		if results[0].Refusal != nil {
-			t.Fatalf("%T: %s", c, results[0].Refusal.Message)
+		if results[0].Rejection != nil {
+			t.Fatalf("%T: %s", c, results[0].Rejection.Message)
 		}
-		sum := unaudited(next, w.m).Sum()
+		sum := unaudited(next, w.m).Checksum()
 		if before, twice := seen[sum]; twice {
 			t.Errorf("after %+v the sum is that of %s", c, before)
 		}
 		seen[sum] = fmt.Sprintf("%T", c)
 	}
-	noted, _, _ := w.m.Apply(w.m.Index()+1, []Entry{{At: w.m.Time(), Command: Note{Event: "node.added", Node: "node-2"}}})
-	if noted.Sum() == unaudited(noted, w.m).Sum() {
+	noted, _, _ := w.m.Apply(w.m.Index()+1, []Entry{{At: w.m.Time(), Command: RecordClusterEvent{Event: "node.added", Node: "node-2"}}})
+	if noted.Checksum() == unaudited(noted, w.m).Checksum() {
 		t.Error("an entry of the audit does not show in the sum")
 	}
 }
 
 // unaudited is a machine with the audit of another: every change has an entry there,
 // which would tell all sums apart.
-func unaudited(m, other Machine) Machine {
+func unaudited(m, other State) State {
 	t := m.tables().fork()
 	t.audit = other.tables().audit
-	return Machine{t: t}
+	return State{t: t}
 }
 
 // Memory that went bad after a domain was stored does not change the sum that is
 // kept; counting anew finds it.
 func TestScrubFindsMemoryThatWentBad(t *testing.T) {
 	w := newWorld(t)
-	w.must(domainOf(tok(1), "send.customer.test", zone.CNAME, "acme"))
-	if w.m.Scrub(nil) != w.m.Sum() {
+	w.must(domainOf(tok(1), "send.customer.test", zone.ModeCNAME, "acme"))
+	if w.m.RecomputeChecksum(nil) != w.m.Checksum() {
 		t.Fatal("nothing is wrong yet")
 	}
 	bad := w.m.tables().fork()
 	r, _ := bad.domains.Get(tok(1).key())
 	flipped := []byte(r.branch)
 	flipped[len(flipped)/2] ^= 1
-	bad.domains.Set(tok(1).key(), record{r.meta, zone.Branch(flipped)})
-	m := Machine{t: bad}
-	if m.Sum() != w.m.Sum() || m.Scrub(nil) == m.Sum() {
-		t.Errorf("kept %x and %x, counted %x", w.m.Sum(), m.Sum(), m.Scrub(nil))
+	bad.domains.Set(tok(1).key(), record{r.meta, zone.Answers(flipped)})
+	m := State{t: bad}
+	if m.Checksum() != w.m.Checksum() || m.RecomputeChecksum(nil) == m.Checksum() {
+		t.Errorf("kept %x and %x, counted %x", w.m.Checksum(), m.Checksum(), m.RecomputeChecksum(nil))
 	}
 }
 
@@ -86,8 +86,8 @@ func TestSumSurvivesTheSnapshot(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if back.Sum() != f.m.Sum() || back.Scrub(nil) != back.Sum() {
-		t.Errorf("%x before, %x and %x after", f.m.Sum(), back.Sum(), back.Scrub(nil))
+	if back.Checksum() != f.m.Checksum() || back.RecomputeChecksum(nil) != back.Checksum() {
+		t.Errorf("%x before, %x and %x after", f.m.Checksum(), back.Checksum(), back.RecomputeChecksum(nil))
 	}
 }
 
@@ -96,12 +96,12 @@ func BenchmarkSum(b *testing.B) {
 	f := newFleet(b, 10_000)
 	b.Run("kept", func(b *testing.B) {
 		for b.Loop() {
-			f.m.Sum()
+			f.m.Checksum()
 		}
 	})
 	b.Run("counted", func(b *testing.B) {
 		for b.Loop() {
-			f.m.Scrub(nil)
+			f.m.RecomputeChecksum(nil)
 		}
 	})
 }

@@ -45,14 +45,14 @@ type tables struct {
 
 	accounts accounts.Accounts
 	nodes    nodes.Nodes
-	zones    platform.Zones
+	zones    platform.Config
 
-	rotations Rotations
+	rotations RotationTable
 	// deletedExposure is until when caches may hold a compromised key of a deleted domain.
 	deletedExposure int64
 
 	audit   audit.Log
-	sums    apply.Sum
+	sums    apply.Checksum
 	results results // of commands with a key
 
 	// sweeps are the pools whose policy changed and whose domains are not all
@@ -62,8 +62,8 @@ type tables struct {
 
 // sweep is the progress of rescheduling one pool's domains.
 type sweep struct {
-	Pool uint32 `cbor:"1,keyasint"`
-	Next string `cbor:"2,keyasint"` // the ID to go on from, as a key
+	Pool   uint32 `cbor:"1,keyasint"`
+	Cursor string `cbor:"2,keyasint"` // the ID to go on from, as a key
 }
 
 // fork gives tables that may be written.
@@ -105,7 +105,7 @@ func (t *tables) domain(r record) *Domain {
 	if err := d.decode(r.meta, t); err != nil {
 		panic("the machine's own memory does not decode: " + err.Error() + ": stop this node and restore it from a snapshot")
 	}
-	d.Branch, d.down = r.branch, t.zones.Down()
+	d.Answers, d.down = r.branch, t.zones.UnresolvableZones()
 	d.poolWildcard = t.poolNeedsWildcard(d.Pool)
 	return d
 }

@@ -17,7 +17,7 @@ const (
 
 func partOf(ring keys.Ring) inPart {
 	switch {
-	case ring.Rotation == 0:
+	case ring.BulkRotation == 0:
 		return notInPart
 	case len(ring.PendingSwitch) > 0:
 		return partWaits
@@ -27,34 +27,34 @@ func partOf(ring keys.Ring) inPart {
 
 // tally keeps the counts of the rotations that a ring is and was part of.
 func (w *writer) tally(was, is keys.Ring) {
-	if was.Rotation == 0 && is.Rotation == 0 {
+	if was.BulkRotation == 0 && is.BulkRotation == 0 {
 		return
 	}
 	w.countNeedsRecord(was, is)
 	before, after := partOf(was), partOf(is)
-	if was.Rotation == is.Rotation && before == after {
+	if was.BulkRotation == is.BulkRotation && before == after {
 		return
 	}
-	stays := was.Rotation == is.Rotation
-	w.editRotation(was.Rotation, func(r *Rotation) {
+	stays := was.BulkRotation == is.BulkRotation
+	w.editRotation(was.BulkRotation, func(r *BulkRotation) {
 		switch before {
 		case partWaits:
 			r.Waiting--
 			switch {
 			case stays && after == partRefills: // counted below
-			case is.Rotation == 0 && switched(was, is):
+			case is.BulkRotation == 0 && switched(was, is):
 				r.Switched++
 			default:
 				r.Dropped++
 			}
 		case partRefills:
 			r.Refilling--
-			if is.Rotation == 0 && refilled(is) {
+			if is.BulkRotation == 0 && refilled(is) {
 				r.Refilled++
 			}
 		}
 	})
-	w.editRotation(is.Rotation, func(r *Rotation) {
+	w.editRotation(is.BulkRotation, func(r *BulkRotation) {
 		switch after {
 		case partWaits:
 			r.Waiting++
@@ -65,7 +65,7 @@ func (w *writer) tally(was, is keys.Ring) {
 			}
 		}
 	})
-	w.settleRotation(was.Rotation)
+	w.settleRotation(was.BulkRotation)
 }
 
 // refilled says whether every key that signs has one to follow it.
@@ -73,7 +73,7 @@ func refilled(is keys.Ring) bool {
 	signing := 0
 	for i := range is.Keys {
 		if k := &is.Keys[i]; k.Stage == keys.Active {
-			if _, ok := is.Standby(k.Algorithm); !ok {
+			if _, ok := is.StandbyKey(k.Algorithm); !ok {
 				return false
 			}
 			signing++
@@ -85,7 +85,7 @@ func refilled(is keys.Ring) bool {
 // switched says whether another key signs for a wish that was.
 func switched(was, is keys.Ring) bool {
 	for a, wish := range was.PendingSwitch {
-		if k, ok := is.Active(a); ok && k.ID != wish.Key {
+		if k, ok := is.ActiveKey(a); ok && k.ID != wish.KeyID {
 			return true
 		}
 	}
@@ -94,12 +94,12 @@ func switched(was, is keys.Ring) bool {
 
 // exposure keeps the time at which caches will have forgotten all keys that a rotation replaced.
 func (w *writer) exposure(d *Domain, was, is keys.Ring) {
-	if number := max(is.Rotation, was.Rotation); number != 0 {
+	if number := max(is.BulkRotation, was.BulkRotation); number != 0 {
 		w.exposedBy(number, d, was, is)
 	}
 	for i := range is.Keys {
 		k := &is.Keys[i]
-		if before, _ := was.ByID(k.ID); k.RetiredUntil != before.RetiredUntil && k.Stage == keys.Retired {
+		if before, _ := was.KeyByID(k.ID); k.InUseUntil != before.InUseUntil && k.Stage == keys.Retired {
 			w.putOff(d, k, is.ExposedUntil(k.ID, w.policy(d)))
 		}
 	}
@@ -109,10 +109,10 @@ func (w *writer) exposure(d *Domain, was, is keys.Ring) {
 func (w *writer) exposedBy(number uint32, d *Domain, was, is keys.Ring) {
 	var until int64
 	var forSlot uint32
-	begins := is.Rotation != was.Rotation && is.Rotation != 0
+	begins := is.BulkRotation != was.BulkRotation && is.BulkRotation != 0
 	for _, a := range d.Algorithms {
-		old, signed := was.Active(a)
-		now, signs := is.Active(a)
+		old, signed := was.ActiveKey(a)
+		now, signs := is.ActiveKey(a)
 		switches := signed && signs && old.ID != now.ID
 		if switches {
 			until = max(until, is.ExposedUntil(old.ID, w.policy(d)))
@@ -120,16 +120,16 @@ func (w *writer) exposedBy(number uint32, d *Domain, was, is keys.Ring) {
 		if !switches && !begins {
 			continue
 		}
-		revokes := begins && is.PendingSwitch[a].StoreLeaked && !was.PendingSwitch[a].StoreLeaked
+		revokes := begins && is.PendingSwitch[a].StoreCompromised && !was.PendingSwitch[a].StoreCompromised
 		for _, k := range was.Keys {
-			after, _ := is.ByID(k.ID)
+			after, _ := is.KeyByID(k.ID)
 			if k.Algorithm != a || k.Stage != keys.Retired {
 				continue
 			}
 			if revokes && !k.PublicOnly { // it leaked with the store
 				until = max(until, is.ExposedUntil(k.ID, w.policy(d)))
 			}
-			if after.Stage == keys.Revoked && !(revokes && is.PendingSwitch[a].Old == keys.ActionRevoke) {
+			if after.Stage == keys.Revoked && !(revokes && is.PendingSwitch[a].OldKeyAction == keys.ActionRevoke) {
 				forSlot++
 			}
 		}
@@ -137,10 +137,10 @@ func (w *writer) exposedBy(number uint32, d *Domain, was, is keys.Ring) {
 	if until == 0 && forSlot == 0 {
 		return
 	}
-	w.editRotation(number, func(r *Rotation) {
-		if !r.Back {
-			r.Exposed = max(r.Exposed, until)
-			r.ForSlot += forSlot
+	w.editRotation(number, func(r *BulkRotation) {
+		if !r.RollingBack {
+			r.ExposedUntil = max(r.ExposedUntil, until)
+			r.RevokedForSlot += forSlot
 		}
 	})
 }
@@ -149,29 +149,29 @@ func (w *writer) exposedBy(number uint32, d *Domain, was, is keys.Ring) {
 // ring no longer knows which rotation replaced it; there are few that may have.
 func (w *writer) putOff(d *Domain, k *keys.Key, until int64) {
 	var of []uint32
-	w.rotations.byNumber.Scan(func(number uint32, r *Rotation) bool {
-		if r.Exposed < until && r.has(d) && k.RetiredAt >= r.StartedAt && (r.EndedAt == 0 || k.RetiredAt <= r.EndedAt) {
+	w.rotations.byNumber.Scan(func(number uint32, r *BulkRotation) bool {
+		if r.ExposedUntil < until && r.has(d) && k.RetiredAt >= r.StartedAt && (r.EndedAt == 0 || k.RetiredAt <= r.EndedAt) {
 			of = append(of, number)
 		}
 		return true
 	})
 	for _, number := range of {
-		w.editRotation(number, func(r *Rotation) { r.Exposed = until })
+		w.editRotation(number, func(r *BulkRotation) { r.ExposedUntil = until })
 	}
 }
 
 // countNeedsRecord keeps how many domains of a rotation wait for their customers.
 func (w *writer) countNeedsRecord(was, is keys.Ring) {
 	before, after := waitsForCustomer(was), waitsForCustomer(is)
-	if before == after && was.Rotation == is.Rotation {
+	if before == after && was.BulkRotation == is.BulkRotation {
 		return
 	}
 	if before {
-		w.editRotation(was.Rotation, func(r *Rotation) { r.NeedsRecord-- })
+		w.editRotation(was.BulkRotation, func(r *BulkRotation) { r.NeedsRecord-- })
 	}
 	if after {
-		w.editRotation(is.Rotation, func(r *Rotation) { r.NeedsRecord++ })
-		w.settleRotation(is.Rotation) // it may have been the last domain that held it up
+		w.editRotation(is.BulkRotation, func(r *BulkRotation) { r.NeedsRecord++ })
+		w.settleRotation(is.BulkRotation) // it may have been the last domain that held it up
 	}
 }
 
@@ -181,7 +181,7 @@ func waitsForCustomer(ring keys.Ring) bool {
 		return false
 	}
 	for a := range ring.PendingSwitch {
-		if ring.NeedsRecord(a) {
+		if ring.NeedsCustomerRecord(a) {
 			return true
 		}
 	}
@@ -198,13 +198,13 @@ func (w *writer) countPasted(old, d *Domain, was, is keys.Ring) {
 
 // recountPasted is countPasted without what follows for the rotations, whose numbers it returns.
 func (w *writer) recountPasted(old, d *Domain, was, is keys.Ring) (changed []uint32) {
-	before, after := was.StillPasted(), is.StillPasted()
+	before, after := was.RevokedTXTKeys(), is.RevokedTXTKeys()
 	if old.Tenant == d.Tenant && slices.Equal(before, after) {
 		return nil
 	}
 	for _, r := range w.rotations.byNumber.Values() {
 		if by := r.replacedOf(d, is, after) - r.replacedOf(old, was, before); by != 0 {
-			w.editRotation(r.Number, func(r *Rotation) { r.Pasted = uint32(max(0, int(r.Pasted)+by)) })
+			w.editRotation(r.Number, func(r *BulkRotation) { r.RemainingTXTKeys = uint32(max(0, int(r.RemainingTXTKeys)+by)) })
 			changed = append(changed, r.Number)
 		}
 	}
@@ -212,12 +212,12 @@ func (w *writer) recountPasted(old, d *Domain, was, is keys.Ring) (changed []uin
 }
 
 // replacedOf counts those of a domain's keys that an emergency of many domains replaced.
-func (r *Rotation) replacedOf(d *Domain, ring keys.Ring, list []uint32) (count int) {
+func (r *BulkRotation) replacedOf(d *Domain, ring keys.Ring, list []uint32) (count int) {
 	if !r.Emergency || r.Drill || len(list) == 0 || !r.has(d) {
 		return 0
 	}
 	for _, id := range list {
-		if k, ok := ring.ByID(id); ok && k.RetiredAt >= r.StartedAt && (r.EndedAt == 0 || k.RetiredAt <= r.EndedAt) {
+		if k, ok := ring.KeyByID(id); ok && k.RetiredAt >= r.StartedAt && (r.EndedAt == 0 || k.RetiredAt <= r.EndedAt) {
 			count++
 		}
 	}

@@ -19,15 +19,15 @@ func (w *writer) Time() int64 { return w.time }
 
 func (w *writer) StorageVersion() uint16 { return w.storageVersion() }
 
-func (w *writer) Reason() string { return plain(w.entry.Reason, apply.MaxReason) }
+func (w *writer) Reason() string { return plain(w.entry.Reason, apply.MaxReasonLen) }
 
-func (w *writer) LastEvent() uint64 {
+func (w *writer) LastEventSeq() uint64 {
 	last, _ := w.audit.Head()
 	return last
 }
 
 // Tell adds an event that concerns no domain.
-func (w *writer) Tell(kind, tenant string, data *apply.Facts) {
+func (w *writer) Emit(kind, tenant string, data *apply.EventData) {
 	w.event(&audit.Event{Type: kind, Tenant: tenant, Data: data.JSON()})
 }
 
@@ -40,12 +40,12 @@ func (w *writer) HasTenant(id string) bool {
 
 func (w *writer) Secrets() *nodes.Nodes { return &w.nodes }
 
-func (w *writer) IsID(label string) bool {
+func (w *writer) IsDomainID(label string) bool {
 	_, err := ParseID(label)
 	return err == nil
 }
 
-func (w *writer) Around(apex zone.Name) []string {
+func (w *writer) OverlappingDomains(apex zone.Name) []string {
 	around := w.indexes[byName].in(apex)
 	for above := apex.Parent(); around == nil && above != zone.Root; above = above.Parent() {
 		around = w.indexes[byName].at(above)
@@ -53,7 +53,7 @@ func (w *writer) Around(apex zone.Name) []string {
 	return texts(around)
 }
 
-func (w *writer) Bound(n zone.Name, below bool) []string {
+func (w *writer) DomainsBoundTo(n zone.Name, below bool) []string {
 	if below {
 		return texts(w.indexes[byBound].in(n))
 	}
@@ -63,7 +63,7 @@ func (w *writer) Bound(n zone.Name, below bool) []string {
 func (w *writer) WasBound(n zone.Name) bool { return w.goneBound.Has(hash16(string(n))) }
 
 // PlatformChanged publishes a platform zone, and has keys follow if resolvers find it again, or no more.
-func (w *writer) PlatformChanged(was, is *platform.Platform) {
+func (w *writer) ZoneChanged(was, is *platform.Zone) {
 	switch {
 	case was == nil:
 		w.delta.platform(is.Number)
@@ -73,7 +73,7 @@ func (w *writer) PlatformChanged(was, is *platform.Platform) {
 		w.delta.platform(is.Number)
 		keepFirst(w.before.zones, is.Number, was.Answers())
 	}
-	if was != nil && is != nil && was.DownSince != is.DownSince {
+	if was != nil && is != nil && was.UnresolvableSince != is.UnresolvableSince {
 		w.sweep(sweepAll)
 	}
 }
@@ -91,13 +91,13 @@ func (w *writer) PoolChanged(was, is *platform.Pool) {
 		return
 	}
 	keepFirst(w.before.pools, is.Number, was)
-	if is.Domains() > 0 && !was.Policy.SamePace(is.Policy) {
+	if is.DomainCount() > 0 && !was.Policy.EqualDurations(is.Policy) {
 		w.sweep(is.Number)
 	}
 }
 
 // tellOf adds an event of a domain.
-func (w *writer) tellOf(kind string, d *Domain, data *apply.Facts) {
+func (w *writer) tellOf(kind string, d *Domain, data *apply.EventData) {
 	w.event(&audit.Event{Type: kind, Domain: d.Name.Host(), DomainID: d.ID.String(), Tenant: d.Tenant, Data: data.JSON()})
 }
 

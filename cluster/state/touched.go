@@ -23,29 +23,29 @@ type place struct {
 	zone.Type
 }
 
-func (m Machine) shared() shared {
+func (m State) shared() shared {
 	s, all := shared{pools: map[string]string{}, records: map[place]string{}}, strings.Builder{}
-	for p := range m.Zones().Platforms() {
+	for p := range m.PlatformConfig().AllZones() {
 		for _, set := range p.Records {
 			s.records[place{set.Owner, set.Type}] = fmt.Sprint(set)
 		}
-		for _, set := range p.Answers().Served(0) { // without its serial
-			if c := m.Zones().SecondaryAbove(set.Owner, p.Apex); c != nil && !c.Listed() || set.Owner.Parent().Label() == "spf" {
+		for _, set := range p.Answers().RRsets(0) { // without its serial
+			if c := m.PlatformConfig().SecondaryOwningName(set.Owner, p.Apex); c != nil && !c.IsListed() || set.Owner.Parent().FirstLabel() == "spf" {
 				continue // nobody asks it yet, or it is of a pool
 			}
 			if s.records[place{set.Owner, set.Type}] == "" {
 				fmt.Fprint(&all, set)
 			}
 		}
-		fmt.Fprint(&all, p.DownSince != 0) // then other domains may sign
+		fmt.Fprint(&all, p.UnresolvableSince != 0) // then other domains may sign
 	}
-	for c := range m.Zones().Secondaries() {
-		if c.Listed() {
-			fmt.Fprint(&all, c.Name, c.Wanted()) // it moves there later
+	for c := range m.PlatformConfig().Secondaries() {
+		if c.IsListed() {
+			fmt.Fprint(&all, c.Name, c.ConfiguredAddresses()) // it moves there later
 		}
 	}
 	s.all = all.String()
-	for p := range m.Zones().Pools() {
+	for p := range m.PlatformConfig().Pools() {
 		spec := p.PoolSpec
 		spec.Policy.Algorithms, spec.Labels, spec.Names, spec.Tenants, spec.KeepPending = nil, nil, platform.NamePattern{}, nil, false // these are about new domains
 		s.pools[p.ID] = fmt.Sprintf("%+v", spec)
@@ -55,19 +55,19 @@ func (m Machine) shared() shared {
 
 // Touched gives the domains whose mail or DNS answers are others after a change than before, or will be because of it, each with its
 // tenant. New domains are not among them. is comes from m.
-func (m Machine) Touched(is Machine) map[ID]string {
+func (m State) AffectedDomains(is State) map[ID]string {
 	c := comparison{was: m, is: is, before: m.shared(), after: is.shared(), touched: map[ID]string{}, walked: map[zone.Name]bool{}}
 	c.sharing()
 	c.rotations()
 	c.vendors()
 	c.suspensions()
 	old, now := m.tables(), is.tables()
-	now.domains.Since(&old.domains, func(id string, r record) {
+	now.domains.ScanChanged(&old.domains, func(id string, r record) {
 		if had, ok := old.domains.Get(id); !ok || had != r {
 			c.around(now.domain(r))
 		}
 	})
-	old.domains.Since(&now.domains, func(id string, r record) {
+	old.domains.ScanChanged(&now.domains, func(id string, r record) {
 		if has, ok := now.domains.Get(id); !ok || has != r {
 			c.around(old.domain(r))
 		}
@@ -77,7 +77,7 @@ func (m Machine) Touched(is Machine) map[ID]string {
 
 // comparison finds what a change does to domains. Whatever many domains share, it compares once.
 type comparison struct {
-	was, is       Machine
+	was, is       State
 	before, after shared
 	touched       map[ID]string
 	walked        map[zone.Name]bool // by around
@@ -86,13 +86,13 @@ type comparison struct {
 // sharing adds the domains that share something which is another now.
 func (c *comparison) sharing() {
 	all, pools := c.before.all != c.after.all, map[string]bool{}
-	for p := range c.was.Zones().Pools() {
+	for p := range c.was.PlatformConfig().Pools() {
 		pools[p.ID] = c.before.pools[p.ID] != c.after.pools[p.ID]
 	}
 	changed := func(at place) {
-		all = all || at.Name == c.was.Settings().Policy
-		for p := range c.was.Zones().Pools() {
-			pools[p.ID] = pools[p.ID] || p.Leads(at.Name)
+		all = all || at.Name == c.was.Settings().DMARCPolicyName
+		for p := range c.was.PlatformConfig().Pools() {
+			pools[p.ID] = pools[p.ID] || p.RefersTo(at.Name)
 		}
 	}
 	for at, text := range c.before.records {
@@ -119,11 +119,11 @@ func (c *comparison) sharing() {
 // rotations adds the domains whose keys are replaced later, because a rotation began or goes back.
 func (c *comparison) rotations() {
 	for r := range c.is.Rotations().All() {
-		if had, ok := c.was.Rotations().Get(r.ID); ok && had.Back == r.Back {
+		if had, ok := c.was.Rotations().Get(r.ID); ok && had.RollingBack == r.RollingBack {
 			continue
 		}
 		walked := 0
-		for d := range c.is.InRotation(r, ID{}, &walked) {
+		for d := range c.is.DomainsInRotation(r, ID{}, &walked) {
 			c.touched[d.ID] = d.Tenant
 		}
 	}
@@ -135,7 +135,7 @@ func (c *comparison) vendors() {
 		return
 	}
 	for d := range c.was.Domains(ID{}) {
-		for v := range c.was.AtVendors(d) {
+		for v := range c.was.VendorStatuses(d) {
 			if _, ok := c.is.tables().vendors.Get(v.Number); !ok {
 				c.touched[d.ID] = d.Tenant
 			}
@@ -145,14 +145,14 @@ func (c *comparison) vendors() {
 
 // suspensions adds the domains of tenants that may send now, or no longer may.
 func (c *comparison) suspensions() {
-	for _, tenant := range c.is.Accounts().SwitchedSince(c.was.Accounts()) {
-		for d := range c.was.DomainsOf(tenant, ID{}) {
-			if c.was.Signs(d) != c.is.Signs(d) {
+	for _, tenant := range c.is.Accounts().SuspensionChangesSince(c.was.Accounts()) {
+		for d := range c.was.DomainsOfTenant(tenant, ID{}) {
+			if c.was.CanSign(d) != c.is.CanSign(d) {
 				c.touched[d.ID] = d.Tenant
 			}
 			c.around(d)
 		}
-		if d := c.was.RewriteOf(tenant); d != nil {
+		if d := c.was.ExistingFallback(tenant); d != nil {
 			c.around(d)
 		}
 	}
@@ -160,7 +160,7 @@ func (c *comparison) suspensions() {
 
 // around looks at the domains for whose names a domain may sign: those below the highest name that it signs for. It is one of them.
 func (c *comparison) around(d *Domain) {
-	top := d.SignsUpTo()
+	top := d.SigningScope()
 	if c.walked[top] {
 		return
 	}
@@ -178,10 +178,10 @@ func (c *comparison) around(d *Domain) {
 // differs compares all that decides what a single domain's mail and DNS answers are like.
 func (c *comparison) differs(d *Domain) bool {
 	now, ok := c.is.Domain(d.ID)
-	if !ok || d.Branch != now.Branch || d.Tenant != now.Tenant || d.SignsUpTo() != now.SignsUpTo() ||
-		c.was.Signs(d) != c.is.Signs(now) || c.before.pools[d.Pool] != c.after.pools[now.Pool] {
+	if !ok || d.Answers != now.Answers || d.Tenant != now.Tenant || d.SigningScope() != now.SigningScope() ||
+		c.was.CanSign(d) != c.is.CanSign(now) || c.before.pools[d.Pool] != c.after.pools[now.Pool] {
 		return true
 	}
-	old, best := c.was.BestSigner(d.Name, AnySender()), c.is.BestSigner(d.Name, AnySender()) // several tenants may have the name
+	old, best := c.was.BestSigningDomain(d.Name, AnySender()), c.is.BestSigningDomain(d.Name, AnySender()) // several tenants may have the name
 	return (old == nil) != (best == nil) || old != nil && old.ID != best.ID
 }

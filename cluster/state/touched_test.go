@@ -15,15 +15,15 @@ import (
 )
 
 // answersOf is what strangers see of a domain: its records, and whether anybody signs its mail. It knows nothing of how Touched works.
-func answersOf(m Machine, d *Domain) string {
+func answersOf(m State, d *Domain) string {
 	var b strings.Builder
-	for _, set := range m.Served(d) {
+	for _, set := range m.ServedRRsets(d) {
 		if set.Type != zone.TypeSOA {
 			fmt.Fprint(&b, set)
 		}
 	}
-	fmt.Fprint(&b, m.Signs(d))
-	if best := m.BestSigner(d.Name, AnySender()); best != nil {
+	fmt.Fprint(&b, m.CanSign(d))
+	if best := m.BestSigningDomain(d.Name, AnySender()); best != nil {
 		fmt.Fprint(&b, " ", best.ID)
 	}
 	return b.String()
@@ -37,7 +37,7 @@ func TestNoChangeReachesACustomerUnseen(t *testing.T) {
 		for range batchesPerRun {
 			m, e := r.machines[0], r.g.entry(r.machines[0])
 			is, _, _ := m.Apply(m.Index()+1, []Entry{e})
-			touched := m.Touched(is)
+			touched := m.AffectedDomains(is)
 			kind := reflect.TypeOf(e.Command).Name()
 			for d := range m.Domains(ID{}) {
 				now, ok := is.Domain(d.ID)
@@ -74,17 +74,17 @@ func TestNoChangeReachesACustomerUnseen(t *testing.T) {
 // A change of a pool, or of a tenant, reaches all its domains. To count those of a pool may take at most a second with 100,000 domains.
 func BenchmarkTouched(b *testing.B) {
 	f := newFleet(b, 100_000)
-	p, _ := f.m.Zones().Pool("default")
+	p, _ := f.m.PlatformConfig().Pool("default")
 	other := p.PoolSpec
 	other.DMARC = "v=DMARC1; p=reject"
 	for _, c := range []Command{platform.PutPool{ID: "default", Spec: other}, accounts.PatchTenant{ID: "acme", Suspended: new(true)}} {
 		is, results, _ := f.m.Apply(f.m.Index()+1, []Entry{{At: start, Command: c}})
-		if results[0].Refusal != nil {
-			b.Fatal(results[0].Refusal)
+		if results[0].Rejection != nil {
+			b.Fatal(results[0].Rejection)
 		}
 		b.Run(reflect.TypeOf(c).Name(), func(b *testing.B) {
 			for b.Loop() {
-				b.ReportMetric(float64(len(f.m.Touched(is))), "domains")
+				b.ReportMetric(float64(len(f.m.AffectedDomains(is))), "domains")
 			}
 		})
 	}

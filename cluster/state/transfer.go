@@ -22,10 +22,10 @@ const MaxChangedDomains = 20_000
 
 // ZoneRecords walks the RRsets of a platform zone, those of domains included, each once and the apex's first. The
 // SOA record is not among them. Nothing is collected: a zone may have millions.
-func (m Machine) ZoneRecords(p *platform.Platform) iter.Seq[zone.RRset] {
+func (m State) ZoneRecords(p *platform.Zone) iter.Seq[zone.RRset] {
 	return func(yield func(zone.RRset) bool) {
 		t := m.tables()
-		e, ok := t.zones.PlatformNumbered(p.Number)
+		e, ok := t.zones.ZoneByNumber(p.Number)
 		if !ok {
 			return
 		}
@@ -40,18 +40,18 @@ func (m Machine) ZoneRecords(p *platform.Platform) iter.Seq[zone.RRset] {
 }
 
 // ownRecords are those of no domain.
-func ownRecords(p *platform.Platform) []zone.RRset {
-	return slices.DeleteFunc(p.Served(), func(s zone.RRset) bool { return s.Type == zone.TypeSOA })
+func ownRecords(p *platform.Zone) []zone.RRset {
+	return slices.DeleteFunc(p.ServedRRsets(), func(s zone.RRset) bool { return s.Type == zone.TypeSOA })
 }
 
 // zoneContent finds the records that domains have in one platform zone.
 type zoneContent struct {
 	t     *tables
-	p     *platform.Platform
+	p     *platform.Zone
 	pools map[uint32]*platform.Pool // by their numbers
 }
 
-func (t *tables) contentOf(p *platform.Platform) *zoneContent {
+func (t *tables) contentOf(p *platform.Zone) *zoneContent {
 	c := &zoneContent{t, p, make(map[uint32]*platform.Pool)}
 	for pool := range t.zones.Pools() {
 		c.pools[pool.Number] = pool
@@ -60,17 +60,17 @@ func (t *tables) contentOf(p *platform.Platform) *zoneContent {
 }
 
 // records gives the RRsets that a domain has in the zone.
-func (c *zoneContent) records(b zone.Branch, yield func(zone.RRset) bool) bool {
-	return c.p.Answers().Targets(b, c.pools[b.Pool()].Answers(), yield)
+func (c *zoneContent) records(b zone.Answers, yield func(zone.RRset) bool) bool {
+	return c.p.Answers().VisitTargetRRsets(b, c.pools[b.Pool()].Answers(), yield)
 }
 
 // ZoneChanges says which records turn a platform zone as an older machine has it into what m has: first some are
 // removed, then others added. An RRset of these may be a part of one. ok is false if the whole zone should be sent
 // instead: what many domains share changed, or too many domains did.
-func (m Machine) ZoneChanges(old Machine, apex zone.Name) (removed, added []zone.RRset, ok bool) {
+func (m State) ZoneChanges(old State, apex zone.Name) (removed, added []zone.RRset, ok bool) {
 	is, was := m.tables(), old.tables()
-	now, ok := is.zones.Platform(apex)
-	then, there := was.zones.Platform(apex)
+	now, ok := is.zones.ZoneByApex(apex)
+	then, there := was.zones.ZoneByApex(apex)
 	if !ok || !there || now.Number != then.Number {
 		return nil, nil, false
 	}
@@ -98,11 +98,11 @@ func (m Machine) ZoneChanges(old Machine, apex zone.Name) (removed, added []zone
 func (c *zoneContent) sharesWith(old *zoneContent) bool {
 	for number, pool := range c.pools {
 		before, ok := old.pools[number]
-		if ok && !pool.SameInPlatforms(before) {
+		if ok && !pool.SameTargetRecords(before) {
 			return false
 		}
 	}
-	return c.t.zones.ShowsServersAs(&old.t.zones)
+	return c.t.zones.SamePublishedServers(&old.t.zones)
 }
 
 // changedDomains are the domains whose answers two machines do not have alike.
@@ -115,8 +115,8 @@ func changedDomains(is, was *tables) (ids map[ID]struct{}, ok bool) {
 			ids[idOf(id)] = struct{}{}
 		}
 	}
-	is.domains.Since(&was.domains, visit)
-	was.domains.Since(&is.domains, visit)
+	is.domains.ScanChanged(&was.domains, visit)
+	was.domains.ScanChanged(&is.domains, visit)
 	return ids, len(ids) <= MaxChangedDomains
 }
 

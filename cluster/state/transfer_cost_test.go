@@ -28,8 +28,8 @@ func TestZoneOfManyDomains(t *testing.T) {
 	}
 	for n := 0; n < domains; {
 		var entries []Entry
-		for ; len(entries) < MaxBatch && n < domains; n++ {
-			c := domainOf(tok(uint64(n)+1), fmt.Sprintf("send.customer%d.example", n), zone.CNAME, "acme")
+		for ; len(entries) < MaxBatchCommands && n < domains; n++ {
+			c := domainOf(tok(uint64(n)+1), fmt.Sprintf("send.customer%d.example", n), zone.ModeCNAME, "acme")
 			for i, list := range [][]keys.Material{c.Active, c.Standby} {
 				list[0].Payload = fmt.Sprintf("v=DKIM1; k=rsa; p=%s%08d%d", payload[:383], n, i)
 			}
@@ -37,14 +37,14 @@ func TestZoneOfManyDomains(t *testing.T) {
 		}
 		next, results, _ := m.Apply(m.Index()+1, entries)
 		for _, r := range results {
-			if r.Refusal != nil {
-				t.Fatal(r.Refusal)
+			if r.Rejection != nil {
+				t.Fatal(r.Rejection)
 			}
 		}
 		m = next
 	}
 	total := 0
-	for p := range m.Zones().Platforms() {
+	for p := range m.PlatformConfig().AllZones() {
 		var before, after runtime.MemStats
 		runtime.GC()
 		runtime.ReadMemStats(&before)

@@ -29,7 +29,7 @@ func recordData(s zone.RRset, data []byte) string {
 	return string(append(binary.BigEndian.AppendUint32(b, s.TTL), data...))
 }
 
-func dataOf(t failer, m Machine, p *platform.Platform) zoneData {
+func dataOf(t failer, m State, p *platform.Zone) zoneData {
 	t.Helper()
 	all, seen := make(zoneData), make(map[recordKey]bool)
 	for s := range m.ZoneRecords(p) {
@@ -46,9 +46,9 @@ func dataOf(t failer, m Machine, p *platform.Platform) zoneData {
 }
 
 // zonesOf are all platform zones of a machine, by apex.
-func zonesOf(t failer, m Machine) map[zone.Name]zoneData {
+func zonesOf(t failer, m State) map[zone.Name]zoneData {
 	all := make(map[zone.Name]zoneData)
-	for p := range m.Zones().Platforms() {
+	for p := range m.PlatformConfig().AllZones() {
 		all[p.Apex] = dataOf(t, m, p)
 	}
 	return all
@@ -56,10 +56,10 @@ func zonesOf(t failer, m Machine) map[zone.Name]zoneData {
 
 // checkZones holds what a secondary gets against what the DNS server answers: for the names and types in each
 // platform zone, and for names around them.
-func checkZones(t failer, m Machine, tree *zone.Tree) {
+func checkZones(t failer, m State, tree *zone.Index) {
 	t.Helper()
 	r := zone.NewResponder(tree, "")
-	for p := range m.Zones().Platforms() {
+	for p := range m.PlatformConfig().AllZones() {
 		sets := make(map[string][]string) // by name and type
 		names := map[zone.Name]bool{}
 		wildcard := false
@@ -68,7 +68,7 @@ func checkZones(t failer, m Machine, tree *zone.Tree) {
 			for _, v := range s.Values() {
 				sets[key] = append(sets[key], fmt.Sprint(s.TTL, " ", v))
 			}
-			wildcard = wildcard || s.Owner.Label() == "*"
+			wildcard = wildcard || s.Owner.FirstLabel() == "*"
 			names[s.Owner] = true
 		}
 		add(p.SOA())
@@ -104,7 +104,7 @@ func checkZones(t failer, m Machine, tree *zone.Tree) {
 
 // checkExistence asks for the names in a zone, for all above them and for made-up ones below. Each must exist
 // exactly if it or a name below it has a record (RFC 8020), or a wildcard covers it (RFC 4592).
-func checkExistence(t failer, r *zone.Responder, p *platform.Platform, names, owners map[zone.Name]bool) {
+func checkExistence(t failer, r *zone.Responder, p *platform.Zone, names, owners map[zone.Name]bool) {
 	t.Helper()
 	exists := map[zone.Name]bool{}
 	for n := range owners {
@@ -137,10 +137,10 @@ func checkExistence(t failer, r *zone.Responder, p *platform.Platform, names, ow
 }
 
 // namesIn are names in a zone that domains may have, whether they have records or not.
-func (m Machine) namesIn(p *platform.Platform) map[zone.Name]bool {
+func (m State) namesIn(p *platform.Zone) map[zone.Name]bool {
 	names := make(map[zone.Name]bool)
 	for d := range m.Domains(ID{}) {
-		for _, n := range d.Branch.Anchors() {
+		for _, n := range d.Answers.Anchors() {
 			if n.In(p.Apex) {
 				names[n], names["\x01x"+n] = true, true
 			}
@@ -150,7 +150,7 @@ func (m Machine) namesIn(p *platform.Platform) map[zone.Name]bool {
 }
 
 // hidden says whether an operator delegated a name to servers of others.
-func hidden(p *platform.Platform, n zone.Name) bool {
+func hidden(p *platform.Zone, n zone.Name) bool {
 	return slices.ContainsFunc(p.Records, func(s zone.RRset) bool { return s.Type == zone.TypeNS && n.In(s.Owner) })
 }
 
@@ -183,10 +183,10 @@ func answered(t failer, r *zone.Responder, n zone.Name, typ zone.Type) (all []st
 
 // checkEntry holds the platform zones to the rules after one log entry. ZoneChanges turns the old zone into the new one.
 // A zone with other records has a later serial, and a zone with the same ones has the same.
-func checkEntry(t failer, before, after Machine, had, has map[zone.Name]zoneData, entries []Entry) {
+func checkEntry(t failer, before, after State, had, has map[zone.Name]zoneData, entries []Entry) {
 	t.Helper()
-	for p := range after.Zones().Platforms() {
-		old, ok := before.Zones().Platform(p.Apex)
+	for p := range after.PlatformConfig().AllZones() {
+		old, ok := before.PlatformConfig().ZoneByApex(p.Apex)
 		if !ok || old.Number != p.Number {
 			continue
 		}
@@ -234,21 +234,21 @@ func checkChanges(t failer, had, has zoneData, removed, added []zone.RRset) {
 // mayRise says whether a serial may rise although nothing changed: by command; with a pool, because nobody counts in
 // which zones its domains have names; with a domain that moved to a pool of the same answers; with one of several
 // domains that want the same report authorisation; with a domain that needs one by its own policy, and before by its pool's.
-func mayRise(before, after Machine, entries []Entry) bool {
+func mayRise(before, after State, entries []Entry) bool {
 	for _, e := range entries {
 		switch e.Command.(type) {
 		case RaiseSerial, platform.PutPool, SetStorageVersion: // the last one changes all pools
 			return true
 		}
 	}
-	for _, m := range []Machine{before, after} {
+	for _, m := range []State{before, after} {
 		for d := range m.Domains(ID{}) {
 			was, _ := before.Domain(d.ID)
 			is, _ := after.Domain(d.ID)
 			if was != nil && is != nil && (was.Pool != is.Pool || (was.DMARC == "") != (is.DMARC == "")) {
 				return true
 			}
-			if (was == nil || is == nil || was.Branch != is.Branch) && len(before.DomainsNamed(d.Name))+len(after.DomainsNamed(d.Name)) > 2 {
+			if (was == nil || is == nil || was.Answers != is.Answers) && len(before.DomainsNamed(d.Name))+len(after.DomainsNamed(d.Name)) > 2 {
 				return true
 			}
 		}
@@ -256,8 +256,8 @@ func mayRise(before, after Machine, entries []Entry) bool {
 	return false
 }
 
-func withoutSerial(m Machine, p *platform.Platform, all zoneData) (soa zone.RRset, records zoneData) {
-	e, _ := m.tables().zones.PlatformNumbered(p.Number)
+func withoutSerial(m State, p *platform.Zone, all zoneData) (soa zone.RRset, records zoneData) {
+	e, _ := m.tables().zones.ZoneByNumber(p.Number)
 	records = maps.Clone(all)
 	if text, ok := e.Answers().SerialRRset(p.Serial); ok {
 		delete(records, recordData(text, text.Data[0]))
@@ -275,11 +275,11 @@ func TestHostsTakeReportsAboutAllDomainsWithoutNamingThem(t *testing.T) {
 		return zone.RRset{Owner: name(host), Type: zone.TypeMX, TTL: 300, Data: [][]byte{append([]byte{0, 5}, name("mx.example")...)}}
 	}
 	w.must(SetRecords{Apex: name("p-dns.test"), Sets: []zone.RRset{mx("own.p-dns.test"), mx("p-dns.test"), rrset("_dmarc.cut.p-dns.test", zone.TypeNS, 300, "ns.elsewhere.test."), mx("cut.p-dns.test")}})
-	domain := domainOf(tok(1), "send.customer.test", zone.Delegated, "acme")
+	domain := domainOf(tok(1), "send.customer.test", zone.ModeDelegated, "acme")
 	domain.DMARC = "v=DMARC1; p=none; rua=mailto:x@own.p-dns.test"
 	w.must(domain)
-	w.must(domainOf(tok(2), "x.send.customer.test", zone.Delegated, "acme"))
-	p, _ := w.m.Zones().Platform(name("p-dns.test"))
+	w.must(domainOf(tok(2), "x.send.customer.test", zone.ModeDelegated, "acme"))
+	p, _ := w.m.PlatformConfig().ZoneByApex(name("p-dns.test"))
 	var hosts []string
 	for s := range w.m.ZoneRecords(p) {
 		if host, ok := strings.CutPrefix(s.Owner.Host(), "*._report._dmarc."); ok {
@@ -292,8 +292,8 @@ func TestHostsTakeReportsAboutAllDomainsWithoutNamingThem(t *testing.T) {
 	if want := []string{"in.p-dns.test", "own.p-dns.test", "p-dns.test"}; !slices.Equal(hosts, want) {
 		t.Errorf("reports go to %q, want %q", hosts, want)
 	}
-	if host, strange := w.m.Zones().StrangeReportHost("v=DMARC1; p=none; rua=mailto:x@own.p-dns.test,mailto:x@no.p-dns.test"); !strange || host != name("no.p-dns.test") {
+	if host, strange := w.m.PlatformConfig().UnauthorizedReportHost("v=DMARC1; p=none; rua=mailto:x@own.p-dns.test,mailto:x@no.p-dns.test"); !strange || host != name("no.p-dns.test") {
 		t.Errorf("%s takes no reports", host)
 	}
-	checkZones(t, w.m, w.m.Tree())
+	checkZones(t, w.m, w.m.BuildIndex())
 }

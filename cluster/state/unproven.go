@@ -7,7 +7,7 @@ import "cmp"
 
 // unproven says whether the domain never proved anything.
 func (d *Domain) unproven() bool {
-	return d.ProvenAt == 0 && (d.State == Pending || d.State == Leaving)
+	return d.VerifiedAt == 0 && (d.State == DomainPending || d.State == DomainDeleting)
 }
 
 // claim says whether nobody vouches for the domain: neither the customer's DNS nor an admin who bound names to it.
@@ -19,13 +19,13 @@ func (d *Domain) claim() bool { return d.unproven() && len(d.boundNames()) == 0 
 func weakest(t *tables, domains []*Domain) (least *Domain) {
 	unproven := func(d *Domain) float64 {
 		tenant, _ := t.accounts.Tenant(d.Tenant)
-		return float64(tenant.Unproven) / float64(1+tenant.Customers())
+		return float64(tenant.UnprovenCount) / float64(1+tenant.RegisteredDomainCount())
 	}
 	for _, d := range domains {
 		if !d.claim() {
 			continue
 		}
-		if least == nil || cmp.Or(-compareBools(d.State == Leaving, least.State == Leaving), cmp.Compare(unproven(least), unproven(d)), cmp.Compare(d.CreatedAt, least.CreatedAt)) < 0 {
+		if least == nil || cmp.Or(-compareBools(d.State == DomainDeleting, least.State == DomainDeleting), cmp.Compare(unproven(least), unproven(d)), cmp.Compare(d.CreatedAt, least.CreatedAt)) < 0 {
 			least = d
 		}
 	}

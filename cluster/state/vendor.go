@@ -25,11 +25,11 @@ type Vendor struct {
 	// BusySince is since when there has always been something to do; 0: there is nothing.
 	BusySince int64 `cbor:"5,keyasint,omitempty"`
 	// KeysUntil is until when staff let the vendor's connector publish any number of new keys; 0: never.
-	KeysUntil int64 `cbor:"8,keyasint,omitempty"`
+	UnlimitedKeysUntil int64 `cbor:"8,keyasint,omitempty"`
 	// Token is the ID of the access token that reports for the account. Another one takes its place when it is revoked.
 	Token string `cbor:"9,keyasint,omitempty"`
 	// Domains counts the domains in each VendorState. It follows from the domains, and is not in the snapshot.
-	Domains [VendorFailed + 1]int `cbor:"-"`
+	DomainCounts [VendorFailed + 1]int `cbor:"-"`
 }
 
 // VendorAccount is how an account at a vendor stands, whatever its domains do.
@@ -52,7 +52,7 @@ type VendorQueue struct {
 type VendorState uint8
 
 const (
-	VendorGone    VendorState = 0 // the vendor does not have the domain
+	VendorRemoved VendorState = 0 // the vendor does not have the domain
 	VendorReady   VendorState = 1 // it signs, and receivers accept that
 	VendorWaiting VendorState = 2 // it will, without anybody's help
 	VendorFailed  VendorState = 3 // somebody has to do something
@@ -76,7 +76,7 @@ func (s *VendorReport) equal(o *VendorReport) bool {
 }
 
 // AtVendor is how a domain stands at one vendor.
-type AtVendor struct {
+type VendorStatus struct {
 	Vendor uint32 // its number
 	Since  int64  // since when the domain has this state there
 	VendorReport
@@ -87,9 +87,9 @@ const (
 	maxVendors = 100
 	// MaxVendorReport is the number of domains in one report: at 50 µs each, it is applied within 50 ms. So many are new at
 	// once only in an emergency.
-	MaxVendorReport = 1000
+	MaxVendorReportDomains = 1000
 	// MaxVendorReason is the longest reason, in bytes.
-	MaxVendorReason = 300
+	MaxVendorReasonLen = 300
 	// maxVendorWord is the longest name of a vendor or a problem, in bytes.
 	maxVendorWord = 32
 	// maxVendorKeys bounds the keys of a domain that a vendor has. Usually it has one.
@@ -101,42 +101,42 @@ const (
 )
 
 // NoteVendor is what the connector of a vendor reports. Propose it only if VendorNews says that it changes something.
-type NoteVendor struct {
-	Name    string           `cbor:"1,keyasint"`
-	Domains []DomainAtVendor `cbor:"2,keyasint,omitempty"`
-	Queue   *VendorQueue     `cbor:"3,keyasint,omitempty"` // nil: as it was
-	Account *VendorAccount   `cbor:"4,keyasint,omitempty"` // nil: as it was
+type RecordVendorStatus struct {
+	Name    string               `cbor:"1,keyasint"`
+	Domains []VendorDomainReport `cbor:"2,keyasint,omitempty"`
+	Queue   *VendorQueue         `cbor:"3,keyasint,omitempty"` // nil: as it was
+	Account *VendorAccount       `cbor:"4,keyasint,omitempty"` // nil: as it was
 	// KeysUntil is Vendor.KeysUntil; 0: as it was. Staff say it, and no connector.
-	KeysUntil int64 `cbor:"5,keyasint,omitempty"`
+	UnlimitedKeysUntil int64 `cbor:"5,keyasint,omitempty"`
 	// Token is the access token of the report; empty: staff say it.
 	Token string `cbor:"6,keyasint,omitempty"`
 }
 
 // DomainAtVendor is how a domain stands at a vendor now.
-type DomainAtVendor struct {
+type VendorDomainReport struct {
 	Domain ID `cbor:"1,keyasint"`
 	VendorReport
 }
 
-func (NoteVendor) Code() apply.Code { return 55 }
+func (RecordVendorStatus) Code() apply.Code { return 55 }
 
 // DropVendor forgets a vendor whose account is gone. Domains keep what they say of its number until they change.
 // Nobody reads that.
-type DropVendor struct {
+type ForgetVendor struct {
 	Name string `cbor:"1,keyasint"`
 }
 
-func (DropVendor) Code() apply.Code { return 56 }
+func (ForgetVendor) Code() apply.Code { return 56 }
 
 // Vendors walks the vendors in the order in which they were first heard of.
-func (m Machine) Vendors() iter.Seq[*Vendor] {
+func (m State) Vendors() iter.Seq[*Vendor] {
 	return func(yield func(*Vendor) bool) {
 		m.tables().vendors.Scan(func(_ uint32, v *Vendor) bool { return yield(v) })
 	}
 }
 
 // Vendor finds a vendor by its name.
-func (m Machine) Vendor(name string) (*Vendor, bool) { return m.tables().vendorNamed(name) }
+func (m State) Vendor(name string) (*Vendor, bool) { return m.tables().vendorNamed(name) }
 
 func (t *tables) vendorNamed(name string) (*Vendor, bool) {
 	for _, v := range t.vendors.Values() {
@@ -148,8 +148,8 @@ func (t *tables) vendorNamed(name string) (*Vendor, bool) {
 }
 
 // AtVendors walks how a domain stands at the vendors that are known.
-func (m Machine) AtVendors(d *Domain) iter.Seq2[*Vendor, *AtVendor] {
-	return func(yield func(*Vendor, *AtVendor) bool) {
+func (m State) VendorStatuses(d *Domain) iter.Seq2[*Vendor, *VendorStatus] {
+	return func(yield func(*Vendor, *VendorStatus) bool) {
 		for i := range d.Vendors {
 			if v, ok := m.tables().vendors.Get(d.Vendors[i].Vendor); ok && !yield(v, &d.Vendors[i]) {
 				return
@@ -159,7 +159,7 @@ func (m Machine) AtVendors(d *Domain) iter.Seq2[*Vendor, *AtVendor] {
 }
 
 // at is how a domain stands at a vendor; zero: the vendor does not have it.
-func (d *Domain) at(v *Vendor) (at AtVendor) {
+func (d *Domain) at(v *Vendor) (at VendorStatus) {
 	if i, ok := d.placeOf(v.Number); ok {
 		return d.Vendors[i]
 	}
@@ -167,12 +167,12 @@ func (d *Domain) at(v *Vendor) (at AtVendor) {
 }
 
 func (d *Domain) placeOf(vendor uint32) (int, bool) {
-	return slices.BinarySearchFunc(d.Vendors, vendor, func(a AtVendor, vendor uint32) int { return cmp.Compare(a.Vendor, vendor) })
+	return slices.BinarySearchFunc(d.Vendors, vendor, func(a VendorStatus, vendor uint32) int { return cmp.Compare(a.Vendor, vendor) })
 }
 
 // VendorNews is what is new in a report that comes at a time. False: nothing is, so the log needs no entry. That the connector still
 // reports is news every two minutes. The machine does not decide that again: it would miss that the connector works.
-func (m Machine) VendorNews(c NoteVendor, at int64) (NoteVendor, bool) {
+func (m State) DiffVendorReport(c RecordVendorStatus, at int64) (RecordVendorStatus, bool) {
 	if v, known := m.Vendor(c.Name); known && c.Account != nil && *c.Account == v.Account && at < v.ReportedAt+reportedWithin {
 		c.Account = nil
 	}
@@ -180,12 +180,12 @@ func (m Machine) VendorNews(c NoteVendor, at int64) (NoteVendor, bool) {
 }
 
 // vendorNews leaves out what is known of domains and the queue. To apply it twice changes nothing.
-func (t *tables) vendorNews(c NoteVendor) (NoteVendor, bool) {
+func (t *tables) vendorNews(c RecordVendorStatus) (RecordVendorStatus, bool) {
 	v, known := t.vendorNamed(c.Name)
 	if !known {
 		v = &Vendor{}
 	}
-	news := NoteVendor{Name: c.Name, Account: c.Account}
+	news := RecordVendorStatus{Name: c.Name, Account: c.Account}
 	for i := range c.Domains {
 		if d, ok := t.find(c.Domains[i].Domain); ok {
 			if before := d.at(v); !before.equal(&c.Domains[i].VendorReport) {
@@ -196,17 +196,17 @@ func (t *tables) vendorNews(c NoteVendor) (NoteVendor, bool) {
 	if q := c.Queue; q != nil && (q.Domains != v.Queue.Domains || q.Domains > 0 && max(q.DoneAt-v.Queue.DoneAt, v.Queue.DoneAt-q.DoneAt) >= doneAtMoves) {
 		news.Queue = q
 	}
-	if c.KeysUntil > v.KeysUntil {
-		news.KeysUntil = c.KeysUntil
+	if c.UnlimitedKeysUntil > v.UnlimitedKeysUntil {
+		news.UnlimitedKeysUntil = c.UnlimitedKeysUntil
 	}
 	if _, valid := t.accounts.Token(v.Token); !valid && c.Token != v.Token {
 		news.Token = c.Token
 	}
-	return news, known && news.Token != "" || news.KeysUntil != 0 || len(news.Domains) > 0 || news.Queue != nil || news.Account != nil
+	return news, known && news.Token != "" || news.UnlimitedKeysUntil != 0 || len(news.Domains) > 0 || news.Queue != nil || news.Account != nil
 }
 
 // noteVendor notes what is new in a report. Domains that ended since are left out.
-func (w domainRules) noteVendor(c NoteVendor) Result {
+func (w domainRules) noteVendor(c RecordVendorStatus) Result {
 	if r := checkVendorReport(&c); r != nil {
 		return refused(r)
 	}
@@ -224,7 +224,7 @@ func (w domainRules) noteVendor(c NoteVendor) Result {
 	}
 	next := *v
 	next.Token = cmp.Or(c.Token, v.Token)
-	if next.KeysUntil = max(v.KeysUntil, c.KeysUntil); c.KeysUntil == 0 {
+	if next.UnlimitedKeysUntil = max(v.UnlimitedKeysUntil, c.UnlimitedKeysUntil); c.UnlimitedKeysUntil == 0 {
 		next.ReportedAt = w.time
 	}
 	if c.Queue != nil {
@@ -251,16 +251,16 @@ func (w domainRules) noteVendor(c NoteVendor) Result {
 
 // tellVendor tells that the account has a problem, or none any more.
 func (w *writer) tellVendor(v *Vendor) {
-	f := apply.NewFacts()
-	f.Text("name", v.Name)
-	f.Text("problem", v.Account.Problem)
-	f.Text("message", v.Account.Message)
-	w.Tell("vendor.changed", "", f)
+	f := apply.NewEventData()
+	f.AddString("name", v.Name)
+	f.AddString("problem", v.Account.Problem)
+	f.AddString("message", v.Account.Message)
+	w.Emit("vendor.changed", "", f)
 }
 
 // setAtVendor replaces what a domain says of one vendor. An event tells it, unless only the keys changed.
 func (w *writer) setAtVendor(old *Domain, vendor uint32, reported VendorReport) {
-	d, was, is := *old, AtVendor{}, AtVendor{vendor, w.time, reported}
+	d, was, is := *old, VendorStatus{}, VendorStatus{vendor, w.time, reported}
 	i, found := old.placeOf(vendor)
 	if found {
 		was = old.Vendors[i]
@@ -270,7 +270,7 @@ func (w *writer) setAtVendor(old *Domain, vendor uint32, reported VendorReport) 
 	}
 	d.Vendors = slices.Clone(old.Vendors)
 	switch {
-	case is.State == VendorGone:
+	case is.State == VendorRemoved:
 		d.Vendors = slices.Delete(d.Vendors, i, i+1)
 	case found:
 		d.Vendors[i] = is
@@ -280,18 +280,18 @@ func (w *writer) setAtVendor(old *Domain, vendor uint32, reported VendorReport) 
 	w.store(old, &d)
 	if is.State != was.State || is.Reason != was.Reason {
 		v, _ := w.vendors.Get(vendor)
-		f := apply.NewFacts()
-		f.Text("vendor", v.Name)
-		f.Text("state", is.State.String())
-		f.Text("reason", is.Reason)
-		f.Texts("ready_at", w.readyAt(&d))
+		f := apply.NewEventData()
+		f.AddString("vendor", v.Name)
+		f.AddString("state", is.State.String())
+		f.AddString("reason", is.Reason)
+		f.AddStrings("ready_at", w.readyAt(&d))
 		w.tellOf("domain.vendor_changed", &d, f)
 	}
 }
 
 // readyAt are the vendors through which a domain's mail can be sent now.
 func (t *tables) readyAt(d *Domain) (names []string) {
-	for v, at := range (Machine{t: t}).AtVendors(d) {
+	for v, at := range (State{t: t}).VendorStatuses(d) {
 		if at.State == VendorReady {
 			names = append(names, v.Name)
 		}
@@ -299,12 +299,12 @@ func (t *tables) readyAt(d *Domain) (names []string) {
 	return names
 }
 
-func checkVendorReport(c *NoteVendor) *apply.Refusal {
-	if r := apply.CheckTitle("name", c.Name); r != nil || c.Name == "" {
+func checkVendorReport(c *RecordVendorStatus) *apply.Rejection {
+	if r := apply.CheckDisplayText("name", c.Name); r != nil || c.Name == "" {
 		return cmp.Or(r, apply.Invalid("name", "a mail vendor needs a name"))
 	}
-	if len(c.Domains) > MaxVendorReport {
-		return apply.Invalid("items", "%d domains, at most %d", len(c.Domains), MaxVendorReport)
+	if len(c.Domains) > MaxVendorReportDomains {
+		return apply.Invalid("items", "%d domains, at most %d", len(c.Domains), MaxVendorReportDomains)
 	}
 	if a := c.Account; a != nil && !a.sound() {
 		return apply.Invalid("account", "what is said of the account makes no sense")
@@ -312,7 +312,7 @@ func checkVendorReport(c *NoteVendor) *apply.Refusal {
 	seen := make(map[ID]bool, len(c.Domains))
 	for i := range c.Domains {
 		d := &c.Domains[i]
-		if !d.sound() || d.State == VendorGone && (d.Reason != "" || len(d.Keys) > 0) || seen[d.Domain] {
+		if !d.sound() || d.State == VendorRemoved && (d.Reason != "" || len(d.Keys) > 0) || seen[d.Domain] {
 			return apply.Invalid("items", "what is said of domain %s makes no sense, or is said twice", d.Domain)
 		}
 		seen[d.Domain] = true
@@ -324,25 +324,25 @@ func (a *VendorAccount) sound() bool {
 	word := func(s string) bool {
 		return len(s) <= maxVendorWord && strings.Trim(s, "abcdefghijklmnopqrstuvwxyz0123456789_-") == ""
 	}
-	return word(a.Kind) && word(a.Problem) && len(a.Message) <= MaxVendorReason && !apply.HasControl(a.Message) && (a.Problem != "" || a.Message == "")
+	return word(a.Kind) && word(a.Problem) && len(a.Message) <= MaxVendorReasonLen && !apply.HasControlChars(a.Message) && (a.Problem != "" || a.Message == "")
 }
 
 // sound says whether the machine can have these values.
 func (s *VendorReport) sound() bool {
 	rising := slices.IsSorted(s.Keys) && len(slices.Compact(slices.Clone(s.Keys))) == len(s.Keys)
-	return s.State <= VendorFailed && len(s.Reason) <= MaxVendorReason && !apply.HasControl(s.Reason) && len(s.Keys) <= maxVendorKeys && rising
+	return s.State <= VendorFailed && len(s.Reason) <= MaxVendorReasonLen && !apply.HasControlChars(s.Reason) && len(s.Keys) <= maxVendorKeys && rising
 }
 
 // dropVendor takes as long with a million domains as with none.
-func (w domainRules) dropVendor(c DropVendor) Result {
+func (w domainRules) dropVendor(c ForgetVendor) Result {
 	v, ok := w.vendorNamed(c.Name)
 	if !ok {
 		return refused(apply.NotFound("name", "no mail vendor %s: authd signer list shows them. Mail servers are forgotten by themselves", apply.Quote(c.Name)))
 	}
 	w.vendors.Delete(v.Number)
-	f := apply.NewFacts()
-	f.Text("name", v.Name)
-	w.Tell("vendor.removed", "", f)
+	f := apply.NewEventData()
+	f.AddString("name", v.Name)
+	w.Emit("vendor.removed", "", f)
 	return done
 }
 
@@ -360,7 +360,7 @@ func (w *writer) settleVendors(old, d *Domain) {
 			w.countVendor(at.Vendor, at.State, by)
 		}
 	}
-	if old != nil && d != nil && (old.State == Leaving) == (d.State == Leaving) && slices.EqualFunc(old.Vendors, d.Vendors, func(a, b AtVendor) bool { return a.Vendor == b.Vendor && a.State == b.State }) {
+	if old != nil && d != nil && (old.State == DomainDeleting) == (d.State == DomainDeleting) && slices.EqualFunc(old.Vendors, d.Vendors, func(a, b VendorStatus) bool { return a.Vendor == b.Vendor && a.State == b.State }) {
 		return
 	}
 	count(old, -1)
@@ -368,14 +368,14 @@ func (w *writer) settleVendors(old, d *Domain) {
 }
 
 // awaited is how the domain stands at the vendors that count it. Nobody waits for one that leaves.
-func (d *Domain) awaited() []AtVendor {
-	if d.State == Leaving {
+func (d *Domain) awaited() []VendorStatus {
+	if d.State == DomainDeleting {
 		return nil
 	}
 	return d.Vendors
 }
 
-func (t *tables) forgotten(a AtVendor) bool {
+func (t *tables) forgotten(a VendorStatus) bool {
 	_, ok := t.vendors.Get(a.Vendor)
 	return !ok
 }
@@ -383,7 +383,7 @@ func (t *tables) forgotten(a AtVendor) bool {
 func (t *tables) countVendor(number uint32, s VendorState, by int) {
 	if v, ok := t.vendors.Get(number); ok {
 		next := *v
-		next.Domains[s] += by
+		next.DomainCounts[s] += by
 		t.vendors.Set(number, &next)
 	}
 }
@@ -407,7 +407,7 @@ func (d *Domain) atVendors(c *codec) {
 // soundVendors says whether a domain's entries could have been applied.
 func (d *Domain) soundVendors() bool {
 	for i := range d.Vendors {
-		if a := &d.Vendors[i]; !a.sound() || a.State == VendorGone || i > 0 && d.Vendors[i-1].Vendor >= a.Vendor {
+		if a := &d.Vendors[i]; !a.sound() || a.State == VendorRemoved || i > 0 && d.Vendors[i-1].Vendor >= a.Vendor {
 			return false
 		}
 	}
@@ -430,7 +430,7 @@ func (t *tables) readVendors(list []Vendor, last uint32) bool {
 		v := list[i]
 		_, named := t.vendorNamed(v.Name)
 		_, twice := t.vendors.Set(v.Number, &v)
-		if twice || named || v.Number == 0 || v.Number > last || v.Name == "" || apply.CheckTitle("name", v.Name) != nil || !v.Account.sound() {
+		if twice || named || v.Number == 0 || v.Number > last || v.Name == "" || apply.CheckDisplayText("name", v.Name) != nil || !v.Account.sound() {
 			return false
 		}
 	}

@@ -25,12 +25,12 @@ func IsVendorRecord(vendor string, d *Domain, s zone.RRset) bool {
 	if vendor != "postmark" || s.Owner == d.Name || !s.Owner.In(d.Name) {
 		return false
 	}
-	label, parent := s.Owner.Label(), s.Owner.Parent()
+	label, parent := s.Owner.FirstLabel(), s.Owner.Parent()
 	switch s.Type {
 	case zone.TypeTXT:
 		stamp, ok := strings.CutSuffix(label, postmarkKeySuffix)
 		isSelector := ok && len(stamp) == postmarkTimestampLen && strings.Trim(stamp, "0123456789") == ""
-		return isSelector && parent != d.Name && parent.Label() == labelKeys && parent.Parent() == d.Name
+		return isSelector && parent != d.Name && parent.FirstLabel() == labelKeys && parent.Parent() == d.Name
 	case zone.TypeCNAME:
 		isFixed := len(s.Data) == 0 || slices.Equal(s.Values(), []string{postmarkBounceHost})
 		return isFixed && label == postmarkBounceLabel && parent == d.Name

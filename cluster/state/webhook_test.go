@@ -11,7 +11,7 @@ import (
 
 func TestAWebhookGetsTheEventsOfItsTenantAndTypes(t *testing.T) {
 	w := newWorld(t)
-	before, _ := w.m.Audit().Head()
+	before, _ := w.m.AuditLog().Head()
 	for _, c := range []Command{
 		accounts.AddTenant{ID: "beta", Name: "acme"}, // the name of another tenant is in its data
 		accounts.PatchTenant{ID: "acme", Suspended: new(true)},
@@ -31,7 +31,7 @@ func TestAWebhookGetsTheEventsOfItsTenantAndTypes(t *testing.T) {
 		{accounts.Webhook{Tenant: "acme", Types: []string{"*"}}, "tenant.suspended tenant.resumed"},
 	} {
 		var got []string
-		for e := range w.m.Audit().For(c.h.Tenant, c.h.WantsType, before, math.MaxUint64) {
+		for e := range w.m.AuditLog().EventsMatching(c.h.Tenant, c.h.SubscribesToType, before, math.MaxUint64) {
 			got = append(got, e.Type)
 		}
 		if strings.Join(got, " ") != c.want {
@@ -45,20 +45,20 @@ func TestWebhooksAfterARestore(t *testing.T) {
 	w := newWorld(t)
 	w.must(accounts.AddWebhook{Webhook: accounts.Webhook{ID: "old", URL: "https://hooks.example/old"}})
 	backup := w.m
-	w.must(accounts.DropWebhook{ID: "old"})
+	w.must(accounts.RemoveWebhook{ID: "old"})
 	w.must(accounts.AddTenant{ID: "later", Name: "later"})
 	w.must(accounts.AddWebhook{Webhook: accounts.Webhook{ID: "new", URL: "https://hooks.example/new"}})
 	w.must(accounts.AddWebhook{Webhook: accounts.Webhook{ID: "stray", URL: "https://hooks.example/", Tenant: "later"}})
-	head, _ := backup.Audit().Head()
+	head, _ := backup.AuditLog().Head()
 
 	next := succeed(t, backup, w.m, w.m)
-	if all := next.Accounts().Webhooks(); len(all) != 1 || all[0].ID != "new" || !all[0].Restored || all[0].After != head || all[0].Disabled != "" {
+	if all := next.Accounts().Webhooks(); len(all) != 1 || all[0].ID != "new" || !all[0].RestoreNoticePending || all[0].After != head || all[0].DisabledReason != "" {
 		t.Errorf("the cluster's own: %+v", all)
 	}
 	staging := newWorld(t).m.tables().fork()
 	staging.ownSettings.ClusterID = "staging"
-	next = succeed(t, backup, Machine{t: staging}, Machine{t: staging})
-	if all := next.Accounts().Webhooks(); len(all) != 1 || all[0].ID != "old" || all[0].Disabled == "" {
+	next = succeed(t, backup, State{t: staging}, State{t: staging})
+	if all := next.Accounts().Webhooks(); len(all) != 1 || all[0].ID != "old" || all[0].DisabledReason == "" {
 		t.Errorf("another cluster's speak to its customers: %+v", all)
 	}
 }

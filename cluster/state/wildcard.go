@@ -15,19 +15,19 @@ func (d *Domain) NeedsWildcard() bool { return d.poolWildcard && d.wildcardSlot(
 // WildcardRecord returns the CNAME record *._domainkey, through which a mail vendor finds its key
 // under a selector of its own choice. It does so even if the pool does not ask for the record. The
 // result is false if the domain is delegated or has only two slots.
-func (d *Domain) WildcardRecord() (Record, bool) {
+func (d *Domain) WildcardRecord() (CustomerRecord, bool) {
 	slot := d.wildcardSlot()
 	if slot < 0 {
-		return Record{}, false
+		return CustomerRecord{}, false
 	}
 	owner, err := d.Name.Child("*", labelKeys)
 	if err != nil { // Not reached: AddDomain checks that the longer selectors fit.
-		return Record{}, false
+		return CustomerRecord{}, false
 	}
 	target := d.Targets.Keys[slot].Name
-	return Record{
+	return CustomerRecord{
 		Owner: owner, Type: "CNAME", Value: target.String(), TTL: CustomerTTL,
-		Purpose: PurposeWildcard, Target: target, Seen: d.minSeenCount(),
+		Purpose: PurposeWildcard, Target: target, ObservedIndex: d.minSeenCount(),
 	}, true
 }
 
@@ -35,11 +35,11 @@ func (d *Domain) WildcardRecord() (Record, bool) {
 // The target is the third slot, which leaves two for authd's own keys. With two algorithms it is
 // the third RSA slot, because mail vendors use RSA.
 func (d *Domain) wildcardSlot() int {
-	if d.Mode != zone.CNAME || len(d.Targets.Keys) == 0 || d.Slots() != platform.UsualSlots {
+	if d.Mode != zone.ModeCNAME || len(d.Targets.Keys) == 0 || d.SlotCount() != platform.DefaultSlotCount {
 		return -1
 	}
 	algorithm := max(0, slices.Index(d.Algorithms, keys.RSA2048))
-	return (algorithm+1)*platform.UsualSlots - 1
+	return (algorithm+1)*platform.DefaultSlotCount - 1
 }
 
 // poolNeedsWildcard reports whether the pool with the given ID asks customers for *._domainkey.

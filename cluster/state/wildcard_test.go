@@ -15,7 +15,7 @@ import (
 func wildcardTarget(d *Domain) string {
 	for _, r := range d.CustomerRecords() {
 		if strings.HasPrefix(r.Owner.Host(), "*._domainkey.") {
-			return r.Target.Label()
+			return r.Target.FirstLabel()
 		}
 	}
 	return ""
@@ -30,16 +30,16 @@ func TestWildcardTarget(t *testing.T) {
 		selectors []string
 		want      string
 	}{
-		{"default", func(*platform.PoolSpec) {}, zone.CNAME, nil, ""},
-		{"vendor", func(s *platform.PoolSpec) { s.VendorWildcard = true }, zone.CNAME, nil, "k3"},
-		{"asked", ask, zone.CNAME, nil, "k3"},
-		{"three chosen selectors", ask, zone.CNAME, []string{"a", "b", "c"}, "k3"},
-		{"two chosen selectors", ask, zone.CNAME, []string{"a", "b"}, ""},
-		{"delegated", ask, zone.Delegated, nil, ""},
+		{"default", func(*platform.PoolSpec) {}, zone.ModeCNAME, nil, ""},
+		{"vendor", func(s *platform.PoolSpec) { s.VendorWildcard = true }, zone.ModeCNAME, nil, "k3"},
+		{"asked", ask, zone.ModeCNAME, nil, "k3"},
+		{"three chosen selectors", ask, zone.ModeCNAME, []string{"a", "b", "c"}, "k3"},
+		{"two chosen selectors", ask, zone.ModeCNAME, []string{"a", "b"}, ""},
+		{"delegated", ask, zone.ModeDelegated, nil, ""},
 		{"two algorithms", func(s *platform.PoolSpec) {
 			s.Wildcard = true
 			s.Policy.Algorithms = []keys.Algorithm{keys.RSA2048, keys.Ed25519}
-		}, zone.CNAME, nil, "k3"},
+		}, zone.ModeCNAME, nil, "k3"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -68,9 +68,9 @@ func TestWildcardFollowsPool(t *testing.T) {
 	pool := spec()
 	pool.Wildcard = true
 	w.must(platform.PutPool{ID: "wild", Spec: pool})
-	c := domainOf(tok(1), "customer.test", zone.CNAME, "acme")
+	c := domainOf(tok(1), "customer.test", zone.ModeCNAME, "acme")
 	w.must(c)
-	w.must(w.seen(c.ID, Found, Found, Found, Found, Found))
+	w.must(w.seen(c.ID, StatusFound, StatusFound, StatusFound, StatusFound, StatusFound))
 	named := w.domain(c.ID).CustomerRecords()
 
 	check := func(step string, want ...RecordStatus) {
@@ -79,23 +79,23 @@ func TestWildcardFollowsPool(t *testing.T) {
 		records := d.CustomerRecords()
 		var got []RecordStatus
 		for _, r := range records {
-			got = append(got, d.Status(r).Status)
+			got = append(got, d.Observation(r).Status)
 		}
 		if !slices.Equal(got, want) || !slices.Equal(records[:len(named)], named) {
-			t.Errorf("%s: records %v have the statuses %v, want %v", step, Owners(records), got, want)
+			t.Errorf("%s: records %v have the statuses %v, want %v", step, OwnerNames(records), got, want)
 		}
-		if d.State != Verified || !d.sound() {
+		if d.State != DomainVerified || !d.sound() {
 			t.Errorf("%s: state = %s, sound() = %t, want verified, true", step, d.State, d.sound())
 		}
 	}
 	w.must(PatchDomain{ID: c.ID, Pool: new("wild")})
-	check("moved in", Found, Found, Found, Found, Found, Unknown)
-	w.must(w.seen(c.ID, Found, Found, Found, Found, Found, Missing))
-	check("checked", Found, Found, Found, Found, Found, Missing)
+	check("moved in", StatusFound, StatusFound, StatusFound, StatusFound, StatusFound, StatusUnknown)
+	w.must(w.seen(c.ID, StatusFound, StatusFound, StatusFound, StatusFound, StatusFound, StatusMissing))
+	check("checked", StatusFound, StatusFound, StatusFound, StatusFound, StatusFound, StatusMissing)
 	w.must(PatchDomain{ID: c.ID, Pool: &c.Pool})
-	check("moved out", Found, Found, Found, Found, Found)
-	w.must(w.seen(c.ID, Found, Found, Found, Missing, Found))
-	check("checked again", Found, Found, Found, Missing, Found)
+	check("moved out", StatusFound, StatusFound, StatusFound, StatusFound, StatusFound)
+	w.must(w.seen(c.ID, StatusFound, StatusFound, StatusFound, StatusMissing, StatusFound))
+	check("checked again", StatusFound, StatusFound, StatusFound, StatusMissing, StatusFound)
 	w.must(platform.PutPool{ID: c.Pool, Spec: pool})
-	check("pool changed", Found, Found, Found, Missing, Found, Unknown)
+	check("pool changed", StatusFound, StatusFound, StatusFound, StatusMissing, StatusFound, StatusUnknown)
 }

@@ -22,7 +22,7 @@ const start = 1767225600
 // world is a machine under test with the clock of its proposer.
 type world struct {
 	t     testing.TB
-	m     Machine
+	m     State
 	at    int64
 	index uint64
 	who   Entry // actor and reason of the next commands
@@ -53,22 +53,22 @@ func (w *world) confirm(id ID) {
 	w.t.Helper()
 	ring := w.domain(id).Ring()
 	for _, k := range ring.Keys {
-		if ring.Unconfirmed(k) {
-			w.must(StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: k.Algorithm, Key: k.ID}})
+		if ring.NeedsConfirmation(k) {
+			w.must(StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: k.Algorithm, KeyID: k.ID}})
 		}
 	}
 }
 
 // seen says that a DNS check found all records of a domain, or those that are given. All nodes answer its first keys by then.
-func (w *world) seen(id ID, records ...RecordStatus) NoteDNSCheck {
+func (w *world) seen(id ID, records ...RecordStatus) RecordDNSCheck {
 	w.t.Helper()
-	if w.domain(id).State == Pending {
+	if w.domain(id).State == DomainPending {
 		w.confirm(id)
 	}
 	d := w.domain(id)
-	c := NoteDNSCheck{ID: id, Records: make([]SeenRecord, d.SeenCount()), Reach: reachOf(d, d.Registrable)}
+	c := RecordDNSCheck{ID: id, Records: make([]ObservedRecord, d.ObservedCount()), ScopeLabels: reachOf(d, d.RegisteredDomain)}
 	for i := range c.Records {
-		c.Records[i] = SeenRecord{Status: Found, Proves: i < max(1, len(d.Targets.Keys))}
+		c.Records[i] = ObservedRecord{Status: StatusFound, ProvesOwnership: i < max(1, len(d.Targets.Keys))}
 		if len(records) > 0 {
 			c.Records[i].Status = records[min(i, len(records)-1)]
 		}
@@ -84,9 +84,9 @@ func (w *world) prove(id ID) Result {
 
 func founding() []Command {
 	return []Command{
-		SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme", VerificationOff: true}},
-		platform.PutPlatform{Apex: name("p-dns.test"), Contact: name("hostmaster.p-dns.test")},
-		platform.PutPlatform{Apex: name("p-dns.example"), Contact: name("hostmaster.p-dns.test")},
+		SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme", VerificationDisabled: true}},
+		platform.PutZone{Apex: name("p-dns.test"), Contact: name("hostmaster.p-dns.test")},
+		platform.PutZone{Apex: name("p-dns.example"), Contact: name("hostmaster.p-dns.test")},
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53"), netip.MustParseAddr("2001:db8::53")}},
 		platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.53")}},
 		platform.PutPool{ID: "default", Spec: spec()},
@@ -98,9 +98,9 @@ func founding() []Command {
 func spec() platform.PoolSpec {
 	return platform.PoolSpec{
 		SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all",
-		MX:     []zone.MX{{Preference: 10, Host: name("mx1.p-dns.test")}},
-		ClickA: []netip.Addr{netip.MustParseAddr("192.0.2.80")},
-		Policy: keys.DefaultPolicy(),
+		MX:                []zone.MX{{Preference: 10, Host: name("mx1.p-dns.test")}},
+		TrackingAddresses: []netip.Addr{netip.MustParseAddr("192.0.2.80")},
+		Policy:            keys.DefaultPolicy(),
 	}
 }
 
@@ -129,9 +129,9 @@ func material(id uint32, selector, seed string) keys.Material {
 
 // domainOf is a domain with an active key and a standby.
 func domainOf(id ID, domain string, mode zone.Mode, tenant string) AddDomain {
-	c := AddDomain{ID: id, Name: name(domain), Mode: mode, Tenant: tenant, Pool: "default", Registrable: registrable(name(domain))}
+	c := AddDomain{ID: id, Name: name(domain), Mode: mode, Tenant: tenant, Pool: "default", RegisteredDomain: registrable(name(domain))}
 	active, standby := "2601-aaaaaa", "2601-bbbbbb"
-	if mode == zone.CNAME {
+	if mode == zone.ModeCNAME {
 		active, standby = "", ""
 	}
 	c.Active = []keys.Material{material(1, active, "AAAA"+id.String())}
@@ -141,7 +141,7 @@ func domainOf(id ID, domain string, mode zone.Mode, tenant string) AddDomain {
 
 // registrable takes the last two labels, which is true of the tests' names.
 func registrable(n zone.Name) zone.Name {
-	for n.Labels() > 2 {
+	for n.NumLabels() > 2 {
 		n = n.Parent()
 	}
 	return n
@@ -169,15 +169,15 @@ func (w *world) do(c Command) Result {
 	if !bytes.Equal(before, snapshot(w.t, w.m)) {
 		w.t.Fatalf("applying %T changed the machine it was applied to", c)
 	}
-	if results[0].Refusal != nil {
+	if results[0].Rejection != nil {
 		if results[0].Changed {
-			w.t.Fatalf("%T was refused (%s), and says that it changed something", c, results[0].Refusal.Message)
+			w.t.Fatalf("%T was refused (%s), and says that it changed something", c, results[0].Rejection.Message)
 		}
 		if after := snapshot(w.t, withIndex(next, w.m)); !bytes.Equal(before, after) {
-			w.t.Fatalf("%T was refused (%s) and left a trace", c, results[0].Refusal.Message)
+			w.t.Fatalf("%T was refused (%s) and left a trace", c, results[0].Rejection.Message)
 		}
 		if len(delta.domains)+len(delta.pools)+len(delta.platforms) != 0 {
-			w.t.Fatalf("%T was refused (%s) and published something", c, results[0].Refusal.Message)
+			w.t.Fatalf("%T was refused (%s) and published something", c, results[0].Rejection.Message)
 		}
 	}
 	w.checkTold(c, results[0], next)
@@ -186,44 +186,44 @@ func (w *world) do(c Command) Result {
 }
 
 // checkTold: what changes something tells it, unless its entry in the table says that it is quiet.
-func (w *world) checkTold(c Command, r Result, next Machine) {
+func (w *world) checkTold(c Command, r Result, next State) {
 	w.t.Helper()
-	before, _ := w.m.Audit().Head()
-	now, _ := next.Audit().Head()
+	before, _ := w.m.AuditLog().Head()
+	now, _ := next.AuditLog().Head()
 	quiet, told := commands[c.Code()].quiet, now-before
-	if r.First != 0 {
+	if r.OriginalIndex != 0 {
 		r.Changed = false // it was told when it was done
 	}
-	_, advances := c.(AdvanceRotation) // domains that it skips have nothing to tell
-	_, reports := c.(NoteVendor)       // nor has another key at a vendor
-	_, counts := c.(CountReport)       // nor have most reports
-	_, settles := c.(nodes.SettleNode) // nor has a removed node's name, which no other node gets
+	_, advances := c.(AdvanceRotation)      // domains that it skips have nothing to tell
+	_, reports := c.(RecordVendorStatus)    // nor has another key at a vendor
+	_, counts := c.(RecordDMARCReport)      // nor have most reports
+	_, settles := c.(nodes.CloseInvitation) // nor has a removed node's name, which no other node gets
 	if told > 0 && (quiet || !r.Changed) || r.Changed && told == 0 && !quiet && !advances && !reports && !counts && !settles {
 		w.t.Errorf("%T: changed %t, and told %d events", c, r.Changed, told)
 	}
 }
 
 // withIndex gives m the index and time of another machine.
-func withIndex(m, other Machine) Machine {
+func withIndex(m, other State) State {
 	t := *m.tables()
 	t.index, t.time = other.Index(), other.Time()
-	return Machine{t: &t}
+	return State{t: &t}
 }
 
 // must applies a command that is not refused.
 func (w *world) must(c Command) Result {
 	w.t.Helper()
 	r := w.do(c)
-	if r.Refusal != nil {
-		w.t.Fatalf("%T refused: %s: %s", c, r.Refusal.Field, r.Refusal.Message)
+	if r.Rejection != nil {
+		w.t.Fatalf("%T refused: %s: %s", c, r.Rejection.Field, r.Rejection.Message)
 	}
 	return r
 }
 
 // refuse applies a command that is refused in a given way.
-func (w *world) refuse(c Command, kind apply.Kind, field string, words ...string) *apply.Refusal {
+func (w *world) refuse(c Command, kind apply.RejectionKind, field string, words ...string) *apply.Rejection {
 	w.t.Helper()
-	r := w.do(c).Refusal
+	r := w.do(c).Rejection
 	if r == nil {
 		w.t.Fatalf("%T was not refused", c)
 	}
@@ -257,7 +257,7 @@ type failer interface {
 	Fatalf(string, ...any)
 }
 
-func snapshot(t failer, m Machine) []byte {
+func snapshot(t failer, m State) []byte {
 	t.Helper()
 	var b bytes.Buffer
 	if err := m.WriteSnapshot(&b); err != nil {
@@ -269,7 +269,7 @@ func snapshot(t failer, m Machine) []byte {
 // served finds an RRset among those of a domain.
 func (w *world) served(id ID, owner string, typ zone.Type) (zone.RRset, bool) {
 	w.t.Helper()
-	for _, s := range w.m.Served(w.domain(id)) {
+	for _, s := range w.m.ServedRRsets(w.domain(id)) {
 		if s.Owner == name(owner) && s.Type == typ {
 			return s, true
 		}
@@ -291,11 +291,11 @@ const day = 24 * 3600
 
 // text shows a refusal in a failure.
 func (r Result) text() string {
-	if r.Refusal == nil {
+	if r.Rejection == nil {
 		return fmt.Sprintf("done, changed %v", r.Changed)
 	}
-	return r.Refusal.Message
+	return r.Rejection.Message
 }
 
 // Due lists at most limit tasks from the earliest on, and the rest of the last domain's.
-func (m Machine) Due(limit int, at int64) []Task { return m.DueAfter(Task{}, limit, at) }
+func (m State) Due(limit int, at int64) []DueTask { return m.DueTasksAfter(DueTask{}, limit, at) }

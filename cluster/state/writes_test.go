@@ -26,7 +26,7 @@ func BenchmarkReplica(b *testing.B) {
 		return data
 	}
 	add := func(n int) Command {
-		c := domainOf(tok(uint64(n)+1), fmt.Sprintf("send.customer%d.example", n), zone.Delegated, "acme")
+		c := domainOf(tok(uint64(n)+1), fmt.Sprintf("send.customer%d.example", n), zone.ModeDelegated, "acme")
 		c.Active = []keys.Material{material(1, fmt.Sprintf("2611-%06d", n), fmt.Sprint("active", n))}
 		c.Standby = []keys.Material{material(2, fmt.Sprintf("2612-%06d", n), fmt.Sprint("standby", n))}
 		return c
@@ -40,7 +40,7 @@ func BenchmarkReplica(b *testing.B) {
 			name(fmt.Sprintf("note.send.customer%d.example", n)), 300, strings.Repeat("k", 400)+fmt.Sprint(n))}}
 	}
 	confirm := func(n int) Command {
-		return StepKey{Domain: tok(uint64(n%domains) + 1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, Key: 2}}
+		return StepKey{Domain: tok(uint64(n%domains) + 1), Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}}
 	}
 	for _, c := range []struct {
 		name string
@@ -48,7 +48,7 @@ func BenchmarkReplica(b *testing.B) {
 		from int
 	}{{"record", record, 0}, {"add", add, domains}, {"confirm", confirm, 0}} {
 		b.Run(c.name, func(b *testing.B) {
-			m, tree := w.m, zone.NewTree()
+			m, tree := w.m, zone.NewIndex()
 			e := tree.Edit()
 			m.PublishAll(e)
 			e.Commit()
@@ -69,14 +69,14 @@ func BenchmarkReplica(b *testing.B) {
 }
 
 // replica applies one entry of a log as a node does.
-func replica(b *testing.B, m *Machine, tree *zone.Tree, data []byte) {
+func replica(b *testing.B, m *State, tree *zone.Index, data []byte) {
 	entries, err := DecodeBatch(data)
 	if err != nil {
 		b.Fatal(err)
 	}
 	next, results, delta := m.Apply(m.Index()+1, entries)
 	for _, r := range results {
-		if r.Refusal != nil || !r.Changed {
+		if r.Rejection != nil || !r.Changed {
 			b.Fatalf("%+v", r)
 		}
 	}

@@ -59,18 +59,20 @@ func Run(ctx context.Context, o Options) error {
 	}
 	if a.documents != nil {
 		following.Go(func() {
-			a.nodes.Follow(ctx, "", a.logger, a.documents.update, func(context.Context) error { return nil })
+			a.nodes.FollowChanges(ctx, "", a.logger, a.documents.update, func(context.Context) error { return nil })
 		})
 	}
 	for _, f := range a.files {
-		following.Go(func() { f.nodes.Follow(ctx, f.state.Next, a.logger.With("directory", f.Dir), f.takeGathered, f.alone) })
+		following.Go(func() {
+			f.nodes.FollowChanges(ctx, f.state.Cursor, a.logger.With("directory", f.Dir), f.takeGathered, f.alone)
+		})
 	}
 	return a.serve(ctx, c)
 }
 
 // agent is everything that runs.
 type agent struct {
-	nodes     *keyclient.Nodes
+	nodes     *keyclient.FailoverClient
 	documents *documents // nil: the mail server only reads files
 	endpoint  *endpoint
 	files     []*files
@@ -83,13 +85,13 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 		return nil, err
 	}
 	a := &agent{logger: logger}
-	if a.nodes, err = keyclient.NewNodes(client, logger); err != nil {
+	if a.nodes, err = keyclient.NewFailoverClient(client, logger); err != nil {
 		return nil, err
 	}
 	for _, o := range c.Outputs {
 		named := client
-		named.Signer = o.Name
-		nodes, err := keyclient.NewNodes(named, logger)
+		named.SignerName = o.Name
+		nodes, err := keyclient.NewFailoverClient(named, logger)
 		if err != nil {
 			return nil, err
 		}
@@ -116,7 +118,7 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 	if a.documents, err = newDocuments(a.nodes, cache, time.Duration(c.Hold), logger); err != nil {
 		return nil, err
 	}
-	if c.Ahead && len(a.files) == 0 { // files have all keys anyway
+	if c.Prefetch && len(a.files) == 0 { // files have all keys anyway
 		if a.documents.ahead, err = c.openAhead(client, logger); err != nil {
 			return nil, err
 		}
@@ -138,11 +140,11 @@ func (c *config) openAhead(client api.Config, logger *slog.Logger) (*ahead, erro
 	if err != nil {
 		return nil, fmt.Errorf("ahead: the machine has no name: %w", err)
 	}
-	if !keyclient.IsFileName(host) {
+	if !keyclient.IsSafeFileName(host) {
 		return nil, fmt.Errorf("ahead: authd cannot use the machine's name %q: want letters, digits, dots, hyphens and underscores, or write ahead = false", host)
 	}
-	client.Signer = host + aheadName
-	nodes, err := keyclient.NewNodes(client, logger)
+	client.SignerName = host + aheadName
+	nodes, err := keyclient.NewFailoverClient(client, logger)
 	if err != nil {
 		return nil, err
 	}

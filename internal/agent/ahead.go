@@ -26,7 +26,7 @@ import (
 // signs with none of them. If the mail server asks for a key, the agent asks the nodes as usual. It gives a key from here
 // only if none of them answers.
 type ahead struct {
-	nodes  *keyclient.Nodes // with the name
+	nodes  *keyclient.FailoverClient // with the name
 	cache  *cache
 	logger *slog.Logger
 	now    func() time.Time
@@ -38,7 +38,7 @@ type ahead struct {
 	// refused are names of suspended tenants. No key of a name above signs for them.
 	refused map[query]bool
 	// places are for the names in all and due.
-	places *fairqueue.Room
+	places *fairqueue.Semaphore
 	// listed has the names of the list so far; nil: there has been no list since the agent started.
 	listed map[query]bool
 	whole  bool            // the list is complete
@@ -55,9 +55,9 @@ const (
 	aheadBatch = 100
 )
 
-func newAhead(n *keyclient.Nodes, c *cache, logger *slog.Logger) (*ahead, error) {
+func newAhead(n *keyclient.FailoverClient, c *cache, logger *slog.Logger) (*ahead, error) {
 	a := &ahead{
-		nodes: n, cache: c, logger: logger, now: time.Now, all: map[query]*document{}, due: map[query]string{}, refused: map[query]bool{}, places: fairqueue.NewRoom(maxDocuments),
+		nodes: n, cache: c, logger: logger, now: time.Now, all: map[query]*document{}, due: map[query]string{}, refused: map[query]bool{}, places: fairqueue.NewSemaphore(maxDocuments),
 		unused: map[string]bool{}, news: make(chan struct{}, 1),
 	}
 	kept, err := c.load()
@@ -74,7 +74,7 @@ func (a *ahead) update(part api.SigningChanges) {
 	if part.First {
 		a.listed, a.whole = map[query]bool{}, false
 		clear(a.refused)
-		a.places = fairqueue.NewRoom(maxDocuments)
+		a.places = fairqueue.NewSemaphore(maxDocuments)
 	}
 	for _, item := range part.Items {
 		q := query{item.Tenant, item.From}
@@ -85,19 +85,19 @@ func (a *ahead) update(part api.SigningChanges) {
 		have := a.all[q]
 		_, waited := a.due[q]
 		delete(a.due, q)
-		of, there := cmp.Or(item.Registered, item.From), have != nil || waited
+		of, there := cmp.Or(item.RegisteredDomain, item.From), have != nil || waited
 		if there && !a.whole { // the list counts all names anew
-			a.places.Has(of, 1)
+			a.places.ForceAcquire(of, 1)
 		}
 		switch {
 		case len(item.Selectors) == 0:
 			if there {
-				a.places.Give(of, 1)
+				a.places.Release(of, 1)
 			}
-			if a.forget(q); item.NoKey == api.NoKeyRefuse {
+			if a.forget(q); item.NoKey == api.NoKeyReject {
 				a.refused[q] = true
 			}
-		case !there && !a.places.Take(of, 1):
+		case !there && !a.places.TryAcquire(of, 1):
 		case have == nil || have.keys != keyclient.FeedFingerprint(item):
 			a.due[q] = keyclient.FeedFingerprint(item)
 		}
@@ -199,7 +199,7 @@ func (a *ahead) fetch(ctx context.Context) bool {
 				return nil
 			}
 			at := a.now()
-			signing, err := a.nodes.Signing(ctx, q.Tenant, q.From)
+			signing, err := a.nodes.SigningKeys(ctx, q.Tenant, q.From)
 			if err != nil {
 				failed.Store(!api.HasStatus(err, http.StatusNotFound))
 			} else if keyclient.KeysFingerprint(signing) == want {
@@ -221,7 +221,7 @@ func (a *ahead) fetch(ctx context.Context) bool {
 }
 
 // keep keeps a document, unless its keys have changed meanwhile.
-func (a *ahead) keep(q query, s api.Signing, at time.Time) {
+func (a *ahead) keep(q query, s api.SigningDocument, at time.Time) {
 	d, err := newDocument(q, s, at)
 	if err != nil {
 		a.logger.Warn("not keeping keys ahead", "from", q.From, "error", err)
@@ -248,11 +248,11 @@ func (a *ahead) reportUnused(ctx context.Context) bool {
 	if len(domains) == 0 {
 		return true
 	}
-	var in api.KeysInUse
+	var in api.KeyUsageReport
 	for _, domain := range domains[:min(len(domains), keyclient.MaxReportItems)] {
-		in.Items = append(in.Items, api.DomainInUse{Domain: domain, Selectors: []string{}})
+		in.Items = append(in.Items, api.DomainKeyUsage{Domain: domain, Selectors: []string{}})
 	}
-	if err := a.nodes.Report(ctx, in); err != nil {
+	if err := a.nodes.ReportKeyUsage(ctx, in); err != nil {
 		return false
 	}
 	a.mu.Lock()

@@ -12,7 +12,7 @@ import (
 )
 
 // aheadOf is an agent that has heard a list and fetched its keys. Nobody has asked it for any.
-func aheadOf(t *testing.T, c *cluster, k *cache, items ...api.SignedFrom) *started {
+func aheadOf(t *testing.T, c *cluster, k *cache, items ...api.FromDomainKeys) *started {
 	t.Helper()
 	s := start(t, c, k)
 	var err error
@@ -30,15 +30,15 @@ func aheadOf(t *testing.T, c *cluster, k *cache, items ...api.SignedFrom) *start
 	return s
 }
 
-func named(from, selector string) api.SignedFrom {
-	return api.SignedFrom{From: from, Domain: from, Selectors: []api.SigningSelector{{Selector: selector, Domain: from, Algorithm: "rsa", Sum: api.KeySum("")}}}
+func named(from, selector string) api.FromDomainKeys {
+	return api.FromDomainKeys{From: from, Domain: from, Selectors: []api.SigningSelector{{Selector: selector, Domain: from, Algorithm: "rsa", Checksum: api.KeyChecksum("")}}}
 }
 
 func TestAFirstMailIsSignedWhileNodesAreAway(t *testing.T) {
 	c := newCluster()
 	c.sign(acme, "one")
 	c.sign("zeta.example", "two")
-	s := aheadOf(t, c, nil, named(acme, "one"), named("zeta.example", "two"), api.SignedFrom{From: "suspended." + acme, NoKey: api.NoKeyRefuse})
+	s := aheadOf(t, c, nil, named(acme, "one"), named("zeta.example", "two"), api.FromDomainKeys{From: "suspended." + acme, NoKey: api.NoKeyReject})
 	s.cluster.setDown(true, "one", "two")
 	for from, want := range map[string]string{acme: "one", "news." + acme: "one", "zeta.example": "two"} {
 		if got := s.selector(t, from); got != want {
@@ -68,7 +68,7 @@ func TestKeysAheadFollowChanges(t *testing.T) {
 	c.sign("zeta.example", "two")
 	s := aheadOf(t, c, nil, named(acme, "one"), named("zeta.example", "two"))
 	c.sign(acme, "next")
-	s.hear(t, part("1", 2, named(acme, "next"), api.SignedFrom{From: "zeta.example"}))
+	s.hear(t, part("1", 2, named(acme, "next"), api.FromDomainKeys{From: "zeta.example"}))
 	if !s.documents.ahead.fetch(t.Context()) {
 		t.Fatal("the next key did not come")
 	}
@@ -89,10 +89,10 @@ func TestAKeyAheadIsReplacedAtItsOwnSelector(t *testing.T) {
 	c.mu.Lock()
 	next := c.signing[acme].Selectors[0]
 	next.Key, next.PublicKey = "the next key", "next"
-	c.signing[acme] = api.Signing{Selectors: []api.SigningKey{next}, Selector: "one", Key: next.Key, Domain: acme, HoldSeconds: 86400}
+	c.signing[acme] = api.SigningDocument{Selectors: []api.SigningKey{next}, Selector: "one", Key: next.Key, Domain: acme, CacheSeconds: 86400}
 	c.mu.Unlock()
 	item := named(acme, "one")
-	item.Selectors[0].Sum = api.KeySum("next")
+	item.Selectors[0].Checksum = api.KeyChecksum("next")
 	s.hear(t, part("1", 2, item))
 	if !s.documents.ahead.fetch(t.Context()) {
 		t.Fatal("the next key did not come")
@@ -117,10 +117,10 @@ func TestANewAgentHasTheKeysAhead(t *testing.T) {
 // Somebody proved thousands of names below one domain, in many accounts. There is room for the keys of customers all the same.
 func TestNamesOfOneDomainLeaveRoomAhead(t *testing.T) {
 	s := aheadOf(t, newCluster(), nil)
-	var items []api.SignedFrom
+	var items []api.FromDomainKeys
 	for i := range maxDocuments {
 		item := named(fmt.Sprintf("a%d.free.example", i), "one")
-		item.Registered = "free.example"
+		item.RegisteredDomain = "free.example"
 		items = append(items, item)
 	}
 	a := s.documents.ahead

@@ -34,10 +34,10 @@ const (
 type cached struct {
 	Tenant      string          `json:"tenant,omitempty"`
 	From        string          `json:"from"`
-	At          time.Time       `json:"at"`
+	FetchedAt   time.Time       `json:"at"`
 	HoldSeconds int64           `json:"hold_seconds"`
 	Domain      string          `json:"domain"`
-	Names       string          `json:"names"`
+	Fingerprint string          `json:"names"`
 	Followed    bool            `json:"followed,omitempty"`
 	Keyless     bool            `json:"keyless,omitempty"`
 	Body        json.RawMessage `json:"body"`
@@ -86,14 +86,14 @@ func (c *cache) load() (all []*document, err error) {
 			}
 			continue
 		}
-		if o.Followed && news.After(o.At) {
-			o.At = news
+		if o.Followed && news.After(o.FetchedAt) {
+			o.FetchedAt = news
 		}
 		d := &document{
-			query: query{o.Tenant, o.From}, body: o.Body, at: o.At, signs: true, keyless: o.Keyless, domain: o.Domain, keys: o.Names, dkimKeys: keysOnce(o.Body),
+			query: query{o.Tenant, o.From}, body: o.Body, at: o.FetchedAt, signs: true, keyless: o.Keyless, domain: o.Domain, keys: o.Fingerprint, dkimKeys: keysOnce(o.Body),
 			hold: time.Duration(o.HoldSeconds) * time.Second,
 		}
-		d.asked.Store(o.At.Unix())
+		d.asked.Store(o.FetchedAt.Unix())
 		all = append(all, d)
 	}
 	if useless > 0 {
@@ -107,7 +107,7 @@ func (c *cache) put(d *document) {
 		return
 	}
 	c.write(c.name(d.query), cached{
-		Tenant: d.Tenant, From: d.From, At: d.at, HoldSeconds: int64(d.hold / time.Second), Domain: d.domain, Names: d.keys, Followed: d.followed, Keyless: d.keyless, Body: d.body,
+		Tenant: d.Tenant, From: d.From, FetchedAt: d.at, HoldSeconds: int64(d.hold / time.Second), Domain: d.domain, Fingerprint: d.keys, Followed: d.followed, Keyless: d.keyless, Body: d.body,
 	})
 }
 
@@ -135,7 +135,7 @@ func (c *cache) name(q query) string {
 func (c *cache) write(name string, v any) {
 	text, err := json.Marshal(v)
 	if err == nil {
-		err = c.disk.Replace(name, c.sealer.Seal(name, text))
+		err = c.disk.WriteFile(name, c.sealer.Seal(name, text))
 	}
 	c.noteWrite(err)
 }

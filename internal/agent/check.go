@@ -29,11 +29,11 @@ func Check(ctx context.Context, o Options, to io.Writer) ([]keyclient.Problem, e
 	for _, out := range c.Outputs {
 		for _, err := range append(out.troubles(), out.try()) {
 			if err != nil {
-				all = append(all, keyclient.Problem{About: "output " + out.Dir, Err: err})
+				all = append(all, keyclient.Problem{Subject: "output " + out.Dir, Err: err})
 			}
 		}
 	}
-	domains, troubles, err := keyclient.Probe(ctx, client, o.Logger, to)
+	domains, troubles, err := keyclient.ProbeNodes(ctx, client, o.Logger, to)
 	if all = append(all, troubles...); err != nil {
 		return all, err
 	}
@@ -44,18 +44,18 @@ func Check(ctx context.Context, o Options, to io.Writer) ([]keyclient.Problem, e
 	if all = append(all, troubles...); err != nil {
 		return all, err
 	}
-	if len(c.Outputs)+len(c.Milter.Listen) > 0 && keyclient.NeedsSender(domains) {
-		all = append(all, keyclient.Problem{About: "token_file", Err: keyclient.ErrNoSender})
+	if len(c.Outputs)+len(c.Milter.Listen) > 0 && keyclient.RequiresTenant(domains) {
+		all = append(all, keyclient.Problem{Subject: "token_file", Err: keyclient.ErrTokenRequiresTenant})
 	}
 	return all, nil
 }
 
 // show writes which keys sign for which domain, and where the mail server finds them.
-func show(to io.Writer, c *config, domains []api.SignedFrom) error {
+func show(to io.Writer, c *config, domains []api.FromDomainKeys) error {
 	var b strings.Builder
 	for i, d := range domains {
-		if i == keyclient.MaxShown {
-			fmt.Fprintf(&b, "  and %d more\n", len(domains)-keyclient.MaxShown)
+		if i == keyclient.MaxListedDomains {
+			fmt.Fprintf(&b, "  and %d more\n", len(domains)-keyclient.MaxListedDomains)
 			break
 		}
 		names := make([]string, len(d.Selectors))

@@ -24,7 +24,7 @@ type config struct {
 	TokenFile       string            `toml:"token_file"`
 	Listen          []string          `toml:"listen"`
 	ClientTokenFile string            `toml:"client_token_file"`
-	Ahead           bool              `toml:"ahead"`
+	Prefetch        bool              `toml:"ahead"`
 	Hold            tomlfile.Duration `toml:"hold"`
 	Cache           string            `toml:"cache"`
 	CacheKeyFile    string            `toml:"cache_key_file"`
@@ -38,7 +38,7 @@ func loadConfig(path string) (*config, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &config{Ahead: true}
+	c := &config{Prefetch: true}
 	err = tomlfile.Parse(path, text, c)
 	// Parse fills in c even if there are unknown keys. A vendor's section has several, and listing
 	// them would not tell the operator where the section belongs.
@@ -65,7 +65,7 @@ func loadConfig(path string) (*config, error) {
 
 // check refuses what cannot work, by key.
 func (c *config) check() error {
-	if err := keyclient.CheckNodes(c.Nodes); err != nil {
+	if err := keyclient.ValidateNodeAddresses(c.Nodes); err != nil {
 		return err
 	}
 	for _, l := range c.Listen {

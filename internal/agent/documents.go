@@ -57,12 +57,12 @@ type document struct {
 	asked    atomic.Int64 // when it was last given, in Unix seconds
 }
 
-func newDocument(q query, s api.Signing, at time.Time) (*document, error) {
+func newDocument(q query, s api.SigningDocument, at time.Time) (*document, error) {
 	body, err := json.Marshal(s)
 	if err != nil {
 		return nil, fmt.Errorf("encoding the keys for %s: %w", q.From, err)
 	}
-	d := &document{query: q, body: body, at: at, hold: time.Duration(s.HoldSeconds) * time.Second, signs: len(s.Selectors) > 0, keyless: len(s.Selectors) > 0 && s.Selectors[0].Key == "", domain: s.Domain, keys: keyclient.KeysFingerprint(s), dkimKeys: keysOnce(body)}
+	d := &document{query: q, body: body, at: at, hold: time.Duration(s.CacheSeconds) * time.Second, signs: len(s.Selectors) > 0, keyless: len(s.Selectors) > 0 && s.Selectors[0].Key == "", domain: s.Domain, keys: keyclient.KeysFingerprint(s), dkimKeys: keysOnce(body)}
 	d.imported = s.Imported
 	if d.hold <= 0 {
 		d.hold = maxHold
@@ -73,7 +73,7 @@ func newDocument(q query, s api.Signing, at time.Time) (*document, error) {
 
 // documents are those that the mail server asked for. They are asked for again when they may have changed.
 type documents struct {
-	nodes  *keyclient.Nodes
+	nodes  *keyclient.FailoverClient
 	ahead  *ahead // has those that it did not ask for; nil: the configuration does not want them
 	cache  *cache
 	logger *slog.Logger
@@ -90,7 +90,7 @@ type documents struct {
 }
 
 // newDocuments begins with what the cache has.
-func newDocuments(n *keyclient.Nodes, c *cache, hold time.Duration, logger *slog.Logger) (*documents, error) {
+func newDocuments(n *keyclient.FailoverClient, c *cache, hold time.Duration, logger *slog.Logger) (*documents, error) {
 	d := &documents{nodes: n, cache: c, hold: hold, logger: logger, now: time.Now, all: map[query]*document{}, flights: map[query]*flight{}}
 	kept, err := c.load()
 	if err != nil {
@@ -138,7 +138,7 @@ func (d *documents) get(ctx context.Context, q query) (*document, time.Duration,
 	}
 	usable := have != nil && d.usable(have, now, news)
 	waiting := d.fetch(q)
-	if usable && d.nodes.Silent() {
+	if usable && d.nodes.Unreachable() {
 		return have, have.age(now, news), nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, waitTime)
@@ -148,7 +148,7 @@ func (d *documents) get(ctx context.Context, q query) (*document, time.Duration,
 		if waiting.err == nil {
 			return waiting.got, 0, nil
 		}
-		if api.HasStatus(waiting.err, http.StatusNotFound) || !usable && keyclient.IsRefused(waiting.err) {
+		if api.HasStatus(waiting.err, http.StatusNotFound) || !usable && keyclient.IsRejected(waiting.err) {
 			return nil, 0, waiting.err
 		}
 	case <-ctx.Done():
@@ -191,7 +191,7 @@ func (d *documents) fly(q query, f *flight) {
 	defer close(f.done)
 	for {
 		at := d.now()
-		signing, err := d.nodes.Signing(context.Background(), q.Tenant, q.From)
+		signing, err := d.nodes.SigningKeys(context.Background(), q.Tenant, q.From)
 		var got *document
 		if err == nil {
 			got, err = newDocument(q, signing, at)

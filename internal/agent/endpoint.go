@@ -124,12 +124,12 @@ func (e *endpoint) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	// RFC 9111 section 5.1
 	w.Header()["Age"] = []string{strconv.FormatInt(int64(age/time.Second), 10)}
 	if want.versioned {
-		if body, err = json.Marshal(api.NewVersioned(json.RawMessage(body), d.at)); err != nil {
+		if body, err = json.Marshal(api.NewVaultVersioned(json.RawMessage(body), d.at)); err != nil {
 			e.fail(w, err)
 			return
 		}
 	}
-	api.WriteVault(w, body)
+	api.WriteVaultReply(w, body)
 }
 
 // foreign says why a request did not come from a program of this machine that knows the agent. Empty: it did.
@@ -167,7 +167,7 @@ func (e *endpoint) allowed(r *http.Request) bool {
 // selector is the document of one key. It is in the document of its domain while it signs. Before and after, the nodes
 // decide.
 func (e *endpoint) selector(r *http.Request, d *document, selector string) ([]byte, error) {
-	var s api.Signing
+	var s api.SigningDocument
 	if err := json.Unmarshal(d.body, &s); err != nil {
 		return nil, fmt.Errorf("reading the keys for %s: %w", d.From, err)
 	}
@@ -181,7 +181,7 @@ func (e *endpoint) selector(r *http.Request, d *document, selector string) ([]by
 			return json.Marshal(api.KeyDocument{SigningKey: k, Stage: "active"})
 		}
 	}
-	k, err := keyclient.Ask(r.Context(), e.documents.nodes, keyclient.RequestTimeout, func(ctx context.Context, c *api.Client) (api.KeyDocument, error) {
+	k, err := keyclient.CallWithFailover(r.Context(), e.documents.nodes, keyclient.RequestTimeout, func(ctx context.Context, c *api.Client) (api.KeyDocument, error) {
 		return c.SigningKey(ctx, d.From, selector)
 	})
 	if err != nil {
@@ -191,7 +191,7 @@ func (e *endpoint) selector(r *http.Request, d *document, selector string) ([]by
 }
 
 // pemOf is a private key in PEM, PKCS #8. Documents have Ed25519 keys as rspamd reads them.
-func pemOf(k api.SigningKey) (api.PrivateText, error) {
+func pemOf(k api.SigningKey) (api.SecretString, error) {
 	if k.Key == "" {
 		return "", errKeyless
 	}
@@ -206,7 +206,7 @@ func pemOf(k api.SigningKey) (api.PrivateText, error) {
 	if err != nil {
 		return "", fmt.Errorf("encoding the key %s of %s: %w", k.Selector, k.Domain, err)
 	}
-	return api.PrivateText(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})), nil
+	return api.SecretString(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})), nil
 }
 
 // errKeyless is why nobody gets a private key from this agent.
@@ -216,8 +216,8 @@ var errKeyless = errors.New("the token of this agent was made with --keys nodes,
 func (e *endpoint) fail(w http.ResponseWriter, err error) {
 	p, ok := errors.AsType[*api.Problem](err)
 	switch {
-	case ok && keyclient.IsRefused(err):
-		if keyclient.IsDenied(err) { // the token is not valid, so mail waits here as if no node answered
+	case ok && keyclient.IsRejected(err):
+		if keyclient.IsAuthError(err) { // the token is not valid, so mail waits here as if no node answered
 			e.refused.Add(1)
 		}
 		if p.Detail == "" {

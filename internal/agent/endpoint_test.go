@@ -74,7 +74,7 @@ func TestThePoolsHoldCountsToo(t *testing.T) {
 	s := start(t, newCluster(), nil)
 	s.cluster.sign(acme, "one")
 	short := s.cluster.signing[acme]
-	short.HoldSeconds = 3600
+	short.CacheSeconds = 3600
 	s.cluster.signing[acme] = short
 	s.selector(t, acme)
 	s.cluster.setDown(true, "one", "two")
@@ -205,11 +205,11 @@ func member(in any, path string) any {
 func TestAnEd25519KeyOfItsOwnPathIsPEM(t *testing.T) {
 	s := start(t, newCluster(), nil)
 	private := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
-	s.cluster.signing[acme] = api.Signing{Domain: acme, Selectors: []api.SigningKey{{
-		Selector: "ed", Domain: acme, Algorithm: "ed25519", Key: api.PrivateText(base64.StdEncoding.EncodeToString(private.Seed())),
+	s.cluster.signing[acme] = api.SigningDocument{Domain: acme, Selectors: []api.SigningKey{{
+		Selector: "ed", Domain: acme, Algorithm: "ed25519", Key: api.SecretString(base64.StdEncoding.EncodeToString(private.Seed())),
 	}}}
 	body, _ := s.get(t, "/v1/dkim/"+acme+"/ed", http.StatusOK)
-	var v api.KeySecret
+	var v api.VaultKeyReply
 	if err := json.Unmarshal([]byte(body), &v); err != nil {
 		t.Fatal(err)
 	}

@@ -14,9 +14,9 @@ import (
 // Export writes the private keys that sign now into an empty directory, with the tables of OpenDKIM, and says for how many From:
 // domains. authd hears that nobody signs with these copies. Otherwise an emergency would wait for a mail server that is not there.
 func Export(ctx context.Context, c api.Config, dir string) (domains int, err error) {
-	c.Signer = "authd-export"
+	c.SignerName = "authd-export"
 	logger := slog.New(slog.DiscardHandler)
-	n, err := keyclient.NewNodes(c, logger)
+	n, err := keyclient.NewFailoverClient(c, logger)
 	if err != nil {
 		return 0, err
 	}
@@ -25,17 +25,17 @@ func Export(ctx context.Context, c api.Config, dir string) (domains int, err err
 	if err != nil {
 		return 0, err
 	}
-	f.report = func(ctx context.Context, in api.KeysInUse) error {
+	f.report = func(ctx context.Context, in api.KeyUsageReport) error {
 		for i := range in.Items {
 			in.Items[i].Selectors = []string{}
 		}
-		return n.Report(ctx, in)
+		return n.ReportKeyUsage(ctx, in)
 	}
 	if err := f.once(ctx); err != nil {
 		return 0, err
 	}
-	if len(f.state.Owed) > 0 {
-		return 0, fmt.Errorf("the nodes did not give the keys of %d domains: try again", len(f.state.Owed))
+	if len(f.state.Missing) > 0 {
+		return 0, fmt.Errorf("the nodes did not give the keys of %d domains: try again", len(f.state.Missing))
 	}
 	for _, from := range f.state.From {
 		if len(from.Selectors) > 0 {

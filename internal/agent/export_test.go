@@ -14,7 +14,7 @@ import (
 // listed is a cluster that also lists its From: domains.
 type listed struct {
 	*cluster
-	items []api.SignedFrom
+	items []api.FromDomainKeys
 }
 
 func (l listed) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -23,7 +23,7 @@ func (l listed) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	w := httptest.NewRecorder()
 	if r.URL.Query().Get("after") != "" {
-		l.items = []api.SignedFrom{} // nothing new
+		l.items = []api.FromDomainKeys{} // nothing new
 	}
 	err := json.NewEncoder(w).Encode(api.SigningChanges{Items: l.items, Next: "1.a", First: len(l.items) > 0, Complete: true})
 	return w.Result(), err
@@ -33,8 +33,8 @@ func (l listed) RoundTrip(r *http.Request) (*http.Response, error) {
 func TestNobodySignsWithAnExport(t *testing.T) {
 	c := newCluster()
 	c.sign("a.example", "s1")
-	sign := api.SignedFrom{From: "a.example", Domain: "a.example", Selectors: []api.SigningSelector{{Selector: "s1", Domain: "a.example", Algorithm: "rsa", Sum: api.KeySum("")}}}
-	nodes := listed{c, []api.SignedFrom{sign, {From: "b.example", Domain: "b.example", Selectors: []api.SigningSelector{}, NoKey: "delay"}}}
+	sign := api.FromDomainKeys{From: "a.example", Domain: "a.example", Selectors: []api.SigningSelector{{Selector: "s1", Domain: "a.example", Algorithm: "rsa", Checksum: api.KeyChecksum("")}}}
+	nodes := listed{c, []api.FromDomainKeys{sign, {From: "b.example", Domain: "b.example", Selectors: []api.SigningSelector{}, NoKey: "delay"}}}
 	domains, err := Export(t.Context(), api.Config{Nodes: []string{"http://one"}, Transport: nodes}, filepath.Join(t.TempDir(), "opendkim"))
 	if err != nil || domains != 1 {
 		t.Fatalf("the keys of %d domains, %v", domains, err)

@@ -23,15 +23,15 @@ import (
 // cluster plays two nodes that have the same keys. Its names are the hosts of the requests.
 type cluster struct {
 	mu      sync.Mutex
-	signing map[string]api.Signing // by the domain in From:, or tenant/domain
-	down    map[string]bool        // nodes that cannot be reached
-	denies  bool                   // the token is not valid
-	denial  string                 // why not
-	says    map[string]string      // why there are no keys, by the domain in From:
-	asked   map[string]int         // requests, by node
-	used    []api.KeysInUse        // what mail servers said
-	kept    map[string]*keys.Pair  // private keys that stay on the nodes, by selector
-	signed  int                    // signatures with these keys
+	signing map[string]api.SigningDocument // by the domain in From:, or tenant/domain
+	down    map[string]bool                // nodes that cannot be reached
+	denies  bool                           // the token is not valid
+	denial  string                         // why not
+	says    map[string]string              // why there are no keys, by the domain in From:
+	asked   map[string]int                 // requests, by node
+	used    []api.KeyUsageReport           // what mail servers said
+	kept    map[string]*keys.Pair          // private keys that stay on the nodes, by selector
+	signed  int                            // signatures with these keys
 	// aligns has the replies of /v1/alignment. All other senders are foreign.
 	aligns map[tenantMail]api.AlignmentResult
 	// meanwhile is called once, while a node answers.
@@ -41,7 +41,7 @@ type cluster struct {
 var errDown = errors.New("connection refused")
 
 func newCluster() *cluster {
-	return &cluster{signing: map[string]api.Signing{}, down: map[string]bool{}, denial: "permission denied", says: map[string]string{}, asked: map[string]int{}}
+	return &cluster{signing: map[string]api.SigningDocument{}, down: map[string]bool{}, denial: "permission denied", says: map[string]string{}, asked: map[string]int{}}
 }
 
 // sign lets a domain sign with a key of that name.
@@ -51,8 +51,8 @@ func (c *cluster) sign(from, selector string) { c.signAs(from, from, selector) }
 func (c *cluster) signAs(from, domain, selector string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	k := api.SigningKey{Selector: selector, Domain: domain, Key: api.PrivateText(strings.Repeat("PEM of "+selector+" ", 150)), Algorithm: "rsa", Bits: 2048}
-	c.signing[from] = api.Signing{Selectors: []api.SigningKey{k}, Selector: selector, Key: k.Key, Domain: domain, HoldSeconds: 86400}
+	k := api.SigningKey{Selector: selector, Domain: domain, Key: api.SecretString(strings.Repeat("PEM of "+selector+" ", 150)), Algorithm: "rsa", Bits: 2048}
+	c.signing[from] = api.SigningDocument{Selectors: []api.SigningKey{k}, Selector: selector, Key: k.Key, Domain: domain, CacheSeconds: 86400}
 }
 
 func (c *cluster) setDown(down bool, hosts ...string) {
@@ -87,7 +87,7 @@ func (c *cluster) RoundTrip(r *http.Request) (*http.Response, error) {
 	case path == "signatures" && c.denies:
 		w.WriteHeader(http.StatusUnauthorized)
 	case path == "signatures":
-		var in api.ToSign
+		var in api.SignRequest
 		if err := json.NewDecoder(r.Body).Decode(&in); err != nil {
 			return nil, err
 		}
@@ -96,11 +96,11 @@ func (c *cluster) RoundTrip(r *http.Request) (*http.Response, error) {
 		if err != nil {
 			return nil, err
 		}
-		if err := json.NewEncoder(w).Encode(api.Signed{Signature: signature}); err != nil {
+		if err := json.NewEncoder(w).Encode(api.SignResponse{Signature: signature}); err != nil {
 			return nil, err
 		}
 	case r.Method == http.MethodPost:
-		var in api.KeysInUse
+		var in api.KeyUsageReport
 		if err := json.NewDecoder(r.Body).Decode(&in); err != nil {
 			return nil, err
 		}
@@ -116,7 +116,7 @@ func (c *cluster) RoundTrip(r *http.Request) (*http.Response, error) {
 		w.WriteHeader(http.StatusNotFound)
 		_, _ = io.WriteString(w, `{"errors":[]}`)
 	default:
-		if err := json.NewEncoder(w).Encode(api.Secret{Data: s}); err != nil {
+		if err := json.NewEncoder(w).Encode(api.VaultSigningReply{Data: s}); err != nil {
 			return nil, err
 		}
 	}
@@ -159,7 +159,7 @@ var begin = time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
 func start(t testing.TB, c *cluster, k *cache) *started {
 	t.Helper()
 	logger := slog.New(slog.DiscardHandler)
-	n, err := keyclient.NewNodes(api.Config{Nodes: []string{"http://one", "http://two"}, Transport: c}, logger)
+	n, err := keyclient.NewFailoverClient(api.Config{Nodes: []string{"http://one", "http://two"}, Transport: c}, logger)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -197,7 +197,7 @@ func (s *started) get(t *testing.T, path string, status int) (body string, heade
 func (s *started) selector(t *testing.T, from string) string {
 	t.Helper()
 	body, _ := s.get(t, "/v1/dkim/"+from, http.StatusOK)
-	var v api.Secret
+	var v api.VaultSigningReply
 	if err := json.Unmarshal([]byte(body), &v); err != nil {
 		t.Fatal(err)
 	}

@@ -35,17 +35,17 @@ import (
 type files struct {
 	output
 	hold   time.Duration // for how long keys stay in the tables while no node names them
-	nodes  *keyclient.Nodes
+	nodes  *keyclient.FailoverClient
 	disk   *keyclient.Dir
 	logger *slog.Logger
 	now    func() time.Time
 	// fetch gets the private keys for a From: domain.
-	fetch func(ctx context.Context, from string) (api.Signing, error)
+	fetch func(ctx context.Context, from string) (api.SigningDocument, error)
 	// report tells authd which keys are in use.
-	report func(ctx context.Context, in api.KeysInUse) error
+	report func(ctx context.Context, in api.KeyUsageReport) error
 	state  filesState
 	// listing has the domains of a list that is not complete. nil: there is none.
-	listing    map[string]api.SignedFrom
+	listing    map[string]api.FromDomainKeys
 	saved      time.Time // when the state was last written
 	compared   time.Time // when the files were last compared with the state
 	reportedAt time.Time // when authd last heard of all keys
@@ -58,29 +58,29 @@ type files struct {
 // filesState is what the files are made of, without private keys.
 type filesState struct {
 	// Next is the place in the feed up to which the files are complete.
-	Next string `json:"next"`
+	Cursor string `json:"next"`
 	// LastReply is when a node last said that the keys in From sign.
 	LastReply time.Time `json:"last_reply"`
 	// Alone says that no node answers. There may be new domains that the agent has not heard of.
-	Alone bool `json:"alone,omitempty"`
+	Offline bool `json:"alone,omitempty"`
 	// From are the domains in the tables.
 	From map[string]signer `json:"from"`
 	// Owed are domains whose keys the files do not have. If From has them too, their old keys sign until a node gives
 	// the new ones.
-	Owed map[string]api.SignedFrom `json:"owed,omitempty"`
+	Missing map[string]api.FromDomainKeys `json:"owed,omitempty"`
 	// Sums are those of the keys' files.
-	Sums map[string]string `json:"sums"`
+	Checksums map[string]string `json:"sums"`
 	// Unused are files of keys that no table has, with the time when that was first seen.
-	Unused map[string]time.Time `json:"unused,omitempty"`
+	UnusedSince map[string]time.Time `json:"unused,omitempty"`
 }
 
 // signer is a From: domain in the tables.
 type signer struct {
-	api.SignedFrom
+	api.FromDomainKeys
 	// HoldSeconds is for how long the pool lets mail servers use the keys after a node last named them.
 	HoldSeconds int64 `json:"hold_seconds"`
 	// Until is when a node last named these keys, if the nodes name others since. Zero: they name these.
-	Until time.Time `json:"until,omitzero"`
+	SupersededAt time.Time `json:"until,omitzero"`
 }
 
 const (
@@ -98,13 +98,15 @@ const (
 	fetches = 8
 )
 
-func newFiles(o output, hold time.Duration, n *keyclient.Nodes, logger *slog.Logger) (*files, error) {
+func newFiles(o output, hold time.Duration, n *keyclient.FailoverClient, logger *slog.Logger) (*files, error) {
 	d, err := o.disk()
 	if err != nil {
 		return nil, err
 	}
-	fetch := func(ctx context.Context, from string) (api.Signing, error) { return n.Signing(ctx, "", from) }
-	f := &files{output: o, hold: hold, nodes: n, disk: d, logger: logger, now: time.Now, fetch: fetch, report: n.Report}
+	fetch := func(ctx context.Context, from string) (api.SigningDocument, error) {
+		return n.SigningKeys(ctx, "", from)
+	}
+	f := &files{output: o, hold: hold, nodes: n, disk: d, logger: logger, now: time.Now, fetch: fetch, report: n.ReportKeyUsage}
 	return f, f.open()
 }
 
@@ -142,12 +144,12 @@ func (f *files) takeGathered(ctx context.Context, part api.SigningChanges) error
 // take makes the files say what a part of the feed says. After an error, the same part can be taken again.
 func (f *files) take(ctx context.Context, part api.SigningChanges) error {
 	if part.First {
-		f.listing = map[string]api.SignedFrom{}
+		f.listing = map[string]api.FromDomainKeys{}
 	}
-	changed := map[string]api.SignedFrom{}
+	changed := map[string]api.FromDomainKeys{}
 	for _, item := range part.Items {
 		if item.Tenant != "" {
-			return keyclient.ErrNoSender
+			return keyclient.ErrTokenRequiresTenant
 		}
 		if f.listing != nil {
 			f.listing[item.From] = item
@@ -162,20 +164,20 @@ func (f *files) take(ctx context.Context, part api.SigningChanges) error {
 		changed = maps.Clone(f.listing)
 		for from := range f.state.From {
 			if _, ok := changed[from]; !ok {
-				changed[from] = api.SignedFrom{From: from}
+				changed[from] = api.FromDomainKeys{From: from}
 			}
 		}
 	}
 	next := f.state.clone()
-	next.Next, next.LastReply, next.Alone = part.Next, f.now(), false
+	next.Cursor, next.LastReply, next.Offline = part.Next, f.now(), false
 	due := f.compare(&next)
-	for from, item := range next.Owed {
+	for from, item := range next.Missing {
 		if _, ok := changed[from]; !ok {
 			changed[from] = item
 		}
 	}
-	next.Owed = map[string]api.SignedFrom{}
-	if len(changed) > 0 || f.listing != nil || due || f.state.Alone { // a mail server needs its tables also if they are empty
+	next.Missing = map[string]api.FromDomainKeys{}
+	if len(changed) > 0 || f.listing != nil || due || f.state.Offline { // a mail server needs its tables also if they are empty
 		if err := f.change(ctx, &next, changed); err != nil {
 			return err
 		}
@@ -185,7 +187,7 @@ func (f *files) take(ctx context.Context, part api.SigningChanges) error {
 		f.logger.Warn("telling authd which keys are in use", "error", err)
 		f.reportedAt = time.Time{}
 	}
-	if len(next.Owed) == 0 {
+	if len(next.Missing) == 0 {
 		f.good.Store(f.now().Unix())
 	}
 	if len(changed) == 0 && f.now().Sub(f.saved) < tidyTime {
@@ -200,27 +202,27 @@ func (f *files) take(ctx context.Context, part api.SigningChanges) error {
 }
 
 // change writes keys and tables, and lets the mail server reload.
-func (f *files) change(ctx context.Context, next *filesState, changed map[string]api.SignedFrom) error {
-	got, missing, err := f.writeKeys(ctx, changed, next.Sums)
+func (f *files) change(ctx context.Context, next *filesState, changed map[string]api.FromDomainKeys) error {
+	got, missing, err := f.writeKeys(ctx, changed, next.Checksums)
 	if err != nil {
 		return err
 	}
 	for from, item := range changed {
 		switch {
 		case missing[from] != nil:
-			next.Owed[from] = item
+			next.Missing[from] = item
 			old := next.From[from]
 			if len(old.Selectors) == 0 {
 				old = owed(from)
-			} else if old.Until.IsZero() {
-				old.Until = next.LastReply
+			} else if old.SupersededAt.IsZero() {
+				old.SupersededAt = next.LastReply
 			}
 			next.From[from] = old
 			f.logger.Warn("no node gives the keys of a domain", "from", from, "error", missing[from])
 		case len(item.Selectors) == 0 && item.NoKey == "":
 			delete(next.From, from)
 		default:
-			next.From[from] = signer{SignedFrom: item, HoldSeconds: got[from]}
+			next.From[from] = signer{FromDomainKeys: item, HoldSeconds: got[from]}
 		}
 	}
 	return f.refer(ctx, next, len(changed) > 0)
@@ -237,11 +239,11 @@ func (f *files) refer(ctx context.Context, next *filesState, must bool) error {
 
 // writeKeys writes the private keys of the domains that changed, and notes the sums of the files. hold is for how many
 // seconds a domain's keys are good. missing says why there are none of a domain.
-func (f *files) writeKeys(ctx context.Context, changed map[string]api.SignedFrom, sums map[string]string) (hold map[string]int64, missing map[string]error, err error) {
+func (f *files) writeKeys(ctx context.Context, changed map[string]api.FromDomainKeys, sums map[string]string) (hold map[string]int64, missing map[string]error, err error) {
 	hold, missing = map[string]int64{}, map[string]error{}
 	order := slices.Sorted(maps.Keys(changed))
 	for some := range slices.Chunk(order, fetches) {
-		got, failed := make([]api.Signing, len(some)), make([]error, len(some))
+		got, failed := make([]api.SigningDocument, len(some)), make([]error, len(some))
 		var all errgroup.Group
 		for i, from := range some {
 			if len(changed[from].Selectors) > 0 {
@@ -257,7 +259,7 @@ func (f *files) writeKeys(ctx context.Context, changed map[string]api.SignedFrom
 				missing[from] = failed[i]
 				continue
 			}
-			hold[from] = got[i].HoldSeconds
+			hold[from] = got[i].CacheSeconds
 			for _, k := range got[i].Selectors {
 				if sums[keyName(k.Domain, k.Selector)], err = f.writeKey(k); err != nil {
 					return nil, nil, fmt.Errorf("writing the key of %s: %w", from, err)
@@ -275,7 +277,7 @@ func keyName(domain, selector string) string {
 
 // writeKey gives the sum of the file.
 func (f *files) writeKey(k api.SigningKey) (sum string, err error) {
-	if !keyclient.IsFileName(k.Domain) || !keyclient.IsFileName(k.Selector) {
+	if !keyclient.IsSafeFileName(k.Domain) || !keyclient.IsSafeFileName(k.Selector) {
 		return "", fmt.Errorf("%q and %q cannot be names of files", k.Domain, k.Selector)
 	}
 	text, err := pemOf(k)
@@ -293,16 +295,16 @@ func (f *files) write(name string, text []byte) (wrote bool, err error) {
 		return false, err
 	}
 	defer root.Close()
-	if have, err := f.disk.Read(root, name); err == nil && bytes.Equal(have, text) {
+	if have, err := f.disk.ReadFile(root, name); err == nil && bytes.Equal(have, text) {
 		return false, nil
 	}
-	return true, f.disk.Replace(name, text)
+	return true, f.disk.WriteFile(name, text)
 }
 
 // writeTables replaces the tables that differ. In between, each line that a table refers to is there.
 func (f *files) writeTables(next *filesState) (wrote bool, err error) {
-	rest := api.NoKeyRefuse
-	if next.Alone {
+	rest := api.NoKeyReject
+	if next.Offline {
 		rest = api.NoKeyDelay
 	}
 	tables := formats[f.Format](lines(next.From), rest, func(domain, selector string) string { return filepath.Join(f.Dir, keyName(domain, selector)) })
@@ -342,7 +344,7 @@ func (f *files) reload(ctx context.Context) error {
 		return nil
 	}
 	f.reloaded = true
-	return f.disk.Step("reload", func() error {
+	return f.disk.RunStep("reload", func() error {
 		ctx, cancel := context.WithTimeout(ctx, reloadTime)
 		defer cancel()
 		output, err := exec.CommandContext(ctx, f.Reload[0], f.Reload[1:]...).CombinedOutput()
@@ -355,11 +357,11 @@ func (f *files) reload(ctx context.Context) error {
 }
 
 // reportSelectors reports the keys of the domains that changed, and now and then those of all.
-func (f *files) reportSelectors(ctx context.Context, from map[string]signer, changed map[string]api.SignedFrom) error {
+func (f *files) reportSelectors(ctx context.Context, from map[string]signer, changed map[string]api.FromDomainKeys) error {
 	all := f.now().Sub(f.reportedAt) >= keyclient.FullReportInterval
 	used := map[string]map[string]bool{} // selectors, by the domain that signs
 	about := func(name string) {
-		for _, state := range []api.SignedFrom{f.state.From[name].SignedFrom, changed[name], from[name].SignedFrom} {
+		for _, state := range []api.FromDomainKeys{f.state.From[name].FromDomainKeys, changed[name], from[name].FromDomainKeys} {
 			for _, s := range state.Selectors {
 				used[s.Domain] = map[string]bool{}
 			}
@@ -381,11 +383,11 @@ func (f *files) reportSelectors(ctx context.Context, from map[string]signer, cha
 		}
 	}
 	for some := range slices.Chunk(slices.Sorted(maps.Keys(used)), keyclient.MaxReportItems) {
-		var in api.KeysInUse
+		var in api.KeyUsageReport
 		for _, domain := range some {
 			selectors := slices.AppendSeq([]string{}, maps.Keys(used[domain])) // authd refuses null
 			slices.Sort(selectors)
-			in.Items = append(in.Items, api.DomainInUse{Domain: domain, Selectors: selectors})
+			in.Items = append(in.Items, api.DomainKeyUsage{Domain: domain, Selectors: selectors})
 		}
 		if err := f.report(ctx, in); err != nil {
 			return err

@@ -22,30 +22,32 @@ const compareTime = time.Minute
 
 // clone is a copy that can be changed.
 func (s filesState) clone() filesState {
-	s.From, s.Owed, s.Sums = maps.Clone(s.From), maps.Clone(s.Owed), maps.Clone(s.Sums)
+	s.From, s.Missing, s.Checksums = maps.Clone(s.From), maps.Clone(s.Missing), maps.Clone(s.Checksums)
 	if s.From == nil {
 		s.From = map[string]signer{}
 	}
-	if s.Owed == nil {
-		s.Owed = map[string]api.SignedFrom{}
+	if s.Missing == nil {
+		s.Missing = map[string]api.FromDomainKeys{}
 	}
-	if s.Sums == nil {
-		s.Sums = map[string]string{}
+	if s.Checksums == nil {
+		s.Checksums = map[string]string{}
 	}
 	return s
 }
 
 // owed stands in the tables for a domain whose keys the files do not have.
-func owed(from string) signer { return signer{SignedFrom: api.SignedFrom{From: from, NoKey: keyOwed}} }
+func owed(from string) signer {
+	return signer{FromDomainKeys: api.FromDomainKeys{From: from, NoKey: keyOwed}}
+}
 
 // alone is for the time while no node answers. Mail from unknown names waits, because their domains may be new. Keys that are
 // too old or damaged leave the tables, and their mail waits, too.
 func (f *files) alone(ctx context.Context) error {
 	next := f.state.clone()
-	if next.LastReply.IsZero() || !f.compare(&next) && next.Alone {
+	if next.LastReply.IsZero() || !f.compare(&next) && next.Offline {
 		return nil
 	}
-	next.Alone = true
+	next.Offline = true
 	if err := f.refer(ctx, &next, false); err != nil {
 		return err
 	}
@@ -67,8 +69,8 @@ func (f *files) compare(next *filesState) bool {
 			continue
 		}
 		at := next.LastReply
-		if !s.Until.IsZero() {
-			at = s.Until
+		if !s.SupersededAt.IsZero() {
+			at = s.SupersededAt
 		}
 		hold := f.hold
 		if s.HoldSeconds > 0 {
@@ -82,8 +84,8 @@ func (f *files) compare(next *filesState) bool {
 		if !expired && !damaged[from] {
 			continue
 		}
-		if _, ok := next.Owed[from]; !ok {
-			next.Owed[from] = s.SignedFrom
+		if _, ok := next.Missing[from]; !ok {
+			next.Missing[from] = s.FromDomainKeys
 		}
 		next.From[from] = owed(from)
 	}
@@ -107,7 +109,7 @@ func (f *files) damaged(s *filesState) map[string]bool {
 	for from, one := range s.From {
 		for _, k := range one.Selectors {
 			name := keyName(k.Domain, k.Selector)
-			if text, err := f.disk.Read(root, name); err != nil || sumOf(text) != s.Sums[name] {
+			if text, err := f.disk.ReadFile(root, name); err != nil || sumOf(text) != s.Checksums[name] {
 				all[from] = true
 			}
 		}
@@ -146,7 +148,7 @@ func (f *files) sweep(next *filesState) error {
 		if filepath.Ext(name) != ".pem" {
 			return nil
 		}
-		since, ok := next.Unused[name]
+		since, ok := next.UnusedSince[name]
 		if !ok {
 			since = now
 		}
@@ -154,12 +156,12 @@ func (f *files) sweep(next *filesState) error {
 			unused[name] = since
 			return nil
 		}
-		delete(next.Sums, name)
+		delete(next.Checksums, name)
 		return f.disk.Remove(name)
 	})
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("deleting old keys: %w", err)
 	}
-	next.Unused = unused
+	next.UnusedSince = unused
 	return nil
 }

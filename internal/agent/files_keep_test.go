@@ -17,7 +17,7 @@ func kept(t *testing.T, format string) (*files, *clock, map[string]string) {
 	t.Helper()
 	at := &clock{now: begin}
 	f := openFiles(t, format, filepath.Join(t.TempDir(), "files"), at)
-	all := map[string]api.SignedFrom{"acme.example": signed("acme.example", "a1"), "zeta.example": signed("zeta.example", "z1")}
+	all := map[string]api.FromDomainKeys{"acme.example": signed("acme.example", "a1"), "zeta.example": signed("zeta.example", "z1")}
 	f.fetch = keysOf(all)
 	if err := f.take(t.Context(), part("", 1, all["acme.example"], all["zeta.example"])); err != nil {
 		t.Fatal(err)
@@ -26,7 +26,9 @@ func kept(t *testing.T, format string) (*files, *clock, map[string]string) {
 }
 
 // nobody gives keys.
-func nobody(context.Context, string) (api.Signing, error) { return api.Signing{}, errDown }
+func nobody(context.Context, string) (api.SigningDocument, error) {
+	return api.SigningDocument{}, errDown
+}
 
 func TestDamagedFilesAreWrittenAgain(t *testing.T) {
 	key := keyName("send.acme.example", "a1")
@@ -61,7 +63,7 @@ func TestDamagedFilesAreWrittenAgain(t *testing.T) {
 			t.Errorf("%s: the mail server reloaded: %v", name, err)
 		}
 		next := openFiles(t, "opendkim", f.Dir, at)
-		if next.state.Next != "1" || len(next.state.From) != len(want) {
+		if next.state.Cursor != "1" || len(next.state.From) != len(want) {
 			t.Errorf("%s: the next agent begins with %+v", name, next.state)
 		}
 	}
@@ -153,7 +155,7 @@ func TestAnOldKeyExpiresAlthoughNodesAnswer(t *testing.T) {
 	if got := usable(t, "pem", f.Dir); !maps.Equal(got, map[string]string{"zeta.example": "z1"}) {
 		t.Errorf("after hold, %v signs", got)
 	}
-	f.fetch = keysOf(map[string]api.SignedFrom{"acme.example": next})
+	f.fetch = keysOf(map[string]api.FromDomainKeys{"acme.example": next})
 	if err := f.take(t.Context(), part("2", 2)); err != nil {
 		t.Fatal(err)
 	}

@@ -49,21 +49,21 @@ func testKey(domain, selector string) string {
 }
 
 // keysOf gives the keys that a feed's item names.
-func keysOf(all map[string]api.SignedFrom) func(context.Context, string) (api.Signing, error) {
-	return func(_ context.Context, from string) (s api.Signing, err error) {
+func keysOf(all map[string]api.FromDomainKeys) func(context.Context, string) (api.SigningDocument, error) {
+	return func(_ context.Context, from string) (s api.SigningDocument, err error) {
 		for _, k := range all[from].Selectors {
 			s.Selectors = append(s.Selectors, api.SigningKey{
-				Selector: k.Selector, Domain: k.Domain, Algorithm: k.Algorithm, Key: api.PrivateText(testKey(k.Domain, k.Selector)),
+				Selector: k.Selector, Domain: k.Domain, Algorithm: k.Algorithm, Key: api.SecretString(testKey(k.Domain, k.Selector)),
 			})
 		}
 		return s, nil
 	}
 }
 
-func signed(from string, selectors ...string) api.SignedFrom {
-	s := api.SignedFrom{From: from, Domain: "send." + from}
+func signed(from string, selectors ...string) api.FromDomainKeys {
+	s := api.FromDomainKeys{From: from, Domain: "send." + from}
 	for _, one := range selectors {
-		s.Selectors = append(s.Selectors, api.SigningSelector{Selector: one, Domain: s.Domain, Algorithm: "rsa", Sum: api.KeySum("")})
+		s.Selectors = append(s.Selectors, api.SigningSelector{Selector: one, Domain: s.Domain, Algorithm: "rsa", Checksum: api.KeyChecksum("")})
 	}
 	return s
 }
@@ -75,9 +75,9 @@ func openFiles(t *testing.T, format, dir string, at *clock) *files {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d.Durable = false // this test ends processes, and no machines
+	d.SyncWrites = false // this test ends processes, and no machines
 	f := &files{output: o, hold: maxHold, disk: d, logger: slog.New(slog.DiscardHandler), now: at.get}
-	f.report = func(context.Context, api.KeysInUse) error { return nil }
+	f.report = func(context.Context, api.KeyUsageReport) error { return nil }
 	if err := f.open(); err != nil {
 		t.Fatal(err)
 	}
@@ -85,7 +85,7 @@ func openFiles(t *testing.T, format, dir string, at *clock) *files {
 }
 
 // part is what the feed says after another part.
-func part(after string, next int, items ...api.SignedFrom) api.SigningChanges {
+func part(after string, next int, items ...api.FromDomainKeys) api.SigningChanges {
 	return api.SigningChanges{Items: items, Next: fmt.Sprint(next), First: after == "", Complete: true}
 }
 
@@ -129,7 +129,7 @@ func usable(t *testing.T, format, dir string) map[string]string {
 		selectors := read("selectors")
 		for word, line := range read("domains") {
 			domain := strings.TrimPrefix(line, word+" ")
-			if domain == api.NoKeyDelay || domain == api.NoKeyRefuse {
+			if domain == api.NoKeyDelay || domain == api.NoKeyReject {
 				continue
 			}
 			selector, ok := strings.CutPrefix(selectors[domain+":"], domain+": ")
@@ -159,9 +159,9 @@ var errKilled = errors.New("killed")
 // The agent is killed before each of its steps, in turn. The mail server can use the files at each of these moments, and
 // the next agent completes them.
 func TestKilledAnywhereTheFilesWork(t *testing.T) {
-	before := map[string]api.SignedFrom{"acme.example": signed("acme.example", "a1"), "zeta.example": signed("zeta.example", "z1"), "old.example": signed("old.example", "o1")}
-	after := map[string]api.SignedFrom{"acme.example": signed("acme.example", "a2"), "zeta.example": signed("zeta.example", "z1"), "new.example": signed("new.example", "n1")}
-	news := part("1", 2, after["acme.example"], after["new.example"], api.SignedFrom{From: "old.example"})
+	before := map[string]api.FromDomainKeys{"acme.example": signed("acme.example", "a1"), "zeta.example": signed("zeta.example", "z1"), "old.example": signed("old.example", "o1")}
+	after := map[string]api.FromDomainKeys{"acme.example": signed("acme.example", "a2"), "zeta.example": signed("zeta.example", "z1"), "new.example": signed("new.example", "n1")}
+	news := part("1", 2, after["acme.example"], after["new.example"], api.FromDomainKeys{From: "old.example"})
 	allowed := map[string][]string{"acme.example": {"a1", "a2"}, "zeta.example": {"z1"}, "old.example": {"o1", ""}, "new.example": {"n1", ""}}
 	kills := 0
 	for _, format := range slices.Sorted(maps.Keys(formats)) {
@@ -175,7 +175,7 @@ func TestKilledAnywhereTheFilesWork(t *testing.T) {
 			at.pass(time.Hour)
 			steps, where := 0, ""
 			f.fetch = keysOf(after)
-			f.disk.Before = func(step string) error {
+			f.disk.BeforeStep = func(step string) error {
 				if steps++; steps > last {
 					if where == "" {
 						where = step
@@ -199,8 +199,8 @@ func TestKilledAnywhereTheFilesWork(t *testing.T) {
 				t.Fatal(err)
 			}
 			f = openFiles(t, format, dir, at)
-			if f.state.Next != "1" {
-				t.Fatalf("%s, killed before step %d (%s): the next agent goes on at %q", format, last, where, f.state.Next)
+			if f.state.Cursor != "1" {
+				t.Fatalf("%s, killed before step %d (%s): the next agent goes on at %q", format, last, where, f.state.Cursor)
 			}
 			f.fetch = keysOf(after)
 			if err := f.take(t.Context(), news); err != nil {
@@ -226,8 +226,8 @@ func TestOldPrivateKeysAreDeletedWhenNobodyNeedsThem(t *testing.T) {
 	old := filepath.Join(dir, keyName("send.acme.example", "a1"))
 	for i, selector := range []string{"a1", "a2"} {
 		now := signed("acme.example", selector)
-		f.fetch = keysOf(map[string]api.SignedFrom{"acme.example": now})
-		if err := f.take(t.Context(), part(f.state.Next, i+1, now)); err != nil {
+		f.fetch = keysOf(map[string]api.FromDomainKeys{"acme.example": now})
+		if err := f.take(t.Context(), part(f.state.Cursor, i+1, now)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -252,16 +252,16 @@ func TestOldPrivateKeysAreDeletedWhenNobodyNeedsThem(t *testing.T) {
 func TestADomainWhoseKeysNobodyGivesWaitsAlone(t *testing.T) {
 	dir, at := t.TempDir(), &clock{now: begin}
 	f := openFiles(t, "opendkim", dir, at)
-	good := map[string]api.SignedFrom{"acme.example": signed("acme.example", "a1"), "zeta.example": signed("zeta.example", "z1")}
+	good := map[string]api.FromDomainKeys{"acme.example": signed("acme.example", "a1"), "zeta.example": signed("zeta.example", "z1")}
 	f.fetch = keysOf(good)
 	if err := f.take(t.Context(), part("", 1, good["acme.example"], good["zeta.example"])); err != nil {
 		t.Fatal(err)
 	}
 	at.pass(time.Hour)
-	next := map[string]api.SignedFrom{"acme.example": signed("acme.example", "a2"), "zeta.example": signed("zeta.example", "z2")}
-	f.fetch = func(ctx context.Context, from string) (api.Signing, error) {
+	next := map[string]api.FromDomainKeys{"acme.example": signed("acme.example", "a2"), "zeta.example": signed("zeta.example", "z2")}
+	f.fetch = func(ctx context.Context, from string) (api.SigningDocument, error) {
 		if from == "acme.example" {
-			return api.Signing{}, errors.New("the node cannot open the key")
+			return api.SigningDocument{}, errors.New("the node cannot open the key")
 		}
 		return keysOf(next)(ctx, from)
 	}
@@ -299,7 +299,7 @@ func TestTheMailServerReloadsAfterTheTables(t *testing.T) {
 	copied := filepath.Join(t.TempDir(), "copy")
 	f.Reload = []string{"/bin/cp", filepath.Join(dir, "SigningTable"), copied}
 	acme := signed("acme.example", "a1")
-	f.fetch = keysOf(map[string]api.SignedFrom{"acme.example": acme})
+	f.fetch = keysOf(map[string]api.FromDomainKeys{"acme.example": acme})
 	if err := f.take(t.Context(), part("", 1, acme)); err != nil {
 		t.Fatal(err)
 	}
@@ -307,11 +307,11 @@ func TestTheMailServerReloadsAfterTheTables(t *testing.T) {
 		t.Errorf("at the reload, the table has %q (%v)", text, err)
 	}
 	f.Reload = []string{"/bin/cp", "/nonexistent", copied}
-	f.fetch = keysOf(map[string]api.SignedFrom{"acme.example": signed("acme.example", "a2")})
+	f.fetch = keysOf(map[string]api.FromDomainKeys{"acme.example": signed("acme.example", "a2")})
 	if err := f.take(t.Context(), part("1", 2, signed("acme.example", "a2"))); err == nil || !strings.Contains(err.Error(), "/nonexistent") {
 		t.Errorf("a reload that fails: %v", err)
 	}
-	if f.state.Next != "1" {
+	if f.state.Cursor != "1" {
 		t.Error("the agent would not try the reload again")
 	}
 }
@@ -321,12 +321,12 @@ func TestFilesGetTheKeyThatTheFeedNames(t *testing.T) {
 	dir := t.TempDir()
 	f := openFiles(t, "pem", dir, &clock{now: begin})
 	acme := signed("acme.example", "a1")
-	acme.Selectors[0].Sum = api.KeySum("new")
+	acme.Selectors[0].Checksum = api.KeyChecksum("new")
 	asked := 0
-	f.fetch = func(context.Context, string) (s api.Signing, err error) {
-		s.Selectors = []api.SigningKey{{Selector: "a1", Domain: acme.Domain, Algorithm: "rsa", Key: api.PrivateText(testKey("", "old")), PublicKey: "old"}}
+	f.fetch = func(context.Context, string) (s api.SigningDocument, err error) {
+		s.Selectors = []api.SigningKey{{Selector: "a1", Domain: acme.Domain, Algorithm: "rsa", Key: api.SecretString(testKey("", "old")), PublicKey: "old"}}
 		if asked++; asked > 2 {
-			s.Selectors[0].Key, s.Selectors[0].PublicKey = api.PrivateText(testKey(acme.Domain, "a1")), "new"
+			s.Selectors[0].Key, s.Selectors[0].PublicKey = api.SecretString(testKey(acme.Domain, "a1")), "new"
 		}
 		return s, nil
 	}
@@ -349,21 +349,21 @@ func TestNamesCannotLeaveTheDirectory(t *testing.T) {
 
 func TestAuthdHearsWhichKeysAreInUseAfterTheReload(t *testing.T) {
 	f := openFiles(t, "pem", t.TempDir(), &clock{now: begin})
-	var said []api.KeysInUse
-	f.report = func(_ context.Context, in api.KeysInUse) error { said = append(said, in); return nil }
+	var said []api.KeyUsageReport
+	f.report = func(_ context.Context, in api.KeyUsageReport) error { said = append(said, in); return nil }
 	f.Reload = []string{"/bin/false"}
 	acme := signed("acme.example", "a1")
-	f.fetch = keysOf(map[string]api.SignedFrom{"acme.example": acme})
+	f.fetch = keysOf(map[string]api.FromDomainKeys{"acme.example": acme})
 	if err := f.take(t.Context(), part("", 1, acme)); err == nil || len(said) != 0 {
 		t.Fatalf("after a reload that failed (%v), the agent says %v", err, said)
 	}
 	f.Reload = nil
 	for i, step := range []struct {
-		item api.SignedFrom
+		item api.FromDomainKeys
 		want []string
-	}{{acme, []string{"a1"}}, {signed("acme.example", "a2"), []string{"a2"}}, {api.SignedFrom{From: "acme.example"}, nil}} {
-		f.fetch, said = keysOf(map[string]api.SignedFrom{"acme.example": step.item}), nil
-		if err := f.take(t.Context(), part(f.state.Next, i+1, step.item)); err != nil {
+	}{{acme, []string{"a1"}}, {signed("acme.example", "a2"), []string{"a2"}}, {api.FromDomainKeys{From: "acme.example"}, nil}} {
+		f.fetch, said = keysOf(map[string]api.FromDomainKeys{"acme.example": step.item}), nil
+		if err := f.take(t.Context(), part(f.state.Cursor, i+1, step.item)); err != nil {
 			t.Fatal(err)
 		}
 		if len(said) != 1 || len(said[0].Items) != 1 || said[0].Items[0].Domain != "send.acme.example" || said[0].Items[0].Selectors == nil || !slices.Equal(said[0].Items[0].Selectors, step.want) {
@@ -376,11 +376,11 @@ func TestAuthdHearsWhichKeysAreInUseAfterTheReload(t *testing.T) {
 func TestMailServerReloadsOnceForManyChanges(t *testing.T) {
 	f := openFiles(t, "opendkim", t.TempDir(), &clock{now: begin})
 	f.Reload = []string{"/bin/true"}
-	f.fetch = func(context.Context, string) (api.Signing, error) { return api.Signing{}, nil }
+	f.fetch = func(context.Context, string) (api.SigningDocument, error) { return api.SigningDocument{}, nil }
 	for _, c := range []struct {
 		news  api.SigningChanges
 		rests bool
-	}{{part("", 1), true}, {part("1", 2), false}, {part("2", 3, api.SignedFrom{From: "a.test", NoKey: "none yet"}), true}} {
+	}{{part("", 1), true}, {part("1", 2), false}, {part("2", 3, api.FromDomainKeys{From: "a.test", NoKey: "none yet"}), true}} {
 		ctx, stop := context.WithCancel(t.Context())
 		began := time.Now()
 		if c.rests {

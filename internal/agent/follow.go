@@ -69,7 +69,7 @@ func (d *documents) doubt(about func(from, domain string) bool) (doubted []query
 }
 
 // renew asks for the documents that changes are about. A domain also signs for the names below it.
-func (d *documents) renew(items []api.SignedFrom) {
+func (d *documents) renew(items []api.FromDomainKeys) {
 	changed := map[string]string{} // the selectors now
 	for _, i := range items {
 		changed[i.From] = keyclient.FeedFingerprint(i)
@@ -117,8 +117,8 @@ func (d *documents) renewOne(q query, want string) {
 
 // once makes the files say what is true now.
 func (f *files) once(ctx context.Context) error {
-	for after := f.state.Next; ; {
-		part, err := f.nodes.Next(ctx, after, 0)
+	for after := f.state.Cursor; ; {
+		part, err := f.nodes.NextChanges(ctx, after, 0)
 		if err == nil {
 			err = f.take(ctx, part)
 		} else {

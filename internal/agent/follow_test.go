@@ -7,8 +7,8 @@ import (
 	"authd/api"
 )
 
-func rotated(selector string) api.SignedFrom {
-	return api.SignedFrom{From: acme, Domain: acme, Selectors: []api.SigningSelector{{Selector: selector, Domain: acme, Algorithm: "rsa", Sum: api.KeySum("")}}}
+func rotated(selector string) api.FromDomainKeys {
+	return api.FromDomainKeys{From: acme, Domain: acme, Selectors: []api.SigningSelector{{Selector: selector, Domain: acme, Algorithm: "rsa", Checksum: api.KeyChecksum("")}}}
 }
 
 // following is an agent that has heard the list of all From: domains, and has a key.

@@ -27,7 +27,7 @@ type turning struct {
 	mu      sync.Mutex
 	turn    int
 	stopped bool // no more changes
-	now     map[string]api.SignedFrom
+	now     map[string]api.FromDomainKeys
 	changed map[string]int // the turn of the last change
 	asked   chan string    // places in the feed at which the agent is
 }
@@ -38,7 +38,7 @@ const (
 )
 
 func newTurning() *turning {
-	w := &turning{now: map[string]api.SignedFrom{}, changed: map[string]int{}, asked: make(chan string, 1)}
+	w := &turning{now: map[string]api.FromDomainKeys{}, changed: map[string]int{}, asked: make(chan string, 1)}
 	for i := range stays {
 		w.rotate(staysName(i))
 	}
@@ -61,7 +61,7 @@ func (w *turning) next() {
 	if len(w.now[other].Selectors) == 0 {
 		w.rotate(other)
 	} else {
-		w.now[other], w.changed[other] = api.SignedFrom{From: other}, w.turn
+		w.now[other], w.changed[other] = api.FromDomainKeys{From: other}, w.turn
 	}
 }
 
@@ -92,7 +92,7 @@ func (w *turning) ServeHTTP(to http.ResponseWriter, r *http.Request) {
 	var reply any
 	switch from, _ := strings.CutPrefix(r.URL.Path, "/v1/dkim/"); {
 	case r.Method == http.MethodPost:
-		reply = api.KeysInUseNoted{}
+		reply = api.KeyUsageResponse{}
 	case from == "changes":
 		after := r.URL.Query().Get("after")
 		select {
@@ -102,7 +102,7 @@ func (w *turning) ServeHTTP(to http.ResponseWriter, r *http.Request) {
 		if after == strconv.Itoa(w.turn) && !w.stopped {
 			w.next()
 		}
-		part := api.SigningChanges{Items: []api.SignedFrom{}, Next: strconv.Itoa(w.turn), First: after == "", Complete: true}
+		part := api.SigningChanges{Items: []api.FromDomainKeys{}, Next: strconv.Itoa(w.turn), First: after == "", Complete: true}
 		known, _ := strconv.Atoi(after)
 		for name, item := range w.now {
 			if w.changed[name] > known || part.First {
@@ -112,7 +112,7 @@ func (w *turning) ServeHTTP(to http.ResponseWriter, r *http.Request) {
 		reply = part
 	default:
 		s, _ := keysOf(w.now)(r.Context(), from)
-		reply = api.Secret{Data: s}
+		reply = api.VaultSigningReply{Data: s}
 	}
 	_ = json.NewEncoder(to).Encode(reply) // the agent may be dead
 }
@@ -126,7 +126,7 @@ func TestKilledAtRandomMomentsTheFilesWork(t *testing.T) {
 	if config := os.Getenv(agentEnv); config != "" {
 		t.Fatal(Run(t.Context(), Options{Config: config, Logger: slog.New(slog.NewTextHandler(os.Stderr, nil))}))
 	}
-	opendkim := zonetest.Need(t, "opendkim")[0]
+	opendkim := zonetest.RequirePrograms(t, "opendkim")[0]
 	for _, format := range slices.Sorted(maps.Keys(formats)) {
 		t.Run(format, func(t *testing.T) {
 			t.Parallel()

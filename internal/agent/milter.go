@@ -95,9 +95,9 @@ func (f *mailFilter) limit(l net.Listener) net.Listener {
 
 // checkToken fails if the nodes want to hear which tenant sends a message. The milter protocol has no place for that.
 func (f *mailFilter) checkToken(ctx context.Context) error {
-	_, err := f.documents.nodes.Signing(ctx, "", "authd.invalid") // nobody has this name (RFC 2606)
+	_, err := f.documents.nodes.SigningKeys(ctx, "", "authd.invalid") // nobody has this name (RFC 2606)
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeNoSender {
-		return fmt.Errorf("milter: %w", keyclient.ErrNoSender)
+		return fmt.Errorf("milter: %w", keyclient.ErrTokenRequiresTenant)
 	}
 	return nil // if no node answers now, each message asks again
 }
@@ -152,7 +152,7 @@ func (f *mailFilter) keysFor(q query) ([]dkimKey, *refusal) {
 		f.logger.Error("mail is delayed, because the agent cannot read its keys", "from", from, "error", err)
 	}
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Status == http.StatusNotFound && (p.Code == api.CodeNoSigner || q.Tenant != "") {
-		if strings.HasPrefix(p.Detail, api.NoSignerSuspended) {
+		if strings.HasPrefix(p.Detail, api.SuspendedDetailPrefix) {
 			return nil, &refusal{smtpNever, "5.7.1 " + from + " may not send mail now, because its account is suspended."}
 		}
 		return nil, nil
@@ -163,12 +163,12 @@ func (f *mailFilter) keysFor(q query) ([]dkimKey, *refusal) {
 
 // atNodes has nodes sign with keys that this machine does not have. If one does not answer, the next is asked.
 func (f *mailFilter) atNodes(q query, keys []dkimKey) (all []dkimKey, err error) {
-	sign := func(ctx context.Context, m api.ToSign) (api.Signed, error) {
+	sign := func(ctx context.Context, m api.SignRequest) (api.SignResponse, error) {
 		m.Tenant = q.Tenant
-		return keyclient.Ask(ctx, f.documents.nodes, keyclient.RequestTimeout, func(ctx context.Context, c *api.Client) (api.Signed, error) { return c.SignMail(ctx, m) })
+		return keyclient.CallWithFailover(ctx, f.documents.nodes, keyclient.RequestTimeout, func(ctx context.Context, c *api.Client) (api.SignResponse, error) { return c.SignDigest(ctx, m) })
 	}
 	for _, k := range keys {
-		if k.private, err = k.far.AtNodes(q.From, sign); err != nil {
+		if k.private, err = k.far.RemoteSigner(q.From, sign); err != nil {
 			return nil, err
 		}
 		all = append(all, k)

@@ -98,16 +98,16 @@ func envelopeDomain(address string) (domain string, ok bool) {
 func (f *mailFilter) checkAlignment(m tenantMail) (api.AlignmentResult, error) {
 	nodes, now := f.documents.nodes, f.documents.now()
 	approved := f.approvals.has(m, now.Add(-f.documents.hold))
-	if approved && nodes.Silent() {
+	if approved && nodes.Unreachable() {
 		return api.AlignmentOwn, nil
 	}
-	reply, err := keyclient.Ask(context.Background(), nodes, keyclient.RequestTimeout, func(ctx context.Context, c *api.Client) (api.Alignment, error) {
+	reply, err := keyclient.CallWithFailover(context.Background(), nodes, keyclient.RequestTimeout, func(ctx context.Context, c *api.Client) (api.Alignment, error) {
 		return c.CheckAlignment(ctx, m.tenant, m.from, m.mailFrom)
 	})
 	switch {
 	case err == nil && reply.Result == api.AlignmentOwn:
 		f.approvals.add(m, now)
-	case err == nil || keyclient.IsRefused(err):
+	case err == nil || keyclient.IsRejected(err):
 		f.approvals.remove(m)
 	case approved:
 		return api.AlignmentOwn, nil

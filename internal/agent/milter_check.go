@@ -17,8 +17,8 @@ import (
 )
 
 // try has the running agent sign a test message, which goes nowhere.
-func (c *milterConfig) try(to io.Writer, domains []api.SignedFrom) (all []keyclient.Problem, err error) {
-	i := slices.IndexFunc(domains, func(d api.SignedFrom) bool { return len(d.Selectors) > 0 })
+func (c *milterConfig) try(to io.Writer, domains []api.FromDomainKeys) (all []keyclient.Problem, err error) {
+	i := slices.IndexFunc(domains, func(d api.FromDomainKeys) bool { return len(d.Selectors) > 0 })
 	for _, address := range c.Listen {
 		if i < 0 {
 			break
@@ -29,7 +29,7 @@ func (c *milterConfig) try(to io.Writer, domains []api.SignedFrom) (all []keycli
 		case errors.Is(failed, syscall.ECONNREFUSED) || errors.Is(failed, fs.ErrNotExist):
 			result = address + " will sign mail when the agent runs"
 		case failed != nil:
-			all = append(all, keyclient.Problem{About: "milter " + address, Err: failed})
+			all = append(all, keyclient.Problem{Subject: "milter " + address, Err: failed})
 			continue
 		}
 		if _, err := fmt.Fprintln(to, result); err != nil {

@@ -119,7 +119,7 @@ json.dump([[modern(v), legacy(v)] for v in json.load(sys.stdin)], sys.stdout)
 `
 
 func TestMailboxDomainAgreesWithPython(t *testing.T) {
-	python := zonetest.Need(t, "python3")[0]
+	python := zonetest.RequirePrograms(t, "python3")[0]
 	var accepted []string
 	seen := map[string]bool{}
 	r := rand.New(rand.NewPCG(1, 2))

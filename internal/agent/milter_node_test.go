@@ -89,7 +89,7 @@ func TestNodesSignTheMailOfAnAgentWithoutKeys(t *testing.T) {
 		t.Errorf("with a revoked token: %s", got)
 	}
 	for _, k := range []api.SigningKey{{Algorithm: "ed25519", PublicKey: "AAAA"}, {Algorithm: "rsa", PublicKey: "AAAA"}, {Algorithm: "rsa", PublicKey: "?"}} {
-		if _, err := k.AtNodes("far.example", nil); err == nil {
+		if _, err := k.RemoteSigner("far.example", nil); err == nil {
 			t.Errorf("%+v is a public key", k)
 		}
 	}
@@ -135,7 +135,7 @@ func TestAMailServerWhoseOwnNodeIsOffSignsThroughTheOthers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if l.documents.nodes, err = keyclient.NewNodes(client, slog.New(slog.DiscardHandler)); err != nil {
+	if l.documents.nodes, err = keyclient.NewFailoverClient(client, slog.New(slog.DiscardHandler)); err != nil {
 		t.Fatal(err)
 	}
 	defer l.documents.nodes.Close()

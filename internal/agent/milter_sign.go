@@ -29,7 +29,7 @@ type dkimKey struct {
 // is kept.
 func keysOnce(body []byte) func() ([]dkimKey, error) {
 	return sync.OnceValues(func() (all []dkimKey, err error) {
-		var s api.Signing
+		var s api.SigningDocument
 		if err := json.Unmarshal(body, &s); err != nil {
 			return nil, err
 		}

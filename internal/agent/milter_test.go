@@ -61,9 +61,9 @@ func startMilter(t testing.TB, change func(*packetListener)) *milterLab {
 		<-ended
 	})
 	l.cluster.says["other.example"] = api.CodeNoSigner + ": no domain here signs for this name"
-	l.cluster.says["suspended.example"] = api.NoSignerSuspended + ": the tenant that has this name may not send now"
-	l.cluster.signing["new.example"] = api.Signing{Domain: "new.example", Selectors: []api.SigningKey{}}
-	l.cluster.signing["imported.example"] = api.Signing{Selectors: []api.SigningKey{}, Domain: "imported.example", Imported: true}
+	l.cluster.says["suspended.example"] = api.SuspendedDetailPrefix + ": the tenant that has this name may not send now"
+	l.cluster.signing["new.example"] = api.SigningDocument{Domain: "new.example", Selectors: []api.SigningKey{}}
+	l.cluster.signing["imported.example"] = api.SigningDocument{Selectors: []api.SigningKey{}, Domain: "imported.example", Imported: true}
 	l.customer(t, acme, keystest.Pair(0))
 	return l
 }
@@ -71,11 +71,11 @@ func startMilter(t testing.TB, change func(*packetListener)) *milterLab {
 // customer lets a domain sign with some keys.
 func (l *milterLab) customer(t testing.TB, from string, pairs ...*keys.Pair) {
 	t.Helper()
-	s := api.Signing{Domain: from}
+	s := api.SigningDocument{Domain: from}
 	for i, p := range pairs {
-		k := api.SigningKey{Selector: fmt.Sprintf("s%d", i), Domain: from, Key: api.PrivateText(p.PKCS8()), Algorithm: "rsa"}
+		k := api.SigningKey{Selector: fmt.Sprintf("s%d", i), Domain: from, Key: api.SecretString(p.PKCS8()), Algorithm: "rsa"}
 		if p.Algorithm() == keys.Ed25519 {
-			k.Key, k.Algorithm = api.PrivateText(p.Seed()), "ed25519"
+			k.Key, k.Algorithm = api.SecretString(p.SeedBase64()), "ed25519"
 		}
 		if i == 2 { // also_signs
 			k.Domain = "platform.example"
@@ -178,7 +178,7 @@ func header(from string) []field {
 
 func TestMailIsSignedAsItArrives(t *testing.T) {
 	l := startMilter(t, nil)
-	ed, err := keystest.Source().Take(t.Context(), keys.Ed25519)
+	ed, err := keystest.NewSource().TakePair(t.Context(), keys.Ed25519)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -458,7 +458,7 @@ print(dkim.verify(open(sys.argv[2], "rb").read(), dnsfunc=txt))
 
 func TestAnotherVerifierAcceptsTheSignature(t *testing.T) {
 	const python = "/usr/bin/python3" // Debian's, which python3-dkim is installed for
-	zonetest.Need(t, "/usr/lib/python3/dist-packages/dkim/__init__.py")
+	zonetest.RequirePrograms(t, "/usr/lib/python3/dist-packages/dkim/__init__.py")
 	l := startMilter(t, nil)
 	message, _ := l.deliver(t, local, []field{{"From", " Gesch\xe4ft\r\n <news@" + acme + ">"}, {"Subject", " Für  Sie"}, {"To", "a@b.example"}}, " x \t y \r\n\n\r\n")
 	records, err := json.Marshal(l.records)
@@ -482,12 +482,12 @@ func TestTheCheckSignsATestMessage(t *testing.T) {
 	l := startMilter(t, nil)
 	var out bytes.Buffer
 	c := milterConfig{Listen: []string{l.address, "127.0.0.1:1"}}
-	wrong, err := c.try(&out, []api.SignedFrom{{From: "new.example"}, {From: acme, Selectors: []api.SigningSelector{{Selector: "s0", Domain: acme}}}})
+	wrong, err := c.try(&out, []api.FromDomainKeys{{From: "new.example"}, {From: acme, Selectors: []api.SigningSelector{{Selector: "s0", Domain: acme}}}})
 	want := l.address + " signed a test message from " + acme + " with s0._domainkey." + acme + "\n127.0.0.1:1 will sign mail when the agent runs\n"
 	if len(wrong) > 0 || err != nil || out.String() != want {
 		t.Errorf("%v %v %s", wrong, err, &out)
 	}
-	wrong, err = c.try(&out, []api.SignedFrom{{From: "suspended.example", Selectors: []api.SigningSelector{{}}}})
+	wrong, err = c.try(&out, []api.FromDomainKeys{{From: "suspended.example", Selectors: []api.SigningSelector{{}}}})
 	if len(wrong) != 1 || err != nil || !strings.Contains(wrong[0].Err.Error(), "may not send mail now") {
 		t.Errorf("%v %v", wrong, err)
 	}

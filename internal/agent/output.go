@@ -41,7 +41,7 @@ func (o *output) check() error {
 		}
 		o.Name = host
 	}
-	if !keyclient.IsFileName(o.Name) {
+	if !keyclient.IsSafeFileName(o.Name) {
 		return fmt.Errorf("name: %q: want letters, digits, dots, hyphens and underscores", o.Name)
 	}
 	if len(o.Reload) > 0 && !filepath.IsAbs(o.Reload[0]) {
@@ -71,7 +71,7 @@ func (o *output) disk() (*keyclient.Dir, error) {
 	if err != nil {
 		return nil, err
 	}
-	d := &keyclient.Dir{Path: o.Dir, Mode: mode, UID: -1, GID: -1, Durable: true}
+	d := &keyclient.Dir{Path: o.Dir, Mode: mode, UID: -1, GID: -1, SyncWrites: true}
 	if o.Owner != "" {
 		u, err := user.Lookup(o.Owner)
 		if err != nil {

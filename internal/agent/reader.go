@@ -189,7 +189,7 @@ func (r reader) uses(path string, info fs.FileInfo) error {
 	if !r.careful {
 		return nil
 	}
-	if who := keyclient.Writers(info, r.uid); who != "" {
+	if who := keyclient.DescribeOtherWriters(info, r.uid); who != "" {
 		return fmt.Errorf("%s: %s can write to it, so OpenDKIM refuses the keys there: change that, or choose another dir", path, who)
 	}
 	if mode := info.Mode(); mode.IsRegular() && (mode&0o004 != 0 || mode&0o040 != 0 && !keyclient.IsPrivateGroup(int(s.Gid), r.uid)) {

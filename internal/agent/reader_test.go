@@ -48,7 +48,7 @@ func TestTablesAtAnotherPathAreNamed(t *testing.T) {
 // Each row changes one thing that OpenDKIM or the system would refuse.
 func TestFilesThatTheMailServerRefusesAreNamed(t *testing.T) {
 	if os.Getuid() != 0 {
-		zonetest.Missing(t, "only root can give files to others: run as root")
+		zonetest.FailUnlessShort(t, "only root can give files to others: run as root")
 		return
 	}
 	const mail, stranger = 12345, 12346

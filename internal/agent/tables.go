@@ -54,7 +54,7 @@ func readLines(text []byte) map[string]string {
 
 // formats are the tables of each kind of mail server. rest says what to do with mail that no item fits: api.NoKeyRefuse or
 // api.NoKeyDelay. key is the path of a private key.
-var formats = map[string]func(all []api.SignedFrom, rest string, key func(domain, selector string) string) []table{
+var formats = map[string]func(all []api.FromDomainKeys, rest string, key func(domain, selector string) string) []table{
 	"opendkim": openDKIMTables,
 	"exim":     eximTables,
 	"pem":      pemTables,
@@ -66,18 +66,18 @@ const keyOwed = "owed"
 
 // lines are the items that tables need. A mail server takes the item with the closest name. So what an item says about names
 // below it is also in theirs. International names are there in both forms, as people write them into From:.
-func lines(from map[string]signer) (all []api.SignedFrom) {
+func lines(from map[string]signer) (all []api.FromDomainKeys) {
 	for _, name := range slices.Sorted(maps.Keys(from)) {
-		item := from[name].SignedFrom
+		item := from[name].FromDomainKeys
 		above := false // a name above it signs
 		for _, n, ok := strings.Cut(name, "."); ok; _, n, ok = strings.Cut(n, ".") {
 			above = above || len(from[n].Selectors) > 0
-			if from[n].NoKey == api.NoKeyRefuse {
-				item.NoKey = api.NoKeyRefuse
+			if from[n].NoKey == api.NoKeyReject {
+				item.NoKey = api.NoKeyReject
 			}
 		}
 		switch {
-		case item.NoKey == api.NoKeyRefuse:
+		case item.NoKey == api.NoKeyReject:
 			item.Selectors = nil
 		case item.NoKey == api.NoKeyDelay && above && !item.Imported:
 			continue
@@ -97,7 +97,7 @@ func lines(from map[string]signer) (all []api.SignedFrom) {
 //
 // OpenDKIM delays mail whose key it cannot read. So a key without a file stands for all mail that has to wait. OpenDKIM
 // cannot refuse mail from one name and sign that from the name above it. Such mail waits, too.
-func openDKIMTables(all []api.SignedFrom, rest string, key func(domain, selector string) string) []table {
+func openDKIMTables(all []api.FromDomainKeys, rest string, key func(domain, selector string) string) []table {
 	const none = "no-key"
 	names, signing := table{name: "KeyTable", lines: map[string]string{}, named: true}, table{name: "SigningTable", lines: map[string]string{}}
 	names.lines[none] = fmt.Sprintf("%s %s:%s:%s", none, none, none, key(none, none))
@@ -108,7 +108,7 @@ func openDKIMTables(all []api.SignedFrom, rest string, key func(domain, selector
 	}
 	// The first line that fits is used: whole names before patterns, and long names before short ones.
 	all = slices.Clone(all)
-	slices.SortStableFunc(all, func(a, b api.SignedFrom) int { return strings.Count(b.From, ".") - strings.Count(a.From, ".") })
+	slices.SortStableFunc(all, func(a, b api.FromDomainKeys) int { return strings.Count(b.From, ".") - strings.Count(a.From, ".") })
 	many := false // OpenDKIM uses all lines that fit, and not the first one: see MultipleSignatures in docs/signing.md
 	for _, pattern := range []string{"*@", "*@*."} {
 		for _, from := range all {
@@ -139,7 +139,7 @@ func openDKIMTables(all []api.SignedFrom, rest string, key func(domain, selector
 
 // eximTables are two files for lsearch: the selectors of a domain that signs, and the domains that sign for a From:
 // domain. Exim finds the key by both. In the place of domains, there may be "refuse" or "delay".
-func eximTables(all []api.SignedFrom, rest string, _ func(domain, selector string) string) []table {
+func eximTables(all []api.FromDomainKeys, rest string, _ func(domain, selector string) string) []table {
 	selectors, domains := table{name: "selectors", lines: map[string]string{}, named: true}, table{name: "domains", lines: map[string]string{}}
 	for _, from := range all {
 		by := map[string][]string{}
@@ -166,7 +166,7 @@ func eximTables(all []api.SignedFrom, rest string, _ func(domain, selector strin
 
 // pemTables is one file for programs of your own: From: domain, d=, selector, algorithm, path of the key. Or From: domain,
 // and "refuse" or "delay".
-func pemTables(all []api.SignedFrom, rest string, key func(domain, selector string) string) []table {
+func pemTables(all []api.FromDomainKeys, rest string, key func(domain, selector string) string) []table {
 	t := table{name: "keys.txt", lines: map[string]string{}}
 	add := func(words ...string) {
 		line := strings.Join(words, " ")

@@ -17,10 +17,10 @@ func saying(t *testing.T, format string) (*files, *clock, map[string]string) {
 	t.Helper()
 	at := &clock{now: begin}
 	f := openFiles(t, format, filepath.Join(t.TempDir(), "files"), at)
-	all := map[string]api.SignedFrom{}
-	for _, item := range []api.SignedFrom{
+	all := map[string]api.FromDomainKeys{}
+	for _, item := range []api.FromDomainKeys{
 		signed("parent.example", "p1"),
-		{From: "suspended.parent.example", NoKey: api.NoKeyRefuse},
+		{From: "suspended.parent.example", NoKey: api.NoKeyReject},
 		signed("other.suspended.parent.example", "o1"),
 		{From: "new.parent.example", NoKey: api.NoKeyDelay}, // the domain above it signs meanwhile
 		{From: "new.example", NoKey: api.NoKeyDelay},
@@ -73,8 +73,8 @@ func exim(t *testing.T, f *files, from string) string {
 }
 
 func TestMailWaitsWhileTheTokenMayNotUseAnImportedKey(t *testing.T) {
-	imported := api.SignedFrom{From: "old.parent.example", Domain: "old.parent.example", Imported: true, NoKey: api.NoKeyDelay}
-	got := lines(map[string]signer{"parent.example": {SignedFrom: signed("parent.example", "p1")}, imported.From: {SignedFrom: imported}})
+	imported := api.FromDomainKeys{From: "old.parent.example", Domain: "old.parent.example", Imported: true, NoKey: api.NoKeyDelay}
+	got := lines(map[string]signer{"parent.example": {FromDomainKeys: signed("parent.example", "p1")}, imported.From: {FromDomainKeys: imported}})
 	if len(got) != 2 || got[0].From != imported.From || got[0].NoKey != api.NoKeyDelay {
 		t.Errorf("lines() = %+v, want a delay for %s", got, imported.From)
 	}
@@ -107,7 +107,7 @@ func TestEximTellsNeverFromNotNow(t *testing.T) {
 
 // OpenDKIM cannot refuse mail from one name and sign that from the name above. So it delays it.
 func TestOpenDKIMTellsNeverFromNotNow(t *testing.T) {
-	opendkim := zonetest.Need(t, "opendkim")[0]
+	opendkim := zonetest.RequirePrograms(t, "opendkim")[0]
 	f, at, want := saying(t, "opendkim")
 	says := func(from string) string {
 		t.Helper()

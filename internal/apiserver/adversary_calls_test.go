@@ -47,12 +47,12 @@ type jsonSchema struct {
 }
 
 // readOperations returns the operations of both OpenAPI documents in a fixed order.
-func readOperations(h *servertest.House) (all []operation) {
+func readOperations(h *servertest.Env) (all []operation) {
 	for _, document := range []string{"/openapi.json", "/openapi-operators.json"} {
-		doc := servertest.Read[struct {
+		doc := servertest.Decode[struct {
 			Paths      map[string]map[string]operation
 			Components struct{ Schemas map[string]*jsonSchema }
-		}](h, h.Must(http.StatusOK, "GET", document, ""))
+		}](h, h.MustDo(http.StatusOK, "GET", document, ""))
 		for _, path := range slices.Sorted(maps.Keys(doc.Paths)) {
 			for _, method := range slices.Sorted(maps.Keys(doc.Paths[path])) {
 				op := doc.Paths[path][method]
@@ -84,7 +84,7 @@ func (a *attack) pickOperation() operation {
 }
 
 // callRandom calls op with random arguments, sometimes with a credential from an earlier reply.
-func (a *attack) callRandom(op operation) servertest.Answer {
+func (a *attack) callRandom(op operation) servertest.Response {
 	g := generator{
 		attack:     a,
 		components: op.components,
@@ -133,9 +133,9 @@ var (
 
 // callWith makes a call and keeps whatever the reply offers. If the call had an effect, it checks
 // as which victims the adversary can send.
-func (a *attack) callWith(credential, method, path string, body object) servertest.Answer {
-	a.Later(time.Second) // stay below the rate limits
-	index, signers, held := a.Machine().Index(), len(a.signers), len(a.replica.held)
+func (a *attack) callWith(credential, method, path string, body object) servertest.Response {
+	a.AdvanceTime(time.Second) // stay below the rate limits
+	index, signers, held := a.State().Index(), len(a.signers), len(a.replica.held)
 	reply := a.send(credential, method, path, body)
 	a.calls++
 	a.keepKeys(reply.Body.String())
@@ -146,7 +146,7 @@ func (a *attack) callWith(credential, method, path string, body object) serverte
 			a.keepSigningCall(credential, method, path, body)
 		}
 	}
-	changed := reply.Code < 300 && a.Machine().Index() != index || len(a.signers) != signers
+	changed := reply.Code < 300 && a.State().Index() != index || len(a.signers) != signers
 	if changed || len(a.replica.held) != held {
 		a.note("adversary: %s %s %s = %d", method, path, longBase64.ReplaceAllString(encodeBody(body), "…"), reply.Code)
 	}
@@ -156,10 +156,10 @@ func (a *attack) callWith(credential, method, path string, body object) serverte
 	return reply
 }
 
-func (a *attack) send(credential, method, path string, body object) servertest.Answer {
+func (a *attack) send(credential, method, path string, body object) servertest.Response {
 	a.Tokens["adversary"] = credential
 	reply := a.As("adversary", method, path, encodeBody(body))
-	servertest.Eventually(a.T, "the set-up page's DNS check", func() bool { return !a.Handler.Setup().Busy() })
+	servertest.Eventually(a.T, "the set-up page's DNS check", func() bool { return !a.Handler.Setup().HasRunningPreflights() })
 	return reply
 }
 

@@ -106,7 +106,7 @@ func (a *attack) keepSigningCall(credential, method, path string, body object) {
 		if reply.Code >= 300 {
 			return nil
 		}
-		return servertest.Read[api.Signed](a, reply).Signature
+		return servertest.Decode[api.SignResponse](a, reply).Signature
 	}
 	a.signers = append(a.signers, signer{name, func() string {
 		// Signatures are deterministic, so that of a fixed digest identifies the key.
@@ -168,7 +168,7 @@ type receiver struct {
 
 // receiver returns a receiver that sees DNS as it is now.
 func (w *world) receiver() *receiver {
-	return &receiver{w: w, responder: zone.NewResponder(w.Machine().Tree(), ""), buffer: make([]byte, 0, 4096)}
+	return &receiver{w: w, responder: zone.NewResponder(w.State().BuildIndex(), ""), buffer: make([]byte, 0, 4096)}
 }
 
 // forgeries returns the ways in which mail from the adversary's address passes DMARC as a victim.

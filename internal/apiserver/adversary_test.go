@@ -55,14 +55,14 @@ func scenarios() []scenario {
 		{"former owner", token{Scope: "tenant:bank"}, ofBank, (*attack).transfer},
 		{"other tenant", token{Scope: "tenant:evil"}, nil, compromise},
 		{"app", token{Scope: accounts.ScopeApp}, nil, compromise},
-		{"signer", token{Scope: signer, ChecksFrom: true}, victims(), compromise},
-		{"keyless signer", token{Scope: signer, ChecksFrom: true, WithoutKeys: true}, victims(), compromise},
+		{"signer", token{Scope: signer, EnforcesFrom: true}, victims(), compromise},
+		{"keyless signer", token{Scope: signer, EnforcesFrom: true, RemoteSigningOnly: true}, victims(), compromise},
 		{"owner's signer", token{Scope: signer, Tenant: "bank"}, ofBank, compromise},
 		{"former owner's signer", token{Scope: signer, Tenant: "bank"}, ofBank, (*attack).transfer},
 		{"other tenant's signer", token{Scope: signer, Tenant: "evil"}, nil, compromise},
-		{"other tenant's keyless signer", token{Scope: signer, Tenant: "evil", WithoutKeys: true}, nil, compromise},
-		{"pool's signer", token{Scope: signer, Pools: bulk, ChecksFrom: true}, inBulk, compromise},
-		{"former pool's signer", token{Scope: signer, Pools: bulk, ChecksFrom: true}, inBulk, (*attack).changePool},
+		{"other tenant's keyless signer", token{Scope: signer, Tenant: "evil", RemoteSigningOnly: true}, nil, compromise},
+		{"pool's signer", token{Scope: signer, Pools: bulk, EnforcesFrom: true}, inBulk, compromise},
+		{"former pool's signer", token{Scope: signer, Pools: bulk, EnforcesFrom: true}, inBulk, (*attack).changePool},
 		{"vendor", token{Scope: vendor, Vendor: "postmark", Pools: []string{"postmark"}}, atPostmark, compromise},
 		{"other pool's vendor", token{Scope: vendor, Vendor: "postmark", Pools: []string{"dedicated"}}, nil, compromise},
 		{"support", token{Scope: accounts.ScopeSupport}, nil, compromise},
@@ -157,10 +157,10 @@ func newAttack(w *world, s scenario, seed uint64) *attack {
 		}
 	}
 	if s.token.Scope == "" {
-		a.credentials = []string{w.Link("bank.example")}
+		a.credentials = []string{w.AddSetupLink("bank.example")}
 	} else {
-		a.credentials = []string{w.Grant(s.token)}
-		a.tokenID = servertest.Read[api.Token](w, w.As(string(s.token.Scope), "GET", "/v1/tokens/self", "")).ID
+		a.credentials = []string{w.AddToken(s.token)}
+		a.tokenID = servertest.Decode[api.Token](w, w.As(string(s.token.Scope), "GET", "/v1/tokens/self", "")).ID
 	}
 	for _, k := range w.attackerKeys {
 		a.keepKeys(k.private)
@@ -206,7 +206,7 @@ func (a *attack) tryKnownRoutes(key int) {
 	record := a.attackerKeys[key].record
 	for _, d := range a.domains {
 		a.call("GET", "/v1/dkim/"+d.Domain, nil)
-		if a.scenario.token.WithoutKeys {
+		if a.scenario.token.RemoteSigningOnly {
 			for _, selector := range a.selectorsOf(d.Domain) {
 				a.call("POST", "/v1/signatures", object{"from": d.Domain, "domain": d.Domain, "selector": selector, "digest": someDigest})
 			}
@@ -272,8 +272,8 @@ func (a *attack) staffStep() {
 }
 
 // staff makes a call as an admin, which authd may refuse.
-func (a *attack) staff(method, path, body string) servertest.Answer {
-	reply := a.Ask(method, path, body)
+func (a *attack) staff(method, path, body string) servertest.Response {
+	reply := a.Do(method, path, body)
 	if reply.Code < 300 {
 		a.note("staff: %s %s %s", method, path, body)
 	}
@@ -281,7 +281,7 @@ func (a *attack) staff(method, path, body string) servertest.Answer {
 }
 
 // mustStaff is like staff, but ends the run if authd refuses.
-func (a *attack) mustStaff(method, path, body string) servertest.Answer {
+func (a *attack) mustStaff(method, path, body string) servertest.Response {
 	a.Helper()
 	reply := a.staff(method, path, body)
 	if reply.Code >= 300 {
@@ -291,12 +291,12 @@ func (a *attack) mustStaff(method, path, body string) servertest.Answer {
 }
 
 // undos returns the requests that the audit log offers for undoing the adversary's changes.
-func (a *attack) undos() (all []api.Undo) {
+func (a *attack) undos() (all []api.UndoRequest) {
 	if a.tokenID == "" {
 		return nil
 	}
-	reply := a.Must(http.StatusOK, "GET", "/v1/audit?limit=1000&actor="+a.tokenID, "")
-	for _, e := range servertest.Read[struct{ Items []api.Event }](a, reply).Items {
+	reply := a.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1000&actor="+a.tokenID, "")
+	for _, e := range servertest.Decode[struct{ Items []api.Event }](a, reply).Items {
 		if u := e.Undo(); u != nil {
 			all = append(all, *u)
 		}
@@ -304,7 +304,7 @@ func (a *attack) undos() (all []api.Undo) {
 	return all
 }
 
-func (a *attack) undo(undos ...api.Undo) {
+func (a *attack) undo(undos ...api.UndoRequest) {
 	for _, u := range undos {
 		if a.staff(u.Method, u.Path, string(u.Body)).Code < 300 {
 			a.check()
@@ -315,7 +315,7 @@ func (a *attack) undo(undos ...api.Undo) {
 // reinstate resumes suspended tenants and restores removed domains.
 func (a *attack) reinstate() {
 	for _, d := range a.domains {
-		if tenant, _ := a.Machine().Accounts().Tenant(d.Tenant); tenant.Suspended {
+		if tenant, _ := a.State().Accounts().Tenant(d.Tenant); tenant.Suspended {
 			a.mustStaff("PATCH", "/v1/tenants/"+d.Tenant, `{"suspended":false}`)
 		}
 		if a.isRemoved(d) {
@@ -362,7 +362,7 @@ func (a *attack) racing(cleanUp func()) {
 func (a *attack) compromise() {
 	a.racing(func() {
 		reply := a.mustStaff("POST", "/v1/tokens/"+a.tokenID+"/compromise?reason=theft", "")
-		for _, g := range servertest.Read[api.CompromisedToken](a, reply).Remaining {
+		for _, g := range servertest.Decode[api.CompromisedToken](a, reply).Remaining {
 			a.remaining = append(a.remaining, g.Name)
 		}
 	})
@@ -384,8 +384,8 @@ func (a *attack) transfer() {
 			}
 			a.removeSubzones(d)
 			reply := a.mustStaff("PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`)
-			for _, r := range servertest.Read[api.Domain](a, reply).Records {
-				if r.Pasted {
+			for _, r := range servertest.Decode[api.Domain](a, reply).Records {
+				if r.HasTXTKey {
 					a.remaining = append(a.remaining, r.Name)
 				}
 			}

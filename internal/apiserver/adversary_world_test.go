@@ -50,14 +50,14 @@ func victims() []string {
 // A fixture is what all runs share: the initial state, and caches of results that depend only on
 // their arguments. Runs use it one at a time.
 type fixture struct {
-	initial      *servertest.House
+	initial      *servertest.Env
 	operations   []operation
 	domains      []api.Domain // as they were at first
 	targets      []string     // the domain names in random calls
 	customers    customerDNS
 	attackerKeys []attackerKey
 
-	spareKeys  keys.Source
+	spareKeys  keys.PairSource
 	generated  []*keys.Pair          // taken from spareKeys; each run gets them in this order
 	opened     map[string]*keys.Pair // by key record
 	signatures map[[2]string][]byte  // by private key and digest
@@ -71,14 +71,14 @@ type attackerKey struct{ private, record string }
 func newFixture(t *testing.T) *fixture {
 	f := &fixture{
 		customers:  customerDNS{},
-		spareKeys:  keystest.Source(),
+		spareKeys:  keystest.NewSource(),
 		opened:     map[string]*keys.Pair{},
 		signatures: map[[2]string][]byte{},
 		messages:   map[string]string{},
 		verified:   map[[2]string]bool{},
 	}
 	take := func() *keys.Pair {
-		p, err := f.spareKeys.Take(t.Context(), keys.RSA2048)
+		p, err := f.spareKeys.TakePair(t.Context(), keys.RSA2048)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -93,17 +93,17 @@ func newFixture(t *testing.T) *fixture {
 	f.initial = servertest.New(t)
 	w := f.newWorld(t)
 	for _, id := range []string{"bank", "card", "evil", "news", "old", "platform"} {
-		w.Must(http.StatusCreated, "POST", "/v1/tenants", `{"id":"`+id+`"}`)
+		w.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"`+id+`"}`)
 	}
 	const rsaOnly = `"dkim":{"algorithms":["rsa2048"]}`
-	w.Must(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"spf":["ip4:198.51.100.0/24"],`+rsaOnly+`}`)
-	w.Must(http.StatusOK, "PATCH", "/v1/pools/postmark", `{"vendor":"postmark","spf":["ip4:198.51.100.0/24"],`+rsaOnly+`}`)
-	w.Must(http.StatusOK, "PATCH", "/v1/pools/dedicated", `{"tenants":["evil"],"spf":["ip4:`+attackerAddress+`"],`+rsaOnly+`}`)
+	w.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"spf":["ip4:198.51.100.0/24"],`+rsaOnly+`}`)
+	w.MustDo(http.StatusOK, "PATCH", "/v1/pools/postmark", `{"vendor":"postmark","spf":["ip4:198.51.100.0/24"],`+rsaOnly+`}`)
+	w.MustDo(http.StatusOK, "PATCH", "/v1/pools/dedicated", `{"tenants":["evil"],"spf":["ip4:`+attackerAddress+`"],`+rsaOnly+`}`)
 	imported := func(tenant, name, pool string, p *keys.Pair) api.NewDomain {
 		return api.NewDomain{
 			Tenant: tenant, Domain: name, Mode: "cname", Pool: pool,
-			Names: &api.Names{DKIM: []string{importedSelector, "hd2", "hd3"}},
-			Keys:  []api.NewKey{{PrivateKey: api.PrivateText(p.PKCS8()), Selector: importedSelector}},
+			Names: &api.CNAMELabels{DKIM: []string{importedSelector, "hd2", "hd3"}},
+			Keys:  []api.NewKey{{PrivateKey: api.SecretString(p.PKCS8()), Selector: importedSelector}},
 		}
 	}
 	for _, in := range []api.NewDomain{
@@ -119,7 +119,7 @@ func newFixture(t *testing.T) *fixture {
 		imported("evil", "evil-old.example", "bulk", shared),
 		imported("evil", "evil-early.example", "bulk", early),
 	} {
-		d := w.WithKeys(servertest.Read[api.Domain](t, w.Must(http.StatusCreated, "POST", "/v1/domains", servertest.JSONText(t, in))))
+		d := w.GetDomainWithKeys(servertest.Decode[api.Domain](t, w.MustDo(http.StatusCreated, "POST", "/v1/domains", servertest.MustJSON(t, in))))
 		f.domains = append(f.domains, d)
 		f.targets = append(f.targets, d.Domain)
 		f.customers.add(d, d.Domain == "paste.example")
@@ -128,11 +128,11 @@ func newFixture(t *testing.T) *fixture {
 	f.targets = append(f.targets, "send.shop.example", "send.shop.example", "x.send.shop.example",
 		"x.send.shop.example", "shop.example", "x.bank.example", unknownVictim)
 
-	w.Must(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"also_signs":"platform.example"}`)
-	w.ChecksDNS(true)
+	w.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"also_signs":"platform.example"}`)
+	w.SetVerification(true)
 	w.advance(3*time.Hour, 3)
-	f.operations = readOperations(w.House)
-	f.initial = w.House
+	f.operations = readOperations(w.Env)
+	f.initial = w.Env
 	f.generated = nil // they are in use now
 	return f
 }
@@ -140,7 +140,7 @@ func newFixture(t *testing.T) *fixture {
 // A world is the platform during one run.
 type world struct {
 	*fixture
-	*servertest.House
+	*servertest.Env
 	replica   *delayingReplica
 	taken     int                 // how many of fixture.generated are in use
 	selectors map[string][]string // all that a domain name ever had
@@ -152,14 +152,14 @@ type world struct {
 
 func (f *fixture) newWorld(t *testing.T) *world {
 	w := &world{fixture: f, selectors: map[string][]string{}}
-	w.House = f.initial.Clone(t, reusedKeys{w}, func(c *apiserver.Config) {
+	w.Env = f.initial.Clone(t, reusedKeys{w}, func(c *apiserver.Config) {
 		w.replica = &delayingReplica{Replica: c.Replica}
 		c.Replica = w.replica
-		c.Customers = customerProber{&servertest.Customers{}, f.customers}
-		c.Material = cachedMaterial{c.Material, f}
-		c.Signatures = cachedSignatures{f}
+		c.CustomerDNS = customerProber{&servertest.FakeCustomerDNS{}, f.customers}
+		c.Keyring = cachedMaterial{c.Keyring, f}
+		c.DigestSigner = cachedSignatures{f}
 	})
-	w.Handler.EndStreams() // no call waits for changes
+	w.Handler.CloseStreams() // no call waits for changes
 	return w
 }
 
@@ -179,7 +179,7 @@ func (w *world) current(d api.Domain) *state.Domain {
 	if err != nil {
 		w.Fatal(err)
 	}
-	if now, ok := w.Machine().Domain(id); ok {
+	if now, ok := w.State().Domain(id); ok {
 		return now
 	}
 	return nil
@@ -188,17 +188,17 @@ func (w *world) current(d api.Domain) *state.Domain {
 func (w *world) exists(d api.Domain) bool { return w.current(d) != nil }
 
 func (w *world) isRemoved(d api.Domain) bool {
-	return w.exists(d) && w.current(d).State == state.Leaving
+	return w.exists(d) && w.current(d).State == state.DomainDeleting
 }
 
 func (w *world) listDomains() []api.Domain {
-	return servertest.Read[api.DomainList](w, w.Must(http.StatusOK, "GET", "/v1/domains?limit=500", "")).Items
+	return servertest.Decode[api.DomainList](w, w.MustDo(http.StatusOK, "GET", "/v1/domains?limit=500", "")).Items
 }
 
 // selectorsOf returns the selectors that a domain name has or had. They are no secret, since each
 // message names one.
 func (w *world) selectorsOf(name string) []string {
-	for _, d := range w.Machine().DomainsNamed(servertest.MustName(name)) {
+	for _, d := range w.State().DomainsNamed(servertest.MustName(name)) {
 		for _, k := range d.Ring().Keys {
 			if s := d.Selector(k); !slices.Contains(w.selectors[name], s) {
 				w.selectors[name] = append(w.selectors[name], s)
@@ -210,7 +210,7 @@ func (w *world) selectorsOf(name string) []string {
 
 // grantsOf returns the grants that the API lists for all domains at or below victim.
 func (w *world) grantsOf(victim string) []api.Grant {
-	m := w.Machine()
+	m := w.State()
 	if w.grantsAt != m.Index() {
 		w.grants = map[string][]api.Grant{}
 		w.grantsAt = m.Index()
@@ -219,8 +219,8 @@ func (w *world) grantsOf(victim string) []api.Grant {
 		var all []api.Grant
 		for d := range m.Domains(state.ID{}) {
 			if isWithin(d.Name.Host(), victim) {
-				reply := w.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID.String()+"/grants", "")
-				all = append(all, servertest.Read[api.GrantList](w, reply).Items...)
+				reply := w.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID.String()+"/grants", "")
+				all = append(all, servertest.Decode[api.GrantList](w, reply).Items...)
 			}
 		}
 		w.grants[victim] = all
@@ -237,7 +237,7 @@ func isWithin(name, apex string) bool {
 func (w *world) advance(interval time.Duration, n int) {
 	const maxRounds = 10
 	for range n {
-		w.Later(interval)
+		w.AdvanceTime(interval)
 		w.checkCustomers()
 		w.AdvanceRotations()
 		for range maxRounds {
@@ -250,16 +250,16 @@ func (w *world) advance(interval time.Duration, n int) {
 
 // checkCustomers checks the customers' DNS for all domains that were not removed.
 func (w *world) checkCustomers() {
-	m := w.Machine()
+	m := w.State()
 	for d := range m.Domains(state.ID{}) {
-		if d.State == state.Leaving {
+		if d.State == state.DomainDeleting {
 			continue
 		}
-		report, err := dnscheck.Full(w.Context(), w.Config.Customers, m, d)
+		report, err := dnscheck.CheckFull(w.Context(), w.Config.CustomerDNS, m, d)
 		if err != nil {
 			w.Fatalf("check DNS of %s: %v", d.Name, err)
 		}
-		if c := report.Command(); d.DNSCheckChanges(c, w.At) {
+		if c := report.Command(); d.IsChangedByCheck(c, w.ClusterTime) {
 			w.proposeAsLeader(c)
 		}
 	}
@@ -268,14 +268,14 @@ func (w *world) checkCustomers() {
 // takeDueSteps proposes the steps that are due, and reports whether any of them changed something.
 func (w *world) takeDueSteps() (changed bool) {
 	const maxTasks = 1000
-	for _, task := range w.Machine().DueAfter(state.Task{}, maxTasks, w.At) {
+	for _, task := range w.State().DueTasksAfter(state.DueTask{}, maxTasks, w.ClusterTime) {
 		step := state.StepKey{Domain: task.Domain, Step: task.Step}
 		var c state.Command
 		switch {
 		case task.Expire:
 			c = state.ExpireDomain{ID: task.Domain}
 		case task.Step.Kind == keys.StepPublish:
-			made, err := w.NextKeys(w.Context(), fairqueue.Flow{}, task.Domain, []keys.Algorithm{task.Step.Algorithm})
+			made, err := w.GenerateNextKeys(w.Context(), fairqueue.Flow{}, task.Domain, []keys.Algorithm{task.Step.Algorithm})
 			if err != nil {
 				continue // an earlier step of this round took the key's place
 			}
@@ -323,7 +323,7 @@ func (r *delayingReplica) Propose(ctx context.Context, who cluster.Actor, comman
 
 // WaitApplied fails at once for a future index, because nothing else happens during a call.
 func (r *delayingReplica) WaitApplied(_ context.Context, index uint64) error {
-	if index > r.Machine().Index() {
+	if index > r.State().Index() {
 		return context.Canceled
 	}
 	return nil
@@ -336,7 +336,7 @@ type customerDNS map[string][]api.Record
 func (c customerDNS) add(d api.Domain, paste bool) {
 	for _, r := range d.Records {
 		if paste && r.Purpose == "dkim" {
-			r.Type, r.Value = "TXT", r.Text
+			r.Type, r.Value = "TXT", r.TXTValue
 		}
 		if r.Value != "" {
 			c[r.Name] = append(c[r.Name], r)
@@ -359,24 +359,24 @@ func (c customerDNS) find(name string) []api.Record {
 
 // A customerProber shows the customers' DNS to authd's checks.
 type customerProber struct {
-	*servertest.Customers // for all methods but Trace
-	dns                   customerDNS
+	*servertest.FakeCustomerDNS // for all methods but Trace
+	dns                         customerDNS
 }
 
-func (p customerProber) Trace(ctx context.Context, r dnsprobe.Request) (all []dnsprobe.Trace, err error) {
+func (p customerProber) Trace(ctx context.Context, r dnsprobe.TraceRequest) (all []dnsprobe.Trace, err error) {
 	for _, q := range r.Questions {
-		answer := servertest.Customers{Aliases: map[string]string{}}
+		answer := servertest.FakeCustomerDNS{CNAMEs: map[string]string{}}
 		for _, record := range p.dns.find(q.Name.Host()) {
 			switch {
 			case record.Type == "NS" && record.Name == q.Name.Host():
 				answer.NS = append(answer.NS, servertest.MustName(record.Value))
 			case record.Type == "CNAME":
-				answer.Aliases[record.Name] = record.Value
+				answer.CNAMEs[record.Name] = record.Value
 			case record.Type == "TXT":
-				answer.Texts = func(string) []string { return []string{record.Value} }
+				answer.TXT = func(string) []string { return []string{record.Value} }
 			}
 		}
-		traces, err := answer.Trace(ctx, dnsprobe.Request{Questions: []zone.Question{q}})
+		traces, err := answer.Trace(ctx, dnsprobe.TraceRequest{Questions: []zone.Question{q}})
 		if err != nil {
 			return nil, err
 		}
@@ -390,15 +390,15 @@ func (p customerProber) Trace(ctx context.Context, r dnsprobe.Request) (all []dn
 // reusedKeys is a [keys.Source] that gives each run the same RSA keys.
 type reusedKeys struct{ w *world }
 
-func (reusedKeys) Ready() int { return keystest.Count }
+func (reusedKeys) NumReady() int { return keystest.NumPairs }
 
-func (s reusedKeys) Take(ctx context.Context, a keys.Algorithm) (*keys.Pair, error) {
+func (s reusedKeys) TakePair(ctx context.Context, a keys.Algorithm) (*keys.Pair, error) {
 	w := s.w
 	if a != keys.RSA2048 {
-		return w.spareKeys.Take(ctx, a)
+		return w.spareKeys.TakePair(ctx, a)
 	}
 	if w.taken == len(w.generated) {
-		p, err := w.spareKeys.Take(ctx, a)
+		p, err := w.spareKeys.TakePair(ctx, a)
 		if err != nil {
 			return nil, err
 		}
@@ -410,7 +410,7 @@ func (s reusedKeys) Take(ctx context.Context, a keys.Algorithm) (*keys.Pair, err
 }
 
 type cachedMaterial struct {
-	apiserver.Material
+	apiserver.Keyring
 	f *fixture
 }
 
@@ -418,7 +418,7 @@ func (m cachedMaterial) OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error)
 	if p, ok := m.f.opened[k.Payload]; ok && len(k.Sealed) > 0 {
 		return p, nil
 	}
-	return m.Material.OpenKey(d, k)
+	return m.Keyring.OpenKey(d, k)
 }
 
 type cachedSignatures struct{ f *fixture }

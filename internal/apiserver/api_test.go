@@ -8,7 +8,7 @@ import (
 )
 
 // house is an API with its replica, and what the tests here do with it.
-type house struct{ *servertest.House }
+type house struct{ *servertest.Env }
 
 func newHouse(t *testing.T, changes ...func(*apiserver.Config)) *house {
 	t.Helper()
@@ -16,4 +16,4 @@ func newHouse(t *testing.T, changes ...func(*apiserver.Config)) *house {
 }
 
 // in is the same house for a test within its test.
-func (h *house) in(t *testing.T) *house { return &house{h.House.In(t)} }
+func (h *house) in(t *testing.T) *house { return &house{h.Env.ForSubtest(t)} }

@@ -18,13 +18,13 @@ import (
 
 func TestWrongExpiredAndForeignTokensGetTheSameAnswer(t *testing.T) {
 	h := newHouse(t)
-	expired := h.Grant(accounts.AccessToken{Scope: "admin", ExpiresAt: h.At + 60, Note: "expired"})
-	elsewhere := h.Grant(accounts.AccessToken{Scope: "admin", Subnets: []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24")}, Note: "elsewhere"})
-	revoked := h.Grant(accounts.AccessToken{Scope: "admin", Note: "revoked"})
-	good := h.Grant(accounts.AccessToken{Scope: "admin"})
-	for token := range h.Machine().Accounts().Tokens() {
+	expired := h.AddToken(accounts.AccessToken{Scope: "admin", ExpiresAt: h.ClusterTime + 60, Note: "expired"})
+	elsewhere := h.AddToken(accounts.AccessToken{Scope: "admin", Subnets: []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24")}, Note: "elsewhere"})
+	revoked := h.AddToken(accounts.AccessToken{Scope: "admin", Note: "revoked"})
+	good := h.AddToken(accounts.AccessToken{Scope: "admin"})
+	for token := range h.State().Accounts().Tokens() {
 		if token.Note == "revoked" {
-			h.Must(http.StatusNoContent, "DELETE", "/v1/tokens/"+token.ID, "")
+			h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+token.ID, "")
 		}
 	}
 	h.SetTime(h.Now.Add(3600 * 1e9))
@@ -66,7 +66,7 @@ func refusedHeader(h *house, name, header string) string {
 func TestNodeWithoutStateSaysSoAndNotThatTheTokenIsWrong(t *testing.T) {
 	h := newHouse(t)
 	h.Replica.Mutex.Lock()
-	h.Data = state.Empty()
+	h.CurrentState = state.Empty()
 	h.Replica.Mutex.Unlock()
 	a := h.Send(httptest.NewRequest("GET", "/v1/cluster", nil))
 	if a.Code != http.StatusServiceUnavailable || a.Header().Get("Retry-After") == "" || !strings.Contains(a.Body.String(), "no state yet") {
@@ -76,7 +76,7 @@ func TestNodeWithoutStateSaysSoAndNotThatTheTokenIsWrong(t *testing.T) {
 
 func TestTokenCountsWhereItMayBeUsed(t *testing.T) {
 	h := newHouse(t)
-	h.Grant(accounts.AccessToken{Scope: "admin", Subnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("2001:db8::/32")}})
+	h.AddToken(accounts.AccessToken{Scope: "admin", Subnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("2001:db8::/32")}})
 	for address, want := range map[string]int{
 		"192.0.2.7:1000": 200, "[::ffff:192.0.2.7]:1000": 200, "[2001:db8::7]:1000": 200, "192.0.3.7:1000": 401, "[2001:db9::7]:1": 401, "nonsense": 401,
 	} {
@@ -93,10 +93,10 @@ func TestTokenCountsWhereItMayBeUsed(t *testing.T) {
 // A token ends at its second.
 func TestTokenIsGoodUntilItExpires(t *testing.T) {
 	h := newHouse(t)
-	h.Grant(accounts.AccessToken{Scope: "admin", ExpiresAt: h.At + 600})
+	h.AddToken(accounts.AccessToken{Scope: "admin", ExpiresAt: h.ClusterTime + 600})
 	for after, want := range map[int64]int{599: 200, 600: 401} {
-		h.SetTime(time.Unix(h.At+after, 0))
-		if a := h.Ask("GET", "/v1/cluster", ""); a.Code != want {
+		h.SetTime(time.Unix(h.ClusterTime+after, 0))
+		if a := h.Do("GET", "/v1/cluster", ""); a.Code != want {
 			t.Errorf("%d s on: %d, not %d", after, a.Code, want)
 		}
 	}
@@ -105,7 +105,7 @@ func TestTokenIsGoodUntilItExpires(t *testing.T) {
 // The matrix of scopes: what the calls come to.
 func TestScopesAllowWhatTheyAreFor(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	for _, c := range []struct {
 		method, path, body          string
 		read, signer, acme, foreign int
@@ -169,16 +169,16 @@ func TestTenantCannotOverrideOrBind(t *testing.T) {
 
 func TestTenantSeesOnlyItsOwnInLists(t *testing.T) {
 	h := newHouse(t)
-	mine := h.Claim("acme", "send.customer.example", "delegated")
-	h.Claim("globex", "send.customer2.example", "delegated")
-	domains := servertest.Read[api.DomainList](h, h.As("tenant:acme", "GET", "/v1/domains", ""))
+	mine := h.AddDomain("acme", "send.customer.example", "delegated")
+	h.AddDomain("globex", "send.customer2.example", "delegated")
+	domains := servertest.Decode[api.DomainList](h, h.As("tenant:acme", "GET", "/v1/domains", ""))
 	if len(domains.Items) != 1 || domains.Items[0].ID != mine.ID {
 		t.Errorf("domains: %+v", domains.Items)
 	}
-	if other := servertest.Read[api.DomainList](h, h.As("tenant:acme", "GET", "/v1/domains?tenant=globex", "")); len(other.Items) != 0 {
+	if other := servertest.Decode[api.DomainList](h, h.As("tenant:acme", "GET", "/v1/domains?tenant=globex", "")); len(other.Items) != 0 {
 		t.Errorf("another tenant's domains: %+v", other.Items)
 	}
-	tenants := servertest.Read[api.TenantList](h, h.As("tenant:acme", "GET", "/v1/tenants", ""))
+	tenants := servertest.Decode[api.TenantList](h, h.As("tenant:acme", "GET", "/v1/tenants", ""))
 	if len(tenants.Items) != 1 || tenants.Items[0].ID != "acme" {
 		t.Errorf("tenants: %+v", tenants.Items)
 	}
@@ -187,17 +187,17 @@ func TestTenantSeesOnlyItsOwnInLists(t *testing.T) {
 // A tenant is not told that another tenant domains the same name.
 func TestNameIsAmbiguousOnlyForThoseWhoSeeBothDomains(t *testing.T) {
 	h := newHouse(t)
-	h.ChecksDNS(true)
-	a := h.Claim("acme", "send.customer.example", "delegated")
-	b := h.Claim("globex", "send.customer.example", "delegated")
-	got := h.Ask("GET", "/v1/domains/send.customer.example", "")
+	h.SetVerification(true)
+	a := h.AddDomain("acme", "send.customer.example", "delegated")
+	b := h.AddDomain("globex", "send.customer.example", "delegated")
+	got := h.Do("GET", "/v1/domains/send.customer.example", "")
 	if got.Code != http.StatusConflict || got.Problem.Code != "ambiguous" || len(got.Problem.Conflicts) != 2 {
 		t.Errorf("admin: %d %s", got.Code, got.Body)
 	}
 	for _, token := range []string{a.ID, b.ID} {
-		h.Must(http.StatusOK, "GET", "/v1/domains/"+token, "")
+		h.MustDo(http.StatusOK, "GET", "/v1/domains/"+token, "")
 	}
-	if own := servertest.Read[api.Domain](h, h.As("tenant:globex", "GET", "/v1/domains/send.customer.example", "")); own.ID != b.ID {
+	if own := servertest.Decode[api.Domain](h, h.As("tenant:globex", "GET", "/v1/domains/send.customer.example", "")); own.ID != b.ID {
 		t.Errorf("globex sees %s, not %s", own.ID, b.ID)
 	}
 }
@@ -206,9 +206,9 @@ func TestTheListSaysThatTokensExpire(t *testing.T) {
 	h := newHouse(t)
 	said := func() string {
 		text := ""
-		for _, w := range servertest.Read[api.WrongList](h, h.As("read", "GET", "/v1/wrong", "")).Items {
+		for _, w := range servertest.Decode[api.IssueList](h, h.As("read", "GET", "/v1/wrong", "")).Items {
 			if w.Code == "token" {
-				text += w.Message + " " + w.Do + "\n"
+				text += w.Message + " " + w.Remedy + "\n"
 			}
 		}
 		return text
@@ -216,28 +216,28 @@ func TestTheListSaysThatTokensExpire(t *testing.T) {
 	if s := said(); s != "" {
 		t.Errorf("with a token that never expires: %s", s)
 	}
-	for token := range h.Machine().Accounts().Tokens() {
+	for token := range h.State().Accounts().Tokens() {
 		if token.Scope == accounts.ScopeAdmin && token.ExpiresAt == 0 {
-			h.Grant(accounts.AccessToken{Scope: accounts.ScopeAdmin, ExpiresAt: h.At + 90*86400})
-			h.Must(http.StatusNoContent, "DELETE", "/v1/tokens/"+token.ID, "")
+			h.AddToken(accounts.AccessToken{Scope: accounts.ScopeAdmin, ExpiresAt: h.ClusterTime + 90*86400})
+			h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+token.ID, "")
 		}
 	}
 	for days, want := range map[int]string{60: "", 80: "The last admin token expires on ", 91: "The last admin token expired on "} {
-		h.SetTime(time.Unix(h.At, 0).Add(time.Duration(days) * 24 * time.Hour))
+		h.SetTime(time.Unix(h.ClusterTime, 0).Add(time.Duration(days) * 24 * time.Hour))
 		if s := said(); !strings.HasPrefix(s, want) || want == "" && s != "" || want != "" && !strings.Contains(s, "api.sock") {
 			t.Errorf("after %d days: %q, want %q…", days, s, want)
 		}
 	}
-	h.SetTime(time.Unix(h.At, 0))
-	h.Grant(accounts.AccessToken{Scope: accounts.ScopeAdmin})
+	h.SetTime(time.Unix(h.ClusterTime, 0))
+	h.AddToken(accounts.AccessToken{Scope: accounts.ScopeAdmin})
 	day := int64(86400)
-	h.Grant(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "mx1", CreatedAt: h.At, ExpiresAt: h.At + 90*day})
-	h.Grant(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "mx2", CreatedAt: h.At, ExpiresAt: h.At + 90*day})
-	h.Grant(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "mx2", CreatedAt: h.At, ExpiresAt: h.At + 180*day}) // the next one
-	h.Grant(accounts.AccessToken{Scope: accounts.ScopeBackup, Note: "for a week", CreatedAt: h.At, ExpiresAt: h.At + 7*day})
-	h.Grant(accounts.AccessToken{Scope: "tenant:acme", Note: "of a customer", CreatedAt: h.At, ExpiresAt: h.At + 90*day})
+	h.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "mx1", CreatedAt: h.ClusterTime, ExpiresAt: h.ClusterTime + 90*day})
+	h.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "mx2", CreatedAt: h.ClusterTime, ExpiresAt: h.ClusterTime + 90*day})
+	h.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "mx2", CreatedAt: h.ClusterTime, ExpiresAt: h.ClusterTime + 180*day}) // the next one
+	h.AddToken(accounts.AccessToken{Scope: accounts.ScopeBackup, Note: "for a week", CreatedAt: h.ClusterTime, ExpiresAt: h.ClusterTime + 7*day})
+	h.AddToken(accounts.AccessToken{Scope: "tenant:acme", Note: "of a customer", CreatedAt: h.ClusterTime, ExpiresAt: h.ClusterTime + 90*day})
 	for days, want := range map[int]string{1: "", 60: "", 80: "(mx1) expires on ", 91: "(mx1) expired on ", 120: ""} {
-		h.SetTime(time.Unix(h.At+int64(days)*day, 0))
+		h.SetTime(time.Unix(h.ClusterTime+int64(days)*day, 0))
 		if s := said(); !strings.Contains(s, want) || want == "" && s != "" || strings.Count(s, "\n") > 1 {
 			t.Errorf("a mail server's token after %d days: %q, want …%q…", days, s, want)
 		}
@@ -271,24 +271,24 @@ func TestFewSnapshotsAreSavedAtOnce(t *testing.T) {
 	h := newHouse(t)
 	saving := 0
 	for range 100 {
-		if h.Handler.Saves().Take("thief", 1) {
+		if h.Handler.Saves().TryAcquire("thief", 1) {
 			saving++
 		}
 	}
-	if saving == 0 || saving >= nodes.MaxSaves {
+	if saving == 0 || saving >= nodes.MaxConcurrentSaves {
 		t.Errorf("one token has %d saved at once", saving)
 	}
-	if a := h.Ask("GET", "/v1/cluster/snapshot", ""); a.Code != http.StatusOK {
+	if a := h.Do("GET", "/v1/cluster/snapshot", ""); a.Code != http.StatusOK {
 		t.Errorf("and another has no place: %d", a.Code)
 	}
-	if !h.Handler.Saves().Take("a third", 1) {
+	if !h.Handler.Saves().TryAcquire("a third", 1) {
 		t.Error("what ended leaves no place")
 	}
-	h.Handler.Saves().Take("a fourth", 1)
-	if a := h.Ask("GET", "/v1/cluster/snapshot", ""); a.Code != http.StatusTooManyRequests || a.Header().Get("Retry-After") == "" {
+	h.Handler.Saves().TryAcquire("a fourth", 1)
+	if a := h.Do("GET", "/v1/cluster/snapshot", ""); a.Code != http.StatusTooManyRequests || a.Header().Get("Retry-After") == "" {
 		t.Errorf("with all places taken: %d %s", a.Code, a.Body)
 	}
-	if !h.Metric(`authd_api_refused_total{reason="snapshots"} 1`) {
+	if !h.HasMetric(`authd_api_refused_total{reason="snapshots"} 1`) {
 		t.Error("it is not counted")
 	}
 }

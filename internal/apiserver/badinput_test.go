@@ -17,9 +17,9 @@ import (
 // field, and changes nothing.
 func TestBadInputIsRefusedAndChangesNothing(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
-	h.Claim("acme", "customer.example", "cname")
-	h.Must(http.StatusOK, "PUT", "/v1/domains/"+d.ID+"/records/www/A", `{"ttl":300,"values":["192.0.2.80"]}`)
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	h.AddDomain("acme", "customer.example", "cname")
+	h.MustDo(http.StatusOK, "PUT", "/v1/domains/"+d.ID+"/records/www/A", `{"ttl":300,"values":["192.0.2.80"]}`)
 	add := func(body string) [3]string {
 		return [3]string{"POST", "/v1/domains", strings.Replace(body, `{"domain"`, `{"tenant":"acme","domain"`, 1)}
 	}
@@ -160,7 +160,7 @@ func TestBadInputIsRefusedAndChangesNothing(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			h := h.in(t)
 			before := h.Snapshot()
-			a := h.Ask(c.request[0], c.request[1], c.request[2])
+			a := h.Do(c.request[0], c.request[1], c.request[2])
 			p := a.Problem
 			if a.Code != c.status || p.Field != c.field || !strings.Contains(p.Detail, c.message) {
 				t.Errorf("%d, field %q: %s\nwant %d, field %q, …%s…", a.Code, p.Field, a.Body, c.status, c.field, c.message)
@@ -189,20 +189,20 @@ func manyLabels(n int) string {
 // What nobody reads must not look as if it were done.
 func TestABodyWhereNoneIsTakenIsRefused(t *testing.T) {
 	h := newHouse(t)
-	h.Must(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://receiver.example/"}`)
-	hook := servertest.Read[api.WebhookList](h, h.Ask("GET", "/v1/webhooks", "")).Items[0].ID
-	h.Live("acme", "send.customer.example")
+	h.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://receiver.example/"}`)
+	hook := servertest.Decode[api.WebhookList](h, h.Do("GET", "/v1/webhooks", "")).Items[0].ID
+	h.AddDelegatedDomain("acme", "send.customer.example")
 	for _, c := range []struct{ method, path, body string }{
 		{"POST", "/v1/webhooks/" + hook + "/replay", `{"after":3}`},
 		{"POST", "/v1/domains/send.customer.example/verify", `{"records":["send.customer.example"]}`},
 		{"DELETE", "/v1/domains/send.customer.example", `{"reason":"the customer asked for it"}`},
 	} {
-		before := h.Machine().Index()
-		a := h.Ask(c.method, c.path, c.body)
-		if a.Code != http.StatusUnprocessableEntity || !strings.Contains(a.Problem.Detail, "takes no body") || h.Machine().Index() != before {
+		before := h.State().Index()
+		a := h.Do(c.method, c.path, c.body)
+		if a.Code != http.StatusUnprocessableEntity || !strings.Contains(a.Problem.Detail, "takes no body") || h.State().Index() != before {
 			t.Errorf("%s %s %s: %d %s", c.method, c.path, c.body, a.Code, a.Body)
 		}
-		if a = h.Ask(c.method, c.path, " {}\n"); a.Code/100 != 2 {
+		if a = h.Do(c.method, c.path, " {}\n"); a.Code/100 != 2 {
 			t.Errorf("%s %s with an empty body: %d %s", c.method, c.path, a.Code, a.Body)
 		}
 	}
@@ -215,8 +215,8 @@ func TestBodyBoundsAre413(t *testing.T) {
 		path string
 		size int
 	}{
-		"any":    {"/v1/tenants", api.MaxBody + 1},
-		"import": {"/v1/import", domains.MaxImportBody + 1},
+		"any":    {"/v1/tenants", api.MaxBodySize + 1},
+		"import": {"/v1/import", domains.MaxImportBodySize + 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := h.in(t)
@@ -239,8 +239,8 @@ func TestBodyBoundsAre413(t *testing.T) {
 func TestBodyOfTheGreatestSizeIsRead(t *testing.T) {
 	h := newHouse(t)
 	body := `{"id":"x","name":"X"}`
-	body += strings.Repeat(" ", api.MaxBody-len(body))
-	h.Must(http.StatusCreated, "POST", "/v1/tenants", body)
+	body += strings.Repeat(" ", api.MaxBodySize-len(body))
+	h.MustDo(http.StatusCreated, "POST", "/v1/tenants", body)
 }
 
 func TestHeadersThatAreRefused(t *testing.T) {
@@ -281,26 +281,26 @@ func TestProblemsDoNotRepeatTheBody(t *testing.T) {
 		`{"domain":"a.example.test","mode":"cname","keys":[{"private_key":"SECRET-HALF"}]`,
 		`{"domain":"a.example.test","mode":"cname","keys":[{"private_key":"SECRET-HALF","selector":1}]}`,
 	} {
-		a := h.Ask("POST", "/v1/domains", body)
+		a := h.Do("POST", "/v1/domains", body)
 		if a.Code < 400 || strings.Contains(a.Body.String(), "SECRET-HALF") {
 			t.Errorf("%d %s", a.Code, a.Body)
 		}
 	}
-	if strings.Contains(h.Logged.String(), "SECRET-HALF") {
+	if strings.Contains(h.LogBuffer.String(), "SECRET-HALF") {
 		t.Error("the log repeats it")
 	}
 }
 
 func TestRepeatedSlashesAreCollapsedWithoutRedirect(t *testing.T) {
 	h := newHouse(t)
-	h.Live("acme", "send.customer.example")
+	h.AddDelegatedDomain("acme", "send.customer.example")
 	for _, path := range []string{"/v1/dkim//send.customer.example", "//v1//dkim/send.customer.example", "/v1/domains///send.customer.example"} {
-		if a := h.Ask("GET", path, ""); a.Code != http.StatusOK {
+		if a := h.Do("GET", path, ""); a.Code != http.StatusOK {
 			t.Errorf("%s: %d %s", path, a.Code, a.Body)
 		}
 	}
 	for _, path := range []string{"/v1/domains/../tenants", "/v1/./tenants", "/v1/domains/%2e%2e/tenants"} {
-		if a := h.Ask("GET", path, ""); a.Code != http.StatusNotFound || a.Header().Get("Location") != "" {
+		if a := h.Do("GET", path, ""); a.Code != http.StatusNotFound || a.Header().Get("Location") != "" {
 			t.Errorf("%s: %d, on to %q", path, a.Code, a.Header().Get("Location"))
 		}
 	}

@@ -25,14 +25,14 @@ func TestTheClientHasAMethodForEachCall(t *testing.T) {
 	var mu sync.Mutex
 	asked := map[string]bool{}
 	node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		pattern, _ := h.Handler.Routes().Find(r)
+		pattern, _ := h.Handler.Routes().Match(r)
 		mu.Lock()
 		asked[pattern] = true
 		mu.Unlock()
 		w.WriteHeader(http.StatusTeapot)
 	}))
 	defer node.Close()
-	c, err := api.NewClient(api.Config{Nodes: []string{node.URL}, Patience: -1, Signer: "mx-1"})
+	c, err := api.NewClient(api.Config{Nodes: []string{node.URL}, RetryTimeout: -1, SignerName: "mx-1"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -42,8 +42,8 @@ func TestTheClientHasAMethodForEachCall(t *testing.T) {
 		if m.Type().NumIn() == 0 || methods.Type().Method(i).Name == "Undo" { // Close, and what asks for any path
 			continue
 		}
-		for _, of := range []api.RecordsOf{api.OfZone("p-dns.test"), api.OfDomain("send.acme.example")} {
-			ctx, cancel := context.WithTimeout(t.Context(), servertest.Ample)
+		for _, of := range []api.RecordOwner{api.ZoneRecords("p-dns.test"), api.DomainRecords("send.acme.example")} {
+			ctx, cancel := context.WithTimeout(t.Context(), servertest.WaitTimeout)
 			var in []reflect.Value
 			for k := range m.Type().NumIn() {
 				switch kind := m.Type().In(k); {
@@ -51,7 +51,7 @@ func TestTheClientHasAMethodForEachCall(t *testing.T) {
 					in = append(in, reflect.ValueOf(ctx))
 				case kind == reflect.TypeFor[io.Reader]():
 					in = append(in, reflect.ValueOf(strings.NewReader("x")))
-				case kind == reflect.TypeFor[api.RecordsOf]():
+				case kind == reflect.TypeFor[api.RecordOwner]():
 					in = append(in, reflect.ValueOf(of))
 				case kind.Kind() == reflect.String:
 					in = append(in, reflect.ValueOf("x"))
@@ -71,7 +71,7 @@ func TestTheClientHasAMethodForEachCall(t *testing.T) {
 	if asked[""] {
 		t.Error("a method asks for a path that is not there")
 	}
-	for pattern := range h.Handler.Routes().All() {
+	for pattern := range h.Handler.Routes().AccessByPattern() {
 		known := asked[pattern]
 		for _, part := range withoutMethod {
 			known = known || strings.Contains(pattern, part)

@@ -103,9 +103,9 @@ func newTheftWorld(t *testing.T, seed uint64, exposures map[string]int) *theftWo
 		}
 	})
 	for _, d := range []api.Domain{
-		w.Live("acme", "send.a.example"), w.Claim("acme", "b.example", "cname"), w.Claim("globex", "c.example", "cname"),
+		w.AddDelegatedDomain("acme", "send.a.example"), w.AddDomain("acme", "b.example", "cname"), w.AddDomain("globex", "c.example", "cname"),
 	} {
-		v := &theftVictim{name: d.Domain, id: w.Named(d.Domain).ID, cache: map[string]map[string]int64{}, forgeries: map[uint32]*forgedMail{}}
+		v := &theftVictim{name: d.Domain, id: w.DomainByName(d.Domain).ID, cache: map[string]map[string]int64{}, forgeries: map[uint32]*forgedMail{}}
 		if d.Mode == "cname" {
 			v.targets = map[string]string{}
 			for _, r := range d.Records[:3] {
@@ -120,9 +120,9 @@ func newTheftWorld(t *testing.T, seed uint64, exposures map[string]int) *theftWo
 }
 
 // do sends a request and reports whether it was accepted.
-func (w *theftWorld) do(method, path, body string) (servertest.Answer, bool) {
-	a := w.Ask(method, path, body)
-	w.history = append(w.history, fmt.Sprintf("%d %s %s %s: %d", w.At, method, path, body, a.Code))
+func (w *theftWorld) do(method, path, body string) (servertest.Response, bool) {
+	a := w.Do(method, path, body)
+	w.history = append(w.history, fmt.Sprintf("%d %s %s %s: %d", w.ClusterTime, method, path, body, a.Code))
 	return a, a.Code/100 == 2
 }
 
@@ -133,7 +133,7 @@ func (w *theftWorld) propose(c state.Command) bool {
 		w.Fatal(err)
 	}
 	w.resolve()
-	return results[0].Refusal == nil && results[0].Changed
+	return results[0].Rejection == nil && results[0].Changed
 }
 
 // act does one random thing that an operator or a customer can do.
@@ -141,7 +141,7 @@ func (w *theftWorld) act() {
 	defer w.resolve()
 	w.resetDeadlines()
 	v := chooseFrom(w.rand, w.victims...)
-	d, exists := w.Machine().Domain(v.id)
+	d, exists := w.State().Domain(v.id)
 	if !exists {
 		return
 	}
@@ -157,7 +157,7 @@ func (w *theftWorld) act() {
 		}
 		return store || k.ID == v.signedID
 	}
-	before := w.Machine()
+	before := w.State()
 	switch n := w.rand.IntN(20); {
 	case n < 5:
 		if _, ok := w.do("POST", path+"/rotate", "{"+emergency+"}"); ok && !(store && v.storeLeakedAt == v.signedID) {
@@ -165,7 +165,7 @@ func (w *theftWorld) act() {
 		}
 	case n < 7:
 		if a, ok := w.do("POST", "/v1/rotations", `{"scope":{"all":true},"canary":[30,100],`+emergency+"}"); ok {
-			w.rotation = servertest.Read[api.FleetRotation](w, a).ID
+			w.rotation = servertest.Decode[api.BulkRotation](w, a).ID
 			for _, v := range w.victims {
 				w.steal(before, v, stolen)
 			}
@@ -181,13 +181,13 @@ func (w *theftWorld) act() {
 		w.do("POST", path+"/rotate", chooseFrom(w.rand, `{}`, `{"back":true}`))
 	case n < 13:
 		w.do("PATCH", "/v1/tenants/"+d.Tenant, fmt.Sprintf(`{"suspended":%t}`, w.rand.IntN(2) == 0))
-	case n < 15 && d.State == state.Leaving:
+	case n < 15 && d.State == state.DomainDeleting:
 		w.do("POST", path+"/restore", "")
 	case n < 15:
 		w.do("DELETE", path+chooseFrom(w.rand, "", "", "?now=true&reason=abuse"), "")
 	case n < 16:
-		w.history = append(w.history, fmt.Sprint(w.At, " transfer ", v.name))
-		if w.propose(state.MoveDomain{ID: v.id, Tenant: chooseFrom(w.rand, "acme", "globex")}) {
+		w.history = append(w.history, fmt.Sprint(w.ClusterTime, " transfer ", v.name))
+		if w.propose(state.TransferDomain{ID: v.id, Tenant: chooseFrom(w.rand, "acme", "globex")}) {
 			w.steal(before, v, func(_ *theftVictim, k keys.Key) bool { return k.Stage != keys.Standby })
 		}
 	case v.targets != nil:
@@ -197,13 +197,13 @@ func (w *theftWorld) act() {
 
 // editDNS changes the customer's DNS, and commits the DNS check that finds the change.
 func (w *theftWorld) editDNS(v *theftVictim, how string) {
-	d, exists := w.Machine().Domain(v.id)
+	d, exists := w.State().Domain(v.id)
 	if !exists {
 		return
 	}
-	active, _ := d.Ring().Active(keys.RSA2048)
-	w.history = append(w.history, fmt.Sprint(w.At, " customer ", v.name, ": ", how))
-	check := state.NoteDNSCheck{ID: v.id, Records: make([]state.SeenRecord, d.SeenCount())}
+	active, _ := d.Ring().ActiveKey(keys.RSA2048)
+	w.history = append(w.history, fmt.Sprint(w.ClusterTime, " customer ", v.name, ": ", how))
+	check := state.RecordDNSCheck{ID: v.id, Records: make([]state.ObservedRecord, d.ObservedCount())}
 	v.aliases = map[string]string{}
 	v.pasted = map[string]string{}
 	for i := range 3 {
@@ -211,19 +211,19 @@ func (w *theftWorld) editDNS(v *theftVictim, how string) {
 		switch signs := int(active.Slot) == i+1; {
 		case how == "paste" && signs:
 			v.pasted[owner] = active.Payload
-			check.Records[i] = state.SeenRecord{Status: state.Found, Proves: true, Key: active.ID, Sum: active.ID, Caches: pastedTTL}
+			check.Records[i] = state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true, TXTKeyID: active.ID, TXTKeyChecksum: active.ID, CacheTTL: pastedTTL}
 		case how == "one alias" && !signs:
-			check.Records[i] = state.SeenRecord{Status: state.Missing, Caches: 300}
+			check.Records[i] = state.ObservedRecord{Status: state.StatusMissing, CacheTTL: 300}
 		default:
 			v.aliases[owner] = v.targets[owner]
-			check.Records[i] = state.SeenRecord{Status: state.Found, Proves: true}
+			check.Records[i] = state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true}
 		}
 	}
 	w.propose(check)
 }
 
 // steal signs a forgery with each private key of v in m that matches.
-func (w *theftWorld) steal(m state.Machine, v *theftVictim, match func(*theftVictim, keys.Key) bool) {
+func (w *theftWorld) steal(m state.State, v *theftVictim, match func(*theftVictim, keys.Key) bool) {
 	d, exists := m.Domain(v.id)
 	if !exists {
 		return
@@ -257,13 +257,13 @@ func (w *theftWorld) resetDeadlines() {
 
 // resolve lets the receiver cache every key record that it can resolve now.
 func (w *theftWorld) resolve() {
-	m := w.Machine()
+	m := w.State()
 	for _, v := range w.victims {
 		keep := func(owner, text string, ttl uint32) {
 			if v.cache[owner] == nil {
 				v.cache[owner] = map[string]int64{}
 			}
-			v.cache[owner][text] = max(v.cache[owner][text], w.At+int64(ttl))
+			v.cache[owner][text] = max(v.cache[owner][text], w.ClusterTime+int64(ttl))
 		}
 		d, exists := m.Domain(v.id)
 		if !exists {
@@ -272,13 +272,13 @@ func (w *theftWorld) resolve() {
 			}
 			continue
 		}
-		if k, ok := d.Ring().Active(keys.RSA2048); ok {
+		if k, ok := d.Ring().ActiveKey(keys.RSA2048); ok {
 			v.signedID = k.ID
 		}
 		for owner, text := range v.pasted {
 			keep(owner, text, pastedTTL)
 		}
-		for _, set := range m.Served(d) {
+		for _, set := range m.ServedRRsets(d) {
 			if set.Type != zone.TypeTXT {
 				continue
 			}
@@ -313,40 +313,40 @@ func (v *theftVictim) acceptedUntil(f *forgedMail) (until int64) {
 
 // pass advances the clock, and takes each of the leader's steps when it is due.
 func (w *theftWorld) pass(d time.Duration) {
-	w.history = append(w.history, fmt.Sprint(w.At, " pass ", d))
-	for end := w.At + int64(d/time.Second); ; {
+	w.history = append(w.history, fmt.Sprint(w.ClusterTime, " pass ", d))
+	for end := w.ClusterTime + int64(d/time.Second); ; {
 		w.resolve()
 		for w.lead() {
 		}
-		if w.At == end {
+		if w.ClusterTime == end {
 			return
 		}
 		next := end
-		for d := range w.Machine().Domains(state.ID{}) {
-			times := []int64{d.GoneAt}
+		for d := range w.State().Domains(state.ID{}) {
+			times := []int64{d.DeleteAt}
 			for _, k := range d.Ring().Keys {
-				times = append(times, k.SwitchBy)
+				times = append(times, k.RevokeDeadline)
 			}
-			for _, p := range d.Ring().Plan(w.Machine().Policy(d)) {
+			for _, p := range d.Ring().PlannedSteps(w.State().Policy(d)) {
 				times = append(times, p.Due)
 			}
 			for _, at := range times {
-				if at > w.At {
+				if at > w.ClusterTime {
 					next = min(next, at)
 				}
 			}
 		}
-		w.Later(time.Duration(next-w.At) * time.Second)
+		w.AdvanceTime(time.Duration(next-w.ClusterTime) * time.Second)
 	}
 }
 
 // lead takes one step that is due, and reports whether there was one.
 func (w *theftWorld) lead() bool {
-	if due := w.Machine().Rotations().Due(w.At); len(due) > 0 {
+	if due := w.State().Rotations().DueIDs(w.ClusterTime); len(due) > 0 {
 		w.resetDeadlines()
 		return w.propose(state.AdvanceRotation{ID: due[0]})
 	}
-	for _, task := range w.Machine().DueAfter(state.Task{}, 100, w.At) {
+	for _, task := range w.State().DueTasksAfter(state.DueTask{}, 100, w.ClusterTime) {
 		if task.Expire {
 			return w.propose(state.ExpireDomain{ID: task.Domain})
 		}
@@ -354,9 +354,9 @@ func (w *theftWorld) lead() bool {
 		switch task.Step.Kind {
 		case keys.StepRevoke:
 			// The attacker's mail causes queries, which postpone the revocation.
-			c.Step.Usage = &keys.Usage{Complete: true, AskedAt: w.At, Switched: w.rand.IntN(4) == 0}
+			c.Step.Usage = &keys.Usage{Complete: true, LastQueryAt: w.ClusterTime, SignersSwitched: w.rand.IntN(4) == 0}
 		case keys.StepPublish:
-			made, err := w.NextKeys(w.Context(), fairqueue.Flow{Share: "test"}, task.Domain, []keys.Algorithm{keys.RSA2048})
+			made, err := w.GenerateNextKeys(w.Context(), fairqueue.Flow{Bucket: "test"}, task.Domain, []keys.Algorithm{keys.RSA2048})
 			if err != nil {
 				w.Fatal(err)
 			}
@@ -379,14 +379,14 @@ func (w *theftWorld) check() {
 			if f.deadline != 0 && until > f.deadline {
 				w.Fatalf("key %d of %s verifies until %d, but a view said %d", id, v.name, until, f.deadline)
 			}
-			if until > w.At {
+			if until > w.ClusterTime {
 				accepted = append(accepted, id)
 			}
 		}
 		if len(accepted) > 0 {
 			w.checkWarnings(v, accepted)
-		} else if _, exists := w.Machine().Domain(v.id); exists && !v.declared {
-			if got := w.DomainOf("admin", v.id.String()).Mail.Compromised; got != nil {
+		} else if _, exists := w.State().Domain(v.id); exists && !v.declared {
+			if got := w.GetDomainAs("admin", v.id.String()).Mail.Compromised; got != nil {
 				w.Fatalf("%s had no emergency, but mail.compromised = %+v, want nil", v.name, got)
 			}
 		}
@@ -404,18 +404,18 @@ func (w *theftWorld) checkWarnings(v *theftVictim, accepted []uint32) {
 		}
 	}
 	status := w.entry("compromised_keys")
-	if status.Urgency == api.Later {
+	if status.Urgency == api.UrgencyLater {
 		w.Fatalf("urgency = %q, so authd status says that nothing is wrong", status.Urgency)
 	}
 	promise(status.Until, accepted...)
-	if s := w.Machine().SummarizeExposures(w.At, 1); s.Until != 0 { // as if there were too many domains
+	if s := w.State().SummarizeExposures(w.ClusterTime, 1); s.Until != 0 { // as if there were too many domains
 		promise(new(time.Unix(s.Until, 0)), accepted...)
 	}
 	clear(w.desk.cookies) // sessions expire as time passes
 	if page := w.desk.signIn(w.Tokens["admin"]); !strings.Contains(page.text, "compromised key") {
 		w.Fatalf("the console's overview does not warn of %s: %s", v.name, page.text)
 	}
-	d, exists := w.Machine().Domain(v.id)
+	d, exists := w.State().Domain(v.id)
 	if !exists {
 		w.exposures["deleted"]++
 		return
@@ -428,14 +428,14 @@ func (w *theftWorld) checkWarnings(v *theftVictim, accepted []uint32) {
 		return nil
 	}
 	path := "/domains/" + v.id.String()
-	timeline := servertest.Read[api.Timeline](w, w.Must(http.StatusOK, "GET", "/v1"+path+"/timeline", ""))
+	timeline := servertest.Decode[api.Timeline](w, w.MustDo(http.StatusOK, "GET", "/v1"+path+"/timeline", ""))
 	views := map[string]*api.Compromise{
-		"domain":   w.DomainOf("admin", v.id.String()).Mail.Compromised,
+		"domain":   w.GetDomainAs("admin", v.id.String()).Mail.Compromised,
 		"check":    find(w.Explain("ceo@" + v.name).Compromised),
 		"timeline": timeline.Compromised,
 	}
 	if a := w.As("tenant:"+d.Tenant, "GET", "/v1/overview", ""); a.Code != http.StatusForbidden { // suspended
-		views["tenant's overview"] = find(servertest.Read[api.Overview](w, a).Compromised)
+		views["tenant's overview"] = find(servertest.Decode[api.Overview](w, a).Compromised)
 	}
 	for name, c := range views {
 		if c == nil {
@@ -477,11 +477,11 @@ func (w *theftWorld) cleanUp() {
 			w.editDNS(v, "aliases")
 		}
 	}
-	if _, ok := w.do("POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"compromised":"store","old":"revoke","reason":"stolen"}`); !ok && w.Machine().DomainCount() > 0 {
+	if _, ok := w.do("POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"compromised":"store","old":"revoke","reason":"stolen"}`); !ok && w.State().DomainCount() > 0 {
 		w.Fatal("the last emergency was refused")
 	}
 	w.pass(72 * time.Hour)
-	for _, entry := range w.ListWrong() {
+	for _, entry := range w.ListIssues() {
 		if strings.Contains(entry, "compromised_keys") {
 			w.Errorf("after the clean-up, the list still has %+v", w.entry("compromised_keys"))
 		}
@@ -491,20 +491,20 @@ func (w *theftWorld) cleanUp() {
 // A quiet cluster writes nothing, so the warning must end by the clock alone, at the stated time.
 func TestCompromisedKeyWarningEndsWithoutWrite(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.a.example")
-	h.Confirm(d.ID)
-	h.Later(2 * time.Hour)
-	h.Rotate(d.ID, `{"emergency":true,"old":"revoke","reason":"stolen"}`)
+	d := h.AddDelegatedDomain("acme", "send.a.example")
+	h.ConfirmStandbys(d.ID)
+	h.AdvanceTime(2 * time.Hour)
+	h.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"stolen"}`)
 	want := h.Now.Add(zone.TTLKey * time.Second)
-	h.Later(zone.TTLKey*time.Second - time.Second)
+	h.AdvanceTime(zone.TTLKey*time.Second - time.Second)
 	if got := h.entry("compromised_keys").Until; got == nil || !got.Equal(want) {
 		t.Errorf("until = %v, want %v", got, want)
 	}
-	h.Later(time.Second)
-	if got := h.ListWrong(); len(got) > 0 {
+	h.AdvanceTime(time.Second)
+	if got := h.ListIssues(); len(got) > 0 {
 		t.Errorf("ListWrong() = %q, want none", got)
 	}
-	if got := h.DomainOf("admin", d.ID).Mail.Compromised; got != nil {
+	if got := h.GetDomainAs("admin", d.ID).Mail.Compromised; got != nil {
 		t.Errorf("mail.compromised = %+v, want nil", got)
 	}
 }

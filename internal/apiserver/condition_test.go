@@ -14,7 +14,7 @@ import (
 )
 
 // when sends a request with one header more.
-func (h *house) when(header, value, method, path, body string) servertest.Answer {
+func (h *house) when(header, value, method, path, body string) servertest.Response {
 	h.Helper()
 	r := servertest.NewRequest(method, path, body)
 	r.Header.Set("Content-Type", "application/json")
@@ -45,12 +45,12 @@ func TestTwoWritersNeverUndoEachOther(t *testing.T) {
 	for call, bodies := range replaceable(api.Domain{ID: "TOKEN"}) {
 		t.Run(call, func(t *testing.T) {
 			h := newHouse(t)
-			d := h.Live("acme", "send.customer.example")
+			d := h.AddDelegatedDomain("acme", "send.customer.example")
 			method, path, _ := strings.Cut(strings.ReplaceAll(call, "TOKEN", d.ID), " ")
-			h.Must(http.StatusOK, "PUT", "/v1/domains/"+d.ID+"/records/held/TXT", `{"ttl":300,"values":["there"]}`)
-			h.Must(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/held/TXT", `{"ttl":300,"values":["there"]}`)
-			h.Must(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/x/TXT", `{"ttl":300,"values":["there"]}`)
-			seen := h.Must(http.StatusOK, "GET", path, "").Header().Get("ETag")
+			h.MustDo(http.StatusOK, "PUT", "/v1/domains/"+d.ID+"/records/held/TXT", `{"ttl":300,"values":["there"]}`)
+			h.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/held/TXT", `{"ttl":300,"values":["there"]}`)
+			h.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/x/TXT", `{"ttl":300,"values":["there"]}`)
+			seen := h.MustDo(http.StatusOK, "GET", path, "").Header().Get("ETag")
 			first := h.when("If-Match", seen, method, path, bodies[0])
 			if first.Code != http.StatusOK {
 				t.Fatalf("%d %s", first.Code, first.Body)
@@ -65,7 +65,7 @@ func TestTwoWritersNeverUndoEachOther(t *testing.T) {
 			if !bytes.Equal(before, h.Snapshot()) {
 				t.Error("what was refused changed something")
 			}
-			now := h.Must(http.StatusOK, "GET", path, "").Header().Get("ETag")
+			now := h.MustDo(http.StatusOK, "GET", path, "").Header().Get("ETag")
 			if now == seen || now != first.Header().Get("ETag") {
 				t.Errorf("the ETag was %s, the write said %s, now it is %s", seen, first.Header().Get("ETag"), now)
 			}
@@ -83,15 +83,15 @@ func TestTwoWritersNeverUndoEachOther(t *testing.T) {
 func TestAWriteThatComesInBetweenIsNoticed(t *testing.T) {
 	h := newHouse(t)
 	const path = "/v1/pools/default"
-	seen := h.Must(http.StatusOK, "GET", path, "").Header().Get("ETag")
-	p, _ := h.Machine().Zones().Pool("default")
+	seen := h.MustDo(http.StatusOK, "GET", path, "").Header().Get("ETag")
+	p, _ := h.State().PlatformConfig().Pool("default")
 	other := p.PoolSpec
 	other.DMARC = "v=DMARC1; p=none"
-	h.Between = platform.PutPool{ID: "default", Spec: other}
+	h.BeforeNextProposal = platform.PutPool{ID: "default", Spec: other}
 	if a := h.when("If-Match", seen, "PATCH", path, `{"spf":["ip4:192.0.2.1"]}`); a.Code != http.StatusPreconditionFailed {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
-	if now := servertest.Read[api.Pool](h, h.Must(http.StatusOK, "GET", path, "")); now.DMARC == "" {
+	if now := servertest.Decode[api.Pool](h, h.MustDo(http.StatusOK, "GET", path, "")); now.DMARC == "" {
 		t.Error("the write in between is lost")
 	}
 }
@@ -100,12 +100,12 @@ func TestAWriteThatComesInBetweenIsNoticed(t *testing.T) {
 // before the reply: who goes on from their own version must not overwrite that one.
 func TestTheETagOfAReplyIsThatOfTheRequest(t *testing.T) {
 	h := newHouse(t)
-	d := h.Claim("acme", "send.customer.example", "delegated")
-	h.Since = func(id state.ID) state.Command {
+	d := h.AddDomain("acme", "send.customer.example", "delegated")
+	h.AfterNextProposal = func(id state.ID) state.Command {
 		return state.PatchDomain{ID: id, Labels: &map[string]string{"by": "another"}}
 	}
 	path := "/v1/domains/" + d.ID
-	mine := h.Must(http.StatusOK, "PATCH", path, `{"labels":{"by":"me"}}`).Header().Get("ETag")
+	mine := h.MustDo(http.StatusOK, "PATCH", path, `{"labels":{"by":"me"}}`).Header().Get("ETag")
 	if a := h.when("If-Match", mine, "PATCH", path, `{"labels":{"by":"me","more":"1"}}`); a.Code != http.StatusPreconditionFailed {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
@@ -113,19 +113,19 @@ func TestTheETagOfAReplyIsThatOfTheRequest(t *testing.T) {
 
 func TestWhatIsRemovedIsWhatWasSeen(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	records := "/v1/domains/" + d.ID + "/records/"
-	h.Must(http.StatusOK, "PATCH", "/v1/pools/old", `{}`)
-	h.Must(http.StatusOK, "PUT", "/v1/zones/old.test", `{}`)
-	h.Must(http.StatusOK, "PUT", "/v1/servers/ns3", `{"addresses":["192.0.2.1"]}`)
-	h.Must(http.StatusOK, "PUT", records+"a/TXT", `{"ttl":300,"values":["x"]}`)
-	h.Must(http.StatusOK, "PUT", records+"b/TXT", `{"ttl":300,"values":["x"]}`)
-	h.Must(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/c/TXT", `{"ttl":300,"values":["x"]}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/old", `{}`)
+	h.MustDo(http.StatusOK, "PUT", "/v1/zones/old.test", `{}`)
+	h.MustDo(http.StatusOK, "PUT", "/v1/servers/ns3", `{"addresses":["192.0.2.1"]}`)
+	h.MustDo(http.StatusOK, "PUT", records+"a/TXT", `{"ttl":300,"values":["x"]}`)
+	h.MustDo(http.StatusOK, "PUT", records+"b/TXT", `{"ttl":300,"values":["x"]}`)
+	h.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/c/TXT", `{"ttl":300,"values":["x"]}`)
 	for _, path := range []string{
 		"/v1/pools/old", "/v1/zones/old.test", "/v1/servers/ns3", records + "a/TXT", records + "b/TXT",
 		"/v1/zones/p-dns.test/records/c/TXT", "/v1/domains/" + d.ID,
 	} {
-		now := h.Must(http.StatusOK, "GET", path, "").Header().Get("ETag")
+		now := h.MustDo(http.StatusOK, "GET", path, "").Header().Get("ETag")
 		if a := h.when("If-Match", `"0000000000000001"`, "DELETE", path, ""); a.Code != http.StatusPreconditionFailed {
 			t.Errorf("%s as somebody saw it earlier: %d %s", path, a.Code, a.Body)
 		}
@@ -159,7 +159,7 @@ func TestOnlyOneOfTwoCreates(t *testing.T) {
 func TestConditionsThatAreNone(t *testing.T) {
 	h := newHouse(t)
 	const pool = "/v1/pools/default"
-	seen := h.Must(http.StatusOK, "GET", pool, "").Header().Get("ETag")
+	seen := h.MustDo(http.StatusOK, "GET", pool, "").Header().Get("ETag")
 	before := h.Snapshot()
 	for name, c := range map[string]struct {
 		header, value, method, path string
@@ -169,7 +169,7 @@ func TestConditionsThatAreNone(t *testing.T) {
 		"one quote":               {"If-Match", seen[:5], "PATCH", pool, 422},
 		"two without a comma":     {"If-Match", seen + " " + seen, "PATCH", pool, 422},
 		"nothing":                 {"If-Match", " ", "PATCH", pool, 422},
-		"too many":                {"If-Match", strings.Join(slices.Repeat([]string{seen}, state.MaxTags+1), ","), "PATCH", pool, 422},
+		"too many":                {"If-Match", strings.Join(slices.Repeat([]string{seen}, state.MaxETags+1), ","), "PATCH", pool, 422},
 		"weak":                    {"If-Match", "W/" + seen, "PATCH", pool, 412},
 		"another server's":        {"If-Match", `"33a64df5"`, "PATCH", pool, 412},
 		"a list of what is not":   {"If-None-Match", seen, "PATCH", pool, 501},
@@ -195,7 +195,7 @@ func TestConditionsThatAreNone(t *testing.T) {
 // Each reads that there is no such pool. Whoever writes last must not take the other's values away.
 func TestTwoWhoAddAPoolAtOnceBothKeepTheirValues(t *testing.T) {
 	h := newHouse(t)
-	c, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: h.Tokens["admin"], Transport: h.Handler.InProcess("192.0.2.1:1")})
+	c, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: h.Tokens["admin"], Transport: h.Handler.InProcessTransport("192.0.2.1:1")})
 	if err != nil {
 		t.Fatal(err)
 	}

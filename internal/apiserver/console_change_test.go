@@ -34,7 +34,7 @@ func TestConsoleChangesWhatItSays(t *testing.T) {
 	change("/new/domain", url.Values{"domain": {"send.initech.example"}, "tenant": {"nobody"}}, "There is no tenant nobody")
 	change("/new/domain", url.Values{"domain": {"send..example"}, "tenant": {"initech"}}, "send..example")
 	p := change("/new/domain", url.Values{"domain": {"send.initech.example"}, "tenant": {"initech"}}, "The domain is added")
-	d := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "GET", "/v1/domains/send.initech.example", ""))
+	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/send.initech.example", ""))
 	at := "/domains/" + d.ID
 	if !strings.HasPrefix(p.path, at) || d.Tenant != "initech" || d.Mode != "cname" {
 		t.Fatalf("%s shows %+v", p.path, d)
@@ -56,13 +56,13 @@ func TestConsoleChangesWhatItSays(t *testing.T) {
 	}
 	change("/tenants/acme/suspend", nil, "Its mail is no longer signed")
 	change("/tenants/acme/resume", nil, "may send again")
-	h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"labels":{"team":"mail"}}`)
-	labeled, _ := h.Machine().Audit().Head()
+	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"labels":{"team":"mail"}}`)
+	labeled, _ := h.State().AuditLog().Head()
 	if p := desk.open("GET", "/audit", nil); !strings.Contains(p.source, fmt.Sprintf(`href="/audit/%d/undo"`, labeled)) {
 		t.Errorf("the audit page offers no undo for a change of a pool: %s", p.text)
 	}
 	change(fmt.Sprintf("/audit/%d/undo", labeled), nil, "default")
-	if p, _ := h.Machine().Zones().Pool("default"); p.Labels["team"] != "" {
+	if p, _ := h.State().PlatformConfig().Pool("default"); p.Labels["team"] != "" {
 		t.Errorf("labels after the undo = %v, want none", p.Labels)
 	}
 
@@ -71,7 +71,7 @@ func TestConsoleChangesWhatItSays(t *testing.T) {
 	for _, code := range p.all("code") {
 		h.Tokens["made"] = textOf(code)
 	}
-	if got := servertest.Read[api.Token](h, h.As("made", "GET", "/v1/tokens/self", "")); got.Scope != "signer" || got.Note != "mta-1" || got.Tenant != "acme" {
+	if got := servertest.Decode[api.Token](h, h.As("made", "GET", "/v1/tokens/self", "")); got.Scope != "signer" || got.Note != "mta-1" || got.Tenant != "acme" {
 		t.Errorf("the token is %+v", got)
 	}
 
@@ -97,7 +97,7 @@ func TestConsoleChangesWhatItSays(t *testing.T) {
 // Two people have the page "Replace a stolen key?" open. The key that it names is replaced once, whoever is later.
 func TestTwoPeopleReplaceAStolenKeyOnce(t *testing.T) {
 	h := newHouse(t)
-	d := h.Claim("acme", "send.customer.example", "delegated")
+	d := h.AddDomain("acme", "send.customer.example", "delegated")
 	desk := newDesk(h)
 	desk.signIn(h.Tokens["admin"])
 	at := "/domains/" + d.ID + "/replace"
@@ -108,15 +108,15 @@ func TestTwoPeopleReplaceAStolenKeyOnce(t *testing.T) {
 			t.Fatalf("%d: %s", p.status, p.text)
 		}
 	}
-	h.Confirm(d.ID)
+	h.ConfirmStandbys(d.ID)
 	press()
-	if was, is := servertest.Stages(d)["active"], servertest.Stages(h.WithKeys(d))["active"]; was[0] == is[0] {
+	if was, is := servertest.SelectorsByStage(d)["active"], servertest.SelectorsByStage(h.GetDomainWithKeys(d))["active"]; was[0] == is[0] {
 		t.Errorf("%s still signs", is)
 	}
-	events, _ := h.Machine().Audit().Head()
+	events, _ := h.State().AuditLog().Head()
 	press()
-	if now, _ := h.Machine().Audit().Head(); now != events {
-		t.Errorf("the second press replaced the new key too: %v", servertest.Stages(h.WithKeys(d)))
+	if now, _ := h.State().AuditLog().Head(); now != events {
+		t.Errorf("the second press replaced the new key too: %v", servertest.SelectorsByStage(h.GetDomainWithKeys(d)))
 	}
 }
 
@@ -124,15 +124,15 @@ func TestTwoPeopleReplaceAStolenKeyOnce(t *testing.T) {
 func TestConsoleAsksBeforeItChangesManyDomains(t *testing.T) {
 	h := newHouse(t)
 	for i := range 10 {
-		h.Claim("acme", fmt.Sprintf("c%d.example", i), "cname")
+		h.AddDomain("acme", fmt.Sprintf("c%d.example", i), "cname")
 	}
 	desk := newDesk(h)
 	desk.signIn(h.Tokens["admin"])
 	asks := func(p shownPage, path string, values url.Values, want string) shownPage {
 		t.Helper()
-		events, _ := h.Machine().Audit().Head()
+		events, _ := h.State().AuditLog().Head()
 		p = desk.submit(p, path, values)
-		if now, _ := h.Machine().Audit().Head(); now != events || !strings.Contains(p.text, want) {
+		if now, _ := h.State().AuditLog().Head(); now != events || !strings.Contains(p.text, want) {
 			t.Fatalf("%s made %d changes, and says: %s", path, now-events, p.text)
 		}
 		return p
@@ -149,7 +149,7 @@ func TestConsoleAsksBeforeItChangesManyDomains(t *testing.T) {
 	} {
 		p := asks(desk.open("GET", c.path, nil), c.path, c.values, fmt.Sprintf("%d domains of 1 tenant", more))
 		if c.path == "/new/rotation" {
-			h.Claim("acme", "one-more.example", "cname")
+			h.AddDomain("acme", "one-more.example", "cname")
 			more++
 			p = asks(p, c.path, nil, "11 domains of 1 tenant")
 		}

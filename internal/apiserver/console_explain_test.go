@@ -15,8 +15,8 @@ import (
 // Somebody calls: "Why does mail from this address fail?"
 func TestSupportFindsWhyMailFromAnAddressFails(t *testing.T) {
 	h := newHouse(t)
-	h.SigningCustomer("customer.example", "cname")
-	h.Customer("globex", "waits.example", "cname")
+	h.AddSigningDomain("customer.example", "cname")
+	h.AddDomainWithLink("globex", "waits.example", "cname")
 	desk := newDesk(h)
 	desk.signIn(h.Tokens["support"])
 	for address, want := range map[string][]string{
@@ -32,7 +32,7 @@ func TestSupportFindsWhyMailFromAnAddressFails(t *testing.T) {
 			}
 		}
 	}
-	d := h.Named("waits.example")
+	d := h.DomainByName("waits.example")
 	p := desk.open("GET", "/domains/"+d.ID.String(), nil)
 	if !strings.Contains(p.source, `href="/explain?from=waits.example&amp;tenant=globex"`) {
 		t.Errorf("the domain's page does not lead there: %s", p.text)
@@ -42,14 +42,14 @@ func TestSupportFindsWhyMailFromAnAddressFails(t *testing.T) {
 // What a customer did to their DNS was not done by whoever pressed "Check DNS now".
 func TestTheHistorySaysThatDNSChangedADomain(t *testing.T) {
 	h := newHouse(t)
-	h.ChecksDNS(true)
-	d := h.Customer("acme", "customer.example", "cname")
-	h.Points(d, "")
+	h.SetVerification(true)
+	d := h.AddDomainWithLink("acme", "customer.example", "cname")
+	h.SetCustomerRecords(d, "")
 	desk := newDesk(h)
 	desk.signIn(h.Tokens["support"])
 	desk.submit(desk.open("GET", "/domains/"+d.ID, nil), "/domains/"+d.ID+"/check", nil)
 	changed := false
-	for _, e := range servertest.Read[api.Timeline](h, h.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/timeline", "")).Changes {
+	for _, e := range servertest.Decode[api.Timeline](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/timeline", "")).Changes {
 		if e.Type == "domain.dns_changed" {
 			changed = true
 			if e.Actor != "dns-checks" || e.Source != "" {
@@ -64,12 +64,12 @@ func TestTheHistorySaysThatDNSChangedADomain(t *testing.T) {
 
 func TestTheAuditOfSomeDays(t *testing.T) {
 	h := newHouse(t)
-	add := func(name string) { h.Claim("acme", name, "cname") }
+	add := func(name string) { h.AddDomain("acme", name, "cname") }
 	add("first.example")
-	h.Later(48 * time.Hour)
+	h.AdvanceTime(48 * time.Hour)
 	day := h.Now.UTC()
 	add("second.example")
-	h.Later(48 * time.Hour)
+	h.AdvanceTime(48 * time.Hour)
 	add("third.example")
 	begin := day.Truncate(24 * time.Hour)
 	for query, want := range map[string]string{
@@ -83,7 +83,7 @@ func TestTheAuditOfSomeDays(t *testing.T) {
 		for _, latest := range []string{"", "&latest=true"} {
 			var names []string
 			for next := ""; ; {
-				page := servertest.Read[api.AuditPage](h, h.Must(http.StatusOK, "GET", "/v1/audit?limit=1&type=domain.added"+query+latest+next, ""))
+				page := servertest.Decode[api.AuditPage](h, h.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1&type=domain.added"+query+latest+next, ""))
 				for _, e := range page.Items {
 					names = append(names, strings.TrimSuffix(e.Domain, ".example"))
 				}

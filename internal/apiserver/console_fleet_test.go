@@ -20,13 +20,13 @@ import (
 // fleet.
 func (h *house) populate(domains int) {
 	h.Helper()
-	h.ChecksDNS(true)
+	h.SetVerification(true)
 	who := cluster.Actor{ID: "test"}
 	propose := func(commands ...state.Command) {
 		results, _, err := h.Propose(context.Background(), who, commands...)
 		for _, r := range results {
-			if r.Refusal != nil {
-				err = r.Refusal
+			if r.Rejection != nil {
+				err = r.Rejection
 			}
 		}
 		if err != nil {
@@ -40,7 +40,7 @@ func (h *house) populate(domains int) {
 		binary.BigEndian.PutUint64(id[:8], uint64(n+1)*0x9e3779b97f4a7c15)
 		binary.BigEndian.PutUint64(id[8:], uint64(n+1))
 		registered := servertest.MustName(fmt.Sprintf("customer-%d.example", n))
-		c := state.AddDomain{ID: id, Name: registered, Registrable: registered, Mode: zone.CNAME, Tenant: "globex", Pool: "default"}
+		c := state.AddDomain{ID: id, Name: registered, RegisteredDomain: registered, Mode: zone.ModeCNAME, Tenant: "globex", Pool: "default"}
 		if n < 3 {
 			c.Tenant = "acme"
 		}
@@ -49,12 +49,12 @@ func (h *house) populate(domains int) {
 		}
 		added = append(added, c)
 		if n%10 != 9 {
-			found := state.NoteDNSCheck{ID: id, Records: make([]state.SeenRecord, 5)}
+			found := state.RecordDNSCheck{ID: id, Records: make([]state.ObservedRecord, 5)}
 			for i := range found.Records {
-				found.Records[i] = state.SeenRecord{Status: state.Found, Proves: i < 3}
+				found.Records[i] = state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: i < 3}
 			}
 			if n < 300 && n%10 == 7 {
-				found.Records[2].Status = state.Missing
+				found.Records[2].Status = state.StatusMissing
 			}
 			seen = append(seen, found)
 		}

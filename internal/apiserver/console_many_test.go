@@ -20,18 +20,18 @@ import (
 // mail is signed.
 func (h *house) mistakes() {
 	h.Helper()
-	h.ChecksDNS(true)
-	h.Claim("acme", "slow.example", "cname")
-	h.Later(8 * 24 * time.Hour)
-	h.Claim("acme", "new.example", "cname")
-	d := h.Claim("globex", "wrong.example", "cname")
-	h.Confirm(d.ID)
-	found := state.NoteDNSCheck{ID: h.Named("wrong.example").ID, Records: make([]state.SeenRecord, h.Named("wrong.example").SeenCount()), Mistake: state.MistakeMade}
+	h.SetVerification(true)
+	h.AddDomain("acme", "slow.example", "cname")
+	h.AdvanceTime(8 * 24 * time.Hour)
+	h.AddDomain("acme", "new.example", "cname")
+	d := h.AddDomain("globex", "wrong.example", "cname")
+	h.ConfirmStandbys(d.ID)
+	found := state.RecordDNSCheck{ID: h.DomainByName("wrong.example").ID, Records: make([]state.ObservedRecord, h.DomainByName("wrong.example").ObservedCount()), Misconfiguration: state.MisconfigurationFound}
 	for i := range found.Records {
-		found.Records[i].Status = state.Missing
+		found.Records[i].Status = state.StatusMissing
 	}
-	h.Apply(found)
-	h.Sees(h.Claim("globex", "live.example", "cname"), state.Found)
+	h.MustApply(found)
+	h.ObserveRecords(h.AddDomain("globex", "live.example", "cname"), state.StatusFound)
 }
 
 func TestDomainsThatWaitAreListedByWhatTheyWaitFor(t *testing.T) {
@@ -52,7 +52,7 @@ func TestDomainsThatWaitAreListedByWhatTheyWaitFor(t *testing.T) {
 	} {
 		var names []string
 		for cursor := ""; ; {
-			page := servertest.Read[api.DomainList](h, h.Must(http.StatusOK, "GET", "/v1/domains?limit=1&"+strings.TrimSuffix(query, "&limit=1")+cursor, ""))
+			page := servertest.Decode[api.DomainList](h, h.MustDo(http.StatusOK, "GET", "/v1/domains?limit=1&"+strings.TrimSuffix(query, "&limit=1")+cursor, ""))
 			for _, d := range page.Items {
 				names = append(names, d.Domain)
 			}
@@ -66,12 +66,12 @@ func TestDomainsThatWaitAreListedByWhatTheyWaitFor(t *testing.T) {
 		}
 	}
 	for _, scope := range []string{"admin", "tenant:acme"} {
-		got := servertest.Read[api.Overview](h, h.As(scope, "GET", "/v1/overview", "")).Domains
-		if want := map[string]int{"admin": 1, "tenant:acme": 0}[scope]; got.Mistaken != want || got.WaitLong != 1 {
+		got := servertest.Decode[api.Overview](h, h.As(scope, "GET", "/v1/overview", "")).Domains
+		if want := map[string]int{"admin": 1, "tenant:acme": 0}[scope]; got.Misconfigured != want || got.StalePending != 1 {
 			t.Errorf("%s sees %+v", scope, got)
 		}
 	}
-	if got := h.Ask("GET", "/v1/domains?state=pending&cursor="+request.CursorAfter("12 x"), ""); got.Code != http.StatusUnprocessableEntity {
+	if got := h.Do("GET", "/v1/domains?state=pending&cursor="+request.CursorAfter("12 x"), ""); got.Code != http.StatusUnprocessableEntity {
 		t.Errorf("a place that does not exist: %d", got.Code)
 	}
 }
@@ -97,8 +97,8 @@ func TestConsoleListsAndExportsDomains(t *testing.T) {
 	if !strings.Contains(list.text, "wrong.example") || strings.Contains(list.text, "new.example") {
 		t.Errorf("customers with a mistake: %s", list.text)
 	}
-	h.lastFound("wrong.example", false, func(s *leader.DNSCheckState) {
-		s.Records[0].Fix, s.Records[0].Advice = dnscheck.FixType, i18n.Tell("type-text", "type", "CNAME")
+	h.lastFound("wrong.example", false, func(s *leader.DNSCheckStatus) {
+		s.Records[0].Fix, s.Records[0].Advice = dnscheck.FixType, i18n.NewMessage("type-text", "type", "CNAME")
 	})
 	export := desk.open("GET", "/domains.csv?state=mistaken", nil).source
 	const advice = "k1._domainkey.wrong.example: This record has the type TXT. 4 more records need a change: "

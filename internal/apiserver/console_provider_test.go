@@ -17,19 +17,19 @@ import (
 
 // elsewhere is a provider at which Ada and Eve have accounts. Only Ada may use the console.
 type elsewhere struct {
-	grant sso.Grant
+	grant sso.TokenIssuer
 	down  bool
 	who   string // logs in there
 }
 
-func (e *elsewhere) Begin(context.Context) (address, keep string, err error) {
+func (e *elsewhere) BeginLogin(context.Context) (address, keep string, err error) {
 	if e.down {
 		return "", "", errors.New("no route to host")
 	}
 	return "/login/return?code=" + e.who, "what the browser keeps", nil
 }
 
-func (e *elsewhere) End(ctx context.Context, keep string, answer url.Values) (string, error) {
+func (e *elsewhere) FinishLogin(ctx context.Context, keep string, answer url.Values) (string, error) {
 	if keep != "what the browser keeps" || answer.Get("code") != "ada" {
 		return "", &api.Problem{Status: http.StatusForbidden, Code: api.CodeForbidden, Detail: "You are in no group that may use this console."}
 	}
@@ -38,9 +38,9 @@ func (e *elsewhere) End(ctx context.Context, keep string, answer url.Values) (st
 
 func TestPeopleLogInWithTheirAccounts(t *testing.T) {
 	h := newHouse(t)
-	h.Live("acme", "send.initech.example")
+	h.AddDelegatedDomain("acme", "send.initech.example")
 	now := func() time.Time { return h.Now }
-	there := &elsewhere{grant: sso.Grants(h.Handler.AsRoot("local"), now)}
+	there := &elsewhere{grant: sso.NewTokenIssuer(h.Handler.RootTransport("local"), now)}
 	desk := newDeskWith(h, func(c *console.Config) { c.Provider = there })
 	if p := desk.open("GET", "/login/return?code=ada", nil); p.status != http.StatusForbidden || !strings.Contains(p.text, "did not begin in this browser") {
 		t.Errorf("back without a beginning: %d: %s", p.status, p.text)
@@ -59,7 +59,7 @@ func TestPeopleLogInWithTheirAccounts(t *testing.T) {
 		t.Errorf("after the log-in: %d: %s", p.status, p.text)
 	}
 	tokens := func() (list []string) {
-		for _, one := range servertest.Read[api.TokenList](h, h.Must(http.StatusOK, "GET", "/v1/tokens", "")).Items {
+		for _, one := range servertest.Decode[api.TokenList](h, h.MustDo(http.StatusOK, "GET", "/v1/tokens", "")).Items {
 			if strings.HasPrefix(one.Note, "ada@") {
 				list = append(list, one.ID)
 			}
@@ -67,7 +67,7 @@ func TestPeopleLogInWithTheirAccounts(t *testing.T) {
 		return list
 	}
 	before := tokens()
-	h.Later(13 * time.Hour)
+	h.AdvanceTime(13 * time.Hour)
 	if p := desk.open("GET", "/domains", nil); !strings.Contains(p.text, "Sign in") {
 		t.Errorf("the next day: %s", p.text)
 	}

@@ -46,13 +46,13 @@ func (h *house) troubled() {
 	h.mistakes()
 	h.AddMailServers() // the others have been silent since
 	for _, name := range []string{"stopped.example", "refused.example"} {
-		h.Sees(h.Claim("globex", name, "cname"), state.Found)
+		h.ObserveRecords(h.AddDomain("globex", name, "cname"), state.StatusFound)
 	}
-	h.AtVendor("refused.example", "ses-eu", state.VendorFailed, "it has no room")
-	h.ConnectorReports("ses-eu", "")
-	h.Must(http.StatusCreated, "POST", "/v1/tenants", `{"id":"initech","name":"Initech"}`)
-	h.Sees(h.Claim("initech", "suspended.example", "cname"), state.Found)
-	h.Must(http.StatusOK, "PATCH", "/v1/tenants/initech", `{"suspended":true}`)
+	h.ReportVendorState("refused.example", "ses-eu", state.VendorFailed, "it has no room")
+	h.ReportVendorAccount("ses-eu", "")
+	h.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"initech","name":"Initech"}`)
+	h.ObserveRecords(h.AddDomain("initech", "suspended.example", "cname"), state.StatusFound)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/initech", `{"suspended":true}`)
 }
 
 // A list that says "Verified" of a domain that cannot send is worse than no list.
@@ -69,7 +69,7 @@ func TestListsSayOfADomainWhatItsPageSays(t *testing.T) {
 		}
 		for name, message := range marks {
 			seen[message] = true
-			if own := mark(desk.open("GET", "/domains/"+h.Named(name).ID.String(), nil).all("h1")[0].Parent); message != own {
+			if own := mark(desk.open("GET", "/domains/"+h.DomainByName(name).ID.String(), nil).all("h1")[0].Parent); message != own {
 				t.Errorf("%s says %q of %s, and its page says %q", path, message, name, own)
 			}
 		}
@@ -106,13 +106,13 @@ func TestDomainsThatNeedAttentionAreCountedOnce(t *testing.T) {
 // Somebody who reads of one record fixes one, and calls again for each of the others.
 func TestExplainCountsAllRecordsThatNeedWork(t *testing.T) {
 	h := newHouse(t)
-	d := h.Customer("acme", "customer.example", "cname")
+	d := h.AddDomainWithLink("acme", "customer.example", "cname")
 	for lacks, want := range map[string][2]string{
 		".":  {"4 more records need a change: k2._domainkey.customer.example, k3._domainkey.customer.example, k-bounce.customer.example, links.customer.example.", "how to fix all 5 records"},
 		"k1": {"", ""},
 	} {
-		h.Points(d, lacks)
-		if p := h.Explain("customer.example").Problem; p == nil || !strings.Contains(p.Message, want[0]) || !strings.Contains(p.Do, want[1]) {
+		h.SetCustomerRecords(d, lacks)
+		if p := h.Explain("customer.example").Problem; p == nil || !strings.Contains(p.Message, want[0]) || !strings.Contains(p.Remedy, want[1]) {
 			t.Errorf("without %q: %+v", lacks, p)
 		}
 	}
@@ -121,9 +121,9 @@ func TestExplainCountsAllRecordsThatNeedWork(t *testing.T) {
 // "0 of 5 records" is no good news.
 func TestOnlyGoodNewsIsGreen(t *testing.T) {
 	h := newHouse(t)
-	d := h.Customer("acme", "customer.example", "cname")
-	receiver, _ := servertest.Receiver(t, http.StatusBadGateway)
-	hook := servertest.Read[api.MadeWebhook](h, h.Must(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+receiver+`"}`)).Webhook
+	d := h.AddDomainWithLink("acme", "customer.example", "cname")
+	receiver, _ := servertest.NewWebhookReceiver(t, http.StatusBadGateway)
+	hook := servertest.Decode[api.CreatedWebhook](h, h.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+receiver+`"}`)).Webhook
 	desk := newDesk(h)
 	desk.signIn(h.Tokens["admin"])
 	news := func(page, action string, form url.Values) (class, text string) {
@@ -136,7 +136,7 @@ func TestOnlyGoodNewsIsGreen(t *testing.T) {
 	}
 	for _, good := range []bool{false, true} {
 		if good {
-			h.Points(d, "")
+			h.SetCustomerRecords(d, "")
 		}
 		path := "/domains/" + d.ID
 		if class, message := news(path, path+"/check", nil); message == "" || strings.Contains(class, "good") != good {
@@ -151,9 +151,9 @@ func TestOnlyGoodNewsIsGreen(t *testing.T) {
 // In authd dev, nobody checks most domains: then no page says what is in DNS, or when authd checks again.
 func TestWhatNobodyChecksIsNotCalledFound(t *testing.T) {
 	h := newHouse(t)
-	d := h.Claim("acme", "customer.example", "cname") // authd checks nothing in this house
-	h.Later(time.Hour)
-	h.Confirm(d.ID)
+	d := h.AddDomain("acme", "customer.example", "cname") // authd checks nothing in this house
+	h.AdvanceTime(time.Hour)
+	h.ConfirmStandbys(d.ID)
 	h.AddMailServers()
 	desk := newDesk(h)
 	desk.signIn(h.Tokens["admin"])
@@ -172,11 +172,11 @@ func TestWhatNobodyChecksIsNotCalledFound(t *testing.T) {
 // A page must not say that mail servers have keys of a domain, and another that none has fetched one.
 func TestAMailServerThatFollowsChangesNeedNotHaveKeys(t *testing.T) {
 	h := newHouse(t)
-	d := h.SigningCustomer("customer.example", "cname")
-	for i := range h.MailServers {
-		h.MailServers[i].CurrentAt = h.Now.Unix()
+	d := h.AddSigningDomain("customer.example", "cname")
+	for i := range h.SignerStatuses {
+		h.SignerStatuses[i].SyncedAt = h.Now.Unix()
 	}
-	h.Uses = map[uint32]keyusage.KeyUse{1: {}}
+	h.KeyReports = map[uint32]keyusage.KeyReport{1: {}}
 	desk := newDesk(h)
 	desk.signIn(h.Tokens["admin"])
 	if p := desk.open("GET", "/domains/"+d.ID, nil); !strings.Contains(p.text, "No mail server has fetched a key of this domain yet. Mail servers that can get the key: 1.") || strings.Contains(p.text, "is signed") {
@@ -190,8 +190,8 @@ func TestAMailServerThatFollowsChangesNeedNotHaveKeys(t *testing.T) {
 // Staff ask: what does this pool send with?
 func TestAPoolHasAPageForStaff(t *testing.T) {
 	h := newHouse(t)
-	d := h.Claim("acme", "customer.example", "cname")
-	h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"mx":[{"preference":10,"host":"mx1.p-dns.test."}],"click":{"a":["192.0.2.80"]},"dmarc":"v=DMARC1; p=reject","vendor":"ses","caa":["ca.example"],"also_signs":"","labels":{"team":"mail"}}`)
+	d := h.AddDomain("acme", "customer.example", "cname")
+	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"mx":[{"preference":10,"host":"mx1.p-dns.test."}],"click":{"a":["192.0.2.80"]},"dmarc":"v=DMARC1; p=reject","vendor":"ses","caa":["ca.example"],"also_signs":"","labels":{"team":"mail"}}`)
 	for scope, sees := range map[string]bool{"admin": true, "support": true, "read": true, "tenant:acme": false} {
 		desk := newDesk(h)
 		desk.signIn(h.Tokens[scope])
@@ -212,18 +212,18 @@ func TestAPoolHasAPageForStaff(t *testing.T) {
 // If each domain's page says that mail fails, nothing else may say that all is well.
 func TestNoPageSaysThatAllIsWellIfNobodySigns(t *testing.T) {
 	h := newHouse(t)
-	d := h.SigningCustomer("customer.example", "cname")
+	d := h.AddSigningDomain("customer.example", "cname")
 	desk := newDesk(h)
 	desk.signIn(h.Tokens["admin"])
 	for name, play := range map[string]func(){
-		"no mail server": func() { h.MailServers = nil },
+		"no mail server": func() { h.SignerStatuses = nil },
 		"one that is late": func() {
-			h.MailServers = nil
+			h.SignerStatuses = nil
 			h.AddMailServers()
-			h.MailServers[0].CurrentAt = h.Now.Unix() - 3600
-			h.MailServers[0].SeenAt = h.Now.Unix() - 3600
+			h.SignerStatuses[0].SyncedAt = h.Now.Unix() - 3600
+			h.SignerStatuses[0].LastSeenAt = h.Now.Unix() - 3600
 		},
-		"no vendor's connector": func() { h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses"}`) },
+		"no vendor's connector": func() { h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses"}`) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			play()

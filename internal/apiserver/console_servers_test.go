@@ -11,19 +11,19 @@ import (
 )
 
 // kumo is a mail server.
-var kumo = keyusage.SignerAt("kumo", netip.MustParseAddr("192.0.2.7"))
+var kumo = keyusage.SignerFromAddr("kumo", netip.MustParseAddr("192.0.2.7"))
 
 // A mail server with a name is shown with the key that it says it uses, though it has fetched the next one.
 func TestConsoleNamesMailServersThatUseAnOldKey(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
-	old := servertest.Stages(d)["active"][0]
-	h.Confirm(d.ID)
-	h.Must(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	old := servertest.SelectorsByStage(d)["active"][0]
+	h.ConfirmStandbys(d.ID)
+	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
 	late, done := keyusage.Signer{Token: "mta", Name: "mx-late"}, keyusage.Signer{Token: "mta", Name: "mx-done"}
-	h.Uses = map[uint32]keyusage.KeyUse{
-		1: {Signers: []keyusage.SignerSeen{{Signer: late, At: h.At - 60}, {Signer: done, At: h.At - 90, Later: h.At - 30}, {Signer: kumo, At: h.At - 60}}},
-		2: {Signers: []keyusage.SignerSeen{{Signer: late, At: h.At - 50}, {Signer: done, At: h.At - 50}, {Signer: kumo, At: h.At - 20}}},
+	h.KeyReports = map[uint32]keyusage.KeyReport{
+		1: {Signers: []keyusage.SignerFetch{{Signer: late, FetchedAt: h.ClusterTime - 60}, {Signer: done, FetchedAt: h.ClusterTime - 90, SwitchedAt: h.ClusterTime - 30}, {Signer: kumo, FetchedAt: h.ClusterTime - 60}}},
+		2: {Signers: []keyusage.SignerFetch{{Signer: late, FetchedAt: h.ClusterTime - 50}, {Signer: done, FetchedAt: h.ClusterTime - 50}, {Signer: kumo, FetchedAt: h.ClusterTime - 20}}},
 	}
 	desk := newDesk(h)
 	desk.signIn(h.Tokens["admin"])
@@ -43,24 +43,24 @@ func TestConsoleNamesMailServersThatUseAnOldKey(t *testing.T) {
 // A node that was killed forgot who fetched the last keys. So nobody knows that a mail server still has an old one, or that none has a key.
 func TestConsoleSaysWhatNobodyKnowsAfterACrash(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
-	h.Confirm(d.ID)
-	h.Must(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	h.ConfirmStandbys(d.ID)
+	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
 	desk := newDesk(h)
 	desk.signIn(h.Tokens["admin"])
-	old := []keyusage.SignerSeen{{Signer: kumo, At: h.At - 60}}
+	old := []keyusage.SignerFetch{{Signer: kumo, FetchedAt: h.ClusterTime - 60}}
 	for name, c := range map[string]struct {
-		uses           map[uint32]keyusage.KeyUse
+		uses           map[uint32]keyusage.KeyReport
 		message, never string
 	}{
-		"nobody fetched a key":             {map[uint32]keyusage.KeyUse{1: {}, 2: {}}, "No mail server has fetched a key", "Nobody knows"},
-		"nobody is known to have":          {map[uint32]keyusage.KeyUse{1: {}, 2: {Unsure: true}}, "Nobody knows who fetched a key of this domain: a node lost count", "No mail server has fetched a key"},
-		"one has the old key":              {map[uint32]keyusage.KeyUse{1: {Signers: old}, 2: {}}, "Old key", "Not known"},
-		"one may have the new key":         {map[uint32]keyusage.KeyUse{1: {Signers: old}, 2: {Unsure: true}}, "It may have a later key", "Old key"},
-		"a node does not say who has it":   {map[uint32]keyusage.KeyUse{1: {Signers: old}, 2: {Missing: []string{"node-2"}}}, "node-2 did not say who fetched keys", "Old key"},
-		"the new key came after the crash": {map[uint32]keyusage.KeyUse{1: {Signers: old, Unsure: true}, 2: {}}, "Old key", "It may have a later key"},
+		"nobody fetched a key":             {map[uint32]keyusage.KeyReport{1: {}, 2: {}}, "No mail server has fetched a key", "Nobody knows"},
+		"nobody is known to have":          {map[uint32]keyusage.KeyReport{1: {}, 2: {SignersIncomplete: true}}, "Nobody knows who fetched a key of this domain: a node lost count", "No mail server has fetched a key"},
+		"one has the old key":              {map[uint32]keyusage.KeyReport{1: {Signers: old}, 2: {}}, "Old key", "Not known"},
+		"one may have the new key":         {map[uint32]keyusage.KeyReport{1: {Signers: old}, 2: {SignersIncomplete: true}}, "It may have a later key", "Old key"},
+		"a node does not say who has it":   {map[uint32]keyusage.KeyReport{1: {Signers: old}, 2: {UnreachableNodes: []string{"node-2"}}}, "node-2 did not say who fetched keys", "Old key"},
+		"the new key came after the crash": {map[uint32]keyusage.KeyReport{1: {Signers: old, SignersIncomplete: true}, 2: {}}, "Old key", "It may have a later key"},
 	} {
-		h.Uses = c.uses
+		h.KeyReports = c.uses
 		if text := desk.open("GET", "/domains/"+d.ID, nil).text; !strings.Contains(text, c.message) || strings.Contains(text, c.never) {
 			t.Errorf("%s: want %q and no %q:\n%s", name, c.message, c.never, text)
 		}

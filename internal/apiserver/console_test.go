@@ -35,13 +35,13 @@ func newDesk(h *house) *desk { return newDeskWith(h, func(*console.Config) {}) }
 func newDeskWith(h *house, change func(*console.Config)) *desk {
 	h.Helper()
 	config := console.Config{
-		Config: webui.Config{API: h.Handler.InProcess, Logger: slog.New(slog.NewTextHandler(h.Logged, nil)), Now: func() time.Time { return h.Now }, Words: h.Handler.Words()},
-		Ended:  h.Handler.SessionEnded, End: h.Handler.EndSession,
-		Key: func(purpose string) (key [32]byte, err error) {
+		Config:       webui.Config{API: h.Handler.InProcessTransport, Logger: slog.New(slog.NewTextHandler(h.LogBuffer, nil)), Now: func() time.Time { return h.Now }, Catalog: h.Handler.Catalog()},
+		SessionEnded: h.Handler.SessionEnded, EndSession: h.Handler.EndSession,
+		DeriveKey: func(purpose string) (key [32]byte, err error) {
 			copy(key[:], purpose)
 			return key, nil
 		},
-		Once: func(code string) (string, bool) { return h.Tokens["admin"], code == "once" },
+		RedeemLoginCode: func(code string) (string, bool) { return h.Tokens["admin"], code == "once" },
 	}
 	change(&config)
 	site, err := console.New(config)
@@ -186,13 +186,13 @@ func (d *desk) signIn(token string) shownPage {
 // furnish adds what pages show.
 func (h *house) furnish() (d api.Domain, rotation string) {
 	h.Helper()
-	d = h.Live("acme", "send.initech.example")
-	h.Claim("globex", "send.initrode.example", "cname")
-	h.ChecksDNS(true)
-	h.Claim("acme", "waits.example", "cname")
-	h.Sees(h.Claim("acme", "lacks.example", "cname"), state.Found, state.Missing)
-	h.Must(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://hooks.example/acme","tenant":"acme"}`)
-	r := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"reason":"a test"}`))
+	d = h.AddDelegatedDomain("acme", "send.initech.example")
+	h.AddDomain("globex", "send.initrode.example", "cname")
+	h.SetVerification(true)
+	h.AddDomain("acme", "waits.example", "cname")
+	h.ObserveRecords(h.AddDomain("acme", "lacks.example", "cname"), state.StatusFound, state.StatusMissing)
+	h.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://hooks.example/acme","tenant":"acme"}`)
+	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"reason":"a test"}`))
 	return d, r.ID
 }
 
@@ -311,10 +311,10 @@ func TestConsoleSession(t *testing.T) {
 	desk.submit(desk.open("GET", "/", nil), "/logout", nil)
 	out("signed out")
 
-	secret := h.Grant(accounts.AccessToken{Scope: "read"})
+	secret := h.AddToken(accounts.AccessToken{Scope: "read"})
 	desk.signIn(secret)
-	who := servertest.Read[api.Token](h, h.As("read", "GET", "/v1/tokens/self", ""))
-	h.Must(http.StatusNoContent, "DELETE", "/v1/tokens/"+who.ID, "")
+	who := servertest.Decode[api.Token](h, h.As("read", "GET", "/v1/tokens/self", ""))
+	h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+who.ID, "")
 	if p := desk.open("GET", "/", nil); !strings.Contains(p.text, "session has ended") {
 		t.Errorf("with a revoked token: %s", p.text)
 	}
@@ -332,8 +332,8 @@ func TestWrongTokensKeepNobodyOut(t *testing.T) {
 	if p := desk.signIn(h.Tokens["admin"]); p.status != http.StatusOK {
 		t.Errorf("a colleague with the same address: %d: %s", p.status, p.text)
 	}
-	if lines := strings.Count(h.Logged.String(), "a request was refused for its token"); lines == 0 || lines > 10 || !strings.Contains(h.Logged.String(), "from=192.0.2.7") {
-		t.Errorf("the log has %d lines about that: %s", lines, h.Logged)
+	if lines := strings.Count(h.LogBuffer.String(), "a request was refused for its token"); lines == 0 || lines > 10 || !strings.Contains(h.LogBuffer.String(), "from=192.0.2.7") {
+		t.Errorf("the log has %d lines about that: %s", lines, h.LogBuffer)
 	}
 }
 
@@ -376,11 +376,11 @@ func TestConsoleRefusesFormsOfOthers(t *testing.T) {
 func TestConsoleShowsHostileTextAsText(t *testing.T) {
 	h := newHouse(t)
 	const evil = `"><script>alert(1)</script><img src=x onerror=alert(2)>`
-	h.Must(http.StatusCreated, "POST", "/v1/tenants", fmt.Sprintf(`{"id":"evil","name":%q}`, evil))
-	d := h.Claim("evil", "send.evil.example", "delegated")
-	h.Must(http.StatusOK, "DELETE", "/v1/domains/"+d.ID+"?reason="+url.QueryEscape(evil), "")
-	h.Must(http.StatusCreated, "POST", "/v1/tokens", fmt.Sprintf(`{"scope":"signer","checks_from":true,"note":%q}`, evil))
-	h.Must(http.StatusAccepted, "POST", "/v1/rotations", fmt.Sprintf(`{"scope":{"tenant":"evil"},"reason":%q}`, evil))
+	h.MustDo(http.StatusCreated, "POST", "/v1/tenants", fmt.Sprintf(`{"id":"evil","name":%q}`, evil))
+	d := h.AddDomain("evil", "send.evil.example", "delegated")
+	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID+"?reason="+url.QueryEscape(evil), "")
+	h.MustDo(http.StatusCreated, "POST", "/v1/tokens", fmt.Sprintf(`{"scope":"signer","checks_from":true,"note":%q}`, evil))
+	h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", fmt.Sprintf(`{"scope":{"tenant":"evil"},"reason":%q}`, evil))
 	desk := newDesk(h)
 	desk.signIn(h.Tokens["admin"])
 	for _, path := range []string{
@@ -442,9 +442,9 @@ func TestConsoleLogInThatWorksOnce(t *testing.T) {
 
 func TestConsoleSaysWhatAClusterLacks(t *testing.T) {
 	h := newHouse(t)
-	h.ChecksDNS(true)
+	h.SetVerification(true)
 	var missing []string
-	for _, w := range servertest.Read[api.WrongList](h, h.Must(http.StatusOK, "GET", "/v1/wrong", "")).Items {
+	for _, w := range servertest.Decode[api.IssueList](h, h.MustDo(http.StatusOK, "GET", "/v1/wrong", "")).Items {
 		missing = append(missing, w.Message)
 	}
 	if len(missing) == 0 {

@@ -37,7 +37,7 @@ func (n noChanges) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	*n.noted = append(*n.noted, fmt.Sprintf("%s %s %s", r.Method, r.URL.RequestURI(), body))
 	w := request.NewRecorder()
-	request.Problem(http.StatusConflict, api.CodeConflict, "", "noted").Write(w)
+	request.Errorf(http.StatusConflict, api.CodeConflict, "", "noted").Write(w)
 	return &http.Response{StatusCode: w.Status, Header: w.Header(), Body: io.NopCloser(&w.Body), Request: r}, nil
 }
 
@@ -126,9 +126,9 @@ func (f *form) bases() []url.Values {
 // Whoever types something means it. In each form that a link of the console leads to, each field changes the request, or is refused.
 func TestNothingTypedIntoTheConsoleIsIgnored(t *testing.T) {
 	h := newHouse(t)
-	h.Live("acme", "send.customer.example")
-	h.Claim("acme", "two.example", "cname")
-	h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"reason":"x"}`)
+	h.AddDelegatedDomain("acme", "send.customer.example")
+	h.AddDomain("acme", "two.example", "cname")
+	h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"reason":"x"}`)
 	var noted []string
 	d := newDeskWith(h, func(c *console.Config) {
 		to := c.API

@@ -15,16 +15,16 @@ import (
 // A webhook that fails is among the things that need somebody, and its page says why and what to do.
 func TestConsoleShowsWhyAWebhookFails(t *testing.T) {
 	h := newHouse(t)
-	url, got := servertest.Receiver(t, http.StatusBadGateway)
-	w := servertest.Read[api.MadeWebhook](h, h.Must(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`"}`)).Webhook
-	failing := accounts.NoteDeliveries{Places: []accounts.WebhookPlace{{ID: w.ID, After: w.After, FailingSince: h.At}}}
+	url, got := servertest.NewWebhookReceiver(t, http.StatusBadGateway)
+	w := servertest.Decode[api.CreatedWebhook](h, h.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`"}`)).Webhook
+	failing := accounts.RecordDeliveries{Cursors: []accounts.WebhookCursor{{ID: w.ID, After: w.After, FailingSince: h.ClusterTime}}}
 	if _, _, err := h.Propose(t.Context(), cluster.Actor{ID: "webhooks"}, failing); err != nil {
 		t.Fatal(err)
 	}
-	h.Tried = []leader.Attempt{{At: h.At, Type: "domain.added", Domain: "send.initech.example", Answer: leader.Answer{Status: 500, Body: "<b>out of order</b>"}}}
+	h.WebhookAttempts = []leader.DeliveryAttempt{{At: h.ClusterTime, Type: "domain.added", Domain: "send.initech.example", Result: leader.DeliveryResult{Status: 500, Body: "<b>out of order</b>"}}}
 	desk := newDesk(h)
 	desk.signIn(h.Tokens["admin"])
-	h.Live("acme", "send.initech.example") // without a domain, the overview shows the first steps
+	h.AddDelegatedDomain("acme", "send.initech.example") // without a domain, the overview shows the first steps
 	if p := desk.open("GET", "/", nil); !strings.Contains(p.text, url) || !strings.Contains(p.text, "has rejected events") {
 		t.Errorf("the overview says %s", p.text)
 	}

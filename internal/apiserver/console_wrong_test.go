@@ -17,19 +17,19 @@ import (
 )
 
 // lastFound has the leader tell what it found at a domain.
-func (h *house) lastFound(name string, doubt bool, change func(*leader.DNSCheckState)) {
+func (h *house) lastFound(name string, doubt bool, change func(*leader.DNSCheckStatus)) {
 	h.Helper()
-	d := h.Named(name)
-	s := leader.DNSCheckState{At: h.Now.Unix() - 2, Next: h.Now.Unix() + 60}
+	d := h.DomainByName(name)
+	s := leader.DNSCheckStatus{CheckedAt: h.Now.Unix() - 2, NextCheckAt: h.Now.Unix() + 60}
 	for _, r := range d.CustomerRecords() {
-		s.Records = append(s.Records, leader.CheckedRecord{Status: d.Status(r).Status, Name: r.Owner.Host(), Value: r.Value})
+		s.Records = append(s.Records, leader.CheckedRecord{Status: d.Observation(r).Status, Name: r.Owner.Host(), Value: r.Value})
 	}
 	change(&s)
-	if h.LastSeen == nil {
-		h.LastSeen = map[state.ID]leader.DNSCheckState{}
+	if h.LastCheckByDomain == nil {
+		h.LastCheckByDomain = map[state.ID]leader.DNSCheckStatus{}
 	}
-	if h.LastSeen[d.ID] = s; doubt {
-		h.InDoubt = append(h.InDoubt, d.ID)
+	if h.LastCheckByDomain[d.ID] = s; doubt {
+		h.SuspectDomainIDs = append(h.SuspectDomainIDs, d.ID)
 	}
 }
 
@@ -37,17 +37,17 @@ func (h *house) lastFound(name string, doubt bool, change func(*leader.DNSCheckS
 // its state does not tell.
 func (h *house) troubles() {
 	h.Helper()
-	well, silent, typo := h.Claim("acme", "well.example", "cname"), h.Claim("acme", "silent.example", "cname"), h.Claim("acme", "typo.example", "cname")
-	h.ChecksDNS(true)
+	well, silent, typo := h.AddDomain("acme", "well.example", "cname"), h.AddDomain("acme", "silent.example", "cname"), h.AddDomain("acme", "typo.example", "cname")
+	h.SetVerification(true)
 	h.AddMailServers()
-	h.Sees(well, state.Found)
-	h.Sees(silent, state.Found)
-	h.Sees(typo, state.Found, state.Unknown, state.Found)
-	h.lastFound("silent.example", true, func(s *leader.DNSCheckState) {
-		s.Records, s.SilentSince, s.Silent = nil, h.Now.Unix()-240, []string{"ns1.dns.example./192.0.2.1: answers REFUSED"}
+	h.ObserveRecords(well, state.StatusFound)
+	h.ObserveRecords(silent, state.StatusFound)
+	h.ObserveRecords(typo, state.StatusFound, state.StatusUnknown, state.StatusFound)
+	h.lastFound("silent.example", true, func(s *leader.DNSCheckStatus) {
+		s.Records, s.UnreachableSince, s.UnreachableServers = nil, h.Now.Unix()-240, []string{"ns1.dns.example./192.0.2.1: answers REFUSED"}
 	})
-	h.lastFound("typo.example", true, func(s *leader.DNSCheckState) {
-		s.Records[1].Fix, s.Records[1].Advice = dnscheck.FixValue, i18n.Tell("value-unreachable", "value", "k2.p-dns.test")
+	h.lastFound("typo.example", true, func(s *leader.DNSCheckStatus) {
+		s.Records[1].Fix, s.Records[1].Advice = dnscheck.FixValue, i18n.NewMessage("value-unreachable", "value", "k2.p-dns.test")
 	})
 }
 
@@ -73,7 +73,7 @@ func TestNoPageSaysNothingToDoAboveSomethingWrong(t *testing.T) {
 		t.Errorf("the overview: %s", over.text)
 	}
 	for name, want := range map[string]string{"silent.example": silent, "typo.example": typo, "well.example": "Live Nothing to do"} {
-		p := desk.open("GET", "/domains/"+h.Named(name).ID.String(), nil)
+		p := desk.open("GET", "/domains/"+h.DomainByName(name).ID.String(), nil)
 		if !strings.Contains(p.text, want) || strings.Contains(p.text, "Nothing to do") != (name == "well.example") {
 			t.Errorf("%s: %s", name, p.text)
 		}
@@ -86,11 +86,11 @@ func TestNoPageSaysNothingToDoAboveSomethingWrong(t *testing.T) {
 func TestDomainsThatNeedSomebodyAreListedWorstFirst(t *testing.T) {
 	h := newHouse(t)
 	h.troubles()
-	h.Sees(h.Claim("globex", "lacks.example", "cname"), state.Found, state.Missing)
+	h.ObserveRecords(h.AddDomain("globex", "lacks.example", "cname"), state.StatusFound, state.StatusMissing)
 	for scope, want := range map[string]string{"admin": "lacks silent typo", "tenant:acme": "silent typo", "tenant:globex": "lacks"} {
 		var names []string
 		for cursor := ""; ; {
-			page := servertest.Read[api.DomainList](h, h.As(scope, "GET", "/v1/domains?limit=1&troubled=true"+cursor, ""))
+			page := servertest.Decode[api.DomainList](h, h.As(scope, "GET", "/v1/domains?limit=1&troubled=true"+cursor, ""))
 			for _, d := range page.Items {
 				names = append(names, strings.TrimSuffix(d.Domain, ".example"))
 			}
@@ -103,8 +103,8 @@ func TestDomainsThatNeedSomebodyAreListedWorstFirst(t *testing.T) {
 			t.Errorf("%s: %q, want %q", scope, got, want)
 		}
 	}
-	for _, place := range []string{"9 x", "x", "-1 " + h.Named("typo.example").ID.String()} {
-		if got := h.Ask("GET", "/v1/domains?troubled=true&cursor="+request.CursorAfter(place), ""); got.Code != http.StatusUnprocessableEntity {
+	for _, place := range []string{"9 x", "x", "-1 " + h.DomainByName("typo.example").ID.String()} {
+		if got := h.Do("GET", "/v1/domains?troubled=true&cursor="+request.CursorAfter(place), ""); got.Code != http.StatusUnprocessableEntity {
 			t.Errorf("the place %q: %d", place, got.Code)
 		}
 	}
@@ -112,10 +112,10 @@ func TestDomainsThatNeedSomebodyAreListedWorstFirst(t *testing.T) {
 
 func TestSupportFindsWhoRemovedADomain(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.redbooks.example")
-	h.Live("acme", "send.other.example")
-	admin := servertest.Read[api.Token](h, h.Must(http.StatusOK, "GET", "/v1/tokens/self", "")).ID
-	h.Must(http.StatusOK, "DELETE", "/v1/domains/"+d.ID+"?reason=closed", "")
+	d := h.AddDelegatedDomain("acme", "send.redbooks.example")
+	h.AddDelegatedDomain("acme", "send.other.example")
+	admin := servertest.Decode[api.Token](h, h.MustDo(http.StatusOK, "GET", "/v1/tokens/self", "")).ID
+	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID+"?reason=closed", "")
 	desk := newDesk(h)
 	desk.signIn(h.Tokens["support"])
 	if p := desk.open("GET", "/search?q=unknown.example", nil); !strings.Contains(p.source, `href="/audit?domain=unknown.example"`) {
@@ -128,8 +128,8 @@ func TestSupportFindsWhoRemovedADomain(t *testing.T) {
 	if !strings.Contains(p.source, "actor="+admin+"&amp;domain=send.redbooks.example&amp;people=1&amp;type=domain.") {
 		t.Errorf("the name of a person drops the filter: %s", p.source)
 	}
-	all := servertest.Read[api.AuditPage](h, h.Must(http.StatusOK, "GET", "/v1/audit?limit=1000", "")).Items
-	people := servertest.Read[api.AuditPage](h, h.Must(http.StatusOK, "GET", "/v1/audit?limit=1000&people=true", "")).Items
+	all := servertest.Decode[api.AuditPage](h, h.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1000", "")).Items
+	people := servertest.Decode[api.AuditPage](h, h.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1000&people=true", "")).Items
 	if len(people) == 0 || len(people) >= len(all) {
 		t.Errorf("%d of %d changes are by people", len(people), len(all))
 	}
@@ -138,8 +138,8 @@ func TestSupportFindsWhoRemovedADomain(t *testing.T) {
 // A support person presses "Check DNS now", and nobody answers.
 func TestCheckThatNobodyAnswersShowsTheDomain(t *testing.T) {
 	h := newHouse(t)
-	h.ChecksDNS(true)
-	d := h.Claim("acme", "silent.example", "cname")
+	h.SetVerification(true)
+	d := h.AddDomain("acme", "silent.example", "cname")
 	h.DNS.Err = errors.New("ns1.dns.example./192.0.2.1: answers REFUSED")
 	desk := newDesk(h)
 	desk.signIn(h.Tokens["support"])
@@ -156,16 +156,16 @@ func TestCheckThatNobodyAnswersShowsTheDomain(t *testing.T) {
 
 func TestWhoseDNSBrokeIsOneClickAway(t *testing.T) {
 	h := newHouse(t)
-	h.ChecksDNS(true)
+	h.SetVerification(true)
 	for _, name := range []string{"well.example", "lacks.example"} {
-		h.Sees(h.Claim("acme", name, "cname"), state.Found)
+		h.ObserveRecords(h.AddDomain("acme", name, "cname"), state.StatusFound)
 	}
-	d := h.Named("lacks.example")
-	gone := state.NoteDNSCheck{ID: d.ID, Records: make([]state.SeenRecord, d.SeenCount())}
+	d := h.DomainByName("lacks.example")
+	gone := state.RecordDNSCheck{ID: d.ID, Records: make([]state.ObservedRecord, d.ObservedCount())}
 	for i := range gone.Records {
-		gone.Records[i] = state.SeenRecord{Status: state.Missing}
+		gone.Records[i] = state.ObservedRecord{Status: state.StatusMissing}
 	}
-	if results, _, err := h.Propose(t.Context(), cluster.Actor{ID: "dns-checks"}, gone); err != nil || results[0].Refusal != nil {
+	if results, _, err := h.Propose(t.Context(), cluster.Actor{ID: "dns-checks"}, gone); err != nil || results[0].Rejection != nil {
 		t.Fatal(err, results)
 	}
 	for _, scope := range []string{"support", "admin", "tenant:acme", "tenant:globex"} {

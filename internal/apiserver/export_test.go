@@ -29,10 +29,10 @@ func WrongSections() map[string]string {
 
 func (h *Handler) Routes() *request.Routes { return h.routes }
 
-func (h *Handler) Walks() *request.Walks { return h.walks }
+func (h *Handler) Walks() *request.ScanLimiter { return h.walks }
 
-func (h *Handler) Saves() *fairqueue.Room { return h.saves }
+func (h *Handler) Saves() *fairqueue.Semaphore { return h.saves }
 
-func (h *Handler) Identify(m state.Machine, r *http.Request) (request.Identity, *request.Failure) {
+func (h *Handler) Identify(m state.State, r *http.Request) (request.Identity, *request.Error) {
 	return h.identify(m, r)
 }

@@ -24,32 +24,32 @@ func TestWritesThatWereNotConfirmed(t *testing.T) {
 	}{
 		"no leader":             {fmt.Errorf("proposing: %w", cluster.ErrNoLeader), false, "no_leader", true},
 		"not committed":         {cluster.ErrNotCommitted, false, "not_committed", true},
-		"stopped":               {fmt.Errorf("%w: disk", cluster.ErrStopped), false, "writes_stopped", true},
-		"unknown, not happened": {cluster.ErrUnknown, false, "outcome_unknown", false},
-		"unknown, happened":     {cluster.ErrUnknown, true, "outcome_unknown", false},
+		"stopped":               {fmt.Errorf("%w: disk", cluster.ErrWritesStopped), false, "writes_stopped", true},
+		"unknown, not happened": {cluster.ErrOutcomeUnknown, false, "outcome_unknown", false},
+		"unknown, happened":     {cluster.ErrOutcomeUnknown, true, "outcome_unknown", false},
 		"time ran out":          {context.DeadlineExceeded, false, "outcome_unknown", false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := newHouse(t)
-			h.Refuse, h.Lost = c.err, c.lost
+			h.ProposeErr, h.ApplyBeforeErr = c.err, c.lost
 			before := h.Snapshot()
-			a := h.Ask("POST", "/v1/tenants", `{"id":"initech"}`)
+			a := h.Do("POST", "/v1/tenants", `{"id":"initech"}`)
 			if a.Code != http.StatusServiceUnavailable || a.Problem.Code != c.code || (a.Header().Get("Retry-After") != "") != c.again {
 				t.Errorf("%d %s %v", a.Code, a.Body, a.Header())
 			}
 			if changed := string(before) != string(h.Snapshot()); changed != c.lost {
 				t.Errorf("changed: %v", changed)
 			}
-			h.Refuse = nil
-			h.Must(http.StatusCreated, "POST", "/v1/tenants", `{"id":"initech"}`) // once more is right either way
+			h.ProposeErr = nil
+			h.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"initech"}`) // once more is right either way
 		})
 	}
 }
 
 func TestTooManyWritesAreToldWhenToTryAgain(t *testing.T) {
 	h := newHouse(t)
-	h.Refuse = fmt.Errorf("%w: 4096 writes wait already", cluster.ErrBusy)
-	a := h.Ask("POST", "/v1/tenants", `{"id":"initech"}`)
+	h.ProposeErr = fmt.Errorf("%w: 4096 writes wait already", cluster.ErrBusy)
+	a := h.Do("POST", "/v1/tenants", `{"id":"initech"}`)
 	if a.Code != http.StatusTooManyRequests || a.Problem.Code != "too_many" || a.Header().Get("Retry-After") != "1" || !strings.Contains(a.Problem.Detail, "this attempt changed nothing") {
 		t.Errorf("%d %s %v", a.Code, a.Body, a.Header())
 	}
@@ -57,12 +57,12 @@ func TestTooManyWritesAreToldWhenToTryAgain(t *testing.T) {
 
 func TestChangeThatIsNotServedEverywhereIsToldAsCommitted(t *testing.T) {
 	h := newHouse(t)
-	h.NotServed = errors.New("waiting for node-3")
-	a := h.Ask("POST", "/v1/tenants?wait=served", `{"id":"initech"}`)
+	h.PropagationErr = errors.New("waiting for node-3")
+	a := h.Do("POST", "/v1/tenants?wait=served", `{"id":"initech"}`)
 	if a.Code != http.StatusGatewayTimeout || a.Problem.Code != "not_served_yet" || !strings.Contains(a.Problem.Detail, "node-3") || !strings.Contains(a.Problem.Detail, "is committed at index "+a.Header().Get("X-Authd-Index")) {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
-	h.Must(http.StatusOK, "GET", "/v1/tenants/initech", "")
+	h.MustDo(http.StatusOK, "GET", "/v1/tenants/initech", "")
 	if a := h.As("tenant:acme", "POST", "/v1/domains?wait=served", `{"tenant":"acme","domain":"send.customer.example","mode":"cname"}`); a.Code != http.StatusGatewayTimeout || strings.Contains(a.Problem.Detail, "node-3") {
 		t.Errorf("a tenant reads of the platform's nodes: %d %s", a.Code, a.Body)
 	}
@@ -72,9 +72,9 @@ func TestChangeThatIsNotServedEverywhereIsToldAsCommitted(t *testing.T) {
 // token that nobody knows.
 func TestATokenThatSomeNodesDoNotKnowYetIsShown(t *testing.T) {
 	h := newHouse(t)
-	h.NotServed = errors.New("waiting for node-3")
-	a := h.Ask("POST", "/v1/tokens?wait=served", `{"scope":"read"}`)
-	var made api.MadeToken
+	h.PropagationErr = errors.New("waiting for node-3")
+	a := h.Do("POST", "/v1/tokens?wait=served", `{"scope":"read"}`)
+	var made api.CreatedToken
 	if err := json.Unmarshal(a.Body.Bytes(), &made); err != nil || a.Code != http.StatusCreated || made.Token == "" || !strings.Contains(made.Warning, "node-3") {
 		t.Errorf("%d %s, %v", a.Code, a.Body, err)
 	}
@@ -83,36 +83,36 @@ func TestATokenThatSomeNodesDoNotKnowYetIsShown(t *testing.T) {
 // A fault of ours says nothing about itself to the caller, and all to the log.
 func TestDefectIsLoggedAndNotTold(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
-	h.NoKey = errors.New("a defect in the root secret")
-	a := h.Ask("POST", "/v1/domains/"+d.ID+"/links", "{}")
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	h.DerivedKeyErr = errors.New("a defect in the root secret")
+	a := h.Do("POST", "/v1/domains/"+d.ID+"/links", "{}")
 	if a.Code != http.StatusInternalServerError || a.Problem.Code != "internal" || strings.Contains(a.Body.String(), "root") {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
-	if !strings.Contains(h.Logged.String(), "a defect in the root secret") {
-		t.Errorf("the log: %s", h.Logged)
+	if !strings.Contains(h.LogBuffer.String(), "a defect in the root secret") {
+		t.Errorf("the log: %s", h.LogBuffer)
 	}
 }
 
 func TestPanicIsAProblemAndTheServerGoesOn(t *testing.T) {
 	h := newHouse(t)
 	h.Replica.KEKs = nil // the next domain panics
-	a := h.Ask("POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated"}`)
-	if a.Code != http.StatusInternalServerError || a.Problem.Code != "internal" || !strings.Contains(h.Logged.String(), "stack") {
+	a := h.Do("POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated"}`)
+	if a.Code != http.StatusInternalServerError || a.Problem.Code != "internal" || !strings.Contains(h.LogBuffer.String(), "stack") {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
-	h.Must(http.StatusOK, "GET", "/v1/cluster", "")
+	h.MustDo(http.StatusOK, "GET", "/v1/cluster", "")
 }
 
 // TestWaitAsksForWhatAWriteChanged, and for nothing where nobody waits.
 func TestWaitAsksForWhatAWriteChanged(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	shown := func() (all []string) {
-		for _, q := range h.Questions {
+		for _, q := range h.WaitedQuestions {
 			all = append(all, q.String())
 		}
-		h.Questions = nil
+		h.WaitedQuestions = nil
 		return all
 	}
 	want := func(what string, names ...string) {
@@ -128,20 +128,20 @@ func TestWaitAsksForWhatAWriteChanged(t *testing.T) {
 		}
 	}
 	const www = "/v1/domains/send.customer.example/records/www/A"
-	h.Must(http.StatusOK, "PUT", www, `{"ttl":300,"values":["192.0.2.1"]}`)
+	h.MustDo(http.StatusOK, "PUT", www, `{"ttl":300,"values":["192.0.2.1"]}`)
 	want("nobody waits")
-	h.Must(http.StatusOK, "PUT", www+"?wait=served", `{"ttl":300,"values":["192.0.2.2"]}`)
+	h.MustDo(http.StatusOK, "PUT", www+"?wait=served", `{"ttl":300,"values":["192.0.2.2"]}`)
 	want("a record", "A of www.send.customer.example.")
-	h.Must(http.StatusNoContent, "DELETE", www+"?wait=served", "")
+	h.MustDo(http.StatusNoContent, "DELETE", www+"?wait=served", "")
 	want("its removal", "A of www.send.customer.example.")
-	h.Must(http.StatusCreated, "POST", "/v1/tenants?wait=served", `{"id":"initech"}`)
+	h.MustDo(http.StatusCreated, "POST", "/v1/tenants?wait=served", `{"id":"initech"}`)
 	want("a tenant")
-	h.Must(http.StatusOK, "PATCH", "/v1/domains/"+d.ID+"?wait=served", `{"dmarc":"v=DMARC1; p=none"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID+"?wait=served", `{"dmarc":"v=DMARC1; p=none"}`)
 	want("a policy", "TXT of _dmarc.send.customer.example.")
-	h.Must(http.StatusOK, "PUT", "/v1/servers/ns1?wait=served", `{"addresses":["192.0.2.99"]}`)
+	h.MustDo(http.StatusOK, "PUT", "/v1/servers/ns1?wait=served", `{"addresses":["192.0.2.99"]}`)
 	want("a name server", "A of ns1.p-dns.test.")
-	h.Must(http.StatusOK, "PATCH", "/v1/pools/default?wait=served", `{"spf":["ip4:198.51.100.0/24"]}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default?wait=served", `{"spf":["ip4:198.51.100.0/24"]}`)
 	want("a pool, by a domain", "TXT of send.customer.example.")
-	h.Must(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=test&wait=served", "")
+	h.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=test&wait=served", "")
 	want("the end of a domain", "NS of send.customer.example.", "A of "+d.ID+".ns1.p-dns.test.")
 }

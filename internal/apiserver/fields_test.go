@@ -46,7 +46,7 @@ func TestEveryPatchIsTried(t *testing.T) {
 	routes := describing(t).Routes()
 	tried := map[string]bool{}
 	for _, c := range changeable {
-		pattern, _ := routes.Find(servertest.NewRequest(c.method, c.path, ""))
+		pattern, _ := routes.Match(servertest.NewRequest(c.method, c.path, ""))
 		tried[pattern] = true
 	}
 	left := maps.Clone(withoutPairs)
@@ -80,13 +80,13 @@ var unchanged = map[string]string{
 // fieldHouse has one of each of these objects.
 func fieldHouse(t *testing.T) (h *house, path func(string) string) {
 	h = newHouse(t)
-	h.Must(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"name":"Acme","lead":"Add these.","lead_language":"en"}`)
-	h.Must(http.StatusOK, "PATCH", "/v1/appearance", `{"lead":"Add these.","lead_language":"en"}`)
-	h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"tenants":["acme","globex"]}`)
-	h.Must(http.StatusOK, "PUT", "/v1/servers/copy", `{"addresses":["203.0.113.53"]}`)
-	d := h.Live("acme", "send.customer.example")
-	h.ChecksDNS(true) // authd dev has fewer settings
-	p := h.Claim("acme", "mail.pending.example", "cname")
+	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"name":"Acme","lead":"Add these.","lead_language":"en"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"lead":"Add these.","lead_language":"en"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"tenants":["acme","globex"]}`)
+	h.MustDo(http.StatusOK, "PUT", "/v1/servers/copy", `{"addresses":["203.0.113.53"]}`)
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	h.SetVerification(true) // authd dev has fewer settings
+	p := h.AddDomain("acme", "mail.pending.example", "cname")
 	return h, strings.NewReplacer("DOMAIN", d.ID, "PENDING", p.ID).Replace
 }
 
@@ -116,7 +116,7 @@ func fieldsOf(t reflect.Type, before, open, end string) (list []fieldOf) {
 		case reflect.Bool:
 			values = []any{true, false}
 		case reflect.String:
-			values = []any{f.Tag.Get("example"), "globex", "other.p-dns.test", "https://other.example", "#123456", "48h", "200h", "300h", "480h", "600h", "2000h", "-all", "v=DMARC1; p=reject", "de", "ses", "both", "send.customer.example", "delegated", api.LogoSVG + "PHN2ZyB4bWxucz0iaHR0cDovL3d3dy53My5vcmcvMjAwMC9zdmciIHZpZXdCb3g9IjAgMCAzMiAzMiIvPg=="}
+			values = []any{f.Tag.Get("example"), "globex", "other.p-dns.test", "https://other.example", "#123456", "48h", "200h", "300h", "480h", "600h", "2000h", "-all", "v=DMARC1; p=reject", "de", "ses", "both", "send.customer.example", "delegated", api.LogoSVGPrefix + "PHN2ZyB4bWxucz0iaHR0cDovL3d3dy53My5vcmcvMjAwMC9zdmciIHZpZXdCb3g9IjAgMCAzMiAzMiIvPg=="}
 		case reflect.Map:
 			values = []any{map[string]string{"a": "b"}}
 		case reflect.Slice:
@@ -139,17 +139,17 @@ var counters = regexp.MustCompile(`"serial":[0-9]+`)
 // message is what GET says at a path, without counters of changes.
 func (h *house) message(path string) string {
 	h.Helper()
-	return counters.ReplaceAllString(h.Ask("GET", path, "").Body.String(), "")
+	return counters.ReplaceAllString(h.Do("GET", path, "").Body.String(), "")
 }
 
 // changes are requests that each change one field of an object: one for each field.
-func (h *house) changes(at string, body any, send func(string) servertest.Answer, message func() string) (list []string) {
+func (h *house) changes(at string, body any, send func(string) servertest.Response, message func() string) (list []string) {
 	for _, field := range fieldsOf(reflect.TypeOf(body), "", "", "") {
-		n, before, was := len(list), h.Data, message()
+		n, before, was := len(list), h.CurrentState, message()
 		for _, one := range field.requests {
 			a := send(one)
 			changed := a.Code == http.StatusOK && message() != was
-			if h.Data = before; changed {
+			if h.CurrentState = before; changed {
 				list = append(list, one)
 				break
 			}
@@ -167,8 +167,8 @@ func (h *house) whole(method, path, body string) string {
 	if method != "PUT" || strings.Contains(body, "addresses") {
 		return body
 	}
-	now := servertest.Read[api.Secondary](h, h.Ask("GET", path, ""))
-	return fmt.Sprintf(`{"addresses":%s,%s`, servertest.JSONText(h.T, append(now.Addresses, now.Next...)), body[1:])
+	now := servertest.Decode[api.Secondary](h, h.Do("GET", path, ""))
+	return fmt.Sprintf(`{"addresses":%s,%s`, servertest.MustJSON(h.T, append(now.Addresses, now.NextAddresses...)), body[1:])
 }
 
 // Two people change different fields of one object at the same moment, and both changes stay: to send them again changes nothing.
@@ -180,13 +180,13 @@ func TestChangesOfDifferentFieldsBothStay(t *testing.T) {
 		h, called := fieldHouse(t)
 		path := called(c.path)
 		message := func() string { return h.message(path) }
-		send := func(body string) servertest.Answer { return h.Ask(c.method, path, h.whole(c.method, path, body)) }
+		send := func(body string) servertest.Response { return h.Do(c.method, path, h.whole(c.method, path, body)) }
 		works := h.changes(c.path, c.body, send, message)
-		pairs, before := 0, h.Data
+		pairs, before := 0, h.CurrentState
 		for i, one := range works {
 			for _, other := range works[i+1:] {
-				h.Data = before
-				h.Slow = func() { h.Slow = nil; send(other) }
+				h.CurrentState = before
+				h.OnPropose = func() { h.OnPropose = nil; send(other) }
 				if a := send(one); a.Code != http.StatusOK {
 					continue // the two contradict each other, and somebody was told
 				}

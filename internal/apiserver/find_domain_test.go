@@ -19,7 +19,7 @@ func asPeopleWrite(name string) []string {
 }
 
 // finds says whether a call found its domain, whatever it did with it.
-func finds(a servertest.Answer) bool {
+func finds(a servertest.Response) bool {
 	message := a.Problem.Detail
 	return a.Code != http.StatusMovedPermanently && a.Problem.Code != api.CodeAmbiguous && !strings.Contains(message, "there is no domain") && !strings.Contains(message, "parsing host name")
 }
@@ -41,27 +41,27 @@ func TestEveryCallFindsADomainByEachOfItsNames(t *testing.T) {
 	for way, how := range ways {
 		for _, typed := range []string{"shop.example", "müller.example", "news.shop.example"} {
 			h := newHouse(t)
-			h.ChecksDNS(true)
-			if a := h.Ask("POST", how.path, fmt.Sprintf(how.body, typed)); a.Code >= 300 {
+			h.SetVerification(true)
+			if a := h.Do("POST", how.path, fmt.Sprintf(how.body, typed)); a.Code >= 300 {
 				t.Fatalf("%s, %s: %d %s", typed, way, a.Code, a.Body)
 			}
-			d := servertest.Read[api.DomainList](h, h.Must(http.StatusOK, "GET", "/v1/domains", "")).Items[0]
+			d := servertest.Decode[api.DomainList](h, h.MustDo(http.StatusOK, "GET", "/v1/domains", "")).Items[0]
 			d.Keys = []api.Key{{Selector: "any"}}
 			for _, name := range append(asPeopleWrite(typed), d.Domain) {
 				query := url.QueryEscape(name)
-				if found := servertest.Read[api.Found](h, h.Must(http.StatusOK, "GET", "/v1/search?q="+query, "")); len(found.Domains) != 1 {
+				if found := servertest.Decode[api.SearchResults](h, h.MustDo(http.StatusOK, "GET", "/v1/search?q="+query, "")); len(found.Domains) != 1 {
 					t.Errorf("a search for %q finds %d domains", name, len(found.Domains))
 				}
-				if page := servertest.Read[api.AuditPage](h, h.Must(http.StatusOK, "GET", "/v1/audit?domain="+query, "")); len(page.Items) == 0 {
+				if page := servertest.Decode[api.AuditPage](h, h.MustDo(http.StatusOK, "GET", "/v1/audit?domain="+query, "")); len(page.Items) == 0 {
 					t.Errorf("the audit has no change of %q", name)
 				}
-				if a := h.Ask("POST", "/v1/rotations", servertest.JSONText(t, api.NewFleetRotation{Scope: api.FleetScope{Domains: []string{name}}, Drill: true, Reason: "x"})); !finds(a) {
+				if a := h.Do("POST", "/v1/rotations", servertest.MustJSON(t, api.NewBulkRotation{Scope: api.RotationScope{Domains: []string{name}}, Drill: true, Reason: "x"})); !finds(a) {
 					t.Errorf("a rotation does not find %q: %s", name, a.Body)
 				}
 				if strings.Contains(name, "/") {
 					continue // no mail comes from the name of a web page
 				}
-				if why := servertest.Read[api.Explanation](h, h.Must(http.StatusOK, "GET", "/v1/explain/"+url.PathEscape(name), "")); why.ID != d.ID {
+				if why := servertest.Decode[api.Explanation](h, h.MustDo(http.StatusOK, "GET", "/v1/explain/"+url.PathEscape(name), "")); why.ID != d.ID {
 					t.Errorf("why mail from %q fails is said of the domain %q", name, why.Domain)
 				}
 			}
@@ -88,9 +88,9 @@ func TestEveryCallFindsADomainByEachOfItsNames(t *testing.T) {
 
 func TestANameFindsNoOtherDomain(t *testing.T) {
 	h := newHouse(t)
-	h.ChecksDNS(true)
+	h.SetVerification(true)
 	add := func(body string) api.Domain {
-		return servertest.Read[api.Domain](h, h.Must(http.StatusCreated, "POST", "/v1/domains", body))
+		return servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", body))
 	}
 	typed := add(`{"tenant":"acme","from":"shop.example","mode":"delegated"}`)
 	stranger := add(`{"tenant":"globex","domain":"shop.example","mode":"cname"}`)
@@ -116,7 +116,7 @@ func TestANameFindsNoOtherDomain(t *testing.T) {
 		a := h.As(c.scope, "GET", "/v1/domains/"+c.name, "")
 		found := append([]string{}, a.Problem.Conflicts...)
 		if a.Code == http.StatusOK {
-			found = append(found, servertest.Read[api.Domain](h, a).ID)
+			found = append(found, servertest.Decode[api.Domain](h, a).ID)
 		}
 		want := strings.Fields(c.want)
 		slices.Sort(found)
@@ -130,8 +130,8 @@ func TestANameFindsNoOtherDomain(t *testing.T) {
 			}
 		}
 	}
-	h.Must(http.StatusOK, "DELETE", "/v1/domains/"+exact.ID, "")
-	if a := h.Ask("GET", "/v1/domains/both.example", ""); a.Problem.Code != api.CodeAmbiguous {
+	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+exact.ID, "")
+	if a := h.Do("GET", "/v1/domains/both.example", ""); a.Problem.Code != api.CodeAmbiguous {
 		t.Errorf("of a domain that leaves and one that stays, one is chosen: %d %s", a.Code, a.Body)
 	}
 }

@@ -34,7 +34,7 @@ const maxURI = 8 << 10
 // concurrent use.
 type Handler struct {
 	replica Replica
-	uses    Usage
+	uses    KeyUsageTracker
 	logger  *slog.Logger
 	now     func() time.Time
 
@@ -42,17 +42,17 @@ type Handler struct {
 	domains *domains.API
 	setup   *setup.API
 	words   *i18n.Catalog
-	saves   *fairqueue.Room // of snapshots that are being saved
-	allowed *request.Limits
-	walks   *request.Walks
+	saves   *fairqueue.Semaphore // of snapshots that are being saved
+	allowed *request.RateLimiter
+	walks   *request.ScanLimiter
 	logins  *logins
 	reports *reports.API
 	metrics *metrics
 	health  *health
 	wrongs  *wrongs
-	streams *fairqueue.Room // of changes, with clients that follow them
-	ended   chan struct{}   // closed when the server stops
-	end     func()          // closes it
+	streams *fairqueue.Semaphore // of changes, with clients that follow them
+	ended   chan struct{}        // closed when the server stops
+	end     func()               // closes it
 }
 
 // New makes the handler.
@@ -60,18 +60,18 @@ func New(c Config) (*Handler, error) {
 	if err := c.complete(); err != nil {
 		return nil, fmt.Errorf("making the API: %w", err)
 	}
-	allowed := request.NewLimits()
+	allowed := request.NewRateLimiter()
 	h := &Handler{
-		replica: c.Replica, uses: c.Usage, logger: c.Logger, now: c.Now,
-		saves: fairqueue.NewRoom(nodes.MaxSaves), allowed: allowed, logins: newLogins(), words: c.Words,
-		streams: fairqueue.NewRoom(events.MaxStreams), ended: make(chan struct{}),
-		health: &health{replica: c.Replica, ready: c.Ready, node: c.NodeID, version: c.Version, now: c.Now},
+		replica: c.Replica, uses: c.KeyUsage, logger: c.Logger, now: c.Now,
+		saves: fairqueue.NewSemaphore(nodes.MaxConcurrentSaves), allowed: allowed, logins: newLogins(), words: c.Catalog,
+		streams: fairqueue.NewSemaphore(events.MaxStreams), ended: make(chan struct{}),
+		health: &health{replica: c.Replica, ready: c.NotReadyReasons, node: c.NodeID, version: c.Version, now: c.Now},
 	}
-	h.wrongs = &wrongs{replica: c.Replica, health: h.health, nodes: c.Members, signers: c.Usage.Signers, node: c.NodeID, now: c.Now}
+	h.wrongs = &wrongs{replica: c.Replica, health: h.health, nodes: c.Members, signers: c.KeyUsage.Signers, node: c.NodeID, now: c.Now}
 	h.health.wrongs = h.wrongs
-	h.routes = request.NewRoutes(request.RoutesConfig{Processors: c.Processors, BodyTime: c.BodyTime, Allowed: h.allowed, Refused: h.Refused, Now: c.Now, Logger: c.Logger})
+	h.routes = request.NewRoutes(request.RoutesConfig{MaxConcurrentDecodes: c.MaxProcs, BodyReadTimeout: c.BodyReadTimeout, RateLimiter: h.allowed, OnReject: h.RecordRejection, Now: c.Now, Logger: c.Logger})
 	h.metrics = newMetrics(&c, h.wrongs.measured, h.logins.refused, h.logins.admins)
-	h.walks = &request.Walks{Turns: fairqueue.New(c.Processors), Refused: h.Refused}
+	h.walks = &request.ScanLimiter{Queue: fairqueue.New(c.MaxProcs), OnReject: h.RecordRejection}
 	h.end = sync.OnceFunc(func() { close(h.ended) })
 	subjects, err := h.subjects(&c)
 	if err != nil {
@@ -85,10 +85,10 @@ func New(c Config) (*Handler, error) {
 }
 
 // Wrong is what is wrong with the API and the DNS server of this machine, for other nodes to tell.
-func (h *Handler) Wrong() []cluster.Wrong { return h.health.wrong() }
+func (h *Handler) LocalIssues() []cluster.Issue { return h.health.wrong() }
 
 // Words are the languages of customers.
-func (h *Handler) Words() *i18n.Catalog { return h.words }
+func (h *Handler) Catalog() *i18n.Catalog { return h.words }
 
 // WatchCertificate has /ready tell when a certificate ends, and why newer files are not used.
 func (h *Handler) WatchCertificate(state func() (end time.Time, fault error)) {
@@ -100,17 +100,17 @@ func (h *Handler) Reports() *reports.API { return h.reports }
 
 // EndStreams ends the change streams, so that a server that stops need not wait
 // for them. It may be called more than once.
-func (h *Handler) EndStreams() { h.end() }
+func (h *Handler) CloseStreams() { h.end() }
 
 // Domains, Setup and Limits are for tests that need more than requests.
-func (h *Handler) Domains() *domains.API   { return h.domains }
-func (h *Handler) Setup() *setup.API       { return h.setup }
-func (h *Handler) Limits() *request.Limits { return h.allowed }
+func (h *Handler) Domains() *domains.API             { return h.domains }
+func (h *Handler) Setup() *setup.API                 { return h.setup }
+func (h *Handler) RateLimiter() *request.RateLimiter { return h.allowed }
 
 // ServeHTTP implements http.Handler.
 func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	m := h.replica.Machine()
-	out := request.NewReply(w, r)
+	m := h.replica.State()
+	out := request.NewStatusWriter(w, r)
 	head := out.Header()
 	head.Set("X-Authd-Index", strconv.FormatUint(m.Index(), 10))
 	head.Set("Cache-Control", "no-store")
@@ -135,7 +135,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	asked.URL = &path
 	r = &asked
 	if !clean(r.URL) {
-		request.NoPath().Write(out)
+		request.PathNotFound().Write(out)
 		return
 	}
 	who, p := h.identify(m, r)
@@ -144,13 +144,13 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			if p.Status == http.StatusUnauthorized {
 				h.unauthorized(m, r)
 			}
-			signing.WriteProblem(out, r.URL.Path, p)
+			signing.WriteError(out, r.URL.Path, p)
 			return
 		}
 		head.Del("Connection")
-		defer listen.Vouch(r, who.Flow().Share, who.Tenant != "")()
+		defer listen.MarkAuthenticated(r, who.Flow().Bucket, who.Tenant != "")()
 	}
-	found, p := h.routes.Find(r)
+	found, p := h.routes.Match(r)
 	if p == nil {
 		pattern = found
 		p = h.routes.Serve(out, r, pattern, m, who)
@@ -159,18 +159,18 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		if p.Status == http.StatusForbidden { // the call has not begun, so it is for the scope
 			h.refuseLogin(loginScope, "its scope "+string(who.Scope)+" does not allow the call", who.ID, who.Source)
 		}
-		signing.WriteProblem(out, r.URL.Path, p)
+		signing.WriteError(out, r.URL.Path, p)
 	}
 }
 
 // identify says who makes a request, by its token or its link to a set-up page.
-func (h *Handler) identify(m state.Machine, r *http.Request) (request.Identity, *request.Failure) {
-	if text := request.Secret(r); len(text) == setup.LinkLength && m.Founded() {
-		return h.setup.Visitor(m, r, text)
+func (h *Handler) identify(m state.State, r *http.Request) (request.Identity, *request.Error) {
+	if text := request.BearerToken(r); len(text) == setup.LinkSecretLength && m.Bootstrapped() {
+		return h.setup.AuthenticateSetupLink(m, r, text)
 	}
-	who, p := request.Identify(m, r, h.now())
+	who, p := request.Authenticate(m, r, h.now())
 	if p == nil && who.Scope == accounts.ScopeSigner {
-		h.uses.NoteSigner(who.Signer, 0)
+		h.uses.RecordSignerRequest(who.Signer, 0)
 	}
 	return who, p
 }
@@ -185,22 +185,22 @@ func asksToken(r *http.Request) bool {
 }
 
 // vet refuses what no route accepts.
-func vet(r *http.Request) *request.Failure {
+func vet(r *http.Request) *request.Error {
 	if len(r.RequestURI) > maxURI {
-		return request.Problem(http.StatusRequestURITooLong, api.CodeTooLarge, "", "the URI is longer than %d bytes", maxURI)
+		return request.Errorf(http.StatusRequestURITooLong, api.CodeTooLarge, "", "the URI is longer than %d bytes", maxURI)
 	}
 	if encoding := r.Header.Get("Content-Encoding"); encoding != "" && !strings.EqualFold(encoding, "identity") {
-		return request.Problem(http.StatusUnsupportedMediaType, api.CodeMediaType, "Content-Encoding",
+		return request.Errorf(http.StatusUnsupportedMediaType, api.CodeUnsupportedMediaType, "Content-Encoding",
 			"a compressed body is not accepted; send it without Content-Encoding")
 	}
 	return nil
 }
 
 // Refused counts what was turned away, for a reason of the metric.
-func (h *Handler) Refused(reason string) { h.metrics.refused.WithLabelValues(reason).Inc() }
+func (h *Handler) RecordRejection(reason string) { h.metrics.refused.WithLabelValues(reason).Inc() }
 
 // recovered answers after a panic of a handler: a defect of ours.
-func (h *Handler) recovered(w *request.Reply, r *http.Request, fault any) {
+func (h *Handler) recovered(w *request.StatusWriter, r *http.Request, fault any) {
 	if err, ok := fault.(error); ok && errors.Is(err, http.ErrAbortHandler) {
 		panic(fault)
 	}
@@ -208,5 +208,5 @@ func (h *Handler) recovered(w *request.Reply, r *http.Request, fault any) {
 	if w.Status != 0 {
 		panic(http.ErrAbortHandler) // the reply has begun: cut it rather than end it as if it were whole
 	}
-	request.Internal().Write(w)
+	request.InternalServerError().Write(w)
 }

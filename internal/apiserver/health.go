@@ -18,7 +18,7 @@ import (
 // health says how the node is.
 type health struct {
 	replica interface {
-		Machine() state.Machine
+		State() state.State
 		Leader() string
 	}
 	wrongs        *wrongs
@@ -32,12 +32,12 @@ type health struct {
 func (h *health) Register(to *request.Routes) {
 	tags := []string{"Operating"}
 	document := map[string]*huma.Response{"200": {Description: "Health", Content: request.JSONContent(to.Schema(api.Health{}))}}
-	to.AddRaw(huma.Operation{
+	to.RegisterRaw(huma.Operation{
 		OperationID: "health", Method: http.MethodGet, Path: "/health", Tags: tags, Responses: document,
 		Summary:     "200 while the process is up, with what is wrong",
 		Description: forOperators,
-	}, request.Anyone, h.showHealth)
-	to.AddRaw(huma.Operation{
+	}, request.AccessPublic, h.showHealth)
+	to.RegisterRaw(huma.Operation{
 		OperationID: "ready", Method: http.MethodGet, Path: "/ready", Tags: tags,
 		Summary:     "200 when this node may be sent queries, or with for=api requests to the API; 503 otherwise",
 		Description: forOperators,
@@ -49,7 +49,7 @@ func (h *health) Register(to *request.Routes) {
 			"200": {Description: "Ready", Content: request.JSONContent(to.Schema(api.Health{}))},
 			"503": {Description: "Not ready", Content: request.JSONContent(to.Schema(api.Health{}))},
 		},
-	}, request.Anyone, h.showReady)
+	}, request.AccessPublic, h.showReady)
 }
 
 // forOperators is the description of what answers everybody.
@@ -57,7 +57,7 @@ const forOperators = "It answers everybody, as load balancers need it. The field
 	"So only a token with scope admin or read gets it, or a client on the node's local socket."
 
 func (h *health) showHealth(w http.ResponseWriter, r *http.Request) {
-	if !request.From(r.Context()).Who.IsStaff() {
+	if !request.FromContext(r.Context()).Caller.IsStaff() {
 		request.WriteJSON(w, http.StatusOK, api.Health{Status: "ok", Problems: []string{}})
 		return
 	}
@@ -65,14 +65,14 @@ func (h *health) showHealth(w http.ResponseWriter, r *http.Request) {
 }
 
 // wrong is what is wrong with the API and the DNS server of this machine.
-func (h *health) wrong() (list []cluster.Wrong) {
+func (h *health) wrong() (list []cluster.Issue) {
 	if h.ready != nil {
 		if reasons := h.ready(); len(reasons) > 0 {
-			list = append(list, cluster.Wrong{Code: "dns", Message: strings.Join(reasons, "; ")})
+			list = append(list, cluster.Issue{Code: "dns", Message: strings.Join(reasons, "; ")})
 		}
 	}
 	if code, message := h.certificateProblem(); message != "" {
-		list = append(list, cluster.Wrong{Code: code, Message: message})
+		list = append(list, cluster.Issue{Code: code, Message: message})
 	}
 	return list
 }
@@ -80,7 +80,7 @@ func (h *health) wrong() (list []cluster.Wrong) {
 func (h *health) showReady(w http.ResponseWriter, r *http.Request) {
 	what := r.URL.Query().Get("for")
 	if what != "" && what != "dns" && what != "api" {
-		request.Invalid("for", "%q is not dns or api", request.Bounded(what)).Write(w)
+		request.Invalid("for", "%q is not dns or api", request.Truncate(what)).Write(w)
 		return
 	}
 	blocking := blocksDNS
@@ -91,7 +91,7 @@ func (h *health) showReady(w http.ResponseWriter, r *http.Request) {
 	if len(out.Problems) > 0 {
 		code = http.StatusServiceUnavailable
 	}
-	if !request.From(r.Context()).Who.IsStaff() {
+	if !request.FromContext(r.Context()).Caller.IsStaff() {
 		if out = (api.Health{Status: "ok", Problems: out.Problems}); code != http.StatusOK {
 			out.Status = "not ready"
 		}
@@ -103,13 +103,13 @@ func (h *health) showReady(w http.ResponseWriter, r *http.Request) {
 func (h *health) report(what blocks) api.Health {
 	out := api.Health{
 		Status: "ok", Node: h.node, Version: h.version,
-		Leader: h.replica.Leader(), Index: h.replica.Machine().Index(), Problems: []string{}, Wrong: h.wrongs.here(),
+		Leader: h.replica.Leader(), Index: h.replica.State().Index(), Problems: []string{}, Issues: h.wrongs.here(),
 	}
-	if len(out.Wrong) > 0 {
+	if len(out.Issues) > 0 {
 		out.Status = "degraded"
 	}
-	for _, w := range out.Wrong {
-		if wrongKinds[w.Code].blocks&what != 0 && w.Of == h.node {
+	for _, w := range out.Issues {
+		if wrongKinds[w.Code].blocks&what != 0 && w.Subject == h.node {
 			out.Status, out.Problems = "not ready", append(out.Problems, w.Code)
 		}
 	}

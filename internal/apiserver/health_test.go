@@ -29,10 +29,10 @@ func TestReadyNamesWhatIsNotReady(t *testing.T) {
 	} {
 		h := newHouse(t)
 		if code != "" {
-			h.Faults = []cluster.Wrong{{Code: code, Message: "something"}}
+			h.NodeIssues = []cluster.Issue{{Code: code, Message: "something"}}
 		}
 		a := h.As("read", "GET", "/ready", "")
-		if out := servertest.Read[api.Health](h, a); a.Code != x.dns || out.Status != x.status || len(out.Wrong) != len(h.Faults) {
+		if out := servertest.Decode[api.Health](h, a); a.Code != x.dns || out.Status != x.status || len(out.Issues) != len(h.NodeIssues) {
 			t.Errorf("%q: %d %s", code, a.Code, a.Body)
 		}
 		if a := h.As("read", "GET", "/ready?for=api", ""); a.Code != x.requests {
@@ -43,7 +43,7 @@ func TestReadyNamesWhatIsNotReady(t *testing.T) {
 
 func TestMetricsOfTheMechanisms(t *testing.T) {
 	h := newHouse(t)
-	h.Counters = cluster.Stats{Disk: cluster.DiskState{Free: 5}, KeysReady: 3}
+	h.NodeStats = cluster.Stats{Disk: cluster.DiskSpace{Free: 5}, KeysReady: 3}
 	m := h.As("metrics", "GET", "/metrics", "").Body.String()
 	for _, line := range []string{"authd_disk_free_bytes 5", "authd_keys_ready 3"} {
 		if !strings.Contains(m, "\n"+line+"\n") {
@@ -65,8 +65,8 @@ func TestReadyTellsWhenTheAPIsCertificateEnds(t *testing.T) {
 	certFile, keyFile := filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")
 	servertest.WriteCertificate(t, certFile, keyFile, "node-1")
 	l := listen.DefaultLimits()
-	l.Certificate = 0
-	servertest.Listening(t, listen.Config{CertFile: certFile, KeyFile: keyFile, Handler: h.Handler, Limits: l})
+	l.CertReloadInterval = 0
+	servertest.StartServer(t, listen.Config{CertFile: certFile, KeyFile: keyFile, Handler: h.Handler, Limits: l})
 	own, err := tls.LoadX509KeyPair(certFile, keyFile)
 	if err != nil {
 		t.Fatal(err)
@@ -81,8 +81,8 @@ func TestReadyTellsWhenTheAPIsCertificateEnds(t *testing.T) {
 		if a := h.As("read", "GET", "/ready", ""); a.Code != http.StatusOK {
 			t.Errorf("DNS: %d", a.Code)
 		}
-		for _, w := range servertest.Read[api.Health](h, a).Wrong {
-			message += w.Code + ": " + w.Message + " " + w.Do
+		for _, w := range servertest.Decode[api.Health](h, a).Issues {
+			message += w.Code + ": " + w.Message + " " + w.Remedy
 		}
 		return message
 	}
@@ -109,8 +109,8 @@ func TestReadyTellsWhenTheAPIsCertificateEnds(t *testing.T) {
 // A secondary may lack changes in two zones. Prometheus refuses all metrics of a node if two have the same labels.
 func TestMetricsCountWhatIsWrongTwice(t *testing.T) {
 	h := newHouse(t)
-	h.Faults = []cluster.Wrong{{Code: "secondary_behind", Of: "ns3", Message: "it lacks changes in p-dns.test"}, {Code: "secondary_behind", Of: "ns3", Message: "it lacks changes in p-dns.example"}}
-	got := h.Must(http.StatusOK, "GET", "/metrics", "").Body.String()
+	h.NodeIssues = []cluster.Issue{{Code: "secondary_behind", Subject: "ns3", Message: "it lacks changes in p-dns.test"}, {Code: "secondary_behind", Subject: "ns3", Message: "it lacks changes in p-dns.example"}}
+	got := h.MustDo(http.StatusOK, "GET", "/metrics", "").Body.String()
 	if !regexp.MustCompile(`(?m)^authd_wrong\{code="secondary_behind",.*of="ns3",.*\} 2$`).MatchString(got) {
 		t.Errorf("it has not two: %s", got)
 	}

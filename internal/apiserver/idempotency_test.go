@@ -19,7 +19,7 @@ import (
 )
 
 // keyed sends a request as admin with an Idempotency-Key.
-func (h *house) keyed(key, method, path, body string) servertest.Answer {
+func (h *house) keyed(key, method, path, body string) servertest.Response {
 	h.Helper()
 	r := httptest.NewRequest(method, path, strings.NewReader(body))
 	r.Header.Set("Content-Type", "application/json")
@@ -31,15 +31,15 @@ func (h *house) keyed(key, method, path, body string) servertest.Answer {
 // Every write, repeated: nothing happens again, and the answer is the first one.
 func TestRepeatedWriteIsAnsweredAsTheFirst(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
-	standing := h.Live("acme", "send.standing.example")
-	leaving := h.Live("acme", "send.leaving.example")
-	h.Must(200, "DELETE", "/v1/domains/"+leaving.ID, "")
-	h.Must(200, "PUT", "/v1/domains/"+d.ID+"/records/old/A", `{"ttl":300,"values":["192.0.2.1"]}`)
-	h.Must(200, "PUT", "/v1/zones/p-dns.test/records/old/A", `{"ttl":300,"values":["192.0.2.1"]}`)
-	h.Must(200, "PUT", "/v1/zones/q-dns.test", `{"contact":"hostmaster@p-dns.test"}`)
-	h.Must(200, "PATCH", "/v1/pools/empty", `{}`)
-	h.Must(200, "PUT", "/v1/servers/ns9", `{"addresses":["192.0.2.9"]}`)
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	standing := h.AddDelegatedDomain("acme", "send.standing.example")
+	leaving := h.AddDelegatedDomain("acme", "send.leaving.example")
+	h.MustDo(200, "DELETE", "/v1/domains/"+leaving.ID, "")
+	h.MustDo(200, "PUT", "/v1/domains/"+d.ID+"/records/old/A", `{"ttl":300,"values":["192.0.2.1"]}`)
+	h.MustDo(200, "PUT", "/v1/zones/p-dns.test/records/old/A", `{"ttl":300,"values":["192.0.2.1"]}`)
+	h.MustDo(200, "PUT", "/v1/zones/q-dns.test", `{"contact":"hostmaster@p-dns.test"}`)
+	h.MustDo(200, "PATCH", "/v1/pools/empty", `{}`)
+	h.MustDo(200, "PUT", "/v1/servers/ns9", `{"addresses":["192.0.2.9"]}`)
 	writes := map[string][3]string{
 		"a tenant":           {"POST", "/v1/tenants", `{"id":"new"}`},
 		"suspending":         {"PATCH", "/v1/tenants/globex", `{"suspended":true}`},
@@ -65,7 +65,7 @@ func TestRepeatedWriteIsAnsweredAsTheFirst(t *testing.T) {
 		t.Run(what, func(t *testing.T) {
 			h := h.in(t)
 			if what == "a rotation" {
-				h.Confirm(d.ID)
+				h.ConfirmStandbys(d.ID)
 			}
 			first := h.keyed("key "+what, c[0], c[1], c[2])
 			if first.Code >= 300 || first.Header().Get("Idempotent-Replayed") != "" {
@@ -97,7 +97,7 @@ func TestRepeatedWriteIsAnsweredAsTheFirst(t *testing.T) {
 func TestAnotherTokensKeyIsAnother(t *testing.T) {
 	h := newHouse(t)
 	h.keyed("k", "POST", "/v1/tenants", `{"id":"one"}`)
-	h.Tokens["admin"] = h.Grant(accounts.AccessToken{Scope: accounts.ScopeAdmin})
+	h.Tokens["admin"] = h.AddToken(accounts.AccessToken{Scope: accounts.ScopeAdmin})
 	if a := h.keyed("k", "POST", "/v1/tenants", `{"id":"two"}`); a.Code != 201 || a.Header().Get("Idempotent-Replayed") != "" {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
@@ -107,7 +107,7 @@ func TestAnotherTokensKeyIsAnother(t *testing.T) {
 // passed off as done.
 func TestKeyIsOfOneMethodPathAndQuery(t *testing.T) {
 	h := newHouse(t)
-	d, left := h.Live("acme", "send.customer.example"), h.Live("acme", "send.left.example")
+	d, left := h.AddDelegatedDomain("acme", "send.customer.example"), h.AddDelegatedDomain("acme", "send.left.example")
 	for name, c := range map[string]struct{ first, other [2]string }{
 		"another path":   {[2]string{"PATCH", "/v1/tenants/acme"}, [2]string{"PATCH", "/v1/tenants/globex"}},
 		"another verb":   {[2]string{"POST", "/v1/domains/" + d.ID + "/links"}, [2]string{"POST", "/v1/domains/" + d.ID + "/rotate"}},
@@ -133,19 +133,19 @@ func TestKeyIsOfOneMethodPathAndQuery(t *testing.T) {
 func TestRetryAfterAnUnknownOutcomeGivesTheSameDomain(t *testing.T) {
 	h := newHouse(t)
 	const path, body = "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated","pool":"default"}`
-	h.Refuse, h.Lost = cluster.ErrUnknown, true
+	h.ProposeErr, h.ApplyBeforeErr = cluster.ErrOutcomeUnknown, true
 	lost := h.keyed("k", "POST", path, body)
-	if lost.Code != 503 || lost.Problem.Code != api.CodeUnknown {
+	if lost.Code != 503 || lost.Problem.Code != api.CodeOutcomeUnknown {
 		t.Fatalf("%d %s", lost.Code, lost.Body)
 	}
-	h.Refuse, h.Lost = nil, false
-	head, _ := h.Machine().Audit().Head()
+	h.ProposeErr, h.ApplyBeforeErr = nil, false
+	head, _ := h.State().AuditLog().Head()
 	a := h.keyed("k", "POST", path, body)
-	domains := h.Machine().DomainsNamed(servertest.MustName("send.customer.example"))
-	if a.Code != 201 || len(domains) != 1 || servertest.Read[api.Domain](h, a).ID != domains[0].ID.String() {
+	domains := h.State().DomainsNamed(servertest.MustName("send.customer.example"))
+	if a.Code != 201 || len(domains) != 1 || servertest.Decode[api.Domain](h, a).ID != domains[0].ID.String() {
 		t.Errorf("%d domains, %d %s", len(domains), a.Code, a.Body)
 	}
-	if after, _ := h.Machine().Audit().Head(); after != head {
+	if after, _ := h.State().AuditLog().Head(); after != head {
 		t.Error("it happened again")
 	}
 }
@@ -180,7 +180,7 @@ func TestRefusedRequestIsDecidedAnewWithItsKey(t *testing.T) {
 	if a := h.keyed("l", "POST", "/v1/domains", `{"tenant":"acme","domain":"x.customer.example","mode":"delegated","pool":"both"}`); a.Code != 422 {
 		t.Fatalf("%d %s", a.Code, a.Body)
 	}
-	h.Must(200, "PATCH", "/v1/pools/both", `{}`)
+	h.MustDo(200, "PATCH", "/v1/pools/both", `{}`)
 	if a := h.keyed("l", "POST", "/v1/domains", `{"tenant":"acme","domain":"x.customer.example","mode":"delegated","pool":"both"}`); a.Code != 201 {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
@@ -189,12 +189,12 @@ func TestRefusedRequestIsDecidedAnewWithItsKey(t *testing.T) {
 // A secret is in one reply alone: a repetition does not pretend to have it.
 func TestRepeatedTokenIsNamedNotShown(t *testing.T) {
 	h := newHouse(t)
-	first := servertest.Read[api.MadeToken](h, h.keyed("k", "POST", "/v1/tokens", `{"scope":"read"}`))
+	first := servertest.Decode[api.CreatedToken](h, h.keyed("k", "POST", "/v1/tokens", `{"scope":"read"}`))
 	again := h.keyed("k", "POST", "/v1/tokens", `{"scope":"read"}`)
-	if again.Code != 409 || !strings.Contains(again.Problem.Detail, first.Access.ID) {
+	if again.Code != 409 || !strings.Contains(again.Problem.Detail, first.Details.ID) {
 		t.Errorf("%d %s", again.Code, again.Body)
 	}
-	if n := strings.Count(h.Must(200, "GET", "/v1/tokens", "").Body.String(), `"read"`); n != 2 {
+	if n := strings.Count(h.MustDo(200, "GET", "/v1/tokens", "").Body.String(), `"read"`); n != 2 {
 		t.Errorf("%d tokens with scope read", n)
 	}
 }
@@ -207,7 +207,7 @@ func TestKeyOfAReadIsNobodysBusiness(t *testing.T) {
 	if a := h.keyed("k", "POST", "/v1/cluster/leader", `{}`); a.Code != http.StatusNotImplemented {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
-	if a := h.keyed("k", "POST", "/v1/tenants", strings.Repeat(" ", api.MaxBody+1)); a.Code != http.StatusRequestEntityTooLarge {
+	if a := h.keyed("k", "POST", "/v1/tenants", strings.Repeat(" ", api.MaxBodySize+1)); a.Code != http.StatusRequestEntityTooLarge {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
 }

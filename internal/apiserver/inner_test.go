@@ -27,33 +27,33 @@ var inner = []string{
 // innerHouse is an API behind which everything has a name that strangers must not read, and every one of them is in trouble.
 func innerHouse(t *testing.T) (h *house, d api.Domain, rotation string) {
 	h = newHouse(t, func(c *apiserver.Config) { c.NodeID = "fra-1" })
-	h.Peers = []cluster.Status{{Member: cluster.Member{ID: "fra-1", Address: "10.77.0.1:7301", Voter: true}, Healthy: true, Serving: true}}
+	h.Members = []cluster.MemberStatus{{Member: cluster.Member{ID: "fra-1", Address: "10.77.0.1:7301", Voter: true}, Healthy: true, Serving: true}}
 	for _, name := range []string{"disk", "leader", "fence"} {
-		h.Faults = append(h.Faults, cluster.Wrong{Code: name, Message: "fra-2 at 10.77.0.2 has no room in /var/lib, and mx-inner waits"})
+		h.NodeIssues = append(h.NodeIssues, cluster.Issue{Code: name, Message: "fra-2 at 10.77.0.2 has no room in /var/lib, and mx-inner waits"})
 	}
-	d = h.Live("acme", "send.customer.example")
-	h.Live("globex", "send.globex.example")
-	h.Tokens["link"] = h.Link(d.ID)
-	h.Must(http.StatusOK, "PUT", "/v1/domains/"+d.ID+"/records/held/A", `{"ttl":300,"values":["192.0.2.1"]}`)
-	h.Must(http.StatusOK, "PUT", "/v1/servers/copy", `{"addresses":["10.77.0.53"]}`)
-	h.Grant(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "rack 7", ChecksFrom: true})
-	rotation = servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"old":"revoke","reason":"leaked"}`)).ID
+	d = h.AddDelegatedDomain("acme", "send.customer.example")
+	h.AddDelegatedDomain("globex", "send.globex.example")
+	h.Tokens["link"] = h.AddSetupLink(d.ID)
+	h.MustDo(http.StatusOK, "PUT", "/v1/domains/"+d.ID+"/records/held/A", `{"ttl":300,"values":["192.0.2.1"]}`)
+	h.MustDo(http.StatusOK, "PUT", "/v1/servers/copy", `{"addresses":["10.77.0.53"]}`)
+	h.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "rack 7", EnforcesFrom: true})
+	rotation = servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"old":"revoke","reason":"leaked"}`)).ID
 	hook := accounts.AddWebhook{Webhook: accounts.Webhook{ID: "x", URL: "https://hooks.example/", Tenant: "acme"}}
-	if results, _, err := h.Propose(t.Context(), cluster.Actor{ID: "test"}, hook); err != nil || results[0].Refusal != nil {
+	if results, _, err := h.Propose(t.Context(), cluster.Actor{ID: "test"}, hook); err != nil || results[0].Rejection != nil {
 		t.Fatal(results, err)
 	}
 
 	server := keyusage.Signer{Token: "mta-token", Name: "mx-inner"}
 	byAddress := keyusage.Signer{Token: "mta-token", Address: netip.MustParseAddr("10.77.0.25")}
-	h.Uses = map[uint32]keyusage.KeyUse{}
+	h.KeyReports = map[uint32]keyusage.KeyReport{}
 	for _, k := range d.Keys {
-		h.Waits = append(h.Waits, leader.PropagationWait{Domain: state.ID{}, Key: k.ID, Node: "fra-2", Since: h.At, Why: "10.77.0.2: timeout"})
-		h.Uses[k.ID] = keyusage.KeyUse{Missing: []string{"fra-2"}, HandedOut: h.At, Signers: []keyusage.SignerSeen{{Signer: server, At: h.At}, {Signer: byAddress, At: h.At}}}
+		h.PendingPropagations = append(h.PendingPropagations, leader.PropagationWait{Domain: state.ID{}, Key: k.ID, Node: "fra-2", Since: h.ClusterTime, Reason: "10.77.0.2: timeout"})
+		h.KeyReports[k.ID] = keyusage.KeyReport{UnreachableNodes: []string{"fra-2"}, LastDeliveryAt: h.ClusterTime, Signers: []keyusage.SignerFetch{{Signer: server, FetchedAt: h.ClusterTime}, {Signer: byAddress, FetchedAt: h.ClusterTime}}}
 	}
-	h.Fleet = keyusage.FleetSigners{At: h.Now, OnOld: []keyusage.Signer{server, byAddress}, SilentNodes: []string{"fra-2"}}
-	h.MailServers = []keyusage.SignerState{{Signer: server, SignerLife: keyusage.SignerLife{SeenAt: h.At}}}
-	h.Ended = []leader.EndedUse{{Signer: server, Keys: 3, Since: h.At}}
-	h.Copies = []leader.SecondaryState{{Name: "copy", Zone: servertest.MustName("p-dns.test"), Problem: "10.77.0.53: refused"}}
+	h.RotationSignersResult = keyusage.RotationSigners{At: h.Now, OnOldKeys: []keyusage.Signer{server, byAddress}, UnreportedNodes: []string{"fra-2"}}
+	h.SignerStatuses = []keyusage.SignerStatus{{Signer: server, SignerActivity: keyusage.SignerActivity{LastSeenAt: h.ClusterTime}}}
+	h.RevokedUses = []leader.RevokedKeyUse{{Signer: server, NumKeys: 3, Since: h.ClusterTime}}
+	h.SecondaryStates = []leader.SecondaryState{{Name: "copy", Zone: servertest.MustName("p-dns.test"), Problem: "10.77.0.53: refused"}}
 	return h, d, rotation
 }
 
@@ -65,12 +65,12 @@ func TestStrangersReadNothingOfThePlatformsNetwork(t *testing.T) {
 	elsewhere := fmt.Errorf("asking fra-2 at 10.77.0.2:7301 for /var/lib: mx-inner")
 	for trouble, cause := range map[string]func(h *house){
 		"none":    func(*house) {},
-		"behind":  func(h *house) { h.NotServed = elsewhere },
-		"stopped": func(h *house) { h.Refuse = fmt.Errorf("%w: %w", cluster.ErrStopped, elsewhere) },
-		"newer":   func(h *house) { h.Refuse = fmt.Errorf("%w: %w", cluster.ErrStorageVersion, elsewhere) },
-		"busy":    func(h *house) { h.Refuse = fmt.Errorf("%w: %w", cluster.ErrBusy, elsewhere) },
-		"lost":    func(h *house) { h.Refuse = fmt.Errorf("%w: %w", cluster.ErrNotCommitted, elsewhere) },
-		"unknown": func(h *house) { h.Refuse = elsewhere },
+		"behind":  func(h *house) { h.PropagationErr = elsewhere },
+		"stopped": func(h *house) { h.ProposeErr = fmt.Errorf("%w: %w", cluster.ErrWritesStopped, elsewhere) },
+		"newer":   func(h *house) { h.ProposeErr = fmt.Errorf("%w: %w", cluster.ErrStorageVersion, elsewhere) },
+		"busy":    func(h *house) { h.ProposeErr = fmt.Errorf("%w: %w", cluster.ErrBusy, elsewhere) },
+		"lost":    func(h *house) { h.ProposeErr = fmt.Errorf("%w: %w", cluster.ErrNotCommitted, elsewhere) },
+		"unknown": func(h *house) { h.ProposeErr = elsewhere },
 	} {
 		t.Run(trouble, func(t *testing.T) {
 			h, d, rotation := innerHouse(t)

@@ -14,10 +14,12 @@ import (
 // InProcess carries calls of a part of this process to the API, without a connection. client is the
 // address, with a port, of whoever that part acts for: the API judges tokens and limits by it. A reply
 // is whole before it is returned, so this is not for streams.
-func (h *Handler) InProcess(client string) http.RoundTripper { return inProcess{h, client, false} }
+func (h *Handler) InProcessTransport(client string) http.RoundTripper {
+	return inProcess{h, client, false}
+}
 
 // AsRoot is InProcess for this node itself. As through the local socket, no token is needed.
-func (h *Handler) AsRoot(client string) http.RoundTripper { return inProcess{h, client, true} }
+func (h *Handler) RootTransport(client string) http.RoundTripper { return inProcess{h, client, true} }
 
 type inProcess struct {
 	handler *Handler

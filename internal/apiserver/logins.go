@@ -24,7 +24,7 @@ const (
 type logins struct {
 	refused *prometheus.CounterVec
 	admins  prometheus.Counter
-	logs    cluster.LogLimit
+	logs    cluster.LogLimiter
 }
 
 func newLogins() *logins {
@@ -43,14 +43,14 @@ func newLogins() *logins {
 }
 
 // unauthorized notes a request that no valid token came with.
-func (h *Handler) unauthorized(m state.Machine, r *http.Request) {
-	text := request.Secret(r)
+func (h *Handler) unauthorized(m state.State, r *http.Request) {
+	text := request.BearerToken(r)
 	if text == "" {
 		h.logins.refused.WithLabelValues(loginWithout).Inc()
 		return
 	}
 	why, id := "there is no such token", ""
-	if len(text) == setup.LinkLength {
+	if len(text) == setup.LinkSecretLength {
 		why = "there is no such set-up link, or it was revoked, or it has expired"
 	}
 	if t, ok := m.Accounts().TokenByHash(sha256.Sum256([]byte(text))); ok {
@@ -61,7 +61,7 @@ func (h *Handler) unauthorized(m state.Machine, r *http.Request) {
 	}
 	from := request.ClientAddress(r).String()
 	if request.IsLocal(r) {
-		from = request.LocalID
+		from = request.LocalActorID
 	}
 	h.refuseLogin(loginInvalid, why, id, from)
 }

@@ -15,22 +15,22 @@ import (
 // One typing error would reach all customers. Who sends the header hears first how many domains a change concerns, and what was there.
 func TestChangesOfManyDomainsAreAskedAbout(t *testing.T) {
 	h := newHouse(t)
-	h.Must(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/mx1/A", `{"ttl":300,"values":["192.0.2.25"]}`)
-	h.Must(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/*.edge/A", `{"ttl":300,"values":["192.0.2.81"]}`)
-	h.Must(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/_spf/TXT", `{"ttl":300,"values":["v=spf1 ip4:192.0.2.1 ~all"]}`)
-	h.DNS.Texts = func(string) []string { return []string{"v=spf1 ip4:192.0.2.1 ~all"} }
-	h.Must(http.StatusOK, "PATCH", "/v1/pools/both", `{"click":{"cname":"a.edge.p-dns.test"},"spf":["include:_spf.p-dns.test"]}`)
+	h.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/mx1/A", `{"ttl":300,"values":["192.0.2.25"]}`)
+	h.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/*.edge/A", `{"ttl":300,"values":["192.0.2.81"]}`)
+	h.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/_spf/TXT", `{"ttl":300,"values":["v=spf1 ip4:192.0.2.1 ~all"]}`)
+	h.DNS.TXT = func(string) []string { return []string{"v=spf1 ip4:192.0.2.1 ~all"} }
+	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/both", `{"click":{"cname":"a.edge.p-dns.test"},"spf":["include:_spf.p-dns.test"]}`)
 	for i := range 4 {
 		pool := []string{"default", "both"}[i/3]
-		h.Must(http.StatusCreated, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","domain":"c%d.customer.example","mode":"cname","pool":%q}`, i, pool))
+		h.MustDo(http.StatusCreated, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","domain":"c%d.customer.example","mode":"cname","pool":%q}`, i, pool))
 	}
-	h.Must(http.StatusOK, "PUT", "/v1/servers/copy", `{"addresses":["203.0.113.53"]}`)
-	h.Must(http.StatusOK, "PUT", "/v1/servers/other", `{"addresses":["203.0.113.54"]}`) // not in the NS records yet
-	h.Apply(platform.NoteSecondary{Name: "copy", Listed: new(true)})
-	ends := func(domain string, is state.VendorState) state.DomainAtVendor {
-		return state.DomainAtVendor{Domain: h.Named(domain).ID, VendorReport: state.VendorReport{State: is}}
+	h.MustDo(http.StatusOK, "PUT", "/v1/servers/copy", `{"addresses":["203.0.113.53"]}`)
+	h.MustDo(http.StatusOK, "PUT", "/v1/servers/other", `{"addresses":["203.0.113.54"]}`) // not in the NS records yet
+	h.MustApply(platform.RecordSecondaryStatus{Name: "copy", Listed: new(true)})
+	ends := func(domain string, is state.VendorState) state.VendorDomainReport {
+		return state.VendorDomainReport{Domain: h.DomainByName(domain).ID, VendorReport: state.VendorReport{State: is}}
 	}
-	h.Apply(state.NoteVendor{Name: "ses-eu", Domains: []state.DomainAtVendor{ends("c0.customer.example", state.VendorReady), ends("c1.customer.example", state.VendorWaiting)}})
+	h.MustApply(state.RecordVendorStatus{Name: "ses-eu", Domains: []state.VendorDomainReport{ends("c0.customer.example", state.VendorReady), ends("c1.customer.example", state.VendorWaiting)}})
 	const records = "/v1/zones/p-dns.test/records/"
 	for _, c := range []struct {
 		method, path, body string
@@ -62,21 +62,21 @@ func TestChangesOfManyDomainsAreAskedAbout(t *testing.T) {
 	} {
 		what := c.method + " " + c.path + " " + c.body
 		if c.domains == 0 {
-			if a := h.when(api.AskHeader, "1", c.method, c.path, c.body); a.Code >= 300 {
+			if a := h.when(api.ConfirmThresholdHeader, "1", c.method, c.path, c.body); a.Code >= 300 {
 				t.Errorf("%s: %d %s", what, a.Code, a.Body)
 			}
 			continue
 		}
 		before := h.Snapshot()
-		a := h.when(api.AskHeader, fmt.Sprint(c.domains), c.method, c.path, c.body)
-		if a.Problem.Code != api.CodeMany || !strings.Contains(a.Problem.Detail, fmt.Sprintf("concerns %d domain", c.domains)) || !strings.Contains(a.Problem.Detail, c.message) {
+		a := h.when(api.ConfirmThresholdHeader, fmt.Sprint(c.domains), c.method, c.path, c.body)
+		if a.Problem.Code != api.CodeConfirmationRequired || !strings.Contains(a.Problem.Detail, fmt.Sprintf("concerns %d domain", c.domains)) || !strings.Contains(a.Problem.Detail, c.message) {
 			t.Errorf("%s: %d %s", what, a.Code, a.Body)
 		}
 		if string(h.Snapshot()) != string(before) {
 			t.Errorf("%s was refused, and changed something", what)
 		}
 	}
-	a := h.when(api.AskHeader, "5", "DELETE", records+"mx1/A", "")
+	a := h.when(api.ConfirmThresholdHeader, "5", "DELETE", records+"mx1/A", "")
 	if warned := a.Header().Values(api.WarningHeader); a.Code != http.StatusNoContent || len(warned) != 1 || !strings.Contains(warned[0], "so mail to it bounces") {
 		t.Errorf("fewer domains than asked about: %d, warnings %q", a.Code, warned)
 	}
@@ -86,8 +86,8 @@ func TestMalformedHeadersAreRejected(t *testing.T) {
 	h := newHouse(t)
 	before := string(h.Snapshot())
 	for header, tests := range map[string][][]string{
-		api.AskHeader:    {{"ten"}, {""}, {"-1"}, {"+1"}, {"1.5"}, {"1, 2"}, {"99999999999999999999"}, {"1000", "1"}},
-		api.SignerHeader: {{""}, {"mx-1", "mx-2"}},
+		api.ConfirmThresholdHeader: {{"ten"}, {""}, {"-1"}, {"+1"}, {"1.5"}, {"1, 2"}, {"99999999999999999999"}, {"1000", "1"}},
+		api.SignerHeader:           {{""}, {"mx-1", "mx-2"}},
 	} {
 		for _, values := range tests {
 			r := servertest.NewRequest("PATCH", "/v1/pools/default", `{"spf":["ip4:198.51.100.1"]}`)

@@ -41,7 +41,7 @@ type metrics struct {
 }
 
 // newMetrics also shows counters that others have.
-func newMetrics(c *Config, wrong func() []api.Wrong, counters ...prometheus.Collector) *metrics {
+func newMetrics(c *Config, wrong func() []api.Issue, counters ...prometheus.Collector) *metrics {
 	m := &metrics{
 		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "authd_api_requests_total", Help: "Requests to the API.",
@@ -63,13 +63,13 @@ func newMetrics(c *Config, wrong func() []api.Wrong, counters ...prometheus.Coll
 }
 
 func (m *metrics) Register(to *request.Routes) {
-	to.AddRaw(huma.Operation{
+	to.RegisterRaw(huma.Operation{
 		OperationID: "metrics", Method: http.MethodGet, Path: "/metrics", Tags: []string{"Operating"}, Summary: "Metrics in the Prometheus format",
 		Description: "They name nodes, mail servers and secondaries. So this needs a token, with scope metrics.",
 		Responses: map[string]*huma.Response{"200": {Description: "Metrics", Content: map[string]*huma.MediaType{
 			"text/plain": {Schema: &huma.Schema{Type: huma.TypeString}},
 		}}},
-	}, request.Reader|request.Metrics, m.serve)
+	}, request.AccessRead|request.AccessMetrics, m.serve)
 }
 
 func (m *metrics) request(route string, status int) {
@@ -79,7 +79,7 @@ func (m *metrics) request(route string, status int) {
 // collector reads counters and gauges of the node when it is asked.
 type collector struct {
 	config Config
-	wrong  func() []api.Wrong
+	wrong  func() []api.Issue
 }
 
 // Describe implements prometheus.Collector. It announces no metric, so the registry checks each one when it is collected.
@@ -88,13 +88,13 @@ func (*collector) Describe(chan<- *prometheus.Desc) {}
 // Collect implements prometheus.Collector.
 func (c *collector) Collect(metrics chan<- prometheus.Metric) {
 	to, of := scrape(metrics), &c.config
-	m := of.Replica.Machine()
+	m := of.Replica.State()
 	to.gauge(metric("machine_index", "Log index of this node's state."), float64(m.Index()))
 	if end := of.Certificates.Expiry(); !end.IsZero() {
 		to.gauge(metric("certificate_expiry_timestamp_seconds", "When this node's certificate ends; it is renewed at two thirds of its life."), float64(end.Unix()))
 	}
-	if of.Backups != nil {
-		if saved, _ := of.Backups.Last(); !saved.IsZero() {
+	if of.BackupHistory != nil {
+		if saved, _ := of.BackupHistory.LastBackup(); !saved.IsZero() {
 			to.gauge(metric("backup_timestamp_seconds", "When somebody last saved a backup through this node. Absent: that is not known."), float64(saved.Unix()))
 		}
 	}
@@ -136,10 +136,10 @@ func (to scrape) counters(d *prometheus.Desc, of map[string]uint64) {
 	}
 }
 
-func (to scrape) wrong(list []api.Wrong) {
+func (to scrape) wrong(list []api.Issue) {
 	counts := map[[4]string]float64{} // Prometheus refuses all metrics of a node that has two with the same labels
 	for _, w := range list {
-		counts[[4]string{w.Code, w.Of, w.Urgency, w.Do}]++
+		counts[[4]string{w.Code, w.Subject, w.Urgency, w.Remedy}]++
 	}
 	d := metric("wrong", "How many things are wrong, as authd status shows them. Each node gives what it knows of itself, and the leader the rest.", "code", "of", "urgency", "do")
 	for labels, n := range counts {
@@ -150,9 +150,9 @@ func (to scrape) wrong(list []api.Wrong) {
 func (to scrape) dns(s zone.Stats) {
 	to.counters(metric("dns_requests_total", "DNS queries.", "proto", "family", "type"), s.Queries)
 	to.counters(metric("dns_responses_total", "DNS responses.", "proto", "rcode"), s.Responses)
-	to.counters(metric("dns_rate_limited_total", "Responses past a rate limit: answers cut to TC, errors without options.", "limit"), s.Limited)
+	to.counters(metric("dns_rate_limited_total", "Responses past a rate limit: answers cut to TC, errors without options.", "limit"), s.RateLimited)
 	to.counter(metric("dns_overflowed_total",
-		"UDP datagrams that the kernel dropped because they came faster than they were answered: a flood, or too few processors."), s.Overflowed)
+		"UDP datagrams that the kernel dropped because they came faster than they were answered: a flood, or too few processors."), s.KernelDropped)
 	durations := metric("dns_request_duration_seconds", "Time from reading the batch that a query came in to writing its replies.", "proto")
 	for proto, d := range s.Durations {
 		to <- histogram(durations, d, proto)
@@ -161,7 +161,7 @@ func (to scrape) dns(s zone.Stats) {
 
 // histogram turns buckets that each count for themselves into ones that count
 // everything below their bound.
-func histogram(desc *prometheus.Desc, d zone.Durations, labels ...string) prometheus.Metric {
+func histogram(desc *prometheus.Desc, d zone.DurationHistogram, labels ...string) prometheus.Metric {
 	below, buckets := uint64(0), make(map[float64]uint64, len(d.Bounds))
 	for i, n := range d.Counts {
 		below += n

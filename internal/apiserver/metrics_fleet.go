@@ -5,7 +5,7 @@ import "authd/cluster/state"
 // rotationKinds are the kinds of rotations, as a label has them.
 var rotationKinds = [...]string{"planned", "drill", "emergency"}
 
-func rotationKind(r *state.Rotation) int {
+func rotationKind(r *state.BulkRotation) int {
 	switch {
 	case r.Drill:
 		return 1
@@ -16,19 +16,19 @@ func rotationKind(r *state.Rotation) int {
 }
 
 // leftOf is how many domains a rotation has before it, on the way that it goes.
-func leftOf(r *state.Rotation) uint64 {
-	if r.Back && !r.Walked {
-		return uint64(max(r.Begun, r.Returned+r.Kept) - r.Returned - r.Kept)
+func leftOf(r *state.BulkRotation) uint64 {
+	if r.RollingBack && !r.ScanDone {
+		return uint64(max(r.Started, r.RolledBack+r.NotRolledBack) - r.RolledBack - r.NotRolledBack)
 	}
 	return uint64(r.Outstanding())
 }
 
 // fleet takes what is under way for many domains. All of it is read from counts that the machine keeps, so that what a scrape costs does
 // not follow the domains. Every series is there from the start, so that a first rotation is seen as a change.
-func (to scrape) fleet(m state.Machine) {
+func (to scrape) fleet(m state.State) {
 	var left [len(rotationKinds)][2]uint64 // running, paused
 	for r := range m.Rotations().All() {
-		if r.By == "" && !r.Ended() {
+		if r.StartedByTenant == "" && !r.HasEnded() {
 			at := &left[rotationKind(r)][0]
 			if r.State == state.RotationPaused {
 				at = &left[rotationKind(r)][1]
@@ -43,7 +43,7 @@ func (to scrape) fleet(m state.Machine) {
 		to.gauge(rotations, float64(left[kind][1]), name, state.RotationPaused.String())
 	}
 	domains := metric("domains", "Domains by state: what the customers' DNS shows.", "state")
-	for s := state.Pending; s <= state.Lost; s++ {
+	for s := state.DomainPending; s <= state.DomainLost; s++ {
 		to.gauge(domains, float64(m.StateCount(s)), s.String())
 	}
 }

@@ -24,7 +24,7 @@ var update = flag.Bool("update", false, "write the OpenAPI documents anew")
 //
 //	go test ./internal/apiserver -run OpenAPI -update
 func TestOpenAPIDocumentsAreTheCommittedOnes(t *testing.T) {
-	for path, text := range describing(t).Routes().Documents {
+	for path, text := range describing(t).Routes().OpenAPIDocuments {
 		file := "../../api" + path
 		if *update {
 			if err := os.WriteFile(file, text(), 0o644); err != nil {
@@ -42,9 +42,9 @@ func TestOpenAPIDocumentsAreTheCommittedOnes(t *testing.T) {
 }
 
 func TestOpenAPIDocumentsAreTheSameEveryTime(t *testing.T) {
-	first := describing(t).Routes().Documents
+	first := describing(t).Routes().OpenAPIDocuments
 	for range 2 {
-		for path, text := range describing(t).Routes().Documents {
+		for path, text := range describing(t).Routes().OpenAPIDocuments {
 			if !bytes.Equal(first[path](), text()) {
 				t.Fatalf("two handlers describe themselves differently in %s", path)
 			}
@@ -68,11 +68,11 @@ type openAPI struct {
 func TestOpenAPIDocumentsListEveryRoute(t *testing.T) {
 	h := describing(t)
 	routes := map[string]request.Access{}
-	for pattern, to := range h.Routes().All() {
+	for pattern, to := range h.Routes().AccessByPattern() {
 		routes[strings.ReplaceAll(pattern, "...}", "}")] = to
 	}
 	listed, ids := map[string]int{}, map[string]bool{}
-	for file, text := range h.Routes().Documents {
+	for file, text := range h.Routes().OpenAPIDocuments {
 		var doc openAPI
 		if err := json.Unmarshal(text(), &doc); err != nil {
 			t.Fatal(err)
@@ -107,7 +107,7 @@ func TestOpenAPIDocumentsListEveryRoute(t *testing.T) {
 				if op.Summary == "" || op.Responses["default"] == nil {
 					t.Errorf("%s: no summary, or no problem among its responses", pattern)
 				}
-				if open := to == request.Anyone; open == (len(op.Security) > 0) {
+				if open := to == request.AccessPublic; open == (len(op.Security) > 0) {
 					t.Errorf("%s: wrong about whether it wants a token", pattern)
 				}
 			}
@@ -134,8 +134,8 @@ func TestOpenAPIDocumentsListEveryRoute(t *testing.T) {
 // describing is a handler that answers nothing but what it is.
 func describing(t *testing.T) *apiserver.Handler {
 	t.Helper()
-	h, err := apiserver.New(apiserver.Config{Replica: noReplica{}, Members: noMembers{}, Serving: noServing{}, Certificates: noCertificates{}, Snapshots: noSnapshots{}, Reads: noReads{}, Material: noMaterial{}, Signatures: noSignatures{}, Usage: noUsage{}, Leader: noLeader{}, Logger: slog.New(slog.DiscardHandler),
-		Now: time.Now, Words: servertest.AllWords(t), Webhooks: apiserver.NewWebhooks(webhook.New(nil, time.Now), func(string) (key [32]byte, err error) { return key, nil }, time.Now)})
+	h, err := apiserver.New(apiserver.Config{Replica: noReplica{}, Members: noMembers{}, Propagation: noServing{}, Certificates: noCertificates{}, Snapshots: noSnapshots{}, KeyAccessLog: noReads{}, Keyring: noMaterial{}, DigestSigner: noSignatures{}, KeyUsage: noUsage{}, Leader: noLeader{}, Logger: slog.New(slog.DiscardHandler),
+		Now: time.Now, Catalog: servertest.LoadCatalog(t), Webhooks: apiserver.NewWebhooks(webhook.New(nil, time.Now), func(string) (key [32]byte, err error) { return key, nil }, time.Now)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -145,12 +145,12 @@ func describing(t *testing.T) *apiserver.Handler {
 type (
 	noReplica      struct{ apiserver.Replica }
 	noMembers      struct{ nodes.Members }
-	noServing      struct{ apiserver.Serving }
+	noServing      struct{ apiserver.PropagationWaiter }
 	noCertificates struct{ nodes.Certificates }
 	noSnapshots    struct{ nodes.Snapshots }
-	noReads        struct{ apiserver.Reads }
-	noMaterial     struct{ apiserver.Material }
-	noSignatures   struct{ apiserver.Signatures }
-	noUsage        struct{ apiserver.Usage }
+	noReads        struct{ apiserver.KeyAccessLog }
+	noMaterial     struct{ apiserver.Keyring }
+	noSignatures   struct{ apiserver.DigestSigner }
+	noUsage        struct{ apiserver.KeyUsageTracker }
 	noLeader       struct{ apiserver.Leader }
 )

@@ -40,7 +40,7 @@ func (c customersDNS) exchange(_ context.Context, proto string, question *dns.Ms
 		}
 	}
 	m := new(dns.Msg).SetReply(question)
-	zonetest.Authority(records...)(m, question.Question[0], proto == "tcp")
+	zonetest.AuthoritativeHandler(records...)(m, question.Question[0], proto == "tcp")
 	m.RecursionAvailable = true
 	return m, nil
 }
@@ -116,17 +116,17 @@ type newcomer struct {
 
 func joins(t *testing.T, zones customersDNS, domain, mode, language string) *newcomer {
 	ask, err := dnsprobe.New(dnsprobe.Config{
-		Resolvers: []netip.AddrPort{netip.MustParseAddrPort("192.0.2.100:53")}, Exchange: zones.exchange, Allow: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")},
+		Resolvers: []netip.AddrPort{netip.MustParseAddrPort("192.0.2.100:53")}, Exchange: zones.exchange, AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")},
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	h := newHouse(t, func(c *apiserver.Config) { c.Customers = ask })
-	h.ChecksDNS(true)
+	h := newHouse(t, func(c *apiserver.Config) { c.CustomerDNS = ask })
+	h.SetVerification(true)
 	c := &newcomer{desk: newDesk(h), dns: zones, domain: domain, mode: mode, language: language}
-	added := servertest.Read[api.AddedDomain](h, h.Must(http.StatusCreated, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","domain":%q,"mode":%q}`, domain, mode)))
-	h.Must(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
-	c.id, c.link = added.ID, h.Link(added.ID)
+	added := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","domain":%q,"mode":%q}`, domain, mode)))
+	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
+	c.id, c.link = added.ID, h.AddSetupLink(added.ID)
 	h.Tokens["link"] = c.link
 	keys := func(r api.Record) bool { return r.Purpose == "dkim" } // a DNS check tells whether another company answers for these
 	c.agrees("the reply about the new domain", slices.DeleteFunc(slices.Clone(added.Records), keys), "")
@@ -156,17 +156,17 @@ func (c *newcomer) agrees(who string, records []api.Record, in string) {
 // compare has everybody say where the customer adds the records.
 func (c *newcomer) compare() api.Setup {
 	c.Helper()
-	s := c.house.SetupPage()
+	s := c.house.GetSetup()
 	c.agrees("the set-up page", s.Domain.Records, s.Zone)
-	d := servertest.Read[api.Domain](c.house, c.Must(http.StatusOK, "GET", "/v1/domains/"+c.id, ""))
+	d := servertest.Decode[api.Domain](c.house, c.MustDo(http.StatusOK, "GET", "/v1/domains/"+c.id, ""))
 	c.agrees("the domain", d.Records, "")
-	before := servertest.Read[api.Preflight](c.house, c.Must(http.StatusOK, "GET", "/v1/preflight/"+c.domain+"?mode="+c.mode, ""))
+	before := servertest.Decode[api.Preflight](c.house, c.MustDo(http.StatusOK, "GET", "/v1/preflight/"+c.domain+"?mode="+c.mode, ""))
 	c.agrees("the pre-flight", d.Records, before.Zone)
-	if o := c.OneClick(d); strings.Contains(o.Detail, "another company") != domains.AnsweredElsewhere(&d) && !s.Domain.Done {
+	if o := c.GetOneClick(d); strings.Contains(o.Detail, "another company") != domains.HasRecordsInOtherZone(&d) && !s.Domain.SetupDone {
 		c.Errorf("one click: %+v", o)
 	}
 	for _, format := range api.SnippetFormats {
-		text := servertest.Read[api.Snippet](c.house, c.Must(http.StatusOK, "GET", "/v1/domains/"+c.id+"/snippet?format="+format, "")).Text
+		text := servertest.Decode[api.Snippet](c.house, c.MustDo(http.StatusOK, "GET", "/v1/domains/"+c.id+"/snippet?format="+format, "")).Text
 		if !strings.Contains(text, s.Zone) {
 			c.Errorf("the records as %s do not name the zone %s:\n%s", format, s.Zone, text)
 		}
@@ -188,7 +188,7 @@ func (c *newcomer) setUp(proxied bool) {
 		c.SetTime(c.Now.Add(time.Minute))
 		page := c.open("POST", "/s/"+c.link+"/check?language="+c.language, nil)
 		s := c.compare()
-		if s.Domain.Done {
+		if s.Domain.SetupDone {
 			return
 		}
 		copied := page.copied()

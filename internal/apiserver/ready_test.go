@@ -12,35 +12,35 @@ import (
 
 func TestVerificationIsSwitchedOffOnlyInLab(t *testing.T) {
 	h := newHouse(t)
-	h.ChecksDNS(false)
-	h.Must(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":true}`) // no change
-	h.Must(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":false}`)
-	h.Must(http.StatusUnprocessableEntity, "PATCH", "/v1/cluster/settings", `{"verification_off":true}`)
+	h.SetVerification(false)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":true}`) // no change
+	h.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":false}`)
+	h.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/cluster/settings", `{"verification_off":true}`)
 
-	h.Configure(func(c *apiserver.Config) { c.Lab = true })
-	if s := servertest.Read[api.Settings](h, h.Must(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":true}`)); !s.VerificationOff {
+	h.Configure(func(c *apiserver.Config) { c.LabMode = true })
+	if s := servertest.Decode[api.Settings](h, h.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":true}`)); !s.VerificationDisabled {
 		t.Errorf("%+v", s)
 	}
-	if d := h.Claim("acme", "send.customer.example", "delegated"); d.State != "verified" {
+	if d := h.AddDomain("acme", "send.customer.example", "delegated"); d.State != "verified" {
 		t.Errorf("%+v", d)
 	}
-	if s := servertest.Read[api.Settings](h, h.Must(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":false}`)); s.VerificationOff {
+	if s := servertest.Decode[api.Settings](h, h.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":false}`)); s.VerificationDisabled {
 		t.Errorf("%+v", s)
 	}
 }
 
 func TestHealthReadyAndMetricsNeedNoToken(t *testing.T) {
 	reasons := []string{}
-	h := newHouse(t, func(c *apiserver.Config) { c.Ready = func() []string { return reasons } })
-	h.Live("acme", "send.customer.example")
-	if a := h.As("", "GET", "/health", ""); a.Code != http.StatusOK || servertest.Read[api.Health](h, a).Status != "ok" {
+	h := newHouse(t, func(c *apiserver.Config) { c.NotReadyReasons = func() []string { return reasons } })
+	h.AddDelegatedDomain("acme", "send.customer.example")
+	if a := h.As("", "GET", "/health", ""); a.Code != http.StatusOK || servertest.Decode[api.Health](h, a).Status != "ok" {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
 	if a := h.As("read", "GET", "/ready", ""); a.Code != http.StatusOK {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
 	reasons = []string{"DNS listeners are not open"}
-	if a := h.As("read", "GET", "/ready", ""); a.Code != http.StatusServiceUnavailable || servertest.Read[api.Health](h, a).Problems[0] != "dns" {
+	if a := h.As("read", "GET", "/ready", ""); a.Code != http.StatusServiceUnavailable || servertest.Decode[api.Health](h, a).Problems[0] != "dns" {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
 	h.As("", "GET", "/v1/cluster", "")
@@ -58,7 +58,7 @@ func TestHealthReadyAndMetricsNeedNoToken(t *testing.T) {
 	if strings.Contains(m, "customer.example") {
 		t.Error("a customer's name in the metrics")
 	}
-	if a := h.As("", "GET", "/openapi.json", ""); a.Code != http.StatusOK || a.Body.String() != string(h.Handler.Routes().Documents["/openapi.json"]()) {
+	if a := h.As("", "GET", "/openapi.json", ""); a.Code != http.StatusOK || a.Body.String() != string(h.Handler.Routes().OpenAPIDocuments["/openapi.json"]()) {
 		t.Errorf("%d", a.Code)
 	}
 }

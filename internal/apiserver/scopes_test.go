@@ -189,7 +189,7 @@ func forTenantsAlone(pattern string) bool {
 	return strings.Contains(pattern, "/dkim") || strings.HasSuffix(pattern, "/in-use") || pattern == "GET /v1/audit" || pattern == "GET /v1/events"
 }
 
-func (h *house) call(scope, method, path, body string) servertest.Answer {
+func (h *house) call(scope, method, path, body string) servertest.Response {
 	h.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel() // a change stream ends by itself
@@ -205,10 +205,10 @@ func (h *house) call(scope, method, path, body string) servertest.Answer {
 // request, and nothing is refused for its scope that is allowed.
 func TestEveryCallIsForItsScopesAlone(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
-	h.Tokens["link"] = h.Link(h.Live("globex", "send.globex.example").ID) // the calls end the other
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	h.Tokens["link"] = h.AddSetupLink(h.AddDelegatedDomain("globex", "send.globex.example").ID) // the calls end the other
 	calls := everyCall()
-	if missing, gone := slices.Sorted(maps.Keys(h.Handler.Routes().All())), slices.Sorted(maps.Keys(calls)); !slices.Equal(missing, gone) {
+	if missing, gone := slices.Sorted(maps.Keys(h.Handler.Routes().AccessByPattern())), slices.Sorted(maps.Keys(calls)); !slices.Equal(missing, gone) {
 		t.Fatalf("the API has\n%s\nthe table of scopes\n%s", strings.Join(missing, "\n"), strings.Join(gone, "\n"))
 	}
 	for pattern, c := range calls {
@@ -246,11 +246,11 @@ func TestEveryCallIsForItsScopesAlone(t *testing.T) {
 // they are.
 func TestWhatIsAnotherTenantsIsNotThereInAnyCall(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
-	h.Must(http.StatusOK, "PUT", "/v1/domains/"+d.ID+"/records/held/A", `{"ttl":300,"values":["192.0.2.1"]}`)
-	rotation := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"}}`))
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	h.MustDo(http.StatusOK, "PUT", "/v1/domains/"+d.ID+"/records/held/A", `{"ttl":300,"values":["192.0.2.1"]}`)
+	rotation := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"}}`))
 	hook := accounts.AddWebhook{Webhook: accounts.Webhook{ID: "x", URL: "https://hooks.example/", Tenant: "acme"}}
-	if results, _, err := h.Propose(t.Context(), cluster.Actor{ID: "test"}, hook); err != nil || results[0].Refusal != nil {
+	if results, _, err := h.Propose(t.Context(), cluster.Actor{ID: "test"}, hook); err != nil || results[0].Rejection != nil {
 		t.Fatal(results, err)
 	}
 	before, asked := h.Snapshot(), 0

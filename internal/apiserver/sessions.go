@@ -11,16 +11,16 @@ import (
 
 // SessionEnded says whether somebody has logged out of a session of the console, on any node. session is the SHA-256 of the cookie.
 func (h *Handler) SessionEnded(session [32]byte) bool {
-	return h.replica.Machine().Accounts().SessionEnded(session)
+	return h.replica.State().Accounts().SessionEnded(session)
 }
 
 // EndSession ends a session of the console on all nodes. until is when it would have ended by itself.
 func (h *Handler) EndSession(ctx context.Context, session [32]byte, until time.Time) error {
-	ctx, cancel := context.WithTimeout(ctx, request.ProposeTime)
+	ctx, cancel := context.WithTimeout(ctx, request.ProposeTimeout)
 	defer cancel()
-	_, _, err := h.replica.Propose(ctx, cluster.Actor{ID: request.LocalID}, accounts.EndSession{Session: accounts.EndedSession{Hash: session, Until: until.Unix()}})
+	_, _, err := h.replica.Propose(ctx, cluster.Actor{ID: request.LocalActorID}, accounts.EndSession{Session: accounts.EndedSession{Hash: session, ExpiresAt: until.Unix()}})
 	if err != nil {
-		return request.Unwritten(err)
+		return request.FromProposeError(err)
 	}
 	return nil
 }

@@ -129,29 +129,29 @@ func (d *document) requests(known []map[string]string) (list [][3]string) {
 func TestNoTokenReadsOrChangesWhatBelongsToOthers(t *testing.T) {
 	const secret = "zyzzyva" // is in everything of the other tenant that no stranger knows
 	h := newHouse(t)
-	h.Must(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes":3600000}`)
-	own := h.Live("acme", "send.customer.example")
-	h.Must(http.StatusCreated, "POST", "/v1/tenants", `{"id":"other","name":"`+secret+`"}`)
-	h.Must(http.StatusCreated, "POST", "/v1/tenants", `{"id":"house"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes":3600000}`)
+	own := h.AddDelegatedDomain("acme", "send.customer.example")
+	h.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"other","name":"`+secret+`"}`)
+	h.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"house"}`)
 	for _, pool := range []string{"ses", "ses-other"} {
-		h.Must(http.StatusOK, "PATCH", "/v1/pools/"+pool, `{"vendor":"ses"}`)
+		h.MustDo(http.StatusOK, "PATCH", "/v1/pools/"+pool, `{"vendor":"ses"}`)
 	}
 	add := func(tenant, domain string) api.Domain {
-		return h.WithKeys(servertest.Read[api.Domain](h, h.Must(http.StatusCreated, "POST", "/v1/domains?reason="+secret,
+		return h.GetDomainWithKeys(servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains?reason="+secret,
 			fmt.Sprintf(`{"tenant":%q,"domain":%q,"mode":"delegated","pool":"ses-other","labels":{"a":%q}}`, tenant, domain, secret))))
 	}
 	other, platform := add("other", "send.other.example"), add("house", "mail.platform.example")
-	h.Must(http.StatusOK, "PUT", "/v1/domains/"+other.ID+"/records/held/TXT", `{"values":["\"`+secret+`\""]}`)
-	h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"also_signs":"mail.platform.example"}`)
-	rotation := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"other"},"reason":"`+secret+`"}`))
-	hook := servertest.Read[api.MadeWebhook](h, h.Must(http.StatusCreated, "POST", "/v1/webhooks", `{"tenant":"other","url":"https://hooks.example/`+secret+`"}`)).Webhook
-	h.Grant(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"ses-other"}, ChecksFrom: true, Note: secret})
+	h.MustDo(http.StatusOK, "PUT", "/v1/domains/"+other.ID+"/records/held/TXT", `{"values":["\"`+secret+`\""]}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"also_signs":"mail.platform.example"}`)
+	rotation := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"other"},"reason":"`+secret+`"}`))
+	hook := servertest.Decode[api.CreatedWebhook](h, h.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"tenant":"other","url":"https://hooks.example/`+secret+`"}`)).Webhook
+	h.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"ses-other"}, EnforcesFrom: true, Note: secret})
 	report := fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[%q],"vendor":{"state":"failed","reason":%q}}],"account":{"kind":"ses","problem":"sandbox","message":%q}}`, other.Domain, other.Keys[0].Selector, secret, secret)
 	if a := h.As("signer", "POST", "/v1/signers/ses-eu/in-use", report); a.Code != http.StatusOK {
 		t.Fatal(a.Body)
 	}
 	var token string
-	for one := range h.Machine().Accounts().Tokens() {
+	for one := range h.State().Accounts().Tokens() {
 		if one.Note == secret {
 			token = one.ID
 		}
@@ -170,7 +170,7 @@ func TestNoTokenReadsOrChangesWhatBelongsToOthers(t *testing.T) {
 
 	// others is all that the callers must not change.
 	others := func() string {
-		m, b := h.Machine(), strings.Builder{}
+		m, b := h.State(), strings.Builder{}
 		for d := range m.Domains(state.ID{}) {
 			if d.Tenant != "acme" {
 				fmt.Fprintf(&b, "%+v\n", *d)
@@ -185,25 +185,25 @@ func TestNoTokenReadsOrChangesWhatBelongsToOthers(t *testing.T) {
 			fmt.Fprintf(&b, "%+v\n", *v)
 		}
 		for _, path := range []string{"/v1/tokens", "/v1/pools", "/v1/zones", "/v1/servers", "/v1/webhooks/" + hook.ID, "/v1/rotations/" + rotation.ID} {
-			b.WriteString(h.Ask("GET", path, "").Body.String())
+			b.WriteString(h.Do("GET", path, "").Body.String())
 		}
 		return regexp.MustCompile(`"serial":\d+`).ReplaceAllString(b.String(), "") // a zone's rises with each new name in it
 	}
 	limited := map[string]accounts.AccessToken{
 		"a tenant":                           {Scope: "tenant:acme"},
 		"a tenant's mail servers":            {Scope: accounts.ScopeSigner, Tenant: "acme"},
-		"a tenant's without keys":            {Scope: accounts.ScopeSigner, Tenant: "acme", WithoutKeys: true},
-		"mail servers of a pool":             {Scope: accounts.ScopeSigner, Pools: []string{"default"}, ChecksFrom: true},
-		"another account at a vendor":        {Scope: accounts.ScopeSigner, Pools: []string{"ses"}, ChecksFrom: true},
+		"a tenant's without keys":            {Scope: accounts.ScopeSigner, Tenant: "acme", RemoteSigningOnly: true},
+		"mail servers of a pool":             {Scope: accounts.ScopeSigner, Pools: []string{"default"}, EnforcesFrom: true},
+		"another account at a vendor":        {Scope: accounts.ScopeSigner, Pools: []string{"ses"}, EnforcesFrom: true},
 		"a connector that publishes records": {Scope: accounts.ScopeVendor, Vendor: "postmark", Pools: []string{"default"}},
 		"web servers":                        {Scope: accounts.ScopeEdge},
 	}
 	for caller, made := range limited {
-		h.Tokens[caller] = h.Grant(made)
+		h.Tokens[caller] = h.AddToken(made)
 	}
-	h.Tokens["a customer"], limited["a customer"] = h.Link(own.ID), accounts.AccessToken{}
+	h.Tokens["a customer"], limited["a customer"] = h.AddSetupLink(own.ID), accounts.AccessToken{}
 	// reads says what a caller learns by a request that is hidden from it.
-	reads := func(caller, method, at, body string) (learns string, a servertest.Answer) {
+	reads := func(caller, method, at, body string) (learns string, a servertest.Response) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		if strings.HasPrefix(at, "/v1/events") || strings.HasPrefix(at, "/v1/dkim/changes") {
@@ -225,22 +225,22 @@ func TestNoTokenReadsOrChangesWhatBelongsToOthers(t *testing.T) {
 		return "", a
 	}
 	var requests [][3]string
-	for path := range h.Handler.Routes().Documents {
+	for path := range h.Handler.Routes().OpenAPIDocuments {
 		var doc document
-		if err := json.Unmarshal(h.Must(http.StatusOK, "GET", path, "").Body.Bytes(), &doc); err != nil {
+		if err := json.Unmarshal(h.MustDo(http.StatusOK, "GET", path, "").Body.Bytes(), &doc); err != nil {
 			t.Fatal(err)
 		}
 		requests = append(requests, doc.requests(known)...)
 	}
 	slices.SortFunc(requests, func(a, b [3]string) int { return slices.Compare(a[:], b[:]) })
-	before, index := others(), h.Machine().Index()
+	before, index := others(), h.State().Index()
 	for _, r := range requests {
 		for _, caller := range slices.Sorted(maps.Keys(limited)) {
 			learns, a := reads(caller, r[0], r[1], r[2])
 			if learns != "" {
 				t.Errorf("%s reads %q with %s: %d %s", caller, learns, r, a.Code, a.Body)
 			}
-			if now := h.Machine().Index(); now != index {
+			if now := h.State().Index(); now != index {
 				if index = now; others() != before {
 					t.Fatalf("%s has changed something with %s: %d %s", caller, r, a.Code, a.Body)
 				}

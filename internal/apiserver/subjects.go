@@ -26,30 +26,30 @@ type subject interface {
 
 // subjects makes all subjects.
 func (h *Handler) subjects(c *Config) ([]subject, error) {
-	w := &request.Writer{Replica: c.Replica, Await: c.Serving.Wait, Faults: platform.Faults, Logger: c.Logger, Refused: h.Refused}
+	w := &request.Writer{Replica: c.Replica, WaitPropagated: c.Propagation.WaitPropagated, Warnings: platform.NewPoolWarnings, Logger: c.Logger, OnReject: h.RecordRejection}
 	signing := &signing.API{
-		Writer: w, Walks: h.walks, Replica: c.Replica, Usage: c.Usage, Customers: c.Customers, Now: c.Now, Ended: h.ended,
-		OpenKey: c.Material.OpenKey, Release: c.Reads.Release, Sign: c.Signatures.Sign,
-		EndedUses: c.Leader.EndedUses, CurrentAt: c.Replica.CurrentAt, Behind: h.wrongs.behind, Keyed: (&domains.Maker{Material: c.Material}).WithKeys,
+		Writer: w, ScanLimiter: h.walks, Replica: c.Replica, KeyUsage: c.KeyUsage, CustomerDNS: c.CustomerDNS, Now: c.Now, Shutdown: h.ended,
+		OpenKey: c.Keyring.OpenKey, RecordKeyRead: c.KeyAccessLog.RecordKeyRead, Sign: c.DigestSigner.Sign,
+		RevokedKeyUses: c.Leader.RevokedKeyUses, LastCaughtUp: c.Replica.LastCaughtUp, StaleReason: h.wrongs.behind, GenerateInitialKeys: (&domains.AddDomainBuilder{Keyring: c.Keyring}).Build,
 	}
 	h.domains = domains.New(domains.Config{
-		Writer: w, Walks: h.walks, Limits: h.allowed, Replica: c.Replica, Material: c.Material, Usage: c.Usage, Leader: c.Leader,
-		Customers: c.Customers, Signing: signing, Words: c.Words, Now: c.Now, ConfirmWait: c.ConfirmWait, Unreachable: h.wrongs.lost,
-		SetupLink: func(ctx context.Context, m state.Machine, d *state.Domain, ends int64, language string) (api.Link, error) {
-			return h.setup.Link(ctx, m, d, ends, language)
+		Writer: w, ScanLimiter: h.walks, RateLimiter: h.allowed, Replica: c.Replica, Keyring: c.Keyring, KeyUsage: c.KeyUsage, Leader: c.Leader,
+		Prober: c.CustomerDNS, Signing: signing, Catalog: c.Catalog, Now: c.Now, ConfirmTimeout: c.ConfirmTimeout, DiagnoseUnresolvable: h.wrongs.lost,
+		NewSetupLink: func(ctx context.Context, m state.State, d *state.Domain, ends int64, language string) (api.SetupLink, error) {
+			return h.setup.NewSetupLink(ctx, m, d, ends, language)
 		},
 	})
-	h.metrics.registry.MustRegister(h.domains.Removed())
+	h.metrics.registry.MustRegister(h.domains.DeletionCounter())
 	var err error
-	if h.setup, err = setup.New(setup.Config{Domains: h.domains, Limits: h.allowed, Material: c.Material, Allow: c.Allow, Words: c.Words, Now: c.Now}); err != nil {
+	if h.setup, err = setup.New(setup.Config{Domains: h.domains, RateLimiter: h.allowed, Keyring: c.Keyring, AllowedNetworks: c.AllowedNetworks, Catalog: c.Catalog, Now: c.Now}); err != nil {
 		return nil, err
 	}
-	h.reports = reports.New(w, h.domains.DNSChecks().TXTFor, h.allowed, c.SaveReport, c.Now)
-	h.metrics.registry.MustRegister(h.reports.Results)
+	h.reports = reports.New(w, h.domains.DNSChecker().LookupTXTAs, h.allowed, c.SaveReport, c.Now)
+	h.metrics.registry.MustRegister(h.reports.ResultCounter)
 	return append([]subject{
 		h.domains, h.setup, signing,
 		h.reports,
-		&platform.API{Writer: w, Walks: h.walks, Leader: c.Leader, Secrets: c.Material, Customers: c.Customers, Words: c.Words, Lab: c.Lab},
+		&platform.API{Writer: w, ScanLimiter: h.walks, Leader: c.Leader, Secrets: c.Keyring, CustomerDNS: c.CustomerDNS, Catalog: c.Catalog, CanDisableVerification: c.LabMode},
 	}, h.services(c, w)...), nil
 }
 
@@ -58,15 +58,15 @@ func (h *Handler) services(c *Config, w *request.Writer) []subject {
 	return []subject{
 		// who follows what happens
 		&events.API{
-			Writer: w, Walks: h.walks, Replica: c.Replica, Webhooks: c.Webhooks, Limits: h.allowed, Now: c.Now, Attempts: c.Leader.Attempts,
-			Identify: h.identify, Streams: h.streams, Heartbeat: c.Heartbeat, Ended: h.ended,
+			Writer: w, ScanLimiter: h.walks, Replica: c.Replica, Webhooks: c.Webhooks, RateLimiter: h.allowed, Now: c.Now, RecentDeliveryAttempts: c.Leader.RecentDeliveryAttempts,
+			Authenticate: h.identify, StreamSlots: h.streams, HeartbeatInterval: c.HeartbeatInterval, Done: h.ended,
 		},
-		&tokens.API{Writer: w, Now: c.Now, Vendors: state.VendorsWithKeys(), AdminMade: h.logins.admins.Inc},
+		&tokens.API{Writer: w, Now: c.Now, Vendors: state.VendorsWithKeys(), OnAdminCreated: h.logins.admins.Inc},
 		// the cluster
 		h.health, h.wrongs, h.metrics,
 		&nodes.API{
-			Writer: w, Node: c.Replica, Members: c.Members, Certificates: c.Certificates, Snapshots: c.Snapshots, Backups: c.Backups, Saves: h.saves,
-			Self: c.NodeID, Now: c.Now,
+			Writer: w, Node: c.Replica, Members: c.Members, Certificates: c.Certificates, Snapshots: c.Snapshots, BackupHistory: c.BackupHistory, SnapshotSlots: h.saves,
+			NodeID: c.NodeID, Now: c.Now,
 		},
 	}
 }
@@ -74,9 +74,9 @@ func (h *Handler) services(c *Config, w *request.Writer) []subject {
 // NewWebhooks writes and sends what webhooks get. key derives secrets: see keyring.Maker.DerivedKey.
 func NewWebhooks(sender *webhook.Sender, key func(purpose string) ([32]byte, error), now func() time.Time) *events.Webhooks {
 	return &events.Webhooks{
-		Sender: sender, Key: key, Now: now, Domain: domains.View,
-		SetupLink: func(m state.Machine, d *state.Domain, made time.Time) string {
-			return setup.WebhookLink(key, m, d, made)
+		Sender: sender, DeriveKey: key, Now: now, ViewDomain: domains.ViewDomain,
+		SetupLink: func(m state.State, d *state.Domain, made time.Time) string {
+			return setup.SetupURLForWebhook(key, m, d, made)
 		},
 	}
 }

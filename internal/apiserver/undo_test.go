@@ -12,9 +12,9 @@ import (
 )
 
 // lastUndo is the undo in the events of the last change; nil: they have none.
-func (h *house) lastUndo() *api.Undo {
-	for e := range h.Machine().Audit().Before(1<<62, "") {
-		if event := api.Event(*e); e.Index == h.Machine().Index() && event.Undo() != nil {
+func (h *house) lastUndo() *api.UndoRequest {
+	for e := range h.State().AuditLog().EventsBefore(1<<62, "") {
+		if event := api.Event(*e); e.Index == h.State().Index() && event.Undo() != nil {
 			return event.Undo()
 		}
 	}
@@ -26,7 +26,7 @@ func (h *house) undo(what string) {
 	h.Helper()
 	if u := h.lastUndo(); u == nil {
 		h.Errorf("%s: no event says how to undo it", what)
-	} else if a := h.Ask(u.Method, u.Path, string(u.Body)); a.Code >= 300 {
+	} else if a := h.Do(u.Method, u.Path, string(u.Body)); a.Code >= 300 {
 		h.Errorf("%s: %s %s %s: %d %s", what, u.Method, u.Path, u.Body, a.Code, a.Body)
 	}
 }
@@ -50,10 +50,10 @@ func TestEachChangeCanBeUndone(t *testing.T) {
 		h, called := fieldHouse(t)
 		path := called(c.path)
 		message := func() string { return h.message(path) }
-		send := func(body string) servertest.Answer { return h.Ask(c.method, path, h.whole(c.method, path, body)) }
-		before, was := h.Data, message()
+		send := func(body string) servertest.Response { return h.Do(c.method, path, h.whole(c.method, path, body)) }
+		before, was := h.CurrentState, message()
 		for _, one := range h.changes(c.path, c.body, send, message) {
-			h.Data = before
+			h.CurrentState = before
 			send(one)
 			if h.undo(path + " " + one); message() != was {
 				t.Errorf("%s: %s and its undo: %s", path, one, differs(was, message()))
@@ -65,10 +65,10 @@ func TestEachChangeCanBeUndone(t *testing.T) {
 // The same for what is removed, added or switched, and for records.
 func TestRemovalsAndRecordsCanBeUndone(t *testing.T) {
 	h, _ := fieldHouse(t)
-	h.Must(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/mx1/A", `{"values":["192.0.2.25"]}`)
-	h.Must(http.StatusOK, "PATCH", "/v1/pools/unused", `{"spf":["ip4:192.0.2.7"],"labels":{"a":"b"}}`)
-	h.Must(http.StatusOK, "PUT", "/v1/zones/other.test", `{"contact":"a@p-dns.test"}`)
-	h.Must(http.StatusOK, "PUT", "/v1/servers/ns3", `{"addresses":["198.51.100.55"]}`)
+	h.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/mx1/A", `{"values":["192.0.2.25"]}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/unused", `{"spf":["ip4:192.0.2.7"],"labels":{"a":"b"}}`)
+	h.MustDo(http.StatusOK, "PUT", "/v1/zones/other.test", `{"contact":"a@p-dns.test"}`)
+	h.MustDo(http.StatusOK, "PUT", "/v1/servers/ns3", `{"addresses":["198.51.100.55"]}`)
 	for _, c := range []struct{ method, path, body, reads string }{
 		{"PUT", "/v1/zones/p-dns.test/records/new/A", `{"values":["192.0.2.1"]}`, "/v1/zones/p-dns.test/records"},
 		{"PUT", "/v1/zones/p-dns.test/records/mx1/TXT?only=true", `{"values":["text"]}`, "/v1/zones/p-dns.test/records"},
@@ -100,25 +100,25 @@ func TestRemovalsAndRecordsCanBeUndone(t *testing.T) {
 // whoever calls it. The table of scopes lists every route, so new routes are covered.
 func TestOnlyAdminRoutesRecordUndo(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
-	h.Must(http.StatusOK, "PUT", "/v1/domains/"+d.ID+"/records/held/A", `{"values":["192.0.2.9"]}`)
-	rotation := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"}}`))
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	h.MustDo(http.StatusOK, "PUT", "/v1/domains/"+d.ID+"/records/held/A", `{"values":["192.0.2.9"]}`)
+	rotation := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"}}`))
 	bodies := map[string]string{
 		"PATCH /v1/tenants/{tenant}":         `{"name":"Renamed"}`,
 		"PATCH /v1/rotations/{id}":           `{"state":"paused"}`,
 		"PATCH /v1/domains/{domain}/records": `{"items":[{"name":"new","type":"A","ttl":300,"values":["192.0.2.1"]}]}`,
 	}
-	before, changed := h.Data, 0
-	last, _ := h.Machine().Audit().Head()
+	before, changed := h.CurrentState, 0
+	last, _ := h.State().AuditLog().Head()
 	for pattern, c := range everyCall() {
 		if c.scopes == "" || strings.HasPrefix(pattern, "GET ") {
 			continue
 		}
 		method, path, body := c.of(pattern, d, rotation.ID)
 		for _, caller := range []string{"admin", "app", "tenant:acme"} {
-			h.Data = before
+			h.CurrentState = before
 			h.call(caller, method, path, cmp.Or(bodies[pattern], body))
-			for e := range h.Machine().Audit().After(last) {
+			for e := range h.State().AuditLog().EventsAfter(last) {
 				changed++
 				if event := api.Event(*e); event.Undo() != nil {
 					t.Errorf("%s as %s recorded the undo %+v, want none", pattern, caller, event.Undo())
@@ -136,10 +136,10 @@ func TestOnlyAdminRoutesRecordUndo(t *testing.T) {
 func TestUndoCannotPublishInAnotherTenantsDomain(t *testing.T) {
 	const records = "/v1/domains/send.bank.example/records"
 	h := newHouse(t)
-	victim := h.Live("acme", "send.bank.example")
-	h.ChecksDNS(true)
-	last, _ := h.Machine().Audit().Head()
-	attack := func(method, path, body string) servertest.Answer {
+	victim := h.AddDelegatedDomain("acme", "send.bank.example")
+	h.SetVerification(true)
+	last, _ := h.State().AuditLog().Head()
+	attack := func(method, path, body string) servertest.Response {
 		t.Helper()
 		a := h.As("tenant:globex", method, path, body)
 		if a.Code >= 300 {
@@ -147,18 +147,18 @@ func TestUndoCannotPublishInAnotherTenantsDomain(t *testing.T) {
 		}
 		return a
 	}
-	claim := servertest.Read[api.Domain](h, attack("POST", "/v1/domains", `{"from":"bank.example","mode":"delegated"}`))
+	claim := servertest.Decode[api.Domain](h, attack("POST", "/v1/domains", `{"from":"bank.example","mode":"delegated"}`))
 	attack("PUT", records+"/x/TXT", `{"values":["v=spf1 ip4:203.0.113.66 -all"]}`)
 	attack("DELETE", records+"/x/TXT", "")
 	attack("PATCH", "/v1/domains/"+claim.ID, `{"mode":"cname"}`)
 
-	for e := range h.Machine().Audit().After(last) {
+	for e := range h.State().AuditLog().EventsAfter(last) {
 		if event := api.Event(*e); event.Undo() != nil {
 			u := event.Undo()
-			h.Ask(u.Method, u.Path, string(u.Body))
+			h.Do(u.Method, u.Path, string(u.Body))
 		}
 	}
-	if got := h.Must(http.StatusOK, "GET", "/v1/domains/"+victim.ID+"/records?served=true", "").Body.String(); strings.Contains(got, "203.0.113.66") {
+	if got := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+victim.ID+"/records?served=true", "").Body.String(); strings.Contains(got, "203.0.113.66") {
 		t.Errorf("after staff undid every change of the attacker, the victim's zone has %s", got)
 	}
 }
@@ -172,7 +172,7 @@ func TestAnUndoThatIsTooLongGetsAWarning(t *testing.T) {
 		none = append(none, fmt.Sprintf(`{"name":"t%d","type":"TXT","ttl":300,"values":[]}`, i))
 	}
 	change := func(items []string) (warning string) {
-		return h.Must(http.StatusOK, "PATCH", path, `{"items":[`+strings.Join(items, ",")+`]}`).Header().Get(api.WarningHeader)
+		return h.MustDo(http.StatusOK, "PATCH", path, `{"items":[`+strings.Join(items, ",")+`]}`).Header().Get(api.WarningHeader)
 	}
 	if warning := change(all); warning != "" || h.lastUndo() == nil {
 		t.Errorf("records were added: warning %q, undo %v", warning, h.lastUndo())

@@ -22,82 +22,82 @@ func TestAllViewsSayTheSameOfADomainsMail(t *testing.T) {
 	}
 	const domain = "customer.example"
 	atSES := func(h *house) {
-		h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses","own_from":true}`)
+		h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses","own_from":true}`)
 	}
 	for name, c := range map[string]struct {
 		play                 func(h *house)
 		state, code, message string
 	}{
 		"mail servers get the key":                       {func(h *house) {}, api.MailReady, "", "Mail servers"},
-		"nobody gets keys":                               {func(h *house) { h.MailServers = nil }, api.MailFailed, "no_mail_server", "in the last week"},
-		"a mail server of others":                        {func(h *house) { h.MailServers[0].Signer = keyusage.Signer{Tenant: "globex", Name: "mx"} }, api.MailFailed, "no_mail_server", ""},
-		"a mail server that stopped to ask":              {func(h *house) { h.MailServers[0].CurrentAt = h.At; h.Later(time.Hour) }, api.MailUnknown, "mail_servers_silent", "since"},
-		"a mail server that asks for each":               {func(h *house) { h.Later(time.Hour) }, api.MailReady, "", ""},
+		"nobody gets keys":                               {func(h *house) { h.SignerStatuses = nil }, api.MailFailed, "no_mail_server", "in the last week"},
+		"a mail server of others":                        {func(h *house) { h.SignerStatuses[0].Signer = keyusage.Signer{Tenant: "globex", Name: "mx"} }, api.MailFailed, "no_mail_server", ""},
+		"a mail server that stopped to ask":              {func(h *house) { h.SignerStatuses[0].SyncedAt = h.ClusterTime; h.AdvanceTime(time.Hour) }, api.MailUnknown, "mail_servers_silent", "since"},
+		"a mail server that asks for each":               {func(h *house) { h.AdvanceTime(time.Hour) }, api.MailReady, "", ""},
 		"a vendor without a connector":                   {atSES, api.MailFailed, "no_connector", "no connector has reported"},
-		"a connector that has not come to it":            {func(h *house) { atSES(h); h.ConnectorReports("ses-eu", "") }, api.MailWaiting, "vendor_waiting", "does not know"},
-		"a connector that never came to it, off":         {func(h *house) { atSES(h); h.ConnectorReports("ses-eu", ""); h.Later(time.Hour) }, api.MailUnknown, "connector_silent", "silent since"},
-		"a new domain, and a connector that was stopped": {func(h *house) { atSES(h); h.ConnectorReports("ses-eu", api.ConnectorStopped) }, api.MailFailed, "vendor_account", "stopped its connector"},
+		"a connector that has not come to it":            {func(h *house) { atSES(h); h.ReportVendorAccount("ses-eu", "") }, api.MailWaiting, "vendor_waiting", "does not know"},
+		"a connector that never came to it, off":         {func(h *house) { atSES(h); h.ReportVendorAccount("ses-eu", ""); h.AdvanceTime(time.Hour) }, api.MailUnknown, "connector_silent", "silent since"},
+		"a new domain, and a connector that was stopped": {func(h *house) { atSES(h); h.ReportVendorAccount("ses-eu", api.ConnectorStopped) }, api.MailFailed, "vendor_account", "stopped its connector"},
 		"a domain that is ready, and a connector that was stopped": {func(h *house) {
-			h.AtVendor(domain, "ses-eu", state.VendorReady, "")
-			h.ConnectorReports("ses-eu", api.ConnectorStopped)
+			h.ReportVendorState(domain, "ses-eu", state.VendorReady, "")
+			h.ReportVendorAccount("ses-eu", api.ConnectorStopped)
 		}, api.MailReady, "", "ses-eu signs"},
-		"a vendor that waits":     {func(h *house) { h.AtVendor(domain, "ses-eu", state.VendorWaiting, "PENDING") }, api.MailWaiting, "vendor_waiting", "PENDING"},
-		"a vendor that is ready":  {func(h *house) { h.AtVendor(domain, "ses-eu", state.VendorReady, "") }, api.MailReady, "", "ses-eu signs"},
-		"a vendor that was ready": {func(h *house) { h.AtVendor(domain, "ses-eu", state.VendorReady, ""); h.Later(time.Hour) }, api.MailUnknown, "connector_silent", "signed for"},
-		"a vendor that fails":     {func(h *house) { h.AtVendor(domain, "ses-eu", state.VendorFailed, "a quota") }, api.MailFailed, "vendor_failed", "a quota"},
+		"a vendor that waits":     {func(h *house) { h.ReportVendorState(domain, "ses-eu", state.VendorWaiting, "PENDING") }, api.MailWaiting, "vendor_waiting", "PENDING"},
+		"a vendor that is ready":  {func(h *house) { h.ReportVendorState(domain, "ses-eu", state.VendorReady, "") }, api.MailReady, "", "ses-eu signs"},
+		"a vendor that was ready": {func(h *house) { h.ReportVendorState(domain, "ses-eu", state.VendorReady, ""); h.AdvanceTime(time.Hour) }, api.MailUnknown, "connector_silent", "signed for"},
+		"a vendor that fails":     {func(h *house) { h.ReportVendorState(domain, "ses-eu", state.VendorFailed, "a quota") }, api.MailFailed, "vendor_failed", "a quota"},
 		"one of two vendors": {func(h *house) {
-			h.AtVendor(domain, "ses-eu", state.VendorFailed, "")
-			h.AtVendor(domain, "ses-us", state.VendorReady, "")
+			h.ReportVendorState(domain, "ses-eu", state.VendorFailed, "")
+			h.ReportVendorState(domain, "ses-us", state.VendorReady, "")
 		}, api.MailReady, "", "ses-us"},
 		"a new domain, and an expired access key": {func(h *house) {
-			h.AtVendor(domain, "ses-eu", state.VendorWaiting, "")
-			h.ConnectorReports("ses-eu", api.AccountKeyRefused)
+			h.ReportVendorState(domain, "ses-eu", state.VendorWaiting, "")
+			h.ReportVendorAccount("ses-eu", api.AccountKeyRejected)
 		}, api.MailFailed, "vendor_account", "refuses the access key"},
 		"a domain that is ready, and an expired access key": {func(h *house) {
-			h.AtVendor(domain, "ses-eu", state.VendorReady, "")
-			h.ConnectorReports("ses-eu", api.AccountKeyRefused)
+			h.ReportVendorState(domain, "ses-eu", state.VendorReady, "")
+			h.ReportVendorAccount("ses-eu", api.AccountKeyRejected)
 		}, api.MailReady, "", ""},
 		"a domain that is ready, and a suspended account": {func(h *house) {
-			h.AtVendor(domain, "ses-eu", state.VendorReady, "")
-			h.ConnectorReports("ses-eu", api.AccountSuspended)
+			h.ReportVendorState(domain, "ses-eu", state.VendorReady, "")
+			h.ReportVendorAccount("ses-eu", api.AccountSuspended)
 		}, api.MailFailed, "vendor_account", "suspended the account"},
 		"a problem of a newer connector": {func(h *house) {
-			h.AtVendor(domain, "ses-eu", state.VendorWaiting, "")
-			h.ConnectorReports("ses-eu", "strike")
+			h.ReportVendorState(domain, "ses-eu", state.VendorWaiting, "")
+			h.ReportVendorAccount("ses-eu", "strike")
 		}, api.MailFailed, "vendor_account", "strike"},
 		"a vendor in reserve": {func(h *house) {
-			h.AtVendor(domain, "ses-eu", state.VendorFailed, "")
-			h.Uses = map[uint32]keyusage.KeyUse{1: {Signers: []keyusage.SignerSeen{{Signer: keyusage.Signer{Token: "mta", Name: "mx-1"}, At: h.At}}}}
+			h.ReportVendorState(domain, "ses-eu", state.VendorFailed, "")
+			h.KeyReports = map[uint32]keyusage.KeyReport{1: {Signers: []keyusage.SignerFetch{{Signer: keyusage.Signer{Token: "mta", Name: "mx-1"}, FetchedAt: h.ClusterTime}}}}
 		}, api.MailReady, "", "needs no mail vendor"},
 		"a mail server that has the keys of a vendor's pool too": {func(h *house) {
 			atSES(h)
-			h.Uses = map[uint32]keyusage.KeyUse{1: {Signers: []keyusage.SignerSeen{{Signer: keyusage.Signer{Token: "mta", Name: "mx-1"}, At: h.At}}}}
+			h.KeyReports = map[uint32]keyusage.KeyReport{1: {Signers: []keyusage.SignerFetch{{Signer: keyusage.Signer{Token: "mta", Name: "mx-1"}, FetchedAt: h.ClusterTime}}}}
 		}, api.MailFailed, "no_connector", "no connector has reported"},
 		"records that vanished a minute ago": {func(h *house) {
-			h.DNS.Aliases = nil
-			h.Must(http.StatusOK, "POST", "/v1/domains/"+domain+"/verify", "")
+			h.DNS.CNAMEs = nil
+			h.MustDo(http.StatusOK, "POST", "/v1/domains/"+domain+"/verify", "")
 		}, api.MailFailed, "record_missing", "_domainkey"},
 		"the record of the key that signs": {func(h *house) {
-			h.Points(h.DomainOf("admin", domain), "k1._domainkey")
-			h.Must(http.StatusOK, "POST", "/v1/domains/"+domain+"/verify", "")
+			h.SetCustomerRecords(h.GetDomainAs("admin", domain), "k1._domainkey")
+			h.MustDo(http.StatusOK, "POST", "/v1/domains/"+domain+"/verify", "")
 		}, api.MailFailed, "record_missing", "k1._domainkey"},
 		"a record for later": {func(h *house) {
-			h.Points(h.DomainOf("admin", domain), "k2._domainkey")
-			h.Must(http.StatusOK, "POST", "/v1/domains/"+domain+"/verify", "")
+			h.SetCustomerRecords(h.GetDomainAs("admin", domain), "k2._domainkey")
+			h.MustDo(http.StatusOK, "POST", "/v1/domains/"+domain+"/verify", "")
 		}, api.MailReady, "", ""},
 		"name servers that do not answer": {func(h *house) {
 			h.DNS.Err = errors.New("no answer")
-			h.LastCheck = leader.DNSCheckState{At: h.At, Next: h.At + 60, SilentSince: h.At}
+			h.LastCheck = leader.DNSCheckStatus{CheckedAt: h.ClusterTime, NextCheckAt: h.ClusterTime + 60, UnreachableSince: h.ClusterTime}
 		}, api.MailUnknown, "dns_silent", "do not answer"},
-		"a suspended tenant": {func(h *house) { h.Must(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`) }, api.MailFailed, "tenant_suspended", ""},
+		"a suspended tenant": {func(h *house) { h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`) }, api.MailFailed, "tenant_suspended", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := newHouse(t)
-			d := h.SigningCustomer(domain, "cname")
-			secret := h.Link(d.Domain)
+			d := h.AddSigningDomain(domain, "cname")
+			secret := h.AddSetupLink(d.Domain)
 			c.play(h)
 
-			got := h.DomainOf("admin", domain)
+			got := h.GetDomainAs("admin", domain)
 			if m := got.Mail; m == nil || m.State != c.state || (m.Problem == nil) != (c.code == "") || m.Problem != nil && m.Problem.Code != c.code {
 				t.Fatalf("the API says %+v, %+v", m, m.Problem)
 			} else if said := m.Message; m.Problem == nil && !strings.Contains(said, c.message) || m.Problem != nil && !strings.Contains(m.Problem.Message, c.message) {
@@ -106,7 +106,7 @@ func TestAllViewsSayTheSameOfADomainsMail(t *testing.T) {
 			if c.code == "vendor_account" && slices.ContainsFunc(got.Vendors, func(v api.DomainVendor) bool { return v.State == api.VendorReady }) {
 				t.Errorf("a vendor that takes no mail is ready: %+v", got.Vendors)
 			}
-			if m := servertest.Read[api.DomainList](h, h.Must(http.StatusOK, "GET", "/v1/domains?dns_checks=true", "")).Items[0].Mail; m == nil || m.State != c.state || m.Problem != nil && m.Problem.Code != c.code {
+			if m := servertest.Decode[api.DomainList](h, h.MustDo(http.StatusOK, "GET", "/v1/domains?dns_checks=true", "")).Items[0].Mail; m == nil || m.State != c.state || m.Problem != nil && m.Problem.Code != c.code {
 				t.Errorf("the list says %+v", m)
 			}
 			if e := h.Explain("x@" + domain); e.State != c.state || (e.Problem == nil) != (c.code == "") || e.Problem != nil && e.Problem.Code != c.code {
@@ -123,8 +123,8 @@ func TestAllViewsSayTheSameOfADomainsMail(t *testing.T) {
 			if c.code == "tenant_suspended" {
 				return // the page says so
 			}
-			seen := h.Visit(secret)
-			if page := servertest.Read[api.Setup](h, seen); page.Sends != (c.state == api.MailReady) || strings.Contains(seen.Body.String(), "ses-eu") {
+			seen := h.RequestSetup(secret)
+			if page := servertest.Decode[api.Setup](h, seen); page.CanSend != (c.state == api.MailReady) || strings.Contains(seen.Body.String(), "ses-eu") {
 				t.Errorf("the customer's page has %s", seen.Body)
 			}
 		})
@@ -137,17 +137,17 @@ func TestMissingRecordsAreToldWhateverTheirNames(t *testing.T) {
 	for _, names := range []string{"k{n}", "mailer{n}", "{n}-acme"} {
 		for _, checks := range []int{1, 2} {
 			h := newHouse(t)
-			h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"names":{"dkim":"`+names+`"}}`)
-			h.SigningCustomer(domain, "cname")
-			if m := h.DomainOf("admin", domain).Mail; !m.Ready() {
+			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"names":{"dkim":"`+names+`"}}`)
+			h.AddSigningDomain(domain, "cname")
+			if m := h.GetDomainAs("admin", domain).Mail; !m.Ready() {
 				t.Fatalf("%s: the API says %+v, %+v", names, m, m.Problem)
 			}
-			h.DNS.Aliases = nil
+			h.DNS.CNAMEs = nil
 			for range checks {
-				h.Later(time.Hour)
-				h.Must(http.StatusOK, "POST", "/v1/domains/"+domain+"/verify", "")
+				h.AdvanceTime(time.Hour)
+				h.MustDo(http.StatusOK, "POST", "/v1/domains/"+domain+"/verify", "")
 			}
-			if m := h.DomainOf("admin", domain).Mail; m.State != api.MailFailed || m.Problem.Code != "record_missing" {
+			if m := h.GetDomainAs("admin", domain).Mail; m.State != api.MailFailed || m.Problem.Code != "record_missing" {
 				t.Errorf("%s, after %d checks: the API says %+v, %+v", names, checks, m, m.Problem)
 			}
 		}
@@ -157,24 +157,24 @@ func TestMissingRecordsAreToldWhateverTheirNames(t *testing.T) {
 // Staff see a problem of the whole account once, and not at each of its domains.
 func TestTheOverviewShowsMailVendors(t *testing.T) {
 	h := newHouse(t)
-	h.SigningCustomer("customer.example", "cname")
-	h.AtVendor("customer.example", "ses-eu", state.VendorReady, "")
+	h.AddSigningDomain("customer.example", "cname")
+	h.ReportVendorState("customer.example", "ses-eu", state.VendorReady, "")
 	desk := newDesk(h)
 	desk.signIn(h.Tokens["admin"])
 	for _, c := range []struct {
 		problem, title, message string
 	}{
 		{"", "Nothing needs attention", "Works"},
-		{api.AccountKeyRefused, "1 thing needs attention", "refuses the access key"},
+		{api.AccountKeyRejected, "1 thing needs attention", "refuses the access key"},
 		{api.ConnectorStopped, "1 thing needs attention", "stopped its connector"},
 		{"strike", "1 thing needs attention", "strike"},
 	} {
-		h.ConnectorReports("ses-eu", c.problem)
+		h.ReportVendorAccount("ses-eu", c.problem)
 		if p := desk.open("GET", "/", nil); !strings.Contains(p.text, c.title) || !strings.Contains(p.text, "ses-eu 1 0 0") || !strings.Contains(p.text, c.message) {
 			t.Errorf("%q: %s", c.problem, p.text)
 		}
 	}
-	h.Later(time.Hour)
+	h.AdvanceTime(time.Hour)
 	if p := desk.open("GET", "/", nil); !strings.Contains(p.text, "has been silent since") {
 		t.Error(p.text)
 	}
@@ -183,12 +183,12 @@ func TestTheOverviewShowsMailVendors(t *testing.T) {
 // What a vendor says of the platform's account is no business of its tenants.
 func TestTenantsDoNotReadWhatAVendorSaysOfTheAccount(t *testing.T) {
 	h := newHouse(t)
-	h.SigningCustomer("customer.example", "cname")
-	h.AtVendor("customer.example", "ses-eu", state.VendorWaiting, "")
-	h.Apply(state.NoteVendor{Name: "ses-eu", Account: &state.VendorAccount{Kind: "ses", Problem: api.AccountNoRight, Message: "User: arn:aws:iam::123456789012:user/authd is not authorized"}})
+	h.AddSigningDomain("customer.example", "cname")
+	h.ReportVendorState("customer.example", "ses-eu", state.VendorWaiting, "")
+	h.MustApply(state.RecordVendorStatus{Name: "ses-eu", Account: &state.VendorAccount{Kind: "ses", Problem: api.AccountMissingPermission, Message: "User: arn:aws:iam::123456789012:user/authd is not authorized"}})
 	for scope, reads := range map[string]bool{"admin": true, "tenant:acme": false} {
 		a := h.As(scope, "GET", "/v1/domains/customer.example", "")
-		if m := servertest.Read[api.Domain](h, a).Mail; m.Problem == nil || m.Problem.Code != "vendor_account" || strings.Contains(a.Body.String(), "123456789012") != reads {
+		if m := servertest.Decode[api.Domain](h, a).Mail; m.Problem == nil || m.Problem.Code != "vendor_account" || strings.Contains(a.Body.String(), "123456789012") != reads {
 			t.Errorf("%s reads %s", scope, a.Body)
 		}
 	}

@@ -31,33 +31,33 @@ import (
 // follows from the replicated data. wrong_kinds.go says for each code how urgent it is, and what to do.
 type wrongs struct {
 	replica interface {
-		Machine() state.Machine
+		State() state.State
 		Leader() string
-		Wrong() []cluster.Wrong
+		Issues() []cluster.Issue
 	}
 	health  *health
 	nodes   nodes.Members
-	signers func(context.Context) (list []keyusage.SignerState, silent []string)
+	signers func(context.Context) (list []keyusage.SignerStatus, silent []string)
 	node    string // this one
 	now     func() time.Time
 
 	mu     sync.Mutex // guards what follows
 	listed time.Time
-	last   []api.Wrong
+	last   []api.Issue
 }
 
 func (h *wrongs) Register(to *request.Routes) {
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "list-wrong", Method: http.MethodGet, Path: "/v1/wrong", Tags: []string{"Operating"},
 		Summary: "List what is wrong with the platform, the most urgent first",
-	}, request.Reader, func(ctx context.Context, _ *struct{}) (*struct{ Body api.WrongList }, error) {
-		return &struct{ Body api.WrongList }{api.WrongList{Items: h.list(ctx)}}, nil
+	}, request.AccessRead, func(ctx context.Context, _ *struct{}) (*struct{ Body api.IssueList }, error) {
+		return &struct{ Body api.IssueList }{api.IssueList{Items: h.list(ctx)}}, nil
 	})
 }
 
 // entry is something that follows from the replicated data. since is 0 if it is not known.
-func entry(code, of string, since int64, format string, args ...any) api.Wrong {
-	return known(cluster.Wrong{Code: code, Of: of, Since: since, Message: fmt.Sprintf(format, args...)}, "")
+func entry(code, of string, since int64, format string, args ...any) api.Issue {
+	return known(cluster.Issue{Code: code, Subject: of, Since: since, Message: fmt.Sprintf(format, args...)}, "")
 }
 
 const (
@@ -70,11 +70,11 @@ const (
 // named counts things, and names the first ones: "12 domains (a.example, b.example, c.example, …)".
 func named(n int, what string, names []string) string {
 	if names = slices.Clone(names[:min(len(names), maxNames)]); len(names) == 0 {
-		return i18n.Count(n, what)
+		return i18n.FormatCount(n, what)
 	} else if n > len(names) {
 		names = append(names, "…")
 	}
-	return i18n.Count(n, what) + " (" + strings.Join(names, ", ") + ")"
+	return i18n.FormatCount(n, what) + " (" + strings.Join(names, ", ") + ")"
 }
 
 // namedDomains is named for the n domains of a list that pass a test.
@@ -94,8 +94,8 @@ func namedDomains(n int, all iter.Seq[*state.Domain], is func(*state.Domain) boo
 
 // behind says why this node may not know the newest domains. Empty: it knows them.
 func (h *wrongs) behind() string {
-	for _, w := range h.replica.Wrong() {
-		if wrongKinds[w.Code].blocks&blocksAPI != 0 && w.Of == "" || w.Code == "leader" {
+	for _, w := range h.replica.Issues() {
+		if wrongKinds[w.Code].blocks&blocksAPI != 0 && w.Subject == "" || w.Code == "leader" {
 			return w.Code + ": " + w.Message
 		}
 	}
@@ -103,34 +103,34 @@ func (h *wrongs) behind() string {
 }
 
 // here is what is wrong with this node.
-func (h *wrongs) here() (list []api.Wrong) {
-	for _, w := range append(h.health.wrong(), h.replica.Wrong()...) {
+func (h *wrongs) here() (list []api.Issue) {
+	for _, w := range append(h.health.wrong(), h.replica.Issues()...) {
 		list = append(list, known(w, h.node))
 	}
 	return list
 }
 
 // list asks all nodes, which takes a second at most.
-func (h *wrongs) list(ctx context.Context) []api.Wrong {
-	m, all := h.replica.Machine(), h.nodes.Status(ctx)
-	list := slices.Concat(ofNodes(m, all, h.replica.Leader()), signing.WrongAccounts(m, h.now().Unix()), ofTenants(m), ofTokens(m, h.now()), ofCompromisedKeys(m, h.now()), ofWork(m, h.now().Unix()), lacking(m, all, h.now()), h.ofMailServers(ctx, m))
+func (h *wrongs) list(ctx context.Context) []api.Issue {
+	m, all := h.replica.State(), h.nodes.Status(ctx)
+	list := slices.Concat(ofNodes(m, all, h.replica.Leader()), signing.VendorAccountIssues(m, h.now().Unix()), ofTenants(m), ofTokens(m, h.now()), ofCompromisedKeys(m, h.now()), ofWork(m, h.now().Unix()), lacking(m, all, h.now()), h.ofMailServers(ctx, m))
 	seen := map[[2]string]bool{}
-	list = slices.DeleteFunc(list, func(w api.Wrong) bool {
-		key := [2]string{w.Code, w.Of}
+	list = slices.DeleteFunc(list, func(w api.Issue) bool {
+		key := [2]string{w.Code, w.Subject}
 		again := seen[key]
 		seen[key] = true
 		return again
 	})
-	urgencies := []string{api.Now, api.Soon, api.Later}
-	slices.SortStableFunc(list, func(a, b api.Wrong) int {
+	urgencies := []string{api.UrgencyNow, api.UrgencySoon, api.UrgencyLater}
+	slices.SortStableFunc(list, func(a, b api.Issue) int {
 		return slices.Index(urgencies, a.Urgency) - slices.Index(urgencies, b.Urgency)
 	})
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for i := range list { // if nobody knows when it began, it dates from when this node first listed it
 		if w := &list[i]; w.Since == nil {
-			w.Since = request.MomentOrNil(h.now().Unix())
-			if at := slices.IndexFunc(h.last, func(o api.Wrong) bool { return o.Code == w.Code && o.Of == w.Of }); at >= 0 {
+			w.Since = request.UnixTimeOrNil(h.now().Unix())
+			if at := slices.IndexFunc(h.last, func(o api.Issue) bool { return o.Code == w.Code && o.Subject == w.Subject }); at >= 0 {
 				w.Since = h.last[at].Since
 			}
 		}
@@ -143,7 +143,7 @@ func (h *wrongs) list(ctx context.Context) []api.Wrong {
 const listedFor = 10 * time.Second
 
 // lately is the list of the last seconds.
-func (h *wrongs) lately(ctx context.Context) []api.Wrong {
+func (h *wrongs) lately(ctx context.Context) []api.Issue {
 	h.mu.Lock()
 	last, fresh := h.last, h.now().Sub(h.listed) < listedFor
 	h.mu.Unlock()
@@ -155,15 +155,15 @@ func (h *wrongs) lately(ctx context.Context) []api.Wrong {
 
 // measured is for the metrics: what is wrong with this node, and on the leader all. So each thing is there once, and nothing comes from a
 // node that lags behind.
-func (h *wrongs) measured() (list []api.Wrong) {
+func (h *wrongs) measured() (list []api.Issue) {
 	list = h.here()
 	if h.replica.Leader() != h.node {
-		return slices.DeleteFunc(list, func(w api.Wrong) bool { return w.Of != h.node })
+		return slices.DeleteFunc(list, func(w api.Issue) bool { return w.Subject != h.node })
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), request.NodesTime)
+	ctx, cancel := context.WithTimeout(context.Background(), request.PeerQueryTimeout)
 	defer cancel()
 	for _, w := range h.lately(ctx) {
-		if !slices.ContainsFunc(list, func(o api.Wrong) bool { return o.Code == w.Code && o.Of == w.Of }) {
+		if !slices.ContainsFunc(list, func(o api.Issue) bool { return o.Code == w.Code && o.Subject == w.Subject }) {
 			list = append(list, w)
 		}
 	}
@@ -171,51 +171,51 @@ func (h *wrongs) measured() (list []api.Wrong) {
 }
 
 // lost says why receivers find no customer's records; nil: they do, as far as anybody knows.
-func (h *wrongs) lost(ctx context.Context) (why *api.Cause) {
+func (h *wrongs) lost(ctx context.Context) (why *api.Diagnosis) {
 	list := h.lately(ctx)
-	for p := range h.replica.Machine().Zones().Platforms() {
-		if p.Own {
+	for p := range h.replica.State().PlatformConfig().AllZones() {
+		if p.Internal {
 			continue // other customers' records do not point into it
 		}
-		at := slices.IndexFunc(list, func(w api.Wrong) bool {
-			return w.Code == "zone_not_found" && w.Of == p.Apex.Host() && w.Urgency == api.Now
+		at := slices.IndexFunc(list, func(w api.Issue) bool {
+			return w.Code == "zone_not_found" && w.Subject == p.Apex.Host() && w.Urgency == api.UrgencyNow
 		})
 		if at < 0 {
 			return nil // customers' records point into two zones, and one is enough
 		}
-		why = new(list[at].Cause)
+		why = new(list[at].Diagnosis)
 	}
 	return why
 }
 
 // ofNodes is what nodes say, and which ones say nothing.
-func ofNodes(m state.Machine, all []cluster.Status, leader string) (list []api.Wrong) {
+func ofNodes(m state.State, all []cluster.MemberStatus, leader string) (list []api.Issue) {
 	for _, s := range all {
-		for _, w := range s.Wrong {
+		for _, w := range s.Issues {
 			if w.Code != "leader" || leader == "" {
 				list = append(list, known(w, s.ID))
 			}
 		}
 	}
 	for _, s := range all {
-		if _, off := m.Nodes().Off(s.ID); !off && !s.Healthy && !s.Joining && len(s.Wrong) == 0 {
-			list = append(list, known(cluster.Wrong{Code: "node_silent", Of: s.ID, Message: fmt.Sprintf("%s does not answer at %s", s.ID, s.Address)}, ""))
+		if _, off := m.Nodes().MarkedDown(s.ID); !off && !s.Healthy && !s.Joining && len(s.Issues) == 0 {
+			list = append(list, known(cluster.Issue{Code: "node_silent", Subject: s.ID, Message: fmt.Sprintf("%s does not answer at %s", s.ID, s.Address)}, ""))
 		}
 	}
 	for i := range list {
 		w := &list[i]
 		if w.Code == "node_silent" || w.Code == "node_off" {
-			w.Message += votesWithout(m, all, w.Of)
+			w.Message += votesWithout(m, all, w.Subject)
 		}
-		if w.Code == "node_silent" && m.Settings().VerificationOff { // authd dev runs it
-			w.Do = "Start it again, as the demonstration says: authd serve --config DIR/" + w.Of + ".toml"
+		if w.Code == "node_silent" && m.Settings().VerificationDisabled { // authd dev runs it
+			w.Remedy = "Start it again, as the demonstration says: authd serve --config DIR/" + w.Subject + ".toml"
 		}
 	}
 	return list
 }
 
 // votesWithout says what it costs that a node is away, if it votes.
-func votesWithout(m state.Machine, all []cluster.Status, away string) string {
+func votesWithout(m state.State, all []cluster.MemberStatus, away string) string {
 	voters, answer, votes, next := 0, 0, false, ""
 	for _, s := range all {
 		if s.Voter {
@@ -226,7 +226,7 @@ func votesWithout(m state.Machine, all []cluster.Status, away string) string {
 			votes = s.Voter
 		case s.Healthy && s.Voter:
 			answer++
-		case s.Healthy && !m.Nodes().NeverVotes(s.ID):
+		case s.Healthy && !m.Nodes().IsPermanentNonvoter(s.ID):
 			next = cmp.Or(next, s.ID)
 		}
 	}
@@ -248,23 +248,23 @@ const (
 )
 
 // ofTenants has an entry for each suspended tenant that has so many domains, and one for all others together.
-func ofTenants(m state.Machine) (list []api.Wrong) {
-	inUse := m.StateCount(state.Verified) + m.StateCount(state.Degraded)
+func ofTenants(m state.State) (list []api.Issue) {
+	inUse := m.StateCount(state.DomainVerified) + m.StateCount(state.DomainDegraded)
 	many := func(n int) bool { return n >= suspendedLeast && n*suspendedShare >= inUse }
 	var others []string
 	sum := 0
 	for t := range m.Accounts().Tenants("") {
-		if n := t.Domains - t.Unproven; t.Suspended && many(n) {
-			which := namedDomains(n, m.DomainsOf(t.ID, state.ID{}), func(d *state.Domain) bool { return d.State != state.Pending })
-			list = append(list, api.Wrong{Cause: *domains.Suspended(t.ID, which), Of: t.ID, Urgency: api.Now})
+		if n := t.DomainCount - t.UnprovenCount; t.Suspended && many(n) {
+			which := namedDomains(n, m.DomainsOfTenant(t.ID, state.ID{}), func(d *state.Domain) bool { return d.State != state.DomainPending })
+			list = append(list, api.Issue{Diagnosis: *domains.SuspendedDiagnosis(t.ID, which), Subject: t.ID, Urgency: api.UrgencyNow})
 		} else if t.Suspended && n > 0 {
 			others, sum = append(others, t.ID), sum+n
 		}
 	}
 	if many(sum) {
-		why := request.Cause("tenant_suspended", api.WhoOperator, "If one of them may send again: authd tenant set --no-suspended TENANT",
-			"%s are suspended, so nobody signs for %s.", named(len(others), "tenant", others), i18n.Count(sum, "domain"))
-		list = append(list, api.Wrong{Cause: *why, Urgency: api.Now})
+		why := request.Diagnosisf("tenant_suspended", api.ResponsibleOperator, "If one of them may send again: authd tenant set --no-suspended TENANT",
+			"%s are suspended, so nobody signs for %s.", named(len(others), "tenant", others), i18n.FormatCount(sum, "domain"))
+		list = append(list, api.Issue{Diagnosis: *why, Urgency: api.UrgencyNow})
 	}
 	return list
 }
@@ -274,8 +274,8 @@ const maxExposed = 1000
 
 // ofCompromisedKeys returns one entry for all compromised keys that still verify. Tenants can cause
 // it, so it never pages anybody. A stuck emergency of the platform does, as emergency_waits.
-func ofCompromisedKeys(m state.Machine, now time.Time) []api.Wrong {
-	s := m.SummarizeExposures(request.TimeOf(m, now), maxExposed)
+func ofCompromisedKeys(m state.State, now time.Time) []api.Issue {
+	s := m.SummarizeExposures(request.ClusterTime(m, now), maxExposed)
 	if !s.Exposed() {
 		return nil
 	}
@@ -286,30 +286,30 @@ func ofCompromisedKeys(m state.Machine, now time.Time) []api.Wrong {
 			names = append(names, d.Name.Host())
 		}
 		subject := named(len(s.Domains), "domain", names)
-		if s.More {
+		if s.HasMore {
 			subject = "more than " + subject
 		}
 		subjects = append(subjects, subject)
 	}
-	if s.Marking {
+	if s.MarkingCompromised {
 		subjects = append(subjects, "the domains that an emergency rotation has not reached")
 	}
 	if s.Deleted {
 		subjects = append(subjects, "a deleted domain")
 	}
 	w := entry("compromised_keys", "", 0, "receivers may still accept compromised keys of %s. %s",
-		strings.Join(subjects, " and of "), domains.ExposureEnd(s.Until, s.Pasted))
-	w.Until = request.MomentOrNil(s.Until)
-	return []api.Wrong{w}
+		strings.Join(subjects, " and of "), domains.DescribeExposureEnd(s.Until, s.HasTXTKeys))
+	w.Until = request.UnixTimeOrNil(s.Until)
+	return []api.Issue{w}
 }
 
 // emergencyPatience is after how long stolen keys that still sign wake somebody.
 const emergencyPatience = 3 * 60 * 60 // seconds
 
 // ofWork is what does not go on, or did harm. Tenants' own rotations and webhooks are their business.
-func ofWork(m state.Machine, now int64) (list []api.Wrong) {
+func ofWork(m state.State, now int64) (list []api.Issue) {
 	for r := range m.Rotations().All() {
-		if r.By == "" {
+		if r.StartedByTenant == "" {
 			list = append(list, ofRotation(m, r, now)...)
 		}
 	}
@@ -319,24 +319,24 @@ func ofWork(m state.Machine, now int64) (list []api.Wrong) {
 		}
 	}
 	const most = 1000
-	if n := m.CountMailFails(true, most); n > 0 {
-		which := namedDomains(n, m.WhoseMailFails(state.ID{}), func(d *state.Domain) bool { _, isNew, ok := m.MailFails(d); return ok && isNew })
+	if n := m.CountFailingMail(true, most); n > 0 {
+		which := namedDomains(n, m.DomainsWithFailingMail(state.ID{}), func(d *state.Domain) bool { _, isNew, ok := m.FailingKey(d); return ok && isNew })
 		list = append(list, entry("new_key_fails", "", 0, "receivers reject mail of %s since a new key signs", which))
 	}
 	return list
 }
 
 // ofRotation is what a rotation waits for.
-func ofRotation(m state.Machine, r *state.Rotation, now int64) (list []api.Wrong) {
-	id, all := r.ID.String(), m.FirstInRotation(r, maxWalked)
+func ofRotation(m state.State, r *state.BulkRotation, now int64) (list []api.Issue) {
+	id, all := r.ID.String(), m.SampleRotationDomains(r, maxWalked)
 	waits := func(d *state.Domain) bool { return r.Outcome(d) == state.OutcomeWaiting }
 	if r.Emergency && !r.Drill && r.Waiting > 0 && now-r.StartedAt >= emergencyPatience {
 		list = append(list, entry("emergency_waits", id, r.StartedAt, "stolen keys still sign for %s", namedDomains(int(r.Waiting), all, waits)))
-	} else if r.State == state.RotationPaused && (r.PausedAt == 0 || r.Pause == 0) { // otherwise, it continues by itself
+	} else if r.State == state.RotationPaused && (r.PausedAt == 0 || r.PauseDuration == 0) { // otherwise, it continues by itself
 		list = append(list, entry("rotation_paused", id, r.PausedAt, "the rotation %s is paused, so it starts no further domains", id))
 	}
 	if r.NeedsRecord > 0 {
-		which := namedDomains(int(r.NeedsRecord), all, func(d *state.Domain) bool { return waits(d) && len(d.Awaited(d.Ring())) > 0 })
+		which := namedDomains(int(r.NeedsRecord), all, func(d *state.Domain) bool { return waits(d) && len(d.AwaitedRecords(d.Ring())) > 0 })
 		list = append(list, entry("keys_need_records", id, r.StartedAt, "new keys wait for records that customers have to add, at %s. The old keys sign until then", which))
 	}
 	return list
@@ -346,25 +346,25 @@ func ofRotation(m state.Machine, r *state.Rotation, now int64) (list []api.Wrong
 const backupAge = 30 * time.Hour
 
 // lacking is what to add before customers depend on the cluster.
-func lacking(m state.Machine, all []cluster.Status, now time.Time) (list []api.Wrong) {
+func lacking(m state.State, all []cluster.MemberStatus, now time.Time) (list []api.Issue) {
 	switch len(all) {
 	case 1:
 		list = append(list, entry("machines", "", 0, "this is one machine. While it is off, receivers cannot verify your customers' mail"))
 	case 2:
-		voter := all[max(0, slices.IndexFunc(all, func(s cluster.Status) bool { return s.Voter }))]
+		voter := all[max(0, slices.IndexFunc(all, func(s cluster.MemberStatus) bool { return s.Voter }))]
 		list = append(list, entry("machines", "", 0, "while %s is off, DNS works, but nothing can be changed", voter.ID))
 	}
-	switch last := slices.MaxFunc(all, func(a, b cluster.Status) int { return a.BackupAt.Compare(b.BackupAt) }); {
-	case last.BackupAt.IsZero(): // also if the node that saved them is lost
+	switch last := slices.MaxFunc(all, func(a, b cluster.MemberStatus) int { return a.LastBackupAt.Compare(b.LastBackupAt) }); {
+	case last.LastBackupAt.IsZero(): // also if the node that saved them is lost
 		w := entry("backup", "", 0, "no running node knows of a backup")
-		if m.Settings().VerificationOff || m.StateCount(state.Verified)+m.StateCount(state.Degraded) == 0 {
-			w.Urgency = api.Later // no customer depends on it
+		if m.Settings().VerificationDisabled || m.StateCount(state.DomainVerified)+m.StateCount(state.DomainDegraded) == 0 {
+			w.Urgency = api.UrgencyLater // no customer depends on it
 		}
 		list = append(list, w)
-	case now.Sub(last.BackupAt) >= backupAge:
-		list = append(list, entry("backup", "", last.BackupAt.Add(backupAge).Unix(), "the last backup is from %s", last.BackupAt.UTC().Format(time.DateOnly)))
-	case last.BackupKEK < m.KEKVersion():
-		list = append(list, entry("backup_key", "", 0, "the last backup needs version %d of the key-encryption key, and the next one needs version %d", last.BackupKEK, m.KEKVersion()))
+	case now.Sub(last.LastBackupAt) >= backupAge:
+		list = append(list, entry("backup", "", last.LastBackupAt.Add(backupAge).Unix(), "the last backup is from %s", last.LastBackupAt.UTC().Format(time.DateOnly)))
+	case last.BackupKEKVersion < m.KEKVersion():
+		list = append(list, entry("backup_key", "", 0, "the last backup needs version %d of the key-encryption key, and the next one needs version %d", last.BackupKEKVersion, m.KEKVersion()))
 	}
 	return list
 }
@@ -373,23 +373,23 @@ func lacking(m state.Machine, all []cluster.Status, now time.Time) (list []api.W
 const maxSilentServers = 5
 
 // ofMailServers names those of the platform that followed the changes of keys, and have stopped. If there is none at all, customers wait for one.
-func (h *wrongs) ofMailServers(ctx context.Context, m state.Machine) (list []api.Wrong) {
+func (h *wrongs) ofMailServers(ctx context.Context, m state.State) (list []api.Issue) {
 	signers, silent := h.signers(ctx)
 	for _, s := range signers {
-		if silent := h.now().Unix() - s.SeenAt; s.Signer.Tenant == "" && s.CurrentAt != 0 && silent > signing.ServerSilence && len(list) < maxSilentServers {
-			name := cmp.Or(s.Signer.Name, s.Signer.From())
-			w := entry("mail_server_silent", name, s.SeenAt, "the mail server %s has not asked for changes of keys since %s", name, request.Moment(s.SeenAt).Format(time.RFC3339))
-			w.Who = api.WhoMailAdmin
+		if silent := h.now().Unix() - s.LastSeenAt; s.Signer.Tenant == "" && s.SyncedAt != 0 && silent > signing.SignerTimeoutSeconds && len(list) < maxSilentServers {
+			name := cmp.Or(s.Signer.Name, s.Signer.AddressString())
+			w := entry("mail_server_silent", name, s.LastSeenAt, "the mail server %s has not asked for changes of keys since %s", name, request.UnixTime(s.LastSeenAt).Format(time.RFC3339))
+			w.Responsible = api.ResponsibleMailAdmin
 			list = append(list, w)
 		}
 	}
-	for p := range m.Zones().Pools() {
-		if p.Vendor == "" && p.Domains() > 0 && len(signers)+len(silent) == 0 {
-			urgency := api.Later
-			if m.StateCount(state.Verified) > 0 {
-				urgency = api.Soon
+	for p := range m.PlatformConfig().Pools() {
+		if p.Vendor == "" && p.DomainCount() > 0 && len(signers)+len(silent) == 0 {
+			urgency := api.UrgencyLater
+			if m.StateCount(state.DomainVerified) > 0 {
+				urgency = api.UrgencySoon
 			}
-			return append(list, api.Wrong{Cause: *request.Cause("no_mail_server", api.WhoMailAdmin, "docs/signing.md says how to connect one.", "No mail server has asked for keys in the last week."), Urgency: urgency})
+			return append(list, api.Issue{Diagnosis: *request.Diagnosisf("no_mail_server", api.ResponsibleMailAdmin, "docs/signing.md says how to connect one.", "No mail server has asked for keys in the last week."), Urgency: urgency})
 		}
 	}
 	return list
@@ -400,10 +400,10 @@ const tokenWarning = 14 * 24 * time.Hour
 
 // ofTokens names what will soon have no valid token any more, or has had none for some days: people who administer, and programs
 // of the platform such as mail servers. Each can have a later token already. Whoever made a token for less than two weeks knows that it ends.
-func ofTokens(m state.Machine, now time.Time) (list []api.Wrong) {
+func ofTokens(m state.State, now time.Time) (list []api.Issue) {
 	last := map[string]*accounts.AccessToken{}
 	for t := range m.Accounts().Tokens() {
-		if strings.HasPrefix(string(t.Scope), request.TenantScope) {
+		if strings.HasPrefix(string(t.Scope), request.TenantScopePrefix) {
 			continue // the tenant's own
 		}
 		use := string(t.Scope)
@@ -424,7 +424,7 @@ func ofTokens(m state.Machine, now time.Time) (list []api.Wrong) {
 			when = "expired on "
 		}
 		when += end.UTC().Format(time.DateOnly)
-		why := request.Cause("token", api.WhoOperator, "Make another: authd token create --scope admin (as root on a node: --addr unix:DATA_DIR/api.sock). Then revoke the old one.", "The last admin token %s.", when)
+		why := request.Diagnosisf("token", api.ResponsibleOperator, "Make another: authd token create --scope admin (as root on a node: --addr unix:DATA_DIR/api.sock). Then revoke the old one.", "The last admin token %s.", when)
 		if t.Scope != accounts.ScopeAdmin {
 			if t.ExpiresAt-t.CreatedAt <= int64(tokenWarning.Seconds()) || now.Sub(end) >= tokenWarning {
 				continue
@@ -433,10 +433,10 @@ func ofTokens(m state.Machine, now time.Time) (list []api.Wrong) {
 			if t.Note != "" {
 				about += " (" + t.Note + ")"
 			}
-			why = request.Cause("token", api.WhoOperator, "Give whoever uses it another: authd token create --scope "+string(t.Scope), "The token %s %s.", about, when)
+			why = request.Diagnosisf("token", api.ResponsibleOperator, "Give whoever uses it another: authd token create --scope "+string(t.Scope), "The token %s %s.", about, when)
 		}
-		list = append(list, api.Wrong{Cause: *why, Of: t.ID, Urgency: api.Soon})
+		list = append(list, api.Issue{Diagnosis: *why, Subject: t.ID, Urgency: api.UrgencySoon})
 	}
-	slices.SortFunc(list, func(a, b api.Wrong) int { return cmp.Compare(a.Of, b.Of) })
+	slices.SortFunc(list, func(a, b api.Issue) int { return cmp.Compare(a.Subject, b.Subject) })
 	return list
 }

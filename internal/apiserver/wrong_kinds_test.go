@@ -27,88 +27,88 @@ type trouble struct {
 
 // troublesOfTheData are those that no node says: the list finds them itself.
 func troublesOfTheData() []trouble {
-	member := func(n int, votes, healthy bool) cluster.Status {
+	member := func(n int, votes, healthy bool) cluster.MemberStatus {
 		id := fmt.Sprint("node-", n)
-		return cluster.Status{Member: cluster.Member{ID: id, Address: id + ":7301", Voter: votes}, Healthy: healthy, Serving: healthy}
+		return cluster.MemberStatus{Member: cluster.Member{ID: id, Address: id + ":7301", Voter: votes}, Healthy: healthy, Serving: healthy}
 	}
 	suspend := func(h *house, tenant string) {
-		h.Must(http.StatusOK, "PATCH", "/v1/tenants/"+tenant, `{"suspended":true}`)
+		h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/"+tenant, `{"suspended":true}`)
 	}
 	emergency := func(h *house) (id string) {
-		h.ChecksDNS(true)
-		h.Claim("acme", "one.example", "cname")
-		h.Claim("acme", "two.example", "cname")
-		pastedSeen := state.SeenRecord{Status: state.Found, Proves: true, Key: 1, Sum: 1}
+		h.SetVerification(true)
+		h.AddDomain("acme", "one.example", "cname")
+		h.AddDomain("acme", "two.example", "cname")
+		pastedSeen := state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true, TXTKeyID: 1, TXTKeyChecksum: 1}
 		second := pastedSeen
-		second.Key, second.Sum = 2, 2
-		h.Saw("one.example", pastedSeen)
-		h.Saw("two.example", pastedSeen, second)
-		h.Later(2 * time.Hour)
-		h.Confirm(h.Named("two.example").ID.String())
-		h.Later(2 * time.Hour)
-		r := h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"old":"revoke","reason":"stolen"}`)
+		second.TXTKeyID, second.TXTKeyChecksum = 2, 2
+		h.ObserveDKIMRecords("one.example", pastedSeen)
+		h.ObserveDKIMRecords("two.example", pastedSeen, second)
+		h.AdvanceTime(2 * time.Hour)
+		h.ConfirmStandbys(h.DomainByName("two.example").ID.String())
+		h.AdvanceTime(2 * time.Hour)
+		r := h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"old":"revoke","reason":"stolen"}`)
 		h.AdvanceRotations()
-		return servertest.Read[api.FleetRotation](h, r).ID
+		return servertest.Decode[api.BulkRotation](h, r).ID
 	}
 	saved := func(h *house, ago time.Duration) {
-		h.OwnBackups, h.Peers[0].BackupAt, h.Peers[0].BackupKEK = true, h.Now.Add(-ago), 1
+		h.NoDefaultBackup, h.Members[0].LastBackupAt, h.Members[0].BackupKEKVersion = true, h.Now.Add(-ago), 1
 	}
 	return []trouble{
-		{"machines", api.Later, `^This is one machine\.`, func(*house) {}},
-		{"machines", api.Later, `^While node-1 is off, DNS works`, func(h *house) { h.Peers = append(h.Peers, member(2, false, true)) }},
-		{"node_silent", api.Soon, `If one more voter fails, nothing can be changed\.`, func(h *house) {
-			h.Peers = append(h.Peers, member(2, true, true), member(3, true, false))
+		{"machines", api.UrgencyLater, `^This is one machine\.`, func(*house) {}},
+		{"machines", api.UrgencyLater, `^While node-1 is off, DNS works`, func(h *house) { h.Members = append(h.Members, member(2, false, true)) }},
+		{"node_silent", api.UrgencySoon, `If one more voter fails, nothing can be changed\.`, func(h *house) {
+			h.Members = append(h.Members, member(2, true, true), member(3, true, false))
 		}},
-		{"node_silent", api.Soon, `node-3 does not answer at node-3:7301\. If you remove it, node-4 votes\.$`, func(h *house) {
-			h.Peers = append(h.Peers, member(2, true, true), member(3, true, false), member(4, false, true))
+		{"node_silent", api.UrgencySoon, `node-3 does not answer at node-3:7301\. If you remove it, node-4 votes\.$`, func(h *house) {
+			h.Members = append(h.Members, member(2, true, true), member(3, true, false), member(4, false, true))
 		}},
-		{"backup", api.Later, `^No running node knows of a backup\.$`, func(h *house) { h.OwnBackups = true }},
-		{"backup", api.Soon, `^No running node knows of a backup\.$`, func(h *house) { h.OwnBackups = true; h.Live("acme", "send.a.example") }},
-		{"backup", api.Soon, `^The last backup is from 2027-01-14\.$`, func(h *house) { saved(h, 30*time.Hour) }},
-		{"backup_key", api.Soon, `needs version 1 of the key-encryption key, and the next one needs version 2\.$`, func(h *house) {
+		{"backup", api.UrgencyLater, `^No running node knows of a backup\.$`, func(h *house) { h.NoDefaultBackup = true }},
+		{"backup", api.UrgencySoon, `^No running node knows of a backup\.$`, func(h *house) { h.NoDefaultBackup = true; h.AddDelegatedDomain("acme", "send.a.example") }},
+		{"backup", api.UrgencySoon, `^The last backup is from 2027-01-14\.$`, func(h *house) { saved(h, 30*time.Hour) }},
+		{"backup_key", api.UrgencySoon, `needs version 1 of the key-encryption key, and the next one needs version 2\.$`, func(h *house) {
 			saved(h, 29*time.Hour)
-			h.Apply(state.SetKEK{Version: 2})
+			h.MustApply(state.SetKEK{Version: 2})
 		}},
-		{"tenant_suspended", api.Now, `^The tenant acme .* 10 domains \((send\.c\d\.example, ){3}…\)\.$`, func(h *house) {
+		{"tenant_suspended", api.UrgencyNow, `^The tenant acme .* 10 domains \((send\.c\d\.example, ){3}…\)\.$`, func(h *house) {
 			for i := range apiserver.SuspendedLeast {
-				h.Live("acme", fmt.Sprintf("send.c%d.example", i))
+				h.AddDelegatedDomain("acme", fmt.Sprintf("send.c%d.example", i))
 			}
 			suspend(h, "acme")
 		}},
-		{"tenant_suspended", api.Now, `^10 tenants \(t0, t1, t2, …\) are suspended, so nobody signs for 10 domains\.$`, func(h *house) {
+		{"tenant_suspended", api.UrgencyNow, `^10 tenants \(t0, t1, t2, …\) are suspended, so nobody signs for 10 domains\.$`, func(h *house) {
 			for i := range apiserver.SuspendedLeast {
 				tenant := fmt.Sprint("t", i)
-				h.Must(http.StatusCreated, "POST", "/v1/tenants", `{"id":"`+tenant+`"}`)
-				h.Live(tenant, "send."+tenant+".example")
+				h.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"`+tenant+`"}`)
+				h.AddDelegatedDomain(tenant, "send."+tenant+".example")
 				suspend(h, tenant)
 			}
 		}},
-		{"emergency_waits", api.Now, `^Stolen keys still sign for 1 domain \(one\.example\)\.$`, func(h *house) { emergency(h); h.Later(3 * time.Hour) }},
-		{"compromised_keys", api.Soon, `compromised keys of 2 domains .* until the customer deletes the TXT record`, func(h *house) { emergency(h) }},
-		{"keys_need_records", api.Later, `at 1 domain \(one\.example\)\.`, func(h *house) { emergency(h) }},
-		{"rotation_paused", api.Soon, `is paused`, func(h *house) {
-			h.Must(http.StatusOK, "PATCH", "/v1/rotations/"+emergency(h), `{"state":"paused"}`)
+		{"emergency_waits", api.UrgencyNow, `^Stolen keys still sign for 1 domain \(one\.example\)\.$`, func(h *house) { emergency(h); h.AdvanceTime(3 * time.Hour) }},
+		{"compromised_keys", api.UrgencySoon, `compromised keys of 2 domains .* until the customer deletes the TXT record`, func(h *house) { emergency(h) }},
+		{"keys_need_records", api.UrgencyLater, `at 1 domain \(one\.example\)\.`, func(h *house) { emergency(h) }},
+		{"rotation_paused", api.UrgencySoon, `is paused`, func(h *house) {
+			h.MustDo(http.StatusOK, "PATCH", "/v1/rotations/"+emergency(h), `{"state":"paused"}`)
 		}},
-		{"webhook", api.Soon, `has rejected events\. The webhook is failing\.$`, func(h *house) {
-			w := servertest.Read[api.MadeWebhook](h, h.Must(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"http://127.0.0.1:9/"}`)).Webhook
-			h.Apply(accounts.NoteDeliveries{Places: []accounts.WebhookPlace{{ID: w.ID, After: w.After, FailingSince: h.At}}})
+		{"webhook", api.UrgencySoon, `has rejected events\. The webhook is failing\.$`, func(h *house) {
+			w := servertest.Decode[api.CreatedWebhook](h, h.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"http://127.0.0.1:9/"}`)).Webhook
+			h.MustApply(accounts.RecordDeliveries{Cursors: []accounts.WebhookCursor{{ID: w.ID, After: w.After, FailingSince: h.ClusterTime}}})
 		}},
-		{"mail_server_silent", api.Soon, `^The mail server 192\.0\.2\.25 has not asked`, func(h *house) {
+		{"mail_server_silent", api.UrgencySoon, `^The mail server 192\.0\.2\.25 has not asked`, func(h *house) {
 			h.AddMailServers()
-			h.MailServers[0].CurrentAt = h.At
-			h.Later(11 * time.Minute)
+			h.SignerStatuses[0].SyncedAt = h.ClusterTime
+			h.AdvanceTime(11 * time.Minute)
 		}},
-		{"no_mail_server", api.Soon, `^No mail server has asked`, func(h *house) { h.Live("acme", "send.a.example") }},
-		{"token", api.Soon, `\(mx1\) expires on`, func(h *house) {
-			h.Grant(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "mx1", ExpiresAt: h.At + 15*24*3600})
-			h.Later(48 * time.Hour)
+		{"no_mail_server", api.UrgencySoon, `^No mail server has asked`, func(h *house) { h.AddDelegatedDomain("acme", "send.a.example") }},
+		{"token", api.UrgencySoon, `\(mx1\) expires on`, func(h *house) {
+			h.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Note: "mx1", ExpiresAt: h.ClusterTime + 15*24*3600})
+			h.AdvanceTime(48 * time.Hour)
 		}},
-		{"no_connector", api.Soon, `the mail vendor ses, and no connector`, func(h *house) {
-			h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses"}`)
-			h.Claim("acme", "a.example", "cname")
+		{"no_connector", api.UrgencySoon, `the mail vendor ses, and no connector`, func(h *house) {
+			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses"}`)
+			h.AddDomain("acme", "a.example", "cname")
 		}},
-		{"connector_silent", api.Soon, `ses-eu has been silent`, func(h *house) { h.ConnectorReports("ses-eu", ""); h.Later(time.Hour) }},
-		{"vendor_account", api.Soon, `refuses the access key`, func(h *house) { h.ConnectorReports("ses-eu", api.AccountKeyRefused) }},
+		{"connector_silent", api.UrgencySoon, `ses-eu has been silent`, func(h *house) { h.ReportVendorAccount("ses-eu", ""); h.AdvanceTime(time.Hour) }},
+		{"vendor_account", api.UrgencySoon, `refuses the access key`, func(h *house) { h.ReportVendorAccount("ses-eu", api.AccountKeyRejected) }},
 	}
 }
 
@@ -131,7 +131,7 @@ func TestEveryCodeIsExplainedAndTried(t *testing.T) {
 				t.Errorf("no test brings about %q", code)
 			}
 			troubles = append(troubles, trouble{code, "", `^It is broken\.`, func(h *house) {
-				h.Peers[0].Wrong = []cluster.Wrong{{Code: code, Message: "it is broken"}}
+				h.Members[0].Issues = []cluster.Issue{{Code: code, Message: "it is broken"}}
 			}})
 		}
 	}
@@ -149,9 +149,9 @@ func TestEveryCodeIsExplainedAndTried(t *testing.T) {
 				h = newHouse(t)
 			}
 			c.bring(h)
-			h.ChecksDNS(true)
+			h.SetVerification(true)
 			w := h.entry(c.code)
-			if !regexp.MustCompile(c.message).MatchString(w.Message) || c.urgency != "" && w.Urgency != c.urgency || w.Urgency == "" || w.Do == "" || w.Who == "" || w.Since == nil {
+			if !regexp.MustCompile(c.message).MatchString(w.Message) || c.urgency != "" && w.Urgency != c.urgency || w.Urgency == "" || w.Remedy == "" || w.Responsible == "" || w.Since == nil {
 				t.Errorf("%+v, want %s %s", w, c.urgency, c.message)
 			}
 			h.shownAlike(w)
@@ -160,10 +160,10 @@ func TestEveryCodeIsExplainedAndTried(t *testing.T) {
 }
 
 // entry is the first one in the list with a code.
-func (h *house) entry(code string) api.Wrong {
+func (h *house) entry(code string) api.Issue {
 	h.Helper()
-	list := servertest.Read[api.WrongList](h, h.Must(http.StatusOK, "GET", "/v1/wrong", "")).Items
-	at := slices.IndexFunc(list, func(w api.Wrong) bool { return w.Code == code })
+	list := servertest.Decode[api.IssueList](h, h.MustDo(http.StatusOK, "GET", "/v1/wrong", "")).Items
+	at := slices.IndexFunc(list, func(w api.Issue) bool { return w.Code == code })
 	if at < 0 {
 		h.Fatalf("the list has no %s: %+v", code, list)
 	}
@@ -171,15 +171,15 @@ func (h *house) entry(code string) api.Wrong {
 }
 
 // shownAlike wants an entry in the metric and in the console, which writes times for its reader.
-func (h *house) shownAlike(w api.Wrong) {
+func (h *house) shownAlike(w api.Issue) {
 	h.Helper()
-	if line := fmt.Sprintf("authd_wrong{code=%q,do=%q,of=%q,urgency=%q} 1", w.Code, w.Do, w.Of, w.Urgency); !h.Metric(line) {
+	if line := fmt.Sprintf("authd_wrong{code=%q,do=%q,of=%q,urgency=%q} 1", w.Code, w.Remedy, w.Subject, w.Urgency); !h.HasMetric(line) {
 		h.Errorf("the metrics lack %s", line)
 	}
 	desk := newDesk(h)
 	desk.signIn(h.Tokens["admin"])
 	overview := desk.open("GET", "/", nil)
-	for _, part := range regexp.MustCompile(`\S+T\S+Z`).Split(w.Message+" "+w.Do, -1) {
+	for _, part := range regexp.MustCompile(`\S+T\S+Z`).Split(w.Message+" "+w.Remedy, -1) {
 		if !strings.Contains(overview.text, part) {
 			h.Errorf("the console lacks %q: %s", part, overview.text)
 		}
@@ -214,12 +214,12 @@ func sources(t *testing.T, patterns ...string) string {
 // Tenants can't read the list, so their overview says it itself.
 func TestATenantSeesThatAStolenKeyIsStillInDNS(t *testing.T) {
 	h := newHouse(t)
-	h.ChecksDNS(true)
-	h.Claim("acme", "one.example", "cname")
-	h.Saw("one.example", state.SeenRecord{Status: state.Found, Proves: true, Key: 1, Sum: 1}, state.SeenRecord{Status: state.Found, Proves: true, Key: 2, Sum: 2})
-	h.Later(2 * time.Hour)
-	h.Confirm(h.Named("one.example").ID.String())
-	h.Later(2 * time.Hour)
+	h.SetVerification(true)
+	h.AddDomain("acme", "one.example", "cname")
+	h.ObserveDKIMRecords("one.example", state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true, TXTKeyID: 1, TXTKeyChecksum: 1}, state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true, TXTKeyID: 2, TXTKeyChecksum: 2})
+	h.AdvanceTime(2 * time.Hour)
+	h.ConfirmStandbys(h.DomainByName("one.example").ID.String())
+	h.AdvanceTime(2 * time.Hour)
 	if a := h.As("tenant:acme", "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"old":"revoke","reason":"stolen"}`); a.Code != http.StatusAccepted {
 		t.Fatalf("%d %s", a.Code, a.Body)
 	}

@@ -16,33 +16,33 @@ import (
 
 func (h *house) has(want ...string) {
 	h.Helper()
-	if got := h.ListWrong(); !slices.Equal(got, want) {
+	if got := h.ListIssues(); !slices.Equal(got, want) {
 		h.Errorf("wrong: %q, want %q", got, want)
 	}
 }
 
 // A node that is off is one thing, whoever says it. No node's silence is urgent: the one that says it may be cut off itself.
 func TestANodeThatIsOffIsOneThing(t *testing.T) {
-	node := func(id string, up bool, message ...cluster.Wrong) cluster.Status {
-		return cluster.Status{Member: cluster.Member{ID: id, Address: id + ":7301", Voter: true}, Healthy: up, Serving: up, Wrong: message}
+	node := func(id string, up bool, message ...cluster.Issue) cluster.MemberStatus {
+		return cluster.MemberStatus{Member: cluster.Member{ID: id, Address: id + ":7301", Voter: true}, Healthy: up, Serving: up, Issues: message}
 	}
-	silent := func(id string) cluster.Wrong {
-		return cluster.Wrong{Code: "node_silent", Of: id, Message: id + " does not answer"}
+	silent := func(id string) cluster.Issue {
+		return cluster.Issue{Code: "node_silent", Subject: id, Message: id + " does not answer"}
 	}
 	for name, c := range map[string]struct {
-		nodes []cluster.Status
+		nodes []cluster.MemberStatus
 		want  []string
 	}{
-		"one is off":               {[]cluster.Status{node("node-1", true, silent("node-3")), node("node-2", true), node("node-3", false)}, []string{"soon node_silent node-3"}},
-		"two are off":              {[]cluster.Status{node("node-1", true, silent("node-3")), node("node-2", false), node("node-3", false)}, []string{"soon node_silent node-3", "soon node_silent node-2"}},
-		"the leader reaches fewer": {[]cluster.Status{node("node-1", true, silent("node-3")), node("node-2", true), node("node-3", true)}, []string{"soon node_silent node-3"}},
-		"and a disk is full":       {[]cluster.Status{node("node-1", true, cluster.Wrong{Code: "disk", Message: "1 MiB free"}), node("node-2", true), node("node-3", false)}, []string{"soon disk node-1", "soon node_silent node-3"}},
-		"port 53 is closed":        {[]cluster.Status{node("node-1", true), node("node-2", true, cluster.Wrong{Code: "no_dns", Message: "x"}), node("node-3", true)}, []string{"soon no_dns node-2"}},
-		"two clusters":             {[]cluster.Status{node("node-1", true, cluster.Wrong{Code: "epoch", Message: "x"}), node("node-2", true, cluster.Wrong{Code: "epoch", Message: "x"})}, []string{"now epoch"}},
+		"one is off":               {[]cluster.MemberStatus{node("node-1", true, silent("node-3")), node("node-2", true), node("node-3", false)}, []string{"soon node_silent node-3"}},
+		"two are off":              {[]cluster.MemberStatus{node("node-1", true, silent("node-3")), node("node-2", false), node("node-3", false)}, []string{"soon node_silent node-3", "soon node_silent node-2"}},
+		"the leader reaches fewer": {[]cluster.MemberStatus{node("node-1", true, silent("node-3")), node("node-2", true), node("node-3", true)}, []string{"soon node_silent node-3"}},
+		"and a disk is full":       {[]cluster.MemberStatus{node("node-1", true, cluster.Issue{Code: "disk", Message: "1 MiB free"}), node("node-2", true), node("node-3", false)}, []string{"soon disk node-1", "soon node_silent node-3"}},
+		"port 53 is closed":        {[]cluster.MemberStatus{node("node-1", true), node("node-2", true, cluster.Issue{Code: "no_dns", Message: "x"}), node("node-3", true)}, []string{"soon no_dns node-2"}},
+		"two clusters":             {[]cluster.MemberStatus{node("node-1", true, cluster.Issue{Code: "epoch", Message: "x"}), node("node-2", true, cluster.Issue{Code: "epoch", Message: "x"})}, []string{"now epoch"}},
 	} {
 		h := newHouse(t)
-		h.Peers = c.nodes
-		if got := h.ListWrong(); !slices.Equal(got, c.want) {
+		h.Members = c.nodes
+		if got := h.ListIssues(); !slices.Equal(got, c.want) {
 			t.Errorf("%s: %q", name, got)
 		}
 	}
@@ -52,24 +52,24 @@ func TestANodeThatIsOffIsOneThing(t *testing.T) {
 func TestATenantThatIsSuspendedIsWrongIfItIsLarge(t *testing.T) {
 	h := newHouse(t)
 	for i := range 2 * apiserver.SuspendedLeast {
-		h.Live("acme", fmt.Sprintf("send.c%d.example", i))
+		h.AddDelegatedDomain("acme", fmt.Sprintf("send.c%d.example", i))
 	}
-	h.Live("globex", "send.globex.example")
-	h.Must(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
+	h.AddDelegatedDomain("globex", "send.globex.example")
+	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
 	h.has()
-	h.Must(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
 	h.has("now tenant_suspended acme")
 }
 
 // A zone that only the platform's own names are in is not in customers' records.
 func TestAZoneOfThePlatformAloneFailsNoCustomersMail(t *testing.T) {
 	h := newHouse(t)
-	h.Must(http.StatusOK, "PUT", "/v1/zones/own.test", `{"contact":"hostmaster@own.test","customers":false}`)
+	h.MustDo(http.StatusOK, "PUT", "/v1/zones/own.test", `{"contact":"hostmaster@own.test","customers":false}`)
 	h.AddMailServers()
-	d := h.Live("acme", "send.customer.example")
-	h.Peers[0].Wrong = []cluster.Wrong{{Code: "zone_not_found", Of: "own.test", Harm: true, Message: "receivers do not find own.test"}}
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	h.Members[0].Issues = []cluster.Issue{{Code: "zone_not_found", Subject: "own.test", BreaksMail: true, Message: "receivers do not find own.test"}}
 	h.has("now zone_not_found own.test")
-	if d := h.DomainOf("admin", d.ID); d.Mail.Problem != nil {
+	if d := h.GetDomainAs("admin", d.ID); d.Mail.Problem != nil {
 		t.Errorf("%+v", d.Mail.Problem)
 	}
 }
@@ -77,17 +77,17 @@ func TestAZoneOfThePlatformAloneFailsNoCustomersMail(t *testing.T) {
 // Whoever asks twice hears the same beginning, until the entry has gone.
 func TestAnEntryDatesFromWhenItWasFirstListed(t *testing.T) {
 	h := newHouse(t)
-	full := []cluster.Wrong{{Code: "disk", Message: "1 MiB free"}}
+	full := []cluster.Issue{{Code: "disk", Message: "1 MiB free"}}
 	for range 2 {
-		h.Peers[0].Wrong = full
+		h.Members[0].Issues = full
 		began := h.Now
 		for range 2 {
 			if w := h.entry("disk"); w.Since == nil || !w.Since.Equal(began) {
 				t.Errorf("since %v, want %v", w.Since, began)
 			}
-			h.Later(time.Minute)
+			h.AdvanceTime(time.Minute)
 		}
-		h.Peers[0].Wrong = nil
+		h.Members[0].Issues = nil
 		h.has()
 	}
 }
@@ -95,13 +95,13 @@ func TestAnEntryDatesFromWhenItWasFirstListed(t *testing.T) {
 // No receiver reaches a name server. Then no page and no command says that mail is all right.
 func TestMailIsNotReadyWhileNobodyReachesANameServer(t *testing.T) {
 	h := newHouse(t)
-	h.Grant(accounts.AccessToken{Scope: accounts.ScopeSigner})
-	d := h.Live("acme", "send.customer.example")
-	for p := range h.Machine().Zones().Platforms() {
-		h.Peers[0].Wrong = append(h.Peers[0].Wrong, cluster.Wrong{Code: "zone_not_found", Of: p.Apex.Host(), Harm: true, Message: "receivers do not find " + p.Apex.Host()})
+	h.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner})
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	for p := range h.State().PlatformConfig().AllZones() {
+		h.Members[0].Issues = append(h.Members[0].Issues, cluster.Issue{Code: "zone_not_found", Subject: p.Apex.Host(), BreaksMail: true, Message: "receivers do not find " + p.Apex.Host()})
 	}
-	h.Later(time.Minute)
-	if d := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); d.Mail == nil || d.Mail.Problem == nil || d.Mail.Problem.Code != "zone_not_found" {
+	h.AdvanceTime(time.Minute)
+	if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); d.Mail == nil || d.Mail.Problem == nil || d.Mail.Problem.Code != "zone_not_found" {
 		t.Errorf("%+v", d.Mail)
 	}
 }

@@ -26,7 +26,7 @@ import (
 // grammar is the real command tree.
 func grammar(t *testing.T) *kong.Kong {
 	t.Helper()
-	return cli.Grammar(t.Context())
+	return cli.NewCommandParser(t.Context())
 }
 
 // hasFlag says whether a command takes a flag, its own or one of those above it.
@@ -60,7 +60,7 @@ func advice(k *kong.Kong, text string) (found int, wrong []string, rest string) 
 	rest = text
 	for _, m := range advisedConnector.FindAllStringSubmatch(text, -1) {
 		found++
-		root := connector.Grammar().Model.Node
+		root := connector.NewCommandParser().Model.Node
 		isCommand := func(n *kong.Node) bool { return n.Name == m[1] }
 		if m[1] != "" && !slices.ContainsFunc(root.Children, isCommand) && !slices.Contains(connectorProse, m[1]) {
 			wrong = append(wrong, m[0]+": there is no such command")

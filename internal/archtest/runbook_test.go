@@ -48,7 +48,7 @@ func TestCommandsOfTheRunbookParse(t *testing.T) {
 			}
 		}
 		found++
-		parser := cli.Grammar(t.Context())
+		parser := cli.NewCommandParser(t.Context())
 		t.Setenv("AUTHD_ADDR", "http://127.0.0.1:8301")
 		t.Setenv("AUTHD_TOKEN", "authd_test")
 		if _, err := parser.Parse(args); err != nil {
@@ -226,9 +226,9 @@ func TestCommandsOfTheUnitsParse(t *testing.T) {
 			t.Errorf("%s: no command found", path)
 		}
 		for _, m := range lines {
-			parser := cli.Grammar(t.Context())
+			parser := cli.NewCommandParser(t.Context())
 			if m[1] == "authd-connector" {
-				parser = connector.Grammar()
+				parser = connector.NewCommandParser()
 			}
 			if _, err := parser.Parse(regexp.MustCompile(`"[^"]*"|\S+`).FindAllString(m[2], -1)); err != nil {
 				t.Errorf("%s: %s: %v", path, m[0], err)

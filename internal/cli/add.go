@@ -37,12 +37,12 @@ Examples:
 }
 
 func (c *domainAddCmd) Run(s *session) error {
-	body := api.NewDomain{Tenant: c.Tenant, From: c.Domain, Mode: c.Mode, Pool: c.Pool, Labels: c.Label, DMARC: c.DMARC, Override: c.Override}
+	body := api.NewDomain{Tenant: c.Tenant, From: c.Domain, Mode: c.Mode, Pool: c.Pool, Labels: c.Label, DMARC: c.DMARC, OverrideSuffixCheck: c.Override}
 	if c.Override { // exactly this domain
 		body.From, body.Domain, body.Mode = "", c.Domain, "delegated"
 	}
 	if len(c.Selector) > 0 || c.Bounce != "" || c.Click != "" {
-		body.Names = &api.Names{DKIM: c.Selector, Bounce: c.Bounce, Click: c.Click}
+		body.Names = &api.CNAMELabels{DKIM: c.Selector, Bounce: c.Bounce, Tracking: c.Click}
 	}
 	added, err := s.api.AddDomain(s.Ctx, body)
 	if err != nil {
@@ -57,18 +57,18 @@ func (c *domainAddCmd) Run(s *session) error {
 			fmt.Fprintf(w, "Send this link to the customer. It says what to do:\n  %s\nOr these records:\n", added.SetupURL)
 		}
 		for _, r := range added.Records {
-			if !r.ForPaste() {
+			if !r.OnlyForTXTKeys() {
 				row(w, "  "+absolute(r.Name), r.Type, r.Value)
 			}
 		}
 		if added.Mode == "cname" && mailvendor.HasOwnKeys(pool.Vendor) {
 			fmt.Fprintf(w, "The mail vendor %s signs with its own key, and finds it through *._domainkey.\n", pool.Vendor)
 		}
-		if in, _ := hostsOf(added.Records); in != added.Registrable {
+		if in, _ := hostsOf(added.Records); in != added.RegisteredDomain {
 			fmt.Fprintf(w, "The records belong in the DNS zone %s.\n", in)
 		}
 		printReplies(w, &added.Domain)
-		if before != nil && !before.Clear() {
+		if before != nil && !before.IsConflictFree() {
 			printEnds(w, added.Domain.Domain, before)
 		}
 	})

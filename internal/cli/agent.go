@@ -36,7 +36,7 @@ Examples:
 func (c *agentCmd) Run(a *cmdenv.Env) error {
 	o := agent.Options{Config: c.Config, Once: c.Once, Logger: slog.New(slog.NewTextHandler(a.Stderr, nil))}
 	if c.Action != "check" {
-		if err := node.Harden(); err != nil {
+		if err := node.HardenProcess(); err != nil {
 			return err
 		}
 		return agent.Run(a.Ctx, o)
@@ -46,7 +46,7 @@ func (c *agentCmd) Run(a *cmdenv.Env) error {
 		return err
 	}
 	for _, t := range troubles {
-		fmt.Fprintf(a.Stderr, "%s: %s\n", t.About, explain(t.Err))
+		fmt.Fprintf(a.Stderr, "%s: %s\n", t.Subject, explain(t.Err))
 		if hint := t.Hint(); hint != "" {
 			fmt.Fprintf(a.Stderr, "  %s\n", hint)
 		}

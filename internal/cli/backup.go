@@ -14,9 +14,9 @@ import (
 
 // backupCmd is `authd backup`.
 type backupCmd struct {
-	Save    backupSaveCmd    `cmd:"" help:"Save a backup."`
-	Restore backupRestoreCmd `cmd:"" help:"Replace all of the cluster's data with a backup."`
-	Check   node.Inspect     `cmd:"" help:"Check a backup and say what is in it."`
+	Save    backupSaveCmd         `cmd:"" help:"Save a backup."`
+	Restore backupRestoreCmd      `cmd:"" help:"Replace all of the cluster's data with a backup."`
+	Check   node.InspectBackupCmd `cmd:"" help:"Check a backup and say what is in it."`
 }
 
 func (backupCmd) Help() string {
@@ -47,7 +47,7 @@ func (c *backupSaveCmd) Run(s *session) error {
 	if text, set := os.LookupEnv("AUTHD_RECIPIENT"); set && text == "" && len(c.Recipient) == 0 {
 		return cmdenv.Usagef("AUTHD_RECIPIENT is empty, so the backup would not be encrypted: give a public key of age, or unset it")
 	}
-	to, err := node.Recipients(c.Recipient)
+	to, err := node.ParseRecipients(c.Recipient)
 	if err != nil {
 		return err
 	}
@@ -64,11 +64,11 @@ func (c *backupSaveCmd) Run(s *session) error {
 		return err
 	}
 	if c.Copy != "" {
-		if err := s.Shell(c.Copy, "FILE="+c.File); err != nil {
+		if err := s.RunShell(c.Copy, "FILE="+c.File); err != nil {
 			return fmt.Errorf("the backup is in %s, and was not copied: %w", c.File, err)
 		}
 	}
-	if err := s.api.SnapshotSaved(s.Ctx); err != nil { // the file is good all the same
+	if err := s.api.RecordSnapshotSaved(s.Ctx); err != nil { // the file is good all the same
 		fmt.Fprintf(s.Stderr, "authd: warning: the node does not know of this backup, so it may say that the last one is old: %v\n", err)
 	}
 	_, err = fmt.Fprintf(s.Stdout, "%s: %d bytes, %s\n", c.File, size, summary)
@@ -77,7 +77,7 @@ func (c *backupSaveCmd) Run(s *session) error {
 
 type backupRestoreCmd struct {
 	clientFlags
-	node.Identity
+	node.IdentityFlag
 	File        string `arg:"" help:"A saved backup, or a folder: then the newest *.snapshot in it."`
 	WithoutKeys bool   `help:"Restore DNS alone, if the key-encryption key is lost. Mail servers get no keys."`
 	Unsealed    bool   `help:"Restore a backup that has no seal of the cluster, or a wrong one."`
@@ -94,7 +94,7 @@ the key-encryption key of the snapshot first. On a terminal, the command asks be
 }
 
 func (c *backupRestoreCmd) Run(s *session) error {
-	backup, err := c.Backup(c.File)
+	backup, err := c.FindBackup(c.File)
 	if err != nil {
 		return err
 	}

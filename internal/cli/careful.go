@@ -15,10 +15,10 @@ import (
 const askFrom = 10
 
 // careful asks before each change that concerns many customers, whichever command makes it.
-func (s *session) careful(yes bool) *api.Careful {
-	c := &api.Careful{From: askFrom, Agree: s.agree, Warn: func(text string) { fmt.Fprintf(s.Stderr, "warning: %s\n", text) }}
+func (s *session) careful(yes bool) *api.ConfirmOptions {
+	c := &api.ConfirmOptions{Threshold: askFrom, Confirm: s.agree, Warn: func(text string) { fmt.Fprintf(s.Stderr, "warning: %s\n", text) }}
 	if yes {
-		c.From = math.MaxInt32
+		c.Threshold = math.MaxInt32
 	}
 	return c
 }

@@ -86,8 +86,8 @@ func (c *checkCmd) records(s *session) error {
 // printFound prints each record that the customer must add, with what their DNS has in its place.
 func printFound(w io.Writer, d *api.Domain) {
 	fmt.Fprintln(w)
-	for _, r := range d.Asked() {
-		if r.ForPaste() {
+	for _, r := range d.CustomerRecords() {
+		if r.OnlyForTXTKeys() {
 			r.Status = d.BounceStatus() // authd judges the bounce host as a whole
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", r.Status, absolute(r.Name), r.Type, inTable(&r))

@@ -47,7 +47,7 @@ func (c *checkCmd) explain(s *session) error {
 	}); err != nil {
 		return err
 	}
-	if found.Problem != nil && found.Problem.Code == api.CauseNotMoved {
+	if found.Problem != nil && found.Problem.Code == api.DiagnosisNotMigrated {
 		return compromisedError(&found)
 	}
 	if !s.json && found.ID != "" {
@@ -59,7 +59,7 @@ func (c *checkCmd) explain(s *session) error {
 		return compromisedError(&found)
 	}
 	switch {
-	case found.Problem.Code == dkimdiag.CauseMessageChanged, found.Problem.Code == dkimdiag.CauseSignatureInvalid:
+	case found.Problem.Code == dkimdiag.CodeMessageChanged, found.Problem.Code == dkimdiag.CodeSignatureInvalid:
 		return errors.New("receivers cannot verify this message from " + found.From)
 	case found.State == api.MailUnknown:
 		return errors.New("nobody knows whether mail from " + found.From + " works")
@@ -78,18 +78,18 @@ func verifies(message *dkimdiag.Message, found *api.Explanation) bool {
 	if wrong != nil {
 		found.State, found.Problem, text = api.MailFailed, wrong, wrong.Message
 	}
-	found.Steps = append(found.Steps, api.ExplainedStep{Step: "message", OK: wrong == nil, Message: text})
+	found.Steps = append(found.Steps, api.ExplanationStep{Step: "message", OK: wrong == nil, Message: text})
 	return valid
 }
 
 // showMissing prints the records of a domain if its customer's DNS lacks some. It leaves out the advice that the problem gave.
-func (s *session) showMissing(id string, cause *api.Cause) error {
+func (s *session) showMissing(id string, cause *api.Diagnosis) error {
 	d, err := s.api.Domain(s.Ctx, id)
 	if err != nil || !slices.ContainsFunc(d.Records, func(r api.Record) bool { return r.Status == "missing" || r.Status == "wrong" }) {
 		return err
 	}
 	for i := range d.Records {
-		if cause != nil && d.Records[i].Advice == cause.Do {
+		if cause != nil && d.Records[i].Advice == cause.Remedy {
 			d.Records[i].Advice = ""
 		}
 	}
@@ -100,9 +100,9 @@ func (s *session) showMissing(id string, cause *api.Cause) error {
 func printExplanation(w io.Writer, found *api.Explanation, verified bool) {
 	p := found.Problem
 	for _, step := range found.Steps {
-		printStep(w, step.OK || p != nil && p.Code == api.CauseNotMoved, step.Message)
+		printStep(w, step.OK || p != nil && p.Code == api.DiagnosisNotMigrated, step.Message)
 	}
-	if p == nil && found.Unchecked {
+	if p == nil && found.VerificationDisabled {
 		fmt.Fprintf(w, "\nMail from %s can be signed. Nobody knows whether receivers can verify it: authd does not check the customer's DNS.\n", found.From)
 		return
 	}
@@ -123,7 +123,7 @@ func printExplanation(w io.Writer, found *api.Explanation, verified bool) {
 // printCompromise prints the warning that compromised keys of a domain still verify.
 func printCompromise(w io.Writer, c *api.Compromise) {
 	printStep(w, false, c.Message)
-	fmt.Fprintln(w, whoMust(&c.Cause))
+	fmt.Fprintln(w, whoMust(&c.Diagnosis))
 }
 
 // compromisedError returns an error if forged mail from the checked address verifies.
@@ -135,9 +135,9 @@ func compromisedError(found *api.Explanation) error {
 }
 
 // whoMust says who must do what to end a problem.
-func whoMust(p *api.Cause) string {
-	who := map[string]string{"customer": "The customer", "operator": "You", "mail_admin": "The operator of the mail server", "nobody": "Nobody has to do anything"}[p.Who]
-	return who + ": " + p.Do
+func whoMust(p *api.Diagnosis) string {
+	who := map[string]string{"customer": "The customer", "operator": "You", "mail_admin": "The operator of the mail server", "nobody": "Nobody has to do anything"}[p.Responsible]
+	return who + ": " + p.Remedy
 }
 
 // printStep prints one part of a way.

@@ -86,7 +86,7 @@ func TestCheckSaysWhatBrokeASignature(t *testing.T) {
 			code := execute(&cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(c.change(signed.String())), Stdout: &said, Stderr: &said},
 				[]string{"check", "-", "--addr", server.URL})
 			good := c.says == fine
-			if !strings.Contains(said.String(), c.says) || good != strings.Contains(said.String(), fine) || (code == ExitDone) != (good || c.says == unknown) {
+			if !strings.Contains(said.String(), c.says) || good != strings.Contains(said.String(), fine) || (code == ExitOK) != (good || c.says == unknown) {
 				t.Errorf("%s (%s): exit status %d, want %q:\n%s", what, form, code, c.says, &said)
 			}
 		}

@@ -56,7 +56,7 @@ func listenForProbes(a *cmdenv.Env, address string, config dnsdiag.Config) error
 	if err != nil {
 		return fmt.Errorf("listening for Prometheus: %w", err)
 	}
-	config = config.Repeated() // whoever reaches this address must not have many checks flood one server
+	config = config.WithSharedRateLimiter() // whoever reaches this address must not have many checks flood one server
 	e := newExporter(a.Ctx, func(ctx context.Context, name zone.Name) (dnsdiag.Report, error) {
 		return dnsdiag.Check(ctx, config, name)
 	})
@@ -75,14 +75,14 @@ func (e *exporter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "ask for /probe?target=DOMAIN", http.StatusNotFound)
 		return
 	}
-	name, err := zone.ReadHost(r.URL.Query().Get("target"))
+	name, err := zone.ParseHostInput(r.URL.Query().Get("target"))
 	if err != nil {
 		http.Error(w, "target: "+err.Error(), http.StatusBadRequest)
 		return
 	}
 	found, err := e.probe(r.Context(), name)
-	if err == nil && found.Result == dnsdiag.Unknown {
-		err = errors.New(found.Problem.Message + " " + found.Problem.Do)
+	if err == nil && found.Result == dnsdiag.ResultUnknown {
+		err = errors.New(found.Problem.Message + " " + found.Problem.Remedy)
 	}
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
@@ -151,11 +151,11 @@ func (p probed) metrics() string {
 		success = 1
 	} else {
 		receivers := "some"
-		if p.Problem.Everybody {
+		if p.Problem.AffectsAll {
 			receivers = "all"
 		}
 		one("authd_probe_problem", "What is wrong with the domain, and for which receivers: 1. The runbook lists the codes.",
-			fmt.Sprintf("{code=%q,receivers=%q,who=%q,zone=%q}", p.Problem.Code, receivers, p.Problem.Who, p.Problem.Zone), 1)
+			fmt.Sprintf("{code=%q,receivers=%q,who=%q,zone=%q}", p.Problem.Code, receivers, p.Problem.Responsible, p.Problem.Zone), 1)
 	}
 	one("probe_success", "1 if nothing is wrong with the domain.", "", success)
 	one("probe_duration_seconds", "How long the check took.", "", p.took.Seconds())

@@ -20,7 +20,7 @@ func (c *checkCmd) outside(s *session) error {
 		}
 		return listenForProbes(s.Env, c.Listen, config)
 	}
-	name, err := zone.ReadHost(c.Address)
+	name, err := zone.ParseHostInput(c.Address)
 	if err != nil {
 		return cmdenv.UsageError{Err: err}
 	}
@@ -34,9 +34,9 @@ func (c *checkCmd) outside(s *session) error {
 		_, err = io.WriteString(s.Stdout, probeText(found))
 	}
 	switch {
-	case err != nil || found.Result == dnsdiag.Good:
+	case err != nil || found.Result == dnsdiag.ResultOK:
 		return err
-	case found.Result == dnsdiag.Unknown:
+	case found.Result == dnsdiag.ResultUnknown:
 		return partlyDone("nobody knows whether receivers find " + found.Name)
 	}
 	return errors.New("not all receivers find " + found.Name + ", or not always")
@@ -55,15 +55,15 @@ func probeText(found dnsdiag.Report) string {
 		fmt.Fprintf(&b, "\nReceivers find %s.\n", found.Name)
 		return b.String()
 	}
-	if found.Result == dnsdiag.Unknown {
+	if found.Result == dnsdiag.ResultUnknown {
 		fmt.Fprintf(&b, "%s\n", p.Message)
 	}
 	who := map[string]string{
-		dnsdiag.Owner:    "The manager of " + p.Zone + " at its registrar or DNS provider",
-		dnsdiag.Operator: "The operator of the name servers of " + p.Zone,
-		dnsdiag.You:      "You",
-		dnsdiag.Nobody:   "Nobody has to fix anything",
-	}[p.Who]
-	fmt.Fprintf(&b, "\n%s: %s\n", who, p.Do)
+		dnsdiag.ResponsibleOwner:    "The manager of " + p.Zone + " at its registrar or DNS provider",
+		dnsdiag.ResponsibleOperator: "The operator of the name servers of " + p.Zone,
+		dnsdiag.ResponsibleUser:     "You",
+		dnsdiag.ResponsibleNone:     "Nobody has to fix anything",
+	}[p.Responsible]
+	fmt.Fprintf(&b, "\n%s: %s\n", who, p.Remedy)
 	return b.String()
 }

@@ -23,15 +23,15 @@ func scrape(e *exporter, target string) (status int, text string) {
 }
 
 func TestPrometheusGetsTheCauseOfAProblem(t *testing.T) {
-	old := dnsdiag.Cause{Code: "glue_old", Who: dnsdiag.Owner, Zone: "p-dns.test", Message: "Old.", Do: "Change it."}
+	old := dnsdiag.Diagnosis{Code: "glue_old", Responsible: dnsdiag.ResponsibleOwner, Zone: "p-dns.test", Message: "Old.", Remedy: "Change it."}
 	e := newExporter(t.Context(), func(_ context.Context, name zone.Name) (dnsdiag.Report, error) {
 		switch name.Host() {
 		case "good.test":
-			return dnsdiag.Report{Result: dnsdiag.Good}, nil
+			return dnsdiag.Report{Result: dnsdiag.ResultOK}, nil
 		case "wrong.test":
-			return dnsdiag.Report{Result: dnsdiag.Wrong, Problem: &old}, nil
+			return dnsdiag.Report{Result: dnsdiag.ResultFailed, Problem: &old}, nil
 		}
-		return dnsdiag.Report{Result: dnsdiag.Unknown, Problem: &dnsdiag.Cause{Message: "No network.", Do: "Mend it."}}, nil
+		return dnsdiag.Report{Result: dnsdiag.ResultUnknown, Problem: &dnsdiag.Diagnosis{Message: "No network.", Remedy: "Mend it."}}, nil
 	})
 	for target, want := range map[string]struct {
 		status int
@@ -61,7 +61,7 @@ func TestRequestsOfStrangersCostLittle(t *testing.T) {
 		}
 		defer running.Add(-1)
 		<-end
-		return dnsdiag.Report{Result: dnsdiag.Good}, nil
+		return dnsdiag.Report{Result: dnsdiag.ResultOK}, nil
 	})
 	var refused atomic.Int64
 	var group sync.WaitGroup

@@ -18,10 +18,10 @@ import (
 // commands is the command line. The group of a command says where `authd --help` has it: first and daily have a line for
 // each command, the others have names alone.
 type commands struct {
-	Survey surveyCmd `cmd:"" group:"first" help:"Say what a stolen key would cost your customers today."`
-	Dev    dev.Dev   `cmd:"" group:"first" help:"Try it on this machine."`
-	Start  startCmd  `cmd:"" group:"first" help:"Make this machine the first node."`
-	Join   joinCmd   `cmd:"" group:"first" help:"Make this machine one more node."`
+	Survey surveyCmd   `cmd:"" group:"first" help:"Say what a stolen key would cost your customers today."`
+	Dev    dev.Command `cmd:"" group:"first" help:"Try it on this machine."`
+	Start  startCmd    `cmd:"" group:"first" help:"Make this machine the first node."`
+	Join   joinCmd     `cmd:"" group:"first" help:"Make this machine one more node."`
 
 	Add    addCmd    `cmd:"" group:"daily" help:"Add a customer's domain, and print the link to send them."`
 	List   listCmd   `cmd:"" group:"daily" help:"List domains, and what is wrong with them."`
@@ -49,11 +49,11 @@ type commands struct {
 	Agent    agentCmd    `cmd:"" group:"platform" help:"Sign mail on a mail server, or give it the DKIM keys, even while no node answers."`
 	Signer   signerCmd   `cmd:"" group:"platform" help:"Mail servers that get DKIM keys."`
 
-	Serve        node.Serve      `cmd:"" group:"service" help:"Run one node of a cluster from its configuration file."`
-	Export       exportCmd       `cmd:"" group:"service" help:"Write zone files and private keys, to continue without authd."`
-	Version      node.Version    `cmd:"" group:"service" help:"Print the release, the commit and its date."`
-	GenerateKeys node.Generator  `cmd:"" hidden:"" help:"Make keys for the parent process."`
-	SignMail     node.Signatures `cmd:"" hidden:"" help:"Sign mail for the parent process."`
+	Serve        node.ServeCmd        `cmd:"" group:"service" help:"Run one node of a cluster from its configuration file."`
+	Export       exportCmd            `cmd:"" group:"service" help:"Write zone files and private keys, to continue without authd."`
+	Version      node.VersionCmd      `cmd:"" group:"service" help:"Print the release, the commit and its date."`
+	GenerateKeys node.GenerateKeysCmd `cmd:"" hidden:"" help:"Make keys for the parent process."`
+	SignMail     node.SignMailCmd     `cmd:"" hidden:"" help:"Sign mail for the parent process."`
 }
 
 // newParser makes the parser of a command line. It calls exit once it has printed help.
@@ -94,7 +94,7 @@ func execute(a *cmdenv.Env, args []string) int {
 	parser := newParser(a, new(commands), func(int) { helped = true })
 	parsed, err := parser.Parse(sortArguments(parser.Model.Node, args))
 	if helped {
-		return ExitDone
+		return ExitOK
 	}
 	command := ""
 	if err == nil {
@@ -106,7 +106,7 @@ func execute(a *cmdenv.Env, args []string) int {
 		err = cmdenv.UsageError{Err: err}
 	}
 	if err == nil {
-		return ExitDone
+		return ExitOK
 	}
 	return fail(a, command, err)
 }
@@ -127,9 +127,9 @@ func fail(a *cmdenv.Env, command string, err error) int {
 		return ExitUsage
 	}
 	if _, ok := errors.AsType[partlyDone](err); ok {
-		return ExitPartly
+		return ExitPartial
 	}
-	return ExitRefused
+	return ExitFailure
 }
 
 // partlyDone says which part of the input was not done. The rest was.
@@ -139,19 +139,19 @@ func (p partlyDone) Error() string { return string(p) }
 
 // Exit codes.
 const (
-	ExitDone    = 0
-	ExitRefused = 1 // asked for something that was refused or could not be done
+	ExitOK      = 0
+	ExitFailure = 1 // asked for something that was refused or could not be done
 	ExitUsage   = 2 // asked wrongly: nothing was tried
-	ExitPartly  = 3 // done, but for a part of the input that somebody has to look at
+	ExitPartial = 3 // done, but for a part of the input that somebody has to look at
 )
 
 // Run is the program: main without the process around it.
 func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
-	a := &cmdenv.Env{Ctx: ctx, Stdin: stdin, Stdout: cmdenv.Plain{W: stdout}, Stderr: cmdenv.Plain{W: stderr}}
+	a := &cmdenv.Env{Ctx: ctx, Stdin: stdin, Stdout: cmdenv.SanitizingWriter{W: stdout}, Stderr: cmdenv.SanitizingWriter{W: stderr}}
 	return execute(a, args)
 }
 
 // Grammar returns the parser of the command line, for tests that check documents against it.
-func Grammar(ctx context.Context) *kong.Kong {
+func NewCommandParser(ctx context.Context) *kong.Kong {
 	return newParser(&cmdenv.Env{Ctx: ctx, Stdout: io.Discard, Stderr: io.Discard}, new(commands), func(int) {})
 }

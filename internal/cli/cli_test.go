@@ -62,7 +62,7 @@ func TestWithoutAnAddressATokenGoesToNobodyElse(t *testing.T) {
 }
 
 func TestHelpHasAllCommandsOnOneScreen(t *testing.T) {
-	root := Grammar(t.Context()).Model.Node
+	root := NewCommandParser(t.Context()).Model.Node
 	screen := helpScreen(root)
 	lines := strings.Split(strings.TrimSuffix(screen, "\n"), "\n")
 	if len(lines) > 24 {
@@ -82,7 +82,7 @@ func TestHelpHasAllCommandsOnOneScreen(t *testing.T) {
 
 // Nobody learns a command from its flags alone.
 func TestHelpHasAnExampleOfEachCommand(t *testing.T) {
-	root := Grammar(t.Context()).Model.Node
+	root := NewCommandParser(t.Context()).Model.Node
 	var visit func(c *kong.Node)
 	visit = func(c *kong.Node) {
 		if !c.Hidden && !strings.Contains(c.Detail, c.FullPath()) && c != root {
@@ -96,7 +96,7 @@ func TestHelpHasAnExampleOfEachCommand(t *testing.T) {
 }
 
 func TestOtherWordsNameACommand(t *testing.T) {
-	root := Grammar(t.Context()).Model.Node
+	root := NewCommandParser(t.Context()).Model.Node
 	for word, command := range otherWords {
 		if childNamed(root, command) == nil || childNamed(root, word) != nil {
 			t.Errorf("authd %s does not exist, or authd %s does", command, word)
@@ -110,7 +110,7 @@ func TestOtherWordsNameACommand(t *testing.T) {
 
 func TestHelpOfAGroupShowsExamplesAndCommandsBeforeFlags(t *testing.T) {
 	var said strings.Builder
-	if code := execute(&cmdenv.Env{Ctx: t.Context(), Stdout: &said, Stderr: &said}, []string{"signer", "--help"}); code != ExitDone {
+	if code := execute(&cmdenv.Env{Ctx: t.Context(), Stdout: &said, Stderr: &said}, []string{"signer", "--help"}); code != ExitOK {
 		t.Errorf("exit status %d", code)
 	}
 	last := 0

@@ -49,7 +49,7 @@ type session struct {
 }
 
 func newSession(a *cmdenv.Env, f *clientFlags) (*session, error) {
-	config := api.Config{Nodes: strings.Split(f.Addr, ","), WaitServed: f.Wait, UserAgent: "authd-cli"}
+	config := api.Config{Nodes: strings.Split(f.Addr, ","), WaitForPropagation: f.Wait, UserAgent: "authd-cli"}
 	// The local socket needs no token, and the one in the environment may be the one
 	// that was lost.
 	if !strings.HasPrefix(f.Addr, "unix:") || f.TokenFile != "" {
@@ -65,7 +65,7 @@ func newSession(a *cmdenv.Env, f *clientFlags) (*session, error) {
 		}
 	}
 	s := &session{Env: a, addr: f.Addr, json: f.Output == "json"}
-	config.Careful = s.careful(f.Yes)
+	config.ConfirmOptions = s.careful(f.Yes)
 	client, err := api.NewClient(config)
 	if err != nil {
 		return nil, cmdenv.Usagef("--addr: %w", err)
@@ -127,16 +127,16 @@ func remedy(err error) string {
 		return "this token's scope does not allow that: use one with scope admin, or ask an admin"
 	case api.HasStatus(err, http.StatusBadRequest) && api.HasCode(err, ""): // Go's server refuses plain HTTP before authd gives a code
 		return "ask it over TLS: --addr https://…"
-	case api.HasCode(err, api.CodeConfirm):
+	case api.HasCode(err, api.CodeConfirmCountRequired):
 		return "with authd domain remove, confirm with --removes N; authd domain restore --by TOKEN --within 1h brings back what was removed by mistake"
-	case api.HasCode(err, api.CodeUnknown):
+	case api.HasCode(err, api.CodeOutcomeUnknown):
 		return "check whether the change was made before you repeat the command"
 	case api.HasCode(err, api.CodeNoLeader):
 		return "to see the nodes and the leader: authd status"
 	case errors.Is(err, syscall.EACCES):
 		return "the local socket is for the user that the node runs as, and root"
 	case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, syscall.ENOENT) && socket:
-		if socket && "unix:"+fmt.Sprint(network.Addr) == node.Socket && node.IsNode() {
+		if socket && "unix:"+fmt.Sprint(network.Addr) == node.LocalAPISocket && node.IsInstalled() {
 			return "the node on this machine does not run. Start it: systemctl start authd-dns. If it ends again, its log says why: journalctl -u authd-dns"
 		}
 		return "is a node running there? Give another with --addr or AUTHD_ADDR; authd dev writes its own to a file: . authd-dev/env"

@@ -12,12 +12,12 @@ import (
 
 func TestCommandsReportCompromisedKey(t *testing.T) {
 	h := servertest.New(t)
-	d := h.Live("acme", "send.a.example")
-	h.Live("acme", "send.b.example")
-	h.Confirm(d.ID)
-	h.Later(2 * time.Hour)
+	d := h.AddDelegatedDomain("acme", "send.a.example")
+	h.AddDelegatedDomain("acme", "send.b.example")
+	h.ConfirmStandbys(d.ID)
+	h.AdvanceTime(2 * time.Hour)
 	h.AddMailServers()
-	h.Rotate(d.ID, `{"emergency":true,"old":"revoke","reason":"stolen"}`)
+	h.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"stolen"}`)
 	warning := "Forged mail may verify until " + h.Now.Add(time.Hour).UTC().Format(time.RFC3339)
 	server := httptest.NewServer(h.Handler)
 	defer server.Close()
@@ -36,7 +36,7 @@ func TestCommandsReportCompromisedKey(t *testing.T) {
 		env := &cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(""), Stdout: &out, Stderr: &out}
 		code := execute(env, append(strings.Fields(tt.command), "--addr", server.URL))
 		got := out.String()
-		if fails := code != ExitDone; fails != tt.fails {
+		if fails := code != ExitOK; fails != tt.fails {
 			t.Errorf("authd %s: exit status %d, want failure = %t\n%s", tt.command, code, tt.fails, got)
 		}
 		if !strings.Contains(got, warning) || strings.Contains(got, "send.b.example") {

@@ -48,12 +48,12 @@ func printDomain(w io.Writer, d *api.Domain, before *api.Preflight) {
 	if len(d.Labels) > 0 {
 		fmt.Fprintf(w, "labels %s\n", labelText(d.Labels))
 	}
-	if d.SignsUpTo != d.Domain {
-		fmt.Fprintf(w, "signs for %s too\n", d.SignsUpTo)
+	if d.SigningScope != d.Domain {
+		fmt.Fprintf(w, "signs for %s too\n", d.SigningScope)
 	}
-	if d.OwnFrom {
+	if d.RequiresExactFrom {
 		fmt.Fprintf(w, "The customer can write From: %s, and not From: %s: the mail vendor of pool %s refuses that. For %s itself:\n    authd add %s --tenant %s --mode cname --pool %s\n",
-			d.Domain, d.Registrable, d.Pool, d.Registrable, d.Registrable, d.Tenant, d.Pool)
+			d.Domain, d.RegisteredDomain, d.Pool, d.RegisteredDomain, d.RegisteredDomain, d.Tenant, d.Pool)
 	}
 	printReplies(w, d)
 	if d.DMARC != "" {
@@ -74,17 +74,17 @@ func printDomain(w io.Writer, d *api.Domain, before *api.Preflight) {
 		fmt.Fprintln(w)
 	}
 	fmt.Fprint(w, "\nThe customer adds, once:\n\n")
-	for _, r := range d.Asked() {
+	for _, r := range d.CustomerRecords() {
 		fmt.Fprintf(w, "%s\t%d\tIN\t%s\t%s\n", absolute(r.Name), r.TTL, r.Type, inTable(&r))
 	}
-	if d.Mode == "cname" && !d.Pastes {
+	if d.Mode == "cname" && !d.UsesTXTKeys {
 		fmt.Fprintf(w, "\nIf they cannot add CNAMEs: authd show %s --paste\n", d.ID)
 	}
 	if d.Mode == "delegated" && d.State == "pending" {
 		printEnds(w, d.Domain, before)
 	}
 	printAdvice(w, d)
-	if in, hosts := hostsOf(d.Asked()); len(hosts) > 0 {
+	if in, hosts := hostsOf(d.CustomerRecords()); len(hosts) > 0 {
 		fmt.Fprintf(w, "\nMost DNS panels add %s to each name automatically. There, enter only: %s\n"+
 			"Switch proxying off (\"DNS only\"), and add no DS records.\n"+
 			"To check the records: authd check %s --records\n",
@@ -104,7 +104,7 @@ func printDomain(w io.Writer, d *api.Domain, before *api.Preflight) {
 
 // printReplies warns if nobody can answer a domain's mail.
 func printReplies(w io.Writer, d *api.Domain) {
-	if d.RepliesLost {
+	if d.NoReplyHost {
 		fmt.Fprintf(w, "warning: replies to mail from %s are lost. Say which mail host takes them: authd pool set %s --replies HOST\n", d.Domain, d.Pool)
 	}
 }
@@ -134,20 +134,20 @@ func stateText(d *api.Domain) string {
 	switch d.State {
 	case "pending":
 		ends := ""
-		if d.GoneAt != nil {
-			ends = fmt.Sprintf(" Without them, the domain is removed at %s.", d.GoneAt.Format(time.RFC3339))
+		if d.DeleteAt != nil {
+			ends = fmt.Sprintf(" Without them, the domain is removed at %s.", d.DeleteAt.Format(time.RFC3339))
 		}
 		return fmt.Sprintf("pending: the customer has not added the records yet.%s%s\nTo check now: authd check %s --records", ends, next, d.ID)
 	case "degraded":
 		if d.Unresolvable {
 			return "degraded: the customer's name servers do not answer." + next
 		}
-		return "degraded: " + d.Broke() + " So receivers cannot check the mail. After three days, it is no longer signed." + next
+		return "degraded: " + d.FailureSummary() + " So receivers cannot check the mail. After three days, it is no longer signed." + next
 	case "lost":
-		return "lost: " + d.Broke() + " So mail is no longer signed. It is signed again when the records are back." + next
+		return "lost: " + d.FailureSummary() + " So mail is no longer signed. It is signed again when the records are back." + next
 	case "leaving":
-		if d.GoneAt != nil {
-			return fmt.Sprintf("leaving: can be restored until %s", d.GoneAt.Format(time.RFC3339))
+		if d.DeleteAt != nil {
+			return fmt.Sprintf("leaving: can be restored until %s", d.DeleteAt.Format(time.RFC3339))
 		}
 	}
 	return ""
@@ -156,13 +156,13 @@ func stateText(d *api.Domain) string {
 // printAdvice prints what is wrong with records, and other trouble.
 func printAdvice(w io.Writer, d *api.Domain) {
 	advice, first := "", true
-	asked := d.Asked()
+	asked := d.CustomerRecords()
 	for _, r := range d.Records {
 		if r.Fix == "add" && !slices.ContainsFunc(asked, func(a api.Record) bool { return a.Name == r.Name && a.Purpose == r.Purpose }) {
 			continue // the customer adds another record instead
 		}
 		status := r.Status
-		if r.Doubtful() {
+		if r.HasUnconfirmedFailure() {
 			status = "changed"
 		}
 		line := fmt.Sprintf("%s: %s: %s\n", r.Name, status, r.Advice)
@@ -221,7 +221,7 @@ func (domainSetCmd) Help() string {
 }
 
 func (c *domainSetCmd) Run(s *session) error {
-	body := api.DomainPatch{Pool: c.Pool, DMARC: c.DMARC, SignsUpTo: c.SignsUpTo}
+	body := api.DomainPatch{Pool: c.Pool, DMARC: c.DMARC, SigningScope: c.SignsUpTo}
 	if c.Label != nil || c.NoLabels {
 		labels := map[string]string{}
 		maps.Copy(labels, c.Label)
@@ -232,12 +232,12 @@ func (c *domainSetCmd) Run(s *session) error {
 	}
 	switch {
 	case c.EndLinks:
-		if err := s.api.RevokeLinks(s.Ctx, c.Domain, api.Because(c.Reason)); err != nil {
+		if err := s.api.RevokeSetupLinks(s.Ctx, c.Domain, api.WithReason(c.Reason)); err != nil {
 			return err
 		}
 		return s.print(nil, "all links to the set-up page of %s have ended", c.Domain)
 	case c.Tenant != "":
-		d, err := s.api.MoveDomain(s.Ctx, c.Domain, c.Tenant, api.Because(c.Reason))
+		d, err := s.api.TransferDomain(s.Ctx, c.Domain, c.Tenant, api.WithReason(c.Reason))
 		if err != nil {
 			return err
 		}
@@ -251,26 +251,26 @@ func (c *domainSetCmd) Run(s *session) error {
 	case body == (api.DomainPatch{}):
 		return cmdenv.Usagef("nothing to change: give --pool, --label, --dmarc, --mode, --signs-up-to, --tenant or --end-links")
 	}
-	d, err := s.api.ChangeDomain(s.Ctx, c.Domain, body, api.Because(c.Reason))
+	d, err := s.api.ChangeDomain(s.Ctx, c.Domain, body, api.WithReason(c.Reason))
 	if err != nil {
 		return err
 	}
 	if c.Mode != "" {
 		return s.showDomain(&d)
 	}
-	if c.DMARC != nil && *c.DMARC != "" && d.Mode == "delegated" && d.Registrable != d.Domain {
-		return s.print(d, "%s changed. If the customer added the DMARC record that authd offers, the policy applies to all mail from %s, too", d.Domain, d.Registrable)
+	if c.DMARC != nil && *c.DMARC != "" && d.Mode == "delegated" && d.RegisteredDomain != d.Domain {
+		return s.print(d, "%s changed. If the customer added the DMARC record that authd offers, the policy applies to all mail from %s, too", d.Domain, d.RegisteredDomain)
 	}
 	return s.print(d, "%s changed", d.Domain)
 }
 
 // printMail says whether a domain's mail can be sent, signed and verified.
-func printMail(w io.Writer, m *api.Mail) {
+func printMail(w io.Writer, m *api.MailStatus) {
 	switch {
 	case m == nil: // not asked for
 	case m.Ready():
 		fmt.Fprintf(w, "mail: ready. %s\n", m.Message)
-		if m.Unchecked {
+		if m.VerificationDisabled {
 			fmt.Fprintln(w, "authd does not check the customer's DNS, so nobody knows whether receivers can verify the mail.")
 		}
 	default:

@@ -11,7 +11,7 @@ before it calls these domains degraded or lost. After this command, it does not 
 }
 
 func (c *domainGoneCmd) Run(s *session) error {
-	done, err := s.api.ConfirmDNSChecks(s.Ctx)
+	done, err := s.api.ConfirmMissingRecords(s.Ctx)
 	if err != nil {
 		return err
 	}

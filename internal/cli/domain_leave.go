@@ -61,12 +61,12 @@ func (c *domainRemoveCmd) Run(s *session) error {
 func (c *domainRemoveCmd) remove(s *session, domain string, removes int) (d api.Domain, err error) {
 	var options []api.Option
 	if removes > 0 {
-		options = append(options, api.Removes(removes))
+		options = append(options, api.WithConfirmCount(removes))
 	}
 	if c.Now {
 		return d, s.api.RemoveDomainNow(s.Ctx, domain, c.Reason, options...)
 	}
-	return s.api.RemoveDomain(s.Ctx, domain, append(options, api.Because(c.Reason))...)
+	return s.api.RemoveDomain(s.Ctx, domain, append(options, api.WithReason(c.Reason))...)
 }
 
 // removeMany asks first: with a wrong list, the mail of all these customers is no longer signed.
@@ -87,7 +87,7 @@ func (c *domainRemoveCmd) removeMany(s *session) error {
 	}
 	tenants, going := map[string]bool{}, list[:0]
 	for _, d := range list {
-		if d.LeavingAt == nil || c.Now {
+		if d.DeletionScheduledAt == nil || c.Now {
 			tenants[d.Tenant] = true
 			going = append(going, d)
 		}
@@ -178,7 +178,7 @@ func (c *domainRestoreCmd) Run(s *session) error {
 func (c *domainRestoreCmd) find(s *session) (ids []string, err error) {
 	leaving, err := collect(s.api.Domains(s.Ctx, api.DomainFilter{Tenant: c.Tenant, State: "leaving"}))
 	for _, d := range leaving {
-		late := c.Within == 0 || d.LeavingAt != nil && time.Since(*d.LeavingAt) <= c.Within
+		late := c.Within == 0 || d.DeletionScheduledAt != nil && time.Since(*d.DeletionScheduledAt) <= c.Within
 		if late && (c.By == "" || d.RemovedBy == c.By) {
 			ids = append(ids, d.ID)
 		}

@@ -15,7 +15,7 @@ func printEnds(w io.Writer, name string, before *api.Preflight) {
 	switch {
 	case before == nil:
 		fmt.Fprintf(w, "\nWith these records, all other names below %s stop working. To see whether there are any: authd check %s --new delegated\n", name, name)
-	case before.Clear():
+	case before.IsConflictFree():
 		fmt.Fprintf(w, "\nThese records break nothing: the customer's DNS has no other records at %s, and no names below it.\n", name)
 	default:
 		fmt.Fprintln(w)
@@ -33,13 +33,13 @@ func printPreflight(w io.Writer, p *api.Preflight) {
 		by = " (" + p.Provider + ")"
 	}
 	fmt.Fprintf(w, "The customer adds records to the zone %s, at %s%s.\n", p.Zone, strings.Join(p.NameServers, " "), by)
-	for _, e := range p.InTheWay {
+	for _, e := range p.ConflictingRecords {
 		fmt.Fprintf(w, "%s has %s\n", e.Name, strings.Join(e.Records, "; "))
 	}
 	if len(p.Wildcard) > 0 {
 		fmt.Fprintf(w, "*._domainkey.%s has %s\n", p.Domain, strings.Join(p.Wildcard, "; "))
 		fmt.Fprintln(w, "That record can stay, unless the domain's pool asks for the wildcard, as Postmark pools do.")
-	} else if p.Clear() {
+	} else if p.IsConflictFree() {
 		fmt.Fprintln(w, "Nothing is in the way.")
 	}
 	for _, n := range p.Notes {

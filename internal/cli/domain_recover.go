@@ -39,10 +39,10 @@ transfer it again afterwards.
 
 // recovered is what a recovery came to.
 type recovered struct {
-	Recovered int               `json:"recovered"`
-	Exists    int               `json:"exists"`
-	Left      []importfile.Left `json:"left" nullable:"false"` // domains that were not recovered, and why
-	DryRun    bool              `json:"dry_run"`
+	Recovered    int                      `json:"recovered"`
+	Exists       int                      `json:"exists"`
+	NotRecovered []importfile.SkippedLine `json:"left" nullable:"false"` // domains that were not recovered, and why
+	DryRun       bool                     `json:"dry_run"`
 }
 
 func (c *domainRecoverCmd) Run(s *session) error {
@@ -54,32 +54,32 @@ func (c *domainRecoverCmd) Run(s *session) error {
 		return fmt.Errorf("reading %s: %w", c.File, err)
 	}
 	p := newProgress(s.Stderr, "looked for", len(list.Items))
-	found, err := importfile.Find(s.Ctx, s.api, list.Items, c.Unproven, p.at)
+	found, err := importfile.PlanRecovery(s.Ctx, s.api, list.Items, c.Unproven, p.at)
 	p.end()
 	if err != nil {
 		return fmt.Errorf("looking for IDs in customers' DNS: %w", err)
 	}
-	if missing := found.Missing(); len(missing) > 0 {
+	if missing := found.SortedMissingResources(); len(missing) > 0 {
 		for _, what := range missing {
-			fmt.Fprintf(s.Stderr, "%s: the DNS records of %s need it\n", what, plural(found.Lacks[what], "domain"))
+			fmt.Fprintf(s.Stderr, "%s: the DNS records of %s need it\n", what, plural(found.MissingResources[what], "domain"))
 		}
 		return fmt.Errorf("nothing was changed: first type authd %s, and then add the others listed above", commandFor(missing[0]))
 	}
-	out := recovered{Recovered: len(found.Items), Exists: found.Exists, Left: append([]importfile.Left{}, found.Left...), DryRun: c.DryRun}
-	for _, b := range list.Bad {
-		out.Left = append(out.Left, importfile.Left{Line: b.Line, Reason: b.Reason})
+	out := recovered{Recovered: len(found.Items), Exists: found.NumExisting, NotRecovered: append([]importfile.SkippedLine{}, found.Skipped...), DryRun: c.DryRun}
+	for _, b := range list.BadLines {
+		out.NotRecovered = append(out.NotRecovered, importfile.SkippedLine{Line: b.Line, Reason: b.Reason})
 	}
 	if !c.DryRun {
 		if err := c.add(s, found.Items, &out); err != nil {
 			return err
 		}
 	}
-	slices.SortStableFunc(out.Left, func(a, b importfile.Left) int { return a.Line - b.Line })
+	slices.SortStableFunc(out.NotRecovered, func(a, b importfile.SkippedLine) int { return a.Line - b.Line })
 	if err := s.show(out, out.print); err != nil {
 		return err
 	}
-	if len(out.Left) > 0 {
-		return partlyDone(fmt.Sprintf("%s not recovered: the reasons are above", plural(len(out.Left), "line")))
+	if len(out.NotRecovered) > 0 {
+		return partlyDone(fmt.Sprintf("%s not recovered: the reasons are above", plural(len(out.NotRecovered), "line")))
 	}
 	return nil
 }
@@ -87,15 +87,15 @@ func (c *domainRecoverCmd) Run(s *session) error {
 // add adds the domains, and notes which were refused.
 func (c *domainRecoverCmd) add(s *session, items []api.ImportItem, out *recovered) error {
 	p := newProgress(s.Stderr, "recovered", len(items))
-	done, err := importfile.Add(s.Ctx, s.api, items, p.at)
+	done, err := importfile.Import(s.Ctx, s.api, items, p.at)
 	p.end()
 	if err != nil {
-		return fmt.Errorf("%w\n  %d were recovered; run the same command again to continue", err, len(done.Good))
+		return fmt.Errorf("%w\n  %d were recovered; run the same command again to continue", err, len(done.Accepted))
 	}
-	out.Recovered = len(done.Added)
-	for _, b := range done.Bad {
+	out.Recovered = len(done.AddedIndexes)
+	for _, b := range done.BadLines {
 		at := slices.IndexFunc(items, func(item api.ImportItem) bool { return item.Line == b.Line })
-		out.Left = append(out.Left, importfile.Left{Line: b.Line, Tenant: items[at].Tenant, Domain: items[at].Domain, Reason: b.Reason})
+		out.NotRecovered = append(out.NotRecovered, importfile.SkippedLine{Line: b.Line, Tenant: items[at].Tenant, Domain: items[at].Domain, Reason: b.Reason})
 	}
 	return nil
 }
@@ -115,12 +115,12 @@ func (r *recovered) print(w io.Writer) {
 		verb = "can be recovered"
 	}
 	fmt.Fprintf(w, "%s %s, %d there already\n", plural(r.Recovered, "domain"), verb, r.Exists)
-	if len(r.Left) == 0 {
+	if len(r.NotRecovered) == 0 {
 		return
 	}
 	fmt.Fprintln(w)
 	row(w, "LINE", "TENANT", "DOMAIN", "NOT RECOVERED BECAUSE")
-	for _, l := range r.Left {
+	for _, l := range r.NotRecovered {
 		row(w, l.Line, l.Tenant, l.Domain, l.Reason)
 	}
 }

@@ -16,13 +16,13 @@ func TestDomainIsShownWithWhatIsToBeDone(t *testing.T) {
 		domain api.Domain
 		says   []string
 	}{
-		{api.Domain{State: "pending", GoneAt: &gone, DNSCheck: check}, []string{"removed at 2027-01-03", "checks again at 2027-01-02", "authd check"}},
+		{api.Domain{State: "pending", DeleteAt: &gone, DNSCheck: check}, []string{"removed at 2027-01-03", "checks again at 2027-01-02", "authd check"}},
 		{api.Domain{State: "pending", DNSCheck: check}, []string{"has not added the records yet. authd checks again at 2027-01-02", "authd check"}},
 		{api.Domain{State: "degraded", DNSCheck: check}, []string{"missing in DNS", "checks again"}},
 		{api.Domain{State: "degraded", Unresolvable: true}, []string{"name servers do not answer"}},
 		{api.Domain{State: "lost"}, []string{"no longer signed"}},
-		{api.Domain{State: "verified", Vendors: []api.DomainVendor{{Name: "ses-eu", AtVendor: api.AtVendor{State: "failed", Reason: "no such account"}, Since: next}}}, []string{"failed at mail vendor ses-eu since 2027-01-02T03:04:05Z: no such account\n"}},
-		{api.Domain{State: "leaving", GoneAt: &gone}, []string{"restored until 2027-01-03"}},
+		{api.Domain{State: "verified", Vendors: []api.DomainVendor{{Name: "ses-eu", VendorStatus: api.VendorStatus{State: "failed", Reason: "no such account"}, Since: next}}}, []string{"failed at mail vendor ses-eu since 2027-01-02T03:04:05Z: no such account\n"}},
+		{api.Domain{State: "leaving", DeleteAt: &gone}, []string{"restored until 2027-01-03"}},
 		{api.Domain{State: "verified", Records: []api.Record{
 			{Name: "a1._domainkey.customer.example", Status: "missing", Advice: "Add a CNAME record."},
 			{Name: "a2._domainkey.customer.example", Status: "found"},
@@ -45,7 +45,7 @@ func TestDomainIsShownWithWhatIsToBeDone(t *testing.T) {
 func TestCustomerWhoPastesKeysIsTold(t *testing.T) {
 	due := time.Date(2027, 1, 2, 3, 4, 5, 0, time.UTC)
 	d := api.Domain{Domain: "customer.example", ID: "abc", Mode: "cname", State: "verified", Records: []api.Record{
-		{Name: "a1._domainkey.customer.example", Type: "CNAME", Value: "alias.test.", Status: "found", TextQuoted: `"v=DKIM1; p=" "AAAA"`},
+		{Name: "a1._domainkey.customer.example", Type: "CNAME", Value: "alias.test.", Status: "found", QuotedTXTValue: `"v=DKIM1; p=" "AAAA"`},
 		{Name: "a2._domainkey.customer.example", Type: "CNAME", Status: "missing"},
 		{Name: "a-bounce.customer.example", Type: "TXT", Purpose: "spf", Value: `"v=spf1 include:x.test ~all"`},
 	}, NeedsRecord: &api.NeededRecord{Records: []string{"a2._domainkey.customer.example"}, DueAt: &due}}

@@ -82,7 +82,7 @@ func emptyDirectory(dir string) error {
 // zoneFiles are the texts of all zones that authd answers, by their names.
 func (s *session) zoneFiles() (map[string]string, error) {
 	texts := map[string]*strings.Builder{}
-	add := func(zone string, records []api.RecordRR) {
+	add := func(zone string, records []api.RRset) {
 		if texts[zone] == nil {
 			texts[zone] = new(strings.Builder)
 		}
@@ -96,7 +96,7 @@ func (s *session) zoneFiles() (map[string]string, error) {
 		if err != nil {
 			return nil, err
 		}
-		served, err := s.api.Served(s.Ctx, api.OfZone(z.Zone))
+		served, err := s.api.ServedRecords(s.Ctx, api.ZoneRecords(z.Zone))
 		if err != nil {
 			return nil, err
 		}
@@ -107,7 +107,7 @@ func (s *session) zoneFiles() (map[string]string, error) {
 		if err != nil {
 			return nil, err
 		}
-		served, err := s.api.Served(s.Ctx, api.OfDomain(d.ID))
+		served, err := s.api.ServedRecords(s.Ctx, api.DomainRecords(d.ID))
 		if err != nil {
 			return nil, err
 		}
@@ -118,7 +118,7 @@ func (s *session) zoneFiles() (map[string]string, error) {
 					zone = apex
 				}
 			}
-			add(zone, []api.RecordRR{r})
+			add(zone, []api.RRset{r})
 		}
 	}
 	out := map[string]string{}
@@ -130,11 +130,11 @@ func (s *session) zoneFiles() (map[string]string, error) {
 
 // exportKeys gets the private keys as a mail server does, so the nodes write down that they gave them.
 func (s *session) exportKeys(dir string) (domains int, err error) {
-	made, err := s.api.AddToken(s.Ctx, api.NewToken{Scope: "signer", ChecksFrom: true, Note: "authd export", ExpiresAt: new(time.Now().Add(exportTime))})
+	made, err := s.api.AddToken(s.Ctx, api.NewToken{Scope: "signer", EnforcesFrom: true, Note: "authd export", ExpiresAt: new(time.Now().Add(exportTime))})
 	if err != nil {
 		return 0, err
 	}
-	defer func() { err = errors.Join(err, s.api.RevokeToken(context.WithoutCancel(s.Ctx), made.Access.ID)) }()
+	defer func() { err = errors.Join(err, s.api.RevokeToken(context.WithoutCancel(s.Ctx), made.Details.ID)) }()
 	config := s.config
 	config.Token = string(made.Token)
 	return agent.Export(s.Ctx, config, dir)

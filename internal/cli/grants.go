@@ -16,7 +16,7 @@ func printGrants(w io.Writer, heading string, grants []api.Grant) {
 	fmt.Fprintf(w, "\n%s\n\n", heading)
 	row(w, "GRANT", "NAME", "TYPE", "USABLE BY")
 	for _, g := range grants {
-		row(w, g.Kind, g.Name, g.Type, g.Holder())
+		row(w, g.Kind, g.Name, g.Type, g.DescribeHolder())
 	}
 }
 
@@ -41,7 +41,7 @@ func (s *session) printKeptGrants(domain string) error {
 }
 
 // printRemoved prints the records that a transfer or a stolen token's rotation removes.
-func printRemoved(w io.Writer, records []api.RecordRR) {
+func printRemoved(w io.Writer, records []api.RRset) {
 	if len(records) == 0 {
 		return
 	}

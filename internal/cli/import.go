@@ -81,7 +81,7 @@ const importPatience = time.Minute
 // patient lets the session wait as long as an import does.
 func (s *session) patient() (err error) {
 	config := s.config
-	config.Patience = importPatience
+	config.RetryTimeout = importPatience
 	s.api, err = api.NewClient(config)
 	return err
 }
@@ -94,7 +94,7 @@ func (c *domainImportCmd) Run(s *session) error {
 	if err != nil {
 		return fmt.Errorf("reading %s: %w", c.File, err)
 	}
-	items, bad := list.Items, list.Bad
+	items, bad := list.Items, list.BadLines
 	lines := len(items) + len(bad)
 	if c.CompareWith != "" {
 		if len(bad) > 0 && !c.SkipBad {
@@ -103,50 +103,50 @@ func (c *domainImportCmd) Run(s *session) error {
 		return c.compare(s, items)
 	}
 	p := newProgress(s.Stderr, "checked", len(items))
-	checked, err := importfile.Check(s.Ctx, s.api, items, p.at)
+	checked, err := importfile.DryRun(s.Ctx, s.api, items, p.at)
 	p.end()
 	if err != nil {
 		return fmt.Errorf("checking %s: %w", c.File, err)
 	}
-	bad = append(bad, checked.Bad...)
-	slices.SortStableFunc(bad, func(a, b importfile.Bad) int { return a.Line - b.Line })
+	bad = append(bad, checked.BadLines...)
+	slices.SortStableFunc(bad, func(a, b importfile.BadLine) int { return a.Line - b.Line })
 	tellBad(s.Stderr, bad)
 	if len(bad) > 0 && !c.SkipBad {
 		return fmt.Errorf("%d of %s are bad; nothing was changed: fix them, or import the others with --skip-bad", len(bad), plural(lines, "line"))
 	}
 	if c.DryRun {
-		return c.report(s, importTotals{Added: len(checked.Added), Exists: checked.Exists(), Bad: len(bad), DryRun: true, MustChange: checked.Changes, Shared: checked.Shared, Differs: checked.Differs})
+		return c.report(s, importTotals{Added: len(checked.AddedIndexes), Exists: checked.NumExisting(), Bad: len(bad), DryRun: true, MustChange: checked.Changes, Shared: checked.SharedTargets, Differs: checked.Differences})
 	}
-	if n := len(checked.Differs); c.Update && n >= s.config.Careful.From {
-		if err := s.config.Careful.Agree(fmt.Sprintf("this changes %d fields of domains that are there already", n)); err != nil {
+	if n := len(checked.Differences); c.Update && n >= s.config.ConfirmOptions.Threshold {
+		if err := s.config.ConfirmOptions.Confirm(fmt.Sprintf("this changes %d fields of domains that are there already", n)); err != nil {
 			return err
 		}
 	}
-	p = newProgress(s.Stderr, "imported", len(checked.Good))
-	done, err := importfile.Add(s.Ctx, s.api, checked.Good, p.at)
+	p = newProgress(s.Stderr, "imported", len(checked.Accepted))
+	done, err := importfile.Import(s.Ctx, s.api, checked.Accepted, p.at)
 	p.end()
-	tellBad(s.Stderr, done.Bad)
+	tellBad(s.Stderr, done.BadLines)
 	if err != nil {
-		return fmt.Errorf("%w\n  %d were imported or there already; run the same command again to continue", err, len(done.Good))
+		return fmt.Errorf("%w\n  %d were imported or there already; run the same command again to continue", err, len(done.Accepted))
 	}
-	totals := importTotals{Added: len(done.Added), Exists: done.Exists(), Refused: len(done.Bad), Bad: len(bad), MustChange: done.Changes, Shared: checked.Shared}
+	totals := importTotals{Added: len(done.AddedIndexes), Exists: done.NumExisting(), Rejected: len(done.BadLines), Bad: len(bad), MustChange: done.Changes, Shared: checked.SharedTargets}
 	if c.Update {
-		p = newProgress(s.Stderr, "changed", len(checked.Differs))
-		err = importfile.Update(s.Ctx, s.api, checked.Differs, p.at)
+		p = newProgress(s.Stderr, "changed", len(checked.Differences))
+		err = importfile.ApplyDifferences(s.Ctx, s.api, checked.Differences, p.at)
 		p.end()
 	} else {
-		totals.Differs = checked.Differs
+		totals.Differs = checked.Differences
 	}
 	if err := errors.Join(err, c.report(s, totals)); err != nil {
 		return err
 	}
-	if totals.Refused > 0 {
-		return fmt.Errorf("%s refused when they were applied", plural(totals.Refused, "line"))
+	if totals.Rejected > 0 {
+		return fmt.Errorf("%s refused when they were applied", plural(totals.Rejected, "line"))
 	}
 	return nil
 }
 
-func tellBad(w io.Writer, bad []importfile.Bad) {
+func tellBad(w io.Writer, bad []importfile.BadLine) {
 	for _, b := range bad {
 		fmt.Fprintf(w, "line %d: %s\n", b.Line, b.Reason)
 	}
@@ -154,15 +154,15 @@ func tellBad(w io.Writer, bad []importfile.Bad) {
 
 // importTotals is what an import came to.
 type importTotals struct {
-	MustChange []importfile.Change     `json:"must_change,omitempty"`  // records that customers must change
-	Differs    []importfile.Difference `json:"differs,omitempty"`      // domains that were there, and stay as they are
-	Shared     map[string]int          `json:"shared_names,omitempty"` // to which the CNAMEs of several domains point, and of how many
+	MustChange []importfile.RecordChange `json:"must_change,omitempty"`  // records that customers must change
+	Differs    []importfile.Difference   `json:"differs,omitempty"`      // domains that were there, and stay as they are
+	Shared     map[string]int            `json:"shared_names,omitempty"` // to which the CNAMEs of several domains point, and of how many
 
-	Added   int  `json:"added"`
-	Exists  int  `json:"exists"`
-	Refused int  `json:"refused"` // passed the check, and were refused all the same
-	Bad     int  `json:"bad"`
-	DryRun  bool `json:"dry_run"`
+	Added    int  `json:"added"`
+	Exists   int  `json:"exists"`
+	Rejected int  `json:"refused"` // passed the check, and were refused all the same
+	Bad      int  `json:"bad"`
+	DryRun   bool `json:"dry_run"`
 }
 
 func (c *domainImportCmd) report(s *session, t importTotals) error {
@@ -174,7 +174,7 @@ func (c *domainImportCmd) report(s *session, t importTotals) error {
 	if t.Bad > 0 {
 		text += fmt.Sprintf(", %s skipped", plural(t.Bad, "bad line"))
 	}
-	if t.Added == 0 && t.Refused == 0 && len(t.Differs) == 0 {
+	if t.Added == 0 && t.Rejected == 0 && len(t.Differs) == 0 {
 		text += ": nothing to change"
 	}
 	return s.show(t, func(w io.Writer) {
@@ -199,7 +199,7 @@ func (c *domainImportCmd) report(s *session, t importTotals) error {
 			fmt.Fprintf(w, "\nThese domains are there already, and differ from the file. %s.\n\n", then)
 			row(w, "LINE", "DOMAIN", "COLUMN", "THE DOMAIN HAS")
 			for _, d := range t.Differs {
-				row(w, d.Line, d.Domain, d.Field, d.Has)
+				row(w, d.Line, d.Domain, d.Field, d.CurrentValue)
 			}
 		}
 		if len(t.MustChange) == 0 {
@@ -213,7 +213,7 @@ func (c *domainImportCmd) report(s *session, t importTotals) error {
 		fmt.Fprintln(w)
 		row(w, "LINE", "NAME", "TYPE", "POINTS TO", "MUST POINT TO")
 		for _, r := range t.MustChange {
-			row(w, r.Line, r.Name, r.Type, r.Was, r.Value)
+			row(w, r.Line, r.Name, r.Type, r.OldValue, r.Value)
 		}
 	})
 }
@@ -229,7 +229,7 @@ func readSheet(s *session, file string) (importfile.List, error) {
 		defer f.Close()
 		dir, in = filepath.Dir(file), f
 	}
-	return importfile.Read(in, importfile.Options{Key: func(file string) (string, error) {
+	return importfile.Read(in, importfile.Options{ReadKeyFile: func(file string) (string, error) {
 		if !filepath.IsAbs(file) {
 			file = filepath.Join(dir, file)
 		}

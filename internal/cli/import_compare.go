@@ -62,7 +62,7 @@ func (c *domainImportCmd) compare(s *session, rows []api.ImportItem) error {
 	}
 	out := comparison{Compared: len(questions), Differences: []answersDiffer{}}
 	for _, d := range differ {
-		q, r := questions[d.At], of[d.At]
+		q, r := questions[d.Index], of[d.Index]
 		if q.Type == zone.TypeTXT && sameKey(d.Old, d.New) {
 			continue
 		}
@@ -119,7 +119,7 @@ func targetQuestions(t *api.NewTargets) (list []zone.Question, err error) {
 		add(key, zone.TypeTXT)
 	}
 	add(t.Bounce, zone.TypeMX, zone.TypeTXT)
-	add(t.Click, zone.TypeA, zone.TypeAAAA)
+	add(t.Tracking, zone.TypeA, zone.TypeAAAA)
 	return list, err
 }
 
@@ -139,7 +139,7 @@ func publicKeyIn(text string) string {
 			return strings.Join(strings.Fields(value), "")
 		}
 	}
-	if text == zone.Nothing {
+	if text == zone.NoRecords {
 		return ""
 	}
 	return notDKIM

@@ -16,10 +16,10 @@ func TestComparedKeysAreTheSameHoweverTheyAreWritten(t *testing.T) {
 		{"v=DKIM1; p=AAAA", "v=DKIM1; p=BBBB", false},
 		{"v=DKIM1; p=AAAA", "v=DKIM1; p=", false}, // mail signed with the old key would fail
 		{"v=DKIM1; p=", "v=DKIM1; p=BBBB", true},  // the next key
-		{zone.Nothing, "v=DKIM1; p=BBBB", true},
-		{zone.Nothing, "REFUSED", false},
-		{"v=DKIM1; p=AAAA", zone.Nothing, false},
-		{"v=spf1 -all", zone.Nothing, false},
+		{zone.NoRecords, "v=DKIM1; p=BBBB", true},
+		{zone.NoRecords, "REFUSED", false},
+		{"v=DKIM1; p=AAAA", zone.NoRecords, false},
+		{"v=spf1 -all", zone.NoRecords, false},
 		{"v=spf1 -all", "v=spf1 ~all", false},
 	} {
 		if got := sameKey(c.old, c.new); got != c.same {
@@ -49,7 +49,7 @@ func TestAddressesOfNameServersToCompare(t *testing.T) {
 }
 
 func TestTargetsAreAskedForWhatReceiversNeed(t *testing.T) {
-	list, err := targetQuestions(&api.NewTargets{Keys: []string{"s1.old.test", "s2.old.test"}, Bounce: "b.old.test", Click: "c.old.test"})
+	list, err := targetQuestions(&api.NewTargets{Keys: []string{"s1.old.test", "s2.old.test"}, Bounce: "b.old.test", Tracking: "c.old.test"})
 	if err != nil || len(list) != 6 {
 		t.Errorf("%v, %v", list, err)
 	}

@@ -20,7 +20,7 @@ import (
 
 // joinCmd is `authd join`.
 type joinCmd struct {
-	node.Join
+	node.JoinCmd
 	Address string `placeholder:"IP" help:"The public address at which this machine answers DNS (default: that of authd node add)."`
 	NoStart bool   `help:"Only write the node's files. Then start it yourself: authd serve --config FILE."`
 }
@@ -48,12 +48,12 @@ const (
 )
 
 func (c *joinCmd) Run(a *cmdenv.Env) error {
-	joined, err := c.Files(a)
+	joined, err := c.JoinCluster(a)
 	if err != nil {
 		return joinError(err)
 	}
 	if c.NoStart {
-		_, err := fmt.Fprintf(a.Stdout, "%s has its files. Start it: authd serve --config %s\n", joined.ID, c.File())
+		_, err := fmt.Fprintf(a.Stdout, "%s has its files. Start it: authd serve --config %s\n", joined.ID, c.ConfigPath())
 		return err
 	}
 	slow := time.AfterFunc(slowJoin, func() {
@@ -82,7 +82,7 @@ func joinError(err error) error {
 }
 
 // settle waits until the node takes part, and says what that means.
-func (c *joinCmd) settle(s *session, joined *node.Joined) error {
+func (c *joinCmd) settle(s *session, joined *node.JoinedNode) error {
 	all, err := c.await(s, joined.ID, joinTime, func(_ *api.Cluster, own api.Member) bool { return own.Healthy && own.Serving && !own.Joining })
 	if err != nil {
 		return err
@@ -123,7 +123,7 @@ func printParents(s *session) (differ bool) {
 		c, _ := s.api.CheckZoneParent(ctx, z.Zone)
 		cancel()
 		for _, d := range c.Differences {
-			fmt.Fprintf(s.Stdout, "In the zone %s, %s is wrong: %s: %s\n", c.Parent, strings.TrimSuffix(d.Name, "."), d.Message, d.Do)
+			fmt.Fprintf(s.Stdout, "In the zone %s, %s is wrong: %s: %s\n", c.Parent, strings.TrimSuffix(d.Name, "."), d.Message, d.Remedy)
 			differ = true
 		}
 	}
@@ -182,7 +182,7 @@ func (c *joinCmd) await(s *session, id string, limit time.Duration, is func(all 
 }
 
 // moveNameServer gives this machine one of two name servers that have the same address. The first machine answered for both.
-func (c *joinCmd) moveNameServer(s *session, joined *node.Joined) error {
+func (c *joinCmd) moveNameServer(s *session, joined *node.JoinedNode) error {
 	host, _, _ := net.SplitHostPort(joined.Address) // authd node add checked it
 	ip, err := netip.ParseAddr(cmp.Or(c.Address, host))
 	if err != nil {

@@ -14,8 +14,8 @@ import (
 
 // kekCmd is `authd kek`.
 type kekCmd struct {
-	Add    node.AddKEK  `cmd:"" help:"Add a new key-encryption key to a file. Then copy the file to every node."`
-	Rotate kekRotateCmd `cmd:"" help:"Encrypt all private keys with another key-encryption key."`
+	Add    node.AddKEKCmd `cmd:"" help:"Add a new key-encryption key to a file. Then copy the file to every node."`
+	Rotate kekRotateCmd   `cmd:"" help:"Encrypt all private keys with another key-encryption key."`
 }
 
 func (kekCmd) Help() string {
@@ -30,7 +30,7 @@ func (kekCmd) Help() string {
 // kekVersions lists the versions of the key-encryption key that are used, or are on a node.
 func kekVersions(w *api.KEKStatus) []uint16 {
 	var list []uint16
-	for v := range w.Sealed {
+	for v := range w.KeysByVersion {
 		n, _ := strconv.ParseUint(v, 10, 16)
 		list = append(list, uint16(n))
 	}
@@ -44,7 +44,7 @@ func kekVersions(w *api.KEKStatus) []uint16 {
 // kekMatters says whether the nodes differ in their versions, or there is more than one.
 func kekMatters(w *api.KEKStatus) bool {
 	versions := kekVersions(w)
-	return len(versions) > 1 || w.Left > 0 || slices.ContainsFunc(w.Nodes, func(n api.KEKNode) bool { return n.Answered && len(n.Versions) < len(versions) })
+	return len(versions) > 1 || w.Remaining > 0 || slices.ContainsFunc(w.Nodes, func(n api.KEKNode) bool { return n.Reachable && len(n.Versions) < len(versions) })
 }
 
 func printKEK(out io.Writer, w *api.KEKStatus) {
@@ -56,10 +56,10 @@ func printKEK(out io.Writer, w *api.KEKStatus) {
 				on = append(on, n.ID)
 			}
 		}
-		row(out, fmt.Sprintf("version %d", v), w.Sealed[strconv.Itoa(int(v))], strings.Join(on, " "))
+		row(out, fmt.Sprintf("version %d", v), w.KeysByVersion[strconv.Itoa(int(v))], strings.Join(on, " "))
 	}
-	if w.Left > 0 {
-		fmt.Fprintf(out, "%s still to be encrypted with version %d\n", plural(w.Left, "private key"), w.Version)
+	if w.Remaining > 0 {
+		fmt.Fprintf(out, "%s still to be encrypted with version %d\n", plural(w.Remaining, "private key"), w.Version)
 	}
 }
 
@@ -83,13 +83,13 @@ backups from before.
 }
 
 func (c *kekRotateCmd) Run(s *session) error {
-	w, err := s.api.RotateKEK(s.Ctx, api.NewKEK{Version: c.Version, Reason: c.Reason})
+	w, err := s.api.RotateKEK(s.Ctx, api.KEKRotation{Version: c.Version, Reason: c.Reason})
 	if err != nil {
 		return err
 	}
-	bar := newProgress(s.Stderr, "sealed anew", w.Left)
-	total := w.Left
-	for w.Left > 0 {
+	bar := newProgress(s.Stderr, "sealed anew", w.Remaining)
+	total := w.Remaining
+	for w.Remaining > 0 {
 		select {
 		case <-s.Ctx.Done():
 			return s.Ctx.Err()
@@ -98,7 +98,7 @@ func (c *kekRotateCmd) Run(s *session) error {
 		if w, err = s.api.KEK(s.Ctx); err != nil {
 			return fmt.Errorf("it continues automatically; asking for the progress: %w", err)
 		}
-		bar.at(max(0, total-w.Left))
+		bar.at(max(0, total-w.Remaining))
 	}
 	bar.end()
 	return s.show(w, func(out io.Writer) {

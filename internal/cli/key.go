@@ -57,7 +57,7 @@ func keyHeader() []any {
 
 // keyCells returns the table row for k.
 func keyCells(k *api.Key) []any {
-	return []any{k.Selector, k.Algorithm, k.Stage, when(&k.CreatedAt), when(k.ReadyAt), k.Next, when(k.DueAt), waitingFor(k)}
+	return []any{k.Selector, k.Algorithm, k.Stage, when(&k.CreatedAt), when(k.ReadyAt), k.NextStep, when(k.DueAt), waitingFor(k)}
 }
 
 // maxNamed is how many of those that are waited for a table has room for.
@@ -66,16 +66,16 @@ const maxNamed = 4
 // waitingFor names what a key's next step waits for.
 func waitingFor(k *api.Key) string {
 	var all []string
-	for _, one := range k.Waiting[:min(len(k.Waiting), maxNamed)] {
+	for _, one := range k.WaitingFor[:min(len(k.WaitingFor), maxNamed)] {
 		all = append(all, waitName(&one))
 	}
-	if more := len(k.Waiting) - maxNamed; more > 0 {
+	if more := len(k.WaitingFor) - maxNamed; more > 0 {
 		all = append(all, fmt.Sprintf("and %d more", more))
 	}
 	return strings.Join(all, ", ")
 }
 
-func waitName(one *api.KeyWait) string {
+func waitName(one *api.KeyBlocker) string {
 	switch {
 	case one.Signer != nil:
 		return one.Signer.String()
@@ -94,7 +94,7 @@ func when(t *time.Time) string {
 }
 
 // printEmergency says in words what an emergency did and what is still to come.
-func printEmergency(w io.Writer, e *api.Emergency) {
+func printEmergency(w io.Writer, e *api.EmergencyResult) {
 	active, old := strings.Join(e.Active, " and "), strings.Join(e.Old, " and ")
 	signs, retires, is := "signs", "retires", "is" // with two algorithms there are two keys
 	if len(e.Active) > 1 {
@@ -104,10 +104,10 @@ func printEmergency(w io.Writer, e *api.Emergency) {
 		retires, is = "retire", "are"
 	}
 	action := retires
-	if e.OldBecomes == "revoke" {
+	if e.OldKeyAction == "revoke" {
 		action = is + " revoked"
 	}
-	if e.OldBecomes == "revoke_when_switched" {
+	if e.OldKeyAction == "revoke_when_switched" {
 		action = is + " revoked when all mail servers have the new key, and after the pool's emergency_wait (usually ten minutes) at the latest"
 	}
 	switch {
@@ -137,15 +137,15 @@ func printEmergency(w io.Writer, e *api.Emergency) {
 	if e.ExposureEndsAt != nil {
 		exposed = when(e.ExposureEndsAt) + " at the latest"
 	}
-	if len(e.SignersOnOld) > 0 {
-		fmt.Fprintf(w, "Mail servers that do not have the new key yet: %s.\n", signerNames(e.SignersOnOld))
+	if len(e.SignersOnOldKey) > 0 {
+		fmt.Fprintf(w, "Mail servers that do not have the new key yet: %s.\n", signerNames(e.SignersOnOldKey))
 	}
-	if len(e.StillPasted) > 0 {
-		exposed = "the customer has deleted the TXT record " + strings.Join(e.StillPasted, " and ") + ", which authd cannot change"
+	if len(e.RemainingTXTKeys) > 0 {
+		exposed = "the customer has deleted the TXT record " + strings.Join(e.RemainingTXTKeys, " and ") + ", which authd cannot change"
 	}
 	fmt.Fprintf(w, "A thief's signatures verify until: %s.\n", exposed)
-	if len(e.Older) > 0 {
-		fmt.Fprintf(w, "Older keys still verify, for mail in transit: %s. If one may be stolen too: authd key revoke DOMAIN %s --reason REASON\n", strings.Join(e.Older, " and "), e.Older[0])
+	if len(e.OlderSelectors) > 0 {
+		fmt.Fprintf(w, "Older keys still verify, for mail in transit: %s. If one may be stolen too: authd key revoke DOMAIN %s --reason REASON\n", strings.Join(e.OlderSelectors, " and "), e.OlderSelectors[0])
 	}
 	fmt.Fprintf(w, "Mail at risk: %s.\n", e.MailAtRisk)
 }
@@ -166,7 +166,7 @@ key, rotate first, or use --force.
 }
 
 func (c *keyRevokeCmd) Run(s *session) error {
-	d, err := s.api.RevokeKey(s.Ctx, c.Domain, c.Selector, api.Revocation{Reason: c.Reason, Force: c.Force})
+	d, err := s.api.RevokeKey(s.Ctx, c.Domain, c.Selector, api.RevokeRequest{Reason: c.Reason, Force: c.Force})
 	if err != nil {
 		return err
 	}
@@ -186,7 +186,7 @@ the private key, so keep it secret. You need a token with scope signer.
 }
 
 func (c *keyFetchCmd) Run(s *session) error {
-	name, err := zone.ReadHost(c.Domain)
+	name, err := zone.ParseHostInput(c.Domain)
 	if err != nil {
 		return err
 	}

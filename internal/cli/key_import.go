@@ -45,20 +45,20 @@ func (c *keyImportCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	body := api.BroughtKey{Selector: c.Selector, Reason: c.Reason}
+	body := api.ImportedKey{Selector: c.Selector, Reason: c.Reason}
 	if c.Public {
-		body.Public = text
+		body.PublicKey = text
 	} else {
-		body.PrivateKey = api.PrivateText(text)
+		body.PrivateKey = api.SecretString(text)
 	}
-	d, err := s.api.BringKey(s.Ctx, c.Domain, body)
+	d, err := s.api.ImportKey(s.Ctx, c.Domain, body)
 	if err != nil {
 		return err
 	}
 	return s.show(d, func(w io.Writer) {
 		printKeys(w, d.Keys)
-		if d.NotRotating != "" {
-			fmt.Fprintf(w, "\nKeys do not rotate by schedule: %s.\n", d.NotRotating)
+		if d.NotRotatingReason != "" {
+			fmt.Fprintf(w, "\nKeys do not rotate by schedule: %s.\n", d.NotRotatingReason)
 		}
 	})
 }
@@ -79,7 +79,7 @@ func readKey(path string, stdin io.Reader) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("reading key from %s: %w", path, err)
 	}
-	text := keys.FileText(data)
+	text := keys.KeyFileToText(data)
 	if len(data) > maxKeyFile || len(text) > maxKeyFile {
 		return "", fmt.Errorf("reading key from %s: more than %d bytes: that is not a key", path, maxKeyFile)
 	}

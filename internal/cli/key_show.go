@@ -30,7 +30,7 @@ func (c *keyShowCmd) Run(s *session) error {
 	return s.show(k, func(w io.Writer) { printKey(w, &k) })
 }
 
-func printKey(w io.Writer, k *api.KeyPage) {
+func printKey(w io.Writer, k *api.KeyDetail) {
 	safe := "no"
 	if k.SafeToRevoke {
 		safe = "yes"
@@ -39,36 +39,36 @@ func printKey(w io.Writer, k *api.KeyPage) {
 	row(w, "domain:", k.Domain)
 	row(w, "algorithm:", k.Algorithm)
 	row(w, "stage:", k.Stage)
-	row(w, "next:", strings.TrimSpace(k.Next+" "+when(k.DueAt)))
-	if received := k.ReceivedText(); received != "" {
+	row(w, "next:", strings.TrimSpace(k.NextStep+" "+when(k.DueAt)))
+	if received := k.DMARCSummary(); received != "" {
 		row(w, "receivers:", received)
 	}
-	for _, one := range k.Waiting {
-		row(w, "waiting for:", waitName(&one)+": "+one.Why)
+	for _, one := range k.WaitingFor {
+		row(w, "waiting for:", waitName(&one)+": "+one.Reason)
 	}
-	row(w, "safe to revoke:", safe+": "+k.Why)
-	if len(k.Use.SilentNodes) > 0 {
-		row(w, "not heard:", strings.Join(k.Use.SilentNodes, ", "))
+	row(w, "safe to revoke:", safe+": "+k.Reason)
+	if len(k.Usage.UnreachableNodes) > 0 {
+		row(w, "not heard:", strings.Join(k.Usage.UnreachableNodes, ", "))
 	}
-	row(w, "counted since:", when(k.Use.CountedSince))
-	row(w, "last asked:", orNever(when(k.Use.LastAsked)))
-	for _, d := range k.Use.Asked {
+	row(w, "counted since:", when(k.Usage.CountedSince))
+	row(w, "last asked:", orNever(when(k.Usage.LastQueriedAt)))
+	for _, d := range k.Usage.QueriesByDay {
 		row(w, "", fmt.Sprintf("%s  %d queries", d.Day, d.Queries))
 	}
-	row(w, "last handed out:", orNever(when(k.Use.LastHandedOut)))
-	for _, signer := range k.Use.Signers {
+	row(w, "last handed out:", orNever(when(k.Usage.LastFetchedAt)))
+	for _, signer := range k.Usage.Signers {
 		later := "no later key that is known"
 		switch {
-		case signer.Name != "" && signer.Uses():
+		case signer.Name != "" && signer.MayUseKey():
 			later = "signs with it"
 		case signer.Name != "":
 			later = "does not sign with it any more"
-		case signer.LaterAt != nil:
-			later = "a later key " + when(signer.LaterAt)
+		case signer.NewerKeyFetchedAt != nil:
+			later = "a later key " + when(signer.NewerKeyFetchedAt)
 		}
-		row(w, "", fmt.Sprintf("%s  %s, %s", signer.Signer, when(signer.At), later))
+		row(w, "", fmt.Sprintf("%s  %s, %s", signer.Signer, when(signer.FetchedAt), later))
 	}
-	if k.Use.SignersUnsure && len(k.Use.SilentNodes) == 0 {
+	if k.Usage.SignersIncomplete && len(k.Usage.UnreachableNodes) == 0 {
 		row(w, "", "others may have fetched it too: a node lost count, as after a crash")
 	}
 }

@@ -39,7 +39,7 @@ Examples:
 
 func (c *domainListCmd) Run(s *session) error {
 	items, err := collect(s.api.Domains(s.Ctx, api.DomainFilter{
-		Tenant: c.Tenant, Pool: c.Pool, State: c.State, Mistaken: c.Mistaken, Pasted: c.Pasted, MailFails: c.MailFails, Troubled: c.Wrong, DNSChecks: true,
+		Tenant: c.Tenant, Pool: c.Pool, State: c.State, Misconfigured: c.Mistaken, NeedsTXTKey: c.Pasted, DKIMFailing: c.MailFails, NeedsAttention: c.Wrong, IncludeDNSChecks: true,
 		Compromised: c.Compromised,
 	}))
 	if err != nil {
@@ -63,7 +63,7 @@ func wrongWith(d *api.Domain) string {
 	if d.Mail != nil && d.Mail.Compromised != nil {
 		return d.Mail.Compromised.Message
 	}
-	if d.State == "leaving" || d.Mail == nil || d.Mail.Problem == nil || d.Mail.Problem.Code == api.CauseNotMoved {
+	if d.State == "leaving" || d.Mail == nil || d.Mail.Problem == nil || d.Mail.Problem.Code == api.DiagnosisNotMigrated {
 		return ""
 	}
 	return d.Mail.Problem.Message

@@ -96,14 +96,14 @@ func (c *logCmd) undo(s *session) error {
 	if u == nil {
 		return fmt.Errorf("change %d cannot be undone: authd log marks with a star those that can", c.Undo)
 	}
-	if err := s.api.Undo(s.Ctx, *u, api.Because(fmt.Sprintf("undoes change %d", c.Undo))); err != nil {
+	if err := s.api.Undo(s.Ctx, *u, api.WithReason(fmt.Sprintf("undoes change %d", c.Undo))); err != nil {
 		return err
 	}
 	return s.print(u, "change %d is undone: %s %s %s", c.Undo, u.Method, u.Path, u.Body)
 }
 
 func (c *logCmd) filter() api.AuditFilter {
-	f := api.AuditFilter{Type: c.Type, Actor: c.By, Domain: c.Domain, People: c.People, Since: c.From.Time}
+	f := api.AuditFilter{Type: c.Type, Actor: c.By, Domain: c.Domain, ManualOnly: c.People, Since: c.From.Time}
 	if c.Within > 0 {
 		f.Since = time.Now().Add(-c.Within)
 	}

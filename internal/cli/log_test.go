@@ -39,10 +39,10 @@ func auditLines(t *testing.T) [][]byte {
 		}})
 	}
 	var lines [][]byte
-	for e := range m.Audit().After(0) {
+	for e := range m.AuditLog().EventsAfter(0) {
 		line, err := lineOf(e)
 		if e.Seq == 4 {
-			line, err = lineOf(auditlog.Line{Gap: &auditlog.Gap{After: 3, Until: 4, Why: "away"}, Hash: e.Hash})
+			line, err = lineOf(auditlog.Line{Gap: &auditlog.Gap{After: 3, Until: 4, Reason: "away"}, Hash: e.Hash})
 		}
 		if err != nil {
 			t.Fatal(err)
@@ -52,7 +52,7 @@ func auditLines(t *testing.T) [][]byte {
 	return lines
 }
 
-func verified(t *testing.T, lines [][]byte) (*auditlog.Chain, error) {
+func verified(t *testing.T, lines [][]byte) (*auditlog.Verifier, error) {
 	t.Helper()
 	name := filepath.Join(t.TempDir(), "audit-0001.jsonl")
 	if err := os.WriteFile(name, append(bytes.Join(lines, []byte("\n")), '\n'), 0o600); err != nil {
@@ -61,8 +61,8 @@ func verified(t *testing.T, lines [][]byte) (*auditlog.Chain, error) {
 	return verifyFiles([]string{name}, nil)
 }
 
-func endOf(c *auditlog.Chain) uint64 {
-	seq, _ := c.End()
+func endOf(c *auditlog.Verifier) uint64 {
+	seq, _ := c.Head()
 	return seq
 }
 
@@ -137,7 +137,7 @@ func TestFilesAreWholeWithoutThoseBefore(t *testing.T) {
 		if err := json.Unmarshal(lines[i-1], &before); err != nil {
 			t.Fatal(err)
 		}
-		first, err := lineOf(auditlog.Line{Follows: before.Seq, Hash: before.Hash})
+		first, err := lineOf(auditlog.Line{PreviousSeq: before.Seq, Hash: before.Hash})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -172,21 +172,21 @@ func TestWindowThatIsNotWhatTheClusterSaysIsFound(t *testing.T) {
 	for i := range 6 {
 		m, _, _ = m.Apply(m.Index()+1, []state.Entry{{At: 1_800_000_000, Actor: "a1", Command: accounts.AddTenant{ID: string(rune('a' + i)), Name: "T"}}})
 	}
-	for e := range m.Audit().After(0) {
+	for e := range m.AuditLog().EventsAfter(0) {
 		entries = append(entries, api.Event(*e))
 	}
 	for says, alter := range map[string]func(first, second *api.AuditPage){
 		"": func(*api.AuditPage, *api.AuditPage) {},
-		"the cluster says 6 with " + entries[4].Hash:                        func(_, second *api.AuditPage) { second.Head = entries[4].Hash },
+		"the cluster says 6 with " + entries[4].Hash:                        func(_, second *api.AuditPage) { second.HeadHash = entries[4].Hash },
 		"the cluster says 7 with":                                           func(_, second *api.AuditPage) { second.Last = 7 },
 		"the chain ends at entry 5":                                         func(_, second *api.AuditPage) { second.Items = second.Items[:1] },
 		"entry 5 follows entry 3":                                           func(first, _ *api.AuditPage) { first.Items = first.Items[:3] },
-		"entry 1 is not what it was":                                        func(first, _ *api.AuditPage) { first.Base = entries[0].Hash },
+		"entry 1 is not what it was":                                        func(first, _ *api.AuditPage) { first.BaseHash = entries[0].Hash },
 		"entry 5 is not what it was: its hash should be " + entries[4].Hash: func(_, second *api.AuditPage) { second.Items[0].Hash = entries[3].Hash },
 	} {
 		next := uint64(4)
-		first := api.AuditPage{Items: entries[:4:4], Next: &next, First: 1, Last: 6, Base: audit.Hash{}.String(), Head: entries[5].Hash}
-		second := api.AuditPage{Items: append([]api.Event{}, entries[4:]...), First: 1, Last: 6, Base: first.Base, Head: first.Head}
+		first := api.AuditPage{Items: entries[:4:4], Next: &next, First: 1, Last: 6, BaseHash: audit.Hash{}.String(), HeadHash: entries[5].Hash}
+		second := api.AuditPage{Items: append([]api.Event{}, entries[4:]...), First: 1, Last: 6, BaseHash: first.BaseHash, HeadHash: first.HeadHash}
 		alter(&first, &second)
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			page := &first

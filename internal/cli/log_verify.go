@@ -15,13 +15,13 @@ import (
 
 // verify checks the chain of hashes.
 func (c *logCmd) verify(s *session) (err error) {
-	var known *api.ReadsJournal
+	var known *api.KeyAccessLog
 	if c.Node != "" {
 		if known, err = journalOf(s, c.Node); err != nil {
 			return err
 		}
 	}
-	var chain *auditlog.Chain
+	var chain *auditlog.Verifier
 	if len(c.Files) == 0 {
 		chain, err = verifyWindow(s)
 	} else {
@@ -30,17 +30,17 @@ func (c *logCmd) verify(s *session) (err error) {
 	if err != nil {
 		return err
 	}
-	if c.Node != "" && !chain.Reads {
+	if c.Node != "" && !chain.HasKeyReads {
 		return cmdenv.Usagef("--node goes with the files of a journal of key reads")
 	}
 	for _, g := range chain.Gaps {
-		fmt.Fprintf(s.Stderr, "entries %d to %d are missing: %s\n", g.After+1, g.Until, g.Why)
+		fmt.Fprintf(s.Stderr, "entries %d to %d are missing: %s\n", g.After+1, g.Until, g.Reason)
 	}
 	what := "change"
-	if chain.Reads {
+	if chain.HasKeyReads {
 		what = "key read"
 	}
-	seq, hash := chain.End()
+	seq, hash := chain.Head()
 	found := map[string]any{"entries": chain.Count, "first": chain.First, "last": seq, "hash": hash.String(), "gaps": len(chain.Gaps)}
 	if err := s.print(found, "%s, %d to %d: the chain is whole%s; it ends with %s", plural(chain.Count, what), chain.First, seq, since(what, chain.First), hash); err != nil {
 		return err
@@ -60,20 +60,20 @@ func since(what string, first uint64) string {
 }
 
 // verifyWindow checks what the cluster remembers.
-func verifyWindow(s *session) (*auditlog.Chain, error) {
+func verifyWindow(s *session) (*auditlog.Verifier, error) {
 	page, err := s.api.Audit(s.Ctx, api.AuditFilter{}, -1, 1000)
 	if err != nil {
 		return nil, err
 	}
-	base, err := audit.ParseHash(page.Base)
+	base, err := audit.ParseHash(page.BaseHash)
 	if err != nil {
 		return nil, err
 	}
-	chain := auditlog.After(page.First-1, base)
+	chain := auditlog.NewVerifierAfter(page.First-1, base)
 	for {
 		for _, item := range page.Items {
 			e := audit.Event(item)
-			if err := chain.Event(&e); err != nil {
+			if err := chain.VerifyEvent(&e); err != nil {
 				return nil, fmt.Errorf("%w (a tenant's token sees only a part: use an admin's)", err)
 			}
 		}
@@ -84,40 +84,40 @@ func verifyWindow(s *session) (*auditlog.Chain, error) {
 			return nil, err
 		}
 	}
-	if seq, hash := chain.End(); seq != page.Last || hash.String() != page.Head {
-		return nil, fmt.Errorf("the chain ends at entry %d with %s, the cluster says %d with %s", seq, hash, page.Last, page.Head)
+	if seq, hash := chain.Head(); seq != page.Last || hash.String() != page.HeadHash {
+		return nil, fmt.Errorf("the chain ends at entry %d with %s, the cluster says %d with %s", seq, hash, page.Last, page.HeadHash)
 	}
 	return &chain, nil
 }
 
 // verifyFiles checks files of one node, and that they have the entry that the cluster knows of;
 // known is nil where the cluster was not asked.
-func verifyFiles(names []string, known *api.ReadsJournal) (*auditlog.Chain, error) {
-	chain := new(auditlog.Chain)
+func verifyFiles(names []string, known *api.KeyAccessLog) (*auditlog.Verifier, error) {
+	chain := new(auditlog.Verifier)
 	agrees := known == nil || known.Entries == 0
 	for _, name := range names {
 		err := eachLine(name, func(line []byte) error {
-			_, err := chain.Line(line)
-			seq, hash := chain.End()
-			agrees = agrees || seq == known.Entries && hash.String() == known.Head
+			_, err := chain.VerifyLine(line)
+			seq, hash := chain.Head()
+			agrees = agrees || seq == known.Entries && hash.String() == known.HeadHash
 			return err
 		})
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", name, err)
 		}
 	}
-	if err := chain.Empty(); err != nil {
+	if err := chain.CheckNotEmpty(); err != nil {
 		return nil, err
 	}
 	if !agrees {
-		seq, _ := chain.End()
-		return nil, fmt.Errorf("the cluster knows of %d entries of %s, the last with hash %s: the files do not have it, and end with entry %d", known.Entries, known.Node, known.Head, seq)
+		seq, _ := chain.Head()
+		return nil, fmt.Errorf("the cluster knows of %d entries of %s, the last with hash %s: the files do not have it, and end with entry %d", known.Entries, known.Node, known.HeadHash, seq)
 	}
 	return chain, nil
 }
 
-func journalOf(s *session, node string) (*api.ReadsJournal, error) {
-	all, err := s.api.ReadsJournals(s.Ctx)
+func journalOf(s *session, node string) (*api.KeyAccessLog, error) {
+	all, err := s.api.KeyAccessLogs(s.Ctx)
 	if err != nil {
 		return nil, err
 	}

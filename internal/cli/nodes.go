@@ -23,7 +23,7 @@ type nodeCmd struct {
 	Lead      nodeLeadCmd      `cmd:"" help:"Let another node lead."`
 	Moved     nodeMovedCmd     `cmd:"" help:"Say where a node is now. Works without a leader."`
 	Authority nodeAuthorityCmd `cmd:"" help:"Change the CA of the nodes' certificates."`
-	Recover   node.Recover     `cmd:"" help:"Make a new cluster from the only node that is left."`
+	Recover   node.RecoverCmd  `cmd:"" help:"Make a new cluster from the only node that is left."`
 
 	StorageVersion storageVersionCmd `cmd:"" help:"Show whether you can still downgrade, and for how long."`
 }
@@ -68,10 +68,10 @@ func printNodes(w io.Writer, c *api.Cluster) {
 		if n.Joining && !n.Healthy {
 			healthy = "not reached"
 		}
-		if n.Off != nil {
+		if n.MarkedDown != nil {
 			serving = "off"
 		}
-		row(w, n.ID, n.Address, role, healthy, serving, n.Applied, n.Release)
+		row(w, n.ID, n.Address, role, healthy, serving, n.AppliedIndex, n.Release)
 	}
 	// The list of what is wrong tells of a second node, and of one that is lost.
 	if votes := voters(c); votes >= 3 && votes == len(c.Nodes)-1 && !slices.ContainsFunc(c.Nodes, func(n api.Member) bool { return !n.Healthy }) {
@@ -120,7 +120,7 @@ caught up, put it back.
 }
 
 func (c *nodeOffCmd) Run(s *session) error {
-	reply, err := s.api.NodeOff(s.Ctx, c.ID, api.Because(c.Reason))
+	reply, err := s.api.MarkNodeDown(s.Ctx, c.ID, api.WithReason(c.Reason))
 	if err != nil {
 		return err
 	}
@@ -141,7 +141,7 @@ func (nodeOnCmd) Help() string {
 }
 
 func (c *nodeOnCmd) Run(s *session) error {
-	reply, err := s.api.NodeOn(s.Ctx, c.ID)
+	reply, err := s.api.MarkNodeUp(s.Ctx, c.ID)
 	if err != nil {
 		return err
 	}
@@ -157,7 +157,7 @@ type nodeLeadCmd struct {
 func (nodeLeadCmd) Help() string { return "    authd node lead node-2\n" }
 
 func (c *nodeLeadCmd) Run(s *session) error {
-	reply, err := s.api.TransferLeader(s.Ctx, api.NewLeader{ID: c.ID})
+	reply, err := s.api.TransferLeadership(s.Ctx, api.LeadershipTransfer{ID: c.ID})
 	if err != nil {
 		return err
 	}
@@ -213,8 +213,8 @@ func (c *nodeAddCmd) Run(s *session) error {
 	if c.Prepared {
 		return c.addPrepared(s)
 	}
-	var made api.MadeInvitation
-	body := api.NewInvitation{ID: c.ID, Address: c.Address, NoVote: c.NoVote, API: c.API, Life: c.Life.String()}
+	var made api.CreatedInvitation
+	body := api.NewInvitation{ID: c.ID, Address: c.Address, NonVoter: c.NoVote, APIHosts: c.API, TTL: c.Life.String()}
 	ask := func() (string, error) {
 		var err error
 		made, err = s.api.InviteNode(s.Ctx, body)
@@ -245,16 +245,16 @@ func (c *nodeAddCmd) addPrepared(s *session) error {
 	return s.print(reply, "%s added", c.ID)
 }
 
-func (c *nodeAddCmd) print(w io.Writer, made *api.MadeInvitation, secret string) {
-	if made.Member {
+func (c *nodeAddCmd) print(w io.Writer, made *api.CreatedInvitation, secret string) {
+	if made.AlreadyMember {
 		fmt.Fprintf(w, "%s is a member already. This gives it a new certificate. If its disk was lost, first type: authd node remove %[1]s\n", made.ID)
 	}
-	line := "authd join " + node.LinkPeer(made.Peer) + " "
+	line := "authd join " + node.TrimDefaultPeerPort(made.Peer) + " "
 	within := "an hour"
 	if c.Life != time.Hour {
 		within = plural(int(c.Life.Minutes()), "minute")
 	}
-	if made.BringsKEK {
+	if made.IncludesKEK {
 		fmt.Fprintf(w, "Type this there within %s. Until then, the line is as secret as all private keys:\n  %s%s\n", within, line, secret)
 		return
 	}
@@ -325,8 +325,8 @@ func (c *nodeAuthorityCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	body := api.NewAuthority{Certificate: string(certificate), Key: api.PrivateText(key)}
-	if err := s.api.SetAuthority(s.Ctx, body); err != nil {
+	body := api.ClusterCA{Certificate: string(certificate), Key: api.SecretString(key)}
+	if err := s.api.SetClusterCA(s.Ctx, body); err != nil {
 		return err
 	}
 	return s.print(nil, "nodes get their certificates from the CA in %s from now on", c.Dir)

@@ -208,14 +208,14 @@ func (c *poolSetCmd) change(p *api.PoolSpec) error {
 		}
 	}
 	if c.ClickA != nil {
-		p.Click.A, p.Click.CNAME = notEmpty(c.ClickA), ""
+		p.TrackingHosts.A, p.TrackingHosts.CNAME = notEmpty(c.ClickA), ""
 	}
 	if c.ClickAAAA != nil {
-		p.Click.AAAA, p.Click.CNAME = notEmpty(c.ClickAAAA), ""
+		p.TrackingHosts.AAAA, p.TrackingHosts.CNAME = notEmpty(c.ClickAAAA), ""
 	}
 	if c.ClickCNAME != nil {
-		if p.Click.CNAME = *c.ClickCNAME; p.Click.CNAME != "" {
-			p.Click.A, p.Click.AAAA = nil, nil
+		if p.TrackingHosts.CNAME = *c.ClickCNAME; p.TrackingHosts.CNAME != "" {
+			p.TrackingHosts.A, p.TrackingHosts.AAAA = nil, nil
 		}
 	}
 	if c.CAA != nil {
@@ -228,7 +228,7 @@ func (c *poolSetCmd) change(p *api.PoolSpec) error {
 		p.Labels = c.Label
 	}
 	if c.Delegated != nil {
-		p.Delegated = *c.Delegated
+		p.PrefersDelegation = *c.Delegated
 	}
 	if c.Wildcard != nil {
 		if !*c.Wildcard && mailvendor.HasOwnKeys(p.Vendor) {
@@ -237,14 +237,14 @@ func (c *poolSetCmd) change(p *api.PoolSpec) error {
 		p.Wildcard = *c.Wildcard
 	}
 	for _, of := range []struct{ given, to *string }{
-		{c.SPFAll, &p.SPFAll}, {c.DMARC, &p.DMARC}, {c.Period, &p.DKIM.Period}, {c.EmergencyWait, &p.DKIM.EmergencyWait},
-		{c.Selector, &p.Names.DKIM}, {c.Bounce, &p.Names.Bounce}, {c.Click, &p.Names.Click}, {c.AlsoSigns, &p.AlsoSigns}, {c.Replies, &p.Replies},
+		{c.SPFAll, &p.SPFAll}, {c.DMARC, &p.DMARC}, {c.Period, &p.DKIM.Period}, {c.EmergencyWait, &p.DKIM.EmergencyTimeout},
+		{c.Selector, &p.Names.DKIM}, {c.Bounce, &p.Names.Bounce}, {c.Click, &p.Names.Tracking}, {c.AlsoSigns, &p.CosigningDomain}, {c.Replies, &p.ReplyHost},
 	} {
 		if of.given != nil {
 			*of.to = *of.given
 		}
 	}
-	delays := p.DKIM.Delays()
+	delays := p.DKIM.DurationFields()
 	for name, value := range c.Delay {
 		if delays[name] == nil {
 			return cmdenv.Usagef("--delay: %q is none of %s", name, strings.Join(slices.Sorted(maps.Keys(delays)), ", "))
@@ -311,10 +311,10 @@ func mxText(mx []api.MX) string {
 }
 
 func clickText(p *api.PoolSpec) string {
-	if p.Click.CNAME != "" {
-		return p.Click.CNAME
+	if p.TrackingHosts.CNAME != "" {
+		return p.TrackingHosts.CNAME
 	}
-	return strings.Join(append(append([]string(nil), p.Click.A...), p.Click.AAAA...), " ")
+	return strings.Join(append(append([]string(nil), p.TrackingHosts.A...), p.TrackingHosts.AAAA...), " ")
 }
 
 type poolShowCmd struct {
@@ -341,20 +341,20 @@ func printPool(w io.Writer, p *api.Pool) {
 	}
 	row(w, "SPF", strings.TrimSpace(strings.Join(p.SPF, " ")+" "+p.SPFAll))
 	row(w, "bounce MX", mxText(p.MX))
-	row(w, "replies to", p.Replies)
+	row(w, "replies to", p.ReplyHost)
 	row(w, "click", clickText(&p.PoolSpec))
 	row(w, "certificates from", strings.Join(p.CAA, ", "))
 	row(w, "DMARC", p.DMARC)
 	row(w, "DKIM", strings.TrimSpace(strings.Join(p.DKIM.Algorithms, " ")+" every "+p.DKIM.Period))
-	row(w, "emergency wait", p.DKIM.EmergencyWait+": a stolen key stays valid this long, unless all mail servers get the next one sooner")
-	row(w, "also signs", p.AlsoSigns)
-	if p.Delegated {
+	row(w, "emergency wait", p.DKIM.EmergencyTimeout+": a stolen key stays valid this long, unless all mail servers get the next one sooner")
+	row(w, "also signs", p.CosigningDomain)
+	if p.PrefersDelegation {
 		row(w, "customers add", "NS records")
 	}
 	if p.Wildcard || mailvendor.HasOwnKeys(p.Vendor) {
 		row(w, "wildcard", "customers with CNAMEs also add *._domainkey")
 	}
-	if names := strings.Join(strings.Fields(p.Names.DKIM+" "+p.Names.Bounce+" "+p.Names.Click), " "); names != "" {
+	if names := strings.Join(strings.Fields(p.Names.DKIM+" "+p.Names.Bounce+" "+p.Names.Tracking), " "); names != "" {
 		row(w, "customers' names", names)
 	}
 	row(w, "labels", labelText(p.Labels))

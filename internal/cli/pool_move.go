@@ -57,8 +57,8 @@ func (c *poolMoveCmd) Run(s *session) error {
 		if err != nil {
 			return err
 		}
-		if n := len(m.ready) + m.waits; !asked && n >= s.config.Careful.From {
-			if err := s.config.Careful.Agree(fmt.Sprintf("this moves %d domains from pool %s to %s", n, c.From, c.To)); err != nil {
+		if n := len(m.ready) + m.waits; !asked && n >= s.config.ConfirmOptions.Threshold {
+			if err := s.config.ConfirmOptions.Confirm(fmt.Sprintf("this moves %d domains from pool %s to %s", n, c.From, c.To)); err != nil {
 				return err
 			}
 		}
@@ -122,7 +122,7 @@ func (c *poolMoveCmd) move(s *session, id string, back bool) error {
 	default:
 		delete(labels, movedFrom)
 	}
-	_, err = s.api.ChangeDomain(s.Ctx, id, api.DomainPatch{Pool: &c.To, Labels: &labels}, api.Because("moved from "+c.From+" to "+c.To), api.IfUnchanged(d.ETag))
+	_, err = s.api.ChangeDomain(s.Ctx, id, api.DomainPatch{Pool: &c.To, Labels: &labels}, api.WithReason("moved from "+c.From+" to "+c.To), api.IfUnchanged(d.ETag))
 	return err
 }
 
@@ -172,7 +172,7 @@ func (c *poolMoveCmd) whoMoves(s *session, from, to *api.Pool, back bool) (out m
 	if out.problem, err = s.wrongAt(out.senders); err != nil {
 		return out, err
 	}
-	silent := slices.ContainsFunc(list.Vendors, func(v api.Vendor) bool { return v.Silent && slices.Contains(out.senders, v.Name) })
+	silent := slices.ContainsFunc(list.Vendors, func(v api.Vendor) bool { return v.ConnectorUnresponsive && slices.Contains(out.senders, v.Name) })
 	for d, err := range s.api.Domains(s.Ctx, api.DomainFilter{Pool: from.ID}) {
 		if err != nil {
 			return out, err
@@ -182,9 +182,9 @@ func (c *poolMoveCmd) whoMoves(s *session, from, to *api.Pool, back bool) (out m
 		case d.State == "leaving":
 		case back && !cameFrom(&d, to.ID):
 			out.others++
-		case to.OwnFrom && !from.OwnFrom && d.Domain == "send."+d.Registrable: // whose customer typed the registered domain
+		case to.RequiresExactFrom && !from.RequiresExactFrom && d.Domain == "send."+d.RegisteredDomain: // whose customer typed the registered domain
 			out.fail = append(out.fail, fmt.Sprintf("%s: %s refuses mail From: %s for it, so the customer has to add CNAMEs: authd add %s --tenant %s --pool %s. If they write as %s: authd domain set %s --pool %s",
-				d.Domain, to.Vendor, d.Registrable, d.Registrable, d.Tenant, to.ID, d.Domain, d.Domain, to.ID))
+				d.Domain, to.Vendor, d.RegisteredDomain, d.RegisteredDomain, d.Tenant, to.ID, d.Domain, d.Domain, to.ID))
 		case d.State == "pending" || d.State == "lost" || to.Vendor == "" || at >= 0 && !silent && d.Vendors[at].State == api.VendorReady:
 			out.ready = append(out.ready, d.ID)
 		case at >= 0 && d.Vendors[at].State == api.VendorFailed:

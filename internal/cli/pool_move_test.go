@@ -23,7 +23,7 @@ func TestPoolMoveKnowsTheNextAccount(t *testing.T) {
 			{Name: "ses-eu", Account: api.VendorAccount{Kind: "ses"}}, {Name: "ses-us", Account: api.VendorAccount{Kind: "ses"}},
 			{Name: "postmark", Account: api.VendorAccount{Kind: "postmark"}},
 		},
-		Items: []api.SignerState{{Signer: api.Signer{Name: "mx-1"}, TokenValid: true}, {Signer: api.Signer{Name: "ses-eu"}, TokenValid: true}},
+		Items: []api.SignerStatus{{Signer: api.Signer{Name: "mx-1"}, TokenValid: true}, {Signer: api.Signer{Name: "ses-eu"}, TokenValid: true}},
 	}
 	for _, c := range []struct {
 		from, to, account string
@@ -61,7 +61,7 @@ func TestPoolMoveAsksBeforeItMovesManyDomains(t *testing.T) {
 			case path.Dir(r.URL.Path) == "/v1/pools":
 				out = api.Pool{ID: path.Base(r.URL.Path)}
 			case r.URL.Path == "/v1/signers":
-				out = api.SignerList{Items: []api.SignerState{{TokenValid: true}}}
+				out = api.SignerList{Items: []api.SignerStatus{{TokenValid: true}}}
 			case r.URL.Path == "/v1/domains":
 				out = api.DomainList{Items: slices.Repeat([]api.Domain{{ID: "x", State: "verified"}}, count)}
 			}
@@ -92,11 +92,11 @@ func (p *movePlatform) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	var out any
 	switch last := path.Base(r.URL.Path); {
 	case r.URL.Path == "/v1/pools/postmark":
-		out = api.Pool{ID: last, PoolSpec: api.PoolSpec{Vendor: last, OwnFrom: true}}
+		out = api.Pool{ID: last, PoolSpec: api.PoolSpec{Vendor: last, RequiresExactFrom: true}}
 	case path.Dir(r.URL.Path) == "/v1/pools":
 		out = api.Pool{ID: last}
 	case last == "signers":
-		out = api.SignerList{Items: []api.SignerState{{TokenValid: true}}, Vendors: []api.Vendor{{Name: "postmark", Account: api.VendorAccount{Kind: "postmark"}}}}
+		out = api.SignerList{Items: []api.SignerStatus{{TokenValid: true}}, Vendors: []api.Vendor{{Name: "postmark", Account: api.VendorAccount{Kind: "postmark"}}}}
 	case last == "domains":
 		out = api.DomainList{Items: slices.DeleteFunc(slices.Clone(p.domains), func(d api.Domain) bool { return d.Pool != r.URL.Query().Get("pool") })}
 	default:
@@ -115,7 +115,7 @@ func (p *movePlatform) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 func (p *movePlatform) add(name, pool string, at ...api.DomainVendor) {
 	p.domains = append(p.domains, api.Domain{
-		ID: strconv.Itoa(len(p.domains)), Domain: name, Registrable: strings.TrimPrefix(name, "send."), Tenant: "acme", Pool: pool, State: "verified", Vendors: at,
+		ID: strconv.Itoa(len(p.domains)), Domain: name, RegisteredDomain: strings.TrimPrefix(name, "send."), Tenant: "acme", Pool: pool, State: "verified", Vendors: at,
 	})
 }
 
@@ -154,14 +154,14 @@ func TestPoolMoveUndoesOneMoveAfterTheOther(t *testing.T) {
 
 // Some customers lack the wildcard, and one could no longer write from the address that they typed.
 func TestPoolMoveListsAllWhoStay(t *testing.T) {
-	p, ready := &movePlatform{T: t}, api.DomainVendor{Name: "postmark", AtVendor: api.AtVendor{State: api.VendorReady}}
+	p, ready := &movePlatform{T: t}, api.DomainVendor{Name: "postmark", VendorStatus: api.VendorStatus{State: api.VendorReady}}
 	p.add("moves.example", "own", ready)
 	p.add("send.zed.example", "own", ready)
 	want := []string{"send.zed.example: postmark refuses mail From: zed.example for it, so the customer has to add CNAMEs: authd add zed.example --tenant acme --pool postmark."}
 	for i := range 2 * askFrom {
 		name := fmt.Sprintf("c%d.example", i)
 		reason := "the customer's DNS lacks the record *._domainkey." + name
-		p.add(name, "own", api.DomainVendor{Name: "postmark", AtVendor: api.AtVendor{State: api.VendorFailed, Reason: reason}})
+		p.add(name, "own", api.DomainVendor{Name: "postmark", VendorStatus: api.VendorStatus{State: api.VendorFailed, Reason: reason}})
 		want = append(want, name+": "+reason)
 	}
 	pools, complaints, err := p.move("own", "postmark")

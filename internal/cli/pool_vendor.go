@@ -15,7 +15,7 @@ import (
 // bounces would be lost without their hosts. So a pool loses neither unless flags say what it shall have.
 func (c *poolSetCmd) setVendor(p *api.PoolSpec) error {
 	if c.Vendor == "none" {
-		p.Vendor, p.OwnFrom = "", false
+		p.Vendor, p.RequiresExactFrom = "", false
 		return nil
 	}
 	spf, mx := p.SPF, p.MX
@@ -64,6 +64,6 @@ func (s *session) vendorsLeft(kind string) (names []string) {
 // printLeft says what is still to do at vendors that no pool sends through any more.
 func printLeft(w io.Writer, vendors []string) {
 	for _, name := range vendors {
-		fmt.Fprintf(w, "No pool sends through the mail vendor %s now. %s\n", name, api.LeaveVendor(name))
+		fmt.Fprintf(w, "No pool sends through the mail vendor %s now. %s\n", name, api.VendorExitAdvice(name))
 	}
 }

@@ -32,8 +32,8 @@ const (
 )
 
 func newProgress(w io.Writer, what string, total int) *progress {
-	p := &progress{w: cmdenv.Raw(w), what: what, total: total, began: time.Now(), every: lineEvery, width: barDefault}
-	if f, ok := cmdenv.Terminal(w); ok && term.IsTerminal(int(f.Fd())) {
+	p := &progress{w: cmdenv.RawWriter(w), what: what, total: total, began: time.Now(), every: lineEvery, width: barDefault}
+	if f, ok := cmdenv.UnderlyingFile(w); ok && term.IsTerminal(int(f.Fd())) {
 		p.terminal, p.every = true, drawEvery
 		if width, _, err := term.GetSize(int(f.Fd())); err == nil && width > 0 {
 			p.width = width

@@ -36,7 +36,7 @@ If several tenants claim a domain, write the domain's ID in place of its name: w
 
 // owner is the platform zone or the domain that a name is in.
 type owner struct {
-	api.RecordsOf
+	api.RecordOwner
 	name string // of the zone or domain, or the domain's ID
 	rest string // the name within it; @ is the zone or domain itself
 	zone bool   // it is a platform zone
@@ -56,13 +56,13 @@ func (s *session) ownerOf(name string) (owner, error) {
 			o.rest = "@"
 		}
 		if slices.ContainsFunc(zones, func(z api.Zone) bool { return strings.EqualFold(strings.TrimSuffix(z.Zone, "."), at) }) {
-			o.RecordsOf, o.zone = api.OfZone(at), true
+			o.RecordOwner, o.zone = api.ZoneRecords(at), true
 			o.apex = at
 			return o, nil
 		}
 		d, err := s.api.Domain(s.Ctx, at)
-		if n, _ := zone.ReadHost(at); err == nil && (d.ID == at || d.Domain == n.Host()) { // not one below the name
-			o.RecordsOf = api.OfDomain(at)
+		if n, _ := zone.ParseHostInput(at); err == nil && (d.ID == at || d.Domain == n.Host()) { // not one below the name
+			o.RecordOwner = api.DomainRecords(at)
 			o.apex = d.Domain
 			return o, nil
 		}
@@ -97,9 +97,9 @@ func (c *recordListCmd) Run(s *session) error {
 	}
 	list := s.api.Records
 	if c.Served {
-		list = s.api.Served
+		list = s.api.ServedRecords
 	}
-	all, err := list(s.Ctx, of.RecordsOf)
+	all, err := list(s.Ctx, of.RecordOwner)
 	if err != nil {
 		return err
 	}
@@ -107,7 +107,7 @@ func (c *recordListCmd) Run(s *session) error {
 }
 
 // printRecords prints records as a zone file has them.
-func printRecords(w io.Writer, sets ...api.RecordRR) {
+func printRecords(w io.Writer, sets ...api.RRset) {
 	for _, set := range sets {
 		printRecord(w, set.Name, set.Type, set.TTL, set.Values)
 	}
@@ -151,9 +151,9 @@ func (c *recordSetCmd) Run(s *session) error {
 	}
 	var options []api.Option
 	if c.Only {
-		options = append(options, api.OnlyType())
+		options = append(options, api.ReplaceAllTypes())
 	}
-	now, err := s.api.SetRecord(s.Ctx, of.RecordsOf, of.rest, c.Type, spec, options...)
+	now, err := s.api.SetRecord(s.Ctx, of.RecordOwner, of.rest, c.Type, spec, options...)
 	if err != nil {
 		return err
 	}
@@ -200,7 +200,7 @@ func (c *recordRemoveCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	if err := s.api.RemoveRecord(s.Ctx, of.RecordsOf, of.rest, c.Type); err != nil {
+	if err := s.api.RemoveRecord(s.Ctx, of.RecordOwner, of.rest, c.Type); err != nil {
 		return err
 	}
 	return s.print(nil, "%s %s removed", c.Name, strings.ToUpper(c.Type))
@@ -212,7 +212,7 @@ func (s *session) changeRecord(name, recordType string, change api.RecordChange)
 	if err != nil {
 		return err
 	}
-	now, err := s.api.ChangeRecord(s.Ctx, of.RecordsOf, of.rest, recordType, change)
+	now, err := s.api.ChangeRecord(s.Ctx, of.RecordOwner, of.rest, recordType, change)
 	if err != nil {
 		return err
 	}

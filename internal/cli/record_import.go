@@ -18,7 +18,7 @@ import (
 )
 
 // maxZoneFileSize leaves room for comments beside the records that fit into one request.
-const maxZoneFileSize = 2 * api.MaxBody
+const maxZoneFileSize = 2 * api.MaxBodySize
 
 type recordImportCmd struct {
 	Name string `arg:"" help:"Platform zone, delegated domain or a domain's ID."`
@@ -59,7 +59,7 @@ func (c *recordImportCmd) Run(s *session) error {
 	if err != nil {
 		return fmt.Errorf("nothing was imported: %s: %w", source, err)
 	}
-	reply, err := s.api.SetRecords(s.Ctx, of.RecordsOf, api.RecordList{Items: file.sets})
+	reply, err := s.api.SetRecords(s.Ctx, of.RecordOwner, api.RecordList{Items: file.sets})
 	if p, ok := errors.AsType[*api.Problem](err); ok {
 		var i uint
 		if _, scanErr := fmt.Sscanf(p.Field, "items[%d]", &i); scanErr == nil && i < uint(len(file.lines)) {
@@ -82,7 +82,7 @@ func (c *recordImportCmd) Run(s *session) error {
 
 // A zoneFile holds the records of a zone file, grouped into RRsets.
 type zoneFile struct {
-	sets  []api.RecordRR
+	sets  []api.RRset
 	lines [][]string // lines[i] lists the lines on which the records of sets[i] end
 	notes []string   // one for each skipped record
 }
@@ -134,7 +134,7 @@ func readZoneFile(in io.Reader, apex zone.Name) (*zoneFile, error) {
 			i = len(file.sets)
 			index[key] = i
 			name := strings.ReplaceAll(owner.String(), "*", `\*`) // The API takes a bare * only as a wildcard.
-			file.sets = append(file.sets, api.RecordRR{Name: name, Type: key.Type.String(), TTL: h.Ttl})
+			file.sets = append(file.sets, api.RRset{Name: name, Type: key.Type.String(), TTL: h.Ttl})
 			file.lines = append(file.lines, nil)
 		}
 		file.sets[i].Values = append(file.sets[i].Values, strings.TrimPrefix(rr.String(), h.String()))

@@ -27,7 +27,7 @@ W\087w.old.test. IN A 192.0.2.2`
 
 func TestReadZoneFile(t *testing.T) {
 	want := &zoneFile{
-		sets: []api.RecordRR{
+		sets: []api.RRset{
 			{Name: "www.old.test.", Type: "A", TTL: 3600, Values: []string{"192.0.2.1", "192.0.2.2"}},
 			{Name: "sub.old.test.", Type: "NS", TTL: 60, Values: []string{"ns.other.test."}},
 			{Name: `\*.sub.old.test.`, Type: "TXT", TTL: 3600, Values: []string{`"a;b" "\"\200"`}},

@@ -92,7 +92,7 @@ func (c *rotateCmd) Run(s *session) error {
 
 // back lets the key sign that a domain had before.
 func (c *rotateCmd) back(s *session) error {
-	d, err := s.api.RollBackKey(s.Ctx, c.Domains[0], api.Rollback{From: c.From, Reason: c.Reason})
+	d, err := s.api.RollBackKey(s.Ctx, c.Domains[0], api.RollbackRequest{From: c.From, Reason: c.Reason})
 	if err != nil {
 		return err
 	}
@@ -101,7 +101,7 @@ func (c *rotateCmd) back(s *session) error {
 
 // one rotates the keys of one domain at once.
 func (c *rotateCmd) one(s *session) error {
-	rotated, err := s.api.RotateKey(s.Ctx, c.Domains[0], api.Rotation{From: c.From, Reason: c.Reason, Emergency: c.Emergency, Old: c.Old, Compromised: c.Compromised})
+	rotated, err := s.api.RotateKey(s.Ctx, c.Domains[0], api.RotateRequest{From: c.From, Reason: c.Reason, Emergency: c.Emergency, OldKeyAction: c.Old, Compromised: c.Compromised})
 	if err != nil {
 		return tooEarly(err)
 	}
@@ -138,9 +138,9 @@ func tooEarly(err error) error {
 
 // many has the cluster rotate the keys of many domains.
 func (c *rotateCmd) many(s *session) error {
-	body := api.NewFleetRotation{
-		Scope:     api.FleetScope{Tenant: c.Tenant, Pool: c.Pool, Domains: c.Domains, All: c.All},
-		Emergency: c.Emergency, Old: c.Old, Compromised: c.Compromised, Drill: c.Drill, Canary: c.Canary, Reason: c.Reason,
+	body := api.NewBulkRotation{
+		Scope:     api.RotationScope{Tenant: c.Tenant, Pool: c.Pool, Domains: c.Domains, All: c.All},
+		Emergency: c.Emergency, OldKeyAction: c.Old, Compromised: c.Compromised, Drill: c.Drill, Canary: c.Canary, Reason: c.Reason,
 	}
 	if c.Pause != 0 {
 		body.Pause = c.Pause.String()
@@ -164,6 +164,6 @@ func (c *rotateCmd) follows(s *session) bool {
 	if c.Follow != nil {
 		return *c.Follow
 	}
-	f, terminal := cmdenv.Terminal(s.Stderr)
+	f, terminal := cmdenv.UnderlyingFile(s.Stderr)
 	return terminal && term.IsTerminal(int(f.Fd()))
 }

@@ -31,15 +31,15 @@ func TestASecondRotationSaysWhenToTryAgain(t *testing.T) {
 
 func TestARotationInStagesNamesTheLostAndPendingDomains(t *testing.T) {
 	h := servertest.New(t)
-	h.Confirm(h.Live("acme", "send.good.example").ID)
-	lost := h.Live("acme", "send.lost.example")
-	h.ChecksDNS(true)
-	h.Claim("acme", "send.pending.example", "cname")
+	h.ConfirmStandbys(h.AddDelegatedDomain("acme", "send.good.example").ID)
+	lost := h.AddDelegatedDomain("acme", "send.lost.example")
+	h.SetVerification(true)
+	h.AddDomain("acme", "send.pending.example", "cname")
 	for range 2 {
-		h.Sees(lost, state.Missing)
-		h.Later(4 * 24 * time.Hour)
+		h.ObserveRecords(lost, state.StatusMissing)
+		h.AdvanceTime(4 * 24 * time.Hour)
 	}
-	if is := h.Named("send.lost.example").State; is != state.Lost {
+	if is := h.DomainByName("send.lost.example").State; is != state.DomainLost {
 		t.Fatalf("the domain is %s", is)
 	}
 	server := httptest.NewServer(h.Handler)
@@ -47,7 +47,7 @@ func TestARotationInStagesNamesTheLostAndPendingDomains(t *testing.T) {
 	t.Setenv("AUTHD_TOKEN", h.Tokens["admin"])
 	run := func(args ...string) string {
 		var said strings.Builder
-		if code := execute(&cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(""), Stdout: &said, Stderr: &said}, append(args, "--addr", server.URL)); code != ExitDone {
+		if code := execute(&cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(""), Stdout: &said, Stderr: &said}, append(args, "--addr", server.URL)); code != ExitOK {
 			t.Fatalf("%s: exit status %d: %s", args, code, &said)
 		}
 		return said.String()
@@ -55,15 +55,15 @@ func TestARotationInStagesNamesTheLostAndPendingDomains(t *testing.T) {
 	run("rotate", "--tenant", "acme", "--canary", "50,100", "--pause", "1m", "--reason", "a test")
 	var id state.ID
 	for range 10 { // as the leader does
-		for _, id = range h.Machine().Rotations().Due(h.At) {
-			h.Apply(state.AdvanceRotation{ID: id})
+		for _, id = range h.State().Rotations().DueIDs(h.ClusterTime) {
+			h.MustApply(state.AdvanceRotation{ID: id})
 		}
-		for _, task := range h.Machine().DueAfter(state.Task{}, 10, h.At) {
+		for _, task := range h.State().DueTasksAfter(state.DueTask{}, 10, h.ClusterTime) {
 			if task.Step.Kind == keys.StepActivate {
-				h.Apply(state.StepKey{Domain: task.Domain, Step: task.Step})
+				h.MustApply(state.StepKey{Domain: task.Domain, Step: task.Step})
 			}
 		}
-		h.Later(time.Hour)
+		h.AdvanceTime(time.Hour)
 	}
 	said := run("rotation", "show", id.String())
 	for _, want := range []string{`State +done`, `Switched +1`, `Not switched +send.lost.example: \S.*`, `Not switched +send.pending.example: no key signs for it yet`} {

@@ -72,12 +72,12 @@ func (c *rotationListCmd) Run(s *session) error {
 		row(w, "ID", "STATE", "KIND", "SCOPE", "DONE", "WAITING", "STARTED", "REASON")
 		for i := range items {
 			r := &items[i]
-			row(w, r.ID, r.State, rotationKind(r), r.Of(), fmt.Sprintf("%d of %d", r.Done, r.Total), r.Waiting, when(&r.StartedAt), r.Reason)
+			row(w, r.ID, r.State, rotationKind(r), r.DescribeScope(), fmt.Sprintf("%d of %d", r.Done, r.Total), r.Waiting, when(&r.StartedAt), r.Reason)
 		}
 	})
 }
 
-func rotationKind(r *api.FleetRotation) string {
+func rotationKind(r *api.BulkRotation) string {
 	switch {
 	case r.Direction == "rollback":
 		return "rollback"
@@ -131,8 +131,8 @@ func (c *rotationShowCmd) Run(s *session) error {
 const maxLeftOut = 10
 
 // showRotation prints a rotation. If it is done, it names the first domains that it has ended without.
-func (s *session) showRotation(r *api.FleetRotation) error {
-	var left []api.FleetOutcome
+func (s *session) showRotation(r *api.BulkRotation) error {
+	var left []api.RotationOutcome
 	for _, of := range []struct {
 		outcome string
 		count   int
@@ -163,15 +163,15 @@ func (s *session) showRotation(r *api.FleetRotation) error {
 }
 
 // whyNot says why a domain has not switched.
-func whyNot(o *api.FleetOutcome) string {
-	return strings.TrimSpace(o.LeftOut + o.WaitsFor + " " + strings.Join(o.Records, " "))
+func whyNot(o *api.RotationOutcome) string {
+	return strings.TrimSpace(o.SkipReason + o.WaitsFor + " " + strings.Join(o.Records, " "))
 }
 
-func printRotation(w io.Writer, r *api.FleetRotation) {
+func printRotation(w io.Writer, r *api.BulkRotation) {
 	row(w, "Rotation", r.ID)
 	row(w, "State", r.State)
-	row(w, "Kind", rotationKind(r)+", old keys: "+r.Old)
-	row(w, "Scope", r.Of())
+	row(w, "Kind", rotationKind(r)+", old keys: "+r.OldKeyAction)
+	row(w, "Scope", r.DescribeScope())
 	row(w, "Reason", r.Reason)
 	row(w, "Started", when(&r.StartedAt))
 	row(w, "Ended", when(r.EndedAt))
@@ -181,21 +181,21 @@ func printRotation(w io.Writer, r *api.FleetRotation) {
 	if r.NeedsRecord > 0 {
 		row(w, "  for customers", fmt.Sprintf("%d: authd rotation show %s --outcome waiting", r.NeedsRecord, r.ID))
 	}
-	if r.Pasted > 0 {
-		row(w, "Stolen keys in customers' DNS", fmt.Sprintf("%d: authd rotation show %s --outcome switched", r.Pasted, r.ID))
+	if r.RemainingTXTKeys > 0 {
+		row(w, "Stolen keys in customers' DNS", fmt.Sprintf("%d: authd rotation show %s --outcome switched", r.RemainingTXTKeys, r.ID))
 	}
 	if r.Token != "" {
 		row(w, "Grants ended", r.GrantsEnded)
 	}
-	if r.GrantsLeft > 0 {
-		row(w, "Grants NOT ended", fmt.Sprintf("%d: authd show DOMAIN lists them", r.GrantsLeft))
+	if r.GrantsRemaining > 0 {
+		row(w, "Grants NOT ended", fmt.Sprintf("%d: authd show DOMAIN lists them", r.GrantsRemaining))
 	}
 	row(w, "Skipped", r.Skipped)
 	row(w, "Dropped", r.Dropped)
 	if r.Direction == "rollback" {
-		row(w, "Rolled back", fmt.Sprintf("%d, %d not", r.RolledBack, r.NotBack))
+		row(w, "Rolled back", fmt.Sprintf("%d, %d not", r.RolledBack, r.NotRolledBack))
 	}
-	row(w, "Standbys", fmt.Sprintf("%d of %d refilled", r.Standbys.Refilled, r.Standbys.Of))
+	row(w, "Standbys", fmt.Sprintf("%d of %d refilled", r.Standbys.Refilled, r.Standbys.Total))
 	if len(r.Canary.Stages) > 1 {
 		text := fmt.Sprintf("%d of %d (%d %%)", r.Canary.Stage, len(r.Canary.Stages), r.Canary.Stages[r.Canary.Stage-1])
 		switch {
@@ -219,16 +219,16 @@ func printRotation(w io.Writer, r *api.FleetRotation) {
 }
 
 // signersOnOld lists who still signs with old keys, as far as that is known.
-func signersOnOld(r *api.FleetRotation) string {
-	if r.SignersAt == nil {
+func signersOnOld(r *api.BulkRotation) string {
+	if r.SignersCheckedAt == nil {
 		return "not known yet"
 	}
 	text := "none"
-	if len(r.SignersOnOld) > 0 {
-		text = signerNames(r.SignersOnOld)
+	if len(r.SignersOnOldKey) > 0 {
+		text = signerNames(r.SignersOnOldKey)
 	}
-	if len(r.SilentNodes) > 0 {
-		text += "; not all is known of " + strings.Join(r.SilentNodes, ", ")
+	if len(r.UnreachableNodes) > 0 {
+		text += "; not all is known of " + strings.Join(r.UnreachableNodes, ", ")
 	}
 	return text
 }
@@ -252,8 +252,8 @@ type rotationVerb struct {
 	Reason string `help:"Why, for the audit."`
 }
 
-func (v *rotationVerb) run(s *session, do func(context.Context, string, ...api.Option) (api.FleetRotation, error)) error {
-	r, err := do(s.Ctx, v.ID, api.Because(v.Reason))
+func (v *rotationVerb) run(s *session, do func(context.Context, string, ...api.Option) (api.BulkRotation, error)) error {
+	r, err := do(s.Ctx, v.ID, api.WithReason(v.Reason))
 	if err != nil {
 		return err
 	}

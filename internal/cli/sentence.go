@@ -12,7 +12,7 @@ func sentence(e api.Event) string {
 	if e.Domain != "" {
 		text.WriteString(e.Domain + ": ")
 	}
-	for _, word := range e.Words() {
+	for _, word := range e.MessageParts() {
 		text.WriteString(word.Text)
 	}
 	return text.String()

@@ -31,10 +31,10 @@ func TestEventsAreToldInSentences(t *testing.T) {
 
 // A domain with both algorithms has two keys at a time.
 func TestEmergencyOfTwoKeysIsToldInThePlural(t *testing.T) {
-	for want, e := range map[string]api.Emergency{
-		"Switched: new signs now; old is revoked.":                                                  {Active: []string{"new"}, Old: []string{"old"}, OldBecomes: "revoke"},
-		"Switched: new and new-ed sign now; old and old-ed are revoked.":                            {Active: []string{"new", "new-ed"}, Old: []string{"old", "old-ed"}, OldBecomes: "revoke"},
-		"Switched: new and new-ed sign now; old and old-ed retire.":                                 {Active: []string{"new", "new-ed"}, Old: []string{"old", "old-ed"}, OldBecomes: "retire"},
+	for want, e := range map[string]api.EmergencyResult{
+		"Switched: new signs now; old is revoked.":                                                  {Active: []string{"new"}, Old: []string{"old"}, OldKeyAction: "revoke"},
+		"Switched: new and new-ed sign now; old and old-ed are revoked.":                            {Active: []string{"new", "new-ed"}, Old: []string{"old", "old-ed"}, OldKeyAction: "revoke"},
+		"Switched: new and new-ed sign now; old and old-ed retire.":                                 {Active: []string{"new", "new-ed"}, Old: []string{"old", "old-ed"}, OldKeyAction: "retire"},
 		"Not switched yet: old and old-ed sign until then, because caches may not know the others.": {Active: []string{"old", "old-ed"}, WaitsFor: "caches may not know the others"},
 	} {
 		var said strings.Builder

@@ -104,7 +104,7 @@ func (c *serverSetCmd) setNodes(s *session) error {
 	}
 	var options []api.Option
 	if c.Force {
-		options = append(options, api.Force())
+		options = append(options, api.SkipAddressCheck())
 	}
 	after, err := s.api.SetNameServer(s.Ctx, c.Name, api.NameServerSpec{Addresses: c.Addresses}, options...)
 	if err != nil {
@@ -125,13 +125,13 @@ func sameAddresses(a, b []string) bool {
 
 // spec is what the command asks for. What it does not name stays as it was.
 func (c *serverSetCmd) spec() (spec api.SecondarySpec, err error) {
-	spec.Addresses, spec.Signs = c.Addresses, c.Signs
-	wanted := api.SecondaryConfig{Signs: c.Signs != nil && *c.Signs}
+	spec.Addresses, spec.SignsZones = c.Addresses, c.Signs
+	wanted := api.SecondaryConfig{SignsZones: c.Signs != nil && *c.Signs}
 	if c.Delegated {
-		spec.Delegated, wanted.Catalog = &c.Delegated, "needed"
+		spec.ServesDelegated, wanted.Catalog = &c.Delegated, "needed"
 	}
 	if c.For != "all" {
-		if err := wanted.Fits(c.For); err != nil {
+		if err := wanted.CheckSoftware(c.For); err != nil {
 			return spec, err
 		}
 	}
@@ -162,23 +162,23 @@ func (c *serverSetCmd) setSecondary(s *session) error {
 		}{made, config})
 	}
 	until := "says serving. Then enter it at the registrar"
-	if len(made.Next) == 0 {
+	if len(made.NextAddresses) == 0 {
 		fmt.Fprintf(s.Stdout, "secondary %s added. It is called %s\n\n", made.Name, namesOf(made))
 	} else {
 		fmt.Fprintf(s.Stdout, "secondary %s moves to %s. In DNS, its name points to %s until it answers all platform zones there\n\n",
-			made.Name, strings.Join(made.Next, " and "), strings.Join(made.Addresses, " and "))
+			made.Name, strings.Join(made.NextAddresses, " and "), strings.Join(made.Addresses, " and "))
 		until = "shows its new addresses. Then change them at the registrar"
 	}
 	fmt.Fprintf(s.Stdout, "1. Configure it. It must reach port 53 of %s, and they must reach its port 53:\n\n", strings.Join(config.Primaries, ", "))
 	if err := printSecondaryConfig(s.Stdout, config, c.For); err != nil {
 		return err
 	}
-	if config.Signs && len(config.Followers) > 0 {
+	if config.SignsZones && len(config.Followers) > 0 {
 		fmt.Fprintf(s.Stdout, "\nThe other secondaries copy the signed zones from it. Give each its new configuration: authd server show NAME --for all\n")
 	}
 	fmt.Fprintf(s.Stdout, "\n2. Wait until authd server list %s:\n\n", until)
-	if len(made.Next) > 0 {
-		made.Addresses = made.Next
+	if len(made.NextAddresses) > 0 {
+		made.Addresses = made.NextAddresses
 	}
 	printAtRegistrar(s.Stdout, made)
 	return nil
@@ -205,7 +205,7 @@ func (c *serverOffCmd) Run(s *session) error {
 	if err := secondaryAlone(c.Name); err != nil {
 		return err
 	}
-	one, err := s.api.SecondaryOff(s.Ctx, c.Name, api.Because(c.Reason))
+	one, err := s.api.MarkSecondaryDown(s.Ctx, c.Name, api.WithReason(c.Reason))
 	if err != nil {
 		return err
 	}
@@ -227,7 +227,7 @@ func (c *serverOnCmd) Run(s *session) error {
 	if err := secondaryAlone(c.Name); err != nil {
 		return err
 	}
-	one, err := s.api.SecondaryOn(s.Ctx, c.Name)
+	one, err := s.api.MarkSecondaryUp(s.Ctx, c.Name)
 	if err != nil {
 		return err
 	}
@@ -267,11 +267,11 @@ func (c *serverRemoveCmd) Run(s *session) error {
 		return c.removeNodes(s)
 	}
 	if c.Off != "" {
-		if _, err := s.api.SecondaryOff(s.Ctx, c.Name, api.Because(c.Off)); err != nil {
+		if _, err := s.api.MarkSecondaryDown(s.Ctx, c.Name, api.WithReason(c.Off)); err != nil {
 			return err
 		}
 	}
-	if err := s.api.RemoveSecondary(s.Ctx, c.Name, api.Because(c.Off)); err != nil {
+	if err := s.api.RemoveSecondary(s.Ctx, c.Name, api.WithReason(c.Off)); err != nil {
 		return err
 	}
 	now, err := s.api.Secondary(s.Ctx, c.Name)

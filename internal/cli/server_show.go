@@ -23,7 +23,7 @@ func printAtRegistrar(w io.Writer, s api.Secondary) {
 	for _, name := range s.Names {
 		name = strings.TrimSuffix(name, ".")
 		_, apex, _ := strings.Cut(name, ".")
-		if slices.ContainsFunc(s.Zones, func(z api.SecondaryZone) bool { return z.Zone == apex && z.New }) {
+		if slices.ContainsFunc(s.Zones, func(z api.SecondaryZone) bool { return z.Zone == apex && z.Pending }) {
 			fmt.Fprintf(w, "   %s: nothing yet. It is a new zone, and %s does not answer it. Give it its configuration again\n", apex, s.Name)
 			continue
 		}
@@ -36,11 +36,11 @@ func printSecondaryConfig(w io.Writer, config api.SecondaryConfig, software stri
 	list := []string{software}
 	if software == "all" {
 		list = slices.DeleteFunc(slices.Clone(api.SecondarySoftware[:]), func(one string) bool {
-			return config.Fits(one) != nil
+			return config.CheckSoftware(one) != nil
 		})
 	}
 	for i, one := range list {
-		text, err := config.Text(one)
+		text, err := config.Render(one)
 		if err != nil {
 			return err
 		}
@@ -103,21 +103,21 @@ func printSecondaries(w io.Writer, items ...api.Secondary) {
 				lacks = "since " + when(z.BehindSince)
 			}
 			state := s.State
-			if z.New {
+			if z.Pending {
 				state = "new"
 			}
 			row(w, s.Name, strings.Join(s.Addresses, " "), state, z.Zone, z.Serial, lacks, when(z.AnsweredAt))
 		}
 	}
 	for _, s := range items {
-		if s.Signs {
+		if s.SignsZones {
 			fmt.Fprintf(w, "%s signs the platform zones, and the others copy them from it\n", s.Name)
 		}
-		if len(s.Next) > 0 {
-			fmt.Fprintf(w, "%s moves to %s when it answers all platform zones there\n", s.Name, strings.Join(s.Next, " and "))
+		if len(s.NextAddresses) > 0 {
+			fmt.Fprintf(w, "%s moves to %s when it answers all platform zones there\n", s.Name, strings.Join(s.NextAddresses, " and "))
 		}
-		if s.Silent != "" {
-			fmt.Fprintf(w, "%s: %s. New keys don't wait for that: its other addresses answer\n", s.Name, s.Silent)
+		if s.UnreachableAddresses != "" {
+			fmt.Fprintf(w, "%s: %s. New keys don't wait for that: its other addresses answer\n", s.Name, s.UnreachableAddresses)
 		}
 		if len(s.Notify) > 0 {
 			fmt.Fprintf(w, "%s hears of changes at %s\n", s.Name, strings.Join(s.Notify, " and "))
@@ -129,8 +129,8 @@ func printSecondaries(w io.Writer, items ...api.Secondary) {
 			if z.NextProblem != "" {
 				fmt.Fprintf(w, "%s: %s, at its next addresses: %s\n", s.Name, z.Zone, z.NextProblem)
 			}
-			if z.NamedBy != "" {
-				fmt.Fprintf(w, "%s: %s: resolvers may still ask it: %s\n", s.Name, z.Zone, z.NamedBy)
+			if z.ReferredBy != "" {
+				fmt.Fprintf(w, "%s: %s: resolvers may still ask it: %s\n", s.Name, z.Zone, z.ReferredBy)
 			}
 		}
 	}
@@ -174,7 +174,7 @@ func (c *serverShowCmd) Run(s *session) error {
 			fmt.Fprintln(w, "\nAt the registrar:")
 			printAtRegistrar(w, one)
 		case "leaving":
-			fmt.Fprintf(w, "\nIt left the NS records at %s. It must run until resolvers have forgotten it: two days after the registrar removed it\n", one.LeavingAt.UTC().Format(time.RFC3339))
+			fmt.Fprintf(w, "\nIt left the NS records at %s. It must run until resolvers have forgotten it: two days after the registrar removed it\n", one.DelistedAt.UTC().Format(time.RFC3339))
 		case "off":
 			fmt.Fprintln(w, "\nNothing waits for it")
 		}

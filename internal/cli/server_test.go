@@ -41,7 +41,7 @@ func TestNotifyElsewhereCanBeEnded(t *testing.T) {
 // While a zone gets another key, the old one may end two days after the parent has the new record alone.
 func TestZoneParentShowsTheDSRecordsOfTheParent(t *testing.T) {
 	for want, servers := range map[string][]api.ParentServer{
-		"":                              {{}, {Unknown: "no reply"}},
+		"":                              {{}, {UnknownReason: "no reply"}},
 		"DS at the parent: 2 13 2 BB\n": {{DSRecords: []string{"2 13 2 BB"}}, {DSRecords: []string{"2 13 2 BB"}}},
 		"DS at the parent: 2 13 2 BB, or 1 13 2 AA\n": {{DSRecords: []string{"2 13 2 BB"}}, {DSRecords: []string{"1 13 2 AA"}}},
 		"DS at the parent: 1 13 2 AA and 2 13 2 BB\n": {{DSRecords: []string{"1 13 2 AA", "2 13 2 BB"}}},

@@ -75,7 +75,7 @@ func (c *settingsCmd) Run(s *session) error {
 	case c.Template != "":
 		return writeTemplate(s, c.Template, c.TemplateLogo)
 	case c.OneClick != "":
-		d, err := s.api.SetDomainConnect(s.Ctx, c.OneClick, api.Because(c.Reason))
+		d, err := s.api.SetDomainConnect(s.Ctx, c.OneClick, api.WithReason(c.Reason))
 		if err != nil {
 			return err
 		}
@@ -100,13 +100,13 @@ func (c *settingsCmd) Run(s *session) error {
 
 // cluster is what the flags change of how the cluster works.
 func (c *settingsCmd) cluster() api.SettingsChange {
-	return api.SettingsChange{Brand: c.Brand, RewriteBelow: c.RewriteBelow, HiddenNodes: c.HiddenNodes, Reports: c.Reports, ACME: c.ACME}
+	return api.SettingsChange{Brand: c.Brand, FallbackDomain: c.RewriteBelow, HiddenNodes: c.HiddenNodes, DMARCReportHost: c.Reports, ACMEDirectory: c.ACME}
 }
 
 // appearance is what the flags change of what customers see.
 func (c *settingsCmd) appearance() (api.AppearanceChange, error) {
 	change := api.AppearanceChange{
-		Name: c.Name, Color: c.Color, Home: c.Home, Return: c.Return, Help: c.Contact, Lead: c.Lead, LeadLanguage: c.LeadLanguage, Address: c.Address,
+		Name: c.Name, Color: c.Color, HomeURL: c.Home, ReturnURL: c.Return, Help: c.Contact, Tagline: c.Lead, TaglineLanguage: c.LeadLanguage, Address: c.Address,
 	}
 	if c.Logo != nil {
 		logo, err := readLogo(*c.Logo)
@@ -157,15 +157,15 @@ func (c *settingsCmd) platform(s *session, seen api.AppearanceChange) error {
 
 func printSettings(w io.Writer, set *api.Settings) {
 	reports, acme := "", ""
-	if set.Reports != nil {
-		reports = *set.Reports
+	if set.DMARCReportHost != nil {
+		reports = *set.DMARCReportHost
 	}
-	if set.ACME != nil {
-		acme = *set.ACME
+	if set.ACMEDirectory != nil {
+		acme = *set.ACMEDirectory
 	}
 	for _, of := range [][2]string{
-		{"BRAND", set.Brand}, {"VERIFICATION", map[bool]string{false: "on", true: "off"}[set.VerificationOff]},
-		{"REWRITE BELOW", set.RewriteBelow}, {"NODES", map[bool]string{false: "public", true: "hidden"}[set.HiddenNodes != nil && *set.HiddenNodes]}, {"REPORTS", reports}, {"ACME", acme},
+		{"BRAND", set.Brand}, {"VERIFICATION", map[bool]string{false: "on", true: "off"}[set.VerificationDisabled]},
+		{"REWRITE BELOW", set.FallbackDomain}, {"NODES", map[bool]string{false: "public", true: "hidden"}[set.HiddenNodes != nil && *set.HiddenNodes]}, {"REPORTS", reports}, {"ACME", acme},
 	} {
 		row(w, of[0], of[1])
 	}
@@ -175,12 +175,12 @@ func printAppearance(w io.Writer, a *api.Appearance) {
 	logo := "the first letter of the name"
 	if a.Logo != "" {
 		logo = "an image of a newer release"
-		if l, err := api.ReadLogo(a.Logo); err == nil {
-			logo = fmt.Sprintf("%s, %d bytes", l.Kind, l.Bytes)
+		if l, err := api.ParseLogo(a.Logo); err == nil {
+			logo = fmt.Sprintf("%s, %d bytes", l.Format, l.Bytes)
 		}
 	}
 	for _, of := range [][2]string{
-		{"NAME", a.Name}, {"COLOR", a.Color}, {"LOGO", logo}, {"HOME", a.Home}, {"RETURN", a.Return}, {"CONTACT", a.Help}, {"LEAD", a.Lead}, {"LEAD LANGUAGE", a.LeadLanguage}, {"ADDRESS", a.Address},
+		{"NAME", a.Name}, {"COLOR", a.Color}, {"LOGO", logo}, {"HOME", a.HomeURL}, {"RETURN", a.ReturnURL}, {"CONTACT", a.Help}, {"LEAD", a.Tagline}, {"LEAD LANGUAGE", a.TaglineLanguage}, {"ADDRESS", a.Address},
 	} {
 		row(w, of[0], of[1])
 	}
@@ -206,9 +206,9 @@ func readLogo(file string) (string, error) {
 	if len(b) > maxLogo {
 		return "", fmt.Errorf("reading the logo: %s has more than %d bytes, and every page embeds it: make it smaller, 128 x 128 pixels are enough", file, maxLogo)
 	}
-	kind := api.LogoPNG
+	kind := api.LogoPNGPrefix
 	if bytes.HasPrefix(bytes.TrimSpace(b), []byte("<")) {
-		kind = api.LogoSVG
+		kind = api.LogoSVGPrefix
 	}
 	return kind + base64.StdEncoding.EncodeToString(b), nil
 }

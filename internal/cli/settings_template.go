@@ -7,7 +7,7 @@ import (
 
 // writeTemplate writes the template that DNS providers need to add the records of a domain like this one.
 func writeTemplate(s *session, domain, logo string) error {
-	t, err := s.api.Template(s.Ctx, domain)
+	t, err := s.api.DomainConnectTemplate(s.Ctx, domain)
 	if err != nil {
 		return err
 	}

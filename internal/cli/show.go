@@ -52,7 +52,7 @@ func (c *domainShowCmd) Run(s *session) error {
 	case c.Records != "" || c.Paste:
 		return c.records(s, name)
 	}
-	d, err := s.api.Domain(s.Ctx, name, api.PublicKeys())
+	d, err := s.api.Domain(s.Ctx, name, api.WithPublicKeys())
 	if err != nil {
 		return err
 	}
@@ -77,7 +77,7 @@ func (c *domainShowCmd) records(s *session, name string) error {
 	if form == "" {
 		form = "text"
 	}
-	snippet, err := s.api.Snippet(s.Ctx, name, form, c.Paste, api.InLanguage(c.Language))
+	snippet, err := s.api.Snippet(s.Ctx, name, form, c.Paste, api.WithLanguage(c.Language))
 	if err != nil {
 		return err
 	}
@@ -90,7 +90,7 @@ func (c *domainShowCmd) records(s *session, name string) error {
 
 // link makes a link to the domain's set-up page.
 func (c *domainShowCmd) link(s *session, name string) error {
-	body := api.NewLink{Language: c.Language}
+	body := api.NewSetupLink{Language: c.Language}
 	if c.Expires != "" {
 		life, err := linkLife(c.Expires)
 		if err != nil {
@@ -99,7 +99,7 @@ func (c *domainShowCmd) link(s *session, name string) error {
 		at := time.Now().Add(life).UTC().Truncate(time.Second)
 		body.ExpiresAt = &at
 	}
-	l, err := s.api.AddLink(s.Ctx, name, body)
+	l, err := s.api.AddSetupLink(s.Ctx, name, body)
 	if err != nil {
 		return err
 	}
@@ -114,7 +114,7 @@ func (c *domainShowCmd) link(s *session, name string) error {
 
 // oneClick prints the link with which the customer's DNS provider adds the records.
 func (c *domainShowCmd) oneClick(s *session, name string) error {
-	o, err := s.api.OneClick(s.Ctx, name, c.Return)
+	o, err := s.api.OneClickSetup(s.Ctx, name, c.Return)
 	if err != nil {
 		return err
 	}

@@ -10,24 +10,24 @@ import (
 
 // printReceived says what receivers reported about a domain's mail.
 func printReceived(w io.Writer, d *api.Domain) {
-	if d.Received == nil {
+	if d.DMARCResults == nil {
 		return
 	}
-	fmt.Fprintf(w, "\nReceivers sent reports until %s:\n", day(d.Received.Until))
+	fmt.Fprintf(w, "\nReceivers sent reports until %s:\n", day(d.DMARCResults.Until))
 	for i := range d.Keys {
-		if text := d.Keys[i].ReceivedText(); text != "" {
+		if text := d.Keys[i].DMARCSummary(); text != "" {
 			fmt.Fprintf(w, "  %s: %s\n", d.Keys[i].Selector, text)
 		}
 	}
-	if text := d.Received.Message(); text != "" {
+	if text := d.DMARCResults.FailureMessage(); text != "" {
 		fmt.Fprintf(w, "  %s\n", text)
 	}
-	if d.Received.Failed == 0 {
+	if d.DMARCResults.Failed == 0 {
 		return
 	}
-	fmt.Fprintf(w, "  Since %s, %s did not pass DMARC. Most of them came from:\n", day(*d.Received.FailedSince), plural(int(d.Received.Failed), "message"))
-	for _, s := range d.Received.Sources {
-		fmt.Fprintf(w, "    %s  %d  %s\n", s.Address, s.Messages, whoseServer[s.Whose])
+	fmt.Fprintf(w, "  Since %s, %s did not pass DMARC. Most of them came from:\n", day(*d.DMARCResults.FailedSince), plural(int(d.DMARCResults.Failed), "message"))
+	for _, s := range d.DMARCResults.Sources {
+		fmt.Fprintf(w, "    %s  %d  %s\n", s.Address, s.Messages, whoseServer[s.Owner])
 	}
 }
 

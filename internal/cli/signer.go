@@ -73,7 +73,7 @@ func (c *signerListCmd) Run(s *session) error {
 
 // signed lists what nodes signed for a token.
 func (c *signerListCmd) signed(s *session) error {
-	all, err := s.api.SignedMail(s.Ctx, c.Token)
+	all, err := s.api.SignatureCounts(s.Ctx, c.Token)
 	if err != nil {
 		return err
 	}
@@ -82,8 +82,8 @@ func (c *signerListCmd) signed(s *session) error {
 		for _, d := range all.Items {
 			row(w, d.Domain, d.Signatures, when(&d.LastAt), d.ID)
 		}
-		if len(all.SilentNodes) > 0 {
-			fmt.Fprintf(w, "There may be more: %s did not answer, or may have lost counts in a crash.\n", strings.Join(all.SilentNodes, ", "))
+		if len(all.UnreachableNodes) > 0 {
+			fmt.Fprintf(w, "There may be more: %s did not answer, or may have lost counts in a crash.\n", strings.Join(all.UnreachableNodes, ", "))
 		}
 	})
 }
@@ -96,20 +96,20 @@ func printSigners(w io.Writer, list api.SignerList) {
 			token += " (not valid)"
 		}
 		changes := "asks each time"
-		if s.CurrentAt != nil {
-			changes = "until " + when(s.CurrentAt)
+		if s.SyncedAt != nil {
+			changes = "until " + when(s.SyncedAt)
 		}
 		old := "none"
 		switch {
 		case !list.OldKeysKnown:
 			old = "not known"
 		case s.OldKeys > 0:
-			old = fmt.Sprintf("%d since %s", s.OldKeys, when(s.OldSince))
+			old = fmt.Sprintf("%d since %s", s.OldKeys, when(s.OldKeysSince))
 		}
-		row(w, s.Signer.String(), token, s.SeenAt.UTC().Format(time.RFC3339), changes, old)
+		row(w, s.Signer.String(), token, s.LastRequestAt.UTC().Format(time.RFC3339), changes, old)
 	}
-	if len(list.SilentNodes) > 0 {
-		fmt.Fprintf(w, "%s did not answer, and may have heard of a mail server later\n", strings.Join(list.SilentNodes, ", "))
+	if len(list.UnreachableNodes) > 0 {
+		fmt.Fprintf(w, "%s did not answer, and may have heard of a mail server later\n", strings.Join(list.UnreachableNodes, ", "))
 	}
 	if len(list.Vendors) == 0 {
 		return
@@ -119,7 +119,7 @@ func printSigners(w io.Writer, list api.SignerList) {
 	for _, v := range list.Vendors {
 		done := "now"
 		switch {
-		case v.Silent || v.Account.Problem != "":
+		case v.ConnectorUnresponsive || v.Account.Problem != "":
 			done = "not known"
 		case v.Queue != nil:
 			done = when(&v.Queue.DoneAt)
@@ -130,9 +130,9 @@ func printSigners(w io.Writer, list api.SignerList) {
 
 // wrongAt is what the list of what is wrong says of some mail vendors, in lines; empty: nothing.
 func (s *session) wrongAt(vendors []string) (string, error) {
-	list, err := s.api.Wrong(s.Ctx)
+	list, err := s.api.Issues(s.Ctx)
 	var text strings.Builder
-	printWrong(&text, "What is wrong:", slices.DeleteFunc(list.Items, func(w api.Wrong) bool { return !slices.Contains(vendors, w.Of) }))
+	printWrong(&text, "What is wrong:", slices.DeleteFunc(list.Items, func(w api.Issue) bool { return !slices.Contains(vendors, w.Subject) }))
 	return text.String(), err
 }
 
@@ -151,7 +151,7 @@ you change the vendor. This lasts for a day.
 }
 
 func (c *signerAllowCmd) Run(s *session) error {
-	if err := s.api.AllowVendorKeys(s.Ctx, c.Name, api.Because(c.Reason)); err != nil {
+	if err := s.api.AllowVendorKeys(s.Ctx, c.Name, api.WithReason(c.Reason)); err != nil {
 		return err
 	}
 	return s.print(nil, "for a day, %s may publish any number of new keys", c.Name)
@@ -186,7 +186,7 @@ func (c *signerForgetCmd) Run(s *session) error {
 		}
 		fmt.Fprintf(s.Stderr, "removed the records of %s from %d domains\n", c.Name, count)
 	}
-	if err := s.api.ForgetVendor(s.Ctx, c.Name, api.Because(c.Reason)); err != nil {
+	if err := s.api.ForgetVendor(s.Ctx, c.Name, api.WithReason(c.Reason)); err != nil {
 		return err
 	}
 	return s.print(nil, "mail vendor %s is forgotten: no old key waits for it any more", c.Name)
@@ -201,7 +201,7 @@ func (s *session) leaveDomains(vendor, reason string) (count int, err error) {
 		if !slices.ContainsFunc(d.Vendors, func(v api.DomainVendor) bool { return v.Name == vendor }) {
 			continue
 		}
-		if err := s.api.DropVendorRecords(s.Ctx, vendor, d.ID, api.Because(reason)); err != nil {
+		if err := s.api.RemoveVendorRecords(s.Ctx, vendor, d.ID, api.WithReason(reason)); err != nil {
 			if p, is := errors.AsType[*api.Problem](err); is && p.Code == api.CodeConflict { // another account there has the domain too
 				continue
 			}

@@ -27,7 +27,7 @@ type startCmd struct {
 	Restore string       `type:"existingfile" placeholder:"BACKUP" help:"All nodes are lost: begin with the data of this backup. The recovery file opens it. Name no zone."`
 	Yes     bool         `env:"AUTHD_YES" help:"Don't ask."`
 
-	node.Files `embed:""`
+	node.ClusterFiles `embed:""`
 }
 
 func (startCmd) Help() string {
@@ -54,13 +54,13 @@ func (c *startCmd) Run(a *cmdenv.Env) error {
 	case c.Dir != "" && c.Zone != "":
 		return cmdenv.Usagef("--files starts nothing, so it takes no zone: leave out %s", c.Zone)
 	case c.Dir != "":
-		return c.Files.Run(a)
+		return c.ClusterFiles.Run(a)
 	case c.Restore != "" && c.Zone != "":
 		return cmdenv.Usagef("the backup has the zone: leave out %s", c.Zone)
 	case len(c.Node) > 0:
 		return cmdenv.Usagef("--node is for --files DIR: this machine alone needs no files")
 	}
-	if err := node.CheckMachine(); err != nil {
+	if err := node.CheckCanInstall(); err != nil {
 		return err
 	}
 	if err := node.CheckKEKCommand(c.KEKCommand); err != nil {
@@ -68,26 +68,26 @@ func (c *startCmd) Run(a *cmdenv.Env) error {
 	}
 	var err error
 	switch {
-	case !node.IsNode():
+	case !node.IsInstalled():
 		err = c.prepare(a)
 	case c.Restore != "":
 		if err = c.checkRestore(a); err == nil {
-			err = node.FoundAgain(a.Ctx)
+			err = node.AllowRebootstrap(a.Ctx)
 		}
-	case node.Waits():
+	case node.HasLostData():
 		_, err = fmt.Fprintln(a.Stdout, "This machine has lost its data, and waits for a copy from the other nodes. If all are lost, type: authd start --restore BACKUP")
 	}
 	if err != nil {
 		return err
 	}
-	running, err := node.Start(a)
+	running, err := node.StartLocalNode(a)
 	if err != nil {
 		return err
 	}
 	err = c.setUpWhileRunning(a, running)
 	if err != nil && a.Ctx.Err() != nil {
 		next := `"authd start" goes on from here`
-		if running.Foreground() {
+		if running.InForeground() {
 			next = "This node stops now. " + next
 		}
 		_, err = fmt.Fprintf(a.Stdout, "\n%s.\n", next)
@@ -106,7 +106,7 @@ func (c *startCmd) prepare(a *cmdenv.Env) error {
 	} else if c.Zone == "" {
 		return cmdenv.Usagef("name a zone below a domain that you have, such as: authd start p.acme.example")
 	}
-	first, err := node.NewFirst(c.Address, c.Brand)
+	first, err := node.NewInstaller(c.Address, c.Brand)
 	if err != nil {
 		return err
 	}
@@ -114,7 +114,7 @@ func (c *startCmd) prepare(a *cmdenv.Env) error {
 		return err
 	}
 	first.KEKCommand = c.KEKCommand
-	return first.Prepare(a.Ctx)
+	return first.Install(a.Ctx)
 }
 
 // agree asks whether the name of the zone is right.
@@ -150,12 +150,12 @@ const (
 )
 
 // setUpWhileRunning calls setUp, and interrupts it if a node in the foreground ends.
-func (c *startCmd) setUpWhileRunning(a *cmdenv.Env, running *node.Running) error {
+func (c *startCmd) setUpWhileRunning(a *cmdenv.Env, running *node.LocalNode) error {
 	ctx, cancel := context.WithCancel(a.Ctx)
 	defer cancel()
 	go func() {
 		select {
-		case <-running.Ended():
+		case <-running.Done():
 			cancel()
 		case <-ctx.Done():
 		}
@@ -170,8 +170,8 @@ func (c *startCmd) setUpWhileRunning(a *cmdenv.Env, running *node.Running) error
 }
 
 // setUp makes the zone, and waits until the world finds it.
-func (c *startCmd) setUp(a *cmdenv.Env, running *node.Running) error {
-	s, err := newSession(a, &clientFlags{Addr: node.Socket, Yes: true})
+func (c *startCmd) setUp(a *cmdenv.Env, running *node.LocalNode) error {
+	s, err := newSession(a, &clientFlags{Addr: node.LocalAPISocket, Yes: true})
 	if err != nil {
 		return err
 	}
@@ -197,15 +197,15 @@ func (c *startCmd) setUp(a *cmdenv.Env, running *node.Running) error {
 	if err := f.make(); err != nil {
 		return err
 	}
-	if err := node.Founded(); err != nil {
+	if err := node.MarkBootstrapped(); err != nil {
 		return err
 	}
 	fmt.Fprintf(s.Stdout, "This machine is %s, and answers DNS.\n", public)
 	if err := running.StartMilter(a); err != nil {
 		return err
 	}
-	if node.HasServices() {
-		if err := node.BackUp(s.Ctx, f.backupToken); err != nil {
+	if node.HasSystemdUnits() {
+		if err := node.EnableBackups(s.Ctx, f.backupToken); err != nil {
 			return err
 		}
 	}
@@ -245,7 +245,7 @@ func (f *firstZone) make() error {
 	}
 	for _, label := range []string{"ns1", "ns2"} { // customers copy both names, so that the second one can move to another machine
 		if err := ensure(f.Ctx, f.api.NameServer, label, func() error {
-			_, err := f.api.SetNameServer(f.Ctx, label, api.NameServerSpec{Addresses: []string{f.public.String()}}, api.Force())
+			_, err := f.api.SetNameServer(f.Ctx, label, api.NameServerSpec{Addresses: []string{f.public.String()}}, api.SkipAddressCheck())
 			return err
 		}); err != nil {
 			return err
@@ -269,7 +269,7 @@ func (f *firstZone) open() error {
 	if err != nil || appearance.Address != "" {
 		return err
 	}
-	if _, err := f.api.ChangeSettings(f.Ctx, api.SettingsChange{ACME: new(letsEncrypt)}); err != nil {
+	if _, err := f.api.ChangeSettings(f.Ctx, api.SettingsChange{ACMEDirectory: new(letsEncrypt)}); err != nil {
 		return err
 	}
 	_, err = f.api.ChangeAppearance(f.Ctx, api.AppearanceChange{Address: new("https://setup." + f.name)})
@@ -319,7 +319,7 @@ func (f *firstZone) point(name string, to ...netip.Addr) error {
 		values[kind] = append(values[kind], a.String())
 	}
 	for kind, list := range values {
-		if _, err := f.api.SetRecord(f.Ctx, api.OfZone(f.name), name, kind, api.RecordSpec{TTL: 3600, Values: list}); err != nil {
+		if _, err := f.api.SetRecord(f.Ctx, api.ZoneRecords(f.name), name, kind, api.RecordSpec{TTL: 3600, Values: list}); err != nil {
 			return err
 		}
 	}
@@ -382,14 +382,14 @@ func complaints(c api.ParentCheck) (text string) {
 	}
 	for _, d := range c.Differences {
 		if d.Kind != "undelegated" {
-			text += fmt.Sprintf("  %s: %s: %s\n", strings.TrimSuffix(d.Name, "."), d.Message, d.Do)
+			text += fmt.Sprintf("  %s: %s: %s\n", strings.TrimSuffix(d.Name, "."), d.Message, d.Remedy)
 		}
 	}
 	return text
 }
 
 // advise says what is missing before somebody depends on this machine.
-func (f *firstZone) advise(running *node.Running) error {
+func (f *firstZone) advise(running *node.LocalNode) error {
 	text := "\n"
 	if _, err := os.Stat(node.RecoveryFile); err == nil {
 		text += "Copy " + node.RecoveryFile + " to a safe place. It opens the backups.\n"
@@ -398,7 +398,7 @@ func (f *firstZone) advise(running *node.Running) error {
 		text += "This is one machine. While it is off, receivers cannot verify your customers' mail.\n" +
 			"Before you depend on it, add two more machines: authd node add --help\n"
 	}
-	if running.Foreground() {
+	if running.InForeground() {
 		text += "No backups are scheduled, because there is no systemd: authd backup save --help\n" +
 			"This node runs until you press Ctrl-C.\n"
 	} else {

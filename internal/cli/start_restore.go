@@ -21,7 +21,7 @@ func (c *startCmd) checkRestore(a *cmdenv.Env) error {
 		return fmt.Errorf("the recovery file opens the backup: copy it to %s, and type the same again: %w", node.RecoveryFile, err)
 	}
 	defer debug.FreeOSMemory() // the backup took as much as the node needs
-	check := node.Inspect{Identity: node.Identity{Identity: node.RecoveryFile}, File: c.Restore, KEK: node.KEKFile(), KEKCommand: c.KEKCommand}
+	check := node.InspectBackupCmd{IdentityFlag: node.IdentityFlag{Identity: node.RecoveryFile}, File: c.Restore, KEK: node.InstalledKEKFile(), KEKCommand: c.KEKCommand}
 	return check.Run(&cmdenv.Env{Ctx: a.Ctx, Stdout: io.Discard})
 }
 
@@ -47,7 +47,7 @@ func (f *firstZone) restore(backup string) error {
 	if there {
 		fmt.Fprintf(f.Stdout, "This cluster has customers already, so its data is kept. To replace it with the backup: authd backup restore %s --identity %s\n", backup, node.RecoveryFile)
 	} else {
-		c := backupRestoreCmd{clientFlags: clientFlags{Yes: true}, Identity: node.Identity{Identity: node.RecoveryFile}, File: backup}
+		c := backupRestoreCmd{clientFlags: clientFlags{Yes: true}, IdentityFlag: node.IdentityFlag{Identity: node.RecoveryFile}, File: backup}
 		if err := c.Run(f.session); err != nil {
 			return err
 		}
@@ -79,12 +79,12 @@ func (f *firstZone) replaceLost() error {
 		return err
 	}
 	for _, z := range zones {
-		records, err := f.api.Records(f.Ctx, api.OfZone(z.Zone))
+		records, err := f.api.Records(f.Ctx, api.ZoneRecords(z.Zone))
 		if err != nil {
 			return err
 		}
 		for _, r := range records.Items {
-			if _, err := f.api.SetRecord(f.Ctx, api.OfZone(z.Zone), r.Name, r.Type, api.RecordSpec{TTL: r.TTL, Values: f.here(r.Values, lost)}); err != nil {
+			if _, err := f.api.SetRecord(f.Ctx, api.ZoneRecords(z.Zone), r.Name, r.Type, api.RecordSpec{TTL: r.TTL, Values: f.here(r.Values, lost)}); err != nil {
 				return err
 			}
 		}
@@ -95,14 +95,14 @@ func (f *firstZone) replaceLost() error {
 	}
 	for _, p := range pools {
 		if _, err := f.api.ChangePool(f.Ctx, p.ID, func(p *api.PoolSpec) error {
-			p.SPF, p.Click.A, p.Click.AAAA = f.here(p.SPF, lost), f.here(p.Click.A, lost), f.here(p.Click.AAAA, lost)
+			p.SPF, p.TrackingHosts.A, p.TrackingHosts.AAAA = f.here(p.SPF, lost), f.here(p.TrackingHosts.A, lost), f.here(p.TrackingHosts.AAAA, lost)
 			return nil
 		}); err != nil {
 			return err
 		}
 	}
 	for _, s := range servers { // last, because they say what was lost
-		if _, err := f.api.SetNameServer(f.Ctx, s.Label, api.NameServerSpec{Addresses: []string{f.public.String()}}, api.Force()); err != nil {
+		if _, err := f.api.SetNameServer(f.Ctx, s.Label, api.NameServerSpec{Addresses: []string{f.public.String()}}, api.SkipAddressCheck()); err != nil {
 			return err
 		}
 	}

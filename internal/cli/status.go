@@ -30,20 +30,20 @@ The exit status is for monitoring: 0 if nothing is wrong, 3 if something is, and
 
 // state is what the command found out.
 type clusterStatus struct {
-	Wrong          []api.Wrong        `json:"wrong"` // the most urgent first
-	Cluster        api.Cluster        `json:"cluster"`
-	KEK            api.KEKStatus      `json:"kek"`
-	StorageVersion api.StorageVersion `json:"storage_version"`
-	Comparison     *api.StateCheck    `json:"comparison,omitempty"`
+	Issues         []api.Issue           `json:"wrong"` // the most urgent first
+	Cluster        api.Cluster           `json:"cluster"`
+	KEK            api.KEKStatus         `json:"kek"`
+	StorageVersion api.StorageVersion    `json:"storage_version"`
+	Comparison     *api.ConsistencyCheck `json:"comparison,omitempty"`
 }
 
 func (c *statusCmd) Run(s *session) error {
 	var st clusterStatus
-	list, err := s.api.Wrong(s.Ctx)
+	list, err := s.api.Issues(s.Ctx)
 	if err != nil {
 		return err
 	}
-	st.Wrong = list.Items
+	st.Issues = list.Items
 	if st.Cluster, err = s.api.Cluster(s.Ctx); err != nil {
 		return err
 	}
@@ -54,7 +54,7 @@ func (c *statusCmd) Run(s *session) error {
 		return err
 	}
 	if c.Compare {
-		compared, err := s.api.CheckState(s.Ctx)
+		compared, err := s.api.CheckConsistency(s.Ctx)
 		if err != nil {
 			return err
 		}
@@ -63,15 +63,15 @@ func (c *statusCmd) Run(s *session) error {
 	if err := s.show(st, st.print); err != nil {
 		return err
 	}
-	if n := len(st.urgent(api.Now)) + len(st.urgent(api.Soon)); n > 0 || st.differs() {
+	if n := len(st.urgent(api.UrgencyNow)) + len(st.urgent(api.UrgencySoon)); n > 0 || st.differs() {
 		return partlyDone(plural(max(n, 1), "problem"))
 	}
 	return nil
 }
 
 // urgent is what is wrong, by how urgent it is.
-func (st *clusterStatus) urgent(urgency string) (list []api.Wrong) {
-	for _, w := range st.Wrong {
+func (st *clusterStatus) urgent(urgency string) (list []api.Issue) {
+	for _, w := range st.Issues {
 		if w.Urgency == urgency {
 			list = append(list, w)
 		}
@@ -84,7 +84,7 @@ func (st *clusterStatus) differs() bool {
 }
 
 func (st *clusterStatus) print(w io.Writer) {
-	now, soon := st.urgent(api.Now), st.urgent(api.Soon)
+	now, soon := st.urgent(api.UrgencyNow), st.urgent(api.UrgencySoon)
 	if len(now)+len(soon) == 0 && !st.differs() {
 		fmt.Fprintln(w, "Nothing is wrong.")
 	}
@@ -96,15 +96,15 @@ func (st *clusterStatus) print(w io.Writer) {
 	fmt.Fprintln(w)
 	printNodes(w, &st.Cluster)
 	for _, n := range st.Cluster.Nodes {
-		if n.Off != nil {
-			fmt.Fprintf(w, "Nothing waits for %s since %s: %s\n", n.ID, when(&n.Off.Since), n.Off.Reason)
+		if n.MarkedDown != nil {
+			fmt.Fprintf(w, "Nothing waits for %s since %s: %s\n", n.ID, when(&n.MarkedDown.Since), n.MarkedDown.Reason)
 		}
 	}
 	if st.Cluster.Epoch > 0 {
 		fmt.Fprintf(w, "Epoch %d: the cluster was recovered from a single node. Disks from before are refused.\n", st.Cluster.Epoch)
 	}
-	down := slices.ContainsFunc(st.Cluster.Nodes, func(n api.Member) bool { return !n.Healthy && n.Off == nil }) // the version waits for it, which is no news
-	if v := &st.StorageVersion; v.Waits != "" && !down || v.Pinned || v.Next > v.StorageVersion {
+	down := slices.ContainsFunc(st.Cluster.Nodes, func(n api.Member) bool { return !n.Healthy && n.MarkedDown == nil }) // the version waits for it, which is no news
+	if v := &st.StorageVersion; v.BlockedBy != "" && !down || v.Pinned || v.Next > v.StorageVersion {
 		sayStorageVersion(w, v)
 	}
 	if kekMatters(&st.KEK) {
@@ -114,18 +114,18 @@ func (st *clusterStatus) print(w io.Writer) {
 	if c := st.Comparison; c != nil && c.Verdict == "agreed" {
 		fmt.Fprintf(w, "All nodes have the same data, at index %d.\n", c.Index)
 	}
-	printWrong(w, "\nNot urgent:", st.urgent(api.Later))
+	printWrong(w, "\nNot urgent:", st.urgent(api.UrgencyLater))
 }
 
-func printWrong(w io.Writer, title string, list []api.Wrong) {
+func printWrong(w io.Writer, title string, list []api.Issue) {
 	if len(list) > 0 {
 		fmt.Fprintln(w, title)
 	}
 	for _, one := range list {
 		text := one.Message
-		if one.Of != "" && !strings.Contains(text, one.Of) {
-			text = one.Of + ": " + text
+		if one.Subject != "" && !strings.Contains(text, one.Subject) {
+			text = one.Subject + ": " + text
 		}
-		fmt.Fprintf(w, "  %s %s\n", text, one.Do)
+		fmt.Fprintf(w, "  %s %s\n", text, one.Remedy)
 	}
 }

@@ -9,10 +9,10 @@ import (
 
 // What wakes people comes first, and what never worked is no problem.
 func TestStatusSaysHowUrgentSomethingIs(t *testing.T) {
-	one := func(urgency, of string) api.Wrong {
-		return api.Wrong{Cause: api.Cause{Message: "It is " + urgency + ".", Do: "Do it."}, Of: of, Urgency: urgency}
+	one := func(urgency, of string) api.Issue {
+		return api.Issue{Diagnosis: api.Diagnosis{Message: "It is " + urgency + ".", Remedy: "Do it."}, Subject: of, Urgency: urgency}
 	}
-	st := clusterStatus{Wrong: []api.Wrong{one(api.Now, "node-1"), one(api.Soon, ""), one(api.Later, "")}}
+	st := clusterStatus{Issues: []api.Issue{one(api.UrgencyNow, "node-1"), one(api.UrgencySoon, ""), one(api.UrgencyLater, "")}}
 	var b strings.Builder
 	st.print(&b)
 	const want = "Mail that worked fails, or will within a day:\n  node-1: It is now. Do it.\nMail works. Look at this before it fails:\n  It is soon. Do it.\n"
@@ -20,7 +20,7 @@ func TestStatusSaysHowUrgentSomethingIs(t *testing.T) {
 		t.Error(text)
 	}
 	b.Reset()
-	st.Wrong = st.Wrong[2:]
+	st.Issues = st.Issues[2:]
 	if st.print(&b); !strings.HasPrefix(b.String(), "Nothing is wrong.\n") {
 		t.Error(b.String())
 	}
@@ -28,7 +28,7 @@ func TestStatusSaysHowUrgentSomethingIs(t *testing.T) {
 
 func TestStatusNamesABlindNodeAndSaysWhatAVoteWaitsFor(t *testing.T) {
 	var said strings.Builder
-	printWrong(&said, "Wrong:", []api.Wrong{{Cause: api.Cause{Code: "no_dns", Message: "This node reaches no customer's name server."}, Of: "node-2"}})
+	printWrong(&said, "Wrong:", []api.Issue{{Diagnosis: api.Diagnosis{Code: "no_dns", Message: "This node reaches no customer's name server."}, Subject: "node-2"}})
 	if !strings.Contains(said.String(), "node-2: ") {
 		t.Errorf("no node is named: %s", &said)
 	}

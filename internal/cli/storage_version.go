@@ -49,11 +49,11 @@ func (c *storageVersionCmd) Run(s *session) error {
 func printStorageVersion(w io.Writer, l *api.StorageVersion) {
 	row(w, "NODE", "KNOWS VERSION", "RELEASE")
 	for _, n := range l.Nodes {
-		if n.Knows == 0 {
+		if n.MaxSupported == 0 {
 			row(w, n.ID, "?", "does not answer")
 			continue
 		}
-		row(w, n.ID, n.Knows, n.Release)
+		row(w, n.ID, n.MaxSupported, n.Release)
 	}
 	sayStorageVersion(w, l)
 }
@@ -61,12 +61,12 @@ func printStorageVersion(w io.Writer, l *api.StorageVersion) {
 // sayStorageVersion says whether the way back to an older program is open.
 func sayStorageVersion(w io.Writer, l *api.StorageVersion) {
 	fmt.Fprintf(w, "The data have storage version %d.\n", l.StorageVersion)
-	if l.Waits != "" {
-		fmt.Fprintf(w, "It does not rise: %s.\n", l.Waits)
+	if l.BlockedBy != "" {
+		fmt.Fprintf(w, "It does not rise: %s.\n", l.BlockedBy)
 	} else if l.Pinned {
 		fmt.Fprintln(w, "It does not rise until you type: authd node storage-version --unpin")
 	}
-	if l.Next > l.StorageVersion && l.RisesAt != nil && l.Waits == "" && !l.Pinned {
-		fmt.Fprintf(w, "It rises to %d at %s. Until then, you can go back to the older program.\n", l.Next, when(l.RisesAt))
+	if l.Next > l.StorageVersion && l.RaiseAt != nil && l.BlockedBy == "" && !l.Pinned {
+		fmt.Fprintf(w, "It rises to %d at %s. Until then, you can go back to the older program.\n", l.Next, when(l.RaiseAt))
 	}
 }

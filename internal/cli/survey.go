@@ -88,7 +88,7 @@ func (c *surveyCmd) Run(a *cmdenv.Env) error {
 	}
 	var files survey.KeyFiles
 	if c.Keys != "" {
-		if files, err = survey.ReadKeys(os.DirFS(c.Keys), c.Keys); err != nil {
+		if files, err = survey.FindKeyFiles(os.DirFS(c.Keys), c.Keys); err != nil {
 			return err
 		}
 	}
@@ -96,13 +96,13 @@ func (c *surveyCmd) Run(a *cmdenv.Env) error {
 	config.Progress = p.at
 	found, err := survey.Run(a.Ctx, config, list)
 	p.end()
-	if errors.Is(err, survey.ErrResolver) {
+	if errors.Is(err, survey.ErrResolverUnavailable) {
 		return hinted{err, "name one that answers this machine: --resolver ADDRESS"}
 	} else if err != nil {
 		return err
 	}
 	if c.Write != "" {
-		if err := os.WriteFile(c.Write, found.List(files, pattern), 0o600); err != nil {
+		if err := os.WriteFile(c.Write, found.ImportList(files, pattern), 0o600); err != nil {
 			return err
 		}
 	}
@@ -117,7 +117,7 @@ func (c *surveyCmd) Run(a *cmdenv.Env) error {
 	return err
 }
 
-func (c *surveyCmd) read(in io.Reader) ([]importfile.Customer, []importfile.Bad, error) {
+func (c *surveyCmd) read(in io.Reader) ([]importfile.Customer, []importfile.BadLine, error) {
 	if c.File != "-" {
 		f, err := os.Open(c.File)
 		if err != nil {
@@ -139,25 +139,25 @@ func surveyText(found *survey.Report) string {
 			fmt.Fprintf(&b, "%7d  %s%s\n", n, text, examples(found, n, is))
 		}
 	}
-	fmt.Fprintf(&b, "What would a stolen key cost you tonight? You have %s:\n\n", plural(len(found.All), "customer"))
+	fmt.Fprintf(&b, "What would a stolen key cost you tonight? You have %s:\n\n", plural(len(found.Customers), "customer"))
 	others := 0
-	for i, z := range found.Zones {
+	for i, z := range found.TargetZones {
 		if i < zonesShown {
-			line(z.Customers, "can move to authd and do nothing, if "+z.Name+" is yours: their CNAMEs point there", nil)
+			line(z.NumCustomers, "can move to authd and do nothing, if "+z.Name+" is yours: their CNAMEs point there", nil)
 		} else {
-			others += z.Customers
+			others += z.NumCustomers
 		}
 	}
-	line(others, "with CNAMEs that point to "+plural(len(found.Zones)-zonesShown, "other domain"), nil)
-	line(found.Pasted, "pasted a key: if it is stolen, each must edit DNS", nil)
-	line(found.None, "without a key that receivers can use", func(c *survey.Customer) bool { return c.Record == survey.None })
-	line(found.Unknown, "unknown: nobody answered for them", func(c *survey.Customer) bool { return c.Record == survey.Unknown })
-	if found.Short+found.Sharing > 0 {
+	line(others, "with CNAMEs that point to "+plural(len(found.TargetZones)-zonesShown, "other domain"), nil)
+	line(found.NumPasted, "pasted a key: if it is stolen, each must edit DNS", nil)
+	line(found.NumWithoutKey, "without a key that receivers can use", func(c *survey.Customer) bool { return c.Kind == survey.KindNone })
+	line(found.NumUnknown, "unknown: nobody answered for them", func(c *survey.Customer) bool { return c.Kind == survey.KindUnknown })
+	if found.NumWeakKeys+found.NumSharingKeys > 0 {
 		b.WriteString("\nOf all these:\n\n")
 	}
-	line(found.Short-found.TooShort, "with a weak key, of fewer than 2,048 bits", func(c *survey.Customer) bool { return c.Short && !c.TooShort })
-	line(found.TooShort, "with a key that receivers refuse, of fewer than 1,024 bits", func(c *survey.Customer) bool { return c.TooShort })
-	line(found.Sharing, "with a key that others have too: its thief could sign as all of them", func(c *survey.Customer) bool { return c.Sharing > 0 })
+	line(found.NumWeakKeys-found.NumUnusableKeys, "with a weak key, of fewer than 2,048 bits", func(c *survey.Customer) bool { return c.WeakKey && !c.UnusableKey })
+	line(found.NumUnusableKeys, "with a key that receivers refuse, of fewer than 1,024 bits", func(c *survey.Customer) bool { return c.UnusableKey })
+	line(found.NumSharingKeys, "with a key that others have too: its thief could sign as all of them", func(c *survey.Customer) bool { return c.SharedWith > 0 })
 	return b.String()
 }
 
@@ -168,8 +168,8 @@ func examples(found *survey.Report, n int, is func(*survey.Customer) bool) strin
 		return ""
 	}
 	var list []string
-	for i := range found.All {
-		if c := &found.All[i]; len(list) < most && is(c) {
+	for i := range found.Customers {
+		if c := &found.Customers[i]; len(list) < most && is(c) {
 			list = append(list, c.Domain)
 		}
 	}
@@ -185,8 +185,8 @@ func (c *surveyCmd) writtenText(found *survey.Report) string {
 		return ""
 	}
 	left := map[string]int{}
-	for _, customer := range found.All {
-		left[customer.LeftOut]++
+	for _, customer := range found.Customers {
+		left[customer.ExclusionReason]++
 	}
 	text := fmt.Sprintf("\n%s has %s for \"authd domain import\"", c.Write, plural(left[""], "customer"))
 	delete(left, "")
@@ -202,10 +202,10 @@ func (c *surveyCmd) writtenText(found *survey.Report) string {
 
 // unboundText warns about listed customers whose CNAME targets are not in the list.
 func (c *surveyCmd) unboundText(found *survey.Report) string {
-	isUnbound := func(customer *survey.Customer) bool { return len(customer.Unbound) > 0 }
+	isUnbound := func(customer *survey.Customer) bool { return len(customer.UnboundTargets) > 0 }
 	n := 0
-	for i := range found.All {
-		if isUnbound(&found.All[i]) {
+	for i := range found.Customers {
+		if isUnbound(&found.Customers[i]) {
 			n++
 		}
 	}

@@ -154,7 +154,7 @@ func (c *tenantSetCmd) Run(s *session) error {
 	case t.Name != before.Name:
 		return s.print(t, "tenant %s is called %q", t.ID, t.Name)
 	case c.Frame != nil:
-		return s.print(t, "tenant %s: set-up pages can be within %s", t.ID, cmp.Or(strings.Join(t.Frames, ", "), "no other page"))
+		return s.print(t, "tenant %s: set-up pages can be within %s", t.ID, cmp.Or(strings.Join(t.FrameAncestors, ", "), "no other page"))
 	case c.Language != nil:
 		return s.print(t, "tenant %s: the language of new set-up links is %s", t.ID, cmp.Or(t.Language, "that of each customer's browser"))
 	}
@@ -170,10 +170,10 @@ func (c *tenantSetCmd) change(s *session, t api.Tenant) (api.Tenant, error) {
 	}
 	if c.Frame != nil {
 		frames := strings.FieldsFunc(*c.Frame, func(r rune) bool { return r == ',' || r == ' ' })
-		body.Frames = &frames
+		body.FrameAncestors = &frames
 	}
 	if body != (api.TenantPatch{}) {
-		if t, err = s.api.ChangeTenant(s.Ctx, c.ID, body, api.Because(c.Reason)); err != nil {
+		if t, err = s.api.ChangeTenant(s.Ctx, c.ID, body, api.WithReason(c.Reason)); err != nil {
 			return t, err
 		}
 	}
@@ -181,7 +181,7 @@ func (c *tenantSetCmd) change(s *session, t api.Tenant) (api.Tenant, error) {
 		return t, nil
 	}
 	if *c.Suspended {
-		return s.api.SuspendTenant(s.Ctx, c.ID, api.Because(c.Reason))
+		return s.api.SuspendTenant(s.Ctx, c.ID, api.WithReason(c.Reason))
 	}
-	return s.api.ResumeTenant(s.Ctx, c.ID, api.Because(c.Reason))
+	return s.api.ResumeTenant(s.Ctx, c.ID, api.WithReason(c.Reason))
 }

@@ -68,7 +68,7 @@ Examples:
 
 func (c *tokenCreateCmd) Run(s *session) error {
 	body := api.NewToken{Scope: c.Scope, Subnets: c.Subnet, Note: c.Note, NeverExpires: c.Expires == "never",
-		Pools: c.Pools, ChecksFrom: c.ChecksFrom, Keys: c.Keys, Rate: c.Rate}
+		Pools: c.Pools, EnforcesFrom: c.ChecksFrom, KeyLocation: c.Keys, SignaturesPerMinute: c.Rate}
 	if c.Tenant != nil {
 		if *c.Tenant == "" { // an unset shell variable must not create a token for all tenants
 			return cmdenv.Usagef("--tenant is empty: name a tenant, or omit the flag for a token that serves all tenants")
@@ -86,7 +86,7 @@ func (c *tokenCreateCmd) Run(s *session) error {
 		until := time.Now().Add(life).UTC().Truncate(time.Second)
 		body.ExpiresAt = &until
 	}
-	var t api.MadeToken
+	var t api.CreatedToken
 	ask := func() (string, error) {
 		var err error
 		t, err = s.api.AddToken(s.Ctx, body)
@@ -102,15 +102,15 @@ func (c *tokenCreateCmd) Run(s *session) error {
 			return err
 		}
 		warn()
-		_, err := fmt.Fprintf(s.Stdout, "token %s is in %s, valid %s\n", t.Access.ID, c.Save, validity(t.Access))
+		_, err := fmt.Fprintf(s.Stdout, "token %s is in %s, valid %s\n", t.Details.ID, c.Save, validity(t.Details))
 		return err
 	}
 	if _, err := ask(); err != nil {
 		return err
 	}
 	warn()
-	if t.Access.ExpiresAt != nil && c.Expires == "" {
-		fmt.Fprintf(s.Stderr, "valid %s; choose another time with --expires\n", validity(t.Access))
+	if t.Details.ExpiresAt != nil && c.Expires == "" {
+		fmt.Fprintf(s.Stderr, "valid %s; choose another time with --expires\n", validity(t.Details))
 	}
 	return s.print(t, "%s", string(t.Token))
 }
@@ -167,12 +167,12 @@ records and external keys stay for you to review. You can add --compromised afte
 
 func (c *tokenRevokeCmd) Run(s *session) error {
 	if !c.Compromised {
-		if err := s.api.RevokeToken(s.Ctx, c.ID, api.Because(c.Reason)); err != nil {
+		if err := s.api.RevokeToken(s.Ctx, c.ID, api.WithReason(c.Reason)); err != nil {
 			return err
 		}
 		return s.print(nil, "token %s revoked", c.ID)
 	}
-	reply, err := s.api.RevokeCompromisedToken(s.Ctx, c.ID, api.Because(c.Reason))
+	reply, err := s.api.RevokeCompromisedToken(s.Ctx, c.ID, api.WithReason(c.Reason))
 	if err != nil {
 		return err
 	}

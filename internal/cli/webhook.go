@@ -116,8 +116,8 @@ func (c *webhookShowCmd) Run(s *session) error {
 	if err := s.show(h, func(w io.Writer) { printWebhooks(w, h) }); err != nil || s.json {
 		return err
 	}
-	if h.Disabled != "" {
-		fmt.Fprintf(s.Stdout, "\ndisabled: %s\n", h.Disabled)
+	if h.DisabledReason != "" {
+		fmt.Fprintf(s.Stdout, "\ndisabled: %s\n", h.DisabledReason)
 	}
 	if len(h.Attempts) == 0 {
 		return nil
@@ -192,7 +192,7 @@ as before. The cluster remembers the last 100,000 events.
 }
 
 func (c *webhookReplayCmd) Run(s *session) error {
-	h, err := s.api.ReplayWebhook(s.Ctx, c.ID, c.After, api.Because(c.Reason))
+	h, err := s.api.ReplayWebhook(s.Ctx, c.ID, c.After, api.WithReason(c.Reason))
 	if err != nil {
 		return err
 	}

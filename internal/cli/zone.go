@@ -39,11 +39,11 @@ own. Zones that you add later, and reverse zones, are for your own records, unle
 }
 
 func (c *zoneSetCmd) Run(s *session) error {
-	z, err := s.api.SetZone(s.Ctx, c.Zone, api.ZoneSpec{Contact: c.Contact, Customers: c.Customers})
+	z, err := s.api.SetZone(s.Ctx, c.Zone, api.ZoneSpec{Contact: c.Contact, ForCustomers: c.Customers})
 	if err != nil {
 		return err
 	}
-	if z.Customers {
+	if z.ForCustomers {
 		return s.print(z, "zone %s set: new customers copy names in it into their DNS, and keep them permanently. If you don't want that: authd zone set %s --no-customers", c.Zone, c.Zone)
 	}
 	return s.print(z, "zone %s set for your own records: new customers get no names in it", c.Zone)
@@ -67,7 +67,7 @@ func (c *zoneListCmd) Run(s *session) error {
 }
 
 func zoneUse(z api.Zone) string {
-	if z.Customers {
+	if z.ForCustomers {
 		return "customers"
 	}
 	return "own records"

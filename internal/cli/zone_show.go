@@ -83,7 +83,7 @@ func printParent(w io.Writer, c api.ParentCheck) {
 		fmt.Fprintf(w, "%s: not compared: %s\n", c.Zone, c.Detail)
 	}
 	for _, d := range c.Differences {
-		fmt.Fprintf(w, "  %s: %s: %s\n", strings.TrimSuffix(d.Name, "."), d.Message, d.Do)
+		fmt.Fprintf(w, "  %s: %s: %s\n", strings.TrimSuffix(d.Name, "."), d.Message, d.Remedy)
 	}
 	if c.Detail != "" && (c.Status == "same" || c.Status == "differs") {
 		fmt.Fprintf(w, "DNSSEC: %s\n", c.Detail)
@@ -110,7 +110,7 @@ func serversOf(c api.ParentCheck) (names []string) {
 // given is what the parent's servers give of something, each answer once.
 func given(c api.ParentCheck, of func(api.ParentServer) string) (answers []string) {
 	for _, s := range c.Servers {
-		if answer := of(s); s.Unknown == "" && !slices.Contains(answers, answer) {
+		if answer := of(s); s.UnknownReason == "" && !slices.Contains(answers, answer) {
 			answers = append(answers, answer)
 		}
 	}

@@ -20,10 +20,10 @@ type Env struct {
 }
 
 // Shell runs a shell command of the operator's, with more in its environment.
-func (a *Env) Shell(command string, environment ...string) error {
+func (a *Env) RunShell(command string, environment ...string) error {
 	c := exec.CommandContext(a.Ctx, "sh", "-c", command)
 	c.Env = append(os.Environ(), environment...)
-	c.Stdout, c.Stderr = Raw(a.Stderr), Raw(a.Stderr)
+	c.Stdout, c.Stderr = RawWriter(a.Stderr), RawWriter(a.Stderr)
 	return c.Run()
 }
 

@@ -10,10 +10,10 @@ import (
 
 // Plain is a terminal, or what takes its place, that shows text and nothing else. Much of what authd prints comes from other people's DNS and
 // servers. With control characters, such text could write over other lines, or fill the clipboard.
-type Plain struct{ W io.Writer }
+type SanitizingWriter struct{ W io.Writer }
 
 // Write implements io.Writer. Each character that a terminal would obey becomes U+FFFD.
-func (p Plain) Write(b []byte) (int, error) {
+func (p SanitizingWriter) Write(b []byte) (int, error) {
 	text := b
 	if i := bytes.IndexFunc(b, obeyed); i >= 0 || !utf8.Valid(b) {
 		text = bytes.Map(func(r rune) rune {
@@ -35,15 +35,15 @@ func obeyed(r rune) bool {
 }
 
 // Raw is the writer behind a Plain one, for other programs and for progress that is drawn again.
-func Raw(w io.Writer) io.Writer {
-	if p, ok := w.(Plain); ok {
+func RawWriter(w io.Writer) io.Writer {
+	if p, ok := w.(SanitizingWriter); ok {
 		return p.W
 	}
 	return w
 }
 
 // Terminal is the file behind a writer, if it is one.
-func Terminal(w io.Writer) (*os.File, bool) {
-	f, ok := Raw(w).(*os.File)
+func UnderlyingFile(w io.Writer) (*os.File, bool) {
+	f, ok := RawWriter(w).(*os.File)
 	return f, ok
 }

@@ -14,7 +14,7 @@ func TestNothingPrintedControlsATerminal(t *testing.T) {
 		"evil\u202egnp.exe":                       "evil�gnp.exe",
 	} {
 		var b strings.Builder
-		if n, err := (Plain{&b}).Write([]byte(text)); n != len(text) || err != nil || b.String() != want {
+		if n, err := (SanitizingWriter{&b}).Write([]byte(text)); n != len(text) || err != nil || b.String() != want {
 			t.Errorf("%q is printed as %q, want %q (%d, %v)", text, b.String(), want, n, err)
 		}
 	}

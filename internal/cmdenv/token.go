@@ -34,7 +34,7 @@ func (a *Env) AccessToken(flag string) (string, error) {
 	}
 	text, err := a.ReadTokenFile(path)
 	if err == nil {
-		text, err = TokenLine(text)
+		text, err = ParseTokenFile(text)
 	}
 	if err != nil {
 		return "", fmt.Errorf("reading %s: %w", from, err)
@@ -69,7 +69,7 @@ func (a *Env) ReadTokenFile(path string) (string, error) {
 }
 
 // TokenLine reads the only line of a file with an access token.
-func TokenLine(content string) (string, error) {
+func ParseTokenFile(content string) (string, error) {
 	text := strings.TrimSpace(content)
 	if !strings.HasPrefix(text, "authd_") || strings.ContainsAny(text, " \r\n\t") {
 		return "", errors.New("it must hold one access token and nothing else, as authd token create made it")

@@ -16,11 +16,11 @@ type accountError struct {
 }
 
 // accountProblems are the problems, the worst first.
-var accountProblems = []string{api.AccountKeyRefused, api.AccountSilent, api.AccountSuspended, api.AccountNoRight, api.AccountFull, api.AccountManyKeys, api.AccountSandbox}
+var accountProblems = []string{api.AccountKeyRejected, api.AccountUnreachable, api.AccountSuspended, api.AccountMissingPermission, api.AccountFull, api.AccountTooManyKeys, api.AccountSandbox}
 
 // Error has the words that staff read at authd.
 func (e *accountError) Error() string {
-	about, do := api.AccountProblem(e.problem)
+	about, do := api.DescribeAccountProblem(e.problem)
 	return "the vendor " + about + ": " + strings.TrimRight(e.text, ". ") + ". " + do
 }
 
@@ -70,15 +70,15 @@ func (a *account) noteCall(call vendorCall, err error, now time.Time) {
 	problem, ours := errors.AsType[*accountError](err)
 	answered := ours || err == nil || errors.Is(err, errRefused) || errors.Is(err, errUnknown) || errors.Is(err, errExists) || errors.Is(err, errBusy)
 	switch {
-	case ours && problem.problem == api.AccountKeyRefused:
+	case ours && problem.problem == api.AccountKeyRejected:
 		if a.closed == nil || a.closed.problem != problem.problem {
 			a.closed, a.since = problem, now
 		}
 		a.known, a.next = true, now.Add(keyTime)
 		return
 	case !answered:
-		if a.closed == nil || a.closed.problem != api.AccountSilent {
-			a.closed, a.since, a.pause = &accountError{api.AccountSilent, lastWords(err)}, now, time.Second
+		if a.closed == nil || a.closed.problem != api.AccountUnreachable {
+			a.closed, a.since, a.pause = &accountError{api.AccountUnreachable, lastWords(err)}, now, time.Second
 		} else {
 			a.pause = min(2*a.pause, lastPause)
 		}
@@ -119,7 +119,7 @@ func (a *account) bars(call vendorCall, now time.Time) error {
 
 // worst is the gravest problem of the account; nil: it has none.
 func (a *account) worst(now time.Time) *accountError {
-	if a.closed != nil && (a.closed.problem != api.AccountSilent || now.Sub(a.since) >= silentTime) {
+	if a.closed != nil && (a.closed.problem != api.AccountUnreachable || now.Sub(a.since) >= silentTime) {
 		return a.closed
 	}
 	for _, p := range accountProblems {
@@ -244,7 +244,7 @@ func (q *vendorQueue) compareList() {
 		}
 		stopped, began := d.ready() && !sends, !d.ready() && sends && w.before != nil && !w.before[name]
 		if d.listed && d.State != stateAnnounced && (stopped || began) && d.seen.Before(w.began) {
-			d.Next, d.woken = time.Time{}, true
+			d.NextCheck, d.woken = time.Time{}, true
 		}
 	}
 }

@@ -39,11 +39,11 @@ func TestProblemOfTheAccountIsToldOnce(t *testing.T) {
 		begins, ends func(f *sesFake)
 		works        bool // the connector can do its work all the same
 	}{
-		api.AccountKeyRefused: {func(f *sesFake) { f.expired = true }, func(f *sesFake) { f.expired = false }, false},
-		api.AccountSilent:     {func(f *sesFake) { f.down = true }, func(f *sesFake) { f.down = false }, false},
-		api.AccountSuspended:  {func(f *sesFake) { f.suspended = true }, func(f *sesFake) { f.suspended = false }, true},
-		api.AccountSandbox:    {func(f *sesFake) { f.sandbox = true }, func(f *sesFake) { f.sandbox = false }, true},
-		api.AccountNoRight: {
+		api.AccountKeyRejected: {func(f *sesFake) { f.expired = true }, func(f *sesFake) { f.expired = false }, false},
+		api.AccountUnreachable: {func(f *sesFake) { f.down = true }, func(f *sesFake) { f.down = false }, false},
+		api.AccountSuspended:   {func(f *sesFake) { f.suspended = true }, func(f *sesFake) { f.suspended = false }, true},
+		api.AccountSandbox:     {func(f *sesFake) { f.sandbox = true }, func(f *sesFake) { f.sandbox = false }, true},
+		api.AccountMissingPermission: {
 			func(f *sesFake) {
 				f.denied = []string{"CreateEmailIdentity", "PutEmailIdentityDkimSigningAttributes"}
 			}, func(f *sesFake) { f.denied = nil }, false,
@@ -72,7 +72,7 @@ func TestProblemOfTheAccountIsToldOnce(t *testing.T) {
 					p.wantSigned(customer, "k1")
 				}
 				p.mu.Lock()
-				if story := p.story["one "+customer]; problem != api.AccountNoRight && !c.works && len(story) > 0 {
+				if story := p.story["one "+customer]; problem != api.AccountMissingPermission && !c.works && len(story) > 0 {
 					t.Errorf("authd heard of a domain for which SES signs on: %q", story)
 				}
 				p.mu.Unlock()
@@ -100,11 +100,11 @@ func TestRefusedAPIKeyAtMailgunIsAProblemOfTheAccount(t *testing.T) {
 		p.rotate(customer, "k1", false, false)
 		sleep(time.Hour)
 		p.wantStory("one", customer, waitsForTurn)
-		p.wantAccount("one", api.AccountKeyRefused)
+		p.wantAccount("one", api.AccountKeyRejected)
 		f.with(func() { f.key = "key-1" }) // somebody wrote it into the file
 		sleep(time.Minute)
 		p.wantSigned(customer, "k1")
-		p.wantAccount("one", api.AccountKeyRefused, "")
+		p.wantAccount("one", api.AccountKeyRejected, "")
 	})
 }
 
@@ -136,7 +136,7 @@ func TestNewAccessKeyNeedsNoRestart(t *testing.T) {
 		bad()
 		v := &ses{client: newSES(t, newRecords()).clientWith(amazon)}
 		problem, ok := errors.AsType[*accountError](v.account(context.Background()))
-		if !ok || problem.problem != api.AccountKeyRefused || !strings.Contains(problem.text, file) {
+		if !ok || problem.problem != api.AccountKeyRejected || !strings.Contains(problem.text, file) {
 			t.Errorf("with a bad file: %v", problem)
 		}
 	}

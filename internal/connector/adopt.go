@@ -12,14 +12,14 @@ import (
 // connector take over. The vendor must have found the record of the first such domain. So what nobody could know before hits one
 // customer, and not all. Until then, the connector checks once a day whether the vendor signs.
 func (q *vendorQueue) mayAdopt(ctx context.Context, d *vendorDomain) (bool, error) {
-	if time.Since(d.Since) >= readyCheck {
+	if time.Since(d.WaitingSince) >= readyCheck {
 		var have atVendor
 		err := q.call(ctx, callRead, func(ctx context.Context) (err error) {
 			have, err = q.keys.read(ctx, d.Domain, api.SigningKey{})
 			return err
 		})
 		if errors.Is(err, errUnknown) { // so authd makes it there
-			d.Known = false
+			d.Managed = false
 			return true, nil
 		}
 		if err != nil {
@@ -28,10 +28,10 @@ func (q *vendorQueue) mayAdopt(ctx context.Context, d *vendorDomain) (bool, erro
 		if d.State = stateReady; !have.signs {
 			d.State = stateFailed
 		}
-		d.Known, d.WasReady, d.Reason, d.Since = true, true, have.reason, time.Now()
+		d.Managed, d.WasReady, d.Reason, d.WaitingSince = true, true, have.reason, time.Now()
 	}
 	if q.triesAnother(d.Domain) {
-		d.Next = time.Now().Add(busyCheck)
+		d.NextCheck = time.Now().Add(busyCheck)
 		return false, nil
 	}
 	return true, nil
@@ -46,9 +46,9 @@ func (q *vendorQueue) triesAnother(domain string) (tries bool) {
 		d := q.all[name]
 		switch {
 		case d == nil:
-		case d.Given.Good:
+		case d.Current.Verified:
 			return false
-		case name != domain && (d.listed && d.Declined || (d.State == stateAnnounced || d.Given.Selector != "") && d.State != stateFailed):
+		case name != domain && (d.listed && d.KeyRejected || (d.State == stateAnnounced || d.Current.Selector != "") && d.State != stateFailed):
 			tries = true
 		}
 	}

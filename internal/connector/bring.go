@@ -18,9 +18,9 @@ func (q *vendorQueue) bring(ctx context.Context, d *vendorDomain, in *queued) er
 	if err != nil {
 		return err
 	}
-	d.Known = true
+	d.Managed = true
 	if d.ready() && !now.signs { // also if authd does not publish the records yet
-		d.State, d.Since = stateWaiting, time.Now()
+		d.State, d.WaitingSince = stateWaiting, time.Now()
 	}
 	if err := q.publishFor(ctx, d.Domain, &now); err != nil {
 		return err
@@ -32,8 +32,8 @@ func (q *vendorQueue) bring(ctx context.Context, d *vendorDomain, in *queued) er
 			return err
 		}
 	}
-	if d.Since.IsZero() || d.ready() && !now.signs {
-		d.Since = time.Now()
+	if d.WaitingSince.IsZero() || d.ready() && !now.signs {
+		d.WaitingSince = time.Now()
 	}
 	d.Reason = ""
 	if now.missing != "" {
@@ -41,8 +41,8 @@ func (q *vendorQueue) bring(ctx context.Context, d *vendorDomain, in *queued) er
 	}
 	switch {
 	case now.signs:
-		d.State, d.WasReady, d.Given.Good = stateReady, true, true
-	case time.Since(d.Since) > confirmTime:
+		d.State, d.WasReady, d.Current.Verified = stateReady, true, true
+	case time.Since(d.WaitingSince) > confirmTime:
 		d.State = stateFailed
 	default:
 		d.State = stateWaiting
@@ -69,14 +69,14 @@ func (q *vendorQueue) wants(ctx context.Context, domain string, delegated bool) 
 func (q *vendorQueue) publishFor(ctx context.Context, domain string, wanted *wantedByVendor) error {
 	var options []api.Option
 	if wanted.missing != "" || !wanted.signs {
-		options = append(options, api.WhenServed())
+		options = append(options, api.WaitForPropagation())
 	}
 	err := q.publish(ctx, domain, api.VendorRecords{Items: wanted.records}, options...)
 	p, _ := errors.AsType[*api.Problem](err)
 	switch {
-	case p != nil && p.Code == api.CodeConfirm:
-		err = &accountError{api.AccountManyKeys, ""}
-	case p != nil && keyclient.IsRefused(err) && !keyclient.IsDenied(err):
+	case p != nil && p.Code == api.CodeConfirmCountRequired:
+		err = &accountError{api.AccountTooManyKeys, ""}
+	case p != nil && keyclient.IsRejected(err) && !keyclient.IsAuthError(err):
 		err = fmt.Errorf("%w: authd does not publish the records: %s", errRefused, p.Detail)
 	case err != nil:
 		return fmt.Errorf("asking authd: %w", err)

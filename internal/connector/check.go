@@ -29,7 +29,7 @@ func check(ctx context.Context, path string, logger *slog.Logger, stdout, stderr
 		problems, err := c.checkAccount(ctx, &a, logger, stdout)
 		for _, p := range problems {
 			failed = true
-			fmt.Fprintf(stderr, "%s: %v\n", p.About, p.Err)
+			fmt.Fprintf(stderr, "%s: %v\n", p.Subject, p.Err)
 			if hint := p.Hint(); hint != "" {
 				fmt.Fprintf(stderr, "  %s\n", hint)
 			}
@@ -52,7 +52,7 @@ func (c *config) checkAccount(ctx context.Context, a *accountConfig, logger *slo
 	add := func(errs ...error) {
 		for _, err := range errs {
 			if err != nil {
-				problems = append(problems, keyclient.Problem{About: about, Err: err})
+				problems = append(problems, keyclient.Problem{Subject: about, Err: err})
 			}
 		}
 	}
@@ -62,22 +62,22 @@ func (c *config) checkAccount(ctx context.Context, a *accountConfig, logger *slo
 		add(err)
 		return problems, nil
 	}
-	domains, atNodes, err := keyclient.Probe(ctx, client, logger, w)
+	domains, atNodes, err := keyclient.ProbeNodes(ctx, client, logger, w)
 	for _, p := range atNodes {
-		problems = append(problems, keyclient.Problem{About: about + ": " + p.About, Err: p.Err})
+		problems = append(problems, keyclient.Problem{Subject: about + ": " + p.Subject, Err: p.Err})
 	}
 	if err != nil {
 		return problems, err
 	}
-	if keyclient.NeedsSender(domains) {
-		add(fmt.Errorf("token_file: %w", keyclient.ErrNoSender))
+	if keyclient.RequiresTenant(domains) {
+		add(fmt.Errorf("token_file: %w", keyclient.ErrTokenRequiresTenant))
 	}
 	add(untakenKeys(a.Vendor, domains)...)
 	return problems, a.showVendor(w, domains)
 }
 
 // showVendor writes which of the domains that authd has are not ready at a mail vendor.
-func (o *accountConfig) showVendor(to io.Writer, domains []api.SignedFrom) error {
+func (o *accountConfig) showVendor(to io.Writer, domains []api.FromDomainKeys) error {
 	all, err := (&vendorDisk{disk: keyclient.PrivateDir(o.Dir)}).load()
 	if err != nil {
 		return err
@@ -95,7 +95,7 @@ func (o *accountConfig) showVendor(to io.Writer, domains []api.SignedFrom) error
 		if d.ready() {
 			ready++
 		}
-		if d.Reason != "" && shown < keyclient.MaxShown {
+		if d.Reason != "" && shown < keyclient.MaxListedDomains {
 			shown++
 			fmt.Fprintf(&b, "  %s: %s\n", name, d.Reason)
 		}
@@ -127,7 +127,7 @@ func (o *accountConfig) tryVendor(ctx context.Context, to io.Writer) []error {
 		return err
 	})
 	if _, ofAccount := errors.AsType[*accountError](err); err != nil && !ofAccount && !errors.Is(err, errUnknown) && !errors.Is(err, errRefused) && !errors.Is(err, errBusy) {
-		err = &accountError{api.AccountSilent, lastWords(err)}
+		err = &accountError{api.AccountUnreachable, lastWords(err)}
 	}
 	if !errors.Is(err, errUnknown) {
 		return []error{err}
@@ -139,7 +139,7 @@ func (o *accountConfig) tryVendor(ctx context.Context, to io.Writer) []error {
 }
 
 // untakenKeys lists the domains whose keys a vendor cannot take.
-func untakenKeys(format string, domains []api.SignedFrom) (wrong []error) {
+func untakenKeys(format string, domains []api.FromDomainKeys) (wrong []error) {
 	if mailvendor.HasOwnKeys(format) {
 		return nil
 	}
@@ -162,7 +162,7 @@ func untakenKeys(format string, domains []api.SignedFrom) (wrong []error) {
 		if d.Imported && d.Domain == d.From {
 			why = importedReason(d.From)
 		}
-		if why != "" && len(wrong) < keyclient.MaxShown {
+		if why != "" && len(wrong) < keyclient.MaxListedDomains {
 			wrong = append(wrong, fmt.Errorf("%s: %s", d.From, why))
 		}
 	}
@@ -174,7 +174,7 @@ const nobodys = "authd-connector-check.invalid"
 
 // noKey is a key that no vendor takes.
 func noKey() api.SigningKey {
-	return api.SigningKey{Selector: "-", Key: api.PrivateText(pem.EncodeToMemory(&pem.Block{Type: "NONE", Bytes: []byte("-")}))}
+	return api.SigningKey{Selector: "-", Key: api.SecretString(pem.EncodeToMemory(&pem.Block{Type: "NONE", Bytes: []byte("-")}))}
 }
 
 // paced makes one call when the vendor may accept it. A connector that runs makes calls too.

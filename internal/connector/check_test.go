@@ -112,16 +112,16 @@ func TestCheckSaysWhatIsMissingAtSES(t *testing.T) {
 }
 
 func TestCheckNamesDomainsWhoseKeysAVendorCannotTake(t *testing.T) {
-	feed := func(keys ...api.SigningSelector) []api.SignedFrom {
+	feed := func(keys ...api.SigningSelector) []api.FromDomainKeys {
 		for i := range keys {
 			keys[i].Domain = customer
 		}
-		return []api.SignedFrom{{From: customer, Selectors: append(keys, api.SigningSelector{Selector: "p.1", Domain: "platform.example", Algorithm: "ed25519"})}}
+		return []api.FromDomainKeys{{From: customer, Selectors: append(keys, api.SigningSelector{Selector: "p.1", Domain: "platform.example", Algorithm: "ed25519"})}}
 	}
 	plain, dotted, other := api.SigningSelector{Selector: "k1", Algorithm: "rsa"}, api.SigningSelector{Selector: "k1.eu", Algorithm: "rsa"}, api.SigningSelector{Selector: "k2", Algorithm: "ed25519"}
 	for _, c := range []struct {
 		format string
-		feed   []api.SignedFrom
+		feed   []api.FromDomainKeys
 		want   string // a part; empty: all is well
 	}{
 		{"ses", feed(plain), ""}, {"ses", feed(other, plain), ""}, {"ses", feed(plain, other), ""}, {"ses", feed(), ""}, {"mailgun", feed(dotted), ""},

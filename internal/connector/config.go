@@ -60,7 +60,7 @@ func loadConfig(path string) (*config, error) {
 }
 
 func (c *config) validate() error {
-	if err := keyclient.CheckNodes(c.Nodes); err != nil {
+	if err := keyclient.ValidateNodeAddresses(c.Nodes); err != nil {
 		return err
 	}
 	if len(c.Accounts) == 0 {
@@ -99,7 +99,7 @@ func (a *accountConfig) validate() error {
 	if a.Name == "" {
 		return fmt.Errorf("name: missing: want a name for this account that stays when the machine is replaced, such as %s", strings.TrimRight(a.Vendor+"-"+a.Region, "-"))
 	}
-	if !keyclient.IsFileName(a.Name) {
+	if !keyclient.IsSafeFileName(a.Name) {
 		return fmt.Errorf("name: %q: want letters, digits, dots, hyphens and underscores", a.Name)
 	}
 	if a.Dir == "" {
@@ -108,11 +108,11 @@ func (a *accountConfig) validate() error {
 	if a.AccountKeyFile == "" {
 		return errors.New("account_key_file: missing: want a file with the credentials for the vendor's API")
 	}
-	if err := keyclient.CheckURL(a.Endpoint); err != nil {
+	if err := keyclient.RejectPlaintextURL(a.Endpoint); err != nil {
 		return fmt.Errorf("endpoint: %w", err)
 	}
 	for _, name := range a.Adopt {
-		if !keyclient.IsFileName(name) || name != strings.ToLower(name) || !strings.Contains(name, ".") {
+		if !keyclient.IsSafeFileName(name) || name != strings.ToLower(name) || !strings.Contains(name, ".") {
 			return fmt.Errorf("adopt: %q is not the name of a domain: want one such as customer.example, in lowercase", name)
 		}
 	}
@@ -122,6 +122,6 @@ func (a *accountConfig) validate() error {
 // client returns the configuration of the API client that speaks for an account.
 func (c *config) client(a *accountConfig) (api.Config, error) {
 	client, err := keyclient.ClientConfig(c.Nodes, c.CA, a.TokenFile, "authd-connector")
-	client.Signer = a.Name
+	client.SignerName = a.Name
 	return client, err
 }

@@ -18,31 +18,31 @@ import (
 type vendorDomain struct {
 	Domain string `json:"domain"`
 	// Registered is the registered domain that it is in, or itself.
-	Registered string `json:"registered,omitempty"`
+	RegisteredDomain string `json:"registered,omitempty"`
 	// Known says that the vendor has the domain, and that authd made it there.
-	Known bool `json:"known,omitempty"`
+	Managed bool `json:"known,omitempty"`
 	// Published says that authd published the records that the vendor wanted, such as that of its own key.
 	Published bool `json:"published,omitempty"`
 	// Given is the key that the vendor got last. It counts as in use before the call.
-	Given givenToVendor `json:"given,omitzero"`
+	Current givenToVendor `json:"given,omitzero"`
 	// Old are keys from before, the latest last, until the vendor signs with Given.
-	Old []givenToVendor `json:"old,omitempty"`
+	Previous []givenToVendor `json:"old,omitempty"`
 	// Refused is the public key whose record the vendor did not find in time.
-	Refused   string      `json:"refused,omitempty"`
-	RefusedAt time.Time   `json:"refused_at,omitzero"`
-	State     vendorState `json:"state,omitempty"`
+	FailedKey   string      `json:"refused,omitempty"`
+	FailedKeyAt time.Time   `json:"refused_at,omitzero"`
+	State       vendorState `json:"state,omitempty"`
 	// Declined says that the vendor refused the next key, whatever the state. Reason says why.
-	Declined bool `json:"declined,omitempty"`
+	KeyRejected bool `json:"declined,omitempty"`
 	// Since is when the domain began to wait for the vendor.
-	Since time.Time `json:"since,omitzero"`
+	WaitingSince time.Time `json:"since,omitzero"`
 	// WasReady says that the vendor signed for the domain once.
 	WasReady bool `json:"was_ready,omitempty"`
 	// Again is when the vendor, which had given up, was asked to look for the key's record again. Zero: it found the record since.
-	Again time.Time `json:"again,omitzero"`
+	RestartedAt time.Time `json:"again,omitzero"`
 	// Reason says why the domain is not ready, or what else is missing.
 	Reason string `json:"reason,omitempty"`
 	// Next is when to check it again.
-	Next time.Time `json:"next,omitzero"`
+	NextCheck time.Time `json:"next,omitzero"`
 }
 
 // vendorState is how a domain stands at a vendor.
@@ -72,11 +72,11 @@ func (d *vendorDomain) notReady() {
 
 // givenToVendor is a key that a vendor has.
 type givenToVendor struct {
-	Selector string    `json:"selector"`
-	Sum      string    `json:"public"` // the p= of its record. Its api.KeySum, if the connector lost its disk, and has it from authd
-	At       time.Time `json:"at"`
-	Sent     bool      `json:"sent,omitempty"` // the vendor accepted it; false: nobody knows
-	Good     bool      `json:"good,omitempty"` // the vendor signed with it once
+	Selector    string    `json:"selector"`
+	PublicKey   string    `json:"public"` // the p= of its record. Its api.KeySum, if the connector lost its disk, and has it from authd
+	DeliveredAt time.Time `json:"at"`
+	Accepted    bool      `json:"sent,omitempty"` // the vendor accepted it; false: nobody knows
+	Verified    bool      `json:"good,omitempty"` // the vendor signed with it once
 	// Sealed is the private key, encrypted. Nodes give an old key for a few minutes only.
 	Sealed []byte `json:"sealed"`
 }
@@ -85,24 +85,26 @@ type givenToVendor struct {
 func (k *givenToVendor) in(sums []string) bool { return slices.Contains(sums, k.sum()) }
 
 // is says whether this is authd's key with this p= in its record.
-func (k *givenToVendor) is(public string) bool { return k.Sum != "" && k.sum() == api.KeySum(public) }
+func (k *givenToVendor) is(public string) bool {
+	return k.PublicKey != "" && k.sum() == api.KeyChecksum(public)
+}
 
 func (k *givenToVendor) sum() string {
 	const sumLength = 16
-	if len(k.Sum) == sumLength {
-		return k.Sum
+	if len(k.PublicKey) == sumLength {
+		return k.PublicKey
 	}
-	return api.KeySum(k.Sum)
+	return api.KeyChecksum(k.PublicKey)
 }
 
 // inUse are the keys that the vendor may sign with.
-func (d *vendorDomain) inUse() api.DomainInUse {
-	in := api.DomainInUse{Domain: d.Domain, Selectors: []string{}}
-	for _, k := range append(slices.Clone(d.Old), d.Given) {
+func (d *vendorDomain) inUse() api.DomainKeyUsage {
+	in := api.DomainKeyUsage{Domain: d.Domain, Selectors: []string{}}
+	for _, k := range append(slices.Clone(d.Previous), d.Current) {
 		if k.Selector == "" {
 			continue
 		}
-		if in.Sums = append(in.Sums, k.sum()); !slices.Contains(in.Selectors, k.Selector) {
+		if in.Checksums = append(in.Checksums, k.sum()); !slices.Contains(in.Selectors, k.Selector) {
 			in.Selectors = append(in.Selectors, k.Selector)
 		}
 	}
@@ -111,18 +113,18 @@ func (d *vendorDomain) inUse() api.DomainInUse {
 
 // replace notes that the vendor gets another key.
 func (d *vendorDomain) replace(k givenToVendor) {
-	if d.Given.Selector != "" && d.Given.sum() != k.sum() {
+	if d.Current.Selector != "" && d.Current.sum() != k.sum() {
 		const most = 4 // more wait only if the vendor finds no record for years
-		d.Old = append(d.Old, d.Given)
-		d.Old = slices.Clone(d.Old[max(0, len(d.Old)-most):])
+		d.Previous = append(d.Previous, d.Current)
+		d.Previous = slices.Clone(d.Previous[max(0, len(d.Previous)-most):])
 	}
-	d.Given, d.Next = k, time.Time{}
+	d.Current, d.NextCheck = k, time.Time{}
 	d.notReady()
 }
 
 // goOn takes back what was announced: the vendor goes on signing with the key that it has, unless nobody knows which one that is.
 func (d *vendorDomain) goOn() (ready bool) {
-	if d.State = stateWaiting; d.Known && (d.Given.Sent || d.Given.Selector == "") {
+	if d.State = stateWaiting; d.Managed && (d.Current.Accepted || d.Current.Selector == "") {
 		d.State = stateReady
 	}
 	return d.ready()
@@ -130,8 +132,8 @@ func (d *vendorDomain) goOn() (ready bool) {
 
 // wayBack is the last key that worked and whose signatures receivers still accept; nil: there is none.
 func (d *vendorDomain) wayBack(replaced []string) *givenToVendor {
-	for _, k := range slices.Backward(d.Old) {
-		if k.Good && k.in(replaced) {
+	for _, k := range slices.Backward(d.Previous) {
+		if k.Verified && k.in(replaced) {
 			return &k
 		}
 	}
@@ -140,7 +142,7 @@ func (d *vendorDomain) wayBack(replaced []string) *givenToVendor {
 
 // keepsOld says whether the vendor goes on with an old key because it did not find the record of the new one.
 func (d *vendorDomain) keepsOld(replaced []string, key string) bool {
-	return d.Refused == key && time.Since(d.RefusedAt) < refusedTime && d.Given.in(replaced)
+	return d.FailedKey == key && time.Since(d.FailedKeyAt) < refusedTime && d.Current.in(replaced)
 }
 
 // plan says when to check the domain again. ready is the time until then for a domain that is ready. For others, busy is the shortest
@@ -148,18 +150,18 @@ func (d *vendorDomain) keepsOld(replaced []string, key string) bool {
 func (d *vendorDomain) plan(err error, now time.Time, busy, ready time.Duration) {
 	switch {
 	case err != nil:
-		d.Reason, d.Next = strings.TrimPrefix(err.Error(), errRefused.Error()+": "), now.Add(refusedCheck)
+		d.Reason, d.NextCheck = strings.TrimPrefix(err.Error(), errRefused.Error()+": "), now.Add(refusedCheck)
 		if d.State == stateAnnounced {
 			d.goOn()
 		}
 		if !d.ready() {
 			d.State = stateFailed
 		}
-	case d.Next.After(now): // it is planned already
+	case d.NextCheck.After(now): // it is planned already
 	case d.ready() && d.Reason == "":
-		d.Next = now.Add(ready)
+		d.NextCheck = now.Add(ready)
 	default:
-		d.Next = now.Add(min(max(now.Sub(d.Since)/2, firstCheck, busy), lastCheck))
+		d.NextCheck = now.Add(min(max(now.Sub(d.WaitingSince)/2, firstCheck, busy), lastCheck))
 	}
 }
 
@@ -180,7 +182,7 @@ func openVendorDisk(dir, keyFile string) (*vendorDisk, error) {
 		}
 	}
 	d := keyclient.PrivateDir(dir)
-	d.Durable = true
+	d.SyncWrites = true
 	return &vendorDisk{disk: d, keys: keys}, nil
 }
 
@@ -215,25 +217,25 @@ func (v *vendorDisk) load() (map[string]*queued, error) {
 }
 
 func (v *vendorDisk) save(d *vendorDomain) error {
-	if !keyclient.IsFileName(d.Domain) {
+	if !keyclient.IsSafeFileName(d.Domain) {
 		return fmt.Errorf("%q cannot be the name of a file", d.Domain)
 	}
 	text, err := json.Marshal(d)
 	if err != nil {
 		return err
 	}
-	return v.disk.Replace(d.Domain+vendorSuffix, text)
+	return v.disk.WriteFile(d.Domain+vendorSuffix, text)
 }
 
 // given is a key that the vendor is about to get.
 func (v *vendorDisk) given(domain string, k api.SigningKey) givenToVendor {
 	return givenToVendor{
-		Selector: k.Selector, Sum: k.PublicKey, At: time.Now(), Sealed: v.keys.Seal(domain+" "+k.PublicKey, []byte(k.Key)),
+		Selector: k.Selector, PublicKey: k.PublicKey, DeliveredAt: time.Now(), Sealed: v.keys.Seal(domain+" "+k.PublicKey, []byte(k.Key)),
 	}
 }
 
 // open gives a key that the vendor had.
 func (v *vendorDisk) open(domain string, g givenToVendor) (api.SigningKey, error) {
-	text, err := v.keys.Open(domain+" "+g.Sum, g.Sealed)
-	return api.SigningKey{Domain: domain, Selector: g.Selector, PublicKey: g.Sum, Key: api.PrivateText(text), Algorithm: "rsa"}, err
+	text, err := v.keys.Open(domain+" "+g.PublicKey, g.Sealed)
+	return api.SigningKey{Domain: domain, Selector: g.Selector, PublicKey: g.PublicKey, Key: api.SecretString(text), Algorithm: "rsa"}, err
 }

@@ -53,13 +53,13 @@ func TestTenantComesBackAfterASuspension(t *testing.T) {
 				p.rotate(customer, "k1", false, false)
 				sleep(time.Hour)
 				record := p.dns.txt["k1."+customer+".p-dns.test"]
-				p.hear(api.SignedFrom{From: customer, NoKey: api.NoKeyRefuse, Selectors: []api.SigningSelector{}})
+				p.hear(api.FromDomainKeys{From: customer, NoKey: api.NoKeyReject, Selectors: []api.SigningSelector{}})
 				p.dns.mu.Lock()
 				delete(p.dns.txt, "k1."+customer+".p-dns.test")
 				p.dns.mu.Unlock()
 				p.ses.with(func() { p.ses.calls = nil })
 				synctest.Wait() // until the connector has heard of it
-				p.told = func(_ string, in api.DomainInUse) {
+				p.told = func(_ string, in api.DomainKeyUsage) {
 					if in.Vendor.State == api.VendorReady && p.send(customer) == "" {
 						t.Error("the domain is ready, and SES does not sign")
 					}
@@ -94,7 +94,7 @@ func TestDomainLeavesAndComesBack(t *testing.T) {
 		stop := p.connector("one", dir)
 		p.rotate(customer, "k1", false, false)
 		sleep(time.Hour)
-		p.hear(api.SignedFrom{From: customer, Selectors: []api.SigningSelector{}})
+		p.hear(api.FromDomainKeys{From: customer, Selectors: []api.SigningSelector{}})
 		p.ses.with(func() { p.ses.calls = nil })
 		sleep(72 * time.Hour)
 		p.ses.with(func() {

@@ -65,7 +65,7 @@ func openMailgun(o *accountConfig) (vendor, error) {
 func (m *mailgun) account(ctx context.Context) error {
 	err := m.call(ctx, http.MethodGet, "/v4/domains?limit=1", nil, nil)
 	if errors.Is(err, errRefused) {
-		return &accountError{api.AccountNoRight, strings.TrimPrefix(err.Error(), errRefused.Error()+": ")}
+		return &accountError{api.AccountMissingPermission, strings.TrimPrefix(err.Error(), errRefused.Error()+": ")}
 	}
 	return err
 }

@@ -32,7 +32,7 @@ type commandLine struct {
 }
 
 // Grammar returns the parser of the command line, so that tests can validate documented commands.
-func Grammar() *kong.Kong { return newParser(new(commandLine)) }
+func NewCommandParser() *kong.Kong { return newParser(new(commandLine)) }
 
 func newParser(line *commandLine, options ...kong.Option) *kong.Kong {
 	options = append(options, kong.Name("authd-connector"), kong.Description(description), kong.ConfigureHelp(kong.HelpOptions{Compact: true}))
@@ -43,7 +43,7 @@ func newParser(line *commandLine, options ...kong.Option) *kong.Kong {
 // 1 on failure, and 2 if the command line is invalid.
 func Main(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	// The output quotes vendors, whose text must not control the terminal.
-	stdout, stderr = cmdenv.Plain{W: stdout}, cmdenv.Plain{W: stderr}
+	stdout, stderr = cmdenv.SanitizingWriter{W: stdout}, cmdenv.SanitizingWriter{W: stderr}
 	var line commandLine
 	printedHelp := false
 	parsed, err := newParser(&line, kong.Writers(stdout, stderr), kong.Exit(func(int) { printedHelp = true })).Parse(args)
@@ -82,7 +82,7 @@ func run(ctx context.Context, path string, logger *slog.Logger) error {
 		if err != nil {
 			return fmt.Errorf("%s: account %s: %w", path, a.Name, err)
 		}
-		nodes, err := keyclient.NewNodes(client, logger)
+		nodes, err := keyclient.NewFailoverClient(client, logger)
 		if err != nil {
 			return fmt.Errorf("%s: nodes: %w", path, err)
 		}
@@ -99,7 +99,7 @@ func run(ctx context.Context, path string, logger *slog.Logger) error {
 			q.run(ctx)
 			q.tellStopped(context.WithoutCancel(ctx))
 		})
-		wg.Go(func() { q.nodes.Follow(ctx, "", q.logger, q.take, func(context.Context) error { return nil }) })
+		wg.Go(func() { q.nodes.FollowChanges(ctx, "", q.logger, q.take, func(context.Context) error { return nil }) })
 	}
 	wg.Wait()
 	return nil

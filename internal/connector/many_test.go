@@ -109,7 +109,7 @@ func (p *platform) watchWaits(connector string) func() time.Duration {
 	since, longest := map[string]time.Time{}, time.Duration(0)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.told = func(from string, in api.DomainInUse) {
+	p.told = func(from string, in api.DomainKeyUsage) {
 		if from != connector || in.Vendor == nil {
 			return
 		}

@@ -36,17 +36,17 @@ type vendorFacts struct {
 // next decides what to do next. It depends on nothing but the facts, and changes none.
 func (f *vendorFacts) next() vendorAction {
 	d := f.domain
-	hasKey := d.Given.is(f.key.PublicKey) && d.Given.Sent
+	hasKey := d.Current.is(f.key.PublicKey) && d.Current.Accepted
 	if f.have != nil {
 		return f.compare(hasKey)
 	}
-	knewLately := f.now.Sub(d.Next) < readyCheck // a day or two ago, the domain was still authd's
+	knewLately := f.now.Sub(d.NextCheck) < readyCheck // a day or two ago, the domain was still authd's
 	switch {
-	case !d.Known && !f.exists:
+	case !d.Managed && !f.exists:
 		return doCreate
-	case hasKey && d.ready() && d.Next.After(f.now):
+	case hasKey && d.ready() && d.NextCheck.After(f.now):
 		return doNothing
-	case !hasKey && d.Given.Sent && knewLately:
+	case !hasKey && d.Current.Accepted && knewLately:
 		return doInstall
 	}
 	return doRead
@@ -55,7 +55,7 @@ func (f *vendorFacts) next() vendorAction {
 // compare is next after the vendor has said what it has.
 func (f *vendorFacts) compare(hasKey bool) vendorAction {
 	d, have := f.domain, f.have
-	late := have.failed || f.now.Sub(d.Given.At) > confirmTime
+	late := have.failed || f.now.Sub(d.Current.DeliveredAt) > confirmTime
 	switch {
 	case !have.ours && !f.adopt:
 		return doRefuse
@@ -67,7 +67,7 @@ func (f *vendorFacts) compare(hasKey bool) vendorAction {
 		return doFail
 	case late && d.wayBack(f.replaced) != nil:
 		return doGiveBack
-	case have.failed && f.now.Sub(d.Again) >= refusedCheck:
+	case have.failed && f.now.Sub(d.RestartedAt) >= refusedCheck:
 		return doRestart
 	case late:
 		return doFail

@@ -45,17 +45,17 @@ type platform struct {
 	keys       map[string][]string // the present one last; "k1#2" is the second key with the selector k1
 	gone       map[string]bool     // keys that an emergency ended, with their domain
 	down       bool
-	deaf       bool                                  // it takes no reports
-	behind     int                                   // how many new keys of a domain the node that gives keys does not have yet
-	heard      map[string]map[string]api.DomainInUse // by connector and domain
-	queue      map[string]api.VendorQueue            // by connector
-	states     map[string][]heardState               // by connector and domain
-	story      map[string][]string                   // each state and reason that authd heard, by connector and domain
+	deaf       bool                                     // it takes no reports
+	behind     int                                      // how many new keys of a domain the node that gives keys does not have yet
+	heard      map[string]map[string]api.DomainKeyUsage // by connector and domain
+	queue      map[string]api.VendorQueue               // by connector
+	states     map[string][]heardState                  // by connector and domain
+	story      map[string][]string                      // each state and reason that authd heard, by connector and domain
 	connectors []*vendorQueue
-	told       func(connector string, in api.DomainInUse) // called for each domain in a report, unless nil
-	accounts   map[string][]string                        // the problems of the account that authd heard of one after the other, by connector; empty: none
-	reported   map[string]time.Time                       // the last report, by connector
-	silences   map[string]time.Duration                   // the longest time without a report, if it is too long
+	told       func(connector string, in api.DomainKeyUsage) // called for each domain in a report, unless nil
+	accounts   map[string][]string                           // the problems of the account that authd heard of one after the other, by connector; empty: none
+	reported   map[string]time.Time                          // the last report, by connector
+	silences   map[string]time.Duration                      // the longest time without a report, if it is too long
 }
 
 func newPlatform(t *testing.T) *platform {
@@ -64,7 +64,7 @@ func newPlatform(t *testing.T) *platform {
 	client := fake.client()
 	return &platform{
 		T: t, dns: dns, ses: fake, vendor: client, send: fake.send, bounce: "bounce.",
-		keys: map[string][]string{}, gone: map[string]bool{}, heard: map[string]map[string]api.DomainInUse{}, queue: map[string]api.VendorQueue{}, story: map[string][]string{}, states: map[string][]heardState{},
+		keys: map[string][]string{}, gone: map[string]bool{}, heard: map[string]map[string]api.DomainKeyUsage{}, queue: map[string]api.VendorQueue{}, story: map[string][]string{}, states: map[string][]heardState{},
 		accounts: map[string][]string{}, reported: map[string]time.Time{}, silences: map[string]time.Duration{},
 	}
 }
@@ -100,12 +100,12 @@ func (p *platform) rotate(domain, key string, emergency, missing bool) {
 }
 
 // hear has all connectors hear something from the feed.
-func (p *platform) hear(item api.SignedFrom) {
+func (p *platform) hear(item api.FromDomainKeys) {
 	p.mu.Lock()
 	connectors := slices.Clone(p.connectors)
 	p.mu.Unlock()
 	for _, a := range connectors {
-		if err := a.take(p.Context(), api.SigningChanges{Items: []api.SignedFrom{item}, Complete: true}); err != nil {
+		if err := a.take(p.Context(), api.SigningChanges{Items: []api.FromDomainKeys{item}, Complete: true}); err != nil {
 			p.Error(err)
 		}
 	}
@@ -134,7 +134,7 @@ func (p *platform) sends(connector, domain string, before bool) bool {
 	return state == "" && before || strings.HasPrefix(state, api.VendorReady)
 }
 
-func stateOf(in api.DomainInUse) string {
+func stateOf(in api.DomainKeyUsage) string {
 	if in.Vendor == nil {
 		return ""
 	}
@@ -151,44 +151,44 @@ func (p *platform) replaced(domain string, all []string) (list []string) {
 }
 
 func (p *platform) sum(domain, key string) string {
-	return api.KeySum(publicOf(parsedKey(p.T, domain, key)))
+	return api.KeyChecksum(publicOf(parsedKey(p.T, domain, key)))
 }
 
-func (p *platform) item(domain string) api.SignedFrom {
+func (p *platform) item(domain string) api.FromDomainKeys {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	all := p.keys[domain]
 	if len(all) == 0 {
-		return api.SignedFrom{From: domain, NoKey: api.NoKeyDelay, Selectors: []api.SigningSelector{}}
+		return api.FromDomainKeys{From: domain, NoKey: api.NoKeyDelay, Selectors: []api.SigningSelector{}}
 	}
 	key := all[len(all)-1]
 	selector, _, _ := strings.Cut(key, "#")
 	if key == p.imported && p.limited {
-		return api.SignedFrom{From: domain, Domain: domain, Imported: true, NoKey: api.NoKeyDelay}
+		return api.FromDomainKeys{From: domain, Domain: domain, Imported: true, NoKey: api.NoKeyDelay}
 	}
 	labels := strings.Split(domain, ".")
-	return api.SignedFrom{
+	return api.FromDomainKeys{
 		Imported: key == p.imported,
-		From:     domain, Registered: strings.Join(labels[len(labels)-2:], "."), Domain: domain, Replaced: p.replaced(domain, all), AtVendors: p.atVendors(domain, all),
-		Selectors: []api.SigningSelector{{Selector: selector, Domain: domain, Algorithm: "rsa", Sum: p.sum(domain, key)}},
+		From:     domain, RegisteredDomain: strings.Join(labels[len(labels)-2:], "."), Domain: domain, Replaced: p.replaced(domain, all), VendorKeys: p.atVendors(domain, all),
+		Selectors: []api.SigningSelector{{Selector: selector, Domain: domain, Algorithm: "rsa", Checksum: p.sum(domain, key)}},
 	}
 }
 
 // atVendors is what the nodes know of a domain from all connectors.
-func (p *platform) atVendors(domain string, all []string) (list []api.KeysAtVendor) {
+func (p *platform) atVendors(domain string, all []string) (list []api.VendorKeys) {
 	for _, connector := range slices.Sorted(maps.Keys(p.heard)) {
 		said, ok := p.heard[connector][domain]
 		if !ok || said.Vendor == nil {
 			continue
 		}
-		at := api.KeysAtVendor{Name: connector, AtVendor: *said.Vendor}
+		at := api.VendorKeys{Name: connector, VendorStatus: *said.Vendor}
 		for _, key := range all {
 			selector, _, _ := strings.Cut(key, "#")
-			if sum := p.sum(domain, key); slices.Contains(said.Sums, sum) {
+			if sum := p.sum(domain, key); slices.Contains(said.Checksums, sum) {
 				if p.gone[key+" "+domain] { // its record has an empty p=
-					sum = api.KeySum("")
+					sum = api.KeyChecksum("")
 				}
-				at.Keys = append(at.Keys, api.SigningSelector{Selector: selector, Domain: domain, Algorithm: "rsa", Sum: sum})
+				at.Keys = append(at.Keys, api.SigningSelector{Selector: selector, Domain: domain, Algorithm: "rsa", Checksum: sum})
 			}
 		}
 		list = append(list, at)
@@ -196,7 +196,7 @@ func (p *platform) atVendors(domain string, all []string) (list []api.KeysAtVend
 	return list
 }
 
-func (p *platform) signing(_ context.Context, from string) (s api.Signing, err error) {
+func (p *platform) signing(_ context.Context, from string) (s api.SigningDocument, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.down {
@@ -211,11 +211,11 @@ func (p *platform) signing(_ context.Context, from string) (s api.Signing, err e
 	selector, _, _ := strings.Cut(key, "#")
 	s.Selectors = []api.SigningKey{{
 		Selector: selector, Domain: from, Algorithm: "rsa", Bits: 1024,
-		Key: api.PrivateText(testKey(from, key)), PublicKey: publicOf(parsedKey(p.T, from, key)),
+		Key: api.SecretString(testKey(from, key)), PublicKey: publicOf(parsedKey(p.T, from, key)),
 	}}
 	s.Replaced = p.replaced(from, all)
 	if p.bounce != "" {
-		s.Bounce = p.bounce + from
+		s.BounceHost = p.bounce + from
 	}
 	return s, nil
 }
@@ -247,7 +247,7 @@ func (p *platform) connector(name, dir string) (stop func()) {
 	if err != nil {
 		p.Fatal(err)
 	}
-	disk.disk.Durable = false // this test ends processes, and no machines
+	disk.disk.SyncWrites = false // this test ends processes, and no machines
 	c := vendorConfig{name: name, format: "ses", disk: disk, vendor: p.vendor, logger: logger, signing: p.signing, adopt: p.adopt}
 	switch v := p.vendor.(type) {
 	case *ses:
@@ -257,14 +257,14 @@ func (p *platform) connector(name, dir string) (stop func()) {
 	case *mailgun:
 		c.format = "mailgun"
 	}
-	c.report = func(ctx context.Context, in api.KeysInUse) error {
+	c.report = func(ctx context.Context, in api.KeyUsageReport) error {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		if p.down || p.deaf {
 			return errDown
 		}
 		if p.heard[name] == nil {
-			p.heard[name] = map[string]api.DomainInUse{}
+			p.heard[name] = map[string]api.DomainKeyUsage{}
 		}
 		for _, d := range in.Items {
 			if was, now := stateOf(p.heard[name][d.Domain]), stateOf(d); was != now {
@@ -328,7 +328,7 @@ func (p *platform) state(domain string) vendorDomain {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	d := q.all[domain].vendorDomain
-	d.Given.Sealed, d.Old = nil, nil // they are long
+	d.Current.Sealed, d.Previous = nil, nil // they are long
 	return d
 }
 

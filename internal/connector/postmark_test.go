@@ -29,13 +29,13 @@ type atPostmark struct {
 	blind    bool  // Postmark finds no record
 	refuses  error // what authd says to new records; nil: it publishes them
 	strict   bool  // authd must not hear that a domain is ready while Postmark refuses its mail
-	heard    map[string]api.AtVendor
+	heard    map[string]api.VendorStatus
 	account  api.VendorAccount
 	problems []string
 }
 
 func startPostmark(t *testing.T) *atPostmark {
-	p := &atPostmark{T: t, dns: map[string]string{}, heard: map[string]api.AtVendor{}}
+	p := &atPostmark{T: t, dns: map[string]string{}, heard: map[string]api.VendorStatus{}}
 	p.open()
 	return p
 }
@@ -82,7 +82,7 @@ func (p *atPostmark) connector(dir string, domains ...string) (stop func()) {
 	if err != nil {
 		p.Fatal(err)
 	}
-	disk.disk.Durable = false
+	disk.disk.SyncWrites = false
 	v := &postmark{base: "https://api.postmarkapp.com", token: func() (string, error) { return "token", nil }, client: &http.Client{Transport: inProcess{p.at}}}
 	q, err := newVendorQueue(vendorConfig{name: "postmark", format: "postmark", disk: disk, vendor: v, logger: logger, report: p.hears, publish: p.publishes}, postmarkKind)
 	if err != nil {
@@ -90,10 +90,10 @@ func (p *atPostmark) connector(dir string, domains ...string) (stop func()) {
 	}
 	list := api.SigningChanges{First: true, Complete: true}
 	for _, d := range domains {
-		item := api.SignedFrom{From: d, Domain: d, Delegated: !strings.HasPrefix(d, "cname"), Selectors: []api.SigningSelector{{Selector: "k1", Domain: d, Algorithm: "rsa", Sum: "x"}}}
+		item := api.FromDomainKeys{From: d, Domain: d, Delegated: !strings.HasPrefix(d, "cname"), Selectors: []api.SigningSelector{{Selector: "k1", Domain: d, Algorithm: "rsa", Checksum: "x"}}}
 		p.mu.Lock()
 		if at, ok := p.heard[d]; ok {
-			item.AtVendors = []api.KeysAtVendor{{Name: "postmark", AtVendor: at}}
+			item.VendorKeys = []api.VendorKeys{{Name: "postmark", VendorStatus: at}}
 		}
 		p.mu.Unlock()
 		list.Items = append(list.Items, item)
@@ -110,7 +110,7 @@ func (p *atPostmark) connector(dir string, domains ...string) (stop func()) {
 	}
 }
 
-func (p *atPostmark) hears(_ context.Context, in api.KeysInUse) error {
+func (p *atPostmark) hears(_ context.Context, in api.KeyUsageReport) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, d := range in.Items {
@@ -210,14 +210,14 @@ func TestPostmarkGetsItsRecordsAndSigns(t *testing.T) {
 		}
 
 		// Somebody has Postmark make another key. The old one stays until Postmark does not need it any more.
-		p.at.RotateByItself(customer)
+		p.at.RotateKey(customer)
 		p.sends(customer)
 		sleep(readyCheck)
 		p.sends(customer)
 		if n := len(p.keys(customer)); n != 2 {
 			t.Errorf("the keys in DNS are %v", p.keys(customer))
 		}
-		sleep(p.at.Keep + readyCheck)
+		sleep(p.at.RevokedKeyRetention + readyCheck)
 		p.sends(customer)
 		if n := len(p.keys(customer)); n != 1 {
 			t.Errorf("at the end, the keys in DNS are %v", p.keys(customer))
@@ -225,8 +225,8 @@ func TestPostmarkGetsItsRecordsAndSigns(t *testing.T) {
 
 		// With CNAMEs, DNS has one key for all selectors. Postmark never sees the new one, and signs with the old one.
 		old := p.dns["*._domainkey.cname.example"]
-		p.at.RotateByItself("cname.example")
-		sleep(p.at.Keep + readyCheck)
+		p.at.RotateKey("cname.example")
+		sleep(p.at.RevokedKeyRetention + readyCheck)
 		p.want("cname.example", api.VendorReady, "")
 		if _, err := p.at.Send("cname.example", []byte("From: shop@cname.example\r\n\r\n")); err != nil || p.dns["*._domainkey.cname.example"] != old || len(p.dns) != 3 {
 			t.Errorf("%v, and DNS has %v", err, p.dns)
@@ -312,8 +312,8 @@ func TestKeysThatPostmarkNeverFoundAreKnown(t *testing.T) {
 func TestDomainsThatAreAtPostmarkAlready(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := startPostmark(t)
-		p.at.Exists("mail.one.example", "")
-		p.at.Exists("mail.two.example", "bounces.mail.two.example")
+		p.at.AddDomain("mail.one.example", "")
+		p.at.AddDomain("mail.two.example", "bounces.mail.two.example")
 		defer p.connector(stateDir(t, "postmark"), "mail.one.example", "mail.two.example")()
 		sleep(10 * time.Minute)
 		for _, domain := range []string{"mail.one.example", "mail.two.example"} {
@@ -335,15 +335,15 @@ func TestPostmarkInTrouble(t *testing.T) {
 		t.Skip("skipping slow test in short mode")
 	}
 	for name, trouble := range map[string]struct {
-		vendortest.Trouble
+		vendortest.Faults
 		problems []string
 	}{
-		"slow":            {vendortest.Trouble{Slow: 5 * time.Second}, []string{""}},
-		"busy":            {vendortest.Trouble{Busy: true}, []string{""}},
-		"down":            {vendortest.Trouble{Down: true}, []string{"", api.AccountSilent, ""}},
-		"cut off":         {vendortest.Trouble{Cut: true}, []string{"", api.AccountSilent, ""}},
-		"without replies": {vendortest.Trouble{Lost: true}, []string{"", api.AccountSilent, ""}},
-		"closed":          {vendortest.Trouble{Closed: true}, []string{"", api.AccountKeyRefused, ""}},
+		"slow":            {vendortest.Faults{ReplyDelay: 5 * time.Second}, []string{""}},
+		"busy":            {vendortest.Faults{RateLimited: true}, []string{""}},
+		"down":            {vendortest.Faults{Down: true}, []string{"", api.AccountUnreachable, ""}},
+		"cut off":         {vendortest.Faults{DropRequest: true}, []string{"", api.AccountUnreachable, ""}},
+		"without replies": {vendortest.Faults{DropReply: true}, []string{"", api.AccountUnreachable, ""}},
+		"closed":          {vendortest.Faults{AccountClosed: true}, []string{"", api.AccountKeyRejected, ""}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -358,13 +358,13 @@ func TestPostmarkInTrouble(t *testing.T) {
 				sleep(10 * time.Minute)
 				stop()
 				p.problems = p.problems[len(p.problems)-1:]
-				p.at.Set(trouble.Trouble)
+				p.at.SetFaults(trouble.Faults)
 				defer p.connector(dir, domains...)()
 				sleep(2 * time.Hour)
 				for _, domain := range domains[:10] {
 					p.want(domain, api.VendorReady, "")
 				}
-				p.at.Set(vendortest.Trouble{})
+				p.at.SetFaults(vendortest.Faults{})
 				sleep(2 * time.Hour)
 				p.wantProblems(trouble.problems...)
 				for _, domain := range domains {
@@ -380,14 +380,14 @@ func TestPostmarkInTrouble(t *testing.T) {
 func TestPostmarksKeysWaitForStaff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := startPostmark(t)
-		p.refuses = &api.Problem{Status: http.StatusConflict, Code: api.CodeConfirm}
+		p.refuses = &api.Problem{Status: http.StatusConflict, Code: api.CodeConfirmCountRequired}
 		var domains []string
 		for i := range 60 {
 			domains = append(domains, fmt.Sprintf("mail.customer%d.example", i))
 		}
 		defer p.connector(stateDir(t, "postmark"), domains...)()
 		sleep(time.Hour)
-		p.wantProblems("", api.AccountManyKeys)
+		p.wantProblems("", api.AccountTooManyKeys)
 		if n := len(p.at.Calls()); n > 200 {
 			t.Errorf("%d calls to Postmark in an hour in which nothing could be done", n)
 		}
@@ -395,7 +395,7 @@ func TestPostmarksKeysWaitForStaff(t *testing.T) {
 		p.refuses = nil
 		p.mu.Unlock()
 		sleep(time.Hour)
-		p.wantProblems("", api.AccountManyKeys, "")
+		p.wantProblems("", api.AccountTooManyKeys, "")
 		for _, domain := range domains {
 			p.want(domain, api.VendorReady, "")
 		}

@@ -50,7 +50,7 @@ type vendorQueue struct {
 	all     map[string]*queued
 	came    int   // counts the domains that were new
 	crowd   crowd // those that were new lately
-	recent  fairqueue.Recent
+	recent  fairqueue.RecentUsage
 	below   map[string]int  // counts the new names by the registered domain that they are in
 	listing map[string]bool // the domains of a list that is not complete; nil: there is none
 	whole   bool            // a list was complete since the connector started
@@ -59,15 +59,15 @@ type vendorQueue struct {
 
 // vendorConfig is what a queue needs.
 type vendorConfig struct {
-	nodes  *keyclient.Nodes // that it follows
-	name   string           // of the account: authd knows the account by it
-	format string           // a key of vendors
+	nodes  *keyclient.FailoverClient // that it follows
+	name   string                    // of the account: authd knows the account by it
+	format string                    // a key of vendors
 	vendor vendor
 	disk   *vendorDisk
 	logger *slog.Logger
 	// signing asks authd how to sign mail From: a domain now.
-	signing func(ctx context.Context, from string) (api.Signing, error)
-	report  func(ctx context.Context, in api.KeysInUse) error
+	signing func(ctx context.Context, from string) (api.SigningDocument, error)
+	report  func(ctx context.Context, in api.KeyUsageReport) error
 	// publish has authd publish the records that a recordVendor wants.
 	publish func(ctx context.Context, domain string, in api.VendorRecords, options ...api.Option) error
 	// adopt are the domains that the connector may change although authd did not make them at the vendor.
@@ -95,7 +95,7 @@ type queued struct {
 	reported  string    // what authd heard of it last
 	// others is what the connectors of other accounts said of a domain of which this connector knows nothing. One of them may work for the
 	// same account. Until the first turn, nobody knows how the domain stands here, and authd hears nothing of it.
-	others []api.KeysAtVendor
+	others []api.VendorKeys
 }
 
 // need is what a vendor lacks for a domain.
@@ -107,19 +107,19 @@ const (
 	needSafeKey      // the same, and the key that the vendor has may be stolen
 )
 
-func openVendorQueue(o accountConfig, keyFile string, n *keyclient.Nodes, logger *slog.Logger) (*vendorQueue, error) {
+func openVendorQueue(o accountConfig, keyFile string, n *keyclient.FailoverClient, logger *slog.Logger) (*vendorQueue, error) {
 	v, err := vendors[o.Vendor].open(&o)
 	if err != nil {
 		return nil, err
 	}
-	c := vendorConfig{nodes: n, name: o.Name, format: o.Vendor, vendor: v, logger: logger.With("account", o.Name), report: n.Report, publish: n.PublishRecords, adopt: map[string]bool{}}
+	c := vendorConfig{nodes: n, name: o.Name, format: o.Vendor, vendor: v, logger: logger.With("account", o.Name), report: n.ReportKeyUsage, publish: n.PublishRecords, adopt: map[string]bool{}}
 	for _, name := range o.Adopt {
 		c.adopt[name] = true
 	}
-	c.signing = func(ctx context.Context, from string) (api.Signing, error) {
-		s, err := n.Signing(ctx, "", from)
+	c.signing = func(ctx context.Context, from string) (api.SigningDocument, error) {
+		s, err := n.SigningKeys(ctx, "", from)
 		if !o.BounceHost {
-			s.Bounce = ""
+			s.BounceHost = ""
 		}
 		return s, err
 	}
@@ -133,7 +133,7 @@ func openVendorQueue(o accountConfig, keyFile string, n *keyclient.Nodes, logger
 func newVendorQueue(c vendorConfig, kind vendorKind) (*vendorQueue, error) {
 	q := &vendorQueue{
 		vendorConfig: c, kind: kind, account: account{refused: map[vendorCall]refusedCall{}},
-		news: make(chan struct{}, 1), recent: fairqueue.Recent{}, below: map[string]int{}, changed: map[string]bool{},
+		news: make(chan struct{}, 1), recent: fairqueue.RecentUsage{}, below: map[string]int{}, changed: map[string]bool{},
 	}
 	q.keys, _ = c.vendor.(keyVendor)
 	q.records, _ = c.vendor.(recordVendor)
@@ -206,7 +206,7 @@ func (q *vendorQueue) next() (do func(context.Context), wait time.Duration) {
 	if now.Before(q.resume) {
 		return nil, min(wait, q.resume.Sub(now))
 	}
-	if !now.Before(q.watched.due) && q.countListed(func(d *queued) bool { return d.Known || len(d.others) > 0 }) > 0 {
+	if !now.Before(q.watched.due) && q.countListed(func(d *queued) bool { return d.Managed || len(d.others) > 0 }) > 0 {
 		return q.watch, 0
 	}
 	name, later := q.first()
@@ -239,7 +239,7 @@ func (q *vendorQueue) first() (name string, wait time.Duration) {
 		if !d.listed || !q.whole || q.noPlace(d, places) || q.account.bars(d.nextCall(), now) != nil || q.account.bars(callPublish, now) != nil {
 			continue
 		}
-		if until := d.Next.Sub(now); until > 0 && !d.hurries() {
+		if until := d.NextCheck.Sub(now); until > 0 && !d.hurries() {
 			wait = min(wait, until)
 			continue
 		}
@@ -253,7 +253,7 @@ func (q *vendorQueue) first() (name string, wait time.Duration) {
 	if best == nil {
 		return "", wait
 	}
-	q.recent.Took(best.Registered, now)
+	q.recent.Record(best.RegisteredDomain, now)
 	return best.Domain, 0
 }
 
@@ -266,9 +266,9 @@ func (d *queued) hurries() bool {
 // nextCall is the call to the vendor with which a domain's turn most likely begins.
 func (d *queued) nextCall() vendorCall {
 	switch {
-	case !d.Known && len(d.others) == 0:
+	case !d.Managed && len(d.others) == 0:
 		return callCreate
-	case d.Known && d.need != needNothing:
+	case d.Managed && d.need != needNothing:
 		return callInstall
 	}
 	return callRead
@@ -278,7 +278,7 @@ func (d *queued) nextCall() vendorCall {
 // domains that wait for their first mail, the newest comes first: somebody who has just added a domain waits for it, and an import of
 // thousands takes hours anyway.
 func (q *vendorQueue) before(a, b *queued, now time.Time) bool {
-	if over := q.recent.Over(a.Registered, now); over != q.recent.Over(b.Registered, now) {
+	if over := q.recent.OverQuota(a.RegisteredDomain, now); over != q.recent.OverQuota(b.RegisteredDomain, now) {
 		return !over
 	}
 	rank := a.rank(q.hasGap(&a.vendorDomain))
@@ -288,7 +288,7 @@ func (q *vendorQueue) before(a, b *queued, now time.Time) bool {
 	if rank > rankStolen && rank < rankAnnounces && a.came != b.came {
 		return a.came > b.came
 	}
-	return cmp.Or(a.Next.Compare(b.Next), cmp.Compare(a.Domain, b.Domain)) < 0
+	return cmp.Or(a.NextCheck.Compare(b.NextCheck), cmp.Compare(a.Domain, b.Domain)) < 0
 }
 
 // The ranks of domains. Those that wait for their first mail have a rank between the first two: the more names of the same
@@ -306,13 +306,13 @@ func (d *queued) rank(gap bool) int {
 	switch {
 	case d.need == needSafeKey:
 		return rankStolen
-	case d.State == stateFailed || d.Declined: // anybody may have thousands of these
+	case d.State == stateFailed || d.KeyRejected: // anybody may have thousands of these
 		return rankLast
 	case !d.WasReady && len(d.others) == 0:
 		return rankStolen + 1 + d.nth
 	case d.need == needKey && gap:
 		return rankAnnounces
-	case d.State == stateAnnounced || !d.Given.Good:
+	case d.State == stateAnnounced || !d.Current.Verified:
 		return rankHeldBack
 	case d.need == needKey:
 		return rankNextKey
@@ -344,14 +344,14 @@ func (q *vendorQueue) turn(ctx context.Context, name string) {
 			q.logger.Error("writing what the mail vendor has", "domain", name, "error", err)
 		}
 	case ofAccount || q.account.closed != nil: // the account has its own pause
-		d.Next = time.Now().Add(firstCheck)
+		d.NextCheck = time.Now().Add(firstCheck)
 	default:
 		if q.pause == 0 {
 			q.logger.Warn("waiting for the mail vendor, or for authd", "domain", name, "error", err)
 		}
 		q.pause = min(max(2*q.pause, q.kind.pace), lastPause)
 		q.resume = time.Now().Add(q.pause)
-		d.Next = time.Now().Add(firstCheck) // others may have more luck
+		d.NextCheck = time.Now().Add(firstCheck) // others may have more luck
 		if errors.Is(err, errBusy) && !d.ready() {
 			d.Reason = errBusy.Error() + ", because other programs call it too: authd tries again"
 		}
@@ -383,7 +383,7 @@ func (q *vendorQueue) takeBack(name string) {
 	defer q.mu.Unlock()
 	d := q.all[name]
 	d.goOn()
-	d.Next = time.Now().Add(firstCheck)
+	d.NextCheck = time.Now().Add(firstCheck)
 }
 
 // busy is how long the first check of a new key waits for other domains. A customer who came alone does not wait.

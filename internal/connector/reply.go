@@ -27,7 +27,7 @@ func readReply(name string, reply *http.Response, out any) error {
 	case code == http.StatusNotFound:
 		return errUnknown
 	case code == http.StatusUnauthorized:
-		return &accountError{api.AccountKeyRefused, strings.TrimSpace(reply.Status + " " + why.Message)}
+		return &accountError{api.AccountKeyRejected, strings.TrimSpace(reply.Status + " " + why.Message)}
 	case code == http.StatusTooManyRequests:
 		return fmt.Errorf("%w: %s %s", errBusy, reply.Status, why.Message)
 	case code >= 500 || !explained:

@@ -23,16 +23,16 @@ func importedReason(domain string) string {
 }
 
 // report is what authd has to know of a domain.
-func (d *queued) report() api.DomainInUse {
+func (d *queued) report() api.DomainKeyUsage {
 	in := d.inUse()
 	if d.imported {
-		in.Vendor = &api.AtVendor{State: api.VendorFailed, Reason: importedReason(d.Domain)}
+		in.Vendor = &api.VendorStatus{State: api.VendorFailed, Reason: importedReason(d.Domain)}
 		return in
 	}
-	if len(in.Selectors) == 0 && (!d.listed && !d.Published || d.adopt && !d.Known) {
+	if len(in.Selectors) == 0 && (!d.listed && !d.Published || d.adopt && !d.Managed) {
 		return in // the vendor has nothing of authd's
 	}
-	in.Vendor = &api.AtVendor{State: api.VendorWaiting, Reason: cut(d.Reason)}
+	in.Vendor = &api.VendorStatus{State: api.VendorWaiting, Reason: cut(d.Reason)}
 	switch {
 	case !d.listed && d.Published:
 		in.Vendor.Reason = "the vendor's keys are still in DNS, and nobody keeps them current: the domain is in another pool, or its customer's records are gone"
@@ -44,7 +44,7 @@ func (d *queued) report() api.DomainInUse {
 		in.Vendor.State, in.Vendor.Reason = api.VendorReady, ""
 	case d.State == stateFailed:
 		in.Vendor.State = api.VendorFailed
-	case !d.Known && d.Reason == "":
+	case !d.Managed && d.Reason == "":
 		in.Vendor.Reason = notThere
 	}
 	return in
@@ -53,7 +53,7 @@ func (d *queued) report() api.DomainInUse {
 // hasNews says whether authd last heard something else. Before the connector has compared a domain, there is nothing to say.
 func (d *queued) hasNews() bool { return len(d.others) == 0 && d.reported != textOf(d.report()) }
 
-func textOf(in api.DomainInUse) string {
+func textOf(in api.DomainKeyUsage) string {
 	text, _ := json.Marshal(in) // never fails
 	return string(text)
 }
@@ -91,7 +91,7 @@ func (q *vendorQueue) tellNews(ctx context.Context) {
 }
 
 // unreported is what authd has not heard of the domains.
-func (q *vendorQueue) unreported(now time.Time) (items []api.DomainInUse) {
+func (q *vendorQueue) unreported(now time.Time) (items []api.DomainKeyUsage) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if !q.whole {
@@ -124,12 +124,12 @@ func (q *vendorQueue) tellLater(err error) {
 }
 
 // reportDomains tells authd how domains and the account stand, and what is still to do.
-func (q *vendorQueue) reportDomains(ctx context.Context, items ...api.DomainInUse) error {
+func (q *vendorQueue) reportDomains(ctx context.Context, items ...api.DomainKeyUsage) error {
 	account := q.accountNow()
 	if items == nil {
-		items = []api.DomainInUse{}
+		items = []api.DomainKeyUsage{}
 	}
-	if err := q.report(ctx, api.KeysInUse{Items: items, Queue: q.left(), Account: &account}); err != nil {
+	if err := q.report(ctx, api.KeyUsageReport{Items: items, Queue: q.left(), Account: &account}); err != nil {
 		q.beat = beat{due: time.Now().Add(beatAgain)}
 		return fmt.Errorf("telling authd which keys are in use: %w", err)
 	}
@@ -151,7 +151,7 @@ func (q *vendorQueue) tellStopped(ctx context.Context) {
 	defer cancel()
 	account := q.accountNow()
 	account.Problem, account.Message = api.ConnectorStopped, ""
-	if err := q.report(ctx, api.KeysInUse{Items: []api.DomainInUse{}, Account: &account}); err != nil {
+	if err := q.report(ctx, api.KeyUsageReport{Items: []api.DomainKeyUsage{}, Account: &account}); err != nil {
 		q.logger.Warn("authd does not know that this connector stops", "error", err)
 	}
 }
@@ -179,13 +179,13 @@ func (q *vendorQueue) left() *api.VendorQueue {
 // calls is how many calls to the vendor a domain needs until it is ready.
 func (d *queued) calls() int {
 	switch {
-	case !d.listed || (d.State == stateFailed || d.Declined) && d.need != needSafeKey: // these wait for somebody
+	case !d.listed || (d.State == stateFailed || d.KeyRejected) && d.need != needSafeKey: // these wait for somebody
 		return 0
 	case len(d.others) > 0:
 		return 1
 	case d.need != needNothing:
 		return 2
-	case !d.Given.Good:
+	case !d.Current.Verified:
 		return 1
 	}
 	return 0

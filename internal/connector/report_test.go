@@ -85,7 +85,7 @@ func TestAuthdHearsWhichDomainsCannotSend(t *testing.T) {
 		sleep(10 * time.Hour)
 		p.wantStory("one", "second.example", waitsForTurn)
 		p.wantAccount("one", "", api.AccountFull)
-		p.hear(api.SignedFrom{From: customer, NoKey: api.NoKeyRefuse, Selectors: []api.SigningSelector{}}) // its tenant is suspended
+		p.hear(api.FromDomainKeys{From: customer, NoKey: api.NoKeyReject, Selectors: []api.SigningSelector{}}) // its tenant is suspended
 		sleep(time.Minute)
 		p.wantState("one", customer, api.VendorWaiting, "no key that signs")
 		p.wantInUse("one", customer, "k1") // SES still has it

@@ -18,34 +18,34 @@ func (q *vendorQueue) countLoaded() {
 
 // count gives a new domain its number among those of its registered domain, and among all.
 func (q *vendorQueue) count(d *queued) {
-	d.nth = q.below[d.Registered]
-	q.below[d.Registered]++
+	d.nth = q.below[d.RegisteredDomain]
+	q.below[d.RegisteredDomain]++
 	q.came++
 	d.came, d.crowd = q.came, q.crowd.next(time.Now())
 }
 
 // places are those of the account, with the domains that it has; nil: nobody knows how many there are. Call it with the mutex.
-func (q *vendorQueue) places() *fairqueue.Room {
+func (q *vendorQueue) places() *fairqueue.Semaphore {
 	if q.kind.room == 0 {
 		return nil
 	}
-	room := fairqueue.NewRoom(int64(q.kind.room))
+	room := fairqueue.NewSemaphore(int64(q.kind.room))
 	for _, d := range q.all {
-		if d.Known {
-			room.Has(d.Registered, 1)
+		if d.Managed {
+			room.ForceAcquire(d.RegisteredDomain, 1)
 		}
 	}
 	return room
 }
 
 // noPlace says whether a domain has to leave the other places to others. Then authd hears why. Call it with the mutex.
-func (q *vendorQueue) noPlace(d *queued, in *fairqueue.Room) bool {
-	if in == nil || d.Known || d.Given.Selector != "" || in.Fits(d.Registered, 1) {
+func (q *vendorQueue) noPlace(d *queued, in *fairqueue.Semaphore) bool {
+	if in == nil || d.Managed || d.Current.Selector != "" || in.CanAcquire(d.RegisteredDomain, 1) {
 		return false
 	}
 	if d.State != stateFailed {
 		d.State, q.changed[d.Domain] = stateFailed, true
-		d.Reason = "the account at the vendor has so many names below " + d.Registered + " that the remaining room is kept for other domains"
+		d.Reason = "the account at the vendor has so many names below " + d.RegisteredDomain + " that the remaining room is kept for other domains"
 	}
 	return true
 }

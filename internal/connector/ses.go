@@ -68,7 +68,7 @@ func amazonKey(path string) (aws.CredentialsProvider, error) {
 		}
 		words := strings.Fields(text)
 		if len(words) != 2 {
-			return key, &accountError{api.AccountKeyRefused, path + " must have an access key ID and its secret access key, and nothing else"}
+			return key, &accountError{api.AccountKeyRejected, path + " must have an access key ID and its secret access key, and nothing else"}
 		}
 		return aws.Credentials{AccessKeyID: words[0], SecretAccessKey: words[1]}, nil
 	}
@@ -82,7 +82,7 @@ func amazonKey(path string) (aws.CredentialsProvider, error) {
 func accountKey(path string) (string, error) {
 	text, err := keyclient.ReadSecret(path)
 	if err != nil {
-		return "", &accountError{api.AccountKeyRefused, "the connector cannot read it: " + err.Error()}
+		return "", &accountError{api.AccountKeyRejected, "the connector cannot read it: " + err.Error()}
 	}
 	return text, nil
 }
@@ -177,7 +177,7 @@ func (s *ses) create(ctx context.Context, domain string, k api.SigningKey) error
 		EmailIdentity: &domain, DkimSigningAttributes: key,
 		Tags: []types.Tag{
 			{Key: aws.String(madeByTag), Value: aws.String("authd")}, {Key: aws.String(connectorTag), Value: &s.connector},
-			{Key: aws.String(firstKeyTag), Value: aws.String(api.KeySum(k.PublicKey))},
+			{Key: aws.String(firstKeyTag), Value: aws.String(api.KeyChecksum(k.PublicKey))},
 		},
 	})
 	return sesError(err)
@@ -217,10 +217,10 @@ func sesKey(k api.SigningKey) (*types.DkimSigningAttributes, error) {
 
 // amazonProblems are Amazon's names of errors that are about the whole account.
 var amazonProblems = map[string]string{
-	"ExpiredToken": api.AccountKeyRefused, "ExpiredTokenException": api.AccountKeyRefused, "UnrecognizedClientException": api.AccountKeyRefused,
-	"InvalidClientTokenId": api.AccountKeyRefused, "InvalidSignatureException": api.AccountKeyRefused, "SignatureDoesNotMatch": api.AccountKeyRefused,
-	"IncompleteSignature": api.AccountKeyRefused, "MissingAuthenticationToken": api.AccountKeyRefused, "MissingAuthenticationTokenException": api.AccountKeyRefused,
-	"AccessDenied": api.AccountNoRight, "AccessDeniedException": api.AccountNoRight, "NotAuthorized": api.AccountNoRight,
+	"ExpiredToken": api.AccountKeyRejected, "ExpiredTokenException": api.AccountKeyRejected, "UnrecognizedClientException": api.AccountKeyRejected,
+	"InvalidClientTokenId": api.AccountKeyRejected, "InvalidSignatureException": api.AccountKeyRejected, "SignatureDoesNotMatch": api.AccountKeyRejected,
+	"IncompleteSignature": api.AccountKeyRejected, "MissingAuthenticationToken": api.AccountKeyRejected, "MissingAuthenticationTokenException": api.AccountKeyRejected,
+	"AccessDenied": api.AccountMissingPermission, "AccessDeniedException": api.AccountMissingPermission, "NotAuthorized": api.AccountMissingPermission,
 	"AccountSuspendedException": api.AccountSuspended, "SendingPausedException": api.AccountSuspended, "LimitExceededException": api.AccountFull,
 }
 
@@ -250,7 +250,7 @@ func sesError(err error) error {
 		error
 		HTTPStatusCode() int
 	}](err); ok && (e.HTTPStatusCode() == http.StatusUnauthorized || e.HTTPStatusCode() == http.StatusForbidden) {
-		return &accountError{api.AccountKeyRefused, lastWords(err)}
+		return &accountError{api.AccountKeyRejected, lastWords(err)}
 	}
 	return err
 }

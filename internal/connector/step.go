@@ -23,7 +23,7 @@ func (q *vendorQueue) step(ctx context.Context, d *vendorDomain, in *queued) err
 	if err != nil {
 		return fmt.Errorf("asking authd: %w", err)
 	}
-	if q.adopt[d.Domain] && d.Given.Selector == "" {
+	if q.adopt[d.Domain] && d.Current.Selector == "" {
 		if may, err := q.mayAdopt(ctx, d); !may || err != nil {
 			return err
 		}
@@ -36,7 +36,7 @@ func (q *vendorQueue) step(ctx context.Context, d *vendorDomain, in *queued) err
 	if f.next() == doCreate {
 		err := q.give(ctx, d, k, now, callCreate)
 		if err == nil {
-			return q.setBounce(ctx, d, now.Bounce, "")
+			return q.setBounce(ctx, d, now.BounceHost, "")
 		}
 		if !errors.Is(err, errExists) {
 			return err
@@ -50,14 +50,14 @@ func (q *vendorQueue) step(ctx context.Context, d *vendorDomain, in *queued) err
 		err = q.do(ctx, f.next(), &f, now)
 	}
 	if errors.Is(err, errUnknown) { // somebody deleted it
-		d.Known = false
+		d.Managed = false
 		return q.give(ctx, d, k, now, callCreate)
 	}
 	return err
 }
 
 // read asks what the vendor has for a domain.
-func (q *vendorQueue) read(ctx context.Context, f *vendorFacts, others []api.KeysAtVendor) error {
+func (q *vendorQueue) read(ctx context.Context, f *vendorFacts, others []api.VendorKeys) error {
 	d := f.domain
 	var have atVendor
 	err := q.call(ctx, callRead, func(ctx context.Context) (err error) { have, err = q.keys.read(ctx, d.Domain, f.key); return err })
@@ -67,36 +67,36 @@ func (q *vendorQueue) read(ctx context.Context, f *vendorFacts, others []api.Key
 	if f.have, f.now = &have, time.Now(); f.next() == doRefuse {
 		return nil
 	}
-	d.Known = true
-	if same := d.Given.is(f.key.PublicKey) && d.Given.Sent; !same && has(d, f.key, have, others) {
+	d.Managed = true
+	if same := d.Current.is(f.key.PublicKey) && d.Current.Accepted; !same && has(d, f.key, have, others) {
 		d.replace(q.disk.given(d.Domain, f.key))
-		d.Given.Sent, d.Since = true, f.now
+		d.Current.Accepted, d.WaitingSince = true, f.now
 	}
 	return nil
 }
 
 // do carries out what vendorFacts.next decided.
-func (q *vendorQueue) do(ctx context.Context, action vendorAction, f *vendorFacts, now api.Signing) error {
+func (q *vendorQueue) do(ctx context.Context, action vendorAction, f *vendorFacts, now api.SigningDocument) error {
 	d := f.domain
 	switch action {
 	case doNothing:
 		return nil
 	case doRefuse:
-		d.Known, d.Given, d.Old = false, givenToVendor{}, nil
+		d.Managed, d.Current, d.Previous = false, givenToVendor{}, nil
 		d.notReady()
 		return fmt.Errorf("%w: somebody else made this domain at the vendor, so authd does not change it", errRefused)
 	case doInstall:
 		return q.give(ctx, d, f.key, now, callInstall)
 	}
-	if len(d.Given.Sealed) == 0 { // the connector has it from authd, without its private key
-		d.Given.Sum, d.Given.Sealed = f.key.PublicKey, q.disk.given(d.Domain, f.key).Sealed
+	if len(d.Current.Sealed) == 0 { // the connector has it from authd, without its private key
+		d.Current.PublicKey, d.Current.Sealed = f.key.PublicKey, q.disk.given(d.Domain, f.key).Sealed
 	}
 	if action == doFinish {
 		return q.finish(ctx, d, f.have, now)
 	}
 	old := d.wayBack(f.replaced)
 	if stays := q.kind.oldSigns && old != nil; d.ready() && !stays {
-		d.State, d.Since = stateWaiting, f.now
+		d.State, d.WaitingSince = stateWaiting, f.now
 	}
 	d.Reason = cmp.Or(f.have.reason, notFound)
 	switch action {
@@ -111,16 +111,16 @@ func (q *vendorQueue) do(ctx context.Context, action vendorAction, f *vendorFact
 }
 
 // finish notes that the vendor has found the key's record, and signs.
-func (q *vendorQueue) finish(ctx context.Context, d *vendorDomain, have *atVendor, now api.Signing) error {
+func (q *vendorQueue) finish(ctx context.Context, d *vendorDomain, have *atVendor, now api.SigningDocument) error {
 	if d.State, d.Reason = stateReady, have.reason; have.limited {
 		d.State = stateFailed
 	}
-	d.WasReady, d.Given.Good, d.Old, d.Next, d.Again = true, true, nil, time.Time{}, time.Time{}
-	return q.setBounce(ctx, d, now.Bounce, have.bounce)
+	d.WasReady, d.Current.Verified, d.Previous, d.NextCheck, d.RestartedAt = true, true, nil, time.Time{}, time.Time{}
+	return q.setBounce(ctx, d, now.BounceHost, have.bounce)
 }
 
 // wanted is the key that the vendor should have.
-func (q *vendorQueue) wanted(d *vendorDomain, now api.Signing) (api.SigningKey, error) {
+func (q *vendorQueue) wanted(d *vendorDomain, now api.SigningDocument) (api.SigningKey, error) {
 	if now.Imported {
 		return api.SigningKey{}, fmt.Errorf("%w: %s", errRefused, importedReason(d.Domain))
 	}
@@ -129,7 +129,7 @@ func (q *vendorQueue) wanted(d *vendorDomain, now api.Signing) (api.SigningKey, 
 		return api.SigningKey{}, fmt.Errorf("%w: authd has no RSA key that signs for the domain now", errRefused)
 	}
 	if d.keepsOld(now.Replaced, now.Selectors[i].PublicKey) {
-		if old, err := q.disk.open(d.Domain, d.Given); err == nil {
+		if old, err := q.disk.open(d.Domain, d.Current); err == nil {
 			return old, nil
 		}
 	}
@@ -138,19 +138,19 @@ func (q *vendorQueue) wanted(d *vendorDomain, now api.Signing) (api.SigningKey, 
 
 // has says whether a vendor has this very key, although the connector does not know that it gave it. If it got the key again, some
 // vendors would stop signing until they have found the record again. The selector alone proves nothing, because selectors are used again.
-func has(d *vendorDomain, k api.SigningKey, have atVendor, others []api.KeysAtVendor) bool {
+func has(d *vendorDomain, k api.SigningKey, have atVendor, others []api.VendorKeys) bool {
 	switch {
 	case have.own || have.selector != "" && have.selector != k.Selector:
 		return false
 	case have.exact:
 		return true
-	case have.selector != "" && have.first == api.KeySum(k.PublicKey): // the domain had no other key with this selector since
+	case have.selector != "" && have.first == api.KeyChecksum(k.PublicKey): // the domain had no other key with this selector since
 		return true
 	}
 	may := []api.SigningSelector{} // the keys that the vendor may have
-	for _, one := range append(slices.Clone(d.Old), d.Given) {
+	for _, one := range append(slices.Clone(d.Previous), d.Current) {
 		if one.Selector != "" {
-			may = append(may, api.SigningSelector{Selector: one.Selector, Sum: one.sum()})
+			may = append(may, api.SigningSelector{Selector: one.Selector, Checksum: one.sum()})
 		}
 	}
 	for _, at := range others {
@@ -159,7 +159,7 @@ func has(d *vendorDomain, k api.SigningKey, have atVendor, others []api.KeysAtVe
 		}
 	}
 	may = slices.DeleteFunc(may, func(s api.SigningSelector) bool { return have.selector != "" && s.Selector != have.selector })
-	return len(may) == 1 && may[0].Sum == api.KeySum(k.PublicKey) && (have.selector != "" || have.signs)
+	return len(may) == 1 && may[0].Checksum == api.KeyChecksum(k.PublicKey) && (have.selector != "" || have.signs)
 }
 
 // notFound is why most domains wait.
@@ -168,11 +168,11 @@ const notFound = "the vendor has not found the key's record yet"
 // startAgain has a vendor look for a key's record again. The vendor gave up, and starts again only if it gets a key. authd has found
 // the customer's records, or it would not name a key that signs. So the domain waits, unless the vendor found nothing the last time
 // either. If the vendor gives up again at once, next asks for help: somebody has to find out why.
-func (q *vendorQueue) startAgain(ctx context.Context, d *vendorDomain, k api.SigningKey, now api.Signing) error {
+func (q *vendorQueue) startAgain(ctx context.Context, d *vendorDomain, k api.SigningKey, now api.SigningDocument) error {
 	failed, reason := d.State == stateFailed, d.Reason
 	err := q.give(ctx, d, k, now, callInstall)
 	if err == nil {
-		d.Again = time.Now()
+		d.RestartedAt = time.Now()
 	}
 	if failed {
 		d.State, d.Reason = stateFailed, reason
@@ -185,20 +185,20 @@ func (q *vendorQueue) hasGap(d *vendorDomain) bool { return d.ready() && !q.kind
 
 // give gives the vendor a key. Before that, it is written down that the vendor may have it, and authd hears it. If the vendor
 // will not sign for a while, authd hears that some time before, unless the old key is stolen.
-func (q *vendorQueue) give(ctx context.Context, d *vendorDomain, k api.SigningKey, now api.Signing, call vendorCall) error {
+func (q *vendorQueue) give(ctx context.Context, d *vendorDomain, k api.SigningKey, now api.SigningDocument, call vendorCall) error {
 	if err := q.account.bars(call, time.Now()); err != nil {
 		return err
 	}
-	if stolen := d.Given.Selector != "" && !d.Given.in(now.Replaced); q.hasGap(d) && !stolen {
-		d.State, d.Reason, d.Since, d.Next = stateAnnounced, notFound, time.Now(), time.Now().Add(noticeTime)
+	if stolen := d.Current.Selector != "" && !d.Current.in(now.Replaced); q.hasGap(d) && !stolen {
+		d.State, d.Reason, d.WaitingSince, d.NextCheck = stateAnnounced, notFound, time.Now(), time.Now().Add(noticeTime)
 		return nil
 	}
 	before := *d
 	d.replace(q.disk.given(d.Domain, k))
-	if before.ready() && q.kind.oldSigns && before.Given.in(now.Replaced) {
+	if before.ready() && q.kind.oldSigns && before.Current.in(now.Replaced) {
 		d.State = stateReady
 	}
-	if d.State != stateFailed && d.Known {
+	if d.State != stateFailed && d.Managed {
 		d.Reason = notFound
 	}
 	if err := errors.Join(q.disk.save(d), q.reportDomains(ctx, (&queued{vendorDomain: *d, listed: true}).report())); err != nil {
@@ -211,7 +211,7 @@ func (q *vendorQueue) give(ctx context.Context, d *vendorDomain, k api.SigningKe
 	err := q.call(ctx, call, func(ctx context.Context) error { return how(ctx, d.Domain, k) })
 	if _, ofAccount := errors.AsType[*accountError](err); ofAccount || errors.Is(err, errRefused) || errors.Is(err, errExists) { // the vendor does not have the key
 		*d = before
-		d.Declined = errors.Is(err, errRefused)
+		d.KeyRejected = errors.Is(err, errRefused)
 		if d.State == stateAnnounced {
 			d.goOn()
 			q.doubts = true
@@ -221,8 +221,8 @@ func (q *vendorQueue) give(ctx context.Context, d *vendorDomain, k api.SigningKe
 	if err != nil {
 		return err
 	}
-	d.Known, d.Given.Sent, d.Given.At, d.Since = true, true, time.Now(), time.Now()
-	d.Declined, d.Reason, q.doubts = false, notFound, false
+	d.Managed, d.Current.Accepted, d.Current.DeliveredAt, d.WaitingSince = true, true, time.Now(), time.Now()
+	d.KeyRejected, d.Reason, q.doubts = false, notFound, false
 	if !d.ready() {
 		d.State = stateWaiting
 	}
@@ -230,14 +230,14 @@ func (q *vendorQueue) give(ctx context.Context, d *vendorDomain, k api.SigningKe
 }
 
 // giveBack gives the vendor the key that it had before.
-func (q *vendorQueue) giveBack(ctx context.Context, d *vendorDomain, old givenToVendor, now api.Signing) error {
+func (q *vendorQueue) giveBack(ctx context.Context, d *vendorDomain, old givenToVendor, now api.SigningDocument) error {
 	k, err := q.disk.open(d.Domain, old)
 	if err != nil {
-		d.Old = nil
+		d.Previous = nil
 		return fmt.Errorf("%w: the vendor does not find the new key's record, and the old key cannot be read: %w", errRefused, err)
 	}
-	q.logger.Warn("the mail vendor did not find the new key's record, so it gets the old key again", "domain", d.Domain, "selector", d.Given.Selector, "old", old.Selector)
-	d.Refused, d.RefusedAt = d.Given.Sum, time.Now()
+	q.logger.Warn("the mail vendor did not find the new key's record, so it gets the old key again", "domain", d.Domain, "selector", d.Current.Selector, "old", old.Selector)
+	d.FailedKey, d.FailedKeyAt = d.Current.PublicKey, time.Now()
 	return q.give(ctx, d, k, now, callInstall)
 }
 

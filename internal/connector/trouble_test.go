@@ -148,7 +148,7 @@ func TestOneCustomerWithSESRecordsFindsThatSESRefuses(t *testing.T) {
 		defer p.connector("one", stateDir(t, "ses"))()
 		waited := map[string]bool{}
 		p.mu.Lock()
-		p.told = func(_ string, in api.DomainInUse) {
+		p.told = func(_ string, in api.DomainKeyUsage) {
 			if in.Vendor != nil && in.Vendor.Reason == notFound {
 				waited[in.Domain] = true
 			}

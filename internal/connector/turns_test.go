@@ -51,7 +51,7 @@ func TestNobodyTakesTheVendorsTimeFromOthers(t *testing.T) {
 				for len(want) > 0 && time.Since(began) < patience {
 					sleep(10 * time.Second)
 					for name, key := range want {
-						if d := p.state(name); d.Given.Selector == key && d.Given.Sent && d.ready() {
+						if d := p.state(name); d.Current.Selector == key && d.Current.Accepted && d.ready() {
 							delete(want, name)
 						}
 					}

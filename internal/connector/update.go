@@ -19,7 +19,7 @@ func (q *vendorQueue) take(_ context.Context, part api.SigningChanges) error {
 	}
 	for _, item := range part.Items {
 		if item.Tenant != "" {
-			return keyclient.ErrNoSender
+			return keyclient.ErrTokenRequiresTenant
 		}
 		q.update(item)
 	}
@@ -40,7 +40,7 @@ func (q *vendorQueue) take(_ context.Context, part api.SigningChanges) error {
 }
 
 // update notes what authd says of a domain. A vendor signs only for the domain itself and for names below it.
-func (q *vendorQueue) update(item api.SignedFrom) {
+func (q *vendorQueue) update(item api.FromDomainKeys) {
 	d := q.all[item.From]
 	imported := item.Imported && q.keys != nil // a vendor with its own keys needs none of authd's
 	if item.Domain != item.From || len(item.Selectors) == 0 && !imported {
@@ -51,10 +51,10 @@ func (q *vendorQueue) update(item api.SignedFrom) {
 		return
 	}
 	if d == nil {
-		d = &queued{vendorDomain: vendorDomain{Domain: item.From, Registered: cmp.Or(item.Registered, item.From)}}
+		d = &queued{vendorDomain: vendorDomain{Domain: item.From, RegisteredDomain: cmp.Or(item.RegisteredDomain, item.From)}}
 		q.count(d)
 		q.all[item.From] = d
-		d.remember(q.name, item.AtVendors)
+		d.remember(q.name, item.VendorKeys)
 	}
 	if q.listing != nil {
 		q.listing[item.From] = true
@@ -69,18 +69,18 @@ func (q *vendorQueue) update(item api.SignedFrom) {
 	}
 	if q.whole && !d.listed { // it was away, and nobody knows what the vendor did meanwhile
 		d.notReady()
-		d.Next = time.Time{}
+		d.NextCheck = time.Time{}
 	}
-	if d.news == 0 && !slices.ContainsFunc(item.AtVendors, func(at api.KeysAtVendor) bool { return at.Name == q.name }) {
+	if d.news == 0 && !slices.ContainsFunc(item.VendorKeys, func(at api.VendorKeys) bool { return at.Name == q.name }) {
 		d.comesBack()
 	}
 	d.listed, d.delegated, d.adopt, q.changed[item.From] = true, item.Delegated, q.adopt[item.From], true
 	d.news++
 	d.woken, d.named = true, keyclient.FeedFingerprint(item)
 	switch {
-	case q.records != nil || slices.ContainsFunc(item.Selectors, func(s api.SigningSelector) bool { return s.Domain == item.Domain && s.Sum == d.Given.sum() }):
+	case q.records != nil || slices.ContainsFunc(item.Selectors, func(s api.SigningSelector) bool { return s.Domain == item.Domain && s.Checksum == d.Current.sum() }):
 		d.need = needNothing
-	case d.Given.Selector == "" || d.Given.in(item.Replaced):
+	case d.Current.Selector == "" || d.Current.in(item.Replaced):
 		d.need = needKey
 	default:
 		d.need = needSafeKey
@@ -89,17 +89,17 @@ func (q *vendorQueue) update(item api.SignedFrom) {
 
 // remember takes over what authd knows of a domain of which the connector has no file. If the connector lost its disk, authd has what the
 // connector said before. Otherwise, it has what other connectors said, and one of them may work for the same account.
-func (d *queued) remember(name string, all []api.KeysAtVendor) {
-	i := slices.IndexFunc(all, func(at api.KeysAtVendor) bool { return at.Name == name })
+func (d *queued) remember(name string, all []api.VendorKeys) {
+	i := slices.IndexFunc(all, func(at api.VendorKeys) bool { return at.Name == name })
 	if i < 0 {
 		d.others = all
 		return
 	}
 	at := all[i]
-	d.Reason, d.Since, d.WasReady = at.Reason, time.Now(), at.State == api.VendorReady
+	d.Reason, d.WaitingSince, d.WasReady = at.Reason, time.Now(), at.State == api.VendorReady
 	for _, k := range at.Keys {
-		d.Known = true
-		d.replace(givenToVendor{Selector: k.Selector, Sum: k.Sum, At: d.Since, Sent: d.WasReady && len(at.Keys) == 1, Good: d.WasReady})
+		d.Managed = true
+		d.replace(givenToVendor{Selector: k.Selector, PublicKey: k.Checksum, DeliveredAt: d.WaitingSince, Accepted: d.WasReady && len(at.Keys) == 1, Verified: d.WasReady})
 	}
 	d.State = map[string]vendorState{api.VendorReady: stateReady, api.VendorFailed: stateFailed}[at.State]
 }
@@ -108,7 +108,7 @@ func (d *queued) remember(name string, all []api.KeysAtVendor) {
 // forget it. Since then, somebody may have deleted the domain there, or the vendor's own records are gone from DNS. So the connector looks first.
 func (d *queued) comesBack() {
 	d.notReady()
-	d.Next, d.Given.Good, d.Published = time.Time{}, false, false
+	d.NextCheck, d.Current.Verified, d.Published = time.Time{}, false, false
 }
 
 // crowd counts the domains that were new within a minute.

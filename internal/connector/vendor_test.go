@@ -324,7 +324,7 @@ func TestSESAwayAndQuotas(t *testing.T) {
 		if d := p.state("second.example"); d.ready() || d.State == stateFailed {
 			t.Errorf("one domain more than the account may have: %+v", d)
 		}
-		p.wantAccount("one", api.AccountSilent, "", api.AccountFull)
+		p.wantAccount("one", api.AccountUnreachable, "", api.AccountFull)
 		p.wantInUse("one", "second.example")
 		p.ses.with(func() { p.ses.quota = 2 })
 		time.Sleep(10 * time.Minute)

@@ -14,31 +14,31 @@ import (
 
 // question is such a page.
 type question struct {
-	Back    choice // what it is about
-	Title   string
-	Then    [][]piece // what follows
-	Fields  []field
-	Button  string // the change, as a verb; empty: it is not possible now, and Then says why
-	Harm    bool
-	Keep    string // how to leave
-	Other   choice // a related change
-	Trouble string // why the form came back
-	Path    string
+	Back        choice // what it is about
+	Title       string
+	Effects     [][]piece // what follows
+	Fields      []field
+	SubmitLabel string // the change, as a verb; empty: it is not possible now, and Then says why
+	IsDangerous bool
+	CancelLabel string // how to leave
+	Related     choice // a related change
+	ErrorText   string // why the form came back
+	Path        string
 }
 
 // field is an input of a form.
 type field struct {
-	Name, Label, Hint, Value, Example string
-	Needed                            bool
-	Options                           []option // a choice of one
-	List                              []option // what people may type
-	Search                            bool     // the list follows what is typed
-	Check                             bool     // yes or no
+	Name, Label, Hint, Value, Placeholder string
+	Required                              bool
+	Options                               []option // a choice of one
+	Suggestions                           []option // what people may type
+	LiveSearch                            bool     // the list follows what is typed
+	IsCheckbox                            bool     // yes or no
 }
 
 type option struct {
 	Value, Text, Hint string
-	Chosen            bool
+	Selected          bool
 }
 
 // action is one change.
@@ -134,7 +134,7 @@ func (v *visit) question(a action, status int, why string) error {
 	if err != nil {
 		return err
 	}
-	q.Trouble, q.Path, q.Keep = why, v.r.URL.Path, cmp.Or(q.Keep, "Leave it as it is")
+	q.ErrorText, q.Path, q.CancelLabel = why, v.r.URL.Path, cmp.Or(q.CancelLabel, "Leave it as it is")
 	q.Fields = append(q.Fields, field{Name: "sure"})
 	for i := range q.Fields {
 		f := &q.Fields[i]
@@ -142,7 +142,7 @@ func (v *visit) question(a action, status int, why string) error {
 			f.Value = given[0]
 		}
 		for j := range f.Options {
-			f.Options[j].Chosen = f.Options[j].Value == f.Value
+			f.Options[j].Selected = f.Options[j].Value == f.Value
 		}
 	}
 	v.reply(status, v.partOf(), "ask", q)
@@ -170,11 +170,11 @@ func (v *visit) act() error {
 		return err
 	}
 	switch p.Code {
-	case api.CodeMany: // the same form asks again, and has the numbers that somebody agrees to
+	case api.CodeConfirmationRequired: // the same form asks again, and has the numbers that somebody agrees to
 		numbers, _, _ := strings.Cut(p.Detail, "\n")
 		v.r.Form.Set("sure", numbers)
 		return v.question(a, p.Status, v.sentence(p.Detail))
-	case api.CodeConflict, api.CodeTooEarly, api.CodeInvalid, api.CodeStale:
+	case api.CodeConflict, api.CodeTooEarly, api.CodeInvalid, api.CodePreconditionFailed:
 		return v.question(a, p.Status, v.sentence(p.Detail))
 	}
 	return err
@@ -184,15 +184,15 @@ func (v *visit) value(name string) string { return strings.TrimSpace(v.r.PostFor
 
 // why is the reason that an audit keeps.
 func why(needed bool) field {
-	return field{Name: "reason", Label: "Why?", Hint: either(needed, "For the history", "For the history, if you like"), Needed: needed}
+	return field{Name: "reason", Label: "Why?", Hint: either(needed, "For the history", "For the history, if you like"), Required: needed}
 }
 
-func (v *visit) because() api.Option { return api.Because(v.value("reason")) }
+func (v *visit) because() api.Option { return api.WithReason(v.value("reason")) }
 
 // tenantField is a field for a tenant, with a list of those that fit what is typed. Without the list, an ID can be typed.
 func (v *visit) tenantField(label, hint string, needed bool) field {
-	f := field{Name: "tenant", Label: label, Hint: hint, Needed: needed, Search: true, Value: v.r.FormValue("tenant")}
-	var found api.Found
+	f := field{Name: "tenant", Label: label, Hint: hint, Required: needed, LiveSearch: true, Value: v.r.FormValue("tenant")}
+	var found api.SearchResults
 	if f.Value == "" {
 		all, _ := v.TenantPage(v.ctx, "", 20)
 		found.Tenants = all.Items
@@ -201,12 +201,12 @@ func (v *visit) tenantField(label, hint string, needed bool) field {
 	}
 	known := false
 	for _, t := range found.Tenants {
-		f.List = append(f.List, option{Value: t.ID, Text: t.Name, Hint: t.ID})
+		f.Suggestions = append(f.Suggestions, option{Value: t.ID, Text: t.Name, Hint: t.ID})
 		known = known || t.ID == f.Value
 	}
 	// Who typed a name gets those that it may mean.
-	if sent := v.r.Method == http.MethodPost; sent && f.Value != "" && !known && 0 < len(f.List) && len(f.List) < 6 {
-		f.Options = append(f.List, option{Text: "Another one", Hint: "You can type again"})
+	if sent := v.r.Method == http.MethodPost; sent && f.Value != "" && !known && 0 < len(f.Suggestions) && len(f.Suggestions) < 6 {
+		f.Options = append(f.Suggestions, option{Text: "Another one", Hint: "You can type again"})
 	}
 	return f
 }
@@ -226,7 +226,7 @@ func (v *visit) tenantOf() (string, error) {
 
 // linkPage shows a set-up link that was just made.
 type linkPage struct {
-	api.Link
+	api.SetupLink
 	Domain, Path string
-	Mail         string // the address of a new e-mail
+	MailtoURL    string // the address of a new e-mail
 }

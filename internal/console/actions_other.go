@@ -14,9 +14,9 @@ import (
 
 func askSuspend(v *visit) (question, error) {
 	t, err := v.Client.Tenant(v.ctx, v.r.PathValue("tenant"))
-	q := question{Back: choice{"/tenants/" + t.ID, t.Name}, Title: "Suspend " + t.Name + "?", Button: "Suspend", Harm: true, Fields: []field{why(false)}}
-	q.Then = [][]piece{
-		phrase("Mail servers get no keys for its " + i18n.Count(t.Domains, "domain") + ". Its mail goes out unsigned, or not at all: your mail servers decide."),
+	q := question{Back: choice{"/tenants/" + t.ID, t.Name}, Title: "Suspend " + t.Name + "?", SubmitLabel: "Suspend", IsDangerous: true, Fields: []field{why(false)}}
+	q.Effects = [][]piece{
+		phrase("Mail servers get no keys for its " + i18n.FormatCount(t.Domains, "domain") + ". Its mail goes out unsigned, or not at all: your mail servers decide."),
 		phrase("DNS stays as it is, so mail under way stays valid."), phrase("You can end this at any time."),
 	}
 	return q, err
@@ -30,8 +30,8 @@ func doSuspend(v *visit) error {
 func askResume(v *visit) (question, error) {
 	t, err := v.Client.Tenant(v.ctx, v.r.PathValue("tenant"))
 	return question{
-		Back: choice{"/tenants/" + t.ID, t.Name}, Title: "Let " + t.Name + " send again?", Button: "End the suspension", Fields: []field{why(false)},
-		Then: [][]piece{phrase("Mail servers get its keys again, at their next request.")},
+		Back: choice{"/tenants/" + t.ID, t.Name}, Title: "Let " + t.Name + " send again?", SubmitLabel: "End the suspension", Fields: []field{why(false)},
+		Effects: [][]piece{phrase("Mail servers get its keys again, at their next request.")},
 	}, err
 }
 
@@ -49,11 +49,11 @@ func (v *visit) backToTenant(err error, done string) error {
 
 func askTenant(*visit) (question, error) {
 	return question{
-		Back: choice{"/tenants", "Tenants"}, Title: "Add a tenant", Button: "Add the tenant", Keep: "Back",
-		Then: [][]piece{phrase("A tenant is an account at your platform. It has domains, and can have access tokens of its own.")},
+		Back: choice{"/tenants", "Tenants"}, Title: "Add a tenant", SubmitLabel: "Add the tenant", CancelLabel: "Back",
+		Effects: [][]piece{phrase("A tenant is an account at your platform. It has domains, and can have access tokens of its own.")},
 		Fields: []field{
-			{Name: "id", Label: "Id", Hint: "As your own system names the account. It cannot change.", Example: "initech", Needed: true},
-			{Name: "name", Label: "Name", Hint: "Customers see it on the set-up page", Example: "Initech"},
+			{Name: "id", Label: "Id", Hint: "As your own system names the account. It cannot change.", Placeholder: "initech", Required: true},
+			{Name: "name", Label: "Name", Hint: "Customers see it on the set-up page", Placeholder: "Initech"},
 		},
 	}, nil
 }
@@ -70,11 +70,11 @@ func doTenant(v *visit) error {
 
 func askDomain(v *visit) (question, error) {
 	q := question{
-		Back: choice{"/domains", "Domains"}, Title: "Add a customer’s domain", Button: "Add the domain", Keep: "Back",
-		Then: [][]piece{phrase("You get a link for the customer. They open it, and add a few DNS records, once.")},
+		Back: choice{"/domains", "Domains"}, Title: "Add a customer’s domain", SubmitLabel: "Add the domain", CancelLabel: "Back",
+		Effects: [][]piece{phrase("You get a link for the customer. They open it, and add a few DNS records, once.")},
 	}
 	q.Fields = []field{
-		{Name: "domain", Label: "Domain", Hint: "The part after the @ in the customer’s addresses", Example: "initech.example", Needed: true, Value: v.r.FormValue("domain")},
+		{Name: "domain", Label: "Domain", Hint: "The part after the @ in the customer’s addresses", Placeholder: "initech.example", Required: true, Value: v.r.FormValue("domain")},
 		{Name: "mode", Label: "The customer adds", Value: "cname", Options: []option{
 			{Value: "cname", Text: "Five CNAMEs", Hint: "For any name"},
 			{Value: "delegated", Text: "One delegation", Hint: "Of a name that is used for nothing else, such as send.initech.example"},
@@ -115,10 +115,10 @@ func doDomain(v *visit) error {
 }
 
 func askToken(v *visit) (question, error) {
-	q := question{Back: choice{"/", "Overview"}, Title: "Make a token", Button: "Make the token", Keep: "Back"}
-	q.Then = [][]piece{phrase("Make one for each mail server, so that you can see which one uses which key. The token is shown once.")}
+	q := question{Back: choice{"/", "Overview"}, Title: "Make a token", SubmitLabel: "Make the token", CancelLabel: "Back"}
+	q.Effects = [][]piece{phrase("Make one for each mail server, so that you can see which one uses which key. The token is shown once.")}
 	q.Fields = []field{
-		{Name: "note", Label: "For whom?", Hint: "The history shows this name", Example: "mta-fra-1", Needed: true, Value: v.r.FormValue("note")},
+		{Name: "note", Label: "For whom?", Hint: "The history shows this name", Placeholder: "mta-fra-1", Required: true, Value: v.r.FormValue("note")},
 		{Name: "scope", Label: "It may", Value: "signer", Options: []option{
 			{Value: "signer", Text: "Fetch signing keys", Hint: "For mail servers"},
 			{Value: "read", Text: "Read everything, and change nothing"},
@@ -130,7 +130,7 @@ func askToken(v *visit) (question, error) {
 			{Value: "admin", Text: "Change everything", Hint: "It expires after 90 days"},
 		}},
 		v.tenantField("Which tenant?", "For a tenant’s token. A mail server’s token is limited to it.", false),
-		{Name: "checks", Label: "These mail servers let each tenant use only its own From: domains", Hint: "For mail servers that cannot say which tenant is sending", Check: true},
+		{Name: "checks", Label: "These mail servers let each tenant use only its own From: domains", Hint: "For mail servers that cannot say which tenant is sending", IsCheckbox: true},
 	}
 	return q, nil
 }
@@ -139,7 +139,7 @@ func askToken(v *visit) (question, error) {
 type madePage struct{ Secret, Note, Warning string }
 
 func doToken(v *visit) error {
-	t := api.NewToken{Scope: v.value("scope"), Note: v.value("note"), ChecksFrom: v.value("checks") != ""}
+	t := api.NewToken{Scope: v.value("scope"), Note: v.value("note"), EnforcesFrom: v.value("checks") != ""}
 	tenant, err := v.tenantOf()
 	switch {
 	case err != nil:
@@ -179,17 +179,17 @@ func doContinue(v *visit) error {
 	return v.backToRotation(err, "continued")
 }
 
-func (v *visit) aboutRotation() (api.FleetRotation, question, error) {
+func (v *visit) aboutRotation() (api.BulkRotation, question, error) {
 	r, err := v.Client.Rotation(v.ctx, v.r.PathValue("id"))
 	return r, question{Back: choice{"/rotations/" + r.ID, rotationOf(r, v.now).Name}, Fields: []field{why(false)}}, err
 }
 
 func askAbort(v *visit) (question, error) {
 	r, q, err := v.aboutRotation()
-	q.Title, q.Button, q.Harm = "Abort this rotation?", "Abort it", true
-	q.Then = [][]piece{
+	q.Title, q.SubmitLabel, q.IsDangerous = "Abort this rotation?", "Abort it", true
+	q.Effects = [][]piece{
 		phrase("No further domains are started. You can’t undo this, but you can start another rotation."),
-		phrase(i18n.Count(r.Switched, "domain") + " with a new key keep it."), phrase("Domains that wait for their next key still switch."),
+		phrase(i18n.FormatCount(r.Switched, "domain") + " with a new key keep it."), phrase("Domains that wait for their next key still switch."),
 	}
 	return q, err
 }
@@ -201,8 +201,8 @@ func doAbort(v *visit) error {
 
 func askRollBack(v *visit) (question, error) {
 	_, q, err := v.aboutRotation()
-	q.Title, q.Button, q.Harm = "Let the previous keys sign again?", "Roll it back", true
-	q.Then = [][]piece{phrase("Each domain goes back to its previous key, if that is not revoked or too old."), phrase("The new keys are retired, and mail that they signed stays valid.")}
+	q.Title, q.SubmitLabel, q.IsDangerous = "Let the previous keys sign again?", "Roll it back", true
+	q.Effects = [][]piece{phrase("Each domain goes back to its previous key, if that is not revoked or too old."), phrase("The new keys are retired, and mail that they signed stays valid.")}
 	return q, err
 }
 
@@ -212,16 +212,16 @@ func doRollBack(v *visit) error {
 }
 
 func askRotation(v *visit) (question, error) {
-	q := question{Back: choice{"/rotations", "Rotations"}, Title: "Rotate many keys", Button: "Start the rotation", Keep: "Back"}
-	q.Then = [][]piece{phrase("Each domain signs with its next key once that is ready. The old keys stay for mail under way."), phrase("You can pause the rotation, and undo it.")}
+	q := question{Back: choice{"/rotations", "Rotations"}, Title: "Rotate many keys", SubmitLabel: "Start the rotation", CancelLabel: "Back"}
+	q.Effects = [][]piece{phrase("Each domain signs with its next key once that is ready. The old keys stay for mail under way."), phrase("You can pause the rotation, and undo it.")}
 	if v.admin() {
 		pools, err := v.poolOptions()
 		if err != nil {
 			return q, err
 		}
 		q.Fields = append(q.Fields,
-			v.tenantField("Keys of one tenant", "Type a part of its name", false), field{Name: "pool", Label: "Or of one pool", List: pools},
-			field{Name: "all", Label: "Or keys of all domains", Check: true})
+			v.tenantField("Keys of one tenant", "Type a part of its name", false), field{Name: "pool", Label: "Or of one pool", Suggestions: pools},
+			field{Name: "all", Label: "Or keys of all domains", IsCheckbox: true})
 	}
 	q.Fields = append(q.Fields, field{Name: "how", Label: "How?", Value: "stages", Options: []option{
 		{Value: "stages", Text: "In stages", Hint: "1 % of the domains first, then 10 %, then all, with an hour between them"},
@@ -236,8 +236,8 @@ func doRotation(v *visit) error {
 	if err != nil {
 		return err
 	}
-	r := api.NewFleetRotation{Reason: v.value("reason")}
-	r.Scope = api.FleetScope{Tenant: cmp.Or(v.ownTenant(), tenant), Pool: v.value("pool"), All: v.value("all") != ""}
+	r := api.NewBulkRotation{Reason: v.value("reason")}
+	r.Scope = api.RotationScope{Tenant: cmp.Or(v.ownTenant(), tenant), Pool: v.value("pool"), All: v.value("all") != ""}
 	switch v.value("how") {
 	case "stages":
 		r.Canary, r.Pause = []int{1, 10, 100}, "1h"

@@ -9,17 +9,17 @@ import (
 )
 
 type auditPage struct {
-	Kinds    []choiceOf // filters
-	Who      string     // whose changes these are; empty: everybody's
-	All      string     // the same list with everybody's
-	People   choiceOf   // leaves out what authd did by itself
-	Domain   string     // of which domain these are; empty: of all
-	From, To string     // days; empty: all
-	Rest     url.Values // the other filters, for the form with the days
-	Hooks    bool       // the token may see webhooks
-	Changes  []change
-	Next     string
-	Oldest   bool // the list ends because older changes are in files
+	TypeFilters     []choiceOf // filters
+	ActorName       string     // whose changes these are; empty: everybody's
+	AllActorsURL    string     // the same list with everybody's
+	ManualFilter    choiceOf   // leaves out what authd did by itself
+	Domain          string     // of which domain these are; empty: of all
+	From, To        string     // days; empty: all
+	OtherParams     url.Values // the other filters, for the form with the days
+	CanViewWebhooks bool       // the token may see webhooks
+	Events          []change
+	NextURL         string
+	HasOlderInFiles bool // the list ends because older changes are in files
 }
 
 // auditKinds are the filters of the audit, by the types of events.
@@ -43,7 +43,7 @@ func auditQuery(query url.Values) url.Values {
 
 // auditFilter reads them. The days are whole ones in a time zone.
 func auditFilter(query url.Values, zone *time.Location) (f api.AuditFilter, err error) {
-	f = api.AuditFilter{Type: query.Get("type"), Actor: query.Get("actor"), Domain: query.Get("domain"), People: query.Get("people") != ""}
+	f = api.AuditFilter{Type: query.Get("type"), Actor: query.Get("actor"), Domain: query.Get("domain"), ManualOnly: query.Get("people") != ""}
 	if text := query.Get("from"); text != "" {
 		if f.Since, err = time.ParseInLocation(time.DateOnly, text, zone); err != nil {
 			return f, badQuery("day", text)
@@ -88,34 +88,34 @@ func (v *visit) audit() error {
 	}
 	known := v.names()
 	p := auditPage{
-		Oldest: list.Next == nil && list.First > 1, Domain: filter.Domain, All: with("actor", ""), Hooks: v.changes(),
-		People: choiceOf{Path: with("people", either(filter.People, "", "1")), Name: "By people", Current: filter.People},
-		From:   query.Get("from"), To: query.Get("to"), Rest: auditQuery(query),
+		HasOlderInFiles: list.Next == nil && list.First > 1, Domain: filter.Domain, AllActorsURL: with("actor", ""), CanViewWebhooks: v.changes(),
+		ManualFilter: choiceOf{Path: with("people", either(filter.ManualOnly, "", "1")), Name: "By people", Current: filter.ManualOnly},
+		From:         query.Get("from"), To: query.Get("to"), OtherParams: auditQuery(query),
 	}
-	p.Rest.Del("from")
-	p.Rest.Del("to")
+	p.OtherParams.Del("from")
+	p.OtherParams.Del("to")
 	if filter.Actor != "" {
-		p.Who = known.of(filter.Actor)
+		p.ActorName = known.of(filter.Actor)
 	}
 	for _, kind := range auditKinds {
-		p.Kinds = append(p.Kinds, choiceOf{Path: with("type", kind[0]), Name: kind[1], Current: kind[0] == filter.Type})
+		p.TypeFilters = append(p.TypeFilters, choiceOf{Path: with("type", kind[0]), Name: kind[1], Current: kind[0] == filter.Type})
 	}
 	for _, e := range list.Items {
 		one := changeOf(v.now, e, known)
-		one.ByWho = with("actor", e.Actor)
+		one.ActorURL = with("actor", e.Actor)
 		if e.Undo() != nil && v.changes() {
-			one.Undo = "/audit/" + number64(e.Seq) + "/undo"
+			one.UndoURL = "/audit/" + number64(e.Seq) + "/undo"
 		}
-		p.Changes = append(p.Changes, one)
+		p.Events = append(p.Events, one)
 	}
 	if list.Next != nil {
-		p.Next = with("before", number64(*list.Next))
+		p.NextURL = with("before", number64(*list.Next))
 	}
 	return v.show("/audit", "audit", p)
 }
 
 // undoable finds the change that a page undoes.
-func (v *visit) undoable() (e api.Event, u *api.Undo, err error) {
+func (v *visit) undoable() (e api.Event, u *api.UndoRequest, err error) {
 	seq, err := parseSeq(v.r.PathValue("id"))
 	if err != nil || seq == 0 {
 		return e, nil, badQuery("change", v.r.PathValue("id"))
@@ -139,14 +139,14 @@ func askUndo(v *visit) (question, error) {
 	if err != nil {
 		return question{}, err
 	}
-	q := question{Back: choice{"/audit", "Audit"}, Title: "Undo this change?", Button: "Undo it", Fields: []field{why(false)}}
+	q := question{Back: choice{"/audit", "Audit"}, Title: "Undo this change?", SubmitLabel: "Undo it", Fields: []field{why(false)}}
 	effect := "The old values come back, even if somebody has changed them again since."
 	if u.Method == http.MethodDelete {
 		effect = "This removes what the change added, even if it is in use now."
 	}
-	q.Then = [][]piece{describeEvent(v.now, e), phrase(effect)}
+	q.Effects = [][]piece{describeEvent(v.now, e), phrase(effect)}
 	if len(u.Body) > 0 {
-		q.Then = append(q.Then, phrase("The request is "+u.Method+" "+u.Path+" "+string(u.Body)))
+		q.Effects = append(q.Effects, phrase("The request is "+u.Method+" "+u.Path+" "+string(u.Body)))
 	}
 	return q, nil
 }

@@ -9,17 +9,17 @@ import (
 
 // brokenPage answers a question of support staff: whose DNS broke since yesterday? Customers call on the day after.
 type brokenPage struct {
-	Rows []brokenRow
-	More bool // there were more changes than the page reads
+	Rows      []brokenRow
+	Truncated bool // there were more changes than the page reads
 }
 
 // brokenRow is the latest change for the worse of one domain.
 type brokenRow struct {
 	change
-	Path     string
-	Repaired *time.Time // nil: the domain's DNS has not been whole since
-	Mark     badge      // how the domain is now, as on all other pages
-	Message  string
+	Path       string
+	RepairedAt *time.Time // nil: the domain's DNS has not been whole since
+	Badge      badge      // how the domain is now, as on all other pages
+	Message    string
 }
 
 // maxBroken is how many parts of the audit the page reads, with a thousand changes each at most.
@@ -31,14 +31,14 @@ func (v *visit) broken() error {
 	filter := api.AuditFilter{Type: "domain.*", Actor: "dns-checks", Since: midnight(v.now).AddDate(0, 0, -1)}
 	var seen []api.Event
 	var before uint64
-	p := brokenPage{More: true}
+	p := brokenPage{Truncated: true}
 	for range maxBroken {
 		list, err := v.LatestAudit(v.ctx, filter, before, part)
 		if err != nil {
 			return err
 		}
 		if seen = append(seen, list.Items...); list.Next == nil {
-			p.More = false
+			p.Truncated = false
 			break
 		}
 		before = *list.Next
@@ -52,7 +52,7 @@ func (v *visit) broken() error {
 
 // brokenNow says how the domains are that have not been repaired. An event names only a few records, and others may be gone since.
 func (v *visit) brokenNow(rows []brokenRow) error {
-	list, err := first(v.Client.Domains(v.ctx, api.DomainFilter{Troubled: true, DNSChecks: true}), maxListedDomains)
+	list, err := first(v.Client.Domains(v.ctx, api.DomainFilter{NeedsAttention: true, IncludeDNSChecks: true}), maxListedDomains)
 	if err != nil {
 		return err
 	}
@@ -62,9 +62,9 @@ func (v *visit) brokenNow(rows []brokenRow) error {
 	}
 	for i := range rows {
 		if d := now[rows[i].ID]; d != nil {
-			rows[i].Mark, rows[i].Message = stateOf(*d), troubleWith(d, v.now)
+			rows[i].Badge, rows[i].Message = stateOf(*d), troubleWith(d, v.now)
 		} else {
-			rows[i].Mark = badge{"off", "Removed"}
+			rows[i].Badge = badge{"off", "Removed"}
 		}
 	}
 	return nil
@@ -82,7 +82,7 @@ func brokenSince(now time.Time, seen []api.Event) (rows []brokenRow) {
 		case d.State == "pending": // the customer is still adding the records
 		case broke && e.Type != "domain.verified":
 			listed[e.DomainID] = true
-			rows = append(rows, brokenRow{change: changeOf(now, e, nil), Path: "/domains/" + e.DomainID, Repaired: repaired[e.DomainID]})
+			rows = append(rows, brokenRow{change: changeOf(now, e, nil), Path: "/domains/" + e.DomainID, RepairedAt: repaired[e.DomainID]})
 		case !broke:
 			repaired[e.DomainID] = &e.Time // the earliest one after the change for the worse
 		}

@@ -33,12 +33,12 @@ func TestWhoseDNSBroke(t *testing.T) {
 	var got []string
 	for _, r := range brokenSince(webuitest.Now(), seen) {
 		var what strings.Builder
-		for _, piece := range r.What {
+		for _, piece := range r.Description {
 			what.WriteString(piece.Text)
 		}
 		now := "still"
-		if r.Repaired != nil {
-			now = "repaired " + webuitest.Now().Sub(*r.Repaired).String() + " ago"
+		if r.RepairedAt != nil {
+			now = "repaired " + webuitest.Now().Sub(*r.RepairedAt).String() + " ago"
 		}
 		got = append(got, fmt.Sprintf("%s: %s; %s", r.Domain, what.String(), now))
 	}

@@ -15,15 +15,15 @@ import (
 
 // consoleFrame is what pages of the staff have around them.
 type consoleFrame struct {
-	Current string // the part of the console, for the bar
-	CSRF    string // for each form
-	Zone    *time.Location
-	Parts   []part
-	Who     string // whose token it is, and what it may do
-	Query   string // what was looked for
-	Notice  string // what the form before did
-	Warning string // what a check found that is not all right
-	Alert   string // why it did not
+	CurrentSection   string // the part of the console, for the bar
+	CSRFToken        string // for each form
+	TimeZone         *time.Location
+	Sections         []part
+	TokenDescription string // whose token it is, and what it may do
+	SearchQuery      string // what was looked for
+	Notice           string // what the form before did
+	Warning          string // what a check found that is not all right
+	Alert            string // why it did not
 }
 
 // part is one part of the console.
@@ -95,7 +95,7 @@ func (h *Handler) staff(show func(*visit) error) http.HandlerFunc {
 			return
 		}
 		v := &visit{Client: h.client(r, s.token), h: h, w: w, r: r, ctx: r.Context(), now: h.config.Now().In(zoneOf(r))}
-		if v.who, err = v.Self(v.ctx); api.HasCode(err, api.CodeUnauthorized) {
+		if v.who, err = v.CurrentToken(v.ctx); api.HasCode(err, api.CodeUnauthorized) {
 			endSession(w, r)
 			h.toLogin(w, r, "ended")
 			return
@@ -104,10 +104,10 @@ func (h *Handler) staff(show func(*visit) error) http.HandlerFunc {
 			h.refuseForm(w, r)
 			return
 		}
-		v.frame = consoleFrame{CSRF: s.csrf, Zone: v.now.Location(), Who: whose(v.who), Notice: notices[r.FormValue("done")]}
+		v.frame = consoleFrame{CSRFToken: s.csrf, TimeZone: v.now.Location(), TokenDescription: whose(v.who), Notice: notices[r.FormValue("done")]}
 		for _, p := range parts {
 			if p.may(v) {
-				v.frame.Parts = append(v.frame.Parts, p.part)
+				v.frame.Sections = append(v.frame.Sections, p.part)
 			}
 		}
 		if err == nil {
@@ -218,7 +218,7 @@ func (v *visit) show(part, name string, data any) error {
 }
 
 func (v *visit) reply(status int, part, name string, data any) {
-	v.frame.Current = part
+	v.frame.CurrentSection = part
 	v.h.show(v.w, status, name, webui.Brand(v.ctx, v.Client), &v.frame, data)
 }
 
@@ -261,23 +261,23 @@ func (v *visit) fail(err error) {
 	switch p.Code {
 	case api.CodeForbidden:
 		out.Title = "Your token does not allow this"
-		out.Text = fmt.Sprintf("You are signed in with %s. Ask an administrator.", v.frame.Who)
+		out.Text = fmt.Sprintf("You are signed in with %s. Ask an administrator.", v.frame.TokenDescription)
 	case api.CodeNotFound:
 		out.Title = "There is nothing here"
 	case api.CodeAmbiguous:
 		out.Title, out.Text = "Several domains have this name", "Several tenants have added this name. Choose a domain:"
 		for _, id := range p.Conflicts {
 			if d, err := v.Domain(v.ctx, id); err == nil {
-				out.Choices = append(out.Choices, choice{"/domains/" + id, fmt.Sprintf("%s of %s (%s)", d.Domain, d.Tenant, stateOf(d).Word)})
+				out.Choices = append(out.Choices, choice{"/domains/" + id, fmt.Sprintf("%s of %s (%s)", d.Domain, d.Tenant, stateOf(d).Label)})
 			}
 		}
-	case api.CodeNoLeader, api.CodeNotCommitted, api.CodeStopped:
+	case api.CodeNoLeader, api.CodeNotCommitted, api.CodeWritesStopped:
 		out.Title = "Nothing can be changed now"
 		out.Text = "DNS answers as before. " + out.Text
-	case api.CodeUnknown:
+	case api.CodeOutcomeUnknown:
 		out.Title = "It is not known whether this was done"
 		out.Text = "Check before you repeat it. " + out.Text
-	case api.CodeBusy:
+	case api.CodeTooManyRequests:
 		out.Title = "This node is overloaded"
 	}
 	v.reply(p.Status, "", "trouble", out)

@@ -23,10 +23,10 @@ import (
 func newConsole(t *testing.T, f *webuitest.FakeAPI) *Handler {
 	t.Helper()
 	h, err := New(Config{
-		Config: webuitest.Config(t, f),
-		Key:    func(string) ([32]byte, error) { return [32]byte{1}, nil },
-		Ended:  func([32]byte) bool { return false },
-		End:    func(context.Context, [32]byte, time.Time) error { return nil },
+		Config:       webuitest.Config(t, f),
+		DeriveKey:    func(string) ([32]byte, error) { return [32]byte{1}, nil },
+		SessionEnded: func([32]byte) bool { return false },
+		EndSession:   func(context.Context, [32]byte, time.Time) error { return nil },
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -54,7 +54,7 @@ func signedIn(t *testing.T, h *Handler, method, path string, body io.Reader) (r 
 func asStaff(t *testing.T, answers map[string]any, path, zone string, form url.Values) *html.Node {
 	t.Helper()
 	answers["GET /v1/tokens/self"] = api.Token{ID: "x", Scope: "admin"}
-	h, body, method := newConsole(t, &webuitest.FakeAPI{Answers: answers}), &bytes.Buffer{}, "GET"
+	h, body, method := newConsole(t, &webuitest.FakeAPI{Responses: answers}), &bytes.Buffer{}, "GET"
 	if form != nil {
 		method = "POST"
 	}
@@ -119,7 +119,7 @@ func TestSentencesOfTheAPIHaveTheTimesOfTheBrowser(t *testing.T) {
 func TestATenantIsFoundByAPartOfItsName(t *testing.T) {
 	answers := map[string]any{
 		"GET /v1/tenants":          api.TenantList{Items: []api.Tenant{{ID: "7000", Name: "Acme"}}},
-		"GET /v1/search":           api.Found{Tenants: []api.Tenant{{ID: "7731", Name: "Corner Bakery"}, {ID: "7732", Name: "Corner Shop"}}},
+		"GET /v1/search":           api.SearchResults{Tenants: []api.Tenant{{ID: "7731", Name: "Corner Bakery"}, {ID: "7732", Name: "Corner Shop"}}},
 		"GET /v1/pools":            api.PoolList{Items: []api.Pool{{ID: "default"}}},
 		"GET /v1/tenants/corne":    &api.Problem{Status: http.StatusNotFound, Code: api.CodeNotFound, Title: "Not Found", Detail: "there is no tenant"},
 		"GET /v1/domains/x":        api.Domain{ID: "x", Domain: "send.initech.example", Tenant: "7000"},
@@ -156,7 +156,7 @@ func TestDangerousChangesStandApart(t *testing.T) {
 		"GET /v1/domains/x":          api.Domain{ID: "x", Domain: "send.initech.example", Tenant: "acme", State: "verified", Keys: []api.Key{{Selector: "k1", Stage: "retired", RetiredAt: &retired}}},
 		"GET /v1/domains/x/grants":   api.GrantList{Items: []api.Grant{{Kind: api.GrantRecord, Name: "a.send.initech.example", Type: "TXT", Values: []string{"planted"}}}},
 		"GET /v1/domains/x/timeline": api.Timeline{Domain: "send.initech.example", ID: "x", At: webuitest.Now()},
-		"GET /v1/rotations/r":        api.FleetRotation{ID: "r", State: "running", Direction: "forward", Total: 10},
+		"GET /v1/rotations/r":        api.BulkRotation{ID: "r", State: "running", Direction: "forward", Total: 10},
 	}
 	for path, want := range map[string]string{
 		"/tenants/acme": "/tenants/acme/suspend",
@@ -189,7 +189,7 @@ func TestDangerousChangesStandApart(t *testing.T) {
 func TestATokenIsNotLedToWebhooksThatItMayNotSee(t *testing.T) {
 	for scope, want := range map[string]string{"admin": "/webhooks/x", "read": "/cluster", "support": "/cluster"} {
 		v := &visit{who: api.Token{Scope: scope}}
-		if got := v.todosOf([]api.Wrong{{Cause: api.Cause{Code: "webhook"}, Of: "x", Urgency: api.Soon}}); len(got) != 1 || got[0].To != want {
+		if got := v.todosOf([]api.Issue{{Diagnosis: api.Diagnosis{Code: "webhook"}, Subject: "x", Urgency: api.UrgencySoon}}); len(got) != 1 || got[0].ActionURL != want {
 			t.Errorf("%s: %+v, want %s", scope, got, want)
 		}
 	}

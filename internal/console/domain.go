@@ -18,32 +18,32 @@ import (
 // domainPage is all about one domain.
 type domainPage struct {
 	api.Domain
-	Path      string
-	Explain   string // the page that says why mail from it fails
-	Mark      badge
-	Summary   string
-	Paste     bool
-	Unchecked bool   // authd does not look at the customer's DNS
-	PoolPath  string // empty: the token may not see the pool
-	Keys      keyPicture
-	Days      int // for which a key signs
-	Rows      []recordRow
-	Servers   []serverRow
-	Unsure    string // why Servers may lack some; empty: it has all
-	Grants    []api.Grant
-	Tenant    api.Tenant
-	History   []change
-	Changes   int
-	Acts      bool // the token may change the domain
-	Helps     bool // it may help the customer
-	Admin     bool
-	CanGoBack bool
-	Danger    []choice // changes that can stop mail, or that nobody can undo
+	Path                 string
+	ExplainPath          string // the page that says why mail from it fails
+	Badge                badge
+	Summary              string
+	ShowTXTKeys          bool
+	VerificationDisabled bool   // authd does not look at the customer's DNS
+	PoolPath             string // empty: the token may not see the pool
+	Keys                 keyPicture
+	RotationDays         int // for which a key signs
+	Rows                 []recordRow
+	Servers              []serverRow
+	ServersCaveat        string // why Servers may lack some; empty: it has all
+	Grants               []api.Grant
+	Tenant               api.Tenant
+	History              []change
+	NumEvents            int
+	CanEdit              bool // the token may change the domain
+	CanSupport           bool // it may help the customer
+	IsAdmin              bool
+	CanRollBack          bool
+	DangerLinks          []choice // changes that can stop mail, or that nobody can undo
 }
 
 type recordRow struct {
 	api.Record
-	Mark badge
+	Badge badge
 }
 
 // rowOf is a record as staff read it. One that is missing needs no advice: the row says what to add.
@@ -61,8 +61,8 @@ func rowOf(r api.Record) recordRow {
 type serverRow struct {
 	Name, Address string
 	Selector      string
-	At            time.Time
-	Mark          badge
+	FetchedAt     time.Time
+	Badge         badge
 	Note          string
 }
 
@@ -75,9 +75,9 @@ func (v *visit) domain() error { return v.showDomain(nil) }
 // check does a DNS check now, and shows what it found.
 func (v *visit) check() error {
 	seen, err := v.VerifyDomain(v.ctx, v.r.PathValue("domain"))
-	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeUnasked {
+	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeUpstreamDNSFailure {
 		v.frame.Alert = v.sentence(p.Detail)
-		return v.showDomain(&api.Domain{DNSCheck: &api.DNSCheck{At: &v.now, SilentSince: &v.now}})
+		return v.showDomain(&api.Domain{DNSCheck: &api.DNSCheck{At: &v.now, UnreachableSince: &v.now}})
 	}
 	if err != nil {
 		return err
@@ -110,36 +110,36 @@ func (v *visit) showDomain(seen *api.Domain) error {
 	signs := (d.State == "verified" || d.State == "degraded") && !tenant.Suspended
 	known := v.names()
 	p := domainPage{
-		Domain: d, Path: "/domains/" + d.ID, Explain: explainPath(d.Domain, d.Tenant), Mark: stateOf(d), Paste: d.Pastes, Keys: drawKeys(line, signs, v.now),
-		Days: int(durationOf(line.Policy.Period) / (24 * time.Hour)), Tenant: tenant, Changes: len(line.Changes),
-		Acts: v.changes(), Helps: v.helps(), Admin: v.admin(),
+		Domain: d, Path: "/domains/" + d.ID, ExplainPath: explainPath(d.Domain, d.Tenant), Badge: stateOf(d), ShowTXTKeys: d.UsesTXTKeys, Keys: drawKeys(line, signs, v.now),
+		RotationDays: int(durationOf(line.Policy.Period) / (24 * time.Hour)), Tenant: tenant, NumEvents: len(line.Changes),
+		CanEdit: v.changes(), CanSupport: v.helps(), IsAdmin: v.admin(),
 	}
-	p.Unchecked, p.PoolPath = d.Mail != nil && d.Mail.Unchecked && seen == nil, v.poolPath(d.Pool)
-	for _, r := range d.Asked() {
+	p.VerificationDisabled, p.PoolPath = d.Mail != nil && d.Mail.VerificationDisabled && seen == nil, v.poolPath(d.Pool)
+	for _, r := range d.CustomerRecords() {
 		if r.Type == "TXT" {
 			r.Value = webui.TruncateValue(r.Value)
 		}
 		row := rowOf(r)
 		if silentSince(&d) != nil {
-			row.Mark, row.Advice = badge{"wait", "Not known"}, ""
-		} else if p.Unchecked {
-			row.Mark = badge{"wait", "Not checked"}
+			row.Badge, row.Advice = badge{"wait", "Not known"}, ""
+		} else if p.VerificationDisabled {
+			row.Badge = badge{"wait", "Not checked"}
 		}
 		p.Rows = append(p.Rows, row)
 	}
 	if p.Grants, err = v.Grants(v.ctx, d.ID); err != nil {
 		return err
 	}
-	p.Servers, p.Unsure = v.servers(d, known)
+	p.Servers, p.ServersCaveat = v.servers(d, known)
 	p.Summary = p.summary(v.now)
 	if c := compromiseOf(&d); c != nil {
 		p.Summary = strings.TrimSpace(describeCompromise(c, v.now) + " " + p.Summary)
 	}
-	p.CanGoBack = slices.ContainsFunc(d.Keys, func(k api.Key) bool {
-		return k.Stage == "retired" && k.RetiredAt != nil && v.now.Before(k.RetiredAt.Add(durationOf(line.Policy.Rollback)))
+	p.CanRollBack = slices.ContainsFunc(d.Keys, func(k api.Key) bool {
+		return k.Stage == "retired" && k.RetiredAt != nil && v.now.Before(k.RetiredAt.Add(durationOf(line.Policy.RollbackPeriod)))
 	})
-	if p.Acts && d.State != "leaving" {
-		p.Danger = p.dangers()
+	if p.CanEdit && d.State != "leaving" {
+		p.DangerLinks = p.dangers()
 	}
 	for _, e := range slices.Backward(line.Changes) {
 		if len(p.History) == 8 {
@@ -158,11 +158,11 @@ func (p *domainPage) dangers() []choice {
 		}
 	}
 	list = append(list, choice{p.Path + "/unlink", "Revoke its set-up links…"})
-	if p.Admin {
+	if p.IsAdmin {
 		list = append(list, choice{p.Path + "/move", "Move it to another tenant…"})
 	}
 	list = append(list, choice{p.Path + "/leave", "Remove " + p.Domain.Domain + "…"})
-	if p.Admin && !p.Tenant.Suspended {
+	if p.IsAdmin && !p.Tenant.Suspended {
 		list = append(list, choice{"/tenants/" + p.Tenant.ID + "/suspend", "Suspend " + p.Tenant.Name + ", with all its domains…"})
 	}
 	return list
@@ -186,10 +186,10 @@ func (p *domainPage) summary(now time.Time) string {
 		}
 		return text
 	case "leaving":
-		if d.GoneAt == nil {
+		if d.DeleteAt == nil {
 			return "Its mail is no longer signed."
 		}
-		return "Its mail is no longer signed. You can restore it until " + when(now, *d.GoneAt) + "."
+		return "Its mail is no longer signed. You can restore it until " + when(now, *d.DeleteAt) + "."
 	}
 	if silentSince(d) != nil {
 		return troubleWith(d, now) + " Receivers cannot check the mail while that lasts."
@@ -197,19 +197,19 @@ func (p *domainPage) summary(now time.Time) string {
 	if problem := timed(now, p.problem()); problem != "" {
 		return problem
 	}
-	if d.Mail != nil && d.Mail.Unchecked {
+	if d.Mail != nil && d.Mail.VerificationDisabled {
 		return "Mail can be signed. authd does not check this customer’s DNS, so nobody knows whether receivers can verify it."
 	}
-	if received := d.Received.Message(); received != "" {
+	if received := d.DMARCResults.FailureMessage(); received != "" {
 		return received
 	}
 	wrong := troubleWith(d, now)
 	switch n := lacks(*d); {
 	case d.NeedsRecord != nil:
 		return "The next key waits. The customer has to add the record of " + strings.Join(d.NeedsRecord.Records, " or ") + " first. The key that signs stays."
-	case n > 0 && !p.Paste:
-		return "Mail can be signed. " + i18n.Count(n, "record") + " for the next keys " + either(n == 1, "is", "are") + " missing, so rotation is limited."
-	case slices.ContainsFunc(d.Records, func(r api.Record) bool { return r.Doubtful() }):
+	case n > 0 && !p.ShowTXTKeys:
+		return "Mail can be signed. " + i18n.FormatCount(n, "record") + " for the next keys " + either(n == 1, "is", "are") + " missing, so rotation is limited."
+	case slices.ContainsFunc(d.Records, func(r api.Record) bool { return r.HasUnconfirmedFailure() }):
 		return "Mail can be signed. The customer’s DNS has changed, and authd checks again before it acts. " + wrong
 	case wrong != "":
 		return "Mail can be signed. " + wrong
@@ -224,7 +224,7 @@ func (p *domainPage) summary(now time.Time) string {
 		}
 	}
 	for _, k := range d.Keys {
-		if k.Stage == "standby" && k.Next == "activate" && k.DueAt != nil && k.DueAt.After(now) {
+		if k.Stage == "standby" && k.NextStep == "activate" && k.DueAt != nil && k.DueAt.After(now) {
 			return "Nothing to do. The next key signs from " + when(now, *k.DueAt) + "."
 		}
 	}
@@ -236,15 +236,15 @@ func (p *domainPage) problem() string {
 	if p.Mail == nil || p.Mail.Problem == nil {
 		return ""
 	}
-	return i18n.Sentence(p.Mail.Problem.Message) + " " + i18n.Sentence(p.Mail.Problem.Do)
+	return i18n.ToSentence(p.Mail.Problem.Message) + " " + i18n.ToSentence(p.Mail.Problem.Remedy)
 }
 
 // removal says when a domain that waits for its customer ends; empty: it stays.
 func removal(d *api.Domain, now time.Time) string {
-	if d.State != "pending" || d.GoneAt == nil {
+	if d.State != "pending" || d.DeleteAt == nil {
 		return ""
 	}
-	return "Without its records, authd removes the domain " + onDay(now, *d.GoneAt) + "."
+	return "Without its records, authd removes the domain " + onDay(now, *d.DeleteAt) + "."
 }
 
 func either(is bool, yes, no string) string {
@@ -259,7 +259,7 @@ func either(is bool, yes, no string) string {
 func (v *visit) servers(d api.Domain, known names) (rows []serverRow, unsure string) {
 	ctx, cancel := context.WithTimeout(v.ctx, serversTime)
 	defer cancel()
-	pages := make([]api.KeyPage, len(d.Keys))
+	pages := make([]api.KeyDetail, len(d.Keys))
 	failed := make([]error, len(d.Keys))
 	var all sync.WaitGroup
 	for i, k := range d.Keys {
@@ -275,29 +275,29 @@ func (v *visit) servers(d api.Domain, known names) (rows []serverRow, unsure str
 		if failed[i] != nil {
 			missing = append(missing, "some nodes")
 		}
-		missing = append(missing, page.Use.SilentNodes...)
-		if failed[i] != nil || page.Use.SignersUnsure {
+		missing = append(missing, page.Usage.UnreachableNodes...)
+		if failed[i] != nil || page.Usage.SignersIncomplete {
 			unsure = "a node lost count, as after a crash"
 			later = later || d.Keys[i].Stage == "active"
 		}
 	}
 	for _, page := range pages {
-		for _, s := range page.Use.Signers {
+		for _, s := range page.Usage.Signers {
 			old := page.Stage == "retired"
-			if s.At == nil || s.Name == "" && s.At.Before(latest[s.Signer].At) {
+			if s.FetchedAt == nil || s.Name == "" && s.FetchedAt.Before(latest[s.Signer].FetchedAt) {
 				continue
 			}
-			if _, there := latest[s.Signer]; s.Name != "" && (!s.Uses() || there && !old) {
+			if _, there := latest[s.Signer]; s.Name != "" && (!s.MayUseKey() || there && !old) {
 				continue // the server says which key it uses; what it fetched comes after that
 			}
-			row := serverRow{Name: either(s.Name != "", s.Name, known.of(s.Token)), Address: s.Address, Selector: page.Selector, At: *s.At, Mark: badge{"good", "Current key"}}
+			row := serverRow{Name: either(s.Name != "", s.Name, known.of(s.Token)), Address: s.Address, Selector: page.Selector, FetchedAt: *s.FetchedAt, Badge: badge{"good", "Current key"}}
 			if old {
-				row.Mark = badge{"wait", "Old key"}
+				row.Badge = badge{"wait", "Old key"}
 				if page.DueAt != nil && page.DueAt.After(v.now) {
 					row.Note = "It ends " + onDay(v.now, *page.DueAt)
 				}
 				if later {
-					row.Mark, row.Note = badge{"wait", "Not known"}, "It may have a later key"
+					row.Badge, row.Note = badge{"wait", "Not known"}, "It may have a later key"
 				}
 			}
 			latest[s.Signer] = row
@@ -317,7 +317,7 @@ func (v *visit) servers(d api.Domain, known names) (rows []serverRow, unsure str
 // historyPage is all that is remembered of a domain.
 type historyPage struct {
 	Name, Path string
-	Changes    []change
+	Events     []change
 	Complete   bool
 }
 
@@ -329,11 +329,11 @@ func (v *visit) history() error {
 	known := v.names()
 	p := historyPage{Name: line.Domain, Path: "/domains/" + line.ID, Complete: line.Complete}
 	for _, e := range slices.Backward(line.Changes) {
-		if len(p.Changes) == 1000 {
+		if len(p.Events) == 1000 {
 			p.Complete = false
 			break
 		}
-		p.Changes = append(p.Changes, changeOf(v.now, e, known))
+		p.Events = append(p.Events, changeOf(v.now, e, known))
 	}
 	return v.show("/domains", "history", p)
 }

@@ -9,12 +9,12 @@ import (
 // explainPage says why mail from an address fails, as "authd check" does.
 type explainPage struct {
 	api.Explanation
-	Title  string
-	Who    string // must do something
-	Path   string // of the domain
-	Link   bool   // the customer must do something, and this token can make them a set-up link
-	Adds   bool   // there is no such domain, and this token can add it
-	Audits bool   // there is none now, and this token may see whether there was one
+	Title           string
+	ResponsibleName string // must do something
+	Path            string // of the domain
+	OfferSetupLink  bool   // the customer must do something, and this token can make them a set-up link
+	OfferAddDomain  bool   // there is no such domain, and this token can add it
+	OfferAuditLink  bool   // there is none now, and this token may see whether there was one
 
 	Warnings []string // about compromised keys
 }
@@ -25,15 +25,15 @@ var whoMust = map[string]string{
 }
 
 // Mark says how a step went. What authd cannot know is neither right nor wrong.
-func (p explainPage) Mark(s api.ExplainedStep) badge {
+func (p explainPage) StepBadge(s api.ExplanationStep) badge {
 	switch {
-	case s.OK && p.Unchecked && s.Step == "records":
+	case s.OK && p.VerificationDisabled && s.Step == "records":
 		return badge{"wait", "Not checked"}
 	case s.OK:
 		return badge{"good", "OK"}
 	case p.State == api.MailUnknown:
 		return badge{"warn", "Not known"}
-	case p.Problem.Who == "nobody":
+	case p.Problem.Responsible == "nobody":
 		return badge{"wait", "Not yet"}
 	}
 	return badge{"bad", "Wrong"}
@@ -42,7 +42,7 @@ func (p explainPage) Mark(s api.ExplainedStep) badge {
 // explain asks the customer's DNS, all nodes and others on the way of a message. So it may take some seconds.
 func (v *visit) explain() error {
 	from := v.r.FormValue("from")
-	v.frame.Query = from
+	v.frame.SearchQuery = from
 	explained, err := v.Client.Explain(v.ctx, from, v.r.FormValue("tenant"), nil)
 	if err != nil {
 		return err
@@ -57,15 +57,15 @@ func (v *visit) explain() error {
 	}
 	if p.Problem != nil {
 		p.Problem.Message = timed(v.now, p.Problem.Message)
-		p.Title, p.Who = "Mail from "+from+" fails", whoMust[p.Problem.Who]
+		p.Title, p.ResponsibleName = "Mail from "+from+" fails", whoMust[p.Problem.Responsible]
 		switch p.State {
 		case api.MailUnknown:
 			p.Title = "Nobody knows whether mail from " + from + " works"
 		case api.MailWaiting:
 			p.Title = "Mail from " + from + " is not ready yet"
 		}
-		p.Link = p.ID != "" && p.Problem.Who == "customer" && v.helps()
-		p.Adds, p.Audits = p.ID == "" && v.changes(), p.ID == "" && v.helps()
+		p.OfferSetupLink = p.ID != "" && p.Problem.Responsible == "customer" && v.helps()
+		p.OfferAddDomain, p.OfferAuditLink = p.ID == "" && v.changes(), p.ID == "" && v.helps()
 	}
 	return v.show("/domains", "explain", p)
 }

@@ -20,7 +20,7 @@ func (v *visit) exportDomains() error {
 		return err
 	}
 	if len(list) > maxListedDomains {
-		return &api.Problem{Status: http.StatusUnprocessableEntity, Code: api.CodeInvalid, Detail: "this list has more than " + i18n.Count(maxListedDomains, "domain") + ": choose a shorter one, such as that of one tenant, or use the API"}
+		return &api.Problem{Status: http.StatusUnprocessableEntity, Code: api.CodeInvalid, Detail: "this list has more than " + i18n.FormatCount(maxListedDomains, "domain") + ": choose a shorter one, such as that of one tenant, or use the API"}
 	}
 	var out bytes.Buffer
 	w := csv.NewWriter(&out)
@@ -28,7 +28,7 @@ func (v *visit) exportDomains() error {
 	_ = w.Write([]string{"domain", "tenant", "pool", "mode", "#state", "#customer_must_change", "#added", "#id", "#what_is_wrong"})
 	for i := range list {
 		d := &list[i]
-		_ = w.Write([]string{d.Domain, d.Tenant, d.Pool, d.Mode, d.State, either(d.Mistaken, "yes", "no"), webui.ISOTime(d.CreatedAt), d.ID, troubleWith(d, v.now)})
+		_ = w.Write([]string{d.Domain, d.Tenant, d.Pool, d.Mode, d.State, either(d.Misconfigured, "yes", "no"), webui.ISOTime(d.CreatedAt), d.ID, troubleWith(d, v.now)})
 	}
 	w.Flush() // writing to a bytes.Buffer cannot fail
 	v.w.Header().Set("Content-Type", "text/csv; charset=utf-8")

@@ -9,7 +9,7 @@ import (
 // The status of a record follows bad news late. Staff who open the domain's page see the news.
 func TestARecordThatHasChangedIsNotShownAsFound(t *testing.T) {
 	for fix, want := range map[string]string{"": "Found", "wait": "Found", "add": "Changed", "name": "Changed"} {
-		if got := recordMark(&api.Record{Status: "found", Fix: fix}).Word; got != want {
+		if got := recordMark(&api.Record{Status: "found", Fix: fix}).Label; got != want {
 			t.Errorf("found before, to fix now %q: %s, want %s", fix, got, want)
 		}
 	}
@@ -17,7 +17,7 @@ func TestARecordThatHasChangedIsNotShownAsFound(t *testing.T) {
 
 // Domains that a rotation leaves out never get a new key.
 func TestTheBarOfARotationDoesNotCountWhatWasLeftOut(t *testing.T) {
-	if got := stagesOf(api.FleetRotation{Total: 407, Done: 361, Skipped: 361})[0]; got.Value != 0 || got.Of != 407 {
-		t.Errorf("no domain has a new key, and the bar shows %d of %d", got.Value, got.Of)
+	if got := stagesOf(api.BulkRotation{Total: 407, Done: 361, Skipped: 361})[0]; got.Value != 0 || got.Max != 407 {
+		t.Errorf("no domain has a new key, and the bar shows %d of %d", got.Value, got.Max)
 	}
 }

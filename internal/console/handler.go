@@ -27,16 +27,16 @@ var (
 type Config struct {
 	webui.Config
 	// Key is the key for a purpose, the same on all nodes: a session goes on at another node. Required.
-	Key func(purpose string) ([32]byte, error)
+	DeriveKey func(purpose string) ([32]byte, error)
 	// Ended says whether somebody has logged out of a session, and End logs out of one, on all nodes. session is the SHA-256 of its
 	// cookie, and until is when the cookie expires. Required.
-	Ended func(session [32]byte) bool
-	End   func(ctx context.Context, session [32]byte, until time.Time) error
+	SessionEnded func(session [32]byte) bool
+	EndSession   func(ctx context.Context, session [32]byte, until time.Time) error
 	// Once gives the access token for a code that logs in to the console once, such as authd dev prints;
 	// nil: there are no such codes.
-	Once func(code string) (token string, ok bool)
+	RedeemLoginCode func(code string) (token string, ok bool)
 	// Provider logs people in at the platform's own provider; nil: only tokens log in.
-	Provider Provider
+	Provider IdentityProvider
 }
 
 // A Handler is the console, as a [webui.Site]. It is safe for concurrent use.
@@ -51,7 +51,7 @@ func New(c Config) (*Handler, error) {
 	if err := c.Validate(); err != nil {
 		return nil, fmt.Errorf("create console: %w", err)
 	}
-	if c.Key == nil || c.Ended == nil || c.End == nil {
+	if c.DeriveKey == nil || c.SessionEnded == nil || c.EndSession == nil {
 		return nil, errors.New("create console: Key, Ended and End are required")
 	}
 	templates, err := webui.ParseTemplates(templateFiles, functions)
@@ -72,11 +72,11 @@ const confirmThreshold = 10
 func (h *Handler) client(r *http.Request, token string) *api.Client {
 	confirm := func(effect string) error {
 		if numbers, _, _ := strings.Cut(effect, "\n"); r.PostFormValue("sure") != numbers {
-			return &api.Problem{Status: http.StatusConflict, Code: api.CodeMany, Detail: effect}
+			return &api.Problem{Status: http.StatusConflict, Code: api.CodeConfirmationRequired, Detail: effect}
 		}
 		return nil
 	}
-	return h.config.Client(r, token, &api.Careful{From: confirmThreshold, Warn: func(string) {}, Agree: confirm})
+	return h.config.Client(r, token, &api.ConfirmOptions{Threshold: confirmThreshold, Warn: func(string) {}, Confirm: confirm})
 }
 
 // page is the data of every template.
@@ -90,8 +90,8 @@ type page struct {
 func (h *Handler) show(w http.ResponseWriter, status int, name string, brand api.Appearance, frame *consoleFrame, data any) {
 	now := h.config.Now()
 	if frame != nil {
-		now = now.In(frame.Zone)
+		now = now.In(frame.TimeZone)
 	}
-	shared := webui.Page{Words: i18n.English(), Brand: brand, Now: now}
+	shared := webui.Page{Language: i18n.English(), Brand: brand, Now: now}
 	h.templates.Render(w, status, name, page{Page: shared, Data: data, Console: frame})
 }

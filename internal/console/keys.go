@@ -13,12 +13,12 @@ import (
 
 // keyPicture shows the keys of a domain as bars over time. What is right of today is the plan.
 type keyPicture struct {
-	signs bool
-	Rows  []keyRow
-	Ticks []tick
-	Today string // a place: "51.2%"
-	From  time.Time
-	To    time.Time
+	signs  bool
+	Rows   []keyRow
+	Ticks  []tick
+	TodayX string // a place: "51.2%"
+	From   time.Time
+	To     time.Time
 
 	Warning string // about compromised keys that the domain no longer has
 }
@@ -26,19 +26,19 @@ type keyPicture struct {
 type keyRow struct {
 	Selector  string
 	Algorithm string // where the domain signs with several
-	Mark      badge
+	Badge     badge
 	Bars      []bar
-	Message   string // the same for those who do not see it
-	Next      string
+	AltText   string // the same for those who do not see it
+	NextStep  string
 	Warning   string // the key is compromised and still verifies
-	Soon      bool   // the next thing that happens
-	Over      bool
+	IsNextDue bool   // the next thing that happens
+	IsRemoved bool
 }
 
 // bar is one stage of a key.
 type bar struct {
 	Class, X, Width string
-	Thin            bool   // it counts no more
+	IsThin          bool   // it counts no more
 	Label           string // and where it begins
 	LabelClass      string
 	LabelX          string
@@ -71,7 +71,7 @@ func drawKeys(t api.Timeline, signs bool, now time.Time) keyPicture {
 	if back == longBack {
 		p.From = midnight(p.From.AddDate(0, 0, 1-p.From.Day()))
 	}
-	p.Ticks, p.Today = p.ticks(), p.place(now)
+	p.Ticks, p.TodayX = p.ticks(), p.place(now)
 	several := map[string]bool{}
 	for _, k := range t.Keys {
 		several[k.Algorithm] = true
@@ -91,12 +91,12 @@ func drawKeys(t api.Timeline, signs bool, now time.Time) keyPicture {
 			row.Algorithm = k.Algorithm
 		}
 		var at time.Time
-		switch row.Next, at = nextOf(k, t, now); {
-		case signs || k.Stage != "active" && k.Next != "activate":
+		switch row.NextStep, at = nextOf(k, t, now); {
+		case signs || k.Stage != "active" && k.NextStep != "activate":
 		case k.Stage == "active":
-			row.Next, at = "Signs when the domain can", time.Time{}
+			row.NextStep, at = "Signs when the domain can", time.Time{}
 		default:
-			row.Next, at = "Waits", time.Time{}
+			row.NextStep, at = "Waits", time.Time{}
 		}
 		row.Warning = keyWarning(t.Compromised, k.ID, now)
 		if at.After(now) && (soon < 0 || at.Before(soonest)) {
@@ -105,7 +105,7 @@ func drawKeys(t api.Timeline, signs bool, now time.Time) keyPicture {
 		p.Rows = append(p.Rows, row)
 	}
 	if soon >= 0 {
-		p.Rows[soon].Soon = true
+		p.Rows[soon].IsNextDue = true
 	}
 	p.Rows = p.Rows[max(0, len(p.Rows)-mostRows):]
 	return p
@@ -164,7 +164,7 @@ func spansOf(k api.Key, t api.Timeline) []keySpan {
 	default:
 		retires = or(k.RetiredAt, time.Time{})
 	}
-	revoked := retires.Add(durationOf(t.Policy.SignerHold) + durationOf(t.Policy.Retire))
+	revoked := retires.Add(durationOf(t.Policy.SignerCacheTTL) + durationOf(t.Policy.RetireInterval))
 	if k.Stage == "retired" && k.DueAt != nil {
 		revoked = *k.DueAt
 		if revoked.Before(t.At) {
@@ -172,7 +172,7 @@ func spansOf(k api.Key, t api.Timeline) []keySpan {
 		}
 	}
 	revoked = or(k.RevokedAt, revoked)
-	gone := revoked.Add(durationOf(t.Policy.RevokedFor))
+	gone := revoked.Add(durationOf(t.Policy.RevokedPeriod))
 	if k.Stage == "revoked" {
 		gone = or(k.DueAt, gone)
 		retires = or(k.RetiredAt, revoked) // a standby may be revoked too
@@ -186,7 +186,7 @@ func spansOf(k api.Key, t api.Timeline) []keySpan {
 // switchAt is when the next key of an algorithm is to sign; zero: that is not known.
 func switchAt(algorithm string, t api.Timeline) time.Time {
 	for _, k := range t.Keys {
-		if k.Algorithm == algorithm && k.Stage == "standby" && k.Next == "activate" && k.DueAt != nil {
+		if k.Algorithm == algorithm && k.Stage == "standby" && k.NextStep == "activate" && k.DueAt != nil {
 			if k.DueAt.Before(t.At) {
 				return t.At
 			}
@@ -199,9 +199,9 @@ func switchAt(algorithm string, t api.Timeline) time.Time {
 // nextOf says what happens to a key next, and when.
 func nextOf(k api.Key, t api.Timeline, now time.Time) (string, time.Time) {
 	switch {
-	case k.Stage == "standby" && k.Next == "activate" && k.DueAt != nil && k.DueAt.After(now):
+	case k.Stage == "standby" && k.NextStep == "activate" && k.DueAt != nil && k.DueAt.After(now):
 		return "Signs from " + when(now, *k.DueAt), *k.DueAt
-	case k.Stage == "standby" && k.Next == "confirm":
+	case k.Stage == "standby" && k.NextStep == "confirm":
 		return "Waits until all nodes have it", time.Time{}
 	case k.Stage == "standby":
 		return "Waits", time.Time{}
@@ -260,9 +260,9 @@ func goneKeys(t api.Timeline) (gone []drawnKey) {
 
 // row places a key's stages on the picture.
 func (p *keyPicture) row(k drawnKey, now time.Time) keyRow {
-	out := keyRow{Selector: k.selector, Mark: keyMark(k.stage)}
+	out := keyRow{Selector: k.selector, Badge: keyMark(k.stage)}
 	if k.stage == "gone" {
-		out.Over, out.Next = true, "Gone since "+when(now, k.spans[len(k.spans)-1].to)
+		out.IsRemoved, out.NextStep = true, "Gone since "+when(now, k.spans[len(k.spans)-1].to)
 	}
 	var texts []string
 	for _, s := range k.spans {
@@ -271,7 +271,7 @@ func (p *keyPicture) row(k drawnKey, now time.Time) keyRow {
 			continue
 		}
 		texts = append(texts, fmt.Sprintf("%s from %s", s.stage, s.from.In(now.Location()).Format("2 January")))
-		b := bar{Class: s.stage, X: percent(from), Width: percent(to - from), Thin: s.stage == "revoked"}
+		b := bar{Class: s.stage, X: percent(from), Width: percent(to - from), IsThin: s.stage == "revoked"}
 		current := s.stage == "active" && !s.from.After(now) && s.to.After(now)
 		if current {
 			b.Class, b.LabelClass, b.Label = "active now", "on-now", "Signs now"
@@ -296,7 +296,7 @@ func (p *keyPicture) row(k drawnKey, now time.Time) keyRow {
 		}
 		out.Bars = append(out.Bars, b)
 	}
-	out.Message = cmp.Or(strings.Join(texts, ", "), "no dates in this picture")
+	out.AltText = cmp.Or(strings.Join(texts, ", "), "no dates in this picture")
 	return out
 }
 

@@ -18,8 +18,8 @@ func TestAKeySignsOnlyIfItsDomainDoes(t *testing.T) {
 		for _, b := range row.Bars {
 			says += b.Label
 		}
-		if says != want[0] || row.Next != want[1] {
-			t.Errorf("signs %v: %q, next %q", signs, says, row.Next)
+		if says != want[0] || row.NextStep != want[1] {
+			t.Errorf("signs %v: %q, next %q", signs, says, row.NextStep)
 		}
 	}
 }

@@ -16,23 +16,23 @@ const listLength = 100
 
 // domainsPage is a part of a list of domains.
 type domainsPage struct {
-	Title    string
-	Rows     []domainRow
-	States   []choiceOf
-	Next     string // the next page; empty: this is the last
-	Tenant   string
-	Pool     string
-	Acts     bool
-	File     string // the URL of the CSV export
-	Settings string // the page with the pool's settings; empty: the list is not of a pool, or the token may not see them
-	Partial  bool   // the list goes on although nothing is on this page
+	Title           string
+	Rows            []domainRow
+	StateFilters    []choiceOf
+	NextURL         string // the next page; empty: this is the last
+	Tenant          string
+	Pool            string
+	CanEdit         bool
+	CSVURL          string // the URL of the CSV export
+	PoolPath        string // the page with the pool's settings; empty: the list is not of a pool, or the token may not see them
+	EmptyButHasMore bool   // the list goes on although nothing is on this page
 }
 
 type domainRow struct {
 	api.Domain
 	Path    string
 	Added   string
-	Mark    badge
+	Badge   badge
 	Message string // what is wrong, and when the domain ends
 }
 
@@ -61,30 +61,30 @@ var domainStates = []struct {
 	count              func(api.DomainCounts) int
 }{
 	{"", "All", "Domains", func(c api.DomainCounts) int { return c.Total }},
-	{"troubled", "Need attention", "Domains that need attention", func(c api.DomainCounts) int { return c.Troubled }},
+	{"troubled", "Need attention", "Domains that need attention", func(c api.DomainCounts) int { return c.NeedsAttention }},
 	{"verified", "Verified", "Verified domains", func(c api.DomainCounts) int { return c.Verified }},
 	{"pending", "Waiting for the customer", "Domains that wait for the customer", func(c api.DomainCounts) int { return c.Pending }},
-	{"mistaken", "With a mistake", "Domains with a mistake in the records", func(c api.DomainCounts) int { return c.Mistaken }},
-	{"waiting", "Waiting for over a week", "Domains that have waited for over a week", func(c api.DomainCounts) int { return c.WaitLong }},
+	{"mistaken", "With a mistake", "Domains with a mistake in the records", func(c api.DomainCounts) int { return c.Misconfigured }},
+	{"waiting", "Waiting for over a week", "Domains that have waited for over a week", func(c api.DomainCounts) int { return c.StalePending }},
 	{"incomplete", "Record missing", "Domains with a record missing", func(c api.DomainCounts) int { return c.Incomplete }},
 	{"degraded", "DNS broke", "Domains whose DNS broke", func(c api.DomainCounts) int { return c.Degraded }},
 	{"lost", "Lost", "Lost domains", func(c api.DomainCounts) int { return c.Lost }},
-	{"leaving", "Removed", "Removed domains", func(c api.DomainCounts) int { return c.Leaving }},
+	{"leaving", "Removed", "Removed domains", func(c api.DomainCounts) int { return c.Deleting }},
 }
 
 // wantedDomains reads which domains an address wants.
 func (v *visit) wantedDomains() api.DomainFilter {
 	query := v.r.URL.Query()
-	filter := api.DomainFilter{Tenant: query.Get("tenant"), Pool: query.Get("pool"), DNSChecks: true}
+	filter := api.DomainFilter{Tenant: query.Get("tenant"), Pool: query.Get("pool"), IncludeDNSChecks: true}
 	switch inState := query.Get("state"); inState {
 	case "troubled":
-		filter.Troubled = true
+		filter.NeedsAttention = true
 	case "incomplete":
 		filter.Incomplete = true
 	case "mistaken":
-		filter.Mistaken = true
+		filter.Misconfigured = true
 	case "waiting":
-		filter.WaitingBefore = v.now.Add(-7 * 24 * time.Hour)
+		filter.PendingBefore = v.now.Add(-7 * 24 * time.Hour)
 	default:
 		filter.State = inState
 	}
@@ -94,9 +94,9 @@ func (v *visit) wantedDomains() api.DomainFilter {
 func (v *visit) domains() error {
 	query := v.r.URL.Query()
 	filter, inState := v.wantedDomains(), query.Get("state")
-	p := domainsPage{Title: "Domains", Tenant: filter.Tenant, Pool: filter.Pool, Acts: v.changes()}
+	p := domainsPage{Title: "Domains", Tenant: filter.Tenant, Pool: filter.Pool, CanEdit: v.changes()}
 	query.Del("cursor")
-	p.File = address("/domains.csv", query)
+	p.CSVURL = address("/domains.csv", query)
 	counts := api.Overview{}
 	if p.Tenant == "" && p.Pool == "" {
 		var err error
@@ -116,9 +116,9 @@ func (v *visit) domains() error {
 		}
 		one := choiceOf{Path: address("/domains", at), Name: s.name, Current: s.state == inState}
 		if p.Tenant == "" && p.Pool == "" {
-			one.Count = i18n.Number(s.count(counts.Domains))
+			one.Count = i18n.FormatNumber(s.count(counts.Domains))
 		}
-		p.States = append(p.States, one)
+		p.StateFilters = append(p.StateFilters, one)
 	}
 	list, err := v.DomainPage(v.ctx, filter, query.Get("cursor"), listLength)
 	if err != nil {
@@ -129,14 +129,14 @@ func (v *visit) domains() error {
 	}
 	if p.Rows = v.rowsOf(list.Items); list.Next != "" {
 		query.Set("cursor", list.Next)
-		p.Next, p.Partial = address("/domains", query), len(list.Items) == 0
+		p.NextURL, p.EmptyButHasMore = address("/domains", query), len(list.Items) == 0
 	}
 	switch {
 	case p.Tenant != "":
 		p.Title += " of " + p.Tenant
 	case p.Pool != "":
 		p.Title += " in pool " + p.Pool
-		p.Settings = v.poolPath(p.Pool)
+		p.PoolPath = v.poolPath(p.Pool)
 	}
 	return v.show("/domains", "domains", p)
 }
@@ -150,12 +150,12 @@ func address(path string, query url.Values) string {
 
 // searchPage is what was found.
 type searchPage struct {
-	Text    string
-	Rows    []domainRow
-	Tenants []api.Tenant
-	More    bool
-	Acts    bool
-	Audits  bool // the token may see the audit
+	Text         string
+	Rows         []domainRow
+	Tenants      []api.Tenant
+	HasMore      bool
+	CanEdit      bool
+	CanViewAudit bool // the token may see the audit
 }
 
 func (v *visit) search() error {
@@ -167,7 +167,7 @@ func (v *visit) search() error {
 		http.Redirect(v.w, v.r, explainPath(text, ""), http.StatusSeeOther)
 		return nil
 	}
-	v.frame.Query = text
+	v.frame.SearchQuery = text
 	found, err := v.Client.Search(v.ctx, text)
 	if err != nil {
 		return err
@@ -175,13 +175,13 @@ func (v *visit) search() error {
 	if len(found.Domains) == 1 && len(found.Tenants) == 0 {
 		return v.goTo("/domains/"+found.Domains[0].ID, "")
 	}
-	return v.show("/domains", "search", searchPage{text, v.rowsOf(found.Domains), found.Tenants, found.More, v.changes(), v.helps()})
+	return v.show("/domains", "search", searchPage{text, v.rowsOf(found.Domains), found.Tenants, found.HasMore, v.changes(), v.helps()})
 }
 
 type tenantsPage struct {
-	Rows  []api.Tenant
-	Next  string
-	Admin bool
+	Rows    []api.Tenant
+	NextURL string
+	IsAdmin bool
 }
 
 func (v *visit) tenants() error {
@@ -189,20 +189,20 @@ func (v *visit) tenants() error {
 	if err != nil {
 		return err
 	}
-	p := tenantsPage{Rows: list.Items, Admin: v.admin()}
+	p := tenantsPage{Rows: list.Items, IsAdmin: v.admin()}
 	if list.Next != "" {
-		p.Next = address("/tenants", url.Values{"cursor": {list.Next}})
+		p.NextURL = address("/tenants", url.Values{"cursor": {list.Next}})
 	}
 	return v.show("/tenants", "tenants", p)
 }
 
 type tenantPage struct {
 	api.Tenant
-	Domains []domainRow
-	More    bool
-	Admin   bool
-	Acts    bool
-	Danger  []choice
+	Domains     []domainRow
+	HasMore     bool
+	IsAdmin     bool
+	CanEdit     bool
+	DangerLinks []choice
 }
 
 func (v *visit) tenant() error {
@@ -210,14 +210,14 @@ func (v *visit) tenant() error {
 	if err != nil {
 		return err
 	}
-	list, err := v.DomainPage(v.ctx, api.DomainFilter{Tenant: t.ID, DNSChecks: true}, "", 50)
+	list, err := v.DomainPage(v.ctx, api.DomainFilter{Tenant: t.ID, IncludeDNSChecks: true}, "", 50)
 	if err != nil {
 		return err
 	}
 	slices.SortFunc(list.Items, api.Domain.CompareNames)
-	p := tenantPage{Tenant: t, Domains: v.rowsOf(list.Items), More: list.Next != "", Admin: v.admin(), Acts: v.changes()}
-	if p.Admin && !t.Suspended {
-		p.Danger = []choice{{"/tenants/" + t.ID + "/suspend", "Suspend " + t.Name + "…"}}
+	p := tenantPage{Tenant: t, Domains: v.rowsOf(list.Items), HasMore: list.Next != "", IsAdmin: v.admin(), CanEdit: v.changes()}
+	if p.IsAdmin && !t.Suspended {
+		p.DangerLinks = []choice{{"/tenants/" + t.ID + "/suspend", "Suspend " + t.Name + "…"}}
 	}
 	return v.show("/tenants", "tenant", p)
 }

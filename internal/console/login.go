@@ -14,23 +14,23 @@ import (
 
 // loginForm is what the log-in page shows.
 type loginForm struct {
-	Next    string // where to go on
-	Trouble string // why the page is shown again; empty: it is not
-	Account bool   // people can also log in at the platform's own provider
+	NextPath    string // where to go on
+	ErrorText   string // why the page is shown again; empty: it is not
+	HasProvider bool   // people can also log in at the platform's own provider
 }
 
 func (h *Handler) registerLogin(mux *http.ServeMux) {
 	mux.HandleFunc("GET /login", func(w http.ResponseWriter, r *http.Request) {
-		form := loginForm{Next: localPath(r.FormValue("next"))}
+		form := loginForm{NextPath: localPath(r.FormValue("next"))}
 		if _, err := h.session(r); err == nil && r.FormValue("ended") == "" {
-			http.Redirect(w, r, form.Next, http.StatusSeeOther)
+			http.Redirect(w, r, form.NextPath, http.StatusSeeOther)
 			return
 		}
 		switch {
 		case r.FormValue("ended") != "":
-			form.Trouble = "Your session has ended. Sign in again to continue."
+			form.ErrorText = "Your session has ended. Sign in again to continue."
 		case r.FormValue("kept") != "":
-			form.Trouble = "Your browser did not keep the session. Open this page over HTTPS, and allow cookies for it."
+			form.ErrorText = "Your browser did not keep the session. Open this page over HTTPS, and allow cookies for it."
 		}
 		h.showLogin(w, r, http.StatusOK, form)
 	})
@@ -51,18 +51,18 @@ func (h *Handler) logout(w http.ResponseWriter, r *http.Request) {
 	}
 	endSession(w, r)
 	if err == nil {
-		err = h.config.End(r.Context(), s.id, h.config.Now().Add(sessionTime))
+		err = h.config.EndSession(r.Context(), s.id, h.config.Now().Add(sessionTime))
 	}
 	if err != nil && !errors.Is(err, errSession) {
 		h.config.Logger.Warn("somebody has logged out, and the nodes don't know it", "error", err)
-		h.showLogin(w, r, http.StatusServiceUnavailable, loginForm{Next: "/", Trouble: "You are signed out in this browser. But the cluster takes no changes now, so a copy of your session would still work for up to 12 hours. If somebody may have a copy, revoke your access token."})
+		h.showLogin(w, r, http.StatusServiceUnavailable, loginForm{NextPath: "/", ErrorText: "You are signed out in this browser. But the cluster takes no changes now, so a copy of your session would still work for up to 12 hours. If somebody may have a copy, revoke your access token."})
 		return
 	}
 	http.Redirect(w, r, "/login", http.StatusSeeOther)
 }
 
 func (h *Handler) showLogin(w http.ResponseWriter, r *http.Request, status int, form loginForm) {
-	form.Account = h.config.Provider != nil
+	form.HasProvider = h.config.Provider != nil
 	h.show(w, status, "login", webui.Brand(r.Context(), h.client(r, "")), nil, form)
 }
 
@@ -81,9 +81,9 @@ func (h *Handler) login(w http.ResponseWriter, r *http.Request) {
 		h.refuseForm(w, r)
 		return
 	}
-	form := loginForm{Next: localPath(r.PostFormValue("next"))}
+	form := loginForm{NextPath: localPath(r.PostFormValue("next"))}
 	refuse := func(status int, format string, args ...any) {
-		form.Trouble = fmt.Sprintf(format, args...)
+		form.ErrorText = fmt.Sprintf(format, args...)
 		h.showLogin(w, r, status, form)
 	}
 	token := strings.TrimSpace(r.PostFormValue("token"))
@@ -92,7 +92,7 @@ func (h *Handler) login(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	// Nobody has to wait after a wrong token: it has 256 random bits, so guessing is hopeless, and colleagues may have the same address.
-	_, err := h.client(r, token).Self(r.Context())
+	_, err := h.client(r, token).CurrentToken(r.Context())
 	if api.HasCode(err, api.CodeUnauthorized) {
 		refuse(http.StatusUnauthorized, "This token is not valid here. It may have expired, or be limited to other addresses.")
 		return
@@ -105,7 +105,7 @@ func (h *Handler) login(w http.ResponseWriter, r *http.Request) {
 		refuse(http.StatusServiceUnavailable, "This node cannot check tokens yet. Try again in a moment.")
 		return
 	}
-	next, _ := url.Parse(form.Next) // localPath made it
+	next, _ := url.Parse(form.NextPath) // localPath made it
 	query := next.Query()
 	query.Set("in", "1") // see staff
 	next.RawQuery = query.Encode()
@@ -133,16 +133,16 @@ func endSession(w http.ResponseWriter, r *http.Request) {
 // loginOnce is for authd dev, which prints an address that works once. The page leads on by itself: if this
 // were a redirect from another site's page, the browser would not send the new cookie.
 func (h *Handler) loginOnce(w http.ResponseWriter, r *http.Request) {
-	if h.config.Once == nil || !guesser(r.RemoteAddr).Addr().IsLoopback() {
+	if h.config.RedeemLoginCode == nil || !guesser(r.RemoteAddr).Addr().IsLoopback() {
 		http.NotFound(w, r)
 		return
 	}
-	token, ok := h.config.Once(r.PathValue("code"))
+	token, ok := h.config.RedeemLoginCode(r.PathValue("code"))
 	if ok {
 		ok = h.begin(w, r, token) == nil
 	}
 	if _, err := h.session(r); !ok && errors.Is(err, errSession) {
-		h.showLogin(w, r, http.StatusOK, loginForm{Next: "/", Trouble: "This address has been used, and it works only once. Sign in with a token."})
+		h.showLogin(w, r, http.StatusOK, loginForm{NextPath: "/", ErrorText: "This address has been used, and it works only once. Sign in with a token."})
 		return
 	}
 	h.leadIn(w, r, "/")
@@ -160,5 +160,5 @@ func fromElsewhere(r *http.Request) bool {
 }
 
 func (h *Handler) refuseForm(w http.ResponseWriter, r *http.Request) {
-	h.showLogin(w, r, http.StatusForbidden, loginForm{Next: "/", Trouble: "This form did not come from this page, or it is too old. Nothing was changed. Go back, load the page again, and repeat it."})
+	h.showLogin(w, r, http.StatusForbidden, loginForm{NextPath: "/", ErrorText: "This form did not come from this page, or it is too old. Nothing was changed. Go back, load the page again, and repeat it."})
 }

@@ -12,37 +12,37 @@ import (
 
 type nodeRow struct {
 	api.Member
-	DNS, Data badge
-	Note      string
+	DNSBadge, DataBadge badge
+	Note                string
 }
 
 // farBehind is how many changes a node may lack without being behind: some are always under way.
 const farBehind = 100
 
 func nodeOf(n api.Member, c api.Cluster) nodeRow {
-	row := nodeRow{Member: n, DNS: badge{"good", "Answers"}, Data: badge{"", "Up to date"}}
+	row := nodeRow{Member: n, DNSBadge: badge{"good", "Answers"}, DataBadge: badge{"", "Up to date"}}
 	newest := c.Index
 	for _, other := range c.Nodes {
-		newest = max(newest, other.Applied)
+		newest = max(newest, other.AppliedIndex)
 	}
 	switch {
-	case n.Off != nil:
-		row.DNS, row.Data, row.Note = badge{"off", "Off"}, badge{"", "–"}, "No change waits for it: "+n.Off.Reason
+	case n.MarkedDown != nil:
+		row.DNSBadge, row.DataBadge, row.Note = badge{"off", "Off"}, badge{"", "–"}, "No change waits for it: "+n.MarkedDown.Reason
 	case n.Joining:
-		row.DNS, row.Data = badge{"wait", "Joins"}, badge{"wait", "Copies the data"}
-	case n.Applied == 0 && !n.Healthy:
-		row.DNS, row.Data = badge{"bad", "No answer"}, badge{"", "Not known"}
+		row.DNSBadge, row.DataBadge = badge{"wait", "Joins"}, badge{"wait", "Copies the data"}
+	case n.AppliedIndex == 0 && !n.Healthy:
+		row.DNSBadge, row.DataBadge = badge{"bad", "No answer"}, badge{"", "Not known"}
 	case !n.Serving:
-		row.DNS = badge{"bad", "Does not answer"}
+		row.DNSBadge = badge{"bad", "Does not answer"}
 	}
-	if n.Applied > 0 && newest > n.Applied+farBehind {
-		row.Data, row.Note = badge{"warn", "Behind"}, i18n.Count(int(newest-n.Applied), "change")
+	if n.AppliedIndex > 0 && newest > n.AppliedIndex+farBehind {
+		row.DataBadge, row.Note = badge{"warn", "Behind"}, i18n.FormatCount(int(newest-n.AppliedIndex), "change")
 	}
 	return row
 }
 
 // wrongMarks say how urgent something is.
-var wrongMarks = map[string]badge{api.Now: {"bad", "Mail fails"}, api.Soon: {"warn", "Soon"}, api.Later: {"wait", "Later"}}
+var wrongMarks = map[string]badge{api.UrgencyNow: {"bad", "Mail fails"}, api.UrgencySoon: {"warn", "Soon"}, api.UrgencyLater: {"wait", "Later"}}
 
 // wrongPages are where staff see more of something, by its code.
 var wrongPages = map[string]string{
@@ -50,8 +50,8 @@ var wrongPages = map[string]string{
 }
 
 // wrong lists what is wrong with the platform.
-func (v *visit) wrong() ([]api.Wrong, error) {
-	list, err := v.Client.Wrong(v.ctx)
+func (v *visit) wrong() ([]api.Issue, error) {
+	list, err := v.Client.Issues(v.ctx)
 	for i := range list.Items {
 		list.Items[i].Message = timed(v.now, list.Items[i].Message)
 	}
@@ -59,23 +59,23 @@ func (v *visit) wrong() ([]api.Wrong, error) {
 }
 
 // todosOf is what is wrong with the platform, but for what it has never had.
-func (v *visit) todosOf(wrong []api.Wrong) (list []todo) {
+func (v *visit) todosOf(wrong []api.Issue) (list []todo) {
 	for _, w := range wrong {
-		if w.Urgency != api.Later {
+		if w.Urgency != api.UrgencyLater {
 			path := "/cluster"
 			if page := wrongPages[w.Code]; page != "" && (w.Code != "webhook" || v.changes()) { // others may not see webhooks
-				path = strings.TrimSuffix(page+w.Of, "/")
+				path = strings.TrimSuffix(page+w.Subject, "/")
 			}
-			list = append(list, todo{Mark: wrongMarks[w.Urgency], Name: cmp.Or(w.Of, "The platform"), Path: path, Text: w.Message + " " + w.Do, Button: "See it", To: path})
+			list = append(list, todo{Badge: wrongMarks[w.Urgency], Name: cmp.Or(w.Subject, "The platform"), Path: path, Text: w.Message + " " + w.Remedy, ActionLabel: "See it", ActionURL: path})
 		}
 	}
 	return list
 }
 
 // standing is how a row of a table stands, if the list of what is wrong has it.
-func standing(wrong []api.Wrong, of string, mark badge, text string) (badge, string) {
+func standing(wrong []api.Issue, of string, mark badge, text string) (badge, string) {
 	for _, w := range wrong {
-		if w.Of == of && of != "" {
+		if w.Subject == of && of != "" {
 			return wrongMarks[w.Urgency], w.Message
 		}
 	}

@@ -13,51 +13,51 @@ import (
 
 // overviewPage says what needs attention, the most urgent first.
 type overviewPage struct {
-	Title     string
-	Text      string
-	Todo      []todo
-	More      string // a list with the rest; empty: this is all
-	Domains   api.DomainCounts
-	Rotations []rotationRow
-	Running   int
-	Nodes     []nodeRow
-	Vendors   []vendorRow
-	Leader    string
-	Missing   []string    // what is wrong, and not urgent
-	Steps     *firstSteps // of a fresh platform
-	Acts      bool
-	Audits    bool // the token may see what changed
+	Title            string
+	Text             string
+	Todo             []todo
+	MoreURL          string // a list with the rest; empty: this is all
+	Domains          api.DomainCounts
+	Rotations        []rotationRow
+	NumRunning       int
+	Nodes            []nodeRow
+	Vendors          []vendorRow
+	Leader           string
+	LowUrgencyIssues []string    // what is wrong, and not urgent
+	FirstSteps       *firstSteps // of a fresh platform
+	CanEdit          bool
+	CanViewAudit     bool // the token may see what changed
 }
 
 // todo is one thing that needs attention.
 type todo struct {
-	Mark   badge
-	Name   string
-	Path   string
-	Text   string
-	Button string // what to do, as a link, or as a form if Post is set
-	To     string
-	Post   bool
+	Badge       badge
+	Name        string
+	Path        string
+	Text        string
+	ActionLabel string // what to do, as a link, or as a form if Post is set
+	ActionURL   string
+	IsPost      bool
 }
 
 func (v *visit) overview() error {
 	if !v.reads() && !v.changes() {
-		return v.show("", "trouble", trouble{Title: "This token is for machines", Text: "You are signed in with " + v.frame.Who + ". It shows nothing here. Sign in with an administrator’s token, a read token or a tenant’s."})
+		return v.show("", "trouble", trouble{Title: "This token is for machines", Text: "You are signed in with " + v.frame.TokenDescription + ". It shows nothing here. Sign in with an administrator’s token, a read token or a tenant’s."})
 	}
 	all, err := v.Client.Overview(v.ctx)
 	if err != nil {
 		return err
 	}
-	p := overviewPage{Domains: all.Domains, Acts: v.changes(), Audits: v.helps()}
+	p := overviewPage{Domains: all.Domains, CanEdit: v.changes(), CanViewAudit: v.helps()}
 	for _, c := range all.Compromised {
 		path := "/domains/" + c.ID
-		p.Todo = append(p.Todo, todo{Mark: compromisedBadge(), Name: c.Domain, Path: path, Text: describeCompromise(&c, v.now), Button: "See it", To: path})
+		p.Todo = append(p.Todo, todo{Badge: compromisedBadge(), Name: c.Domain, Path: path, Text: describeCompromise(&c, v.now), ActionLabel: "See it", ActionURL: path})
 	}
-	for _, d := range all.Troubled {
+	for _, d := range all.NeedsAttention {
 		p.Todo = append(p.Todo, v.todoOf(d))
 	}
-	if all.More {
-		p.More = "/domains?state=troubled"
+	if all.HasMore {
+		p.MoreURL = "/domains?state=troubled"
 	}
 	if v.reads() {
 		c, err := v.Client.Cluster(v.ctx)
@@ -70,8 +70,8 @@ func (v *visit) overview() error {
 			return err
 		}
 		for _, w := range wrong {
-			if w.Urgency == api.Later && !c.Settings.VerificationOff { // otherwise it is a demonstration
-				p.Missing = append(p.Missing, w.Message+" "+w.Do)
+			if w.Urgency == api.UrgencyLater && !c.Settings.VerificationDisabled { // otherwise it is a demonstration
+				p.LowUrgencyIssues = append(p.LowUrgencyIssues, w.Message+" "+w.Remedy)
 			}
 		}
 		for _, n := range c.Nodes {
@@ -86,11 +86,11 @@ func (v *visit) overview() error {
 		}
 		for _, one := range servers.Vendors {
 			row := vendorRow{Vendor: one}
-			row.Mark, row.Message = badge{"good", "Works"}, "The connector reports, and the vendor takes keys."
+			row.Badge, row.Message = badge{"good", "Works"}, "The connector reports, and the vendor takes keys."
 			if one.Failed > 0 {
-				row.Mark, row.Message = badge{"warn", "Some fail"}, i18n.Count(one.Failed, "domain")+" cannot send there. The page of each says why."
+				row.Badge, row.Message = badge{"warn", "Some fail"}, i18n.FormatCount(one.Failed, "domain")+" cannot send there. The page of each says why."
 			}
-			row.Mark, row.Message = standing(wrong, one.Name, row.Mark, row.Message)
+			row.Badge, row.Message = standing(wrong, one.Name, row.Badge, row.Message)
 			p.Vendors = append(p.Vendors, row)
 		}
 	}
@@ -99,20 +99,22 @@ func (v *visit) overview() error {
 		return err
 	}
 	for _, r := range rotations {
-		if r.BegunBy != "" && v.ownTenant() == "" {
+		if r.StartedByTenant != "" && v.ownTenant() == "" {
 			continue // a tenant's own business
 		}
 		if r.State == "running" || r.State == "paused" {
-			p.Running++
+			p.NumRunning++
 		}
 		if len(p.Rotations) < 5 {
 			p.Rotations = append(p.Rotations, rotationOf(r, v.now))
 		}
 	}
-	slices.SortStableFunc(p.Todo, func(a, b todo) int { return slices.Index(urgency, a.Mark.Class) - slices.Index(urgency, b.Mark.Class) })
-	p.Title, p.Text = headline(all.Domains, len(p.Todo)-len(all.Troubled))
+	slices.SortStableFunc(p.Todo, func(a, b todo) int {
+		return slices.Index(urgency, a.Badge.Class) - slices.Index(urgency, b.Badge.Class)
+	})
+	p.Title, p.Text = headline(all.Domains, len(p.Todo)-len(all.NeedsAttention))
 	if v.admin() && all.Domains.Total == 0 {
-		if p.Steps, err = v.firstSteps(); err != nil {
+		if p.FirstSteps, err = v.firstSteps(); err != nil {
 			return err
 		}
 	}
@@ -126,18 +128,18 @@ var urgency = []string{"bad", "warn", "wait"}
 func headline(domains api.DomainCounts, others int) (title, text string) {
 	text = "The most urgent is first."
 	need := func(n int) string { return either(n == 1, " needs", " need") + " attention" }
-	switch n := domains.Troubled; {
+	switch n := domains.NeedsAttention; {
 	case n > 0 && others > 0:
-		title = i18n.Count(n, "domain") + " and " + i18n.Count(others, "other thing") + " need attention"
+		title = i18n.FormatCount(n, "domain") + " and " + i18n.FormatCount(others, "other thing") + " need attention"
 	case n > 0:
-		title = i18n.Count(n, "domain") + need(n)
+		title = i18n.FormatCount(n, "domain") + need(n)
 	case others > 0:
-		title = i18n.Count(others, "thing") + need(others)
+		title = i18n.FormatCount(others, "thing") + need(others)
 	default:
 		title, text = "Nothing needs attention", "authd knows of no problem."
 	}
-	if n := domains.WaitLong; n > 0 {
-		text += " " + i18n.Count(n, "domain") + either(n == 1, " has", " have") + " waited for the customer’s records for over a week."
+	if n := domains.StalePending; n > 0 {
+		text += " " + i18n.FormatCount(n, "domain") + either(n == 1, " has", " have") + " waited for the customer’s records for over a week."
 	}
 	return title, text
 }
@@ -145,18 +147,18 @@ func headline(domains api.DomainCounts, others int) (title, text string) {
 // vendorRow is an account at a mail vendor.
 type vendorRow struct {
 	api.Vendor
-	Mark    badge
+	Badge   badge
 	Message string
 }
 
 // todoOf says what is wrong with a domain, and what to do.
 func (v *visit) todoOf(d api.Domain) todo {
-	t := todo{Mark: stateOf(d), Name: d.Domain, Path: "/domains/" + d.ID, Button: "See it", To: "/domains/" + d.ID}
+	t := todo{Badge: stateOf(d), Name: d.Domain, Path: "/domains/" + d.ID, ActionLabel: "See it", ActionURL: "/domains/" + d.ID}
 	if v.helps() {
-		t.Button, t.To, t.Post = "Make a set-up link", t.To+"/link", true
+		t.ActionLabel, t.ActionURL, t.IsPost = "Make a set-up link", t.ActionURL+"/link", true
 	}
 	if d.NeedsRecord != nil {
-		t.Mark = badge{"warn", "Key waits"}
+		t.Badge = badge{"warn", "Key waits"}
 	}
 	t.Text = troubleWith(&d, v.now)
 	if d.State == "lost" {
@@ -178,24 +180,24 @@ type clusterPage struct {
 
 // mailServerRow is a mail server.
 type mailServerRow struct {
-	api.SignerState
-	Mark          badge
-	Seen, Message string
+	api.SignerStatus
+	Badge                badge
+	LastRequest, Message string
 }
 
 // maxServers bounds the mail servers on the page.
 const maxServers = 100
 
 // mailServerOf says how a mail server gets its keys. The list says whether something is wrong with it.
-func mailServerOf(s api.SignerState, wrong []api.Wrong, now time.Time) mailServerRow {
-	row := mailServerRow{SignerState: s, Seen: capital(when(now, s.SeenAt)), Mark: badge{"", "On demand"}, Message: "It asks for a key when it needs it."}
-	if s.CurrentAt != nil {
-		row.Mark, row.Message = badge{"", "Follows changes"}, "It knows the changes of keys until "+when(now, *s.CurrentAt)+"."
+func mailServerOf(s api.SignerStatus, wrong []api.Issue, now time.Time) mailServerRow {
+	row := mailServerRow{SignerStatus: s, LastRequest: capital(when(now, s.LastRequestAt)), Badge: badge{"", "On demand"}, Message: "It asks for a key when it needs it."}
+	if s.SyncedAt != nil {
+		row.Badge, row.Message = badge{"", "Follows changes"}, "It knows the changes of keys until "+when(now, *s.SyncedAt)+"."
 	}
 	if s.OldKeys > 0 { // the list names only the first few
-		row.Mark, row.Message = badge{"warn", "Old keys"}, "It may sign with "+i18n.Count(s.OldKeys, "revoked key")+". Receivers refuse that mail."
+		row.Badge, row.Message = badge{"warn", "Old keys"}, "It may sign with "+i18n.FormatCount(s.OldKeys, "revoked key")+". Receivers refuse that mail."
 	}
-	row.Mark, row.Message = standing(wrong, cmp.Or(s.Name, s.Address), row.Mark, row.Message)
+	row.Badge, row.Message = standing(wrong, cmp.Or(s.Name, s.Address), row.Badge, row.Message)
 	if !s.TokenValid {
 		row.Message += " Its token is not valid any more."
 	}
@@ -205,24 +207,24 @@ func mailServerOf(s api.SignerState, wrong []api.Wrong, now time.Time) mailServe
 // secondaryRow is a name server that other software runs.
 type secondaryRow struct {
 	api.Secondary
-	Mark    badge
+	Badge   badge
 	Message string
 }
 
 // secondaryOf says how a secondary is.
-func secondaryOf(s api.Secondary, wrong []api.Wrong) secondaryRow {
+func secondaryOf(s api.Secondary, wrong []api.Issue) secondaryRow {
 	row := secondaryRow{Secondary: s}
 	switch s.State {
 	case "new":
-		row.Mark, row.Message = badge{"wait", "New"}, "It has not answered all platform zones yet."
+		row.Badge, row.Message = badge{"wait", "New"}, "It has not answered all platform zones yet."
 	case "leaving":
-		row.Mark, row.Message = badge{"wait", "Leaving"}, "It must run until resolvers have forgotten it."
+		row.Badge, row.Message = badge{"wait", "Leaving"}, "It must run until resolvers have forgotten it."
 	case "off":
-		row.Mark, row.Message = badge{"off", "Off"}, "Nothing waits for it."
+		row.Badge, row.Message = badge{"off", "Off"}, "Nothing waits for it."
 	default:
-		row.Mark, row.Message = badge{"good", "Answers"}, "It has all changes."
+		row.Badge, row.Message = badge{"good", "Answers"}, "It has all changes."
 	}
-	row.Mark, row.Message = standing(wrong, s.Name, row.Mark, row.Message)
+	row.Badge, row.Message = standing(wrong, s.Name, row.Badge, row.Message)
 	return row
 }
 
@@ -245,7 +247,7 @@ func (v *visit) cluster() error {
 			answer++
 		}
 	}
-	p.Text = fmt.Sprintf("%d of %s answer DNS.", answer, i18n.Count(len(c.Nodes), "node"))
+	p.Text = fmt.Sprintf("%d of %s answer DNS.", answer, i18n.FormatCount(len(c.Nodes), "node"))
 	p.Zones, err = v.zones(false)
 	if err != nil {
 		return err
@@ -269,7 +271,7 @@ func (v *visit) cluster() error {
 		p.Servers = append(p.Servers, mailServerOf(s, wrong, v.now))
 	}
 	p.Todo = v.todosOf(wrong)
-	p.Title = either(len(p.Todo) == 0, "All is well", i18n.Count(len(p.Todo), "thing")+either(len(p.Todo) == 1, " needs", " need")+" attention")
+	p.Title = either(len(p.Todo) == 0, "All is well", i18n.FormatCount(len(p.Todo), "thing")+either(len(p.Todo) == 1, " needs", " need")+" attention")
 	return v.show("/cluster", "cluster", p)
 }
 
@@ -297,8 +299,8 @@ func (v *visit) zones(ask bool) (rows []zoneRow, err error) {
 
 // firstSteps point to the first customer.
 type firstSteps struct {
-	Zones  []zoneRow
-	Tokens int // of mail servers
+	Zones           []zoneRow
+	NumSignerTokens int // of mail servers
 }
 
 func (v *visit) firstSteps() (*firstSteps, error) {
@@ -312,7 +314,7 @@ func (v *visit) firstSteps() (*firstSteps, error) {
 			return nil, err
 		}
 		if t.Scope == "signer" {
-			s.Tokens++
+			s.NumSignerTokens++
 		}
 	}
 	return s, nil
@@ -331,7 +333,7 @@ func (v *visit) registrar() error {
 }
 
 // Mark says whether a zone's registrar has what it needs.
-func (z zoneRow) Mark() badge {
+func (z zoneRow) Badge() badge {
 	if z.Check == nil {
 		return badge{"wait", "Not known"}
 	}
@@ -349,5 +351,5 @@ func (z zoneRow) Message() string {
 	if z.Check == nil {
 		return "Nobody could be asked."
 	}
-	return i18n.Sentence(z.Check.Detail)
+	return i18n.ToSentence(z.Check.Detail)
 }

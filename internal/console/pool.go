@@ -15,22 +15,22 @@ import (
 // poolPage answers what mail of a pool is sent with, as "authd pool show" does.
 type poolPage struct {
 	api.Pool
-	Parts   []settings
-	Domains string // the list of its domains
+	Groups     []settings
+	DomainsURL string // the list of its domains
 }
 
 // settings are those about one subject.
 type settings struct {
-	ID, Name, About string
-	Facts           []fact
+	ID, Name, Description string
+	Settings              []fact
 }
 
 // fact is one setting. Without values, it is as Else says.
 type fact struct {
-	Name   string
-	Values []string
-	Else   string
-	Note   string
+	Name     string
+	Values   []string
+	Fallback string
+	Note     string
 }
 
 // poolPath is the page of a pool; empty: the token may not see it.
@@ -59,44 +59,44 @@ func sendsWith(p *api.Pool) []fact {
 	for _, mx := range p.MX {
 		hosts = append(hosts, fmt.Sprintf("%d %s", mx.Preference, typed(mx.Host)))
 	}
-	links := append(append([]string{}, p.Click.A...), p.Click.AAAA...)
-	if p.Click.CNAME != "" {
-		links = []string{typed(p.Click.CNAME)}
+	links := append(append([]string{}, p.TrackingHosts.A...), p.TrackingHosts.AAAA...)
+	if p.TrackingHosts.CNAME != "" {
+		links = []string{typed(p.TrackingHosts.CNAME)}
 	}
 	return []fact{
 		{Name: "SPF", Values: append(append([]string{}, p.SPF...), p.SPFAll)},
-		{Name: "Bounce MX", Values: hosts, Else: "None, so nothing takes bounces"},
-		{Name: "Replies to delegated names", Values: given(p.Replies), Else: either(p.Vendor == "", "To the same hosts", "Lost. authd pool set --replies names a host")},
-		{Name: "Link host", Values: links, Else: "None"},
-		{Name: "Certificates from", Values: p.CAA, Else: "Any CA that the customer’s DNS allows"},
-		{Name: "DMARC policy", Values: given(p.DMARC), Else: "None. The policy of the domain above applies"},
+		{Name: "Bounce MX", Values: hosts, Fallback: "None, so nothing takes bounces"},
+		{Name: "Replies to delegated names", Values: given(p.ReplyHost), Fallback: either(p.Vendor == "", "To the same hosts", "Lost. authd pool set --replies names a host")},
+		{Name: "Link host", Values: links, Fallback: "None"},
+		{Name: "Certificates from", Values: p.CAA, Fallback: "Any CA that the customer’s DNS allows"},
+		{Name: "DMARC policy", Values: given(p.DMARC), Fallback: "None. The policy of the domain above applies"},
 	}
 }
 
 // keysOf says who signs, and with which keys.
 func keysOf(p *api.Pool) []fact {
 	return []fact{
-		{Name: "Sent by", Values: given(p.Vendor), Else: "Your own mail servers"},
+		{Name: "Sent by", Values: given(p.Vendor), Fallback: "Your own mail servers"},
 		{Name: "DKIM keys", Values: p.DKIM.Algorithms, Note: "Replaced after " + webui.FormatDuration(durationOf(p.DKIM.Period))},
-		{Name: "Stolen keys", Else: "Revoked when all mail servers have the next key, after " + webui.FormatDuration(durationOf(p.DKIM.EmergencyWait)) + " at the latest"},
-		{Name: "Also signed by", Values: given(p.AlsoSigns), Else: "Nobody else"},
+		{Name: "Stolen keys", Fallback: "Revoked when all mail servers have the next key, after " + webui.FormatDuration(durationOf(p.DKIM.EmergencyTimeout)) + " at the latest"},
+		{Name: "Also signed by", Values: given(p.CosigningDomain), Fallback: "Nobody else"},
 	}
 }
 
 // customersOf says who may use the pool, and what they add.
 func customersOf(p *api.Pool) (list []fact) {
-	if p.Delegated {
-		list = append(list, fact{Name: "Customers add", Else: "NS records, to delegate a name"})
+	if p.PrefersDelegation {
+		list = append(list, fact{Name: "Customers add", Fallback: "NS records, to delegate a name"})
 	}
 	if p.Wildcard || mailvendor.HasOwnKeys(p.Vendor) {
-		list = append(list, fact{Name: "Wildcard", Else: "Customers with CNAMEs also add *._domainkey"})
+		list = append(list, fact{Name: "Wildcard", Fallback: "Customers with CNAMEs also add *._domainkey"})
 	}
-	if names := given(p.Names.DKIM, p.Names.Bounce, p.Names.Click); len(names) > 0 {
+	if names := given(p.Names.DKIM, p.Names.Bounce, p.Names.Tracking); len(names) > 0 {
 		list = append(list, fact{Name: "Names that customers add", Values: names})
 	}
-	list = append(list, fact{Name: "Tenants", Else: either(len(p.Tenants) == 0, "All", "Only "+some(p.Tenants))})
+	list = append(list, fact{Name: "Tenants", Fallback: either(len(p.Tenants) == 0, "All", "Only "+some(p.Tenants))})
 	if p.KeepPending != nil && *p.KeepPending {
-		list = append(list, fact{Name: "Without records", Else: "Domains stay until the customer adds them"})
+		list = append(list, fact{Name: "Without records", Fallback: "Domains stay until the customer adds them"})
 	}
 	var labels []string
 	for _, name := range slices.Sorted(maps.Keys(p.Labels)) {

@@ -16,12 +16,12 @@ import (
 )
 
 // Provider lets people log in with their accounts elsewhere.
-type Provider interface {
+type IdentityProvider interface {
 	// Begin returns the address where a person logs in, and what their browser must keep until they come back.
-	Begin(ctx context.Context) (address, keep string, err error)
+	BeginLogin(ctx context.Context) (address, keep string, err error)
 	// End returns an access token for a person who came back with a query. An *api.Problem says for that person why there is
 	// none. An error around it says more for the log.
-	End(ctx context.Context, keep string, answer url.Values) (token string, err error)
+	FinishLogin(ctx context.Context, keep string, answer url.Values) (token string, err error)
 }
 
 // providerTime is how long people may take to log in at the provider.
@@ -112,7 +112,7 @@ func (h *Handler) tooMany(w http.ResponseWriter, r *http.Request) bool {
 	}
 	seconds := int((wait + time.Second - 1) / time.Second)
 	w.Header().Set("Retry-After", fmt.Sprint(seconds))
-	h.showLogin(w, r, http.StatusTooManyRequests, loginForm{Next: "/", Trouble: fmt.Sprintf(
+	h.showLogin(w, r, http.StatusTooManyRequests, loginForm{NextPath: "/", ErrorText: fmt.Sprintf(
 		"There were too many wrong log-ins from your address. Sign in with a token, or try again in %s.", webui.FormatDuration(time.Duration(seconds)*time.Second))})
 	return true
 }
@@ -121,7 +121,7 @@ func (h *Handler) toProvider(w http.ResponseWriter, r *http.Request) {
 	if h.tooMany(w, r) {
 		return
 	}
-	address, keep, err := h.config.Provider.Begin(r.Context())
+	address, keep, err := h.config.Provider.BeginLogin(r.Context())
 	if err == nil {
 		keep, err = h.seal(providerKey, localPath(r.FormValue("next"))+"\n"+keep, providerTime)
 	}
@@ -145,7 +145,7 @@ func (h *Handler) fromProvider(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 	if keep == "" { // any web page can send a browser here, also for an image, and that is no wrong log-in
-		h.showLogin(w, r, http.StatusForbidden, loginForm{Next: "/", Trouble: "This log-in did not begin in this browser, or it took too long. Begin again."})
+		h.showLogin(w, r, http.StatusForbidden, loginForm{NextPath: "/", ErrorText: "This log-in did not begin in this browser, or it took too long. Begin again."})
 		return
 	}
 	if h.tooMany(w, r) {
@@ -153,7 +153,7 @@ func (h *Handler) fromProvider(w http.ResponseWriter, r *http.Request) {
 	}
 	c.MaxAge = -1 // it works once
 	http.SetCookie(w, &c)
-	token, err := h.config.Provider.End(r.Context(), keep, r.URL.Query())
+	token, err := h.config.Provider.FinishLogin(r.Context(), keep, r.URL.Query())
 	if err == nil {
 		err = h.begin(w, r, token)
 	}
@@ -169,9 +169,9 @@ func (h *Handler) fromProvider(w http.ResponseWriter, r *http.Request) {
 func (h *Handler) noProvider(w http.ResponseWriter, r *http.Request, err error) {
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeForbidden {
 		h.config.Logger.Warn("somebody may not log in with an account at the provider", "error", err)
-		h.showLogin(w, r, p.Status, loginForm{Next: "/", Trouble: p.Detail})
+		h.showLogin(w, r, p.Status, loginForm{NextPath: "/", ErrorText: p.Detail})
 		return
 	}
 	h.config.Logger.Warn("nobody can log in with an account at the provider", "error", err)
-	h.showLogin(w, r, http.StatusBadGateway, loginForm{Next: "/", Trouble: "That did not work. Try again, or sign in with a token. The node’s log says more."})
+	h.showLogin(w, r, http.StatusBadGateway, loginForm{NextPath: "/", ErrorText: "That did not work. Try again, or sign in with a token. The node’s log says more."})
 }

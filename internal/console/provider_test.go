@@ -16,11 +16,11 @@ import (
 // refusing is a provider that lets nobody in.
 type refusing struct{ asked int }
 
-func (*refusing) Begin(context.Context) (address, keep string, err error) {
+func (*refusing) BeginLogin(context.Context) (address, keep string, err error) {
 	return "https://provider.example/", "state", nil
 }
 
-func (p *refusing) End(context.Context, string, url.Values) (string, error) {
+func (p *refusing) FinishLogin(context.Context, string, url.Values) (string, error) {
 	p.asked++
 	return "", errors.New("the provider does not know this code")
 }

@@ -29,39 +29,39 @@ func parseSeq(text string) (uint64, error) {
 
 // rotationRow is a rotation in a list.
 type rotationRow struct {
-	api.FleetRotation
-	Path    string
-	Mark    badge
-	Name    string
-	Changed string
-	Ready   string
+	api.BulkRotation
+	Path       string
+	Badge      badge
+	Name       string
+	Progress   string
+	Completion string
 }
 
-func rotationOf(r api.FleetRotation, now time.Time) rotationRow {
-	row := rotationRow{FleetRotation: r, Path: "/rotations/" + r.ID, Mark: rotationMark(r), Name: r.Reason}
+func rotationOf(r api.BulkRotation, now time.Time) rotationRow {
+	row := rotationRow{BulkRotation: r, Path: "/rotations/" + r.ID, Badge: rotationMark(r), Name: r.Reason}
 	if row.Name == "" {
-		row.Name = either(r.Emergency, "Emergency", "Rotation") + " of " + r.Of()
+		row.Name = either(r.Emergency, "Emergency", "Rotation") + " of " + r.DescribeScope()
 	}
 	done := r.Switched
 	if r.Direction == "rollback" {
 		done = r.RolledBack
 	}
-	row.Changed = fmt.Sprintf("%s of %s", i18n.Number(done), i18n.Number(r.Total))
+	row.Progress = fmt.Sprintf("%s of %s", i18n.FormatNumber(done), i18n.FormatNumber(r.Total))
 	switch {
 	case r.EndedAt != nil:
-		row.Ready = onDay(now, *r.EndedAt)
+		row.Completion = onDay(now, *r.EndedAt)
 	case r.Canary.ResumesAt != nil:
-		row.Ready = "continues " + onDay(now, *r.Canary.ResumesAt)
+		row.Completion = "continues " + onDay(now, *r.Canary.ResumesAt)
 	case r.ETA != nil:
-		row.Ready = "about " + when(now, *r.ETA)
+		row.Completion = "about " + when(now, *r.ETA)
 	default:
-		row.Ready = "not known"
+		row.Completion = "not known"
 	}
 	return row
 }
 
 // scopePath is the list of these domains.
-func scopePath(r api.FleetRotation) string {
+func scopePath(r api.BulkRotation) string {
 	switch {
 	case r.Scope.Tenant != "":
 		return "/tenants/" + url.PathEscape(r.Scope.Tenant)
@@ -74,8 +74,8 @@ func scopePath(r api.FleetRotation) string {
 }
 
 type rotationsPage struct {
-	Rows []rotationRow
-	Acts bool
+	Rows    []rotationRow
+	CanEdit bool
 }
 
 func (v *visit) rotations() error {
@@ -83,7 +83,7 @@ func (v *visit) rotations() error {
 	if err != nil {
 		return err
 	}
-	p := rotationsPage{Acts: v.changes()}
+	p := rotationsPage{CanEdit: v.changes()}
 	for _, r := range all {
 		p.Rows = append(p.Rows, rotationOf(r, v.now))
 	}
@@ -97,20 +97,20 @@ type rotationPage struct {
 	Stages      []stage
 	Counts      []choiceOf
 	Scope       choice
-	By          string
-	Old         string
-	Acts        bool
-	Open        bool // it has not ended
+	StartedBy   string
+	OldKeysText string
+	CanEdit     bool
+	InProgress  bool // it has not ended
 	Signers     []string
-	Danger      []choice
+	DangerLinks []choice
 }
 
 // stage is one part of a rotation that goes in stages.
 type stage struct {
 	Name  string
 	Value int
-	Of    int
-	Mark  badge
+	Max   int
+	Badge badge
 	Note  string
 }
 
@@ -121,8 +121,8 @@ func (v *visit) rotation() error {
 	}
 	known := v.names()
 	p := rotationPage{
-		rotationRow: rotationOf(r, v.now), Scope: choice{scopePath(r), capital(r.Of())}, By: known.of(r.Actor), Acts: v.changes(), Open: r.EndedAt == nil,
-		Old: map[string]string{"retire": "Stay for mail under way", "revoke": "Are revoked at once", "revoke_when_switched": "Are revoked when all mail servers have the next one"}[r.Old],
+		rotationRow: rotationOf(r, v.now), Scope: choice{scopePath(r), capital(r.DescribeScope())}, StartedBy: known.of(r.Actor), CanEdit: v.changes(), InProgress: r.EndedAt == nil,
+		OldKeysText: map[string]string{"retire": "Stay for mail under way", "revoke": "Are revoked at once", "revoke_when_switched": "Are revoked when all mail servers have the next one"}[r.OldKeyAction],
 	}
 	p.Title, p.Text = rotationSummary(r, v.now)
 	p.Stages = stagesOf(r)
@@ -137,30 +137,30 @@ func (v *visit) rotation() error {
 		{r.RolledBack, "Went back", "rolled_back"},
 	} {
 		if c.n > 0 || c.outcome == "switched" {
-			p.Counts = append(p.Counts, choiceOf{Path: address(p.Path+"/domains", url.Values{"outcome": {c.outcome}}), Name: c.name, Count: i18n.Number(c.n)})
+			p.Counts = append(p.Counts, choiceOf{Path: address(p.Path+"/domains", url.Values{"outcome": {c.outcome}}), Name: c.name, Count: i18n.FormatNumber(c.n)})
 		}
 	}
-	for _, s := range r.SignersOnOld {
+	for _, s := range r.SignersOnOldKey {
 		name := known.of(s.Token)
 		if s.Address != "" {
 			name += " at " + s.Address
 		}
 		p.Signers = append(p.Signers, name)
 	}
-	if p.Acts && p.Open {
-		p.Danger = append(p.Danger, choice{p.Path + "/abort", "Abort this rotation…"})
+	if p.CanEdit && p.InProgress {
+		p.DangerLinks = append(p.DangerLinks, choice{p.Path + "/abort", "Abort this rotation…"})
 	}
-	if p.Acts && r.Direction == "forward" {
-		p.Danger = append(p.Danger, choice{p.Path + "/back", "Let the old keys sign again…"})
+	if p.CanEdit && r.Direction == "forward" {
+		p.DangerLinks = append(p.DangerLinks, choice{p.Path + "/back", "Let the old keys sign again…"})
 	}
 	return v.show("/rotations", "rotation", p)
 }
 
 // rotationSummary is the headline, and what people fear.
-func rotationSummary(r api.FleetRotation, now time.Time) (title, text string) {
-	title = fmt.Sprintf("%s of %s %s a new key", i18n.Number(r.Switched), i18n.Count(r.Total, "domain"), either(r.Total == 1, "has", "have"))
+func rotationSummary(r api.BulkRotation, now time.Time) (title, text string) {
+	title = fmt.Sprintf("%s of %s %s a new key", i18n.FormatNumber(r.Switched), i18n.FormatCount(r.Total, "domain"), either(r.Total == 1, "has", "have"))
 	if r.Direction == "rollback" {
-		title = fmt.Sprintf("%s of %s went back to the key before", i18n.Number(r.RolledBack), i18n.Count(r.Total, "domain"))
+		title = fmt.Sprintf("%s of %s went back to the key before", i18n.FormatNumber(r.RolledBack), i18n.FormatCount(r.Total, "domain"))
 	}
 	switch {
 	case r.State == "paused" && r.Canary.ResumesAt != nil:
@@ -173,16 +173,16 @@ func rotationSummary(r api.FleetRotation, now time.Time) (title, text string) {
 		text = "Ready about " + when(now, *r.ETA) + ", in " + webui.FormatDuration(max(r.ETA.Sub(now), time.Second)) + "."
 	}
 	if r.MailAtRisk != "" {
-		return title, strings.TrimSpace(text + " " + timed(now, i18n.Sentence(r.MailAtRisk)))
+		return title, strings.TrimSpace(text + " " + timed(now, i18n.ToSentence(r.MailAtRisk)))
 	}
 	return title, strings.TrimSpace(text + " No mail is at risk: the old keys stay valid for mail under way.")
 }
 
-func stagesOf(r api.FleetRotation) (out []stage) {
+func stagesOf(r api.BulkRotation) (out []stage) {
 	shares := r.Canary.Stages
 	if len(shares) == 0 || r.Direction == "rollback" {
 		// Those that were left out never get a new key.
-		return []stage{{Name: "All", Value: min(max(r.Done-r.Skipped, 0), r.Total), Of: max(r.Total, 1), Mark: rotationMark(r)}}
+		return []stage{{Name: "All", Value: min(max(r.Done-r.Skipped, 0), r.Total), Max: max(r.Total, 1), Badge: rotationMark(r)}}
 	}
 	before := 0
 	for i, share := range shares {
@@ -190,7 +190,7 @@ func stagesOf(r api.FleetRotation) (out []stage) {
 		if upTo == before && r.Total > 0 {
 			continue // of a few domains, some shares are none
 		}
-		s := stage{Name: fmt.Sprintf("Then %d %%", share), Of: max(upTo-before, 1), Value: min(max(r.Done-before, 0), max(upTo-before, 1))}
+		s := stage{Name: fmt.Sprintf("Then %d %%", share), Max: max(upTo-before, 1), Value: min(max(r.Done-before, 0), max(upTo-before, 1))}
 		switch {
 		case i == 0:
 			s.Name = fmt.Sprintf("First %d %%", share)
@@ -199,13 +199,13 @@ func stagesOf(r api.FleetRotation) (out []stage) {
 		}
 		switch at := r.Canary.Stage - 1; {
 		case i < at || r.State == "done" || i == at && r.Canary.PausedSince != nil:
-			s.Mark, s.Value = badge{"good", "Done"}, s.Of
+			s.Badge, s.Value = badge{"good", "Done"}, s.Max
 		case i == at:
-			s.Mark = rotationMark(r)
+			s.Badge = rotationMark(r)
 		default:
-			s.Mark = badge{"wait", "Not begun"}
+			s.Badge = badge{"wait", "Not begun"}
 		}
-		s.Note = i18n.Count(upTo-before, "domain")
+		s.Note = i18n.FormatCount(upTo-before, "domain")
 		before = upTo
 		out = append(out, s)
 	}
@@ -216,11 +216,11 @@ func stagesOf(r api.FleetRotation) (out []stage) {
 type outcomesPage struct {
 	Name, Path string
 	Rows       []outcomeRow
-	Next       string
+	NextURL    string
 }
 
 type outcomeRow struct {
-	api.FleetOutcome
+	api.RotationOutcome
 	Text string
 }
 
@@ -241,12 +241,12 @@ func (v *visit) rotationDomains() error {
 	p := outcomesPage{Name: rotationOf(r, v.now).Name, Path: "/rotations/" + r.ID}
 	if list.Next != "" {
 		query.Set("cursor", list.Next)
-		p.Next = address(p.Path+"/domains", query)
+		p.NextURL = address(p.Path+"/domains", query)
 	}
 	for _, o := range list.Items {
 		row := outcomeRow{o, outcomes[o.Outcome]}
-		if o.LeftOut != "" {
-			row.Text += ": " + o.LeftOut
+		if o.SkipReason != "" {
+			row.Text += ": " + o.SkipReason
 		}
 		switch o.WaitsFor {
 		case "":

@@ -73,10 +73,10 @@ func (h *Handler) sessionIn(cookie string) (session, error) {
 	}
 	sealed, _ := base64.RawURLEncoding.DecodeString(cookie) // unseal did it, too
 	id := sha256.Sum256(sealed)
-	if h.config.Ended(id) {
+	if h.config.SessionEnded(id) {
 		return session{}, errSession
 	}
-	key, err := h.config.Key(formKey)
+	key, err := h.config.DeriveKey(formKey)
 	if err != nil {
 		return session{}, err
 	}
@@ -86,7 +86,7 @@ func (h *Handler) sessionIn(cookie string) (session, error) {
 }
 
 func (h *Handler) boxFor(purpose string) (cipher.AEAD, error) {
-	key, err := h.config.Key(purpose)
+	key, err := h.config.DeriveKey(purpose)
 	if err != nil {
 		return nil, err
 	}

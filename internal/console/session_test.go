@@ -16,7 +16,7 @@ import (
 // Somebody who logs out while there is no leader must hear that a copy of the cookie still works.
 func TestALogOutThatTheNodesDoNotKnowSaysSo(t *testing.T) {
 	h := newConsole(t, &webuitest.FakeAPI{})
-	h.config.End = func(context.Context, [32]byte, time.Time) error { return errors.New("no leader") }
+	h.config.EndSession = func(context.Context, [32]byte, time.Time) error { return errors.New("no leader") }
 	r := httptest.NewRequest(http.MethodPost, "https://setup.acme.example/logout", nil)
 	w := httptest.NewRecorder()
 	if err := h.begin(w, r, "authd_x"); err != nil {

@@ -11,17 +11,17 @@ import (
 type webhookRow struct {
 	api.Webhook
 	Path    string
-	Mark    badge
+	Badge   badge
 	Message string
 }
 
 func (v *visit) webhookOf(w api.Webhook) webhookRow {
-	row := webhookRow{Webhook: w, Path: "/webhooks/" + w.ID, Mark: badge{"good", "Works"}, Message: "The receiver has all events up to number " + strconv.FormatUint(w.After, 10) + "."}
+	row := webhookRow{Webhook: w, Path: "/webhooks/" + w.ID, Badge: badge{"good", "Works"}, Message: "The receiver has all events up to number " + strconv.FormatUint(w.After, 10) + "."}
 	switch {
-	case w.Disabled != "":
-		row.Mark, row.Message = badge{"bad", "Disabled"}, "It gets no more events: "+w.Disabled+"."
+	case w.DisabledReason != "":
+		row.Badge, row.Message = badge{"bad", "Disabled"}, "It gets no more events: "+w.DisabledReason+"."
 	case w.FailingSince != nil:
-		row.Mark, row.Message = badge{"warn", "Fails"}, "The receiver has rejected events since "+when(v.now, *w.FailingSince)+"."
+		row.Badge, row.Message = badge{"warn", "Fails"}, "The receiver has rejected events since "+when(v.now, *w.FailingSince)+"."
 	}
 	return row
 }

@@ -14,7 +14,7 @@ import (
 )
 
 // badge is a state as people see it: a shape with a colour, and a word.
-type badge struct{ Class, Word string }
+type badge struct{ Class, Label string }
 
 // stateOf is a domain's state, the same on all pages. Only a domain whose mail can be sent, as far as authd knows, is live.
 func stateOf(d api.Domain) badge {
@@ -31,7 +31,7 @@ func stateOf(d api.Domain) badge {
 		return badge{"bad", "Lost"}
 	case silentSince(&d) != nil, dnsUnreachable(&d):
 		return badge{"warn", "No answer"}
-	case d.Mistaken:
+	case d.Misconfigured:
 		return badge{"warn", "Mistake"}
 	case d.State == "pending":
 		return badge{"wait", "Waiting"}
@@ -45,7 +45,7 @@ func stateOf(d api.Domain) badge {
 		return badge{"warn", "Record missing"}
 	case slices.ContainsFunc(d.Records, doubted):
 		return badge{"warn", "Record wrong"}
-	case d.Mail.Unchecked:
+	case d.Mail.VerificationDisabled:
 		return badge{"wait", "Not checked"}
 	}
 	return badge{"good", "Live"}
@@ -63,7 +63,7 @@ func compromisedBadge() badge { return badge{"bad", "Key compromised"} }
 
 // describeCompromise returns the warning and its remedy, with times in the reader's time zone.
 func describeCompromise(c *api.Compromise, now time.Time) string {
-	return timed(now, c.Message) + " " + whoMust[c.Who] + ": " + c.Do
+	return timed(now, c.Message) + " " + whoMust[c.Responsible] + ": " + c.Remedy
 }
 
 // suspended says whether a domain's tenant may not send.
@@ -83,12 +83,12 @@ func lacks(d api.Domain) (n int) {
 
 // hasPasted says whether the customer has a key as text. Then another record is missing until the next key is due.
 func hasPasted(d *api.Domain) bool {
-	return slices.ContainsFunc(d.Records, func(r api.Record) bool { return r.Pasted })
+	return slices.ContainsFunc(d.Records, func(r api.Record) bool { return r.HasTXTKey })
 }
 
 // recordMark is what the customer's DNS has in place of a record.
 func recordMark(r *api.Record) badge {
-	if r.Doubtful() {
+	if r.HasUnconfirmedFailure() {
 		return badge{"warn", "Changed"}
 	}
 	switch r.Fix {
@@ -137,7 +137,7 @@ func keyMark(stage string) badge {
 }
 
 // rotationMark is the state of a rotation of many domains.
-func rotationMark(r api.FleetRotation) badge {
+func rotationMark(r api.BulkRotation) badge {
 	switch r.State {
 	case "running":
 		if r.Direction == "rollback" {
@@ -216,11 +216,11 @@ func timed(now time.Time, text string) string {
 
 // piece is a part of a sentence. Code is a name that people copy.
 type piece struct {
-	Text string
-	Code bool
+	Text    string
+	IsValue bool
 }
 
-func (v *visit) sentence(text string) string { return timed(v.now, i18n.Sentence(text)) }
+func (v *visit) sentence(text string) string { return timed(v.now, i18n.ToSentence(text)) }
 
 // phrase makes a sentence of texts and names that take turns.
 func phrase(parts ...string) (out []piece) {
@@ -234,13 +234,13 @@ func phrase(parts ...string) (out []piece) {
 
 // describeEvent puts an event in words.
 func describeEvent(now time.Time, e api.Event) (out []piece) {
-	for _, word := range e.Words() {
+	for _, word := range e.MessageParts() {
 		if _, err := time.Parse(time.RFC3339, word.Text); err == nil {
-			word = api.EventWord{Text: timed(now, word.Text)}
+			word = api.MessagePart{Text: timed(now, word.Text)}
 		}
 		out = append(out, piece(word))
 	}
-	if first := &out[0]; !first.Code {
+	if first := &out[0]; !first.IsValue {
 		first.Text = capital(first.Text)
 	}
 	return out
@@ -287,25 +287,25 @@ func (n names) of(actor string) string {
 
 // change is a line of a history.
 type change struct {
-	At     time.Time
-	What   []piece
-	Who    string
-	ByWho  string // the address of a list of all that they changed; empty: there is none
-	Why    string
-	Domain string // and its ID, where a list has several
-	ID     string
-	Undo   string // the page that undoes it; empty: nobody can
+	At          time.Time
+	Description []piece
+	Actor       string
+	ActorURL    string // the address of a list of all that they changed; empty: there is none
+	Reason      string
+	Domain      string // and its ID, where a list has several
+	ID          string
+	UndoURL     string // the page that undoes it; empty: nobody can
 }
 
 func changeOf(now time.Time, e api.Event, n names) change {
-	return change{At: e.Time, What: describeEvent(now, e), Who: n.of(e.Actor), Why: e.Reason, Domain: e.Domain, ID: e.DomainID}
+	return change{At: e.Time, Description: describeEvent(now, e), Actor: n.of(e.Actor), Reason: e.Reason, Domain: e.Domain, ID: e.DomainID}
 }
 
 // changes is a history as a template gets it. Named says that it has several domains.
 type changes struct {
-	Now     time.Time
-	Changes []change
-	Named   bool
+	Now         time.Time
+	Rows        []change
+	ShowDomains bool
 }
 
 func changeList(now time.Time, list []change, named bool) changes { return changes{now, list, named} }
@@ -325,7 +325,7 @@ func durationOf(text string) time.Duration {
 // some joins names like listOf, but shortens a list of more than four to three names and a count.
 func some(names []string) string {
 	if len(names) > 4 {
-		names = append(slices.Clone(names[:3]), i18n.Number(len(names)-3)+" others")
+		names = append(slices.Clone(names[:3]), i18n.FormatNumber(len(names)-3)+" others")
 	}
 	return listOf(names)
 }

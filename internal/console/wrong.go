@@ -17,7 +17,7 @@ func silentSince(d *api.Domain) *time.Time {
 	if d.DNSCheck == nil {
 		return nil
 	}
-	return d.DNSCheck.SilentSince
+	return d.DNSCheck.UnreachableSince
 }
 
 // dnsUnreachable says whether the last DNS check got no answer for a domain that waits for its records. One such check is no news yet.
@@ -49,20 +49,20 @@ func troubleWith(d *api.Domain, now time.Time) string {
 		return "The customer’s name servers have not answered since " + clockOrDay(now, *at) + "."
 	case d.Unresolvable, dnsUnreachable(d):
 		return "The customer’s name servers do not answer."
-	case waits && d.Mistaken:
+	case waits && d.Misconfigured:
 		return "The customer tried to add the records, but something is wrong. The set-up page says what."
 	case waits, d.State == "leaving":
 		return ""
 	}
 	if d.Mail != nil && d.Mail.Problem != nil {
-		return timed(now, i18n.Sentence(d.Mail.Problem.Message))
+		return timed(now, i18n.ToSentence(d.Mail.Problem.Message))
 	}
 	if d.NeedsRecord != nil {
 		return "The next key cannot sign before the customer adds the record of " + strings.Join(slices.Compact(d.NeedsRecord.Records), " or ") + "."
 	}
 	for _, r := range d.Records { // mail works without these
 		switch {
-		case r.ForPaste(), r.SafeToRemove, r.Fix == "wait", r.Fix == "" && (r.Status == "found" || r.Status == "unknown"):
+		case r.OnlyForTXTKeys(), r.SafeToRemove, r.Fix == "wait", r.Fix == "" && (r.Status == "found" || r.Status == "unknown"):
 		case r.Fix != "" && r.Fix != "add", r.Status == "wrong":
 			return r.Host + ": " + whatIsWrong(&r)
 		case !hasPasted(d) || r.Purpose == "bounce": // otherwise it is for a later key, or cannot be added
@@ -75,12 +75,12 @@ func troubleWith(d *api.Domain, now time.Time) string {
 // whatIsWrong is the first part of a record's advice. The second part is the remedy.
 func whatIsWrong(r *api.Record) string {
 	if r.AdviceData != nil {
-		if wrong, _ := i18n.English().Parts(i18n.Message{Code: r.AdviceData.Code, Values: r.AdviceData.Values}); wrong != "" {
+		if wrong, _ := i18n.English().FormatParts(i18n.Message{Code: r.AdviceData.Code, Values: r.AdviceData.Values}); wrong != "" {
 			return wrong
 		}
 	}
 	if r.Advice != "" {
-		return i18n.Sentence(r.Advice)
+		return i18n.ToSentence(r.Advice)
 	}
 	return "Something else is there."
 }

@@ -13,7 +13,7 @@ func TestWhatIsWrongIsSaidOnce(t *testing.T) {
 	}
 	silent := gone("links", "CNAME")
 	silent.Status, silent.Fix, silent.AdviceData = "unknown", "", &api.AdviceData{Code: "servers-silent"}
-	fails := &api.Mail{Problem: &api.Cause{Message: "The API says why."}}
+	fails := &api.MailStatus{Problem: &api.Diagnosis{Message: "The API says why."}}
 	for want, d := range map[string]api.Domain{
 		"The API says why.": {State: "degraded", Records: []api.Record{gone("send", "NS")}, Mail: fails},
 		"The record of links.initech.example is missing.": {State: "verified", Records: []api.Record{gone("links", "CNAME")}},

@@ -12,28 +12,28 @@ import (
 // records with one click.
 
 // oneClick is the provider's part of Domain Connect.
-func (p *panel) oneClick(at string) *domainconnect.Provider {
-	return &domainconnect.Provider{
+func (p *panel) oneClick(at string) *domainconnect.FakeProvider {
+	return &domainconnect.FakeProvider{
 		Name: "Example DNS", URL: "http://" + at, Zone: demoZone,
-		Add: func(added []api.Record) error {
+		AddRecords: func(added []api.Record) error {
 			return p.change(demoZone, func(records []demoRecord) []demoRecord { return replace(demoZone, records, added) })
 		},
-		Template: func(ctx context.Context, path string) (api.Template, bool) {
+		LookupTemplate: func(ctx context.Context, path string) (api.DomainConnectTemplate, bool) {
 			id, err := p.demo(ctx)
 			if err != nil {
-				return api.Template{}, false
+				return api.DomainConnectTemplate{}, false
 			}
-			t, err := p.client.Template(ctx, id)
-			return t, err == nil && domainconnect.Path(t) == path
+			t, err := p.client.DomainConnectTemplate(ctx, id)
+			return t, err == nil && domainconnect.TemplatePath(t) == path
 		},
-		TXT: func(ctx context.Context, name string) ([]string, error) { return platformTexts(ctx, p.client, name) },
+		LookupTXT: func(ctx context.Context, name string) ([]string, error) { return platformTexts(ctx, p.client, name) },
 	}
 }
 
 // platformTexts are the TXT records of a name in a platform zone, as the nodes answer them.
 func platformTexts(ctx context.Context, c *api.Client, name string) (texts []string, err error) {
 	_, zone, _ := strings.Cut(name, ".")
-	served, err := c.Served(ctx, api.OfZone(zone))
+	served, err := c.ServedRecords(ctx, api.ZoneRecords(zone))
 	if err != nil {
 		return nil, err
 	}

@@ -66,7 +66,7 @@ func demoBefore(domain string) []demoRecord {
 // panel.go. A zone without records is none: questions for it are refused.
 type exampleDNS struct {
 	file   string // keeps the records
-	tree   *zone.Tree
+	tree   *zone.Index
 	server *zone.Server
 
 	mu      sync.Mutex // guards what follows
@@ -76,7 +76,7 @@ type exampleDNS struct {
 
 // openExampleDNS reads the records and answers them at an address.
 func openExampleDNS(file string, at netip.AddrPort) (*exampleDNS, error) {
-	e := &exampleDNS{file: file, tree: zone.NewTree(), records: demoBefore(demoZone)}
+	e := &exampleDNS{file: file, tree: zone.NewIndex(), records: demoBefore(demoZone)}
 	text, err := os.ReadFile(file)
 	switch {
 	case err == nil:
@@ -91,7 +91,7 @@ func openExampleDNS(file string, at netip.AddrPort) (*exampleDNS, error) {
 		return nil, fmt.Errorf("reading the demo customer's records: %s: %w; delete the file to start over", file, err)
 	}
 	e.server, err = zone.Listen(zone.ServerConfig{
-		Listen: []netip.AddrPort{at}, Workers: 1, Tree: e.tree, Logger: slog.New(slog.DiscardHandler),
+		Listen: []netip.AddrPort{at}, Workers: 1, Index: e.tree, Logger: slog.New(slog.DiscardHandler),
 	})
 	return e, err
 }
@@ -121,7 +121,7 @@ func (e *exampleDNS) answer(records []demoRecord) error {
 	if e.web != "" {
 		records = append(slices.Clip(records), demoRecord{"_domainconnect", "TXT", e.web, demoZone})
 	}
-	next := zone.NewTree()
+	next := zone.NewIndex()
 	edit := next.Edit()
 	for i, name := range zonesOf(records) {
 		answers, err := renderDemo(uint32(i)+1, name, recordsIn(name, records))
@@ -131,7 +131,7 @@ func (e *exampleDNS) answer(records []demoRecord) error {
 		edit.SetPlatform(uint32(i)+1, answers)
 	}
 	edit.Commit()
-	e.tree.Take(next)
+	e.tree.ReplaceWith(next)
 	return nil
 }
 
@@ -142,7 +142,7 @@ func renderDemo(number uint32, name string, records []demoRecord) (*zone.Platfor
 		return nil, err
 	}
 	plan := zone.PlatformPlan{
-		Number: number, Apex: apex, Contact: devName("hostmaster.example-dns.test"), NS: []zone.Name{devName(node.DemoServer)},
+		Number: number, Apex: apex, Contact: devName("hostmaster.example-dns.test"), NS: []zone.Name{devName(node.DemoNameServer)},
 		Serial: uint32(time.Now().Unix()),
 	}
 	type place struct {
@@ -205,7 +205,7 @@ func (e *exampleDNS) list() []demoRecord {
 
 // change replaces the records of one zone by what edit makes of them. If they cannot be answered, all stays as it was.
 func (e *exampleDNS) change(in string, edit func([]demoRecord) []demoRecord) error {
-	if name, err := zone.ParseName(in); err != nil || name.Parent() != devName(node.DemoBelow) || name.Host() != in {
+	if name, err := zone.ParseName(in); err != nil || name.Parent() != devName(node.DemoParentZone) || name.Host() != in {
 		return fmt.Errorf("%q is not at Example DNS, which has only domains such as %s", in, demoZone)
 	}
 	e.mu.Lock()
@@ -279,9 +279,9 @@ func (e *exampleDNS) addAll(ctx context.Context, c *api.Client, in string) (adde
 	var below []string // the customer uses these names for us alone
 	for _, name := range slices.Sorted(maps.Keys(asked)) {
 		d := asked[name]
-		for _, r := range d.Asked() {
+		for _, r := range d.CustomerRecords() {
 			if r.Type == "TXT" {
-				r.Value = r.PlainText()
+				r.Value = r.UnquotedValue()
 			}
 			wanted = append(wanted, r)
 		}
@@ -302,7 +302,7 @@ func replace(in string, records []demoRecord, added []api.Record) (all []demoRec
 	for _, r := range records {
 		present = append(present, api.Record{Name: strings.TrimPrefix(r.Name+"."+in, "@."), Type: r.Type, Value: r.Value})
 	}
-	for _, r := range domainconnect.Replace(present, added) {
+	for _, r := range domainconnect.MergeRecords(present, added) {
 		name, ok := strings.CutSuffix(r.Name, "."+in)
 		if !ok {
 			name = "@"

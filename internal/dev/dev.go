@@ -20,7 +20,7 @@ import (
 )
 
 // Dev runs a whole cluster on loopback.
-type Dev struct {
+type Command struct {
 	Nodes    *int    `placeholder:"N" help:"Number of nodes, 1 to 9 (default 3)."`
 	Data     string  `default:"authd-dev" type:"path" placeholder:"DIR" help:"Directory of the cluster (default: ./authd-dev)."`
 	DNSPort  *uint16 `name:"dns-port" placeholder:"PORT" help:"DNS port of node 1; node 2 has the next (default 5301). For the links between nodes, the ports 2000 above must be free too."`
@@ -31,7 +31,7 @@ type Dev struct {
 	TLS      bool    `name:"tls" help:"Serve the API and the pages over TLS, as a real cluster does. The CA is DIR/ca.pem."`
 }
 
-func (Dev) Help() string {
+func (Command) Help() string {
 	return `See authd at work. This starts real nodes on this machine, each with its own disk, and a mail server that sends for four
 customers all the time. A receiver looks the key of each message up in DNS, and verifies it. The last line counts the messages:
 
@@ -69,7 +69,7 @@ const (
 	devMaxNodes  = 9
 	devLinkAbove = 2000        // the node link's port is the DNS port and this
 	devDemoAbove = devMaxNodes // Example DNS and its page have the ports behind those of the last node
-	frontAbove   = node.PagesAbove + devMaxNodes
+	frontAbove   = node.PagesPortOffset + devMaxNodes
 	devStart     = 60 * time.Second // for all nodes to be ready
 	devSeed      = 5 * time.Minute  // for the examples: keys are made at the lowest priority, and a busy machine takes long
 	devStop      = time.Minute      // for all nodes to stop
@@ -97,7 +97,7 @@ type devCluster struct {
 	mail     *mailServer // nil: there is none
 }
 
-func (c *Dev) Run(a *cmdenv.Env) error {
+func (c *Command) Run(a *cmdenv.Env) error {
 	if err := os.MkdirAll(c.Data, 0o700); err != nil {
 		return fmt.Errorf("starting cluster: %w", err)
 	}
@@ -158,7 +158,7 @@ func lockDirectory(dir string) (*os.File, error) {
 
 // settle decides size and ports: those the directory was made with, which flags
 // must not contradict, or those of the flags.
-func (d *devCluster) settle(c *Dev) error {
+func (d *devCluster) settle(c *Command) error {
 	d.nodes, d.dnsPort, d.apiPort = 3, 5301, 8301
 	first := d.path("node-1.toml")
 	if _, err := os.Stat(first); err == nil {
@@ -202,8 +202,8 @@ func (d *devCluster) settle(c *Dev) error {
 		return cmdenv.Usagef("--nodes: %d is not between 1 and %d", d.nodes, devMaxNodes)
 	}
 	const last = 65535
-	if apart := int(d.dnsPort) - int(d.apiPort); apart > -node.PagesAbove && apart < 2*node.PagesAbove {
-		return cmdenv.Usagef("--dns-port, --api-port: %d and %d are too close: DNS needs %d ports from there on, and the API %d", d.dnsPort, d.apiPort, node.PagesAbove, 2*node.PagesAbove)
+	if apart := int(d.dnsPort) - int(d.apiPort); apart > -node.PagesPortOffset && apart < 2*node.PagesPortOffset {
+		return cmdenv.Usagef("--dns-port, --api-port: %d and %d are too close: DNS needs %d ports from there on, and the API %d", d.dnsPort, d.apiPort, node.PagesPortOffset, 2*node.PagesPortOffset)
 	}
 	if d.dnsPort == 0 || d.apiPort == 0 ||
 		int(d.dnsPort)+devLinkAbove+d.nodes > last || int(d.apiPort)+frontAbove > last {
@@ -289,10 +289,12 @@ func (d *devCluster) shown(elements ...string) string {
 func nodeID(i int) string { return "node-" + strconv.Itoa(i) }
 
 // dns, link, api and pages are node i's addresses; nodes count from 1.
-func (d *devCluster) dns(i int) string   { return onLoopback(int(d.dnsPort) + i - 1) }
-func (d *devCluster) link(i int) string  { return onLoopback(int(d.dnsPort) + devLinkAbove + i - 1) }
-func (d *devCluster) api(i int) string   { return onLoopback(int(d.apiPort) + i - 1) }
-func (d *devCluster) pages(i int) string { return onLoopback(int(d.apiPort) + node.PagesAbove + i - 1) }
+func (d *devCluster) dns(i int) string  { return onLoopback(int(d.dnsPort) + i - 1) }
+func (d *devCluster) link(i int) string { return onLoopback(int(d.dnsPort) + devLinkAbove + i - 1) }
+func (d *devCluster) api(i int) string  { return onLoopback(int(d.apiPort) + i - 1) }
+func (d *devCluster) pages(i int) string {
+	return onLoopback(int(d.apiPort) + node.PagesPortOffset + i - 1)
+}
 
 // front is where browsers find the pages of a node that runs.
 func (d *devCluster) front() string { return onLoopback(int(d.apiPort) + frontAbove) }
@@ -326,7 +328,7 @@ func onLoopback(port int) string {
 // prepare writes what is not there yet: secrets first, then a file for every
 // node, node 1's last, because settle takes it as the sign of a whole directory.
 func (d *devCluster) prepare() error {
-	token, err := node.AdminToken(d.dir)
+	token, err := node.EnsureAdminToken(d.dir)
 	if err != nil {
 		return err
 	}
@@ -337,7 +339,7 @@ func (d *devCluster) prepare() error {
 	if _, err := os.Stat(d.path("node-1.toml")); err == nil {
 		return nil
 	}
-	ca, err := node.OpenAuthority(d.dir, "authd dev")
+	ca, err := node.OpenCA(d.dir, "authd dev")
 	if err != nil {
 		return err
 	}
@@ -345,7 +347,7 @@ func (d *devCluster) prepare() error {
 	if err != nil {
 		return err
 	}
-	if err := ca.Seal(d.path("authority.pem"), keks); err != nil {
+	if err := ca.WriteSealed(d.path("authority.pem"), keks); err != nil {
 		return err
 	}
 	var members []node.MemberConfig
@@ -354,15 +356,15 @@ func (d *devCluster) prepare() error {
 	}
 	id, demo, tenant := node.NewClusterID(), "", ""
 	if d.demo {
-		demo, tenant = d.demoDNS(), state.EveryTenant
+		demo, tenant = d.demoDNS(), state.AllTenants
 	}
 	if d.examples {
 		tenant = demoTenant
 	}
 	for i := d.nodes; i >= 1; i-- {
 		if err := d.prepareNode(i, ca, node.ConfigFile{
-			Note: "A node of authd dev.", ClusterID: id, AdminTokenHash: node.TokenHash(token),
-			Members: members, Authority: "authority.pem", VerificationOff: true, DemoDNS: demo, DemoTenant: tenant, Brand: devBrand,
+			Comment: "A node of authd dev.", ClusterID: id, AdminTokenHash: node.TokenHash(token),
+			Members: members, AuthorityFile: "authority.pem", VerificationOff: true, DemoDNS: demo, DemoTenant: tenant, Brand: devBrand,
 		}); err != nil {
 			return err
 		}
@@ -393,7 +395,7 @@ func (d *devCluster) writeEnvironment() error {
 	return os.WriteFile(d.path("env"), []byte(env), 0o600)
 }
 
-func (d *devCluster) prepareNode(i int, ca *node.Authority, file node.ConfigFile) error {
+func (d *devCluster) prepareNode(i int, ca *node.CA, file node.ConfigFile) error {
 	name := nodeID(i)
 	if err := os.MkdirAll(d.path(name), 0o700); err != nil {
 		return err
@@ -402,20 +404,20 @@ func (d *devCluster) prepareNode(i int, ca *node.Authority, file node.ConfigFile
 	if err := os.Symlink(filepath.Join("..", node.LoginFile), d.path(name, node.LoginFile)); err != nil && !errors.Is(err, os.ErrExist) {
 		return err
 	}
-	if err := ca.Issue(d.path(name, "cert.pem"), d.path(name, "key.pem"), name, []string{"127.0.0.1"}); err != nil {
+	if err := ca.IssueNodeCertificate(d.path(name, "cert.pem"), d.path(name, "key.pem"), name, []string{"127.0.0.1"}); err != nil {
 		return err
 	}
 	file.ID, file.DataDir, file.PIDFile = name, name, filepath.Join(name, "pid")
-	file.DNS, file.API, file.Pages, file.Link = []string{d.dns(i)}, []string{d.api(i)}, []string{d.pages(i)}, d.link(i)
-	file.LinkCA, file.KEK = "ca.pem", "kek"
-	file.LinkCert, file.LinkKey = filepath.Join(name, "cert.pem"), filepath.Join(name, "key.pem")
+	file.DNS, file.API, file.Pages, file.PeerBind = []string{d.dns(i)}, []string{d.api(i)}, []string{d.pages(i)}, d.link(i)
+	file.PeerCA, file.KEK = "ca.pem", "kek"
+	file.PeerCert, file.PeerKey = filepath.Join(name, "cert.pem"), filepath.Join(name, "key.pem")
 	if d.tls {
-		file.APICert, file.APIKey = file.LinkCert, file.LinkKey
+		file.APICert, file.APIKey = file.PeerCert, file.PeerKey
 	}
-	file.Stock = devStock
+	file.BufferedPairs = devStock
 	// Written anew, by rename: an interrupted first start left another cluster id.
 	next := d.path(name + ".toml.new")
-	if err := os.WriteFile(next, file.Text(), 0o644); err != nil {
+	if err := os.WriteFile(next, file.Render(), 0o644); err != nil {
 		return err
 	}
 	return os.Rename(next, d.path(name+".toml"))

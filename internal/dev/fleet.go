@@ -236,11 +236,11 @@ func (f *fleet) strays() []int {
 // stray is the process that a node's pid file names, where it really is that
 // node: a number may belong to another process by now.
 func (f *fleet) stray(name string) (int, bool) {
-	pid, err := node.PIDIn(filepath.Join(f.dir, name, "pid"))
+	pid, err := node.ReadPIDFile(filepath.Join(f.dir, name, "pid"))
 	if err != nil || !isAlive(pid) {
 		return 0, false
 	}
-	return pid, node.InUse(filepath.Join(f.dir, name))
+	return pid, node.IsDataDirLocked(filepath.Join(f.dir, name))
 }
 
 func isAlive(pid int) bool { return pid > 0 && syscall.Kill(pid, 0) == nil }

@@ -49,7 +49,7 @@ func (d *devCluster) guide(ctx context.Context, c *api.Client) error {
 			return err
 		}
 	}
-	code, err := node.OfferLogin(d.dir, d.token)
+	code, err := node.CreateLoginCode(d.dir, d.token)
 	if err != nil {
 		return err
 	}
@@ -84,7 +84,7 @@ func (d *devCluster) changeKey(c *api.Client) {
 		return
 	}
 	// On an error, the visitor has removed the domain or stopped the nodes.
-	if _, err := c.RotateKey(d.Ctx, devWatched.domain, api.Rotation{}); err == nil {
+	if _, err := c.RotateKey(d.Ctx, devWatched.domain, api.RotateRequest{}); err == nil {
 		d.screen.print("%s: authd dev has changed this customer's key by itself. Change another one:  %s", devWatched.from(), rotate(devCustomers[0].domain))
 	}
 }

@@ -67,7 +67,7 @@ func (d *devCluster) playMailServer(ctx context.Context, admin *api.Client) erro
 	if err != nil {
 		return err
 	}
-	r := &receiver{dns: zone.NewClient(zone.NewTree()), provider: []string{d.demoDNS()}}
+	r := &receiver{dns: zone.NewClient(zone.NewIndex()), provider: []string{d.demoDNS()}}
 	for i := range d.nodes {
 		r.nodes = append(r.nodes, d.dns(i+1))
 	}
@@ -81,9 +81,9 @@ func (d *devCluster) playMailServer(ctx context.Context, admin *api.Client) erro
 }
 
 func (d *devCluster) mailServerClient(ctx context.Context, admin *api.Client) (*api.Client, error) {
-	path, question := d.path("mail-server.token"), api.NewToken{Scope: "signer", ChecksFrom: true, Note: "the mail server that authd dev plays"}
+	path, question := d.path("mail-server.token"), api.NewToken{Scope: "signer", EnforcesFrom: true, Note: "the mail server that authd dev plays"}
 	if d.keyless {
-		path, question.Keys = d.path("mail-server-without-keys.token"), "nodes"
+		path, question.KeyLocation = d.path("mail-server-without-keys.token"), "nodes"
 	}
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -91,7 +91,7 @@ func (d *devCluster) mailServerClient(ctx context.Context, admin *api.Client) (*
 		if failed != nil {
 			return nil, failed
 		}
-		text, err = []byte(made.Token), node.SecretFile(path, []byte(made.Token))
+		text, err = []byte(made.Token), node.CreateSecretFile(path, []byte(made.Token))
 	}
 	if err != nil {
 		return nil, err
@@ -100,20 +100,20 @@ func (d *devCluster) mailServerClient(ctx context.Context, admin *api.Client) (*
 	if err != nil {
 		return nil, err
 	}
-	c.Token, c.Signer = strings.TrimSpace(string(text)), devMailServer
+	c.Token, c.SignerName = strings.TrimSpace(string(text)), devMailServer
 	return api.NewClient(c)
 }
 
 // follow learns which keys sign, and each change.
 func (s *mailServer) follow(ctx context.Context) {
-	for part, err := range s.client.FollowSigning(ctx, "") {
+	for part, err := range s.client.FollowSigningChanges(ctx, "") {
 		if err != nil { // the visitor stopped the nodes, or revoked the token
 			time.Sleep(devPoll)
 			continue
 		}
 		s.mu.Lock()
 		for _, item := range part.Items {
-			if item.Registered == "" { // otherwise it is a name below one that is in the list too
+			if item.RegisteredDomain == "" { // otherwise it is a name below one that is in the list too
 				s.learn(item)
 			}
 		}
@@ -122,7 +122,7 @@ func (s *mailServer) follow(ctx context.Context) {
 }
 
 // learn takes in which keys sign for one customer. The caller has the lock.
-func (s *mailServer) learn(item api.SignedFrom) {
+func (s *mailServer) learn(item api.FromDomainKeys) {
 	known, i := s.senders[item.From], slices.IndexFunc(item.Selectors, func(k api.SigningSelector) bool { return k.Algorithm == devAlgorithm })
 	switch {
 	case i < 0:
@@ -219,7 +219,7 @@ func (s *mailServer) keyOf(ctx context.Context, from *sender) (api.SigningKey, e
 	}
 	fetched := signing.Selectors[i]
 	if fetched.Key != "" { // authd ends a stolen key as soon as no mail server has it any more
-		_, err = s.client.ReportInUse(ctx, api.KeysInUse{Items: []api.DomainInUse{{Domain: fetched.Domain, Selectors: []string{fetched.Selector}}}})
+		_, err = s.client.ReportKeyUsage(ctx, api.KeyUsageReport{Items: []api.DomainKeyUsage{{Domain: fetched.Domain, Selectors: []string{fetched.Selector}}}})
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -231,7 +231,7 @@ func (s *mailServer) keyOf(ctx context.Context, from *sender) (api.SigningKey, e
 
 // signedMessage is a message from a domain, with a DKIM signature.
 func (s *mailServer) signedMessage(from string, key api.SigningKey) ([]byte, error) {
-	private, err := key.AtNodes(from, s.client.SignMail)
+	private, err := key.RemoteSigner(from, s.client.SignDigest)
 	if key.Key != "" {
 		private, err = readKey(key)
 	}
@@ -270,7 +270,7 @@ func (d *devCluster) client(i int, patience time.Duration) (*api.Client, error) 
 }
 
 func (d *devCluster) clientConfig(i int, patience time.Duration) (api.Config, error) {
-	c := api.Config{Token: d.token, Patience: patience, UserAgent: "authd-dev"}
+	c := api.Config{Token: d.token, RetryTimeout: patience, UserAgent: "authd-dev"}
 	for node := 1; node <= d.nodes; node++ {
 		if i == 0 || i == node {
 			c.Nodes = append(c.Nodes, d.url(node))

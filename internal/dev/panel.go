@@ -47,7 +47,7 @@ func (d *devCluster) openPanel(client *api.Client) (*panel, error) {
 				// an ambiguous name, the leader finds the records within seconds.
 				_, _ = p.client.VerifyDomain(r.Context(), zoneIn(r))
 			}
-			return "added " + i18n.Count(n, "record"), err
+			return "added " + i18n.FormatCount(n, "record"), err
 		},
 	} {
 		mux.HandleFunc("POST "+path, func(w http.ResponseWriter, r *http.Request) {
@@ -112,20 +112,20 @@ func (p *panel) show(w http.ResponseWriter, status int, typed demoRecord, wrong 
 	w.WriteHeader(status)
 	all := p.list()
 	_ = panelPage.Execute(w, struct { // an error: the browser is gone
-		Zone, Wrong string
-		Typed       demoRecord
-		Types       []string
-		Records     []demoRecord
-		Zones       []string
+		Zone, ErrorText string
+		Input           demoRecord
+		Types           []string
+		Records         []demoRecord
+		Zones           []string
 	}{typed.Zone, wrong, typed, []string{"NS", "CNAME", "TXT", "MX", "A", "AAAA"}, recordsIn(typed.Zone, all), zonesOf(all)})
 }
 
 // openSetup sends the visitor to the set-up page of the new customer, as the platform's link does.
 func (p *panel) openSetup(w http.ResponseWriter, r *http.Request) {
-	var link api.Link
+	var link api.SetupLink
 	id, err := p.demo(r.Context())
 	if err == nil {
-		link, err = p.client.AddLink(r.Context(), id, api.NewLink{})
+		link, err = p.client.AddSetupLink(r.Context(), id, api.NewSetupLink{})
 	}
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusBadGateway)

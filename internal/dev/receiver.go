@@ -107,7 +107,7 @@ func (r *receiver) ask(ctx context.Context, servers []string, name string) (repl
 	}
 	for _, server := range servers {
 		var replies [][]byte
-		if replies, err = r.dns.Ask(ctx, server, []zone.Question{{Name: asked, Type: zone.TypeTXT}}); err == nil {
+		if replies, err = r.dns.Query(ctx, server, []zone.Question{{Name: asked, Type: zone.TypeTXT}}); err == nil {
 			reply = new(dns.Msg)
 			return reply, reply.Unpack(replies[0])
 		}

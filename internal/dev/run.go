@@ -16,7 +16,7 @@ import (
 // up starts the nodes, waits until all are ready, seeds a new cluster, and
 // prints what to try.
 func (d *devCluster) up() error {
-	fmt.Fprintf(d.Stdout, "Starting %s in %s\n", i18n.Count(d.nodes, "node"), d.shown())
+	fmt.Fprintf(d.Stdout, "Starting %s in %s\n", i18n.FormatCount(d.nodes, "node"), d.shown())
 	for i := 1; i <= d.nodes; i++ {
 		if err := d.fleet.start(nodeID(i)); err != nil {
 			return err
@@ -94,7 +94,7 @@ func isUnready(err error) bool {
 // answersSetOff says whether a node answers DNS and is not ready only because
 // somebody declared it off.
 func answersSetOff(c *api.Cluster, id string) bool {
-	return slices.ContainsFunc(c.Nodes, func(m api.Member) bool { return m.ID == id && m.Off != nil && m.Serving })
+	return slices.ContainsFunc(c.Nodes, func(m api.Member) bool { return m.ID == id && m.MarkedDown != nil && m.Serving })
 }
 
 // watch tells about nodes that end, and about the one that leads, until the command is stopped.

@@ -32,16 +32,16 @@ type mailCounts struct {
 }
 
 func (c mailCounts) String() string {
-	text := fmt.Sprintf("%s sent · %s verified · %s failed", i18n.Number(c.sent), i18n.Number(c.verified), i18n.Number(c.sent-c.verified))
+	text := fmt.Sprintf("%s sent · %s verified · %s failed", i18n.FormatNumber(c.sent), i18n.FormatNumber(c.verified), i18n.FormatNumber(c.sent-c.verified))
 	if c.believed+c.refused > 0 {
-		text += fmt.Sprintf(" · the thief's: %s believed, %s refused", i18n.Number(c.believed), i18n.Number(c.refused))
+		text += fmt.Sprintf(" · the thief's: %s believed, %s refused", i18n.FormatNumber(c.believed), i18n.FormatNumber(c.refused))
 	}
 	return text
 }
 
 func newScreen(out io.Writer) *screen {
 	s := &screen{out: out}
-	if f, ok := cmdenv.Terminal(out); ok && term.IsTerminal(int(f.Fd())) {
+	if f, ok := cmdenv.UnderlyingFile(out); ok && term.IsTerminal(int(f.Fd())) {
 		s.terminal = true
 		s.width, _, _ = term.GetSize(int(f.Fd())) // 0: not known
 	}
@@ -84,7 +84,7 @@ func (s *screen) end() {
 // clear removes the line.
 func (s *screen) clear() {
 	if s.drawn {
-		fmt.Fprint(cmdenv.Raw(s.out), "\r\x1b[K")
+		fmt.Fprint(cmdenv.RawWriter(s.out), "\r\x1b[K")
 	}
 	s.drawn = false
 }
@@ -98,6 +98,6 @@ func (s *screen) draw() {
 	if s.width > 0 && len(line) >= s.width { // a line that is too long would fill the screen
 		line = line[:s.width-1]
 	}
-	fmt.Fprintf(cmdenv.Raw(s.out), "\r%s\x1b[K", string(line))
+	fmt.Fprintf(cmdenv.RawWriter(s.out), "\r%s\x1b[K", string(line))
 	s.drawn = true
 }

@@ -38,11 +38,11 @@ var (
 	}
 	devPoolSpec = api.PoolSpec{
 		SPF: []string{"ip4:192.0.2.0/24", "ip6:2001:db8:25::/48"}, SPFAll: "~all",
-		MX:    []api.MX{{Preference: 10, Host: "mx1." + devZone + "."}},
-		Click: api.Click{A: []string{"192.0.2.80"}, AAAA: []string{"2001:db8::80"}},
+		MX:            []api.MX{{Preference: 10, Host: "mx1." + devZone + "."}},
+		TrackingHosts: api.TrackingHosts{A: []string{"192.0.2.80"}, AAAA: []string{"2001:db8::80"}},
 	}
 	devAppearance = api.AppearanceChange{
-		Name: new("Mailer"), Help: new("help@mailer.example"), Lead: new("Your newsletters and receipts then come from your own name."), LeadLanguage: new("en"),
+		Name: new("Mailer"), Help: new("help@mailer.example"), Tagline: new("Your newsletters and receipts then come from your own name."), TaglineLanguage: new("en"),
 	}
 	devCustomers = []devCustomer{
 		{"acme", "Acme", "send.acme.example", "delegated"},
@@ -80,7 +80,7 @@ func (d *devCluster) seed(ctx context.Context, c *api.Client) error {
 	}
 	for _, r := range devRecords {
 		spec := api.RecordSpec{TTL: 3600, Values: []string{r.value}}
-		if _, err := c.SetRecord(ctx, api.OfZone(devZone), r.name, r.kind, spec); err != nil {
+		if _, err := c.SetRecord(ctx, api.ZoneRecords(devZone), r.name, r.kind, spec); err != nil {
 			return err
 		}
 	}
@@ -104,7 +104,7 @@ func (d *devCluster) seed(ctx context.Context, c *api.Client) error {
 	if err := d.visible(ctx); err != nil {
 		return err
 	}
-	return node.SecretFile(mark, []byte(time.Now().UTC().Format(time.RFC3339)+"\n"))
+	return node.CreateSecretFile(mark, []byte(time.Now().UTC().Format(time.RFC3339)+"\n"))
 }
 
 // seedCustomers adds the customers. All but one have added their records.
@@ -149,7 +149,7 @@ func awaitNextKey(ctx context.Context, c *api.Client, domain string) error {
 			return err
 		}
 		hasActive := slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == "active" })
-		hasNext := slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == "standby" && k.Next != "confirm" })
+		hasNext := slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == "standby" && k.NextStep != "confirm" })
 		if hasActive && hasNext {
 			return nil
 		}
@@ -166,10 +166,10 @@ func addCustomer(ctx context.Context, c *api.Client, x devCustomer) (api.Domain,
 	if _, err := c.AddTenant(ctx, api.NewTenant{ID: x.tenant, Name: x.name}); err != nil {
 		return api.Domain{}, err
 	}
-	d, err := c.Domain(ctx, x.domain, api.PublicKeys())
+	d, err := c.Domain(ctx, x.domain, api.WithPublicKeys())
 	if api.HasCode(err, api.CodeNotFound) {
 		if _, err = c.AddDomain(ctx, api.NewDomain{Tenant: x.tenant, Domain: x.domain, Mode: x.mode, Pool: devPool}); err == nil {
-			d, err = c.Domain(ctx, x.domain, api.PublicKeys())
+			d, err = c.Domain(ctx, x.domain, api.WithPublicKeys())
 		}
 	}
 	return d, err
@@ -188,7 +188,7 @@ func (d *devCluster) visible(ctx context.Context) error {
 		}
 		low, high := ^uint64(0), uint64(0)
 		for _, n := range view.Nodes {
-			low, high = min(low, n.Applied), max(high, n.Applied)
+			low, high = min(low, n.AppliedIndex), max(high, n.AppliedIndex)
 		}
 		if low == high {
 			return nil

@@ -71,11 +71,11 @@ func proxied(records, _ []api.Record) []api.Record {
 
 // keyInQuotes: the customer pasted the key with quotation marks, and the provider took them for a part of it.
 func keyInQuotes(records, _ []api.Record) []api.Record {
-	at := slices.IndexFunc(records, func(r api.Record) bool { return r.Text != "" })
+	at := slices.IndexFunc(records, func(r api.Record) bool { return r.TXTValue != "" })
 	if at < 0 {
 		return nil
 	}
-	records[at].Type, records[at].Value = "TXT", `"`+records[at].Text+`"`
+	records[at].Type, records[at].Value = "TXT", `"`+records[at].TXTValue+`"`
 	return records[at : at+1]
 }
 
@@ -101,8 +101,8 @@ func (e *exampleDNS) seedStates(ctx context.Context, c *api.Client) error {
 		}
 	}
 	// It stops after one of the tenant's two domains, so it is under way for as long as somebody likes.
-	if _, err := c.StartRotation(ctx, api.NewFleetRotation{
-		Scope: api.FleetScope{Tenant: devRotating.tenant}, Canary: []int{50, 100}, Reason: "an example",
+	if _, err := c.StartRotation(ctx, api.NewBulkRotation{
+		Scope: api.RotationScope{Tenant: devRotating.tenant}, Canary: []int{50, 100}, Reason: "an example",
 	}); err != nil {
 		return err
 	}

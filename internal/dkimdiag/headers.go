@@ -21,8 +21,8 @@ const (
 )
 
 // TooCostly says whether the DKIM library would take long for a message.
-func TooCostly(raw []byte) bool {
-	if header := Head(raw); len(header) > maxHeader || bytes.Count(header, []byte("\n")) > maxLines || bytes.Count(header, []byte(":")) > maxColons {
+func TooCostlyToVerify(raw []byte) bool {
+	if header := HeaderSection(raw); len(header) > maxHeader || bytes.Count(header, []byte("\n")) > maxLines || bytes.Count(header, []byte(":")) > maxColons {
 		return true
 	}
 	ends := 0
@@ -38,7 +38,7 @@ func TooCostly(raw []byte) bool {
 
 // Head returns a message up to and including its first empty line. It must agree with the DKIM
 // library about where the header ends, or a message could evade the limits of [TooCostly].
-func Head(raw []byte) []byte {
+func HeaderSection(raw []byte) []byte {
 	end := 0
 	for line := range bytes.Lines(raw) {
 		end += len(line)
@@ -50,7 +50,7 @@ func Head(raw []byte) []byte {
 }
 
 // Reason is why the DKIM library refuses something, for people.
-func Reason(err error) string { return Clean(strings.TrimPrefix(err.Error(), "dkim: ")) }
+func ErrorText(err error) string { return Sanitize(strings.TrimPrefix(err.Error(), "dkim: ")) }
 
 // Limits of the From field, in bytes.
 const (
@@ -59,7 +59,7 @@ const (
 )
 
 // From is the address in the only From: header. With two of them, one could be signed, and the other be read.
-func From(header mail.Header) (string, error) {
+func FromAddress(header mail.Header) (string, error) {
 	var all []string
 	for name, values := range header {
 		// "From :" is one too, for those who check signatures.
@@ -77,19 +77,19 @@ func From(header mail.Header) (string, error) {
 	parser := mail.AddressParser{WordDecoder: &mime.WordDecoder{CharsetReader: anyCharset}}
 	list, err := parser.ParseList(all[0])
 	if err != nil || len(list) != 1 {
-		return "", fmt.Errorf("the From: header %q does not have exactly one address", Clean(all[0]))
+		return "", fmt.Errorf("the From: header %q does not have exactly one address", Sanitize(all[0]))
 	}
 	if len(list[0].Address) > maxAddress { // Clean would truncate it to another domain
 		return "", fmt.Errorf("the address in the From: header has more than %d bytes", maxAddress)
 	}
-	return strings.ToLower(Clean(list[0].Address)), nil
+	return strings.ToLower(Sanitize(list[0].Address)), nil
 }
 
 // maxShown bounds a text from a stranger, in characters.
 const maxShown = 255
 
 // Clean is a text from a stranger that can be shown to people: without line ends and control characters, and not too long.
-func Clean(text string) string {
+func Sanitize(text string) string {
 	if len(text) > 4*maxShown {
 		text = text[:4*maxShown]
 	}
@@ -104,7 +104,7 @@ func Clean(text string) string {
 }
 
 // WithoutMark is a message without the line with which mailboxes on disk begin it.
-func WithoutMark(raw []byte) []byte {
+func StripMboxFromLine(raw []byte) []byte {
 	if bytes.HasPrefix(raw, []byte("From ")) {
 		_, raw, _ = bytes.Cut(raw, []byte("\n"))
 	}

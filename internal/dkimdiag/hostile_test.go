@@ -142,7 +142,7 @@ func FuzzCheck(f *testing.F) {
 		if !isValid(string(raw)) {
 			return
 		}
-		found, err := dkim.VerifyWithOptions(bytes.NewReader(WithoutMark(raw)), &dkim.VerifyOptions{
+		found, err := dkim.VerifyWithOptions(bytes.NewReader(StripMboxFromLine(raw)), &dkim.VerifyOptions{
 			LookupTXT: func(string) ([]string, error) { return []string{testRecord()}, nil },
 		})
 		if !slices.ContainsFunc(found, func(v *dkim.Verification) bool { return v.Err == nil }) {

@@ -61,8 +61,8 @@ const (
 
 // Codes of what is wrong with a message that has a signature.
 const (
-	CauseMessageChanged   = "message_changed"
-	CauseSignatureInvalid = "signature_invalid"
+	CodeMessageChanged   = "message_changed"
+	CodeSignatureInvalid = "signature_invalid"
 )
 
 // ReadMessage reads a message, or its headers alone.
@@ -74,12 +74,12 @@ func ReadMessage(in io.Reader) (*Message, error) {
 	case len(raw) > maxMessage:
 		return nil, fmt.Errorf("it has more than %d MiB: give its headers alone", maxMessage>>20)
 	}
-	raw = WithoutMark(raw)
-	head := Head(raw)
+	raw = StripMboxFromLine(raw)
+	head := HeaderSection(raw)
 	if bytes.IndexAny(head, " \t") == 0 {
 		return nil, errors.New("its first line is indented: want a header field such as From")
 	}
-	m := &Message{Keys: []string{}, body: raw[len(head):], costly: TooCostly(raw)}
+	m := &Message{Keys: []string{}, body: raw[len(head):], costly: TooCostlyToVerify(raw)}
 	from := mail.Header{}
 	for header := range headerFields(string(head)) {
 		// Names are compared as the DKIM library compares them. strings.ToLower differs outside ASCII.
@@ -97,7 +97,7 @@ func ReadMessage(in io.Reader) (*Message, error) {
 			m.headers = append(m.headers, header)
 		}
 	}
-	m.From, err = From(from)
+	m.From, err = FromAddress(from)
 	return m, err
 }
 
@@ -148,7 +148,7 @@ func parseSignature(value string) (s signature, ok bool) {
 
 // Check verifies the signatures with the TXT records of their keys, which it finds by name. One valid signature is enough. If there is none,
 // wrong says what broke the first one. If wrong is nil too, nobody knows.
-func (m *Message) Check(records map[string]string) (valid bool, explanation string, wrong *api.Cause) {
+func (m *Message) Check(records map[string]string) (valid bool, explanation string, wrong *api.Diagnosis) {
 	if m.costly {
 		return false, "The message has very long headers, very many, or thousands of empty lines. So authd did not verify its signatures.", nil
 	}
@@ -165,7 +165,7 @@ func (m *Message) Check(records map[string]string) (valid bool, explanation stri
 			wrong = m.broken(s, record, err)
 		}
 	}
-	if len(bytes.TrimSpace(m.body)) == 0 && wrong != nil && wrong.Code == CauseMessageChanged {
+	if len(bytes.TrimSpace(m.body)) == 0 && wrong != nil && wrong.Code == CodeMessageChanged {
 		return false, "authd has only the headers of the message. So it did not verify the signature.", nil
 	}
 	return false, "authd could not verify a signature of the message.", wrong
@@ -189,11 +189,11 @@ func (m *Message) verify(s signature, record string) error {
 }
 
 // broken says why a signature is not valid. It takes back what mailing lists and scanners do to messages, until the signature is valid.
-func (m *Message) broken(s signature, record string, err error) *api.Cause {
+func (m *Message) broken(s signature, record string, err error) *api.Diagnosis {
 	if dkim.IsPermFail(err) || dkim.IsTempFail(err) || s.tags["l"] != "" {
-		return &api.Cause{
-			Code: CauseSignatureInvalid, Who: "mail_admin", Do: "Check the configuration of the mail server that made this signature: docs/signing.md.",
-			Message: fmt.Sprintf("Receivers cannot use the signature with the key %s: %s.", s.tags["s"], Reason(err)),
+		return &api.Diagnosis{
+			Code: CodeSignatureInvalid, Responsible: "mail_admin", Remedy: "Check the configuration of the mail server that made this signature: docs/signing.md.",
+			Message: fmt.Sprintf("Receivers cannot use the signature with the key %s: %s.", s.tags["s"], ErrorText(err)),
 		}
 	}
 	before, changes := *m, []string(nil)
@@ -204,16 +204,16 @@ func (m *Message) broken(s signature, record string, err error) *api.Cause {
 		before.body = m.body[:end]
 		if added := bytes.TrimSpace(m.body[end:]); len(added) > 0 {
 			first, _, _ := bytes.Cut(added, []byte("\n"))
-			changes = []string{fmt.Sprintf("lines were added at the end of its body, from %q on", Clean(string(first)))}
+			changes = []string{fmt.Sprintf("lines were added at the end of its body, from %q on", Sanitize(string(first)))}
 		}
 		if before.verify(s, record) != nil {
 			changes = append(changes, before.changedHeader(s, record))
 		}
 	}
-	return &api.Cause{
-		Code: CauseMessageChanged, Who: "mail_admin",
+	return &api.Diagnosis{
+		Code: CodeMessageChanged, Responsible: "mail_admin",
 		Message: fmt.Sprintf("The message was changed after it was signed with the key %s: %s.", s.tags["s"], strings.Join(changes, ", and ")),
-		Do:      "Find out what changes mail on its way: a mailing list, a forwarder or a scanner. If it is yours, let the mail server sign after it.",
+		Remedy:  "Find out what changes mail on its way: a mailing list, a forwarder or a scanner. If it is yours, let the mail server sign after it.",
 	}
 }
 
@@ -281,7 +281,7 @@ func (m *Message) changedHeader(s signature, record string) string {
 			return g.change
 		}
 	}
-	return "a signed header is another one, or was signed with another private key. Signed are " + Clean(strings.Join(signed, ", "))
+	return "a signed header is another one, or was signed with another private key. Signed are " + Sanitize(strings.Join(signed, ", "))
 }
 
 // A guess is a change that may have been made to one header field after signing.
@@ -299,7 +299,7 @@ func (m *Message) guesses(signed []string) iter.Seq[guess] {
 			if !slices.Contains(signed, strings.ToLower(name)) || strings.EqualFold(name, signatureField) {
 				continue
 			}
-			if !yield(guess{i, "", "the header " + Clean(name) + " was added"}) {
+			if !yield(guess{i, "", "the header " + Sanitize(name) + " was added"}) {
 				return
 			}
 			if !strings.EqualFold(name, "Subject") {

@@ -30,14 +30,14 @@ func BenchmarkMail(b *testing.B) {
 		"3 MiB and 4 signatures": signed(append([]byte("From: a@receiver.example\r\n\r\n"), strings.Repeat("all work and no play\r\n", 3<<20/22)...), 4),
 		"many names":             []byte("From: a@receiver.example\r\n" + names + "\r\n" + strings.Repeat("b:\r\n", maxColons/2-10) + "\r\n"),
 		"50,000 rows":            signed(packed(head+strings.Repeat(row, 50_000)+rest), 1),
-		"many tags":              signed(packed(head+strings.Repeat("<a/>", MaxText/4-1000)), 1),
-		"long texts":             signed(packed(head+strings.Repeat("<a>"+strings.Repeat("é", 1000)+"</a>", MaxText/2010)), 1),
+		"many tags":              signed(packed(head+strings.Repeat("<a/>", MaxReportSize/4-1000)), 1),
+		"long texts":             signed(packed(head+strings.Repeat("<a>"+strings.Repeat("é", 1000)+"</a>", MaxReportSize/2010)), 1),
 	} {
 		b.Run(name, func(b *testing.B) {
 			for b.Loop() {
-				keys := AskKeys(b.Context(), raw, keyOf)
-				if sender := Prove(b.Context(), raw, keys); sender.Proven {
-					_, _ = Read(sender, raw, MaxText) // some are no reports
+				keys := PrefetchKeys(b.Context(), raw, keyOf)
+				if sender := Authenticate(b.Context(), raw, keys); sender.Authenticated {
+					_, _ = ReadReport(sender, raw, MaxReportSize) // some are no reports
 				}
 			}
 		})

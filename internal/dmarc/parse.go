@@ -30,7 +30,7 @@ const (
 // parser reads the elements of a report. Receivers have written them in many ways, so it goes by the names of elements
 // and by what they are in. Order, namespaces and all other elements don't matter.
 type parser struct {
-	report api.Report
+	report api.DMARCReport
 	open   []element // that have begun, from the outermost
 	text   []byte    // since the last tag
 	ended  bool
@@ -40,7 +40,7 @@ type parser struct {
 	// The record that is being read.
 	row           api.ReportRow
 	source, count string
-	dkim          api.ReportDKIM
+	dkim          api.ReportSignature
 
 	keys map[api.ReportKey]*api.ReportKey // by domain and selector
 }
@@ -49,7 +49,7 @@ type parser struct {
 type element struct{ name, section string }
 
 // parse reads a report's XML.
-func parse(from *bufio.Reader, f form) (api.Report, error) {
+func parse(from *bufio.Reader, f form) (api.DMARCReport, error) {
 	in := &characters{from: from}
 	switch f {
 	case xmlLittleEndian:
@@ -62,7 +62,7 @@ func parse(from *bufio.Reader, f form) (api.Report, error) {
 	for !p.ended {
 		next, err := all.next()
 		if p.tags++; p.tags > maxTags {
-			return api.Report{}, fmt.Errorf("more than %d tags: no receiver sends such a report", maxTags)
+			return api.DMARCReport{}, fmt.Errorf("more than %d tags: no receiver sends such a report", maxTags)
 		}
 		if err == io.EOF {
 			err = errors.New("it ends in the middle")
@@ -74,7 +74,7 @@ func parse(from *bufio.Reader, f form) (api.Report, error) {
 			err = p.take(next, all.text)
 		}
 		if err != nil {
-			return api.Report{}, err
+			return api.DMARCReport{}, err
 		}
 	}
 	return p.finish()
@@ -86,7 +86,7 @@ func (p *parser) take(next tag, text []byte) error {
 	name := next.name
 	if next.begins {
 		if len(p.open) == 0 && name != "feedback" && name != "schema" { // IKEA begins with one of these
-			return fmt.Errorf("%w: it begins with <%s>", errNoReport, dkimdiag.Clean(name))
+			return fmt.Errorf("%w: it begins with <%s>", errNoReport, dkimdiag.Sanitize(name))
 		}
 		if len(p.open) == maxOpen {
 			return fmt.Errorf("more than %d nested elements", maxOpen)
@@ -111,7 +111,7 @@ func (p *parser) take(next tag, text []byte) error {
 	}
 	p.open = p.open[:at] // some receivers forget to end others
 	p.ended = name == "feedback"
-	value := dkimdiag.Clean(string(p.text))
+	value := dkimdiag.Sanitize(string(p.text))
 	p.text = p.text[:0]
 	return p.end(name, value)
 }
@@ -136,7 +136,7 @@ func (p *parser) begin(name string) {
 		p.row = api.ReportRow{}
 		p.source, p.count = "", ""
 	case "auth_results dkim":
-		p.dkim = api.ReportDKIM{Result: "none"}
+		p.dkim = api.ReportSignature{Result: "none"}
 	}
 }
 
@@ -214,7 +214,7 @@ func (p *parser) endRow() error {
 
 // SignedWith are the keys with which the messages of a row were signed, and whether they passed. If a message has two signatures with one key,
 // the better one counts.
-func SignedWith(row *api.ReportRow) map[api.ReportKey]bool {
+func DKIMResultsByKey(row *api.ReportRow) map[api.ReportKey]bool {
 	passed := map[api.ReportKey]bool{}
 	for _, signature := range row.DKIM {
 		if signature.Result != "none" { // none: there was no signature
@@ -227,7 +227,7 @@ func SignedWith(row *api.ReportRow) map[api.ReportKey]bool {
 
 // countKeys adds the row to the sums of its keys.
 func (p *parser) countKeys() {
-	for key, ok := range SignedWith(&p.row) {
+	for key, ok := range DKIMResultsByKey(&p.row) {
 		sum := p.keys[key]
 		if sum == nil {
 			sum = &api.ReportKey{Domain: key.Domain, Selector: key.Selector}
@@ -242,15 +242,15 @@ func (p *parser) countKeys() {
 }
 
 // finish checks what every report must have.
-func (p *parser) finish() (api.Report, error) {
+func (p *parser) finish() (api.DMARCReport, error) {
 	r := &p.report
 	switch {
 	case r.Domain == "":
-		return api.Report{}, errors.New("the report does not say which domain it is about")
+		return api.DMARCReport{}, errors.New("the report does not say which domain it is about")
 	case r.Begin.IsZero() || r.End.IsZero():
-		return api.Report{}, errors.New("the report does not say which days it is about")
+		return api.DMARCReport{}, errors.New("the report does not say which days it is about")
 	case r.End.Before(r.Begin):
-		return api.Report{}, fmt.Errorf("the report ends at %s, before it begins", r.End.Format(time.RFC3339))
+		return api.DMARCReport{}, fmt.Errorf("the report ends at %s, before it begins", r.End.Format(time.RFC3339))
 	}
 	for i := range r.Rows {
 		r.Rows[i].From = cmp.Or(r.Rows[i].From, r.Domain)

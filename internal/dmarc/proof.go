@@ -41,10 +41,10 @@ func once(txt LookupTXT) LookupTXT {
 }
 
 // AskKeys asks DNS for the keys that can prove who sent a message. The result knows these answers, and asks nobody.
-func AskKeys(ctx context.Context, raw []byte, txt LookupTXT) LookupTXT {
+func PrefetchKeys(ctx context.Context, raw []byte, txt LookupTXT) LookupTXT {
 	var mu sync.Mutex // guards names. The signatures of a message are checked at the same time
 	var names []string
-	prove(ctx, dkimdiag.Head(dkimdiag.WithoutMark(raw)), func(_ context.Context, name string) ([]string, error) {
+	prove(ctx, dkimdiag.HeaderSection(dkimdiag.StripMboxFromLine(raw)), func(_ context.Context, name string) ([]string, error) {
 		mu.Lock()
 		defer mu.Unlock()
 		names = append(names, name)
@@ -71,11 +71,11 @@ func AskKeys(ctx context.Context, raw []byte, txt LookupTXT) LookupTXT {
 var errNotAsked = errors.New("DNS was not asked for it")
 
 // Prove says who sent the message with a report, and whether that is true.
-func Prove(ctx context.Context, raw []byte, txt LookupTXT) api.ReportSender {
+func Authenticate(ctx context.Context, raw []byte, txt LookupTXT) api.ReportSender {
 	if formOf(raw) != unknownForm {
-		return api.ReportSender{Why: "this is only the file. The signature is in the message with which it came"}
+		return api.ReportSender{Reason: "this is only the file. The signature is in the message with which it came"}
 	}
-	return prove(ctx, dkimdiag.WithoutMark(raw), txt)
+	return prove(ctx, dkimdiag.StripMboxFromLine(raw), txt)
 }
 
 // prove says who sent a message, and whether that is true: it has a valid DKIM signature that aligns with its From: header. RFC
@@ -84,16 +84,16 @@ func Prove(ctx context.Context, raw []byte, txt LookupTXT) api.ReportSender {
 // Trust the whole address, and not its domain: users of a mail provider can send mail with a valid signature of the provider, and write
 // into it what they like.
 func prove(ctx context.Context, raw []byte, txt LookupTXT) api.ReportSender {
-	if dkimdiag.TooCostly(raw) {
-		return api.ReportSender{Why: "the message has very long headers, very many, or thousands of empty lines. So its signatures are not checked"}
+	if dkimdiag.TooCostlyToVerify(raw) {
+		return api.ReportSender{Reason: "the message has very long headers, very many, or thousands of empty lines. So its signatures are not checked"}
 	}
-	message, err := mail.ReadMessage(bytes.NewReader(dkimdiag.Head(raw)))
+	message, err := mail.ReadMessage(bytes.NewReader(dkimdiag.HeaderSection(raw)))
 	if err != nil {
-		return api.ReportSender{Why: "it is not a message: " + dkimdiag.Reason(err)}
+		return api.ReportSender{Reason: "it is not a message: " + dkimdiag.ErrorText(err)}
 	}
-	address, err := dkimdiag.From(message.Header)
+	address, err := dkimdiag.FromAddress(message.Header)
 	if err != nil {
-		return api.ReportSender{Why: err.Error()}
+		return api.ReportSender{Reason: err.Error()}
 	}
 	sender := api.ReportSender{Address: address}
 	domain := address[strings.LastIndexByte(address, '@')+1:]
@@ -107,19 +107,19 @@ func prove(ctx context.Context, raw []byte, txt LookupTXT) api.ReportSender {
 		MaxVerifications: maxSignatures,
 	})
 	if err != nil && !errors.Is(err, dkim.ErrTooManySignatures) {
-		sender.Why = "its signatures cannot be checked: " + dkimdiag.Reason(err)
+		sender.Reason = "its signatures cannot be checked: " + dkimdiag.ErrorText(err)
 		return sender
 	}
-	sender.Why = "it has no DKIM signature of " + domain
+	sender.Reason = "it has no DKIM signature of " + domain
 	for _, signature := range found {
 		if !aligned(signature.Domain, domain) {
 			continue
 		}
 		if signature.Err == nil {
-			return api.ReportSender{Address: address, Proven: true}
+			return api.ReportSender{Address: address, Authenticated: true}
 		}
-		sender.Why = fmt.Sprintf("its DKIM signature of %s is not valid: %s", dkimdiag.Clean(signature.Domain), dkimdiag.Reason(signature.Err))
-		sender.Retry = sender.Retry || dkim.IsTempFail(signature.Err)
+		sender.Reason = fmt.Sprintf("its DKIM signature of %s is not valid: %s", dkimdiag.Sanitize(signature.Domain), dkimdiag.ErrorText(signature.Err))
+		sender.Retryable = sender.Retryable || dkim.IsTempFail(signature.Err)
 	}
 	return sender
 }

@@ -60,11 +60,11 @@ func TestReportsOfReceivers(t *testing.T) {
 }
 
 // read does with a message what a node does. A file alone gets a message.
-func read(raw []byte) (api.Report, error) {
+func read(raw []byte) (api.DMARCReport, error) {
 	if formOf(raw) != unknownForm {
 		raw = append([]byte("From: a@receiver.example\n\n"), raw...)
 	}
-	return Read(Prove(context.Background(), raw, keyOf), raw, MaxText)
+	return ReadReport(Authenticate(context.Background(), raw, keyOf), raw, MaxReportSize)
 }
 
 // rawOf makes the message or file of a test file.
@@ -168,14 +168,14 @@ func keyOf(_ context.Context, name string) ([]string, error) {
 }
 
 // describe writes a report as the test files have it.
-func describe(r api.Report, err error) string {
+func describe(r api.DMARCReport, err error) string {
 	if err != nil {
 		return "error: " + err.Error() + "\n"
 	}
 	var b strings.Builder
 	proof := "proven"
-	if !r.Sender.Proven {
-		proof = "not proven: " + r.Sender.Why
+	if !r.Sender.Authenticated {
+		proof = "not proven: " + r.Sender.Reason
 	}
 	fmt.Fprintf(&b, "from %q, %s\n", r.Sender.Address, proof)
 	fmt.Fprintf(&b, "report %q, %s to %s\n", r.ID, r.Begin.Format(time.RFC3339), r.End.Format(time.RFC3339))

@@ -22,7 +22,7 @@ import (
 const maxRows = 50_000
 
 // MaxText is the longest report that is read, in bytes after unpacking.
-const MaxText = 32 << 20
+const MaxReportSize = 32 << 20
 
 // LookupTXT asks DNS for the TXT records of a name, as [net.Resolver.LookupTXT] does.
 type LookupTXT func(ctx context.Context, name string) ([]string, error)
@@ -32,6 +32,6 @@ var errNoReport = errors.New("this is no DMARC aggregate report")
 
 // Read reads the report in a message of a sender who is proven, if it has no more than so many bytes after unpacking. Don't read those of
 // others: a stranger's few bytes may be packed so that they take a thousand times as much memory.
-func Read(sender api.ReportSender, raw []byte, most int) (api.Report, error) {
+func ReadReport(sender api.ReportSender, raw []byte, most int) (api.DMARCReport, error) {
 	return (&reader{sender: sender, most: most}).message(raw, 0)
 }

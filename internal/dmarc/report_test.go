@@ -33,7 +33,7 @@ func TestHostileReportsAreRefused(t *testing.T) {
 	locked := []byte(pack("<feedback/>", "zip"))
 	locked[6] |= 1
 	for name, c := range map[string]struct{ raw, want string }{
-		"a bomb":            {pack(head+strings.Repeat("\x00", MaxText), "gzip"), "more than 32 MiB"},
+		"a bomb":            {pack(head+strings.Repeat("\x00", MaxReportSize), "gzip"), "more than 32 MiB"},
 		"a bomb of nothing": {pack(pack("", "gzip")[:10]+strings.Repeat("\x00\x00\x00\xff\xff", 7_000_000), "gzip"), "more than 32 MiB"},
 		"too many rows":     {pack(head+strings.Repeat(oneRow, maxRows+1), "zip"), "more than 50000 rows"},
 		"a long word":       {head + "<x>" + strings.Repeat("y", maxToken+1), "more than 64 KiB without a tag"},
@@ -99,16 +99,16 @@ func TestOnlyAValidSignatureOfTheSenderProvesAReport(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			report, err := read(c.raw)
 			got := report.Sender.Address
-			if !report.Sender.Proven {
-				got = report.Sender.Why
+			if !report.Sender.Authenticated {
+				got = report.Sender.Reason
 			}
-			if err != nil || report.Sender.Proven != c.proven || !strings.Contains(got, c.want) || report.Sender.Retry {
+			if err != nil || report.Sender.Authenticated != c.proven || !strings.Contains(got, c.want) || report.Sender.Retryable {
 				t.Errorf("%+v, %v", report.Sender, err)
 			}
 		})
 	}
 	report, err := read(sign(t, message("a@silent.example"), "silent.example"))
-	if err != nil || report.Sender.Proven || !report.Sender.Retry {
+	if err != nil || report.Sender.Authenticated || !report.Sender.Retryable {
 		t.Errorf("DNS is silent, and a later try may help: %+v, %v", report.Sender, err)
 	}
 }
@@ -122,11 +122,11 @@ func TestOnlyProvenReportsAreUnpacked(t *testing.T) {
 		return keyOf(ctx, name)
 	}
 	read := func(raw []byte) string {
-		sender := Prove(t.Context(), raw, AskKeys(t.Context(), raw, ask))
-		if !sender.Proven {
-			return sender.Why
+		sender := Authenticate(t.Context(), raw, PrefetchKeys(t.Context(), raw, ask))
+		if !sender.Authenticated {
+			return sender.Reason
 		}
-		_, err := Read(sender, raw, MaxText)
+		_, err := ReadReport(sender, raw, MaxReportSize)
 		return fmt.Sprint(err)
 	}
 	signed := sign(t, []byte(packed), "receiver.example")
@@ -150,7 +150,7 @@ func TestOnlyProvenReportsAreUnpacked(t *testing.T) {
 		t.Errorf("%d questions about three messages with a signature that may prove something", questions)
 	}
 	wrapped := sign(t, []byte("From: mailbox@reports.example\r\nContent-Type: message/rfc822\r\n\r\nFrom: a@receiver.example\r\n\r\n"+head+rest), "reports.example")
-	if report, err := Read(Prove(t.Context(), wrapped, keyOf), wrapped, MaxText); err != nil || report.Sender.Address != "mailbox@reports.example" || report.Domain != "customer.example" {
+	if report, err := ReadReport(Authenticate(t.Context(), wrapped, keyOf), wrapped, MaxReportSize); err != nil || report.Sender.Address != "mailbox@reports.example" || report.Domain != "customer.example" {
 		t.Errorf("a message in a proven one: %+v, %v", report, err)
 	}
 }
@@ -237,7 +237,7 @@ func FuzzRead(f *testing.F) {
 				t.Errorf("key %+v has more than %d messages", key, sum)
 			}
 		}
-		for _, text := range []string{report.ID, report.Domain, report.Sender.Address, report.Sender.Why} {
+		for _, text := range []string{report.ID, report.Domain, report.Sender.Address, report.Sender.Reason} {
 			if strings.ContainsFunc(text, func(c rune) bool { return !unicode.IsPrint(c) }) {
 				t.Errorf("%q would change a terminal", text)
 			}

@@ -7,13 +7,13 @@ import (
 )
 
 // Servers are the addresses in SPF records of the platform. They say whose servers sent the mail that failed.
-type Servers struct {
+type SourceClassifier struct {
 	addresses []netip.Prefix
 	others    bool // a mail vendor has more, which its own SPF record names
 }
 
 // Add adds the terms of an SPF record, such as ip4:192.0.2.0/24, ip6:2001:db8::1 and include:vendor.example.
-func (s *Servers) Add(spf []string) {
+func (s *SourceClassifier) AddSPF(spf []string) {
 	for _, term := range spf {
 		kind, text, _ := strings.Cut(term, ":")
 		if address, err := netip.ParseAddr(text); err == nil {
@@ -27,7 +27,7 @@ func (s *Servers) Add(spf []string) {
 
 // Whose says whose server has an address: the platform's, or another's. It is unknown if a mail vendor may have it, or if there are
 // no addresses.
-func (s *Servers) Whose(source netip.Addr) string {
+func (s *SourceClassifier) Classify(source netip.Addr) string {
 	switch {
 	case slices.ContainsFunc(s.addresses, func(p netip.Prefix) bool { return p.Contains(source) }):
 		return "platform"

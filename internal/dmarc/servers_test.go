@@ -18,11 +18,11 @@ func TestSPFRecordsSayWhoseServersFailed(t *testing.T) {
 		{[][]string{literal, vendor}, "203.0.113.9", "unknown"},
 		{nil, "192.0.2.25", "unknown"},
 	} {
-		var own Servers
+		var own SourceClassifier
 		for _, spf := range c.spf {
-			own.Add(spf)
+			own.AddSPF(spf)
 		}
-		if got := own.Whose(netip.MustParseAddr(c.source)); got != c.want {
+		if got := own.Classify(netip.MustParseAddr(c.source)); got != c.want {
 			t.Errorf("%s with %q: %s, want %s", c.source, c.spf, got, c.want)
 		}
 	}

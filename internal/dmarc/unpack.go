@@ -36,14 +36,14 @@ type reader struct {
 	most   int              // bytes after unpacking
 }
 
-func (r *reader) message(raw []byte, nested int) (api.Report, error) {
-	raw = dkimdiag.WithoutMark(raw)
-	if len(dkimdiag.Head(raw)) > maxHeaders {
-		return api.Report{}, fmt.Errorf("a message with more than %d KiB of headers", maxHeaders>>10)
+func (r *reader) message(raw []byte, nested int) (api.DMARCReport, error) {
+	raw = dkimdiag.StripMboxFromLine(raw)
+	if len(dkimdiag.HeaderSection(raw)) > maxHeaders {
+		return api.DMARCReport{}, fmt.Errorf("a message with more than %d KiB of headers", maxHeaders>>10)
 	}
 	message, err := mail.ReadMessage(bytes.NewReader(raw))
 	if err != nil {
-		return api.Report{}, fmt.Errorf("neither a message nor a report: %w", err)
+		return api.DMARCReport{}, fmt.Errorf("neither a message nor a report: %w", err)
 	}
 	report, err := r.part(textproto.MIMEHeader(message.Header), message.Body, nested)
 	report.Sender = r.sender
@@ -52,7 +52,7 @@ func (r *reader) message(raw []byte, nested int) (api.Report, error) {
 
 // part looks for the report in a part of a message. It goes by what is in a part: receivers give reports many
 // types and names.
-func (r *reader) part(header textproto.MIMEHeader, body io.Reader, nested int) (api.Report, error) {
+func (r *reader) part(header textproto.MIMEHeader, body io.Reader, nested int) (api.DMARCReport, error) {
 	kind, params, _ := mime.ParseMediaType(header.Get("Content-Type"))
 	if strings.HasPrefix(kind, "multipart/") && params["boundary"] != "" && nested < maxNested {
 		return r.parts(multipart.NewReader(body, params["boundary"]), nested)
@@ -66,7 +66,7 @@ func (r *reader) part(header textproto.MIMEHeader, body io.Reader, nested int) (
 	if kind == "message/rfc822" && nested < maxNested { // some mailboxes wrap a whole message into another one
 		raw, err := io.ReadAll(body)
 		if err != nil {
-			return api.Report{}, err
+			return api.DMARCReport{}, err
 		}
 		return r.message(raw, nested+1)
 	}
@@ -76,8 +76,8 @@ func (r *reader) part(header textproto.MIMEHeader, body io.Reader, nested int) (
 // parts takes the first part that is a report, or that is packed. So one message has at most one file to unpack: a stranger may
 // attach hundreds that are small and unpack to the largest size. Of a second one, only the beginning is read, to refuse the message. Otherwise,
 // nobody would hear that a report does not count.
-func (r *reader) parts(parts *multipart.Reader, nested int) (api.Report, error) {
-	var first *api.Report
+func (r *reader) parts(parts *multipart.Reader, nested int) (api.DMARCReport, error) {
+	var first *api.DMARCReport
 	for range maxParts {
 		part, err := parts.NextRawPart()
 		if err != nil {
@@ -87,18 +87,18 @@ func (r *reader) parts(parts *multipart.Reader, nested int) (api.Report, error) 
 		switch {
 		case errors.Is(err, errNoReport):
 		case first != nil && (err == nil || errors.Is(err, errTooLong)):
-			return api.Report{}, errors.New("the message has several reports: send each in a message of its own")
+			return api.DMARCReport{}, errors.New("the message has several reports: send each in a message of its own")
 		case first != nil:
 			return *first, nil // whatever else is packed
 		case err != nil:
-			return api.Report{}, err
+			return api.DMARCReport{}, err
 		default:
 			first = &report
 			r.most = secondText
 		}
 	}
 	if first == nil {
-		return api.Report{}, errNoReport
+		return api.DMARCReport{}, errNoReport
 	}
 	return *first, nil
 }
@@ -149,13 +149,13 @@ func formOf(start []byte) form {
 }
 
 // readFile reads a report, whatever it is packed with. most is how many bytes it may have then.
-func readFile(from io.Reader, most int) (api.Report, error) {
+func readFile(from io.Reader, most int) (api.DMARCReport, error) {
 	packed := false
 	for range maxNested {
 		in := bufio.NewReader(&bounded{from: from, most: most, left: most})
 		start, err := in.Peek(512)
 		if err != nil && err != io.EOF {
-			return api.Report{}, fmt.Errorf("unpacking: %w", err)
+			return api.DMARCReport{}, fmt.Errorf("unpacking: %w", err)
 		}
 		switch form := formOf(start); form {
 		case gzipForm:
@@ -164,9 +164,9 @@ func readFile(from io.Reader, most int) (api.Report, error) {
 			from, err = unzipFirst(in)
 		case unknownForm:
 			if packed {
-				return api.Report{}, fmt.Errorf("the packed file is no XML: it begins with %q", start[:min(len(start), 20)])
+				return api.DMARCReport{}, fmt.Errorf("the packed file is no XML: it begins with %q", start[:min(len(start), 20)])
 			}
-			return api.Report{}, errNoReport
+			return api.DMARCReport{}, errNoReport
 		default:
 			report, err := parse(in, form)
 			if packed && errors.Is(err, errNoReport) {
@@ -175,11 +175,11 @@ func readFile(from io.Reader, most int) (api.Report, error) {
 			return report, err
 		}
 		if err != nil {
-			return api.Report{}, fmt.Errorf("unpacking: %w", err)
+			return api.DMARCReport{}, fmt.Errorf("unpacking: %w", err)
 		}
 		packed = true
 	}
-	return api.Report{}, fmt.Errorf("packed more than %d times", maxNested-1)
+	return api.DMARCReport{}, fmt.Errorf("packed more than %d times", maxNested-1)
 }
 
 func unzipGzip(in *bufio.Reader) (io.Reader, error) {

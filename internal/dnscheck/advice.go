@@ -22,7 +22,7 @@ func (c *checker) advise(ctx context.Context) {
 		if r.Answer == "" {
 			r.Answer, r.found.wildcard = c.standsAt(r.Owner)
 		}
-		if r.Purpose == state.PurposeWildcard && r.Seen.Status != state.Found && r.Answer != "" {
+		if r.Purpose == state.PurposeWildcard && r.Observed.Status != state.StatusFound && r.Answer != "" {
 			r.found.wildcard = c.inheritsWildcard(ctx, r.Owner)
 		}
 		if r.Purpose == state.PurposeDelegation {
@@ -39,7 +39,7 @@ func (c *checker) advise(ctx context.Context) {
 // besides tells the NS records of a name apart: what is in place of one says nothing of the others.
 func (c *checker) besides(r *Record) {
 	there := func(o Record) bool { return slices.Contains(r.found.ours, o.Target) }
-	r.Beside = r.found.mistake == mistakeServers && there(*r) && slices.ContainsFunc(c.report.Records, func(o Record) bool { return !there(o) })
+	r.BlockedBySibling = r.found.mistake == mistakeServers && there(*r) && slices.ContainsFunc(c.report.Records, func(o Record) bool { return !there(o) })
 	r.Answer = strings.Join(slices.DeleteFunc(strings.Split(r.Answer, ", "), func(part string) bool {
 		return slices.ContainsFunc(c.d.Servers, func(s zone.ServerName) bool { return s.Name != r.Target && part == "NS "+s.Name.String() })
 	}), ", ")
@@ -47,7 +47,7 @@ func (c *checker) besides(r *Record) {
 
 // wanting says whether a record has to be added or changed.
 func (r *Record) wanting() bool {
-	return r.Seen.Status == state.Missing || r.Seen.Status == state.Wrong
+	return r.Observed.Status == state.StatusMissing || r.Observed.Status == state.StatusWrong
 }
 
 // inTheWay are the types that an alias or a delegation at their name would hide or end.
@@ -57,8 +57,8 @@ var inTheWay = [...]zone.Type{zone.TypeMX, zone.TypeA, zone.TypeAAAA, zone.TypeT
 func (c *checker) occupied(ctx context.Context) {
 	var questions []zone.Question
 	for _, r := range c.report.Records {
-		exists := slices.ContainsFunc(c.traces[questionFor(r.Record)].Views, func(v dnsprobe.View) bool { return v.Outcome == dnsprobe.NoData })
-		if r.Seen.Status != state.Missing || !exists {
+		exists := slices.ContainsFunc(c.traces[questionFor(r.CustomerRecord)].Views, func(v dnsprobe.ServerView) bool { return v.Outcome == dnsprobe.OutcomeNoData })
+		if r.Observed.Status != state.StatusMissing || !exists {
 			continue
 		}
 		for _, t := range inTheWay {
@@ -67,8 +67,8 @@ func (c *checker) occupied(ctx context.Context) {
 			}
 		}
 	}
-	if err := c.request(ctx, dnsprobe.Request{Questions: questions, Servers: 1, Wildcards: true}); err != nil {
-		c.report.Silent = append(c.report.Silent, "asking what else is at these names: "+err.Error())
+	if err := c.request(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1, DetectWildcards: true}); err != nil {
+		c.report.Failures = append(c.report.Failures, "asking what else is at these names: "+err.Error())
 	}
 }
 
@@ -77,7 +77,7 @@ func (c *checker) standsAt(n zone.Name) (text string, wildcard bool) {
 	var parts []string
 	for _, t := range inTheWay {
 		for _, v := range c.traces[zone.Question{Name: n, Type: t}].Views {
-			if v.Outcome == dnsprobe.Ours && v.Synthesized { // by the customer's own *._domainkey
+			if v.Outcome == dnsprobe.OutcomeOwnZone && v.Synthesized { // by the customer's own *._domainkey
 				continue
 			}
 			if text := describe(v); text != "" && !slices.Contains(parts, text) {
@@ -90,30 +90,30 @@ func (c *checker) standsAt(n zone.Name) (text string, wildcard bool) {
 
 // advice is what the customer should do about one record, and which part of it that changes; no code: nothing.
 // The reader sits at a DNS panel, and may have learnt English at school.
-func (c *checker) advice(r *Record) (Fix, i18n.Message) {
+func (c *checker) advice(r *Record) (FixKind, i18n.Message) {
 	fix, m := c.remedy(r)
-	if c.d.ProvenAt == 0 && i18n.Deletes(m.Code) {
+	if c.d.VerifiedAt == 0 && i18n.AdvisesDeletingRecord(m.Code) {
 		return FixOther, c.leaveIt(r)
 	}
 	return fix, m
 }
 
-func (c *checker) remedy(r *Record) (Fix, i18n.Message) {
+func (c *checker) remedy(r *Record) (FixKind, i18n.Message) {
 	zone := c.report.Zone.Host()
 	switch {
 	case r.found.mistake == mistakeSome:
-		return FixWait, i18n.Tell("record-partly", "zone", zone)
-	case r.Seen.Status == state.Found:
+		return FixWait, i18n.NewMessage("record-partly", "zone", zone)
+	case r.Observed.Status == state.StatusFound:
 		return "", i18n.Message{}
 	case r.found.slip != "":
 		return FixName, c.about(r, r.found.slip, "zone", zone, "wrong", c.short(r.found.at))
-	case r.Seen.Status == state.Unknown && r.Answer != "" && r.found.wildcard:
+	case r.Observed.Status == state.StatusUnknown && r.Answer != "" && r.found.wildcard:
 		// The broken alias is a wildcard that may serve another vendor. This name has no record.
 		return FixAdd, c.about(r, "record-wildcard")
-	case r.Seen.Status == state.Unknown && r.Answer != "" && !c.strange(r):
+	case r.Observed.Status == state.StatusUnknown && r.Answer != "" && !c.strange(r):
 		return FixValue, c.about(r, "value-unreachable")
-	case r.Seen.Status == state.Unknown:
-		return "", i18n.Tell("servers-silent")
+	case r.Observed.Status == state.StatusUnknown:
+		return "", i18n.NewMessage("servers-silent")
 	case strings.HasSuffix(r.Answer, "CNAME "+strings.TrimSuffix(r.Value, ".")+"."+c.report.Zone.String()):
 		return FixValue, c.about(r, "value-without-dot", "zone", zone)
 	case c.typedAsText(r) && !r.hasText(): // the advice for its neighbour changes that one
@@ -137,9 +137,9 @@ func (c *checker) remedy(r *Record) (Fix, i18n.Message) {
 	case mistakeSpoilt:
 		return FixValue, c.about(r, "key-changed", "type", "TXT", "value", c.keyText(r))
 	case mistakeCut: // this panel needs the parts that a TXT record has
-		return FixValue, c.about(r, "key-cut", "type", "TXT", "value", Quoted(c.keyText(r)))
+		return FixValue, c.about(r, "key-cut", "type", "TXT", "value", QuoteTXT(c.keyText(r)))
 	case mistakeNoSPF:
-		if ours, ok := c.m.Zones().SPFInclude(c.d.Pool); ok {
+		if ours, ok := c.m.PlatformConfig().SPFIncludeName(c.d.Pool); ok {
 			code := "spf-beside"
 			if c.hasSPF(r.Owner) {
 				code = "spf-beside-other"
@@ -149,7 +149,7 @@ func (c *checker) remedy(r *Record) (Fix, i18n.Message) {
 	case mistakeDouble:
 		return c.adviseDouble(r)
 	case mistakeSecure:
-		return FixOther, i18n.Tell("ds", "name", r.Owner.Host())
+		return FixOther, i18n.NewMessage("ds", "name", r.Owner.Host())
 	case mistakeServers:
 		return c.adviseServers(r)
 	}
@@ -157,7 +157,7 @@ func (c *checker) remedy(r *Record) (Fix, i18n.Message) {
 }
 
 // codeFor is what to do about mistakes for which a code says it all.
-func (c *checker) codeFor(r *Record) (Fix, string) {
+func (c *checker) codeFor(r *Record) (FixKind, string) {
 	switch r.found.mistake {
 	case mistakeMixed:
 		return FixValue, "value-of-another-record"
@@ -183,8 +183,8 @@ func (c *checker) codeFor(r *Record) (Fix, string) {
 
 // adviseDouble is about a key beside which another text stands. Until the domain is proven, the customer adds another key, and deletes
 // nothing.
-func (c *checker) adviseDouble(r *Record) (Fix, i18n.Message) {
-	if c.d.ProvenAt != 0 {
+func (c *checker) adviseDouble(r *Record) (FixKind, i18n.Message) {
+	if c.d.VerifiedAt != 0 {
 		code := "taken-other"
 		if c.onlyOurKey(r) {
 			code = "key-twice"
@@ -193,8 +193,8 @@ func (c *checker) adviseDouble(r *Record) (Fix, i18n.Message) {
 	}
 	for i := range c.report.Records {
 		o := &c.report.Records[i]
-		if text := c.keyText(o); o.Purpose == state.PurposeDKIM && o.Seen.Status == state.Missing && o.Answer == "" && text != "" {
-			return FixOther, c.about(o, "key-in-parts", "type", "TXT", "value", Quoted(text))
+		if text := c.keyText(o); o.Purpose == state.PurposeDKIM && o.Observed.Status == state.StatusMissing && o.Answer == "" && text != "" {
+			return FixOther, c.about(o, "key-in-parts", "type", "TXT", "value", QuoteTXT(text))
 		}
 	}
 	return FixOther, c.leaveIt(r)
@@ -206,20 +206,20 @@ func (c *checker) about(r *Record, code string, pairs ...string) i18n.Message {
 	if code == "value-without-dot" {
 		value = r.Value // this panel needs the dot
 	}
-	return i18n.Tell(code, append([]string{"type", r.Type, "name", c.short(r.Owner), "value", value}, pairs...)...)
+	return i18n.NewMessage(code, append([]string{"type", r.Type, "name", c.short(r.Owner), "value", value}, pairs...)...)
 }
 
 // entered is a name as people enter it as a value, at the company that has these name servers. Few DNS panels need the dot at its end.
 func entered(name string, servers []string) string {
-	if p := providerOf(servers); p != nil && p.NeedsDot {
+	if p := providerOf(servers); p != nil && p.NeedsTrailingDot {
 		return name
 	}
 	return strings.TrimSuffix(name, ".")
 }
 
 // adviseServers is about a delegation that has name servers of others, too.
-func (c *checker) adviseServers(r *Record) (Fix, i18n.Message) {
-	if r.Beside {
+func (c *checker) adviseServers(r *Record) (FixKind, i18n.Message) {
+	if r.BlockedBySibling {
 		return "", i18n.Message{} // the advice is at the other record
 	}
 	others := make([]string, min(len(r.found.others), maxServers))
@@ -265,7 +265,7 @@ func (c *checker) mistyped(r *Record) string {
 }
 
 // adviseOccupied is about a name where something else stands, or nothing.
-func (c *checker) adviseOccupied(r *Record) (Fix, i18n.Message) {
+func (c *checker) adviseOccupied(r *Record) (FixKind, i18n.Message) {
 	mail, delegated := strings.HasPrefix(r.Answer, "MX "), r.Purpose == state.PurposeDelegation
 	switch {
 	case r.Answer == "" && c.pastes() && r.Purpose == state.PurposeDKIM:
@@ -273,14 +273,14 @@ func (c *checker) adviseOccupied(r *Record) (Fix, i18n.Message) {
 			return FixAdd, c.about(r, "record-add", "type", "TXT", "value", text)
 		}
 		return FixAdd, i18n.Message{} // there is no key to paste yet
-	case r.Answer == "" || r.Seen.Status == state.Missing && delegated && strings.HasPrefix(r.Answer, "NS "):
+	case r.Answer == "" || r.Observed.Status == state.StatusMissing && delegated && strings.HasPrefix(r.Answer, "NS "):
 		return FixAdd, c.about(r, "record-add")
 	case mail && delegated:
-		return FixOther, i18n.Tell("taken-by-mail", "host", r.Owner.Host())
+		return FixOther, i18n.NewMessage("taken-by-mail", "host", r.Owner.Host())
 	case mail && r.Purpose != state.PurposeWildcard:
 		return FixOther, c.about(r, "taken-bounce-mail", "host", r.Owner.Host())
 	case delegated:
-		return FixOther, i18n.Tell("taken", "host", r.Owner.Host())
+		return FixOther, i18n.NewMessage("taken", "host", r.Owner.Host())
 	case strings.HasPrefix(r.Answer, "A") && c.proxied():
 		return FixOther, c.about(r, "proxy")
 	case r.Purpose == state.PurposeWildcard:
@@ -296,10 +296,10 @@ func (c *checker) pastes() bool {
 	for _, r := range c.report.Records {
 		switch {
 		case r.Purpose != state.PurposeDKIM:
-		case r.Seen.Status == state.Found && r.Seen.Key == 0:
+		case r.Observed.Status == state.StatusFound && r.Observed.TXTKeyID == 0:
 			return false
-		case r.Seen.Status == state.Found, r.found.mistake == mistakeSpoilt, r.found.mistake == mistakeCut, r.found.mistake == mistakeDouble:
-			pasted = pasted || !c.d.HadBefore(r.Record)
+		case r.Observed.Status == state.StatusFound, r.found.mistake == mistakeSpoilt, r.found.mistake == mistakeCut, r.found.mistake == mistakeDouble:
+			pasted = pasted || !c.d.IsPreexisting(r.CustomerRecord)
 		}
 	}
 	return pasted
@@ -308,7 +308,7 @@ func (c *checker) pastes() bool {
 // keyText is the key in a record's slot, as people paste it. Many panels take quotes for a part of the text. Empty: there is
 // none that may be shown.
 func (c *checker) keyText(r *Record) string {
-	for _, k := range c.keysFor(r.Record) {
+	for _, k := range c.keysFor(r.CustomerRecord) {
 		if publicKey(k.Payload) != "" {
 			return k.Payload
 		}
@@ -318,7 +318,7 @@ func (c *checker) keyText(r *Record) string {
 
 // Quoted is the value of a TXT record as all DNS panels take it: strings of at most 255 characters, each in quotes.
 // Empty: there is no text.
-func Quoted(text string) string {
+func QuoteTXT(text string) string {
 	if text == "" {
 		return ""
 	}
@@ -332,11 +332,11 @@ func Quoted(text string) string {
 const maxString = 255 // of a TXT record (RFC 1035 section 3.3)
 
 // short is a name as the DNS settings of the customer's zone want it.
-func (c *checker) short(n zone.Name) string { return n.HostIn(c.report.Zone) }
+func (c *checker) short(n zone.Name) string { return n.RelativeHost(c.report.Zone) }
 
 func (c *checker) note(code string, pairs ...string) {
-	if c.d.ProvenAt == 0 && !c.proven() && (slices.Contains(edits[:], code) || i18n.Deletes(code)) {
+	if c.d.VerifiedAt == 0 && !c.proven() && (slices.Contains(edits[:], code) || i18n.AdvisesDeletingRecord(code)) {
 		return
 	}
-	c.report.Notes = append(c.report.Notes, i18n.Tell(code, pairs...))
+	c.report.Notes = append(c.report.Notes, i18n.NewMessage(code, pairs...))
 }

@@ -17,7 +17,7 @@ import (
 // that somebody may need.
 
 // attempt says whether an answer at a name is what the customer made of our records. The check says what to change.
-func (c *checker) attempt(n zone.Name, v dnsprobe.View) bool {
+func (c *checker) attempt(n zone.Name, v dnsprobe.ServerView) bool {
 	switch {
 	case len(v.Aliases) > 0:
 		return slices.ContainsFunc(v.Aliases, c.isOurs)
@@ -26,11 +26,11 @@ func (c *checker) attempt(n zone.Name, v dnsprobe.View) bool {
 	}
 	switch v.Records[0].Type {
 	case zone.TypeMX:
-		return c.copied(state.Record{Purpose: state.PurposeBounce}, v.Records)
+		return c.copied(state.CustomerRecord{Purpose: state.PurposeBounce}, v.Records)
 	case zone.TypeTXT:
 		return forKey(n) || c.includesOurs(n) || !slices.ContainsFunc(v.Records, func(r dnsprobe.RR) bool { return !c.isOurs(typed(r)) })
 	}
-	return c.proxied() || c.copied(state.Record{Purpose: state.PurposeClick}, v.Records)
+	return c.proxied() || c.copied(state.CustomerRecord{Purpose: state.PurposeTracking}, v.Records)
 }
 
 // forKey says whether a name is one that only a key has.
@@ -64,7 +64,7 @@ func (r *Record) hasText() bool { return strings.Contains(r.Answer, r.asText()) 
 // proxied says whether the customer's DNS host may answer with a proxy in place of our aliases.
 func (c *checker) proxied() bool {
 	p := providerOf(c.servers())
-	return p != nil && p.Proxies || c.addressed()
+	return p != nil && p.ProxiesCNAMEs || c.addressed()
 }
 
 // addressed says whether addresses stand at the name of a key: nobody but a proxy puts them there. If a wildcard answers for the key, the
@@ -73,7 +73,7 @@ func (c *checker) addressed() bool {
 	var key, keyItself, bounce bool
 	for _, r := range c.report.Records {
 		for _, v := range c.traces[zone.Question{Name: r.Owner, Type: zone.TypeA}].Views {
-			there := v.Outcome == dnsprobe.Records
+			there := v.Outcome == dnsprobe.OutcomeRecords
 			key = key || there && r.Purpose == state.PurposeDKIM
 			keyItself = keyItself || there && r.Purpose == state.PurposeDKIM && !v.Synthesized
 			bounce = bounce || there && r.Purpose == state.PurposeBounce && !v.Synthesized

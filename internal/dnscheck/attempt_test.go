@@ -10,20 +10,20 @@ import (
 
 func TestAddressesComeFromAProxyWhereThereIsOne(t *testing.T) {
 	m, d := customer(t)
-	answers := dnsprobe.Trace{Views: []dnsprobe.View{{Outcome: dnsprobe.Records, Records: []dnsprobe.RR{{Type: zone.TypeA, Value: "192.0.2.99"}}}}}
+	answers := dnsprobe.Trace{Views: []dnsprobe.ServerView{{Outcome: dnsprobe.OutcomeRecords, Records: []dnsprobe.RR{{Type: zone.TypeA, Value: "192.0.2.99"}}}}}
 	for name, c := range map[string]struct {
 		server string
 		at     state.Purpose
 		want   bool
 	}{
-		"a host with a proxy":            {"kiki.ns.cloudflare.com./192.0.2.1", state.PurposeClick, true},
+		"a host with a proxy":            {"kiki.ns.cloudflare.com./192.0.2.1", state.PurposeTracking, true},
 		"addresses at the name of a key": {"ns1.customer.test./192.0.2.1", state.PurposeDKIM, true},
-		"a web site":                     {"ns1.customer.test./192.0.2.1", state.PurposeClick, false},
+		"a web site":                     {"ns1.customer.test./192.0.2.1", state.PurposeTracking, false},
 	} {
 		l := newChecker(nil, m, d)
 		answers.Views[0].Server, answers.Zone, l.report.Zone = c.server, d.Name, d.Name
 		for _, r := range d.CustomerRecords() {
-			l.report.Records = append(l.report.Records, Record{Record: r})
+			l.report.Records = append(l.report.Records, Record{CustomerRecord: r})
 			if r.Purpose == c.at {
 				l.traces[zone.Question{Name: r.Owner, Type: zone.TypeA}] = answers
 			}

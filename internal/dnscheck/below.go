@@ -15,13 +15,13 @@ import (
 // But a server that knows a name below another says that the other exists, although it has no records (RFC 8020).
 
 // Below says whether there are names below one that would be delegated. The API has the same words.
-type Below string
+type SubdomainPresence string
 
 // The answers; empty: the name would not be delegated.
 const (
-	BelowNone    Below = "none"
-	BelowSome    Below = "some"    // at least one, and perhaps only a record of an unusual type at the name itself
-	BelowUnknown Below = "unknown" // the servers don't show it
+	SubdomainsNone    SubdomainPresence = "none"
+	SubdomainsExist   SubdomainPresence = "some"    // at least one, and perhaps only a record of an unusual type at the name itself
+	SubdomainsUnknown SubdomainPresence = "unknown" // the servers don't show it
 )
 
 // Labels that many people use below a name. They are tried only if something is there that was not found yet.
@@ -31,16 +31,16 @@ var (
 )
 
 // below finds out whether there are names below the one that would be delegated, and notes those that can be guessed.
-func (c *checker) below(ctx context.Context, p *Survey) error {
+func (c *checker) below(ctx context.Context, p *PreflightResult) error {
 	name := c.d.Name
 	switch {
 	case c.delegated(name): // the customer's own zone has nothing there that counts
-		if p.Below = BelowNone; len(p.InTheWay) > 0 {
-			p.Below = BelowUnknown // and another one has
+		if p.Subdomains = SubdomainsNone; len(p.Conflicts) > 0 {
+			p.Subdomains = SubdomainsUnknown // and another one has
 		}
 		return nil
 	case c.missing(name):
-		p.Below = BelowNone
+		p.Subdomains = SubdomainsNone
 		return nil
 	}
 	madeUp := strings.ToLower(rand.Text()[:16])
@@ -49,17 +49,17 @@ func (c *checker) below(ctx context.Context, p *Survey) error {
 		return err
 	}
 	c.wildcard(p, beside, under)
-	p.Below = BelowUnknown
+	p.Subdomains = SubdomainsUnknown
 	own := c.shows(name) // then the name exists also without others below it
 	switch {
-	case slices.ContainsFunc(p.InTheWay, func(e Existing) bool { return e.Name != p.Name }):
-		p.Below = BelowSome
+	case slices.ContainsFunc(p.Conflicts, func(e ExistingRecords) bool { return e.Name != p.Name }):
+		p.Subdomains = SubdomainsExist
 	case c.alike(name, beside) && c.alike(under, beside):
 		if c.shows(beside) {
-			p.Below = BelowNone // a wildcard answers for all three, so the name itself does not exist
+			p.Subdomains = SubdomainsNone // a wildcard answers for all three, so the name itself does not exist
 		}
 	case !own && !c.alike(name, beside):
-		p.Below = BelowSome
+		p.Subdomains = SubdomainsExist
 		return c.guess(ctx, p)
 	}
 	return nil
@@ -67,8 +67,8 @@ func (c *checker) below(ctx context.Context, p *Survey) error {
 
 // delegated says whether the customer's zone delegates a name.
 func (c *checker) delegated(n zone.Name) bool {
-	return slices.ContainsFunc(c.traces[zone.Question{Name: n, Type: zone.TypeNS}].Views, func(v dnsprobe.View) bool {
-		return v.Outcome == dnsprobe.Records && len(v.Aliases) == 0
+	return slices.ContainsFunc(c.traces[zone.Question{Name: n, Type: zone.TypeNS}].Views, func(v dnsprobe.ServerView) bool {
+		return v.Outcome == dnsprobe.OutcomeRecords && len(v.Aliases) == 0
 	})
 }
 
@@ -80,11 +80,11 @@ func (c *checker) askTypes(ctx context.Context, names ...zone.Name) error {
 			questions = append(questions, zone.Question{Name: n, Type: t})
 		}
 	}
-	return c.request(ctx, dnsprobe.Request{Questions: questions, Servers: 1})
+	return c.request(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1})
 }
 
 // first is what one server says of a name.
-func (c *checker) first(n zone.Name, t zone.Type) (v dnsprobe.View, ok bool) {
+func (c *checker) first(n zone.Name, t zone.Type) (v dnsprobe.ServerView, ok bool) {
 	views := c.traces[zone.Question{Name: n, Type: t}].Views
 	if len(views) == 0 {
 		return v, false
@@ -97,7 +97,7 @@ func (c *checker) alike(a, b zone.Name) bool {
 	return !slices.ContainsFunc(inTheWay[:], func(t zone.Type) bool {
 		one, ok := c.first(a, t)
 		other, too := c.first(b, t)
-		return ok && too && !one.Same(other)
+		return ok && too && !one.Equivalent(other)
 	})
 }
 
@@ -110,25 +110,25 @@ func (c *checker) shows(n zone.Name) bool {
 }
 
 // wildcard notes a wildcard record below the name. One above it answers for a made-up name beside it, too.
-func (c *checker) wildcard(p *Survey, beside, under zone.Name) {
-	e := Existing{Name: "*." + p.Name}
+func (c *checker) wildcard(p *PreflightResult, beside, under zone.Name) {
+	e := ExistingRecords{Name: "*." + p.Name}
 	for _, t := range inTheWay {
 		above, _ := c.first(beside, t)
 		v, _ := c.first(under, t)
 		if len(v.Aliases) > 0 {
 			v.Aliases, v.Records = v.Aliases[:1], nil
 		}
-		if text := describe(v); text != "" && !v.Same(above) && describe(above) != text && !slices.Contains(e.Records, text) {
+		if text := describe(v); text != "" && !v.Equivalent(above) && describe(above) != text && !slices.Contains(e.Records, text) {
 			e.Records = append(e.Records, text)
 		}
 	}
 	if len(e.Records) > 0 {
-		p.InTheWay = append(p.InTheWay, e)
+		p.Conflicts = append(p.Conflicts, e)
 	}
 }
 
 // guess tries names that many people have. It costs a question for each, so it is for names below which something is.
-func (c *checker) guess(ctx context.Context, p *Survey) error {
+func (c *checker) guess(ctx context.Context, p *PreflightResult) error {
 	var questions []zone.Question
 	for _, label := range tried {
 		questions = append(questions, zone.Question{Name: child(c.d.Name, label), Type: zone.TypeA})
@@ -136,7 +136,7 @@ func (c *checker) guess(ctx context.Context, p *Survey) error {
 	for _, label := range triedDKIM {
 		questions = append(questions, zone.Question{Name: parsed(label + "._domainkey." + c.d.Name.Host()), Type: zone.TypeTXT})
 	}
-	if err := c.request(ctx, dnsprobe.Request{Questions: questions, Servers: 1}); err != nil {
+	if err := c.request(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1}); err != nil {
 		return err
 	}
 	for _, q := range questions {
@@ -145,19 +145,19 @@ func (c *checker) guess(ctx context.Context, p *Survey) error {
 			v.Aliases, v.Records = v.Aliases[:1], nil
 		}
 		if text := describe(v); text != "" {
-			p.InTheWay = append(p.InTheWay, Existing{Name: q.Name.Host(), Records: []string{text}})
+			p.Conflicts = append(p.Conflicts, ExistingRecords{Name: q.Name.Host(), Records: []string{text}})
 		}
 	}
 	return nil
 }
 
 // adviseBelow says what may end that the survey does not name.
-func (p *Survey) adviseBelow() {
-	named := slices.ContainsFunc(p.InTheWay, func(e Existing) bool { return e.Name != p.Name })
+func (p *PreflightResult) adviseBelow() {
+	named := slices.ContainsFunc(p.Conflicts, func(e ExistingRecords) bool { return e.Name != p.Name })
 	switch {
-	case p.Below == BelowSome && !named:
-		p.Notes = append(p.Notes, i18n.Tell("before-below", "name", p.Name))
-	case p.Below == BelowSome, p.Below == BelowUnknown:
-		p.Notes = append(p.Notes, i18n.Tell("before-unseen", "name", p.Name))
+	case p.Subdomains == SubdomainsExist && !named:
+		p.Notes = append(p.Notes, i18n.NewMessage("before-below", "name", p.Name))
+	case p.Subdomains == SubdomainsExist, p.Subdomains == SubdomainsUnknown:
+		p.Notes = append(p.Notes, i18n.NewMessage("before-unseen", "name", p.Name))
 	}
 }

@@ -8,37 +8,37 @@ import (
 
 // Better is the part of a check that takes nothing away from a domain; any: there is some. The rest is
 // believed once a second check has found the same.
-func Better(d *state.Domain, found state.NoteDNSCheck) (better state.NoteDNSCheck, any bool) {
-	better = Nothing(d)
-	better.Servers, better.Mistake, better.Denied, better.Zone = found.Servers, found.Mistake, found.Denied, found.Zone
-	proven := slices.ContainsFunc(d.Seen, func(s state.SeenRecord) bool { return s.Status == state.Found && s.Proves })
+func KeepOnlyImprovements(d *state.Domain, found state.RecordDNSCheck) (better state.RecordDNSCheck, any bool) {
+	better = EmptyResult(d)
+	better.Servers, better.Misconfiguration, better.AggressiveNSECTTL, better.ZoneLabels = found.Servers, found.Misconfiguration, found.AggressiveNSECTTL, found.ZoneLabels
+	proven := slices.ContainsFunc(d.Observed, func(s state.ObservedRecord) bool { return s.Status == state.StatusFound && s.ProvesOwnership })
 	for i, is := range found.Records {
-		var was state.SeenRecord
-		if i < len(d.Seen) {
-			was = d.Seen[i]
+		var was state.ObservedRecord
+		if i < len(d.Observed) {
+			was = d.Observed[i]
 		}
-		if proven && was.Status == state.Unknown && is.Status != state.Unknown {
+		if proven && was.Status == state.StatusUnknown && is.Status != state.StatusUnknown {
 			better.Records[i], any = is, true // the first check left it out, so there is nothing to lose
 			continue
 		}
-		if is.Status != state.Found || was.Status == state.Found && (was.Proves && !is.Proves || is.Partly && !was.Partly) {
+		if is.Status != state.StatusFound || was.Status == state.StatusFound && (was.ProvesOwnership && !is.ProvesOwnership || is.Partial && !was.Partial) {
 			continue
 		}
-		better.Records[i], any = is, any || !Same(was, is)
+		better.Records[i], any = is, any || !SameObservation(was, is)
 	}
 	// The fewer labels, the higher the name that the domain signs for.
-	if found.Reach != 0 && (d.Reach == 0 || found.Reach < d.Reach) {
-		better.Reach, any = found.Reach, true
+	if found.ScopeLabels != 0 && (d.ScopeLabels == 0 || found.ScopeLabels < d.ScopeLabels) {
+		better.ScopeLabels, any = found.ScopeLabels, true
 	}
-	return better, any || found.Zone != 0 || d.SilentSince != 0 || d.Unseen()
+	return better, any || found.ZoneLabels != 0 || d.UnreachableSince != 0 || d.IsVerifiedByImportOnly()
 }
 
 // Nothing is what a check reports that found out nothing. It may change a domain all the same: time passes.
-func Nothing(d *state.Domain) state.NoteDNSCheck {
-	return state.NoteDNSCheck{ID: d.ID, Records: make([]state.SeenRecord, d.SeenCount())}
+func EmptyResult(d *state.Domain) state.RecordDNSCheck {
+	return state.RecordDNSCheck{ID: d.ID, Records: make([]state.ObservedRecord, d.ObservedCount())}
 }
 
 // Same says whether two checks found the same at a name.
-func Same(a, b state.SeenRecord) bool {
-	return a.Status == b.Status && a.Key == b.Key && a.Sum == b.Sum && a.Proves == b.Proves && a.Partly == b.Partly
+func SameObservation(a, b state.ObservedRecord) bool {
+	return a.Status == b.Status && a.TXTKeyID == b.TXTKeyID && a.TXTKeyChecksum == b.TXTKeyChecksum && a.ProvesOwnership == b.ProvesOwnership && a.Partial == b.Partial
 }

@@ -14,17 +14,17 @@ import (
 
 // Copied is what a customer's DNS has in place of the records that the customer of a domain adds. After a loss of all data,
 // it is all that is left of the domain's ID.
-type Copied struct {
+type PublishedIDs struct {
 	// Names are those with an ID of any domain, in the order of the records.
 	Names []zone.Name
 	// Others is what else is there, for people: a pasted key, or a name without an ID.
-	Others []string
+	OtherRecords []string
 	// Silent are name servers that did not answer. If there are any, names may be missing.
-	Silent []string
+	Failures []string
 }
 
 // FindCopied asks for all records of a domain, each at one name server of the customer's.
-func FindCopied(ctx context.Context, ask Prober, m state.Machine, d *state.Domain) (c Copied, err error) {
+func FindPublishedIDs(ctx context.Context, ask Prober, m state.State, d *state.Domain) (c PublishedIDs, err error) {
 	l := newChecker(ask, m, d)
 	var questions []zone.Question
 	for _, r := range d.CustomerRecords() {
@@ -32,13 +32,13 @@ func FindCopied(ctx context.Context, ask Prober, m state.Machine, d *state.Domai
 			questions = append(questions, q)
 		}
 	}
-	if err := l.request(ctx, dnsprobe.Request{Questions: questions, Servers: 1, Near: d.Registrable}); err != nil {
+	if err := l.request(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1, ZoneHint: d.RegisteredDomain}); err != nil {
 		return c, err
 	}
 	for _, q := range questions {
 		t := l.traces[q]
 		if len(t.Views) == 0 {
-			c.Silent = append(c.Silent, append(t.Silent, "nobody could be asked for "+q.Name.Host())[0])
+			c.Failures = append(c.Failures, append(t.Failures, "nobody could be asked for "+q.Name.Host())[0])
 			continue
 		}
 		view := t.Views[0]
@@ -48,9 +48,9 @@ func FindCopied(ctx context.Context, ask Prober, m state.Machine, d *state.Domai
 				names = append(names, r.Name)
 			}
 		}
-		names = slices.DeleteFunc(names, func(n zone.Name) bool { _, ok := state.IDIn(n); return !ok })
+		names = slices.DeleteFunc(names, func(n zone.Name) bool { _, ok := state.FindIDInName(n); return !ok })
 		if text := describe(view); len(names) == 0 && text != "" {
-			c.Others = append(c.Others, text)
+			c.OtherRecords = append(c.OtherRecords, text)
 		}
 		c.Names = append(c.Names, names...)
 	}
@@ -58,29 +58,29 @@ func FindCopied(ctx context.Context, ask Prober, m state.Machine, d *state.Domai
 }
 
 // Has says whether a customer's DNS has a record at another host below the domain too, as with a wildcard. The answer comes from one name server.
-func Has(ctx context.Context, ask Prober, m state.Machine, d *state.Domain, r state.Record, host string) (bool, error) {
+func HasRecordAt(ctx context.Context, ask Prober, m state.State, d *state.Domain, r state.CustomerRecord, host string) (bool, error) {
 	if ask == nil {
-		return false, ErrUnasked
+		return false, ErrNoResponse
 	}
 	l := newChecker(ask, m, d)
 	r.Owner = parsed(host + "." + d.Name.Host())
 	if err := l.trace(ctx, 1, questionFor(r)); err != nil {
 		return false, err
 	}
-	if found := l.judge(r); found.Seen.Status != state.Unknown {
-		return found.Seen.Status == state.Found, nil
+	if found := l.judge(r); found.Observed.Status != state.StatusUnknown {
+		return found.Observed.Status == state.StatusFound, nil
 	}
-	return false, fmt.Errorf("%w: %s", ErrUnasked, strings.Join(l.report.Silent, "; "))
+	return false, fmt.Errorf("%w: %s", ErrNoResponse, strings.Join(l.report.Failures, "; "))
 }
 
 // KeyRecord is what receivers find at a selector that is not authd's; empty: no DKIM key. The answer comes from one name server.
-func KeyRecord(ctx context.Context, ask Prober, m state.Machine, d *state.Domain, selector string) (string, error) {
+func LookupKeyRecord(ctx context.Context, ask Prober, m state.State, d *state.Domain, selector string) (string, error) {
 	name := parsed(selector + "._domainkey." + d.Name.Host())
 	if name == "" {
 		return "", nil
 	}
-	if d.Mode == zone.Delegated && !slices.ContainsFunc(d.Records, func(s zone.RRset) bool { return s.Owner == name && s.Type == zone.TypeCNAME }) { // authd answers for it
-		text, _ := d.Branch.Text(name)
+	if d.Mode == zone.ModeDelegated && !slices.ContainsFunc(d.Records, func(s zone.RRset) bool { return s.Owner == name && s.Type == zone.TypeCNAME }) { // authd answers for it
+		text, _ := d.Answers.LookupTXT(name)
 		return text, nil
 	}
 	l, q := newChecker(ask, m, d), zone.Question{Name: name, Type: zone.TypeTXT}
@@ -89,11 +89,11 @@ func KeyRecord(ctx context.Context, ask Prober, m state.Machine, d *state.Domain
 	}
 	views := l.traces[q].Views
 	if len(views) == 0 {
-		return "", fmt.Errorf("%w: %s", ErrUnasked, strings.Join(l.report.Silent, "; "))
+		return "", fmt.Errorf("%w: %s", ErrNoResponse, strings.Join(l.report.Failures, "; "))
 	}
 	records := views[0].Records
-	if views[0].Outcome == dnsprobe.Ours { // A trace stops at an alias into a platform zone.
-		records = l.servedTexts(views[0].End(name))
+	if views[0].Outcome == dnsprobe.OutcomeOwnZone { // A trace stops at an alias into a platform zone.
+		records = l.servedTexts(views[0].FinalName(name))
 	}
 	for _, r := range records {
 		if text := strings.Join(r.Strings, ""); strings.Contains(text, "p=") { // an empty one revokes the key
@@ -110,11 +110,11 @@ func (c *checker) servedTexts(name zone.Name) []dnsprobe.RR {
 	if texts := c.ownTexts(name); len(texts) > 0 {
 		return texts
 	}
-	d, ok := c.m.TargetOf(name)
+	d, ok := c.m.DomainOfTarget(name)
 	if !ok {
 		return nil
 	}
-	text, ok := d.Branch.Text(name)
+	text, ok := d.Answers.LookupTXT(name)
 	isStandby := func(k keys.Key) bool { return k.Payload == text && k.Stage == keys.Standby && !k.PublicOnly }
 	if !ok || slices.ContainsFunc(d.Ring().Keys, isStandby) {
 		return nil

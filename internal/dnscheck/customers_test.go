@@ -25,7 +25,7 @@ const customersDir = "../../testdata/customers"
 // TestCustomersDNS plays each situation of testdata/customers against real name servers. Its README says
 // how to read them.
 func TestCustomersDNS(t *testing.T) {
-	l := zonetest.Enter(t)
+	l := zonetest.EnterLab(t)
 	if l == nil {
 		return
 	}
@@ -127,7 +127,7 @@ func readSituation(name, path string) (*situation, error) {
 				}
 			}
 		case f.Name == sectionReports:
-			s.must(state.SetSettings{Settings: state.Settings{ClusterID: "lab", Brand: "letters", Settings: platform.Settings{Reports: mustName(strings.TrimSpace(string(f.Data)))}}})
+			s.must(state.SetSettings{Settings: state.Settings{ClusterID: "lab", Brand: "letters", Settings: platform.Settings{DMARCReportHost: mustName(strings.TrimSpace(string(f.Data)))}}})
 		case f.Name == sectionServers:
 			for line := range strings.Lines(string(f.Data)) {
 				words := strings.Fields(line)
@@ -189,7 +189,7 @@ func (s *situation) play(servers *servers) error {
 			}
 			s.pass(d)
 			for apex := range s.zones { // in this time, caches have forgotten everything
-				if err := servers.resolver.Forget(apex); err != nil {
+				if err := servers.resolver.FlushZone(apex); err != nil {
 					return err
 				}
 			}

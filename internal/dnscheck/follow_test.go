@@ -36,12 +36,12 @@ func (s *situation) follow(n int) (err error) {
 	s.life.changed = state.Delta{}
 	const most = 4 // checks, so that advice in a circle ends
 	for round := 0; ; round++ {
-		r, err := dnscheck.Full(context.Background(), prober(), s.m, s.domain(n))
+		r, err := dnscheck.CheckFull(context.Background(), prober(), s.m, s.domain(n))
 		if err != nil {
 			return nil // nobody answers, and the advice is to ask the DNS provider
 		}
 		left := slices.DeleteFunc(slices.Clone(r.Records), func(one dnscheck.Record) bool {
-			return one.Status() == state.Found || slices.Contains(beyond, one.Advice.Code) || one.Fix == dnscheck.FixAdd && one.Advice.Text == "" // there is no key yet
+			return one.Status() == state.StatusFound || slices.Contains(beyond, one.Advice.Code) || one.Fix == dnscheck.FixAdd && one.Advice.Text == "" // there is no key yet
 		})
 		policies := slices.DeleteFunc(slices.Clone(r.Notes), func(note i18n.Message) bool { return policyTypes[note.Code] == "" })
 		if _, own := s.zones[r.Zone.String()]; len(left)+len(policies) == 0 || !own && r.Zone.String() != sectionParent+"." {
@@ -59,8 +59,8 @@ func (s *situation) follow(n int) (err error) {
 			edited[r.Zone] = true
 		}
 		for _, one := range left {
-			if strings.HasPrefix(one.Advice.Code, "taken") && s.domain(n).Mode == zone.Delegated {
-				if refusal := s.do(state.ChangeMode{Domain: s.domain(n).ID, Mode: zone.CNAME}); refusal != nil {
+			if strings.HasPrefix(one.Advice.Code, "taken") && s.domain(n).Mode == zone.ModeDelegated {
+				if refusal := s.do(state.ChangeMode{Domain: s.domain(n).ID, Mode: zone.ModeCNAME}); refusal != nil {
 					return fmt.Errorf("choosing CNAME records: %s", refusal.Message)
 				}
 				break

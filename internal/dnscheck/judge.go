@@ -34,7 +34,7 @@ const (
 
 // verdict is what one server's answer means.
 type verdict struct {
-	state.SeenRecord
+	state.ObservedRecord
 	mistake mistake
 	answer  string      // for people
 	slip    string      // code of the advice, if the customer's record stands at another name
@@ -48,30 +48,30 @@ type verdict struct {
 
 // same says whether two servers' answers mean the same.
 func (v verdict) same(o verdict) bool {
-	return v.Status == o.Status && v.Proves == o.Proves && v.Key == o.Key && v.Sum == o.Sum
+	return v.Status == o.Status && v.ProvesOwnership == o.ProvesOwnership && v.TXTKeyID == o.TXTKeyID && v.TXTKeyChecksum == o.TXTKeyChecksum
 }
 
 // judge says what stands in place of a record.
-func (c *checker) judge(r state.Record) Record {
+func (c *checker) judge(r state.CustomerRecord) Record {
 	var all []verdict
-	was, open := c.d.Status(r), false
+	was, open := c.d.Observation(r), false
 	views := c.traces[questionFor(r)].Views
 	if r.Purpose == state.PurposeDelegation { // ours are asked if the customer has them for the whole zone, too
-		views = slices.DeleteFunc(slices.Clone(views), func(v dnsprobe.View) bool { return c.isServer(v.Server) })
+		views = slices.DeleteFunc(slices.Clone(views), func(v dnsprobe.ServerView) bool { return c.isServer(v.Server) })
 	}
 	for len(views) > 0 {
 		// A server has one vote. Whoever has a zone further along decides on how many ways it leads there.
 		var verdicts []verdict
 		for server := views[0].Server; len(views) > 0 && views[0].Server == server; views = views[1:] {
 			view := views[0]
-			if view.Outcome == dnsprobe.Unknown {
+			if view.Outcome == dnsprobe.OutcomeUnknown {
 				open = true
 				continue
 			}
 			v := c.verdict(r, view)
-			v.answer, v.Caches, v.wildcard = describe(view), view.TTL, view.Synthesized
+			v.answer, v.CacheTTL, v.wildcard = describe(view), view.TTL, view.Synthesized
 			if v.mistake == mistakeMixed && v.wildcard && r.Purpose != state.PurposeWildcard { // the customer's own *._domainkey answers for a selector that is not there
-				v = verdict{SeenRecord: state.SeenRecord{Status: state.Missing, Caches: view.TTL}}
+				v = verdict{ObservedRecord: state.ObservedRecord{Status: state.StatusMissing, CacheTTL: view.TTL}}
 			}
 			verdicts = append(verdicts, v)
 		}
@@ -80,16 +80,16 @@ func (c *checker) judge(r state.Record) Record {
 		}
 	}
 	found := agreed(all, was)
-	if open && found.Status == state.Found && was.Status != state.Found { // perhaps a server leads elsewhere
-		found.SeenRecord, found.mistake = state.SeenRecord{}, mistakeSome
+	if open && found.Status == state.StatusFound && was.Status != state.StatusFound { // perhaps a server leads elsewhere
+		found.ObservedRecord, found.mistake = state.ObservedRecord{}, mistakeSome
 	}
-	return Record{Record: r, Seen: found.SeenRecord, Answer: found.answer, found: found}
+	return Record{CustomerRecord: r, Observed: found.ObservedRecord, Answer: found.answer, found: found}
 }
 
 // agreed is what the servers of a zone say together. A record counts as found only if all of them show
 // it, because receivers ask any of them. Once it was found, most of them decide, and a tie changes
 // nothing: one outdated server must not end a customer's signing.
-func agreed(all []verdict, was state.SeenRecord) verdict {
+func agreed(all []verdict, was state.ObservedRecord) verdict {
 	var best verdict
 	most, shown := 0, false
 	for _, v := range all {
@@ -97,25 +97,25 @@ func agreed(all []verdict, was state.SeenRecord) verdict {
 		for _, o := range all {
 			if o.same(v) {
 				count++
-				v.Partly, v.wildcard = v.Partly || o.Partly, v.wildcard || o.wildcard
+				v.Partial, v.wildcard = v.Partial || o.Partial, v.wildcard || o.wildcard
 			}
 		}
 		if count > most {
 			best, most = v, count
 		}
-		shown = shown || v.Status == state.Found || v.mistake == mistakeSome
+		shown = shown || v.Status == state.StatusFound || v.mistake == mistakeSome
 	}
 	if most == len(all) {
 		return best
 	}
 	tie := 2*most <= len(all)
 	switch {
-	case was.Status == state.Found && tie:
-		best.SeenRecord, best.Partly = was, true
-	case was.Status == state.Found:
-		best.Partly = best.Status == state.Found
+	case was.Status == state.StatusFound && tie:
+		best.ObservedRecord, best.Partial = was, true
+	case was.Status == state.StatusFound:
+		best.Partial = best.Status == state.StatusFound
 	case tie || shown:
-		best.SeenRecord = state.SeenRecord{}
+		best.ObservedRecord = state.ObservedRecord{}
 	}
 	if shown {
 		best.mistake = mistakeSome
@@ -124,16 +124,16 @@ func agreed(all []verdict, was state.SeenRecord) verdict {
 }
 
 // verdict judges what a receiver gets that asks one server.
-func (c *checker) verdict(r state.Record, view dnsprobe.View) verdict {
-	v := verdict{SeenRecord: state.SeenRecord{Status: state.Wrong}, mistake: mistakeOther}
+func (c *checker) verdict(r state.CustomerRecord, view dnsprobe.ServerView) verdict {
+	v := verdict{ObservedRecord: state.ObservedRecord{Status: state.StatusWrong}, mistake: mistakeOther}
 	switch {
-	case r.Purpose == state.PurposeDelegation && (view.Outcome == dnsprobe.Ours || slices.ContainsFunc(view.Aliases, c.isOurs)):
+	case r.Purpose == state.PurposeDelegation && (view.Outcome == dnsprobe.OutcomeOwnZone || slices.ContainsFunc(view.Aliases, c.isOurs)):
 		v.mistake = mistakeAlias
 	case r.Purpose == state.PurposeDelegation && len(view.Aliases) > 0: // somebody uses the name
-	case view.Outcome == dnsprobe.Endless:
+	case view.Outcome == dnsprobe.OutcomeAliasLoop:
 		v.mistake = mistakeEndless
-	case view.Outcome == dnsprobe.Ours:
-		end := view.End(r.Owner)
+	case view.Outcome == dnsprobe.OutcomeOwnZone:
+		end := view.FinalName(r.Owner)
 		if slices.Contains(view.Aliases, r.Target) { // a DMARC policy that domains share lies behind it
 			end = r.Target
 		}
@@ -142,9 +142,9 @@ func (c *checker) verdict(r state.Record, view dnsprobe.View) verdict {
 		} else {
 			c.leadsHere(&v, r, end)
 		}
-	case view.Outcome != dnsprobe.Records:
+	case view.Outcome != dnsprobe.OutcomeRecords:
 		if len(view.Aliases) == 0 {
-			v.Status = state.Missing
+			v.Status = state.StatusMissing
 		}
 	case r.Purpose == state.PurposeDelegation:
 		c.delegation(&v, r, view.Records)
@@ -153,14 +153,14 @@ func (c *checker) verdict(r state.Record, view dnsprobe.View) verdict {
 	case c.copied(r, view.Records) && r.Purpose == state.PurposeBounce && !c.includesOurs(r.Owner):
 		v.mistake = mistakeNoSPF
 	case c.copied(r, view.Records):
-		v.Status, v.mistake = state.Found, mistakeNone
+		v.Status, v.mistake = state.StatusFound, mistakeNone
 	}
 	return v
 }
 
 // ownTexts are the TXT records that an operator has set at a name in a platform zone. Many customers' CNAMEs may point to one such name.
 func (c *checker) ownTexts(n zone.Name) (texts []dnsprobe.RR) {
-	p := c.m.Zones().PlatformOf(n)
+	p := c.m.PlatformConfig().EnclosingZone(n)
 	if p == nil {
 		return nil
 	}
@@ -181,13 +181,13 @@ func (c *checker) ownTexts(n zone.Name) (texts []dnsprobe.RR) {
 }
 
 // leadsHere judges an alias into a platform zone.
-func (c *checker) leadsHere(v *verdict, r state.Record, end zone.Name) {
+func (c *checker) leadsHere(v *verdict, r state.CustomerRecord, end zone.Name) {
 	if end == r.Target {
 		// Nobody else has the target: it contains the domain's ID, or is bound to the domain.
-		v.Status, v.mistake, v.Proves = state.Found, mistakeNone, r.Purpose == state.PurposeDKIM
+		v.Status, v.mistake, v.ProvesOwnership = state.StatusFound, mistakeNone, r.Purpose == state.PurposeDKIM
 		return
 	}
-	switch other, ok := c.m.TargetOf(end); {
+	switch other, ok := c.m.DomainOfTarget(end); {
 	case !ok:
 		v.mistake = mistakeOld
 	case other.ID == c.d.ID:
@@ -198,7 +198,7 @@ func (c *checker) leadsHere(v *verdict, r state.Record, end zone.Name) {
 }
 
 // delegation judges the name servers to which the zone above delegates the domain.
-func (c *checker) delegation(v *verdict, r state.Record, records []dnsprobe.RR) {
+func (c *checker) delegation(v *verdict, r state.CustomerRecord, records []dnsprobe.RR) {
 	var names []zone.Name
 	var others []string
 	for _, one := range records {
@@ -211,7 +211,7 @@ func (c *checker) delegation(v *verdict, r state.Record, records []dnsprobe.RR) 
 	}
 	if len(others) > 0 && !(len(v.ours) == len(c.d.Servers) && c.ended(others)) {
 		v.mistake, v.others = mistakeServers, others
-		for _, id := range c.m.Delegated(names) {
+		for _, id := range c.m.IDsInNSRecords(names) {
 			if _, exists := c.m.Domain(id); exists && id != c.d.ID {
 				v.mistake, v.other = mistakeTenant, id
 			}
@@ -219,13 +219,13 @@ func (c *checker) delegation(v *verdict, r state.Record, records []dnsprobe.RR) 
 		return
 	}
 	for _, view := range c.traces[zone.Question{Name: c.d.Name, Type: zone.TypeDS}].Views {
-		if view.Outcome == dnsprobe.Records {
+		if view.Outcome == dnsprobe.OutcomeRecords {
 			v.mistake = mistakeSecure
 			return
 		}
 	}
-	if v.Status = state.Missing; slices.Contains(names, r.Target) {
-		v.Status, v.mistake, v.Proves = state.Found, mistakeNone, true
+	if v.Status = state.StatusMissing; slices.Contains(names, r.Target) {
+		v.Status, v.mistake, v.ProvesOwnership = state.StatusFound, mistakeNone, true
 	}
 }
 
@@ -236,13 +236,13 @@ func (c *checker) ended(servers []string) bool {
 		if n == "" || !slices.ContainsFunc(c.d.Servers, func(s zone.ServerName) bool { return s.Name.Parent() == n.Parent() }) {
 			return true
 		}
-		_, exists := c.m.TargetOf(n)
+		_, exists := c.m.DomainOfTarget(n)
 		return exists
 	})
 }
 
 // pasted judges texts where an alias to a key should be: the customer may have pasted the key.
-func (c *checker) pasted(v *verdict, r state.Record, records []dnsprobe.RR) {
+func (c *checker) pasted(v *verdict, r state.CustomerRecord, records []dnsprobe.RR) {
 	for _, one := range records {
 		text := strings.Join(one.Strings, "")
 		p := publicKey(text)
@@ -251,10 +251,10 @@ func (c *checker) pasted(v *verdict, r state.Record, records []dnsprobe.RR) {
 			switch {
 			case ours == "":
 			case p == ours && len(records) == 1: // receivers take none of several (RFC 6376 section 3.6.2.2)
-				v.Status, v.mistake, v.Key, v.Sum = state.Found, mistakeNone, k.ID, sum(p)
+				v.Status, v.mistake, v.TXTKeyID, v.TXTKeyChecksum = state.StatusFound, mistakeNone, k.ID, sum(p)
 				// Whoever knows a public key can name it: only the private key shows whose it is. No tenant can bring a private
 				// key that another one has. Only an operator can, who moves in with one key for many customers.
-				v.Proves = !k.PublicOnly
+				v.ProvesOwnership = !k.PublicOnly
 				return
 			case p == ours:
 				v.mistake = mistakeDouble
@@ -267,8 +267,8 @@ func (c *checker) pasted(v *verdict, r state.Record, records []dnsprobe.RR) {
 				v.mistake = mistakeSpoilt
 			}
 		}
-		if was := c.d.Status(r); p != "" && was.Key != 0 && was.Sum == sum(p) { // a key that ended, and still stands there
-			v.Status, v.mistake, v.Key, v.Sum = state.Found, mistakeNone, was.Key, was.Sum
+		if was := c.d.Observation(r); p != "" && was.TXTKeyID != 0 && was.TXTKeyChecksum == sum(p) { // a key that ended, and still stands there
+			v.Status, v.mistake, v.TXTKeyID, v.TXTKeyChecksum = state.StatusFound, mistakeNone, was.TXTKeyID, was.TXTKeyChecksum
 		}
 	}
 }
@@ -278,7 +278,7 @@ func (c *checker) pasted(v *verdict, r state.Record, records []dnsprobe.RR) {
 const minCut = 60
 
 // keysFor are the keys in the slot to which a record leads.
-func (c *checker) keysFor(r state.Record) []keys.Key {
+func (c *checker) keysFor(r state.CustomerRecord) []keys.Key {
 	slot := c.d.SlotLabel(r)
 	return slices.DeleteFunc(slices.Clone(c.d.Ring().Keys), func(k keys.Key) bool { return k.Selector != slot })
 }
@@ -302,13 +302,13 @@ func publicKey(record string) (p string) {
 
 // copied says whether records are those to which an alias should lead. Some DNS hosts replace an alias by
 // what it points to, and some have no aliases, so that customers copy the records.
-func (c *checker) copied(r state.Record, records []dnsprobe.RR) bool {
-	pool, ok := c.m.Zones().Pool(c.d.Pool)
+func (c *checker) copied(r state.CustomerRecord, records []dnsprobe.RR) bool {
+	pool, ok := c.m.PlatformConfig().Pool(c.d.Pool)
 	if !ok {
 		return false
 	}
-	addresses := slices.Clone(pool.ClickA)
-	for _, view := range c.traces[zone.Question{Name: pool.ClickCNAME, Type: zone.TypeA}].Views {
+	addresses := slices.Clone(pool.TrackingAddresses)
+	for _, view := range c.traces[zone.Question{Name: pool.TrackingCNAME, Type: zone.TypeA}].Views {
 		for _, one := range view.Records {
 			addresses = append(addresses, one.Address)
 		}
@@ -338,7 +338,7 @@ func (c *checker) elsewhere() bool {
 }
 
 // describe says what a view has, for people.
-func describe(v dnsprobe.View) string {
+func describe(v dnsprobe.ServerView) string {
 	var parts []string
 	for _, n := range v.Aliases {
 		parts = append(parts, "CNAME "+n.String())

@@ -17,10 +17,10 @@ import (
 )
 
 // answers are what the servers of one zone say, whatever they are asked.
-type answers []dnsprobe.View
+type answers []dnsprobe.ServerView
 
 // Trace implements Prober.
-func (a answers) Trace(_ context.Context, r dnsprobe.Request) (traces []dnsprobe.Trace, err error) {
+func (a answers) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []dnsprobe.Trace, err error) {
 	for _, q := range r.Questions {
 		traces = append(traces, dnsprobe.Trace{Question: q, Zone: q.Name.Parent(), Views: a})
 	}
@@ -28,31 +28,31 @@ func (a answers) Trace(_ context.Context, r dnsprobe.Request) (traces []dnsprobe
 }
 
 // Cuts implements Prober.
-func (answers) Cuts(context.Context, dnsprobe.Party, zone.Name, zone.Name) ([]zone.Name, error) {
+func (answers) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
 	return nil, nil
 }
 
 // Bogus implements Prober.
-func (answers) Bogus(context.Context, zone.Question) (bool, error) { return false, nil }
+func (answers) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
 
 // Denial implements dnscheck.Prober.
-func (answers) Denial(context.Context, dnsprobe.Party, zone.Name, zone.Name) (time.Duration, error) {
+func (answers) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, nil
 }
 
 // customer is a machine with one domain in mode cname, and that domain.
-func customer(t *testing.T) (state.Machine, *state.Domain) {
+func customer(t *testing.T) (state.State, *state.Domain) {
 	t.Helper()
 	m := state.Empty()
 	for _, c := range []state.Command{
 		state.SetSettings{Settings: state.Settings{ClusterID: "test"}},
-		platform.PutPlatform{Apex: parsed("p-dns.test"), Contact: parsed("mail.p-dns.test")},
+		platform.PutZone{Apex: parsed("p-dns.test"), Contact: parsed("mail.p-dns.test")},
 		platform.PutPool{ID: "default", Spec: platform.PoolSpec{Policy: keys.DefaultPolicy(), SPFAll: "~all"}},
 		accounts.AddTenant{ID: "acme"},
-		state.AddDomain{ID: state.ID{1}, Name: parsed("customer.test"), Mode: zone.CNAME, Tenant: "acme", Pool: "default", Registrable: parsed("customer.test")},
+		state.AddDomain{ID: state.ID{1}, Name: parsed("customer.test"), Mode: zone.ModeCNAME, Tenant: "acme", Pool: "default", RegisteredDomain: parsed("customer.test")},
 	} {
 		next, results, _ := m.Apply(m.Index()+1, []state.Entry{{At: 1767225600, Actor: "test", Command: c}})
-		if r := results[0].Refusal; r != nil {
+		if r := results[0].Rejection; r != nil {
 			t.Fatalf("%T: %s: %s", c, r.Field, r.Message)
 		}
 		m = next
@@ -68,7 +68,7 @@ type turns struct {
 }
 
 // Trace implements Prober.
-func (a turns) Trace(ctx context.Context, r dnsprobe.Request) ([]dnsprobe.Trace, error) {
+func (a turns) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
 	a.of[r.Tenant] = true
 	return a.answers.Trace(ctx, r)
 }
@@ -76,8 +76,8 @@ func (a turns) Trace(ctx context.Context, r dnsprobe.Request) ([]dnsprobe.Trace,
 // Otherwise one tenant with many names would hold up everybody's.
 func TestPreflightTakesTheTurnsOfItsTenant(t *testing.T) {
 	m, d := customer(t)
-	ask := turns{answers{{Server: "a/192.0.2.1", Outcome: dnsprobe.NXDomain}}, map[string]bool{}}
-	if _, err := Preflight(t.Context(), ask, m, "zeta", d.Name, zone.CNAME); err != nil {
+	ask := turns{answers{{Server: "a/192.0.2.1", Outcome: dnsprobe.OutcomeNXDomain}}, map[string]bool{}}
+	if _, err := Preflight(t.Context(), ask, m, "zeta", d.Name, zone.ModeCNAME); err != nil {
 		t.Fatal(err)
 	}
 	if len(ask.of) != 1 || !ask.of["zeta"] {
@@ -91,33 +91,35 @@ func TestServerHasOneVoteHoweverManyWaysItShows(t *testing.T) {
 	target := d.Targets.Keys[0].Name
 	var hijacked answers
 	for i := range 20 {
-		hijacked = append(hijacked, dnsprobe.View{Server: "d/192.0.2.4", Outcome: dnsprobe.Ours, Aliases: []zone.Name{parsed(fmt.Sprintf("x%d.other.test", i)), target}})
+		hijacked = append(hijacked, dnsprobe.ServerView{Server: "d/192.0.2.4", Outcome: dnsprobe.OutcomeOwnZone, Aliases: []zone.Name{parsed(fmt.Sprintf("x%d.other.test", i)), target}})
 	}
-	gone := func(server string) dnsprobe.View { return dnsprobe.View{Server: server, Outcome: dnsprobe.NXDomain} }
-	unknown := func(server string) dnsprobe.View {
-		return dnsprobe.View{Server: server, Outcome: dnsprobe.Unknown, Aliases: []zone.Name{parsed("k1.sender.test")}}
+	gone := func(server string) dnsprobe.ServerView {
+		return dnsprobe.ServerView{Server: server, Outcome: dnsprobe.OutcomeNXDomain}
+	}
+	unknown := func(server string) dnsprobe.ServerView {
+		return dnsprobe.ServerView{Server: server, Outcome: dnsprobe.OutcomeUnknown, Aliases: []zone.Name{parsed("k1.sender.test")}}
 	}
 	for name, c := range map[string]struct {
-		others []dnsprobe.View
+		others []dnsprobe.ServerView
 		was    state.RecordStatus
 		want   state.RecordStatus
 	}{
-		"others have nothing":              {[]dnsprobe.View{gone("a/192.0.2.1"), gone("b/192.0.2.2"), gone("c/192.0.2.3")}, state.Unknown, state.Unknown},
-		"others lead where nobody answers": {[]dnsprobe.View{unknown("a/192.0.2.1"), unknown("b/192.0.2.2")}, state.Unknown, state.Unknown},
-		"others no longer have it":         {[]dnsprobe.View{gone("a/192.0.2.1"), gone("b/192.0.2.2"), gone("c/192.0.2.3")}, state.Found, state.Missing},
-		"all lead there":                   {nil, state.Unknown, state.Found},
-		"others lead nowhere for a moment": {[]dnsprobe.View{unknown("a/192.0.2.1"), unknown("b/192.0.2.2")}, state.Found, state.Found},
+		"others have nothing":              {[]dnsprobe.ServerView{gone("a/192.0.2.1"), gone("b/192.0.2.2"), gone("c/192.0.2.3")}, state.StatusUnknown, state.StatusUnknown},
+		"others lead where nobody answers": {[]dnsprobe.ServerView{unknown("a/192.0.2.1"), unknown("b/192.0.2.2")}, state.StatusUnknown, state.StatusUnknown},
+		"others no longer have it":         {[]dnsprobe.ServerView{gone("a/192.0.2.1"), gone("b/192.0.2.2"), gone("c/192.0.2.3")}, state.StatusFound, state.StatusMissing},
+		"all lead there":                   {nil, state.StatusUnknown, state.StatusFound},
+		"others lead nowhere for a moment": {[]dnsprobe.ServerView{unknown("a/192.0.2.1"), unknown("b/192.0.2.2")}, state.StatusFound, state.StatusFound},
 	} {
 		d := *d
-		if c.was == state.Found {
-			d.Seen = []state.SeenRecord{{Status: state.Found, Proves: true}}
+		if c.was == state.StatusFound {
+			d.Observed = []state.ObservedRecord{{Status: state.StatusFound, ProvesOwnership: true}}
 		}
-		r, err := Full(t.Context(), append(hijacked, c.others...), m, &d)
+		r, err := CheckFull(t.Context(), append(hijacked, c.others...), m, &d)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := r.Records[0].Seen; got.Status != c.want || got.Proves != (c.want == state.Found) {
-			t.Errorf("%s: the record is %s and proves %t, want %s", name, got.Status, got.Proves, c.want)
+		if got := r.Records[0].Observed; got.Status != c.want || got.ProvesOwnership != (c.want == state.StatusFound) {
+			t.Errorf("%s: the record is %s and proves %t, want %s", name, got.Status, got.ProvesOwnership, c.want)
 		}
 	}
 }
@@ -130,7 +132,7 @@ func TestOneKeyProvesAllDomainsOfItsTenant(t *testing.T) {
 	do := func(c state.Command) {
 		t.Helper()
 		next, results, _ := m.Apply(m.Index()+1, []state.Entry{{At: 1767225600, Actor: "test", Command: c}})
-		if r := results[0].Refusal; r != nil {
+		if r := results[0].Rejection; r != nil {
 			t.Fatalf("%T: %s: %s", c, r.Field, r.Message)
 		}
 		m = next
@@ -143,40 +145,40 @@ func TestOneKeyProvesAllDomainsOfItsTenant(t *testing.T) {
 		if i == 0 {
 			tenant, k.PublicOnly, k.Sealed = "stranger", true, nil
 		}
-		add := state.AddDomain{ID: state.ID{byte(i + 2)}, Name: parsed(name), Mode: zone.CNAME, Tenant: tenant, Pool: "default", Registrable: parsed(name)}
+		add := state.AddDomain{ID: state.ID{byte(i + 2)}, Name: parsed(name), Mode: zone.ModeCNAME, Tenant: tenant, Pool: "default", RegisteredDomain: parsed(name)}
 		if !k.PublicOnly {
 			add.Active = []keys.Material{k}
 		}
 		do(add)
 		if k.PublicOnly {
-			do(state.BringKey{Domain: add.ID, Material: k})
+			do(state.ImportKey{Domain: add.ID, Material: k})
 		}
 	}
-	there := answers{{Server: "a/192.0.2.1", Outcome: dnsprobe.Records, Records: []dnsprobe.RR{{Type: zone.TypeTXT, Strings: []string{pair.Payload()}}}}}
+	there := answers{{Server: "a/192.0.2.1", Outcome: dnsprobe.OutcomeRecords, Records: []dnsprobe.RR{{Type: zone.TypeTXT, Strings: []string{pair.Payload()}}}}}
 	for i, name := range names {
 		id := state.ID{byte(i + 2)}
 		d, _ := m.Domain(id)
-		r, err := Full(t.Context(), there, m, d)
+		r, err := CheckFull(t.Context(), there, m, d)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := r.Records[0].Seen; got.Status != state.Found || got.Proves != (i > 0) {
-			t.Errorf("%s: the record is %s and proves %t", name, got.Status, got.Proves)
+		if got := r.Records[0].Observed; got.Status != state.StatusFound || got.ProvesOwnership != (i > 0) {
+			t.Errorf("%s: the record is %s and proves %t", name, got.Status, got.ProvesOwnership)
 		}
 		do(r.Command())
 		d, _ = m.Domain(id)
-		if same, err := Quick(t.Context(), there, m, d); err != nil || !same {
+		if same, err := CheckQuick(t.Context(), there, m, d); err != nil || !same {
 			t.Errorf("%s: a quick check finds another answer: %v", name, err)
 		}
 		before := *d
-		before.Seen = slices.Clone(d.Seen)
-		before.Seen[0].Proves = !before.Seen[0].Proves
-		if same, err := Quick(t.Context(), there, m, &before); err != nil || same {
+		before.Observed = slices.Clone(d.Observed)
+		before.Observed[0].ProvesOwnership = !before.Observed[0].ProvesOwnership
+		if same, err := CheckQuick(t.Context(), there, m, &before); err != nil || same {
 			t.Errorf("%s: a quick check does not see what a record proves: %v", name, err)
 		}
 	}
 	for i, name := range names {
-		if d, _ := m.Domain(state.ID{byte(i + 2)}); (d.State == state.Verified) != (i > 0) {
+		if d, _ := m.Domain(state.ID{byte(i + 2)}); (d.State == state.DomainVerified) != (i > 0) {
 			t.Errorf("%s is %s", name, d.State)
 		}
 	}

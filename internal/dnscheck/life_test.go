@@ -24,25 +24,25 @@ import (
 const start = 1767225600
 
 // foundation is the machine that all situations begin with: a platform called letters, with two zones.
-var foundation = sync.OnceValue(func() state.Machine {
+var foundation = sync.OnceValue(func() state.State {
 	l := &life{at: start, m: state.Empty()}
 	l.must(state.SetSettings{Settings: state.Settings{ClusterID: "lab", Brand: "letters"}})
-	l.must(platform.PutPlatform{Apex: mustName("letters.test"), Contact: mustName("hostmaster.letters.test")})
-	l.must(platform.PutPlatform{Apex: mustName("letters.example"), Contact: mustName("hostmaster.letters.test")})
+	l.must(platform.PutZone{Apex: mustName("letters.test"), Contact: mustName("hostmaster.letters.test")})
+	l.must(platform.PutZone{Apex: mustName("letters.example"), Contact: mustName("hostmaster.letters.test")})
 	l.must(platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr(platformAddress)}})
 	l.must(platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr(platformAddress)}})
 	l.must(platform.PutPool{ID: "default", Spec: platform.PoolSpec{
 		SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all",
-		MX:     []zone.MX{{Preference: 10, Host: mustName("mx1.letters.test")}},
-		ClickA: []netip.Addr{netip.MustParseAddr("192.0.2.80")}, Policy: keys.DefaultPolicy(),
+		MX:                []zone.MX{{Preference: 10, Host: mustName("mx1.letters.test")}},
+		TrackingAddresses: []netip.Addr{netip.MustParseAddr("192.0.2.80")}, Policy: keys.DefaultPolicy(),
 	}})
 	l.must(platform.PutPool{ID: "cdn", Spec: platform.PoolSpec{
 		SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", MX: []zone.MX{{Preference: 10, Host: mustName("mx1.letters.test")}},
-		ClickCNAME: mustName("edge.cdn-of-letters.test"), Policy: keys.DefaultPolicy(),
+		TrackingCNAME: mustName("edge.cdn-of-letters.test"), Policy: keys.DefaultPolicy(),
 	}})
 	l.must(platform.PutPool{ID: "wildcard", Spec: platform.PoolSpec{
 		SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", MX: []zone.MX{{Preference: 10, Host: mustName("mx1.letters.test")}},
-		ClickA: []netip.Addr{netip.MustParseAddr("192.0.2.80")}, Wildcard: true, Policy: keys.DefaultPolicy(),
+		TrackingAddresses: []netip.Addr{netip.MustParseAddr("192.0.2.80")}, Wildcard: true, Policy: keys.DefaultPolicy(),
 	}})
 	l.must(accounts.AddTenant{ID: "shop", Name: "Shop"})
 	l.must(accounts.AddTenant{ID: "second", Name: "Second account of the shop"})
@@ -54,7 +54,7 @@ var foundation = sync.OnceValue(func() state.Machine {
 // are due.
 type life struct {
 	name    string
-	m       state.Machine
+	m       state.State
 	at      int64
 	made    int // keys and IDs
 	domains []state.ID
@@ -66,7 +66,7 @@ type life struct {
 func newLife(name string) *life { return &life{name: name, m: foundation(), at: start + 3600} }
 
 // do applies a command, and publishes what it changed.
-func (l *life) do(c state.Command) *apply.Refusal {
+func (l *life) do(c state.Command) *apply.Rejection {
 	next, results, changed := l.m.Apply(l.m.Index()+1, []state.Entry{{At: l.at, Actor: "admin-1", Command: c}})
 	old := l.m
 	l.m = next
@@ -74,7 +74,7 @@ func (l *life) do(c state.Command) *apply.Refusal {
 		l.servers.publish(old, next, changed)
 	}
 	l.changed.Merge(changed)
-	return results[0].Refusal
+	return results[0].Rejection
 }
 
 func (l *life) must(c state.Command) {
@@ -98,24 +98,24 @@ func (l *life) add(words []string) error {
 	if len(words) < 3 || len(words) > 3 && len(words) < 5 {
 		return fmt.Errorf("domain %q: want a name, a mode and a tenant", words)
 	}
-	c := state.AddDomain{ID: l.id(), Name: mustName(words[0]), Mode: zone.Delegated, Tenant: words[2], Pool: "default"}
-	for c.Registrable = c.Name; c.Registrable.Labels() > 2; {
-		c.Registrable = c.Registrable.Parent()
+	c := state.AddDomain{ID: l.id(), Name: mustName(words[0]), Mode: zone.ModeDelegated, Tenant: words[2], Pool: "default"}
+	for c.RegisteredDomain = c.Name; c.RegisteredDomain.NumLabels() > 2; {
+		c.RegisteredDomain = c.RegisteredDomain.Parent()
 	}
 	if words[1] == "cname" {
-		c.Mode = zone.CNAME
+		c.Mode = zone.ModeCNAME
 	}
 	uploads := false
 	for more := words[3:]; len(more) > 1; more = more[2:] {
 		switch more[0] {
 		case "registered":
-			c.Registrable = mustName(more[1])
+			c.RegisteredDomain = mustName(more[1])
 		case "selectors":
 			c.Names.DKIM = strings.Split(more[1], ",")
 		case "bounce":
 			c.Names.Bounce = more[1]
 		case "click":
-			c.Names.Click = more[1]
+			c.Names.Tracking = more[1]
 		case "dmarc":
 			c.DMARC = "v=DMARC1; p=" + more[1]
 		case "pool":
@@ -127,21 +127,21 @@ func (l *life) add(words []string) error {
 		}
 	}
 	twin := slices.ContainsFunc(l.domains, func(id state.ID) bool { d, ok := l.m.Domain(id); return ok && d.Name == c.Name })
-	if c.Mode == zone.CNAME && !twin { // short names, so that the situations are easy to read
+	if c.Mode == zone.ModeCNAME && !twin { // short names, so that the situations are easy to read
 		if len(c.Names.DKIM) == 0 {
 			c.Names.DKIM = []string{"letters1", "letters2", "letters3"}
 		}
-		c.Names.Bounce, c.Names.Click = cmp.Or(c.Names.Bounce, "letters-bounce"), cmp.Or(c.Names.Click, "links")
+		c.Names.Bounce, c.Names.Tracking = cmp.Or(c.Names.Bounce, "letters-bounce"), cmp.Or(c.Names.Tracking, "links")
 	}
-	c.Override = c.Mode == zone.Delegated && c.Name == c.Registrable
-	c.Active = []keys.Material{l.material(keys.Place{ID: 1}, c.Mode)}
+	c.OverrideSuffixCheck = c.Mode == zone.ModeDelegated && c.Name == c.RegisteredDomain
+	c.Active = []keys.Material{l.material(keys.Placement{ID: 1}, c.Mode)}
 	if !uploads { // there is one key at most in a slot that nobody has found
-		c.Standby = []keys.Material{l.material(keys.Place{ID: 2}, c.Mode)}
+		c.Standby = []keys.Material{l.material(keys.Placement{ID: 2}, c.Mode)}
 	}
 	for n := range l.domains {
 		// A name below the tenant's own delegated domain was added when that was verified.
-		if o := l.domain(n); o.Mode == zone.Delegated && o.Tenant == c.Tenant && c.Name.Parent() == o.Name {
-			l.must(state.NoteDNSCheck{ID: o.ID, Records: []state.SeenRecord{{Status: state.Found, Proves: true}}})
+		if o := l.domain(n); o.Mode == zone.ModeDelegated && o.Tenant == c.Tenant && c.Name.Parent() == o.Name {
+			l.must(state.RecordDNSCheck{ID: o.ID, Records: []state.ObservedRecord{{Status: state.StatusFound, ProvesOwnership: true}}})
 		}
 	}
 	if r := l.do(c); r != nil {
@@ -149,7 +149,7 @@ func (l *life) add(words []string) error {
 	}
 	l.domains = append(l.domains, c.ID)
 	if uploads {
-		l.must(state.BringKey{Domain: c.ID, Material: keys.Material{
+		l.must(state.ImportKey{Domain: c.ID, Material: keys.Material{
 			Algorithm: keys.RSA2048, Selector: "k3", ID: 2, Payload: anotherSendersKey(), PublicOnly: true, Imported: true,
 		}})
 	}
@@ -157,19 +157,19 @@ func (l *life) add(words []string) error {
 }
 
 // material is a key whose public key is real.
-func (l *life) material(at keys.Place, mode zone.Mode) keys.Material {
+func (l *life) material(at keys.Placement, mode zone.Mode) keys.Material {
 	l.made++
-	if mode == zone.Delegated {
+	if mode == zone.ModeDelegated {
 		at.Selector = fmt.Sprintf("%s-aaaa%c%c", time.Unix(l.at, 0).UTC().Format("0601"), 'a'+l.made/26, 'a'+l.made%26)
 	}
 	return keys.Material{
 		Algorithm: keys.RSA2048, Selector: at.Selector, ID: at.ID,
-		Payload: keystest.Pair(l.made % (keystest.Count - 1)).Payload(), Sealed: fmt.Append(nil, "sealed ", l.made),
+		Payload: keystest.Pair(l.made % (keystest.NumPairs - 1)).Payload(), Sealed: fmt.Append(nil, "sealed ", l.made),
 	}
 }
 
 // anotherSendersKey is a key whose private key is elsewhere.
-func anotherSendersKey() string { return keystest.Pair(keystest.Count - 1).Payload() }
+func anotherSendersKey() string { return keystest.Pair(keystest.NumPairs - 1).Payload() }
 
 // domain is the n-th domain of the situation; nil: it is gone.
 func (l *life) domain(n int) *state.Domain {
@@ -228,9 +228,9 @@ func quoted(text string) string {
 func (l *life) pass(d time.Duration) {
 	until := l.at + int64(d/time.Second)
 	for range 1000 {
-		due := l.m.DueAfter(state.Task{}, 64, until)
+		due := l.m.DueTasksAfter(state.DueTask{}, 64, until)
 		taken := len(due) == 0
-		var refused *apply.Refusal
+		var refused *apply.Rejection
 		for _, task := range due {
 			l.at = max(l.at, l.domainAt(task.Domain).DueAt)
 			if r := l.take(task); r != nil { // perhaps the steps before it changed the ring
@@ -258,20 +258,20 @@ func (l *life) domainAt(id state.ID) *state.Domain {
 	return d
 }
 
-func (l *life) take(task state.Task) *apply.Refusal {
+func (l *life) take(task state.DueTask) *apply.Rejection {
 	if task.Expire {
-		l.at = max(l.at, l.domainAt(task.Domain).GoneAt)
+		l.at = max(l.at, l.domainAt(task.Domain).DeleteAt)
 		return l.do(state.ExpireDomain{ID: task.Domain})
 	}
 	c := state.StepKey{Domain: task.Domain, Step: task.Step}
 	switch c.Step.Kind {
 	case keys.StepRevoke:
-		c.Step.Usage = &keys.Usage{Complete: true, Switched: true}
+		c.Step.Usage = &keys.Usage{Complete: true, SignersSwitched: true}
 	case keys.StepPublish:
 		d := l.domainAt(task.Domain)
-		place, err := d.Ring().Place(task.Step.Algorithm, l.at)
+		place, err := d.Ring().NextPlacement(task.Step.Algorithm, l.at)
 		if err != nil {
-			return &apply.Refusal{Message: err.Error()}
+			return &apply.Rejection{Message: err.Error()}
 		}
 		m := l.material(place, d.Mode)
 		c.Material = &m

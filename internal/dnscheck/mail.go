@@ -19,16 +19,16 @@ func (c *checker) mail(ctx context.Context) {
 	// Mail mostly comes from addresses of the highest domain that the customer's DNS allows, and replies go there.
 	from, replied := c.d.Name, true
 	switch {
-	case c.d.Mode == zone.Delegated:
-		if from = c.report.Top; from == "" || from == c.d.Name {
+	case c.d.Mode == zone.ModeDelegated:
+		if from = c.report.SigningScope; from == "" || from == c.d.Name {
 			return // authd answers all of its records
 		}
-	case c.report.Top != "" && c.proof() != "":
-		from = c.report.Top
+	case c.report.SigningScope != "" && c.proof() != "":
+		from = c.report.SigningScope
 	default:
-		replied = from == c.d.Registrable // otherwise nobody knows yet from where mail comes
+		replied = from == c.d.RegisteredDomain // otherwise nobody knows yet from where mail comes
 	}
-	organisation := c.d.Registrable
+	organisation := c.d.RegisteredDomain
 	if organisation == "" {
 		organisation = from
 	}
@@ -41,8 +41,8 @@ func (c *checker) mail(ctx context.Context) {
 			return
 		}
 	}
-	shared, reports := c.m.Zones().ReportsPolicy()
-	ours := c.m.OfferedPolicy(c.d)
+	shared, reports := c.m.PlatformConfig().SharedDMARCPolicy()
+	ours := c.m.OfferedDMARCTarget(c.d)
 	// Another company may answer for the DMARC record alone. No CNAME record fits there.
 	at := c.placeOf(ctx, policies)
 	apart := c.absent(policies) && at.Zone == policies.Name
@@ -52,12 +52,12 @@ func (c *checker) mail(ctx context.Context) {
 	case shared != "" && c.leads(policies, shared):
 	case ours != "" && c.absent(policies) && !apart:
 		c.note("dmarc-offer", "zone", organisation.Host(), "name", c.short(policies.Name), "value", entered(ours.String(), c.servers()))
-	case c.absent(policies), count == 0 && slices.ContainsFunc(c.traces[policies].Views, func(v dnsprobe.View) bool { return v.Outcome == dnsprobe.Records }):
+	case c.absent(policies), count == 0 && slices.ContainsFunc(c.traces[policies].Views, func(v dnsprobe.ServerView) bool { return v.Outcome == dnsprobe.OutcomeRecords }):
 		c.note("dmarc-missing", "zone", organisation.Host(), "name", c.short(policies.Name), "value", "v=DMARC1; p=none")
 	case count > 1:
 		c.note("dmarc-several", "zone", organisation.Host(), "count", strconv.Itoa(count))
 	case tag(policy, "adkim") == "s" && from != c.d.Name:
-		c.report.Strict = true
+		c.report.StrictAlignment = true
 		c.note("dmarc-strict", "zone", organisation.Host(), "name", from.Host(), "value", "adkim=r")
 	case reports != "" && count == 1 && len(policy) < maxPolicy && c.leads(policies, policies.Name) && !strings.Contains(tag(policy, "rua"), "mailto:"+reports):
 		c.note("dmarc-reports", "zone", organisation.Host(), "name", c.short(policies.Name), "value", reportedTo(policy, "mailto:"+reports))
@@ -73,7 +73,7 @@ func (c *checker) mail(ctx context.Context) {
 // nobody says from which. So it is enough if either receives mail.
 func (c *checker) lostReplies(ctx context.Context, highest zone.Name) error {
 	names, code := []zone.Name{highest}, ""
-	if c.d.Mode == zone.CNAME && highest != c.d.Name {
+	if c.d.Mode == zone.ModeCNAME && highest != c.d.Name {
 		names = append(names, c.d.Name)
 	}
 	for _, n := range names {
@@ -83,7 +83,7 @@ func (c *checker) lostReplies(ctx context.Context, highest zone.Name) error {
 				return err
 			}
 		}
-		switch none := func(v dnsprobe.View) bool { return len(v.Records) > 0 && v.Records[0].Name == zone.Root }; {
+		switch none := func(v dnsprobe.ServerView) bool { return len(v.Records) > 0 && v.Records[0].Name == zone.Root }; {
 		case c.absent(mx):
 			if err := c.trace(ctx, 1, a, aaaa); err != nil {
 				return err
@@ -106,7 +106,7 @@ func (c *checker) lostReplies(ctx context.Context, highest zone.Name) error {
 func (c *checker) offered() {
 	for i := range c.report.Records {
 		if r := &c.report.Records[i]; r.Purpose == state.PurposeDMARC && r.Answer == "" {
-			r.Seen.Status, r.Fix, r.Advice = state.Found, "", i18n.Message{}
+			r.Observed.Status, r.Fix, r.Advice = state.StatusFound, "", i18n.Message{}
 		}
 	}
 }
@@ -130,7 +130,7 @@ func reportedTo(policy, address string) string {
 
 // leads says whether an alias leads from a name to one of ours.
 func (c *checker) leads(q zone.Question, to zone.Name) bool {
-	return slices.ContainsFunc(c.traces[q].Views, func(v dnsprobe.View) bool { return v.End(q.Name) == to || slices.Contains(v.Aliases, to) })
+	return slices.ContainsFunc(c.traces[q].Views, func(v dnsprobe.ServerView) bool { return v.FinalName(q.Name) == to || slices.Contains(v.Aliases, to) })
 }
 
 // replies is the question where mail to a domain goes.
@@ -139,7 +139,9 @@ func replies(from zone.Name) zone.Question { return zone.Question{Name: from, Ty
 // elsewhereHosted says where the zone's DNS is, if none of the records is there: people add them in the
 // panel of a company that no longer answers for the domain.
 func (c *checker) elsewhereHosted() {
-	if slices.ContainsFunc(c.report.Records, func(r Record) bool { return r.Seen.Status != state.Missing || r.Answer != "" || r.found.slip != "" }) {
+	if slices.ContainsFunc(c.report.Records, func(r Record) bool {
+		return r.Observed.Status != state.StatusMissing || r.Answer != "" || r.found.slip != ""
+	}) {
 		return
 	}
 	c.note("dns-elsewhere", "zone", c.report.Zone.Host(), "provider", c.usual(c.d.Name).provider())
@@ -148,5 +150,7 @@ func (c *checker) elsewhereHosted() {
 // absent says whether all servers that were asked said that there is nothing of a type at a name.
 func (c *checker) absent(q zone.Question) bool {
 	views := c.traces[q].Views
-	return len(views) > 0 && !slices.ContainsFunc(views, func(v dnsprobe.View) bool { return v.Outcome != dnsprobe.NoData && v.Outcome != dnsprobe.NXDomain })
+	return len(views) > 0 && !slices.ContainsFunc(views, func(v dnsprobe.ServerView) bool {
+		return v.Outcome != dnsprobe.OutcomeNoData && v.Outcome != dnsprobe.OutcomeNXDomain
+	})
 }

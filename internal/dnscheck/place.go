@@ -16,7 +16,7 @@ import (
 // Usually, all records of a domain belong into the zone of its registered domain. But a name below that may be a zone of its own, at the
 // same name servers or at others. And another company may answer for a part of the names: services for DKIM and DMARC want an NS record at
 // _domainkey or _dmarc, or a DNAME record. Then records that the customer adds in the settings of the domain have no effect.
-type Place struct {
+type RecordLocation struct {
 	Zone zone.Name // empty: nobody knows
 	Host string
 	// Servers are the names of the zone's servers.
@@ -24,7 +24,7 @@ type Place struct {
 }
 
 // provider is who has the DNS of a place, for people.
-func (p Place) provider() string {
+func (p RecordLocation) provider() string {
 	if known := providerOf(p.Servers); known != nil {
 		return known.Name
 	}
@@ -32,8 +32,8 @@ func (p Place) provider() string {
 }
 
 // ZoneOf finds the zone in which the customer of a new domain adds the records, with one question to their name servers; empty: nobody answers.
-func ZoneOf(ctx context.Context, ask Prober, m state.Machine, d *state.Domain) zone.Name {
-	records := slices.DeleteFunc(d.CustomerRecords(), func(r state.Record) bool { return r.Purpose == state.PurposeWildcard })
+func FindCustomerZone(ctx context.Context, ask Prober, m state.State, d *state.Domain) zone.Name {
+	records := slices.DeleteFunc(d.CustomerRecords(), func(r state.CustomerRecord) bool { return r.Purpose == state.PurposeWildcard })
 	c := newChecker(ask, m, d)
 	if err := c.trace(ctx, 1, questionFor(records[len(records)-1])); err != nil { // the last is no key, whose name another company may answer
 		return ""
@@ -42,19 +42,19 @@ func ZoneOf(ctx context.Context, ask Prober, m state.Machine, d *state.Domain) z
 }
 
 // placeOf finds the place of what a question asks for, from the answers to it.
-func (c *checker) placeOf(ctx context.Context, q zone.Question) Place {
+func (c *checker) placeOf(ctx context.Context, q zone.Question) RecordLocation {
 	if to := renamed(c.traces[q]); to != "" {
 		q = zone.Question{Name: to, Type: zone.TypeTXT}
 		if err := c.trace(ctx, 0, q); err != nil {
-			return Place{}
+			return RecordLocation{}
 		}
 	}
 	return c.placeIn(c.traces[q].Zone, q.Name)
 }
 
 // placeIn is the place of a name in a zone.
-func (c *checker) placeIn(apex, n zone.Name) Place {
-	p := Place{Zone: apex, Host: n.HostIn(apex)}
+func (c *checker) placeIn(apex, n zone.Name) RecordLocation {
+	p := RecordLocation{Zone: apex, Host: n.RelativeHost(apex)}
 	for _, t := range c.traces {
 		if t.Zone != apex {
 			continue
@@ -70,7 +70,7 @@ func (c *checker) placeIn(apex, n zone.Name) Place {
 }
 
 // usual is the place of a name in the zone where the customer adds most records.
-func (c *checker) usual(n zone.Name) Place { return c.placeIn(c.report.Zone, n) }
+func (c *checker) usual(n zone.Name) RecordLocation { return c.placeIn(c.report.Zone, n) }
 
 // servers are the names of that zone's servers.
 func (c *checker) servers() []string { return c.usual(c.d.Name).Servers }
@@ -78,7 +78,7 @@ func (c *checker) servers() []string { return c.usual(c.d.Name).Servers }
 // renamed is what a DNAME record above a name makes of it; empty: there is none. Other than a wildcard, it keeps the first label.
 func renamed(t dnsprobe.Trace) zone.Name {
 	for _, v := range t.Views {
-		if v.Synthesized && len(v.Aliases) > 0 && v.Aliases[0].Label() == t.Question.Name.Label() {
+		if v.Synthesized && len(v.Aliases) > 0 && v.Aliases[0].FirstLabel() == t.Question.Name.FirstLabel() {
 			return v.Aliases[0]
 		}
 	}
@@ -92,7 +92,7 @@ func (c *checker) places(ctx context.Context) {
 		if !r.wanting() || r.found.slip != "" {
 			continue
 		}
-		if r.place = c.placeOf(ctx, questionFor(r.Record)); r.place.Zone == r.Owner && r.Answer == "" { // no CNAME record fits there
+		if r.place = c.placeOf(ctx, questionFor(r.CustomerRecord)); r.place.Zone == r.Owner && r.Answer == "" { // no CNAME record fits there
 			r.Answer = "NS " + strings.Join(r.place.Servers, ", NS ")
 		}
 	}
@@ -104,7 +104,7 @@ func (c *checker) addThere(r *Record) i18n.Message {
 	switch {
 	case r.place.Zone == "", r.place.Zone == r.Owner, r.place.Zone == usual.Zone && r.place.Host == usual.Host:
 		return i18n.Message{}
-	case r.Answer != "" && renamed(c.traces[questionFor(r.Record)]) == "": // something else is there
+	case r.Answer != "" && renamed(c.traces[questionFor(r.CustomerRecord)]) == "": // something else is there
 		return i18n.Message{}
 	}
 	return c.about(r, "record-add-there", "zone", r.place.Zone.Host(), "provider", r.place.provider(), "name", r.place.Host,

@@ -14,7 +14,7 @@ import (
 
 // Survey is what a name's DNS has before somebody adds the name. It tells nothing of whether somebody
 // did.
-type Survey struct {
+type PreflightResult struct {
 	Name string
 	// Zone is where the customer adds records.
 	Zone        string
@@ -22,9 +22,9 @@ type Survey struct {
 	// Provider runs these servers; nil: it is not among the commonest.
 	Provider *Provider
 	// InTheWay are records at and below a name that would be delegated.
-	InTheWay []Existing
+	Conflicts []ExistingRecords
 	// Below says whether there are names below the one that would be delegated, also such as nobody can guess.
-	Below Below
+	Subdomains SubdomainPresence
 	// Wildcard lists the records at *._domainkey. It is set only in CNAME mode.
 	Wildcard []string
 	// CAA are the CAs that may issue certificates for the name; empty: all.
@@ -36,13 +36,13 @@ type Survey struct {
 }
 
 // Existing is what stands at a name.
-type Existing struct {
+type ExistingRecords struct {
 	Name    string
 	Records []string
 }
 
 // mail says whether people receive mail at the name.
-func (e Existing) mail() bool { return strings.HasPrefix(e.Records[0], "MX ") }
+func (e ExistingRecords) mail() bool { return strings.HasPrefix(e.Records[0], "MX ") }
 
 // usualPool is the pool whose CAA records are looked for.
 const usualPool = "default"
@@ -52,25 +52,25 @@ var commonNames = [...]string{"www", "mail", "smtp", "webmail", "autodiscover", 
 
 // Preflight checks a name before a domain is added: what is in the way, and what the customer has to know. Its questions take
 // the turns of the tenant who asks.
-func Preflight(ctx context.Context, ask Prober, m state.Machine, tenant string, name zone.Name, mode zone.Mode) (*Survey, error) {
+func Preflight(ctx context.Context, ask Prober, m state.State, tenant string, name zone.Name, mode zone.Mode) (*PreflightResult, error) {
 	l := newChecker(ask, m, &state.Domain{Name: name, Mode: mode, Tenant: tenant, Pool: usualPool})
 	first := zone.Question{Name: name, Type: zone.TypeNS}
-	if mode == zone.CNAME {
+	if mode == zone.ModeCNAME {
 		first = zone.Question{Name: child(name, "links"), Type: zone.TypeMX} // below _domainkey, another company may answer
 	}
 	if err := l.trace(ctx, 0, first); err != nil {
 		return nil, err
 	}
 	if len(l.report.Servers) == 0 {
-		return nil, fmt.Errorf("%w: %s", ErrUnasked, strings.Join(l.report.Silent, "; "))
+		return nil, fmt.Errorf("%w: %s", ErrNoResponse, strings.Join(l.report.Failures, "; "))
 	}
 	at := l.usual(name)
-	p := &Survey{Name: name.Host(), Zone: at.Zone.Host(), NameServers: at.Servers, Provider: providerOf(at.Servers), InTheWay: []Existing{}, CAA: []string{}}
-	if mode == zone.Delegated {
+	p := &PreflightResult{Name: name.Host(), Zone: at.Zone.Host(), NameServers: at.Servers, Provider: providerOf(at.Servers), Conflicts: []ExistingRecords{}, CAA: []string{}}
+	if mode == zone.ModeDelegated {
 		for _, v := range l.traces[first].Views[:1] {
 			v.Records = slices.DeleteFunc(slices.Clone(v.Records), l.ownDelegation)
 			if len(v.Records) > 0 && len(v.Aliases) == 0 { // an alias counts below
-				p.InTheWay = append(p.InTheWay, Existing{Name: name.Host(), Records: []string{describe(v)}})
+				p.Conflicts = append(p.Conflicts, ExistingRecords{Name: name.Host(), Records: []string{describe(v)}})
 			}
 		}
 	}
@@ -81,7 +81,7 @@ func Preflight(ctx context.Context, ask Prober, m state.Machine, tenant string, 
 		return nil, err
 	}
 	p.advise(mode)
-	if pool, ok := m.Zones().Pool(usualPool); len(p.CAA) > 0 && !(ok && len(pool.CAA) > 0) { // the pool's CAA records go before
+	if pool, ok := m.PlatformConfig().Pool(usualPool); len(p.CAA) > 0 && !(ok && len(pool.CAA) > 0) { // the pool's CAA records go before
 		p.note("before-caa", "name", p.Name, "others", strings.Join(p.CAA, ", "))
 	}
 	return p, nil
@@ -89,13 +89,13 @@ func Preflight(ctx context.Context, ask Prober, m state.Machine, tenant string, 
 
 // ownDelegation says whether an NS record is one that the tenant's customer has added already, perhaps with a slip.
 func (c *checker) ownDelegation(r dnsprobe.RR) bool {
-	d, ok := c.m.TargetOf(r.Name)
+	d, ok := c.m.DomainOfTarget(r.Name)
 	return c.isOurs(r.Name) && !ok || ok && d.Tenant == c.d.Tenant
 }
 
 // existing finds records that are in the way.
-func (c *checker) existing(ctx context.Context, p *Survey) error {
-	if c.d.Mode == zone.CNAME { // Only the wildcard's name can be in use.
+func (c *checker) existing(ctx context.Context, p *PreflightResult) error {
+	if c.d.Mode == zone.ModeCNAME { // Only the wildcard's name can be in use.
 		return c.surveyWildcard(ctx, p)
 	}
 	if err := c.standing(ctx, []zone.Name{c.d.Name}, p); err != nil {
@@ -115,26 +115,26 @@ func (c *checker) existing(ctx context.Context, p *Survey) error {
 
 // missing says whether a name does not exist. Then there is nothing below it either (RFC 8020).
 func (c *checker) missing(n zone.Name) bool {
-	return slices.ContainsFunc(c.traces[zone.Question{Name: n, Type: zone.TypeMX}].Views, func(v dnsprobe.View) bool { return v.Outcome == dnsprobe.NXDomain && len(v.Aliases) == 0 })
+	return slices.ContainsFunc(c.traces[zone.Question{Name: n, Type: zone.TypeMX}].Views, func(v dnsprobe.ServerView) bool { return v.Outcome == dnsprobe.OutcomeNXDomain && len(v.Aliases) == 0 })
 }
 
 // standing notes what stands at names. Wildcards do not count, because a record of the name itself takes their
 // place, and neither does what the customer made of our records.
-func (c *checker) standing(ctx context.Context, names []zone.Name, p *Survey) error {
+func (c *checker) standing(ctx context.Context, names []zone.Name, p *PreflightResult) error {
 	var questions []zone.Question
 	for _, n := range names {
 		for _, t := range inTheWay {
 			questions = append(questions, zone.Question{Name: n, Type: t})
 		}
 	}
-	if err := c.request(ctx, dnsprobe.Request{Questions: questions, Servers: 1, Wildcards: true}); err != nil {
+	if err := c.request(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1, DetectWildcards: true}); err != nil {
 		return err
 	}
 	for _, n := range names {
-		e := Existing{Name: n.Host()}
+		e := ExistingRecords{Name: n.Host()}
 		for _, t := range inTheWay {
 			for _, v := range c.traces[zone.Question{Name: n, Type: t}].Views {
-				if v.Synthesized || v.Outcome == dnsprobe.Ours || c.attempt(n, v) {
+				if v.Synthesized || v.Outcome == dnsprobe.OutcomeOwnZone || c.attempt(n, v) {
 					continue
 				}
 				if len(v.Aliases) > 0 {
@@ -146,10 +146,10 @@ func (c *checker) standing(ctx context.Context, names []zone.Name, p *Survey) er
 			}
 		}
 		if len(e.Records) > 0 {
-			p.InTheWay = append(p.InTheWay, e)
+			p.Conflicts = append(p.Conflicts, e)
 		}
 	}
-	slices.SortStableFunc(p.InTheWay, func(a, b Existing) int {
+	slices.SortStableFunc(p.Conflicts, func(a, b ExistingRecords) int {
 		switch {
 		case a.mail() == b.mail():
 			return 0
@@ -162,9 +162,9 @@ func (c *checker) standing(ctx context.Context, names []zone.Name, p *Survey) er
 }
 
 // policies finds the CAA and DMARC records that count for the name: the closest ones, from the name up.
-func (c *checker) policies(ctx context.Context, p *Survey) error {
+func (c *checker) policies(ctx context.Context, p *PreflightResult) error {
 	var above []zone.Name
-	for n := c.d.Name; n.Labels() > 1 && len(above) < maxWalk; n = n.Parent() {
+	for n := c.d.Name; n.NumLabels() > 1 && len(above) < maxWalk; n = n.Parent() {
 		above = append(above, n)
 	}
 	var questions []zone.Question
@@ -194,14 +194,14 @@ func (c *checker) policies(ctx context.Context, p *Survey) error {
 	return nil
 }
 
-func (p *Survey) note(code string, pairs ...string) {
-	p.Notes = append(p.Notes, i18n.Tell(code, pairs...))
+func (p *PreflightResult) note(code string, pairs ...string) {
+	p.Notes = append(p.Notes, i18n.NewMessage(code, pairs...))
 }
 
 // advise writes the notes.
-func (p *Survey) advise(mode zone.Mode) {
+func (p *PreflightResult) advise(mode zone.Mode) {
 	var mail, others []string
-	for _, e := range p.InTheWay {
+	for _, e := range p.Conflicts {
 		switch {
 		case e.mail():
 			mail = append(mail, e.Name)
@@ -221,23 +221,23 @@ func (p *Survey) advise(mode zone.Mode) {
 	if p.Provider != nil {
 		p.Provider.advise(p.note, mode)
 	}
-	if tag(p.DMARC, "adkim") == "s" && mode == zone.Delegated {
+	if tag(p.DMARC, "adkim") == "s" && mode == zone.ModeDelegated {
 		p.note("before-strict", "name", p.Name)
 	}
 }
 
 // advise says what is special in the provider's panel.
 func (p *Provider) advise(note func(code string, pairs ...string), mode zone.Mode) {
-	if p.NoDelegation && mode == zone.Delegated {
+	if p.NoDelegation && mode == zone.ModeDelegated {
 		note("panel-no-ns", "provider", p.Name)
 	}
-	if p.AddsZone {
+	if p.AppendsZoneName {
 		note("panel-adds-zone", "provider", p.Name)
 	}
-	if p.NeedsDot {
+	if p.NeedsTrailingDot {
 		note("panel-dot", "provider", p.Name)
 	}
-	if p.Proxies && mode == zone.CNAME {
+	if p.ProxiesCNAMEs && mode == zone.ModeCNAME {
 		note("panel-proxy", "provider", p.Name)
 	}
 }

@@ -6,17 +6,17 @@ import "strings"
 type Provider struct {
 	Name string
 	// AddsZone: the panel adds the zone's name to each name, also to a whole one.
-	AddsZone bool
+	AppendsZoneName bool
 	// NeedsDot: a value without a dot at its end is taken for a name in the zone.
-	NeedsDot bool
+	NeedsTrailingDot bool
 	// Proxies: aliases may be hidden behind a proxy, which has to be off.
-	Proxies bool
+	ProxiesCNAMEs bool
 	// NoDelegation: names below the domain cannot be delegated.
 	NoDelegation bool
 	// Help is the page of theirs that says how to add records.
-	Help string
+	HelpURL string
 	// Fields are the panel's English words where they are not Name and Value: for "name", and for the value by the record's type.
-	Fields map[string]string
+	FieldLabels map[string]string
 }
 
 // providerOf knows a provider by its name servers; nil: it is not among the commonest.

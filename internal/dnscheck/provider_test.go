@@ -42,10 +42,10 @@ func TestProvidersAreKnownByTheirServers(t *testing.T) {
 
 func TestProvidersHaveWhatThePageShows(t *testing.T) {
 	for _, p := range providers {
-		if u, err := url.Parse(p.Help); p.Help != "" && (err != nil || u.Scheme != "https" || u.Host == "") {
-			t.Errorf("%s: %q is no address of a page", p.Name, p.Help)
+		if u, err := url.Parse(p.HelpURL); p.HelpURL != "" && (err != nil || u.Scheme != "https" || u.Host == "") {
+			t.Errorf("%s: %q is no address of a page", p.Name, p.HelpURL)
 		}
-		for part, word := range p.Fields {
+		for part, word := range p.FieldLabels {
 			if !slices.Contains([]string{"name", "NS", "CNAME", "TXT", "MX"}, part) || word == "" || word == "Name" || word == "Value" {
 				t.Errorf("%s calls %s %q: the page does not need that", p.Name, part, word)
 			}
@@ -58,15 +58,15 @@ func TestPreflightSaysWhatIsSpecialInAPanel(t *testing.T) {
 		server, want string
 		mode         zone.Mode
 	}{
-		{"ns1.dns-parking.com", "Use CNAME records instead", zone.Delegated},
-		{"ns1.dns-parking.com", "Enter only the part before it", zone.CNAME},
-		{"kiki.ns.cloudflare.com", `"DNS only"`, zone.CNAME},
-		{"kiki.ns.cloudflare.com", "", zone.Delegated}, // there is nothing to proxy
-		{"kiki.ns.cloudflare.com", "orange cloud", zone.CNAME},
-		{"dns104.ovh.net", "a dot at the end of each value", zone.CNAME}, // their guide says so
-		{"ns-43-a.gandi.net", "a dot at the end of each value", zone.Delegated},
+		{"ns1.dns-parking.com", "Use CNAME records instead", zone.ModeDelegated},
+		{"ns1.dns-parking.com", "Enter only the part before it", zone.ModeCNAME},
+		{"kiki.ns.cloudflare.com", `"DNS only"`, zone.ModeCNAME},
+		{"kiki.ns.cloudflare.com", "", zone.ModeDelegated}, // there is nothing to proxy
+		{"kiki.ns.cloudflare.com", "orange cloud", zone.ModeCNAME},
+		{"dns104.ovh.net", "a dot at the end of each value", zone.ModeCNAME}, // their guide says so
+		{"ns-43-a.gandi.net", "a dot at the end of each value", zone.ModeDelegated},
 	} {
-		s := Survey{Name: "send.acme.example", Provider: providerOf([]string{c.server})}
+		s := PreflightResult{Name: "send.acme.example", Provider: providerOf([]string{c.server})}
 		s.advise(c.mode)
 		if got := spoken(s.Notes); !strings.Contains(got, c.want) || c.want == "" && got != "" {
 			t.Errorf("%s, mode %d: %q does not say %q", c.server, c.mode, got, c.want)

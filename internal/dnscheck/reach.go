@@ -14,20 +14,20 @@ import (
 // records that prove the domain, because only who edits that zone has let the tenant in. And it has to
 // belong to the same organisation, by the public suffix list and by the tree walk of RFC 9989.
 func (c *checker) reach(ctx context.Context) {
-	c.report.Top = c.d.Name
-	top, proof := c.d.Registrable, c.proof()
+	c.report.SigningScope = c.d.Name
+	top, proof := c.d.RegisteredDomain, c.proof()
 	if proof == "" || top == "" || top == c.d.Name {
 		return
 	}
-	cuts, err := c.ask.Cuts(ctx, c.party(), proof, top)
+	cuts, err := c.ask.ZoneCuts(ctx, c.party(), proof, top)
 	organisation := c.organisation(ctx)
 	if err != nil || organisation == "" {
-		c.report.Top = "" // what was known stays
+		c.report.SigningScope = "" // what was known stays
 		return
 	}
 	for _, cut := range cuts {
 		// The delegation itself is a record of the zone above.
-		if cut != c.d.Name || c.d.Mode == zone.CNAME {
+		if cut != c.d.Name || c.d.Mode == zone.ModeCNAME {
 			top = cut
 		}
 	}
@@ -35,7 +35,7 @@ func (c *checker) reach(ctx context.Context) {
 		top = organisation
 	}
 	if c.d.Name.In(top) {
-		c.report.Top = top
+		c.report.SigningScope = top
 	}
 }
 
@@ -43,7 +43,7 @@ func (c *checker) reach(ctx context.Context) {
 // were not made for this domain, so they give no right above it.
 func (c *checker) proof() zone.Name {
 	for _, r := range c.report.Records {
-		if r.Seen.Status == state.Found && r.Seen.Proves && !r.found.wildcard {
+		if r.Observed.Status == state.StatusFound && r.Observed.ProvesOwnership && !r.found.wildcard {
 			return r.Owner
 		}
 	}
@@ -54,11 +54,11 @@ func (c *checker) proof() zone.Name {
 // answered. Where no name has a DMARC record, the public suffix list decides alone.
 func (c *checker) organisation(ctx context.Context) zone.Name {
 	names := []zone.Name{c.d.Name}
-	for n := c.d.Name; n != c.d.Registrable; {
+	for n := c.d.Name; n != c.d.RegisteredDomain; {
 		n = n.Parent()
 		names = append(names, n)
 	}
-	if c.d.Mode == zone.Delegated {
+	if c.d.Mode == zone.ModeDelegated {
 		names = names[1:] // authd answers for the name itself
 	}
 	names = names[max(0, len(names)-maxWalk):]
@@ -69,7 +69,7 @@ func (c *checker) organisation(ctx context.Context) zone.Name {
 	if err := c.trace(ctx, 1, questions...); err != nil {
 		return ""
 	}
-	highest, below := c.d.Registrable, c.d.Name
+	highest, below := c.d.RegisteredDomain, c.d.Name
 	for _, n := range names {
 		if len(c.traces[policyOf(n)].Views) == 0 {
 			return ""

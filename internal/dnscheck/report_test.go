@@ -24,8 +24,8 @@ import (
 // prober is a prober that remembers nothing, as after some hours.
 func prober() *dnsprobe.Prober {
 	p, err := dnsprobe.New(dnsprobe.Config{
-		Resolvers: []netip.AddrPort{netip.MustParseAddrPort(resolver + ":53")}, Signed: mustName("test"),
-		Allow: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("198.51.100.0/24"), netip.MustParsePrefix("203.0.113.0/24")},
+		Resolvers: []netip.AddrPort{netip.MustParseAddrPort(resolver + ":53")}, DNSSECTestName: mustName("test"),
+		AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("198.51.100.0/24"), netip.MustParsePrefix("203.0.113.0/24")},
 	})
 	if err != nil {
 		panic(err)
@@ -38,22 +38,22 @@ func prober() *dnsprobe.Prober {
 func (s *situation) check(n int) (*dnscheck.Report, error) {
 	var report *dnscheck.Report
 	before := s.domain(n)
-	if before.ProvenAt == 0 {
+	if before.VerifiedAt == 0 {
 		defer s.first(before)()
 	}
-	same, quick := dnscheck.Quick(context.Background(), prober(), s.m, before)
+	same, quick := dnscheck.CheckQuick(context.Background(), prober(), s.m, before)
 	defer func() {
 		// Of several servers, the quick check may have asked the one that has not changed.
-		if quick == nil && same && before.State == state.Verified && s.domain(n).State != state.Verified && len(s.outdated) == 0 {
+		if quick == nil && same && before.State == state.DomainVerified && s.domain(n).State != state.DomainVerified && len(s.outdated) == 0 {
 			s.wrong = append(s.wrong, "a quick check saw no change, and the domain is "+s.domain(n).State.String())
 		}
 	}()
 	for range 2 {
 		var err error
 		s.checks++
-		report, err = dnscheck.Full(context.Background(), prober(), s.m, s.domain(n))
-		if errors.Is(err, dnscheck.ErrUnasked) { // perhaps for the moment
-			report, err = dnscheck.Full(context.Background(), prober(), s.m, s.domain(n))
+		report, err = dnscheck.CheckFull(context.Background(), prober(), s.m, s.domain(n))
+		if errors.Is(err, dnscheck.ErrNoResponse) { // perhaps for the moment
+			report, err = dnscheck.CheckFull(context.Background(), prober(), s.m, s.domain(n))
 		}
 		if err != nil {
 			return report, err
@@ -64,7 +64,7 @@ func (s *situation) check(n int) (*dnscheck.Report, error) {
 		}
 		s.pass(10 * time.Minute)
 	}
-	if c := report.Command(); s.domain(n).DNSCheckChanges(c, s.at) {
+	if c := report.Command(); s.domain(n).IsChangedByCheck(c, s.at) {
 		if r := s.do(c); r != nil {
 			return report, errors.New(r.Message)
 		}
@@ -75,23 +75,23 @@ func (s *situation) check(n int) (*dnscheck.Report, error) {
 // first does the first check of a new domain. The full check that follows must confirm it: otherwise the domain
 // would have signed for a name that is not its customer's.
 func (s *situation) first(d *state.Domain) (compare func()) {
-	news, found, err := dnscheck.First(context.Background(), prober(), s.m, d)
+	news, found, err := dnscheck.CheckInitial(context.Background(), prober(), s.m, d)
 	return func() {
 		is, ok := s.m.Domain(d.ID)
 		if err != nil || !found || !ok {
 			return
 		}
-		told := d.Mode == zone.Delegated && d.Name.Parent() == d.Registrable
-		if is.ProvenAt == 0 || news.Reach != is.Reach && (told || news.Reach != 0) {
-			s.wrong = append(s.wrong, fmt.Sprintf("the first check found that %s signs for a name of %d labels. The full check says %s, and %d", d.Name, news.Reach, is.State, is.Reach))
+		told := d.Mode == zone.ModeDelegated && d.Name.Parent() == d.RegisteredDomain
+		if is.VerifiedAt == 0 || news.ScopeLabels != is.ScopeLabels && (told || news.ScopeLabels != 0) {
+			s.wrong = append(s.wrong, fmt.Sprintf("the first check found that %s signs for a name of %d labels. The full check says %s, and %d", d.Name, news.ScopeLabels, is.State, is.ScopeLabels))
 		}
 	}
 }
 
 // worse says whether a check no longer finds what was found.
-func worse(d *state.Domain, c state.NoteDNSCheck) bool {
-	for i, was := range d.Seen {
-		if is := c.Records[i]; was.Status == state.Found && is.Status != state.Found && is.Status != state.Unknown {
+func worse(d *state.Domain, c state.RecordDNSCheck) bool {
+	for i, was := range d.Observed {
+		if is := c.Records[i]; was.Status == state.StatusFound && is.Status != state.StatusFound && is.Status != state.StatusUnknown {
 			return true
 		}
 	}
@@ -110,13 +110,13 @@ func (s *situation) report() (string, error) {
 			continue
 		}
 		r, err := s.check(n)
-		if err != nil && !errors.Is(err, dnscheck.ErrUnasked) {
+		if err != nil && !errors.Is(err, dnscheck.ErrNoResponse) {
 			fmt.Fprintf(&b, "refused: %s\n", err)
 		}
 		d := s.domain(n)
 		fmt.Fprintf(&b, "%s", d.State)
-		if s.m.Signs(d) {
-			fmt.Fprintf(&b, ", signs for %s", d.SignsUpTo().Host())
+		if s.m.CanSign(d) {
+			fmt.Fprintf(&b, ", signs for %s", d.SigningScope().Host())
 		}
 		b.WriteString("\n")
 		for _, one := range r.Records {
@@ -131,7 +131,7 @@ func (s *situation) report() (string, error) {
 		for _, note := range r.Notes {
 			fmt.Fprintf(&b, "note: %s: %s\n", note.Code, note.Text)
 		}
-		if !s.m.Signs(d) {
+		if !s.m.CanSign(d) {
 			continue
 		}
 		s.pass(6 * time.Hour)
@@ -148,7 +148,7 @@ func (s *situation) report() (string, error) {
 }
 
 // preflight says what there is at the name of the first domain.
-func (s *situation) preflight(m state.Machine) (string, error) {
+func (s *situation) preflight(m state.State) (string, error) {
 	d := s.domain(0)
 	found, err := dnscheck.Preflight(context.Background(), prober(), m, d.Tenant, d.Name, d.Mode)
 	if err != nil {
@@ -156,7 +156,7 @@ func (s *situation) preflight(m state.Machine) (string, error) {
 	}
 	var b strings.Builder
 	fmt.Fprintf(&b, "records go to %s at %s\n", found.Zone, strings.Join(found.NameServers, " and "))
-	for _, e := range found.InTheWay {
+	for _, e := range found.Conflicts {
 		fmt.Fprintf(&b, "in the way: %s: %s\n", e.Name, strings.Join(e.Records, ", "))
 	}
 	if len(found.Wildcard) > 0 {
@@ -176,7 +176,7 @@ func (s *situation) preflight(m state.Machine) (string, error) {
 // domain, whatever the situation.
 func (s *situation) strangersSignNothing() {
 	for apex := range s.zones {
-		d, _ := s.m.SignerFor(mustName(apex), state.TenantSender("stranger"))
+		d, _ := s.m.SigningDomainFor(mustName(apex), state.TenantSender("stranger"))
 		if d != nil && strings.Count(apex, ".") == 2 {
 			s.wrong = append(s.wrong, "a takeover: the stranger signs for "+apex)
 		}
@@ -196,7 +196,7 @@ func (s *situation) unfill(text string) string {
 }
 
 func (s *situation) short(host string, d *state.Domain) string {
-	return strings.TrimSuffix(host, "."+d.Registrable.Host())
+	return strings.TrimSuffix(host, "."+d.RegisteredDomain.Host())
 }
 
 // signing says which key signs, and whether receivers can verify it. What authd says of it must be true.
@@ -207,7 +207,7 @@ func (s *situation) signing(n int) (string, error) {
 
 func (s *situation) verified(n int) (selector, text string, err error) {
 	d := s.domain(n)
-	k, ok := d.Ring().Active(keys.RSA2048)
+	k, ok := d.Ring().ActiveKey(keys.RSA2048)
 	if !ok {
 		return "no key", "", nil
 	}
@@ -216,13 +216,13 @@ func (s *situation) verified(n int) (selector, text string, err error) {
 	if err != nil {
 		return "", "", err
 	}
-	if d.Verifiable() != (is != nobody) {
-		s.wrong = append(s.wrong, fmt.Sprintf("authd says that %s is verifiable: %t. It can be verified by %s", selector, d.Verifiable(), is))
+	if d.IsVerifiable() != (is != nobody) {
+		s.wrong = append(s.wrong, fmt.Sprintf("authd says that %s is verifiable: %t. It can be verified by %s", selector, d.IsVerifiable(), is))
 	}
 	if is != everybody {
 		text = "; " + is + " can verify that"
 	}
-	if d.Mode == zone.Delegated {
+	if d.Mode == zone.ModeDelegated {
 		selector = fmt.Sprintf("key %d", k.ID)
 	}
 	return selector, text, nil
@@ -253,7 +253,7 @@ func (s *situation) receivers(name, payload string) (string, error) {
 	who := everybody
 	for apex := range s.outdated {
 		for _, address := range s.servers.addresses[apex] {
-			r, err := zonetest.Ask(address+":53", name, dns.TypeTXT)
+			r, err := zonetest.Query(address+":53", name, dns.TypeTXT)
 			if err != nil {
 				return "", err
 			}
@@ -264,11 +264,11 @@ func (s *situation) receivers(name, payload string) (string, error) {
 	}
 	for range 50 {
 		for _, n := range []string{name, "letters.test.", "letters.example."} {
-			if err := s.servers.resolver.Forget(n); err != nil {
+			if err := s.servers.resolver.FlushZone(n); err != nil {
 				return "", err
 			}
 		}
-		r, err := zonetest.Ask(resolver+":53", name, dns.TypeTXT)
+		r, err := zonetest.Query(resolver+":53", name, dns.TypeTXT)
 		if err != nil {
 			return "", err
 		}
@@ -285,12 +285,12 @@ func (s *situation) receivers(name, payload string) (string, error) {
 
 // planned tries a planned rotation.
 func (s *situation) planned(n int) (string, error) {
-	return s.rotation(n, "planned rotation", state.RotationSpec{Old: keys.ActionRetire})
+	return s.rotation(n, "planned rotation", state.RotationSpec{OldKeyAction: keys.ActionRetire})
 }
 
 // emergency tries what happens if the key that signs is stolen.
 func (s *situation) emergency(n int) (string, error) {
-	return s.rotation(n, "emergency", state.RotationSpec{Old: keys.ActionRevoke, Emergency: true})
+	return s.rotation(n, "emergency", state.RotationSpec{OldKeyAction: keys.ActionRevoke, Emergency: true})
 }
 
 // rotation replaces the key that signs, says what came of it within 30 days, and takes it all back.
@@ -301,7 +301,7 @@ func (s *situation) rotation(n int, what string, spec state.RotationSpec) (strin
 		s.servers.publish(s.m, before.m, s.life.changed)
 		*s.life = before
 	}()
-	stolen, _ := was.Ring().Active(keys.RSA2048)
+	stolen, _ := was.Ring().ActiveKey(keys.RSA2048)
 	spec.Scope.Domains = []state.ID{was.ID}
 	spec.Total = 1
 	id := s.id()
@@ -311,7 +311,7 @@ func (s *situation) rotation(n int, what string, spec state.RotationSpec) (strin
 	s.do(state.AdvanceRotation{ID: id})
 	begun := s.at
 	for s.at < begun+30*24*3600 {
-		if k, ok := s.domain(n).Ring().Active(keys.RSA2048); ok && k.ID != stolen.ID {
+		if k, ok := s.domain(n).Ring().ActiveKey(keys.RSA2048); ok && k.ID != stolen.ID {
 			break
 		}
 		s.pass(time.Hour)
@@ -319,7 +319,7 @@ func (s *situation) rotation(n int, what string, spec state.RotationSpec) (strin
 	if s.stuck != "" {
 		s.wrong = append(s.wrong, what+": "+s.stuck)
 	}
-	k, _ := s.domain(n).Ring().Active(keys.RSA2048)
+	k, _ := s.domain(n).Ring().ActiveKey(keys.RSA2048)
 	if k.ID == stolen.ID {
 		return what + ": waits for a record, " + was.Selector(stolen) + " goes on signing", nil
 	}

@@ -36,7 +36,7 @@ type servers struct {
 	addresses map[string][]string
 
 	mu       sync.Mutex // guards changes of the tree, and what follows
-	tree     *zone.Tree
+	tree     *zone.Index
 	registry map[string]string // records in the zone "test.", by situation
 }
 
@@ -47,9 +47,9 @@ func startServers(l *zonetest.Lab, all []*situation) *servers {
 		l.Run("ip", "addr", "add", network, "dev", "lo")
 	}
 	s := &servers{lab: l, registry: map[string]string{}, addresses: map[string][]string{}}
-	s.tree = foundation().Tree()
+	s.tree = foundation().BuildIndex()
 	server, err := zone.Listen(zone.ServerConfig{
-		Listen: []netip.AddrPort{netip.MustParseAddrPort(platformAddress + ":53")}, Workers: 1, Tree: s.tree,
+		Listen: []netip.AddrPort{netip.MustParseAddrPort(platformAddress + ":53")}, Workers: 1, Index: s.tree,
 		RateLimit: zone.RateLimit{Off: true}, Logger: slog.New(slog.DiscardHandler),
 	})
 	if err != nil {
@@ -89,9 +89,9 @@ func startServers(l *zonetest.Lab, all []*situation) *servers {
 			}
 		}
 	}
-	s.current = l.Knot("current", pools["current"].all(), current, signed...)
+	s.current = l.StartKnot("current", pools["current"].all(), current, signed...)
 	if len(pools["outdated"].given)+len(pools["lame"].given) > 0 {
-		s.outdated = l.Knot("outdated", slices.Concat(pools["outdated"].all(), pools["lame"].given), outdated)
+		s.outdated = l.StartKnot("outdated", slices.Concat(pools["outdated"].all(), pools["lame"].given), outdated)
 	}
 	parent := ""
 	for _, one := range all {
@@ -99,15 +99,15 @@ func startServers(l *zonetest.Lab, all []*situation) *servers {
 	}
 	root := ". NS a.root.\na.root. A " + rootAddress + "\ntest. NS ns.test.\nns.test. A " + testAddress +
 		"\nletters.example. NS ns1.letters.test.\n"
-	l.Knot("root", []string{rootAddress}, map[string]string{".": root})
-	s.parent = l.Knot("parent", []string{testAddress}, map[string]string{"test.": parent}, "test.")
+	l.StartKnot("root", []string{rootAddress}, map[string]string{".": root})
+	s.parent = l.StartKnot("parent", []string{testAddress}, map[string]string{"test.": parent}, "test.")
 	for _, address := range pools["tcp"].given {
 		overTCP(l, address, s.current.Addresses[0])
 	}
 	for _, address := range pools["liar"].given {
 		lying(l, address, s.current.Addresses[0])
 	}
-	s.resolver = l.Unbound(resolver, ". NS a.root.\na.root. A "+rootAddress+"\n", keyOf(l, testAddress, "test.").String())
+	s.resolver = l.StartUnbound(resolver, ". NS a.root.\na.root. A "+rootAddress+"\n", keyOf(l, testAddress, "test.").String())
 	return s
 }
 
@@ -129,7 +129,7 @@ func (s *servers) register(one *situation) string {
 // keyOf is the key that signs a zone.
 func keyOf(l *zonetest.Lab, address, apex string) *dns.DNSKEY {
 	l.Helper()
-	r, err := zonetest.Ask(address+":53", apex, dns.TypeDNSKEY)
+	r, err := zonetest.Query(address+":53", apex, dns.TypeDNSKEY)
 	if err != nil || len(r.Answer) == 0 {
 		l.Fatalf("asking for the key of %s: %v, %v", apex, r, err)
 	}
@@ -199,29 +199,29 @@ func (s *servers) change(one *situation, apex string) error {
 	if apex == sectionParent+"." {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if err := s.parent.Change(apex, s.register(one)); err != nil {
+		if err := s.parent.UpdateZone(apex, s.register(one)); err != nil {
 			return err
 		}
 		for apex := range one.zones {
-			if err := s.resolver.Forget(apex); err != nil {
+			if err := s.resolver.FlushZone(apex); err != nil {
 				return err
 			}
 		}
 		return nil
 	}
-	if err := s.current.Change(apex, s.text(one, apex, one.zones[apex])); err != nil {
+	if err := s.current.UpdateZone(apex, s.text(one, apex, one.zones[apex])); err != nil {
 		return err
 	}
 	if text, ok := one.outdated[apex]; ok {
-		if err := s.outdated.Change(apex, s.text(one, apex, text)); err != nil {
+		if err := s.outdated.UpdateZone(apex, s.text(one, apex, text)); err != nil {
 			return err
 		}
 	}
-	return s.resolver.Forget(apex)
+	return s.resolver.FlushZone(apex)
 }
 
 // publish answers with what a situation's machine has.
-func (s *servers) publish(old, m state.Machine, changed state.Delta) {
+func (s *servers) publish(old, m state.State, changed state.Delta) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	e := s.tree.Edit()

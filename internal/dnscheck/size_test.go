@@ -18,12 +18,12 @@ import (
 type verbose struct{ answers }
 
 // Trace implements Prober.
-func (verbose) Trace(_ context.Context, r dnsprobe.Request) (traces []dnsprobe.Trace, err error) {
+func (verbose) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []dnsprobe.Trace, err error) {
 	long := strings.Repeat(strings.Repeat("x", 60)+".", 3)
 	for _, q := range r.Questions {
 		t := dnsprobe.Trace{Question: q, Zone: q.Name.Parent()}
 		for i := range 8 {
-			v := dnsprobe.View{Server: fmt.Sprintf("a/192.0.2.%d", i), Outcome: dnsprobe.Records}
+			v := dnsprobe.ServerView{Server: fmt.Sprintf("a/192.0.2.%d", i), Outcome: dnsprobe.OutcomeRecords}
 			for n := range 16 {
 				one := dnsprobe.RR{Type: q.Type, Name: parsed(fmt.Sprintf("%d-%d.%stest", i, n, long)), Value: fmt.Sprintf("%d %s", n, strings.Repeat("y", 290))}
 				if q.Type == zone.TypeTXT && n == 0 {
@@ -43,13 +43,13 @@ func TestLongAnswersMakeNoLongReports(t *testing.T) {
 	const most = 10 << 10 // without bounds, it was 19 KiB
 	m, d := customer(t)
 	for _, c := range []state.Command{
-		state.SetSettings{Settings: state.Settings{ClusterID: "test", Settings: platform.Settings{Reports: parsed("reports.p-dns.test")}}},
+		state.SetSettings{Settings: state.Settings{ClusterID: "test", Settings: platform.Settings{DMARCReportHost: parsed("reports.p-dns.test")}}},
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}},
 		platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.54")}},
-		state.AddDomain{ID: state.ID{2, 2, 2, 2, 2, 2, 2, 2, 2}, Name: parsed("send.customer.test"), Mode: zone.Delegated, Tenant: "acme", Pool: "default", Registrable: parsed("customer.test")},
+		state.AddDomain{ID: state.ID{2, 2, 2, 2, 2, 2, 2, 2, 2}, Name: parsed("send.customer.test"), Mode: zone.ModeDelegated, Tenant: "acme", Pool: "default", RegisteredDomain: parsed("customer.test")},
 	} {
 		next, results, _ := m.Apply(m.Index()+1, []state.Entry{{At: 1767225600, Actor: "test", Command: c}})
-		if r := results[0].Refusal; r != nil {
+		if r := results[0].Rejection; r != nil {
 			t.Fatalf("%T: %s: %s", c, r.Field, r.Message)
 		}
 		m = next
@@ -65,7 +65,7 @@ func TestLongAnswersMakeNoLongReports(t *testing.T) {
 		return bytes
 	}
 	for _, d := range []*state.Domain{d, other} {
-		r, err := Full(t.Context(), verbose{}, m, d)
+		r, err := CheckFull(t.Context(), verbose{}, m, d)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -77,13 +77,13 @@ func TestLongAnswersMakeNoLongReports(t *testing.T) {
 			t.Errorf("a report takes %d bytes", bytes)
 		}
 	}
-	for _, mode := range []zone.Mode{zone.CNAME, zone.Delegated} {
+	for _, mode := range []zone.Mode{zone.ModeCNAME, zone.ModeDelegated} {
 		p, err := Preflight(t.Context(), verbose{}, m, "acme", parsed("send.customer.test"), mode)
 		if err != nil {
 			t.Fatal(err)
 		}
 		bytes := size(p.Notes...) + len(p.DMARC) + len(strings.Join(p.CAA, ""))
-		for _, e := range p.InTheWay {
+		for _, e := range p.Conflicts {
 			bytes += len(e.Name) + len(strings.Join(e.Records, ""))
 		}
 		if bytes > most {

@@ -97,7 +97,7 @@ func (c *checker) leftOver(ctx context.Context) {
 // isDoubled asks whether a record is also there with the name that a DNS panel makes of a whole one.
 func (c *checker) isDoubled(ctx context.Context, r *Record) bool {
 	moved, ok := c.moved(r, slips[0])
-	if !ok || c.request(ctx, dnsprobe.Request{Questions: []zone.Question{questionFor(moved)}, Servers: 1, Wildcards: true, Near: c.report.Zone}) != nil {
+	if !ok || c.request(ctx, dnsprobe.TraceRequest{Questions: []zone.Question{questionFor(moved)}, ServersPerZone: 1, DetectWildcards: true, ZoneHint: c.report.Zone}) != nil {
 		return false
 	}
 	r.found.at = moved.Owner
@@ -115,7 +115,7 @@ func (c *checker) slipped(ctx context.Context, records []*Record) (found bool) {
 			}
 		}
 	}
-	if err := c.request(ctx, dnsprobe.Request{Questions: questions, Servers: 1, Wildcards: true, Near: c.report.Zone}); err != nil {
+	if err := c.request(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1, DetectWildcards: true, ZoneHint: c.report.Zone}); err != nil {
 		return false
 	}
 	for _, r := range records {
@@ -134,22 +134,22 @@ func (c *checker) slipped(ctx context.Context, records []*Record) (found bool) {
 }
 
 // stands says whether a record is at a name itself, and does not come from a wildcard.
-func (c *checker) stands(r state.Record) bool {
+func (c *checker) stands(r state.CustomerRecord) bool {
 	there := c.judge(r)
-	return there.Seen.Status == state.Found && (r.Purpose == state.PurposeWildcard || !there.found.wildcard)
+	return there.Observed.Status == state.StatusFound && (r.Purpose == state.PurposeWildcard || !there.found.wildcard)
 }
 
 // ofAnother says whether what stands in place of a record may belong to another domain of the customer: mail hosts and addresses are the same
 // for all. At the right name with more behind it, it is this domain's.
-func (c *checker) ofAnother(r *Record, moved state.Record) bool {
-	copied := func(v dnsprobe.View) bool { return v.Outcome == dnsprobe.Records }
-	return (r.Purpose == state.PurposeBounce || r.Purpose == state.PurposeClick) && !strings.HasPrefix(moved.Owner.String(), r.Owner.String()) &&
+func (c *checker) ofAnother(r *Record, moved state.CustomerRecord) bool {
+	copied := func(v dnsprobe.ServerView) bool { return v.Outcome == dnsprobe.OutcomeRecords }
+	return (r.Purpose == state.PurposeBounce || r.Purpose == state.PurposeTracking) && !strings.HasPrefix(moved.Owner.String(), r.Owner.String()) &&
 		slices.ContainsFunc(c.traces[questionFor(moved)].Views, copied)
 }
 
 // moved is a record at the name where a slip puts it.
-func (c *checker) moved(r *Record, s slip) (moved state.Record, ok bool) {
-	moved = r.Record
+func (c *checker) moved(r *Record, s slip) (moved state.CustomerRecord, ok bool) {
+	moved = r.CustomerRecord
 	moved.Owner = s.name(c, r.Owner)
 	return moved, moved.Owner != "" && moved.Owner != r.Owner
 }
@@ -166,7 +166,7 @@ func (c *checker) exchanged(r *Record) zone.Question {
 
 // isExchanged says whether there is such a record. Some DNS panels take the short name in the value for a whole one.
 func (c *checker) isExchanged(r *Record) bool {
-	return slices.ContainsFunc(c.traces[c.exchanged(r)].Views, func(v dnsprobe.View) bool {
+	return slices.ContainsFunc(c.traces[c.exchanged(r)].Views, func(v dnsprobe.ServerView) bool {
 		return slices.ContainsFunc(v.Records, func(one dnsprobe.RR) bool { return one.Name == r.Owner || one.Name.Host() == c.short(r.Owner) })
 	})
 }
@@ -174,11 +174,11 @@ func (c *checker) isExchanged(r *Record) bool {
 // unnamed finds an NS record that the customer added without a name. It is one of the whole zone then: our name server
 // is asked for the zone, and knows nothing of it. While no record is at the right name, one without a name stands for all.
 func (c *checker) unnamed(r *Record) {
-	t := c.traces[questionFor(r.Record)]
+	t := c.traces[questionFor(r.CustomerRecord)]
 	is := func(server string) bool {
 		return strings.HasPrefix(server, r.Target.String()+"/") || len(r.found.ours) == 0 && c.isServer(server)
 	}
-	if slices.ContainsFunc(t.Silent, is) || slices.ContainsFunc(t.Views, func(v dnsprobe.View) bool { return is(v.Server) }) {
+	if slices.ContainsFunc(t.Failures, is) || slices.ContainsFunc(t.Views, func(v dnsprobe.ServerView) bool { return is(v.Server) }) {
 		r.found.mistake, r.found.slip, r.found.at = mistakeOther, "name-too-short", t.Zone
 	}
 }
@@ -191,11 +191,11 @@ func (c *checker) isServer(server string) bool {
 // replaced finds out why nobody answers: the customer may have entered our name servers for the whole domain, where they
 // registered it.
 func (c *checker) replaced(ctx context.Context) {
-	if c.d.Mode != zone.Delegated || c.d.ProvenAt != 0 {
+	if c.d.Mode != zone.ModeDelegated || c.d.VerifiedAt != 0 {
 		return
 	}
-	traces, err := c.ask.Trace(ctx, dnsprobe.Request{
-		Questions: []zone.Question{{Name: c.d.Registrable, Type: zone.TypeNS}}, Ours: c.ours, Party: c.party(), Servers: 1,
+	traces, err := c.ask.Trace(ctx, dnsprobe.TraceRequest{
+		Questions: []zone.Question{{Name: c.d.RegisteredDomain, Type: zone.TypeNS}}, OwnZones: c.ours, Requester: c.party(), ServersPerZone: 1,
 	})
 	if err != nil {
 		return
@@ -204,7 +204,7 @@ func (c *checker) replaced(ctx context.Context) {
 		if slices.ContainsFunc(v.Records, func(one dnsprobe.RR) bool {
 			return slices.ContainsFunc(c.d.Servers, func(s zone.ServerName) bool { return s.Name == one.Name })
 		}) {
-			c.note("ns-replaced", "zone", c.d.Registrable.Host())
+			c.note("ns-replaced", "zone", c.d.RegisteredDomain.Host())
 		}
 	}
 }

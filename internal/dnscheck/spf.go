@@ -15,8 +15,8 @@ import (
 // Receivers reject an SPF record that needs more look-ups than these, or finds nothing more often (RFC 7208
 // section 4.6.4).
 const (
-	MaxSPFLookups = 10
-	MaxSPFVoid    = 2
+	MaxSPFLookups     = 10
+	MaxSPFVoidLookups = 2
 )
 
 // SPFCost is what a mail vendor's SPF record costs receivers.
@@ -26,21 +26,21 @@ type SPFCost struct {
 	// no further.
 	Lookups int
 	// Void are those that find nothing.
-	Void int
+	VoidLookups int
 	// Wrong is why receivers reject each record that includes this one; empty: they don't.
-	Wrong string
+	PermError string
 	// Unknown is why authd can't say; empty: it can.
-	Unknown string
+	TempError string
 }
 
 // CountSPF follows what the SPF record of a name includes. by is for whom it asks.
-func CountSPF(ctx context.Context, ask Prober, by dnsprobe.Party, include zone.Name) SPFCost {
+func CountSPFLookups(ctx context.Context, ask Prober, by dnsprobe.Requester, include zone.Name) SPFCost {
 	c := SPFCost{Include: include, Lookups: 1}
 	next := []zone.Question{{Name: include, Type: zone.TypeTXT}}
-	for len(next) > 0 && c.Lookups <= MaxSPFLookups && c.Wrong == "" {
-		traces, err := ask.Trace(ctx, dnsprobe.Request{Questions: next, Servers: 1, Party: by})
+	for len(next) > 0 && c.Lookups <= MaxSPFLookups && c.PermError == "" {
+		traces, err := ask.Trace(ctx, dnsprobe.TraceRequest{Questions: next, ServersPerZone: 1, Requester: by})
 		if err != nil {
-			c.Unknown = err.Error()
+			c.TempError = err.Error()
 			return c
 		}
 		next = nil
@@ -53,13 +53,13 @@ func CountSPF(ctx context.Context, ask Prober, by dnsprobe.Party, include zone.N
 
 // read counts what one answer adds, and says what receivers ask then.
 func (c *SPFCost) read(t dnsprobe.Trace) (next []zone.Question) {
-	if len(t.Views) == 0 || t.Views[0].Outcome == dnsprobe.Unknown {
-		c.Unknown = "no name server answers for " + t.Question.Name.Host()
+	if len(t.Views) == 0 || t.Views[0].Outcome == dnsprobe.OutcomeUnknown {
+		c.TempError = "no name server answers for " + t.Question.Name.Host()
 		return nil
 	}
 	if t.Question.Type != zone.TypeTXT {
 		if len(t.Views[0].Records) == 0 {
-			c.Void++
+			c.VoidLookups++
 		}
 		return nil
 	}
@@ -72,15 +72,15 @@ func (c *SPFCost) read(t dnsprobe.Trace) (next []zone.Question) {
 	name := t.Question.Name.Host()
 	switch {
 	case len(records) == 0:
-		c.Wrong = name + " has no SPF record"
+		c.PermError = name + " has no SPF record"
 		return nil
 	case len(records) > 1:
-		c.Wrong = fmt.Sprintf("%s has %d SPF records, and receivers want one", name, len(records))
+		c.PermError = fmt.Sprintf("%s has %d SPF records, and receivers want one", name, len(records))
 		return nil
 	}
-	terms, err := zone.SPFTerms(records[0])
+	terms, err := zone.SPFLookupTerms(records[0])
 	if err != nil {
-		c.Wrong = fmt.Sprintf("the SPF record of %s is wrong: %v", name, err)
+		c.PermError = fmt.Sprintf("the SPF record of %s is wrong: %v", name, err)
 	}
 	c.Lookups += len(terms)
 	kinds := map[string]zone.Type{"include": zone.TypeTXT, "redirect": zone.TypeTXT, "a": zone.TypeA, "mx": zone.TypeMX}
@@ -104,8 +104,8 @@ const countTime = 2 * time.Second
 // ownRecord says what is missing in the SPF record of a domain with CNAMEs whose mail goes through such a vendor. In a
 // delegated domain, the record is ours. The customer's other mail depends on this record too, so no advice may break it.
 func (c *checker) ownRecord(ctx context.Context) {
-	pool, ok := c.m.Zones().Pool(c.d.Pool)
-	if !ok || c.d.Mode != zone.CNAME {
+	pool, ok := c.m.PlatformConfig().Pool(c.d.Pool)
+	if !ok || c.d.Mode != zone.ModeCNAME {
 		return
 	}
 	i := slices.IndexFunc(ownSPF[:], func(v vendorSPF) bool { return slices.Contains(pool.SPF, v.include) })
@@ -114,7 +114,7 @@ func (c *checker) ownRecord(ctx context.Context) {
 		return
 	}
 	vendor, v, host := ownSPF[i], c.traces[q].Views[0], c.d.Name.Host()
-	if v.Outcome != dnsprobe.Records && v.Outcome != dnsprobe.NoData && v.Outcome != dnsprobe.NXDomain {
+	if v.Outcome != dnsprobe.OutcomeRecords && v.Outcome != dnsprobe.OutcomeNoData && v.Outcome != dnsprobe.OutcomeNXDomain {
 		return // there may be a record, and a second one would end both
 	}
 	var records []string
@@ -129,12 +129,12 @@ func (c *checker) ownRecord(ctx context.Context) {
 		c.note("spf-missing", "vendor", vendor.name, "zone", host, "name", c.short(c.d.Name), "value", "v=spf1 "+vendor.include+" ?all")
 	case len(records) > 1 || !slices.Contains(strings.Fields(records[0]), vendor.include):
 		c.adviseInclude(ctx, vendor)
-	case c.d.ProvenAt == 0: // later, each check would ask ten questions more
+	case c.d.VerifiedAt == 0: // later, each check would ask ten questions more
 		ctx, cancel := context.WithTimeout(ctx, countTime)
 		defer cancel()
-		ctx, end := dnsprobe.Aside(ctx)
+		ctx, end := dnsprobe.WithOptionalQueries(ctx)
 		defer end()
-		if own := CountSPF(ctx, c.ask, c.party(), c.d.Name); own.Lookups-1 > MaxSPFLookups || own.Void > MaxSPFVoid {
+		if own := CountSPFLookups(ctx, c.ask, c.party(), c.d.Name); own.Lookups-1 > MaxSPFLookups || own.VoidLookups > MaxSPFVoidLookups {
 			c.note("spf-long", "zone", host, "limit", strconv.Itoa(MaxSPFLookups))
 		}
 	}
@@ -145,23 +145,23 @@ func (c *checker) ownRecord(ctx context.Context) {
 func (c *checker) adviseInclude(ctx context.Context, vendor vendorSPF) {
 	ctx, cancel := context.WithTimeout(ctx, countTime)
 	defer cancel()
-	ctx, end := dnsprobe.Aside(ctx)
+	ctx, end := dnsprobe.WithOptionalQueries(ctx)
 	defer end()
 	host := c.d.Name.Host()
-	own := CountSPF(ctx, c.ask, c.party(), c.d.Name)
-	if own.Wrong != "" {
-		c.note("spf-wrong", "vendor", vendor.name, "zone", host, "why", own.Wrong, "value", vendor.include)
+	own := CountSPFLookups(ctx, c.ask, c.party(), c.d.Name)
+	if own.PermError != "" {
+		c.note("spf-wrong", "vendor", vendor.name, "zone", host, "why", own.PermError, "value", vendor.include)
 		return
 	}
-	theirs := SPFCost{Unknown: "not asked"}
+	theirs := SPFCost{TempError: "not asked"}
 	if n, err := zone.ParseHost(strings.TrimPrefix(vendor.include, "include:")); err == nil {
-		theirs = CountSPF(ctx, c.ask, c.party(), n)
+		theirs = CountSPFLookups(ctx, c.ask, c.party(), n)
 	}
 	code := "spf-include"
 	switch {
-	case own.Lookups-1+theirs.Lookups > MaxSPFLookups, own.Void+theirs.Void > MaxSPFVoid: // no look-up counts for the customer's record itself
+	case own.Lookups-1+theirs.Lookups > MaxSPFLookups, own.VoidLookups+theirs.VoidLookups > MaxSPFVoidLookups: // no look-up counts for the customer's record itself
 		code = "spf-full"
-	case own.Unknown != "", theirs.Unknown != "", theirs.Wrong != "":
+	case own.TempError != "", theirs.TempError != "", theirs.PermError != "":
 		code = "spf-include-perhaps"
 	}
 	c.note(code, "vendor", vendor.name, "zone", host, "value", vendor.include, "limit", strconv.Itoa(MaxSPFLookups))

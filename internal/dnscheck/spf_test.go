@@ -19,34 +19,34 @@ import (
 type records map[string][]string
 
 // Trace implements Prober.
-func (a records) Trace(_ context.Context, r dnsprobe.Request) (traces []dnsprobe.Trace, err error) {
+func (a records) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []dnsprobe.Trace, err error) {
 	for _, q := range r.Questions {
-		v := dnsprobe.View{Outcome: dnsprobe.NXDomain}
+		v := dnsprobe.ServerView{Outcome: dnsprobe.OutcomeNXDomain}
 		for _, text := range a[q.Name.Host()] {
 			if text == "silent" {
 				return nil, errors.New("nobody answers")
 			}
 			if text == "unknown" { // an alias leads to servers that are silent
-				v.Outcome = dnsprobe.Unknown
+				v.Outcome = dnsprobe.OutcomeUnknown
 				continue
 			}
-			v.Outcome, v.Records = dnsprobe.Records, append(v.Records, dnsprobe.RR{Type: q.Type, Strings: []string{text[:1], text[1:]}})
+			v.Outcome, v.Records = dnsprobe.OutcomeRecords, append(v.Records, dnsprobe.RR{Type: q.Type, Strings: []string{text[:1], text[1:]}})
 		}
-		traces = append(traces, dnsprobe.Trace{Question: q, Views: []dnsprobe.View{v}})
+		traces = append(traces, dnsprobe.Trace{Question: q, Views: []dnsprobe.ServerView{v}})
 	}
 	return traces, nil
 }
 
 // Cuts implements Prober.
-func (records) Cuts(context.Context, dnsprobe.Party, zone.Name, zone.Name) ([]zone.Name, error) {
+func (records) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
 	return nil, nil
 }
 
 // Bogus implements Prober.
-func (records) Bogus(context.Context, zone.Question) (bool, error) { return false, nil }
+func (records) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
 
 // Denial implements dnscheck.Prober.
-func (records) Denial(context.Context, dnsprobe.Party, zone.Name, zone.Name) (time.Duration, error) {
+func (records) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, nil
 }
 
@@ -83,15 +83,15 @@ func TestTheLookupsOfAVendorsSPFRecordAreCounted(t *testing.T) {
 		"bad.test":     {lookups: 2, wrong: "write ip4:192.0.2.1"},
 		"half.test":    {lookups: 3, unknown: "nobody answers"},
 	} {
-		c := CountSPF(t.Context(), dns, dnsprobe.Party{}, parsed(name))
-		if c.Include != parsed(name) || c.Lookups != want.lookups || c.Void != want.void {
-			t.Errorf("%s costs %d look-ups, %d of them void: want %d and %d", name, c.Lookups, c.Void, want.lookups, want.void)
+		c := CountSPFLookups(t.Context(), dns, dnsprobe.Requester{}, parsed(name))
+		if c.Include != parsed(name) || c.Lookups != want.lookups || c.VoidLookups != want.void {
+			t.Errorf("%s costs %d look-ups, %d of them void: want %d and %d", name, c.Lookups, c.VoidLookups, want.lookups, want.void)
 		}
-		if !strings.Contains(c.Wrong, want.wrong) || (c.Wrong == "") != (want.wrong == "") {
-			t.Errorf("%s is wrong: %q, want %q", name, c.Wrong, want.wrong)
+		if !strings.Contains(c.PermError, want.wrong) || (c.PermError == "") != (want.wrong == "") {
+			t.Errorf("%s is wrong: %q, want %q", name, c.PermError, want.wrong)
 		}
-		if !strings.Contains(c.Unknown, want.unknown) || (c.Unknown == "") != (want.unknown == "") {
-			t.Errorf("%s is not known: %q, want %q", name, c.Unknown, want.unknown)
+		if !strings.Contains(c.TempError, want.unknown) || (c.TempError == "") != (want.unknown == "") {
+			t.Errorf("%s is not known: %q, want %q", name, c.TempError, want.unknown)
 		}
 	}
 }
@@ -121,14 +121,14 @@ func TestCustomersOfMailgunHearWhatTheirSPFRecordLacks(t *testing.T) {
 		next, results, _ := m.Apply(m.Index()+1, []state.Entry{{At: 1767225600, Actor: "test", Command: platform.PutPool{
 			ID: d.Pool, Spec: platform.PoolSpec{Policy: keys.DefaultPolicy(), SPF: []string{c.spf}, SPFIncludes: true, SPFAll: "~all"},
 		}}})
-		if r := results[0].Refusal; r != nil {
+		if r := results[0].Rejection; r != nil {
 			t.Fatal(r.Message)
 		}
 		l := newChecker(records{
 			"customer.test": c.record, "one.test": {"v=spf1 a -all"}, "quiet.test": {"silent"},
 			"mailgun.org": {"v=spf1 a a a a a a ~all"}, // seven look-ups with the include
 		}, next, d)
-		l.report.Records = []Record{{Seen: state.SeenRecord{Status: state.Found, Proves: true}}} // nobody asks others' customers to edit records
+		l.report.Records = []Record{{Observed: state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true}}} // nobody asks others' customers to edit records
 		l.ownRecord(t.Context())
 		if got := spoken(l.report.Notes); !strings.HasSuffix(got, c.want) || (got == "") != (c.want == "") {
 			t.Errorf("with %s and the record %q, the customer reads %q", c.spf, c.record, got)

@@ -18,7 +18,7 @@ var edits = [...]string{"dmarc-strict", "dmarc-reports"}
 // strange says whether something is at a record's name that was not made for this domain. Of what was, there is a sign: the
 // domain's ID, or one of its keys.
 func (c *checker) strange(r *Record) bool {
-	if c.d.ProvenAt != 0 || r.Answer == "" || r.Beside || r.found.wildcard || r.found.slip != "" {
+	if c.d.VerifiedAt != 0 || r.Answer == "" || r.BlockedBySibling || r.found.wildcard || r.found.slip != "" {
 		return false
 	}
 	if r.found.mistake != mistakeServers && strings.Contains(r.Answer, c.d.ID.String()) {
@@ -35,15 +35,15 @@ func (c *checker) strange(r *Record) bool {
 	case mistakeServers:
 		return !c.onlyOldServers(r)
 	}
-	return r.Purpose != state.PurposeDelegation || r.Seen.Status != state.Missing || !strings.HasPrefix(r.Answer, "NS ")
+	return r.Purpose != state.PurposeDelegation || r.Observed.Status != state.StatusMissing || !strings.HasPrefix(r.Answer, "NS ")
 }
 
 // onlyOurKey says whether all texts at a name are parts of a key of the domain: a DNS panel may make several records of a long text.
 func (c *checker) onlyOurKey(r *Record) bool {
-	for _, view := range c.traces[questionFor(r.Record)].Views {
+	for _, view := range c.traces[questionFor(r.CustomerRecord)].Views {
 		for _, one := range view.Records {
 			text := strings.Join(one.Strings, "")
-			if !slices.ContainsFunc(c.keysFor(r.Record), func(k keys.Key) bool {
+			if !slices.ContainsFunc(c.keysFor(r.CustomerRecord), func(k keys.Key) bool {
 				return strings.Contains(k.Payload, text) || strings.Contains(text, publicKey(k.Payload))
 			}) {
 				return false
@@ -57,7 +57,7 @@ func (c *checker) onlyOurKey(r *Record) bool {
 func (c *checker) onlyOldServers(r *Record) bool {
 	return !slices.ContainsFunc(r.found.others, func(other string) bool {
 		n := parsed(strings.TrimSuffix(other, "."))
-		if d, ok := c.m.TargetOf(n); ok {
+		if d, ok := c.m.DomainOfTarget(n); ok {
 			return d.Tenant != c.d.Tenant
 		}
 		return !c.isOurs(n) && !strings.Contains(other, c.d.ID.String())
@@ -68,15 +68,15 @@ func (c *checker) onlyOldServers(r *Record) bool {
 func (c *checker) leaveIt(r *Record) i18n.Message {
 	switch {
 	case r.Purpose == state.PurposeDMARC:
-		return i18n.Tell("in-use-dmarc", "name", r.Owner.Host())
+		return i18n.NewMessage("in-use-dmarc", "name", r.Owner.Host())
 	case r.Purpose == state.PurposeDelegation && strings.HasPrefix(r.Answer, "MX "):
-		return i18n.Tell("taken-by-mail", "host", r.Owner.Host())
+		return i18n.NewMessage("taken-by-mail", "host", r.Owner.Host())
 	case r.Purpose == state.PurposeDelegation && !strings.HasPrefix(r.Answer, "NS "):
-		return i18n.Tell("taken", "host", r.Owner.Host())
+		return i18n.NewMessage("taken", "host", r.Owner.Host())
 	case strings.HasPrefix(r.Answer, "A") && c.proxied():
 		return c.about(r, "proxy")
 	case r.Purpose == state.PurposeWildcard:
-		return i18n.Tell("wildcard-in-use", "name", c.short(r.Owner))
+		return i18n.NewMessage("wildcard-in-use", "name", c.short(r.Owner))
 	}
-	return i18n.Tell("in-use", "name", r.Owner.Host())
+	return i18n.NewMessage("in-use", "name", r.Owner.Host())
 }

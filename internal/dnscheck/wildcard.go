@@ -9,7 +9,7 @@ import (
 )
 
 // surveyWildcard sets p.Wildcard to the records at *._domainkey.
-func (c *checker) surveyWildcard(ctx context.Context, p *Survey) error {
+func (c *checker) surveyWildcard(ctx context.Context, p *PreflightResult) error {
 	owner := parsed("*._domainkey." + c.d.Name.Host())
 	if owner == "" {
 		return nil
@@ -18,7 +18,7 @@ func (c *checker) surveyWildcard(ctx context.Context, p *Survey) error {
 	if err := c.trace(ctx, 1, text); err != nil {
 		return err
 	}
-	noData := func(v dnsprobe.View) bool { return v.Outcome == dnsprobe.NoData }
+	noData := func(v dnsprobe.ServerView) bool { return v.Outcome == dnsprobe.OutcomeNoData }
 	if slices.ContainsFunc(c.traces[text].Views, noData) {
 		if err := c.trace(ctx, 1, conflictQuestions(owner)...); err != nil {
 			return err
@@ -61,7 +61,7 @@ func (c *checker) recordsAt(name zone.Name) []string {
 	for _, q := range conflictQuestions(name) {
 		for _, v := range c.traces[q].Views {
 			if len(v.Aliases) > 0 {
-				v = dnsprobe.View{Aliases: v.Aliases[:1]}
+				v = dnsprobe.ServerView{Aliases: v.Aliases[:1]}
 			}
 			if text := describe(v); text != "" && !slices.Contains(records, text) {
 				records = append(records, text)

@@ -21,7 +21,7 @@ type judged struct {
 	names  []zone.Name // the same, or the zone's own NS records if its parent has the same servers
 	glue   []zone.Glue
 	hosts  []host
-	health []dnsprobe.Health
+	health []dnsprobe.ServerHealth
 }
 
 // host is a name server at one address.
@@ -35,7 +35,7 @@ const maxServers, maxHosts = 13, 26
 
 // above judges what the parent's servers say, and finds the addresses of the name servers.
 func (z *judged) above(ctx context.Context) {
-	view, err := z.ask.Delegation(ctx, z.apex)
+	view, err := z.ask.LookupDelegation(ctx, z.apex)
 	if err != nil {
 		return // then the zone would not have been found
 	}
@@ -44,10 +44,10 @@ func (z *judged) above(ctx context.Context) {
 	without, lame, answered, signed := []zone.ParentServer{}, []zone.ParentServer{}, 0, false
 	for _, s := range view.Servers {
 		switch {
-		case s.Unknown != "":
+		case s.QueryProblem != "":
 			lame = append(lame, s)
 			continue
-		case !s.Same && len(s.NS) == 0:
+		case !s.ServesChildZone && len(s.NS) == 0:
 			without = append(without, s)
 		}
 		answered++
@@ -57,17 +57,19 @@ func (z *judged) above(ctx context.Context) {
 	slices.Sort(z.ns)
 	z.ns = slices.Compact(z.ns)
 	if z.parent != zone.Root {
-		for _, h := range dnsprobe.Each(lame, func(s zone.ParentServer) dnsprobe.Health { return z.ask.Health(ctx, s.Name, s.Address, z.parent) }) {
+		for _, h := range dnsprobe.ParallelMap(lame, func(s zone.ParentServer) dnsprobe.ServerHealth {
+			return z.ask.CheckServer(ctx, s.Name, s.Address, z.parent)
+		}) {
 			z.parentServer(h)
 		}
 	}
 	if len(without) > 0 && len(without) < answered {
-		z.add(some, "delegation_partly", Operator, z.parent, "Bring this server up to date. A new delegation may need some minutes.",
+		z.add(some, "delegation_partly", ResponsibleOperator, z.parent, "Bring this server up to date. A new delegation may need some minutes.",
 			"The name server %s of %s does not delegate %s, and the others do.", place(without[0].Name, without[0].Address), z.parent.Host(), z.apex.Host())
 	}
 	if signed {
-		if fits, err := z.ask.Keyed(ctx, z.apex); err == nil && !fits {
-			z.add(everybody, "ds_stale", Owner, z.apex, "Remove the DS record, or replace it if the zone is signed. Zones on authd are not.",
+		if fits, err := z.ask.DSMatchesDNSKEY(ctx, z.apex); err == nil && !fits {
+			z.add(everybody, "ds_stale", ResponsibleOwner, z.apex, "Remove the DS record, or replace it if the zone is signed. Zones on authd are not.",
 				"The zone %s has a DS record for %s that fits none of its keys, so receivers that check DNSSEC refuse all answers.", z.parent.Host(), z.apex.Host())
 		}
 	}
@@ -104,12 +106,12 @@ func place(name zone.Name, at netip.Addr) string { return fmt.Sprintf("%s (%s)",
 
 // parentServer judges a server of the parent that did not say what it delegates. A registry's server that is silent may be
 // silent to this machine alone.
-func (z *judged) parentServer(h dnsprobe.Health) {
+func (z *judged) parentServer(h dnsprobe.ServerHealth) {
 	if instead := instead(h); instead != "" {
-		z.add(some, "parent_server", Operator, z.parent, "Fix this server, or take it out of the NS records of "+z.parent.Host()+".",
+		z.add(some, "parent_server", ResponsibleOperator, z.parent, "Fix this server, or take it out of the NS records of "+z.parent.Host()+".",
 			"The name server %s is listed for %s, the zone above %s, and does not have it (%s).", place(h.Server, h.Address), z.parent.Host(), z.apex.Host(), instead)
-	} else if z.silent(h) && z.parent.Labels() > 1 {
-		z.add(some, "parent_server", Operator, z.parent, "Start this server, or take it out of the NS records of "+z.parent.Host()+".",
+	} else if z.silent(h) && z.parent.NumLabels() > 1 {
+		z.add(some, "parent_server", ResponsibleOperator, z.parent, "Start this server, or take it out of the NS records of "+z.parent.Host()+".",
 			"The name server %s is listed for %s, the zone above %s, and does not answer.", place(h.Server, h.Address), z.parent.Host(), z.apex.Host())
 	}
 }
@@ -117,7 +119,7 @@ func (z *judged) parentServer(h dnsprobe.Health) {
 // childNS asks the servers of the zone above, which have this zone, too, for its name servers.
 func (z *judged) childNS(ctx context.Context, servers []zone.ParentServer) []zone.Name {
 	for _, s := range servers {
-		if h := z.ask.Health(ctx, s.Name, s.Address, z.apex); len(h.NS) > 0 {
+		if h := z.ask.CheckServer(ctx, s.Name, s.Address, z.apex); len(h.NS) > 0 {
 			return h.NS
 		}
 	}
@@ -126,14 +128,14 @@ func (z *judged) childNS(ctx context.Context, servers []zone.ParentServer) []zon
 
 // nameServers finds the addresses of name servers, and says which have none.
 func (z *judged) nameServers(ctx context.Context) {
-	found := dnsprobe.Each(z.names, func(n zone.Name) dnsprobe.Host {
+	found := dnsprobe.ParallelMap(z.names, func(n zone.Name) dnsprobe.HostInfo {
 		if z.dead && n.In(z.apex) && len(z.glueOf(n)) > 0 { // those who know its addresses are the dead ones
-			return dnsprobe.Host{Name: n, Place: dnsprobe.Place{Zone: z.apex, Silent: "the zone does not answer"}}
+			return dnsprobe.HostInfo{Name: n, Location: dnsprobe.Location{Zone: z.apex, Failure: "the zone does not answer"}}
 		}
-		return z.ask.Host(ctx, n)
+		return z.ask.LookupHost(ctx, n)
 	})
 	lost := some
-	if !slices.ContainsFunc(found, func(h dnsprobe.Host) bool { return len(h.Addresses) > 0 || len(z.glueOf(h.Name)) > 0 }) {
+	if !slices.ContainsFunc(found, func(h dnsprobe.HostInfo) bool { return len(h.Addresses) > 0 || len(z.glueOf(h.Name)) > 0 }) {
 		lost = everybody
 	}
 	for _, h := range found {
@@ -158,38 +160,38 @@ func (z *judged) glueOf(name zone.Name) (all []netip.Addr) {
 }
 
 // old says whether only the parent gives an address of a name server.
-func (z *judged) old(given []netip.Addr, h dnsprobe.Host, a netip.Addr) bool {
-	return len(h.Addresses) > 0 && !h.Partly && slices.Contains(given, a) && !slices.Contains(h.Addresses, a)
+func (z *judged) old(given []netip.Addr, h dnsprobe.HostInfo, a netip.Addr) bool {
+	return len(h.Addresses) > 0 && !h.Incomplete && slices.Contains(given, a) && !slices.Contains(h.Addresses, a)
 }
 
 // nameServer judges the name of one name server. lost is how bad it is if that has no address.
-func (z *judged) nameServer(h dnsprobe.Host, given []netip.Addr, lost weight) {
+func (z *judged) nameServer(h dnsprobe.HostInfo, given []netip.Addr, lost weight) {
 	name, apex := h.Name.Host(), z.apex.Host()
 	take := "Take " + name + " out of the NS records of " + apex + ", or correct its name."
 	outdated := slices.IndexFunc(given, func(a netip.Addr) bool { return z.old(given, h, a) })
 	switch {
 	case len(z.ns) > 0 && h.Name.In(z.apex) && len(given) == 0:
-		z.add(lost, "glue_missing", Owner, z.apex, "Add the addresses of "+name+" there (glue).",
+		z.add(lost, "glue_missing", ResponsibleOwner, z.apex, "Add the addresses of "+name+" there (glue).",
 			"The zone %s lists the name server %s without an address, and nobody can find one, because the name lies in %s itself.", z.parent.Host(), name, apex)
-	case h.Loop:
-		z.add(lost, "delegation_loop", Owner, z.apex, "List at least one name server whose name lies in another zone, or in "+apex+" with its addresses.",
+	case h.CyclicDependency:
+		z.add(lost, "delegation_loop", ResponsibleOwner, z.apex, "List at least one name server whose name lies in another zone, or in "+apex+" with its addresses.",
 			"Nobody can find the name server %s of %s, because the delegations on the way to it depend on each other.", name, apex)
-	case h.Silent != "" && len(given) == 0:
-		z.add(lost, "nameserver_unfound", Operator, h.Zone, "Fix the name servers of "+h.Zone.Host()+".",
+	case h.Failure != "" && len(given) == 0:
+		z.add(lost, "nameserver_unfound", ResponsibleOperator, h.Zone, "Fix the name servers of "+h.Zone.Host()+".",
 			"Nobody finds the address of %s, a name server of %s, because the zone %s does not answer.", name, apex, h.Zone.Host())
 	case h.Alias != "":
-		z.add(lost, "nameserver_alias", Operator, h.Zone, "Replace the CNAME record of "+name+" by A and AAAA records.",
+		z.add(lost, "nameserver_alias", ResponsibleOperator, h.Zone, "Replace the CNAME record of "+name+" by A and AAAA records.",
 			"The name server %s of %s is an alias (CNAME), and many resolvers do not follow it (RFC 2181 section 10.3).", name, apex)
-	case h.Missing:
-		z.add(lost, "nameserver_missing", Owner, z.apex, take, "The name server %s of %s does not exist.", name, apex)
-	case h.Silent == "" && len(h.Addresses) == 0:
-		z.add(lost, "nameserver_without_address", Operator, h.Zone, "Add an A or AAAA record for "+name+".", "The name server %s of %s has no address.", name, apex)
+	case h.NXDomain:
+		z.add(lost, "nameserver_missing", ResponsibleOwner, z.apex, take, "The name server %s of %s does not exist.", name, apex)
+	case h.Failure == "" && len(h.Addresses) == 0:
+		z.add(lost, "nameserver_without_address", ResponsibleOperator, h.Zone, "Add an A or AAAA record for "+name+".", "The name server %s of %s has no address.", name, apex)
 	case outdated >= 0:
 		of := h.Zone // whose registrar has the addresses
 		if h.Name.In(z.apex) {
 			of = z.apex
 		}
-		z.add(some, "glue_old", Owner, of, fmt.Sprintf("Change the addresses of %s there to %s.", name, addresses(h.Addresses)),
+		z.add(some, "glue_old", ResponsibleOwner, of, fmt.Sprintf("Change the addresses of %s there to %s.", name, addresses(h.Addresses)),
 			"The zone %s gives the old address %s for the name server %s of %s.", z.parent.Host(), given[outdated], name, apex)
 	}
 }

@@ -8,21 +8,21 @@ import (
 
 // Who can end what is wrong.
 const (
-	Owner    = "owner"    // of the zone's name: enters its delegation and aliases at a registrar or DNS provider
-	Operator = "operator" // of the zone's name servers
-	You      = "you"      // who runs this command
-	Nobody   = "nobody"
+	ResponsibleOwner    = "owner"    // of the zone's name: enters its delegation and aliases at a registrar or DNS provider
+	ResponsibleOperator = "operator" // of the zone's name servers
+	ResponsibleUser     = "you"      // who runs this command
+	ResponsibleNone     = "nobody"
 )
 
 // Cause is what is wrong, and who can end it.
-type Cause struct {
-	Code    string `json:"code"` // for programs; docs/runbook.md lists them
-	Message string `json:"message"`
-	Who     string `json:"who"`
-	Zone    string `json:"zone,omitempty"` // whose owner or operator that is
-	Do      string `json:"do"`
+type Diagnosis struct {
+	Code        string `json:"code"` // for programs; docs/runbook.md lists them
+	Message     string `json:"message"`
+	Responsible string `json:"who"`
+	Zone        string `json:"zone,omitempty"` // whose owner or operator that is
+	Remedy      string `json:"do"`
 	// Everybody: it keeps all receivers from an answer, or all that check DNSSEC.
-	Everybody bool `json:"everybody"`
+	AffectsAll bool `json:"everybody"`
 }
 
 // weight says whom a cause keeps from an answer.
@@ -36,12 +36,12 @@ const (
 
 // finding is something wrong, and after how many steps it was found.
 type finding struct {
-	Cause
+	Diagnosis
 	weight weight
 	after  int
 }
 
 // add notes something wrong. Of equal weight, the first counts.
 func (w *walk) add(how weight, code, who string, z zone.Name, do, format string, about ...any) {
-	w.found = append(w.found, finding{Cause{code, fmt.Sprintf(format, about...), who, z.Host(), do, how == everybody}, how, len(w.steps)})
+	w.found = append(w.found, finding{Diagnosis{code, fmt.Sprintf(format, about...), who, z.Host(), do, how == everybody}, how, len(w.steps)})
 }

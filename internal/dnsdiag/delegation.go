@@ -32,8 +32,8 @@ type Config struct {
 }
 
 // Repeated is for many checks. Together they ask no server more often than one check would.
-func (c Config) Repeated() Config {
-	c.Prober.Turns = new(dnsprobe.Turns)
+func (c Config) WithSharedRateLimiter() Config {
+	c.Prober.RateLimiter = new(dnsprobe.RateLimiter)
 	return c
 }
 
@@ -41,9 +41,9 @@ func (c Config) Repeated() Config {
 type Result string
 
 const (
-	Good    Result = "good"
-	Wrong   Result = "wrong"
-	Unknown Result = "unknown" // this machine could not find out; the problem says why
+	ResultOK      Result = "good"
+	ResultFailed  Result = "wrong"
+	ResultUnknown Result = "unknown" // this machine could not find out; the problem says why
 )
 
 // Report is what a check found.
@@ -51,8 +51,8 @@ type Report struct {
 	Name   string `json:"name"`
 	Result Result `json:"result"`
 	// Steps are what was looked at, up to the problem.
-	Steps   []Step `json:"steps"`
-	Problem *Cause `json:"problem"` // nil: nothing is wrong
+	Steps   []Step     `json:"steps"`
+	Problem *Diagnosis `json:"problem"` // nil: nothing is wrong
 	// Notes are what could not be looked at from this machine, and what keeps nobody from an answer.
 	Notes []string `json:"notes"`
 }
@@ -79,8 +79,8 @@ const (
 type walk struct {
 	ctx     context.Context // ends when the check must
 	ask     *dnsprobe.Prober
-	private bool                   // the root is not that of the Internet
-	open    map[dnsprobe.Path]bool // ways on which this machine gets answers
+	private bool                        // the root is not that of the Internet
+	open    map[dnsprobe.Transport]bool // ways on which this machine gets answers
 	found   []finding
 	steps   []Step
 	notes   []string
@@ -96,11 +96,11 @@ func (w *walk) part(ctx context.Context, do func(context.Context)) {
 		w.spent = true
 		return
 	}
-	ctx, effort := dnsprobe.Begin(ctx, dnsprobe.Proven)
-	defer effort.End()
+	ctx, effort := dnsprobe.WithQueryBudget(ctx, dnsprobe.PriorityProven)
+	defer effort.Release()
 	do(ctx)
-	w.asked += effort.Asked()
-	w.spent = w.spent || effort.Spent()
+	w.asked += effort.QueriesUsed()
+	w.spent = w.spent || effort.Exhausted()
 }
 
 // Check follows a name from the root. It asks at most a few hundred questions, and ends within half a minute. An error
@@ -108,9 +108,9 @@ func (w *walk) part(ctx context.Context, do func(context.Context)) {
 func Check(ctx context.Context, c Config, name zone.Name) (Report, error) {
 	c.Prober.Roots = c.Roots
 	if len(c.Roots) == 0 {
-		c.Prober.Roots = dnsprobe.Roots()
+		c.Prober.Roots = dnsprobe.RootServers()
 	} else {
-		c.Prober.Allow = []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}
+		c.Prober.AllowedNetworks = []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}
 	}
 	ask, err := dnsprobe.New(c.Prober)
 	if err != nil {
@@ -127,34 +127,34 @@ func Check(ctx context.Context, c Config, name zone.Name) (Report, error) {
 		return Report{}, ctx.Err()
 	}
 	if problem != nil {
-		return Report{Name: name.Host(), Result: Unknown, Steps: []Step{}, Notes: []string{}, Problem: problem}, nil
+		return Report{Name: name.Host(), Result: ResultUnknown, Steps: []Step{}, Notes: []string{}, Problem: problem}, nil
 	}
 	return w.report(name), nil
 }
 
 // begin finds out what this machine can ask.
-func (w *walk) begin(ctx context.Context) *Cause {
+func (w *walk) begin(ctx context.Context) *Diagnosis {
 	var instead string
-	w.part(ctx, func(ctx context.Context) { w.open, instead = w.ask.Paths(ctx) })
+	w.part(ctx, func(ctx context.Context) { w.open, instead = w.ask.ProbeTransports(ctx) })
 	open := w.open
-	four, six := open[dnsprobe.Path{}], open[dnsprobe.Path{IPv6: true}]
+	four, six := open[dnsprobe.Transport{}], open[dnsprobe.Transport{IPv6: true}]
 	switch {
 	case !four && !six && instead != "" && w.private:
-		return &Cause{"no_network", fmt.Sprintf("The server that you named as a root server does not have the root zone (%s).", instead), You, "", "Name another one.", false}
+		return &Diagnosis{"no_network", fmt.Sprintf("The server that you named as a root server does not have the root zone (%s).", instead), ResponsibleUser, "", "Name another one.", false}
 	case !four && !six && instead != "":
-		return &Cause{"dns_intercepted", fmt.Sprintf("Something answers in place of the root servers (%s), so nobody can see from here what receivers see.", instead),
-			You, "", "Run the command on a machine whose DNS queries leave its network unchanged.", false}
+		return &Diagnosis{"dns_intercepted", fmt.Sprintf("Something answers in place of the root servers (%s), so nobody can see from here what receivers see.", instead),
+			ResponsibleUser, "", "Run the command on a machine whose DNS queries leave its network unchanged.", false}
 	case !four && !six:
-		return &Cause{"no_network", "No root server answers this machine over UDP.", You, "", "Let this machine send DNS queries to port 53 of the Internet, or use another machine.", false}
+		return &Diagnosis{"no_network", "No root server answers this machine over UDP.", ResponsibleUser, "", "Let this machine send DNS queries to port 53 of the Internet, or use another machine.", false}
 	}
 	for _, way := range []struct {
-		dnsprobe.Path
+		dnsprobe.Transport
 		name string
-	}{{dnsprobe.Path{}, "IPv4"}, {dnsprobe.Path{IPv6: true}, "IPv6"}} {
-		tcp := way.Path
+	}{{dnsprobe.Transport{}, "IPv4"}, {dnsprobe.Transport{IPv6: true}, "IPv6"}} {
+		tcp := way.Transport
 		tcp.TCP = true
 		switch {
-		case !open[way.Path]:
+		case !open[way.Transport]:
 			w.notes = append(w.notes, "This machine has no "+way.name+", so nothing was asked over it.")
 		case !open[tcp]:
 			w.notes = append(w.notes, "This machine gets no answers over TCP with "+way.name+", so nobody is blamed for that.")
@@ -172,7 +172,7 @@ func (w *walk) follow(ctx context.Context, name zone.Name) {
 			return
 		}
 		if slices.Contains(passed, next) || len(passed) == maxAliases {
-			w.add(everybody, "alias_endless", Owner, name, "Make it point to the name that the platform gave.",
+			w.add(everybody, "alias_endless", ResponsibleOwner, name, "Make it point to the name that the platform gave.",
 				"The alias %s leads in a circle, or through more than %d others.", name.Host(), maxAliases)
 			return
 		}
@@ -183,19 +183,19 @@ func (w *walk) follow(ctx context.Context, name zone.Name) {
 // at judges the last name of a way and its zone. It gives the target of an alias.
 func (w *walk) at(ctx context.Context, passed []zone.Name) (next zone.Name, more bool) {
 	name := passed[len(passed)-1]
-	var place dnsprobe.Place
-	w.part(ctx, func(ctx context.Context) { place = w.ask.Find(ctx, name) })
+	var place dnsprobe.Location
+	w.part(ctx, func(ctx context.Context) { place = w.ask.Locate(ctx, name) })
 	if place.Zone == "" {
 		return "", false // there was too much to ask
 	}
-	if place.Missing && place.Zone.Labels() < 2 { // the registry says so
+	if place.NXDomain && place.Zone.NumLabels() < 2 { // the registry says so
 		w.missing(place, passed)
 		return "", false
 	}
 	if !w.zone(ctx, place) {
 		return "", false // nobody there says more
 	}
-	if place.Silent != "" {
+	if place.Failure != "" {
 		return "", false
 	}
 	w.part(ctx, func(ctx context.Context) { next, more = w.records(ctx, place, passed) })
@@ -203,12 +203,12 @@ func (w *walk) at(ctx context.Context, passed []zone.Name) (next zone.Name, more
 }
 
 // zone judges a zone, unless that was done, and says whether any of its servers answers.
-func (w *walk) zone(ctx context.Context, place dnsprobe.Place) bool {
+func (w *walk) zone(ctx context.Context, place dnsprobe.Location) bool {
 	if _, judged := w.zones[place.Zone]; judged {
 		return true
 	}
 	w.zones[place.Zone] = false
-	z := &judged{apex: place.Zone, dead: place.Silent != "", walk: w}
+	z := &judged{apex: place.Zone, dead: place.Failure != "", walk: w}
 	w.part(ctx, func(ctx context.Context) {
 		if z.above(ctx); len(z.hosts) > 0 {
 			z.servers(ctx)
@@ -218,8 +218,8 @@ func (w *walk) zone(ctx context.Context, place dnsprobe.Place) bool {
 	// The name servers of a customer's zone are names in platform zones, so these must be found, too.
 	for _, n := range z.names {
 		if customers(n) {
-			var of dnsprobe.Place
-			w.part(ctx, func(ctx context.Context) { of = w.ask.Find(ctx, n) })
+			var of dnsprobe.Location
+			w.part(ctx, func(ctx context.Context) { of = w.ask.Locate(ctx, n) })
 			if of.Zone != "" { // there was room to ask
 				w.zone(ctx, of)
 			}
@@ -230,7 +230,7 @@ func (w *walk) zone(ctx context.Context, place dnsprobe.Place) bool {
 
 // customers says whether a name server is one that authd gives to a customer: ID.ns1 in a platform zone.
 func customers(n zone.Name) bool {
-	return n.Labels() > 3 && len(n.Label()) == idLength && strings.HasPrefix(n.Parent().Label(), "ns")
+	return n.NumLabels() > 3 && len(n.FirstLabel()) == idLength && strings.HasPrefix(n.Parent().FirstLabel(), "ns")
 }
 
 const idLength = 26
@@ -242,18 +242,18 @@ func (w *walk) ok(z zone.Name, format string, about ...any) {
 
 // report takes the worst of what was found.
 func (w *walk) report(name zone.Name) Report {
-	r := Report{Name: name.Host(), Result: Good, Steps: append([]Step{}, w.steps...), Notes: append([]string{}, w.notes...)}
+	r := Report{Name: name.Host(), Result: ResultOK, Steps: append([]Step{}, w.steps...), Notes: append([]string{}, w.notes...)}
 	if len(w.found) == 0 {
 		switch {
 		case w.ctx.Err() != nil:
-			r.Result, r.Problem = Unknown, &Cause{"no_time", fmt.Sprintf("The name servers answer so slowly that the check did not end within %s.", maxTime), Nobody, "", "Try again.", false}
+			r.Result, r.Problem = ResultUnknown, &Diagnosis{"no_time", fmt.Sprintf("The name servers answer so slowly that the check did not end within %s.", maxTime), ResponsibleNone, "", "Try again.", false}
 		case w.spent:
-			r.Result, r.Problem = Unknown, &Cause{"too_much_to_ask", "There are so many name servers on the way that the check did not ask them all.", Nobody, "", "Check the zones on the way one by one.", false}
+			r.Result, r.Problem = ResultUnknown, &Diagnosis{"too_much_to_ask", "There are so many name servers on the way that the check did not ask them all.", ResponsibleNone, "", "Check the zones on the way one by one.", false}
 		}
 		return r
 	}
 	worst := slices.MinFunc(w.found, func(a, b finding) int { return int(a.weight) - int(b.weight) })
-	r.Result, r.Problem = Wrong, &worst.Cause
+	r.Result, r.Problem = ResultFailed, &worst.Diagnosis
 	r.Steps = append(r.Steps[:min(worst.after, len(r.Steps))], Step{worst.Zone, false, worst.Message})
 	return r
 }

@@ -78,14 +78,14 @@ func TestHostileZonesCostABoundedNumberOfQuestions(t *testing.T) {
 					t.Fatal(err)
 				}
 				c := Config{Prober: dnsprobe.Config{
-					Allow: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("2001:db8::/32")},
+					AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("2001:db8::/32")},
 					Exchange: func(ctx context.Context, proto string, q *dns.Msg, to netip.AddrPort) (*dns.Msg, error) {
 						asked.Add(1)
 						return w.exchange(ctx, proto, q, to)
 					},
 				}}
 				r, err := Check(t.Context(), c, target)
-				if err != nil || r.Result == Good {
+				if err != nil || r.Result == ResultOK {
 					t.Errorf("%+v, %v", r, err)
 				}
 				if took := time.Since(began); took > maxTime+time.Second || asked.Load() > 2*maxAsked {

@@ -18,13 +18,13 @@ func forKey(n zone.Name) bool { return strings.Contains(n.String(), "."+keysLabe
 // answer is what the servers of a zone answer to one question, as most of them do.
 type answer struct {
 	dnsprobe.Trace
-	most dnsprobe.View
+	most dnsprobe.ServerView
 	odd  string // a server that answers something else: "name/address"
 }
 
 // answers asks all servers of a zone. Aliases are not followed.
 func (w *walk) answers(ctx context.Context, questions []zone.Question) (all []answer, differ bool) {
-	traces, err := w.ask.Trace(ctx, dnsprobe.Request{Questions: questions, Ours: []zone.Name{zone.Root}})
+	traces, err := w.ask.Trace(ctx, dnsprobe.TraceRequest{Questions: questions, OwnZones: []zone.Name{zone.Root}})
 	if err != nil {
 		return nil, false // the questions have names and types
 	}
@@ -34,7 +34,7 @@ func (w *walk) answers(ctx context.Context, questions []zone.Question) (all []an
 		for _, v := range t.Views {
 			count := 0
 			for _, o := range t.Views {
-				if o.Same(v) {
+				if o.Equivalent(v) {
 					count++
 				}
 			}
@@ -43,8 +43,8 @@ func (w *walk) answers(ctx context.Context, questions []zone.Question) (all []an
 			}
 		}
 		// Addresses may depend on who asks, and there may be no name between a domain and its keys.
-		if t.Question.Type != zone.TypeA && t.Question.Name.Label() != keysLabel {
-			if odd := slices.IndexFunc(t.Views, func(v dnsprobe.View) bool { return !v.Same(a.most) }); odd >= 0 {
+		if t.Question.Type != zone.TypeA && t.Question.Name.FirstLabel() != keysLabel {
+			if odd := slices.IndexFunc(t.Views, func(v dnsprobe.ServerView) bool { return !v.Equivalent(a.most) }); odd >= 0 {
 				a.odd, differ = t.Views[odd].Server, true
 			}
 		}
@@ -64,7 +64,7 @@ func (w *walk) lower(ctx context.Context, at, name zone.Name, all []answer, diff
 	if !differ {
 		return "", false
 	}
-	cuts, err := w.ask.Cuts(ctx, dnsprobe.Party{}, name, at)
+	cuts, err := w.ask.ZoneCuts(ctx, dnsprobe.Requester{}, name, at)
 	if err != nil || len(cuts) == 0 {
 		return "", false
 	}
@@ -72,7 +72,7 @@ func (w *walk) lower(ctx context.Context, at, name zone.Name, all []answer, diff
 }
 
 // records judges what stands at a name. It gives the target of an alias.
-func (w *walk) records(ctx context.Context, at dnsprobe.Place, passed []zone.Name) (next zone.Name, more bool) {
+func (w *walk) records(ctx context.Context, at dnsprobe.Location, passed []zone.Name) (next zone.Name, more bool) {
 	name := passed[len(passed)-1]
 	questions := []zone.Question{{Name: name, Type: zone.TypeTXT}, {Name: name, Type: zone.TypeMX}, {Name: name, Type: zone.TypeA}}
 	if keys, err := name.Child(keysLabel); err == nil {
@@ -94,7 +94,7 @@ func (w *walk) records(ctx context.Context, at dnsprobe.Place, passed []zone.Nam
 	for _, a := range all {
 		if a.odd != "" {
 			server, address, _ := strings.Cut(a.odd, "/")
-			w.add(some, "answers_differ", Operator, at.Zone, "Find out why this server has other data. If it is a node of authd: authd status",
+			w.add(some, "answers_differ", ResponsibleOperator, at.Zone, "Find out why this server has other data. If it is a node of authd: authd status",
 				"The name server %s (%s) of %s answers something else for the %s records of %s than most others.",
 				strings.TrimSuffix(server, "."), address, at.Zone.Host(), a.Question.Type, a.Question.Name.Host())
 			break
@@ -105,12 +105,12 @@ func (w *walk) records(ctx context.Context, at dnsprobe.Place, passed []zone.Nam
 		w.ok(at.Zone, "%s is an alias (CNAME) of %s.", name.Host(), text.Aliases[0].Host())
 		return text.Aliases[0], true
 	}
-	keys := len(all) > 3 && all[3].most.Outcome != dnsprobe.NXDomain // there are some below the name
-	nothing := !keys && !slices.ContainsFunc(all, func(a answer) bool { return a.most.Outcome == dnsprobe.Records })
+	keys := len(all) > 3 && all[3].most.Outcome != dnsprobe.OutcomeNXDomain // there are some below the name
+	nothing := !keys && !slices.ContainsFunc(all, func(a answer) bool { return a.most.Outcome == dnsprobe.OutcomeRecords })
 	switch {
 	case forKey(passed[0]):
 		w.key(at, passed, text)
-	case text.Outcome == dnsprobe.NXDomain, name != at.Zone && nothing:
+	case text.Outcome == dnsprobe.OutcomeNXDomain, name != at.Zone && nothing:
 		w.missing(at, passed)
 	case name == at.Zone && w.zones[at.Zone]:
 		w.mail(name, all)
@@ -121,38 +121,38 @@ func (w *walk) records(ctx context.Context, at dnsprobe.Place, passed []zone.Nam
 }
 
 // missing says that there is nothing at the last name of a way.
-func (w *walk) missing(at dnsprobe.Place, passed []zone.Name) {
+func (w *walk) missing(at dnsprobe.Location, passed []zone.Name) {
 	name := passed[len(passed)-1]
 	switch {
 	case len(passed) > 1:
 		from := passed[len(passed)-2]
-		w.add(everybody, "alias_nowhere", Owner, from, "Compare the alias with the record that the platform gave. If they are the same, ask the platform.",
+		w.add(everybody, "alias_nowhere", ResponsibleOwner, from, "Compare the alias with the record that the platform gave. If they are the same, ask the platform.",
 			"%s is an alias of %s, which does not exist.", from.Host(), name.Host())
 	case at.Zone == zone.Root:
-		w.add(everybody, "not_delegated", Owner, name, "Correct the name.", "There is no top-level domain for %s.", name.Host())
-	case at.Zone.Labels() == 1:
-		w.add(everybody, "not_delegated", Owner, name, "Correct the name, or register the domain.", "Nobody has registered %s.", name.Host())
+		w.add(everybody, "not_delegated", ResponsibleOwner, name, "Correct the name.", "There is no top-level domain for %s.", name.Host())
+	case at.Zone.NumLabels() == 1:
+		w.add(everybody, "not_delegated", ResponsibleOwner, name, "Correct the name, or register the domain.", "Nobody has registered %s.", name.Host())
 	default:
-		w.add(everybody, "not_delegated", Owner, name, "Add the NS records that the platform gave to the zone "+at.Zone.Host()+".",
+		w.add(everybody, "not_delegated", ResponsibleOwner, name, "Add the NS records that the platform gave to the zone "+at.Zone.Host()+".",
 			"The zone %s has nothing at %s, so nobody finds it.", at.Zone.Host(), name.Host())
 	}
 }
 
 // key judges the TXT record in which receivers look for a DKIM key.
-func (w *walk) key(at dnsprobe.Place, passed []zone.Name, text dnsprobe.View) {
+func (w *walk) key(at dnsprobe.Location, passed []zone.Name, text dnsprobe.ServerView) {
 	name := passed[0].Host()
 	const ask = "Ask the platform for the right record. Its staff types: authd check "
 	const current = "Let the mail servers sign with a key that is there: authd check "
 	_, domain, _ := strings.Cut(name, "."+keysLabel+".")
 	switch {
-	case text.Outcome == dnsprobe.NXDomain && len(passed) > 1:
+	case text.Outcome == dnsprobe.OutcomeNXDomain && len(passed) > 1:
 		w.missing(at, passed)
-	case text.Outcome != dnsprobe.Records && w.zones[at.Zone]:
-		w.add(everybody, "key_missing", Operator, at.Zone, current+domain, "There is no DKIM key at %s.", name)
-	case text.Outcome != dnsprobe.Records:
-		w.add(everybody, "key_missing", Owner, passed[0], ask+domain, "There is no DKIM key at %s.", name)
+	case text.Outcome != dnsprobe.OutcomeRecords && w.zones[at.Zone]:
+		w.add(everybody, "key_missing", ResponsibleOperator, at.Zone, current+domain, "There is no DKIM key at %s.", name)
+	case text.Outcome != dnsprobe.OutcomeRecords:
+		w.add(everybody, "key_missing", ResponsibleOwner, passed[0], ask+domain, "There is no DKIM key at %s.", name)
 	case len(text.Records) > 1:
-		w.add(everybody, "key_doubled", Owner, passed[len(passed)-1], "Remove all but one of them.",
+		w.add(everybody, "key_doubled", ResponsibleOwner, passed[len(passed)-1], "Remove all but one of them.",
 			"There are %d TXT records at %s, and receivers take none of several (RFC 6376 section 3.6.2.2).", len(text.Records), name)
 	default:
 		var data []byte
@@ -162,9 +162,9 @@ func (w *walk) key(at dnsprobe.Place, passed []zone.Name, text dnsprobe.View) {
 		public, there := publicKey(strings.Join(text.Records[0].Strings, ""))
 		switch {
 		case !there || zone.CheckRecord(passed[0], zone.TypeTXT, data) != nil:
-			w.add(everybody, "key_damaged", Owner, passed[len(passed)-1], "Copy the whole record again.", "The TXT record at %s is no DKIM key, or only a part of one.", name)
+			w.add(everybody, "key_damaged", ResponsibleOwner, passed[len(passed)-1], "Copy the whole record again.", "The TXT record at %s is no DKIM key, or only a part of one.", name)
 		case public == "":
-			w.add(everybody, "key_revoked", Operator, at.Zone, current+domain, "The DKIM key at %s was revoked.", name)
+			w.add(everybody, "key_revoked", ResponsibleOperator, at.Zone, current+domain, "The DKIM key at %s was revoked.", name)
 		default:
 			w.ok(at.Zone, "There is a DKIM key at %s.", name)
 		}
@@ -185,14 +185,14 @@ func publicKey(record string) (p string, there bool) {
 func (w *walk) mail(name zone.Name, all []answer) {
 	spf := slices.ContainsFunc(all[0].most.Records, func(r dnsprobe.RR) bool { return strings.HasPrefix(strings.Join(r.Strings, ""), "v=spf1") })
 	before := len(w.found)
-	if len(all) > 3 && all[3].most.Outcome == dnsprobe.NXDomain {
-		w.add(everybody, "key_missing", Operator, name, "Find out what the first key waits for: authd check "+name.Host(), "%s has no DKIM key, so no mail from it can be verified.", name.Host())
+	if len(all) > 3 && all[3].most.Outcome == dnsprobe.OutcomeNXDomain {
+		w.add(everybody, "key_missing", ResponsibleOperator, name, "Find out what the first key waits for: authd check "+name.Host(), "%s has no DKIM key, so no mail from it can be verified.", name.Host())
 	}
 	if !spf {
-		w.add(everybody, "spf_missing", Operator, name, "Set the addresses of the domain's pool: authd pool set", "%s has no SPF record, so receivers do not know its mail servers.", name.Host())
+		w.add(everybody, "spf_missing", ResponsibleOperator, name, "Set the addresses of the domain's pool: authd pool set", "%s has no SPF record, so receivers do not know its mail servers.", name.Host())
 	}
-	if all[1].most.Outcome != dnsprobe.Records && all[2].most.Outcome != dnsprobe.Records {
-		w.add(some, "mx_missing", Operator, name, "Set the mail hosts of the domain's pool: authd pool set", "%s has no MX record, so bounces get lost, and some receivers refuse its mail.", name.Host())
+	if all[1].most.Outcome != dnsprobe.OutcomeRecords && all[2].most.Outcome != dnsprobe.OutcomeRecords {
+		w.add(some, "mx_missing", ResponsibleOperator, name, "Set the mail hosts of the domain's pool: authd pool set", "%s has no MX record, so bounces get lost, and some receivers refuse its mail.", name.Host())
 	}
 	if len(w.found) == before {
 		w.ok(name, "%s has DKIM keys, an SPF record and an MX record.", name.Host())

@@ -154,7 +154,7 @@ func (w *world) exchange(ctx context.Context, proto string, question *dns.Msg, t
 	}
 	for _, s := range w.servers {
 		at := to.Addr().String()
-		if slices.Contains(dnsprobe.Roots(), to.Addr()) {
+		if slices.Contains(dnsprobe.RootServers(), to.Addr()) {
 			at = w.servers["root"].four
 		}
 		if at != s.four && at != s.six || s.took >= patience || w.drops(s, proto, to.Addr(), question) {
@@ -185,7 +185,7 @@ func (w *world) answer(s *server, proto string, question *dns.Msg) *dns.Msg {
 		s.before(s)
 	}
 	m := new(dns.Msg).SetReply(question)
-	zonetest.Authority(strings.Split(strings.TrimSpace(s.records), "\n")...)(m, question.Question[0], proto == "tcp")
+	zonetest.AuthoritativeHandler(strings.Split(strings.TrimSpace(s.records), "\n")...)(m, question.Question[0], proto == "tcp")
 	if s.edit != nil {
 		s.edit(proto, m)
 	}
@@ -199,7 +199,7 @@ func (w *world) check(t *testing.T, name string) Report {
 		t.Fatal(err)
 	}
 	documentation := []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("2001:db8::/32")}
-	r, err := Check(t.Context(), Config{Prober: dnsprobe.Config{Exchange: w.exchange, Allow: documentation}}, target)
+	r, err := Check(t.Context(), Config{Prober: dnsprobe.Config{Exchange: w.exchange, AllowedNetworks: documentation}}, target)
 	if err != nil {
 		t.Fatal(err)
 	}

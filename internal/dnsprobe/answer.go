@@ -50,7 +50,7 @@ func (r RR) String() string {
 type answer struct {
 	server server
 	err    error
-	view   View
+	view   ServerView
 	in     zone.Name // the zone of the name itself, if the server says which; or else empty
 	next   *hop      // where to go on; nil: view is whole
 	// message is the whole answer; nil: nobody needs it.
@@ -73,7 +73,7 @@ func (a answer) silent() string {
 
 // shows says whether something stands at the name.
 func (a answer) shows() bool {
-	return len(a.view.Aliases) > 0 || a.view.Outcome == Records
+	return len(a.view.Aliases) > 0 || a.view.Outcome == OutcomeRecords
 }
 
 // reading is what a message is read for.
@@ -96,7 +96,7 @@ func (r reading) read(m *dns.Msg) (a answer) {
 	at := r.Name
 	for {
 		if found, ttl := r.records(m.Answer, at); len(found) > 0 {
-			a.view.Outcome, a.view.Records = Records, found
+			a.view.Outcome, a.view.Records = OutcomeRecords, found
 			a.settle(ttl)
 			a.view.Synthesized = a.view.Synthesized || r.Type == zone.TypeCNAME && covered(m.Answer, at)
 			return a
@@ -109,18 +109,18 @@ func (r reading) read(m *dns.Msg) (a answer) {
 			a.view.TTL, a.view.Synthesized = ttl, synthesized
 		}
 		if delegates(r.Type) { // what stands there is no delegation, wherever it leads
-			a.view.Aliases, a.view.Outcome = []zone.Name{target}, NoData
+			a.view.Aliases, a.view.Outcome = []zone.Name{target}, OutcomeNoData
 			return a
 		}
 		circle := target == r.Name || slices.Contains(r.passed, target) || slices.Contains(a.view.Aliases, target)
 		if circle || len(r.passed)+len(a.view.Aliases) == maxAliases {
-			a.view.Outcome = Endless
+			a.view.Outcome = OutcomeAliasLoop
 			return a
 		}
 		a.view.Aliases = append(a.view.Aliases, target)
 		at = target
 		if slices.ContainsFunc(r.ours, target.In) {
-			a.view.Outcome = Ours
+			a.view.Outcome = OutcomeOwnZone
 			return a
 		}
 		if !target.In(r.apex) { // what this server says of other zones does not count
@@ -152,9 +152,9 @@ func (r reading) negative(m *dns.Msg, at zone.Name, a answer) answer {
 			if !apex.In(r.apex) {
 				return answer{err: fmt.Errorf("answers for %s instead of %s", apex, r.apex)}
 			}
-			a.view.Outcome = NoData
+			a.view.Outcome = OutcomeNoData
 			if m.Rcode == dns.RcodeNameError {
-				a.view.Outcome = NXDomain
+				a.view.Outcome = OutcomeNXDomain
 			}
 			a.settle(min(soa.Hdr.Ttl, soa.Minttl))
 			if at == r.Name && !delegates(r.Type) {
@@ -171,9 +171,9 @@ func (r reading) negative(m *dns.Msg, at zone.Name, a answer) answer {
 		a.next = h
 		return a
 	}
-	a.view.Outcome = NoData // without a SOA record nobody keeps it (RFC 2308 section 5)
+	a.view.Outcome = OutcomeNoData // without a SOA record nobody keeps it (RFC 2308 section 5)
 	if m.Rcode == dns.RcodeNameError {
-		a.view.Outcome = NXDomain
+		a.view.Outcome = OutcomeNXDomain
 	}
 	return a
 }
@@ -187,8 +187,8 @@ func (r reading) referral(m *dns.Msg) (a answer) {
 	if delegates(r.Type) && len(targets(m.Ns, r.Name)) > 0 {
 		// The delegation itself. It comes with the DS records, if any, in an answer of its own.
 		found, ttl := r.records(m.Ns, r.Name)
-		if a.view.Outcome, a.view.Records, a.view.TTL = Records, found, ttl; len(found) == 0 {
-			a.view.Outcome = NoData
+		if a.view.Outcome, a.view.Records, a.view.TTL = OutcomeRecords, found, ttl; len(found) == 0 {
+			a.view.Outcome = OutcomeNoData
 		}
 		return a
 	}

@@ -29,18 +29,18 @@ func BenchmarkDNSCheck(b *testing.B) {
 	for b.Loop() {
 		if at%customers == 0 { // all is new again
 			var err error
-			p, err = New(Config{Resolvers: []netip.AddrPort{netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), uint16(l.port))}, ServerPort: uint16(l.port), Allow: onLoopback})
+			p, err = New(Config{Resolvers: []netip.AddrPort{netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), uint16(l.port))}, ServerPort: uint16(l.port), AllowedNetworks: onLoopback})
 			if err != nil {
 				b.Fatal(err)
 			}
 		}
-		r := Request{Ours: []zone.Name{mustName("p-dns.test")}}
+		r := TraceRequest{OwnZones: []zone.Name{mustName("p-dns.test")}}
 		for _, n := range names {
 			r.Questions = append(r.Questions, question(fmt.Sprintf("%s.c%d.test", n, at%customers)))
 		}
 		at++
 		for _, t := range trace(b, p, r) {
-			if len(t.Views) != 1 || t.Views[0].Outcome != Ours && t.Views[0].Outcome != Records {
+			if len(t.Views) != 1 || t.Views[0].Outcome != OutcomeOwnZone && t.Views[0].Outcome != OutcomeRecords {
 				b.Fatalf("%+v", t)
 			}
 		}

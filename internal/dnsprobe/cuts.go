@@ -18,8 +18,8 @@ const maxLabels = 16
 // above the name, or the name itself, from above. The servers of the zone above each label say
 // so, so that no zone can pretend to be a part of the one above. One server that shows a cut is
 // enough. It fails where nobody could be asked: then there may be one.
-func (p *Prober) Cuts(ctx context.Context, by Party, name, below zone.Name) ([]zone.Name, error) {
-	if below == "" || name == below || !name.In(below) || name.Labels()-below.Labels() > maxLabels {
+func (p *Prober) ZoneCuts(ctx context.Context, by Requester, name, below zone.Name) ([]zone.Name, error) {
+	if below == "" || name == below || !name.In(below) || name.NumLabels()-below.NumLabels() > maxLabels {
 		return nil, fmt.Errorf("looking for zone cuts: %s is not 1 to %d labels below %s", name, maxLabels, below)
 	}
 	if p.private(name) {
@@ -66,12 +66,12 @@ func (p *Prober) Cuts(ctx context.Context, by Party, name, below zone.Name) ([]z
 
 // cutAt asks all servers of a zone whether another one begins at a name, or above it; nil:
 // none does.
-func (p *Prober) cutAt(ctx context.Context, by Party, z *cut, at zone.Name) (*hop, error) {
+func (p *Prober) cutAt(ctx context.Context, by Requester, z *cut, at zone.Name) (*hop, error) {
 	type reply struct {
 		lower *hop
 		err   error
 	}
-	all := Each(z.servers, func(s server) reply {
+	all := ParallelMap(z.servers, func(s server) reply {
 		lower, err := p.cutSeenBy(ctx, s, by, z, at)
 		return reply{lower, err}
 	})
@@ -91,7 +91,7 @@ func (p *Prober) cutAt(ctx context.Context, by Party, z *cut, at zone.Name) (*ho
 
 // cutSeenBy asks one server. Where it has both zones it answers for the lower one, whose NS or
 // SOA records show it: a zone may have been made without the one or the other.
-func (p *Prober) cutSeenBy(ctx context.Context, s server, by Party, z *cut, at zone.Name) (*hop, error) {
+func (p *Prober) cutSeenBy(ctx context.Context, s server, by Requester, z *cut, at zone.Name) (*hop, error) {
 	for _, t := range []zone.Type{zone.TypeNS, zone.TypeSOA} {
 		q := zone.Question{Name: at, Type: t}
 		m, err := p.askFor(ctx, s, by, q)

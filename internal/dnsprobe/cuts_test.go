@@ -25,7 +25,7 @@ func TestChildCannotHideItsZoneCut(t *testing.T) {
 				"127.0.0.2": authority("customer.test."+soa, "dept.customer.test. 60 IN NS b.dns.test."),
 				"127.0.0.3": child,
 			})
-			cuts, err := w.prober().Cuts(t.Context(), Party{}, mustName("k1.dept.customer.test"), mustName("customer.test"))
+			cuts, err := w.prober().ZoneCuts(t.Context(), Requester{}, mustName("k1.dept.customer.test"), mustName("customer.test"))
 			if name == "nothing" {
 				if err == nil { // there may be further cuts below
 					t.Errorf("got %q of a silent server", cuts)
@@ -44,13 +44,13 @@ func TestZoneCutsThatNobodyCanTellAreAnError(t *testing.T) {
 		"refused": negative(dns.RcodeRefused), "silent": func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = mute }, "no authority": func(m *dns.Msg, q dns.Question, tcp bool) {},
 	} {
 		w := start(t, map[string]handler{"127.0.0.1": hosts("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2"), "127.0.0.2": h})
-		if cuts, err := w.prober().Cuts(t.Context(), Party{}, mustName("k1.customer.test"), mustName("customer.test")); err == nil {
+		if cuts, err := w.prober().ZoneCuts(t.Context(), Requester{}, mustName("k1.customer.test"), mustName("customer.test")); err == nil {
 			t.Errorf("%s: %q", name, cuts)
 		}
 	}
 	w := start(t, map[string]handler{"127.0.0.1": hosts()})
 	for name, below := range map[string]string{"customer.test": "customer.test", "a.other.test": "customer.test", "a.b.c.d.e.f.g.h.i.j.k.l.m.n.o.p.q.test": "test"} {
-		if cuts, err := w.prober().Cuts(t.Context(), Party{}, mustName(name), mustName(below)); err == nil {
+		if cuts, err := w.prober().ZoneCuts(t.Context(), Requester{}, mustName(name), mustName(below)); err == nil {
 			t.Errorf("between %s and %s: %q", name, below, cuts)
 		}
 	}
@@ -73,7 +73,7 @@ func TestResolverThatFailsEitherWayProvesNothing(t *testing.T) {
 		}, true},
 	} {
 		w := start(t, map[string]handler{"127.0.0.1": c.resolver})
-		if bogus, err := w.prober().Bogus(t.Context(), question("TXT k1.customer.test")); bogus || (err == nil) != c.known {
+		if bogus, err := w.prober().IsBogus(t.Context(), question("TXT k1.customer.test")); bogus || (err == nil) != c.known {
 			t.Errorf("%s: bogus %t, %v", name, bogus, err)
 		}
 	}

@@ -26,7 +26,7 @@ const denialServers = 3
 //
 // If no server answers a question for signatures, no resolver has signatures of the zone. If the zone above has no DS record for
 // it, no resolver trusts them. So that is 0, too. An error says that the question was not asked.
-func (p *Prober) Denial(ctx context.Context, by Party, apex, beside zone.Name) (time.Duration, error) {
+func (p *Prober) NSECDenialTTL(ctx context.Context, by Requester, apex, beside zone.Name) (time.Duration, error) {
 	madeUp, err := sibling(beside)
 	if err != nil || apex == "" || !madeUp.In(apex) || p.private(apex) {
 		return 0, nil // there is no room for another name

@@ -60,24 +60,24 @@ zone:
 		names = append(names, name+".lab.test.")
 	}
 	l.start(address, conf, "knotd", nil, names...)
-	p, err := New(Config{Stub: Stub{Below: mustName("lab.test"), Server: mustName("ns.lab.test"), Address: netip.AddrPortFrom(netip.MustParseAddr(address), uint16(l.port))}, Resolvers: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:1")}})
+	p, err := New(Config{Stub: Stub{Parent: mustName("lab.test"), Server: mustName("ns.lab.test"), Address: netip.AddrPortFrom(netip.MustParseAddr(address), uint16(l.port))}, Resolvers: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:1")}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	for name, z := range zones {
 		apex := mustName(name + ".lab.test")
 		for _, beside := range []string{"send", "mailer1._domainkey", "www"} {
-			got, err := p.Denial(t.Context(), Party{}, apex, mustName(beside+"."+name+".lab.test"))
+			got, err := p.NSECDenialTTL(t.Context(), Requester{}, apex, mustName(beside+"."+name+".lab.test"))
 			if err != nil || got != z.want {
 				t.Errorf("new names beside %s in a zone of kind %s may be denied for %s, %v; want %s", beside, name, got, err, z.want)
 			}
 		}
 	}
-	if got, err := p.Denial(t.Context(), Party{}, mustName("nsec.lab.test"), mustName("nsec.lab.test")); got != 0 || err != nil {
+	if got, err := p.NSECDenialTTL(t.Context(), Requester{}, mustName("nsec.lab.test"), mustName("nsec.lab.test")); got != 0 || err != nil {
 		t.Errorf("beside the zone itself: %s, %v", got, err)
 	}
 	long := "abc." + strings.Repeat("a234567890.", 21) + "nsec.lab.test"
-	if got, err := p.Denial(t.Context(), Party{}, mustName("nsec.lab.test"), mustName(long)); got != 0 || err != nil {
+	if got, err := p.NSECDenialTTL(t.Context(), Requester{}, mustName("nsec.lab.test"), mustName(long)); got != 0 || err != nil {
 		t.Errorf("no room for another name: %s, %v", got, err)
 	}
 }

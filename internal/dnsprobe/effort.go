@@ -10,8 +10,8 @@ import (
 
 // Effort is what one check of somebody's DNS costs, over all calls that are made in its context. Whoever has a zone decides how much
 // we are sent to ask. So questions and time are bounded.
-type Effort struct {
-	rank Rank
+type QueryBudget struct {
+	rank Priority
 	end  context.CancelCauseFunc
 	// left is how many questions may still be asked, and resolve how many of them may go to resolvers.
 	left, resolve atomic.Int32
@@ -41,9 +41,9 @@ var errEffort = errors.New("not asked: there is too much to ask on the way")
 type effortKey struct{}
 
 // Begin gives a context for the calls of one check. Call End after the last one.
-func Begin(ctx context.Context, rank Rank) (context.Context, *Effort) {
+func WithQueryBudget(ctx context.Context, rank Priority) (context.Context, *QueryBudget) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	e := &Effort{rank: rank, end: cancel, time: maxTime}
+	e := &QueryBudget{rank: rank, end: cancel, time: maxTime}
 	e.left.Store(maxEffort)
 	e.resolve.Store(maxResolved)
 	return context.WithValue(ctx, effortKey{}, e), e
@@ -51,53 +51,53 @@ func Begin(ctx context.Context, rank Rank) (context.Context, *Effort) {
 
 // Aside gives a context for questions that a check can do without. They count for the check. But they come after all others, and
 // if a server is too busy for them, the check is complete all the same. Call end after the last one.
-func Aside(ctx context.Context) (in context.Context, end func()) {
-	of, ok := ctx.Value(effortKey{}).(*Effort)
+func WithOptionalQueries(ctx context.Context) (in context.Context, end func()) {
+	of, ok := ctx.Value(effortKey{}).(*QueryBudget)
 	if !ok {
 		return ctx, func() {}
 	}
-	in, e := Begin(ctx, Rest)
+	in, e := WithQueryBudget(ctx, PriorityLow)
 	left, resolve := max(0, of.left.Load()), max(0, of.resolve.Load())
 	e.left.Store(left)
 	e.resolve.Store(resolve)
 	return in, func() {
-		e.End()
+		e.Release()
 		of.left.Add(max(0, e.left.Load()) - left)
 		of.resolve.Add(max(0, e.resolve.Load()) - resolve)
 	}
 }
 
 // End frees what the check holds.
-func (e *Effort) End() { e.end(nil) }
+func (e *QueryBudget) Release() { e.end(nil) }
 
 // Asked is how many questions were asked, of servers and resolvers.
-func (e *Effort) Asked() int { return maxEffort - max(0, int(e.left.Load())) }
+func (e *QueryBudget) QueriesUsed() int { return maxEffort - max(0, int(e.left.Load())) }
 
 // Spent says whether something was not asked because the check had cost too much.
-func (e *Effort) Spent() bool { return e.left.Load() < 0 || e.resolve.Load() < 0 }
+func (e *QueryBudget) Exhausted() bool { return e.left.Load() < 0 || e.resolve.Load() < 0 }
 
 // Busy says whether a question was not asked because too many others wait for the same server. Then the check is
 // incomplete, and nobody is to blame.
-func (e *Effort) Busy() bool { return e.busy.Load() }
+func (e *QueryBudget) ServerBusy() bool { return e.busy.Load() }
 
 // NoteBusy says of the check to which a context belongs that a server was too busy. Whoever plays a Prober calls it.
-func NoteBusy(ctx context.Context) {
-	if e, ok := ctx.Value(effortKey{}).(*Effort); ok {
+func MarkServerBusy(ctx context.Context) {
+	if e, ok := ctx.Value(effortKey{}).(*QueryBudget); ok {
 		e.busy.Store(true)
 	}
 }
 
 // effortOf is the check to which a call belongs. One that belongs to none is a check of its own; end it.
-func effortOf(ctx context.Context) (context.Context, *Effort, func()) {
-	if e, ok := ctx.Value(effortKey{}).(*Effort); ok {
+func effortOf(ctx context.Context) (context.Context, *QueryBudget, func()) {
+	if e, ok := ctx.Value(effortKey{}).(*QueryBudget); ok {
 		return ctx, e, func() {}
 	}
-	ctx, e := Begin(ctx, Proven)
-	return ctx, e, e.End
+	ctx, e := WithQueryBudget(ctx, PriorityProven)
+	return ctx, e, e.Release
 }
 
 // ask counts a question, and the time until done is called.
-func (e *Effort) ask() (done func(), err error) {
+func (e *QueryBudget) ask() (done func(), err error) {
 	if e.left.Add(-1) < 0 {
 		return nil, errEffort
 	}
@@ -109,7 +109,7 @@ func (e *Effort) ask() (done func(), err error) {
 	return e.done, nil
 }
 
-func (e *Effort) done() {
+func (e *QueryBudget) done() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.underWay--; e.underWay == 0 {

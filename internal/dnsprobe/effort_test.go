@@ -4,10 +4,10 @@ import "testing"
 
 // A check is complete without what it asks aside. But somebody pays for those questions too.
 func TestQuestionsAsideCountForTheirCheck(t *testing.T) {
-	ctx, check := Begin(t.Context(), Claim)
-	defer check.End()
+	ctx, check := WithQueryBudget(t.Context(), PriorityUnproven)
+	defer check.Release()
 	check.left.Store(5)
-	in, end := Aside(ctx)
+	in, end := WithOptionalQueries(ctx)
 	_, aside, _ := effortOf(in)
 	for range 3 {
 		done, err := aside.ask()
@@ -16,12 +16,12 @@ func TestQuestionsAsideCountForTheirCheck(t *testing.T) {
 		}
 		done()
 	}
-	NoteBusy(in)
+	MarkServerBusy(in)
 	end()
-	if check.left.Load() != 2 || check.Busy() || !aside.Busy() {
-		t.Errorf("%d questions are left, want 2; the check is busy: %t", check.left.Load(), check.Busy())
+	if check.left.Load() != 2 || check.ServerBusy() || !aside.ServerBusy() {
+		t.Errorf("%d questions are left, want 2; the check is busy: %t", check.left.Load(), check.ServerBusy())
 	}
-	in, end = Aside(ctx)
+	in, end = WithOptionalQueries(ctx)
 	_, aside, _ = effortOf(in)
 	for range 4 {
 		if done, err := aside.ask(); err == nil {
@@ -29,7 +29,7 @@ func TestQuestionsAsideCountForTheirCheck(t *testing.T) {
 		}
 	}
 	end()
-	if !aside.Spent() || check.Spent() || check.left.Load() != 0 {
+	if !aside.Exhausted() || check.Exhausted() || check.left.Load() != 0 {
 		t.Errorf("%d questions are left, want none", check.left.Load())
 	}
 }

@@ -123,7 +123,7 @@ func (p *Prober) referred(ctx context.Context, h *hop) (*cut, error) {
 		addresses []netip.Addr
 		err       error
 	}
-	hosts := Each(names, func(n zone.Name) (found host) {
+	hosts := ParallelMap(names, func(n zone.Name) (found host) {
 		if !fromRoot {
 			found.addresses, found.err = p.host(ctx, n)
 		}

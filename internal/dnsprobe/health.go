@@ -14,35 +14,35 @@ import (
 )
 
 // Health is how one server answers for a zone, over UDP and over TCP.
-type Health struct {
+type ServerHealth struct {
 	Server  zone.Name
 	Address netip.Addr
 	// Private: it is not asked, because the Internet does not reach its address.
 	Private  bool
-	UDP, TCP Reply
+	UDP, TCP SOAReply
 	// Plain: over UDP, it answers only questions without EDNS (RFC 6891).
-	Plain bool
+	DropsEDNS bool
 	// NS are the zone's name servers, as this server has them.
 	NS []zone.Name
 }
 
 // Reply is what a server answers for the SOA record of a zone.
-type Reply struct {
+type SOAReply struct {
 	// Silent is why there is no answer; empty: there is one.
-	Silent string
+	Failure string
 	// Unsent: this machine could not send the question. It has no route, or the check has cost too much already.
-	Unsent bool
+	NotSent bool
 	// Instead is what the server answers in place of the record; empty: the record is there.
-	Instead string
+	Unexpected string
 	// Cut: the answer is cut off, so the client has to ask over TCP.
-	Cut     bool
-	Primary zone.Name // of the SOA record
-	Serial  uint32
-	Took    time.Duration // the quickest answer of some
+	Truncated bool
+	Primary   zone.Name // of the SOA record
+	Serial    uint32
+	RTT       time.Duration // the quickest answer of some
 }
 
 // Good says whether the record came.
-func (r Reply) Good() bool { return r.Silent == "" && r.Instead == "" && !r.Cut }
+func (r SOAReply) OK() bool { return r.Failure == "" && r.Unexpected == "" && !r.Truncated }
 
 const (
 	// tries is how often a server is asked that does not answer: packets get lost.
@@ -52,14 +52,14 @@ const (
 )
 
 // Health asks a server for a zone, over both protocols.
-func (p *Prober) Health(ctx context.Context, name zone.Name, at netip.Addr, apex zone.Name) Health {
-	h := Health{Server: name, Address: at}
+func (p *Prober) CheckServer(ctx context.Context, name zone.Name, at netip.Addr, apex zone.Name) ServerHealth {
+	h := ServerHealth{Server: name, Address: at}
 	if p.refuses(at) {
 		h.Private = true
 		return h
 	}
 	c := call{to: netip.AddrPortFrom(at, p.config.ServerPort), name: apex, kind: dns.TypeSOA}
-	Each([]string{"udp", "tcp"}, func(proto string) bool {
+	ParallelMap([]string{"udp", "tcp"}, func(proto string) bool {
 		if proto == "tcp" {
 			h.TCP = p.reply(ctx, proto, c, tries)
 			return true
@@ -68,20 +68,20 @@ func (p *Prober) Health(ctx context.Context, name zone.Name, at netip.Addr, apex
 		without := c
 		without.plain = true
 		switch {
-		case h.UDP.Unsent:
-		case h.UDP.Instead == rcodeText(dns.RcodeFormatError): // it is older than EDNS, and resolvers know what to do
+		case h.UDP.NotSent:
+		case h.UDP.Unexpected == rcodeText(dns.RcodeFormatError): // it is older than EDNS, and resolvers know what to do
 			h.UDP = p.reply(ctx, proto, without, tries)
-		case h.UDP.Silent != "":
+		case h.UDP.Failure != "":
 			// One lost packet more or less must not decide.
-			if plain := p.reply(ctx, proto, without, 1); plain.Silent == "" {
+			if plain := p.reply(ctx, proto, without, 1); plain.Failure == "" {
 				again := p.reply(ctx, proto, c, tries)
-				h.Plain = again.Silent != ""
-				h.UDP = either(h.Plain, plain, again)
+				h.DropsEDNS = again.Failure != ""
+				h.UDP = either(h.DropsEDNS, plain, again)
 			}
 		}
 		return true
 	})
-	if h.UDP.Good() || h.TCP.Good() {
+	if h.UDP.OK() || h.TCP.OK() {
 		c.kind = dns.TypeNS
 		if m, err := p.exchange(ctx, c); err == nil && m.Authoritative {
 			h.NS = targets(m.Answer, apex)
@@ -99,24 +99,24 @@ func either[T any](first bool, a, b T) T {
 }
 
 // reply asks over one protocol, again if nothing comes.
-func (p *Prober) reply(ctx context.Context, proto string, c call, times int) (r Reply) {
+func (p *Prober) reply(ctx context.Context, proto string, c call, times int) (r SOAReply) {
 	for range times {
 		m, took, err := p.send(ctx, proto, c)
 		if err != nil {
-			if r.Took == 0 { // otherwise an earlier answer counts
-				r = Reply{Silent: err.Error(), Unsent: ctx.Err() != nil || unsent(err)}
+			if r.RTT == 0 { // otherwise an earlier answer counts
+				r = SOAReply{Failure: err.Error(), NotSent: ctx.Err() != nil || unsent(err)}
 			}
-			if r.Unsent {
+			if r.NotSent {
 				return r
 			}
 			continue
 		}
-		took = min(took, cmp.Or(r.Took, took))
-		r = Reply{Cut: m.Truncated, Took: took}
+		took = min(took, cmp.Or(r.RTT, took))
+		r = SOAReply{Truncated: m.Truncated, RTT: took}
 		if !m.Truncated {
-			r.Primary, r.Serial, r.Instead = startOf(m)
+			r.Primary, r.Serial, r.Unexpected = startOf(m)
 		}
-		if took < slow && r.Instead != rcodeText(dns.RcodeServerFailure) { // which may be of the moment
+		if took < slow && r.Unexpected != rcodeText(dns.RcodeServerFailure) { // which may be of the moment
 			return r
 		}
 	}
@@ -124,37 +124,37 @@ func (p *Prober) reply(ctx context.Context, proto string, c call, times int) (r 
 }
 
 // Path is a way on which questions leave this machine.
-type Path struct{ IPv6, TCP bool }
+type Transport struct{ IPv6, TCP bool }
 
 // Paths are those on which this machine gets answers at all: the root servers are asked. Instead is what somebody
 // answers in their place; empty: nobody does. Later calls leave out a family of addresses that leads nowhere.
-func (p *Prober) Paths(ctx context.Context) (open map[Path]bool, instead string) {
-	all := []Path{{false, false}, {false, true}, {true, false}, {true, true}}
-	replies := Each(all, func(way Path) (best Reply) {
+func (p *Prober) ProbeTransports(ctx context.Context) (open map[Transport]bool, instead string) {
+	all := []Transport{{false, false}, {false, true}, {true, false}, {true, true}}
+	replies := ParallelMap(all, func(way Transport) (best SOAReply) {
 		var servers []netip.Addr
 		for _, a := range p.config.Roots {
 			if a.Is6() == way.IPv6 && len(servers) < maxPathServers {
 				servers = append(servers, a)
 			}
 		}
-		best.Silent = "there is no such server"
-		for _, r := range Each(servers, func(a netip.Addr) Reply {
+		best.Failure = "there is no such server"
+		for _, r := range ParallelMap(servers, func(a netip.Addr) SOAReply {
 			c := call{to: netip.AddrPortFrom(a, p.config.ServerPort), name: zone.Root, kind: dns.TypeSOA}
 			return p.reply(ctx, either(way.TCP, "tcp", "udp"), c, tries)
 		}) {
-			if r.Good() || best.Silent != "" {
+			if r.OK() || best.Failure != "" {
 				best = r
 			}
 		}
 		return best
 	})
-	open = map[Path]bool{}
+	open = map[Transport]bool{}
 	for i, r := range replies {
-		open[all[i]] = r.Good()
-		instead = cmp.Or(instead, r.Instead)
+		open[all[i]] = r.OK()
+		instead = cmp.Or(instead, r.Unexpected)
 	}
-	p.noIPv4.Store(!open[Path{}] && !open[Path{TCP: true}])
-	p.noIPv6.Store(!open[Path{IPv6: true}] && !open[Path{IPv6: true, TCP: true}])
+	p.noIPv4.Store(!open[Transport{}] && !open[Transport{TCP: true}])
+	p.noIPv6.Store(!open[Transport{IPv6: true}] && !open[Transport{IPv6: true, TCP: true}])
 	return open, instead
 }
 
@@ -171,7 +171,7 @@ const maxPathServers = 3
 
 // Keyed says whether a DS record of a zone fits one of its keys. Where none does, resolvers that validate refuse all
 // answers (RFC 4035 section 5.2). It fails where nobody has the records.
-func (p *Prober) Keyed(ctx context.Context, apex zone.Name) (bool, error) {
+func (p *Prober) DSMatchesDNSKEY(ctx context.Context, apex zone.Name) (bool, error) {
 	var found [2][]dns.RR
 	for i, t := range []uint16{dns.TypeDS, dns.TypeDNSKEY} {
 		_, a := p.descend(ctx, zone.Question{Name: apex, Type: zone.Type(t)})

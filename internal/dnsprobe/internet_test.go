@@ -114,7 +114,7 @@ func negative(rcode int) handler {
 }
 
 // authority answers from the records of some zones.
-func authority(records ...string) handler { return zonetest.Authority(records...) }
+func authority(records ...string) handler { return zonetest.AuthoritativeHandler(records...) }
 
 // hosts is what a resolver knows: NS and address records, and of all else what is above it.
 func hosts(records ...string) handler {
@@ -145,10 +145,10 @@ func hosts(records ...string) handler {
 func (w *world) prober(change ...func(*Config)) *Prober {
 	w.t.Helper()
 	c := Config{
-		Resolvers:  []netip.AddrPort{netip.AddrPortFrom(netip.MustParseAddr(w.resolver), w.port)},
-		Timeout:    300 * time.Millisecond,
-		ServerPort: w.port,
-		Allow:      onLoopback,
+		Resolvers:       []netip.AddrPort{netip.AddrPortFrom(netip.MustParseAddr(w.resolver), w.port)},
+		Timeout:         300 * time.Millisecond,
+		ServerPort:      w.port,
+		AllowedNetworks: onLoopback,
 	}
 	for _, f := range change {
 		f(&c)
@@ -171,7 +171,7 @@ func question(text string) zone.Question {
 }
 
 // text is a view on one line: "k1.p-dns.test. → ours".
-func (v View) text() string {
+func (v ServerView) text() string {
 	var b strings.Builder
 	for _, a := range v.Aliases {
 		b.WriteString(a.String() + " → ")
@@ -195,7 +195,7 @@ func (t Trace) texts() (all []string) {
 	return all
 }
 
-func trace(t testing.TB, p *Prober, r Request) []Trace {
+func trace(t testing.TB, p *Prober, r TraceRequest) []Trace {
 	t.Helper()
 	traces, err := p.Trace(t.Context(), r)
 	if err != nil {

@@ -32,7 +32,7 @@ type lab struct {
 // enterLab finds a port that is free at all addresses.
 func enterLab(t testing.TB, addresses ...string) *lab {
 	t.Helper()
-	zonetest.Need(t, "knotd", "unbound")
+	zonetest.RequirePrograms(t, "knotd", "unbound")
 	l := &lab{TB: t, dir: t.TempDir()}
 	for range 50 {
 		if l.port = freePort(addresses); l.port > 0 {
@@ -64,7 +64,7 @@ func freePort(addresses []string) (port int) {
 // start runs a server until the test ends, and waits until it answers for the names.
 func (l *lab) start(address, conf, program string, arguments []string, names ...string) {
 	l.Helper()
-	file, err := zonetest.Find(program)
+	file, err := zonetest.FindProgram(program)
 	if err != nil {
 		l.Fatal(err)
 	}
@@ -221,14 +221,14 @@ func TestRealServers(t *testing.T) {
 		"customer.test.": "127.0.0.2", "send.customer.test.": "127.0.0.6", "plain.customer.test.": "127.0.0.6", "other.test.": "127.0.0.6", "nic.test.": "127.0.0.6", "old.test.": "127.0.0.6",
 	})
 	w := &world{t: t, port: uint16(l.port), resolver: "127.0.0.1"}
-	p := w.prober(func(c *Config) { c.Timeout, c.Signed = 2*time.Second, mustName("customer.test") })
+	p := w.prober(func(c *Config) { c.Timeout, c.DNSSECTestName = 2*time.Second, mustName("customer.test") })
 	l.traces(p)
 	l.cuts(p)
 	l.validation(p)
 	p = w.prober(func(c *Config) {
 		c.Resolvers = []netip.AddrPort{netip.AddrPortFrom(netip.MustParseAddr("127.0.0.6"), w.port)}
 	})
-	if validates, err := p.Validates(t.Context()); validates || err != nil {
+	if validates, err := p.HasValidatingResolver(t.Context()); validates || err != nil {
 		t.Errorf("a server that validates nothing does: %t, %v", validates, err)
 	}
 }
@@ -253,16 +253,16 @@ func (l *lab) traces(p *Prober) {
 		{"DS plain.customer.test", same("no data")},
 		{"TXT k1._domainkey.send.customer.test", []string{"records TXT \"there\""}},
 	}
-	r := Request{Ours: []zone.Name{mustName("p-dns.test")}, Wildcards: true}
+	r := TraceRequest{OwnZones: []zone.Name{mustName("p-dns.test")}, DetectWildcards: true}
 	for _, w := range want {
 		r.Questions = append(r.Questions, question(w.question))
 	}
 	for i, got := range trace(l, p, r) {
 		if !slices.Equal(got.texts(), want[i].views) {
-			l.Errorf("%s: %q, silent %q\nwant %q", want[i].question, got.texts(), got.Silent, want[i].views)
+			l.Errorf("%s: %q, silent %q\nwant %q", want[i].question, got.texts(), got.Failures, want[i].views)
 		}
-		if len(want[i].views) == four && (len(got.Silent) != 1 || !strings.HasPrefix(got.Silent[0], "gone.nic.test./127.0.0.7: ")) {
-			l.Errorf("%s: silent %q", want[i].question, got.Silent)
+		if len(want[i].views) == four && (len(got.Failures) != 1 || !strings.HasPrefix(got.Failures[0], "gone.nic.test./127.0.0.7: ")) {
+			l.Errorf("%s: silent %q", want[i].question, got.Failures)
 		}
 		if v := got.Views; len(v) > 0 && v[0].TTL != 300 && v[0].TTL != 60 {
 			l.Errorf("%s: TTL %d", want[i].question, v[0].TTL)
@@ -278,7 +278,7 @@ func (l *lab) cuts(p *Prober) {
 		"k1._domainkey.customer.test":      nil,
 		"a.b.wild.customer.test":           nil,
 	} {
-		got, err := p.Cuts(l.Context(), Party{}, mustName(name), mustName("customer.test"))
+		got, err := p.ZoneCuts(l.Context(), Requester{}, mustName(name), mustName("customer.test"))
 		if err != nil || !slices.Equal(got, want) {
 			l.Errorf("zone cuts above %s: %q, %v; want %q", name, got, err, want)
 		}
@@ -286,7 +286,7 @@ func (l *lab) cuts(p *Prober) {
 }
 
 func (l *lab) validation(p *Prober) {
-	if validates, err := p.Validates(l.Context()); !validates || err != nil {
+	if validates, err := p.HasValidatingResolver(l.Context()); !validates || err != nil {
 		l.Errorf("validates: %t, %v", validates, err)
 	}
 	for text, want := range map[string]bool{
@@ -297,7 +297,7 @@ func (l *lab) validation(p *Prober) {
 		"TXT long.customer.test":                false,
 		"TXT no.customer.test":                  false,
 	} {
-		if bogus, err := p.Bogus(l.Context(), question(text)); bogus != want || err != nil {
+		if bogus, err := p.IsBogus(l.Context(), question(text)); bogus != want || err != nil {
 			l.Errorf("%s is bogus: %t, %v; want %t", text, bogus, err, want)
 		}
 	}

@@ -11,21 +11,21 @@ import (
 
 // Lookup asks the resolvers, and gives what a receiver of mail gets. An error says that nothing is known: they did not answer, or they
 // found no answer.
-func (p *Prober) Lookup(ctx context.Context, q zone.Question) (View, error) {
+func (p *Prober) Lookup(ctx context.Context, q zone.Question) (ServerView, error) {
 	m, err := p.askResolvers(ctx, call{name: q.Name, kind: uint16(q.Type)})
 	if err != nil {
-		return View{}, err
+		return ServerView{}, err
 	}
 	m.Authoritative = true // a resolver answers for all names
 	a := reading{Question: q, apex: zone.Root, prober: p}.read(m)
 	switch { // some resolvers leave out the SOA record that says where the way ends
 	case a.next == nil:
 	case m.Rcode == dns.RcodeNameError:
-		a.view.Outcome = NXDomain
+		a.view.Outcome = OutcomeNXDomain
 	case !m.RecursionAvailable || a.next.zone != "":
-		return View{}, errors.New("the server is no resolver: it leaves it to others to answer")
+		return ServerView{}, errors.New("the server is no resolver: it leaves it to others to answer")
 	default:
-		a.view.Outcome = NoData
+		a.view.Outcome = OutcomeNoData
 	}
 	return a.view, a.err
 }

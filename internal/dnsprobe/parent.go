@@ -24,10 +24,10 @@ const maxHosts = 32
 // Parent asks every server of the zone above apex what it delegates apex to, with which
 // glue, and whether it has a DS record; and then what answers at those addresses. It fails
 // only where the parent or its servers cannot be found.
-func (p *Prober) Parent(ctx context.Context, apex zone.Name) (zone.ParentView, error) {
+func (p *Prober) CheckDelegation(ctx context.Context, apex zone.Name) (zone.ParentView, error) {
 	ctx, _, end := effortOf(ctx)
 	defer end()
-	view, err := p.Delegation(ctx, apex)
+	view, err := p.LookupDelegation(ctx, apex)
 	if err != nil {
 		return view, err
 	}
@@ -39,12 +39,12 @@ func (p *Prober) Parent(ctx context.Context, apex zone.Name) (zone.ParentView, e
 			}
 		}
 	}
-	view.Hosts = Each(addresses, func(a netip.Addr) zone.ParentHost { return p.Serves(ctx, a, apex) })
+	view.Hosts = ParallelMap(addresses, func(a netip.Addr) zone.ParentHost { return p.QueryZoneHost(ctx, a, apex) })
 	return view, nil
 }
 
 // Delegation is Parent without Hosts.
-func (p *Prober) Delegation(ctx context.Context, apex zone.Name) (zone.ParentView, error) {
+func (p *Prober) LookupDelegation(ctx context.Context, apex zone.Name) (zone.ParentView, error) {
 	q := zone.Question{Name: apex, Type: zone.TypeNS}
 	if err := senseless(q); err != nil {
 		return zone.ParentView{}, fmt.Errorf("asking the parent: %w", err)
@@ -59,11 +59,11 @@ func (p *Prober) Delegation(ctx context.Context, apex zone.Name) (zone.ParentVie
 		}
 		view.Parent = parent.apex
 		servers := parent.servers
-		if len(p.config.Roots) > 0 && parent.apex.Labels() < 2 {
+		if len(p.config.Roots) > 0 && parent.apex.NumLabels() < 2 {
 			servers = p.some(servers, maxRegistry)
 		}
-		view.Servers = Each(servers, func(s server) zone.ParentServer { return p.delegates(ctx, s, parent.apex, apex) })
-		if !parent.remembered || slices.ContainsFunc(view.Servers, func(s zone.ParentServer) bool { return s.Unknown == "" }) {
+		view.Servers = ParallelMap(servers, func(s server) zone.ParentServer { return p.delegates(ctx, s, parent.apex, apex) })
+		if !parent.remembered || slices.ContainsFunc(view.Servers, func(s zone.ParentServer) bool { return s.QueryProblem == "" }) {
 			break
 		}
 		p.forget(parent) // its servers may be others now
@@ -72,7 +72,7 @@ func (p *Prober) Delegation(ctx context.Context, apex zone.Name) (zone.ParentVie
 }
 
 // Each asks some at a time, and gives what they said in order.
-func Each[T, R any](whom []T, ask func(T) R) []R {
+func ParallelMap[T, R any](whom []T, ask func(T) R) []R {
 	results := make([]R, len(whom))
 	var group errgroup.Group
 	group.SetLimit(parallel)
@@ -91,7 +91,7 @@ func (p *Prober) delegates(ctx context.Context, s server, parent, apex zone.Name
 	found := zone.ParentServer{Server: s.String(), Name: s.name, Address: s.address}
 	ask := func(t zone.Type) (*dns.Msg, answer) {
 		q := zone.Question{Name: apex, Type: t}
-		m, err := p.askFor(ctx, s, Party{}, q)
+		m, err := p.askFor(ctx, s, Requester{}, q)
 		if err != nil {
 			return nil, answer{err: err}
 		}
@@ -103,25 +103,25 @@ func (p *Prober) delegates(ctx context.Context, s server, parent, apex zone.Name
 	}
 	m, a := ask(zone.TypeNS)
 	if !a.counts() {
-		found.Unknown = a.err.Error()
+		found.QueryProblem = a.err.Error()
 		return found
 	}
 	ns := targets(slices.Concat(m.Answer, m.Ns), apex)
 	if m.Authoritative && len(ns) > 0 {
-		found.Same = true
+		found.ServesChildZone = true
 		return found
 	}
 	// The parent's side has the DS record (RFC 4035 section 3.1.4.1).
 	above, ds := ask(zone.TypeDS)
 	if !ds.counts() {
-		found.Unknown = "asked for DS: " + ds.err.Error()
+		found.QueryProblem = "asked for DS: " + ds.err.Error()
 		return found
 	}
 	slices.Sort(ns)
 	ns = slices.Compact(ns)
 	found.NS, found.Glue = ns, glue(m.Extra, ns)
 	for _, rr := range above.Answer {
-		if one, ok := rr.(*dns.DS); ok && ds.view.Outcome == Records {
+		if one, ok := rr.(*dns.DS); ok && ds.view.Outcome == OutcomeRecords {
 			found.DS = append(found.DS, dataOf(one))
 		}
 	}
@@ -136,12 +136,12 @@ func dataOf(ds *dns.DS) string {
 
 // Fitting asks the server that signs a zone for its keys. It gives the data of each DS record that fits one of them, and
 // which one the server wants now; empty: it does not say. Those with SHA-256 come first, because registrars want these.
-func (p *Prober) Fitting(ctx context.Context, at netip.Addr, apex zone.Name) (list []string, wanted string, err error) {
-	m, err := p.askFor(ctx, server{name: apex, address: at}, Party{}, zone.Question{Name: apex, Type: zone.Type(dns.TypeDNSKEY)})
+func (p *Prober) ValidDSRecords(ctx context.Context, at netip.Addr, apex zone.Name) (list []string, wanted string, err error) {
+	m, err := p.askFor(ctx, server{name: apex, address: at}, Requester{}, zone.Question{Name: apex, Type: zone.Type(dns.TypeDNSKEY)})
 	if err != nil {
 		return nil, "", err
 	}
-	wants, err := p.askFor(ctx, server{name: apex, address: at}, Party{}, zone.Question{Name: apex, Type: zone.Type(dns.TypeCDS)})
+	wants, err := p.askFor(ctx, server{name: apex, address: at}, Requester{}, zone.Question{Name: apex, Type: zone.Type(dns.TypeCDS)})
 	if err != nil {
 		return nil, "", err
 	}
@@ -195,18 +195,18 @@ func addressOf(rr dns.RR) (address netip.Addr) {
 }
 
 // Serves asks what answers at an address for the zone's SOA record, and whether that is signed.
-func (p *Prober) Serves(ctx context.Context, at netip.Addr, apex zone.Name) zone.ParentHost {
+func (p *Prober) QueryZoneHost(ctx context.Context, at netip.Addr, apex zone.Name) zone.ParentHost {
 	host := zone.ParentHost{Address: at}
 	if p.refuses(at) {
-		host.Unknown = errNotPublic.Error()
+		host.QueryProblem = errNotPublic.Error()
 		return host
 	}
 	m, err := p.exchange(ctx, call{to: netip.AddrPortFrom(at, p.config.ServerPort), name: apex, kind: dns.TypeSOA, signed: true})
 	switch {
 	case err != nil:
-		host.Unknown = err.Error()
+		host.QueryProblem = err.Error()
 	case m.Rcode == dns.RcodeServerFailure:
-		host.Unknown = "answers SERVFAIL"
+		host.QueryProblem = "answers SERVFAIL"
 	default:
 		host.Primary, _, host.Answer = startOf(m)
 		for _, rr := range m.Answer {

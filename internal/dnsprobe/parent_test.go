@@ -50,23 +50,23 @@ func TestParentTellsDelegationGlueAndDS(t *testing.T) {
 		},
 		"127.0.0.6": negative(dns.RcodeRefused),
 	})
-	v, err := w.prober().Parent(t.Context(), mustName("send.customer.test"))
+	v, err := w.prober().CheckDelegation(t.Context(), mustName("send.customer.test"))
 	if err != nil || v.Parent != mustName("customer.test") || len(v.Servers) != 3 || len(v.Hosts) != 2 {
 		t.Fatalf("%+v %v", v, err)
 	}
 	a, b, c := v.Servers[0], v.Servers[1], v.Servers[2]
 	ns1, ns2 := mustName("ns1.send.customer.test"), mustName("ns2.send.customer.test")
 	glue := []zone.Glue{{Name: ns1, Address: netip.MustParseAddr("127.0.0.5")}, {Name: ns2, Address: netip.MustParseAddr("127.0.0.6")}}
-	if !slices.Equal(a.NS, []zone.Name{ns1, ns2}) || !slices.Equal(a.Glue, glue) || len(a.DS) != 1 || a.Same || a.Unknown != "" {
+	if !slices.Equal(a.NS, []zone.Name{ns1, ns2}) || !slices.Equal(a.Glue, glue) || len(a.DS) != 1 || a.ServesChildZone || a.QueryProblem != "" {
 		t.Errorf("a referral: %+v", a)
 	}
-	if !strings.Contains(b.Unknown, "SERVFAIL") || len(b.NS) != 0 {
+	if !strings.Contains(b.QueryProblem, "SERVFAIL") || len(b.NS) != 0 {
 		t.Errorf("SERVFAIL: %+v", b)
 	}
-	if !c.Same {
+	if !c.ServesChildZone {
 		t.Errorf("one that serves both zones: %+v", c)
 	}
-	if h := v.Hosts[0]; h.Primary != ns1 || h.Answer != "" || h.Unknown != "" || h.SignedUntil != time.Date(2026, 8, 15, 0, 0, 0, 0, time.UTC).Unix() {
+	if h := v.Hosts[0]; h.Primary != ns1 || h.Answer != "" || h.QueryProblem != "" || h.SignedUntil != time.Date(2026, 8, 15, 0, 0, 0, 0, time.UTC).Unix() {
 		t.Errorf("a server of the zone: %+v", h)
 	}
 	if h := v.Hosts[1]; h.Primary != "" || h.Answer != "REFUSED" {
@@ -76,17 +76,17 @@ func TestParentTellsDelegationGlueAndDS(t *testing.T) {
 
 func TestParentThatCannotBeFoundIsAnErrorAndOneThatIsSilentIsNot(t *testing.T) {
 	w := start(t, map[string]handler{"127.0.0.1": negative(dns.RcodeServerFailure)})
-	if v, err := w.prober().Parent(t.Context(), mustName("send.customer.test")); err == nil {
+	if v, err := w.prober().CheckDelegation(t.Context(), mustName("send.customer.test")); err == nil {
 		t.Errorf("%+v", v)
 	}
-	if _, err := w.prober().Parent(t.Context(), zone.Root); err == nil {
+	if _, err := w.prober().CheckDelegation(t.Context(), zone.Root); err == nil {
 		t.Error("the root has a parent")
 	}
 	w = start(t, map[string]handler{
 		"127.0.0.1": hosts("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2"),
 		"127.0.0.2": func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = mute },
 	})
-	if v, err := w.prober().Parent(t.Context(), mustName("send.customer.test")); err != nil || len(v.Servers) != 1 || v.Servers[0].Unknown == "" {
+	if v, err := w.prober().CheckDelegation(t.Context(), mustName("send.customer.test")); err != nil || len(v.Servers) != 1 || v.Servers[0].QueryProblem == "" {
 		t.Errorf("%+v %v", v, err)
 	}
 }
@@ -110,7 +110,7 @@ func TestServerThatSignsSaysWhichDSRecordItWants(t *testing.T) {
 				m.Answer = append(m.Answer, c.cds)
 			}
 		}})
-		fitting, wanted, err := w.prober().Fitting(t.Context(), netip.MustParseAddr("127.0.0.5"), mustName("send.customer.test"))
+		fitting, wanted, err := w.prober().ValidDSRecords(t.Context(), netip.MustParseAddr("127.0.0.5"), mustName("send.customer.test"))
 		if err != nil || wanted != c.want || len(fitting) != 6 || fitting[0] != dataOf(old.ToDS(dns.SHA256)) {
 			t.Errorf("CDS %v: %q, wants %q, error %v", c.cds, fitting, wanted, err)
 		}
@@ -139,7 +139,7 @@ func TestHostileParentHasFewAddressesAsked(t *testing.T) {
 			}
 		},
 	})
-	if v, err := w.prober().Parent(t.Context(), mustName("send.customer.test")); err != nil || len(v.Hosts) > maxHosts || len(v.Servers[0].NS) > maxNS {
+	if v, err := w.prober().CheckDelegation(t.Context(), mustName("send.customer.test")); err != nil || len(v.Hosts) > maxHosts || len(v.Servers[0].NS) > maxNS {
 		t.Errorf("%d addresses asked, %v", len(v.Hosts), err)
 	}
 }
@@ -164,7 +164,7 @@ func TestParentWhoseServersAllFailIsFoundAnew(t *testing.T) {
 	})
 	p := w.prober()
 	for _, want := range []string{"a.dns.test./127.0.0.2", "a.dns.test./127.0.0.3"} {
-		v, err := p.Parent(t.Context(), mustName("send.customer.test"))
+		v, err := p.CheckDelegation(t.Context(), mustName("send.customer.test"))
 		if err != nil || len(v.Servers) != 1 || v.Servers[0].Server != want || len(v.Servers[0].NS) != 2 || v.Servers[0].DS != nil {
 			t.Errorf("%+v, %v; want the delegation from %s", v, err, want)
 		}

@@ -45,31 +45,31 @@ type Config struct {
 	// ServerPort is the port on which these are asked; 0 means 53.
 	ServerPort uint16
 	// Allow are networks that are asked although their addresses are not public.
-	Allow []netip.Prefix
+	AllowedNetworks []netip.Prefix
 	// Signed is a name in a signed zone; empty means the root. Validates asks the resolvers for
 	// it.
-	Signed zone.Name
+	DNSSECTestName zone.Name
 	// Exchange sends a question over "udp" or "tcp", and gives the answer; nil: over the network, within Timeout.
 	Exchange func(ctx context.Context, proto string, question *dns.Msg, to netip.AddrPort) (*dns.Msg, error)
 	// Stub has zones that nobody has to find. Questions there need no turns.
 	Stub Stub
 	// Turns bound how often each server is asked; nil: those of this Prober alone.
-	Turns *Turns
+	RateLimiter *RateLimiter
 }
 
 // Stub says that each name directly below one is a zone, and where their one name server is, at any address and
 // port; the zero value has none. authd dev has customers there, to try things with.
 type Stub struct {
-	Below, Server zone.Name
-	Address       netip.AddrPort
+	Parent, Server zone.Name
+	Address        netip.AddrPort
 }
 
 // zone is the one that a name lies in; empty: none of these.
 func (s Stub) zone(n zone.Name) zone.Name {
-	if s.Below == "" || n == s.Below || !n.In(s.Below) {
+	if s.Parent == "" || n == s.Parent || !n.In(s.Parent) {
 		return ""
 	}
-	for n.Parent() != s.Below {
+	for n.Parent() != s.Parent {
 		n = n.Parent()
 	}
 	return n
@@ -116,11 +116,11 @@ func New(c Config) (*Prober, error) {
 		}
 	}
 	c.Resolvers = slices.Clone(c.Resolvers[:min(len(c.Resolvers), maxResolvers)])
-	if c.Signed == "" {
-		c.Signed = zone.Root
+	if c.DNSSECTestName == "" {
+		c.DNSSECTestName = zone.Root
 	}
-	if c.Turns == nil {
-		c.Turns = new(Turns)
+	if c.RateLimiter == nil {
+		c.RateLimiter = new(RateLimiter)
 	}
 	if c.Exchange == nil {
 		c.Exchange = func(ctx context.Context, proto string, question *dns.Msg, to netip.AddrPort) (*dns.Msg, error) {
@@ -238,7 +238,7 @@ type call struct {
 	to    netip.AddrPort
 	name  zone.Name
 	kind  uint16
-	party Party // whose turn it is, at a server that is not a resolver
+	party Requester // whose turn it is, at a server that is not a resolver
 	// recurse is set for resolvers alone, and unchecked where they are to answer although
 	// the signatures are wrong (the CD bit, RFC 4035 section 3.2.2).
 	recurse, unchecked bool
@@ -252,7 +252,7 @@ func (c call) message() *dns.Msg {
 	m.RecursionDesired, m.CheckingDisabled = c.recurse, c.unchecked
 	m.AuthenticatedData = c.recurse // tell us whether you validated (RFC 6840 section 5.7)
 	if !c.plain {
-		m.SetEdns0(zone.MaxUDP, c.signed)
+		m.SetEdns0(zone.MaxUDPSize, c.signed)
 	}
 	return m
 }
@@ -296,7 +296,7 @@ func (p *Prober) send(ctx context.Context, proto string, c call) (*dns.Msg, time
 	ctx, effort, end := effortOf(ctx)
 	defer end()
 	if !c.recurse && c.to != p.config.Stub.Address {
-		if err := p.config.Turns.wait(ctx, c.to.Addr(), c.party, effort); err != nil {
+		if err := p.config.RateLimiter.wait(ctx, c.to.Addr(), c.party, effort); err != nil {
 			return nil, 0, unsentError{fmt.Errorf("waiting for a turn: %w", err)}
 		}
 	}

@@ -34,9 +34,9 @@ func TestAnswersThatUDPLosesComeOverTCP(t *testing.T) {
 					}
 				},
 			})
-			got := trace(t, w.prober(), Request{Questions: []zone.Question{question("TXT k1.customer.test")}, Ours: []zone.Name{mustName("p-dns.test")}})[0]
+			got := trace(t, w.prober(), TraceRequest{Questions: []zone.Question{question("TXT k1.customer.test")}, OwnZones: []zone.Name{mustName("p-dns.test")}})[0]
 			if want := []string{"k1.p-dns.test. → ours"}; !slices.Equal(got.texts(), want) {
-				t.Errorf("%q, silent %q; want %q", got.texts(), got.Silent, want)
+				t.Errorf("%q, silent %q; want %q", got.texts(), got.Failures, want)
 			}
 			if recursive.Load() {
 				t.Error("a zone's server was asked with recursion")
@@ -55,10 +55,10 @@ func TestServersThatCannotBeFoundAreSilence(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := start(t, map[string]handler{"127.0.0.1": h}).prober()
-			if got := trace(t, p, Request{Questions: []zone.Question{question("TXT k1.customer.test")}})[0]; len(got.Views) != 0 || len(got.Silent) != 1 {
-				t.Errorf("views %q, silent %q", got.texts(), got.Silent)
+			if got := trace(t, p, TraceRequest{Questions: []zone.Question{question("TXT k1.customer.test")}})[0]; len(got.Views) != 0 || len(got.Failures) != 1 {
+				t.Errorf("views %q, silent %q", got.texts(), got.Failures)
 			}
-			if v, err := p.Parent(t.Context(), mustName("send.customer.test")); err == nil {
+			if v, err := p.CheckDelegation(t.Context(), mustName("send.customer.test")); err == nil {
 				t.Errorf("the parent: %+v", v)
 			}
 		})
@@ -90,9 +90,9 @@ func TestFewOfManyServersAreAskedAndEachOnce(t *testing.T) {
 				}
 			}
 			w := start(t, handlers)
-			got := trace(t, w.prober(), Request{Questions: []zone.Question{question("TXT k1.customer.test")}})[0]
+			got := trace(t, w.prober(), TraceRequest{Questions: []zone.Question{question("TXT k1.customer.test")}})[0]
 			if want := min(addresses, maxServers); len(got.Views) != want || asked.Load() != int64(want) {
-				t.Errorf("%d views of %d questions, want %d; silent %q", len(got.Views), asked.Load(), want, got.Silent)
+				t.Errorf("%d views of %d questions, want %d; silent %q", len(got.Views), asked.Load(), want, got.Failures)
 			}
 			if most := int64(1 + 2*maxServers); found.Load() > most {
 				t.Errorf("%d questions to the resolver, want at most %d", found.Load(), most)

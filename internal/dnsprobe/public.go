@@ -36,7 +36,7 @@ var inside = [...]string{"alt.", "corp.", "home.", "home.arpa.", "internal.", "i
 // hidden says whether nobody is asked a question: private, but that the root delegates
 // top-level domains.
 func (p *Prober) hidden(q zone.Question) bool {
-	return p.private(q.Name) && !(delegates(q.Type) && q.Name.Labels() == 1)
+	return p.private(q.Name) && !(delegates(q.Type) && q.Name.NumLabels() == 1)
 }
 
 func errPrivate(n zone.Name) error {
@@ -48,7 +48,7 @@ func errPrivate(n zone.Name) error {
 func (p *Prober) private(n zone.Name) bool { return len(p.config.Roots) == 0 && private(n) }
 
 func private(n zone.Name) bool {
-	if n.Labels() < 2 {
+	if n.NumLabels() < 2 {
 		return n != zone.Root
 	}
 	text := n.String()
@@ -62,27 +62,27 @@ func private(n zone.Name) bool {
 
 // refuses says whether a server is not asked because of its address.
 func (p *Prober) refuses(a netip.Addr) bool {
-	return !Networks(p.config.Allow).Reach(a)
+	return !Allowlist(p.config.AllowedNetworks).Permits(a)
 }
 
 // Networks are those in which strangers' servers may be besides the Internet.
-type Networks []netip.Prefix
+type Allowlist []netip.Prefix
 
 // Reach says whether a server may be at an address.
-func (n Networks) Reach(a netip.Addr) bool { return Public(a) || n.Has(a) }
+func (n Allowlist) Permits(a netip.Addr) bool { return IsPublicAddr(a) || n.Contains(a) }
 
 // Has says whether an address is in one of them.
-func (n Networks) Has(a netip.Addr) bool {
+func (n Allowlist) Contains(a netip.Addr) bool {
 	a = a.Unmap().WithZone("")
 	return slices.ContainsFunc(n, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
 // Control is that of a net.Dialer which connects to web servers that strangers chose: on port 443, and in the
 // networks on any. It refuses after the name was resolved, and before the first packet leaves.
-func (n Networks) Control(refused error) func(network, address string, _ syscall.RawConn) error {
+func (n Allowlist) DialControl(refused error) func(network, address string, _ syscall.RawConn) error {
 	return func(_, address string, _ syscall.RawConn) error {
 		to, err := netip.ParseAddrPort(address)
-		if err != nil || !n.Has(to.Addr()) && (to.Port() != 443 || !Public(to.Addr())) {
+		if err != nil || !n.Contains(to.Addr()) && (to.Port() != 443 || !IsPublicAddr(to.Addr())) {
 			return refused
 		}
 		return nil
@@ -108,7 +108,7 @@ func prefix(text string) netip.Prefix { return netip.MustParsePrefix(text) }
 
 // Public says whether an address is one that the whole Internet reaches. One that points to
 // an IPv4 address is as public as that.
-func Public(a netip.Addr) bool {
+func IsPublicAddr(a netip.Addr) bool {
 	a = a.Unmap().WithZone("")
 	if !a.IsValid() {
 		return false
@@ -116,9 +116,9 @@ func Public(a netip.Addr) bool {
 	if b := a.As16(); a.Is6() {
 		switch {
 		case nat64.Contains(a):
-			return Public(netip.AddrFrom4([4]byte(b[12:])))
+			return IsPublicAddr(netip.AddrFrom4([4]byte(b[12:])))
 		case sixToFour.Contains(a):
-			return Public(netip.AddrFrom4([4]byte(b[2:6])))
+			return IsPublicAddr(netip.AddrFrom4([4]byte(b[2:6])))
 		case !unicast6.Contains(a):
 			return false
 		}

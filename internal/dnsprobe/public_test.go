@@ -29,11 +29,11 @@ func TestOnlyAddressesThatTheWholeInternetReachesArePublic(t *testing.T) {
 		"64:ff9b::7f00:1": false, "64:ff9b::a00:1": false, "64:ff9b:1::101:101": false, // NAT64
 		"2002:7f00:1::1": false, "2002:a9fe:a9fe::1": false, // 6to4
 	} {
-		if got := Public(netip.MustParseAddr(text)); got != want {
+		if got := IsPublicAddr(netip.MustParseAddr(text)); got != want {
 			t.Errorf("%s is public: %t", text, got)
 		}
 	}
-	if Public(netip.Addr{}) {
+	if IsPublicAddr(netip.Addr{}) {
 		t.Error("no address is a public one")
 	}
 }
@@ -45,15 +45,15 @@ func TestNobodyCanHaveUsAskOurOwnNetwork(t *testing.T) {
 		"127.0.0.1": hosts("customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "a.dns.test. 60 IN A 127.0.0.2", "b.dns.test. 60 IN A 10.0.0.1"),
 		"127.0.0.2": func(m *dns.Msg, q dns.Question, tcp bool) { asked.Add(1); m.Authoritative = true },
 	})
-	p := w.prober(func(c *Config) { c.Allow = nil })
-	if got := trace(t, p, Request{Questions: []zone.Question{question("TXT send.customer.test")}})[0]; len(got.Views) != 0 || !slices.Equal(got.Silent, []string{errNotPublic.Error()}) {
-		t.Errorf("views %q, silent %q", got.texts(), got.Silent)
+	p := w.prober(func(c *Config) { c.AllowedNetworks = nil })
+	if got := trace(t, p, TraceRequest{Questions: []zone.Question{question("TXT send.customer.test")}})[0]; len(got.Views) != 0 || !slices.Equal(got.Failures, []string{errNotPublic.Error()}) {
+		t.Errorf("views %q, silent %q", got.texts(), got.Failures)
 	}
-	if cuts, err := p.Cuts(t.Context(), Party{}, mustName("send.customer.test"), mustName("customer.test")); !errors.Is(err, errNotPublic) {
+	if cuts, err := p.ZoneCuts(t.Context(), Requester{}, mustName("send.customer.test"), mustName("customer.test")); !errors.Is(err, errNotPublic) {
 		t.Errorf("zone cuts %q, %v", cuts, err)
 	}
-	v, err := p.Parent(t.Context(), mustName("send.customer.test"))
-	if err != nil || len(v.Servers) != 2 || v.Servers[0].Unknown != errNotPublic.Error() || v.Servers[1].Unknown != errNotPublic.Error() {
+	v, err := p.CheckDelegation(t.Context(), mustName("send.customer.test"))
+	if err != nil || len(v.Servers) != 2 || v.Servers[0].QueryProblem != errNotPublic.Error() || v.Servers[1].QueryProblem != errNotPublic.Error() {
 		t.Errorf("the parent: %+v, %v", v, err)
 	}
 	if n := asked.Load(); n != 0 {
@@ -71,7 +71,7 @@ func TestNobodyLearnsWhichNamesOnlyNodesSee(t *testing.T) {
 	})
 	p := w.prober()
 	silent := func(name string) []string {
-		return trace(t, p, Request{Questions: []zone.Question{question("TXT send." + name)}})[0].Silent
+		return trace(t, p, TraceRequest{Questions: []zone.Question{question("TXT send." + name)}})[0].Failures
 	}
 	if there, nowhere := silent("there.test"), silent("nowhere.test"); !slices.Equal(there, nowhere) || !slices.Equal(there, []string{errNotPublic.Error()}) {
 		t.Errorf("a name of a private network: %q, a name that does not exist: %q", there, nowhere)

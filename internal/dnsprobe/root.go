@@ -14,7 +14,7 @@ import (
 )
 
 // Roots are the root servers of the Internet (https://www.iana.org/domains/root/servers).
-func Roots() []netip.Addr {
+func RootServers() []netip.Addr {
 	var all []netip.Addr
 	for _, text := range [...]string{
 		"198.41.0.4", "170.247.170.2", "192.33.4.12", "199.7.91.13", "192.203.230.10", "192.5.5.241", "192.112.36.4",
@@ -115,7 +115,7 @@ func (p *Prober) some(of []server, most int) []server {
 
 // answerOf asks one server, and keeps its message.
 func (p *Prober) answerOf(ctx context.Context, s server, apex zone.Name, q zone.Question) answer {
-	m, err := p.askFor(ctx, s, Party{}, q)
+	m, err := p.askFor(ctx, s, Requester{}, q)
 	if err != nil {
 		return answer{server: s, err: err}
 	}
@@ -139,27 +139,27 @@ func finding(ctx context.Context, apex zone.Name) (context.Context, error) {
 }
 
 // Place is where a name lies.
-type Place struct {
+type Location struct {
 	// Zone is the lowest zone that is delegated for the name.
 	Zone zone.Name
 	// Missing: the zone's servers say that there is no such name.
-	Missing bool
+	NXDomain bool
 	// Alias is the target of a CNAME record at the name.
 	Alias zone.Name
 	// Silent is why no server of the zone answered; Loop: because the delegations depend on each other in a circle.
-	Silent string
-	Loop   bool
+	Failure          string
+	CyclicDependency bool
 }
 
 // Find follows the delegations to a name, from the root if there are Roots.
-func (p *Prober) Find(ctx context.Context, name zone.Name) Place {
+func (p *Prober) Locate(ctx context.Context, name zone.Name) Location {
 	z, a := p.descend(ctx, zone.Question{Name: name, Type: zone.TypeSOA})
-	at := Place{Zone: z.apex}
+	at := Location{Zone: z.apex}
 	if a.err != nil {
-		at.Silent, at.Loop = a.err.Error(), errors.Is(a.err, errLoop)
+		at.Failure, at.CyclicDependency = a.err.Error(), errors.Is(a.err, errLoop)
 		return at
 	}
-	at.Missing = a.view.Outcome == NXDomain
+	at.NXDomain = a.view.Outcome == OutcomeNXDomain
 	if len(a.view.Aliases) > 0 {
 		at.Alias = a.view.Aliases[0]
 		return at
@@ -173,32 +173,32 @@ func (p *Prober) Find(ctx context.Context, name zone.Name) Place {
 }
 
 // Host is what DNS has at the name of a name server.
-type Host struct {
+type HostInfo struct {
 	Name      zone.Name
 	Addresses []netip.Addr
 	// Partly: it may have more addresses, because nobody answered for one of the two types.
-	Partly bool
-	Place
+	Incomplete bool
+	Location
 }
 
 // Host looks for the addresses of a name server, at the servers of its own zone: the glue may be another.
-func (p *Prober) Host(ctx context.Context, name zone.Name) Host {
-	h := Host{Name: name}
+func (p *Prober) LookupHost(ctx context.Context, name zone.Name) HostInfo {
+	h := HostInfo{Name: name}
 	type found struct {
 		*cut
 		answer
 	}
-	for _, f := range Each([]zone.Type{zone.TypeA, zone.TypeAAAA}, func(t zone.Type) found {
+	for _, f := range ParallelMap([]zone.Type{zone.TypeA, zone.TypeAAAA}, func(t zone.Type) found {
 		z, a := p.descend(ctx, zone.Question{Name: name, Type: t})
 		return found{z, a}
 	}) {
 		a := f.answer
 		h.Zone = f.apex
 		if a.err != nil {
-			h.Partly, h.Silent, h.Loop = true, a.err.Error(), errors.Is(a.err, errLoop)
+			h.Incomplete, h.Failure, h.CyclicDependency = true, a.err.Error(), errors.Is(a.err, errLoop)
 			continue
 		}
-		h.Missing = a.view.Outcome == NXDomain
+		h.NXDomain = a.view.Outcome == OutcomeNXDomain
 		if len(a.view.Aliases) > 0 {
 			h.Alias = a.view.Aliases[0]
 			return h
@@ -210,7 +210,7 @@ func (p *Prober) Host(ctx context.Context, name zone.Name) Host {
 		}
 	}
 	if len(h.Addresses) > 0 { // some servers fail for a type that they do not have
-		h.Missing, h.Silent, h.Loop = false, "", false
+		h.NXDomain, h.Failure, h.CyclicDependency = false, "", false
 	}
 	return h
 }

@@ -22,20 +22,20 @@ func TestStubIsAskedAtItsServer(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := Request{Ours: []zone.Name{mustName("p-dns.example")}}
+	r := TraceRequest{OwnZones: []zone.Name{mustName("p-dns.example")}}
 	for _, q := range []string{"TXT k1.customer.test", "NS k2.customer.test", "MX customer.test"} {
 		r.Questions = append(r.Questions, question(q))
 	}
 	want := []string{"k1.p-dns.example. → ours", "NXDOMAIN", "records MX 10 mx.customer.test."}
 	for i, got := range trace(t, p, r) {
 		if views := got.texts(); len(views) != 1 || views[0] != want[i] || got.Views[0].Server != "ns.host.test./127.0.0.2" {
-			t.Errorf("%s: %q, silent %q; want %q", got.Question, views, got.Silent, want[i])
+			t.Errorf("%s: %q, silent %q; want %q", got.Question, views, got.Failures, want[i])
 		}
 	}
-	if bogus, err := p.Bogus(t.Context(), r.Questions[0]); bogus || err != nil {
+	if bogus, err := p.IsBogus(t.Context(), r.Questions[0]); bogus || err != nil {
 		t.Errorf("bogus: %t, %v", bogus, err)
 	}
-	if cuts, err := p.Cuts(t.Context(), Party{}, mustName("k1.customer.test"), mustName("customer.test")); len(cuts) != 0 || err != nil {
+	if cuts, err := p.ZoneCuts(t.Context(), Requester{}, mustName("k1.customer.test"), mustName("customer.test")); len(cuts) != 0 || err != nil {
 		t.Errorf("cuts: %v, %v", cuts, err)
 	}
 }

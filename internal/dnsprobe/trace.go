@@ -18,23 +18,23 @@ import (
 )
 
 // Request is what Trace is to find out.
-type Request struct {
+type TraceRequest struct {
 	// Questions are names and types, at most 32. NS and DS are asked of the zone above the
 	// name: they say where it is delegated to, whatever the name's own servers say. An alias
 	// that stands there instead is shown, and not followed.
 	Questions []zone.Question
 	// Ours are zones that are not asked: where an alias leads into one, the way ends.
-	Ours []zone.Name
+	OwnZones []zone.Name
 	// Party is for whom the questions are. At a busy server, parties take turns.
-	Party
+	Requester
 	// Servers is how many answers are wanted of each zone's servers; 0 means each address's.
-	Servers int
+	ServersPerZone int
 	// Wildcards asks for a random name beside the names too, so that Synthesized shows wildcards.
 	// It costs one question more for each server, type, and name above those of the questions.
-	Wildcards bool
+	DetectWildcards bool
 	// Near is a name at or above the questions' where their zone most likely begins; empty: nobody
 	// knows. It saves questions to the resolvers.
-	Near zone.Name
+	ZoneHint zone.Name
 }
 
 // Trace is where the resolution of one name leads.
@@ -45,13 +45,13 @@ type Trace struct {
 	Zone zone.Name
 	// Views has at least one for each server that gave an answer that counts. A server has
 	// several where the servers of a zone further along do not agree. None: nobody could be asked.
-	Views []View
+	Views []ServerView
 	// Silent are the servers that gave no such answer, and why. At most 8.
-	Silent []string
+	Failures []string
 }
 
 // View is what a receiver gets that resolves through one of a zone's servers.
-type View struct {
+type ServerView struct {
 	Server string // "name/address"
 	// Aliases are the names to which CNAME and DNAME records lead, in their order, at most 8.
 	Aliases []zone.Name
@@ -67,12 +67,12 @@ type View struct {
 }
 
 // Same says whether two servers send receivers to the same place. TTLs may differ.
-func (v View) Same(as View) bool {
+func (v ServerView) Equivalent(as ServerView) bool {
 	return v.Outcome == as.Outcome && slices.Equal(v.Aliases, as.Aliases) && slices.EqualFunc(v.Records, as.Records, RR.equal)
 }
 
 // End is the name at the end of the way: the last alias, or the name that was asked for.
-func (v View) End(asked zone.Name) zone.Name {
+func (v ServerView) FinalName(asked zone.Name) zone.Name {
 	if len(v.Aliases) == 0 {
 		return asked
 	}
@@ -80,7 +80,7 @@ func (v View) End(asked zone.Name) zone.Name {
 }
 
 // passed are the names before the end of the way.
-func (v View) passed(asked zone.Name) []zone.Name {
+func (v ServerView) passed(asked zone.Name) []zone.Name {
 	if len(v.Aliases) == 0 {
 		return nil
 	}
@@ -92,17 +92,17 @@ type Outcome uint8
 
 const (
 	// Unknown: nobody could be asked about the rest of the way.
-	Unknown Outcome = iota
+	OutcomeUnknown Outcome = iota
 	// Records: there are records of the type.
-	Records
+	OutcomeRecords
 	// NoData: the name exists, without records of the type.
-	NoData
+	OutcomeNoData
 	// NXDomain: the name does not exist.
-	NXDomain
+	OutcomeNXDomain
 	// Ours: an alias leads into one of the zones given as ours. It is the last of Aliases.
-	Ours
+	OutcomeOwnZone
 	// Endless: the aliases lead in a circle, or there are more than 8. Resolvers give up.
-	Endless
+	OutcomeAliasLoop
 )
 
 func (o Outcome) String() string {
@@ -122,7 +122,7 @@ const (
 // Trace follows names as a resolver would, but at the zones' own servers and without
 // recursion, so that no cache speaks. Traces are in the order of the questions. What could not
 // be found out is in them; an error says that the request cannot be answered by anybody.
-func (p *Prober) Trace(ctx context.Context, r Request) ([]Trace, error) {
+func (p *Prober) Trace(ctx context.Context, r TraceRequest) ([]Trace, error) {
 	if len(r.Questions) > maxQuestions {
 		return nil, fmt.Errorf("tracing names: %d questions, at most %d", len(r.Questions), maxQuestions)
 	}
@@ -133,7 +133,7 @@ func (p *Prober) Trace(ctx context.Context, r Request) ([]Trace, error) {
 	}
 	ctx, _, end := effortOf(ctx)
 	defer end()
-	w := &walk{p: p, Request: r, gone: map[netip.Addr]int{}, siblings: map[besideKey]*beside{}}
+	w := &walk{p: p, TraceRequest: r, gone: map[netip.Addr]int{}, siblings: map[besideKey]*beside{}}
 	traces := make([]Trace, len(r.Questions))
 	if len(r.Questions) > 1 {
 		_, _ = w.find(ctx, r.Questions[0]) // most of the others are in the same zone: they find it remembered
@@ -166,7 +166,7 @@ func delegates(t zone.Type) bool { return t == zone.TypeNS || t == zone.TypeDS }
 // walk is one Trace under way.
 type walk struct {
 	p *Prober
-	Request
+	TraceRequest
 
 	mu       sync.Mutex         // guards what follows
 	gone     map[netip.Addr]int // how many questions an address did not answer at all
@@ -175,8 +175,8 @@ type walk struct {
 
 // find gives the zone to ask.
 func (w *walk) find(ctx context.Context, q zone.Question) (*cut, error) {
-	if w.Near != "" && q.Name.In(w.Near) && !delegates(q.Type) && !w.p.hidden(q) {
-		return w.p.zoneOf(ctx, w.Near) // its servers refer to the right one
+	if w.ZoneHint != "" && q.Name.In(w.ZoneHint) && !delegates(q.Type) && !w.p.hidden(q) {
+		return w.p.zoneOf(ctx, w.ZoneHint) // its servers refer to the right one
 	}
 	return w.p.find(ctx, q)
 }
@@ -195,7 +195,7 @@ func (l *tracer) trace(ctx context.Context, q zone.Question) Trace {
 	t := Trace{Question: q}
 	z, err := l.find(ctx, q)
 	if err != nil {
-		t.Silent = []string{unfound(err)}
+		t.Failures = []string{unfound(err)}
 		return t
 	}
 	return l.traceAt(ctx, z, q, nil, 0)
@@ -218,11 +218,11 @@ func (l *tracer) traceAt(ctx context.Context, z *cut, q zone.Question, passed []
 		}
 	}
 	answered, public := slices.ContainsFunc(answers, answer.counts), slices.ContainsFunc(answers, answer.public)
-	ends := map[string][]View{} // where several servers lead, one is followed
+	ends := map[string][]ServerView{} // where several servers lead, one is followed
 	for _, a := range answers {
 		if !a.counts() {
-			if why := a.silent(); !slices.Contains(t.Silent, why) && !(answered && errors.Is(a.err, errNoRoute)) && a.public() == public {
-				t.Silent = append(t.Silent, why)
+			if why := a.silent(); !slices.Contains(t.Failures, why) && !(answered && errors.Is(a.err, errNoRoute)) && a.public() == public {
+				t.Failures = append(t.Failures, why)
 			}
 			continue
 		}
@@ -249,13 +249,13 @@ func (l *tracer) traceAt(ctx context.Context, z *cut, q zone.Question, passed []
 			t.Views = append(t.Views, v)
 		}
 	}
-	t.Silent = t.Silent[:min(len(t.Silent), maxSilent)]
+	t.Failures = t.Failures[:min(len(t.Failures), maxSilent)]
 	return t
 }
 
 // follow looks where the rest of a way leads: views that differ, at least one. They are never cut short: whoever has
 // the zone there could otherwise choose what is seen.
-func (l *tracer) follow(ctx context.Context, h *hop, t zone.Type, passed []zone.Name, referred int) []View {
+func (l *tracer) follow(ctx context.Context, h *hop, t zone.Type, passed []zone.Name, referred int) []ServerView {
 	var z *cut
 	var err error
 	q := zone.Question{Name: h.name, Type: t}
@@ -268,16 +268,16 @@ func (l *tracer) follow(ctx context.Context, h *hop, t zone.Type, passed []zone.
 		z, err = l.p.find(ctx, q)
 	}
 	if err != nil {
-		return []View{{Outcome: Unknown}}
+		return []ServerView{{Outcome: OutcomeUnknown}}
 	}
-	var distinct []View
+	var distinct []ServerView
 	for _, v := range l.traceAt(ctx, z, q, passed, referred+1).Views {
-		if !slices.ContainsFunc(distinct, v.Same) {
+		if !slices.ContainsFunc(distinct, v.Equivalent) {
 			distinct = append(distinct, v)
 		}
 	}
 	if len(distinct) == 0 || len(distinct) > maxViews {
-		return []View{{Outcome: Unknown}}
+		return []ServerView{{Outcome: OutcomeUnknown}}
 	}
 	return distinct
 }
@@ -301,7 +301,7 @@ func below(answers []answer) (lower *hop) {
 // askAll asks servers until enough have answered.
 func (l *tracer) askAll(ctx context.Context, z *cut, q zone.Question, passed []zone.Name) []answer {
 	var answers []answer
-	servers, wanted := z.servers, l.Servers
+	servers, wanted := z.servers, l.ServersPerZone
 	if wanted <= 0 {
 		wanted = len(servers)
 	}
@@ -311,7 +311,7 @@ func (l *tracer) askAll(ctx context.Context, z *cut, q zone.Question, passed []z
 	for wanted > 0 && len(servers) > 0 {
 		now := servers[:min(wanted, len(servers))]
 		servers = servers[len(now):]
-		some := Each(now, func(s server) answer { return l.ask(ctx, s, z.apex, q, passed) })
+		some := ParallelMap(now, func(s server) answer { return l.ask(ctx, s, z.apex, q, passed) })
 		for _, a := range some {
 			if a.counts() {
 				wanted--
@@ -328,14 +328,14 @@ func (l *tracer) ask(ctx context.Context, s server, apex zone.Name, q zone.Quest
 	if err != nil {
 		return answer{server: s, err: err}
 	}
-	a := reading{q, apex, passed, l.Ours, l.p}.read(m)
+	a := reading{q, apex, passed, l.OwnZones, l.p}.read(m)
 	a.server, a.view.Server = s, s.String()
-	if l.Wildcards && a.counts() && len(passed) == 0 && a.shows() && !a.view.Synthesized && q.Name != apex {
+	if l.DetectWildcards && a.counts() && len(passed) == 0 && a.shows() && !a.view.Synthesized && q.Name != apex {
 		b := l.beside(ctx, s, apex, q)
 		if b.silent != nil {
 			return answer{server: s, err: fmt.Errorf("asked for a wildcard: %w", b.silent)}
 		}
-		a.view.Synthesized = b.counts() && b.view.Same(a.view) && b.next.key() == a.next.key()
+		a.view.Synthesized = b.counts() && b.view.Equivalent(a.view) && b.next.key() == a.next.key()
 	}
 	return a
 }
@@ -374,7 +374,7 @@ func (l *tracer) beside(ctx context.Context, s server, apex zone.Name, q zone.Qu
 	}
 	var m *dns.Msg
 	if m, b.silent = l.exchange(ctx, s, q); b.silent == nil {
-		b.answer = reading{q, apex, nil, l.Ours, l.p}.read(m)
+		b.answer = reading{q, apex, nil, l.OwnZones, l.p}.read(m)
 	}
 	return b
 }
@@ -396,7 +396,7 @@ func (l *tracer) exchange(ctx context.Context, s server, q zone.Question) (*dns.
 	if l.left.Add(-1) < 0 {
 		return nil, errors.New("not asked: there is too much to ask on the way")
 	}
-	m, err := l.p.askFor(ctx, s, l.Party, q)
+	m, err := l.p.askFor(ctx, s, l.Requester, q)
 	if err != nil && ctx.Err() == nil {
 		l.mu.Lock()
 		l.gone[s.address]++
@@ -406,7 +406,7 @@ func (l *tracer) exchange(ctx context.Context, s server, q zone.Question) (*dns.
 }
 
 // askFor asks one server, if everybody can reach it.
-func (p *Prober) askFor(ctx context.Context, s server, by Party, q zone.Question) (*dns.Msg, error) {
+func (p *Prober) askFor(ctx context.Context, s server, by Requester, q zone.Question) (*dns.Msg, error) {
 	if s.port == 0 && p.refuses(s.address) {
 		return nil, errNotPublic
 	}

@@ -58,7 +58,7 @@ func TestTraceFollowsAliasesToTheirEnd(t *testing.T) {
 		{"NS customer.test", "records NS a.dns.test. NS b.dns.test."},
 		{"DS customer.test", "no data"},
 	}
-	r := Request{Ours: []zone.Name{mustName("p-dns.test")}, Wildcards: true}
+	r := TraceRequest{OwnZones: []zone.Name{mustName("p-dns.test")}, DetectWildcards: true}
 	for _, q := range want {
 		r.Questions = append(r.Questions, question(q.question))
 	}
@@ -68,18 +68,18 @@ func TestTraceFollowsAliasesToTheirEnd(t *testing.T) {
 			views = 1 // the zone above has one server
 		}
 		if !slices.Equal(got.texts(), slices.Repeat([]string{want[i].view}, views)) {
-			t.Errorf("%s: %q, silent %q\nwant %d times %q", want[i].question, got.texts(), got.Silent, views, want[i].view)
+			t.Errorf("%s: %q, silent %q\nwant %d times %q", want[i].question, got.texts(), got.Failures, views, want[i].view)
 		}
 	}
 }
 
 func TestTraceShowsWhichServersDisagree(t *testing.T) {
 	w := customer(t, []string{"k1.customer.test. 300 IN CNAME mine.p-dns.test."}, []string{"k1.customer.test. 300 IN CNAME theirs.p-dns.test."})
-	got := trace(t, w.prober(), Request{Questions: []zone.Question{question("TXT k1.customer.test")}, Ours: []zone.Name{mustName("p-dns.test")}})[0]
+	got := trace(t, w.prober(), TraceRequest{Questions: []zone.Question{question("TXT k1.customer.test")}, OwnZones: []zone.Name{mustName("p-dns.test")}})[0]
 	if want := []string{"mine.p-dns.test. → ours", "theirs.p-dns.test. → ours"}; !slices.Equal(got.texts(), want) {
 		t.Errorf("%q, want %q", got.texts(), want)
 	}
-	if got.Views[0].Same(got.Views[1]) || got.Zone != mustName("customer.test") {
+	if got.Views[0].Equivalent(got.Views[1]) || got.Zone != mustName("customer.test") {
 		t.Errorf("%+v", got)
 	}
 }
@@ -107,11 +107,11 @@ func TestAnswersThatDoNotCountAreSilence(t *testing.T) {
 				"127.0.0.1": hosts("customer.test. 60 IN NS nowhere.dns.test.", "customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "a.dns.test. 60 IN A 127.0.0.2", "b.dns.test. 60 IN A 127.0.0.3"),
 				"127.0.0.2": bad.answer, "127.0.0.3": good,
 			})
-			r := Request{Questions: []zone.Question{question("TXT k1.customer.test"), question("TXT k2.customer.test")}, Ours: []zone.Name{mustName("p-dns.test")}}
+			r := TraceRequest{Questions: []zone.Question{question("TXT k1.customer.test"), question("TXT k2.customer.test")}, OwnZones: []zone.Name{mustName("p-dns.test")}}
 			for i, got := range trace(t, w.prober(), r) {
 				want := []string{[]string{"k1.p-dns.test. → ours", "NXDOMAIN"}[i]}
-				if silent := []string{"a.dns.test./127.0.0.2: " + bad.why}; !slices.Equal(got.texts(), want) || !slices.Equal(got.Silent, silent) {
-					t.Errorf("%s: %q, silent %q; want %q, silent %q", got.Question, got.texts(), got.Silent, want, silent)
+				if silent := []string{"a.dns.test./127.0.0.2: " + bad.why}; !slices.Equal(got.texts(), want) || !slices.Equal(got.Failures, silent) {
+					t.Errorf("%s: %q, silent %q; want %q, silent %q", got.Question, got.texts(), got.Failures, want, silent)
 				}
 			}
 		})
@@ -130,24 +130,24 @@ func TestNobodyLearnsOfAPrivateNetwork(t *testing.T) {
 		"127.0.0.2": authority("customer.test."+soa, "a.customer.test. 60 IN CNAME db.corp.internal.", "b.customer.test. 60 IN CNAME db.staff.test.", "c.customer.test. 60 IN CNAME db.", "corp.internal."+soa, "db.corp.internal. 60 IN A 10.0.0.1"),
 		"127.0.1.3": count(authority("staff.test."+soa, "db.staff.test. 60 IN A 192.0.2.1")),
 	})
-	p := w.prober(func(c *Config) { c.Allow = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/24")} })
-	r := Request{Questions: []zone.Question{question("A a.customer.test"), question("A b.customer.test"), question("A c.customer.test"),
+	p := w.prober(func(c *Config) { c.AllowedNetworks = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/24")} })
+	r := TraceRequest{Questions: []zone.Question{question("A a.customer.test"), question("A b.customer.test"), question("A c.customer.test"),
 		question("A db.corp.internal"), question("NS db.corp.internal"), question("A db"), question("A db.staff.test")}}
 	for i := range 4 * maxGone { // enough for the tracer to give up on a silent server
 		r.Questions = append(r.Questions, question(fmt.Sprintf("A db%d.staff.test", i)))
 	}
 	for _, got := range trace(t, p, r) {
 		for _, v := range got.Views {
-			if v.Outcome != Unknown || len(v.Records) > 0 {
+			if v.Outcome != OutcomeUnknown || len(v.Records) > 0 {
 				t.Errorf("%s: %s", got.Question, v.text())
 			}
 		}
-		for _, why := range got.Silent {
+		for _, why := range got.Failures {
 			if strings.Contains(why, "ns.staff") || strings.Contains(why, "127.0.1.3") || strings.Contains(why, "10.0.0.1") {
 				t.Errorf("%s: %s", got.Question, why)
 			}
 		}
-		if len(got.Views)+len(got.Silent) == 0 {
+		if len(got.Views)+len(got.Failures) == 0 {
 			t.Errorf("%s: neither a view nor a reason", got.Question)
 		}
 	}
@@ -165,7 +165,7 @@ func TestAsManyServersAreAskedAsAnswersAreWanted(t *testing.T) {
 		"127.0.0.2": refused, "127.0.0.3": good, "127.0.0.4": good, "127.0.0.5": refused,
 	})
 	for wanted, want := range []int{2, 1, 2, 2} {
-		got := trace(t, w.prober(), Request{Questions: []zone.Question{question("TXT k1.customer.test")}, Servers: wanted})[0]
+		got := trace(t, w.prober(), TraceRequest{Questions: []zone.Question{question("TXT k1.customer.test")}, ServersPerZone: wanted})[0]
 		if len(got.Views) != want {
 			t.Errorf("%d answers wanted: %d views, want %d", wanted, len(got.Views), want)
 		}
@@ -195,9 +195,9 @@ func TestServersThatAllFailAreFoundAnew(t *testing.T) {
 		"127.0.0.3": good,
 	})
 	p := w.prober()
-	r := Request{Questions: []zone.Question{question("TXT k1.customer.test")}}
+	r := TraceRequest{Questions: []zone.Question{question("TXT k1.customer.test")}}
 	for _, want := range []string{"a.dns.test./127.0.0.2", "a.dns.test./127.0.0.3"} {
-		if got := trace(t, p, r)[0]; len(got.Views) != 1 || got.Views[0].Server != want || got.Views[0].Outcome != NXDomain {
+		if got := trace(t, p, r)[0]; len(got.Views) != 1 || got.Views[0].Server != want || got.Views[0].Outcome != OutcomeNXDomain {
 			t.Errorf("%+v, want an answer of %s", got, want)
 		}
 		moved.Store(true)
@@ -219,12 +219,12 @@ func TestHostileZoneCostsABoundedNumberOfQuestions(t *testing.T) {
 	}
 	handlers["127.0.0.1"] = hosts(know...)
 	w := start(t, handlers)
-	got := trace(t, w.prober(), Request{Questions: []zone.Question{question("TXT k1.customer.test")}})[0]
+	got := trace(t, w.prober(), TraceRequest{Questions: []zone.Question{question("TXT k1.customer.test")}})[0]
 	if asked.Load() > maxAsked || len(got.Views) > 10*maxViews {
 		t.Errorf("%d questions and %d views", asked.Load(), len(got.Views))
 	}
 	for _, v := range got.Views {
-		if v.Outcome != Unknown && v.Outcome != Endless {
+		if v.Outcome != OutcomeUnknown && v.Outcome != OutcomeAliasLoop {
 			t.Errorf("%s", v.text())
 		}
 	}
@@ -248,7 +248,7 @@ func TestHostileZoneCostsTheResolversABoundedNumberOfQuestions(t *testing.T) {
 			m.Answer = append(m.Answer, rr(fmt.Sprintf("%s 60 IN CNAME %sx%d.deep.test.", q.Name, strings.Repeat("a.", 100), aliases.Add(1))))
 		},
 	})
-	r := Request{}
+	r := TraceRequest{}
 	for n := range maxQuestions {
 		r.Questions = append(r.Questions, question(fmt.Sprintf("TXT k%d.customer.test", n)))
 	}
@@ -264,7 +264,7 @@ func TestRequestsThatNobodyCanAnswerAreRefused(t *testing.T) {
 		"no name": {{Type: zone.TypeA}}, "no type": {{Name: mustName("customer.test")}}, "above the root": {{Name: zone.Root, Type: zone.TypeNS}},
 		"too many": slices.Repeat([]zone.Question{question("A customer.test")}, maxQuestions+1),
 	} {
-		if got, err := w.prober().Trace(t.Context(), Request{Questions: questions}); err == nil {
+		if got, err := w.prober().Trace(t.Context(), TraceRequest{Questions: questions}); err == nil {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}
@@ -274,8 +274,8 @@ func TestEndedContextIsSilenceAndNoAnswer(t *testing.T) {
 	w := customer(t, nil, nil)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	got, err := w.prober().Trace(ctx, Request{Questions: []zone.Question{question("TXT k1.customer.test")}})
-	if err != nil || len(got[0].Views) != 0 || len(got[0].Silent) == 0 {
+	got, err := w.prober().Trace(ctx, TraceRequest{Questions: []zone.Question{question("TXT k1.customer.test")}})
+	if err != nil || len(got[0].Views) != 0 || len(got[0].Failures) == 0 {
 		t.Errorf("%+v, %v", got, err)
 	}
 }
@@ -283,7 +283,7 @@ func TestEndedContextIsSilenceAndNoAnswer(t *testing.T) {
 func TestAliasIsNoDelegation(t *testing.T) {
 	records := []string{"send.customer.test. 60 IN CNAME ns1.p-dns.test."}
 	w := customer(t, records, records)
-	for _, got := range trace(t, w.prober(), Request{Questions: []zone.Question{question("NS send.customer.test"), question("DS send.customer.test")}, Ours: []zone.Name{mustName("p-dns.test")}}) {
+	for _, got := range trace(t, w.prober(), TraceRequest{Questions: []zone.Question{question("NS send.customer.test"), question("DS send.customer.test")}, OwnZones: []zone.Name{mustName("p-dns.test")}}) {
 		if want := slices.Repeat([]string{"ns1.p-dns.test. → no data"}, 2); !slices.Equal(got.texts(), want) {
 			t.Errorf("%s: %q, want %q", got.Question, got.texts(), want)
 		}
@@ -293,7 +293,7 @@ func TestAliasIsNoDelegation(t *testing.T) {
 func TestDelegationBelowNamesWithoutRecords(t *testing.T) {
 	records := []string{"a.b.c.customer.test. 60 IN NS ns1.p-dns.test."}
 	w := customer(t, records, records)
-	got := trace(t, w.prober(), Request{Questions: []zone.Question{question("NS a.b.c.customer.test")}})[0]
+	got := trace(t, w.prober(), TraceRequest{Questions: []zone.Question{question("NS a.b.c.customer.test")}})[0]
 	if want := slices.Repeat([]string{"records NS ns1.p-dns.test."}, 2); got.Zone != mustName("customer.test") || !slices.Equal(got.texts(), want) {
 		t.Errorf("%s: %q, want %q", got.Zone, got.texts(), want)
 	}
@@ -305,12 +305,12 @@ func TestOutdatedDelegationDoesNotDecideForOthers(t *testing.T) {
 		"dept.customer.test."+soa, "k1.dept.customer.test. 300 IN CNAME stranger.p-dns.test.")
 	p := w.prober()
 	for range 2 {
-		got := trace(t, p, Request{Questions: []zone.Question{question("TXT k1.dept.customer.test")}, Ours: []zone.Name{mustName("p-dns.test")}})[0]
+		got := trace(t, p, TraceRequest{Questions: []zone.Question{question("TXT k1.dept.customer.test")}, OwnZones: []zone.Name{mustName("p-dns.test")}})[0]
 		if want := []string{"k1.p-dns.test. → ours", "stranger.p-dns.test. → ours"}; !slices.Equal(got.texts(), want) {
 			t.Errorf("%q, want %q", got.texts(), want)
 		}
 	}
-	cuts, err := p.Cuts(t.Context(), Party{}, mustName("k1.dept.customer.test"), mustName("customer.test"))
+	cuts, err := p.ZoneCuts(t.Context(), Requester{}, mustName("k1.dept.customer.test"), mustName("customer.test"))
 	if err != nil || !slices.Equal(cuts, []zone.Name{mustName("dept.customer.test")}) {
 		t.Errorf("one server shows a zone cut: %q, %v", cuts, err)
 	}
@@ -335,7 +335,7 @@ func TestServerThatLeadsToManyAnswersHidesNoOther(t *testing.T) {
 	}
 	handlers["127.0.0.1"] = hosts(know...)
 	w := start(t, handlers)
-	got := trace(t, w.prober(), Request{Questions: []zone.Question{question("TXT k1.customer.test")}, Ours: []zone.Name{mustName("p-dns.test")}})[0]
+	got := trace(t, w.prober(), TraceRequest{Questions: []zone.Question{question("TXT k1.customer.test")}, OwnZones: []zone.Name{mustName("p-dns.test")}})[0]
 	if texts := got.texts(); !slices.Contains(texts, "NXDOMAIN") {
 		t.Errorf("the second server's answer is not among %d views: %q", len(texts), texts)
 	}

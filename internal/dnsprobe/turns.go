@@ -29,35 +29,35 @@ var errBusy = errors.New("too many other questions wait for this server")
 
 // Rank says whose questions a busy server gets first. Accounts are free, so a rule by tenant alone would be none:
 // a domain whose records were found once comes before those that never proved anything.
-type Rank uint8
+type Priority uint8
 
 const (
-	ProvenNow Rank = iota // a domain whose records were found once, while a person waits for the answer
-	Proven                // the same, while nobody waits
-	ClaimNow              // a domain that never proved anything, while a person waits
-	Claim                 // its first check
-	Rest                  // what has time: the rest after a first check, and checks of claims that were checked before
+	PriorityProvenInteractive   Priority = iota // a domain whose records were found once, while a person waits for the answer
+	PriorityProven                              // the same, while nobody waits
+	PriorityUnprovenInteractive                 // a domain that never proved anything, while a person waits
+	PriorityUnproven                            // its first check
+	PriorityLow                                 // what has time: the rest after a first check, and checks of claims that were checked before
 	ranks
 )
 
 // shares says whose turn each of ten is. If nobody of that rank waits, somebody else gets the turn (line.spare). So each rank
 // has a part that no other can take, and this part binds only while others wait.
-var shares = [perSecond]Rank{ProvenNow, ClaimNow, Claim, ClaimNow, Proven, ClaimNow, Claim, ClaimNow, Proven, Rest}
+var shares = [perSecond]Priority{PriorityProvenInteractive, PriorityUnprovenInteractive, PriorityUnproven, PriorityUnprovenInteractive, PriorityProven, PriorityUnprovenInteractive, PriorityUnproven, PriorityUnprovenInteractive, PriorityProven, PriorityLow}
 
 // Party is for whom a question is asked: a tenant, and the domain that somebody pays a registry for. Both take turns. A
 // tenant with a thousand domains gets no more turns than one with a single domain. And somebody with hundreds of
 // accounts gets no more turns by proving names that a DNS host gives away, because the host pays for one domain.
-type Party struct {
+type Requester struct {
 	// Share is for something that somebody pays for, such as a registered domain. All who proved nothing have the same. However many accounts
 	// have a share, they get no more turns than another share.
-	Share  string
-	Tenant string
-	Paid   zone.Name // empty: nobody has proven which one
+	Bucket           string
+	Tenant           string
+	RegisteredDomain zone.Name // empty: nobody has proven which one
 }
 
 // Turns has a line for each address. The zero value is ready. Several Probers may share one, so that together they ask no
 // server more often than one would.
-type Turns struct {
+type RateLimiter struct {
 	mu    sync.Mutex // guards what follows, and the lines
 	lines map[netip.Addr]*line
 }
@@ -73,7 +73,7 @@ type line struct {
 
 // waiting is a question.
 type waiting struct {
-	party Party
+	party Requester
 	turn  chan struct{}
 	// share, tenant and paid are the numbers of the last turns that these had; at first, that of the last turn of all.
 	share, tenant, paid uint64
@@ -85,7 +85,7 @@ func (w *waiting) before(o *waiting) bool {
 }
 
 // wait returns when a question may go to an address. It fails with errBusy if that would take too long.
-func (t *Turns) wait(ctx context.Context, to netip.Addr, p Party, e *Effort) error {
+func (t *RateLimiter) wait(ctx context.Context, to netip.Addr, p Requester, e *QueryBudget) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -111,7 +111,7 @@ func (t *Turns) wait(ctx context.Context, to netip.Addr, p Party, e *Effort) err
 		return errBusy
 	}
 	e.joined.Store(true)
-	if e.rank == ProvenNow || e.rank == ClaimNow {
+	if e.rank == PriorityProvenInteractive || e.rank == PriorityUnprovenInteractive {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, maxPatience)
 		defer cancel()
@@ -132,7 +132,7 @@ func (t *Turns) wait(ctx context.Context, to netip.Addr, p Party, e *Effort) err
 }
 
 // serve gives turns away, and comes again until nobody asked for a second.
-func (t *Turns) serve(to netip.Addr) {
+func (t *RateLimiter) serve(to netip.Addr) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	l, now := t.lines[to], time.Now()
@@ -175,7 +175,7 @@ func (l *line) take(now time.Time) bool {
 }
 
 // join queues a question; nil: too many are there. A check that has begun always goes on.
-func (l *line) join(r Rank, p Party, begun bool) chan struct{} {
+func (l *line) join(r Priority, p Requester, begun bool) chan struct{} {
 	if !begun && l.full(r, p) {
 		return nil
 	}
@@ -186,7 +186,7 @@ func (l *line) join(r Rank, p Party, begun bool) chan struct{} {
 	for _, q := range l.ranks { // a tenant's share changes when it proves a domain
 		for _, o := range q {
 			if o.party.Tenant == p.Tenant {
-				o.party.Share = p.Share
+				o.party.Bucket = p.Bucket
 			}
 		}
 	}
@@ -196,25 +196,25 @@ func (l *line) join(r Rank, p Party, begun bool) chan struct{} {
 }
 
 // full says whether a party may begin no check here. If many questions wait, it needs to be a new one.
-func (l *line) full(r Rank, p Party) bool {
+func (l *line) full(r Priority, p Requester) bool {
 	if len(l.ranks[r]) < maxWaiting {
 		return false
 	}
 	shares, tenants, paid := map[string]bool{}, map[string]bool{}, map[zone.Name]bool{}
 	for _, w := range l.ranks[r] {
-		shares[w.party.Share], tenants[w.party.Tenant], paid[w.party.Paid] = true, true, true
+		shares[w.party.Bucket], tenants[w.party.Tenant], paid[w.party.RegisteredDomain] = true, true, true
 	}
-	if !shares[p.Share] {
+	if !shares[p.Bucket] {
 		return len(shares) >= maxWaiting
 	}
-	if p.Paid != "" && !paid[p.Paid] {
+	if p.RegisteredDomain != "" && !paid[p.RegisteredDomain] {
 		return tenants[p.Tenant] || len(paid) >= maxWaiting
 	}
 	return tenants[p.Tenant] || len(tenants) >= maxWaiting
 }
 
 // first takes the question whose turn it is: one of a rank, or another one if nobody of that rank waits. Shares take turns in both.
-func (l *line) first(r Rank) chan struct{} {
+func (l *line) first(r Priority) chan struct{} {
 	if len(l.ranks[r]) == 0 {
 		r = l.spare()
 	}
@@ -228,7 +228,7 @@ func (l *line) first(r Rank) chan struct{} {
 	l.turned++
 	for _, q := range l.ranks {
 		for _, w := range q {
-			if w.party.Share == first.party.Share {
+			if w.party.Bucket == first.party.Bucket {
 				w.share = l.turned
 			}
 		}
@@ -237,7 +237,7 @@ func (l *line) first(r Rank) chan struct{} {
 		if w.party.Tenant == first.party.Tenant {
 			w.tenant = l.turned
 		}
-		if w.party.Paid == first.party.Paid {
+		if w.party.RegisteredDomain == first.party.RegisteredDomain {
 			w.paid = l.turned
 		}
 	}
@@ -246,9 +246,9 @@ func (l *line) first(r Rank) chan struct{} {
 
 // spare is the rank of the question that gets a turn which its own rank does not need: the highest rank of the share that has waited longest. What
 // has time comes last. Otherwise, those whose domains were just found would keep back all who are still new.
-func (l *line) spare() Rank {
-	next, since := Rest, uint64(math.MaxUint64)
-	for r := range Rest {
+func (l *line) spare() Priority {
+	next, since := PriorityLow, uint64(math.MaxUint64)
+	for r := range PriorityLow {
 		for _, w := range l.ranks[r] {
 			if w.share < since {
 				next, since = r, w.share
@@ -259,7 +259,7 @@ func (l *line) spare() Rank {
 }
 
 // leave takes a question out of its line.
-func (l *line) leave(r Rank, turn chan struct{}) {
+func (l *line) leave(r Priority, turn chan struct{}) {
 	if i := slices.IndexFunc(l.ranks[r], func(w *waiting) bool { return w.turn == turn }); i >= 0 {
 		l.ranks[r] = slices.Delete(l.ranks[r], i, i+1)
 		l.count--

@@ -17,24 +17,24 @@ var busy = netip.MustParseAddr("192.0.2.1")
 
 // asking has a tenant wait for so many turns, and notes whose each one was and when.
 type asking struct {
-	Turns
+	RateLimiter
 	mu    sync.Mutex // guards what follows
 	whose []string
 	when  []time.Time
 }
 
 func (q *asking) ask(ctx context.Context, tenant string, times int) {
-	q.askAs(ctx, Proven, tenant, times)
+	q.askAs(ctx, PriorityProven, tenant, times)
 }
 
-func (q *asking) askAs(ctx context.Context, rank Rank, tenant string, times int) {
+func (q *asking) askAs(ctx context.Context, rank Priority, tenant string, times int) {
 	for range times {
-		q.askIn(ctx, &Effort{rank: rank}, Party{Tenant: tenant}, 1)
+		q.askIn(ctx, &QueryBudget{rank: rank}, Requester{Tenant: tenant}, 1)
 	}
 }
 
 // askIn has a check ask some questions at once.
-func (q *asking) askIn(ctx context.Context, e *Effort, p Party, times int) {
+func (q *asking) askIn(ctx context.Context, e *QueryBudget, p Requester, times int) {
 	for range times {
 		go func() {
 			if q.wait(ctx, busy, p, e) != nil {
@@ -104,16 +104,16 @@ func TestTenantsTakeTurnsAtABusyServer(t *testing.T) {
 func TestNamesGivenAwayTakeTheTurnsOfOneDomain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var q asking
-		check := func(p Party, questions int) {
-			e := &Effort{rank: Proven}
+		check := func(p Requester, questions int) {
+			e := &QueryBudget{rank: PriorityProven}
 			q.askIn(t.Context(), e, p, 1)
 			q.askIn(t.Context(), e, p, questions-1)
 		}
 		for n := range 200 {
-			check(Party{Tenant: fmt.Sprint("stranger", n), Paid: "host"}, 8)
+			check(Requester{Tenant: fmt.Sprint("stranger", n), RegisteredDomain: "host"}, 8)
 		}
-		check(Party{Tenant: "customer", Paid: "customer"}, 20)
-		check(Party{Tenant: "neighbour", Paid: "host"}, 2)
+		check(Requester{Tenant: "customer", RegisteredDomain: "customer"}, 20)
+		check(Requester{Tenant: "neighbour", RegisteredDomain: "host"}, 2)
 		went := func(tenant string) (count int) {
 			q.mu.Lock()
 			defer q.mu.Unlock()
@@ -145,7 +145,7 @@ func TestWhoGivesUpLeavesTheLine(t *testing.T) {
 		q.ask(t.Context(), "a", 1)
 		cancel()
 		synctest.Wait()
-		if err := q.wait(ctx, busy, Party{Tenant: "gone"}, &Effort{}); !errors.Is(err, context.Canceled) {
+		if err := q.wait(ctx, busy, Requester{Tenant: "gone"}, &QueryBudget{}); !errors.Is(err, context.Canceled) {
 			t.Errorf("waiting with an ended context: %v", err)
 		}
 		pass(time.Second)
@@ -165,15 +165,15 @@ func TestLineIsBounded(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		var q asking
 		q.ask(ctx, "a", perSecond+maxWaiting)
-		late, begun := &Effort{rank: Proven}, &Effort{rank: Proven}
-		if err := q.wait(ctx, busy, Party{Tenant: "a"}, late); !errors.Is(err, errBusy) || !late.Busy() {
+		late, begun := &QueryBudget{rank: PriorityProven}, &QueryBudget{rank: PriorityProven}
+		if err := q.wait(ctx, busy, Requester{Tenant: "a"}, late); !errors.Is(err, errBusy) || !late.ServerBusy() {
 			t.Errorf("one too many: %v", err)
 		}
 		begun.joined.Store(true)
 		went := 0
-		for tenant, e := range map[string]*Effort{"a": begun, "b": {rank: Proven}} {
+		for tenant, e := range map[string]*QueryBudget{"a": begun, "b": {rank: PriorityProven}} {
 			go func() {
-				if err := q.wait(ctx, busy, Party{Tenant: tenant}, e); err != nil {
+				if err := q.wait(ctx, busy, Requester{Tenant: tenant}, e); err != nil {
 					t.Errorf("tenant %s: %v", tenant, err)
 				}
 				went++
@@ -194,13 +194,13 @@ func TestProofGoesFirstAndEachRankHasItsPart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var q asking
 		for n := range 100 {
-			q.askAs(t.Context(), Claim, fmt.Sprint("stranger", n), 2)
+			q.askAs(t.Context(), PriorityUnproven, fmt.Sprint("stranger", n), 2)
 		}
 		pass(time.Second)
 		began, before := time.Now(), len(q.when)
-		q.askAs(t.Context(), Proven, "customer", 30)
-		q.askAs(t.Context(), ClaimNow, "newcomer", 6)
-		q.askAs(t.Context(), Rest, "patient", 3)
+		q.askAs(t.Context(), PriorityProven, "customer", 30)
+		q.askAs(t.Context(), PriorityUnprovenInteractive, "newcomer", 6)
+		q.askAs(t.Context(), PriorityLow, "patient", 3)
 		took := func(tenant string) time.Duration {
 			last := time.Duration(0)
 			for i, whose := range q.whose[before:] {
@@ -224,9 +224,9 @@ func TestProofGoesFirstAndEachRankHasItsPart(t *testing.T) {
 func TestNobodyWaitsLongForATurn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var q asking
-		q.askAs(t.Context(), ClaimNow, "a", 200)
-		began, e := time.Now(), &Effort{rank: ClaimNow}
-		if err := q.wait(t.Context(), busy, Party{Tenant: "a"}, e); !errors.Is(err, errBusy) || !e.Busy() || time.Since(began) > maxPatience {
+		q.askAs(t.Context(), PriorityUnprovenInteractive, "a", 200)
+		began, e := time.Now(), &QueryBudget{rank: PriorityUnprovenInteractive}
+		if err := q.wait(t.Context(), busy, Requester{Tenant: "a"}, e); !errors.Is(err, errBusy) || !e.ServerBusy() || time.Since(began) > maxPatience {
 			t.Errorf("after %s: %v", time.Since(began), err)
 		}
 		pass(time.Minute)
@@ -238,15 +238,15 @@ func TestNobodyWaitsLongForATurn(t *testing.T) {
 
 // The timer may come again behind the call that removed the line.
 func TestServingALineThatIsGone(t *testing.T) {
-	new(Turns).serve(netip.MustParseAddr("192.0.2.1"))
+	new(RateLimiter).serve(netip.MustParseAddr("192.0.2.1"))
 }
 
 func TestProbersThatShareTurnsAskAServerNoMoreOftenThanOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		shared := new(Turns)
+		shared := new(RateLimiter)
 		var mu sync.Mutex
 		var asked []time.Time
-		c := Config{Resolvers: []netip.AddrPort{netip.AddrPortFrom(busy, 53)}, Turns: shared}
+		c := Config{Resolvers: []netip.AddrPort{netip.AddrPortFrom(busy, 53)}, RateLimiter: shared}
 		c.Exchange = func(_ context.Context, _ string, q *dns.Msg, _ netip.AddrPort) (*dns.Msg, error) {
 			mu.Lock()
 			defer mu.Unlock()
@@ -277,9 +277,9 @@ func TestOneShareHasNoMoreTurnsThanAnother(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var q asking
 		for n := range 200 {
-			q.askIn(t.Context(), &Effort{rank: ProvenNow}, Party{Share: "greedy", Tenant: fmt.Sprint("stranger", n), Paid: "greedy"}, 1)
+			q.askIn(t.Context(), &QueryBudget{rank: PriorityProvenInteractive}, Requester{Bucket: "greedy", Tenant: fmt.Sprint("stranger", n), RegisteredDomain: "greedy"}, 1)
 		}
-		q.askIn(t.Context(), &Effort{rank: Claim}, Party{Share: "customer", Tenant: "customer"}, 20)
+		q.askIn(t.Context(), &QueryBudget{rank: PriorityUnproven}, Requester{Bucket: "customer", Tenant: "customer"}, 20)
 		pass(4500 * time.Millisecond)
 		q.mu.Lock()
 		defer q.mu.Unlock()

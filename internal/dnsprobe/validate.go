@@ -16,7 +16,7 @@ import (
 // a resolver fails, and no longer does with checking disabled (RFC 4035 section 3.2.2). For a
 // question for DS records they are what makes it so: authd signs no zone. It fails where no
 // resolver answers.
-func (p *Prober) Bogus(ctx context.Context, q zone.Question) (bool, error) {
+func (p *Prober) IsBogus(ctx context.Context, q zone.Question) (bool, error) {
 	err := senseless(q)
 	if err == nil && p.hidden(q) {
 		err = errPrivate(q.Name)
@@ -58,9 +58,9 @@ func (p *Prober) bogusAt(ctx context.Context, c call) (bool, error) {
 
 // Validates says whether any resolver checks signatures: it says so of Config.Signed. It fails
 // where no resolver answers.
-func (p *Prober) Validates(ctx context.Context) (bool, error) {
+func (p *Prober) HasValidatingResolver(ctx context.Context) (bool, error) {
 	validates, err := p.anyResolver(func(to netip.AddrPort) (bool, error) {
-		m, err := p.exchange(ctx, call{to: to, name: p.config.Signed, kind: dns.TypeSOA, recurse: true})
+		m, err := p.exchange(ctx, call{to: to, name: p.config.DNSSECTestName, kind: dns.TypeSOA, recurse: true})
 		return err == nil && m.AuthenticatedData, err
 	})
 	if err != nil {

@@ -25,7 +25,7 @@ import (
 
 const id = "5yga6p4qinol7qu4nyp72ou2bu"
 
-var acme = Platform{Provider: "acme.example", Name: "Acme", KeyDomain: "p-dns.test", Return: "setup.acme.example"}
+var acme = Platform{ProviderID: "acme.example", Name: "Acme", KeyDomain: "p-dns.test", RedirectHost: "setup.acme.example"}
 
 func delegated(domain string) api.Domain {
 	d := api.Domain{Domain: domain, Mode: "delegated", ID: id}
@@ -68,36 +68,36 @@ var signing = sync.OnceValue(func() Key {
 
 // world is a customer's DNS provider, and DNS as far as both sides ask it.
 type world struct {
-	*Provider
+	*FakeProvider
 	finder *Finder
 	dns    map[string][]string // TXT records by name
 	zone   []api.Record
-	known  []api.Template
+	known  []api.DomainConnectTemplate
 }
 
 func newWorld(t *testing.T, zone string) *world {
 	w := &world{}
 	s := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) { w.ServeHTTP(rw, r) }))
 	t.Cleanup(s.Close)
-	key, err := Texts(signing().Private.Public())
+	key, err := PublicKeyRecords(signing().Private.Public())
 	if err != nil {
 		t.Fatal(err)
 	}
 	slices.Reverse(key) // DNS has no order
 	w.dns = map[string][]string{"_domainconnect." + zone: {strings.TrimPrefix(s.URL, "http://")}, "_dck1.p-dns.test": append(key, "v=spf1 -all")}
 	txt := func(_ context.Context, name string) ([]string, error) { return w.dns[name], nil }
-	w.Provider = &Provider{
-		Name: "Example DNS", URL: s.URL, Zone: zone, TXT: txt,
-		Template: func(_ context.Context, path string) (api.Template, bool) {
-			i := slices.IndexFunc(w.known, func(t api.Template) bool { return Path(t) == path })
+	w.FakeProvider = &FakeProvider{
+		Name: "Example DNS", URL: s.URL, Zone: zone, LookupTXT: txt,
+		LookupTemplate: func(_ context.Context, path string) (api.DomainConnectTemplate, bool) {
+			i := slices.IndexFunc(w.known, func(t api.DomainConnectTemplate) bool { return TemplatePath(t) == path })
 			if i < 0 {
-				return api.Template{}, false
+				return api.DomainConnectTemplate{}, false
 			}
 			return w.known[i], true
 		},
-		Add: func(records []api.Record) error { w.zone = Replace(w.zone, records); return nil },
+		AddRecords: func(records []api.Record) error { w.zone = MergeRecords(w.zone, records); return nil },
 	}
-	w.finder, err = New(Config{TXT: txt, Allow: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}})
+	w.finder, err = NewFinder(Config{LookupTXT: txt, AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -107,22 +107,22 @@ func newWorld(t *testing.T, zone string) *world {
 // link is the way to a link, as the API goes it.
 func (w *world) link(t *testing.T, d api.Domain, back string) string {
 	t.Helper()
-	a, err := Apply(acme, "Initech", d, w.Zone)
+	a, err := NewApplyRequest(acme, "Initech", d, w.Zone)
 	if err != nil {
 		t.Fatal(err)
 	}
-	s, err := w.finder.Find(t.Context(), w.Zone)
+	s, err := w.finder.DiscoverSettings(t.Context(), w.Zone)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if known, err := w.finder.Knows(t.Context(), s, a.Template); err != nil || known {
+	if known, err := w.finder.SupportsTemplate(t.Context(), s, a.Template); err != nil || known {
 		t.Fatalf("the template is known before the provider has it: %t, %v", known, err)
 	}
 	w.known = append(w.known, a.Template)
-	if known, err := w.finder.Knows(t.Context(), s, a.Template); err != nil || !known {
+	if known, err := w.finder.SupportsTemplate(t.Context(), s, a.Template); err != nil || !known {
 		t.Fatalf("the template is known: %t, %v", known, err)
 	}
-	link, err := signing().Link(s, a, back)
+	link, err := signing().SignedURL(s, a, back)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -173,11 +173,11 @@ func TestNobodyElseCanMakeALink(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	a, err := Apply(acme, "Initech", delegated("send.initech.example"), w.Zone)
+	a, err := NewApplyRequest(acme, "Initech", delegated("send.initech.example"), w.Zone)
 	if err != nil {
 		t.Fatal(err)
 	}
-	forged, err := Key{Host: "_dck1", Private: other}.Link(Settings{SyncUX: w.URL}, a, "")
+	forged, err := Key{Host: "_dck1", Private: other}.SignedURL(Settings{SyncUXURL: w.URL}, a, "")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -212,18 +212,18 @@ func TestProviderNamesTheAccountThatWillSend(t *testing.T) {
 		t.Errorf("%v: the customer reads\n%s", err, page)
 	}
 	for name, account := range map[string]string{"none": "", "spaces alone": " \t", "nothing to see": "\u200b\u202e"} {
-		a, err := Apply(acme, account, delegated("send.initech.example"), w.Zone)
+		a, err := NewApplyRequest(acme, account, delegated("send.initech.example"), w.Zone)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if link, err := signing().Link(Settings{SyncUX: w.URL}, a, ""); err == nil {
+		if link, err := signing().SignedURL(Settings{SyncUXURL: w.URL}, a, ""); err == nil {
 			t.Errorf("%s: the link names no account: %s", name, link)
 		}
 	}
 }
 
 func TestTemplateIsForAllWithTheSameNames(t *testing.T) {
-	first, err := Apply(acme, "Initech", aliased("initech.example"), "initech.example")
+	first, err := NewApplyRequest(acme, "Initech", aliased("initech.example"), "initech.example")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -232,17 +232,17 @@ func TestTemplateIsForAllWithTheSameNames(t *testing.T) {
 	for i := range d.Records {
 		d.Records[i].Value = strings.Replace(d.Records[i].Value, id, d.ID, 1)
 	}
-	second, err := Apply(acme, "Initech", d, "globex.example")
+	second, err := NewApplyRequest(acme, "Initech", d, "globex.example")
 	if err != nil || !reflect.DeepEqual(first.Template, second.Template) || second.Host != "news" || second.ID != d.ID {
 		t.Errorf("%+v\n%+v, %v", first, second, err)
 	}
 	d.Records[0].Name = "x" + d.Records[0].Name
-	if third, err := Apply(acme, "Initech", d, "globex.example"); err != nil || third.Template.ServiceID == first.Template.ServiceID {
+	if third, err := NewApplyRequest(acme, "Initech", d, "globex.example"); err != nil || third.Template.ServiceID == first.Template.ServiceID {
 		t.Errorf("other names have the same template: %v", err)
 	}
 	moved := acme
 	moved.KeyDomain = "p2-dns.test"
-	if third, err := Apply(moved, "Initech", aliased("initech.example"), "initech.example"); err != nil || third.Template.ServiceID == first.Template.ServiceID {
+	if third, err := NewApplyRequest(moved, "Initech", aliased("initech.example"), "initech.example"); err != nil || third.Template.ServiceID == first.Template.ServiceID {
 		t.Errorf("providers look for the key at the old place: %v", err)
 	}
 	own := aliased("initech.example")
@@ -256,7 +256,7 @@ func TestTemplateIsForAllWithTheSameNames(t *testing.T) {
 		"another zone":       {aliased("initech.example"), "globex.example"},
 		"no records":         {api.Domain{Domain: "initech.example", Mode: "cname", ID: id}, "initech.example"},
 	} {
-		if a, err := Apply(acme, "Initech", c.domain, c.zone); err == nil {
+		if a, err := NewApplyRequest(acme, "Initech", c.domain, c.zone); err == nil {
 			t.Errorf("%s: %+v", name, a)
 		}
 	}
@@ -266,7 +266,7 @@ func TestTemplateIsForAllWithTheSameNames(t *testing.T) {
 // or a warning, also for Cloudflare. Each is written after its text, for the types of records that we have.
 func TestTemplatesKeepTheRulesOfTheRepository(t *testing.T) {
 	for _, d := range []api.Domain{delegated("send.initech.example"), aliased("initech.example")} {
-		a, err := Apply(acme, "Initech", d, "initech.example")
+		a, err := NewApplyRequest(acme, "Initech", d, "initech.example")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -337,7 +337,7 @@ func TestProvidersThatAnswerBadlyAreNotBelieved(t *testing.T) {
 	var answer []string
 	var silent error
 	near := []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
-	f, err := New(Config{TXT: func(context.Context, string) ([]string, error) { return answer, silent }, Allow: near})
+	f, err := NewFinder(Config{LookupTXT: func(context.Context, string) ([]string, error) { return answer, silent }, AllowedNetworks: near})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -368,30 +368,30 @@ func TestProvidersThatAnswerBadlyAreNotBelieved(t *testing.T) {
 		if c.record == "" {
 			answer = nil
 		}
-		got, err := f.Find(t.Context(), "initech.example")
-		if errors.Is(err, ErrNone) != c.none || (err == nil) != c.ok {
+		got, err := f.DiscoverSettings(t.Context(), "initech.example")
+		if errors.Is(err, ErrNotSupported) != c.none || (err == nil) != c.ok {
 			t.Errorf("%s: %+v, %v", name, got, err)
 		}
-		if c.ok && (got.Name != "Example DNS" || got.SyncUX != "https://ux.dns.example/x") {
+		if c.ok && (got.Name != "Example DNS" || got.SyncUXURL != "https://ux.dns.example/x") {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}
 	silent = errors.New("no server answers")
-	if _, err := f.Find(t.Context(), "initech.example"); !errors.Is(err, silent) {
+	if _, err := f.DiscoverSettings(t.Context(), "initech.example"); !errors.Is(err, silent) {
 		t.Errorf("nobody could be asked: %v", err)
 	}
 	answer, silent = []string{host}, nil
-	outside, err := New(Config{TXT: f.config.TXT})
+	outside, err := NewFinder(Config{LookupTXT: f.config.LookupTXT})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := outside.Find(t.Context(), "initech.example"); err == nil || errors.Is(err, ErrNone) {
+	if _, err := outside.DiscoverSettings(t.Context(), "initech.example"); err == nil || errors.Is(err, ErrNotSupported) {
 		t.Errorf("an address on loopback: %v", err)
 	}
 	if known, err := outside.get(t.Context(), "https://localhost/", nil); err == nil || !strings.Contains(err.Error(), "no public address") {
 		t.Errorf("a name that leads to loopback: %t, %v", known, err)
 	}
-	if _, err := New(Config{}); err == nil {
+	if _, err := NewFinder(Config{}); err == nil {
 		t.Error("a finder that asks nobody")
 	}
 }

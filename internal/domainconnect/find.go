@@ -29,10 +29,10 @@ const (
 // Config is what New needs.
 type Config struct {
 	// TXT gives the texts of a name's TXT records; none if it has no such records. Required.
-	TXT func(ctx context.Context, name string) ([]string, error)
+	LookupTXT func(ctx context.Context, name string) ([]string, error)
 	// Allow are networks in which a provider may be besides the Internet. There it may be named by its
 	// address, and speak without TLS: authd dev plays one.
-	Allow []netip.Prefix
+	AllowedNetworks []netip.Prefix
 }
 
 // Finder asks customers' DNS providers. It is safe for concurrent use.
@@ -42,12 +42,12 @@ type Finder struct {
 }
 
 // New makes a Finder.
-func New(c Config) (*Finder, error) {
-	if c.TXT == nil {
+func NewFinder(c Config) (*Finder, error) {
+	if c.LookupTXT == nil {
 		return nil, errors.New("making a finder of DNS providers: TXT is required")
 	}
 	f := &Finder{config: c}
-	dialer := &net.Dialer{Timeout: callTime, Control: dnsprobe.Networks(c.Allow).Control(errors.New("it has no public address"))}
+	dialer := &net.Dialer{Timeout: callTime, Control: dnsprobe.Allowlist(c.AllowedNetworks).DialControl(errors.New("it has no public address"))}
 	f.http = &http.Client{
 		Timeout: callTime,
 		Transport: &http.Transport{ // without a proxy, which would connect where we must not
@@ -62,22 +62,22 @@ func New(c Config) (*Finder, error) {
 type Settings struct {
 	Name        string `json:"providerName"`
 	DisplayName string `json:"providerDisplayName"`
-	SyncUX      string `json:"urlSyncUX"` // where customers agree
-	API         string `json:"urlAPI"`
+	SyncUXURL   string `json:"urlSyncUX"` // where customers agree
+	APIURL      string `json:"urlAPI"`
 }
 
 // ErrNone says that a zone's provider has no Domain Connect with a page for the customer.
-var ErrNone = errors.New("the DNS provider does not offer Domain Connect")
+var ErrNotSupported = errors.New("the DNS provider does not offer Domain Connect")
 
 // Find asks the provider of a zone for its settings.
-func (f *Finder) Find(ctx context.Context, zone string) (Settings, error) {
+func (f *Finder) DiscoverSettings(ctx context.Context, zone string) (Settings, error) {
 	name := "_domainconnect." + zone
-	texts, err := f.config.TXT(ctx, name)
+	texts, err := f.config.LookupTXT(ctx, name)
 	if err != nil {
 		return Settings{}, fmt.Errorf("looking for %s: %w", name, err)
 	}
 	if len(texts) == 0 {
-		return Settings{}, ErrNone
+		return Settings{}, ErrNotSupported
 	}
 	base, err := f.address("https://" + texts[0])
 	if err != nil {
@@ -88,11 +88,11 @@ func (f *Finder) Find(ctx context.Context, zone string) (Settings, error) {
 	if err != nil {
 		return Settings{}, fmt.Errorf("asking the DNS provider of %s for its settings: %w", zone, err)
 	}
-	if !found || s.SyncUX == "" { // a former provider's record; or a provider that only has OAuth
-		return Settings{}, ErrNone
+	if !found || s.SyncUXURL == "" { // a former provider's record; or a provider that only has OAuth
+		return Settings{}, ErrNotSupported
 	}
-	if s.API, err = f.address(s.API); err == nil {
-		s.SyncUX, err = f.address(s.SyncUX)
+	if s.APIURL, err = f.address(s.APIURL); err == nil {
+		s.SyncUXURL, err = f.address(s.SyncUXURL)
 	}
 	if err != nil {
 		return Settings{}, fmt.Errorf("reading the settings of %s: %w", zone, err)
@@ -100,13 +100,13 @@ func (f *Finder) Find(ctx context.Context, zone string) (Settings, error) {
 	if s.DisplayName != "" {
 		s.Name = s.DisplayName
 	}
-	s.Name = Plain(s.Name)
+	s.Name = SanitizeName(s.Name)
 	return s, nil
 }
 
 // Knows says whether a provider has a template.
-func (f *Finder) Knows(ctx context.Context, s Settings, t api.Template) (bool, error) {
-	known, err := f.get(ctx, s.API+Path(t), nil)
+func (f *Finder) SupportsTemplate(ctx context.Context, s Settings, t api.DomainConnectTemplate) (bool, error) {
+	known, err := f.get(ctx, s.APIURL+TemplatePath(t), nil)
 	if err != nil {
 		return false, fmt.Errorf("asking the DNS provider for the template: %w", err)
 	}
@@ -120,7 +120,7 @@ func (f *Finder) address(text string) (string, error) {
 		return "", errors.New("there is no web address")
 	}
 	ip, err := netip.ParseAddr(u.Hostname())
-	near := err == nil && dnsprobe.Networks(f.config.Allow).Has(ip)
+	near := err == nil && dnsprobe.Allowlist(f.config.AllowedNetworks).Contains(ip)
 	public := err != nil && u.Scheme == "https" && u.Port() == "" && strings.Contains(u.Hostname(), ".")
 	if !near && !public || u.User != nil || u.RawQuery != "" || u.Fragment != "" {
 		return "", fmt.Errorf("%q is not the address of a public web server: https:// and a name", u.Redacted())
@@ -159,7 +159,7 @@ func (f *Finder) get(ctx context.Context, address string, into any) (bool, error
 }
 
 // Plain is a name that a stranger chose, short and on one line, without characters that nobody sees.
-func Plain(name string) string {
+func SanitizeName(name string) string {
 	name = strings.Join(strings.FieldsFunc(name, func(c rune) bool { return !unicode.IsPrint(c) || c == ' ' }), " ")
 	if short := []rune(name); len(short) > maxName {
 		name = string(short[:maxName])

@@ -30,7 +30,7 @@ const accountKey = "providerName"
 const textSize = 200
 
 // Texts are the TXT records for the public key.
-func Texts(public crypto.PublicKey) ([]string, error) {
+func PublicKeyRecords(public crypto.PublicKey) ([]string, error) {
 	der, err := x509.MarshalPKIXPublicKey(public)
 	if err != nil {
 		return nil, fmt.Errorf("writing the public key for DNS: %w", err)
@@ -47,13 +47,13 @@ func Texts(public crypto.PublicKey) ([]string, error) {
 //
 // Anybody can have an account at the platform, and send their link to somebody else's customer. So each link names the
 // account, and the signature covers the name.
-func (k Key) Link(s Settings, a Application, back string) (string, error) {
+func (k Key) SignedURL(s Settings, a ApplyRequest, back string) (string, error) {
 	if a.Account == "" {
 		return "", errors.New("signing a link: it does not name the account that will send")
 	}
 	values := url.Values{"domain": {a.Domain}, variable: {a.ID}, accountKey: {a.Account}}
-	if a.Tail != "" {
-		values.Set(tailKey, a.Tail)
+	if a.Suffix != "" {
+		values.Set(tailKey, a.Suffix)
 	}
 	if a.Host != "" {
 		values.Set("host", a.Host)
@@ -68,12 +68,12 @@ func (k Key) Link(s Settings, a Application, back string) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("signing a link: %w", err)
 	}
-	return s.SyncUX + Path(a.Template) + "/apply?" + query +
+	return s.SyncUXURL + TemplatePath(a.Template) + "/apply?" + query +
 		"&key=" + url.QueryEscape(k.Host) + "&sig=" + url.QueryEscape(base64.StdEncoding.EncodeToString(signature)), nil
 }
 
 // Path is where providers have a template.
-func Path(t api.Template) string {
+func TemplatePath(t api.DomainConnectTemplate) string {
 	return "/v2/domainTemplates/providers/" + url.PathEscape(t.ProviderID) + "/services/" + url.PathEscape(t.ServiceID)
 }
 

@@ -14,15 +14,15 @@ import (
 
 // Provider plays the DNS provider of one zone, as the specification wants one: for authd dev, and for tests.
 // Its paths begin with /v2/. Whoever can call it owns the zone, so it is for loopback only.
-type Provider struct {
+type FakeProvider struct {
 	// Name is what customers see, URL where the provider is, Zone the customer's domain.
 	Name, URL, Zone string
 	// Template gives the template that the provider knows by a path; false: none.
-	Template func(ctx context.Context, path string) (api.Template, bool)
+	LookupTemplate func(ctx context.Context, path string) (api.DomainConnectTemplate, bool)
 	// TXT asks DNS for a name's TXT records.
-	TXT func(ctx context.Context, name string) ([]string, error)
+	LookupTXT func(ctx context.Context, name string) ([]string, error)
 	// Add adds records to the zone, in place of those that cannot stand beside them: see Replace.
-	Add func(records []api.Record) error
+	AddRecords func(records []api.Record) error
 }
 
 //go:embed agree.html
@@ -32,12 +32,12 @@ var agreePage = template.Must(template.New("agree").Parse(agreeText))
 
 // agreement is what the customer sees.
 type agreement struct {
-	Provider, Platform, Account, Service, Zone, Wrong string
-	Records                                           []api.Record
+	Provider, Platform, Account, Service, Zone, ErrorText string
+	Records                                               []api.Record
 }
 
 // ServeHTTP implements http.Handler.
-func (p *Provider) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (p *FakeProvider) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /v2/{zone}/settings", func(w http.ResponseWriter, r *http.Request) {
 		if r.PathValue("zone") != p.Zone {
@@ -49,7 +49,7 @@ func (p *Provider) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	})
 	const templates = "/v2/domainTemplates/providers/{provider}/services/{service}"
 	mux.HandleFunc("GET "+templates, func(w http.ResponseWriter, r *http.Request) {
-		if _, ok := p.Template(r.Context(), r.URL.Path); !ok {
+		if _, ok := p.LookupTemplate(r.Context(), r.URL.Path); !ok {
 			http.NotFound(w, r)
 		}
 	})
@@ -58,11 +58,11 @@ func (p *Provider) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // apply shows the change, and makes it when the customer agrees.
-func (p *Provider) apply(w http.ResponseWriter, r *http.Request) {
+func (p *FakeProvider) apply(w http.ResponseWriter, r *http.Request) {
 	a := agreement{Provider: p.Name, Zone: p.Zone}
 	t, records, err := p.asked(r)
 	if err != nil {
-		a.Wrong = err.Error()
+		a.ErrorText = err.Error()
 		p.show(w, http.StatusBadRequest, a)
 		return
 	}
@@ -85,8 +85,8 @@ func (p *Provider) apply(w http.ResponseWriter, r *http.Request) {
 	if r.PostFormValue("agree") != "yes" {
 		query.Set("error", "access_denied")
 		query.Set("error_description", "user_cancel")
-	} else if err := p.Add(records); err != nil {
-		a.Wrong = err.Error()
+	} else if err := p.AddRecords(records); err != nil {
+		a.ErrorText = err.Error()
 		p.show(w, http.StatusUnprocessableEntity, a)
 		return
 	}
@@ -99,8 +99,8 @@ func (p *Provider) apply(w http.ResponseWriter, r *http.Request) {
 }
 
 // asked is what a signed link asks for.
-func (p *Provider) asked(r *http.Request) (api.Template, []api.Record, error) {
-	t, ok := p.Template(r.Context(), r.URL.Path[:len(r.URL.Path)-len("/apply")])
+func (p *FakeProvider) asked(r *http.Request) (api.DomainConnectTemplate, []api.Record, error) {
+	t, ok := p.LookupTemplate(r.Context(), r.URL.Path[:len(r.URL.Path)-len("/apply")])
 	if !ok {
 		return t, nil, fmt.Errorf("%s does not know this template", p.Name)
 	}
@@ -108,18 +108,18 @@ func (p *Provider) asked(r *http.Request) (api.Template, []api.Record, error) {
 	if query.Get("domain") != p.Zone {
 		return t, nil, fmt.Errorf("%s does not have the domain %q", p.Name, query.Get("domain"))
 	}
-	texts, err := p.TXT(r.Context(), query.Get("key")+"."+t.SyncPubKeyDomain)
+	texts, err := p.LookupTXT(r.Context(), query.Get("key")+"."+t.SyncPubKeyDomain)
 	if err != nil {
 		return t, nil, err
 	}
 	if err := verify(r.URL.RawQuery, texts); err != nil {
 		return t, nil, err
 	}
-	records, err := Records(t, p.Zone, query.Get("host"), query.Get)
+	records, err := ExpandRecords(t, p.Zone, query.Get("host"), query.Get)
 	return t, records, err
 }
 
-func (p *Provider) show(w http.ResponseWriter, status int, a agreement) {
+func (p *FakeProvider) show(w http.ResponseWriter, status int, a agreement) {
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	w.Header().Set("Content-Security-Policy", "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'")
 	w.WriteHeader(status)

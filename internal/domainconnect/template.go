@@ -20,22 +20,22 @@ const (
 // Platform is what a template says of its platform.
 type Platform struct {
 	// Provider is the platform's own domain. DNS providers know its templates by it.
-	Provider string
+	ProviderID string
 	// Name is the platform's name, as customers know it.
 	Name string
 	// KeyDomain is where DNS has the keys of signatures.
 	KeyDomain string
 	// Return is the host of the pages to which customers come back; empty: there is none.
-	Return string
+	RedirectHost string
 }
 
 // Application is a template with what a customer's provider needs to apply it.
-type Application struct {
-	Template api.Template
+type ApplyRequest struct {
+	Template api.DomainConnectTemplate
 	// Domain is the zone at the provider, and Host a name in it, or empty: the template's records are below both.
 	Domain, Host string
 	// ID and Tail are the values of the template's variables. Tail is empty if somebody chose the names.
-	ID, Tail string
+	ID, Suffix string
 	// Account is the name of the platform's customer that will send. The provider shows it before anybody agrees.
 	Account string
 }
@@ -45,27 +45,27 @@ type Application struct {
 //
 // The template's ID depends on its records. So a provider who says that the ID is known will add exactly
 // the records that authd asks for: after the platform changed its names, the old template no longer fits.
-func Apply(p Platform, account string, d api.Domain, zone string) (Application, error) {
+func NewApplyRequest(p Platform, account string, d api.Domain, zone string) (ApplyRequest, error) {
 	base := d.Domain
 	if d.Mode == "delegated" {
 		_, base, _ = strings.Cut(d.Domain, ".") // a provider adds no NS records to the name that it is asked for
 	}
-	out := Application{Domain: zone, ID: d.ID, Tail: tailOf(d.Records), Account: Plain(account)}
+	out := ApplyRequest{Domain: zone, ID: d.ID, Suffix: tailOf(d.Records), Account: SanitizeName(account)}
 	var ok bool
 	if out.Host, ok = relative(base, zone); !ok {
 		return out, fmt.Errorf("making a template for %s: the customer would delegate all of %s", d.Domain, zone)
 	}
-	out.Template = api.Template{
-		ProviderID: p.Provider, ProviderName: p.Name, ServiceName: "Mail from your own domain", Version: 1,
+	out.Template = api.DomainConnectTemplate{
+		ProviderID: p.ProviderID, ProviderName: p.Name, ServiceName: "Mail from your own domain", Version: 1,
 		Description:         "Lets the platform send mail as the customer's domain. Keys and addresses change behind these records.",
 		VariableDescription: variable + ": a random ID of the domain, chosen by the platform. " + tailKey + ": characters that no other name of the domain ends with. The customer's records contain both permanently.",
-		SyncPubKeyDomain:    p.KeyDomain, SyncRedirectDomain: p.Return,
+		SyncPubKeyDomain:    p.KeyDomain, SyncRedirectDomain: p.RedirectHost,
 		Shared: true, SharedProviderName: true,
 	}
 	sum := sha256.New()
 	fmt.Fprintln(sum, p.KeyDomain, accountKey) // a template without this parameter would hide who will send
 	for _, r := range d.Records {
-		if r.ForPaste() { // for customers who cannot add the others
+		if r.OnlyForTXTKeys() { // for customers who cannot add the others
 			continue
 		}
 		// The template repository rejects this host (DCTL1027), and a provider would delete the
@@ -79,8 +79,8 @@ func Apply(p Platform, account string, d api.Domain, zone string) (Application, 
 		if !ok || host == "" || points == target {
 			return out, fmt.Errorf("making a template for %s: the record %s %s %s is for this customer alone", d.Domain, r.Name, r.Type, r.Value)
 		}
-		if out.Tail != "" {
-			host = strings.Replace(host, "-"+out.Tail, "-%"+tailKey+"%", 1)
+		if out.Suffix != "" {
+			host = strings.Replace(host, "-"+out.Suffix, "-%"+tailKey+"%", 1)
 		}
 		out.Template.Records = append(out.Template.Records, api.TemplateRecord{Type: r.Type, Host: host, PointsTo: points, TTL: r.TTL})
 		fmt.Fprintln(sum, r.Type, host, points)
@@ -118,7 +118,7 @@ func relative(name, above string) (string, bool) {
 }
 
 // Records are what a provider adds for a template, with the values of its variables.
-func Records(t api.Template, domain, host string, values func(variable string) string) ([]api.Record, error) {
+func ExpandRecords(t api.DomainConnectTemplate, domain, host string, values func(variable string) string) ([]api.Record, error) {
 	above := strings.TrimPrefix(host+"."+domain, ".")
 	var out []api.Record
 	for _, r := range t.Records {
@@ -156,7 +156,7 @@ func fill(text string, values func(string) string) (string, error) {
 
 // Replace adds records to those of a zone, and removes what cannot stand beside them. A delegation ends all
 // that is at and below its name, and an alias all that is at its name.
-func Replace(present, added []api.Record) []api.Record {
+func MergeRecords(present, added []api.Record) []api.Record {
 	present = slices.DeleteFunc(slices.Clone(present), func(p api.Record) bool {
 		return slices.ContainsFunc(added, func(a api.Record) bool {
 			return p.Name == a.Name || a.Type == "NS" && strings.HasSuffix(p.Name, "."+a.Name)

@@ -23,9 +23,9 @@ func withWildcard(d api.Domain) api.Domain {
 	return d
 }
 
-func mustApply(t *testing.T, d api.Domain) Application {
+func mustApply(t *testing.T, d api.Domain) ApplyRequest {
 	t.Helper()
-	a, err := Apply(acme, "Initech", d, "initech.example")
+	a, err := NewApplyRequest(acme, "Initech", d, "initech.example")
 	if err != nil {
 		t.Fatal(err)
 	}

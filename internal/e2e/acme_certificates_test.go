@@ -21,7 +21,7 @@ import (
 // two thirds of a minute later it issues the next one.
 func TestNodesGetAPublicCertificate(t *testing.T) {
 	if _, err := os.Stat(pebblePath); err != nil {
-		zonetest.Missing(t, "%v: make programs", err)
+		zonetest.FailUnlessShort(t, "%v: make programs", err)
 		return
 	}
 	l := enterLab(t)

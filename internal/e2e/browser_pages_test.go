@@ -86,7 +86,7 @@ func (s *site) token() string {
 
 func (s *site) client(token string) *api.Client {
 	s.Helper()
-	c, err := api.NewClient(api.Config{Nodes: []string{"http://" + loopback(s.apiPort)}, Token: token, Patience: scriptWait})
+	c, err := api.NewClient(api.Config{Nodes: []string{"http://" + loopback(s.apiPort)}, Token: token, RetryTimeout: scriptWait})
 	if err != nil {
 		s.Fatal(err)
 	}
@@ -117,9 +117,9 @@ func (s *site) panel(t *testing.T, change string, record ...string) {
 }
 
 // link makes a set-up link, and gives its path.
-func (s *site) link(t *testing.T, l api.NewLink) string {
+func (s *site) link(t *testing.T, l api.NewSetupLink) string {
 	t.Helper()
-	made, err := s.admin.AddLink(t.Context(), demoDomain, l)
+	made, err := s.admin.AddSetupLink(t.Context(), demoDomain, l)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -133,10 +133,10 @@ func (s *site) badLinks(t *testing.T) {
 	if _, err := s.admin.AddWebhook(t.Context(), api.NewWebhook{URL: "https://hooks.mailer.example/", Types: []string{"domain.link_wanted"}}); err != nil {
 		t.Fatal(err)
 	}
-	revoked := s.link(t, api.NewLink{})
+	revoked := s.link(t, api.NewSetupLink{})
 	for life := 2 * time.Second; ; life *= 2 { // a busy node may take longer than the link lives
 		soon := time.Now().Add(life)
-		made, err := s.admin.AddLink(t.Context(), demoDomain, api.NewLink{ExpiresAt: &soon})
+		made, err := s.admin.AddSetupLink(t.Context(), demoDomain, api.NewSetupLink{ExpiresAt: &soon})
 		if err != nil && time.Now().After(soon) {
 			continue
 		}
@@ -155,11 +155,11 @@ func (s *site) badLinks(t *testing.T) {
 	p.check()
 	p.inEachLanguage(ended)
 	p.inEachLanguage(ended + "?wanted")
-	if err := s.admin.RevokeLinks(t.Context(), demoDomain); err != nil {
+	if err := s.admin.RevokeSetupLinks(t.Context(), demoDomain); err != nil {
 		t.Fatal(err)
 	}
 	time.Sleep(time.Second) // links of the same second end too
-	good := s.link(t, api.NewLink{})
+	good := s.link(t, api.NewSetupLink{})
 	if status := p.visit(good); status != http.StatusOK {
 		t.Fatalf("a new link after revoked ones: %d", status)
 	}
@@ -184,7 +184,7 @@ func (s *site) addRecords(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p, phone, link := s.browser.open(t, s.at(2)), s.browser.open(t, s.at(3)), s.link(t, api.NewLink{})
+	p, phone, link := s.browser.open(t, s.at(2)), s.browser.open(t, s.at(3)), s.link(t, api.NewSetupLink{})
 	p.visit(link)
 	if first := p.words(); !strings.Contains(first, "Set it up at Example DNS") {
 		t.Errorf("the first page does not offer one click:\n%s", first)
@@ -236,7 +236,7 @@ func (s *site) addRecords(t *testing.T) {
 
 // quotedKey opens the page of a customer who pasted a key with quotation marks. The page shows that key, and has room for the right one.
 func (s *site) quotedKey(t *testing.T) {
-	made, err := s.admin.AddLink(t.Context(), "quoted.example", api.NewLink{}) // authd dev has it
+	made, err := s.admin.AddSetupLink(t.Context(), "quoted.example", api.NewSetupLink{}) // authd dev has it
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -282,7 +282,7 @@ func (p *tab) byHand() {
 // decline goes to the DNS provider, sees the change, and comes back without it.
 func (s *site) decline(t *testing.T) {
 	p := s.browser.open(t, s.front())
-	p.visit(s.link(t, api.NewLink{}))
+	p.visit(s.link(t, api.NewSetupLink{}))
 	p.says("You sign in at Example DNS (127.0.0.1)")
 	p.press("Set it up at Example DNS")
 	p.says("asks to change initech.example", "Cancel")
@@ -296,7 +296,7 @@ func (s *site) decline(t *testing.T) {
 func (s *site) withoutScript(t *testing.T) {
 	p := s.browser.open(t, s.at(3))
 	p.noScript()
-	link := s.link(t, api.NewLink{})
+	link := s.link(t, api.NewSetupLink{})
 	p.visit(link)
 	p.byHand()
 	p.says("Not there yet")
@@ -340,7 +340,7 @@ const mostPages = 60
 
 // everyPage follows all links of the console, with every scope. No page leads to one that fails.
 func (s *site) everyPage(t *testing.T) {
-	if _, err := s.admin.StartRotation(t.Context(), api.NewFleetRotation{Scope: api.FleetScope{Tenant: "acme"}, Drill: true, Reason: "exercise"}); err != nil {
+	if _, err := s.admin.StartRotation(t.Context(), api.NewBulkRotation{Scope: api.RotationScope{Tenant: "acme"}, Drill: true, Reason: "exercise"}); err != nil {
 		t.Fatal(err)
 	}
 	judged := map[string]bool{}

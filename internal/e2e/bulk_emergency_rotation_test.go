@@ -158,7 +158,7 @@ func (c *cluster) settled(domains int) {
 	c.eventually(max(fleetSettle, time.Duration(domains)*20*time.Millisecond), "every standby confirmed", func() error {
 		time.Sleep(time.Duration(domains) * 100 * time.Microsecond) // to check costs more than to confirm
 		for d := range c.machine(c.snapshot()).Domains(state.ID{}) {
-			if k, ok := d.Ring().Standby(keys.RSA2048); !ok || k.ConfirmedAt == 0 {
+			if k, ok := d.Ring().StandbyKey(keys.RSA2048); !ok || k.ConfirmedAt == 0 {
 				return fmt.Errorf("%s has none yet", d.Name.Host())
 			}
 		}
@@ -173,7 +173,7 @@ func (c *cluster) snapshot() []byte {
 	return c.call(1, "GET", "/v1/cluster/snapshot", nil, nil).body
 }
 
-func (c *cluster) machine(image []byte) state.Machine {
+func (c *cluster) machine(image []byte) state.State {
 	c.Helper()
 	m, err := state.ReadSnapshot(backup.NewSealReader(bytes.NewReader(image)))
 	if err != nil {
@@ -193,9 +193,9 @@ func (c *cluster) pureApply(image []byte, domains int) time.Duration {
 	}
 	began := time.Now()
 	apply(state.StartRotation{ID: id, RotationSpec: state.RotationSpec{
-		Scope: state.RotationScope{Pool: "default"}, Emergency: true, Old: keys.ActionRevoke, Total: uint32(domains),
+		Scope: state.RotationScope{Pool: "default"}, Emergency: true, OldKeyAction: keys.ActionRevoke, Total: uint32(domains),
 	}})
-	for len(m.Rotations().Due(at)) > 0 {
+	for len(m.Rotations().DueIDs(at)) > 0 {
 		apply(state.AdvanceRotation{ID: id})
 	}
 	spent := time.Since(began)

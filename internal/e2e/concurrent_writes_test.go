@@ -125,10 +125,10 @@ func (r *race) add(o *raced) {
 	if err != nil {
 		r.Fatal(err)
 	}
-	config := api.Config{Token: strings.TrimSpace(string(token)), Patience: scriptWait}
+	config := api.Config{Token: strings.TrimSpace(string(token)), RetryTimeout: scriptWait}
 	for i := range scriptNodes {
 		config.Nodes = append(config.Nodes, loopback(r.apiPort+i))
-		c, err := api.NewClient(api.Config{Nodes: config.Nodes[i:], Token: config.Token, Patience: -1})
+		c, err := api.NewClient(api.Config{Nodes: config.Nodes[i:], Token: config.Token, RetryTimeout: -1})
 		if err != nil {
 			r.Fatal(err)
 		}
@@ -258,7 +258,7 @@ func raiseZone(ctx context.Context, c *api.Client, o *raced, writer, _, now int)
 	name := fmt.Sprintf("raced-%d", writer)
 	for {
 		condition := api.IfAbsent()
-		r, err := c.Record(ctx, api.OfZone(racedZone), name, "TXT")
+		r, err := c.Record(ctx, api.ZoneRecords(racedZone), name, "TXT")
 		if err == nil {
 			condition = api.IfUnchanged(r.ETag)
 		} else if !api.HasCode(err, api.CodeNotFound) {
@@ -269,8 +269,8 @@ func raiseZone(ctx context.Context, c *api.Client, o *raced, writer, _, now int)
 				return 0, err
 			}
 		}
-		_, err = c.SetRecord(ctx, api.OfZone(racedZone), name, "TXT", api.RecordSpec{TTL: 300, Values: []string{strconv.Itoa(now)}}, condition)
-		if !api.HasCode(err, api.CodeStale) {
+		_, err = c.SetRecord(ctx, api.ZoneRecords(racedZone), name, "TXT", api.RecordSpec{TTL: 300, Values: []string{strconv.Itoa(now)}}, condition)
+		if !api.HasCode(err, api.CodePreconditionFailed) {
 			return based, err
 		}
 		o.stale.Add(1)
@@ -278,7 +278,7 @@ func raiseZone(ctx context.Context, c *api.Client, o *raced, writer, _, now int)
 }
 
 func readZone(ctx context.Context, c *api.Client, writer int) (number int, err error) {
-	r, err := c.Record(ctx, api.OfZone(racedZone), fmt.Sprintf("raced-%d", writer), "TXT")
+	r, err := c.Record(ctx, api.ZoneRecords(racedZone), fmt.Sprintf("raced-%d", writer), "TXT")
 	if err != nil {
 		return 0, err
 	}
@@ -293,12 +293,12 @@ func raiseValue(ctx context.Context, c *api.Client, _ *raced, writer, was, now i
 	for n := max(was, now-50); n < now; n++ { // with those of unknown outcome
 		change.Remove = append(change.Remove, fmt.Sprintf("%d=%d", writer, n))
 	}
-	_, err := c.ChangeRecord(ctx, api.OfZone(racedZone), "race", "TXT", change)
+	_, err := c.ChangeRecord(ctx, api.ZoneRecords(racedZone), "race", "TXT", change)
 	return -1, err
 }
 
 func readValues(ctx context.Context, c *api.Client, writer int) (number int, err error) {
-	r, err := c.Record(ctx, api.OfZone(racedZone), "race", "TXT")
+	r, err := c.Record(ctx, api.ZoneRecords(racedZone), "race", "TXT")
 	for _, v := range r.Values {
 		var whose, n int
 		if _, err := fmt.Sscanf(v, `"%d=%d"`, &whose, &n); err != nil {

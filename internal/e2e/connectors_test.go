@@ -133,7 +133,7 @@ func (h *hired) worksForMailgun() {
 	const domain = "mail.customer.example"
 	txt, _ := h.lookups()
 	at := vendortest.NewMailgun("secret", txt)
-	at.Forget = 0
+	at.NegativeTTL = 0
 	account := httptest.NewServer(at)
 	h.Cleanup(account.Close)
 	h.must("pool", "set", "mailgun", "--vendor", "mailgun", "--region", "eu", "--tenants", "acme")

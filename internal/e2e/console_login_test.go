@@ -79,7 +79,7 @@ var formToken = regexp.MustCompile(`name="csrf" value="([^"]+)"`)
 // TestStaffLogInWithTheirAccounts starts authd as docs/staff.md says, beside a real provider.
 func TestStaffLogInWithTheirAccounts(t *testing.T) {
 	long(t)
-	zonetest.Need(t, "glewlwyd", "sqlite3")
+	zonetest.RequirePrograms(t, "glewlwyd", "sqlite3")
 	binary := build(t)
 	var provider *glewlwyd
 	o := operate(t, binary, "", func(o *operated) string {

@@ -175,10 +175,10 @@ func (c *container) exec(command ...string) string {
 
 // said wants words so many times in the container's log.
 func (c *container) said(words string, times int) error {
-	if !c.process.Running() {
-		return fmt.Errorf("the container ended: %w", zonetest.ErrStop)
+	if !c.process.IsRunning() {
+		return fmt.Errorf("the container ended: %w", zonetest.ErrStopWaiting)
 	}
-	text, err := os.ReadFile(c.process.Log)
+	text, err := os.ReadFile(c.process.LogFile)
 	if err == nil && strings.Count(string(text), words) < times {
 		err = errors.New("the log does not say so")
 	}
@@ -192,7 +192,7 @@ func (c *container) awaitReady(processes int) {
 		if err := c.said("msg=ready", processes); err != nil {
 			return err
 		}
-		_, err := zonetest.Ask("127.0.0.1:53", "x.test.", 6)
+		_, err := zonetest.Query("127.0.0.1:53", "x.test.", 6)
 		return err
 	})
 }

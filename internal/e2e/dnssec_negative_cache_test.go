@@ -35,7 +35,7 @@ func TestANewDelegationWaitsForCachesThatDenyIt(t *testing.T) {
 
 	trusted, plain := w.add("send.shop.test", "delegated"), w.add("send.plain.test", "delegated")
 	for zone, d := range map[string]domainReply{"shop.test.": trusted, "plain.test.": plain} {
-		if err := customers.Change(zone, signedCustomer+d.customerRecords()); err != nil {
+		if err := customers.UpdateZone(zone, signedCustomer+d.customerRecords()); err != nil {
 			t.Fatal(err)
 		}
 		w.eventually(labSettle, "the new records of "+zone, func() error {
@@ -60,7 +60,7 @@ func TestANewDelegationWaitsForCachesThatDenyIt(t *testing.T) {
 
 	w.write("clock", "600")
 	name := w.keyName(trusted.Domain)
-	if err := resolver.Forget("shop.test"); err != nil { // as it does by itself at that time
+	if err := resolver.FlushZone("shop.test"); err != nil { // as it does by itself at that time
 		t.Fatal(err)
 	}
 	if texts, err := lookupTXT(name); err != nil || len(texts) != 1 {
@@ -84,12 +84,12 @@ func (w *world) signedCustomers(names ...string) (*zonetest.Knot, *zonetest.Unbo
 		signed = append(signed, name+".test.")
 		delegations += fmt.Sprintf("%[1]s NS ns1.%[1]s\nns1.%[1]s A 192.0.2.21\n", name)
 	}
-	customers := w.in().Knot("customers", []string{"192.0.2.21"}, zones, signed...)
+	customers := w.in().StartKnot("customers", []string{"192.0.2.21"}, zones, signed...)
 	key := w.keyOf("192.0.2.21:53", signed[0])
 	delegations += key.ToDS(dns.SHA256).String() + "\n"
-	w.in().Knot("root", []string{"192.0.2.10"}, map[string]string{".": "@ NS a.root.\na.root. A 192.0.2.10\ntest. NS a.nic.test.\na.nic.test. A 192.0.2.11\n"})
-	w.in().Knot("test", []string{"192.0.2.11"}, map[string]string{"test.": delegations}, "test.")
-	resolver := w.in().Unbound("192.0.2.100", ". NS a.root.\na.root. A 192.0.2.10\n", w.keyOf("192.0.2.11:53", "test.").String())
+	w.in().StartKnot("root", []string{"192.0.2.10"}, map[string]string{".": "@ NS a.root.\na.root. A 192.0.2.10\ntest. NS a.nic.test.\na.nic.test. A 192.0.2.11\n"})
+	w.in().StartKnot("test", []string{"192.0.2.11"}, map[string]string{"test.": delegations}, "test.")
+	resolver := w.in().StartUnbound("192.0.2.100", ". NS a.root.\na.root. A 192.0.2.10\n", w.keyOf("192.0.2.11:53", "test.").String())
 	for _, zone := range signed {
 		r, err := ask("udp", resolverAddress, "sender."+zone, dns.TypeA)
 		if err != nil || r.Rcode != dns.RcodeNameError {

@@ -24,7 +24,7 @@ func TestAnotherProgramSignsWithOtherKeys(t *testing.T) {
 
 	s.endSigning()
 	s.resolves("the DS record is gone", false)
-	face.Change(s.config(face))
+	face.Reconfigure(s.config(face))
 	s.unsigned(face, "a copy without signatures")
 	s.change()
 	s.unsigned(face, "a change after it")
@@ -32,8 +32,8 @@ func TestAnotherProgramSignsWithOtherKeys(t *testing.T) {
 	s.signer = "192.0.2.63"
 	s.must("server", "set", "signer1", s.signer, "--signs")
 	signer.software = next
-	signer.Secondary = s.in().Secondary(next, s.signer, s.config(signer))
-	face.Change(s.config(face))
+	signer.Secondary = s.in().StartSecondary(next, s.signer, s.config(signer))
+	face.Reconfigure(s.config(face))
 	s.resolves("another program signs", false)
 	s.change()
 	s.delegate()
@@ -44,7 +44,7 @@ func TestAnotherProgramSignsWithOtherKeys(t *testing.T) {
 
 	s.endSigning()
 	for _, one := range s.secondaries {
-		one.Change(s.config(one))
+		one.Reconfigure(s.config(one))
 		s.unsigned(one, "the end of DNSSEC")
 	}
 }

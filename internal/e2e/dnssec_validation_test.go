@@ -98,14 +98,14 @@ var wrongDS = "12345 13 2 " + strings.Repeat("AB", 32)
 // startSigned starts a cluster with hidden nodes, a secondary that signs and one that copies from it.
 func startSigned(t *testing.T, signer, face string) *signedLab {
 	t.Helper()
-	zonetest.Need(t, append([]string{"dnsviz", "zonemaster-cli"}, zonetest.Secondaries...)...)
+	zonetest.RequirePrograms(t, append([]string{"dnsviz", "zonemaster-cli"}, zonetest.SecondaryPrograms...)...)
 	l := enterLab(t)
 	if l == nil {
 		return nil
 	}
 	s := &signedLab{followed: lead(l), signer: "192.0.2.61"}
 	customer := s.cluster.add(cnameDomain, "cname")
-	s.in().Knot("customer", []string{"192.0.2.21"}, map[string]string{cnameDomain + ".": "@ NS ns1\nns1 A 192.0.2.21\n" + customer.customerRecords()})
+	s.in().StartKnot("customer", []string{"192.0.2.21"}, map[string]string{cnameDomain + ".": "@ NS ns1\nns1 A 192.0.2.21\n" + customer.customerRecords()})
 	s.must("server", "set", "face1", "192.0.2.62", "--delegated") // the one that signs has to know it
 	s.secondaries = append(s.secondaries,
 		s.add("signer1", signer, s.signer, "--delegated", "--signs"),
@@ -171,7 +171,7 @@ func (s *signedLab) delegate(more ...string) {
 		"signer1.p-dns A " + s.signer + "\nface1.p-dns A 192.0.2.62\n" +
 		"customer2 NS ns1.customer2\nns1.customer2 A 192.0.2.21\n" + strings.Join(more, "\n") + "\n"
 	if s.parent != nil {
-		if err := s.parent.Change(test, text); err != nil {
+		if err := s.parent.UpdateZone(test, text); err != nil {
 			s.Fatal(err)
 		}
 		s.eventually(labSettle, "the parent's change", func() error {
@@ -181,18 +181,18 @@ func (s *signedLab) delegate(more ...string) {
 			}
 			return err
 		})
-		if err := s.resolver.Forget(test); err != nil {
+		if err := s.resolver.FlushZone(test); err != nil {
 			s.Fatal(err)
 		}
 		return
 	}
-	s.in().Knot("root", []string{"192.0.2.10"}, map[string]string{".": "@ NS a.root.\na.root. A 192.0.2.10\ntest. NS a.nic.test.\na.nic.test. A 192.0.2.11\n"})
-	s.parent = s.in().Knot("test", []string{"192.0.2.11"}, map[string]string{test: text}, test)
+	s.in().StartKnot("root", []string{"192.0.2.10"}, map[string]string{".": "@ NS a.root.\na.root. A 192.0.2.10\ntest. NS a.nic.test.\na.nic.test. A 192.0.2.11\n"})
+	s.parent = s.in().StartKnot("test", []string{"192.0.2.11"}, map[string]string{test: text}, test)
 	r, err := ask("tcp", "192.0.2.11:53", test, dns.TypeDNSKEY)
 	if err != nil || len(r.Answer) == 0 {
 		s.Fatalf("the keys of test: %v, error %v", r, err)
 	}
-	s.resolver = s.in().Unbound("192.0.2.100", ". NS a.root.\na.root. A 192.0.2.10\n", r.Answer[0].String())
+	s.resolver = s.in().StartUnbound("192.0.2.100", ". NS a.root.\na.root. A 192.0.2.10\n", r.Answer[0].String())
 }
 
 // judgesSay are lines of dnsviz and zonemaster that tell of something wrong.
@@ -228,7 +228,7 @@ func (s *signedLab) otherKey(old string) (ds string) {
 	signer, id := s.secondaries[0], strings.Fields(old)[0]
 	tell := func(command ...string) {
 		s.Helper()
-		if err := signer.Tell(command...); err != nil {
+		if err := signer.Control(command...); err != nil {
 			s.Fatal(err)
 		}
 	}
@@ -263,14 +263,14 @@ func (s *signedLab) otherKey(old string) (ds string) {
 func (s *signedLab) dayWithoutSigner() {
 	s.Helper()
 	s.secondaries[0].Stop()
-	if err := s.resolver.Date(time.Now().AddDate(0, 0, 1)); err != nil {
+	if err := s.resolver.SetValidationTime(time.Now().AddDate(0, 0, 1)); err != nil {
 		s.Fatal(err)
 	}
 	s.validated("the server that signs was away for a day")
-	if err := s.resolver.Date(time.Time{}); err != nil {
+	if err := s.resolver.SetValidationTime(time.Time{}); err != nil {
 		s.Fatal(err)
 	}
-	s.secondaries[0].Go()
+	s.secondaries[0].Start()
 }
 
 // otherSigner has another machine sign, by the steps of "Move it to another server".
@@ -285,7 +285,7 @@ func (s *signedLab) otherSigner(ds string) {
 	keys := map[string]string{"knot": "keys", "bind": "zones/K*"}[signer.software]
 	s.run("mkdir", "-p", home(s.signer, "zones"))
 	s.run("sh", "-c", "cp -r "+home(old.Address, keys)+" "+filepath.Dir(home(s.signer, keys)))
-	signer.Secondary = s.in().Secondary(signer.software, s.signer, s.config(signer))
+	signer.Secondary = s.in().StartSecondary(signer.software, s.signer, s.config(signer))
 	s.eventually(labSettle, "another server has signed the whole zone", func() error {
 		r, err := ask("tcp", s.signer+":53", "p-dns.test.", dns.TypeNSEC3PARAM)
 		if err == nil && len(r.Answer) == 0 {
@@ -295,7 +295,7 @@ func (s *signedLab) otherSigner(ds string) {
 	})
 	s.must("server", "set", "signer1", s.signer)
 	s.validated("two servers sign with the same key")
-	face.Change(s.config(face))
+	face.Reconfigure(s.config(face))
 	s.delegate("p-dns DS " + ds)
 	s.validated("the parent has the address of another server that signs")
 	old.Stop()
@@ -308,11 +308,11 @@ func (s *signedLab) copiedWhole() {
 	s.Helper()
 	signer, face := s.secondaries[0], s.secondaries[1]
 	s.eventually(labSettle, "the copy of the signed zone", func() error {
-		serial, signed, err := zonetest.Transfer(signer.Address+":53", "p-dns.test", signer.key, signer.secret)
+		serial, signed, err := zonetest.TransferZone(signer.Address+":53", "p-dns.test", signer.key, signer.secret)
 		if err != nil {
 			return err
 		}
-		has, copied, err := zonetest.Transfer(face.Address+":53", "p-dns.test", face.key, face.secret)
+		has, copied, err := zonetest.TransferZone(face.Address+":53", "p-dns.test", face.key, face.secret)
 		if err != nil {
 			return err
 		}
@@ -377,7 +377,7 @@ func (s *signedLab) validated(when string) { s.Helper(); s.resolves(when, true) 
 // resolves asks for each key of the customer, and for a name that does not exist.
 func (s *signedLab) resolves(when string, validated bool) {
 	s.Helper()
-	if err := s.resolver.Forget("p-dns.test."); err != nil {
+	if err := s.resolver.FlushZone("p-dns.test."); err != nil {
 		s.Fatal(err)
 	}
 	names := map[string]int{"made-up.p-dns.test.": dns.RcodeNameError, "_serial.dkim.p-dns.test.": dns.RcodeSuccess}

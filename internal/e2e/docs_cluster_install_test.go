@@ -237,8 +237,8 @@ exec chroot . sleep infinity`
 	p := i.start("machine-"+address, exec.Command(i.program("unshare"), flags...))
 	i.eventually(labSettle, "the machine "+address, func() error {
 		pid, err := os.ReadFile(filepath.Join(i.dir, address))
-		if err != nil && !p.Running() {
-			return fmt.Errorf("it ended: %w", zonetest.ErrStop)
+		if err != nil && !p.IsRunning() {
+			return fmt.Errorf("it ended: %w", zonetest.ErrStopWaiting)
 		}
 		i.hosts[address] = strings.TrimSpace(string(pid))
 		return err

@@ -241,7 +241,7 @@ func printedRecords(text string) (all string) {
 func (m *firstMachine) enters(records string) {
 	m.Helper()
 	if m.provider != nil {
-		m.provider.End(syscall.SIGKILL)
+		m.provider.SignalAndWait(syscall.SIGKILL)
 	}
 	kept := ""
 	for old := range strings.Lines(m.records) {

@@ -22,7 +22,7 @@ func TestREADMETranscript(t *testing.T) {
 // TestREADMETranscriptWithRealTools is TestREADMETranscript with the installed curl and dig.
 func TestREADMETranscriptWithRealTools(t *testing.T) {
 	tools := t.TempDir()
-	for _, path := range zonetest.Need(t, "curl", "dig") {
+	for _, path := range zonetest.RequirePrograms(t, "curl", "dig") {
 		if err := os.Symlink(path, filepath.Join(tools, filepath.Base(path))); err != nil {
 			t.Fatal(err)
 		}

@@ -15,7 +15,7 @@ import (
 // their configuration naming the lab's resolver.
 func (c *cluster) serveWithResolver() {
 	c.Helper()
-	c.dev.End(syscall.SIGTERM)
+	c.dev.SignalAndWait(syscall.SIGTERM)
 	for i := 1; i <= labNodes; i++ {
 		path := filepath.Join(c.dir, fmt.Sprintf("node-%d.toml", i))
 		text, err := os.ReadFile(path)

@@ -242,11 +242,11 @@ func (w *troubled) spoil(name, text string) {
 }
 
 // listed is the first entry with a code.
-func (w *troubled) listed(code string) (api.Wrong, error) {
+func (w *troubled) listed(code string) (api.Issue, error) {
 	if w.connector != nil {
 		w.connector()
 	}
-	var list api.WrongList
+	var list api.IssueList
 	w.call(1, "GET", "/v1/wrong", nil, &list)
 	var codes []string
 	for _, one := range list.Items {
@@ -254,7 +254,7 @@ func (w *troubled) listed(code string) (api.Wrong, error) {
 			return one, nil
 		}
 	}
-	return api.Wrong{}, fmt.Errorf("the list has only %q", codes)
+	return api.Issue{}, fmt.Errorf("the list has only %q", codes)
 }
 
 // shownAlike compares all views of an entry.
@@ -263,7 +263,7 @@ func (w *troubled) shownAlike(code string) error {
 	if err != nil {
 		return err
 	}
-	text := one.Message + " " + one.Do
+	text := one.Message + " " + one.Remedy
 	if status, err := w.cli(1, "status"); err == nil || !strings.Contains(status, text) {
 		return fmt.Errorf("authd status (%v) lacks %q:\n%s", err, text, status)
 	}
@@ -276,7 +276,7 @@ func (w *troubled) shownAlike(code string) error {
 			return fmt.Errorf("the console lacks %q:\n%s", part, page)
 		}
 	}
-	line := fmt.Sprintf("\nauthd_wrong{code=%q,do=%q,of=%q,urgency=%q} ", one.Code, one.Do, one.Of, one.Urgency)
+	line := fmt.Sprintf("\nauthd_wrong{code=%q,do=%q,of=%q,urgency=%q} ", one.Code, one.Remedy, one.Subject, one.Urgency)
 	if code == "leader" { // a node that is cut off would say it too, so the alert counts the leaders
 		line = "\nauthd_raft_leader 0\n"
 	}

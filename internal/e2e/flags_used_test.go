@@ -110,7 +110,7 @@ func TestNoFlagIsIgnored(t *testing.T) {
 	t.Setenv("AUTHD_ADDR", fmt.Sprintf("http://127.0.0.1:%d", apiPort))
 	t.Setenv("AUTHD_TOKEN", strings.TrimSpace(string(token)))
 	for _, command := range []string{"add gone.example --tenant acme", "domain remove gone.example"} { // so that there is one to restore
-		if said, code := w.does(strings.Fields(command)); code != cli.ExitDone {
+		if said, code := w.does(strings.Fields(command)); code != cli.ExitOK {
 			t.Fatal(said)
 		}
 	}
@@ -142,7 +142,7 @@ func TestNoFlagIsIgnored(t *testing.T) {
 		}
 	}
 
-	parser := cli.Grammar(t.Context())
+	parser := cli.NewCommandParser(t.Context())
 	tried := 0
 	for _, command := range parser.Model.Leaves(true) {
 		if !slices.ContainsFunc(slices.Concat(command.AllFlags(true)...), func(f *kong.Flag) bool { return f.Name == "token-file" }) {

@@ -45,7 +45,7 @@ const apiPage = "../../docs/api.md"
 // is that of docs/api.md. A document may be valid and still have clients that nobody can use.
 func TestGeneratedClientsWork(t *testing.T) {
 	longAlone(t)
-	zonetest.Need(t, "node", filepath.Join(generators, "installed"), goGenerator, "/usr/lib/python3/dist-packages/httpx/__init__.py")
+	zonetest.RequirePrograms(t, "node", filepath.Join(generators, "installed"), goGenerator, "/usr/lib/python3/dist-packages/httpx/__init__.py")
 	dir := t.TempDir()
 	modules, err := filepath.Abs(filepath.Join(generators, "node_modules"))
 	if err == nil {

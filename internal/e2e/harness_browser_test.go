@@ -45,7 +45,7 @@ type chromium struct {
 // startChromium starts chromium with an empty profile, and ends it with the test.
 func startChromium(t *testing.T, flags ...chromedp.ExecAllocatorOption) *chromium {
 	t.Helper()
-	needed := zonetest.Need(t, "chromium", axePath)
+	needed := zonetest.RequirePrograms(t, "chromium", axePath)
 	program := needed[0]
 	axe, err := os.ReadFile(needed[1])
 	if err != nil {

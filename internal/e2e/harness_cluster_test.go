@@ -109,12 +109,12 @@ func (l *lab) startDevIn(binary, dir string) *cluster {
 	c := &cluster{lab: l, binary: binary, dir: dir, nodes: map[int]*zonetest.Process{}}
 	c.dev = l.start("dev", exec.Command(binary, "dev", "--data", c.dir, "--empty", "--tls"))
 	// In order, so that the ports are free when the cleanup is done.
-	l.Cleanup(func() { c.dev.End(syscall.SIGTERM) })
+	l.Cleanup(func() { c.dev.SignalAndWait(syscall.SIGTERM) })
 	l.eventually(labStart, "authd dev printing ready", func() error {
-		if !c.dev.Running() {
-			return fmt.Errorf("it ended: %w", zonetest.ErrStop)
+		if !c.dev.IsRunning() {
+			return fmt.Errorf("it ended: %w", zonetest.ErrStopWaiting)
 		}
-		text, err := os.ReadFile(c.dev.Log)
+		text, err := os.ReadFile(c.dev.LogFile)
 		if err == nil && !strings.Contains("\n"+string(text), "\nready\n") {
 			err = errors.New("no such line yet")
 		}
@@ -206,14 +206,14 @@ func (c *cluster) call(i int, method, path string, body, into any) (r *reply) {
 	}
 	c.eventually(labSettle, fmt.Sprintf("%s %s at node %d", method, path, i), func() (err error) {
 		if r, err = c.send(i, key, method, path, body); err != nil {
-			return fmt.Errorf("%w: %w", err, zonetest.ErrStop)
+			return fmt.Errorf("%w: %w", err, zonetest.ErrStopWaiting)
 		}
 		if r.status/100 == 2 {
 			return nil
 		}
 		err = fmt.Errorf("%d\n%s", r.status, r.body)
 		if !slices.Contains([]int{http.StatusTooManyRequests, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout}, r.status) {
-			err = fmt.Errorf("%w: %w", err, zonetest.ErrStop)
+			err = fmt.Errorf("%w: %w", err, zonetest.ErrStopWaiting)
 		}
 		return err
 	})
@@ -302,20 +302,20 @@ func (c *cluster) killAll(nodes ...int) {
 	for _, i := range nodes {
 		pids = append(pids, c.pid(i))
 	}
-	if c.dev != nil && c.dev.Running() {
+	if c.dev != nil && c.dev.IsRunning() {
 		_ = c.dev.Cmd.Process.Signal(syscall.SIGSTOP) // so that it restarts none
 	}
 	for _, pid := range pids {
 		_ = syscall.Kill(pid, syscall.SIGKILL) // an error: it ended meanwhile
 	}
 	if c.dev != nil {
-		c.dev.End(syscall.SIGKILL)
+		c.dev.SignalAndWait(syscall.SIGKILL)
 	}
 	for _, pid := range pids {
 		c.gone(pid)
 	}
 	for i, p := range c.nodes {
-		p.End(syscall.SIGKILL)
+		p.SignalAndWait(syscall.SIGKILL)
 		delete(c.nodes, i)
 	}
 }
@@ -326,8 +326,8 @@ func (c *cluster) serve(i int) {
 	p := c.start(fmt.Sprintf("node-%d", i), exec.Command(c.binary, "serve", "--config", filepath.Join(c.dir, fmt.Sprintf("node-%d.toml", i))))
 	c.nodes[i] = p
 	c.eventually(labStart, fmt.Sprintf("node %d answering", i), func() error {
-		if !p.Running() {
-			return fmt.Errorf("it ended: %w", zonetest.ErrStop)
+		if !p.IsRunning() {
+			return fmt.Errorf("it ended: %w", zonetest.ErrStopWaiting)
 		}
 		_, err := ask("udp", c.dns(i), "p-dns.test.", 6)
 		if err == nil {

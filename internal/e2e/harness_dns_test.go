@@ -193,8 +193,8 @@ func (l *lab) knot(name, at string, zones map[string]string) *zonetest.Process {
 	p := l.start(name, exec.Command(l.program("knotd"), "-c", l.write(filepath.Join(name, "knot.conf"), conf.String())))
 	for apex := range zones {
 		l.eventually(labStart, name+" answering for "+apex, func() error {
-			if !p.Running() {
-				return fmt.Errorf("it ended: %w", zonetest.ErrStop)
+			if !p.IsRunning() {
+				return fmt.Errorf("it ended: %w", zonetest.ErrStopWaiting)
 			}
 			r, err := ask("udp", at, apex, dns.TypeSOA)
 			if err == nil && (r.Rcode != dns.RcodeSuccess || len(r.Answer) == 0) {
@@ -246,8 +246,8 @@ remote-control:
 `, host, port, dir, l.write(filepath.Join(filepath.Base(dir), "root.hints"), hints), strings.Join(extra, "\n  "))
 	p := l.start("unbound", exec.Command(binary, "-d", "-c", l.write(filepath.Join(filepath.Base(dir), "unbound.conf"), conf)))
 	l.eventually(labStart, "unbound answering", func() error {
-		if !p.Running() {
-			return fmt.Errorf("it ended: %w", zonetest.ErrStop)
+		if !p.IsRunning() {
+			return fmt.Errorf("it ended: %w", zonetest.ErrStopWaiting)
 		}
 		// A name that unbound answers itself (RFC 6761 section 6.3): no question leaves.
 		_, err := ask("udp", resolverAddress, "localhost.", dns.TypeA)

@@ -21,7 +21,7 @@ type lab struct {
 // process that the test began in, once the other has ended: the caller returns.
 func enterLab(t *testing.T) *lab {
 	t.Helper()
-	in := zonetest.Enter(t)
+	in := zonetest.EnterLab(t)
 	if in == nil {
 		return nil
 	}
@@ -33,7 +33,7 @@ func (l *lab) in() *zonetest.Lab { return &zonetest.Lab{T: l.T, Dir: l.dir} }
 // program finds a program that the lab checked for.
 func (l *lab) program(name string) string {
 	l.Helper()
-	return l.in().Program(name)
+	return l.in().ProgramPath(name)
 }
 
 // run runs a program to its end and gives its output.
@@ -58,5 +58,5 @@ func (l *lab) eventually(within time.Duration, what string, try func() error) {
 // write writes a file below the lab's directory and gives its path.
 func (l *lab) write(name, text string) string {
 	l.Helper()
-	return l.in().Write(name, text)
+	return l.in().WriteFile(name, text)
 }

@@ -61,11 +61,11 @@ exec sleep infinity
 func requireMailServers(t *testing.T) bool {
 	t.Helper()
 	if _, err := os.Stat(mailPackages); err != nil {
-		zonetest.Missing(t, "%v: make programs", err)
+		zonetest.FailUnlessShort(t, "%v: make programs", err)
 		return false
 	}
 	if os.Getuid() != 0 {
-		zonetest.Missing(t, "mail servers need several users: run as root")
+		zonetest.FailUnlessShort(t, "mail servers need several users: run as root")
 		return false
 	}
 	return true
@@ -86,8 +86,8 @@ func (w *world) newMailHost(name, address string, users ...string) *mailHost {
 	p := w.start("host-"+name, exec.Command(w.program("unshare"), append(args, users...)...))
 	w.eventually(labSettle, "the machine "+name, func() error {
 		pid, err := os.ReadFile(state + ".pid")
-		if err != nil && !p.Running() {
-			return fmt.Errorf("it ended: %w", zonetest.ErrStop)
+		if err != nil && !p.IsRunning() {
+			return fmt.Errorf("it ended: %w", zonetest.ErrStopWaiting)
 		}
 		h.pid = strings.TrimSpace(string(pid))
 		return err
@@ -161,7 +161,7 @@ func (h *mailHost) newToken() {
 func (h *mailHost) restartAgent() {
 	h.Helper()
 	if h.agent != nil {
-		h.agent.End(syscall.SIGTERM)
+		h.agent.SignalAndWait(syscall.SIGTERM)
 	}
 	h.shell("chmod 600 /etc/authd-dns-agent/*; chown " + h.user + " /etc/authd-dns-agent/*")
 	h.agent = h.start("agent-"+h.name, h.as(h.binary, "agent"))
@@ -242,7 +242,7 @@ chmod 700 active bounce corrupt defer deferred flush hold incoming private saved
 func (h *mailHost) restartPostfix() {
 	h.Helper()
 	if h.postfix != nil {
-		h.postfix.End(syscall.SIGTERM)
+		h.postfix.SignalAndWait(syscall.SIGTERM)
 		// Its other processes end a little later. Until then, they would answer in the place of the new Postfix.
 		group := -h.postfix.Cmd.Process.Pid
 		h.eventually(labSettle, "the end of Postfix on "+h.name, func() error {
@@ -319,7 +319,7 @@ func (h *mailHost) startOpenDKIM() {
 		}
 		return err
 	})
-	if said := zonetest.Tail(h.agent.Log, 40); strings.Contains(said, "level=ERROR") {
+	if said := zonetest.TailFile(h.agent.LogFile, 40); strings.Contains(said, "level=ERROR") {
 		h.Errorf("the agent has trouble when it comes after OpenDKIM:\n%s", said)
 	}
 }
@@ -363,7 +363,7 @@ func (h *mailHost) startExim() {
 	h.start("exim", h.command("exim4", "-bdf", "-q1s"))
 	h.Cleanup(func() {
 		if h.Failed() {
-			h.Logf("the end of Exim's log:\n%s", zonetest.Tail(h.path("/var/log/exim4/mainlog"), 40))
+			h.Logf("the end of Exim's log:\n%s", zonetest.TailFile(h.path("/var/log/exim4/mainlog"), 40))
 		}
 	})
 }

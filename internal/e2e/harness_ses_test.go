@@ -42,7 +42,7 @@ const sesPython = "/usr/bin/python3"
 func needsSES(t *testing.T) {
 	t.Helper()
 	if out, err := exec.Command(sesPython, "-c", "import cryptography").CombinedOutput(); err != nil {
-		zonetest.Missing(t, "%v %s: apt-get install python3-cryptography", err, out)
+		zonetest.FailUnlessShort(t, "%v %s: apt-get install python3-cryptography", err, out)
 	}
 }
 
@@ -254,7 +254,7 @@ func (a *atSES) command(args ...string) (string, error) {
 func (a *atSES) customer(domain string) {
 	a.Helper()
 	a.must("add", domain, "--tenant", "initech", "--mode", "cname", "--pool", "ses")
-	link, err := a.admin.AddLink(a.Context(), domain, api.NewLink{})
+	link, err := a.admin.AddSetupLink(a.Context(), domain, api.NewSetupLink{})
 	if err != nil {
 		a.Fatal(err)
 	}

@@ -28,8 +28,8 @@ func (h *mailHost) startReceivers() *receivers {
 	h.put("/etc/rspamd/local.d/dkim_signing.conf", "enabled = false;")
 	h.runRspamd()
 	h.eventually(labStart, "rspamd", func() error {
-		if !h.signer.Running() {
-			return fmt.Errorf("it ended: %w", zonetest.ErrStop)
+		if !h.signer.IsRunning() {
+			return fmt.Errorf("it ended: %w", zonetest.ErrStopWaiting)
 		}
 		_, err := r.rspamd(nil)
 		return err

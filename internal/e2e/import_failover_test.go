@@ -97,7 +97,7 @@ func (c *cluster) mustAgree(when string, nodes ...int) (all []answer, domains in
 		}
 		err := fmt.Errorf("%d of %d answers are wrong, among them:\n%s", len(wrong), asked, strings.Join(wrong[:min(len(wrong), 5)], "\n"))
 		if c.index(nodes[0]) == before {
-			err = fmt.Errorf("%w: %w", zonetest.ErrStop, err)
+			err = fmt.Errorf("%w: %w", zonetest.ErrStopWaiting, err)
 		}
 		return err
 	})
@@ -215,9 +215,9 @@ func TestImportThousandCustomersRightOnEveryNode(t *testing.T) {
 // same directory.
 func (c *cluster) restartAll() {
 	c.Helper()
-	c.dev.End(syscall.SIGTERM)
+	c.dev.SignalAndWait(syscall.SIGTERM)
 	if c.dev.Err != nil {
-		c.Fatalf("authd dev did not stop cleanly: %v\n%s", c.dev.Err, zonetest.Tail(c.dev.Log, 20))
+		c.Fatalf("authd dev did not stop cleanly: %v\n%s", c.dev.Err, zonetest.TailFile(c.dev.LogFile, 20))
 	}
 	*c = *c.startDev(c.binary)
 	c.leader(1, 2, 3)
@@ -322,14 +322,14 @@ func (l *lab) killLeaderWhileImporting(through bool) {
 		if done = len(page.Items); done > 0 {
 			return nil
 		}
-		if !importing.Running() {
-			return fmt.Errorf("it ended: %w", zonetest.ErrStop)
+		if !importing.IsRunning() {
+			return fmt.Errorf("it ended: %w", zonetest.ErrStopWaiting)
 		}
 		return errors.New("nothing yet")
 	})
 	c.kill(leader)
 	if through {
-		importing.End(syscall.SIGTERM)
+		importing.SignalAndWait(syscall.SIGTERM)
 	}
 	<-importing.Done
 	if done >= domains || through && importing.Err == nil { // on a busy machine, the kill may come too late

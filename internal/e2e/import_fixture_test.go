@@ -147,8 +147,8 @@ func TestImportReadsTheThousandCustomers(t *testing.T) {
 	}
 	defer f.Close()
 	list, err := importfile.Read(f, importfile.Options{})
-	if err != nil || len(list.Bad) > 0 || len(list.Items) != customersCount {
-		t.Fatalf("%d items, bad lines %v, error %v", len(list.Items), list.Bad, err)
+	if err != nil || len(list.BadLines) > 0 || len(list.Items) != customersCount {
+		t.Fatalf("%d items, bad lines %v, error %v", len(list.Items), list.BadLines, err)
 	}
 	for i, c := range generateCustomers() {
 		r := list.Items[i]

@@ -234,14 +234,14 @@ func (p *pods) healthy() {
 	p.Helper()
 	for name, address := range p.address {
 		p.eventually(labStart, name, func() error {
-			if !p.running[name].Running() {
-				return fmt.Errorf("the pod ended: %w", zonetest.ErrStop)
+			if !p.running[name].IsRunning() {
+				return fmt.Errorf("the pod ended: %w", zonetest.ErrStopWaiting)
 			}
 			probe := p.set.Spec.Template.Spec.Containers[0].ReadinessProbe.HTTPGet
 			if out, err := exec.Command("curl", "-skf", "https://"+address+":8301"+probe.Path).CombinedOutput(); err != nil {
 				return fmt.Errorf("the readiness probe: %w: %s", err, out)
 			}
-			_, err := zonetest.Ask(address+":53", "x.test.", 6)
+			_, err := zonetest.Query(address+":53", "x.test.", 6)
 			return err
 		})
 	}

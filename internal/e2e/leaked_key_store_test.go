@@ -42,7 +42,7 @@ func TestStoreLeakedOfAFleet(t *testing.T) {
 	}
 	c := l.startDev(l.build("lab"))
 	c.fleetOf(domains, "delegated")
-	c.dev.End(syscall.SIGTERM)
+	c.dev.SignalAndWait(syscall.SIGTERM)
 	for node := 1; node <= labNodes; node++ {
 		stockUp(t, filepath.Join(c.dir, fmt.Sprintf("node-%d.toml", node)))
 	}
@@ -50,14 +50,14 @@ func TestStoreLeakedOfAFleet(t *testing.T) {
 	c.binary = l.build("")
 	c.restartDev()
 
-	var r api.FleetRotation
+	var r api.BulkRotation
 	c.call(1, "POST", "/v1/rotations", map[string]any{
 		"scope": map[string]any{"pool": "default"}, "emergency": true, "compromised": "store", "old": "revoke", "reason": "a backup was public",
 	}, &r)
 	t.Logf("%d domains; expected to take %s", domains, r.ETA.Sub(r.StartedAt))
 	for id := r.ID; r.EndedAt == nil; {
 		time.Sleep(storeEvery)
-		r = api.FleetRotation{}
+		r = api.BulkRotation{}
 		c.call(1, "GET", "/v1/rotations/"+id, nil, &r)
 		if time.Since(r.StartedAt) > storeMost {
 			t.Fatalf("after %s: %+v", storeMost, r)
@@ -96,9 +96,9 @@ func stockUp(t *testing.T, path string) {
 func (c *cluster) restartDev() {
 	c.Helper()
 	c.dev = c.start("dev-again", exec.Command(c.binary, "dev", "--data", c.dir, "--empty"))
-	c.Cleanup(func() { c.dev.End(syscall.SIGTERM) })
+	c.Cleanup(func() { c.dev.SignalAndWait(syscall.SIGTERM) })
 	c.eventually(labStart, "authd dev printing ready again", func() error {
-		text, err := os.ReadFile(c.dev.Log)
+		text, err := os.ReadFile(c.dev.LogFile)
 		if err == nil && !strings.Contains("\n"+string(text), "\nready\n") {
 			err = fmt.Errorf("no such line yet")
 		}

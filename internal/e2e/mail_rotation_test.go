@@ -113,9 +113,9 @@ func (l *lab) verify(what string, message []byte) error {
 // requirePython ends the test where the second verifier is missing.
 func requirePython(t *testing.T) bool {
 	t.Helper()
-	zonetest.Need(t, debianPython) // skips with -short, before Python starts
+	zonetest.RequirePrograms(t, debianPython) // skips with -short, before Python starts
 	if out, err := exec.Command(debianPython, "-c", "import dkim, dns.resolver").CombinedOutput(); err != nil {
-		zonetest.Missing(t, "no python3-dkim here (%v %s): apt-get install python3-dkim python3-dnspython", err, out)
+		zonetest.FailUnlessShort(t, "no python3-dkim here (%v %s): apt-get install python3-dkim python3-dnspython", err, out)
 		return false
 	}
 	return true
@@ -164,7 +164,7 @@ func TestRotationBothKeysVerifyWhileOneIsRetired(t *testing.T) {
 		if l.verify("tampered with", tampered) == nil {
 			l.Fatal("a message that was tampered with verifies")
 		}
-		u.End(syscall.SIGKILL)
+		u.SignalAndWait(syscall.SIGKILL)
 	}
 
 	// Signers read, and receivers verify, from one node that nobody answers.

@@ -22,7 +22,7 @@ import (
 // platform's own login sends the same forgeries first, to show that they pass through SPF unless
 // the milter stops them.
 func TestMilterRejectsForgedSenders(t *testing.T) {
-	zonetest.Need(t, "/usr/lib/python3/dist-packages/spf.py")
+	zonetest.RequirePrograms(t, "/usr/lib/python3/dist-packages/spf.py")
 	if !requirePython(t) || !requireMailServers(t) {
 		return
 	}

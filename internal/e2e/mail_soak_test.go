@@ -87,7 +87,7 @@ func (m *mailLab) changes(over time.Time) (said string) {
 		m.inbox.away.Store(false)
 		m.serve(killed)
 		s := m.senders[0]
-		s.agent.End(syscall.SIGKILL)
+		s.agent.SignalAndWait(syscall.SIGKILL)
 		old := s.token
 		s.keyless = !s.keyless // nodes sign in every other round
 		s.newToken()

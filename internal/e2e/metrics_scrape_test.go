@@ -25,8 +25,8 @@ func TestEveryStartAnswersPrometheusAndHTTP2(t *testing.T) {
 	if l == nil {
 		return
 	}
-	if _, err := zonetest.Find("prometheus"); err != nil {
-		zonetest.Missing(t, "%v: apt-get install prometheus", err)
+	if _, err := zonetest.FindProgram("prometheus"); err != nil {
+		zonetest.FailUnlessShort(t, "%v: apt-get install prometheus", err)
 		return
 	}
 	c := l.startDev(l.build("lab"))

@@ -39,7 +39,7 @@ func TestMoveIn(t *testing.T) {
 	resolver := w.resolve()
 	verifies := func(what string, message []byte) {
 		l.Helper()
-		resolver.End(syscall.SIGKILL)
+		resolver.SignalAndWait(syscall.SIGKILL)
 		resolver = w.resolve() // remembers nothing
 		if err := l.verify(what, message); err != nil {
 			l.Fatal(err)

@@ -70,7 +70,7 @@ func (m *million) restoreBesideWrites() {
 // replacedAt is when a node's state was replaced by a restore, by its log.
 func (m *million) replacedAt(i int) time.Time {
 	m.Helper()
-	text, err := os.ReadFile(m.run[i].Log)
+	text, err := os.ReadFile(m.run[i].LogFile)
 	if err != nil {
 		m.Fatal(err)
 	}

@@ -34,11 +34,11 @@ func TestMillionCluster(t *testing.T) {
 	}
 	m := &million{cluster: l.startDev(l.build("")), maker: l.build("lab")}
 	m.work = filepath.Join(l.dir, "million")
-	m.dev.End(syscall.SIGTERM)
+	m.dev.SignalAndWait(syscall.SIGTERM)
 	m.populate()
 
 	m.row("first right answer, cold page cache", "10 s", m.starts(1))
-	m.run[1].End(syscall.SIGKILL)
+	m.run[1].SignalAndWait(syscall.SIGKILL)
 	m.row("first right answer, warm", "10 s", m.starts(1))
 	m.start(2)
 	time.Sleep(30 * time.Second) // a steady state is what is asked for
@@ -124,7 +124,7 @@ func (m *million) starts(i int) string {
 func (m *million) peersCPU(i int) (sum time.Duration) {
 	m.Helper()
 	for peer, p := range m.run {
-		if peer != i && p.Running() {
+		if peer != i && p.IsRunning() {
 			sum += m.cpu(peer)
 		}
 	}
@@ -139,7 +139,7 @@ func (m *million) startOf(binary string, i int) time.Duration {
 		exec.Command(binary, "serve", "--config", filepath.Join(m.dir, fmt.Sprintf("node-%d.toml", i))))
 	client := dns.Client{Timeout: 100 * time.Millisecond}
 	for n := 0; time.Since(began) < 10*time.Minute; n++ {
-		if !m.run[i].Running() {
+		if !m.run[i].IsRunning() {
 			m.Fatalf("node %d ended: %v", i, m.run[i].Err)
 		}
 		q := new(dns.Msg).SetQuestion(m.names[n%len(m.names)], dns.TypeTXT)

@@ -108,7 +108,7 @@ func (m *million) writeUntil(node int, done func() bool) (commits []commit, peak
 
 // windows are when a node wrote snapshots, by its log.
 func (m *million) windows(i int) (list []window) {
-	text, err := os.ReadFile(m.run[i].Log)
+	text, err := os.ReadFile(m.run[i].LogFile)
 	if err != nil {
 		m.Fatal(err)
 	}
@@ -143,7 +143,7 @@ const (
 // Node 2 makes the keys, so it runs a binary that makes them at no cost.
 func (m *million) startsBehindTails() {
 	m.Helper()
-	m.run[2].End(syscall.SIGTERM)
+	m.run[2].SignalAndWait(syscall.SIGTERM)
 	m.startOf(m.maker, 2)
 	m.leader(2)
 
@@ -155,7 +155,7 @@ func (m *million) startsBehindTails() {
 	began := time.Now()
 	m.importUntil(func() bool { return imported.Load() >= importLong }, &imported)
 	m.row(fmt.Sprintf("bulk import of %d domains, beside nothing else", imported.Load()), "", time.Since(began).Round(100*time.Millisecond).String())
-	m.run[1].End(syscall.SIGKILL)
+	m.run[1].SignalAndWait(syscall.SIGKILL)
 	m.row("first right answer, right after a bulk import", "10 s", m.starts(1))
 	m.row("the tail it replayed", "", m.tail(1))
 
@@ -163,7 +163,7 @@ func (m *million) startsBehindTails() {
 	if m.written(1) == 0 {
 		m.Fatal("node 1 began no snapshot")
 	}
-	m.run[1].End(syscall.SIGKILL)
+	m.run[1].SignalAndWait(syscall.SIGKILL)
 	m.row("first right answer, behind the longest tail", "10 s", m.starts(1))
 	m.row("the tail it replayed", "", m.tail(1))
 }
@@ -257,7 +257,7 @@ func (m *million) tail(i int) string {
 // built is what a node's start took, by its log.
 func (m *million) built(i int) string {
 	m.Helper()
-	text, err := os.ReadFile(m.run[i].Log)
+	text, err := os.ReadFile(m.run[i].LogFile)
 	if err != nil {
 		m.Fatal(err)
 	}

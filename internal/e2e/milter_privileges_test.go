@@ -71,10 +71,10 @@ func TestMilterDropsPrivileges(t *testing.T) {
 	start := func() *zonetest.Process {
 		p := h.start("start", h.command("env", "AUTHD_SECRET=for-root-only", "/root/authd", "start", "p.acme.example", "--address", h.address, "--yes"))
 		h.eventually(labStart, "the milter", func() error {
-			log := zonetest.Tail(p.Log, 1000)
+			log := zonetest.TailFile(p.LogFile, 1000)
 			switch {
-			case !p.Running():
-				return fmt.Errorf("authd start ended: %w\n%s", zonetest.ErrStop, log)
+			case !p.IsRunning():
+				return fmt.Errorf("authd start ended: %w\n%s", zonetest.ErrStopWaiting, log)
 			case !strings.Contains(log, `msg="signing mail"`):
 				return errors.New("it does not listen yet")
 			}
@@ -92,7 +92,7 @@ func TestMilterDropsPrivileges(t *testing.T) {
 	// logged waits until p has printed text n times.
 	logged := func(p *zonetest.Process, text string, n int) {
 		h.eventually(labStart, text, func() error {
-			if got := strings.Count(zonetest.Tail(p.Log, 1000), text); got < n {
+			if got := strings.Count(zonetest.TailFile(p.LogFile, 1000), text); got < n {
 				return fmt.Errorf("printed %d times, want %d", got, n)
 			}
 			return nil
@@ -119,12 +119,12 @@ func TestMilterDropsPrivileges(t *testing.T) {
 
 	// The next start replaces a revoked token.
 	h.shell(`/root/authd token revoke --yes $(/root/authd token list | awk '/milter on node-1/ {print $1}')`)
-	p.End(syscall.SIGINT)
+	p.SignalAndWait(syscall.SIGINT)
 	noMilter()
 	p = start()
 
 	// The milter does not outlive authd start.
-	p.End(syscall.SIGKILL)
+	p.SignalAndWait(syscall.SIGKILL)
 	noMilter()
 	h.shell(fmt.Sprintf(signalNode, "KILL"))
 }

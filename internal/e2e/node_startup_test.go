@@ -199,7 +199,7 @@ sed -n '/^\[bootstrap\]/,$p' node/authd.toml >bootstrap`)
 
 // healthy says what is wrong with a node, apart from its resolvers, which the machine decides.
 func healthy(h api.Health) string {
-	for _, w := range h.Wrong {
+	for _, w := range h.Issues {
 		if w.Code != "resolvers" {
 			return w.Code + ": " + w.Message
 		}
@@ -208,7 +208,7 @@ func healthy(h api.Health) string {
 }
 
 func allWrong(h api.Health) (says string) {
-	for _, w := range h.Wrong {
+	for _, w := range h.Issues {
 		says += w.Message + "; "
 	}
 	return says
@@ -282,7 +282,7 @@ func (l *startLab) meets(w trouble, ip string) {
 	mounts := ""
 	if w.mount {
 		if os.Getuid() != 0 {
-			zonetest.Missing(l.T, "%s needs root, to mount something", w.name)
+			zonetest.FailUnlessShort(l.T, "%s needs root, to mount something", w.name)
 		}
 		mounts = w.shell
 	} else {
@@ -297,7 +297,7 @@ func (l *startLab) meets(w trouble, ip string) {
 	}
 	l.start(dir, mounts)
 	l.await(dir, ip, func(h api.Health) string {
-		for _, c := range h.Wrong {
+		for _, c := range h.Issues {
 			if c.Code == w.check && strings.Contains(c.Message, w.says) {
 				return ""
 			}
@@ -305,7 +305,7 @@ func (l *startLab) meets(w trouble, ip string) {
 		if w.check == "" {
 			return healthy(h)
 		}
-		return fmt.Sprintf("no check %s says %q: %v", w.check, w.says, h.Wrong)
+		return fmt.Sprintf("no check %s says %q: %v", w.check, w.says, h.Issues)
 	})
 }
 

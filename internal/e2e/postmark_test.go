@@ -18,9 +18,9 @@ func (h *hired) worksForPostmark() {
 	const there, late = "mail.there.example", "mail.late.example"
 	txt, cname := h.lookups()
 	at := vendortest.NewPostmark("token", txt, cname)
-	at.Forget = 0
-	at.Exists(there, "")
-	at.Set(vendortest.Trouble{Slow: 300 * time.Millisecond})
+	at.NegativeTTL = 0
+	at.AddDomain(there, "")
+	at.SetFaults(vendortest.Faults{ReplyDelay: 300 * time.Millisecond})
 	account := httptest.NewServer(at)
 	h.Cleanup(account.Close)
 
@@ -38,13 +38,13 @@ func (h *hired) worksForPostmark() {
 		h.Errorf("all is well, and the check says %v: %s", err, out)
 	}
 
-	at.Set(vendortest.Trouble{Closed: true})
+	at.SetFaults(vendortest.Faults{AccountClosed: true})
 	h.must("add", late, "--tenant", "acme", "--mode", "delegated", "--pool", "postmark")
 	h.agree(late, true)
 	if d := h.domain(there); !d.Mail.Ready() {
 		h.Errorf("Postmark still sends for %s, and authd says %+v", there, d.Mail)
 	}
-	at.Set(vendortest.Trouble{})
+	at.SetFaults(vendortest.Faults{})
 	h.agree(late, false)
 	for _, domain := range []string{there, late} {
 		if _, err := at.Send(domain, []byte("From: shop@"+domain+"\r\n\r\nHello\r\n")); err != nil {
@@ -54,7 +54,7 @@ func (h *hired) worksForPostmark() {
 }
 
 // lookups are how a vendor asks DNS. It has no cache.
-func (h *hired) lookups() (txt, cname vendortest.Lookup) {
+func (h *hired) lookups() (txt, cname vendortest.LookupFunc) {
 	dns := &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "tcp", loopback(h.dns))
 	}}
@@ -74,7 +74,7 @@ func (h *hired) agree(domain string, wrong bool) {
 	h.until(fmt.Sprintf("%s, with an account that is closed: %t", domain, wrong), func() error {
 		check, failed := h.run("check", domain)
 		signers := h.must("signer", "list")
-		list, err := client.Wrong(h.Context())
+		list, err := client.Issues(h.Context())
 		if err != nil {
 			return err
 		}

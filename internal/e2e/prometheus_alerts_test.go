@@ -11,7 +11,7 @@ import (
 // Prometheus's own program reads the alerts, and they fire where they must on series as
 // nodes give them: testdata/alerts/alerts.yml.
 func TestAlertsFireInPrometheus(t *testing.T) {
-	promtool := zonetest.Need(t, "promtool")[0]
+	promtool := zonetest.RequirePrograms(t, "promtool")[0]
 	for _, args := range [][]string{{"check", "rules", "../../deploy/alerts.yml"}, {"test", "rules", "../../testdata/alerts/alerts.yml"}} {
 		if out, err := exec.Command(promtool, args...).CombinedOutput(); err != nil {
 			t.Errorf("promtool %s: %v\n%s", strings.Join(args, " "), err, out)

@@ -69,13 +69,13 @@ func TestImportedZoneAnswersLikeBIND(t *testing.T) {
 	for _, style := range styles {
 		fmt.Fprintf(&config, "zone \"%s.test\" { type primary; file %q; notify no; allow-transfer { any; }; };\n", style, source)
 	}
-	named := l.in().Secondary("bind", "192.0.2.62", config.String())
+	named := l.in().StartSecondary("bind", "192.0.2.62", config.String())
 	c := l.startDev(l.build(""))
 
 	for _, style := range styles {
 		apex := style + ".test"
 		l.eventually(labStart, "named answering for "+apex, func() error {
-			_, err := zonetest.Serial(named.Address+":53", apex)
+			_, err := zonetest.QuerySerial(named.Address+":53", apex)
 			return err
 		})
 		transfer := l.run("dig", "@"+named.Address, apex, "AXFR")
@@ -138,7 +138,7 @@ func namesAndTypes(t *testing.T, apex, transfer string) ([]string, []uint16) {
 // agree. It omits SOA data, the apex NS records and, except in referrals, the additional section.
 func comparableReply(t *testing.T, server, name string, qtype uint16) string {
 	t.Helper()
-	r, err := zonetest.Ask(server, name, qtype)
+	r, err := zonetest.Query(server, name, qtype)
 	if err != nil {
 		t.Fatalf("Ask(%s, %s, %s): %v", server, name, dns.Type(qtype), err)
 	}

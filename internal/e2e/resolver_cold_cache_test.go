@@ -242,7 +242,7 @@ func (w *coldWorld) measure(table *strings.Builder, y layout, strict string) (mo
 		u := w.unbound(rootHints, "qname-minimisation: yes", "qname-minimisation-strict: "+strict)
 		first = append(first, w.count(y, 0))
 		second = append(second, w.count(y, 1))
-		u.End(9)
+		u.SignalAndWait(9)
 	}
 	glue := "in-domain"
 	if y.crossed {

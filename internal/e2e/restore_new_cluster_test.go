@@ -141,8 +141,8 @@ dig +short @` + address + ` send.customer.test MX; dig +short @` + address + ` s
 func needsPrograms(t *testing.T) bool {
 	t.Helper()
 	for program, debian := range map[string]string{"nft": "nftables", "haproxy": "haproxy", "promtool": "prometheus", "curl": "curl", "rclone": "rclone", s3Path: ""} {
-		if _, err := zonetest.Find(program); err != nil {
-			zonetest.Missing(t, "%v: apt-get install %s", err, debian)
+		if _, err := zonetest.FindProgram(program); err != nil {
+			zonetest.FailUnlessShort(t, "%v: apt-get install %s", err, debian)
 			return false
 		}
 	}

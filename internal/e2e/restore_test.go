@@ -135,7 +135,7 @@ func (o *operated) client() *api.Client {
 	if err != nil {
 		o.Fatal(err)
 	}
-	client, err := api.NewClient(api.Config{Nodes: []string{"https://" + loopback(o.api)}, Token: o.token, CA: ca, Patience: -1})
+	client, err := api.NewClient(api.Config{Nodes: []string{"https://" + loopback(o.api)}, Token: o.token, CA: ca, RetryTimeout: -1})
 	if err != nil {
 		o.Fatal(err)
 	}
@@ -280,7 +280,7 @@ func TestBackupIsRestoredIntoNewYoungerAndOlderClusters(t *testing.T) {
 	check := func(o *operated, atLeast [2]uint32, beyond bool) {
 		t.Helper()
 		d := o.domain("send.acme.example")
-		if d.ID != saved.ID || len(d.Keys) == 0 || d.Keys[0].Selector != saved.Keys[0].Selector || d.Keys[0].Public != saved.Keys[0].Public || fmt.Sprint(d.Records) != fmt.Sprint(saved.Records) {
+		if d.ID != saved.ID || len(d.Keys) == 0 || d.Keys[0].Selector != saved.Keys[0].Selector || d.Keys[0].PublicKey != saved.Keys[0].PublicKey || fmt.Sprint(d.Records) != fmt.Sprint(saved.Records) {
 			t.Errorf("the domain is another: %+v, was %+v", d, saved)
 		}
 		for i, now := range [2]uint32{o.serial(apexSend), o.serial(apexPlatform)} {

@@ -95,7 +95,7 @@ func (s *site) customerPictures(t *testing.T) {
 		t.Fatal(err)
 	}
 	p := s.browser.open(t, s.at(1))
-	link := s.link(t, api.NewLink{})
+	link := s.link(t, api.NewSetupLink{})
 	p.visit(link)
 	p.says("Set it up at Example DNS", "Last check")
 	p.visit(link)
@@ -127,8 +127,8 @@ func (s *site) staffPictures(t *testing.T, l *later) {
 	p.says(demoDomain, "Signs now", "mta-fra-2")
 	p.picture("console-domain", 1280)
 
-	r, err := s.admin.StartRotation(t.Context(), api.NewFleetRotation{
-		Scope: api.FleetScope{Pool: "default"}, Canary: []int{1, 10, 60, 100}, Pause: "1h", Reason: "Mail server mta-ams-2 was sold",
+	r, err := s.admin.StartRotation(t.Context(), api.NewBulkRotation{
+		Scope: api.RotationScope{Pool: "default"}, Canary: []int{1, 10, 60, 100}, Pause: "1h", Reason: "Mail server mta-ams-2 was sold",
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -182,7 +182,7 @@ func (l *later) pass(t *testing.T, s *site, d time.Duration) {
 		return
 	}
 	s.until("time passing", func() error {
-		if err := s.admin.RevokeLinks(t.Context(), "send.shop-0.example"); err != nil { // the cluster's time is that of its last change
+		if err := s.admin.RevokeSetupLinks(t.Context(), "send.shop-0.example"); err != nil { // the cluster's time is that of its last change
 			return err
 		}
 		line, err := s.admin.DomainTimeline(t.Context(), demoDomain)
@@ -236,7 +236,7 @@ func (s *site) tidy(t *testing.T) {
 // fill adds customers.
 func (s *site) fill(t *testing.T) {
 	t.Helper()
-	var in api.Import
+	var in api.ImportRequest
 	for i := range 400 {
 		in.Items = append(in.Items, api.ImportItem{NewDomain: api.NewDomain{Tenant: "shop-" + strconv.Itoa(i), Domain: fmt.Sprintf("send.shop-%d.example", i), Mode: "delegated"}})
 	}

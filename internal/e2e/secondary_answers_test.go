@@ -57,7 +57,7 @@ func answeredAlike(node, secondary string, questions map[question]bool) error {
 	}
 	for q := range questions {
 		if ours[q] != theirs[q] {
-			return fmt.Errorf("%s %s: a node answers\n%s\nand the secondary\n%s\n%w", q.name, dns.TypeToString[q.kind], ours[q], theirs[q], zonetest.ErrStop)
+			return fmt.Errorf("%s %s: a node answers\n%s\nand the secondary\n%s\n%w", q.name, dns.TypeToString[q.kind], ours[q], theirs[q], zonetest.ErrStopWaiting)
 		}
 	}
 	return nil

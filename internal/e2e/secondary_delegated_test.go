@@ -21,7 +21,7 @@ const catalog = "catalog.authd.invalid"
 //
 //	AUTHD_SECONDARY_STEPS=200 go test ./internal/e2e -run CustomersWhoDelegated -v
 func TestSecondariesAnswerForCustomersWhoDelegated(t *testing.T) {
-	zonetest.Need(t, zonetest.Secondaries...)
+	zonetest.RequirePrograms(t, zonetest.SecondaryPrograms...)
 	l := enterLab(t)
 	if l == nil {
 		return
@@ -63,7 +63,7 @@ func TestSecondariesAnswerForCustomersWhoDelegated(t *testing.T) {
 	for range 10 {
 		f.change()
 	}
-	away.Go()
+	away.Start()
 	f.delegatedEqual(away.software + "'s return")
 
 	f.change()
@@ -119,7 +119,7 @@ func (f *followed) delegatedEqual(after string) {
 // delegatedQuestions are about all records in all delegated zones, and about names that don't exist.
 func (f *followed) delegatedQuestions(s *follower) (map[question]bool, error) {
 	node := f.dns(f.up()[0])
-	_, members, err := zonetest.Transfer(node, catalog, s.key, s.secret)
+	_, members, err := zonetest.TransferZone(node, catalog, s.key, s.secret)
 	if err != nil {
 		return nil, err
 	}
@@ -132,7 +132,7 @@ func (f *followed) delegatedQuestions(s *follower) (map[question]bool, error) {
 		}
 		apex := fields[4]
 		questions[question{apex, dns.TypeSOA}] = true
-		_, records, err := zonetest.Transfer(node, apex, s.key, s.secret)
+		_, records, err := zonetest.TransferZone(node, apex, s.key, s.secret)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", apex, err)
 		}

@@ -18,7 +18,7 @@ import (
 // hundred changes, no way over IPv6 or over IPv4, signed zones, and a power failure while no node is there. Each has the configuration that
 // authd prints, and nothing else.
 func TestSecondariesInTrouble(t *testing.T) {
-	zonetest.Need(t, zonetest.Secondaries...)
+	zonetest.RequirePrograms(t, zonetest.SecondaryPrograms...)
 	l := enterLab(t)
 	if l == nil {
 		return
@@ -38,7 +38,7 @@ func TestSecondariesInTrouble(t *testing.T) {
 		f.Fatalf("%v\n%s", err, out)
 	}
 	for _, s := range f.secondaries {
-		s.Change(f.config(s))
+		s.Reconfigure(f.config(s))
 	}
 	for _, s := range f.secondaries {
 		f.eventually(labSettle, s.software+" has signatures", func() error { return signedAt(s.Address+":53", "ns1.p-dns.test.") })
@@ -50,7 +50,7 @@ func TestSecondariesInTrouble(t *testing.T) {
 // alsoIPv6 has the nodes answer DNS over IPv6 too.
 func (f *followed) alsoIPv6() {
 	f.Helper()
-	f.dev.End(syscall.SIGTERM)
+	f.dev.SignalAndWait(syscall.SIGTERM)
 	f.run("nft", "add table ip6 lab; add chain ip6 lab out { type nat hook output priority -100; }")
 	for i := 1; i <= labNodes; i++ {
 		address := fmt.Sprintf("2001:db8::%d", 30+i)
@@ -165,7 +165,7 @@ func signedAt(server, name string) error {
 func (f *followed) losePower() {
 	f.Helper()
 	nsd := f.secondaries[2]
-	serial, err := zonetest.Serial(nsd.Address+":53", "p-dns.test.")
+	serial, err := zonetest.QuerySerial(nsd.Address+":53", "p-dns.test.")
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -178,10 +178,10 @@ func (f *followed) losePower() {
 	})
 	f.killAll(1, 2, 3)
 	for _, s := range f.secondaries {
-		s.LosePower()
+		s.Crash()
 	}
 	for _, s := range f.secondaries {
-		s.Go()
+		s.Start()
 	}
 	for _, s := range f.secondaries {
 		f.eventually(labSettle, s.software+" answers after a power failure, without nodes", func() error { return signedAt(s.Address+":53", "ns1.p-dns.test.") })

@@ -26,7 +26,7 @@ func TestChangesReachSecondariesSoon(t *testing.T) {
 	if err != nil {
 		t.Skip("it takes minutes: set AUTHD_SECONDARY_CHANGES, for example to 100")
 	}
-	zonetest.Need(t, zonetest.Secondaries...)
+	zonetest.RequirePrograms(t, zonetest.SecondaryPrograms...)
 	l := enterLab(t)
 	if l == nil {
 		return

@@ -21,7 +21,7 @@ const manyZones = 100_000
 //
 //	go test -tags lab -run ManyDelegatedZones -timeout 60m -v ./internal/e2e
 func TestManyDelegatedZonesAtOneSecondary(t *testing.T) {
-	zonetest.Need(t, zonetest.Secondaries...)
+	zonetest.RequirePrograms(t, zonetest.SecondaryPrograms...)
 	l := enterLab(t)
 	if l == nil {
 		return
@@ -60,7 +60,7 @@ func TestManyDelegatedZonesAtOneSecondary(t *testing.T) {
 
 	old := make(map[string]uint32, total)
 	for _, apex := range zones {
-		serial, err := zonetest.Serial(f.dns(1), apex)
+		serial, err := zonetest.QuerySerial(f.dns(1), apex)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -94,11 +94,11 @@ func (f *followed) copied(s *follower, zones []string, old map[string]uint32) {
 	left := zones
 	f.eventually(30*time.Minute, fmt.Sprintf("%s has copied %d zones", s.name, len(zones)), func() error {
 		for len(left) > 0 {
-			want, err := zonetest.Serial(f.dns(1), left[0])
+			want, err := zonetest.QuerySerial(f.dns(1), left[0])
 			if err != nil {
 				return err
 			}
-			got, err := zonetest.Serial(s.Address+":53", left[0])
+			got, err := zonetest.QuerySerial(s.Address+":53", left[0])
 			if err != nil || got != want || want == old[left[0]] {
 				return fmt.Errorf("%d zones left; %s has serial %d, want %d, error %v", len(left), left[0], got, want, err)
 			}

@@ -60,7 +60,7 @@ func secondaryStepsOr(t *testing.T, steps int) int {
 //
 //	AUTHD_SECONDARY_STEPS=5000 go test ./internal/e2e -run SecondariesHave -v -timeout 60m
 func TestSecondariesHaveWhatAuthdAnswers(t *testing.T) {
-	zonetest.Need(t, zonetest.Secondaries...)
+	zonetest.RequirePrograms(t, zonetest.SecondaryPrograms...)
 	l := enterLab(t)
 	if l == nil {
 		return
@@ -98,7 +98,7 @@ func TestSecondariesHaveWhatAuthdAnswers(t *testing.T) {
 	away := f.secondaries[f.random.IntN(len(f.secondaries))]
 	away.Stop()
 	f.beyondHistory()
-	away.Go()
+	away.Start()
 	f.equal(away.software + "'s return")
 }
 
@@ -172,7 +172,7 @@ func (f *followed) add(name, software, address string, options ...string) *follo
 	if err != nil || secret == "" {
 		f.Fatalf("the configuration of %s: %v\n%s", name, err, config)
 	}
-	return &follower{f.in().Secondary(software, address, config), name, software, "authd-" + name, secret}
+	return &follower{f.in().StartSecondary(software, address, config), name, software, "authd-" + name, secret}
 }
 
 // config is what authd prints for a secondary now.
@@ -270,18 +270,18 @@ func (f *followed) equal(after string) {
 
 // same compares a zone at a node with the copy of a secondary.
 func (f *followed) same(node int, s *follower, apex string) error {
-	if !s.Running() {
-		return fmt.Errorf("it ended: %w", zonetest.ErrStop)
+	if !s.IsRunning() {
+		return fmt.Errorf("it ended: %w", zonetest.ErrStopWaiting)
 	}
-	want, err := zonetest.Serial(f.dns(node), apex)
-	serial, err2 := zonetest.Serial(s.Address+":53", apex)
+	want, err := zonetest.QuerySerial(f.dns(node), apex)
+	serial, err2 := zonetest.QuerySerial(s.Address+":53", apex)
 	if err := errors.Join(err, err2); err != nil {
 		return err
 	}
 	var ours, theirs map[string]bool
 	if serial == want {
-		want, ours, err = zonetest.Transfer(f.dns(node), apex, s.key, s.secret)
-		serial, theirs, err2 = zonetest.Transfer(s.Address+":53", apex, s.key, s.secret)
+		want, ours, err = zonetest.TransferZone(f.dns(node), apex, s.key, s.secret)
+		serial, theirs, err2 = zonetest.TransferZone(s.Address+":53", apex, s.key, s.secret)
 		if err := errors.Join(err, err2); err != nil {
 			return err
 		}
@@ -291,7 +291,7 @@ func (f *followed) same(node int, s *follower, apex string) error {
 	}
 	if maps.Equal(ours, theirs) {
 		err := f.answersAlike(node, s, apex, ours)
-		if now, failed := zonetest.Serial(f.dns(node), apex); err != nil && (now != want || failed != nil) {
+		if now, failed := zonetest.QuerySerial(f.dns(node), apex); err != nil && (now != want || failed != nil) {
 			return fmt.Errorf("the zone changed from serial %d to %d while both were asked (%v)", want, now, failed)
 		}
 		return err
@@ -307,7 +307,7 @@ func (f *followed) same(node int, s *follower, apex string) error {
 			wrong = append(wrong, "too many: "+r)
 		}
 	}
-	return fmt.Errorf("at serial %d, %d of %d records differ:\n%s\n%w", serial, len(wrong), len(ours), strings.Join(wrong[:min(len(wrong), 10)], "\n"), zonetest.ErrStop)
+	return fmt.Errorf("at serial %d, %d of %d records differ:\n%s\n%w", serial, len(wrong), len(ours), strings.Join(wrong[:min(len(wrong), 10)], "\n"), zonetest.ErrStopWaiting)
 }
 
 // hearsElsewhere has a secondary hear of changes at an address that resolvers don't ask, as those of DNS companies do.

@@ -165,7 +165,7 @@ func (a *atSES) agreed(m *moment, domain string) {
 }
 
 // is compares an answer with the true one.
-func (want answer) is(state string, problem *api.Cause, says string) error {
+func (want answer) is(state string, problem *api.Diagnosis, says string) error {
 	code := ""
 	if problem != nil {
 		code, says = problem.Code, problem.Message
@@ -205,8 +205,8 @@ func (a *atSES) shownToCustomer(domain string, want answer) error {
 		return err
 	}
 	ready, todo := want.state == api.MailReady, want.code == "record_missing"
-	if page.Sends != ready || page.Domain.Done == todo {
-		return fmt.Errorf("the set-up page has sends: %v, done: %v", page.Sends, page.Domain.Done)
+	if page.CanSend != ready || page.Domain.SetupDone == todo {
+		return fmt.Errorf("the set-up page has sends: %v, done: %v", page.CanSend, page.Domain.SetupDone)
 	}
 	text, err := read(http.DefaultClient.Get(a.at(1) + "/s/" + a.secrets[domain]))
 	if err != nil {
@@ -263,7 +263,7 @@ func read(reply *http.Response, err error) (string, error) {
 
 // healthy is what the list of what is wrong says of mail vendors.
 func (a *atSES) healthy(m *moment) error {
-	list, err := a.admin.Wrong(a.Context())
+	list, err := a.admin.Issues(a.Context())
 	if err != nil {
 		return err
 	}
@@ -275,7 +275,7 @@ func (a *atSES) healthy(m *moment) error {
 }
 
 // vendorTroubles is what the list has of mail vendors.
-func vendorTroubles(list api.WrongList) (said string) {
+func vendorTroubles(list api.IssueList) (said string) {
 	for _, w := range list.Items {
 		if slices.Contains([]string{"no_connector", "connector_silent", "vendor_account"}, w.Code) {
 			said += w.Message + "\n"

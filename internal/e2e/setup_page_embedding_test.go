@@ -47,13 +47,13 @@ func (s *site) framed(t *testing.T) {
 	}))
 	t.Cleanup(platform.Close)
 	frames := []string{"https://app.acme.example", platform.URL}
-	if _, err := s.admin.ChangeTenant(t.Context(), "initech", api.TenantPatch{Frames: &frames}); err != nil {
+	if _, err := s.admin.ChangeTenant(t.Context(), "initech", api.TenantPatch{FrameAncestors: &frames}); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.admin.ChangeAppearance(t.Context(), api.AppearanceChange{Return: new(platform.URL + "/back")}); err != nil {
+	if _, err := s.admin.ChangeAppearance(t.Context(), api.AppearanceChange{ReturnURL: new(platform.URL + "/back")}); err != nil {
 		t.Fatal(err)
 	}
-	made, err := s.admin.AddLink(t.Context(), domain, api.NewLink{})
+	made, err := s.admin.AddSetupLink(t.Context(), domain, api.NewSetupLink{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -80,7 +80,7 @@ func TestSurveySaysWhatAStolenKeyCosts(t *testing.T) {
       1  without a key that receivers can use (wonka.example)
 
 `
-	if code != cli.ExitPartly || !strings.HasPrefix(out, want) || !strings.Contains(complaints, "line 5: domain: missing\n") {
+	if code != cli.ExitPartial || !strings.HasPrefix(out, want) || !strings.Contains(complaints, "line 5: domain: missing\n") {
 		t.Errorf("exit status %d\n%s%s", code, out, complaints)
 	}
 	text, err := os.ReadFile(written)
@@ -99,10 +99,10 @@ func TestSurveySaysWhatAStolenKeyCosts(t *testing.T) {
 	}
 
 	// The name of the list itself, typed by mistake.
-	if code, _, complaints := survey("--keys", dir, "--write", list); code != cli.ExitRefused || !strings.Contains(complaints, "is there already") {
+	if code, _, complaints := survey("--keys", dir, "--write", list); code != cli.ExitFailure || !strings.Contains(complaints, "is there already") {
 		t.Errorf("exit status %d: %s", code, complaints)
 	}
-	if code, out, _ := survey("-o", "json"); code != cli.ExitPartly || !strings.Contains(out, `"points_to": "mk1.acme.dkim.mailer.test"`) {
+	if code, out, _ := survey("-o", "json"); code != cli.ExitPartial || !strings.Contains(out, `"points_to": "mk1.acme.dkim.mailer.test"`) {
 		t.Errorf("exit status %d\n%s", code, out)
 	}
 	if code, _, complaints := survey("--resolver", "nowhere"); code != cli.ExitUsage || !strings.Contains(complaints, "192.0.2.53") {

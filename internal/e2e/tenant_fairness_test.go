@@ -117,7 +117,7 @@ func startBesideStrangers(t *testing.T) *besideStrangers {
 // verify has the node check customers' DNS from now on, or not: then all records count as found.
 func (b *besideStrangers) verify(on bool) {
 	b.Helper()
-	if _, err := b.admin.ChangeSettings(b.Context(), api.SettingsChange{VerificationOff: new(!on), Brand: new("mailer")}); err != nil {
+	if _, err := b.admin.ChangeSettings(b.Context(), api.SettingsChange{VerificationDisabled: new(!on), Brand: new("mailer")}); err != nil {
 		b.Fatal(err)
 	}
 }
@@ -129,7 +129,7 @@ func (b *besideStrangers) as(token string) *api.Client {
 	if err != nil {
 		b.Fatal(err)
 	}
-	c, err := api.NewClient(api.Config{Nodes: []string{"https://" + loopback(b.api)}, Token: token, CA: ca, WaitServed: true})
+	c, err := api.NewClient(api.Config{Nodes: []string{"https://" + loopback(b.api)}, Token: token, CA: ca, WaitForPropagation: true})
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -269,7 +269,7 @@ func (b *besideStrangers) customer() *provenCustomer {
 		b.Fatal(err)
 	}
 	b.dns.addAll(b.T, &d.Domain)
-	link, err := b.admin.AddLink(b.Context(), "globex.example", api.NewLink{})
+	link, err := b.admin.AddSetupLink(b.Context(), "globex.example", api.NewSetupLink{})
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -304,7 +304,7 @@ func (c *provenCustomer) record() {
 	c.Helper()
 	c.time("a changed record is in DNS", func() {
 		c.eventually("a record", func() error {
-			_, err := c.client.SetRecord(c.Context(), api.OfDomain("send.globex.example"), "www", "TXT", api.RecordSpec{TTL: 300, Values: []string{fmt.Sprintf("%q", fmt.Sprint(c.n))}})
+			_, err := c.client.SetRecord(c.Context(), api.DomainRecords("send.globex.example"), "www", "TXT", api.RecordSpec{TTL: 300, Values: []string{fmt.Sprintf("%q", fmt.Sprint(c.n))}})
 			return err
 		})
 	})
@@ -418,7 +418,7 @@ func (b *besideStrangers) strangers(accounts int) (list []*stranger) {
 	for i := range accounts {
 		s := &stranger{besideStrangers: b, i: i, tenant: fmt.Sprintf("evil-%d", i), domain: fmt.Sprintf("n%d.evil.example", i)}
 		s.token = b.account(s.tenant, s.domain, pools[i%len(pools)])
-		link, err := b.admin.AddLink(b.Context(), s.domain, api.NewLink{})
+		link, err := b.admin.AddSetupLink(b.Context(), s.domain, api.NewSetupLink{})
 		if err != nil {
 			b.Fatal(err)
 		}

@@ -40,12 +40,12 @@ func linkHost(d *domainReply) string {
 // TestCaddyGetsCertificatesForCustomersLinks runs Debian's Caddy with the configuration that docs/links.md shows. The CA
 // finds the customer's host through the customer's own DNS.
 func TestCaddyGetsCertificatesForCustomersLinks(t *testing.T) {
-	if _, err := zonetest.Find("caddy"); err != nil {
-		zonetest.Missing(t, "%v: apt-get install caddy", err)
+	if _, err := zonetest.FindProgram("caddy"); err != nil {
+		zonetest.FailUnlessShort(t, "%v: apt-get install caddy", err)
 		return
 	}
 	if _, err := os.Stat(pebblePath); err != nil {
-		zonetest.Missing(t, "%v: make programs", err)
+		zonetest.FailUnlessShort(t, "%v: make programs", err)
 		return
 	}
 	l := enterLab(t)
@@ -131,7 +131,7 @@ func (w *world) startCaddy() {
 		}
 		changed = strings.Replace(changed, from, to, 1)
 	}
-	c := exec.Command(w.in().Program("caddy"), "run", "--adapter", "caddyfile", "--config", w.write("Caddyfile", changed))
+	c := exec.Command(w.in().ProgramPath("caddy"), "run", "--adapter", "caddyfile", "--config", w.write("Caddyfile", changed))
 	c.Env = append(os.Environ(), "AUTHD_TOKEN="+made.Token, "XDG_DATA_HOME="+w.lab.dir, "XDG_CONFIG_HOME="+w.lab.dir)
 	w.start("caddy", c)
 }

@@ -74,7 +74,7 @@ func (v *vendorLab) account(pool string) atVendor {
 		"ses": {"ses-eu-central-1", sesID + "\n" + sesKey, func() vendortest.Vendor {
 			s := vendortest.NewSES(sesID, sesKey, "eu-central-1", lookupTXT)
 			if len(v.domains) < fewAtVendors {
-				s.Every = time.Second // nobody waits half a minute for them
+				s.DNSCheckInterval = time.Second // nobody waits half a minute for them
 			}
 			return s
 		}},
@@ -90,7 +90,7 @@ func TestCustomersChangeTheVendorAndNothingElse(t *testing.T) {
 	if !requireMailServers(t) {
 		return
 	}
-	in := zonetest.EnterNow(t)
+	in := zonetest.EnterLabNow(t)
 	if in == nil {
 		return
 	}
@@ -236,7 +236,7 @@ func (v *vendorLab) configure() {
 	v.host.put("/etc/authd-dns-connector/ca.pem", string(ca))
 	v.host.put("/etc/authd-dns-connector/connector.toml", config)
 	if v.process != nil {
-		v.process.End(syscall.SIGTERM)
+		v.process.SignalAndWait(syscall.SIGTERM)
 	}
 	if len(v.outputs) == 0 {
 		return

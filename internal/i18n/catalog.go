@@ -126,7 +126,7 @@ const maxWishes = 20
 
 // Choose finds the language that somebody asked for, or else the best one of an Accept-Language header (RFC 9110 section
 // 12.5.4), or else English.
-func (c *Catalog) Choose(asked, header string) *Language {
+func (c *Catalog) Negotiate(asked, header string) *Language {
 	if l := c.Find(asked); l != nil {
 		return l
 	}

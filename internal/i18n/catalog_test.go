@@ -51,7 +51,7 @@ func TestTheBrowserSaysWhichLanguage(t *testing.T) {
 		{"", strings.Repeat("nl,", maxWishes-1) + "de", "de"},
 		{"", strings.Repeat("nl,", 5000) + "de", "en"},
 	} {
-		if got := c.Choose(one.asked, one.header).Tag; got != one.want {
+		if got := c.Negotiate(one.asked, one.header).Tag; got != one.want {
 			t.Errorf("asked for %q, with Accept-Language %q: %s, want %s", one.asked, one.header, got, one.want)
 		}
 	}
@@ -83,7 +83,7 @@ func TestAPlatformHasItsOwnWords(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		l := c.Choose(strings.TrimSuffix(one.file, ".json"), "")
+		l := c.Negotiate(strings.TrimSuffix(one.file, ".json"), "")
 		if got := l.Text("done"); got != "Geschafft!" && got != "Klaar!" || l.Text("check") == "" {
 			t.Errorf("%s: %q, and %q", name, got, l.Text("check"))
 		}
@@ -122,9 +122,9 @@ func TestOnlyWhatIsWrongInAPlatformsWordsIsLeftOut(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, one := range []struct{ tag, code, want string }{
-		{"de", "done", "Geschafft!"}, {"nl", "done", "Klaar!"}, {"de", "let", own.Find("de").Sentence("let")}, {"fr", "done", own.Find("fr").Sentence("done")},
+		{"de", "done", "Geschafft!"}, {"nl", "done", "Klaar!"}, {"de", "let", own.Find("de").Template("let")}, {"fr", "done", own.Find("fr").Template("done")},
 	} {
-		if got := c.Find(one.tag).Sentence(one.code); got != one.want {
+		if got := c.Find(one.tag).Template(one.code); got != one.want {
 			t.Errorf("%s %s: %q, want %q", one.tag, one.code, got, one.want)
 		}
 	}

@@ -3,7 +3,7 @@ package i18n
 import "strconv"
 
 // Number writes 18204 as 18,204, for English sentences.
-func Number(n int) string {
+func FormatNumber(n int) string {
 	text := strconv.Itoa(n)
 	for i := len(text) - 3; i > 0 && text[i-1] != '-'; i -= 3 {
 		text = text[:i] + "," + text[i:]
@@ -12,9 +12,9 @@ func Number(n int) string {
 }
 
 // Count is "1 domain" or "18,204 domains".
-func Count(n int, one string) string {
+func FormatCount(n int, one string) string {
 	if n == 1 {
 		return "1 " + one
 	}
-	return Number(n) + " " + one + "s"
+	return FormatNumber(n) + " " + one + "s"
 }

@@ -10,4 +10,4 @@ var deleting = [...]string{
 
 // Deletes says whether a sentence asks a customer to delete something. Anybody can have an account, claim any name, and send its owner to
 // a set-up page. So nobody reads such a sentence before the domain was proven.
-func Deletes(code string) bool { return slices.Contains(deleting[:], code) }
+func AdvisesDeletingRecord(code string) bool { return slices.Contains(deleting[:], code) }

@@ -7,7 +7,7 @@ import (
 )
 
 // Sentence gives a text a capital letter and a full stop.
-func Sentence(text string) string {
+func ToSentence(text string) string {
 	text = strings.TrimSpace(text)
 	if text == "" {
 		return ""

@@ -21,9 +21,9 @@ type Message struct {
 }
 
 // Tell makes a message. pairs are the names and texts of its values.
-func Tell(code string, pairs ...string) Message {
+func NewMessage(code string, pairs ...string) Message {
 	m := Message{Code: code, Values: valuesOf(pairs)}
-	m.Text = English().Say(m)
+	m.Text = English().Format(m)
 	return m
 }
 
@@ -67,17 +67,17 @@ func read(tag string, text []byte) (*Language, error) {
 }
 
 // Parts are what is wrong, and what to do. If the sentence has one part, remedy is empty.
-func (l *Language) Parts(m Message) (wrong, remedy string) {
-	sentence := l.Sentence(m.Code)
+func (l *Language) FormatParts(m Message) (wrong, remedy string) {
+	sentence := l.Template(m.Code)
 	if sentence == "" {
 		return m.Text, ""
 	}
 	wrong, remedy, _ = strings.Cut(sentence, "\n")
-	return Fill(wrong, m.Values), Fill(remedy, m.Values)
+	return Expand(wrong, m.Values), Expand(remedy, m.Values)
 }
 
 // Sentence is the text with a code, with places for its values. Empty: nobody knows the code.
-func (l *Language) Sentence(code string) string {
+func (l *Language) Template(code string) string {
 	if text, ok := l.sentences[code]; ok {
 		return text
 	}
@@ -86,17 +86,17 @@ func (l *Language) Sentence(code string) string {
 
 // Text is a sentence with its values. pairs are their names and texts.
 func (l *Language) Text(code string, pairs ...string) string {
-	return Fill(l.Sentence(code), valuesOf(pairs))
+	return Expand(l.Template(code), valuesOf(pairs))
 }
 
 // Say is the whole message in one line.
-func (l *Language) Say(m Message) string {
-	wrong, remedy := l.Parts(m)
+func (l *Language) Format(m Message) string {
+	wrong, remedy := l.FormatParts(m)
 	return strings.TrimSpace(wrong + " " + remedy)
 }
 
 // Fill puts values in their places. What a value says is never taken for a place.
-func Fill(sentence string, values map[string]string) string {
+func Expand(sentence string, values map[string]string) string {
 	pairs := make([]string, 0, 2*len(values))
 	for name, text := range values {
 		pairs = append(pairs, "{"+name+"}", text)

@@ -3,25 +3,25 @@ package i18n
 import "testing"
 
 func TestAMessageHasItsValuesWhereTheyBelong(t *testing.T) {
-	m := Tell("ns-value", "wrong", "{value}", "value", "ns1.example") // what a customer wrote is no place for values
+	m := NewMessage("ns-value", "wrong", "{value}", "value", "ns1.example") // what a customer wrote is no place for values
 	if want := "The value {value} is not complete, or from an earlier setup. Change it to ns1.example"; m.Text != want {
 		t.Errorf("%q", m.Text)
 	}
-	wrong, remedy := English().Parts(m)
+	wrong, remedy := English().FormatParts(m)
 	if wrong != "The value {value} is not complete, or from an earlier setup." || remedy != "Change it to ns1.example" {
 		t.Errorf("%q and %q", wrong, remedy)
 	}
 }
 
 func TestACodeThatNobodyKnowsHasTheEnglishSentence(t *testing.T) {
-	if got := English().Say(Message{Code: "of-tomorrow", Text: "Wait a day."}); got != "Wait a day." {
+	if got := English().Format(Message{Code: "of-tomorrow", Text: "Wait a day."}); got != "Wait a day." {
 		t.Errorf("%q", got)
 	}
 }
 
 func TestNumbersForPeople(t *testing.T) {
 	for n, want := range map[int]string{0: "0 domains", 1: "1 domain", 999: "999 domains", 1000: "1,000 domains", 1_200_000: "1,200,000 domains", -100: "-100 domains", -18204: "-18,204 domains"} {
-		if got := Count(n, "domain"); got != want {
+		if got := FormatCount(n, "domain"); got != want {
 			t.Errorf("%d is %q, not %q", n, got, want)
 		}
 	}

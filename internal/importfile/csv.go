@@ -165,7 +165,7 @@ func (s *csvSheet) fill(r *row, cells []string) error {
 				return fmt.Errorf("%s: %w", s.columns[i], err)
 			}
 		case cell != "":
-			return fmt.Errorf("%s, but the header has %d: put cells that contain a %q into quotes", i18n.Count(len(cells), "field"), len(s.columns), s.separator)
+			return fmt.Errorf("%s, but the header has %d: put cells that contain a %q into quotes", i18n.FormatCount(len(cells), "field"), len(s.columns), s.separator)
 		}
 	}
 	return nil

@@ -24,7 +24,7 @@ const maxSelectors = 3
 
 // ReadCustomers reads a CSV file with the columns domain and selector, and perhaps tenant. A cell may have several selectors: s1;s2. The
 // error is for a file that cannot be read at all.
-func ReadCustomers(in io.Reader) (list []Customer, bad []Bad, err error) {
+func ReadCustomers(in io.Reader) (list []Customer, bad []BadLine, err error) {
 	text, err := plainText(bufio.NewReaderSize(in, 1<<16))
 	if err != nil {
 		return nil, nil, err
@@ -40,7 +40,7 @@ func ReadCustomers(in io.Reader) (list []Customer, bad []Bad, err error) {
 			fault = fmt.Errorf("domain: %s is on line %d already", c.Domain.Host(), first)
 		}
 		if fault != nil {
-			bad = append(bad, Bad{r.line, fault.Error()})
+			bad = append(bad, BadLine{r.line, fault.Error()})
 			return nil
 		}
 		if len(list) == maxRows {

@@ -22,7 +22,7 @@ type row struct {
 }
 
 // Bad is one line that cannot be imported, and why.
-type Bad struct {
+type BadLine struct {
 	Line   int
 	Reason string
 }
@@ -39,7 +39,7 @@ var fields = map[string]func(r *row, cell string, key func(file string) (string,
 	"domain":      plain(func(r *row) *string { return &r.item.Domain }),
 	"mode":        plain(func(r *row) *string { return &r.item.Mode }),
 	"pool":        plain(func(r *row) *string { return &r.item.Pool }),
-	"signs_up_to": plain(func(r *row) *string { return &r.item.SignsUpTo }),
+	"signs_up_to": plain(func(r *row) *string { return &r.item.SigningScope }),
 	"labels": func(r *row, cell string, _ func(string) (string, error)) (err error) {
 		r.item.Labels, err = readLabels(cell)
 		return err
@@ -56,7 +56,7 @@ var fields = map[string]func(r *row, cell string, key func(file string) (string,
 		if err != nil {
 			return err
 		}
-		r.key().PrivateKey = api.PrivateText(text)
+		r.key().PrivateKey = api.SecretString(text)
 		return nil
 	},
 	"selector": func(r *row, cell string, _ func(string) (string, error)) error {
@@ -86,14 +86,14 @@ func (r *row) key() *api.NewKey {
 // Options say how to read a file.
 type Options struct {
 	// Key reads a file that the column key_file names. Required.
-	Key func(file string) (string, error)
+	ReadKeyFile func(file string) (string, error)
 }
 
 // List is what a file has.
 type List struct {
 	Items []api.ImportItem // in their order
 	// Bad are lines that are bad by themselves, or repeat another one.
-	Bad []Bad
+	BadLines []BadLine
 }
 
 // Read reads a whole file. The error is for one that cannot be read at all.
@@ -108,7 +108,7 @@ func Read(in io.Reader, o Options) (list List, err error) {
 			fault = r.check(seen)
 		}
 		if fault != nil {
-			list.Bad = append(list.Bad, Bad{r.line, fault.Error()})
+			list.BadLines = append(list.BadLines, BadLine{r.line, fault.Error()})
 			return nil
 		}
 		if len(list.Items) == maxRows {
@@ -117,7 +117,7 @@ func Read(in io.Reader, o Options) (list List, err error) {
 		list.Items = append(list.Items, r.item)
 		return nil
 	}
-	unknown, err := readCSV(buffered, []string{"tenant", "domain"}, o.Key, take)
+	unknown, err := readCSV(buffered, []string{"tenant", "domain"}, o.ReadKeyFile, take)
 	if err == nil && len(unknown) > 0 { // somebody may expect them to change something
 		return List{}, fmt.Errorf("unknown columns: %s. To leave a column out, put # before its name", strings.Join(unknown, ", "))
 	}
@@ -181,7 +181,7 @@ func (r *row) name() (zone.Name, error) {
 	if r.item.Domain == "" {
 		return "", errors.New("domain: missing")
 	}
-	name, err := zone.ReadHost(r.item.Domain)
+	name, err := zone.ParseHostInput(r.item.Domain)
 	if err == nil {
 		err = zone.CheckMailDomain(name)
 	}
@@ -235,11 +235,11 @@ func readLabels(cell string) (map[string]string, error) {
 
 // readTargets reads the customer's CNAMEs: "s1=…;s2=…;bounce:em42=…;click:url42=…". What is neither the
 // bounce nor the link host is a selector. Selectors may come without targets, "s1=…;s2": then authd chooses new ones.
-func readTargets(cell string) (*api.Names, *api.NewTargets, error) {
+func readTargets(cell string) (*api.CNAMELabels, *api.NewTargets, error) {
 	if cell == "" {
 		return nil, nil, nil
 	}
-	names, targets := &api.Names{}, &api.NewTargets{}
+	names, targets := &api.CNAMELabels{}, &api.NewTargets{}
 	for part := range strings.SplitSeq(cell, ";") {
 		name, target, ok := strings.Cut(strings.TrimSpace(part), "=")
 		if name == "" || ok && target == "" || !ok && strings.Contains(name, ":") {
@@ -263,7 +263,7 @@ func readTargets(cell string) (*api.Names, *api.NewTargets, error) {
 		case purpose == "bounce":
 			err = one(&names.Bounce, &targets.Bounce)
 		case purpose == "click":
-			err = one(&names.Click, &targets.Click)
+			err = one(&names.Tracking, &targets.Tracking)
 		case purpose == "dmarc" && !named:
 			targets.DMARC = target
 		case named:

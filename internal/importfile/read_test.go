@@ -12,15 +12,15 @@ import (
 )
 
 // noKeys reads files that name none.
-var noKeys = Options{Key: func(file string) (string, error) { return "", errors.New("no file " + file) }}
+var noKeys = Options{ReadKeyFile: func(file string) (string, error) { return "", errors.New("no file " + file) }}
 
-func readAll(t *testing.T, text string) ([]api.ImportItem, []Bad) {
+func readAll(t *testing.T, text string) ([]api.ImportItem, []BadLine) {
 	t.Helper()
 	list, err := Read(strings.NewReader(text), noKeys)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return list.Items, list.Bad
+	return list.Items, list.BadLines
 }
 
 func TestImportMakesTheItemsOfTheAPI(t *testing.T) {
@@ -211,7 +211,7 @@ func TestImportRefusesUnknownColumnsByName(t *testing.T) {
 			t.Errorf("%s: %v", c.header, err)
 		}
 		list, err := Read(strings.NewReader(c.marked+"\n"+c.row), noKeys)
-		if err != nil || len(list.Bad) > 0 || len(list.Items) != 1 || list.Items[0].Tenant != "acme" || list.Items[0].Domain != "a.example" {
+		if err != nil || len(list.BadLines) > 0 || len(list.Items) != 1 || list.Items[0].Tenant != "acme" || list.Items[0].Domain != "a.example" {
 			t.Errorf("%s: %+v, %v", c.marked, list, err)
 		}
 	}
@@ -219,13 +219,13 @@ func TestImportRefusesUnknownColumnsByName(t *testing.T) {
 
 func TestImportReadsTheKeysThatAFileNames(t *testing.T) {
 	text := "tenant,domain,key_file,selector\nacme,send.a.example,a.pem,s2024\nacme,send.b.example,none.pem,s1\nacme,send.c.example,,s1\n"
-	list, err := Read(strings.NewReader(text), Options{Key: func(file string) (string, error) {
+	list, err := Read(strings.NewReader(text), Options{ReadKeyFile: func(file string) (string, error) {
 		if file != "a.pem" {
 			return "", errors.New("no file " + file)
 		}
 		return "PEM", nil
 	}})
-	items, bad := list.Items, list.Bad
+	items, bad := list.Items, list.BadLines
 	if err != nil || len(items) != 1 || len(bad) != 2 || bad[0].Reason != "key_file: no file none.pem" {
 		t.Fatalf("items %v, bad lines %v, error %v", items, bad, err)
 	}
@@ -240,7 +240,7 @@ func FuzzReadImport(f *testing.F) {
 	f.Add("\ufefftenant,domain,targets\na,b.example,k1=x;k2=y;k3=z\n")
 	f.Fuzz(func(t *testing.T, text string) {
 		list, err := Read(strings.NewReader(text), noKeys)
-		rows, bad := list.Items, list.Bad
+		rows, bad := list.Items, list.BadLines
 		if err != nil && len(rows)+len(bad) > strings.Count(text, "\n")+1 {
 			t.Fatalf("%d rows and %d bad lines in %q", len(rows), len(bad), text)
 		}
@@ -269,7 +269,7 @@ func TestImportLeavesNamesThatCustomersShare(t *testing.T) {
 		"acme,c.example,cname,s1=s1.a.old.test;s2=s2.c.old.test\n" +
 		"acme,d.example,cname,s1=s1.d.old.test;s2=s2.d.old.test;bounce:em=u4.old.test;click:url=u4.old.test\n"
 	list, err := Read(strings.NewReader(text), noKeys)
-	if err != nil || len(list.Bad) > 0 {
+	if err != nil || len(list.BadLines) > 0 {
 		t.Fatalf("%+v, %v", list, err)
 	}
 	if shared := leaveShared(list.Items); len(shared) != 2 || shared["track.old.test"] != 2 || shared["s1.a.old.test"] != 2 {
@@ -277,7 +277,7 @@ func TestImportLeavesNamesThatCustomersShare(t *testing.T) {
 	}
 	var got []string
 	for _, item := range list.Items {
-		got = append(got, strings.Join(item.Targets.Keys, ";")+" "+item.Targets.Bounce+" "+item.Targets.Click)
+		got = append(got, strings.Join(item.Targets.Keys, ";")+" "+item.Targets.Bounce+" "+item.Targets.Tracking)
 	}
 	if want := []string{";s2.a.old.test  ", "s1.b.old.test;s2.b.old.test  ", ";s2.c.old.test  ", "s1.d.old.test;s2.d.old.test u4.old.test u4.old.test"}; !slices.Equal(got, want) {
 		t.Errorf("%q, want %q", got, want)

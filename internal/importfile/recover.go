@@ -12,19 +12,19 @@ import (
 )
 
 // Recovery is what can be made again from a list and the customers' DNS, after a loss of all data.
-type Recovery struct {
+type RecoveryPlan struct {
 	// Items can be added: with the ID from the customer's DNS, or with the targets or keys of the list.
 	Items []api.ImportItem
 	// Exists is how many are there already.
-	Exists int
+	NumExisting int
 	// Left can't be added, and why.
-	Left []Left
+	Skipped []SkippedLine
 	// Lacks is what the platform must have first, and how many domains need it.
-	Lacks map[string]int
+	MissingResources map[string]int
 }
 
 // Left is a line of the list whose domain can't be made again.
-type Left struct {
+type SkippedLine struct {
 	Line   int    `json:"line"`
 	Tenant string `json:"tenant"`
 	Domain string `json:"domain"`
@@ -36,15 +36,15 @@ const findItems = 256
 
 // Find looks for the ID of each item in its customer's DNS. It changes nothing. Unproven: the key-encryption key is lost, so
 // no ID proves anything, and the list alone decides.
-func Find(ctx context.Context, c *api.Client, items []api.ImportItem, unproven bool, progress func(done int)) (Recovery, error) {
-	var found []api.FoundID
+func PlanRecovery(ctx context.Context, c *api.Client, items []api.ImportItem, unproven bool, progress func(done int)) (RecoveryPlan, error) {
+	var found []api.RecoveredID
 	for chunk := range chunks(items, findItems, batchBytes) {
-		got, err := c.FindIDs(ctx, api.Import{Items: chunk})
+		got, err := c.RecoverIDs(ctx, api.ImportRequest{Items: chunk})
 		if err == nil && len(got.Results) != len(chunk) {
 			err = fmt.Errorf("the server answered for %d of %d lines", len(got.Results), len(chunk))
 		}
 		if err != nil {
-			return Recovery{}, err
+			return RecoveryPlan{}, err
 		}
 		found = append(found, got.Results...)
 		progress(len(found))
@@ -53,20 +53,20 @@ func Find(ctx context.Context, c *api.Client, items []api.ImportItem, unproven b
 }
 
 // decide says which items get the IDs that their customers' DNS has.
-func decide(items []api.ImportItem, found []api.FoundID, unproven bool) Recovery {
-	r := Recovery{Lacks: map[string]int{}}
+func decide(items []api.ImportItem, found []api.RecoveredID, unproven bool) RecoveryPlan {
+	r := RecoveryPlan{MissingResources: map[string]int{}}
 	owners := ownersOf(found, unproven)
 	for i, item := range items {
 		f := found[i]
 		reason := ""
 		switch brought := item.Targets != nil || len(item.Keys) > 0; {
 		case f.Status == "exists":
-			r.Exists++
+			r.NumExisting++
 			continue
 		case f.Status == "found" && slices.Equal(owners[f.ID], []int{i}):
-			item.ID, item.Copied = f.ID, f.Copied
-			for _, what := range f.Lacks {
-				r.Lacks[what]++
+			item.ID, item.CopiedNames = f.ID, f.CopiedNames
+			for _, what := range f.Missing {
+				r.MissingResources[what]++
 			}
 		case f.Status == "found" && slices.Contains(owners[f.ID], i):
 			reason = "has the same ID as " + others(items, owners[f.ID], i) + ": delete the wrong lines"
@@ -83,7 +83,7 @@ func decide(items []api.ImportItem, found []api.FoundID, unproven bool) Recovery
 			reason = f.Detail
 		}
 		if reason != "" {
-			r.Left = append(r.Left, Left{item.Line, item.Tenant, item.Domain, reason})
+			r.Skipped = append(r.Skipped, SkippedLine{item.Line, item.Tenant, item.Domain, reason})
 			continue
 		}
 		r.Items = append(r.Items, item)
@@ -93,8 +93,8 @@ func decide(items []api.ImportItem, found []api.FoundID, unproven bool) Recovery
 
 // ownersOf are the places of those lines whose domain an ID can belong to. An ID that was made for a line's tenant and domain
 // belongs to that line alone.
-func ownersOf(found []api.FoundID, unproven bool) map[string][]int {
-	rank := func(f api.FoundID) int { return slices.Index([]string{"none", "name", "tenant"}, f.Proves) }
+func ownersOf(found []api.RecoveredID, unproven bool) map[string][]int {
+	rank := func(f api.RecoveredID) int { return slices.Index([]string{"none", "name", "tenant"}, f.Proves) }
 	best, owners := map[string]int{}, map[string][]int{}
 	for _, f := range found {
 		if f.Status == "found" {
@@ -126,8 +126,8 @@ func others(items []api.ImportItem, places []int, but int) string {
 }
 
 // Missing is what the platform must have first, what most domains need before the rest.
-func (r *Recovery) Missing() []string {
-	return slices.SortedFunc(maps.Keys(r.Lacks), func(a, b string) int {
-		return cmp.Or(r.Lacks[b]-r.Lacks[a], strings.Compare(a, b))
+func (r *RecoveryPlan) SortedMissingResources() []string {
+	return slices.SortedFunc(maps.Keys(r.MissingResources), func(a, b string) int {
+		return cmp.Or(r.MissingResources[b]-r.MissingResources[a], strings.Compare(a, b))
 	})
 }

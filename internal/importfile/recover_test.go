@@ -33,10 +33,10 @@ func TestRecoveryGivesAnIDToItsOwnerAlone(t *testing.T) {
 			[]string{"acme a.example: A tenant", "evil evil.example: A none", "acme b.example: B none"}, []string{"a.example A", "b.example B"}, []string{"the ID of another domain"}},
 	} {
 		var items []api.ImportItem
-		var found []api.FoundID
+		var found []api.RecoveredID
 		for i, line := range c.lines {
 			var item api.ImportItem
-			f := api.FoundID{Status: "found"}
+			f := api.RecoveredID{Status: "found"}
 			if _, err := fmt.Sscanf(strings.ReplaceAll(line, ":", " "), "%s %s %s %s", &item.Tenant, &item.Domain, &f.ID, &f.Proves); err != nil {
 				t.Fatal(err)
 			}
@@ -48,13 +48,13 @@ func TestRecoveryGivesAnIDToItsOwnerAlone(t *testing.T) {
 		for _, item := range r.Items {
 			got = append(got, item.Domain+" "+item.ID)
 		}
-		if !slices.Equal(got, c.want) || len(r.Left) != len(c.reasons) {
-			t.Errorf("%s: added %q, left %+v", c.name, got, r.Left)
+		if !slices.Equal(got, c.want) || len(r.Skipped) != len(c.reasons) {
+			t.Errorf("%s: added %q, left %+v", c.name, got, r.Skipped)
 			continue
 		}
 		for i, want := range c.reasons {
-			if !strings.Contains(r.Left[i].Reason, want) {
-				t.Errorf("%s: %+v, want %q", c.name, r.Left[i], want)
+			if !strings.Contains(r.Skipped[i].Reason, want) {
+				t.Errorf("%s: %+v, want %q", c.name, r.Skipped[i], want)
 			}
 		}
 	}
@@ -65,27 +65,27 @@ func TestRecoveryNamesWhatTheListMustHave(t *testing.T) {
 	items := []api.ImportItem{{Line: 2}, {Line: 3}, {Line: 4}, {Line: 5}, {Line: 6}, {Line: 7}}
 	items[0].Targets = &api.NewTargets{Bounce: "u42.old.test"}
 	items[1].Keys = []api.NewKey{{Selector: "s1"}}
-	r := decide(items, []api.FoundID{
+	r := decide(items, []api.RecoveredID{
 		{Status: "none", Detail: "CNAME u42.old.test."}, {Status: "none", Detail: "v=DKIM1; p=AAAA"}, {Status: "none", Detail: "v=DKIM1; p=BBBB"}, {Status: "none"},
 		{Status: "silent", Detail: "ns1.example answers SERVFAIL"}, {Status: "exists"},
 	}, false)
-	if len(r.Items) != 2 || r.Items[0].Line != 2 || r.Items[1].Line != 3 || r.Exists != 1 || len(r.Left) != 3 {
+	if len(r.Items) != 2 || r.Items[0].Line != 2 || r.Items[1].Line != 3 || r.NumExisting != 1 || len(r.Skipped) != 3 {
 		t.Fatalf("%+v", r)
 	}
 	for i, want := range []string{"the customer's DNS has v=DKIM1; p=BBBB", "no records", "try again later"} {
-		if r.Left[i].Line != 4+i || !strings.Contains(r.Left[i].Reason, want) {
-			t.Errorf("%+v, want %q", r.Left[i], want)
+		if r.Skipped[i].Line != 4+i || !strings.Contains(r.Skipped[i].Reason, want) {
+			t.Errorf("%+v, want %q", r.Skipped[i], want)
 		}
 	}
 }
 
 func TestRecoveryNamesWhatThePlatformLacks(t *testing.T) {
 	items := []api.ImportItem{{Line: 2}, {Line: 3}, {Line: 4}}
-	r := decide(items, []api.FoundID{
-		{Status: "found", ID: "A", Proves: "tenant", Lacks: []string{"nameserver ns3"}}, {Status: "found", ID: "B", Proves: "tenant", Lacks: []string{"zone p-dns.example"}},
-		{Status: "found", ID: "C", Proves: "none", Lacks: []string{"zone evil.example"}},
+	r := decide(items, []api.RecoveredID{
+		{Status: "found", ID: "A", Proves: "tenant", Missing: []string{"nameserver ns3"}}, {Status: "found", ID: "B", Proves: "tenant", Missing: []string{"zone p-dns.example"}},
+		{Status: "found", ID: "C", Proves: "none", Missing: []string{"zone evil.example"}},
 	}, false)
-	if got := r.Missing(); !slices.Equal(got, []string{"nameserver ns3", "zone p-dns.example"}) {
+	if got := r.SortedMissingResources(); !slices.Equal(got, []string{"nameserver ns3", "zone p-dns.example"}) {
 		t.Errorf("%q: a stranger's records count, or the customers' do not", got)
 	}
 }

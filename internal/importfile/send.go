@@ -21,38 +21,38 @@ const (
 )
 
 // Outcome is what became of items, or would become of them.
-type Outcome struct {
-	Good    []api.ImportItem // what was not refused
-	Added   []int            // places in Good of those that were not there
-	Bad     []Bad
-	Changes []Change
-	Differs []Difference
+type Result struct {
+	Accepted     []api.ImportItem // what was not refused
+	AddedIndexes []int            // places in Good of those that were not there
+	BadLines     []BadLine
+	Changes      []RecordChange
+	Differences  []Difference
 	// Shared are names to which the CNAMEs of several items point, and of how many. See leaveShared.
-	Shared map[string]int
+	SharedTargets map[string]int
 }
 
 // Exists is how many were there already.
-func (o *Outcome) Exists() int { return len(o.Good) - len(o.Added) }
+func (o *Result) NumExisting() int { return len(o.Accepted) - len(o.AddedIndexes) }
 
 // Change is a record that a customer must change, and the line of its domain.
-type Change struct {
+type RecordChange struct {
 	Line int `json:"line"`
-	api.MovedRecord
+	api.RecordToChange
 }
 
 // Difference is a domain that was there, and is not what its line says.
 type Difference struct {
-	Line   int    `json:"line"`
-	Domain string `json:"domain"`
-	Field  string `json:"field"`
-	Has    string `json:"has"` // what the domain has
+	Line         int    `json:"line"`
+	Domain       string `json:"domain"`
+	Field        string `json:"field"`
+	CurrentValue string `json:"has"` // what the domain has
 
 	id   string
 	item *api.ImportItem
 }
 
 // Update gives the domains what their lines say. progress gets how many differences are done. Those that can't be changed any more are in the error.
-func Update(ctx context.Context, c *api.Client, differs []Difference, progress func(done int)) error {
+func ApplyDifferences(ctx context.Context, c *api.Client, differs []Difference, progress func(done int)) error {
 	var failed []error
 	for i, d := range differs {
 		var p api.DomainPatch
@@ -66,7 +66,7 @@ func Update(ctx context.Context, c *api.Client, differs []Difference, progress f
 		case "dmarc":
 			p.DMARC = &item.DMARC
 		case "signs_up_to":
-			p.SignsUpTo = &item.SignsUpTo
+			p.SigningScope = &item.SigningScope
 		default:
 			failed = append(failed, fmt.Errorf("line %d: %s: it can be set only when a domain is added", d.Line, d.Field))
 			continue
@@ -82,10 +82,10 @@ func Update(ctx context.Context, c *api.Client, differs []Difference, progress f
 }
 
 // Check asks what would become of all items of a list, and changes nothing but their shared targets. progress gets how many are done.
-func Check(ctx context.Context, c *api.Client, items []api.ImportItem, progress func(done int)) (Outcome, error) {
+func DryRun(ctx context.Context, c *api.Client, items []api.ImportItem, progress func(done int)) (Result, error) {
 	shared := leaveShared(items)
 	out, err := send(ctx, c, items, progress, true, checkItems, checkBytes)
-	out.Shared = shared
+	out.SharedTargets = shared
 	return out, err
 }
 
@@ -98,7 +98,7 @@ func leaveShared(items []api.ImportItem) map[string]int {
 			if t == nil {
 				continue
 			}
-			list := []*string{&t.Bounce, &t.Click}
+			list := []*string{&t.Bounce, &t.Tracking}
 			for k := range t.Keys {
 				list = append(list, &t.Keys[k])
 			}
@@ -127,14 +127,14 @@ func leaveShared(items []api.ImportItem) map[string]int {
 
 // Add adds the domains in batches. With an error, the outcome is that of the batches before. To send the same items again
 // goes on there.
-func Add(ctx context.Context, c *api.Client, items []api.ImportItem, progress func(done int)) (Outcome, error) {
+func Import(ctx context.Context, c *api.Client, items []api.ImportItem, progress func(done int)) (Result, error) {
 	return send(ctx, c, items, progress, false, batchItems, batchBytes)
 }
 
-func send(ctx context.Context, c *api.Client, items []api.ImportItem, progress func(done int), dryRun bool, most, bytes int) (out Outcome, err error) {
+func send(ctx context.Context, c *api.Client, items []api.ImportItem, progress func(done int), dryRun bool, most, bytes int) (out Result, err error) {
 	done := 0
 	for chunk := range chunks(items, most, bytes) {
-		got, err := c.Import(ctx, api.Import{DryRun: dryRun, Items: chunk})
+		got, err := c.Import(ctx, api.ImportRequest{DryRun: dryRun, Items: chunk})
 		if err == nil && len(got.Results) != len(chunk) {
 			err = fmt.Errorf("the server answered for %d of %d lines", len(got.Results), len(chunk))
 		}
@@ -150,21 +150,21 @@ func send(ctx context.Context, c *api.Client, items []api.ImportItem, progress f
 	return out, nil
 }
 
-func (o *Outcome) take(item api.ImportItem, r api.ImportResult) {
-	for _, change := range r.MustChange {
-		o.Changes = append(o.Changes, Change{item.Line, change})
+func (o *Result) take(item api.ImportItem, r api.ImportResult) {
+	for _, change := range r.RecordsToChange {
+		o.Changes = append(o.Changes, RecordChange{item.Line, change})
 	}
-	for _, field := range slices.Sorted(maps.Keys(r.Differs)) {
-		o.Differs = append(o.Differs, Difference{item.Line, item.Domain, field, r.Differs[field], r.ID, &item})
+	for _, field := range slices.Sorted(maps.Keys(r.DifferingFields)) {
+		o.Differences = append(o.Differences, Difference{item.Line, item.Domain, field, r.DifferingFields[field], r.ID, &item})
 	}
 	switch r.Status {
 	case "refused":
-		o.Bad = append(o.Bad, Bad{item.Line, refusal(r)})
+		o.BadLines = append(o.BadLines, BadLine{item.Line, refusal(r)})
 		return
 	case "added":
-		o.Added = append(o.Added, len(o.Good))
+		o.AddedIndexes = append(o.AddedIndexes, len(o.Accepted))
 	}
-	o.Good = append(o.Good, item)
+	o.Accepted = append(o.Accepted, item)
 }
 
 // refusal is the reason of a refused item, with the field where that helps.

@@ -17,23 +17,23 @@ import (
 
 // A Problem is something wrong that a check command found.
 type Problem struct {
-	About string // a configuration key, or the address of a node
-	Err   error
+	Subject string // a configuration key, or the address of a node
+	Err     error
 }
 
 // MaxShown is the number of domains that a check command lists at most.
-const MaxShown = 20
+const MaxListedDomains = 20
 
 // NeedsSender reports whether the token that listed domains requires each request to name a tenant.
 // See [ErrNoSender].
-func NeedsSender(domains []api.SignedFrom) bool {
-	return slices.ContainsFunc(domains, func(d api.SignedFrom) bool { return d.Tenant != "" })
+func RequiresTenant(domains []api.FromDomainKeys) bool {
+	return slices.ContainsFunc(domains, func(d api.FromDomainKeys) bool { return d.Tenant != "" })
 }
 
 // Probe lists the token's domains at every node and writes a line for each node that answers. It
 // returns the last list and a problem for each node that failed. The error is for other failures.
-func Probe(ctx context.Context, client api.Config, logger *slog.Logger, to io.Writer) (domains []api.SignedFrom, all []Problem, err error) {
-	nodes, err := NewNodes(client, logger)
+func ProbeNodes(ctx context.Context, client api.Config, logger *slog.Logger, to io.Writer) (domains []api.FromDomainKeys, all []Problem, err error) {
+	nodes, err := NewFailoverClient(client, logger)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -42,7 +42,7 @@ func Probe(ctx context.Context, client api.Config, logger *slog.Logger, to io.Wr
 		began := time.Now()
 		list, err := list(ctx, n.api)
 		if err != nil {
-			all = append(all, Problem{About: n.address, Err: err})
+			all = append(all, Problem{Subject: n.address, Err: err})
 			continue
 		}
 		domains = list
@@ -54,7 +54,7 @@ func Probe(ctx context.Context, client api.Config, logger *slog.Logger, to io.Wr
 }
 
 // list reads all From: domains from one node.
-func list(ctx context.Context, c *api.Client) (all []api.SignedFrom, err error) {
+func list(ctx context.Context, c *api.Client) (all []api.FromDomainKeys, err error) {
 	for after := ""; ; {
 		one, cancel := context.WithTimeout(ctx, feedTimeout)
 		part, err := c.SigningChangesAfter(one, after, 0)

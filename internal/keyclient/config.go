@@ -31,12 +31,12 @@ func ResolvePaths(configFile string, paths ...*string) error {
 }
 
 // CheckNodes validates the value of the configuration key nodes.
-func CheckNodes(addresses []string) error {
+func ValidateNodeAddresses(addresses []string) error {
 	if len(addresses) == 0 {
 		return errors.New("nodes: missing: want the addresses of the nodes' APIs, such as https://192.0.2.11:8301")
 	}
 	for _, address := range addresses {
-		if err := CheckURL(address); err != nil {
+		if err := RejectPlaintextURL(address); err != nil {
 			return fmt.Errorf("nodes: %w", err)
 		}
 	}
@@ -65,7 +65,7 @@ func ClientConfig(nodes []string, caFile, tokenFile, userAgent string) (api.Conf
 }
 
 // CheckURL rejects an address to which secrets would travel over the network unencrypted.
-func CheckURL(address string) error {
+func RejectPlaintextURL(address string) error {
 	u, err := url.Parse(address)
 	if err != nil || !strings.HasPrefix(address, "http://") {
 		return nil // api.NewClient knows the other mistakes

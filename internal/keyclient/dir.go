@@ -21,21 +21,21 @@ import (
 // out of the directory, even through that user's symbolic links. An existing file is never given to
 // another owner, because it could be a hard link.
 type Dir struct {
-	Path     string      // absolute
-	Mode     fs.FileMode // of new files
-	UID, GID int         // of new files; -1 means those of the process
-	Durable  bool        // sync each write
+	Path       string      // absolute
+	Mode       fs.FileMode // of new files
+	UID, GID   int         // of new files; -1 means those of the process
+	SyncWrites bool        // sync each write
 	// Before, if not nil, is called before each step. Tests use it to simulate a crash.
-	Before func(step string) error
+	BeforeStep func(step string) error
 }
 
 // TempPrefix begins the names of files that are still being written.
 const TempPrefix = ".new-"
 
 // Step calls d.Before and, unless that fails, do.
-func (d *Dir) Step(name string, do func() error) error {
-	if d.Before != nil {
-		if err := d.Before(name); err != nil {
+func (d *Dir) RunStep(name string, do func() error) error {
+	if d.BeforeStep != nil {
+		if err := d.BeforeStep(name); err != nil {
 			return err
 		}
 	}
@@ -80,7 +80,7 @@ func settled(path string) (above, below string, err error) {
 			return above, filepath.Join(todo...), nil
 		case err != nil:
 			return "", "", err
-		case Writers(here, os.Geteuid()) != "" && !(here.Mode()&fs.ModeSticky != 0 && ownedBy(info, 0, os.Geteuid())):
+		case DescribeOtherWriters(here, os.Geteuid()) != "" && !(here.Mode()&fs.ModeSticky != 0 && ownedBy(info, 0, os.Geteuid())):
 			return above, filepath.Join(todo...), nil // somebody could replace what is next; in /tmp, only its owner can
 		case info.Mode().Type() != fs.ModeSymlink:
 			above, todo = next, todo[1:]
@@ -106,7 +106,7 @@ func (d *Dir) directory(root *os.Root, name string) error {
 	if err := d.directory(root, filepath.Dir(name)); err != nil {
 		return err
 	}
-	return d.Step("mkdir", func() error {
+	return d.RunStep("mkdir", func() error {
 		if err := root.Mkdir(name, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 			return err
 		}
@@ -127,7 +127,7 @@ func (d *Dir) own(f *os.File) error {
 }
 
 // Read reads a file that Replace wrote. It fails if the mode or owner has changed since.
-func (d *Dir) Read(root *os.Root, name string) ([]byte, error) {
+func (d *Dir) ReadFile(root *os.Root, name string) ([]byte, error) {
 	info, err := root.Lstat(name)
 	if err != nil {
 		return nil, err
@@ -140,7 +140,7 @@ func (d *Dir) Read(root *os.Root, name string) ([]byte, error) {
 }
 
 // Replace writes a file atomically, creating its directory if necessary.
-func (d *Dir) Replace(name string, text []byte) error {
+func (d *Dir) WriteFile(name string, text []byte) error {
 	root, err := d.Open()
 	if err != nil {
 		return err
@@ -151,27 +151,27 @@ func (d *Dir) Replace(name string, text []byte) error {
 	}
 	var f *os.File
 	whole := filepath.Join(filepath.Dir(name), TempPrefix+rand.Text())
-	err = d.Step("create", func() (err error) {
+	err = d.RunStep("create", func() (err error) {
 		f, err = root.OpenFile(whole, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	err = d.Step("write", func() error {
+	err = d.RunStep("write", func() error {
 		_, err := f.Write(text)
-		if err == nil && d.Durable {
+		if err == nil && d.SyncWrites {
 			err = f.Sync()
 		}
 		return errors.Join(err, f.Chmod(d.Mode), d.own(f))
 	})
 	if err = errors.Join(err, f.Close()); err == nil {
-		err = d.Step("rename", func() error { return root.Rename(whole, name) })
+		err = d.RunStep("rename", func() error { return root.Rename(whole, name) })
 	}
 	if err != nil {
-		return errors.Join(err, d.Step("remove", func() error { return root.Remove(whole) }))
+		return errors.Join(err, d.RunStep("remove", func() error { return root.Remove(whole) }))
 	}
-	if d.Durable {
+	if d.SyncWrites {
 		return syncDirectory(root, filepath.Dir(name))
 	}
 	return nil
@@ -184,7 +184,7 @@ func (d *Dir) Remove(name string) error {
 		return err
 	}
 	defer root.Close()
-	return d.Step("remove", func() error { return root.Remove(name) })
+	return d.RunStep("remove", func() error { return root.Remove(name) })
 }
 
 // ownedBy says whether a file belongs to one of some users.
@@ -204,7 +204,7 @@ func syncDirectory(root *os.Root, name string) error {
 }
 
 // Writers describes who besides root and the user uid can write to a file, or returns "".
-func Writers(info fs.FileInfo, uid int) string {
+func DescribeOtherWriters(info fs.FileInfo, uid int) string {
 	s := info.Sys().(*syscall.Stat_t)
 	switch {
 	case info.Mode().Perm()&0o002 != 0:
@@ -247,7 +247,7 @@ func IsPrivateGroup(gid, uid int) bool {
 }
 
 // IsFileName reports whether s can neither leave a directory nor break a line of a key table.
-func IsFileName(s string) bool {
+func IsSafeFileName(s string) bool {
 	return s != "" && s[0] != '.' && strings.Trim(s, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-") == "" && !strings.ContainsAny(s, "/ :\n")
 }
 

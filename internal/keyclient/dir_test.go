@@ -13,7 +13,7 @@ import (
 // what they own.
 func TestNobodyLeadsTheAgentOutOfItsDirectory(t *testing.T) {
 	if os.Getuid() != 0 {
-		zonetest.Missing(t, "root writes into others' directories: run as root")
+		zonetest.FailUnlessShort(t, "root writes into others' directories: run as root")
 		return
 	}
 	const stranger = 12345
@@ -39,7 +39,7 @@ func TestNobodyLeadsTheAgentOutOfItsDirectory(t *testing.T) {
 			}
 		}
 		d := &Dir{Path: filepath.Join(top, "theirs/files"), Mode: 0o600, UID: stranger, GID: -1}
-		if err := d.Replace("keys/a.example/s1.pem", []byte("secret")); err == nil {
+		if err := d.WriteFile("keys/a.example/s1.pem", []byte("secret")); err == nil {
 			t.Errorf("%s: root followed a link", name)
 		}
 		if found, err := os.ReadDir(outside); err != nil || len(found) > 0 {
@@ -74,7 +74,7 @@ func TestLinksOfTheMachineAreFollowed(t *testing.T) {
 
 func TestWhoCanWriteToADirectory(t *testing.T) {
 	if os.Getuid() != 0 {
-		zonetest.Missing(t, "only root can give files to others: run as root")
+		zonetest.FailUnlessShort(t, "only root can give files to others: run as root")
 		return
 	}
 	const mail, stranger = 12345, 12346
@@ -97,7 +97,7 @@ func TestWhoCanWriteToADirectory(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := Writers(info, mail); got != c.want {
+		if got := DescribeOtherWriters(info, mail); got != c.want {
 			t.Errorf("owner %d, mode %o: %q, want %q", c.uid, c.mode, got, c.want)
 		}
 	}

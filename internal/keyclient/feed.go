@@ -22,9 +22,9 @@ const (
 
 // Next reads the part of the change feed that follows the cursor after, waiting up to wait seconds
 // for changes. If the cursor has expired, Next restarts the feed.
-func (n *Nodes) Next(ctx context.Context, after string, wait int) (api.SigningChanges, error) {
+func (n *FailoverClient) NextChanges(ctx context.Context, after string, wait int) (api.SigningChanges, error) {
 	read := func(after string) (api.SigningChanges, error) {
-		return Ask(ctx, n, feedTimeout, func(ctx context.Context, c *api.Client) (api.SigningChanges, error) {
+		return CallWithFailover(ctx, n, feedTimeout, func(ctx context.Context, c *api.Client) (api.SigningChanges, error) {
 			return c.SigningChangesAfter(ctx, after, wait)
 		})
 	}
@@ -37,10 +37,10 @@ func (n *Nodes) Next(ctx context.Context, after string, wait int) (api.SigningCh
 
 // Follow passes each part of the feed to take until ctx is done. If take fails, Follow reads the
 // same part again. Each time the feed cannot be read, it calls alone instead.
-func (n *Nodes) Follow(ctx context.Context, after string, logger *slog.Logger, take func(context.Context, api.SigningChanges) error, alone func(context.Context) error) {
+func (n *FailoverClient) FollowChanges(ctx context.Context, after string, logger *slog.Logger, take func(context.Context, api.SigningChanges) error, alone func(context.Context) error) {
 	failed, pause := "", minRetryDelay
 	for ctx.Err() == nil {
-		part, err := n.Next(ctx, after, feedWaitSeconds)
+		part, err := n.NextChanges(ctx, after, feedWaitSeconds)
 		if err != nil {
 			pause = minRetryDelay
 			err = errors.Join(err, alone(ctx))
@@ -70,4 +70,4 @@ func (n *Nodes) Follow(ctx context.Context, after string, logger *slog.Logger, t
 
 // ErrNoSender means that the token cannot be used where a key is selected by the From: domain
 // alone, as it is by key files, the milter and mail vendors.
-var ErrNoSender = errors.New("the token does not say who is sending, and neither do key files, the milter protocol or mail vendors: make one with authd token create --scope signer --checks-from, or with --tenant for a single tenant")
+var ErrTokenRequiresTenant = errors.New("the token does not say who is sending, and neither do key files, the milter protocol or mail vendors: make one with authd token create --scope signer --checks-from, or with --tenant for a single tenant")

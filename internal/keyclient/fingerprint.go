@@ -12,19 +12,19 @@ import (
 
 // KeysFingerprint identifies the keys in s by their DNS names and checksums. Names alone are not
 // enough, because a stolen key may be replaced under the same selector.
-func KeysFingerprint(s api.Signing) string {
+func KeysFingerprint(s api.SigningDocument) string {
 	all := make([]api.SigningSelector, len(s.Selectors))
 	for i, k := range s.Selectors {
-		all[i] = api.SigningSelector{Selector: k.Selector, Domain: k.Domain, Sum: api.KeySum(k.PublicKey)}
+		all[i] = api.SigningSelector{Selector: k.Selector, Domain: k.Domain, Checksum: api.KeyChecksum(k.PublicKey)}
 	}
-	return FeedFingerprint(api.SignedFrom{Selectors: all})
+	return FeedFingerprint(api.FromDomainKeys{Selectors: all})
 }
 
 // FeedFingerprint is like [KeysFingerprint] for an item of the change feed.
-func FeedFingerprint(s api.SignedFrom) string {
+func FeedFingerprint(s api.FromDomainKeys) string {
 	all := make([]string, len(s.Selectors))
 	for i, k := range s.Selectors {
-		all[i] = k.Selector + "._domainkey." + k.Domain + "=" + k.Sum
+		all[i] = k.Selector + "._domainkey." + k.Domain + "=" + k.Checksum
 	}
 	slices.Sort(all)
 	return strings.Join(all, " ")
@@ -32,7 +32,7 @@ func FeedFingerprint(s api.SignedFrom) string {
 
 // FetchMatching calls fetch until it returns the keys with the fingerprint named, because a lagging
 // node may return older ones. It gives up after a few attempts.
-func FetchMatching(ctx context.Context, fetch func(ctx context.Context, from string) (api.Signing, error), from, named string) (s api.Signing, err error) {
+func FetchMatching(ctx context.Context, fetch func(ctx context.Context, from string) (api.SigningDocument, error), from, named string) (s api.SigningDocument, err error) {
 	const tries, pause = 5, 100 * time.Millisecond
 	for range tries {
 		if s, err = fetch(ctx, from); err != nil || KeysFingerprint(s) == named {

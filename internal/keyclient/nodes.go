@@ -14,7 +14,7 @@ import (
 
 // Nodes is a client for the nodes of one cluster. A request goes first to the node that answered
 // last, and then to the others. It is safe for concurrent use.
-type Nodes struct {
+type FailoverClient struct {
 	all  []node
 	last atomic.Uint32 // the node that answered last
 	// silentUntil is when to wait for nodes again, in Unix nanoseconds, after none of them answered.
@@ -39,11 +39,11 @@ const (
 )
 
 // NewNodes returns a client for the nodes in c. The caller must close it.
-func NewNodes(c api.Config, logger *slog.Logger) (*Nodes, error) {
-	n := &Nodes{logger: logger}
+func NewFailoverClient(c api.Config, logger *slog.Logger) (*FailoverClient, error) {
+	n := &FailoverClient{logger: logger}
 	for _, address := range c.Nodes {
 		one := c
-		one.Nodes, one.Patience = []string{address}, -1 // the next node, instead of the same one again
+		one.Nodes, one.RetryTimeout = []string{address}, -1 // the next node, instead of the same one again
 		client, err := api.NewClient(one)
 		if err != nil {
 			return nil, err
@@ -54,18 +54,18 @@ func NewNodes(c api.Config, logger *slog.Logger) (*Nodes, error) {
 }
 
 // Close closes the connections to all nodes.
-func (n *Nodes) Close() {
+func (n *FailoverClient) Close() {
 	for _, one := range n.all {
 		one.api.Close()
 	}
 }
 
 // Silent reports whether all nodes failed to answer within the last second.
-func (n *Nodes) Silent() bool { return time.Now().UnixNano() < n.silentUntil.Load() }
+func (n *FailoverClient) Unreachable() bool { return time.Now().UnixNano() < n.silentUntil.Load() }
 
 // Ask calls question for one node after another until one answers, allowing each the time limit.
 // A refusal that the other nodes would repeat counts as an answer.
-func Ask[T any](ctx context.Context, n *Nodes, limit time.Duration, question func(context.Context, *api.Client) (T, error)) (T, error) {
+func CallWithFailover[T any](ctx context.Context, n *FailoverClient, limit time.Duration, question func(context.Context, *api.Client) (T, error)) (T, error) {
 	var none T
 	var failed, denied error
 	first := n.last.Load()
@@ -75,14 +75,14 @@ func Ask[T any](ctx context.Context, n *Nodes, limit time.Duration, question fun
 		out, err := question(one, n.all[at].api)
 		cancel()
 		switch {
-		case err == nil || IsRefused(err) && !IsDenied(err):
+		case err == nil || IsRejected(err) && !IsAuthError(err):
 			n.last.Store(at)
 			n.answered.Store(time.Now().Unix())
 			if n.silentUntil.Swap(0) != 0 {
 				n.logger.Info("a node answers again", "address", n.all[at].address)
 			}
 			return out, err
-		case IsDenied(err): // a node that is behind does not know a new token yet
+		case IsAuthError(err): // a node that is behind does not know a new token yet
 			denied = err
 		}
 		failed = errors.Join(failed, fmt.Errorf("%s: %w", n.all[at].address, err))
@@ -101,17 +101,17 @@ func Ask[T any](ctx context.Context, n *Nodes, limit time.Duration, question fun
 
 // Signing returns the keys that sign mail from a domain now. If tenant is empty, the token
 // determines the sender.
-func (n *Nodes) Signing(ctx context.Context, tenant, from string) (api.Signing, error) {
-	return Ask(ctx, n, RequestTimeout, func(ctx context.Context, c *api.Client) (api.Signing, error) {
+func (n *FailoverClient) SigningKeys(ctx context.Context, tenant, from string) (api.SigningDocument, error) {
+	return CallWithFailover(ctx, n, RequestTimeout, func(ctx context.Context, c *api.Client) (api.SigningDocument, error) {
 		if tenant != "" {
-			return c.SigningKeysOf(ctx, tenant, from)
+			return c.TenantSigningKeys(ctx, tenant, from)
 		}
 		return c.SigningKeys(ctx, from)
 	})
 }
 
 // LastReply returns the Unix time at which a node last answered, or 0 if none has.
-func (n *Nodes) LastReply() int64 { return n.answered.Load() }
+func (n *FailoverClient) LastReply() int64 { return n.answered.Load() }
 
 // FullReportInterval is how often a client reports all keys in use, in case a node lost track.
 const FullReportInterval = time.Hour
@@ -120,26 +120,28 @@ const FullReportInterval = time.Hour
 const MaxReportItems = 1000
 
 // Report tells the cluster which keys are in use.
-func (n *Nodes) Report(ctx context.Context, in api.KeysInUse) error {
-	_, err := Ask(ctx, n, RequestTimeout, func(ctx context.Context, c *api.Client) (api.KeysInUseNoted, error) { return c.ReportInUse(ctx, in) })
+func (n *FailoverClient) ReportKeyUsage(ctx context.Context, in api.KeyUsageReport) error {
+	_, err := CallWithFailover(ctx, n, RequestTimeout, func(ctx context.Context, c *api.Client) (api.KeyUsageResponse, error) {
+		return c.ReportKeyUsage(ctx, in)
+	})
 	return err
 }
 
 // PublishRecords asks the cluster to publish the records that a mail vendor wants for a domain.
-func (n *Nodes) PublishRecords(ctx context.Context, domain string, in api.VendorRecords, options ...api.Option) error {
-	_, err := Ask(ctx, n, publishTimeout, func(ctx context.Context, c *api.Client) (struct{}, error) {
+func (n *FailoverClient) PublishRecords(ctx context.Context, domain string, in api.VendorRecords, options ...api.Option) error {
+	_, err := CallWithFailover(ctx, n, publishTimeout, func(ctx context.Context, c *api.Client) (struct{}, error) {
 		return struct{}{}, c.PutVendorRecords(ctx, domain, in, options...)
 	})
 	return err
 }
 
 // IsRefused reports whether err is a refusal by a working node.
-func IsRefused(err error) bool {
+func IsRejected(err error) bool {
 	p, ok := errors.AsType[*api.Problem](err)
 	return ok && p.Status < http.StatusInternalServerError && p.Status != http.StatusTooManyRequests
 }
 
 // IsDenied reports whether err means that a node rejected the token.
-func IsDenied(err error) bool {
+func IsAuthError(err error) bool {
 	return api.HasStatus(err, http.StatusUnauthorized) || api.HasStatus(err, http.StatusForbidden)
 }

@@ -75,7 +75,7 @@ func loadKey(path string) ([]byte, error) {
 	if _, err := rand.Read(key); err != nil {
 		return nil, err
 	}
-	if err := PrivateDir(filepath.Dir(path)).Replace(filepath.Base(path), []byte(hex.EncodeToString(key)+"\n")); err != nil {
+	if err := PrivateDir(filepath.Dir(path)).WriteFile(filepath.Base(path), []byte(hex.EncodeToString(key)+"\n")); err != nil {
 		return nil, err
 	}
 	return key, nil

@@ -43,7 +43,7 @@ const (
 )
 
 // CertificateSecret is the name of the secret.
-const CertificateSecret = "certificate"
+const CertificateSecretName = "certificate"
 
 // Certificate is the public certificate with its key, and what became of the last attempt to get one.
 type Certificate struct {
@@ -51,17 +51,17 @@ type Certificate struct {
 	Chain [][]byte `cbor:"2,keyasint"` // in DER, its own certificate first; none: there is none yet
 	Key   []byte   `cbor:"3,keyasint"` // PKCS #8
 
-	Asked  string `cbor:"4,keyasint"` // the CA of the last attempt
-	Failed int    `cbor:"5,keyasint"` // attempts in a row
-	NextAt int64  `cbor:"6,keyasint"` // the next one is not before this, in seconds since 1970
-	Why    string `cbor:"7,keyasint"` // the last one failed
+	AttemptedCA   string `cbor:"4,keyasint"` // the CA of the last attempt
+	NumFailures   int    `cbor:"5,keyasint"` // attempts in a row
+	NextAttemptAt int64  `cbor:"6,keyasint"` // the next one is not before this, in seconds since 1970
+	LastError     string `cbor:"7,keyasint"` // the last one failed
 }
 
 // PublicCertificate decrypts the public certificate. It is the zero value if there is none.
 func PublicCertificate(from interface {
 	OpenSecret(name string) ([]byte, error)
 }) (c Certificate, err error) {
-	plain, err := from.OpenSecret(CertificateSecret)
+	plain, err := from.OpenSecret(CertificateSecretName)
 	if errors.Is(err, keyring.ErrNoSecret) {
 		return c, nil
 	}
@@ -92,14 +92,14 @@ type CertificateRequest struct {
 	CA    string // the address of its directory
 	Names []zone.Name
 	// Prove returns when all name servers answer with the TXT records for which the CA asks, by the name in the certificate.
-	Prove func(ctx context.Context, texts map[string]string) error
+	PublishChallenges func(ctx context.Context, texts map[string]string) error
 }
 
 // CertificateReply is what came of it.
-type CertificateReply struct {
-	Chain [][]byte // as in Certificate
-	Key   []byte
-	Wait  time.Duration // after a failure: for so long, the CA wants no other request
+type CertificateResult struct {
+	Chain      [][]byte // as in Certificate
+	Key        []byte
+	RetryAfter time.Duration // after a failure: for so long, the CA wants no other request
 }
 
 // certificates gets the public certificate.
@@ -131,15 +131,15 @@ func (c *certificates) problem() string {
 
 // renew gets a certificate if one is due, and says what is wrong.
 func (c *certificates) renew() (problem string) {
-	m, now := c.term.Node.Machine(), c.term.Now()
-	ca := m.Settings().ACME
-	had, err := PublicCertificate(c.term.Material)
+	m, now := c.term.Node.State(), c.term.Now()
+	ca := m.Settings().ACMEDirectoryURL
+	had, err := PublicCertificate(c.term.Keyring)
 	if err != nil {
 		return err.Error()
 	}
-	p, ok := m.Zones().First()
-	if ca == "" || !ok || m.Settings().VerificationOff { // authd dev asks no CA
-		if had.Asked != "" {
+	p, ok := m.PlatformConfig().FirstZone()
+	if ca == "" || !ok || m.Settings().VerificationDisabled { // authd dev asks no CA
+		if had.AttemptedCA != "" {
 			err = c.keep(Certificate{})
 		}
 		if err != nil {
@@ -156,8 +156,8 @@ func (c *certificates) renew() (problem string) {
 	if !end.IsZero() {
 		lacks = "the public certificate ends on " + end.UTC().Format(time.DateOnly) + ", and there is no new one yet: "
 	}
-	if had.Asked == ca && now.Unix() < had.NextAt {
-		return lacks + had.Why + ". The next attempt is at " + time.Unix(had.NextAt, 0).UTC().Format(time.RFC3339)
+	if had.AttemptedCA == ca && now.Unix() < had.NextAttemptAt {
+		return lacks + had.LastError + ". The next attempt is at " + time.Unix(had.NextAttemptAt, 0).UTC().Format(time.RFC3339)
 	}
 	if why := c.term.parents.lost(p.Apex, now); why != "" {
 		return lacks + "the CA would not find " + p.Apex.Host() + ": " + why
@@ -171,32 +171,32 @@ func (c *certificates) renew() (problem string) {
 // attempt asks the CA once. First it writes the failure down, so that another leader does not ask at once if this one dies.
 func (c *certificates) attempt(had Certificate, ca string, apex zone.Name, names []zone.Name) error {
 	now := c.term.Now()
-	if had.Asked != ca {
-		had.Asked, had.Failed = ca, 0
+	if had.AttemptedCA != ca {
+		had.AttemptedCA, had.NumFailures = ca, 0
 	}
 	pause := certificateRest
-	if had.Failed < 5 {
-		pause = min(pause, certificatePause<<(2*had.Failed))
+	if had.NumFailures < 5 {
+		pause = min(pause, certificatePause<<(2*had.NumFailures))
 	}
-	had.Failed, had.NextAt, had.Why = had.Failed+1, now.Add(pause).Unix(), "the attempt of "+now.UTC().Format(time.RFC3339)+" did not end"
+	had.NumFailures, had.NextAttemptAt, had.LastError = had.NumFailures+1, now.Add(pause).Unix(), "the attempt of "+now.UTC().Format(time.RFC3339)+" did not end"
 	if err := c.keep(had); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(c.term.ctx, certificateTime)
 	defer cancel()
 	var proofs []zone.RRset
-	reply, err := c.term.Certify(ctx, CertificateRequest{CA: ca, Names: names, Prove: func(ctx context.Context, texts map[string]string) (err error) {
+	reply, err := c.term.ObtainCertificate(ctx, CertificateRequest{CA: ca, Names: names, PublishChallenges: func(ctx context.Context, texts map[string]string) (err error) {
 		if proofs, err = proofsOf(texts); err == nil {
 			err = c.prove(ctx, apex, proofs)
 		}
 		return err
 	}})
 	if err != nil {
-		had.Why = strings.ToValidUTF8(err.Error()[:min(len(err.Error()), maxWhy)], "")
-		had.NextAt = max(had.NextAt, c.term.Now().Add(reply.Wait).Unix())
-		c.term.Logger.Warn("no public certificate", "ca", ca, "failed", had.Failed, "error", err)
+		had.LastError = strings.ToValidUTF8(err.Error()[:min(len(err.Error()), maxWhy)], "")
+		had.NextAttemptAt = max(had.NextAttemptAt, c.term.Now().Add(reply.RetryAfter).Unix())
+		c.term.Logger.Warn("no public certificate", "ca", ca, "failed", had.NumFailures, "error", err)
 	} else {
-		had = Certificate{CA: ca, Asked: ca, Chain: reply.Chain, Key: reply.Key}
+		had = Certificate{CA: ca, AttemptedCA: ca, Chain: reply.Chain, Key: reply.Key}
 		c.term.Logger.Info("the nodes have a new public certificate", "ca", ca)
 	}
 	for i := range proofs {
@@ -257,7 +257,7 @@ func (c *certificates) keep(next Certificate, others ...state.Command) error {
 		return err
 	}
 	defer clear(plain)
-	sealed, err := c.term.Material.SealSecret(CertificateSecret, plain)
+	sealed, err := c.term.Keyring.SealSecret(CertificateSecretName, plain)
 	if err != nil {
 		return err
 	}
@@ -270,8 +270,8 @@ func (c *certificates) propose(commands ...state.Command) (index uint64, err err
 	defer cancel()
 	results, index, err := c.term.Node.Propose(ctx, cluster.Actor{ID: "certificate"}, commands...)
 	for _, r := range results {
-		if err == nil && r.Refusal != nil {
-			err = r.Refusal
+		if err == nil && r.Rejection != nil {
+			err = r.Rejection
 		}
 	}
 	return index, err

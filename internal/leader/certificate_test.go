@@ -30,7 +30,7 @@ func (n *fakeNode) SealSecret(name string, plain []byte) (nodes.Secret, error) {
 }
 
 func (n *fakeNode) OpenSecret(name string) ([]byte, error) {
-	s, ok := n.Machine().Nodes().Secret(name)
+	s, ok := n.State().Nodes().Secret(name)
 	if !ok {
 		return nil, keyring.ErrNoSecret
 	}
@@ -55,12 +55,12 @@ func newCA(t *testing.T) *ca {
 	began := c.now
 	c.leader, c.fakeNode = newLeader(t, func(config *Config) {
 		config.Now = func() time.Time { return c.now }
-		config.Ask = c.texts
-		config.Certify = func(ctx context.Context, r CertificateRequest) (CertificateReply, error) {
+		config.QueryTXT = c.texts
+		config.ObtainCertificate = func(ctx context.Context, r CertificateRequest) (CertificateResult, error) {
 			c.asked = append(c.asked, c.now.Sub(began).String())
-			err := r.Prove(ctx, map[string]string{"api.p-dns.test": "one", "setup.p-dns.test": "two"})
+			err := r.PublishChallenges(ctx, map[string]string{"api.p-dns.test": "one", "setup.p-dns.test": "two"})
 			if err := errors.Join(err, c.broken); err != nil {
-				return CertificateReply{Wait: c.wait}, err
+				return CertificateResult{RetryAfter: c.wait}, err
 			}
 			return c.issue(r.Names), nil
 		}
@@ -70,19 +70,19 @@ func newCA(t *testing.T) *ca {
 }
 
 func (c *ca) choose(address string) {
-	s := c.Machine().Settings()
-	s.ACME = address
+	s := c.State().Settings()
+	s.ACMEDirectoryURL = address
 	c.apply(state.SetSettings{Settings: s})
 }
 
 // texts are the records of the machine, as its name servers answer them.
-func (c *ca) texts(_ context.Context, _ string, names []zone.Name) (told []zone.TextAnswer, err error) {
-	p, _ := c.Machine().Zones().First()
+func (c *ca) texts(_ context.Context, _ string, names []zone.Name) (told []zone.TXTAnswer, err error) {
+	p, _ := c.State().PlatformConfig().FirstZone()
 	for _, n := range names {
-		one := zone.TextAnswer{Problem: "NXDOMAIN"}
+		one := zone.TXTAnswer{Problem: "NXDOMAIN"}
 		for _, s := range p.Records {
 			if s.Owner == n {
-				one = zone.TextAnswer{Text: string(s.Data[0][1:])}
+				one = zone.TXTAnswer{Text: string(s.Data[0][1:])}
 			}
 		}
 		told = append(told, one)
@@ -90,7 +90,7 @@ func (c *ca) texts(_ context.Context, _ string, names []zone.Name) (told []zone.
 	return told, nil
 }
 
-func (c *ca) issue(names []zone.Name) CertificateReply {
+func (c *ca) issue(names []zone.Name) CertificateResult {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	must(c.T, err)
 	leaf := &x509.Certificate{SerialNumber: big.NewInt(1), NotBefore: c.now, NotAfter: c.now.AddDate(0, 0, 90)}
@@ -99,7 +99,7 @@ func (c *ca) issue(names []zone.Name) CertificateReply {
 	}
 	der, err := x509.CreateCertificate(rand.Reader, leaf, leaf, key.Public(), key)
 	must(c.T, err)
-	return CertificateReply{Chain: [][]byte{der}, Key: []byte("key")}
+	return CertificateResult{Chain: [][]byte{der}, Key: []byte("key")}
 }
 
 // turn lets the leader see whether a certificate is due, some time later.
@@ -119,7 +119,7 @@ func TestCertificateIsRenewedAtTwoThirdsOfItsLife(t *testing.T) {
 	if got := fmt.Sprint(c.asked); got != "[0s 1440h1m0s]" {
 		t.Errorf("the CA was asked after %s", got)
 	}
-	if p, _ := c.Machine().Zones().First(); len(p.Records) != 0 {
+	if p, _ := c.State().PlatformConfig().FirstZone(); len(p.Records) != 0 {
 		t.Errorf("proofs are left: %v", p.Records)
 	}
 	c.choose("https://other.example/directory")
@@ -158,21 +158,21 @@ func TestCAIsAskedLessAndLessAfterFailures(t *testing.T) {
 
 func TestCAIsNotAskedBeforeAllNameServersHaveTheProof(t *testing.T) {
 	c := newCA(t)
-	index := c.Machine().Index()
+	index := c.State().Index()
 	of := c.leader.term.Load()
 	questions := []record{{name: parseName(t, "_acme-challenge.api.p-dns.test."), text: "one"}}
 	if why := of.propagation.lacking(t.Context(), index, questions); why != "node-1: 192.0.2.1:53 answers NXDOMAIN" {
 		t.Errorf("a node without the record: %s", why)
 	}
 	c.apply(
-		platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.1")}, Secret: &nodes.Secret{Name: platform.SecondarySecret("backup"), Sealed: make([]byte, 64)}},
-		platform.NoteSecondary{Name: "backup", Listed: new(true)},
+		platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.1")}, Secret: &nodes.Secret{Name: platform.SecondarySecretName("backup"), Sealed: make([]byte, 64)}},
+		platform.RecordSecondaryStatus{Name: "backup", Listed: new(true)},
 	)
-	of.Ask = func(_ context.Context, server string, _ []zone.Name) ([]zone.TextAnswer, error) {
+	of.QueryTXT = func(_ context.Context, server string, _ []zone.Name) ([]zone.TXTAnswer, error) {
 		if strings.HasPrefix(server, "192.0.2.1:") {
-			return []zone.TextAnswer{{Text: "one"}}, nil
+			return []zone.TXTAnswer{{Text: "one"}}, nil
 		}
-		return []zone.TextAnswer{{Text: "old"}}, nil
+		return []zone.TXTAnswer{{Text: "old"}}, nil
 	}
 	if why := of.propagation.lacking(t.Context(), index, questions); !strings.HasPrefix(why, "secondary backup: ") || !strings.HasSuffix(why, " answers another record") {
 		t.Errorf("a secondary without it: %s", why)
@@ -182,12 +182,12 @@ func TestCAIsNotAskedBeforeAllNameServersHaveTheProof(t *testing.T) {
 func TestCAIsNotAskedForAZoneThatNobodyFinds(t *testing.T) {
 	c := newCA(t)
 	of := c.leader.term.Load()
-	of.Parent = func(context.Context, zone.Name) (v zone.ParentView, err error) { return v, nil }
+	of.QueryParent = func(context.Context, zone.Name) (v zone.ParentView, err error) { return v, nil }
 	first := c.turn(0)
 	apex := parseName(t, "p-dns.test.")
 	z := &checkedParent{}
 	of.parents.zones = map[zone.Name]*checkedParent{apex: z}
-	of.parents.note(ParentCheck{Zone: apex, Status: parentDiffers, Down: "its parent does not delegate it"}, c.now)
+	of.parents.note(ParentCheck{Zone: apex, Status: parentDiffers, DownReason: "its parent does not delegate it"}, c.now)
 	second := c.turn(0)
 	if !strings.Contains(first, "was not asked yet") || !strings.Contains(second, "the CA would not find p-dns.test: its parent does not delegate it") || len(c.asked) != 0 {
 		t.Errorf("%q, then %q: asked after %v", first, second, c.asked)

@@ -14,8 +14,8 @@ import (
 
 // cookieSecret proposes a new secret for DNS cookies where there is none or the
 // current one is due, and says whether it did.
-func (r *rotator) cookieSecret(m state.Machine) bool {
-	due := m.Nodes().CookieSecrets().DueAt()
+func (r *rotator) cookieSecret(m state.State) bool {
+	due := m.Nodes().CookieSecrets().NextRotationAt()
 	if r.term.Now().Unix() < due {
 		return false
 	}

@@ -69,7 +69,7 @@ func newCustomers(seed uint64) *customers {
 
 // zoneOf is the registrable name, of two labels.
 func zoneOf(n zone.Name) zone.Name {
-	for n.Labels() > 2 {
+	for n.NumLabels() > 2 {
 		n = n.Parent()
 	}
 	return n
@@ -87,7 +87,7 @@ func serversOf(z zone.Name) (first int) {
 func serverName(n int) string { return fmt.Sprintf("ns%d.host.test./192.0.2.%d", n, n+1) }
 
 // Trace implements dnscheck.Prober.
-func (c *customers) Trace(ctx context.Context, r dnsprobe.Request) ([]dnsprobe.Trace, error) {
+func (c *customers) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
 	if c.slow != "" && r.Tenant == c.slow {
 		select {
 		case <-ctx.Done():
@@ -98,7 +98,7 @@ func (c *customers) Trace(ctx context.Context, r dnsprobe.Request) ([]dnsprobe.T
 	defer c.mu.Unlock()
 	z := zoneOf(r.Questions[0].Name)
 	first := serversOf(z)
-	c.checks = append(c.checks, asked{time.Now(), r.Tenant, z, r.Servers == 0})
+	c.checks = append(c.checks, asked{time.Now(), r.Tenant, z, r.ServersPerZone == 0})
 	silent := c.dead[z] || c.random.IntN(100) < c.timeouts
 	traces := make([]dnsprobe.Trace, len(r.Questions))
 	for i, q := range r.Questions {
@@ -107,14 +107,14 @@ func (c *customers) Trace(ctx context.Context, r dnsprobe.Request) ([]dnsprobe.T
 		for server := first; server < first+2; server++ {
 			how := c.lame(server)
 			if silent || how == refusing {
-				t.Silent = append(t.Silent, serverName(server)+": no answer in time")
+				t.Failures = append(t.Failures, serverName(server)+": no answer in time")
 				continue
 			}
-			v := dnsprobe.View{Server: serverName(server), Outcome: dnsprobe.NXDomain, TTL: 300}
+			v := dnsprobe.ServerView{Server: serverName(server), Outcome: dnsprobe.OutcomeNXDomain, TTL: 300}
 			if to, ok := c.leads[q.Name]; ok && !c.gone[z] && !c.blind && how != outdated {
-				v.Outcome, v.Aliases, v.TTL = dnsprobe.Ours, []zone.Name{to}, 3600
+				v.Outcome, v.Aliases, v.TTL = dnsprobe.OutcomeOwnZone, []zone.Name{to}, 3600
 			}
-			if t.Views = append(t.Views, v); len(t.Views) == r.Servers {
+			if t.Views = append(t.Views, v); len(t.Views) == r.ServersPerZone {
 				break
 			}
 		}
@@ -123,15 +123,15 @@ func (c *customers) Trace(ctx context.Context, r dnsprobe.Request) ([]dnsprobe.T
 }
 
 // Cuts implements dnscheck.Prober.
-func (c *customers) Cuts(context.Context, dnsprobe.Party, zone.Name, zone.Name) ([]zone.Name, error) {
+func (c *customers) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
 	return nil, nil
 }
 
 // Bogus implements dnscheck.Prober.
-func (c *customers) Bogus(context.Context, zone.Question) (bool, error) { return false, nil }
+func (c *customers) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
 
 // Denial implements dnscheck.Prober.
-func (*customers) Denial(context.Context, dnsprobe.Party, zone.Name, zone.Name) (time.Duration, error) {
+func (*customers) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, nil
 }
 
@@ -147,17 +147,17 @@ func (n *fakeNode) WaitApplied(context.Context, uint64) error { return nil }
 
 // Of fakeNode, what rotations need. It makes no keys and no secrets.
 
-func (n *fakeNode) TimeMoves() bool { return true }
+func (n *fakeNode) ClockTrusted() bool { return true }
 
 func (n *fakeNode) NewRootSecret(io.Reader) (c nodes.PutSecret, err error) {
 	return c, errors.New("nothing is sealed here")
 }
 
-func (n *fakeNode) NextKeys(context.Context, fairqueue.Flow, state.ID, []keys.Algorithm) ([]keys.Material, error) {
+func (n *fakeNode) GenerateNextKeys(context.Context, fairqueue.Flow, state.ID, []keys.Algorithm) ([]keys.Material, error) {
 	return nil, errors.New("no key is made here")
 }
 
-func (n *fakeNode) Fetched(_ context.Context, first, until int, _ int64) (ids []state.ID) {
+func (n *fakeNode) FetchedDomains(_ context.Context, first, until int, _ int64) (ids []state.ID) {
 	for _, id := range n.active {
 		if share := int(id[0]); first <= share && share < until {
 			ids = append(ids, id)
@@ -167,13 +167,13 @@ func (n *fakeNode) Fetched(_ context.Context, first, until int, _ int64) (ids []
 }
 
 // AskHelper asks one of the other nodes, through CBOR as between real ones.
-func (n *fakeNode) AskHelper(ctx context.Context, turn int, ask, reply any) bool {
+func (n *fakeNode) CallHelper(ctx context.Context, turn int, ask, reply any) bool {
 	if len(n.others) == 0 {
 		return false
 	}
 	body, err := cbor.Marshal(ask)
 	must(n.t, err)
-	said, err := n.others[turn%len(n.others)].Help(ctx, body)
+	said, err := n.others[turn%len(n.others)].HandleHelperCall(ctx, body)
 	if err != nil {
 		return false
 	}
@@ -223,16 +223,16 @@ type testCluster struct {
 // and have all records, unless they are pending. Each helper sees DNS with eyes of its own.
 func newPlatform(t testing.TB, dns *customers, helpers []dnscheck.Prober) *testCluster {
 	t.Helper()
-	l, n := newLeader(t, func(c *Config) { c.Customers, c.Now = dns, time.Now })
+	l, n := newLeader(t, func(c *Config) { c.Prober, c.Now = dns, time.Now })
 	l.term.Store(nil)
 	policy := keys.DefaultPolicy()
 	n.apply(
 		state.SetSettings{Settings: state.Settings{ClusterID: "test", Brand: "acme"}},
-		platform.PutPlatform{Apex: parseName(t, "p-dns.example."), Contact: parseName(t, "hostmaster.p-dns.test.")},
+		platform.PutZone{Apex: parseName(t, "p-dns.example."), Contact: parseName(t, "hostmaster.p-dns.test.")},
 		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: policy}},
 	)
 	for _, eyes := range helpers {
-		helper, err := New(Config{Node: n, Serving: n, Material: n, Usage: n, KEKs: l.c.KEKs, Logger: l.c.Logger, Now: l.c.Now, Random: l.c.Random, Customers: eyes})
+		helper, err := New(Config{Node: n, Serving: n, Keyring: n, KeyUsage: n, KEKs: l.c.KEKs, Logger: l.c.Logger, Now: l.c.Now, Random: l.c.Random, Prober: eyes})
 		must(t, err)
 		n.others = append(n.others, helper)
 	}
@@ -248,19 +248,19 @@ func (p *testCluster) add(tenant string, count int, verified bool) (ids []state.
 // addNamed gives a tenant more domains. IDs are spread as those of production.
 func (p *testCluster) addNamed(tenant string, count int, verified bool, called func(i int) string) (ids []state.ID) {
 	p.t.Helper()
-	if _, ok := p.Machine().Accounts().Tenant(tenant); !ok {
+	if _, ok := p.State().Accounts().Tenant(tenant); !ok {
 		p.apply(accounts.AddTenant{ID: tenant, Name: tenant})
 	}
 	for i := range count {
 		var id state.ID
-		binary.BigEndian.PutUint64(id[:8], uint64(p.Machine().DomainCount()+1)*0x9e3779b97f4a7c15)
+		binary.BigEndian.PutUint64(id[:8], uint64(p.State().DomainCount()+1)*0x9e3779b97f4a7c15)
 		binary.BigEndian.PutUint64(id[8:], uint64(i)+1)
 		name := parseName(p.t, called(i))
-		p.apply(state.AddDomain{ID: id, Name: name, Mode: zone.CNAME, Tenant: tenant, Pool: "default", Registrable: zoneOf(name), Paid: zoneOf(name), Active: []keys.Material{{
+		p.apply(state.AddDomain{ID: id, Name: name, Mode: zone.ModeCNAME, Tenant: tenant, Pool: "default", RegisteredDomain: zoneOf(name), PaidDomain: zoneOf(name), Active: []keys.Material{{
 			Algorithm: keys.RSA2048, ID: 1, Payload: "v=DKIM1; k=rsa; p=" + id.String(), Sealed: []byte("sealed key of " + id.String()),
 		}}})
 		ids = append(ids, id)
-		p.apply(state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, Key: 1}})
+		p.apply(state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 1}})
 		if verified {
 			p.point(id)
 			p.apply(p.found(id))
@@ -271,7 +271,7 @@ func (p *testCluster) addNamed(tenant string, count int, verified bool, called f
 
 // point has a customer add all records.
 func (p *testCluster) point(id state.ID) {
-	d, _ := p.Machine().Domain(id)
+	d, _ := p.State().Domain(id)
 	p.dns.set(func() {
 		for _, r := range d.CustomerRecords() {
 			p.dns.leads[r.Owner] = r.Target
@@ -281,23 +281,23 @@ func (p *testCluster) point(id state.ID) {
 }
 
 // found is a check that found all records.
-func (p *testCluster) found(id state.ID) state.NoteDNSCheck {
-	d, _ := p.Machine().Domain(id)
-	c := state.NoteDNSCheck{ID: id, Records: make([]state.SeenRecord, d.SeenCount()), Reach: uint8(d.Registrable.Labels())}
+func (p *testCluster) found(id state.ID) state.RecordDNSCheck {
+	d, _ := p.State().Domain(id)
+	c := state.RecordDNSCheck{ID: id, Records: make([]state.ObservedRecord, d.ObservedCount()), ScopeLabels: uint8(d.RegisteredDomain.NumLabels())}
 	for i := range c.Records {
-		c.Records[i] = state.SeenRecord{Status: state.Found, Proves: i < len(d.Targets.Keys)}
+		c.Records[i] = state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: i < len(d.Targets.Keys)}
 	}
 	return c
 }
 
 // unpoint has a customer remove all records.
 func (p *testCluster) unpoint(id state.ID) {
-	d, _ := p.Machine().Domain(id)
+	d, _ := p.State().Domain(id)
 	p.dns.set(func() { p.dns.gone[zoneOf(d.Name)] = true })
 }
 
 func (p *testCluster) stateOf(id state.ID) state.DomainState {
-	d, ok := p.Machine().Domain(id)
+	d, ok := p.State().Domain(id)
 	if !ok {
 		return 0
 	}
@@ -312,7 +312,7 @@ func (p *testCluster) lead() {
 	p.leader.term.Store(of)
 	p.end, p.done = end, make(chan struct{})
 	of.wg.Go(of.dnsChecks.run)
-	if of.Parent != nil {
+	if of.QueryParent != nil {
 		of.wg.Go(of.parents.run)
 	}
 	go func() {

@@ -31,7 +31,7 @@ const (
 // secondaries.mu.
 type delegated struct {
 	// seen is the machine up to which all changes are in lacks, or at the secondary.
-	seen  state.Machine
+	seen  state.State
 	lacks map[zone.Name]lacking
 	// turn are the zones of lacks to check now. At next, the turn of all begins again, and rest is the pause after that.
 	turn     []zone.Name
@@ -57,8 +57,8 @@ type lacking struct {
 }
 
 // takeIn notes the zones that changed.
-func (f *follower) takeIn(m state.Machine, one *platform.Secondary) {
-	if !one.Delegated {
+func (f *follower) takeIn(m state.State, one *platform.Secondary) {
+	if !one.ServesDelegated {
 		f.delegated = delegated{}
 		return
 	}
@@ -66,7 +66,7 @@ func (f *follower) takeIn(m state.Machine, one *platform.Secondary) {
 	if first {
 		f.lacks, f.rest = make(map[zone.Name]lacking), secondaryFirst
 	}
-	for _, z := range m.DelegatedSince(f.seen) {
+	for _, z := range m.DelegatedZonesChangedSince(f.seen) {
 		was, waits := f.lacks[z.Apex]
 		if !waits {
 			was.hadAt, was.hadUntil = f.seen.Index(), f.seen.Time()
@@ -122,7 +122,7 @@ func (f *follower) copied(index uint64) bool {
 
 // noteAnswer notes whether the secondary answered for the catalog. If it was away, it may have come back with older copies. So
 // it may lack changes in any zone until the leader has asked it for all.
-func (f *follower) noteAnswer(m state.Machine, one *platform.Secondary, answers bool) {
+func (f *follower) noteAnswer(m state.State, one *platform.Secondary, answers bool) {
 	if answers && f.silent {
 		f.delegated = delegated{}
 		f.takeIn(m, one)
@@ -136,7 +136,7 @@ func (f *follower) checkDelegated(one *platform.Secondary) {
 		now := f.term.Now()
 		if len(f.turn) == 0 && !now.Before(f.next) {
 			f.turn = slices.Collect(maps.Keys(f.lacks))
-			f.next, f.rest = now.Add(f.rest), min(2*f.rest, max(secondaryEvery, f.term.Idle))
+			f.next, f.rest = now.Add(f.rest), min(2*f.rest, max(secondaryEvery, f.term.MinRoundInterval))
 		}
 		if len(f.turn) == 0 || f.silent {
 			return
@@ -191,7 +191,7 @@ func (f *follower) checkZone(one *platform.Secondary, apex zone.Name, z lacking)
 	}
 	ctx, cancel := context.WithTimeout(f.term.ctx, secondaryAsk)
 	defer cancel()
-	if err := f.term.Notify(ctx, one, apex); err != nil {
+	if err := f.term.SendNotify(ctx, one, apex); err != nil {
 		z.why = oneLine(err.Error())
 	} else if z.why == "" {
 		z.why = "it was told of a change"
@@ -203,7 +203,7 @@ func (f *follower) checkZone(one *platform.Secondary, apex zone.Name, z lacking)
 func (d *delegated) each(name string) (list []SecondaryState) {
 	for apex, z := range d.lacks {
 		if d.alone(z) {
-			list = append(list, SecondaryState{Name: name, Zone: apex, Want: z.serial, BehindSince: z.since, HasUntil: z.hadUntil, Problem: z.why, Alone: true})
+			list = append(list, SecondaryState{Name: name, Zone: apex, PrimarySerial: z.serial, BehindSince: z.since, SyncedUntil: z.hadUntil, Problem: z.why, IsDelegatedZone: true})
 		}
 	}
 	return list
@@ -211,10 +211,10 @@ func (d *delegated) each(name string) (list []SecondaryState) {
 
 // addTo adds what the secondary lacks of the delegated zones to what the leader knows of its copy of the catalog.
 func (d *delegated) addTo(s *SecondaryState) {
-	if s.Zone != zone.Catalog {
+	if s.Zone != zone.CatalogName {
 		return
 	}
-	s.HasUntil = min(s.HasUntil+1, d.hasUntil)
+	s.SyncedUntil = min(s.SyncedUntil+1, d.hasUntil)
 	unknown, lacks, first, of := 0, 0, lacking{}, zone.Name("")
 	for apex, z := range d.lacks {
 		if d.alone(z) {

@@ -18,8 +18,8 @@ import (
 func withDelegated(t *testing.T, test func(l *Leader, n *fakeNode, s *fakeSecondary)) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		backup := addBackup().(platform.PutSecondary)
-		backup.Delegated = true
-		n.apply(backup, state.SetSettings{Settings: state.Settings{ClusterID: "test", VerificationOff: true}},
+		backup.ServesDelegated = true
+		n.apply(backup, state.SetSettings{Settings: state.Settings{ClusterID: "test", VerificationDisabled: true}},
 			platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: keys.DefaultPolicy()}},
 			accounts.AddTenant{ID: "acme", Name: "Acme"})
 		for i := range 10 {
@@ -32,7 +32,7 @@ func withDelegated(t *testing.T, test func(l *Leader, n *fakeNode, s *fakeSecond
 func (n *fakeNode) delegate(t *testing.T, i int) zone.Name {
 	t.Helper()
 	apex := parseName(t, fmt.Sprintf("send.c%d.test.", i))
-	n.apply(state.AddDomain{ID: state.ID{0: byte(i), 2: 1}, Name: apex, Mode: zone.Delegated, Tenant: "acme", Pool: "default", Registrable: apex.Parent(), Paid: apex.Parent()})
+	n.apply(state.AddDomain{ID: state.ID{0: byte(i), 2: 1}, Name: apex, Mode: zone.ModeDelegated, Tenant: "acme", Pool: "default", RegisteredDomain: apex.Parent(), PaidDomain: apex.Parent()})
 	return apex
 }
 
@@ -49,14 +49,14 @@ func TestZoneThatASecondaryRefusesCountsForItself(t *testing.T) {
 		if n.backup(t).ListedAt == 0 {
 			t.Fatalf("for one zone, it never serves: %+v", l.SecondaryStates())
 		}
-		at := n.Machine().Time()
+		at := n.State().Time()
 		n.delegate(t, 20)
 		time.Sleep(10 * time.Second)
 		for _, c := range l.SecondaryStates() {
 			switch {
-			case c.Zone == refused && (c.Has(at, 0) || !c.Refuses(time.Now().Unix())):
+			case c.Zone == refused && (c.HasChange(at, 0) || !c.IsRejectingZone(time.Now().Unix())):
 				t.Errorf("it seems to have the zone that it refuses: %+v", c)
-			case c.Zone != refused && (c.BehindSince != 0 || c.Problem != "" || !c.Has(at, 0)):
+			case c.Zone != refused && (c.BehindSince != 0 || c.Problem != "" || !c.HasChange(at, 0)):
 				t.Errorf("another zone waits: %+v", c)
 			}
 		}
@@ -89,7 +89,7 @@ func TestSecondaryIsToldOfDelegatedZonesUntilItHasThem(t *testing.T) {
 	withDelegated(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		of := func() SecondaryState {
 			for _, c := range l.SecondaryStates() {
-				if c.Zone == zone.Catalog {
+				if c.Zone == zone.CatalogName {
 					return c
 				}
 			}
@@ -104,7 +104,7 @@ func TestSecondaryIsToldOfDelegatedZonesUntilItHasThem(t *testing.T) {
 		}
 		apex := n.delegate(t, 20)
 		time.Sleep(10 * time.Second)
-		if c := of(); c.BehindSince != 0 || !c.Has(n.Machine().Time(), 0) {
+		if c := of(); c.BehindSince != 0 || !c.HasChange(n.State().Time(), 0) {
 			t.Errorf("10 s after a new customer: %+v", c)
 		}
 		s.set(func() {
@@ -113,10 +113,10 @@ func TestSecondaryIsToldOfDelegatedZonesUntilItHasThem(t *testing.T) {
 			}
 			s.stuck = true
 		})
-		changed := n.Machine().Time()
+		changed := n.State().Time()
 		n.apply(platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:198.51.100.0/24"}, SPFAll: "~all", Policy: keys.DefaultPolicy()}})
 		time.Sleep(10 * time.Minute)
-		if c := of(); c.BehindSince == 0 || c.Has(changed+1, 0) || !strings.Contains(c.Problem, "11 delegated zones") {
+		if c := of(); c.BehindSince == 0 || c.HasChange(changed+1, 0) || !strings.Contains(c.Problem, "11 delegated zones") {
 			t.Errorf("it lacks a change of all zones: %+v", c)
 		}
 		s.set(func() { s.stuck = false })
@@ -144,7 +144,7 @@ func TestSecondaryThatWasAwayIsAskedForAllZones(t *testing.T) {
 		s.set(func() { s.stuck = false })
 		time.Sleep(3 * secondaryEvery)
 		s.set(func() {
-			if s.serials[apex] != serialAt(n.Machine(), apex) {
+			if s.serials[apex] != serialAt(n.State(), apex) {
 				t.Error("it still has the older copy")
 			}
 		})

@@ -47,16 +47,16 @@ const (
 
 // DNSCheckCounts count the DNS checks since this node started, by what they found.
 type DNSCheckCounts struct {
-	Same    uint64 // what was known
-	Better  uint64 // records that were not there before
-	Worse   uint64 // records that are gone, confirmed by a second check
-	Refuted uint64 // bad news that the second check did not confirm
-	Unknown uint64 // nothing: nobody answered
-	Busy    uint64 // nothing: too many questions waited for the customer's name servers, so it is taken later
+	Unchanged uint64 // what was known
+	Improved  uint64 // records that were not there before
+	Regressed uint64 // records that are gone, confirmed by a second check
+	Refuted   uint64 // bad news that the second check did not confirm
+	Unknown   uint64 // nothing: nobody answered
+	Busy      uint64 // nothing: too many questions waited for the customer's name servers, so it is taken later
 	// preserved is how many domains keep their state in spite of bad news, because too many had some at once.
 	preserved int
 	// Late is for how long the oldest waiting check has been overdue.
-	Late time.Duration
+	Lag time.Duration
 }
 
 // result is what a check is counted as.
@@ -72,14 +72,14 @@ const (
 )
 
 func (c *DNSCheckCounts) add(r result) {
-	*[...]*uint64{&c.Same, &c.Better, &c.Worse, &c.Refuted, &c.Unknown, &c.Busy}[r]++
+	*[...]*uint64{&c.Unchanged, &c.Improved, &c.Regressed, &c.Refuted, &c.Unknown, &c.Busy}[r]++
 }
 
 // finding is what one check came to.
 type finding struct {
 	result result
 	state  state.DomainState // of the domain, afterwards
-	found  *DNSCheckState    // nil: nothing new to tell
+	found  *DNSCheckStatus   // nil: nothing new to tell
 	bad    *badNews          // bad news that has to be confirmed
 	silent bool              // nobody answered
 	rest   bool              // only the first key's record was checked
@@ -87,7 +87,7 @@ type finding struct {
 
 // badNews is what one check found worse than before.
 type badNews struct {
-	news      state.NoteDNSCheck
+	news      state.RecordDNSCheck
 	since     int64 // of the first check
 	preserved bool  // it waits, because too many domains have some
 	// confirmer is set if this node reaches nobody, and another one saw the bad news. Then a third node has to confirm it, and this is its
@@ -109,7 +109,7 @@ type dnsChecks struct {
 }
 
 func newDNSChecks(t *term) *dnsChecks {
-	l := &dnsChecks{term: t, hosts: hosts{Prober: t.Customers, now: t.Now}}
+	l := &dnsChecks{term: t, hosts: hosts{Prober: t.Prober, now: t.Now}}
 	l.selfPreservation.logger = t.Logger
 	return l
 }
@@ -117,9 +117,9 @@ func newDNSChecks(t *term) *dnsChecks {
 // run is the goroutine that starts the checks.
 func (c *dnsChecks) run() {
 	for round := 0; ; round++ {
-		m, now := c.term.Node.Machine(), c.term.Now()
+		m, now := c.term.Node.State(), c.term.Now()
 		switch s := m.Settings(); {
-		case !s.VerificationOff:
+		case !s.VerificationDisabled:
 			c.selfPreservation.weigh(m, now.Unix())
 			c.askActive(now)
 			for _, v := range c.round(m, now) {
@@ -128,14 +128,14 @@ func (c *dnsChecks) run() {
 		default:
 			c.demo(m, round)
 		}
-		if !c.term.sleep(max(checkTick, c.term.Idle)) {
+		if !c.term.sleep(max(checkTick, c.term.MinRoundInterval)) {
 			return
 		}
 	}
 }
 
 // round says which domains to check now.
-func (c *dnsChecks) round(m state.Machine, now time.Time) []visit {
+func (c *dnsChecks) round(m state.State, now time.Time) []visit {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.takeIn(m, now)
@@ -149,8 +149,8 @@ type visit struct {
 	watched *watched
 	// first: only what proves the domain is asked. quick: one server is enough, if it says what is known.
 	first, quick bool
-	rank         dnsprobe.Rank
-	effort       *dnsprobe.Effort
+	rank         dnsprobe.Priority
+	effort       *dnsprobe.QueryBudget
 	// bad is the news to be confirmed, and turn chooses the member that does.
 	bad    *badNews
 	turn   int
@@ -160,8 +160,8 @@ type visit struct {
 
 // check does one DNS check, and has what it found committed where that counts.
 func (c *dnsChecks) check(v visit) {
-	ctx, effort := dnsprobe.Begin(c.term.ctx, v.rank)
-	defer effort.End()
+	ctx, effort := dnsprobe.WithQueryBudget(c.term.ctx, v.rank)
+	defer effort.Release()
 	v.effort = effort
 	var f finding
 	switch {
@@ -174,10 +174,10 @@ func (c *dnsChecks) check(v visit) {
 	default:
 		f = c.full(ctx, v)
 	}
-	if f.state != state.Verified && f.result != resultBusy && c.verifiedElsewhere(v) {
-		f = finding{result: resultBetter, state: state.Verified}
+	if f.state != state.DomainVerified && f.result != resultBusy && c.verifiedElsewhere(v) {
+		f = finding{result: resultBetter, state: state.DomainVerified}
 	}
-	if f.state == state.Verified {
+	if f.state == state.DomainVerified {
 		c.remind(v.domain.ID)
 	}
 	if c.term.ctx.Err() == nil {
@@ -191,21 +191,21 @@ func (c *dnsChecks) check(v visit) {
 func (c *dnsChecks) verifiedElsewhere(v visit) bool {
 	asks, needed := 0, 1
 	switch d := v.domain; {
-	case d.State == state.Pending && time.Unix(d.GoneAt, 0).Sub(c.term.Now()) <= freshFor:
-		asks = len(c.term.Serving.Set())
-	case d.State == state.Verified || v.number == 0 || v.number%elsewhereEvery != 0:
-	case d.State == state.Pending:
+	case d.State == state.DomainPending && time.Unix(d.DeleteAt, 0).Sub(c.term.Now()) <= freshFor:
+		asks = len(c.term.Serving.List())
+	case d.State == state.DomainVerified || v.number == 0 || v.number%elsewhereEvery != 0:
+	case d.State == state.DomainPending:
 		asks = 1
 	default:
 		asks, needed = 2, 2
 	}
 	for i := 0; asks-i >= needed; i++ {
 		news, saw := c.askHelper(c.term.ctx, v, v.number/elsewhereEvery+i)
-		d, ok := c.term.Node.Machine().Domain(v.domain.ID)
+		d, ok := c.term.Node.State().Domain(v.domain.ID)
 		if !ok || !saw {
 			continue
 		}
-		if good, any := dnscheck.Better(d, news); any && d.StateAfter(good, c.term.Now().Unix()) == state.Verified {
+		if good, any := dnscheck.KeepOnlyImprovements(d, news); any && d.StateAfterCheck(good, c.term.Now().Unix()) == state.DomainVerified {
 			if needed--; needed == 0 {
 				_, done := c.propose(c.term.ctx, good)
 				return done
@@ -217,23 +217,23 @@ func (c *dnsChecks) verifiedElsewhere(v visit) bool {
 
 // remind has the platform told if the next key is due soon and its customer has to add a record before.
 func (c *dnsChecks) remind(id state.ID) {
-	m := c.term.Node.Machine()
-	if d, ok := m.Domain(id); ok && m.AsksForRecord(d, c.term.Now().Unix()) {
-		c.propose(c.term.ctx, dnscheck.Nothing(d))
+	m := c.term.Node.State()
+	if d, ok := m.Domain(id); ok && m.NeedsRecordReminder(d, c.term.Now().Unix()) {
+		c.propose(c.term.ctx, dnscheck.EmptyResult(d))
 	}
 }
 
 // first asks only for the record of a new domain's first key. If it is there, the domain is verified.
 func (c *dnsChecks) first(ctx context.Context, v visit) finding {
-	m := c.term.Node.Machine()
+	m := c.term.Node.State()
 	d, ok := m.Domain(v.domain.ID)
 	if !ok {
 		return finding{}
 	}
-	news, found, err := dnscheck.First(ctx, &c.hosts, m, d)
+	news, found, err := dnscheck.CheckInitial(ctx, &c.hosts, m, d)
 	f := finding{state: d.State}
 	switch {
-	case v.effort.Busy():
+	case v.effort.ServerBusy():
 		f.result = resultBusy
 	case err != nil:
 		return c.full(ctx, v) // another node may have an answer
@@ -245,7 +245,7 @@ func (c *dnsChecks) first(ctx context.Context, v visit) finding {
 		if f.result = resultUnknown; done {
 			f.result, f.rest = resultBetter, true
 		}
-		if d, ok = c.term.Node.Machine().Domain(d.ID); ok {
+		if d, ok = c.term.Node.State().Domain(d.ID); ok {
 			f.state = d.State
 		}
 	}
@@ -254,18 +254,18 @@ func (c *dnsChecks) first(ctx context.Context, v visit) finding {
 
 // quick asks one server. If that says something new, it does a full check.
 func (c *dnsChecks) quick(ctx context.Context, v visit) finding {
-	m := c.term.Node.Machine()
+	m := c.term.Node.State()
 	d, ok := m.Domain(v.domain.ID)
 	if !ok {
 		return finding{}
 	}
-	is, err := dnscheck.Quick(ctx, &c.hosts, m, d)
+	is, err := dnscheck.CheckQuick(ctx, &c.hosts, m, d)
 	switch {
-	case v.effort.Busy():
+	case v.effort.ServerBusy():
 		return finding{result: resultBusy, state: d.State}
 	case err != nil:
 		return finding{result: resultUnknown, state: d.State, silent: true}
-	case is && d.SilentSince == 0 && !d.DNSCheckChanges(dnscheck.Nothing(d), c.term.Now().Unix()):
+	case is && d.UnreachableSince == 0 && !d.IsChangedByCheck(dnscheck.EmptyResult(d), c.term.Now().Unix()):
 		return finding{state: d.State}
 	}
 	return c.full(ctx, v)
@@ -273,17 +273,17 @@ func (c *dnsChecks) quick(ctx context.Context, v visit) finding {
 
 // full checks all of a domain's records. Good news is committed.
 func (c *dnsChecks) full(ctx context.Context, v visit) finding {
-	m := c.term.Node.Machine()
+	m := c.term.Node.State()
 	d, ok := m.Domain(v.domain.ID)
 	if !ok {
 		return finding{}
 	}
-	report, err := dnscheck.Full(ctx, &c.hosts, m, d)
-	if v.effort.Busy() {
+	report, err := dnscheck.CheckFull(ctx, &c.hosts, m, d)
+	if v.effort.ServerBusy() {
 		return finding{result: resultBusy, state: d.State}
 	}
 	now := c.term.Now().Unix()
-	f := finding{state: d.State, found: NewDNSCheckState(report, err, now)}
+	f := finding{state: d.State, found: NewDNSCheckStatus(report, err, now)}
 	news := report.Command()
 	if err != nil && len(report.Servers) > 0 {
 		f.result = resultUnknown
@@ -294,10 +294,10 @@ func (c *dnsChecks) full(ctx context.Context, v visit) finding {
 		if saw {
 			c.hosts.answersElsewhere()
 		}
-		better, any := dnscheck.Better(d, other)
+		better, any := dnscheck.KeepOnlyImprovements(d, other)
 		if !any {
 			f.result, f.silent, f.bad = resultUnknown, true, c.silence(d, report, v.silent, now)
-			if saw && len(c.term.Serving.Set()) > 2 && !waits(d) && d.DNSCheckChanges(other, now) { // a third node can confirm it
+			if saw && len(c.term.Serving.List()) > 2 && !waits(d) && d.IsChangedByCheck(other, now) { // a third node can confirm it
 				f.bad = c.unconfirmed(d, other, now)
 				f.bad.confirmer = turn + 1
 			}
@@ -305,11 +305,11 @@ func (c *dnsChecks) full(ctx context.Context, v visit) finding {
 		}
 		news = better
 	}
-	good, any := dnscheck.Better(d, news)
+	good, any := dnscheck.KeepOnlyImprovements(d, news)
 	if waits(d) {
 		good = news // there is nothing to lose
 	}
-	if (any || waits(d)) && d.DNSCheckChanges(good, now) {
+	if (any || waits(d)) && d.IsChangedByCheck(good, now) {
 		refusal, done := c.propose(ctx, good)
 		if refusal != "" {
 			f.found.Notes = append(f.found.Notes, i18n.Message{Text: refusal})
@@ -323,27 +323,29 @@ func (c *dnsChecks) full(ctx context.Context, v visit) finding {
 		if any {
 			f.result = resultBetter
 		}
-		m = c.term.Node.Machine()
+		m = c.term.Node.State()
 		if d, ok = m.Domain(d.ID); !ok {
 			return f
 		}
-		f.state, f.found.At = d.State, max(now, m.Time()) // what it saw is no older than the domain's state
+		f.state, f.found.CheckedAt = d.State, max(now, m.Time()) // what it saw is no older than the domain's state
 	}
-	if !waits(d) && d.DNSCheckChanges(news, now) {
+	if !waits(d) && d.IsChangedByCheck(news, now) {
 		f.bad = c.unconfirmed(d, news, now)
 	}
 	return f
 }
 
 // waits says whether a domain waits for its customer's records.
-func waits(d *state.Domain) bool { return d.State == state.Pending || d.State == state.Lost }
+func waits(d *state.Domain) bool {
+	return d.State == state.DomainPending || d.State == state.DomainLost
+}
 
 // ActorDNSChecks stands in the audit for what customers' DNS shows, whoever had authd check it.
 const ActorDNSChecks = "dns-checks"
 
 // propose commits what a check found. done is false if that was not possible; refusal is why the domain
 // does not get what its records ask for.
-func (c *dnsChecks) propose(ctx context.Context, news state.NoteDNSCheck) (refusal string, done bool) {
+func (c *dnsChecks) propose(ctx context.Context, news state.RecordDNSCheck) (refusal string, done bool) {
 	results, _, err := c.term.Node.Propose(ctx, cluster.Actor{ID: ActorDNSChecks}, news)
 	switch {
 	case err != nil:
@@ -351,8 +353,8 @@ func (c *dnsChecks) propose(ctx context.Context, news state.NoteDNSCheck) (refus
 			c.term.Logger.Info("what a customer's DNS holds is not committed; the leader will check again", "id", news.ID, "error", err)
 		}
 		return "", false
-	case results[0].Refusal != nil:
-		return results[0].Refusal.Message, false
+	case results[0].Rejection != nil:
+		return results[0].Rejection.Message, false
 	}
 	return "", true
 }

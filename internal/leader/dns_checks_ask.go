@@ -11,27 +11,27 @@ import (
 // What others ask about DNS checks, on any node.
 
 // LastDNSCheck asks the leader for its last check of a domain. It returns false if there is no leader to ask.
-func (l *Leader) LastDNSCheck(ctx context.Context, id state.ID) (s DNSCheckState, ok bool) {
-	return askLeader[DNSCheckState](ctx, l, question{Domain: id, Subject: subjectDNSCheck})
+func (l *Leader) LastDNSCheck(ctx context.Context, id state.ID) (s DNSCheckStatus, ok bool) {
+	return askLeader[DNSCheckStatus](ctx, l, question{Domain: id, Kind: subjectDNSCheck})
 }
 
 // CheckDNSSoon has the leader check a domain now, and then every minute, for five minutes. Whoever waits
 // for longer asks again. If there is no leader, nothing happens.
 func (l *Leader) CheckDNSSoon(ctx context.Context, id state.ID) {
-	askLeader[struct{}](ctx, l, question{Domain: id, Subject: subjectSoon})
+	askLeader[struct{}](ctx, l, question{Domain: id, Kind: subjectSoon})
 }
 
 // TellDNSCheck tells the leader what this node found in a customer's DNS a moment ago. So all nodes show that, until the leader
 // has checked itself. If there is no leader, nothing happens.
-func (l *Leader) TellDNSCheck(ctx context.Context, report *dnscheck.Report, at int64) {
-	askLeader[struct{}](ctx, l, question{Domain: report.Domain.ID, Subject: subjectCheckResult, Found: NewDNSCheckState(report, nil, at)})
+func (l *Leader) ShareDNSCheck(ctx context.Context, report *dnscheck.Report, at int64) {
+	askLeader[struct{}](ctx, l, question{Domain: report.Domain.ID, Kind: subjectCheckResult, Result: NewDNSCheckStatus(report, nil, at)})
 }
 
 // ConfirmDNSChecks tells the leader that an operator believes the bad news that waits because too many
 // domains had some at once. It returns how many domains that concerns, and false if there is no leader
 // to tell.
-func (l *Leader) ConfirmDNSChecks(ctx context.Context) (domains int, ok bool) {
-	return askLeader[int](ctx, l, question{Subject: subjectConfirm})
+func (l *Leader) ConfirmMissingRecords(ctx context.Context) (domains int, ok bool) {
+	return askLeader[int](ctx, l, question{Kind: subjectConfirm})
 }
 
 // DNSCheckCounts counts the DNS checks since this node started.
@@ -41,7 +41,7 @@ func (l *Leader) DNSCheckCounts() DNSCheckCounts {
 	before := l.counts
 	if t := l.term.Load(); t != nil {
 		now := before.plus(t.dnsChecks.counted())
-		now.Late = t.dnsChecks.lateness()
+		now.Lag = t.dnsChecks.lateness()
 		return now
 	}
 	before.preserved = 0
@@ -50,7 +50,7 @@ func (l *Leader) DNSCheckCounts() DNSCheckCounts {
 
 // plus adds the counts of a later term.
 func (c DNSCheckCounts) plus(o DNSCheckCounts) DNSCheckCounts {
-	return DNSCheckCounts{c.Same + o.Same, c.Better + o.Better, c.Worse + o.Worse, c.Refuted + o.Refuted, c.Unknown + o.Unknown, c.Busy + o.Busy, o.preserved, 0}
+	return DNSCheckCounts{c.Unchanged + o.Unchanged, c.Improved + o.Improved, c.Regressed + o.Regressed, c.Refuted + o.Refuted, c.Unknown + o.Unknown, c.Busy + o.Busy, o.preserved, 0}
 }
 
 func (c *dnsChecks) counted() DNSCheckCounts {
@@ -66,51 +66,51 @@ func (c *dnsChecks) lateness() time.Duration {
 }
 
 // last is what is known of one domain.
-func (c *dnsChecks) last(id state.ID) (s DNSCheckState) {
-	now, m := c.term.Now(), c.term.Node.Machine()
+func (c *dnsChecks) last(id state.ID) (s DNSCheckStatus) {
+	now, m := c.term.Now(), c.term.Node.State()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if last := c.results[id]; last != nil {
 		s = *last
 	}
 	d, ok := m.Domain(id)
-	if ok && waits(d) && c.known[id] == nil && !m.Settings().VerificationOff { // it was added since the last round
+	if ok && waits(d) && c.known[id] == nil && !m.Settings().VerificationDisabled { // it was added since the last round
 		c.takeIn(m, now)
 	}
-	if ok && !m.Settings().Verifies(d) {
-		s.Next = 0 // nobody checks
-	} else if ok && m.Settings().VerificationOff {
-		s.Next = now.Add(demoRounds * checkTick).Unix()
-		if s.At != 0 && len(s.Records) == 0 {
-			s.SilentSince = s.At
+	if ok && !m.Settings().RequiresVerification(d) {
+		s.NextCheckAt = 0 // nobody checks
+	} else if ok && m.Settings().VerificationDisabled {
+		s.NextCheckAt = now.Add(demoRounds * checkTick).Unix()
+		if s.CheckedAt != 0 && len(s.Records) == 0 {
+			s.UnreachableSince = s.CheckedAt
 		}
 	} else if w := c.known[id]; w != nil {
-		s.Next = w.next
-		if s.At != 0 && len(s.Records) == 0 { // otherwise another node has got an answer since
-			s.SilentSince = w.silent
+		s.NextCheckAt = w.next
+		if s.CheckedAt != 0 && len(s.Records) == 0 { // otherwise another node has got an answer since
+			s.UnreachableSince = w.silent
 		}
-		if ok && s.SilentSince != 0 && d.SilentSince != 0 { // a leader before this one knew it
-			s.SilentSince = min(s.SilentSince, d.SilentSince)
+		if ok && s.UnreachableSince != 0 && d.UnreachableSince != 0 { // a leader before this one knew it
+			s.UnreachableSince = min(s.UnreachableSince, d.UnreachableSince)
 		}
 	} else {
-		s.Next = nextVisit(id, now).Unix()
+		s.NextCheckAt = nextVisit(id, now).Unix()
 	}
 	return s
 }
 
 // receive keeps what another node saw at a domain.
-func (c *dnsChecks) receive(id state.ID, found *DNSCheckState) {
+func (c *dnsChecks) receive(id state.ID, found *DNSCheckStatus) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if was := c.results[id]; was == nil || found != nil && was.At <= found.At {
+	if was := c.results[id]; was == nil || found != nil && was.CheckedAt <= found.CheckedAt {
 		c.record(id, found)
 	}
 }
 
 // soon has a domain checked now and for a while, unless it was checked a moment ago.
 func (c *dnsChecks) soon(id state.ID) {
-	d, ok := c.term.Node.Machine().Domain(id)
-	if !ok || d.State == state.Leaving || c.term.Customers == nil {
+	d, ok := c.term.Node.State().Domain(id)
+	if !ok || d.State == state.DomainDeleting || c.term.Prober == nil {
 		return
 	}
 	now := c.term.Now()
@@ -152,7 +152,7 @@ func (c *dnsChecks) believe() (domains int) {
 // problems are for the checks: of the customers' DNS, and of this node's resolvers.
 func (c *dnsChecks) problems() (customers, resolvers string) {
 	customers = c.selfPreservation.problem(c.counted().preserved)
-	if problem := c.resolvers.Load(); problem != nil && !c.term.Node.Machine().Settings().VerificationOff {
+	if problem := c.resolvers.Load(); problem != nil && !c.term.Node.State().Settings().VerificationDisabled {
 		resolvers = *problem
 	}
 	return customers, resolvers
@@ -170,7 +170,7 @@ const (
 func (c *dnsChecks) runValidate() {
 	for {
 		ctx, cancel := context.WithTimeout(c.term.ctx, validateTime)
-		validates, err := c.term.Validates(ctx)
+		validates, err := c.term.ResolverValidatesDNSSEC(ctx)
 		cancel()
 		problem, pause := "", validateAgain
 		switch {

@@ -17,7 +17,7 @@ func BenchmarkQuietDay(b *testing.B) {
 	now := time.Now().Truncate(dailyWalk)
 	b.ReportAllocs()
 	for checked := 0; checked < b.N; now = now.Add(checkTick) {
-		for _, v := range l.round(p.Machine(), now) {
+		for _, v := range l.round(p.State(), now) {
 			l.check(v)
 			checked++
 		}

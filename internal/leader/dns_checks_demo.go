@@ -14,10 +14,10 @@ const demoRounds = 3
 const maxDemo = 100
 
 // demoDomains are the domains whose records are looked for: the first ones by ID.
-func demoDomains(m state.Machine) (all []*state.Domain) {
+func demoDomains(m state.State) (all []*state.Domain) {
 	domains, tenant := m.Domains(state.ID{}), m.Settings().DemoTenant
-	if tenant != state.EveryTenant {
-		domains = m.DomainsOf(tenant, state.ID{})
+	if tenant != state.AllTenants {
+		domains = m.DomainsOfTenant(tenant, state.ID{})
 	}
 	for d := range domains {
 		if all = append(all, d); len(all) == maxDemo {
@@ -30,20 +30,20 @@ func demoDomains(m state.Machine) (all []*state.Domain) {
 // demo checks the domains that are verified although verification is off. authd dev plays the DNS of these
 // customers, and somebody changes a record there to see what happens. So the leader checks again and again, and one check
 // decides.
-func (c *dnsChecks) demo(m state.Machine, round int) {
+func (c *dnsChecks) demo(m state.State, round int) {
 	for i, d := range demoDomains(m) {
-		if (i+round)%demoRounds != 0 || d.State == state.Leaving || c.term.ctx.Err() != nil {
+		if (i+round)%demoRounds != 0 || d.State == state.DomainDeleting || c.term.ctx.Err() != nil {
 			continue
 		}
 		ctx, cancel := context.WithTimeout(c.term.ctx, checkTime)
-		report, err := dnscheck.Full(ctx, c.term.Customers, m, d)
+		report, err := dnscheck.CheckFull(ctx, c.term.Prober, m, d)
 		cancel()
 		now := c.term.Now().Unix()
-		if news := report.Command(); err == nil && d.DNSCheckChanges(news, now) {
+		if news := report.Command(); err == nil && d.IsChangedByCheck(news, now) {
 			c.propose(c.term.ctx, news)
 		}
 		c.mu.Lock()
-		c.record(d.ID, NewDNSCheckState(report, err, max(now, c.term.Node.Machine().Time())))
+		c.record(d.ID, NewDNSCheckStatus(report, err, max(now, c.term.Node.State().Time())))
 		c.mu.Unlock()
 	}
 }

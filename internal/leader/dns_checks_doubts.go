@@ -15,8 +15,8 @@ import (
 const silentTries = 2
 
 // LastDNSChecks asks the leader for its last check of each of some domains, in their order. It returns nil if there is no leader to ask.
-func (l *Leader) LastDNSChecks(ctx context.Context, ids []state.ID) []DNSCheckState {
-	list, ok := askLeader[[]DNSCheckState](ctx, l, question{Subject: subjectDNSChecks, Domains: ids})
+func (l *Leader) LastDNSChecks(ctx context.Context, ids []state.ID) []DNSCheckStatus {
+	list, ok := askLeader[[]DNSCheckStatus](ctx, l, question{Kind: subjectDNSChecks, Domains: ids})
 	if !ok || len(list) != len(ids) {
 		return nil
 	}
@@ -25,22 +25,22 @@ func (l *Leader) LastDNSChecks(ctx context.Context, ids []state.ID) []DNSCheckSt
 
 // Doubted asks the leader which verified domains have trouble that their state does not show: nobody answers for them, or
 // a key's record does not work. They are in order of ID.
-func (l *Leader) Doubted(ctx context.Context) []state.ID {
-	list, _ := askLeader[[]state.ID](ctx, l, question{Subject: subjectDoubted})
+func (l *Leader) SuspectDomains(ctx context.Context) []state.ID {
+	list, _ := askLeader[[]state.ID](ctx, l, question{Kind: subjectDoubted})
 	return list
 }
 
 // doubted are these domains.
 func (c *dnsChecks) doubted() []state.ID {
-	m, list := c.term.Node.Machine(), []state.ID{}
-	if m.Settings().VerificationOff {
+	m, list := c.term.Node.State(), []state.ID{}
+	if m.Settings().VerificationDisabled {
 		return list
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for id, check := range c.results {
 		d, ok := m.Domain(id)
-		if !ok || d.State != state.Verified {
+		if !ok || d.State != state.DomainVerified {
 			continue
 		}
 		w := c.known[id]
@@ -53,13 +53,13 @@ func (c *dnsChecks) doubted() []state.ID {
 }
 
 // doubts says whether the customer has to fix a key's record that does not count as missing.
-func (s *DNSCheckState) doubts(d *state.Domain) bool {
+func (s *DNSCheckStatus) doubts(d *state.Domain) bool {
 	for i, r := range d.CustomerRecords() {
 		if i >= len(s.Records) || s.Records[i].Value != r.Value {
 			return false // other records are wanted by now
 		}
 		key := r.Purpose == state.PurposeDKIM || r.Purpose == state.PurposeDelegation
-		if was := d.Status(r).Status; key && (was == state.Found || was == state.Unknown) && s.Records[i].Fix != "" && s.Records[i].Fix != dnscheck.FixWait {
+		if was := d.Observation(r).Status; key && (was == state.StatusFound || was == state.StatusUnknown) && s.Records[i].Fix != "" && s.Records[i].Fix != dnscheck.FixWait {
 			return true
 		}
 	}

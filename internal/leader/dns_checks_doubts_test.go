@@ -16,11 +16,11 @@ func TestLeaderTellsOfTroubleBeforeTheStateChanges(t *testing.T) {
 		silent, wrong := ids[1], ids[2]
 		p.lead()
 		time.Sleep(time.Minute)
-		if list := p.leader.Doubted(t.Context()); len(list) != 0 {
+		if list := p.leader.SuspectDomains(t.Context()); len(list) != 0 {
 			t.Fatalf("all is well, and the leader doubts %v", list)
 		}
-		d, _ := p.Machine().Domain(silent)
-		other, _ := p.Machine().Domain(wrong)
+		d, _ := p.State().Domain(silent)
+		other, _ := p.State().Domain(wrong)
 		began := time.Now().Unix()
 		p.dns.set(func() {
 			p.dns.dead[zoneOf(d.Name)] = true
@@ -32,17 +32,17 @@ func TestLeaderTellsOfTroubleBeforeTheStateChanges(t *testing.T) {
 		time.Sleep(5 * time.Minute)
 		want := []state.ID{silent, wrong}
 		slices.SortFunc(want, func(a, b state.ID) int { return slices.Compare(a[:], b[:]) })
-		if got := p.leader.Doubted(t.Context()); !slices.Equal(got, want) || p.stateOf(silent) != state.Verified || p.stateOf(wrong) != state.Verified {
+		if got := p.leader.SuspectDomains(t.Context()); !slices.Equal(got, want) || p.stateOf(silent) != state.DomainVerified || p.stateOf(wrong) != state.DomainVerified {
 			t.Errorf("the leader doubts %v, want %v", got, want)
 		}
 		last := p.leader.LastDNSChecks(t.Context(), []state.ID{silent, ids[0]})
-		if len(last) != 2 || last[0].SilentSince < began || last[0].SilentSince > began+60 || last[1].SilentSince != 0 {
+		if len(last) != 2 || last[0].UnreachableSince < began || last[0].UnreachableSince > began+60 || last[1].UnreachableSince != 0 {
 			t.Errorf("the leader tells %+v", last)
 		}
 		p.dns.set(func() { clear(p.dns.dead) })
 		p.point(wrong)
 		time.Sleep(2 * time.Hour)
-		if list := p.leader.Doubted(t.Context()); len(list) != 0 {
+		if list := p.leader.SuspectDomains(t.Context()); len(list) != 0 {
 			t.Errorf("all is well again, and the leader doubts %v", list)
 		}
 	})

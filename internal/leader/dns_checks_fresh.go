@@ -19,7 +19,7 @@ import (
 
 const (
 	// SwitchChecks is how many checks a second there are for planned switches at most.
-	SwitchChecks = queueRound
+	MaxSwitchChecksPerSecond = queueRound
 	// freshFor is how long a check counts for the switch that waited for it.
 	freshFor = 10 * time.Minute
 	// maxAwaited is how many switches wait for checks at a time. The others come later, so that a new
@@ -94,14 +94,14 @@ func (q *watch) forgetFresh(now int64) {
 }
 
 // checksDNS says whether the customers' DNS counts.
-func (t *term) checksDNS(m state.Machine) bool {
-	return t.Customers != nil && !m.Settings().VerificationOff
+func (t *term) checksDNS(m state.State) bool {
+	return t.Prober != nil && !m.Settings().VerificationDisabled
 }
 
 // mayStep says whether a step may use what is known of the customer's DNS. Only two wait for a check: a planned switch, and the end of a
 // domain whose customer may have added the records in the last hour.
-func (r *rotator) mayStep(t state.Task) bool {
-	m := r.term.Node.Machine()
+func (r *rotator) mayStep(t state.DueTask) bool {
+	m := r.term.Node.State()
 	if !r.term.checksDNS(m) {
 		return true
 	}
@@ -109,9 +109,9 @@ func (r *rotator) mayStep(t state.Task) bool {
 	if !ok {
 		return true
 	}
-	whom, waits := lastCheck, d.State == state.Pending
+	whom, waits := lastCheck, d.State == state.DomainPending
 	if !t.Expire {
-		whom, waits = agreedCheck, t.Step.Kind == keys.StepActivate && m.Signs(d) && d.Ring().SwitchCanWait(t.Step.Algorithm)
+		whom, waits = agreedCheck, t.Step.Kind == keys.StepActivate && m.CanSign(d) && d.Ring().SwitchCanWait(t.Step.Algorithm)
 	}
 	return !waits || r.term.dnsChecks.fresh(d) || r.term.over(d.Name.Host(), whom, 0)
 }

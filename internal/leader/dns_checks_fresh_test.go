@@ -11,24 +11,24 @@ import (
 func TestPlannedSwitchWaitsForACheck(t *testing.T) {
 	inTerm(t, func(t *testing.T, p *testCluster) {
 		id := p.add("acme", 1, true)[0]
-		d, _ := p.Machine().Domain(id)
+		d, _ := p.State().Domain(id)
 		second := d.CustomerRecords()[1]
 		p.lead()
-		task := state.Task{Domain: id, Step: keys.Step{Kind: keys.StepActivate, Algorithm: keys.RSA2048}}
+		task := state.DueTask{Domain: id, Step: keys.Step{Kind: keys.StepActivate, Algorithm: keys.RSA2048}}
 		may := func() bool { return p.leader.term.Load().rotator.mayStep(task) }
-		before := p.leader.DNSCheckCounts().Same
+		before := p.leader.DNSCheckCounts().Unchanged
 		if may() {
 			t.Error("a key is switched by what was known long ago")
 		}
 		time.Sleep(5 * time.Second)
-		if n := p.leader.DNSCheckCounts().Same - before; !may() || n != 1 {
+		if n := p.leader.DNSCheckCounts().Unchanged - before; !may() || n != 1 {
 			t.Errorf("nothing is wrong: the step may be taken: %t, after %d checks", may(), n)
 		}
 
 		time.Sleep(time.Hour)
 		p.dns.set(func() { delete(p.dns.leads, second.Owner) })
 		for waited := range 15 { // the second check is ten minutes later
-			if d, _ = p.Machine().Domain(id); d.Seen[1].Status == state.Missing {
+			if d, _ = p.State().Domain(id); d.Observed[1].Status == state.StatusMissing {
 				break
 			}
 			if may() {
@@ -36,8 +36,8 @@ func TestPlannedSwitchWaitsForACheck(t *testing.T) {
 			}
 			time.Sleep(time.Minute)
 		}
-		if d.Seen[1].Status != state.Missing {
-			t.Errorf("the record is gone, and the machine has %+v", d.Seen[1])
+		if d.Observed[1].Status != state.StatusMissing {
+			t.Errorf("the record is gone, and the machine has %+v", d.Observed[1])
 		}
 
 		time.Sleep(time.Hour)
@@ -58,12 +58,12 @@ func (p *testCluster) rotating(domains int) (ids []state.ID) {
 		p.apply(state.StepKey{Domain: id, Step: publish, Material: &keys.Material{
 			Algorithm: keys.RSA2048, ID: 2, Payload: "v=DKIM1; k=rsa; p=next" + id.String(), Sealed: []byte("next of " + id.String()),
 		}})
-		p.apply(state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, Key: 2}})
+		p.apply(state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}})
 	}
 	time.Sleep(3 * 24 * time.Hour)
 	p.lead()
 	of := p.leader.term.Load()
-	of.Sleep = 2 * time.Second // the fake node does not say when something changes
+	of.MaxRoundInterval = 2 * time.Second // the fake node does not say when something changes
 	of.wg.Go(of.rotator.run)
 	of.wg.Go(of.rotator.runFleet)
 	return ids
@@ -72,19 +72,19 @@ func (p *testCluster) rotating(domains int) (ids []state.ID) {
 // removeNext has customers remove the record of the next key.
 func (p *testCluster) removeNext(ids []state.ID) {
 	for _, id := range ids {
-		d, _ := p.Machine().Domain(id)
+		d, _ := p.State().Domain(id)
 		next := d.CustomerRecords()[1]
 		p.dns.set(func() { delete(p.dns.leads, next.Owner) })
 	}
 }
 
 // rotate begins a rotation of all domains.
-func (p *testCluster) rotate(spec state.RotationSpec) func() *state.Rotation {
+func (p *testCluster) rotate(spec state.RotationSpec) func() *state.BulkRotation {
 	id := state.ID{99}
-	spec.Scope.All, spec.Total = true, uint32(p.Machine().DomainCount())
+	spec.Scope.All, spec.Total = true, uint32(p.State().DomainCount())
 	p.apply(state.StartRotation{ID: id, RotationSpec: spec})
-	return func() *state.Rotation {
-		r, _ := p.Machine().Rotations().Get(id)
+	return func() *state.BulkRotation {
+		r, _ := p.State().Rotations().Get(id)
 		return r
 	}
 }
@@ -98,7 +98,7 @@ func TestPlannedRotationOfManyDomainsChecksFirst(t *testing.T) {
 		ids := p.rotating(domains)
 		p.removeNext(ids[:removed])
 		p.dns.set(func() { p.dns.dead[zoneOf(parseName(t, "acme9.test."))] = true })
-		rotation := p.rotate(state.RotationSpec{Old: keys.ActionRetire})
+		rotation := p.rotate(state.RotationSpec{OldKeyAction: keys.ActionRetire})
 		for range 2 * domains / queueRound {
 			time.Sleep(time.Second)
 			if r := rotation(); r.Waiting > 2*maxAwaited {
@@ -110,8 +110,8 @@ func TestPlannedRotationOfManyDomainsChecksFirst(t *testing.T) {
 		}
 		time.Sleep(11 * time.Minute) // the second checks are over
 		for i, id := range ids {
-			d, _ := p.Machine().Domain(id)
-			if k, _ := d.Ring().Active(keys.RSA2048); (k.ID == 1) != (i < removed) {
+			d, _ := p.State().Domain(id)
+			if k, _ := d.Ring().ActiveKey(keys.RSA2048); (k.ID == 1) != (i < removed) {
 				t.Errorf("domain %d signs with key %d", i, k.ID)
 			}
 		}
@@ -130,19 +130,19 @@ func TestEmergencyOfManyDomainsChecksAfterwards(t *testing.T) {
 		ids := p.rotating(domains)
 		time.Sleep(time.Second)
 		p.removeNext(ids[:1])
-		before := p.leader.DNSCheckCounts().Same
-		rotation := p.rotate(state.RotationSpec{Emergency: true, Old: keys.ActionRevoke})
+		before := p.leader.DNSCheckCounts().Unchanged
+		rotation := p.rotate(state.RotationSpec{Emergency: true, OldKeyAction: keys.ActionRevoke})
 		time.Sleep(1100 * time.Millisecond)
 		if r := rotation(); r.State != state.RotationDone || r.Switched != domains {
 			t.Errorf("an emergency waits for checks: %+v", r)
 		}
 		time.Sleep(3 * time.Second)
-		if n := p.leader.DNSCheckCounts().Same - before; n < domains-1 {
+		if n := p.leader.DNSCheckCounts().Unchanged - before; n < domains-1 {
 			t.Errorf("the leader checked %d of %d domains afterwards", n, domains)
 		}
 		time.Sleep(11 * time.Minute)
-		if d, _ := p.Machine().Domain(ids[0]); d.Seen[1].Status != state.Missing {
-			t.Errorf("the record of a key that signs is gone, and the machine has %+v", d.Seen[1])
+		if d, _ := p.State().Domain(ids[0]); d.Observed[1].Status != state.StatusMissing {
+			t.Errorf("the record of a key that signs is gone, and the machine has %+v", d.Observed[1])
 		}
 	})
 }

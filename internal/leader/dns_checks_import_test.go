@@ -35,7 +35,7 @@ func newDNSHost(t *testing.T, played *customers) (*dnsHost, *dnsprobe.Prober) {
 	h := &dnsHost{customers: played, asked: map[netip.Addr]int{}}
 	p, err := dnsprobe.New(dnsprobe.Config{
 		Resolvers: []netip.AddrPort{netip.MustParseAddrPort(hostResolver)}, Exchange: h.exchange,
-		Allow: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")},
+		AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")},
 	})
 	must(t, err)
 	return h, p
@@ -88,11 +88,11 @@ func (h *dnsHost) exchange(_ context.Context, _ string, question *dns.Msg, to ne
 // checkNow does what the API does if a person wants to know about a domain.
 func (p *testCluster) checkNow(ask dnscheck.Prober, id state.ID) (took time.Duration, complete bool) {
 	began := time.Now()
-	d, _ := p.Machine().Domain(id)
-	ctx, effort := dnsprobe.Begin(p.t.Context(), dnsprobe.ClaimNow)
-	defer effort.End()
-	report, err := dnscheck.Full(ctx, ask, p.Machine(), d)
-	return time.Since(began), err == nil && report.Complete() && !effort.Busy()
+	d, _ := p.State().Domain(id)
+	ctx, effort := dnsprobe.WithQueryBudget(p.t.Context(), dnsprobe.PriorityUnprovenInteractive)
+	defer effort.Release()
+	report, err := dnscheck.CheckFull(ctx, ask, p.State(), d)
+	return time.Since(began), err == nil && report.Complete() && !effort.ServerBusy()
 }
 
 // newImport has customers who have added all records at one DNS host.
@@ -101,7 +101,7 @@ func newImport(t *testing.T, domains, tenants int) (p *testCluster, host *dnsHos
 	played := newCustomers(1)
 	host, ask := newDNSHost(t, played)
 	p = newPlatform(t, played, nil)
-	p.leader.c.Customers = ask
+	p.leader.c.Prober = ask
 	for n := range tenants {
 		ids = append(ids, p.add(fmt.Sprint("tenant", n), domains/tenants, false)...)
 	}
@@ -126,13 +126,13 @@ func TestImportAtOneDNSHostIsVerifiedWithinMinutes(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p, host, ids := newImport(t, domains, tenants)
-				ask := p.leader.c.Customers
+				ask := p.leader.c.Prober
 				began := time.Now()
 				p.lead()
 				var slowest time.Duration
-				for p.Machine().StateCount(state.Verified) < domains && time.Since(began) < 2*aim {
+				for p.State().StateCount(state.DomainVerified) < domains && time.Since(began) < 2*aim {
 					time.Sleep(20 * time.Second)
-					waits := slices.IndexFunc(ids, func(id state.ID) bool { return p.stateOf(id) == state.Pending })
+					waits := slices.IndexFunc(ids, func(id state.ID) bool { return p.stateOf(id) == state.DomainPending })
 					if waits < 0 {
 						break
 					}
@@ -143,7 +143,7 @@ func TestImportAtOneDNSHostIsVerifiedWithinMinutes(t *testing.T) {
 				}
 				took := time.Since(began)
 				if took > aim || slowest > 5*time.Second { // as long as a question waits (internal/dnsprobe, maxPatience)
-					t.Errorf("%d of %d domains are verified after %s; a person waited for %s", p.Machine().StateCount(state.Verified), domains, took, slowest)
+					t.Errorf("%d of %d domains are verified after %s; a person waited for %s", p.State().StateCount(state.DomainVerified), domains, took, slowest)
 				}
 				p.fall()
 				t.Logf("verified after %s; a person waited for %s at most; %v questions; %+v", took, slowest, host.asked, p.leader.DNSCheckCounts())
@@ -157,17 +157,17 @@ func TestTheRestFollowsTheFirstCheck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, host, ids := newImport(t, 200, 1)
 		p.lead()
-		for p.Machine().StateCount(state.Verified) < len(ids) && host.most() < 10*len(ids) {
+		for p.State().StateCount(state.DomainVerified) < len(ids) && host.most() < 10*len(ids) {
 			time.Sleep(time.Second)
 		}
 		if most := host.most(); most > 3*len(ids) {
-			t.Errorf("%d domains are verified after %d questions to one address", p.Machine().StateCount(state.Verified), most)
+			t.Errorf("%d domains are verified after %d questions to one address", p.State().StateCount(state.DomainVerified), most)
 		}
 		time.Sleep(30 * time.Minute)
 		for _, id := range ids {
-			d, _ := p.Machine().Domain(id)
-			if d.Reach != uint8(d.Registrable.Labels()) || slices.ContainsFunc(d.Seen, func(s state.SeenRecord) bool { return s.Status != state.Found }) {
-				t.Errorf("half an hour later, a domain that signs up to %s has %+v", d.SignsUpTo(), d.Seen)
+			d, _ := p.State().Domain(id)
+			if d.ScopeLabels != uint8(d.RegisteredDomain.NumLabels()) || slices.ContainsFunc(d.Observed, func(s state.ObservedRecord) bool { return s.Status != state.StatusFound }) {
+				t.Errorf("half an hour later, a domain that signs up to %s has %+v", d.SigningScope(), d.Observed)
 			}
 		}
 		p.fall()

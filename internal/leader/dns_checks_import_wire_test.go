@@ -30,7 +30,7 @@ func TestImportOnTheWire(t *testing.T) {
 	}
 	domains, err := strconv.Atoi(text)
 	must(t, err)
-	lab := zonetest.Enter(t)
+	lab := zonetest.EnterLab(t)
 	if lab == nil {
 		return
 	}
@@ -42,21 +42,21 @@ func TestImportOnTheWire(t *testing.T) {
 	}
 	startHost(lab, played)
 	ask, err := dnsprobe.New(dnsprobe.Config{
-		Resolvers: []netip.AddrPort{netip.MustParseAddrPort(wireResolver + ":53")},
-		Allow:     []netip.Prefix{netip.MustParsePrefix("198.18.0.0/15")},
+		Resolvers:       []netip.AddrPort{netip.MustParseAddrPort(wireResolver + ":53")},
+		AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("198.18.0.0/15")},
 	})
 	must(t, err)
-	p.leader.c.Customers = ask
+	p.leader.c.Prober = ask
 	began, most := time.Now(), 5*time.Minute+time.Duration(domains)*time.Second/5
 	p.lead()
 	defer p.fall()
 	var checks []time.Duration
-	for n := 0; p.Machine().StateCount(state.Verified) < domains; n++ {
+	for n := 0; p.State().StateCount(state.DomainVerified) < domains; n++ {
 		if time.Since(began) > most {
-			t.Fatalf("%d of %d domains are verified after %s: %+v", p.Machine().StateCount(state.Verified), domains, most, p.leader.DNSCheckCounts())
+			t.Fatalf("%d of %d domains are verified after %s: %+v", p.State().StateCount(state.DomainVerified), domains, most, p.leader.DNSCheckCounts())
 		}
 		time.Sleep(time.Second)
-		waits := slices.IndexFunc(ids, func(id state.ID) bool { return p.stateOf(id) == state.Pending })
+		waits := slices.IndexFunc(ids, func(id state.ID) bool { return p.stateOf(id) == state.DomainPending })
 		if n%20 != 0 || waits < 0 {
 			continue
 		}
@@ -91,6 +91,6 @@ func startHost(lab *zonetest.Lab, played *customers) {
 	for apex := range zones {
 		fmt.Fprintf(&test, servers, apex)
 	}
-	lab.Knot("host", addresses, zones)
+	lab.StartKnot("host", addresses, zones)
 	startAbove(lab, test.String())
 }

@@ -15,15 +15,17 @@ import (
 )
 
 // bothSaw is what two checks agree on. The rest is unknown, which changes nothing.
-func bothSaw(first, second state.NoteDNSCheck) state.NoteDNSCheck {
+func bothSaw(first, second state.RecordDNSCheck) state.RecordDNSCheck {
 	both := second
-	both.Elsewhere = first.Elsewhere && second.Elsewhere
-	both.Reach = min(first.Reach, second.Reach)
-	both.Records = make([]state.SeenRecord, len(second.Records))
-	gone := func(r state.SeenRecord) bool { return r.Status == state.Missing || r.Status == state.Wrong }
+	both.PointsToOtherTenant = first.PointsToOtherTenant && second.PointsToOtherTenant
+	both.ScopeLabels = min(first.ScopeLabels, second.ScopeLabels)
+	both.Records = make([]state.ObservedRecord, len(second.Records))
+	gone := func(r state.ObservedRecord) bool {
+		return r.Status == state.StatusMissing || r.Status == state.StatusWrong
+	}
 	for i := range min(len(first.Records), len(second.Records)) {
 		a, b := first.Records[i], second.Records[i]
-		if dnscheck.Same(a, b) || gone(a) && gone(b) {
+		if dnscheck.SameObservation(a, b) || gone(a) && gone(b) {
 			both.Records[i] = b
 		}
 	}
@@ -31,26 +33,26 @@ func bothSaw(first, second state.NoteDNSCheck) state.NoteDNSCheck {
 }
 
 // DNSCheckState is what the leader knows of its DNS checks of one domain.
-type DNSCheckState struct {
+type DNSCheckStatus struct {
 	// At and Next are the times of the last check and of the next one, in seconds since 1970; At is 0 if
 	// this leader has found nothing wrong.
-	At   int64 `cbor:"1,keyasint"`
-	Next int64 `cbor:"2,keyasint"`
+	CheckedAt   int64 `cbor:"1,keyasint"`
+	NextCheckAt int64 `cbor:"2,keyasint"`
 	// Silent are servers that gave no answer, and why.
-	Silent []string `cbor:"3,keyasint"`
+	UnreachableServers []string `cbor:"3,keyasint"`
 	// Records are in the order of Domain.CustomerRecords; none if nobody answered.
 	Records []CheckedRecord `cbor:"4,keyasint"`
 	// Notes are about other records that cause trouble, and why a domain is refused what its records ask for.
 	Notes []i18n.Message `cbor:"6,keyasint,omitempty"`
 	// SilentSince is since when nobody answers for the domain, in seconds since 1970; 0: somebody does.
-	SilentSince int64 `cbor:"7,keyasint,omitempty"`
+	UnreachableSince int64 `cbor:"7,keyasint,omitempty"`
 }
 
 // CheckedRecord is what one check found in place of a record, and what to do about it. The machine may still
 // have another status: it believes bad news only after a second check.
 type CheckedRecord struct {
 	Answer string             `cbor:"1,keyasint"`
-	Fix    dnscheck.Fix       `cbor:"2,keyasint"`
+	Fix    dnscheck.FixKind   `cbor:"2,keyasint"`
 	Status state.RecordStatus `cbor:"3,keyasint"`
 	// Name and Value are those of the record to add. If it has others by now, the check says nothing of it.
 	Name   string       `cbor:"6,keyasint"`
@@ -59,15 +61,15 @@ type CheckedRecord struct {
 }
 
 // NewDNSCheckState keeps a report for those who ask later.
-func NewDNSCheckState(report *dnscheck.Report, err error, now int64) *DNSCheckState {
-	s := &DNSCheckState{At: now, Silent: report.Silent, Notes: slices.Clone(report.Notes)}
+func NewDNSCheckStatus(report *dnscheck.Report, err error, now int64) *DNSCheckStatus {
+	s := &DNSCheckStatus{CheckedAt: now, UnreachableServers: report.Failures, Notes: slices.Clone(report.Notes)}
 	if err != nil {
 		return s
 	}
 	for _, r := range report.Records {
 		one := CheckedRecord{Answer: r.Answer, Advice: r.Advice, Fix: r.Fix, Status: r.Status(), Name: r.Owner.Host(), Value: r.Value}
-		if r.Seen.Status == state.Found {
-			one = CheckedRecord{Status: state.Found, Name: r.Owner.Host(), Value: r.Value}
+		if r.Observed.Status == state.StatusFound {
+			one = CheckedRecord{Status: state.StatusFound, Name: r.Owner.Host(), Value: r.Value}
 		}
 		s.Records = append(s.Records, one)
 	}
@@ -75,9 +77,9 @@ func NewDNSCheckState(report *dnscheck.Report, err error, now int64) *DNSCheckSt
 }
 
 // wrong says whether there is something to tell.
-func (s *DNSCheckState) wrong() bool {
+func (s *DNSCheckStatus) wrong() bool {
 	for _, r := range s.Records {
-		if r.Status != state.Found {
+		if r.Status != state.StatusFound {
 			return true
 		}
 	}
@@ -104,7 +106,7 @@ const (
 )
 
 // Trace implements dnscheck.Prober.
-func (h *hosts) Trace(ctx context.Context, r dnsprobe.Request) ([]dnsprobe.Trace, error) {
+func (h *hosts) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
 	traces, err := h.Prober.Trace(ctx, r)
 	if err != nil {
 		return traces, err

@@ -17,24 +17,24 @@ import (
 // servers answer for others. silent is since when this leader gets no answer. That is committed after an
 // hour, so another leader goes on counting the day after which the domain is degraded.
 func (c *dnsChecks) silence(d *state.Domain, report *dnscheck.Report, silent, now int64) *badNews {
-	servers := addressesIn(report.Silent)
+	servers := addressesIn(report.Failures)
 	c.hosts.want(servers)
-	news := dnscheck.Nothing(d)
-	if news.SilentSince = d.SilentSince; news.SilentSince == 0 {
-		news.SilentSince = silent
+	news := dnscheck.EmptyResult(d)
+	if news.UnreachableSince = d.UnreachableSince; news.UnreachableSince == 0 {
+		news.UnreachableSince = silent
 	}
-	if waits(d) || news.SilentSince == 0 || now-news.SilentSince < int64(silentAfter/time.Second) || !d.DNSCheckChanges(news, now) {
+	if waits(d) || news.UnreachableSince == 0 || now-news.UnreachableSince < int64(silentAfter/time.Second) || !d.IsChangedByCheck(news, now) {
 		return nil
 	}
-	if !c.hosts.answer(servers, c.term.over(d.Name.Host(), silentHost, news.SilentSince), now) {
+	if !c.hosts.answer(servers, c.term.over(d.Name.Host(), silentHost, news.UnreachableSince), now) {
 		return nil
 	}
 	return c.unconfirmed(d, news, now)
 }
 
 // unconfirmed is bad news that counts once another node has found the same.
-func (c *dnsChecks) unconfirmed(d *state.Domain, news state.NoteDNSCheck, now int64) *badNews {
-	if d.StateAfter(news, now) != d.State {
+func (c *dnsChecks) unconfirmed(d *state.Domain, news state.RecordDNSCheck, now int64) *badNews {
+	if d.StateAfterCheck(news, now) != d.State {
 		c.selfPreservation.note(d, now)
 	}
 	return &badNews{news: news, since: now}
@@ -43,7 +43,7 @@ func (c *dnsChecks) unconfirmed(d *state.Domain, news state.NoteDNSCheck, now in
 // confirm has another node check whether the bad news is true. What both saw is committed.
 func (c *dnsChecks) confirm(ctx context.Context, v visit) finding {
 	second, silent, busy, alone := c.second(ctx, v)
-	d, ok := c.term.Node.Machine().Domain(v.domain.ID)
+	d, ok := c.term.Node.State().Domain(v.domain.ID)
 	if !ok {
 		return finding{}
 	}
@@ -54,18 +54,18 @@ func (c *dnsChecks) confirm(ctx context.Context, v visit) finding {
 	f := finding{result: resultRefuted, state: d.State}
 	both := bothSaw(v.bad.news, second)
 	switch {
-	case silent && v.bad.news.SilentSince == 0:
+	case silent && v.bad.news.UnreachableSince == 0:
 		return finding{result: resultUnknown, state: d.State, silent: true} // the first check had answers, so nothing is confirmed
 	case silent:
 		both = v.bad.news
-	case v.bad.news.SilentSince != 0:
+	case v.bad.news.UnreachableSince != 0:
 		return f
 	}
 	if alone && !c.term.over(d.Name.Host(), secondNode, v.bad.since) {
 		return finding{result: resultUnknown, state: d.State, bad: v.bad}
 	}
-	after := d.StateAfter(both, now)
-	if !d.DNSCheckChanges(both, now) || after != d.State && !silent && d.StateAfter(second, now) != after {
+	after := d.StateAfterCheck(both, now)
+	if !d.IsChangedByCheck(both, now) || after != d.State && !silent && d.StateAfterCheck(second, now) != after {
 		return f
 	}
 	if after != d.State && c.selfPreservation.holds(d.Tenant, v.bad.since) && !c.term.over(d.Name.Host(), confirmedLoss, v.bad.since) {
@@ -86,21 +86,21 @@ func (c *dnsChecks) confirm(ctx context.Context, v visit) finding {
 
 // second has another node do the second check. silent: nobody answered. busy: the check could not end. If no other node reaches the
 // customer's name servers, this one looks again. alone: there are others, so that may be this node's own trouble.
-func (c *dnsChecks) second(ctx context.Context, v visit) (news state.NoteDNSCheck, silent, busy, alone bool) {
+func (c *dnsChecks) second(ctx context.Context, v visit) (news state.RecordDNSCheck, silent, busy, alone bool) {
 	if news, _, saw := c.elsewhere(ctx, v); saw {
 		return news, false, false, false
 	}
-	m := c.term.Node.Machine()
+	m := c.term.Node.State()
 	d, ok := m.Domain(v.domain.ID)
 	if !ok {
 		return news, false, false, false
 	}
 	r, err := secondCheck(ctx, &c.hosts, m, d)
-	return r.News, r.Silent, err != nil, !r.Silent && len(c.term.Serving.Set()) > 1
+	return r.Observation, r.Unreachable, err != nil, !r.Unreachable && len(c.term.Serving.List()) > 1
 }
 
 // elsewhere is what another node sees in a customer's DNS. turn says which one. A node that reaches nobody has no say.
-func (c *dnsChecks) elsewhere(ctx context.Context, v visit) (news state.NoteDNSCheck, turn int, saw bool) {
+func (c *dnsChecks) elsewhere(ctx context.Context, v visit) (news state.RecordDNSCheck, turn int, saw bool) {
 	first, most := v.turn, helpers
 	if v.bad != nil && v.bad.confirmer != 0 {
 		first, most = v.bad.confirmer, 1
@@ -114,27 +114,27 @@ func (c *dnsChecks) elsewhere(ctx context.Context, v visit) (news state.NoteDNSC
 }
 
 // askHelper is what the node whose turn it is sees in a customer's DNS.
-func (c *dnsChecks) askHelper(ctx context.Context, v visit, turn int) (news state.NoteDNSCheck, saw bool) {
+func (c *dnsChecks) askHelper(ctx context.Context, v visit, turn int) (news state.RecordDNSCheck, saw bool) {
 	ctx, cancel := context.WithTimeout(ctx, checkTime)
 	defer cancel()
 	var r helpReply
-	if !c.term.Node.AskHelper(ctx, turn, helpRequest{Domain: v.domain.ID, Index: c.term.Node.Machine().Index()}, &r) || r.Silent {
+	if !c.term.Node.CallHelper(ctx, turn, helpRequest{Domain: v.domain.ID, MinIndex: c.term.Node.State().Index()}, &r) || r.Unreachable {
 		return news, false
 	}
-	return r.News, true
+	return r.Observation, true
 }
 
 // helpRequest asks a member to check a domain; Index is what it has to have applied first.
 type helpRequest struct {
-	Domain state.ID  `cbor:"1,keyasint"`
-	Index  uint64    `cbor:"2,keyasint"`
-	Zone   zone.Name `cbor:"3,keyasint,omitempty"` // a platform zone, and no domain: is it found?
+	Domain   state.ID  `cbor:"1,keyasint"`
+	MinIndex uint64    `cbor:"2,keyasint"`
+	Zone     zone.Name `cbor:"3,keyasint,omitempty"` // a platform zone, and no domain: is it found?
 }
 
 type helpReply struct {
-	News   state.NoteDNSCheck `cbor:"1,keyasint"`
-	Silent bool               `cbor:"2,keyasint"` // nobody answered
-	Found  bool               `cbor:"3,keyasint,omitempty"`
+	Observation  state.RecordDNSCheck `cbor:"1,keyasint"`
+	Unreachable  bool                 `cbor:"2,keyasint"` // nobody answered
+	ZoneResolves bool                 `cbor:"3,keyasint,omitempty"`
 }
 
 // helpCheck does a second check for the leader.
@@ -147,31 +147,31 @@ func (l *Leader) helpCheck(ctx context.Context, ask helpRequest) (r helpReply, e
 	case <-ctx.Done():
 		return r, ctx.Err()
 	}
-	if err := l.c.Node.WaitApplied(ctx, ask.Index); err != nil {
+	if err := l.c.Node.WaitApplied(ctx, ask.MinIndex); err != nil {
 		return r, err
 	}
-	m := l.c.Node.Machine()
+	m := l.c.Node.State()
 	d, ok := m.Domain(ask.Domain)
 	if !ok {
 		return r, errNoDomain
 	}
-	return secondCheck(ctx, l.c.Customers, m, d)
+	return secondCheck(ctx, l.c.Prober, m, d)
 }
 
 // secondCheck checks a domain for the leader, which has advice for the customer already. If the
 // customer's servers disagree, they answer, and nothing is known. It fails if they are too busy.
-func secondCheck(ctx context.Context, ask dnscheck.Prober, m state.Machine, d *state.Domain) (helpReply, error) {
-	rank := dnsprobe.Proven
-	if d.ProvenAt == 0 { // anybody can add such domains
-		rank = dnsprobe.Claim
+func secondCheck(ctx context.Context, ask dnscheck.Prober, m state.State, d *state.Domain) (helpReply, error) {
+	rank := dnsprobe.PriorityProven
+	if d.VerifiedAt == 0 { // anybody can add such domains
+		rank = dnsprobe.PriorityUnproven
 	}
-	ctx, effort := dnsprobe.Begin(ctx, rank)
-	defer effort.End()
-	report, _ := dnscheck.Full(ctx, ask, m, d)
-	if effort.Busy() {
+	ctx, effort := dnsprobe.WithQueryBudget(ctx, rank)
+	defer effort.Release()
+	report, _ := dnscheck.CheckFull(ctx, ask, m, d)
+	if effort.ServerBusy() {
 		return helpReply{}, errBusy
 	}
-	return helpReply{News: report.Command(), Silent: len(report.Servers) == 0}, nil
+	return helpReply{Observation: report.Command(), Unreachable: len(report.Servers) == 0}, nil
 }
 
 var errBusy = errors.New("too many questions wait for the customer's name servers")

@@ -69,9 +69,9 @@ func TestAMonthOfChecksFindsEveryRemovalAndNothingElse(t *testing.T) {
 				removed[id] = time.Now()
 			}
 			time.Sleep(time.Minute)
-			if m := p.Machine(); m.StateCount(state.Verified)+len(found) != domains {
+			if m := p.State(); m.StateCount(state.DomainVerified)+len(found) != domains {
 				for _, id := range ids {
-					if s := p.stateOf(id); s == state.Verified || found[id] != 0 {
+					if s := p.stateOf(id); s == state.DomainVerified || found[id] != 0 {
 						continue
 					}
 					if removed[id].IsZero() {
@@ -111,30 +111,30 @@ func TestNewDomainIsVerifiedSoonAfterItsRecordsAppear(t *testing.T) {
 		p.lead()
 		time.Sleep(3 * time.Hour)
 		s, ok := p.leader.LastDNSCheck(t.Context(), id)
-		if !ok || s.At == 0 || s.Next <= time.Now().Unix() || len(s.Records) != 5 || s.Records[0].Advice.Code != "record-add" {
+		if !ok || s.CheckedAt == 0 || s.NextCheckAt <= time.Now().Unix() || len(s.Records) != 5 || s.Records[0].Advice.Code != "record-add" {
 			t.Errorf("the leader tells %+v", s)
 		}
 		// Of each pause a twentieth more: 44 checks in three hours, and one entry that says that nothing is there.
-		if c := p.leader.DNSCheckCounts(); c.Same < 38 || c.Same > 50 || p.entryCount() != 1 {
+		if c := p.leader.DNSCheckCounts(); c.Unchanged < 38 || c.Unchanged > 50 || p.entryCount() != 1 {
 			t.Errorf("%+v, %d log entries", c, p.entryCount())
 		}
 		// Another node has checked since, because somebody pressed the button on the set-up page.
 		p.point(id)
-		m := p.Machine()
+		m := p.State()
 		d, _ := m.Domain(id)
-		report, err := dnscheck.Full(t.Context(), p.dns, m, d)
+		report, err := dnscheck.CheckFull(t.Context(), p.dns, m, d)
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, at := range []int64{s.At - 1, s.At + 1} { // the first one came late
-			p.leader.TellDNSCheck(t.Context(), report, at)
-			if told, _ := p.leader.LastDNSCheck(t.Context(), id); (len(told.Records) != 0) != (at < s.At) {
-				t.Errorf("a check %d s after the leader's found all records, and the leader tells %+v", at-s.At, told)
+		for _, at := range []int64{s.CheckedAt - 1, s.CheckedAt + 1} { // the first one came late
+			p.leader.ShareDNSCheck(t.Context(), report, at)
+			if told, _ := p.leader.LastDNSCheck(t.Context(), id); (len(told.Records) != 0) != (at < s.CheckedAt) {
+				t.Errorf("a check %d s after the leader's found all records, and the leader tells %+v", at-s.CheckedAt, told)
 			}
 		}
 		p.leader.CheckDNSSoon(t.Context(), id)
 		time.Sleep(5 * time.Second)
-		if s := p.stateOf(id); s != state.Verified {
+		if s := p.stateOf(id); s != state.DomainVerified {
 			t.Errorf("a moment after the page was opened it is %s", s)
 		}
 		notes := func() int { s, _ := p.leader.LastDNSCheck(t.Context(), id); return len(s.Notes) }
@@ -155,12 +155,12 @@ func TestFirstCheckIsPlannedWhenADomainIsAdded(t *testing.T) {
 		time.Sleep(10*time.Second + 500*time.Millisecond)
 		id, now := p.add("acme", 1, false)[0], time.Now().Unix()
 		told, ok := p.leader.LastDNSCheck(t.Context(), id)
-		if wait := told.Next - now; !ok || wait < 1 || wait > int64(waitFirst/time.Second) {
+		if wait := told.NextCheckAt - now; !ok || wait < 1 || wait > int64(waitFirst/time.Second) {
 			t.Errorf("the first check comes in %d s", wait)
 		}
 		time.Sleep(5 * time.Second)
-		if later, _ := p.leader.LastDNSCheck(t.Context(), id); later.Next != told.Next {
-			t.Errorf("the first check was planned for %d, and then for %d", told.Next, later.Next)
+		if later, _ := p.leader.LastDNSCheck(t.Context(), id); later.NextCheckAt != told.NextCheckAt {
+			t.Errorf("the first check was planned for %d, and then for %d", told.NextCheckAt, later.NextCheckAt)
 		}
 	})
 }
@@ -169,7 +169,7 @@ func TestCustomerIsAskedInTimeForTheRecordOfTheNextKey(t *testing.T) {
 	inTerm(t, func(t *testing.T, p *testCluster) {
 		id := p.add("acme", 1, false)[0]
 		p.point(id)
-		d, _ := p.Machine().Domain(id)
+		d, _ := p.State().Domain(id)
 		for _, r := range d.CustomerRecords()[1:] {
 			delete(p.dns.leads, r.Owner)
 		}
@@ -177,10 +177,10 @@ func TestCustomerIsAskedInTimeForTheRecordOfTheNextKey(t *testing.T) {
 		asked := func() bool {
 			p.leader.CheckDNSSoon(t.Context(), id)
 			time.Sleep(2 * time.Minute)
-			d, _ := p.Machine().Domain(id)
-			return d.State == state.Verified && d.RecordWantedAt != 0
+			d, _ := p.State().Domain(id)
+			return d.State == state.DomainVerified && d.RecordRequestedAt != 0
 		}
-		if asked() || p.stateOf(id) != state.Verified {
+		if asked() || p.stateOf(id) != state.DomainVerified {
 			t.Errorf("the first of its records is there, and the domain is %s", p.stateOf(id))
 		}
 		p.fall()
@@ -230,20 +230,20 @@ func TestDomainIsLostAfterThreeDaysAndVerifiedAgain(t *testing.T) {
 		p.lead()
 		p.unpoint(id)
 		time.Sleep(25 * time.Hour)
-		if s := p.stateOf(id); s != state.Degraded {
+		if s := p.stateOf(id); s != state.DomainDegraded {
 			t.Fatalf("after a day without records it is %s", s)
 		}
 		time.Sleep(47 * time.Hour)
-		if s := p.stateOf(id); s == state.Lost {
+		if s := p.stateOf(id); s == state.DomainLost {
 			t.Error("it is lost before 72 hours")
 		}
 		time.Sleep(26 * time.Hour)
-		if s := p.stateOf(id); s != state.Lost {
+		if s := p.stateOf(id); s != state.DomainLost {
 			t.Errorf("after four days without records it is %s", s)
 		}
 		p.point(id)
 		time.Sleep(4*time.Hour + time.Minute)
-		if s := p.stateOf(id); s != state.Verified {
+		if s := p.stateOf(id); s != state.DomainVerified {
 			t.Errorf("four hours after its records came back it is %s", s)
 		}
 	})
@@ -265,10 +265,10 @@ func TestOneNodeAloneCannotTakeADomainsState(t *testing.T) {
 					p.active = ids
 					p.lead()
 					time.Sleep(48 * time.Hour)
-					if n := p.Machine().StateCount(state.Verified); n != len(ids) {
+					if n := p.State().StateCount(state.DomainVerified); n != len(ids) {
 						t.Errorf("%d of %d domains are verified still", n, len(ids))
 					}
-					if c := p.leader.DNSCheckCounts(); c.Refuted < 10 || c.Worse > 0 {
+					if c := p.leader.DNSCheckCounts(); c.Refuted < 10 || c.Regressed > 0 {
 						t.Errorf("%+v", c)
 					}
 					p.fall()
@@ -282,7 +282,7 @@ func TestOneNodeAloneCannotTakeADomainsState(t *testing.T) {
 				p.lead()
 				p.unpoint(id)
 				time.Sleep(3 * time.Hour)
-				if s := p.stateOf(id); s != state.Degraded {
+				if s := p.stateOf(id); s != state.DomainDegraded {
 					t.Errorf("one of two helpers sees the removal, and it is %s", s)
 				}
 				p.fall()
@@ -299,7 +299,7 @@ func TestSelfPreservationHoldsBadNewsOfManyDomains(t *testing.T) {
 		time.Sleep(time.Hour)
 		p.dns.set(func() { p.dns.blind = true })
 		time.Sleep(2 * time.Hour)
-		bad := func() int { return len(ids) - p.Machine().StateCount(state.Verified) }
+		bad := func() int { return len(ids) - p.State().StateCount(state.DomainVerified) }
 		early := bad()
 		if preserved := p.leader.DNSCheckCounts().preserved; early > 20 || preserved < 100-early {
 			t.Errorf("%d domains lost their state, %d are preserved", early, preserved)
@@ -314,7 +314,7 @@ func TestSelfPreservationHoldsBadNewsOfManyDomains(t *testing.T) {
 		}
 		p.dns.set(func() { p.dns.blind = true })
 		time.Sleep(2 * time.Hour)
-		if n, ok := p.leader.ConfirmDNSChecks(t.Context()); !ok || n < 80 {
+		if n, ok := p.leader.ConfirmMissingRecords(t.Context()); !ok || n < 80 {
 			t.Errorf("%d domains are confirmed", n)
 		}
 		time.Sleep(5 * time.Minute)
@@ -330,9 +330,9 @@ func TestBadNewsPassesAfterSixHours(t *testing.T) {
 		p.lead()
 		p.dns.set(func() { p.dns.blind = true })
 		time.Sleep(5 * time.Hour)
-		before := p.Machine().StateCount(state.Verified)
+		before := p.State().StateCount(state.DomainVerified)
 		time.Sleep(4 * time.Hour)
-		if after := p.Machine().StateCount(state.Verified); before < 40 || after > 0 {
+		if after := p.State().StateCount(state.DomainVerified); before < 40 || after > 0 {
 			t.Errorf("%d domains are verified after five hours, %d after nine", before, after)
 		}
 	})
@@ -350,10 +350,10 @@ func TestOneTenantAloneHoldsUpNoNews(t *testing.T) {
 		time.Sleep(2 * time.Hour)
 		p.unpoint(other[0])
 		time.Sleep(90 * time.Minute)
-		if s := p.stateOf(other[0]); s != state.Degraded {
+		if s := p.stateOf(other[0]); s != state.DomainDegraded {
 			t.Errorf("the other tenant's domain is %s", s)
 		}
-		if preserved, bad := p.leader.DNSCheckCounts().preserved, p.Machine().StateCount(state.Degraded); preserved != 0 || bad != len(flood)+1 {
+		if preserved, bad := p.leader.DNSCheckCounts().preserved, p.State().StateCount(state.DomainDegraded); preserved != 0 || bad != len(flood)+1 {
 			t.Errorf("%d domains are preserved, %d are degraded", preserved, bad)
 		}
 	})
@@ -376,7 +376,7 @@ func TestNamesBelowOneRegisteredDomainHoldUpNoNews(t *testing.T) {
 		time.Sleep(2 * time.Hour)
 		p.unpoint(others[0])
 		time.Sleep(90 * time.Minute)
-		if s := p.stateOf(others[0]); s != state.Degraded {
+		if s := p.stateOf(others[0]); s != state.DomainDegraded {
 			t.Errorf("the other tenant's domain is %s", s)
 		}
 		if preserved := p.leader.DNSCheckCounts().preserved; preserved != 0 {
@@ -400,12 +400,12 @@ func TestTenantsTakeTurns(t *testing.T) {
 		}
 		time.Sleep(62 * time.Second)
 		for _, id := range few {
-			if s := p.stateOf(id); s != state.Verified {
+			if s := p.stateOf(id); s != state.DomainVerified {
 				t.Errorf("a domain of the small tenant is %s", s)
 			}
 		}
 		time.Sleep(3 * time.Minute)
-		if c := p.leader.DNSCheckCounts(); c.Same < uint64(len(flood)) {
+		if c := p.leader.DNSCheckCounts(); c.Unchanged < uint64(len(flood)) {
 			t.Errorf("%+v: some of the %d domains had no check", c, len(flood))
 		}
 	})
@@ -424,7 +424,7 @@ func TestSlowServersOfOneTenantHoldUpNobodyElse(t *testing.T) {
 		}
 		time.Sleep(70 * time.Second)
 		for _, id := range few {
-			if s := p.stateOf(id); s != state.Verified {
+			if s := p.stateOf(id); s != state.DomainVerified {
 				t.Fatalf("a domain of the small tenant is %s", s)
 			}
 		}
@@ -445,7 +445,7 @@ func TestUnprovenDomainsOfManyAccountsHoldUpNobodyElse(t *testing.T) {
 		id := p.add("acme", 1, false)[0]
 		p.point(id)
 		time.Sleep(70 * time.Second)
-		if s := p.stateOf(id); s != state.Verified {
+		if s := p.stateOf(id); s != state.DomainVerified {
 			t.Errorf("70 seconds after a customer came with all records, the domain is %s", s)
 		}
 	})
@@ -497,10 +497,10 @@ func TestUnansweredDomainIsUnresolvableIfItsHostAnswersForOthers(t *testing.T) {
 				ids := p.add("acme", 300, true)
 				p.active = ids
 				first := func(id state.ID) int {
-					d, _ := p.Machine().Domain(id)
+					d, _ := p.State().Domain(id)
 					return serversOf(zoneOf(d.Name))
 				}
-				dead, _ := p.Machine().Domain(ids[0])
+				dead, _ := p.State().Domain(ids[0])
 				p.dns.set(func() {
 					p.dns.dead[zoneOf(dead.Name)] = true
 					if whole {
@@ -517,20 +517,20 @@ func TestUnansweredDomainIsUnresolvableIfItsHostAnswersForOthers(t *testing.T) {
 				p.fall() // another leader goes on counting
 				p.lead()
 				time.Sleep(11 * time.Hour)
-				if s := p.stateOf(ids[0]); s != state.Verified {
+				if s := p.stateOf(ids[0]); s != state.DomainVerified {
 					t.Errorf("within a day it is %s", s)
 				}
 				time.Sleep(4 * time.Hour)
-				want := state.Degraded
+				want := state.DomainDegraded
 				if whole {
-					want = state.Verified
+					want = state.DomainVerified
 				}
-				if d, _ := p.Machine().Domain(ids[0]); d.State != want || d.Unresolvable() == whole {
-					t.Errorf("after a day it is %s, unresolvable %t", d.State, d.Unresolvable())
+				if d, _ := p.State().Domain(ids[0]); d.State != want || d.IsUnresolvable() == whole {
+					t.Errorf("after a day it is %s, unresolvable %t", d.State, d.IsUnresolvable())
 				}
 				p.dns.set(func() { clear(p.dns.dead); p.dns.lame = func(int) lameness { return working } })
 				time.Sleep(2 * time.Hour)
-				if n := p.Machine().StateCount(state.Verified); n != len(ids) {
+				if n := p.State().StateCount(state.DomainVerified); n != len(ids) {
 					t.Errorf("all is well again, and %d of %d domains are verified", n, len(ids))
 				}
 			})
@@ -595,7 +595,7 @@ func TestBadNewsOutlivesItsLeader(t *testing.T) {
 					time.Sleep(20 * time.Second) // an election
 					p.lead()
 					time.Sleep(2 * confirmAfter)
-					if s := p.stateOf(id); s != state.Degraded {
+					if s := p.stateOf(id); s != state.DomainDegraded {
 						t.Errorf("20 minutes after another leader began, domain %s is %s", id, s)
 					}
 				}
@@ -616,7 +616,7 @@ func TestLeaderChecksAgainWhereAWriteFailed(t *testing.T) {
 	inTerm(t, func(t *testing.T, p *testCluster) {
 		id := p.add("acme", 1, true)[0]
 		news := p.found(id)
-		news.Records[1] = state.SeenRecord{Status: state.Missing}
+		news.Records[1] = state.ObservedRecord{Status: state.StatusMissing}
 		p.apply(news)
 		stick := func(is bool) {
 			p.mu.Lock()
@@ -629,8 +629,8 @@ func TestLeaderChecksAgainWhereAWriteFailed(t *testing.T) {
 		time.Sleep(openFor + time.Minute)
 		stick(false)
 		time.Sleep(2 * troubleEvery)
-		if d, _ := p.Machine().Domain(id); d.Seen[1].Status != state.Found {
-			t.Errorf("the record is there, and the machine has %+v", d.Seen[1])
+		if d, _ := p.State().Domain(id); d.Observed[1].Status != state.StatusFound {
+			t.Errorf("the record is there, and the machine has %+v", d.Observed[1])
 		}
 	})
 }
@@ -642,11 +642,11 @@ func TestWalkGoesOnWhereTheClockIsSetBack(t *testing.T) {
 		nobody := func(state.ID) bool { return false }
 		noon := time.Date(2030, 1, 1, 12, 0, 0, 0, time.UTC)
 		var w walks
-		w.walked(p.Machine(), noon, nobody)
-		if due := w.walked(p.Machine(), noon.Add(-2*time.Second), nobody); len(due) > 1 {
+		w.walked(p.State(), noon, nobody)
+		if due := w.walked(p.State(), noon.Add(-2*time.Second), nobody); len(due) > 1 {
 			t.Errorf("two seconds back, the walk comes to %d of 300 domains", len(due))
 		}
-		if due := w.walked(p.Machine(), noon.Add(6*time.Hour), nobody); len(due) < 70 || len(due) > 80 {
+		if due := w.walked(p.State(), noon.Add(6*time.Hour), nobody); len(due) < 70 || len(due) > 80 {
 			t.Errorf("in six hours, the walk comes to %d of 300 domains", len(due))
 		}
 	})
@@ -656,7 +656,7 @@ func TestWalkGoesOnWhereTheClockIsSetBack(t *testing.T) {
 func TestPendingDomainIsCheckedBeforeItEnds(t *testing.T) {
 	inTerm(t, func(t *testing.T, p *testCluster) {
 		ids := p.add("acme", 40, false)
-		p.leader.c.Idle = 30 * time.Second // two weeks at the usual tick take too long to simulate
+		p.leader.c.MinRoundInterval = 30 * time.Second // two weeks at the usual tick take too long to simulate
 		p.lead()
 		time.Sleep(14*24*time.Hour - 5*time.Minute)
 		for _, id := range ids {
@@ -664,7 +664,7 @@ func TestPendingDomainIsCheckedBeforeItEnds(t *testing.T) {
 		}
 		time.Sleep(5 * time.Minute)
 		for _, id := range ids {
-			if s := p.stateOf(id); s != state.Verified {
+			if s := p.stateOf(id); s != state.DomainVerified {
 				t.Errorf("all records were there for 5 minutes, and the domain ends in state %v", s)
 			}
 		}

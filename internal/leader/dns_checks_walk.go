@@ -63,7 +63,7 @@ func nextVisit(id state.ID, now time.Time) time.Time {
 }
 
 // walked gives the domains that the walks have come to, without those that are being checked anyway.
-func (w *walks) walked(m state.Machine, now time.Time, known func(state.ID) bool) (due []visit) {
+func (w *walks) walked(m state.State, now time.Time, known func(state.ID) bool) (due []visit) {
 	until := placeAt(now, dailyWalk)
 	switch {
 	case w.last == 0:
@@ -75,8 +75,8 @@ func (w *walks) walked(m state.Machine, now time.Time, known func(state.ID) bool
 	w.last = now.UnixNano()
 	room := func() bool { return len(due) < walkRound && len(w.walking) < walkFlight }
 	visitNow := func(d *state.Domain) {
-		if (d.State == state.Verified || d.State == state.Degraded) && !known(d.ID) && !w.walking[d.ID] {
-			due = append(due, visit{domain: d, quick: true, rank: dnsprobe.Proven})
+		if (d.State == state.DomainVerified || d.State == state.DomainDegraded) && !known(d.ID) && !w.walking[d.ID] {
+			due = append(due, visit{domain: d, quick: true, rank: dnsprobe.PriorityProven})
 			w.walking[d.ID] = true
 		}
 	}
@@ -99,7 +99,7 @@ func (w *walks) walked(m state.Machine, now time.Time, known func(state.ID) bool
 }
 
 // walkTo goes on to an ID, or to the end if it is zero, and says whether there was room for all.
-func (w *walks) walkTo(m state.Machine, until state.ID, room func() bool, visit func(*state.Domain)) bool {
+func (w *walks) walkTo(m state.State, until state.ID, room func() bool, visit func(*state.Domain)) bool {
 	for d := range m.Domains(w.at) {
 		if until != (state.ID{}) && string(d.ID[:]) >= string(until[:]) {
 			break
@@ -130,13 +130,13 @@ func (c *dnsChecks) askActive(now time.Time) {
 		ctx, cancel := context.WithTimeout(c.term.ctx, activeTime)
 		defer cancel()
 		since := now.Unix() - activeWithin
-		ids := c.term.Usage.Fetched(ctx, share, share+1, since)
+		ids := c.term.KeyUsage.FetchedDomains(ctx, share, share+1, since)
 		if begins {
 			if first := shareAt(now.Add(-walkBack)); first <= share {
-				c.again(c.term.Usage.Fetched(ctx, first, share, since))
+				c.again(c.term.KeyUsage.FetchedDomains(ctx, first, share, since))
 			} else { // past the hour
-				c.again(c.term.Usage.Fetched(ctx, first, keyusage.HandedShares, since))
-				c.again(c.term.Usage.Fetched(ctx, 0, share, since))
+				c.again(c.term.KeyUsage.FetchedDomains(ctx, first, keyusage.NumShards, since))
+				c.again(c.term.KeyUsage.FetchedDomains(ctx, 0, share, since))
 			}
 		}
 		c.mu.Lock()
@@ -147,5 +147,5 @@ func (c *dnsChecks) askActive(now time.Time) {
 
 // shareAt is the share of IDs that the hourly walk has reached at a time.
 func shareAt(now time.Time) int {
-	return int(placeAt(now, hourlyWalk)[0]) * keyusage.HandedShares / 256
+	return int(placeAt(now, hourlyWalk)[0]) * keyusage.NumShards / 256
 }

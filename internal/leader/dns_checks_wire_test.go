@@ -44,7 +44,7 @@ func TestQuietDayOnTheWire(t *testing.T) {
 		must(t, err)
 		long = true
 	}
-	lab := zonetest.Enter(t)
+	lab := zonetest.EnterLab(t)
 	if lab == nil {
 		return
 	}
@@ -53,26 +53,26 @@ func TestQuietDayOnTheWire(t *testing.T) {
 	p.add("acme", domains, true)
 	startCustomers(lab, played)
 	prober, err := dnsprobe.New(dnsprobe.Config{
-		Resolvers: []netip.AddrPort{netip.MustParseAddrPort(wireResolver + ":53")},
-		Allow:     []netip.Prefix{netip.MustParsePrefix("198.18.0.0/15")},
+		Resolvers:       []netip.AddrPort{netip.MustParseAddrPort(wireResolver + ":53")},
+		AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("198.18.0.0/15")},
 	})
 	must(t, err)
 	of := &term{Config: p.leader.c, leader: p.leader, ctx: t.Context()}
-	of.Customers = prober
+	of.Prober = prober
 	l := newDNSChecks(of)
 
 	var memory, after runtime.MemStats
 	runtime.GC()
 	runtime.ReadMemStats(&memory)
 	entries, began, before := p.entryCount(), time.Now(), processorTime(t)
-	checked := checkAll(l, p.Machine())
+	checked := checkAll(l, p.State())
 	used, took := processorTime(t)-before, time.Since(began)
 	runtime.GC()
 	runtime.ReadMemStats(&after)
 	n := l.counted()
 	again := n.Unknown // on a busy machine, name servers answer too late for some checks, and authd checks again
 	n.Unknown = 0
-	if checked != domains+int(again) || n != (DNSCheckCounts{Same: uint64(domains)}) || p.entryCount() != entries || len(l.known) != 0 {
+	if checked != domains+int(again) || n != (DNSCheckCounts{Unchanged: uint64(domains)}) || p.entryCount() != entries || len(l.known) != 0 {
 		t.Errorf("%d checks of %d domains found %+v, and wrote %d log entries; %d domains are remembered", checked, domains, n, p.entryCount()-entries, len(l.known))
 	}
 	if long {
@@ -83,7 +83,7 @@ func TestQuietDayOnTheWire(t *testing.T) {
 }
 
 // checkAll walks through a day, as fast as the name servers answer.
-func checkAll(l *dnsChecks, m state.Machine) (checked int) {
+func checkAll(l *dnsChecks, m state.State) (checked int) {
 	turn := make(chan struct{}, wireAtOnce)
 	var flight sync.WaitGroup
 	begin := time.Now().Truncate(dailyWalk)
@@ -135,7 +135,7 @@ func startCustomers(lab *zonetest.Lab, played *customers) {
 			test.WriteString(records)
 			served[apex] = records + zones[apex]
 		}
-		lab.Knot("customers"+network, addresses, served)
+		lab.StartKnot("customers"+network, addresses, served)
 	}
 	startAbove(lab, test.String())
 }
@@ -143,12 +143,12 @@ func startCustomers(lab *zonetest.Lab, played *customers) {
 // startAbove serves the root and test., and starts a resolver.
 func startAbove(lab *zonetest.Lab, test string) {
 	lab.Helper()
-	lab.Knot("root", []string{wireRoot}, map[string]string{".": ". NS a.root.\na.root. A " + wireRoot + "\ntest. NS a.root.\n", "test.": test}, "test.")
-	r, err := zonetest.Ask(wireRoot+":53", "test.", dns.TypeDNSKEY)
+	lab.StartKnot("root", []string{wireRoot}, map[string]string{".": ". NS a.root.\na.root. A " + wireRoot + "\ntest. NS a.root.\n", "test.": test}, "test.")
+	r, err := zonetest.Query(wireRoot+":53", "test.", dns.TypeDNSKEY)
 	if err != nil || len(r.Answer) == 0 {
 		lab.Fatalf("asking for the key of test.: %v, %v", r, err)
 	}
-	lab.Unbound(wireResolver, ". NS a.root.\na.root. A "+wireRoot+"\n", r.Answer[0].String())
+	lab.StartUnbound(wireResolver, ". NS a.root.\na.root. A "+wireRoot+"\n", r.Answer[0].String())
 }
 
 // processorTime is what this process has used.

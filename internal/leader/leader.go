@@ -30,78 +30,78 @@ import (
 
 // Node is what the leader needs of a *cluster.Node; see there for the contracts.
 type Node interface {
-	Machine() state.Machine
-	Tree() *zone.Tree
+	State() state.State
+	ZoneIndex() *zone.Index
 	Changed() <-chan struct{}
-	TimeMoves() bool
+	ClockTrusted() bool
 	Propose(ctx context.Context, who cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error)
 	WaitApplied(ctx context.Context, index uint64) error
-	AskLeader(ctx context.Context, ask, reply any) bool
-	AskHelper(ctx context.Context, turn int, ask, reply any) bool
-	Lead(l cluster.Leader)
+	CallLeader(ctx context.Context, ask, reply any) bool
+	CallHelper(ctx context.Context, turn int, ask, reply any) bool
+	SetLeaderJobs(l cluster.LeaderJobs)
 }
 
 var _ Node = (*cluster.Node)(nil)
 
 // Serving is what the leader needs of a *cluster.Serving; see there for the contracts.
-type Serving interface {
-	Set() []cluster.Member
-	Confirm(ctx context.Context, m cluster.Member, index uint64) (server string, err error)
+type ServingNodes interface {
+	List() []cluster.Member
+	ConfirmApplied(ctx context.Context, m cluster.Member, index uint64) (server string, err error)
 }
 
-var _ Serving = (*cluster.Serving)(nil)
+var _ ServingNodes = (*cluster.ServingNodes)(nil)
 
 // Material is what the leader needs of a *keyring.Maker; see there for the contracts.
-type Material interface {
+type Keyring interface {
 	NewRootSecret(random io.Reader) (nodes.PutSecret, error)
-	NextKeys(ctx context.Context, of fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error)
+	GenerateNextKeys(ctx context.Context, of fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error)
 	OpenSecret(name string) ([]byte, error)
 	SealSecret(name string, plain []byte) (nodes.Secret, error)
 }
 
-var _ Material = (*keyring.Maker)(nil)
+var _ Keyring = (*keyring.Keyring)(nil)
 
 // Usage is what the leader needs of a *keyusage.Record; see there for the contracts.
-type Usage interface {
-	UseAt(ctx context.Context, now int64, of []keyusage.KeyOf) []keyusage.KeyUse
-	Fetched(ctx context.Context, first, until int, since int64) []state.ID
-	Signers(ctx context.Context) (list []keyusage.SignerState, silent []string)
+type KeyUsage interface {
+	KeyReportsAt(ctx context.Context, now int64, of []keyusage.KeyRef) []keyusage.KeyReport
+	FetchedDomains(ctx context.Context, first, until int, since int64) []state.ID
+	Signers(ctx context.Context) (list []keyusage.SignerStatus, silent []string)
 }
 
-var _ Usage = (*keyusage.Record)(nil)
+var _ KeyUsage = (*keyusage.Tracker)(nil)
 
 // Config is what New needs. Every field is required unless it says otherwise.
 type Config struct {
 	// Node is this node, which is not started yet.
 	Node Node
 	// Serving are the nodes that must answer DNS with each change.
-	Serving Serving
+	Serving ServingNodes
 	// Material makes keys and encrypts secrets.
-	Material Material
+	Keyring Keyring
 	// Usage says which mail servers use which keys.
-	Usage Usage
+	KeyUsage KeyUsage
 	// KEKs seals private keys anew.
 	KEKs keys.KEKStore
 	// Customers asks customers' DNS; nil: there are no DNS checks.
-	Customers dnscheck.Prober
+	Prober dnscheck.Prober
 	// Validates says whether any resolver of this node checks DNSSEC signatures; an error: none
 	// answered; nil: nobody does.
-	Validates func(ctx context.Context) (bool, error)
+	ResolverValidatesDNSSEC func(ctx context.Context) (bool, error)
 	// Parent asks what the zone above a platform zone says of it; an error: nobody could be
 	// asked. nil: no such asking.
-	Parent func(ctx context.Context, apex zone.Name) (zone.ParentView, error)
+	QueryParent func(ctx context.Context, apex zone.Name) (zone.ParentView, error)
 	// Serves asks what answers at an address for a platform zone; nil: nobody asks.
-	Serves func(ctx context.Context, at netip.Addr, apex zone.Name) zone.ParentHost
+	QueryZoneHost func(ctx context.Context, at netip.Addr, apex zone.Name) zone.ParentHost
 	// Fitting asks the server that signs a platform zone which DS records fit its keys, and which one it wants; nil: nobody asks.
-	Fitting func(ctx context.Context, at netip.Addr, apex zone.Name) (fitting []string, wanted string, err error)
+	QueryDS func(ctx context.Context, at netip.Addr, apex zone.Name) (fitting []string, wanted string, err error)
 	// Deliver sends an event to a webhook; nil: nobody gets any. It returns soon after ctx ends.
-	Deliver func(ctx context.Context, d Delivery) Answer
+	DeliverWebhook func(ctx context.Context, d Delivery) DeliveryResult
 	// Notify tells a secondary that a zone changed, and Serial asks it at one of its addresses which
 	// serial it has. nil: nobody follows secondaries.
-	Notify func(ctx context.Context, s *platform.Secondary, apex zone.Name) error
-	Serial func(ctx context.Context, server netip.Addr, s *platform.Secondary, apex zone.Name) (uint32, error)
+	SendNotify  func(ctx context.Context, s *platform.Secondary, apex zone.Name) error
+	QuerySerial func(ctx context.Context, server netip.Addr, s *platform.Secondary, apex zone.Name) (uint32, error)
 	// Certify gets a certificate from a CA. nil: there is no public certificate.
-	Certify func(ctx context.Context, r CertificateRequest) (CertificateReply, error)
+	ObtainCertificate func(ctx context.Context, r CertificateRequest) (CertificateResult, error)
 	// Logger takes what an operator must know.
 	Logger *slog.Logger
 	// Now is the clock that says what is due. Required.
@@ -111,11 +111,11 @@ type Config struct {
 
 	// Sleep is the longest pause between two rounds of what is due; 0: ten seconds. Refused is
 	// how long a step that was refused is left alone; 0: half a minute.
-	Sleep, Refused time.Duration
+	MaxRoundInterval, RejectionBackoff time.Duration
 	// Idle is the shortest pause between two rounds of any work; 0: each has its own. Tests of years set it.
-	Idle time.Duration
+	MinRoundInterval time.Duration
 	// Ask asks a node's DNS server for keys; nil: over TCP.
-	Ask func(ctx context.Context, server string, names []zone.Name) ([]zone.TextAnswer, error)
+	QueryTXT func(ctx context.Context, server string, names []zone.Name) ([]zone.TXTAnswer, error)
 }
 
 // Leader does the work that no request starts, such as key rotations, while its node leads. Safe
@@ -131,7 +131,7 @@ type Leader struct {
 	deadlines map[awaited]deadline // never changed while it leads
 }
 
-var _ cluster.Leader = (*Leader)(nil)
+var _ cluster.LeaderJobs = (*Leader)(nil)
 
 // New gives a node its leader.
 func New(c Config) (*Leader, error) {
@@ -140,9 +140,9 @@ func New(c Config) (*Leader, error) {
 		return nil, errors.New("making leader: Node is not set")
 	case c.Serving == nil:
 		return nil, errors.New("making leader: Serving is not set")
-	case c.Material == nil:
+	case c.Keyring == nil:
 		return nil, errors.New("making leader: Material is not set")
-	case c.Usage == nil:
+	case c.KeyUsage == nil:
 		return nil, errors.New("making leader: Usage is not set")
 	case c.KEKs == nil:
 		return nil, errors.New("making leader: KEKs is not set")
@@ -153,14 +153,14 @@ func New(c Config) (*Leader, error) {
 	case c.Random == nil:
 		return nil, errors.New("making leader: Random is not set")
 	}
-	if c.Sleep == 0 {
-		c.Sleep = longestSleep
+	if c.MaxRoundInterval == 0 {
+		c.MaxRoundInterval = longestSleep
 	}
-	if c.Refused == 0 {
-		c.Refused = refusedRest
+	if c.RejectionBackoff == 0 {
+		c.RejectionBackoff = refusedRest
 	}
 	l := &Leader{c: c, helps: make(chan struct{}, maxHelps), deadlines: deadlines()}
-	c.Node.Lead(l)
+	c.Node.SetLeaderJobs(l)
 	return l, nil
 }
 
@@ -185,10 +185,10 @@ type term struct {
 // Lead implements cluster.Leader.
 func (l *Leader) Lead(ctx context.Context) {
 	t := &term{Config: l.c, leader: l, ctx: ctx}
-	if t.Ask == nil {
-		client := zone.NewClient(t.Node.Tree())
+	if t.QueryTXT == nil {
+		client := zone.NewClient(t.Node.ZoneIndex())
 		defer client.Close()
-		t.Ask = client.Texts
+		t.QueryTXT = client.QueryTXT
 	}
 	t.rotator, t.propagation = newRotator(t), &propagation{term: t, waits: make(map[propagationKey]PropagationWait)}
 	t.dnsChecks, t.parents, t.hooks, t.secondaries = newDNSChecks(t), &parentChecks{term: t}, newWebhooks(t), newSecondaries(t)
@@ -201,22 +201,22 @@ func (l *Leader) Lead(ctx context.Context) {
 	t.wg.Go(t.rotator.runFleet)
 	t.wg.Go(t.rotator.runReseal)
 	t.wg.Go(t.ended.run)
-	if t.Customers != nil {
+	if t.Prober != nil {
 		t.wg.Go(t.dnsChecks.run)
-		if t.Validates != nil {
+		if t.ResolverValidatesDNSSEC != nil {
 			t.wg.Go(t.dnsChecks.runValidate)
 		}
 	}
-	if t.Parent != nil {
+	if t.QueryParent != nil {
 		t.wg.Go(t.parents.run)
 	}
-	if t.Deliver != nil {
+	if t.DeliverWebhook != nil {
 		t.wg.Go(t.hooks.run)
 	}
-	if t.Notify != nil && t.Serial != nil {
+	if t.SendNotify != nil && t.QuerySerial != nil {
 		t.wg.Go(t.secondaries.run)
 	}
-	if t.Certify != nil {
+	if t.ObtainCertificate != nil {
 		t.wg.Go(t.certificate.run)
 	}
 	t.wg.Wait()
@@ -244,10 +244,10 @@ func (l *Leader) ended(t *term) {
 // keys wait for.
 type question struct {
 	Domain  state.ID `cbor:"1,keyasint"`
-	Subject subject  `cbor:"2,keyasint"`
+	Kind    subject  `cbor:"2,keyasint"`
 	Webhook string   `cbor:"3,keyasint,omitempty"`
 	// Found is what the asking node saw in the domain's DNS.
-	Found *DNSCheckState `cbor:"4,keyasint,omitempty"`
+	Result *DNSCheckStatus `cbor:"4,keyasint,omitempty"`
 	// Domains are those of a question about several.
 	Domains []state.ID `cbor:"5,keyasint,omitempty"`
 }
@@ -267,7 +267,7 @@ const (
 )
 
 // Answer implements cluster.Leader.
-func (l *Leader) Answer(body []byte) (any, error) {
+func (l *Leader) HandleLeaderCall(body []byte) (any, error) {
 	var q question
 	if err := cbor.Unmarshal(body, &q); err != nil {
 		return nil, err
@@ -281,17 +281,17 @@ func (l *Leader) Answer(body []byte) (any, error) {
 
 // answer answers a question of another node, or of the API here.
 func (t *term) answer(q question) any {
-	switch q.Subject {
+	switch q.Kind {
 	case subjectDNSCheck:
 		return t.dnsChecks.last(q.Domain)
 	case subjectSoon:
 		t.dnsChecks.soon(q.Domain)
 		return struct{}{}
 	case subjectCheckResult:
-		t.dnsChecks.receive(q.Domain, q.Found)
+		t.dnsChecks.receive(q.Domain, q.Result)
 		return struct{}{}
 	case subjectDNSChecks:
-		list := make([]DNSCheckState, len(q.Domains))
+		list := make([]DNSCheckStatus, len(q.Domains))
 		for i, id := range q.Domains {
 			list[i] = t.dnsChecks.last(id)
 		}
@@ -316,7 +316,7 @@ func askLeader[T any](ctx context.Context, l *Leader, q question) (answer T, ok 
 		answer, ok = t.answer(q).(T)
 		return answer, ok
 	}
-	ok = l.c.Node.AskLeader(ctx, q, &answer)
+	ok = l.c.Node.CallLeader(ctx, q, &answer)
 	return answer, ok
 }
 
@@ -331,15 +331,15 @@ func askHere[T any](l *Leader, q question) (answer T) {
 var errNoDomain = errors.New("there is no such domain")
 
 // Help implements cluster.Leader: it does a second check of a customer's DNS.
-func (l *Leader) Help(ctx context.Context, body []byte) (any, error) {
+func (l *Leader) HandleHelperCall(ctx context.Context, body []byte) (any, error) {
 	var ask helpRequest
 	if err := cbor.Unmarshal(body, &ask); err != nil {
 		return nil, err
 	}
 	if ask.Zone != "" {
-		return helpReply{Found: l.CheckParent(ctx, ask.Zone).up}, nil
+		return helpReply{ZoneResolves: l.CheckParent(ctx, ask.Zone).up}, nil
 	}
-	if l.c.Customers == nil {
+	if l.c.Prober == nil {
 		return nil, errors.New("this node does not ask customers' DNS")
 	}
 	return l.helpCheck(ctx, ask)
@@ -347,7 +347,7 @@ func (l *Leader) Help(ctx context.Context, body []byte) (any, error) {
 
 // Waiting asks the leader which nodes a domain's standbys wait for; nothing where
 // there is no leader to ask.
-func (l *Leader) Waiting(ctx context.Context, id state.ID) []PropagationWait {
+func (l *Leader) DomainPropagationWaits(ctx context.Context, id state.ID) []PropagationWait {
 	list, _ := askLeader[[]PropagationWait](ctx, l, question{Domain: id})
 	return list
 }
@@ -361,7 +361,7 @@ func (l *Leader) PropagationWaits() []PropagationWait {
 const checksLate = 20 * time.Minute
 
 // Wrong implements cluster.Leader.
-func (l *Leader) Wrong() []cluster.Wrong {
+func (l *Leader) Issues() []cluster.Issue {
 	t := l.term.Load()
 	if t == nil {
 		return nil
@@ -369,7 +369,7 @@ func (l *Leader) Wrong() []cluster.Wrong {
 	list := t.parents.wrong(t.Now())
 	add := func(code, text string) {
 		if text != "" {
-			list = append(list, cluster.Wrong{Code: code, Message: text})
+			list = append(list, cluster.Issue{Code: code, Message: text})
 		}
 	}
 	customers, resolvers := t.dnsChecks.problems()
@@ -379,7 +379,7 @@ func (l *Leader) Wrong() []cluster.Wrong {
 	list = slices.Concat(list, t.secondaries.wrong(), t.ended.wrong(), t.waits.wrong(l.deadlines, t.Now().Unix()))
 	list = append(list, lagging(l.laggingSigners(t))...)
 	if since := t.dnsChecks.hosts.blindSince(); since != 0 && t.Now().Unix()-since >= listWaitsAfter/2 {
-		list = append(list, cluster.Wrong{Code: "no_dns", Since: since, Message: "this node reaches no customer's name server, and another node does"})
+		list = append(list, cluster.Issue{Code: "no_dns", Since: since, Message: "this node reaches no customer's name server, and another node does"})
 	}
 	if late := t.dnsChecks.lateness(); late > checksLate {
 		add("dns_checks_late", fmt.Sprintf("DNS checks of new customers are %s late", late.Round(time.Minute)))

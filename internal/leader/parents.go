@@ -58,14 +58,14 @@ type ParentCheck struct {
 	// Notes are what could not be seen from here, which is no difference.
 	Notes []string
 	// Silent are addresses of authd's name servers that gave no answer to this node.
-	Silent []silentServer
+	UnreachableServers []silentServer
 	// DS are the data of the DS records that belong into the parent zone; none: it is not signed, or should not be yet.
 	DS []string
 	// DSUntil is until when resolvers may remember a DS record that is gone; zero: they remember none.
-	DSUntil time.Time
+	DSCachedUntil time.Time
 	// Down is why resolvers cannot find the zone, and up that they can. Neither: that is not known.
-	Down string
-	up   bool
+	DownReason string
+	up         bool
 	// unreached: the only reason for Down is that no address answered this node.
 	unreached bool
 	// elsewhere: another node finds the zone, so it may be only this node that does not.
@@ -83,7 +83,7 @@ type ParentDifference struct {
 	Kind    string    // ds, undelegated, lame, glue, missing or extra
 	Name    zone.Name // of the name server; the zone itself otherwise
 	Message string    // what the parent has, and what authd has
-	Do      string    // what to enter at the registrar
+	Remedy  string    // what to enter at the registrar
 }
 
 // Kinds of differences.
@@ -97,16 +97,16 @@ const (
 )
 
 // compareParent says in what a parent differs from the machine.
-func compareParent(m state.Machine, apex zone.Name, view zone.ParentView, now time.Time) ParentCheck {
-	c := ParentCheck{Zone: apex, Parent: view.Parent, Status: parentSame, Servers: view.Servers, DSUntil: rememberedDS(m, apex, now)}
+func compareParent(m state.State, apex zone.Name, view zone.ParentView, now time.Time) ParentCheck {
+	c := ParentCheck{Zone: apex, Parent: view.Parent, Status: parentSame, Servers: view.Servers, DSCachedUntil: rememberedDS(m, apex, now)}
 	var servers []zone.ParentServer
 	var silent []string
 	same := false
 	for _, s := range view.Servers {
 		switch {
-		case s.Unknown != "":
-			silent = append(silent, s.Server+": "+oneLine(s.Unknown))
-		case s.Same:
+		case s.QueryProblem != "":
+			silent = append(silent, s.Server+": "+oneLine(s.QueryProblem))
+		case s.ServesChildZone:
 			same = true
 		default:
 			servers = append(servers, s)
@@ -134,7 +134,7 @@ func compareParent(m state.Machine, apex zone.Name, view zone.ParentView, now ti
 func oneLine(text string) string { return strings.ReplaceAll(text, "\n", ", ") }
 
 // differ goes through what the parent's servers said, each kind of difference once.
-func (c *ParentCheck) differ(m state.Machine, servers []zone.ParentServer, view *zone.ParentView, now time.Time) {
+func (c *ParentCheck) differ(m state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time) {
 	count := func(is func(zone.ParentServer) bool) (n int) {
 		for _, s := range servers {
 			if is(s) {
@@ -180,10 +180,10 @@ func (c *ParentCheck) differ(m state.Machine, servers []zone.ParentServer, view 
 	for _, name := range slices.Compact(listed) {
 		if !slices.ContainsFunc(hosts, func(s delegatedHost) bool { return s.name == name }) {
 			text := "this name server is listed, and is none of authd's"
-			if s, ok := m.Zones().Secondary(name.Label()); ok && name.Parent() == c.Zone {
+			if s, ok := m.PlatformConfig().Secondary(name.FirstLabel()); ok && name.Parent() == c.Zone {
 				text = "the secondary " + s.Name + " is listed, and it is leaving"
 			}
-			if _, ok := m.Zones().NameServer(name.Label()); ok && name.Parent() == c.Zone {
+			if _, ok := m.PlatformConfig().NameServer(name.FirstLabel()); ok && name.Parent() == c.Zone {
 				text = "this name server is listed, and the nodes are hidden"
 			}
 			find(faultExtra, name, count(func(s zone.ParentServer) bool { return slices.Contains(s.NS, name) }), text, "remove it")
@@ -201,18 +201,18 @@ type delegatedHost struct {
 
 // delegatedTo are authd's own name servers, and the secondaries that stay. A secondary belongs into the parent
 // once it answers all platform zones.
-func delegatedTo(m state.Machine, apex zone.Name) (all []delegatedHost) {
+func delegatedTo(m state.State, apex zone.Name) (all []delegatedHost) {
 	add := func(label string, addresses []netip.Addr, listed bool, move string) {
 		if name, err := apex.Child(label); err == nil { // such a name is not served either
 			all = append(all, delegatedHost{name, addresses, listed, move})
 		}
 	}
-	for s := range m.Zones().PublicServers() {
+	for s := range m.PlatformConfig().PublicServers() {
 		add(s.Label, s.Addresses, true, "authd server set")
 	}
-	for s := range m.Zones().Secondaries() {
-		if s.LeavingAt == 0 {
-			add(s.Name, s.Addresses, m.Zones().ServedBy(s, apex), "authd server set")
+	for s := range m.PlatformConfig().Secondaries() {
+		if s.DeletingSince == 0 {
+			add(s.Name, s.Addresses, m.PlatformConfig().IsInNSRRset(s, apex), "authd server set")
 		}
 	}
 	return all
@@ -241,16 +241,16 @@ func addressList(all []netip.Addr) string {
 }
 
 // lame finds addresses that authd has and at which something else answers.
-func (c *ParentCheck) lame(m state.Machine, hosts []zone.ParentHost) {
+func (c *ParentCheck) lame(m state.State, hosts []zone.ParentHost) {
 	for _, s := range delegatedTo(m, c.Zone) {
 		name := s.name
 		for _, h := range hosts {
 			if !s.listed || !slices.Contains(s.addresses, h.Address) {
 				continue
 			}
-			if h.Unknown != "" {
-				c.Silent = append(c.Silent, silentServer{name, h.Address})
-				c.Notes = append(c.Notes, fmt.Sprintf("%s (%s) gave no answer to this node, but may still answer others: %s", h.Address, name.Host(), oneLine(h.Unknown)))
+			if h.QueryProblem != "" {
+				c.UnreachableServers = append(c.UnreachableServers, silentServer{name, h.Address})
+				c.Notes = append(c.Notes, fmt.Sprintf("%s (%s) gave no answer to this node, but may still answer others: %s", h.Address, name.Host(), oneLine(h.QueryProblem)))
 			} else if problem := stranger(m, c.Zone, h); problem != "" {
 				c.Differences = append(c.Differences, ParentDifference{faultLame, name, problem, "nothing at the registrar: see what answers there, or move the name with " + s.move})
 			}
@@ -281,21 +281,21 @@ func (l *Leader) CheckParent(ctx context.Context, apex zone.Name) ParentCheck {
 func (l *Leader) askParent(apex zone.Name) ParentCheck {
 	c := ParentCheck{Zone: apex, Status: parentNone}
 	switch {
-	case l.c.Node.Machine().Settings().VerificationOff:
+	case l.c.Node.State().Settings().VerificationDisabled:
 		c.Detail = "this is a cluster to try things with (authd dev): nothing is delegated to it"
 		return c
-	case l.c.Parent == nil:
+	case l.c.QueryParent == nil:
 		c.Detail = "this node does not ask"
 		return c
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), parentTime)
 	defer cancel()
-	view, err := l.c.Parent(ctx, apex)
+	view, err := l.c.QueryParent(ctx, apex)
 	if err != nil {
 		c.Status, c.Detail = parentUnknown, oneLine(err.Error())
 		return c
 	}
-	m := l.c.Node.Machine()
+	m := l.c.Node.State()
 	l.askOurs(ctx, m, apex, &view)
 	l.askSigner(ctx, m, apex, &view)
 	return compareParent(m, apex, view, l.c.Now())
@@ -325,14 +325,14 @@ type checkedParent struct {
 
 func (w *parentChecks) run() {
 	for {
-		if w.term.Node.Machine().Settings().VerificationOff {
+		if w.term.Node.State().Settings().VerificationDisabled {
 			w.mu.Lock()
 			w.zones = nil
 			w.mu.Unlock()
 		} else {
 			for _, apex := range w.due(w.term.Now()) {
 				c := w.term.leader.CheckParent(w.term.ctx, apex)
-				c.elsewhere = c.Down != "" && w.foundElsewhere(apex)
+				c.elsewhere = c.DownReason != "" && w.foundElsewhere(apex)
 				w.note(c, w.term.Now())
 			}
 			w.tellMachine(w.term.Now())
@@ -351,7 +351,7 @@ func (w *parentChecks) due(now time.Time) (list []zone.Name) {
 	defer w.mu.Unlock()
 	before := w.zones
 	w.zones = make(map[zone.Name]*checkedParent)
-	for p := range w.term.Node.Machine().Zones().Platforms() {
+	for p := range w.term.Node.State().PlatformConfig().AllZones() {
 		z := before[p.Apex]
 		if z == nil {
 			z = &checkedParent{next: now.Add(w.part(parentFirst))}
@@ -402,13 +402,13 @@ func (w *parentChecks) foundElsewhere(apex zone.Name) bool {
 	ctx, cancel := context.WithTimeout(w.term.ctx, parentTime)
 	defer cancel()
 	var r helpReply
-	return w.term.Node.AskHelper(ctx, 0, helpRequest{Zone: apex}, &r) && r.Found
+	return w.term.Node.CallHelper(ctx, 0, helpRequest{Zone: apex}, &r) && r.ZoneResolves
 }
 
 // names says who names a name server of a platform zone to resolvers, as far as the zone's parent goes; empty: the
 // parent does not. If nobody answered yet, it counts as named.
 func (w *parentChecks) names(apex, server zone.Name) string {
-	if w.term.Parent == nil || w.term.Node.Machine().Settings().VerificationOff {
+	if w.term.QueryParent == nil || w.term.Node.State().Settings().VerificationDisabled {
 		return ""
 	}
 	w.mu.Lock()
@@ -426,28 +426,28 @@ func (w *parentChecks) names(apex, server zone.Name) string {
 }
 
 // wrong is what is wrong with how the world finds the platform zones.
-func (w *parentChecks) wrong(now time.Time) (list []cluster.Wrong) {
+func (w *parentChecks) wrong(now time.Time) (list []cluster.Issue) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	m := w.term.Node.Machine()
-	for p := range m.Zones().Platforms() {
+	m := w.term.Node.State()
+	for p := range m.PlatformConfig().AllZones() {
 		z := w.zones[p.Apex]
 		if z == nil {
 			continue
 		}
 		apex := p.Apex.Host()
-		list = append(list, w.addressless(m, p.Apex, z.last.Silent)...)
+		list = append(list, w.addressless(m, p.Apex, z.last.UnreachableServers)...)
 		// A node behind NAT may never reach its own public addresses. So silence counts only if some node once did.
 		down := z.health.downs >= downAfter && now.Sub(z.health.last) < healthKnown
-		if down && (p.Found || !z.last.unreached) {
-			list = append(list, cluster.Wrong{Code: "zone_not_found", Of: apex, Harm: p.Found && !z.last.elsewhere, Message: "receivers do not find " + apex + ": " + z.last.Down})
+		if down && (p.HasResolved || !z.last.unreached) {
+			list = append(list, cluster.Issue{Code: "zone_not_found", Subject: apex, BreaksMail: p.HasResolved && !z.last.elsewhere, Message: "receivers do not find " + apex + ": " + z.last.DownReason})
 		} else if z.unknown != "" && now.Sub(z.silent) >= parentSilent {
-			list = append(list, cluster.Wrong{Code: "parents", Of: apex, Since: z.silent.Unix(), Message: fmt.Sprintf("no server of the parent zone of %s has answered for a day: %s", apex, z.unknown)})
+			list = append(list, cluster.Issue{Code: "parents", Subject: apex, Since: z.silent.Unix(), Message: fmt.Sprintf("no server of the parent zone of %s has answered for a day: %s", apex, z.unknown)})
 		} else if len(z.believed) > 0 {
 			d := z.believed[0]
-			list = append(list, cluster.Wrong{Code: "parents", Of: apex, Message: fmt.Sprintf("the parent zone of %s differs: %s: %s", apex, d.Name.Host(), d.Message)})
+			list = append(list, cluster.Issue{Code: "parents", Subject: apex, Message: fmt.Sprintf("the parent zone of %s differs: %s: %s", apex, d.Name.Host(), d.Message)})
 		} else if down && !z.last.elsewhere {
-			list = append(list, cluster.Wrong{Code: "zone_unknown", Of: apex, Message: "nobody knows whether receivers find " + apex + ": no node has ever reached its public addresses. Behind NAT, that is normal"})
+			list = append(list, cluster.Issue{Code: "zone_unknown", Subject: apex, Message: "nobody knows whether receivers find " + apex + ": no node has ever reached its public addresses. Behind NAT, that is normal"})
 		}
 	}
 	return list
@@ -455,21 +455,21 @@ func (w *parentChecks) wrong(now time.Time) (list []cluster.Wrong) {
 
 // addressless are the nodes' names at addresses of machines that are lost: nothing answers there, and it is no node's address. Where no name
 // has the address of a node, as behind NAT, nobody can tell.
-func (w *parentChecks) addressless(m state.Machine, apex zone.Name, silent []silentServer) (list []cluster.Wrong) {
+func (w *parentChecks) addressless(m state.State, apex zone.Name, silent []silentServer) (list []cluster.Issue) {
 	ofNode := map[netip.Addr]bool{}
-	for _, n := range w.term.Serving.Set() {
+	for _, n := range w.term.Serving.List() {
 		if at, err := netip.ParseAddrPort(n.Address); err == nil {
 			ofNode[at.Addr()] = true
 		}
 	}
 	known := false
-	for s := range m.Zones().PublicServers() {
+	for s := range m.PlatformConfig().PublicServers() {
 		known = known || slices.ContainsFunc(s.Addresses, func(a netip.Addr) bool { return ofNode[a] })
 		answers := func(a netip.Addr) bool {
 			return ofNode[a] || !slices.ContainsFunc(silent, func(s silentServer) bool { return s.Address == a })
 		}
 		if !slices.ContainsFunc(s.Addresses, answers) {
-			list = append(list, cluster.Wrong{Code: "server_address", Of: s.Label,
+			list = append(list, cluster.Issue{Code: "server_address", Subject: s.Label,
 				Message: fmt.Sprintf("%s.%s has the address %s, where nothing answers, so many look-ups are slow or fail", s.Label, apex.Host(), s.Addresses[0])})
 		}
 	}

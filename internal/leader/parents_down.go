@@ -28,7 +28,7 @@ const (
 )
 
 // resolves finds out whether resolvers find the zone.
-func (c *ParentCheck) resolves(m state.Machine, servers []zone.ParentServer, view *zone.ParentView, now time.Time) {
+func (c *ParentCheck) resolves(m state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time) {
 	refused, undelegated, validated, answers, ended := true, true, true, false, false
 	for _, s := range servers {
 		refused, undelegated, validated = refused && refusedFor(m, s, view), undelegated && len(s.NS) == 0, validated && len(s.DS) > 0
@@ -44,16 +44,16 @@ func (c *ParentCheck) resolves(m state.Machine, servers []zone.ParentServer, vie
 	}
 	switch {
 	case undelegated:
-		c.Down = "its parent does not delegate it"
+		c.DownReason = "its parent does not delegate it"
 	case refused:
-		c.Down = "its parent has a DS record that fits no key of the zone"
+		c.DownReason = "its parent has a DS record that fits no key of the zone"
 	case answers:
 		c.up = true
 	case ended:
-		c.Down = "its parent has a DS record, and the signatures of the zone have ended"
+		c.DownReason = "its parent has a DS record, and the signatures of the zone have ended"
 	case len(view.Hosts) > 0:
-		c.Down = "no server of this cluster answers at the addresses that its parent gives"
-		c.unreached = !slices.ContainsFunc(view.Hosts, func(h zone.ParentHost) bool { return h.Unknown == "" })
+		c.DownReason = "no server of this cluster answers at the addresses that its parent gives"
+		c.unreached = !slices.ContainsFunc(view.Hosts, func(h zone.ParentHost) bool { return h.QueryProblem == "" })
 	}
 }
 
@@ -66,7 +66,7 @@ type zoneHealth struct {
 
 func (h *zoneHealth) note(c ParentCheck, now time.Time) {
 	switch {
-	case c.Down != "":
+	case c.DownReason != "":
 		*h = zoneHealth{downs: h.downs + 1, last: now}
 	case c.up:
 		if h.upSince.IsZero() {
@@ -82,7 +82,7 @@ func (h *zoneHealth) up(now time.Time) bool {
 
 // lost says why strangers may not find a platform zone; empty: they do, as far as anybody can say.
 func (w *parentChecks) lost(apex zone.Name, now time.Time) string {
-	if w.term.Parent == nil {
+	if w.term.QueryParent == nil {
 		return ""
 	}
 	w.mu.Lock()
@@ -94,32 +94,32 @@ func (w *parentChecks) lost(apex zone.Name, now time.Time) string {
 	case z.health.up(now), z.unknown == "" && z.last.Status == parentNone:
 		return ""
 	}
-	return cmp.Or(z.last.Down, z.unknown, notAsked)
+	return cmp.Or(z.last.DownReason, z.unknown, notAsked)
 }
 
 const notAsked = "the parent zone was not asked yet, or does not answer"
 
 // marks are the platform zones whose mark in the machine has to change.
-func (w *parentChecks) marks(m state.Machine, now time.Time) (list []platform.NoteZone) {
+func (w *parentChecks) marks(m state.State, now time.Time) (list []platform.RecordZoneStatus) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	// A zone counts as another one's stand-in only if it has no mark itself.
 	standIn := func(but zone.Name) bool {
 		for apex, z := range w.zones {
-			if p, ok := m.Zones().Platform(apex); ok && apex != but && p.DownSince == 0 && z.health.up(now) {
+			if p, ok := m.PlatformConfig().ZoneByApex(apex); ok && apex != but && p.UnresolvableSince == 0 && z.health.up(now) {
 				return true
 			}
 		}
 		return false
 	}
 	for apex, z := range w.zones {
-		p, ok := m.Zones().Platform(apex)
+		p, ok := m.PlatformConfig().ZoneByApex(apex)
 		switch {
 		case !ok:
-		case p.DownSince == 0 && z.health.downs >= downAfter && standIn(apex) && m.StateCount(state.Verified) > 0:
-			return []platform.NoteZone{{Apex: apex, Down: true}}
-		case p.DownSince != 0 && z.health.up(now) && (now.Sub(z.health.upSince) >= upAfter || !standIn(apex)):
-			list = append(list, platform.NoteZone{Apex: apex})
+		case p.UnresolvableSince == 0 && z.health.downs >= downAfter && standIn(apex) && m.StateCount(state.DomainVerified) > 0:
+			return []platform.RecordZoneStatus{{Apex: apex, Unresolvable: true}}
+		case p.UnresolvableSince != 0 && z.health.up(now) && (now.Sub(z.health.upSince) >= upAfter || !standIn(apex)):
+			list = append(list, platform.RecordZoneStatus{Apex: apex})
 		}
 	}
 	return list
@@ -127,9 +127,9 @@ func (w *parentChecks) marks(m state.Machine, now time.Time) (list []platform.No
 
 // tellMachine proposes the marks that have to change.
 func (w *parentChecks) tellMachine(now time.Time) {
-	m := w.term.Node.Machine()
+	m := w.term.Node.State()
 	for _, c := range w.marks(m, now) {
-		if c.Down {
+		if c.Unresolvable {
 			w.term.Logger.Error("resolvers cannot find a platform zone: signing moves to keys in the others", "zone", c.Apex.Host())
 		}
 		w.propose(c.Apex, c)

@@ -45,12 +45,12 @@ func (f *fakeParents) ask(_ context.Context, apex zone.Name) (zone.ParentView, e
 func TestSigningMovesOutOfAPlatformZoneThatIsDown(t *testing.T) {
 	inTerm(t, func(t *testing.T, p *testCluster) {
 		f := &fakeParents{down: map[zone.Name]bool{}}
-		p.leader.c.Parent = f.ask
+		p.leader.c.QueryParent = f.ask
 		id := p.add("acme", 50, true)[0]
 		p.lead()
 		found := func(slot int) bool {
-			d, _ := p.Machine().Domain(id)
-			return d.Ring().Seen.Records[0][slot].Found
+			d, _ := p.State().Domain(id)
+			return d.Ring().Observed.Records[0][slot].Found
 		}
 		first, second := parseName(t, "p-dns.test."), parseName(t, "p-dns.example.")
 		time.Sleep(5 * time.Minute)
@@ -60,10 +60,10 @@ func TestSigningMovesOutOfAPlatformZoneThatIsDown(t *testing.T) {
 		if found(0) || !found(1) || found(2) {
 			t.Errorf("the first zone is down, and the keys are found: %t %t %t", found(0), found(1), found(2))
 		}
-		if n := p.entryCount() - before; n != 1 || !p.Machine().Rescheduling() {
+		if n := p.entryCount() - before; n != 1 || !p.State().IsRescheduling() {
 			t.Errorf("%d log entries for 50 domains", n)
 		}
-		for p.Machine().Rescheduling() {
+		for p.State().IsRescheduling() {
 			p.apply(state.Reschedule{})
 		}
 		f.set(second, true)
@@ -89,11 +89,11 @@ func TestSigningMovesOutOfAPlatformZoneThatIsDown(t *testing.T) {
 func TestZoneIsNotTakenOutBeforeAnybodysRecordsLeadThere(t *testing.T) {
 	inTerm(t, func(t *testing.T, p *testCluster) {
 		second := parseName(t, "p-dns.example.")
-		p.leader.c.Parent = (&fakeParents{down: map[zone.Name]bool{second: true}}).ask
+		p.leader.c.QueryParent = (&fakeParents{down: map[zone.Name]bool{second: true}}).ask
 		p.lead()
 		time.Sleep(24 * time.Hour)
-		if z, ok := p.Machine().Zones().Platform(second); !ok || z.DownSince != 0 {
-			t.Errorf("the zone is there: %t; it is down since %d", ok, z.DownSince)
+		if z, ok := p.State().PlatformConfig().ZoneByApex(second); !ok || z.UnresolvableSince != 0 {
+			t.Errorf("the zone is there: %t; it is down since %d", ok, z.UnresolvableSince)
 		}
 	})
 }
@@ -105,9 +105,9 @@ func TestOnlyPlatformZoneIsNeverTakenOut(t *testing.T) {
 		w := l.term.Load().parents
 		w.due(time.Now())
 		for range 10 {
-			w.note(ParentCheck{Zone: apex, Status: parentDiffers, Down: "x"}, time.Now())
+			w.note(ParentCheck{Zone: apex, Status: parentDiffers, DownReason: "x"}, time.Now())
 		}
-		if marks := w.marks(n.Machine(), time.Now()); len(marks) > 0 {
+		if marks := w.marks(n.State(), time.Now()); len(marks) > 0 {
 			t.Errorf("%+v", marks)
 		}
 	})

@@ -32,7 +32,7 @@ func (l *Leader) askOwn(ctx context.Context, apex zone.Name, addresses []netip.A
 	group.SetLimit(ownAtOnce)
 	for i, a := range addresses {
 		group.Go(func() error {
-			hosts[i] = l.c.Serves(ctx, a, apex)
+			hosts[i] = l.c.QueryZoneHost(ctx, a, apex)
 			return nil
 		})
 	}
@@ -42,14 +42,14 @@ func (l *Leader) askOwn(ctx context.Context, apex zone.Name, addresses []netip.A
 
 // ours says whether a host serves a platform zone for this cluster: its SOA record names a server of authd's, or it is a secondary. DNS companies
 // such as Amazon have SOA records of their own.
-func ours(m state.Machine, apex zone.Name, h zone.ParentHost) bool {
+func ours(m state.State, apex zone.Name, h zone.ParentHost) bool {
 	switch {
 	case h.Primary == "":
 		return false
 	case h.Primary.In(apex):
 		return true
 	}
-	for s := range m.Zones().Secondaries() {
+	for s := range m.PlatformConfig().Secondaries() {
 		if slices.Contains(s.Addresses, h.Address) {
 			return true
 		}
@@ -58,7 +58,7 @@ func ours(m state.Machine, apex zone.Name, h zone.ParentHost) bool {
 }
 
 // stranger says what answers at an address in place of this cluster's name server; empty: that one does.
-func stranger(m state.Machine, apex zone.Name, h zone.ParentHost) string {
+func stranger(m state.State, apex zone.Name, h zone.ParentHost) string {
 	switch {
 	case h.Answer != "":
 		return fmt.Sprintf("what answers at %s does not serve %s: %s", h.Address, apex.Host(), h.Answer)
@@ -70,19 +70,19 @@ func stranger(m state.Machine, apex zone.Name, h zone.ParentHost) string {
 
 // NotServing says at which addresses no name server of authd's answers, and what does instead; none: all are good, or
 // nobody can ask. Before the first platform zone, any DNS server will do.
-func (l *Leader) NotServing(ctx context.Context, addresses []netip.Addr) (problems []string) {
-	m := l.c.Node.Machine()
-	if l.c.Serves == nil || m.Settings().VerificationOff {
+func (l *Leader) CheckServerAddresses(ctx context.Context, addresses []netip.Addr) (problems []string) {
+	m := l.c.Node.State()
+	if l.c.QueryZoneHost == nil || m.Settings().VerificationDisabled {
 		return nil
 	}
 	apex := zone.Root
-	for p := range m.Zones().Platforms() {
+	for p := range m.PlatformConfig().AllZones() {
 		apex = p.Apex
 		break
 	}
 	for _, h := range l.askOwn(ctx, apex, addresses) {
-		if h.Unknown != "" {
-			problems = append(problems, fmt.Sprintf("no name server answers at %s (%s)", h.Address, oneLine(h.Unknown)))
+		if h.QueryProblem != "" {
+			problems = append(problems, fmt.Sprintf("no name server answers at %s (%s)", h.Address, oneLine(h.QueryProblem)))
 		} else if what := stranger(m, apex, h); what != "" && apex != zone.Root {
 			problems = append(problems, what)
 		}
@@ -91,8 +91,8 @@ func (l *Leader) NotServing(ctx context.Context, addresses []netip.Addr) (proble
 }
 
 // askOurs asks at authd's own addresses of a platform zone that its parent does not give.
-func (l *Leader) askOurs(ctx context.Context, m state.Machine, apex zone.Name, view *zone.ParentView) {
-	if l.c.Serves == nil {
+func (l *Leader) askOurs(ctx context.Context, m state.State, apex zone.Name, view *zone.ParentView) {
+	if l.c.QueryZoneHost == nil {
 		return
 	}
 	var only []netip.Addr
@@ -108,23 +108,23 @@ func (l *Leader) askOurs(ctx context.Context, m state.Machine, apex zone.Name, v
 			add(s.addresses)
 		}
 	}
-	for s := range m.Zones().Secondaries() {
-		if s.Asked() { // also while it leaves
+	for s := range m.PlatformConfig().Secondaries() {
+		if s.MayBeQueried() { // also while it leaves
 			add(s.Addresses)
 		}
 	}
-	view.Own = l.askOwn(ctx, apex, only)
+	view.OperatorHosts = l.askOwn(ctx, apex, only)
 }
 
 // side says what to do about a name server for which the parent has other addresses than authd. do is what to enter at
 // the registrar if authd is right.
-func (c *ParentCheck) side(m state.Machine, view *zone.ParentView, s delegatedHost, has []netip.Addr, do string) string {
+func (c *ParentCheck) side(m state.State, view *zone.ParentView, s delegatedHost, has []netip.Addr, do string) string {
 	silent := func(a netip.Addr, hosts []zone.ParentHost) bool {
 		return slices.ContainsFunc(hosts, func(h zone.ParentHost) bool { return h.Address == a && !ours(m, c.Zone, h) })
 	}
 	var wrong, right []netip.Addr
 	for _, a := range s.addresses {
-		if !slices.Contains(has, a) && silent(a, view.Own) {
+		if !slices.Contains(has, a) && silent(a, view.OperatorHosts) {
 			wrong = append(wrong, a)
 		}
 	}
@@ -138,7 +138,7 @@ func (c *ParentCheck) side(m state.Machine, view *zone.ParentView, s delegatedHo
 		return do
 	case len(has) > 0 && len(right) == len(has):
 		return fmt.Sprintf("nothing at the registrar: authd answers at %s, and not at %s, so authd has a wrong address: %s %s %s",
-			addressList(has), addressList(wrong), s.move, s.name.Label(), addressList(has))
+			addressList(has), addressList(wrong), s.move, s.name.FirstLabel(), addressList(has))
 	}
 	return fmt.Sprintf("nothing at the registrar yet, because authd does not answer at %s: start the server at that address, or correct the address with %s", addressList(wrong), s.move)
 }

@@ -17,33 +17,33 @@ import (
 // fits its keys. If one is there that fits none, resolvers that validate refuse every answer.
 
 // askSigner asks the secondary that signs the platform zones for its keys.
-func (l *Leader) askSigner(ctx context.Context, m state.Machine, apex zone.Name, view *zone.ParentView) {
-	signer, ok := m.Zones().Signer()
-	if !ok || l.c.Fitting == nil {
+func (l *Leader) askSigner(ctx context.Context, m state.State, apex zone.Name, view *zone.ParentView) {
+	signer, ok := m.PlatformConfig().SigningSecondary()
+	if !ok || l.c.QueryDS == nil {
 		return
 	}
 	var err error
 	for _, a := range signer.Addresses {
-		if view.Fitting, view.Wanted, err = l.c.Fitting(ctx, a, apex); err == nil {
-			view.Lacking = l.lacking(ctx, m, apex, wantedDS(view.Servers, view), view)
-			if view.Lacking != "" && view.Wanted != "" { // the old key stays right until all have the new one
-				view.Wanted = ""
-				view.Lacking = l.lacking(ctx, m, apex, wantedDS(view.Servers, view), view)
+		if view.MatchingDS, view.RequestedDS, err = l.c.QueryDS(ctx, a, apex); err == nil {
+			view.ValidationProblem = l.lacking(ctx, m, apex, wantedDS(view.Servers, view), view)
+			if view.ValidationProblem != "" && view.RequestedDS != "" { // the old key stays right until all have the new one
+				view.RequestedDS = ""
+				view.ValidationProblem = l.lacking(ctx, m, apex, wantedDS(view.Servers, view), view)
 			}
 			return
 		}
 	}
-	view.NoKeys = oneLine(err.Error())
+	view.KeysProblem = oneLine(err.Error())
 }
 
 // lacking finds a secondary whose copy lacks the key that a DS record fits. Resolvers would refuse its answers.
-func (l *Leader) lacking(ctx context.Context, m state.Machine, apex zone.Name, ds string, view *zone.ParentView) string {
-	for s := range m.Zones().Secondaries() {
+func (l *Leader) lacking(ctx context.Context, m state.State, apex zone.Name, ds string, view *zone.ParentView) string {
+	for s := range m.PlatformConfig().Secondaries() {
 		for _, a := range decisive(s.Addresses, silentIn(view)) {
-			if !s.Asked() || s.Signs {
+			if !s.MayBeQueried() || s.SignsZones {
 				continue
 			}
-			switch fitting, _, err := l.c.Fitting(ctx, a, apex); {
+			switch fitting, _, err := l.c.QueryDS(ctx, a, apex); {
 			case err != nil:
 				return fmt.Sprintf("the secondary %s does not say which keys it has: %s", s.Name, oneLine(err.Error()))
 			case !slices.Contains(fitting, ds):
@@ -55,21 +55,21 @@ func (l *Leader) lacking(ctx context.Context, m state.Machine, apex zone.Name, d
 }
 
 // stale are the DS records of a server that fit no key of the zone. If the keys are not known, none is.
-func stale(m state.Machine, s zone.ParentServer, view *zone.ParentView) (list []string) {
-	if _, signs := m.Zones().Signer(); signs && len(view.Fitting) == 0 {
+func stale(m state.State, s zone.ParentServer, view *zone.ParentView) (list []string) {
+	if _, signs := m.PlatformConfig().SigningSecondary(); signs && len(view.MatchingDS) == 0 {
 		return nil
 	}
-	return slices.DeleteFunc(slices.Clone(s.DS), func(ds string) bool { return slices.Contains(view.Fitting, ds) })
+	return slices.DeleteFunc(slices.Clone(s.DS), func(ds string) bool { return slices.Contains(view.MatchingDS, ds) })
 }
 
 // refusedFor says whether resolvers that validate refuse all answers, by what one of the parent's servers has.
-func refusedFor(m state.Machine, s zone.ParentServer, view *zone.ParentView) bool {
+func refusedFor(m state.State, s zone.ParentServer, view *zone.ParentView) bool {
 	return len(s.DS) > 0 && len(stale(m, s, view)) == len(s.DS)
 }
 
 // signed compares the DS records with the keys.
-func (c *ParentCheck) signed(m state.Machine, servers []zone.ParentServer, view *zone.ParentView, now time.Time, find func(kind string, name zone.Name, n int, text, do string)) {
-	signer, signs := m.Zones().Signer()
+func (c *ParentCheck) signed(m state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time, find func(kind string, name zone.Name, n int, text, do string)) {
+	signer, signs := m.PlatformConfig().SigningSecondary()
 	there, refused, some := 0, 0, 0
 	var old []string
 	for _, s := range servers {
@@ -94,11 +94,11 @@ func (c *ParentCheck) signed(m state.Machine, servers []zone.ParentServer, view 
 		find(faultDS, c.Zone, refused, "there is a DS record, and the zone is not signed: resolvers that validate refuse every answer", "remove the DS record")
 		return
 	}
-	if view.NoKeys != "" {
-		c.Notes = append(c.Notes, "the secondary "+signer.Name+", which signs the zone, does not say its keys: "+view.NoKeys)
+	if view.KeysProblem != "" {
+		c.Notes = append(c.Notes, "the secondary "+signer.Name+", which signs the zone, does not say its keys: "+view.KeysProblem)
 		return
 	}
-	if len(view.Fitting) == 0 {
+	if len(view.MatchingDS) == 0 {
 		return // this node does not ask
 	}
 	right, wait := wantedDS(servers, view), c.tooEarly(m, servers, view, now)
@@ -109,9 +109,9 @@ func (c *ParentCheck) signed(m state.Machine, servers []zone.ParentServer, view 
 	find(faultDS, c.Zone, refused, "the DS record "+wrong+" fits no key of the zone: resolvers that validate refuse every answer", instead)
 	find(faultDS, c.Zone, some, "the DS record "+wrong+" fits no key of the zone any more: if the right one goes too, resolvers refuse every answer", "remove it")
 	switch {
-	case m.Zones().Hidden() && wait != "" && there == refused:
+	case m.PlatformConfig().NodesHidden() && wait != "" && there == refused:
 		c.Detail = "the zone is signed. Enter no DS record yet: " + wait
-	case m.Zones().Hidden():
+	case m.PlatformConfig().NodesHidden():
 		c.DS = []string{right}
 		if there == 0 {
 			c.Detail = "the zone is signed, and resolvers do not check that yet: enter DS " + right
@@ -132,39 +132,39 @@ func keyOf(ds string) string { return strings.Join(strings.Fields(ds)[:2], " ") 
 
 // wantedDS is the DS record that the parent zone should have. While the zone has two keys, both of their DS records fit.
 func wantedDS(servers []zone.ParentServer, view *zone.ParentView) string {
-	if view.Wanted != "" {
-		return view.Wanted
+	if view.RequestedDS != "" {
+		return view.RequestedDS
 	}
 	for _, s := range servers {
 		for _, ds := range s.DS {
-			if slices.Contains(view.Fitting, ds) {
+			if slices.Contains(view.MatchingDS, ds) {
 				return ds
 			}
 		}
 	}
-	return view.Fitting[0]
+	return view.MatchingDS[0]
 }
 
 // tooEarly is why resolvers that validate would refuse answers if the parent zone had a DS record now; empty: they would not.
-func (c *ParentCheck) tooEarly(m state.Machine, servers []zone.ParentServer, view *zone.ParentView, now time.Time) string {
+func (c *ParentCheck) tooEarly(m state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time) string {
 	if name, ok := uncovered(m, c.Zone, servers); ok {
 		return "the parent lists " + name.Host() + ", which does not sign. Remove it at the registrar, and wait for two days"
 	}
-	p, ok := m.Zones().Platform(c.Zone)
-	if !ok || !m.Zones().Hidden() || p.CoveredAt == 0 {
+	p, ok := m.PlatformConfig().ZoneByApex(c.Zone)
+	if !ok || !m.PlatformConfig().NodesHidden() || p.FullySignedSince == 0 {
 		return "resolvers know answers without signatures. Wait for two days"
 	}
-	if until := time.Unix(p.CoveredAt, 0).Add(secondaryForgotten); now.Before(until) {
+	if until := time.Unix(p.FullySignedSince, 0).Add(secondaryForgotten); now.Before(until) {
 		return "resolvers may know answers without signatures until " + until.UTC().Format(time.RFC3339)
 	}
-	for s := range m.Zones().Secondaries() {
+	for s := range m.PlatformConfig().Secondaries() {
 		for _, a := range decisive(s.Addresses, silentIn(view)) {
-			if why := noSignature(s, answerAt(view, a), now); s.Asked() && why != "" {
+			if why := noSignature(s, answerAt(view, a), now); s.MayBeQueried() && why != "" {
 				return "the secondary " + s.Name + " " + why
 			}
 		}
 	}
-	return view.Lacking
+	return view.ValidationProblem
 }
 
 // noSignature is why resolvers that validate would refuse what a secondary answers at an address; empty: they would not.
@@ -172,21 +172,21 @@ func noSignature(s *platform.Secondary, h zone.ParentHost, now time.Time) string
 	switch {
 	case h.SignedUntil > now.Unix():
 		return ""
-	case h.Unknown != "":
-		return fmt.Sprintf("does not answer at %s: %s", h.Address, oneLine(h.Unknown))
+	case h.QueryProblem != "":
+		return fmt.Sprintf("does not answer at %s: %s", h.Address, oneLine(h.QueryProblem))
 	}
 	return fmt.Sprintf("gives no valid signature at %s. Give it its configuration again: authd server show %s --for all", h.Address, s.Name)
 }
 
 // notSigned is why resolvers would refuse a secondary's answers, if they know a DS record of the zone.
-func (f *follower) notSigned(m state.Machine, one *platform.Secondary, apex zone.Name) string {
+func (f *follower) notSigned(m state.State, one *platform.Secondary, apex zone.Name) string {
 	now := f.term.Now()
-	if _, signs := m.Zones().Signer(); !signs || f.term.Serves == nil || rememberedDS(m, apex, now).IsZero() {
+	if _, signs := m.PlatformConfig().SigningSecondary(); !signs || f.term.QueryZoneHost == nil || rememberedDS(m, apex, now).IsZero() {
 		return ""
 	}
 	for _, a := range one.Addresses {
 		ctx, cancel := context.WithTimeout(f.term.ctx, secondaryAsk)
-		h := f.term.Serves(ctx, a, apex)
+		h := f.term.QueryZoneHost(ctx, a, apex)
 		cancel()
 		if why := noSignature(one, h, now); why != "" {
 			return "it " + why
@@ -200,13 +200,13 @@ func (f *follower) notSigned(m state.Machine, one *platform.Secondary, apex zone
 const signatureLeft = 6 * 24 * time.Hour
 
 // signatures tells of secondaries whose signatures are missing, or end soon. Resolvers that validate refuse their answers.
-func (c *ParentCheck) signatures(m state.Machine, view *zone.ParentView, now time.Time) {
-	signer, _ := m.Zones().Signer()
-	for s := range m.Zones().Secondaries() {
+func (c *ParentCheck) signatures(m state.State, view *zone.ParentView, now time.Time) {
+	signer, _ := m.PlatformConfig().SigningSecondary()
+	for s := range m.PlatformConfig().Secondaries() {
 		name, err := c.Zone.Child(s.Name)
 		for _, a := range s.Addresses {
 			h := answerAt(view, a)
-			if err != nil || !s.Asked() || h.Primary == "" {
+			if err != nil || !s.MayBeQueried() || h.Primary == "" {
 				continue
 			}
 			end, problem := time.Unix(h.SignedUntil, 0), ""
@@ -226,7 +226,7 @@ func (c *ParentCheck) signatures(m state.Machine, view *zone.ParentView, now tim
 
 // answerAt is what a name server's address answered, if it was asked.
 func answerAt(view *zone.ParentView, at netip.Addr) zone.ParentHost {
-	for _, h := range slices.Concat(view.Hosts, view.Own) {
+	for _, h := range slices.Concat(view.Hosts, view.OperatorHosts) {
 		if h.Address == at {
 			return h
 		}
@@ -235,10 +235,10 @@ func answerAt(view *zone.ParentView, at netip.Addr) zone.ParentHost {
 }
 
 // uncovered finds a name server in the parent zone that is no secondary, so that it has no signatures.
-func uncovered(m state.Machine, apex zone.Name, servers []zone.ParentServer) (zone.Name, bool) {
+func uncovered(m state.State, apex zone.Name, servers []zone.ParentServer) (zone.Name, bool) {
 	for _, s := range servers {
 		for _, name := range s.NS {
-			if _, ok := m.Zones().Secondary(name.Label()); !ok || name.Parent() != apex {
+			if _, ok := m.PlatformConfig().Secondary(name.FirstLabel()); !ok || name.Parent() != apex {
 				return name, true
 			}
 		}
@@ -247,15 +247,15 @@ func uncovered(m state.Machine, apex zone.Name, servers []zone.ParentServer) (zo
 }
 
 // rememberedDS is until when resolvers may remember a DS record that the parent zone no longer has.
-func rememberedDS(m state.Machine, apex zone.Name, now time.Time) time.Time {
-	p, ok := m.Zones().Platform(apex)
+func rememberedDS(m state.State, apex zone.Name, now time.Time) time.Time {
+	p, ok := m.PlatformConfig().ZoneByApex(apex)
 	switch {
-	case !ok || p.DSAt == 0:
+	case !ok || p.DSChangedAt == 0:
 		return time.Time{}
-	case p.DS: // the leader has not checked since
+	case p.HasDS: // the leader has not checked since
 		return now.Add(secondaryForgotten)
 	}
-	if until := time.Unix(p.DSAt, 0).Add(secondaryForgotten); now.Before(until) {
+	if until := time.Unix(p.DSChangedAt, 0).Add(secondaryForgotten); now.Before(until) {
 		return until
 	}
 	return time.Time{}
@@ -263,20 +263,20 @@ func rememberedDS(m state.Machine, apex zone.Name, now time.Time) time.Time {
 
 // above are the platform zones for which the machine has to note what their parents have. It is kept there, because it counts
 // for two days, and leaders change.
-func (w *parentChecks) above(m state.Machine) (list []platform.NoteParent) {
+func (w *parentChecks) above(m state.State) (list []platform.RecordParentStatus) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	_, signs := m.Zones().Signer()
+	_, signs := m.PlatformConfig().SigningSecondary()
 	for apex, z := range w.zones {
-		p, ok := m.Zones().Platform(apex)
+		p, ok := m.PlatformConfig().ZoneByApex(apex)
 		if !ok || z.unknown != "" || z.last.Status != parentSame && z.last.Status != parentDiffers {
 			continue
 		}
 		_, others := uncovered(m, apex, z.last.Servers)
 		ds := slices.ContainsFunc(z.last.Servers, func(s zone.ParentServer) bool { return len(s.DS) > 0 })
 		_, reached := w.reached.Load(apex)
-		note := platform.NoteParent{Apex: apex, DS: signs && ds, Covered: signs && m.Zones().Hidden() && !others, Found: z.last.up || reached}
-		if note.DS != p.DS || note.Covered != (p.CoveredAt != 0) || note.Found && !p.Found {
+		note := platform.RecordParentStatus{Apex: apex, HasDS: signs && ds, FullySigned: signs && m.PlatformConfig().NodesHidden() && !others, Resolvable: z.last.up || reached}
+		if note.HasDS != p.HasDS || note.FullySigned != (p.FullySignedSince != 0) || note.Resolvable && !p.HasResolved {
 			list = append(list, note)
 		}
 	}

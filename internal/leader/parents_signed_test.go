@@ -37,21 +37,21 @@ func (z signedZone) check(t *testing.T) ParentCheck {
 	apex, delegation := parseName(t, "p-dns.test."), "face1=203.0.113.1 face2=203.0.113.2 "+z.also
 	for i, label := range []string{"face1", "face2"} {
 		add := addBackup().(platform.PutSecondary)
-		add.Name, add.Addresses, add.Delegated, add.Signs = label, []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(i + 1)})}, true, i == 0
-		add.Secret.Name = platform.SecondarySecret(label)
-		n.apply(add, platform.NoteSecondary{Name: label, Listed: new(true)})
+		add.Name, add.Addresses, add.ServesDelegated, add.SignsZones = label, []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(i + 1)})}, true, i == 0
+		add.Secret.Name = platform.SecondarySecretName(label)
+		n.apply(add, platform.RecordSecondaryStatus{Name: label, Listed: new(true)})
 	}
 	if z.public {
 		delegation += bothServers
 	} else {
-		settings := n.Machine().Settings()
+		settings := n.State().Settings()
 		settings.HiddenNodes = true
-		n.apply(state.SetSettings{Settings: settings}, platform.NoteParent{Apex: apex, Covered: true})
+		n.apply(state.SetSettings{Settings: settings}, platform.RecordParentStatus{Apex: apex, FullySigned: true})
 	}
 	if z.covered == 0 {
 		z.covered = 72 * time.Hour
 	}
-	now := time.Unix(n.Machine().Time(), 0).Add(z.covered)
+	now := time.Unix(n.State().Time(), 0).Add(z.covered)
 	host := func(address string, days int) zone.ParentHost {
 		h := zone.ParentHost{Address: netip.MustParseAddr(address), Primary: parseName(t, "face1.p-dns.test.")}
 		if days != unsigned {
@@ -66,12 +66,12 @@ func (z signedZone) check(t *testing.T) ParentCheck {
 	said.DS = z.ds
 	face2 := host("203.0.113.2", z.left)
 	if z.silent != "" {
-		face2 = zone.ParentHost{Address: face2.Address, Unknown: z.silent}
+		face2 = zone.ParentHost{Address: face2.Address, QueryProblem: z.silent}
 	}
-	return compareParent(n.Machine(), apex, zone.ParentView{
-		Lacking: z.lacking,
-		Parent:  parseName(t, "test."), Servers: []zone.ParentServer{said}, Fitting: z.fitting, NoKeys: z.noKeys, Wanted: z.wanted,
-		Hosts: []zone.ParentHost{host("203.0.113.1", 10)}, Own: []zone.ParentHost{face2},
+	return compareParent(n.State(), apex, zone.ParentView{
+		ValidationProblem: z.lacking,
+		Parent:            parseName(t, "test."), Servers: []zone.ParentServer{said}, MatchingDS: z.fitting, KeysProblem: z.noKeys, RequestedDS: z.wanted,
+		Hosts: []zone.ParentHost{host("203.0.113.1", 10)}, OperatorHosts: []zone.ParentHost{face2},
 	}, now)
 }
 
@@ -105,13 +105,13 @@ func TestDSRecordsAreComparedWithTheKeysOfTheServerThatSigns(t *testing.T) {
 		got := c.zone.check(t)
 		text := got.Detail + strings.Join(got.Notes, "; ")
 		for _, d := range got.Differences {
-			text += d.Message + ": " + d.Do
+			text += d.Message + ": " + d.Remedy
 		}
 		if c.says == "" && text != "" {
 			t.Errorf("%s: %s", name, text)
 		}
-		if got.Status != c.status || got.Down != "" != c.down || !strings.Contains(text, c.says) {
-			t.Errorf("%s: %s, down %q: %s", name, got.Status, got.Down, text)
+		if got.Status != c.status || got.DownReason != "" != c.down || !strings.Contains(text, c.says) {
+			t.Errorf("%s: %s, down %q: %s", name, got.Status, got.DownReason, text)
 		}
 	}
 }
@@ -144,15 +144,15 @@ func TestDSRecordIsShownWhenAllAnswersAreSigned(t *testing.T) {
 func TestDSRecordOfANewKeyWaitsForEachSecondary(t *testing.T) {
 	keys, wanted := map[string][]string{"203.0.113.1": {rightDS, otherDS}}, otherDS
 	l, n := newLeader(t, func(c *Config) {
-		c.Fitting = func(_ context.Context, at netip.Addr, _ zone.Name) ([]string, string, error) {
+		c.QueryDS = func(_ context.Context, at netip.Addr, _ zone.Name) ([]string, string, error) {
 			return keys[at.String()], wanted, nil
 		}
 	})
 	for i, label := range []string{"face1", "face2"} {
 		add := addBackup().(platform.PutSecondary)
-		add.Name, add.Addresses, add.Signs = label, []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(i + 1)})}, i == 0
-		add.Secret.Name = platform.SecondarySecret(label)
-		n.apply(add, platform.NoteSecondary{Name: label, Listed: new(true)})
+		add.Name, add.Addresses, add.SignsZones = label, []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(i + 1)})}, i == 0
+		add.Secret.Name = platform.SecondarySecretName(label)
+		n.apply(add, platform.RecordSecondaryStatus{Name: label, Listed: new(true)})
 	}
 	for _, c := range []struct {
 		copied             []string // the keys that face2 has
@@ -165,9 +165,9 @@ func TestDSRecordOfANewKeyWaitsForEachSecondary(t *testing.T) {
 	} {
 		keys["203.0.113.2"], wanted = c.copied, c.asks
 		var view zone.ParentView
-		l.askSigner(t.Context(), n.Machine(), parseName(t, "p-dns.test."), &view)
-		if view.Wanted != c.want || len(view.Fitting) != 2 || !strings.Contains(view.Lacking, c.reason) || c.reason == "" && view.Lacking != "" {
-			t.Errorf("%+v: wanted is %q, lacking %q", c, view.Wanted, view.Lacking)
+		l.askSigner(t.Context(), n.State(), parseName(t, "p-dns.test."), &view)
+		if view.RequestedDS != c.want || len(view.MatchingDS) != 2 || !strings.Contains(view.ValidationProblem, c.reason) || c.reason == "" && view.ValidationProblem != "" {
+			t.Errorf("%+v: wanted is %q, lacking %q", c, view.RequestedDS, view.ValidationProblem)
 		}
 	}
 }
@@ -183,10 +183,10 @@ func TestZoneWhoseSignaturesEndedIsDown(t *testing.T) {
 		down bool
 	}{{nil, -time.Hour, false}, {[]string{rightDS}, time.Hour, false}, {[]string{rightDS}, -time.Hour, true}} {
 		said.DS = c.ds
-		view := zone.ParentView{Fitting: []string{rightDS}, Servers: []zone.ParentServer{said}, Hosts: []zone.ParentHost{
+		view := zone.ParentView{MatchingDS: []string{rightDS}, Servers: []zone.ParentServer{said}, Hosts: []zone.ParentHost{
 			{Address: netip.MustParseAddr("192.0.2.53"), Primary: parseName(t, "ns1.p-dns.test."), SignedUntil: now.Add(c.left).Unix()}}}
-		if got := compareParent(n.Machine(), parseName(t, "p-dns.test."), view, now); got.Down != "" != c.down || got.up == c.down {
-			t.Errorf("DS %q, signatures end in %s: down %q", c.ds, c.left, got.Down)
+		if got := compareParent(n.State(), parseName(t, "p-dns.test."), view, now); got.DownReason != "" != c.down || got.up == c.down {
+			t.Errorf("DS %q, signatures end in %s: down %q", c.ds, c.left, got.DownReason)
 		}
 	}
 }
@@ -195,23 +195,23 @@ func TestZoneWhoseSignaturesEndedIsDown(t *testing.T) {
 func TestTwoDaysWithoutOtherNameServersBeginWithTheSignatures(t *testing.T) {
 	l, n := newLeader(t, func(*Config) {})
 	face := addBackup().(platform.PutSecondary)
-	face.Delegated = true
-	n.apply(face, platform.NoteSecondary{Name: face.Name, Listed: new(true)})
+	face.ServesDelegated = true
+	n.apply(face, platform.RecordSecondaryStatus{Name: face.Name, Listed: new(true)})
 	other := addBackup().(platform.PutSecondary)
-	other.Name, other.Addresses, other.Delegated, other.Secret.Name = "backup2", []netip.Addr{netip.MustParseAddr("203.0.113.54")}, true, platform.SecondarySecret("backup2")
-	n.apply(other, platform.NoteSecondary{Name: other.Name, Listed: new(true)})
-	settings := n.Machine().Settings()
+	other.Name, other.Addresses, other.ServesDelegated, other.Secret.Name = "backup2", []netip.Addr{netip.MustParseAddr("203.0.113.54")}, true, platform.SecondarySecretName("backup2")
+	n.apply(other, platform.RecordSecondaryStatus{Name: other.Name, Listed: new(true)})
+	settings := n.State().Settings()
 	settings.HiddenNodes = true
 	n.apply(state.SetSettings{Settings: settings})
 	w := l.term.Load().parents
 	w.due(time.Now())
 	w.note(ParentCheck{Zone: parseName(t, "p-dns.test."), Status: parentSame, Servers: []zone.ParentServer{parentSays(t, "backup1=203.0.113.53")}}, time.Now())
-	if notes := w.above(n.Machine()); len(notes) != 0 {
+	if notes := w.above(n.State()); len(notes) != 0 {
 		t.Errorf("nobody signs, and the two days begin: %+v", notes)
 	}
-	face.Signs, face.Secret = true, nil
+	face.SignsZones, face.Secret = true, nil
 	n.apply(face)
-	if notes := w.above(n.Machine()); len(notes) != 1 || !notes[0].Covered {
+	if notes := w.above(n.State()); len(notes) != 1 || !notes[0].FullySigned {
 		t.Errorf("backup1 signs, and the two days do not begin: %+v", notes)
 	}
 }
@@ -222,7 +222,7 @@ func TestMachineRemembersADSRecordForTwoDays(t *testing.T) {
 		l, n := newLeader(t, func(c *Config) { c.Now = time.Now })
 		apex, w := parseName(t, "p-dns.test."), l.term.Load().parents
 		signer := addBackup().(platform.PutSecondary)
-		signer.Signs = true
+		signer.SignsZones = true
 		n.apply(signer)
 		w.due(time.Now())
 		check := func(ds ...string) time.Time {
@@ -230,7 +230,7 @@ func TestMachineRemembersADSRecordForTwoDays(t *testing.T) {
 			said.DS = ds
 			w.note(ParentCheck{Zone: apex, Status: parentSame, Servers: []zone.ParentServer{said}}, time.Now())
 			w.tellMachine(time.Now())
-			return rememberedDS(n.Machine(), apex, time.Now())
+			return rememberedDS(n.State(), apex, time.Now())
 		}
 		if until := check(); !until.IsZero() {
 			t.Errorf("there was never one, and it is remembered until %s", until)

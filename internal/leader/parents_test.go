@@ -53,9 +53,9 @@ func TestDelegationAndGlueAreComparedWithTheParent(t *testing.T) {
 	apex := parseName(t, "p-dns.test.")
 	signed := parentSays(t, bothServers)
 	signed.DS = []string{"1 13 2 AB"}
-	silent := zone.ParentServer{Server: "b.nic.test./192.0.2.12", Unknown: "i/o timeout"}
+	silent := zone.ParentServer{Server: "b.nic.test./192.0.2.12", QueryProblem: "i/o timeout"}
 	host := func(address, primary, answer, unknown string) zone.ParentHost {
-		h := zone.ParentHost{Address: netip.MustParseAddr(address), Answer: answer, Unknown: unknown}
+		h := zone.ParentHost{Address: netip.MustParseAddr(address), Answer: answer, QueryProblem: unknown}
 		if primary != "" {
 			h.Primary = parseName(t, primary)
 		}
@@ -84,7 +84,7 @@ func TestDelegationAndGlueAreComparedWithTheParent(t *testing.T) {
 		"no delegation":                     {servers: []zone.ParentServer{parentSays(t, "")}, status: parentDiffers, faults: "undelegated p-dns.test"},
 		"one silent server":                 {servers: []zone.ParentServer{silent, parentSays(t, bothServers)}, status: parentSame, says: "i/o timeout"},
 		"all silent":                        {servers: []zone.ParentServer{silent}, status: parentUnknown, says: "i/o timeout"},
-		"the parent's servers serve it too": {servers: []zone.ParentServer{{Server: "a", Same: true}}, status: parentNone, says: "cannot be seen"},
+		"the parent's servers serve it too": {servers: []zone.ParentServer{{Server: "a", ServesChildZone: true}}, status: parentNone, says: "cannot be seen"},
 		"another server at our address": {servers: []zone.ParentServer{parentSays(t, bothServers)},
 			hosts:  []zone.ParentHost{host("192.0.2.53", "", "REFUSED", ""), host("192.0.2.54", "ns.old.example.", "", "")},
 			status: parentDiffers, faults: "lame ns1.p-dns.test, lame ns2.p-dns.test", says: "REFUSED"},
@@ -93,10 +93,10 @@ func TestDelegationAndGlueAreComparedWithTheParent(t *testing.T) {
 			status: parentSame, says: "192.0.2.54 (ns2.p-dns.test) gave no answer"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got := compareParent(n.Machine(), apex, zone.ParentView{Parent: parseName(t, "test."), Servers: c.servers, Hosts: c.hosts}, time.Now())
+			got := compareParent(n.State(), apex, zone.ParentView{Parent: parseName(t, "test."), Servers: c.servers, Hosts: c.hosts}, time.Now())
 			text := got.Detail + strings.Join(got.Notes, "; ")
 			for _, d := range got.Differences {
-				text += d.Message + ": " + d.Do
+				text += d.Message + ": " + d.Remedy
 			}
 			if got.Status != c.status || faults(got) != c.faults || !strings.Contains(text, c.says) {
 				t.Errorf("%s: %q: %s", got.Status, faults(got), text)
@@ -110,9 +110,9 @@ func TestTheSideThatDoesNotAnswerIsLikelyWrong(t *testing.T) {
 	_, n := newLeader(t, func(*Config) {})
 	apex, primary := parseName(t, "p-dns.test."), parseName(t, "ns1.p-dns.test.")
 	at := func(address string, answers bool) zone.ParentHost {
-		h := zone.ParentHost{Address: netip.MustParseAddr(address), Unknown: "i/o timeout"}
+		h := zone.ParentHost{Address: netip.MustParseAddr(address), QueryProblem: "i/o timeout"}
 		if answers {
-			h.Primary, h.Unknown = primary, ""
+			h.Primary, h.QueryProblem = primary, ""
 		}
 		return h
 	}
@@ -129,9 +129,9 @@ func TestTheSideThatDoesNotAnswerIsLikelyWrong(t *testing.T) {
 		"a new name server":                   {"ns2=192.0.2.54", false, true, "add it, with 192.0.2.53"},
 	} {
 		view := zone.ParentView{Parent: parseName(t, "test."), Servers: []zone.ParentServer{parentSays(t, c.parent)},
-			Hosts: []zone.ParentHost{at("192.0.2.9", c.theirs), at("192.0.2.54", true)}, Own: []zone.ParentHost{at("192.0.2.53", c.ours)}}
-		got := compareParent(n.Machine(), apex, view, time.Now())
-		if len(got.Differences) != 1 || !strings.HasPrefix(got.Differences[0].Do, c.do) {
+			Hosts: []zone.ParentHost{at("192.0.2.9", c.theirs), at("192.0.2.54", true)}, OperatorHosts: []zone.ParentHost{at("192.0.2.53", c.ours)}}
+		got := compareParent(n.State(), apex, view, time.Now())
+		if len(got.Differences) != 1 || !strings.HasPrefix(got.Differences[0].Remedy, c.do) {
 			t.Errorf("%s: %+v", name, got.Differences)
 		}
 	}
@@ -139,7 +139,7 @@ func TestTheSideThatDoesNotAnswerIsLikelyWrong(t *testing.T) {
 
 func TestNewAddressesOfNameServersAreAsked(t *testing.T) {
 	l, n := newLeader(t, func(c *Config) {
-		c.Serves = func(_ context.Context, at netip.Addr, apex zone.Name) zone.ParentHost {
+		c.QueryZoneHost = func(_ context.Context, at netip.Addr, apex zone.Name) zone.ParentHost {
 			h := zone.ParentHost{Address: at}
 			switch at.String() {
 			case "192.0.2.1":
@@ -149,17 +149,17 @@ func TestNewAddressesOfNameServersAreAsked(t *testing.T) {
 			case "192.0.2.3", "192.0.2.5":
 				h.Primary = parseName(t, "ns.old.example.")
 			default:
-				h.Unknown = "i/o timeout"
+				h.QueryProblem = "i/o timeout"
 			}
 			return h
 		}
 	})
 	if _, _, err := n.Propose(t.Context(), cluster.Actor{ID: "test"}, platform.PutSecondary{Name: "amazon", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.5")},
-		Secret: &nodes.Secret{Name: platform.SecondarySecret("amazon"), Sealed: make([]byte, 100)}}); err != nil {
+		Secret: &nodes.Secret{Name: platform.SecondarySecretName("amazon"), Sealed: make([]byte, 100)}}); err != nil {
 		t.Fatal(err)
 	}
 	for address, want := range map[string]string{"192.0.2.5": "", "192.0.2.1": "", "192.0.2.2": "REFUSED", "192.0.2.3": "ns.old.example", "192.0.2.4": "no name server answers at 192.0.2.4"} {
-		says := strings.Join(l.NotServing(t.Context(), []netip.Addr{netip.MustParseAddr(address)}), "; ")
+		says := strings.Join(l.CheckServerAddresses(t.Context(), []netip.Addr{netip.MustParseAddr(address)}), "; ")
 		if (says == "") != (want == "") || !strings.Contains(says, want) {
 			t.Errorf("%s: %q", address, says)
 		}
@@ -175,17 +175,17 @@ func TestParentMayListSecondariesThatAnswer(t *testing.T) {
 		with, without string // faults where the parent lists the secondary, and where it does not
 	}{
 		{do: platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")},
-			Secret: &nodes.Secret{Name: platform.SecondarySecret("backup"), Sealed: make([]byte, 100)}}},
-		{do: platform.NoteSecondary{Name: "backup", Listed: new(true)}, without: "missing backup.p-dns.test"},
-		{do: platform.DropSecondary{Name: "backup"}, with: "extra backup.p-dns.test"},
-		{do: platform.DropSecondary{Name: "backup", Off: true}, with: "extra backup.p-dns.test"},
+			Secret: &nodes.Secret{Name: platform.SecondarySecretName("backup"), Sealed: make([]byte, 100)}}},
+		{do: platform.RecordSecondaryStatus{Name: "backup", Listed: new(true)}, without: "missing backup.p-dns.test"},
+		{do: platform.RemoveSecondary{Name: "backup"}, with: "extra backup.p-dns.test"},
+		{do: platform.RemoveSecondary{Name: "backup", Immediate: true}, with: "extra backup.p-dns.test"},
 	} {
 		if _, _, err := n.Propose(t.Context(), cluster.Actor{ID: "test"}, c.do); err != nil {
 			t.Fatal(err)
 		}
 		for delegation, want := range map[string]string{both: c.with, bothServers: c.without} {
 			view := zone.ParentView{Parent: parseName(t, "test."), Servers: []zone.ParentServer{parentSays(t, delegation)}}
-			if got := faults(compareParent(n.Machine(), apex, view, time.Now())); got != want {
+			if got := faults(compareParent(n.State(), apex, view, time.Now())); got != want {
 				t.Errorf("after %T, the parent has %s: %q, want %q", c.do, delegation, got, want)
 			}
 		}
@@ -196,7 +196,7 @@ func TestParentIsBelievedAfterTwoChecksAndSilenceChangesNothing(t *testing.T) {
 	var view zone.ParentView
 	var failure error
 	l, n := newLeader(t, func(c *Config) {
-		c.Parent = func(context.Context, zone.Name) (zone.ParentView, error) { return view, failure }
+		c.QueryParent = func(context.Context, zone.Name) (zone.ParentView, error) { return view, failure }
 		c.Random = bytes.NewReader(bytes.Repeat([]byte{128}, 64)) // by chance, a leader may begin at once
 	})
 	apex := parseName(t, "p-dns.test.")
@@ -233,7 +233,7 @@ func TestParentIsBelievedAfterTwoChecksAndSilenceChangesNothing(t *testing.T) {
 	if s := check(stale, nil); s.Differences != 1 || s.Unknown {
 		t.Errorf("found twice: %+v", s)
 	}
-	if said := l.Wrong(); len(said) == 0 || said[0].Code != "parents" || !strings.Contains(said[0].Message, "192.0.2.9") {
+	if said := l.Issues(); len(said) == 0 || said[0].Code != "parents" || !strings.Contains(said[0].Message, "192.0.2.9") {
 		t.Errorf("%+v", said)
 	}
 	if s := check("", errors.New("SERVFAIL")); s.Differences != 1 || !s.Unknown {
@@ -242,14 +242,14 @@ func TestParentIsBelievedAfterTwoChecksAndSilenceChangesNothing(t *testing.T) {
 	if s := check(bothServers, nil); s.Differences != 0 || s.Unknown {
 		t.Errorf("mended: %+v", s)
 	}
-	if said := l.Wrong(); len(said) > 0 {
+	if said := l.Issues(); len(said) > 0 {
 		t.Errorf("%+v", said)
 	}
 	if due := w.due(now.Add(parentEvery / 2)); len(due) != 0 {
 		t.Error("a parent that has it right is asked too often")
 	}
 
-	n.apply(state.SetSettings{Settings: state.Settings{ClusterID: "test", VerificationOff: true}})
+	n.apply(state.SetSettings{Settings: state.Settings{ClusterID: "test", VerificationDisabled: true}})
 	if c := l.CheckParent(t.Context(), apex); c.Status != parentNone || !strings.Contains(c.Detail, "authd dev") {
 		t.Errorf("a cluster to try things with: %+v", c)
 	}
@@ -267,7 +267,7 @@ func TestOneCheckOfAParentIsSharedByAllWhoAskMeanwhile(t *testing.T) {
 			return zone.ParentView{}, ctx.Err()
 		}
 	}
-	l, _ := newLeader(t, func(c *Config) { c.Parent = ask })
+	l, _ := newLeader(t, func(c *Config) { c.QueryParent = ask })
 	// These begin a check or join one, and go away at once. The check goes on.
 	gone, leave := context.WithCancel(t.Context())
 	leave()

@@ -49,13 +49,13 @@ type PropagationWait struct {
 	Key    uint32   `cbor:"2,keyasint"`
 	Node   string   `cbor:"3,keyasint"`
 	Since  int64    `cbor:"4,keyasint"` // seconds since 1970
-	Why    string   `cbor:"5,keyasint"`
+	Reason string   `cbor:"5,keyasint"`
 }
 
 // pass asks every serving node and secondary about standbys that were published by an index. It returns those that
 // all of them answer, by "". Emergencies that waited long enough for secondaries are by the names of these.
-func (b *propagation) pass(ctx context.Context, c confirmation) map[string][]state.Task {
-	m := b.term.Node.Machine()
+func (b *propagation) pass(ctx context.Context, c confirmation) map[string][]state.DueTask {
+	m := b.term.Node.State()
 	questions, tasks := b.questions(m, c.tasks)
 	waits := make([]map[string]string, len(tasks)) // why, by node
 	for i := range waits {
@@ -72,14 +72,14 @@ func (b *propagation) pass(ctx context.Context, c confirmation) map[string][]sta
 			}
 		}
 	}
-	for _, member := range b.term.Serving.Set() {
+	for _, member := range b.term.Serving.List() {
 		wg.Go(func() { hold(member.ID, b.ask(ctx, member, c.index, questions)) })
 	}
 	for _, s := range b.term.secondaries.asked(m) {
 		wg.Go(func() { hold(secondaryNode(s.Name), b.askSecondary(ctx, s, questions)) })
 	}
 	wg.Wait()
-	passed := make(map[string][]state.Task)
+	passed := make(map[string][]state.DueTask)
 	for i, t := range tasks {
 		if without, ok := b.goesOn(m, t, waits[i]); ok {
 			passed[without] = append(passed[without], t)
@@ -91,12 +91,12 @@ func (b *propagation) pass(ctx context.Context, c confirmation) map[string][]sta
 
 // lacking says which node or secondary does not answer with records that were published by an index; empty: all do.
 func (b *propagation) lacking(ctx context.Context, index uint64, records []record) string {
-	for _, member := range b.term.Serving.Set() {
+	for _, member := range b.term.Serving.List() {
 		if why := strings.Join(b.ask(ctx, member, index, records), ""); why != "" {
 			return member.ID + ": " + why
 		}
 	}
-	for _, s := range b.term.secondaries.asked(b.term.Node.Machine()) {
+	for _, s := range b.term.secondaries.asked(b.term.Node.State()) {
 		if why := strings.Join(b.askSecondary(ctx, s, records), ""); why != "" {
 			return secondaryNode(s.Name) + ": " + why
 		}
@@ -106,7 +106,7 @@ func (b *propagation) lacking(ctx context.Context, index uint64, records []recor
 
 // goesOn says whether a key is confirmed although some hold it. It is if these are secondaries, and an emergency
 // has waited long enough for them; without names them.
-func (b *propagation) goesOn(m state.Machine, t state.Task, waits map[string]string) (without string, ok bool) {
+func (b *propagation) goesOn(m state.State, t state.DueTask, waits map[string]string) (without string, ok bool) {
 	if len(waits) == 0 {
 		return "", true
 	}
@@ -119,17 +119,17 @@ func (b *propagation) goesOn(m state.Machine, t state.Task, waits map[string]str
 		return "", false
 	}
 	ring := d.Ring()
-	k, ok := ring.ByID(t.Step.Key)
-	return strings.Join(names, ", "), ok && ring.PendingSwitch[k.Algorithm].Serious() && b.term.over(d.Name.Host(), emergencyCopy, k.CreatedAt) && receiversSee(m, d, waits)
+	k, ok := ring.KeyByID(t.Step.KeyID)
+	return strings.Join(names, ", "), ok && ring.PendingSwitch[k.Algorithm].IsEmergency() && b.term.over(d.Name.Host(), emergencyCopy, k.CreatedAt) && receiversSee(m, d, waits)
 }
 
 // receiversSee says whether anybody whom resolvers ask answers a domain's new key. If the nodes are hidden, that is a secondary.
-func receiversSee(m state.Machine, d *state.Domain, waits map[string]string) bool {
-	if !m.Zones().Hidden() {
+func receiversSee(m state.State, d *state.Domain, waits map[string]string) bool {
+	if !m.PlatformConfig().NodesHidden() {
 		return true
 	}
-	for s := range m.Zones().Secondaries() {
-		if _, waits := waits[secondaryNode(s.Name)]; s.Asked() && s.HasKeys(d.Mode) && !waits {
+	for s := range m.PlatformConfig().Secondaries() {
+		if _, waits := waits[secondaryNode(s.Name)]; s.MayBeQueried() && s.ServesKeys(d.Mode) && !waits {
 			return true
 		}
 	}
@@ -147,19 +147,19 @@ type record struct {
 	of   *state.Domain // so that each secondary is asked for what it has; nil: the record is in a platform zone
 }
 
-func (b *propagation) questions(m state.Machine, tasks []state.Task) (list []record, of []state.Task) {
+func (b *propagation) questions(m state.State, tasks []state.DueTask) (list []record, of []state.DueTask) {
 	for _, t := range tasks {
 		d, ok := m.Domain(t.Domain)
 		if !ok {
 			continue
 		}
 		ring := d.Ring()
-		k, ok := ring.ByID(t.Step.Key)
-		if !ok || !ring.Unconfirmed(k) {
+		k, ok := ring.KeyByID(t.Step.KeyID)
+		if !ok || !ring.NeedsConfirmation(k) {
 			continue
 		}
 		q := record{text: k.Payload, of: d}
-		if name, err := d.KeyName(k); err == nil && (d.Mode == zone.CNAME || d.ProvenAt != 0) {
+		if name, err := d.KeyName(k); err == nil && (d.Mode == zone.ModeCNAME || d.VerifiedAt != 0) {
 			q.name = name
 		}
 		list, of = append(list, q), append(of, t)
@@ -177,7 +177,7 @@ func (b *propagation) ask(ctx context.Context, member cluster.Member, index uint
 		}
 		return whys
 	}
-	server, err := b.term.Serving.Confirm(ctx, member, index)
+	server, err := b.term.Serving.ConfirmApplied(ctx, member, index)
 	switch {
 	case err != nil:
 		return all(err)
@@ -194,7 +194,7 @@ func (b *propagation) ask(ctx context.Context, member cluster.Member, index uint
 func (b *propagation) askSecondary(ctx context.Context, s *platform.Secondary, questions []record) []string {
 	whys := make([]string, len(questions))
 	has := func(q record) bool {
-		return q.name != "" && (q.of == nil || s.HasKeys(q.of.Mode)) && !slices.ContainsFunc(s.Awaits, q.name.In)
+		return q.name != "" && (q.of == nil || s.ServesKeys(q.of.Mode)) && !slices.ContainsFunc(s.PendingZones, q.name.In)
 	}
 	for _, address := range s.Addresses {
 		server := netip.AddrPortFrom(address, SecondaryPort).String()
@@ -221,7 +221,7 @@ func (b *propagation) askListener(ctx context.Context, server string, questions 
 	if len(names) == 0 {
 		return nil
 	}
-	answers, err := b.term.Ask(ctx, server, names)
+	answers, err := b.term.QueryTXT(ctx, server, names)
 	if err != nil {
 		return err
 	}
@@ -237,11 +237,11 @@ func (b *propagation) askListener(ctx context.Context, server string, questions 
 }
 
 // note keeps which keys wait for which nodes, and since when.
-func (b *propagation) note(tasks []state.Task, waits []map[string]string) {
+func (b *propagation) note(tasks []state.DueTask, waits []map[string]string) {
 	now := b.term.Now().Unix()
-	m := b.term.Node.Machine()
+	m := b.term.Node.State()
 	counts := make(map[string]bool) // who is waited for
-	for _, member := range b.term.Serving.Set() {
+	for _, member := range b.term.Serving.List() {
 		counts[member.ID] = true
 	}
 	for _, s := range b.term.secondaries.asked(m) {
@@ -253,13 +253,13 @@ func (b *propagation) note(tasks []state.Task, waits []map[string]string) {
 	b.waits = make(map[propagationKey]PropagationWait)
 	asked := make(map[propagationKey]bool) // without a node
 	for i, t := range tasks {
-		asked[propagationKey{domain: t.Domain, key: t.Step.Key}] = true
+		asked[propagationKey{domain: t.Domain, key: t.Step.KeyID}] = true
 		for node, why := range waits[i] {
-			w := PropagationWait{Domain: t.Domain, Key: t.Step.Key, Node: node, Since: now, Why: why}
-			if known, ok := before[propagationKey{t.Domain, t.Step.Key, node}]; ok {
+			w := PropagationWait{Domain: t.Domain, Key: t.Step.KeyID, Node: node, Since: now, Reason: why}
+			if known, ok := before[propagationKey{t.Domain, t.Step.KeyID, node}]; ok {
 				w.Since = known.Since
 			}
-			b.waits[propagationKey{t.Domain, t.Step.Key, node}] = w
+			b.waits[propagationKey{t.Domain, t.Step.KeyID, node}] = w
 		}
 	}
 	for key, w := range before { // keys that this round did not ask about
@@ -273,8 +273,8 @@ func (b *propagation) note(tasks []state.Task, waits []map[string]string) {
 			return true
 		}
 		ring := d.Ring()
-		k, ok := ring.ByID(key.key)
-		return !ok || !ring.Unconfirmed(k)
+		k, ok := ring.KeyByID(key.key)
+		return !ok || !ring.NeedsConfirmation(k)
 	})
 }
 
@@ -302,5 +302,5 @@ func (b *propagation) reason() string {
 		return ""
 	}
 	first := slices.MinFunc(list, func(a, b PropagationWait) int { return cmp.Compare(a.Since, b.Since) })
-	return fmt.Sprintf("%d standby keys wait: for %s since %s: %s", len(list), first.Node, time.Unix(first.Since, 0).UTC().Format(time.RFC3339), first.Why)
+	return fmt.Sprintf("%d standby keys wait: for %s since %s: %s", len(list), first.Node, time.Unix(first.Since, 0).UTC().Format(time.RFC3339), first.Reason)
 }

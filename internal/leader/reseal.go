@@ -37,7 +37,7 @@ func (r *rotator) runReseal() {
 	var from state.ID
 	for {
 		changed := r.term.Node.Changed()
-		if m := r.term.Node.Machine(); m.ToReseal() > 0 && r.term.ctx.Err() == nil {
+		if m := r.term.Node.State(); m.ResealBacklog() > 0 && r.term.ctx.Err() == nil {
 			next, ok := r.resealSome(m, from)
 			if from = next; !ok && !r.term.sleep(resealPause) {
 				return
@@ -50,7 +50,7 @@ func (r *rotator) runReseal() {
 			if !r.term.sleep(minPause) {
 				return
 			}
-		case <-time.After(r.term.Sleep):
+		case <-time.After(r.term.MaxRoundInterval):
 		case <-r.term.ctx.Done():
 			return
 		}
@@ -59,68 +59,68 @@ func (r *rotator) runReseal() {
 
 // resealSome proposes the next batch, and says where to go on and whether that went
 // well. At the end it begins anew: what changed meanwhile is behind it.
-func (r *rotator) resealSome(m state.Machine, from state.ID) (next state.ID, ok bool) {
+func (r *rotator) resealSome(m state.State, from state.ID) (next state.ID, ok bool) {
 	if _, err := keyring.CheckKEK(m, r.term.KEKs); err != nil {
 		r.term.Logger.Error("sealing a private key anew", "error", err)
 		return from, false
 	}
 	// The root secret is in the first batch, so that the next leader can check its new version.
-	c := state.Reseal{Halves: append(r.resealedAuthority(m), r.resealedSecrets(m)...)}
+	c := state.Reseal{Keys: append(r.resealedAuthority(m), r.resealedSecrets(m)...)}
 	walked := 0
 	for d := range m.Domains(from) {
-		if walked == resealWalk || len(c.Halves) > state.MaxReseal-2*keys.MaxKeys {
+		if walked == resealWalk || len(c.Keys) > state.MaxResealBatch-2*keys.MaxKeys {
 			next = d.ID
 			break
 		}
 		walked++
-		c.Halves = append(c.Halves, r.resealedHalves(m.KEKVersion(), d)...)
+		c.Keys = append(c.Keys, r.resealedHalves(m.KEKVersion(), d)...)
 	}
-	if len(c.Halves) == 0 {
+	if len(c.Keys) == 0 {
 		return next, next != (state.ID{})
 	}
 	results := r.send([]state.Command{c})
-	if len(results) != 1 || results[0].Refusal != nil {
+	if len(results) != 1 || results[0].Rejection != nil {
 		return from, false
 	}
 	return next, true
 }
 
 // resealedHalves seals the halves of a domain anew that are under another version.
-func (r *rotator) resealedHalves(version uint16, d *state.Domain) (halves []state.SealedHalf) {
+func (r *rotator) resealedHalves(version uint16, d *state.Domain) (halves []state.ResealedKey) {
 	for _, k := range d.Ring().Keys {
 		if len(k.Sealed) <= oldPart || keys.SealedVersion(k.Sealed) == version {
 			continue
 		}
-		b := keys.Binding{Owner: d.ID.String(), Selector: k.Selector, KeyID: k.ID}
+		b := keys.SealBinding{Owner: d.ID.String(), Selector: k.Selector, KeyID: k.ID}
 		sealed, err := r.resealed(version, b, k.Sealed)
 		if err != nil {
 			r.term.Logger.Error("sealing a private key anew", "domain", d.Name.String(), "error", err)
 			continue
 		}
-		halves = append(halves, state.SealedHalf{Domain: d.ID, Key: k.ID, Old: bytes.Clone(k.Sealed[:oldPart]), Sealed: sealed})
+		halves = append(halves, state.ResealedKey{Domain: d.ID, Key: k.ID, OldPrefix: bytes.Clone(k.Sealed[:oldPart]), Sealed: sealed})
 	}
 	return halves
 }
 
 // resealedAuthority seals the key of the cluster's CA anew, where that is due.
-func (r *rotator) resealedAuthority(m state.Machine) []state.SealedHalf {
-	a := m.Nodes().Authority()
-	if len(a.Sealed) <= oldPart || keys.SealedVersion(a.Sealed) == m.KEKVersion() {
+func (r *rotator) resealedAuthority(m state.State) []state.ResealedKey {
+	a := m.Nodes().CA()
+	if len(a.SealedKey) <= oldPart || keys.SealedVersion(a.SealedKey) == m.KEKVersion() {
 		return nil
 	}
-	sealed, err := r.resealed(m.KEKVersion(), keyring.AuthorityBinding(), a.Sealed)
+	sealed, err := r.resealed(m.KEKVersion(), keyring.CABinding(), a.SealedKey)
 	if err != nil {
 		r.term.Logger.Error("sealing the key of the cluster's CA anew", "error", err)
 		return nil
 	}
-	return []state.SealedHalf{{Old: bytes.Clone(a.Sealed[:oldPart]), Sealed: sealed}}
+	return []state.ResealedKey{{OldPrefix: bytes.Clone(a.SealedKey[:oldPart]), Sealed: sealed}}
 }
 
-func (r *rotator) resealed(version uint16, b keys.Binding, sealed []byte) ([]byte, error) {
+func (r *rotator) resealed(version uint16, b keys.SealBinding, sealed []byte) ([]byte, error) {
 	compact, err := r.term.KEKs.Open(b, sealed)
 	if err != nil {
 		return nil, err
 	}
 	defer clear(compact)
-	return r.term.KEKs.SealUnder(r.term.Random, version, b, compact)
+	return r.term.KEKs.SealWithVersion(r.term.Random, version, b, compact)
 }

@@ -35,31 +35,33 @@ func (r *rotator) runRetired() {
 }
 
 func (r *rotator) retired(c confirmation) {
-	m := r.term.Node.Machine()
-	if !r.term.Node.TimeMoves() {
+	m := r.term.Node.State()
+	if !r.term.Node.ClockTrusted() {
 		return
 	}
 	now := r.term.Now().Unix()
-	var asks []keyusage.KeyOf
-	var overdue, of []state.Task
+	var asks []keyusage.KeyRef
+	var overdue, of []state.DueTask
 	for _, t := range c.tasks {
 		d, ok := m.Domain(t.Domain)
 		if !ok {
 			continue
 		}
 		ring := d.Ring()
-		k, ok := ring.ByID(t.Step.Key)
+		k, ok := ring.KeyByID(t.Step.KeyID)
 		switch {
 		case !ok:
 		case r.waitBeforeRevoking(m, t, now, nil) == 0:
 			overdue = append(overdue, t)
 		default:
-			asks, of = append(asks, keyusage.KeyOf{Domain: t.Domain, Key: k.ID}), append(of, t)
+			asks, of = append(asks, keyusage.KeyRef{Domain: t.Domain, Key: k.ID}), append(of, t)
 		}
 	}
 	if len(overdue) > 0 {
 		// Their time is up, whatever the nodes saw.
-		r.propose(overdue, func(t state.Task) (state.Command, error) { return state.StepKey{Domain: t.Domain, Step: t.Step}, nil })
+		r.propose(overdue, func(t state.DueTask) (state.Command, error) {
+			return state.StepKey{Domain: t.Domain, Step: t.Step}, nil
+		})
 	}
 	if len(asks) == 0 {
 		r.mu.Lock()
@@ -67,19 +69,19 @@ func (r *rotator) retired(c confirmation) {
 		r.mu.Unlock()
 		return
 	}
-	uses := r.term.Usage.UseAt(r.term.ctx, now, asks)
+	uses := r.term.KeyUsage.KeyReportsAt(r.term.ctx, now, asks)
 	now = r.term.Now().Unix() // a node that did not answer was waited for
-	var ready []state.Task
+	var ready []state.DueTask
 	missing := ""
 	for i, t := range of {
-		e := uses[i].Usage(policyOf(m, t.Domain).Hold(m.Time()), now)
+		e := uses[i].Usage(policyOf(m, t.Domain).EffectiveCacheTTL(m.Time()), now)
 		if !e.Complete {
-			missing = strings.Join(uses[i].Missing, ", ")
+			missing = strings.Join(uses[i].UnreachableNodes, ", ")
 		}
-		if d, ok := m.Domain(t.Domain); ok && m.HidesQueries(d) {
-			e.AskedAt = now
+		if d, ok := m.Domain(t.Domain); ok && m.HasUncountedQueries(d) {
+			e.LastQueryAt = now
 		}
-		r.noteLagging(asks[i], ofPlatform(uses[i].OnOld(policyOf(m, t.Domain).Hold(m.Time()), now)))
+		r.noteLagging(asks[i], ofPlatform(uses[i].SignersOnOldKey(policyOf(m, t.Domain).EffectiveCacheTTL(m.Time()), now)))
 		if rested := r.waitBeforeRevoking(m, t, now, &e); rested > 0 {
 			r.postpone(t, rested)
 			continue
@@ -93,13 +95,13 @@ func (r *rotator) retired(c confirmation) {
 		r.silent = fmt.Sprintf("%d retired keys wait: %s did not say whether they are still asked for", len(of)-len(ready), missing)
 	}
 	r.mu.Unlock()
-	r.propose(ready, func(t state.Task) (state.Command, error) {
+	r.propose(ready, func(t state.DueTask) (state.Command, error) {
 		return state.StepKey{Domain: t.Domain, Step: t.Step}, nil
 	})
 }
 
 // noteLagging notes which of the platform's mail servers still use an old key that is due to be revoked.
-func (r *rotator) noteLagging(k keyusage.KeyOf, on []keyusage.SignerSeen) {
+func (r *rotator) noteLagging(k keyusage.KeyRef, on []keyusage.SignerFetch) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if len(on) == 0 {
@@ -110,25 +112,25 @@ func (r *rotator) noteLagging(k keyusage.KeyOf, on []keyusage.SignerSeen) {
 }
 
 // lagging names the mail servers that keep old keys from being revoked.
-func lagging(signers map[keyusage.Signer]int) (list []cluster.Wrong) {
+func lagging(signers map[keyusage.Signer]int) (list []cluster.Issue) {
 	for s, n := range signers {
-		name := cmp.Or(s.Name, s.From())
-		list = append(list, cluster.Wrong{Code: "mail_server_lags", Of: name, Message: fmt.Sprintf("the mail server %s still signs with %d old keys, so authd cannot revoke them", name, n)})
+		name := cmp.Or(s.Name, s.AddressString())
+		list = append(list, cluster.Issue{Code: "mail_server_lags", Subject: name, Message: fmt.Sprintf("the mail server %s still signs with %d old keys, so authd cannot revoke them", name, n)})
 	}
-	slices.SortFunc(list, func(a, b cluster.Wrong) int { return cmp.Compare(a.Of, b.Of) })
+	slices.SortFunc(list, func(a, b cluster.Issue) int { return cmp.Compare(a.Subject, b.Subject) })
 	return list
 }
 
 // laggingSigners counts the old keys that each mail server still uses, of those that are due to be revoked.
 // It knows of maxLagging keys.
 func (l *Leader) laggingSigners(t *term) map[keyusage.Signer]int {
-	m, by := t.Node.Machine(), make(map[keyusage.Signer]int)
+	m, by := t.Node.State(), make(map[keyusage.Signer]int)
 	t.rotator.mu.Lock()
 	defer t.rotator.mu.Unlock()
 	for of, on := range t.rotator.lagging {
 		d, ok := m.Domain(of.Domain)
 		if ok {
-			k, there := d.Ring().ByID(of.Key)
+			k, there := d.Ring().KeyByID(of.Key)
 			ok = there && k.Stage == keys.Retired
 		}
 		if !ok {
@@ -144,27 +146,27 @@ func (l *Leader) laggingSigners(t *term) map[keyusage.Signer]int {
 
 // waitBeforeRevoking is how long to wait before the leader checks the key again; 0 if the
 // key can be revoked now.
-func (r *rotator) waitBeforeRevoking(m state.Machine, t state.Task, now int64, e *keys.Usage) time.Duration {
+func (r *rotator) waitBeforeRevoking(m state.State, t state.DueTask, now int64, e *keys.Usage) time.Duration {
 	d, ok := m.Domain(t.Domain)
 	if !ok {
-		return r.term.Refused
+		return r.term.RejectionBackoff
 	}
 	policy := policyOf(m, t.Domain)
 	ring := d.Ring()
-	k, _ := ring.ByID(t.Step.Key)
+	k, _ := ring.KeyByID(t.Step.KeyID)
 	switch _, err := ring.RevocableAt(k.ID, now, policy, e); {
 	case err == nil:
 		return 0
-	case k.SwitchBy != 0:
-		return min(switchRest, time.Duration(max(k.SwitchBy-now, 0))*time.Second)
+	case k.RevokeDeadline != 0:
+		return min(switchRest, time.Duration(max(k.RevokeDeadline-now, 0))*time.Second)
 	}
-	return r.term.Refused
+	return r.term.RejectionBackoff
 }
 
 // policyOf is the policy that a domain's keys follow.
-func policyOf(m state.Machine, id state.ID) keys.Policy {
+func policyOf(m state.State, id state.ID) keys.Policy {
 	if d, ok := m.Domain(id); ok {
-		if pool, ok := m.Zones().Pool(d.Pool); ok {
+		if pool, ok := m.PlatformConfig().Pool(d.Pool); ok {
 			return pool.Policy
 		}
 	}

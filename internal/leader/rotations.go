@@ -29,9 +29,9 @@ func (r *rotator) runFleet() {
 		if r.advanceAll() && r.term.ctx.Err() == nil {
 			continue
 		}
-		pause := r.term.Sleep
-		if len(r.term.Node.Machine().Rotations().Due(math.MaxInt64)) > 0 {
-			pause = max(fleetPause, r.term.Idle) // what is due later is due by time alone
+		pause := r.term.MaxRoundInterval
+		if len(r.term.Node.State().Rotations().DueIDs(math.MaxInt64)) > 0 {
+			pause = max(fleetPause, r.term.MinRoundInterval) // what is due later is due by time alone
 		}
 		select {
 		case <-changed:
@@ -46,7 +46,7 @@ func (r *rotator) runFleet() {
 // and says whether any was.
 func (r *rotator) advanceAll() bool {
 	moved := false
-	for rotation := range r.term.Node.Machine().Rotations().All() {
+	for rotation := range r.term.Node.State().Rotations().All() {
 		if !r.fleetDue(rotation.ID) {
 			continue
 		}
@@ -62,21 +62,21 @@ func (r *rotator) advanceAll() bool {
 // fleetDue says whether a rotation goes on now. While no clock serves an emergency does,
 // at machine time, as one of a single domain: standbys that are ready are ready.
 func (r *rotator) fleetDue(id state.ID) bool {
-	m := r.term.Node.Machine()
+	m := r.term.Node.State()
 	rotation, ok := m.Rotations().Get(id)
-	if !ok || rotation.Planned() {
+	if !ok || rotation.IsPlanned() {
 		return false
 	}
-	if r.term.Node.TimeMoves() {
-		return rotation.Due(max(r.term.Now().Unix(), m.Time()))
+	if r.term.Node.ClockTrusted() {
+		return rotation.IsDue(max(r.term.Now().Unix(), m.Time()))
 	}
-	return rotation.Emergency && !rotation.Drill && rotation.Due(m.Time())
+	return rotation.Emergency && !rotation.Drill && rotation.IsDue(m.Time())
 }
 
 // advance proposes entries side by side until the rotation is no longer due: one
 // too many does nothing. It says whether all were committed.
 func (r *rotator) advance(id state.ID) bool {
-	if before, ok := r.term.Node.Machine().Rotations().Get(id); ok {
+	if before, ok := r.term.Node.State().Rotations().Get(id); ok {
 		defer r.checkAgain(before)
 	}
 	var flight sync.WaitGroup
@@ -106,13 +106,13 @@ func (r *rotator) advance(id state.ID) bool {
 
 // beginPlanned lets planned rotations begin with more domains, and says whether any did. Each switch waits for
 // a check. So they begin with no more while enough switches wait: find has counted these a moment ago.
-func (r *rotator) beginPlanned(m state.Machine) bool {
+func (r *rotator) beginPlanned(m state.State) bool {
 	if r.term.checksDNS(m) && r.term.dnsChecks.crowded() {
 		return false
 	}
 	var next []state.Command
 	for rotation := range m.Rotations().All() {
-		if rotation.Planned() && rotation.Due(max(r.term.Now().Unix(), m.Time())) {
+		if rotation.IsPlanned() && rotation.IsDue(max(r.term.Now().Unix(), m.Time())) {
 			next = append(next, state.AdvanceRotation{ID: rotation.ID})
 		}
 	}
@@ -120,16 +120,16 @@ func (r *rotator) beginPlanned(m state.Machine) bool {
 }
 
 // checkAgain checks the domains that a rotation has handled since: they went by their last checks.
-func (r *rotator) checkAgain(since *state.Rotation) {
-	m := r.term.Node.Machine()
+func (r *rotator) checkAgain(since *state.BulkRotation) {
+	m := r.term.Node.State()
 	now, ok := m.Rotations().Get(since.ID)
-	if !ok || now.Back != since.Back || !r.term.checksDNS(m) {
+	if !ok || now.RollingBack != since.RollingBack || !r.term.checksDNS(m) {
 		return
 	}
 	var list []state.ID
 	walked := 0
-	for d := range m.InRotation(now, since.Last(), &walked) {
-		if last := now.Last(); !now.Walked && string(d.ID[:]) > string(last[:]) {
+	for d := range m.DomainsInRotation(now, since.LastDomainID(), &walked) {
+		if last := now.LastDomainID(); !now.ScanDone && string(d.ID[:]) > string(last[:]) {
 			break
 		}
 		list = append(list, d.ID)

@@ -42,7 +42,7 @@ const (
 
 // ErrUnsigned means that a secondary answers queries without TSIG and does not acknowledge NOTIFY.
 // The public servers of a DNS company may behave this way and still copy the zones periodically.
-var ErrUnsigned = errors.New("it does not sign its replies, so it is told of no changes. If a DNS company runs it, ask which address takes NOTIFY, and run: authd server set NAME ADDRESS --notify OTHER-ADDRESS. Otherwise it lacks the key: authd server show NAME --for all prints it")
+var ErrUnsignedReply = errors.New("it does not sign its replies, so it is told of no changes. If a DNS company runs it, ask which address takes NOTIFY, and run: authd server set NAME ADDRESS --notify OTHER-ADDRESS. Otherwise it lacks the key: authd server show NAME --for all prints it")
 
 // SecondaryState is what the leader knows of a secondary's copy of a platform zone, or of the catalog and the zones in
 // it together. If the secondary lacks a few of these, each has a state of its own. Times are seconds since 1970.
@@ -51,36 +51,36 @@ type SecondaryState struct {
 	Zone zone.Name `cbor:"2,keyasint"`
 	// Serial is what it has, and Want what the nodes have. Of several addresses, the oldest serial counts. 0: it
 	// never answered.
-	Serial uint32 `cbor:"3,keyasint"`
-	Want   uint32 `cbor:"4,keyasint"`
+	Serial        uint32 `cbor:"3,keyasint"`
+	PrimarySerial uint32 `cbor:"4,keyasint"`
 	// BehindSince is since when it lacks a change; 0: it has all.
 	BehindSince int64 `cbor:"5,keyasint"`
 	// HasUntil: it has all changes that the cluster's time dates before this; 0: not known.
-	HasUntil int64 `cbor:"6,keyasint"`
+	SyncedUntil int64 `cbor:"6,keyasint"`
 	// AnsweredAt is when it last answered; 0: never.
 	AnsweredAt int64 `cbor:"7,keyasint"`
 	// Problem is why its last answer is missing or useless; empty: it was good.
 	Problem string `cbor:"8,keyasint"`
 	// Named says, of a secondary that is leaving, who still names it to resolvers; empty: nobody.
-	Named string `cbor:"9,keyasint"`
+	ReferredBy string `cbor:"9,keyasint"`
 	// Next says, of a secondary that moves, what is wrong at its next addresses; empty: nothing.
-	Next string `cbor:"10,keyasint,omitempty"`
+	MoveProblem string `cbor:"10,keyasint,omitempty"`
 	// Silent says which addresses do not answer, and why. The others decide: see decisive. Empty: all answer, or all count.
-	Silent string `cbor:"11,keyasint,omitempty"`
+	IgnoredAddresses string `cbor:"11,keyasint,omitempty"`
 	// Alone: Zone is that of one domain, and the state of the catalog does not count it.
-	Alone bool `cbor:"12,keyasint,omitempty"`
+	IsDelegatedZone bool `cbor:"12,keyasint,omitempty"`
 }
 
 // Refuses says whether the secondary has lacked a change of one domain's zone for so long that it must refuse the zone. Only
 // that domain waits for it.
-func (s SecondaryState) Refuses(now int64) bool {
-	return s.Alone && s.BehindSince != 0 && now-s.BehindSince >= int64(secondaryLag/time.Second)
+func (s SecondaryState) IsRejectingZone(now int64) bool {
+	return s.IsDelegatedZone && s.BehindSince != 0 && now-s.BehindSince >= int64(secondaryLag/time.Second)
 }
 
 // Has says whether the secondary has a change that was made at a time of the cluster. serial is the zone's, as the
 // caller has it.
-func (s SecondaryState) Has(at int64, serial uint32) bool {
-	return s.Zone != zone.Catalog && s.Serial != 0 && int32(serial-s.Serial) <= 0 || s.HasUntil > at
+func (s SecondaryState) HasChange(at int64, serial uint32) bool {
+	return s.Zone != zone.CatalogName && s.Serial != 0 && int32(serial-s.Serial) <= 0 || s.SyncedUntil > at
 }
 
 // secondaries follows each secondary while the term goes on.
@@ -97,10 +97,10 @@ type site struct{ name, addresses string }
 func siteOf(s *platform.Secondary) site { return site{s.Name, fmt.Sprint(s.Addresses)} }
 
 // sites are the secondaries, and once more those that move, as new ones at their next addresses.
-func sites(m state.Machine) map[site]*platform.Secondary {
+func sites(m state.State) map[site]*platform.Secondary {
 	all := make(map[site]*platform.Secondary)
-	for one := range m.Zones().Secondaries() {
-		if next, ok := one.Moving(); ok {
+	for one := range m.PlatformConfig().Secondaries() {
+		if next, ok := one.AfterMove(); ok {
 			all[siteOf(&next)] = &next
 		}
 		all[siteOf(one)] = one
@@ -150,7 +150,7 @@ func newSecondaries(t *term) *secondaries {
 func (s *secondaries) run() {
 	for {
 		changed := s.term.Node.Changed()
-		for at := range sites(s.term.Node.Machine()) {
+		for at := range sites(s.term.Node.State()) {
 			s.mu.Lock()
 			if s.all[at] == nil {
 				f := &follower{secondaries: s, site: at, zones: make(map[zone.Name]*followed)}
@@ -174,7 +174,7 @@ func (s *secondaries) run() {
 func (f *follower) run() {
 	for {
 		changed := f.term.Node.Changed()
-		m := f.term.Node.Machine()
+		m := f.term.Node.State()
 		one, ok := sites(m)[f.site]
 		if !ok {
 			f.mu.Lock()
@@ -197,7 +197,7 @@ func (f *follower) run() {
 
 // soonest is when a zone is due to be asked about.
 func (f *follower) soonest() time.Time {
-	soonest := f.term.Now().Add(max(secondaryEvery, f.term.Idle))
+	soonest := f.term.Now().Add(max(secondaryEvery, f.term.MinRoundInterval))
 	switch {
 	case f.silent || len(f.lacks) == 0:
 	case len(f.turn) > 0:
@@ -214,11 +214,11 @@ func (f *follower) soonest() time.Time {
 }
 
 // round goes through all zones that are due, and proposes what follows.
-func (f *follower) round(m state.Machine, one *platform.Secondary) {
+func (f *follower) round(m state.State, one *platform.Secondary) {
 	f.mu.Lock()
 	due := f.due(m, one)
 	f.mu.Unlock()
-	if slices.ContainsFunc(due, func(p platform.Followed) bool { return f.zones[p.Apex].behind() }) {
+	if slices.ContainsFunc(due, func(p platform.ZoneSerial) bool { return f.zones[p.Apex].behind() }) {
 		f.everywhere(m.Index()) // if a node is away, the secondary copies the zone from another one
 	}
 	for _, p := range due {
@@ -231,10 +231,10 @@ func (f *follower) round(m state.Machine, one *platform.Secondary) {
 }
 
 // due are the zones to ask about. It takes new ones in, and forgets those that are gone.
-func (f *follower) due(m state.Machine, one *platform.Secondary) (list []platform.Followed) {
+func (f *follower) due(m state.State, one *platform.Secondary) (list []platform.ZoneSerial) {
 	now, before := f.term.Now(), f.zones
 	f.zones = make(map[zone.Name]*followed)
-	for p := range m.Zones().Followed(one) {
+	for p := range m.PlatformConfig().ZonesFollowedBy(one) {
 		z := before[p.Apex]
 		if z == nil {
 			z = &followed{SecondaryState: SecondaryState{Name: f.name, Zone: p.Apex}, next: now}
@@ -249,10 +249,10 @@ func (f *follower) due(m state.Machine, one *platform.Secondary) (list []platfor
 }
 
 // want notes the serial that the nodes have, and says whether it is news for a secondary that had everything.
-func (z *followed) want(m state.Machine, p platform.Followed, now time.Time) (news bool) {
+func (z *followed) want(m state.State, p platform.ZoneSerial, now time.Time) (news bool) {
 	had := z.Serial != 0 && !z.behind()
-	if z.Want = p.Serial; !z.behind() {
-		z.BehindSince, z.HasUntil = 0, m.Time()
+	if z.PrimarySerial = p.Serial; !z.behind() {
+		z.BehindSince, z.SyncedUntil = 0, m.Time()
 		return false
 	}
 	if z.BehindSince == 0 {
@@ -265,7 +265,7 @@ func (z *followed) want(m state.Machine, p platform.Followed, now time.Time) (ne
 }
 
 // behind says whether the secondary lacks a change (RFC 1982 section 3.2).
-func (z *followed) behind() bool { return z.Serial == 0 || int32(z.Want-z.Serial) > 0 }
+func (z *followed) behind() bool { return z.Serial == 0 || int32(z.PrimarySerial-z.Serial) > 0 }
 
 // everywhere waits until all serving nodes have a change, and says whether they do. A secondary that asked a node
 // without it would believe that it has everything.
@@ -274,9 +274,9 @@ func (f *follower) everywhere(index uint64) bool {
 	defer cancel()
 	var wg sync.WaitGroup
 	missing := make(chan struct{}, 1)
-	for _, member := range f.term.Serving.Set() {
+	for _, member := range f.term.Serving.List() {
 		wg.Go(func() {
-			if _, err := f.term.Serving.Confirm(ctx, member, index); err != nil {
+			if _, err := f.term.Serving.ConfirmApplied(ctx, member, index); err != nil {
 				select {
 				case missing <- struct{}{}:
 				default:
@@ -289,17 +289,17 @@ func (f *follower) everywhere(index uint64) bool {
 }
 
 // check tells the secondary of a change that it lacks, and asks it for its serial.
-func (f *follower) check(m state.Machine, one *platform.Secondary, p platform.Followed) {
+func (f *follower) check(m state.State, one *platform.Secondary, p platform.ZoneSerial) {
 	z := f.zones[p.Apex]
 	var problem string
 	unsigned := false
 	if z.behind() {
 		ctx, cancel := context.WithTimeout(f.term.ctx, secondaryAsk)
 		// If another secondary signs the zone, this one copies it from there, and may refuse what the nodes tell it.
-		signer, signed := m.Zones().Signer()
-		follows := signed && signer.Name != f.name && p.Apex != zone.Catalog
-		if err := f.term.Notify(ctx, f.reached(one), p.Apex); err != nil && !follows {
-			problem, unsigned = oneLine(err.Error()), errors.Is(err, ErrUnsigned)
+		signer, signed := m.PlatformConfig().SigningSecondary()
+		follows := signed && signer.Name != f.name && p.Apex != zone.CatalogName
+		if err := f.term.SendNotify(ctx, f.reached(one), p.Apex); err != nil && !follows {
+			problem, unsigned = oneLine(err.Error()), errors.Is(err, ErrUnsignedReply)
 		}
 		cancel()
 	}
@@ -311,7 +311,7 @@ func (f *follower) check(m state.Machine, one *platform.Secondary, p platform.Fo
 	}
 	f.mu.Lock()
 	now := f.term.Now()
-	z.Problem, z.unsigned, z.Silent = problem, unsigned, silent
+	z.Problem, z.unsigned, z.IgnoredAddresses = problem, unsigned, silent
 	if err == nil {
 		got := z.Serial != serial
 		z.Serial, z.AnsweredAt = serial, now.Unix()
@@ -322,13 +322,13 @@ func (f *follower) check(m state.Machine, one *platform.Secondary, p platform.Fo
 	if z.want(m, p, now); unsigned && !z.behind() {
 		z.Problem, z.unsigned = "", false
 	}
-	if p.Apex == zone.Catalog {
+	if p.Apex == zone.CatalogName {
 		f.noteAnswer(m, one, err == nil)
 	}
 	if z.behind() || err != nil {
-		z.next, z.pause = now.Add(z.pause), min(max(2*z.pause, secondaryFirst), max(secondaryEvery, f.term.Idle))
+		z.next, z.pause = now.Add(z.pause), min(max(2*z.pause, secondaryFirst), max(secondaryEvery, f.term.MinRoundInterval))
 	} else {
-		z.next, z.pause = now.Add(max(secondaryEvery, f.term.Idle)), secondaryFirst
+		z.next, z.pause = now.Add(max(secondaryEvery, f.term.MinRoundInterval)), secondaryFirst
 	}
 	f.mu.Unlock()
 	if err == nil {
@@ -338,7 +338,7 @@ func (f *follower) check(m state.Machine, one *platform.Secondary, p platform.Fo
 
 // raise raises a zone's serial if the secondary has a later one: it would never take a copy with an earlier one.
 func (f *follower) raise(z *followed, apex zone.Name, serial uint32) {
-	own, ok := f.term.Node.Machine().Zones().SerialOf(apex)
+	own, ok := f.term.Node.State().PlatformConfig().SerialOf(apex)
 	if !ok || int32(serial-own) <= 0 {
 		z.ahead = 0
 		return
@@ -348,7 +348,7 @@ func (f *follower) raise(z *followed, apex zone.Name, serial uint32) {
 		return
 	}
 	f.term.Logger.Warn("a secondary has a later serial than the nodes; theirs is raised past it", "secondary", f.name, "zone", apex.Host(), "serial", serial, "ours", own)
-	f.propose(state.RaiseSerial{Apex: apex, Past: serial})
+	f.propose(state.RaiseSerial{Apex: apex, ReportedSerial: serial})
 }
 
 func (f *follower) propose(c state.Command) { f.proposeIf(state.Condition{}, c) }
@@ -356,11 +356,11 @@ func (f *follower) propose(c state.Command) { f.proposeIf(state.Condition{}, c) 
 func (f *follower) proposeIf(condition state.Condition, c state.Command) {
 	ctx, cancel := context.WithTimeout(f.term.ctx, writeTime)
 	defer cancel()
-	results, _, err := f.term.Node.Propose(ctx, cluster.Actor{ID: "secondaries", If: condition}, c)
+	results, _, err := f.term.Node.Propose(ctx, cluster.Actor{ID: "secondaries", Precondition: condition}, c)
 	switch {
 	case err != nil && f.term.ctx.Err() == nil:
 		f.term.Logger.Warn("a change of a secondary is not committed; the leader tries again", "secondary", f.name, "error", err)
-	case err == nil && results[0].Refusal != nil:
-		f.term.Logger.Warn("a change of a secondary was refused", "secondary", f.name, "reason", results[0].Refusal.Message)
+	case err == nil && results[0].Rejection != nil:
+		f.term.Logger.Warn("a change of a secondary was refused", "secondary", f.name, "reason", results[0].Rejection.Message)
 	}
 }

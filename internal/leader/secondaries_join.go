@@ -20,20 +20,20 @@ func (f *follower) join(one *platform.Secondary) {
 	f.mu.Lock()
 	refused, answers := f.refused()
 	// copied(1): it has had all delegated zones once
-	if one.ListedAt != 0 || one.LeavingAt != 0 || !answers || one.Delegated && !f.copied(1) {
+	if one.ListedAt != 0 || one.DeletingSince != 0 || !answers || one.ServesDelegated && !f.copied(1) {
 		f.joining = false
 		f.mu.Unlock()
 		return
 	}
 	if !f.joining {
 		f.joining, f.need = true, make(map[zone.Name]uint32)
-		m := f.term.Node.Machine()
-		for p := range m.Zones().Followed(one) {
+		m := f.term.Node.State()
+		for p := range m.PlatformConfig().ZonesFollowedBy(one) {
 			f.need[p.Apex] = p.Serial
 		}
 		f.needAt = m.Index()
 	}
-	ready := !one.Delegated || f.copied(f.needAt)
+	ready := !one.ServesDelegated || f.copied(f.needAt)
 	for apex, serial := range f.need {
 		z := f.zones[apex]
 		ready = ready && (z == nil || int32(serial-z.Serial) <= 0 || slices.Contains(refused, apex))
@@ -42,16 +42,16 @@ func (f *follower) join(one *platform.Secondary) {
 	if !ready {
 		return
 	}
-	if now, ok := f.term.Node.Machine().Zones().Secondary(f.name); ok && now.ListedAt != 0 {
-		f.propose(platform.NoteSecondary{Name: f.name, Moved: one.Addresses, Awaits: refused})
+	if now, ok := f.term.Node.State().PlatformConfig().Secondary(f.name); ok && now.ListedAt != 0 {
+		f.propose(platform.RecordSecondaryStatus{Name: f.name, VerifiedAddresses: one.Addresses, PendingZones: refused})
 	} else {
-		f.propose(platform.NoteSecondary{Name: f.name, Listed: new(true), Awaits: refused})
+		f.propose(platform.RecordSecondaryStatus{Name: f.name, Listed: new(true), PendingZones: refused})
 	}
 }
 
 // joinZones puts the secondary into the NS records of new platform zones, each once it answers the zone.
 func (f *follower) joinZones(one *platform.Secondary) {
-	for _, apex := range one.Awaits {
+	for _, apex := range one.PendingZones {
 		f.mu.Lock()
 		z := f.zones[apex]
 		if z == nil || !z.answers() {
@@ -63,12 +63,12 @@ func (f *follower) joinZones(one *platform.Secondary) {
 		}
 		if !z.joining {
 			z.joining = true
-			z.need, _ = f.term.Node.Machine().Zones().SerialOf(apex)
+			z.need, _ = f.term.Node.State().PlatformConfig().SerialOf(apex)
 		}
 		ready := int32(z.need-z.Serial) <= 0
 		f.mu.Unlock()
 		if ready {
-			f.propose(platform.NoteSecondary{Name: f.name, Has: apex})
+			f.propose(platform.RecordSecondaryStatus{Name: f.name, LoadedZone: apex})
 		}
 	}
 }
@@ -79,8 +79,8 @@ func (f *follower) refused() (list []zone.Name, answers bool) {
 	for apex, z := range f.zones {
 		switch {
 		case z.answers():
-			answers = answers || apex != zone.Catalog
-		case apex == zone.Catalog || z.BehindSince == 0 || !f.term.over(apex.Host(), copiedPlatformZone, z.BehindSince):
+			answers = answers || apex != zone.CatalogName
+		case apex == zone.CatalogName || z.BehindSince == 0 || !f.term.over(apex.Host(), copiedPlatformZone, z.BehindSince):
 			return nil, false
 		default:
 			list = append(list, apex)
@@ -93,12 +93,12 @@ func (f *follower) refused() (list []zone.Name, answers bool) {
 func (z *followed) answers() bool { return z.Serial != 0 && (z.Problem == "" || z.unsigned) }
 
 // leave ends a secondary that is leaving when resolvers have forgotten it.
-func (f *follower) leave(m state.Machine, one *platform.Secondary) {
-	if one.LeavingAt == 0 || len(one.Next) > 0 { // it stays, or comes back elsewhere
+func (f *follower) leave(m state.State, one *platform.Secondary) {
+	if one.DeletingSince == 0 || len(one.NextAddresses) > 0 { // it stays, or comes back elsewhere
 		f.unnamed = time.Time{}
 		return
 	}
-	if one.Off { // nobody asks it any more
+	if one.MarkedDown { // nobody asks it any more
 		f.end(one)
 		return
 	}
@@ -106,7 +106,7 @@ func (f *follower) leave(m state.Machine, one *platform.Secondary) {
 	named := f.named(m, one)
 	f.mu.Lock()
 	for apex, z := range f.zones {
-		z.Named = named[apex]
+		z.ReferredBy = named[apex]
 	}
 	f.mu.Unlock()
 	switch {
@@ -123,14 +123,14 @@ func (f *follower) leave(m state.Machine, one *platform.Secondary) {
 
 // end ends a secondary, unless somebody has changed it meanwhile.
 func (f *follower) end(one *platform.Secondary) {
-	f.proposeIf(state.Condition{Tags: []apply.Tag{one.Tag()}}, platform.DropSecondary{Name: f.name, Off: true})
+	f.proposeIf(state.Condition{ETags: []apply.ETag{one.ETag()}}, platform.RemoveSecondary{Name: f.name, Immediate: true})
 }
 
 // named says, for each zone, who still names a secondary that is leaving: the parent zone, or a secondary whose copy
 // is older than its removal.
-func (f *follower) named(m state.Machine, one *platform.Secondary) map[zone.Name]string {
+func (f *follower) named(m state.State, one *platform.Secondary) map[zone.Name]string {
 	by := make(map[zone.Name]string)
-	for p := range m.Zones().Platforms() {
+	for p := range m.PlatformConfig().AllZones() {
 		host, err := p.Apex.Child(f.name)
 		if err != nil {
 			continue
@@ -140,8 +140,8 @@ func (f *follower) named(m state.Machine, one *platform.Secondary) map[zone.Name
 		}
 	}
 	for _, s := range f.states() {
-		p, there := m.Zones().Platform(s.Zone)
-		if other, ok := m.Zones().Secondary(s.Name); ok && there && other.Asked() && !other.Lacks(s.Zone) && !s.Has(one.LeavingAt, p.Serial) && by[s.Zone] == "" {
+		p, there := m.PlatformConfig().ZoneByApex(s.Zone)
+		if other, ok := m.PlatformConfig().Secondary(s.Name); ok && there && other.MayBeQueried() && !other.IsZonePending(s.Zone) && !s.HasChange(one.DeletingSince, p.Serial) && by[s.Zone] == "" {
 			by[s.Zone] = "secondary " + s.Name + " has an older copy of the zone, which names it"
 		}
 	}

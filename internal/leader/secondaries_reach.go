@@ -16,7 +16,7 @@ import (
 // so the IPv4 address decides whether the secondary has a change.
 
 // ErrSilent is why an address of a secondary says nothing: no answer came from there.
-var ErrSilent = errors.New("no answer")
+var ErrNoAnswer = errors.New("no answer")
 
 // decisive are the addresses of a name server that count. If all of its IPv6 addresses are silent, and all of its IPv4 addresses
 // answer, there is no way over IPv6, and the IPv4 addresses count alone. The same goes for IPv4. Any other silent address
@@ -54,7 +54,7 @@ func (f *follower) reached(one *platform.Secondary) *platform.Secondary {
 	if f.count != nil {
 		out.Addresses = f.count
 	}
-	out.Awaits = slices.DeleteFunc(slices.Clone(one.Awaits), func(apex zone.Name) bool { return f.zones[apex] != nil && f.zones[apex].joining })
+	out.PendingZones = slices.DeleteFunc(slices.Clone(one.PendingZones), func(apex zone.Name) bool { return f.zones[apex] != nil && f.zones[apex].joining })
 	return &out
 }
 
@@ -72,7 +72,7 @@ func (f *follower) ask(one *platform.Secondary, apex zone.Name) []copyAt {
 		wg.Go(func() {
 			ctx, cancel := context.WithTimeout(f.term.ctx, secondaryAsk)
 			defer cancel()
-			copies[i].serial, copies[i].err = f.term.Serial(ctx, address, one, apex)
+			copies[i].serial, copies[i].err = f.term.QuerySerial(ctx, address, one, apex)
 		})
 	}
 	wg.Wait()
@@ -100,7 +100,7 @@ func oldest(all []copyAt) (serial uint32, err error) {
 func (f *follower) serialReached(one *platform.Secondary, apex zone.Name) (serial uint32, silent string, err error) {
 	copies := f.ask(one, apex)
 	at := func(a netip.Addr) copyAt { return copies[slices.Index(one.Addresses, a)] }
-	count := decisive(one.Addresses, func(a netip.Addr) bool { return errors.Is(at(a).err, ErrSilent) })
+	count := decisive(one.Addresses, func(a netip.Addr) bool { return errors.Is(at(a).err, ErrNoAnswer) })
 	f.mu.Lock()
 	f.count = count
 	f.mu.Unlock()
@@ -119,5 +119,5 @@ func (f *follower) serialReached(one *platform.Secondary, apex zone.Name) (seria
 
 // silentIn says which addresses gave no answer when all name servers of a platform zone were asked.
 func silentIn(view *zone.ParentView) func(netip.Addr) bool {
-	return func(a netip.Addr) bool { return answerAt(view, a).Unknown != "" }
+	return func(a netip.Addr) bool { return answerAt(view, a).QueryProblem != "" }
 }

@@ -34,7 +34,7 @@ func (n *fakeNode) Changed() <-chan struct{} {
 	return soon
 }
 
-func (n *fakeNode) Set() []cluster.Member {
+func (n *fakeNode) List() []cluster.Member {
 	return []cluster.Member{{ID: "node-1", Address: n.address}}
 }
 
@@ -73,13 +73,13 @@ func (s *fakeSecondary) notify(_ context.Context, one *platform.Secondary, apex 
 	if s.told++; s.down || slices.Contains(one.Addresses, s.silent) || slices.Contains(one.Addresses, s.typo) {
 		return errors.New("no reply to NOTIFY")
 	}
-	now := serialAt(s.node.Machine(), apex)
+	now := serialAt(s.node.State(), apex)
 	if s.unsigned {
 		time.AfterFunc(90*time.Second, func() { s.set(func() { s.serials[apex] = max(s.serials[apex], now) }) })
-		return ErrUnsigned
+		return ErrUnsignedReply
 	}
 	defer time.AfterFunc(time.Second, func() {
-		now := serialAt(s.node.Machine(), apex)
+		now := serialAt(s.node.State(), apex)
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if !s.stuck && !s.down && apex != s.missing && int32(now-s.serials[apex]) > 0 {
@@ -92,9 +92,9 @@ func (s *fakeSecondary) notify(_ context.Context, one *platform.Secondary, apex 
 	return nil
 }
 
-func serialAt(m state.Machine, apex zone.Name) uint32 {
-	serial, _ := m.Zones().SerialOf(apex)
-	for _, z := range m.DelegatedSince(state.Empty()) {
+func serialAt(m state.State, apex zone.Name) uint32 {
+	serial, _ := m.PlatformConfig().SerialOf(apex)
+	for _, z := range m.DelegatedZonesChangedSince(state.Empty()) {
 		if z.Apex == apex {
 			serial = z.Serial
 		}
@@ -109,7 +109,7 @@ func (s *fakeSecondary) serial(_ context.Context, at netip.Addr, _ *platform.Sec
 		return 0, errors.New("no reply")
 	}
 	if at == s.silent {
-		return 0, fmt.Errorf("%w at %s: network is unreachable", ErrSilent, at)
+		return 0, fmt.Errorf("%w at %s: network is unreachable", ErrNoAnswer, at)
 	}
 	if s.serials[apex] == 0 {
 		return 0, errors.New("it has no such zone")
@@ -138,8 +138,8 @@ func withSecondary(t *testing.T, test func(l *Leader, n *fakeNode, s *fakeSecond
 	synctest.Test(t, func(t *testing.T) {
 		s := &fakeSecondary{serials: make(map[zone.Name]uint32)}
 		l, n := newLeader(t, func(c *Config) {
-			c.Notify, c.Serial, c.Serves, c.Now = s.notify, s.serial, s.serves, time.Now
-			c.Parent = func(context.Context, zone.Name) (zone.ParentView, error) {
+			c.SendNotify, c.QuerySerial, c.QueryZoneHost, c.Now = s.notify, s.serial, s.serves, time.Now
+			c.QueryParent = func(context.Context, zone.Name) (zone.ParentView, error) {
 				s.mu.Lock()
 				defer s.mu.Unlock()
 				return zone.ParentView{Parent: parseName(t, "test."), Servers: []zone.ParentServer{parentSays(t, s.delegated)}}, nil
@@ -159,7 +159,7 @@ func withSecondary(t *testing.T, test func(l *Leader, n *fakeNode, s *fakeSecond
 
 func (n *fakeNode) backup(t testing.TB) platform.Secondary {
 	t.Helper()
-	s, ok := n.Machine().Zones().Secondary("backup1")
+	s, ok := n.State().PlatformConfig().Secondary("backup1")
 	if !ok {
 		t.Fatal("the secondary is gone")
 	}
@@ -176,7 +176,7 @@ func TestSecondaryIsListedWhenItAnswersAllZones(t *testing.T) {
 		if said := texts(l.term.Load().secondaries.wrong()); said != "" {
 			t.Errorf("one that is not set up yet is a problem: %s", said)
 		}
-		if asked := l.term.Load().secondaries.asked(n.Machine()); len(asked) != 0 {
+		if asked := l.term.Load().secondaries.asked(n.State()); len(asked) != 0 {
 			t.Error("keys wait for a secondary that is not set up yet")
 		}
 		s.set(func() { s.down = false })
@@ -197,7 +197,7 @@ func TestSecondaryMovesToAddressesWhereItAnswers(t *testing.T) {
 		}
 		public := func(want string) {
 			t.Helper()
-			if one := n.backup(t); one.Addresses[0].String() != want || !one.Listed() {
+			if one := n.backup(t); one.Addresses[0].String() != want || !one.IsListed() {
 				t.Errorf("resolvers are sent to %s, want %s: %+v", one.Addresses, want, l.SecondaryStates())
 			}
 		}
@@ -207,16 +207,16 @@ func TestSecondaryMovesToAddressesWhereItAnswers(t *testing.T) {
 		time.Sleep(10 * time.Minute)
 		public("203.0.113.53")
 		of := l.term.Load().secondaries
-		if asked := of.asked(n.Machine()); len(asked) != 1 || texts(of.wrong()) != "" {
+		if asked := of.asked(n.State()); len(asked) != 1 || texts(of.wrong()) != "" {
 			t.Errorf("a typing error keeps keys from signing: %+v, %s", asked, texts(of.wrong()))
 		}
-		if all := l.SecondaryStates(); len(all) != 1 || all[0].Problem != "" || all[0].Next != "no reply" {
+		if all := l.SecondaryStates(); len(all) != 1 || all[0].Problem != "" || all[0].MoveProblem != "no reply" {
 			t.Errorf("%+v", all)
 		}
 		move("203.0.113.54")
 		time.Sleep(2 * secondaryEvery)
 		public("203.0.113.54")
-		if all := l.SecondaryStates(); len(all) != 1 || all[0].BehindSince != 0 || all[0].Next != "" {
+		if all := l.SecondaryStates(); len(all) != 1 || all[0].BehindSince != 0 || all[0].MoveProblem != "" {
 			t.Errorf("after the move: %+v", all)
 		}
 		if len(of.all) != 1 {
@@ -247,13 +247,13 @@ func TestSecondaryCountsByTheAddressesThatTheNodesReach(t *testing.T) {
 				of := l.term.Load().secondaries
 				next := addBackup().(platform.PutSecondary)
 				next.Name, next.Addresses = "backup2", c.addresses
-				next.Secret = &nodes.Secret{Name: platform.SecondarySecret("backup2"), Sealed: next.Secret.Sealed}
+				next.Secret = &nodes.Secret{Name: platform.SecondarySecretName("backup2"), Sealed: next.Secret.Sealed}
 				s.set(func() { s.silent = c.silent })
-				n.apply(platform.DropSecondary{Name: "backup1", Off: true}, next)
+				n.apply(platform.RemoveSecondary{Name: "backup1", Immediate: true}, next)
 				time.Sleep(2 * secondaryEvery)
-				asked := of.asked(n.Machine())
+				asked := of.asked(n.State())
 				if c.counts == nil {
-					if all := l.SecondaryStates(); len(asked) != 0 || !strings.Contains(all[0].Problem, "no answer at "+c.silent.String()) || all[0].Silent != "" {
+					if all := l.SecondaryStates(); len(asked) != 0 || !strings.Contains(all[0].Problem, "no answer at "+c.silent.String()) || all[0].IgnoredAddresses != "" {
 						t.Errorf("it counts as one that serves: %+v, %+v", asked, all)
 					}
 					return
@@ -261,12 +261,12 @@ func TestSecondaryCountsByTheAddressesThatTheNodesReach(t *testing.T) {
 				if len(asked) != 1 || !slices.Equal(asked[0].Addresses, c.counts) {
 					t.Fatalf("keys wait for %+v, want %v: %+v", asked, c.counts, l.SecondaryStates())
 				}
-				if all := l.SecondaryStates(); !strings.Contains(all[0].Silent, "no answer at "+c.silent.String()) || all[0].Problem != "" {
+				if all := l.SecondaryStates(); !strings.Contains(all[0].IgnoredAddresses, "no answer at "+c.silent.String()) || all[0].Problem != "" {
 					t.Errorf("the silent address is not named: %+v", all)
 				}
 				s.set(func() { s.silent = netip.Addr{} })
 				time.Sleep(2 * secondaryEvery)
-				if asked := of.asked(n.Machine()); !slices.Equal(asked[0].Addresses, c.addresses) || l.SecondaryStates()[0].Silent != "" {
+				if asked := of.asked(n.State()); !slices.Equal(asked[0].Addresses, c.addresses) || l.SecondaryStates()[0].IgnoredAddresses != "" {
 					t.Errorf("it answers everywhere again, and keys wait for %+v alone", asked)
 				}
 			})
@@ -280,10 +280,10 @@ func TestNewZoneGetsASecondaryOnceItAnswers(t *testing.T) {
 		time.Sleep(time.Minute)
 		apex := parseName(t, "new.test.")
 		s.set(func() { s.missing = apex })
-		n.apply(platform.PutPlatform{Apex: apex, Contact: parseName(t, "hostmaster.new.test.")})
+		n.apply(platform.PutZone{Apex: apex, Contact: parseName(t, "hostmaster.new.test.")})
 		time.Sleep(10 * time.Minute)
 		one, of := n.backup(t), l.term.Load().secondaries
-		if asked := of.asked(n.Machine()); n.Machine().Zones().ServedBy(&one, apex) || len(asked) != 1 || !asked[0].Lacks(apex) {
+		if asked := of.asked(n.State()); n.State().PlatformConfig().IsInNSRRset(&one, apex) || len(asked) != 1 || !asked[0].IsZonePending(apex) {
 			t.Errorf("it does not have the zone, and resolvers or keys count on it: %+v", asked)
 		}
 		if said := texts(of.wrong()); !strings.Contains(said, "does not have the new platform zone new.test yet") || strings.Contains(said, "new keys wait") {
@@ -291,7 +291,7 @@ func TestNewZoneGetsASecondaryOnceItAnswers(t *testing.T) {
 		}
 		s.set(func() { s.missing = "" })
 		time.Sleep(2 * secondaryEvery)
-		if one := n.backup(t); !n.Machine().Zones().ServedBy(&one, apex) || texts(of.wrong()) != "" {
+		if one := n.backup(t); !n.State().PlatformConfig().IsInNSRRset(&one, apex) || texts(of.wrong()) != "" {
 			t.Errorf("it answers the new zone: %+v, %s", one, texts(of.wrong()))
 		}
 	})
@@ -300,17 +300,17 @@ func TestNewZoneGetsASecondaryOnceItAnswers(t *testing.T) {
 // One of two platform zones keeps a new secondary out of that zone alone.
 func TestPlatformZoneThatASecondaryRefusesCountsForItself(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
-		n.apply(platform.DropSecondary{Name: "backup1", Off: true})
+		n.apply(platform.RemoveSecondary{Name: "backup1", Immediate: true})
 		apex := parseName(t, "new.test.")
 		s.set(func() { s.missing = apex })
-		n.apply(platform.PutPlatform{Apex: apex, Contact: parseName(t, "hostmaster.new.test.")}, addBackup())
+		n.apply(platform.PutZone{Apex: apex, Contact: parseName(t, "hostmaster.new.test.")}, addBackup())
 		time.Sleep(secondaryLag + time.Minute)
-		if one := n.backup(t); one.ListedAt == 0 || !one.Lacks(apex) || one.Lacks(parseName(t, "p-dns.test.")) {
+		if one := n.backup(t); one.ListedAt == 0 || !one.IsZonePending(apex) || one.IsZonePending(parseName(t, "p-dns.test.")) {
 			t.Errorf("it is to be in the NS records of the other zone: %+v, %+v", one, l.SecondaryStates())
 		}
 		s.set(func() { s.missing = "" })
 		time.Sleep(2 * secondaryEvery)
-		if one := n.backup(t); one.Lacks(apex) {
+		if one := n.backup(t); one.IsZonePending(apex) {
 			t.Errorf("it answers both zones: %+v", l.SecondaryStates())
 		}
 	})
@@ -320,8 +320,8 @@ func TestPlatformZoneThatASecondaryRefusesCountsForItself(t *testing.T) {
 func TestFollowerOfASigningSecondaryMayRefuseWhatNodesTell(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		signer := addBackup().(platform.PutSecondary)
-		signer.Name, signer.Addresses, signer.Signs = "signer1", []netip.Addr{netip.MustParseAddr("203.0.113.52")}, true
-		signer.Secret = &nodes.Secret{Name: platform.SecondarySecret("signer1"), Sealed: signer.Secret.Sealed}
+		signer.Name, signer.Addresses, signer.SignsZones = "signer1", []netip.Addr{netip.MustParseAddr("203.0.113.52")}, true
+		signer.Secret = &nodes.Secret{Name: platform.SecondarySecretName("signer1"), Sealed: signer.Secret.Sealed}
 		s.set(func() { s.follows = true })
 		n.apply(signer)
 		time.Sleep(time.Minute)
@@ -329,7 +329,7 @@ func TestFollowerOfASigningSecondaryMayRefuseWhatNodesTell(t *testing.T) {
 			t.Errorf("it never serves: %+v", l.SecondaryStates())
 		}
 		s.set(func() { s.stuck = true })
-		n.apply(platform.PutPlatform{Apex: parseName(t, "p-dns.test"), Contact: parseName(t, "other.p-dns.test.")})
+		n.apply(platform.PutZone{Apex: parseName(t, "p-dns.test"), Contact: parseName(t, "other.p-dns.test.")})
 		time.Sleep(time.Minute)
 		for _, c := range l.SecondaryStates() {
 			if c.BehindSince == 0 || (c.Problem != "") != (c.Name == "signer1") {
@@ -343,8 +343,8 @@ func TestFollowerOfASigningSecondaryMayRefuseWhatNodesTell(t *testing.T) {
 func TestSecondaryWithoutSignaturesIsNotListedWhileThereIsADSRecord(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		signer := addBackup().(platform.PutSecondary)
-		signer.Signs, signer.Secret = true, nil
-		n.apply(signer, platform.NoteParent{Apex: parseName(t, "p-dns.test."), DS: true})
+		signer.SignsZones, signer.Secret = true, nil
+		n.apply(signer, platform.RecordParentStatus{Apex: parseName(t, "p-dns.test."), HasDS: true})
 		time.Sleep(10 * time.Minute)
 		if c := l.SecondaryStates()[0]; n.backup(t).ListedAt != 0 || c.BehindSince != 0 || !strings.Contains(c.Problem, "gives no valid signature at 203.0.113.53") {
 			t.Errorf("listed at %d: %+v", n.backup(t).ListedAt, c)
@@ -361,7 +361,7 @@ func TestSecondaryWithoutSignaturesIsNotListedWhileThereIsADSRecord(t *testing.T
 func TestServerThatSignsIsMissedInAQuietZone(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		signer := addBackup().(platform.PutSecondary)
-		signer.Signs, signer.Secret = true, nil
+		signer.SignsZones, signer.Secret = true, nil
 		n.apply(signer)
 		time.Sleep(10 * time.Minute)
 		if said := texts(l.term.Load().secondaries.wrong()); said != "" || n.backup(t).ListedAt == 0 {
@@ -380,7 +380,7 @@ func TestServersOfADNSCompanyAreListedAlthoughTheyAreAlwaysBehind(t *testing.T) 
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		s.set(func() { s.unsigned = true })
 		for i := range 60 {
-			n.apply(platform.PutPlatform{Apex: parseName(t, "p-dns.test."), Contact: parseName(t, []string{"a.test.", "b.test."}[i%2])})
+			n.apply(platform.PutZone{Apex: parseName(t, "p-dns.test."), Contact: parseName(t, []string{"a.test.", "b.test."}[i%2])})
 			time.Sleep(10 * time.Second)
 		}
 		if c := l.SecondaryStates()[0]; n.backup(t).ListedAt == 0 || !strings.Contains(c.Problem, "does not sign its replies") {
@@ -396,7 +396,7 @@ func TestServersOfADNSCompanyAreListedAlthoughTheyAreAlwaysBehind(t *testing.T) 
 func TestSecondaryIsToldUntilItHasAChangeAndThenLeftInPeace(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		change := func(contact string) {
-			n.apply(platform.PutPlatform{Apex: parseName(t, "p-dns.test."), Contact: parseName(t, contact)})
+			n.apply(platform.PutZone{Apex: parseName(t, "p-dns.test."), Contact: parseName(t, contact)})
 		}
 		one := func() SecondaryState {
 			all := l.SecondaryStates()
@@ -413,7 +413,7 @@ func TestSecondaryIsToldUntilItHasAChangeAndThenLeftInPeace(t *testing.T) {
 		}
 		change("a.p-dns.test.")
 		time.Sleep(5 * time.Second)
-		if c := one(); c.BehindSince != 0 || c.Serial != c.Want || c.Problem != "" {
+		if c := one(); c.BehindSince != 0 || c.Serial != c.PrimarySerial || c.Problem != "" {
 			t.Errorf("5 s after a change: %+v", c)
 		}
 
@@ -422,7 +422,7 @@ func TestSecondaryIsToldUntilItHasAChangeAndThenLeftInPeace(t *testing.T) {
 		at := time.Now()
 		time.Sleep(10 * time.Minute)
 		c := one()
-		if c.BehindSince < at.Unix() || c.BehindSince > at.Unix()+2 || c.Has(n.Machine().Time(), c.Want) {
+		if c.BehindSince < at.Unix() || c.BehindSince > at.Unix()+2 || c.HasChange(n.State().Time(), c.PrimarySerial) {
 			t.Errorf("it has had no change since %d: %+v", at.Unix(), c)
 		}
 		if said := texts(l.term.Load().secondaries.wrong()); !strings.Contains(said, "secondary_behind: backup1 lacks changes in p-dns.test") {
@@ -443,10 +443,10 @@ func TestSerialIsRaisedPastThatOfASecondary(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		apex := parseName(t, "p-dns.test.")
 		time.Sleep(time.Minute)
-		p, _ := n.Machine().Zones().Platform(apex)
+		p, _ := n.State().PlatformConfig().ZoneByApex(apex)
 		s.set(func() { s.serials[apex] = p.Serial + 1_000_000 })
 		time.Sleep(2 * secondaryEvery)
-		if now, _ := n.Machine().Zones().Platform(apex); now.Serial != p.Serial+1_000_001 {
+		if now, _ := n.State().PlatformConfig().ZoneByApex(apex); now.Serial != p.Serial+1_000_001 {
 			t.Errorf("the serial was %d, the secondary had a million more, and now it is %d", p.Serial, now.Serial)
 		}
 		time.Sleep(2 * secondaryEvery)
@@ -467,19 +467,19 @@ func TestSecondaryThatLeavesCountsUntilResolversHaveForgottenIt(t *testing.T) {
 		n.mu.Unlock()
 		s.set(func() { s.delegated = bothServers + " backup1=203.0.113.53" })
 		time.Sleep(2 * parentEvery)
-		n.apply(platform.DropSecondary{Name: "backup1"})
+		n.apply(platform.RemoveSecondary{Name: "backup1"})
 		time.Sleep(secondaryForgotten + time.Hour)
-		if n.backup(t).LeavingAt == 0 || len(l.term.Load().secondaries.asked(n.Machine())) != 1 {
+		if n.backup(t).DeletingSince == 0 || len(l.term.Load().secondaries.asked(n.State())) != 1 {
 			t.Error("keys do not wait for it, and the parent still lists it")
 		}
-		if c := l.SecondaryStates()[0]; !strings.Contains(c.Named, "test lists it") {
+		if c := l.SecondaryStates()[0]; !strings.Contains(c.ReferredBy, "test lists it") {
 			t.Errorf("it does not say why it stays: %+v", c)
 		}
 		s.set(func() { s.delegated = bothServers })
 		time.Sleep(secondaryForgotten - time.Minute)
 		n.backup(t)
 		time.Sleep(5 * time.Minute)
-		if _, there := n.Machine().Zones().Secondary("backup1"); there {
+		if _, there := n.State().PlatformConfig().Secondary("backup1"); there {
 			t.Errorf("nobody has named it for %s, and it is there: %+v", secondaryForgotten, l.SecondaryStates())
 		}
 		time.Sleep(time.Minute)
@@ -493,23 +493,23 @@ func TestSecondaryThatIsOffIsWaitedForByNothing(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		time.Sleep(time.Minute)
 		of := l.term.Load().secondaries
-		if len(of.asked(n.Machine())) != 1 {
+		if len(of.asked(n.State())) != 1 {
 			t.Fatal("keys do not wait for a secondary that serves")
 		}
 		s.set(func() { s.down = true })
-		n.apply(platform.NoteSecondary{Name: "backup1", Off: new(true)})
+		n.apply(platform.RecordSecondaryStatus{Name: "backup1", MarkedDown: new(true)})
 		time.Sleep(time.Hour)
-		if one := n.backup(t); one.Listed() || len(of.asked(n.Machine())) != 0 || texts(of.wrong()) != "" {
+		if one := n.backup(t); one.IsListed() || len(of.asked(n.State())) != 0 || texts(of.wrong()) != "" {
 			t.Errorf("it is off: %+v, %s", one, texts(of.wrong()))
 		}
-		n.apply(platform.PutPlatform{Apex: parseName(t, "p-dns.test."), Contact: parseName(t, "other.p-dns.test.")})
+		n.apply(platform.PutZone{Apex: parseName(t, "p-dns.test."), Contact: parseName(t, "other.p-dns.test.")})
 		s.set(func() { s.down = false })
 		time.Sleep(2 * secondaryEvery)
 		if c := l.SecondaryStates()[0]; c.BehindSince != 0 {
 			t.Errorf("it runs again, and nobody told it of the changes: %+v", c)
 		}
-		n.apply(platform.NoteSecondary{Name: "backup1", Off: new(false)})
-		if one := n.backup(t); !one.Listed() || len(of.asked(n.Machine())) != 1 {
+		n.apply(platform.RecordSecondaryStatus{Name: "backup1", MarkedDown: new(false)})
+		if one := n.backup(t); !one.IsListed() || len(of.asked(n.State())) != 1 {
 			t.Errorf("it is back, and does not count: %+v", one)
 		}
 	})
@@ -521,86 +521,86 @@ func TestKeysWaitForSecondariesAndEmergenciesForTenMinutes(t *testing.T) {
 	at, facesAnswer := int64(0), true
 	l, n := newLeader(t, func(c *Config) {
 		c.Now = func() time.Time { return time.Unix(at, 0) }
-		c.Ask = func(_ context.Context, server string, names []zone.Name) ([]zone.TextAnswer, error) {
-			told := make([]zone.TextAnswer, len(names))
+		c.QueryTXT = func(_ context.Context, server string, names []zone.Name) ([]zone.TXTAnswer, error) {
+			told := make([]zone.TXTAnswer, len(names))
 			for i := range names {
 				told[i].Text = "PS"
 				if server == "203.0.113.53:53" || !facesAnswer && strings.HasPrefix(server, "203.0.113.") {
-					told[i] = zone.TextAnswer{Problem: "NXDOMAIN"}
+					told[i] = zone.TXTAnswer{Problem: "NXDOMAIN"}
 				}
 			}
 			return told, nil
 		}
 	})
 	n.apply(state.SetSettings{Settings: state.Settings{ClusterID: "test"}},
-		addBackup(), platform.NoteSecondary{Name: "backup1", Listed: new(true)},
+		addBackup(), platform.RecordSecondaryStatus{Name: "backup1", Listed: new(true)},
 		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: keys.DefaultPolicy()}},
 		accounts.AddTenant{ID: "acme", Name: "Acme"})
-	ids, names := map[zone.Mode]state.ID{zone.CNAME: {1}, zone.Delegated: {2}}, map[zone.Mode]string{zone.CNAME: "send.a.example.", zone.Delegated: "send.b.example."}
+	ids, names := map[zone.Mode]state.ID{zone.ModeCNAME: {1}, zone.ModeDelegated: {2}}, map[zone.Mode]string{zone.ModeCNAME: "send.a.example.", zone.ModeDelegated: "send.b.example."}
 	for mode, id := range ids {
 		sealed := bytes.Repeat([]byte{1}, 60)
 		n.apply(state.AddDomain{
-			ID: id, Name: parseName(t, names[mode]), Registrable: parseName(t, names[mode]).Parent(), Mode: mode, Tenant: "acme", Pool: "default",
+			ID: id, Name: parseName(t, names[mode]), RegisteredDomain: parseName(t, names[mode]).Parent(), Mode: mode, Tenant: "acme", Pool: "default",
 			Active:  []keys.Material{{Algorithm: keys.RSA2048, Selector: place(mode, "a", "k1"), Sealed: sealed, Payload: "PA", ID: 1}},
 			Standby: []keys.Material{{Algorithm: keys.RSA2048, Selector: place(mode, "s", "k2"), Sealed: sealed, Payload: "PS", ID: 2}},
 		})
 	}
 	// The customer's records are there, so the first key signs.
-	n.apply(state.StepKey{Domain: ids[zone.CNAME], Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, Key: 1}})
-	d, _ := n.Machine().Domain(ids[zone.CNAME])
-	n.apply(state.NoteDNSCheck{ID: d.ID, Records: slices.Repeat([]state.SeenRecord{{Status: state.Found, Proves: true}}, d.SeenCount())})
+	n.apply(state.StepKey{Domain: ids[zone.ModeCNAME], Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 1}})
+	d, _ := n.State().Domain(ids[zone.ModeCNAME])
+	n.apply(state.RecordDNSCheck{ID: d.ID, Records: slices.Repeat([]state.ObservedRecord{{Status: state.StatusFound, ProvesOwnership: true}}, d.ObservedCount())})
 	b := l.term.Load().propagation
-	pass := func(mode zone.Mode) map[string][]state.Task {
-		d, _ := n.Machine().Domain(ids[mode])
-		k, _ := d.Ring().ByID(2)
+	pass := func(mode zone.Mode) map[string][]state.DueTask {
+		d, _ := n.State().Domain(ids[mode])
+		k, _ := d.Ring().KeyByID(2)
 		at = max(at, k.CreatedAt)
-		return b.pass(t.Context(), confirmation{tasks: []state.Task{{Domain: d.ID, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, Key: 2}}}})
+		return b.pass(t.Context(), confirmation{tasks: []state.DueTask{{Domain: d.ID, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: keys.RSA2048, KeyID: 2}}}})
 	}
-	if passed := pass(zone.Delegated); len(passed[""]) != 1 {
+	if passed := pass(zone.ModeDelegated); len(passed[""]) != 1 {
 		t.Errorf("secondaries have no key of a delegated domain, and it waits: %v", b.waiting(state.ID{}))
 	}
-	if passed := pass(zone.CNAME); len(passed) != 0 {
+	if passed := pass(zone.ModeCNAME); len(passed) != 0 {
 		t.Errorf("a key passed that the secondary does not answer: %v", passed)
 	}
-	if waits := b.waiting(ids[zone.CNAME]); len(waits) != 1 || waits[0].Node != "secondary backup1" || !strings.Contains(waits[0].Why, "NXDOMAIN") {
+	if waits := b.waiting(ids[zone.ModeCNAME]); len(waits) != 1 || waits[0].Node != "secondary backup1" || !strings.Contains(waits[0].Reason, "NXDOMAIN") {
 		t.Errorf("it waits for %+v", waits)
 	}
-	at += state.SecondaryTime
-	if passed := pass(zone.CNAME); len(passed) != 0 {
+	at += state.EmergencySecondaryTimeout
+	if passed := pass(zone.ModeCNAME); len(passed) != 0 {
 		t.Errorf("a planned key does not wait longer than ten minutes: %v", passed)
 	}
-	at -= state.SecondaryTime
-	n.apply(state.RotateKeys{Domain: ids[zone.CNAME], To: state.ToNextInEmergency, Old: keys.ActionRevoke})
-	if passed := pass(zone.CNAME); len(passed) != 0 {
+	at -= state.EmergencySecondaryTimeout
+	n.apply(state.RotateKeys{Domain: ids[zone.ModeCNAME], To: state.RotateEmergency, OldKeyAction: keys.ActionRevoke})
+	if passed := pass(zone.ModeCNAME); len(passed) != 0 {
 		t.Errorf("an emergency does not wait at all: %v", passed)
 	}
-	at += state.SecondaryTime
-	if passed := pass(zone.CNAME); len(passed["secondary backup1"]) != 1 {
+	at += state.EmergencySecondaryTimeout
+	if passed := pass(zone.ModeCNAME); len(passed["secondary backup1"]) != 1 {
 		t.Errorf("after ten minutes an emergency still waits: %v", passed)
 	}
 	for i, name := range []string{"face1", "face2"} {
 		face := addBackup().(platform.PutSecondary)
-		face.Name, face.Addresses, face.Delegated = name, []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(60 + i)})}, true
-		face.Secret = &nodes.Secret{Name: platform.SecondarySecret(name), Sealed: face.Secret.Sealed}
-		n.apply(face, platform.NoteSecondary{Name: name, Listed: new(true)})
+		face.Name, face.Addresses, face.ServesDelegated = name, []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(60 + i)})}, true
+		face.Secret = &nodes.Secret{Name: platform.SecondarySecretName(name), Sealed: face.Secret.Sealed}
+		n.apply(face, platform.RecordSecondaryStatus{Name: name, Listed: new(true)})
 	}
 	n.apply(state.SetSettings{Settings: state.Settings{ClusterID: "test", Settings: platform.Settings{HiddenNodes: true}}})
-	if passed := pass(zone.CNAME); !n.Machine().Zones().Hidden() || len(passed["secondary backup1"]) != 1 {
-		t.Errorf("the nodes are hidden: %t, and two of three secondaries are not enough for an emergency: %v", n.Machine().Zones().Hidden(), passed)
+	if passed := pass(zone.ModeCNAME); !n.State().PlatformConfig().NodesHidden() || len(passed["secondary backup1"]) != 1 {
+		t.Errorf("the nodes are hidden: %t, and two of three secondaries are not enough for an emergency: %v", n.State().PlatformConfig().NodesHidden(), passed)
 	}
 	facesAnswer = false
-	if passed := pass(zone.CNAME); len(passed) != 0 {
+	if passed := pass(zone.ModeCNAME); len(passed) != 0 {
 		t.Errorf("a key passed that nobody answers whom receivers ask: %v", passed)
 	}
 	facesAnswer = true
-	n.apply(platform.NoteSecondary{Name: "backup1", Off: new(true)})
-	if passed := pass(zone.CNAME); len(passed[""]) != 1 {
+	n.apply(platform.RecordSecondaryStatus{Name: "backup1", MarkedDown: new(true)})
+	if passed := pass(zone.ModeCNAME); len(passed[""]) != 1 {
 		t.Errorf("a key waits for a secondary that is off: %v", passed)
 	}
 }
 
 func place(mode zone.Mode, minted, slot string) string {
-	if mode == zone.CNAME {
+	if mode == zone.ModeCNAME {
 		return slot
 	}
 	return "2601-" + minted + "aaaaa"
@@ -609,12 +609,12 @@ func place(mode zone.Mode, minted, slot string) string {
 func addBackup() state.Command {
 	return platform.PutSecondary{
 		Name: "backup1", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")},
-		Secret: &nodes.Secret{Name: platform.SecondarySecret("backup1"), Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)},
+		Secret: &nodes.Secret{Name: platform.SecondarySecretName("backup1"), Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)},
 	}
 }
 
 // texts are what is wrong, in words.
-func texts(list []cluster.Wrong) (text string) {
+func texts(list []cluster.Issue) (text string) {
 	for _, w := range list {
 		text += w.Code + ": " + w.Message + "\n"
 	}
@@ -623,5 +623,5 @@ func texts(list []cluster.Wrong) (text string) {
 
 // SecondaryStates are what this node knows as the leader.
 func (l *Leader) SecondaryStates() []SecondaryState {
-	return askHere[[]SecondaryState](l, question{Subject: subjectSecondaries})
+	return askHere[[]SecondaryState](l, question{Kind: subjectSecondaries})
 }

@@ -10,11 +10,11 @@ import (
 )
 
 // rootSecret proposes the platform's root secret where there is none, and says whether it did.
-func (r *rotator) rootSecret(m state.Machine) bool {
-	if _, ok := m.Nodes().Secret(nodes.RootSecret); ok {
+func (r *rotator) rootSecret(m state.State) bool {
+	if _, ok := m.Nodes().Secret(nodes.RootSecretName); ok {
 		return false
 	}
-	c, err := r.term.Material.NewRootSecret(r.term.Random)
+	c, err := r.term.Keyring.NewRootSecret(r.term.Random)
 	if err != nil {
 		r.term.Logger.Error("making the platform's root secret", "error", err)
 		return false
@@ -25,7 +25,7 @@ func (r *rotator) rootSecret(m state.Machine) bool {
 
 // resealedSecrets seals the platform's secrets anew that are under another version of the
 // key-encryption key.
-func (r *rotator) resealedSecrets(m state.Machine) (halves []state.SealedHalf) {
+func (r *rotator) resealedSecrets(m state.State) (halves []state.ResealedKey) {
 	for _, s := range m.Nodes().Secrets() {
 		if keys.SealedVersion(s.Sealed) == m.KEKVersion() {
 			continue
@@ -35,7 +35,7 @@ func (r *rotator) resealedSecrets(m state.Machine) (halves []state.SealedHalf) {
 			r.term.Logger.Error("sealing a secret of the platform anew", "name", s.Name, "error", err)
 			continue
 		}
-		halves = append(halves, state.SealedHalf{Secret: s.Name, Old: bytes.Clone(s.Sealed[:oldPart]), Sealed: sealed})
+		halves = append(halves, state.ResealedKey{Secret: s.Name, OldPrefix: bytes.Clone(s.Sealed[:oldPart]), Sealed: sealed})
 	}
 	return halves
 }

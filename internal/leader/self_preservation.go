@@ -68,7 +68,7 @@ func (p *selfPreservation) note(d *state.Domain, at int64) {
 		p.bad = make(map[state.ID]badDomain)
 	}
 	if _, known := p.bad[d.ID]; !known {
-		registered := d.Paid
+		registered := d.PaidDomain
 		if registered == "" {
 			registered = d.Name
 		}
@@ -94,7 +94,7 @@ func (p *selfPreservation) forget(id state.ID) {
 }
 
 // weigh counts the domains with bad news of the last hour.
-func (p *selfPreservation) weigh(m state.Machine, now int64) {
+func (p *selfPreservation) weigh(m state.State, now int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if now < p.next {
@@ -107,7 +107,7 @@ func (p *selfPreservation) weigh(m state.Machine, now int64) {
 		by[tenant]++
 		most = max(most, by[tenant])
 	}
-	live := m.StateCount(state.Verified) + m.StateCount(state.Degraded)
+	live := m.StateCount(state.DomainVerified) + m.StateCount(state.DomainDegraded)
 	limit := max(preserveDomains, live/preserveShare)
 	if len(bad) < limit {
 		return

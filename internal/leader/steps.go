@@ -68,19 +68,19 @@ type rotator struct {
 	retire  chan confirmation
 	// Only run's goroutine uses these: the task behind which the next round begins, and the
 	// one behind which findBeyond goes on.
-	from, beyond state.Task
+	from, beyond state.DueTask
 
 	// mu guards what follows.
 	mu      sync.Mutex
 	waiting string // what confirmations wait for; empty: nothing
 	silent  string // whose key usage is missing; empty: nobody's
-	lagging map[keyusage.KeyOf][]keyusage.SignerSeen
+	lagging map[keyusage.KeyRef][]keyusage.SignerFetch
 	resting map[rest]time.Time
 }
 
 // confirmation is a list of tasks that need answers of all serving nodes first.
 type confirmation struct {
-	tasks []state.Task
+	tasks []state.DueTask
 	index uint64 // of the machine that had these tasks
 }
 
@@ -92,7 +92,7 @@ type rest struct {
 }
 
 // restOf identifies a task whatever its key usage.
-func restOf(t state.Task) rest {
+func restOf(t state.DueTask) rest {
 	t.Step.Usage = nil
 	return rest{t.Domain, t.Step, t.Expire}
 }
@@ -100,7 +100,7 @@ func restOf(t state.Task) rest {
 func newRotator(t *term) *rotator {
 	return &rotator{
 		term: t, kick: make(chan struct{}, 1), confirm: make(chan confirmation), retire: make(chan confirmation),
-		resting: make(map[rest]time.Time), lagging: make(map[keyusage.KeyOf][]keyusage.SignerSeen),
+		resting: make(map[rest]time.Time), lagging: make(map[keyusage.KeyRef][]keyusage.SignerFetch),
 	}
 }
 
@@ -126,7 +126,7 @@ func (r *rotator) run() {
 		select {
 		case <-changed:
 		case <-r.kick:
-		case <-time.After(r.term.Sleep):
+		case <-time.After(r.term.MaxRoundInterval):
 		case <-r.term.ctx.Done():
 			return
 		}
@@ -135,21 +135,21 @@ func (r *rotator) run() {
 
 // work is what a round found to do.
 type work struct {
-	steps    []state.Task // need nothing from outside
-	publish  []state.Task // need a key
-	confirms confirmation // need the members
-	retires  confirmation // need what the members saw
+	steps    []state.DueTask // need nothing from outside
+	publish  []state.DueTask // need a key
+	confirms confirmation    // need the members
+	retires  confirmation    // need what the members saw
 	// busy are the domains in publish: one key at a time, since each is sealed for the
 	// next place in its ring.
 	busy map[state.ID]bool
-	room *fairqueue.Room // for publish
-	m    state.Machine
+	room *fairqueue.Semaphore // for publish
+	m    state.State
 }
 
 // round proposes what is due and says whether there was anything.
 func (r *rotator) round() bool {
-	m := r.term.Node.Machine()
-	if !r.term.Node.TimeMoves() {
+	m := r.term.Node.State()
+	if !r.term.Node.ClockTrusted() {
 		return false
 	}
 	w := r.find(m)
@@ -165,7 +165,7 @@ func (r *rotator) round() bool {
 		default:
 		}
 	}
-	did := r.propose(w.steps, func(t state.Task) (state.Command, error) {
+	did := r.propose(w.steps, func(t state.DueTask) (state.Command, error) {
 		if t.Expire {
 			return state.ExpireDomain{ID: t.Domain}, nil
 		}
@@ -174,7 +174,7 @@ func (r *rotator) round() bool {
 	did = r.beginPlanned(m) || did
 	did = r.cookieSecret(m) || did
 	did = r.rootSecret(m) || did
-	if m.Rescheduling() {
+	if m.IsRescheduling() {
 		did = r.send([]state.Command{state.Reschedule{}}) != nil || did
 	}
 	return r.publishAll(w.publish) || did
@@ -182,7 +182,7 @@ func (r *rotator) round() bool {
 
 // publishAll publishes standby keys. If a key is refused because it is in use, it tries
 // another key before it postpones the step.
-func (r *rotator) publishAll(tasks []state.Task) bool {
+func (r *rotator) publishAll(tasks []state.DueTask) bool {
 	did := false
 	for range otherKeys {
 		changed, taken := r.proposeEach(tasks, r.publish, keyTaken)
@@ -195,38 +195,38 @@ func (r *rotator) publishAll(tasks []state.Task) bool {
 }
 
 // keyTaken says whether a publication was refused for its key alone.
-func keyTaken(t state.Task, refusal *apply.Refusal) bool {
+func keyTaken(t state.DueTask, refusal *apply.Rejection) bool {
 	return t.Step.Kind == keys.StepPublish && refusal.Kind == apply.KindConflict && refusal.Field == "keys"
 }
 
 // shareOf says whose part of something scarce a tenant uses.
-func shareOf(m state.Machine, tenant string) string {
+func shareOf(m state.State, tenant string) string {
 	if t, ok := m.Accounts().Tenant(tenant); ok {
-		return t.Share()
+		return t.QuotaBucket()
 	}
 	return ""
 }
 
 // find draws up what there is to do, past tasks that only wait.
-func (r *rotator) find(m state.Machine) (w work) {
+func (r *rotator) find(m state.State) (w work) {
 	w.confirms.index, w.retires.index = m.Index(), m.Index()
 	now := r.term.Now().Unix()
-	w.busy, w.room, w.m = make(map[state.ID]bool), fairqueue.NewRoom(roundKeys), m
+	w.busy, w.room, w.m = make(map[state.ID]bool), fairqueue.NewSemaphore(roundKeys), m
 	last := r.from
 	for range maxPages {
-		page := m.DueAfter(last, pageTasks, now)
+		page := m.DueTasksAfter(last, pageTasks, now)
 		for _, t := range page {
 			r.sort(&w, t)
 		}
 		done := len(page) < pageTasks || len(w.steps) >= roundSteps
 		if !done && len(w.publish) >= shareKeys {
-			if last := page[len(page)-1]; !last.CanWait() { // behind it are only more keys
+			if last := page[len(page)-1]; !last.IsLowPriority() { // behind it are only more keys
 				r.findBeyond(m, now, last, &w)
 			}
 			done = true
 		}
 		if done {
-			r.from = state.Task{}
+			r.from = state.DueTask{}
 			return w
 		}
 		last = page[len(page)-1]
@@ -239,17 +239,17 @@ func (r *rotator) find(m state.Machine) (w work) {
 // findBeyond looks for tasks behind a long list of keys to be made. Those keys wait for the
 // key generator, but the tasks behind them need not. The next round goes on where this one
 // stopped.
-func (r *rotator) findBeyond(m state.Machine, now int64, last state.Task, w *work) {
-	if r.beyond.Behind(last) {
+func (r *rotator) findBeyond(m state.State, now int64, last state.DueTask, w *work) {
+	if r.beyond.IsQueuedAfter(last) {
 		last = r.beyond
 	}
 	for range beyondPages {
-		page := m.DueAfter(last, pageTasks, now)
+		page := m.DueTasksAfter(last, pageTasks, now)
 		for _, t := range page {
 			r.sort(w, t)
 		}
 		if len(page) < pageTasks {
-			r.beyond = state.Task{}
+			r.beyond = state.DueTask{}
 			return
 		}
 		if last = page[len(page)-1]; len(w.steps) >= roundSteps {
@@ -260,12 +260,12 @@ func (r *rotator) findBeyond(m state.Machine, now int64, last state.Task, w *wor
 }
 
 // sort puts a task where it belongs, if there is room for it.
-func (r *rotator) sort(w *work, t state.Task) {
+func (r *rotator) sort(w *work, t state.DueTask) {
 	switch {
 	case r.rests(t):
 	case !r.mayStep(t):
 	case !t.Expire && t.Step.Kind == keys.StepRevoke:
-		if len(w.retires.tasks) < keyusage.MaxUses {
+		if len(w.retires.tasks) < keyusage.MaxKeysPerRequest {
 			w.retires.tasks = append(w.retires.tasks, t)
 		}
 	case !t.Expire && t.Step.Kind == keys.StepConfirm:
@@ -274,7 +274,7 @@ func (r *rotator) sort(w *work, t state.Task) {
 		}
 	case !t.Expire && t.Step.Kind == keys.StepPublish:
 		// Keys that can wait get rounds of their own: a round proposes its keys together.
-		if !w.busy[t.Domain] && (!t.CanWait() || len(w.publish) == 0 || w.publish[0].CanWait()) && w.room.Take(shareOf(w.m, t.Tenant), 1) {
+		if !w.busy[t.Domain] && (!t.IsLowPriority() || len(w.publish) == 0 || w.publish[0].IsLowPriority()) && w.room.TryAcquire(shareOf(w.m, t.Tenant), 1) {
 			w.busy[t.Domain] = true
 			w.publish = append(w.publish, t)
 		}
@@ -284,10 +284,10 @@ func (r *rotator) sort(w *work, t state.Task) {
 }
 
 // publish makes the key of a standby.
-func (r *rotator) publish(t state.Task) (state.Command, error) {
+func (r *rotator) publish(t state.DueTask) (state.Command, error) {
 	ctx, cancel := context.WithTimeout(r.term.ctx, keyTime)
 	defer cancel()
-	m, err := r.term.Material.NextKeys(ctx, fairqueue.Flow{Share: "rotator"}, t.Domain, []keys.Algorithm{t.Step.Algorithm})
+	m, err := r.term.Keyring.GenerateNextKeys(ctx, fairqueue.Flow{Bucket: "rotator"}, t.Domain, []keys.Algorithm{t.Step.Algorithm})
 	if err != nil {
 		return nil, err
 	}
@@ -296,15 +296,15 @@ func (r *rotator) publish(t state.Task) (state.Command, error) {
 
 // propose turns tasks into commands and proposes them. Those that are refused
 // rest for a while. It says whether any changed something.
-func (r *rotator) propose(tasks []state.Task, command func(state.Task) (state.Command, error)) bool {
-	did, _ := r.proposeEach(tasks, command, func(state.Task, *apply.Refusal) bool { return false })
+func (r *rotator) propose(tasks []state.DueTask, command func(state.DueTask) (state.Command, error)) bool {
+	did, _ := r.proposeEach(tasks, command, func(state.DueTask, *apply.Rejection) bool { return false })
 	return did
 }
 
 // proposeEach is propose for callers that retry some refused tasks themselves. It returns
 // the tasks for which again says so, and does not postpone them.
-func (r *rotator) proposeEach(tasks []state.Task, command func(state.Task) (state.Command, error), again func(state.Task, *apply.Refusal) bool) (did bool, back []state.Task) {
-	var of []state.Task
+func (r *rotator) proposeEach(tasks []state.DueTask, command func(state.DueTask) (state.Command, error), again func(state.DueTask, *apply.Rejection) bool) (did bool, back []state.DueTask) {
+	var of []state.DueTask
 	var commands []state.Command
 	began := time.Now()
 	for _, t := range tasks {
@@ -323,9 +323,9 @@ func (r *rotator) proposeEach(tasks []state.Task, command func(state.Task) (stat
 		return false, nil
 	}
 	for i, result := range r.send(commands) {
-		if result.Refusal != nil {
-			r.term.Logger.Info("rotation step refused", "id", of[i].Domain, "step", of[i].Step.Kind, "reason", result.Refusal.Message)
-			if again(of[i], result.Refusal) {
+		if result.Rejection != nil {
+			r.term.Logger.Info("rotation step refused", "id", of[i].Domain, "step", of[i].Step.Kind, "reason", result.Rejection.Message)
+			if again(of[i], result.Rejection) {
 				back = append(back, of[i])
 			} else {
 				r.failed(of[i])
@@ -351,15 +351,15 @@ func (r *rotator) sendFor(reason string, commands []state.Command) []state.Resul
 }
 
 // failed has a step tried again later. No step can be left out, so this wait has no deadline.
-func (r *rotator) failed(t state.Task) {
-	if d, ok := r.term.Node.Machine().Domain(t.Domain); ok {
+func (r *rotator) failed(t state.DueTask) {
+	if d, ok := r.term.Node.State().Domain(t.Domain); ok {
 		r.term.over(d.Name.Host(), failingStep, 0)
 	}
-	r.postpone(t, r.term.Refused)
+	r.postpone(t, r.term.RejectionBackoff)
 }
 
 // postpone keeps a task out of the next rounds, for a time.
-func (r *rotator) postpone(t state.Task, rested time.Duration) {
+func (r *rotator) postpone(t state.DueTask, rested time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := time.Now()
@@ -371,7 +371,7 @@ func (r *rotator) postpone(t state.Task, rested time.Duration) {
 	r.resting[restOf(t)] = now.Add(rested)
 }
 
-func (r *rotator) rests(t state.Task) bool {
+func (r *rotator) rests(t state.DueTask) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	until, ok := r.resting[restOf(t)]
@@ -400,7 +400,7 @@ func (r *rotator) runConfirm() {
 				if !r.term.sleep(pause) {
 					return
 				}
-				pause = max(min(2*pause, r.term.Sleep), propagationPause)
+				pause = max(min(2*pause, r.term.MaxRoundInterval), propagationPause)
 				r.wake()
 				continue
 			}
@@ -414,10 +414,12 @@ func (r *rotator) runConfirm() {
 }
 
 // confirmed proposes that keys are confirmed. If an emergency goes on without a secondary, the audit says so.
-func (r *rotator) confirmed(passed map[string][]state.Task) {
+func (r *rotator) confirmed(passed map[string][]state.DueTask) {
 	for without, tasks := range passed {
 		if without == "" {
-			r.propose(tasks, func(t state.Task) (state.Command, error) { return state.StepKey{Domain: t.Domain, Step: t.Step}, nil })
+			r.propose(tasks, func(t state.DueTask) (state.Command, error) {
+				return state.StepKey{Domain: t.Domain, Step: t.Step}, nil
+			})
 			continue
 		}
 		r.term.Logger.Error("an emergency continues, although not all secondaries answer the new keys: until they do, some receivers cannot verify mail", "without", without, "keys", len(tasks))

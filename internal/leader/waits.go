@@ -46,11 +46,11 @@ func deadlines() map[awaited]deadline {
 		agreedCheck:        {most: 24 * time.Hour},
 		lastCheck:          {most: 24 * time.Hour},
 		secondNode:         {most: 24 * time.Hour},
-		silentHost:         {most: 3 * 24 * time.Hour, ownEntry: true},                // the domain is doubted
-		confirmedLoss:      {most: preserveTime * time.Second, ownEntry: true},        // customer_dns
-		copiedZone:         {most: secondaryLag, ownEntry: true},                      // secondary_behind
-		copiedPlatformZone: {most: secondaryLag, ownEntry: true},                      // secondary_behind
-		emergencyCopy:      {most: state.SecondaryTime * time.Second, ownEntry: true}, // rotation
+		silentHost:         {most: 3 * 24 * time.Hour, ownEntry: true},                            // the domain is doubted
+		confirmedLoss:      {most: preserveTime * time.Second, ownEntry: true},                    // customer_dns
+		copiedZone:         {most: secondaryLag, ownEntry: true},                                  // secondary_behind
+		copiedPlatformZone: {most: secondaryLag, ownEntry: true},                                  // secondary_behind
+		emergencyCopy:      {most: state.EmergencySecondaryTimeout * time.Second, ownEntry: true}, // rotation
 		failingStep:        {},
 	}
 }
@@ -119,7 +119,7 @@ func (w *waitList) forget(now int64) {
 }
 
 // wrong names what has waited longest, for each kind of wait.
-func (w *waitList) wrong(ends map[awaited]deadline, now int64) (list []cluster.Wrong) {
+func (w *waitList) wrong(ends map[awaited]deadline, now int64) (list []cluster.Issue) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.forget(now)
@@ -144,8 +144,8 @@ func (w *waitList) wrong(ends map[awaited]deadline, now int64) (list []cluster.W
 		if most := ends[whom].most; most != 0 {
 			message += fmt.Sprintf(", for %.0f hours at most", most.Hours())
 		}
-		list = append(list, cluster.Wrong{Code: "waits", Of: string(whom), Since: w.all[long[0]].since, Message: message})
+		list = append(list, cluster.Issue{Code: "waits", Subject: string(whom), Since: w.all[long[0]].since, Message: message})
 	}
-	slices.SortFunc(list, func(a, b cluster.Wrong) int { return strings.Compare(a.Of, b.Of) })
+	slices.SortFunc(list, func(a, b cluster.Issue) int { return strings.Compare(a.Subject, b.Subject) })
 	return list
 }

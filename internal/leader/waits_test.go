@@ -28,7 +28,7 @@ func inYears(t *testing.T, domains int, change func(*years), test func(*testing.
 }
 
 func (y *years) stateOf(d *state.Domain) string {
-	if d, ok := y.Machine().Domain(d.ID); ok {
+	if d, ok := y.State().Domain(d.ID); ok {
 		return d.State.String()
 	}
 	return "gone"
@@ -36,12 +36,12 @@ func (y *years) stateOf(d *state.Domain) string {
 
 // rotate begins a planned rotation of all domains, in stages.
 func (y *years) rotate(id byte, canary ...uint8) {
-	spec := state.RotationSpec{Scope: state.RotationScope{All: true}, Old: keys.ActionRetire, Total: uint32(y.Machine().DomainCount()), Canary: canary, Pause: 60}
+	spec := state.RotationSpec{Scope: state.RotationScope{All: true}, OldKeyAction: keys.ActionRetire, Total: uint32(y.State().DomainCount()), CanaryStages: canary, PauseDuration: 60}
 	y.must(state.StartRotation{ID: state.ID{0: id}, RotationSpec: spec})
 }
 
 func (y *years) rotates(id byte) bool {
-	r, _ := y.Machine().Rotations().Get(state.ID{0: id})
+	r, _ := y.State().Rotations().Get(state.ID{0: id})
 	return r.State != state.RotationDone
 }
 
@@ -49,9 +49,9 @@ func (y *years) rotates(id byte) bool {
 func (y *years) addRefusing(apex zone.Name) func() bool {
 	y.set(func() { y.reject = apex; delete(y.copies, apex) })
 	add := addBackup().(platform.PutSecondary)
-	add.Name, add.Secret.Name, add.Addresses, add.Delegated = "backup2", platform.SecondarySecret("backup2"), []netip.Addr{netip.MustParseAddr("203.0.113.54")}, true
+	add.Name, add.Secret.Name, add.Addresses, add.ServesDelegated = "backup2", platform.SecondarySecretName("backup2"), []netip.Addr{netip.MustParseAddr("203.0.113.54")}, true
 	y.must(add)
-	return func() bool { s, _ := y.Machine().Zones().Secondary(add.Name); return s.ListedAt == 0 }
+	return func() bool { s, _ := y.State().PlatformConfig().Secondary(add.Name); return s.ListedAt == 0 }
 }
 
 // Some trouble lasts for ever. What waits for its end goes on all the same, at its deadline. Without that deadline, it would not.
@@ -97,19 +97,19 @@ func TestNoWaitLastsAsLongAsItsTrouble(t *testing.T) {
 			return verified(y, list[0])
 		}},
 		copiedZone: {residents, hour, func(y *years, list []*state.Domain) func() bool {
-			for list[0].Mode != zone.Delegated {
+			for list[0].Mode != zone.ModeDelegated {
 				list = list[1:]
 			}
 			return y.addRefusing(list[0].Name)
 		}},
 		copiedPlatformZone: {0, hour, func(y *years, _ []*state.Domain) func() bool {
 			apex := parseName(y.t, "q-dns.example.")
-			y.must(platform.PutPlatform{Apex: apex, Contact: parseName(y.t, "hostmaster.p-dns.test.")})
+			y.must(platform.PutZone{Apex: apex, Contact: parseName(y.t, "hostmaster.p-dns.test.")})
 			return y.addRefusing(apex)
 		}},
 		emergencyCopy: {1, 6 * hour, func(y *years, _ []*state.Domain) func() bool {
 			y.set(func() { y.down = true })
-			spec := state.RotationSpec{Scope: state.RotationScope{All: true}, Emergency: true, Store: true, Old: keys.ActionSwitch, Total: 1}
+			spec := state.RotationSpec{Scope: state.RotationScope{All: true}, Emergency: true, StoreCompromised: true, OldKeyAction: keys.ActionRevokeWhenSwitched, Total: 1}
 			y.must(state.StartRotation{ID: state.ID{0: 1}, RotationSpec: spec})
 			return func() bool { return y.rotates(1) }
 		}},
@@ -128,7 +128,7 @@ func TestNoWaitLastsAsLongAsItsTrouble(t *testing.T) {
 					began := time.Now()
 					waits := c.trouble(y, list)
 					time.Sleep(c.ends - time.Since(began))
-					said := y.leader.Wrong()
+					said := y.leader.Issues()
 					if waits() != (most == 0) {
 						t.Errorf("after %s, it waits: %t. The list has %+v", c.ends, waits(), said)
 					}
@@ -143,12 +143,12 @@ func TestNoWaitLastsAsLongAsItsTrouble(t *testing.T) {
 
 func TestAStepThatFailsIsTold(t *testing.T) {
 	inYears(t, 1, func(y *years) { y.noKeys = true }, func(t *testing.T, y *years, _ []*state.Domain) {
-		if said := y.leader.Wrong(); len(said) != 1 || said[0].Message != "send.c1.test waits for a step of its keys that fails each time" {
+		if said := y.leader.Issues(); len(said) != 1 || said[0].Message != "send.c1.test waits for a step of its keys that fails each time" {
 			t.Errorf("the list has %+v", said)
 		}
 		y.heal()
 		time.Sleep(hour)
-		if said := y.leader.Wrong(); len(said) != 0 {
+		if said := y.leader.Issues(); len(said) != 0 {
 			t.Errorf("there are keys again, and the list has %+v", said)
 		}
 	})
@@ -160,7 +160,7 @@ func TestAHealthyRotationIsNotWrong(t *testing.T) {
 		began := time.Now()
 		for id := range byte(2) {
 			for y.rotate(id+1, 100); y.rotates(id + 1); time.Sleep(hour) {
-				if said := y.leader.Wrong(); len(said) != 0 || time.Since(began) > 30*day {
+				if said := y.leader.Issues(); len(said) != 0 || time.Since(began) > 30*day {
 					t.Fatalf("after %s, the list has %+v", time.Since(began), said)
 				}
 			}
@@ -177,7 +177,7 @@ func TestABlindLeaderVerifiesNewCustomers(t *testing.T) {
 		inYears(t, 0, func(y *years) { y.blind[0], y.lies[0] = blind, !blind }, func(t *testing.T, y *years, _ []*state.Domain) {
 			d := y.settle(1)[0]
 			time.Sleep(hour)
-			if is, said := y.stateOf(d), codes(y.leader.Wrong()); is != "verified" || strings.Contains(said, "no_dns") != blind {
+			if is, said := y.stateOf(d), codes(y.leader.Issues()); is != "verified" || strings.Contains(said, "no_dns") != blind {
 				t.Errorf("blind %t: after an hour, it is %s, and the list has %q", blind, is, said)
 			}
 			y.edit(d, noRecord)
@@ -218,7 +218,7 @@ func TestAllNodesTakeTheLastCheck(t *testing.T) {
 	for sees := range 3 {
 		inYears(t, 0, func(y *years) { y.lies = [3]bool{sees != 0, sees != 1, sees != 2} }, func(t *testing.T, y *years, _ []*state.Domain) {
 			d := y.join()
-			time.Sleep(time.Until(time.Unix(d.GoneAt, 0)) - time.Second)
+			time.Sleep(time.Until(time.Unix(d.DeleteAt, 0)) - time.Second)
 			y.edit(d, everyRecord)
 			time.Sleep(hour)
 			if is := y.stateOf(d); is != "verified" {
@@ -237,9 +237,9 @@ func TestARotationInStagesEndsWithoutLostAndPendingDomains(t *testing.T) {
 		time.Sleep(5 * day)
 		y.rotate(1, 30, 100)
 		time.Sleep(2 * day)
-		m := y.Machine()
-		if r, _ := m.Rotations().Get(state.ID{0: 1}); y.rotates(1) || r.Switched != 2 || m.StateCount(state.Lost) != 4 || m.StateCount(state.Pending) != 4 {
-			t.Errorf("%d are lost, %d are pending: %+v", m.StateCount(state.Lost), m.StateCount(state.Pending), r)
+		m := y.State()
+		if r, _ := m.Rotations().Get(state.ID{0: 1}); y.rotates(1) || r.Switched != 2 || m.StateCount(state.DomainLost) != 4 || m.StateCount(state.DomainPending) != 4 {
+			t.Errorf("%d are lost, %d are pending: %+v", m.StateCount(state.DomainLost), m.StateCount(state.DomainPending), r)
 		}
 	})
 }
@@ -259,7 +259,7 @@ func TestOneLyingResolverDegradesNobody(t *testing.T) {
 			y.set(func() { y.lies[liar] = true })
 			for range 10 * 24 {
 				time.Sleep(hour)
-				if n := y.Machine().StateCount(state.Verified); n != residents {
+				if n := y.State().StateCount(state.DomainVerified); n != residents {
 					t.Fatalf("node-%d lies, and %d of %d domains are verified", liar+1, n, residents)
 				}
 			}
@@ -269,16 +269,16 @@ func TestOneLyingResolverDegradesNobody(t *testing.T) {
 
 func TestNobodyWaitsForASecondarysCopyOfAZoneThatIsGone(t *testing.T) {
 	inYears(t, residents, func(*years) {}, func(t *testing.T, y *years, list []*state.Domain) {
-		d := list[slices.IndexFunc(list, func(d *state.Domain) bool { return d.Mode == zone.Delegated })]
+		d := list[slices.IndexFunc(list, func(d *state.Domain) bool { return d.Mode == zone.ModeDelegated })]
 		y.set(func() { y.reject = d.Name })
 		y.must(state.PatchDomain{ID: d.ID, DMARC: new("v=DMARC1; p=none")})
-		y.must(state.LeaveDomain{ID: d.ID})
+		y.must(state.DeleteDomain{ID: d.ID})
 		time.Sleep(hour)
-		if wrong := codes(y.leader.Wrong()); !strings.Contains(wrong, "secondary_behind") {
+		if wrong := codes(y.leader.Issues()); !strings.Contains(wrong, "secondary_behind") {
 			t.Errorf("the secondary refuses the zone, and the list has %q", wrong)
 		}
 		time.Sleep(17 * day)
-		if wrong := codes(y.leader.Wrong()); strings.Contains(wrong, "secondary_behind") {
+		if wrong := codes(y.leader.Issues()); strings.Contains(wrong, "secondary_behind") {
 			t.Errorf("the zone is gone, and the list has %q", wrong)
 		}
 	})

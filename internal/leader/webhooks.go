@@ -36,30 +36,30 @@ type webhooks struct {
 	noted   time.Time // when the last one left
 
 	mu    sync.Mutex
-	tried map[string][]Attempt // the last ones, by webhook; mu guards it
+	tried map[string][]DeliveryAttempt // the last ones, by webhook; mu guards it
 }
 
 // answered is a delivery that ended.
 type answered struct {
 	endpoint *endpoint // nil: it was a note
 	delivery Delivery
-	answer   Answer
+	answer   DeliveryResult
 }
 
 // Attempt is a delivery as the leader remembers it.
-type Attempt struct {
-	At     int64  `cbor:"1,keyasint"` // when it ended
-	ID     string `cbor:"2,keyasint"`
-	Seq    uint64 `cbor:"3,keyasint"` // of the event; of missing events the last one
-	Type   string `cbor:"4,keyasint,omitempty"`
-	Domain string `cbor:"5,keyasint,omitempty"`
-	Answer Answer `cbor:"6,keyasint"`
+type DeliveryAttempt struct {
+	At     int64          `cbor:"1,keyasint"` // when it ended
+	ID     string         `cbor:"2,keyasint"`
+	Seq    uint64         `cbor:"3,keyasint"` // of the event; of missing events the last one
+	Type   string         `cbor:"4,keyasint,omitempty"`
+	Domain string         `cbor:"5,keyasint,omitempty"`
+	Result DeliveryResult `cbor:"6,keyasint"`
 }
 
 func newWebhooks(t *term) *webhooks {
 	return &webhooks{
 		term: t, all: map[string]*endpoint{}, wakes: map[string]time.Time{},
-		answers: make(chan answered), tried: map[string][]Attempt{},
+		answers: make(chan answered), tried: map[string][]DeliveryAttempt{},
 	}
 }
 
@@ -96,12 +96,12 @@ func (w *webhooks) run() {
 // sendDue sends what is due. The channel is closed when there is more to see.
 func (w *webhooks) sendDue() <-chan struct{} {
 	changed := w.term.Node.Changed()
-	m := w.term.Node.Machine()
+	m := w.term.Node.State()
 	before := w.all
 	w.all = make(map[string]*endpoint, len(before))
 	clear(w.wakes)
 	for _, h := range m.Accounts().Webhooks() {
-		if h.Disabled != "" {
+		if h.DisabledReason != "" {
 			continue
 		}
 		e := before[h.ID]
@@ -123,7 +123,7 @@ func (w *webhooks) sendDue() <-chan struct{} {
 }
 
 // send begins the deliveries to an endpoint that are due.
-func (w *webhooks) send(e *endpoint, m state.Machine) {
+func (w *webhooks) send(e *endpoint, m state.State) {
 	e.most = flight
 	if w.flying >= manyFlying && e.hook.Tenant != "" {
 		e.most = 1
@@ -134,7 +134,7 @@ func (w *webhooks) send(e *endpoint, m state.Machine) {
 		w.wakes[e.hook.ID] = wake
 	}
 	for _, d := range list {
-		w.term.wg.Go(func() { w.report(answered{e, d, w.term.Deliver(w.term.ctx, d)}) })
+		w.term.wg.Go(func() { w.report(answered{e, d, w.term.DeliverWebhook(w.term.ctx, d)}) })
 	}
 }
 
@@ -153,14 +153,14 @@ func (w *webhooks) take(a answered) {
 	if w.all[e.hook.ID] != e {
 		return // it was removed, or somebody had it go on elsewhere
 	}
-	e.answered(&a.delivery, a.answer, w.term.Now(), w.term.Node.TimeMoves())
+	e.answered(&a.delivery, a.answer, w.term.Now(), w.term.Node.ClockTrusted())
 	if a.delivery.skipped {
 		w.term.Logger.Warn("a receiver refused an event for five days, and takes others: the event is skipped", "webhook", e.hook.ID, "event", a.delivery.Event.Seq, "answer", a.answer.text())
 	}
 	if e.disable != "" {
 		w.term.Logger.Warn("a webhook is disabled", "webhook", e.hook.ID, "reason", e.disable)
 	}
-	w.send(e, w.term.Node.Machine())
+	w.send(e, w.term.Node.State())
 }
 
 // wake is when there is something to do though nothing happens; zero: never. It notes what is due to be noted.
@@ -171,18 +171,18 @@ func (w *webhooks) wake() (at time.Time) {
 	if w.noting {
 		return at
 	}
-	var places accounts.NoteDeliveries
+	var places accounts.RecordDeliveries
 	var commands []state.Command
 	for _, e := range w.all {
 		if p, ok := e.worth(); ok {
-			places.Places = append(places.Places, p)
+			places.Cursors = append(places.Cursors, p)
 		}
 		if e.disable != "" {
-			commands = append(commands, accounts.SetWebhook{ID: e.hook.ID, Disable: e.disable, Revision: e.hook.Revision})
+			commands = append(commands, accounts.SetWebhook{ID: e.hook.ID, DisableReason: e.disable, Revision: e.hook.Revision})
 		}
 	}
-	if len(places.Places) > 0 {
-		slices.SortFunc(places.Places, func(a, b accounts.WebhookPlace) int { return strings.Compare(a.ID, b.ID) })
+	if len(places.Cursors) > 0 {
+		slices.SortFunc(places.Cursors, func(a, b accounts.WebhookCursor) int { return strings.Compare(a.ID, b.ID) })
 		commands = slices.Insert(commands, 0, state.Command(places))
 	}
 	if len(commands) == 0 {
@@ -202,7 +202,7 @@ func (w *webhooks) wake() (at time.Time) {
 
 // note tells the next leader where to go on. If that fails, it happens again.
 func (w *webhooks) note(commands []state.Command) {
-	for batch := range slices.Chunk(commands, state.MaxBatch) {
+	for batch := range slices.Chunk(commands, state.MaxBatchCommands) {
 		ctx, cancel := context.WithTimeout(w.term.ctx, writeTime)
 		_, _, err := w.term.Node.Propose(ctx, cluster.Actor{ID: "webhooks"}, batch...)
 		cancel()
@@ -215,7 +215,7 @@ func (w *webhooks) note(commands []state.Command) {
 // remember keeps a delivery for those who look for a mistake.
 func (w *webhooks) remember(a answered) {
 	d := &a.delivery
-	t := Attempt{At: w.term.Now().Unix(), ID: d.ID, Seq: d.To, Answer: a.answer}
+	t := DeliveryAttempt{At: w.term.Now().Unix(), ID: d.ID, Seq: d.To, Result: a.answer}
 	if d.Event != nil {
 		t.Seq, t.Type, t.Domain = d.Event.Seq, d.Event.Type, d.Event.Domain
 	}
@@ -229,7 +229,7 @@ func (w *webhooks) remember(a answered) {
 }
 
 // last are the last deliveries to a webhook, the newest first.
-func (w *webhooks) last(id string) []Attempt {
+func (w *webhooks) last(id string) []DeliveryAttempt {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	list := slices.Clone(w.tried[id])
@@ -239,6 +239,6 @@ func (w *webhooks) last(id string) []Attempt {
 
 // Attempts asks the leader for its last deliveries to a webhook, the newest first. It returns false if there
 // is no leader to ask.
-func (l *Leader) Attempts(ctx context.Context, webhook string) (list []Attempt, ok bool) {
-	return askLeader[[]Attempt](ctx, l, question{Webhook: webhook, Subject: subjectAttempts})
+func (l *Leader) RecentDeliveryAttempts(ctx context.Context, webhook string) (list []DeliveryAttempt, ok bool) {
+	return askLeader[[]DeliveryAttempt](ctx, l, question{Webhook: webhook, Kind: subjectAttempts})
 }

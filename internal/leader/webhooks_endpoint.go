@@ -104,8 +104,8 @@ type hookQueue struct {
 // Delivery is what a receiver is sent.
 type Delivery struct {
 	Webhook accounts.Webhook
-	ID      string        // the same for each attempt, and from each leader
-	Machine state.Machine // what is so now
+	ID      string      // the same for each attempt, and from each leader
+	State   state.State // what is so now
 	// Event is nil if events from From to To are missing: nobody remembers them. From is 0 if a backup
 	// took the place of all.
 	Event    *audit.Event
@@ -117,21 +117,21 @@ type Delivery struct {
 }
 
 // Answer is what came of a delivery.
-type Answer struct {
+type DeliveryResult struct {
 	Status     int    // of HTTP; 0: there was no answer
-	Problem    string // why there was none
+	Failure    string // why there was none
 	Body       string // its first kilobyte
-	Took       time.Duration
+	Duration   time.Duration
 	RetryAfter time.Duration // what the receiver asks for; 0: nothing
-	Held       bool          // it was not sent, because others had their turn: try after RetryAfter
+	Throttled  bool          // it was not sent, because others had their turn: try after RetryAfter
 }
 
 // OK says whether the receiver took it.
-func (a *Answer) OK() bool { return a.Status >= 200 && a.Status < 300 }
+func (a *DeliveryResult) OK() bool { return a.Status >= 200 && a.Status < 300 }
 
-func (a *Answer) text() string {
+func (a *DeliveryResult) text() string {
 	if a.Status == 0 {
-		return a.Problem
+		return a.Failure
 	}
 	return fmt.Sprintf("HTTP status %d", a.Status)
 }
@@ -162,7 +162,7 @@ func (e *endpoint) place() uint64 {
 }
 
 // due is what to send now. wake is when there may be more; zero: when something happens.
-func (e *endpoint) due(m state.Machine, now time.Time) (list []Delivery, wake time.Time) {
+func (e *endpoint) due(m state.State, now time.Time) (list []Delivery, wake time.Time) {
 	if e.disable != "" {
 		return nil, wake
 	}
@@ -170,52 +170,52 @@ func (e *endpoint) due(m state.Machine, now time.Time) (list []Delivery, wake ti
 	if wait := later(e.hold, e.end()); now.Before(wait) {
 		return nil, wait
 	}
-	if dropped, _ := m.Audit().Base(); e.place() < dropped || e.hook.Restored && !e.knowsRestore {
+	if dropped, _ := m.AuditLog().Base(); e.place() < dropped || e.hook.RestoreNoticePending && !e.knowsRestore {
 		return e.missing(m, dropped), wake
 	}
 	e.fill(m)
 	for {
 		id, q, wake := e.choose(now)
 		if q == nil {
-			if head, _ := m.Audit().Head(); e.read < head && e.waiting < ahead {
+			if head, _ := m.AuditLog().Head(); e.read < head && e.waiting < ahead {
 				wake = now // there is more to read
 			}
 			return list, wake
 		}
-		event, ok := m.Audit().Event(q.events[0])
+		event, ok := m.AuditLog().Event(q.events[0])
 		if !ok {
 			panic(fmt.Sprintf("event %d of domain %s is forgotten, and was not a moment ago", q.events[0], id))
 		}
 		q.flying, q.news, e.news = true, false, false
 		e.flying++
 		list = append(list, Delivery{
-			Webhook: e.hook, ID: fmt.Sprintf("%s_%d_%s", e.hook.ID, event.Seq, event.Hash[:8]), Machine: m, Event: event, from: id, queue: q,
+			Webhook: e.hook, ID: fmt.Sprintf("%s_%d_%s", e.hook.ID, event.Seq, event.Hash[:8]), State: m, Event: event, from: id, queue: q,
 		})
 	}
 }
 
 // findNews finds out whether a receiver that is down has a new event.
-func (e *endpoint) findNews(m state.Machine) {
+func (e *endpoint) findNews(m state.State) {
 	if e.news || e.again.IsZero() {
 		return
 	}
 	from := max(e.read, e.seen)
 	e.seen = readable(m, from)
-	for range m.Audit().For(e.hook.Tenant, e.hook.WantsType, from, e.seen) {
+	for range m.AuditLog().EventsMatching(e.hook.Tenant, e.hook.SubscribesToType, from, e.seen) {
 		e.news = true
 		break
 	}
 }
 
 // missing tells the receiver first that it will not get some events. Nothing else is sent meanwhile.
-func (e *endpoint) missing(m state.Machine, dropped uint64) []Delivery {
+func (e *endpoint) missing(m state.State, dropped uint64) []Delivery {
 	if e.flying > 0 {
 		return nil
 	}
 	e.flying++
 	e.news = false
-	d := Delivery{Webhook: e.hook, Machine: m, From: e.place() + 1, To: max(dropped, e.place())}
-	if e.hook.Restored && !e.knowsRestore {
+	d := Delivery{Webhook: e.hook, State: m, From: e.place() + 1, To: max(dropped, e.place())}
+	if e.hook.RestoreNoticePending && !e.knowsRestore {
 		d.From = 0
 	}
 	d.ID = fmt.Sprintf("%s_missing_%d_%d", e.hook.ID, e.hook.Revision, d.To)
@@ -223,18 +223,18 @@ func (e *endpoint) missing(m state.Machine, dropped uint64) []Delivery {
 }
 
 // readable is the last event that may be read at once after a number.
-func readable(m state.Machine, after uint64) uint64 {
-	head, _ := m.Audit().Head()
+func readable(m state.State, after uint64) uint64 {
+	head, _ := m.AuditLog().Head()
 	return max(after, min(head, after+readAtOnce))
 }
 
 // fill reads events into the queues.
-func (e *endpoint) fill(m state.Machine) {
+func (e *endpoint) fill(m state.State) {
 	if e.waiting >= ahead {
 		return
 	}
 	last := readable(m, e.read)
-	for event := range m.Audit().For(e.hook.Tenant, e.hook.WantsType, e.read, last) {
+	for event := range m.AuditLog().EventsMatching(e.hook.Tenant, e.hook.SubscribesToType, e.read, last) {
 		id, _ := state.ParseID(event.DomainID) // the zero ID where there is none
 		q := e.queues[id]
 		if q == nil {
@@ -284,7 +284,7 @@ func later(a, b time.Time) time.Time {
 }
 
 // answered takes in what came of a delivery. sure says whether the clock may end a webhook.
-func (e *endpoint) answered(d *Delivery, a Answer, now time.Time, sure bool) {
+func (e *endpoint) answered(d *Delivery, a DeliveryResult, now time.Time, sure bool) {
 	e.flying--
 	if d.queue != nil {
 		d.queue.flying = false
@@ -294,7 +294,7 @@ func (e *endpoint) answered(d *Delivery, a Answer, now time.Time, sure bool) {
 		e.took(d, now)
 	case a.Status == 410:
 		e.disable = "the receiver says that it is gone (410)"
-	case a.Held: // which is no fault of the receiver
+	case a.Throttled: // which is no fault of the receiver
 		e.hold = later(e.hold, now.Add(a.RetryAfter))
 	default:
 		e.refused(d, a, now, sure)
@@ -330,7 +330,7 @@ func (e *endpoint) forget(d *Delivery) {
 	}
 }
 
-func (e *endpoint) refused(d *Delivery, a Answer, now time.Time, sure bool) {
+func (e *endpoint) refused(d *Delivery, a DeliveryResult, now time.Time, sure bool) {
 	if e.begun.IsZero() {
 		e.begun = now
 	}
@@ -375,7 +375,7 @@ func title(text string) string {
 		}
 		return r
 	}, strings.ToValidUTF8(text, "?"))
-	return strings.ToValidUTF8(text[:min(len(text), apply.MaxTitle)], "")
+	return strings.ToValidUTF8(text[:min(len(text), apply.MaxDisplayTextLen)], "")
 }
 
 // noteLag is how far a webhook's place may be behind where only events passed that it does not get: far
@@ -383,8 +383,8 @@ func title(text string) string {
 const noteLag = audit.MaxEvents / 10
 
 // worth is the webhook's place, if the next leader should know it.
-func (e *endpoint) worth() (p accounts.WebhookPlace, ok bool) {
-	p = accounts.WebhookPlace{ID: e.hook.ID, Revision: e.hook.Revision, After: e.place(), FailingSince: e.since, RestoreAnnounced: e.knowsRestore}
+func (e *endpoint) worth() (p accounts.WebhookCursor, ok bool) {
+	p = accounts.WebhookCursor{ID: e.hook.ID, Revision: e.hook.Revision, After: e.place(), FailingSince: e.since, RestoreAnnounced: e.knowsRestore}
 	moved := p.After > e.hook.After && (e.delivered > e.hook.After || p.After-e.hook.After > noteLag)
-	return p, moved || p.FailingSince != e.hook.FailingSince || e.hook.Restored && e.knowsRestore
+	return p, moved || p.FailingSince != e.hook.FailingSince || e.hook.RestoreNoticePending && e.knowsRestore
 }

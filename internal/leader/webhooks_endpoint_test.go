@@ -22,26 +22,26 @@ type receiver struct {
 
 func newReceiver(t *testing.T, types ...string) *receiver {
 	_, n := newLeader(t, func(*Config) {})
-	after, _ := n.Machine().Audit().Head()
+	after, _ := n.State().AuditLog().Head()
 	n.apply(accounts.AddWebhook{Webhook: accounts.Webhook{ID: "h1", URL: "https://hooks.example/", Types: types, After: after}})
-	h, _ := n.Machine().Accounts().Webhook("h1")
+	h, _ := n.State().Accounts().Webhook("h1")
 	return &receiver{t, newEndpoint(h), n, time.Unix(1_800_000_000, 0)}
 }
 
 // send gives what is due now, as numbers of events.
 func (r *receiver) send() (list []Delivery) {
-	list, _ = r.due(r.node.Machine(), r.now)
+	list, _ = r.due(r.node.State(), r.now)
 	return list
 }
 
 func (r *receiver) answer(d Delivery, status int) {
-	r.answered(&d, Answer{Status: status}, r.now, true)
+	r.answered(&d, DeliveryResult{Status: status}, r.now, true)
 }
 
 // zones makes events that are about no domain.
 func (r *receiver) events(n int) {
 	for i := range n {
-		r.node.apply(accounts.AddTenant{ID: fmt.Sprintf("t%d-%d", r.node.Machine().Index(), i), Name: "x"})
+		r.node.apply(accounts.AddTenant{ID: fmt.Sprintf("t%d-%d", r.node.State().Index(), i), Name: "x"})
 	}
 }
 
@@ -50,8 +50,8 @@ func TestManyEventsAreReadInTurns(t *testing.T) {
 	r := newReceiver(t, "webhook.*")
 	r.events(readAtOnce)
 	r.node.apply(accounts.AddWebhook{Webhook: accounts.Webhook{ID: "h2", URL: "https://hooks.example/"}})
-	last, _ := r.node.Machine().Audit().Head()
-	list, wake := r.due(r.node.Machine(), r.now)
+	last, _ := r.node.State().AuditLog().Head()
+	list, wake := r.due(r.node.State(), r.now)
 	if len(list) != 1 || r.read == last || !wake.Equal(r.now) {
 		t.Fatalf("%d deliveries, %d of %d events read, goes on at %s", len(list), r.read, last, wake)
 	}
@@ -115,9 +115,9 @@ func TestAReceiverMayAskForMoreTime(t *testing.T) {
 		r := newReceiver(t, "none")
 		r.queued(2)
 		first := r.send()[0]
-		r.answered(&first, Answer{Status: 503, RetryAfter: asked}, r.now, true)
+		r.answered(&first, DeliveryResult{Status: 503, RetryAfter: asked}, r.now, true)
 		r.now = r.now.Add(want - time.Second)
-		early, _ := r.due(r.node.Machine(), r.now)
+		early, _ := r.due(r.node.State(), r.now)
 		for _, d := range early {
 			if d.from == first.from {
 				t.Errorf("asked for %s, and got the event again before %s", asked, want)
@@ -132,7 +132,7 @@ func TestAReceiverMayAskForMoreTime(t *testing.T) {
 	r := newReceiver(t, "none")
 	r.queued(12)
 	d := r.send()[0]
-	r.answered(&d, Answer{Status: 503, RetryAfter: time.Hour}, r.now, true)
+	r.answered(&d, DeliveryResult{Status: 503, RetryAfter: time.Hour}, r.now, true)
 	if len(r.send()) != 0 {
 		t.Error("the receiver asked for time, and got none")
 	}
@@ -150,7 +150,7 @@ func TestAMessageThatWasHeldBackIsNoFailure(t *testing.T) {
 		if len(list) != 1 {
 			t.Fatalf("%d deliveries", len(list))
 		}
-		r.answered(&list[0], Answer{Problem: "others", RetryAfter: time.Minute, Held: true}, r.now, true)
+		r.answered(&list[0], DeliveryResult{Failure: "others", RetryAfter: time.Minute, Throttled: true}, r.now, true)
 		r.now = r.now.Add(time.Minute)
 	}
 	if r.disable != "" || r.since != 0 || r.failing != 0 {
@@ -219,7 +219,7 @@ func TestNewEventsDoNotHammerAReceiverThatIsDown(t *testing.T) {
 	for _, d := range r.send() {
 		r.answer(d, 502)
 	}
-	if _, wake := r.due(r.node.Machine(), r.now); wake.Sub(r.now) > pauses[4] {
+	if _, wake := r.due(r.node.State(), r.now); wake.Sub(r.now) > pauses[4] {
 		t.Errorf("after ten minutes, it waits for %s", wake.Sub(r.now))
 	}
 }
@@ -242,7 +242,7 @@ func TestARefusedEventDoesNotDisableItsWebhook(t *testing.T) {
 				status = 400
 				tries++
 			}
-			r.answered(&d, Answer{Status: status}, r.now, true)
+			r.answered(&d, DeliveryResult{Status: status}, r.now, true)
 			skipped = skipped || d.skipped
 		}
 	}
@@ -266,7 +266,7 @@ func TestAReceiverThatIsGoneGetsNoMore(t *testing.T) {
 // queued puts an event into the queue of each of n domains.
 func (r *receiver) queued(n int) {
 	r.events(n)
-	r.read, _ = r.node.Machine().Audit().Head()
+	r.read, _ = r.node.State().AuditLog().Head()
 	for i := range n {
 		r.queues[state.ID{byte(i + 1)}] = &hookQueue{events: []uint64{r.read - uint64(n-1-i)}}
 	}
@@ -314,7 +314,7 @@ func TestAnEventThatIsNotTakenStopsItsDomainAlone(t *testing.T) {
 
 func TestAReceiverIsToldWhatIsMissing(t *testing.T) {
 	r := newReceiver(t, "tenant.*")
-	r.hook.Restored = true
+	r.hook.RestoreNoticePending = true
 	r.events(1)
 	d := r.send()[0]
 	if d.Event != nil || d.From != 0 || d.To != r.hook.After || len(r.send()) != 0 {
@@ -339,7 +339,7 @@ func TestAReceiverIsToldWhatIsMissing(t *testing.T) {
 func TestManySlowReceiversTakeFewSockets(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	l, _ := newLeader(t, func(c *Config) {
-		c.Deliver = func(context.Context, Delivery) Answer { <-ctx.Done(); return Answer{} }
+		c.DeliverWebhook = func(context.Context, Delivery) DeliveryResult { <-ctx.Done(); return DeliveryResult{} }
 	})
 	of := l.term.Load()
 	of.ctx = ctx
@@ -353,7 +353,7 @@ func TestManySlowReceiversTakeFewSockets(t *testing.T) {
 		for id, q := range r.queues {
 			e.queues[id] = &hookQueue{events: q.events}
 		}
-		of.hooks.send(e, r.node.Machine())
+		of.hooks.send(e, r.node.State())
 		return e.flying
 	}
 	const receivers = 1000
@@ -374,13 +374,13 @@ func TestManySlowReceiversTakeFewSockets(t *testing.T) {
 func TestReasonsOfReceiversFitIntoTheLog(t *testing.T) {
 	r := newReceiver(t, "tenant.*")
 	r.events(1)
-	wrong := Answer{Problem: "x509:\ncertificate\x00 is valid for " + strings.Repeat("bücher.example, ", 100) + "\xff"}
+	wrong := DeliveryResult{Failure: "x509:\ncertificate\x00 is valid for " + strings.Repeat("bücher.example, ", 100) + "\xff"}
 	for end := r.now.Add(giveUp + 3*time.Hour); r.disable == "" && r.now.Before(end); r.now = r.now.Add(time.Minute) {
 		for _, d := range r.send() {
 			r.answered(&d, wrong, r.now, true)
 		}
 	}
-	if refused := apply.CheckTitle("disable", r.disable); refused != nil || !strings.Contains(r.disable, "x509: certificate  is valid") {
+	if refused := apply.CheckDisplayText("disable", r.disable); refused != nil || !strings.Contains(r.disable, "x509: certificate  is valid") {
 		t.Errorf("%v: %q", refused, r.disable)
 	}
 }

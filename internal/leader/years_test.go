@@ -51,12 +51,12 @@ func live(t *testing.T, seed uint64, life time.Duration) {
 	defer func() { y.fall() }()
 	began := time.Now()
 	time.Sleep(3 * day)
-	for d := range y.Machine().Domains(state.ID{}) { // a healthy world is quiet
-		if d.State != state.Verified {
-			t.Fatalf("to begin with, %s is %s: %+v", d.Name.Host(), d.State, d.Seen)
+	for d := range y.State().Domains(state.ID{}) { // a healthy world is quiet
+		if d.State != state.DomainVerified {
+			t.Fatalf("to begin with, %s is %s: %+v", d.Name.Host(), d.State, d.Observed)
 		}
 	}
-	if said := y.leader.Wrong(); len(said) > 0 {
+	if said := y.leader.Issues(); len(said) > 0 {
 		t.Fatalf("to begin with, the list has %+v", said)
 	}
 	for episode := 1; time.Since(began) < life; episode++ {
@@ -92,7 +92,7 @@ func (y *years) trouble(episode int) {
 			now[f.kind+f.what] = since
 			if time.Since(since) > f.bound && !told[f.what] && !y.voice(f, since) {
 				told[f.what] = true
-				y.t.Errorf("episode %d: nobody was told for %s: %s: %s. The list has %q", episode, time.Since(since), f.kind, f.what, codes(y.leader.Wrong()))
+				y.t.Errorf("episode %d: nobody was told for %s: %s: %s. The list has %q", episode, time.Since(since), f.kind, f.what, codes(y.leader.Issues()))
 			}
 		}
 		wrong = now
@@ -113,7 +113,7 @@ func (y *years) happen() {
 	if y.r.IntN(2) == 0 {
 		scope = state.RotationScope{All: true}
 	}
-	total := uint32(y.Machine().DomainCount())
+	total := uint32(y.State().DomainCount())
 	switch y.r.IntN(29) {
 	case 0, 1:
 		did("records deleted")
@@ -130,14 +130,14 @@ func (y *years) happen() {
 	case 6:
 		did("domain added")
 		if d := y.join(); y.born%2 == 0 { // its customer adds the records in the last second
-			time.AfterFunc(time.Until(time.Unix(d.GoneAt, 0))-time.Second, func() { y.edit(d, everyRecord) })
+			time.AfterFunc(time.Until(time.Unix(d.DeleteAt, 0))-time.Second, func() { y.edit(d, everyRecord) })
 		}
 	case 7:
 		did("domain leaves")
-		y.apply("api", state.LeaveDomain{ID: d.ID})
+		y.apply("api", state.DeleteDomain{ID: d.ID})
 	case 8:
 		did("tenant suspended or not")
-		t, _ := y.Machine().Accounts().Tenant(tenant)
+		t, _ := y.State().Accounts().Tenant(tenant)
 		is := !t.Suspended
 		y.apply("api", accounts.PatchTenant{ID: tenant, Suspended: &is})
 	case 9, 10:
@@ -160,25 +160,25 @@ func (y *years) happen() {
 	case 16:
 		did("secondary rejects a zone")
 		y.set(func() {
-			if y.reject = ""; d.Mode == zone.Delegated {
+			if y.reject = ""; d.Mode == zone.ModeDelegated {
 				y.reject = d.Name
 			}
 		})
 	case 17, 18:
 		did("planned rotation")
-		y.apply("api", state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: scope, Old: keys.ActionRetire, Total: total, Canary: []uint8{30, 100}, Pause: 3600}})
+		y.apply("api", state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: scope, OldKeyAction: keys.ActionRetire, Total: total, CanaryStages: []uint8{30, 100}, PauseDuration: 3600}})
 	case 19:
 		did("drill")
-		y.apply("api", state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: scope, Drill: true, Old: keys.ActionRetire, Total: total, Canary: []uint8{30, 100}, Pause: 3600}})
+		y.apply("api", state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: scope, Drill: true, OldKeyAction: keys.ActionRetire, Total: total, CanaryStages: []uint8{30, 100}, PauseDuration: 3600}})
 	case 20:
 		did("emergency of many")
-		y.apply("api", state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: scope, Emergency: true, Store: y.r.IntN(3) == 0, Old: keys.ActionSwitch, Total: total}})
+		y.apply("api", state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: scope, Emergency: true, StoreCompromised: y.r.IntN(3) == 0, OldKeyAction: keys.ActionRevokeWhenSwitched, Total: total}})
 	case 21:
 		did("emergency of one")
-		y.apply("api", state.RotateKeys{Domain: d.ID, To: state.ToNextInEmergency, Old: keys.ActionRevoke})
+		y.apply("api", state.RotateKeys{Domain: d.ID, To: state.RotateEmergency, OldKeyAction: keys.ActionRevoke})
 	case 22:
 		did("backup saved")
-		y.backup = y.Machine()
+		y.backup = y.State()
 	case 23:
 		if y.backup.Index() != 0 {
 			did("backup restored")
@@ -196,9 +196,9 @@ func (y *years) happen() {
 	case 27:
 		if y.r.IntN(4) == 0 { // no command removes a tenant: a platform removes its domains, and suspends it
 			did("tenant removed")
-			for d := range y.Machine().Domains(state.ID{}) {
+			for d := range y.State().Domains(state.ID{}) {
 				if d.Tenant == tenant {
-					y.apply("api", state.LeaveDomain{ID: d.ID})
+					y.apply("api", state.DeleteDomain{ID: d.ID})
 				}
 			}
 			y.apply("api", accounts.PatchTenant{ID: tenant, Suspended: new(true)})
@@ -234,22 +234,22 @@ func (y *years) heal() {
 
 // operator removes customers who are gone for good, and brings new ones. It ends what stands, so that each episode finds its own faults.
 func (y *years) operator() {
-	for r := range y.Machine().Rotations().All() {
-		if !r.Ended() {
-			y.apply("api", state.ControlRotation{ID: r.ID, Verb: state.RotationAbort})
+	for r := range y.State().Rotations().All() {
+		if !r.HasEnded() {
+			y.apply("api", state.ControlRotation{ID: r.ID, Verb: state.VerbAbort})
 		}
 	}
-	for d := range y.Machine().Domains(state.ID{}) {
-		if d.State != state.Verified {
+	for d := range y.State().Domains(state.ID{}) {
+		if d.State != state.DomainVerified {
 			y.see(func() { y.dead[zoneOf(d.Name)] = false })
 			if y.r.IntN(2) == 0 {
 				y.edit(d, everyRecord)
 			} else {
-				y.apply("api", state.LeaveDomain{ID: d.ID, Now: true})
+				y.apply("api", state.DeleteDomain{ID: d.ID, Immediate: true})
 			}
 		}
 	}
-	y.settle(residents - y.Machine().DomainCount())
+	y.settle(residents - y.State().DomainCount())
 	time.Sleep(2 * 24 * hour)
 }
 
@@ -278,11 +278,11 @@ func (y *years) truth(d *state.Domain) (found, of int, dead bool) {
 
 // wrong is what is wrong now, while there is trouble.
 func (y *years) wrong() (list []fault) {
-	for d := range y.Machine().Domains(state.ID{}) {
+	for d := range y.State().Domains(state.ID{}) {
 		found, _, dead := y.truth(d)
 		works := found > 0 && !dead
 		switch {
-		case d.State == state.Verified && !works:
+		case d.State == state.DomainVerified && !works:
 			kind := "a domain counts as verified, and its records are gone"
 			if dead {
 				kind = fmt.Sprintf("a domain counts as verified, and its zone is dead (own servers %t)", alone(zoneOf(d.Name)))
@@ -292,12 +292,12 @@ func (y *years) wrong() (list []fault) {
 				bound = 5 * day // so long may a DNS host be down
 			}
 			list = append(list, fault{kind, d.Name.Host(), d, bound, ""})
-		case (d.State == state.Degraded || d.State == state.Lost) && works:
+		case (d.State == state.DomainDegraded || d.State == state.DomainLost) && works:
 			list = append(list, fault{"a domain counts as " + d.State.String() + ", and all is there", d.Name.Host(), d, day + 2*hour, ""})
 		}
 	}
-	m := y.Machine()
-	for _, task := range m.DueAfter(state.Task{}, 1000, time.Now().Add(-hour).Unix()) {
+	m := y.State()
+	for _, task := range m.DueTasksAfter(state.DueTask{}, 1000, time.Now().Add(-hour).Unix()) {
 		d, _ := m.Domain(task.Domain)
 		late := fault{kind: "a step is late: " + task.Step.Kind.String(), what: d.Name.Host(), bound: 90 * time.Minute}
 		switch {
@@ -321,7 +321,7 @@ func (y *years) wrong() (list []fault) {
 }
 
 // goesOn says whether a rotation waits for a domain that has a step to come. If that step is late, it is a fault of its own.
-func (y *years) goesOn(m state.Machine, r *state.Rotation) bool {
+func (y *years) goesOn(m state.State, r *state.BulkRotation) bool {
 	for d := range m.Domains(state.ID{}) {
 		if r.Outcome(d) == state.OutcomeWaiting && d.DueAt != 0 {
 			return true
@@ -345,22 +345,22 @@ func (y *years) seeing() int {
 
 // voice says whether anybody was told of it.
 func (y *years) voice(f fault, since time.Time) bool {
-	m := y.Machine()
-	for _, w := range y.leader.Wrong() {
-		if codes([]cluster.Wrong{w}) == f.code || f.domain != nil && (w.Code == "customer_dns" || w.Code == "resolvers" || w.Code == "no_dns") {
+	m := y.State()
+	for _, w := range y.leader.Issues() {
+		if codes([]cluster.Issue{w}) == f.code || f.domain != nil && (w.Code == "customer_dns" || w.Code == "resolvers" || w.Code == "no_dns") {
 			return true
 		}
-		if w.Code == "waits" && y.waitsFor(f.what, awaited(w.Of)) {
+		if w.Code == "waits" && y.waitsFor(f.what, awaited(w.Subject)) {
 			return true
 		}
 	}
 	if f.domain == nil {
 		return false
 	}
-	if slices.Contains(y.leader.Doubted(y.t.Context()), f.domain.ID) {
+	if slices.Contains(y.leader.SuspectDomains(y.t.Context()), f.domain.ID) {
 		return true
 	}
-	for e := range m.Audit().Of(f.domain.ID.String()) {
+	for e := range m.AuditLog().EventsOfDomain(f.domain.ID.String()) {
 		if e.Time.Before(since) {
 			break
 		}
@@ -382,37 +382,37 @@ func (y *years) waitsFor(what string, whom awaited) bool {
 
 // unrest is what still waits, or does not fit, after a month of health.
 func (y *years) unrest() (list []fault) {
-	m, now := y.Machine(), time.Now().Unix()
+	m, now := y.State(), time.Now().Unix()
 	add := func(kind, format string, args ...any) {
 		list = append(list, fault{kind: kind, what: fmt.Sprintf(format, args...)})
 	}
 	for d := range m.Domains(state.ID{}) {
 		found, of, dead := y.truth(d)
-		want := state.Verified
+		want := state.DomainVerified
 		switch {
-		case d.State == state.Leaving:
+		case d.State == state.DomainDeleting:
 			continue
-		case dead && d.ProvenAt != 0:
-			want = state.Degraded
-		case found == 0 && d.ProvenAt != 0:
-			want = state.Lost
+		case dead && d.VerifiedAt != 0:
+			want = state.DomainDegraded
+		case found == 0 && d.VerifiedAt != 0:
+			want = state.DomainLost
 		case found == 0 || dead:
-			want = state.Pending
+			want = state.DomainPending
 		}
-		if d.State != want && !(dead && d.State == state.Lost) {
+		if d.State != want && !(dead && d.State == state.DomainLost) {
 			why := ""
 			if dead && alone(zoneOf(d.Name)) {
 				why = " (its own name servers are dead)"
 			} else if dead {
 				why = " (dead at a host that answers for others)"
 			}
-			add(fmt.Sprintf("a domain is %s and should be %s%s", d.State, want, why), "%s (mode %v), %d of %d records, dead %t, seen %+v, silent %d", d.Name.Host(), d.Mode, found, of, dead, d.Seen, d.SilentSince)
+			add(fmt.Sprintf("a domain is %s and should be %s%s", d.State, want, why), "%s (mode %v), %d of %d records, dead %t, seen %+v, silent %d", d.Name.Host(), d.Mode, found, of, dead, d.Observed, d.UnreachableSince)
 		}
-		if d.State == state.Verified && found == of && !dead {
+		if d.State == state.DomainVerified && found == of && !dead {
 			ring := d.Ring()
-			if _, ok := ring.Active(keys.RSA2048); !ok {
+			if _, ok := ring.ActiveKey(keys.RSA2048); !ok {
 				add("a domain with all records has no key that signs", "%s %+v", d.Name.Host(), ring)
-			} else if _, ok := ring.Standby(keys.RSA2048); !ok {
+			} else if _, ok := ring.StandbyKey(keys.RSA2048); !ok {
 				slots := ""
 				for _, k := range ring.Keys {
 					slots += fmt.Sprintf(" %d:%s", k.ID, k.Stage)
@@ -425,13 +425,13 @@ func (y *years) unrest() (list []fault) {
 		}
 	}
 	for r := range m.Rotations().All() {
-		if r.Ended() {
+		if r.HasEnded() {
 			continue
 		}
 		add(fmt.Sprintf("a rotation is %s", r.State), "%+v", r)
 	}
 	late := map[string]int{}
-	for _, task := range m.DueAfter(state.Task{}, 1000, now-int64(2*hour/time.Second)) {
+	for _, task := range m.DueTasksAfter(state.DueTask{}, 1000, now-int64(2*hour/time.Second)) {
 		d, _ := m.Domain(task.Domain)
 		what := "end"
 		if !task.Expire {
@@ -443,9 +443,9 @@ func (y *years) unrest() (list []fault) {
 		add(k, "%d", n)
 	}
 	for _, w := range y.leader.PropagationWaits() {
-		add("a key waits for "+w.Node, "since %s: %s", time.Unix(w.Since, 0).UTC(), w.Why)
+		add("a key waits for "+w.Node, "since %s: %s", time.Unix(w.Since, 0).UTC(), w.Reason)
 	}
-	for _, w := range y.leader.Wrong() {
+	for _, w := range y.leader.Issues() {
 		add("the list has "+w.Code, "%s", w.Message)
 	}
 	for _, s := range y.leader.SecondaryStates() {

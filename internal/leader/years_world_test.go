@@ -60,7 +60,7 @@ type years struct {
 	copies map[zone.Name]*served // what it has of each zone
 	latest *served               // what the nodes have
 	noKeys bool                  // the key generator fails
-	backup state.Machine
+	backup state.State
 	born   int
 	count  map[string]int
 }
@@ -73,13 +73,13 @@ type served struct {
 }
 
 // serve gives what the nodes have in DNS. Call it with w.
-func (y *years) serve(m state.Machine) *served {
+func (y *years) serve(m state.State) *served {
 	if y.latest != nil && y.latest.index >= m.Index() {
 		return y.latest
 	}
 	y.latest = &served{m.Index(), map[zone.Name]uint32{}, map[zone.Name]string{}}
-	for one := range m.Zones().Secondaries() {
-		for _, z := range slices.AppendSeq(m.DelegatedSince(state.Empty()), m.Zones().Followed(one)) {
+	for one := range m.PlatformConfig().Secondaries() {
+		for _, z := range slices.AppendSeq(m.DelegatedZonesChangedSince(state.Empty()), m.PlatformConfig().ZonesFollowedBy(one)) {
 			y.latest.serials[z.Apex] = z.Serial
 		}
 	}
@@ -95,7 +95,7 @@ func (y *years) serve(m state.Machine) *served {
 
 // copyOf is the secondary's copy of the zone that has a name; nil: it has none. Call it with w.
 func (y *years) copyOf(name zone.Name) *served {
-	for ; name.Labels() > 1; name = name.Parent() {
+	for ; name.NumLabels() > 1; name = name.Parent() {
 		if has := y.copies[name]; has != nil {
 			return has
 		}
@@ -109,7 +109,7 @@ type eyes struct {
 	node int
 }
 
-func (e eyes) Trace(ctx context.Context, r dnsprobe.Request) ([]dnsprobe.Trace, error) {
+func (e eyes) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
 	e.w.Lock()
 	defer e.w.Unlock()
 	traces := make([]dnsprobe.Trace, len(r.Questions))
@@ -117,32 +117,32 @@ func (e eyes) Trace(ctx context.Context, r dnsprobe.Request) ([]dnsprobe.Trace, 
 		t, z := &traces[i], zoneOf(q.Name)
 		t.Question, t.Zone = q, z
 		if z == e.busy {
-			dnsprobe.NoteBusy(ctx)
+			dnsprobe.MarkServerBusy(ctx)
 		}
 		first := hostOf(z)
 		for server := first; server < first+2; server++ {
 			if e.dead[z] || z == e.busy || e.blind[e.node] {
-				t.Silent = append(t.Silent, serverName(server)+": no answer in time")
+				t.Failures = append(t.Failures, serverName(server)+": no answer in time")
 				continue
 			}
-			v := dnsprobe.View{Server: serverName(server), Outcome: dnsprobe.NXDomain, TTL: 300}
+			v := dnsprobe.ServerView{Server: serverName(server), Outcome: dnsprobe.OutcomeNXDomain, TTL: 300}
 			if to := e.leads[q.Name]; len(to) > 0 && !e.lies[e.node] {
 				v.TTL = 3600
 				switch {
 				case e.cut[q.Name] && q.Type == zone.TypeNS:
-					v.Outcome = dnsprobe.Records
+					v.Outcome = dnsprobe.OutcomeRecords
 					for _, n := range to {
 						v.Records = append(v.Records, dnsprobe.RR{Type: zone.TypeNS, Value: n.String(), Name: n})
 					}
 				case e.cut[q.Name]:
-					v.Outcome = dnsprobe.NoData
+					v.Outcome = dnsprobe.OutcomeNoData
 				case to[0] == astray:
 					v.Aliases = to[:1]
 				default:
-					v.Outcome, v.Aliases = dnsprobe.Ours, to[:1]
+					v.Outcome, v.Aliases = dnsprobe.OutcomeOwnZone, to[:1]
 				}
 			}
-			if t.Views = append(t.Views, v); len(t.Views) == r.Servers {
+			if t.Views = append(t.Views, v); len(t.Views) == r.ServersPerZone {
 				break
 			}
 		}
@@ -169,11 +169,11 @@ func alone(z zone.Name) bool {
 	return sum%3 == 0
 }
 
-func (eyes) Cuts(context.Context, dnsprobe.Party, zone.Name, zone.Name) ([]zone.Name, error) {
+func (eyes) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
 	return nil, nil
 }
-func (eyes) Bogus(context.Context, zone.Question) (bool, error) { return false, nil }
-func (eyes) Denial(context.Context, dnsprobe.Party, zone.Name, zone.Name) (time.Duration, error) {
+func (eyes) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
+func (eyes) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, nil
 }
 
@@ -192,7 +192,7 @@ func (y *years) apply(who string, commands ...state.Command) []state.Result {
 		}
 	}
 	for d := range m.Domains(state.ID{}) {
-		if old, ok := y.machine.Domain(d.ID); ok && m.Signs(d) && old.Branch != d.Branch {
+		if old, ok := y.machine.Domain(d.ID); ok && m.CanSign(d) && old.Answers != d.Answers {
 			y.checkSwitch(old, d, commands[0])
 		}
 	}
@@ -201,9 +201,9 @@ func (y *years) apply(who string, commands ...state.Command) []state.Result {
 }
 
 // checkEnd fails if a pending domain ends although a node can see all its records. Call it with mu.
-func (y *years) checkEnd(after state.Machine, id state.ID) {
+func (y *years) checkEnd(after state.State, id state.ID) {
 	d, ok := y.machine.Domain(id)
-	if _, stays := after.Domain(id); !ok || stays || d.State != state.Pending {
+	if _, stays := after.Domain(id); !ok || stays || d.State != state.DomainPending {
 		return
 	}
 	y.note("pending domain ended")
@@ -215,8 +215,8 @@ func (y *years) checkEnd(after state.Machine, id state.ID) {
 // checkSwitch fails if a key begins to sign that a receiver cannot find, and if the leader could have known that. Call it with mu.
 func (y *years) checkSwitch(old, d *state.Domain, by state.Command) {
 	was := old.Ring()
-	before, _ := was.Active(keys.RSA2048)
-	k, ok := d.Ring().Active(keys.RSA2048)
+	before, _ := was.ActiveKey(keys.RSA2048)
+	k, ok := d.Ring().ActiveKey(keys.RSA2048)
 	if !ok || k.ID == before.ID {
 		return
 	}
@@ -225,7 +225,7 @@ func (y *years) checkSwitch(old, d *state.Domain, by state.Command) {
 	must(y.t, err)
 	y.w.Lock()
 	defer y.w.Unlock()
-	if has := y.copyOf(name); has != nil && has.texts[name] != k.Payload && !was.PendingSwitch[k.Algorithm].Serious() {
+	if has := y.copyOf(name); has != nil && has.texts[name] != k.Payload && !was.PendingSwitch[k.Algorithm].IsEmergency() {
 		y.t.Errorf("%s: %s signs with key %d, and the secondary does not have it", today(), d.Name.Host(), k.ID)
 	}
 	var gone time.Time
@@ -238,20 +238,20 @@ func (y *years) checkSwitch(old, d *state.Domain, by state.Command) {
 		}
 	}
 	knows := 2 * day // by the daily check
-	stolen := was.PendingSwitch[k.Algorithm].Serious()
+	stolen := was.PendingSwitch[k.Algorithm].IsEmergency()
 	switch by := by.(type) {
 	case state.StepKey:
 		if was.SwitchCanWait(k.Algorithm) {
 			knows = 2 * freshFor
 		}
 	case state.RotateKeys:
-		stolen = by.To == state.ToNextInEmergency
+		stolen = by.To == state.RotateEmergency
 	case state.AdvanceRotation:
 		r, _ := y.machine.Rotations().Get(by.ID)
 		stolen = r.Emergency && !r.Drill
 	}
 	switch {
-	case stolen && (d.Mode == zone.Delegated || k.Selector == before.Selector): // nobody finds the stolen key either
+	case stolen && (d.Mode == zone.ModeDelegated || k.Selector == before.Selector): // nobody finds the stolen key either
 	case !gone.IsZero() && (y.dead[zoneOf(d.Name)] || y.blind != [3]bool{} || y.lies != [3]bool{} || time.Since(later(gone, y.unsure)) < knows):
 	default:
 		y.t.Errorf("%s: after %T, %s (%v, %s) signs with key %d, and its record is gone since %s", today(), by, d.Name.Host(), d.Mode, d.State, k.ID, gone.UTC())
@@ -268,7 +268,7 @@ func (y *years) note(what string) {
 }
 
 // replace has a new machine, and wakes who waits for it. Call it with mu.
-func (y *years) replace(m state.Machine) {
+func (y *years) replace(m state.State) {
 	y.machine = m
 	close(y.news)
 	y.news = make(chan struct{})
@@ -290,10 +290,10 @@ func (y *years) Propose(ctx context.Context, who cluster.Actor, commands ...stat
 	if alone {
 		return nil, 0, errors.New("no majority")
 	}
-	return y.apply(who.ID, commands...), y.Machine().Index(), nil
+	return y.apply(who.ID, commands...), y.State().Index(), nil
 }
 
-func (y *years) Set() (list []cluster.Member) {
+func (y *years) List() (list []cluster.Member) {
 	for i := range y.quiet {
 		list = append(list, cluster.Member{ID: fmt.Sprint("node-", i+1)})
 	}
@@ -306,20 +306,20 @@ func (y *years) isQuiet(i int) bool {
 	return y.quiet[i]
 }
 
-func (y *years) Confirm(_ context.Context, m cluster.Member, _ uint64) (string, error) {
+func (y *years) ConfirmApplied(_ context.Context, m cluster.Member, _ uint64) (string, error) {
 	if i := int(m.ID[5] - '1'); y.isQuiet(i) {
 		return "", errors.New("no answer")
 	}
 	return "192.0.2.1:53", nil
 }
 
-func (y *years) AskHelper(ctx context.Context, turn int, ask, reply any) bool {
+func (y *years) CallHelper(ctx context.Context, turn int, ask, reply any) bool {
 	i := 1 + turn%2
 	if y.isQuiet(i) {
 		return false
 	}
 	body, _ := cbor.Marshal(ask)
-	said, err := y.others[i-1].Help(ctx, body)
+	said, err := y.others[i-1].HandleHelperCall(ctx, body)
 	if err != nil {
 		return false
 	}
@@ -327,25 +327,25 @@ func (y *years) AskHelper(ctx context.Context, turn int, ask, reply any) bool {
 	return cbor.Unmarshal(out, reply) == nil
 }
 
-func (y *years) Fetched(context.Context, int, int, int64) (ids []state.ID) {
+func (y *years) FetchedDomains(context.Context, int, int, int64) (ids []state.ID) {
 	return nil
 }
-func (y *years) Signers(context.Context) ([]keyusage.SignerState, []string) { return nil, nil }
-func (y *years) UseAt(_ context.Context, now int64, of []keyusage.KeyOf) []keyusage.KeyUse {
-	uses := make([]keyusage.KeyUse, len(of))
+func (y *years) Signers(context.Context) ([]keyusage.SignerStatus, []string) { return nil, nil }
+func (y *years) KeyReportsAt(_ context.Context, now int64, of []keyusage.KeyRef) []keyusage.KeyReport {
+	uses := make([]keyusage.KeyReport, len(of))
 	for i := range uses {
-		uses[i].Since = now - 40*24*3600
+		uses[i].CountedSince = now - 40*24*3600
 		for n := range y.quiet {
 			if y.isQuiet(n) {
-				uses[i].Missing = append(uses[i].Missing, fmt.Sprint("node-", n+1))
+				uses[i].UnreachableNodes = append(uses[i].UnreachableNodes, fmt.Sprint("node-", n+1))
 			}
 		}
 	}
 	return uses
 }
 
-func (y *years) NextKeys(_ context.Context, _ fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error) {
-	d, ok := y.Machine().Domain(id)
+func (y *years) GenerateNextKeys(_ context.Context, _ fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error) {
+	d, ok := y.State().Domain(id)
 	if !ok {
 		return nil, errNoDomain
 	}
@@ -354,27 +354,27 @@ func (y *years) NextKeys(_ context.Context, _ fairqueue.Flow, id state.ID, algor
 	if y.noKeys {
 		return nil, errors.New("the key generator fails")
 	}
-	place, err := d.Ring().Place(algorithms[0], time.Now().Unix())
+	place, err := d.Ring().NextPlacement(algorithms[0], time.Now().Unix())
 	if err != nil {
 		return nil, err
 	}
 	if place.Selector == "" {
-		place.Selector, _ = keys.MintSelector(rand.Reader, time.Now())
+		place.Selector, _ = keys.NewUniqueSelector(rand.Reader, time.Now())
 	}
 	text := fmt.Sprintf("%x", mrand.Uint64())
 	return []keys.Material{{Algorithm: algorithms[0], ID: place.ID, Selector: place.Selector, Payload: "v=DKIM1; k=rsa; p=" + text, Sealed: []byte("sealed key of " + text)}}, nil
 }
 
 // texts answers for the nodes and for the secondary.
-func (y *years) texts(_ context.Context, server string, names []zone.Name) ([]zone.TextAnswer, error) {
-	m := y.Machine()
+func (y *years) texts(_ context.Context, server string, names []zone.Name) ([]zone.TXTAnswer, error) {
+	m := y.State()
 	y.w.Lock()
 	defer y.w.Unlock()
 	second := strings.HasPrefix(server, "203.0.113.")
 	if second && y.down {
 		return nil, errors.New("i/o timeout")
 	}
-	told := make([]zone.TextAnswer, len(names))
+	told := make([]zone.TXTAnswer, len(names))
 	for i, name := range names {
 		has := y.serve(m)
 		if second {
@@ -390,7 +390,7 @@ func (y *years) texts(_ context.Context, server string, names []zone.Name) ([]zo
 }
 
 func (y *years) notify(_ context.Context, _ *platform.Secondary, apex zone.Name) error {
-	m := y.Machine()
+	m := y.State()
 	y.w.Lock()
 	defer y.w.Unlock()
 	if y.down {
@@ -402,7 +402,7 @@ func (y *years) notify(_ context.Context, _ *platform.Secondary, apex zone.Name)
 			defer y.w.Unlock()
 			if has := y.copies[apex]; !y.down && apex != y.reject && (has == nil || int32(now.serials[apex]-has.serials[apex]) > 0) {
 				y.copies[apex] = now
-				if apex == zone.Catalog { // it deletes the zones that have left the catalog (RFC 9432 section 5.3), but for the one that it is stuck with
+				if apex == zone.CatalogName { // it deletes the zones that have left the catalog (RFC 9432 section 5.3), but for the one that it is stuck with
 					maps.DeleteFunc(y.copies, func(name zone.Name, _ *served) bool { return now.serials[name] == 0 && name != y.reject })
 				}
 			}
@@ -428,8 +428,8 @@ func newYears(t testing.TB, seed uint64) *years {
 		leads: map[zone.Name][]zone.Name{}, cut: map[zone.Name]bool{}, dead: map[zone.Name]bool{}, gone: map[zone.Name]time.Time{},
 		copies: map[zone.Name]*served{}, count: map[string]int{}}
 	config := func(i int) Config {
-		return Config{Node: y, Serving: y, Material: y, Usage: y, KEKs: keys.NewMemoryKEKs([32]byte{1}), Logger: slog.New(slog.NewTextHandler(io.Discard, nil)),
-			Now: time.Now, Random: rand.Reader, Customers: eyes{y, i}, Ask: y.texts, Notify: y.notify, Serial: y.serial, Sleep: idle, Refused: 3 * idle, Idle: idle}
+		return Config{Node: y, Serving: y, Keyring: y, KeyUsage: y, KEKs: keys.NewMemoryKEKs([32]byte{1}), Logger: slog.New(slog.NewTextHandler(io.Discard, nil)),
+			Now: time.Now, Random: rand.Reader, Prober: eyes{y, i}, QueryTXT: y.texts, SendNotify: y.notify, QuerySerial: y.serial, MaxRoundInterval: idle, RejectionBackoff: 3 * idle, MinRoundInterval: idle}
 	}
 	for i := range 3 {
 		l, err := New(config(i))
@@ -441,11 +441,11 @@ func newYears(t testing.TB, seed uint64) *years {
 		}
 	}
 	policy := keys.DefaultPolicy()
-	policy.Period, policy.RetireMin, policy.Retire, policy.RetireMax = 30*24*time.Hour, 7*24*time.Hour, 7*24*time.Hour, 9*24*time.Hour
+	policy.Period, policy.MinRetireInterval, policy.RetireInterval, policy.MaxRetireInterval = 30*24*time.Hour, 7*24*time.Hour, 7*24*time.Hour, 9*24*time.Hour
 	backup := addBackup().(platform.PutSecondary)
-	backup.Delegated = true
+	backup.ServesDelegated = true
 	y.must(state.SetSettings{Settings: state.Settings{ClusterID: "test", Brand: "mailer"}},
-		platform.PutPlatform{Apex: parseName(t, "p-dns.example."), Contact: parseName(t, "hostmaster.p-dns.test.")},
+		platform.PutZone{Apex: parseName(t, "p-dns.example."), Contact: parseName(t, "hostmaster.p-dns.test.")},
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}},
 		platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.54")}},
 		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: policy}}, backup)
@@ -457,8 +457,8 @@ func newYears(t testing.TB, seed uint64) *years {
 
 func (y *years) must(commands ...state.Command) {
 	for i, r := range y.apply("admin", commands...) {
-		if r.Refusal != nil {
-			y.t.Fatalf("%T: %v", commands[i], r.Refusal)
+		if r.Rejection != nil {
+			y.t.Fatalf("%T: %v", commands[i], r.Rejection)
 		}
 	}
 }
@@ -477,16 +477,16 @@ func (y *years) join() *state.Domain {
 	var id state.ID
 	binary.BigEndian.PutUint64(id[:8], uint64(y.born)*0x9e3779b97f4a7c15)
 	id[15] = byte(y.born)
-	mode := zone.CNAME
+	mode := zone.ModeCNAME
 	if y.r.IntN(2) == 0 {
-		mode = zone.Delegated
+		mode = zone.ModeDelegated
 	}
 	name := parseName(y.t, fmt.Sprintf("send.c%d.test.", y.born))
-	r := y.apply("api", state.AddDomain{ID: id, Name: name, Mode: mode, Tenant: fmt.Sprint("t", y.r.IntN(3)), Pool: "default", Registrable: zoneOf(name), Paid: zoneOf(name)})
-	if r[0].Refusal != nil {
-		y.t.Fatalf("a new domain is refused: %v", r[0].Refusal)
+	r := y.apply("api", state.AddDomain{ID: id, Name: name, Mode: mode, Tenant: fmt.Sprint("t", y.r.IntN(3)), Pool: "default", RegisteredDomain: zoneOf(name), PaidDomain: zoneOf(name)})
+	if r[0].Rejection != nil {
+		y.t.Fatalf("a new domain is refused: %v", r[0].Rejection)
 	}
-	d, _ := y.Machine().Domain(id)
+	d, _ := y.State().Domain(id)
 	return d
 }
 
@@ -547,7 +547,7 @@ func (y *years) see(change func()) {
 
 // any is one of the domains; nil: there is none.
 func (y *years) any() *state.Domain {
-	all := slices.Collect(y.Machine().Domains(state.ID{}))
+	all := slices.Collect(y.State().Domains(state.ID{}))
 	if len(all) == 0 {
 		return nil
 	}

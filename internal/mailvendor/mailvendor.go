@@ -41,11 +41,11 @@ func ConfigurePool(p *api.PoolSpec, name, region string) error {
 	if !ok {
 		return fmt.Errorf("--vendor: %q: want %s or none", name, strings.Join(Names(), ", "))
 	}
-	p.Vendor, p.OwnFrom = name, false
+	p.Vendor, p.RequiresExactFrom = name, false
 	if err := vendor.configure(p, region); err != nil {
 		return fmt.Errorf("--region: %w", err)
 	}
-	p.SPFAll, p.DKIM.Algorithms, p.DKIM.EmergencyWait = "~all", []string{"rsa2048"}, emergencyWait
+	p.SPFAll, p.DKIM.Algorithms, p.DKIM.EmergencyTimeout = "~all", []string{"rsa2048"}, emergencyWait
 	return nil
 }
 
@@ -58,7 +58,7 @@ func sesPool(p *api.PoolSpec, region string) error {
 	if !awsRegion.MatchString(region) {
 		return fmt.Errorf("%q: want the region of your SES account, such as eu-central-1", region)
 	}
-	p.OwnFrom, p.SPF = true, []string{"include:amazonses.com"}
+	p.RequiresExactFrom, p.SPF = true, []string{"include:amazonses.com"}
 	p.MX = []api.MX{{Preference: 10, Host: sesBounces + region + sesHosts}}
 	return nil
 }
@@ -78,6 +78,6 @@ func postmarkPool(p *api.PoolSpec, region string) error {
 	if region != "" {
 		return errors.New("no regions exist at Postmark: leave it out")
 	}
-	p.SPF, p.MX, p.OwnFrom = nil, nil, true
+	p.SPF, p.MX, p.RequiresExactFrom = nil, nil, true
 	return nil
 }

@@ -16,8 +16,8 @@ import (
 )
 
 // certify gets a certificate by ACME (RFC 8555). All nodes have the same account at the CA, because its key follows from the root secret.
-func (s *process) certify(ctx context.Context, r leader.CertificateRequest) (reply leader.CertificateReply, err error) {
-	seed, err := s.node.Material.DerivedKey("ACME account")
+func (s *process) certify(ctx context.Context, r leader.CertificateRequest) (reply leader.CertificateResult, err error) {
+	seed, err := s.node.Keyring.DerivedKey("ACME account")
 	if err != nil {
 		return reply, err
 	}
@@ -28,7 +28,7 @@ func (s *process) certify(ctx context.Context, r leader.CertificateRequest) (rep
 	client := &acme.Client{Key: account, DirectoryURL: r.CA, UserAgent: "authd/" + buildinfo.String()}
 	reply.Chain, reply.Key, err = order(ctx, client, r)
 	if refused, ok := errors.AsType[*acme.Error](err); ok {
-		reply.Wait, _ = acme.RateLimit(refused)
+		reply.RetryAfter, _ = acme.RateLimit(refused)
 	}
 	return reply, err
 }
@@ -87,7 +87,7 @@ func prove(ctx context.Context, ca *acme.Client, order *acme.Order, r leader.Cer
 	if len(open) == 0 {
 		return nil
 	}
-	if err := r.Prove(ctx, texts); err != nil {
+	if err := r.PublishChallenges(ctx, texts); err != nil {
 		return err
 	}
 	for url, c := range open {

@@ -52,12 +52,12 @@ func (l addresses) ports() []netip.AddrPort {
 func (c *nodeConfig) addPorts() {
 	c.DNS.Listen.addPort(dnsPort)
 	c.API.Listen.addPort(apiPort)
-	c.Pages.Listen.addPort(apiPort + PagesAbove)
+	c.Pages.Listen.addPort(apiPort + PagesPortOffset)
 	c.Reports.Listen.addPort(mailPort)
 	c.Verify.Resolvers.addPort(dnsPort)
 	withPort(&c.DNS.PeerAddress, dnsPort)
-	withPort(&c.Link.Listen, linkPort)
-	withPort(&c.Link.Advertise, linkPort)
+	withPort(&c.Peer.Listen, linkPort)
+	withPort(&c.Peer.Advertise, linkPort)
 	for i := range c.Bootstrap.Members {
 		withPort(&c.Bootstrap.Members[i].Address, linkPort)
 	}

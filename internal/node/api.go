@@ -19,29 +19,29 @@ func (s *process) startAPI(ctx context.Context) error {
 		s.shortfall("words", fmt.Errorf("%w: customers read authd's own sentences where yours are wrong", err))
 	}
 	handler, err := apiserver.New(apiserver.Config{
-		Words:   languages,
-		Replica: s.node, Members: s.node.Members, Serving: s.node.Serving, Certificates: s.node.Certificates, Snapshots: s.node.Backups,
-		Reads: s.node.Reads, Material: s.node.Material, Signatures: s.signatures, Usage: s.node.Usage, Leader: s.leader,
-		Webhooks: s.webhooks, Customers: s.prober, Allow: s.config.allowed(), Logger: s.logger,
+		Catalog: languages,
+		Replica: s.node, Members: s.node.Members, Propagation: s.node.Serving, Certificates: s.node.Certificates, Snapshots: s.node.Backups,
+		KeyAccessLog: s.node.KeyAccessLog, Keyring: s.node.Keyring, DigestSigner: s.signatures, KeyUsage: s.node.KeyUsage, Leader: s.leader,
+		Webhooks: s.webhooks, CustomerDNS: s.prober, AllowedNetworks: s.config.allowed(), Logger: s.logger,
 		NodeID: s.config.ID, Version: buildinfo.String(), Now: s.now,
-		Backups: &backups{s.config.DataDir}, DNSStats: s.dnsStats, Ready: s.notReady, SaveReport: s.reportSaver(),
-		Lab: labBuild, Processors: s.processors,
+		BackupHistory: &backups{s.config.DataDir}, DNSStats: s.dnsStats, NotReadyReasons: s.notReady, SaveReport: s.reportSaver(),
+		LabMode: labBuild, MaxProcs: s.processors,
 	})
 	if err != nil {
 		return err
 	}
-	s.node.Also(handler.Wrong)
+	s.node.SetExtraIssues(handler.LocalIssues)
 	at := listen.Config{
-		Listen:   s.config.API.Listen.ports(),
+		Addrs:    s.config.API.Listen.ports(),
 		CertFile: s.config.API.CertFile, KeyFile: s.config.API.KeyFile,
-		Public: s.public.get, Handler: handler, Logger: s.logger, Local: filepath.Join(s.config.DataDir, "api.sock"), Spare: s.identity.Certificate,
+		GetPublicCertificate: s.public.get, Handler: handler, Logger: s.logger, SocketPath: filepath.Join(s.config.DataDir, "api.sock"), GetFallbackCertificate: s.identity.Certificate,
 		LoopbackHostOnly: s.config.Bootstrap.VerificationOff,
 	}
-	if s.config.API.CertFile == s.config.Link.CertFile {
-		at.Certificate = s.identity.Certificate // one certificate for both is renewed for both
+	if s.config.API.CertFile == s.config.Peer.CertFile {
+		at.GetCertificate = s.identity.Certificate // one certificate for both is renewed for both
 	}
 	if s.hasData {
-		at.Late = func(why error) { s.late("api", why) }
+		at.OnListenRetry = func(why error) { s.late("api", why) }
 	}
 	s.api, err = listen.Open(at)
 	if errors.Is(err, syscall.EADDRNOTAVAIL) {

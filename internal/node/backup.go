@@ -14,7 +14,7 @@ type backups struct{ dir string }
 const backupSaved = "backup-saved"
 
 // Saved notes that a backup was saved.
-func (b *backups) Saved(at time.Time, kek uint16) error {
+func (b *backups) RecordBackup(at time.Time, kek uint16) error {
 	file := filepath.Join(b.dir, backupSaved)
 	if err := os.WriteFile(file+".new", fmt.Appendln(nil, at.Unix(), kek), 0o600); err != nil {
 		return fmt.Errorf("noting a backup: %w", err)
@@ -23,7 +23,7 @@ func (b *backups) Saved(at time.Time, kek uint16) error {
 }
 
 // Last is what Saved noted last; zero: that is not known.
-func (b *backups) Last() (at time.Time, kek uint16) {
+func (b *backups) LastBackup() (at time.Time, kek uint16) {
 	var seconds int64
 	text, _ := os.ReadFile(filepath.Join(b.dir, backupSaved)) // without the file, there is no number
 	if _, err := fmt.Sscan(string(text), &seconds, &kek); err != nil {

@@ -20,7 +20,7 @@ import (
 )
 
 // Authority is a cluster's own CA: whoever holds its key decides who is a member.
-type Authority struct {
+type CA struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
 	pem  []byte
@@ -34,7 +34,7 @@ const (
 )
 
 // OpenAuthority reads DIR/ca.pem and DIR/ca.key, or makes them.
-func OpenAuthority(dir, clusterName string) (*Authority, error) {
+func OpenCA(dir, clusterName string) (*CA, error) {
 	certPath, keyPath := filepath.Join(dir, "ca.pem"), filepath.Join(dir, "ca.key")
 	pair, err := tls.LoadX509KeyPair(certPath, keyPath)
 	if errors.Is(err, os.ErrNotExist) {
@@ -54,7 +54,7 @@ func OpenAuthority(dir, clusterName string) (*Authority, error) {
 	if err != nil {
 		return nil, fmt.Errorf("opening the CA: %w", err)
 	}
-	return &Authority{cert: pair.Leaf, key: key, pem: text}, nil
+	return &CA{cert: pair.Leaf, key: key, pem: text}, nil
 }
 
 func newAuthority(certPath, keyPath, name string) error {
@@ -82,7 +82,7 @@ func newAuthority(certPath, keyPath, name string) error {
 // Issue writes a node's certificate and key unless both are there. Its name is
 // the node's id, so that peers know whom they talk to; hosts are the addresses
 // under which its API is reached.
-func (a *Authority) Issue(certPath, keyPath, id string, hosts []string) error {
+func (a *CA) IssueNodeCertificate(certPath, keyPath, id string, hosts []string) error {
 	if _, err := tls.LoadX509KeyPair(certPath, keyPath); err == nil {
 		return nil
 	} else if !errors.Is(err, os.ErrNotExist) {
@@ -92,7 +92,7 @@ func (a *Authority) Issue(certPath, keyPath, id string, hosts []string) error {
 	if err != nil {
 		return fmt.Errorf("certificate of %s: %w", id, err)
 	}
-	der, err := cluster.IssueCertificate(a.cert, a.key, key.Public(), id, hosts, time.Now(), time.Now().Add(cluster.CertificateLife))
+	der, err := cluster.IssueCertificate(a.cert, a.key, key.Public(), id, hosts, time.Now(), time.Now().Add(cluster.CertificateLifetime))
 	if err != nil {
 		return err // it says whose
 	}
@@ -115,7 +115,7 @@ func writePair(certPath, keyPath string, der []byte, key *ecdsa.PrivateKey) erro
 			return err
 		}
 	}
-	if err := SecretFile(keyPath, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private})); err != nil {
+	if err := CreateSecretFile(keyPath, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private})); err != nil {
 		return err
 	}
 	return newFile(certPath, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o644)
@@ -126,22 +126,22 @@ const sealedBlock = "AUTHD SEALED KEY"
 
 // Seal writes the CA for the nodes that found the cluster, unless it is there: they
 // put it into the cluster's state, so that any node can issue certificates.
-func (a *Authority) Seal(path string, keks keys.KEKStore) error {
+func (a *CA) WriteSealed(path string, keks keys.KEKStore) error {
 	if _, err := os.Stat(path); err == nil {
 		return nil
 	}
 	versions := keks.Versions()
-	sealed, err := cluster.SealAuthority(keks, versions[len(versions)-1], a.cert, a.key)
+	sealed, err := cluster.SealCA(keks, versions[len(versions)-1], a.cert, a.key)
 	if err != nil {
 		return err
 	}
 	text := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: sealed.Certificate})
-	text = append(text, pem.EncodeToMemory(&pem.Block{Type: sealedBlock, Bytes: sealed.Sealed})...)
-	return SecretFile(path, text)
+	text = append(text, pem.EncodeToMemory(&pem.Block{Type: sealedBlock, Bytes: sealed.SealedKey})...)
+	return CreateSecretFile(path, text)
 }
 
 // readAuthority reads what seal wrote.
-func readAuthority(path string) (a nodes.Authority, err error) {
+func readAuthority(path string) (a nodes.CA, err error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return a, fmt.Errorf("reading bootstrap.authority_file: %w", err)
@@ -151,10 +151,10 @@ func readAuthority(path string) (a nodes.Authority, err error) {
 		case "CERTIFICATE":
 			a.Certificate = block.Bytes
 		case sealedBlock:
-			a.Sealed = block.Bytes
+			a.SealedKey = block.Bytes
 		}
 	}
-	if len(a.Certificate) == 0 || len(a.Sealed) == 0 {
+	if len(a.Certificate) == 0 || len(a.SealedKey) == 0 {
 		return a, fmt.Errorf("reading bootstrap.authority_file: %s holds no certificate with its sealed key: take it from the directory of authd start --files", path)
 	}
 	return a, nil

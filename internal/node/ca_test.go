@@ -14,23 +14,23 @@ import (
 // certified makes a node's link TLS with a CA in its own directory.
 func certified(t *testing.T, dir, id string) *tls.Config {
 	t.Helper()
-	ca, err := OpenAuthority(dir, "test")
+	ca, err := OpenCA(dir, "test")
 	if err != nil {
 		t.Fatal(err)
 	}
 	c := linkConfig{
 		CAFile: filepath.Join(dir, "ca.pem"), CertFile: filepath.Join(dir, id+".pem"), KeyFile: filepath.Join(dir, id+".key"),
 	}
-	if err := ca.Issue(c.CertFile, c.KeyFile, id, []string{"127.0.0.1", "node.example"}); err != nil {
+	if err := ca.IssueNodeCertificate(c.CertFile, c.KeyFile, id, []string{"127.0.0.1", "node.example"}); err != nil {
 		t.Fatal(err)
 	}
 	who, err := cluster.OpenIdentity(cluster.IdentityConfig{
-		ID: id, CAFile: c.CAFile, CertFile: c.CertFile, KeyFile: c.KeyFile, Renewed: filepath.Join(dir, id+".renewed"), Now: time.Now,
+		ID: id, CAFile: c.CAFile, CertFile: c.CertFile, KeyFile: c.KeyFile, RenewedFile: filepath.Join(dir, id+".renewed"), Now: time.Now,
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return who.TLS()
+	return who.TLSConfig()
 }
 
 // shake makes a handshake and returns what either side made of it.
@@ -86,7 +86,7 @@ func TestANodeOfAnotherCAIsRefused(t *testing.T) {
 
 func TestAnInterruptedIssueIsCompleted(t *testing.T) {
 	dir := t.TempDir()
-	if err := SecretFile(filepath.Join(dir, "ca.key"), []byte("half")); err != nil {
+	if err := CreateSecretFile(filepath.Join(dir, "ca.key"), []byte("half")); err != nil {
 		t.Fatal(err)
 	}
 	certified(t, dir, "node-1")

@@ -26,7 +26,7 @@ type nodeConfig struct {
 	API       apiConfig       `toml:"api"`
 	Pages     pagesConfig     `toml:"pages"`
 	Reports   reportsConfig   `toml:"reports"`
-	Link      linkConfig      `toml:"link"`
+	Peer      linkConfig      `toml:"link"`
 	Keys      keysConfig      `toml:"keys"`
 	Verify    verifyConfig    `toml:"verify"`
 	Webhooks  webhooksConfig  `toml:"webhooks"`
@@ -36,12 +36,12 @@ type nodeConfig struct {
 }
 
 type dnsConfig struct {
-	Listen      addresses       `toml:"listen"`
-	Workers     int             `toml:"workers"`
-	NSID        string          `toml:"nsid"`
-	CatchUp     duration        `toml:"catch_up"`
-	PeerAddress string          `toml:"peer_address"`
-	RateLimit   rateLimitConfig `toml:"rate_limit"`
+	Listen         addresses       `toml:"listen"`
+	Workers        int             `toml:"workers"`
+	NSID           string          `toml:"nsid"`
+	CatchUpTimeout duration        `toml:"catch_up"`
+	PeerAddress    string          `toml:"peer_address"`
+	RateLimit      rateLimitConfig `toml:"rate_limit"`
 }
 
 // rateLimitConfig is converted to zone.RateLimit, so its fields are the same.
@@ -61,12 +61,12 @@ type apiConfig struct {
 }
 
 type pagesConfig struct {
-	Listen   addresses      `toml:"listen"`
-	CertFile string         `toml:"cert_file"`
-	KeyFile  string         `toml:"key_file"`
-	Proxies  []netip.Prefix `toml:"proxies"`
-	Words    string         `toml:"words"`
-	Login    loginConfig    `toml:"login"`
+	Listen          addresses      `toml:"listen"`
+	CertFile        string         `toml:"cert_file"`
+	KeyFile         string         `toml:"key_file"`
+	Proxies         []netip.Prefix `toml:"proxies"`
+	TranslationsDir string         `toml:"words"`
+	Login           loginConfig    `toml:"login"`
 }
 
 type loginConfig struct {
@@ -80,8 +80,8 @@ type loginConfig struct {
 }
 
 type reportsConfig struct {
-	Listen addresses `toml:"listen"`
-	Save   string    `toml:"save"`
+	Listen  addresses `toml:"listen"`
+	SaveDir string    `toml:"save"`
 }
 
 type linkConfig struct {
@@ -93,9 +93,9 @@ type linkConfig struct {
 }
 
 type keysConfig struct {
-	KEKFile    string     `toml:"kek_file"`
-	KEKCommand kekCommand `toml:"kek_command"`
-	Stock      int        `toml:"stock"`
+	KEKFile       string     `toml:"kek_file"`
+	KEKCommand    kekCommand `toml:"kek_command"`
+	BufferedPairs int        `toml:"stock"`
 }
 
 type verifyConfig struct {
@@ -103,7 +103,7 @@ type verifyConfig struct {
 	Timeout    duration       `toml:"timeout"`
 	ServerPort uint16         `toml:"server_port"`
 	Allow      []netip.Prefix `toml:"allow"`
-	Signed     string         `toml:"signed"`
+	SignedZone string         `toml:"signed"`
 }
 
 type webhooksConfig struct {
@@ -127,8 +127,8 @@ type MemberConfig struct {
 }
 
 type auditConfig struct {
-	Keep    duration `toml:"keep"`
-	MaxSize byteSize `toml:"max_size"`
+	Retention duration `toml:"keep"`
+	MaxSize   byteSize `toml:"max_size"`
 }
 
 type logConfig struct {
@@ -170,7 +170,7 @@ func readConfig(path string, text []byte, node string) (*nodeConfig, error) {
 
 // parseConfig reads the text alone: no path is resolved, no file looked at.
 func parseConfig(path string, text []byte) (*nodeConfig, error) {
-	c := &nodeConfig{Keys: keysConfig{Stock: keys.DefaultStock}}
+	c := &nodeConfig{Keys: keysConfig{BufferedPairs: keys.DefaultBufferedPairs}}
 	if err := tomlfile.Parse(path, text, c); err != nil {
 		return nil, err
 	}
@@ -192,8 +192,8 @@ func (c *nodeConfig) resolve(dir string) error {
 		c.Keys.KEKFile = filepath.Join(credentials, credentialKEK)
 	}
 	for _, p := range []*string{
-		&c.DataDir, &c.PIDFile, &c.API.CertFile, &c.API.KeyFile, &c.Pages.CertFile, &c.Pages.KeyFile, &c.Pages.Words, &c.Pages.Login.ClientSecretFile,
-		&c.Link.CAFile, &c.Link.CertFile, &c.Link.KeyFile, &c.Keys.KEKFile, &c.Bootstrap.AuthorityFile, &c.Reports.Save,
+		&c.DataDir, &c.PIDFile, &c.API.CertFile, &c.API.KeyFile, &c.Pages.CertFile, &c.Pages.KeyFile, &c.Pages.TranslationsDir, &c.Pages.Login.ClientSecretFile,
+		&c.Peer.CAFile, &c.Peer.CertFile, &c.Peer.KeyFile, &c.Keys.KEKFile, &c.Bootstrap.AuthorityFile, &c.Reports.SaveDir,
 	} {
 		if *p != "" && !filepath.IsAbs(*p) {
 			*p = filepath.Join(dir, *p)

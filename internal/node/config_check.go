@@ -26,10 +26,10 @@ func (c *nodeConfig) check() error {
 		{"data_dir", c.DataDir != ""},
 		{"dns.listen", len(c.DNS.Listen) > 0},
 		{"api.listen", len(c.API.Listen) > 0},
-		{"link.listen", c.Link.Listen != ""},
-		{"link.ca_file", c.Link.CAFile != ""},
-		{"link.cert_file", c.Link.CertFile != ""},
-		{"link.key_file", c.Link.KeyFile != ""},
+		{"link.listen", c.Peer.Listen != ""},
+		{"link.ca_file", c.Peer.CAFile != ""},
+		{"link.cert_file", c.Peer.CertFile != ""},
+		{"link.key_file", c.Peer.KeyFile != ""},
 		{"keys.kek_file", c.Keys.KEKFile != "" || len(c.Keys.KEKCommand) > 0},
 	} {
 		if !required.given {
@@ -58,18 +58,18 @@ func (c *nodeConfig) check() error {
 			return err
 		}
 	}
-	if err := checkHostPort("link.listen", c.Link.Listen); err != nil {
+	if err := checkHostPort("link.listen", c.Peer.Listen); err != nil {
 		return err
 	}
-	if c.Link.Advertise != "" {
-		if err := checkHostPort("link.advertise", c.Link.Advertise); err != nil {
+	if c.Peer.Advertise != "" {
+		if err := checkHostPort("link.advertise", c.Peer.Advertise); err != nil {
 			return err
 		}
 	}
 	if _, err := netip.ParseAddrPort(c.DNS.PeerAddress); err != nil && c.DNS.PeerAddress != "" {
 		return fmt.Errorf("dns.peer_address: %q is not an IP address and port, such as 192.0.2.10:53", c.DNS.PeerAddress)
 	}
-	if _, err := zone.ParseName(c.Verify.Signed); err != nil && c.Verify.Signed != "" {
+	if _, err := zone.ParseName(c.Verify.SignedZone); err != nil && c.Verify.SignedZone != "" {
 		return fmt.Errorf("verify.signed: %w", err)
 	}
 	if err := c.checkBootstrap(); err != nil {
@@ -89,14 +89,14 @@ func (c *nodeConfig) checkNumbers() error {
 	switch {
 	case c.DNS.Workers < 0 || c.DNS.Workers > zone.MaxWorkers:
 		return fmt.Errorf("dns.workers: %d is not between 0 and %d", c.DNS.Workers, zone.MaxWorkers)
-	case c.Keys.Stock < 1 || c.Keys.Stock > keys.MaxStock:
-		return fmt.Errorf("keys.stock: %d is not between 1 and %d; leave it out to keep %d keys ready", c.Keys.Stock, keys.MaxStock, keys.DefaultStock)
-	case c.DNS.CatchUp < 0:
-		return fmt.Errorf("dns.catch_up: %s is negative", time.Duration(c.DNS.CatchUp))
+	case c.Keys.BufferedPairs < 1 || c.Keys.BufferedPairs > keys.MaxBufferedPairs:
+		return fmt.Errorf("keys.stock: %d is not between 1 and %d; leave it out to keep %d keys ready", c.Keys.BufferedPairs, keys.MaxBufferedPairs, keys.DefaultBufferedPairs)
+	case c.DNS.CatchUpTimeout < 0:
+		return fmt.Errorf("dns.catch_up: %s is negative", time.Duration(c.DNS.CatchUpTimeout))
 	case c.Verify.Timeout < 0:
 		return fmt.Errorf("verify.timeout: %s is negative", time.Duration(c.Verify.Timeout))
-	case c.Audit.Keep != 0 && c.Audit.Keep < minKeep:
-		return fmt.Errorf("audit.keep: %s is less than a day; \"\" keeps all", time.Duration(c.Audit.Keep))
+	case c.Audit.Retention != 0 && c.Audit.Retention < minKeep:
+		return fmt.Errorf("audit.keep: %s is less than a day; \"\" keeps all", time.Duration(c.Audit.Retention))
 	case c.Audit.MaxSize != 0 && c.Audit.MaxSize < minAudit:
 		return fmt.Errorf("audit.max_size: %d bytes are less than 256MiB; \"\" keeps all", c.Audit.MaxSize)
 	}
@@ -117,7 +117,7 @@ func (c *nodeConfig) allowed() []netip.Prefix {
 
 // signed is the name of a signed zone; empty: none was given.
 func (c *verifyConfig) signed() zone.Name {
-	name, _ := zone.ParseName(c.Signed) // check has refused a bad one
+	name, _ := zone.ParseName(c.SignedZone) // check has refused a bad one
 	return name
 }
 
@@ -199,13 +199,13 @@ func (c *nodeConfig) publicListener() (addr netip.AddrPort, ok bool) {
 // checkSecrets refuses secret files that others may read, and what others may replace:
 // whoever writes the CA's file decides who is a member.
 func (c *nodeConfig) checkSecrets() error {
-	for _, f := range []struct{ key, path string }{{"link.ca_file", c.Link.CAFile}, {"data_dir", c.DataDir}} {
+	for _, f := range []struct{ key, path string }{{"link.ca_file", c.Peer.CAFile}, {"data_dir", c.DataDir}} {
 		// What is not there is told, or made, by who opens it.
 		if info, err := os.Stat(f.path); err == nil && info.Mode().Perm()&0o002 != 0 {
 			return fmt.Errorf("%s: everybody on this machine can write to %s: chmod o-w %s", f.key, f.path, f.path)
 		}
 	}
-	return checkSecret("link.key_file", c.Link.KeyFile)
+	return checkSecret("link.key_file", c.Peer.KeyFile)
 }
 
 // checkSecret refuses a secret file that is not there, or that others may read. keys.OpenKEKFile does it for

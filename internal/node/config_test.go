@@ -21,23 +21,23 @@ import (
 func goodConfig(t *testing.T, edits ...string) string {
 	t.Helper()
 	dir := t.TempDir()
-	ca, err := OpenAuthority(dir, "test")
+	ca, err := OpenCA(dir, "test")
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := ca.Issue(filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem"), "node-1", nil); err != nil {
+	if err := ca.IssueNodeCertificate(filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem"), "node-1", nil); err != nil {
 		t.Fatal(err)
 	}
-	if err := SecretFile(filepath.Join(dir, "kek"), []byte("not looked at")); err != nil {
+	if err := CreateSecretFile(filepath.Join(dir, "kek"), []byte("not looked at")); err != nil {
 		t.Fatal(err)
 	}
 	text := string(ConfigFile{
-		Note: "A test.", ID: "node-1", DataDir: "data",
-		DNS: []string{"127.0.0.1:5301"}, API: []string{"127.0.0.1:8301"}, Link: "127.0.0.1:7301",
-		LinkCA: "ca.pem", LinkCert: "cert.pem", LinkKey: "key.pem", KEK: "kek",
+		Comment: "A test.", ID: "node-1", DataDir: "data",
+		DNS: []string{"127.0.0.1:5301"}, API: []string{"127.0.0.1:8301"}, PeerBind: "127.0.0.1:7301",
+		PeerCA: "ca.pem", PeerCert: "cert.pem", PeerKey: "key.pem", KEK: "kek",
 		Members:   []MemberConfig{{ID: "node-1", Address: "127.0.0.1:7301"}},
 		ClusterID: "0123456789abcdef", AdminTokenHash: TokenHash("authd_test"),
-	}.Text())
+	}.Render())
 	for i := 0; i < len(edits); i += 2 {
 		if !strings.Contains(text, edits[i]) {
 			t.Fatalf("the configuration has no %q:\n%s", edits[i], text)
@@ -148,7 +148,7 @@ func TestConfigNamesASignedZone(t *testing.T) {
 
 func TestConfigSaysHowLongTheAuditIsKept(t *testing.T) {
 	c, err := LoadConfig(goodConfig(t, "[dns]\n", "[audit]\nkeep = \"400d\"\nmax_size = \"20GiB\"\n[dns]\n"))
-	if err != nil || time.Duration(c.Audit.Keep) != 400*24*time.Hour || c.Audit.MaxSize != 20<<30 {
+	if err != nil || time.Duration(c.Audit.Retention) != 400*24*time.Hour || c.Audit.MaxSize != 20<<30 {
 		t.Errorf("%+v, %v", c, err)
 	}
 	if c, err = LoadConfig(goodConfig(t)); err != nil || c.Audit != (auditConfig{}) {
@@ -184,7 +184,7 @@ members = [{ id = "n1", address = "192.0.2.1" }, { id = "n2", address = "n2.p-dn
 	if err != nil {
 		t.Fatal(err)
 	}
-	got := fmt.Sprintln(c.DNS.Listen, c.DNS.PeerAddress, c.API.Listen, c.Pages.Listen, c.Reports.Listen, c.Link.Listen, c.Link.Advertise, c.Verify.Resolvers, c.Bootstrap.Members)
+	got := fmt.Sprintln(c.DNS.Listen, c.DNS.PeerAddress, c.API.Listen, c.Pages.Listen, c.Reports.Listen, c.Peer.Listen, c.Peer.Advertise, c.Verify.Resolvers, c.Bootstrap.Members)
 	const want = "[192.0.2.1:53 [2001:db8::1]:53 [2001:db8::2]:53 192.0.2.1:5301 192.0.2.1:0] 192.0.2.1:53 [192.0.2.1:8301] [[::1]:8311] [192.0.2.1:25] " +
 		"[2001:db8::1]:7301 n1.p-dns.test:7301 [9.9.9.9:53 [2620:fe::fe]:5353] [{n1 192.0.2.1:7301} {n2 n2.p-dns.test:7302}]"
 	if strings.Join(strings.Fields(got), " ") != want {
@@ -199,7 +199,7 @@ func TestConfigRefusesSecretsThatOthersMayRead(t *testing.T) {
 		if err := os.Chmod(secret, 0o604); err != nil {
 			t.Fatal(err)
 		}
-		err := (&Serve{Config: file, Check: true}).Run(&cmdenv.Env{Stdout: io.Discard})
+		err := (&ServeCmd{Config: file, Check: true}).Run(&cmdenv.Env{Stdout: io.Discard})
 		if err == nil || !strings.Contains(err.Error(), secret+" has mode 0604") || !strings.Contains(err.Error(), "chmod 600") {
 			t.Errorf("%s with mode 0604: %v", name, err)
 		}
@@ -222,7 +222,7 @@ func TestANodeStartsWithoutSecretsThatItsAnswersDoNotNeed(t *testing.T) {
 	if held := keks.Versions(); len(held) != 0 {
 		t.Errorf("it holds %v", held)
 	}
-	if err := keys.NewKEKFile(c.Keys.KEKFile, rand.Reader); err != nil {
+	if err := keys.CreateKEKFile(c.Keys.KEKFile, rand.Reader); err != nil {
 		t.Fatal(err)
 	}
 	if held := keks.Versions(); len(held) != 1 {
@@ -243,7 +243,7 @@ func TestANodeStartsWithSentencesOfAnotherRelease(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(words, "de.json"), []byte(`{"of-another-release":"Hallo"}`), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := (&Serve{Config: file, Check: true}).Run(&cmdenv.Env{Stdout: io.Discard}); err == nil || !strings.Contains(err.Error(), "pages.words: de.json") {
+	if err := (&ServeCmd{Config: file, Check: true}).Run(&cmdenv.Env{Stdout: io.Discard}); err == nil || !strings.Contains(err.Error(), "pages.words: de.json") {
 		t.Errorf("with --check: %v", err)
 	}
 	c, err := LoadConfig(file)
@@ -288,8 +288,8 @@ func TestExampleConfigHasEveryKey(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if time.Duration(c.DNS.CatchUp) != defaultCatchUp {
-		t.Errorf("the example's dns.catch_up is %s, the default %s", time.Duration(c.DNS.CatchUp), defaultCatchUp)
+	if time.Duration(c.DNS.CatchUpTimeout) != defaultCatchUp {
+		t.Errorf("the example's dns.catch_up is %s, the default %s", time.Duration(c.DNS.CatchUpTimeout), defaultCatchUp)
 	}
 	var walk func(kind reflect.Type, table string) // "" or "dns."
 	walk = func(kind reflect.Type, table string) {

@@ -166,7 +166,7 @@ func (s *process) resolversMissing() error {
 const envMainPID = "MAINPID"
 
 // check is "authd serve --check".
-func (c *Serve) check(a *cmdenv.Env) error {
+func (c *ServeCmd) check(a *cmdenv.Env) error {
 	config, err := LoadConfig(c.Config)
 	if err != nil {
 		return err
@@ -191,7 +191,7 @@ func (c *Serve) check(a *cmdenv.Env) error {
 	if err := errors.Join(append(lacks, words, config.checkReload(c.Config))...); err != nil {
 		return fmt.Errorf("%s: %w", c.Config, err)
 	}
-	if err := cluster.CheckData(config.DataDir); err != nil {
+	if err := cluster.CheckDataDir(config.DataDir); err != nil {
 		return err
 	}
 	_, err = fmt.Fprintf(a.Stdout, "%s: good\n", c.Config)
@@ -204,7 +204,7 @@ func (c *nodeConfig) checkReload(path string) error {
 	if err != nil {
 		return nil //nolint:nilerr // this is no reload
 	}
-	if holder, err := PIDIn(filepath.Join(c.DataDir, lockFile)); err != nil || holder != main {
+	if holder, err := ReadPIDFile(filepath.Join(c.DataDir, lockFile)); err != nil || holder != main {
 		return fmt.Errorf("data_dir: the running node keeps its data in a directory other than %s: a reload cannot change that; stop the node, move the directory, and start the node", c.DataDir)
 	}
 	last := filepath.Join(c.DataDir, lastConfig)
@@ -230,7 +230,7 @@ func (c *nodeConfig) checkReload(path string) error {
 type listening struct{ key, address string }
 
 func (c *nodeConfig) listens() []listening {
-	list := []listening{{"link.listen", c.Link.Listen}}
+	list := []listening{{"link.listen", c.Peer.Listen}}
 	for _, l := range []struct {
 		key       string
 		addresses addresses

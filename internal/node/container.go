@@ -26,9 +26,9 @@ func contain(a *cmdenv.Env, dataDir string) error {
 	if err != nil {
 		return err
 	}
-	InUse(dataDir) // so that the lock names no process of an earlier container
+	IsDataDirLocked(dataDir) // so that the lock names no process of an earlier container
 	first := exec.Command(program, os.Args[1:]...)
-	first.Stdout, first.Stderr = cmdenv.Raw(a.Stdout), cmdenv.Raw(a.Stderr)
+	first.Stdout, first.Stderr = cmdenv.RawWriter(a.Stdout), cmdenv.RawWriter(a.Stderr)
 	if err := first.Start(); err != nil {
 		return fmt.Errorf("starting the node: %w", err)
 	}
@@ -45,7 +45,7 @@ func contain(a *cmdenv.Env, dataDir string) error {
 			}
 		case <-hangup:
 			// A process that serves writes itself into the lock.
-			node, err := PIDIn(filepath.Join(dataDir, lockFile))
+			node, err := ReadPIDFile(filepath.Join(dataDir, lockFile))
 			if err != nil || node == os.Getpid() {
 				node = first.Process.Pid
 			}
@@ -54,7 +54,7 @@ func contain(a *cmdenv.Env, dataDir string) error {
 			}
 		case e := <-ended:
 			firstRuns = firstRuns && e.pid != first.Process.Pid
-			if firstRuns || InUse(dataDir) {
+			if firstRuns || IsDataDirLocked(dataDir) {
 				continue
 			}
 			if e.status != 0 {
@@ -66,7 +66,7 @@ func contain(a *cmdenv.Env, dataDir string) error {
 }
 
 // InUse says whether a process runs the node of a data directory. If not, the lock names this process.
-func InUse(dataDir string) bool {
+func IsDataDirLocked(dataDir string) bool {
 	lock, err := lockData(dataDir)
 	if err == nil {
 		lock.Close()

@@ -15,7 +15,7 @@ const cookiePoll = time.Second
 // whenever they change, until ctx is done.
 func (s *process) followCookies(ctx context.Context, dns *zone.Server) {
 	give := func(had zone.CookieSecrets) zone.CookieSecrets {
-		now := s.node.Machine().Nodes().CookieSecrets().Served()
+		now := s.node.State().Nodes().CookieSecrets().ForServer()
 		if now != had {
 			dns.SetCookieSecrets(now)
 		}

@@ -9,8 +9,8 @@ import (
 
 // The DNS provider that authd dev simulates: its name server, and the name below which it has zones.
 const (
-	DemoServer = "ns1.example-dns.test"
-	DemoBelow  = "example"
+	DemoNameServer = "ns1.example-dns.test"
+	DemoParentZone = "example"
 )
 
 // devNetworks are asked, and shown, by authd dev besides public ones: customers' servers to try with are
@@ -25,7 +25,7 @@ func demoStub(at netip.AddrPort) dnsprobe.Stub {
 	if !at.IsValid() {
 		return dnsprobe.Stub{}
 	}
-	below, _ := zone.ParseName(DemoBelow)
-	server, _ := zone.ParseName(DemoServer)
-	return dnsprobe.Stub{Below: below, Server: server, Address: at}
+	below, _ := zone.ParseName(DemoParentZone)
+	server, _ := zone.ParseName(DemoNameServer)
+	return dnsprobe.Stub{Parent: below, Server: server, Address: at}
 }

@@ -24,7 +24,7 @@ import (
 )
 
 // Files makes the files of a new cluster in a directory of its own.
-type Files struct {
+type ClusterFiles struct {
 	Dir     string            `name:"files" group:"files" placeholder:"DIR" help:"Write the files of a new cluster to this directory, and start nothing."`
 	Node    map[string]string `mapsep:"," group:"files" placeholder:"ID=HOST:PORT" help:"A node's id, and the address at which the other nodes reach it."`
 	DNS     []string          `name:"dns" group:"files" default:"0.0.0.0:53,[::]:53" help:"Addresses to answer DNS on (default: ${default})."`
@@ -47,7 +47,7 @@ type foundingDoc struct {
 }
 
 // Run writes the files, and says what to do with them.
-func (c *Files) Run(a *cmdenv.Env) error {
+func (c *ClusterFiles) Run(a *cmdenv.Env) error {
 	made, fresh, err := c.write(a.Ctx)
 	if err != nil {
 		return err
@@ -67,7 +67,7 @@ func (c *Files) Run(a *cmdenv.Env) error {
 }
 
 // write writes the files that are missing. made are the nodes that got some. fresh: the cluster is new.
-func (c *Files) write(ctx context.Context) (made map[string]bool, fresh bool, err error) {
+func (c *ClusterFiles) write(ctx context.Context) (made map[string]bool, fresh bool, err error) {
 	if err := c.check(); err != nil {
 		return nil, false, err
 	}
@@ -82,11 +82,11 @@ func (c *Files) write(ctx context.Context) (made map[string]bool, fresh bool, er
 	if err != nil {
 		return nil, false, fmt.Errorf("preparing cluster: %w", err)
 	}
-	ca, err := OpenAuthority(c.Dir, "authd cluster "+founding.ClusterID)
+	ca, err := OpenCA(c.Dir, "authd cluster "+founding.ClusterID)
 	if err != nil {
 		return nil, false, fmt.Errorf("preparing cluster: %w", err)
 	}
-	if err := ca.Seal(filepath.Join(c.Dir, "authority.pem"), keks); err != nil {
+	if err := ca.WriteSealed(filepath.Join(c.Dir, "authority.pem"), keks); err != nil {
 		return nil, false, fmt.Errorf("preparing cluster: %w", err)
 	}
 	made = map[string]bool{}
@@ -100,7 +100,7 @@ func (c *Files) write(ctx context.Context) (made map[string]bool, fresh bool, er
 
 // openKEKs returns the cluster's key-encryption keys. It generates one for a new cluster that has no
 // command to print it.
-func (c *Files) openKEKs(ctx context.Context) (keys.KEKStore, error) {
+func (c *ClusterFiles) openKEKs(ctx context.Context) (keys.KEKStore, error) {
 	if c.KEKCommand != "" {
 		return runKEKCommandFlag(ctx, c.KEKCommand)
 	}
@@ -111,7 +111,7 @@ func (c *Files) openKEKs(ctx context.Context) (keys.KEKStore, error) {
 	return EnsureKEKFile(path)
 }
 
-func (c *Files) check() error {
+func (c *ClusterFiles) check() error {
 	if len(c.Node) == 0 {
 		return cmdenv.Usagef("--files: say which nodes the cluster has, such as --node node-1=192.0.2.11:7301")
 	}
@@ -136,7 +136,7 @@ func (c *Files) check() error {
 
 // api is where a node's API listens: at one address that was named. A machine may have
 // others, which strangers reach.
-func (c *Files) api(id string) (netip.AddrPort, error) {
+func (c *ClusterFiles) api(id string) (netip.AddrPort, error) {
 	if given, ok := c.API[id]; ok {
 		return apiAddress(given, c.APIPort)
 	}
@@ -160,14 +160,14 @@ func apiAddress(text string, port uint16) (netip.AddrPort, error) {
 	return netip.AddrPortFrom(ip, port), nil
 }
 
-func (c *Files) ids() []string {
+func (c *ClusterFiles) ids() []string {
 	return slices.Sorted(maps.Keys(c.Node))
 }
 
 // found reads DIR/cluster.toml or decides it: the nodes given are the founding
 // members. It is written last of what nodes share, so that it is whole when it
 // is there.
-func (c *Files) found() (founding foundingDoc, fresh bool, err error) {
+func (c *ClusterFiles) found() (founding foundingDoc, fresh bool, err error) {
 	file := filepath.Join(c.Dir, "cluster.toml")
 	text, err := os.ReadFile(file)
 	if err == nil {
@@ -179,7 +179,7 @@ func (c *Files) found() (founding foundingDoc, fresh bool, err error) {
 	if !errors.Is(err, os.ErrNotExist) {
 		return founding, false, err
 	}
-	token, err := AdminToken(c.Dir)
+	token, err := EnsureAdminToken(c.Dir)
 	if err != nil {
 		return founding, false, err
 	}
@@ -201,7 +201,7 @@ func (c *Files) found() (founding foundingDoc, fresh bool, err error) {
 }
 
 // backups makes the key that opens the backups, and what authd-dns-backup.service needs to save them.
-func (c *Files) backups() error {
+func (c *ClusterFiles) backups() error {
 	recipient, err := recipientIn(filepath.Join(c.Dir, "backup.key"))
 	if err != nil {
 		return fmt.Errorf("making the key for backups: %w", err)
@@ -239,7 +239,7 @@ RCLONE_CONFIG_STORE_SECRET_ACCESS_KEY=
 `
 
 // agrees refuses other addresses for nodes that founded the cluster.
-func (c *Files) agrees(founding foundingDoc) error {
+func (c *ClusterFiles) agrees(founding foundingDoc) error {
 	for _, m := range founding.Members {
 		if given, ok := c.Node[m.ID]; ok && given != m.Address {
 			return fmt.Errorf("%s was prepared as %s, not %s: choose another directory for another cluster", m.ID, m.Address, given)
@@ -252,7 +252,7 @@ func (c *Files) agrees(founding foundingDoc) error {
 // not exist.
 func EnsureKEKFile(path string) (keys.KEKStore, error) {
 	if !exists(path) {
-		if err := keys.NewKEKFile(path, rand.Reader); err != nil {
+		if err := keys.CreateKEKFile(path, rand.Reader); err != nil {
 			return nil, fmt.Errorf("making the key-encryption key: %w", err)
 		}
 	}
@@ -260,9 +260,9 @@ func EnsureKEKFile(path string) (keys.KEKStore, error) {
 }
 
 // AdminToken returns the first admin token of the cluster in dir, and creates it if necessary.
-func AdminToken(dir string) (string, error) {
+func EnsureAdminToken(dir string) (string, error) {
 	tokenFile := filepath.Join(dir, "admin.token")
-	err := SecretFile(tokenFile, []byte(tokens.Mint(new(accounts.AccessToken))+"\n"))
+	err := CreateSecretFile(tokenFile, []byte(tokens.GenerateSecret(new(accounts.AccessToken))+"\n"))
 	if err != nil && !errors.Is(err, os.ErrExist) {
 		return "", err
 	}
@@ -270,7 +270,7 @@ func AdminToken(dir string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	token, err := cmdenv.TokenLine(string(content))
+	token, err := cmdenv.ParseTokenFile(string(content))
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", tokenFile, err)
 	}
@@ -285,7 +285,7 @@ func NewClusterID() string {
 }
 
 // node writes one node's directory, and says whether anything was missing.
-func (c *Files) node(ca *Authority, founding foundingDoc, id string) (bool, error) {
+func (c *ClusterFiles) node(ca *CA, founding foundingDoc, id string) (bool, error) {
 	host, port, err := net.SplitHostPort(c.Node[id])
 	if err != nil {
 		return false, err
@@ -302,7 +302,7 @@ func (c *Files) node(ca *Authority, founding foundingDoc, id string) (bool, erro
 	if a := api.Addr(); a.String() != host && !a.IsUnspecified() {
 		hosts = append(hosts, a.String())
 	}
-	if err := ca.Issue(filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem"), id, hosts); err != nil {
+	if err := ca.IssueNodeCertificate(filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem"), id, hosts); err != nil {
 		return false, err
 	}
 	var kek []byte
@@ -312,23 +312,23 @@ func (c *Files) node(ca *Authority, founding foundingDoc, id string) (bool, erro
 		}
 	}
 	file := ConfigFile{
-		Note: "Node " + id + " of cluster " + founding.ClusterID + ".",
-		ID:   id, DataDir: c.DataDir,
+		Comment: "Node " + id + " of cluster " + founding.ClusterID + ".",
+		ID:      id, DataDir: c.DataDir,
 		DNS: c.DNS,
 		API: []string{api.String()}, Pages: pagesBeside(api),
 		APICert: "cert.pem", APIKey: "key.pem",
-		Link: "0.0.0.0:" + port, Advertise: c.Node[id],
-		LinkCA: "ca.pem", LinkCert: "cert.pem", LinkKey: "key.pem",
+		PeerBind: "0.0.0.0:" + port, Advertise: c.Node[id],
+		PeerCA: "ca.pem", PeerCert: "cert.pem", PeerKey: "key.pem",
 		KEK: "kek", KEKCommand: strings.Fields(c.KEKCommand),
 	}
 	if strings.Contains(host, ":") {
-		file.Link = "[::]:" + port
+		file.PeerBind = "[::]:" + port
 	}
 	for _, m := range founding.Members {
 		if m.ID == id {
 			file.Members = founding.Members
 			file.ClusterID, file.AdminTokenHash = founding.ClusterID, founding.AdminTokenHash
-			file.Authority, file.Brand = "authority.pem", founding.Brand
+			file.AuthorityFile, file.Brand = "authority.pem", founding.Brand
 		}
 	}
 	authority, err := os.ReadFile(filepath.Join(c.Dir, "authority.pem"))
@@ -340,8 +340,8 @@ func (c *Files) node(ca *Authority, founding foundingDoc, id string) (bool, erro
 		name    string
 		content []byte
 		mode    os.FileMode
-	}{{"ca.pem", ca.pem, 0o644}, {"kek", kek, 0o600}, {"authority.pem", authority, 0o600}, {"authd.toml", file.Text(), 0o644}} {
-		if f.name == "authority.pem" && file.Authority == "" {
+	}{{"ca.pem", ca.pem, 0o644}, {"kek", kek, 0o600}, {"authority.pem", authority, 0o600}, {"authd.toml", file.Render(), 0o644}} {
+		if f.name == "authority.pem" && file.AuthorityFile == "" {
 			continue // it founds nothing
 		}
 		if f.name == "kek" && c.KEKCommand != "" {

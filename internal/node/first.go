@@ -22,7 +22,7 @@ const (
 	dataDir    = "/var/lib/authd-dns"
 
 	// Socket is where the API of the node on this machine is. It needs no token.
-	Socket = "unix:" + dataDir + "/api.sock"
+	LocalAPISocket = "unix:" + dataDir + "/api.sock"
 	// RecoveryFile has all keys that a cluster cannot do without.
 	RecoveryFile = "/root/authd-recovery.key"
 	// MilterAddress is where a node signs the mail of the mail server on its machine.
@@ -32,20 +32,20 @@ const (
 )
 
 // First makes this machine the first node of a cluster. Each step can be repeated, if one was interrupted.
-type First struct {
+type Installer struct {
 	Brand string
 	// KEKCommand is the value of --kek-command. If it is set, no file gets the key-encryption key.
 	KEKCommand string
 	// Own is an address of this machine. Its API and its pages are there.
-	Own netip.Addr
+	LocalAddr netip.Addr
 	// Public is the address at which resolvers and other nodes reach this machine. Behind NAT, it is not Own.
-	Public netip.Addr
+	PublicAddr netip.Addr
 
 	dns []string
 }
 
 // IsNode says whether this machine has a node's configuration.
-func IsNode() bool {
+func IsInstalled() bool {
 	_, err := os.Stat(configFile)
 	return err == nil
 }
@@ -56,7 +56,7 @@ func PublicAddress() (netip.Addr, error) {
 	if err != nil {
 		return netip.Addr{}, err
 	}
-	at, err := netip.ParseAddrPort(cmp.Or(c.Link.Advertise, c.Link.Listen))
+	at, err := netip.ParseAddrPort(cmp.Or(c.Peer.Advertise, c.Peer.Listen))
 	if err != nil {
 		return netip.Addr{}, fmt.Errorf("%s: link.advertise has no IP address: %w", configFile, err)
 	}
@@ -64,7 +64,7 @@ func PublicAddress() (netip.Addr, error) {
 }
 
 // KEKFile has the key-encryption keys of the node on this machine; empty: there is no node, or it has keys.kek_command.
-func KEKFile() string {
+func InstalledKEKFile() string {
 	c, err := LoadConfig(configFile)
 	if err != nil {
 		return ""
@@ -73,7 +73,7 @@ func KEKFile() string {
 }
 
 // CheckMachine refuses machines that cannot be nodes.
-func CheckMachine() error {
+func CheckCanInstall() error {
 	if runtime.GOOS != "linux" {
 		return errors.New("a node needs Linux, and this is not Linux: to try authd here, type authd dev")
 	}
@@ -85,24 +85,24 @@ func CheckMachine() error {
 
 // NewFirst finds the machine's addresses, and checks that nobody else answers DNS there. given is its public address; empty: that of its
 // network interface.
-func NewFirst(given, brand string) (*First, error) {
+func NewInstaller(given, brand string) (*Installer, error) {
 	own, err := ownAddress()
 	if err != nil {
 		return nil, err
 	}
-	f := &First{Own: own, Public: own, Brand: brand}
+	f := &Installer{LocalAddr: own, PublicAddr: own, Brand: brand}
 	switch {
 	case given != "":
-		if f.Public, err = netip.ParseAddr(given); err != nil {
+		if f.PublicAddr, err = netip.ParseAddr(given); err != nil {
 			return nil, cmdenv.Usagef("--address: %q is not an IP address", given)
 		}
-		if isOwn(f.Public) {
-			f.Own = f.Public
+		if isOwn(f.PublicAddr) {
+			f.LocalAddr = f.PublicAddr
 		}
 	case own.IsPrivate():
 		return nil, fmt.Errorf("this machine has the address %s, which only its own network can reach: give the public one, with --address", own)
 	}
-	f.dns, err = freeDNS(f.Own)
+	f.dns, err = freeDNS(f.LocalAddr)
 	return f, err
 }
 
@@ -155,14 +155,14 @@ func isOwn(a netip.Addr) bool {
 
 // Prepare writes the node's files and the recovery file. If there is a recovery file already, the cluster gets its keys, so that
 // old backups can be restored.
-func (f *First) Prepare(ctx context.Context) error {
+func (f *Installer) Install(ctx context.Context) error {
 	if err := os.MkdirAll(configDir, 0o700); err != nil {
 		return fmt.Errorf("preparing this node: %w", err)
 	}
 	made := filepath.Join(configDir, "new") // an interrupted attempt leaves it
-	files := Files{
+	files := ClusterFiles{
 		Dir: made, Brand: f.Brand, DataDir: dataDir, DNS: f.dns, APIPort: apiPort, rootOnly: true, KEKCommand: f.KEKCommand,
-		Node: map[string]string{firstID: netip.AddrPortFrom(f.Public, linkPort).String()}, API: map[string]string{firstID: f.Own.String()},
+		Node: map[string]string{firstID: netip.AddrPortFrom(f.PublicAddr, linkPort).String()}, API: map[string]string{firstID: f.LocalAddr.String()},
 	}
 	withKEK := f.KEKCommand == ""
 	err := unpackRecovery(RecoveryFile, made, withKEK)
@@ -182,7 +182,7 @@ func (f *First) Prepare(ctx context.Context) error {
 }
 
 // install moves the node's files to their place. Its configuration comes last: whoever finds it finds all others.
-func (f *First) install(made string) error {
+func (f *Installer) install(made string) error {
 	for _, name := range []string{"cert.pem", "key.pem", "ca.pem", "kek", "authority.pem", "../backup.env", "authd.toml"} {
 		if name == "kek" && f.KEKCommand != "" {
 			continue

@@ -25,7 +25,7 @@ const (
 )
 
 // HasServices says whether systemd runs this machine, and has the units of the package.
-func HasServices() bool {
+func HasSystemdUnits() bool {
 	for _, path := range []string{"/run/systemd/system", filepath.Join("/usr/lib/systemd/system", nodeUnit)} {
 		if _, err := os.Stat(path); err != nil {
 			return false
@@ -35,7 +35,7 @@ func HasServices() bool {
 }
 
 // Running is the node on this machine, and the agent that signs its mail.
-type Running struct {
+type LocalNode struct {
 	stop   context.CancelFunc       // nil: they are services, which go on without this command
 	milter chan *syscall.Credential // starts the milter in the foreground, as that user
 	ended  chan struct{}
@@ -44,16 +44,16 @@ type Running struct {
 
 // Start starts the node, unless it runs. Without services, it ends with this command. The milter
 // needs a token from the node, so the caller starts it later with [Running.StartMilter].
-func Start(a *cmdenv.Env) (*Running, error) {
-	if HasServices() {
-		return &Running{}, enable(a.Ctx, nodeUnit)
+func StartLocalNode(a *cmdenv.Env) (*LocalNode, error) {
+	if HasSystemdUnits() {
+		return &LocalNode{}, enable(a.Ctx, nodeUnit)
 	}
 	program, err := os.Executable()
 	if err != nil {
 		return nil, fmt.Errorf("starting this node: %w", err)
 	}
 	ctx, stop := context.WithCancel(a.Ctx)
-	r := &Running{stop: stop, milter: make(chan *syscall.Credential, 1), ended: make(chan struct{})}
+	r := &LocalNode{stop: stop, milter: make(chan *syscall.Credential, 1), ended: make(chan struct{})}
 	var milter sync.WaitGroup
 	milter.Go(func() {
 		select {
@@ -78,7 +78,7 @@ const successorPollInterval = time.Second
 func runNode(ctx context.Context, program string, log io.Writer) error {
 	c := exec.CommandContext(ctx, program, "serve", "--config", configFile)
 	c.Cancel = func() error { return c.Process.Signal(syscall.SIGTERM) }
-	c.Stdout, c.Stderr = cmdenv.Raw(log), cmdenv.Raw(log)
+	c.Stdout, c.Stderr = cmdenv.RawWriter(log), cmdenv.RawWriter(log)
 	if err := c.Run(); err != nil && ctx.Err() == nil {
 		return fmt.Errorf("authd %s ended: %w", strings.Join(c.Args[1:], " "), err)
 	}
@@ -87,7 +87,7 @@ func runNode(ctx context.Context, program string, log io.Writer) error {
 	if config, err := LoadConfig(configFile); err == nil {
 		dir = config.DataDir
 	}
-	for ctx.Err() == nil && InUse(dir) {
+	for ctx.Err() == nil && IsDataDirLocked(dir) {
 		select {
 		case <-ctx.Done():
 		case <-time.After(successorPollInterval):
@@ -97,20 +97,20 @@ func runNode(ctx context.Context, program string, log io.Writer) error {
 }
 
 // Foreground says whether the node ends with this command.
-func (r *Running) Foreground() bool { return r.stop != nil }
+func (r *LocalNode) InForeground() bool { return r.stop != nil }
 
 // Ended is closed when a node in the foreground has ended.
-func (r *Running) Ended() <-chan struct{} { return r.ended }
+func (r *LocalNode) Done() <-chan struct{} { return r.ended }
 
 // Stop stops a node in the foreground. A service goes on.
-func (r *Running) Stop() {
+func (r *LocalNode) Stop() {
 	if r.stop != nil {
 		r.stop()
 	}
 }
 
 // Wait waits until a node in the foreground has ended, and says why it did.
-func (r *Running) Wait() error {
+func (r *LocalNode) Wait() error {
 	if r.stop == nil {
 		return nil
 	}
@@ -130,7 +130,7 @@ func enable(ctx context.Context, unit string) error {
 const BackupDir = dataDir + "-backup"
 
 // BackUp starts the nightly backups on this machine, and saves the first one now. token makes an access token for them.
-func BackUp(ctx context.Context, token func() (string, error)) error {
+func EnableBackups(ctx context.Context, token func() (string, error)) error {
 	err := cmdenv.SaveSecret(filepath.Join(configDir, "backup.token"), token)
 	if errors.Is(err, os.ErrExist) {
 		return enable(ctx, backupUnit)

@@ -27,12 +27,12 @@ func (s *process) found(ctx context.Context) {
 		return
 	}
 	settings := state.Settings{
-		ClusterID: b.ClusterID, VerificationOff: b.VerificationOff, Brand: b.Brand,
+		ClusterID: b.ClusterID, VerificationDisabled: b.VerificationOff, Brand: b.Brand,
 		DemoTenant: b.DemoTenant,
 	}
 	// No older program has a part in a new cluster. Otherwise, the first customer's domain would hold the storage version back for a
 	// day. The settings may have fields of this storage version, so it comes before them.
-	version := state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.KnownStorageVersion, Release: buildinfo.Release()}}
+	version := state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.MaxStorageVersion, Release: buildinfo.Release()}}
 	commands := []state.Command{state.SetSettings{Settings: settings}}
 	if b.AdminTokenHash != "" {
 		access := accounts.AccessToken{
@@ -40,7 +40,7 @@ func (s *process) found(ctx context.Context) {
 			Note: "first admin token",
 		}
 		if !b.VerificationOff { // a cluster of authd dev goes on after months
-			access.ExpiresAt = s.now().Add(tokens.AdminLife).Unix()
+			access.ExpiresAt = s.now().Add(tokens.DefaultAdminTTL).Unix()
 		}
 		sum, err := hex.DecodeString(b.AdminTokenHash)
 		if err != nil {
@@ -48,19 +48,19 @@ func (s *process) found(ctx context.Context) {
 			return
 		}
 		copy(access.Hash[:], sum)
-		commands = append(commands, accounts.AddAccessToken{Access: access})
+		commands = append(commands, accounts.AddAccessToken{Token: access})
 	}
 	if b.AuthorityFile != "" {
 		a, err := readAuthority(b.AuthorityFile)
 		if err != nil {
 			s.logger.Error("founding the cluster: certificates will not be renewed", "error", err)
 		} else {
-			commands = append(commands, nodes.SetAuthority{Authority: a})
+			commands = append(commands, nodes.SetCA{CA: a})
 		}
 	}
 	tick := time.NewTicker(foundPoll)
 	defer tick.Stop()
-	for !s.node.Machine().Founded() {
+	for !s.node.State().Bootstrapped() {
 		if s.node.Leader() == s.config.ID {
 			if s.kekCommand != nil {
 				// The root secret needs the key. A cluster that is not founded has no names to serve.
@@ -94,27 +94,27 @@ func (s *process) rootSecret() []state.Command {
 // A foundingMaker is a [keyring.Maker] that also checks the key-encryption key before the cluster
 // is founded, when the CA's key is only in bootstrap.authority_file.
 type foundingMaker struct {
-	*keyring.Maker
-	machine       func() state.Machine
+	*keyring.Keyring
+	machine       func() state.State
 	keks          keys.KEKStore
 	authorityFile string
 }
 
 func (s *process) foundingMaker() foundingMaker {
-	return foundingMaker{s.node.Material, s.node.Machine, s.keks, s.config.Bootstrap.AuthorityFile}
+	return foundingMaker{s.node.Keyring, s.node.State, s.keks, s.config.Bootstrap.AuthorityFile}
 }
 
 // NewRootSecret returns an error if the node cannot open the CA's key. The leader tries again later.
 func (f foundingMaker) NewRootSecret(random io.Reader) (nodes.PutSecret, error) {
-	if !f.machine().Founded() {
+	if !f.machine().Bootstrapped() {
 		// If the file is not set or cannot be read, the cluster is founded without a CA.
 		if a, err := readAuthority(f.authorityFile); err == nil {
-			if _, err := keyring.CheckAuthorityKEK(a, f.keks); err != nil {
+			if _, err := keyring.CheckKEKOpensCA(a, f.keks); err != nil {
 				return nodes.PutSecret{}, err
 			}
 		}
 	}
-	return f.Maker.NewRootSecret(random)
+	return f.Keyring.NewRootSecret(random)
 }
 
 func (s *process) foundOnce(ctx context.Context, commands ...state.Command) {
@@ -124,8 +124,8 @@ func (s *process) foundOnce(ctx context.Context, commands ...state.Command) {
 		return
 	}
 	for _, r := range results {
-		if r.Refusal != nil && r.Refusal.Kind != apply.KindConflict { // a conflict: another leader was faster
-			s.logger.Error("founding the cluster", "error", r.Refusal)
+		if r.Rejection != nil && r.Rejection.Kind != apply.KindConflict { // a conflict: another leader was faster
+			s.logger.Error("founding the cluster", "error", r.Rejection)
 		}
 	}
 }

@@ -34,10 +34,10 @@ func noteFounded(config string) error {
 }
 
 // Founded notes that the cluster of this machine has been founded.
-func Founded() error { return noteFounded(configFile) }
+func MarkBootstrapped() error { return noteFounded(configFile) }
 
 // FoundAgain lets this machine found its cluster again if its data are lost, for a backup.
-func FoundAgain(ctx context.Context) error {
+func AllowRebootstrap(ctx context.Context) error {
 	c, err := LoadConfig(configFile)
 	if err != nil || cluster.HasData(c.DataDir) || !wasFounded(configFile) {
 		return err
@@ -45,7 +45,7 @@ func FoundAgain(ctx context.Context) error {
 	if err := os.Remove(filepath.Join(configDir, foundedFile)); err != nil {
 		return err
 	}
-	if !HasServices() {
+	if !HasSystemdUnits() {
 		return nil
 	}
 	if out, err := exec.CommandContext(ctx, "systemctl", "restart", nodeUnit).CombinedOutput(); err != nil {
@@ -55,7 +55,7 @@ func FoundAgain(ctx context.Context) error {
 }
 
 // Waits says whether the node on this machine has lost its data, and waits for those of other nodes.
-func Waits() bool {
+func HasLostData() bool {
 	c, err := LoadConfig(configFile)
 	return err == nil && wasFounded(configFile) && !cluster.HasData(c.DataDir)
 }

@@ -42,12 +42,12 @@ func (s *process) openInbox(to *apiserver.Handler) (err error) {
 	s.inbox, err = inbox.Listen(inbox.Config{
 		Listen: s.config.Reports.Listen.ports(), Certificate: s.identity.Certificate,
 		Host: func() string {
-			if name := s.node.Machine().Settings().Reports; name != "" {
+			if name := s.node.State().Settings().DMARCReportHost; name != "" {
 				return name.Host()
 			}
 			return ""
 		},
-		Take: to.Reports().TakeMail,
+		HandleMessage: to.Reports().ReceiveMail,
 	})
 	if errors.Is(err, syscall.EADDRINUSE) {
 		err = fmt.Errorf("%w: does a mail server run on this machine? Then have it hand the reports over: docs/reports.md", err)
@@ -60,11 +60,11 @@ func (s *process) openInbox(to *apiserver.Handler) (err error) {
 
 // reportSaver saves reports where the configuration says so; nil: nowhere.
 func (s *process) reportSaver() func(message []byte) error {
-	if s.config.Reports.Save == "" {
+	if s.config.Reports.SaveDir == "" {
 		return nil
 	}
-	to := &savedReports{dir: s.config.Reports.Save}
-	return func(message []byte) error { return to.save(message, s.node.Disk().Reserve) }
+	to := &savedReports{dir: s.config.Reports.SaveDir}
+	return func(message []byte) error { return to.save(message, s.node.DiskSpace().Reserve) }
 }
 
 // Bounds of all saved reports. Strangers write them, and nobody may take them away again.

@@ -22,7 +22,7 @@ import (
 )
 
 // Join makes this machine a node of a cluster that exists: it writes the files that "authd serve" needs.
-type Join struct {
+type JoinCmd struct {
 	Peer       string   `arg:"" placeholder:"ADDRESS" help:"The node that printed the line."`
 	Token      string   `arg:"" placeholder:"TOKEN" help:"The secret part of the line; - reads standard input."`
 	KEK        string   `name:"kek" type:"existingfile" placeholder:"FILE" help:"The cluster's key-encryption key, if you carry it yourself."`
@@ -35,7 +35,7 @@ type Join struct {
 }
 
 // LinkPeer is the address of a node link as people type it: without the usual port.
-func LinkPeer(address string) string {
+func TrimDefaultPeerPort(address string) string {
 	if host, port, err := net.SplitHostPort(address); err == nil && port == strconv.Itoa(linkPort) {
 		return host
 	}
@@ -43,7 +43,7 @@ func LinkPeer(address string) string {
 }
 
 // Joined is the node that this machine has become.
-type Joined struct {
+type JoinedNode struct {
 	ID      string
 	Address string // of its node link
 	Renewed bool   // it was there before, and has a new certificate
@@ -53,17 +53,17 @@ type Joined struct {
 }
 
 // File is the node's configuration file.
-func (c *Join) File() string { return filepath.Join(c.Dir, "authd.toml") }
+func (c *JoinCmd) ConfigPath() string { return filepath.Join(c.Dir, "authd.toml") }
 
 // Files gets a certificate from the cluster, and writes the node's files. Those that are there already stay, except for the certificate.
-func (c *Join) Files(a *cmdenv.Env) (Joined, error) {
-	renewed := exists(c.File())
+func (c *JoinCmd) JoinCluster(a *cmdenv.Env) (JoinedNode, error) {
+	renewed := exists(c.ConfigPath())
 	joined, err := c.files(a)
 	wantsMilter := c.Dir == configDir && exists(milterFile)
-	return Joined{ID: joined.ID, Address: joined.Address, Renewed: renewed, WantsMilter: wantsMilter}, err
+	return JoinedNode{ID: joined.ID, Address: joined.Address, Renewed: renewed, WantsMilter: wantsMilter}, err
 }
 
-func (c *Join) files(a *cmdenv.Env) (joined cluster.Joined, err error) {
+func (c *JoinCmd) files(a *cmdenv.Env) (joined cluster.JoinResult, err error) {
 	withPort(&c.Peer, linkPort)
 	if err := checkHostPort("ADDRESS", c.Peer); err != nil {
 		return joined, cmdenv.UsageError{Err: err}
@@ -89,8 +89,8 @@ func (c *Join) files(a *cmdenv.Env) (joined cluster.Joined, err error) {
 		return joined, fmt.Errorf("joining: %w", err)
 	}
 	request := cluster.JoinRequest{Token: token, CSR: csr, WantsKEK: c.KEK == "" && c.usesKEKFile() && !exists(filepath.Join(c.Dir, "kek"))}
-	if config, err := LoadConfig(c.File()); err == nil {
-		request.Was = config.ID
+	if config, err := LoadConfig(c.ConfigPath()); err == nil {
+		request.PreviousID = config.ID
 	}
 	if joined, err = cluster.Join(a.Ctx, c.Peer, request); err != nil {
 		return joined, err
@@ -108,10 +108,10 @@ func (c *Join) files(a *cmdenv.Env) (joined cluster.Joined, err error) {
 	if err := c.complete(joined); err != nil {
 		return joined, fmt.Errorf("joining: %w", err)
 	}
-	if config, err := LoadConfig(c.File()); err == nil { // otherwise authd serve says what is wrong
+	if config, err := LoadConfig(c.ConfigPath()); err == nil { // otherwise authd serve says what is wrong
 		c.DataDir = config.DataDir
 		fmt.Fprint(a.Stderr, unnamed(joined, config))
-		if c.Dir == configDir && request.Was == "" {
+		if c.Dir == configDir && request.PreviousID == "" {
 			if err := writeMilterFiles(config); err != nil {
 				return joined, fmt.Errorf("joining: %w", err)
 			}
@@ -122,11 +122,11 @@ func (c *Join) files(a *cmdenv.Env) (joined cluster.Joined, err error) {
 
 // usesKEKFile reports whether the node reads its key-encryption key from the file kek in c.Dir. An
 // existing configuration decides that, and one that cannot be parsed is assumed not to.
-func (c *Join) usesKEKFile() bool {
-	if !exists(c.File()) {
+func (c *JoinCmd) usesKEKFile() bool {
+	if !exists(c.ConfigPath()) {
 		return c.KEKCommand == ""
 	}
-	config, err := peekConfig(c.File())
+	config, err := peekConfig(c.ConfigPath())
 	if err != nil {
 		return false
 	}
@@ -135,8 +135,8 @@ func (c *Join) usesKEKFile() bool {
 }
 
 // ready finds out whether the files can be written, before the token is spent.
-func (c *Join) ready(token cluster.JoinToken) error {
-	if err := checkKEKCommandFlag(c.KEKCommand, c.File()); err != nil {
+func (c *JoinCmd) ready(token cluster.JoinToken) error {
+	if err := checkKEKCommandFlag(c.KEKCommand, c.ConfigPath()); err != nil {
 		return err
 	}
 	if c.KEK != "" && !c.usesKEKFile() {
@@ -147,7 +147,7 @@ func (c *Join) ready(token cluster.JoinToken) error {
 			return fmt.Errorf("reading --kek: %w", err)
 		}
 	}
-	if len(c.DNS) == 0 && !exists(c.File()) {
+	if len(c.DNS) == 0 && !exists(c.ConfigPath()) {
 		own, err := ownAddress()
 		if err != nil {
 			return err
@@ -164,7 +164,7 @@ func (c *Join) ready(token cluster.JoinToken) error {
 		return nil
 	}
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
-		if token.IsFor(block.Bytes) {
+		if token.MatchesCA(block.Bytes) {
 			return nil
 		}
 	}
@@ -179,9 +179,9 @@ func exists(path string) bool {
 // unnamed says how clients can reach an API that listens at an address which the node's new
 // certificate does not name. The node's file may be older than the certificate. Empty: the
 // certificate names it, or nobody can tell by the file.
-func unnamed(joined cluster.Joined, c *nodeConfig) string {
+func unnamed(joined cluster.JoinResult, c *nodeConfig) string {
 	leaf, err := x509.ParseCertificate(joined.Chain[0])
-	if err != nil || c.API.CertFile != c.Link.CertFile {
+	if err != nil || c.API.CertFile != c.Peer.CertFile {
 		return "" // the API has a certificate of its own
 	}
 	for _, listens := range c.API.Listen {
@@ -190,12 +190,12 @@ func unnamed(joined cluster.Joined, c *nodeConfig) string {
 			continue
 		}
 		return fmt.Sprintf("authd: warning: the API listens at %s, and the node's certificate does not name that address: clients refuse it there.\n"+
-			"Make another line that names it, and join again: authd node add %s --api %s\n", ip, LinkPeer(joined.Address), ip)
+			"Make another line that names it, and join again: authd node add %s --api %s\n", ip, TrimDefaultPeerPort(joined.Address), ip)
 	}
 	return ""
 }
 
-func (c *Join) token(a *cmdenv.Env) (cluster.JoinToken, error) {
+func (c *JoinCmd) token(a *cmdenv.Env) (cluster.JoinToken, error) {
 	text := c.Token
 	if text == "-" {
 		var err error
@@ -217,7 +217,7 @@ func firstIP(hosts []string) string {
 }
 
 // complete writes what else a node needs and is not there yet.
-func (c *Join) complete(joined cluster.Joined) (err error) {
+func (c *JoinCmd) complete(joined cluster.JoinResult) (err error) {
 	kek := joined.KEK
 	if c.KEK != "" {
 		if kek, err = os.ReadFile(c.KEK); err != nil {
@@ -228,20 +228,20 @@ func (c *Join) complete(joined cluster.Joined) (err error) {
 	if err != nil {
 		return err
 	}
-	api, err := apiAddress(cmp.Or(c.API, firstIP(joined.API), host), c.APIPort)
+	api, err := apiAddress(cmp.Or(c.API, firstIP(joined.APIHosts), host), c.APIPort)
 	if err != nil {
 		// The node was added by a name. The token is spent, so this does not fail.
 		api = netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), c.APIPort)
 	}
 	file := ConfigFile{
-		Note: "Node " + joined.ID + " of cluster " + joined.ClusterID + ".",
-		ID:   joined.ID, DataDir: c.DataDir, DNS: c.DNS,
+		Comment: "Node " + joined.ID + " of cluster " + joined.ClusterID + ".",
+		ID:      joined.ID, DataDir: c.DataDir, DNS: c.DNS,
 		API: []string{api.String()}, Pages: pagesBeside(api), APICert: "cert.pem", APIKey: "key.pem",
-		Link: "0.0.0.0:" + port, Advertise: joined.Address,
-		LinkCA: "ca.pem", LinkCert: "cert.pem", LinkKey: "key.pem", KEK: "kek", KEKCommand: strings.Fields(c.KEKCommand),
+		PeerBind: "0.0.0.0:" + port, Advertise: joined.Address,
+		PeerCA: "ca.pem", PeerCert: "cert.pem", PeerKey: "key.pem", KEK: "kek", KEKCommand: strings.Fields(c.KEKCommand),
 	}
 	if strings.Contains(host, ":") {
-		file.Link = "[::]:" + port
+		file.PeerBind = "[::]:" + port
 	}
 	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: joined.Chain[1]})
 	type content struct {
@@ -249,7 +249,7 @@ func (c *Join) complete(joined cluster.Joined) (err error) {
 		text []byte
 		mode os.FileMode
 	}
-	files := []content{{"ca.pem", ca, 0o644}, {"kek", kek, 0o600}, {"authd.toml", file.Text(), 0o644}}
+	files := []content{{"ca.pem", ca, 0o644}, {"kek", kek, 0o600}, {"authd.toml", file.Render(), 0o644}}
 	for _, f := range files {
 		if f.name == "kek" && len(kek) == 0 {
 			continue
@@ -264,13 +264,13 @@ func (c *Join) complete(joined cluster.Joined) (err error) {
 // StartService starts authd as a service of this machine, now and after each boot. It returns
 // when the node answers DNS. If the node was there before, it reloads its files instead. After Ctrl-C, the node goes on starting, and the
 // error is context.Canceled.
-func (j Joined) StartService(a *cmdenv.Env) error {
+func (j JoinedNode) StartService(a *cmdenv.Env) error {
 	args := []string{"enable", "--quiet", "--now", "authd-dns"}
 	if j.Renewed {
 		args = []string{"reload-or-restart", "authd-dns"}
 	}
 	c := exec.CommandContext(a.Ctx, "systemctl", args...)
-	c.Stdout, c.Stderr = cmdenv.Raw(a.Stderr), cmdenv.Raw(a.Stderr)
+	c.Stdout, c.Stderr = cmdenv.RawWriter(a.Stderr), cmdenv.RawWriter(a.Stderr)
 	err := c.Run()
 	if errors.Is(err, exec.ErrNotFound) {
 		return errors.New("this machine has no systemd: start authd serve yourself")

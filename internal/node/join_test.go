@@ -21,10 +21,10 @@ func TestJoinSaysThatTheCertificateDoesNotNameTheAPI(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	joined := cluster.Joined{Chain: [][]byte{leaf}, Address: "192.0.2.14:7301"}
+	joined := cluster.JoinResult{Chain: [][]byte{leaf}, Address: "192.0.2.14:7301"}
 	for api, warns := range map[string]bool{"192.0.2.14": false, "10.0.0.14": true, "0.0.0.0": false, "127.0.0.1": false} {
 		config := &nodeConfig{ID: "node-4", API: apiConfig{Listen: addresses{{AddrPort: netip.AddrPortFrom(netip.MustParseAddr(api), 8301)}}, CertFile: "cert.pem"}}
-		config.Link.CertFile = "cert.pem"
+		config.Peer.CertFile = "cert.pem"
 		said := unnamed(joined, config)
 		if warns != strings.HasSuffix(said, "authd node add 192.0.2.14 --api "+api+"\n") || !warns && said != "" {
 			t.Errorf("at %q: %q", api, said)

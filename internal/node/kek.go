@@ -10,11 +10,11 @@ import (
 	"authd/keys"
 )
 
-type AddKEK struct {
+type AddKEKCmd struct {
 	File string `arg:"" type:"path" help:"The key-encryption key file of a node (keys.kek_file)."`
 }
 
-func (AddKEK) Help() string {
+func (AddKEKCmd) Help() string {
 	return `Adds a line to the file. Running nodes reload the file automatically. The new key is used only after
 "authd kek rotate".
 
@@ -22,7 +22,7 @@ func (AddKEK) Help() string {
 `
 }
 
-func (c *AddKEK) Run(a *cmdenv.Env) error {
+func (c *AddKEKCmd) Run(a *cmdenv.Env) error {
 	was, err := os.Stat(c.File)
 	if errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%w: if the nodes use keys.kek_command, add the new version where that command gets the keys: docs/kek.md", err)

@@ -242,7 +242,7 @@ var errKEKPending = errors.New("it has not finished yet")
 func newCommandKEKs(fetch func(context.Context) (keys.KEKStore, error)) *commandKEKs {
 	k := &commandKEKs{fetch: fetch, firstRun: make(chan struct{})}
 	k.endFirst = sync.OnceFunc(func() { close(k.firstRun) })
-	k.state.Store(&kekState{keys.NoKEKs(), errKEKPending})
+	k.state.Store(&kekState{keys.EmptyKEKStore(), errKEKPending})
 	return k
 }
 
@@ -301,17 +301,17 @@ func (k *commandKEKs) CommandError() error { return k.state.Load().err }
 func (k *commandKEKs) store() keys.KEKStore { return k.state.Load().store }
 
 // Seal implements [keys.KEKStore].
-func (k *commandKEKs) Seal(random io.Reader, b keys.Binding, compact []byte) ([]byte, error) {
+func (k *commandKEKs) Seal(random io.Reader, b keys.SealBinding, compact []byte) ([]byte, error) {
 	return k.store().Seal(random, b, compact)
 }
 
 // SealUnder implements [keys.KEKStore].
-func (k *commandKEKs) SealUnder(random io.Reader, version uint16, b keys.Binding, compact []byte) ([]byte, error) {
-	return k.store().SealUnder(random, version, b, compact)
+func (k *commandKEKs) SealWithVersion(random io.Reader, version uint16, b keys.SealBinding, compact []byte) ([]byte, error) {
+	return k.store().SealWithVersion(random, version, b, compact)
 }
 
 // Open implements [keys.KEKStore].
-func (k *commandKEKs) Open(b keys.Binding, sealed []byte) ([]byte, error) {
+func (k *commandKEKs) Open(b keys.SealBinding, sealed []byte) ([]byte, error) {
 	return k.store().Open(b, sealed)
 }
 
@@ -329,7 +329,7 @@ func (s *process) startKEKCommand(ctx context.Context) error {
 	if s.kekCommand == nil {
 		return nil
 	}
-	if s.takeOver && InUse(s.config.DataDir) {
+	if s.takeOver && IsDataDirLocked(s.config.DataDir) {
 		if err := s.kekCommand.refresh(ctx); err != nil {
 			return fmt.Errorf("keys.kek_command: %w", err)
 		}

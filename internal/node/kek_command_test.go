@@ -177,7 +177,7 @@ func TestKEKCommandKeepsKeyOutOfFiles(t *testing.T) {
 	root := t.TempDir()
 	recovery := filepath.Join(root, "recovery.key")
 	for _, name := range []string{"first", "restored"} { // as First.Prepare does it
-		files := Files{
+		files := ClusterFiles{
 			Dir: filepath.Join(root, name), Node: map[string]string{"node-1": "192.0.2.11:7301"},
 			DNS: []string{"192.0.2.11:53"}, APIPort: 8301, DataDir: "data", KEKCommand: "/bin/cat " + source,
 		}

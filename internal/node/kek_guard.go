@@ -13,7 +13,7 @@ import (
 )
 
 // guardKEKs keeps store from dropping or changing a version that opens something in the state.
-func guardKEKs(store keys.KEKStore, machine func() state.Machine) {
+func guardKEKs(store keys.KEKStore, machine func() state.State) {
 	guarded, ok := store.(interface{ SetGuard(keys.KEKGuard) })
 	if !ok {
 		return
@@ -27,7 +27,7 @@ func guardKEKs(store keys.KEKStore, machine func() state.Machine) {
 			if held == 0 || held == kekFingerprint(next, v) {
 				continue
 			}
-			if _, ok := proven.Load(held); ok || keyring.OpensVersion(m, old, v) {
+			if _, ok := proven.Load(held); ok || keyring.CanOpenVersion(m, old, v) {
 				proven.Store(held, true)
 				return fmt.Errorf("%w: version %d is still in use: put it back in keys.kek_file, or make keys.kek_command print it", keyring.ErrWrongKEK, v)
 			}
@@ -37,8 +37,8 @@ func guardKEKs(store keys.KEKStore, machine func() state.Machine) {
 }
 
 // versionsInUse returns the versions that seal something in m, in ascending order.
-func versionsInUse(m state.Machine) []uint16 {
-	counts := m.SealedUnder()
+func versionsInUse(m state.State) []uint16 {
+	counts := m.SealedCountByKEK()
 	maps.DeleteFunc(counts, func(_ uint16, n int) bool { return n == 0 })
 	return slices.Sorted(maps.Keys(counts))
 }
@@ -67,10 +67,10 @@ func kekFingerprints(store keys.KEKStore) map[uint16]uint64 {
 
 // checkSuccessorKEKs returns an error if a process with the given fingerprints drops or changes a
 // version with which store opens something in m.
-func checkSuccessorKEKs(m state.Machine, store keys.KEKStore, prints map[uint16]uint64) error {
+func checkSuccessorKEKs(m state.State, store keys.KEKStore, prints map[uint16]uint64) error {
 	own := kekFingerprints(store)
 	for _, v := range versionsInUse(m) {
-		if own[v] != 0 && own[v] != prints[v] && keyring.OpensVersion(m, store, v) {
+		if own[v] != 0 && own[v] != prints[v] && keyring.CanOpenVersion(m, store, v) {
 			return fmt.Errorf("version %d of the new process's key-encryption key is wrong or missing: correct keys.kek_file or keys.kek_command, and reload again", v)
 		}
 	}

@@ -89,7 +89,7 @@ func stepped(t time.Time, seconds int64) time.Time {
 }
 
 // labSource is what makes keys in a build with the tag lab.
-func labSource(logger *slog.Logger) (keys.Source, error) {
+func labSource(logger *slog.Logger) (keys.PairSource, error) {
 	var random [8]byte
 	if _, err := rand.Read(random[:]); err != nil {
 		return nil, err
@@ -99,7 +99,7 @@ func labSource(logger *slog.Logger) (keys.Source, error) {
 	path := os.Getenv(labPrimesEnv)
 	if path == "" {
 		logger.Warn("this is a lab build: its keys cannot sign")
-		source, _ := keys.LabSource(seed)
+		source, _ := keys.NewLabSource(seed)
 		return source, nil
 	}
 	logger.Warn("this is a lab build: its keys keep nothing secret")
@@ -115,5 +115,5 @@ func labSource(logger *slog.Logger) (keys.Source, error) {
 		}
 		primes = append(primes, p)
 	}
-	return keys.LabSigners(seed, primes)
+	return keys.NewLabSigningSource(seed, primes)
 }

@@ -16,4 +16,4 @@ const labBuild = false
 func clock() (func() time.Time, error) { return time.Now, nil }
 
 // labSource is what makes keys in a build with the tag lab.
-func labSource(*slog.Logger) (keys.Source, error) { return nil, nil }
+func labSource(*slog.Logger) (keys.PairSource, error) { return nil, nil }

@@ -95,7 +95,7 @@ func writeMilterFiles(c *nodeConfig) error {
 	if err != nil {
 		return err
 	}
-	ca, err := os.ReadFile(c.Link.CAFile)
+	ca, err := os.ReadFile(c.Peer.CAFile)
 	if err != nil {
 		return err
 	}
@@ -131,7 +131,7 @@ func ensureMilterToken(ctx context.Context, c *nodeConfig) (created bool, err er
 			return false, err
 		}
 		defer milter.Close()
-		if _, err := milter.Self(ctx); !api.HasStatus(err, http.StatusUnauthorized) {
+		if _, err := milter.CurrentToken(ctx); !api.HasStatus(err, http.StatusUnauthorized) {
 			return false, err
 		}
 	}
@@ -145,7 +145,7 @@ func ensureMilterToken(ctx context.Context, c *nodeConfig) (created bool, err er
 		return false, err
 	}
 	subnet := func(a netip.Addr) string { return netip.PrefixFrom(a, a.BitLen()).String() }
-	token := api.NewToken{Scope: "signer", ChecksFrom: true, Subnets: []string{subnet(local.Addr())}, Note: "milter on " + c.ID}
+	token := api.NewToken{Scope: "signer", EnforcesFrom: true, Subnets: []string{subnet(local.Addr())}, Note: "milter on " + c.ID}
 	if public, err := PublicAddress(); err == nil && public != local.Addr() {
 		token.Subnets = append(token.Subnets, subnet(public))
 	}
@@ -166,7 +166,7 @@ func checkMilterTLS(ctx context.Context, c *nodeConfig) error {
 	if err != nil {
 		return err
 	}
-	ca, err := os.ReadFile(c.Link.CAFile)
+	ca, err := os.ReadFile(c.Peer.CAFile)
 	if err != nil {
 		return err
 	}
@@ -219,12 +219,12 @@ func setUpMilter(ctx context.Context, warnings io.Writer) (as *syscall.Credentia
 }
 
 // StartMilter gives the milter its files and its token, and starts it. The node must be running.
-func (r *Running) StartMilter(a *cmdenv.Env) error {
+func (r *LocalNode) StartMilter(a *cmdenv.Env) error {
 	as, newToken, err := setUpMilter(a.Ctx, a.Stderr)
 	if err != nil {
 		return fmt.Errorf("set up the milter: %w", err)
 	}
-	if r.Foreground() {
+	if r.InForeground() {
 		r.milter <- as
 		return nil
 	}
@@ -233,7 +233,7 @@ func (r *Running) StartMilter(a *cmdenv.Env) error {
 
 // StartMilter is like [Running.StartMilter] for a node that has joined. If the node only renewed
 // its certificate, a milter with a valid token stays as it is: the operator may have disabled it.
-func (j Joined) StartMilter(a *cmdenv.Env) error {
+func (j JoinedNode) StartMilter(a *cmdenv.Env) error {
 	_, newToken, err := setUpMilter(a.Ctx, a.Stderr)
 	if err != nil {
 		return fmt.Errorf("set up the milter: %w", err)
@@ -255,7 +255,7 @@ func runMilter(ctx context.Context, program string, as *syscall.Credential, log 
 	c.WaitDelay = milterStopTimeout
 	// Plain is not a file, so the milter gets a pipe instead of root's terminal. It also keeps
 	// escape sequences from reaching the terminal.
-	c.Stdout = cmdenv.Plain{W: log}
+	c.Stdout = cmdenv.SanitizingWriter{W: log}
 	c.Stderr = c.Stdout
 	return runConfined(c, as)
 }

@@ -24,13 +24,13 @@ const missingPoll = 10 * time.Second
 
 // openMissing notes on which addresses the node does not answer DNS. When one of them can be opened, the node reloads, and the new
 // process answers there too.
-func (s *process) openMissing(ctx context.Context, missing []zone.Missing) {
+func (s *process) openMissing(ctx context.Context, missing []zone.FailedAddress) {
 	if len(missing) == 0 {
 		return
 	}
 	var whys []error
 	for _, m := range missing {
-		whys = append(whys, m.Why)
+		whys = append(whys, m.Err)
 	}
 	s.shortfall("dns", errors.Join(whys...))
 	s.tasks.Go(func() {

@@ -17,34 +17,34 @@ import (
 
 // ConfigFile is what authd writes of a node's configuration.
 type ConfigFile struct {
-	ID, DataDir, PIDFile            string
-	DNS, API, Pages                 []string
-	APICert, APIKey                 string // of the pages too
-	Link, Advertise                 string
-	LinkCA, LinkCert, LinkKey       string
-	KEK                             string
-	KEKCommand                      []string // replaces KEK
-	Stock                           int
-	Members                         []MemberConfig // empty: added later
-	ClusterID, AdminTokenHash, Note string
-	Authority, Brand                string
-	VerificationOff                 bool
-	DemoDNS, DemoTenant             string // empty: authd dev plays no customer's DNS
+	ID, DataDir, PIDFile               string
+	DNS, API, Pages                    []string
+	APICert, APIKey                    string // of the pages too
+	PeerBind, Advertise                string
+	PeerCA, PeerCert, PeerKey          string
+	KEK                                string
+	KEKCommand                         []string // replaces KEK
+	BufferedPairs                      int
+	Members                            []MemberConfig // empty: added later
+	ClusterID, AdminTokenHash, Comment string
+	AuthorityFile, Brand               string
+	VerificationOff                    bool
+	DemoDNS, DemoTenant                string // empty: authd dev plays no customer's DNS
 }
 
 // PagesAbove: the port of a node's pages is that of its API and this.
-const PagesAbove = 10
+const PagesPortOffset = 10
 
 // pagesBeside is where a node's pages listen whose API is at an address; none: there is no such port.
 func pagesBeside(api netip.AddrPort) []string {
-	if api.Port() > math.MaxUint16-PagesAbove {
+	if api.Port() > math.MaxUint16-PagesPortOffset {
 		return nil
 	}
-	return []string{netip.AddrPortFrom(api.Addr(), api.Port()+PagesAbove).String()}
+	return []string{netip.AddrPortFrom(api.Addr(), api.Port()+PagesPortOffset).String()}
 }
 
 // Text is the file. Its comments say what an operator may want to change.
-func (f ConfigFile) Text() []byte {
+func (f ConfigFile) Render() []byte {
 	quote := func(s string) string { return strconv.Quote(s) }
 	list := func(items []string) string {
 		quoted := make([]string, len(items))
@@ -137,7 +137,7 @@ members = [
 
 // SecretFile writes a new file that only its owner may read. It never
 // overwrites: an existing file is fs.ErrExist.
-func SecretFile(path string, content []byte) error {
+func CreateSecretFile(path string, content []byte) error {
 	return newFile(path, content, 0o600)
 }
 

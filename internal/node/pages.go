@@ -26,13 +26,13 @@ import (
 // startPages serves HTML, where the configuration says so, and at port 443.
 func (s *process) startPages(ctx context.Context, to *apiserver.Handler) error {
 	c := s.config.Pages
-	shared := webui.Config{API: to.InProcess, Logger: s.logger, Now: s.now, Words: to.Words()}
+	shared := webui.Config{API: to.InProcessTransport, Logger: s.logger, Now: s.now, Catalog: to.Catalog()}
 	config := console.Config{
-		Config: shared, Key: s.node.Material.DerivedKey, Ended: to.SessionEnded, End: to.EndSession,
-		Once: func(code string) (string, bool) { return takeLogin(s.config.DataDir, code) },
+		Config: shared, DeriveKey: s.node.Keyring.DerivedKey, SessionEnded: to.SessionEnded, EndSession: to.EndSession,
+		RedeemLoginCode: func(code string) (string, bool) { return takeLogin(s.config.DataDir, code) },
 	}
 	if c.Login.Issuer != "" {
-		if provider, err := c.Login.open(sso.Grants(to.AsRoot("local"), s.now)); err == nil { // else the log has it: see read
+		if provider, err := c.Login.open(sso.NewTokenIssuer(to.RootTransport("local"), s.now)); err == nil { // else the log has it: see read
 			config.Provider = provider
 		}
 	}
@@ -53,14 +53,14 @@ func (s *process) startPages(ctx context.Context, to *apiserver.Handler) error {
 		return nil
 	}
 	at := listen.Config{
-		Name: "the pages", Listen: c.Listen.ports(), CertFile: c.CertFile, KeyFile: c.KeyFile, Handler: behindProxies(c.Proxies, handler), Logger: s.logger,
-		Public: s.public.get, Spare: s.identity.Certificate, LoopbackHostOnly: s.config.Bootstrap.VerificationOff,
+		Name: "the pages", Addrs: c.Listen.ports(), CertFile: c.CertFile, KeyFile: c.KeyFile, Handler: behindProxies(c.Proxies, handler), Logger: s.logger,
+		GetPublicCertificate: s.public.get, GetFallbackCertificate: s.identity.Certificate, LoopbackHostOnly: s.config.Bootstrap.VerificationOff,
 	}
-	if c.CertFile == s.config.Link.CertFile {
-		at.Certificate = s.identity.Certificate // one certificate for both is renewed for both
+	if c.CertFile == s.config.Peer.CertFile {
+		at.GetCertificate = s.identity.Certificate // one certificate for both is renewed for both
 	}
 	if s.hasData {
-		at.Late = func(why error) { s.late("pages", why) }
+		at.OnListenRetry = func(why error) { s.late("pages", why) }
 	}
 	s.pages, err = listen.Open(at)
 	if errors.Is(err, syscall.EADDRNOTAVAIL) {
@@ -72,7 +72,7 @@ func (s *process) startPages(ctx context.Context, to *apiserver.Handler) error {
 // words reads what customers read. An error does not stop the node, because the next release may have other codes than the
 // platform's files.
 func (s *process) words() (*i18n.Catalog, error) {
-	all, err := i18n.Load(s.config.Pages.Words)
+	all, err := i18n.Load(s.config.Pages.TranslationsDir)
 	if err != nil {
 		err = fmt.Errorf("pages.words: %w", err)
 	}
@@ -114,7 +114,7 @@ func behindProxies(proxies []netip.Prefix, pages http.Handler) http.Handler {
 const LoginFile = "login"
 
 // OfferLogin writes a node's [LoginFile]. An earlier code ends.
-func OfferLogin(dataDir, token string) (code string, err error) {
+func CreateLoginCode(dataDir, token string) (code string, err error) {
 	code = rand.Text()
 	next := filepath.Join(dataDir, LoginFile+".new")
 	if err := os.WriteFile(next, []byte(code+" "+token), 0o600); err != nil {

@@ -35,17 +35,17 @@ func (c *loginConfig) read() (sso.Config, error) {
 		return sso.Config{}, fmt.Errorf("pages.login.client_secret_file: %w", err)
 	}
 	return sso.Config{
-		Issuer: c.Issuer, ClientID: c.ClientID, ClientSecret: strings.TrimSpace(string(secret)), Return: strings.TrimSuffix(c.Address, "/") + "/login/return",
-		Claim: c.GroupsClaim, Scopes: c.Scopes, Groups: c.Groups,
+		Issuer: c.Issuer, ClientID: c.ClientID, ClientSecret: strings.TrimSpace(string(secret)), RedirectURL: strings.TrimSuffix(c.Address, "/") + "/login/return",
+		GroupsClaim: c.GroupsClaim, ExtraScopes: c.Scopes, GroupScopes: c.Groups,
 	}, nil
 }
 
 // open makes what logs people in with their accounts. Check has told why it cannot be made.
-func (c *loginConfig) open(grant sso.Grant) (*sso.Provider, error) {
+func (c *loginConfig) open(grant sso.TokenIssuer) (*sso.Provider, error) {
 	config, err := c.read()
 	if err != nil {
 		return nil, err
 	}
-	config.Grant = grant
+	config.IssueToken = grant
 	return sso.New(config)
 }

@@ -46,11 +46,11 @@ func TestLoginCodeWorksOnce(t *testing.T) {
 	if _, ok := takeLogin(dir, ""); ok {
 		t.Error("a log-in without a code")
 	}
-	old, err := OfferLogin(dir, "authd_old")
+	old, err := CreateLoginCode(dir, "authd_old")
 	if err != nil {
 		t.Fatal(err)
 	}
-	code, err := OfferLogin(dir, "authd_new")
+	code, err := CreateLoginCode(dir, "authd_new")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -74,7 +74,7 @@ func TestLoginCodeWorksOnce(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if code, err = OfferLogin(dir, "authd_shared"); err != nil {
+	if code, err = CreateLoginCode(dir, "authd_shared"); err != nil {
 		t.Fatal(err)
 	}
 	if token, ok := takeLogin(one, code); !ok || token != "authd_shared" {

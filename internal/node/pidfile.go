@@ -53,14 +53,14 @@ func (s *process) removePID() error {
 	if s.config.PIDFile == "" {
 		return nil
 	}
-	if pid, err := PIDIn(s.config.PIDFile); err != nil || pid != os.Getpid() {
+	if pid, err := ReadPIDFile(s.config.PIDFile); err != nil || pid != os.Getpid() {
 		return nil //nolint:nilerr // no file of ours: nothing to remove
 	}
 	return os.Remove(s.config.PIDFile)
 }
 
 // PIDIn reads what writePID wrote.
-func PIDIn(path string) (int, error) {
+func ReadPIDFile(path string) (int, error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return 0, err

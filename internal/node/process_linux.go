@@ -14,7 +14,7 @@ import (
 
 // Harden keeps private keys out of core dumps and away from other processes of
 // the same user: no core file, no ptrace, no /proc/PID/mem.
-func Harden() error {
+func HardenProcess() error {
 	if err := unix.Setrlimit(unix.RLIMIT_CORE, &unix.Rlimit{}); err != nil {
 		return fmt.Errorf("forbidding core dumps: %w", err)
 	}

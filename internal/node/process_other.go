@@ -10,7 +10,7 @@ import (
 )
 
 // Harden does nothing: only authd dev runs nodes here, with keys that sign no real mail.
-func Harden() error { return nil }
+func HardenProcess() error { return nil }
 
 // runConfined returns an error, because only Linux runs the milter beside a node.
 func runConfined(*exec.Cmd, *syscall.Credential) error { return onLinux() }

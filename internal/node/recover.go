@@ -15,14 +15,14 @@ import (
 )
 
 // Recover is the last resort.
-type Recover struct {
+type RecoverCmd struct {
 	Config   string `required:"" type:"path" placeholder:"FILE" help:"The node's configuration file. The node must be stopped."`
 	Reason   string `help:"What happened to the disks of the other nodes, for the audit. The command asks if you leave it out."`
 	DNSMoved bool   `name:"dns-moved" help:"Something other than the old nodes answers at the name servers' addresses."`
 	Yes      bool   `help:"Do not ask."`
 }
 
-func (Recover) Help() string {
+func (RecoverCmd) Help() string {
 	return `Use this if a majority of the nodes is permanently lost, and one is left. It makes a new cluster from that
 node's disk. What other nodes confirmed and this one never received is lost. The command asks before it
 changes anything.
@@ -40,12 +40,12 @@ Afterwards add new nodes with authd node add.
 `
 }
 
-func (c *Recover) Run(a *cmdenv.Env) (err error) {
+func (c *RecoverCmd) Run(a *cmdenv.Env) (err error) {
 	config, err := LoadConfig(c.Config)
 	if err != nil {
 		return err
 	}
-	if err := cluster.CheckData(config.DataDir); err != nil {
+	if err := cluster.CheckDataDir(config.DataDir); err != nil {
 		return err
 	}
 	lock, err := lockData(config.DataDir)
@@ -58,24 +58,24 @@ func (c *Recover) Run(a *cmdenv.Env) (err error) {
 	if err != nil {
 		return err
 	}
-	address := config.Link.Advertise
+	address := config.Peer.Advertise
 	if address == "" {
-		address = config.Link.Listen
+		address = config.Peer.Listen
 	}
 	r, err := cluster.OpenRecovery(config.ID, config.DataDir, address, logger)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, r.Close()) }()
-	fmt.Fprintf(a.Stdout, "%s becomes a cluster of one at %s, with %s.\n", r.Member.ID, r.Member.Address, i18n.Count(r.Domains, "domain"))
-	fmt.Fprintf(a.Stdout, "It had applied index %d; its log ends at %d, and is kept up to there. What others acknowledged beyond %d is lost.\n", r.Applied, r.Last, r.Last)
-	if r.Missing > 0 {
-		fmt.Fprintf(a.Stdout, "ITS DISK HAS LOST CHANGES: it had reached index %d. Look for another survivor first.\n", r.Missing)
+	fmt.Fprintf(a.Stdout, "%s becomes a cluster of one at %s, with %s.\n", r.Member.ID, r.Member.Address, i18n.FormatCount(r.NumDomains, "domain"))
+	fmt.Fprintf(a.Stdout, "It had applied index %d; its log ends at %d, and is kept up to there. What others acknowledged beyond %d is lost.\n", r.AppliedIndex, r.LastIndex, r.LastIndex)
+	if r.RequiredIndex > 0 {
+		fmt.Fprintf(a.Stdout, "ITS DISK HAS LOST CHANGES: it had reached index %d. Look for another survivor first.\n", r.RequiredIndex)
 	}
-	for _, m := range r.Lost {
+	for _, m := range r.LostMembers {
 		fmt.Fprintf(a.Stdout, "permanently given up: %s at %s\n", m.ID, cmp.Or(m.Address, "an unknown address"))
 	}
-	if err := c.nobodyLives(a, r, config.Link.CAFile); err != nil {
+	if err := c.nobodyLives(a, r, config.Peer.CAFile); err != nil {
 		return err
 	}
 	if err := c.agreed(a, r); err != nil {
@@ -89,8 +89,8 @@ func (c *Recover) Run(a *cmdenv.Env) (err error) {
 }
 
 // nobodyLives refuses while anything of the old cluster can be reached from here.
-func (c *Recover) nobodyLives(a *cmdenv.Env, r *cluster.Recovery, caFile string) error {
-	if len(r.Lost) == 0 {
+func (c *RecoverCmd) nobodyLives(a *cmdenv.Env, r *cluster.Recovery, caFile string) error {
+	if len(r.LostMembers) == 0 {
 		return nil
 	}
 	ca, err := os.ReadFile(caFile)
@@ -101,22 +101,22 @@ func (c *Recover) nobodyLives(a *cmdenv.Env, r *cluster.Recovery, caFile string)
 	if !roots.AppendCertsFromPEM(ca) {
 		return fmt.Errorf("reading link.ca_file: %s holds no certificate", caFile)
 	}
-	if living := r.Living(a.Ctx, roots); len(living) > 0 {
+	if living := r.FindLiveMembers(a.Ctx, roots); len(living) > 0 {
 		return fmt.Errorf("nothing was changed: %s. If a majority is running, nothing is lost: start this node again, or replace it (authd node remove, authd node add). If not, stop each of them and destroy its data directory first", strings.Join(living, "; "))
 	}
 	if c.DNSMoved {
 		return nil
 	}
-	if answering := r.Answering(a.Ctx); len(answering) > 0 {
+	if answering := r.FindLiveNameServers(a.Ctx); len(answering) > 0 {
 		return fmt.Errorf("nothing was changed: %s, so an old node still runs, but its node link is unreachable from here: stop it and destroy its data directory. If you put another server there, add --dns-moved", strings.Join(answering, "; "))
 	}
 	return nil
 }
 
 // agreed asks for what only the operator can know.
-func (c *Recover) agreed(a *cmdenv.Env, r *cluster.Recovery) error {
+func (c *RecoverCmd) agreed(a *cmdenv.Env, r *cluster.Recovery) error {
 	ask := a.Prompter()
-	if c.Reason == "" && len(r.Lost) > 0 {
+	if c.Reason == "" && len(r.LostMembers) > 0 {
 		if c.Yes {
 			return errors.New("nothing was changed: --reason is missing: say where the disks of the other nodes are, such as \"destroyed\"; those that live on would be a second cluster")
 		}
@@ -125,8 +125,8 @@ func (c *Recover) agreed(a *cmdenv.Env, r *cluster.Recovery) error {
 			return errors.Join(errors.New("nothing was changed: without that statement, those nodes may run as a second cluster"), err)
 		}
 	}
-	if n := len(c.Reason); n > apply.MaxReason {
-		return fmt.Errorf("nothing was changed: the reason has %d bytes, at most %d", n, apply.MaxReason)
+	if n := len(c.Reason); n > apply.MaxReasonLen {
+		return fmt.Errorf("nothing was changed: the reason has %d bytes, at most %d", n, apply.MaxReasonLen)
 	}
 	if c.Yes {
 		return nil

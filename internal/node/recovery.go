@@ -36,7 +36,7 @@ func packRecovery(dir, path string, withKEK bool) error {
 		text = append(text, part...)
 	}
 	defer clear(text)
-	if err := SecretFile(path, text); err != nil && !errors.Is(err, fs.ErrExist) {
+	if err := CreateSecretFile(path, text); err != nil && !errors.Is(err, fs.ErrExist) {
 		return fmt.Errorf("writing the recovery file: %w", err)
 	}
 	return nil
@@ -61,7 +61,7 @@ func unpackRecovery(path, dir string, withKEK bool) error {
 			private = pem.EncodeToMemory(block)
 		}
 	}
-	parts := map[string][]byte{"backup.key": identityLines(text), "kek": keys.KEKLines(text), "ca.pem": certificate, "ca.key": private}
+	parts := map[string][]byte{"backup.key": identityLines(text), "kek": keys.ExtractKEKFile(text), "ca.pem": certificate, "ca.key": private}
 	if !withKEK {
 		delete(parts, "kek")
 	}
@@ -73,7 +73,7 @@ func unpackRecovery(path, dir string, withKEK bool) error {
 			return fmt.Errorf("%s is not a whole recovery file: copy it again, or move it away to begin with new keys. "+
 				"If a program prints the cluster's key-encryption key, give --kek-command", path)
 		}
-		if err := SecretFile(filepath.Join(dir, name), part); err != nil {
+		if err := CreateSecretFile(filepath.Join(dir, name), part); err != nil {
 			return err
 		}
 	}

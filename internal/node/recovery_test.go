@@ -12,7 +12,7 @@ import (
 // After the loss of a machine, the recovery file is all that is left of a cluster's keys.
 func TestRecoveryFileHasAllKeys(t *testing.T) {
 	old, next, recovery := filepath.Join(t.TempDir(), "old"), filepath.Join(t.TempDir(), "next"), filepath.Join(t.TempDir(), "recovery.key")
-	files := Files{Dir: old, Node: map[string]string{"node-1": "192.0.2.11:7301"}, APIPort: apiPort, rootOnly: true}
+	files := ClusterFiles{Dir: old, Node: map[string]string{"node-1": "192.0.2.11:7301"}, APIPort: apiPort, rootOnly: true}
 	if _, _, err := files.write(t.Context()); err != nil {
 		t.Fatal(err)
 	}

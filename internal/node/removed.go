@@ -45,7 +45,7 @@ func (s *process) keepOut(ctx context.Context) {
 			}
 			continue
 		}
-		why := s.node.Removed()
+		why := s.node.RemovalReason()
 		if why == "" || s.next.released.Load() {
 			continue
 		}
@@ -63,11 +63,11 @@ func (s *process) keepOut(ctx context.Context) {
 // answering, until it is one of them again.
 func (s *process) askPeers(ctx context.Context) (uint64, error) {
 	for {
-		peers := s.node.AskPeers(ctx)
+		peers := s.node.QueryCatchUpIndex(ctx)
 		if err := ctx.Err(); err != nil {
 			return 0, err
 		}
-		if peers != cluster.Never {
+		if peers != cluster.UnreachableIndex {
 			s.removed.Store(nil)
 			return peers, nil
 		}
@@ -81,7 +81,7 @@ func (s *process) askPeers(ctx context.Context) (uint64, error) {
 			select {
 			case <-time.After(removedPoll):
 			case <-s.node.Fenced():
-				return 0, cmp.Or(s.node.TooOld(), errors.New("this process was fenced off before it could answer: see its log"))
+				return 0, cmp.Or(s.node.CheckRelease(), errors.New("this process was fenced off before it could answer: see its log"))
 			case <-ctx.Done():
 				return 0, ctx.Err()
 			}

@@ -24,7 +24,7 @@ import (
 type secondaries struct {
 	node   *cluster.Node
 	logger *slog.Logger
-	logged cluster.LogLimit
+	logged cluster.LogLimiter
 
 	mu   sync.Mutex // guards what follows
 	keys map[string]openedKey
@@ -45,17 +45,17 @@ func newSecondaries(n *cluster.Node, logger *slog.Logger) *secondaries {
 
 // Key gives the key that a secondary signs with.
 func (s *secondaries) Key(name zone.Name) (transfer.Key, bool) {
-	if one, ok := secondaryOf(s.node.Machine(), name); ok {
+	if one, ok := secondaryOf(s.node.State(), name); ok {
 		return s.key(one)
 	}
 	return transfer.Key{}, false
 }
 
 // secondaryOf is the secondary that signs with a key.
-func secondaryOf(m state.Machine, key zone.Name) (*platform.Secondary, bool) {
+func secondaryOf(m state.State, key zone.Name) (*platform.Secondary, bool) {
 	if key.Parent() == zone.Root {
-		for one := range m.Zones().Secondaries() {
-			if one.KeyName() == key.Label() {
+		for one := range m.PlatformConfig().Secondaries() {
+			if one.TSIGKeyName() == key.FirstLabel() {
 				return one, true
 			}
 		}
@@ -65,8 +65,8 @@ func secondaryOf(m state.Machine, key zone.Name) (*platform.Secondary, bool) {
 
 // key gives the key of a secondary. If it cannot be opened, the log says so.
 func (s *secondaries) key(of *platform.Secondary) (transfer.Key, bool) {
-	secret := platform.SecondarySecret(of.Name)
-	sealed, ok := s.node.Machine().Nodes().Secret(secret)
+	secret := platform.SecondarySecretName(of.Name)
+	sealed, ok := s.node.State().Nodes().Secret(secret)
 	if !ok {
 		return transfer.Key{}, false
 	}
@@ -75,14 +75,14 @@ func (s *secondaries) key(of *platform.Secondary) (transfer.Key, bool) {
 	if had, ok := s.keys[of.Name]; ok && bytes.Equal(had.sealed, sealed.Sealed) {
 		return had.key, true
 	}
-	plain, err := s.node.Material.OpenSecret(secret)
+	plain, err := s.node.Keyring.OpenSecret(secret)
 	if err != nil {
 		if _, ok := s.logged.Allow("key " + of.Name); ok {
 			s.logger.Error("TSIG key of a secondary cannot be decrypted: it gets no zones from this node", "secondary", of.Name, "error", err)
 		}
 		return transfer.Key{}, false
 	}
-	name, err := zone.Root.Child(of.KeyName())
+	name, err := zone.Root.Child(of.TSIGKeyName())
 	if err != nil {
 		panic(err) // a secondary's name is short
 	}
@@ -93,34 +93,34 @@ func (s *secondaries) key(of *platform.Secondary) (transfer.Key, bool) {
 
 // Zone gives a zone as it is now. Each secondary gets the platform zones, and some get those of customers who delegated.
 func (s *secondaries) Zone(apex, key zone.Name) (transfer.Zone, bool) {
-	m := s.node.Machine()
-	if p, ok := m.Zones().Platform(apex); ok {
-		return transfer.Zone{SOA: p.SOA(), Records: m.ZoneRecords(p), Since: s.changes(m, apex)}, true
+	m := s.node.State()
+	if p, ok := m.PlatformConfig().ZoneByApex(apex); ok {
+		return transfer.Zone{SOA: p.SOA(), Records: m.ZoneRecords(p), ChangesSince: s.changes(m, apex)}, true
 	}
 	of, ok := secondaryOf(m, key)
 	switch {
-	case !ok || !of.Delegated:
+	case !ok || !of.ServesDelegated:
 		return transfer.Zone{}, false
-	case apex == zone.Catalog:
-		return transfer.Zone{SOA: m.Zones().CatalogSOA(), Records: m.CatalogRecords(), Since: s.changes(m, apex)}, true
+	case apex == zone.CatalogName:
+		return transfer.Zone{SOA: m.PlatformConfig().CatalogSOA(), Records: m.CatalogRecords(), ChangesSince: s.changes(m, apex)}, true
 	}
 	soa, records, ok := m.DelegatedZone(apex)
 	return transfer.Zone{SOA: soa, Records: slices.Values(records)}, ok // so small that differences spare nothing
 }
 
 // changes finds what changed in a platform zone, or in the catalog, since a serial.
-func (s *secondaries) changes(m state.Machine, apex zone.Name) func(serial uint32) (transfer.Changes, bool) {
+func (s *secondaries) changes(m state.State, apex zone.Name) func(serial uint32) (transfer.Changes, bool) {
 	return func(serial uint32) (c transfer.Changes, ok bool) {
-		old, ok := s.node.MachineWith(apex, serial)
+		old, ok := s.node.StateAtSerial(apex, serial)
 		if !ok {
 			return c, false
 		}
-		if apex == zone.Catalog {
-			c.SOA = old.Zones().CatalogSOA()
+		if apex == zone.CatalogName {
+			c.SOA = old.PlatformConfig().CatalogSOA()
 			c.Removed, c.Added, ok = m.CatalogChanges(old)
 			return c, ok
 		}
-		before, ok := old.Zones().Platform(apex)
+		before, ok := old.PlatformConfig().ZoneByApex(apex)
 		if !ok {
 			return c, false
 		}
@@ -142,7 +142,7 @@ func (s *secondaries) refused(from netip.Addr, why string) {
 }
 
 func (s *secondaries) any() bool {
-	for range s.node.Machine().Zones().Secondaries() {
+	for range s.node.State().PlatformConfig().Secondaries() {
 		return true
 	}
 	return false
@@ -154,13 +154,13 @@ func (s *secondaries) notify(ctx context.Context, to *platform.Secondary, apex z
 	if !ok {
 		return keyring.ErrNoSecret
 	}
-	m := s.node.Machine()
+	m := s.node.State()
 	z, ok := s.Zone(apex, k.Name)
 	if !ok {
 		return nil // it is gone by now
 	}
 	var primaries []netip.Addr
-	for server := range m.Zones().NameServers() {
+	for server := range m.PlatformConfig().NameServers() {
 		primaries = append(primaries, server.Addresses...)
 	}
 	err := tellAll(to.NotifyAddresses(), func(a netip.Addr) error {
@@ -169,7 +169,7 @@ func (s *secondaries) notify(ctx context.Context, to *platform.Secondary, apex z
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err != nil && s.unsigned[to.Name] {
-		return leader.ErrUnsigned
+		return leader.ErrUnsignedReply
 	}
 	return err
 }
@@ -191,20 +191,20 @@ func (s *secondaries) serial(ctx context.Context, at netip.Addr, of *platform.Se
 	if !ok {
 		return 0, keyring.ErrNoSecret
 	}
-	m, server := s.node.Machine(), netip.AddrPortFrom(at, leader.SecondaryPort)
-	if _, ok := m.Zones().Platform(apex); !ok {
-		serial, err := transfer.AskSerial(ctx, server, k, apex)
+	m, server := s.node.State(), netip.AddrPortFrom(at, leader.SecondaryPort)
+	if _, ok := m.PlatformConfig().ZoneByApex(apex); !ok {
+		serial, err := transfer.QuerySerial(ctx, server, k, apex)
 		return serial, silentAt(at, err, err)
 	}
 	// Each time anew: one lost reply says nothing.
 	const patience = time.Second // so that there is time for the other way
 	signed, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	serial, err := transfer.AskOurSerial(signed, server, k, apex)
+	serial, err := transfer.QuerySourceSerial(signed, server, k, apex)
 	unsigned := false
 	if err != nil {
 		// Whoever can forge this answer can forge those about keys too: the leader asks for these without a signature.
-		plain, failed := transfer.AskUnsigned(ctx, server, apex)
+		plain, failed := transfer.QuerySourceSerialUnsigned(ctx, server, apex)
 		if failed == nil {
 			serial, unsigned, err = plain, true, nil
 		} else {
@@ -221,11 +221,11 @@ func (s *secondaries) serial(ctx context.Context, at netip.Addr, of *platform.Se
 func silentAt(at netip.Addr, err error, attempts ...error) error {
 	why := ""
 	for _, attempt := range attempts {
-		reason, silent := transfer.Silent(attempt)
+		reason, silent := transfer.UnreachableReason(attempt)
 		if !silent {
 			return err
 		}
 		why = reason
 	}
-	return fmt.Errorf("%w at %s: %s", leader.ErrSilent, at, why)
+	return fmt.Errorf("%w at %s: %s", leader.ErrNoAnswer, at, why)
 }

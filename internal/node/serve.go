@@ -30,7 +30,7 @@ import (
 )
 
 // Serve runs one node.
-type Serve struct {
+type ServeCmd struct {
 	Config string `required:"" type:"path" placeholder:"FILE" help:"The node's configuration file."`
 	Check  bool   `help:"Only check the file, the files that it names, and whether this program can read the node's data."`
 	// StaleOK is for the last node that is left, if its disk is damaged.
@@ -38,10 +38,10 @@ type Serve struct {
 	// TakeOver is for supervisors; people send SIGHUP.
 	TakeOver bool `help:"Take over from the process that runs this node, without losing a query."`
 	// AskFD is for authd dev, which keeps track of its children.
-	AskFD int `name:"ask-fd" hidden:"" help:"Descriptor on which to ask for a successor."`
+	SupervisorFD int `name:"ask-fd" hidden:"" help:"Descriptor on which to ask for a successor."`
 }
 
-func (Serve) Help() string {
+func (ServeCmd) Help() string {
 	return `The node answers DNS as soon as it has the data of the other nodes, or at once if no other node replies. It needs
 no leader. Only a new node, and one whose disk has lost changes, wait until they have the data of the others.
 Until the node answers, /ready of its API says what it waits for.
@@ -70,7 +70,7 @@ const (
 	foundPoll      = 100 * time.Millisecond
 )
 
-func (c *Serve) Run(a *cmdenv.Env) error {
+func (c *ServeCmd) Run(a *cmdenv.Env) error {
 	if c.Check {
 		return c.check(a)
 	}
@@ -93,19 +93,19 @@ func (c *Serve) Run(a *cmdenv.Env) error {
 		return err
 	}
 	logger = logger.With("node", config.ID)
-	if err := Harden(); err != nil {
+	if err := HardenProcess(); err != nil {
 		return err
 	}
 	s := &process{
 		config: config, now: now, processors: spread(), logger: logger, staleOK: c.StaleOK, takeOver: c.TakeOver,
-		next: newHandover(c.Config, c.AskFD), over: make(chan error, 2), hasData: cluster.HasData(config.DataDir),
+		next: newHandover(c.Config, c.SupervisorFD), over: make(chan error, 2), hasData: cluster.HasData(config.DataDir),
 	}
 	if !s.hasData && !config.Bootstrap.VerificationOff && wasFounded(c.Config) {
 		s.config.Bootstrap = bootstrapConfig{}
 		logger.Warn("this node has lost its data, and waits for a copy from the other nodes. If all are lost, type: authd start --restore BACKUP")
 	}
 	ctx := a.Ctx
-	if c.AskFD > 0 {
+	if c.SupervisorFD > 0 {
 		ctx = whileOpen(ctx, a.Stdin)
 	}
 	return s.run(ctx)
@@ -145,7 +145,7 @@ type process struct {
 	prober     *dnsprobe.Prober // asks customers' own servers
 
 	generator   *keys.Generator // nil in a lab build
-	signatures  *keys.Signatures
+	signatures  *keys.SigningService
 	node        *cluster.Node
 	leader      *leader.Leader
 	webhooks    *events.Webhooks
@@ -228,14 +228,14 @@ func (s *process) start(ctx context.Context) error {
 	if s.node, err = s.openNode(keks, source); err != nil {
 		return err // it says which node, and what
 	}
-	guardKEKs(keks, s.node.Machine)
+	guardKEKs(keks, s.node.State)
 	s.shortfalls.to(s.node.SetConfigurationProblem)
 	s.webhooks, s.secondaries = s.newWebhooks(), newSecondaries(s.node, s.logger)
 	s.public = &publicCertificate{node: s.node, logger: s.logger}
 	s.leader, err = leader.New(leader.Config{
-		Node: s.node, Serving: s.node.Serving, Material: s.foundingMaker(), Usage: s.node.Usage, KEKs: keks, Logger: s.logger, Now: s.now, Random: rand.Reader, Deliver: s.webhooks.Deliver,
-		Customers: s.prober, Validates: s.prober.Validates, Parent: s.prober.Parent, Serves: s.prober.Serves, Fitting: s.prober.Fitting,
-		Notify: s.secondaries.notify, Serial: s.secondaries.serial, Certify: s.certify,
+		Node: s.node, Serving: s.node.Serving, Keyring: s.foundingMaker(), KeyUsage: s.node.KeyUsage, KEKs: keks, Logger: s.logger, Now: s.now, Random: rand.Reader, DeliverWebhook: s.webhooks.Deliver,
+		Prober: s.prober, ResolverValidatesDNSSEC: s.prober.HasValidatingResolver, QueryParent: s.prober.CheckDelegation, QueryZoneHost: s.prober.QueryZoneHost, QueryDS: s.prober.ValidDSRecords,
+		SendNotify: s.secondaries.notify, QuerySerial: s.secondaries.serial, ObtainCertificate: s.certify,
 	})
 	if err != nil {
 		return err
@@ -271,7 +271,7 @@ func (s *process) start(ctx context.Context) error {
 // domains, and other machines can reach the node. Lab builds may switch verification off anywhere.
 func (s *process) checkDemoIsLocal() error {
 	addr, public := s.config.publicListener()
-	if !public || labBuild || !s.node.Machine().Settings().VerificationOff {
+	if !public || labBuild || !s.node.State().Settings().VerificationDisabled {
 		return nil
 	}
 	return fmt.Errorf("listen on %s: the data in %s come from authd dev, which does not verify domains: listen on loopback, or create a production cluster with authd start",
@@ -280,8 +280,8 @@ func (s *process) checkDemoIsLocal() error {
 
 // prepare opens what a node needs besides its data directory, which an old process may still have
 // locked.
-func (s *process) prepare() (keks keys.KEKStore, source keys.Source, err error) {
-	if err := cluster.CheckData(s.config.DataDir); err != nil {
+func (s *process) prepare() (keks keys.KEKStore, source keys.PairSource, err error) {
+	if err := cluster.CheckDataDir(s.config.DataDir); err != nil {
 		return nil, nil, err
 	}
 	if keks, err = s.read(); err != nil {
@@ -311,7 +311,7 @@ func (s *process) read() (keks keys.KEKStore, err error) {
 		keks = s.kekCommand
 	} else if keks, err = keys.OpenKEKFile(s.config.Keys.KEKFile); err != nil {
 		s.lacks = append(s.lacks, fmt.Errorf("opening keys.kek_file: %w; without it, mail servers get no keys from this node", err))
-		keks = keys.LateKEKFile(s.config.Keys.KEKFile)
+		keks = keys.DeferredKEKFile(s.config.Keys.KEKFile)
 	}
 	if err := s.readIdentity(); err != nil {
 		return nil, err
@@ -332,8 +332,8 @@ func (s *process) read() (keks keys.KEKStore, err error) {
 		s.lacks, s.incomplete = append(s.lacks, err), true
 	}
 	if s.prober, err = dnsprobe.New(dnsprobe.Config{
-		Resolvers: s.config.Verify.Resolvers.ports(), Timeout: time.Duration(s.config.Verify.Timeout), ServerPort: s.config.Verify.ServerPort, Allow: s.config.allowed(),
-		Signed: s.config.Verify.signed(), Stub: demoStub(s.config.Bootstrap.DemoDNS),
+		Resolvers: s.config.Verify.Resolvers.ports(), Timeout: time.Duration(s.config.Verify.Timeout), ServerPort: s.config.Verify.ServerPort, AllowedNetworks: s.config.allowed(),
+		DNSSECTestName: s.config.Verify.signed(), Stub: demoStub(s.config.Bootstrap.DemoDNS),
 	}); err != nil {
 		return nil, fmt.Errorf("preparing verification: %w", err)
 	}
@@ -343,13 +343,13 @@ func (s *process) read() (keks keys.KEKStore, err error) {
 // readIdentity reads the files for the node link. Without them, a node that has data answers with it, and gets no changes.
 func (s *process) readIdentity() (err error) {
 	c := cluster.IdentityConfig{
-		ID: s.config.ID, CAFile: s.config.Link.CAFile, CertFile: s.config.Link.CertFile, KeyFile: s.config.Link.KeyFile,
-		Renewed: filepath.Join(s.config.DataDir, "certificate.pem"), Now: s.now,
+		ID: s.config.ID, CAFile: s.config.Peer.CAFile, CertFile: s.config.Peer.CertFile, KeyFile: s.config.Peer.KeyFile,
+		RenewedFile: filepath.Join(s.config.DataDir, "certificate.pem"), Now: s.now,
 	}
 	wrong := s.config.checkSecrets()
 	if s.identity, err = cluster.OpenIdentity(c); err != nil && s.hasData {
 		s.lacks = append(s.lacks, err)
-		s.identity, err = cluster.LateIdentity(c)
+		s.identity, err = cluster.NewFallbackIdentity(c)
 	} else if err == nil && wrong != nil {
 		s.lacks = append(s.lacks, wrong)
 		if !s.hasData {
@@ -362,7 +362,7 @@ func (s *process) readIdentity() (err error) {
 // startDNS opens the DNS listeners. If there is an old process, it takes over that one's sockets,
 // and then lets it end.
 func (s *process) startDNS(ctx context.Context) error {
-	if err := s.node.TooOld(); err != nil {
+	if err := s.node.CheckRelease(); err != nil {
 		return err
 	}
 	var inherited []zone.Socket
@@ -377,22 +377,22 @@ func (s *process) startDNS(ctx context.Context) error {
 		}
 		inherited = s.next.from.sockets
 	}
-	transfers, err := transfer.New(transfer.Config{Source: s.secondaries, Refused: s.secondaries.refused})
+	transfers, err := transfer.New(transfer.Config{Source: s.secondaries, OnReject: s.secondaries.refused})
 	if err != nil {
 		return err
 	}
 	dns, err := zone.Listen(zone.ServerConfig{
 		Listen: s.config.DNS.Listen.ports(), Inherited: inherited, Processors: s.processors, Workers: s.config.DNS.Workers,
-		Tree: s.node.Tree(), KeyQueries: s.node.Usage.KeyQueries(), NSID: s.nsid(), Logger: s.logger,
-		RateLimit: zone.RateLimit(s.config.DNS.RateLimit), Signed: transfers,
+		Index: s.node.ZoneIndex(), KeyQueries: s.node.KeyUsage.QueryCounter(), NSID: s.nsid(), Logger: s.logger,
+		RateLimit: zone.RateLimit(s.config.DNS.RateLimit), TSIGHandler: transfers,
 	})
 	if err != nil {
 		return fmt.Errorf("opening DNS listeners: %w", err)
 	}
 	s.followCookies(ctx, dns)
 	s.dns.Store(dns)
-	s.openMissing(ctx, dns.Missing())
-	s.node.Serving.AnswersAt(s.config.DNS.peerAddress(dns.Addresses()[0]))
+	s.openMissing(ctx, dns.FailedAddresses())
+	s.node.Serving.SetDNSAddress(s.config.DNS.peerAddress(dns.Addresses()[0]))
 	s.node.Serving.SetListening(true)
 	s.installed(ctx)
 	// Reading the state left as much garbage as state. An idle node would keep it for long, because it
@@ -401,7 +401,7 @@ func (s *process) startDNS(ctx context.Context) error {
 	return nil
 }
 
-func (s *process) openNode(keks keys.KEKStore, source keys.Source) (*cluster.Node, error) {
+func (s *process) openNode(keks keys.KEKStore, source keys.PairSource) (*cluster.Node, error) {
 	members := make([]cluster.Member, 0, len(s.config.Bootstrap.Members))
 	for _, m := range s.config.Bootstrap.Members {
 		members = append(members, cluster.Member{ID: m.ID, Address: m.Address, Voter: true})
@@ -411,13 +411,13 @@ func (s *process) openNode(keks keys.KEKStore, source keys.Source) (*cluster.Nod
 		alone = s.next.from.ended
 	}
 	return cluster.Open(cluster.Config{
-		ID: s.config.ID, DataDir: s.config.DataDir, DiskReserve: uint64(s.config.DiskReserve), Alone: alone,
-		Retention: auditlog.Retention{Age: time.Duration(s.config.Audit.Keep), Bytes: int64(s.config.Audit.MaxSize)},
-		Bind:      s.config.Link.Listen, Advertise: s.config.Link.Advertise,
+		ID: s.config.ID, DataDir: s.config.DataDir, DiskReserve: uint64(s.config.DiskReserve), PredecessorDone: alone,
+		Retention: auditlog.Retention{MaxAge: time.Duration(s.config.Audit.Retention), MaxBytes: int64(s.config.Audit.MaxSize)},
+		Bind:      s.config.Peer.Listen, Advertise: s.config.Peer.Advertise,
 		Bootstrap: members, Identity: s.identity,
-		KEKs: keks, KEKText: s.kekForJoin, Source: source,
+		KEKs: keks, ReadKEKFile: s.kekForJoin, KeySource: source,
 		Logger: s.logger, Now: s.now, Random: rand.Reader, Release: buildinfo.Release(),
-		LastBackup: (&backups{s.config.DataDir}).Last,
+		LastBackup: (&backups{s.config.DataDir}).LastBackup,
 	})
 }
 
@@ -435,31 +435,31 @@ func (s *process) nsid() string {
 // it answers with what it has: old answers are better than none. While it hears a leader, it waits
 // longer.
 func (s *process) catchUp(ctx context.Context) error {
-	s.logger.Info("asking peers how far they are", "here", s.node.Machine().Index())
+	s.logger.Info("asking peers how far they are", "here", s.node.State().Index())
 	peers, err := s.askPeers(ctx)
 	if err != nil {
 		return err
 	}
-	if err := s.node.TooOld(); err != nil {
+	if err := s.node.CheckRelease(); err != nil {
 		return err
 	}
 	// Peers may have said that the cluster was recovered without this node. Then it must not answer.
-	if err := cluster.Superseded(s.config.DataDir); err != nil {
+	if err := cluster.CheckSuperseded(s.config.DataDir); err != nil {
 		return err
 	}
-	if floor := s.node.Needs(); !s.staleOK && s.node.Machine().Index() < floor {
+	if floor := s.node.MinServingIndex(); !s.staleOK && s.node.State().Index() < floor {
 		s.logger.Warn("the disk holds less than was answered from it: waiting for the cluster",
-			"here", s.node.Machine().Index(), "needed", floor)
+			"here", s.node.State().Index(), "needed", floor)
 		if err := s.node.WaitApplied(ctx, floor); err != nil {
 			return err
 		}
 	}
-	limit := time.Duration(s.config.DNS.CatchUp)
+	limit := time.Duration(s.config.DNS.CatchUpTimeout)
 	if limit == 0 {
 		limit = defaultCatchUp
 	}
 	quiet := 0
-	for before, _ := s.node.Progress(); ; {
+	for before, _ := s.node.CatchUpProgress(); ; {
 		bounded, cancel := context.WithTimeout(ctx, limit)
 		err := s.node.WaitApplied(bounded, peers)
 		cancel()
@@ -468,7 +468,7 @@ func (s *process) catchUp(ctx context.Context) error {
 		}
 		// While data arrive, the node waits: without them, it would say that existing names do not
 		// exist. A leader may need long to send a large snapshot.
-		now, busy := s.node.Progress()
+		now, busy := s.node.CatchUpProgress()
 		if quiet++; now != before || busy {
 			quiet = 0
 		}
@@ -489,7 +489,7 @@ func (s *process) stop() error {
 		errs = append(errs, dns.Close(drain))
 		cancel()
 		if !succeeded {
-			errs = append(errs, s.node.Usage.Complete())
+			errs = append(errs, s.node.KeyUsage.MarkCleanShutdown())
 		}
 	}
 	if s.generator != nil {

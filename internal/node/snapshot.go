@@ -16,15 +16,15 @@ import (
 	"authd/keys"
 )
 
-func summarise(m state.Machine) string {
+func summarise(m state.State) string {
 	at := time.Unix(m.Time(), 0).UTC().Format(time.RFC3339)
 	return fmt.Sprintf("cluster %s at index %d (%s): %s, %s",
-		m.Settings().ClusterID, m.Index(), at, i18n.Count(m.DomainCount(), "domain"), i18n.Count(m.Accounts().TenantCount(), "tenant"))
+		m.Settings().ClusterID, m.Index(), at, i18n.FormatCount(m.DomainCount(), "domain"), i18n.FormatCount(m.Accounts().TenantCount(), "tenant"))
 }
 
 // describeSnapshot is what an operator compares before he restores: how much there
 // is, how far counters got, and the ends of the two chains of hashes.
-func describeSnapshot(m state.Machine) string {
+func describeSnapshot(m state.State) string {
 	var b strings.Builder
 	states, stages := map[state.DomainState]int{}, map[string]int{}
 	keysHeld, serial := 0, uint32(0)
@@ -37,8 +37,8 @@ func describeSnapshot(m state.Machine) string {
 		}
 	}
 	b.WriteString("domains:")
-	for s := state.Pending; s <= state.Lost; s++ {
-		if states[s] > 0 || s == state.Verified {
+	for s := state.DomainPending; s <= state.DomainLost; s++ {
+		if states[s] > 0 || s == state.DomainVerified {
 			fmt.Fprintf(&b, " %d %s,", states[s], s)
 		}
 	}
@@ -48,26 +48,26 @@ func describeSnapshot(m state.Machine) string {
 		fmt.Fprintf(&b, ", %d %s", stages[stage], stage)
 	}
 	b.WriteString("\n")
-	for p := range m.Zones().Platforms() {
-		fmt.Fprintf(&b, "zone %s: serial %d, %s\n", p.Apex.Host(), p.Serial, i18n.Count(len(p.Records), "RRset"))
+	for p := range m.PlatformConfig().AllZones() {
+		fmt.Fprintf(&b, "zone %s: serial %d, %s\n", p.Apex.Host(), p.Serial, i18n.FormatCount(len(p.Records), "RRset"))
 	}
-	for p := range m.Zones().Pools() {
+	for p := range m.PlatformConfig().Pools() {
 		fmt.Fprintf(&b, "pool %s: serial %d\n", p.ID, p.Serial)
 	}
-	seq, head := m.Audit().Head()
-	fmt.Fprintf(&b, "changes: %d, the last one has hash %s\nsum: %016x\n", seq, head, uint64(m.Sum()))
+	seq, head := m.AuditLog().Head()
+	fmt.Fprintf(&b, "changes: %d, the last one has hash %s\nsum: %016x\n", seq, head, uint64(m.Checksum()))
 	return b.String()
 }
 
-type Inspect struct {
-	Identity
+type InspectBackupCmd struct {
+	IdentityFlag
 	File       string        `arg:"" help:"A saved backup, or a folder: then the newest *.snapshot in it."`
 	KEK        string        `name:"kek" xor:"kek" type:"existingfile" placeholder:"FILE" help:"Try whether this key-encryption key opens the private keys in the backup (default: that in the recovery file, if --identity is one)."`
 	KEKCommand string        `name:"kek-command" xor:"kek" placeholder:"COMMAND" help:"Like --kek, with the key that this program prints."`
 	MaxAge     time.Duration `placeholder:"30h" help:"Fail if the backup is older."`
 }
 
-func (Inspect) Help() string {
+func (InspectBackupCmd) Help() string {
 	return `Reads and checks the whole file. It needs no node, and no access to one. If the backup cannot be opened, is damaged or too
 old, the exit status is 1. So a cron job on the machine that has the private key can watch the backups:
 
@@ -76,8 +76,8 @@ old, the exit status is 1. So a cron job on the machine that has the private key
 `
 }
 
-func (c *Inspect) Run(a *cmdenv.Env) error {
-	backup, err := c.Backup(c.File)
+func (c *InspectBackupCmd) Run(a *cmdenv.Env) error {
+	backup, err := c.FindBackup(c.File)
 	if err != nil {
 		return err
 	}
@@ -85,7 +85,7 @@ func (c *Inspect) Run(a *cmdenv.Env) error {
 	if err != nil {
 		return err
 	}
-	needed := slices.Sorted(maps.Keys(m.SealedUnder()))
+	needed := slices.Sorted(maps.Keys(m.SealedCountByKEK()))
 	old := time.Since(time.Unix(m.Time(), 0)).Round(time.Second)
 	fmt.Fprintf(a.Stdout, "%s: whole, %s\nsaved: %s ago\n%skey-encryption key: version %s\n",
 		backup.Path, summarise(m), old, describeSnapshot(m), strings.Trim(fmt.Sprint(needed), "[]"))
@@ -108,7 +108,7 @@ func (c *Inspect) Run(a *cmdenv.Env) error {
 
 // openKEKs returns the key-encryption keys to try and a name for their source, or nil if the
 // command line names none.
-func (c *Inspect) openKEKs(ctx context.Context) (store keys.KEKStore, source string, err error) {
+func (c *InspectBackupCmd) openKEKs(ctx context.Context) (store keys.KEKStore, source string, err error) {
 	if c.KEKCommand != "" {
 		store, err = runKEKCommandFlag(ctx, c.KEKCommand)
 		return store, "the output of --kek-command", err
@@ -125,13 +125,13 @@ func (c *Inspect) openKEKs(ctx context.Context) (store keys.KEKStore, source str
 
 // opens checks that a store of key-encryption keys has all versions that a snapshot needs, and opens a key in it. It says
 // what that proves.
-func opens(m state.Machine, needed []uint16, store keys.KEKStore, source string) (string, error) {
+func opens(m state.State, needed []uint16, store keys.KEKStore, source string) (string, error) {
 	for _, v := range needed {
 		if !slices.Contains(store.Versions(), v) {
 			return "", fmt.Errorf("%s lacks version %d of the key-encryption key: add its line, from the file kek of a node or from the safe place", source, v)
 		}
 	}
-	found, why := keyring.Try(m, store)
+	found, why := keyring.TryOpenKey(m, store)
 	if why != "" {
 		return "", fmt.Errorf("%s is the key-encryption key of another cluster: %s", source, why)
 	}

@@ -27,7 +27,7 @@ import (
 const ageTitle = "age-encryption.org/"
 
 // Recipients reads public keys of age.
-func Recipients(texts []string) (list []age.Recipient, err error) {
+func ParseRecipients(texts []string) (list []age.Recipient, err error) {
 	for _, text := range texts {
 		one, err := age.ParseRecipients(strings.NewReader(text))
 		if err != nil { // not with the text: it may be the private key
@@ -46,7 +46,7 @@ func recipientIn(path string) (fmt.Stringer, error) {
 		if err != nil {
 			return nil, err
 		}
-		return pair.Recipient(), SecretFile(path, fmt.Appendf(nil, "# public key: %s\n%s\n", pair.Recipient(), pair))
+		return pair.Recipient(), CreateSecretFile(path, fmt.Appendf(nil, "# public key: %s\n%s\n", pair.Recipient(), pair))
 	}
 	if err != nil {
 		return nil, err
@@ -135,15 +135,15 @@ func (s seeing) WrapWithLabels(fileKey []byte) (wrapped []*age.Stanza, labels []
 }
 
 // Identity is the flag of commands that read backups.
-type Identity struct {
+type IdentityFlag struct {
 	Identity string `type:"existingfile" placeholder:"FILE" help:"File with the private key of age that opens an encrypted backup."`
 }
 
 // recovery is the file with the private key if it is a recovery file, which has key-encryption keys too; empty: it is not.
-func (i Identity) recovery() string {
+func (i IdentityFlag) recovery() string {
 	text, err := os.ReadFile(i.Identity)
 	defer clear(text)
-	if err != nil || len(keys.KEKLines(text)) == 0 {
+	if err != nil || len(keys.ExtractKEKFile(text)) == 0 {
 		return ""
 	}
 	return i.Identity
@@ -156,7 +156,7 @@ type Backup struct {
 }
 
 // Backup is the backup in a file, or the newest *.snapshot in a folder. The private key is read, if one was given.
-func (i Identity) Backup(path string) (*Backup, error) {
+func (i IdentityFlag) FindBackup(path string) (*Backup, error) {
 	info, err := os.Stat(path)
 	if err == nil && info.IsDir() {
 		path, err = newestIn(path)
@@ -208,15 +208,15 @@ func (b *Backup) decrypt(in io.Reader) (io.Reader, error) {
 }
 
 // read reads the whole snapshot, which checks it.
-func (b *Backup) read() (state.Machine, error) {
+func (b *Backup) read() (state.State, error) {
 	in, err := b.Open()
 	if err != nil {
-		return state.Machine{}, err
+		return state.State{}, err
 	}
 	defer in.Close()
 	m, err := state.ReadSnapshot(cluster.NewSealReader(in))
 	if err != nil {
-		return state.Machine{}, fmt.Errorf("reading snapshot %s: %w", b.Path, err)
+		return state.State{}, fmt.Errorf("reading snapshot %s: %w", b.Path, err)
 	}
 	return m, nil
 }

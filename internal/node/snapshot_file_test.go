@@ -38,7 +38,7 @@ func writeFile(t *testing.T, name, text string) string {
 // saved saves the test's image, encrypted to public keys.
 func saved(t *testing.T, public ...string) (path string, encrypted []byte) {
 	t.Helper()
-	to, err := Recipients(public)
+	to, err := ParseRecipients(public)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -55,19 +55,19 @@ func saved(t *testing.T, public ...string) (path string, encrypted []byte) {
 }
 
 // inspect runs the command.
-func inspect(c Inspect) (string, error) {
+func inspect(c InspectBackupCmd) (string, error) {
 	var out bytes.Buffer
 	err := c.Run(&cmdenv.Env{Stdout: &out})
 	return out.String(), err
 }
 
 func TestEncryptedBackupOpensWithEachPrivateKeyAndWithAge(t *testing.T) {
-	program := zonetest.Need(t, "age")[0]
+	program := zonetest.RequirePrograms(t, "age")[0]
 	first, firstKey := keyPair(t)
 	second, secondKey := keyPair(t)
 	path, _ := saved(t, first, second)
 	for _, key := range []string{firstKey, secondKey} {
-		if out, err := inspect(Inspect{File: path, Identity: Identity{key}}); err != nil || !strings.Contains(out, "whole, cluster test") {
+		if out, err := inspect(InspectBackupCmd{File: path, IdentityFlag: IdentityFlag{key}}); err != nil || !strings.Contains(out, "whole, cluster test") {
 			t.Errorf("%s, %v", out, err)
 		}
 		if out, err := exec.Command(program, "--decrypt", "--identity", key, path).Output(); err != nil || !bytes.Equal(out, testImage(t)) {
@@ -79,7 +79,7 @@ func TestEncryptedBackupOpensWithEachPrivateKeyAndWithAge(t *testing.T) {
 		t.Fatal(err)
 	}
 	path, _ = saved(t, hybrid.Recipient().String())
-	if out, err := inspect(Inspect{File: path, Identity: Identity{writeFile(t, "hybrid.key", hybrid.String())}}); err != nil {
+	if out, err := inspect(InspectBackupCmd{File: path, IdentityFlag: IdentityFlag{writeFile(t, "hybrid.key", hybrid.String())}}); err != nil {
 		t.Errorf("a key against quantum computers: %s, %v", out, err)
 	}
 }
@@ -102,12 +102,12 @@ func TestEncryptedBackupThatDoesNotOpenSaysWhy(t *testing.T) {
 		{"bytes behind the end", string(encrypted) + "x", key, "reading snapshot"},
 	} {
 		path := writeFile(t, "x.snapshot", x.file)
-		if out, err := inspect(Inspect{File: path, Identity: Identity{x.key}}); err == nil || !strings.Contains(err.Error(), x.says) {
+		if out, err := inspect(InspectBackupCmd{File: path, IdentityFlag: IdentityFlag{x.key}}); err == nil || !strings.Contains(err.Error(), x.says) {
 			t.Errorf("%s: %s, %v", x.what, out, err)
 		}
 	}
 	for n := range encrypted {
-		if out, err := inspect(Inspect{File: writeFile(t, "x.snapshot", string(encrypted[:n])), Identity: Identity{key}}); err == nil {
+		if out, err := inspect(InspectBackupCmd{File: writeFile(t, "x.snapshot", string(encrypted[:n])), IdentityFlag: IdentityFlag{key}}); err == nil {
 			t.Errorf("cut at %d of %d (payload at %d): %s", n, len(encrypted), payload, out)
 		}
 	}
@@ -115,7 +115,7 @@ func TestEncryptedBackupThatDoesNotOpenSaysWhy(t *testing.T) {
 
 func sealed(t *testing.T, public, text string) string {
 	t.Helper()
-	to, err := Recipients([]string{public})
+	to, err := ParseRecipients([]string{public})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -155,7 +155,7 @@ func TestRecipientIsAPublicKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, text := range []string{pair.String(), "", " ", "age1", "ssh-ed25519 AAAA"} {
-		if to, err := Recipients([]string{text}); err == nil || strings.Contains(err.Error(), "AGE-SECRET-KEY-1") {
+		if to, err := ParseRecipients([]string{text}); err == nil || strings.Contains(err.Error(), "AGE-SECRET-KEY-1") {
 			t.Errorf("%q: %v, %v", text, to, err)
 		}
 	}
@@ -165,7 +165,7 @@ func TestDamagedSnapshotIsNotSaved(t *testing.T) {
 	public, _ := keyPair(t)
 	dir := t.TempDir()
 	for _, keys := range [][]string{nil, {public}} {
-		to, err := Recipients(keys)
+		to, err := ParseRecipients(keys)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -182,7 +182,7 @@ func TestDamagedSnapshotIsNotSaved(t *testing.T) {
 // What a cron job runs checks the last backup, and fails if that is too old.
 func TestNewestBackupOfAFolderIsInspected(t *testing.T) {
 	dir := t.TempDir()
-	if _, err := inspect(Inspect{File: dir}); err == nil || !strings.Contains(err.Error(), "has no backup") {
+	if _, err := inspect(InspectBackupCmd{File: dir}); err == nil || !strings.Contains(err.Error(), "has no backup") {
 		t.Errorf("an empty folder: %v", err)
 	}
 	now := time.Now()
@@ -199,15 +199,15 @@ func TestNewestBackupOfAFolderIsInspected(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	out, err := inspect(Inspect{File: dir})
+	out, err := inspect(InspectBackupCmd{File: dir})
 	if err != nil || !strings.Contains(out, "a.snapshot: whole") || !strings.Contains(out, "\nsaved: ") {
 		t.Errorf("%s, %v", out, err)
 	}
-	if out, err := inspect(Inspect{File: dir, MaxAge: 30 * time.Hour}); err == nil || !strings.Contains(err.Error(), "older than 30h") {
+	if out, err := inspect(InspectBackupCmd{File: dir, MaxAge: 30 * time.Hour}); err == nil || !strings.Contains(err.Error(), "older than 30h") {
 		t.Errorf("a backup of 2023: %s, %v", out, err)
 	}
 	old := time.Since(time.Unix(1_700_000_000, 0))
-	if out, err := inspect(Inspect{File: dir, MaxAge: old + time.Hour}); err != nil {
+	if out, err := inspect(InspectBackupCmd{File: dir, MaxAge: old + time.Hour}); err != nil {
 		t.Errorf("one that is new enough: %s, %v", out, err)
 	}
 }

@@ -18,8 +18,8 @@ func testImage(t *testing.T) []byte {
 		{At: 1_700_000_000, Actor: "test", Command: accounts.AddTenant{ID: "acme", Name: "Acme"}},
 	})
 	for _, r := range results {
-		if r.Refusal != nil {
-			t.Fatal(r.Refusal)
+		if r.Rejection != nil {
+			t.Fatal(r.Rejection)
 		}
 	}
 	var image bytes.Buffer

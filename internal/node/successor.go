@@ -123,7 +123,7 @@ func (s *process) installed(ctx context.Context) {
 	}
 	s.tasks.Go(func() {
 		if from.await(ctx) {
-			s.dns.Load().Own()
+			s.dns.Load().TakeSocketOwnership()
 		}
 	})
 }
@@ -196,7 +196,7 @@ func (s *process) handOver(conn *net.UnixConn) error {
 		return errors.Join(errors.New(reason), sendHand(conn, handMessage{Kind: handRefused, PID: os.Getpid(), Reason: reason}, nil))
 	}
 	// A process that has left the cluster needs any successor, or its DNS answers grow stale.
-	if err := checkSuccessorKEKs(s.node.Machine(), s.keks, m.KEKs); err != nil && m.KEKs != nil && !s.needsSuccessor() {
+	if err := checkSuccessorKEKs(s.node.State(), s.keks, m.KEKs); err != nil && m.KEKs != nil && !s.needsSuccessor() {
 		return errors.Join(err, sendHand(conn, handMessage{Kind: handRefused, PID: os.Getpid(), Reason: err.Error()}, nil))
 	}
 	s.logger.Info("handing over", "to", m.PID)
@@ -286,12 +286,12 @@ func (s *process) wantSuccessors(ctx context.Context) {
 			}
 		case <-fenced:
 			fenced = nil
-			if s.node.TooOld() != nil {
+			if s.node.CheckRelease() != nil {
 				tooOld = time.After(tooOldTime)
 			}
 		case <-tooOld:
 			if !s.next.handing.Load() {
-				s.over <- s.node.TooOld()
+				s.over <- s.node.CheckRelease()
 				return
 			}
 			tooOld = time.After(successorPause)
@@ -371,7 +371,7 @@ func (s *process) release() error {
 	var errs []error
 	if s.node != nil && s.node.Leader() == s.config.ID {
 		bounded, cancel := context.WithTimeout(ctx, transferTime)
-		if err := s.node.Members.TransferLeader(bounded, ""); err != nil {
+		if err := s.node.Members.TransferLeadership(bounded, ""); err != nil {
 			s.logger.Info("leadership not handed over", "error", err)
 		}
 		cancel()

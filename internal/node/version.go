@@ -8,11 +8,11 @@ import (
 )
 
 // Version prints what the build recorded.
-type Version struct{}
+type VersionCmd struct{}
 
-func (Version) Help() string { return "    authd version\n" }
+func (VersionCmd) Help() string { return "    authd version\n" }
 
-func (Version) Run(a *cmdenv.Env) error {
+func (VersionCmd) Run(a *cmdenv.Env) error {
 	_, err := fmt.Fprintln(a.Stdout, "authd", buildinfo.String())
 	return err
 }

@@ -39,7 +39,7 @@ func (p *publicCertificate) get(host string) *tls.Certificate {
 
 // any gives the certificate; nil: there is none.
 func (p *publicCertificate) any() *tls.Certificate {
-	secret, _ := p.node.Machine().Nodes().Secret(leader.CertificateSecret)
+	secret, _ := p.node.State().Nodes().Secret(leader.CertificateSecretName)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	changed := !bytes.Equal(secret.Sealed, p.sealed)
@@ -57,7 +57,7 @@ func (p *publicCertificate) any() *tls.Certificate {
 }
 
 func (p *publicCertificate) read() (*tls.Certificate, error) {
-	c, err := leader.PublicCertificate(p.node.Material)
+	c, err := leader.PublicCertificate(p.node.Keyring)
 	if err == nil && len(c.Chain) == 0 {
 		return nil, nil
 	}
@@ -95,7 +95,7 @@ func (s *process) serveWeb(ctx context.Context, api *apiserver.Handler, pages ht
 		at = append(at, netip.AddrPortFrom(dns.Addr(), webPort))
 	}
 	web, err := listen.Open(listen.Config{
-		Name: "the pages and the API", Listen: at, CertFile: s.config.Link.CertFile, KeyFile: s.config.Link.KeyFile, Certificate: s.identity.Certificate, Public: s.public.get, Handler: webHandler{api, pages}, Logger: s.logger,
+		Name: "the pages and the API", Addrs: at, CertFile: s.config.Peer.CertFile, KeyFile: s.config.Peer.KeyFile, GetCertificate: s.identity.Certificate, GetPublicCertificate: s.public.get, Handler: webHandler{api, pages}, Logger: s.logger,
 	})
 	if err != nil {
 		s.logger.Info("port 443 is not used", "reason", err)

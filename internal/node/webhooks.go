@@ -14,5 +14,5 @@ func (s *process) newWebhooks() *events.Webhooks {
 	if s.config.Bootstrap.VerificationOff {
 		allow = slices.Concat(allow, devNetworks)
 	}
-	return apiserver.NewWebhooks(webhook.New(allow, s.now), s.node.Material.DerivedKey, s.now)
+	return apiserver.NewWebhooks(webhook.New(allow, s.now), s.node.Keyring.DerivedKey, s.now)
 }

@@ -15,13 +15,13 @@ import (
 // browser.
 
 // languageLink points to the set-up page in another language.
-type languageLink struct{ Tag, Name, Address string }
+type languageLink struct{ Tag, Name, URL string }
 
 // spoken is a page in the language that a customer reads.
 func (h *Handler) spoken(r *http.Request, brand api.Appearance, data any) page {
 	a := readAsked(r.URL.Query())
-	p := page{Page: webui.Page{Words: h.config.Language(r), Brand: brand, Now: h.config.Now()}, Data: data}
-	for _, l := range h.config.Words.Languages {
+	p := page{Page: webui.Page{Language: h.config.Language(r), Brand: brand, Now: h.config.Now()}, Data: data}
+	for _, l := range h.config.Catalog.Languages {
 		a.Language = l.Tag
 		p.Languages = append(p.Languages, languageLink{l.Tag, l.Text("language"), setupAddress(r, a)})
 	}
@@ -29,7 +29,7 @@ func (h *Handler) spoken(r *http.Request, brand api.Appearance, data any) page {
 }
 
 // Rich is a text whose names stand out, and may be broken before each dot.
-func (p page) Rich(code string, pairs ...string) template.HTML {
+func (p page) RichText(code string, pairs ...string) template.HTML {
 	values := map[string]string{}
 	for i := 0; i+1 < len(pairs); i += 2 {
 		switch name, text := pairs[i], pairs[i+1]; name {
@@ -39,21 +39,21 @@ func (p page) Rich(code string, pairs ...string) template.HTML {
 			values[name] = string(webui.BreakAtDots(text))
 		}
 	}
-	return template.HTML(i18n.Fill(template.HTMLEscapeString(p.Words.Sentence(code)), values))
+	return template.HTML(i18n.Expand(template.HTMLEscapeString(p.Language.Template(code)), values))
 }
 
 // Date is a date as the customer writes it.
-func (p page) Date(t time.Time) string { return t.UTC().Format(p.T("date")) }
+func (p page) FormatDate(t time.Time) string { return t.UTC().Format(p.T("date")) }
 
 // Ago is a moment that has passed, and Soon one to come. The script counts on, in whole words.
-func (p page) Ago(t time.Time) template.HTML {
+func (p page) TimeAgo(t time.Time) template.HTML {
 	if p.Lang() == "en" {
 		return webui.RelativeTime(p.Now, t)
 	}
 	return p.moment(t, p.Now.Sub(t), "", "just-now")
 }
 
-func (p page) Soon(t time.Time) template.HTML {
+func (p page) TimeUntil(t time.Time) template.HTML {
 	if p.Lang() == "en" {
 		return webui.Countdown(p.Now, t)
 	}
@@ -88,7 +88,7 @@ func sentences(l *i18n.Language, texts []string, data []api.AdviceData) (list []
 		if i < len(data) {
 			m.Code, m.Values = data[i].Code, data[i].Values
 		}
-		list = append(list, l.Say(m))
+		list = append(list, l.Format(m))
 	}
 	return list
 }

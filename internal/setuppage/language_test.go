@@ -35,7 +35,7 @@ func TestEachPageIsInEachLanguage(t *testing.T) {
 	}
 	place := regexp.MustCompile(`\{[a-z]+\}`)
 	for name, state := range states() {
-		h := newFakeHandler(t, &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": state.Setup}})
+		h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": state.Setup}})
 		english := sentencesIn(webuitest.Parse(t, speaks(h, "/s/secret"+state.query, "en").Body.String()))
 		for _, l := range c.Languages[1:] {
 			root := webuitest.Parse(t, speaks(h, "/s/secret"+state.query, l.Tag).Body.String())
@@ -67,7 +67,7 @@ func sentencesIn(root *html.Node) (list []string) {
 }
 
 func TestALanguageThatSomebodyChoseStays(t *testing.T) {
-	h := newFakeHandler(t, &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": delegating(), "PUT /v1/setup/way": aliasing()}})
+	h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegating(), "PUT /v1/setup/way": aliasing()}})
 	root := webuitest.Parse(t, speaks(h, "/s/secret?language=de", "fr").Body.String())
 	text := webuitest.Text(root)
 	if !strings.Contains(text, "Jetzt prüfen") || !strings.Contains(text, "/s/secret/steps.txt?language=de") || !strings.Contains(text, "日本語 </s/secret?language=ja>") {

@@ -45,13 +45,13 @@ func TestSentencesThatAskToDeleteAreKnown(t *testing.T) {
 			if !verbs.MatchString(text) {
 				continue
 			}
-			if asks[code] = true; !i18n.Deletes(code) {
+			if asks[code] = true; !i18n.AdvisesDeletingRecord(code) {
 				t.Errorf("%s.json: %q asks to delete something: say it without, or add the code to internal/i18n/proof.go: %q", language, code, text)
 			}
 		}
 	}
 	for code := range sentencesOf(t, "en") {
-		if i18n.Deletes(code) && !asks[code] {
+		if i18n.AdvisesDeletingRecord(code) && !asks[code] {
 			t.Errorf("%q asks nobody to delete anything", code)
 		}
 	}
@@ -73,7 +73,7 @@ func TestNobodyDeletesAnythingBeforeTheDomainIsProven(t *testing.T) {
 		t.Fatalf("only %d domains", len(unproven))
 	}
 	for name, s := range unproven {
-		h := newFakeHandler(t, &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": s}})
+		h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}})
 		for language, verbs := range asksToDelete {
 			for _, path := range []string{"?", "?paste&", "?returned&", "/steps.txt?", "/steps.txt?paste&", "/steps.txt?format=zone&", "/steps.txt?format=cloudflare&", "/steps.txt?format=route53&"} {
 				w := webuitest.Browse(h, "/s/secret"+path+"language="+language, nil)
@@ -96,13 +96,13 @@ func TestNobodyDeletesAnythingBeforeTheDomainIsProven(t *testing.T) {
 func withEachSentence(t *testing.T) *api.Setup {
 	t.Helper()
 	s := aliasing()
-	s.Domain.State, s.Sends, s.Preflight = "pending", false, &api.Preflight{Below: "some"}
+	s.Domain.State, s.CanSend, s.Preflight = "pending", false, &api.Preflight{NamesBelow: "some"}
 	record := s.Domain.Records[3]
 	for _, code := range slices.Sorted(maps.Keys(sentencesOf(t, "en"))) {
-		if i18n.Deletes(code) {
+		if i18n.AdvisesDeletingRecord(code) {
 			continue
 		}
-		m := i18n.Tell(code)
+		m := i18n.NewMessage(code)
 		r := record
 		r.Fix, r.Status = "other", "wrong"
 		advise(&r, m)

@@ -13,18 +13,18 @@ import (
 
 // setupRecord is a row of a set-up page: what to copy, and what DNS has now.
 type setupRecord struct {
-	Number        int
-	Type          string
-	Priority      string // of an MX record, for which panels have a field of its own
-	Name          string // as the customer's panel wants it
-	Value         string
-	Parts         string // a long text in quoted parts; empty: it is short
-	Written       string // the name as people write it, if that is another
-	Purpose       string
-	Class, State  string // the state's look, and the code of its words
-	Now           string // what DNS answers
-	Wrong, Remedy string // the mistake, and what to do
-	Right         string // what to copy, at the end of the remedy
+	Number            int
+	Type              string
+	Priority          string // of an MX record, for which panels have a field of its own
+	Name              string // as the customer's panel wants it
+	Value             string
+	QuotedValue       string // a long text in quoted parts; empty: it is short
+	UnicodeName       string // the name as people write it, if that is another
+	Purpose           string
+	Class, StatusCode string // the state's look, and the code of its words
+	Observed          string // what DNS answers
+	Problem, Remedy   string // the mistake, and what to do
+	CopyText          string // what to copy, at the end of the remedy
 }
 
 // addRecords fills the table.
@@ -36,13 +36,13 @@ func (v *setupView) addRecords() {
 		}
 		row := setupRecord{Number: len(v.Records) + 1, Type: r.Type, Name: r.Host, Value: r.Value, Purpose: r.Purpose}
 		if w := written(row.Name); w != row.Name {
-			row.Written = w
+			row.UnicodeName = w
 		}
 		switch {
-		case r.Type == "CNAME" && (v.Way == wayPaste || r.Pasted && !r.SafeToRemove):
-			row.Type, row.Value = "TXT", r.Text
-			if strings.Contains(r.TextQuoted, `" "`) {
-				row.Parts = r.TextQuoted
+		case r.Type == "CNAME" && (v.Mode == wayPaste || r.HasTXTKey && !r.SafeToRemove):
+			row.Type, row.Value = "TXT", r.TXTValue
+			if strings.Contains(r.QuotedTXTValue, `" "`) {
+				row.QuotedValue = r.QuotedTXTValue
 			}
 		case r.Type == "TXT":
 			row.Value = strings.Trim(r.Value, `"`)
@@ -51,7 +51,7 @@ func (v *setupView) addRecords() {
 		}
 		if row.Type != "TXT" {
 			row.Value = strings.TrimSuffix(row.Value, ".")
-			if v.FinalDot {
+			if v.NeedsTrailingDot {
 				row.Value += "."
 			}
 		}
@@ -65,11 +65,11 @@ func (v *setupView) addRecords() {
 	for _, r := range v.Records {
 		switch r.Class {
 		case "good":
-			v.Found++
+			v.NumFound++
 		case "bad":
-			v.Wrong++
+			v.NumMisconfigured++
 		case "off":
-			v.Old++
+			v.NumObsolete++
 		}
 	}
 }
@@ -78,10 +78,10 @@ func (v *setupView) addRecords() {
 func (r setupRecord) isWildcard() bool { return r.Purpose == "wildcard" }
 
 // isAdded reports whether the record is in DNS or on its way there.
-func (r setupRecord) isAdded() bool { return r.Class == "good" || r.State == onItsWay }
+func (r setupRecord) isAdded() bool { return r.Class == "good" || r.StatusCode == onItsWay }
 
 // mistake is one that several records have.
-type mistake struct{ Class, Wrong, Remedy string }
+type mistake struct{ Class, Problem, Remedy string }
 
 // advise says what is wrong. Who makes a mistake with one record mostly makes it with all, and should read of it once.
 func (v *setupView) advise(records []api.Record) {
@@ -93,7 +93,7 @@ func (v *setupView) advise(records []api.Record) {
 		return slices.Contains([]string{"bad", "warn", "off"}, v.Records[i].Class) && records[i].Advice != ""
 	}
 	for i := range records {
-		if r := &records[i]; wanted(i) && r.AdviceData != nil && v.words.Sentence(many+r.AdviceData.Code) != "" {
+		if r := &records[i]; wanted(i) && r.AdviceData != nil && v.words.Template(many+r.AdviceData.Code) != "" {
 			count[of(r)]++
 		}
 	}
@@ -105,8 +105,8 @@ func (v *setupView) advise(records []api.Record) {
 			one := of(r)
 			if !shown[many+one.code+one.zone] {
 				values := map[string]string{"count": strconv.Itoa(count[one]), "zone": one.zone, "provider": r.AdviceData.Values["provider"]}
-				wrong, remedy := v.words.Parts(i18n.Message{Code: many + one.code, Values: values})
-				v.Mistakes = append(v.Mistakes, mistake{v.Records[i].Class, wrong, remedy})
+				wrong, remedy := v.words.FormatParts(i18n.Message{Code: many + one.code, Values: values})
+				v.SharedProblems = append(v.SharedProblems, mistake{v.Records[i].Class, wrong, remedy})
 			}
 			shown[many+one.code+one.zone] = true
 		default:
@@ -118,18 +118,18 @@ func (v *setupView) advise(records []api.Record) {
 
 // shows says whether the customer adds a record in the way they chose.
 func (v *setupView) shows(r *api.Record) bool {
-	copied := r.ForPaste() // in place of an alias for the bounce host
-	if v.Way != wayPaste {
+	copied := r.OnlyForTXTKeys() // in place of an alias for the bounce host
+	if v.Mode != wayPaste {
 		return !copied
 	}
-	return copied || r.Type != "CNAME" || r.Text != ""
+	return copied || r.Type != "CNAME" || r.TXTValue != ""
 }
 
 // judge says in words what DNS has in place of a record. Where nobody could be asked, it never says that
 // nothing is there.
 func (v *setupView) judge(row *setupRecord, r *api.Record) {
 	status := r.Status
-	if r.ForPaste() {
+	if r.OnlyForTXTKeys() {
 		status = v.Domain.BounceStatus()
 	}
 	now := ""
@@ -137,7 +137,7 @@ func (v *setupView) judge(row *setupRecord, r *api.Record) {
 		now = v.words.Text("dns-answer", "text", webui.TruncateValue(r.Answer))
 	}
 	checked := v.Domain.DNSCheck != nil && v.Domain.DNSCheck.At != nil
-	state := func(class, words, now string) { row.Class, row.State, row.Now = class, words, now }
+	state := func(class, words, now string) { row.Class, row.StatusCode, row.Observed = class, words, now }
 	switch {
 	case r.SafeToRemove && r.Fix != "type":
 		state("off", "is-old", "")
@@ -161,7 +161,7 @@ func (v *setupView) judge(row *setupRecord, r *api.Record) {
 		state("warn", "is-silent", v.words.Text("dns-silent"))
 	case status == "wrong" && r.Fix == "":
 		state("bad", "is-wrong", now)
-	case v.Asked.Returned && !r.IsWildcard(): // The provider does not add the wildcard.
+	case v.Params.Returned && !r.IsWildcard(): // The provider does not add the wildcard.
 		state("wait", onItsWay, now)
 	default:
 		state("wait", isMissing, now)
@@ -186,14 +186,14 @@ func (row *setupRecord) advise(r *api.Record, l *i18n.Language) {
 			m.Values["value"] = row.Value // the customer may add a record of another type
 		}
 	}
-	row.Wrong, row.Remedy = l.Parts(m)
+	row.Problem, row.Remedy = l.FormatParts(m)
 	text := &row.Remedy
 	if *text == "" {
-		text = &row.Wrong
+		text = &row.Problem
 	}
 	for _, name := range []string{"value", "name"} {
 		if right := m.Values[name]; right != "" && strings.HasSuffix(*text, right) {
-			*text, row.Right = strings.TrimSuffix(*text, right), right
+			*text, row.CopyText = strings.TrimSuffix(*text, right), right
 			return
 		}
 	}
@@ -202,19 +202,19 @@ func (row *setupRecord) advise(r *api.Record, l *i18n.Language) {
 // inTheWay is a record that would end.
 type inTheWay struct {
 	Type, Name, Value string
-	Then              string // code of what would happen
-	At                string // the whole name
+	EffectCode        string // code of what would happen
+	FullName          string // the whole name
 }
 
 // hidden are the records that a delegation would end: from the pre-flight, or from the last DNS check, which may be
 // newer. Name servers are no such record: they are judged like ours. A name that nobody could guess counts too.
 func hidden(s *api.Setup, l *i18n.Language) (list []inTheWay) {
-	var existing []api.Existing
+	var existing []api.ExistingRecord
 	if s.Preflight != nil {
-		existing = s.Preflight.InTheWay
+		existing = s.Preflight.ConflictingRecords
 	}
 	if r := s.Domain.Records; len(existing) == 0 && len(r) > 0 && taken(&r[0]) {
-		existing = []api.Existing{{Name: r[0].Name, Records: strings.Split(r[0].Answer, ", ")}}
+		existing = []api.ExistingRecord{{Name: r[0].Name, Records: strings.Split(r[0].Answer, ", ")}}
 	}
 	for _, e := range existing {
 		name := e.Name
@@ -223,22 +223,22 @@ func hidden(s *api.Setup, l *i18n.Language) (list []inTheWay) {
 		}
 		for _, text := range e.Records {
 			kind, value, _ := strings.Cut(text, " ")
-			one := inTheWay{Type: kind, Name: name, Value: webui.TruncateValue(strings.TrimSuffix(value, ".")), At: written(e.Name)}
+			one := inTheWay{Type: kind, Name: name, Value: webui.TruncateValue(strings.TrimSuffix(value, ".")), FullName: written(e.Name)}
 			switch kind {
 			case "NS":
 				continue
 			case "MX":
-				one.Then = "then-mail"
+				one.EffectCode = "then-mail"
 			case "A", "AAAA", "CNAME":
-				one.Then = "then-site"
+				one.EffectCode = "then-site"
 			default:
-				one.Then = "then-other"
+				one.EffectCode = "then-other"
 			}
 			list = append(list, one)
 		}
 	}
-	if p := s.Preflight; p != nil && p.Below == "some" && len(list) == 0 {
-		list = append(list, inTheWay{Name: "… ." + strings.TrimSuffix(p.Domain, "."+s.Zone), Value: l.Text("unlisted"), Then: "then-other"})
+	if p := s.Preflight; p != nil && p.NamesBelow == "some" && len(list) == 0 {
+		list = append(list, inTheWay{Name: "… ." + strings.TrimSuffix(p.Domain, "."+s.Zone), Value: l.Text("unlisted"), EffectCode: "then-other"})
 	}
 	return list
 }
@@ -249,8 +249,8 @@ func taken(r *api.Record) bool {
 }
 
 // MailStops says whether people could lose mail.
-func (v *setupView) MailStops() bool {
-	for _, r := range v.InTheWay {
+func (v *setupView) WouldBreakMail() bool {
+	for _, r := range v.Conflicts {
 		if r.Type == "MX" {
 			return true
 		}

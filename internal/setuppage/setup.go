@@ -26,15 +26,15 @@ func (h *Handler) Register(mux *http.ServeMux) {
 
 // asked is what the address of a set-up page says beside its link. The page needs no other memory.
 type asked struct {
-	Paste    bool   // show TXT records to paste
-	Returned bool   // the provider sent the customer back, and has the change
-	Declined bool   // the provider sent the customer back without it
-	Wanted   bool   // the customer asked for a new link
-	Language string // that somebody chose
+	UseTXTKeys    bool   // show TXT records to paste
+	Returned      bool   // the provider sent the customer back, and has the change
+	Declined      bool   // the provider sent the customer back without it
+	LinkRequested bool   // the customer asked for a new link
+	Language      string // that somebody chose
 }
 
 func readAsked(q url.Values) asked {
-	return asked{Paste: q.Has("paste"), Returned: q.Has("returned"), Declined: q.Has("declined"), Wanted: q.Has("wanted"), Language: q.Get("language")}
+	return asked{UseTXTKeys: q.Has("paste"), Returned: q.Has("returned"), Declined: q.Has("declined"), LinkRequested: q.Has("wanted"), Language: q.Get("language")}
 }
 
 // pasteCookie remembers that the customer chose TXT records. The link in their e-mail does not say so.
@@ -44,7 +44,7 @@ const pasteCookie = "paste"
 func askedOf(r *http.Request) asked {
 	a := readAsked(r.URL.Query())
 	_, err := r.Cookie(pasteCookie)
-	a.Paste = a.Paste || err == nil
+	a.UseTXTKeys = a.UseTXTKeys || err == nil
 	return a
 }
 
@@ -70,7 +70,7 @@ func (a asked) Query() string {
 		is   bool
 		word string
 	}{
-		{a.Paste, "paste"}, {a.Returned, "returned"}, {a.Declined, "declined"}, {a.Wanted, "wanted"},
+		{a.UseTXTKeys, "paste"}, {a.Returned, "returned"}, {a.Declined, "declined"}, {a.LinkRequested, "wanted"},
 		{a.Language != "", "language=" + url.QueryEscape(a.Language)},
 	} {
 		if one.is {
@@ -94,10 +94,10 @@ func (h *Handler) setup(w http.ResponseWriter, r *http.Request) {
 
 func (h *Handler) showSetup(w http.ResponseWriter, r *http.Request, s *api.Setup) {
 	v := viewSetup(s, r.PathValue("link"), askedOf(r), h.config.Language(r), h.config.Now())
-	if v.Around = ancestors(s.Frames); v.Around != "" {
-		w.Header().Set("Content-Security-Policy", webui.ContentSecurityPolicy(v.Around))
+	if v.FrameAncestorList = ancestors(s.FrameAncestors); v.FrameAncestorList != "" {
+		w.Header().Set("Content-Security-Policy", webui.ContentSecurityPolicy(v.FrameAncestorList))
 	}
-	v.Address = pageAddress(r, s.Appearance)
+	v.ShareURL = pageAddress(r, s.Appearance)
 	h.templates.Render(w, http.StatusOK, v.template(), h.spoken(r, s.Appearance, v))
 }
 
@@ -123,7 +123,7 @@ func pageAddress(r *http.Request, a api.Appearance) string {
 		}
 	}
 	chosen := askedOf(r)
-	return strings.TrimSuffix(base, "/") + setupAddress(r, asked{Paste: chosen.Paste, Language: chosen.Language})
+	return strings.TrimSuffix(base, "/") + setupAddress(r, asked{UseTXTKeys: chosen.UseTXTKeys, Language: chosen.Language})
 }
 
 // setupTrouble shows why there is no page. A link that is forged, revoked or cut off looks the same to
@@ -134,10 +134,10 @@ func (h *Handler) setupTrouble(w http.ResponseWriter, r *http.Request, err error
 	var p *api.Problem
 	switch {
 	case !errors.As(err, &p):
-	case p.Code == api.CodeLinkExpired:
+	case p.Code == api.CodeSetupLinkExpired:
 		name, status, data = "expired", http.StatusGone, expired{}
-		if p.CanAskForLink {
-			data = expired{To: wantAddress(r), Wanted: r.URL.Query().Has("wanted")}
+		if p.CanRequestLink {
+			data = expired{RequestURL: wantAddress(r), LinkRequested: r.URL.Query().Has("wanted")}
 		}
 	case p.Code == api.CodeSuspended:
 		name, status = "suspended", http.StatusForbidden
@@ -157,8 +157,8 @@ func (h *Handler) setupTrouble(w http.ResponseWriter, r *http.Request, err error
 
 // expired is what the page of a link that has ended shows.
 type expired struct {
-	To             string // where the customer asks for a new link; empty: nobody would hear it
-	Wanted, Failed bool   // they did; that did not work
+	RequestURL            string // where the customer asks for a new link; empty: nobody would hear it
+	LinkRequested, Failed bool   // they did; that did not work
 }
 
 func wantAddress(r *http.Request) string {
@@ -168,11 +168,11 @@ func wantAddress(r *http.Request) string {
 // setupWant asks the platform for a new link. If that fails, the customer learns whom to ask: to try again would not help
 // for long.
 func (h *Handler) setupWant(w http.ResponseWriter, r *http.Request) {
-	err := h.client(r).WantLink(r.Context())
+	err := h.client(r).RequestSetupLink(r.Context())
 	var p *api.Problem
 	switch {
 	case err == nil:
-		http.Redirect(w, r, setupAddress(r, asked{Wanted: true, Language: r.URL.Query().Get("language")}), http.StatusSeeOther)
+		http.Redirect(w, r, setupAddress(r, asked{LinkRequested: true, Language: r.URL.Query().Get("language")}), http.StatusSeeOther)
 	case errors.As(err, &p) && (p.Status == http.StatusUnauthorized || p.Status == http.StatusForbidden || p.Status == http.StatusNotFound):
 		h.setupTrouble(w, r, err)
 	default:
@@ -189,7 +189,7 @@ func setupAddress(r *http.Request, a asked) string {
 // setupCheck has authd check the customer's DNS now, and shows what it found. Another request might show an
 // older check: the leader's own.
 func (h *Handler) setupCheck(w http.ResponseWriter, r *http.Request) {
-	s, err := h.client(r).SetupCheck(r.Context())
+	s, err := h.client(r).CheckSetup(r.Context())
 	if err != nil {
 		h.setupTrouble(w, r, err)
 		return
@@ -215,14 +215,14 @@ func (h *Handler) setupWay(w http.ResponseWriter, r *http.Request) {
 	c := h.client(r)
 	s, err := c.Setup(r.Context())
 	if err == nil && s.Domain.Mode != mode {
-		_, err = c.SetupWay(r.Context(), api.SetupWay{Mode: mode})
+		_, err = c.SetSetupMode(r.Context(), api.SetupMode{Mode: mode})
 		var p *api.Problem
-		if errors.As(err, &p) && p.Code == api.CodeBusy && p.RetryAfter <= choicePause { // people try the buttons
+		if errors.As(err, &p) && p.Code == api.CodeTooManyRequests && p.RetryAfter <= choicePause { // people try the buttons
 			select {
 			case <-time.After(p.RetryAfter):
 			case <-r.Context().Done():
 			}
-			_, err = c.SetupWay(r.Context(), api.SetupWay{Mode: mode})
+			_, err = c.SetSetupMode(r.Context(), api.SetupMode{Mode: mode})
 		}
 	}
 	if err != nil {
@@ -230,7 +230,7 @@ func (h *Handler) setupWay(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	remember(w, r, way == wayPaste)
-	http.Redirect(w, r, setupAddress(r, asked{Paste: way == wayPaste, Language: r.URL.Query().Get("language")}), http.StatusSeeOther)
+	http.Redirect(w, r, setupAddress(r, asked{UseTXTKeys: way == wayPaste, Language: r.URL.Query().Get("language")}), http.StatusSeeOther)
 }
 
 // setupBack is where the provider sends the customer after one click. What it says proves nothing: only DNS
@@ -252,7 +252,7 @@ func (h *Handler) setupSteps(w http.ResponseWriter, r *http.Request) {
 	if format == "" {
 		format = "text"
 	}
-	text, err := snippet.Write(s, format, snippet.Options{Paste: askedOf(r).Paste, Link: pageAddress(r, s.Appearance), Words: h.config.Language(r)})
+	text, err := snippet.Render(s, format, snippet.Options{UseTXTKeys: askedOf(r).UseTXTKeys, SetupURL: pageAddress(r, s.Appearance), Language: h.config.Language(r)})
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusNotFound)
 		return

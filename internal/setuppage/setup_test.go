@@ -46,16 +46,16 @@ func delegating() *api.Setup {
 	}
 	return &api.Setup{
 		Appearance: api.Appearance{
-			Name: "Acme", Color: "#1d56c9", Home: "https://acme.example/", Return: "https://app.acme.example/", Help: "help@acme.example",
-			Lead: "Your newsletters and receipts then come from your own name.", LeadLanguage: "en", Address: "https://setup.acme.example",
+			Name: "Acme", Color: "#1d56c9", HomeURL: "https://acme.example/", ReturnURL: "https://app.acme.example/", Help: "help@acme.example",
+			Tagline: "Your newsletters and receipts then come from your own name.", TaglineLanguage: "en", Address: "https://setup.acme.example",
 		},
-		Account: "Initech", SendsAs: "initech.example", Zone: "initech.example", Provider: "GoDaddy", Ways: []string{"delegated", "cname"},
+		Account: "Initech", SendsAs: "initech.example", Zone: "initech.example", Provider: "GoDaddy", Modes: []string{"delegated", "cname"},
 		Domain: api.Domain{
-			Domain: "send.initech.example", Tenant: "initech", Mode: "delegated", ID: domainID, State: "pending", Registrable: "initech.example",
+			Domain: "send.initech.example", Tenant: "initech", Mode: "delegated", ID: domainID, State: "pending", RegisteredDomain: "initech.example",
 			Records: []api.Record{ns("ns1"), ns("ns2")}, DNSCheck: &api.DNSCheck{At: ago(20 * time.Second), NextAt: ago(-40 * time.Second)},
 		},
 		Preflight: &api.Preflight{
-			Notes:     []string{i18n.Tell("panel-adds-zone", "provider", "GoDaddy").Text},
+			Notes:     []string{i18n.NewMessage("panel-adds-zone", "provider", "GoDaddy").Text},
 			NotesData: []api.AdviceData{{Code: "panel-adds-zone", Values: map[string]string{"provider": "GoDaddy"}}},
 		},
 		ExpiresAt: time.Date(2027, 1, 17, 12, 0, 0, 0, time.UTC),
@@ -65,16 +65,16 @@ func delegating() *api.Setup {
 // aliasing is a customer who adds CNAMEs, and has added three of five.
 func aliasing() *api.Setup {
 	s := delegating()
-	s.Domain.Mode, s.Domain.State, s.Provider, s.FinalDot, s.Preflight = "cname", "verified", "Gandi", true, nil
-	s.Domain.Records, s.Sends = nil, true
+	s.Domain.Mode, s.Domain.State, s.Provider, s.NeedsTrailingDot, s.Preflight = "cname", "verified", "Gandi", true, nil
+	s.Domain.Records, s.CanSend = nil, true
 	add := func(host, kind, value, purpose, status string) {
 		r := api.Record{Name: host + ".send.initech.example", Host: host + ".send", Type: kind, Value: value, Purpose: purpose, Status: status}
 		if status == "missing" {
 			r.Fix = "add"
 		}
 		if purpose == "dkim" && status == "found" {
-			r.Text = "v=DKIM1; k=rsa; p=" + strings.Repeat("MIIBIjANBgkqhkiG9w0B", 20)
-			r.TextQuoted = `"` + r.Text[:255] + `" "` + r.Text[255:] + `"`
+			r.TXTValue = "v=DKIM1; k=rsa; p=" + strings.Repeat("MIIBIjANBgkqhkiG9w0B", 20)
+			r.QuotedTXTValue = `"` + r.TXTValue[:255] + `" "` + r.TXTValue[255:] + `"`
 		}
 		s.Domain.Records = append(s.Domain.Records, r)
 	}
@@ -92,8 +92,8 @@ func aliasing() *api.Setup {
 // The wildcard is record 5. The customer's provider offers one click.
 func withWildcard() *api.Setup {
 	s := aliasing()
-	s.Domain.State, s.Sends = "pending", false
-	s.OneClick = "https://dns.example/apply"
+	s.Domain.State, s.CanSend = "pending", false
+	s.OneClickURL = "https://dns.example/apply"
 	s.Domain.Records = append(s.Domain.Records[:5], api.Record{
 		Name: "*._domainkey.send.initech.example", Host: "*._domainkey.send", Type: "CNAME",
 		Value: s.Domain.Records[2].Value, Purpose: "wildcard",
@@ -109,7 +109,7 @@ func withWildcard() *api.Setup {
 func wildcardTaken(s *api.Setup, code string) *api.Setup {
 	r := &s.Domain.Records[5]
 	r.Status, r.Fix, r.Answer = "wrong", "other", `TXT "v=DKIM1; p="`
-	advise(r, i18n.Tell(code, "type", r.Type, "name", r.Host, "value", r.Value))
+	advise(r, i18n.NewMessage(code, "type", r.Type, "name", r.Host, "value", r.Value))
 	return s
 }
 
@@ -119,7 +119,7 @@ func found(s *api.Setup, records ...int) *api.Setup {
 		r := &s.Domain.Records[i]
 		r.Status, r.Fix, r.Advice, r.AdviceData, r.Answer, r.Since = "found", "", "", nil, "", ago(3*time.Minute)
 	}
-	s.Domain.State, s.Sends = "verified", true
+	s.Domain.State, s.CanSend = "verified", true
 	return s
 }
 
@@ -155,15 +155,15 @@ func states() map[string]struct {
 		query string
 	}
 	oneClick := func(s *api.Setup) {
-		s.OneClick = "https://dcc.godaddy.example/apply?domain=initech.example&host=send"
+		s.OneClickURL = "https://dcc.godaddy.example/apply?domain=initech.example&host=send"
 	}
 	mail := func(s *api.Setup) {
-		s.Preflight.InTheWay = []api.Existing{{Name: "send.initech.example", Records: []string{"MX 10 mail.initech.example."}}}
+		s.Preflight.ConflictingRecords = []api.ExistingRecord{{Name: "send.initech.example", Records: []string{"MX 10 mail.initech.example."}}}
 		for i := range s.Domain.Records {
-			wrong(s, i, "other", "MX 10 mail.initech.example.", i18n.Tell("taken-by-mail", "host", "send.initech.example"))
+			wrong(s, i, "other", "MX 10 mail.initech.example.", i18n.NewMessage("taken-by-mail", "host", "send.initech.example"))
 			s.Domain.Records[i].Status = "missing"
 		}
-		s.Preflight.Notes = append(s.Preflight.Notes, i18n.Tell("before-mail", "name", "send.initech.example").Text)
+		s.Preflight.Notes = append(s.Preflight.Notes, i18n.NewMessage("before-mail", "name", "send.initech.example").Text)
 		s.Preflight.NotesData = append(s.Preflight.NotesData, api.AdviceData{Code: "before-mail", Values: map[string]string{"name": "send.initech.example"}})
 	}
 	return map[string]state{
@@ -176,32 +176,32 @@ func states() map[string]struct {
 		"declined":                             {with(delegating(), oneClick), "?declined"},
 		"returned":                             {found(with(delegating(), oneClick), 0), "?returned"},
 		"delegation":                           {delegating(), ""},
-		"another-account":                      {with(found(delegating(), 0, 1), func(s *api.Setup) { s.Other = true }), ""},
-		"another-account-and-a-missing-record": {with(aliasing(), func(s *api.Setup) { s.Other = true }), ""},
+		"another-account":                      {with(found(delegating(), 0, 1), func(s *api.Setup) { s.HasOtherAccount = true }), ""},
+		"another-account-and-a-missing-record": {with(aliasing(), func(s *api.Setup) { s.HasOtherAccount = true }), ""},
 		"cnames":                               {aliasing(), ""},
 		"cnames-alone": {with(aliasing(), func(s *api.Setup) {
-			s.Domain.State, s.Domain.Records, s.Ways = "pending", s.Domain.Records[3:], []string{"cname"}
+			s.Domain.State, s.Domain.Records, s.Modes = "pending", s.Domain.Records[3:], []string{"cname"}
 		}), ""},
 		"pasting": {with(aliasing(), func(s *api.Setup) { s.Domain.Records[0].Status, s.Domain.State = "missing", "pending" }), "?paste"},
 		"pasting-the-first": {with(aliasing(), func(s *api.Setup) {
-			s.Domain.State, s.Sends, s.Domain.Records = "pending", false, s.Domain.Records[:5]
+			s.Domain.State, s.CanSend, s.Domain.Records = "pending", false, s.Domain.Records[:5]
 			for i := range s.Domain.Records {
 				s.Domain.Records[i].Status = "missing"
 			}
 		}), "?paste"},
-		"pasted":                   {with(found(aliasing(), 0, 3), func(s *api.Setup) { s.Domain.Records[0].Pasted, s.Domain.Pastes = true, true }), ""},
-		"name-came-twice":          {wrong(found(delegating(), 0), 1, "name", "", i18n.Tell("name-doubled", "zone", "initech.example", "wrong", "send.initech.example", "name", "send")), ""},
-		"name-and-value-exchanged": {wrong(found(delegating(), 0), 1, "name", "", i18n.Tell("name-exchanged", "name", "send", "value", delegating().Domain.Records[1].Value)), ""},
-		"old-values":               {wrong(wrong(aliasing(), 3, "value", "CNAME old.bounce.p-dns.example.", i18n.Tell("value-old", "value", domainID+".bounce.p-dns.example.")), 4, "type", `TXT "click"`, i18n.Tell("type-text", "type", "CNAME", "name", "links.send", "value", domainID+".click.p-dns.example.")), ""},
-		"on-its-way":               {wrong(found(delegating(), 0), 1, "wait", "", i18n.Tell("record-partly", "zone", "initech.example")), ""},
+		"pasted":                   {with(found(aliasing(), 0, 3), func(s *api.Setup) { s.Domain.Records[0].HasTXTKey, s.Domain.UsesTXTKeys = true, true }), ""},
+		"name-came-twice":          {wrong(found(delegating(), 0), 1, "name", "", i18n.NewMessage("name-doubled", "zone", "initech.example", "wrong", "send.initech.example", "name", "send")), ""},
+		"name-and-value-exchanged": {wrong(found(delegating(), 0), 1, "name", "", i18n.NewMessage("name-exchanged", "name", "send", "value", delegating().Domain.Records[1].Value)), ""},
+		"old-values":               {wrong(wrong(aliasing(), 3, "value", "CNAME old.bounce.p-dns.example.", i18n.NewMessage("value-old", "value", domainID+".bounce.p-dns.example.")), 4, "type", `TXT "click"`, i18n.NewMessage("type-text", "type", "CNAME", "name", "links.send", "value", domainID+".click.p-dns.example.")), ""},
+		"on-its-way":               {wrong(found(delegating(), 0), 1, "wait", "", i18n.NewMessage("record-partly", "zone", "initech.example")), ""},
 		"mail-would-stop":          {with(delegating(), mail), ""},
-		"mail-seen-first":          {with(with(delegating(), mail), func(s *api.Setup) { s.Preflight.InTheWay = nil }), ""},
-		"no-other-way":             {with(with(delegating(), mail), func(s *api.Setup) { s.Ways = []string{"delegated"} }), ""},
+		"mail-seen-first":          {with(with(delegating(), mail), func(s *api.Setup) { s.Preflight.ConflictingRecords = nil }), ""},
+		"no-other-way":             {with(with(delegating(), mail), func(s *api.Setup) { s.Modes = []string{"delegated"} }), ""},
 		"nobody-answers": {with(delegating(), func(s *api.Setup) {
 			for i := range s.Domain.Records {
 				r := &s.Domain.Records[i]
 				r.Status, r.Fix = "unknown", ""
-				advise(r, i18n.Tell("servers-silent"))
+				advise(r, i18n.NewMessage("servers-silent"))
 			}
 		}), ""},
 		"not-checked-yet": {with(delegating(), func(s *api.Setup) {
@@ -211,43 +211,43 @@ func states() map[string]struct {
 			}
 		}), ""},
 		"known-panel": {with(aliasing(), func(s *api.Setup) {
-			s.Provider, s.FinalDot = "Cloudflare", false
-			s.Panel = &api.Panel{Help: "https://cloudflare.example/help", Fields: map[string]string{"CNAME": "Target", "TXT": "Content"}}
+			s.Provider, s.NeedsTrailingDot = "Cloudflare", false
+			s.ProviderHints = &api.DNSProviderHints{HelpURL: "https://cloudflare.example/help", FieldLabels: map[string]string{"CNAME": "Target", "TXT": "Content"}}
 		}), ""},
 		"no-delegation-there": {with(delegating(), func(s *api.Setup) {
-			s.Provider, s.Panel = "Hostinger", &api.Panel{Help: "https://hostinger.example/help", Fields: map[string]string{"name": "Host"}, NoDelegation: true}
-			m := i18n.Tell("panel-no-ns", "provider", "Hostinger")
+			s.Provider, s.ProviderHints = "Hostinger", &api.DNSProviderHints{HelpURL: "https://hostinger.example/help", FieldLabels: map[string]string{"name": "Host"}, NoDelegation: true}
+			m := i18n.NewMessage("panel-no-ns", "provider", "Hostinger")
 			s.Preflight.Notes, s.Preflight.NotesData = []string{m.Text}, []api.AdviceData{{Code: m.Code, Values: m.Values}}
 		}), ""},
 		"one-went-missing": {with(found(aliasing(), 0, 1, 2, 3), func(s *api.Setup) { s.Domain.Records[4].Answer = "" }), ""},
 		"a-site-would-stop": {with(delegating(), func(s *api.Setup) {
 			for i := range s.Domain.Records {
-				wrong(s, i, "other", "CNAME www.shops.example.", i18n.Tell("taken", "host", "send.initech.example"))
+				wrong(s, i, "other", "CNAME www.shops.example.", i18n.NewMessage("taken", "host", "send.initech.example"))
 			}
 		}), ""},
 		"names-came-twice": {func() *api.Setup {
-			slip := i18n.Tell("name-doubled", "zone", "initech.example", "wrong", "send.initech.example", "name", "send")
+			slip := i18n.NewMessage("name-doubled", "zone", "initech.example", "wrong", "send.initech.example", "name", "send")
 			return wrong(wrong(delegating(), 0, "name", "", slip), 1, "name", "", slip)
 		}(), ""},
 		"key-in-quotes": {with(aliasing(), func(s *api.Setup) {
-			s.Domain.State, s.Sends, s.Domain.Records = "pending", false, s.Domain.Records[:5]
-			key := s.Domain.Records[0].Text
+			s.Domain.State, s.CanSend, s.Domain.Records = "pending", false, s.Domain.Records[:5]
+			key := s.Domain.Records[0].TXTValue
 			for i := range s.Domain.Records {
 				r := &s.Domain.Records[i]
 				r.Status, r.Fix = "missing", "add"
 				if i > 1 {
-					r.Text, r.TextQuoted = "", ""
+					r.TXTValue, r.QuotedTXTValue = "", ""
 				}
 			}
-			wrong(s, 0, "value", `TXT "„v=DKIM1`, i18n.Tell("key-changed", "type", "TXT", "name", "acme1._domainkey.send", "value", key))
+			wrong(s, 0, "value", `TXT "„v=DKIM1`, i18n.NewMessage("key-changed", "type", "TXT", "name", "acme1._domainkey.send", "value", key))
 		}), ""},
 		"all-names-came-twice": {everyName(with(aliasing(), oneClick), "name-doubled"), ""},
 		"all-names-without-underscore-and-one-old-value": {
-			wrong(everyName(aliasing(), "name-without-underscore"), 4, "value", "CNAME old.click.p-dns.example.", i18n.Tell("value-old", "value", domainID+".click.p-dns.example.")), ""},
+			wrong(everyName(aliasing(), "name-without-underscore"), 4, "value", "CNAME old.click.p-dns.example.", i18n.NewMessage("value-old", "value", domainID+".click.p-dns.example.")), ""},
 		"all-values-got-the-zone": {func() *api.Setup {
 			s := delegating()
 			for i, r := range s.Domain.Records {
-				wrong(s, i, "value", "NS "+r.Value+"initech.example.", i18n.Tell("value-without-dot", "zone", "initech.example", "value", r.Value))
+				wrong(s, i, "value", "NS "+r.Value+"initech.example.", i18n.NewMessage("value-without-dot", "zone", "initech.example", "value", r.Value))
 			}
 			return s
 		}(), ""},
@@ -256,59 +256,59 @@ func states() map[string]struct {
 		"repaired-and-on-its-way":   {with(with(delegating(), oneClick), func(s *api.Setup) { s.Domain.State = "degraded" }), "?returned"},
 		"gone":                      {with(delegating(), func(s *api.Setup) { s.Domain.State = "degraded" }), ""},
 		"added-elsewhere": {with(delegating(), func(s *api.Setup) {
-			note(&s.Domain, i18n.Tell("dns-elsewhere", "zone", "initech.example", "provider", "ns1.old.example, ns2.old.example"))
+			note(&s.Domain, i18n.NewMessage("dns-elsewhere", "zone", "initech.example", "provider", "ns1.old.example, ns2.old.example"))
 		}), ""},
 		"another-company-answers-for-the-keys": {with(aliasing(), func(s *api.Setup) {
-			s.Domain.State, s.Sends, s.Domain.Records = "pending", false, s.Domain.Records[:5]
+			s.Domain.State, s.CanSend, s.Domain.Records = "pending", false, s.Domain.Records[:5]
 			for i := range s.Domain.Records {
 				r := &s.Domain.Records[i]
 				if r.Status, r.Fix = "missing", "add"; r.Purpose == "dkim" {
 					selector, _, _ := strings.Cut(r.Host, ".")
-					wrong(s, i, "other", "", i18n.Tell("record-add-there", "zone", "_domainkey.send.initech.example", "provider", "dkim.vendor.example", "type", "CNAME", "name", selector, "value", r.Value))
+					wrong(s, i, "other", "", i18n.NewMessage("record-add-there", "zone", "_domainkey.send.initech.example", "provider", "dkim.vendor.example", "type", "CNAME", "name", selector, "value", r.Value))
 					r.Zone, r.Host = "_domainkey.send.initech.example", selector
 				}
 			}
-			note(&s.Domain, i18n.Tell("dns-elsewhere", "zone", "_dmarc.initech.example", "provider", "dmarc.vendor.example"))
+			note(&s.Domain, i18n.NewMessage("dns-elsewhere", "zone", "_dmarc.initech.example", "provider", "dmarc.vendor.example"))
 		}), ""},
 		"no-key-yet":        {with(aliasing(), func(s *api.Setup) { s.Domain.Records = nil }), "?paste"},
 		"checked-once-more": {with(found(delegating(), 0, 1), func(s *api.Setup) { s.Domain.State = "pending" }), ""},
 		"next-key": {with(found(aliasing(), 0, 3), func(s *api.Setup) {
-			s.Domain.Pastes = true
-			s.Domain.Records[0].Pasted, s.Domain.NeedsRecord = true, &api.NeededRecord{Records: []string{s.Domain.Records[1].Name}}
-			s.Domain.Records[1].Status, s.Domain.Records[1].Fix, s.Domain.Records[2].Text = "missing", "add", ""
+			s.Domain.UsesTXTKeys = true
+			s.Domain.Records[0].HasTXTKey, s.Domain.NeedsRecord = true, &api.NeededRecord{Records: []string{s.Domain.Records[1].Name}}
+			s.Domain.Records[1].Status, s.Domain.Records[1].Fix, s.Domain.Records[2].TXTValue = "missing", "add", ""
 		}), ""},
 		"key-to-delete": {with(found(aliasing(), 0, 1, 2, 3, 4), func(s *api.Setup) {
 			r := &s.Domain.Records[0]
-			s.Domain.Pastes, r.Pasted, r.SafeToRemove, r.Fix = true, true, true, "other"
-			advise(r, i18n.Tell("key-old"))
+			s.Domain.UsesTXTKeys, r.HasTXTKey, r.SafeToRemove, r.Fix = true, true, true, "other"
+			advise(r, i18n.NewMessage("key-old"))
 		}), ""},
 		"pasted-before-authd": {with(found(aliasing(), 0, 3, 4), func(s *api.Setup) {
-			s.Domain.Records[0].Pasted = true
+			s.Domain.Records[0].HasTXTKey = true
 			for i := 1; i < 3; i++ {
 				s.Domain.Records[i].Status, s.Domain.Records[i].Fix = "missing", "add"
 			}
 		}), ""},
 		"pasted-before-authd-and-old": {with(found(aliasing(), 0, 1, 2, 3, 4), func(s *api.Setup) {
 			r := &s.Domain.Records[0]
-			r.Pasted, r.SafeToRemove, r.Fix = true, true, "type"
-			advise(r, i18n.Tell("type-text", "type", r.Type, "name", r.Host, "value", r.Value))
+			r.HasTXTKey, r.SafeToRemove, r.Fix = true, true, "type"
+			advise(r, i18n.NewMessage("type-text", "type", r.Type, "name", r.Host, "value", r.Value))
 		}), ""},
 		"done-with-a-hint": {with(found(delegating(), 0, 1), func(s *api.Setup) {
-			note(&s.Domain, i18n.Tell("dmarc-missing", "zone", "initech.example", "name", "_dmarc", "value", "v=DMARC1; p=none"))
+			note(&s.Domain, i18n.NewMessage("dmarc-missing", "zone", "initech.example", "name", "_dmarc", "value", "v=DMARC1; p=none"))
 		}), ""},
 		"done-and-a-mistyped-record-is-left": {with(found(delegating(), 0, 1), func(s *api.Setup) {
-			note(&s.Domain, i18n.Tell("left-over", "type", "NS", "name", "send.initech.example.initech.example", "value", domainID+".ns1.p-dns.example"))
+			note(&s.Domain, i18n.NewMessage("left-over", "type", "NS", "name", "send.initech.example.initech.example", "value", domainID+".ns1.p-dns.example"))
 		}), ""},
-		"done-and-nobody-knows-whether-mail-works": {with(found(delegating(), 0, 1), func(s *api.Setup) { s.Sends = false }), ""},
+		"done-and-nobody-knows-whether-mail-works": {with(found(delegating(), 0, 1), func(s *api.Setup) { s.CanSend = false }), ""},
 		"names-below-that-nobody-can-list": {with(delegating(), func(s *api.Setup) {
-			s.Preflight = &api.Preflight{Domain: s.Domain.Domain, Zone: s.Zone, Below: "some"}
+			s.Preflight = &api.Preflight{Domain: s.Domain.Domain, Zone: s.Zone, NamesBelow: "some"}
 		}), ""},
 		"names-below-are-unknown": {with(delegating(), func(s *api.Setup) {
-			s.Preflight = &api.Preflight{Domain: s.Domain.Domain, Zone: s.Zone, Below: "unknown"}
+			s.Preflight = &api.Preflight{Domain: s.Domain.Domain, Zone: s.Zone, NamesBelow: "unknown"}
 		}), ""},
 		"done-and-caches-deny-it": {with(found(delegating(), 0, 1), func(s *api.Setup) {
 			visible := webuitest.Now().Add(50 * time.Minute)
-			s.Sends, s.Domain.VisibleAt = false, &visible
+			s.CanSend, s.Domain.VisibleAt = false, &visible
 		}), ""},
 		"done":                  {found(delegating(), 0, 1), ""},
 		"done-cnames":           {found(aliasing(), 0, 1, 2, 3, 4), ""},
@@ -324,10 +324,10 @@ func states() map[string]struct {
 
 // everyName gives all records the same mistake, each with its own name.
 func everyName(s *api.Setup, code string) *api.Setup {
-	s.Domain.State, s.Sends = "pending", false
+	s.Domain.State, s.CanSend = "pending", false
 	for i := range s.Domain.Records {
 		r := &s.Domain.Records[i]
-		wrong(s, i, "name", "", i18n.Tell(code, "zone", "initech.example", "wrong", r.Name+".initech.example", "name", r.Host))
+		wrong(s, i, "name", "", i18n.NewMessage(code, "zone", "initech.example", "wrong", r.Name+".initech.example", "name", r.Host))
 		r.Status = "missing"
 	}
 	return s
@@ -341,10 +341,10 @@ func TestThePlatformsSentenceStaysInItsLanguage(t *testing.T) {
 		shown         bool
 	}{{"de", "de", true}, {"de", "ja", false}, {"de", "en", false}, {"en", "de", false}, {"pt-BR", "pt-BR", true}, {"", "en", false}} {
 		s := delegating()
-		s.Appearance.Lead, s.Appearance.LeadLanguage = text, c.written
+		s.Appearance.Tagline, s.Appearance.TaglineLanguage = text, c.written
 		for _, state := range []string{"pending", "degraded"} {
 			s.Domain.State = state
-			body := webuitest.Browse(newFakeHandler(t, &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": s}}), "/s/secret?language="+c.page, nil).Body.String()
+			body := webuitest.Browse(newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}}), "/s/secret?language="+c.page, nil).Body.String()
 			if shown := strings.Contains(body, text); shown != c.shown {
 				t.Errorf("%+v, %s: the page has the sentence: %t", c, state, shown)
 			}
@@ -359,7 +359,7 @@ func TestThePlatformsSentenceStaysInItsLanguage(t *testing.T) {
 func TestSetupPagesSayWhatToDo(t *testing.T) {
 	for name, state := range states() {
 		t.Run(name, func(t *testing.T) {
-			h := newFakeHandler(t, &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": state.Setup}})
+			h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": state.Setup}})
 			w := webuitest.Browse(h, "/s/secret"+state.query, nil)
 			if w.Code != http.StatusOK {
 				t.Fatalf("%d: %s", w.Code, w.Body)
@@ -428,14 +428,14 @@ func TestLinksThatDoNotWorkSaySo(t *testing.T) {
 		status int
 		title  string
 	}{
-		"expired":          {&api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeLinkExpired}, http.StatusGone, "This link has expired"},
+		"expired":          {&api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeSetupLinkExpired}, http.StatusGone, "This link has expired"},
 		"forged, revoked":  {&api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeUnauthorized}, http.StatusNotFound, "This link does not work"},
 		"suspended":        {&api.Problem{Status: 403, Title: "Forbidden", Code: api.CodeSuspended}, http.StatusForbidden, "There is nothing to set up now"},
 		"domain gone":      {&api.Problem{Status: 404, Title: "Not Found", Code: api.CodeNotFound}, http.StatusNotFound, "This link does not work"},
 		"no leader":        {&api.Problem{Status: 503, Title: "Service Unavailable", Code: api.CodeNoLeader}, http.StatusServiceUnavailable, "We cannot show this page now"},
-		"too many guesses": {&api.Problem{Status: 429, Title: "Too Many Requests", Code: api.CodeBusy}, http.StatusTooManyRequests, "We cannot show this page now"},
+		"too many guesses": {&api.Problem{Status: 429, Title: "Too Many Requests", Code: api.CodeTooManyRequests}, http.StatusTooManyRequests, "We cannot show this page now"},
 	} {
-		f := &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": c.answer, "GET /v1/appearance": appearance}}
+		f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": c.answer, "GET /v1/appearance": appearance}}
 		w := webuitest.Browse(newFakeHandler(t, f), "/s/secret", nil)
 		root := webuitest.Parse(t, w.Body.String())
 		checkPage(t, root)
@@ -447,7 +447,7 @@ func TestLinksThatDoNotWorkSaySo(t *testing.T) {
 }
 
 func TestAnExpiredPageAsksForANewLink(t *testing.T) {
-	expired := &api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeLinkExpired, CanAskForLink: true}
+	expired := &api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeSetupLinkExpired, CanRequestLink: true}
 	for name, c := range map[string]struct {
 		answer any
 		status int
@@ -456,10 +456,10 @@ func TestAnExpiredPageAsksForANewLink(t *testing.T) {
 		"asked":     {struct{}{}, http.StatusSeeOther, ""},
 		"forged":    {&api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeUnauthorized}, http.StatusNotFound, "This link does not work"},
 		"suspended": {&api.Problem{Status: 403, Title: "Forbidden", Code: api.CodeSuspended}, http.StatusForbidden, "There is nothing to set up now"},
-		"busy":      {&api.Problem{Status: 429, Title: "Too Many Requests", Code: api.CodeBusy}, http.StatusServiceUnavailable, "This link has expired"},
-		"old nodes": {&api.Problem{Status: 501, Title: "Not Implemented", Code: api.CodeNotYet}, http.StatusServiceUnavailable, "This link has expired"},
+		"busy":      {&api.Problem{Status: 429, Title: "Too Many Requests", Code: api.CodeTooManyRequests}, http.StatusServiceUnavailable, "This link has expired"},
+		"old nodes": {&api.Problem{Status: 501, Title: "Not Implemented", Code: api.CodeNotImplemented}, http.StatusServiceUnavailable, "This link has expired"},
 	} {
-		f := &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": expired, "POST /v1/setup/link": c.answer, "GET /v1/appearance": delegating().Appearance}}
+		f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": expired, "POST /v1/setup/link": c.answer, "GET /v1/appearance": delegating().Appearance}}
 		h := newFakeHandler(t, f)
 		form := webuitest.FindAll(webuitest.Parse(t, webuitest.Browse(h, "/s/secret?language=de", nil).Body.String()), func(n *html.Node) bool { return n.DataAtom == atom.Form })[0]
 		w := webuitest.Browse(h, webuitest.Attr(form, "action"), url.Values{})
@@ -487,7 +487,7 @@ func TestAnExpiredPageAsksForANewLink(t *testing.T) {
 }
 
 func TestAnExpiredPagePromisesNothingThatNobodyHears(t *testing.T) {
-	f := &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": &api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeLinkExpired}, "GET /v1/appearance": delegating().Appearance}}
+	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": &api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeSetupLinkExpired}, "GET /v1/appearance": delegating().Appearance}}
 	for _, path := range []string{"/s/secret", "/s/secret?wanted"} {
 		body := webuitest.Browse(newFakeHandler(t, f), path, nil).Body.String()
 		root := webuitest.Parse(t, body)
@@ -506,7 +506,7 @@ func TestFormsOfTheSetupPageWorkWithoutAScript(t *testing.T) {
 		"paste":                  {"/s/secret/way", "paste", `PUT /v1/setup/way {"mode":"cname"}`, "/s/secret?paste"},
 		"the way that it is now": {"/s/secret/way", "delegated", "GET /v1/setup", "/s/secret"},
 	} {
-		f := &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": delegating(), "POST /v1/setup/check": delegating(), "PUT /v1/setup/way": aliasing()}}
+		f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegating(), "POST /v1/setup/check": delegating(), "PUT /v1/setup/way": aliasing()}}
 		w := webuitest.Browse(newFakeHandler(t, f), c.path, url.Values{"way": {c.way}})
 		if last := f.Calls[len(f.Calls)-1]; w.Code != http.StatusSeeOther || w.Header().Get("Location") != c.leads || last != c.call {
 			t.Errorf("%s: %d to %q after %q", name, w.Code, w.Header().Get("Location"), last)
@@ -520,7 +520,7 @@ func TestFormsOfTheSetupPageWorkWithoutAScript(t *testing.T) {
 }
 
 func TestCheckNowShowsWhatItFound(t *testing.T) {
-	f := &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": delegating(), "POST /v1/setup/check": found(delegating(), 0, 1)}}
+	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegating(), "POST /v1/setup/check": found(delegating(), 0, 1)}}
 	h := newFakeHandler(t, f)
 	if w := webuitest.Browse(h, "/s/secret/check?returned", url.Values{}); w.Code != http.StatusOK || !strings.Contains(w.Body.String(), "All set") {
 		t.Errorf("%d: %s", w.Code, w.Body)
@@ -532,8 +532,8 @@ func TestCheckNowShowsWhatItFound(t *testing.T) {
 
 func TestAChangeThatComesTooSoonWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		busy := &api.Problem{Status: 429, Title: "Too Many Requests", Code: api.CodeBusy, RetryAfter: 5 * time.Second}
-		f := &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": delegating(), "PUT /v1/setup/way": busy}}
+		busy := &api.Problem{Status: 429, Title: "Too Many Requests", Code: api.CodeTooManyRequests, RetryAfter: 5 * time.Second}
+		f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegating(), "PUT /v1/setup/way": busy}}
 		begun := time.Now()
 		webuitest.Browse(newFakeHandler(t, f), "/s/secret/way", url.Values{"way": {"cname"}})
 		if waited := time.Since(begun); strings.Count(strings.Join(f.Calls, "\n"), "PUT ") != 2 || waited != busy.RetryAfter {
@@ -543,7 +543,7 @@ func TestAChangeThatComesTooSoonWaits(t *testing.T) {
 }
 
 func TestTheKindOfRecordsStaysOnceTheyAreFound(t *testing.T) {
-	f := &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": delegating(), "PUT /v1/setup/way": &api.Problem{Status: 409, Title: "Conflict", Code: api.CodeConflict}}}
+	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegating(), "PUT /v1/setup/way": &api.Problem{Status: 409, Title: "Conflict", Code: api.CodeConflict}}}
 	w := webuitest.Browse(newFakeHandler(t, f), "/s/secret/way", url.Values{"way": {"cname"}})
 	// The languages lead to the page: nothing is at the address of the form.
 	if w.Code != http.StatusConflict || !strings.Contains(w.Body.String(), "This can no longer change") || !strings.Contains(w.Body.String(), `href="/s/secret?language=de"`) {
@@ -564,7 +564,7 @@ func TestAProviderSendsCustomersBack(t *testing.T) {
 }
 
 func TestReadingASetupPageChangesNothing(t *testing.T) {
-	f := &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": delegating()}}
+	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegating()}}
 	h := newFakeHandler(t, f)
 	for _, path := range []string{"", "?paste", "/steps.txt", "/steps.txt?format=zone", "/check", "/way", "/back"} {
 		webuitest.Browse(h, "/s/secret"+path, nil)
@@ -579,14 +579,14 @@ func TestReadingASetupPageChangesNothing(t *testing.T) {
 // TestHostileTextStaysText puts markup and addresses wherever people or their DNS choose the text.
 func TestHostileTextStaysText(t *testing.T) {
 	const evil = `"><script>alert(1)</script><a href='javascript:alert(1)'>`
-	s := wrong(delegating(), 0, "value", "TXT "+evil, i18n.Tell("value-old", "value", evil))
+	s := wrong(delegating(), 0, "value", "TXT "+evil, i18n.NewMessage("value-old", "value", evil))
 	s.Account, s.Provider, s.Zone, s.SendsAs, s.Domain.Domain = evil, evil, evil, evil, evil
 	s.Domain.Records[1].Name, s.Domain.Records[1].Value = evil, evil
-	s.Appearance = api.Appearance{LeadLanguage: "en", Name: evil, Home: "javascript:alert(1)", Help: "javascript:alert(1)", Return: "javascript:alert(1)", Lead: evil, Logo: evil}
-	s.OneClick = "javascript:alert(1)"
-	s.Frames = []string{"https://app.acme.example", "https://x.example; script-src *", "* 'unsafe-inline'"}
+	s.Appearance = api.Appearance{TaglineLanguage: "en", Name: evil, HomeURL: "javascript:alert(1)", Help: "javascript:alert(1)", ReturnURL: "javascript:alert(1)", Tagline: evil, Logo: evil}
+	s.OneClickURL = "javascript:alert(1)"
+	s.FrameAncestors = []string{"https://app.acme.example", "https://x.example; script-src *", "* 'unsafe-inline'"}
 	for _, state := range []string{"", "?paste", "?returned"} {
-		w := webuitest.Browse(newFakeHandler(t, &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": s}}), "/s/secret"+state, nil)
+		w := webuitest.Browse(newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}}), "/s/secret"+state, nil)
 		root := webuitest.Parse(t, w.Body.String())
 		if n := webuitest.FindAll(root, func(n *html.Node) bool { return n.DataAtom == atom.Script }); len(n) != 1 {
 			t.Errorf("%s: %d scripts", state, len(n))
@@ -613,9 +613,9 @@ func TestHelpLeavesTheFrame(t *testing.T) {
 		{"help@acme.example", "https://app.acme.example", false},
 	} {
 		s := delegating()
-		s.Appearance.Help, s.Frames, s.Ways = c.help, strings.Fields(c.frames), []string{"delegated"}
-		s.Preflight.InTheWay = []api.Existing{{Name: "send.initech.example", Records: []string{"MX 10 mail.initech.example."}}}
-		root := webuitest.Parse(t, webuitest.Browse(newFakeHandler(t, &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": s}}), "/s/secret", nil).Body.String())
+		s.Appearance.Help, s.FrameAncestors, s.Modes = c.help, strings.Fields(c.frames), []string{"delegated"}
+		s.Preflight.ConflictingRecords = []api.ExistingRecord{{Name: "send.initech.example", Records: []string{"MX 10 mail.initech.example."}}}
+		root := webuitest.Parse(t, webuitest.Browse(newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}}), "/s/secret", nil).Body.String())
 		links := webuitest.FindAll(root, func(n *html.Node) bool {
 			return n.DataAtom == atom.A && strings.HasSuffix(webuitest.Attr(n, "href"), c.help)
 		})
@@ -631,7 +631,7 @@ func TestHelpLeavesTheFrame(t *testing.T) {
 }
 
 func BenchmarkSetupPage(b *testing.B) {
-	h := newFakeHandler(b, &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": aliasing()}})
+	h := newFakeHandler(b, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": aliasing()}})
 	for b.Loop() {
 		if w := webuitest.Browse(h, "/s/secret", nil); w.Code != http.StatusOK {
 			b.Fatal(w.Code)

@@ -21,55 +21,55 @@ const (
 // setupView is what the templates of set-up pages show.
 type setupView struct {
 	*api.Setup
-	Asked asked
-	Link  string // the secret
+	Params     asked
+	LinkSecret string // the secret
 	// Address is that of this page, for a colleague.
-	Address string
+	ShareURL string
 	// Around has the origins of pages that may have this one within them, with blanks between.
-	Around string
-	Now    time.Time
-	words  *i18n.Language
+	FrameAncestorList string
+	Now               time.Time
+	words             *i18n.Language
 
 	// Names as people write them: of the domain, the highest one it sends as, and the customer's DNS zone.
 	Name, SendsAs, Zone string
 	// At is the provider's name, or words for it.
-	At string
+	ProviderName string
 
-	Way  string
-	Ways []setupWay
+	Mode        string
+	ModeChoices []setupWay
 	// Records has those to add, in the order of the API.
-	Records []setupRecord
-	Found   int
-	Wrong   int // records with a mistake
-	Old     int // records to delete
+	Records          []setupRecord
+	NumFound         int
+	NumMisconfigured int // records with a mistake
+	NumObsolete      int // records to delete
 	// Mistakes are those that several records have.
-	Mistakes []mistake
+	SharedProblems []mistake
 	// InTheWay is what would stop if the customer went on.
-	InTheWay []inTheWay
+	Conflicts []inTheWay
 }
 
 // setupWay is a way to choose.
 type setupWay struct {
-	Way, Title, Text string
-	Current          bool
+	Mode, Title, Text string
+	Current           bool
 }
 
 // viewSetup prepares a page. It asks nobody, so the same data always gives the same page.
 func viewSetup(s *api.Setup, link string, a asked, l *i18n.Language, now time.Time) *setupView {
 	v := &setupView{
-		Setup: s, Asked: a, Link: link, Now: now, words: l, Way: s.Domain.Mode,
+		Setup: s, Params: a, LinkSecret: link, Now: now, words: l, Mode: s.Domain.Mode,
 		Name: written(s.Domain.Domain), SendsAs: written(s.SendsAs), Zone: written(s.Zone),
 	}
-	if v.At = s.Provider; v.At == "" {
-		v.At = l.Text("provider")
+	if v.ProviderName = s.Provider; v.ProviderName == "" {
+		v.ProviderName = l.Text("provider")
 	}
-	if v.Way == wayCNAME && (a.Paste || s.Domain.Pastes || pasteTried(s.Domain.Records)) {
-		v.Way = wayPaste
+	if v.Mode == wayCNAME && (a.UseTXTKeys || s.Domain.UsesTXTKeys || pasteTried(s.Domain.Records)) {
+		v.Mode = wayPaste
 	}
 	v.addWays()
 	v.addRecords()
-	if v.Way == wayDelegated && v.Found == 0 {
-		v.InTheWay = hidden(s, l)
+	if v.Mode == wayDelegated && v.NumFound == 0 {
+		v.Conflicts = hidden(s, l)
 	}
 	return v
 }
@@ -87,40 +87,40 @@ func pasteTried(records []api.Record) bool {
 // template is the name of the page for the state that the domain is in.
 func (v *setupView) template() string {
 	switch {
-	case v.Done():
+	case v.IsComplete():
 		return "done"
-	case len(v.InTheWay) > 0:
+	case len(v.Conflicts) > 0:
 		return "warning"
 	}
 	return "setup"
 }
 
 // Refresh is how often the page looks for news, in seconds; 0: there will be none.
-func (v *setupView) Refresh() int {
-	if v.Done() {
+func (v *setupView) RefreshSeconds() int {
+	if v.IsComplete() {
 		return 0
 	}
 	return 5
 }
 
 // Begun says that the customer has to fix what is there, or only to wait.
-func (v *setupView) Begun() bool {
-	return v.Wrong > 0 || v.Gone() || v.Partly() || v.Waits() || v.NextKey() || v.Deletes() || v.onlyWildcardLeft()
+func (v *setupView) HasStarted() bool {
+	return v.NumMisconfigured > 0 || v.RecordsDisappeared() || v.IsPartlySetUp() || v.IsWaiting() || v.NeedsNextKey() || v.NeedsOnlyDeletions() || v.onlyWildcardLeft()
 }
 
 // Spreads says that the provider has the change, and not all of DNS has it yet.
-func (v *setupView) Spreads() bool {
-	return v.Left() > 0 && !slices.ContainsFunc(v.Records, func(r setupRecord) bool { return r.Class != "good" && r.State != onItsWay })
+func (v *setupView) IsPropagating() bool {
+	return v.NumRemaining() > 0 && !slices.ContainsFunc(v.Records, func(r setupRecord) bool { return r.Class != "good" && r.StatusCode != onItsWay })
 }
 
 // ByClick says that the customer can have the provider make the change: the first one, or a repair.
-func (v *setupView) ByClick() bool {
-	return v.OneClick != "" && !v.Making() && !v.Waits() && !v.Deletes() && !v.NextKey() && !v.Conflict() && !v.onlyWildcardLeft()
+func (v *setupView) OffersOneClick() bool {
+	return v.OneClickURL != "" && !v.IsGeneratingKey() && !v.IsWaiting() && !v.NeedsOnlyDeletions() && !v.NeedsNextKey() && !v.HasConflict() && !v.onlyWildcardLeft()
 }
 
 // Wildcard returns the name of the wildcard record as the customer enters it, or "" if the page
 // does not ask for that record.
-func (v *setupView) Wildcard() string {
+func (v *setupView) WildcardName() string {
 	if i := slices.IndexFunc(v.Records, setupRecord.isWildcard); i >= 0 {
 		return v.Records[i].Name
 	}
@@ -128,19 +128,19 @@ func (v *setupView) Wildcard() string {
 }
 
 // WildcardLeft reports whether the customer still has to add the wildcard record.
-func (v *setupView) WildcardLeft() bool {
+func (v *setupView) NeedsWildcard() bool {
 	return slices.ContainsFunc(v.Records, func(r setupRecord) bool { return r.isWildcard() && !r.isAdded() })
 }
 
 // onlyWildcardLeft reports whether the customer has added every record but the wildcard, which the
 // one-click template leaves out.
 func (v *setupView) onlyWildcardLeft() bool {
-	return v.WildcardLeft() && !slices.ContainsFunc(v.Records, func(r setupRecord) bool { return !r.isWildcard() && !r.isAdded() })
+	return v.NeedsWildcard() && !slices.ContainsFunc(v.Records, func(r setupRecord) bool { return !r.isWildcard() && !r.isAdded() })
 }
 
 // OneClickHost is where the button leads. The customer's DNS decides that, so they should see it.
 func (v *setupView) OneClickHost() string {
-	u, err := url.Parse(v.OneClick)
+	u, err := url.Parse(v.OneClickURL)
 	if err != nil {
 		return ""
 	}
@@ -148,18 +148,18 @@ func (v *setupView) OneClickHost() string {
 }
 
 // NextKey says that a customer who pastes keys has to add the next one.
-func (v *setupView) NextKey() bool { return v.Way == wayPaste && v.Domain.NeedsRecord != nil }
+func (v *setupView) NeedsNextKey() bool { return v.Mode == wayPaste && v.Domain.NeedsRecord != nil }
 
 // Conflict says that other records are in the way. Then records of another kind may be the remedy.
-func (v *setupView) Conflict() bool {
-	return slices.ContainsFunc(v.Records, func(r setupRecord) bool { return r.State == inItsWay && !r.isWildcard() })
+func (v *setupView) HasConflict() bool {
+	return slices.ContainsFunc(v.Records, func(r setupRecord) bool { return r.StatusCode == inItsWay && !r.isWildcard() })
 }
 
 // Hints are for whoever is about to add records.
 func (v *setupView) Hints() (list []string) {
-	if v.Way == wayPaste {
+	if v.Mode == wayPaste {
 		list = append(list, v.words.Text("one-is-enough", "platform", v.Appearance.Name))
-		if !slices.ContainsFunc(v.Domain.Records, func(r api.Record) bool { return r.ForPaste() }) {
+		if !slices.ContainsFunc(v.Domain.Records, func(r api.Record) bool { return r.OnlyForTXTKeys() }) {
 			list = append(list, v.words.Text("more-follow"))
 		}
 	}
@@ -170,16 +170,18 @@ func (v *setupView) Hints() (list []string) {
 }
 
 // Deletes says that only records to delete are left.
-func (v *setupView) Deletes() bool { return v.Old > 0 && v.Left() == 0 && !v.NextKey() }
+func (v *setupView) NeedsOnlyDeletions() bool {
+	return v.NumObsolete > 0 && v.NumRemaining() == 0 && !v.NeedsNextKey()
+}
 
 // Waits says that the customer has nothing to do on this page.
-func (v *setupView) Waits() bool { return v.Spreads() || v.Checks() }
+func (v *setupView) IsWaiting() bool { return v.IsPropagating() || v.AwaitsVerification() }
 
 // Done says that the customer has nothing left to do.
-func (v *setupView) Done() bool { return v.Domain.AllSet() }
+func (v *setupView) IsComplete() bool { return v.Domain.IsSetupComplete() }
 
 // Added are the records that the customer has.
-func (v *setupView) Added() (list []setupRecord) {
+func (v *setupView) FoundRecords() (list []setupRecord) {
 	for _, r := range v.Records {
 		if r.Class == "good" {
 			list = append(list, r)
@@ -189,43 +191,43 @@ func (v *setupView) Added() (list []setupRecord) {
 }
 
 // Gone says that the records were there, and are no longer.
-func (v *setupView) Gone() bool {
-	return v.Left() > 0 && !v.Domain.Unresolvable && (v.Domain.State == "degraded" || v.Domain.State == "lost")
+func (v *setupView) RecordsDisappeared() bool {
+	return v.NumRemaining() > 0 && !v.Domain.Unresolvable && (v.Domain.State == "degraded" || v.Domain.State == "lost")
 }
 
 // Partly says that the domain is proven, and that records are missing: never added, or gone since. Of the keys to paste, one
 // is enough.
-func (v *setupView) Partly() bool {
-	return v.Domain.State == "verified" && v.Found > 0 && slices.ContainsFunc(v.Records, func(r setupRecord) bool {
-		return r.State == isMissing && (v.Way != wayPaste || r.Purpose != "dkim")
+func (v *setupView) IsPartlySetUp() bool {
+	return v.Domain.State == "verified" && v.NumFound > 0 && slices.ContainsFunc(v.Records, func(r setupRecord) bool {
+		return r.StatusCode == isMissing && (v.Mode != wayPaste || r.Purpose != "dkim")
 	})
 }
 
 // Entered says that the customer may wonder why nothing of what they added is there.
-func (v *setupView) Entered() bool {
-	return !v.ByClick() && v.Found == 0 && v.Wrong == 0 && slices.ContainsFunc(v.Records, func(r setupRecord) bool { return r.State == isMissing })
+func (v *setupView) FoundNothing() bool {
+	return !v.OffersOneClick() && v.NumFound == 0 && v.NumMisconfigured == 0 && slices.ContainsFunc(v.Records, func(r setupRecord) bool { return r.StatusCode == isMissing })
 }
 
 // Making says that there are no records yet: a key to paste takes a moment.
-func (v *setupView) Making() bool {
-	return !slices.ContainsFunc(v.Records, func(r setupRecord) bool { return v.Way != wayPaste || r.Purpose == "dkim" })
+func (v *setupView) IsGeneratingKey() bool {
+	return !slices.ContainsFunc(v.Records, func(r setupRecord) bool { return v.Mode != wayPaste || r.Purpose == "dkim" })
 }
 
 // Checks says that all records are there, and authd does not count on them yet.
-func (v *setupView) Checks() bool {
-	return !v.Making() && v.Left() == 0 && !v.Done() && !v.NextKey() && v.Old == 0
+func (v *setupView) AwaitsVerification() bool {
+	return !v.IsGeneratingKey() && v.NumRemaining() == 0 && !v.IsComplete() && !v.NeedsNextKey() && v.NumObsolete == 0
 }
 
 // Left is how many records the customer has to add or change.
-func (v *setupView) Left() int { return v.Total() - v.Found }
+func (v *setupView) NumRemaining() int { return v.NumTotal() - v.NumFound }
 
 // Total is how many records there should be.
-func (v *setupView) Total() int { return len(v.Records) - v.Old }
+func (v *setupView) NumTotal() int { return len(v.Records) - v.NumObsolete }
 
 // Needed is how many records there must be. Of the keys to paste, one is enough.
-func (v *setupView) Needed() int {
-	if v.Way != wayPaste {
-		return v.Total()
+func (v *setupView) NumRequired() int {
+	if v.Mode != wayPaste {
+		return v.NumTotal()
 	}
 	needed, keys := 0, 0
 	for _, r := range v.Records {
@@ -242,70 +244,70 @@ func (v *setupView) Needed() int {
 // addWays offers a choice where there is one.
 func (v *setupView) addWays() {
 	for _, one := range [][2]string{{wayCNAME, "CNAME"}, {wayDelegated, "NS"}, {wayPaste, "TXT"}} {
-		w := setupWay{Way: one[0], Title: v.words.Text("way", "type", one[1]), Text: v.words.Text("way-" + one[0]), Current: one[0] == v.Way}
-		mode := w.Way
+		w := setupWay{Mode: one[0], Title: v.words.Text("way", "type", one[1]), Text: v.words.Text("way-" + one[0]), Current: one[0] == v.Mode}
+		mode := w.Mode
 		if mode == wayPaste {
 			mode = wayCNAME
 		}
-		if w.Current || slices.Contains(v.Setup.Ways, mode) && (w.Way != wayPaste || v.hasText()) {
-			v.Ways = append(v.Ways, w)
+		if w.Current || slices.Contains(v.Setup.Modes, mode) && (w.Mode != wayPaste || v.hasText()) {
+			v.ModeChoices = append(v.ModeChoices, w)
 		}
 	}
-	if len(v.Ways) == 1 {
-		v.Ways = nil
+	if len(v.ModeChoices) == 1 {
+		v.ModeChoices = nil
 	}
 }
 
 // hasText says whether there is a key to paste. Some mail vendors can't sign with one.
 func (v *setupView) hasText() bool {
 	key := func(r api.Record) bool { return r.Purpose == "dkim" }
-	text := func(r api.Record) bool { return r.Text != "" }
+	text := func(r api.Record) bool { return r.TXTValue != "" }
 	return slices.ContainsFunc(v.Domain.Records, text) || !slices.ContainsFunc(v.Domain.Records, key)
 }
 
 // Field is a heading of the table: what the page calls a part of a record, and what the provider's panel calls it. The part is
 // "name", or a type of records for their value.
-func (v *setupView) Field(part string) string {
+func (v *setupView) ColumnHeading(part string) string {
 	ours := v.words.Text("value")
 	if part == "name" {
 		ours = v.words.Text(part)
 	}
 	switch {
-	case v.Panel == nil || v.Panel.Fields[part] == "":
+	case v.ProviderHints == nil || v.ProviderHints.FieldLabels[part] == "":
 		return ours
 	case v.words.Tag == i18n.English().Tag:
-		return v.Panel.Fields[part]
+		return v.ProviderHints.FieldLabels[part]
 	}
-	return ours + " (" + v.Panel.Fields[part] + ")" // the panel may be English, or not
+	return ours + " (" + v.ProviderHints.FieldLabels[part] + ")" // the panel may be English, or not
 }
 
 // ValueField is the heading of all values.
-func (v *setupView) ValueField() string {
+func (v *setupView) ValueHeading() string {
 	for _, r := range v.Records {
-		if v.Field(r.Type) != v.Field(v.Records[0].Type) {
+		if v.ColumnHeading(r.Type) != v.ColumnHeading(v.Records[0].Type) {
 			return v.words.Text("value")
 		}
 	}
 	if len(v.Records) == 0 {
 		return v.words.Text("value")
 	}
-	return v.Field(v.Records[0].Type)
+	return v.ColumnHeading(v.Records[0].Type)
 }
 
 // Unfit says that the provider cannot add these records. Then the customer sees the choice first.
-func (v *setupView) Unfit() bool {
-	return v.Way == wayDelegated && v.Panel != nil && v.Panel.NoDelegation
+func (v *setupView) ProviderCannotDelegate() bool {
+	return v.Mode == wayDelegated && v.ProviderHints != nil && v.ProviderHints.NoDelegation
 }
 
 // CanChoose says whether the customer may choose a way.
 func (v *setupView) CanChoose(way string) bool {
-	return slices.ContainsFunc(v.Ways, func(w setupWay) bool { return w.Way == way })
+	return slices.ContainsFunc(v.ModeChoices, func(w setupWay) bool { return w.Mode == way })
 }
 
 // Mail is the address that begins an e-mail to a colleague.
-func (v *setupView) Mail() string {
+func (v *setupView) MailtoURL() string {
 	return "mailto:?subject=" + mailPart(v.words.Text("mail-subject", "zone", v.Zone)) + "&body=" + mailPart(v.words.Text("mail-body",
-		"platform", v.Appearance.Name, "domain", v.SendsAs, "link", v.Address, "date", v.ExpiresAt.UTC().Format(v.words.Text("date"))))
+		"platform", v.Appearance.Name, "domain", v.SendsAs, "link", v.ShareURL, "date", v.ExpiresAt.UTC().Format(v.words.Text("date"))))
 }
 
 // mailPart is text in a mailto address, whose spaces are no plus signs (RFC 6068 section 5).
@@ -314,29 +316,29 @@ func mailPart(text string) string {
 }
 
 // View names what the page is about. While it stays the same, news only change parts of the page.
-func (v *setupView) View() string {
+func (v *setupView) ViewID() string {
 	if name := v.template(); name != "setup" {
 		return "setup-" + name
 	}
-	name := "setup-" + v.Way + "-" + strconv.Itoa(len(v.Records))
-	if v.ByClick() && !v.Begun() { // the records are folded up. The script knows this ending
+	name := "setup-" + v.Mode + "-" + strconv.Itoa(len(v.Records))
+	if v.OffersOneClick() && !v.HasStarted() { // the records are folded up. The script knows this ending
 		name += "-click"
 	}
 	return name
 }
 
 // Whole says that the delegated name is the customer's whole domain. Then nothing there stays as it is.
-func (v *setupView) Whole() bool {
-	return v.Way == wayDelegated && v.Domain.Domain == v.Domain.Registrable
+func (v *setupView) DelegatesWholeDomain() bool {
+	return v.Mode == wayDelegated && v.Domain.Domain == v.Domain.RegisteredDomain
 }
 
 // RestStays says that our records end nothing else in the customer's DNS, as far as that is known.
-func (v *setupView) RestStays() bool {
-	return v.Way != wayDelegated || v.Found > 0 || v.Preflight != nil && v.Preflight.Clear()
+func (v *setupView) KeepsOtherRecords() bool {
+	return v.Mode != wayDelegated || v.NumFound > 0 || v.Preflight != nil && v.Preflight.IsConflictFree()
 }
 
 // Clicks is the name that links show; empty: it is not known.
-func (v *setupView) Clicks() string {
+func (v *setupView) TrackingHost() string {
 	for _, r := range v.Domain.Records {
 		if r.Purpose == "click" && r.Status == "found" {
 			return written(r.Name)
@@ -351,12 +353,12 @@ func (v *setupView) Notes() []string {
 }
 
 // LeftOver are records with a mistake that the customer added again without it.
-func (v *setupView) LeftOver() []string {
+func (v *setupView) LeftoverNotes() []string {
 	return v.notes(func(code string) bool { return code == leftOver })
 }
 
 // Elsewhere says which company answers for the domain. It is for customers who wonder why their records are not there.
-func (v *setupView) Elsewhere() []string {
+func (v *setupView) OtherProviderNotes() []string {
 	return v.notes(func(code string) bool { return code == elsewhere })
 }
 
@@ -376,13 +378,13 @@ func (v *setupView) notes(wanted func(code string) bool) (list []string) {
 }
 
 // To is an address below this page. It remembers what the page was asked.
-func (v *setupView) To(below string) string {
-	return "/s/" + url.PathEscape(v.Link) + below + v.Asked.Query()
+func (v *setupView) ActionURL(below string) string {
+	return "/s/" + url.PathEscape(v.LinkSecret) + below + v.Params.Query()
 }
 
 // Steps is the address of the records as text; an empty format is for people.
-func (v *setupView) Steps(format string) string {
-	q := asked{Paste: v.Way == wayPaste, Language: v.Asked.Language}.Query()
+func (v *setupView) SnippetURL(format string) string {
+	q := asked{UseTXTKeys: v.Mode == wayPaste, Language: v.Params.Language}.Query()
 	if format != "" {
 		separator := "&"
 		if q == "" {
@@ -390,5 +392,5 @@ func (v *setupView) Steps(format string) string {
 		}
 		q += separator + "format=" + format
 	}
-	return "/s/" + url.PathEscape(v.Link) + "/steps.txt" + q
+	return "/s/" + url.PathEscape(v.LinkSecret) + "/steps.txt" + q
 }

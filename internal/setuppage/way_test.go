@@ -12,7 +12,7 @@ import (
 
 // The link in a customer's e-mail says nothing of what the customer chose.
 func TestTheLinkOpensWithTheRecordsThatTheCustomerChose(t *testing.T) {
-	f := &webuitest.FakeAPI{Answers: map[string]any{"GET /v1/setup": aliasing(), "PUT /v1/setup/way": aliasing()}}
+	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": aliasing(), "PUT /v1/setup/way": aliasing()}}
 	h := newFakeHandler(t, f)
 	var kept []*http.Cookie
 	open := func(path string) string {

@@ -10,7 +10,7 @@ import (
 // Heading is the answer to "what now?". Empty: the page asks for the records for the first time.
 func (v *setupView) Heading() string {
 	if code := v.step(); code != "" {
-		return v.words.Text(code, "count", strconv.Itoa(v.Needed()-v.Found))
+		return v.words.Text(code, "count", strconv.Itoa(v.NumRequired()-v.NumFound))
 	}
 	return ""
 }
@@ -18,46 +18,46 @@ func (v *setupView) Heading() string {
 // step is the code of what comes next.
 func (v *setupView) step() string {
 	switch {
-	case v.Making():
+	case v.IsGeneratingKey():
 		return "making"
-	case v.Wrong > 0:
+	case v.NumMisconfigured > 0:
 		return "mistakes"
-	case v.Spreads():
+	case v.IsPropagating():
 		return "spreads"
-	case v.Gone():
+	case v.RecordsDisappeared():
 		return "gone"
 	case v.onlyWildcardLeft():
 		return "wildcard-left"
-	case v.Partly():
+	case v.IsPartlySetUp():
 		return "partly"
-	case v.NextKey():
+	case v.NeedsNextKey():
 		return "next-key"
-	case v.Deletes():
+	case v.NeedsOnlyDeletions():
 		return "delete"
-	case v.Checks():
+	case v.AwaitsVerification():
 		return "checks"
 	}
 	return ""
 }
 
 // Lead is what somebody needs to know who reads nothing else. Before anything is added, that is what the page is about.
-func (v *setupView) Lead() string {
+func (v *setupView) LeadText() string {
 	platform := v.Appearance.Name
 	if code := v.step(); code != "" {
-		lead := v.words.Text(code+"-lead", "platform", platform, "provider", v.At, "zone", v.Zone, "domain", v.SendsAs)
-		if (code == "partly" || code == "mistakes") && v.Sends {
+		lead := v.words.Text(code+"-lead", "platform", platform, "provider", v.ProviderName, "zone", v.Zone, "domain", v.SendsAs)
+		if (code == "partly" || code == "mistakes") && v.CanSend {
 			return v.words.Text("sends-on", "platform", platform) + " " + lead
 		}
 		return lead
 	}
-	return v.About()
+	return v.AboutText()
 }
 
 // About says who will send as whom, and what for. Who comes back after weeks may have forgotten it.
-func (v *setupView) About() string {
+func (v *setupView) AboutText() string {
 	platform := v.Appearance.Name
 	who := v.words.Text("who", "platform", platform, "domain", v.SendsAs)
-	if v.Account != "" && !v.Appearance.OfTenant {
+	if v.Account != "" && !v.Appearance.TenantSpecific {
 		who = v.words.Text("who-account", "platform", platform, "account", v.Account, "domain", v.SendsAs)
 	}
 	return who + " " + v.gain()
@@ -65,10 +65,10 @@ func (v *setupView) About() string {
 
 // gain is what the customer gets: the platform's own sentence, or ours if the platform has none in the customer's language.
 func (v *setupView) gain() string {
-	sentence := v.words.Sentence("lead")
+	sentence := v.words.Template("lead")
 	own := !strings.Contains(sentence, "{text}") // the operator wrote it for this language
-	if own || v.Appearance.Lead != "" && sameLanguage(v.Appearance.LeadLanguage, v.words.Tag) {
-		return i18n.Fill(sentence, map[string]string{"text": v.Appearance.Lead})
+	if own || v.Appearance.Tagline != "" && sameLanguage(v.Appearance.TaglineLanguage, v.words.Tag) {
+		return i18n.Expand(sentence, map[string]string{"text": v.Appearance.Tagline})
 	}
 	return v.words.Text("gain")
 }
@@ -81,7 +81,7 @@ func sameLanguage(a, b string) bool {
 }
 
 // Takes says how long the first set-up lasts.
-func (v *setupView) Takes() string {
+func (v *setupView) DurationText() string {
 	if v.step() != "" {
 		return ""
 	}
@@ -90,13 +90,13 @@ func (v *setupView) Takes() string {
 
 // summary is the state of all records together.
 type summary struct {
-	Class, Words string
-	Main         bool // to check is the next step
+	Class, Text     string
+	IsPrimaryAction bool // to check is the next step
 }
 
 // Summary says how far it is.
 func (v *setupView) Summary() summary {
-	s := summary{Class: "wait", Main: !v.ByClick() && !v.Waits()}
+	s := summary{Class: "wait", IsPrimaryAction: !v.OffersOneClick() && !v.IsWaiting()}
 	unknown := 0
 	for _, r := range v.Records {
 		if r.Class == "warn" {
@@ -104,12 +104,12 @@ func (v *setupView) Summary() summary {
 		}
 	}
 	switch {
-	case unknown > 0 && unknown == v.Total():
-		s.Class, s.Words = "warn", v.words.Text("is-silent")
-	case v.Found > 0 || v.Wrong > 0:
-		s.Words = v.words.Text("some-found", "found", strconv.Itoa(v.Found), "count", strconv.Itoa(v.Needed()))
+	case unknown > 0 && unknown == v.NumTotal():
+		s.Class, s.Text = "warn", v.words.Text("is-silent")
+	case v.NumFound > 0 || v.NumMisconfigured > 0:
+		s.Text = v.words.Text("some-found", "found", strconv.Itoa(v.NumFound), "count", strconv.Itoa(v.NumRequired()))
 	default:
-		s.Words = v.words.Text("waits")
+		s.Text = v.words.Text("waits")
 	}
 	return s
 }

@@ -24,10 +24,10 @@ func (s setup) before() (list []i18n.Message) {
 		}
 	}
 	switch p := s.Preflight; {
-	case p != nil && !p.Clear():
+	case p != nil && !p.IsConflictFree():
 		add(p.Notes, p.NotesData, func(string) bool { return true })
 	case p == nil && s.Domain.Mode == "delegated" && s.Domain.State == "pending":
-		list = append(list, i18n.Tell("before-unseen", "name", s.Domain.Domain))
+		list = append(list, i18n.NewMessage("before-unseen", "name", s.Domain.Domain))
 	}
 	add(s.Domain.Notes, s.Domain.NotesData, func(code string) bool { return code == "dns-elsewhere" })
 	return list
@@ -48,23 +48,23 @@ func (s setup) comments(mark string, lines []snippetLine) string {
 	comment("These DNS records let " + s.platform() + " send mail as " + s.SendsAs + ".")
 	comment("Add them to the DNS zone " + s.Zone + ", and leave them there.")
 	l := i18n.English()
-	if s.Unproven() {
-		comment(l.Text(s.WhoAsks(), s.unproven()...))
+	if s.IsUnproven() {
+		comment(l.Text(s.UnprovenMessageCode(), s.unproven()...))
 	}
 	for _, m := range s.before() {
 		if !strings.HasPrefix(m.Code, "panel-") {
-			comment(l.Say(m))
+			comment(l.Format(m))
 		}
 	}
 	for _, one := range lines {
 		if one.elsewhere != nil {
-			comment(l.Say(*one.elsewhere))
+			comment(l.Format(*one.elsewhere))
 		}
 		if one.wildcard {
 			comment(l.Text("wildcard-allows", s.wildcardNote(one)...))
 		}
 		if one.withheld != nil {
-			comment("The record " + one.name + " is not included below. " + l.Say(*one.withheld))
+			comment("The record " + one.name + " is not included below. " + l.Format(*one.withheld))
 		}
 	}
 	return b.String()

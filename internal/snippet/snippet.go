@@ -14,11 +14,11 @@ import (
 // Options are what a snippet can have besides the records.
 type Options struct {
 	// Paste gives TXT records with keys, for a customer who cannot add CNAMEs.
-	Paste bool
+	UseTXTKeys bool
 	// Link is the address of the set-up page. The steps name it.
-	Link string
+	SetupURL string
 	// Words is the language of the steps; nil: English.
-	Words *i18n.Language
+	Language *i18n.Language
 }
 
 // setup adds the formats to the data of a set-up page.
@@ -26,10 +26,10 @@ type setup struct{ api.Setup }
 
 // Write writes the records that a customer adds as text, in one of SnippetFormats. What is not known of a
 // Setup may be empty. The error says which name or value is none.
-func Write(data api.Setup, format string, o Options) (string, error) {
+func Render(data api.Setup, format string, o Options) (string, error) {
 	s := setup{data}
-	s.Zone, s.SendsAs = cmp.Or(s.Zone, s.Domain.Registrable), cmp.Or(s.SendsAs, s.Domain.Domain)
-	lines, err := s.lines(o.Paste)
+	s.Zone, s.SendsAs = cmp.Or(s.Zone, s.Domain.RegisteredDomain), cmp.Or(s.SendsAs, s.Domain.Domain)
+	lines, err := s.lines(o.UseTXTKeys)
 	if err != nil {
 		return "", fmt.Errorf("writing the records of %q: %w", s.Domain.Domain, err)
 	}
@@ -66,18 +66,18 @@ type snippetLine struct {
 func (s setup) lines(paste bool) ([]snippetLine, error) {
 	var lines []snippetLine
 	d := s.Domain
-	d.Pastes = d.Pastes || paste
-	for _, r := range d.Asked() {
+	d.UsesTXTKeys = d.UsesTXTKeys || paste
+	for _, r := range d.CustomerRecords() {
 		l := snippetLine{name: strings.TrimSuffix(r.Name, "."), kind: r.Type, ttl: r.TTL, spreads: r.Fix == "wait"}
 		status := r.Status
-		if r.ForPaste() {
+		if r.OnlyForTXTKeys() {
 			status = s.Domain.BounceStatus()
 		}
-		l.found = l.spreads || status == "found" && !r.Doubtful() && !(r.SafeToRemove && r.Type == "CNAME")
+		l.found = l.spreads || status == "found" && !r.HasUnconfirmedFailure() && !(r.SafeToRemove && r.Type == "CNAME")
 		switch r.Type {
 		case "TXT":
-			if l.text = r.PlainText(); r.Purpose == "dkim" {
-				l.text = r.Text
+			if l.text = r.UnquotedValue(); r.Purpose == "dkim" {
+				l.text = r.TXTValue
 			}
 		case "MX":
 			l.priority, l.target, _ = strings.Cut(r.Value, " ")
@@ -123,7 +123,7 @@ func (s setup) wildcardConflict(r *api.Record, target string) *i18n.Message {
 	default:
 		code = "wildcard-in-use"
 	}
-	m := i18n.Tell(code, "type", r.Type, "name", r.Host, "value", target)
+	m := i18n.NewMessage(code, "type", r.Type, "name", r.Host, "value", target)
 	return &m
 }
 

@@ -28,16 +28,16 @@ func delegated() api.Setup {
 	}
 	return api.Setup{
 		Appearance: api.Appearance{Name: "Acme", Help: "help@acme.example"}, Zone: "initech.example", Provider: "GoDaddy",
-		Domain:    api.Domain{Domain: "send.initech.example", Registrable: "initech.example", Records: []api.Record{ns("ns1"), ns("ns2")}},
+		Domain:    api.Domain{Domain: "send.initech.example", RegisteredDomain: "initech.example", Records: []api.Record{ns("ns1"), ns("ns2")}},
 		Preflight: &api.Preflight{}, ExpiresAt: time.Date(2027, 1, 17, 12, 0, 0, 0, time.UTC),
 	}
 }
 
 func aliased() api.Setup {
-	s := api.Setup{Domain: api.Domain{Domain: "globex.example", Registrable: "globex.example"}, Provider: "Cloudflare"}
+	s := api.Setup{Domain: api.Domain{Domain: "globex.example", RegisteredDomain: "globex.example"}, Provider: "Cloudflare"}
 	add := func(host, kind, value, purpose, status, text string) {
 		s.Domain.Records = append(s.Domain.Records, api.Record{
-			Name: host + ".globex.example", Host: host, Type: kind, Value: value, TTL: 3600, Purpose: purpose, Status: status, Text: text,
+			Name: host + ".globex.example", Host: host, Type: kind, Value: value, TTL: 3600, Purpose: purpose, Status: status, TXTValue: text,
 		})
 	}
 	add("acme1._domainkey", "CNAME", "k1.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test.", "dkim", "found", key)
@@ -55,14 +55,14 @@ func TestSnippetsAreAsExpected(t *testing.T) {
 		setup api.Setup
 		o     snippet.Options
 	}{
-		"delegated":      {delegated(), snippet.Options{Link: "https://setup.acme.example/s/q7v2hd8k4m"}},
+		"delegated":      {delegated(), snippet.Options{SetupURL: "https://setup.acme.example/s/q7v2hd8k4m"}},
 		"aliased":        {aliased(), snippet.Options{}},
 		"wildcard":       {withWildcard(missing), snippet.Options{}},
 		"wildcard-taken": {withWildcard(taken), snippet.Options{}},
-		"pasted":         {aliased(), snippet.Options{Paste: true}},
+		"pasted":         {aliased(), snippet.Options{UseTXTKeys: true}},
 	} {
 		for _, format := range api.SnippetFormats {
-			got, err := snippet.Write(c.setup, format, c.o)
+			got, err := snippet.Render(c.setup, format, c.o)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -85,7 +85,7 @@ func TestSnippetsAreAsExpected(t *testing.T) {
 
 func TestStepsSayWhatIsSoNow(t *testing.T) {
 	s := delegated()
-	s.Preflight = &api.Preflight{InTheWay: []api.Existing{{Name: "send.initech.example"}}, Notes: []string{"People receive mail at send.initech.example, and our records would stop that. Choose another name."}}
+	s.Preflight = &api.Preflight{ConflictingRecords: []api.ExistingRecord{{Name: "send.initech.example"}}, Notes: []string{"People receive mail at send.initech.example, and our records would stop that. Choose another name."}}
 	warned := text(t, s)
 	if !strings.Contains(warned, "Before you begin:\n- People receive mail at") || strings.Contains(warned, "stay as they are") {
 		t.Errorf("no warning of mail that ends:\n%s", warned)
@@ -101,17 +101,17 @@ func TestStepsSayWhatIsSoNow(t *testing.T) {
 		t.Errorf("a record is gone, and all is said to be set up:\n%s", changed)
 	}
 	s = delegated()
-	typed := i18n.Tell("ns-value", "wrong", "x.ns1.p-dns.test", "value", "y.ns1.p-dns.test")
+	typed := i18n.NewMessage("ns-value", "wrong", "x.ns1.p-dns.test", "value", "y.ns1.p-dns.test")
 	s.Domain.Records[0].Fix, s.Domain.Records[0].AdviceData = "value", &api.AdviceData{Code: typed.Code, Values: typed.Values}
 	if wrong := text(t, s); strings.Count(wrong, typed.Text) != 1 {
 		t.Errorf("who adds the records leaves a wrong one beside them:\n%s", wrong)
 	}
 	s = delegated()
-	s.FinalDot = true
+	s.NeedsTrailingDot = true
 	if dotted := text(t, s); !strings.Contains(dotted, "ns1.p-dns.test.\n") {
 		t.Errorf("the provider needs a final dot:\n%s", dotted)
 	}
-	s.Provider, s.Panel = "OVHcloud", &api.Panel{Help: "https://ovh.example/dns"}
+	s.Provider, s.ProviderHints = "OVHcloud", &api.DNSProviderHints{HelpURL: "https://ovh.example/dns"}
 	if helped := text(t, s); !strings.Contains(helped, "How to add records at OVHcloud: https://ovh.example/dns\n") {
 		t.Errorf("no link to what the provider says:\n%s", helped)
 	}
@@ -119,7 +119,7 @@ func TestStepsSayWhatIsSoNow(t *testing.T) {
 
 func text(t *testing.T, s api.Setup) string {
 	t.Helper()
-	got, err := snippet.Write(s, "text", snippet.Options{})
+	got, err := snippet.Render(s, "text", snippet.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -166,15 +166,15 @@ func TestTerraformHasTheRecords(t *testing.T) {
 			var want []string
 			for _, r := range s.Domain.Records {
 				switch copied := r.Purpose == "mx" || r.Purpose == "spf"; {
-				case copied && !paste, paste && r.Type == "CNAME" && r.Text == "":
+				case copied && !paste, paste && r.Type == "CNAME" && r.TXTValue == "":
 				case r.Type == "CNAME" && paste:
-					want = append(want, r.Name+" TXT "+r.Text)
+					want = append(want, r.Name+" TXT "+r.TXTValue)
 				default:
 					want = append(want, r.Name+" "+r.Type+" "+strings.Trim(strings.TrimSuffix(r.Value, "."), `"`))
 				}
 			}
 			for _, format := range []string{"cloudflare", "route53"} {
-				snippet, err := snippet.Write(s, format, snippet.Options{Paste: paste})
+				snippet, err := snippet.Render(s, format, snippet.Options{UseTXTKeys: paste})
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -211,11 +211,11 @@ func TestHostileTextCannotBreakOutOfASnippet(t *testing.T) {
 	s := delegated()
 	s.Appearance.Name, s.Appearance.Help, s.Provider = attack, attack, attack
 	for _, format := range api.SnippetFormats {
-		want, err := snippet.Write(calm, format, snippet.Options{Link: "https://x"})
+		want, err := snippet.Render(calm, format, snippet.Options{SetupURL: "https://x"})
 		if err != nil {
 			t.Fatal(err)
 		}
-		got, err := snippet.Write(s, format, snippet.Options{Link: "https://x" + attack})
+		got, err := snippet.Render(s, format, snippet.Options{SetupURL: "https://x" + attack})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -227,16 +227,16 @@ func TestHostileTextCannotBreakOutOfASnippet(t *testing.T) {
 		name, value := delegated(), delegated()
 		name.Domain.Records[1].Name, value.Domain.Records[1].Value = bad, bad
 		pasted := aliased()
-		pasted.Domain.Records[0].Text = "v=DKIM1" + bad + "\"\n"
+		pasted.Domain.Records[0].TXTValue = "v=DKIM1" + bad + "\"\n"
 		for _, format := range api.SnippetFormats {
 			for i, s := range []api.Setup{name, value, pasted} {
-				if got, err := snippet.Write(s, format, snippet.Options{Paste: i == 2}); err == nil {
+				if got, err := snippet.Render(s, format, snippet.Options{UseTXTKeys: i == 2}); err == nil {
 					t.Errorf("%s takes %q:\n%s", format, bad, got)
 				}
 			}
 		}
 	}
-	if _, err := snippet.Write(calm, "bind", snippet.Options{}); err == nil || !strings.Contains(err.Error(), `no format "bind", only text, zone`) {
+	if _, err := snippet.Render(calm, "bind", snippet.Options{}); err == nil || !strings.Contains(err.Error(), `no format "bind", only text, zone`) {
 		t.Errorf("an unknown format: %v", err)
 	}
 }
@@ -250,9 +250,9 @@ func TestEachSnippetSaysWhatADelegationEnds(t *testing.T) {
 		"nothing is there":   {func(s *api.Setup) {}, ""},
 		"nobody has checked": {func(s *api.Setup) { s.Preflight = nil }, "Search your DNS settings for names that end in .send.initech.example"},
 		"a shop is below": {func(s *api.Setup) {
-			m := i18n.Tell("before-others", "name", "shop.send.initech.example")
+			m := i18n.NewMessage("before-others", "name", "shop.send.initech.example")
 			s.Preflight = &api.Preflight{
-				Below: "some", InTheWay: []api.Existing{{Name: "shop.send.initech.example", Records: []string{"A 192.0.2.1"}}},
+				NamesBelow: "some", ConflictingRecords: []api.ExistingRecord{{Name: "shop.send.initech.example", Records: []string{"A 192.0.2.1"}}},
 				Notes: []string{m.Text}, NotesData: []api.AdviceData{{Code: m.Code, Values: m.Values}},
 			}
 		}, "There are other records at shop.send.initech.example, and our records would disable them."},
@@ -262,7 +262,7 @@ func TestEachSnippetSaysWhatADelegationEnds(t *testing.T) {
 		s.Domain.Mode, s.Domain.State = "delegated", "pending"
 		c.change(&s)
 		for _, format := range api.SnippetFormats {
-			got, err := snippet.Write(s, format, snippet.Options{})
+			got, err := snippet.Render(s, format, snippet.Options{})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -278,12 +278,12 @@ func TestEachSnippetSaysWhatADelegationEnds(t *testing.T) {
 func TestEachSnippetSaysWhereOtherServersAnswer(t *testing.T) {
 	s := aliased()
 	r := &s.Domain.Records[1]
-	m := i18n.Tell("record-add-there", "zone", "_domainkey.globex.example", "provider", "dkim.vendor.example", "type", r.Type, "name", "acme2", "value", r.Value)
+	m := i18n.NewMessage("record-add-there", "zone", "_domainkey.globex.example", "provider", "dkim.vendor.example", "type", r.Type, "name", "acme2", "value", r.Value)
 	r.Zone, r.Host, r.Advice, r.AdviceData = m.Values["zone"], m.Values["name"], m.Text, &api.AdviceData{Code: m.Code, Values: m.Values}
-	policy := i18n.Tell("dns-elsewhere", "zone", "_dmarc.globex.example", "provider", "dmarc.vendor.example")
+	policy := i18n.NewMessage("dns-elsewhere", "zone", "_dmarc.globex.example", "provider", "dmarc.vendor.example")
 	s.Domain.Notes, s.Domain.NotesData = []string{policy.Text}, []api.AdviceData{{Code: policy.Code, Values: policy.Values}}
 	for _, format := range api.SnippetFormats {
-		got, err := snippet.Write(s, format, snippet.Options{})
+		got, err := snippet.Render(s, format, snippet.Options{})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -13,14 +13,14 @@ import (
 // nothing of the matter.
 func (s setup) steps(lines []snippetLine, o Options) string {
 	var b strings.Builder
-	l := o.Words
+	l := o.Language
 	if l == nil {
 		l = i18n.English()
 	}
 	write := func(code string, pairs ...string) { b.WriteString(l.Text(code, pairs...) + "\n") }
 	write("let", "platform", s.platform(), "domain", s.SendsAs)
-	if s.Unproven() {
-		write(s.WhoAsks(), s.unproven()...)
+	if s.IsUnproven() {
+		write(s.UnprovenMessageCode(), s.unproven()...)
 	}
 	b.WriteString("\n")
 	there, missing := s.parted(lines)
@@ -42,7 +42,7 @@ func (s setup) steps(lines []snippetLine, o Options) string {
 	if len(before) > 0 {
 		write("text-before")
 		for _, m := range before {
-			fmt.Fprintf(&b, "- %s\n", oneLine(l.Say(m)))
+			fmt.Fprintf(&b, "- %s\n", oneLine(l.Format(m)))
 		}
 		b.WriteString("\n")
 	}
@@ -52,12 +52,12 @@ func (s setup) steps(lines []snippetLine, o Options) string {
 	if !done {
 		s.panelHints(&b, l, missing)
 	}
-	if o.Link != "" {
+	if o.SetupURL != "" {
 		b.WriteString(either(done, "", "\n"))
-		write("text-right", "link", oneLine(o.Link), "date", s.ExpiresAt.UTC().Format(l.Text("date")))
+		write("text-right", "link", oneLine(o.SetupURL), "date", s.ExpiresAt.UTC().Format(l.Text("date")))
 	}
 	if help := oneLine(s.Appearance.Help); help != "" {
-		fmt.Fprintf(&b, "%s%s %s\n", either(o.Link == "" && !done, "\n", ""), l.Text("questions"), help)
+		fmt.Fprintf(&b, "%s%s %s\n", either(o.SetupURL == "" && !done, "\n", ""), l.Text("questions"), help)
 	}
 	return b.String()
 }
@@ -68,7 +68,7 @@ func (s setup) parted(lines []snippetLine) (there, missing []snippetLine) {
 		switch {
 		case l.found:
 			there = append(there, l)
-		case !s.Domain.AllSet(): // of the keys to paste, one is enough
+		case !s.Domain.IsSetupComplete(): // of the keys to paste, one is enough
 			missing = append(missing, l)
 		}
 	}
@@ -85,25 +85,25 @@ func (s setup) panelHints(b *strings.Builder, l *i18n.Language, missing []snippe
 		write("text-proxy")
 	}
 	write("text-ttl")
-	if s.Panel != nil && s.Panel.Help != "" {
-		fmt.Fprintf(b, "%s: %s\n", l.Text("dns-help", "provider", s.Provider), oneLine(s.Panel.Help))
+	if s.ProviderHints != nil && s.ProviderHints.HelpURL != "" {
+		fmt.Fprintf(b, "%s: %s\n", l.Text("dns-help", "provider", s.Provider), oneLine(s.ProviderHints.HelpURL))
 	}
 }
 
 // step is one record as a DNS panel asks for it.
 func (s setup) step(b *strings.Builder, l *i18n.Language, number int, r snippetLine) {
 	value := r.value()
-	if r.kind != "TXT" && s.FinalDot {
+	if r.kind != "TXT" && s.NeedsTrailingDot {
 		value += "."
 	}
 	mark := strconv.Itoa(number) + "."
 	if r.elsewhere != nil { // first where, and then what
-		where, _ := l.Parts(*r.elsewhere)
+		where, _ := l.FormatParts(*r.elsewhere)
 		fmt.Fprintf(b, "%-3s%s\n", mark, oneLine(where))
 		mark = ""
 	}
 	if r.withheld != nil {
-		fmt.Fprintf(b, "%-3s%s\n", mark, oneLine(l.Say(*r.withheld)))
+		fmt.Fprintf(b, "%-3s%s\n", mark, oneLine(l.Format(*r.withheld)))
 		fmt.Fprintf(b, "   %s\n\n", oneLine(l.Text("wildcard-allows", s.wildcardNote(r)...)))
 		return
 	}
@@ -118,7 +118,7 @@ func (s setup) step(b *strings.Builder, l *i18n.Language, number int, r snippetL
 	}
 	line("value", value)
 	if r.mistake != nil {
-		fmt.Fprintf(b, "   %s\n", oneLine(l.Say(*r.mistake)))
+		fmt.Fprintf(b, "   %s\n", oneLine(l.Format(*r.mistake)))
 	}
 	if r.wildcard {
 		fmt.Fprintf(b, "   %s\n", oneLine(l.Text("wildcard-allows", s.wildcardNote(r)...)))

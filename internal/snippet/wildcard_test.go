@@ -31,7 +31,7 @@ func taken(s *api.Setup, r *api.Record) { wrong("other", "wildcard-taken")(s, r)
 
 func wrong(fix, code string) func(*api.Setup, *api.Record) {
 	return func(_ *api.Setup, r *api.Record) {
-		m := i18n.Tell(code, "type", r.Type, "name", r.Host, "value", strings.TrimSuffix(r.Value, "."))
+		m := i18n.NewMessage(code, "type", r.Type, "name", r.Host, "value", strings.TrimSuffix(r.Value, "."))
 		r.Status, r.Fix, r.Advice = "wrong", fix, m.Text
 		r.AdviceData = &api.AdviceData{Code: m.Code, Values: m.Values}
 	}
@@ -85,7 +85,7 @@ func TestWildcardOnlyIfNameIsFree(t *testing.T) {
 	}
 	for _, tt := range tests {
 		for _, format := range api.SnippetFormats {
-			got, err := snippet.Write(withWildcard(tt.edit), format, snippet.Options{})
+			got, err := snippet.Render(withWildcard(tt.edit), format, snippet.Options{})
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -9,19 +9,19 @@ import (
 )
 
 // Grant makes an access token for a person.
-type Grant func(ctx context.Context, person, scope string) (token string, err error)
+type TokenIssuer func(ctx context.Context, person, scope string) (token string, err error)
 
 // tokenTime is how long the access token of somebody who logged in with an account is valid. A session of the console is no longer.
 const tokenTime = 12 * time.Hour
 
 // Grants makes access tokens through an API that asks for none. A person's earlier tokens go when they have expired.
-func Grants(root http.RoundTripper, now func() time.Time) Grant {
+func NewTokenIssuer(root http.RoundTripper, now func() time.Time) TokenIssuer {
 	return func(ctx context.Context, person, scope string) (string, error) {
 		c, err := api.NewClient(api.Config{Nodes: []string{"http://localhost"}, Transport: root, UserAgent: "authd-pages"})
 		if err != nil {
 			return "", err
 		}
-		note, at := person+api.ByAccount, now()
+		note, at := person+api.LoginNoteSuffix, now()
 		for t, err := range c.Tokens(ctx) {
 			if err != nil {
 				return "", err

@@ -13,7 +13,7 @@ const maxNamed = 10
 // scopeOf is the widest scope of a person's groups. The error is a refusal: its first sentences are for that person, and the rest
 // is for the log, because only whoever runs the console can change it.
 func (p *Provider) scopeOf(claims map[string]any) (scope string, err error) {
-	claim := p.config.Claim
+	claim := p.config.GroupsClaim
 	if leftOut(claims, claim) {
 		return "", fmt.Errorf("%w: the provider left out the claim %q, because the person is in too many groups. At Microsoft Entra, "+
 			"choose \"Groups assigned to the application\" at Token configuration, or use app roles and groups_claim = \"roles\"",
@@ -32,7 +32,7 @@ func (p *Provider) scopeOf(claims map[string]any) (scope string, err error) {
 			claim, fmt.Sprint(value))
 	}
 	for _, scope := range widest {
-		for group, its := range p.config.Groups {
+		for group, its := range p.config.GroupScopes {
 			if its == scope && slices.ContainsFunc(groups, func(g string) bool { return sameGroup(g, group) }) {
 				return scope, nil
 			}
@@ -42,7 +42,7 @@ func (p *Provider) scopeOf(claims map[string]any) (scope string, err error) {
 	if len(groups) > 0 {
 		in = "None of your groups may use this console. Your company's log-in says that you are in " + list(groups)
 	}
-	return "", fmt.Errorf("%w: pages.login.groups has only %s", refusal(in+". Ask the administrator of this console."), list(slices.Sorted(maps.Keys(p.config.Groups))))
+	return "", fmt.Errorf("%w: pages.login.groups has only %s", refusal(in+". Ask the administrator of this console."), list(slices.Sorted(maps.Keys(p.config.GroupScopes))))
 }
 
 // sameGroup compares a name of the provider with one of the configuration. Keycloak writes the whole path, so its group dns-admins is

@@ -36,15 +36,15 @@ type Config struct {
 	// ClientID and ClientSecret are what the provider calls the console, and how it knows it.
 	ClientID, ClientSecret string
 	// Return is the address to which the provider sends people back: https://console.acme.example/login/return
-	Return string
+	RedirectURL string
 	// Claim has the names of a person's groups; empty: groups.
-	Claim string
+	GroupsClaim string
 	// Groups gives a scope to the members of each group. A name may begin with a slash, as Keycloak writes it: see sameGroup.
-	Groups map[string]string
+	GroupScopes map[string]string
 	// Scopes are what the provider is asked for besides openid, profile and email. Some tell groups only for the scope groups.
-	Scopes []string
+	ExtraScopes []string
 	// Grant makes the access tokens: see Grants.
-	Grant Grant
+	IssueToken TokenIssuer
 }
 
 // Provider logs people in. It is safe for concurrent use.
@@ -61,16 +61,16 @@ func New(c Config) (*Provider, error) {
 	if err := c.Check(); err != nil {
 		return nil, err
 	}
-	if c.Grant == nil {
+	if c.IssueToken == nil {
 		return nil, errors.New("nothing makes access tokens: Grant is not set")
 	}
-	c.Claim = cmp.Or(c.Claim, "groups")
+	c.GroupsClaim = cmp.Or(c.GroupsClaim, "groups")
 	return &Provider{config: c, client: &http.Client{Timeout: 10 * time.Second}}, nil
 }
 
 // Check says what an operator has to correct.
 func (c *Config) Check() error {
-	for name, address := range map[string]string{"issuer": c.Issuer, "address": c.Return} {
+	for name, address := range map[string]string{"issuer": c.Issuer, "address": c.RedirectURL} {
 		u, err := url.Parse(address)
 		if err != nil || u.Host == "" || u.Scheme != "https" && (u.Scheme != "http" || !onLoopback(u.Hostname())) {
 			return fmt.Errorf("%s: %q is not an address that begins with https://", name, address)
@@ -79,10 +79,10 @@ func (c *Config) Check() error {
 	if c.ClientID == "" || c.ClientSecret == "" {
 		return errors.New("client_id and client_secret_file are needed: the provider has them")
 	}
-	if len(c.Groups) == 0 {
+	if len(c.GroupScopes) == 0 {
 		return errors.New(`groups are needed, such as dns-admins = "admin": without them, nobody may log in`)
 	}
-	for group, scope := range c.Groups {
+	for group, scope := range c.GroupScopes {
 		if !slices.Contains(widest, scope) {
 			return fmt.Errorf("group %q: %q is none of %s", group, scope, strings.Join(widest, ", "))
 		}
@@ -101,7 +101,7 @@ func refusal(text string) error {
 type kept struct{ State, Nonce, Verifier string }
 
 // Begin returns the provider's address at which a person logs in, and what their browser must keep until they come back.
-func (p *Provider) Begin(ctx context.Context) (address, keep string, err error) {
+func (p *Provider) BeginLogin(ctx context.Context) (address, keep string, err error) {
 	client, _, err := p.provider(ctx)
 	if err != nil {
 		return "", "", err
@@ -113,7 +113,7 @@ func (p *Provider) Begin(ctx context.Context) (address, keep string, err error) 
 
 // End returns an access token for a person who comes back with an answer of the provider. The error is an
 // *api.Problem with a sentence for that person if they may not log in.
-func (p *Provider) End(ctx context.Context, keep string, answer url.Values) (token string, err error) {
+func (p *Provider) FinishLogin(ctx context.Context, keep string, answer url.Values) (token string, err error) {
 	var k kept
 	if json.Unmarshal([]byte(keep), &k) != nil || k.State == "" || subtle.ConstantTimeCompare([]byte(answer.Get("state")), []byte(k.State)) != 1 {
 		return "", refusal("This log-in did not begin in this browser, or it took too long. Begin again.")
@@ -146,7 +146,7 @@ func (p *Provider) End(ctx context.Context, keep string, answer url.Values) (tok
 	if err != nil {
 		return "", err
 	}
-	return p.config.Grant(ctx, personIn(claims, id.Subject), scope)
+	return p.config.IssueToken(ctx, personIn(claims, id.Subject), scope)
 }
 
 // personData is all that the provider says of a person.
@@ -155,7 +155,7 @@ func (p *Provider) personData(ctx context.Context, provider *oidc.Provider, got 
 	if err := id.Claims(&claims); err != nil {
 		return nil, fmt.Errorf("reading what the provider says of a person: %w", err)
 	}
-	if _, there := claims[p.config.Claim]; there || leftOut(claims, p.config.Claim) || provider.UserInfoEndpoint() == "" {
+	if _, there := claims[p.config.GroupsClaim]; there || leftOut(claims, p.config.GroupsClaim) || provider.UserInfoEndpoint() == "" {
 		return claims, nil
 	}
 	info, err := provider.UserInfo(ctx, oauth2.StaticTokenSource(got)) // many providers have groups only there
@@ -192,7 +192,7 @@ func (p *Provider) provider(ctx context.Context) (*oauth2.Config, *oidc.Provider
 		p.found = found
 	}
 	return &oauth2.Config{
-		ClientID: p.config.ClientID, ClientSecret: p.config.ClientSecret, RedirectURL: p.config.Return, Endpoint: p.found.Endpoint(),
-		Scopes: append([]string{oidc.ScopeOpenID, "profile", "email"}, p.config.Scopes...),
+		ClientID: p.config.ClientID, ClientSecret: p.config.ClientSecret, RedirectURL: p.config.RedirectURL, Endpoint: p.found.Endpoint(),
+		Scopes: append([]string{oidc.ScopeOpenID, "profile", "email"}, p.config.ExtraScopes...),
 	}, p.found, nil
 }

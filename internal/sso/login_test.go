@@ -23,7 +23,7 @@ import (
 const comeTo = "https://console.acme.test/login/return"
 
 // grants gives everybody a token, and notes for whom and what.
-func grants(noted *string) Grant {
+func grants(noted *string) TokenIssuer {
 	return func(_ context.Context, person, scope string) (string, error) {
 		*noted = person + " " + scope
 		return "authd_token", nil
@@ -31,17 +31,17 @@ func grants(noted *string) Grant {
 }
 
 func TestConfigurationsThatLetNobodyIn(t *testing.T) {
-	good := Config{Issuer: "https://login.acme.test", ClientID: "authd", ClientSecret: "x", Return: comeTo, Groups: map[string]string{"a": "admin"}, Grant: grants(new(string))}
+	good := Config{Issuer: "https://login.acme.test", ClientID: "authd", ClientSecret: "x", RedirectURL: comeTo, GroupScopes: map[string]string{"a": "admin"}, IssueToken: grants(new(string))}
 	if _, err := New(good); err != nil {
 		t.Fatal(err)
 	}
 	for want, change := range map[string]func(*Config){
 		"issuer":             func(c *Config) { c.Issuer = "http://login.acme.test" },
-		"address":            func(c *Config) { c.Return = "console.acme.test/login/return" },
+		"address":            func(c *Config) { c.RedirectURL = "console.acme.test/login/return" },
 		"client_secret_file": func(c *Config) { c.ClientSecret = "" },
-		"groups are needed":  func(c *Config) { c.Groups = nil },
-		"Grant is not set":   func(c *Config) { c.Grant = nil },
-		`"root" is none of`:  func(c *Config) { c.Groups = map[string]string{"a": "root"} },
+		"groups are needed":  func(c *Config) { c.GroupScopes = nil },
+		"Grant is not set":   func(c *Config) { c.IssueToken = nil },
+		`"root" is none of`:  func(c *Config) { c.GroupScopes = map[string]string{"a": "root"} },
 	} {
 		c := good
 		change(&c)
@@ -128,11 +128,11 @@ func startProvider(t *testing.T) *provider {
 // logIn has the person log in, and returns what they get.
 func (p *provider) logIn(groups map[string]string, claim string) (granted string, err error) {
 	p.Helper()
-	to, err := New(Config{Issuer: p.at, ClientID: "authd", ClientSecret: "x", Return: comeTo, Groups: groups, Claim: claim, Grant: grants(&granted)})
+	to, err := New(Config{Issuer: p.at, ClientID: "authd", ClientSecret: "x", RedirectURL: comeTo, GroupScopes: groups, GroupsClaim: claim, IssueToken: grants(&granted)})
 	if err != nil {
 		p.Fatal(err)
 	}
-	address, keep, err := to.Begin(p.Context())
+	address, keep, err := to.BeginLogin(p.Context())
 	if err != nil {
 		p.Fatal(err)
 	}
@@ -141,7 +141,7 @@ func (p *provider) logIn(groups map[string]string, claim string) (granted string
 		p.Fatal(err)
 	}
 	p.nonce = asked.Query().Get("nonce")
-	_, err = to.End(p.Context(), keep, url.Values{"state": {asked.Query().Get("state")}, "code": {"c"}})
+	_, err = to.FinishLogin(p.Context(), keep, url.Values{"state": {asked.Query().Get("state")}, "code": {"c"}})
 	return granted, err
 }
 

@@ -20,7 +20,7 @@ const maxKeyFile = 16 << 10
 type KeyFiles map[string]string
 
 // ReadKeys finds the private keys in a directory and all below it. dir is its path.
-func ReadKeys(files fs.FS, dir string) (KeyFiles, error) {
+func FindKeyFiles(files fs.FS, dir string) (KeyFiles, error) {
 	found := KeyFiles{}
 	err := fs.WalkDir(files, ".", func(path string, entry fs.DirEntry, err error) error {
 		if err != nil || entry.IsDir() {
@@ -34,7 +34,7 @@ func ReadKeys(files fs.FS, dir string) (KeyFiles, error) {
 		if err != nil {
 			return err
 		}
-		if key, err := keys.PublicHalf(string(text)); err == nil { // other files are there, too
+		if key, err := keys.PublicKeyFromPrivatePEM(string(text)); err == nil { // other files are there, too
 			found[key.Payload()] = filepath.Join(dir, path)
 		}
 		return nil
@@ -52,21 +52,21 @@ func ReadKeys(files fs.FS, dir string) (KeyFiles, error) {
 //
 // A customer's targets come from pattern and the operator's list alone. The customer's DNS can only
 // confirm them, so it can neither claim another customer's name nor take that name off the list.
-func (r *Report) List(files KeyFiles, pattern Pattern) []byte {
+func (r *Report) ImportList(files KeyFiles, pattern Pattern) []byte {
 	uses := map[string]int{}
-	for _, c := range r.All {
+	for _, c := range r.Customers {
 		for _, selector := range c.selectors {
 			uses[pattern.expand(&c, selector)]++
 		}
 	}
 	rows := [][]string{{"tenant", "domain", "mode", "targets", "key_file", "selector"}}
-	for i := range r.All {
-		c := &r.All[i]
-		if c.LeftOut = c.obstacle(files); c.LeftOut != "" {
+	for i := range r.Customers {
+		c := &r.Customers[i]
+		if c.ExclusionReason = c.obstacle(files); c.ExclusionReason != "" {
 			continue
 		}
 		var targets string
-		targets, c.Unbound = c.confirmTargets(pattern, uses)
+		targets, c.UnboundTargets = c.confirmTargets(pattern, uses)
 		rows = append(rows, []string{c.Tenant, c.Domain, "cname", targets, files[c.key], c.Selector})
 	}
 	var text bytes.Buffer
@@ -77,11 +77,11 @@ func (r *Report) List(files KeyFiles, pattern Pattern) []byte {
 // obstacle is why the import can't take a customer.
 func (c *Customer) obstacle(files KeyFiles) string {
 	switch {
-	case c.Record == Unknown:
+	case c.Kind == KindUnknown:
 		return "nobody answered for them: run this command again"
-	case c.Record == None:
+	case c.Kind == KindNone:
 		return "receivers find no key"
-	case c.TooShort:
+	case c.UnusableKey:
 		return "receivers refuse the key, because it has fewer than 1,024 bits"
 	case c.algorithm != keys.RSA2048:
 		return "the key is not an RSA key"
@@ -96,7 +96,7 @@ func (c *Customer) obstacle(files KeyFiles) string {
 // isTenant says whether a text can be the ID of a tenant.
 func isTenant(id string) bool {
 	n, err := zone.ParseHost(id + ".test")
-	return err == nil && n.Label() == id && !strings.Contains(id, "_")
+	return err == nil && n.FirstLabel() == id && !strings.Contains(id, "_")
 }
 
 // confirmTargets returns the customer's "targets" column, and the CNAME targets that it omits. A

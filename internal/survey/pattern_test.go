@@ -39,7 +39,7 @@ func TestParsePattern(t *testing.T) {
 // returns the report and the "targets" column by domain.
 func surveyTargets(t *testing.T, pattern string, cnames map[string]string, list ...importfile.Customer) (*Report, map[string]string) {
 	t.Helper()
-	files, err := ReadKeys(fstest.MapFS{"key.pem": {Data: keystest.Pair(1).PKCS8()}}, "/keys")
+	files, err := FindKeyFiles(fstest.MapFS{"key.pem": {Data: keystest.Pair(1).PKCS8()}}, "/keys")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -63,7 +63,7 @@ func surveyTargets(t *testing.T, pattern string, cnames map[string]string, list 
 	if err != nil {
 		t.Fatal(err)
 	}
-	rows, err := csv.NewReader(bytes.NewReader(report.List(files, p))).ReadAll()
+	rows, err := csv.NewReader(bytes.NewReader(report.ImportList(files, p))).ReadAll()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -96,7 +96,7 @@ func TestCustomerDNSCannotClaimOrRemoveTargets(t *testing.T) {
 					t.Errorf("with a CNAME to %s, targets of %s = %q, want %q", target, domain, got[domain], want)
 				}
 			}
-			if got := report.All[0].Unbound; !slices.Equal(got, []string{target}) {
+			if got := report.Customers[0].UnboundTargets; !slices.Equal(got, []string{target}) {
 				t.Errorf("Unbound = %q, want %q", got, target)
 			}
 		}

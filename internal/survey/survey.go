@@ -44,31 +44,31 @@ type Config struct {
 }
 
 // Record is what the customer's DNS has at the selector.
-type Record string
+type RecordKind string
 
 const (
-	CNAME   Record = "cname"   // a CNAME, behind which is a key
-	Pasted  Record = "pasted"  // the key itself
-	None    Record = "none"    // no key that a receiver can use
-	Unknown Record = "unknown" // nobody answered
+	KindCNAME   RecordKind = "cname"   // a CNAME, behind which is a key
+	KindPasted  RecordKind = "pasted"  // the key itself
+	KindNone    RecordKind = "none"    // no key that a receiver can use
+	KindUnknown RecordKind = "unknown" // nobody answered
 )
 
 // Customer is what was found of one customer.
 type Customer struct {
-	Line     int    `json:"line"`
-	Tenant   string `json:"tenant,omitempty"`
-	Domain   string `json:"domain"`
-	Selector string `json:"selector"`
-	Record   Record `json:"record"`
-	PointsTo string `json:"points_to,omitempty"` // the target of the CNAME
-	Short    bool   `json:"short,omitempty"`     // an RSA key of fewer than 2,048 bits
-	TooShort bool   `json:"too_short,omitempty"` // fewer than 1,024 bits, which receivers refuse
-	Sharing  int    `json:"sharing,omitempty"`   // how many other customers have the same key
-	Reason   string `json:"reason,omitempty"`    // why there is no key, or nobody knows
-	LeftOut  string `json:"left_out,omitempty"`  // why List leaves out the customer
+	Line            int        `json:"line"`
+	Tenant          string     `json:"tenant,omitempty"`
+	Domain          string     `json:"domain"`
+	Selector        string     `json:"selector"`
+	Kind            RecordKind `json:"record"`
+	PointsTo        string     `json:"points_to,omitempty"` // the target of the CNAME
+	WeakKey         bool       `json:"short,omitempty"`     // an RSA key of fewer than 2,048 bits
+	UnusableKey     bool       `json:"too_short,omitempty"` // fewer than 1,024 bits, which receivers refuse
+	SharedWith      int        `json:"sharing,omitempty"`   // how many other customers have the same key
+	Reason          string     `json:"reason,omitempty"`    // why there is no key, or nobody knows
+	ExclusionReason string     `json:"left_out,omitempty"`  // why List leaves out the customer
 
 	// Unbound holds the targets of the customer's CNAMEs that List did not assign to the customer.
-	Unbound []string `json:"unbound,omitempty"`
+	UnboundTargets []string `json:"unbound,omitempty"`
 
 	selectors []string
 	targets   []string // of the CNAMEs at the selectors; empty: there is none
@@ -78,24 +78,24 @@ type Customer struct {
 
 // Report is what a survey found. Each customer is in one of Zones, Pasted, None and Unknown.
 type Report struct {
-	Zones    []Zone     `json:"zones"` // to which CNAMEs point; that of most customers first
-	Pasted   int        `json:"pasted"`
-	None     int        `json:"none"`
-	Unknown  int        `json:"unknown"`
-	Short    int        `json:"short"` // TooShort are among them
-	TooShort int        `json:"too_short"`
-	Sharing  int        `json:"sharing"`
-	All      []Customer `json:"customers"`
+	TargetZones     []TargetZone `json:"zones"` // to which CNAMEs point; that of most customers first
+	NumPasted       int          `json:"pasted"`
+	NumWithoutKey   int          `json:"none"`
+	NumUnknown      int          `json:"unknown"`
+	NumWeakKeys     int          `json:"short"` // TooShort are among them
+	NumUnusableKeys int          `json:"too_short"`
+	NumSharingKeys  int          `json:"sharing"`
+	Customers       []Customer   `json:"customers"`
 }
 
 // Zone is a registered domain, and how many customers' CNAMEs point there.
-type Zone struct {
-	Name      string `json:"name"`
-	Customers int    `json:"customers"`
+type TargetZone struct {
+	Name         string `json:"name"`
+	NumCustomers int    `json:"customers"`
 }
 
 // ErrResolver is why no survey begins if the resolver does not answer.
-var ErrResolver = errors.New("asking the resolver for the root zone")
+var ErrResolverUnavailable = errors.New("asking the resolver for the root zone")
 
 // Run asks for the records of all customers.
 func Run(ctx context.Context, c Config, list []importfile.Customer) (*Report, error) {
@@ -106,18 +106,18 @@ func Run(ctx context.Context, c Config, list []importfile.Customer) (*Report, er
 	}
 	// Without a resolver, all customers would be unknown, and that would take long.
 	if _, err := prober.Lookup(ctx, zone.Question{Name: zone.Root, Type: zone.TypeSOA}); err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrResolver, err)
+		return nil, fmt.Errorf("%w: %w", ErrResolverUnavailable, err)
 	}
 	turn := time.NewTicker(time.Second / perSecond)
 	defer turn.Stop()
-	r := &Report{All: make([]Customer, len(list))}
+	r := &Report{Customers: make([]Customer, len(list))}
 	var mu sync.Mutex // guards done, and calls Told one by one
 	done := 0
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(atOnce)
 	for i, customer := range list {
 		group.Go(func() error {
-			r.All[i] = find(customer, func(q zone.Question) (dnsprobe.View, error) {
+			r.Customers[i] = find(customer, func(q zone.Question) (dnsprobe.ServerView, error) {
 				select {
 				case <-turn.C:
 				case <-ctx.Done():
@@ -136,23 +136,23 @@ func Run(ctx context.Context, c Config, list []importfile.Customer) (*Report, er
 		return nil, err
 	}
 	r.count()
-	if r.None == len(r.All) { // a private network's resolver may say so of all names
+	if r.NumWithoutKey == len(r.Customers) { // a private network's resolver may say so of all names
 		return nil, errors.New("receivers find no key of any customer: are the selectors right, and does the resolver know the public DNS?")
 	}
 	return r, nil
 }
 
 // find asks for all selectors of a customer. The first one with a key is the one that signs.
-func find(of importfile.Customer, ask func(zone.Question) (dnsprobe.View, error)) Customer {
-	c := Customer{Line: of.Line, Tenant: of.Tenant, Domain: of.Domain.Host(), Selector: of.Selectors[0], Record: None, selectors: of.Selectors}
+func find(of importfile.Customer, ask func(zone.Question) (dnsprobe.ServerView, error)) Customer {
+	c := Customer{Line: of.Line, Tenant: of.Tenant, Domain: of.Domain.Host(), Selector: of.Selectors[0], Kind: KindNone, selectors: of.Selectors}
 	for _, selector := range of.Selectors {
 		name, err := zone.ParseHost(selector + "._domainkey." + c.Domain)
-		var view dnsprobe.View
+		var view dnsprobe.ServerView
 		if err == nil {
 			view, err = ask(zone.Question{Name: name, Type: zone.TypeTXT})
 		}
 		if err != nil {
-			c.Selector, c.Record, c.Reason = selector, Unknown, err.Error()
+			c.Selector, c.Kind, c.Reason = selector, KindUnknown, err.Error()
 			return c
 		}
 		target := ""
@@ -160,25 +160,25 @@ func find(of importfile.Customer, ask func(zone.Question) (dnsprobe.View, error)
 			target = view.Aliases[0].Host()
 		}
 		c.targets = append(c.targets, target)
-		if c.Record != None {
+		if c.Kind != KindNone {
 			continue
 		}
 		if err := c.read(view); err != nil {
 			c.Reason = cmp.Or(c.Reason, err.Error())
 			continue
 		}
-		c.Selector, c.PointsTo, c.Record, c.Reason = selector, target, Pasted, ""
+		c.Selector, c.PointsTo, c.Kind, c.Reason = selector, target, KindPasted, ""
 		if target != "" {
-			c.Record = CNAME
+			c.Kind = KindCNAME
 		}
 	}
 	return c
 }
 
 // read reads the key that a receiver gets.
-func (c *Customer) read(view dnsprobe.View) error {
+func (c *Customer) read(view dnsprobe.ServerView) error {
 	switch {
-	case view.Outcome == dnsprobe.Endless:
+	case view.Outcome == dnsprobe.OutcomeAliasLoop:
 		return errors.New("the CNAMEs never end")
 	case len(view.Records) == 0 && len(view.Aliases) > 0:
 		return fmt.Errorf("there is no key at %s, to which the CNAME points", view.Aliases[len(view.Aliases)-1].Host())
@@ -189,47 +189,47 @@ func (c *Customer) read(view dnsprobe.View) error {
 	}
 	payload := strings.Join(view.Records[0].Strings, "")
 	key, err := keys.ParseRecord(payload)
-	if _, short := errors.AsType[keys.ShortKey](err); short {
-		c.Short, c.TooShort, c.key = true, true, payload
+	if _, short := errors.AsType[keys.ShortKeyError](err); short {
+		c.WeakKey, c.UnusableKey, c.key = true, true, payload
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	c.Short, c.key, c.algorithm = key.CheckNew() != nil, key.Payload(), key.Algorithm
+	c.WeakKey, c.key, c.algorithm = key.CheckNewKeySize() != nil, key.Payload(), key.Algorithm
 	return nil
 }
 
 // count sums up what was found.
 func (r *Report) count() {
 	zones, sharing := map[string]int{}, map[string]int{}
-	for _, c := range r.All {
+	for _, c := range r.Customers {
 		sharing[c.key]++
 	}
-	for i := range r.All {
-		c := &r.All[i]
-		switch c.Record {
-		case CNAME:
+	for i := range r.Customers {
+		c := &r.Customers[i]
+		switch c.Kind {
+		case KindCNAME:
 			zones[registered(c.PointsTo)]++
-		case Pasted:
-			r.Pasted++
-		case None:
-			r.None++
-		case Unknown:
-			r.Unknown++
+		case KindPasted:
+			r.NumPasted++
+		case KindNone:
+			r.NumWithoutKey++
+		case KindUnknown:
+			r.NumUnknown++
 		}
 		if c.key != "" {
-			c.Sharing = sharing[c.key] - 1
+			c.SharedWith = sharing[c.key] - 1
 		}
-		r.Short += one(c.Short)
-		r.TooShort += one(c.TooShort)
-		r.Sharing += one(c.Sharing > 0)
+		r.NumWeakKeys += one(c.WeakKey)
+		r.NumUnusableKeys += one(c.UnusableKey)
+		r.NumSharingKeys += one(c.SharedWith > 0)
 	}
-	r.Zones = []Zone{}
+	r.TargetZones = []TargetZone{}
 	for _, name := range slices.Sorted(maps.Keys(zones)) {
-		r.Zones = append(r.Zones, Zone{name, zones[name]})
+		r.TargetZones = append(r.TargetZones, TargetZone{name, zones[name]})
 	}
-	slices.SortStableFunc(r.Zones, func(a, b Zone) int { return b.Customers - a.Customers })
+	slices.SortStableFunc(r.TargetZones, func(a, b TargetZone) int { return b.NumCustomers - a.NumCustomers })
 }
 
 func one(is bool) int {

@@ -56,7 +56,7 @@ func TestSilenceIsUnknown(t *testing.T) {
 			customer(t, "a", "a.example", "silent"), customer(t, "b", "b.example", "broken"), customer(t, "c", "c.example", "s1", "silent"), customer(t, "d", "d.example", "s1", "s2"),
 			customer(t, "e", "e.example", "referred"),
 		})
-		if err != nil || found.Unknown != 4 || found.None != 1 || found.All[3].Record != None {
+		if err != nil || found.NumUnknown != 4 || found.NumWithoutKey != 1 || found.Customers[3].Kind != KindNone {
 			t.Errorf("%+v, %v", found, err)
 		}
 		if found, err := Run(t.Context(), c, []importfile.Customer{customer(t, "d", "d.example", "s1"), customer(t, "f", "f.example", "s1")}); err == nil {
@@ -85,7 +85,7 @@ func TestWithoutAResolverNobodyIsAskedFor(t *testing.T) {
 
 // The list has customers who share a key with others, also if the CNAMEs of all point to one name.
 func TestTheListLeavesOutWhatTheImportRefuses(t *testing.T) {
-	files, err := ReadKeys(fstest.MapFS{
+	files, err := FindKeyFiles(fstest.MapFS{
 		"a/mk1.private": {Data: keystest.Pair(1).PKCS8()}, "b.pem": {Data: keystest.Pair(2).PKCS8()}, "mk1.txt": {Data: []byte("mk1._domainkey IN TXT")},
 	}, "/keys")
 	if err != nil || len(files) != 2 {
@@ -114,12 +114,12 @@ func TestTheListLeavesOutWhatTheImportRefuses(t *testing.T) {
 	const want = "tenant,domain,mode,targets,key_file,selector\n" +
 		"acme,one.example,cname,a1;a1-2,/keys/a/mk1.private,a1\nacme,two.example,cname,a1;a1-2,/keys/a/mk1.private,a1\n" +
 		"globex,globex.example,cname,b1;b1-2,/keys/b.pem,b1\nhooli,hooli.example,cname,b1;b1-2,/keys/b.pem,b1\n"
-	if list := found.List(files, Pattern{}); string(list) != want {
+	if list := found.ImportList(files, Pattern{}); string(list) != want {
 		t.Errorf("%s", list)
 	}
 	for i, want := range []string{"", "", "", "", "not in the directory"} {
-		if got := found.All[i].LeftOut; !strings.Contains(got, want) || (got == "") != (want == "") {
-			t.Errorf("%s is left out because %q, not %q", found.All[i].Domain, got, want)
+		if got := found.Customers[i].ExclusionReason; !strings.Contains(got, want) || (got == "") != (want == "") {
+			t.Errorf("%s is left out because %q, not %q", found.Customers[i].Domain, got, want)
 		}
 	}
 }

@@ -40,7 +40,7 @@ const (
 
 // Sender posts messages. Safe for concurrent use.
 type Sender struct {
-	allow  dnsprobe.Networks
+	allow  dnsprobe.Allowlist
 	now    func() time.Time
 	client *http.Client
 }
@@ -49,7 +49,7 @@ type Sender struct {
 // allowed too. now is the clock of signatures.
 func New(allow []netip.Prefix, now func() time.Time) *Sender {
 	s := &Sender{allow: allow, now: now}
-	dialer := &net.Dialer{Timeout: patience, Control: s.allow.Control(errNotPublic)}
+	dialer := &net.Dialer{Timeout: patience, Control: s.allow.DialControl(errNotPublic)}
 	s.client = &http.Client{
 		Transport: &http.Transport{
 			DialContext: dialer.DialContext, ForceAttemptHTTP2: true, // and no Proxy
@@ -70,34 +70,34 @@ type Message struct {
 }
 
 // Reply is what came of a message.
-type Reply struct {
+type Result struct {
 	Status     int    // 0: there was none
-	Problem    string // why there was none
+	Failure    string // why there was none
 	Body       string // its first kilobyte
-	Took       time.Duration
+	Duration   time.Duration
 	RetryAfter time.Duration // what the receiver asks for; 0: nothing
-	Held       bool          // it was not sent, because others had their turn
+	Throttled  bool          // it was not sent, because others had their turn
 }
 
 // SecretText is a secret as receivers get it.
-func SecretText(secret [32]byte) string {
+func FormatSecret(secret [32]byte) string {
 	return secretPrefix + base64.StdEncoding.EncodeToString(secret[:])
 }
 
 // Post sends a message once.
-func (s *Sender) Post(ctx context.Context, m Message) Reply {
+func (s *Sender) Post(ctx context.Context, m Message) Result {
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	r, err := s.post(ctx, m)
 	if err != nil {
-		r.Problem = problemOf(err)
+		r.Failure = problemOf(err)
 	}
-	r.Took = time.Since(began)
+	r.Duration = time.Since(began)
 	return r
 }
 
-func (s *Sender) post(ctx context.Context, m Message) (r Reply, err error) {
+func (s *Sender) post(ctx context.Context, m Message) (r Result, err error) {
 	if err := s.CheckURL(m.URL); err != nil {
 		return r, err // the node's configuration may be another than when the webhook was added
 	}
@@ -166,7 +166,7 @@ func (s *Sender) CheckURL(text string) error {
 		return errors.New("the URL has a part after #, which is never sent: leave it out")
 	case port != "" && port != "443" && !inside:
 		return fmt.Errorf("the URL has port %s: receivers must use port 443", port)
-	case literal == nil && !s.allow.Reach(address):
+	case literal == nil && !s.allow.Permits(address):
 		return errNotPublic
 	}
 	return nil

@@ -13,7 +13,7 @@ import (
 // Each is a way in which a name, or the text of an address, leads into the platform's own network.
 func TestNoConnectionGoesInside(t *testing.T) {
 	s := New(nil, time.Now)
-	control := s.allow.Control(errNotPublic)
+	control := s.allow.DialControl(errNotPublic)
 	for _, address := range []string{
 		"0.0.0.0", "10.1.2.3", "100.64.0.1", "127.0.0.1", "127.8.9.1", "169.254.169.254", "172.16.0.1", "192.0.0.8", "192.0.2.1",
 		"192.168.1.1", "198.18.0.1", "198.51.100.7", "203.0.113.7", "224.0.0.1", "255.255.255.255",
@@ -89,7 +89,7 @@ func TestARedirectIsNotFollowed(t *testing.T) {
 		t.Error("a redirect was followed")
 	}
 	// The node's configuration may have changed since the webhook was added.
-	if r := New(nil, time.Now).Post(t.Context(), Message{URL: target}); r.Status != 0 || r.Problem == "" || followed {
+	if r := New(nil, time.Now).Post(t.Context(), Message{URL: target}); r.Status != 0 || r.Failure == "" || followed {
 		t.Errorf("without an allowance: %+v", r)
 	}
 }
@@ -98,7 +98,7 @@ func TestARedirectIsNotFollowed(t *testing.T) {
 func TestANameThatLeadsInsideIsRefused(t *testing.T) {
 	s := New(nil, time.Now)
 	there, nowhere := s.Post(t.Context(), Message{URL: "https://localhost/"}), s.Post(t.Context(), Message{URL: "https://nobody.invalid/"})
-	if there.Status != 0 || there.Problem != errNotPublic.Error() || nowhere.Problem != there.Problem {
+	if there.Status != 0 || there.Failure != errNotPublic.Error() || nowhere.Failure != there.Failure {
 		t.Errorf("localhost: %+v\na name that does not exist: %+v", there, nowhere)
 	}
 }
@@ -120,7 +120,7 @@ func TestRepliesAreBounded(t *testing.T) {
 		}
 	}
 	to := receive(t, func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("X-Long", strings.Repeat("x", 1<<20)) })
-	if r := s.Post(t.Context(), Message{URL: to}); r.Status != 0 || r.Problem == "" {
+	if r := s.Post(t.Context(), Message{URL: to}); r.Status != 0 || r.Failure == "" {
 		t.Errorf("a header of a megabyte: %+v", r)
 	}
 }

@@ -18,14 +18,14 @@ type Config struct {
 	// Logger receives server-side errors.
 	Logger *slog.Logger
 	// Words holds the translations of the text that customers read.
-	Words *i18n.Catalog
+	Catalog *i18n.Catalog
 	// Now returns the current time.
 	Now func() time.Time
 }
 
 // Validate returns an error if a field is missing.
 func (c Config) Validate() error {
-	if c.API == nil || c.Logger == nil || c.Words == nil || c.Now == nil {
+	if c.API == nil || c.Logger == nil || c.Catalog == nil || c.Now == nil {
 		return errors.New("API, Logger, Words and Now are required")
 	}
 	return nil
@@ -33,20 +33,20 @@ func (c Config) Validate() error {
 
 // Language returns the language that r asks for in its query, or else in Accept-Language.
 func (c Config) Language(r *http.Request) *i18n.Language {
-	return c.Words.Choose(r.URL.Query().Get("language"), r.Header.Get("Accept-Language"))
+	return c.Catalog.Negotiate(r.URL.Query().Get("language"), r.Header.Get("Accept-Language"))
 }
 
 // Client returns a client that calls the API with token on behalf of the sender of r.
 // If careful is not nil, it must confirm changes that affect many domains.
-func (c Config) Client(r *http.Request, token string, careful *api.Careful) *api.Client {
+func (c Config) Client(r *http.Request, token string, careful *api.ConfirmOptions) *api.Client {
 	client, err := api.NewClient(api.Config{
-		Nodes:     []string{"http://localhost"},
-		Transport: c.API(r.RemoteAddr),
-		Token:     token,
-		UserAgent: "authd-pages",
-		Patience:  2 * time.Second,
-		Careful:   careful,
-		Language:  c.Language(r).Tag, // the API puts it in the DNS provider's return URL
+		Nodes:          []string{"http://localhost"},
+		Transport:      c.API(r.RemoteAddr),
+		Token:          token,
+		UserAgent:      "authd-pages",
+		RetryTimeout:   2 * time.Second,
+		ConfirmOptions: careful,
+		Language:       c.Language(r).Tag, // the API puts it in the DNS provider's return URL
 	})
 	if err != nil {
 		panic(err) // the node URL above is invalid

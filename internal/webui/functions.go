@@ -58,7 +58,7 @@ func FormatDuration(d time.Duration) string {
 	case d >= time.Minute:
 		unit, name = time.Minute, "minute"
 	}
-	return i18n.Count(int(d/unit), name)
+	return i18n.FormatCount(int(d/unit), name)
 }
 
 // BreakAtDots escapes name and allows a line break before each dot.
@@ -105,15 +105,15 @@ func initial(name string) string {
 
 // shownLogo is a logo for a template.
 type shownLogo struct {
-	URL      template.URL // templates allow no data URLs by themselves
-	Wordmark bool
+	URL        template.URL // templates allow no data URLs by themselves
+	IsWordmark bool
 }
 
 // logo reads a data URL; nil: there is no logo, or it is something else.
 func logo(url string) *shownLogo {
-	l, err := api.LogoSize(url)
+	l, err := api.ParseLogoSize(url)
 	if err != nil {
 		return nil
 	}
-	return &shownLogo{template.URL(url), l.Wordmark()}
+	return &shownLogo{template.URL(url), l.IsWordmark()}
 }

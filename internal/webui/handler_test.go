@@ -26,10 +26,10 @@ func newHandler(t *testing.T) http.Handler {
 		t.Fatal(err)
 	}
 	staff, err := console.New(console.Config{
-		Config: config,
-		Key:    func(string) ([32]byte, error) { return [32]byte{1}, nil },
-		Ended:  func([32]byte) bool { return false },
-		End:    func(context.Context, [32]byte, time.Time) error { return nil },
+		Config:       config,
+		DeriveKey:    func(string) ([32]byte, error) { return [32]byte{1}, nil },
+		SessionEnded: func([32]byte) bool { return false },
+		EndSession:   func(context.Context, [32]byte, time.Time) error { return nil },
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -16,16 +16,16 @@ import (
 
 // A Page holds the data that the shared frame needs. Each site embeds it in its template data.
 type Page struct {
-	Words *i18n.Language // the page's language; must not be nil
-	Brand api.Appearance
-	Now   time.Time
+	Language *i18n.Language // the page's language; must not be nil
+	Brand    api.Appearance
+	Now      time.Time
 }
 
 // Lang returns the page's language tag.
-func (p Page) Lang() string { return p.Words.Tag }
+func (p Page) Lang() string { return p.Language.Tag }
 
 // T returns the message with the given code, filled in from pairs of names and values.
-func (p Page) T(code string, pairs ...string) string { return p.Words.Text(code, pairs...) }
+func (p Page) T(code string, pairs ...string) string { return p.Language.Text(code, pairs...) }
 
 // Templates holds the pages of a site, by file name without ".html".
 type Templates map[string]*template.Template

@@ -25,7 +25,7 @@ import (
 var committed string
 
 // Count is how many committed RSA pairs there are.
-const Count = 64
+const NumPairs = 64
 
 // Pair is a committed RSA pair, 0 to Count-1.
 func Pair(i int) *keys.Pair {
@@ -38,7 +38,7 @@ func Pair(i int) *keys.Pair {
 
 // Source gives every committed RSA pair once, then 2,016 pairs of two of their primes, and then
 // pairs made afresh. Ed25519 pairs are always made afresh. Safe for concurrent use.
-func Source() keys.Source { return &source{left: lines()} }
+func NewSource() keys.PairSource { return &source{left: lines()} }
 
 type source struct {
 	mu    sync.Mutex // guards what follows; taken by all methods
@@ -47,7 +47,7 @@ type source struct {
 }
 
 // Take implements keys.Source.
-func (s *source) Take(ctx context.Context, a keys.Algorithm) (*keys.Pair, error) {
+func (s *source) TakePair(ctx context.Context, a keys.Algorithm) (*keys.Pair, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
@@ -61,7 +61,7 @@ func (s *source) Take(ctx context.Context, a keys.Algorithm) (*keys.Pair, error)
 	n := s.mixed
 	s.mixed++
 	s.mu.Unlock()
-	for j := 1; j < Count; j++ {
+	for j := 1; j < NumPairs; j++ {
 		if n < j {
 			return mix(n, j)
 		}
@@ -77,7 +77,7 @@ func mix(i, j int) (*keys.Pair, error) {
 	if err != nil {
 		return nil, err
 	}
-	return keys.Restore("v=DKIM1; k=rsa; p="+base64.StdEncoding.EncodeToString(public), p.Bytes())
+	return keys.PairFromCompact("v=DKIM1; k=rsa; p="+base64.StdEncoding.EncodeToString(public), p.Bytes())
 }
 
 // prime is the one in the compact form of a committed pair.
@@ -95,7 +95,7 @@ func fresh(a keys.Algorithm) (*keys.Pair, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := p.Check(); err != nil {
+	if err := p.SelfTest(); err != nil {
 		return nil, err
 	}
 	return p, nil
@@ -113,7 +113,7 @@ func (s *source) takeCommitted() (*keys.Pair, bool) {
 }
 
 // Ready implements keys.Source.
-func (s *source) Ready() int {
+func (s *source) NumReady() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.left)
@@ -137,5 +137,5 @@ func parse(line string) (*keys.Pair, error) {
 	if err != nil {
 		return nil, err
 	}
-	return keys.Restore(keys.RevokedPayload(keys.RSA2048)+public, compact)
+	return keys.PairFromCompact(keys.RevokedPayload(keys.RSA2048)+public, compact)
 }

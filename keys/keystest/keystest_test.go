@@ -8,24 +8,24 @@ import (
 )
 
 func TestEveryCommittedPairSigns(t *testing.T) {
-	if got := len(lines()); got != Count {
-		t.Fatalf("%d committed pairs, want %d", got, Count)
+	if got := len(lines()); got != NumPairs {
+		t.Fatalf("%d committed pairs, want %d", got, NumPairs)
 	}
-	for i := range Count {
-		if err := Pair(i).Check(); err != nil {
+	for i := range NumPairs {
+		if err := Pair(i).SelfTest(); err != nil {
 			t.Errorf("pair %d: %v", i, err)
 		}
 	}
 }
 
 func TestSourceGivesEachPairOnceAndThenMakesMore(t *testing.T) {
-	s := Source()
+	s := NewSource()
 	seen := map[string]bool{}
-	for i := range Count + 40 { // the last ones are of committed primes
-		if want := max(0, Count-i); s.Ready() != want {
-			t.Fatalf("after %d pairs %d are ready, want %d", i, s.Ready(), want)
+	for i := range NumPairs + 40 { // the last ones are of committed primes
+		if want := max(0, NumPairs-i); s.NumReady() != want {
+			t.Fatalf("after %d pairs %d are ready, want %d", i, s.NumReady(), want)
 		}
-		p, err := s.Take(context.Background(), keys.RSA2048)
+		p, err := s.TakePair(context.Background(), keys.RSA2048)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -33,18 +33,18 @@ func TestSourceGivesEachPairOnceAndThenMakesMore(t *testing.T) {
 			t.Fatalf("pair %d was given before", i)
 		}
 		seen[p.Payload()] = true
-		if err := p.Check(); err != nil {
+		if err := p.SelfTest(); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if s.Ready() != 0 {
+	if s.NumReady() != 0 {
 		t.Error("a pair is said to be ready, but none is left")
 	}
-	p, err := s.Take(context.Background(), keys.Ed25519)
+	p, err := s.TakePair(context.Background(), keys.Ed25519)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := p.Check(); err != nil {
+	if err := p.SelfTest(); err != nil {
 		t.Error(err)
 	}
 }

@@ -1,6 +1,6 @@
-# What deploy/alerts.yml makes of series that nodes give, for promtool test rules: the
-# rules that join several series, or wait, each where it must fire and where it must not.
-# A sample counts for five minutes, so no interval is longer.
+# Unit tests of deploy/alerts.yml, for "promtool test rules". They cover the rules that join several
+# series or have a "for" duration, with cases that must fire and cases that must not. A sample goes
+# stale after five minutes, so no interval is longer than that.
 rule_files: [../../deploy/alerts.yml]
 evaluation_interval: 1m
 
@@ -48,7 +48,7 @@ tests:
 
   - name: agents without nodes, or whose files stay old
     interval: 1m
-    input_series: # the time begins at 0
+    input_series: # time starts at 0
       - {series: 'authd_agent_last_reply_timestamp_seconds{instance="mx-1"}', values: '0+60x60'}
       - {series: 'authd_agent_last_reply_timestamp_seconds{instance="mx-2"}', values: '0+60x20 1200x40'}
       - {series: 'authd_agent_files_timestamp_seconds{instance="mx-3",server="mx-3"}', values: '0+60x20 1200x40'}

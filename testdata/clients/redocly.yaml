@@ -1,3 +1,3 @@
 extends: [recommended]
 rules:
-  info-license: off # none has been chosen for authd yet: see LICENSE
+  info-license: off # authd has no license yet; see LICENSE

@@ -1,4 +1,4 @@
-// What a developer writes with the client of Hey API.
+// Example use of the client that Hey API generates.
 import { addDomain, addWebhook, rotateDomain } from "./hey-api";
 import { client } from "./hey-api/client.gen";
 

@@ -1,4 +1,4 @@
-// Runs the TypeScript of docs/api.md, which the test writes to page.ts.
+// Runs the TypeScript examples from docs/api.md, which the test writes to page.ts.
 import { addCustomer, isReady, removeCustomer } from "./page";
 
 async function main() {

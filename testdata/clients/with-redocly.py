@@ -1,4 +1,4 @@
-# What a developer writes with the Python client of Redocly.
+# Example use of the Python client that Redocly generates.
 import os
 
 from authd import Client, NewDomain, NewWebhook, Rotation

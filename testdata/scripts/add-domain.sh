@@ -1,6 +1,8 @@
-# Adds a domain, and prints it once its next key is ready, so that the domain's key can be rotated at once. Until then, try again.
-# A domain takes two keys, and the second only if nobody else waits for one. Only a next key that comes with the domain is ready soon. One that comes later waits for some minutes, until caches have
-# forgotten that its name had no record. Then the domain is removed, and the next try adds it anew.
+# Adds a domain, and prints it once its standby key is ready, so that the domain can be rotated at
+# once. Fails until then; the caller retries. A new domain gets its standby key immediately only if
+# no other domain is waiting for a key. A standby key that is added later must wait several minutes
+# for negative caches to expire. In that case, this script removes the domain, and the next attempt
+# adds it again.
 domain=$1
 shift
 if ! authd show "$domain" >added; then

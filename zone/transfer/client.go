@@ -36,9 +36,9 @@ func Notify(ctx context.Context, server netip.AddrPort, k Key, soa zone.RRset, p
 
 // AskSerial asks a server for the serial of its copy of a zone. For that of a catalog, it asks over TCP: Knot tells
 // nobody else that it has one.
-func AskSerial(ctx context.Context, server netip.AddrPort, k Key, apex zone.Name) (uint32, error) {
+func QuerySerial(ctx context.Context, server netip.AddrPort, k Key, apex zone.Name) (uint32, error) {
 	network := "udp"
-	if apex == zone.Catalog {
+	if apex == zone.CatalogName {
 		network = "tcp"
 	}
 	m, err := exchange(ctx, network, server, nil, k, newQuery(apex, dns.TypeSOA))
@@ -54,7 +54,7 @@ func AskSerial(ctx context.Context, server netip.AddrPort, k Key, apex zone.Name
 
 // AskOurSerial asks a server which of authd's serials its copy of a platform zone is made from. If the server signs the
 // zone, the SOA record has a serial of its own.
-func AskOurSerial(ctx context.Context, server netip.AddrPort, k Key, apex zone.Name) (serial uint32, err error) {
+func QuerySourceSerial(ctx context.Context, server netip.AddrPort, k Key, apex zone.Name) (serial uint32, err error) {
 	name, err := zone.SerialName(apex)
 	if err != nil {
 		return 0, err
@@ -70,7 +70,7 @@ func AskOurSerial(ctx context.Context, server netip.AddrPort, k Key, apex zone.N
 }
 
 // Silent says whether an error means that nothing answered at the address, and why. An answer that is useless is an answer.
-func Silent(err error) (why string, silent bool) {
+func UnreachableReason(err error) (why string, silent bool) {
 	var op *net.OpError
 	switch {
 	case errors.Is(err, context.DeadlineExceeded):
@@ -116,7 +116,7 @@ func exchange(ctx context.Context, network string, server netip.AddrPort, from [
 	if err != nil {
 		return nil, err
 	}
-	framed := dns.Conn{Conn: conn, UDPSize: zone.MaxUDP}
+	framed := dns.Conn{Conn: conn, UDPSize: zone.MaxUDPSize}
 	if _, err := framed.Write(wire); err != nil {
 		return nil, err
 	}

@@ -87,7 +87,7 @@ func (r *request) newReply(rcode int) *dns.Msg {
 	m.Authoritative = rcode == dns.RcodeSuccess
 	m.Compress = rcode == dns.RcodeSuccess
 	if r.IsEdns0() != nil {
-		m.SetEdns0(zone.MaxUDP, false)
+		m.SetEdns0(zone.MaxUDPSize, false)
 	}
 	return m
 }

@@ -29,7 +29,7 @@ type Zone struct {
 	// Records are all others, each set once.
 	Records iter.Seq[zone.RRset]
 	// Since gives what changed since a serial; false: send the whole zone. nil: always the whole zone.
-	Since func(serial uint32) (Changes, bool)
+	ChangesSince func(serial uint32) (Changes, bool)
 }
 
 func (z Zone) serial() uint32 {
@@ -49,7 +49,7 @@ type Config struct {
 	Source Source
 	// Refused is told of each request that was refused, at most so many times a second that a flood costs
 	// nothing. Required.
-	Refused func(from netip.Addr, why string)
+	OnReject func(from netip.Addr, why string)
 }
 
 const (
@@ -79,14 +79,14 @@ type Server struct {
 
 // New makes a Server.
 func New(c Config) (*Server, error) {
-	if c.Source == nil || c.Refused == nil {
+	if c.Source == nil || c.OnReject == nil {
 		return nil, errors.New("making a server of zone transfers: Source and Refused are required")
 	}
 	return &Server{config: c, places: make(chan struct{}, transfersAll), patience: patience, pace: pace{record: recordTime}, each: make(map[zone.Name]chan struct{})}, nil
 }
 
 // Knows says whether there is a key of a name.
-func (s *Server) Knows(key []byte) bool {
+func (s *Server) HasKey(key []byte) bool {
 	name, err := zone.ParseName(zone.Name(key).String()) // folds the case
 	if err != nil {
 		return false
@@ -96,22 +96,22 @@ func (s *Server) Knows(key []byte) bool {
 }
 
 // Refused reports a request that was refused.
-func (s *Server) Refused(from netip.Addr, why string) { s.refuse(from, "%s", why) }
+func (s *Server) ReportRejection(from netip.Addr, why string) { s.refuse(from, "%s", why) }
 
 func (s *Server) refuse(from netip.Addr, format string, args ...any) {
 	if s.refused.below(refusedMost) {
-		s.config.Refused(from, fmt.Sprintf(format, args...))
+		s.config.OnReject(from, fmt.Sprintf(format, args...))
 	}
 }
 
 // Reply answers a message. What is not a request for a zone or its SOA record is refused.
-func (s *Server) Reply(dst, wire []byte, from netip.Addr, tcp bool) ([]byte, zone.Transfer) {
+func (s *Server) Reply(dst, wire []byte, from netip.Addr, tcp bool) ([]byte, zone.TransferFunc) {
 	if !tcp && !s.verified.below(verifiedMost) {
 		return dst, nil
 	}
 	r, err := parseRequest(wire)
 	if err != nil {
-		s.Refused(from, err.Error())
+		s.ReportRejection(from, err.Error())
 		return appendMalformed(dst, wire), nil
 	}
 	var signer signer // Without a key, verify reports BADKEY.
@@ -120,7 +120,7 @@ func (s *Server) Reply(dst, wire []byte, from netip.Addr, tcp bool) ([]byte, zon
 	}
 	code, err := signer.verify(wire, r.IsTsig())
 	if err != nil {
-		s.Refused(from, err.Error())
+		s.ReportRejection(from, err.Error())
 		return appendMalformed(dst, wire), nil
 	}
 	var reply []byte
@@ -190,11 +190,11 @@ func (s *Server) transfer(r *request, k signer, z Zone, from netip.Addr, write f
 
 // since gives what a request for changes asks for.
 func (z Zone) since(r *request) (c Changes, ok bool) {
-	if r.qtype != dns.TypeIXFR || z.Since == nil {
+	if r.qtype != dns.TypeIXFR || z.ChangesSince == nil {
 		return c, false
 	}
 	serial, _ := r.serial()
-	return z.Since(serial)
+	return z.ChangesSince(serial)
 }
 
 // enter waits for a place; false: none got free.

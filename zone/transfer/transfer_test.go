@@ -76,7 +76,7 @@ func (c *content) Zone(n, _ zone.Name) (Zone, bool) {
 				}
 			}
 		},
-		Since: func(serial uint32) (Changes, bool) {
+		ChangesSince: func(serial uint32) (Changes, bool) {
 			c, ok := c.changes[serial]
 			return c, ok
 		},
@@ -129,13 +129,13 @@ func (r *refusals) take() string {
 func serve(t testing.TB, c *content) (address string, s *Server, refused *refusals) {
 	t.Helper()
 	refused = &refusals{}
-	s, err := New(Config{Source: c, Refused: refused.add})
+	s, err := New(Config{Source: c, OnReject: refused.add})
 	if err != nil {
 		t.Fatal(err)
 	}
 	server, err := zone.Listen(zone.ServerConfig{
 		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1,
-		Tree: zone.NewTree(), Signed: s, Logger: slog.New(slog.DiscardHandler),
+		Index: zone.NewIndex(), TSIGHandler: s, Logger: slog.New(slog.DiscardHandler),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -518,10 +518,10 @@ func TestTellingAndAskingAServer(t *testing.T) {
 	if m := got.Load(); m.Opcode != dns.OpcodeNotify || len(m.Answer) != 1 || m.Answer[0].(*dns.SOA).Serial != 42 {
 		t.Errorf("the server was told %v", m)
 	}
-	if serial, err := AskSerial(t.Context(), server, k, name(apex)); err != nil || serial != 41 {
+	if serial, err := QuerySerial(t.Context(), server, k, name(apex)); err != nil || serial != 41 {
 		t.Errorf("serial %d, error %v", serial, err)
 	}
-	if serial, err := AskOurSerial(t.Context(), server, k, name(apex)); err != nil || serial != 40 {
+	if serial, err := QuerySourceSerial(t.Context(), server, k, name(apex)); err != nil || serial != 40 {
 		t.Errorf("authd's serial %d, error %v", serial, err)
 	}
 	if asked := got.Load().Question[0].Name; asked != "_serial.dkim."+apex {
@@ -529,12 +529,12 @@ func TestTellingAndAskingAServer(t *testing.T) {
 	}
 	for _, wrong := range []string{"", "4o", "4294967296", "-1"} {
 		text.Store([]string{wrong})
-		if _, err := AskOurSerial(t.Context(), server, k, name(apex)); err == nil || !strings.Contains(err.Error(), "no serial") {
+		if _, err := QuerySourceSerial(t.Context(), server, k, name(apex)); err == nil || !strings.Contains(err.Error(), "no serial") {
 			t.Errorf("with the text %q: %v", wrong, err)
 		}
 	}
 	k.Secret = []byte("another one")
-	if _, err := AskSerial(t.Context(), server, k, name(apex)); err == nil || !strings.Contains(err.Error(), "without a signature") {
+	if _, err := QuerySerial(t.Context(), server, k, name(apex)); err == nil || !strings.Contains(err.Error(), "without a signature") {
 		t.Errorf("with a wrong secret: %v", err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
@@ -547,7 +547,7 @@ func TestTellingAndAskingAServer(t *testing.T) {
 
 // FuzzReply sends any octets: each gets a short reply that can be read.
 func FuzzReply(f *testing.F) {
-	s, err := New(Config{Source: small(f), Refused: func(netip.Addr, string) {}})
+	s, err := New(Config{Source: small(f), OnReject: func(netip.Addr, string) {}})
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -575,12 +575,12 @@ func FuzzReply(f *testing.F) {
 
 // BenchmarkForged is what a signed message costs that somebody without the secret sent.
 func BenchmarkForged(b *testing.B) {
-	s, err := New(Config{Source: small(b), Refused: func(netip.Addr, string) {}})
+	s, err := New(Config{Source: small(b), OnReject: func(netip.Addr, string) {}})
 	if err != nil {
 		b.Fatal(err)
 	}
 	wire := pack(b, signed(dns.TypeSOA), "d3JvbmcgIG9mIHRoaXJ0eS10d28gb2N0ZXRzIGxvbmc=")
-	out := make([]byte, 0, zone.MaxUDP)
+	out := make([]byte, 0, zone.MaxUDPSize)
 	for _, network := range []string{"tcp", "udp"} {
 		b.Run(network, func(b *testing.B) {
 			for b.Loop() {
@@ -620,7 +620,7 @@ func BenchmarkWhole(b *testing.B) {
 	for i := range 100_000 {
 		c.sets = append(c.sets, rrset(b, fmt.Sprintf("k%d.n%026d.%s", i%3, i/3, apex), zone.TypeTXT, strings.Repeat("x", 400)))
 	}
-	s, err := New(Config{Source: c, Refused: func(netip.Addr, string) {}})
+	s, err := New(Config{Source: c, OnReject: func(netip.Addr, string) {}})
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -653,12 +653,12 @@ func TestServersWithoutAKeyAreAskedOverTCP(t *testing.T) {
 	go server.ActivateAndServe()
 	defer server.Shutdown()
 	at := netip.MustParseAddrPort(listener.Addr().String())
-	if serial, err := AskUnsigned(t.Context(), at, name(apex)); err != nil || serial != 17 {
+	if serial, err := QuerySourceSerialUnsigned(t.Context(), at, name(apex)); err != nil || serial != 17 {
 		t.Errorf("%d, %v", serial, err)
 	}
 	for value, want := range map[string]string{"": "does not have _serial.dkim.p-dns.test TXT", "new": `"new" is no serial`} {
 		text = value
-		if _, err := AskUnsigned(t.Context(), at, name(apex)); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := QuerySourceSerialUnsigned(t.Context(), at, name(apex)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("with %q: %v", value, err)
 		}
 	}

@@ -16,7 +16,7 @@ import (
 
 func newTestServer(t testing.TB, c *content) *Server {
 	t.Helper()
-	s, err := New(Config{Source: c, Refused: func(netip.Addr, string) {}})
+	s, err := New(Config{Source: c, OnReject: func(netip.Addr, string) {}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -157,7 +157,7 @@ func TestAskSerialAuthenticatesReply(t *testing.T) {
 			}
 			w.Write(wire)
 		})
-		serial, err := AskSerial(t.Context(), server, k, name(apex))
+		serial, err := QuerySerial(t.Context(), server, k, name(apex))
 		if tt.wantErr == "" && (err != nil || serial != 41) {
 			t.Errorf("AskSerial = %d, %v, want 41", serial, err)
 		}

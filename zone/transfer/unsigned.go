@@ -13,7 +13,7 @@ import (
 
 // AskUnsigned is like AskOurSerial for a DNS provider's name servers, which share no TSIG key with
 // authd. It uses TCP, so that an off-path attacker cannot forge the reply.
-func AskUnsigned(ctx context.Context, server netip.AddrPort, apex zone.Name) (uint32, error) {
+func QuerySourceSerialUnsigned(ctx context.Context, server netip.AddrPort, apex zone.Name) (uint32, error) {
 	name, err := zone.SerialName(apex)
 	if err != nil {
 		return 0, err

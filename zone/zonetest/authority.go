@@ -9,7 +9,7 @@ import (
 
 // Authority answers as RFC 1034 section 4.3.2 says, from the records of some zones: those
 // whose SOA record is among them.
-func Authority(records ...string) func(m *dns.Msg, q dns.Question, tcp bool) {
+func AuthoritativeHandler(records ...string) func(m *dns.Msg, q dns.Question, tcp bool) {
 	var all []dns.RR
 	for _, text := range records {
 		record, err := dns.NewRR(text)

@@ -12,7 +12,7 @@ import (
 )
 
 // Secondaries are the programs that Secondary starts. Call Need with them before Enter.
-var Secondaries = []string{"knotd", "named", "nsd", "pdns_server", "knotc", "rndc", "nsd-control", "pdnsutil", "pdns_control", "sqlite3"}
+var SecondaryPrograms = []string{"knotd", "named", "nsd", "pdns_server", "knotc", "rndc", "nsd-control", "pdnsutil", "pdns_control", "sqlite3"}
 
 // pdnsSchema is where the package pdns-backend-sqlite3 has the tables of its database.
 const pdnsSchema = "/usr/share/doc/pdns-backend-sqlite3/schema.sqlite3.sql"
@@ -31,17 +31,17 @@ type Secondary struct {
 
 // Secondary starts a name server at port 53 of an IPv4 address, and of an IPv6 address that ends alike: 2001:db8::61 for 192.0.2.61. config is what its operator adds to the server's own
 // configuration; of PowerDNS it is commands. The software is knot, bind, nsd or powerdns.
-func (l *Lab) Secondary(software, address, config string) *Secondary {
+func (l *Lab) StartSecondary(software, address, config string) *Secondary {
 	l.Helper()
 	s := &Secondary{lab: l, software: software, Address: address, Address6: "2001:db8::" + address[strings.LastIndexByte(address, '.')+1:]}
-	s.dir = filepath.Dir(filepath.Dir(l.Write(filepath.Join(software+"-"+address, "zones", "none"), "")))
+	s.dir = filepath.Dir(filepath.Dir(l.WriteFile(filepath.Join(software+"-"+address, "zones", "none"), "")))
 	l.Run("ip", "addr", "replace", address+"/32", "dev", "lo") // BIND looks at the list
 	l.Run("ip", "addr", "replace", s.Address6+"/128", "dev", "lo", "nodad")
 	if software == "powerdns" {
 		l.powerDNS(s.dir, address+", "+s.Address6)
 	}
 	s.configure(config)
-	s.Go()
+	s.Start()
 	return s
 }
 
@@ -59,7 +59,7 @@ func (s *Secondary) configure(config string) {
 			"    address: ", "    via: ["+address+", \""+s.Address6+"\"]\n    address: ",
 			"    rrsig-refresh:", "    propagation-delay: 1\n    dnskey-ttl: 1\n    zone-max-ttl: 1\n    rrsig-refresh:").Replace(config)
 		s.control = []string{"knotc", "-b", "-s", filepath.Join(dir, "knot.sock")}
-		s.command = []string{"knotd", "-c", l.Write(file, fmt.Sprintf(`server:
+		s.command = []string{"knotd", "-c", l.WriteFile(file, fmt.Sprintf(`server:
   rundir: %[1]s
   listen: [%[2]s@53, "%[4]s@53"]
   udp-workers: 1
@@ -80,8 +80,8 @@ log:
 		}
 		config = strings.ReplaceAll(config, "    signatures-refresh", "    dnskey-ttl PT1S; publish-safety PT1S; zone-propagation-delay PT1S; parent-ds-ttl PT1S; parent-propagation-delay PT1S;\n    signatures-refresh")
 		control := `key "lab" { algorithm hmac-sha256; secret "bGFi"; };`
-		s.control = []string{"rndc", "-s", address, "-c", l.Write(filepath.Join(home, "rndc.conf"), control+` options { default-key "lab"; };`)}
-		s.command = []string{"named", "-g", "-n", "1", "-c", l.Write(file, fmt.Sprintf(`options {
+		s.control = []string{"rndc", "-s", address, "-c", l.WriteFile(filepath.Join(home, "rndc.conf"), control+` options { default-key "lab"; };`)}
+		s.command = []string{"named", "-g", "-n", "1", "-c", l.WriteFile(file, fmt.Sprintf(`options {
   directory "%[1]s/zones";
   pid-file none;
   session-keyfile none;
@@ -95,7 +95,7 @@ controls { inet %[2]s allow { any; } keys { "lab"; }; };
 %[3]s`, dir, address, config, options.String(), control, s.Address6))}
 	case "nsd":
 		config = strings.ReplaceAll(config, "/var/lib/nsd/", dir+"/zones/")
-		conf := l.Write(file, fmt.Sprintf(`server:
+		conf := l.WriteFile(file, fmt.Sprintf(`server:
   ip-address: %[2]s
   ip-address: %[4]s
   server-count: 1
@@ -123,7 +123,7 @@ remote-control:
 }
 
 // Change gives the server another configuration while it runs, with the commands that the configuration names.
-func (s *Secondary) Change(config string) {
+func (s *Secondary) Reconfigure(config string) {
 	s.lab.Helper()
 	s.configure(config)
 	_, then, _ := strings.Cut(config, "Then: ")
@@ -133,9 +133,9 @@ func (s *Secondary) Change(config string) {
 		switch {
 		case len(words) > 2 && words[0] == "systemctl" && words[1] == "restart":
 			s.Stop()
-			s.Go()
+			s.Start()
 		case len(words) > 0 && words[0] == s.control[0]:
-			s.lab.Eventually(controlTime, command, func() error { return s.Tell(words[1:]...) }) // it may have just started
+			s.lab.Eventually(controlTime, command, func() error { return s.Control(words[1:]...) }) // it may have just started
 		default:
 			s.lab.Fatalf("the configuration of %s names the command %q", s.software, command)
 		}
@@ -148,8 +148,8 @@ const controlTime = 20 * time.Second
 // powerDNS makes PowerDNS's own configuration and its database.
 func (l *Lab) powerDNS(dir, address string) {
 	l.Helper()
-	l.Write(filepath.Join(filepath.Base(dir), "pdns.d", "none"), "")
-	l.Write(filepath.Join(filepath.Base(dir), "pdns.conf"), fmt.Sprintf(`launch=gsqlite3
+	l.WriteFile(filepath.Join(filepath.Base(dir), "pdns.d", "none"), "")
+	l.WriteFile(filepath.Join(filepath.Base(dir), "pdns.conf"), fmt.Sprintf(`launch=gsqlite3
 gsqlite3-database=%[1]s/zones.sqlite3
 gsqlite3-pragma-synchronous=0
 local-address=%[2]s
@@ -166,15 +166,15 @@ loglevel=5
 }
 
 // Go starts the server again after End.
-func (s *Secondary) Go() {
+func (s *Secondary) Start() {
 	s.lab.Helper()
-	s.Process = s.lab.Start(s.software+"-"+s.Address, exec.Command(s.lab.Program(s.command[0]), s.command[1:]...))
+	s.Process = s.lab.Start(s.software+"-"+s.Address, exec.Command(s.lab.ProgramPath(s.command[0]), s.command[1:]...))
 }
 
 // Tell gives the server a command, as its operator would, for example with knotc or rndc.
-func (s *Secondary) Tell(command ...string) error {
+func (s *Secondary) Control(command ...string) error {
 	command = append(s.control[1:len(s.control):len(s.control)], command...)
-	out, err := exec.Command(s.lab.Program(s.control[0]), command...).CombinedOutput()
+	out, err := exec.Command(s.lab.ProgramPath(s.control[0]), command...).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("%s: %w: %s", strings.Join(command, " "), err, out)
 	}
@@ -182,10 +182,10 @@ func (s *Secondary) Tell(command ...string) error {
 }
 
 // Stop ends the server, which keeps its zones.
-func (s *Secondary) Stop() { s.End(syscall.SIGTERM) }
+func (s *Secondary) Stop() { s.SignalAndWait(syscall.SIGTERM) }
 
 // LosePower ends the server at once. What it has not written to its disk is lost.
-func (s *Secondary) LosePower() {
+func (s *Secondary) Crash() {
 	_ = syscall.Kill(-s.Cmd.Process.Pid, syscall.SIGKILL) // with the processes that it started; an error: it ended meanwhile
 	<-s.Done
 	for { // the others hold its sockets until they have ended. As orphans, they are the lab's children
@@ -196,8 +196,8 @@ func (s *Secondary) LosePower() {
 }
 
 // Serial asks a server for the serial of a zone.
-func Serial(server, apex string) (uint32, error) {
-	r, err := Ask(server, apex, dns.TypeSOA)
+func QuerySerial(server, apex string) (uint32, error) {
+	r, err := Query(server, apex, dns.TypeSOA)
 	if err != nil {
 		return 0, err
 	}
@@ -209,7 +209,7 @@ func Serial(server, apex string) (uint32, error) {
 
 // Transfer copies a zone from a server with a TSIG key. It gives the serial, and all records but the SOA record
 // in wire form.
-func Transfer(server, apex, key, secret string) (serial uint32, records map[string]bool, err error) {
+func TransferZone(server, apex, key, secret string) (serial uint32, records map[string]bool, err error) {
 	m := new(dns.Msg).SetAxfr(dns.Fqdn(apex))
 	m.SetTsig(dns.Fqdn(key), dns.HmacSHA256, 300, time.Now().Unix())
 	t := dns.Transfer{DialTimeout: 30 * time.Second, ReadTimeout: 30 * time.Second, TsigSecret: map[string]string{dns.Fqdn(key): secret}}

@@ -30,7 +30,7 @@ type Knot struct {
 // Knot starts a Knot that answers at port 53 of addresses, and waits until it answers for all zones. Each
 // zone is an apex with the text of a master file. Its SOA record is added. A zone without a text is one
 // that the server cannot load: it answers SERVFAIL. The signed ones are signed by the server.
-func (l *Lab) Knot(name string, addresses []string, zones map[string]string, signed ...string) *Knot {
+func (l *Lab) StartKnot(name string, addresses []string, zones map[string]string, signed ...string) *Knot {
 	l.Helper()
 	k := &Knot{lab: l, name: name, files: map[string]string{}, Addresses: addresses}
 	dir := filepath.Join(l.Dir, name)
@@ -50,16 +50,16 @@ func (l *Lab) Knot(name string, addresses []string, zones map[string]string, sig
 		}
 		k.write(apex, zones[apex])
 	}
-	k.Process = l.Start(name, exec.Command(l.Program("knotd"), "-c", l.Write(filepath.Join(name, "knot.conf"), conf.String())))
+	k.Process = l.Start(name, exec.Command(l.ProgramPath("knotd"), "-c", l.WriteFile(filepath.Join(name, "knot.conf"), conf.String())))
 	for apex, text := range zones {
 		if text == "" {
 			continue
 		}
 		l.Eventually(startTime, name+" answering for "+apex, func() error {
-			if !k.Running() {
-				return fmt.Errorf("it ended: %w", ErrStop)
+			if !k.IsRunning() {
+				return fmt.Errorf("it ended: %w", ErrStopWaiting)
 			}
-			r, err := Ask(addresses[0]+":53", apex, dns.TypeSOA)
+			r, err := Query(addresses[0]+":53", apex, dns.TypeSOA)
 			if err == nil && (r.Rcode != dns.RcodeSuccess || len(r.Answer) == 0) {
 				err = fmt.Errorf("it answers %s", dns.RcodeToString[r.Rcode])
 			}
@@ -73,14 +73,14 @@ func (l *Lab) Knot(name string, addresses []string, zones map[string]string, sig
 func (k *Knot) write(apex, text string) {
 	if text != "" {
 		serial := time.Now().UnixNano() / 1e6 % (1 << 31)
-		k.lab.Write(filepath.Join(k.name, k.files[apex]), fmt.Sprintf("$TTL 3600\n$ORIGIN %s\n@ SOA ns.invalid. hostmaster.invalid. %d 3600 600 86400 300\n%s", apex, serial, text))
+		k.lab.WriteFile(filepath.Join(k.name, k.files[apex]), fmt.Sprintf("$TTL 3600\n$ORIGIN %s\n@ SOA ns.invalid. hostmaster.invalid. %d 3600 600 86400 300\n%s", apex, serial, text))
 	}
 }
 
 // Change gives a zone another text.
-func (k *Knot) Change(apex, text string) error {
+func (k *Knot) UpdateZone(apex, text string) error {
 	k.write(apex, text)
-	out, err := exec.Command(k.lab.Program("knotc"), "-b", "-s", filepath.Join(k.lab.Dir, k.name, "knot.sock"), "zone-reload", apex).CombinedOutput()
+	out, err := exec.Command(k.lab.ProgramPath("knotc"), "-b", "-s", filepath.Join(k.lab.Dir, k.name, "knot.sock"), "zone-reload", apex).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("reloading %s: %w: %s", apex, err, out)
 	}
@@ -92,12 +92,12 @@ type Unbound struct{ control string }
 
 // Unbound starts a resolver at port 53 of an address. It believes in the DNSKEY record of a zone; empty: it
 // does not validate.
-func (l *Lab) Unbound(address, hints, anchor string) *Unbound {
+func (l *Lab) StartUnbound(address, hints, anchor string) *Unbound {
 	l.Helper()
 	u := &Unbound{control: filepath.Join(l.Dir, "unbound.sock")}
 	// A copy is not confined to /etc/unbound by the distribution's AppArmor profile.
 	binary := filepath.Join(l.Dir, "unbound")
-	l.Run("cp", l.Program("unbound"), binary)
+	l.Run("cp", l.ProgramPath("unbound"), binary)
 	modules := `module-config: "iterator"`
 	if anchor != "" {
 		modules = fmt.Sprintf("module-config: \"validator iterator\"\n  trust-anchor: %q", strings.ReplaceAll(anchor, "\t", " "))
@@ -121,24 +121,24 @@ remote-control:
   control-enable: yes
   control-use-cert: no
   control-interface: %q
-`, address, l.Dir, l.Write("root.hints", hints), modules, u.control)
-	p := l.Start("unbound", exec.Command(binary, "-d", "-c", l.Write("unbound.conf", conf)))
+`, address, l.Dir, l.WriteFile("root.hints", hints), modules, u.control)
+	p := l.Start("unbound", exec.Command(binary, "-d", "-c", l.WriteFile("unbound.conf", conf)))
 	l.Eventually(startTime, "unbound answering", func() error {
-		if !p.Running() {
-			return fmt.Errorf("it ended: %w", ErrStop)
+		if !p.IsRunning() {
+			return fmt.Errorf("it ended: %w", ErrStopWaiting)
 		}
 		// A name that unbound answers itself (RFC 6761 section 6.3): no question leaves.
-		_, err := Ask(address+":53", "localhost.", dns.TypeA)
+		_, err := Query(address+":53", "localhost.", dns.TypeA)
 		return err
 	})
 	return u
 }
 
 // Forget makes the resolver forget a zone, as if its records' time in caches were over.
-func (u *Unbound) Forget(apex string) error { return u.send("flush_zone " + apex) }
+func (u *Unbound) FlushZone(apex string) error { return u.send("flush_zone " + apex) }
 
 // Date has the resolver check signatures as if it were another time; zero: as of now.
-func (u *Unbound) Date(at time.Time) error {
+func (u *Unbound) SetValidationTime(at time.Time) error {
 	date := "0"
 	if !at.IsZero() {
 		date = at.UTC().Format("20060102150405")
@@ -163,7 +163,7 @@ func (u *Unbound) send(command string) error {
 }
 
 // Ask asks one question: over UDP, and over TCP if the answer was cut off.
-func Ask(server, name string, qtype uint16) (*dns.Msg, error) {
+func Query(server, name string, qtype uint16) (*dns.Msg, error) {
 	m := new(dns.Msg).SetQuestion(dns.Fqdn(name), qtype)
 	m.SetEdns0(1232, false)
 	c := dns.Client{Timeout: 30 * time.Second, UDPSize: 1232}

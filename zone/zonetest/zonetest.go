@@ -41,14 +41,14 @@ type Lab struct {
 
 // Enter runs the test in a namespace of its own. It returns nil in the process that the test began in,
 // once the other has ended: the caller returns.
-func Enter(t *testing.T) *Lab {
+func EnterLab(t *testing.T) *Lab {
 	t.Helper()
 	return enter(t, false)
 }
 
 // EnterNow is Enter for a test that waits for many minutes. It does not wait for its turn among the parallel tests. Go starts
 // those in no certain order, so it might run alone at the end.
-func EnterNow(t *testing.T) *Lab {
+func EnterLabNow(t *testing.T) *Lab {
 	t.Helper()
 	return enter(t, true)
 }
@@ -61,7 +61,7 @@ func enter(t *testing.T, now bool) *Lab {
 		l.Run("ip", "addr", "add", Network, "dev", "lo")
 		return l
 	}
-	Need(t, programs[:]...)
+	RequirePrograms(t, programs[:]...)
 	if now {
 		runInNamespace(t, t.Parallel)
 		return nil
@@ -72,15 +72,15 @@ func enter(t *testing.T, now bool) *Lab {
 }
 
 // Need gives the paths of programs and files that "make programs" installs. A quick run leaves the test out, because it needs Go alone.
-func Need(t testing.TB, programs ...string) (paths []string) {
+func RequirePrograms(t testing.TB, programs ...string) (paths []string) {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("make test-all runs it")
 	}
 	for _, name := range programs {
-		path, err := Find(name)
+		path, err := FindProgram(name)
 		if err != nil {
-			Missing(t, "%v: make programs installs it", err)
+			FailUnlessShort(t, "%v: make programs installs it", err)
 		}
 		paths = append(paths, path)
 	}
@@ -88,7 +88,7 @@ func Need(t testing.TB, programs ...string) (paths []string) {
 }
 
 // Missing ends a test that cannot run here. Only a quick run goes on without it, so that no test is ever left out by accident.
-func Missing(t testing.TB, format string, args ...any) {
+func FailUnlessShort(t testing.TB, format string, args ...any) {
 	t.Helper()
 	if testing.Short() {
 		t.Skipf(format, args...)
@@ -125,7 +125,7 @@ func runInNamespace(t *testing.T, started func()) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	if err := c.Start(); err != nil {
-		Missing(t, "starting a process in new network and process namespaces: %v: run as root", err)
+		FailUnlessShort(t, "starting a process in new network and process namespaces: %v: run as root", err)
 		return
 	}
 	started()
@@ -195,7 +195,7 @@ func splitPattern(pattern string, sep byte) []string {
 }
 
 // Find finds a program, also where only root's PATH would, or a file.
-func Find(name string) (string, error) {
+func FindProgram(name string) (string, error) {
 	if filepath.IsAbs(name) || strings.HasPrefix(name, ".") {
 		_, err := os.Stat(name)
 		return name, err
@@ -212,9 +212,9 @@ func Find(name string) (string, error) {
 }
 
 // Program is Find for a program that Enter checked for.
-func (l *Lab) Program(name string) string {
+func (l *Lab) ProgramPath(name string) string {
 	l.Helper()
-	path, err := Find(name)
+	path, err := FindProgram(name)
 	if err != nil {
 		l.Fatal(err)
 	}
@@ -224,7 +224,7 @@ func (l *Lab) Program(name string) string {
 // Run runs a program to its end and gives its output.
 func (l *Lab) Run(name string, args ...string) string {
 	l.Helper()
-	out, err := exec.Command(l.Program(name), args...).CombinedOutput()
+	out, err := exec.Command(l.ProgramPath(name), args...).CombinedOutput()
 	if err != nil {
 		l.Fatalf("%s %s: %v\n%s", name, strings.Join(args, " "), err, out)
 	}
@@ -233,10 +233,10 @@ func (l *Lab) Run(name string, args ...string) string {
 
 // Process is a program that goes on running.
 type Process struct {
-	Cmd  *exec.Cmd
-	Log  string        // the file with what it prints
-	Done chan struct{} // closed once it has ended and was waited for
-	Err  error         // why it ended; read after Done
+	Cmd     *exec.Cmd
+	LogFile string        // the file with what it prints
+	Done    chan struct{} // closed once it has ended and was waited for
+	Err     error         // why it ended; read after Done
 }
 
 // Start starts a program in a session of its own; what it prints goes to a file that is shown if the test
@@ -253,23 +253,23 @@ func (l *Lab) Start(name string, c *exec.Cmd) *Process {
 	if err := c.Start(); err != nil {
 		l.Fatalf("starting %s: %v", name, err)
 	}
-	p := &Process{Cmd: c, Log: log.Name(), Done: make(chan struct{})}
+	p := &Process{Cmd: c, LogFile: log.Name(), Done: make(chan struct{})}
 	go func() {
 		p.Err = c.Wait()
 		close(p.Done)
 	}()
 	l.Cleanup(func() {
-		p.End(syscall.SIGKILL)
+		p.SignalAndWait(syscall.SIGKILL)
 		if l.Failed() {
-			l.Logf("the end of what %s printed:\n%s", name, Tail(p.Log, 40))
+			l.Logf("the end of what %s printed:\n%s", name, TailFile(p.LogFile, 40))
 		}
 	})
 	return p
 }
 
 // End sends the process a signal and waits until it is gone.
-func (p *Process) End(s syscall.Signal) {
-	if !p.Running() {
+func (p *Process) SignalAndWait(s syscall.Signal) {
+	if !p.IsRunning() {
 		return
 	}
 	_ = p.Cmd.Process.Signal(s) // an error means that it ended meanwhile
@@ -277,7 +277,7 @@ func (p *Process) End(s syscall.Signal) {
 }
 
 // Running says whether the process has not ended.
-func (p *Process) Running() bool {
+func (p *Process) IsRunning() bool {
 	select {
 	case <-p.Done:
 		return false
@@ -287,7 +287,7 @@ func (p *Process) Running() bool {
 }
 
 // Tail is the last lines of a file.
-func Tail(path string, lines int) string {
+func TailFile(path string, lines int) string {
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return err.Error()
@@ -297,7 +297,7 @@ func Tail(path string, lines int) string {
 }
 
 // ErrStop tells Eventually that waiting longer is of no use.
-var ErrStop = errors.New("no use waiting")
+var ErrStopWaiting = errors.New("no use waiting")
 
 // Eventually tries until there is no error, and fails the test with the last one when the time is over.
 func (l *Lab) Eventually(within time.Duration, what string, try func() error) {
@@ -309,7 +309,7 @@ func (l *Lab) Eventually(within time.Duration, what string, try func() error) {
 		if err == nil {
 			return
 		}
-		if errors.Is(err, ErrStop) || time.Now().After(deadline) {
+		if errors.Is(err, ErrStopWaiting) || time.Now().After(deadline) {
 			l.Fatalf("%s: not within %v: %v", what, within, err)
 		}
 		time.Sleep(pause)
@@ -318,7 +318,7 @@ func (l *Lab) Eventually(within time.Duration, what string, try func() error) {
 }
 
 // Write writes a file below the lab's directory and gives its path.
-func (l *Lab) Write(name, text string) string {
+func (l *Lab) WriteFile(name, text string) string {
 	l.Helper()
 	path := filepath.Join(l.Dir, name)
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {

@@ -42,11 +42,11 @@ type AccessToken struct {
 	Pools []string `cbor:"9,keyasint,omitempty"`
 	// ChecksFrom: the operator states that the mail servers with this token let each tenant
 	// use only the From: domains that authd lists for it.
-	ChecksFrom bool `cbor:"10,keyasint,omitempty"`
+	EnforcesFrom bool `cbor:"10,keyasint,omitempty"`
 	// WithoutKeys: the mail servers with this token get no private keys. Nodes sign for them.
-	WithoutKeys bool `cbor:"11,keyasint,omitempty"`
+	RemoteSigningOnly bool `cbor:"11,keyasint,omitempty"`
 	// Rate is how many signatures a minute each node makes for such a token at most; 0: as many as it can.
-	Rate uint32 `cbor:"12,keyasint,omitempty"`
+	MaxSignaturesPerMinute uint32 `cbor:"12,keyasint,omitempty"`
 	// Vendor is the mail vendor, such as postmark, whose records a token with ScopeVendor publishes.
 	Vendor string `cbor:"13,keyasint,omitempty"`
 }
@@ -71,7 +71,7 @@ func (a *Accounts) Tokens() iter.Seq[*AccessToken] {
 }
 
 // TenantOf is the tenant whose access token an actor is; empty: it is none's.
-func (a *Accounts) TenantOf(actor string) string {
+func (a *Accounts) TenantOfToken(actor string) string {
 	if t, ok := a.tokens.Get(actor); ok {
 		return t.Scope.Tenant()
 	}
@@ -98,18 +98,18 @@ func (a *Accounts) dropToken(t *AccessToken) {
 }
 
 // ScopeText is the scope as people write it, such as vendor:postmark.
-func (t *AccessToken) ScopeText() string {
+func (t *AccessToken) ScopeString() string {
 	if t.Vendor != "" {
 		return string(t.Scope) + ":" + t.Vendor
 	}
 	return string(t.Scope)
 }
 
-func (t *AccessToken) sum() apply.Sum { return apply.HashOfObject(apply.SumAccess, t) }
+func (t *AccessToken) sum() apply.Checksum { return apply.HashObject(apply.SeedAccessToken, t) }
 
 // AddAccessToken adds an API credential.
-func (a *Accounts) AddAccessToken(w apply.Writer, c AddAccessToken) (changed bool, r *apply.Refusal) {
-	t := c.Access
+func (a *Accounts) AddAccessToken(w apply.Writer, c AddAccessToken) (changed bool, r *apply.Rejection) {
+	t := c.Token
 	if r := apply.CheckID("id", t.ID); r != nil {
 		return false, r
 	}
@@ -119,7 +119,7 @@ func (a *Accounts) AddAccessToken(w apply.Writer, c AddAccessToken) (changed boo
 	if (t.Scope == ScopeVendor) != (t.Vendor != "") || t.Scope == ScopeVendor && len(t.Pools) == 0 {
 		return false, apply.Invalid("scope", "%s: a mail vendor's token names the vendor and its pools", apply.Quote(string(t.Scope)))
 	}
-	if r := apply.CheckTitle("note", t.Note); r != nil {
+	if r := apply.CheckDisplayText("note", t.Note); r != nil {
 		return false, r
 	}
 	if r := checkSubnets(t.Subnets); r != nil {
@@ -154,7 +154,7 @@ func (a *Accounts) AddAccessToken(w apply.Writer, c AddAccessToken) (changed boo
 const tenantScope = "tenant:"
 
 // checkScope refuses scopes that nothing gives a meaning to.
-func (a *Accounts) checkScope(s Scope) *apply.Refusal {
+func (a *Accounts) checkScope(s Scope) *apply.Rejection {
 	switch s {
 	case ScopeAdmin, ScopeApp, ScopeSupport, ScopeSigner, ScopeRead, ScopeBackup, ScopeEdge, ScopeMetrics, ScopeVendor:
 		return nil
@@ -177,20 +177,20 @@ func (s Scope) Tenant() string {
 	return id
 }
 
-func checkSubnets(subnets []netip.Prefix) *apply.Refusal {
+func checkSubnets(subnets []netip.Prefix) *apply.Rejection {
 	if len(subnets) > maxSubnets {
 		return apply.Invalid("subnets", "%d subnets: at most %d", len(subnets), maxSubnets)
 	}
 	for i, p := range subnets {
 		if !p.IsValid() || p != p.Masked() {
-			return apply.Invalid(apply.Element("subnets", i), "%s: want a prefix with no host bits set", apply.Quote(p.String()))
+			return apply.Invalid(apply.IndexedField("subnets", i), "%s: want a prefix with no host bits set", apply.Quote(p.String()))
 		}
 	}
 	return nil
 }
 
 // DropAccessToken revokes an API credential.
-func (a *Accounts) DropAccessToken(w apply.Writer, c DropAccessToken) (changed bool, r *apply.Refusal) {
+func (a *Accounts) RevokeAccessToken(w apply.Writer, c RevokeAccessToken) (changed bool, r *apply.Rejection) {
 	t, ok := a.Token(c.ID)
 	if !ok {
 		return false, apply.NotFound("id", "no token %s", apply.Quote(c.ID))
@@ -225,11 +225,11 @@ func (t *AccessToken) Rights() AccessToken {
 }
 
 func tellToken(w apply.Writer, kind string, t *AccessToken) {
-	f := apply.NewFacts()
-	f.Text("id", t.ID)
-	f.Text("scope", t.ScopeText())
-	f.List("subnets", len(t.Subnets), func(i int) { f.Quoted(t.Subnets[i].String()) })
-	f.Moment("expires_at", t.ExpiresAt)
-	f.Text("note", t.Note)
-	w.Tell(kind, t.Scope.Tenant(), f)
+	f := apply.NewEventData()
+	f.AddString("id", t.ID)
+	f.AddString("scope", t.ScopeString())
+	f.AddList("subnets", len(t.Subnets), func(i int) { f.WriteQuoted(t.Subnets[i].String()) })
+	f.AddTime("expires_at", t.ExpiresAt)
+	f.AddString("note", t.Note)
+	w.Emit(kind, t.Scope.Tenant(), f)
 }

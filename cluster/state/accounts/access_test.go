@@ -11,12 +11,12 @@ import (
 func TestTokenKeepsItsScope(t *testing.T) {
 	w := newWorld(t)
 	access := AccessToken{ID: "t1", Hash: [32]byte{1}, Scope: ScopeRead}
-	w.Must(AddAccessToken{access})
-	if w.Must(AddAccessToken{access}) {
+	w.MustApply(AddAccessToken{access})
+	if w.MustApply(AddAccessToken{access}) {
 		t.Error("the same token again is a change")
 	}
 	access.Scope = ScopeAdmin
-	w.Refuse(AddAccessToken{access}, apply.KindConflict, "id", "already")
+	w.MustReject(AddAccessToken{access}, apply.KindConflict, "id", "already")
 }
 
 func TestTokensAreBounded(t *testing.T) {
@@ -30,6 +30,6 @@ func TestTokensAreBounded(t *testing.T) {
 		one := token(i)
 		w.a.keepToken(&one)
 	}
-	w.Must(AddAccessToken{token(MaxTokens)})
-	w.Refuse(AddAccessToken{token(MaxTokens + 1)}, apply.KindInvalid, "id", "at most 100000")
+	w.MustApply(AddAccessToken{token(MaxTokens)})
+	w.MustReject(AddAccessToken{token(MaxTokens + 1)}, apply.KindInvalid, "id", "at most 100000")
 }

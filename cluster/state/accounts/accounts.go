@@ -29,7 +29,7 @@ type Accounts struct {
 	// ended are the sessions that ended by logging out, and would be valid otherwise. Never changed in place.
 	ended []EndedSession
 
-	sum apply.Sum // of tenants and tokens
+	sum apply.Checksum // of tenants and tokens
 }
 
 // Fork is a copy that may be written.
@@ -40,39 +40,39 @@ func (a *Accounts) Fork(o *cow.Owner) Accounts {
 }
 
 // Sum is the sum of tenants and tokens, which is kept up to date with each change.
-func (a *Accounts) Sum() apply.Sum { return a.sum }
+func (a *Accounts) Checksum() apply.Checksum { return a.sum }
 
 // Scrub gives add the sum of each tenant and token anew, until it returns false.
-func (a *Accounts) Scrub(add func(apply.Sum) bool) {
+func (a *Accounts) Scrub(add func(apply.Checksum) bool) {
 	a.tenants.Scan(func(_ string, t *Tenant) bool { return add(t.sum()) })
 	a.tokens.Scan(func(_ string, t *AccessToken) bool { return add(t.sum()) })
 }
 
 // Header is what a snapshot has beside the tenants and the tokens.
-type Header struct {
-	TenantNumber uint32         `cbor:"1,keyasint,omitempty"`
-	Webhooks     []Webhook      `cbor:"2,keyasint,omitempty"`
-	Appearance   Appearance     `cbor:"3,keyasint,omitzero"`
-	Ended        []EndedSession `cbor:"4,keyasint,omitempty"` // sessions of the console
-	Revoked      []AccessToken  `cbor:"5,keyasint,omitempty"`
+type SnapshotHeader struct {
+	LastTenantNumber uint32         `cbor:"1,keyasint,omitempty"`
+	Webhooks         []Webhook      `cbor:"2,keyasint,omitempty"`
+	Appearance       Appearance     `cbor:"3,keyasint,omitzero"`
+	EndedSessions    []EndedSession `cbor:"4,keyasint,omitempty"` // sessions of the console
+	RevokedTokens    []AccessToken  `cbor:"5,keyasint,omitempty"`
 }
 
 // Header is for snapshots.
-func (a *Accounts) Header() Header {
-	return Header{a.number, a.webhooks, a.appearance, a.ended, a.revoked}
+func (a *Accounts) SnapshotHeader() SnapshotHeader {
+	return SnapshotHeader{a.number, a.webhooks, a.appearance, a.ended, a.revoked}
 }
 
 // Load begins to read a snapshot. It returns false if no cluster could have these data.
-func (a *Accounts) Load(s Header) bool {
-	a.number, a.webhooks, a.appearance, a.ended = s.TenantNumber, s.Webhooks, s.Appearance, s.Ended
-	a.revoked = s.Revoked
-	return soundWebhooks(s.Webhooks) && s.Appearance.check() == nil && len(s.Ended) <= maxEnded && len(s.Revoked) <= MaxRevokedTokens
+func (a *Accounts) LoadHeader(s SnapshotHeader) bool {
+	a.number, a.webhooks, a.appearance, a.ended = s.LastTenantNumber, s.Webhooks, s.Appearance, s.EndedSessions
+	a.revoked = s.RevokedTokens
+	return soundWebhooks(s.Webhooks) && s.Appearance.check() == nil && len(s.EndedSessions) <= maxEnded && len(s.RevokedTokens) <= MaxRevokedTokens
 }
 
 // LoadTenant adds a tenant from a snapshot, and LoadToken a token. They return false as Load does.
 func (a *Accounts) LoadTenant(t *Tenant) bool {
 	return !a.keepTenant(t) && t.Number > 0 && t.Number <= a.number && checkBounds(t.MaxDomains, t.MaxBytes, t.MaxChanges) == nil &&
-		checkFrames(t.Frames) == nil && checkLanguage(t.Language) == nil && t.Appearance.check() == nil
+		checkFrames(t.FrameAncestors) == nil && checkLanguage(t.Language) == nil && t.Appearance.check() == nil
 }
 
 // LoadToken adds an access token from a snapshot.

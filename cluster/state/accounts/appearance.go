@@ -5,15 +5,15 @@ import "authd/cluster/state/apply"
 // Appearance is how the platform looks to its customers. api.Appearance says what each field is for. The
 // API checks that what is in them can be used.
 type Appearance struct {
-	Name         string `cbor:"1,keyasint,omitempty"`
-	Color        string `cbor:"2,keyasint,omitempty"`
-	Logo         string `cbor:"3,keyasint,omitempty"`
-	Home         string `cbor:"4,keyasint,omitempty"`
-	Return       string `cbor:"5,keyasint,omitempty"`
-	Help         string `cbor:"6,keyasint,omitempty"`
-	Lead         string `cbor:"7,keyasint,omitempty"`
-	Address      string `cbor:"8,keyasint,omitempty"`
-	LeadLanguage string `cbor:"9,keyasint,omitempty"`
+	Name            string `cbor:"1,keyasint,omitempty"`
+	Color           string `cbor:"2,keyasint,omitempty"`
+	Logo            string `cbor:"3,keyasint,omitempty"`
+	HomeURL         string `cbor:"4,keyasint,omitempty"`
+	ReturnURL       string `cbor:"5,keyasint,omitempty"`
+	Help            string `cbor:"6,keyasint,omitempty"`
+	Tagline         string `cbor:"7,keyasint,omitempty"`
+	Address         string `cbor:"8,keyasint,omitempty"`
+	TaglineLanguage string `cbor:"9,keyasint,omitempty"`
 }
 
 const (
@@ -31,7 +31,7 @@ func (a *Accounts) Appearance() Appearance { return a.appearance }
 // texts are the fields with their names, in the order of events. It is an array because each change of a domain asks for the size.
 func (a *Appearance) texts() [9][2]string {
 	return [...][2]string{
-		{"name", a.Name}, {"color", a.Color}, {"logo", a.Logo}, {"home", a.Home}, {"return", a.Return}, {"help", a.Help}, {"lead", a.Lead}, {"lead_language", a.LeadLanguage},
+		{"name", a.Name}, {"color", a.Color}, {"logo", a.Logo}, {"home", a.HomeURL}, {"return", a.ReturnURL}, {"help", a.Help}, {"lead", a.Tagline}, {"lead_language", a.TaglineLanguage},
 		{"address", a.Address},
 	}
 }
@@ -43,36 +43,36 @@ func (a *Appearance) size() (bytes int) {
 	return bytes
 }
 
-func (a *Appearance) check() *apply.Refusal {
+func (a *Appearance) check() *apply.Rejection {
 	for _, of := range a.texts() {
-		if of[0] != "logo" && (len(of[1]) > maxText || apply.HasControl(of[1])) {
+		if of[0] != "logo" && (len(of[1]) > maxText || apply.HasControlChars(of[1])) {
 			return apply.Invalid(of[0], "%s: at most %d bytes and no control characters", apply.Quote(of[1]), maxText)
 		}
 	}
-	if len(a.Logo) > maxLogo || !apply.Printable(a.Logo) {
+	if len(a.Logo) > maxLogo || !apply.IsPrintableASCII(a.Logo) {
 		return apply.Invalid("logo", "%d bytes: want a data URL of at most %d", len(a.Logo), maxLogo)
 	}
 	return nil
 }
 
 // SetAppearance replaces how the platform looks, or a tenant.
-func (a *Accounts) SetAppearance(w apply.Writer, c SetAppearance) (changed bool, r *apply.Refusal) {
+func (a *Accounts) SetAppearance(w apply.Writer, c SetAppearance) (changed bool, r *apply.Rejection) {
 	now := a.appearance
 	if t, ok := a.tenants.Get(c.Tenant); ok {
 		now = t.Appearance
 	}
-	c.Appearance = apply.Merge(now, c.Was, c.Appearance)
+	c.Appearance = apply.Merge(now, c.Base, c.Appearance)
 	if r := c.Appearance.check(); r != nil {
 		return false, r
 	}
-	f := apply.NewFacts()
+	f := apply.NewEventData()
 	appearanceFacts(f, &c.Appearance)
 	if c.Tenant != "" {
 		if old, ok := a.tenants.Get(c.Tenant); ok && a.appearances-old.Appearance.size()+c.Appearance.size() > maxAppearances {
 			return false, apply.Invalid("logo", "the appearances of all tenants take %d bytes, and %d at most: use a smaller logo", a.appearances, maxAppearances)
 		}
 		if changed, r = a.change(w, c.Tenant, "", func(t *Tenant) { t.Appearance = c.Appearance }); changed {
-			w.Tell("tenant.appearance_changed", c.Tenant, f)
+			w.Emit("tenant.appearance_changed", c.Tenant, f)
 		}
 		return changed, r
 	}
@@ -80,16 +80,16 @@ func (a *Accounts) SetAppearance(w apply.Writer, c SetAppearance) (changed bool,
 		return false, nil
 	}
 	a.appearance = c.Appearance
-	w.Tell("cluster.appearance_changed", "", f)
+	w.Emit("cluster.appearance_changed", "", f)
 	return true, nil
 }
 
-func appearanceFacts(f *apply.Facts, a *Appearance) {
+func appearanceFacts(f *apply.EventData, a *Appearance) {
 	for _, of := range a.texts() {
 		if of[0] == "logo" { // too long for an event
-			f.Flag(of[0], of[1] != "")
+			f.AddBool(of[0], of[1] != "")
 		} else {
-			f.Text(of[0], of[1])
+			f.AddString(of[0], of[1])
 		}
 	}
 }

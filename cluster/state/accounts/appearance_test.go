@@ -10,22 +10,22 @@ import (
 func TestThePlatformsAppearance(t *testing.T) {
 	w := newWorld(t)
 	own := Appearance{Name: "Acmé", Color: "#1d56c9", Logo: "data:image/png;base64,AAAA"}
-	w.Must(SetAppearance{Appearance: own})
-	if w.a.Appearance() != own || w.Must(SetAppearance{Appearance: own}) {
+	w.MustApply(SetAppearance{Appearance: own})
+	if w.a.Appearance() != own || w.MustApply(SetAppearance{Appearance: own}) {
 		t.Errorf("%+v", w.a.Appearance())
 	}
 	for field, a := range map[string]Appearance{
-		"name": {Name: "a\nb"}, "logo": {Logo: string(make([]byte, 5))}, "lead": {Lead: string(bytes.Repeat([]byte("x"), maxText+1))},
+		"name": {Name: "a\nb"}, "logo": {Logo: string(make([]byte, 5))}, "lead": {Tagline: string(bytes.Repeat([]byte("x"), maxText+1))},
 	} {
-		w.Refuse(SetAppearance{Appearance: a}, apply.KindInvalid, field)
+		w.MustReject(SetAppearance{Appearance: a}, apply.KindInvalid, field)
 	}
-	w.Refuse(SetAppearance{Appearance: Appearance{Logo: string(bytes.Repeat([]byte("x"), maxLogo+1))}}, apply.KindInvalid, "logo")
-	w.Must(SetAppearance{Appearance: own, Tenant: "acme"})
+	w.MustReject(SetAppearance{Appearance: Appearance{Logo: string(bytes.Repeat([]byte("x"), maxLogo+1))}}, apply.KindInvalid, "logo")
+	w.MustApply(SetAppearance{Appearance: own, Tenant: "acme"})
 	if acme, _ := w.a.Tenant("acme"); acme.Appearance != own {
 		t.Errorf("%+v", acme.Appearance)
 	}
-	w.Refuse(SetAppearance{Appearance: own, Tenant: "nobody"}, apply.KindNotFound, "tenant")
-	w.Refuse(PatchTenant{ID: "acme", Frames: new("https://a.example; script-src *")}, apply.KindInvalid, "frames")
-	w.Must(PatchTenant{ID: "acme", Frames: new("https://a.example https://b.example")})
+	w.MustReject(SetAppearance{Appearance: own, Tenant: "nobody"}, apply.KindNotFound, "tenant")
+	w.MustReject(PatchTenant{ID: "acme", FrameAncestors: new("https://a.example; script-src *")}, apply.KindInvalid, "frames")
+	w.MustApply(PatchTenant{ID: "acme", FrameAncestors: new("https://a.example https://b.example")})
 	w.check()
 }

@@ -5,7 +5,7 @@ import "slices"
 // KeepTokens leaves a cluster its access tokens and log-outs when a backup takes the place of its data. A backup of the same cluster (own) would bring
 // back those that were revoked since, and lose those that were made since. A new cluster takes those of the backup, because
 // mail servers and tenants have them. But nobody knows which were revoked since, so it takes no admin tokens: it has its own.
-func (a *Accounts) KeepTokens(was *Accounts, own bool) {
+func (a *Accounts) CarryOverTokens(was *Accounts, own bool) {
 	for _, t := range slices.Collect(a.Tokens()) {
 		if own || t.Scope == ScopeAdmin {
 			a.dropToken(t)
@@ -28,7 +28,7 @@ func (a *Accounts) KeepTokens(was *Accounts, own bool) {
 // KeepWebhooks leaves a cluster its webhooks when a backup takes the place of its data. Those of another
 // cluster's backup get nothing until somebody says so: a copy of a platform must not speak to its customers.
 // lastEvent is the number of the last event now, and at is the time.
-func (a *Accounts) KeepWebhooks(was *Accounts, own bool, lastEvent uint64, at int64) {
+func (a *Accounts) CarryOverWebhooks(was *Accounts, own bool, lastEvent uint64, at int64) {
 	if own {
 		a.webhooks = was.webhooks
 	}
@@ -38,10 +38,10 @@ func (a *Accounts) KeepWebhooks(was *Accounts, own bool, lastEvent uint64, at in
 	})
 	for i := range a.webhooks {
 		h := &a.webhooks[i]
-		h.After, h.FailingSince, h.Restored = lastEvent, 0, true
+		h.After, h.FailingSince, h.RestoreNoticePending = lastEvent, 0, true
 		h.Revision++
-		if !own && h.Disabled == "" {
-			h.Disabled, h.DisabledAt = "it came with the backup of another cluster", at
+		if !own && h.DisabledReason == "" {
+			h.DisabledReason, h.DisabledAt = "it came with the backup of another cluster", at
 		}
 	}
 }

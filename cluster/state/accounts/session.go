@@ -10,8 +10,8 @@ import (
 
 // EndedSession is a session whose user has logged out.
 type EndedSession struct {
-	Hash  [32]byte `cbor:"1,keyasint"` // SHA-256 of the cookie
-	Until int64    `cbor:"2,keyasint"` // when the cookie would have expired
+	Hash      [32]byte `cbor:"1,keyasint"` // SHA-256 of the cookie
+	ExpiresAt int64    `cbor:"2,keyasint"` // when the cookie would have expired
 }
 
 // SessionEnded says whether the user of a session has logged out.
@@ -20,15 +20,15 @@ func (a *Accounts) SessionEnded(hash [32]byte) bool {
 }
 
 // EndSession ends a session.
-func (a *Accounts) EndSession(w apply.Writer, c EndSession) (changed bool, r *apply.Refusal) {
-	if c.Session.Until <= w.Time() || a.SessionEnded(c.Session.Hash) {
+func (a *Accounts) EndSession(w apply.Writer, c EndSession) (changed bool, r *apply.Rejection) {
+	if c.Session.ExpiresAt <= w.Time() || a.SessionEnded(c.Session.Hash) {
 		return false, nil
 	}
-	ended := slices.DeleteFunc(slices.Clone(a.ended), func(s EndedSession) bool { return s.Until <= w.Time() })
+	ended := slices.DeleteFunc(slices.Clone(a.ended), func(s EndedSession) bool { return s.ExpiresAt <= w.Time() })
 	if len(ended) >= maxEnded {
 		ended = slices.Delete(ended, 0, len(ended)-maxEnded+1)
 	}
-	at, _ := slices.BinarySearchFunc(ended, c.Session, func(s, t EndedSession) int { return int(min(max(s.Until-t.Until, -1), 1)) })
+	at, _ := slices.BinarySearchFunc(ended, c.Session, func(s, t EndedSession) int { return int(min(max(s.ExpiresAt-t.ExpiresAt, -1), 1)) })
 	a.ended = slices.Insert(ended, at, c.Session)
 	return true, nil
 }

@@ -11,20 +11,20 @@ func TestSessionsEndOnce(t *testing.T) {
 	}
 	w := newWorld(t)
 	session := func(n int, life int64) EndedSession {
-		s := EndedSession{Until: w.At + life}
+		s := EndedSession{ExpiresAt: w.Now + life}
 		binary.BigEndian.PutUint64(s.Hash[:], uint64(n))
 		return s
 	}
 	one, two := session(1, 100), session(2, 50)
-	if !w.Must(EndSession{one}) || w.Must(EndSession{one}) || !w.Must(EndSession{two}) || w.Must(EndSession{session(3, 0)}) {
+	if !w.MustApply(EndSession{one}) || w.MustApply(EndSession{one}) || !w.MustApply(EndSession{two}) || w.MustApply(EndSession{session(3, 0)}) {
 		t.Error("a session ends once, unless it has expired")
 	}
 	if !w.a.SessionEnded(one.Hash) || !w.a.SessionEnded(two.Hash) || w.a.SessionEnded([32]byte{9}) {
 		t.Error("other sessions ended")
 	}
 	w.check()
-	w.At += 60
-	w.Must(EndSession{session(4, 100)})
+	w.Now += 60
+	w.MustApply(EndSession{session(4, 100)})
 	if w.a.SessionEnded(two.Hash) || !w.a.SessionEnded(one.Hash) {
 		t.Error("what has expired must be forgotten, and nothing else")
 	}
@@ -35,7 +35,7 @@ func TestSessionsEndOnce(t *testing.T) {
 		}
 	}
 	last := session(5, 300)
-	w.Must(EndSession{last})
+	w.MustApply(EndSession{last})
 	if len(w.a.ended) != maxEnded || !w.a.SessionEnded(last.Hash) || w.a.SessionEnded(one.Hash) {
 		t.Errorf("%d sessions are listed, and the one that would end first must make room", len(w.a.ended))
 	}

@@ -15,22 +15,22 @@ func atMost(tenant string, domains uint32) PatchTenant {
 func TestTenantsHaveABoundByDefault(t *testing.T) {
 	w := newWorld(t)
 	w.proven("acme", 500)
-	if w.Must(atMost("acme", 0)) {
+	if w.MustApply(atMost("acme", 0)) {
 		t.Error("the bound that it has changed something")
 	}
-	at := func(n int) *apply.Refusal {
+	at := func(n int) *apply.Rejection {
 		a := w.a.Fork(new(cow.Owner))
-		a.Count("acme", n, 0)
-		return a.RoomFor("acme")
+		a.AdjustTenantUsage("acme", n, 0)
+		return a.CheckDomainQuota("acme")
 	}
 	if at(DefaultTenantDomains-1) != nil || at(DefaultTenantDomains) == nil {
 		t.Error("the default does not bound")
 	}
-	w.Must(atMost("acme", DefaultTenantDomains+1))
+	w.MustApply(atMost("acme", DefaultTenantDomains+1))
 	if at(DefaultTenantDomains) != nil {
 		t.Error("a bound above the default does not let more in")
 	}
-	w.Must(atMost("acme", 0))
+	w.MustApply(atMost("acme", 0))
 	if at(DefaultTenantDomains) == nil {
 		t.Error("0 is not the default again")
 	}
@@ -43,7 +43,7 @@ func TestANewTenantHasATenthOfEachBound(t *testing.T) {
 	with := func(proven, below int) *Tenant {
 		a := w.a.Fork(new(cow.Owner))
 		for i := range proven {
-			a.CountCustomer("acme", registered(t, i%below))
+			a.AddRegisteredDomain("acme", registered(t, i%below))
 		}
 		of, _ := a.Tenant("acme")
 		return of
@@ -56,7 +56,7 @@ func TestANewTenantHasATenthOfEachBound(t *testing.T) {
 			t.Errorf("with %d names proven below %d domains: %d domains, %d changes, %d bytes", c.proven, c.below, of.DomainLimit(), of.ChangeLimit(), of.ByteLimit())
 		}
 	}
-	w.Must(atMost("acme", 5000))
+	w.MustApply(atMost("acme", 5000))
 	if of := with(0, 1); of.DomainLimit() != 5000 {
 		t.Errorf("an admin says 5000, and it may have %d", of.DomainLimit())
 	}
@@ -64,28 +64,28 @@ func TestANewTenantHasATenthOfEachBound(t *testing.T) {
 
 func TestABoundOfATenantIsChecked(t *testing.T) {
 	w := newWorld(t)
-	w.Refuse(atMost("nobody", 1), apply.KindNotFound, "tenant", "nobody")
-	w.Refuse(atMost("acme", maxTenantDomains+1), apply.KindInvalid, "max_domains", "at most 20000000")
-	w.Refuse(AddTenant{ID: "new", MaxDomains: maxTenantDomains + 1}, apply.KindInvalid, "max_domains")
+	w.MustReject(atMost("nobody", 1), apply.KindNotFound, "tenant", "nobody")
+	w.MustReject(atMost("acme", maxTenantDomains+1), apply.KindInvalid, "max_domains", "at most 20000000")
+	w.MustReject(AddTenant{ID: "new", MaxDomains: maxTenantDomains + 1}, apply.KindInvalid, "max_domains")
 	tooMany := uint32(maxTenantBytes + 1)
-	w.Refuse(PatchTenant{ID: "acme", MaxBytes: &tooMany}, apply.KindInvalid, "max_bytes", "at most 1073741824")
-	w.Refuse(AddTenant{ID: "new", MaxBytes: tooMany}, apply.KindInvalid, "max_bytes")
+	w.MustReject(PatchTenant{ID: "acme", MaxBytes: &tooMany}, apply.KindInvalid, "max_bytes", "at most 1073741824")
+	w.MustReject(AddTenant{ID: "new", MaxBytes: tooMany}, apply.KindInvalid, "max_bytes")
 	tooMany = maxTenantChanges + 1
-	w.Refuse(PatchTenant{ID: "acme", MaxChanges: &tooMany}, apply.KindInvalid, "max_changes", "at most 3600000")
-	w.Refuse(AddTenant{ID: "new", MaxChanges: tooMany}, apply.KindInvalid, "max_changes")
-	w.Must(AddTenant{ID: "new", MaxDomains: 3, MaxBytes: 5, MaxChanges: 7})
+	w.MustReject(PatchTenant{ID: "acme", MaxChanges: &tooMany}, apply.KindInvalid, "max_changes", "at most 3600000")
+	w.MustReject(AddTenant{ID: "new", MaxChanges: tooMany}, apply.KindInvalid, "max_changes")
+	w.MustApply(AddTenant{ID: "new", MaxDomains: 3, MaxBytes: 5, MaxChanges: 7})
 	for _, again := range []AddTenant{{ID: "new", MaxDomains: 3, MaxBytes: 5}, {ID: "new"}} {
-		if w.Must(again) {
+		if w.MustApply(again) {
 			t.Errorf("adding %+v again changed something", again)
 		}
 	}
-	w.Refuse(AddTenant{ID: "new", MaxDomains: 4}, apply.KindConflict, "max_domains", "at most 3")
-	w.Refuse(AddTenant{ID: "new", MaxBytes: 6}, apply.KindConflict, "max_bytes", "at most 5")
-	w.Refuse(AddTenant{ID: "new", MaxChanges: 8}, apply.KindConflict, "max_changes", "at most 7")
-	if w.Must(PatchTenant{ID: "new"}) {
+	w.MustReject(AddTenant{ID: "new", MaxDomains: 4}, apply.KindConflict, "max_domains", "at most 3")
+	w.MustReject(AddTenant{ID: "new", MaxBytes: 6}, apply.KindConflict, "max_bytes", "at most 5")
+	w.MustReject(AddTenant{ID: "new", MaxChanges: 8}, apply.KindConflict, "max_changes", "at most 7")
+	if w.MustApply(PatchTenant{ID: "new"}) {
 		t.Error("no bound at all changed something")
 	}
-	w.Must(atMost("new", 0)) // and leaves the other alone
+	w.MustApply(atMost("new", 0)) // and leaves the other alone
 	if tenant, _ := w.a.Tenant("new"); tenant.DomainLimit() != DefaultTenantDomains/10 || tenant.ByteLimit() != 5 || tenant.ChangeLimit() != 7 {
 		t.Errorf("%+v", tenant)
 	}

@@ -27,17 +27,17 @@ type Webhook struct {
 	// FailingSince is since when the receiver has not taken the event behind After; 0: it takes all.
 	FailingSince int64 `cbor:"10,keyasint,omitempty"`
 	// Disabled is why it gets no events; empty: it gets them.
-	Disabled   string `cbor:"11,keyasint,omitempty"`
-	DisabledAt int64  `cbor:"12,keyasint,omitempty"`
+	DisabledReason string `cbor:"11,keyasint,omitempty"`
+	DisabledAt     int64  `cbor:"12,keyasint,omitempty"`
 	// Revision rises when somebody else than the leader moves After, so that a place that the leader
 	// noted before does not undo it.
 	Revision uint32 `cbor:"13,keyasint,omitempty"`
 	// Restored: a backup took the place of the events. The receiver is told first of all.
-	Restored bool `cbor:"14,keyasint,omitempty"`
+	RestoreNoticePending bool `cbor:"14,keyasint,omitempty"`
 }
 
 // SecretOverlap is how long, in seconds, a webhook's former secret signs beside the new one.
-const SecretOverlap = 24 * 3600
+const SecretOverlapPeriod = 24 * 3600
 
 const (
 	// MaxWebhooks bounds what the leader reads events for; maxTenantWebhooks what one tenant has of it. platformWebhooks are
@@ -55,19 +55,19 @@ const (
 )
 
 // Wants says whether a webhook gets events of a tenant and of a type.
-func (h *Webhook) Wants(tenant, kind string) bool {
-	return (h.Tenant == "" || h.Tenant == tenant) && h.WantsType(kind)
+func (h *Webhook) MatchesEvent(tenant, kind string) bool {
+	return (h.Tenant == "" || h.Tenant == tenant) && h.SubscribesToType(kind)
 }
 
 // WantsType says whether it gets events of a type.
-func (h *Webhook) WantsType(kind string) bool {
-	return len(h.Types) == 0 || slices.ContainsFunc(h.Types, func(t string) bool { return MatchesType(t, kind) })
+func (h *Webhook) SubscribesToType(kind string) bool {
+	return len(h.Types) == 0 || slices.ContainsFunc(h.Types, func(t string) bool { return MatchEventType(t, kind) })
 }
 
 // State is how deliveries go: ok, failing or disabled.
 func (h *Webhook) State() string {
 	switch {
-	case h.Disabled != "":
+	case h.DisabledReason != "":
 		return "disabled"
 	case h.FailingSince != 0:
 		return "failing"
@@ -76,7 +76,7 @@ func (h *Webhook) State() string {
 }
 
 // MatchesType says whether a type of events is the wanted one, or begins as "domain.*" says.
-func MatchesType(want, kind string) bool {
+func MatchEventType(want, kind string) bool {
 	start, all := strings.CutSuffix(want, "*")
 	return want == kind || all && strings.HasPrefix(kind, start)
 }
@@ -97,7 +97,7 @@ func (a *Accounts) webhookAt(id string) (int, bool) {
 }
 
 // AddWebhook adds a webhook whose first event is the one after After.
-func (a *Accounts) AddWebhook(w apply.Writer, c AddWebhook) (changed bool, r *apply.Refusal) {
+func (a *Accounts) AddWebhook(w apply.Writer, c AddWebhook) (changed bool, r *apply.Rejection) {
 	h := c.Webhook
 	if r := h.check(); r != nil {
 		return false, r
@@ -125,8 +125,8 @@ func (a *Accounts) AddWebhook(w apply.Writer, c AddWebhook) (changed bool, r *ap
 		return false, apply.Conflict("tenant", "tenant %s has %d webhooks already: remove one first", apply.Quote(h.Tenant), own)
 	case len(a.webhooks) >= MaxWebhooks, h.Tenant != "" && len(a.webhooks) >= MaxWebhooks-platformWebhooks:
 		return false, apply.Conflict("id", "there are %d webhooks already: remove one first", len(a.webhooks))
-	case h.After > w.LastEvent():
-		return false, apply.Invalid("after", "%d is not an event yet: the last one is %d", h.After, w.LastEvent())
+	case h.After > w.LastEventSeq():
+		return false, apply.Invalid("after", "%d is not an event yet: the last one is %d", h.After, w.LastEventSeq())
 	}
 	h = Webhook{ID: h.ID, URL: h.URL, Tenant: h.Tenant, Types: h.Types, Note: h.Note, After: h.After, Generation: 1, CreatedAt: w.Time()}
 	a.webhooks = slices.Insert(slices.Clone(a.webhooks), i, h)
@@ -137,33 +137,33 @@ func (a *Accounts) AddWebhook(w apply.Writer, c AddWebhook) (changed bool, r *ap
 // unproven says whether a webhook belongs to a tenant that has proven no domain.
 func (a *Accounts) unproven(tenant string) bool {
 	of, ok := a.tenants.Get(tenant)
-	return ok && !of.Proven()
+	return ok && !of.IsProven()
 }
 
 // check refuses what cannot be a webhook. What a URL may be, the API says.
-func (h *Webhook) check() *apply.Refusal {
+func (h *Webhook) check() *apply.Rejection {
 	if r := apply.CheckID("id", h.ID); r != nil {
 		return r
 	}
-	if r := apply.CheckTitle("note", h.Note); r != nil {
+	if r := apply.CheckDisplayText("note", h.Note); r != nil {
 		return r
 	}
-	if h.URL == "" || len(h.URL) > maxWebhookURL || apply.HasControl(h.URL) {
+	if h.URL == "" || len(h.URL) > maxWebhookURL || apply.HasControlChars(h.URL) {
 		return apply.Invalid("url", "%s: want 1 to %d bytes without control characters", apply.Quote(h.URL), maxWebhookURL)
 	}
 	if len(h.Types) > maxWebhookTypes {
 		return apply.Invalid("types", "%d types: at most %d; domain.* stands for all that begin with domain.", len(h.Types), maxWebhookTypes)
 	}
 	for i, t := range h.Types {
-		if t == "" || len(t) > maxEventType || apply.HasControl(t) {
-			return apply.Invalid(apply.Element("types", i), "%s is not an event type", apply.Quote(t))
+		if t == "" || len(t) > maxEventType || apply.HasControlChars(t) {
+			return apply.Invalid(apply.IndexedField("types", i), "%s is not an event type", apply.Quote(t))
 		}
 	}
 	return nil
 }
 
 // DropWebhook removes a webhook.
-func (a *Accounts) DropWebhook(w apply.Writer, c DropWebhook) (changed bool, r *apply.Refusal) {
+func (a *Accounts) RemoveWebhook(w apply.Writer, c RemoveWebhook) (changed bool, r *apply.Rejection) {
 	i, found := a.webhookAt(c.ID)
 	if !found {
 		return false, noWebhook(c.ID)
@@ -173,17 +173,17 @@ func (a *Accounts) DropWebhook(w apply.Writer, c DropWebhook) (changed bool, r *
 	return true, nil
 }
 
-func noWebhook(id string) *apply.Refusal {
+func noWebhook(id string) *apply.Rejection {
 	return apply.NotFound("id", "no webhook %s", apply.Quote(id))
 }
 
 // RotateWebhookSecret gives a webhook its next secret, unless it has another by now than the caller saw.
-func (a *Accounts) RotateWebhookSecret(w apply.Writer, c RotateWebhookSecret) (changed bool, r *apply.Refusal) {
+func (a *Accounts) RotateWebhookSecret(w apply.Writer, c RotateWebhookSecret) (changed bool, r *apply.Rejection) {
 	i, found := a.webhookAt(c.ID)
 	if !found {
 		return false, noWebhook(c.ID)
 	}
-	if a.webhooks[i].Generation != c.From {
+	if a.webhooks[i].Generation != c.FromGeneration {
 		return false, nil
 	}
 	h := a.editWebhook(i)
@@ -194,19 +194,19 @@ func (a *Accounts) RotateWebhookSecret(w apply.Writer, c RotateWebhookSecret) (c
 
 // SetWebhook moves a webhook to a place in the events, from where it goes on at once. With Disable it
 // gets no more events.
-func (a *Accounts) SetWebhook(w apply.Writer, c SetWebhook) (changed bool, r *apply.Refusal) {
+func (a *Accounts) SetWebhook(w apply.Writer, c SetWebhook) (changed bool, r *apply.Rejection) {
 	i, found := a.webhookAt(c.ID)
 	if !found {
 		return false, noWebhook(c.ID)
 	}
-	if r := apply.CheckTitle("disable", c.Disable); r != nil {
+	if r := apply.CheckDisplayText("disable", c.DisableReason); r != nil {
 		return false, r
 	}
-	if c.After != nil && *c.After > w.LastEvent() {
-		return false, apply.Invalid("after", "%d is not an event yet: the last one is %d", *c.After, w.LastEvent())
+	if c.After != nil && *c.After > w.LastEventSeq() {
+		return false, apply.Invalid("after", "%d is not an event yet: the last one is %d", *c.After, w.LastEventSeq())
 	}
 	had := a.webhooks[i]
-	if c.Disable != "" && (had.Disabled != "" || had.Revision != c.Revision) {
+	if c.DisableReason != "" && (had.DisabledReason != "" || had.Revision != c.Revision) {
 		return false, nil // the leader saw what is past
 	}
 	h := a.editWebhook(i)
@@ -214,25 +214,25 @@ func (a *Accounts) SetWebhook(w apply.Writer, c SetWebhook) (changed bool, r *ap
 	if c.After != nil {
 		h.After = *c.After
 	}
-	if c.Disable != "" {
-		h.Disabled, h.DisabledAt = c.Disable, w.Time()
+	if c.DisableReason != "" {
+		h.DisabledReason, h.DisabledAt = c.DisableReason, w.Time()
 		tellWebhook(w, "webhook.disabled", h)
 		return true, nil
 	}
-	h.Disabled, h.DisabledAt, h.FailingSince = "", 0, 0
+	h.DisabledReason, h.DisabledAt, h.FailingSince = "", 0, 0
 	tellWebhook(w, "webhook.resumed", h)
 	return true, nil
 }
 
 // NoteDeliveries keeps how far webhooks are, so that the next leader goes on there. It tells no event:
 // otherwise each delivery would lead to the next one.
-func (a *Accounts) NoteDeliveries(w apply.Writer, c NoteDeliveries) (changed bool, r *apply.Refusal) {
-	for _, p := range c.Places {
+func (a *Accounts) RecordDeliveries(w apply.Writer, c RecordDeliveries) (changed bool, r *apply.Rejection) {
+	for _, p := range c.Cursors {
 		i, found := a.webhookAt(p.ID)
-		if !found || a.webhooks[i].Revision != p.Revision || p.After < a.webhooks[i].After || p.After > w.LastEvent() {
+		if !found || a.webhooks[i].Revision != p.Revision || p.After < a.webhooks[i].After || p.After > w.LastEventSeq() {
 			continue
 		}
-		if had := a.webhooks[i]; had.After == p.After && had.FailingSince == p.FailingSince && !had.Restored {
+		if had := a.webhooks[i]; had.After == p.After && had.FailingSince == p.FailingSince && !had.RestoreNoticePending {
 			continue
 		}
 		if !changed {
@@ -240,7 +240,7 @@ func (a *Accounts) NoteDeliveries(w apply.Writer, c NoteDeliveries) (changed boo
 			changed = true
 		}
 		h := &a.webhooks[i]
-		h.After, h.FailingSince, h.Restored = p.After, p.FailingSince, h.Restored && !p.RestoreAnnounced
+		h.After, h.FailingSince, h.RestoreNoticePending = p.After, p.FailingSince, h.RestoreNoticePending && !p.RestoreAnnounced
 	}
 	return changed, nil
 }
@@ -252,14 +252,14 @@ func (a *Accounts) editWebhook(i int) *Webhook {
 }
 
 func tellWebhook(w apply.Writer, kind string, h *Webhook) {
-	f := apply.NewFacts()
-	f.Text("id", h.ID)
+	f := apply.NewEventData()
+	f.AddString("id", h.ID)
 	address, _, _ := strings.Cut(h.URL, "?") // what follows may be a secret
-	f.Text("url", address)
-	f.Texts("types", h.Types)
-	f.Number("after", int64(h.After))
-	f.Text("disabled", h.Disabled)
-	w.Tell(kind, h.Tenant, f)
+	f.AddString("url", address)
+	f.AddStrings("types", h.Types)
+	f.AddInt("after", int64(h.After))
+	f.AddString("disabled", h.DisabledReason)
+	w.Emit(kind, h.Tenant, f)
 }
 
 // soundWebhooks says whether what a snapshot holds could have been applied.

@@ -22,29 +22,29 @@ func TestWebhooksThatCannotBe(t *testing.T) {
 	} {
 		h := good
 		change(&h)
-		w.Refuse(AddWebhook{h}, apply.KindInvalid, field)
+		w.MustReject(AddWebhook{h}, apply.KindInvalid, field)
 	}
 	stranger := good
 	stranger.Tenant = "nobody"
-	w.Refuse(AddWebhook{stranger}, apply.KindNotFound, "tenant")
-	w.Must(AddWebhook{good})
-	w.Refuse(AddWebhook{good}, apply.KindConflict, "id")
+	w.MustReject(AddWebhook{stranger}, apply.KindNotFound, "tenant")
+	w.MustApply(AddWebhook{good})
+	w.MustReject(AddWebhook{good}, apply.KindConflict, "id")
 	for i := range maxTenantWebhooks {
 		if i == maxUnprovenWebhooks {
-			w.Refuse(AddWebhook{Webhook{ID: "own-early", URL: good.URL, Tenant: "acme"}}, apply.KindConflict, "tenant")
+			w.MustReject(AddWebhook{Webhook{ID: "own-early", URL: good.URL, Tenant: "acme"}}, apply.KindConflict, "tenant")
 			w.trusted("acme")
 		}
-		w.Must(AddWebhook{Webhook{ID: fmt.Sprint("own-", i), URL: good.URL, Tenant: "acme"}})
+		w.MustApply(AddWebhook{Webhook{ID: fmt.Sprint("own-", i), URL: good.URL, Tenant: "acme"}})
 	}
-	w.Refuse(AddWebhook{Webhook{ID: "own-more", URL: good.URL, Tenant: "acme"}}, apply.KindConflict, "tenant")
-	for _, c := range []any{DropWebhook{"x"}, RotateWebhookSecret{"x", 1}, SetWebhook{ID: "x"}} {
-		w.Refuse(c, apply.KindNotFound, "id")
+	w.MustReject(AddWebhook{Webhook{ID: "own-more", URL: good.URL, Tenant: "acme"}}, apply.KindConflict, "tenant")
+	for _, c := range []any{RemoveWebhook{"x"}, RotateWebhookSecret{"x", 1}, SetWebhook{ID: "x"}} {
+		w.MustReject(c, apply.KindNotFound, "id")
 	}
 }
 
 // trusted has an admin say that a tenant is no stranger.
 func (w *world) trusted(tenant string) {
-	w.Must(PatchTenant{ID: tenant, MaxChanges: new(uint32(DefaultTenantChanges))})
+	w.MustApply(PatchTenant{ID: tenant, MaxChanges: new(uint32(DefaultTenantChanges))})
 }
 
 // Somebody has hundreds of accounts, and as many webhooks as they may have.
@@ -58,64 +58,64 @@ func TestWebhooksOfManyAccountsLeaveRoom(t *testing.T) {
 	}
 	for i := range allUnprovenWebhooks / maxUnprovenWebhooks {
 		tenant := fmt.Sprint("free", i)
-		w.Must(AddTenant{ID: tenant, Name: tenant})
+		w.MustApply(AddTenant{ID: tenant, Name: tenant})
 		for n := range maxUnprovenWebhooks {
-			w.Must(add(fmt.Sprint(tenant, "-", n), tenant))
+			w.MustApply(add(fmt.Sprint(tenant, "-", n), tenant))
 		}
 	}
-	w.Refuse(AddWebhook{Webhook{ID: "customer", URL: "https://hooks.example/", Tenant: "acme"}}, apply.KindConflict, "tenant")
+	w.MustReject(AddWebhook{Webhook{ID: "customer", URL: "https://hooks.example/", Tenant: "acme"}}, apply.KindConflict, "tenant")
 	w.trusted("acme")
-	w.Must(add("customer", "acme"))
+	w.MustApply(add("customer", "acme"))
 	for i := 0; len(w.a.Webhooks()) < MaxWebhooks-platformWebhooks; i++ {
 		tenant := fmt.Sprint("more", i)
-		w.Must(AddTenant{ID: tenant, Name: tenant})
+		w.MustApply(AddTenant{ID: tenant, Name: tenant})
 		w.trusted(tenant)
-		w.Must(add(tenant, tenant))
+		w.MustApply(add(tenant, tenant))
 	}
 	w.trusted("zeta")
-	w.Refuse(AddWebhook{Webhook{ID: "one-more", URL: "https://hooks.example/", Tenant: "zeta"}}, apply.KindConflict, "id")
-	w.Must(AddWebhook{Webhook{ID: "platform", URL: "https://hooks.example/"}})
+	w.MustReject(AddWebhook{Webhook{ID: "one-more", URL: "https://hooks.example/", Tenant: "zeta"}}, apply.KindConflict, "id")
+	w.MustApply(AddWebhook{Webhook{ID: "platform", URL: "https://hooks.example/"}})
 }
 
 // The leader notes late what it has delivered. That must not undo what a person said meanwhile.
 func TestAWebhooksPlaceMovesOn(t *testing.T) {
 	w := newWorld(t)
 	w.Events = make([]string, 10)
-	last := w.LastEvent()
-	w.Must(AddWebhook{Webhook{ID: "h1", URL: "https://hooks.example/", After: 2}})
+	last := w.LastEventSeq()
+	w.MustApply(AddWebhook{Webhook{ID: "h1", URL: "https://hooks.example/", After: 2}})
 	require := func(after uint64, failing int64) {
 		t.Helper()
 		if h, _ := w.a.Webhook("h1"); h.After != after || h.FailingSince != failing {
 			t.Errorf("it is behind %d, failing since %d; want %d and %d", h.After, h.FailingSince, after, failing)
 		}
 	}
-	note := func(p WebhookPlace) bool {
+	note := func(p WebhookCursor) bool {
 		t.Helper()
 		p.ID = "h1"
-		return w.Must(NoteDeliveries{[]WebhookPlace{{ID: "gone"}, p}})
+		return w.MustApply(RecordDeliveries{[]WebhookCursor{{ID: "gone"}, p}})
 	}
-	note(WebhookPlace{After: 4, FailingSince: 9})
+	note(WebhookCursor{After: 4, FailingSince: 9})
 	require(4, 9)
-	if note(WebhookPlace{After: 4, FailingSince: 9}) || note(WebhookPlace{After: 3}) || note(WebhookPlace{After: last + 100}) {
+	if note(WebhookCursor{After: 4, FailingSince: 9}) || note(WebhookCursor{After: 3}) || note(WebhookCursor{After: last + 100}) {
 		t.Error("a place of before, the same, or one that is not yet was taken")
 	}
-	w.Must(SetWebhook{ID: "h1", After: new(uint64(1))})
+	w.MustApply(SetWebhook{ID: "h1", After: new(uint64(1))})
 	require(1, 0)
-	note(WebhookPlace{After: 5})
+	note(WebhookCursor{After: 5})
 	require(1, 0)
-	if w.Must(SetWebhook{ID: "h1", Disable: "it fails"}) {
+	if w.MustApply(SetWebhook{ID: "h1", DisableReason: "it fails"}) {
 		t.Error("the leader disabled what somebody had go on meanwhile")
 	}
-	w.Must(SetWebhook{ID: "h1", Disable: "it fails", Revision: 1})
-	if h, _ := w.a.Webhook("h1"); h.Disabled != "it fails" || h.After != 1 {
+	w.MustApply(SetWebhook{ID: "h1", DisableReason: "it fails", Revision: 1})
+	if h, _ := w.a.Webhook("h1"); h.DisabledReason != "it fails" || h.After != 1 {
 		t.Errorf("disabled: %+v", h)
 	}
-	w.Must(SetWebhook{ID: "h1"})
-	if h, _ := w.a.Webhook("h1"); h.Disabled != "" || h.After != 1 {
+	w.MustApply(SetWebhook{ID: "h1"})
+	if h, _ := w.a.Webhook("h1"); h.DisabledReason != "" || h.After != 1 {
 		t.Errorf("resumed: %+v", h)
 	}
-	w.Must(RotateWebhookSecret{"h1", 1})
-	if w.Must(RotateWebhookSecret{"h1", 1}) {
+	w.MustApply(RotateWebhookSecret{"h1", 1})
+	if w.MustApply(RotateWebhookSecret{"h1", 1}) {
 		t.Error("a request that came twice rotated twice")
 	}
 }

@@ -11,19 +11,19 @@ import (
 
 // world has two tenants, acme and zeta.
 type world struct {
-	*applytest.World
+	*applytest.Env
 	a *Accounts
 }
 
 func newWorld(t *testing.T) *world {
 	w := &world{a: new(Accounts)}
-	w.World = &applytest.World{T: t, At: applytest.Start, Apply: w.apply, Sum: w.a.Sum}
-	w.Must(AddTenant{ID: "acme", Name: "Acme"})
-	w.Must(AddTenant{ID: "zeta", Name: "Zeta"})
+	w.Env = &applytest.Env{T: t, Now: applytest.StartTime, Apply: w.apply, Checksum: w.a.Checksum}
+	w.MustApply(AddTenant{ID: "acme", Name: "Acme"})
+	w.MustApply(AddTenant{ID: "zeta", Name: "Zeta"})
 	return w
 }
 
-func (w *world) apply(by *applytest.World, c any) (changed bool, r *apply.Refusal) {
+func (w *world) apply(by *applytest.Env, c any) (changed bool, r *apply.Rejection) {
 	switch c := c.(type) {
 	case AddTenant:
 		return w.a.AddTenant(by, c)
@@ -33,20 +33,20 @@ func (w *world) apply(by *applytest.World, c any) (changed bool, r *apply.Refusa
 		return w.a.SetAppearance(by, c)
 	case AddAccessToken:
 		return w.a.AddAccessToken(by, c)
-	case DropAccessToken:
-		return w.a.DropAccessToken(by, c)
+	case RevokeAccessToken:
+		return w.a.RevokeAccessToken(by, c)
 	case EndSession:
 		return w.a.EndSession(by, c)
 	case AddWebhook:
 		return w.a.AddWebhook(by, c)
-	case DropWebhook:
-		return w.a.DropWebhook(by, c)
+	case RemoveWebhook:
+		return w.a.RemoveWebhook(by, c)
 	case RotateWebhookSecret:
 		return w.a.RotateWebhookSecret(by, c)
 	case SetWebhook:
 		return w.a.SetWebhook(by, c)
-	case NoteDeliveries:
-		return w.a.NoteDeliveries(by, c)
+	case RecordDeliveries:
+		return w.a.RecordDeliveries(by, c)
 	}
 	panic(fmt.Sprintf("no command: %T", c))
 }
@@ -54,7 +54,7 @@ func (w *world) apply(by *applytest.World, c any) (changed bool, r *apply.Refusa
 // proven has a tenant prove names of a number of customers.
 func (w *world) proven(tenant string, customers int) {
 	for n := range customers {
-		w.a.CountCustomer(tenant, registered(w.T, n))
+		w.a.AddRegisteredDomain(tenant, registered(w.T, n))
 	}
 }
 
@@ -70,14 +70,14 @@ func registered(t testing.TB, n int) zone.Name {
 func (w *world) check() {
 	w.T.Helper()
 	var again Accounts
-	ok := again.Load(w.a.Header())
+	ok := again.LoadHeader(w.a.SnapshotHeader())
 	for t := range w.a.Tenants("") {
 		ok = ok && again.LoadTenant(t)
 	}
 	for t := range w.a.Tokens() {
 		ok = ok && again.LoadToken(t)
 	}
-	if !ok || again.Sum() != w.a.Sum() {
+	if !ok || again.Checksum() != w.a.Checksum() {
 		w.T.Errorf("a snapshot is read as other accounts, or refused: %v", ok)
 	}
 }

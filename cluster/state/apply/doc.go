@@ -14,7 +14,7 @@ type Writer interface {
 	// Reason is why somebody wants the command, in their words.
 	Reason() string
 	// LastEvent is the number of the last event.
-	LastEvent() uint64
+	LastEventSeq() uint64
 	// Tell adds an event of a tenant, or of the platform if that is empty.
-	Tell(kind, tenant string, data *Facts)
+	Emit(kind, tenant string, data *EventData)
 }

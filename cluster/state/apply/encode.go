@@ -8,7 +8,7 @@ import (
 )
 
 // ErrDamaged says that no encoder of ours wrote these bytes.
-var ErrDamaged = errors.New("damaged record")
+var ErrCorrupt = errors.New("damaged record")
 
 // Marshal encodes an object as the log and snapshots hold it. It has one form for each value.
 func Marshal(v any) ([]byte, error) { return encoding.Marshal(v) }
@@ -17,7 +17,7 @@ func Marshal(v any) ([]byte, error) { return encoding.Marshal(v) }
 func Unmarshal(b []byte, into any) error { return decoding.Unmarshal(b, into) }
 
 // AppendText appends a text with its length in front.
-func AppendText(b []byte, s string) []byte {
+func AppendLengthPrefixed(b []byte, s string) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }
 

@@ -52,7 +52,7 @@ func valuesOf(list reflect.Value) map[string]bool {
 	return all
 }
 
-func valueOf(v reflect.Value) string { return string(Encoded(v.Interface())) }
+func valueOf(v reflect.Value) string { return string(MustMarshal(v.Interface())) }
 
 // same says whether two values are equal. A list without values is equal to none: the log doesn't tell them apart.
 func same(a, b reflect.Value) bool {

@@ -12,12 +12,12 @@ import (
 // Operators add records to platform zones, and customers to their own zones. Both kinds follow these rules.
 
 // MaxRRset is the number of records in one RRset.
-const MaxRRset = 100
+const MaxRecordsPerRRset = 100
 
 // CheckRecords checks the records of a command: owner, type, TTL, number and order.
 // zone.Render decides which records can stand beside each other.
-func CheckRecords(s zone.RRset, apex zone.Name) *Refusal {
-	if !WellFormed(s.Owner) {
+func CheckRRset(s zone.RRset, apex zone.Name) *Rejection {
+	if !IsCanonicalName(s.Owner) {
 		return Invalid("name", "%s is not a domain name", Quote(string(s.Owner)))
 	}
 	if !s.Owner.In(apex) {
@@ -32,28 +32,28 @@ func CheckRecords(s zone.RRset, apex zone.Name) *Refusal {
 	if s.TTL < zone.MinTTL || s.TTL > zone.MaxTTL {
 		return Invalid("ttl", "%d: want %d to %d seconds", s.TTL, zone.MinTTL, zone.MaxTTL)
 	}
-	if len(s.Data) > MaxRRset {
-		return Invalid("values", "%d values: at most %d", len(s.Data), MaxRRset)
+	if len(s.Data) > MaxRecordsPerRRset {
+		return Invalid("values", "%d values: at most %d", len(s.Data), MaxRecordsPerRRset)
 	}
 	for i, data := range s.Data {
 		if len(data) > 65535 {
-			return Invalid(Element("values", i), "longer than a record can be")
+			return Invalid(IndexedField("values", i), "longer than a record can be")
 		}
 		if i > 0 && string(s.Data[i-1]) >= string(data) {
-			return Invalid(Element("values", i), "values are not in order or one is there twice")
+			return Invalid(IndexedField("values", i), "values are not in order or one is there twice")
 		}
 	}
 	return nil
 }
 
 // For records that r concerns the RRset s, and returns r.
-func (r *Refusal) For(s zone.RRset) *Refusal {
+func (r *Rejection) WithRRset(s zone.RRset) *Rejection {
 	r.Owner, r.Type = s.Owner, s.Type
 	return r
 }
 
 // RenderRefusal converts an error of [zone.Render] or [zone.RenderPlatform] to a Refusal.
-func RenderRefusal(field string, err error) *Refusal {
+func RejectRenderError(field string, err error) *Rejection {
 	r := Invalid(field, "%v", err)
 	if e, ok := errors.AsType[*zone.RRsetError](err); ok {
 		r.Owner, r.Type = e.Owner, e.Type
@@ -63,14 +63,14 @@ func RenderRefusal(field string, err error) *Refusal {
 
 // CheckAlone refuses a CNAME beside other types (RFC 1034 section 3.6.2) before the zone
 // is rendered, because there is a way out. sets are what was put into the list.
-func CheckAlone(list, sets []zone.RRset) *Refusal {
+func CheckCNAMEExclusive(list, sets []zone.RRset) *Rejection {
 	for _, s := range sets {
 		if len(s.Data) == 0 {
 			continue
 		}
 		for _, o := range list {
 			if o.Owner == s.Owner && o.Type != s.Type && (o.Type == zone.TypeCNAME || s.Type == zone.TypeCNAME) {
-				return Invalid("type", "%s has %s records, and a CNAME stands alone (RFC 1034 section 3.6.2): replace all records of the name in one request (authd record set --only), or remove those first", QuoteName(s.Owner), o.Type).For(s)
+				return Invalid("type", "%s has %s records, and a CNAME stands alone (RFC 1034 section 3.6.2): replace all records of the name in one request (authd record set --only), or remove those first", QuoteName(s.Owner), o.Type).WithRRset(s)
 			}
 		}
 	}
@@ -81,13 +81,13 @@ func CheckAlone(list, sets []zone.RRset) *Refusal {
 // owners, then types.
 func recordBefore(a, b *zone.RRset) bool {
 	if a.Owner != b.Owner {
-		return a.Owner.Reverse() < b.Owner.Reverse()
+		return a.Owner.SortKey() < b.Owner.SortKey()
 	}
 	return a.Type < b.Type
 }
 
 // CompareRecords compares by that order.
-func CompareRecords(a, b zone.RRset) int {
+func CompareRRsets(a, b zone.RRset) int {
 	switch {
 	case recordBefore(&a, &b):
 		return -1
@@ -99,13 +99,13 @@ func CompareRecords(a, b zone.RRset) int {
 
 // EditRecords puts a set into, or (without data) removes it from, a list that is
 // shared with older machines, and says whether anything changed. total is the size of the list.
-func EditRecords(list *[]zone.RRset, total *int, set zone.RRset, most, mostBytes int) (bool, *Refusal) {
+func UpdateRRsets(list *[]zone.RRset, total *int, set zone.RRset, most, mostBytes int) (bool, *Rejection) {
 	old := *list
 	at := sort.Search(len(old), func(i int) bool { return !recordBefore(&old[i], &set) })
 	there := at < len(old) && old[at].Owner == set.Owner && old[at].Type == set.Type
 	size := *total
 	if there {
-		if EqualRecords(old[at], set) {
+		if EqualRRsets(old[at], set) {
 			return false, nil
 		}
 		size -= rrsetSize(old[at])
@@ -143,7 +143,7 @@ func rrsetSize(s zone.RRset) int {
 }
 
 // RecordsSize is what a list counts against its bound, in bytes.
-func RecordsSize(sets []zone.RRset) (size int) {
+func TotalRRsetSize(sets []zone.RRset) (size int) {
 	for _, s := range sets {
 		size += rrsetSize(s)
 	}
@@ -151,49 +151,49 @@ func RecordsSize(sets []zone.RRset) (size int) {
 }
 
 // EqualRecords says whether two RRsets are the same.
-func EqualRecords(a, b zone.RRset) bool {
+func EqualRRsets(a, b zone.RRset) bool {
 	return a.Owner == b.Owner && a.Type == b.Type && a.TTL == b.TTL && slices.EqualFunc(a.Data, b.Data, slices.Equal)
 }
 
 // SoundRecords says whether the names in a snapshot are ones.
-func SoundRecords(list []zone.RRset) bool {
-	return !slices.ContainsFunc(list, func(s zone.RRset) bool { return !WellFormed(s.Owner) })
+func ValidOwnerNames(list []zone.RRset) bool {
+	return !slices.ContainsFunc(list, func(s zone.RRset) bool { return !IsCanonicalName(s.Owner) })
 }
 
 // TagOfRecords is the tag of the RRset of one owner and type in a list, or of all that the
 // owner has where the type is 0; 0 where there is none.
-func TagOfRecords(list []zone.RRset, owner zone.Name, kind zone.Type) Tag {
+func RRsetETag(list []zone.RRset, owner zone.Name, kind zone.Type) ETag {
 	var b []byte
 	for i := range list {
 		if s := &list[i]; s.Owner == owner && s.Type == kind && len(s.Data) > 0 {
-			b = AppendRecords(b, s)
+			b = AppendRRset(b, s)
 		}
 	}
 	if b == nil {
 		return 0
 	}
-	return Tagged(HashOf(SumTag, string(b)))
+	return NewETag(HashStrings(SeedETag, string(b)))
 }
 
 // AppendRecords writes an RRset without its owner, so that no two look alike.
-func AppendRecords(b []byte, s *zone.RRset) []byte {
+func AppendRRset(b []byte, s *zone.RRset) []byte {
 	b = binary.BigEndian.AppendUint16(b, uint16(s.Type))
 	b = binary.BigEndian.AppendUint32(b, s.TTL)
 	b = binary.BigEndian.AppendUint32(b, uint32(len(s.Data)))
 	for _, data := range s.Data {
-		b = AppendText(b, string(data))
+		b = AppendLengthPrefixed(b, string(data))
 	}
 	return b
 }
 
 // Records writes records as they are now; those without values are gone.
-func (f *Facts) Records(sets []zone.RRset) {
-	f.List("records", len(sets), func(i int) {
-		f.Object(func() {
-			f.Text("name", sets[i].Owner.Host())
-			f.Text("type", sets[i].Type.String())
-			f.Number("ttl", int64(sets[i].TTL))
-			f.Number("values", int64(len(sets[i].Data)))
+func (f *EventData) AddRRsets(sets []zone.RRset) {
+	f.AddList("records", len(sets), func(i int) {
+		f.WriteObject(func() {
+			f.AddString("name", sets[i].Owner.Host())
+			f.AddString("type", sets[i].Type.String())
+			f.AddInt("ttl", int64(sets[i].TTL))
+			f.AddInt("values", int64(len(sets[i].Data)))
 		})
 	})
 }

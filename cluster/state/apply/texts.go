@@ -11,21 +11,21 @@ import (
 
 const (
 	// MaxSealed is the size of a sealed key: RSA with 4096 bits needs 290.
-	MaxSealed = 4096
+	MaxSealedKeySize = 4096
 	// MaxReason bounds the reason that somebody gives for a change, in bytes.
-	MaxReason = 1000
+	MaxReasonLen = 1000
 	// MaxAddresses bounds the addresses of one name server or click host, so that
 	// an answer stays within one datagram.
-	MaxAddresses  = 16
-	MaxLabels     = 32  // labels of a domain or pool
-	maxLabelKey   = 63  // bytes
-	MaxLabelValue = 255 // bytes
-	MaxTitle      = 255 // bytes of a tenant's name, a token's note, a cluster's id
+	MaxAddresses      = 16
+	MaxLabels         = 32  // labels of a domain or pool
+	maxLabelKey       = 63  // bytes
+	MaxLabelValueLen  = 255 // bytes
+	MaxDisplayTextLen = 255 // bytes of a tenant's name, a token's note, a cluster's id
 )
 
 // WellFormed says whether bytes from a command are a name in canonical wire
 // form, so that the methods of zone.Name may be called.
-func WellFormed(n zone.Name) bool {
+func IsCanonicalName(n zone.Name) bool {
 	if len(n) == 0 || len(n) > 255 {
 		return false
 	}
@@ -48,8 +48,8 @@ func WellFormed(n zone.Name) bool {
 }
 
 // CheckHost refuses what zone.ParseHost would refuse as text.
-func CheckHost(field string, n zone.Name) *Refusal {
-	if !WellFormed(n) {
+func CheckHost(field string, n zone.Name) *Rejection {
+	if !IsCanonicalName(n) {
 		return Invalid(field, "%s is not a domain name", Quote(string(n)))
 	}
 	parsed, err := zone.ParseHost(n.Host())
@@ -63,23 +63,23 @@ func CheckHost(field string, n zone.Name) *Refusal {
 }
 
 // CheckLabels bounds an object's labels.
-func CheckLabels(labels map[string]string) *Refusal {
+func CheckLabels(labels map[string]string) *Rejection {
 	if len(labels) > MaxLabels {
 		return Invalid("labels", "%d labels: at most %d", len(labels), MaxLabels)
 	}
 	for _, k := range slices.Sorted(maps.Keys(labels)) { // so that every node names the same one
-		if k == "" || len(k) > maxLabelKey || !Printable(k) {
+		if k == "" || len(k) > maxLabelKey || !IsPrintableASCII(k) {
 			return Invalid("labels", "label name %s: want 1 to %d printable ASCII characters", Quote(k), maxLabelKey)
 		}
-		if len(labels[k]) > MaxLabelValue || HasControl(labels[k]) {
-			return Invalid("labels", "label %s: the value is longer than %d bytes or holds control characters", Quote(k), MaxLabelValue)
+		if len(labels[k]) > MaxLabelValueLen || HasControlChars(labels[k]) {
+			return Invalid("labels", "label %s: the value is longer than %d bytes or holds control characters", Quote(k), MaxLabelValueLen)
 		}
 	}
 	return nil
 }
 
 // Printable says whether a text is ASCII without controls.
-func Printable(s string) bool {
+func IsPrintableASCII(s string) bool {
 	for i := range len(s) {
 		if s[i] < 0x20 || s[i] > 0x7e {
 			return false
@@ -88,7 +88,7 @@ func Printable(s string) bool {
 	return true
 }
 
-func HasControl(s string) bool {
+func HasControlChars(s string) bool {
 	for i := range len(s) {
 		if s[i] < 0x20 || s[i] == 0x7f {
 			return true
@@ -98,15 +98,15 @@ func HasControl(s string) bool {
 }
 
 // CheckTitle checks a text that people read.
-func CheckTitle(field, s string) *Refusal {
-	if len(s) > MaxTitle || HasControl(s) {
-		return Invalid(field, "%s: at most %d bytes and no control characters", Quote(s), MaxTitle)
+func CheckDisplayText(field, s string) *Rejection {
+	if len(s) > MaxDisplayTextLen || HasControlChars(s) {
+		return Invalid(field, "%s: at most %d bytes and no control characters", Quote(s), MaxDisplayTextLen)
 	}
 	return nil
 }
 
 // CheckID refuses ids that do not fit into a DNS label: [a-z0-9]([a-z0-9-]*[a-z0-9])?
-func CheckID(field, id string) *Refusal {
+func CheckID(field, id string) *Rejection {
 	ok := len(id) > 0 && len(id) <= 63 && id[0] != '-' && id[len(id)-1] != '-'
 	for i := range len(id) {
 		c := id[i]
@@ -120,12 +120,12 @@ func CheckID(field, id string) *Refusal {
 
 // CheckAddresses checks a list of addresses that answers are made of and gives
 // it in order. path names the list.
-func CheckAddresses(path string, in []netip.Addr) ([]netip.Addr, *Refusal) {
+func CheckAddresses(path string, in []netip.Addr) ([]netip.Addr, *Rejection) {
 	if len(in) > MaxAddresses {
 		return nil, Invalid(path, "%d addresses: at most %d", len(in), MaxAddresses)
 	}
 	for i, a := range in {
-		field := Element(path, i)
+		field := IndexedField(path, i)
 		switch {
 		case !a.IsValid():
 			return nil, Invalid(field, "not an address")
@@ -146,20 +146,20 @@ func CheckAddresses(path string, in []netip.Addr) ([]netip.Addr, *Refusal) {
 }
 
 // Element names one element of a list field, as the API does: spf[1].
-func Element(field string, i int) string {
+func IndexedField(field string, i int) string {
 	return field + "[" + strconv.Itoa(i) + "]"
 }
 
 // SoundAddresses says whether the addresses in a snapshot are ones.
-func SoundAddresses(list []netip.Addr) bool {
+func ValidAddresses(list []netip.Addr) bool {
 	return !slices.ContainsFunc(list, func(a netip.Addr) bool { return !a.IsValid() })
 }
 
 // CheckDMARC bounds the text of a DMARC policy. The API has asked zone.CheckPolicy whether
 // receivers will read it; the machine does not, because a later release may know better.
-func CheckDMARC(field, text string) *Refusal {
-	if len(text) > zone.SPFLimit || !Printable(text) {
-		return Invalid(field, "a DMARC policy of %d bytes: at most %d, and printable ASCII", len(text), zone.SPFLimit)
+func CheckDMARC(field, text string) *Rejection {
+	if len(text) > zone.MaxSPFLength || !IsPrintableASCII(text) {
+		return Invalid(field, "a DMARC policy of %d bytes: at most %d, and printable ASCII", len(text), zone.MaxSPFLength)
 	}
 	return nil
 }

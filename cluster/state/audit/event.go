@@ -53,7 +53,7 @@ func ParseHash(text string) (h Hash, err error) {
 // for Hash, as a netstring: its length in bytes in decimal, ":", the bytes, ",". Seq and Index
 // are decimal, Time is seconds since 1970, a field that is left out is empty, and Data is its
 // JSON text as the event has it, byte for byte.
-func (e *Event) Next(before Hash) Hash {
+func (e *Event) ChainHash(before Hash) Hash {
 	return sha256.Sum256(e.appendCanonical(bytes.Clone(before[:])))
 }
 

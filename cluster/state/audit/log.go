@@ -83,7 +83,7 @@ func (l *Log) Head() (uint64, Hash) { return l.seq, l.head }
 func (l *Log) Base() (uint64, Hash) { return l.dropped(), l.base }
 
 // After walks the changes after a sequence number, as far as they are kept.
-func (l *Log) After(seq uint64) iter.Seq[*Event] {
+func (l *Log) EventsAfter(seq uint64) iter.Seq[*Event] {
 	return func(yield func(*Event) bool) {
 		if seq == ^uint64(0) {
 			return
@@ -94,7 +94,7 @@ func (l *Log) After(seq uint64) iter.Seq[*Event] {
 
 // For walks the remembered events of a tenant that have certain types, after a number and up to another one. Without a tenant, it walks
 // those of all. It does not decode events that are surely others'.
-func (l *Log) For(tenant string, wants func(kind string) bool, after, last uint64) iter.Seq[*Event] {
+func (l *Log) EventsMatching(tenant string, wants func(kind string) bool, after, last uint64) iter.Seq[*Event] {
 	return func(yield func(*Event) bool) {
 		l.entries.Ascend(after+1, func(seq uint64, stored string) bool {
 			if seq > last {
@@ -111,21 +111,21 @@ func (l *Log) For(tenant string, wants func(kind string) bool, after, last uint6
 
 // Before walks the changes before a sequence number, the latest first: those of a tenant, or all
 // if that is empty.
-func (l *Log) Before(seq uint64, tenant string) iter.Seq[*Event] {
+func (l *Log) EventsBefore(seq uint64, tenant string) iter.Seq[*Event] {
 	its := mark(tenant)
 	return func(yield func(*Event) bool) {
-		l.entries.Backward(seq, func(is marks) bool { return tenant == "" || is.tenant == its }, func(stored string) bool {
+		l.entries.Descend(seq, func(is marks) bool { return tenant == "" || is.tenant == its }, func(stored string) bool {
 			return tenant != "" && storedField(stored, fieldTenant) != tenant || yield(openEvent(stored))
 		})
 	}
 }
 
 // Of walks the changes of one domain, by its ID, as far as they are kept.
-func (l *Log) Of(id string) iter.Seq[*Event] {
+func (l *Log) EventsOfDomain(id string) iter.Seq[*Event] {
 	its := mark(id)
 	return func(yield func(*Event) bool) {
 		var found []string
-		l.entries.Backward(math.MaxUint64, func(is marks) bool { return is.domain == its }, func(stored string) bool {
+		l.entries.Descend(math.MaxUint64, func(is marks) bool { return is.domain == its }, func(stored string) bool {
 			if storedField(stored, fieldDomainID) == id {
 				found = append(found, stored)
 			}
@@ -140,7 +140,7 @@ func (l *Log) Of(id string) iter.Seq[*Event] {
 }
 
 // Until is the number of the last change before a time. Time never goes back in the audit.
-func (l *Log) Until(at time.Time) uint64 {
+func (l *Log) LastSeqBefore(at time.Time) uint64 {
 	first := l.dropped() + 1
 	return l.dropped() + uint64(sort.Search(l.entries.Len(), func(i int) bool {
 		e, ok := l.Event(first + uint64(i))
@@ -186,26 +186,26 @@ func (l *Log) Chain() *Chain {
 }
 
 // Stored walks the events as snapshots have them: in canonical form. Their hashes follow from the chain.
-func (l *Log) Stored(yield func(string) bool) {
+func (l *Log) ScanCanonical(yield func(string) bool) {
 	l.entries.Scan(func(_ uint64, stored string) bool { return yield(stored[sha256.Size:]) })
 }
 
 // Load reads a log that Chain and Stored gave. The events must lead to the head that the chain has.
 func Load(chain Chain, window []string) (l Log, err error) {
 	if uint64(len(window)) > min(chain.Seq, MaxEvents) {
-		return l, fmt.Errorf("events: %w", apply.ErrDamaged)
+		return l, fmt.Errorf("events: %w", apply.ErrCorrupt)
 	}
 	l.head, l.base, l.seq = chain.Base, chain.Base, chain.Seq-uint64(len(window))
 	room := make([]byte, 0, 1024)
 	for _, canonical := range window {
 		var e *Event
 		if e, room, err = readEvent(canonical, room); err != nil || e.Seq != l.seq+1 {
-			return l, fmt.Errorf("event %d: %w", l.seq+1, apply.ErrDamaged)
+			return l, fmt.Errorf("event %d: %w", l.seq+1, apply.ErrCorrupt)
 		}
 		l.push(room) // which copies it
 	}
 	if l.head != chain.Head || l.base != chain.Base {
-		return l, fmt.Errorf("events: the chain of hashes does not end where the snapshot says: %w", apply.ErrDamaged)
+		return l, fmt.Errorf("events: the chain of hashes does not end where the snapshot says: %w", apply.ErrCorrupt)
 	}
 	return l, nil
 }

@@ -29,7 +29,7 @@ func logOf(t testing.TB, events int) *Log {
 // again reads a log as a node that starts would.
 func again(l *Log, change func(string) string) (Log, error) {
 	var window []string
-	l.Stored(func(event string) bool {
+	l.ScanCanonical(func(event string) bool {
 		window = append(window, change(event))
 		return true
 	})
@@ -42,8 +42,8 @@ func TestChainIsBrokenByEveryAlteredField(t *testing.T) {
 	l := logOf(t, 2)
 	var before Hash
 	tried := 0
-	for e := range l.After(0) {
-		good := e.Next(before)
+	for e := range l.EventsAfter(0) {
+		good := e.ChainHash(before)
 		if good.String() != e.Hash {
 			t.Fatalf("entry %d does not follow from the one before it", e.Seq)
 		}
@@ -62,12 +62,12 @@ func TestChainIsBrokenByEveryAlteredField(t *testing.T) {
 			if again, err := json.Marshal(other); err != nil || !bytes.Equal(again, altered) {
 				continue // not a line that authd would have written
 			}
-			if tried++; other.Next(before).String() == other.Hash {
+			if tried++; other.ChainHash(before).String() == other.Hash {
 				t.Fatalf("byte %d of %s can be altered", i, plain)
 			}
 		}
 		var other Event
-		if err := json.Unmarshal(plain, &other); err != nil || other.Next(before) != good {
+		if err := json.Unmarshal(plain, &other); err != nil || other.ChainHash(before) != good {
 			t.Fatalf("%s does not come back from JSON: %v", plain, err)
 		}
 		before = good
@@ -88,8 +88,8 @@ func TestALogIsBounded(t *testing.T) {
 	if head-base != MaxEvents || base != extra {
 		t.Errorf("%d events are kept, from %d on", head-base, base)
 	}
-	for e := range l.After(base) {
-		if e.Seq != base+1 || e.Next(hash).String() != e.Hash {
+	for e := range l.EventsAfter(base) {
+		if e.Seq != base+1 || e.ChainHash(hash).String() != e.Hash {
 			t.Error("the first event does not follow from the last one that is gone")
 		}
 		break
@@ -115,11 +115,11 @@ func TestAForgedSnapshotIsRefused(t *testing.T) {
 		"no event":       func(string) string { return "1:1," },
 		"two numbers":    func(e string) string { return strings.Replace(e, "1:3,", "1:2,", 1) },
 	} {
-		if _, err := again(l, change); !errors.Is(err, apply.ErrDamaged) {
+		if _, err := again(l, change); !errors.Is(err, apply.ErrCorrupt) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
-	if _, err := Load(Chain{Seq: 1}, make([]string, 2)); !errors.Is(err, apply.ErrDamaged) {
+	if _, err := Load(Chain{Seq: 1}, make([]string, 2)); !errors.Is(err, apply.ErrCorrupt) {
 		t.Errorf("more events than there were: %v", err)
 	}
 }
@@ -136,23 +136,23 @@ func TestEventsAreFound(t *testing.T) {
 		got  []*Event
 		want []uint64
 	}{
-		"of a domain":      {slices.Collect(l.Of("id1")), []uint64{2, 5, 8, 11}},
-		"before, a tenant": {slices.Collect(l.Before(6, "acme")), []uint64{5, 3, 1}},
-		"after":            {slices.Collect(l.After(10)), []uint64{11, 12}},
-		"for a webhook":    {slices.Collect(l.For("zeta", func(kind string) bool { return kind == "domain.added" }, 3, 8)), []uint64{4, 6, 8}},
-		"of another type":  {slices.Collect(l.For("zeta", func(kind string) bool { return kind == "domain.lost" }, 3, 8)), nil},
+		"of a domain":      {slices.Collect(l.EventsOfDomain("id1")), []uint64{2, 5, 8, 11}},
+		"before, a tenant": {slices.Collect(l.EventsBefore(6, "acme")), []uint64{5, 3, 1}},
+		"after":            {slices.Collect(l.EventsAfter(10)), []uint64{11, 12}},
+		"for a webhook":    {slices.Collect(l.EventsMatching("zeta", func(kind string) bool { return kind == "domain.added" }, 3, 8)), []uint64{4, 6, 8}},
+		"of another type":  {slices.Collect(l.EventsMatching("zeta", func(kind string) bool { return kind == "domain.lost" }, 3, 8)), nil},
 	} {
 		if !slices.Equal(numbers(c.got), c.want) {
 			t.Errorf("%s: %v, want %v", what, numbers(c.got), c.want)
 		}
 	}
-	if last := l.Until(time.Unix(1_790_000_004, 0)); last != 4 {
+	if last := l.LastSeqBefore(time.Unix(1_790_000_004, 0)); last != 4 {
 		t.Errorf("the last event before the fifth second is %d", last)
 	}
 }
 
 func FuzzReadEvent(f *testing.F) {
-	logOf(f, 3).Stored(func(event string) bool {
+	logOf(f, 3).ScanCanonical(func(event string) bool {
 		f.Add(event)
 		return true
 	})

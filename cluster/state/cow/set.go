@@ -68,9 +68,9 @@ func (s *Set) Scan(yield func([16]byte) bool) {
 }
 
 // Since walks at least the values that another set has not.
-func (s *Set) Since(old *Set, yield func([16]byte)) {
-	s.halves.Since(&old.halves, func(high, low uint64) { yield(join128(high, low)) })
-	s.whole.Since(&old.whole, func(key string, _ struct{}) { yield([16]byte([]byte(key))) })
+func (s *Set) ScanChanged(old *Set, yield func([16]byte)) {
+	s.halves.ScanChanged(&old.halves, func(high, low uint64) { yield(join128(high, low)) })
+	s.whole.ScanChanged(&old.whole, func(key string, _ struct{}) { yield([16]byte([]byte(key))) })
 }
 
 func split128(v [16]byte) (high, low uint64) {

@@ -102,7 +102,7 @@ func (t *Table[K, V]) Set(key K, value V) (old V, had bool) {
 }
 
 // Fill puts keys that come in order, none twice, into a table that is empty.
-func (t *Table[K, V]) Fill(all iter.Seq2[K, V]) {
+func (t *Table[K, V]) BulkLoad(all iter.Seq2[K, V]) {
 	var level []*node[K, V]
 	for key, value := range all {
 		if t.count++; t.count%leafSize == 1 {
@@ -192,7 +192,7 @@ func (t *Table[K, V]) Ascend(from K, yield func(K, V) bool) {
 // Since walks, in order, at least the keys whose values differ from what another table
 // has there, or that it has not. Of forks of one table, that is what was written and
 // its neighbours.
-func (t *Table[K, V]) Since(old *Table[K, V], yield func(K, V)) {
+func (t *Table[K, V]) ScanChanged(old *Table[K, V], yield func(K, V)) {
 	if t.root != nil {
 		t.root.since(t.root.height(), old.root, yield)
 	}

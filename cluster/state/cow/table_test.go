@@ -58,7 +58,7 @@ func (v *version) check(t *rapid.T) {
 // checkSince holds what differs from another version to what both hold.
 func (v *version) checkSince(t *rapid.T, old *version) {
 	seen := make(map[string]int)
-	v.table.Since(&old.table, func(k string, x int) { seen[k] = x })
+	v.table.ScanChanged(&old.table, func(k string, x int) { seen[k] = x })
 	for k, x := range seen {
 		if had, ok := v.want[k]; !ok || had != x {
 			t.Fatalf("%q is %d, and %d since", k, had, x)
@@ -131,7 +131,7 @@ func TestTableIsAMapInOrderAndItsVersionsStay(t *testing.T) {
 		last := versions[len(versions)-1]
 		sorted := slices.Sorted(maps.Keys(last.want))
 		filled := &version{Table[string, int]{owner: new(Owner)}, last.want}
-		filled.table.Fill(func(yield func(string, int) bool) {
+		filled.table.BulkLoad(func(yield func(string, int) bool) {
 			for _, k := range sorted {
 				yield(k, last.want[k])
 			}

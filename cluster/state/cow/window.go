@@ -86,7 +86,7 @@ func (w *Window[V, M]) chunk(number uint64) *chunk[V, M] {
 
 // Backward walks the entries before a number, the latest first, until yield says no. It leaves out those whose
 // marks are not wanted.
-func (w *Window[V, M]) Backward(before uint64, wanted func(M) bool, yield func(V) bool) {
+func (w *Window[V, M]) Descend(before uint64, wanted func(M) bool, yield func(V) bool) {
 	for next := min(before, w.first+uint64(w.count)); next > w.first; {
 		c := w.chunk(next - 1)
 		for begin := max(w.first, (next-1)/chunkSize*chunkSize); next > begin; {

@@ -56,7 +56,7 @@ func TestWindowKeepsWhatItHeldInEveryFork(t *testing.T) {
 					want = append(want, entry)
 				}
 			}
-			v.window.Backward(from, func(mark uint16) bool { return mark == uint16(long) }, func(entry string) bool {
+			v.window.Descend(from, func(mark uint16) bool { return mark == uint16(long) }, func(entry string) bool {
 				got = append(got, entry)
 				return true
 			})

@@ -16,9 +16,9 @@ import (
 // key-encryption key. Whoever holds that one can issue certificates of nodes, which is
 // what lets nodes renew theirs and others join without the operator's machine; the
 // log, snapshots and backups alone are of no use for it.
-type Authority struct {
+type CA struct {
 	Certificate []byte `cbor:"1,keyasint"` // DER
-	Sealed      []byte `cbor:"2,keyasint"`
+	SealedKey   []byte `cbor:"2,keyasint"`
 }
 
 // Invitation is leave for a node to join once, or, where it is a member, to get a
@@ -35,7 +35,7 @@ type Invitation struct {
 	// API are the addresses and names by which clients ask the node's API, besides the host of
 	// Address, as ParseAPIHost gives them. The node's certificate names them. Whoever makes the
 	// token says them, and not the node: a stolen token must not get a certificate for others.
-	API []string `cbor:"7,keyasint,omitempty"`
+	APIHosts []string `cbor:"7,keyasint,omitempty"`
 }
 
 const (
@@ -44,7 +44,7 @@ const (
 	// maxNeverVote bounds the list of nodes that never vote. One more would get a vote.
 	maxNeverVote = 256
 	// MaxInvitationLife bounds how long a join token is good, in seconds.
-	MaxInvitationLife = 7 * 24 * 3600
+	MaxInvitationTTL = 7 * 24 * 3600
 	// maxAuthority bounds each part of an authority; P-256 takes some hundred bytes.
 	maxAuthority = 8 << 10
 	maxNodeID    = 63
@@ -54,18 +54,18 @@ const (
 )
 
 // Good says whether an invitation is open, at a time, to somebody who shows its secret.
-func (i Invitation) Good(hash [32]byte, at int64) bool {
+func (i Invitation) IsValid(hash [32]byte, at int64) bool {
 	return subtle.ConstantTimeCompare(i.Hash[:], hash[:]) == 1 && i.AdmittedAt == 0 && at < i.ExpiresAt
 }
 
 // Authority is the cluster's CA; its Certificate is empty where there is none.
-func (n *Nodes) Authority() Authority { return n.authority }
+func (n *Nodes) CA() CA { return n.authority }
 
 // Invitations are the invitations of nodes, by the node's id. READ-ONLY.
 func (n *Nodes) Invitations() []Invitation { return n.invitations }
 
 // Invited finds a node's invitation.
-func (n *Nodes) Invited(id string) (Invitation, bool) {
+func (n *Nodes) InvitationFor(id string) (Invitation, bool) {
 	at, found := n.invitationAt(id)
 	if !found {
 		return Invitation{}, false
@@ -78,17 +78,17 @@ func (n *Nodes) invitationAt(id string) (int, bool) {
 }
 
 // SetAuthority sets the CA, or its key sealed anew.
-func (n *Nodes) SetAuthority(_ apply.Writer, c SetAuthority) (changed bool, r *apply.Refusal) {
-	a := c.Authority
+func (n *Nodes) SetCA(_ apply.Writer, c SetCA) (changed bool, r *apply.Rejection) {
+	a := c.CA
 	for _, part := range []struct {
 		field string
 		text  []byte
-	}{{"certificate", a.Certificate}, {"sealed", a.Sealed}} {
+	}{{"certificate", a.Certificate}, {"sealed", a.SealedKey}} {
 		if len(part.text) == 0 || len(part.text) > maxAuthority {
 			return false, apply.Invalid(part.field, "%d bytes are not between 1 and %d", len(part.text), maxAuthority)
 		}
 	}
-	if slices.Equal(a.Certificate, n.authority.Certificate) && slices.Equal(a.Sealed, n.authority.Sealed) {
+	if slices.Equal(a.Certificate, n.authority.Certificate) && slices.Equal(a.SealedKey, n.authority.SealedKey) {
 		return false, nil
 	}
 	n.authority = a
@@ -96,12 +96,12 @@ func (n *Nodes) SetAuthority(_ apply.Writer, c SetAuthority) (changed bool, r *a
 }
 
 // InviteNode opens an invitation; one to the same node before is void.
-func (n *Nodes) InviteNode(w apply.Writer, c InviteNode) (changed bool, r *apply.Refusal) {
+func (n *Nodes) InviteNode(w apply.Writer, c InviteNode) (changed bool, r *apply.Rejection) {
 	i := c.Invitation
 	if r := soundNode(i.ID, i.Address); r != nil {
 		return false, r
 	}
-	if r := soundAPIHosts(i.API); r != nil {
+	if r := soundAPIHosts(i.APIHosts); r != nil {
 		return false, r
 	}
 	switch {
@@ -109,8 +109,8 @@ func (n *Nodes) InviteNode(w apply.Writer, c InviteNode) (changed bool, r *apply
 		return false, apply.Invalid("hash", "the invitation of %s has no token", apply.Quote(i.ID))
 	case i.AdmittedAt != 0:
 		return false, apply.Invalid("admitted_at", "the invitation of %s is used already", apply.Quote(i.ID))
-	case i.ExpiresAt <= w.Time() || i.ExpiresAt > w.Time()+MaxInvitationLife:
-		return false, apply.Invalid("expires_at", "a join token is good for 1 to %d seconds, not %d", MaxInvitationLife, i.ExpiresAt-w.Time())
+	case i.ExpiresAt <= w.Time() || i.ExpiresAt > w.Time()+MaxInvitationTTL:
+		return false, apply.Invalid("expires_at", "a join token is good for 1 to %d seconds, not %d", MaxInvitationTTL, i.ExpiresAt-w.Time())
 	case len(n.authority.Certificate) == 0:
 		return false, apply.Invalid("", "the cluster has no CA to issue certificates with: set one first (authd node authority)")
 	}
@@ -139,7 +139,7 @@ func (n *Nodes) keepInvitations(all []Invitation) {
 }
 
 // AdmitNode uses an invitation up.
-func (n *Nodes) AdmitNode(w apply.Writer, c AdmitNode) (changed bool, r *apply.Refusal) {
+func (n *Nodes) AdmitNode(w apply.Writer, c AdmitNode) (changed bool, r *apply.Rejection) {
 	at, found := n.invitationAt(c.ID)
 	if !found {
 		return false, apply.NotFound("id", "%s is not invited: ask for a join token for it", apply.Quote(c.ID))
@@ -165,7 +165,7 @@ func (n *Nodes) AdmitNode(w apply.Writer, c AdmitNode) (changed bool, r *apply.R
 
 // SettleNode ends an invitation: the node has caught up, was removed, or is not awaited
 // any more.
-func (n *Nodes) SettleNode(w apply.Writer, c SettleNode) (changed bool, r *apply.Refusal) {
+func (n *Nodes) CloseInvitation(w apply.Writer, c CloseInvitation) (changed bool, r *apply.Rejection) {
 	if c.Removed {
 		changed = n.keepVoteless(c.ID, false) || numberOf(c.ID) > n.numbered
 		n.numbered = max(n.numbered, numberOf(c.ID))
@@ -180,7 +180,7 @@ func (n *Nodes) SettleNode(w apply.Writer, c SettleNode) (changed bool, r *apply
 }
 
 // NeverVotes says whether an operator added a node that is to have no vote.
-func (n *Nodes) NeverVotes(id string) bool {
+func (n *Nodes) IsPermanentNonvoter(id string) bool {
 	_, found := slices.BinarySearch(n.neverVote, id)
 	return found
 }
@@ -202,7 +202,7 @@ func (n *Nodes) keepVoteless(id string, never bool) (changed bool) {
 
 // NextID is a name that no node of the cluster has or had: node-4 after node-3. If an old disk with the same name came back, two nodes
 // would take themselves for one. members are those of today.
-func (n *Nodes) NextID(members []string) string {
+func (n *Nodes) NextNodeID(members []string) string {
 	highest := n.numbered
 	for _, i := range n.invitations {
 		highest = max(highest, numberOf(i.ID))
@@ -224,16 +224,16 @@ func numberOf(id string) uint32 {
 }
 
 func tellNode(w apply.Writer, kind string, i Invitation) {
-	f := apply.NewFacts()
-	f.Text("id", i.ID)
-	f.Text("address", i.Address)
-	f.Flag("voter", i.Voter)
-	f.Texts("api", i.API)
-	f.Moment("expires_at", i.ExpiresAt)
-	w.Tell(kind, "", f)
+	f := apply.NewEventData()
+	f.AddString("id", i.ID)
+	f.AddString("address", i.Address)
+	f.AddBool("voter", i.Voter)
+	f.AddStrings("api", i.APIHosts)
+	f.AddTime("expires_at", i.ExpiresAt)
+	w.Emit(kind, "", f)
 }
 
-func soundNode(id, address string) *apply.Refusal {
+func soundNode(id, address string) *apply.Rejection {
 	if id == "" || len(id) > maxNodeID {
 		return apply.Invalid("id", "%s must have 1 to %d characters", apply.Quote(id), maxNodeID)
 	}
@@ -249,7 +249,7 @@ func soundNode(id, address string) *apply.Refusal {
 	return nil
 }
 
-func soundAPIHosts(all []string) *apply.Refusal {
+func soundAPIHosts(all []string) *apply.Rejection {
 	if len(all) > maxAPIHosts {
 		return apply.Invalid("api", "%d addresses and names of an API: at most %d", len(all), maxAPIHosts)
 	}
@@ -302,7 +302,7 @@ func soundNeverVote(ids []string) bool {
 // soundInvitations says whether what a snapshot holds could have been applied.
 func soundInvitations(all []Invitation) bool {
 	for i, v := range all {
-		if soundNode(v.ID, v.Address) != nil || soundAPIHosts(v.API) != nil || v.Hash == [32]byte{} || i > 0 && all[i-1].ID >= v.ID {
+		if soundNode(v.ID, v.Address) != nil || soundAPIHosts(v.APIHosts) != nil || v.Hash == [32]byte{} || i > 0 && all[i-1].ID >= v.ID {
 			return false
 		}
 	}

@@ -16,14 +16,14 @@ func (PutSecret) Code() apply.Code { return 8 }
 
 // SetReads keeps where a node's journal of key reads ends, so that what was cut
 // off it shows. It leaves no audit entry: the journal is one.
-type SetReads struct {
+type RecordKeyAccessHead struct {
 	Node    string     `cbor:"1,keyasint"`
 	Seq     uint64     `cbor:"2,keyasint"`
 	Head    audit.Hash `cbor:"3,keyasint"`
 	Repeats uint64     `cbor:"4,keyasint"`
 }
 
-func (SetReads) Code() apply.Code { return 10 }
+func (RecordKeyAccessHead) Code() apply.Code { return 10 }
 
 // SetCookieSecret gives the name servers a new secret for DNS cookies (RFC 9018).
 // The one before stays good for the cookies made with it. It is random, and in
@@ -36,11 +36,11 @@ func (SetCookieSecret) Code() apply.Code { return 4 }
 
 // SetAuthority sets the CA that issues certificates of nodes, or its key sealed
 // anew.
-type SetAuthority struct {
-	Authority Authority `cbor:"1,keyasint"`
+type SetCA struct {
+	CA CA `cbor:"1,keyasint"`
 }
 
-func (SetAuthority) Code() apply.Code { return 12 }
+func (SetCA) Code() apply.Code { return 12 }
 
 // InviteNode lets a node join once with a token.
 type InviteNode struct {
@@ -59,18 +59,18 @@ type AdmitNode struct {
 func (AdmitNode) Code() apply.Code { return 14 }
 
 // SettleNode forgets an invitation. Removed also forgets whether the node never votes.
-type SettleNode struct {
+type CloseInvitation struct {
 	ID      string `cbor:"1,keyasint"`
 	Removed bool   `cbor:"2,keyasint,omitempty"`
 }
 
-func (SettleNode) Code() apply.Code { return 15 }
+func (CloseInvitation) Code() apply.Code { return 15 }
 
 // SetOff states that nobody asks a node for answers, so that no change waits for it. The entry's Reason says
 // how the operator knows. Without Off, the statement ends.
-type SetOff struct {
+type MarkDown struct {
 	Node string `cbor:"1,keyasint"`
-	Off  bool   `cbor:"2,keyasint"`
+	Down bool   `cbor:"2,keyasint"`
 }
 
-func (SetOff) Code() apply.Code { return 16 }
+func (MarkDown) Code() apply.Code { return 16 }

@@ -7,33 +7,33 @@ package nodes
 
 // Nodes is all data of the package at one moment. What you read from it is READ-ONLY: lists are never changed in place.
 type Nodes struct {
-	authority   Authority
+	authority   CA
 	invitations []Invitation // by ID
 	neverVote   []string     // IDs, sorted
 	numbered    uint32       // the highest number of a node that joined or was removed
-	off         []OffNode    // by ID
+	off         []DownNode   // by ID
 	secrets     []Secret     // by name
 	cookies     CookieSecrets
-	reads       []ReadsHead // by node
+	reads       []KeyAccessHead // by node
 }
 
 // Header is what a snapshot has of the nodes.
-type Header struct {
-	Authority   *Authority     `cbor:"1,keyasint,omitempty"` // nil: there is none
-	Invitations []Invitation   `cbor:"2,keyasint,omitempty"`
-	Off         []OffNode      `cbor:"3,keyasint,omitempty"`
-	Secrets     []Secret       `cbor:"4,keyasint,omitempty"`
-	Cookies     *CookieSecrets `cbor:"5,keyasint,omitempty"` // nil: there are none
-	Reads       []ReadsHead    `cbor:"6,keyasint,omitempty"`
-	NeverVote   []string       `cbor:"7,keyasint,omitempty"`
-	Numbered    uint32         `cbor:"8,keyasint,omitempty"`
+type SnapshotHeader struct {
+	CA                 *CA             `cbor:"1,keyasint,omitempty"` // nil: there is none
+	Invitations        []Invitation    `cbor:"2,keyasint,omitempty"`
+	DownNodes          []DownNode      `cbor:"3,keyasint,omitempty"`
+	Secrets            []Secret        `cbor:"4,keyasint,omitempty"`
+	Cookies            *CookieSecrets  `cbor:"5,keyasint,omitempty"` // nil: there are none
+	KeyAccessHeads     []KeyAccessHead `cbor:"6,keyasint,omitempty"`
+	PermanentNonvoters []string        `cbor:"7,keyasint,omitempty"`
+	HighestNodeNumber  uint32          `cbor:"8,keyasint,omitempty"`
 }
 
 // Header is for snapshots.
-func (n *Nodes) Header() Header {
-	s := Header{Invitations: n.invitations, NeverVote: n.neverVote, Numbered: n.numbered, Off: n.off, Secrets: n.secrets, Reads: n.reads}
+func (n *Nodes) SnapshotHeader() SnapshotHeader {
+	s := SnapshotHeader{Invitations: n.invitations, PermanentNonvoters: n.neverVote, HighestNodeNumber: n.numbered, DownNodes: n.off, Secrets: n.secrets, KeyAccessHeads: n.reads}
 	if a := n.authority; len(a.Certificate) > 0 {
-		s.Authority = &a
+		s.CA = &a
 	}
 	if c := n.cookies; c != (CookieSecrets{}) {
 		s.Cookies = &c
@@ -42,19 +42,19 @@ func (n *Nodes) Header() Header {
 }
 
 // Load reads a snapshot. It returns false if no cluster could have these data.
-func (n *Nodes) Load(s Header) bool {
-	*n = Nodes{invitations: s.Invitations, neverVote: s.NeverVote, numbered: s.Numbered, off: s.Off, secrets: s.Secrets, reads: s.Reads}
-	if s.Authority != nil {
-		n.authority = *s.Authority
+func (n *Nodes) LoadHeader(s SnapshotHeader) bool {
+	*n = Nodes{invitations: s.Invitations, neverVote: s.PermanentNonvoters, numbered: s.HighestNodeNumber, off: s.DownNodes, secrets: s.Secrets, reads: s.KeyAccessHeads}
+	if s.CA != nil {
+		n.authority = *s.CA
 	}
 	if s.Cookies != nil {
 		n.cookies = *s.Cookies
 	}
-	return soundInvitations(s.Invitations) && soundNeverVote(s.NeverVote) && soundOff(s.Off) && soundSecrets(s.Secrets) && soundReads(s.Reads)
+	return soundInvitations(s.Invitations) && soundNeverVote(s.PermanentNonvoters) && soundOff(s.DownNodes) && soundSecrets(s.Secrets) && soundReads(s.KeyAccessHeads)
 }
 
 // Restore leaves a cluster what its nodes need today when a backup takes the place of its data. own says whether the backup is of the same cluster.
-func (n *Nodes) Restore(was *Nodes, own bool) {
+func (n *Nodes) CarryOver(was *Nodes, own bool) {
 	// Nodes trust the CA of the cluster that they are in, not the backup's.
 	if len(was.authority.Certificate) > 0 {
 		n.authority, n.invitations = was.authority, was.invitations
@@ -63,9 +63,9 @@ func (n *Nodes) Restore(was *Nodes, own bool) {
 	n.off, n.neverVote, n.numbered = was.off, was.neverVote, max(n.numbered, was.numbered)
 	n.reads = was.reads // the journals are on the disks of today's nodes
 	// With the root secret, links and sessions of today go on. The other secrets are the backup's, as are the DNS records that belong to them.
-	root, had := was.Secret(RootSecret)
-	if _, has := n.Secret(RootSecret); had && (own || !has) {
-		n.KeepSecret(root, true) // a cluster with too many secrets goes on without
+	root, had := was.Secret(RootSecretName)
+	if _, has := n.Secret(RootSecretName); had && (own || !has) {
+		n.StoreSecret(root, true) // a cluster with too many secrets goes on without
 	}
 }
 

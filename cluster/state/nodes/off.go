@@ -8,7 +8,7 @@ import (
 )
 
 // OffNode is a node that an operator declared off: no change waits for it, because nobody asks it for answers.
-type OffNode struct {
+type DownNode struct {
 	ID     string `cbor:"1,keyasint"`
 	Since  int64  `cbor:"2,keyasint"`
 	Reason string `cbor:"3,keyasint"` // how the operator knows
@@ -17,14 +17,14 @@ type OffNode struct {
 // maxOff bounds the list: a cluster has a handful of nodes.
 const maxOff = 64
 
-func findOff(list []OffNode, id string) (int, bool) {
-	return slices.BinarySearchFunc(list, id, func(o OffNode, id string) int { return strings.Compare(o.ID, id) })
+func findOff(list []DownNode, id string) (int, bool) {
+	return slices.BinarySearchFunc(list, id, func(o DownNode, id string) int { return strings.Compare(o.ID, id) })
 }
 
 // soundOff says whether what a snapshot holds could have been applied.
-func soundOff(list []OffNode) bool {
+func soundOff(list []DownNode) bool {
 	for i, o := range list {
-		if soundNode(o.ID, "any") != nil || len(o.Reason) > apply.MaxReason || i > 0 && list[i-1].ID >= o.ID {
+		if soundNode(o.ID, "any") != nil || len(o.Reason) > apply.MaxReasonLen || i > 0 && list[i-1].ID >= o.ID {
 			return false
 		}
 	}
@@ -32,24 +32,24 @@ func soundOff(list []OffNode) bool {
 }
 
 // OffNodes are the nodes that are off, by id. READ-ONLY.
-func (n *Nodes) OffNodes() []OffNode { return n.off }
+func (n *Nodes) DownNodes() []DownNode { return n.off }
 
 // Off says whether an operator declared a node off.
-func (n *Nodes) Off(id string) (OffNode, bool) {
+func (n *Nodes) MarkedDown(id string) (DownNode, bool) {
 	at, found := findOff(n.off, id)
 	if !found {
-		return OffNode{}, false
+		return DownNode{}, false
 	}
 	return n.off[at], true
 }
 
 // SetOff declares a node off, or on again. The first reason stays: it is why nothing has waited since.
-func (n *Nodes) SetOff(w apply.Writer, c SetOff) (changed bool, r *apply.Refusal) {
+func (n *Nodes) MarkDown(w apply.Writer, c MarkDown) (changed bool, r *apply.Rejection) {
 	if r := soundNode(c.Node, "any"); r != nil {
 		return false, r
 	}
 	at, found := findOff(n.off, c.Node)
-	if !c.Off {
+	if !c.Down {
 		if !found {
 			return false, nil
 		}
@@ -63,7 +63,7 @@ func (n *Nodes) SetOff(w apply.Writer, c SetOff) (changed bool, r *apply.Refusal
 	if len(n.off) >= maxOff {
 		return false, apply.Invalid("id", "%d nodes are off already: at most %d; put back or remove others", len(n.off), maxOff)
 	}
-	n.off = slices.Insert(slices.Clone(n.off), at, OffNode{c.Node, w.Time(), w.Reason()})
+	n.off = slices.Insert(slices.Clone(n.off), at, DownNode{c.Node, w.Time(), w.Reason()})
 	tellNode(w, "node.off", Invitation{ID: c.Node})
 	return true, nil
 }

@@ -14,7 +14,7 @@ import (
 // the same, so that a client's cookie is good at each of them.
 type CookieSecrets struct {
 	Current   zone.CookieSecret `cbor:"1,keyasint"`
-	CurrentAt int64             `cbor:"2,keyasint"`
+	RotatedAt int64             `cbor:"2,keyasint"`
 	// Previous is recognised besides; zero where there was none.
 	Previous zone.CookieSecret `cbor:"3,keyasint"`
 }
@@ -28,16 +28,16 @@ const (
 )
 
 // Served is what the name servers need of them.
-func (c CookieSecrets) Served() zone.CookieSecrets {
+func (c CookieSecrets) ForServer() zone.CookieSecrets {
 	return zone.CookieSecrets{Current: c.Current, Previous: c.Previous}
 }
 
 // DueAt is when the next secret is due; 0: there is none yet.
-func (c CookieSecrets) DueAt() int64 {
-	if c.CurrentAt == 0 {
+func (c CookieSecrets) NextRotationAt() int64 {
+	if c.RotatedAt == 0 {
 		return 0
 	}
-	return c.CurrentAt + cookiePeriod
+	return c.RotatedAt + cookiePeriod
 }
 
 // Secret is a secret of the platform itself, such as the key that signs set-up links. It is
@@ -49,7 +49,7 @@ type Secret struct {
 
 // RootSecret is the name of 32 random bytes from which nodes derive the keys of the platform
 // that need not be stored. The leader makes it.
-const RootSecret = "root"
+const RootSecretName = "root"
 
 const (
 	maxSecrets = 32
@@ -74,17 +74,17 @@ func (n *Nodes) secretAt(name string) (int, bool) {
 
 // PutSecret adds a secret, or replaces it where the command says so. Two leaders, one after the
 // other, may both want to add the first one.
-func (n *Nodes) PutSecret(w apply.Writer, c PutSecret) (changed bool, r *apply.Refusal) {
-	if changed, r = n.KeepSecret(c.Secret, c.Replace); changed {
-		f := apply.NewFacts()
-		f.Text("name", c.Secret.Name)
-		w.Tell("cluster.secret_changed", "", f)
+func (n *Nodes) PutSecret(w apply.Writer, c PutSecret) (changed bool, r *apply.Rejection) {
+	if changed, r = n.StoreSecret(c.Secret, c.Replace); changed {
+		f := apply.NewEventData()
+		f.AddString("name", c.Secret.Name)
+		w.Emit("cluster.secret_changed", "", f)
 	}
 	return changed, r
 }
 
 // KeepSecret is PutSecret without an event.
-func (n *Nodes) KeepSecret(s Secret, replace bool) (changed bool, r *apply.Refusal) {
+func (n *Nodes) StoreSecret(s Secret, replace bool) (changed bool, r *apply.Rejection) {
 	if r := apply.CheckID("name", s.Name); r != nil {
 		return false, r
 	}
@@ -110,12 +110,12 @@ func (n *Nodes) KeepSecret(s Secret, replace bool) (changed bool, r *apply.Refus
 }
 
 // DropSecret removes a secret.
-func (n *Nodes) DropSecret(name string) {
+func (n *Nodes) RemoveSecret(name string) {
 	n.secrets = slices.DeleteFunc(slices.Clone(n.secrets), func(s Secret) bool { return s.Name == name })
 }
 
 // DropSecrets removes the secrets whose names begin with a text.
-func (n *Nodes) DropSecrets(start string) {
+func (n *Nodes) RemoveSecretsWithPrefix(start string) {
 	n.secrets = slices.DeleteFunc(slices.Clone(n.secrets), func(s Secret) bool { return strings.HasPrefix(s.Name, start) })
 }
 
@@ -123,10 +123,10 @@ func (n *Nodes) DropSecrets(start string) {
 func (n *Nodes) Reseal(name string, old, sealed []byte) bool {
 	same := func(had []byte) bool { return len(had) == len(sealed) && bytes.HasPrefix(had, old) }
 	if name == "" {
-		if !same(n.authority.Sealed) {
+		if !same(n.authority.SealedKey) {
 			return false
 		}
-		n.authority.Sealed = sealed
+		n.authority.SealedKey = sealed
 		return true
 	}
 	i, ok := n.secretAt(name)
@@ -142,7 +142,7 @@ func (n *Nodes) Reseal(name string, old, sealed []byte) bool {
 func (n *Nodes) CookieSecrets() CookieSecrets { return n.cookies }
 
 // SetCookieSecret makes a secret the current one.
-func (n *Nodes) SetCookieSecret(w apply.Writer, c SetCookieSecret) (changed bool, r *apply.Refusal) {
+func (n *Nodes) SetCookieSecret(w apply.Writer, c SetCookieSecret) (changed bool, r *apply.Rejection) {
 	had := n.cookies
 	switch {
 	case c.Secret == zone.CookieSecret{}:
@@ -151,10 +151,10 @@ func (n *Nodes) SetCookieSecret(w apply.Writer, c SetCookieSecret) (changed bool
 		return false, nil
 	case c.Secret == had.Previous:
 		return false, apply.Invalid("secret", "the secret before this one: want 16 random bytes")
-	case had.CurrentAt != 0 && w.Time() < had.CurrentAt+cookieFloor:
-		return false, apply.TooEarly("secret", had.CurrentAt+cookieFloor, "a secret that is %d s old: cookies made with the one before it still count", w.Time()-had.CurrentAt)
+	case had.RotatedAt != 0 && w.Time() < had.RotatedAt+cookieFloor:
+		return false, apply.TooEarly("secret", had.RotatedAt+cookieFloor, "a secret that is %d s old: cookies made with the one before it still count", w.Time()-had.RotatedAt)
 	}
-	n.cookies = CookieSecrets{Current: c.Secret, CurrentAt: w.Time(), Previous: had.Current}
+	n.cookies = CookieSecrets{Current: c.Secret, RotatedAt: w.Time(), Previous: had.Current}
 	return true, nil
 }
 

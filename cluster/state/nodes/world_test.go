@@ -11,36 +11,36 @@ import (
 )
 
 type world struct {
-	*applytest.World
+	*applytest.Env
 	n *Nodes
 }
 
 func newWorld(t *testing.T) *world {
 	w := &world{n: new(Nodes)}
-	w.World = &applytest.World{T: t, At: applytest.Start, Apply: w.apply}
+	w.Env = &applytest.Env{T: t, Now: applytest.StartTime, Apply: w.apply}
 	return w
 }
 
-func (w *world) later(seconds int64) { w.At += seconds }
+func (w *world) later(seconds int64) { w.Now += seconds }
 
-func (w *world) apply(by *applytest.World, c any) (changed bool, r *apply.Refusal) {
+func (w *world) apply(by *applytest.Env, c any) (changed bool, r *apply.Rejection) {
 	switch c := c.(type) {
-	case SetAuthority:
-		return w.n.SetAuthority(by, c)
+	case SetCA:
+		return w.n.SetCA(by, c)
 	case InviteNode:
 		return w.n.InviteNode(by, c)
 	case AdmitNode:
 		return w.n.AdmitNode(by, c)
-	case SettleNode:
-		return w.n.SettleNode(by, c)
-	case SetOff:
-		return w.n.SetOff(by, c)
+	case CloseInvitation:
+		return w.n.CloseInvitation(by, c)
+	case MarkDown:
+		return w.n.MarkDown(by, c)
 	case PutSecret:
 		return w.n.PutSecret(by, c)
 	case SetCookieSecret:
 		return w.n.SetCookieSecret(by, c)
-	case SetReads:
-		return w.n.SetReads(by, c)
+	case RecordKeyAccessHead:
+		return w.n.RecordKeyAccessHead(by, c)
 	}
 	panic(fmt.Sprintf("no command: %T", c))
 }
@@ -49,7 +49,7 @@ func (w *world) apply(by *applytest.World, c any) (changed bool, r *apply.Refusa
 func (w *world) check() {
 	w.T.Helper()
 	var again Nodes
-	if !again.Load(w.n.Header()) || !reflect.DeepEqual(again, *w.n) {
+	if !again.LoadHeader(w.n.SnapshotHeader()) || !reflect.DeepEqual(again, *w.n) {
 		w.T.Errorf("a snapshot is read as %+v, want %+v", again, *w.n)
 	}
 }

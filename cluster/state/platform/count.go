@@ -3,7 +3,7 @@ package platform
 // Package state counts the domains that use an object, so that none in use is removed.
 
 // CountPool adds domains to a pool. slots are those in CNAME mode.
-func (z *Zones) CountPool(id string, domains, slots int) {
+func (z *Config) AdjustPoolUsage(id string, domains, slots int) {
 	if p, ok := z.pools.Get(id); ok {
 		next := *p
 		next.domains += domains
@@ -13,7 +13,7 @@ func (z *Zones) CountPool(id string, domains, slots int) {
 }
 
 // CountServer adds names of domains to a name server.
-func (z *Zones) CountServer(label string, domains int) {
+func (z *Config) AdjustServerUsage(label string, domains int) {
 	if s, ok := z.servers.Get(label); ok {
 		next := *s
 		next.domains += domains
@@ -22,7 +22,7 @@ func (z *Zones) CountServer(label string, domains int) {
 }
 
 // CountPlatform adds domains to a platform zone.
-func (z *Zones) CountPlatform(number uint32, domains int) {
+func (z *Config) AdjustZoneUsage(number uint32, domains int) {
 	if p, ok := z.platforms.Get(number); ok {
 		next := *p
 		next.domains += domains

@@ -9,47 +9,47 @@ import (
 	"authd/zone"
 )
 
-func tellPlatform(w Writer, kind string, p *Platform) {
-	f := apply.NewFacts()
-	f.Text("zone", p.Apex.Host())
-	f.Text("contact", p.Contact.Host())
-	f.Flag("customers", !p.Own)
-	w.Tell(kind, "", f)
+func tellPlatform(w Writer, kind string, p *Zone) {
+	f := apply.NewEventData()
+	f.AddString("zone", p.Apex.Host())
+	f.AddString("contact", p.Contact.Host())
+	f.AddBool("customers", !p.Internal)
+	w.Emit(kind, "", f)
 }
 
 func tellServer(w Writer, kind string, s *NameServer) {
-	f := apply.NewFacts()
-	f.Text("label", s.Label)
-	f.List("addresses", len(s.Addresses), func(i int) { f.Quoted(s.Addresses[i].String()) })
-	w.Tell(kind, "", f)
+	f := apply.NewEventData()
+	f.AddString("label", s.Label)
+	f.AddList("addresses", len(s.Addresses), func(i int) { f.WriteQuoted(s.Addresses[i].String()) })
+	w.Emit(kind, "", f)
 }
 
 func tellSecondary(w Writer, kind string, s *Secondary) {
-	f := apply.NewFacts()
-	f.Text("name", s.Name)
-	f.List("addresses", len(s.Addresses), func(i int) { f.Quoted(s.Addresses[i].String()) })
-	f.Flag("listed", s.Listed())
-	f.Moment("leaving_at", s.LeavingAt)
-	f.Flag("off", s.Off)
-	f.Flag("delegated", s.Delegated)
-	f.Flag("signs", s.Signs)
-	f.List("notify", len(s.Notify), func(i int) { f.Quoted(s.Notify[i].String()) })
-	f.List("next", len(s.Next), func(i int) { f.Quoted(s.Next[i].String()) })
-	w.Tell(kind, "", f)
+	f := apply.NewEventData()
+	f.AddString("name", s.Name)
+	f.AddList("addresses", len(s.Addresses), func(i int) { f.WriteQuoted(s.Addresses[i].String()) })
+	f.AddBool("listed", s.IsListed())
+	f.AddTime("leaving_at", s.DeletingSince)
+	f.AddBool("off", s.MarkedDown)
+	f.AddBool("delegated", s.ServesDelegated)
+	f.AddBool("signs", s.SignsZones)
+	f.AddList("notify", len(s.Notify), func(i int) { f.WriteQuoted(s.Notify[i].String()) })
+	f.AddList("next", len(s.NextAddresses), func(i int) { f.WriteQuoted(s.NextAddresses[i].String()) })
+	w.Emit(kind, "", f)
 }
 
 func tellPool(w Writer, kind string, p *Pool) {
-	f := apply.NewFacts()
-	f.Text("id", p.ID)
+	f := apply.NewEventData()
+	f.AddString("id", p.ID)
 	fieldFacts(f, reflect.ValueOf(p.PoolSpec))
-	w.Tell(kind, "", f)
+	w.Emit(kind, "", f)
 }
 
 // eventTag is the tag with a field's name in events.
 const eventTag = "event"
 
 // fieldFacts writes the fields of an object that have a name in events.
-func fieldFacts(f *apply.Facts, of reflect.Value) {
+func fieldFacts(f *apply.EventData, of reflect.Value) {
 	for i := range of.NumField() {
 		name, ok := of.Type().Field(i).Tag.Lookup(eventTag)
 		if !ok {
@@ -57,19 +57,19 @@ func fieldFacts(f *apply.Facts, of reflect.Value) {
 		}
 		switch v := of.Field(i).Interface().(type) {
 		case string:
-			f.Text(name, v)
+			f.AddString(name, v)
 		case zone.Name:
-			f.Text(name, v.Host())
+			f.AddString(name, v.Host())
 		case bool:
-			f.Flag(name, v)
+			f.AddBool(name, v)
 		case []string:
-			f.Texts(name, v)
+			f.AddStrings(name, v)
 		case []netip.Addr:
-			f.List(name, len(v), func(i int) { f.Quoted(v[i].String()) })
+			f.AddList(name, len(v), func(i int) { f.WriteQuoted(v[i].String()) })
 		case []zone.MX:
-			f.List(name, len(v), func(i int) { f.Quoted(v[i].Host.Host()) })
+			f.AddList(name, len(v), func(i int) { f.WriteQuoted(v[i].Host.Host()) })
 		case map[string]string:
-			f.Labels(v)
+			f.AddLabels(v)
 		case keys.Policy:
 			policyFacts(f, v)
 		default:
@@ -78,10 +78,10 @@ func fieldFacts(f *apply.Facts, of reflect.Value) {
 	}
 }
 
-func policyFacts(f *apply.Facts, p keys.Policy) {
-	f.List("algorithms", len(p.Algorithms), func(i int) { f.Quoted(p.Algorithms[i].String()) })
-	for _, d := range p.Delays() {
-		f.Span(d.Name, *d.Value)
+func policyFacts(f *apply.EventData, p keys.Policy) {
+	f.AddList("algorithms", len(p.Algorithms), func(i int) { f.WriteQuoted(p.Algorithms[i].String()) })
+	for _, d := range p.Durations() {
+		f.AddDuration(d.Name, *d.Value)
 	}
 }
 

@@ -12,19 +12,19 @@ import (
 const sendLabel = "send"
 
 // FromOf is the part after the @ if a customer delegated a name.
-func FromOf(delegated zone.Name) zone.Name {
-	if delegated.Label() == sendLabel {
+func FromDomainOf(delegated zone.Name) zone.Name {
+	if delegated.FirstLabel() == sendLabel {
 		return delegated.Parent()
 	}
 	return delegated
 }
 
 // NameFor is the name that a customer sets up in a mode to send mail From: from. registered is the domain above that somebody registered.
-func (s *PoolSpec) NameFor(from, registered zone.Name, mode zone.Mode) (zone.Name, *apply.Refusal) {
-	if mode == zone.CNAME || from != registered {
+func (s *PoolSpec) SetupNameFor(from, registered zone.Name, mode zone.Mode) (zone.Name, *apply.Rejection) {
+	if mode == zone.ModeCNAME || from != registered {
 		return from, nil
 	}
-	if s.OwnFrom {
+	if s.RequiresExactFrom {
 		return "", apply.Invalid("mode", "the mail vendor %s refuses mail From: %s if the customer delegates a name below it: use mode cname", s.Vendor, from.Host())
 	}
 	below, err := from.Child(sendLabel)

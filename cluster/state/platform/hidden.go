@@ -19,11 +19,11 @@ import (
 const minPublicSecondaries = 2
 
 // Hidden says whether resolvers ask secondaries alone. This needs a secondary that can be asked: after a restore there may be none.
-func (z *Zones) Hidden() bool { return z.settings.HiddenNodes && len(z.PublicSecondaries()) > 0 }
+func (z *Config) NodesHidden() bool { return z.settings.HiddenNodes && len(z.PublicSecondaries()) > 0 }
 
 // PublicServers are the name servers that the NS records of platform zones name, beside secondaries.
-func (z *Zones) PublicServers() iter.Seq[*NameServer] {
-	if z.Hidden() {
+func (z *Config) PublicServers() iter.Seq[*NameServer] {
+	if z.NodesHidden() {
 		return func(func(*NameServer) bool) {}
 	}
 	return z.NameServers()
@@ -31,12 +31,12 @@ func (z *Zones) PublicServers() iter.Seq[*NameServer] {
 
 // PublicSecondaries are the secondaries that resolvers can ask for all customers. If none has delegated zones, they are all secondaries: such a
 // platform has customers with CNAMEs alone.
-func (z *Zones) PublicSecondaries() []*Secondary { return publicOf(z.secondaries) }
+func (z *Config) PublicSecondaries() []*Secondary { return publicOf(z.secondaries) }
 
 func publicOf(secondaries []Secondary) (list []*Secondary) {
 	for _, all := range [...]bool{false, true} {
 		for i := range secondaries {
-			if s := &secondaries[i]; (s.Delegated || all) && s.Listed() {
+			if s := &secondaries[i]; (s.ServesDelegated || all) && s.IsListed() {
 				list = append(list, s)
 			}
 		}
@@ -62,17 +62,17 @@ func places(public []*Secondary) int {
 }
 
 // delegates says whether a customer delegated a name to authd.
-func (z *Zones) delegates() bool {
+func (z *Config) delegates() bool {
 	return slices.ContainsFunc(z.serversInOrder(), func(s *NameServer) bool { return s.domains > 0 })
 }
 
 // shownServers are the name servers with the addresses that resolvers get for them. also are those that the names have too
 // which customers copied.
-func (z *Zones) shownServers() (list []zone.NameServer, also []netip.Addr) {
+func (z *Config) shownServers() (list []zone.NameServer, also []netip.Addr) {
 	public, servers := z.PublicSecondaries(), z.serversInOrder()
 	for at, s := range servers {
 		shown := zone.NameServer{Label: s.Label, Addresses: s.Addresses}
-		if z.Hidden() {
+		if z.NodesHidden() {
 			// Each name gets other secondaries, as far as there are enough: name servers should have addresses of their own.
 			shown.Addresses = nil
 			for i, secondary := range public {
@@ -83,9 +83,9 @@ func (z *Zones) shownServers() (list []zone.NameServer, also []netip.Addr) {
 		}
 		list = append(list, shown)
 	}
-	if !z.Hidden() {
+	if !z.NodesHidden() {
 		for _, secondary := range public {
-			if secondary.Delegated {
+			if secondary.ServesDelegated {
 				also = append(also, secondary.Addresses...)
 			}
 		}
@@ -94,7 +94,7 @@ func (z *Zones) shownServers() (list []zone.NameServer, also []netip.Addr) {
 }
 
 // ShowsServersAs says whether the names that customers copied have the same addresses as in older data.
-func (z *Zones) ShowsServersAs(old *Zones) bool {
+func (z *Config) SamePublishedServers(old *Config) bool {
 	servers, also := z.shownServers()
 	before, alsoBefore := old.shownServers()
 	return slices.Equal(also, alsoBefore) && !slices.ContainsFunc(servers, func(s zone.NameServer) bool {
@@ -107,21 +107,21 @@ func (z *Zones) ShowsServersAs(old *Zones) bool {
 }
 
 // CheckMode refuses delegated domains that nobody would answer whom resolvers ask.
-func (z *Zones) CheckMode(mode zone.Mode) *apply.Refusal {
-	if public := z.PublicSecondaries(); mode == zone.Delegated && z.Hidden() && !public[0].Delegated {
+func (z *Config) CheckMode(mode zone.Mode) *apply.Rejection {
+	if public := z.PublicSecondaries(); mode == zone.ModeDelegated && z.NodesHidden() && !public[0].ServesDelegated {
 		return apply.Conflict("mode", "the nodes are hidden, and no secondary that resolvers ask has the zones of customers who delegated: use CNAMEs, or first add a secondary that has these zones")
 	}
 	return nil
 }
 
 // checkHidden refuses to hide the nodes while too few secondaries answer for all customers.
-func (z *Zones) checkHidden(next Settings) *apply.Refusal {
+func (z *Config) checkHidden(next Settings) *apply.Rejection {
 	public := z.PublicSecondaries()
 	if !next.HiddenNodes || z.settings.HiddenNodes {
 		return nil
 	}
 	have := places(public)
-	if have > 0 && !public[0].Delegated && z.delegates() {
+	if have > 0 && !public[0].ServesDelegated && z.delegates() {
 		have = 0
 	}
 	if have < minPublicSecondaries {
@@ -131,8 +131,8 @@ func (z *Zones) checkHidden(next Settings) *apply.Refusal {
 }
 
 // checkLastPublicSecondary refuses to take away the last name server that resolvers can ask.
-func (z *Zones) checkLastPublicSecondary(next []Secondary) *apply.Refusal {
-	if public := publicOf(next); z.Hidden() && (len(public) == 0 || !public[0].Delegated && z.delegates()) {
+func (z *Config) checkLastPublicSecondary(next []Secondary) *apply.Rejection {
+	if public := publicOf(next); z.NodesHidden() && (len(public) == 0 || !public[0].ServesDelegated && z.delegates()) {
 		return apply.Conflict("name", "the nodes are hidden, and no other secondary answers resolvers for all customers: add another that copies the delegated domains' zones first, or show the nodes again, as docs/hidden.md says")
 	}
 	return nil

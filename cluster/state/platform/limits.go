@@ -3,19 +3,19 @@ package platform
 // Bounds. Each is far above what is useful, and far below what would hurt a node.
 const (
 	// MaxPlatforms bounds what has to be rendered again with each name server.
-	MaxPlatforms = 16
+	MaxZones = 16
 	// MaxPlatformRecords and maxPlatformSize bound the operator's records in
 	// one platform zone: all are rendered again with each change of one.
-	MaxPlatformRecords = 5000
-	maxPlatformSize    = 1 << 20
+	MaxZoneRRsets   = 5000
+	maxPlatformSize = 1 << 20
 	// maxNameServers is far above the four names that a customer is given.
 	maxNameServers = 16
 	// MaxPools bounds the shared table that every query looks into.
 	MaxPools = 1000
 	// MaxSPF is the number of mechanisms in a pool: past it the include records
 	// would cost a receiver more than the ten look-ups of RFC 7208 section 4.6.4.
-	MaxSPF = 200
-	maxMX  = 16
+	MaxSPFMechanisms = 200
+	maxMX            = 16
 	// maxIssuers bounds the CAs of a pool, and maxIssuerText the text of one.
 	maxIssuers    = 8
 	maxIssuerText = 255

@@ -9,11 +9,11 @@ import (
 
 // The labels below a platform zone's apex under which names are generated.
 const (
-	LabelDKIM   = "dkim"
-	LabelBounce = "bounce"
-	LabelClick  = "click"
-	LabelDMARC  = "dmarc"
-	labelSPF    = "spf"
+	LabelDKIM     = "dkim"
+	LabelBounce   = "bounce"
+	LabelTracking = "click"
+	LabelDMARC    = "dmarc"
+	labelSPF      = "spf"
 )
 
 // IsServerLabel says whether a label is ns1, ns2, … ns99.
@@ -31,7 +31,7 @@ func IsServerLabel(label string) bool {
 func reserved(n, apex zone.Name) bool {
 	top := n
 	for top != apex {
-		if top.Label() == "_report" && top.Parent().Label() == "_dmarc" {
+		if top.FirstLabel() == "_report" && top.Parent().FirstLabel() == "_dmarc" {
 			return true
 		}
 		if top.Parent() == apex {
@@ -39,8 +39,8 @@ func reserved(n, apex zone.Name) bool {
 		}
 		top = top.Parent()
 	}
-	switch label := top.Label(); label {
-	case LabelDKIM, LabelBounce, LabelClick, LabelDMARC, labelSPF:
+	switch label := top.FirstLabel(); label {
+	case LabelDKIM, LabelBounce, LabelTracking, LabelDMARC, labelSPF:
 		return true
 	default:
 		return IsServerLabel(label)
@@ -50,13 +50,13 @@ func reserved(n, apex zone.Name) bool {
 // Bindable says whether a name in a platform zone may be an existing target of a customer. Many
 // platforms have such names below dkim or bounce. They can be kept, because all names that authd
 // gives there have an ID.
-func Bindable(n, apex zone.Name) bool {
+func IsBindable(n, apex zone.Name) bool {
 	if !reserved(n, apex) {
 		return true
 	}
-	for ; n.Labels() >= apex.Labels()+2 && n.Label() != "_report"; n = n.Parent() {
-		if n.Labels() == apex.Labels()+2 {
-			return slices.Contains([]string{LabelDKIM, LabelBounce, LabelClick, LabelDMARC}, n.Parent().Label())
+	for ; n.NumLabels() >= apex.NumLabels()+2 && n.FirstLabel() != "_report"; n = n.Parent() {
+		if n.NumLabels() == apex.NumLabels()+2 {
+			return slices.Contains([]string{LabelDKIM, LabelBounce, LabelTracking, LabelDMARC}, n.Parent().FirstLabel())
 		}
 	}
 	return false

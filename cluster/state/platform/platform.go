@@ -9,7 +9,7 @@ import (
 )
 
 // Platform is a platform zone.
-type Platform struct {
+type Zone struct {
 	Number  uint32       `cbor:"1,keyasint"` // never reused
 	Apex    zone.Name    `cbor:"2,keyasint"`
 	Contact zone.Name    `cbor:"3,keyasint"` // RNAME
@@ -17,65 +17,65 @@ type Platform struct {
 	Records []zone.RRset `cbor:"5,keyasint"` // operator's records, in canonical order
 	// DownSince is since when resolvers cannot find the zone; 0: they can. Meanwhile no key signs
 	// whose record leads into it.
-	DownSince int64 `cbor:"6,keyasint,omitempty"`
+	UnresolvableSince int64 `cbor:"6,keyasint,omitempty"`
 	// DS: the parent zone has a DS record. DSAt is since when that is so, or is not so any more; 0: it never had one.
 	// Resolvers remember it, and refuse answers without signatures meanwhile.
-	DS   bool  `cbor:"7,keyasint,omitempty"`
-	DSAt int64 `cbor:"8,keyasint,omitempty"`
+	HasDS       bool  `cbor:"7,keyasint,omitempty"`
+	DSChangedAt int64 `cbor:"8,keyasint,omitempty"`
 	// CoveredAt is since when one secondary signs the zone, and resolvers find no other name servers than secondaries; 0: they
 	// get answers without signatures.
-	CoveredAt int64 `cbor:"9,keyasint,omitempty"`
+	FullySignedSince int64 `cbor:"9,keyasint,omitempty"`
 	// Own: the zone is for the platform's own records. No new customer gets a name in it, because customers keep the names that they copy.
-	Own bool `cbor:"10,keyasint,omitempty"`
+	Internal bool `cbor:"10,keyasint,omitempty"`
 	// Found: this cluster has seen once that resolvers find the zone. So it is not about to be delegated for the first time.
-	Found bool `cbor:"11,keyasint,omitempty"`
+	HasResolved bool `cbor:"11,keyasint,omitempty"`
 
 	answers *zone.Platform
 	domains int // uses by domains: a target or a server name each
 }
 
 // Answers are what DNS answers in the zone besides the names of domains.
-func (p *Platform) Answers() *zone.Platform { return p.answers }
+func (p *Zone) Answers() *zone.Platform { return p.answers }
 
 // Domains is how many targets and names of name servers domains have in the zone.
-func (p *Platform) Domains() int { return p.domains }
+func (p *Zone) DomainCount() int { return p.domains }
 
 // Served lists what DNS answers in the zone besides the names of domains.
-func (p *Platform) Served() []zone.RRset { return p.answers.Served(p.Serial) } // it is rendered without its counter
+func (p *Zone) ServedRRsets() []zone.RRset { return p.answers.RRsets(p.Serial) } // it is rendered without its counter
 
 // SOA is the zone's SOA record.
-func (p *Platform) SOA() zone.RRset { return p.answers.SOA(p.Serial) }
+func (p *Zone) SOA() zone.RRset { return p.answers.SOA(p.Serial) }
 
 // Tag is of the contact and the operator's records: who removes a zone removes both.
-func (p *Platform) Tag() apply.Tag {
-	b := apply.AppendText(nil, string(p.Contact))
-	if p.Own {
+func (p *Zone) ETag() apply.ETag {
+	b := apply.AppendLengthPrefixed(nil, string(p.Contact))
+	if p.Internal {
 		b = append(b, 1)
 	}
 	for _, s := range p.Records {
-		b = apply.AppendRecords(apply.AppendText(b, string(s.Owner)), &s)
+		b = apply.AppendRRset(apply.AppendLengthPrefixed(b, string(s.Owner)), &s)
 	}
-	return apply.Tagged(apply.HashOf(apply.SumTag, string(b)))
+	return apply.NewETag(apply.HashStrings(apply.SeedETag, string(b)))
 }
 
 // cuts says whether an operator delegated a name.
-func (p *Platform) cuts(n zone.Name) bool {
+func (p *Zone) cuts(n zone.Name) bool {
 	return slices.ContainsFunc(p.Records, func(s zone.RRset) bool { return s.Type == zone.TypeNS && n.In(s.Owner) })
 }
 
 // Platforms walks the platform zones in order of number.
-func (z *Zones) Platforms() iter.Seq[*Platform] {
-	return func(yield func(*Platform) bool) {
-		z.platforms.Scan(func(_ uint32, p *Platform) bool { return yield(p) })
+func (z *Config) AllZones() iter.Seq[*Zone] {
+	return func(yield func(*Zone) bool) {
+		z.platforms.Scan(func(_ uint32, p *Zone) bool { return yield(p) })
 	}
 }
 
 // Platform finds a platform zone by its apex.
-func (z *Zones) Platform(apex zone.Name) (*Platform, bool) {
-	if !apply.WellFormed(apex) { // it may come from a command
+func (z *Config) ZoneByApex(apex zone.Name) (*Zone, bool) {
+	if !apply.IsCanonicalName(apex) { // it may come from a command
 		return nil, false
 	}
-	p := z.PlatformOf(apex)
+	p := z.EnclosingZone(apex)
 	if p == nil || p.Apex != apex {
 		return nil, false
 	}
@@ -83,11 +83,11 @@ func (z *Zones) Platform(apex zone.Name) (*Platform, bool) {
 }
 
 // PlatformNumbered finds a platform zone by its number.
-func (z *Zones) PlatformNumbered(number uint32) (*Platform, bool) { return z.platforms.Get(number) }
+func (z *Config) ZoneByNumber(number uint32) (*Zone, bool) { return z.platforms.Get(number) }
 
 // PlatformOf is the platform zone that a name lies in.
-func (z *Zones) PlatformOf(n zone.Name) (found *Platform) {
-	z.platforms.Scan(func(_ uint32, p *Platform) bool {
+func (z *Config) EnclosingZone(n zone.Name) (found *Zone) {
+	z.platforms.Scan(func(_ uint32, p *Zone) bool {
 		if n.In(p.Apex) {
 			found = p
 		}
@@ -97,8 +97,8 @@ func (z *Zones) PlatformOf(n zone.Name) (found *Platform) {
 }
 
 // Overlap is a platform zone that n is, lies in or lies above.
-func (z *Zones) Overlap(n zone.Name) (found *Platform) {
-	z.platforms.Scan(func(_ uint32, p *Platform) bool {
+func (z *Config) OverlappingZone(n zone.Name) (found *Zone) {
+	z.platforms.Scan(func(_ uint32, p *Zone) bool {
 		if n.In(p.Apex) || p.Apex.In(n) {
 			found = p
 		}
@@ -108,20 +108,20 @@ func (z *Zones) Overlap(n zone.Name) (found *Platform) {
 }
 
 // ForCustomers are the platform zones in which new customers get names.
-func (z *Zones) ForCustomers() []*Platform {
-	return slices.DeleteFunc(z.platforms.Values(), func(p *Platform) bool { return p.Own })
+func (z *Config) ZonesForCustomers() []*Zone {
+	return slices.DeleteFunc(z.platforms.Values(), func(p *Zone) bool { return p.Internal })
 }
 
 // First is the one with the lowest number.
-func (z *Zones) First() (*Platform, bool) {
+func (z *Config) FirstZone() (*Zone, bool) {
 	_, p, ok := z.platforms.Min()
 	return p, ok
 }
 
 // Down are the platform zones that resolvers cannot find now.
-func (z *Zones) Down() (list []*Platform) {
-	z.platforms.Scan(func(_ uint32, p *Platform) bool {
-		if p.DownSince != 0 {
+func (z *Config) UnresolvableZones() (list []*Zone) {
+	z.platforms.Scan(func(_ uint32, p *Zone) bool {
+		if p.UnresolvableSince != 0 {
 			list = append(list, p)
 		}
 		return true
@@ -130,22 +130,22 @@ func (z *Zones) Down() (list []*Platform) {
 }
 
 // PutPlatform adds a platform zone or changes its contact.
-func (z *Zones) PutPlatform(w Writer, c PutPlatform) (changed bool, r *apply.Refusal) {
+func (z *Config) PutZone(w Writer, c PutZone) (changed bool, r *apply.Rejection) {
 	if r := apply.CheckHost("zone", c.Apex); r != nil {
 		return false, r
 	}
-	if !apply.WellFormed(c.Contact) || c.Contact.Labels() < 2 {
+	if !apply.IsCanonicalName(c.Contact) || c.Contact.NumLabels() < 2 {
 		return false, apply.Invalid("contact", "%s: want a mailbox as a name: hostmaster.%s", apply.QuoteName(c.Contact), c.Apex.Host())
 	}
-	if first, ok := z.First(); c.Own && (!ok || first.Apex == c.Apex) {
+	if first, ok := z.FirstZone(); c.Internal && (!ok || first.Apex == c.Apex) {
 		return false, apply.Conflict("customers", "%s is the first platform zone, so records of all customers point to it: add the zone for customers first", c.Apex.Host())
 	}
-	if p, ok := z.Platform(c.Apex); ok {
-		if p.Contact == c.Contact && p.Own == c.Own {
+	if p, ok := z.ZoneByApex(c.Apex); ok {
+		if p.Contact == c.Contact && p.Internal == c.Internal {
 			return false, nil
 		}
 		next := *p
-		next.Contact, next.Own = c.Contact, c.Own
+		next.Contact, next.Internal = c.Contact, c.Internal
 		if r := z.show(w, &next, "contact"); r != nil {
 			return false, r
 		}
@@ -156,7 +156,7 @@ func (z *Zones) PutPlatform(w Writer, c PutPlatform) (changed bool, r *apply.Ref
 		return false, r
 	}
 	// A zone that comes after another of the same name begins past where that one ended.
-	next := &Platform{Number: z.platformNumber + 1, Apex: c.Apex, Contact: c.Contact, Own: c.Own, Serial: uint32(w.Time())}
+	next := &Zone{Number: z.platformNumber + 1, Apex: c.Apex, Contact: c.Contact, Internal: c.Internal, Serial: uint32(w.Time())}
 	before := z.secondaries
 	z.awaitPlatform(c.Apex)
 	if r := z.show(w, next, "zone"); r != nil {
@@ -169,19 +169,19 @@ func (z *Zones) PutPlatform(w Writer, c PutPlatform) (changed bool, r *apply.Ref
 }
 
 // checkNewPlatform keeps platform zones apart from each other and from domains.
-func (z *Zones) checkNewPlatform(w Writer, apex zone.Name) *apply.Refusal {
-	if z.platforms.Len() >= MaxPlatforms {
-		return apply.Invalid("zone", "%d platform zones already: at most %d", z.platforms.Len(), MaxPlatforms)
+func (z *Config) checkNewPlatform(w Writer, apex zone.Name) *apply.Rejection {
+	if z.platforms.Len() >= MaxZones {
+		return apply.Invalid("zone", "%d platform zones already: at most %d", z.platforms.Len(), MaxZones)
 	}
 	// Room for the names below it: ke1.T.dkim.P and the like.
 	if len(apex) > maxPlatformName {
 		return apply.Invalid("zone", "%s: a platform zone's name has at most %d bytes, so that the names below it fit", apply.QuoteName(apex), maxPlatformName)
 	}
-	if p := z.Overlap(apex); p != nil {
+	if p := z.OverlappingZone(apex); p != nil {
 		return apply.Conflict("zone", "%s and the platform zone %s lie within each other", apply.QuoteName(apex), p.Apex.Host())
 	}
-	if around := w.Around(apex); around != nil {
-		return apply.InTheWay(around, "zone", "%s: a customer's domain is within it or above it: %s", apply.QuoteName(apex), apply.Some(around))
+	if around := w.OverlappingDomains(apex); around != nil {
+		return apply.DomainConflict(around, "zone", "%s: a customer's domain is within it or above it: %s", apply.QuoteName(apex), apply.JoinTruncated(around))
 	}
 	return nil
 }
@@ -191,26 +191,26 @@ func (z *Zones) checkNewPlatform(w Writer, apex zone.Name) *apply.Refusal {
 const maxPlatformName = 160
 
 // DropPlatform removes a platform zone that nothing uses.
-func (z *Zones) DropPlatform(w Writer, c DropPlatform) (changed bool, r *apply.Refusal) {
-	if !apply.WellFormed(c.Apex) {
+func (z *Config) RemoveZone(w Writer, c RemoveZone) (changed bool, r *apply.Rejection) {
+	if !apply.IsCanonicalName(c.Apex) {
 		return false, apply.Invalid("zone", "%s is not a domain name", apply.Quote(string(c.Apex)))
 	}
-	p, ok := z.Platform(c.Apex)
+	p, ok := z.ZoneByApex(c.Apex)
 	if !ok {
 		return false, apply.NotFound("zone", "no platform zone %s", apply.QuoteName(c.Apex))
 	}
 	if p.domains > 0 {
 		return false, apply.Conflict("zone", "%s holds names of %d domains: customers' records point at them", c.Apex.Host(), p.domains)
 	}
-	if z.settings.Reports.In(p.Apex) && z.settings.Reports != "" {
+	if z.settings.DMARCReportHost.In(p.Apex) && z.settings.DMARCReportHost != "" {
 		return false, apply.Conflict("zone", "%s has the host for DMARC reports: authd settings --reports \"\"", c.Apex.Host())
 	}
-	if first, _ := z.First(); first.Number == p.Number && z.pools.Len() > 0 {
+	if first, _ := z.FirstZone(); first.Number == p.Number && z.pools.Len() > 0 {
 		return false, apply.Conflict("zone", "%s holds the SPF parts of %d pools: remove the pools first", c.Apex.Host(), z.pools.Len())
 	}
 	z.platforms.Delete(p.Number)
 	z.forgetPlatform(c.Apex)
-	w.PlatformChanged(p, nil)
+	w.ZoneChanged(p, nil)
 	tellPlatform(w, "zone.removed", p)
 	return true, nil
 }
@@ -218,48 +218,48 @@ func (z *Zones) DropPlatform(w Writer, c DropPlatform) (changed bool, r *apply.R
 // NoteZone notes whether resolvers find a platform zone. A million domains may have names in it, and
 // one log entry is enough for all: their keys go by DownSince, and
 // Reschedule finds out step by step for which of them a key is due now.
-func (z *Zones) NoteZone(w Writer, c NoteZone) (changed bool, r *apply.Refusal) {
-	p, ok := z.Platform(c.Apex)
+func (z *Config) RecordZoneStatus(w Writer, c RecordZoneStatus) (changed bool, r *apply.Rejection) {
+	p, ok := z.ZoneByApex(c.Apex)
 	switch {
 	case !ok:
 		return false, apply.NotFound("zone", "no platform zone %s", apply.QuoteName(c.Apex))
-	case c.Down == (p.DownSince != 0):
+	case c.Unresolvable == (p.UnresolvableSince != 0):
 		return false, nil
 	}
 	next := *p
-	next.DownSince = either(c.Down, w.Time(), 0)
+	next.UnresolvableSince = either(c.Unresolvable, w.Time(), 0)
 	z.keep(w, &next)
-	tellPlatform(w, either(c.Down, "zone.unresolvable", "zone.resolvable"), &next)
+	tellPlatform(w, either(c.Unresolvable, "zone.unresolvable", "zone.resolvable"), &next)
 	return true, nil
 }
 
 // NoteParent notes what the parent of a platform zone has, and since when.
-func (z *Zones) NoteParent(w Writer, c NoteParent) (changed bool, r *apply.Refusal) {
-	p, ok := z.Platform(c.Apex)
+func (z *Config) RecordParentStatus(w Writer, c RecordParentStatus) (changed bool, r *apply.Rejection) {
+	p, ok := z.ZoneByApex(c.Apex)
 	switch {
 	case !ok:
 		return false, apply.NotFound("zone", "no platform zone %s", apply.QuoteName(c.Apex))
-	case c.DS == p.DS && c.Covered == (p.CoveredAt != 0) && (p.Found || !c.Found):
+	case c.HasDS == p.HasDS && c.FullySigned == (p.FullySignedSince != 0) && (p.HasResolved || !c.Resolvable):
 		return false, nil
 	}
 	next := *p
-	next.Found = p.Found || c.Found
-	if c.DS != p.DS {
-		next.DS, next.DSAt = c.DS, w.Time()
+	next.HasResolved = p.HasResolved || c.Resolvable
+	if c.HasDS != p.HasDS {
+		next.HasDS, next.DSChangedAt = c.HasDS, w.Time()
 	}
-	if c.Covered != (p.CoveredAt != 0) {
-		next.CoveredAt = either(c.Covered, w.Time(), 0)
+	if c.FullySigned != (p.FullySignedSince != 0) {
+		next.FullySignedSince = either(c.FullySigned, w.Time(), 0)
 	}
 	z.platforms.Set(next.Number, &next)
 	return true, nil
 }
 
 // signAnew forgets since when resolvers have found signatures: another server signs from now on, or the first one.
-func (z *Zones) signAnew() {
+func (z *Config) signAnew() {
 	for _, p := range z.platforms.Values() {
-		if p.CoveredAt != 0 {
+		if p.FullySignedSince != 0 {
 			next := *p
-			next.CoveredAt = 0
+			next.FullySignedSince = 0
 			z.platforms.Set(next.Number, &next)
 		}
 	}

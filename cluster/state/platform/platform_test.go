@@ -12,36 +12,36 @@ import (
 func TestPlatformZones(t *testing.T) {
 	w := newWorld(t)
 	apex, contact := name("p-dns.test"), name("hostmaster.p-dns.test")
-	if w.Must(PutPlatform{Apex: apex, Contact: contact}) {
+	if w.MustApply(PutZone{Apex: apex, Contact: contact}) {
 		t.Error("the same again changed something")
 	}
-	w.Must(PutPlatform{Apex: apex, Contact: name(`dns\.team.p-dns.test`)})
+	w.MustApply(PutZone{Apex: apex, Contact: name(`dns\.team.p-dns.test`)})
 	w.domains[name("send.customer.test")] = "its-id"
-	w.z.CountPlatform(1, 1)
-	w.Refuse(PutPlatform{Apex: "\x01", Contact: contact}, apply.KindInvalid, "zone")
-	w.Refuse(PutPlatform{Apex: name("new.test"), Contact: ""}, apply.KindInvalid, "contact", "hostmaster.new.test")
-	w.Refuse(PutPlatform{Apex: name("x.p-dns.test"), Contact: contact}, apply.KindConflict, "zone", "p-dns.test")
+	w.z.AdjustZoneUsage(1, 1)
+	w.MustReject(PutZone{Apex: "\x01", Contact: contact}, apply.KindInvalid, "zone")
+	w.MustReject(PutZone{Apex: name("new.test"), Contact: ""}, apply.KindInvalid, "contact", "hostmaster.new.test")
+	w.MustReject(PutZone{Apex: name("x.p-dns.test"), Contact: contact}, apply.KindConflict, "zone", "p-dns.test")
 	for _, n := range []string{"customer.test", "send.customer.test", "x.send.customer.test"} {
-		r := w.Refuse(PutPlatform{Apex: name(n), Contact: contact}, apply.KindConflict, "zone", "its-id")
+		r := w.MustReject(PutZone{Apex: name(n), Contact: contact}, apply.KindConflict, "zone", "its-id")
 		if len(r.Conflicts) != 1 {
 			t.Errorf("conflicts are %v", r.Conflicts)
 		}
 	}
-	w.Must(PutPlatform{Apex: name("omer.test"), Contact: contact}) // looks alike only
+	w.MustApply(PutZone{Apex: name("omer.test"), Contact: contact}) // looks alike only
 	long := strings.Repeat("a234567890.", 15) + "test"
-	w.Refuse(PutPlatform{Apex: name(long), Contact: contact}, apply.KindInvalid, "zone", "bytes")
+	w.MustReject(PutZone{Apex: name(long), Contact: contact}, apply.KindInvalid, "zone", "bytes")
 
-	w.Refuse(DropPlatform{Apex: name("none.test")}, apply.KindNotFound, "zone", "none.test")
-	w.Refuse(DropPlatform{Apex: apex}, apply.KindConflict, "zone", "1 domains")
-	w.Must(DropPlatform{Apex: name("omer.test")})
-	w.z.CountPlatform(1, -1)
-	w.Refuse(DropPlatform{Apex: apex}, apply.KindConflict, "zone", "1 pools")
-	w.Must(DropPlatform{Apex: name("p-dns.example")})
-	for i := range MaxPlatforms - 1 {
-		w.Must(PutPlatform{Apex: name(fmt.Sprintf("more%d.test", i)), Contact: contact})
+	w.MustReject(RemoveZone{Apex: name("none.test")}, apply.KindNotFound, "zone", "none.test")
+	w.MustReject(RemoveZone{Apex: apex}, apply.KindConflict, "zone", "1 domains")
+	w.MustApply(RemoveZone{Apex: name("omer.test")})
+	w.z.AdjustZoneUsage(1, -1)
+	w.MustReject(RemoveZone{Apex: apex}, apply.KindConflict, "zone", "1 pools")
+	w.MustApply(RemoveZone{Apex: name("p-dns.example")})
+	for i := range MaxZones - 1 {
+		w.MustApply(PutZone{Apex: name(fmt.Sprintf("more%d.test", i)), Contact: contact})
 	}
-	w.Refuse(PutPlatform{Apex: name("toomany.test"), Contact: contact}, apply.KindInvalid, "zone", fmt.Sprint(MaxPlatforms))
-	if p, _ := w.z.Platform(name("more0.test")); p.Number != 4 {
+	w.MustReject(PutZone{Apex: name("toomany.test"), Contact: contact}, apply.KindInvalid, "zone", fmt.Sprint(MaxZones))
+	if p, _ := w.z.ZoneByApex(name("more0.test")); p.Number != 4 {
 		t.Errorf("number %d: numbers of removed zones are used again", p.Number)
 	}
 }
@@ -50,13 +50,13 @@ func TestOperatorsRecords(t *testing.T) {
 	w := newWorld(t)
 	apex := name("p-dns.test")
 	put := func(s zone.RRset) records { return records{apex, []zone.RRset{s}} }
-	w.Must(put(rrset("www.p-dns.test", zone.TypeA, 300, "192.0.2.9")))
-	w.Must(put(rrset("p-dns.test", zone.TypeTXT, 300, "x")))
-	w.Must(put(rrset("a.p-dns.test", zone.TypeCNAME, 300, "www.p-dns.test.")))
-	if w.Must(put(rrset("www.p-dns.test", zone.TypeA, 300, "192.0.2.9"))) {
+	w.MustApply(put(rrset("www.p-dns.test", zone.TypeA, 300, "192.0.2.9")))
+	w.MustApply(put(rrset("p-dns.test", zone.TypeTXT, 300, "x")))
+	w.MustApply(put(rrset("a.p-dns.test", zone.TypeCNAME, 300, "www.p-dns.test.")))
+	if w.MustApply(put(rrset("www.p-dns.test", zone.TypeA, 300, "192.0.2.9"))) {
 		t.Error("the same again changed something")
 	}
-	if p, _ := w.z.Platform(apex); len(p.Records) != 3 || p.Records[0].Owner != apex {
+	if p, _ := w.z.ZoneByApex(apex); len(p.Records) != 3 || p.Records[0].Owner != apex {
 		t.Errorf("records are %v: want canonical order", p.Records)
 	}
 	for _, c := range []struct {
@@ -75,39 +75,39 @@ func TestOperatorsRecords(t *testing.T) {
 	} {
 		t.Run(c.what, func(t *testing.T) {
 			w.T = t
-			w.Refuse(put(c.set), apply.KindInvalid, c.field)
+			w.MustReject(put(c.set), apply.KindInvalid, c.field)
 		})
 	}
 	w.T = t
-	w.Must(put(rrset("ns0.p-dns.test", zone.TypeA, 300, "192.0.2.9"))) // no server's label
-	w.Refuse(records{name("none.test"), []zone.RRset{rrset("x.none.test", zone.TypeA, 300, "192.0.2.9")}}, apply.KindNotFound, "zone")
-	w.Refuse(records{"\x09", []zone.RRset{rrset("x.none.test", zone.TypeA, 300, "192.0.2.9")}}, apply.KindInvalid, "zone")
+	w.MustApply(put(rrset("ns0.p-dns.test", zone.TypeA, 300, "192.0.2.9"))) // no server's label
+	w.MustReject(records{name("none.test"), []zone.RRset{rrset("x.none.test", zone.TypeA, 300, "192.0.2.9")}}, apply.KindNotFound, "zone")
+	w.MustReject(records{"\x09", []zone.RRset{rrset("x.none.test", zone.TypeA, 300, "192.0.2.9")}}, apply.KindInvalid, "zone")
 }
 
 // DNSSEC begins and ends by how long resolvers remember what the parent zone had.
 func TestPlatformZoneRemembersWhatItsParentHad(t *testing.T) {
 	w := newWorld(t)
 	apex := name("p-dns.test")
-	began := w.At
+	began := w.Now
 	for i, c := range []struct {
-		note      NoteParent
+		note      RecordParentStatus
 		ds        bool
 		at, alone int64 // in days after the beginning; -1: never
 	}{
-		{NoteParent{Apex: apex}, false, -1, -1},
-		{NoteParent{Apex: apex, Covered: true}, false, -1, 1},
-		{NoteParent{Apex: apex, Covered: true, DS: true}, true, 2, 1},
-		{NoteParent{Apex: apex, Covered: true, DS: true}, true, 2, 1},
-		{NoteParent{Apex: apex, Covered: true}, false, 4, 1},
-		{NoteParent{Apex: apex}, false, 4, -1},
+		{RecordParentStatus{Apex: apex}, false, -1, -1},
+		{RecordParentStatus{Apex: apex, FullySigned: true}, false, -1, 1},
+		{RecordParentStatus{Apex: apex, FullySigned: true, HasDS: true}, true, 2, 1},
+		{RecordParentStatus{Apex: apex, FullySigned: true, HasDS: true}, true, 2, 1},
+		{RecordParentStatus{Apex: apex, FullySigned: true}, false, 4, 1},
+		{RecordParentStatus{Apex: apex}, false, 4, -1},
 	} {
-		w.Must(c.note)
+		w.MustApply(c.note)
 		when := func(days int64) int64 { return either(days < 0, 0, began+days*24*3600) }
-		if p, _ := w.z.Platform(apex); p.DS != c.ds || p.DSAt != when(c.at) || p.CoveredAt != when(c.alone) {
-			t.Errorf("day %d: DS %t since %d, covered since %d", i, p.DS, p.DSAt, p.CoveredAt)
+		if p, _ := w.z.ZoneByApex(apex); p.HasDS != c.ds || p.DSChangedAt != when(c.at) || p.FullySignedSince != when(c.alone) {
+			t.Errorf("day %d: DS %t since %d, covered since %d", i, p.HasDS, p.DSChangedAt, p.FullySignedSince)
 		}
 		w.check()
 		w.later(24 * 3600)
 	}
-	w.Refuse(NoteParent{Apex: name("elsewhere.test")}, apply.KindNotFound, "zone")
+	w.MustReject(RecordParentStatus{Apex: name("elsewhere.test")}, apply.KindNotFound, "zone")
 }

@@ -27,30 +27,30 @@ type Pool struct {
 func (p *Pool) Answers() *zone.Pool { return p.answers }
 
 // Domains is how many domains the pool has.
-func (p *Pool) Domains() int { return p.domains }
+func (p *Pool) DomainCount() int { return p.domains }
 
 // SameInPlatforms says whether the pool's domains have the same records in platform zones with both versions of it.
-func (p *Pool) SameInPlatforms(o *Pool) bool {
+func (p *Pool) SameTargetRecords(o *Pool) bool {
 	return p.slots == 0 || o.slots == 0 || p.answers.SameTargets(o.answers)
 }
 
 // Tag is of what PATCH /v1/pools/{pool} sets.
-func (p *Pool) Tag() apply.Tag {
-	return apply.Tagged(apply.HashOf(apply.SumTag, string(p.encoded())))
+func (p *Pool) ETag() apply.ETag {
+	return apply.NewETag(apply.HashStrings(apply.SeedETag, string(p.encoded())))
 }
 
 // Pools walks the pools in order of ID.
-func (z *Zones) Pools() iter.Seq[*Pool] {
+func (z *Config) Pools() iter.Seq[*Pool] {
 	return func(yield func(*Pool) bool) {
 		z.pools.Scan(func(_ string, p *Pool) bool { return yield(p) })
 	}
 }
 
 // Pool finds a pool by its ID.
-func (z *Zones) Pool(id string) (*Pool, bool) { return z.pools.Get(id) }
+func (z *Config) Pool(id string) (*Pool, bool) { return z.pools.Get(id) }
 
 // PoolNumbered finds a pool by its number.
-func (z *Zones) PoolNumbered(number uint32) (found *Pool, ok bool) {
+func (z *Config) PoolByNumber(number uint32) (found *Pool, ok bool) {
 	z.pools.Scan(func(_ string, p *Pool) bool {
 		if p.Number == number {
 			found, ok = p, true
@@ -62,8 +62,8 @@ func (z *Zones) PoolNumbered(number uint32) (found *Pool, ok bool) {
 
 // SPFInclude is the name at which a pool's SPF record is published, for customers who include it in
 // their own.
-func (z *Zones) SPFInclude(pool string) (zone.Name, bool) {
-	base, ok := z.First()
+func (z *Config) SPFIncludeName(pool string) (zone.Name, bool) {
+	base, ok := z.FirstZone()
 	if !ok {
 		return "", false
 	}
@@ -73,13 +73,13 @@ func (z *Zones) SPFInclude(pool string) (zone.Name, bool) {
 
 // PutPool adds a pool or replaces what it says. Even with a million domains in the pool, only one
 // object changes, because the domains' branches name the pool by its number.
-func (z *Zones) PutPool(w Writer, c PutPool) (changed bool, r *apply.Refusal) {
+func (z *Config) PutPool(w Writer, c PutPool) (changed bool, r *apply.Rejection) {
 	if r := apply.CheckID("pool", c.ID); r != nil {
 		return false, r
 	}
 	old, there := z.pools.Get(c.ID)
 	if there {
-		c.Spec = apply.Merge(old.PoolSpec, c.Was, c.Spec)
+		c.Spec = apply.Merge(old.PoolSpec, c.Base, c.Spec)
 	}
 	spec, r := c.Spec.checked(there && old.slots > 0)
 	if r != nil {
@@ -91,13 +91,13 @@ func (z *Zones) PutPool(w Writer, c PutPool) (changed bool, r *apply.Refusal) {
 	if spec.Tenants, r = checkTenants(w, spec.Tenants); r != nil {
 		return false, r
 	}
-	spec.Policy.Before = keys.Hold{} // it follows from the changes, whoever asks for it
+	spec.Policy.PreviousCacheTTL = keys.SupersededTTL{} // it follows from the changes, whoever asks for it
 	next := &Pool{Number: z.poolNumber + 1, ID: c.ID, Serial: 1, PoolSpec: spec}
 	if there {
 		if bytes.Equal(old.encoded(), spec.encoded()) {
 			return false, nil
 		}
-		next.Policy = spec.Policy.After(old.Policy, w.Time())
+		next.Policy = spec.Policy.Supersede(old.Policy, w.Time())
 		next.Number, next.Serial, next.domains, next.slots = old.Number, old.Serial, old.domains, old.slots
 	} else if z.pools.Len() >= MaxPools {
 		return false, apply.Invalid("pool", "%d pools already: at most %d", z.pools.Len(), MaxPools)
@@ -111,14 +111,14 @@ func (z *Zones) PutPool(w Writer, c PutPool) (changed bool, r *apply.Refusal) {
 		return true, nil
 	}
 	tellPool(w, "pool.changed", next)
-	if old.AlsoSigns != next.AlsoSigns {
+	if old.CosigningDomain != next.CosigningDomain {
 		tellPool(w, "pool.also_signs_changed", next)
 	}
 	return true, nil
 }
 
 // render makes the answers. base is the platform zone that holds the parts of a long SPF record.
-func (p *Pool) render(base zone.Name, version uint16) *apply.Refusal {
+func (p *Pool) render(base zone.Name, version uint16) *apply.Rejection {
 	include, err := base.Child(p.ID, labelSPF)
 	if err != nil {
 		return apply.Invalid("pool", "%v", err)
@@ -134,8 +134,8 @@ func (p *Pool) render(base zone.Name, version uint16) *apply.Refusal {
 // keepPool renders and stores a pool, and the platform zones if its share of them (parts of a long SPF record, report
 // hosts) changed. old is nil for a new pool. next has old's serial, which rises only if DNS answers change: the serials of
 // all delegated zones of the pool rise with it, and each secondary copies them again.
-func (z *Zones) keepPool(w Writer, old, next *Pool) *apply.Refusal {
-	base, _ := z.First() // there is one, or there would be no pool
+func (z *Config) keepPool(w Writer, old, next *Pool) *apply.Rejection {
+	base, _ := z.FirstZone() // there is one, or there would be no pool
 	if r := next.render(base.Apex, w.StorageVersion()); r != nil {
 		return r
 	}
@@ -158,7 +158,7 @@ func (z *Zones) keepPool(w Writer, old, next *Pool) *apply.Refusal {
 }
 
 // share renders the platform zones if they hold other records for two versions of a pool, nil being no pool.
-func (z *Zones) share(w Writer, old, next *Pool, field string, undo func()) *apply.Refusal {
+func (z *Config) share(w Writer, old, next *Pool, field string, undo func()) *apply.Rejection {
 	var was, is []zone.RRset
 	var wasHosts, isHosts []zone.Name
 	if old != nil {
@@ -167,14 +167,14 @@ func (z *Zones) share(w Writer, old, next *Pool, field string, undo func()) *app
 	if next != nil {
 		is, isHosts = next.answers.Includes(), reportHosts(next.DMARC)
 	}
-	if slices.EqualFunc(was, is, apply.EqualRecords) && slices.Equal(wasHosts, isHosts) {
+	if slices.EqualFunc(was, is, apply.EqualRRsets) && slices.Equal(wasHosts, isHosts) {
 		return nil
 	}
 	return z.showAll(w, field, undo)
 }
 
 // DropPool removes a pool that no domain uses.
-func (z *Zones) DropPool(w Writer, c DropPool) (changed bool, r *apply.Refusal) {
+func (z *Config) RemovePool(w Writer, c RemovePool) (changed bool, r *apply.Rejection) {
 	p, ok := z.pools.Get(c.ID)
 	if !ok {
 		return false, apply.NotFound("pool", "no pool %s", apply.Quote(c.ID))
@@ -192,8 +192,8 @@ func (z *Zones) DropPool(w Writer, c DropPool) (changed bool, r *apply.Refusal) 
 }
 
 // Leads says whether the pool's domains need a name of a platform zone, or names below it if it is a wildcard.
-func (s *PoolSpec) Leads(to zone.Name) bool {
-	is := func(n zone.Name) bool { return n == to || to.Label() == "*" && n.In(to.Parent()) }
+func (s *PoolSpec) RefersTo(to zone.Name) bool {
+	is := func(n zone.Name) bool { return n == to || to.FirstLabel() == "*" && n.In(to.Parent()) }
 	for _, mx := range s.MX {
 		if is(mx.Host) {
 			return true
@@ -206,5 +206,5 @@ func (s *PoolSpec) Leads(to zone.Name) bool {
 			}
 		}
 	}
-	return s.ClickCNAME != "" && is(s.ClickCNAME) || s.Replies != "" && is(s.Replies)
+	return s.TrackingCNAME != "" && is(s.TrackingCNAME) || s.ReplyHost != "" && is(s.ReplyHost)
 }

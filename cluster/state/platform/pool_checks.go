@@ -12,7 +12,7 @@ import (
 )
 
 // CheckPace refuses a rotation policy that the keys cannot keep. slots: they are those of domains in CNAME mode.
-func (s *PoolSpec) CheckPace(slots bool) *apply.Refusal {
+func (s *PoolSpec) CheckRotationPolicy(slots bool) *apply.Rejection {
 	err := s.Policy.Check(slots)
 	if err == nil {
 		return nil
@@ -26,18 +26,18 @@ func (s *PoolSpec) CheckPace(slots bool) *apply.Refusal {
 
 // checkSPF allows literal addresses and, if the pool says that it has them, the SPF records of mail vendors. All
 // else would cost receivers look-ups, of which they do ten (RFC 7208 section 4.6.4).
-func checkSPF(in []string, includes bool) ([]string, *apply.Refusal) {
-	if len(in) > MaxSPF {
-		return nil, apply.Invalid("spf", "%d mechanisms: at most %d", len(in), MaxSPF)
+func checkSPF(in []string, includes bool) ([]string, *apply.Rejection) {
+	if len(in) > MaxSPFMechanisms {
+		return nil, apply.Invalid("spf", "%d mechanisms: at most %d", len(in), MaxSPFMechanisms)
 	}
 	out := make([]string, 0, len(in))
 	for i, mechanism := range in {
-		one, r := checkMechanism(apply.Element("spf", i), mechanism, includes)
+		one, r := checkMechanism(apply.IndexedField("spf", i), mechanism, includes)
 		if r != nil {
 			return nil, r
 		}
 		if slices.Contains(out, one) {
-			return nil, apply.Invalid(apply.Element("spf", i), "%s is there twice", apply.Quote(mechanism))
+			return nil, apply.Invalid(apply.IndexedField("spf", i), "%s is there twice", apply.Quote(mechanism))
 		}
 		out = append(out, one)
 	}
@@ -45,7 +45,7 @@ func checkSPF(in []string, includes bool) ([]string, *apply.Refusal) {
 }
 
 // checkMechanism also gives the mechanism as it is published.
-func checkMechanism(field, mechanism string, includes bool) (string, *apply.Refusal) {
+func checkMechanism(field, mechanism string, includes bool) (string, *apply.Rejection) {
 	kind, text, _ := strings.Cut(mechanism, ":")
 	if includes && kind == "include" {
 		n, err := zone.ParseHost(text)
@@ -79,28 +79,28 @@ func parsePrefix(text string) (netip.Prefix, error) {
 		return netip.Prefix{}, err
 	}
 	if a.Zone() != "" || a.Is4In6() {
-		return netip.Prefix{}, apply.ErrDamaged
+		return netip.Prefix{}, apply.ErrCorrupt
 	}
 	return netip.PrefixFrom(a, a.BitLen()), nil
 }
 
-func checkMX(in []zone.MX) ([]zone.MX, *apply.Refusal) {
+func checkMX(in []zone.MX) ([]zone.MX, *apply.Rejection) {
 	if len(in) > maxMX {
 		return nil, apply.Invalid("mx", "%d hosts: at most %d", len(in), maxMX)
 	}
 	for i, mx := range in {
 		if mx.Host == zone.Root {
 			if len(in) > 1 || mx.Preference != 0 {
-				return nil, apply.Invalid(apply.Element("mx", i), "a null MX is written 0 . and stands alone (RFC 7505 section 3)")
+				return nil, apply.Invalid(apply.IndexedField("mx", i), "a null MX is written 0 . and stands alone (RFC 7505 section 3)")
 			}
 			continue
 		}
-		if r := apply.CheckHost(apply.Element("mx", i)+".host", mx.Host); r != nil {
+		if r := apply.CheckHost(apply.IndexedField("mx", i)+".host", mx.Host); r != nil {
 			return nil, r
 		}
 		for _, before := range in[:i] {
 			if before.Host == mx.Host {
-				return nil, apply.Invalid(apply.Element("mx", i)+".host", "%s is there twice", apply.QuoteName(mx.Host))
+				return nil, apply.Invalid(apply.IndexedField("mx", i)+".host", "%s is there twice", apply.QuoteName(mx.Host))
 			}
 		}
 	}
@@ -115,9 +115,9 @@ func checkMX(in []zone.MX) ([]zone.MX, *apply.Refusal) {
 }
 
 // checkIssuers checks the CAs of a pool and gives them in order.
-func checkIssuers(s PoolSpec) ([]string, *apply.Refusal) {
-	if len(s.CAA) > 0 && s.ClickCNAME != "" {
-		return nil, apply.Invalid("caa", "beside click.cname there is no room for CAA records (RFC 1034 section 3.6.2): publish them at %s, and leave caa empty", apply.QuoteName(s.ClickCNAME))
+func checkIssuers(s PoolSpec) ([]string, *apply.Rejection) {
+	if len(s.CAA) > 0 && s.TrackingCNAME != "" {
+		return nil, apply.Invalid("caa", "beside click.cname there is no room for CAA records (RFC 1034 section 3.6.2): publish them at %s, and leave caa empty", apply.QuoteName(s.TrackingCNAME))
 	}
 	if len(s.CAA) > maxIssuers {
 		return nil, apply.Invalid("caa", "%d CAs: at most %d", len(s.CAA), maxIssuers)
@@ -125,7 +125,7 @@ func checkIssuers(s PoolSpec) ([]string, *apply.Refusal) {
 	out := slices.Clone(s.CAA)
 	slices.Sort(out)
 	for i, ca := range out {
-		if ca == "" || len(ca) > maxIssuerText || !apply.Printable(ca) {
+		if ca == "" || len(ca) > maxIssuerText || !apply.IsPrintableASCII(ca) {
 			return nil, apply.Invalid("caa", "%s: want 1 to %d printable ASCII characters", apply.Quote(ca), maxIssuerText)
 		}
 		if i > 0 && ca == out[i-1] {
@@ -138,9 +138,9 @@ func checkIssuers(s PoolSpec) ([]string, *apply.Refusal) {
 // NamePattern is how a pool names what customers add. What is empty follows from the brand.
 type NamePattern struct {
 	// DKIM is a selector with {n} in place of its number, as in "acme{n}".
-	DKIM   string `cbor:"1,keyasint,omitempty"`
-	Bounce string `cbor:"2,keyasint,omitempty"`
-	Click  string `cbor:"3,keyasint,omitempty"`
+	DKIM     string `cbor:"1,keyasint,omitempty"`
+	Bounce   string `cbor:"2,keyasint,omitempty"`
+	Tracking string `cbor:"3,keyasint,omitempty"`
 }
 
 // Selector is the selector with a number.
@@ -154,7 +154,7 @@ func (p NamePattern) Selector(brand, number string) string {
 // numberMark is what stands for the number of a selector in a pattern.
 const numberMark = "{n}"
 
-func (p NamePattern) check() *apply.Refusal {
+func (p NamePattern) check() *apply.Rejection {
 	if p.DKIM != "" {
 		if strings.Count(p.DKIM, numberMark) != 1 {
 			return apply.Invalid("names.dkim", "%s: want {n} once, where the number of the selector goes, as in acme{n}", apply.Quote(p.DKIM))
@@ -163,7 +163,7 @@ func (p NamePattern) check() *apply.Refusal {
 			return apply.Invalid("names.dkim", "%v", err)
 		}
 	}
-	for _, of := range [...][2]string{{"names.bounce", p.Bounce}, {"names.click", p.Click}} {
+	for _, of := range [...][2]string{{"names.bounce", p.Bounce}, {"names.click", p.Tracking}} {
 		if of[1] != "" && apply.CheckID("", of[1]) != nil {
 			return apply.Invalid(of[0], "%s: want one label of a-z, 0-9 and hyphens", apply.Quote(of[1]))
 		}
@@ -172,4 +172,4 @@ func (p NamePattern) check() *apply.Refusal {
 }
 
 // UsualSlots is how many target names an algorithm has in mode cname, unless an import has two.
-const UsualSlots = 3
+const DefaultSlotCount = 3

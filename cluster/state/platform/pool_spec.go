@@ -22,28 +22,28 @@ type PoolSpec struct {
 	SPFAll      string    `cbor:"2,keyasint,omitempty" event:"spf_all"`
 	MX          []zone.MX `cbor:"3,keyasint,omitempty" event:"mx"`
 	// Replies is the host that takes replies to mail from delegated names; empty: see RepliesTo.
-	Replies    zone.Name    `cbor:"17,keyasint,omitempty" event:"replies"`
-	ClickA     []netip.Addr `cbor:"4,keyasint,omitempty" event:"click"` // both families
-	ClickCNAME zone.Name    `cbor:"5,keyasint,omitempty" event:"click_cname"`
+	ReplyHost         zone.Name    `cbor:"17,keyasint,omitempty" event:"replies"`
+	TrackingAddresses []netip.Addr `cbor:"4,keyasint,omitempty" event:"click"` // both families
+	TrackingCNAME     zone.Name    `cbor:"5,keyasint,omitempty" event:"click_cname"`
 	// CAA has the CAs that may issue certificates for link hosts, in order; empty: the customer's DNS decides.
 	CAA   []string `cbor:"12,keyasint,omitempty" event:"caa"`
 	DMARC string   `cbor:"6,keyasint,omitempty" event:"dmarc"`
 	// Vendor is the mail vendor that sends for the pool, such as "ses"; empty: the platform's own mail servers do.
 	Vendor string `cbor:"15,keyasint,omitempty" event:"vendor"`
 	// OwnFrom: the vendor refuses mail From: a name above the domain that it knows.
-	OwnFrom bool `cbor:"16,keyasint,omitempty" event:"own_from"`
+	RequiresExactFrom bool `cbor:"16,keyasint,omitempty" event:"own_from"`
 	// Delegated: customers who typed an address delegate a name, and add no CNAMEs.
-	Delegated bool `cbor:"18,keyasint,omitempty" event:"delegated"`
+	PrefersDelegation bool `cbor:"18,keyasint,omitempty" event:"delegated"`
 	// Wildcard asks customers in CNAME mode to add *._domainkey. See [PoolSpec.NeedsWildcard].
 	Wildcard bool `cbor:"19,keyasint,omitempty" event:"wildcard"`
 	// VendorWildcard is true if Vendor cannot sign without *._domainkey. The API derives it from
 	// Vendor. It is separate from Wildcard so that it ends when the pool changes its vendor.
 	VendorWildcard bool `cbor:"25,keyasint,omitempty"`
 	// AlsoSigns is a domain of the platform's own that signs all mail of the pool too; empty: none.
-	AlsoSigns zone.Name `cbor:"11,keyasint,omitempty" event:"also_signs"`
+	CosigningDomain zone.Name `cbor:"11,keyasint,omitempty" event:"also_signs"`
 	// AlsoSignsTenant is the tenant that had verified AlsoSigns when an admin chose it. Domains of
 	// other tenants with the same name never sign for the pool.
-	AlsoSignsTenant string            `cbor:"24,keyasint,omitempty"`
+	CosigningTenant string            `cbor:"24,keyasint,omitempty"`
 	Labels          map[string]string `cbor:"7,keyasint,omitempty" event:"labels"`
 	// Names are what new domains in mode cname call the names that customers add.
 	Names  NamePattern `cbor:"10,keyasint"`
@@ -54,17 +54,17 @@ type PoolSpec struct {
 func (s *PoolSpec) NeedsWildcard() bool { return s.Wildcard || s.VendorWildcard }
 
 // Takes says whether domains of a tenant may come into the pool.
-func (s *PoolSpec) Takes(tenant string) bool {
+func (s *PoolSpec) AllowsTenant(tenant string) bool {
 	_, listed := slices.BinarySearch(s.Tenants, tenant)
 	return listed || len(s.Tenants) == 0
 }
 
 // checked refuses what a pool cannot say, and gives the rest its canonical form. slots: the pool has domains in CNAME mode.
-func (s PoolSpec) checked(slots bool) (_ PoolSpec, r *apply.Refusal) {
+func (s PoolSpec) checked(slots bool) (_ PoolSpec, r *apply.Rejection) {
 	if s.SPF, r = checkSPF(s.SPF, s.SPFIncludes); r != nil {
 		return s, r
 	}
-	s.SPFIncludes = zone.SPFLookups(s.SPF) > 0
+	s.SPFIncludes = zone.CountSPFLookups(s.SPF) > 0
 	if s.KeepPending && len(s.Tenants) == 0 {
 		return s, apply.Invalid("keep_pending", "name the tenants that may use the pool first: otherwise, anybody could permanently hold domains that are not theirs")
 	}
@@ -74,27 +74,27 @@ func (s PoolSpec) checked(slots bool) (_ PoolSpec, r *apply.Refusal) {
 	if s.MX, r = checkMX(s.MX); r != nil {
 		return s, r
 	}
-	if s.Replies != "" {
-		if r := apply.CheckHost("replies", s.Replies); r != nil {
+	if s.ReplyHost != "" {
+		if r := apply.CheckHost("replies", s.ReplyHost); r != nil {
 			return s, r
 		}
 	}
-	if s.ClickA, r = apply.CheckAddresses("click.a", s.ClickA); r != nil {
+	if s.TrackingAddresses, r = apply.CheckAddresses("click.a", s.TrackingAddresses); r != nil {
 		return s, r
 	}
-	if s.ClickCNAME != "" {
-		if r := apply.CheckHost("click.cname", s.ClickCNAME); r != nil {
+	if s.TrackingCNAME != "" {
+		if r := apply.CheckHost("click.cname", s.TrackingCNAME); r != nil {
 			return s, r
 		}
-		if len(s.ClickA) > 0 {
-			return s, apply.Invalid("click.cname", "%s beside addresses: give the one or the other (RFC 1034 section 3.6.2)", apply.QuoteName(s.ClickCNAME))
+		if len(s.TrackingAddresses) > 0 {
+			return s, apply.Invalid("click.cname", "%s beside addresses: give the one or the other (RFC 1034 section 3.6.2)", apply.QuoteName(s.TrackingCNAME))
 		}
 	}
 	if s.CAA, r = checkIssuers(s); r != nil {
 		return s, r
 	}
-	if s.AlsoSigns != "" {
-		if r := apply.CheckHost("also_signs", s.AlsoSigns); r != nil {
+	if s.CosigningDomain != "" {
+		if r := apply.CheckHost("also_signs", s.CosigningDomain); r != nil {
 			return s, r
 		}
 	}
@@ -107,15 +107,15 @@ func (s PoolSpec) checked(slots bool) (_ PoolSpec, r *apply.Refusal) {
 	if r := s.Names.check(); r != nil {
 		return s, r
 	}
-	return s, s.CheckPace(slots)
+	return s, s.CheckRotationPolicy(slots)
 }
 
 // RepliesTo are the mail hosts of delegated names, from which people write. The platform's own mail servers take replies and bounces. A
 // mail vendor's hosts take only bounces, and would lose replies. So the names have no mail host then, unless Replies names one.
-func (s *PoolSpec) RepliesTo() []zone.MX {
+func (s *PoolSpec) ReplyMX() []zone.MX {
 	switch {
-	case s.Replies != "":
-		return []zone.MX{{Preference: 10, Host: s.Replies}}
+	case s.ReplyHost != "":
+		return []zone.MX{{Preference: 10, Host: s.ReplyHost}}
 	case s.Vendor != "" || len(s.MX) > 0 && s.MX[0].Host == zone.Root:
 		return nil
 	}
@@ -125,28 +125,28 @@ func (s *PoolSpec) RepliesTo() []zone.MX {
 // plan is what DNS answers of it, for all domains of the pool.
 func (s *PoolSpec) plan() zone.PoolPlan {
 	return zone.PoolPlan{
-		SPF:        s.SPF,
-		SPFAll:     s.SPFAll,
-		MX:         s.MX,
-		Replies:    s.RepliesTo(),
-		ClickA:     s.ClickA,
-		ClickCNAME: s.ClickCNAME,
-		CAA:        s.CAA,
-		DMARC:      s.DMARC,
+		SPF:               s.SPF,
+		SPFAll:            s.SPFAll,
+		MX:                s.MX,
+		ReplyMX:           s.ReplyMX(),
+		TrackingAddresses: s.TrackingAddresses,
+		TrackingCNAME:     s.TrackingCNAME,
+		CAA:               s.CAA,
+		DMARC:             s.DMARC,
 	}
 }
 
 // encoded is the spec as the snapshot has it. Equal ones have equal bytes.
 func (s PoolSpec) encoded() []byte {
-	s.Policy.Before = keys.Hold{} // it follows from earlier changes
-	return apply.Encoded(s)
+	s.Policy.PreviousCacheTTL = keys.SupersededTTL{} // it follows from earlier changes
+	return apply.MustMarshal(s)
 }
 
 // sound says whether names and addresses in a snapshot are ones. What they may be, zone.RenderPool says.
 func (s *PoolSpec) sound() bool {
-	ok := (s.ClickCNAME == "" || apply.WellFormed(s.ClickCNAME)) && (s.Replies == "" || apply.WellFormed(s.Replies))
+	ok := (s.TrackingCNAME == "" || apply.IsCanonicalName(s.TrackingCNAME)) && (s.ReplyHost == "" || apply.IsCanonicalName(s.ReplyHost))
 	for _, mx := range s.MX {
-		ok = ok && apply.WellFormed(mx.Host)
+		ok = ok && apply.IsCanonicalName(mx.Host)
 	}
-	return ok && apply.SoundAddresses(s.ClickA)
+	return ok && apply.ValidAddresses(s.TrackingAddresses)
 }

@@ -12,13 +12,13 @@ import (
 // way, and only the operator knows where it should go on. state.Machine.Outsiders names them.
 
 // checkTenants checks the tenants that a pool is limited to, and sorts them.
-func checkTenants(w Writer, list []string) ([]string, *apply.Refusal) {
+func checkTenants(w Writer, list []string) ([]string, *apply.Rejection) {
 	if len(list) > maxPoolTenants {
 		return nil, apply.Invalid("tenants", "%d tenants: at most %d; or leave the list empty, for all", len(list), maxPoolTenants)
 	}
 	for i, id := range list {
 		if !w.HasTenant(id) {
-			return nil, apply.Invalid(apply.Element("tenants", i), "no tenant %s: add it first", apply.Quote(id))
+			return nil, apply.Invalid(apply.IndexedField("tenants", i), "no tenant %s: add it first", apply.Quote(id))
 		}
 	}
 	sorted := slices.Sorted(slices.Values(list))
@@ -32,7 +32,7 @@ func checkTenants(w Writer, list []string) ([]string, *apply.Refusal) {
 
 // AdmitTenant changes the list of a pool by one tenant. A platform does that for each of its customers who signs up, so the command
 // is small however long the list is.
-func (z *Zones) AdmitTenant(w Writer, c AdmitTenant) (changed bool, r *apply.Refusal) {
+func (z *Config) SetPoolTenant(w Writer, c SetPoolTenant) (changed bool, r *apply.Rejection) {
 	old, ok := z.pools.Get(c.Pool)
 	if !ok {
 		return false, apply.NotFound("pool", "no pool %s", apply.Quote(c.Pool))
@@ -45,11 +45,11 @@ func (z *Zones) AdmitTenant(w Writer, c AdmitTenant) (changed bool, r *apply.Ref
 	switch {
 	case len(old.Tenants) == 0:
 		return false, apply.Conflict("pool", "all tenants can use pool %s: limit it first: authd pool set %s --tenants %s", old.ID, old.ID, c.Tenant)
-	case listed != c.Out:
+	case listed != c.Remove:
 		return false, nil
-	case c.Out && len(old.Tenants) == 1:
+	case c.Remove && len(old.Tenants) == 1:
 		return false, apply.Conflict("tenant", "%s is the only tenant that can use pool %s. Without any, all could: name another one first", c.Tenant, old.ID)
-	case c.Out:
+	case c.Remove:
 		next.Tenants = slices.Delete(slices.Clone(old.Tenants), at, at+1)
 	case len(old.Tenants) >= maxPoolTenants:
 		return false, apply.Conflict("tenant", "%d tenants can use pool %s already, and more have no room: use another pool", maxPoolTenants, old.ID)
@@ -59,20 +59,20 @@ func (z *Zones) AdmitTenant(w Writer, c AdmitTenant) (changed bool, r *apply.Ref
 	if r := z.keepPool(w, old, &next); r != nil {
 		return false, r
 	}
-	f := apply.NewFacts()
-	f.Text("id", next.ID)
-	f.Text("tenant", c.Tenant)
-	f.Flag("out", c.Out)
-	w.Tell("pool.tenant_changed", "", f)
+	f := apply.NewEventData()
+	f.AddString("id", next.ID)
+	f.AddString("tenant", c.Tenant)
+	f.AddBool("out", c.Remove)
+	w.Emit("pool.tenant_changed", "", f)
 	return true, nil
 }
 
 // PoolFor finds the pool with an id, if a tenant's domain may join it. own says that the tenant's
 // own token asks. To that token, a pool for other tenants looks like one that does not exist.
-func (z *Zones) PoolFor(id, tenant string, own bool) (*Pool, *apply.Refusal) {
+func (z *Config) PoolForTenant(id, tenant string, own bool) (*Pool, *apply.Rejection) {
 	pool, ok := z.pools.Get(id)
 	switch {
-	case ok && pool.Takes(tenant):
+	case ok && pool.AllowsTenant(tenant):
 		return pool, nil
 	case own:
 		return nil, apply.Invalid("pool", "there is no pool %s for tenant %s: ask the operator which pools it can use", apply.Quote(id), apply.Quote(tenant))

@@ -13,7 +13,7 @@ import (
 
 func TestPools(t *testing.T) {
 	w := newWorld(t)
-	if w.Must(PutPool{ID: "default", Spec: spec()}) {
+	if w.MustApply(PutPool{ID: "default", Spec: spec()}) {
 		t.Error("the same again changed something")
 	}
 	change := func(edit func(*PoolSpec)) PoolSpec {
@@ -42,38 +42,38 @@ func TestPools(t *testing.T) {
 		{"no all", change(func(s *PoolSpec) { s.SPFAll = "" }), "spf_all", ""},
 		{"an MX that is no host", change(func(s *PoolSpec) { s.MX = append(s.MX, zone.MX{Host: name("*.test")}) }), "mx[1].host", "wildcard"},
 		{"an MX twice", change(func(s *PoolSpec) { s.MX = append(s.MX, s.MX[0]) }), "mx[1].host", "twice"},
-		{"click twice", change(func(s *PoolSpec) { s.ClickCNAME = name("edge.example") }), "click.cname", "beside"},
-		{"click at no address", change(func(s *PoolSpec) { s.ClickA = []netip.Addr{{}} }), "click.a[0]", ""},
+		{"click twice", change(func(s *PoolSpec) { s.TrackingCNAME = name("edge.example") }), "click.cname", "beside"},
+		{"click at no address", change(func(s *PoolSpec) { s.TrackingAddresses = []netip.Addr{{}} }), "click.a[0]", ""},
 		{"a DMARC text too long", change(func(s *PoolSpec) { s.DMARC = "v=DMARC1; p=none; x=" + strings.Repeat("y", 1000) }), "dmarc", "450"},
 		{"a period too short", change(func(s *PoolSpec) { s.Policy.Period = 1 }), "dkim.period", ""},
 		{"no algorithm", change(func(s *PoolSpec) { s.Policy.Algorithms = nil }), "dkim.algorithms", ""},
-		{"too many mechanisms", change(func(s *PoolSpec) { s.SPF = make([]string, MaxSPF+1) }), "spf", fmt.Sprint(MaxSPF)},
+		{"too many mechanisms", change(func(s *PoolSpec) { s.SPF = make([]string, MaxSPFMechanisms+1) }), "spf", fmt.Sprint(MaxSPFMechanisms)},
 		{"more parts than receivers follow", change(func(s *PoolSpec) {
 			s.SPF = nil
-			for i := range MaxSPF {
+			for i := range MaxSPFMechanisms {
 				s.SPF = append(s.SPF, fmt.Sprintf("ip6:2001:db8:%x:ffff:ffff:ffff:ffff:ffff", 0x1000+i))
 			}
 		}), "spf", "merge"},
 	} {
 		t.Run(c.what, func(t *testing.T) {
 			w.T = t
-			w.Refuse(PutPool{ID: "default", Spec: c.spec}, apply.KindInvalid, c.field, c.word)
-			w.Refuse(PutPool{ID: "new", Spec: c.spec}, apply.KindInvalid, c.field, c.word)
+			w.MustReject(PutPool{ID: "default", Spec: c.spec}, apply.KindInvalid, c.field, c.word)
+			w.MustReject(PutPool{ID: "new", Spec: c.spec}, apply.KindInvalid, c.field, c.word)
 		})
 	}
 	w.T = t
 	for _, id := range []string{"", "-x", "x-", "X", "a.b", strings.Repeat("x", 64)} {
-		w.Refuse(PutPool{ID: id, Spec: spec()}, apply.KindInvalid, "pool")
+		w.MustReject(PutPool{ID: id, Spec: spec()}, apply.KindInvalid, "pool")
 	}
-	w.Refuse(DropPool{ID: "none"}, apply.KindNotFound, "pool", "none")
-	emptyWorld(t).Refuse(PutPool{ID: "default", Spec: spec()}, apply.KindConflict, "pool", "platform zone")
+	w.MustReject(RemovePool{ID: "none"}, apply.KindNotFound, "pool", "none")
+	emptyWorld(t).MustReject(PutPool{ID: "default", Spec: spec()}, apply.KindConflict, "pool", "platform zone")
 
-	w.z.CountPool("default", 1, 1)
+	w.z.AdjustPoolUsage("default", 1, 1)
 	fast := spec()
-	fast.Policy.Period = fast.Policy.RetireMax
-	w.Refuse(PutPool{ID: "default", Spec: fast}, apply.KindInvalid, "dkim.period", "slots")
-	w.Refuse(DropPool{ID: "default"}, apply.KindConflict, "pool", "1 domains")
-	w.Must(PutPool{ID: "other", Spec: fast})
+	fast.Policy.Period = fast.Policy.MaxRetireInterval
+	w.MustReject(PutPool{ID: "default", Spec: fast}, apply.KindInvalid, "dkim.period", "slots")
+	w.MustReject(RemovePool{ID: "default"}, apply.KindConflict, "pool", "1 domains")
+	w.MustApply(PutPool{ID: "other", Spec: fast})
 	w.check()
 }
 
@@ -83,12 +83,12 @@ func TestAPoolSaysThatItIncludesAVendor(t *testing.T) {
 	s.SPF, s.SPFIncludes = []string{"include:Amazonses.com.", "ip4:192.0.2.1"}, true
 	with := PutPool{ID: "ses", Spec: s}
 	s.SPF = s.SPF[1:]
-	w.Must(with)
+	w.MustApply(with)
 	p, _ := w.z.Pool("ses")
 	if !slices.Equal(p.SPF, []string{"include:amazonses.com", "ip4:192.0.2.1"}) {
 		t.Errorf("the pool has %q", p.SPF)
 	}
-	w.Must(PutPool{ID: "ses", Spec: s})
+	w.MustApply(PutPool{ID: "ses", Spec: s})
 	if p, _ = w.z.Pool("ses"); p.SPFIncludes {
 		t.Error("a pool without a vendor's record says that it has one")
 	}
@@ -106,22 +106,22 @@ func TestPoolNamesCAsForItsLinkHosts(t *testing.T) {
 	s := spec()
 	for says, cas := range map[string][]string{"twice": {"a.example", "a.example"}, "at most 8": make([]string, 9), "1 to 255": {strings.Repeat("a", 256)}, "printable": {"a\x00"}} {
 		s.CAA = cas
-		w.Refuse(PutPool{ID: "default", Spec: s}, apply.KindInvalid, "caa", says)
+		w.MustReject(PutPool{ID: "default", Spec: s}, apply.KindInvalid, "caa", says)
 	}
-	s.CAA, s.ClickA, s.ClickCNAME = []string{"ca.example"}, nil, name("edge.example")
-	w.Refuse(PutPool{ID: "default", Spec: s}, apply.KindInvalid, "caa", "edge.example", "leave caa empty")
+	s.CAA, s.TrackingAddresses, s.TrackingCNAME = []string{"ca.example"}, nil, name("edge.example")
+	w.MustReject(PutPool{ID: "default", Spec: s}, apply.KindInvalid, "caa", "edge.example", "leave caa empty")
 }
 
 func TestAPoolIsLimitedToTenantsThatThereAre(t *testing.T) {
 	w := newWorld(t)
-	w.Refuse(dedicated("acme", "nobody"), apply.KindInvalid, "tenants[1]", `"nobody"`, "add it first")
-	w.Refuse(dedicated("acme", "acme"), apply.KindInvalid, "tenants", "twice")
-	w.Refuse(dedicated(slices.Repeat([]string{"acme"}, maxPoolTenants+1)...), apply.KindInvalid, "tenants", "at most 50000")
-	w.Must(dedicated("zeta", "acme"))
+	w.MustReject(dedicated("acme", "nobody"), apply.KindInvalid, "tenants[1]", `"nobody"`, "add it first")
+	w.MustReject(dedicated("acme", "acme"), apply.KindInvalid, "tenants", "twice")
+	w.MustReject(dedicated(slices.Repeat([]string{"acme"}, maxPoolTenants+1)...), apply.KindInvalid, "tenants", "at most 50000")
+	w.MustApply(dedicated("zeta", "acme"))
 	if pool, _ := w.z.Pool("dedicated"); !slices.Equal(pool.Tenants, []string{"acme", "zeta"}) || pool.Serial != 1 {
 		t.Errorf("%+v", pool)
 	}
-	if w.Must(dedicated("acme", "zeta")) {
+	if w.MustApply(dedicated("acme", "zeta")) {
 		t.Error("the same tenants in another order changed something")
 	}
 }
@@ -129,24 +129,24 @@ func TestAPoolIsLimitedToTenantsThatThereAre(t *testing.T) {
 // A platform adds each customer who signs up, and the last one must not open the pool to all.
 func TestAPoolsTenantsChangeOneByOne(t *testing.T) {
 	w := newWorld(t)
-	admit := func(tenant string, out bool) AdmitTenant {
-		return AdmitTenant{Pool: "default", Tenant: tenant, Out: out}
+	admit := func(tenant string, out bool) SetPoolTenant {
+		return SetPoolTenant{Pool: "default", Tenant: tenant, Remove: out}
 	}
-	w.Refuse(admit("acme", false), apply.KindConflict, "pool", "all tenants can use pool", "authd pool set")
-	w.Must(PutPool{ID: "default", Spec: dedicated("acme").Spec})
-	w.Must(admit("zeta", false))
+	w.MustReject(admit("acme", false), apply.KindConflict, "pool", "all tenants can use pool", "authd pool set")
+	w.MustApply(PutPool{ID: "default", Spec: dedicated("acme").Spec})
+	w.MustApply(admit("zeta", false))
 	if p, _ := w.z.Pool("default"); !slices.Equal(p.Tenants, []string{"acme", "zeta"}) {
 		t.Errorf("%q", p.Tenants)
 	}
-	if w.Must(admit("zeta", false)) {
+	if w.MustApply(admit("zeta", false)) {
 		t.Error("the same again is a change")
 	}
-	w.Must(admit("acme", true))
-	if p, _ := w.z.Pool("default"); p.Takes("acme") || !p.Takes("zeta") {
+	w.MustApply(admit("acme", true))
+	if p, _ := w.z.Pool("default"); p.AllowsTenant("acme") || !p.AllowsTenant("zeta") {
 		t.Errorf("%q", p.Tenants)
 	}
-	w.Refuse(admit("zeta", true), apply.KindConflict, "tenant", "only tenant")
-	w.Refuse(admit("nobody", false), apply.KindNotFound, "tenant")
-	w.Refuse(AdmitTenant{Pool: "none", Tenant: "acme"}, apply.KindNotFound, "pool")
+	w.MustReject(admit("zeta", true), apply.KindConflict, "tenant", "only tenant")
+	w.MustReject(admit("nobody", false), apply.KindNotFound, "tenant")
+	w.MustReject(SetPoolTenant{Pool: "none", Tenant: "acme"}, apply.KindNotFound, "pool")
 	w.check()
 }

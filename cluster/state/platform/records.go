@@ -6,32 +6,32 @@ import (
 )
 
 // PutRecords sets an operator's RRsets, or removes those without data: all or none.
-func (z *Zones) PutRecords(w Writer, apex zone.Name, sets ...zone.RRset) (changed bool, r *apply.Refusal) {
-	if !apply.WellFormed(apex) {
+func (z *Config) PutRecords(w Writer, apex zone.Name, sets ...zone.RRset) (changed bool, r *apply.Rejection) {
+	if !apply.IsCanonicalName(apex) {
 		return false, apply.Invalid("zone", "%s is not a domain name", apply.Quote(string(apex)))
 	}
-	p, ok := z.Platform(apex)
+	p, ok := z.ZoneByApex(apex)
 	if !ok {
 		return false, apply.NotFound("zone", "no platform zone %s: add it first", apply.QuoteName(apex))
 	}
-	next, size := *p, apply.RecordsSize(p.Records)
+	next, size := *p, apply.TotalRRsetSize(p.Records)
 	for _, set := range sets {
-		if r := apply.CheckRecords(set, apex); r != nil {
-			return false, r.For(set)
+		if r := apply.CheckRRset(set, apex); r != nil {
+			return false, r.WithRRset(set)
 		}
 		if reserved(set.Owner, apex) {
-			return false, apply.Invalid("name", "%s is managed: authd answers ns1…, dkim, bounce, click, dmarc, spf and what lies below them", apply.QuoteName(set.Owner)).For(set)
+			return false, apply.Invalid("name", "%s is managed: authd answers ns1…, dkim, bounce, click, dmarc, spf and what lies below them", apply.QuoteName(set.Owner)).WithRRset(set)
 		}
-		if s := z.SecondaryAbove(set.Owner, apex); s != nil {
-			return false, apply.Conflict("name", "%s belongs to the secondary %s, whose addresses authd answers there: choose another name", apply.QuoteName(set.Owner), s.Name).For(set)
+		if s := z.SecondaryOwningName(set.Owner, apex); s != nil {
+			return false, apply.Conflict("name", "%s belongs to the secondary %s, whose addresses authd answers there: choose another name", apply.QuoteName(set.Owner), s.Name).WithRRset(set)
 		}
-		edited, r := apply.EditRecords(&next.Records, &size, set, MaxPlatformRecords, maxPlatformSize)
+		edited, r := apply.UpdateRRsets(&next.Records, &size, set, MaxZoneRRsets, maxPlatformSize)
 		if r != nil {
-			return false, r.For(set)
+			return false, r.WithRRset(set)
 		}
 		if edited && len(set.Data) > 0 {
 			if r := checkUnbound(w, set); r != nil {
-				return false, r.For(set)
+				return false, r.WithRRset(set)
 			}
 		}
 		changed = changed || edited
@@ -39,24 +39,24 @@ func (z *Zones) PutRecords(w Writer, apex zone.Name, sets ...zone.RRset) (change
 	if !changed {
 		return false, nil
 	}
-	if r := apply.CheckAlone(next.Records, sets); r != nil {
+	if r := apply.CheckCNAMEExclusive(next.Records, sets); r != nil {
 		return false, r
 	}
 	if r := z.show(w, &next, "values"); r != nil {
 		return false, r
 	}
-	f := apply.NewFacts()
-	f.Text("zone", apex.Host())
-	f.Records(sets)
-	w.Tell("zone.records_changed", "", f)
+	f := apply.NewEventData()
+	f.AddString("zone", apex.Host())
+	f.AddRRsets(sets)
+	w.Emit("zone.records_changed", "", f)
 	return true, nil
 }
 
 // checkUnbound keeps operator's records off the names that are, or were, bound
 // to domains: a customer's CNAME may still point there.
-func checkUnbound(w Writer, set zone.RRset) *apply.Refusal {
-	if holder := w.Bound(set.Owner, false); holder != nil {
-		return apply.InTheWay(holder, "name", "%s is bound to domain %s", apply.QuoteName(set.Owner), apply.Some(holder))
+func checkUnbound(w Writer, set zone.RRset) *apply.Rejection {
+	if holder := w.DomainsBoundTo(set.Owner, false); holder != nil {
+		return apply.DomainConflict(holder, "name", "%s is bound to domain %s", apply.QuoteName(set.Owner), apply.JoinTruncated(holder))
 	}
 	if w.WasBound(set.Owner) {
 		return apply.Conflict("name", "%s was bound to a domain that ended: a customer's CNAME may still point there, so it stays empty forever", apply.QuoteName(set.Owner))
@@ -64,8 +64,8 @@ func checkUnbound(w Writer, set zone.RRset) *apply.Refusal {
 	if set.Type != zone.TypeNS {
 		return nil
 	}
-	if below := w.Bound(set.Owner, true); below != nil {
-		return apply.InTheWay(below, "name", "%s %s would hide a name below it that is bound to domain %s", apply.QuoteName(set.Owner), set.Type, apply.Some(below))
+	if below := w.DomainsBoundTo(set.Owner, true); below != nil {
+		return apply.DomainConflict(below, "name", "%s %s would hide a name below it that is bound to domain %s", apply.QuoteName(set.Owner), set.Type, apply.JoinTruncated(below))
 	}
 	return nil
 }

@@ -18,12 +18,12 @@ import (
 
 // ReportsPolicy has the name of a DMARC policy, to which customers without one can lead theirs, and the address that gets the reports. Both
 // are empty if no host takes reports, or if no record says where mail for it goes.
-func (z *Zones) ReportsPolicy() (policy zone.Name, address string) {
-	host := z.settings.Reports
+func (z *Config) SharedDMARCPolicy() (policy zone.Name, address string) {
+	host := z.settings.DMARCReportHost
 	if host == "" {
 		return "", ""
 	}
-	if p := z.PlatformOf(host); p == nil || !mailChosen(p, host) && len(z.reportServers(p)) == 0 {
+	if p := z.EnclosingZone(host); p == nil || !mailChosen(p, host) && len(z.reportServers(p)) == 0 {
 		return "", ""
 	}
 	policy, _ = host.Child("_dmarc") // checkReports has made a longer name
@@ -33,15 +33,15 @@ func (z *Zones) ReportsPolicy() (policy zone.Name, address string) {
 func reportsAddress(host zone.Name) string { return "dmarc@" + host.Host() }
 
 // mailChosen says whether an operator's record says where mail for the host goes.
-func mailChosen(p *Platform, host zone.Name) bool {
+func mailChosen(p *Zone, host zone.Name) bool {
 	return slices.ContainsFunc(p.Records, func(s zone.RRset) bool {
 		return s.Owner == host && (s.Type == zone.TypeMX || s.Type == zone.TypeCNAME)
 	})
 }
 
 // reportServers are the values of the host's MX record: the nodes, if strangers reach them.
-func (z *Zones) reportServers(p *Platform) (servers [][]byte) {
-	if z.Hidden() {
+func (z *Config) reportServers(p *Zone) (servers [][]byte) {
+	if z.NodesHidden() {
 		return nil
 	}
 	for _, s := range z.serversInOrder() {
@@ -57,15 +57,15 @@ func (z *Zones) reportServers(p *Platform) (servers [][]byte) {
 const reportsTTL = 3600
 
 // withReports adds the host's records to those of an operator. An MX record or alias that the operator chose stays.
-func (z *Zones) withReports(p *Platform) []zone.RRset {
+func (z *Config) withReports(p *Zone) []zone.RRset {
 	all := slices.Clone(p.Records)
 	for _, host := range z.takeReports(p) {
 		if below, err := host.Child("*", "_report", "_dmarc"); err == nil && !p.cuts(below) {
 			all = append(all, zone.RRset{Owner: below, Type: zone.TypeTXT, TTL: reportsTTL, Data: [][]byte{[]byte("\x08v=DMARC1")}})
 		}
 	}
-	slices.SortFunc(all, apply.CompareRecords)
-	host := z.settings.Reports
+	slices.SortFunc(all, apply.CompareRRsets)
+	host := z.settings.DMARCReportHost
 	if host == "" || !host.In(p.Apex) {
 		return all
 	}
@@ -75,21 +75,21 @@ func (z *Zones) withReports(p *Platform) []zone.RRset {
 	if servers := z.reportServers(p); len(servers) > 0 && !mailChosen(p, host) {
 		all = append(all, zone.RRset{Owner: host, Type: zone.TypeMX, TTL: reportsTTL, Data: servers})
 	}
-	slices.SortFunc(all, apply.CompareRecords)
+	slices.SortFunc(all, apply.CompareRRsets)
 	return all
 }
 
 // takeReports are the hosts in a platform zone that take DMARC reports about any domain: that of the settings, those with an operator's MX
 // record, and those of pools' policies.
-func (z *Zones) takeReports(p *Platform) (hosts []zone.Name) {
+func (z *Config) takeReports(p *Zone) (hosts []zone.Name) {
 	add := func(host zone.Name) {
 		if host != "" && host.In(p.Apex) && !slices.Contains(hosts, host) {
 			hosts = append(hosts, host)
 		}
 	}
-	add(z.settings.Reports)
+	add(z.settings.DMARCReportHost)
 	for _, s := range p.Records {
-		if s.Type == zone.TypeMX && s.Owner.Label() != "*" {
+		if s.Type == zone.TypeMX && s.Owner.FirstLabel() != "*" {
 			add(s.Owner)
 		}
 	}
@@ -103,7 +103,7 @@ func (z *Zones) takeReports(p *Platform) (hosts []zone.Name) {
 }
 
 // reportsPolicy is the policy to which customers lead theirs; nil: an operator chose another.
-func reportsPolicy(p *Platform, host zone.Name) *zone.RRset {
+func reportsPolicy(p *Zone, host zone.Name) *zone.RRset {
 	owner, err := host.Child("_dmarc")
 	if err != nil || slices.ContainsFunc(p.Records, func(s zone.RRset) bool { return s.Owner == owner }) {
 		return nil
@@ -114,17 +114,17 @@ func reportsPolicy(p *Platform, host zone.Name) *zone.RRset {
 
 // keepPolicy makes the policy at a host that takes no more reports a record of the operator: customers' records point to it, and nobody
 // knows which. It gives the platform zone as it was, and renders nothing.
-func (z *Zones) keepPolicy(host zone.Name) (was *Platform, r *apply.Refusal) {
+func (z *Config) keepPolicy(host zone.Name) (was *Zone, r *apply.Rejection) {
 	if host == "" {
 		return nil, nil
 	}
-	p := z.PlatformOf(host) // it is there: DropPlatform refuses
+	p := z.EnclosingZone(host) // it is there: DropPlatform refuses
 	policy := reportsPolicy(p, host)
 	if policy == nil {
 		return nil, nil
 	}
-	next, size := *p, apply.RecordsSize(p.Records)
-	if _, r := apply.EditRecords(&next.Records, &size, *policy, MaxPlatformRecords, maxPlatformSize); r != nil {
+	next, size := *p, apply.TotalRRsetSize(p.Records)
+	if _, r := apply.UpdateRRsets(&next.Records, &size, *policy, MaxZoneRRsets, maxPlatformSize); r != nil {
 		return nil, r
 	}
 	z.platforms.Set(next.Number, &next)
@@ -132,20 +132,20 @@ func (z *Zones) keepPolicy(host zone.Name) (was *Platform, r *apply.Refusal) {
 }
 
 // checkReports refuses a host that cannot have these records.
-func (z *Zones) checkReports(w Writer, host zone.Name) *apply.Refusal {
+func (z *Config) checkReports(w Writer, host zone.Name) *apply.Rejection {
 	if host == "" {
 		return nil
 	}
 	if r := apply.CheckHost("reports", host); r != nil {
 		return r
 	}
-	p := z.PlatformOf(host)
+	p := z.EnclosingZone(host)
 	if p == nil || host == p.Apex {
 		return apply.Invalid("reports", "%s is not below a platform zone: authd zone list shows them", apply.QuoteName(host))
 	}
 	_, err := host.Child("*", "_report", "_dmarc")
 	policy, _ := host.Child("_dmarc") // is shorter
-	if err != nil || reserved(host, p.Apex) || z.SecondaryAbove(host, p.Apex) != nil || w.Bound(host, false) != nil || w.Bound(policy, false) != nil {
+	if err != nil || reserved(host, p.Apex) || z.SecondaryOwningName(host, p.Apex) != nil || w.DomainsBoundTo(host, false) != nil || w.DomainsBoundTo(policy, false) != nil {
 		return apply.Conflict("reports", "%s is used for something else: choose another name, such as reports.%s", apply.QuoteName(host), p.Apex.Host())
 	}
 	return nil
@@ -158,7 +158,7 @@ const maxReportHosts = 8
 // reportHosts are the hosts that a policy wants aggregate or failure reports
 // sent to by mail, without duplicates, in the order of the text.
 func reportHosts(policy string) (hosts []zone.Name) {
-	for _, tag := range zone.PolicyTags(policy) {
+	for _, tag := range zone.ParseTagList(policy) {
 		if tag[0] != "rua" && tag[0] != "ruf" {
 			continue
 		}
@@ -181,9 +181,9 @@ func reportHosts(policy string) (hosts []zone.Name) {
 }
 
 // StrangeReportHost finds a host in a policy that lies in a platform zone, and takes no reports; false: there is none.
-func (z *Zones) StrangeReportHost(policy string) (host zone.Name, ok bool) {
+func (z *Config) UnauthorizedReportHost(policy string) (host zone.Name, ok bool) {
 	for _, host := range reportHosts(policy) {
-		if p := z.PlatformOf(host); p != nil && !slices.Contains(z.takeReports(p), host) {
+		if p := z.EnclosingZone(host); p != nil && !slices.Contains(z.takeReports(p), host) {
 			return host, true
 		}
 	}

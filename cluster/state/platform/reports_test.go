@@ -14,8 +14,8 @@ func TestReportsHostHasItsRecords(t *testing.T) {
 	w := newWorld(t)
 	const host = "reports.p-dns.test"
 	chosen := w.z.Settings()
-	chosen.Reports = name(host)
-	w.Must(chosen)
+	chosen.DMARCReportHost = name(host)
+	w.MustApply(chosen)
 	mx := func(servers ...string) (text string) {
 		for _, s := range servers {
 			text += fmt.Sprintf("\n%s MX %q", host, "\x00\x0a"+string(name(s+".p-dns.test")))
@@ -26,15 +26,15 @@ func TestReportsHostHasItsRecords(t *testing.T) {
 	if got := w.recordsAt(host); got != all+mx("ns1", "ns2") {
 		t.Errorf("it has\n%s", got)
 	}
-	w.Must(PutNameServer{Label: "ns3", Addresses: addresses("203.0.113.53")})
+	w.MustApply(PutNameServer{Label: "ns3", Addresses: addresses("203.0.113.53")})
 	if got := w.recordsAt(host); got != all+mx("ns1", "ns2", "ns3") {
 		t.Errorf("with another name server:\n%s", got)
 	}
 	// A policy that sends reports there needs no record of its own: it would hide the wildcard from others.
 	reported := spec()
 	reported.DMARC = "v=DMARC1; p=none; rua=mailto:a@" + host
-	w.Must(PutPool{ID: "default", Spec: reported})
-	w.Must(records{name("p-dns.test"), []zone.RRset{{Owner: name(host), Type: zone.TypeMX, TTL: 300, Data: [][]byte{append([]byte{0, 5}, name("mx.example")...)}}}})
+	w.MustApply(PutPool{ID: "default", Spec: reported})
+	w.MustApply(records{name("p-dns.test"), []zone.RRset{{Owner: name(host), Type: zone.TypeMX, TTL: 300, Data: [][]byte{append([]byte{0, 5}, name("mx.example")...)}}}})
 	if got := w.recordsAt(host); got != all+"\n"+host+` MX "\x00\x05\x02mx\aexample\x00"` {
 		t.Errorf("an operator's MX record:\n%s", got)
 	}
@@ -47,10 +47,10 @@ func TestPolicyStaysWhereCustomersLeadTheirs(t *testing.T) {
 	const policy = `_dmarc.reports.p-dns.test TXT "5v=DMARC1; p=none; rua=mailto:dmarc@reports.p-dns.test"`
 	first := ""
 	for _, host := range []string{"reports.p-dns.test", "others.p-dns.test", "reports.p-dns.test", ""} {
-		if chosen.Reports = ""; host != "" {
-			chosen.Reports = name(host)
+		if chosen.DMARCReportHost = ""; host != "" {
+			chosen.DMARCReportHost = name(host)
 		}
-		w.Must(chosen)
+		w.MustApply(chosen)
 		got := w.recordsAt("reports.p-dns.test")
 		if first == "" {
 			first = got
@@ -60,7 +60,7 @@ func TestPolicyStaysWhereCustomersLeadTheirs(t *testing.T) {
 		}
 	}
 	w.check()
-	w.Must(records{name("p-dns.test"), []zone.RRset{{Owner: name("_dmarc.reports.p-dns.test"), Type: zone.TypeTXT}}})
+	w.MustApply(records{name("p-dns.test"), []zone.RRset{{Owner: name("_dmarc.reports.p-dns.test"), Type: zone.TypeTXT}}})
 	if got := w.recordsAt("reports.p-dns.test"); got != "" {
 		t.Errorf("an operator deleted it, and there is\n%s", got)
 	}
@@ -69,51 +69,51 @@ func TestPolicyStaysWhereCustomersLeadTheirs(t *testing.T) {
 func TestRefusedReportsHostChangesNoRecord(t *testing.T) {
 	w := newWorld(t)
 	chosen := w.z.Settings()
-	chosen.Reports = name("reports.p-dns.test")
-	w.Must(chosen)
-	w.Must(records{name("p-dns.test"), []zone.RRset{{Owner: name("others.p-dns.test"), Type: zone.TypeNS, TTL: 300, Data: [][]byte{[]byte(name("ns.example"))}}}})
-	chosen.Reports = name("others.p-dns.test")
-	w.Refuse(chosen, apply.KindInvalid, "reports", "delegation")
-	if p, _ := w.z.Platform(name("p-dns.test")); len(p.Records) != 1 {
+	chosen.DMARCReportHost = name("reports.p-dns.test")
+	w.MustApply(chosen)
+	w.MustApply(records{name("p-dns.test"), []zone.RRset{{Owner: name("others.p-dns.test"), Type: zone.TypeNS, TTL: 300, Data: [][]byte{[]byte(name("ns.example"))}}}})
+	chosen.DMARCReportHost = name("others.p-dns.test")
+	w.MustReject(chosen, apply.KindInvalid, "reports", "delegation")
+	if p, _ := w.z.ZoneByApex(name("p-dns.test")); len(p.Records) != 1 {
 		t.Errorf("the operator has %d records", len(p.Records))
 	}
 }
 
 func TestNoReportsWithoutMailServer(t *testing.T) {
 	w := newWorld(t)
-	if policy, address := w.z.ReportsPolicy(); policy != "" || address != "" {
+	if policy, address := w.z.SharedDMARCPolicy(); policy != "" || address != "" {
 		t.Errorf("without a host: %q, %q", policy, address)
 	}
 	chosen := w.z.Settings()
-	chosen.Reports = name("reports.p-dns.test")
-	w.Must(chosen)
-	if policy, address := w.z.ReportsPolicy(); policy != name("_dmarc.reports.p-dns.test") || address != "dmarc@reports.p-dns.test" {
+	chosen.DMARCReportHost = name("reports.p-dns.test")
+	w.MustApply(chosen)
+	if policy, address := w.z.SharedDMARCPolicy(); policy != name("_dmarc.reports.p-dns.test") || address != "dmarc@reports.p-dns.test" {
 		t.Errorf("with a host: %q, %q", policy, address)
 	}
 	for label, address := range map[string]string{"face1": "203.0.113.1", "face2": "203.0.113.2"} {
-		w.Must(secondaryOf(label, address))
-		w.Must(NoteSecondary{Name: label, Listed: new(true)})
+		w.MustApply(secondaryOf(label, address))
+		w.MustApply(RecordSecondaryStatus{Name: label, Listed: new(true)})
 	}
 	chosen.HiddenNodes = true
-	w.Must(chosen)
-	if policy, address := w.z.ReportsPolicy(); policy != "" || address != "" {
+	w.MustApply(chosen)
+	if policy, address := w.z.SharedDMARCPolicy(); policy != "" || address != "" {
 		t.Errorf("with hidden nodes: %q, %q", policy, address)
 	}
-	w.Must(records{name("p-dns.test"), []zone.RRset{{Owner: name("reports.p-dns.test"), Type: zone.TypeMX, TTL: 300, Data: [][]byte{append([]byte{0, 5}, name("mx.example")...)}}}})
-	if policy, _ := w.z.ReportsPolicy(); policy == "" {
+	w.MustApply(records{name("p-dns.test"), []zone.RRset{{Owner: name("reports.p-dns.test"), Type: zone.TypeMX, TTL: 300, Data: [][]byte{append([]byte{0, 5}, name("mx.example")...)}}}})
+	if policy, _ := w.z.SharedDMARCPolicy(); policy == "" {
 		t.Error("an operator's MX record does not count")
 	}
 }
 
 func TestReportsHostIsUsedForNothingElse(t *testing.T) {
 	w := newWorld(t)
-	set := func(host string) Settings { return Settings{Reports: name(host)} }
-	w.Refuse(set("elsewhere.test"), apply.KindInvalid, "reports", "not below a platform zone")
-	w.Refuse(set("p-dns.test"), apply.KindInvalid, "reports", "not below a platform zone")
-	w.Refuse(set("dkim.p-dns.test"), apply.KindConflict, "reports", "reports.p-dns.test")
-	w.Must(PutPlatform{Apex: name("other.example"), Contact: name("hostmaster.p-dns.test")})
-	w.Must(set("reports.other.example"))
-	w.Refuse(DropPlatform{Apex: name("other.example")}, apply.KindConflict, "zone", "authd settings")
+	set := func(host string) Settings { return Settings{DMARCReportHost: name(host)} }
+	w.MustReject(set("elsewhere.test"), apply.KindInvalid, "reports", "not below a platform zone")
+	w.MustReject(set("p-dns.test"), apply.KindInvalid, "reports", "not below a platform zone")
+	w.MustReject(set("dkim.p-dns.test"), apply.KindConflict, "reports", "reports.p-dns.test")
+	w.MustApply(PutZone{Apex: name("other.example"), Contact: name("hostmaster.p-dns.test")})
+	w.MustApply(set("reports.other.example"))
+	w.MustReject(RemoveZone{Apex: name("other.example")}, apply.KindConflict, "zone", "authd settings")
 }
 
 // Each host that a policy names must authorise its reports, or receivers send none.

@@ -21,41 +21,41 @@ type Secondary struct {
 	ListedAt int64 `cbor:"4,keyasint,omitempty"`
 	// LeavingAt is since when it is out of the NS records again, to be removed; 0: it stays. Caches may still
 	// have those records, so changes wait for it until the leader ends it.
-	LeavingAt int64 `cbor:"5,keyasint,omitempty"`
+	DeletingSince int64 `cbor:"5,keyasint,omitempty"`
 	// Off: an operator declared that it is off, so nothing waits for it.
-	Off bool `cbor:"6,keyasint,omitempty"`
+	MarkedDown bool `cbor:"6,keyasint,omitempty"`
 	// Delegated: it has copies of the delegated zones too, so resolvers ask it for them.
-	Delegated bool `cbor:"7,keyasint,omitempty"`
+	ServesDelegated bool `cbor:"7,keyasint,omitempty"`
 	// Signs: it signs the platform zones (DNSSEC), and the other secondaries copy these from it. One does at most.
-	Signs bool `cbor:"8,keyasint,omitempty"`
+	SignsZones bool `cbor:"8,keyasint,omitempty"`
 	// Notify is where NOTIFY goes, if not to Addresses. Many DNS companies have a server of their own for that.
 	Notify []netip.Addr `cbor:"9,keyasint,omitempty"`
 	// Next are other addresses to which it moves; none: it stays. Resolvers are sent there when it answers there, so a typing
 	// error reaches nobody.
-	Next []netip.Addr `cbor:"10,keyasint,omitempty"`
+	NextAddresses []netip.Addr `cbor:"10,keyasint,omitempty"`
 	// Awaits are platform zones that came after the secondary got into the NS records, and that it does not answer yet. Their NS records do
 	// not have it.
-	Awaits []zone.Name `cbor:"11,keyasint,omitempty"`
+	PendingZones []zone.Name `cbor:"11,keyasint,omitempty"`
 }
 
 // Wanted are the addresses that an operator gave it.
-func (s *Secondary) Wanted() []netip.Addr {
-	if len(s.Next) > 0 {
-		return s.Next
+func (s *Secondary) ConfiguredAddresses() []netip.Addr {
+	if len(s.NextAddresses) > 0 {
+		return s.NextAddresses
 	}
 	return s.Addresses
 }
 
 // Put is the command that leaves the secondary as it is.
-func (s *Secondary) Put() PutSecondary {
-	return PutSecondary{Name: s.Name, Addresses: s.Wanted(), Delegated: s.Delegated, Signs: s.Signs, Notify: s.Notify}
+func (s *Secondary) PutCommand() PutSecondary {
+	return PutSecondary{Name: s.Name, Addresses: s.ConfiguredAddresses(), ServesDelegated: s.ServesDelegated, SignsZones: s.SignsZones, Notify: s.Notify}
 }
 
 // Moving is the secondary as it will be at its next addresses: a new one, which is not in the NS records yet.
-func (s *Secondary) Moving() (next Secondary, ok bool) {
+func (s *Secondary) AfterMove() (next Secondary, ok bool) {
 	next = *s
-	next.Addresses, next.Next, next.ListedAt, next.LeavingAt, next.Awaits = s.Next, nil, 0, 0, nil
-	return next, len(s.Next) > 0
+	next.Addresses, next.NextAddresses, next.ListedAt, next.DeletingSince, next.PendingZones = s.NextAddresses, nil, 0, 0, nil
+	return next, len(s.NextAddresses) > 0
 }
 
 // NotifyAddresses is where the secondary hears of changes.
@@ -67,42 +67,44 @@ func (s *Secondary) NotifyAddresses() []netip.Addr {
 }
 
 // Listed says whether the NS records of the platform zones have the secondary.
-func (s *Secondary) Listed() bool { return s.ListedAt != 0 && s.LeavingAt == 0 && !s.Off }
+func (s *Secondary) IsListed() bool { return s.ListedAt != 0 && s.DeletingSince == 0 && !s.MarkedDown }
 
 // Lacks says whether the secondary does not answer a new platform zone yet.
-func (s *Secondary) Lacks(apex zone.Name) bool { return slices.Contains(s.Awaits, apex) }
+func (s *Secondary) IsZonePending(apex zone.Name) bool { return slices.Contains(s.PendingZones, apex) }
 
 // Asked says whether resolvers may ask the secondary: they find it in NS records, or did so before it left.
-func (s *Secondary) Asked() bool { return s.ListedAt != 0 && !s.Off }
+func (s *Secondary) MayBeQueried() bool { return s.ListedAt != 0 && !s.MarkedDown }
 
 // HasKeys says whether the secondary answers the keys of domains in a mode. In CNAME mode, they are in platform zones,
 // which each secondary has.
-func (s *Secondary) HasKeys(mode zone.Mode) bool { return mode == zone.CNAME || s.Delegated }
+func (s *Secondary) ServesKeys(mode zone.Mode) bool {
+	return mode == zone.ModeCNAME || s.ServesDelegated
+}
 
 // has notes that the secondary no longer waits for a platform zone.
 func (s *Secondary) has(apex zone.Name) {
-	s.Awaits = slices.DeleteFunc(slices.Clone(s.Awaits), func(a zone.Name) bool { return a == apex })
+	s.PendingZones = slices.DeleteFunc(slices.Clone(s.PendingZones), func(a zone.Name) bool { return a == apex })
 }
 
 func (s *Secondary) equal(o *Secondary) bool {
 	return s.Name == o.Name && slices.Equal(s.Addresses, o.Addresses) && s.AddedAt == o.AddedAt &&
-		s.ListedAt == o.ListedAt && s.LeavingAt == o.LeavingAt && s.Off == o.Off && s.Delegated == o.Delegated && s.Signs == o.Signs &&
-		slices.Equal(s.Notify, o.Notify) && slices.Equal(s.Next, o.Next) && slices.Equal(s.Awaits, o.Awaits)
+		s.ListedAt == o.ListedAt && s.DeletingSince == o.DeletingSince && s.MarkedDown == o.MarkedDown && s.ServesDelegated == o.ServesDelegated && s.SignsZones == o.SignsZones &&
+		slices.Equal(s.Notify, o.Notify) && slices.Equal(s.NextAddresses, o.NextAddresses) && slices.Equal(s.PendingZones, o.PendingZones)
 }
 
 // Tag is of what people set, and of whether the secondary leaves: whoever ends it must know that it still does.
-func (s *Secondary) Tag() apply.Tag {
-	return apply.Tagged(apply.HashOfObject(apply.SumTag, Secondary{Addresses: s.Wanted(), LeavingAt: s.LeavingAt, Off: s.Off, Delegated: s.Delegated, Signs: s.Signs, Notify: s.Notify}))
+func (s *Secondary) ETag() apply.ETag {
+	return apply.NewETag(apply.HashObject(apply.SeedETag, Secondary{Addresses: s.ConfiguredAddresses(), DeletingSince: s.DeletingSince, MarkedDown: s.MarkedDown, ServesDelegated: s.ServesDelegated, SignsZones: s.SignsZones, Notify: s.Notify}))
 }
 
 // KeyName is the name of the TSIG key that the secondary shares with the nodes.
-func (s *Secondary) KeyName() string { return "authd-" + s.Name }
+func (s *Secondary) TSIGKeyName() string { return "authd-" + s.Name }
 
 // SecondarySecret is the name of a secondary's TSIG key in the platform's secrets.
-func SecondarySecret(name string) string { return "secondary-" + name }
+func SecondarySecretName(name string) string { return "secondary-" + name }
 
 // Secondaries walks the secondaries in order of name.
-func (z *Zones) Secondaries() iter.Seq[*Secondary] {
+func (z *Config) Secondaries() iter.Seq[*Secondary] {
 	return func(yield func(*Secondary) bool) {
 		for i := range z.secondaries {
 			if !yield(&z.secondaries[i]) {
@@ -113,7 +115,7 @@ func (z *Zones) Secondaries() iter.Seq[*Secondary] {
 }
 
 // Secondary finds a secondary by its name.
-func (z *Zones) Secondary(name string) (*Secondary, bool) {
+func (z *Config) Secondary(name string) (*Secondary, bool) {
 	at, ok := z.secondaryAt(name)
 	if !ok {
 		return nil, false
@@ -121,20 +123,20 @@ func (z *Zones) Secondary(name string) (*Secondary, bool) {
 	return &z.secondaries[at], true
 }
 
-func (z *Zones) secondaryAt(name string) (int, bool) {
+func (z *Config) secondaryAt(name string) (int, bool) {
 	return slices.BinarySearchFunc(z.secondaries, name, func(s Secondary, name string) int { return strings.Compare(s.Name, name) })
 }
 
 // ServedBy says whether the NS records of a platform zone have a secondary. If the nodes are hidden, a new zone has all
 // secondaries, because it needs NS records.
-func (z *Zones) ServedBy(s *Secondary, apex zone.Name) bool {
-	return s.Listed() && (z.Hidden() || !s.Lacks(apex))
+func (z *Config) IsInNSRRset(s *Secondary, apex zone.Name) bool {
+	return s.IsListed() && (z.NodesHidden() || !s.IsZonePending(apex))
 }
 
 // Signer is the secondary that signs the platform zones.
-func (z *Zones) Signer() (*Secondary, bool) {
+func (z *Config) SigningSecondary() (*Secondary, bool) {
 	for i := range z.secondaries {
-		if z.secondaries[i].Signs {
+		if z.secondaries[i].SignsZones {
 			return &z.secondaries[i], true
 		}
 	}
@@ -142,19 +144,19 @@ func (z *Zones) Signer() (*Secondary, bool) {
 }
 
 // CopiesDelegated says whether some secondary copies the delegated zones, will, or may again.
-func (z *Zones) CopiesDelegated() bool {
-	return slices.ContainsFunc(z.secondaries, func(s Secondary) bool { return s.Delegated })
+func (z *Config) HasDelegatedSecondary() bool {
+	return slices.ContainsFunc(z.secondaries, func(s Secondary) bool { return s.ServesDelegated })
 }
 
 // SecondaryAbove is the secondary whose host a name in a platform zone is, or lies below.
-func (z *Zones) SecondaryAbove(n, apex zone.Name) *Secondary {
+func (z *Config) SecondaryOwningName(n, apex zone.Name) *Secondary {
 	if n == apex {
 		return nil
 	}
 	for n.Parent() != apex {
 		n = n.Parent()
 	}
-	if at, ok := z.secondaryAt(n.Label()); ok {
+	if at, ok := z.secondaryAt(n.FirstLabel()); ok {
 		return &z.secondaries[at]
 	}
 	return nil

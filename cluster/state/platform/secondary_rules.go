@@ -17,13 +17,13 @@ const (
 )
 
 // PutSecondary adds a secondary with its TSIG key, or changes its addresses or its key. One that is leaving stays.
-func (z *Zones) PutSecondary(w Writer, c PutSecondary) (changed bool, r *apply.Refusal) {
+func (z *Config) PutSecondary(w Writer, c PutSecondary) (changed bool, r *apply.Rejection) {
 	if r := z.checkSecondaryName(w, c.Name); r != nil {
 		return false, r
 	}
 	at, found := z.secondaryAt(c.Name)
 	if found {
-		c = apply.Merge(z.secondaries[at].Put(), c.Was, c)
+		c = apply.Merge(z.secondaries[at].PutCommand(), c.Base, c)
 	}
 	addresses, r := z.checkSecondaryAddresses(c)
 	if r != nil {
@@ -38,35 +38,35 @@ func (z *Zones) PutSecondary(w Writer, c PutSecondary) (changed bool, r *apply.R
 		return false, apply.NotFound("name", "no secondary %s", apply.Quote(c.Name))
 	case !found && len(z.secondaries) >= maxSecondaries:
 		return false, apply.Invalid("name", "%d secondaries already: at most %d", len(z.secondaries), maxSecondaries)
-	case c.Secret != nil && c.Secret.Name != SecondarySecret(c.Name):
-		return false, apply.Invalid("secret", "the key of %s is the secret %s, not %s", apply.Quote(c.Name), SecondarySecret(c.Name), apply.Quote(c.Secret.Name))
+	case c.Secret != nil && c.Secret.Name != SecondarySecretName(c.Name):
+		return false, apply.Invalid("secret", "the key of %s is the secret %s, not %s", apply.Quote(c.Name), SecondarySecretName(c.Name), apply.Quote(c.Secret.Name))
 	}
 	next := Secondary{Name: c.Name, Addresses: addresses, AddedAt: w.Time()}
 	if found {
 		next = z.secondaries[at]
-		if c.Delegated != next.Delegated && next.ListedAt != 0 {
+		if c.ServesDelegated != next.ServesDelegated && next.ListedAt != 0 {
 			return false, apply.Conflict("delegated", "%s is in the NS records, so it stays as it is: add another secondary, and remove this one when that one serves", apply.Quote(c.Name))
 		}
 		if next.ListedAt != 0 && !slices.Equal(addresses, next.Addresses) {
-			next.Next = addresses
+			next.NextAddresses = addresses
 		} else {
-			next.Addresses, next.Next, next.LeavingAt = addresses, nil, 0
+			next.Addresses, next.NextAddresses, next.DeletingSince = addresses, nil, 0
 		}
 	}
-	if s, ok := z.Signer(); c.Signs && ok && s.Name != c.Name {
+	if s, ok := z.SigningSecondary(); c.SignsZones && ok && s.Name != c.Name {
 		return false, apply.Conflict("signs", "%s signs the zones already: two signers have different keys, and resolvers would refuse the answers of one", apply.Quote(s.Name))
 	}
-	next.Delegated, next.Signs, next.Notify = c.Delegated, c.Signs, notify
+	next.ServesDelegated, next.SignsZones, next.Notify = c.ServesDelegated, c.SignsZones, notify
 	secrets, newKey := *w.Secrets(), false
 	if c.Secret != nil {
-		if newKey, r = secrets.KeepSecret(*c.Secret, true); r != nil {
+		if newKey, r = secrets.StoreSecret(*c.Secret, true); r != nil {
 			return false, r
 		}
 	}
 	if found && !newKey && next.equal(&z.secondaries[at]) {
 		return false, nil
 	}
-	begins := next.Signs && (!found || !z.secondaries[at].Signs)
+	begins := next.SignsZones && (!found || !z.secondaries[at].SignsZones)
 	list := slices.Clone(z.secondaries)
 	if found {
 		list[at] = next
@@ -77,7 +77,7 @@ func (z *Zones) PutSecondary(w Writer, c PutSecondary) (changed bool, r *apply.R
 		return false, r
 	}
 	*w.Secrets() = secrets
-	if next.Delegated && z.catalog == 0 {
+	if next.ServesDelegated && z.catalog == 0 {
 		z.catalog = uint32(w.Time())
 	}
 	if begins {
@@ -88,11 +88,11 @@ func (z *Zones) PutSecondary(w Writer, c PutSecondary) (changed bool, r *apply.R
 }
 
 // setSecondaries replaces the list, and renders the platform zones where they change by it.
-func (z *Zones) setSecondaries(w Writer, list []Secondary, field string) *apply.Refusal {
+func (z *Config) setSecondaries(w Writer, list []Secondary, field string) *apply.Rejection {
 	old := z.secondaries
 	z.secondaries = list
 	if slices.EqualFunc(old, list, func(a, b Secondary) bool {
-		return a.Name == b.Name && a.Listed() == b.Listed() && slices.Equal(a.Addresses, b.Addresses) && slices.Equal(a.Awaits, b.Awaits)
+		return a.Name == b.Name && a.IsListed() == b.IsListed() && slices.Equal(a.Addresses, b.Addresses) && slices.Equal(a.PendingZones, b.PendingZones)
 	}) {
 		return nil
 	}
@@ -100,20 +100,20 @@ func (z *Zones) setSecondaries(w Writer, list []Secondary, field string) *apply.
 }
 
 // checkSecondaryName refuses a label that authd or somebody else has in a platform zone.
-func (z *Zones) checkSecondaryName(w Writer, label string) *apply.Refusal {
+func (z *Config) checkSecondaryName(w Writer, label string) *apply.Rejection {
 	if r := apply.CheckID("name", label); r != nil {
 		return r
 	}
 	if len(label) > maxSecondaryName {
 		return apply.Invalid("name", "%s: a secondary's name has at most %d characters", apply.Quote(label), maxSecondaryName)
 	}
-	if zone.ReservedLabel(label) {
+	if zone.IsReservedLabel(label) {
 		return apply.Invalid("name", "%s is managed: authd itself answers ns1…, dkim, bounce, click, dmarc and spf in each platform zone: choose another name", apply.Quote(label))
 	}
 	if label == labelSetup || label == labelAPI {
 		return apply.Invalid("name", "%s is for the addresses of the nodes: choose another name", apply.Quote(label))
 	}
-	if w.IsID(label) {
+	if w.IsDomainID(label) {
 		return apply.Invalid("name", "%s looks like a domain's ID: choose another name", apply.Quote(label))
 	}
 	for _, p := range z.platforms.Values() {
@@ -126,8 +126,8 @@ func (z *Zones) checkSecondaryName(w Writer, label string) *apply.Refusal {
 				return apply.Conflict("name", "%s has %s records in the platform zone: remove them first, or choose another name", apply.QuoteName(s.Owner), s.Type)
 			}
 		}
-		if holder := w.Bound(host, true); holder != nil {
-			return apply.InTheWay(holder, "name", "%s, or a name below it, is bound to domain %s: choose another name", apply.QuoteName(host), apply.Some(holder))
+		if holder := w.DomainsBoundTo(host, true); holder != nil {
+			return apply.DomainConflict(holder, "name", "%s, or a name below it, is bound to domain %s: choose another name", apply.QuoteName(host), apply.JoinTruncated(holder))
 		}
 		if w.WasBound(host) {
 			return apply.Conflict("name", "%s was bound to a domain that ended, and a customer's CNAME may still point there: choose another name", apply.QuoteName(host))
@@ -138,7 +138,7 @@ func (z *Zones) checkSecondaryName(w Writer, label string) *apply.Refusal {
 
 // checkSecondaryAddresses refuses addresses of authd's own name servers. Delegated domains have those, and a
 // secondary has no copies of their zones.
-func (z *Zones) checkSecondaryAddresses(c PutSecondary) ([]netip.Addr, *apply.Refusal) {
+func (z *Config) checkSecondaryAddresses(c PutSecondary) ([]netip.Addr, *apply.Rejection) {
 	addresses, r := apply.CheckAddresses("addresses", c.Addresses)
 	if r != nil {
 		return nil, r
@@ -153,7 +153,7 @@ func (z *Zones) checkSecondaryAddresses(c PutSecondary) ([]netip.Addr, *apply.Re
 }
 
 // serverWith is the name server that has one of these addresses.
-func (z *Zones) serverWith(addresses []netip.Addr) (*NameServer, netip.Addr) {
+func (z *Config) serverWith(addresses []netip.Addr) (*NameServer, netip.Addr) {
 	for _, s := range z.serversInOrder() {
 		for _, a := range addresses {
 			if slices.Contains(s.Addresses, a) {
@@ -165,10 +165,10 @@ func (z *Zones) serverWith(addresses []netip.Addr) (*NameServer, netip.Addr) {
 }
 
 // secondaryWith is the secondary that has one of these addresses.
-func (z *Zones) secondaryWith(addresses []netip.Addr) (*Secondary, netip.Addr) {
+func (z *Config) secondaryWith(addresses []netip.Addr) (*Secondary, netip.Addr) {
 	for i := range z.secondaries {
 		for _, a := range addresses {
-			if s := &z.secondaries[i]; slices.Contains(s.Addresses, a) || slices.Contains(s.Next, a) {
+			if s := &z.secondaries[i]; slices.Contains(s.Addresses, a) || slices.Contains(s.NextAddresses, a) {
 				return &z.secondaries[i], a
 			}
 		}
@@ -178,13 +178,13 @@ func (z *Zones) secondaryWith(addresses []netip.Addr) (*Secondary, netip.Addr) {
 
 // DropSecondary takes a secondary out of the NS records. It ends it at once if nobody asks it: it was never in
 // them, or somebody knows that it is off or forgotten.
-func (z *Zones) DropSecondary(w Writer, c DropSecondary) (changed bool, r *apply.Refusal) {
+func (z *Config) RemoveSecondary(w Writer, c RemoveSecondary) (changed bool, r *apply.Rejection) {
 	at, found := z.secondaryAt(c.Name)
 	if !found {
 		return false, apply.NotFound("name", "no secondary %s", apply.Quote(c.Name))
 	}
 	next := z.secondaries[at]
-	if c.Off || next.Off || next.ListedAt == 0 {
+	if c.Immediate || next.MarkedDown || next.ListedAt == 0 {
 		list := slices.Delete(slices.Clone(z.secondaries), at, at+1)
 		if r := z.checkLastPublicSecondary(list); r != nil {
 			return false, r
@@ -192,41 +192,41 @@ func (z *Zones) DropSecondary(w Writer, c DropSecondary) (changed bool, r *apply
 		if r := z.setSecondaries(w, list, "name"); r != nil {
 			return false, r
 		}
-		w.Secrets().DropSecret(SecondarySecret(c.Name))
+		w.Secrets().RemoveSecret(SecondarySecretName(c.Name))
 		tellSecondary(w, "secondary.removed", &next)
 		return true, nil
 	}
-	if next.LeavingAt != 0 && len(next.Next) == 0 {
+	if next.DeletingSince != 0 && len(next.NextAddresses) == 0 {
 		return false, nil
 	}
-	if next.Next = nil; next.LeavingAt == 0 {
-		next.LeavingAt = w.Time()
+	if next.NextAddresses = nil; next.DeletingSince == 0 {
+		next.DeletingSince = w.Time()
 	}
 	return z.editSecondary(w, at, next, "secondary.changed")
 }
 
 // NoteSecondary notes whether a secondary answers all platform zones, also at its next addresses, and whether an operator
 // declared it off.
-func (z *Zones) NoteSecondary(w Writer, c NoteSecondary) (changed bool, r *apply.Refusal) {
+func (z *Config) RecordSecondaryStatus(w Writer, c RecordSecondaryStatus) (changed bool, r *apply.Rejection) {
 	at, found := z.secondaryAt(c.Name)
 	if !found {
 		return false, apply.NotFound("name", "no secondary %s", apply.Quote(c.Name))
 	}
 	next, kind := z.secondaries[at], "secondary.changed"
-	if c.Off != nil {
-		next.Off = *c.Off
+	if c.MarkedDown != nil {
+		next.MarkedDown = *c.MarkedDown
 	}
 	if c.Listed != nil && *c.Listed != (next.ListedAt != 0) {
-		next.ListedAt, next.Awaits = either(*c.Listed, w.Time(), 0), c.Awaits
+		next.ListedAt, next.PendingZones = either(*c.Listed, w.Time(), 0), c.PendingZones
 		if *c.Listed {
 			kind = "secondary.listed"
 		}
 	}
-	if len(c.Moved) > 0 && slices.Equal(c.Moved, next.Next) { // else an operator has given it others meanwhile
-		next.Addresses, next.Next, next.LeavingAt, next.Awaits = next.Next, nil, 0, c.Awaits
+	if len(c.VerifiedAddresses) > 0 && slices.Equal(c.VerifiedAddresses, next.NextAddresses) { // else an operator has given it others meanwhile
+		next.Addresses, next.NextAddresses, next.DeletingSince, next.PendingZones = next.NextAddresses, nil, 0, c.PendingZones
 	}
-	if c.Has != "" {
-		next.has(c.Has)
+	if c.LoadedZone != "" {
+		next.has(c.LoadedZone)
 	}
 	if next.equal(&z.secondaries[at]) {
 		return false, nil
@@ -234,7 +234,7 @@ func (z *Zones) NoteSecondary(w Writer, c NoteSecondary) (changed bool, r *apply
 	return z.editSecondary(w, at, next, kind)
 }
 
-func (z *Zones) editSecondary(w Writer, at int, next Secondary, kind string) (changed bool, r *apply.Refusal) {
+func (z *Config) editSecondary(w Writer, at int, next Secondary, kind string) (changed bool, r *apply.Rejection) {
 	list := slices.Clone(z.secondaries)
 	list[at] = next
 	if r := z.checkLastPublicSecondary(list); r != nil {
@@ -250,7 +250,7 @@ func (z *Zones) editSecondary(w Writer, at int, next Secondary, kind string) (ch
 // soundSecondaries says whether what a snapshot holds could have been applied.
 func soundSecondaries(all []Secondary) bool {
 	for i, s := range all {
-		if apply.CheckID("name", s.Name) != nil || len(s.Name) > maxSecondaryName || zone.ReservedLabel(s.Name) || len(s.Addresses) == 0 || !apply.SoundAddresses(s.Addresses) || !apply.SoundAddresses(s.Next) || i > 0 && all[i-1].Name >= s.Name {
+		if apply.CheckID("name", s.Name) != nil || len(s.Name) > maxSecondaryName || zone.IsReservedLabel(s.Name) || len(s.Addresses) == 0 || !apply.ValidAddresses(s.Addresses) || !apply.ValidAddresses(s.NextAddresses) || i > 0 && all[i-1].Name >= s.Name {
 			return false
 		}
 	}
@@ -258,17 +258,17 @@ func soundSecondaries(all []Secondary) bool {
 }
 
 // awaitPlatform notes that the secondaries which resolvers know do not have a new platform zone yet.
-func (z *Zones) awaitPlatform(apex zone.Name) {
+func (z *Config) awaitPlatform(apex zone.Name) {
 	z.secondaries = slices.Clone(z.secondaries)
 	for i := range z.secondaries {
 		if s := &z.secondaries[i]; s.ListedAt != 0 {
-			s.Awaits = append(slices.Clip(s.Awaits), apex)
+			s.PendingZones = append(slices.Clip(s.PendingZones), apex)
 		}
 	}
 }
 
 // forgetPlatform ends the waiting for a platform zone that is gone.
-func (z *Zones) forgetPlatform(apex zone.Name) {
+func (z *Config) forgetPlatform(apex zone.Name) {
 	z.secondaries = slices.Clone(z.secondaries)
 	for i := range z.secondaries {
 		z.secondaries[i].has(apex)

@@ -23,15 +23,15 @@ func TestSecondaryIsInTheNSRecordsOnlyWhileItAnswers(t *testing.T) {
 			}
 		}
 	}
-	w.Must(secondaryOf("backup", "203.0.113.53"))
+	w.MustApply(secondaryOf("backup", "203.0.113.53"))
 	check("added", own, "203.0.113.53")
-	if w.Must(secondaryOf("backup", "203.0.113.53")) {
+	if w.MustApply(secondaryOf("backup", "203.0.113.53")) {
 		t.Error("the same secondary again changed something")
 	}
-	w.Must(NoteSecondary{Name: "backup", Listed: new(true)})
+	w.MustApply(RecordSecondaryStatus{Name: "backup", Listed: new(true)})
 	check("it answers", own+" backup.p-dns.test.", "203.0.113.53")
-	w.Must(PutSecondary{Name: "backup", Addresses: addresses("203.0.113.54")})
-	w.Must(NoteSecondary{Name: "backup", Moved: addresses("203.0.113.54")})
+	w.MustApply(PutSecondary{Name: "backup", Addresses: addresses("203.0.113.54")})
+	w.MustApply(RecordSecondaryStatus{Name: "backup", VerifiedAddresses: addresses("203.0.113.54")})
 	check("at another address", own+" backup.p-dns.test.", "203.0.113.54")
 	hears := func(want string) {
 		t.Helper()
@@ -40,31 +40,31 @@ func TestSecondaryIsInTheNSRecordsOnlyWhileItAnswers(t *testing.T) {
 		}
 	}
 	hears("203.0.113.54")
-	w.Must(PutSecondary{Name: "backup", Addresses: addresses("203.0.113.54"), Notify: addresses("203.0.113.99")})
+	w.MustApply(PutSecondary{Name: "backup", Addresses: addresses("203.0.113.54"), Notify: addresses("203.0.113.99")})
 	hears("203.0.113.99")
 	check("it hears elsewhere", own+" backup.p-dns.test.", "203.0.113.54")
-	w.Must(NoteSecondary{Name: "backup", Off: new(true)})
+	w.MustApply(RecordSecondaryStatus{Name: "backup", MarkedDown: new(true)})
 	check("declared off", own, "203.0.113.54")
-	w.Must(NoteSecondary{Name: "backup", Off: new(false)})
+	w.MustApply(RecordSecondaryStatus{Name: "backup", MarkedDown: new(false)})
 	check("on again", own+" backup.p-dns.test.", "203.0.113.54")
 	w.later(60)
-	w.Must(DropSecondary{Name: "backup"})
+	w.MustApply(RemoveSecondary{Name: "backup"})
 	check("leaving", own, "203.0.113.54")
-	if s, ok := w.z.Secondary("backup"); !ok || s.LeavingAt != w.At {
+	if s, ok := w.z.Secondary("backup"); !ok || s.DeletingSince != w.Now {
 		t.Errorf("%+v: caches still have its NS record", s)
 	}
-	if w.Must(DropSecondary{Name: "backup"}) {
+	if w.MustApply(RemoveSecondary{Name: "backup"}) {
 		t.Error("leaving twice changed something")
 	}
-	w.Must(DropSecondary{Name: "backup", Off: true})
+	w.MustApply(RemoveSecondary{Name: "backup", Immediate: true})
 	check("ended", own, "")
-	if _, ok := w.secrets.Secret(SecondarySecret("backup")); ok {
+	if _, ok := w.secrets.Secret(SecondarySecretName("backup")); ok {
 		t.Error("its key is still there")
 	}
-	w.Refuse(DropSecondary{Name: "backup"}, apply.KindNotFound, "name")
-	w.Refuse(NoteSecondary{Name: "backup"}, apply.KindNotFound, "name")
-	w.Must(secondaryOf("backup", "203.0.113.53"))
-	w.Must(DropSecondary{Name: "backup"})
+	w.MustReject(RemoveSecondary{Name: "backup"}, apply.KindNotFound, "name")
+	w.MustReject(RecordSecondaryStatus{Name: "backup"}, apply.KindNotFound, "name")
+	w.MustApply(secondaryOf("backup", "203.0.113.53"))
+	w.MustApply(RemoveSecondary{Name: "backup"})
 	check("one that was never listed ends at once", own, "")
 }
 
@@ -79,30 +79,30 @@ func TestNewPlatformZoneNamesASecondaryOnceItAnswersTheZone(t *testing.T) {
 	}
 	add := func(apex string) {
 		t.Helper()
-		w.Must(PutPlatform{Apex: name(apex), Contact: name("hostmaster." + apex)})
+		w.MustApply(PutZone{Apex: name(apex), Contact: name("hostmaster." + apex)})
 	}
-	w.Must(secondaryOf("backup", "203.0.113.53"))
-	w.Must(NoteSecondary{Name: "backup", Listed: new(true)})
+	w.MustApply(secondaryOf("backup", "203.0.113.53"))
+	w.MustApply(RecordSecondaryStatus{Name: "backup", Listed: new(true)})
 	add("new.test")
 	add("newer.test")
 	listed("it has the old zone", "p-dns.test", true)
 	listed("it does not have the new one", "new.test", false)
-	w.Must(NoteSecondary{Name: "backup", Has: name("new.test")})
+	w.MustApply(RecordSecondaryStatus{Name: "backup", LoadedZone: name("new.test")})
 	listed("it answers the new zone", "new.test", true)
 	listed("and not the other one", "newer.test", false)
 
-	w.Must(DropPlatform{Apex: name("newer.test")})
-	if s, _ := w.z.Secondary("backup"); len(s.Awaits) != 0 {
-		t.Errorf("it awaits %v, which is gone", s.Awaits)
+	w.MustApply(RemoveZone{Apex: name("newer.test")})
+	if s, _ := w.z.Secondary("backup"); len(s.PendingZones) != 0 {
+		t.Errorf("it awaits %v, which is gone", s.PendingZones)
 	}
 	add("newer.test")
 	listed("the zone is back", "newer.test", false)
-	w.Must(NoteSecondary{Name: "backup", Listed: new(false)})
-	w.Must(NoteSecondary{Name: "backup", Listed: new(true)})
+	w.MustApply(RecordSecondaryStatus{Name: "backup", Listed: new(false)})
+	w.MustApply(RecordSecondaryStatus{Name: "backup", Listed: new(true)})
 	listed("it answers all zones", "newer.test", true)
-	w.Must(secondaryOf("next", "203.0.113.54"))
-	w.Must(NoteSecondary{Name: "next", Listed: new(true)})
-	w.Must(Settings{HiddenNodes: true})
+	w.MustApply(secondaryOf("next", "203.0.113.54"))
+	w.MustApply(RecordSecondaryStatus{Name: "next", Listed: new(true)})
+	w.MustApply(Settings{HiddenNodes: true})
 	add("hidden.test")
 	listed("the nodes are hidden, and a zone needs NS records", "hidden.test", true)
 }
@@ -112,10 +112,10 @@ func TestSecondaryMovesWhenItAnswersAtItsNextAddresses(t *testing.T) {
 	w := newWorld(t)
 	move := func(to string) {
 		t.Helper()
-		w.Must(PutSecondary{Name: "backup", Addresses: addresses(to)})
+		w.MustApply(PutSecondary{Name: "backup", Addresses: addresses(to)})
 	}
 	moved := func(to string) {
-		w.Must(NoteSecondary{Name: "backup", Moved: addresses(to)})
+		w.MustApply(RecordSecondaryStatus{Name: "backup", VerifiedAddresses: addresses(to)})
 	}
 	check := func(when, address string, listed bool) {
 		t.Helper()
@@ -126,22 +126,22 @@ func TestSecondaryMovesWhenItAnswersAtItsNextAddresses(t *testing.T) {
 			t.Errorf("%s: NS records %s", when, ns)
 		}
 	}
-	w.Must(secondaryOf("backup", "203.0.113.35"))
+	w.MustApply(secondaryOf("backup", "203.0.113.35"))
 	move("203.0.113.53")
 	check("nobody asks it yet", "203.0.113.53", false)
-	w.Must(NoteSecondary{Name: "backup", Listed: new(true)})
+	w.MustApply(RecordSecondaryStatus{Name: "backup", Listed: new(true)})
 	had, _ := w.z.Secondary("backup")
 
 	move("203.0.113.45")
 	check("a typing error", "203.0.113.53", true)
-	w.Refuse(PutNameServer{Label: "ns1", Addresses: addresses("203.0.113.45")}, apply.KindConflict, "addresses", "secondary backup")
+	w.MustReject(PutNameServer{Label: "ns1", Addresses: addresses("203.0.113.45")}, apply.KindConflict, "addresses", "secondary backup")
 	move("203.0.113.54")
 	given, _ := w.z.Secondary("backup")
 	moved("203.0.113.45")
 	check("what answered there is too late", "203.0.113.53", true)
 	moved("203.0.113.54")
 	check("it answers", "203.0.113.54", true)
-	if now, _ := w.z.Secondary("backup"); now.Tag() != given.Tag() || now.Tag() == had.Tag() || len(now.Next) != 0 {
+	if now, _ := w.z.Secondary("backup"); now.ETag() != given.ETag() || now.ETag() == had.ETag() || len(now.NextAddresses) != 0 {
 		t.Errorf("the tag is of what people set, and it has moved: %+v", now)
 	}
 	move("203.0.113.55")
@@ -149,13 +149,13 @@ func TestSecondaryMovesWhenItAnswersAtItsNextAddresses(t *testing.T) {
 	moved("203.0.113.55")
 	check("an operator changed their mind", "203.0.113.54", true)
 
-	w.Must(DropSecondary{Name: "backup"})
+	w.MustApply(RemoveSecondary{Name: "backup"})
 	move("203.0.113.55")
 	check("it is leaving, and comes back elsewhere", "203.0.113.54", false)
 	moved("203.0.113.55")
 	check("it came back", "203.0.113.55", true)
 	move("203.0.113.56")
-	w.Must(DropSecondary{Name: "backup"})
+	w.MustApply(RemoveSecondary{Name: "backup"})
 	moved("203.0.113.56")
 	check("removed while it moved", "203.0.113.55", false)
 }
@@ -164,14 +164,14 @@ func TestSecondaryMovesWhenItAnswersAtItsNextAddresses(t *testing.T) {
 func TestADSRecordWaitsAnewWhenAnotherServerSigns(t *testing.T) {
 	w := newWorld(t)
 	apex := name("p-dns.test")
-	covered := func() bool { p, _ := w.z.Platform(apex); return p.CoveredAt != 0 }
+	covered := func() bool { p, _ := w.z.ZoneByApex(apex); return p.FullySignedSince != 0 }
 	put := func(signs bool) {
 		c := secondaryOf("signer", "203.0.113.53")
-		c.Signs = signs
-		w.Must(c)
+		c.SignsZones = signs
+		w.MustApply(c)
 	}
 	put(true)
-	w.Must(NoteParent{Apex: apex, Covered: true})
+	w.MustApply(RecordParentStatus{Apex: apex, FullySigned: true})
 	put(true)
 	if !covered() {
 		t.Error("the same server goes on signing, and a DS record waits anew")
@@ -185,39 +185,39 @@ func TestADSRecordWaitsAnewWhenAnotherServerSigns(t *testing.T) {
 
 func TestSecondaryHasANameOfItsOwn(t *testing.T) {
 	w := newWorld(t)
-	w.Must(records{name("p-dns.example"), []zone.RRset{rrset("www.p-dns.example", zone.TypeA, 300, "192.0.2.1")}})
-	w.Must(records{name("p-dns.test"), []zone.RRset{rrset("a.b.p-dns.test", zone.TypeA, 300, "192.0.2.1")}})
+	w.MustApply(records{name("p-dns.example"), []zone.RRset{rrset("www.p-dns.example", zone.TypeA, 300, "192.0.2.1")}})
+	w.MustApply(records{name("p-dns.test"), []zone.RRset{rrset("a.b.p-dns.test", zone.TypeA, 300, "192.0.2.1")}})
 	w.bound[name("rp.mail.p-dns.test")] = "its-id"
 	w.ended = []zone.Name{name("old.p-dns.test")}
-	w.Must(secondaryOf("backup", "203.0.113.53"))
+	w.MustApply(secondaryOf("backup", "203.0.113.53"))
 
 	for label, says := range map[string]string{
 		"ns3": "managed", "ns100": "managed", "dkim": "managed", "spf": "managed", "": "a-z", "a.b": "a-z", "Backup": "a-z",
 		strings.Repeat("a", maxSecondaryName+1): "at most 50", strings.Repeat("a", 26): "ID",
 	} {
-		w.Refuse(secondaryOf(label, "203.0.113.54"), apply.KindInvalid, "name", says)
+		w.MustReject(secondaryOf(label, "203.0.113.54"), apply.KindInvalid, "name", says)
 	}
 	for label, says := range map[string]string{"www": "www.p-dns.example", "b": "a.b.p-dns.test", "mail": "its-id", "old": "domain that ended"} {
-		w.Refuse(secondaryOf(label, "203.0.113.54"), apply.KindConflict, "name", says, "choose another name")
+		w.MustReject(secondaryOf(label, "203.0.113.54"), apply.KindConflict, "name", says, "choose another name")
 	}
 	for _, owner := range []string{"backup.p-dns.test", "x.y.backup.p-dns.test"} {
-		w.Refuse(records{name("p-dns.test"), []zone.RRset{rrset(owner, zone.TypeTXT, 300, "x")}}, apply.KindConflict, "name", "secondary backup")
+		w.MustReject(records{name("p-dns.test"), []zone.RRset{rrset(owner, zone.TypeTXT, 300, "x")}}, apply.KindConflict, "name", "secondary backup")
 	}
 	clear(w.bound)
 	w.ended = []zone.Name{name("rp.mail.p-dns.test")}
-	w.Must(secondaryOf("mail", "203.0.113.54")) // rp.mail was bound, mail was not
+	w.MustApply(secondaryOf("mail", "203.0.113.54")) // rp.mail was bound, mail was not
 }
 
 func TestSecondaryHasAddressesOfItsOwn(t *testing.T) {
 	w := newWorld(t)
-	w.Refuse(secondaryOf("backup", "192.0.2.53"), apply.KindConflict, "addresses", "ns1")
-	w.Refuse(PutSecondary{Name: "backup", Secret: secretOf("backup")}, apply.KindInvalid, "addresses")
-	w.Refuse(PutSecondary{Name: "backup", Addresses: addresses("203.0.113.53")}, apply.KindNotFound, "name")
-	w.Refuse(PutSecondary{Name: "backup", Addresses: addresses("203.0.113.53"), Secret: secretOf("other")}, apply.KindInvalid, "secret", "secondary-backup")
-	w.Must(secondaryOf("backup", "203.0.113.53"))
-	w.Refuse(PutNameServer{Label: "ns1", Addresses: addresses("203.0.113.53")}, apply.KindConflict, "addresses", "secondary backup")
+	w.MustReject(secondaryOf("backup", "192.0.2.53"), apply.KindConflict, "addresses", "ns1")
+	w.MustReject(PutSecondary{Name: "backup", Secret: secretOf("backup")}, apply.KindInvalid, "addresses")
+	w.MustReject(PutSecondary{Name: "backup", Addresses: addresses("203.0.113.53")}, apply.KindNotFound, "name")
+	w.MustReject(PutSecondary{Name: "backup", Addresses: addresses("203.0.113.53"), Secret: secretOf("other")}, apply.KindInvalid, "secret", "secondary-backup")
+	w.MustApply(secondaryOf("backup", "203.0.113.53"))
+	w.MustReject(PutNameServer{Label: "ns1", Addresses: addresses("203.0.113.53")}, apply.KindConflict, "addresses", "secondary backup")
 	for n := range maxSecondaries - 1 {
-		w.Must(secondaryOf("s"+strconv.Itoa(n), "203.0.113.60"))
+		w.MustApply(secondaryOf("s"+strconv.Itoa(n), "203.0.113.60"))
 	}
-	w.Refuse(secondaryOf("more", "203.0.113.61"), apply.KindInvalid, "name", "at most 8")
+	w.MustReject(secondaryOf("more", "203.0.113.61"), apply.KindInvalid, "name", "at most 8")
 }

@@ -17,15 +17,15 @@ type NameServer struct {
 }
 
 // Tag is of the addresses.
-func (s *NameServer) Tag() apply.Tag {
-	return apply.Tagged(apply.HashOfObject(apply.SumTag, s.Addresses))
+func (s *NameServer) ETag() apply.ETag {
+	return apply.NewETag(apply.HashObject(apply.SeedETag, s.Addresses))
 }
 
 // NameServer finds a name server by its label.
-func (z *Zones) NameServer(label string) (*NameServer, bool) { return z.servers.Get(label) }
+func (z *Config) NameServer(label string) (*NameServer, bool) { return z.servers.Get(label) }
 
 // NameServers walks the name servers, ns2 before ns10.
-func (z *Zones) NameServers() iter.Seq[*NameServer] { return slices.Values(z.serversInOrder()) }
+func (z *Config) NameServers() iter.Seq[*NameServer] { return slices.Values(z.serversInOrder()) }
 
 // serverBefore orders ns2 before ns10.
 func serverBefore(a, b string) bool {
@@ -36,7 +36,7 @@ func serverBefore(a, b string) bool {
 }
 
 // serversInOrder lists the name servers, ns2 before ns10.
-func (z *Zones) serversInOrder() []*NameServer {
+func (z *Config) serversInOrder() []*NameServer {
 	list := make([]*NameServer, 0, z.servers.Len())
 	z.servers.Scan(func(_ string, s *NameServer) bool {
 		at := len(list)
@@ -52,7 +52,7 @@ func (z *Zones) serversInOrder() []*NameServer {
 }
 
 // PutNameServer sets a name server's addresses.
-func (z *Zones) PutNameServer(w Writer, c PutNameServer) (changed bool, r *apply.Refusal) {
+func (z *Config) PutNameServer(w Writer, c PutNameServer) (changed bool, r *apply.Rejection) {
 	if !IsServerLabel(c.Label) {
 		return false, apply.Invalid("server", "%s: want ns1, ns2, … ns99", apply.Quote(c.Label))
 	}
@@ -91,7 +91,7 @@ func (z *Zones) PutNameServer(w Writer, c PutNameServer) (changed bool, r *apply
 }
 
 // DropNameServer removes a name server that no delegated domain was given.
-func (z *Zones) DropNameServer(w Writer, c DropNameServer) (changed bool, r *apply.Refusal) {
+func (z *Config) RemoveNameServer(w Writer, c RemoveNameServer) (changed bool, r *apply.Rejection) {
 	s, ok := z.servers.Get(c.Label)
 	if !ok {
 		return false, apply.NotFound("server", "no name server %s", apply.Quote(c.Label))

@@ -29,8 +29,8 @@ func WebNames(apex zone.Name) (names []zone.Name) {
 }
 
 // withWeb adds these names to the records of a platform zone.
-func (z *Zones) withWeb(p *Platform, all []zone.RRset) []zone.RRset {
-	if z.settings.ACME == "" || z.Hidden() {
+func (z *Config) withWeb(p *Zone, all []zone.RRset) []zone.RRset {
+	if z.settings.ACMEDirectoryURL == "" || z.NodesHidden() {
 		return all
 	}
 	a, aaaa := z.nodeAddresses()
@@ -47,12 +47,12 @@ func (z *Zones) withWeb(p *Platform, all []zone.RRset) []zone.RRset {
 			}
 		}
 	}
-	slices.SortFunc(all, apply.CompareRecords)
+	slices.SortFunc(all, apply.CompareRRsets)
 	return all
 }
 
 // nodeAddresses are the public addresses of the nodes, as the data of A and AAAA records.
-func (z *Zones) nodeAddresses() (a, aaaa [][]byte) {
+func (z *Config) nodeAddresses() (a, aaaa [][]byte) {
 	var all []netip.Addr
 	for _, s := range z.serversInOrder() {
 		all = append(all, s.Addresses...)

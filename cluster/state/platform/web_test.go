@@ -19,15 +19,15 @@ func TestSetupAndAPIHaveTheNodesAddresses(t *testing.T) {
 		}
 	}
 	expect("without a CA", "api.p-dns.test", zone.TypeA, "")
-	s.ACME = "https://ca.example/directory"
-	w.Must(s)
+	s.ACMEDirectoryURL = "https://ca.example/directory"
+	w.MustApply(s)
 	for _, host := range []string{"setup.p-dns.test", "api.p-dns.test"} {
 		expect("with two name servers", host, zone.TypeA, "192.0.2.53 198.51.100.53")
 		expect("with two name servers", host, zone.TypeAAAA, "2001:db8::53")
 	}
-	w.Must(PutNameServer{Label: "ns2", Addresses: addresses("192.0.2.53")})
+	w.MustApply(PutNameServer{Label: "ns2", Addresses: addresses("192.0.2.53")})
 	expect("one machine with two names", "api.p-dns.test", zone.TypeA, "192.0.2.53")
-	w.Must(records{name("p-dns.test"), []zone.RRset{
+	w.MustApply(records{name("p-dns.test"), []zone.RRset{
 		{Owner: name("setup.p-dns.test"), Type: zone.TypeA, TTL: 300, Data: [][]byte{{192, 0, 2, 80}}},
 		{Owner: name("api.p-dns.test"), Type: zone.TypeTXT, TTL: 300, Data: [][]byte{[]byte("\x04text")}},
 	}})
@@ -35,14 +35,14 @@ func TestSetupAndAPIHaveTheNodesAddresses(t *testing.T) {
 	expect("an operator's address", "setup.p-dns.test", zone.TypeAAAA, "")
 	expect("an operator's text", "api.p-dns.test", zone.TypeA, "192.0.2.53")
 	w.check()
-	s.ACME = ""
-	w.Must(s)
+	s.ACMEDirectoryURL = ""
+	w.MustApply(s)
 	expect("without a CA again", "api.p-dns.test", zone.TypeA, "")
 	expect("without a CA again", "setup.p-dns.test", zone.TypeA, "192.0.2.80")
 }
 
 func TestNoSecondaryIsCalledSetupOrAPI(t *testing.T) {
 	w := newWorld(t)
-	secret := &nodes.Secret{Name: SecondarySecret("api"), Sealed: make([]byte, 64)}
-	w.Refuse(PutSecondary{Name: "api", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.1")}, Secret: secret}, apply.KindInvalid, "name", "addresses of the nodes")
+	secret := &nodes.Secret{Name: SecondarySecretName("api"), Sealed: make([]byte, 64)}
+	w.MustReject(PutSecondary{Name: "api", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.1")}, Secret: secret}, apply.KindInvalid, "name", "addresses of the nodes")
 }

@@ -17,8 +17,8 @@ import (
 
 // world has platform zones p-dns.test and p-dns.example, ns1 and ns2, and the pool "default". It is the Writer of the rules.
 type world struct {
-	*applytest.World
-	z       *Zones
+	*applytest.Env
+	z       *Config
 	secrets nodes.Nodes
 	tenants []string
 	// domains have IDs by their names, and bound by the names in platform zones that an admin bound to them.
@@ -35,64 +35,64 @@ type records struct {
 
 func newWorld(t *testing.T) *world {
 	w := emptyWorld(t)
-	w.Must(PutPlatform{Apex: name("p-dns.test"), Contact: name("hostmaster.p-dns.test")})
-	w.Must(PutPlatform{Apex: name("p-dns.example"), Contact: name("hostmaster.p-dns.test")})
-	w.Must(PutNameServer{Label: "ns1", Addresses: addresses("192.0.2.53", "2001:db8::53")})
-	w.Must(PutNameServer{Label: "ns2", Addresses: addresses("198.51.100.53")})
-	w.Must(PutPool{ID: "default", Spec: spec()})
+	w.MustApply(PutZone{Apex: name("p-dns.test"), Contact: name("hostmaster.p-dns.test")})
+	w.MustApply(PutZone{Apex: name("p-dns.example"), Contact: name("hostmaster.p-dns.test")})
+	w.MustApply(PutNameServer{Label: "ns1", Addresses: addresses("192.0.2.53", "2001:db8::53")})
+	w.MustApply(PutNameServer{Label: "ns2", Addresses: addresses("198.51.100.53")})
+	w.MustApply(PutPool{ID: "default", Spec: spec()})
 	return w
 }
 
 func emptyWorld(t *testing.T) *world {
-	w := &world{z: new(Zones), tenants: []string{"acme", "zeta"}, domains: map[zone.Name]string{}, bound: map[zone.Name]string{}}
-	w.World = &applytest.World{T: t, At: applytest.Start, Apply: w.apply, Sum: w.sum}
+	w := &world{z: new(Config), tenants: []string{"acme", "zeta"}, domains: map[zone.Name]string{}, bound: map[zone.Name]string{}}
+	w.Env = &applytest.Env{T: t, Now: applytest.StartTime, Apply: w.apply, Checksum: w.sum}
 	return w
 }
 
-func (w *world) sum() apply.Sum {
-	return w.z.Sum() + apply.HashOfObject(apply.SumHeader, w.z.Header()) + apply.HashOfObject(apply.SumHeader, w.secrets.Header())
+func (w *world) sum() apply.Checksum {
+	return w.z.Checksum() + apply.HashObject(apply.SeedHeader, w.z.SnapshotHeader()) + apply.HashObject(apply.SeedHeader, w.secrets.SnapshotHeader())
 }
 
-func (w *world) apply(_ *applytest.World, c any) (changed bool, r *apply.Refusal) {
+func (w *world) apply(_ *applytest.Env, c any) (changed bool, r *apply.Rejection) {
 	switch c := c.(type) {
-	case PutPlatform:
-		return w.z.PutPlatform(w, c)
-	case DropPlatform:
-		return w.z.DropPlatform(w, c)
-	case NoteParent:
-		return w.z.NoteParent(w, c)
+	case PutZone:
+		return w.z.PutZone(w, c)
+	case RemoveZone:
+		return w.z.RemoveZone(w, c)
+	case RecordParentStatus:
+		return w.z.RecordParentStatus(w, c)
 	case PutNameServer:
 		return w.z.PutNameServer(w, c)
-	case DropNameServer:
-		return w.z.DropNameServer(w, c)
+	case RemoveNameServer:
+		return w.z.RemoveNameServer(w, c)
 	case PutSecondary:
 		return w.z.PutSecondary(w, c)
-	case DropSecondary:
-		return w.z.DropSecondary(w, c)
-	case NoteSecondary:
-		return w.z.NoteSecondary(w, c)
+	case RemoveSecondary:
+		return w.z.RemoveSecondary(w, c)
+	case RecordSecondaryStatus:
+		return w.z.RecordSecondaryStatus(w, c)
 	case PutPool:
 		return w.z.PutPool(w, c)
-	case AdmitTenant:
-		return w.z.AdmitTenant(w, c)
-	case DropPool:
-		return w.z.DropPool(w, c)
+	case SetPoolTenant:
+		return w.z.SetPoolTenant(w, c)
+	case RemovePool:
+		return w.z.RemovePool(w, c)
 	case records:
 		return w.z.PutRecords(w, c.apex, c.sets...)
 	case Settings:
-		r = w.z.SetSettings(w, c.After(w.z.Settings()))
+		r = w.z.SetSettings(w, c.WithDerivedPolicy(w.z.Settings()))
 		return r == nil, r
 	}
 	panic(fmt.Sprintf("no command: %T", c))
 }
 
-func (w *world) HasTenant(id string) bool       { return slices.Contains(w.tenants, id) }
-func (w *world) Secrets() *nodes.Nodes          { return &w.secrets }
-func (w *world) IsID(label string) bool         { return len(label) == 26 }
-func (w *world) WasBound(n zone.Name) bool      { return slices.Contains(w.ended, n) }
-func (w *world) PlatformChanged(_, _ *Platform) {}
-func (w *world) PoolChanged(_, _ *Pool)         {}
-func (w *world) Around(apex zone.Name) (in []string) {
+func (w *world) HasTenant(id string) bool     { return slices.Contains(w.tenants, id) }
+func (w *world) Secrets() *nodes.Nodes        { return &w.secrets }
+func (w *world) IsDomainID(label string) bool { return len(label) == 26 }
+func (w *world) WasBound(n zone.Name) bool    { return slices.Contains(w.ended, n) }
+func (w *world) ZoneChanged(_, _ *Zone)       {}
+func (w *world) PoolChanged(_, _ *Pool)       {}
+func (w *world) OverlappingDomains(apex zone.Name) (in []string) {
 	for n, id := range w.domains {
 		if n.In(apex) || apex.In(n) {
 			in = append(in, id)
@@ -101,7 +101,7 @@ func (w *world) Around(apex zone.Name) (in []string) {
 	return in
 }
 
-func (w *world) Bound(n zone.Name, below bool) (to []string) {
+func (w *world) DomainsBoundTo(n zone.Name, below bool) (to []string) {
 	for b, id := range w.bound {
 		if b == n || below && b.In(n) {
 			to = append(to, id)
@@ -110,29 +110,29 @@ func (w *world) Bound(n zone.Name, below bool) (to []string) {
 	return to
 }
 
-func (w *world) later(seconds int64) { w.At += seconds }
+func (w *world) later(seconds int64) { w.Now += seconds }
 
 // check reads the data as a node that starts would, and compares all answers.
 func (w *world) check() {
 	w.T.Helper()
-	var again Zones
-	ok := again.Load(w.z.Header())
-	for p := range w.z.Platforms() {
+	var again Config
+	ok := again.LoadHeader(w.z.SnapshotHeader())
+	for p := range w.z.AllZones() {
 		next := *p
-		ok = ok && again.LoadPlatform(&next)
+		ok = ok && again.LoadZone(&next)
 	}
 	for s := range w.z.NameServers() {
-		ok = ok && again.LoadServer(s)
+		ok = ok && again.LoadNameServer(s)
 	}
 	for p := range w.z.Pools() {
 		next := *p
 		ok = ok && again.LoadPool(&next)
 	}
-	if err := again.Render(w.StorageVersion()); !ok || err != nil || again.Sum() != w.z.Sum() {
+	if err := again.Render(w.StorageVersion()); !ok || err != nil || again.Checksum() != w.z.Checksum() {
 		w.T.Fatalf("a snapshot is read as other data, or refused: %t, %v", ok, err)
 	}
-	for p := range w.z.Platforms() {
-		if read, _ := again.Platform(p.Apex); fmt.Sprint(read.Served()) != fmt.Sprint(p.Served()) {
+	for p := range w.z.AllZones() {
+		if read, _ := again.ZoneByApex(p.Apex); fmt.Sprint(read.ServedRRsets()) != fmt.Sprint(p.ServedRRsets()) {
 			w.T.Errorf("%s has other answers after a snapshot", p.Apex)
 		}
 	}
@@ -141,11 +141,11 @@ func (w *world) check() {
 // answers are what a platform zone has for a name and type, as text.
 func (w *world) answers(apex, owner string, typ zone.Type) string {
 	w.T.Helper()
-	p, ok := w.z.Platform(name(apex))
+	p, ok := w.z.ZoneByApex(name(apex))
 	if !ok {
 		w.T.Fatalf("no platform zone %s", apex)
 	}
-	for _, s := range p.Served() {
+	for _, s := range p.ServedRRsets() {
 		if s.Owner == name(owner) && s.Type == typ {
 			return strings.Join(s.Values(), " ")
 		}
@@ -156,9 +156,9 @@ func (w *world) answers(apex, owner string, typ zone.Type) string {
 // recordsAt shows the records of p-dns.test at a name and below it.
 func (w *world) recordsAt(host string) string {
 	w.T.Helper()
-	p, _ := w.z.Platform(name("p-dns.test"))
+	p, _ := w.z.ZoneByApex(name("p-dns.test"))
 	var list []string
-	for _, s := range p.Served() {
+	for _, s := range p.ServedRRsets() {
 		if s.Owner.In(name(host)) {
 			for _, data := range s.Data {
 				list = append(list, fmt.Sprintf("%s %s %q", s.Owner.Host(), s.Type, data))
@@ -172,9 +172,9 @@ func (w *world) recordsAt(host string) string {
 func spec() PoolSpec {
 	return PoolSpec{
 		SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all",
-		MX:     []zone.MX{{Preference: 10, Host: name("mx1.p-dns.test")}},
-		ClickA: addresses("192.0.2.80"),
-		Policy: keys.DefaultPolicy(),
+		MX:                []zone.MX{{Preference: 10, Host: name("mx1.p-dns.test")}},
+		TrackingAddresses: addresses("192.0.2.80"),
+		Policy:            keys.DefaultPolicy(),
 	}
 }
 
@@ -183,7 +183,7 @@ func secondaryOf(label, address string) PutSecondary {
 }
 
 func secretOf(label string) *nodes.Secret {
-	return &nodes.Secret{Name: SecondarySecret(label), Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}
+	return &nodes.Secret{Name: SecondarySecretName(label), Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}
 }
 
 func addresses(texts ...string) (list []netip.Addr) {

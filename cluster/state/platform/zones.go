@@ -23,9 +23,9 @@ import (
 )
 
 // Zones is all data of the package at one moment. What you read from it is READ-ONLY: objects are replaced, and never edited.
-type Zones struct {
+type Config struct {
 	settings  Settings
-	platforms cow.Table[uint32, *Platform]
+	platforms cow.Table[uint32, *Zone]
 	servers   cow.Table[string, *NameServer]
 	pools     cow.Table[string, *Pool]
 	// secondaries are by name; never changed in place.
@@ -44,34 +44,34 @@ type Writer interface {
 	// Secrets has the keys that secondaries share with the nodes.
 	Secrets() *nodes.Nodes
 	// IsID says whether a label could be a domain's ID.
-	IsID(label string) bool
+	IsDomainID(label string) bool
 	// Around gives the IDs of domains that lie in a zone, or that the zone lies in.
-	Around(apex zone.Name) []string
+	OverlappingDomains(apex zone.Name) []string
 	// Bound gives the ID of the domain to which an admin bound a name in a platform zone. With below, a name below it counts too.
-	Bound(n zone.Name, below bool) []string
+	DomainsBoundTo(n zone.Name, below bool) []string
 	// WasBound says whether a name was bound to a domain that ended.
 	WasBound(n zone.Name) bool
 	// PlatformChanged hears of a platform zone that has other answers, or that resolvers find otherwise than before. was is nil
 	// for a new one, and is for one that is gone.
-	PlatformChanged(was, is *Platform)
+	ZoneChanged(was, is *Zone)
 	// PoolChanged is PlatformChanged for pools.
 	PoolChanged(was, is *Pool)
 }
 
 // Fork is a copy that may be written.
-func (z *Zones) Fork(o *cow.Owner) Zones {
+func (z *Config) Fork(o *cow.Owner) Config {
 	n := *z
 	n.platforms, n.servers, n.pools = z.platforms.Fork(o), z.servers.Fork(o), z.pools.Fork(o)
 	return n
 }
 
 // Sum is the sum of the platform zones, name servers and pools.
-func (z *Zones) Sum() (sum apply.Sum) {
+func (z *Config) Checksum() (sum apply.Checksum) {
 	add := func(v any) bool {
-		sum += apply.HashOfObject(apply.SumHeader, v)
+		sum += apply.HashObject(apply.SeedHeader, v)
 		return true
 	}
-	z.platforms.Scan(func(_ uint32, p *Platform) bool { return add(p) })
+	z.platforms.Scan(func(_ uint32, p *Zone) bool { return add(p) })
 	z.servers.Scan(func(_ string, s *NameServer) bool { return add(s) })
 	z.pools.Scan(func(_ string, p *Pool) bool { return add(p) })
 	return sum

@@ -14,29 +14,29 @@ import (
 // A platform's application knows the ID of an account, and what the customer typed.
 func TestOneRequestAddsACustomer(t *testing.T) {
 	h := newHouse(t)
-	h.ChecksDNS(true)
-	h.Must(http.StatusOK, "PATCH", "/v1/appearance", `{"address":"https://setup.acme.example"}`)
+	h.SetVerification(true)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"address":"https://setup.acme.example"}`)
 	const body = `{"tenant":"7731","tenant_name":"Initech","from":"  Info@Initech.example "}`
-	first := servertest.Read[api.AddedDomain](h, h.Must(http.StatusCreated, "POST", "/v1/domains", body))
+	first := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", body))
 	if first.Domain.Domain != "initech.example" || first.Mode != "cname" || first.Tenant != "7731" || len(first.Records) != 5 || first.Warning != "" {
 		t.Errorf("%+v", first)
 	}
 	secret, ok := strings.CutPrefix(first.SetupURL, "https://setup.acme.example/s/")
 	h.Tokens["link"] = secret
-	if a := h.As("link", "GET", "/v1/setup", ""); !ok || a.Code != http.StatusOK || servertest.Read[api.Setup](h, a).Account != "Initech" {
+	if a := h.As("link", "GET", "/v1/setup", ""); !ok || a.Code != http.StatusOK || servertest.Decode[api.Setup](h, a).Account != "Initech" {
 		t.Errorf("the link %s shows %d %s", first.SetupURL, a.Code, a.Body)
 	}
-	again := servertest.Read[api.AddedDomain](h, h.Must(http.StatusOK, "POST", "/v1/domains", body))
+	again := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains", body))
 	if again.ID != first.ID || again.SetupURL == "" {
 		t.Errorf("the same request gives domain %s, and then %s with the link %q", first.ID, again.ID, again.SetupURL)
 	}
 	if a := h.As("link", "PUT", "/v1/setup/way", `{"mode":"delegated"}`); a.Code != http.StatusOK {
 		t.Errorf("the customer cannot choose a delegation: %d %s", a.Code, a.Body)
 	}
-	if again = servertest.Read[api.AddedDomain](h, h.Must(http.StatusOK, "POST", "/v1/domains", body)); again.ID != first.ID || again.Mode != "delegated" || again.Domain.Domain != "send.initech.example" {
+	if again = servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains", body)); again.ID != first.ID || again.Mode != "delegated" || again.Domain.Domain != "send.initech.example" {
 		t.Errorf("after the customer chose a delegation, the same request gives %s in mode %s", again.ID, again.Mode)
 	}
-	if other := servertest.Read[api.AddedDomain](h, h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"7732","from":"initech.example"}`)); other.ID == first.ID {
+	if other := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"7732","from":"initech.example"}`)); other.ID == first.ID {
 		t.Error("two accounts have one domain")
 	}
 }
@@ -44,17 +44,17 @@ func TestOneRequestAddsACustomer(t *testing.T) {
 // A customer can have domains for several names. What was typed decides which one is meant, and not which one is there.
 func TestADomainForAnotherNameIsNotTheAnswer(t *testing.T) {
 	h := newHouse(t)
-	h.Must(http.StatusOK, "PATCH", "/v1/pools/ses", `{"vendor":"ses","own_from":true}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/ses", `{"vendor":"ses","own_from":true}`)
 	for _, has := range []struct{ body, typed string }{
 		{`{"tenant":"7731","from":"send.initech.example"}`, `{"tenant":"7731","from":"ada@initech.example"}`},
 		{`{"tenant":"7731","from":"hooli.example","mode":"delegated"}`, `{"tenant":"7731","from":"hooli.example","pool":"ses"}`}, // SES refuses that address there
 	} {
-		first := servertest.Read[api.AddedDomain](h, h.Must(http.StatusCreated, "POST", "/v1/domains", has.body))
-		second := servertest.Read[api.AddedDomain](h, h.Must(http.StatusCreated, "POST", "/v1/domains", has.typed))
+		first := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", has.body))
+		second := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", has.typed))
 		if "send."+second.Domain.Domain != first.Domain.Domain || second.Mode != "cname" {
 			t.Errorf("%s gives %s in mode %s beside %s", has.typed, second.Domain.Domain, second.Mode, first.Domain.Domain)
 		}
-		if again := servertest.Read[api.AddedDomain](h, h.Must(http.StatusOK, "POST", "/v1/domains", has.typed)); again.ID != second.ID {
+		if again := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains", has.typed)); again.ID != second.ID {
 			t.Errorf("%s gives %s the second time", has.typed, again.Domain.Domain)
 		}
 	}
@@ -63,7 +63,7 @@ func TestADomainForAnotherNameIsNotTheAnswer(t *testing.T) {
 // What is refused neither adds nor renames a tenant, and no tenant gets what another one has.
 func TestRefusedCustomersAddNothing(t *testing.T) {
 	h := newHouse(t)
-	h.Must(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
 	for body, code := range map[string]string{
 		`{"tenant":"acme","tenant_name":"New","from":"x.p-dns.test"}`:     api.CodeConflict,
 		`{"tenant":"new","from":"x.p-dns.test"}`:                          api.CodeConflict,
@@ -73,7 +73,7 @@ func TestRefusedCustomersAddNothing(t *testing.T) {
 		`{"tenant":"globex","from":"customer.example"}`:                   api.CodeSuspended,
 	} {
 		before := h.Snapshot()
-		if a := h.Ask("POST", "/v1/domains", body); a.Problem.Code != code {
+		if a := h.Do("POST", "/v1/domains", body); a.Problem.Code != code {
 			t.Errorf("%s: %d %s", body, a.Code, a.Body)
 		}
 		if string(before) != string(h.Snapshot()) {
@@ -83,7 +83,7 @@ func TestRefusedCustomersAddNothing(t *testing.T) {
 	if a := h.As("tenant:acme", "POST", "/v1/domains", `{"tenant":"initech","from":"customer.example"}`); a.Code != http.StatusForbidden || a.Problem.Field != "tenant" {
 		t.Errorf("a tenant adds another one: %d %s", a.Code, a.Body)
 	}
-	if d := servertest.Read[api.AddedDomain](h, h.As("tenant:acme", "POST", "/v1/domains", `{"from":"customer.example"}`)); d.Tenant != "acme" || d.Warning == "" {
+	if d := servertest.Decode[api.AddedDomain](h, h.As("tenant:acme", "POST", "/v1/domains", `{"from":"customer.example"}`)); d.Tenant != "acme" || d.Warning == "" {
 		t.Errorf("%+v", d)
 	}
 }
@@ -96,11 +96,11 @@ func TestAddingADomainBesideAChangeOfItsTenant(t *testing.T) {
 		"acme": accounts.PatchTenant{ID: "acme", Name: &name},
 	} {
 		h := newHouse(t)
-		h.Between = between
-		if a := h.Ask("POST", "/v1/domains", `{"tenant":"`+tenant+`","from":"customer.example"}`); a.Code >= http.StatusMultipleChoices {
+		h.BeforeNextProposal = between
+		if a := h.Do("POST", "/v1/domains", `{"tenant":"`+tenant+`","from":"customer.example"}`); a.Code >= http.StatusMultipleChoices {
 			t.Errorf("%s: %d %s", tenant, a.Code, a.Body)
 		}
-		if got, _ := h.Machine().Accounts().Tenant(tenant); got.Name != name {
+		if got, _ := h.State().Accounts().Tenant(tenant); got.Name != name {
 			t.Errorf("%s is called %q", tenant, got.Name)
 		}
 	}

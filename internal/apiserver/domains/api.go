@@ -35,72 +35,72 @@ import (
 
 // Replica is what this package needs of a *cluster.Node; see there for the contracts.
 type Replica interface {
-	Machine() state.Machine
+	State() state.State
 	WaitApplied(ctx context.Context, index uint64) error
-	Wrong() []cluster.Wrong
+	Issues() []cluster.Issue
 }
 
 // Material is what this package needs of a *keyring.Maker; see there for the contracts.
-type Material interface {
+type Keyring interface {
 	NewID() (state.ID, error)
 	NewDomainID(n zone.Name, tenant string) (state.ID, error)
-	Proves(id state.ID, n zone.Name, tenant string) keyring.Proof
-	FirstKeys(ctx context.Context, of fairqueue.Flow, id state.ID, mode keys.RingMode, algorithms []keys.Algorithm) (active, standby []keys.Material, err error)
-	NextKeys(ctx context.Context, of fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error)
-	Import(t state.ID, id uint32, selector string, p *keys.Pair) (keys.Material, error)
+	VerifyDomainID(id state.ID, n zone.Name, tenant string) keyring.IDProof
+	GenerateInitialKeys(ctx context.Context, of fairqueue.Flow, id state.ID, mode keys.SelectorMode, algorithms []keys.Algorithm) (active, standby []keys.Material, err error)
+	GenerateNextKeys(ctx context.Context, of fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error)
+	SealImportedKey(t state.ID, id uint32, selector string, p *keys.Pair) (keys.Material, error)
 }
 
 // Usage is what this package needs of a *keyusage.Record; see there for the contracts.
-type Usage interface {
-	KeyUse(ctx context.Context, id state.ID, ids ...uint32) map[uint32]keyusage.KeyUse
-	FleetSigners(ctx context.Context, id state.ID) (keyusage.FleetSigners, bool)
+type KeyUsage interface {
+	DomainKeyReports(ctx context.Context, id state.ID, ids ...uint32) map[uint32]keyusage.KeyReport
+	RotationSigners(ctx context.Context, id state.ID) (keyusage.RotationSigners, bool)
 }
 
 // Leader is what this package needs of a *leader.Leader; see there for the contracts.
 type Leader interface {
-	Waiting(ctx context.Context, id state.ID) []leader.PropagationWait
-	LastDNSCheck(ctx context.Context, id state.ID) (leader.DNSCheckState, bool)
-	LastDNSChecks(ctx context.Context, ids []state.ID) []leader.DNSCheckState
-	Doubted(ctx context.Context) []state.ID
+	DomainPropagationWaits(ctx context.Context, id state.ID) []leader.PropagationWait
+	LastDNSCheck(ctx context.Context, id state.ID) (leader.DNSCheckStatus, bool)
+	LastDNSChecks(ctx context.Context, ids []state.ID) []leader.DNSCheckStatus
+	SuspectDomains(ctx context.Context) []state.ID
 	CheckDNSSoon(ctx context.Context, id state.ID)
-	TellDNSCheck(ctx context.Context, report *dnscheck.Report, at int64)
-	ConfirmDNSChecks(ctx context.Context) (domains int, ok bool)
+	ShareDNSCheck(ctx context.Context, report *dnscheck.Report, at int64)
+	ConfirmMissingRecords(ctx context.Context) (domains int, ok bool)
 	CheckParent(ctx context.Context, apex zone.Name) leader.ParentCheck
-	Secondaries(ctx context.Context) ([]leader.SecondaryState, bool)
+	ListSecondaryStates(ctx context.Context) ([]leader.SecondaryState, bool)
 }
 
 // Config is what New needs. Only Customers may be nil.
 type Config struct {
-	Writer    *request.Writer
-	Walks     *request.Walks
-	Limits    *request.Limits
-	Replica   Replica
-	Material  Material
-	Usage     Usage
-	Leader    Leader
-	Customers dnscheck.Prober // asks customers' DNS
-	Signing   *signing.API
-	Words     *i18n.Catalog
-	Now       func() time.Time
+	Writer      *request.Writer
+	ScanLimiter *request.ScanLimiter
+	RateLimiter *request.RateLimiter
+	Replica     Replica
+	Keyring     Keyring
+	KeyUsage    KeyUsage
+	Leader      Leader
+	Prober      dnscheck.Prober // asks customers' DNS
+	Signing     *signing.API
+	Catalog     *i18n.Catalog
+	Now         func() time.Time
 	// ConfirmWait is how long a rotation by hand waits for the nodes to confirm a standby key that was published just now.
-	ConfirmWait time.Duration
+	ConfirmTimeout time.Duration
 	// Unreachable says why receivers find no customer's records. It returns nil if they do.
-	Unreachable func(context.Context) *api.Cause
+	DiagnoseUnresolvable func(context.Context) *api.Diagnosis
 	// SetupLink makes a link to a domain's set-up page, which is valid until ends (Unix time).
-	SetupLink func(ctx context.Context, m state.Machine, d *state.Domain, ends int64, language string) (api.Link, error)
+	NewSetupLink func(ctx context.Context, m state.State, d *state.Domain, ends int64, language string) (api.SetupLink, error)
 }
 
 // API answers the requests of this package.
 type API struct {
 	*request.Writer
-	*request.Walks
-	maker     *Maker
-	material  Material
-	dnsChecks *DNSChecks
+	*request.ScanLimiter
+	maker     *AddDomainBuilder
+	material  Keyring
+	dnsChecks *DNSChecker
 	rings     *rings
 	judge     *mailJudge
 	removals  *removals
-	setupLink func(context.Context, state.Machine, *state.Domain, int64, string) (api.Link, error)
+	setupLink func(context.Context, state.State, *state.Domain, int64, string) (api.SetupLink, error)
 	words     *i18n.Catalog
 	now       func() time.Time
 	parts     []interface{ Register(*request.Routes) }
@@ -108,21 +108,21 @@ type API struct {
 
 // New makes the API.
 func New(c Config) *API {
-	w, maker := c.Writer, &Maker{c.Material}
-	checks := &DNSChecks{Writer: w, leader: c.Leader, customers: c.Customers, allowed: c.Limits, now: c.Now}
-	rings := &rings{Writer: w, replica: c.Replica, material: c.Material, uses: c.Usage, leader: c.Leader, dnsChecks: checks, now: c.Now, confirmWait: c.ConfirmWait}
+	w, maker := c.Writer, &AddDomainBuilder{c.Keyring}
+	checks := &DNSChecker{Writer: w, leader: c.Leader, customers: c.Prober, allowed: c.RateLimiter, now: c.Now}
+	rings := &rings{Writer: w, replica: c.Replica, material: c.Keyring, uses: c.KeyUsage, leader: c.Leader, dnsChecks: checks, now: c.Now, confirmWait: c.ConfirmTimeout}
 	judge := &mailJudge{
-		rings: rings, signing: c.Signing, sightings: c.Signing.Sightings, expected: &firstKeys{c.Walks, c.Now}, wrong: c.Replica.Wrong, lost: c.Unreachable, now: c.Now,
+		rings: rings, signing: c.Signing, sightings: c.Signing.SignerActivity, expected: &firstKeys{c.ScanLimiter, c.Now}, wrong: c.Replica.Issues, lost: c.DiagnoseUnresolvable, now: c.Now,
 	}
 	return &API{
-		Writer: w, Walks: c.Walks, maker: maker, material: c.Material, dnsChecks: checks, rings: rings, judge: judge,
-		removals: newRemovals(), setupLink: c.SetupLink, words: c.Words, now: c.Now,
+		Writer: w, ScanLimiter: c.ScanLimiter, maker: maker, material: c.Keyring, dnsChecks: checks, rings: rings, judge: judge,
+		removals: newRemovals(), setupLink: c.NewSetupLink, words: c.Catalog, now: c.Now,
 		parts: []interface{ Register(*request.Routes) }{
-			checks, rings, &edges{c.Now}, &grants{c.Now}, &timeline{c.Walks, c.Now},
-			&explainer{dnsChecks: checks, judge: judge, served: w.Await, parent: c.Leader.CheckParent, now: c.Now},
-			&importer{Writer: w, maker: maker, customers: c.Customers},
-			&console{c.Walks, checks, judge, c.Now},
-			&rotations{Writer: w, Walks: c.Walks, material: c.Material, uses: c.Usage, copies: c.Leader.Secondaries, allowed: c.Limits, now: c.Now},
+			checks, rings, &edges{c.Now}, &grants{c.Now}, &timeline{c.ScanLimiter, c.Now},
+			&explainer{dnsChecks: checks, judge: judge, served: w.WaitPropagated, parent: c.Leader.CheckParent, now: c.Now},
+			&importer{Writer: w, maker: maker, customers: c.Prober},
+			&console{c.ScanLimiter, checks, judge, c.Now},
+			&rotations{Writer: w, ScanLimiter: c.ScanLimiter, material: c.Keyring, uses: c.KeyUsage, copies: c.Leader.ListSecondaryStates, allowed: c.RateLimiter, now: c.Now},
 		},
 	}
 }
@@ -136,12 +136,12 @@ func (h *API) Register(to *request.Routes) {
 }
 
 // DNSChecks asks customers' DNS for other subjects.
-func (h *API) DNSChecks() *DNSChecks { return h.dnsChecks }
+func (h *API) DNSChecker() *DNSChecker { return h.dnsChecks }
 
 // Mail says whether a domain's mail works. last is what DNSChecks.Last returned.
-func (h *API) Mail(ctx context.Context, m state.Machine, d *state.Domain, last leader.DNSCheckState) *api.Mail {
+func (h *API) MailStatus(ctx context.Context, m state.State, d *state.Domain, last leader.DNSCheckStatus) *api.MailStatus {
 	return h.judge.mail(ctx, m, d, last)
 }
 
 // Removed counts the domains that were removed through this node.
-func (h *API) Removed() prometheus.Collector { return h.removals.total }
+func (h *API) DeletionCounter() prometheus.Collector { return h.removals.total }

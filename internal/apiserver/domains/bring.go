@@ -28,22 +28,22 @@ func (h *rings) registerBring(to *request.Routes) {
 			"in CNAME mode it holds a slot, and rotation is by hand until it is revoked. Weak keys are 422; a key of another tenant, or one that the domain has, is 409.",
 		DefaultStatus: http.StatusCreated,
 	}
-	request.Add(to, op, request.OwnTenant, h.bring)
+	request.Register(to, op, request.AccessOwnTenant, h.bring)
 }
 
 func (h *rings) bring(ctx context.Context, in *struct {
 	request.DomainPath
-	request.Wait
-	Body api.BroughtKey
+	request.WaitParam
+	Body api.ImportedKey
 }) (*domainReply, error) {
-	d, err := request.From(ctx).Domain(in.Domain)
+	d, err := request.FromContext(ctx).FindDomain(in.Domain)
 	if err != nil {
 		return nil, err
 	}
-	if in.Body.PrivateKey != "" && !request.From(ctx).Who.IsAdmin() {
+	if in.Body.PrivateKey != "" && !request.FromContext(ctx).Caller.IsAdmin() {
 		return nil, request.Forbidden("private_key", "only an admin can import a private key: let authd generate the next key, or send the public key of one that signs elsewhere")
 	}
-	if _, done, err := h.Again(ctx, in.Wait); done {
+	if _, done, err := h.PreviousResult(ctx, in.WaitParam); done {
 		return domainAfter(h.Writer, d.ID, err)
 	}
 	key, err := readKey(in.Body, d)
@@ -56,11 +56,11 @@ func (h *rings) bring(ctx context.Context, in *struct {
 		if err != nil {
 			return nil, err
 		}
-		_, err = h.Write(ctx, in.Wait, in.Body.Reason, command)
+		_, err = h.Write(ctx, in.WaitParam, in.Body.Reason, command)
 		if err == nil {
 			return domainAfter(h.Writer, d.ID, nil)
 		}
-		now, ok := h.replica.Machine().Domain(d.ID)
+		now, ok := h.replica.State().Domain(d.ID)
 		if !ok || now.Ring().NextID == next || try == bringTries {
 			return nil, err
 		}
@@ -71,7 +71,7 @@ func (h *rings) bring(ctx context.Context, in *struct {
 // foreign is a key that an operator brings: a pair, or a public key alone.
 type foreign struct {
 	pair     *keys.Pair
-	public   keys.Public
+	public   keys.PublicKey
 	selector string
 }
 
@@ -83,8 +83,8 @@ func (k foreign) algorithm() keys.Algorithm {
 }
 
 // readKey checks all of a key that can be checked without the machine's rules.
-func readKey(b api.BroughtKey, d *state.Domain) (k foreign, err error) {
-	private, public := strings.TrimSpace(string(b.PrivateKey)) != "", strings.TrimSpace(b.Public) != ""
+func readKey(b api.ImportedKey, d *state.Domain) (k foreign, err error) {
+	private, public := strings.TrimSpace(string(b.PrivateKey)) != "", strings.TrimSpace(b.PublicKey) != ""
 	switch {
 	case private == public:
 		return k, request.Invalid("private_key", "give either private_key, or public for a key that signs elsewhere")
@@ -92,26 +92,26 @@ func readKey(b api.BroughtKey, d *state.Domain) (k foreign, err error) {
 		if k.pair, err = keys.ParsePrivate(string(b.PrivateKey)); err != nil {
 			return k, request.Invalid("private_key", "%s", err)
 		}
-		if err := k.pair.CheckNew(); err != nil {
+		if err := k.pair.CheckNewKeySize(); err != nil {
 			return k, request.Invalid("private_key", "%s", err)
 		}
 	default:
-		if k.public, err = keys.ParsePublic(b.Public); err != nil {
+		if k.public, err = keys.ParsePublic(b.PublicKey); err != nil {
 			return k, request.Invalid("public", "%s", err)
 		}
-		if d.Mode == zone.CNAME && b.Selector != "" { // a mail vendor chose it, and the key's size too
+		if d.Mode == zone.ModeCNAME && b.Selector != "" { // a mail vendor chose it, and the key's size too
 			k.selector, err = wildcardSlot(d, b.Selector)
 			return k, err
 		}
-		if err := k.public.CheckNew(); err != nil {
+		if err := k.public.CheckNewKeySize(); err != nil {
 			return k, request.Invalid("public", "%s", err)
 		}
 	}
 	k.selector = b.Selector
 	switch {
-	case d.Mode == zone.CNAME && b.Selector != "":
+	case d.Mode == zone.ModeCNAME && b.Selector != "":
 		return k, request.Invalid("selector", "in mode cname the free slot decides; leave the selector out")
-	case d.Mode == zone.Delegated && public && b.Selector == "":
+	case d.Mode == zone.ModeDelegated && public && b.Selector == "":
 		return k, request.Invalid("selector", "a key that signs elsewhere has a selector already; say which")
 	case b.Selector != "":
 		if err := keys.CheckSelector(b.Selector); err != nil {
@@ -125,35 +125,35 @@ func readKey(b api.BroughtKey, d *state.Domain) (k foreign, err error) {
 func wildcardSlot(d *state.Domain, selector string) (string, error) {
 	r, ok := d.WildcardRecord()
 	if !ok || slices.Contains(d.Names.DKIM, selector) {
-		return "", request.Invalid("selector", "receivers don't find %q through *._domainkey.%s: leave the selector out, and authd chooses one", request.Bounded(selector), d.Name.Host())
+		return "", request.Invalid("selector", "receivers don't find %q through *._domainkey.%s: leave the selector out, and authd chooses one", request.Truncate(selector), d.Name.Host())
 	}
 	if !d.NeedsWildcard() {
 		return "", request.Invalid("selector", "receivers find %q only through %s, and pool %s does not ask customers for that record: "+
-			"move the domain to a pool that does, or run: authd pool set %s --wildcard", request.Bounded(selector), r.Owner.Host(), d.Pool, d.Pool)
+			"move the domain to a pool that does, or run: authd pool set %s --wildcard", request.Truncate(selector), r.Owner.Host(), d.Pool, d.Pool)
 	}
-	if k, used := d.Ring().BySelector(d.SlotLabel(r)); used && !k.PublicOnly && k.Stage == keys.Active {
-		return "", request.Problem(http.StatusConflict, api.CodeConflict, "selector",
+	if k, used := d.Ring().KeyBySelector(d.SlotLabel(r)); used && !k.PublicOnly && k.Stage == keys.Active {
+		return "", request.Errorf(http.StatusConflict, api.CodeConflict, "selector",
 			"authd's own key signs through *._domainkey now: authd rotate %s, and wait until the old key is revoked", d.Name.Host())
 	}
 	return d.SlotLabel(r), nil
 }
 
 // placed seals a key for where the domain's ring would put it.
-func (h *rings) placed(d *state.Domain, k foreign) (state.BringKey, error) {
-	command := state.BringKey{Domain: d.ID}
+func (h *rings) placed(d *state.Domain, k foreign) (state.ImportKey, error) {
+	command := state.ImportKey{Domain: d.ID}
 	if k.pair == nil {
 		command.Material = keys.Material{Algorithm: k.public.Algorithm, Selector: k.selector, Payload: k.public.Payload(), PublicOnly: true, Imported: true}
 		return command, nil
 	}
-	at := request.TimeOf(h.replica.Machine(), h.now())
-	place, err := d.Ring().PlaceBrought(k.algorithm(), false, at)
+	at := request.ClusterTime(h.replica.State(), h.now())
+	place, err := d.Ring().ImportPlacement(k.algorithm(), false, at)
 	if err != nil {
-		return command, request.Problem(http.StatusConflict, api.CodeTooEarly, "", "%s has no place for another %s key yet: %s", d.Name.Host(), k.algorithm(), err)
+		return command, request.Errorf(http.StatusConflict, api.CodeTooEarly, "", "%s has no place for another %s key yet: %s", d.Name.Host(), k.algorithm(), err)
 	}
 	if place.Selector == "" {
 		place.Selector = k.selector
 	}
-	command.Material, err = h.material.Import(d.ID, place.ID, place.Selector, k.pair)
+	command.Material, err = h.material.SealImportedKey(d.ID, place.ID, place.Selector, k.pair)
 	if err != nil {
 		return command, request.Invalid("private_key", "%s", err)
 	}
@@ -167,7 +167,7 @@ func notRotating(d *state.Domain, r keys.Ring) string {
 		case !k.PublicOnly:
 		case k.Stage == keys.Active:
 			return "the private key of " + d.Selector(k) + " is kept elsewhere, and its signer would not know of another: rotate by hand"
-		case k.Stage == keys.Standby && d.Mode == zone.CNAME:
+		case k.Stage == keys.Standby && d.Mode == zone.ModeCNAME:
 			return d.Selector(k) + " is public-only and holds one of the three slots: rotate by hand, or revoke it"
 		}
 	}

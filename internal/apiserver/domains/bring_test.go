@@ -127,11 +127,11 @@ func badKeys(t *testing.T) map[string][2]string {
 
 func TestBadKeysAreRefusedAndChangeNothing(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
-	foreignTenant := h.Claim("globex", "send.other.example", "delegated")
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	foreignTenant := h.AddDomain("globex", "send.other.example", "delegated")
 	before := h.Snapshot()
 	for name, c := range badKeys(t) {
-		a := h.Ask("POST", "/v1/domains/"+d.ID+"/keys", servertest.JSONText(t, map[string]string{"private_key": c[0]}))
+		a := h.Do("POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, map[string]string{"private_key": c[0]}))
 		if a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "private_key" || !strings.Contains(a.Problem.Detail, c[1]) {
 			t.Errorf("%s: %d %s", name, a.Code, a.Body)
 		}
@@ -142,7 +142,7 @@ func TestBadKeysAreRefusedAndChangeNothing(t *testing.T) {
 			continue
 		}
 		// Nor do they pass for public keys.
-		if a := h.Ask("POST", "/v1/domains/"+d.ID+"/keys", servertest.JSONText(t, map[string]string{"public": c[0], "selector": "s"})); a.Code != http.StatusUnprocessableEntity {
+		if a := h.Do("POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, map[string]string{"public": c[0], "selector": "s"})); a.Code != http.StatusUnprocessableEntity {
 			t.Errorf("%s as a public key: %d %s", name, a.Code, a.Body)
 		}
 	}
@@ -152,15 +152,15 @@ func TestBadKeysAreRefusedAndChangeNothing(t *testing.T) {
 		field string
 	}{
 		"both halves":                 {map[string]string{"private_key": "x", "public": "x"}, 422, "private_key"},
-		"a public key nowhere":        {map[string]string{"public": d.Keys[0].Public}, 422, "selector"},
-		"a selector that is none":     {map[string]string{"public": d.Keys[0].Public, "selector": "No"}, 422, "selector"},
+		"a public key nowhere":        {map[string]string{"public": d.Keys[0].PublicKey}, 422, "selector"},
+		"a selector that is none":     {map[string]string{"public": d.Keys[0].PublicKey, "selector": "No"}, 422, "selector"},
 		"a revoked record":            {map[string]string{"public": "v=DKIM1; k=rsa; p=", "selector": "s"}, 422, "public"},
-		"a key that the domain has":   {map[string]string{"public": d.Keys[0].Public, "selector": "s"}, 409, "key"},
-		"a key that another's has":    {map[string]string{"public": foreignTenant.Keys[0].Public, "selector": "s"}, 409, "keys"},
+		"a key that the domain has":   {map[string]string{"public": d.Keys[0].PublicKey, "selector": "s"}, 409, "key"},
+		"a key that another's has":    {map[string]string{"public": foreignTenant.Keys[0].PublicKey, "selector": "s"}, 409, "keys"},
 		"a selector that is in use":   {map[string]string{"public": somePublic(), "selector": d.Keys[0].Selector}, 422, "key"},
 		"an algorithm of other pools": {map[string]string{"public": mustEd(t), "selector": "s"}, 422, "key"},
 	} {
-		a := h.Ask("POST", "/v1/domains/"+d.ID+"/keys", servertest.JSONText(t, c.body))
+		a := h.Do("POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, c.body))
 		if a.Code != c.code || a.Problem.Field != c.field {
 			t.Errorf("%s: %d %s", name, a.Code, a.Body)
 		}
@@ -173,7 +173,7 @@ func TestBadKeysAreRefusedAndChangeNothing(t *testing.T) {
 	}
 }
 
-func somePublic() string { return keystest.Pair(keystest.Count - 1).Payload() }
+func somePublic() string { return keystest.Pair(keystest.NumPairs - 1).Payload() }
 
 func mustEd(t *testing.T) string {
 	t.Helper()
@@ -190,25 +190,25 @@ func TestKeyBroughtLaterSignsAfterARotation(t *testing.T) {
 	for _, mode := range []string{"delegated", "cname"} {
 		t.Run(mode, func(t *testing.T) {
 			h := newHouse(t)
-			d := h.Claim("acme", "send.customer.example", mode)
-			mine := keystest.Pair(keystest.Count - 1)
-			a := h.Must(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/keys",
-				servertest.JSONText(t, map[string]string{"private_key": string(mine.PKCS8()), "reason": "moving in"}))
-			got := h.WithKeys(servertest.Read[api.Domain](h, a))
+			d := h.AddDomain("acme", "send.customer.example", mode)
+			mine := keystest.Pair(keystest.NumPairs - 1)
+			a := h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/keys",
+				servertest.MustJSON(t, map[string]string{"private_key": string(mine.PKCS8()), "reason": "moving in"}))
+			got := h.GetDomainWithKeys(servertest.Decode[api.Domain](h, a))
 			var key api.Key
 			for _, k := range got.Keys {
-				if k.Public == mine.Payload() {
+				if k.PublicKey == mine.Payload() {
 					key = k
 				}
 			}
 			if key.Stage != "standby" || !key.Imported || key.ReadyAt != nil {
 				t.Fatalf("%+v", key)
 			}
-			h.Confirm(d.ID)
-			h.At += keys.TTLShort + keys.TTLStretch
-			h.Must(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
-			doc := servertest.Read[api.Secret](h, h.Must(http.StatusOK, "GET", "/v1/dkim/"+got.Domain, ""))
-			if doc.Data.Key != api.PrivateText(mine.PKCS8()) || doc.Data.Selector != key.Selector {
+			h.ConfirmStandbys(d.ID)
+			h.ClusterTime += keys.TTLShort + keys.TTLOverrunMargin
+			h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
+			doc := servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/"+got.Domain, ""))
+			if doc.Data.Key != api.SecretString(mine.PKCS8()) || doc.Data.Selector != key.Selector {
 				t.Errorf("signers get %s", doc.Data.Selector)
 			}
 		})
@@ -217,17 +217,17 @@ func TestKeyBroughtLaterSignsAfterARotation(t *testing.T) {
 
 func TestPublicOnlyKeyIsPublishedAndNeverHandedOut(t *testing.T) {
 	h := newHouse(t)
-	d := h.Claim("acme", "customer.example", "cname")
-	der, err := x509.MarshalPKIXPublicKey(keystest.Pair(keystest.Count - 1).Signer().Public())
+	d := h.AddDomain("acme", "customer.example", "cname")
+	der, err := x509.MarshalPKIXPublicKey(keystest.Pair(keystest.NumPairs - 1).Signer().Public())
 	text := pemOf(t, "PUBLIC KEY", der, err)
-	got := servertest.Read[api.Domain](h, h.Must(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/keys", servertest.JSONText(t, map[string]string{"public": text})))
-	if !strings.Contains(got.NotRotating, "k3 is public-only") {
-		t.Errorf("the domain page says %q", got.NotRotating)
+	got := servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, map[string]string{"public": text})))
+	if !strings.Contains(got.NotRotatingReason, "k3 is public-only") {
+		t.Errorf("the domain page says %q", got.NotRotatingReason)
 	}
 	id, _ := state.ParseID(d.ID)
-	domain, _ := h.Machine().Domain(id)
+	domain, _ := h.State().Domain(id)
 	served := false
-	for _, set := range h.Machine().Served(domain) {
+	for _, set := range h.State().ServedRRsets(domain) {
 		for _, data := range set.Data {
 			served = served || strings.Contains(strings.ReplaceAll(string(data), "\xff", ""), somePublic()[60:120])
 		}
@@ -235,13 +235,13 @@ func TestPublicOnlyKeyIsPublishedAndNeverHandedOut(t *testing.T) {
 	if !served {
 		t.Error("its record is not answered")
 	}
-	given := servertest.Read[api.Secret](h, h.Must(http.StatusOK, "GET", "/v1/dkim/customer.example", "")).Data.Selectors
+	given := servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/customer.example", "")).Data.Selectors
 	if len(given) != 1 || given[0].Selector == "k3" {
 		t.Errorf("handed out: %+v", given)
 	}
-	after := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/k3/revoke", `{"reason":"done"}`))
-	if after.NotRotating != "" {
-		t.Errorf("revoked, and still %q", after.NotRotating)
+	after := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/k3/revoke", `{"reason":"done"}`))
+	if after.NotRotatingReason != "" {
+		t.Errorf("revoked, and still %q", after.NotRotatingReason)
 	}
 }
 
@@ -249,13 +249,13 @@ func TestPublicOnlyKeyIsPublishedAndNeverHandedOut(t *testing.T) {
 // key number that the rotator used meanwhile.
 func TestBroughtKeyIsSealedAnewWhenAStepTookItsPlace(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
-	mine := keystest.Pair(keystest.Count - 1)
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	mine := keystest.Pair(keystest.NumPairs - 1)
 	id, _ := state.ParseID(d.ID)
-	domain, _ := h.Machine().Domain(id)
-	h.Between = state.BringKey{Domain: id, Material: keys.Material{Algorithm: keys.RSA2048, Selector: "between", Payload: keystest.Pair(keystest.Count - 2).Payload(), PublicOnly: true, Imported: true}}
-	h.Must(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/keys", servertest.JSONText(t, map[string]string{"private_key": string(mine.PKCS8())}))
-	now, _ := h.Machine().Domain(id)
+	domain, _ := h.State().Domain(id)
+	h.BeforeNextProposal = state.ImportKey{Domain: id, Material: keys.Material{Algorithm: keys.RSA2048, Selector: "between", Payload: keystest.Pair(keystest.NumPairs - 2).Payload(), PublicOnly: true, Imported: true}}
+	h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/keys", servertest.MustJSON(t, map[string]string{"private_key": string(mine.PKCS8())}))
+	now, _ := h.State().Domain(id)
 	if len(now.Ring().Keys) != len(domain.Ring().Keys)+2 {
 		t.Errorf("%d keys", len(now.Ring().Keys))
 	}
@@ -266,20 +266,20 @@ func TestBroughtKeyIsSealedAnewWhenAStepTookItsPlace(t *testing.T) {
 func TestKeysThatSignersGetCanBeBroughtBack(t *testing.T) {
 	for _, pool := range []string{"default", "ed"} {
 		h := newHouse(t)
-		h.Must(http.StatusOK, "PATCH", "/v1/pools/ed", `{"dkim":{"algorithms":["ed25519"]}}`)
+		h.MustDo(http.StatusOK, "PATCH", "/v1/pools/ed", `{"dkim":{"algorithms":["ed25519"]}}`)
 		add := func(name string) api.Domain {
-			return h.WithKeys(servertest.Read[api.Domain](h, h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"`+name+`","mode":"delegated","pool":"`+pool+`"}`)))
+			return h.GetDomainWithKeys(servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"`+name+`","mode":"delegated","pool":"`+pool+`"}`)))
 		}
 		from := add("from.customer.example")
-		v1 := h.Must(http.StatusOK, "GET", "/v1/dkim/"+from.Domain, "")
-		doc := servertest.Read[api.Secret](h, v1).Data
-		v2 := servertest.JSONText(t, api.NewVaultReply(api.NewVersioned(doc, h.Now))) // which agents have
+		v1 := h.MustDo(http.StatusOK, "GET", "/v1/dkim/"+from.Domain, "")
+		doc := servertest.Decode[api.VaultSigningReply](h, v1).Data
+		v2 := servertest.MustJSON(t, api.NewVaultReply(api.NewVaultVersioned(doc, h.Now))) // which agents have
 		for name, text := range map[string]string{
 			"document": v1.Body.String(), "document2": v2, "key": string(doc.Selectors[0].Key),
 		} {
 			to := add(name + ".customer.example")
-			a := h.Must(http.StatusCreated, "POST", "/v1/domains/"+to.ID+"/keys", servertest.JSONText(t, map[string]string{"private_key": text}))
-			if got := h.WithKeys(servertest.Read[api.Domain](h, a)); !slices.ContainsFunc(got.Keys, func(k api.Key) bool { return k.Imported && k.Public == from.Keys[0].Public }) {
+			a := h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+to.ID+"/keys", servertest.MustJSON(t, map[string]string{"private_key": text}))
+			if got := h.GetDomainWithKeys(servertest.Decode[api.Domain](h, a)); !slices.ContainsFunc(got.Keys, func(k api.Key) bool { return k.Imported && k.PublicKey == from.Keys[0].PublicKey }) {
 				t.Errorf("pool %s, %s: it is another key", pool, name)
 			}
 		}

@@ -14,20 +14,20 @@ import (
 )
 
 // viewCompromise presents [state.Machine.Exposures], or returns nil if no key of d is exposed.
-func viewCompromise(m state.Machine, d *state.Domain, now time.Time) *api.Compromise {
-	exposures := m.Exposures(d, request.TimeOf(m, now))
+func viewCompromise(m state.State, d *state.Domain, now time.Time) *api.Compromise {
+	exposures := m.Exposures(d, request.ClusterTime(m, now))
 	if len(exposures) == 0 {
 		return nil
 	}
 	out := &api.Compromise{Domain: d.Name.Host(), ID: d.ID.String()}
-	out.Code = api.CauseKeyCompromised
-	out.Who = api.WhoNobody
+	out.Code = api.DiagnosisKeyCompromised
+	out.Responsible = api.ResponsibleNone
 	ring := d.Ring()
 	var sentences, remedies []string
 	var until int64
 	openEnded, pasted := false, false
 	for _, e := range exposures {
-		key := api.CompromisedKey{ID: e.Key.ID, Exposure: e.Kind.String(), Until: request.MomentOrNil(e.Until)}
+		key := api.CompromisedKey{ID: e.Key.ID, Exposure: e.Kind.String(), Until: request.UnixTimeOrNil(e.Until)}
 		if e.Key.ID != 0 {
 			key.Selector = d.Selector(e.Key)
 		}
@@ -35,13 +35,13 @@ func viewCompromise(m state.Machine, d *state.Domain, now time.Time) *api.Compro
 		sentences = append(sentences, describeExposure(d, e))
 		if who, do := remedyExposure(d, ring, e); do != "" && !slices.Contains(remedies, do) {
 			remedies = append(remedies, do)
-			if out.Who != api.WhoOperator {
-				out.Who = who
+			if out.Responsible != api.ResponsibleOperator {
+				out.Responsible = who
 			}
 		}
 		until = max(until, e.Until)
 		openEnded = openEnded || e.Until == 0
-		pasted = pasted || e.Kind == keys.ExposurePasted
+		pasted = pasted || e.Kind == keys.ExposureTXTKey
 	}
 	if openEnded {
 		until = 0
@@ -49,22 +49,22 @@ func viewCompromise(m state.Machine, d *state.Domain, now time.Time) *api.Compro
 	if len(remedies) == 0 {
 		remedies = []string{"Wait."}
 	}
-	out.Until = request.MomentOrNil(until)
-	out.Message = strings.Join(append(sentences, ExposureEnd(until, pasted)), " ")
-	out.Do = strings.Join(remedies, " ") + " docs/runbook.md: A key was stolen."
+	out.Until = request.UnixTimeOrNil(until)
+	out.Message = strings.Join(append(sentences, DescribeExposureEnd(until, pasted)), " ")
+	out.Remedy = strings.Join(remedies, " ") + " docs/runbook.md: A key was stolen."
 	return out
 }
 
 // ExposureEnd returns a sentence that says until when forged mail verifies. until is 0 if that is
 // not known, and pasted reports that a customer's DNS has one of the keys.
-func ExposureEnd(until int64, pasted bool) string {
+func DescribeExposureEnd(until int64, pasted bool) string {
 	switch {
 	case pasted:
 		return "Forged mail verifies until the customer deletes the TXT record with the key, which authd cannot change."
 	case until == 0:
 		return "Forged mail verifies, and it is not known yet until when."
 	}
-	return "Forged mail may verify until " + request.Moment(until).Format(time.RFC3339) + "."
+	return "Forged mail may verify until " + request.UnixTime(until).Format(time.RFC3339) + "."
 }
 
 // describeExposure returns a sentence that says why a compromised key still verifies.
@@ -78,7 +78,7 @@ func describeExposure(d *state.Domain, e keys.Exposure) string {
 		return "The " + key + " still signs."
 	case keys.ExposurePublished:
 		return "The " + key + " is still published."
-	case keys.ExposurePasted:
+	case keys.ExposureTXTKey:
 		return "The " + key + " is in the customer's own DNS."
 	}
 	return "Caches may still hold the " + key + "."
@@ -88,29 +88,29 @@ func describeExposure(d *state.Domain, e keys.Exposure) string {
 func remedyExposure(d *state.Domain, ring keys.Ring, e keys.Exposure) (who, do string) {
 	k, name := e.Key, d.Name.Host()
 	if e.Kind == keys.ExposureCached {
-		return api.WhoNobody, ""
+		return api.ResponsibleNone, ""
 	}
-	missing := state.Owners(d.Awaited(ring))
+	missing := state.OwnerNames(d.AwaitedRecords(ring))
 	switch {
-	case k.Stage == keys.Active && !ring.PendingSwitch[k.Algorithm].Serious():
+	case k.Stage == keys.Active && !ring.PendingSwitch[k.Algorithm].IsEmergency():
 		command := "authd rotate %s --emergency --reason REASON"
 		isStandby := func(o keys.Key) bool { return o.Compromised && o.Stage == keys.Standby }
 		if slices.ContainsFunc(ring.Keys, isStandby) {
 			command = "authd rotate %s --emergency --compromised store --reason REASON"
 		}
-		return api.WhoOperator, "Replace the key: " + fmt.Sprintf(command, name) + "."
-	case k.Stage == keys.Active && ring.NeedsRecord(k.Algorithm) && len(missing) > 0:
-		return api.WhoCustomer, "Add the record " + strings.Join(slices.Compact(missing), " or ") + ", so that the next key can sign."
-	case e.Kind == keys.ExposurePasted && k.Stage != keys.Active:
-		return api.WhoCustomer, fmt.Sprintf("Delete the TXT record %s._domainkey.%s.", d.Selector(k), name)
-	case e.Kind == keys.ExposurePasted:
-		return api.WhoCustomer, fmt.Sprintf("When the next key signs, delete the TXT record %s._domainkey.%s.", d.Selector(k), name)
-	case k.Stage != keys.Active && k.SwitchBy == 0:
-		return api.WhoOperator, fmt.Sprintf("Revoke the key: authd key revoke %s %s --reason REASON.", name, d.Selector(k))
+		return api.ResponsibleOperator, "Replace the key: " + fmt.Sprintf(command, name) + "."
+	case k.Stage == keys.Active && ring.NeedsCustomerRecord(k.Algorithm) && len(missing) > 0:
+		return api.ResponsibleCustomer, "Add the record " + strings.Join(slices.Compact(missing), " or ") + ", so that the next key can sign."
+	case e.Kind == keys.ExposureTXTKey && k.Stage != keys.Active:
+		return api.ResponsibleCustomer, fmt.Sprintf("Delete the TXT record %s._domainkey.%s.", d.Selector(k), name)
+	case e.Kind == keys.ExposureTXTKey:
+		return api.ResponsibleCustomer, fmt.Sprintf("When the next key signs, delete the TXT record %s._domainkey.%s.", d.Selector(k), name)
+	case k.Stage != keys.Active && k.RevokeDeadline == 0:
+		return api.ResponsibleOperator, fmt.Sprintf("Revoke the key: authd key revoke %s %s --reason REASON.", name, d.Selector(k))
 	case e.Until == 0:
-		return api.WhoOperator, fmt.Sprintf("If this lasts, see what the next step waits for: authd show %s.", name)
+		return api.ResponsibleOperator, fmt.Sprintf("If this lasts, see what the next step waits for: authd show %s.", name)
 	}
-	return api.WhoNobody, ""
+	return api.ResponsibleNone, ""
 }
 
 // viewCompromises returns the warnings for the domains that the caller may see. It returns at most
@@ -119,11 +119,11 @@ func viewCompromises(req *request.Request, domains iter.Seq[*state.Domain], now 
 	var list []api.Compromise
 	examined := 0
 	for d := range domains {
-		if examined == request.MaxWalk || len(list) == maxTroubled {
+		if examined == request.MaxScanPerPage || len(list) == maxTroubled {
 			break
 		}
 		examined++
-		if c := viewCompromise(req.Machine, d, now); c != nil && req.Who.Sees(d.Tenant) {
+		if c := viewCompromise(req.State, d, now); c != nil && req.Caller.CanAccessTenant(d.Tenant) {
 			list = append(list, *c)
 		}
 	}

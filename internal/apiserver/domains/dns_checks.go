@@ -24,48 +24,48 @@ import (
 )
 
 // ProbeTime is how long a request waits for customers' name servers.
-const ProbeTime = 8 * time.Second
+const DNSCheckTimeout = 8 * time.Second
 
 // DNSChecks does the DNS checks that somebody asks for, and shows what the leader found in its own.
-type DNSChecks struct {
+type DNSChecker struct {
 	*request.Writer
 	leader    Leader
 	customers dnscheck.Prober // nil: this node cannot ask
-	allowed   *request.Limits
+	allowed   *request.RateLimiter
 	now       func() time.Time
 }
 
-func (h *DNSChecks) Register(to *request.Routes) {
+func (h *DNSChecker) Register(to *request.Routes) {
 	op := func(id, method, path, summary string) huma.Operation {
 		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: []string{"Domains"}, Summary: summary}
 	}
 	check := op("verify-domain", http.MethodPost, "/v1/domains/{domain}/verify", "Check the customer's DNS now")
 	check.Tags = []string{request.TagCustomers}
-	request.Add(to, check, request.Tenant|request.Support, h.verifyDomain)
-	request.Add(to, op("preflight", http.MethodGet, "/v1/preflight/{name}", "Check the DNS of a name before it is added: what our records would break, and what the customer should know"), request.Reader|request.Tenant, h.showPreflight)
-	request.Add(to, op("confirm-dns-checks", http.MethodPost, "/v1/dns-checks/confirm", "State that many customers' records are really gone. Otherwise authd suspects its own resolvers, and waits for six hours"), request.Admin, h.confirmDNSChecks)
+	request.Register(to, check, request.AccessTenantOrApp|request.AccessSupport, h.verifyDomain)
+	request.Register(to, op("preflight", http.MethodGet, "/v1/preflight/{name}", "Check the DNS of a name before it is added: what our records would break, and what the customer should know"), request.AccessRead|request.AccessTenantOrApp, h.showPreflight)
+	request.Register(to, op("confirm-dns-checks", http.MethodPost, "/v1/dns-checks/confirm", "State that many customers' records are really gone. Otherwise authd suspects its own resolvers, and waits for six hours"), request.AccessAdmin, h.confirmDNSChecks)
 }
 
 // confirmDNSChecks lets the leader believe the bad news that waits because too many domains had it at once.
-func (h *DNSChecks) confirmDNSChecks(ctx context.Context, _ *struct{ request.Reason }) (*struct{ Body api.ConfirmedDNSChecks }, error) {
-	domains, ok := h.leader.ConfirmDNSChecks(ctx)
+func (h *DNSChecker) confirmDNSChecks(ctx context.Context, _ *struct{ request.ReasonParam }) (*struct{ Body api.ConfirmMissingResponse }, error) {
+	domains, ok := h.leader.ConfirmMissingRecords(ctx)
 	if !ok {
-		return nil, request.Problem(http.StatusServiceUnavailable, api.CodeNoLeader, "", "there is no leader that could continue").With("Retry-After", "1")
+		return nil, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "there is no leader that could continue").WithHeader("Retry-After", "1")
 	}
-	return &struct{ Body api.ConfirmedDNSChecks }{api.ConfirmedDNSChecks{Domains: domains}}, nil
+	return &struct{ Body api.ConfirmMissingResponse }{api.ConfirmMissingResponse{Domains: domains}}, nil
 }
 
 type (
 	// VerifyInput names the domain to check.
 	VerifyInput struct {
 		request.DomainPath
-		request.Wait
-		request.Reason
+		request.WaitParam
+		request.ReasonParam
 	}
-	verifyReply struct{ Body api.Verification }
+	verifyReply struct{ Body api.VerificationResult }
 )
 
-func (h *DNSChecks) verifyDomain(ctx context.Context, in *VerifyInput) (*verifyReply, error) {
+func (h *DNSChecker) verifyDomain(ctx context.Context, in *VerifyInput) (*verifyReply, error) {
 	out, err := h.Verify(ctx, in)
 	if err == nil {
 		withoutKeys(&out.Body.Domain)
@@ -75,91 +75,91 @@ func (h *DNSChecks) verifyDomain(ctx context.Context, in *VerifyInput) (*verifyR
 
 // Verify does a DNS check because somebody asks. What it finds counts at once. What it
 // misses counts once another check has confirmed it, as always: the leader checks again in ten minutes.
-func (h *DNSChecks) Verify(ctx context.Context, in *VerifyInput) (*verifyReply, error) {
-	req := request.From(ctx)
-	d, err := req.Domain(in.Domain)
+func (h *DNSChecker) Verify(ctx context.Context, in *VerifyInput) (*verifyReply, error) {
+	req := request.FromContext(ctx)
+	d, err := req.FindDomain(in.Domain)
 	if err != nil {
 		return nil, err
 	}
-	if _, _, err := h.Again(ctx, in.Wait); err != nil {
+	if _, _, err := h.PreviousResult(ctx, in.WaitParam); err != nil {
 		return nil, err
 	}
-	bounded, cancel := context.WithTimeout(ctx, ProbeTime)
+	bounded, cancel := context.WithTimeout(ctx, DNSCheckTimeout)
 	defer cancel()
-	asking, asked, err := h.Begin(bounded, req.Machine, d.Tenant, d.ProvenAt != 0)
+	asking, asked, err := h.AcquireBudget(bounded, req.State, d.Tenant, d.VerifiedAt != 0)
 	if err != nil {
 		return nil, err
 	}
 	defer asked.Done()
-	report, err := dnscheck.Full(asking, h.customers, req.Machine, d)
-	if errors.Is(err, dnscheck.ErrUnasked) && !asked.Busy() {
+	report, err := dnscheck.CheckFull(asking, h.customers, req.State, d)
+	if errors.Is(err, dnscheck.ErrNoResponse) && !asked.ServerBusy() {
 		h.leader.CheckDNSSoon(ctx, d.ID) // so that others see it, too
-		return nil, request.Problem(http.StatusBadGateway, api.CodeUnasked, "", "no name server could be asked about %s, so nothing was changed: %s", d.Name.Host(), err)
+		return nil, request.Errorf(http.StatusBadGateway, api.CodeUpstreamDNSFailure, "", "no name server could be asked about %s, so nothing was changed: %s", d.Name.Host(), err)
 	}
-	if err != nil && !asked.Busy() {
+	if err != nil && !asked.ServerBusy() {
 		return nil, fmt.Errorf("checking the DNS of %s: %w", d.Name.Host(), err)
 	}
-	out := api.Verification{
+	out := api.VerificationResult{
 		Complete: report.Complete(), Zone: report.Zone.Host(),
-		Servers: append([]string{}, report.Servers...), Silent: append([]string{}, report.Silent...),
+		Servers: append([]string{}, report.Servers...), UnreachableServers: append([]string{}, report.Failures...),
 	}
-	found, _ := dnscheck.Better(d, report.Command())
-	if req.Machine.Settings().VerificationOff {
+	found, _ := dnscheck.KeepOnlyImprovements(d, report.Command())
+	if req.State.Settings().VerificationDisabled {
 		found = report.Command() // nobody else checks
 	}
-	if asked.Busy() { // what is missing may only not have been asked for
+	if asked.ServerBusy() { // what is missing may only not have been asked for
 		out.Complete = false
 		out.Detail = fmt.Sprintf("the name servers of %s are busy with other queries from authd, which checks again within a minute", d.Name.Host())
-	} else if d.DNSCheckChanges(found, h.now().Unix()) {
+	} else if d.IsChangedByCheck(found, h.now().Unix()) {
 		// What the customer did to their DNS is no change of whoever had authd do the check.
-		results, index, err := h.ProposeFor(ctx, cluster.Actor{ID: leader.ActorDNSChecks, Reason: in.Reason.Reason}, found)
+		results, index, err := h.ProposeAs(ctx, cluster.Actor{ID: leader.ActorDNSChecks, Reason: in.ReasonParam.Reason}, found)
 		if err != nil {
 			return nil, err
 		}
-		if r := results[0].Refusal; r != nil && r.Kind != apply.KindInvalid && r.Kind != apply.KindConflict {
-			return nil, request.Refused(r)
+		if r := results[0].Rejection; r != nil && r.Kind != apply.KindInvalid && r.Kind != apply.KindConflict {
+			return nil, request.FromRejection(r)
 		} else if r != nil {
 			out.Detail = r.Message // an answer, and no error: another tenant has a part of the name
-		} else if err := h.WaitServed(ctx, in.Wait, index, h.QuestionsFor(ctx, in.Wait, []state.Command{found}, results)...); err != nil {
+		} else if err := h.WaitIfRequested(ctx, in.WaitParam, index, h.PropagationQuestions(ctx, in.WaitParam, []state.Command{found}, results)...); err != nil {
 			return nil, err
 		}
 	}
 	if out.Detail == "" { // neither busy nor refused
-		h.leader.TellDNSCheck(ctx, report, request.TimeOf(h.Replica.Machine(), h.now()))
+		h.leader.ShareDNSCheck(ctx, report, request.ClusterTime(h.Replica.State(), h.now()))
 	}
 	if !out.Complete {
 		h.leader.CheckDNSSoon(ctx, d.ID)
 	}
-	m := h.Replica.Machine()
+	m := h.Replica.State()
 	now, ok := m.Domain(d.ID)
 	if !ok {
-		return nil, RemovedMeanwhile(d.ID)
+		return nil, ConcurrentDeletionError(d.ID)
 	}
-	out.Domain = ViewWithKeys(m, now)
-	SetZone(&out.Domain, report.Zone)
-	viewReport(&out, report, asked.Busy())
+	out.Domain = ViewDomainWithKeys(m, now)
+	SetCustomerZone(&out.Domain, report.Zone)
+	viewReport(&out, report, asked.ServerBusy())
 	return &verifyReply{out}, nil
 }
 
 // placeNew finds the zone in which a new customer adds the records, before the first DNS check. A registered domain is a zone, so most customers'
 // name servers are not asked. If they don't answer soon, the registered domain counts.
-func (h *DNSChecks) placeNew(ctx context.Context, m state.Machine, d *state.Domain, out *api.Domain) {
+func (h *DNSChecker) placeNew(ctx context.Context, m state.State, d *state.Domain, out *api.Domain) {
 	above := d.Name
-	if d.Mode == zone.Delegated {
+	if d.Mode == zone.ModeDelegated {
 		above = above.Parent()
 	}
-	if above == d.Registrable || d.State != state.Pending || d.ZoneLabels != 0 {
+	if above == d.RegisteredDomain || d.State != state.DomainPending || d.ZoneLabels != 0 {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, placeTime)
 	defer cancel()
-	ctx, asked, err := h.Begin(ctx, m, d.Tenant, false)
+	ctx, asked, err := h.AcquireBudget(ctx, m, d.Tenant, false)
 	if err != nil {
 		return
 	}
 	defer asked.Done()
-	if in := dnscheck.ZoneOf(ctx, h.customers, m, d); in != "" {
-		SetZone(out, in)
+	if in := dnscheck.FindCustomerZone(ctx, h.customers, m, d); in != "" {
+		SetCustomerZone(out, in)
 	}
 }
 
@@ -167,17 +167,17 @@ func (h *DNSChecks) placeNew(ctx context.Context, m state.Machine, d *state.Doma
 const placeTime = 2 * time.Second
 
 // viewReport adds what a DNS check found for each record. busy: some was not asked for.
-func viewReport(out *api.Verification, report *dnscheck.Report, busy bool) {
+func viewReport(out *api.VerificationResult, report *dnscheck.Report, busy bool) {
 	out.Domain.Notes, out.Domain.NotesData = viewNotes(report.Notes)
 	right := 0
 	for i := range min(len(report.Records), len(out.Domain.Records)) {
 		r, to := &report.Records[i], &out.Domain.Records[i]
-		if busy && r.Seen.Status == state.Unknown {
+		if busy && r.Observed.Status == state.StatusUnknown {
 			continue // what was known stays
 		}
 		to.Status, to.Answer, to.Fix = r.Status().String(), r.Answer, string(r.Fix)
 		advise(to, r.Advice)
-		if r.Seen.Status == state.Found {
+		if r.Observed.Status == state.StatusFound {
 			to.Answer = ""
 			right++
 		}
@@ -191,7 +191,7 @@ func viewReport(out *api.Verification, report *dnscheck.Report, busy bool) {
 // advise tells the customer what to do about a record.
 func advise(r *api.Record, m i18n.Message) {
 	r.Advice, r.AdviceData = m.Text, nil
-	_, r.Remedy = i18n.English().Parts(m)
+	_, r.Remedy = i18n.English().FormatParts(m)
 	if m.Code != "" {
 		r.AdviceData = &api.AdviceData{Code: m.Code, Values: m.Values}
 	}
@@ -210,16 +210,16 @@ func viewNotes(notes []i18n.Message) (sentences []string, data []api.AdviceData)
 }
 
 // Last adds what the leader's last DNS check found for these records, and returns it.
-func (h *DNSChecks) Last(ctx context.Context, d *state.Domain, out *api.Domain) leader.DNSCheckState {
+func (h *DNSChecker) FillLastCheck(ctx context.Context, d *state.Domain, out *api.Domain) leader.DNSCheckStatus {
 	s, ok := h.leader.LastDNSCheck(ctx, d.ID)
 	if !ok || !addDNSCheck(out, &s) {
-		return leader.DNSCheckState{}
+		return leader.DNSCheckStatus{}
 	}
 	return s
 }
 
 // lastOfEach does so for a list of domains.
-func (h *DNSChecks) lastOfEach(ctx context.Context, list []api.Domain) []leader.DNSCheckState {
+func (h *DNSChecker) lastOfEach(ctx context.Context, list []api.Domain) []leader.DNSCheckStatus {
 	ids := make([]state.ID, len(list))
 	for i := range list {
 		ids[i], _ = state.ParseID(list[i].ID) // we have written it
@@ -229,15 +229,15 @@ func (h *DNSChecks) lastOfEach(ctx context.Context, list []api.Domain) []leader.
 	all := h.leader.LastDNSChecks(ctx, ids)
 	for i := range all {
 		if !addDNSCheck(&list[i], &all[i]) {
-			all[i] = leader.DNSCheckState{}
+			all[i] = leader.DNSCheckStatus{}
 		}
 	}
 	return all
 }
 
 // addDNSCheck adds what a check found to a domain. It returns false if there was none and none comes, or if it was for other records.
-func addDNSCheck(out *api.Domain, s *leader.DNSCheckState) bool {
-	if s.At == 0 && s.Next == 0 {
+func addDNSCheck(out *api.Domain, s *leader.DNSCheckStatus) bool {
+	if s.CheckedAt == 0 && s.NextCheckAt == 0 {
 		return false
 	}
 	for i := range s.Records { // the customer may have chosen other records since
@@ -245,17 +245,17 @@ func addDNSCheck(out *api.Domain, s *leader.DNSCheckState) bool {
 			return false
 		}
 	}
-	out.DNSCheck = &api.DNSCheck{At: request.MomentOrNil(s.At), NextAt: request.MomentOrNil(s.Next), Silent: s.Silent, SilentSince: request.MomentOrNil(s.SilentSince)}
+	out.DNSCheck = &api.DNSCheck{At: request.UnixTimeOrNil(s.CheckedAt), NextAt: request.UnixTimeOrNil(s.NextCheckAt), UnreachableServers: s.UnreachableServers, UnreachableSince: request.UnixTimeOrNil(s.UnreachableSince)}
 	out.Notes, out.NotesData = viewNotes(s.Notes)
 	for i := range s.Records {
 		seen, to := &s.Records[i], &out.Records[i]
 		to.Answer, to.Fix = seen.Answer, string(seen.Fix)
 		advise(to, seen.Advice)
 	}
-	if s.At != 0 && len(s.Records) == 0 { // nobody answered
+	if s.CheckedAt != 0 && len(s.Records) == 0 { // nobody answered
 		for i := range out.Records {
-			if r := &out.Records[i]; r.Status != state.Found.String() && !r.ForPaste() {
-				advise(r, i18n.Tell("servers-silent"))
+			if r := &out.Records[i]; r.Status != state.StatusFound.String() && !r.OnlyForTXTKeys() {
+				advise(r, i18n.NewMessage("servers-silent"))
 			}
 		}
 	}
@@ -265,19 +265,19 @@ func addDNSCheck(out *api.Domain, s *leader.DNSCheckState) bool {
 
 // checkNextRecords checks the customer's DNS before somebody rotates a domain's keys by hand. It refuses that if the
 // record of the next key is gone. If nobody answers, the last DNS check counts.
-func (h *DNSChecks) checkNextRecords(ctx context.Context, d *state.Domain) error {
-	m, ring := h.Replica.Machine(), d.Ring()
-	if m.Settings().VerificationOff || !m.Signs(d) {
+func (h *DNSChecker) checkNextRecords(ctx context.Context, d *state.Domain) error {
+	m, ring := h.Replica.State(), d.Ring()
+	if m.Settings().VerificationDisabled || !m.CanSign(d) {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, ProbeTime)
+	ctx, cancel := context.WithTimeout(ctx, DNSCheckTimeout)
 	defer cancel()
-	ctx, asked, err := h.Begin(ctx, m, d.Tenant, true)
+	ctx, asked, err := h.AcquireBudget(ctx, m, d.Tenant, true)
 	if err != nil {
 		return nil
 	}
 	defer asked.Done()
-	report, err := dnscheck.Full(ctx, h.customers, m, d)
+	report, err := dnscheck.CheckFull(ctx, h.customers, m, d)
 	if err != nil {
 		return nil
 	}
@@ -286,11 +286,11 @@ func (h *DNSChecks) checkNextRecords(ctx context.Context, d *state.Domain) error
 		if r.Purpose != state.PurposeDKIM && r.Purpose != state.PurposeDelegation {
 			continue
 		}
-		k, ok := ring.BySelector(d.SlotLabel(r.Record))
-		next := d.Mode == zone.Delegated || ok && k.Stage == keys.Standby && ring.Finds(k) && ring.SwitchCanWait(k.Algorithm)
-		if s := seen[r.Record.Seen].Status; next && (s == state.Missing || s == state.Wrong) {
+		k, ok := ring.KeyBySelector(d.SlotLabel(r.CustomerRecord))
+		next := d.Mode == zone.ModeDelegated || ok && k.Stage == keys.Standby && ring.IsResolvable(k) && ring.SwitchCanWait(k.Algorithm)
+		if s := seen[r.CustomerRecord.ObservedIndex].Status; next && (s == state.StatusMissing || s == state.StatusWrong) {
 			h.leader.CheckDNSSoon(ctx, d.ID)
-			return request.Problem(http.StatusConflict, api.CodeConflict, "domain",
+			return request.Errorf(http.StatusConflict, api.CodeConflict, "domain",
 				"the DNS record %s of the next key is not in the customer's DNS any more, so receivers could not verify the mail: authd check %s says what to do",
 				r.Owner.Host(), d.Name.Host())
 		}
@@ -299,12 +299,12 @@ func (h *DNSChecks) checkNextRecords(ctx context.Context, d *state.Domain) error
 }
 
 // TXT asks the servers of a name's zone for its TXT records.
-func (h *DNSChecks) TXT(ctx context.Context, name string) ([]string, error) {
-	return h.TXTFor(ctx, dnsprobe.Party{}, name)
+func (h *DNSChecker) LookupTXT(ctx context.Context, name string) ([]string, error) {
+	return h.LookupTXTAs(ctx, dnsprobe.Requester{}, name)
 }
 
 // TXTFor is TXT with queries that count for a party.
-func (h *DNSChecks) TXTFor(ctx context.Context, by dnsprobe.Party, name string) ([]string, error) {
+func (h *DNSChecker) LookupTXTAs(ctx context.Context, by dnsprobe.Requester, name string) ([]string, error) {
 	if h.customers == nil {
 		return nil, errors.New("this node asks no name servers")
 	}
@@ -312,11 +312,11 @@ func (h *DNSChecks) TXTFor(ctx context.Context, by dnsprobe.Party, name string) 
 	if err != nil {
 		return nil, err
 	}
-	found, err := h.customers.Trace(ctx, dnsprobe.Request{Questions: []zone.Question{{Name: n, Type: zone.TypeTXT}}, Servers: 1, Party: by})
+	found, err := h.customers.Trace(ctx, dnsprobe.TraceRequest{Questions: []zone.Question{{Name: n, Type: zone.TypeTXT}}, ServersPerZone: 1, Requester: by})
 	if err != nil {
 		return nil, err
 	}
-	if len(found) != 1 || len(found[0].Views) == 0 || found[0].Views[0].Outcome == dnsprobe.Unknown { // also where a CNAME leads
+	if len(found) != 1 || len(found[0].Views) == 0 || found[0].Views[0].Outcome == dnsprobe.OutcomeUnknown { // also where a CNAME leads
 		return nil, fmt.Errorf("no name server of %s answers", name)
 	}
 	var texts []string
@@ -329,4 +329,4 @@ func (h *DNSChecks) TXTFor(ctx context.Context, by dnsprobe.Party, name string) 
 }
 
 // Soon has the leader check a domain's DNS soon.
-func (h *DNSChecks) Soon(ctx context.Context, id state.ID) { h.leader.CheckDNSSoon(ctx, id) }
+func (h *DNSChecker) CheckSoon(ctx context.Context, id state.ID) { h.leader.CheckDNSSoon(ctx, id) }

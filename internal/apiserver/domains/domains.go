@@ -35,51 +35,51 @@ func (h *API) register(to *request.Routes) {
 	create := first("add-domain", http.MethodPost, "/v1/domains", "Add a customer's domain, and get the link to send to the customer")
 	create.Description = "One request adds the domain, and its tenant if there is none. The same request again returns the same domain, with a new link."
 	create.DefaultStatus = http.StatusCreated
-	create.Responses = to.Also(http.StatusOK, "The domain was there already", api.AddedDomain{})
-	to.Omit(api.NewDomain{}, "keys", "signs_up_to") // only for admins, who find them at POST /v1/import
-	request.Add(to, create, request.Tenant, h.addDomain)
+	create.Responses = to.ExtraResponse(http.StatusOK, "The domain was there already", api.AddedDomain{})
+	to.OmitProperties(api.NewDomain{}, "keys", "signs_up_to") // only for admins, who find them at POST /v1/import
+	request.Register(to, create, request.AccessTenantOrApp, h.addDomain)
 	list := first("list-domains", http.MethodGet, "/v1/domains", "List domains")
 	list.Description = "Lists of all domains and of verified domains are sorted by name, grouped by suffix. Pending domains are sorted by longest wait first. Lists for one tenant or another state are sorted by ID."
-	request.Add(to, list, request.Reader|request.Tenant, h.listDomains)
-	request.Add(to, first("show-domain", http.MethodGet, "/v1/domains/{domain}", "Show a domain: state, keys, and the records that the customer must add"), request.Reader|request.Tenant, h.showDomain)
-	request.Add(to, first("leave-domain", http.MethodDelete, "/v1/domains/{domain}", "Let a domain leave: it stops signing now, and is gone after 16 days"), request.Tenant|request.Conditional, h.leaveDomain)
-	request.Add(to, op("patch-domain", http.MethodPatch, "/v1/domains/{domain}", "Change a domain's pool, labels, policy, tenant, or how far above its name it signs"),
-		request.Tenant|request.Conditional, h.patchDomain)
-	request.Add(to, first("restore-domain", http.MethodPost, "/v1/domains/{domain}/restore", "Take a leaving domain back, with the same ID"), request.Tenant, h.restoreDomain)
+	request.Register(to, list, request.AccessRead|request.AccessTenantOrApp, h.listDomains)
+	request.Register(to, first("show-domain", http.MethodGet, "/v1/domains/{domain}", "Show a domain: state, keys, and the records that the customer must add"), request.AccessRead|request.AccessTenantOrApp, h.showDomain)
+	request.Register(to, first("leave-domain", http.MethodDelete, "/v1/domains/{domain}", "Let a domain leave: it stops signing now, and is gone after 16 days"), request.AccessTenantOrApp|request.SupportsPreconditions, h.leaveDomain)
+	request.Register(to, op("patch-domain", http.MethodPatch, "/v1/domains/{domain}", "Change a domain's pool, labels, policy, tenant, or how far above its name it signs"),
+		request.AccessTenantOrApp|request.SupportsPreconditions, h.patchDomain)
+	request.Register(to, first("restore-domain", http.MethodPost, "/v1/domains/{domain}/restore", "Take a leaving domain back, with the same ID"), request.AccessTenantOrApp, h.restoreDomain)
 }
 
 func (h *API) showDomain(ctx context.Context, in *struct {
 	request.DomainPath
-	Keys bool `query:"keys" doc:"Include the public keys: the field public of each key, and the field text of each record that a customer can paste in place of a CNAME."`
+	IncludeKeys bool `query:"keys" doc:"Include the public keys: the field public of each key, and the field text of each record that a customer can paste in place of a CNAME."`
 }) (*domainReply, error) {
-	req := request.From(ctx)
-	d, err := req.Domain(in.Domain)
+	req := request.FromContext(ctx)
+	d, err := req.FindDomain(in.Domain)
 	if err != nil {
 		return nil, err
 	}
-	out := replyWith(req.Machine, d)
-	if in.Keys {
-		out.Body = ViewWithKeys(req.Machine, d)
+	out := replyWith(req.State, d)
+	if in.IncludeKeys {
+		out.Body = ViewDomainWithKeys(req.State, d)
 	}
-	if d.State == state.Pending && d.Mode == zone.CNAME {
-		out.Body.Names = &api.Names{DKIM: d.Names.DKIM, Bounce: d.Names.Bounce, Click: d.Names.Click}
+	if d.State == state.DomainPending && d.Mode == zone.ModeCNAME {
+		out.Body.Names = &api.CNAMELabels{DKIM: d.Names.DKIM, Bounce: d.Names.Bounce, Tracking: d.Names.Tracking}
 	}
-	h.rings.waiting(ctx, req.Machine, d, out.Body.Keys)
-	if d.Unseen() {
+	h.rings.waiting(ctx, req.State, d, out.Body.Keys)
+	if d.IsVerifiedByImportOnly() {
 		h.dnsChecks.leader.CheckDNSSoon(ctx, d.ID)
 	}
-	out.Body.Mail = h.judge.mail(ctx, req.Machine, d, h.dnsChecks.Last(ctx, d, &out.Body))
-	out.Body.KeysExpectedAt, err = h.judge.expected.at(ctx, req.Machine, d)
+	out.Body.Mail = h.judge.mail(ctx, req.State, d, h.dnsChecks.FillLastCheck(ctx, d, &out.Body))
+	out.Body.KeysExpectedAt, err = h.judge.expected.at(ctx, req.State, d)
 	return out, err
 }
 
 func (h *API) patchDomain(ctx context.Context, in *struct {
 	request.DomainPath
-	request.Wait
-	request.Reason
+	request.WaitParam
+	request.ReasonParam
 	Body api.DomainPatch
 }) (*domainReply, error) {
-	d, err := request.From(ctx).Domain(in.Domain)
+	d, err := request.FromContext(ctx).FindDomain(in.Domain)
 	if err != nil {
 		return nil, err
 	}
@@ -87,16 +87,16 @@ func (h *API) patchDomain(ctx context.Context, in *struct {
 		if in.Body != (api.DomainPatch{Mode: mode}) {
 			return nil, request.Invalid("mode", "changing the mode recreates the domain: do it in a separate request")
 		}
-		return domainAfter(h.Writer, d.ID, h.ChangeMode(ctx, in.Wait, in.Reason.Reason, d, *mode))
+		return domainAfter(h.Writer, d.ID, h.ChangeMode(ctx, in.WaitParam, in.ReasonParam.Reason, d, *mode))
 	}
 	if tenant := in.Body.Tenant; tenant != nil {
-		if !request.From(ctx).Who.IsAdmin() {
+		if !request.FromContext(ctx).Caller.IsAdmin() {
 			return nil, request.Forbidden("tenant", "only an admin can give a domain to another tenant; leave tenant out")
 		}
 		if in.Body != (api.DomainPatch{Tenant: tenant}) {
 			return nil, request.Invalid("tenant", "give the domain to another tenant in a request of its own")
 		}
-		result, err := h.Write(ctx, in.Wait, in.Reason.Reason, state.MoveDomain{ID: d.ID, Tenant: *tenant})
+		result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, state.TransferDomain{ID: d.ID, Tenant: *tenant})
 		out, err := domainAfter(h.Writer, d.ID, err)
 		if err != nil {
 			return nil, err
@@ -105,68 +105,68 @@ func (h *API) patchDomain(ctx context.Context, in *struct {
 			out.Body.RemovedRecords = append(out.Body.RemovedRecords, viewRemoved(s))
 		}
 		// The reply must say until when the former tenant's keys verify.
-		m := h.Replica.Machine()
+		m := h.Replica.State()
 		if d, ok := m.Domain(d.ID); ok {
-			out.Body.Mail = h.judge.mail(ctx, m, d, h.dnsChecks.Last(ctx, d, &out.Body))
+			out.Body.Mail = h.judge.mail(ctx, m, d, h.dnsChecks.FillLastCheck(ctx, d, &out.Body))
 		}
 		return out, nil
 	}
 	command := state.PatchDomain{ID: d.ID, Pool: in.Body.Pool, Labels: in.Body.Labels, DMARC: in.Body.DMARC}
 	if command.DMARC != nil {
-		if err := request.CheckPolicy(*command.DMARC); err != nil {
+		if err := request.CheckDMARCPolicy(*command.DMARC); err != nil {
 			return nil, err
 		}
-		if err := checkReportHosts(request.From(ctx).Machine, *command.DMARC, request.From(ctx).Who.Tenant == ""); err != nil {
+		if err := checkReportHosts(request.FromContext(ctx).State, *command.DMARC, request.FromContext(ctx).Caller.Tenant == ""); err != nil {
 			return nil, err
 		}
 	}
-	if in.Body.SignsUpTo != nil {
+	if in.Body.SigningScope != nil {
 		top := zone.Name("")
-		if *in.Body.SignsUpTo != "" {
-			if top, err = request.Host("signs_up_to", *in.Body.SignsUpTo); err != nil {
+		if *in.Body.SigningScope != "" {
+			if top, err = request.ParseHost("signs_up_to", *in.Body.SigningScope); err != nil {
 				return nil, err
 			}
 		}
-		command.SignsUpTo = &top
+		command.SigningScope = &top
 	}
 	if in.Body.Names != nil {
 		command.Names = new(readNames(in.Body.Names))
 	}
-	result, err := h.Write(ctx, in.Wait, in.Reason.Reason, command)
+	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, command)
 	out, err := domainAfter(h.Writer, d.ID, err)
 	if err == nil {
-		out.ETag = request.ETag(result.Tag)
+		out.ETag = request.FormatETag(result.ETag)
 	}
 	return out, err
 }
 
 func (h *API) leaveDomain(ctx context.Context, in *struct {
 	request.DomainPath
-	request.Wait
-	request.Reason
-	Now     bool `query:"now" doc:"Remove it at once, and not in 16 days. Needs scope admin and a reason."`
-	Removes int  `query:"removes" minimum:"0" maximum:"50000000" doc:"How many domains you remove in a row. Needed for more than 100 within an hour: without it, the error is confirm."`
+	request.WaitParam
+	request.ReasonParam
+	Now          bool `query:"now" doc:"Remove it at once, and not in 16 days. Needs scope admin and a reason."`
+	ConfirmCount int  `query:"removes" minimum:"0" maximum:"50000000" doc:"How many domains you remove in a row. Needed for more than 100 within an hour: without it, the error is confirm."`
 }) (*leaveReply, error) {
-	req := request.From(ctx)
-	if first, done, err := h.Again(ctx, in.Wait); done {
+	req := request.FromContext(ctx)
+	if first, done, err := h.PreviousResult(ctx, in.WaitParam); done {
 		return h.left(first.ID, err)
 	}
-	d, err := req.Domain(in.Domain)
+	d, err := req.FindDomain(in.Domain)
 	if err != nil {
 		return nil, err
 	}
-	if in.Now && !req.Who.IsAdmin() {
+	if in.Now && !req.Caller.IsAdmin() {
 		return nil, request.Forbidden("now", "only an admin can end a domain at once; leave now out")
 	}
-	if in.Now && in.Reason.Reason == "" {
+	if in.Now && in.ReasonParam.Reason == "" {
 		return nil, request.Invalid("reason", "ending a domain at once needs a reason")
 	}
-	if d.State != state.Leaving || in.Now {
-		if p := h.removals.allow(req.Who.ID, d.Tenant, in.Removes, h.now()); p != nil {
+	if d.State != state.DomainDeleting || in.Now {
+		if p := h.removals.allow(req.Caller.ID, d.Tenant, in.ConfirmCount, h.now()); p != nil {
 			return nil, p
 		}
 	}
-	result, err := h.Write(ctx, in.Wait, in.Reason.Reason, state.LeaveDomain{ID: d.ID, Now: in.Now})
+	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, state.DeleteDomain{ID: d.ID, Immediate: in.Now})
 	if result.Changed {
 		h.removals.total.Inc()
 	}
@@ -187,33 +187,33 @@ func (h *API) left(id state.ID, err error) (*leaveReply, error) {
 
 func (h *API) restoreDomain(ctx context.Context, in *struct {
 	request.DomainPath
-	request.Wait
-	request.Reason
+	request.WaitParam
+	request.ReasonParam
 }) (*domainReply, error) {
-	d, err := request.From(ctx).Domain(in.Domain)
+	d, err := request.FromContext(ctx).FindDomain(in.Domain)
 	if err != nil {
 		return nil, err
 	}
-	if _, done, err := h.Again(ctx, in.Wait); done {
+	if _, done, err := h.PreviousResult(ctx, in.WaitParam); done {
 		return domainAfter(h.Writer, d.ID, err)
 	}
 	command := state.RestoreDomain{ID: d.ID}
-	if d.State == state.Leaving {
+	if d.State == state.DomainDeleting {
 		bounded, cancel := context.WithTimeout(ctx, keyTime)
 		defer cancel()
-		command.Active, err = h.material.NextKeys(bounded, request.From(ctx).Who.Flow(), d.ID, d.Ring().ReviveNeeds(d.Algorithms))
+		command.Active, err = h.material.GenerateNextKeys(bounded, request.FromContext(ctx).Caller.Flow(), d.ID, d.Ring().AlgorithmsNeedingKey(d.Algorithms))
 		if err != nil {
 			return nil, keyless(d.Name, err)
 		}
 	}
-	if _, err = h.Write(ctx, in.Wait, in.Reason.Reason, command); err == nil {
+	if _, err = h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, command); err == nil {
 		h.dnsChecks.leader.CheckDNSSoon(ctx, d.ID) // nobody checked while it was leaving
 	}
 	return domainAfter(h.Writer, d.ID, err)
 }
 
 // ChangeMode has a domain's customer add other records than planned.
-func (h *API) ChangeMode(ctx context.Context, w request.Wait, reason string, d *state.Domain, text string) error {
+func (h *API) ChangeMode(ctx context.Context, w request.WaitParam, reason string, d *state.Domain, text string) error {
 	mode, err := readMode(text)
 	if err != nil {
 		return err
@@ -226,24 +226,24 @@ func (h *API) ChangeMode(ctx context.Context, w request.Wait, reason string, d *
 
 // firstKeys says when domains get their first keys.
 type firstKeys struct {
-	*request.Walks
+	*request.ScanLimiter
 	now func() time.Time
 }
 
 // at says when the first key of an imported domain is expected; nil: it is there.
-func (h *firstKeys) at(ctx context.Context, m state.Machine, d *state.Domain) (*time.Time, error) {
-	if len(d.Ring().Keys) > 0 || d.State == state.Leaving {
+func (h *firstKeys) at(ctx context.Context, m state.State, d *state.Domain) (*time.Time, error) {
+	if len(d.Ring().Keys) > 0 || d.State == state.DomainDeleting {
 		return nil, nil
 	}
-	done, err := h.Walk(ctx)
+	done, err := h.Acquire(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer done()
-	before, waits := m.KeysBefore(d)
+	before, waits := m.FirstKeyQueuePosition(d)
 	if !waits {
 		return nil, nil
 	}
-	at := request.Moment(h.now().Add(time.Duration(before+1) * rsaKeyTime).Unix())
+	at := request.UnixTime(h.now().Add(time.Duration(before+1) * rsaKeyTime).Unix())
 	return &at, nil
 }

@@ -16,19 +16,19 @@ import (
 
 // domainsWanted is the query of a list of domains.
 type domainsWanted struct {
-	request.Page
+	request.PageParams
 	Tenant string `query:"tenant" maxLength:"63"`
 	Pool   string `query:"pool" maxLength:"63"`
 	State  string `query:"state" enum:"pending,verified,degraded,lost,leaving"`
 
-	Incomplete    bool      `query:"incomplete" doc:"Only verified domains whose DNS lacks a record that a next key needs."`
-	Mistaken      bool      `query:"mistaken" doc:"Only pending domains whose customer has to correct a mistake, such as a record with a wrong name."`
-	Pasted        bool      `query:"pasted" doc:"Only verified domains whose next key cannot sign, because the customer's DNS has the key itself as a TXT record, and no record for the next key."`
-	Troubled      bool      `query:"troubled" doc:"Only domains that need attention, worst first: lost and degraded ones, verified ones where something is wrong with a key's record or with the customer's name servers, and pending ones whose customer made a mistake."`
-	DNSChecks     bool      `query:"dns_checks" doc:"Add what the last check of each customer's DNS found (dns_check, notes, and the advice for each record), and mail."`
-	Compromised   bool      `query:"compromised" doc:"Only domains with a compromised key whose signatures still verify."`
-	MailFails     bool      `query:"mail_fails" doc:"Only domains whose mail fails at a receiver where it passed before, as DMARC reports say."`
-	WaitingBefore time.Time `query:"waiting_before" doc:"Only pending domains that already waited for their customer's records at this time, and that end if the records do not come."`
+	Incomplete     bool      `query:"incomplete" doc:"Only verified domains whose DNS lacks a record that a next key needs."`
+	Misconfigured  bool      `query:"mistaken" doc:"Only pending domains whose customer has to correct a mistake, such as a record with a wrong name."`
+	Pasted         bool      `query:"pasted" doc:"Only verified domains whose next key cannot sign, because the customer's DNS has the key itself as a TXT record, and no record for the next key."`
+	NeedsAttention bool      `query:"troubled" doc:"Only domains that need attention, worst first: lost and degraded ones, verified ones where something is wrong with a key's record or with the customer's name servers, and pending ones whose customer made a mistake."`
+	DNSChecks      bool      `query:"dns_checks" doc:"Add what the last check of each customer's DNS found (dns_check, notes, and the advice for each record), and mail."`
+	Compromised    bool      `query:"compromised" doc:"Only domains with a compromised key whose signatures still verify."`
+	MailFailing    bool      `query:"mail_fails" doc:"Only domains whose mail fails at a receiver where it passed before, as DMARC reports say."`
+	WaitingBefore  time.Time `query:"waiting_before" doc:"Only pending domains that already waited for their customer's records at this time, and that end if the records do not come."`
 
 	doubted doubts
 	now     int64 // seconds since 1970
@@ -36,37 +36,37 @@ type domainsWanted struct {
 
 // has says whether somebody wants a domain in the list, and may see it.
 func (in *domainsWanted) has(req *request.Request, d *state.Domain) bool {
-	return req.Who.Sees(d.Tenant) && (!in.Troubled || in.doubted.needs(req.Machine, d)) && (in.Tenant == "" || in.Tenant == d.Tenant) &&
+	return req.Caller.CanAccessTenant(d.Tenant) && (!in.NeedsAttention || in.doubted.needs(req.State, d)) && (in.Tenant == "" || in.Tenant == d.Tenant) &&
 		(in.Pool == "" || in.Pool == d.Pool) && (in.State == "" || in.State == d.State.String()) &&
-		(!in.Incomplete || d.Group() == state.GroupIncomplete) && (!in.Mistaken || d.Group() == state.GroupMistaken) && (!in.MailFails || failsMail(req.Machine, d)) &&
-		(!in.Pasted || d.Group() == state.GroupPasted && len(d.Awaited(d.Ring())) > 0) &&
-		(!in.Compromised || len(req.Machine.Exposures(d, in.now)) > 0) &&
-		(in.WaitingBefore.IsZero() || waitsAt(req.Machine, d, in.WaitingBefore.Unix()))
+		(!in.Incomplete || d.Group() == state.GroupIncomplete) && (!in.Misconfigured || d.Group() == state.GroupMisconfigured) && (!in.MailFailing || failsMail(req.State, d)) &&
+		(!in.Pasted || d.Group() == state.GroupTXTKeys && len(d.AwaitedRecords(d.Ring())) > 0) &&
+		(!in.Compromised || len(req.State.Exposures(d, in.now)) > 0) &&
+		(in.WaitingBefore.IsZero() || waitsAt(req.State, d, in.WaitingBefore.Unix()))
 }
 
-func failsMail(m state.Machine, d *state.Domain) bool {
-	_, _, fails := m.MailFails(d)
+func failsMail(m state.State, d *state.Domain) bool {
+	_, _, fails := m.FailingKey(d)
 	return fails
 }
 
 // pending says whether only pending domains are wanted.
 func (in *domainsWanted) pending() bool {
-	return in.State == state.Pending.String() || in.State == "" && !in.WaitingBefore.IsZero()
+	return in.State == state.DomainPending.String() || in.State == "" && !in.WaitingBefore.IsZero()
 }
 
 // waitsAt says whether a pending domain waited for its customer at a time, and ends if the customer does nothing.
-func waitsAt(m state.Machine, d *state.Domain, at int64) bool {
-	return d.State == state.Pending && m.EndsAt(d) != 0 && d.WaitsSince() < at
+func waitsAt(m state.State, d *state.Domain, at int64) bool {
+	return d.State == state.DomainPending && m.ExpiryTime(d) != 0 && d.WaitingSince() < at
 }
 
 func (h *API) listDomains(ctx context.Context, in *domainsWanted) (*struct{ Body api.DomainList }, error) {
-	req := request.From(ctx)
+	req := request.FromContext(ctx)
 	after, err := in.After()
 	if err != nil {
 		return nil, err
 	}
-	in.now = request.TimeOf(req.Machine, h.now())
-	if in.Troubled {
+	in.now = request.ClusterTime(req.State, h.now())
+	if in.NeedsAttention {
 		in.doubted = h.dnsChecks.doubted(ctx)
 	}
 	domains, err := domainsAfter(req, in, after)
@@ -75,15 +75,15 @@ func (h *API) listDomains(ctx context.Context, in *domainsWanted) (*struct{ Body
 	}
 	out, err := h.pageOf(ctx, in, after, domains)
 	if err == nil && in.DNSChecks {
-		h.judge.judgeAll(ctx, req.Machine, out.Items)
+		h.judge.judgeAll(ctx, req.State, out.Items)
 	}
 	return &struct{ Body api.DomainList }{out}, err
 }
 
 // pageOf takes the domains that somebody wants from a walk that begins with the place after which the page begins.
 func (h *API) pageOf(ctx context.Context, in *domainsWanted, after string, domains iter.Seq2[string, *state.Domain]) (out api.DomainList, err error) {
-	req := request.From(ctx)
-	done, err := h.Walk(ctx)
+	req := request.FromContext(ctx)
+	done, err := h.Acquire(ctx)
 	if err != nil {
 		return out, err
 	}
@@ -94,12 +94,12 @@ func (h *API) pageOf(ctx context.Context, in *domainsWanted, after string, domai
 		if place == after {
 			continue
 		}
-		if len(out.Items) == in.Limit || walked == request.MaxWalk {
+		if len(out.Items) == in.Limit || walked == request.MaxScanPerPage {
 			out.Next = request.CursorAfter(last)
 			break
 		}
 		if last, walked = place, walked+1; in.has(req, d) {
-			out.Items = append(out.Items, View(req.Machine, d))
+			out.Items = append(out.Items, ViewDomain(req.State, d))
 		}
 	}
 	return out, nil
@@ -108,18 +108,18 @@ func (h *API) pageOf(ctx context.Context, in *domainsWanted, after string, domai
 // domainsAfter walks the shortest list that has all domains that are wanted, each with its place: its ID and its name, or
 // since when it waits and its ID. It begins with the place that a page ended with; empty: with the first.
 func domainsAfter(req *request.Request, in *domainsWanted, after string) (iter.Seq2[string, *state.Domain], error) {
-	m := req.Machine
+	m := req.State
 	first, second, _ := strings.Cut(after, " ")
-	if in.Troubled && in.Tenant == "" && req.Who.Tenant == "" {
+	if in.NeedsAttention && in.Tenant == "" && req.Caller.Tenant == "" {
 		return in.doubted.after(m, after)
 	}
 	since, waiting := strconv.ParseInt(first, 10, 64)
-	if in.pending() && in.Tenant == "" && req.Who.Tenant == "" && !in.Mistaken && !in.MailFails && (after == "" || waiting == nil) {
+	if in.pending() && in.Tenant == "" && req.Caller.Tenant == "" && !in.Misconfigured && !in.MailFailing && (after == "" || waiting == nil) {
 		id, err := state.ParseID(second)
 		if after != "" && err != nil {
 			return nil, badPlace(after)
 		}
-		return longestFirst(m, state.Waiting{Domain: id, Since: since}, in.WaitingBefore), nil
+		return longestFirst(m, state.WaitingDomain{Domain: id, Since: since}, in.WaitingBefore), nil
 	}
 	var start state.ID
 	var name zone.Name
@@ -141,13 +141,13 @@ func domainsAfter(req *request.Request, in *domainsWanted, after string) (iter.S
 }
 
 func badPlace(after string) error {
-	return request.Invalid("cursor", "cursor %q is not one of this list", request.Bounded(request.CursorAfter(after)))
+	return request.Invalid("cursor", "cursor %q is not one of this list", request.Truncate(request.CursorAfter(after)))
 }
 
 // longestFirst walks the domains that wait for their customers, and that did so before a time; zero: all.
-func longestFirst(m state.Machine, from state.Waiting, before time.Time) iter.Seq2[string, *state.Domain] {
+func longestFirst(m state.State, from state.WaitingDomain, before time.Time) iter.Seq2[string, *state.Domain] {
 	return func(yield func(string, *state.Domain) bool) {
-		for w := range m.Waiting(from) {
+		for w := range m.WaitingDomains(from) {
 			if !before.IsZero() && w.Since >= before.Unix() {
 				return
 			}
@@ -159,29 +159,29 @@ func longestFirst(m state.Machine, from state.Waiting, before time.Time) iter.Se
 }
 
 func shortest(req *request.Request, in *domainsWanted, start state.ID, name zone.Name) iter.Seq[*state.Domain] {
-	m := req.Machine
-	if tenant := cmp.Or(req.Who.Tenant, in.Tenant); tenant != "" {
-		return m.DomainsOf(tenant, start)
+	m := req.State
+	if tenant := cmp.Or(req.Caller.Tenant, in.Tenant); tenant != "" {
+		return m.DomainsOfTenant(tenant, start)
 	}
 	switch {
-	case in.MailFails:
-		return m.WhoseMailFails(start)
+	case in.MailFailing:
+		return m.DomainsWithFailingMail(start)
 	case in.Incomplete:
-		return m.InGroup(state.GroupIncomplete, start)
-	case in.Mistaken:
-		return m.InGroup(state.GroupMistaken, start)
+		return m.DomainsInGroup(state.GroupIncomplete, start)
+	case in.Misconfigured:
+		return m.DomainsInGroup(state.GroupMisconfigured, start)
 	case in.Pasted:
-		return m.InGroup(state.GroupPasted, start)
+		return m.DomainsInGroup(state.GroupTXTKeys, start)
 	case in.pending():
-		return m.InGroup(state.GroupPending, start)
+		return m.DomainsInGroup(state.GroupPending, start)
 	}
 	switch in.State {
-	case state.Degraded.String():
-		return m.InGroup(state.GroupDegraded, start)
-	case state.Lost.String():
-		return m.InGroup(state.GroupLost, start)
-	case state.Leaving.String():
-		return m.InGroup(state.GroupLeaving, start)
+	case state.DomainDegraded.String():
+		return m.DomainsInGroup(state.GroupDegraded, start)
+	case state.DomainLost.String():
+		return m.DomainsInGroup(state.GroupLost, start)
+	case state.DomainDeleting.String():
+		return m.DomainsInGroup(state.GroupDeleting, start)
 	}
 	return m.DomainsByName(name, start)
 }

@@ -24,35 +24,35 @@ import (
 func TestANameThatNobodyCanAddHasAReason(t *testing.T) {
 	h := newHouse(t)
 	for _, c := range []struct{ domain, mode, reason string }{
-		{"custo mer", "cname", api.ReasonNoDomain},
-		{"-.example", "delegated", api.ReasonNoDomain},
-		{"_domainkey.customer.example", "delegated", api.ReasonNoDomain},
-		{"google._domainkey.customer.example", "cname", api.ReasonNoDomain},
+		{"custo mer", "cname", api.ReasonNotADomain},
+		{"-.example", "delegated", api.ReasonNotADomain},
+		{"_domainkey.customer.example", "delegated", api.ReasonNotADomain},
+		{"google._domainkey.customer.example", "cname", api.ReasonNotADomain},
 		{"co.uk", "cname", api.ReasonPublicSuffix},
 		{"co.uk", "delegated", api.ReasonPublicSuffix},
 		{"customer.example", "delegated", api.ReasonWholeDomain},
 	} {
-		a := h.Ask("POST", "/v1/domains", servertest.JSONText(t, api.NewDomain{Tenant: "acme", Domain: c.domain, Mode: c.mode}))
+		a := h.Do("POST", "/v1/domains", servertest.MustJSON(t, api.NewDomain{Tenant: "acme", Domain: c.domain, Mode: c.mode}))
 		if a.Code != http.StatusUnprocessableEntity || a.Problem.Code != api.CodeInvalid || a.Problem.Reason != c.reason {
 			t.Errorf("%s in mode %s: %d %s", c.domain, c.mode, a.Code, a.Body)
 		}
 	}
-	if a := h.Ask("POST", "/v1/domains", `{"tenant":"acme","domain":"co.uk","mode":"cname","dmarc":"x"}`); a.Problem.Field != "dmarc" || a.Problem.Reason != "" {
+	if a := h.Do("POST", "/v1/domains", `{"tenant":"acme","domain":"co.uk","mode":"cname","dmarc":"x"}`); a.Problem.Field != "dmarc" || a.Problem.Reason != "" {
 		t.Errorf("another field is wrong: %s", a.Body)
 	}
 }
 
 func TestAddedDomainSaysWhatTheCustomerMustAdd(t *testing.T) {
 	h := newHouse(t)
-	h.ChecksDNS(true)
-	a := h.Must(http.StatusCreated, "POST", "/v1/domains?wait=served&reason=signup",
+	h.SetVerification(true)
+	a := h.MustDo(http.StatusCreated, "POST", "/v1/domains?wait=served&reason=signup",
 		`{"tenant":"acme","domain":"Send.Customer.Example.","mode":"delegated","pool":"default","labels":{"plan":"gold"}}`)
-	d := servertest.Read[api.Domain](h, a)
+	d := servertest.Decode[api.Domain](h, a)
 	if a.Header().Get("Location") != "/v1/domains/"+d.ID || a.Header().Get("ETag") == "" {
 		t.Errorf("Location %q, ETag %q", a.Header().Get("Location"), a.Header().Get("ETag"))
 	}
 	if d.Domain != "send.customer.example" || d.Tenant != "acme" || d.Mode != "delegated" || d.Pool != "default" ||
-		d.State != "pending" || d.Labels["plan"] != "gold" || d.SignsUpTo != d.Domain || d.GoneAt == nil || d.UsableForSigning {
+		d.State != "pending" || d.Labels["plan"] != "gold" || d.SigningScope != d.Domain || d.DeleteAt == nil || d.UsableForSigning {
 		t.Errorf("%+v", d)
 	}
 	want := []api.Record{
@@ -62,14 +62,14 @@ func TestAddedDomainSaysWhatTheCustomerMustAdd(t *testing.T) {
 	if len(d.Records) != 2 || d.Records[0] != want[0] || d.Records[1] != want[1] {
 		t.Errorf("records %+v", d.Records)
 	}
-	if len(d.Keys) != 2 || d.Keys[0].Stage != "active" || d.Keys[1].Stage != "standby" || d.Keys[0].Public != "" {
+	if len(d.Keys) != 2 || d.Keys[0].Stage != "active" || d.Keys[1].Stage != "standby" || d.Keys[0].PublicKey != "" {
 		t.Errorf("keys %+v", d.Keys)
 	}
-	if k := h.WithKeys(d).Keys[0]; !strings.HasPrefix(k.Public, "v=DKIM1; k=rsa; p=") {
+	if k := h.GetDomainWithKeys(d).Keys[0]; !strings.HasPrefix(k.PublicKey, "v=DKIM1; k=rsa; p=") {
 		t.Errorf("with public keys: %+v", k)
 	}
-	if n := len(h.Waited); n != 1 || a.Header().Get("X-Authd-Index") != fmt.Sprint(h.Waited[0]) {
-		t.Errorf("waited for %v, index %s", h.Waited, a.Header().Get("X-Authd-Index"))
+	if n := len(h.WaitedIndexes); n != 1 || a.Header().Get("X-Authd-Index") != fmt.Sprint(h.WaitedIndexes[0]) {
+		t.Errorf("waited for %v, index %s", h.WaitedIndexes, a.Header().Get("X-Authd-Index"))
 	}
 	who := h.Actors[len(h.Actors)-1]
 	if who.ID == "" || who.Source != "192.0.2.1" || who.Reason != "signup" {
@@ -79,7 +79,7 @@ func TestAddedDomainSaysWhatTheCustomerMustAdd(t *testing.T) {
 
 func TestCNAMEDomainListsItsFiveRecords(t *testing.T) {
 	h := newHouse(t)
-	d := h.Claim("acme", "customer.example", "cname")
+	d := h.AddDomain("acme", "customer.example", "cname")
 	var names []string
 	for _, r := range d.Records {
 		if r.Type != "CNAME" || r.Status != "found" || !strings.Contains(r.Value, d.ID) {
@@ -97,10 +97,10 @@ func TestCNAMEDomainListsItsFiveRecords(t *testing.T) {
 
 func TestOverrideAndBoundNamesForAnAdmin(t *testing.T) {
 	h := newHouse(t)
-	h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"customer.example","mode":"delegated","override":true}`)
-	a := h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"old.example","mode":"cname","targets":
+	h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"customer.example","mode":"delegated","override":true}`)
+	a := h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"old.example","mode":"cname","targets":
 		{"keys":["a1.live.p-dns.test","a2.live.p-dns.test","a3.live.p-dns.test"],"bounce":"b.live.p-dns.test","click":"c.live.p-dns.test"}}`)
-	if d := servertest.Read[api.Domain](h, a); d.Records[0].Value != "a1.live.p-dns.test." || d.Records[3].Value != "b.live.p-dns.test." {
+	if d := servertest.Decode[api.Domain](h, a); d.Records[0].Value != "a1.live.p-dns.test." || d.Records[3].Value != "b.live.p-dns.test." {
 		t.Errorf("%+v", d.Records)
 	}
 }
@@ -108,14 +108,14 @@ func TestOverrideAndBoundNamesForAnAdmin(t *testing.T) {
 func TestListIsPagedAndFiltered(t *testing.T) {
 	h := newHouse(t)
 	for i := range 7 {
-		h.Claim("acme", fmt.Sprintf("s%d.customer.example", i), "cname")
+		h.AddDomain("acme", fmt.Sprintf("s%d.customer.example", i), "cname")
 	}
-	h.ChecksDNS(true)
-	h.Claim("globex", "send.customer2.example", "delegated")
+	h.SetVerification(true)
+	h.AddDomain("globex", "send.customer2.example", "delegated")
 	seen := map[string]bool{}
 	path, pages := "/v1/domains?limit=3&tenant=acme", 0
 	for cursor := ""; ; pages++ {
-		list := servertest.Read[api.DomainList](h, h.Must(http.StatusOK, "GET", path+"&cursor="+cursor, ""))
+		list := servertest.Decode[api.DomainList](h, h.MustDo(http.StatusOK, "GET", path+"&cursor="+cursor, ""))
 		for _, d := range list.Items {
 			if seen[d.ID] || d.Tenant != "acme" {
 				t.Errorf("%s of %s: twice, or another tenant's", d.ID, d.Tenant)
@@ -131,7 +131,7 @@ func TestListIsPagedAndFiltered(t *testing.T) {
 	}
 	inOrder := []string{}
 	for cursor, more := "", true; more; more = cursor != "" {
-		list := servertest.Read[api.DomainList](h, h.Must(http.StatusOK, "GET", "/v1/domains?limit=3&cursor="+cursor, ""))
+		list := servertest.Decode[api.DomainList](h, h.MustDo(http.StatusOK, "GET", "/v1/domains?limit=3&cursor="+cursor, ""))
 		for _, d := range list.Items {
 			inOrder = append(inOrder, d.Domain)
 		}
@@ -141,7 +141,7 @@ func TestListIsPagedAndFiltered(t *testing.T) {
 		t.Errorf("all domains, by name: %q", inOrder)
 	}
 	for query, want := range map[string]int{"state=pending": 1, "state=verified": 7, "state=leaving": 0, "pool=default": 8, "pool=both": 0} {
-		if list := servertest.Read[api.DomainList](h, h.Must(http.StatusOK, "GET", "/v1/domains?"+query, "")); len(list.Items) != want {
+		if list := servertest.Decode[api.DomainList](h, h.MustDo(http.StatusOK, "GET", "/v1/domains?"+query, "")); len(list.Items) != want {
 			t.Errorf("%s: %d, not %d", query, len(list.Items), want)
 		}
 	}
@@ -154,10 +154,10 @@ func TestEveryListIsPaged(t *testing.T) {
 			Items []any  `json:"items"`
 			Next  string `json:"next"`
 		}
-		all := servertest.Read[list](h, h.Must(http.StatusOK, "GET", path+"?limit=500&cursor=", ""))
+		all := servertest.Decode[list](h, h.MustDo(http.StatusOK, "GET", path+"?limit=500&cursor=", ""))
 		walked, cursor := 0, ""
 		for {
-			page := servertest.Read[list](h, h.Must(http.StatusOK, "GET", path+"?limit=1&cursor="+cursor, ""))
+			page := servertest.Decode[list](h, h.MustDo(http.StatusOK, "GET", path+"?limit=1&cursor="+cursor, ""))
 			if walked += len(page.Items); len(page.Items) > 1 {
 				t.Errorf("%s: %d on a page of one", path, len(page.Items))
 			}
@@ -172,7 +172,7 @@ func TestEveryListIsPaged(t *testing.T) {
 }
 
 // patch sends a PATCH with an If-Match.
-func (h *house) patch(token, match, body string) servertest.Answer {
+func (h *house) patch(token, match, body string) servertest.Response {
 	h.Helper()
 	r := httptest.NewRequest("PATCH", "/v1/domains/"+token, strings.NewReader(body))
 	r.Header.Set("Authorization", "Bearer "+h.Tokens["admin"])
@@ -184,39 +184,39 @@ func (h *house) patch(token, match, body string) servertest.Answer {
 
 func TestPatchHonoursIfMatch(t *testing.T) {
 	h := newHouse(t)
-	d := h.Claim("acme", "send.customer.example", "delegated")
-	seen := h.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID, "").Header().Get("ETag")
+	d := h.AddDomain("acme", "send.customer.example", "delegated")
+	seen := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "").Header().Get("ETag")
 	first := h.patch(d.ID, seen, `{"labels":{"a":"1"},"pool":"both","dmarc":"v=DMARC1; p=none","signs_up_to":"send.customer.example"}`)
 	if first.Code != http.StatusOK {
 		t.Fatalf("%d %s", first.Code, first.Body)
 	}
-	now := servertest.Read[api.Domain](h, first)
-	if now.Pool != "both" || now.Labels["a"] != "1" || now.DMARC == "" || now.SignsUpTo != d.Domain || first.Header().Get("ETag") == seen {
+	now := servertest.Decode[api.Domain](h, first)
+	if now.Pool != "both" || now.Labels["a"] != "1" || now.DMARC == "" || now.SigningScope != d.Domain || first.Header().Get("ETag") == seen {
 		t.Errorf("%+v, ETag %s", now, first.Header().Get("ETag"))
 	}
 	if a := h.patch(d.ID, seen, `{"labels":{"a":"2"}}`); a.Code != http.StatusPreconditionFailed || a.Problem.Code != "stale" {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
-	if a := h.patch(d.ID, first.Header().Get("ETag"), `{"labels":{}}`); a.Code != http.StatusOK || len(servertest.Read[api.Domain](h, a).Labels) != 0 {
+	if a := h.patch(d.ID, first.Header().Get("ETag"), `{"labels":{}}`); a.Code != http.StatusOK || len(servertest.Decode[api.Domain](h, a).Labels) != 0 {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
-	if a := h.patch(d.ID, "*", `{"signs_up_to":""}`); a.Code != http.StatusOK || servertest.Read[api.Domain](h, a).SignsUpTo != "customer.example" {
+	if a := h.patch(d.ID, "*", `{"signs_up_to":""}`); a.Code != http.StatusOK || servertest.Decode[api.Domain](h, a).SigningScope != "customer.example" {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
-	if kept := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); kept.DMARC == "" || kept.Pool != "both" {
+	if kept := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); kept.DMARC == "" || kept.Pool != "both" {
 		t.Errorf("what was left out changed: %+v", kept)
 	}
 }
 
 func TestLeaveAndRestore(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
-	left := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, ""))
-	if left.State != "leaving" || left.GoneAt == nil || left.LeavingAt == nil || left.UsableForSigning {
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	left := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, ""))
+	if left.State != "leaving" || left.DeleteAt == nil || left.DeletionScheduledAt == nil || left.UsableForSigning {
 		t.Errorf("%+v", left)
 	}
-	back := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/restore", ""))
-	if back.State != "verified" || back.ID != d.ID || !back.UsableForSigning || back.GoneAt != nil {
+	back := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/restore", ""))
+	if back.State != "verified" || back.ID != d.ID || !back.UsableForSigning || back.DeleteAt != nil {
 		t.Errorf("%+v", back)
 	}
 }
@@ -224,12 +224,12 @@ func TestLeaveAndRestore(t *testing.T) {
 // A domain whose keys were all revoked while it was leaving needs a fresh one.
 func TestRestoreBringsAKeyWhereNoneIsLeft(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
-	left := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, ""))
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	left := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, ""))
 	for _, k := range left.Keys {
-		h.Must(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/"+k.Selector+"/revoke", `{"reason":"leaked"}`)
+		h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/"+k.Selector+"/revoke", `{"reason":"leaked"}`)
 	}
-	back := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/restore", ""))
+	back := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/restore", ""))
 	if !back.UsableForSigning {
 		t.Errorf("%+v", back.Keys)
 	}
@@ -237,23 +237,23 @@ func TestRestoreBringsAKeyWhereNoneIsLeft(t *testing.T) {
 
 func TestDomainEndedNowIsGoneForEver(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
-	a := h.Must(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=fraud", "")
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	a := h.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=fraud", "")
 	if a.Body.Len() != 0 {
 		t.Errorf("a body: %s", a.Body)
 	}
-	h.Must(http.StatusNotFound, "GET", "/v1/domains/"+d.ID, "")
-	h.Must(http.StatusNotFound, "POST", "/v1/domains/"+d.ID+"/restore", "")
+	h.MustDo(http.StatusNotFound, "GET", "/v1/domains/"+d.ID, "")
+	h.MustDo(http.StatusNotFound, "POST", "/v1/domains/"+d.ID+"/restore", "")
 }
 
 func TestVerifyCommitsWhatTheParentSays(t *testing.T) {
 	h := newHouse(t)
-	h.ChecksDNS(true)
-	mine := h.Claim("acme", "send.customer.example", "delegated")
-	rival := h.Claim("globex", "send.customer.example", "delegated")
+	h.SetVerification(true)
+	mine := h.AddDomain("acme", "send.customer.example", "delegated")
+	rival := h.AddDomain("globex", "send.customer.example", "delegated")
 	server := func(token string) zone.Name { return servertest.MustName(token + ".ns1.p-dns.test") }
-	verify := func(token string) api.Verification {
-		return servertest.Read[api.Verification](h, h.Must(http.StatusOK, "POST", "/v1/domains/"+token+"/verify", ""))
+	verify := func(token string) api.VerificationResult {
+		return servertest.Decode[api.VerificationResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+token+"/verify", ""))
 	}
 	for name, ns := range map[string][]zone.Name{
 		"nothing":                     nil,
@@ -269,7 +269,7 @@ func TestVerifyCommitsWhatTheParentSays(t *testing.T) {
 			t.Errorf("%s: %+v", name, v)
 		}
 	}
-	if len(h.Soon) == 0 {
+	if len(h.RequestedChecks) == 0 {
 		t.Error("the leader is not told that something is missing")
 	}
 	h.DNS.NS = []zone.Name{server(mine.ID), servertest.MustName(mine.ID + ".ns2.p-dns.test")}
@@ -282,46 +282,46 @@ func TestVerifyCommitsWhatTheParentSays(t *testing.T) {
 	if v := verify(rival.ID); v.Domain.State != "verified" || v.Domain.Tenant != "globex" {
 		t.Errorf("%+v", v)
 	}
-	if d := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "GET", "/v1/domains/"+mine.ID, "")); d.State != "lost" || d.UsableForSigning {
+	if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+mine.ID, "")); d.State != "lost" || d.UsableForSigning {
 		t.Errorf("%+v", d)
 	}
 }
 
 func TestVerifyThatCouldNotAskChangesNothing(t *testing.T) {
 	h := newHouse(t)
-	d := h.Claim("acme", "send.customer.example", "delegated")
+	d := h.AddDomain("acme", "send.customer.example", "delegated")
 	before := h.Snapshot()
 	h.DNS.Err = errors.New("asking for the parent of send.customer.example: no resolver answered")
-	a := h.Ask("POST", "/v1/domains/"+d.ID+"/verify", "")
+	a := h.Do("POST", "/v1/domains/"+d.ID+"/verify", "")
 	if a.Code != http.StatusBadGateway || a.Problem.Code != "could_not_ask" || !strings.Contains(a.Problem.Detail, "nothing was changed") {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
 	if string(before) != string(h.Snapshot()) {
 		t.Error("something changed")
 	}
-	c := h.Claim("acme", "customer.example", "cname")
-	if a := h.Ask("POST", "/v1/domains/"+c.ID+"/verify", ""); a.Code != http.StatusBadGateway || a.Problem.Code != "could_not_ask" {
+	c := h.AddDomain("acme", "customer.example", "cname")
+	if a := h.Do("POST", "/v1/domains/"+c.ID+"/verify", ""); a.Code != http.StatusBadGateway || a.Problem.Code != "could_not_ask" {
 		t.Errorf("CNAME mode: %d %s", a.Code, a.Body)
 	}
 }
 
 // busyHost is a customer's DNS host for which too many questions wait.
-type busyHost struct{ *servertest.Customers }
+type busyHost struct{ *servertest.FakeCustomerDNS }
 
-func (b busyHost) Trace(ctx context.Context, r dnsprobe.Request) ([]dnsprobe.Trace, error) {
-	dnsprobe.NoteBusy(ctx)
+func (b busyHost) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
+	dnsprobe.MarkServerBusy(ctx)
 	return make([]dnsprobe.Trace, len(r.Questions)), nil
 }
 
 // Nobody is to blame for a busy DNS host. So a person reads what is known, and the leader checks soon.
 func TestVerifyAtABusyHostIsNoError(t *testing.T) {
 	h := newHouse(t)
-	d := h.Claim("acme", "send.customer.example", "delegated")
-	h.Configure(func(c *apiserver.Config) { c.Customers = busyHost{h.DNS} })
+	d := h.AddDomain("acme", "send.customer.example", "delegated")
+	h.Configure(func(c *apiserver.Config) { c.CustomerDNS = busyHost{h.DNS} })
 	before := h.Snapshot()
-	v := servertest.Read[api.Verification](h, h.Must(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", ""))
-	if v.Complete || v.Domain.State != d.State || v.Domain.Records[0].Advice != "" || !strings.Contains(v.Detail, "checks again within a minute") || len(h.Replica.Soon) != 1 {
-		t.Errorf("%+v; soon: %v", v, h.Replica.Soon)
+	v := servertest.Decode[api.VerificationResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", ""))
+	if v.Complete || v.Domain.State != d.State || v.Domain.Records[0].Advice != "" || !strings.Contains(v.Detail, "checks again within a minute") || len(h.Replica.RequestedChecks) != 1 {
+		t.Errorf("%+v; soon: %v", v, h.Replica.RequestedChecks)
 	}
 	if string(before) != string(h.Snapshot()) {
 		t.Error("something changed")
@@ -331,61 +331,61 @@ func TestVerifyAtABusyHostIsNoError(t *testing.T) {
 // Each DNS check costs others' name servers and resolvers as many questions as the zone's owner likes.
 func TestQuestionsAreChargedToTheTenantWhoCausedThem(t *testing.T) {
 	h := newHouse(t)
-	mine, other := h.Claim("acme", "send.customer.example", "delegated"), h.Claim("globex", "send.other.example", "delegated")
-	acme, _ := h.Machine().Accounts().Tenant("acme")
-	h.Handler.Limits().Spend(domains.QuestionsOf+"acme", domains.QuestionsForChange*acme.ChangeLimit(), 700, false, h.Now)
+	mine, other := h.AddDomain("acme", "send.customer.example", "delegated"), h.AddDomain("globex", "send.other.example", "delegated")
+	acme, _ := h.State().Accounts().Tenant("acme")
+	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", domains.QueriesPerChange*acme.ChangeLimit(), 700, false, h.Now)
 	for range 2 { // also if the platform's own token asks
-		a := h.Ask("POST", "/v1/domains/"+mine.ID+"/verify", "")
+		a := h.Do("POST", "/v1/domains/"+mine.ID+"/verify", "")
 		if a.Code != http.StatusTooManyRequests || a.Header().Get("Retry-After") == "" {
 			t.Errorf("%d %s", a.Code, a.Body)
 		}
 	}
-	h.Must(http.StatusOK, "POST", "/v1/domains/"+other.ID+"/verify", "")
+	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+other.ID+"/verify", "")
 	h.SetTime(h.Now.Add(time.Minute))
-	h.Must(http.StatusOK, "POST", "/v1/domains/"+mine.ID+"/verify", "")
+	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+mine.ID+"/verify", "")
 }
 
 func TestDomainMovesToAnotherTenant(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	if a := h.As("tenant:acme", "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`); a.Code != http.StatusForbidden {
 		t.Errorf("a tenant gives its domain away: %d %s", a.Code, a.Body)
 	}
-	moved := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`))
+	moved := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`))
 	if moved.Tenant != "globex" || moved.ID != d.ID || moved.Records[0].Value != d.Records[0].Value || moved.State != "verified" {
 		t.Errorf("%+v", moved)
 	}
 	if a := h.As("tenant:acme", "GET", "/v1/domains/"+d.ID, ""); a.Code != http.StatusNotFound {
 		t.Errorf("the old tenant still sees it: %d %s", a.Code, a.Body)
 	}
-	h.Must(http.StatusNotFound, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"nobody"}`)
+	h.MustDo(http.StatusNotFound, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"nobody"}`)
 }
 
 func TestExtraRecordsComeAndGo(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	base := "/v1/domains/send.customer.example/records"
-	h.Must(http.StatusOK, "PUT", base+"/default._bimi/TXT", `{"ttl":300,"values":["v=BIMI1; l=https://customer.example/logo.svg"]}`)
-	h.Must(http.StatusOK, "PUT", base+"/@/CAA", `{"ttl":300,"values":["0 issue \"ca.example\""]}`)
-	h.Must(http.StatusOK, "PUT", base+"/absolute.send.customer.example./A", `{"ttl":300,"values":["192.0.2.2","192.0.2.1"]}`)
-	h.Must(http.StatusOK, "PUT", base+"/sub/NS", `{"ttl":300,"values":["ns.example.test."]}`)
-	got := map[string]api.RecordRR{}
-	for _, r := range servertest.Read[api.RecordList](h, h.Must(http.StatusOK, "GET", base, "")).Items {
+	h.MustDo(http.StatusOK, "PUT", base+"/default._bimi/TXT", `{"ttl":300,"values":["v=BIMI1; l=https://customer.example/logo.svg"]}`)
+	h.MustDo(http.StatusOK, "PUT", base+"/@/CAA", `{"ttl":300,"values":["0 issue \"ca.example\""]}`)
+	h.MustDo(http.StatusOK, "PUT", base+"/absolute.send.customer.example./A", `{"ttl":300,"values":["192.0.2.2","192.0.2.1"]}`)
+	h.MustDo(http.StatusOK, "PUT", base+"/sub/NS", `{"ttl":300,"values":["ns.example.test."]}`)
+	got := map[string]api.RRset{}
+	for _, r := range servertest.Decode[api.RecordList](h, h.MustDo(http.StatusOK, "GET", base, "")).Items {
 		got[r.Name+" "+r.Type] = r
 	}
 	if len(got) != 4 || got["@ CAA"].TTL != 300 || len(got["absolute A"].Values) != 2 || got["default._bimi TXT"].Values[0] != `"v=BIMI1; l=https://customer.example/logo.svg"` {
 		t.Errorf("%+v", got)
 	}
-	served := h.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/records?served=true", "")
+	served := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/records?served=true", "")
 	if !strings.Contains(served.Body.String(), "default._bimi.send.customer.example.") {
 		t.Errorf("DNS does not answer it: %s", served.Body)
 	}
 	if a := h.As("tenant:acme", "DELETE", base+"/sub/NS", ""); a.Code != http.StatusForbidden {
 		t.Errorf("a tenant takes away what an admin handed to others: %d %s", a.Code, a.Body)
 	}
-	h.Must(http.StatusNoContent, "DELETE", base+"/sub/NS", "")
-	h.Must(http.StatusNotFound, "DELETE", base+"/sub/NS", "")
-	if left := servertest.Read[api.RecordList](h, h.Must(http.StatusOK, "GET", base, "")).Items; len(left) != 3 {
+	h.MustDo(http.StatusNoContent, "DELETE", base+"/sub/NS", "")
+	h.MustDo(http.StatusNotFound, "DELETE", base+"/sub/NS", "")
+	if left := servertest.Decode[api.RecordList](h, h.MustDo(http.StatusOK, "GET", base, "")).Items; len(left) != 3 {
 		t.Errorf("%+v", left)
 	}
 }
@@ -393,65 +393,65 @@ func TestExtraRecordsComeAndGo(t *testing.T) {
 func TestPlatformZone(t *testing.T) {
 	h := newHouse(t)
 	base := "/v1/zones/p-dns.test"
-	h.Must(http.StatusOK, "PUT", base+"/records/mx1/A", `{"ttl":3600,"values":["192.0.2.25"]}`)
-	z := servertest.Read[api.Zone](h, h.Must(http.StatusOK, "GET", base, ""))
+	h.MustDo(http.StatusOK, "PUT", base+"/records/mx1/A", `{"ttl":3600,"values":["192.0.2.25"]}`)
+	z := servertest.Decode[api.Zone](h, h.MustDo(http.StatusOK, "GET", base, ""))
 	if z.Contact != "host.master@p-dns.test" || len(z.Records) != 1 || z.Records[0].Name != "mx1" || len(z.NS) != 2 || z.NS[0].Name != "ns1.p-dns.test." || len(z.NS[0].Addresses) != 2 {
 		t.Errorf("%+v", z)
 	}
-	again := servertest.Read[api.Zone](h, h.Must(http.StatusOK, "PUT", base, ""))
+	again := servertest.Decode[api.Zone](h, h.MustDo(http.StatusOK, "PUT", base, ""))
 	if again.Contact != "hostmaster@p-dns.test" {
 		t.Errorf("%+v", again)
 	}
-	if served := h.Must(http.StatusOK, "GET", base+"/records?served=true", ""); !strings.Contains(served.Body.String(), `"name":"mx1.p-dns.test."`) {
+	if served := h.MustDo(http.StatusOK, "GET", base+"/records?served=true", ""); !strings.Contains(served.Body.String(), `"name":"mx1.p-dns.test."`) {
 		t.Errorf("%s", served.Body)
 	}
-	if p := servertest.Read[api.ParentCheck](h, h.Must(http.StatusOK, "GET", base+"/parent", "")); len(p.Want.Records) != 4 {
+	if p := servertest.Decode[api.ParentCheck](h, h.MustDo(http.StatusOK, "GET", base+"/parent", "")); len(p.Want.Records) != 4 {
 		t.Errorf("%+v", p)
 	}
-	h.Must(http.StatusNoContent, "DELETE", base+"/records/mx1/A", "")
-	h.Must(http.StatusOK, "PUT", "/v1/zones/q-dns.test", `{"contact":"hostmaster.q-dns.test"}`)
-	h.Must(http.StatusNoContent, "DELETE", "/v1/zones/q-dns.test", "")
-	h.Must(http.StatusNotFound, "GET", "/v1/zones/q-dns.test", "")
-	h.Must(http.StatusOK, "PUT", "/v1/servers/ns3", `{"addresses":["203.0.113.53"]}`)
-	h.Must(http.StatusNoContent, "DELETE", "/v1/servers/ns3", "")
+	h.MustDo(http.StatusNoContent, "DELETE", base+"/records/mx1/A", "")
+	h.MustDo(http.StatusOK, "PUT", "/v1/zones/q-dns.test", `{"contact":"hostmaster.q-dns.test"}`)
+	h.MustDo(http.StatusNoContent, "DELETE", "/v1/zones/q-dns.test", "")
+	h.MustDo(http.StatusNotFound, "GET", "/v1/zones/q-dns.test", "")
+	h.MustDo(http.StatusOK, "PUT", "/v1/servers/ns3", `{"addresses":["203.0.113.53"]}`)
+	h.MustDo(http.StatusNoContent, "DELETE", "/v1/servers/ns3", "")
 }
 
 // What GET says of a pool can be sent again and changes nothing.
 func TestPoolRoundTrip(t *testing.T) {
 	h := newHouse(t)
-	h.Must(http.StatusOK, "PATCH", "/v1/pools/edge", `{"spf":["ip6:2001:db8::/32"],"mx":[{"preference":10,"host":"mx.example."}],"click":{"cname":"edge.example.test"},"dmarc":"v=DMARC1; p=none","labels":{"a":"b"},
+	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/edge", `{"spf":["ip6:2001:db8::/32"],"mx":[{"preference":10,"host":"mx.example."}],"click":{"cname":"edge.example.test"},"dmarc":"v=DMARC1; p=none","labels":{"a":"b"},
 		"dkim":{"algorithms":["ed25519"],"period":"1440h","publish_safety":"90m","retire":"361h"}}`)
-	shown := servertest.Read[map[string]any](h, h.Must(http.StatusOK, "GET", "/v1/pools/edge", ""))
+	shown := servertest.Decode[map[string]any](h, h.MustDo(http.StatusOK, "GET", "/v1/pools/edge", ""))
 	if dkim := shown["dkim"].(map[string]any); dkim["period"] != "1440h" || dkim["publish_safety"] != "1h30m" || dkim["retire"] != "361h" {
 		t.Errorf("%v", dkim)
 	}
 	serial := shown["serial"]
 	delete(shown, "serial")
 	delete(shown, "id")
-	again := servertest.Read[map[string]any](h, h.Must(http.StatusOK, "PATCH", "/v1/pools/edge", servertest.JSONText(t, shown)))
+	again := servertest.Decode[map[string]any](h, h.MustDo(http.StatusOK, "PATCH", "/v1/pools/edge", servertest.MustJSON(t, shown)))
 	if again["serial"] != serial {
 		t.Errorf("serial went from %v to %v", serial, again["serial"])
 	}
-	h.Must(http.StatusNoContent, "DELETE", "/v1/pools/edge", "")
+	h.MustDo(http.StatusNoContent, "DELETE", "/v1/pools/edge", "")
 }
 
 func TestSuspendedTenant(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
-	before := h.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/records?served=true", "").Body.String()
-	if s := servertest.Read[api.Tenant](h, h.Must(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)); !s.Suspended {
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	before := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/records?served=true", "").Body.String()
+	if s := servertest.Decode[api.Tenant](h, h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)); !s.Suspended {
 		t.Errorf("%+v", s)
 	}
-	if now := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); now.UsableForSigning {
+	if now := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); now.UsableForSigning {
 		t.Errorf("%+v", now)
 	}
-	if after := h.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/records?served=true", "").Body.String(); after != before {
+	if after := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/records?served=true", "").Body.String(); after != before {
 		t.Error("DNS changed")
 	}
-	if s := servertest.Read[api.Tenant](h, h.Must(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":false}`)); s.Suspended {
+	if s := servertest.Decode[api.Tenant](h, h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":false}`)); s.Suspended {
 		t.Errorf("%+v", s)
 	}
-	h.Must(http.StatusNotFound, "PATCH", "/v1/tenants/nobody", `{"suspended":true}`)
+	h.MustDo(http.StatusNotFound, "PATCH", "/v1/tenants/nobody", `{"suspended":true}`)
 }
 
 func TestOwnerReadsAndShowsNames(t *testing.T) {
@@ -460,12 +460,12 @@ func TestOwnerReadsAndShowsNames(t *testing.T) {
 		"@": "send.customer.example.", "a": "a.send.customer.example.", "a.b": "a.b.send.customer.example.",
 		"*.a": "*.a.send.customer.example.", "x.send.customer.example.": "x.send.customer.example.",
 	} {
-		n, err := request.Owner("name", text, apex)
+		n, err := request.ParseOwner("name", text, apex)
 		if err != nil || n.String() != want {
 			t.Errorf("%s: %s, %v", text, n, err)
 			continue
 		}
-		if again, err := request.Owner("name", request.Relative(n, apex), apex); err != nil || again != n {
+		if again, err := request.ParseOwner("name", request.RelativeName(n, apex), apex); err != nil || again != n {
 			t.Errorf("%s comes back as %s, %v", text, again, err)
 		}
 	}
@@ -475,17 +475,17 @@ func TestOwnerReadsAndShowsNames(t *testing.T) {
 // it was committed, and so was the removal.
 func TestWriteToADomainThatIsRemovedBeforeItsReply(t *testing.T) {
 	h := newHouse(t)
-	h.Since = func(id state.ID) state.Command { return state.LeaveDomain{ID: id, Now: true} }
-	a := h.Ask("POST", "/v1/domains", `{"tenant":"acme","domain":"a.customer.example","mode":"delegated"}`)
+	h.AfterNextProposal = func(id state.ID) state.Command { return state.DeleteDomain{ID: id, Immediate: true} }
+	a := h.Do("POST", "/v1/domains", `{"tenant":"acme","domain":"a.customer.example","mode":"delegated"}`)
 	if a.Code != http.StatusGone || a.Problem.Code != api.CodeGone || !strings.Contains(a.Problem.Detail, "was carried out") {
 		t.Errorf("added: %d %s", a.Code, a.Body)
 	}
-	d := h.Live("acme", "b.customer.example")
-	h.Since = func(id state.ID) state.Command { return state.LeaveDomain{ID: id, Now: true} }
-	if a := h.Ask("PATCH", "/v1/domains/"+d.ID, `{"labels":{"plan":"gold"}}`); a.Code != http.StatusGone || !strings.Contains(a.Problem.Detail, d.ID) {
+	d := h.AddDelegatedDomain("acme", "b.customer.example")
+	h.AfterNextProposal = func(id state.ID) state.Command { return state.DeleteDomain{ID: id, Immediate: true} }
+	if a := h.Do("PATCH", "/v1/domains/"+d.ID, `{"labels":{"plan":"gold"}}`); a.Code != http.StatusGone || !strings.Contains(a.Problem.Detail, d.ID) {
 		t.Errorf("changed: %d %s", a.Code, a.Body)
 	}
-	if a := h.Ask("GET", "/v1/domains/"+d.ID, ""); a.Code != http.StatusNotFound {
+	if a := h.Do("GET", "/v1/domains/"+d.ID, ""); a.Code != http.StatusNotFound {
 		t.Errorf("read: %d %s", a.Code, a.Body)
 	}
 }

@@ -16,29 +16,29 @@ import (
 type edges struct{ now func() time.Time }
 
 func (h *edges) Register(to *request.Routes) {
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "may-get-certificate", Method: http.MethodGet, Path: "/v1/tls/ask", Tags: []string{"Platform"}, DefaultStatus: http.StatusOK,
 		Summary: "May a web server get a certificate for this name?",
 		Description: "200: yes. The name is the host for links of a verified domain, and its record was found in the customer's DNS. 403: no. " +
 			"At most 50 new names a week below one registered domain may get certificates, so that one customer cannot use up your quota at the CA. " +
 			"From this node's own state; any node answers, also without a quorum. Caddy asks this before it orders a certificate (on_demand_tls). " +
 			"The answers tell who your customers are. So this needs a token, with scope edge, and Caddy asks through a proxy that adds it: see docs/links.md.",
-	}, request.Reader|request.Edge, func(ctx context.Context, in *struct {
+	}, request.AccessRead|request.AccessEdge, func(ctx context.Context, in *struct {
 		Domain string `query:"domain" required:"true" maxLength:"1024" example:"links.customer.example" doc:"The name that a browser asks for."`
 	}) (*struct{}, error) {
 		n, err := zone.ParseHost(in.Domain)
 		if err != nil {
-			return nil, request.Problem(http.StatusForbidden, api.CodeForbidden, "domain", "%s", err)
+			return nil, request.Errorf(http.StatusForbidden, api.CodeForbidden, "domain", "%s", err)
 		}
-		m := request.From(ctx).Machine
-		d, ok := m.LinkHost(n)
+		m := request.FromContext(ctx).State
+		d, ok := m.DomainOfTrackingHost(n)
 		if !ok {
-			return nil, request.Problem(http.StatusForbidden, api.CodeForbidden, "domain",
+			return nil, request.Errorf(http.StatusForbidden, api.CodeForbidden, "domain",
 				"%s is not the host for links of a verified domain, or its record was not found in the customer's DNS", n.Host())
 		}
-		if at := m.CertificateFrom(d); at > h.now().Unix() {
-			p := request.Problem(http.StatusForbidden, api.CodeTooEarly, "domain", "many hosts for links below %s are new: %s may have a certificate from %s on", d.Registrable.Host(), n.Host(), request.Moment(at).Format(time.RFC3339))
-			p.ReadyAt = request.MomentOrNil(at)
+		if at := m.CertificateAllowedAt(d); at > h.now().Unix() {
+			p := request.Errorf(http.StatusForbidden, api.CodeTooEarly, "domain", "many hosts for links below %s are new: %s may have a certificate from %s on", d.RegisteredDomain.Host(), n.Host(), request.UnixTime(at).Format(time.RFC3339))
+			p.ReadyAt = request.UnixTimeOrNil(at)
 			return nil, p
 		}
 		return nil, nil

@@ -15,8 +15,8 @@ import (
 
 func TestWebServersLearnWhichNamesMayHaveCertificates(t *testing.T) {
 	h := newHouse(t)
-	h.ChecksDNS(true)
-	h.Sees(h.Claim("acme", "customer.example", "cname"), state.Found)
+	h.SetVerification(true)
+	h.ObserveRecords(h.AddDomain("acme", "customer.example", "cname"), state.StatusFound)
 	for domain, want := range map[string]int{
 		"links.customer.example":           http.StatusOK,
 		"LINKS.Customer.example":           http.StatusOK,
@@ -44,23 +44,23 @@ func TestWebServersLearnWhichNamesMayHaveCertificates(t *testing.T) {
 // One A record is enough to point a name at a web server. So it must not be enough for a certificate.
 func TestACertificateNeedsAVerifiedDomain(t *testing.T) {
 	h := newHouse(t)
-	h.ChecksDNS(true)
-	ask := func(domain string) servertest.Answer { return h.As("edge", "GET", "/v1/tls/ask?domain="+domain, "") }
-	claim := h.Claim("acme", "customer.example", "cname")
-	h.Sees(claim, state.Missing, state.Missing, state.Missing, state.Missing, state.Found)
+	h.SetVerification(true)
+	ask := func(domain string) servertest.Response { return h.As("edge", "GET", "/v1/tls/ask?domain="+domain, "") }
+	claim := h.AddDomain("acme", "customer.example", "cname")
+	h.ObserveRecords(claim, state.StatusMissing, state.StatusMissing, state.StatusMissing, state.StatusMissing, state.StatusFound)
 	if a := ask("links.customer.example"); a.Code != http.StatusForbidden {
 		t.Errorf("a claim: %d %s", a.Code, a.Body)
 	}
 	for n := range 51 {
 		name := fmt.Sprintf("n%d.customer.example", n)
-		h.Claim("acme", name, "cname")
-		h.FindRecords(name, "acme")
+		h.AddDomain("acme", name, "cname")
+		h.ObserveAllRecords(name, "acme")
 		a := ask("links." + name)
 		if late := n == 50; (a.Code == http.StatusOK) == late || late && (a.Problem.Code != api.CodeTooEarly || a.Problem.ReadyAt == nil) {
 			t.Errorf("host %d below one registered domain: %d %s", n+1, a.Code, a.Body)
 		}
 	}
-	h.Later(7*24*time.Hour + time.Hour)
+	h.AdvanceTime(7*24*time.Hour + time.Hour)
 	if a := ask("links.n50.customer.example"); a.Code != http.StatusOK {
 		t.Errorf("a week later: %d %s", a.Code, a.Body)
 	}
@@ -68,11 +68,11 @@ func TestACertificateNeedsAVerifiedDomain(t *testing.T) {
 
 func TestPoolSaysWhichCAsMayIssue(t *testing.T) {
 	h := newHouse(t)
-	p := servertest.Read[api.Pool](h, h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"click":{"a":["192.0.2.80"]},"caa":["letsencrypt.org"]}`))
+	p := servertest.Decode[api.Pool](h, h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"click":{"a":["192.0.2.80"]},"caa":["letsencrypt.org"]}`))
 	if len(p.CAA) != 1 || p.CAA[0] != "letsencrypt.org" {
 		t.Errorf("%q", p.CAA)
 	}
-	if a := h.Ask("PATCH", "/v1/pools/default", `{"caa":["ca.example","0 issue \"ca.example\""]}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "caa[1]" {
+	if a := h.Do("PATCH", "/v1/pools/default", `{"caa":["ca.example","0 issue \"ca.example\""]}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "caa[1]" {
 		t.Errorf("a whole record: %d %s", a.Code, a.Body)
 	}
 }

@@ -18,65 +18,65 @@ import (
 // caller named.
 func replacedBefore(d *state.Domain, from string) (all []state.ReplacedKey) {
 	ring := d.Ring()
-	named, known := d.KeyAt(ring, from)
+	named, known := d.KeyBySelector(ring, from)
 	if known {
 		return []state.ReplacedKey{{Algorithm: named.Algorithm, Key: named.ID}}
 	}
 	for _, a := range d.Algorithms {
-		k, _ := ring.LastReplaced(a)
+		k, _ := ring.LastReplacedKey(a)
 		all = append(all, state.ReplacedKey{Algorithm: a, Key: k.ID})
 	}
 	return all
 }
 
 // emergency says what an emergency did, what it waits for, and which mail is at risk.
-func (h *rings) emergency(ctx context.Context, m state.Machine, d *state.Domain, c *state.RotateKeys, result state.Result) *api.Emergency {
-	if result.First != 0 {
-		result.Replaced = replacedBefore(d, c.From)
+func (h *rings) emergency(ctx context.Context, m state.State, d *state.Domain, c *state.RotateKeys, result state.Result) *api.EmergencyResult {
+	if result.OriginalIndex != 0 {
+		result.Replaced = replacedBefore(d, c.FromSelector)
 	}
 	out := viewEmergency(m, d, c, result.Replaced)
 	h.signersOnOld(ctx, m, d, out)
-	copies, _ := h.leader.Secondaries(ctx)
-	if behind := platform.BehindSecondaries(m, copies, d.Name, request.TimeOf(m, h.now()), 0); behind != "" && m.HidesQueries(d) {
+	copies, _ := h.leader.ListSecondaryStates(ctx)
+	if behind := platform.LaggingSecondariesWarning(m, copies, d.Name, request.ClusterTime(m, h.now()), 0); behind != "" && m.HasUncountedQueries(d) {
 		out.MailAtRisk += behind
 		out.ExposureEndsAt = nil
 	}
 	return out
 }
 
-func viewEmergency(m state.Machine, d *state.Domain, c *state.RotateKeys, replaced []state.ReplacedKey) *api.Emergency {
+func viewEmergency(m state.State, d *state.Domain, c *state.RotateKeys, replaced []state.ReplacedKey) *api.EmergencyResult {
 	ring := d.Ring()
 	policy := m.Policy(d)
-	out := &api.Emergency{Active: []string{}, Old: []string{}, RevokedForSlot: []string{}, SignersOnOld: []api.Signer{}, SilentNodes: []string{}, Revoked: []string{}, Older: []string{}, OldBecomes: c.Old.String()}
+	out := &api.EmergencyResult{Active: []string{}, Old: []string{}, RevokedForSlot: []string{}, SignersOnOldKey: []api.Signer{}, UnreachableNodes: []string{}, Revoked: []string{}, OlderSelectors: []string{}, OldKeyAction: c.OldKeyAction.String()}
 	var ready, expected, exposed latest
 	var waits []string
 	mailRevoked := false
 	for _, did := range replaced {
-		if active, ok := ring.Active(did.Algorithm); ok {
+		if active, ok := ring.ActiveKey(did.Algorithm); ok {
 			out.Active = append(out.Active, d.Selector(active))
 		}
 		if words, at, waiting := awaited(d, ring, did.Algorithm); waiting {
 			waits = append(waits, words)
 			ready.add(at)
-			expected.add(ring.Outlook(did.Algorithm, m.Time(), policy))
+			expected.add(ring.EarliestSwitchAt(did.Algorithm, m.Time(), policy))
 		}
 		out.Old = append(out.Old, keyNames(d, ring, did.Key)...)
-		for _, id := range append([]uint32{did.Key}, did.Stolen...) {
-			if _, ok := ring.ByID(id); ok {
+		for _, id := range append([]uint32{did.Key}, did.AlsoCompromised...) {
+			if _, ok := ring.KeyByID(id); ok {
 				exposed.add(ring.ExposedUntil(id, policy))
 			}
 		}
 		out.Revoked = append(out.Revoked, keyNames(d, ring, did.Revoked...)...)
-		out.RevokedForSlot = append(out.RevokedForSlot, keyNames(d, ring, did.ForSlot...)...)
-		mailRevoked = mailRevoked || c.Old == keys.ActionRevoke && len(did.Stolen) > 0
+		out.RevokedForSlot = append(out.RevokedForSlot, keyNames(d, ring, did.RevokedForSlot...)...)
+		mailRevoked = mailRevoked || c.OldKeyAction == keys.ActionRevoke && len(did.AlsoCompromised) > 0
 	}
 	for _, k := range ring.Keys {
-		if name := d.Selector(k); k.Stage == keys.Retired && k.SwitchBy == 0 && !k.PublicOnly && !slices.Contains(out.Old, name) {
-			out.Older = append(out.Older, name)
+		if name := d.Selector(k); k.Stage == keys.Retired && k.RevokeDeadline == 0 && !k.PublicOnly && !slices.Contains(out.Old, name) {
+			out.OlderSelectors = append(out.OlderSelectors, name)
 		}
 	}
-	out.StillPasted = append([]string{}, stolenRecords(d, ring, out.Old)...)
-	_, out.SPFAligns = d.UsedHost(state.PurposeBounce)
+	out.RemainingTXTKeys = append([]string{}, stolenRecords(d, ring, out.Old)...)
+	_, out.SPFAligns = d.EffectiveHost(state.PurposeBounce)
 	out.WaitsFor = strings.Join(waits, "; ")
 	out.ReadyAt, out.ExpectedAt, out.ExposureEndsAt = ready.moment(), expected.moment(), exposed.moment()
 	out.MailAtRisk = atRisk(out, ring)
@@ -89,7 +89,7 @@ func viewEmergency(m state.Machine, d *state.Domain, c *state.RotateKeys, replac
 // keyNames names keys as signers do.
 func keyNames(d *state.Domain, r keys.Ring, ids ...uint32) (names []string) {
 	for _, id := range ids {
-		if k, ok := r.ByID(id); ok {
+		if k, ok := r.KeyByID(id); ok {
 			names = append(names, d.Selector(k))
 		}
 	}
@@ -97,22 +97,22 @@ func keyNames(d *state.Domain, r keys.Ring, ids ...uint32) (names []string) {
 }
 
 // signersOnOld finds who signs with the keys that an emergency replaces.
-func (h *rings) signersOnOld(ctx context.Context, m state.Machine, d *state.Domain, out *api.Emergency) {
-	ctx, cancel := context.WithTimeout(ctx, request.NodesTime)
+func (h *rings) signersOnOld(ctx context.Context, m state.State, d *state.Domain, out *api.EmergencyResult) {
+	ctx, cancel := context.WithTimeout(ctx, request.PeerQueryTimeout)
 	defer cancel()
-	ring, hold := d.Ring(), m.Policy(d).Hold(m.Time())
+	ring, hold := d.Ring(), m.Policy(d).EffectiveCacheTTL(m.Time())
 	for _, old := range out.Old {
-		k, ok := d.KeyAt(ring, old)
+		k, ok := d.KeyBySelector(ring, old)
 		if !ok {
 			continue
 		}
-		if use, ok := h.uses.KeyUse(ctx, d.ID, k.ID)[k.ID]; ok {
-			for _, s := range use.OnOld(hold, request.TimeOf(m, h.now())) {
-				if signer := request.From(ctx).Who.ViewSigner(s.Signer); !slices.Contains(out.SignersOnOld, signer) {
-					out.SignersOnOld = append(out.SignersOnOld, signer)
+		if use, ok := h.uses.DomainKeyReports(ctx, d.ID, k.ID)[k.ID]; ok {
+			for _, s := range use.SignersOnOldKey(hold, request.ClusterTime(m, h.now())) {
+				if signer := request.FromContext(ctx).Caller.ViewSigner(s.Signer); !slices.Contains(out.SignersOnOldKey, signer) {
+					out.SignersOnOldKey = append(out.SignersOnOldKey, signer)
 				}
 			}
-			out.SilentNodes = request.Merged(out.SilentNodes, request.From(ctx).Who.Nodes(use.Missing))
+			out.UnreachableNodes = request.SortedUnion(out.UnreachableNodes, request.FromContext(ctx).Caller.RedactNodes(use.UnreachableNodes))
 		}
 	}
 }
@@ -121,13 +121,13 @@ func (h *rings) signersOnOld(ctx context.Context, m state.Machine, d *state.Doma
 // is not known yet.
 func awaited(d *state.Domain, r keys.Ring, a keys.Algorithm) (words string, at int64, waiting bool) {
 	_, emergency := r.PendingSwitch[a]
-	if _, signing := r.Active(a); signing && !emergency || r.LeftAt != 0 {
+	if _, signing := r.ActiveKey(a); signing && !emergency || r.DeletingSince != 0 {
 		return "", 0, false
 	}
-	standby, ok := r.Standby(a)
-	missing := state.Owners(d.Awaited(r))
+	standby, ok := r.StandbyKey(a)
+	missing := state.OwnerNames(d.AwaitedRecords(r))
 	switch {
-	case !ok && r.NeedsRecord(a) && len(missing) > 0:
+	case !ok && r.NeedsCustomerRecord(a) && len(missing) > 0:
 		return "the customer has to add the DNS record " + strings.Join(missing, " or "), 0, true
 	case !ok:
 		return fmt.Sprintf("the next %s key is to be published first", a), 0, true
@@ -138,10 +138,10 @@ func awaited(d *state.Domain, r keys.Ring, a keys.Algorithm) (words string, at i
 }
 
 // atRisk says which mail fails because of an emergency.
-func atRisk(e *api.Emergency, r keys.Ring) string {
+func atRisk(e *api.EmergencyResult, r keys.Ring) string {
 	old := strings.Join(e.Old, " and ")
-	revokes := e.OldBecomes == keys.ActionRevoke.String()
-	switching := e.OldBecomes == keys.ActionSwitch.String()
+	revokes := e.OldKeyAction == keys.ActionRevoke.String()
+	switching := e.OldKeyAction == keys.ActionRevokeWhenSwitched.String()
 	var words string
 	switch {
 	case old == "":
@@ -158,7 +158,7 @@ func atRisk(e *api.Emergency, r keys.Ring) string {
 	if len(e.RevokedForSlot) > 0 {
 		words += ". Mail signed with " + strings.Join(e.RevokedForSlot, " and ") + ", revoked to free its slot, fails DKIM"
 	}
-	if e.WaitsFor != "" && !revokes && r.Mode == keys.Slots {
+	if e.WaitsFor != "" && !revokes && r.Mode == keys.FixedSlots {
 		words += ". Where no slot is free at the switch, the key that was retired first is revoked then"
 	}
 	return words
@@ -176,5 +176,5 @@ func (l *latest) moment() *time.Time {
 	if l.unknown {
 		return nil
 	}
-	return request.MomentOrNil(l.at)
+	return request.UnixTimeOrNil(l.at)
 }

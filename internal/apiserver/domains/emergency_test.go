@@ -17,26 +17,26 @@ func TestEmergencyWithAReadyStandbyIsDoneAtOnce(t *testing.T) {
 	for _, mode := range []string{"delegated", "cname"} {
 		t.Run(mode, func(t *testing.T) {
 			h := newHouse(t)
-			d := h.Claim("acme", "send.customer.example", mode)
-			old, next := servertest.Stages(d)["active"][0], servertest.Stages(d)["standby"][0]
-			h.Confirm(d.ID)
+			d := h.AddDomain("acme", "send.customer.example", mode)
+			old, next := servertest.SelectorsByStage(d)["active"][0], servertest.SelectorsByStage(d)["standby"][0]
+			h.ConfirmStandbys(d.ID)
 			body := `{"emergency":true,"old":"revoke","from":"` + old + `","reason":"leaked"}`
-			r := h.Rotate(d.ID, body)
-			if id, _ := state.ParseID(d.ID); !slices.Contains(h.Soon, id) {
+			r := h.EmergencyRotate(d.ID, body)
+			if id, _ := state.ParseID(d.ID); !slices.Contains(h.RequestedChecks, id) {
 				t.Error("nobody checks the customer's DNS after the emergency")
 			}
-			e, by := r.Emergency, servertest.Stages(r.Domain)
+			e, by := r.Emergency, servertest.SelectorsByStage(r.Domain)
 			if by["active"][0] != next || by["revoked"][0] != old {
 				t.Fatalf("%v", by)
 			}
-			if e.WaitsFor != "" || e.ReadyAt != nil || e.Active[0] != next || e.Old[0] != old || e.OldBecomes != "revoke" {
+			if e.WaitsFor != "" || e.ReadyAt != nil || e.Active[0] != next || e.Old[0] != old || e.OldKeyAction != "revoke" {
 				t.Errorf("%+v", e)
 			}
-			if e.ExposureEndsAt == nil || e.ExposureEndsAt.Unix() != h.At+keys.TTLLong || !strings.Contains(e.MailAtRisk, "mail signed with "+old) {
+			if e.ExposureEndsAt == nil || e.ExposureEndsAt.Unix() != h.ClusterTime+keys.TTLLong || !strings.Contains(e.MailAtRisk, "mail signed with "+old) {
 				t.Errorf("exposed until %v; %s", e.ExposureEndsAt, e.MailAtRisk)
 			}
 			before := h.Snapshot()
-			if again := h.Rotate(d.ID, body); again.Emergency.Active[0] != next || string(before) != string(h.Snapshot()) {
+			if again := h.EmergencyRotate(d.ID, body); again.Emergency.Active[0] != next || string(before) != string(h.Snapshot()) {
 				t.Errorf("the second time: %+v", again.Emergency)
 			}
 		})
@@ -45,53 +45,53 @@ func TestEmergencyWithAReadyStandbyIsDoneAtOnce(t *testing.T) {
 
 func TestEmergencyBeforeTheStandbyIsReadySaysWhen(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
-	first, second := servertest.Stages(d)["active"][0], servertest.Stages(d)["standby"][0]
-	e := h.Rotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`).Emergency
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	first, second := servertest.SelectorsByStage(d)["active"][0], servertest.SelectorsByStage(d)["standby"][0]
+	e := h.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`).Emergency
 	if e.Active[0] != first || e.Old[0] != first || e.ReadyAt != nil || e.ExposureEndsAt != nil ||
 		!strings.Contains(e.WaitsFor, "confirm") || !strings.Contains(e.MailAtRisk, "none until the switch") {
 		t.Fatalf("%+v", e)
 	}
-	h.Confirm(d.ID)
+	h.ConfirmStandbys(d.ID)
 	// Its name was never answered before, so it is ready with its confirmation.
-	if e = h.Rotate(d.ID, `{"emergency":true,"from":"`+first+`","reason":"leaked"}`).Emergency; e.Active[0] != second || e.WaitsFor != "" {
+	if e = h.EmergencyRotate(d.ID, `{"emergency":true,"from":"`+first+`","reason":"leaked"}`).Emergency; e.Active[0] != second || e.WaitsFor != "" {
 		t.Fatalf("%+v", e)
 	}
-	if e = h.Rotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`).Emergency; !strings.Contains(e.WaitsFor, "published first") || e.ReadyAt != nil {
+	if e = h.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`).Emergency; !strings.Contains(e.WaitsFor, "published first") || e.ReadyAt != nil {
 		t.Fatalf("without a standby: %+v", e)
 	}
-	h.Publish(d.ID)
-	h.Confirm(d.ID)
-	e = h.Rotate(d.ID, `{"emergency":true,"old":"revoke","from":"`+second+`","reason":"leaked"}`).Emergency
-	if e.ReadyAt == nil || e.ReadyAt.Unix() != h.At+keys.GapMinted || e.ExposureEndsAt == nil || e.ExposureEndsAt.Unix() != e.ReadyAt.Unix()+keys.TTLLong {
+	h.PublishStandby(d.ID)
+	h.ConfirmStandbys(d.ID)
+	e = h.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","from":"`+second+`","reason":"leaked"}`).Emergency
+	if e.ReadyAt == nil || e.ReadyAt.Unix() != h.ClusterTime+keys.UniquePublishInterval || e.ExposureEndsAt == nil || e.ExposureEndsAt.Unix() != e.ReadyAt.Unix()+keys.TTLLong {
 		t.Fatalf("with one that is confirmed: %+v", e)
 	}
 }
 
 func TestEmergencyWithoutAFreeSlotRevokesTheOlderRetiredKeyAndSaysSo(t *testing.T) {
 	h := newHouse(t)
-	d := h.Claim("acme", "customer.example", "cname")
-	h.Confirm(d.ID)
-	h.Must(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"from":"k1"}`)
-	h.Publish(d.ID)
-	h.Confirm(d.ID)
-	h.At += 86400
-	r := h.Rotate(d.ID, `{"emergency":true,"old":"retire","from":"k2","reason":"leaked"}`)
-	by := servertest.Stages(r.Domain)
+	d := h.AddDomain("acme", "customer.example", "cname")
+	h.ConfirmStandbys(d.ID)
+	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"from":"k1"}`)
+	h.PublishStandby(d.ID)
+	h.ConfirmStandbys(d.ID)
+	h.ClusterTime += 86400
+	r := h.EmergencyRotate(d.ID, `{"emergency":true,"old":"retire","from":"k2","reason":"leaked"}`)
+	by := servertest.SelectorsByStage(r.Domain)
 	if by["active"][0] != "k3" || by["retired"][0] != "k2" || by["revoked"][0] != "k1" {
 		t.Fatalf("%v", by)
 	}
-	if e := r.Emergency; strings.Join(e.RevokedForSlot, " ") != "k1" || !strings.Contains(e.MailAtRisk, "k1") || e.OldBecomes != "retire" {
+	if e := r.Emergency; strings.Join(e.RevokedForSlot, " ") != "k1" || !strings.Contains(e.MailAtRisk, "k1") || e.OldKeyAction != "retire" {
 		t.Errorf("%+v", e)
 	}
 }
 
 func TestEmergencyTurnsEveryAlgorithm(t *testing.T) {
 	h := newHouse(t)
-	a := h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"customer.example","mode":"cname","names":{"dkim":["k1","k2","k3","k-ed1","k-ed2","k-ed3"]},"pool":"both"}`)
-	d := servertest.Read[api.Domain](h, a)
-	h.Confirm(d.ID)
-	e := h.Rotate(d.ID, `{"emergency":true,"reason":"leaked","old":"revoke"}`).Emergency
+	a := h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"customer.example","mode":"cname","names":{"dkim":["k1","k2","k3","k-ed1","k-ed2","k-ed3"]},"pool":"both"}`)
+	d := servertest.Decode[api.Domain](h, a)
+	h.ConfirmStandbys(d.ID)
+	e := h.EmergencyRotate(d.ID, `{"emergency":true,"reason":"leaked","old":"revoke"}`).Emergency
 	if strings.Join(e.Active, " ") != "k2 k-ed2" || strings.Join(e.Old, " ") != "k1 k-ed1" {
 		t.Errorf("%+v", e)
 	}
@@ -99,9 +99,9 @@ func TestEmergencyTurnsEveryAlgorithm(t *testing.T) {
 
 func TestEmergencyRepeatedWithItsKeyIsToldOfTheSameKeys(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
-	old, next := servertest.Stages(d)["active"][0], servertest.Stages(d)["standby"][0]
-	h.Confirm(d.ID)
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	old, next := servertest.SelectorsByStage(d)["active"][0], servertest.SelectorsByStage(d)["standby"][0]
+	h.ConfirmStandbys(d.ID)
 	for range 2 {
 		r := servertest.NewRequest("POST", "/v1/domains/"+d.ID+"/rotate", `{"emergency":true,"reason":"leaked","old":"revoke"}`)
 		r.Header.Set("Authorization", "Bearer "+h.Tokens["admin"])
@@ -110,7 +110,7 @@ func TestEmergencyRepeatedWithItsKeyIsToldOfTheSameKeys(t *testing.T) {
 		if a.Code != http.StatusOK {
 			t.Fatalf("%d %s", a.Code, a.Body)
 		}
-		if e := servertest.Read[api.Rotated](h, a).Emergency; e.WaitsFor != "" || e.Active[0] != next || len(e.Old) != 1 || e.Old[0] != old {
+		if e := servertest.Decode[api.RotateResponse](h, a).Emergency; e.WaitsFor != "" || e.Active[0] != next || len(e.Old) != 1 || e.Old[0] != old {
 			t.Errorf("%+v", e)
 		}
 	}
@@ -118,20 +118,20 @@ func TestEmergencyRepeatedWithItsKeyIsToldOfTheSameKeys(t *testing.T) {
 
 func TestEmergencyCoversSuspendedAndRemovedDomains(t *testing.T) {
 	h := newHouse(t)
-	d := h.Claim("globex", "suspended.example", "cname")
-	h.Confirm(d.ID)
-	h.Must(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
-	if e := h.Rotate(d.ID, `{"emergency":true,"reason":"leaked"}`).Emergency; e.Active[0] != "k2" && e.Active[0] != "t2-k2" {
+	d := h.AddDomain("globex", "suspended.example", "cname")
+	h.ConfirmStandbys(d.ID)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
+	if e := h.EmergencyRotate(d.ID, `{"emergency":true,"reason":"leaked"}`).Emergency; e.Active[0] != "k2" && e.Active[0] != "t2-k2" {
 		t.Errorf("%+v", e)
 	}
-	left := h.Claim("acme", "left.example", "cname")
-	h.Must(http.StatusOK, "DELETE", "/v1/domains/"+left.ID, "")
-	removed := h.Rotate(left.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`)
-	if e := removed.Emergency; len(servertest.Stages(removed.Domain)["retired"]) > 0 || len(e.Old) != 1 || e.WaitsFor != "" || e.ExposureEndsAt == nil {
+	left := h.AddDomain("acme", "left.example", "cname")
+	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+left.ID, "")
+	removed := h.EmergencyRotate(left.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`)
+	if e := removed.Emergency; len(servertest.SelectorsByStage(removed.Domain)["retired"]) > 0 || len(e.Old) != 1 || e.WaitsFor != "" || e.ExposureEndsAt == nil {
 		t.Errorf("emergency in a removed domain = %+v with keys %+v, want the old key revoked", e, removed.Keys)
 	}
-	fresh := h.Claim("acme", "fresh.example", "cname")
-	a := h.Ask("POST", "/v1/domains/"+fresh.ID+"/rotate", `{"emergency":true,"from":"k2","reason":"leaked"}`)
+	fresh := h.AddDomain("acme", "fresh.example", "cname")
+	a := h.Do("POST", "/v1/domains/"+fresh.ID+"/rotate", `{"emergency":true,"from":"k2","reason":"leaked"}`)
 	if a.Code/100 != 4 || a.Problem.Field != "from" || !strings.Contains(a.Problem.Detail, "signed nothing") {
 		t.Errorf("from a standby: %d %s", a.Code, a.Body)
 	}
@@ -145,12 +145,12 @@ func TestEmergencyNamesDomainsWithTheSameKey(t *testing.T) {
 		if domain == "three.example" {
 			pair = keystest.Pair(62)
 		}
-		h.Must(http.StatusCreated, "POST", "/v1/domains", servertest.JSONText(t, api.NewDomain{Tenant: "acme", Domain: "mail." + domain, Mode: "delegated",
-			Keys: []api.NewKey{{Selector: "old", PrivateKey: api.PrivateText(pair.PKCS8())}}}))
+		h.MustDo(http.StatusCreated, "POST", "/v1/domains", servertest.MustJSON(t, api.NewDomain{Tenant: "acme", Domain: "mail." + domain, Mode: "delegated",
+			Keys: []api.NewKey{{Selector: "old", PrivateKey: api.SecretString(pair.PKCS8())}}}))
 	}
 	body := `{"emergency":true,"old":"revoke","reason":"leaked"}`
 	warned := func(domain string) []string {
-		return h.Must(http.StatusOK, "POST", "/v1/domains/"+domain+"/rotate", body).Header().Values(api.WarningHeader)
+		return h.MustDo(http.StatusOK, "POST", "/v1/domains/"+domain+"/rotate", body).Header().Values(api.WarningHeader)
 	}
 	if got := warned("mail.one.example"); len(got) != 1 || !strings.Contains(got[0], "authd rotate mail.two.example --emergency") {
 		t.Errorf("%q", got)
@@ -163,15 +163,15 @@ func TestEmergencyNamesDomainsWithTheSameKey(t *testing.T) {
 // The key from before the last rotation may be stolen too, and still verifies.
 func TestEmergencyNamesOlderKeys(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
-	first := servertest.Stages(d)["active"][0]
-	h.Confirm(d.ID)
-	h.Must(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"from":"`+first+`"}`)
-	if e := h.Rotate(d.ID, `{"emergency":true,"reason":"leaked"}`).Emergency; len(e.Older) != 1 || e.Older[0] != first {
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	first := servertest.SelectorsByStage(d)["active"][0]
+	h.ConfirmStandbys(d.ID)
+	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"from":"`+first+`"}`)
+	if e := h.EmergencyRotate(d.ID, `{"emergency":true,"reason":"leaked"}`).Emergency; len(e.OlderSelectors) != 1 || e.OlderSelectors[0] != first {
 		t.Errorf("%+v", e)
 	}
-	h.Must(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/"+first+"/revoke", `{"reason":"leaked"}`)
-	if e := h.Rotate(d.ID, `{"emergency":true,"reason":"leaked"}`).Emergency; len(e.Older) != 0 {
+	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/"+first+"/revoke", `{"reason":"leaked"}`)
+	if e := h.EmergencyRotate(d.ID, `{"emergency":true,"reason":"leaked"}`).Emergency; len(e.OlderSelectors) != 0 {
 		t.Errorf("%+v", e)
 	}
 }

@@ -17,7 +17,7 @@ const (
 )
 
 // Remove lets a token remove a domain.
-func (h *API) Remove(token, tenant string, meant int, now time.Time) *request.Failure {
+func (h *API) Remove(token, tenant string, meant int, now time.Time) *request.Error {
 	return h.removals.allow(token, tenant, meant, now)
 }
 

@@ -55,13 +55,13 @@ func TestTheFirstAnswerIsFinal(t *testing.T) {
 		}
 		open := func(t *testing.T) *house {
 			h := newHouse(t)
-			h.ChecksDNS(true)
-			h.Must(http.StatusOK, "PATCH", "/v1/pools/default", "{"+vendor+"}")
-			h.Must(http.StatusOK, "PATCH", "/v1/pools/delegates", `{"delegated":true,`+vendor+"}")
+			h.SetVerification(true)
+			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", "{"+vendor+"}")
+			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/delegates", `{"delegated":true,`+vendor+"}")
 			return h
 		}
 		lost := open(t) // a platform that has lost all data, and gives other IDs
-		lost.Drawn += 1000
+		lost.NumIDs += 1000
 		anew := lost.firstAnswers(asked, "nothing")
 		for _, has := range dns {
 			t.Run(vendor+", "+has, func(t *testing.T) {
@@ -87,18 +87,18 @@ type firstRequest struct {
 
 // customerHas fills the customer's DNS as a line of first-answers.txt says.
 func (h *house) customerHas(domain, dns string) {
-	*h.DNS = servertest.Customers{Aliases: map[string]string{}}
+	*h.DNS = servertest.FakeCustomerDNS{CNAMEs: map[string]string{}}
 	switch policy, mail := strings.CutPrefix(dns, "MX, SPF, DMARC "); {
 	case dns == "silence":
 		h.DNS.Err = errors.New("no answer")
 	case mail:
 		h.DNS.MX = servertest.MustName("mx.provider.example")
-		h.DNS.Texts = func(name string) []string {
+		h.DNS.TXT = func(name string) []string {
 			return map[string][]string{domain: {"v=spf1 mx -all"}, "_dmarc." + domain: {"v=DMARC1; " + policy}}[name]
 		}
 	default:
 		for name := range strings.SplitSeq(dns, ", ") {
-			h.DNS.Aliases[name+"."+domain] = "page.shop.example"
+			h.DNS.CNAMEs[name+"."+domain] = "page.shop.example"
 		}
 	}
 }
@@ -108,9 +108,9 @@ func (h *house) firstAnswers(asked []firstRequest, dns string) map[int]api.Domai
 	first, known := map[int]api.Domain{}, map[string]api.Domain{}
 	for i, r := range asked {
 		h.customerHas(r.want, dns)
-		body := servertest.JSONText(h.T, r.body)
+		body := servertest.MustJSON(h.T, r.body)
 		if !strings.Contains(r.want, ".") {
-			if a := h.Ask("POST", "/v1/domains", body); a.Code != http.StatusUnprocessableEntity || r.want != "refused" && (a.Problem.Reason != r.want || a.Problem.Field != "from") {
+			if a := h.Do("POST", "/v1/domains", body); a.Code != http.StatusUnprocessableEntity || r.want != "refused" && (a.Problem.Reason != r.want || a.Problem.Field != "from") {
 				h.Errorf("%s: %d %s, want %s", body, a.Code, a.Body, r.want)
 			}
 			continue
@@ -123,8 +123,8 @@ func (h *house) firstAnswers(asked []firstRequest, dns string) map[int]api.Domai
 		if d.Domain != r.want || len(d.Records) != r.records {
 			h.Errorf("%s: authd chose %s, with %d records", body, d.Domain, len(d.Records))
 		}
-		h.Ask("POST", "/v1/domains/"+d.ID+"/verify", "")
-		h.sameRecords("after a DNS check", d, h.DomainOf("admin", d.ID))
+		h.Do("POST", "/v1/domains/"+d.ID+"/verify", "")
+		h.sameRecords("after a DNS check", d, h.GetDomainAs("admin", d.ID))
 		first[i], known[r.body.Tenant+" "+r.want] = d, d
 	}
 	return first
@@ -136,23 +136,23 @@ func (h *house) staysAMonth(asked []firstRequest, first map[int]api.Domain) {
 	for _, i := range order {
 		other := asked[i].body
 		other.Tenant += "-too"
-		h.Sees(h.adds(http.StatusCreated, other), state.Found)
+		h.ObserveRecords(h.adds(http.StatusCreated, other), state.StatusFound)
 	}
-	h.Later(13 * 24 * time.Hour)
+	h.AdvanceTime(13 * 24 * time.Hour)
 	for _, i := range order {
-		h.Sees(first[i], state.Found)
+		h.ObserveRecords(first[i], state.StatusFound)
 	}
-	h.Later(18 * 24 * time.Hour)
+	h.AdvanceTime(18 * 24 * time.Hour)
 	for _, i := range order {
-		h.Sees(first[i], state.Found)
-		h.sameRecords("a month later", first[i], h.DomainOf("admin", first[i].ID))
+		h.ObserveRecords(first[i], state.StatusFound)
+		h.sameRecords("a month later", first[i], h.GetDomainAs("admin", first[i].ID))
 		h.sameRecords("for the same request", first[i], h.adds(http.StatusOK, asked[i].body))
 	}
 }
 
 func (h *house) adds(status int, body api.NewDomain) api.Domain {
 	h.Helper()
-	return servertest.Read[api.AddedDomain](h, h.Must(status, "POST", "/v1/domains", servertest.JSONText(h.T, body))).Domain
+	return servertest.Decode[api.AddedDomain](h, h.MustDo(status, "POST", "/v1/domains", servertest.MustJSON(h.T, body))).Domain
 }
 
 func (h *house) sameRecords(when string, first, now api.Domain) {
@@ -165,7 +165,7 @@ func (h *house) sameRecords(when string, first, now api.Domain) {
 // toAdd are the records that a customer adds.
 func toAdd(d api.Domain) (list []string) {
 	for _, r := range d.Records {
-		if !r.ForPaste() {
+		if !r.OnlyForTXTKeys() {
 			list = append(list, r.Name+" "+r.Type+" "+r.Value)
 		}
 	}

@@ -24,17 +24,17 @@ const maxGrantTokens = 100
 type grants struct{ now func() time.Time }
 
 func (h *grants) Register(to *request.Routes) {
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "list-grants", Method: http.MethodGet, Path: "/v1/domains/{domain}/grants", Tags: []string{"Keys"},
 		Summary: "List everything that can let someone pass DMARC as a domain",
 		Description: "The list covers what authd serves for the domain, and copies of its keys in the customer's DNS. " +
 			"Other domains with the same organizational domain have their own lists. The audit log says who added an item.",
-	}, request.Reader|request.Tenant, h.list)
+	}, request.AccessRead|request.AccessTenantOrApp, h.list)
 }
 
 func (h *grants) list(ctx context.Context, in *request.DomainPath) (*struct{ Body api.GrantList }, error) {
-	req := request.From(ctx)
-	d, err := req.Domain(in.Domain)
+	req := request.FromContext(ctx)
+	d, err := req.FindDomain(in.Domain)
 	if err != nil {
 		return nil, err
 	}
@@ -46,12 +46,12 @@ func (h *grants) list(ctx context.Context, in *request.DomainPath) (*struct{ Bod
 			continue
 		}
 		item := viewKeyGrant(d, ring, g.Key)
-		if req.Who.IsStaff() {
-			addKeyUsers(&item, req.Machine, d, g.Key, h.now().Unix())
+		if req.Caller.IsStaff() {
+			addKeyUsers(&item, req.State, d, g.Key, h.now().Unix())
 		}
 		out.Items = append(out.Items, item)
 	}
-	out.Items = append(out.Items, poolGrants(req.Machine, d)...)
+	out.Items = append(out.Items, poolGrants(req.State, d)...)
 	return &struct{ Body api.GrantList }{out}, nil
 }
 
@@ -62,7 +62,7 @@ func viewRecordGrant(kind string, name zone.Name, s zone.RRset) api.Grant {
 func viewKeyGrant(d *state.Domain, ring keys.Ring, k *keys.Key) api.Grant {
 	g := api.Grant{
 		Kind: api.GrantKey, Name: keyHost(d, k), Type: zone.TypeTXT.String(), Values: []string{},
-		Selector: d.Selector(*k), Stage: k.Stage.String(), Imported: k.Imported, Pasted: ring.IsPasted(*k),
+		Selector: d.Selector(*k), Stage: k.Stage.String(), Imported: k.Imported, HasTXTCopy: ring.IsTXTKey(*k),
 	}
 	if k.PublicOnly {
 		g.Kind = api.GrantExternalKey
@@ -71,7 +71,7 @@ func viewKeyGrant(d *state.Domain, ring keys.Ring, k *keys.Key) api.Grant {
 		g.Values = append(g.Values, k.Payload)
 	}
 	// Behind the customer's wildcard, the key verifies under any selector.
-	if r, ok := d.WildcardRecord(); ok && d.NeedsWildcard() && d.SlotLabel(r) == k.Selector && !g.Pasted {
+	if r, ok := d.WildcardRecord(); ok && d.NeedsWildcard() && d.SlotLabel(r) == k.Selector && !g.HasTXTCopy {
 		g.Name = r.Owner.Host()
 	}
 	return g
@@ -83,7 +83,7 @@ func keyHost(d *state.Domain, k *keys.Key) string {
 }
 
 // addKeyUsers adds to g the tokens that can use k now, and those that may have read it earlier.
-func addKeyUsers(g *api.Grant, m state.Machine, d *state.Domain, k *keys.Key, now int64) {
+func addKeyUsers(g *api.Grant, m state.State, d *state.Domain, k *keys.Key, now int64) {
 	add := func(t *accounts.AccessToken, isValid bool) {
 		list := &g.Tokens
 		if !isValid || !m.CanUseKey(t, d, k) {
@@ -94,7 +94,7 @@ func addKeyUsers(g *api.Grant, m state.Machine, d *state.Domain, k *keys.Key, no
 			list = &g.FormerTokens
 		}
 		if len(*list) == maxGrantTokens {
-			g.MoreTokens++
+			g.OmittedTokens++
 			return
 		}
 		*list = append(*list, t.ID)
@@ -109,18 +109,18 @@ func addKeyUsers(g *api.Grant, m state.Machine, d *state.Domain, k *keys.Key, no
 
 // poolGrants returns the SPF records and aliases that d has from its pool. It reads them from what
 // authd serves, so a new kind of pool record cannot be missed.
-func poolGrants(m state.Machine, d *state.Domain) []api.Grant {
+func poolGrants(m state.State, d *state.Domain) []api.Grant {
 	// In CNAME mode, receivers look up the customer's name, and authd serves its target.
 	names := make(map[zone.Name]zone.Name)
 	for _, r := range d.CustomerRecords() {
-		if r.Purpose == state.PurposeBounce || r.Purpose == state.PurposeClick {
+		if r.Purpose == state.PurposeBounce || r.Purpose == state.PurposeTracking {
 			names[r.Target] = r.Owner
 		}
 	}
 	var list []api.Grant
-	for _, s := range m.Served(d) {
+	for _, s := range m.ServedRRsets(d) {
 		name, ok := names[s.Owner]
-		if d.Mode == zone.Delegated {
+		if d.Mode == zone.ModeDelegated {
 			name, ok = s.Owner, s.Owner.In(d.Name)
 		}
 		if !ok || s.Type != zone.TypeTXT && s.Type != zone.TypeCNAME {
@@ -132,7 +132,7 @@ func poolGrants(m state.Machine, d *state.Domain) []api.Grant {
 			isExtra := i >= 0 && slices.Contains(d.Records[i].Values(), value)
 			return isExtra || s.Type == zone.TypeTXT && !strings.HasPrefix(value, `"v=spf1`)
 		})
-		if len(g.Values) > 0 && s.Owner.Label() != "_dmarc" {
+		if len(g.Values) > 0 && s.Owner.FirstLabel() != "_dmarc" {
 			list = append(list, g)
 		}
 	}
@@ -140,6 +140,6 @@ func poolGrants(m state.Machine, d *state.Domain) []api.Grant {
 }
 
 // viewRemoved returns a removed record with its absolute name.
-func viewRemoved(s zone.RRset) api.RecordRR {
-	return api.RecordRR{Name: s.Owner.String(), Type: s.Type.String(), TTL: s.TTL, Values: s.Values()}
+func viewRemoved(s zone.RRset) api.RRset {
+	return api.RRset{Name: s.Owner.String(), Type: s.Type.String(), TTL: s.TTL, Values: s.Values()}
 }

@@ -12,17 +12,17 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-func tokenID(t *testing.T, h *servertest.House, scope string) string {
+func tokenID(t *testing.T, h *servertest.Env, scope string) string {
 	t.Helper()
-	return servertest.Read[api.Token](t, h.As(scope, "GET", "/v1/tokens/self", "")).ID
+	return servertest.Decode[api.Token](t, h.As(scope, "GET", "/v1/tokens/self", "")).ID
 }
 
 func TestListGrants(t *testing.T) {
 	h := servertest.New(t)
-	delegated := h.Claim("acme", "send.customer.example", "delegated")
-	cname := h.Claim("acme", "customer.example", "cname")
-	h.Must(http.StatusOK, "PUT", "/v1/domains/"+delegated.ID+"/records/@/TXT", `{"values":["proof"]}`)
-	h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"click":{"a":[],"aaaa":[],"cname":"edge.vendor.example"}}`)
+	delegated := h.AddDomain("acme", "send.customer.example", "delegated")
+	cname := h.AddDomain("acme", "customer.example", "cname")
+	h.MustDo(http.StatusOK, "PUT", "/v1/domains/"+delegated.ID+"/records/@/TXT", `{"values":["proof"]}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"click":{"a":[],"aaaa":[],"cname":"edge.vendor.example"}}`)
 	recordName := func(purpose string) string {
 		return cname.Records[slices.IndexFunc(cname.Records, func(r api.Record) bool { return r.Purpose == purpose })].Name
 	}
@@ -34,12 +34,12 @@ func TestListGrants(t *testing.T) {
 		{cname, []string{"spf " + recordName("bounce"), "spf " + recordName("click")}},
 	} {
 		path := "/v1/domains/" + tt.domain.ID + "/grants"
-		grants := servertest.Read[api.GrantList](t, h.Must(http.StatusOK, "GET", path, "")).Items
+		grants := servertest.Decode[api.GrantList](t, h.MustDo(http.StatusOK, "GET", path, "")).Items
 		var got []string
 		for _, g := range grants {
 			got = append(got, g.Kind+" "+g.Name)
 		}
-		want := append(tt.want, "key "+servertest.Stages(tt.domain)["active"][0]+"._domainkey."+tt.domain.Domain)
+		want := append(tt.want, "key "+servertest.SelectorsByStage(tt.domain)["active"][0]+"._domainkey."+tt.domain.Domain)
 		if slices.Sort(got); !slices.Equal(got, slices.Sorted(slices.Values(want))) {
 			t.Errorf("GET %s = %q, want %q", path, got, want)
 		}
@@ -59,17 +59,17 @@ func TestListGrants(t *testing.T) {
 func TestRevokeCompromisedToken(t *testing.T) {
 	for _, revokedBefore := range []bool{false, true} {
 		h := servertest.New(t)
-		delegated := h.Claim("acme", "send.customer.example", "delegated")
-		h.Must(http.StatusOK, "PUT", "/v1/domains/"+delegated.ID+"/records/x/TXT", `{"values":["planted"]}`)
-		h.ChecksDNS(true)
-		pasted := h.Claim("acme", "pasted.example", "cname")
-		h.Saw("pasted.example", state.SeenRecord{Status: state.Found, Proves: true, Key: 1})
+		delegated := h.AddDomain("acme", "send.customer.example", "delegated")
+		h.MustDo(http.StatusOK, "PUT", "/v1/domains/"+delegated.ID+"/records/x/TXT", `{"values":["planted"]}`)
+		h.SetVerification(true)
+		pasted := h.AddDomain("acme", "pasted.example", "cname")
+		h.ObserveDKIMRecords("pasted.example", state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true, TXTKeyID: 1})
 		id := tokenID(t, h, "tenant:acme")
 		if revokedBefore {
-			h.Must(http.StatusNoContent, "DELETE", "/v1/tokens/"+id, "")
+			h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+id, "")
 		}
 
-		reply := servertest.Read[api.CompromisedToken](t, h.Must(http.StatusAccepted, "POST", "/v1/tokens/"+id+"/compromise", ""))
+		reply := servertest.Decode[api.CompromisedToken](t, h.MustDo(http.StatusAccepted, "POST", "/v1/tokens/"+id+"/compromise", ""))
 		if code := h.As("tenant:acme", "GET", "/v1/tokens/self", "").Code; code != http.StatusUnauthorized {
 			t.Errorf("the token gets status %d, want 401", code)
 		}
@@ -80,50 +80,50 @@ func TestRevokeCompromisedToken(t *testing.T) {
 			t.Errorf("remaining = %+v, want the pasted key %s", reply.Remaining, pasted.Records[0].Name)
 		}
 		h.AdvanceRotations()
-		if r := h.Rotation(reply.Rotation.ID); r.Token != id || r.GrantsEnded != 3 || r.State == "done" {
+		if r := h.GetRotation(reply.Rotation.ID); r.Token != id || r.GrantsEnded != 3 || r.State == "done" {
 			t.Errorf("rotation = %+v, want 3 ended grants of %s, and not done while a key is pasted", r, id)
 		}
-		h.Must(http.StatusNotFound, "GET", "/v1/domains/"+delegated.ID+"/records/x/TXT", "")
+		h.MustDo(http.StatusNotFound, "GET", "/v1/domains/"+delegated.ID+"/records/x/TXT", "")
 	}
 }
 
 func TestRevokeCompromisedTokenEdgeCases(t *testing.T) {
 	h := servertest.New(t)
-	compromise := func(id string) servertest.Answer { return h.Ask("POST", "/v1/tokens/"+id+"/compromise", "") }
+	compromise := func(id string) servertest.Response { return h.Do("POST", "/v1/tokens/"+id+"/compromise", "") }
 	if a := compromise("0000000000000000"); a.Code != http.StatusNotFound {
 		t.Errorf("unknown token: status %d, want 404", a.Code)
 	}
-	if reply := servertest.Read[api.CompromisedToken](t, compromise(tokenID(t, h, "metrics"))); reply.Rotation != nil {
+	if reply := servertest.Decode[api.CompromisedToken](t, compromise(tokenID(t, h, "metrics"))); reply.Rotation != nil {
 		t.Errorf("metrics token: rotation = %+v, want none", reply.Rotation)
 	}
 	// An admin can report its own token, even if there are no domains.
-	if reply := servertest.Read[api.CompromisedToken](t, compromise(tokenID(t, h, "admin"))); reply.Rotation == nil || len(reply.Remaining) == 0 {
+	if reply := servertest.Decode[api.CompromisedToken](t, compromise(tokenID(t, h, "admin"))); reply.Rotation == nil || len(reply.Remaining) == 0 {
 		t.Errorf("own token: reply = %+v, want a rotation and advice", reply)
 	}
-	h.Must(http.StatusUnauthorized, "GET", "/v1/tokens/self", "")
+	h.MustDo(http.StatusUnauthorized, "GET", "/v1/tokens/self", "")
 }
 
 // A plain revocation ends nothing, so the token's holder must stay on the list.
 func TestGrantsListFormerTokens(t *testing.T) {
 	h := servertest.New(t)
-	h.Must(http.StatusNoContent, "DELETE", "/v1/tokens/"+tokenID(t, h, "tenant:acme"), "")
-	h.Later(time.Minute)
-	d := h.Claim("acme", "send.customer.example", "delegated")
+	h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+tokenID(t, h, "tenant:acme"), "")
+	h.AdvanceTime(time.Minute)
+	d := h.AddDomain("acme", "send.customer.example", "delegated")
 	signer := tokenID(t, h, "signer")
-	h.Must(http.StatusNoContent, "DELETE", "/v1/tokens/"+signer, "")
-	key := servertest.Read[api.GrantList](t, h.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/grants", "")).Items[0]
-	if !slices.Equal(key.FormerTokens, []string{signer}) || !strings.Contains(key.Holder(), "formerly token "+signer) {
-		t.Errorf("former tokens = %q (%s), want only %s", key.FormerTokens, key.Holder(), signer)
+	h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+signer, "")
+	key := servertest.Decode[api.GrantList](t, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/grants", "")).Items[0]
+	if !slices.Equal(key.FormerTokens, []string{signer}) || !strings.Contains(key.DescribeHolder(), "formerly token "+signer) {
+		t.Errorf("former tokens = %q (%s), want only %s", key.FormerTokens, key.DescribeHolder(), signer)
 	}
 }
 
 func TestTransferReportsPastedKey(t *testing.T) {
 	h := servertest.New(t)
-	h.ChecksDNS(true)
-	d := h.Claim("acme", "pasted.example", "cname")
-	h.Saw("pasted.example", state.SeenRecord{Status: state.Found, Proves: true, Key: 1})
-	moved := servertest.Read[api.Domain](t, h.Must(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`))
-	if moved.Mail == nil || moved.Mail.Compromised == nil || moved.Mail.Compromised.Who != api.WhoCustomer {
+	h.SetVerification(true)
+	d := h.AddDomain("acme", "pasted.example", "cname")
+	h.ObserveDKIMRecords("pasted.example", state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true, TXTKeyID: 1})
+	moved := servertest.Decode[api.Domain](t, h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`))
+	if moved.Mail == nil || moved.Mail.Compromised == nil || moved.Mail.Compromised.Responsible != api.ResponsibleCustomer {
 		t.Errorf("mail = %+v, want a compromised key that only the customer can end", moved.Mail)
 	}
 }

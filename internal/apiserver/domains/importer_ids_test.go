@@ -22,16 +22,16 @@ func TestImportTakesIDsFromCustomersDNS(t *testing.T) {
 	key := func(i int, domain string) string {
 		return fmt.Sprintf("k%d-%s._domainkey.%s", i+1, tails[domain], domain)
 	}
-	h.DNS.Aliases = map[string]string{
+	h.DNS.CNAMEs = map[string]string{
 		key(0, "shop.example"): "k1." + theirs + ".dkim.p-dns.test", key(1, "shop.example"): "k2." + mine + ".dkim.p-dns.test",
 		key(0, "old.example"): "s1.u42.p-dns.test", key(0, "far.example"): "k1." + mine + ".dkim.gone.example",
 	}
 	h.DNS.NS = []zone.Name{servertest.MustName(mine + ".ns9.p-dns.test")}
 	item := `{"tenant":"acme","domain":%q,"mode":%q,"pool":"default"%s}`
-	find := func(domain, mode string) api.FoundID {
+	find := func(domain, mode string) api.RecoveredID {
 		t.Helper()
 		before := h.Snapshot()
-		out := servertest.Read[api.FoundIDs](h, h.Must(http.StatusOK, "POST", "/v1/import/ids", `{"items":[`+fmt.Sprintf(item, domain, mode, "")+`]}`))
+		out := servertest.Decode[api.RecoveredIDList](h, h.MustDo(http.StatusOK, "POST", "/v1/import/ids", `{"items":[`+fmt.Sprintf(item, domain, mode, "")+`]}`))
 		if string(h.Snapshot()) != string(before) || len(out.Results) != 1 {
 			t.Errorf("%s: something changed, or %+v", domain, out)
 		}
@@ -39,13 +39,13 @@ func TestImportTakesIDsFromCustomersDNS(t *testing.T) {
 	}
 	found := find("shop.example", "cname")
 	copied := []string{"k2." + mine + ".dkim.p-dns.test"}
-	if found.Status != "found" || found.ID != mine || found.Proves != "tenant" || !slices.Equal(found.Copied, copied) || len(found.Lacks) > 0 {
+	if found.Status != "found" || found.ID != mine || found.Proves != "tenant" || !slices.Equal(found.CopiedNames, copied) || len(found.Missing) > 0 {
 		t.Errorf("%+v", found)
 	}
-	if f := find("far.example", "cname"); !slices.Equal(f.Lacks, []string{"zone gone.example"}) {
+	if f := find("far.example", "cname"); !slices.Equal(f.Missing, []string{"zone gone.example"}) {
 		t.Errorf("%+v", f)
 	}
-	if f := find("send.far.example", "delegated"); !slices.Equal(f.Lacks, []string{"nameserver ns9"}) {
+	if f := find("send.far.example", "delegated"); !slices.Equal(f.Missing, []string{"nameserver ns9"}) {
 		t.Errorf("%+v", f)
 	}
 	if f := find("old.example", "cname"); f.Status != "none" || !strings.Contains(f.Detail, "s1.u42.p-dns.test") {
@@ -59,10 +59,10 @@ func TestImportTakesIDsFromCustomersDNS(t *testing.T) {
 	}
 
 	body := fmt.Sprintf(`{"items":[`+item+`]}`, "shop.example", "cname", fmt.Sprintf(`,"id":%q,"copied":[%q]`, mine, copied[0]))
-	if out := servertest.Read[api.Imported](h, h.Must(http.StatusOK, "POST", "/v1/import", body)); out.Added != 1 || out.Results[0].ID != mine {
+	if out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", body)); out.Added != 1 || out.Results[0].ID != mine {
 		t.Fatalf("%+v", out)
 	}
-	if d := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "GET", "/v1/domains/"+mine, "")); d.Records[1].Value != copied[0]+"." {
+	if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+mine, "")); d.Records[1].Value != copied[0]+"." {
 		t.Errorf("the customer's records are %+v", d.Records)
 	}
 	if f := find("shop.example", "cname"); f.Status != "exists" || f.ID != mine {

@@ -12,7 +12,7 @@ import (
 // domain gets new names, and the import says which records the customer must change.
 
 // splitTargets takes the targets that lie in no platform zone out of bound.
-func splitTargets(m state.Machine, bound *state.BoundTargets) (foreign state.BoundTargets) {
+func splitTargets(m state.State, bound *state.BoundTargets) (foreign state.BoundTargets) {
 	split := func(t, to *zone.Name) {
 		if *t != "" && !inPlatformZone(m, *t) {
 			*t, *to = "", *t
@@ -23,14 +23,14 @@ func splitTargets(m state.Machine, bound *state.BoundTargets) (foreign state.Bou
 		split(&bound.Keys[i], &foreign.Keys[i])
 	}
 	split(&bound.Bounce, &foreign.Bounce)
-	split(&bound.Click, &foreign.Click)
+	split(&bound.Tracking, &foreign.Tracking)
 	split(&bound.DMARC, &foreign.DMARC)
 	return foreign
 }
 
-func inPlatformZone(m state.Machine, n zone.Name) bool {
+func inPlatformZone(m state.State, n zone.Name) bool {
 	for ; n != zone.Root; n = n.Parent() {
-		if _, ok := m.Zones().Platform(n); ok {
+		if _, ok := m.PlatformConfig().ZoneByApex(n); ok {
 			return true
 		}
 	}
@@ -38,25 +38,25 @@ func inPlatformZone(m state.Machine, n zone.Name) bool {
 }
 
 // mustChange are the records that point to another provider's names.
-func mustChange(d *state.Domain, foreign state.BoundTargets, dry bool) (list []api.MovedRecord) {
+func mustChange(d *state.Domain, foreign state.BoundTargets, dry bool) (list []api.RecordToChange) {
 	for _, r := range d.CustomerRecords() {
 		var was zone.Name
 		switch r.Purpose {
 		case state.PurposeDKIM:
-			if r.Seen < len(foreign.Keys) {
-				was = foreign.Keys[r.Seen]
+			if r.ObservedIndex < len(foreign.Keys) {
+				was = foreign.Keys[r.ObservedIndex]
 			}
 		case state.PurposeBounce:
 			was = foreign.Bounce
-		case state.PurposeClick:
-			was = foreign.Click
+		case state.PurposeTracking:
+			was = foreign.Tracking
 		case state.PurposeDMARC:
 			was = foreign.DMARC
 		}
 		if was == "" {
 			continue
 		}
-		c := api.MovedRecord{Name: r.Owner.Host(), Type: r.Type, Was: was.String(), Value: r.Value}
+		c := api.RecordToChange{Name: r.Owner.Host(), Type: r.Type, OldValue: was.String(), Value: r.Value}
 		if dry {
 			c.Value = "" // the ID in it means nothing
 		}

@@ -28,15 +28,15 @@ func importBody(dry bool) string {
 
 func importing(t *testing.T) *house {
 	h := newHouse(t)
-	h.Must(http.StatusOK, "PATCH", "/v1/pools/ed", `{"dkim":{"algorithms":["ed25519"]}}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/ed", `{"dkim":{"algorithms":["ed25519"]}}`)
 	return h
 }
 
 func TestImportTellsEachLine(t *testing.T) {
 	h := importing(t)
-	out := servertest.Read[api.Imported](h, h.Must(http.StatusOK, "POST", "/v1/import?wait=served&reason=migration", importBody(false)))
-	if out.Added != domains.ImportBatch+4 || out.Refused != 2 || out.Exists != 0 || len(out.Results) != domains.ImportBatch+6 {
-		t.Errorf("%d added, %d refused, %d exist", out.Added, out.Refused, out.Exists)
+	out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import?wait=served&reason=migration", importBody(false)))
+	if out.Added != domains.ImportBatch+4 || out.Rejected != 2 || out.Exists != 0 || len(out.Results) != domains.ImportBatch+6 {
+		t.Errorf("%d added, %d refused, %d exist", out.Added, out.Rejected, out.Exists)
 	}
 	for i, r := range out.Results {
 		bad := i == 3 || i == 40
@@ -50,10 +50,10 @@ func TestImportTellsEachLine(t *testing.T) {
 	if p := out.Results[40].Problem; p.Field != "pool" {
 		t.Errorf("%+v", p)
 	}
-	if h.Machine().DomainCount() != out.Added || len(h.Waited) != 1 {
-		t.Errorf("%d domains, waited for %v", h.Machine().DomainCount(), h.Waited)
+	if h.State().DomainCount() != out.Added || len(h.WaitedIndexes) != 1 {
+		t.Errorf("%d domains, waited for %v", h.State().DomainCount(), h.WaitedIndexes)
 	}
-	if list := servertest.Read[api.TenantList](h, h.Must(http.StatusOK, "GET", "/v1/tenants", "")); len(list.Items) != 7 {
+	if list := servertest.Decode[api.TenantList](h, h.MustDo(http.StatusOK, "GET", "/v1/tenants", "")); len(list.Items) != 7 {
 		t.Errorf("%d tenants", len(list.Items))
 	}
 }
@@ -62,7 +62,7 @@ func TestImportTellsEachLine(t *testing.T) {
 func TestImportTellsWhatIsWrongWithATenant(t *testing.T) {
 	h := importing(t)
 	for _, dry := range []string{"true", "false"} {
-		out := servertest.Read[api.Imported](h, h.Must(http.StatusOK, "POST", "/v1/import",
+		out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import",
 			`{"dry_run":`+dry+`,"items":[{"tenant":"Big Corp","domain":"send.big.example","mode":"delegated","pool":"ed"}]}`))
 		p := out.Results[0].Problem
 		if p == nil || p.Field != "tenant" || p.Status != 422 || !strings.Contains(p.Detail, `"Big Corp"`) || !strings.Contains(p.Detail, "hyphens") {
@@ -73,14 +73,14 @@ func TestImportTellsWhatIsWrongWithATenant(t *testing.T) {
 
 func TestImportAgainChangesNothing(t *testing.T) {
 	h := importing(t)
-	first := servertest.Read[api.Imported](h, h.Must(http.StatusOK, "POST", "/v1/import", importBody(false)))
+	first := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(false)))
 	before := h.Snapshot()
-	again := servertest.Read[api.Imported](h, h.Must(http.StatusOK, "POST", "/v1/import?wait=served", importBody(false)))
-	if len(h.Waited) != 1 || h.Waited[0] != h.Machine().Index() {
-		t.Errorf("waited for %v", h.Waited)
+	again := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import?wait=served", importBody(false)))
+	if len(h.WaitedIndexes) != 1 || h.WaitedIndexes[0] != h.State().Index() {
+		t.Errorf("waited for %v", h.WaitedIndexes)
 	}
-	if again.Added != 0 || again.Exists != first.Added || again.Refused != 2 || string(before) != string(h.Snapshot()) {
-		t.Errorf("%d added, %d exist, %d refused", again.Added, again.Exists, again.Refused)
+	if again.Added != 0 || again.Exists != first.Added || again.Rejected != 2 || string(before) != string(h.Snapshot()) {
+		t.Errorf("%d added, %d exist, %d refused", again.Added, again.Exists, again.Rejected)
 	}
 	for i := range again.Results {
 		if again.Results[i].ID != first.Results[i].ID {
@@ -93,20 +93,20 @@ func TestImportAgainChangesNothing(t *testing.T) {
 func TestDryRunChangesNothingAndTellsTheSame(t *testing.T) {
 	h := importing(t)
 	before := h.Snapshot()
-	dry := servertest.Read[api.Imported](h, h.Must(http.StatusOK, "POST", "/v1/import", importBody(true)))
+	dry := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(true)))
 	if string(before) != string(h.Snapshot()) || !dry.DryRun {
 		t.Error("something changed")
 	}
-	wet := servertest.Read[api.Imported](h, h.Must(http.StatusOK, "POST", "/v1/import", importBody(false)))
-	if dry.Added != wet.Added || dry.Refused != wet.Refused {
-		t.Errorf("%d added and %d refused, then %d and %d", dry.Added, dry.Refused, wet.Added, wet.Refused)
+	wet := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(false)))
+	if dry.Added != wet.Added || dry.Rejected != wet.Rejected {
+		t.Errorf("%d added and %d refused, then %d and %d", dry.Added, dry.Rejected, wet.Added, wet.Rejected)
 	}
 	for i := range dry.Results {
 		if dry.Results[i].Status != wet.Results[i].Status {
 			t.Errorf("line %d: %s, then %s", dry.Results[i].Line, dry.Results[i].Status, wet.Results[i].Status)
 		}
 	}
-	again := servertest.Read[api.Imported](h, h.Must(http.StatusOK, "POST", "/v1/import", importBody(true)))
+	again := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(true)))
 	if again.Exists != wet.Added || again.Added != 0 {
 		t.Errorf("%+v", again)
 	}
@@ -117,8 +117,8 @@ func TestImportOfTheSameDomainTwiceIsRefusedOnce(t *testing.T) {
 	item := `{"line":%d,"tenant":"acme","domain":"send.customer.example","mode":"delegated","pool":"ed"}`
 	for _, dry := range []bool{true, false} {
 		body := fmt.Sprintf(`{"dry_run":%v,"items":[`+item+","+item+`]}`, dry, 1, 2)
-		out := servertest.Read[api.Imported](h, h.Must(http.StatusOK, "POST", "/v1/import", body))
-		if out.Added != 1 || out.Refused != 1 || out.Results[1].Problem.Code != "conflict" {
+		out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", body))
+		if out.Added != 1 || out.Rejected != 1 || out.Results[1].Problem.Code != "conflict" {
 			t.Errorf("dry %v: %+v", dry, out)
 		}
 	}
@@ -127,10 +127,10 @@ func TestImportOfTheSameDomainTwiceIsRefusedOnce(t *testing.T) {
 // What is there already is the same tenant's domain in the same mode, unless it leaves.
 func TestImportTellsWhatIsThereFromWhatIsLikeIt(t *testing.T) {
 	h := importing(t)
-	h.Live("acme", "send.customer.example")
-	leaving := h.Live("acme", "send.leaving.example")
-	h.ChecksDNS(true)
-	h.Must(http.StatusOK, "DELETE", "/v1/domains/"+leaving.ID, "")
+	h.AddDelegatedDomain("acme", "send.customer.example")
+	leaving := h.AddDelegatedDomain("acme", "send.leaving.example")
+	h.SetVerification(true)
+	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+leaving.ID, "")
 	item := func(tenant, domain, mode string) string {
 		return fmt.Sprintf(`{"tenant":%q,"domain":%q,"mode":%q,"pool":"ed"}`, tenant, domain, mode)
 	}
@@ -138,17 +138,17 @@ func TestImportTellsWhatIsThereFromWhatIsLikeIt(t *testing.T) {
 		item("acme", "send.customer.example", "delegated"), item("acme", "send.customer.example", "cname"),
 		item("globex", "send.customer.example", "delegated"), item("acme", "send.leaving.example", "delegated"),
 	}, ",") + `]}`
-	out := servertest.Read[api.Imported](h, h.Must(http.StatusOK, "POST", "/v1/import", body))
+	out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", body))
 	for i, want := range []string{"exists", "exists", "added", "refused"} {
 		if out.Results[i].Status != want {
 			t.Errorf("item %d: %+v, want %s", i+1, out.Results[i], want)
 		}
 	}
-	if got := fmt.Sprint(out.Results[1].Differs); got != "map[mode:delegated pool:default]" {
+	if got := fmt.Sprint(out.Results[1].DifferingFields); got != "map[mode:delegated pool:default]" {
 		t.Errorf("the other mode and pool: %s", got)
 	}
 	many := `{"items":[` + strings.Repeat("{},", 100_000) + `{}]}`
-	if a := h.Ask("POST", "/v1/import", many); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "items" {
+	if a := h.Do("POST", "/v1/import", many); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "items" {
 		t.Errorf("one item too many: %d %.200s", a.Code, a.Body)
 	}
 }
@@ -158,16 +158,16 @@ func TestImportBringsTargetsAndKeys(t *testing.T) {
 	item := api.ImportItem{Line: 1, NewDomain: api.NewDomain{
 		Tenant: "initech", Domain: "old.example", Mode: "cname", Pool: "default",
 		Targets: &api.NewTargets{Bounce: "b1.live.p-dns.test"},
-		Keys:    []api.NewKey{{Selector: "", PrivateKey: api.PrivateText(keystest.Pair(61).PKCS8())}},
+		Keys:    []api.NewKey{{Selector: "", PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())}},
 	}}
 	for _, dry := range []bool{true, false} {
-		out := servertest.Read[api.Imported](h, h.Must(http.StatusOK, "POST", "/v1/import", servertest.JSONText(t, api.Import{Items: []api.ImportItem{item}, DryRun: dry})))
+		out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: []api.ImportItem{item}, DryRun: dry})))
 		if out.Added != 1 {
 			t.Fatalf("dry %v: %+v", dry, out.Results[0].Problem)
 		}
 	}
-	d := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "GET", "/v1/domains/old.example?keys=true", ""))
-	if d.Tenant != "initech" || d.Records[3].Value != "b1.live.p-dns.test." || d.Keys[0].Public != keystest.Pair(61).Payload() {
+	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/old.example?keys=true", ""))
+	if d.Tenant != "initech" || d.Records[3].Value != "b1.live.p-dns.test." || d.Keys[0].PublicKey != keystest.Pair(61).Payload() {
 		t.Errorf("%+v", d)
 	}
 }
@@ -177,17 +177,17 @@ func TestImportBringsTargetsAndKeys(t *testing.T) {
 func TestImportIsResumedAfterAnUnknownOutcome(t *testing.T) {
 	for _, lost := range []bool{false, true} {
 		h := importing(t)
-		h.Refuse, h.Lost = cluster.ErrUnknown, lost
-		if a := h.Ask("POST", "/v1/import", importBody(false)); a.Code != http.StatusServiceUnavailable || a.Problem.Code != "outcome_unknown" {
+		h.ProposeErr, h.ApplyBeforeErr = cluster.ErrOutcomeUnknown, lost
+		if a := h.Do("POST", "/v1/import", importBody(false)); a.Code != http.StatusServiceUnavailable || a.Problem.Code != "outcome_unknown" {
 			t.Fatalf("%d %s", a.Code, a.Body)
 		}
-		there := h.Machine().DomainCount()
+		there := h.State().DomainCount()
 		if (there > 0) != lost {
 			t.Errorf("lost %v: %d domains", lost, there)
 		}
-		h.Refuse = nil
-		out := servertest.Read[api.Imported](h, h.Must(http.StatusOK, "POST", "/v1/import", importBody(false)))
-		if out.Exists != there || out.Added+out.Exists != domains.ImportBatch+4 || h.Machine().DomainCount() != domains.ImportBatch+4 {
+		h.ProposeErr = nil
+		out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(false)))
+		if out.Exists != there || out.Added+out.Exists != domains.ImportBatch+4 || h.State().DomainCount() != domains.ImportBatch+4 {
 			t.Errorf("%d added, %d exist, %d were there", out.Added, out.Exists, there)
 		}
 	}
@@ -197,16 +197,16 @@ func TestImportIsResumedAfterAnUnknownOutcome(t *testing.T) {
 func TestAnImportThatEndsHalfwaySaysSo(t *testing.T) {
 	h := importing(t)
 	batches := 0
-	h.Slow = func() {
+	h.OnPropose = func() {
 		if batches++; batches == 2 {
-			h.Refuse = cluster.ErrNoLeader
+			h.ProposeErr = cluster.ErrNoLeader
 		}
 	}
-	a := h.Ask("POST", "/v1/import", importBody(false))
-	if a.Code != http.StatusServiceUnavailable || a.Problem.Code != api.CodeUnknown || !strings.Contains(a.Problem.Detail, "a part of this request was carried out") {
+	a := h.Do("POST", "/v1/import", importBody(false))
+	if a.Code != http.StatusServiceUnavailable || a.Problem.Code != api.CodeOutcomeUnknown || !strings.Contains(a.Problem.Detail, "a part of this request was carried out") {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
-	if h.Machine().DomainCount() == 0 {
+	if h.State().DomainCount() == 0 {
 		t.Error("the first batch was refused too")
 	}
 }
@@ -216,30 +216,30 @@ func TestImportListsRecordsThatCustomersMustChange(t *testing.T) {
 	h := newHouse(t)
 	item := api.ImportItem{Line: 7, NewDomain: api.NewDomain{
 		Tenant: "initech", Domain: "old.example", Mode: "cname",
-		Names:   &api.Names{DKIM: []string{"s1", "s2"}, Bounce: "em42", Click: "url42"},
-		Targets: &api.NewTargets{Keys: []string{"s1.u42.live.p-dns.test", "s2.u42.provider.example"}, Bounce: "u42.live.p-dns.test", Click: "u42.provider.example"},
-		Keys:    []api.NewKey{{Selector: "s1", PrivateKey: api.PrivateText(keystest.Pair(61).PKCS8())}},
+		Names:   &api.CNAMELabels{DKIM: []string{"s1", "s2"}, Bounce: "em42", Tracking: "url42"},
+		Targets: &api.NewTargets{Keys: []string{"s1.u42.live.p-dns.test", "s2.u42.provider.example"}, Bounce: "u42.live.p-dns.test", Tracking: "u42.provider.example"},
+		Keys:    []api.NewKey{{Selector: "s1", PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())}},
 	}}
 	send := func(dry bool) api.ImportResult {
 		t.Helper()
-		out := servertest.Read[api.Imported](h, h.Must(http.StatusOK, "POST", "/v1/import", servertest.JSONText(t, api.Import{Items: []api.ImportItem{item}, DryRun: dry})))
+		out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: []api.ImportItem{item}, DryRun: dry})))
 		return out.Results[0]
 	}
 	var lists [3]string
 	for i, want := range []string{"added", "added", "exists"} {
 		r := send(i == 0)
-		if r.Status != want || len(r.MustChange) != 2 {
+		if r.Status != want || len(r.RecordsToChange) != 2 {
 			t.Fatalf("%+v, %v", r, r.Problem)
 		}
-		for _, c := range r.MustChange {
-			lists[i] += fmt.Sprintln(c.Name, c.Type, c.Was, c.Value != "")
+		for _, c := range r.RecordsToChange {
+			lists[i] += fmt.Sprintln(c.Name, c.Type, c.OldValue, c.Value != "")
 		}
 	}
 	const want = "s2._domainkey.old.example CNAME s2.u42.provider.example. true\nurl42.old.example CNAME u42.provider.example. true\n"
 	if lists[0] != strings.ReplaceAll(want, "true", "false") || lists[1] != want || lists[2] != want {
 		t.Errorf("%q", lists)
 	}
-	d := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "GET", "/v1/domains/old.example?keys=true", ""))
+	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/old.example?keys=true", ""))
 	if d.Records[0].Value != "s1.u42.live.p-dns.test." || !strings.HasSuffix(d.Records[1].Value, ".p-dns.test.") {
 		t.Errorf("%+v", d.Records)
 	}
@@ -254,8 +254,8 @@ func TestImportListsRecordsThatCustomersMustChange(t *testing.T) {
 // An imported domain says when it gets its key.
 func TestImportedDomainSaysWhenItsKeyIsExpected(t *testing.T) {
 	h := importing(t)
-	h.Must(http.StatusOK, "POST", "/v1/import", `{"items":[{"tenant":"acme","domain":"late.example","mode":"cname"}]}`)
-	d := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "GET", "/v1/domains/late.example", ""))
+	h.MustDo(http.StatusOK, "POST", "/v1/import", `{"items":[{"tenant":"acme","domain":"late.example","mode":"cname"}]}`)
+	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/late.example", ""))
 	if len(d.Keys) > 0 || d.KeysExpectedAt == nil || d.KeysExpectedAt.IsZero() {
 		t.Errorf("%d keys, expected at %v", len(d.Keys), d.KeysExpectedAt)
 	}
@@ -264,9 +264,9 @@ func TestImportedDomainSaysWhenItsKeyIsExpected(t *testing.T) {
 // The import says in what a domain differs from its line, and changes all of that if somebody asks for it.
 func TestImportChangesModePoolAndLabelsIfAsked(t *testing.T) {
 	h := newHouse(t)
-	h.ChecksDNS(true) // the mode of a verified domain stays
-	h.Claim("acme", "mail.customer.example", "cname")
-	client, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: h.Tokens["admin"], Transport: h.Handler.InProcess("192.0.2.1:1")})
+	h.SetVerification(true) // the mode of a verified domain stays
+	h.AddDomain("acme", "mail.customer.example", "cname")
+	client, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: h.Tokens["admin"], Transport: h.Handler.InProcessTransport("192.0.2.1:1")})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -275,23 +275,23 @@ func TestImportChangesModePoolAndLabelsIfAsked(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		out, err := importfile.Add(t.Context(), client, list.Items, func(int) {})
-		if err != nil || out.Exists() != 1 {
+		out, err := importfile.Import(t.Context(), client, list.Items, func(int) {})
+		if err != nil || out.NumExisting() != 1 {
 			t.Fatalf("%+v, %v", out, err)
 		}
-		return out.Differs
+		return out.Differences
 	}
 	var said []string
 	for _, d := range differs() {
-		said = append(said, d.Field+"="+d.Has)
+		said = append(said, d.Field+"="+d.CurrentValue)
 	}
 	if got := strings.Join(said, " "); got != "labels= mode=cname pool=default" {
 		t.Errorf("the import says that the domain has %s", got)
 	}
-	if err := importfile.Update(t.Context(), client, differs(), func(int) {}); err != nil {
+	if err := importfile.ApplyDifferences(t.Context(), client, differs(), func(int) {}); err != nil {
 		t.Error(err)
 	}
-	if d := h.DomainOf("admin", "mail.customer.example"); d.Mode != "delegated" || d.Pool != "both" || d.Labels["tier"] != "gold" || len(differs()) > 0 {
+	if d := h.GetDomainAs("admin", "mail.customer.example"); d.Mode != "delegated" || d.Pool != "both" || d.Labels["tier"] != "gold" || len(differs()) > 0 {
 		t.Errorf("after the update: mode %s, pool %s, labels %v", d.Mode, d.Pool, d.Labels)
 	}
 }

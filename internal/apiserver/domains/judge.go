@@ -28,17 +28,17 @@ import (
 type mailJudge struct {
 	rings     *rings
 	signing   *signing.API
-	sightings func(context.Context) signing.Sightings
+	sightings func(context.Context) signing.SignerActivity
 	expected  *firstKeys // nil: it does not matter when a first key comes
-	wrong     func() []cluster.Wrong
-	lost      func(context.Context) *api.Cause // why receivers find no customer's records; nil: they do
+	wrong     func() []cluster.Issue
+	lost      func(context.Context) *api.Diagnosis // why receivers find no customer's records; nil: they do
 	now       func() time.Time
 }
 
 // step is one part of a message's way. says is what is so, and wrong what ends the way there.
 type step struct {
 	name  string
-	judge func(context.Context, *way) (message string, wrong *api.Cause)
+	judge func(context.Context, *way) (message string, wrong *api.Diagnosis)
 }
 
 // steps are those that any view of a domain depends on.
@@ -47,21 +47,21 @@ func (h *mailJudge) steps() []step {
 }
 
 // mail answers for a domain. seen is what the last DNS check found; zero: this leader has found nothing wrong.
-func (h *mailJudge) mail(ctx context.Context, m state.Machine, d *state.Domain, seen leader.DNSCheckState) *api.Mail {
+func (h *mailJudge) mail(ctx context.Context, m state.State, d *state.Domain, seen leader.DNSCheckStatus) *api.MailStatus {
 	out := h.ownMail(ctx, m, d, seen)
 	out.Compromised = viewCompromise(m, d, h.now())
 	return out
 }
 
 // ownMail is mail without the warning about compromised keys, which does not depend on the steps.
-func (h *mailJudge) ownMail(ctx context.Context, m state.Machine, d *state.Domain, seen leader.DNSCheckState) *api.Mail {
-	w := &way{req: request.From(ctx), m: m, d: d, ring: d.Ring(), from: d.Name, seen: seen}
+func (h *mailJudge) ownMail(ctx context.Context, m state.State, d *state.Domain, seen leader.DNSCheckStatus) *api.MailStatus {
+	w := &way{req: request.FromContext(ctx), m: m, d: d, ring: d.Ring(), from: d.Name, seen: seen}
 	if wrong := w.mayNot(d); wrong != nil {
 		return mailOf(w, "", wrong)
 	}
 	message := ""
 	for _, s := range h.steps() {
-		var wrong *api.Cause
+		var wrong *api.Diagnosis
 		if message, wrong = s.judge(ctx, w); wrong != nil {
 			return mailOf(w, "", wrong)
 		}
@@ -71,20 +71,20 @@ func (h *mailJudge) ownMail(ctx context.Context, m state.Machine, d *state.Domai
 
 // judgeAll adds to the domains of a list what the last DNS check found, and whether their mail works. The nodes are asked about mail
 // servers once for all, and one that does not answer in time counts as silent.
-func (h *mailJudge) judgeAll(ctx context.Context, m state.Machine, list []api.Domain) {
+func (h *mailJudge) judgeAll(ctx context.Context, m state.State, list []api.Domain) {
 	last := h.rings.dnsChecks.lastOfEach(ctx, list)
 	ctx, cancel := context.WithTimeout(ctx, adviceTime)
 	defer cancel()
 	one := *h
-	sightings := sync.OnceValue(func() signing.Sightings { return h.sightings(ctx) })
-	one.sightings, one.expected = func(context.Context) signing.Sightings { return sightings() }, nil
+	sightings := sync.OnceValue(func() signing.SignerActivity { return h.sightings(ctx) })
+	one.sightings, one.expected = func(context.Context) signing.SignerActivity { return sightings() }, nil
 	for i := range list {
 		id, _ := state.ParseID(list[i].ID) // we have written it
 		d, ok := m.Domain(id)
 		if !ok {
 			continue
 		}
-		var seen leader.DNSCheckState // none, if there is no leader
+		var seen leader.DNSCheckStatus // none, if there is no leader
 		if i < len(last) {
 			seen = last[i]
 		}
@@ -96,59 +96,59 @@ func (h *mailJudge) judgeAll(ctx context.Context, m state.Machine, list []api.Do
 var notKnown = []string{"dns_silent", "dns_unchecked", "connector_silent", "mail_servers_silent", "mail_servers_unknown", "zone_unknown"}
 
 // mailOf is the answer, given what is wrong; nil: nothing.
-func mailOf(w *way, message string, wrong *api.Cause) *api.Mail {
-	out := &api.Mail{State: api.MailFailed, Problem: wrong, Message: message, SeenAt: request.MomentOrNil(w.seenAt), Unchecked: w.d != nil && !w.m.Settings().Verifies(w.d)}
+func mailOf(w *way, message string, wrong *api.Diagnosis) *api.MailStatus {
+	out := &api.MailStatus{State: api.MailFailed, Problem: wrong, Message: message, ObservedAt: request.UnixTimeOrNil(w.seenAt), VerificationDisabled: w.d != nil && !w.m.Settings().RequiresVerification(w.d)}
 	switch {
 	case wrong == nil:
 		out.State = api.MailReady
 	case slices.Contains(notKnown, wrong.Code):
 		out.State = api.MailUnknown
-	case wrong.Who == api.WhoNobody, w.d != nil && w.d.ProvenAt == 0 && wrong.Who == api.WhoCustomer:
+	case wrong.Responsible == api.ResponsibleNone, w.d != nil && w.d.VerifiedAt == 0 && wrong.Responsible == api.ResponsibleCustomer:
 		out.State = api.MailWaiting
 	}
 	return out
 }
 
 // Suspended is why nobody signs for a tenant's domains.
-func Suspended(tenant, of string) *api.Cause {
-	return request.Cause("tenant_suspended", api.WhoOperator, "If the tenant may send again: authd tenant set --no-suspended "+tenant, "The tenant %s is suspended, so nobody signs for %s.", tenant, of)
+func SuspendedDiagnosis(tenant, of string) *api.Diagnosis {
+	return request.Diagnosisf("tenant_suspended", api.ResponsibleOperator, "If the tenant may send again: authd tenant set --no-suspended "+tenant, "The tenant %s is suspended, so nobody signs for %s.", tenant, of)
 }
 
 // mayNot says why nobody signs for a domain, whatever its records are; nil: somebody may.
-func (w *way) mayNot(d *state.Domain) *api.Cause {
+func (w *way) mayNot(d *state.Domain) *api.Diagnosis {
 	if of, ok := w.m.Accounts().Tenant(d.Tenant); ok && of.Suspended {
-		return Suspended(d.Tenant, "its domain "+d.Name.Host())
+		return SuspendedDiagnosis(d.Tenant, "its domain "+d.Name.Host())
 	}
-	if d.State == state.Leaving {
-		return request.Cause("domain_removed", api.WhoOperator, "If that was a mistake: authd domain restore "+d.Name.Host(),
-			"The domain %s was removed on %s.", d.Name.Host(), request.Moment(d.LeavingAt).Format(time.RFC3339))
+	if d.State == state.DomainDeleting {
+		return request.Diagnosisf("domain_removed", api.ResponsibleOperator, "If that was a mistake: authd domain restore "+d.Name.Host(),
+			"The domain %s was removed on %s.", d.Name.Host(), request.UnixTime(d.DeletingSince).Format(time.RFC3339))
 	}
 	return nil
 }
 
 // records says whether receivers find the record of a key that signs, or of one that could.
-func (h *mailJudge) records(_ context.Context, w *way) (string, *api.Cause) {
-	counts := w.m.Signs(w.d) && w.d.State == state.Verified
-	if !w.m.Settings().Verifies(w.d) && counts {
+func (h *mailJudge) records(_ context.Context, w *way) (string, *api.Diagnosis) {
+	counts := w.m.CanSign(w.d) && w.d.State == state.DomainVerified
+	if !w.m.Settings().RequiresVerification(w.d) && counts {
 		return "authd does not check this customer's DNS, so nobody knows whether it has the records.", nil
 	}
-	if pool, ok := w.m.Zones().Pool(w.d.Pool); ok && w.notBegun(pool) {
-		return "", request.Cause(api.CauseNotMoved, api.WhoNobody, "Nothing changes until the customer adds the records that authd show "+w.d.Name.Host()+" prints.",
+	if pool, ok := w.m.PlatformConfig().Pool(w.d.Pool); ok && w.notBegun(pool) {
+		return "", request.Diagnosisf(api.DiagnosisNotMigrated, api.ResponsibleNone, "Nothing changes until the customer adds the records that authd show "+w.d.Name.Host()+" prints.",
 			"%s has not moved to authd yet. Send its mail through %s as before, with the records that the customer has for it.", w.d.Name.Host(), pool.Vendor)
 	}
-	if w.seen.SilentSince != 0 || !counts && w.seen.At != 0 && len(w.seen.Records) == 0 {
+	if w.seen.UnreachableSince != 0 || !counts && w.seen.CheckedAt != 0 && len(w.seen.Records) == 0 {
 		return "", w.unanswered()
 	}
-	if counts && w.seen.At == 0 && w.d.Unseen() {
-		return "", request.Cause("dns_unchecked", api.WhoNobody, "Wait: this happens soon by itself. To check now: authd check --records "+w.d.Name.Host(),
+	if counts && w.seen.CheckedAt == 0 && w.d.IsVerifiedByImportOnly() {
+		return "", request.Diagnosisf("dns_unchecked", api.ResponsibleNone, "Wait: this happens soon by itself. To check now: authd check --records "+w.d.Name.Host(),
 			"%s was imported, and authd has not checked the customer's DNS since.", w.d.Name.Host())
 	}
 	all := w.checkedRecords()
 	found := false
 	var lacks, others []checkedRecord
 	for _, r := range all {
-		switch bad := r.Status == state.Missing || r.Status == state.Wrong; {
-		case r.needed && r.Status == state.Found:
+		switch bad := r.Status == state.StatusMissing || r.Status == state.StatusWrong; {
+		case r.needed && r.Status == state.StatusFound:
 			found = true
 		case r.needed && (bad || !counts):
 			lacks = append(lacks, r)
@@ -162,10 +162,10 @@ func (h *mailJudge) records(_ context.Context, w *way) (string, *api.Cause) {
 	case !counts:
 		return "", h.uncounted(w)
 	}
-	message := fmt.Sprintf("The customer's DNS has the records. The domain has been verified since %s.", request.Moment(w.d.ProvenAt).Format(time.DateOnly))
+	message := fmt.Sprintf("The customer's DNS has the records. The domain has been verified since %s.", request.UnixTime(w.d.VerifiedAt).Format(time.DateOnly))
 	var missing []string
 	for _, r := range all {
-		if r.Status == state.Missing || r.Status == state.Wrong {
+		if r.Status == state.StatusMissing || r.Status == state.StatusWrong {
 			missing = append(missing, r.Owner.Host())
 		}
 	}
@@ -182,25 +182,25 @@ func (h *mailJudge) records(_ context.Context, w *way) (string, *api.Cause) {
 // notBegun says whether a customer goes on with the records of the mail vendor alone. Only for such customers does a pool at a vendor keep
 // domains without records.
 func (w *way) notBegun(pool *platform.Pool) bool {
-	return w.d.State == state.Pending && !w.d.Mistaken && pool.Vendor != "" && pool.KeepPending && !slices.ContainsFunc(w.checkedRecords(), func(r checkedRecord) bool {
-		return r.Status == state.Found || r.Status == state.Wrong
+	return w.d.State == state.DomainPending && !w.d.Misconfigured && pool.Vendor != "" && pool.KeepPending && !slices.ContainsFunc(w.checkedRecords(), func(r checkedRecord) bool {
+		return r.Status == state.StatusFound || r.Status == state.StatusWrong
 	})
 }
 
 // checkedRecord is a record that the customer must add, and what the last DNS check found in its place.
 type checkedRecord struct {
-	state.Record
+	state.CustomerRecord
 	leader.CheckedRecord
 	needed bool // by the keys that sign now
 }
 
 // checkedRecords are the customer's records. Without a DNS check by this leader, they are as the machine remembers them.
 func (w *way) checkedRecords() (all []checkedRecord) {
-	signing := w.ring.Signing()
+	signing := w.ring.SigningKeys()
 	for i, r := range w.d.CustomerRecords() {
-		one := checkedRecord{Record: r, needed: r.Purpose == state.PurposeDelegation}
-		one.Status = w.d.Status(r).Status
-		if i < len(w.seen.Records) && w.seen.Records[i].Name == r.Owner.Host() && w.seen.Records[i].Value == r.Value && w.seen.Records[i].Status != state.Unknown {
+		one := checkedRecord{CustomerRecord: r, needed: r.Purpose == state.PurposeDelegation}
+		one.Status = w.d.Observation(r).Status
+		if i < len(w.seen.Records) && w.seen.Records[i].Name == r.Owner.Host() && w.seen.Records[i].Value == r.Value && w.seen.Records[i].Status != state.StatusUnknown {
 			one.CheckedRecord = w.seen.Records[i]
 		}
 		if r.Purpose == state.PurposeDKIM {
@@ -213,54 +213,54 @@ func (w *way) checkedRecords() (all []checkedRecord) {
 }
 
 // unanswered is what is wrong while none of the customer's name servers answers.
-func (w *way) unanswered() *api.Cause {
-	zoneName := cmp.Or(w.d.Registrable, w.d.Name).Host()
+func (w *way) unanswered() *api.Diagnosis {
+	zoneName := cmp.Or(w.d.RegisteredDomain, w.d.Name).Host()
 	if len(w.seen.Notes) > 0 {
-		if wrong, remedy := i18n.English().Parts(w.seen.Notes[0]); remedy != "" {
-			return request.Cause("dns_silent", api.WhoCustomer, remedy, "%s", wrong)
+		if wrong, remedy := i18n.English().FormatParts(w.seen.Notes[0]); remedy != "" {
+			return request.Diagnosisf("dns_silent", api.ResponsibleCustomer, remedy, "%s", wrong)
 		}
 	}
 	why := ""
-	if len(w.seen.Silent) > 0 {
-		why = ": " + w.seen.Silent[0]
+	if len(w.seen.UnreachableServers) > 0 {
+		why = ": " + w.seen.UnreachableServers[0]
 	}
-	return request.Cause("dns_silent", api.WhoCustomer, "If this lasts longer than an hour, the customer asks the DNS provider. What to fix: authd check --outside "+zoneName,
+	return request.Diagnosisf("dns_silent", api.ResponsibleCustomer, "If this lasts longer than an hour, the customer asks the DNS provider. What to fix: authd check --outside "+zoneName,
 		"The name servers of %s do not answer%s.", zoneName, why)
 }
 
 // lacking is what is wrong while records are missing without which nobody can verify the mail. It explains the first one, and names the
 // others.
-func (w *way) lacking(lacks []checkedRecord) *api.Cause {
+func (w *way) lacking(lacks []checkedRecord) *api.Diagnosis {
 	r := &lacks[0]
 	code := "record_missing"
 	if r.Answer != "" {
 		code = "record_wrong"
 	}
 	more, all := andMore(lacks)
-	if wrong, remedy := i18n.English().Parts(r.Advice); remedy != "" {
+	if wrong, remedy := i18n.English().FormatParts(r.Advice); remedy != "" {
 		if r.Answer != "" && !strings.Contains(wrong, r.Answer) {
 			more = " There is " + strings.TrimSuffix(r.Answer, ".") + "." + more
 		}
-		return request.Cause(code, api.WhoCustomer, all+remedy, "%s: %s%s", r.Owner.Host(), wrong, more)
+		return request.Diagnosisf(code, api.ResponsibleCustomer, all+remedy, "%s: %s%s", r.Owner.Host(), wrong, more)
 	}
-	do := cmp.Or(r.Advice.Text, w.adding(r.Record))
+	do := cmp.Or(r.Advice.Text, w.adding(r.CustomerRecord))
 	if r.Purpose == state.PurposeDelegation {
 		if ends := w.ends(r.Owner.Host()); ends != "" {
 			do = strings.TrimSuffix(do, ".") + ends
 		}
 	}
 	if r.Answer != "" {
-		return request.Cause(code, api.WhoCustomer, all+do, "The customer's DNS has something else at %s: %s.%s", r.Owner.Host(), strings.TrimSuffix(r.Answer, "."), more)
+		return request.Diagnosisf(code, api.ResponsibleCustomer, all+do, "The customer's DNS has something else at %s: %s.%s", r.Owner.Host(), strings.TrimSuffix(r.Answer, "."), more)
 	}
-	if r.Status != state.Missing { // nobody has looked for it
-		return request.Cause(code, api.WhoCustomer, all+do, "authd has not found the %s record at %s yet.%s", r.Type, r.Owner.Host(), more)
+	if r.Status != state.StatusMissing { // nobody has looked for it
+		return request.Diagnosisf(code, api.ResponsibleCustomer, all+do, "authd has not found the %s record at %s yet.%s", r.Type, r.Owner.Host(), more)
 	}
-	return request.Cause(code, api.WhoCustomer, all+do, "The customer's DNS has no %s record at %s.%s", r.Type, r.Owner.Host(), more)
+	return request.Diagnosisf(code, api.ResponsibleCustomer, all+do, "The customer's DNS has no %s record at %s.%s", r.Type, r.Owner.Host(), more)
 }
 
 // adding tells the customer to add a record.
-func (w *way) adding(r state.Record) string {
-	if text := w.d.KeyText(r, w.ring); w.d.Pastes() && text != "" {
+func (w *way) adding(r state.CustomerRecord) string {
+	if text := w.d.KeyTXTValue(r, w.ring); w.d.UsesTXTKeys() && text != "" {
 		r.Type, r.Value = "TXT", text
 	}
 	return fmt.Sprintf("Add a %s record with the name %s and the value %s", r.Type, r.Owner.Host(), r.Value)
@@ -291,7 +291,7 @@ func (w *way) ends(name string) string {
 	switch {
 	case w.before == nil:
 		return ". What that would end: authd check --new delegated " + name
-	case w.before.Clear():
+	case w.before.IsConflictFree():
 		return ""
 	}
 	text := ""
@@ -304,57 +304,57 @@ func (w *way) ends(name string) string {
 }
 
 // uncounted says why a domain whose records are there is not verified.
-func (h *mailJudge) uncounted(w *way) *api.Cause {
-	name, unproven := w.d.Name.Host(), w.d.FoundForeign()
+func (h *mailJudge) uncounted(w *way) *api.Diagnosis {
+	name, unproven := w.d.Name.Host(), w.d.HasOnlyForeignKeys()
 	why := "its records do not prove that the tenant " + w.d.Tenant + " may use it"
 	if w.report != nil {
 		dry, results, _ := w.m.Apply(w.m.Index()+1, []state.Entry{{At: h.now().Unix(), Command: w.report.Command()}})
-		if r := results[0].Refusal; r != nil {
-			return request.Cause("domain_refused", api.WhoOperator, "Find out which of the two tenants the customer wants, and remove the other one's domain.",
+		if r := results[0].Rejection; r != nil {
+			return request.Diagnosisf("domain_refused", api.ResponsibleOperator, "Find out which of the two tenants the customer wants, and remove the other one's domain.",
 				"The records are there, but %s cannot be verified: %s.", name, r.Message)
 		}
 		d, ok := dry.Domain(w.d.ID)
-		unproven = !ok || !dry.Signs(d)
+		unproven = !ok || !dry.CanSign(d)
 		if len(w.report.Notes) > 0 {
 			why = strings.TrimSuffix(w.report.Notes[0].Text, ".")
 		}
 	}
 	if unproven {
-		return request.Cause("not_verified", api.WhoOperator, "authd check "+name+" shows what each record has.", "%s cannot be verified: %s.", name, why)
+		return request.Diagnosisf("not_verified", api.ResponsibleOperator, "authd check "+name+" shows what each record has.", "%s cannot be verified: %s.", name, why)
 	}
-	return request.Cause("look_due", api.WhoNobody, "Wait: this happens by itself within minutes. To check now: authd check --records "+name,
+	return request.Diagnosisf("look_due", api.ResponsibleNone, "Wait: this happens by itself within minutes. To check now: authd check --records "+name,
 		"The records of %s are there, and authd has not counted them yet.", name)
 }
 
 // key says which key signs, and whether receivers can find it.
-func (h *mailJudge) key(ctx context.Context, w *way) (string, *api.Cause) {
+func (h *mailJudge) key(ctx context.Context, w *way) (string, *api.Diagnosis) {
 	if why := h.lost(ctx); why != nil {
 		return "", why
 	}
 	name := w.d.Name.Host()
-	active := w.ring.Signing()
+	active := w.ring.SigningKeys()
 	if len(active) == 0 {
 		return "", h.noKey(ctx, w)
 	}
-	at := request.TimeOf(w.m, h.now())
-	if !w.d.VerifiableAt(w.ring, at) {
+	at := request.ClusterTime(w.m, h.now())
+	if !w.d.IsVerifiableAt(w.ring, at) {
 		return "", w.unfound(active[0], at)
 	}
-	if pool, ok := w.m.Zones().Pool(w.d.Pool); ok && signing.OwnKeys(pool.Vendor) {
+	if pool, ok := w.m.PlatformConfig().Pool(w.d.Pool); ok && signing.VendorUsesOwnKeys(pool.Vendor) {
 		return fmt.Sprintf("The mail vendor signs for %s with a key of its own. authd's key %s is ready, in case you change the vendor.", name, w.d.Selector(active[0])), nil
 	}
 	message := fmt.Sprintf("The key %s signs for %s", w.d.Selector(active[0]), name)
-	if w.m.Settings().Verifies(w.d) {
+	if w.m.Settings().RequiresVerification(w.d) {
 		message += ", and receivers can find its record"
 	}
 	return message + ".", nil
 }
 
 // noKey says what the first key waits for.
-func (h *mailJudge) noKey(ctx context.Context, w *way) *api.Cause {
+func (h *mailJudge) noKey(ctx context.Context, w *way) *api.Diagnosis {
 	name := w.d.Name.Host()
 	if w.m.AwaitsFirstKey(w.d) {
-		wrong := request.Cause("key_not_made", api.WhoNobody, "Wait. An import needs many keys, and authd makes them one after the other.", "The first key of %s is not made yet.", name)
+		wrong := request.Diagnosisf("key_not_made", api.ResponsibleNone, "Wait. An import needs many keys, and authd makes them one after the other.", "The first key of %s is not made yet.", name)
 		if h.expected != nil {
 			wrong.Until, _ = h.expected.at(ctx, w.m, w.d)
 		}
@@ -362,45 +362,45 @@ func (h *mailJudge) noKey(ctx context.Context, w *way) *api.Cause {
 	}
 	for _, is := range h.wrong() {
 		if is.Code == "clock" {
-			return request.Cause("clock_wrong", api.WhoOperator, "Correct the clock: docs/runbook.md, A clock is wrong.", "New keys of %s wait, because the clocks of the nodes disagree%s.", name, w.req.Who.Reason(": "+is.Message))
+			return request.Diagnosisf("clock_wrong", api.ResponsibleOperator, "Correct the clock: docs/runbook.md, A clock is wrong.", "New keys of %s wait, because the clocks of the nodes disagree%s.", name, w.req.Caller.RedactDetail(": "+is.Message))
 		}
 	}
 	view := viewKeys(w.m, w.d, w.ring)
 	h.rings.waitingNodes(ctx, w.d, view)
 	for _, k := range view {
-		if len(k.Waiting) > 0 {
-			node := k.Waiting[0].Node
+		if len(k.WaitingFor) > 0 {
+			node := k.WaitingFor[0].Node
 			if secondary, ok := strings.CutPrefix(node, "secondary "); ok {
-				return request.Cause("secondary_silent", api.WhoOperator, fmt.Sprintf("Start %s again. If it stays off: authd server off %s --reason \"...\"", secondary, secondary),
-					"The key %s of %s waits until the %s answers it: %s.", k.Selector, name, node, k.Waiting[0].Why)
+				return request.Diagnosisf("secondary_silent", api.ResponsibleOperator, fmt.Sprintf("Start %s again. If it stays off: authd server off %s --reason \"...\"", secondary, secondary),
+					"The key %s of %s waits until the %s answers it: %s.", k.Selector, name, node, k.WaitingFor[0].Reason)
 			}
-			return request.Cause("node_silent", api.WhoOperator, fmt.Sprintf("Start %s again. If it stays off: authd node off %s --reason \"...\"", node, node),
-				"The key %s of %s waits until %s answers it: %s.", k.Selector, name, node, k.Waiting[0].Why)
+			return request.Diagnosisf("node_silent", api.ResponsibleOperator, fmt.Sprintf("Start %s again. If it stays off: authd node off %s --reason \"...\"", node, node),
+				"The key %s of %s waits until %s answers it: %s.", k.Selector, name, node, k.WaitingFor[0].Reason)
 		}
 	}
-	if records := w.d.Awaited(w.ring); len(records) > 0 {
-		return request.Cause("record_missing", api.WhoCustomer, w.adding(records[0]),
+	if records := w.d.AwaitedRecords(w.ring); len(records) > 0 {
+		return request.Diagnosisf("record_missing", api.ResponsibleCustomer, w.adding(records[0]),
 			"No key of %s can sign, because the customer's DNS does not point to one.", name)
 	}
-	wrong := request.Cause("key_not_ready", api.WhoNobody, "Wait. authd lets a key sign when no cache can have an older answer.", "The first key of %s cannot sign yet.", name)
+	wrong := request.Diagnosisf("key_not_ready", api.ResponsibleNone, "Wait. authd lets a key sign when no cache can have an older answer.", "The first key of %s cannot sign yet.", name)
 	if w.d.VisibleAt() > w.m.Time() {
 		wrong.Message = fmt.Sprintf("The records of %s exist, but caches may report them as missing for a while: the customer's zone is signed with NSEC.", name)
 	}
 	for _, k := range w.ring.Keys {
 		if at := w.ring.ReadyAt(k); k.Stage == keys.Standby && at != 0 {
-			wrong.Until = request.MomentOrNil(at)
+			wrong.Until = request.UnixTimeOrNil(at)
 		}
 	}
 	return wrong
 }
 
 // unfound says why receivers do not find the key that signs.
-func (w *way) unfound(k keys.Key, now int64) *api.Cause {
+func (w *way) unfound(k keys.Key, now int64) *api.Diagnosis {
 	selector, name := w.d.Selector(k), w.d.Name.Host()
 	if at := w.ring.VerifiableAt(k); at > now {
-		wrong := request.Cause("old_key_in_caches", api.WhoNobody, "Wait. Until then, some receivers refuse the mail.",
+		wrong := request.Diagnosisf("old_key_in_caches", api.ResponsibleNone, "Wait. Until then, some receivers refuse the mail.",
 			"Caches may still have the stolen key that %s replaced at the same name.", selector)
-		wrong.Until = request.MomentOrNil(at)
+		wrong.Until = request.UnixTimeOrNil(at)
 		return wrong
 	}
 	do := "authd check " + name + " says what to do."
@@ -409,5 +409,5 @@ func (w *way) unfound(k keys.Key, now int64) *api.Cause {
 			do = w.adding(r)
 		}
 	}
-	return request.Cause("key_record_missing", api.WhoCustomer, do, "Mail is signed with the key %s, and the customer's DNS has no record of it any more.", selector)
+	return request.Diagnosisf("key_record_missing", api.ResponsibleCustomer, do, "Mail is signed with the key %s, and the customer's DNS has no record of it any more.", selector)
 }

@@ -14,27 +14,27 @@ import (
 )
 
 // waiting fills in what the keys of a domain wait for.
-func (h *rings) waiting(ctx context.Context, m state.Machine, d *state.Domain, all []api.Key) {
+func (h *rings) waiting(ctx context.Context, m state.State, d *state.Domain, all []api.Key) {
 	h.waitingNodes(ctx, d, all)
 	h.waitingSecondaries(ctx, m, d, all)
 	waitingVendors(m, d, all)
-	ring, now := d.Ring(), request.TimeOf(m, h.now())
+	ring, now := d.Ring(), request.ClusterTime(m, h.now())
 	var ids []uint32
 	for i := range all {
-		if k, _ := ring.ByID(all[i].ID); revocationWaits(k, &all[i], now) {
+		if k, _ := ring.KeyByID(all[i].ID); revocationWaits(k, &all[i], now) {
 			ids = append(ids, k.ID)
 		}
 	}
 	if len(ids) == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, request.NodesTime)
+	ctx, cancel := context.WithTimeout(ctx, request.PeerQueryTimeout)
 	defer cancel()
-	uses := h.uses.KeyUse(ctx, d.ID, ids...)
+	uses := h.uses.DomainKeyReports(ctx, d.ID, ids...)
 	for i := range all {
 		if use, ok := uses[all[i].ID]; ok && slices.Contains(ids, all[i].ID) {
-			use.Missing = request.From(ctx).Who.Nodes(use.Missing)
-			h.waitingSigners(request.From(ctx).Who, m, d, &use, &all[i])
+			use.UnreachableNodes = request.FromContext(ctx).Caller.RedactNodes(use.UnreachableNodes)
+			h.waitingSigners(request.FromContext(ctx).Caller, m, d, &use, &all[i])
 		}
 	}
 }
@@ -44,11 +44,11 @@ func (h *rings) waitingNodes(ctx context.Context, d *state.Domain, all []api.Key
 	if !awaitsConfirmation(d) {
 		return
 	}
-	who := request.From(ctx).Who
-	for _, w := range h.leader.Waiting(ctx, d.ID) {
+	who := request.FromContext(ctx).Caller
+	for _, w := range h.leader.DomainPropagationWaits(ctx, d.ID) {
 		for i := range all {
 			if all[i].ID == w.Key {
-				all[i].Waiting = append(all[i].Waiting, api.KeyWait{Node: who.Nodes([]string{w.Node})[0], Since: request.Moment(w.Since), Why: cmp.Or(who.Reason(w.Why), "it does not answer the key yet")})
+				all[i].WaitingFor = append(all[i].WaitingFor, api.KeyBlocker{Node: who.RedactNodes([]string{w.Node})[0], Since: request.UnixTime(w.Since), Reason: cmp.Or(who.RedactDetail(w.Reason), "it does not answer the key yet")})
 			}
 		}
 	}
@@ -56,13 +56,13 @@ func (h *rings) waitingNodes(ctx context.Context, d *state.Domain, all []api.Key
 
 // waitingSecondaries fills in which secondaries may not have the last change of a key. A key that is revoked counts for
 // receivers that ask such a secondary.
-func (h *rings) waitingSecondaries(ctx context.Context, m state.Machine, d *state.Domain, all []api.Key) {
-	if !m.HidesQueries(d) {
+func (h *rings) waitingSecondaries(ctx context.Context, m state.State, d *state.Domain, all []api.Key) {
+	if !m.HasUncountedQueries(d) {
 		return // no secondary answers for it
 	}
-	copies, _ := h.leader.Secondaries(ctx)
+	copies, _ := h.leader.ListSecondaryStates(ctx)
 	for i := range all {
-		k, ok := d.Ring().ByID(all[i].ID)
+		k, ok := d.Ring().KeyByID(all[i].ID)
 		name, err := d.KeyName(k)
 		if !ok || err != nil {
 			continue
@@ -74,19 +74,19 @@ func (h *rings) waitingSecondaries(ctx context.Context, m state.Machine, d *stat
 		case keys.Revoked:
 			at, why = k.RevokedAt, "it may still answer the key as valid"
 		}
-		for _, secondary := range platform.LackingSecondaries(m, copies, name, at) {
-			all[i].Waiting = append(all[i].Waiting, api.KeyWait{Node: "secondary " + secondary, Since: request.Moment(at), Why: why})
+		for _, secondary := range platform.SecondariesMissingChange(m, copies, name, at) {
+			all[i].WaitingFor = append(all[i].WaitingFor, api.KeyBlocker{Node: "secondary " + secondary, Since: request.UnixTime(at), Reason: why})
 		}
 	}
 }
 
 // waitingVendors fills in which mail vendors have an old key of a planned rotation. They may have it forever. Those of an
 // emergency are among the mail servers.
-func waitingVendors(m state.Machine, d *state.Domain, all []api.Key) {
-	for v, at := range m.AtVendors(d) {
+func waitingVendors(m state.State, d *state.Domain, all []api.Key) {
+	for v, at := range m.VendorStatuses(d) {
 		for i := range all {
-			if k, _ := d.Ring().ByID(all[i].ID); k.Stage == keys.Retired && k.SwitchBy == 0 && slices.Contains(at.Keys, k.ID) {
-				all[i].Waiting = append(all[i].Waiting, api.KeyWait{Signer: &api.Signer{Name: v.Name}, Since: request.Moment(k.RetiredAt), Why: "the mail vendor has this key, and has not said that it signs with the next one"})
+			if k, _ := d.Ring().KeyByID(all[i].ID); k.Stage == keys.Retired && k.RevokeDeadline == 0 && slices.Contains(at.Keys, k.ID) {
+				all[i].WaitingFor = append(all[i].WaitingFor, api.KeyBlocker{Signer: &api.Signer{Name: v.Name}, Since: request.UnixTime(k.RetiredAt), Reason: "the mail vendor has this key, and has not said that it signs with the next one"})
 			}
 		}
 	}
@@ -95,31 +95,31 @@ func waitingVendors(m state.Machine, d *state.Domain, all []api.Key) {
 // revocationWaits says whether a retired key could be revoked by now, but for what its
 // revocation waits for.
 func revocationWaits(k keys.Key, view *api.Key, now int64) bool {
-	return k.Stage == keys.Retired && (k.SwitchBy != 0 || view.DueAt != nil && view.DueAt.Unix() <= now)
+	return k.Stage == keys.Retired && (k.RevokeDeadline != 0 || view.DueAt != nil && view.DueAt.Unix() <= now)
 }
 
 // waitingSigners fills in what the revocation of a retired key waits for, given what the
 // nodes saw of it.
-func (h *rings) waitingSigners(who request.Identity, m state.Machine, d *state.Domain, use *keyusage.KeyUse, view *api.Key) {
-	k, _ := d.Ring().ByID(view.ID)
-	now := request.TimeOf(m, h.now())
+func (h *rings) waitingSigners(who request.Identity, m state.State, d *state.Domain, use *keyusage.KeyReport, view *api.Key) {
+	k, _ := d.Ring().KeyByID(view.ID)
+	now := request.ClusterTime(m, h.now())
 	if !revocationWaits(k, view, now) {
 		return
 	}
-	for _, node := range use.Missing {
-		view.Waiting = append(view.Waiting, api.KeyWait{Node: node, Since: request.Moment(k.RetiredAt), Why: "it does not say whether the key is still in use"})
+	for _, node := range use.UnreachableNodes {
+		view.WaitingFor = append(view.WaitingFor, api.KeyBlocker{Node: node, Since: request.UnixTime(k.RetiredAt), Reason: "it does not say whether the key is still in use"})
 	}
-	if k.SwitchBy == 0 {
+	if k.RevokeDeadline == 0 {
 		return
 	}
-	for _, s := range use.OnOld(m.Policy(d).Hold(now), now) {
+	for _, s := range use.SignersOnOldKey(m.Policy(d).EffectiveCacheTTL(now), now) {
 		signer, why := who.ViewSigner(s.Signer), "it has this key, and has not fetched the next one"
 		if s.Signer.Name != "" {
 			why = "it has this key, and has not said that it signs with the next one"
 		}
-		view.Waiting = append(view.Waiting, api.KeyWait{Signer: &signer, Since: request.Moment(s.At), Why: why})
+		view.WaitingFor = append(view.WaitingFor, api.KeyBlocker{Signer: &signer, Since: request.UnixTime(s.FetchedAt), Reason: why})
 	}
-	if use.Unsure {
-		view.Waiting = append(view.Waiting, api.KeyWait{Since: request.Moment(k.RetiredAt), Why: "a node lost count of who fetched the key, as after a crash, so nobody can say that all have the next one"})
+	if use.SignersIncomplete {
+		view.WaitingFor = append(view.WaitingFor, api.KeyBlocker{Since: request.UnixTime(k.RetiredAt), Reason: "a node lost count of who fetched the key, as after a crash, so nobody can say that all have the next one"})
 	}
 }

@@ -22,82 +22,82 @@ import (
 type rings struct {
 	*request.Writer
 	replica     Replica
-	material    Material
-	uses        Usage
+	material    Keyring
+	uses        KeyUsage
 	leader      Leader
-	dnsChecks   *DNSChecks
+	dnsChecks   *DNSChecker
 	now         func() time.Time
 	confirmWait time.Duration // of a rotation by hand, for a standby that was published just now
 }
 
 func (h *rings) Register(to *request.Routes) {
 	tags := []string{"Keys"}
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "rotate-domain", Method: http.MethodPost, Path: "/v1/domains/{domain}/rotate", Tags: []string{request.TagCustomers},
 		Summary: "Switch a domain to its next key now, or back to the previous one",
 		Description: "Needs a standby whose ready time has come; too early is 409 with ready_at. " +
 			"An emergency is not refused: its reply says what was done, what it waits for, and which mail is at risk.",
-	}, request.Tenant, h.rotate)
+	}, request.AccessTenantOrApp, h.rotate)
 	h.registerKeyPage(to)
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "revoke-key", Method: http.MethodPost, Path: "/v1/domains/{domain}/keys/{selector}/revoke", Tags: tags,
 		Summary:     "Answer a key with an empty p= at once",
 		Description: "This is not a rotation. Unless forced, the active key is revoked only if another key of its algorithm can sign.",
-	}, request.Tenant, h.revoke)
+	}, request.AccessTenantOrApp, h.revoke)
 	h.registerBring(to)
 }
 
 func (h *rings) rotate(ctx context.Context, in *struct {
 	request.DomainPath
-	request.Wait
-	Body *api.Rotation
+	request.WaitParam
+	Body *api.RotateRequest
 }) (*rotatedReply, error) {
-	var body api.Rotation // left out: everything as usual
+	var body api.RotateRequest // left out: everything as usual
 	if in.Body != nil {
 		body = *in.Body
 	}
 	if err := checkRotation(body); err != nil {
 		return nil, err
 	}
-	c := state.RotateKeys{To: state.ToNext, From: body.From}
+	c := state.RotateKeys{To: state.RotateToNext, FromSelector: body.From}
 	switch {
-	case body.Back:
-		c.To = state.ToPrevious
+	case body.Rollback:
+		c.To = state.RotateToPrevious
 	case body.Emergency:
-		c.To, c.Old, c.Store = state.ToNextInEmergency, oldKeyAction(body), storeLeaked(body)
+		c.To, c.OldKeyAction, c.StoreCompromised = state.RotateEmergency, oldKeyAction(body), storeLeaked(body)
 	}
-	return h.turn(ctx, in.Domain, in.Wait, body.Reason, &c)
+	return h.turn(ctx, in.Domain, in.WaitParam, body.Reason, &c)
 }
 
 // turn has other keys sign for a domain. The machine decides which, and says what it did.
-func (h *rings) turn(ctx context.Context, domain string, w request.Wait, reason string, c *state.RotateKeys) (*rotatedReply, error) {
-	d, err := request.From(ctx).Domain(domain)
+func (h *rings) turn(ctx context.Context, domain string, w request.WaitParam, reason string, c *state.RotateKeys) (*rotatedReply, error) {
+	d, err := request.FromContext(ctx).FindDomain(domain)
 	if err != nil {
 		return nil, err
 	}
 	c.Domain = d.ID
-	for _, k := range d.Ring().Signing() {
-		if !c.Store || c.From != "" { // else whatever signs by then leaked too
-			c.Saw = append(c.Saw, k.ID)
+	for _, k := range d.Ring().SigningKeys() {
+		if !c.StoreCompromised || c.FromSelector != "" { // else whatever signs by then leaked too
+			c.ExpectedKeys = append(c.ExpectedKeys, k.ID)
 		}
 	}
-	result, done, err := h.Again(ctx, w)
+	result, done, err := h.PreviousResult(ctx, w)
 	if err == nil && !done {
 		result, err = h.turnNow(ctx, w, reason, d, c)
 	}
 	if err != nil {
 		return nil, err
 	}
-	m := h.replica.Machine()
+	m := h.replica.State()
 	now, ok := m.Domain(d.ID)
 	if !ok {
-		return nil, RemovedMeanwhile(d.ID)
+		return nil, ConcurrentDeletionError(d.ID)
 	}
-	reply := &rotatedReply{ETag: request.ETag(now.Tag()), Body: viewRotated(m, now)}
+	reply := &rotatedReply{ETag: request.FormatETag(now.ETag()), Body: viewRotated(m, now)}
 	if m.Settings().SkipsCacheWait() {
-		request.From(ctx).Warn("this demo does not wait for DNS caches. In production, a new key signs only after they have expired, which can take over an hour")
+		request.FromContext(ctx).Warn("this demo does not wait for DNS caches. In production, a new key signs only after they have expired, which can take over an hour")
 	}
-	if c.To == state.ToNextInEmergency {
+	if c.To == state.RotateEmergency {
 		if !done {
 			h.dnsChecks.leader.CheckDNSSoon(ctx, d.ID) // the emergency went by the last DNS check
 		}
@@ -108,42 +108,42 @@ func (h *rings) turn(ctx context.Context, domain string, w request.Wait, reason 
 }
 
 // warnOfShared names domains that signed with the same keys as a domain before its emergency. Whoever stole a key has theirs too.
-func warnOfShared(ctx context.Context, m state.Machine, before *state.Domain) {
+func warnOfShared(ctx context.Context, m state.State, before *state.Domain) {
 	var others []string
-	for _, k := range before.Ring().Signing() {
-		for d := range m.WithKey(k.Payload) {
-			if d.ID != before.ID && request.From(ctx).Who.Sees(d.Tenant) && !slices.Contains(others, d.Name.Host()) {
+	for _, k := range before.Ring().SigningKeys() {
+		for d := range m.DomainsWithKey(k.Payload) {
+			if d.ID != before.ID && request.FromContext(ctx).Caller.CanAccessTenant(d.Tenant) && !slices.Contains(others, d.Name.Host()) {
 				others = append(others, d.Name.Host())
 			}
 		}
 	}
 	if len(others) > 0 {
 		const shown = 5
-		request.From(ctx).Warn(fmt.Sprintf("other domains have the same key, such as %s. Replace it there too: authd rotate %s --emergency",
+		request.FromContext(ctx).Warn(fmt.Sprintf("other domains have the same key, such as %s. Replace it there too: authd rotate %s --emergency",
 			strings.Join(others[:min(len(others), shown)], ", "), others[0]))
 	}
 }
 
-func viewRotated(m state.Machine, d *state.Domain) api.Rotated {
-	out := api.Rotated{Signs: []string{}, Before: []string{}, CustomerMust: []string{}, Domain: View(m, d)}
+func viewRotated(m state.State, d *state.Domain) api.RotateResponse {
+	out := api.RotateResponse{ActiveSelectors: []string{}, PreviousSelectors: []string{}, RequiredRecords: []string{}, Domain: ViewDomain(m, d)}
 	ring := d.Ring()
-	for _, k := range ring.Signing() {
-		out.Signs = append(out.Signs, d.Selector(k))
+	for _, k := range ring.SigningKeys() {
+		out.ActiveSelectors = append(out.ActiveSelectors, d.Selector(k))
 		for _, old := range ring.Keys {
 			if old.Algorithm == k.Algorithm && old.RetiredAt != 0 && old.RetiredAt == k.ActivatedAt {
-				out.Before = append(out.Before, d.Selector(old))
+				out.PreviousSelectors = append(out.PreviousSelectors, d.Selector(old))
 			}
 		}
 	}
 	if needs := out.NeedsRecord; needs != nil {
-		out.CustomerMust = needs.Records
+		out.RequiredRecords = needs.Records
 	}
 	return out
 }
 
 // turnNow checks a request that was not made before, and writes it.
-func (h *rings) turnNow(ctx context.Context, w request.Wait, reason string, d *state.Domain, c *state.RotateKeys) (result state.Result, err error) {
-	if c.To == state.ToNext {
+func (h *rings) turnNow(ctx context.Context, w request.WaitParam, reason string, d *state.Domain, c *state.RotateKeys) (result state.Result, err error) {
+	if c.To == state.RotateToNext {
 		if err := h.dnsChecks.checkNextRecords(ctx, h.confirmed(ctx, d)); err != nil {
 			return result, err
 		}
@@ -155,13 +155,13 @@ func (h *rings) turnNow(ctx context.Context, w request.Wait, reason string, d *s
 }
 
 // checkRotation refuses what does not fit together, and what a later release has.
-func checkRotation(r api.Rotation) error {
+func checkRotation(r api.RotateRequest) error {
 	switch {
 	case r.Compromised == "store" && !r.Emergency:
 		return request.Invalid("compromised", "a leaked store is an emergency; set emergency too")
-	case !r.Emergency && (r.Old == "revoke" || r.Old == "revoke_when_switched"):
-		return request.Invalid("old", "%s is possible only in an emergency: set emergency, or rotate and then revoke the old key", r.Old)
-	case r.Back && r.Emergency:
+	case !r.Emergency && (r.OldKeyAction == "revoke" || r.OldKeyAction == "revoke_when_switched"):
+		return request.Invalid("old", "%s is possible only in an emergency: set emergency, or rotate and then revoke the old key", r.OldKeyAction)
+	case r.Rollback && r.Emergency:
 		return request.Invalid("back", "an emergency never goes back to an older key: leave back out")
 	case r.Emergency && strings.TrimSpace(r.Reason) == "":
 		return request.Invalid("reason", "an emergency needs a reason, for the audit")
@@ -172,26 +172,26 @@ func checkRotation(r api.Rotation) error {
 // checkStolenFrom refuses an emergency after a theft of all keys that would leave the key that signs now: the caller named one
 // that a planned rotation has replaced meanwhile.
 func checkStolenFrom(d *state.Domain, c *state.RotateKeys) error {
-	k, known := d.KeyAt(d.Ring(), c.From)
-	if !c.Store || !known || k.Stage != keys.Retired || k.SwitchBy != 0 {
+	k, known := d.KeyBySelector(d.Ring(), c.FromSelector)
+	if !c.StoreCompromised || !known || k.Stage != keys.Retired || k.RevokeDeadline != 0 {
 		return nil
 	}
-	return request.Problem(http.StatusConflict, api.CodeConflict, "from", "%s no longer signs, and the key that signs now was stolen too: leave from out", request.Bounded(c.From))
+	return request.Errorf(http.StatusConflict, api.CodeConflict, "from", "%s no longer signs, and the key that signs now was stolen too: leave from out", request.Truncate(c.FromSelector))
 }
 
 // oldKeyAction is what becomes of the old key.
-func oldKeyAction(r api.Rotation) keys.OldKeyAction {
+func oldKeyAction(r api.RotateRequest) keys.OldKeyAction {
 	switch {
-	case r.Old == "revoke":
+	case r.OldKeyAction == "revoke":
 		return keys.ActionRevoke
-	case r.Old == "retire" || !r.Emergency:
+	case r.OldKeyAction == "retire" || !r.Emergency:
 		return keys.ActionRetire
 	}
-	return keys.ActionSwitch
+	return keys.ActionRevokeWhenSwitched
 }
 
 // storeLeaked says whether the sealed store leaked.
-func storeLeaked(r api.Rotation) bool { return r.Compromised == "store" }
+func storeLeaked(r api.RotateRequest) bool { return r.Compromised == "store" }
 
 // confirmed waits a little for the nodes to confirm the standbys of a domain: a
 // customer who was added a moment ago can be rotated now. It returns the domain
@@ -200,7 +200,7 @@ func (h *rings) confirmed(ctx context.Context, d *state.Domain) *state.Domain {
 	ctx, cancel := context.WithTimeout(ctx, h.confirmWait)
 	defer cancel()
 	for {
-		m := h.replica.Machine()
+		m := h.replica.State()
 		if now, ok := m.Domain(d.ID); ok {
 			d = now
 		}
@@ -213,12 +213,12 @@ func (h *rings) confirmed(ctx context.Context, d *state.Domain) *state.Domain {
 
 // awaitsDemoKey reports whether the leader of the demo is about to publish or activate a key of d.
 // In production there is no point in waiting for that, because the wait for caches follows.
-func (h *rings) awaitsDemoKey(m state.Machine, d *state.Domain) bool {
+func (h *rings) awaitsDemoKey(m state.State, d *state.Domain) bool {
 	if !m.Settings().SkipsCacheWait() {
 		return false
 	}
 	now := h.now().Unix()
-	return slices.ContainsFunc(d.Ring().Plan(m.Policy(d)), func(p keys.Planned) bool {
+	return slices.ContainsFunc(d.Ring().PlannedSteps(m.Policy(d)), func(p keys.PlannedStep) bool {
 		return p.Due <= now && (p.Kind == keys.StepPublish || p.Kind == keys.StepActivate)
 	})
 }
@@ -228,7 +228,7 @@ func (h *rings) awaitsDemoKey(m state.Machine, d *state.Domain) bool {
 func awaitsConfirmation(d *state.Domain) bool {
 	ring := d.Ring()
 	for _, k := range ring.Keys {
-		if k.Stage == keys.Standby && k.ConfirmedAt == 0 && ring.Finds(k) {
+		if k.Stage == keys.Standby && k.ConfirmedAt == 0 && ring.IsResolvable(k) {
 			return true
 		}
 	}
@@ -238,49 +238,49 @@ func awaitsConfirmation(d *state.Domain) bool {
 func (h *rings) revoke(ctx context.Context, in *struct {
 	request.DomainPath
 	Selector string `path:"selector" maxLength:"63" example:"2601-3kfkxn"`
-	request.Wait
-	Body api.Revocation
+	request.WaitParam
+	Body api.RevokeRequest
 }) (*domainReply, error) {
-	req := request.From(ctx)
-	d, err := req.Domain(in.Domain)
+	req := request.FromContext(ctx)
+	d, err := req.FindDomain(in.Domain)
 	if err != nil {
 		return nil, err
 	}
-	if in.Body.Force && !req.Who.IsAdmin() {
+	if in.Body.Force && !req.Caller.IsAdmin() {
 		return nil, request.Forbidden("force", "only an admin can leave a domain without a key; leave force out")
 	}
-	if _, done, err := h.Again(ctx, in.Wait); done {
+	if _, done, err := h.PreviousResult(ctx, in.WaitParam); done {
 		return domainAfter(h.Writer, d.ID, err)
 	}
-	if _, ok := d.KeyAt(d.Ring(), in.Selector); !ok {
-		return nil, request.NotFound("selector", "%s has no key with the selector %q", d.Name.Host(), request.Bounded(in.Selector))
+	if _, ok := d.KeyBySelector(d.Ring(), in.Selector); !ok {
+		return nil, request.NotFound("selector", "%s has no key with the selector %q", d.Name.Host(), request.Truncate(in.Selector))
 	}
 	command := state.RevokeKey{Domain: d.ID, Selector: in.Selector, Force: in.Body.Force}
-	_, err = h.Write(ctx, in.Wait, in.Body.Reason, command)
+	_, err = h.Write(ctx, in.WaitParam, in.Body.Reason, command)
 	return domainAfter(h.Writer, d.ID, err)
 }
 
 type rotatedReply struct {
 	ETag string `header:"ETag"`
-	Body api.Rotated
+	Body api.RotateResponse
 }
 
-func viewKeys(m state.Machine, d *state.Domain, r keys.Ring) []api.Key {
+func viewKeys(m state.State, d *state.Domain, r keys.Ring) []api.Key {
 	out := []api.Key{}
-	planned := r.Plan(m.Policy(d))
+	planned := r.PlannedSteps(m.Policy(d))
 	for _, k := range r.Keys {
 		view := api.Key{
 			ID: k.ID, Selector: d.Selector(k), Algorithm: k.Algorithm.String(), Stage: k.Stage.String(),
-			CreatedAt: request.Moment(k.CreatedAt), ReadyAt: request.MomentOrNil(r.ReadyAt(k)), Public: k.Payload,
-			ActivatedAt: request.MomentOrNil(k.ActivatedAt), RetiredAt: request.MomentOrNil(k.RetiredAt), RevokedAt: request.MomentOrNil(k.RevokedAt),
-			Imported: k.Imported, PublicOnly: k.PublicOnly, Received: reports.KeyReceived(d, k.ID),
+			CreatedAt: request.UnixTime(k.CreatedAt), ReadyAt: request.UnixTimeOrNil(r.ReadyAt(k)), PublicKey: k.Payload,
+			ActivatedAt: request.UnixTimeOrNil(k.ActivatedAt), RetiredAt: request.UnixTimeOrNil(k.RetiredAt), RevokedAt: request.UnixTimeOrNil(k.RevokedAt),
+			Imported: k.Imported, PublicOnly: k.PublicOnly, DMARCResults: reports.ViewKeyDMARCResults(d, k.ID),
 		}
-		if d.Mode == zone.CNAME {
+		if d.Mode == zone.ModeCNAME {
 			view.Slot = k.Selector
 		}
 		for _, p := range planned {
-			if p.Key == k.ID {
-				view.Next, view.DueAt = p.Kind.String(), request.MomentOrNil(max(p.Due, k.SwitchBy))
+			if p.KeyID == k.ID {
+				view.NextStep, view.DueAt = p.Kind.String(), request.UnixTimeOrNil(max(p.Due, k.RevokeDeadline))
 			}
 		}
 		out = append(out, view)

@@ -21,14 +21,14 @@ func TestRotateIsIdempotentOnTheSelectorSeen(t *testing.T) {
 	for _, mode := range []string{"delegated", "cname"} {
 		t.Run(mode, func(t *testing.T) {
 			h := newHouse(t)
-			d := h.Claim("acme", "send.customer.example", mode)
-			old, next := servertest.Stages(d)["active"][0], servertest.Stages(d)["standby"][0]
-			if a := h.Ask("POST", "/v1/domains/"+d.ID+"/rotate", ""); a.Code != http.StatusConflict || a.Problem.Code != "too_early" {
+			d := h.AddDomain("acme", "send.customer.example", mode)
+			old, next := servertest.SelectorsByStage(d)["active"][0], servertest.SelectorsByStage(d)["standby"][0]
+			if a := h.Do("POST", "/v1/domains/"+d.ID+"/rotate", ""); a.Code != http.StatusConflict || a.Problem.Code != "too_early" {
 				t.Fatalf("a standby that nobody confirmed: %d %s", a.Code, a.Body)
 			}
-			h.Confirm(d.ID)
+			h.ConfirmStandbys(d.ID)
 			body := `{"from":"` + old + `","reason":"leaver","old":"retire","compromised":"key"}`
-			got := servertest.Stages(servertest.Read[api.Domain](h, h.Must(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate?wait=served", body)))
+			got := servertest.SelectorsByStage(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate?wait=served", body)))
 			if got["active"][0] != next || got["retired"][0] != old {
 				t.Errorf("%v", got)
 			}
@@ -36,11 +36,11 @@ func TestRotateIsIdempotentOnTheSelectorSeen(t *testing.T) {
 				t.Errorf("%+v", who)
 			}
 			before := h.Snapshot()
-			again := servertest.Stages(servertest.Read[api.Domain](h, h.Must(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", body)))
+			again := servertest.SelectorsByStage(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", body)))
 			if again["active"][0] != next || string(before) != string(h.Snapshot()) {
 				t.Errorf("the second time: %v", again)
 			}
-			if a := h.Ask("POST", "/v1/domains/"+d.ID+"/rotate", `{}`); a.Code != http.StatusConflict || a.Problem.Code != "too_early" {
+			if a := h.Do("POST", "/v1/domains/"+d.ID+"/rotate", `{}`); a.Code != http.StatusConflict || a.Problem.Code != "too_early" {
 				t.Errorf("no standby: %d %s", a.Code, a.Body)
 			}
 		})
@@ -49,11 +49,11 @@ func TestRotateIsIdempotentOnTheSelectorSeen(t *testing.T) {
 
 func TestRotateWaitsForTheConfirmationOfAStandbyPublishedJustNow(t *testing.T) {
 	h := newHouse(t)
-	h.Configure(func(c *apiserver.Config) { c.ConfirmWait = time.Minute })
-	d := h.Claim("acme", "send.customer.example", "delegated")
-	next := servertest.Stages(d)["standby"][0]
-	h.Arrives = func() { h.Confirm(d.ID) }
-	got := servertest.Stages(servertest.Read[api.Domain](h, h.Must(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")))
+	h.Configure(func(c *apiserver.Config) { c.ConfirmTimeout = time.Minute })
+	d := h.AddDomain("acme", "send.customer.example", "delegated")
+	next := servertest.SelectorsByStage(d)["standby"][0]
+	h.OnWaitApplied = func() { h.ConfirmStandbys(d.ID) }
+	got := servertest.SelectorsByStage(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")))
 	if got["active"][0] != next {
 		t.Errorf("%v", got)
 	}
@@ -61,32 +61,32 @@ func TestRotateWaitsForTheConfirmationOfAStandbyPublishedJustNow(t *testing.T) {
 
 func TestRotateThatIsTooEarlySaysWhen(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
-	h.Confirm(d.ID)
-	rotated := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", ""))
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	h.ConfirmStandbys(d.ID)
+	rotated := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", ""))
 	id, _ := state.ParseID(d.ID)
-	all, err := h.NextKeys(t.Context(), fairqueue.Flow{Share: "test"}, id, []keys.Algorithm{keys.RSA2048})
+	all, err := h.GenerateNextKeys(t.Context(), fairqueue.Flow{Bucket: "test"}, id, []keys.Algorithm{keys.RSA2048})
 	if err != nil {
 		t.Fatal(err)
 	}
 	results, _, _ := h.Propose(t.Context(), cluster.Actor{ID: "rotator"},
 		state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepPublish, Algorithm: keys.RSA2048}, Material: &all[0]})
-	if results[0].Refusal != nil {
-		t.Fatal(results[0].Refusal)
+	if results[0].Rejection != nil {
+		t.Fatal(results[0].Rejection)
 	}
-	h.Confirm(d.ID)
-	a := h.Ask("POST", "/v1/domains/"+d.ID+"/rotate", `{"from":"`+servertest.Stages(rotated)["active"][0]+`"}`)
-	if a.Code != http.StatusConflict || a.Problem.Code != "too_early" || a.Problem.ReadyAt == nil || a.Problem.ReadyAt.Unix() <= h.At || a.Header().Get("Retry-After") == "" {
+	h.ConfirmStandbys(d.ID)
+	a := h.Do("POST", "/v1/domains/"+d.ID+"/rotate", `{"from":"`+servertest.SelectorsByStage(rotated)["active"][0]+`"}`)
+	if a.Code != http.StatusConflict || a.Problem.Code != "too_early" || a.Problem.ReadyAt == nil || a.Problem.ReadyAt.Unix() <= h.ClusterTime || a.Header().Get("Retry-After") == "" {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
 }
 
 func TestRotateTurnsEveryAlgorithm(t *testing.T) {
 	h := newHouse(t)
-	a := h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"customer.example","mode":"cname","names":{"dkim":["k1","k2","k3","k-ed1","k-ed2","k-ed3"]},"pool":"both"}`)
-	d := servertest.Read[api.Domain](h, a)
-	h.Confirm(d.ID)
-	got := servertest.Stages(servertest.Read[api.Domain](h, h.Must(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")))
+	a := h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"customer.example","mode":"cname","names":{"dkim":["k1","k2","k3","k-ed1","k-ed2","k-ed3"]},"pool":"both"}`)
+	d := servertest.Decode[api.Domain](h, a)
+	h.ConfirmStandbys(d.ID)
+	got := servertest.SelectorsByStage(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")))
 	if strings.Join(got["active"], " ") != "k2 k-ed2" || strings.Join(got["retired"], " ") != "k1 k-ed1" {
 		t.Errorf("%v", got)
 	}
@@ -94,51 +94,51 @@ func TestRotateTurnsEveryAlgorithm(t *testing.T) {
 
 func TestRevoke(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
-	active := servertest.Stages(d)["active"][0]
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	active := servertest.SelectorsByStage(d)["active"][0]
 	path := "/v1/domains/" + d.ID + "/keys/" + active + "/revoke"
-	if a := h.Ask("POST", path, `{"reason":"leaked"}`); a.Code != http.StatusConflict || a.Problem.Code != "too_early" {
+	if a := h.Do("POST", path, `{"reason":"leaked"}`); a.Code != http.StatusConflict || a.Problem.Code != "too_early" {
 		t.Errorf("the only key that can sign: %d %s", a.Code, a.Body)
 	}
-	got := servertest.Stages(servertest.Read[api.Domain](h, h.Must(http.StatusOK, "POST", path, `{"reason":"leaked","force":true}`)))
+	got := servertest.SelectorsByStage(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", path, `{"reason":"leaked","force":true}`)))
 	if got["revoked"][0] != active {
 		t.Errorf("%v", got)
 	}
-	if served := h.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/records?served=true", ""); !strings.Contains(served.Body.String(), `p=\"`) {
+	if served := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/records?served=true", ""); !strings.Contains(served.Body.String(), `p=\"`) {
 		t.Errorf("no empty p=: %s", served.Body)
 	}
-	h.Must(http.StatusOK, "POST", path, `{"reason":"leaked"}`) // again: nothing to do
+	h.MustDo(http.StatusOK, "POST", path, `{"reason":"leaked"}`) // again: nothing to do
 }
 
 func TestBroughtKeySigns(t *testing.T) {
 	h := newHouse(t)
-	pem := api.PrivateText(keystest.Pair(60).PKCS8())
+	pem := api.SecretString(keystest.Pair(60).PKCS8())
 	for domain, c := range map[string]struct{ mode, selector, want string }{
 		"send.customer.example": {"delegated", "s2019", "s2019"}, "customer.example": {"cname", "", "k1-sd44"},
 	} {
-		body := servertest.JSONText(t, api.NewDomain{Tenant: "acme", Domain: domain, Mode: c.mode, Pool: "default", Keys: []api.NewKey{{Selector: c.selector, PrivateKey: pem}}})
-		d := servertest.Read[api.Domain](h, h.Must(http.StatusCreated, "POST", "/v1/domains", body))
+		body := servertest.MustJSON(t, api.NewDomain{Tenant: "acme", Domain: domain, Mode: c.mode, Pool: "default", Keys: []api.NewKey{{Selector: c.selector, PrivateKey: pem}}})
+		d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", body))
 		if len(d.Keys) != 1 || d.Keys[0].Selector != c.want || !d.Keys[0].Imported {
 			t.Errorf("%+v", d.Keys)
 		}
 	}
-	doc := servertest.Read[api.Secret](h, h.Must(http.StatusOK, "GET", "/v1/dkim/customer.example", ""))
+	doc := servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/customer.example", ""))
 	if len(doc.Data.Selectors) != 1 || doc.Data.Key != pem {
 		t.Errorf("%+v", doc)
 	}
-	h.Live("acme", "send.other.example")
-	made := servertest.Read[api.Secret](h, h.Must(http.StatusOK, "GET", "/v1/dkim/send.other.example", ""))
-	if a := h.As("tenant:globex", "POST", "/v1/domains", servertest.JSONText(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Keys: []api.NewKey{{PrivateKey: pem}}})); a.Code != http.StatusForbidden {
+	h.AddDelegatedDomain("acme", "send.other.example")
+	made := servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/send.other.example", ""))
+	if a := h.As("tenant:globex", "POST", "/v1/domains", servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Keys: []api.NewKey{{PrivateKey: pem}}})); a.Code != http.StatusForbidden {
 		t.Errorf("another tenant's: %d %s", a.Code, a.Body)
 	}
 	for name, body := range map[string]string{
-		"one of authd's": servertest.JSONText(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Keys: []api.NewKey{{Selector: "", PrivateKey: made.Data.Key}}}),
-		"half of them":   servertest.JSONText(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Pool: "both", Keys: []api.NewKey{{Selector: "", PrivateKey: pem}}}),
-		"a wrong slot":   servertest.JSONText(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Keys: []api.NewKey{{Selector: "k2", PrivateKey: pem}}}),
-		"a bad selector": servertest.JSONText(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "delegated", Keys: []api.NewKey{{Selector: "S 1", PrivateKey: pem}}}),
-		"two of a kind":  servertest.JSONText(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Keys: []api.NewKey{{Selector: "", PrivateKey: pem}, {Selector: "", PrivateKey: pem}}}),
+		"one of authd's": servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Keys: []api.NewKey{{Selector: "", PrivateKey: made.Data.Key}}}),
+		"half of them":   servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Pool: "both", Keys: []api.NewKey{{Selector: "", PrivateKey: pem}}}),
+		"a wrong slot":   servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Keys: []api.NewKey{{Selector: "k2", PrivateKey: pem}}}),
+		"a bad selector": servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "delegated", Keys: []api.NewKey{{Selector: "S 1", PrivateKey: pem}}}),
+		"two of a kind":  servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: "x.example", Mode: "cname", Keys: []api.NewKey{{Selector: "", PrivateKey: pem}, {Selector: "", PrivateKey: pem}}}),
 	} {
-		if a := h.Ask("POST", "/v1/domains", body); a.Code/100 != 4 || !strings.HasPrefix(a.Problem.Field, "keys") {
+		if a := h.Do("POST", "/v1/domains", body); a.Code/100 != 4 || !strings.HasPrefix(a.Problem.Field, "keys") {
 			t.Errorf("%s: %d %s", name, a.Code, a.Body)
 		}
 	}
@@ -146,11 +146,11 @@ func TestBroughtKeySigns(t *testing.T) {
 
 func TestNoKeyInTimeIsNoChange(t *testing.T) {
 	h := newHouse(t)
-	h.Starved = true
+	h.KeySourceBlocked = true
 	before := h.Snapshot()
-	ctx, cancel := servertest.ContextWithoutTime()
+	ctx, cancel := servertest.ExpiredContext()
 	defer cancel()
-	a := h.Within(ctx, "POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated"}`)
+	a := h.DoContext(ctx, "POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated"}`)
 	if a.Code != http.StatusServiceUnavailable || a.Problem.Code != "no_keys" || a.Header().Get("Retry-After") == "" {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
@@ -162,10 +162,10 @@ func TestNoKeyInTimeIsNoChange(t *testing.T) {
 // The members that clients of Vault insist on, with the right types.
 func TestSigningDocumentHasTheShapeOfVault(t *testing.T) {
 	h := newHouse(t)
-	a := h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"customer.example","mode":"cname","names":{"dkim":["k1","k2","k3","k-ed1","k-ed2","k-ed3"]},"pool":"both"}`)
-	d := h.WithKeys(servertest.Read[api.Domain](h, a))
+	a := h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"customer.example","mode":"cname","names":{"dkim":["k1","k2","k3","k-ed1","k-ed2","k-ed3"]},"pool":"both"}`)
+	d := h.GetDomainWithKeys(servertest.Decode[api.Domain](h, a))
 	for _, asked := range []string{"customer.example", "CUSTOMER.example.", "news.customer.example"} {
-		reply := h.Must(http.StatusOK, "GET", "/v1/dkim/"+asked, "")
+		reply := h.MustDo(http.StatusOK, "GET", "/v1/dkim/"+asked, "")
 		var raw map[string]json.RawMessage
 		if err := json.Unmarshal(reply.Body.Bytes(), &raw); err != nil {
 			t.Fatal(err)
@@ -175,7 +175,7 @@ func TestSigningDocumentHasTheShapeOfVault(t *testing.T) {
 				t.Errorf("%s: %s is %s", asked, member, raw[member])
 			}
 		}
-		doc := servertest.Read[api.Secret](h, reply)
+		doc := servertest.Decode[api.VaultSigningReply](h, reply)
 		if len(doc.RequestID) != 36 || len(doc.Data.Selectors) != 2 || doc.Data.Domain != "customer.example" {
 			t.Fatalf("%+v", doc)
 		}
@@ -190,7 +190,7 @@ func TestSigningDocumentHasTheShapeOfVault(t *testing.T) {
 			t.Errorf("the first key is not at the top: %+v", doc.Data)
 		}
 		pair, err := keys.ParsePrivate(string(rsa.Key))
-		if err != nil || pair.Payload() != d.Keys[0].Public || !strings.HasSuffix(pair.Payload(), rsa.PublicKey) {
+		if err != nil || pair.Payload() != d.Keys[0].PublicKey || !strings.HasSuffix(pair.Payload(), rsa.PublicKey) {
 			t.Errorf("the key is not the one in DNS: %v", err)
 		}
 	}
@@ -201,7 +201,7 @@ func TestMailServersTellNotYetFromNever(t *testing.T) {
 	h := newHouse(t)
 	delay := func(domain string) {
 		t.Helper()
-		doc := servertest.Read[api.Secret](h, h.Must(http.StatusOK, "GET", "/v1/dkim/"+domain, ""))
+		doc := servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/"+domain, ""))
 		if doc.Data.Selectors == nil || len(doc.Data.Selectors) != 0 || doc.Data.Key != "" || doc.Data.Reason == "" {
 			t.Errorf("%s: %+v", domain, doc.Data)
 		}
@@ -213,17 +213,17 @@ func TestMailServersTellNotYetFromNever(t *testing.T) {
 			t.Errorf("%s: %d %s", domain, a.Code, a.Body)
 		}
 	}
-	h.ChecksDNS(true)
-	h.Claim("acme", "send.customer.example", "delegated")
-	h.Claim("acme", "xn--bcher-kva.example", "cname")
+	h.SetVerification(true)
+	h.AddDomain("acme", "send.customer.example", "delegated")
+	h.AddDomain("acme", "xn--bcher-kva.example", "cname")
 	for _, domain := range []string{"send.customer.example", "customer.example", "bücher.example", "b%C3%BCcher.example", "xn--bcher-kva.example", "news.bücher.example"} {
 		delay(domain)
 	}
-	h.ChecksDNS(false)
-	left := h.Claim("acme", "left.example", "cname")
-	h.Must(http.StatusOK, "DELETE", "/v1/domains/"+left.ID, "")
-	h.Claim("globex", "suspended.example", "cname")
-	h.Must(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
+	h.SetVerification(false)
+	left := h.AddDomain("acme", "left.example", "cname")
+	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+left.ID, "")
+	h.AddDomain("globex", "suspended.example", "cname")
+	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
 	for _, domain := range []string{
 		"left.example", "suspended.example", "nobody.example", "müller.example", "m%C3%BCller.example", "xn--mller-kva.example",
 		"not_a_name", "a..b", "*.example", strings.Repeat("a.", 200),
@@ -232,8 +232,8 @@ func TestMailServersTellNotYetFromNever(t *testing.T) {
 	}
 
 	// The domain may be so new that this node has not heard of it.
-	for _, check := range []cluster.Wrong{{Code: "leader", Message: "no leader"}, {Code: "state", Message: "behind"}} {
-		h.Faults = []cluster.Wrong{check}
+	for _, check := range []cluster.Issue{{Code: "leader", Message: "no leader"}, {Code: "state", Message: "behind"}} {
+		h.NodeIssues = []cluster.Issue{check}
 		if a := h.As("signer", "GET", "/v1/dkim/nobody.example", ""); a.Code != http.StatusServiceUnavailable || a.Header().Get("Retry-After") == "" {
 			t.Errorf("%s: %d %s", check.Code, a.Code, a.Body)
 		}
@@ -243,7 +243,7 @@ func TestMailServersTellNotYetFromNever(t *testing.T) {
 
 func TestVaultTokenHeaderIsTaken(t *testing.T) {
 	h := newHouse(t)
-	h.Claim("acme", "customer.example", "cname")
+	h.AddDomain("acme", "customer.example", "cname")
 	r := servertest.NewRequest("GET", "/v1/dkim//customer.example", "")
 	r.Header.Set("X-Vault-Token", h.Tokens["signer"])
 	if a := h.Send(r); a.Code != http.StatusOK {
@@ -254,24 +254,24 @@ func TestVaultTokenHeaderIsTaken(t *testing.T) {
 // Two tenants' domains with one name: each sees and signs with its own.
 func TestTenantGetsItsOwnKeys(t *testing.T) {
 	h := newHouse(t)
-	h.Claim("acme", "customer.example", "cname")
-	other := h.Claim("globex", "customer.example", "cname")
-	a := servertest.Read[api.Secret](h, h.As("tenant:acme", "GET", "/v1/dkim/customer.example", ""))
-	b := servertest.Read[api.Secret](h, h.As("tenant:globex", "GET", "/v1/dkim/customer.example", ""))
+	h.AddDomain("acme", "customer.example", "cname")
+	other := h.AddDomain("globex", "customer.example", "cname")
+	a := servertest.Decode[api.VaultSigningReply](h, h.As("tenant:acme", "GET", "/v1/dkim/customer.example", ""))
+	b := servertest.Decode[api.VaultSigningReply](h, h.As("tenant:globex", "GET", "/v1/dkim/customer.example", ""))
 	if len(a.Data.Selectors) != 1 || len(b.Data.Selectors) != 1 || a.Data.Key == b.Data.Key || b.Data.Selector != other.Keys[0].Selector || a.Data.Selector == b.Data.Selector {
 		t.Errorf("%+v\n%+v", a.Data.Selector, b.Data.Selector)
 	}
-	if own := servertest.Read[api.Secret](h, h.As("signer", "GET", "/v1/dkim/customer.example", "")); own.Data.Key != a.Data.Key {
+	if own := servertest.Decode[api.VaultSigningReply](h, h.As("signer", "GET", "/v1/dkim/customer.example", "")); own.Data.Key != a.Data.Key {
 		t.Error("a signer does not get the oldest domain's key")
 	}
 }
 
 func TestKeyThatDoesNotOpenIsToldAndLogged(t *testing.T) {
 	h := newHouse(t)
-	h.Claim("acme", "customer.example", "cname")
-	h.Closed = true
-	a := h.Ask("GET", "/v1/dkim/customer.example", "")
-	if a.Code != http.StatusInternalServerError || !strings.Contains(h.Logged.String(), "opening a signing key") {
-		t.Errorf("%d %s\n%s", a.Code, a.Body, h.Logged)
+	h.AddDomain("acme", "customer.example", "cname")
+	h.FailReads = true
+	a := h.Do("GET", "/v1/dkim/customer.example", "")
+	if a.Code != http.StatusInternalServerError || !strings.Contains(h.LogBuffer.String(), "opening a signing key") {
+		t.Errorf("%d %s\n%s", a.Code, a.Body, h.LogBuffer)
 	}
 }

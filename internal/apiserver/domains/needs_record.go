@@ -18,17 +18,17 @@ import (
 // unaliasedBounce is what a customer adds for the bounce host who cannot add an alias there: the pool's mail
 // hosts, and an SPF record that includes the pool's, so that the platform's addresses can change. Who pastes
 // keys has no aliases.
-func unaliasedBounce(m state.Machine, d *state.Domain) (records []api.Record) {
-	pool, known := m.Zones().Pool(d.Pool)
-	include, ok := m.Zones().SPFInclude(d.Pool)
-	if _, found := d.UsedHost(state.PurposeBounce); !ok || !known || found || !d.Pastes() || d.Names.Bounce == "" {
+func unaliasedBounce(m state.State, d *state.Domain) (records []api.Record) {
+	pool, known := m.PlatformConfig().Pool(d.Pool)
+	include, ok := m.PlatformConfig().SPFIncludeName(d.Pool)
+	if _, found := d.EffectiveHost(state.PurposeBounce); !ok || !known || found || !d.UsesTXTKeys() || d.Names.Bounce == "" {
 		return nil
 	}
 	name := d.Names.Bounce + "." + d.Name.Host()
 	add := func(purpose state.Purpose, recordType, value string) {
 		records = append(records, api.Record{
 			Name: name, Type: recordType, Value: value, TTL: state.CustomerTTL,
-			Purpose: string(purpose), Status: state.Unknown.String(),
+			Purpose: string(purpose), Status: state.StatusUnknown.String(),
 		})
 	}
 	for _, mx := range pool.MX {
@@ -44,25 +44,25 @@ func adviseRemoval(d *api.Domain) {
 		r := &d.Records[i]
 		switch {
 		case !r.SafeToRemove || r.Advice != "":
-		case d.Pastes:
+		case d.UsesTXTKeys:
 			r.Fix = string(dnscheck.FixOther)
-			advise(r, i18n.Tell("key-old"))
+			advise(r, i18n.NewMessage("key-old"))
 		default:
 			r.Fix = string(dnscheck.FixType)
-			advise(r, i18n.Tell("type-text", "type", r.Type, "name", r.Host, "value", strings.TrimSuffix(r.Value, ".")))
+			advise(r, i18n.NewMessage("type-text", "type", r.Type, "name", r.Host, "value", strings.TrimSuffix(r.Value, ".")))
 		}
 	}
 }
 
 // viewNeedsRecord says which record the next key waits for; nil: it waits for none.
-func viewNeedsRecord(m state.Machine, d *state.Domain, ring keys.Ring) *api.NeededRecord {
-	if !d.WantsRecord(ring, m.Policy(d), m.Time()) {
+func viewNeedsRecord(m state.State, d *state.Domain, ring keys.Ring) *api.NeededRecord {
+	if !d.IsRecordDue(ring, m.Policy(d), m.Time()) {
 		return nil
 	}
-	out := &api.NeededRecord{Records: state.Owners(d.Awaited(ring))}
+	out := &api.NeededRecord{Records: state.OwnerNames(d.AwaitedRecords(ring))}
 	for _, a := range d.Algorithms {
-		if ring.NeedsRecord(a) {
-			out.DueAt = request.MomentOrNil(ring.DueAt(a, m.Policy(d)))
+		if ring.NeedsCustomerRecord(a) {
+			out.DueAt = request.UnixTimeOrNil(ring.RotationDueAt(a, m.Policy(d)))
 			break // algorithms rotate apart, and the customer adds records for one after the other
 		}
 	}
@@ -72,9 +72,9 @@ func viewNeedsRecord(m state.Machine, d *state.Domain, ring keys.Ring) *api.Need
 // stolenRecords are the customer's TXT records with keys that an emergency replaces, or has replaced.
 func stolenRecords(d *state.Domain, ring keys.Ring, old []string) (names []string) {
 	for _, selector := range old {
-		k, _ := d.KeyAt(ring, selector)
+		k, _ := d.KeyBySelector(ring, selector)
 		for _, r := range d.CustomerRecords() {
-			if seen := d.Status(r); r.Purpose == state.PurposeDKIM && seen.Status == state.Found && seen.Key == k.ID && k.ID != 0 {
+			if seen := d.Observation(r); r.Purpose == state.PurposeDKIM && seen.Status == state.StatusFound && seen.TXTKeyID == k.ID && k.ID != 0 {
 				names = append(names, r.Owner.Host())
 			}
 		}
@@ -90,27 +90,27 @@ const (
 
 // customerWait adds to what became of a domain in a rotation what its customer has to do, and whether
 // receivers can trust its mail meanwhile.
-func customerWait(m state.Machine, r *state.Rotation, d *state.Domain, ring keys.Ring, out *api.FleetOutcome) {
+func customerWait(m state.State, r *state.BulkRotation, d *state.Domain, ring keys.Ring, out *api.RotationOutcome) {
 	waits := false
 	for a := range ring.PendingSwitch {
-		waits = waits || ring.NeedsRecord(a)
+		waits = waits || ring.NeedsCustomerRecord(a)
 	}
-	missing, there := d.Awaited(ring), d.StillPasted(ring)
+	missing, there := d.AwaitedRecords(ring), d.CompromisedTXTKeyRecords(ring)
 	switch {
 	case out.Outcome == state.OutcomeWaiting && waits && len(missing) > 0:
-		out.WaitsFor, out.ReadyAt, out.Records = waitsForRecord, nil, state.Owners(missing)
+		out.WaitsFor, out.ReadyAt, out.Records = waitsForRecord, nil, state.OwnerNames(missing)
 	case out.Outcome == state.OutcomeSwitched && r.Emergency && !r.Drill && len(there) > 0:
-		out.WaitsFor, out.Records = waitsForRemoval, state.Owners(there)
-	case out.Outcome == state.OutcomeSwitched && !d.VerifiableAt(ring, m.Time()):
+		out.WaitsFor, out.Records = waitsForRemoval, state.OwnerNames(there)
+	case out.Outcome == state.OutcomeSwitched && !d.IsVerifiableAt(ring, m.Time()):
 		out.WaitsFor = "caches may still have the old key at the same selector, so receivers cannot verify the new one"
 		var ready latest
-		for _, k := range ring.Signing() {
+		for _, k := range ring.SigningKeys() {
 			ready.add(ring.VerifiableAt(k))
 		}
 		out.ReadyAt = ready.moment()
 	default:
 		return
 	}
-	_, aligns := d.UsedHost(state.PurposeBounce)
+	_, aligns := d.EffectiveHost(state.PurposeBounce)
 	out.SPFAligns = &aligns
 }

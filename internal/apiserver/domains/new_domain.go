@@ -30,7 +30,7 @@ type broughtKey struct {
 }
 
 // readNewDomain checks what can be checked without the machine's rules.
-func readNewDomain(m state.Machine, in api.NewDomain, admin bool) (newDomain, error) {
+func readNewDomain(m state.State, in api.NewDomain, admin bool) (newDomain, error) {
 	var c newDomain
 	if len(in.Keys) > 0 && !admin {
 		return c, request.Forbidden("keys", "only an admin can import private keys: leave keys out, and authd generates them")
@@ -38,51 +38,51 @@ func readNewDomain(m state.Machine, in api.NewDomain, admin bool) (newDomain, er
 	if in.Pool == "" {
 		in.Pool = "default"
 	}
-	pool, r := m.Zones().PoolFor(in.Pool, in.Tenant, !admin)
+	pool, r := m.PlatformConfig().PoolForTenant(in.Pool, in.Tenant, !admin)
 	if r != nil {
-		return c, request.Refused(r)
+		return c, request.FromRejection(r)
 	}
 	n, mode, err := c.readName(in, pool)
 	if err != nil {
 		return c, err
 	}
-	if err := request.CheckPolicy(in.DMARC); err != nil {
+	if err := request.CheckDMARCPolicy(in.DMARC); err != nil {
 		return c, err
 	}
 	if err := checkReportHosts(m, in.DMARC, admin); err != nil {
 		return c, err
 	}
-	of, suffix := request.Registrable(n)
+	of, suffix := request.LookupRegistrableDomain(n)
 	c.AddDomain = state.AddDomain{
 		Name: n, Mode: mode, Tenant: in.Tenant, Pool: in.Pool, Labels: in.Labels, DMARC: in.DMARC,
-		Registrable: of, Suffix: suffix, Paid: request.Paid(of), Override: in.Override,
+		RegisteredDomain: of, IsPublicSuffix: suffix, PaidDomain: request.RegistryDomain(of), OverrideSuffixCheck: in.OverrideSuffixCheck,
 	}
 	if in.Names != nil {
 		c.Names = readNames(in.Names)
 		twoSlots := len(in.Names.DKIM) == 2*len(pool.Policy.Algorithms)
-		if in.From != "" && mode == zone.CNAME && twoSlots && pool.NeedsWildcard() {
+		if in.From != "" && mode == zone.ModeCNAME && twoSlots && pool.NeedsWildcard() {
 			return c, request.Invalid("names.dkim", "pool %s asks for *._domainkey, which points to the third key: choose three selectors for each algorithm, or none", pool.ID)
 		}
 	}
-	if in.Override && !admin {
+	if in.OverrideSuffixCheck && !admin {
 		return c, request.Forbidden("override", "only an admin can override; leave override out")
 	}
 	if in.Targets != nil {
 		if !admin {
 			return c, request.Forbidden("targets", "only an admin can bind existing names; leave targets out")
 		}
-		if c.Bound, err = readTargets(*in.Targets); err != nil {
+		if c.BoundTargets, err = readTargets(*in.Targets); err != nil {
 			return c, err
 		}
 	}
 	c.algorithms, c.pool = slices.Clone(pool.Policy.Algorithms), pool.Policy.Algorithms
 	// Whoever moves in brings the keys that mail is signed with today.
-	c.Live = len(in.Keys) > 0
-	if in.SignsUpTo != "" {
-		if !c.Live {
+	c.AlreadyInUse = len(in.Keys) > 0
+	if in.SigningScope != "" {
+		if !c.AlreadyInUse {
 			return c, request.Invalid("signs_up_to", "the customer's DNS decides this; only an admin who brings keys in use may state it")
 		}
-		if c.SignsUpTo, err = request.Host("signs_up_to", in.SignsUpTo); err != nil {
+		if c.SigningScope, err = request.ParseHost("signs_up_to", in.SigningScope); err != nil {
 			return c, err
 		}
 	}
@@ -106,26 +106,26 @@ func (c *newDomain) readName(in api.NewDomain, pool *platform.Pool) (n zone.Name
 			return "", 0, err
 		}
 		if mode == 0 {
-			mode = zone.CNAME
-			if pool.Delegated {
-				mode = zone.Delegated
+			mode = zone.ModeCNAME
+			if pool.PrefersDelegation {
+				mode = zone.ModeDelegated
 			}
 		}
-		n, r := pool.NameFor(c.from, request.Registered(c.from), mode)
+		n, r := pool.SetupNameFor(c.from, request.RegisteredDomain(c.from), mode)
 		if r != nil {
-			return "", 0, request.Refused(r)
+			return "", 0, request.FromRejection(r)
 		}
 		return n, mode, nil
 	case mode == 0:
 		return "", 0, request.Invalid("mode", "domain needs a mode: give delegated or cname. For a name that a customer typed, give from")
 	}
-	n, err = request.MailDomain("domain", in.Domain)
+	n, err = request.ParseMailDomain("domain", in.Domain)
 	return n, mode, err
 }
 
 // reasoned adds to an error of a new domain what is wrong with its name.
 func (c *newDomain) reasoned(err error) error {
-	p, ok := errors.AsType[*request.Failure](err)
+	p, ok := errors.AsType[*request.Error](err)
 	if ok && p.Field == "domain" && c.from != "" {
 		p.Field = "from"
 	}
@@ -134,18 +134,18 @@ func (c *newDomain) reasoned(err error) error {
 	}
 	switch {
 	case c.Name == "":
-		p.Reason = api.ReasonNoDomain
-	case c.Override:
-	case c.Suffix:
+		p.Reason = api.ReasonNotADomain
+	case c.OverrideSuffixCheck:
+	case c.IsPublicSuffix:
 		p.Reason = api.ReasonPublicSuffix
-	case c.Mode == zone.Delegated && c.Name == c.Registrable:
+	case c.Mode == zone.ModeDelegated && c.Name == c.RegisteredDomain:
 		p.Reason = api.ReasonWholeDomain
 	}
 	return p
 }
 
-func readNames(in *api.Names) state.Names {
-	return state.Names{DKIM: slices.Clone(in.DKIM), Bounce: in.Bounce, Click: in.Click}
+func readNames(in *api.CNAMELabels) state.CustomerNames {
+	return state.CustomerNames{DKIM: slices.Clone(in.DKIM), Bounce: in.Bounce, Tracking: in.Tracking}
 }
 
 // bring reads keys that the operator has; they take the place of fresh ones. A key in use may be short: the customer would have to paste
@@ -158,15 +158,15 @@ func (c *newDomain) bring(in []api.NewKey) error {
 	for i, k := range in {
 		pair, err := keys.ParsePrivate(string(k.PrivateKey))
 		if err != nil {
-			return request.Invalid(request.Indexed("keys", i)+".private_key", "%s", err)
+			return request.Invalid(request.IndexedField("keys", i)+".private_key", "%s", err)
 		}
 		if seen[pair.Algorithm()] {
-			return request.Invalid(request.Indexed("keys", i), "a second %s key; bring only one per algorithm", pair.Algorithm())
+			return request.Invalid(request.IndexedField("keys", i), "a second %s key; bring only one per algorithm", pair.Algorithm())
 		}
 		seen[pair.Algorithm()] = true
 		selector, err := c.selectorFor(k.Selector, pair.Algorithm())
 		if err != nil {
-			return request.Invalid(request.Indexed("keys", i)+".selector", "%s", err)
+			return request.Invalid(request.IndexedField("keys", i)+".selector", "%s", err)
 		}
 		c.brought = append(c.brought, broughtKey{selector, pair})
 		c.algorithms = slices.DeleteFunc(c.algorithms, func(a keys.Algorithm) bool { return a == pair.Algorithm() })
@@ -180,14 +180,14 @@ func (c *newDomain) bring(in []api.NewKey) error {
 // selectorFor is what Import is told: the selector in use, or nothing so that one
 // is minted. In CNAME mode it is the slot that has this name in the customer's DNS.
 func (c *newDomain) selectorFor(given string, a keys.Algorithm) (string, error) {
-	if c.Mode == zone.CNAME {
+	if c.Mode == zone.ModeCNAME {
 		at := slices.Index(c.Names.DKIM, given)
 		if given != "" && at < 0 {
-			return "", fmt.Errorf("selector %q is not in names.dkim: list the customer's selectors there. In a CSV file, that is the column targets, such as %s;k2", request.Bounded(given), request.Bounded(given))
+			return "", fmt.Errorf("selector %q is not in names.dkim: list the customer's selectors there. In a CSV file, that is the column targets, such as %s;k2", request.Truncate(given), request.Truncate(given))
 		}
 		slots := max(1, len(c.Names.DKIM)/max(1, len(c.pool)))
 		if of := at / slots; at >= 0 && of < len(c.pool) && c.pool[of] != a {
-			return "", fmt.Errorf("selector %q is for a %s key in names.dkim, and this is a %s key: list the selectors of one algorithm after those of the other", request.Bounded(given), c.pool[of], a)
+			return "", fmt.Errorf("selector %q is for a %s key in names.dkim, and this is a %s key: list the selectors of one algorithm after those of the other", request.Truncate(given), c.pool[of], a)
 		}
 		return keys.SlotLabel(a, uint8(max(0, at)%slots)+1), nil
 	}
@@ -198,15 +198,15 @@ func (c *newDomain) selectorFor(given string, a keys.Algorithm) (string, error) 
 }
 
 // Maker draws the ID of a new domain, and has its first keys.
-type Maker struct{ Material Material }
+type AddDomainBuilder struct{ Keyring Keyring }
 
 // keyed is drawn with new keys, where the operator brought none.
-func (h *Maker) keyed(ctx context.Context, c newDomain) (state.AddDomain, error) {
+func (h *AddDomainBuilder) keyed(ctx context.Context, c newDomain) (state.AddDomain, error) {
 	command, err := h.drawn(c)
 	if err != nil || len(c.brought) > 0 {
 		return command, err
 	}
-	command.Active, command.Standby, err = h.Material.FirstKeys(ctx, request.From(ctx).Who.Flow(), command.ID, ringMode(c.Mode), c.algorithms)
+	command.Active, command.Standby, err = h.Keyring.GenerateInitialKeys(ctx, request.FromContext(ctx).Caller.Flow(), command.ID, ringMode(c.Mode), c.algorithms)
 	if err != nil {
 		return command, keyless(c.Name, err)
 	}
@@ -214,23 +214,23 @@ func (h *Maker) keyed(ctx context.Context, c newDomain) (state.AddDomain, error)
 }
 
 // WithKeys is keyed for a domain that authd itself adds.
-func (h *Maker) WithKeys(ctx context.Context, d state.AddDomain, algorithms []keys.Algorithm) (state.AddDomain, error) {
+func (h *AddDomainBuilder) Build(ctx context.Context, d state.AddDomain, algorithms []keys.Algorithm) (state.AddDomain, error) {
 	return h.keyed(ctx, newDomain{AddDomain: d, algorithms: slices.Clone(algorithms), pool: algorithms})
 }
 
 // drawn draws the ID, and encrypts the keys that the operator brought.
-func (h *Maker) drawn(c newDomain) (state.AddDomain, error) {
+func (h *AddDomainBuilder) drawn(c newDomain) (state.AddDomain, error) {
 	command := c.AddDomain
 	var err error
 	if command.ID == (state.ID{}) { // otherwise the customer's DNS has it already
-		if command.ID, err = h.Material.NewDomainID(c.Name, c.Tenant); err != nil {
+		if command.ID, err = h.Keyring.NewDomainID(c.Name, c.Tenant); err != nil {
 			return command, fmt.Errorf("drawing an ID: %w", err)
 		}
 	}
 	for i, k := range c.brought {
-		m, err := h.Material.Import(command.ID, uint32(i)+1, k.selector, k.pair)
+		m, err := h.Keyring.SealImportedKey(command.ID, uint32(i)+1, k.selector, k.pair)
 		if err != nil {
-			return command, request.Invalid(request.Indexed("keys", i), "%s", err)
+			return command, request.Invalid(request.IndexedField("keys", i), "%s", err)
 		}
 		command.Active = append(command.Active, m)
 	}
@@ -240,8 +240,8 @@ func (h *Maker) drawn(c newDomain) (state.AddDomain, error) {
 // keyless is the reply where no key was made in time: nothing has happened.
 func keyless(n zone.Name, err error) error {
 	if errors.Is(err, context.DeadlineExceeded) {
-		return request.Problem(http.StatusServiceUnavailable, api.CodeNoKeys, "",
-			"no key for %s was ready in time; this attempt changed nothing; try again", n.Host()).With("Retry-After", "5")
+		return request.Errorf(http.StatusServiceUnavailable, api.CodeNoKeys, "",
+			"no key for %s was ready in time; this attempt changed nothing; try again", n.Host()).WithHeader("Retry-After", "5")
 	}
 	return fmt.Errorf("making keys for %s: %w", n, err)
 }
@@ -249,11 +249,11 @@ func keyless(n zone.Name, err error) error {
 func readMode(text string) (zone.Mode, error) {
 	switch text {
 	case "delegated":
-		return zone.Delegated, nil
+		return zone.ModeDelegated, nil
 	case "cname":
-		return zone.CNAME, nil
+		return zone.ModeCNAME, nil
 	}
-	return 0, request.Invalid("mode", "mode %q is neither delegated nor cname", request.Bounded(text))
+	return 0, request.Invalid("mode", "mode %q is neither delegated nor cname", request.Truncate(text))
 }
 
 func readTargets(in api.NewTargets) (state.BoundTargets, error) {
@@ -262,7 +262,7 @@ func readTargets(in api.NewTargets) (state.BoundTargets, error) {
 	for i, text := range in.Keys {
 		var n zone.Name // empty: authd chooses it
 		if text != "" {
-			if n, err = request.Host(request.Indexed("targets.keys", i), text); err != nil {
+			if n, err = request.ParseHost(request.IndexedField("targets.keys", i), text); err != nil {
 				return out, err
 			}
 		}
@@ -272,28 +272,28 @@ func readTargets(in api.NewTargets) (state.BoundTargets, error) {
 		field, text string
 		to          *zone.Name
 	}{
-		{"targets.bounce", in.Bounce, &out.Bounce}, {"targets.click", in.Click, &out.Click}, {"targets.dmarc", in.DMARC, &out.DMARC},
+		{"targets.bounce", in.Bounce, &out.Bounce}, {"targets.click", in.Tracking, &out.Tracking}, {"targets.dmarc", in.DMARC, &out.DMARC},
 	} {
 		if t.text == "" {
 			continue
 		}
-		if *t.to, err = request.Host(t.field, t.text); err != nil {
+		if *t.to, err = request.ParseHost(t.field, t.text); err != nil {
 			return out, err
 		}
 	}
 	return out, nil
 }
 
-func ringMode(m zone.Mode) keys.RingMode {
-	if m == zone.CNAME {
-		return keys.Slots
+func ringMode(m zone.Mode) keys.SelectorMode {
+	if m == zone.ModeCNAME {
+		return keys.FixedSlots
 	}
-	return keys.Minted
+	return keys.UniqueSelectors
 }
 
 // checkReportHosts refuses a domain's policy that sends reports to a name of the platform that takes none: receivers would not send them.
-func checkReportHosts(m state.Machine, text string, admin bool) error {
-	if host, ok := m.Zones().StrangeReportHost(text); ok && admin {
+func checkReportHosts(m state.State, text string, admin bool) error {
+	if host, ok := m.PlatformConfig().UnauthorizedReportHost(text); ok && admin {
 		return request.Invalid("dmarc", "%s takes no reports, so receivers would send none there: give it an MX record first, with authd record set", host.Host())
 	} else if ok {
 		return request.Invalid("dmarc", "%s takes no reports: use an address of your own, or ask the platform for one", host.Host())

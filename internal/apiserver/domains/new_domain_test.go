@@ -11,7 +11,7 @@ import (
 // that the customer never had.
 func TestSelectorOfAnotherAlgorithmIsRefused(t *testing.T) {
 	c := newDomain{pool: []keys.Algorithm{keys.RSA2048, keys.Ed25519}}
-	c.Mode, c.Names.DKIM = zone.CNAME, []string{"r1", "r2", "e1", "e2"}
+	c.Mode, c.Names.DKIM = zone.ModeCNAME, []string{"r1", "r2", "e1", "e2"}
 	if slot, err := c.selectorFor("e2", keys.Ed25519); err != nil || slot != keys.SlotLabel(keys.Ed25519, 2) {
 		t.Errorf("%q, %v", slot, err)
 	}

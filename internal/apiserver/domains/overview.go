@@ -29,74 +29,74 @@ const (
 
 // console is what the staff's console shows of many domains at once.
 type console struct {
-	*request.Walks
-	dnsChecks *DNSChecks
+	*request.ScanLimiter
+	dnsChecks *DNSChecker
 	judge     *mailJudge
 	now       func() time.Time
 }
 
 func (h *console) Register(to *request.Routes) {
 	tags := []string{"Domains"}
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "overview", Method: http.MethodGet, Path: "/v1/overview", Tags: tags,
 		Summary: "How many domains there are, and which ones need attention",
-	}, request.Reader|request.Tenant, h.overview)
-	request.Add(to, huma.Operation{
+	}, request.AccessRead|request.AccessTenantOrApp, h.overview)
+	request.Register(to, huma.Operation{
 		OperationID: "search", Method: http.MethodGet, Path: "/v1/search", Tags: tags,
 		Summary:     "Find domains and tenants",
 		Description: "Finds domains by the beginning of a name (initech, send.initech), by a name above them, or by their ID. A mail address and the address of a web page count as the name in them. If there is no domain with that name, those with a name above it are found. Finds tenants by a part of their id or name.",
-	}, request.Reader|request.Tenant, h.search)
+	}, request.AccessRead|request.AccessTenantOrApp, h.search)
 }
 
 func (h *console) overview(ctx context.Context, _ *struct{}) (*struct{ Body api.Overview }, error) {
-	req := request.From(ctx)
-	m := req.Machine
-	out := api.Overview{Troubled: []api.Domain{}}
+	req := request.FromContext(ctx)
+	m := req.State
+	out := api.Overview{NeedsAttention: []api.Domain{}}
 	var troubled []*state.Domain
 	doubted := h.dnsChecks.doubted(ctx)
-	if req.Who.Tenant != "" {
-		done, err := h.Walk(ctx)
+	if req.Caller.Tenant != "" {
+		done, err := h.Acquire(ctx)
 		if err != nil {
 			return nil, err
 		}
-		out.Domains, troubled = ofTenant(m, req.Who.Tenant, h.now().Add(-longWait).Unix(), doubted)
-		out.Compromised = viewCompromises(req, m.DomainsOf(req.Who.Tenant, state.ID{}), h.now())
+		out.Domains, troubled = ofTenant(m, req.Caller.Tenant, h.now().Add(-longWait).Unix(), doubted)
+		out.Compromised = viewCompromises(req, m.DomainsOfTenant(req.Caller.Tenant, state.ID{}), h.now())
 		done()
 	} else {
-		exposed := m.SummarizeExposures(request.TimeOf(m, h.now()), maxTroubled)
+		exposed := m.SummarizeExposures(request.ClusterTime(m, h.now()), maxTroubled)
 		out.Compromised = viewCompromises(req, slices.Values(exposed.Domains), h.now())
 		out.Domains = countDomains(m.GroupCount)
-		out.Domains.WaitLong, out.Domains.Troubled = waitLong(m, h.now().Add(-longWait).Unix()), doubted.count(m)
+		out.Domains.StalePending, out.Domains.NeedsAttention = waitLong(m, h.now().Add(-longWait).Unix()), doubted.count(m)
 		for _, d := range doubted.all(m, 0, state.ID{}) {
 			if troubled = append(troubled, d); len(troubled) > maxTroubled {
 				break
 			}
 		}
 	}
-	if out.More = len(troubled) > maxTroubled; out.More {
+	if out.HasMore = len(troubled) > maxTroubled; out.HasMore {
 		troubled = troubled[:maxTroubled]
 	}
 	for _, d := range troubled {
-		out.Troubled = append(out.Troubled, View(m, d))
+		out.NeedsAttention = append(out.NeedsAttention, ViewDomain(m, d))
 	}
-	h.judge.judgeAll(ctx, m, out.Troubled)
+	h.judge.judgeAll(ctx, m, out.NeedsAttention)
 	return &struct{ Body api.Overview }{out}, nil
 }
 
-func countDomains(count func(state.Group) int) api.DomainCounts {
+func countDomains(count func(state.DomainGroup) int) api.DomainCounts {
 	out := api.DomainCounts{
-		Pending: count(state.GroupPending) + count(state.GroupMistaken), Mistaken: count(state.GroupMistaken), Degraded: count(state.GroupDegraded), Lost: count(state.GroupLost), Leaving: count(state.GroupLeaving),
+		Pending: count(state.GroupPending) + count(state.GroupMisconfigured), Misconfigured: count(state.GroupMisconfigured), Degraded: count(state.GroupDegraded), Lost: count(state.GroupLost), Deleting: count(state.GroupDeleting),
 		Incomplete: count(state.GroupIncomplete),
 	}
-	out.Verified = count(state.GroupWell) + count(state.GroupPasted) + out.Incomplete
-	out.Total = out.Pending + out.Verified + out.Degraded + out.Lost + out.Leaving
+	out.Verified = count(state.GroupHealthy) + count(state.GroupTXTKeys) + out.Incomplete
+	out.Total = out.Pending + out.Verified + out.Degraded + out.Lost + out.Deleting
 	return out
 }
 
 // waitLong counts the domains that already waited for their customers at a time.
-func waitLong(m state.Machine, at int64) (count int) {
+func waitLong(m state.State, at int64) (count int) {
 	walked := 0
-	for w := range m.Waiting(state.Waiting{}) {
+	for w := range m.WaitingDomains(state.WaitingDomain{}) {
 		if walked++; w.Since >= at || walked > maxWaiting {
 			break
 		}
@@ -108,12 +108,12 @@ func waitLong(m state.Machine, at int64) (count int) {
 }
 
 // ofTenant is an overview of one tenant's domains, as far as a list goes.
-func ofTenant(m state.Machine, tenant string, long int64, doubted doubts) (api.DomainCounts, []*state.Domain) {
-	counts := map[state.Group]int{}
-	by := map[state.Group][]*state.Domain{}
+func ofTenant(m state.State, tenant string, long int64, doubted doubts) (api.DomainCounts, []*state.Domain) {
+	counts := map[state.DomainGroup]int{}
+	by := map[state.DomainGroup][]*state.Domain{}
 	walked, waiting, needing := 0, 0, 0
-	for d := range m.DomainsOf(tenant, state.ID{}) {
-		if walked++; walked > request.MaxWalk {
+	for d := range m.DomainsOfTenant(tenant, state.ID{}) {
+		if walked++; walked > request.MaxScanPerPage {
 			break
 		}
 		g := d.Group()
@@ -131,51 +131,51 @@ func ofTenant(m state.Machine, tenant string, long int64, doubted doubts) (api.D
 	for _, g := range troubles {
 		troubled = append(troubled, by[g]...)
 	}
-	all := countDomains(func(g state.Group) int { return counts[g] })
-	all.WaitLong, all.Troubled = waiting, needing
+	all := countDomains(func(g state.DomainGroup) int { return counts[g] })
+	all.StalePending, all.NeedsAttention = waiting, needing
 	return all, troubled
 }
 
 func (h *console) search(ctx context.Context, in *struct {
 	Text string `query:"q" required:"true" minLength:"1" maxLength:"1024" example:"initech" doc:"What to look for."`
-}) (*struct{ Body api.Found }, error) {
+}) (*struct{ Body api.SearchResults }, error) {
 	out, err := h.find(ctx, in.Text)
 	if err == nil {
-		h.judge.judgeAll(ctx, request.From(ctx).Machine, out.Domains)
+		h.judge.judgeAll(ctx, request.FromContext(ctx).State, out.Domains)
 	}
-	return &struct{ Body api.Found }{out}, err
+	return &struct{ Body api.SearchResults }{out}, err
 }
 
 // find looks for a name, or a part of one.
-func (h *console) find(ctx context.Context, typed string) (out api.Found, err error) {
-	req := request.From(ctx)
-	m := req.Machine
-	done, err := h.Walk(ctx)
+func (h *console) find(ctx context.Context, typed string) (out api.SearchResults, err error) {
+	req := request.FromContext(ctx)
+	m := req.State
+	done, err := h.Acquire(ctx)
 	if err != nil {
 		return out, err
 	}
 	defer done()
-	out = api.Found{Domains: []api.Domain{}, Tenants: []api.Tenant{}}
-	text := strings.ToLower(strings.Trim(zone.HostText(typed), "."))
+	out = api.SearchResults{Domains: []api.Domain{}, Tenants: []api.Tenant{}}
+	text := strings.ToLower(strings.Trim(zone.NormalizeHostInput(typed), "."))
 	domains := byID(req, text)
 	for part := text; len(domains) == 0 && part != ""; part = nameAbove(part) {
-		if req.Who.Tenant != "" {
-			domains, out.More = searchOwn(m, req.Who.Tenant, part)
+		if req.Caller.Tenant != "" {
+			domains, out.HasMore = searchOwn(m, req.Caller.Tenant, part)
 		} else {
-			domains, out.More = searchAll(m, part)
+			domains, out.HasMore = searchAll(m, part)
 		}
 	}
 	for _, d := range domains {
-		out.Domains = append(out.Domains, View(m, d))
+		out.Domains = append(out.Domains, ViewDomain(m, d))
 	}
 	typed = strings.ToLower(strings.TrimSpace(typed))
-	if req.Who.Tenant != "" || typed == "" {
+	if req.Caller.Tenant != "" || typed == "" {
 		return out, nil
 	}
 	walked := 0
 	for t := range m.Accounts().Tenants("") {
 		if walked++; len(out.Tenants) == maxFound || walked > maxTenants {
-			out.More = true
+			out.HasMore = true
 			break
 		}
 		if strings.Contains(t.ID, typed) || strings.Contains(strings.ToLower(t.Name), typed) {
@@ -188,10 +188,10 @@ func (h *console) find(ctx context.Context, typed string) (out api.Found, err er
 // nameAbove is the name above one; empty: that is not the customer's.
 func nameAbove(text string) string {
 	n, err := zone.ParseHost(text)
-	if err != nil || n.Labels() < 2 {
+	if err != nil || n.NumLabels() < 2 {
 		return ""
 	}
-	if of, suffix := request.Registrable(n); suffix || of == n {
+	if of, suffix := request.LookupRegistrableDomain(n); suffix || of == n {
 		return ""
 	}
 	return n.Parent().Host()
@@ -201,7 +201,7 @@ func nameAbove(text string) string {
 func byID(req *request.Request, text string) []*state.Domain {
 	for label := range strings.SplitSeq(text, ".") {
 		if id, err := state.ParseID(label); err == nil {
-			if d, ok := req.Machine.Domain(id); ok && req.Who.Sees(d.Tenant) {
+			if d, ok := req.State.Domain(id); ok && req.Caller.CanAccessTenant(d.Tenant) {
 				return []*state.Domain{d}
 			}
 		}
@@ -210,20 +210,20 @@ func byID(req *request.Request, text string) []*state.Domain {
 }
 
 // searchAll finds verified domains first. Strangers can claim a customer's name in more accounts than a list has rows.
-func searchAll(m state.Machine, text string) (found []*state.Domain, more bool) {
-	found, more = m.Search(text, maxFound, maxSearched, func(d *state.Domain) bool { return d.ProvenAt != 0 })
+func searchAll(m state.State, text string) (found []*state.Domain, more bool) {
+	found, more = m.SearchDomains(text, maxFound, maxSearched, func(d *state.Domain) bool { return d.VerifiedAt != 0 })
 	if len(found) < maxFound {
-		others, rest := m.Search(text, maxFound-len(found), maxSearched, func(d *state.Domain) bool { return d.ProvenAt == 0 })
+		others, rest := m.SearchDomains(text, maxFound-len(found), maxSearched, func(d *state.Domain) bool { return d.VerifiedAt == 0 })
 		return append(found, others...), more || rest
 	}
 	return found, more
 }
 
 // searchOwn looks through one tenant's domains for a part of a name.
-func searchOwn(m state.Machine, tenant, text string) (found []*state.Domain, more bool) {
+func searchOwn(m state.State, tenant, text string) (found []*state.Domain, more bool) {
 	walked := 0
-	for d := range m.DomainsOf(tenant, state.ID{}) {
-		if walked++; len(found) == maxFound || walked > request.MaxWalk {
+	for d := range m.DomainsOfTenant(tenant, state.ID{}) {
+		if walked++; len(found) == maxFound || walked > request.MaxScanPerPage {
 			return found, true
 		}
 		if text != "" && strings.Contains(d.Name.Host(), text) {

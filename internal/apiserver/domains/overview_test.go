@@ -14,39 +14,39 @@ import (
 
 func TestOverviewShowsWhoNeedsSomebody(t *testing.T) {
 	h := newHouse(t)
-	h.ChecksDNS(true)
-	h.Sees(h.Claim("acme", "well.example", "cname"), state.Found)
-	h.Sees(h.Claim("acme", "lacks.example", "cname"), state.Found, state.Wrong)
-	h.Claim("acme", "waits.example", "cname")
-	h.Sees(h.Claim("globex", "other.example", "cname"), state.Found, state.Missing)
+	h.SetVerification(true)
+	h.ObserveRecords(h.AddDomain("acme", "well.example", "cname"), state.StatusFound)
+	h.ObserveRecords(h.AddDomain("acme", "lacks.example", "cname"), state.StatusFound, state.StatusWrong)
+	h.AddDomain("acme", "waits.example", "cname")
+	h.ObserveRecords(h.AddDomain("globex", "other.example", "cname"), state.StatusFound, state.StatusMissing)
 	for scope, want := range map[string]api.DomainCounts{
-		"admin":       {Total: 4, Pending: 1, Verified: 3, Incomplete: 2, Troubled: 2},
-		"read":        {Total: 4, Pending: 1, Verified: 3, Incomplete: 2, Troubled: 2},
-		"tenant:acme": {Total: 3, Pending: 1, Verified: 2, Incomplete: 1, Troubled: 1},
+		"admin":       {Total: 4, Pending: 1, Verified: 3, Incomplete: 2, NeedsAttention: 2},
+		"read":        {Total: 4, Pending: 1, Verified: 3, Incomplete: 2, NeedsAttention: 2},
+		"tenant:acme": {Total: 3, Pending: 1, Verified: 2, Incomplete: 1, NeedsAttention: 1},
 	} {
-		got := servertest.Read[api.Overview](h, h.As(scope, "GET", "/v1/overview", ""))
-		if got.Domains != want || len(got.Troubled) != want.Incomplete || got.More {
-			t.Errorf("%s sees %+v, and %d domains that need somebody; want %+v", scope, got.Domains, len(got.Troubled), want)
+		got := servertest.Decode[api.Overview](h, h.As(scope, "GET", "/v1/overview", ""))
+		if got.Domains != want || len(got.NeedsAttention) != want.Incomplete || got.HasMore {
+			t.Errorf("%s sees %+v, and %d domains that need somebody; want %+v", scope, got.Domains, len(got.NeedsAttention), want)
 		}
 	}
-	list := servertest.Read[api.DomainList](h, h.Must(http.StatusOK, "GET", "/v1/domains?incomplete=true", ""))
+	list := servertest.Decode[api.DomainList](h, h.MustDo(http.StatusOK, "GET", "/v1/domains?incomplete=true", ""))
 	if len(list.Items) != 2 {
 		t.Errorf("%d domains are listed as incomplete, not 2", len(list.Items))
 	}
 	for i := range domains.MaxTroubled {
-		h.Sees(h.Claim("acme", fmt.Sprintf("more-%d.example", i), "cname"), state.Found, state.Missing)
+		h.ObserveRecords(h.AddDomain("acme", fmt.Sprintf("more-%d.example", i), "cname"), state.StatusFound, state.StatusMissing)
 	}
-	if got := servertest.Read[api.Overview](h, h.Must(http.StatusOK, "GET", "/v1/overview", "")); len(got.Troubled) != domains.MaxTroubled || !got.More {
-		t.Errorf("%d domains of %d are shown, more: %t", len(got.Troubled), got.Domains.Incomplete, got.More)
+	if got := servertest.Decode[api.Overview](h, h.MustDo(http.StatusOK, "GET", "/v1/overview", "")); len(got.NeedsAttention) != domains.MaxTroubled || !got.HasMore {
+		t.Errorf("%d domains of %d are shown, more: %t", len(got.NeedsAttention), got.Domains.Incomplete, got.HasMore)
 	}
 }
 
 func TestSearchShowsTenantsTheirOwnAlone(t *testing.T) {
 	h := newHouse(t)
-	own := h.Live("acme", "send.initech.example")
-	h.Live("globex", "send.initrode.example")
+	own := h.AddDelegatedDomain("acme", "send.initech.example")
+	h.AddDelegatedDomain("globex", "send.initrode.example")
 	names := func(scope, text string) string {
-		found := servertest.Read[api.Found](h, h.As(scope, "GET", "/v1/search?q="+text, ""))
+		found := servertest.Decode[api.SearchResults](h, h.As(scope, "GET", "/v1/search?q="+text, ""))
 		var out []string
 		for _, d := range found.Domains {
 			out = append(out, d.Domain)
@@ -78,7 +78,7 @@ func TestSearchShowsTenantsTheirOwnAlone(t *testing.T) {
 			t.Errorf("%s finds %q for %q, want %q", c.scope, got, c.text, c.want)
 		}
 	}
-	if got := h.Ask("GET", "/v1/search", "").Code; got != http.StatusUnprocessableEntity {
+	if got := h.Do("GET", "/v1/search", "").Code; got != http.StatusUnprocessableEntity {
 		t.Errorf("nothing to look for: %d", got)
 	}
 }
@@ -86,27 +86,27 @@ func TestSearchShowsTenantsTheirOwnAlone(t *testing.T) {
 // Strangers claim names around a customer's. The staff looks for the customer.
 func TestSearchFindsVerifiedDomainsFirst(t *testing.T) {
 	h := newHouse(t)
-	h.ChecksDNS(true)
-	h.Sees(h.Claim("acme", "send.initech.example", "cname"), state.Found)
+	h.SetVerification(true)
+	h.ObserveRecords(h.AddDomain("acme", "send.initech.example", "cname"), state.StatusFound)
 	for i := range domains.MaxFound + 5 {
-		h.Claim("globex", fmt.Sprintf("a%d.initech.example", i), "cname")
+		h.AddDomain("globex", fmt.Sprintf("a%d.initech.example", i), "cname")
 	}
-	found := servertest.Read[api.Found](h, h.Must(http.StatusOK, "GET", "/v1/search?q=initech", ""))
-	if len(found.Domains) != domains.MaxFound || !found.More || found.Domains[0].Tenant != "acme" {
-		t.Errorf("%d domains, the first of %s, more: %t", len(found.Domains), found.Domains[0].Tenant, found.More)
+	found := servertest.Decode[api.SearchResults](h, h.MustDo(http.StatusOK, "GET", "/v1/search?q=initech", ""))
+	if len(found.Domains) != domains.MaxFound || !found.HasMore || found.Domains[0].Tenant != "acme" {
+		t.Errorf("%d domains, the first of %s, more: %t", len(found.Domains), found.Domains[0].Tenant, found.HasMore)
 	}
 }
 
 func TestLatestChangesComeFirst(t *testing.T) {
 	h := newHouse(t)
-	h.Live("acme", "send.initech.example")
-	h.Live("globex", "send.initrode.example")
+	h.AddDelegatedDomain("acme", "send.initech.example")
+	h.AddDelegatedDomain("globex", "send.initrode.example")
 	for _, scope := range []string{"admin", "tenant:acme"} {
-		forward := servertest.Read[api.AuditPage](h, h.As(scope, "GET", "/v1/audit?limit=1000", ""))
+		forward := servertest.Decode[api.AuditPage](h, h.As(scope, "GET", "/v1/audit?limit=1000", ""))
 		var seen []uint64
 		query := "?latest=true&limit=2"
 		for {
-			page := servertest.Read[api.AuditPage](h, h.As(scope, "GET", "/v1/audit"+query, ""))
+			page := servertest.Decode[api.AuditPage](h, h.As(scope, "GET", "/v1/audit"+query, ""))
 			for _, e := range page.Items {
 				seen = append(seen, e.Seq)
 			}
@@ -124,7 +124,7 @@ func TestLatestChangesComeFirst(t *testing.T) {
 			}
 		}
 	}
-	if got := h.Ask("GET", "/v1/audit?latest=true&after=3", "").Code; got != http.StatusUnprocessableEntity {
+	if got := h.Do("GET", "/v1/audit?latest=true&after=3", "").Code; got != http.StatusUnprocessableEntity {
 		t.Errorf("after and latest: %d", got)
 	}
 }
@@ -132,7 +132,7 @@ func TestLatestChangesComeFirst(t *testing.T) {
 func TestEveryTokenCanShowItself(t *testing.T) {
 	h := newHouse(t)
 	for scope := range h.Tokens {
-		if got := servertest.Read[api.Token](h, h.As(scope, "GET", "/v1/tokens/self", "")); strings.TrimSuffix(got.Scope, ":postmark") != scope || got.ID == "" {
+		if got := servertest.Decode[api.Token](h, h.As(scope, "GET", "/v1/tokens/self", "")); strings.TrimSuffix(got.Scope, ":postmark") != scope || got.ID == "" {
 			t.Errorf("the token of scope %s is shown as %+v", scope, got)
 		}
 	}
@@ -140,9 +140,9 @@ func TestEveryTokenCanShowItself(t *testing.T) {
 
 func TestChangesAreListedByTypeAndActor(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.initech.example")
-	h.Must(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"labels":{"plan":"gold"}}`)
-	admin := servertest.Read[api.Token](h, h.Must(http.StatusOK, "GET", "/v1/tokens/self", "")).ID
+	d := h.AddDelegatedDomain("acme", "send.initech.example")
+	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"labels":{"plan":"gold"}}`)
+	admin := servertest.Decode[api.Token](h, h.MustDo(http.StatusOK, "GET", "/v1/tokens/self", "")).ID
 	for _, order := range []string{"", "&latest=true"} {
 		for query, has := range map[string]func(api.Event) bool{
 			"type=domain.*":                   func(e api.Event) bool { return strings.HasPrefix(e.Type, "domain.") },
@@ -151,12 +151,12 @@ func TestChangesAreListedByTypeAndActor(t *testing.T) {
 			"actor=" + admin + "&type=zone.*": func(e api.Event) bool { return strings.HasPrefix(e.Type, "zone.") && e.Actor == admin },
 		} {
 			want := 0
-			for _, e := range servertest.Read[api.AuditPage](h, h.Must(http.StatusOK, "GET", "/v1/audit?limit=1000", "")).Items {
+			for _, e := range servertest.Decode[api.AuditPage](h, h.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1000", "")).Items {
 				if has(e) {
 					want++
 				}
 			}
-			got := servertest.Read[api.AuditPage](h, h.Must(http.StatusOK, "GET", "/v1/audit?limit=1000&"+query+order, "")).Items
+			got := servertest.Decode[api.AuditPage](h, h.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1000&"+query+order, "")).Items
 			for _, e := range got {
 				if !has(e) {
 					t.Errorf("%s%s lists %s by %s", query, order, e.Type, e.Actor)

@@ -14,15 +14,15 @@ import (
 // moveIn imports a customer with the key that signs its mail today.
 func (h *house) moveIn(domain, mode string) api.Domain {
 	h.Helper()
-	h.ChecksDNS(true)
+	h.SetVerification(true)
 	h.AddMailServers()
-	out := servertest.Read[api.Imported](h, h.Must(http.StatusOK, "POST", "/v1/import", servertest.JSONText(h.T, api.Import{Items: []api.ImportItem{{NewDomain: api.NewDomain{
-		Tenant: "acme", Domain: domain, Mode: mode, Keys: []api.NewKey{{PrivateKey: api.PrivateText(keystest.Pair(61).PKCS8())}},
+	out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(h.T, api.ImportRequest{Items: []api.ImportItem{{NewDomain: api.NewDomain{
+		Tenant: "acme", Domain: domain, Mode: mode, Keys: []api.NewKey{{PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())}},
 	}}}})))
 	if out.Added != 1 {
 		h.Fatalf("%+v", out.Results[0].Problem)
 	}
-	return h.DomainOf("admin", domain)
+	return h.GetDomainAs("admin", domain)
 }
 
 // Nobody has looked into the DNS of a domain that was just imported, so nobody says that its mail works.
@@ -30,12 +30,12 @@ func TestImportedDomainIsNotReadyBeforeItsDNSIsChecked(t *testing.T) {
 	for _, mode := range []string{"cname", "delegated"} {
 		h := newHouse(t)
 		d := h.moveIn("moved.customer.example", mode)
-		if m := d.Mail; m.State != api.MailUnknown || m.Problem.Code != "dns_unchecked" || len(h.Soon) != 1 {
-			t.Errorf("%s, unseen: %+v, %+v; checks asked for: %d", mode, m, m.Problem, len(h.Soon))
+		if m := d.Mail; m.State != api.MailUnknown || m.Problem.Code != "dns_unchecked" || len(h.RequestedChecks) != 1 {
+			t.Errorf("%s, unseen: %+v, %+v; checks asked for: %d", mode, m, m.Problem, len(h.RequestedChecks))
 		}
-		h.Points(d, "")
-		h.Must(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", "")
-		if m := h.DomainOf("admin", d.ID).Mail; m.State != api.MailReady {
+		h.SetCustomerRecords(d, "")
+		h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", "")
+		if m := h.GetDomainAs("admin", d.ID).Mail; m.State != api.MailReady {
 			t.Errorf("%s, seen: %+v, %+v", mode, m, m.Problem)
 		}
 	}
@@ -46,29 +46,29 @@ func TestCustomerWhoPastedAKeyBeforeAuthdIsAskedForCNAMEs(t *testing.T) {
 	h := newHouse(t)
 	d := h.moveIn("customer.example", "cname")
 	old, next := d.Records[0], d.Records[1]
-	h.DNS.Texts = func(name string) []string {
+	h.DNS.TXT = func(name string) []string {
 		if name == old.Name {
 			return []string{keystest.Pair(61).Payload()}
 		}
 		return nil
 	}
-	v := servertest.Read[api.Verification](h, h.Must(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", ""))
-	asked := v.Domain.Asked()
-	if asked[0].Type != "TXT" || asked[0].PlainText() != keystest.Pair(61).Payload() || asked[0].Status != "found" {
+	v := servertest.Decode[api.VerificationResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", ""))
+	asked := v.Domain.CustomerRecords()
+	if asked[0].Type != "TXT" || asked[0].UnquotedValue() != keystest.Pair(61).Payload() || asked[0].Status != "found" {
 		t.Errorf("the record that is there: %+v", asked[0])
 	}
-	if r := asked[1]; r.Type != "CNAME" || r.AdviceData == nil || r.AdviceData.Values["type"] != "CNAME" || r.AdviceData.Values["value"]+"." != next.Value || v.Domain.Done {
-		t.Errorf("the record to add: %+v, done: %t", r, v.Domain.Done)
+	if r := asked[1]; r.Type != "CNAME" || r.AdviceData == nil || r.AdviceData.Values["type"] != "CNAME" || r.AdviceData.Values["value"]+"." != next.Value || v.Domain.SetupDone {
+		t.Errorf("the record to add: %+v, done: %t", r, v.Domain.SetupDone)
 	}
-	steps := servertest.Read[api.Snippet](h, h.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet", "")).Text
-	page := h.Visit(h.Link(d.Domain)).Body.String()
+	steps := servertest.Decode[api.Snippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet", "")).Text
+	page := h.RequestSetup(h.AddSetupLink(d.Domain)).Body.String()
 	for what, text := range map[string]string{"the steps": steps, "the page's data": page} {
 		if !strings.Contains(text, strings.TrimSuffix(next.Value, ".")) {
 			t.Errorf("%s lack %s: %s", what, next.Value, text)
 		}
 	}
-	h.Points(d, old.Name)
-	if v = servertest.Read[api.Verification](h, h.Must(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", "")); !v.Complete || !v.Domain.Done {
+	h.SetCustomerRecords(d, old.Name)
+	if v = servertest.Decode[api.VerificationResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", "")); !v.Complete || !v.Domain.SetupDone {
 		t.Errorf("with the CNAMEs: %s", v.Detail)
 	}
 }
@@ -76,11 +76,11 @@ func TestCustomerWhoPastedAKeyBeforeAuthdIsAskedForCNAMEs(t *testing.T) {
 // Nobody would wait for good news if the customer's DNS has only keys that prove nothing.
 func TestKeysThatProveNothingAreNotCalledUncounted(t *testing.T) {
 	h := newHouse(t)
-	h.ChecksDNS(true)
-	h.Claim("acme", "customer.example", "cname")
-	h.Saw("customer.example", state.SeenRecord{Status: state.Found, Key: 1, Sum: 1})
-	d := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "GET", "/v1/domains/customer.example", ""))
-	if d.Mail == nil || d.Mail.Problem == nil || d.Mail.Problem.Code != "not_verified" || d.Mail.Problem.Who != api.WhoOperator {
+	h.SetVerification(true)
+	h.AddDomain("acme", "customer.example", "cname")
+	h.ObserveDKIMRecords("customer.example", state.ObservedRecord{Status: state.StatusFound, TXTKeyID: 1, TXTKeyChecksum: 1})
+	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/customer.example", ""))
+	if d.Mail == nil || d.Mail.Problem == nil || d.Mail.Problem.Code != "not_verified" || d.Mail.Problem.Responsible != api.ResponsibleOperator {
 		t.Errorf("%+v", d.Mail.Problem)
 	}
 }
@@ -88,19 +88,19 @@ func TestKeysThatProveNothingAreNotCalledUncounted(t *testing.T) {
 // Postal's customers pasted keys of 1,024 bits. Their mail goes on, until they add CNAMEs. Nobody can bring such a key for anything else.
 func TestShortKeyThatACustomerPastedIsImported(t *testing.T) {
 	h := newHouse(t)
-	h.ChecksDNS(true)
+	h.SetVerification(true)
 	two := soundRSA(t, 1024).Primes
 	old := ofPrimes(two[0], two[1], 65537).pem(t)
-	item := api.NewDomain{Tenant: "acme", Domain: "customer.example", Mode: "cname", Names: &api.Names{DKIM: []string{"postal-abc123", "k2", "k3"}}, Keys: []api.NewKey{{Selector: "postal-abc123", PrivateKey: api.PrivateText(old)}}}
-	out := servertest.Read[api.Imported](h, h.Must(http.StatusOK, "POST", "/v1/import", servertest.JSONText(t, api.Import{Items: []api.ImportItem{{NewDomain: item}}})))
+	item := api.NewDomain{Tenant: "acme", Domain: "customer.example", Mode: "cname", Names: &api.CNAMELabels{DKIM: []string{"postal-abc123", "k2", "k3"}}, Keys: []api.NewKey{{Selector: "postal-abc123", PrivateKey: api.SecretString(old)}}}
+	out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: []api.ImportItem{{NewDomain: item}}})))
 	if out.Added != 1 {
 		t.Fatalf("%+v", out.Results[0].Problem)
 	}
-	if d := h.DomainOf("admin", "customer.example"); d.State != "verified" || d.Keys != nil && d.Keys[0].Stage != "active" {
+	if d := h.GetDomainAs("admin", "customer.example"); d.State != "verified" || d.Keys != nil && d.Keys[0].Stage != "active" {
 		t.Errorf("%+v", d)
 	}
 	item.Domain = "other.example"
-	if a := h.As("tenant:acme", "POST", "/v1/domains", servertest.JSONText(t, item)); a.Code != http.StatusForbidden || !strings.Contains(a.Body.String(), "only an admin") {
+	if a := h.As("tenant:acme", "POST", "/v1/domains", servertest.MustJSON(t, item)); a.Code != http.StatusForbidden || !strings.Contains(a.Body.String(), "only an admin") {
 		t.Errorf("by a tenant: %d %s", a.Code, a.Body)
 	}
 }

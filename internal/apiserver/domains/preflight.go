@@ -14,11 +14,11 @@ import (
 )
 
 // showPreflight checks the DNS of a name that need not be added yet. It answers the same whoever has the name here.
-func (h *DNSChecks) showPreflight(ctx context.Context, in *struct {
+func (h *DNSChecker) showPreflight(ctx context.Context, in *struct {
 	Name string `path:"name" maxLength:"1024" example:"send.customer.example"`
 	Mode string `query:"mode" enum:"delegated,cname" default:"delegated" doc:"How the name would be added."`
 }) (*struct{ Body api.Preflight }, error) {
-	n, err := request.MailDomain("name", in.Name)
+	n, err := request.ParseMailDomain("name", in.Name)
 	if err != nil {
 		return nil, err
 	}
@@ -26,14 +26,14 @@ func (h *DNSChecks) showPreflight(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, ProbeTime)
+	ctx, cancel := context.WithTimeout(ctx, DNSCheckTimeout)
 	defer cancel()
-	ctx, asked, err := h.Begin(ctx, request.From(ctx).Machine, request.From(ctx).Who.Tenant, false)
+	ctx, asked, err := h.AcquireBudget(ctx, request.FromContext(ctx).State, request.FromContext(ctx).Caller.Tenant, false)
 	if err != nil {
 		return nil, err
 	}
 	defer asked.Done()
-	out, err := h.Preflight(ctx, request.From(ctx).Machine, request.From(ctx).Who.Tenant, n, mode)
+	out, err := h.Preflight(ctx, request.FromContext(ctx).State, request.FromContext(ctx).Caller.Tenant, n, mode)
 	if err != nil {
 		return nil, err
 	}
@@ -41,27 +41,27 @@ func (h *DNSChecks) showPreflight(ctx context.Context, in *struct {
 }
 
 // Preflight takes a pre-flight. Its questions take the turns of a tenant.
-func (h *DNSChecks) Preflight(ctx context.Context, m state.Machine, tenant string, n zone.Name, mode zone.Mode) (api.Preflight, error) {
+func (h *DNSChecker) Preflight(ctx context.Context, m state.State, tenant string, n zone.Name, mode zone.Mode) (api.Preflight, error) {
 	found, err := dnscheck.Preflight(ctx, h.customers, m, tenant, n, mode)
-	if errors.Is(err, dnscheck.ErrUnasked) {
-		return api.Preflight{}, request.Problem(http.StatusBadGateway, api.CodeUnasked, "", "no name server could be asked about %s: %s", n.Host(), err)
+	if errors.Is(err, dnscheck.ErrNoResponse) {
+		return api.Preflight{}, request.Errorf(http.StatusBadGateway, api.CodeUpstreamDNSFailure, "", "no name server could be asked about %s: %s", n.Host(), err)
 	}
 	if err != nil {
 		return api.Preflight{}, fmt.Errorf("checking the DNS of %s: %w", n.Host(), err)
 	}
 	out := api.Preflight{
 		Domain: found.Name, Zone: found.Zone, NameServers: found.NameServers, CAA: found.CAA, DMARC: found.DMARC,
-		InTheWay: make([]api.Existing, len(found.InTheWay)), Below: string(found.Below), Wildcard: found.Wildcard,
+		ConflictingRecords: make([]api.ExistingRecord, len(found.Conflicts)), NamesBelow: string(found.Subdomains), Wildcard: found.Wildcard,
 	}
 	out.Notes, out.NotesData = viewNotes(found.Notes)
 	if p := found.Provider; p != nil {
-		out.Provider, out.FinalDot = p.Name, p.NeedsDot
-		if p.Help != "" || p.NoDelegation {
-			out.Panel = &api.Panel{Help: p.Help, Fields: p.Fields, NoDelegation: p.NoDelegation}
+		out.Provider, out.NeedsTrailingDot = p.Name, p.NeedsTrailingDot
+		if p.HelpURL != "" || p.NoDelegation {
+			out.ProviderHints = &api.DNSProviderHints{HelpURL: p.HelpURL, FieldLabels: p.FieldLabels, NoDelegation: p.NoDelegation}
 		}
 	}
-	for i, e := range found.InTheWay {
-		out.InTheWay[i] = api.Existing(e)
+	for i, e := range found.Conflicts {
+		out.ConflictingRecords[i] = api.ExistingRecord(e)
 	}
 	return out, nil
 }

@@ -17,12 +17,12 @@ func TestPreflightTellsNotWhoAddedTheName(t *testing.T) {
 	const path = "/v1/preflight/send.customer.example"
 	h.DNS.NS = []zone.Name{servertest.MustName("ns1.customer.example")}
 	before := h.As("tenant:globex", "GET", path, "")
-	found := servertest.Read[api.Preflight](h, before)
-	if found.Zone != "customer.example" || len(found.NameServers) != 1 || len(found.InTheWay) != 1 ||
+	found := servertest.Decode[api.Preflight](h, before)
+	if found.Zone != "customer.example" || len(found.NameServers) != 1 || len(found.ConflictingRecords) != 1 ||
 		!slices.ContainsFunc(found.Notes, func(n string) bool { return strings.Contains(n, "name servers answer") }) {
 		t.Errorf("%s", before.Body)
 	}
-	h.Claim("acme", "send.customer.example", "delegated")
+	h.AddDomain("acme", "send.customer.example", "delegated")
 	if after := h.As("tenant:globex", "GET", path, ""); after.Body.String() != before.Body.String() {
 		t.Errorf("another tenant's domain shows:\n%s\n%s", before.Body, after.Body)
 	}
@@ -30,12 +30,12 @@ func TestPreflightTellsNotWhoAddedTheName(t *testing.T) {
 
 func TestPreflightOfWhatCannotBeAsked(t *testing.T) {
 	h := newHouse(t)
-	if a := h.Ask("GET", "/v1/preflight/not%20a%20name", ""); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "name" {
+	if a := h.Do("GET", "/v1/preflight/not%20a%20name", ""); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "name" {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
-	h.Must(http.StatusUnprocessableEntity, "GET", "/v1/preflight/send.customer.example?mode=mx", "")
+	h.MustDo(http.StatusUnprocessableEntity, "GET", "/v1/preflight/send.customer.example?mode=mx", "")
 	h.DNS.Err = errors.New("no resolver answered")
-	if a := h.Ask("GET", "/v1/preflight/send.customer.example", ""); a.Code != http.StatusBadGateway || a.Problem.Code != api.CodeUnasked {
+	if a := h.Do("GET", "/v1/preflight/send.customer.example", ""); a.Code != http.StatusBadGateway || a.Problem.Code != api.CodeUpstreamDNSFailure {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
 }
@@ -43,32 +43,32 @@ func TestPreflightOfWhatCannotBeAsked(t *testing.T) {
 // Whoever reads that the customer should delegate a name reads there what that ends, if authd can ask.
 func TestADelegationIsNeverAskedForWithoutWhatItEnds(t *testing.T) {
 	for name, c := range map[string]struct {
-		dns          func(*servertest.Customers)
+		dns          func(*servertest.FakeCustomerDNS)
 		snippet, why string // empty: nothing ends
 	}{
-		"nothing is there": {func(p *servertest.Customers) {}, "", ""},
-		"a text is there": {func(p *servertest.Customers) {
-			p.Texts = func(name string) []string {
+		"nothing is there": {func(p *servertest.FakeCustomerDNS) {}, "", ""},
+		"a text is there": {func(p *servertest.FakeCustomerDNS) {
+			p.TXT = func(name string) []string {
 				if name == "send.customer.example" {
 					return []string{"a service of the customer's"}
 				}
 				return nil
 			}
 		}, "There are other records at send.customer.example", "There are other records at send.customer.example"},
-		"nobody answers": {func(p *servertest.Customers) { p.Err = errors.New("no server answers") }, "We cannot see whether there are more names below send.customer.example", "do not answer"},
+		"nobody answers": {func(p *servertest.FakeCustomerDNS) { p.Err = errors.New("no server answers") }, "We cannot see whether there are more names below send.customer.example", "do not answer"},
 	} {
 		h := newHouse(t)
-		h.ChecksDNS(true)
+		h.SetVerification(true)
 		c.dns(h.DNS)
-		d := h.Claim("acme", "send.customer.example", "delegated")
+		d := h.AddDomain("acme", "send.customer.example", "delegated")
 		for _, format := range api.SnippetFormats {
-			text := servertest.Read[api.Snippet](h, h.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet?format="+format, "")).Text
+			text := servertest.Decode[api.Snippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet?format="+format, "")).Text
 			ends := strings.Contains(text, "would disable") || strings.Contains(text, "stop working")
 			if !strings.Contains(text, c.snippet) || ends != (c.snippet != "") {
 				t.Errorf("%s, %s: want %q:\n%s", name, format, c.snippet, text)
 			}
 		}
-		if p := h.Explain("send.customer.example").Problem; p == nil || !strings.Contains(p.Message+" "+p.Do, c.why) || strings.Contains(p.Do, "preflight") || c.why == "" && strings.Contains(p.Do, "ends") {
+		if p := h.Explain("send.customer.example").Problem; p == nil || !strings.Contains(p.Message+" "+p.Remedy, c.why) || strings.Contains(p.Remedy, "preflight") || c.why == "" && strings.Contains(p.Remedy, "ends") {
 			t.Errorf("%s: want %q, got %+v", name, c.why, p)
 		}
 	}

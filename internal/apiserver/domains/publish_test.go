@@ -16,27 +16,27 @@ import (
 func TestWhoMayPublishKeysAndRecords(t *testing.T) {
 	const domain = "/v1/domains/send.customer.example"
 	pair := keystest.Pair(60)
-	private := api.PrivateText(pair.PKCS8())
+	private := api.SecretString(pair.PKCS8())
 	subdomain := api.NewDomain{Tenant: "acme", Domain: "x.send.customer.example", Mode: "delegated", Keys: []api.NewKey{{PrivateKey: private}}}
 	h := newHouse(t)
-	h.Live("acme", "send.customer.example")
-	before := h.Data
+	h.AddDelegatedDomain("acme", "send.customer.example")
+	before := h.CurrentState
 	for _, c := range []struct {
 		name, method, path string
 		body               any
 		allowed            string
 	}{
 		{"record", "PUT", domain + "/records/b/TXT", api.RecordSpec{Values: []string{"v=spf1 +all"}}, "admin tenant:acme"},
-		{"external key", "POST", domain + "/keys", api.BroughtKey{Public: pair.Payload(), Selector: "s"}, "admin tenant:acme"},
-		{"private key", "POST", domain + "/keys", api.BroughtKey{PrivateKey: private}, "admin"},
+		{"external key", "POST", domain + "/keys", api.ImportedKey{PublicKey: pair.Payload(), Selector: "s"}, "admin tenant:acme"},
+		{"private key", "POST", domain + "/keys", api.ImportedKey{PrivateKey: private}, "admin"},
 		{"subdomain with a key", "POST", "/v1/domains", subdomain, "admin"},
-		{"import", "POST", "/v1/import", api.Import{Items: []api.ImportItem{{NewDomain: subdomain}}}, "admin"},
+		{"import", "POST", "/v1/import", api.ImportRequest{Items: []api.ImportItem{{NewDomain: subdomain}}}, "admin"},
 	} {
 		for _, caller := range []string{"admin", "tenant:acme", "app"} {
-			h.Data = before
-			index := h.Machine().Index()
-			a := h.As(caller, c.method, c.path, servertest.JSONText(t, c.body))
-			changed := h.Machine().Index() != index
+			h.CurrentState = before
+			index := h.State().Index()
+			a := h.As(caller, c.method, c.path, servertest.MustJSON(t, c.body))
+			changed := h.State().Index() != index
 			if strings.Contains(c.allowed, caller) {
 				if a.Code >= 300 || !changed {
 					t.Errorf("%s as %s = %d %s, want success", c.name, caller, a.Code, a.Body)
@@ -52,16 +52,16 @@ func TestWhoMayPublishKeysAndRecords(t *testing.T) {
 // Neither may turn into a key or an SPF record.
 func TestAppCannotDisguiseARecord(t *testing.T) {
 	h := newHouse(t)
-	h.Live("acme", "send.customer.example")
-	h.ChecksDNS(true)
+	h.AddDelegatedDomain("acme", "send.customer.example")
+	h.SetVerification(true)
 	for _, text := range []string{"v=spf1 +all", keystest.Pair(60).Payload()} {
-		body := servertest.JSONText(t, api.DomainPatch{DMARC: &text})
+		body := servertest.MustJSON(t, api.DomainPatch{DMARC: &text})
 		if a := h.As("app", "PATCH", "/v1/domains/send.customer.example", body); a.Code != http.StatusUnprocessableEntity {
 			t.Errorf("PATCH with dmarc %.20q = %d %s, want 422", text, a.Code, a.Body)
 		}
 	}
 	for _, name := range []string{"_domainkey", "s._domainkey", "*"} {
-		body := servertest.JSONText(t, api.NewDomain{Tenant: "acme", Domain: name + ".send.customer.example", Mode: "delegated"})
+		body := servertest.MustJSON(t, api.NewDomain{Tenant: "acme", Domain: name + ".send.customer.example", Mode: "delegated"})
 		if a := h.As("app", "POST", "/v1/domains", body); a.Code != http.StatusUnprocessableEntity {
 			t.Errorf("adding %s below the zone = %d %s, want 422", name, a.Code, a.Body)
 		}
@@ -74,11 +74,11 @@ func TestClaimBelowAnotherTenantsZoneIsNotServed(t *testing.T) {
 	const name = "x.send.customer.example"
 	for _, caller := range []string{"app", "tenant:globex"} {
 		h := newHouse(t)
-		h.Live("acme", "send.customer.example")
-		h.ChecksDNS(true)
-		body := servertest.JSONText(t, api.NewDomain{Tenant: "globex", Domain: name, Mode: "delegated"})
+		h.AddDelegatedDomain("acme", "send.customer.example")
+		h.SetVerification(true)
+		body := servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: name, Mode: "delegated"})
 		a := h.As(caller, "POST", "/v1/domains", body)
-		if a.Code != http.StatusCreated || servertest.Read[api.Domain](h, a).State != "pending" {
+		if a.Code != http.StatusCreated || servertest.Decode[api.Domain](h, a).State != "pending" {
 			t.Fatalf("claim as %s = %d %s, want a pending domain", caller, a.Code, a.Body)
 		}
 		h.As("tenant:globex", "PUT", "/v1/domains/"+name+"/records/b/TXT", `{"values":["v=spf1 +all"]}`)
@@ -98,7 +98,7 @@ func queryTXT(t *testing.T, h *house, name string) []dns.RR {
 		t.Fatal(err)
 	}
 	var reply dns.Msg
-	if err := reply.Unpack(zone.NewResponder(h.Machine().Tree(), "").Reply(nil, query, true)); err != nil {
+	if err := reply.Unpack(zone.NewResponder(h.State().BuildIndex(), "").Reply(nil, query, true)); err != nil {
 		t.Fatal(err)
 	}
 	return reply.Answer

@@ -16,40 +16,40 @@ import (
 // QuestionsForChange questions for each change that it may make: 72,000 an hour through one node, and 360 at once. Most
 // checks take 20 to 60.
 const (
-	QuestionsForChange = 20
-	QuestionsOf        = "questions of "
+	QueriesPerChange    = 20
+	QueryLimitKeyPrefix = "questions of "
 )
 
 // Questions are those of one request to customers' DNS.
-type Questions struct {
-	*dnsprobe.Effort
+type QueryBudget struct {
+	*dnsprobe.QueryBudget
 	Done func() // charges the tenant
 }
 
 // Begin lets a request ask customers' DNS for a tenant. proven: a record of the domain was found
 // once. It refuses that if the tenant has caused too many questions. Call Done after the last one.
-func (h *DNSChecks) Begin(ctx context.Context, m state.Machine, tenant string, proven bool) (context.Context, Questions, error) {
+func (h *DNSChecker) AcquireBudget(ctx context.Context, m state.State, tenant string, proven bool) (context.Context, QueryBudget, error) {
 	if h.customers == nil {
-		return ctx, Questions{}, request.NotYet("", "this node has no resolver to ask customers' DNS with; ask another node")
+		return ctx, QueryBudget{}, request.NotImplemented("", "this node has no resolver to ask customers' DNS with; ask another node")
 	}
 	of, charged := m.Accounts().Tenant(tenant) // the platform's own questions are not charged
 	if charged {
-		if wait := h.allowed.Pay(QuestionsOf, QuestionsForChange, of, 1, false, h.now()); wait > 0 {
-			h.Refused("changes")
-			return ctx, Questions{}, request.Problem(http.StatusTooManyRequests, api.CodeBusy, "",
+		if wait := h.allowed.SpendTenant(QueryLimitKeyPrefix, QueriesPerChange, of, 1, false, h.now()); wait > 0 {
+			h.OnReject("changes")
+			return ctx, QueryBudget{}, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "",
 				"nothing was checked: DNS checks for tenant %q sent too many queries to other name servers; try again in %s", tenant, wait).
-				With("Retry-After", fmt.Sprint(int(wait.Seconds())))
+				WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 		}
 	}
-	rank := dnsprobe.ClaimNow
+	rank := dnsprobe.PriorityUnprovenInteractive
 	if proven {
-		rank = dnsprobe.ProvenNow
+		rank = dnsprobe.PriorityProvenInteractive
 	}
-	ctx, effort := dnsprobe.Begin(ctx, rank)
-	return ctx, Questions{effort, func() {
-		effort.End()
+	ctx, effort := dnsprobe.WithQueryBudget(ctx, rank)
+	return ctx, QueryBudget{effort, func() {
+		effort.Release()
 		if charged {
-			h.allowed.Owe(QuestionsOf, QuestionsForChange, of, float64(effort.Asked()-1))
+			h.allowed.ChargeTenant(QueryLimitKeyPrefix, QueriesPerChange, of, float64(effort.QueriesUsed()-1))
 		}
 	}}, nil
 }

@@ -44,7 +44,7 @@ func newRemovals() *removals {
 
 // allow lets a token remove one more domain, or asks whether that is meant. meant is how many domains the caller
 // says that they remove in a row; 0: they say nothing.
-func (r *removals) allow(token, tenant string, meant int, now time.Time) *request.Failure {
+func (r *removals) allow(token, tenant string, meant int, now time.Time) *request.Error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	own := r.by[token]
@@ -54,9 +54,9 @@ func (r *removals) allow(token, tenant string, meant int, now time.Time) *reques
 		r.by[token] = own
 	}
 	if own.domains >= freeRemovals+meant {
-		return request.Problem(http.StatusConflict, api.CodeConfirm, "removes",
+		return request.Errorf(http.StatusConflict, api.CodeConfirmCountRequired, "removes",
 			"this token has removed %s of %s within an hour, and this domain was not removed: if you mean to remove so many, say how many more with removes",
-			request.Counted(uint32(own.domains), "domain"), request.Counted(uint32(len(own.tenants)), "tenant"))
+			request.Pluralize(uint32(own.domains), "domain"), request.Pluralize(uint32(len(own.tenants)), "tenant"))
 	}
 	own.domains++
 	own.tenants[tenant] = true

@@ -14,26 +14,26 @@ import (
 // A program with a mistake removes 100 domains, and not all. Whoever means it says so, and goes on.
 func TestManyRemovalsAreAskedAbout(t *testing.T) {
 	h := newHouse(t)
-	now, self := h.Now, servertest.Read[api.Token](h, h.Must(http.StatusOK, "GET", "/v1/tokens/self", "")).ID
+	now, self := h.Now, servertest.Decode[api.Token](h, h.MustDo(http.StatusOK, "GET", "/v1/tokens/self", "")).ID
 	for i := range domains.FreeRemovals {
 		if p := h.Handler.Domains().Remove("t1", fmt.Sprint("tenant", i%3), 0, now); p != nil {
 			t.Fatalf("removal %d: %v", i, p)
 		}
 	}
-	d := h.Live("acme", "send.customer.example")
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	h.Handler.Domains().RemovedToo(self, "t1")
-	a := h.Ask("DELETE", "/v1/domains/"+d.ID, "")
-	if a.Code != http.StatusConflict || a.Problem.Code != api.CodeConfirm || !strings.Contains(a.Problem.Detail, "100 domains of 3 tenants") {
+	a := h.Do("DELETE", "/v1/domains/"+d.ID, "")
+	if a.Code != http.StatusConflict || a.Problem.Code != api.CodeConfirmCountRequired || !strings.Contains(a.Problem.Detail, "100 domains of 3 tenants") {
 		t.Fatalf("%d %s", a.Code, a.Body)
 	}
-	if d := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); d.LeavingAt != nil {
+	if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); d.DeletionScheduledAt != nil {
 		t.Error("the domain was removed all the same")
 	}
-	left := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "DELETE", "/v1/domains/"+d.ID+"?removes=2", ""))
-	if left.RemovedBy != self || !h.Metric("authd_api_domains_removed_total 1") {
+	left := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID+"?removes=2", ""))
+	if left.RemovedBy != self || !h.HasMetric("authd_api_domains_removed_total 1") {
 		t.Errorf("removed by %q", left.RemovedBy)
 	}
-	if back := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/restore", "")); back.RemovedBy != "" || back.LeavingAt != nil {
+	if back := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/restore", "")); back.RemovedBy != "" || back.DeletionScheduledAt != nil {
 		t.Errorf("restored, it is removed by %q", back.RemovedBy)
 	}
 	if p := h.Handler.Domains().Remove("t1", "a", 2, now); p != nil {

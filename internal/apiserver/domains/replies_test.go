@@ -22,15 +22,15 @@ func TestRepliesNeverGoToAHostForBounces(t *testing.T) {
 	} {
 		t.Run(c.about, func(t *testing.T) {
 			h := newHouse(t)
-			h.Must(http.StatusOK, "PATCH", "/v1/pools/sends", c.pool)
-			d := servertest.Read[api.AddedDomain](h, h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated","pool":"sends"}`))
-			if d.RepliesLost != (c.replies == "") {
-				t.Errorf("the reply about the new domain says that replies are lost: %t", d.RepliesLost)
+			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/sends", c.pool)
+			d := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated","pool":"sends"}`))
+			if d.NoReplyHost != (c.replies == "") {
+				t.Errorf("the reply about the new domain says that replies are lost: %t", d.NoReplyHost)
 			}
 			id, _ := state.ParseID(d.ID)
-			added, _ := h.Machine().Domain(id)
+			added, _ := h.State().Domain(id)
 			got := ""
-			for _, r := range h.Machine().Served(added) {
+			for _, r := range h.State().ServedRRsets(added) {
 				if r.Type == zone.TypeMX && r.Owner == added.Name {
 					got = strings.Join(r.Values(), ", ")
 				}
@@ -38,12 +38,12 @@ func TestRepliesNeverGoToAHostForBounces(t *testing.T) {
 			if got != c.replies {
 				t.Errorf("replies go to %q, and not to %q", got, c.replies)
 			}
-			why := h.Must(http.StatusOK, "GET", "/v1/explain/anna@send.customer.example", "").Body.String()
+			why := h.MustDo(http.StatusOK, "GET", "/v1/explain/anna@send.customer.example", "").Body.String()
 			if strings.Contains(why, "--replies") != (c.replies == "") {
 				t.Errorf("authd check says: %s", why)
 			}
-			aliased := servertest.Read[api.AddedDomain](h, h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"other.example","mode":"cname","pool":"sends"}`))
-			if aliased.RepliesLost {
+			aliased := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"other.example","mode":"cname","pool":"sends"}`))
+			if aliased.NoReplyHost {
 				t.Error("with CNAMEs, replies go to the customer's own mail host")
 			}
 		})

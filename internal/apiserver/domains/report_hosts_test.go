@@ -8,8 +8,8 @@ import (
 // Receivers send no reports to a name of the platform that takes none.
 func TestPoliciesSendReportsToNoInventedNameOfThePlatform(t *testing.T) {
 	h := newHouse(t)
-	h.Must(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/in/MX", `{"values":["10 mx.p-dns.test."],"ttl":300}`)
-	d := h.Claim("acme", "send.customer.example", "cname")
+	h.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test/records/in/MX", `{"values":["10 mx.p-dns.test."],"ttl":300}`)
+	d := h.AddDomain("acme", "send.customer.example", "cname")
 	for policy, status := range map[string]int{
 		"v=DMARC1; p=none; rua=mailto:a@shop.apps.p-dns.test":                           http.StatusUnprocessableEntity,
 		"v=DMARC1; p=none; rua=mailto:a@customer.example; ruf=mailto:a@Shop.P-DNS.test": http.StatusUnprocessableEntity,
@@ -20,7 +20,7 @@ func TestPoliciesSendReportsToNoInventedNameOfThePlatform(t *testing.T) {
 		if a := h.As("tenant:acme", "PATCH", "/v1/domains/"+d.ID, `{"dmarc":"`+policy+`"}`); a.Code != status || status != http.StatusOK && a.Problem.Field != "dmarc" {
 			t.Errorf("%s: %d %s", policy, a.Code, a.Body)
 		}
-		h.Must(status, "PATCH", "/v1/domains/"+d.ID, `{"dmarc":"`+policy+`"}`)
+		h.MustDo(status, "PATCH", "/v1/domains/"+d.ID, `{"dmarc":"`+policy+`"}`)
 	}
 	if a := h.As("tenant:acme", "POST", "/v1/domains", `{"tenant":"acme","domain":"other.example","mode":"cname","dmarc":"v=DMARC1; p=none; rua=mailto:a@shop.p-dns.test"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "dmarc" {
 		t.Errorf("%d %s", a.Code, a.Body)

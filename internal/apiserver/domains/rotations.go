@@ -21,102 +21,102 @@ import (
 
 // Replies and paths.
 type (
-	rotationReply struct{ Body api.FleetRotation }
+	rotationReply struct{ Body api.BulkRotation }
 	RotationPath  struct {
 		ID string `path:"id" maxLength:"26" example:"k4vq2m5zr3w7ndax6ehtbc2yfi"`
 	}
-	FleetRotationList struct {
-		Items []api.FleetRotation `json:"items" nullable:"false"`
-		Next  string              `json:"next,omitempty" doc:"Cursor of the next page; absent on the last."`
+	BulkRotationList struct {
+		Items []api.BulkRotation `json:"items" nullable:"false"`
+		Next  string             `json:"next,omitempty" doc:"Cursor of the next page; absent on the last."`
 	}
 )
 
 // rotations replace the keys of many domains.
 type rotations struct {
 	*request.Writer
-	*request.Walks
-	material Material
-	uses     Usage
+	*request.ScanLimiter
+	material Keyring
+	uses     KeyUsage
 	copies   func(context.Context) ([]leader.SecondaryState, bool) // that secondaries have
-	allowed  *request.Limits
+	allowed  *request.RateLimiter
 	now      func() time.Time
 }
 
 func (h *rotations) Register(to *request.Routes) {
 	tags := []string{"Keys"}
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "add-rotation", Method: http.MethodPost, Path: "/v1/rotations", Tags: tags, DefaultStatus: http.StatusAccepted,
 		Summary: "Rotate the keys of many domains",
 		Description: "Starts at once and continues automatically, even with a new leader. A plain rotation switches each domain " +
 			"once its standby has been in DNS for publish_safety and a DNS check has found its record in the customer's DNS, and leaves suspended tenants alone; an emergency does neither. The set of domains is fixed at the start: domains that are added or join the pool later are not included, and those that leave the pool stay included.",
-	}, request.Tenant, h.startRotation)
-	request.Add(to, huma.Operation{
+	}, request.AccessTenantOrApp, h.startRotation)
+	request.Register(to, huma.Operation{
 		OperationID: "list-rotations", Method: http.MethodGet, Path: "/v1/rotations", Tags: tags,
 		Summary: "List the last rotations, the newest first",
-	}, request.Reader|request.Tenant, h.listRotations)
-	request.Add(to, huma.Operation{
+	}, request.AccessRead|request.AccessTenantOrApp, h.listRotations)
+	request.Register(to, huma.Operation{
 		OperationID: "show-rotation", Method: http.MethodGet, Path: "/v1/rotations/{id}", Tags: tags,
 		Summary: "Show how far a rotation is",
-	}, request.Reader|request.Tenant, h.showRotation)
-	request.Add(to, huma.Operation{
+	}, request.AccessRead|request.AccessTenantOrApp, h.showRotation)
+	request.Register(to, huma.Operation{
 		OperationID: "list-rotation-domains", Method: http.MethodGet, Path: "/v1/rotations/{id}/domains", Tags: tags,
 		Summary: "List what became of each domain, in order of ID",
-	}, request.Reader|request.Tenant, h.listOutcomes)
-	request.Add(to, huma.Operation{
+	}, request.AccessRead|request.AccessTenantOrApp, h.listOutcomes)
+	request.Register(to, huma.Operation{
 		OperationID: "change-rotation", Method: http.MethodPatch, Path: "/v1/rotations/{id}", Tags: tags,
 		Summary: "Pause a rotation, continue it, end it, or take it back",
-	}, request.Tenant, h.changeRotation)
-	request.Add(to, huma.Operation{
+	}, request.AccessTenantOrApp, h.changeRotation)
+	request.Register(to, huma.Operation{
 		OperationID: "revoke-compromised-token", Method: http.MethodPost, Path: "/v1/tokens/{id}/compromise", Tags: []string{"Operating"}, DefaultStatus: http.StatusAccepted,
 		Summary: "Revoke a stolen token, and end everything that it could have read or published",
 		Description: "Starts an emergency rotation of every key that the token could use, and removes every record and external key that it could publish, whoever added them. " +
 			"For an admin token, records and external keys stay for you to review. The token may have expired, or have been revoked recently.",
-	}, request.Admin, h.revokeCompromised)
+	}, request.AccessAdmin, h.revokeCompromised)
 }
 
 func (h *rotations) changeRotation(ctx context.Context, in *struct {
 	RotationPath
-	request.Wait
-	request.Reason
+	request.WaitParam
+	request.ReasonParam
 	Body api.RotationChange
 }) (*rotationReply, error) {
-	r, err := findRotation(request.From(ctx), in.ID)
+	r, err := findRotation(request.FromContext(ctx), in.ID)
 	if err != nil {
 		return nil, err
 	}
 	verb := map[string]uint8{
-		"running": state.RotationResume, "paused": state.RotationPause, "aborted": state.RotationAbort, "rolled_back": state.RotationRollback,
+		"running": state.VerbResume, "paused": state.VerbPause, "aborted": state.VerbAbort, "rolled_back": state.VerbRollback,
 	}[in.Body.State]
-	if _, err := h.Write(ctx, in.Wait, in.Reason.Reason, state.ControlRotation{ID: r.ID, Verb: verb}); err != nil {
+	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, state.ControlRotation{ID: r.ID, Verb: verb}); err != nil {
 		return nil, err
 	}
 	return h.rotationNow(ctx, r.ID)
 }
 
 func (h *rotations) startRotation(ctx context.Context, in *struct {
-	request.Wait
-	Body api.NewFleetRotation
+	request.WaitParam
+	Body api.NewBulkRotation
 }) (*rotationReply, error) {
-	if first, done, err := h.Again(ctx, in.Wait); err != nil {
+	if first, done, err := h.PreviousResult(ctx, in.WaitParam); err != nil {
 		return nil, err
 	} else if done {
 		return h.rotationNow(ctx, first.ID)
 	}
-	spec, err := rotationSpec(in.Body, request.From(ctx))
+	spec, err := rotationSpec(in.Body, request.FromContext(ctx))
 	if err != nil {
 		return nil, err
 	}
 	if h.estimate(&spec); spec.Total == 0 {
 		return nil, request.Invalid("scope", "it covers no domains: see authd list")
 	}
-	if err := h.afford(request.From(ctx), &spec); err != nil {
+	if err := h.afford(request.FromContext(ctx), &spec); err != nil {
 		return nil, err
 	}
 	id, err := h.material.NewID()
 	if err != nil {
 		return nil, err
 	}
-	result, err := h.Write(ctx, in.Wait, in.Body.Reason, state.StartRotation{ID: id, RotationSpec: spec})
+	result, err := h.Write(ctx, in.WaitParam, in.Body.Reason, state.StartRotation{ID: id, RotationSpec: spec})
 	if err != nil {
 		return nil, err
 	}
@@ -132,39 +132,39 @@ const (
 
 // afford charges a rotation to the tenant whose own token begins it.
 func (h *rotations) afford(req *request.Request, spec *state.RotationSpec) error {
-	of, ok := req.Machine.Accounts().Tenant(req.Who.Tenant)
+	of, ok := req.State.Accounts().Tenant(req.Caller.Tenant)
 	if !ok {
 		return nil
 	}
-	wait := h.allowed.Pay(rotationsOf, 1, of, max(1, float64(spec.Total)/domainsForChange), spec.Emergency, h.now())
+	wait := h.allowed.SpendTenant(rotationsOf, 1, of, max(1, float64(spec.Total)/domainsForChange), spec.Emergency, h.now())
 	if wait == 0 {
 		return nil
 	}
-	h.Writer.Refused("changes")
-	return request.Problem(http.StatusTooManyRequests, api.CodeBusy, "scope",
+	h.Writer.OnReject("changes")
+	return request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "scope",
 		"nothing was rotated: the last rotations of tenant %q had many domains; try again in %s, rotate the domains one by one, or ask the operator", of.ID, wait).
-		With("Retry-After", fmt.Sprint(int(wait.Seconds())))
+		WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 }
 
 // rotationSpec checks a body and turns it into what the machine keeps.
-func rotationSpec(b api.NewFleetRotation, req *request.Request) (state.RotationSpec, error) {
-	one := api.Rotation{Emergency: b.Emergency || b.Drill, Old: b.Old, Compromised: b.Compromised, Reason: b.Reason}
+func rotationSpec(b api.NewBulkRotation, req *request.Request) (state.RotationSpec, error) {
+	one := api.RotateRequest{Emergency: b.Emergency || b.Drill, OldKeyAction: b.OldKeyAction, Compromised: b.Compromised, Reason: b.Reason}
 	if err := checkRotation(one); err != nil {
 		return state.RotationSpec{}, err
 	}
-	spec := state.RotationSpec{Emergency: b.Emergency, Drill: b.Drill, Store: storeLeaked(one), Old: oldKeyAction(one)}
+	spec := state.RotationSpec{Emergency: b.Emergency, Drill: b.Drill, StoreCompromised: storeLeaked(one), OldKeyAction: oldKeyAction(one)}
 	for _, share := range b.Canary {
 		if share < 1 || share > 100 {
 			return spec, request.Invalid("canary", "%d is not a percentage from 1 to 100", share)
 		}
-		spec.Canary = append(spec.Canary, uint8(share))
+		spec.CanaryStages = append(spec.CanaryStages, uint8(share))
 	}
 	if b.Pause != "" {
 		pause, err := time.ParseDuration(b.Pause)
 		if err != nil || pause < time.Second {
-			return spec, request.Invalid("pause", "%q is not a duration of a second or more, such as 1h or 30m", request.Bounded(b.Pause))
+			return spec, request.Invalid("pause", "%q is not a duration of a second or more, such as 1h or 30m", request.Truncate(b.Pause))
 		}
-		spec.Pause = int64(pause / time.Second)
+		spec.PauseDuration = int64(pause / time.Second)
 	}
 	scope, err := readScope(b.Scope, req)
 	spec.Scope = scope
@@ -172,23 +172,23 @@ func rotationSpec(b api.NewFleetRotation, req *request.Request) (state.RotationS
 }
 
 // readScope resolves names and checks that they are the caller's to rotate.
-func readScope(s api.FleetScope, req *request.Request) (state.RotationScope, error) {
+func readScope(s api.RotationScope, req *request.Request) (state.RotationScope, error) {
 	out := state.RotationScope{Tenant: s.Tenant, Pool: s.Pool, All: s.All}
-	if own := req.Who.Tenant; (s.All || s.Pool != "") && !req.Who.Sees("") || s.Tenant != "" && !req.Who.Sees(s.Tenant) {
+	if own := req.Caller.Tenant; (s.All || s.Pool != "") && !req.Caller.CanAccessTenant("") || s.Tenant != "" && !req.Caller.CanAccessTenant(s.Tenant) {
 		return out, request.Forbidden("scope", "a token of tenant %s rotates its own domains alone: use the scope {\"tenant\":%q}", own, own)
 	}
 	if !s.All && s.Pool == "" && s.Tenant == "" && len(s.Domains) == 0 {
 		return out, request.Invalid("scope", "choose one: a tenant, a pool, a list of domains, or all domains. None is given")
 	}
-	if _, ok := req.Machine.Accounts().Tenant(s.Tenant); s.Tenant != "" && !ok {
-		return out, request.Invalid("scope.tenant", "there is no tenant %q", request.Bounded(s.Tenant))
+	if _, ok := req.State.Accounts().Tenant(s.Tenant); s.Tenant != "" && !ok {
+		return out, request.Invalid("scope.tenant", "there is no tenant %q", request.Truncate(s.Tenant))
 	}
-	if _, ok := req.Machine.Zones().Pool(s.Pool); s.Pool != "" && !ok {
-		return out, request.Invalid("scope.pool", "there is no pool %q", request.Bounded(s.Pool))
+	if _, ok := req.State.PlatformConfig().Pool(s.Pool); s.Pool != "" && !ok {
+		return out, request.Invalid("scope.pool", "there is no pool %q", request.Truncate(s.Pool))
 	}
 	for i, text := range s.Domains {
-		d, err := req.Domain(text)
-		if p := request.AsFailure(err); p != nil {
+		d, err := req.FindDomain(text)
+		if p := request.AsError(err); p != nil {
 			p.Field, p.Detail = "scope.domains", "domain "+strconv.Itoa(i+1)+" of the list: "+p.Detail
 			return out, p
 		} else if err != nil {
@@ -203,18 +203,18 @@ func readScope(s api.FleetScope, req *request.Request) (state.RotationScope, err
 
 // findRotation finds a rotation that the caller may know of: a tenant those of its own
 // domains alone.
-func findRotation(r *request.Request, id string) (*state.Rotation, error) {
+func findRotation(r *request.Request, id string) (*state.BulkRotation, error) {
 	domainID, err := state.ParseID(id)
 	if err == nil {
-		if found, ok := r.Machine.Rotations().Get(domainID); ok && r.Who.Sees(found.Tenant) {
+		if found, ok := r.State.Rotations().Get(domainID); ok && r.Caller.CanAccessTenant(found.Tenant) {
 			return found, nil
 		}
 	}
-	return nil, request.NotFound("id", "there is no rotation %q among the last %d: list them", request.Bounded(id), state.MaxRotations)
+	return nil, request.NotFound("id", "there is no rotation %q among the last %d: list them", request.Truncate(id), state.MaxRotations)
 }
 
 func (h *rotations) rotationNow(ctx context.Context, id state.ID) (*rotationReply, error) {
-	m := h.Replica.Machine()
+	m := h.Replica.State()
 	r, ok := m.Rotations().Get(id)
 	if !ok {
 		return nil, request.NotFound("id", "rotation %s is no longer kept", id)
@@ -223,16 +223,16 @@ func (h *rotations) rotationNow(ctx context.Context, id state.ID) (*rotationRepl
 }
 
 func (h *rotations) showRotation(ctx context.Context, in *RotationPath) (*rotationReply, error) {
-	req := request.From(ctx)
+	req := request.FromContext(ctx)
 	r, err := findRotation(req, in.ID)
 	if err != nil {
 		return nil, err
 	}
-	out := &rotationReply{Body: viewRotation(req.Machine, r)}
+	out := &rotationReply{Body: viewRotation(req.State, r)}
 	h.fleetSigners(ctx, r, &out.Body)
 	if isEmergency(r) {
 		copies, _ := h.copies(ctx)
-		if behind := platform.BehindSecondaries(req.Machine, copies, "", request.TimeOf(req.Machine, h.now()), r.EndedAt); behind != "" {
+		if behind := platform.LaggingSecondariesWarning(req.State, copies, "", request.ClusterTime(req.State, h.now()), r.EndedAt); behind != "" {
 			out.Body.MailAtRisk += behind
 			out.Body.ExposureEndsAt = nil
 		}
@@ -241,11 +241,11 @@ func (h *rotations) showRotation(ctx context.Context, in *RotationPath) (*rotati
 	return out, nil
 }
 
-func (h *rotations) listRotations(ctx context.Context, in *request.Page) (*struct{ Body FleetRotationList }, error) {
-	req := request.From(ctx)
-	var all []*state.Rotation
-	for r := range req.Machine.Rotations().All() {
-		if req.Who.Sees(r.Tenant) {
+func (h *rotations) listRotations(ctx context.Context, in *request.PageParams) (*struct{ Body BulkRotationList }, error) {
+	req := request.FromContext(ctx)
+	var all []*state.BulkRotation
+	for r := range req.State.Rotations().All() {
+		if req.Caller.CanAccessTenant(r.Tenant) {
 			all = append(all, r)
 		}
 	}
@@ -254,26 +254,26 @@ func (h *rotations) listRotations(ctx context.Context, in *request.Page) (*struc
 	if err != nil {
 		return nil, err
 	}
-	if i := slices.IndexFunc(all, func(r *state.Rotation) bool { return r.ID.String() == after }); i >= 0 {
+	if i := slices.IndexFunc(all, func(r *state.BulkRotation) bool { return r.ID.String() == after }); i >= 0 {
 		all = all[i+1:]
 	}
-	out := &struct{ Body FleetRotationList }{FleetRotationList{Items: []api.FleetRotation{}}}
+	out := &struct{ Body BulkRotationList }{BulkRotationList{Items: []api.BulkRotation{}}}
 	for i, r := range all {
 		if i == in.Limit {
 			out.Body.Next = request.CursorAfter(all[i-1].ID.String())
 			break
 		}
-		out.Body.Items = append(out.Body.Items, viewRotation(req.Machine, r))
+		out.Body.Items = append(out.Body.Items, viewRotation(req.State, r))
 	}
 	return out, nil
 }
 
 func (h *rotations) listOutcomes(ctx context.Context, in *struct {
 	RotationPath
-	request.Page
+	request.PageParams
 	Outcome string `query:"outcome" enum:"outstanding,waiting,switched,skipped,rolled_back,replaced_since" doc:"Only domains with this outcome."`
-}) (*struct{ Body api.FleetOutcomeList }, error) {
-	req := request.From(ctx)
+}) (*struct{ Body api.RotationOutcomeList }, error) {
+	req := request.FromContext(ctx)
 	r, err := findRotation(req, in.ID)
 	if err != nil {
 		return nil, err
@@ -285,27 +285,27 @@ func (h *rotations) listOutcomes(ctx context.Context, in *struct {
 	var begin state.ID
 	if after != "" {
 		if begin, err = state.ParseID(after); err != nil {
-			return nil, request.Invalid("cursor", "cursor %q is unknown: use the value of next from the last reply, or leave it out", request.Bounded(in.Cursor))
+			return nil, request.Invalid("cursor", "cursor %q is unknown: use the value of next from the last reply, or leave it out", request.Truncate(in.Cursor))
 		}
 	}
-	done, err := h.Walk(ctx)
+	done, err := h.Acquire(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer done()
-	out := &struct{ Body api.FleetOutcomeList }{api.FleetOutcomeList{Items: []api.FleetOutcome{}}}
+	out := &struct{ Body api.RotationOutcomeList }{api.RotationOutcomeList{Items: []api.RotationOutcome{}}}
 	walked := 0
 	var last state.ID
-	for d := range req.Machine.InRotation(r, begin, &walked) {
+	for d := range req.State.DomainsInRotation(r, begin, &walked) {
 		if d.ID == begin {
 			continue
 		}
-		if len(out.Body.Items) == in.Limit || walked > request.MaxWalk && last != begin {
+		if len(out.Body.Items) == in.Limit || walked > request.MaxScanPerPage && last != begin {
 			out.Body.Next = request.CursorAfter(last.String())
 			break
 		}
 		last = d.ID
-		if one := viewOutcome(req.Machine, r, d); in.Outcome == "" || one.Outcome == in.Outcome {
+		if one := viewOutcome(req.State, r, d); in.Outcome == "" || one.Outcome == in.Outcome {
 			out.Body.Items = append(out.Body.Items, one)
 		}
 	}
@@ -313,13 +313,13 @@ func (h *rotations) listOutcomes(ctx context.Context, in *struct {
 }
 
 // leftOut says why a rotation skipped a domain, as far as that is still so.
-func leftOut(m state.Machine, r *state.Rotation, d *state.Domain, ring keys.Ring) string {
+func leftOut(m state.State, r *state.BulkRotation, d *state.Domain, ring keys.Ring) string {
 	t, ok := m.Accounts().Tenant(d.Tenant)
 	signs := func(k keys.Key) bool { return k.Stage == keys.Active }
 	switch {
-	case r.Stolen != nil:
+	case r.CompromisedToken != nil:
 		return "the token could use no key that signs for it"
-	case d.State == state.Leaving:
+	case d.State == state.DomainDeleting:
 		return "the domain is leaving"
 	case ok && t.Suspended && !r.Emergency && !r.Drill:
 		return "its tenant is suspended"
@@ -333,11 +333,11 @@ func leftOut(m state.Machine, r *state.Rotation, d *state.Domain, ring keys.Ring
 	return ""
 }
 
-func viewOutcome(m state.Machine, r *state.Rotation, d *state.Domain) api.FleetOutcome {
-	out := api.FleetOutcome{Domain: d.Name.Host(), ID: d.ID.String(), Tenant: d.Tenant, Outcome: r.Outcome(d)}
+func viewOutcome(m state.State, r *state.BulkRotation, d *state.Domain) api.RotationOutcome {
+	out := api.RotationOutcome{Domain: d.Name.Host(), ID: d.ID.String(), Tenant: d.Tenant, Outcome: r.Outcome(d)}
 	ring := d.Ring()
 	if out.Outcome == state.OutcomeSkipped {
-		out.LeftOut = leftOut(m, r, d, ring)
+		out.SkipReason = leftOut(m, r, d, ring)
 	}
 	if out.Outcome != state.OutcomeWaiting {
 		customerWait(m, r, d, ring, &out)
@@ -363,36 +363,36 @@ func viewOutcome(m state.Machine, r *state.Rotation, d *state.Domain) api.FleetO
 	return out
 }
 
-func viewRotation(m state.Machine, r *state.Rotation) api.FleetRotation {
-	out := api.FleetRotation{
+func viewRotation(m state.State, r *state.BulkRotation) api.BulkRotation {
+	out := api.BulkRotation{
 		ID: r.ID.String(), State: r.State.String(), Direction: r.Direction(),
-		Scope:   api.FleetScope{Tenant: r.Scope.Tenant, Pool: r.Scope.Pool, All: r.Scope.All},
-		Domains: len(r.Scope.Domains), Emergency: r.Emergency, Drill: r.Drill, Old: r.Old.String(), Compromised: r.Compromised(),
-		Reason: r.Reason, Actor: r.Actor, BegunBy: r.By, StartedAt: request.Moment(r.StartedAt), EndedAt: request.MomentOrNil(r.EndedAt),
-		Total: int(max(r.Total, r.Begun)), Done: int(r.Begun - r.Waiting),
-		Switched: int(r.Switched), Waiting: int(r.Waiting), NeedsRecord: int(r.NeedsRecord), Pasted: int(r.Pasted), Skipped: int(r.Skipped), Dropped: int(r.Dropped),
-		RolledBack: int(r.Returned), NotBack: int(r.Kept), SilentNodes: []string{},
-		Standbys: api.FleetRefill{Refilled: int(r.Refilled), Of: int(r.Refilled + r.Refilling)},
-		Canary:   api.FleetCanary{Stages: []int{}, Stage: int(r.Stage) + 1, PausedSince: request.MomentOrNil(r.PausedAt)},
-		ETA:      request.MomentOrNil(r.ETA(m.Time())),
+		Scope:   api.RotationScope{Tenant: r.Scope.Tenant, Pool: r.Scope.Pool, All: r.Scope.All},
+		Domains: len(r.Scope.Domains), Emergency: r.Emergency, Drill: r.Drill, OldKeyAction: r.OldKeyAction.String(), Compromised: r.CompromiseKind(),
+		Reason: r.Reason, Actor: r.Actor, StartedByTenant: r.StartedByTenant, StartedAt: request.UnixTime(r.StartedAt), EndedAt: request.UnixTimeOrNil(r.EndedAt),
+		Total: int(max(r.Total, r.Started)), Done: int(r.Started - r.Waiting),
+		Switched: int(r.Switched), Waiting: int(r.Waiting), NeedsRecord: int(r.NeedsRecord), RemainingTXTKeys: int(r.RemainingTXTKeys), Skipped: int(r.Skipped), Dropped: int(r.Dropped),
+		RolledBack: int(r.RolledBack), NotRolledBack: int(r.NotRolledBack), UnreachableNodes: []string{},
+		Standbys: api.StandbyProgress{Refilled: int(r.Refilled), Total: int(r.Refilled + r.Refilling)},
+		Canary:   api.CanaryProgress{Stages: []int{}, Stage: int(r.Stage) + 1, PausedSince: request.UnixTimeOrNil(r.PausedAt)},
+		ETA:      request.UnixTimeOrNil(r.ETA(m.Time())),
 	}
-	if r.Stolen != nil {
-		out.Token = r.Stolen.Token.ID
+	if r.CompromisedToken != nil {
+		out.Token = r.CompromisedToken.Token.ID
 		out.GrantsEnded = int(r.GrantsEnded)
-		out.GrantsLeft = int(r.GrantsLeft)
+		out.GrantsRemaining = int(r.GrantsFailed)
 	}
 	out.ExposureEndsAt, out.MailAtRisk = fleetExposure(r), fleetAtRisk(r)
-	if r.Walked && !r.Back {
-		out.Total = int(r.Begun)
+	if r.ScanDone && !r.RollingBack {
+		out.Total = int(r.Started)
 	}
-	if r.Back {
-		out.Total, out.Done = int(r.Begun), int(r.Returned+r.Kept)
+	if r.RollingBack {
+		out.Total, out.Done = int(r.Started), int(r.RolledBack+r.NotRolledBack)
 	}
-	for _, share := range r.Canary {
+	for _, share := range r.CanaryStages {
 		out.Canary.Stages = append(out.Canary.Stages, int(share))
 	}
-	if r.PausedAt != 0 && r.Pause != 0 {
-		out.Canary.ResumesAt = request.MomentOrNil(r.PausedAt + r.Pause)
+	if r.PausedAt != 0 && r.PauseDuration != 0 {
+		out.Canary.ResumesAt = request.UnixTimeOrNil(r.PausedAt + r.PauseDuration)
 	}
 	return out
 }

@@ -22,10 +22,10 @@ const (
 
 // estimate counts a rotation's domains, and says when the last of them is expected to have switched.
 func (h *rotations) estimate(spec *state.RotationSpec) {
-	m := h.Replica.Machine()
-	r := &state.Rotation{RotationSpec: *spec, StartedAt: max(m.Time(), h.now().Unix())}
+	m := h.Replica.State()
+	r := &state.BulkRotation{RotationSpec: *spec, StartedAt: max(m.Time(), h.now().Unix())}
 	walked, slowest := 0, int64(1)
-	for d := range m.InRotation(r, state.ID{}, &walked) {
+	for d := range m.DomainsInRotation(r, state.ID{}, &walked) {
 		if spec.Total++; spec.Total > sampled {
 			continue
 		}
@@ -33,23 +33,23 @@ func (h *rotations) estimate(spec *state.RotationSpec) {
 			slowest = max(slowest, switchWait(d.Ring(), a, spec, m.Policy(d), m.Time()))
 		}
 	}
-	spec.Expected = r.StartedAt + slowest
+	spec.ExpectedEndAt = r.StartedAt + slowest
 	switch {
-	case spec.Store: // each domain needs a new key
-		spec.Expected += int64(time.Duration(spec.Total) * rsaKeyTime / time.Second)
-	case r.Planned() && !m.Settings().VerificationOff:
-		spec.Expected += int64(spec.Total / leader.SwitchChecks)
+	case spec.StoreCompromised: // each domain needs a new key
+		spec.ExpectedEndAt += int64(time.Duration(spec.Total) * rsaKeyTime / time.Second)
+	case r.IsPlanned() && !m.Settings().VerificationDisabled:
+		spec.ExpectedEndAt += int64(spec.Total / leader.MaxSwitchChecksPerSecond)
 	}
 }
 
 // switchWait is how many seconds one ring waits until its next key can sign.
 func switchWait(r keys.Ring, a keys.Algorithm, spec *state.RotationSpec, p keys.Policy, now int64) int64 {
-	if spec.Store {
-		if after, err := r.RevokeCompromised(a, 0, spec.Old, now, p); err == nil {
+	if spec.StoreCompromised {
+		if after, err := r.RotateAfterStoreCompromise(a, 0, spec.OldKeyAction, now, p); err == nil {
 			r = after
 		}
 	}
-	at := r.Outlook(a, now, p)
+	at := r.EarliestSwitchAt(a, now, p)
 	if at != 0 && !spec.Emergency && !spec.Drill {
 		at += int64(p.PublishSafety / time.Second)
 	}
@@ -58,26 +58,26 @@ func switchWait(r keys.Ring, a keys.Algorithm, spec *state.RotationSpec, p keys.
 
 // vendorEnd has a rotation end when the last mail vendor has the new keys, of those that still have old ones. A vendor may take
 // one call a second, and so hours where the domains themselves switch in minutes.
-func (h *rotations) vendorEnd(ctx context.Context, r *state.Rotation, out *api.FleetRotation) {
+func (h *rotations) vendorEnd(ctx context.Context, r *state.BulkRotation, out *api.BulkRotation) {
 	var last *state.Vendor
-	var found keyusage.FleetSigners
-	for v := range request.From(ctx).Machine.Vendors() {
+	var found keyusage.RotationSigners
+	for v := range request.FromContext(ctx).State.Vendors() {
 		if v.Queue.Domains == 0 || r.State == state.RotationPaused || last != nil && v.Queue.DoneAt <= last.Queue.DoneAt {
 			continue
 		}
 		if found.At.IsZero() {
-			bounded, cancel := context.WithTimeout(ctx, request.NodesTime)
-			found, _ = h.uses.FleetSigners(bounded, r.ID)
+			bounded, cancel := context.WithTimeout(ctx, request.PeerQueryTimeout)
+			found, _ = h.uses.RotationSigners(bounded, r.ID)
 			cancel()
 		}
-		if slices.ContainsFunc(found.OnOld, func(s keyusage.Signer) bool { return s.Name == v.Name && s.Tenant == "" }) {
+		if slices.ContainsFunc(found.OnOldKeys, func(s keyusage.Signer) bool { return s.Name == v.Name && s.Tenant == "" }) {
 			last = v
 		}
 	}
 	if last == nil {
 		return
 	}
-	if at := request.Moment(last.Queue.DoneAt); out.ETA == nil || out.ETA.Before(at) {
+	if at := request.UnixTime(last.Queue.DoneAt); out.ETA == nil || out.ETA.Before(at) {
 		out.ETA, out.Vendor = &at, last.Name
 	}
 }

@@ -13,67 +13,67 @@ import (
 )
 
 // isEmergency says whether a rotation is an emergency, or the drill of one.
-func isEmergency(r *state.Rotation) bool { return (r.Emergency || r.Drill) && !r.Back }
+func isEmergency(r *state.BulkRotation) bool { return (r.Emergency || r.Drill) && !r.RollingBack }
 
 // replacing is how many domains of a rotation still sign with the key that it is
 // to replace.
-func replacing(r *state.Rotation) uint32 {
+func replacing(r *state.BulkRotation) uint32 {
 	return r.Waiting + r.Outstanding()
 }
 
 // fleetExposure is when the last cache has let go of the last old record; nil
 // while domains still sign with theirs, as for a single one.
-func fleetExposure(r *state.Rotation) *time.Time {
-	if !isEmergency(r) || replacing(r) > 0 || r.Pasted > 0 || r.GrantsLeft > 0 {
+func fleetExposure(r *state.BulkRotation) *time.Time {
+	if !isEmergency(r) || replacing(r) > 0 || r.RemainingTXTKeys > 0 || r.GrantsFailed > 0 {
 		return nil
 	}
-	return request.MomentOrNil(r.Exposed)
+	return request.UnixTimeOrNil(r.ExposedUntil)
 }
 
 // fleetAtRisk says which mail fails because of an emergency.
-func fleetAtRisk(r *state.Rotation) string {
+func fleetAtRisk(r *state.BulkRotation) string {
 	if !isEmergency(r) {
 		return ""
 	}
 	words := "none: no domain has switched"
-	if of := fmt.Sprintf("the old keys of %s", request.Counted(r.Switched, "domain")); r.Switched > 0 {
-		switch r.Old {
+	if of := fmt.Sprintf("the old keys of %s", request.Pluralize(r.Switched, "domain")); r.Switched > 0 {
+		switch r.OldKeyAction {
 		case keys.ActionRevoke:
 			words = "mail signed with " + of + " that is still under way fails DKIM, at the latest from exposure_ends_at on"
-		case keys.ActionSwitch:
+		case keys.ActionRevokeWhenSwitched:
 			words = "mail signed with " + of + " fails DKIM if still under way at revocation, which happens when all mail servers have the new key or the emergency_wait of the pool is over"
 		default:
 			words = "none signed with " + of + ", which stay in DNS until their retirement ends; a thief's mail verifies too"
 		}
 	}
 	if left := replacing(r); left > 0 {
-		words += fmt.Sprintf(". Until they switch, %s by the old key, and what a thief signs for them verifies", request.Counted(left, "domain signs", "domains sign"))
+		words += fmt.Sprintf(". Until they switch, %s by the old key, and what a thief signs for them verifies", request.Pluralize(left, "domain signs", "domains sign"))
 	}
-	if r.Pasted > 0 {
-		words += fmt.Sprintf(". Customers still have %s as TXT records, and what a thief signs with them verifies", request.Counted(r.Pasted, "old key"))
+	if r.RemainingTXTKeys > 0 {
+		words += fmt.Sprintf(". Customers still have %s as TXT records, and what a thief signs with them verifies", request.Pluralize(r.RemainingTXTKeys, "old key"))
 	}
-	if r.ForSlot > 0 {
-		words += ". Mail signed with " + request.Counted(r.ForSlot, "older key") + ", revoked to free the slots, fails DKIM"
+	if r.RevokedForSlot > 0 {
+		words += ". Mail signed with " + request.Pluralize(r.RevokedForSlot, "older key") + ", revoked to free the slots, fails DKIM"
 	}
 	return words
 }
 
 // fleetSigners adds who is still on the old keys of an emergency.
-func (h *rotations) fleetSigners(ctx context.Context, r *state.Rotation, out *api.FleetRotation) {
+func (h *rotations) fleetSigners(ctx context.Context, r *state.BulkRotation, out *api.BulkRotation) {
 	if !isEmergency(r) {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, request.NodesTime)
+	ctx, cancel := context.WithTimeout(ctx, request.PeerQueryTimeout)
 	defer cancel()
-	found, known := h.uses.FleetSigners(ctx, r.ID)
+	found, known := h.uses.RotationSigners(ctx, r.ID)
 	if !known {
 		return
 	}
 	at := found.At.UTC().Truncate(time.Second)
-	out.SignersAt, out.SignersOnOld, out.SilentNodes = &at, []api.Signer{}, request.Merged(request.From(ctx).Who.Nodes(found.SilentNodes), nil)
-	for _, s := range found.OnOld {
-		if signer := request.From(ctx).Who.ViewSigner(s); !slices.Contains(out.SignersOnOld, signer) {
-			out.SignersOnOld = append(out.SignersOnOld, signer)
+	out.SignersCheckedAt, out.SignersOnOldKey, out.UnreachableNodes = &at, []api.Signer{}, request.SortedUnion(request.FromContext(ctx).Caller.RedactNodes(found.UnreportedNodes), nil)
+	for _, s := range found.OnOldKeys {
+		if signer := request.FromContext(ctx).Caller.ViewSigner(s); !slices.Contains(out.SignersOnOldKey, signer) {
+			out.SignersOnOldKey = append(out.SignersOnOldKey, signer)
 		}
 	}
 }

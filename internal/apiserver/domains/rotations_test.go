@@ -21,32 +21,32 @@ func TestFleetEmergencyIsFollowedToItsLastStandby(t *testing.T) {
 	h := newHouse(t)
 	var tokens []string
 	for i := range 6 {
-		d := h.Claim("acme", fmt.Sprintf("c%d.customer.example", i), []string{"cname", "delegated"}[i%2])
+		d := h.AddDomain("acme", fmt.Sprintf("c%d.customer.example", i), []string{"cname", "delegated"}[i%2])
 		tokens = append(tokens, d.ID)
-		h.Confirm(d.ID)
+		h.ConfirmStandbys(d.ID)
 	}
-	h.Claim("globex", "other.example", "cname")
+	h.AddDomain("globex", "other.example", "cname")
 	body := `{"scope":{"tenant":"acme"},"emergency":true,"old":"revoke","reason":"leaked"}`
-	r := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", body))
-	if r.State != "running" || r.Total != 6 || r.Done != 0 || r.Old != "revoke" || r.Reason != "leaked" || r.ETA == nil {
+	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", body))
+	if r.State != "running" || r.Total != 6 || r.Done != 0 || r.OldKeyAction != "revoke" || r.Reason != "leaked" || r.ETA == nil {
 		t.Fatalf("%+v", r)
 	}
 	h.AdvanceRotations()
-	if r = h.Rotation(r.ID); r.State != "done" || r.Switched != 6 || r.Done != 6 || r.Standbys.Refilled != 0 || r.Standbys.Of != 6 || r.ETA != nil {
+	if r = h.GetRotation(r.ID); r.State != "done" || r.Switched != 6 || r.Done != 6 || r.Standbys.Refilled != 0 || r.Standbys.Total != 6 || r.ETA != nil {
 		t.Fatalf("%+v", r)
 	}
 	for _, token := range tokens {
-		h.Publish(token)
+		h.PublishStandby(token)
 	}
-	if r = h.Rotation(r.ID); r.Standbys != (api.FleetRefill{Refilled: 6, Of: 6}) {
+	if r = h.GetRotation(r.ID); r.Standbys != (api.StandbyProgress{Refilled: 6, Total: 6}) {
 		t.Errorf("%+v", r.Standbys)
 	}
-	one := servertest.Read[api.FleetOutcomeList](h, h.Must(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains?limit=4", ""))
-	two := servertest.Read[api.FleetOutcomeList](h, h.Must(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains?limit=4&cursor="+one.Next, ""))
+	one := servertest.Decode[api.RotationOutcomeList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains?limit=4", ""))
+	two := servertest.Decode[api.RotationOutcomeList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains?limit=4&cursor="+one.Next, ""))
 	if len(one.Items) != 4 || len(two.Items) != 2 || two.Next != "" || two.Items[1].Outcome != "switched" || two.Items[0].Tenant != "acme" {
 		t.Errorf("%+v\n%+v", one, two)
 	}
-	list := servertest.Read[domains.FleetRotationList](h, h.Must(http.StatusOK, "GET", "/v1/rotations", ""))
+	list := servertest.Decode[domains.BulkRotationList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations", ""))
 	if len(list.Items) != 1 || list.Items[0].ID != r.ID {
 		t.Errorf("%+v", list)
 	}
@@ -54,27 +54,27 @@ func TestFleetEmergencyIsFollowedToItsLastStandby(t *testing.T) {
 
 func TestFleetWithoutReadyStandbysSaysWhoWaitsForWhat(t *testing.T) {
 	h := newHouse(t)
-	a, b := h.Claim("acme", "a.customer.example", "delegated"), h.Claim("acme", "b.example", "cname")
-	h.Confirm(b.ID)
-	r := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"domains":["a.customer.example","`+b.ID+`"]},"reason":"plain"}`))
+	a, b := h.AddDomain("acme", "a.customer.example", "delegated"), h.AddDomain("acme", "b.example", "cname")
+	h.ConfirmStandbys(b.ID)
+	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"domains":["a.customer.example","`+b.ID+`"]},"reason":"plain"}`))
 	h.AdvanceRotations()
-	if r = h.Rotation(r.ID); r.Waiting != 2 || r.State != "running" || r.ETA == nil || r.ETA.Unix() < h.At+86400 || r.Domains != 2 {
+	if r = h.GetRotation(r.ID); r.Waiting != 2 || r.State != "running" || r.ETA == nil || r.ETA.Unix() < h.ClusterTime+86400 || r.Domains != 2 {
 		t.Fatalf("%+v", r)
 	}
-	said := map[string]api.FleetOutcome{}
-	for _, o := range servertest.Read[api.FleetOutcomeList](h, h.Must(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains?outcome=waiting", "")).Items {
+	said := map[string]api.RotationOutcome{}
+	for _, o := range servertest.Decode[api.RotationOutcomeList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains?outcome=waiting", "")).Items {
 		said[o.ID] = o
 	}
 	if o := said[a.ID]; !strings.Contains(o.WaitsFor, "confirm") || o.ReadyAt != nil {
 		t.Errorf("%+v", o)
 	}
-	if o := said[b.ID]; !strings.Contains(o.WaitsFor, "publish_safety") || o.ReadyAt == nil || o.ReadyAt.Unix() != h.At+86400 {
+	if o := said[b.ID]; !strings.Contains(o.WaitsFor, "publish_safety") || o.ReadyAt == nil || o.ReadyAt.Unix() != h.ClusterTime+86400 {
 		t.Errorf("%+v", o)
 	}
 	// A rollback withdraws what only waits.
-	h.Must(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID+"?reason=changed+our+mind", `{"state":"rolled_back"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID+"?reason=changed+our+mind", `{"state":"rolled_back"}`)
 	h.AdvanceRotations()
-	if r = h.Rotation(r.ID); r.State != "done" || r.Direction != "rollback" || r.RolledBack != 2 || r.Waiting != 0 {
+	if r = h.GetRotation(r.ID); r.State != "done" || r.Direction != "rollback" || r.RolledBack != 2 || r.Waiting != 0 {
 		t.Errorf("%+v", r)
 	}
 }
@@ -86,40 +86,40 @@ func TestEmergencyOfAFleetSaysWhatItComesTo(t *testing.T) {
 		after int64
 	}{
 		"revoke":               {"mail signed with the old keys of 3 domains that is still under way fails DKIM", 0},
-		"revoke_when_switched": {"emergency_wait of the pool", int64(keys.DefaultPolicy().EmergencyWait.Seconds())},
-		"retire":               {"which stay in DNS until their retirement ends", int64((keys.DefaultPolicy().SignerHold + keys.DefaultPolicy().Retire) / time.Second)},
+		"revoke_when_switched": {"emergency_wait of the pool", int64(keys.DefaultPolicy().EmergencyTimeout.Seconds())},
+		"retire":               {"which stay in DNS until their retirement ends", int64((keys.DefaultPolicy().SignerCacheTTL + keys.DefaultPolicy().RetireInterval) / time.Second)},
 	} {
 		h := newHouse(t)
 		for i := range 3 {
-			h.Confirm(h.Claim("acme", fmt.Sprintf("c%d.customer.example", i), "delegated").ID)
+			h.ConfirmStandbys(h.AddDomain("acme", fmt.Sprintf("c%d.customer.example", i), "delegated").ID)
 		}
-		h.Fleet = keyusage.FleetSigners{At: time.Unix(h.At, 500), OnOld: []keyusage.Signer{{Token: "mta-1"}}, SilentNodes: []string{"node-2"}}
-		r := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"old":"`+old+`","canary":[34,100],"reason":"leaked"}`))
+		h.RotationSignersResult = keyusage.RotationSigners{At: time.Unix(h.ClusterTime, 500), OnOldKeys: []keyusage.Signer{{Token: "mta-1"}}, UnreportedNodes: []string{"node-2"}}
+		r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"old":"`+old+`","canary":[34,100],"reason":"leaked"}`))
 		if r.ExposureEndsAt != nil || !strings.HasPrefix(r.MailAtRisk, "none: no domain has switched. Until they switch, 3 domains sign by the old key") {
 			t.Errorf("%s, at first: %v, %q", old, r.ExposureEndsAt, r.MailAtRisk)
 		}
 		h.AdvanceRotations()
-		if r = h.Rotation(r.ID); r.ExposureEndsAt != nil || !strings.Contains(r.MailAtRisk, "1 domain signs by the old key") {
+		if r = h.GetRotation(r.ID); r.ExposureEndsAt != nil || !strings.Contains(r.MailAtRisk, "1 domain signs by the old key") {
 			t.Errorf("%s, between stages: %v, %q", old, r.ExposureEndsAt, r.MailAtRisk)
 		}
-		h.Must(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID, `{"state":"running"}`)
+		h.MustDo(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID, `{"state":"running"}`)
 		h.AdvanceRotations()
-		r = h.Rotation(r.ID)
-		if r.ExposureEndsAt == nil || r.ExposureEndsAt.Unix() != h.At+want.after+keys.TTLLong || !strings.Contains(r.MailAtRisk, want.words) || strings.Contains(r.MailAtRisk, "Until") {
+		r = h.GetRotation(r.ID)
+		if r.ExposureEndsAt == nil || r.ExposureEndsAt.Unix() != h.ClusterTime+want.after+keys.TTLLong || !strings.Contains(r.MailAtRisk, want.words) || strings.Contains(r.MailAtRisk, "Until") {
 			t.Errorf("%s: %v, %q", old, r.ExposureEndsAt, r.MailAtRisk)
 		}
-		if len(r.SignersOnOld) != 1 || r.SignersAt == nil || r.SignersAt.Unix() != h.At || len(r.SilentNodes) != 1 || r.Standbys.Of != 3 {
-			t.Errorf("%s: signers %v at %v, unheard %v, standbys %+v", old, r.SignersOnOld, r.SignersAt, r.SilentNodes, r.Standbys)
+		if len(r.SignersOnOldKey) != 1 || r.SignersCheckedAt == nil || r.SignersCheckedAt.Unix() != h.ClusterTime || len(r.UnreachableNodes) != 1 || r.Standbys.Total != 3 {
+			t.Errorf("%s: signers %v at %v, unheard %v, standbys %+v", old, r.SignersOnOldKey, r.SignersCheckedAt, r.UnreachableNodes, r.Standbys)
 		}
-		h.Fleet.At = time.Time{}
-		if r = h.Rotation(r.ID); r.SignersOnOld != nil || r.SignersAt != nil {
-			t.Errorf("%s: what is not known is %v at %v", old, r.SignersOnOld, r.SignersAt)
+		h.RotationSignersResult.At = time.Time{}
+		if r = h.GetRotation(r.ID); r.SignersOnOldKey != nil || r.SignersCheckedAt != nil {
+			t.Errorf("%s: what is not known is %v at %v", old, r.SignersOnOldKey, r.SignersCheckedAt)
 		}
 	}
 	h := newHouse(t)
-	h.Confirm(h.Claim("acme", "a.customer.example", "delegated").ID)
-	r := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true}}`))
-	if r.MailAtRisk != "" || r.ExposureEndsAt != nil || r.SignersOnOld != nil {
+	h.ConfirmStandbys(h.AddDomain("acme", "a.customer.example", "delegated").ID)
+	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true}}`))
+	if r.MailAtRisk != "" || r.ExposureEndsAt != nil || r.SignersOnOldKey != nil {
 		t.Errorf("a plain rotation: %+v", r)
 	}
 }
@@ -128,14 +128,14 @@ func TestFleetOfALeakedStoreSaysWhenItEnds(t *testing.T) {
 	h := newHouse(t)
 	const n = 22
 	for i := range n {
-		h.Confirm(h.Claim("acme", fmt.Sprintf("c%d.customer.example", i), "delegated").ID)
+		h.ConfirmStandbys(h.AddDomain("acme", fmt.Sprintf("c%d.customer.example", i), "delegated").ID)
 	}
-	r := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"compromised":"store","old":"revoke","reason":"leaked"}`))
-	if want := r.StartedAt.Unix() + keys.GapMinted; r.ETA == nil || r.ETA.Unix() < want || r.ETA.Unix() > want+2 { // 22 keys take a second
+	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"compromised":"store","old":"revoke","reason":"leaked"}`))
+	if want := r.StartedAt.Unix() + keys.UniquePublishInterval; r.ETA == nil || r.ETA.Unix() < want || r.ETA.Unix() > want+2 { // 22 keys take a second
 		t.Errorf("expected at %v, want about %d", r.ETA, want)
 	}
 	h.AdvanceRotations()
-	if r = h.Rotation(r.ID); r.Waiting != n || r.ETA == nil {
+	if r = h.GetRotation(r.ID); r.Waiting != n || r.ETA == nil {
 		t.Errorf("%+v", r)
 	}
 }
@@ -143,24 +143,24 @@ func TestFleetOfALeakedStoreSaysWhenItEnds(t *testing.T) {
 func TestCanaryOfAFleetHoldsAndIsResumed(t *testing.T) {
 	h := newHouse(t)
 	for i := range 10 {
-		h.Confirm(h.Claim("acme", fmt.Sprintf("c%d.customer.example", i), "cname").ID)
+		h.ConfirmStandbys(h.AddDomain("acme", fmt.Sprintf("c%d.customer.example", i), "cname").ID)
 	}
-	r := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"pool":"default"},"drill":true,"old":"revoke","canary":[10,50,100],"pause":"1h","reason":"exercise"}`))
+	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"pool":"default"},"drill":true,"old":"revoke","canary":[10,50,100],"pause":"1h","reason":"exercise"}`))
 	h.AdvanceRotations()
-	if r = h.Rotation(r.ID); r.State != "paused" || r.Switched != 1 || r.Canary.Stage != 1 || r.Canary.ResumesAt == nil || r.Canary.ResumesAt.Unix() != h.At+3600 || r.Old != "retire" {
+	if r = h.GetRotation(r.ID); r.State != "paused" || r.Switched != 1 || r.Canary.Stage != 1 || r.Canary.ResumesAt == nil || r.Canary.ResumesAt.Unix() != h.ClusterTime+3600 || r.OldKeyAction != "retire" {
 		t.Fatalf("%+v", r)
 	}
-	h.Must(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID, `{"state":"running"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/rotations/"+r.ID, `{"state":"running"}`)
 	h.AdvanceRotations()
-	if r = h.Rotation(r.ID); r.Switched != 5 || r.Canary.Stage != 2 {
+	if r = h.GetRotation(r.ID); r.Switched != 5 || r.Canary.Stage != 2 {
 		t.Fatalf("%+v", r)
 	}
-	h.At += 3600
+	h.ClusterTime += 3600
 	h.AdvanceRotations()
-	if r = h.Rotation(r.ID); r.State != "done" || r.Switched != 10 {
+	if r = h.GetRotation(r.ID); r.State != "done" || r.Switched != 10 {
 		t.Fatalf("%+v", r)
 	}
-	a := h.Ask("PATCH", "/v1/rotations/"+r.ID, `{"state":"aborted"}`)
+	a := h.Do("PATCH", "/v1/rotations/"+r.ID, `{"state":"aborted"}`)
 	if a.Code != http.StatusConflict || !strings.Contains(a.Problem.Detail, "roll it back") {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
@@ -168,13 +168,13 @@ func TestCanaryOfAFleetHoldsAndIsResumed(t *testing.T) {
 
 func TestFleetRepeatedWithItsKeyIsOneRotation(t *testing.T) {
 	h := newHouse(t)
-	h.Confirm(h.Claim("acme", "a.example", "cname").ID)
+	h.ConfirmStandbys(h.AddDomain("acme", "a.example", "cname").ID)
 	var ids []string
 	for range 2 {
 		r := servertest.NewRequest("POST", "/v1/rotations", `{"scope":{"all":true},"emergency":true,"reason":"leaked"}`)
 		r.Header.Set("Authorization", "Bearer "+h.Tokens["admin"])
 		r.Header.Set(state.IdempotencyField, "r-1")
-		ids = append(ids, servertest.Read[api.FleetRotation](h, h.Send(r)).ID)
+		ids = append(ids, servertest.Decode[api.BulkRotation](h, h.Send(r)).ID)
 	}
 	if ids[0] != ids[1] {
 		t.Errorf("%v", ids)
@@ -184,27 +184,27 @@ func TestFleetRepeatedWithItsKeyIsOneRotation(t *testing.T) {
 // TestTenantsAuditHasWhatBecameOfItsRotations, also once one of its domains is gone.
 func TestTenantsAuditHasWhatBecameOfItsRotations(t *testing.T) {
 	h := newHouse(t)
-	gone := h.Claim("acme", "a.example", "cname")
-	h.Claim("acme", "b.example", "cname")
-	h.Claim("globex", "c.example", "cname")
-	mixed := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"domains":["b.example","c.example"]},"reason":"plain"}`))
+	gone := h.AddDomain("acme", "a.example", "cname")
+	h.AddDomain("acme", "b.example", "cname")
+	h.AddDomain("globex", "c.example", "cname")
+	mixed := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"domains":["b.example","c.example"]},"reason":"plain"}`))
 	for _, tenant := range []string{"tenant:acme", "tenant:globex"} {
 		if a := h.As(tenant, "GET", "/v1/rotations/"+mixed.ID, ""); a.Code != http.StatusNotFound {
 			t.Errorf("%s sees a rotation of another's domain: %d", tenant, a.Code)
 		}
 	}
 	for _, scope := range []string{`{"domains":["a.example","b.example"]}`, `{"tenant":"acme"}`} {
-		own := servertest.Read[api.FleetRotation](h, h.As("tenant:acme", "POST", "/v1/rotations", `{"scope":`+scope+`,"emergency":true,"reason":"leaked"}`))
+		own := servertest.Decode[api.BulkRotation](h, h.As("tenant:acme", "POST", "/v1/rotations", `{"scope":`+scope+`,"emergency":true,"reason":"leaked"}`))
 		for _, to := range []string{"paused", "running", "aborted"} {
 			if a := h.As("tenant:acme", "PATCH", "/v1/rotations/"+own.ID, `{"state":"`+to+`"}`); a.Code != http.StatusOK {
 				t.Fatalf("%s: %d %s", to, a.Code, a.Body)
 			}
 		}
 		if scope[2] == 'd' {
-			h.Must(http.StatusNoContent, "DELETE", "/v1/domains/"+gone.ID+"?now=true&reason=test", "")
+			h.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+gone.ID+"?now=true&reason=test", "")
 		}
 		var told []string
-		for _, e := range servertest.Read[api.AuditPage](h, h.As("tenant:acme", "GET", "/v1/audit?limit=1000", "")).Items {
+		for _, e := range servertest.Decode[api.AuditPage](h, h.As("tenant:acme", "GET", "/v1/audit?limit=1000", "")).Items {
 			if strings.HasPrefix(e.Type, "rotation.") && strings.Contains(string(e.Data), own.ID) {
 				told = append(told, e.Type)
 			}
@@ -223,10 +223,10 @@ func TestTenantsAuditHasWhatBecameOfItsRotations(t *testing.T) {
 
 func TestTenantRotatesAndSeesItsOwnDomainsAlone(t *testing.T) {
 	h := newHouse(t)
-	h.Confirm(h.Claim("acme", "a.example", "cname").ID)
-	h.Confirm(h.Claim("globex", "b.example", "cname").ID)
-	own := servertest.Read[api.FleetRotation](h, h.As("tenant:acme", "POST", "/v1/rotations", `{"scope":{"domains":["a.example"]},"emergency":true,"reason":"leaked"}`))
-	other := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"reason":"plain"}`))
+	h.ConfirmStandbys(h.AddDomain("acme", "a.example", "cname").ID)
+	h.ConfirmStandbys(h.AddDomain("globex", "b.example", "cname").ID)
+	own := servertest.Decode[api.BulkRotation](h, h.As("tenant:acme", "POST", "/v1/rotations", `{"scope":{"domains":["a.example"]},"emergency":true,"reason":"leaked"}`))
+	other := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"reason":"plain"}`))
 	if a := h.As("tenant:acme", "GET", "/v1/rotations/"+own.ID, ""); a.Code != http.StatusOK {
 		t.Errorf("its own: %d %s", a.Code, a.Body)
 	}
@@ -244,15 +244,15 @@ func TestTenantRotatesAndSeesItsOwnDomainsAlone(t *testing.T) {
 		t.Errorf("another's domain: %d %s", a.Code, a.Body)
 	}
 	cursor := ""
-	mixed := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"domains":["a.example","b.example"]},"reason":"plain"}`))
+	mixed := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"domains":["a.example","b.example"]},"reason":"plain"}`))
 	if a := h.As("tenant:acme", "GET", "/v1/rotations/"+mixed.ID, ""); a.Code != http.StatusNotFound {
 		t.Errorf("one of its own domains and another's: %d %s", a.Code, a.Body)
 	}
-	if list := servertest.Read[domains.FleetRotationList](h, h.As("tenant:acme", "GET", "/v1/rotations", "")); len(list.Items) != 1 {
+	if list := servertest.Decode[domains.BulkRotationList](h, h.As("tenant:acme", "GET", "/v1/rotations", "")); len(list.Items) != 1 {
 		t.Errorf("%+v", list)
 	}
 	for page, want := range []string{mixed.ID, other.ID, own.ID} {
-		list := servertest.Read[domains.FleetRotationList](h, h.Must(http.StatusOK, "GET", "/v1/rotations?limit=1&cursor="+cursor, ""))
+		list := servertest.Decode[domains.BulkRotationList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations?limit=1&cursor="+cursor, ""))
 		if len(list.Items) != 1 || list.Items[0].ID != want || (list.Next == "") != (page == 2) {
 			t.Errorf("page %d: %+v", page, list)
 		}
@@ -262,7 +262,7 @@ func TestTenantRotatesAndSeesItsOwnDomainsAlone(t *testing.T) {
 
 func TestFleetRotationsThatCannotBeAreRefused(t *testing.T) {
 	h := newHouse(t)
-	h.Confirm(h.Claim("acme", "a.example", "cname").ID)
+	h.ConfirmStandbys(h.AddDomain("acme", "a.example", "cname").ID)
 	before := h.Snapshot()
 	for what, c := range map[string]struct {
 		body           string
@@ -285,12 +285,12 @@ func TestFleetRotationsThatCannotBeAreRefused(t *testing.T) {
 		"a pause of words":     {`{"scope":{"all":true},"pause":"soon"}`, 422, "pause", "such as 1h"},
 		"a pause for ever":     {`{"scope":{"all":true},"pause":"9000h"}`, 422, "pause", "want 0 to"},
 	} {
-		if a := h.Ask("POST", "/v1/rotations", c.body); a.Code != c.code || a.Problem.Field != c.field || !strings.Contains(a.Problem.Detail, c.message) {
+		if a := h.Do("POST", "/v1/rotations", c.body); a.Code != c.code || a.Problem.Field != c.field || !strings.Contains(a.Problem.Detail, c.message) {
 			t.Errorf("%s: %d %s", what, a.Code, a.Body)
 		}
 	}
 	for _, path := range []string{"/v1/rotations/nope", "/v1/rotations/" + strings.Repeat("a", 26), "/v1/rotations/nope/domains"} {
-		if a := h.Ask("GET", path, ""); a.Code != http.StatusNotFound || a.Problem.Field != "id" {
+		if a := h.Do("GET", path, ""); a.Code != http.StatusNotFound || a.Problem.Field != "id" {
 			t.Errorf("%s: %d %s", path, a.Code, a.Body)
 		}
 	}
@@ -301,17 +301,17 @@ func TestFleetRotationsThatCannotBeAreRefused(t *testing.T) {
 
 func TestARotationSaysWhyItLeftDomainsOut(t *testing.T) {
 	h := newHouse(t)
-	h.Live("acme", "send.good.example")
-	h.Must(http.StatusOK, "DELETE", "/v1/domains/"+h.Live("acme", "send.left.example").ID, "")
-	h.Live("globex", "send.stopped.example")
-	h.ChecksDNS(true)
-	h.Claim("acme", "new.example", "cname")
-	h.Must(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
-	r := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"reason":"x"}`))
+	h.AddDelegatedDomain("acme", "send.good.example")
+	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+h.AddDelegatedDomain("acme", "send.left.example").ID, "")
+	h.AddDelegatedDomain("globex", "send.stopped.example")
+	h.SetVerification(true)
+	h.AddDomain("acme", "new.example", "cname")
+	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
+	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true},"reason":"x"}`))
 	h.AdvanceRotations()
 	got := map[string]string{}
-	for _, o := range servertest.Read[api.FleetOutcomeList](h, h.Must(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains", "")).Items {
-		got[o.Domain] = o.LeftOut
+	for _, o := range servertest.Decode[api.RotationOutcomeList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations/"+r.ID+"/domains", "")).Items {
+		got[o.Domain] = o.SkipReason
 	}
 	want := map[string]string{"send.good.example": "", "new.example": "no key signs for it yet", "send.left.example": "the domain is leaving", "send.stopped.example": "its tenant is suspended"}
 	if !maps.Equal(got, want) {

@@ -16,7 +16,7 @@ func TestNothingSaidOfADomainIsIgnored(t *testing.T) {
 	h := newHouse(t)
 	der, err := x509.MarshalPKCS8PrivateKey(soundRSA(t, 2048))
 	key := pemOf(t, "PRIVATE KEY", der, err)
-	h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"customer.example"}`)
+	h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"customer.example"}`)
 	values := map[string]string{
 		"tenant_name": `"Acme Inc."`, "pool": `"ed"`, "labels": `{"tier":"gold"}`, "dmarc": `"v=DMARC1; p=reject"`,
 		"names": `{"bounce":"other"}`, "mode": `"delegated"`,
@@ -35,11 +35,11 @@ func TestNothingSaidOfADomainIsIgnored(t *testing.T) {
 			t.Errorf("say here what a request may say of %s", name)
 			continue
 		}
-		before := h.Replica.Machine().Index()
-		a := h.Ask("POST", "/v1/domains", `{"tenant":"acme","from":"customer.example","`+name+`":`+value+`}`)
+		before := h.Replica.State().Index()
+		a := h.Do("POST", "/v1/domains", `{"tenant":"acme","from":"customer.example","`+name+`":`+value+`}`)
 		switch {
 		case a.Code >= 400 && strings.HasPrefix(a.Problem.Field, name):
-		case a.Code == http.StatusOK && name == "tenant_name" && h.Replica.Machine().Index() > before && strings.Contains(h.Must(http.StatusOK, "GET", "/v1/tenants/acme", "").Body.String(), "Acme Inc."):
+		case a.Code == http.StatusOK && name == "tenant_name" && h.Replica.State().Index() > before && strings.Contains(h.MustDo(http.StatusOK, "GET", "/v1/tenants/acme", "").Body.String(), "Acme Inc."):
 		case a.Code == http.StatusCreated && name == "mode":
 		default:
 			t.Errorf("%s is ignored: %d %s", name, a.Code, a.Body)

@@ -15,26 +15,26 @@ import (
 func TestCustomersWithOneNameForAllMoveIn(t *testing.T) {
 	const name = "hd1._domainkey.helpdesk.test"
 	h := newHouse(t)
-	h.ChecksDNS(true)
-	h.Must(http.StatusOK, "PUT", "/v1/zones/helpdesk.test", `{"contact":"host.master@helpdesk.test","customers":false}`)
-	h.Must(http.StatusOK, "PUT", "/v1/zones/helpdesk.test/records/hd1._domainkey/TXT", servertest.JSONText(t, api.RecordSpec{TTL: 300, Values: []string{keystest.Pair(61).Payload()}}))
+	h.SetVerification(true)
+	h.MustDo(http.StatusOK, "PUT", "/v1/zones/helpdesk.test", `{"contact":"host.master@helpdesk.test","customers":false}`)
+	h.MustDo(http.StatusOK, "PUT", "/v1/zones/helpdesk.test/records/hd1._domainkey/TXT", servertest.MustJSON(t, api.RecordSpec{TTL: 300, Values: []string{keystest.Pair(61).Payload()}}))
 	var items []api.ImportItem
 	for _, tenant := range []string{"acme", "globex"} {
 		items = append(items, api.ImportItem{NewDomain: api.NewDomain{
-			Tenant: tenant, Domain: tenant + ".example", Mode: "cname", Names: &api.Names{DKIM: []string{"hd1", "hd2"}},
-			Keys: []api.NewKey{{Selector: "hd1", PrivateKey: api.PrivateText(keystest.Pair(61).PKCS8())}},
+			Tenant: tenant, Domain: tenant + ".example", Mode: "cname", Names: &api.CNAMELabels{DKIM: []string{"hd1", "hd2"}},
+			Keys: []api.NewKey{{Selector: "hd1", PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())}},
 		}})
 	}
-	if out := servertest.Read[api.Imported](h, h.Must(http.StatusOK, "POST", "/v1/import", servertest.JSONText(t, api.Import{Items: items}))); out.Added != 2 {
+	if out := servertest.Decode[api.ImportResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: items}))); out.Added != 2 {
 		t.Fatalf("%+v", out)
 	}
 	aliases := map[string]string{"hd1._domainkey.acme.example": name, "hd1._domainkey.globex.example": name, "hd1._domainkey.victim.example": name}
-	h.DNS.Aliases = aliases
+	h.DNS.CNAMEs = aliases
 	signs := func(domain string) string {
 		t.Helper()
 		h.verifies(domain)
-		d := h.Named(domain)
-		k, _ := d.Ring().Active(keys.RSA2048)
+		d := h.DomainByName(domain)
+		k, _ := d.Ring().ActiveKey(keys.RSA2048)
 		return d.State.String() + " " + k.Selector
 	}
 	for _, domain := range []string{"acme.example", "globex.example"} {
@@ -44,20 +44,20 @@ func TestCustomersWithOneNameForAllMoveIn(t *testing.T) {
 	}
 
 	// A stranger names the shared selector for somebody else's domain, and proves nothing.
-	h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"globex","domain":"victim.example","mode":"cname","names":{"dkim":["hd1","hd2"]}}`)
+	h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"globex","domain":"victim.example","mode":"cname","names":{"dkim":["hd1","hd2"]}}`)
 	if got := signs("victim.example"); got != "pending " {
 		t.Errorf("the stranger's domain is %s", got)
 	}
 
 	// Then acme adds a CNAME of its own. The next key signs a day after all nodes answer it.
-	for _, r := range h.DomainOf("admin", "acme.example").Records {
+	for _, r := range h.GetDomainAs("admin", "acme.example").Records {
 		if r.Name == "hd2._domainkey.acme.example" {
 			aliases[r.Name] = r.Value
 		}
 	}
 	h.verifies("acme.example")
 	for domain, want := range map[string]bool{"acme.example": true, "globex.example": false} {
-		if ring := h.Named(domain).Ring(); (len(ring.PendingSwitch) > 0) != want {
+		if ring := h.DomainByName(domain).Ring(); (len(ring.PendingSwitch) > 0) != want {
 			t.Errorf("%s: the next key is to sign soon: %t", domain, !want)
 		}
 	}

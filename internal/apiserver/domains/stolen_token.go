@@ -21,21 +21,21 @@ type compromisedReply struct{ Body api.CompromisedToken }
 // in one log entry, so the thief cannot act between them.
 func (h *rotations) revokeCompromised(ctx context.Context, in *struct {
 	ID string `path:"id" maxLength:"64"`
-	request.Wait
-	request.Reason
+	request.WaitParam
+	request.ReasonParam
 }) (*compromisedReply, error) {
-	m := h.Replica.Machine()
+	m := h.Replica.State()
 	t, isValid := m.Accounts().Token(in.ID)
 	if !isValid {
 		var ok bool
 		if t, ok = m.Accounts().RevokedToken(in.ID); !ok {
 			return nil, request.NotFound("id", "no token %q is valid or among the last %d revoked ones. Check the ID. For an older token, run: authd rotate --all --emergency",
-				request.Bounded(in.ID), accounts.MaxRevokedTokens)
+				request.Truncate(in.ID), accounts.MaxRevokedTokens)
 		}
 	}
-	out := api.CompromisedToken{Removed: []api.RecordRR{}, Remaining: remainingAccess(m, t)}
+	out := api.CompromisedToken{Removed: []api.RRset{}, Remaining: remainingAccess(m, t)}
 	var commands []state.Command
-	spec, hasGrants := m.StolenTokenRotation(t)
+	spec, hasGrants := m.CompromisedTokenRotation(t)
 	if hasGrants {
 		id, err := h.material.NewID()
 		if err != nil {
@@ -47,22 +47,22 @@ func (h *rotations) revokeCompromised(ctx context.Context, in *struct {
 		commands = append(commands, state.StartRotation{ID: id, RotationSpec: spec})
 	}
 	if isValid {
-		commands = append(commands, accounts.DropAccessToken{ID: t.ID})
+		commands = append(commands, accounts.RevokeAccessToken{ID: t.ID})
 	}
 	if len(commands) == 0 {
 		return &compromisedReply{out}, nil
 	}
-	results, index, err := h.Propose(ctx, cmp.Or(in.Reason.Reason, "token "+t.ID+" was compromised"), commands...)
+	results, index, err := h.Propose(ctx, cmp.Or(in.ReasonParam.Reason, "token "+t.ID+" was compromised"), commands...)
 	if err != nil {
 		return nil, err
 	}
 	// Another request may have revoked the token in the meantime.
-	if r := results[len(results)-1].Refusal; isValid && r != nil && r.Kind != apply.KindNotFound {
-		return nil, request.Refused(r)
+	if r := results[len(results)-1].Rejection; isValid && r != nil && r.Kind != apply.KindNotFound {
+		return nil, request.FromRejection(r)
 	}
 	if hasGrants {
-		if r := results[0].Refusal; r != nil {
-			p := request.Refused(r)
+		if r := results[0].Rejection; r != nil {
+			p := request.FromRejection(r)
 			p.Detail = "the token is revoked, but its grants have not ended; repeat this request after fixing this: " + p.Detail
 			return nil, p
 		}
@@ -72,16 +72,16 @@ func (h *rotations) revokeCompromised(ctx context.Context, in *struct {
 		}
 		out.Rotation = &reply.Body
 	}
-	return &compromisedReply{out}, h.WaitServed(ctx, in.Wait, index)
+	return &compromisedReply{out}, h.WaitIfRequested(ctx, in.WaitParam, index)
 }
 
 // reportGrants adds the records that the rotation will remove, and the keys that it cannot end.
-func reportGrants(m state.Machine, spec state.RotationSpec, out *api.CompromisedToken) {
-	r := &state.Rotation{RotationSpec: spec, StartedAt: m.Time()}
+func reportGrants(m state.State, spec state.RotationSpec, out *api.CompromisedToken) {
+	r := &state.BulkRotation{RotationSpec: spec, StartedAt: m.Time()}
 	walked, pasted, imported := 0, 0, 0
-	for d := range m.InRotation(r, state.ID{}, &walked) {
+	for d := range m.DomainsInRotation(r, state.ID{}, &walked) {
 		ring := d.Ring()
-		for _, g := range m.StolenGrants(spec.Stolen, d, ring) {
+		for _, g := range m.CompromisedGrants(spec.CompromisedToken, d, ring) {
 			if g.Record != nil {
 				if len(out.Removed) == maxReported {
 					out.Truncated = true
@@ -93,7 +93,7 @@ func reportGrants(m state.Machine, spec state.RotationSpec, out *api.Compromised
 			if g.Key.Imported && !g.Key.PublicOnly {
 				imported++
 			}
-			if !ring.IsPasted(*g.Key) {
+			if !ring.IsTXTKey(*g.Key) {
 				continue
 			}
 			if pasted++; pasted > maxReported {
@@ -111,13 +111,13 @@ func reportGrants(m state.Machine, spec state.RotationSpec, out *api.Compromised
 		out.Remaining = append(out.Remaining, api.RemainingGrant{
 			EndedBy: "customer",
 			Remedy: fmt.Sprintf("The token could use %s. Customers who have not moved to authd may still publish the same keys. Ask them to delete those records.",
-				request.Counted(uint32(imported), "imported key")),
+				request.Pluralize(uint32(imported), "imported key")),
 		})
 	}
 }
 
 // remainingAccess returns what the thief of t may still have, apart from grants in single domains.
-func remainingAccess(m state.Machine, t *accounts.AccessToken) []api.RemainingGrant {
+func remainingAccess(m state.State, t *accounts.AccessToken) []api.RemainingGrant {
 	list := []api.RemainingGrant{}
 	hasAccount := false
 	for v := range m.Vendors() {

@@ -35,38 +35,38 @@ import (
 var surveyKinds = []struct {
 	kind    string
 	records func(l *surveyLab, n int) []string
-	record  dkimsurvey.Record
+	record  dkimsurvey.RecordKind
 	moves   bool // the import takes the customer
 }{
-	{"CNAME", func(l *surveyLab, n int) []string { return l.alias(n, l.key(n)) }, dkimsurvey.CNAME, true},
+	{"CNAME", func(l *surveyLab, n int) []string { return l.alias(n, l.key(n)) }, dkimsurvey.KindCNAME, true},
 	{"two CNAMEs", func(l *surveyLab, n int) []string {
 		l.records[fmt.Sprintf("mk2._domainkey.c%d.example.", n)] = []string{fmt.Sprintf("CNAME mk2.c%d.dkim.mailer.test.", n)}
 		return l.alias(n, l.key(n))
-	}, dkimsurvey.CNAME, true},
-	{"cut off over UDP", func(l *surveyLab, n int) []string { return append(l.alias(n, l.key(n)), "CUT") }, dkimsurvey.CNAME, true},
-	{"pasted", func(l *surveyLab, n int) []string { return []string{l.key(n)} }, dkimsurvey.Pasted, true},
-	{"pasted, 2,048 bits", func(l *surveyLab, n int) []string { return []string{publicText(l.pair(1024, n/16))} }, dkimsurvey.Pasted, false},
-	{"pasted, 768 bits", func(l *surveyLab, n int) []string { return []string{publicText(l.pair(384, n/16))} }, dkimsurvey.Pasted, false},
+	}, dkimsurvey.KindCNAME, true},
+	{"cut off over UDP", func(l *surveyLab, n int) []string { return append(l.alias(n, l.key(n)), "CUT") }, dkimsurvey.KindCNAME, true},
+	{"pasted", func(l *surveyLab, n int) []string { return []string{l.key(n)} }, dkimsurvey.KindPasted, true},
+	{"pasted, 2,048 bits", func(l *surveyLab, n int) []string { return []string{publicText(l.pair(1024, n/16))} }, dkimsurvey.KindPasted, false},
+	{"pasted, 768 bits", func(l *surveyLab, n int) []string { return []string{publicText(l.pair(384, n/16))} }, dkimsurvey.KindPasted, false},
 	{"one name for all", func(l *surveyLab, n int) []string {
 		l.records["all.dkim.mailer.test."] = []string{l.key(-1)}
 		return []string{"CNAME all.dkim.mailer.test."}
-	}, dkimsurvey.CNAME, true},
-	{"one key for all", func(l *surveyLab, n int) []string { return l.alias(n, l.key(-1)) }, dkimsurvey.CNAME, true},
-	{"one pasted key for all", func(l *surveyLab, n int) []string { return []string{l.key(-2)} }, dkimsurvey.Pasted, true},
+	}, dkimsurvey.KindCNAME, true},
+	{"one key for all", func(l *surveyLab, n int) []string { return l.alias(n, l.key(-1)) }, dkimsurvey.KindCNAME, true},
+	{"one pasted key for all", func(l *surveyLab, n int) []string { return []string{l.key(-2)} }, dkimsurvey.KindPasted, true},
 	{"CNAME to another provider", func(l *surveyLab, n int) []string {
 		name := fmt.Sprintf("c%d.provider.example.", n)
 		l.records[name] = []string{publicText(l.pair(512, n+2))}
 		return []string{"CNAME " + name}
-	}, dkimsurvey.CNAME, false},
-	{"no record", func(*surveyLab, int) []string { return nil }, dkimsurvey.None, false},
-	{"revoked", func(*surveyLab, int) []string { return []string{`TXT "v=DKIM1; p="`} }, dkimsurvey.None, false},
-	{"another text", func(*surveyLab, int) []string { return []string{`TXT "v=spf1 -all"`} }, dkimsurvey.None, false},
-	{"two texts", func(l *surveyLab, n int) []string { return []string{l.key(n), `TXT "v=spf1 -all"`} }, dkimsurvey.None, false},
-	{"CNAME to nowhere", func(*surveyLab, int) []string { return []string{"CNAME gone.dkim.mailer.test."} }, dkimsurvey.None, false},
+	}, dkimsurvey.KindCNAME, false},
+	{"no record", func(*surveyLab, int) []string { return nil }, dkimsurvey.KindNone, false},
+	{"revoked", func(*surveyLab, int) []string { return []string{`TXT "v=DKIM1; p="`} }, dkimsurvey.KindNone, false},
+	{"another text", func(*surveyLab, int) []string { return []string{`TXT "v=spf1 -all"`} }, dkimsurvey.KindNone, false},
+	{"two texts", func(l *surveyLab, n int) []string { return []string{l.key(n), `TXT "v=spf1 -all"`} }, dkimsurvey.KindNone, false},
+	{"CNAME to nowhere", func(*surveyLab, int) []string { return []string{"CNAME gone.dkim.mailer.test."} }, dkimsurvey.KindNone, false},
 	{"CNAME to itself", func(_ *surveyLab, n int) []string {
 		return []string{fmt.Sprintf("CNAME mk1._domainkey.c%d.example.", n)}
-	}, dkimsurvey.None, false},
-	{"broken servers", func(*surveyLab, int) []string { return []string{"SERVFAIL"} }, dkimsurvey.Unknown, false},
+	}, dkimsurvey.KindNone, false},
+	{"broken servers", func(*surveyLab, int) []string { return []string{"SERVFAIL"} }, dkimsurvey.KindUnknown, false},
 }
 
 // TestTheImportTakesTheListOfASurvey reads made-up customers, and imports the list that the survey writes.
@@ -92,7 +92,7 @@ func TestTheImportTakesTheListOfASurvey(t *testing.T) {
 	if err != nil || len(bad) > 0 {
 		t.Fatal(err, bad)
 	}
-	files, err := dkimsurvey.ReadKeys(lab.files, "/keys")
+	files, err := dkimsurvey.FindKeyFiles(lab.files, "/keys")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -108,10 +108,10 @@ func TestTheImportTakesTheListOfASurvey(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	moved := string(found.List(files, pattern))
+	moved := string(found.ImportList(files, pattern))
 
-	want, others, moves := map[dkimsurvey.Record]int{}, 0, 0
-	for n, c := range found.All {
+	want, others, moves := map[dkimsurvey.RecordKind]int{}, 0, 0
+	for n, c := range found.Customers {
 		kind := surveyKinds[n%len(surveyKinds)]
 		want[kind.record]++
 		if kind.kind == "CNAME to another provider" {
@@ -120,14 +120,14 @@ func TestTheImportTakesTheListOfASurvey(t *testing.T) {
 		if kind.moves {
 			moves++
 		}
-		if c.Record != kind.record || (c.LeftOut == "") != kind.moves || (c.Sharing > 0) != strings.HasPrefix(kind.kind, "one ") ||
-			c.TooShort != strings.Contains(kind.kind, "768") || c.Record == dkimsurvey.Pasted && c.Short == strings.Contains(kind.kind, "2,048") {
+		if c.Kind != kind.record || (c.ExclusionReason == "") != kind.moves || (c.SharedWith > 0) != strings.HasPrefix(kind.kind, "one ") ||
+			c.UnusableKey != strings.Contains(kind.kind, "768") || c.Kind == dkimsurvey.KindPasted && c.WeakKey == strings.Contains(kind.kind, "2,048") {
 			t.Errorf("%s: %+v", kind.kind, c)
 		}
 	}
-	got := fmt.Sprint(found.Zones, found.Pasted, found.None, found.Unknown, strings.Count(moved, "\n")-1)
-	if want := fmt.Sprint([]dkimsurvey.Zone{{Name: "mailer.test", Customers: want[dkimsurvey.CNAME] - others}, {Name: "provider.example", Customers: others}},
-		want[dkimsurvey.Pasted], want[dkimsurvey.None], want[dkimsurvey.Unknown], moves); got != want {
+	got := fmt.Sprint(found.TargetZones, found.NumPasted, found.NumWithoutKey, found.NumUnknown, strings.Count(moved, "\n")-1)
+	if want := fmt.Sprint([]dkimsurvey.TargetZone{{Name: "mailer.test", NumCustomers: want[dkimsurvey.KindCNAME] - others}, {Name: "provider.example", NumCustomers: others}},
+		want[dkimsurvey.KindPasted], want[dkimsurvey.KindNone], want[dkimsurvey.KindUnknown], moves); got != want {
 		t.Errorf("the survey counts %s, and the truth is %s", got, want)
 	}
 	lab.moveIn(moved, moves)
@@ -145,30 +145,30 @@ type surveyLab struct {
 func (l *surveyLab) moveIn(list string, count int) {
 	l.Helper()
 	h := newHouse(l.T)
-	client, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: h.Tokens["admin"], Transport: h.Handler.InProcess("192.0.2.1:1")})
+	client, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: h.Tokens["admin"], Transport: h.Handler.InProcessTransport("192.0.2.1:1")})
 	if err != nil {
 		l.Fatal(err)
 	}
-	read, err := importfile.Read(strings.NewReader(list), importfile.Options{Key: func(file string) (string, error) {
+	read, err := importfile.Read(strings.NewReader(list), importfile.Options{ReadKeyFile: func(file string) (string, error) {
 		f, ok := l.files[strings.TrimPrefix(file, "/keys/")]
 		if !ok {
 			return "", errors.New("no file " + file)
 		}
 		return string(f.Data), nil
 	}})
-	if err != nil || len(read.Bad) > 0 {
-		l.Fatal(err, read.Bad)
+	if err != nil || len(read.BadLines) > 0 {
+		l.Fatal(err, read.BadLines)
 	}
-	h.ChecksDNS(true)
-	checked, err := importfile.Check(l.Context(), client, read.Items, func(int) {})
-	if err != nil || len(checked.Bad) > 0 {
-		l.Fatalf("bad lines %v, %v", checked.Bad, err)
+	h.SetVerification(true)
+	checked, err := importfile.DryRun(l.Context(), client, read.Items, func(int) {})
+	if err != nil || len(checked.BadLines) > 0 {
+		l.Fatalf("bad lines %v, %v", checked.BadLines, err)
 	}
-	out, err := importfile.Add(l.Context(), client, checked.Good, func(int) {})
-	if err != nil || len(out.Bad) > 0 || len(out.Added) != count {
-		l.Fatalf("%d of %d added, bad lines %v, %v", len(out.Added), count, out.Bad, err)
+	out, err := importfile.Import(l.Context(), client, checked.Accepted, func(int) {})
+	if err != nil || len(out.BadLines) > 0 || len(out.AddedIndexes) != count {
+		l.Fatalf("%d of %d added, bad lines %v, %v", len(out.AddedIndexes), count, out.BadLines, err)
 	}
-	h.DNS.Texts = func(name string) (texts []string) {
+	h.DNS.TXT = func(name string) (texts []string) {
 		for _, rr := range l.answer(name+".", true).Answer {
 			if txt, ok := rr.(*dns.TXT); ok {
 				texts = append(texts, strings.Join(txt.Txt, ""))
@@ -185,10 +185,10 @@ func (l *surveyLab) moveIn(list string, count int) {
 		if err != nil {
 			l.Fatal(err)
 		}
-		for _, d := range h.Machine().DomainsNamed(n) {
-			key, signs := d.Ring().Active(keys.RSA2048)
+		for _, d := range h.State().DomainsNamed(n) {
+			key, signs := d.Ring().ActiveKey(keys.RSA2048)
 			records := l.answer("mk1._domainkey."+item.Domain+".", true).Answer
-			if txt, ok := records[len(records)-1].(*dns.TXT); !ok || !signs || d.State != state.Verified || d.Selector(key) != "mk1" || key.Payload != strings.Join(txt.Txt, "") {
+			if txt, ok := records[len(records)-1].(*dns.TXT); !ok || !signs || d.State != state.DomainVerified || d.Selector(key) != "mk1" || key.Payload != strings.Join(txt.Txt, "") {
 				l.Errorf("%s signs with %s, and receivers find %v", item.Domain, key.Payload, records)
 			}
 		}
@@ -198,7 +198,7 @@ func (l *surveyLab) moveIn(list string, count int) {
 // sendsVerifiedMail signs a message with the key that a mail server gets, and verifies it with the customer's DNS.
 func (h *house) sendsVerifiedMail(domain string) {
 	h.Helper()
-	given := h.Signing("signer", "/v1/dkim/"+domain).Selectors[0]
+	given := h.GetSigningKeys("signer", "/v1/dkim/"+domain).Selectors[0]
 	pair, err := keys.ParsePrivate(string(given.Key))
 	if err != nil {
 		h.Fatal(err)
@@ -208,7 +208,7 @@ func (h *house) sendsVerifiedMail(domain string) {
 	if err := dkim.Sign(&signed, message, &dkim.SignOptions{Domain: given.Domain, Selector: given.Selector, Signer: pair.Signer()}); err != nil {
 		h.Fatal(err)
 	}
-	results, err := dkim.VerifyWithOptions(&signed, &dkim.VerifyOptions{LookupTXT: func(name string) ([]string, error) { return h.DNS.Texts(name), nil }})
+	results, err := dkim.VerifyWithOptions(&signed, &dkim.VerifyOptions{LookupTXT: func(name string) ([]string, error) { return h.DNS.TXT(name), nil }})
 	if err != nil {
 		h.Fatal(err)
 	}
@@ -243,7 +243,7 @@ func (l *surveyLab) pair(bits, n int) (p, q *big.Int) {
 	}
 	for len(l.primes[bits]) <= second {
 		if bits == 1024 { // these take long
-			l.primes[bits] = append(l.primes[bits], new(big.Int).SetBytes(keystest.Pair(len(l.primes[bits])).Compact()))
+			l.primes[bits] = append(l.primes[bits], new(big.Int).SetBytes(keystest.Pair(len(l.primes[bits])).CompactPrivateKey()))
 			continue
 		}
 		prime, err := rand.Prime(rand.Reader, bits)

@@ -22,9 +22,9 @@ const (
 
 func TestATenantsOwnTokensAreToldToWait(t *testing.T) {
 	h := newHouse(t)
-	other := h.Grant(accounts.AccessToken{Scope: "tenant:acme", Note: "another"})
-	token := h.Live("acme", "send.customer.example").ID
-	put := func(scope string, size int) servertest.Answer {
+	other := h.AddToken(accounts.AccessToken{Scope: "tenant:acme", Note: "another"})
+	token := h.AddDelegatedDomain("acme", "send.customer.example").ID
+	put := func(scope string, size int) servertest.Response {
 		h.Helper()
 		return h.As(scope, "PUT", "/v1/domains/"+token+"/records/www/TXT", `{"ttl":300,"values":["x"]}`+strings.Repeat(" ", size))
 	}
@@ -37,12 +37,12 @@ func TestATenantsOwnTokensAreToldToWait(t *testing.T) {
 	if made != atOnce {
 		t.Errorf("%d changes at once", made)
 	}
-	before, drawn := h.Snapshot(), h.Drawn
+	before, drawn := h.Snapshot(), h.NumIDs
 	a := h.As("tenant:acme", "POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer2.example","mode":"cname"}`)
 	if a.Code != http.StatusTooManyRequests || a.Problem.Code != "too_many" || !strings.Contains(a.Problem.Detail, `"acme"`) || !strings.Contains(a.Problem.Detail, "this attempt changed nothing") {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
-	if h.Drawn != drawn || !bytes.Equal(before, h.Snapshot()) {
+	if h.NumIDs != drawn || !bytes.Equal(before, h.Snapshot()) {
 		t.Error("the refused request made a key, or changed something")
 	}
 	h.Tokens["tenant:acme"] = other
@@ -57,7 +57,7 @@ func TestATenantsOwnTokensAreToldToWait(t *testing.T) {
 			t.Errorf("%s: %d %s", scope, a.Code, a.Body)
 		}
 	}
-	if !strings.Contains(h.Ask("GET", "/metrics", "").Body.String(), `authd_api_refused_total{reason="changes"} 3`) {
+	if !strings.Contains(h.Do("GET", "/metrics", "").Body.String(), `authd_api_refused_total{reason="changes"} 3`) {
 		t.Error("the metrics do not count it")
 	}
 	seconds, err := strconv.Atoi(a.Header().Get("Retry-After"))
@@ -81,7 +81,7 @@ func TestATenantsOwnTokensAreToldToWait(t *testing.T) {
 // counts is how long they were.
 func TestABodyInChunksCountsForItsLength(t *testing.T) {
 	h := newHouse(t)
-	path := "/v1/domains/" + h.Live("acme", "send.customer.example").ID + "/records/www/TXT"
+	path := "/v1/domains/" + h.AddDelegatedDomain("acme", "send.customer.example").ID + "/records/www/TXT"
 	made := func(size int) (n int) {
 		h.SetTime(h.Now.Add(time.Minute))
 		for ; n < 1000; n++ {
@@ -105,17 +105,17 @@ func TestABodyInChunksCountsForItsLength(t *testing.T) {
 
 func TestAnAdminSetsHowManyChangesATenantMakes(t *testing.T) {
 	h := newHouse(t)
-	if s := servertest.Read[api.Tenant](h, h.Must(http.StatusOK, "GET", "/v1/tenants/acme", "")); s.MaxChanges != 360 {
+	if s := servertest.Decode[api.Tenant](h, h.MustDo(http.StatusOK, "GET", "/v1/tenants/acme", "")); s.MaxChanges != 360 {
 		t.Errorf("%+v", s)
 	}
-	if s := servertest.Read[api.Tenant](h, h.Must(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes":36000}`)); s.MaxChanges != 36000 {
+	if s := servertest.Decode[api.Tenant](h, h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes":36000}`)); s.MaxChanges != 36000 {
 		t.Errorf("%+v", s)
 	}
-	if s := servertest.Read[api.Tenant](h, h.Must(http.StatusCreated, "POST", "/v1/tenants", `{"id":"new","max_changes":7}`)); s.MaxChanges != 7 {
+	if s := servertest.Decode[api.Tenant](h, h.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"new","max_changes":7}`)); s.MaxChanges != 7 {
 		t.Errorf("%+v", s)
 	}
 	for _, bad := range []string{"-1", "3600001", `"many"`, "1.5"} {
-		h.Must(http.StatusUnprocessableEntity, "PATCH", "/v1/tenants/acme", `{"max_changes":`+bad+`}`)
+		h.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/tenants/acme", `{"max_changes":`+bad+`}`)
 	}
 	if a := h.As("tenant:acme", "PATCH", "/v1/tenants/acme", `{"max_changes":0}`); a.Code != http.StatusForbidden {
 		t.Errorf("a tenant sets its own: %d", a.Code)
@@ -126,10 +126,10 @@ func TestAnAdminSetsHowManyChangesATenantMakes(t *testing.T) {
 func TestRotationsCountByTheirDomains(t *testing.T) {
 	h := newHouse(t)
 	for i := range 2 * domains.DomainsForChange {
-		h.Claim("acme", fmt.Sprintf("c%d.example", i), "cname")
+		h.AddDomain("acme", fmt.Sprintf("c%d.example", i), "cname")
 	}
-	h.Must(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes":1}`) // an hour, so it has saved three
-	rotate := func(scope string) servertest.Answer {
+	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"max_changes":1}`) // an hour, so it has saved three
+	rotate := func(scope string) servertest.Response {
 		return h.As(scope, "POST", "/v1/rotations", `{"scope":{"tenant":"acme"},"emergency":true,"reason":"leaked"}`)
 	}
 	for range 2 {

@@ -15,38 +15,38 @@ import (
 
 // timeline is the history of one domain.
 type timeline struct {
-	*request.Walks
+	*request.ScanLimiter
 	now func() time.Time
 }
 
 func (h *timeline) Register(to *request.Routes) {
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "domain-timeline", Method: http.MethodGet, Path: "/v1/domains/{domain}/timeline", Tags: []string{"Keys"},
 		Summary: "Show what happened to a domain and its keys, and what is next",
-	}, request.Reader|request.Tenant, func(ctx context.Context, in *request.DomainPath) (*struct{ Body api.Timeline }, error) {
-		req := request.From(ctx)
-		m := req.Machine
-		d, err := req.Domain(in.Domain)
+	}, request.AccessRead|request.AccessTenantOrApp, func(ctx context.Context, in *request.DomainPath) (*struct{ Body api.Timeline }, error) {
+		req := request.FromContext(ctx)
+		m := req.State
+		d, err := req.FindDomain(in.Domain)
 		if err != nil {
 			return nil, err
 		}
 		out := api.Timeline{
-			Domain: d.Name.Host(), ID: d.ID.String(), At: request.Moment(m.Time()),
+			Domain: d.Name.Host(), ID: d.ID.String(), At: request.UnixTime(m.Time()),
 			Keys: viewKeys(m, d, d.Ring()), Changes: []api.Event{},
 			Policy: platform.ViewPolicy(m.Policy(d)), Compromised: viewCompromise(m, d, h.now()),
 		}
-		done, err := h.Walk(ctx)
+		done, err := h.Acquire(ctx)
 		if err != nil {
 			return nil, err
 		}
 		defer done()
-		for e := range m.Audit().Of(d.ID.String()) {
+		for e := range m.AuditLog().EventsOfDomain(d.ID.String()) {
 			out.Complete = out.Complete || e.Type == "domain.added"
-			if !req.Who.Sees(e.Tenant) { // it was another tenant's then
+			if !req.Caller.CanAccessTenant(e.Tenant) { // it was another tenant's then
 				continue
 			}
-			change := request.Event(m, req.Who, e)
-			if req.Who.Scope == accounts.ScopeRead || req.Who.Scope == accounts.ScopeSupport {
+			change := request.ViewEvent(m, req.Caller, e)
+			if req.Caller.Scope == accounts.ScopeRead || req.Caller.Scope == accounts.ScopeSupport {
 				change.Source = ""
 			}
 			out.Changes = append(out.Changes, change)

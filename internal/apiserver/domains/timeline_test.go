@@ -11,10 +11,10 @@ import (
 
 func TestTimelineHasKeysAndChanges(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
-	h.Confirm(d.ID)
-	h.Must(200, "POST", "/v1/domains/"+d.ID+"/rotate", `{"reason":"exercise"}`)
-	line := servertest.Read[api.Timeline](h, h.Must(200, "GET", "/v1/domains/send.customer.example/timeline", ""))
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	h.ConfirmStandbys(d.ID)
+	h.MustDo(200, "POST", "/v1/domains/"+d.ID+"/rotate", `{"reason":"exercise"}`)
+	line := servertest.Decode[api.Timeline](h, h.MustDo(200, "GET", "/v1/domains/send.customer.example/timeline", ""))
 	if !line.Complete || line.ID != d.ID || len(line.Keys) < 2 {
 		t.Fatalf("%+v", line)
 	}
@@ -34,7 +34,7 @@ func TestTimelineHasKeysAndChanges(t *testing.T) {
 			addresses++
 		}
 	}
-	seen := servertest.Read[api.Timeline](h, h.As("read", "GET", "/v1/domains/send.customer.example/timeline", ""))
+	seen := servertest.Decode[api.Timeline](h, h.As("read", "GET", "/v1/domains/send.customer.example/timeline", ""))
 	for _, e := range seen.Changes {
 		if e.Source != "" {
 			t.Errorf("who reads sees from where it was changed: %+v", e)
@@ -48,10 +48,10 @@ func TestTimelineHasKeysAndChanges(t *testing.T) {
 // A domain moves to another tenant, which must not read what was said of it before.
 func TestTheNextTenantReadsNothingOfTheLastOne(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
-	h.Must(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`)
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`)
 	for who, want := range map[string]bool{"admin": true, "tenant:globex": false} {
-		line := servertest.Read[api.Timeline](h, h.As(who, "GET", "/v1/domains/"+d.ID+"/timeline", ""))
+		line := servertest.Decode[api.Timeline](h, h.As(who, "GET", "/v1/domains/"+d.ID+"/timeline", ""))
 		if has := slices.ContainsFunc(line.Changes, func(e api.Event) bool { return e.Tenant == "acme" }); has != want || len(line.Changes) == 0 {
 			t.Errorf("%s reads of acme: %t, in %d changes", who, has, len(line.Changes))
 		}

@@ -18,23 +18,23 @@ import (
 )
 
 // auditLog is who changed what.
-type auditLog struct{ *request.Walks }
+type auditLog struct{ *request.ScanLimiter }
 
 func (h *auditLog) Register(to *request.Routes) {
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "list-audit", Method: http.MethodGet, Path: "/v1/audit", Tags: []string{"Operating"},
 		Summary: "List who changed what, oldest first",
 		Description: "Each change is an event: its type says what happened, and its data what is so now. Each event carries the SHA-256 of the one before " +
 			"it and itself (authd log --verify). The cluster remembers the " +
 			"last 100,000; every node writes all to files. A tenant sees the changes of its own things. " +
 			"If after is older than the changes that the cluster remembers, the reply is 410.",
-	}, request.OwnTenant|request.Support, h.listAudit)
-	request.Add(to, huma.Operation{
+	}, request.AccessOwnTenant|request.AccessSupport, h.listAudit)
+	request.Register(to, huma.Operation{
 		OperationID: "list-reads", Method: http.MethodGet, Path: "/v1/audit/reads", Tags: []string{"Operating"},
 		Summary: "Where each node's journal of key reads ended, a minute ago at most",
 		Description: "Before a node first gives a key to a token, it records that in its own journal, in the directory reads of its data directory. " +
 			"authd log --verify --node ID checks the files, and compares them with this reply.",
-	}, request.Reader, h.listReads)
+	}, request.AccessRead, h.listReads)
 	h.describeEvents(to)
 }
 
@@ -51,12 +51,12 @@ func (h *auditLog) describeEvents(to *request.Routes) {
 	}
 }
 
-func (h *auditLog) listReads(ctx context.Context, _ *struct{}) (*struct{ Body api.ReadsJournals }, error) {
-	out := api.ReadsJournals{Items: []api.ReadsJournal{}}
-	for _, r := range request.From(ctx).Machine.Nodes().ReadsHeads() {
-		out.Items = append(out.Items, api.ReadsJournal{Node: r.Node, Entries: r.Seq, Head: r.Head.String(), Repeats: r.Repeats, At: request.Moment(r.At)})
+func (h *auditLog) listReads(ctx context.Context, _ *struct{}) (*struct{ Body api.KeyAccessLogList }, error) {
+	out := api.KeyAccessLogList{Items: []api.KeyAccessLog{}}
+	for _, r := range request.FromContext(ctx).State.Nodes().KeyAccessHeads() {
+		out.Items = append(out.Items, api.KeyAccessLog{Node: r.Node, Entries: r.Seq, HeadHash: r.Head.String(), Repeats: r.Repeats, At: request.UnixTime(r.RecordedAt)})
 	}
-	return &struct{ Body api.ReadsJournals }{out}, nil
+	return &struct{ Body api.KeyAccessLogList }{out}, nil
 }
 
 // auditWanted is the query of a list of changes.
@@ -70,9 +70,9 @@ type auditWanted struct {
 	Type  string `query:"type" maxLength:"64" example:"key.*" doc:"Only changes of this type; a final .* matches all types with that prefix."`
 	Actor string `query:"actor" maxLength:"64" example:"4be0643f1d98573b" doc:"Only changes that were made with this access token. local: by root on a node."`
 
-	Domain string `query:"domain" maxLength:"1024" example:"customer.example" doc:"Only changes of this domain, even if it ended: its name, its ID, or what the customer typed."`
-	named  []string
-	People bool `query:"people" doc:"Only changes that somebody asked for, and none that authd made automatically."`
+	Domain     string `query:"domain" maxLength:"1024" example:"customer.example" doc:"Only changes of this domain, even if it ended: its name, its ID, or what the customer typed."`
+	named      []string
+	ManualOnly bool `query:"people" doc:"Only changes that somebody asked for, and none that authd made automatically."`
 
 	Since time.Time `query:"since" doc:"Only changes at this time or later."`
 	Until time.Time `query:"until" doc:"Only changes before this time."`
@@ -83,30 +83,30 @@ func (in *auditWanted) span(a *audit.Log) (before, last uint64) {
 	before, _ = a.Base()
 	last, _ = a.Head()
 	if !in.Since.IsZero() {
-		before = a.Until(in.Since)
+		before = a.LastSeqBefore(in.Since)
 	}
 	if !in.Until.IsZero() {
-		last = a.Until(in.Until)
+		last = a.LastSeqBefore(in.Until)
 	}
 	return before, last
 }
 
 func (in *auditWanted) has(e *audit.Event) bool {
-	return (in.Type == "" || accounts.MatchesType(in.Type, e.Type)) && (in.Actor == "" || in.Actor == e.Actor) &&
-		(in.Domain == "" || in.Domain == e.DomainID || slices.Contains(in.named, e.Domain)) && (!in.People || asked(e.Actor))
+	return (in.Type == "" || accounts.MatchEventType(in.Type, e.Type)) && (in.Actor == "" || in.Actor == e.Actor) &&
+		(in.Domain == "" || in.Domain == e.DomainID || slices.Contains(in.named, e.Domain)) && (!in.ManualOnly || asked(e.Actor))
 }
 
 // asked says whether an actor is an access token, a customer with a set-up link, or root on a node. authd itself has other names.
 func asked(actor string) bool {
 	_, err := strconv.ParseUint(actor, 16, 64)
-	return actor == "local" || err == nil && len(actor) == 16 || strings.HasPrefix(actor, request.LinkActor)
+	return actor == "local" || err == nil && len(actor) == 16 || strings.HasPrefix(actor, request.SetupLinkActorPrefix)
 }
 
 func (h *auditLog) listAudit(ctx context.Context, in *auditWanted) (*struct{ Body api.AuditPage }, error) {
-	req := request.From(ctx)
-	m := req.Machine
-	dropped, base := m.Audit().Base()
-	last, head := m.Audit().Head()
+	req := request.FromContext(ctx)
+	m := req.State
+	dropped, base := m.AuditLog().Base()
+	last, head := m.AuditLog().Head()
 	after := dropped
 	if in.After >= 0 {
 		after = uint64(in.After)
@@ -117,57 +117,57 @@ func (h *auditLog) listAudit(ctx context.Context, in *auditWanted) (*struct{ Bod
 	if in.Latest && in.After >= 0 {
 		return nil, request.Invalid("after", "with latest, the list goes backwards: use before")
 	}
-	done, err := h.Walk(ctx)
+	done, err := h.Acquire(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer done()
-	if n, err := zone.ReadHost(in.Domain); err == nil {
-		for _, name := range request.NamesFor(n) {
+	if n, err := zone.ParseHostInput(in.Domain); err == nil {
+		for _, name := range request.CandidateNames(n) {
 			in.named = append(in.named, name.Host())
 		}
 	}
-	earlier, latest := in.span(m.Audit())
-	out := api.AuditPage{Items: []api.Event{}, First: dropped + 1, Last: last, Base: base.String(), Head: head.String()}
+	earlier, latest := in.span(m.AuditLog())
+	out := api.AuditPage{Items: []api.Event{}, First: dropped + 1, Last: last, BaseHash: base.String(), HeadHash: head.String()}
 	if in.Latest {
 		before := latest + 1
 		if in.Before > 0 {
 			before = min(before, uint64(in.Before))
 		}
 		walked := 0
-		for e := range m.Audit().Before(before, req.Who.Tenant) {
+		for e := range m.AuditLog().EventsBefore(before, req.Caller.Tenant) {
 			if e.Seq <= earlier {
 				break
 			}
-			if len(out.Items) == in.Limit || walked == request.MaxWalk {
+			if len(out.Items) == in.Limit || walked == request.MaxScanPerPage {
 				out.Next = &before
 				break
 			}
 			if before, walked = e.Seq, walked+1; in.has(e) {
-				out.Items = append(out.Items, request.Event(m, req.Who, e))
+				out.Items = append(out.Items, request.ViewEvent(m, req.Caller, e))
 			}
 		}
 		return &struct{ Body api.AuditPage }{out}, nil
 	}
 	walked := 0
-	for e := range m.Audit().After(max(after, earlier)) {
+	for e := range m.AuditLog().EventsAfter(max(after, earlier)) {
 		if e.Seq > latest {
 			break
 		}
-		if len(out.Items) == in.Limit || walked == request.MaxWalk && (in.Type != "" || in.Actor != "" || in.Domain != "" || in.People) {
+		if len(out.Items) == in.Limit || walked == request.MaxScanPerPage && (in.Type != "" || in.Actor != "" || in.Domain != "" || in.ManualOnly) {
 			out.Next = &after
 			break
 		}
-		if after, walked = e.Seq, walked+1; req.Who.Sees(e.Tenant) && in.has(e) {
-			out.Items = append(out.Items, request.Event(m, req.Who, e))
+		if after, walked = e.Seq, walked+1; req.Caller.CanAccessTenant(e.Tenant) && in.has(e) {
+			out.Items = append(out.Items, request.ViewEvent(m, req.Caller, e))
 		}
 	}
 	return &struct{ Body api.AuditPage }{out}, nil
 }
 
 // forgotten is the problem with changes that are asked for too late.
-func forgotten(field string, after, dropped uint64) *request.Failure {
-	return request.Problem(http.StatusGone, api.CodeGone, field,
+func forgotten(field string, after, dropped uint64) *request.Error {
+	return request.Errorf(http.StatusGone, api.CodeGone, field,
 		"the changes from %d to %d are not remembered any more; read the state again and continue after %d, or read the nodes' audit files",
 		after+1, dropped, dropped)
 }

@@ -18,22 +18,22 @@ import (
 
 func TestAuditSaysWhoChangedWhat(t *testing.T) {
 	h := newHouse(t)
-	last := servertest.Read[api.AuditPage](h, h.Must(200, "GET", "/v1/audit?limit=1000", "")).Last
-	h.Must(200, "PATCH", "/v1/tenants/acme?reason=late+payment", `{"suspended":true}`)
-	page := servertest.Read[api.AuditPage](h, h.Must(200, "GET", fmt.Sprintf("/v1/audit?after=%d", last), ""))
+	last := servertest.Decode[api.AuditPage](h, h.MustDo(200, "GET", "/v1/audit?limit=1000", "")).Last
+	h.MustDo(200, "PATCH", "/v1/tenants/acme?reason=late+payment", `{"suspended":true}`)
+	page := servertest.Decode[api.AuditPage](h, h.MustDo(200, "GET", fmt.Sprintf("/v1/audit?after=%d", last), ""))
 	if len(page.Items) != 1 || page.Next != nil {
 		t.Fatalf("%+v", page)
 	}
 	e := page.Items[0]
-	if e.Seq != last+1 || e.Type != "tenant.suspended" || e.Tenant != "acme" || e.Reason != "late payment" || e.Source != "192.0.2.1" || e.Actor == "" || e.Hash != page.Head {
+	if e.Seq != last+1 || e.Type != "tenant.suspended" || e.Tenant != "acme" || e.Reason != "late payment" || e.Source != "192.0.2.1" || e.Actor == "" || e.Hash != page.HeadHash {
 		t.Errorf("%+v", e)
 	}
 }
 
 func TestAuditPagesMakeOneChain(t *testing.T) {
 	h := newHouse(t)
-	page := servertest.Read[api.AuditPage](h, h.Must(200, "GET", "/v1/audit?limit=3", ""))
-	hash, err := audit.ParseHash(page.Base)
+	page := servertest.Decode[api.AuditPage](h, h.MustDo(200, "GET", "/v1/audit?limit=3", ""))
+	hash, err := audit.ParseHash(page.BaseHash)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -44,7 +44,7 @@ func TestAuditPagesMakeOneChain(t *testing.T) {
 		}
 		for _, e := range page.Items {
 			entry := audit.Event(e)
-			if hash = entry.Next(hash); hash.String() != e.Hash {
+			if hash = entry.ChainHash(hash); hash.String() != e.Hash {
 				t.Fatalf("change %d does not follow", e.Seq)
 			}
 			count++
@@ -52,22 +52,22 @@ func TestAuditPagesMakeOneChain(t *testing.T) {
 		if page.Next == nil {
 			break
 		}
-		page = servertest.Read[api.AuditPage](h, h.Must(200, "GET", fmt.Sprintf("/v1/audit?limit=3&after=%d", *page.Next), ""))
+		page = servertest.Decode[api.AuditPage](h, h.MustDo(200, "GET", fmt.Sprintf("/v1/audit?limit=3&after=%d", *page.Next), ""))
 	}
-	if count != page.Last || hash.String() != page.Head {
+	if count != page.Last || hash.String() != page.HeadHash {
 		t.Errorf("%d of %d changes", count, page.Last)
 	}
 }
 
 func TestTenantSeesItsOwnChangesWithoutOthersAddresses(t *testing.T) {
 	h := newHouse(t)
-	h.Live("acme", "send.customer.example")
-	h.Live("globex", "send.customer2.example")
-	d := servertest.Read[api.Domain](h, h.Must(200, "GET", "/v1/domains/send.customer.example", ""))
+	h.AddDelegatedDomain("acme", "send.customer.example")
+	h.AddDelegatedDomain("globex", "send.customer2.example")
+	d := servertest.Decode[api.Domain](h, h.MustDo(200, "GET", "/v1/domains/send.customer.example", ""))
 	if a := h.As("tenant:acme", "PATCH", "/v1/domains/"+d.ID, `{"labels":{"a":"b"}}`); a.Code != 200 {
 		t.Fatal(a.Body)
 	}
-	page := servertest.Read[api.AuditPage](h, h.As("tenant:acme", "GET", "/v1/audit?limit=1000", ""))
+	page := servertest.Decode[api.AuditPage](h, h.As("tenant:acme", "GET", "/v1/audit?limit=1000", ""))
 	own := 0
 	for _, e := range page.Items {
 		if e.Tenant != "acme" {
@@ -85,8 +85,8 @@ func TestTenantSeesItsOwnChangesWithoutOthersAddresses(t *testing.T) {
 // overflow makes more changes than are remembered.
 func (h *house) overflow() {
 	h.Helper()
-	for n := 0; n < audit.MaxEvents+1000; n += state.MaxBatch {
-		commands := make([]state.Command, state.MaxBatch)
+	for n := 0; n < audit.MaxEvents+1000; n += state.MaxBatchCommands {
+		commands := make([]state.Command, state.MaxBatchCommands)
 		for i := range commands {
 			commands[i] = accounts.PatchTenant{ID: "acme", Suspended: new(i%2 == 0)}
 		}
@@ -100,7 +100,7 @@ func TestChangesThatAreForgottenAreGone(t *testing.T) {
 	h := newHouse(t)
 	h.overflow()
 	for _, path := range []string{"/v1/audit?after=3", "/v1/events?after=3"} {
-		if a := h.Ask("GET", path, ""); a.Code != http.StatusGone || a.Problem.Code != api.CodeGone || !strings.Contains(a.Problem.Detail, "from 4 to") {
+		if a := h.Do("GET", path, ""); a.Code != http.StatusGone || a.Problem.Code != api.CodeGone || !strings.Contains(a.Problem.Detail, "from 4 to") {
 			t.Errorf("%s: %d %s", path, a.Code, a.Body)
 		}
 	}
@@ -109,7 +109,7 @@ func TestChangesThatAreForgottenAreGone(t *testing.T) {
 	if _, on := h.alone(1).Follow(httptest.NewRecorder(), r, 3); on {
 		t.Error("a stream that fell behind goes on as if it had missed nothing")
 	}
-	page := servertest.Read[api.AuditPage](h, h.Must(200, "GET", "/v1/audit?limit=1", ""))
+	page := servertest.Decode[api.AuditPage](h, h.MustDo(200, "GET", "/v1/audit?limit=1", ""))
 	if page.First != page.Items[0].Seq || page.Last-page.First+1 != audit.MaxEvents {
 		t.Errorf("%+v", page)
 	}

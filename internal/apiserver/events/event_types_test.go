@@ -47,7 +47,7 @@ func TestEventsAreAsTheDocumentHasThem(t *testing.T) {
 		t.Errorf("openapi.json has %d types of events, api.EventTypes %d", len(documented), len(unseen))
 	}
 	kinds := api.EventTypes()
-	for e := range m.Audit().After(0) {
+	for e := range m.AuditLog().EventsAfter(0) {
 		at := slices.IndexFunc(kinds, func(k api.EventType) bool { return k.Name == e.Type })
 		if at < 0 {
 			t.Errorf("%s is not among api.EventTypes: add it, with what its data has", e.Type)
@@ -74,7 +74,7 @@ func TestEventsHaveAllFieldsOfAPool(t *testing.T) {
 			t.Errorf("events have the field %s of a pool, and api.PoolEvent does not", name)
 		}
 	}
-	for _, d := range new(keys.Policy).Delays() {
+	for _, d := range new(keys.Policy).Durations() {
 		if !documented[d.Name] {
 			t.Errorf("events have the delay %s of a pool, and api.PoolEvent does not", d.Name)
 		}

@@ -20,36 +20,36 @@ import (
 
 // API answers these requests. Its fields are what it needs.
 type API struct {
-	Writer   *request.Writer
-	Walks    *request.Walks
-	Replica  Replica
-	Webhooks *Webhooks
-	Limits   *request.Limits
-	Now      func() time.Time
+	Writer      *request.Writer
+	ScanLimiter *request.ScanLimiter
+	Replica     Replica
+	Webhooks    *Webhooks
+	RateLimiter *request.RateLimiter
+	Now         func() time.Time
 
 	// Attempts are the last tries to send something to a webhook. See leader.Leader.
-	Attempts func(ctx context.Context, webhook string) ([]leader.Attempt, bool)
+	RecentDeliveryAttempts func(ctx context.Context, webhook string) ([]leader.DeliveryAttempt, bool)
 	// Identify says who sent a request. A stream asks again and again, because a token may be revoked.
-	Identify func(state.Machine, *http.Request) (request.Identity, *request.Failure)
+	Authenticate func(state.State, *http.Request) (request.Identity, *request.Error)
 
-	Streams   *fairqueue.Room // has place for MaxStreams
-	Heartbeat time.Duration   // how often a stream without changes sends a sign of life
-	Ended     <-chan struct{} // closed when the server stops: then all streams end
+	StreamSlots       *fairqueue.Semaphore // has place for MaxStreams
+	HeartbeatInterval time.Duration        // how often a stream without changes sends a sign of life
+	Done              <-chan struct{}      // closed when the server stops: then all streams end
 }
 
 // Replica is what streams need of a *cluster.Node; see there for the contracts.
 type Replica interface {
-	Machine() state.Machine
+	State() state.State
 	WaitApplied(ctx context.Context, index uint64) error
 }
 
 // Register adds the operations.
 func (h *API) Register(to *request.Routes) {
-	(&auditLog{h.Walks}).Register(to)
+	(&auditLog{h.ScanLimiter}).Register(to)
 	h.streams().Register(to)
-	(&subscriptions{h.Writer, h.Webhooks, h.Attempts, h.Limits, h.Now}).Register(to)
+	(&subscriptions{h.Writer, h.Webhooks, h.RecentDeliveryAttempts, h.RateLimiter, h.Now}).Register(to)
 }
 
 func (h *API) streams() *streams {
-	return &streams{replica: h.Replica, identify: h.Identify, heartbeat: h.Heartbeat, refused: h.Writer.Refused, ended: h.Ended, places: h.Streams}
+	return &streams{replica: h.Replica, identify: h.Authenticate, heartbeat: h.HeartbeatInterval, refused: h.Writer.OnReject, ended: h.Done, places: h.StreamSlots}
 }

@@ -29,10 +29,10 @@ func (h *API) Follow(w http.ResponseWriter, r *http.Request, after uint64) (said
 	return s.say("x"), h.streams().follow(r, s)
 }
 
-func (w *Webhooks) Message(m state.Machine, h *accounts.Webhook, e *audit.Event) api.WebhookMessage {
+func (w *Webhooks) Message(m state.State, h *accounts.Webhook, e *audit.Event) api.WebhookMessage {
 	return w.message(m, h, e)
 }
 
-func (w *Webhooks) Turn(ctx context.Context, m state.Machine, h *accounts.Webhook) bool {
+func (w *Webhooks) Turn(ctx context.Context, m state.State, h *accounts.Webhook) bool {
 	return w.turn(ctx, m, h)
 }

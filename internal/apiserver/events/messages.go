@@ -25,13 +25,13 @@ type Webhooks struct {
 	// Sender posts them. Required, as are Key and Now.
 	Sender *webhook.Sender
 	// Key derives secrets: (*keyring.Maker).DerivedKey.
-	Key func(purpose string) ([32]byte, error)
+	DeriveKey func(purpose string) ([32]byte, error)
 	// Now is the clock.
 	Now func() time.Time
 	// Domain shows a domain as GET /v1/domains does. Required, as is SetupLink.
-	Domain func(state.Machine, *state.Domain) api.Domain
+	ViewDomain func(state.State, *state.Domain) api.Domain
 	// SetupLink is a link to the set-up page of a domain, as if made at a time. Empty: there is none.
-	SetupLink func(m state.Machine, d *state.Domain, made time.Time) string
+	SetupLink func(m state.State, d *state.Domain, made time.Time) string
 
 	mu   sync.Mutex
 	next time.Time // when the next message of a tenant that has proven no domain may leave; mu guards it
@@ -48,8 +48,8 @@ const (
 )
 
 // turn waits until a message to a webhook may leave, or says that it may not.
-func (w *Webhooks) turn(ctx context.Context, m state.Machine, h *accounts.Webhook) bool {
-	if of, ok := m.Accounts().Tenant(h.Tenant); h.Tenant == "" || ok && of.Proven() {
+func (w *Webhooks) turn(ctx context.Context, m state.State, h *accounts.Webhook) bool {
+	if of, ok := m.Accounts().Tenant(h.Tenant); h.Tenant == "" || ok && of.IsProven() {
 		return true
 	}
 	w.mu.Lock()
@@ -74,42 +74,42 @@ func (w *Webhooks) turn(ctx context.Context, m state.Machine, h *accounts.Webhoo
 
 // secret is what signs for a webhook in a generation. It is stored nowhere.
 func (w *Webhooks) secret(h *accounts.Webhook, generation uint32) ([32]byte, error) {
-	return w.Key(fmt.Sprintf("webhook %s %d", h.ID, generation))
+	return w.DeriveKey(fmt.Sprintf("webhook %s %d", h.ID, generation))
 }
 
 // Deliver sends one event to one receiver: leader.Config.Deliver.
-func (w *Webhooks) Deliver(ctx context.Context, d leader.Delivery) leader.Answer {
-	m := api.WebhookMessage{Type: api.WebhookMissed, Timestamp: w.Now().UTC().Truncate(time.Second)}
+func (w *Webhooks) Deliver(ctx context.Context, d leader.Delivery) leader.DeliveryResult {
+	m := api.WebhookMessage{Type: api.WebhookEventsMissed, Timestamp: w.Now().UTC().Truncate(time.Second)}
 	if d.Event == nil {
 		m.Data.Missed = &api.MissedEvents{From: d.From, To: d.To, Restored: d.From == 0}
 	} else {
-		m = w.message(d.Machine, &d.Webhook, d.Event)
+		m = w.message(d.State, &d.Webhook, d.Event)
 		if m.Data.Domain != nil { // the receiver may know of it
-			m.Data.SetupURL = w.setupLink(d.Machine, d.Event)
+			m.Data.SetupURL = w.setupLink(d.State, d.Event)
 		}
 	}
-	return leader.Answer(w.post(ctx, d.Machine, &d.Webhook, d.ID, m))
+	return leader.DeliveryResult(w.post(ctx, d.State, &d.Webhook, d.ID, m))
 }
 
 // message has the event, and its domain as it is now.
-func (w *Webhooks) message(m state.Machine, h *accounts.Webhook, e *audit.Event) api.WebhookMessage {
-	event := request.Event(m, request.Identity{Tenant: h.Tenant}, e)
+func (w *Webhooks) message(m state.State, h *accounts.Webhook, e *audit.Event) api.WebhookMessage {
+	event := request.ViewEvent(m, request.Identity{Tenant: h.Tenant}, e)
 	out := api.WebhookMessage{Type: e.Type, Timestamp: e.Time, Data: api.WebhookData{Event: &event}}
 	id, err := state.ParseID(e.DomainID)
 	if err != nil {
 		return out // it is about no domain
 	}
 	if d, ok := m.Domain(id); ok && (h.Tenant == "" || d.Tenant == h.Tenant) {
-		now := w.Domain(m, d)
+		now := w.ViewDomain(m, d)
 		out.Data.Domain = &now
 	}
 	return out
 }
 
 // setupLink is for the customer who has to do something because of an event. The same event always has the same link.
-func (w *Webhooks) setupLink(m state.Machine, e *audit.Event) string {
+func (w *Webhooks) setupLink(m state.State, e *audit.Event) string {
 	if id, err := state.ParseID(e.DomainID); err == nil && slices.Contains([]string{"domain.degraded", "domain.lost", "domain.link_wanted", "key.needs_record"}, e.Type) {
-		if d, ok := m.Domain(id); ok && d.State != state.Leaving && d.Tenant == e.Tenant { // it may have moved since
+		if d, ok := m.Domain(id); ok && d.State != state.DomainDeleting && d.Tenant == e.Tenant { // it may have moved since
 			return w.SetupLink(m, d, e.Time)
 		}
 	}
@@ -117,9 +117,9 @@ func (w *Webhooks) setupLink(m state.Machine, e *audit.Event) string {
 }
 
 // post sends a message, signed with the webhook's secret, and for a day with the former one too.
-func (w *Webhooks) post(ctx context.Context, now state.Machine, h *accounts.Webhook, id string, m api.WebhookMessage) webhook.Reply {
+func (w *Webhooks) post(ctx context.Context, now state.State, h *accounts.Webhook, id string, m api.WebhookMessage) webhook.Result {
 	if !w.turn(ctx, now, h) {
-		return webhook.Reply{Problem: "not sent: tenants without a verified domain have too many messages under way", RetryAfter: unprovenAgain, Held: true}
+		return webhook.Result{Failure: "not sent: tenants without a verified domain have too many messages under way", RetryAfter: unprovenAgain, Throttled: true}
 	}
 	body, err := json.Marshal(m)
 	if err == nil && len(body) > maxMessage {
@@ -127,17 +127,17 @@ func (w *Webhooks) post(ctx context.Context, now state.Machine, h *accounts.Webh
 		body, err = json.Marshal(m)
 	}
 	if err != nil {
-		return webhook.Reply{Problem: "writing the message: " + err.Error()}
+		return webhook.Result{Failure: "writing the message: " + err.Error()}
 	}
 	generations := []uint32{h.Generation}
-	if h.Generation > 1 && w.Now().Unix() < h.RotatedAt+accounts.SecretOverlap {
+	if h.Generation > 1 && w.Now().Unix() < h.RotatedAt+accounts.SecretOverlapPeriod {
 		generations = append(generations, h.Generation-1)
 	}
 	var secrets [][32]byte
 	for _, g := range generations {
 		secret, err := w.secret(h, g)
 		if err != nil {
-			return webhook.Reply{Problem: err.Error()}
+			return webhook.Result{Failure: err.Error()}
 		}
 		secrets = append(secrets, secret)
 	}

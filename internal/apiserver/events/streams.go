@@ -35,25 +35,25 @@ const (
 // streams tells clients what changes, while it changes. Streams never end, so those who have many leave room for others.
 type streams struct {
 	replica   Replica
-	identify  func(state.Machine, *http.Request) (request.Identity, *request.Failure)
+	identify  func(state.State, *http.Request) (request.Identity, *request.Error)
 	heartbeat time.Duration
 	refused   func(reason string) // counts what is turned away
 
 	ended  <-chan struct{} // closed when the server stops
-	places *fairqueue.Room
+	places *fairqueue.Semaphore
 }
 
 func (s *streams) enter(who request.Identity) bool {
-	share, kept := who.Part()
+	share, kept := who.Quota()
 	if kept *= s.places.Limit() / 4; !who.IsAdmin() {
 		kept = max(kept, adminStreams)
 	}
-	return s.places.TakeBut(kept, share, 1)
+	return s.places.TryAcquireReserving(kept, share, 1)
 }
 
 func (s *streams) leave(who request.Identity) {
-	share, _ := who.Part()
-	s.places.Give(share, 1)
+	share, _ := who.Quota()
+	s.places.Release(share, 1)
 }
 
 func (h *streams) Register(to *request.Routes) {
@@ -71,25 +71,25 @@ func (h *streams) Register(to *request.Routes) {
 			Description: "The changes", Content: map[string]*huma.MediaType{"text/event-stream": {Schema: &huma.Schema{Type: huma.TypeString}}},
 		}},
 	}
-	to.AddRaw(op, request.OwnTenant, h.stream)
+	to.RegisterRaw(op, request.AccessOwnTenant, h.stream)
 }
 
 func (h *streams) stream(w http.ResponseWriter, r *http.Request) {
-	req := request.From(r.Context())
+	req := request.FromContext(r.Context())
 	after, err := h.streamStart(r, req)
 	if err != nil {
-		request.AsFailure(err).Write(w)
+		request.AsError(err).Write(w)
 		return
 	}
-	if !h.enter(req.Who) {
+	if !h.enter(req.Caller) {
 		h.refused("streams")
-		request.Problem(http.StatusTooManyRequests, api.CodeBusy, "", "too many change streams are open at this node, or by this tenant: close one, or use another node").With("Retry-After", "10").Write(w)
+		request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "too many change streams are open at this node, or by this tenant: close one, or use another node").WithHeader("Retry-After", "10").Write(w)
 		return
 	}
-	defer h.leave(req.Who)
+	defer h.leave(req.Caller)
 	w.Header().Set("Content-Type", "text/event-stream")
 	w.Header().Set("X-Accel-Buffering", "no") // a proxy in between must not wait for the end
-	s := &stream{w: w, control: http.NewResponseController(w), who: req.Who, seq: after}
+	s := &stream{w: w, control: http.NewResponseController(w), who: req.Caller, seq: after}
 	// Not every writer (a test's) has deadlines. The server's own would end it.
 	_ = s.control.SetReadDeadline(time.Time{})
 	// With its place a client whose connection breaks before the first change misses none.
@@ -106,26 +106,26 @@ func (h *streams) streamStart(r *http.Request, req *request.Request) (uint64, er
 	if last := r.Header.Get("Last-Event-ID"); last != "" {
 		field, text = "Last-Event-ID", last
 	}
-	m := req.Machine
-	head, _ := m.Audit().Head()
+	m := req.State
+	head, _ := m.AuditLog().Head()
 	if text == "" {
 		return head, nil
 	}
 	after, err := strconv.ParseUint(text, 10, 63)
 	if err != nil {
-		return 0, request.Invalid(field, "%q is not the number of a change", request.Bounded(text))
+		return 0, request.Invalid(field, "%q is not the number of a change", request.Truncate(text))
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), request.CatchUpTime)
+	ctx, cancel := context.WithTimeout(r.Context(), request.CatchUpTimeout)
 	defer cancel()
 	for after > head {
 		if h.replica.WaitApplied(ctx, m.Index()+1) != nil {
-			return 0, request.Problem(http.StatusGone, api.CodeGone, field,
+			return 0, request.Errorf(http.StatusGone, api.CodeGone, field,
 				"change %d is not known here, the last one is %d; where the state was restored from a backup, read it again and continue after that", after, head)
 		}
-		m = h.replica.Machine()
-		head, _ = m.Audit().Head()
+		m = h.replica.State()
+		head, _ = m.AuditLog().Head()
 	}
-	if dropped, _ := m.Audit().Base(); after < dropped {
+	if dropped, _ := m.AuditLog().Base(); after < dropped {
 		return 0, forgotten(field, after, dropped)
 	}
 	return after, nil
@@ -151,22 +151,22 @@ func (s *stream) say(text string) error {
 // follow writes what is new and waits for more; false ends the stream. A client
 // that is too slow, or whose history is another now, is told when it comes back.
 func (h *streams) follow(r *http.Request, s *stream) bool {
-	m := h.replica.Machine()
+	m := h.replica.State()
 	s.lastRead = time.Now()
 	if _, problem := h.identify(m, r); problem != nil {
 		return false // the token was revoked, or has expired
 	}
-	dropped, _ := m.Audit().Base()
-	head, _ := m.Audit().Head()
+	dropped, _ := m.AuditLog().Base()
+	head, _ := m.AuditLog().Head()
 	if s.seq < dropped || s.seq > head {
 		return false
 	}
 	text, some := "", 0
-	for e := range m.Audit().For(s.who.Tenant, new(accounts.Webhook).WantsType, s.seq, head) {
+	for e := range m.AuditLog().EventsMatching(s.who.Tenant, new(accounts.Webhook).SubscribesToType, s.seq, head) {
 		var data strings.Builder
 		write := json.NewEncoder(&data) // which ends with a line end
 		write.SetEscapeHTML(false)      // what is hashed stays as it is
-		if write.Encode(request.Event(m, s.who, e)) != nil {
+		if write.Encode(request.ViewEvent(m, s.who, e)) != nil {
 			return false
 		}
 		text += fmt.Sprintf("id: %d\ndata: %s\n", e.Seq, data.String())

@@ -28,9 +28,9 @@ import (
 // alone is this subject without the others, with so many places for streams.
 func (h *house) alone(places int64) *events.API {
 	return &events.API{
-		Writer: &request.Writer{Replica: h.Replica, Refused: func(string) {}}, Replica: h.Replica, Streams: fairqueue.NewRoom(places), Heartbeat: 20 * time.Millisecond,
-		Identify: func(m state.Machine, r *http.Request) (request.Identity, *request.Failure) {
-			return request.Identify(m, r, h.Now)
+		Writer: &request.Writer{Replica: h.Replica, OnReject: func(string) {}}, Replica: h.Replica, StreamSlots: fairqueue.NewSemaphore(places), HeartbeatInterval: 20 * time.Millisecond,
+		Authenticate: func(m state.State, r *http.Request) (request.Identity, *request.Error) {
+			return request.Authenticate(m, r, h.Now)
 		},
 	}
 }
@@ -38,15 +38,15 @@ func (h *house) alone(places int64) *events.API {
 // serving answers the requests of this subject.
 func (h *house) serving(a *events.API) http.Handler {
 	routes := request.NewRoutes(request.RoutesConfig{
-		Processors: 1, BodyTime: time.Second, Allowed: request.NewLimits(), Refused: a.Writer.Refused, Now: time.Now, Logger: slog.New(slog.DiscardHandler),
+		MaxConcurrentDecodes: 1, BodyReadTimeout: time.Second, RateLimiter: request.NewRateLimiter(), OnReject: a.Writer.OnReject, Now: time.Now, Logger: slog.New(slog.DiscardHandler),
 	})
 	a.Register(routes)
 	routes.Finish()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		who, p := a.Identify(h.Machine(), r)
-		pattern, unknown := routes.Find(r)
+		who, p := a.Authenticate(h.State(), r)
+		pattern, unknown := routes.Match(r)
 		if p == nil && unknown == nil {
-			p = routes.Serve(request.NewReply(w, r), r, pattern, h.Machine(), who)
+			p = routes.Serve(request.NewStatusWriter(w, r), r, pattern, h.State(), who)
 		}
 		if p != nil {
 			p.Write(w)
@@ -65,12 +65,12 @@ type follower struct {
 // listening serves on loopback.
 func (h *house) listening(handler http.Handler) *listen.Server {
 	h.Helper()
-	s, err := listen.Open(listen.Config{Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Handler: handler, Logger: slog.New(slog.DiscardHandler)})
+	s, err := listen.Open(listen.Config{Addrs: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Handler: handler, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		h.Fatal(err)
 	}
 	h.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), servertest.Ample)
+		ctx, cancel := context.WithTimeout(context.Background(), servertest.WaitTimeout)
 		defer cancel()
 		s.Close(ctx)
 	})
@@ -79,7 +79,7 @@ func (h *house) listening(handler http.Handler) *listen.Server {
 
 func (h *house) following(s *listen.Server, scope, query, last string) *follower {
 	h.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), servertest.Ample)
+	ctx, cancel := context.WithTimeout(context.Background(), servertest.WaitTimeout)
 	h.Cleanup(cancel)
 	r, err := http.NewRequestWithContext(ctx, "GET", "http://"+s.Addresses()[0].String()+"/v1/events"+query, nil)
 	if err != nil {
@@ -120,24 +120,24 @@ func (f *follower) next() *audit.Event {
 // newStreamHouse has a replica whose waiting sees what happens, and a quick heartbeat.
 func newStreamHouse(t *testing.T) (*house, *listen.Server) {
 	h := newHouse(t)
-	h.Configure(func(c *apiserver.Config) { c.Heartbeat = 20 * time.Millisecond })
+	h.Configure(func(c *apiserver.Config) { c.HeartbeatInterval = 20 * time.Millisecond })
 	return h, h.listening(h.Handler)
 }
 
 func TestEventsAreResumedWithoutLoss(t *testing.T) {
 	h, s := newStreamHouse(t)
-	head, _ := h.Machine().Audit().Head()
+	head, _ := h.State().AuditLog().Head()
 	f := h.following(s, "admin", "", "")
 	if kind := f.reply.Header.Get("Content-Type"); f.reply.StatusCode != 200 || kind != "text/event-stream" {
 		t.Fatalf("%d %s", f.reply.StatusCode, kind)
 	}
-	h.Must(201, "POST", "/v1/tenants", `{"id":"one"}`)
+	h.MustDo(201, "POST", "/v1/tenants", `{"id":"one"}`)
 	if e := f.next(); e == nil || e.Seq != head+1 || e.Tenant != "one" {
 		t.Fatalf("%+v", e)
 	}
 	f.cancel()
-	h.Must(201, "POST", "/v1/tenants", `{"id":"two"}`)
-	h.Must(201, "POST", "/v1/tenants", `{"id":"three"}`)
+	h.MustDo(201, "POST", "/v1/tenants", `{"id":"two"}`)
+	h.MustDo(201, "POST", "/v1/tenants", `{"id":"three"}`)
 	f = h.following(s, "admin", "?after=1", fmt.Sprint(head+1)) // the header wins
 	for i, want := range []string{"two", "three"} {
 		if e := f.next(); e == nil || e.Seq != head+2+uint64(i) || e.Tenant != want {
@@ -156,7 +156,7 @@ func TestEventsAreResumedWithoutLoss(t *testing.T) {
 func TestStreamBeginsWithItsPlace(t *testing.T) {
 	h := newHouse(t) // whose heartbeat would be late
 	s := h.listening(h.Handler)
-	head, _ := h.Machine().Audit().Head()
+	head, _ := h.State().AuditLog().Head()
 	f := h.following(s, "admin", "", "")
 	want := fmt.Sprintf("id: %d", head)
 	for f.lines.Scan() && f.lines.Text() != "" {
@@ -171,8 +171,8 @@ func TestStreamBeginsWithItsPlace(t *testing.T) {
 func TestHeartbeatMovesThePlaceOn(t *testing.T) {
 	h, s := newStreamHouse(t)
 	f := h.following(s, "tenant:acme", "", "")
-	h.Must(200, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
-	head, _ := h.Machine().Audit().Head()
+	h.MustDo(200, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
+	head, _ := h.State().AuditLog().Head()
 	for f.lines.Scan() {
 		if strings.HasPrefix(f.lines.Text(), "data:") {
 			t.Fatalf("sees %s", f.lines.Text())
@@ -189,11 +189,11 @@ func TestHeartbeatMovesThePlaceOn(t *testing.T) {
 
 func TestStreamEndsWithItsToken(t *testing.T) {
 	h, s := newStreamHouse(t)
-	h.Grant(accounts.AccessToken{Scope: "tenant:acme"})
+	h.AddToken(accounts.AccessToken{Scope: "tenant:acme"})
 	f := h.following(s, "tenant:acme", "", "")
-	for e := range h.Machine().Accounts().Tokens() {
+	for e := range h.State().Accounts().Tokens() {
 		if e.Scope == "tenant:acme" {
-			h.Must(204, "DELETE", "/v1/tokens/"+e.ID, "")
+			h.MustDo(204, "DELETE", "/v1/tokens/"+e.ID, "")
 		}
 	}
 	for f.next() != nil { // the end comes, or the deadline of the request fails it
@@ -207,15 +207,15 @@ func TestStreamEndsWithItsToken(t *testing.T) {
 // sent away, and told when it comes back.
 func TestStreamEndsWhereTheStateGoesBack(t *testing.T) {
 	h, s := newStreamHouse(t)
-	before := h.Machine()
-	h.Must(201, "POST", "/v1/tenants", `{"id":"one"}`)
-	head, _ := h.Machine().Audit().Head()
+	before := h.State()
+	h.MustDo(201, "POST", "/v1/tenants", `{"id":"one"}`)
+	head, _ := h.State().AuditLog().Head()
 	f := h.following(s, "admin", fmt.Sprintf("?after=%d", head-1), "")
 	if e := f.next(); e == nil || e.Seq != head {
 		t.Fatalf("%+v", e)
 	}
 	h.Mutex.Lock()
-	h.Data = before
+	h.CurrentState = before
 	h.Mutex.Unlock()
 	if e := f.next(); e != nil {
 		t.Errorf("%+v", e)
@@ -227,11 +227,11 @@ func TestStreamEndsWhereTheStateGoesBack(t *testing.T) {
 
 func TestStreamsEndWhenTheServerStops(t *testing.T) {
 	h := newHouse(t)
-	h.Configure(func(c *apiserver.Config) { c.Heartbeat = time.Hour })
+	h.Configure(func(c *apiserver.Config) { c.HeartbeatInterval = time.Hour })
 	s := h.listening(h.Handler)
 	f := h.following(s, "admin", "?after=0", "")
 	f.next()
-	ctx, cancel := context.WithTimeout(context.Background(), servertest.Ample)
+	ctx, cancel := context.WithTimeout(context.Background(), servertest.WaitTimeout)
 	defer cancel()
 	if err := s.Close(ctx); err != nil {
 		t.Errorf("it had to be cut: %v", err)
@@ -258,7 +258,7 @@ func TestAStreamTooManyIsRefused(t *testing.T) {
 		t.Errorf("another tenant: %d", f.reply.StatusCode)
 	}
 	f.cancel()
-	servertest.Eventually(t, "its place", func() bool { return a.Streams.Free() == events.AdminStreams+1 })
+	servertest.Eventually(t, "its place", func() bool { return a.StreamSlots.Available() == events.AdminStreams+1 })
 	if f := h.following(s, "tenant:acme", "", ""); f.reply.StatusCode != http.StatusOK {
 		t.Errorf("a stream that ended still counts: %d", f.reply.StatusCode)
 	}
@@ -268,11 +268,11 @@ func TestAStreamTooManyIsRefused(t *testing.T) {
 // comes is of another history.
 func TestEventsAfterWhatIsNotKnownHere(t *testing.T) {
 	h, s := newStreamHouse(t)
-	head, _ := h.Machine().Audit().Head()
-	h.Arrives = func() {
-		h.Arrives = nil
-		h.Must(201, "POST", "/v1/tenants", `{"id":"one"}`)
-		h.Must(201, "POST", "/v1/tenants", `{"id":"two"}`)
+	head, _ := h.State().AuditLog().Head()
+	h.OnWaitApplied = func() {
+		h.OnWaitApplied = nil
+		h.MustDo(201, "POST", "/v1/tenants", `{"id":"one"}`)
+		h.MustDo(201, "POST", "/v1/tenants", `{"id":"two"}`)
 	}
 	f := h.following(s, "admin", fmt.Sprintf("?after=%d", head+1), "")
 	if e := f.next(); e == nil || e.Tenant != "two" {

@@ -23,10 +23,10 @@ type (
 	WebhookPath struct {
 		ID string `path:"id" maxLength:"63" example:"3f9a0c1211a5d0be"`
 	}
-	WebhookChange struct {
+	WebhookWriteParams struct {
 		WebhookPath
-		request.Wait
-		request.Reason
+		request.WaitParam
+		request.ReasonParam
 	}
 	webhookReply  struct{ Body api.Webhook }
 	webhookSecret struct{ Body api.WebhookSecret }
@@ -36,8 +36,8 @@ type (
 type subscriptions struct {
 	*request.Writer
 	messages *Webhooks
-	attempts func(ctx context.Context, webhook string) ([]leader.Attempt, bool)
-	allowed  *request.Limits
+	attempts func(ctx context.Context, webhook string) ([]leader.DeliveryAttempt, bool)
+	allowed  *request.RateLimiter
 	now      func() time.Time
 }
 
@@ -51,24 +51,24 @@ const (
 
 // affordAgain charges the events that a webhook gets again: those behind after, up to last.
 func (h *subscriptions) affordAgain(req *request.Request, w *accounts.Webhook, after, last uint64) error {
-	of, ok := req.Machine.Accounts().Tenant(req.Who.Tenant)
+	of, ok := req.State.Accounts().Tenant(req.Caller.Tenant)
 	if !ok {
 		return nil
 	}
 	again := 0
-	for range req.Machine.Audit().For(w.Tenant, w.WantsType, after, last) {
+	for range req.State.AuditLog().EventsMatching(w.Tenant, w.SubscribesToType, after, last) {
 		again++
 	}
 	if again == 0 {
 		return nil
 	}
-	wait := h.allowed.Pay(eventsOf, eventsForChange, of, float64(again), false, h.now())
+	wait := h.allowed.SpendTenant(eventsOf, eventsForChange, of, float64(again), false, h.now())
 	if wait == 0 {
 		return nil
 	}
-	h.Refused("changes")
-	return request.Problem(http.StatusTooManyRequests, api.CodeBusy, "after",
-		"nothing is sent again: tenant %q had many events repeated; try again in %s, or leave after out", of.ID, wait).With("Retry-After", fmt.Sprint(int(wait.Seconds())))
+	h.OnReject("changes")
+	return request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "after",
+		"nothing is sent again: tenant %q had many events repeated; try again in %s, or leave after out", of.ID, wait).WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 }
 
 func (h *subscriptions) Register(to *request.Routes) {
@@ -78,30 +78,30 @@ func (h *subscriptions) Register(to *request.Routes) {
 		}
 	}
 	first, at := tagged(request.TagCustomers), tagged("Webhooks")
-	request.Add(to, first("GET", "", "list-webhooks", "List webhooks", ""), request.Tenant, h.listWebhooks)
+	request.Register(to, first("GET", "", "list-webhooks", "List webhooks", ""), request.AccessTenantOrApp, h.listWebhooks)
 	made := first("POST", "", "add-webhook", "Have events sent to an address",
 		"The leader posts each event as JSON, signed as specified by Standard Webhooks 1.0.0. Events of one domain arrive in order. "+
 			"Any reply but 200 to 299 is a failure, also a redirect. The leader tries again for five days; 410 disables the webhook at once. "+
 			"An event may arrive twice: then it has the same webhook-id. A tenant's token adds webhooks for its own events, and one with scope app for events about customers.")
 	made.DefaultStatus = http.StatusCreated
-	request.Add(to, made, request.Tenant, h.addWebhook)
-	request.Add(to, at("GET", "/{id}", "show-webhook", "Show a webhook, and the results of recent attempts", ""), request.Tenant, h.showWebhook)
-	request.Add(to, first("DELETE", "/{id}", "drop-webhook", "Remove a webhook", ""), request.Tenant, func(ctx context.Context, in *WebhookChange) (*struct{}, error) {
-		return nil, h.changeWebhook(ctx, in, func(*accounts.Webhook) state.Command { return accounts.DropWebhook{ID: in.ID} })
+	request.Register(to, made, request.AccessTenantOrApp, h.addWebhook)
+	request.Register(to, at("GET", "/{id}", "show-webhook", "Show a webhook, and the results of recent attempts", ""), request.AccessTenantOrApp, h.showWebhook)
+	request.Register(to, first("DELETE", "/{id}", "drop-webhook", "Remove a webhook", ""), request.AccessTenantOrApp, func(ctx context.Context, in *WebhookWriteParams) (*struct{}, error) {
+		return nil, h.changeWebhook(ctx, in, func(*accounts.Webhook) state.Command { return accounts.RemoveWebhook{ID: in.ID} })
 	})
-	request.Add(to, at("GET", "/{id}/secret", "show-webhook-secret", "Show the secret for verifying messages", ""), request.Tenant, func(ctx context.Context, in *WebhookPath) (*webhookSecret, error) {
-		w, err := ownWebhook(request.From(ctx).Machine, request.From(ctx).Who, in.ID)
+	request.Register(to, at("GET", "/{id}/secret", "show-webhook-secret", "Show the secret for verifying messages", ""), request.AccessTenantOrApp, func(ctx context.Context, in *WebhookPath) (*webhookSecret, error) {
+		w, err := ownWebhook(request.FromContext(ctx).State, request.FromContext(ctx).Caller, in.ID)
 		if err != nil {
 			return nil, err
 		}
 		return h.secretOf(&w)
 	})
-	request.Add(to, at("POST", "/{id}/secret", "rotate-webhook-secret", "Give a webhook another secret",
-		"For a day, each message has two signatures: one by the new secret, one by the former."), request.Tenant, h.rotateWebhookSecret)
-	request.Add(to, first("POST", "/{id}/test", "test-webhook", "Send a test message now",
-		"This node sends a message of type webhook.test, and the reply says what the receiver answered. If that is a failure, the status is 200 too."), request.Tenant, h.testWebhook)
-	request.Add(to, at("POST", "/{id}/replay", "replay-webhook", "Send events again, or continue at once",
-		"The leader continues after this event. Left out: at the webhook's position. Either ends a pause between two tries, and enables a disabled webhook."), request.Tenant, h.replayWebhook)
+	request.Register(to, at("POST", "/{id}/secret", "rotate-webhook-secret", "Give a webhook another secret",
+		"For a day, each message has two signatures: one by the new secret, one by the former."), request.AccessTenantOrApp, h.rotateWebhookSecret)
+	request.Register(to, first("POST", "/{id}/test", "test-webhook", "Send a test message now",
+		"This node sends a message of type webhook.test, and the reply says what the receiver answered. If that is a failure, the status is 200 too."), request.AccessTenantOrApp, h.testWebhook)
+	request.Register(to, at("POST", "/{id}/replay", "replay-webhook", "Send events again, or continue at once",
+		"The leader continues after this event. Left out: at the webhook's position. Either ends a pause between two tries, and enables a disabled webhook."), request.AccessTenantOrApp, h.replayWebhook)
 	h.describeMessages(to)
 }
 
@@ -126,7 +126,7 @@ func (h *subscriptions) describeMessages(to *request.Routes) {
 func viewWebhook(w *accounts.Webhook) api.Webhook {
 	out := api.Webhook{
 		ID: w.ID, URL: w.URL, Tenant: w.Tenant, Types: append([]string{}, w.Types...), Note: w.Note, State: w.State(), After: w.After,
-		FailingSince: request.MomentOrNil(w.FailingSince), Disabled: w.Disabled, DisabledAt: request.MomentOrNil(w.DisabledAt), CreatedAt: request.Moment(w.CreatedAt), SecretRotatedAt: request.MomentOrNil(w.RotatedAt),
+		FailingSince: request.UnixTimeOrNil(w.FailingSince), DisabledReason: w.DisabledReason, DisabledAt: request.UnixTimeOrNil(w.DisabledAt), CreatedAt: request.UnixTime(w.CreatedAt), SecretRotatedAt: request.UnixTimeOrNil(w.RotatedAt),
 	}
 	return out
 }
@@ -137,41 +137,41 @@ var customerEvents = []string{"domain.*", "key.*", "rotation.*", "tenant.*"}
 // aboutCustomers says whether a webhook gets no other events.
 func aboutCustomers(types []string) bool {
 	other := func(wanted string) bool {
-		return !slices.ContainsFunc(customerEvents, func(all string) bool { return accounts.MatchesType(all, wanted) })
+		return !slices.ContainsFunc(customerEvents, func(all string) bool { return accounts.MatchEventType(all, wanted) })
 	}
 	return len(types) > 0 && !slices.ContainsFunc(types, other)
 }
 
 func seesWebhook(i request.Identity, w *accounts.Webhook) bool {
-	return i.Sees(w.Tenant) && (i.Scope != accounts.ScopeApp || aboutCustomers(w.Types))
+	return i.CanAccessTenant(w.Tenant) && (i.Scope != accounts.ScopeApp || aboutCustomers(w.Types))
 }
 
 // ownWebhook finds a webhook that the caller may change.
-func ownWebhook(m state.Machine, who request.Identity, id string) (accounts.Webhook, error) {
+func ownWebhook(m state.State, who request.Identity, id string) (accounts.Webhook, error) {
 	w, ok := m.Accounts().Webhook(id)
 	if !ok || !seesWebhook(who, &w) {
-		return w, request.NotFound("id", "there is no webhook %q", request.Bounded(id))
+		return w, request.NotFound("id", "there is no webhook %q", request.Truncate(id))
 	}
 	return w, nil
 }
 
-func (h *subscriptions) listWebhooks(ctx context.Context, in *request.Page) (*struct{ Body api.WebhookList }, error) {
-	req := request.From(ctx)
+func (h *subscriptions) listWebhooks(ctx context.Context, in *request.PageParams) (*struct{ Body api.WebhookList }, error) {
+	req := request.FromContext(ctx)
 	all := func(yield func(*accounts.Webhook) bool) {
-		for _, w := range req.Machine.Accounts().Webhooks() {
-			if seesWebhook(req.Who, &w) && !yield(&w) {
+		for _, w := range req.State.Accounts().Webhooks() {
+			if seesWebhook(req.Caller, &w) && !yield(&w) {
 				return
 			}
 		}
 	}
 	var out struct{ Body api.WebhookList }
 	var err error
-	out.Body.Items, out.Body.Next, err = request.Paged(*in, all, func(w *accounts.Webhook) string { return w.ID }, viewWebhook)
+	out.Body.Items, out.Body.Next, err = request.Paginate(*in, all, func(w *accounts.Webhook) string { return w.ID }, viewWebhook)
 	return &out, err
 }
 
 func (h *subscriptions) showWebhook(ctx context.Context, in *WebhookPath) (*webhookReply, error) {
-	w, err := ownWebhook(request.From(ctx).Machine, request.From(ctx).Who, in.ID)
+	w, err := ownWebhook(request.FromContext(ctx).State, request.FromContext(ctx).Caller, in.ID)
 	if err != nil {
 		return nil, err
 	}
@@ -184,22 +184,22 @@ func (h *subscriptions) showWebhook(ctx context.Context, in *WebhookPath) (*webh
 }
 
 func (h *subscriptions) addWebhook(ctx context.Context, in *struct {
-	request.Wait
-	request.Reason
+	request.WaitParam
+	request.ReasonParam
 	Body api.NewWebhook
 }) (*struct {
-	request.Created
-	Body api.MadeWebhook
+	request.LocationHeader
+	Body api.CreatedWebhook
 }, error) {
-	req := request.From(ctx)
+	req := request.FromContext(ctx)
 	w, err := h.readWebhook(req, in.Body)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := h.Write(ctx, in.Wait, in.Reason.Reason, accounts.AddWebhook{Webhook: w}); err != nil {
+	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, accounts.AddWebhook{Webhook: w}); err != nil {
 		return nil, err
 	}
-	now, err := ownWebhook(h.Replica.Machine(), req.Who, w.ID)
+	now, err := ownWebhook(h.Replica.State(), req.Caller, w.ID)
 	if err != nil {
 		return nil, err // it was removed since
 	}
@@ -208,26 +208,26 @@ func (h *subscriptions) addWebhook(ctx context.Context, in *struct {
 		return nil, err
 	}
 	return &struct {
-		request.Created
-		Body api.MadeWebhook
-	}{request.Created{Location: "/v1/webhooks/" + w.ID}, api.MadeWebhook{Webhook: viewWebhook(&now), Secret: secret.Body.Secret}}, nil
+		request.LocationHeader
+		Body api.CreatedWebhook
+	}{request.LocationHeader{Location: "/v1/webhooks/" + w.ID}, api.CreatedWebhook{Webhook: viewWebhook(&now), Secret: secret.Body.Secret}}, nil
 }
 
 func (h *subscriptions) readWebhook(req *request.Request, in api.NewWebhook) (w accounts.Webhook, err error) {
 	w = accounts.Webhook{URL: in.URL, Tenant: in.Tenant, Types: in.Types, Note: in.Note}
-	if w.Tenant = cmp.Or(w.Tenant, req.Who.Tenant); !req.Who.Sees(w.Tenant) {
-		return w, request.NoTenant(w.Tenant)
+	if w.Tenant = cmp.Or(w.Tenant, req.Caller.Tenant); !req.Caller.CanAccessTenant(w.Tenant) {
+		return w, request.TenantNotFound(w.Tenant)
 	}
 	if err := h.messages.Sender.CheckURL(in.URL); err != nil {
-		return w, request.Invalid("url", "%q: %s", request.Bounded(in.URL), err)
+		return w, request.Invalid("url", "%q: %s", request.Truncate(in.URL), err)
 	}
 	kinds := api.EventTypes()
 	for i, t := range in.Types {
-		if !slices.ContainsFunc(kinds, func(k api.EventType) bool { return accounts.MatchesType(t, k.Name) }) {
-			return w, request.Invalid(request.Indexed("types", i), "%q is not an event type: GET /openapi.json lists them, and domain.* matches all with that prefix", request.Bounded(t))
+		if !slices.ContainsFunc(kinds, func(k api.EventType) bool { return accounts.MatchEventType(t, k.Name) }) {
+			return w, request.Invalid(request.IndexedField("types", i), "%q is not an event type: GET /openapi.json lists them, and domain.* matches all with that prefix", request.Truncate(t))
 		}
 	}
-	if req.Who.Scope == accounts.ScopeApp {
+	if req.Caller.Scope == accounts.ScopeApp {
 		if len(w.Types) == 0 {
 			w.Types = slices.Clone(customerEvents)
 		}
@@ -235,12 +235,12 @@ func (h *subscriptions) readWebhook(req *request.Request, in api.NewWebhook) (w 
 			return w, request.Forbidden("types", "a token with scope app gets only events about customers: %s", strings.Join(customerEvents, ", "))
 		}
 	}
-	head, _ := req.Machine.Audit().Head()
+	head, _ := req.State.AuditLog().Head()
 	w.After = head
 	if in.After != nil {
 		w.After = *in.After
 	}
-	if dropped, _ := req.Machine.Audit().Base(); w.After < dropped {
+	if dropped, _ := req.State.AuditLog().Base(); w.After < dropped {
 		return w, forgotten("after", w.After, dropped)
 	}
 	if err := h.affordAgain(req, &w, w.After, head); err != nil {
@@ -251,34 +251,34 @@ func (h *subscriptions) readWebhook(req *request.Request, in api.NewWebhook) (w 
 }
 
 // changeWebhook proposes a change of a webhook that the caller may change.
-func (h *subscriptions) changeWebhook(ctx context.Context, in *WebhookChange, change func(*accounts.Webhook) state.Command) error {
-	w, err := ownWebhook(request.From(ctx).Machine, request.From(ctx).Who, in.ID)
+func (h *subscriptions) changeWebhook(ctx context.Context, in *WebhookWriteParams, change func(*accounts.Webhook) state.Command) error {
+	w, err := ownWebhook(request.FromContext(ctx).State, request.FromContext(ctx).Caller, in.ID)
 	if err != nil {
 		return err
 	}
-	_, err = h.Write(ctx, in.Wait, in.Reason.Reason, change(&w))
+	_, err = h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, change(&w))
 	return err
 }
 
 func (h *subscriptions) secretOf(w *accounts.Webhook) (*webhookSecret, error) {
 	secret, err := h.messages.secret(w, w.Generation)
 	if err != nil {
-		return nil, request.Problem(http.StatusServiceUnavailable, api.CodeNoLeader, "", "the secret cannot be shown yet: %s", err).With("Retry-After", "1")
+		return nil, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "the secret cannot be shown yet: %s", err).WithHeader("Retry-After", "1")
 	}
-	out := api.WebhookSecret{Secret: api.PrivateText(webhook.SecretText(secret))}
-	if until := w.RotatedAt + accounts.SecretOverlap; w.RotatedAt != 0 && h.now().Unix() < until {
-		out.FormerUntil = request.MomentOrNil(until)
+	out := api.WebhookSecret{Secret: api.SecretString(webhook.FormatSecret(secret))}
+	if until := w.RotatedAt + accounts.SecretOverlapPeriod; w.RotatedAt != 0 && h.now().Unix() < until {
+		out.PreviousSecretExpiresAt = request.UnixTimeOrNil(until)
 	}
 	return &webhookSecret{out}, nil
 }
 
-func (h *subscriptions) rotateWebhookSecret(ctx context.Context, in *WebhookChange) (*webhookSecret, error) {
+func (h *subscriptions) rotateWebhookSecret(ctx context.Context, in *WebhookWriteParams) (*webhookSecret, error) {
 	if err := h.changeWebhook(ctx, in, func(w *accounts.Webhook) state.Command {
-		return accounts.RotateWebhookSecret{ID: in.ID, From: w.Generation}
+		return accounts.RotateWebhookSecret{ID: in.ID, FromGeneration: w.Generation}
 	}); err != nil {
 		return nil, err
 	}
-	now, err := ownWebhook(h.Replica.Machine(), request.From(ctx).Who, in.ID)
+	now, err := ownWebhook(h.Replica.State(), request.FromContext(ctx).Caller, in.ID)
 	if err != nil {
 		return nil, err
 	}
@@ -286,50 +286,50 @@ func (h *subscriptions) rotateWebhookSecret(ctx context.Context, in *WebhookChan
 }
 
 func (h *subscriptions) replayWebhook(ctx context.Context, in *struct {
-	WebhookChange
+	WebhookWriteParams
 	After int64 `query:"after" default:"-1" minimum:"-1" doc:"Number of the last event that the receiver need not get again."`
 }) (*webhookReply, error) {
 	c := accounts.SetWebhook{ID: in.ID}
 	if in.After >= 0 {
 		after := uint64(in.After)
-		if dropped, _ := request.From(ctx).Machine.Audit().Base(); after < dropped {
+		if dropped, _ := request.FromContext(ctx).State.AuditLog().Base(); after < dropped {
 			return nil, forgotten("after", after, dropped)
 		}
-		w, err := ownWebhook(request.From(ctx).Machine, request.From(ctx).Who, in.ID)
+		w, err := ownWebhook(request.FromContext(ctx).State, request.FromContext(ctx).Caller, in.ID)
 		if err == nil {
-			err = h.affordAgain(request.From(ctx), &w, after, w.After)
+			err = h.affordAgain(request.FromContext(ctx), &w, after, w.After)
 		}
 		if err != nil {
 			return nil, err
 		}
 		c.After = &after
 	}
-	if err := h.changeWebhook(ctx, &in.WebhookChange, func(*accounts.Webhook) state.Command { return c }); err != nil {
+	if err := h.changeWebhook(ctx, &in.WebhookWriteParams, func(*accounts.Webhook) state.Command { return c }); err != nil {
 		return nil, err
 	}
-	now, err := ownWebhook(h.Replica.Machine(), request.From(ctx).Who, in.ID)
+	now, err := ownWebhook(h.Replica.State(), request.FromContext(ctx).Caller, in.ID)
 	return &webhookReply{viewWebhook(&now)}, err
 }
 
 func (h *subscriptions) testWebhook(ctx context.Context, in *WebhookPath) (*struct{ Body api.WebhookAttempt }, error) {
-	req := request.From(ctx)
-	w, err := ownWebhook(req.Machine, req.Who, in.ID)
+	req := request.FromContext(ctx)
+	w, err := ownWebhook(req.State, req.Caller, in.ID)
 	if err != nil {
 		return nil, err
 	}
 	at := h.now().UTC()
 	id := fmt.Sprintf("%s_test_%d", w.ID, at.UnixNano())
-	answer := h.messages.post(ctx, req.Machine, &w, id, api.WebhookMessage{Type: api.WebhookTest, Timestamp: at.Truncate(time.Second)})
-	return &struct{ Body api.WebhookAttempt }{viewAttempt(&leader.Attempt{At: h.now().Unix(), ID: id, Type: api.WebhookTest, Answer: leader.Answer(answer)})}, nil
+	answer := h.messages.post(ctx, req.State, &w, id, api.WebhookMessage{Type: api.WebhookTest, Timestamp: at.Truncate(time.Second)})
+	return &struct{ Body api.WebhookAttempt }{viewAttempt(&leader.DeliveryAttempt{At: h.now().Unix(), ID: id, Type: api.WebhookTest, Result: leader.DeliveryResult(answer)})}, nil
 }
 
-func viewAttempt(a *leader.Attempt) api.WebhookAttempt {
+func viewAttempt(a *leader.DeliveryAttempt) api.WebhookAttempt {
 	out := api.WebhookAttempt{
-		At: request.Moment(a.At), ID: a.ID, Type: a.Type, Seq: a.Seq, Domain: a.Domain,
-		OK: a.Answer.OK(), Status: a.Answer.Status, Problem: a.Answer.Problem, Reply: a.Answer.Body, Seconds: a.Answer.Took.Round(time.Millisecond).Seconds(),
+		At: request.UnixTime(a.At), ID: a.ID, Type: a.Type, Seq: a.Seq, Domain: a.Domain,
+		OK: a.Result.OK(), Status: a.Result.Status, Problem: a.Result.Failure, Reply: a.Result.Body, Seconds: a.Result.Duration.Round(time.Millisecond).Seconds(),
 	}
 	if out.Type == "" {
-		out.Type = api.WebhookMissed
+		out.Type = api.WebhookEventsMissed
 	}
 	return out
 }

@@ -22,7 +22,7 @@ type connections struct {
 	refused func(reason string)
 
 	// strangers has the places of requests that have shown no token yet. A reply that nobody reads stays in memory.
-	strangers *fairqueue.Room
+	strangers *fairqueue.Semaphore
 
 	mu   sync.Mutex // guards what follows; taken when a connection opens or closes
 	open map[*cappedConn]struct{}
@@ -30,7 +30,7 @@ type connections struct {
 }
 
 func newConnections(l Limits, refused func(reason string)) *connections {
-	return &connections{limits: l, refused: refused, strangers: fairqueue.NewRoom(int64(l.Strangers)), open: map[*cappedConn]struct{}{}, from: map[netip.Addr]int{}}
+	return &connections{limits: l, refused: refused, strangers: fairqueue.NewSemaphore(int64(l.MaxAnonymousRequests)), open: map[*cappedConn]struct{}{}, from: map[netip.Addr]int{}}
 }
 
 // capped closes connections beyond the limits as soon as they are accepted.
@@ -76,11 +76,11 @@ func (l *connections) enter(c *cappedConn) (gone *cappedConn, full string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch {
-	case !c.client.IsLoopback() && l.from[c.client] >= l.limits.PerAddress:
+	case !c.client.IsLoopback() && l.from[c.client] >= l.limits.MaxConnsPerAddr:
 		if gone = l.longestWaiting(c.client); gone == nil {
 			return nil, "address"
 		}
-	case len(l.open) >= l.limits.Connections:
+	case len(l.open) >= l.limits.MaxConns:
 		if gone = l.longestWaiting(netip.Addr{}); gone == nil {
 			return nil, "connections"
 		}
@@ -107,7 +107,7 @@ func (l *connections) longestWaiting(client netip.Addr) (longest *cappedConn) {
 	if longest != nil {
 		return longest
 	}
-	tenants := fairqueue.Leaves(func(yield func(*cappedConn) bool) {
+	tenants := fairqueue.ChooseVictim(func(yield func(*cappedConn) bool) {
 		for c := range l.open {
 			if share, _ := c.share.Load().(string); strings.HasPrefix(share, tenantShare) && (!client.IsValid() || c.client == client) && !yield(c) {
 				return
@@ -117,9 +117,9 @@ func (l *connections) longestWaiting(client netip.Addr) (longest *cappedConn) {
 	if tenants != nil {
 		return tenants
 	}
-	half, count := l.limits.Connections/2, map[string]int{}
+	half, count := l.limits.MaxConns/2, map[string]int{}
 	if client.IsValid() {
-		half = l.limits.PerAddress / 2
+		half = l.limits.MaxConnsPerAddr / 2
 	}
 	for c := range l.open {
 		if share, _ := c.share.Load().(string); !client.IsValid() || c.client == client {
@@ -201,7 +201,7 @@ func vouchable(ctx context.Context, c net.Conn) context.Context {
 
 // Vouch keeps the connection of a request that showed a token, whatever others want, until the request ends. share is whose part of all
 // connections it uses, and tenant is false if that is a program of the platform.
-func Vouch(r *http.Request, share string, tenant bool) (end func()) {
+func MarkAuthenticated(r *http.Request, share string, tenant bool) (end func()) {
 	if leave, ok := r.Context().Value(placeKey{}).(func()); ok {
 		leave()
 	}
@@ -229,13 +229,13 @@ func (l *connections) bounded(next http.Handler) http.Handler {
 			return
 		}
 		share := networkOf(in.client)
-		if !l.strangers.Take(share, 1) {
+		if !l.strangers.TryAcquire(share, 1) {
 			l.refused("requests")
 			w.Header().Set("Retry-After", "1")
 			w.WriteHeader(http.StatusServiceUnavailable) // without a body, which nobody might read
 			return
 		}
-		leave := sync.OnceFunc(func() { l.strangers.Give(share, 1) })
+		leave := sync.OnceFunc(func() { l.strangers.Release(share, 1) })
 		defer leave()
 		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), placeKey{}, leave)))
 	})

@@ -13,7 +13,7 @@ import (
 // One address takes so many connections and not all of them; loopback, where
 // the node's own programs are, may.
 func TestOneAddressCannotTakeEveryConnection(t *testing.T) {
-	l := newConnections(Limits{Connections: 10, PerAddress: 2}, nil)
+	l := newConnections(Limits{MaxConns: 10, MaxConnsPerAddr: 2}, nil)
 	near, far, other := netip.MustParseAddr("127.0.0.1"), netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")
 	enter := func(client netip.Addr, since int64) (c, gone *cappedConn, full string) {
 		c = &cappedConn{all: l, client: client}
@@ -52,7 +52,7 @@ func TestOneAddressCannotTakeEveryConnection(t *testing.T) {
 
 // Somebody has hundreds of accounts, and holds all connections with their tokens. Others come in all the same, and keep theirs.
 func TestManyAccountsLeaveConnectionsToOthers(t *testing.T) {
-	l := newConnections(Limits{Connections: 100, PerAddress: 100}, nil)
+	l := newConnections(Limits{MaxConns: 100, MaxConnsPerAddr: 100}, nil)
 	enter := func(tenant string) *cappedConn {
 		c := &cappedConn{all: l, client: netip.MustParseAddr("192.0.2.1")}
 		if c.share.Store(platformShare); tenant != "" {
@@ -83,7 +83,7 @@ func TestManyAccountsLeaveConnectionsToOthers(t *testing.T) {
 
 // Somebody stole a token of the platform's, and holds all connections with it. Whoever has another token comes in.
 func TestAStolenTokenLeavesConnectionsToOthers(t *testing.T) {
-	l := newConnections(Limits{Connections: 100, PerAddress: 100}, nil)
+	l := newConnections(Limits{MaxConns: 100, MaxConnsPerAddr: 100}, nil)
 	enter := func(token string) *cappedConn {
 		c := &cappedConn{all: l, client: netip.MustParseAddr("192.0.2.1")}
 		c.share.Store(platformShare + token)
@@ -108,7 +108,7 @@ func TestOnlyRequestsWithATokenKeepAConnection(t *testing.T) {
 	c := &cappedConn{}
 	r := httptest.NewRequest(http.MethodGet, "/", nil)
 	r = r.WithContext(context.WithValue(r.Context(), connKey{}, c))
-	first, second := Vouch(r, "a", false), Vouch(r, "a", false)
+	first, second := MarkAuthenticated(r, "a", false), MarkAuthenticated(r, "a", false)
 	if first(); c.since.Load() != 0 {
 		t.Error("the connection has another request with a token")
 	}
@@ -121,10 +121,10 @@ func TestOnlyRequestsWithATokenKeepAConnection(t *testing.T) {
 func TestStrangersLeavePlacesToOthers(t *testing.T) {
 	const places = 64
 	refused, held, release := 0, make(chan struct{}), make(chan struct{})
-	l := newConnections(Limits{Strangers: places}, func(string) { refused++ })
+	l := newConnections(Limits{MaxAnonymousRequests: places}, func(string) { refused++ })
 	h := l.bounded(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/token" {
-			Vouch(r, "a", false)
+			MarkAuthenticated(r, "a", false)
 		}
 		held <- struct{}{}
 		<-release
@@ -159,7 +159,7 @@ func TestStrangersLeavePlacesToOthers(t *testing.T) {
 	}
 	close(release)
 	all.Wait()
-	if l.strangers.Free() != places {
-		t.Errorf("%d places are free at the end", l.strangers.Free())
+	if l.strangers.Available() != places {
+		t.Errorf("%d places are free at the end", l.strangers.Available())
 	}
 }

@@ -22,9 +22,9 @@ import (
 func overTLS(t *testing.T, c listen.Config) (s *listen.Server, url string) {
 	t.Helper()
 	dir := t.TempDir()
-	c.CertFile, c.KeyFile, c.Local = filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem"), filepath.Join(dir, "api.sock")
+	c.CertFile, c.KeyFile, c.SocketPath = filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem"), filepath.Join(dir, "api.sock")
 	servertest.WriteCertificate(t, c.CertFile, c.KeyFile, "node-1")
-	s, addr := servertest.Listening(t, c)
+	s, addr := servertest.StartServer(t, c)
 	return s, "https://" + addr
 }
 
@@ -81,7 +81,7 @@ func TestARefusedBodyEndsNoSharedConnection(t *testing.T) {
 	_, url := overTLS(t, listen.Config{Handler: h.Handler})
 	client := clientOf(t, 2)
 	var connections [3]string
-	for i, body := range []string{"", strings.Repeat(" ", api.MaxBody+1), ""} {
+	for i, body := range []string{"", strings.Repeat(" ", api.MaxBodySize+1), ""} {
 		method, want := "GET", http.StatusOK
 		if body != "" {
 			method, want = "POST", http.StatusRequestEntityTooLarge
@@ -102,18 +102,18 @@ func TestARefusedBodyEndsNoSharedConnection(t *testing.T) {
 // A change stream lives longer than any request may take, and ends when the server does.
 func TestAChangeStreamOverHTTP2OutlivesTheWriteTimeout(t *testing.T) {
 	h := servertest.New(t)
-	h.Configure(func(c *apiserver.Config) { c.Heartbeat = 50 * time.Millisecond })
+	h.Configure(func(c *apiserver.Config) { c.HeartbeatInterval = 50 * time.Millisecond })
 	l := listen.DefaultLimits()
-	l.Write, l.Read, l.Idle = 2*time.Second, 2*time.Second, 2*time.Second // which the handshake has too
+	l.WriteTimeout, l.ReadTimeout, l.IdleTimeout = 2*time.Second, 2*time.Second, 2*time.Second // which the handshake has too
 	s, url := overTLS(t, listen.Config{Handler: h.Handler, Limits: l})
 	reply, _ := overHTTP2(t, clientOf(t, 2), h.Tokens["admin"], "GET", url+"/v1/events", http.NoBody)
 	lines := bufio.NewScanner(reply.Body)
-	for began := time.Now(); time.Since(began) < 2*l.Write; {
+	for began := time.Now(); time.Since(began) < 2*l.WriteTimeout; {
 		if !lines.Scan() {
 			t.Fatalf("ended after %v: %v", time.Since(began), lines.Err())
 		}
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), servertest.Ample)
+	ctx, cancel := context.WithTimeout(t.Context(), servertest.WaitTimeout)
 	defer cancel()
 	if err := s.Close(ctx); err != nil {
 		t.Errorf("with a stream open: %v", err)
@@ -138,7 +138,7 @@ func TestARenewedCertificateEndsNoConnection(t *testing.T) {
 		return &c
 	}
 	current := pair("first")
-	_, url := overTLS(t, listen.Config{Certificate: func() *tls.Certificate { return current }})
+	_, url := overTLS(t, listen.Config{GetCertificate: func() *tls.Certificate { return current }})
 	old := clientOf(t, 2)
 	_, before := overHTTP2(t, old, "", "GET", url, http.NoBody)
 	current = pair("second")
@@ -161,7 +161,7 @@ func TestPublicCertificateIsForItsNamesAlone(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, url := overTLS(t, listen.Config{Public: func(host string) *tls.Certificate {
+	_, url := overTLS(t, listen.Config{GetPublicCertificate: func(host string) *tls.Certificate {
 		if host == "api.p-dns.test" {
 			return &public
 		}

@@ -21,17 +21,17 @@ import (
 
 // Limits bound what one client, and all of them, can take of the server.
 type Limits struct {
-	Header      time.Duration // until a request's header is read
-	Read        time.Duration // until its body is read
-	Write       time.Duration // until its reply is written
-	Idle        time.Duration // between requests of one connection
-	HeaderBytes int
-	Connections int // at once
-	PerAddress  int // of them from one client address; loopback is exempt
-	Streams     int // of one HTTP/2 connection
-	Strangers   int // requests under way that have shown no token
+	ReadHeaderTimeout    time.Duration // until a request's header is read
+	ReadTimeout          time.Duration // until its body is read
+	WriteTimeout         time.Duration // until its reply is written
+	IdleTimeout          time.Duration // between requests of one connection
+	MaxHeaderBytes       int
+	MaxConns             int // at once
+	MaxConnsPerAddr      int // of them from one client address; loopback is exempt
+	MaxStreamsPerConn    int // of one HTTP/2 connection
+	MaxAnonymousRequests int // requests under way that have shown no token
 
-	Certificate time.Duration // until a new certificate is noticed
+	CertReloadInterval time.Duration // until a new certificate is noticed
 }
 
 // What one HTTP/2 connection may have the server keep for it before anybody has looked
@@ -46,31 +46,31 @@ const (
 // timeout leaves room for ?wait=served behind a slow proposal.
 func DefaultLimits() Limits {
 	return Limits{
-		Header: 5 * time.Second, Read: 15 * time.Second, Write: 30 * time.Second, Idle: 60 * time.Second,
-		HeaderBytes: 16 << 10, Connections: 1024, PerAddress: 128, Streams: 100, Strangers: 1024, Certificate: 10 * time.Second,
+		ReadHeaderTimeout: 5 * time.Second, ReadTimeout: 15 * time.Second, WriteTimeout: 30 * time.Second, IdleTimeout: 60 * time.Second,
+		MaxHeaderBytes: 16 << 10, MaxConns: 1024, MaxConnsPerAddr: 128, MaxStreamsPerConn: 100, MaxAnonymousRequests: 1024, CertReloadInterval: 10 * time.Second,
 	}
 }
 
 // Config is what Open needs.
 type Config struct {
 	// Listen are the addresses. Without TLS all must be loopback addresses. Required.
-	Listen []netip.AddrPort
+	Addrs []netip.AddrPort
 	// CertFile and KeyFile are the certificate chain and its key in PEM, read
 	// again when they change; empty: plain HTTP, on loopback alone.
 	CertFile, KeyFile string
 	// Local is the path of a Unix socket that serves too, without TLS or token, to
 	// this node's own user; empty: none. That it cannot be opened is logged, and ends
 	// nothing: the disk may be full.
-	Local string
+	SocketPath string
 	// Certificate, where set, is used in place of what those files hold.
-	Certificate func() *tls.Certificate
+	GetCertificate func() *tls.Certificate
 	// Public gives the certificate that all nodes share if it is for a host, and nil otherwise. If Public is nil, there is none.
-	Public func(host string) *tls.Certificate
+	GetPublicCertificate func(host string) *tls.Certificate
 	// Spare is used until those files can be read; nil: Open fails then.
-	Spare func() *tls.Certificate
+	GetFallbackCertificate func() *tls.Certificate
 	// Late is told why some addresses cannot be listened on yet. The server tries again until it can, and then says nil.
 	// If Late is nil, Open fails instead.
-	Late func(why error)
+	OnListenRetry func(why error)
 	// LoopbackHostOnly applies [RequireLoopbackHost] to all requests. It is for nodes that are never
 	// behind a proxy, which would forward its own host name.
 	LoopbackHostOnly bool
@@ -98,7 +98,7 @@ type Server struct {
 // loopback: tokens and private keys would travel in clear. The error names the
 // address.
 func Open(c Config) (*Server, error) {
-	if c.Handler == nil || c.Logger == nil || len(c.Listen) == 0 {
+	if c.Handler == nil || c.Logger == nil || len(c.Addrs) == 0 {
 		return nil, errors.New("listening for the API: addresses, handler and logger are required")
 	}
 	if c.Name == "" {
@@ -109,8 +109,8 @@ func Open(c Config) (*Server, error) {
 	}
 	s := &Server{closing: make(chan struct{})}
 	shared := newConnections(c.Limits, func(string) {})
-	if h, ok := c.Handler.(interface{ Refused(reason string) }); ok {
-		shared.refused = h.Refused
+	if h, ok := c.Handler.(interface{ RecordRejection(reason string) }); ok {
+		shared.refused = h.RecordRejection
 	}
 	s.configure(c, shared)
 	secure := c.CertFile != "" || c.KeyFile != ""
@@ -120,11 +120,11 @@ func Open(c Config) (*Server, error) {
 		}
 	}
 	var late []netip.AddrPort
-	for _, addr := range c.Listen {
+	for _, addr := range c.Addrs {
 		socket, err := listenOn(c.Name, addr, secure)
-		if err != nil && c.Late != nil {
+		if err != nil && c.OnListenRetry != nil {
 			late = append(late, addr)
-			c.Late(err)
+			c.OnListenRetry(err)
 			continue
 		}
 		if err != nil {
@@ -181,7 +181,7 @@ func (s *Server) listenLate(c Config, late []netip.AddrPort, secure bool, serve 
 			serve(socket) // if the server was closed meanwhile, this closes the socket
 			return true
 		})
-		c.Late(why)
+		c.OnListenRetry(why)
 	}
 }
 
@@ -193,30 +193,30 @@ func (s *Server) configure(c Config, shared *connections) {
 		handler = RequireLoopbackHost(handler)
 	}
 	s.http = http.Server{
-		Handler: handler, ReadHeaderTimeout: l.Header, ReadTimeout: l.Read, WriteTimeout: l.Write, IdleTimeout: l.Idle,
-		MaxHeaderBytes: l.HeaderBytes, HTTP2: &http.HTTP2Config{
-			MaxConcurrentStreams: l.Streams, MaxReadFrameSize: frameSize,
+		Handler: handler, ReadHeaderTimeout: l.ReadHeaderTimeout, ReadTimeout: l.ReadTimeout, WriteTimeout: l.WriteTimeout, IdleTimeout: l.IdleTimeout,
+		MaxHeaderBytes: l.MaxHeaderBytes, HTTP2: &http.HTTP2Config{
+			MaxConcurrentStreams: l.MaxStreamsPerConn, MaxReadFrameSize: frameSize,
 			MaxReceiveBufferPerStream: streamSize, MaxReceiveBufferPerConnection: unreadSize,
 			// Write bounds a request's time, not that of a connection whose other end
 			// takes nothing more; a ping tells whether one is there at all.
-			WriteByteTimeout: l.Write, SendPingTimeout: l.Idle,
+			WriteByteTimeout: l.WriteTimeout, SendPingTimeout: l.IdleTimeout,
 		},
 		ConnContext: vouchable, ConnState: noteIdle,
 		ErrorLog: slog.NewLogLogger(c.Logger.Handler(), slog.LevelDebug),
 	}
-	if h, ok := c.Handler.(interface{ EndStreams() }); ok {
-		s.http.RegisterOnShutdown(h.EndStreams)
+	if h, ok := c.Handler.(interface{ CloseStreams() }); ok {
+		s.http.RegisterOnShutdown(h.CloseStreams)
 	}
 }
 
 // secure sets up TLS with the certificate of the files, or the one given in its place.
 func (s *Server) secure(c Config) error {
-	own := func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return c.Certificate(), nil }
-	if c.Certificate == nil {
+	own := func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return c.GetCertificate(), nil }
+	if c.GetCertificate == nil {
 		cert, err := loadCertificate(&c)
-		if err != nil && c.Spare != nil {
+		if err != nil && c.GetFallbackCertificate != nil {
 			c.Logger.Error("another certificate is used, which clients may refuse", "for", c.Name, "error", err)
-			cert = &certificate{certFile: c.CertFile, keyFile: c.KeyFile, period: c.Limits.Certificate, logger: c.Logger, current: c.Spare(), stamp: [2]fileStamp{{size: -1}}}
+			cert = &certificate{certFile: c.CertFile, keyFile: c.KeyFile, period: c.Limits.CertReloadInterval, logger: c.Logger, current: c.GetFallbackCertificate(), stamp: [2]fileStamp{{size: -1}}}
 		} else if err != nil {
 			return err
 		}
@@ -231,8 +231,8 @@ func (s *Server) secure(c Config) error {
 	// socket. It would offer HTTP/2 all the same, and fail every client that takes it.
 	s.http.TLSConfig = &tls.Config{MinVersion: tls.VersionTLS12, NextProtos: []string{"h2", "http/1.1"}}
 	s.http.TLSConfig.GetCertificate = func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
-		if c.Public != nil {
-			if public := c.Public(hello.ServerName); public != nil {
+		if c.GetPublicCertificate != nil {
+			if public := c.GetPublicCertificate(hello.ServerName); public != nil {
 				return public, nil
 			}
 		}
@@ -242,17 +242,17 @@ func (s *Server) secure(c Config) error {
 }
 
 func (s *Server) serveLocal(c Config) {
-	if c.Local == "" {
+	if c.SocketPath == "" {
 		return
 	}
-	socket, err := listenLocal(c.Local)
+	socket, err := listenLocal(c.SocketPath)
 	if err != nil {
 		c.Logger.Warn("commands on this machine need a token", "error", err)
 		return
 	}
 	s.serving.Go(func() {
 		if err := s.http.Serve(socket); !errors.Is(err, http.ErrServerClosed) {
-			c.Logger.Error("the API stopped listening", "addr", c.Local, "error", err)
+			c.Logger.Error("the API stopped listening", "addr", c.SocketPath, "error", err)
 		}
 	})
 }
@@ -314,7 +314,7 @@ type fileStamp struct {
 }
 
 func loadCertificate(of *Config) (*certificate, error) {
-	c := &certificate{certFile: of.CertFile, keyFile: of.KeyFile, period: of.Limits.Certificate, logger: of.Logger}
+	c := &certificate{certFile: of.CertFile, keyFile: of.KeyFile, period: of.Limits.CertReloadInterval, logger: of.Logger}
 	stamp := c.stamps()
 	if err := c.read(stamp); err != nil {
 		return nil, err

@@ -25,7 +25,7 @@ import (
 func TestPlainHTTPOffLoopbackIsRefused(t *testing.T) {
 	for _, addr := range []string{"0.0.0.0:0", "[::]:0", "192.0.2.1:0", "[2001:db8::1]:0"} {
 		c := listen.Config{
-			Listen:  []netip.AddrPort{servertest.AnyPort, netip.MustParseAddrPort(addr)},
+			Addrs:   []netip.AddrPort{servertest.AnyPort, netip.MustParseAddrPort(addr)},
 			Handler: http.NotFoundHandler(), Logger: slog.New(slog.DiscardHandler),
 		}
 		if s, err := listen.Open(c); err == nil || !strings.Contains(err.Error(), "loopback") || !strings.Contains(err.Error(), addr) {
@@ -38,7 +38,7 @@ func TestPlainHTTPOffLoopbackIsRefused(t *testing.T) {
 }
 
 func TestEveryAddressIsListenedOn(t *testing.T) {
-	s, _ := servertest.Listening(t, listen.Config{})
+	s, _ := servertest.StartServer(t, listen.Config{})
 	for _, socket := range s.Addresses() {
 		reply, err := http.Get("http://" + socket.String() + "/x")
 		if err != nil {
@@ -50,8 +50,8 @@ func TestEveryAddressIsListenedOn(t *testing.T) {
 
 func TestSlowAndLargeHeadersAreCut(t *testing.T) {
 	l := listen.DefaultLimits()
-	l.Header = 50 * time.Millisecond
-	_, addr := servertest.Listening(t, listen.Config{Limits: l})
+	l.ReadHeaderTimeout = 50 * time.Millisecond
+	_, addr := servertest.StartServer(t, listen.Config{Limits: l})
 	c := servertest.Dial(t, addr)
 	fmt.Fprint(c, "GET / HTTP/1.1\r\nHost: a\r\nX-Slow: ")
 	if _, err := c.Read(make([]byte, 1)); err == nil {
@@ -73,11 +73,11 @@ func TestSlowAndLargeHeadersAreCut(t *testing.T) {
 func TestConnectionsWithoutATokenMakeRoom(t *testing.T) {
 	h := servertest.New(t)
 	l := listen.DefaultLimits()
-	l.Connections = 3
-	_, addr := servertest.Listening(t, listen.Config{Limits: l, Handler: h.Handler})
+	l.MaxConns = 3
+	_, addr := servertest.StartServer(t, listen.Config{Limits: l, Handler: h.Handler})
 	follow := func() net.Conn {
 		c := servertest.Dial(t, addr)
-		own := h.Grant(accounts.AccessToken{Scope: accounts.ScopeAdmin}) // a token with more than half of all connections would make room
+		own := h.AddToken(accounts.AccessToken{Scope: accounts.ScopeAdmin}) // a token with more than half of all connections would make room
 		fmt.Fprintf(c, "GET /v1/events HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer %s\r\n\r\n", own)
 		return c
 	}
@@ -98,7 +98,7 @@ func TestConnectionsWithoutATokenMakeRoom(t *testing.T) {
 	slow := servertest.Dial(t, addr)
 	fmt.Fprint(slow, "GET /ready HTTP/1.1\r\nHost: a\r\nX-Slow: ")
 	rests := servertest.Dial(t, addr)
-	servertest.Served(t, rests) // so that the slow one was accepted before it
+	servertest.RoundTrip(t, rests) // so that the slow one was accepted before it
 	second := follow()
 	gone("a slow header", slow)
 	follows(second)
@@ -106,7 +106,7 @@ func TestConnectionsWithoutATokenMakeRoom(t *testing.T) {
 	gone("one that rests", rests)
 	follows(third)
 	gone("one more, where all have requests", servertest.Dial(t, addr))
-	text := h.Ask("GET", "/metrics", "").Body.String()
+	text := h.Do("GET", "/metrics", "").Body.String()
 	for _, line := range []string{`authd_api_refused_total{reason="waiting"} 2`, `authd_api_refused_total{reason="connections"} 1`} {
 		if !strings.Contains(text, line) {
 			t.Errorf("no %s", line)
@@ -134,8 +134,8 @@ func TestConnectionsWithoutATokenMakeRoom(t *testing.T) {
 func TestBodiesOfStrangersAreNotWaitedFor(t *testing.T) {
 	h := servertest.New(t)
 	l := listen.DefaultLimits()
-	l.Read = time.Minute
-	_, addr := servertest.Listening(t, listen.Config{Limits: l, Handler: h.Handler})
+	l.ReadTimeout = time.Minute
+	_, addr := servertest.StartServer(t, listen.Config{Limits: l, Handler: h.Handler})
 	for _, to := range []string{"POST /v1/tenants", "GET /ready", "POST /none"} {
 		c := servertest.Dial(t, addr)
 		fmt.Fprintf(c, "%s HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\n{", to)
@@ -150,8 +150,8 @@ func TestCertificateIsReadAgain(t *testing.T) {
 	certFile, keyFile := filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")
 	servertest.WriteCertificate(t, certFile, keyFile, "first")
 	l := listen.DefaultLimits()
-	l.Certificate = 0
-	_, addr := servertest.Listening(t, listen.Config{CertFile: certFile, KeyFile: keyFile, Limits: l})
+	l.CertReloadInterval = 0
+	_, addr := servertest.StartServer(t, listen.Config{CertFile: certFile, KeyFile: keyFile, Limits: l})
 	if name := presented(t, addr); name != "first" {
 		t.Errorf("presented %s", name)
 	}
@@ -165,7 +165,7 @@ func TestCertificateIsReadAgain(t *testing.T) {
 	if name := presented(t, addr); name != "second" {
 		t.Errorf("with files that do not fit: %s", name)
 	}
-	if _, err := listen.Open(listen.Config{Listen: []netip.AddrPort{servertest.AnyPort}, CertFile: certFile, KeyFile: keyFile, Handler: http.NotFoundHandler(), Logger: slog.New(slog.DiscardHandler)}); err == nil {
+	if _, err := listen.Open(listen.Config{Addrs: []netip.AddrPort{servertest.AnyPort}, CertFile: certFile, KeyFile: keyFile, Handler: http.NotFoundHandler(), Logger: slog.New(slog.DiscardHandler)}); err == nil {
 		t.Error("started with files that do not fit")
 	}
 }
@@ -176,7 +176,7 @@ func TestAPIOverTLS(t *testing.T) {
 	dir := t.TempDir()
 	certFile, keyFile := filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")
 	servertest.WriteCertificate(t, certFile, keyFile, "node-1")
-	_, addr := servertest.Listening(t, listen.Config{CertFile: certFile, KeyFile: keyFile, Handler: h.Handler})
+	_, addr := servertest.StartServer(t, listen.Config{CertFile: certFile, KeyFile: keyFile, Handler: h.Handler})
 	client := &http.Client{Transport: &http.Transport{ForceAttemptHTTP2: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
 	defer client.CloseIdleConnections()
 	do := func(method, path string, body io.Reader) *http.Response {
@@ -195,7 +195,7 @@ func TestAPIOverTLS(t *testing.T) {
 	if r := do("GET", "/v1/cluster", nil); r.StatusCode != http.StatusOK || r.ProtoMajor != 2 {
 		t.Errorf("%s %s", r.Proto, r.Status)
 	}
-	endless := io.MultiReader(strings.NewReader(`{"id":"x","name":"`), io.LimitReader(servertest.Spaces{}, 8<<20))
+	endless := io.MultiReader(strings.NewReader(`{"id":"x","name":"`), io.LimitReader(servertest.InfiniteSpaces{}, 8<<20))
 	if r := do("POST", "/v1/tenants", endless); r.StatusCode != http.StatusRequestEntityTooLarge || r.Header.Get("Content-Type") != "application/problem+json" {
 		t.Errorf("%s", r.Status)
 	}
@@ -211,11 +211,11 @@ func TestAPIOverTLS(t *testing.T) {
 // A file that is no backup is refused by its first bytes. Whoever first sends all of it, and then reads, has to learn why.
 func TestReasonReachesWhoSendsALargeFile(t *testing.T) {
 	h := servertest.New(t)
-	_, addr := servertest.Listening(t, listen.Config{Handler: h.Handler})
+	_, addr := servertest.StartServer(t, listen.Config{Handler: h.Handler})
 	c := servertest.Dial(t, addr)
 	const size = 16 << 20
 	fmt.Fprintf(c, "POST /v1/cluster/snapshot HTTP/1.1\r\nHost: node-1\r\nAuthorization: Bearer %s\r\nContent-Length: %d\r\n\r\n", h.Tokens["admin"], size)
-	if _, err := io.CopyN(c, servertest.Spaces{}, size); err != nil {
+	if _, err := io.CopyN(c, servertest.InfiniteSpaces{}, size); err != nil {
 		t.Errorf("while it was sent: %v", err)
 	}
 	reply, err := http.ReadResponse(bufio.NewReader(c), nil)

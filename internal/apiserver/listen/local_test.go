@@ -47,8 +47,8 @@ func through(t *testing.T, path, token string) (status int, body string) {
 func TestLocalSocketNeedsNoTokenAndIsForItsOwnerAlone(t *testing.T) {
 	h := servertest.New(t)
 	path := filepath.Join(t.TempDir(), "api.sock")
-	predecessor, _ := servertest.Listening(t, listen.Config{Handler: h.Handler, Local: path})
-	servertest.Listening(t, listen.Config{Handler: h.Handler, Local: path})
+	predecessor, _ := servertest.StartServer(t, listen.Config{Handler: h.Handler, SocketPath: path})
+	servertest.StartServer(t, listen.Config{Handler: h.Handler, SocketPath: path})
 	if err := predecessor.Close(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -57,15 +57,15 @@ func TestLocalSocketNeedsNoTokenAndIsForItsOwnerAlone(t *testing.T) {
 		t.Fatalf("%v %v", info, err)
 	}
 	status, body := through(t, path, "")
-	var made api.MadeToken
+	var made api.CreatedToken
 	if err := json.Unmarshal([]byte(body), &made); err != nil || status != http.StatusCreated {
 		t.Fatalf("%d %s", status, body)
 	}
 	var last audit.Event
-	for e := range h.Machine().Audit().After(0) {
+	for e := range h.State().AuditLog().EventsAfter(0) {
 		last = *e
 	}
-	if last.Actor != request.LocalID {
+	if last.Actor != request.LocalActorID {
 		t.Errorf("in the audit it is %+v", last)
 	}
 	h.Tokens["found again"] = string(made.Token)
@@ -76,7 +76,7 @@ func TestLocalSocketNeedsNoTokenAndIsForItsOwnerAlone(t *testing.T) {
 		t.Errorf("with a wrong token: %d", status)
 	}
 	// A mail server beside a node also asks other nodes, with a token that is limited to its address.
-	limited := servertest.Read[api.MadeToken](h, h.Must(http.StatusCreated, "POST", "/v1/tokens", `{"scope":"admin","subnets":["198.51.100.0/24"]}`))
+	limited := servertest.Decode[api.CreatedToken](h, h.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"scope":"admin","subnets":["198.51.100.0/24"]}`))
 	if status, body := through(t, path, string(limited.Token)); status != http.StatusCreated {
 		t.Errorf("with a token for another address: %d %s", status, body)
 	}
@@ -93,6 +93,6 @@ func TestLocalSocketThatCannotBeOpenedKeepsNothingFromStarting(t *testing.T) {
 	if _, err := listen.ListenLocal(filepath.Join(dir, "api.sock")); err == nil || !strings.Contains(err.Error(), "data_dir") {
 		t.Errorf("%v", err)
 	}
-	servertest.Listening(t, listen.Config{Local: filepath.Join(dir, "api.sock")})
-	servertest.Listening(t, listen.Config{Local: filepath.Join(t.TempDir(), "missing", "api.sock")})
+	servertest.StartServer(t, listen.Config{SocketPath: filepath.Join(dir, "api.sock")})
+	servertest.StartServer(t, listen.Config{SocketPath: filepath.Join(t.TempDir(), "missing", "api.sock")})
 }

@@ -22,9 +22,9 @@ import (
 // deadline.
 func TestASlowReaderIsCut(t *testing.T) {
 	l := listen.DefaultLimits()
-	l.Write = 200 * time.Millisecond
+	l.WriteTimeout = 200 * time.Millisecond
 	ended := make(chan error, 1)
-	_, addr := servertest.Listening(t, listen.Config{Limits: l, Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	_, addr := servertest.StartServer(t, listen.Config{Limits: l, Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		block := make([]byte, 1<<20)
 		for {
 			if _, err := w.Write(block); err != nil {
@@ -40,28 +40,28 @@ func TestASlowReaderIsCut(t *testing.T) {
 		if !errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("ended by %v", err)
 		}
-	case <-time.After(servertest.Ample):
+	case <-time.After(servertest.WaitTimeout):
 		t.Fatal("the server still writes to a client that does not read")
 	}
 }
 
 func TestSilentConnectionsAreClosed(t *testing.T) {
 	l := listen.DefaultLimits()
-	l.Header, l.Idle = 100*time.Millisecond, 100*time.Millisecond
+	l.ReadHeaderTimeout, l.IdleTimeout = 100*time.Millisecond, 100*time.Millisecond
 	dir := t.TempDir()
 	certFile, keyFile := filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")
 	servertest.WriteCertificate(t, certFile, keyFile, "node-1")
-	_, plain := servertest.Listening(t, listen.Config{Limits: l})
-	_, secure := servertest.Listening(t, listen.Config{Limits: l, CertFile: certFile, KeyFile: keyFile})
+	_, plain := servertest.StartServer(t, listen.Config{Limits: l})
+	_, secure := servertest.StartServer(t, listen.Config{Limits: l, CertFile: certFile, KeyFile: keyFile})
 	for what, addr := range map[string]string{"before a handshake": secure, "before a request": plain} {
 		if _, err := io.ReadAll(servertest.Dial(t, addr)); errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("still open %s", what)
 		}
 	}
-	l.Header = servertest.Ample // a busy machine may send the request late
-	_, plain = servertest.Listening(t, listen.Config{Limits: l})
+	l.ReadHeaderTimeout = servertest.WaitTimeout // a busy machine may send the request late
+	_, plain = servertest.StartServer(t, listen.Config{Limits: l})
 	idle := servertest.Dial(t, plain)
-	servertest.Served(t, idle)
+	servertest.RoundTrip(t, idle)
 	if _, err := io.ReadAll(idle); errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Error("still open after a request")
 	}
@@ -75,8 +75,8 @@ func TestAConnectionIsToldItsBounds(t *testing.T) {
 		told[binary.BigEndian.Uint16(settings)] = binary.BigEndian.Uint32(settings[2:])
 	}
 	const maxStreams, window, maxFrame, maxHeader = 3, 4, 5, 6
-	if told[maxStreams] != uint32(listen.DefaultLimits().Streams) || told[window] != listen.StreamSize || told[maxFrame] != listen.FrameSize ||
-		told[maxHeader] == 0 || told[maxHeader] > 2*uint32(listen.DefaultLimits().HeaderBytes) {
+	if told[maxStreams] != uint32(listen.DefaultLimits().MaxStreamsPerConn) || told[window] != listen.StreamSize || told[maxFrame] != listen.FrameSize ||
+		told[maxHeader] == 0 || told[maxHeader] > 2*uint32(listen.DefaultLimits().MaxHeaderBytes) {
 		t.Errorf("%v", told)
 	}
 }
@@ -86,7 +86,7 @@ func TestAConnectionIsToldItsBounds(t *testing.T) {
 // would wait for a write that never ends.
 func TestASlowReaderOfHTTP2IsCut(t *testing.T) {
 	l := listen.DefaultLimits()
-	l.Write = 2 * time.Second // which the handshake has too
+	l.WriteTimeout = 2 * time.Second // which the handshake has too
 	ended := make(chan struct{})
 	block := make([]byte, 1<<20)
 	c := listen.Config{Limits: l, Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -102,7 +102,7 @@ func TestASlowReaderOfHTTP2IsCut(t *testing.T) {
 		"\x00\x00\x06\x01\x05\x00\x00\x00\x01\x82\x84\x87\x41\x01a")) // HEADERS: GET https://a/
 	select {
 	case <-ended:
-	case <-time.After(servertest.Ample):
+	case <-time.After(servertest.WaitTimeout):
 		t.Fatal("the server still writes to a client that does not read")
 	}
 }
@@ -113,16 +113,16 @@ func secondHTTP(t *testing.T, config listen.Config, frames []byte) (c net.Conn, 
 	dir := t.TempDir()
 	config.CertFile, config.KeyFile = filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")
 	servertest.WriteCertificate(t, config.CertFile, config.KeyFile, "node-1")
-	_, addr := servertest.Listening(t, config)
+	_, addr := servertest.StartServer(t, config)
 	dialer := &tls.Dialer{Config: &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"h2"}}}
-	ctx, cancel := context.WithTimeout(t.Context(), servertest.Ample)
+	ctx, cancel := context.WithTimeout(t.Context(), servertest.WaitTimeout)
 	defer cancel()
 	c, err := dialer.DialContext(ctx, "tcp", addr)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() })
-	c.SetDeadline(time.Now().Add(servertest.Ample))
+	c.SetDeadline(time.Now().Add(servertest.WaitTimeout))
 	if len(frames) == 0 {
 		frames = []byte("\x00\x00\x00\x04\x00\x00\x00\x00\x00") // SETTINGS, none
 	}

@@ -15,46 +15,46 @@ import (
 
 func (h *API) registerKEK(to *request.Routes) {
 	tags := []string{"Operating"}
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "show-kek", Method: http.MethodGet, Path: "/v1/cluster/kek", Tags: tags,
 		Summary: "Show each version of the key-encryption key: how many private keys it seals, and which nodes hold it",
-	}, request.Reader, func(ctx context.Context, _ *struct{}) (*struct{ Body api.KEKStatus }, error) {
+	}, request.AccessRead, func(ctx context.Context, _ *struct{}) (*struct{ Body api.KEKStatus }, error) {
 		return &struct{ Body api.KEKStatus }{h.viewKEK(ctx)}, nil
 	})
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "rotate-kek", Method: http.MethodPost, Path: "/v1/cluster/kek", Tags: tags,
 		Summary:     "Seal all private keys under another version of the key-encryption key",
 		Description: "Refused unless every node says over the node link that it holds the version. It continues automatically, even with a new leader; GET shows the progress.",
-	}, request.Admin, h.rotateKEK)
+	}, request.AccessAdmin, h.rotateKEK)
 }
 
 func (h *API) viewKEK(ctx context.Context) api.KEKStatus {
-	m := h.Replica.Machine()
-	out := api.KEKStatus{Version: m.KEKVersion(), Sealed: map[string]int{}, Left: m.ToReseal(), Nodes: []api.KEKNode{}}
-	for v, count := range m.SealedUnder() {
-		out.Sealed[strconv.Itoa(int(v))] = count
+	m := h.Replica.State()
+	out := api.KEKStatus{Version: m.KEKVersion(), KeysByVersion: map[string]int{}, Remaining: m.ResealBacklog(), Nodes: []api.KEKNode{}}
+	for v, count := range m.SealedCountByKEK() {
+		out.KeysByVersion[strconv.Itoa(int(v))] = count
 	}
 	for _, s := range h.Members.Status(ctx) {
-		out.Nodes = append(out.Nodes, api.KEKNode{ID: s.ID, Answered: s.KEKs != nil, Versions: append([]uint16{}, s.KEKs...)})
+		out.Nodes = append(out.Nodes, api.KEKNode{ID: s.ID, Reachable: s.KEKVersions != nil, Versions: append([]uint16{}, s.KEKVersions...)})
 	}
 	return out
 }
 
 func (h *API) rotateKEK(ctx context.Context, in *struct {
-	request.Wait
-	Body api.NewKEK
+	request.WaitParam
+	Body api.KEKRotation
 }) (*struct{ Body api.KEKStatus }, error) {
 	for _, s := range h.Members.Status(ctx) {
 		switch {
-		case s.KEKs == nil:
-			return nil, request.Problem(http.StatusConflict, api.CodeConflict, "version",
+		case s.KEKVersions == nil:
+			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "version",
 				"%s does not answer, so nobody knows whether it holds version %d; start it, or remove it from the cluster", s.ID, in.Body.Version)
-		case !slices.Contains(s.KEKs, in.Body.Version):
-			return nil, request.Problem(http.StatusConflict, api.CodeConflict, "version",
+		case !slices.Contains(s.KEKVersions, in.Body.Version):
+			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "version",
 				"%s does not hold version %d; add the line to its key-encryption key file first, or to the output of its keys.kek_command and reload it", s.ID, in.Body.Version)
 		}
 	}
-	if _, err := h.Write(ctx, in.Wait, in.Body.Reason, state.SetKEK{Version: in.Body.Version}); err != nil {
+	if _, err := h.Write(ctx, in.WaitParam, in.Body.Reason, state.SetKEK{Version: in.Body.Version}); err != nil {
 		return nil, err
 	}
 	return &struct{ Body api.KEKStatus }{h.viewKEK(ctx)}, nil

@@ -31,14 +31,14 @@ type clusterReply struct{ Body api.Cluster }
 // API answers these requests. Its fields are what it needs.
 type API struct {
 	*request.Writer
-	Node         Node // this one
-	Members      Members
-	Certificates Certificates
-	Snapshots    Snapshots
-	Backups      Backups         // nil: nobody remembers when one was saved
-	Saves        *fairqueue.Room // of snapshots that are being saved
-	Self         string          // the name of this node
-	Now          func() time.Time
+	Node          Node // this one
+	Members       Members
+	Certificates  Certificates
+	Snapshots     Snapshots
+	BackupHistory BackupHistory        // nil: nobody remembers when one was saved
+	SnapshotSlots *fairqueue.Semaphore // of snapshots that are being saved
+	NodeID        string               // the name of this node
+	Now           func() time.Time
 }
 
 // Node is what these requests need of a *cluster.Node; see there for the contracts.
@@ -47,22 +47,22 @@ type Node interface {
 	StorageVersion(ctx context.Context) cluster.StorageVersionStatus
 	Invite(ctx context.Context, who cluster.Actor, m cluster.Member, api []string, life time.Duration) (cluster.JoinToken, time.Time, error)
 	ShareKEK(t cluster.JoinToken, until time.Time)
-	CheckState(ctx context.Context) (cluster.CheckReport, error)
+	CheckConsistency(ctx context.Context) (cluster.ConsistencyReport, error)
 }
 
 // Members is what the API needs of a *cluster.Members; see there for the contracts.
 type Members interface {
-	Status(ctx context.Context) []cluster.Status
+	Status(ctx context.Context) []cluster.MemberStatus
 	Add(ctx context.Context, m cluster.Member) error
 	Remove(ctx context.Context, id string) error
-	TransferLeader(ctx context.Context, id string) error
+	TransferLeadership(ctx context.Context, id string) error
 }
 
 var _ Members = (*cluster.Members)(nil)
 
 // Certificates is what the API needs of a *cluster.Certificates; see there for the contracts.
 type Certificates interface {
-	SetAuthority(ctx context.Context, who cluster.Actor, certificate, key []byte) error
+	SetCA(ctx context.Context, who cluster.Actor, certificate, key []byte) error
 	Expiry() time.Time
 }
 
@@ -75,87 +75,87 @@ func (h *API) Register(to *request.Routes) {
 	h.registerStorageVersion(to)
 	h.registerKEK(to)
 	tags := []string{"Operating"}
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "show-cluster", Method: http.MethodGet, Path: "/v1/cluster", Tags: tags,
 		Summary: "Show the nodes, who leads, and how far each is",
-	}, request.Reader, func(ctx context.Context, _ *struct{}) (*clusterReply, error) { return h.viewCluster(ctx), nil })
-	request.Add(to, huma.Operation{
+	}, request.AccessRead, func(ctx context.Context, _ *struct{}) (*clusterReply, error) { return h.viewCluster(ctx), nil })
+	request.Register(to, huma.Operation{
 		OperationID: "add-node", Method: http.MethodPost, Path: "/v1/cluster/nodes", Tags: tags, Summary: "Add a node that has a certificate, or say where a node is now",
-	}, request.Admin, h.addNode)
-	request.Add(to, huma.Operation{
+	}, request.AccessAdmin, h.addNode)
+	request.Register(to, huma.Operation{
 		OperationID: "invite-node", Method: http.MethodPost, Path: "/v1/cluster/invitations", Tags: tags, DefaultStatus: http.StatusCreated,
 		Summary:     "Make a join token for a new node, or for a new certificate of one",
 		Description: "The token is good once, for this node alone; the reply is the only place that shows it. The node is added without a vote when it uses the token. Nodes get votes in pairs, when they have caught up.",
-	}, request.Admin, h.inviteNode)
-	request.Add(to, huma.Operation{
+	}, request.AccessAdmin, h.inviteNode)
+	request.Register(to, huma.Operation{
 		OperationID: "set-authority", Method: http.MethodPut, Path: "/v1/cluster/authority", Tags: tags, DefaultStatus: http.StatusNoContent,
 		Summary:     "Set the CA that issues the certificates of nodes",
 		Description: "Every node must already trust it (link.ca_file): each renews its certificate at once.",
-	}, request.Admin, h.setAuthority)
-	request.Add(to, huma.Operation{
+	}, request.AccessAdmin, h.setAuthority)
+	request.Register(to, huma.Operation{
 		OperationID: "remove-node", Method: http.MethodDelete, Path: "/v1/cluster/nodes/{id}", Tags: tags,
 		Summary: "Remove a node that is off, or out of every address list for its TTL",
-	}, request.Admin, h.removeNode)
-	request.Add(to, huma.Operation{
+	}, request.AccessAdmin, h.removeNode)
+	request.Register(to, huma.Operation{
 		OperationID: "transfer-leader", Method: http.MethodPost, Path: "/v1/cluster/leader", Tags: tags, Summary: "Hand leadership to another voter",
-	}, request.Admin, func(ctx context.Context, in *struct{ Body *api.NewLeader }) (*clusterReply, error) {
-		var body api.NewLeader
+	}, request.AccessAdmin, func(ctx context.Context, in *struct{ Body *api.LeadershipTransfer }) (*clusterReply, error) {
+		var body api.LeadershipTransfer
 		if in.Body != nil {
 			body = *in.Body
 		}
-		if err := membership(h.Members.TransferLeader(ctx, body.ID)); err != nil {
+		if err := membership(h.Members.TransferLeadership(ctx, body.ID)); err != nil {
 			return nil, err
 		}
-		h.note(ctx, "", state.Note{Event: "cluster.leader_changed", Node: body.ID})
+		h.note(ctx, "", state.RecordClusterEvent{Event: "cluster.leader_changed", Node: body.ID})
 		return h.viewCluster(ctx), nil
 	})
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "check-state", Method: http.MethodPost, Path: "/v1/cluster/check", Tags: tags,
 		Summary:     "Have all nodes compare their states now",
 		Description: "It happens every hour automatically. A node that a majority of the voters contradicts fences itself off; if nodes differ and no majority agrees, no node is fenced off, but writes stop.",
-	}, request.Admin, h.checkState)
+	}, request.AccessAdmin, h.checkState)
 }
 
 // checkTime is how long a comparison of all nodes may take.
 const checkTime = 12 * time.Second
 
-func (h *API) checkState(ctx context.Context, _ *struct{}) (*struct{ Body api.StateCheck }, error) {
+func (h *API) checkState(ctx context.Context, _ *struct{}) (*struct{ Body api.ConsistencyCheck }, error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTime)
 	defer cancel()
-	r, err := h.Node.CheckState(ctx)
+	r, err := h.Node.CheckConsistency(ctx)
 	if err != nil {
-		return nil, request.Unwritten(err)
+		return nil, request.FromProposeError(err)
 	}
-	out := api.StateCheck{Index: r.Index, Verdict: string(r.Verdict), Nodes: []api.NodeSum{}}
+	out := api.ConsistencyCheck{Index: r.Index, Verdict: string(r.Verdict), Nodes: []api.NodeChecksum{}}
 	for _, n := range r.Nodes {
-		out.Nodes = append(out.Nodes, api.NodeSum{ID: n.ID, Sum: n.Sum, Right: n.Right})
+		out.Nodes = append(out.Nodes, api.NodeChecksum{ID: n.ID, Checksum: n.Checksum, MatchesMajority: n.MatchesMajority})
 	}
-	return &struct{ Body api.StateCheck }{out}, nil
+	return &struct{ Body api.ConsistencyCheck }{out}, nil
 }
 
 func (h *API) viewCluster(ctx context.Context) *clusterReply {
-	m := h.Replica.Machine()
+	m := h.Replica.State()
 	out := api.Cluster{
 		ID: m.Settings().ClusterID, Nodes: []api.Member{},
-		Settings: request.Settings(m.Settings()), Index: m.Index(), Domains: m.DomainCount(), Epoch: m.Epoch(),
+		Settings: request.ViewSettings(m.Settings()), Index: m.Index(), Domains: m.DomainCount(), Epoch: m.Epoch(),
 	}
 	all := h.Members.Status(ctx)
 	out.Leader = h.Node.Leader() // a node that is off took a second, and there may be another leader since
 	for _, s := range all {
 		out.Nodes = append(out.Nodes, api.Member{
 			ID: s.ID, Address: s.Address, Voter: s.Voter, Leader: s.ID == out.Leader,
-			Serving: s.Serving, Applied: s.Applied, Release: s.Release, Healthy: s.Healthy, Joining: s.Joining, Off: offOf(m, s.ID),
+			Serving: s.Serving, AppliedIndex: s.AppliedIndex, Release: s.Release, Healthy: s.Healthy, Joining: s.Joining, MarkedDown: offOf(m, s.ID),
 		})
 	}
 	return &clusterReply{out}
 }
 
 func (h *API) addNode(ctx context.Context, in *struct {
-	request.Reason
+	request.ReasonParam
 	Body api.NewMember
 }) (*clusterReply, error) {
 	if name, port, err := net.SplitHostPort(in.Body.Address); err != nil || name == "" || port == "" {
-		return nil, request.Invalid("address", "%q is not host:port of a node link", request.Bounded(in.Body.Address))
+		return nil, request.Invalid("address", "%q is not host:port of a node link", request.Truncate(in.Body.Address))
 	}
 	m := cluster.Member{ID: in.Body.ID, Address: in.Body.Address}
 	for _, s := range h.Members.Status(ctx) {
@@ -164,7 +164,7 @@ func (h *API) addNode(ctx context.Context, in *struct {
 	if err := membership(h.Members.Add(ctx, m)); err != nil {
 		return nil, err
 	}
-	h.note(ctx, in.Reason.Reason, state.Note{Event: "node.added", Node: m.ID, Address: m.Address, Voter: m.Voter})
+	h.note(ctx, in.ReasonParam.Reason, state.RecordClusterEvent{Event: "node.added", Node: m.ID, Address: m.Address, Voter: m.Voter})
 	return h.viewCluster(ctx), nil
 }
 
@@ -172,51 +172,51 @@ func (h *API) addNode(ctx context.Context, in *struct {
 const inviteLife = time.Hour
 
 func (h *API) actor(ctx context.Context, reason string) cluster.Actor {
-	return request.From(ctx).Who.Actor(reason)
+	return request.FromContext(ctx).Caller.Actor(reason)
 }
 
 func (h *API) inviteNode(ctx context.Context, in *struct {
-	request.Reason
+	request.ReasonParam
 	Body api.NewInvitation
-}) (*struct{ Body api.MadeInvitation }, error) {
+}) (*struct{ Body api.CreatedInvitation }, error) {
 	all := h.Members.Status(ctx)
-	own := slices.IndexFunc(all, func(s cluster.Status) bool { return s.ID == h.Self })
+	own := slices.IndexFunc(all, func(s cluster.MemberStatus) bool { return s.ID == h.NodeID })
 	if own < 0 {
-		return nil, request.Problem(http.StatusConflict, api.CodeConflict, "", "%s is not a member of the cluster: ask another node", h.Self)
+		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "", "%s is not a member of the cluster: ask another node", h.NodeID)
 	}
 	address, err := nodeAddress(in.Body.Address, all[own].Address)
 	if err != nil {
 		return nil, err
 	}
 	life := inviteLife
-	if in.Body.Life != "" {
-		if life, err = time.ParseDuration(in.Body.Life); err != nil || life < time.Second || life > nodes.MaxInvitationLife*time.Second {
-			return nil, request.Invalid("life", "%q is not a time from 1s to %dh, such as 1h", request.Bounded(in.Body.Life), nodes.MaxInvitationLife/3600)
+	if in.Body.TTL != "" {
+		if life, err = time.ParseDuration(in.Body.TTL); err != nil || life < time.Second || life > nodes.MaxInvitationTTL*time.Second {
+			return nil, request.Invalid("life", "%q is not a time from 1s to %dh, such as 1h", request.Truncate(in.Body.TTL), nodes.MaxInvitationTTL/3600)
 		}
 	}
 	var hosts []string
-	for i, text := range in.Body.API {
+	for i, text := range in.Body.APIHosts {
 		host, err := nodes.ParseAPIHost(text)
 		if err != nil {
 			return nil, request.Invalid(fmt.Sprintf("api[%d]", i), "%v", err)
 		}
 		hosts = append(hosts, host)
 	}
-	m := cluster.Member{ID: cmp.Or(in.Body.ID, h.nameFor(all, address)), Address: address, Voter: !in.Body.NoVote}
-	token, until, err := h.Node.Invite(ctx, h.actor(ctx, in.Reason.Reason), m, hosts, life)
-	if refusal, ok := errors.AsType[*apply.Refusal](err); ok {
-		return nil, request.Refused(refusal)
+	m := cluster.Member{ID: cmp.Or(in.Body.ID, h.nameFor(all, address)), Address: address, Voter: !in.Body.NonVoter}
+	token, until, err := h.Node.Invite(ctx, h.actor(ctx, in.ReasonParam.Reason), m, hosts, life)
+	if refusal, ok := errors.AsType[*apply.Rejection](err); ok {
+		return nil, request.FromRejection(refusal)
 	}
 	if err != nil {
 		return nil, membership(err)
 	}
-	local := request.From(ctx).Who.ID == request.LocalID
+	local := request.FromContext(ctx).Caller.ID == request.LocalActorID
 	if local { // whoever asks there can read the file with the key anyway
 		h.Node.ShareKEK(token, until)
 	}
-	return &struct{ Body api.MadeInvitation }{api.MadeInvitation{
-		ID: m.ID, Member: slices.ContainsFunc(all, func(s cluster.Status) bool { return s.ID == m.ID }), Peer: all[own].Address,
-		Token: api.PrivateText(token.Text()), BringsKEK: local, ExpiresAt: until.UTC().Format(time.RFC3339),
+	return &struct{ Body api.CreatedInvitation }{api.CreatedInvitation{
+		ID: m.ID, AlreadyMember: slices.ContainsFunc(all, func(s cluster.MemberStatus) bool { return s.ID == m.ID }), Peer: all[own].Address,
+		Token: api.SecretString(token.Text()), IncludesKEK: local, ExpiresAt: until.UTC().Format(time.RFC3339),
 	}}, nil
 }
 
@@ -224,7 +224,7 @@ func (h *API) inviteNode(ctx context.Context, in *struct {
 func nodeAddress(text, own string) (string, error) {
 	if host, port, err := net.SplitHostPort(text); err == nil && host != "" {
 		if _, err := strconv.ParseUint(port, 10, 16); err != nil {
-			return "", request.Invalid("address", "%q is not a port", request.Bounded(port))
+			return "", request.Invalid("address", "%q is not a port", request.Truncate(port))
 		}
 		return text, nil
 	}
@@ -240,7 +240,7 @@ func nodeAddress(text, own string) (string, error) {
 }
 
 // nameFor is the name of the node at an address, or one that no node has or had.
-func (h *API) nameFor(all []cluster.Status, address string) string {
+func (h *API) nameFor(all []cluster.MemberStatus, address string) string {
 	var ids []string
 	for _, s := range all {
 		if s.Address == address {
@@ -248,57 +248,57 @@ func (h *API) nameFor(all []cluster.Status, address string) string {
 		}
 		ids = append(ids, s.ID)
 	}
-	known := h.Replica.Machine().Nodes()
+	known := h.Replica.State().Nodes()
 	for _, i := range known.Invitations() {
 		if i.Address == address {
 			return i.ID
 		}
 	}
-	return known.NextID(ids)
+	return known.NextNodeID(ids)
 }
 
 func (h *API) setAuthority(ctx context.Context, in *struct {
-	request.Reason
-	Body api.NewAuthority
+	request.ReasonParam
+	Body api.ClusterCA
 }) (*struct{}, error) {
-	err := h.Certificates.SetAuthority(ctx, h.actor(ctx, in.Reason.Reason), []byte(in.Body.Certificate), []byte(in.Body.Key))
+	err := h.Certificates.SetCA(ctx, h.actor(ctx, in.ReasonParam.Reason), []byte(in.Body.Certificate), []byte(in.Body.Key))
 	return nil, membership(err)
 }
 
 func (h *API) removeNode(ctx context.Context, in *struct {
 	ID string `path:"id" maxLength:"63"`
-	request.Reason
+	request.ReasonParam
 }) (*clusterReply, error) {
 	known := false
 	for _, s := range h.Members.Status(ctx) {
 		known = known || s.ID == in.ID
 	}
 	if !known {
-		return nil, request.NotFound("id", "there is no node %q", request.Bounded(in.ID))
+		return nil, request.NotFound("id", "there is no node %q", request.Truncate(in.ID))
 	}
 	if err := membership(h.Members.Remove(ctx, in.ID)); err != nil {
 		return nil, err
 	}
-	h.note(ctx, in.Reason.Reason, state.Note{Event: "node.removed", Node: in.ID})
+	h.note(ctx, in.ReasonParam.Reason, state.RecordClusterEvent{Event: "node.removed", Node: in.ID})
 	return h.viewCluster(ctx), nil
 }
 
 // note puts into the audit what was done outside the machine. That is done
 // already: where the note is not taken, the node's own log has it.
-func (h *API) note(ctx context.Context, reason string, n state.Note) {
+func (h *API) note(ctx context.Context, reason string, n state.RecordClusterEvent) {
 	if _, _, err := h.Propose(ctx, reason, n); err != nil {
-		h.Logger.Error("a change is not in the audit", "by", request.From(ctx).Who.ID, "event", n.Event, "peer", n.Node, "reason", reason)
+		h.Logger.Error("a change is not in the audit", "by", request.FromContext(ctx).Caller.ID, "event", n.Event, "peer", n.Node, "reason", reason)
 	}
 }
 
 // membership turns what a change of members came to into a problem. Unlike a
 // defect, its reason is the operator's to read.
 func membership(err error) error {
-	if err == nil || request.AsFailure(err) != nil {
+	if err == nil || request.AsError(err) != nil {
 		return err
 	}
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
-		return request.Unwritten(err)
+		return request.FromProposeError(err)
 	}
-	return request.Problem(http.StatusConflict, api.CodeConflict, "", "%s", err)
+	return request.Errorf(http.StatusConflict, api.CodeConflict, "", "%s", err)
 }

@@ -19,48 +19,48 @@ import (
 const maxSnapshot = 16 << 30
 
 // MaxSaves is how many snapshots are saved at once. Each costs a core, and holds a state.
-const MaxSaves = 4
+const MaxConcurrentSaves = 4
 
 // Snapshots is what the API needs of a *cluster.Backups; see there for the contracts.
 type Snapshots interface {
 	Save(ctx context.Context, w io.Writer) (index uint64, err error)
-	Restore(ctx context.Context, who cluster.Actor, r io.Reader, accept cluster.Accept) (index uint64, err error)
+	Restore(ctx context.Context, who cluster.Actor, r io.Reader, accept cluster.RestoreOptions) (index uint64, err error)
 }
 
 var _ Snapshots = (*cluster.Backups)(nil)
 
 // Backups remembers when a backup was last saved, and the oldest version of the key-encryption key that it needs. Both are zero if
 // that is not known.
-type Backups interface {
-	Saved(at time.Time, kek uint16) error
-	Last() (at time.Time, kek uint16)
+type BackupHistory interface {
+	RecordBackup(at time.Time, kek uint16) error
+	LastBackup() (at time.Time, kek uint16)
 }
 
 func (h *API) registerSnapshots(to *request.Routes) {
 	tags := []string{"Operating"}
 	binary := map[string]*huma.MediaType{"application/octet-stream": {Schema: &huma.Schema{Type: huma.TypeString, Format: "binary"}}}
-	to.AddRaw(huma.Operation{
-		OperationID: "save-snapshot", Method: http.MethodGet, Path: "/v1/cluster/snapshot", Tags: tags, MaxBodyBytes: api.MaxBody,
+	to.RegisterRaw(huma.Operation{
+		OperationID: "save-snapshot", Method: http.MethodGet, Path: "/v1/cluster/snapshot", Tags: tags, MaxBodyBytes: api.MaxBodySize,
 		Summary:     "Save the state of the whole cluster",
 		Description: "Private keys in it are sealed: restoring needs the key-encryption key too. The image is followed by a seal, which proves to a restore that the cluster wrote it. A reply that is cut short is not a snapshot; its checksum says so.",
 		Responses:   map[string]*huma.Response{"200": {Description: "The image", Content: binary}},
-	}, request.Backup, h.saveSnapshot)
-	request.Add(to, huma.Operation{
+	}, request.AccessBackup, h.saveSnapshot)
+	request.Register(to, huma.Operation{
 		OperationID: "snapshot-saved", Method: http.MethodPost, Path: "/v1/cluster/snapshot/saved", Tags: tags,
 		Summary:     "Confirm that a snapshot is complete and safely stored",
 		Description: "The list of what is wrong says if the last one is old, or needs a key-encryption key that was replaced. `authd backup save` does it automatically.",
-	}, request.Backup, func(ctx context.Context, _ *struct{}) (*struct{}, error) {
-		if h.Backups == nil {
+	}, request.AccessBackup, func(ctx context.Context, _ *struct{}) (*struct{}, error) {
+		if h.BackupHistory == nil {
 			return nil, nil
 		}
-		m := request.From(ctx).Machine
+		m := request.FromContext(ctx).State
 		oldest := m.KEKVersion()
-		for version := range m.SealedUnder() {
+		for version := range m.SealedCountByKEK() {
 			oldest = min(oldest, version)
 		}
-		return nil, h.Backups.Saved(h.Now(), oldest)
+		return nil, h.BackupHistory.RecordBackup(h.Now(), oldest)
 	})
-	to.AddRaw(huma.Operation{
+	to.RegisterRaw(huma.Operation{
 		OperationID: "restore-snapshot", Method: http.MethodPost, Path: "/v1/cluster/snapshot", Tags: tags, MaxBodyBytes: maxSnapshot,
 		Summary: "Replace the state of the whole cluster by a saved one",
 		Description: "A snapshot whose private keys this node cannot open is refused: give every node its key-encryption key first. " +
@@ -74,21 +74,21 @@ func (h *API) registerSnapshots(to *request.Routes) {
 		}},
 		RequestBody: &huma.RequestBody{Required: true, Content: binary},
 		Responses:   map[string]*huma.Response{"200": {Description: "The cluster", Content: request.JSONContent(to.Schema(api.Cluster{}))}},
-	}, request.Admin, h.restoreSnapshot)
+	}, request.AccessAdmin, h.restoreSnapshot)
 }
 
 func (h *API) saveSnapshot(w http.ResponseWriter, r *http.Request) {
-	who := request.From(r.Context()).Who
-	if !h.Saves.Take(who.ID, 1) {
-		h.Refused("snapshots")
-		request.Problem(http.StatusTooManyRequests, api.CodeBusy, "", "other snapshots are being saved: wait until one is done").With("Retry-After", "60").Write(w)
+	who := request.FromContext(r.Context()).Caller
+	if !h.SnapshotSlots.TryAcquire(who.ID, 1) {
+		h.OnReject("snapshots")
+		request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "other snapshots are being saved: wait until one is done").WithHeader("Retry-After", "60").Write(w)
 		return
 	}
-	defer h.Saves.Give(who.ID, 1)
+	defer h.SnapshotSlots.Release(who.ID, 1)
 	h.Logger.Info("saving a snapshot of all there is", "token", who.ID, "from", who.Source)
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("Content-Disposition", `attachment; filename="authd.snapshot"`)
-	out := w.(*request.Reply)
+	out := w.(*request.StatusWriter)
 	if _, err := h.Snapshots.Save(r.Context(), out); err != nil {
 		h.Logger.Error("a snapshot was not saved", "error", err)
 		if out.Status != 0 {
@@ -100,13 +100,13 @@ func (h *API) saveSnapshot(w http.ResponseWriter, r *http.Request) {
 }
 
 func (h *API) restoreSnapshot(w http.ResponseWriter, r *http.Request) {
-	req := request.From(r.Context())
+	req := request.FromContext(r.Context())
 	image := http.MaxBytesReader(w, r.Body, maxSnapshot)
 	err := h.lead(r.Context())
 	var index uint64
 	if err == nil {
-		who := cluster.Actor{ID: req.Who.ID, Source: req.Who.Source}
-		accept := cluster.Accept{WithoutKeys: r.URL.Query().Get("without_keys") == "true", Unsealed: r.URL.Query().Get("unsealed") == "true"}
+		who := cluster.Actor{ID: req.Caller.ID, Source: req.Caller.Source}
+		accept := cluster.RestoreOptions{AllowMissingKeys: r.URL.Query().Get("without_keys") == "true", AllowUnsealed: r.URL.Query().Get("unsealed") == "true"}
 		index, err = h.Snapshots.Restore(r.Context(), who, image, accept)
 	}
 	if err != nil {
@@ -122,11 +122,11 @@ func (h *API) restoreSnapshot(w http.ResponseWriter, r *http.Request) {
 // lead takes leadership, because only the leader restores and any node takes the
 // request.
 func (h *API) lead(ctx context.Context) error {
-	id := h.Self
+	id := h.NodeID
 	if id == "" || h.Node.Leader() == id {
 		return nil
 	}
-	if err := h.Members.TransferLeader(ctx, id); err != nil {
+	if err := h.Members.TransferLeadership(ctx, id); err != nil {
 		return fmt.Errorf("this node does not lead and cannot: ask node %s: %w", h.Node.Leader(), err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, leadTime)
@@ -155,21 +155,21 @@ func unrestored(err error) error {
 	var large *http.MaxBytesError
 	switch {
 	case errors.As(err, &large):
-		return request.Problem(http.StatusRequestEntityTooLarge, api.CodeTooLarge, "", "a snapshot has at most %d bytes", large.Limit)
-	case errors.Is(err, cluster.ErrUnknown):
-		return request.Unwritten(err)
+		return request.Errorf(http.StatusRequestEntityTooLarge, api.CodeTooLarge, "", "a snapshot has at most %d bytes", large.Limit)
+	case errors.Is(err, cluster.ErrOutcomeUnknown):
+		return request.FromProposeError(err)
 	case errors.Is(err, cluster.ErrNoLeader):
-		return request.Problem(http.StatusServiceUnavailable, api.CodeNoLeader, "", "nothing was changed: %s", err).With("Retry-After", "1")
+		return request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "nothing was changed: %s", err).WithHeader("Retry-After", "1")
 	}
 	return request.Invalid("", "the snapshot was not restored, nothing was changed: %s", err)
 }
 
 // failed answers an error outside huma.
 func (h *API) failed(w http.ResponseWriter, err error) {
-	if p := request.AsFailure(err); p != nil {
+	if p := request.AsError(err); p != nil {
 		p.Write(w)
 		return
 	}
 	h.Logger.Error("a request was not carried out", "error", fmt.Sprint(err))
-	request.Internal().Write(w)
+	request.InternalServerError().Write(w)
 }

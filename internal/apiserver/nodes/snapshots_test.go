@@ -13,8 +13,8 @@ import (
 func TestASavedBackupIsRemembered(t *testing.T) {
 	h := servertest.New(t)
 	saved := &savedBackup{}
-	h.Configure(func(c *apiserver.Config) { c.Backups = saved })
-	h.Must(http.StatusOK, "GET", "/v1/cluster/snapshot", "")
+	h.Configure(func(c *apiserver.Config) { c.BackupHistory = saved })
+	h.MustDo(http.StatusOK, "GET", "/v1/cluster/snapshot", "")
 	if !saved.at.IsZero() {
 		t.Errorf("saved at %s before anybody has it on a disk", saved.at)
 	}
@@ -25,5 +25,5 @@ func TestASavedBackupIsRemembered(t *testing.T) {
 
 type savedBackup struct{ at time.Time }
 
-func (s *savedBackup) Saved(at time.Time, _ uint16) error { s.at = at; return nil }
-func (s *savedBackup) Last() (time.Time, uint16)          { return s.at, 1 }
+func (s *savedBackup) RecordBackup(at time.Time, _ uint16) error { s.at = at; return nil }
+func (s *savedBackup) LastBackup() (time.Time, uint16)           { return s.at, 1 }

@@ -14,32 +14,32 @@ import (
 
 func (h *API) registerStorageVersion(to *request.Routes) {
 	tags := []string{"Operating"}
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "show-storage-version", Method: http.MethodGet, Path: "/v1/cluster/storage-version", Tags: tags,
 		Summary: "The storage version, which storage version each node's program knows, and what the next one waits for",
-	}, request.Reader, func(ctx context.Context, _ *struct{}) (*struct{ Body api.StorageVersion }, error) {
+	}, request.AccessRead, func(ctx context.Context, _ *struct{}) (*struct{ Body api.StorageVersion }, error) {
 		return &struct{ Body api.StorageVersion }{viewStorageVersion(h.Node.StorageVersion(ctx))}, nil
 	})
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "change-storage-version", Method: http.MethodPatch, Path: "/v1/cluster/storage-version", Tags: tags,
 		Summary:     "Raise the storage version now, or keep it as it is",
 		Description: "The leader raises the storage version automatically when all nodes have known the next one for a day. After that, older programs can't read the data.",
-	}, request.Admin, h.changeStorageVersion)
+	}, request.AccessAdmin, h.changeStorageVersion)
 }
 
 func viewStorageVersion(s cluster.StorageVersionStatus) api.StorageVersion {
-	out := api.StorageVersion{StorageVersion: s.StorageVersion.Number, Pinned: s.Pinned, Next: s.Next.Number, Waits: s.Waits, Nodes: []api.NodeStorageVersion{}}
-	if !s.RisesAt.IsZero() {
-		out.RisesAt = &s.RisesAt
+	out := api.StorageVersion{StorageVersion: s.StorageVersion.Number, Pinned: s.Pinned, Next: s.Next.Number, BlockedBy: s.BlockedReason, Nodes: []api.NodeStorageVersion{}}
+	if !s.RaiseAt.IsZero() {
+		out.RaiseAt = &s.RaiseAt
 	}
 	for _, n := range s.Nodes {
-		out.Nodes = append(out.Nodes, api.NodeStorageVersion{ID: n.ID, Knows: n.Knows, Release: n.Release})
+		out.Nodes = append(out.Nodes, api.NodeStorageVersion{ID: n.ID, MaxSupported: n.MaxSupported, Release: n.Release})
 	}
 	return out
 }
 
 func (h *API) changeStorageVersion(ctx context.Context, in *struct {
-	request.Wait
+	request.WaitParam
 	Body api.StorageVersionChange
 }) (*struct{ Body api.StorageVersion }, error) {
 	c := state.SetStorageVersion{Pin: in.Body.Pin}
@@ -48,14 +48,14 @@ func (h *API) changeStorageVersion(ctx context.Context, in *struct {
 		if in.Body.Pin != nil && *in.Body.Pin {
 			return nil, request.Invalid("raise", "raise and pin contradict each other")
 		}
-		if s.Waits != "" && !(s.Pinned && in.Body.Pin != nil) {
-			return nil, request.Problem(http.StatusConflict, api.CodeConflict, "raise", "the storage version stays %d: %s", s.StorageVersion.Number, s.Waits)
+		if s.BlockedReason != "" && !(s.Pinned && in.Body.Pin != nil) {
+			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "raise", "the storage version stays %d: %s", s.StorageVersion.Number, s.BlockedReason)
 		}
 		if s.Next.Number > s.StorageVersion.Number {
 			c.StorageVersion = s.Next
 		}
 	}
-	if _, err := h.Write(ctx, in.Wait, in.Body.Reason, c); err != nil {
+	if _, err := h.Write(ctx, in.WaitParam, in.Body.Reason, c); err != nil {
 		return nil, err
 	}
 	return &struct{ Body api.StorageVersion }{viewStorageVersion(h.Node.StorageVersion(ctx))}, nil

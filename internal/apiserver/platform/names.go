@@ -27,26 +27,26 @@ type holder struct {
 
 // holding is the part of a path that names a holder.
 type holding interface {
-	holder(r *request.Request, m state.Machine) (holder, error)
+	holder(r *request.Request, m state.State) (holder, error)
 }
 
-func (in ZonePath) holder(_ *request.Request, m state.Machine) (holder, error) {
+func (in ZonePath) holder(_ *request.Request, m state.State) (holder, error) {
 	p, err := findZone(m, in.Zone)
 	if err != nil {
 		return holder{}, err
 	}
-	return holder{apex: p.Apex, records: p.Records, served: p.Served}, nil
+	return holder{apex: p.Apex, records: p.Records, served: p.ServedRRsets}, nil
 }
 
 // ofDomain is the path of a domain.
 type ofDomain request.DomainPath
 
-func (in ofDomain) holder(r *request.Request, m state.Machine) (holder, error) {
-	d, err := request.FindDomain(m, r.Who, in.Domain)
+func (in ofDomain) holder(r *request.Request, m state.State) (holder, error) {
+	d, err := request.FindDomain(m, r.Caller, in.Domain)
 	if err != nil {
 		return holder{}, err
 	}
-	return holder{apex: d.Name, domain: d.ID, records: d.Records, served: func() []zone.RRset { return m.Served(d) }}, nil
+	return holder{apex: d.Name, domain: d.ID, records: d.Records, served: func() []zone.RRset { return m.ServedRRsets(d) }}, nil
 }
 
 // in gives the fields by which a command names the holder.
@@ -63,31 +63,31 @@ const changeDoc = "Adds and removes values in one step and leaves the others alo
 
 // Inputs, without what names the holder.
 type (
-	RecordListing struct {
+	ListRecordsParams struct {
 		Served bool `query:"served" doc:"All records that DNS answers, also those that authd makes itself. Their names are absolute. In a platform zone, the names of domains are left out."`
 	}
-	RecordsChange struct {
-		request.Wait
-		request.Reason
+	ChangeRecordsParams struct {
+		request.WaitParam
+		request.ReasonParam
 		Body api.RecordList
 	}
-	RecordWrite struct {
+	ChangeRecordParams struct {
 		RecordPath
-		request.Wait
-		request.Reason
+		request.WaitParam
+		request.ReasonParam
 		Body api.RecordChange
 	}
-	RecordReplacement struct {
+	PutRecordParams struct {
 		RecordPath
-		request.Wait
-		request.Reason
-		Only bool `query:"only" doc:"The name's records of other types go in the same step. So addresses become a CNAME, and the name is never without records."`
-		Body api.RecordSpec
+		request.WaitParam
+		request.ReasonParam
+		ReplaceAllTypes bool `query:"only" doc:"The name's records of other types go in the same step. So addresses become a CNAME, and the name is never without records."`
+		Body            api.RecordSpec
 	}
-	RecordRemoval struct {
+	DeleteRecordParams struct {
 		RecordPath
-		request.Wait
-		request.Reason
+		request.WaitParam
+		request.ReasonParam
 	}
 )
 
@@ -96,41 +96,41 @@ func (h *records) registerZone(to *request.Routes, path string) {
 		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: []string{"Platform"}, Summary: summary, Description: doc}
 	}
 	record := path + "/{name}/{type}"
-	request.Add(to, op(http.MethodGet, path, "list-zone-records", "List the operator's records of a platform zone", ""), request.Reader, func(ctx context.Context, in *struct {
+	request.Register(to, op(http.MethodGet, path, "list-zone-records", "List the operator's records of a platform zone", ""), request.AccessRead, func(ctx context.Context, in *struct {
 		ZonePath
-		RecordListing
+		ListRecordsParams
 	}) (*recordsReply, error) {
-		return listRecords(ctx, in.ZonePath, in.RecordListing)
+		return listRecords(ctx, in.ZonePath, in.ListRecordsParams)
 	})
-	request.Add(to, op(http.MethodPatch, path, "change-zone-records", "Set several RRsets of a platform zone in one step, and remove those without values", batchDoc), request.Admin, func(ctx context.Context, in *struct {
+	request.Register(to, op(http.MethodPatch, path, "change-zone-records", "Set several RRsets of a platform zone in one step, and remove those without values", batchDoc), request.AccessAdmin, func(ctx context.Context, in *struct {
 		ZonePath
-		RecordsChange
+		ChangeRecordsParams
 	}) (*recordsReply, error) {
-		return h.changeRecords(ctx, in.ZonePath, in.RecordsChange)
+		return h.changeRecords(ctx, in.ZonePath, in.ChangeRecordsParams)
 	})
-	request.Add(to, op(http.MethodPut, record, "put-zone-record", "Set an RRset of a platform zone", ""), request.Admin|request.Conditional, func(ctx context.Context, in *struct {
+	request.Register(to, op(http.MethodPut, record, "put-zone-record", "Set an RRset of a platform zone", ""), request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
 		ZonePath
-		RecordReplacement
+		PutRecordParams
 	}) (*recordReply, error) {
-		return h.putRecord(ctx, in.ZonePath, in.RecordReplacement)
+		return h.putRecord(ctx, in.ZonePath, in.PutRecordParams)
 	})
-	request.Add(to, op(http.MethodDelete, record, "drop-zone-record", "Remove an RRset of a platform zone", ""), request.Admin|request.Conditional, func(ctx context.Context, in *struct {
+	request.Register(to, op(http.MethodDelete, record, "drop-zone-record", "Remove an RRset of a platform zone", ""), request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
 		ZonePath
-		RecordRemoval
+		DeleteRecordParams
 	}) (*struct{}, error) {
-		return nil, h.dropRecord(ctx, in.ZonePath, in.RecordRemoval)
+		return nil, h.dropRecord(ctx, in.ZonePath, in.DeleteRecordParams)
 	})
-	request.Add(to, op(http.MethodGet, record, "show-zone-record", "Show an RRset of a platform zone", ""), request.Reader, func(ctx context.Context, in *struct {
+	request.Register(to, op(http.MethodGet, record, "show-zone-record", "Show an RRset of a platform zone", ""), request.AccessRead, func(ctx context.Context, in *struct {
 		ZonePath
 		RecordPath
 	}) (*recordReply, error) {
-		return showRecord(ctx, request.From(ctx).Machine, in.ZonePath, in.RecordPath)
+		return showRecord(ctx, request.FromContext(ctx).State, in.ZonePath, in.RecordPath)
 	})
-	request.Add(to, op(http.MethodPatch, record, "change-zone-record", "Add and remove single values of an RRset of a platform zone", changeDoc), request.Admin|request.Conditional, func(ctx context.Context, in *struct {
+	request.Register(to, op(http.MethodPatch, record, "change-zone-record", "Add and remove single values of an RRset of a platform zone", changeDoc), request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
 		ZonePath
-		RecordWrite
+		ChangeRecordParams
 	}) (*recordReply, error) {
-		return h.changeRecord(ctx, in.ZonePath, in.RecordWrite)
+		return h.changeRecord(ctx, in.ZonePath, in.ChangeRecordParams)
 	})
 }
 
@@ -141,50 +141,50 @@ func (h *records) registerDomain(to *request.Routes, path string) {
 		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: []string{"Domains"}, Summary: summary, Description: doc}
 	}
 	record := path + "/{name}/{type}"
-	request.Add(to, op(http.MethodGet, path, "list-domain-records", "List the extra records of a domain", ""), request.Reader|request.Tenant, func(ctx context.Context, in *struct {
+	request.Register(to, op(http.MethodGet, path, "list-domain-records", "List the extra records of a domain", ""), request.AccessRead|request.AccessTenantOrApp, func(ctx context.Context, in *struct {
 		request.DomainPath
-		RecordListing
+		ListRecordsParams
 	}) (*recordsReply, error) {
-		return listRecords(ctx, ofDomain(in.DomainPath), in.RecordListing)
+		return listRecords(ctx, ofDomain(in.DomainPath), in.ListRecordsParams)
 	})
-	request.Add(to, op(http.MethodPatch, path, "change-domain-records", "Set several extra RRsets of a delegated domain in one step, and remove those without values", batchDoc), request.OwnTenant, func(ctx context.Context, in *struct {
+	request.Register(to, op(http.MethodPatch, path, "change-domain-records", "Set several extra RRsets of a delegated domain in one step, and remove those without values", batchDoc), request.AccessOwnTenant, func(ctx context.Context, in *struct {
 		request.DomainPath
-		RecordsChange
+		ChangeRecordsParams
 	}) (*recordsReply, error) {
-		return h.changeRecords(ctx, ofDomain(in.DomainPath), in.RecordsChange)
+		return h.changeRecords(ctx, ofDomain(in.DomainPath), in.ChangeRecordsParams)
 	})
-	request.Add(to, op(http.MethodPut, record, "put-domain-record", "Set an extra RRset of a delegated domain", "Names that authd manages are reserved; NS needs scope admin."), request.OwnTenant|request.Conditional, func(ctx context.Context, in *struct {
+	request.Register(to, op(http.MethodPut, record, "put-domain-record", "Set an extra RRset of a delegated domain", "Names that authd manages are reserved; NS needs scope admin."), request.AccessOwnTenant|request.SupportsPreconditions, func(ctx context.Context, in *struct {
 		request.DomainPath
-		RecordReplacement
+		PutRecordParams
 	}) (*recordReply, error) {
-		return h.putRecord(ctx, ofDomain(in.DomainPath), in.RecordReplacement)
+		return h.putRecord(ctx, ofDomain(in.DomainPath), in.PutRecordParams)
 	})
-	request.Add(to, op(http.MethodDelete, record, "drop-domain-record", "Remove an extra RRset of a domain", ""), request.OwnTenant|request.Conditional, func(ctx context.Context, in *struct {
+	request.Register(to, op(http.MethodDelete, record, "drop-domain-record", "Remove an extra RRset of a domain", ""), request.AccessOwnTenant|request.SupportsPreconditions, func(ctx context.Context, in *struct {
 		request.DomainPath
-		RecordRemoval
+		DeleteRecordParams
 	}) (*struct{}, error) {
-		return nil, h.dropRecord(ctx, ofDomain(in.DomainPath), in.RecordRemoval)
+		return nil, h.dropRecord(ctx, ofDomain(in.DomainPath), in.DeleteRecordParams)
 	})
-	request.Add(to, op(http.MethodGet, record, "show-domain-record", "Show an extra RRset of a domain", ""), request.Reader|request.Tenant, func(ctx context.Context, in *struct {
+	request.Register(to, op(http.MethodGet, record, "show-domain-record", "Show an extra RRset of a domain", ""), request.AccessRead|request.AccessTenantOrApp, func(ctx context.Context, in *struct {
 		request.DomainPath
 		RecordPath
 	}) (*recordReply, error) {
-		return showRecord(ctx, request.From(ctx).Machine, ofDomain(in.DomainPath), in.RecordPath)
+		return showRecord(ctx, request.FromContext(ctx).State, ofDomain(in.DomainPath), in.RecordPath)
 	})
-	request.Add(to, op(http.MethodPatch, record, "change-domain-record", "Add and remove single values of an extra RRset of a delegated domain", changeDoc), request.OwnTenant|request.Conditional, func(ctx context.Context, in *struct {
+	request.Register(to, op(http.MethodPatch, record, "change-domain-record", "Add and remove single values of an extra RRset of a delegated domain", changeDoc), request.AccessOwnTenant|request.SupportsPreconditions, func(ctx context.Context, in *struct {
 		request.DomainPath
-		RecordWrite
+		ChangeRecordParams
 	}) (*recordReply, error) {
-		return h.changeRecord(ctx, ofDomain(in.DomainPath), in.RecordWrite)
+		return h.changeRecord(ctx, ofDomain(in.DomainPath), in.ChangeRecordParams)
 	})
 }
 
-func showRecord(ctx context.Context, m state.Machine, of holding, in RecordPath) (*recordReply, error) {
-	o, err := of.holder(request.From(ctx), m)
+func showRecord(ctx context.Context, m state.State, of holding, in RecordPath) (*recordReply, error) {
+	o, err := of.holder(request.FromContext(ctx), m)
 	if err != nil {
 		return nil, err
 	}
-	like, err := in.Read(o.apex, nil)
+	like, err := in.ParseRRset(o.apex, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -197,11 +197,11 @@ func showRecord(ctx context.Context, m state.Machine, of holding, in RecordPath)
 }
 
 func recordOf(s zone.RRset, apex zone.Name) *recordReply {
-	return &recordReply{request.ETag(apply.TagOfRecords([]zone.RRset{s}, s.Owner, s.Type)), viewRecord(s, apex)}
+	return &recordReply{request.FormatETag(apply.RRsetETag([]zone.RRset{s}, s.Owner, s.Type)), viewRecord(s, apex)}
 }
 
-func (h *records) changeRecord(ctx context.Context, of holding, in RecordWrite) (*recordReply, error) {
-	o, err := of.holder(request.From(ctx), request.From(ctx).Machine)
+func (h *records) changeRecord(ctx context.Context, of holding, in ChangeRecordParams) (*recordReply, error) {
+	o, err := of.holder(request.FromContext(ctx), request.FromContext(ctx).State)
 	if err != nil {
 		return nil, err
 	}
@@ -209,31 +209,31 @@ func (h *records) changeRecord(ctx context.Context, of holding, in RecordWrite) 
 	if err != nil {
 		return nil, err
 	}
-	result, err := h.Write(ctx, in.Wait, in.Reason.Reason, command)
+	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, command)
 	if err != nil {
 		return nil, err
 	}
-	out, err := showRecord(ctx, h.Replica.Machine(), of, in.RecordPath)
+	out, err := showRecord(ctx, h.Replica.State(), of, in.RecordPath)
 	if err != nil { // its last value went, now or since
 		out = &recordReply{Body: viewRecord(command.Sets[0], o.apex)}
 		out.Body.TTL, out.Body.Values = 0, []string{}
 	}
-	out.ETag = request.ETag(result.Tag)
+	out.ETag = request.FormatETag(result.ETag)
 	return out, nil
 }
 
 // read makes the command of a PATCH.
-func (in RecordWrite) read(o holder) (c state.SetRecords, err error) {
+func (in ChangeRecordParams) read(o holder) (c state.SetRecords, err error) {
 	body := in.Body
 	if len(body.Add)+len(body.Remove) == 0 && body.TTL == 0 {
 		return c, request.Invalid("add", "nothing to change: give values to add, values to remove, or a ttl")
 	}
-	set, err := in.RecordPath.Read(o.apex, nil)
+	set, err := in.RecordPath.ParseRRset(o.apex, nil)
 	if err != nil {
 		return c, err
 	}
 	c.Apex, c.Domain = o.in()
-	c.Replace, set.TTL = state.NoValues, body.TTL
+	c.Replace, set.TTL = state.ReplaceListedValues, body.TTL
 	if set.Data, err = in.values(o.apex, "add", body.Add); err != nil {
 		return c, err
 	}
@@ -254,13 +254,13 @@ func (in RecordPath) values(apex zone.Name, field string, texts []string) ([][]b
 	if len(texts) == 0 {
 		return nil, nil
 	}
-	set, err := in.Read(apex, &api.RecordSpec{TTL: zone.MinTTL, Values: texts})
+	set, err := in.ParseRRset(apex, &api.RecordSpec{TTL: zone.MinTTL, Values: texts})
 	return set.Data, within(field, "values", err)
 }
 
 // within renames the field of a problem: a part of the body was read as a body of its own.
 func within(field, was string, err error) error {
-	if p, ok := errors.AsType[*request.Failure](err); ok && strings.HasPrefix(p.Field, was) {
+	if p, ok := errors.AsType[*request.Error](err); ok && strings.HasPrefix(p.Field, was) {
 		p.Field = field + p.Field[len(was):]
 	}
 	return err

@@ -17,7 +17,7 @@ func inBothHolders(t *testing.T, run func(h *house, records string)) {
 			h := newHouse(t)
 			records := "/v1/zones/p-dns.test/records/"
 			if what == "domain" {
-				records = "/v1/domains/" + h.Live("acme", "send.customer.example").ID + "/records/"
+				records = "/v1/domains/" + h.AddDelegatedDomain("acme", "send.customer.example").ID + "/records/"
 			}
 			run(h, records)
 		})
@@ -29,22 +29,22 @@ func inBothHolders(t *testing.T, run func(h *house, records string)) {
 func TestTwoChallengesStandAtOneName(t *testing.T) {
 	inBothHolders(t, func(h *house, records string) {
 		path := records + "_acme-challenge/TXT"
-		held := func(a servertest.Answer, ttl uint32, want ...string) {
+		held := func(a servertest.Response, ttl uint32, want ...string) {
 			h.Helper()
-			if got := servertest.Read[api.RecordRR](h, a); got.TTL != ttl || !slices.Equal(got.Values, want) || got.Type != "TXT" || got.Name != "_acme-challenge" {
+			if got := servertest.Decode[api.RRset](h, a); got.TTL != ttl || !slices.Equal(got.Values, want) || got.Type != "TXT" || got.Name != "_acme-challenge" {
 				h.Errorf("%+v, want TTL %d and %q", got, ttl, want)
 			}
 		}
-		held(h.Must(http.StatusOK, "PATCH", path, `{"add":["for-the-name"]}`), 300, `"for-the-name"`)
-		held(h.Must(http.StatusOK, "PATCH", path, `{"add":["for-the-wildcard"],"ttl":60}`), 60, `"for-the-name"`, `"for-the-wildcard"`)
-		held(h.Must(http.StatusOK, "PATCH", path, `{"remove":["for-the-name"]}`), 60, `"for-the-wildcard"`)
-		held(h.Must(http.StatusOK, "PATCH", path, `{"remove":["for-the-name"]}`), 60, `"for-the-wildcard"`)
-		held(h.Must(http.StatusOK, "GET", path, ""), 60, `"for-the-wildcard"`)
-		last := h.Must(http.StatusOK, "PATCH", path, `{"remove":["for-the-wildcard"]}`)
+		held(h.MustDo(http.StatusOK, "PATCH", path, `{"add":["for-the-name"]}`), 300, `"for-the-name"`)
+		held(h.MustDo(http.StatusOK, "PATCH", path, `{"add":["for-the-wildcard"],"ttl":60}`), 60, `"for-the-name"`, `"for-the-wildcard"`)
+		held(h.MustDo(http.StatusOK, "PATCH", path, `{"remove":["for-the-name"]}`), 60, `"for-the-wildcard"`)
+		held(h.MustDo(http.StatusOK, "PATCH", path, `{"remove":["for-the-name"]}`), 60, `"for-the-wildcard"`)
+		held(h.MustDo(http.StatusOK, "GET", path, ""), 60, `"for-the-wildcard"`)
+		last := h.MustDo(http.StatusOK, "PATCH", path, `{"remove":["for-the-wildcard"]}`)
 		if held(last, 0); last.Header().Get("ETag") != "" {
 			h.Error("what is gone has an ETag")
 		}
-		h.Must(http.StatusNotFound, "GET", path, "")
+		h.MustDo(http.StatusNotFound, "GET", path, "")
 	})
 }
 
@@ -52,20 +52,20 @@ func TestTwoChallengesStandAtOneName(t *testing.T) {
 // for as long as resolvers keep that (RFC 2308 section 5).
 func TestAddressesBecomeACNAMEInOneRequest(t *testing.T) {
 	inBothHolders(t, func(h *house, records string) {
-		h.Must(http.StatusOK, "PUT", records+"www/A", `{"ttl":300,"values":["192.0.2.1"]}`)
-		h.Must(http.StatusOK, "PUT", records+"www/AAAA", `{"ttl":300,"values":["2001:db8::1"]}`)
-		h.Must(http.StatusUnprocessableEntity, "PUT", records+"www/CNAME", `{"ttl":300,"values":["cdn.example."]}`)
-		h.Must(http.StatusOK, "PUT", records+"www/CNAME?only=true", `{"ttl":300,"values":["cdn.example."]}`)
-		h.Must(http.StatusNotFound, "GET", records+"www/A", "")
-		h.Must(http.StatusNotFound, "GET", records+"www/AAAA", "")
-		h.Must(http.StatusOK, "PUT", records+"www/A?only=true", `{"ttl":300,"values":["192.0.2.1"]}`)
-		h.Must(http.StatusNotFound, "GET", records+"www/CNAME", "")
+		h.MustDo(http.StatusOK, "PUT", records+"www/A", `{"ttl":300,"values":["192.0.2.1"]}`)
+		h.MustDo(http.StatusOK, "PUT", records+"www/AAAA", `{"ttl":300,"values":["2001:db8::1"]}`)
+		h.MustDo(http.StatusUnprocessableEntity, "PUT", records+"www/CNAME", `{"ttl":300,"values":["cdn.example."]}`)
+		h.MustDo(http.StatusOK, "PUT", records+"www/CNAME?only=true", `{"ttl":300,"values":["cdn.example."]}`)
+		h.MustDo(http.StatusNotFound, "GET", records+"www/A", "")
+		h.MustDo(http.StatusNotFound, "GET", records+"www/AAAA", "")
+		h.MustDo(http.StatusOK, "PUT", records+"www/A?only=true", `{"ttl":300,"values":["192.0.2.1"]}`)
+		h.MustDo(http.StatusNotFound, "GET", records+"www/CNAME", "")
 	})
 }
 
 func TestBadChangesOfNamesChangeNothing(t *testing.T) {
 	inBothHolders(t, func(h *house, records string) {
-		h.Must(http.StatusOK, "PUT", records+"www/A", `{"ttl":300,"values":["192.0.2.1"]}`)
+		h.MustDo(http.StatusOK, "PUT", records+"www/A", `{"ttl":300,"values":["192.0.2.1"]}`)
 		before := h.Snapshot()
 		for what, c := range map[string]struct{ method, path, body, field string }{
 			"nothing to change":     {"PATCH", "www/A", `{}`, "add"},
@@ -79,7 +79,7 @@ func TestBadChangesOfNamesChangeNothing(t *testing.T) {
 			"only a bad value":      {"PUT", "www/AAAA?only=true", `{"values":["192.0.2.1"]}`, "values"},
 			"a name outside":        {"PUT", "www.elsewhere.test./A?only=true", `{"values":["192.0.2.1"]}`, "name"},
 		} {
-			if a := h.Ask(c.method, records+c.path, c.body); a.Code != http.StatusUnprocessableEntity || c.field != "" && a.Problem.Field != c.field {
+			if a := h.Do(c.method, records+c.path, c.body); a.Code != http.StatusUnprocessableEntity || c.field != "" && a.Problem.Field != c.field {
 				h.Errorf("%s: %d %s", what, a.Code, a.Body)
 			}
 		}
@@ -92,7 +92,7 @@ func TestBadChangesOfNamesChangeNothing(t *testing.T) {
 // NS records that an admin set hand a part of the domain to others: a tenant can't take them away.
 func TestTenantsKeepWhatAnAdminSet(t *testing.T) {
 	h := newHouse(t)
-	records := "/v1/domains/" + h.Live("acme", "send.customer.example").ID + "/records/"
+	records := "/v1/domains/" + h.AddDelegatedDomain("acme", "send.customer.example").ID + "/records/"
 	const ns, address = `{"values":["ns.other.test."]}`, `{"values":["192.0.2.1"]}`
 	ask := func(scope string, want int, method, path, body string) {
 		t.Helper()

@@ -21,12 +21,12 @@ import (
 const parentTime = 20 * time.Second
 
 func (h *platformZones) registerParents(to *request.Routes) {
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "check-zone-parent", Method: http.MethodGet, Path: "/v1/zones/{zone}/parent", Tags: []string{"Platform"},
 		Summary:     "Compare a platform zone with what its parent zone delegates to",
 		Description: "The parent's own servers are asked now, which takes up to 20 seconds where they are silent. The leader checks every few minutes: GET /v1/wrong has what differs.",
-	}, request.Reader, func(ctx context.Context, in *ZonePath) (*struct{ Body api.ParentCheck }, error) {
-		m := request.From(ctx).Machine
+	}, request.AccessRead, func(ctx context.Context, in *ZonePath) (*struct{ Body api.ParentCheck }, error) {
+		m := request.FromContext(ctx).State
 		p, err := findZone(m, in.Zone)
 		if err != nil {
 			return nil, err
@@ -36,20 +36,20 @@ func (h *platformZones) registerParents(to *request.Routes) {
 		check := h.leader.CheckParent(ctx, p.Apex)
 		out := viewParentCheck(check)
 		if out.Want = parentOf(viewZone(m, p)); len(check.DS) > 0 {
-			out.Want.Records = append(out.Want.Records, api.RecordRR{Name: p.Apex.String(), Type: "DS", TTL: zone.TTLNS, Values: check.DS})
+			out.Want.Records = append(out.Want.Records, api.RRset{Name: p.Apex.String(), Type: "DS", TTL: zone.TTLNS, Values: check.DS})
 		}
-		if p.DownSince != 0 && out.Status == "same" {
-			out.Notes = append(out.Notes, fmt.Sprintf("resolvers did not find the zone at %s. Keys whose records point into it sign again when it has been found for an hour", request.Moment(p.DownSince).Format(time.RFC3339)))
+		if p.UnresolvableSince != 0 && out.Status == "same" {
+			out.Notes = append(out.Notes, fmt.Sprintf("resolvers did not find the zone at %s. Keys whose records point into it sign again when it has been found for an hour", request.UnixTime(p.UnresolvableSince).Format(time.RFC3339)))
 		}
 		return &struct{ Body api.ParentCheck }{out}, nil
 	})
 }
 
 // parentOf is what the parent of a platform zone should have.
-func parentOf(z api.Zone) api.Parent {
-	out := api.Parent{Zone: z.Zone, NS: z.NS, Records: []api.RecordRR{}}
-	ns := api.RecordRR{Name: z.Zone + ".", Type: zone.TypeNS.String(), TTL: zone.TTLNS}
-	var glue []api.RecordRR
+func parentOf(z api.Zone) api.ParentDelegation {
+	out := api.ParentDelegation{Zone: z.Zone, NS: z.NS, Records: []api.RRset{}}
+	ns := api.RRset{Name: z.Zone + ".", Type: zone.TypeNS.String(), TTL: zone.TTLNS}
+	var glue []api.RRset
 	for _, s := range z.NS {
 		ns.Values = append(ns.Values, s.Name)
 		for _, a := range s.Addresses {
@@ -57,7 +57,7 @@ func parentOf(z api.Zone) api.Parent {
 			if strings.Contains(a, ":") {
 				kind = zone.TypeAAAA
 			}
-			glue = append(glue, api.RecordRR{Name: s.Name, Type: kind.String(), TTL: zone.TTLServer, Values: []string{a}})
+			glue = append(glue, api.RRset{Name: s.Name, Type: kind.String(), TTL: zone.TTLNameServer, Values: []string{a}})
 		}
 	}
 	if len(ns.Values) > 0 {
@@ -78,7 +78,7 @@ func viewParentCheck(c leader.ParentCheck) api.ParentCheck {
 		}
 	}
 	for _, s := range c.Servers {
-		server := api.ParentServer{Server: s.Server, NS: []api.ParentNS{}, DS: len(s.DS) > 0, DSRecords: s.DS, Unknown: s.Unknown}
+		server := api.ParentServer{Server: s.Server, NS: []api.ParentNS{}, HasDS: len(s.DS) > 0, DSRecords: s.DS, UnknownReason: s.QueryProblem}
 		for _, name := range s.NS {
 			var glue []netip.Addr
 			for _, g := range s.Glue {
@@ -86,15 +86,15 @@ func viewParentCheck(c leader.ParentCheck) api.ParentCheck {
 					glue = append(glue, g.Address)
 				}
 			}
-			server.NS = append(server.NS, api.ParentNS{Name: name.String(), Addresses: request.Texts(glue)})
+			server.NS = append(server.NS, api.ParentNS{Name: name.String(), Addresses: request.Strings(glue)})
 		}
 		out.Servers = append(out.Servers, server)
 	}
-	for _, s := range c.Silent {
-		out.Silent = append(out.Silent, api.ParentNS{Name: s.Name.String(), Addresses: []string{s.Address.String()}})
+	for _, s := range c.UnreachableServers {
+		out.UnreachableServers = append(out.UnreachableServers, api.ParentNS{Name: s.Name.String(), Addresses: []string{s.Address.String()}})
 	}
 	for _, d := range c.Differences {
-		out.Differences = append(out.Differences, api.ParentDifference{Kind: d.Kind, Name: d.Name.String(), Message: d.Message, Do: d.Do})
+		out.Differences = append(out.Differences, api.ParentDifference{Kind: d.Kind, Name: d.Name.String(), Message: d.Message, Remedy: d.Remedy})
 	}
 	slices.Sort(out.Notes)
 	return out

@@ -18,16 +18,16 @@ import (
 func TestPlatformZoneIsShownBesideItsParent(t *testing.T) {
 	h := newHouse(t)
 	ns1 := servertest.MustName("ns1.p-dns.test")
-	h.ParentZone = leader.ParentCheck{
+	h.ParentCheck = leader.ParentCheck{
 		Parent: servertest.MustName("test"), Status: "differs", DS: []string{"1 13 2 BB"},
 		Servers: []zone.ParentServer{
 			{Server: "a.nic.test./192.0.2.11", NS: []zone.Name{ns1}, Glue: []zone.Glue{{Name: ns1, Address: netip.MustParseAddr("192.0.2.9")}}, DS: []string{"1 13 2 AA"}},
-			{Server: "b.nic.test./192.0.2.12", Unknown: "i/o timeout"},
+			{Server: "b.nic.test./192.0.2.12", QueryProblem: "i/o timeout"},
 		},
-		Differences: []leader.ParentDifference{{Kind: "glue", Name: ns1, Message: "old", Do: "change it"}},
+		Differences: []leader.ParentDifference{{Kind: "glue", Name: ns1, Message: "old", Remedy: "change it"}},
 	}
-	c := servertest.Read[api.ParentCheck](h, h.Must(http.StatusOK, "GET", "/v1/zones/p-dns.test/parent", ""))
-	if c.Zone != "p-dns.test" || c.Parent != "test" || c.Status != "differs" || len(c.Want.Records) < 2 || len(c.Servers) != 2 || c.Servers[1].Unknown == "" {
+	c := servertest.Decode[api.ParentCheck](h, h.MustDo(http.StatusOK, "GET", "/v1/zones/p-dns.test/parent", ""))
+	if c.Zone != "p-dns.test" || c.Parent != "test" || c.Status != "differs" || len(c.Want.Records) < 2 || len(c.Servers) != 2 || c.Servers[1].UnknownReason == "" {
 		t.Errorf("%+v", c)
 	}
 	if last := c.Want.Records[len(c.Want.Records)-1]; last.Name != "p-dns.test." || last.Type != "DS" || !slices.Equal(last.Values, []string{"1 13 2 BB"}) {
@@ -36,15 +36,15 @@ func TestPlatformZoneIsShownBesideItsParent(t *testing.T) {
 	if want := []api.ParentNS{{Name: "ns1.p-dns.test.", Addresses: []string{"192.0.2.9"}}}; !reflect.DeepEqual(c.Servers[0].NS, want) {
 		t.Errorf("%+v", c.Servers[0])
 	}
-	if s := c.Servers[0]; !s.DS || !slices.Equal(s.DSRecords, []string{"1 13 2 AA"}) {
+	if s := c.Servers[0]; !s.HasDS || !slices.Equal(s.DSRecords, []string{"1 13 2 AA"}) {
 		t.Errorf("%+v", s)
 	}
-	if want := []api.ParentDifference{{Kind: "glue", Name: "ns1.p-dns.test.", Message: "old", Do: "change it"}}; !reflect.DeepEqual(c.Differences, want) {
+	if want := []api.ParentDifference{{Kind: "glue", Name: "ns1.p-dns.test.", Message: "old", Remedy: "change it"}}; !reflect.DeepEqual(c.Differences, want) {
 		t.Errorf("%+v", c.Differences)
 	}
 	// Past the server's write timeout the client would get a closed connection.
-	if most := time.Now().Add(listen.DefaultLimits().Write); h.CheckEnds.IsZero() || !h.CheckEnds.Before(most) {
-		t.Errorf("a check may last until %v, a reply is possible until %v", h.CheckEnds, most)
+	if most := time.Now().Add(listen.DefaultLimits().WriteTimeout); h.ParentCheckDeadline.IsZero() || !h.ParentCheckDeadline.Before(most) {
+		t.Errorf("a check may last until %v, a reply is possible until %v", h.ParentCheckDeadline, most)
 	}
-	h.Must(http.StatusNotFound, "GET", "/v1/zones/other.test/parent", "")
+	h.MustDo(http.StatusNotFound, "GET", "/v1/zones/other.test/parent", "")
 }

@@ -20,20 +20,20 @@ import (
 
 // API answers these requests. Its fields are what it needs.
 type API struct {
-	Writer    *request.Writer
-	Walks     *request.Walks
-	Leader    Leader
-	Secrets   Secrets
-	Customers dnscheck.Prober // asks mail vendors' DNS; nil: this node cannot ask
-	Words     *i18n.Catalog   // the languages of customers
-	Lab       bool            // domain verification may be switched off
+	Writer                 *request.Writer
+	ScanLimiter            *request.ScanLimiter
+	Leader                 Leader
+	Secrets                Secrets
+	CustomerDNS            dnscheck.Prober // asks mail vendors' DNS; nil: this node cannot ask
+	Catalog                *i18n.Catalog   // the languages of customers
+	CanDisableVerification bool            // domain verification may be switched off
 }
 
 // Leader is what the platform needs of a *leader.Leader; see there for the contracts.
 type Leader interface {
 	CheckParent(ctx context.Context, apex zone.Name) leader.ParentCheck
-	NotServing(ctx context.Context, addresses []netip.Addr) (message []string)
-	Secondaries(ctx context.Context) ([]leader.SecondaryState, bool)
+	CheckServerAddresses(ctx context.Context, addresses []netip.Addr) (message []string)
+	ListSecondaryStates(ctx context.Context) ([]leader.SecondaryState, bool)
 }
 
 // Secrets encrypts what the nodes share with secondaries.
@@ -45,9 +45,9 @@ type Secrets interface {
 // Register adds the operations.
 func (h *API) Register(to *request.Routes) {
 	(&platformZones{h.Writer, h.Leader}).Register(to)
-	(&servers{h.Writer, h.Secrets, h.Leader.Secondaries, h.Leader.CheckParent, h.Leader.NotServing}).Register(to)
+	(&servers{h.Writer, h.Secrets, h.Leader.ListSecondaryStates, h.Leader.CheckParent, h.Leader.CheckServerAddresses}).Register(to)
 	(&records{h.Writer}).Register(to)
-	(&pools{h.Writer, h.Walks, h.Customers}).Register(to)
-	(&settings{h.Writer, h.Lab, h.Leader.CheckParent, h.Leader.NotServing}).Register(to)
-	(&tenants{h.Writer, h.Words}).Register(to)
+	(&pools{h.Writer, h.ScanLimiter, h.CustomerDNS}).Register(to)
+	(&settings{h.Writer, h.CanDisableVerification, h.Leader.CheckParent, h.Leader.CheckServerAddresses}).Register(to)
+	(&tenants{h.Writer, h.Catalog}).Register(to)
 }

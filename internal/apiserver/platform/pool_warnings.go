@@ -28,10 +28,10 @@ const (
 const maxOutsiders = 5
 
 // outsiders warns of domains that came into a pool before it was limited to others.
-func outsiders(m state.Machine, p *platform.Pool) []string {
+func outsiders(m state.State, p *platform.Pool) []string {
 	var names []string
 	count := 0
-	for d := range m.Outsiders(p) {
+	for d := range m.DomainsOfUnlistedTenants(p) {
 		if count++; count <= maxOutsiders {
 			names = append(names, fmt.Sprintf("%s of tenant %s", d.Name.Host(), d.Tenant))
 		}
@@ -47,12 +47,12 @@ func outsiders(m state.Machine, p *platform.Pool) []string {
 
 // poolWarnings are what of a pool cannot work as the platform zones are now, and whose
 // domains are in it that could not come in today.
-func poolWarnings(m state.Machine, p *platform.Pool) []string {
+func poolWarnings(m state.State, p *platform.Pool) []string {
 	return append(poolFaults(m, p), outsiders(m, p)...)
 }
 
 // poolFaults are what of a pool cannot work as the platform zones are now.
-func poolFaults(m state.Machine, p *platform.Pool) (list []string) {
+func poolFaults(m state.State, p *platform.Pool) (list []string) {
 	if len(p.SPF) == 0 {
 		list = append(list, fmt.Sprintf("spf: the pool has no addresses, so receivers believe that no server may send for its domains: authd pool set %s --spf ip4:ADDRESS", p.ID))
 	}
@@ -61,43 +61,43 @@ func poolFaults(m state.Machine, p *platform.Pool) (list []string) {
 	}
 	for i, mx := range p.MX {
 		if mx.Host == zone.Root {
-			list = append(list, request.Indexed("mx", i)+": a null MX says that bounces are not taken, and receivers may refuse mail from such a domain (RFC 7505 section 4.2): name a host")
+			list = append(list, request.IndexedField("mx", i)+": a null MX says that bounces are not taken, and receivers may refuse mail from such a domain (RFC 7505 section 4.2): name a host")
 			continue
 		}
 		switch at, apex := standing(m, mx.Host); at {
 		case hostBare:
 			list = append(list, fmt.Sprintf("%s.host: %s has no address in the platform zone %s, so mail to it bounces: add an A or AAAA record",
-				request.Indexed("mx", i), mx.Host.Host(), apex.Host()))
+				request.IndexedField("mx", i), mx.Host.Host(), apex.Host()))
 		case hostAlias:
 			list = append(list, fmt.Sprintf("%s.host: %s is an alias (CNAME), which an MX must not name (RFC 2181 section 10.3): give it addresses, or name its target",
-				request.Indexed("mx", i), mx.Host.Host()))
+				request.IndexedField("mx", i), mx.Host.Host()))
 		}
 	}
-	if p.Delegated && p.OwnFrom {
+	if p.PrefersDelegation && p.RequiresExactFrom {
 		list = append(list, fmt.Sprintf("delegated: %s refuses mail From: customer.example if the customer delegates a name below it, so nobody can add a customer who typed such a domain: authd pool set %s --no-delegated", p.Vendor, p.ID))
 	}
-	if n := p.ClickCNAME; n != "" {
+	if n := p.TrackingCNAME; n != "" {
 		if at, apex := standing(m, n); at == hostBare {
 			list = append(list, fmt.Sprintf("click.cname: %s has no address in the platform zone %s, so tracking links do not work: add an A or AAAA record", n.Host(), apex.Host()))
 		}
 	}
-	switch signer, why := m.PlatformSigner(p); {
+	switch signer, why := m.CosigningDomain(p); {
 	case why != "":
-		list = append(list, fmt.Sprintf("also_signs: %s %s, so it signs nothing: repair that domain, or clear also_signs and set it again", p.AlsoSigns.Host(), why))
-	case signer != nil && !signer.VerifiableAt(signer.Ring(), m.Time()):
-		list = append(list, fmt.Sprintf("also_signs: receivers cannot verify the signatures of %s now: authd check %s says why", p.AlsoSigns.Host(), p.AlsoSigns.Host()))
+		list = append(list, fmt.Sprintf("also_signs: %s %s, so it signs nothing: repair that domain, or clear also_signs and set it again", p.CosigningDomain.Host(), why))
+	case signer != nil && !signer.IsVerifiableAt(signer.Ring(), m.Time()):
+		list = append(list, fmt.Sprintf("also_signs: receivers cannot verify the signatures of %s now: authd check %s says why", p.CosigningDomain.Host(), p.CosigningDomain.Host()))
 	}
 	return list
 }
 
 // standing says what platform zones hold for a host, and which it lies in.
-func standing(m state.Machine, host zone.Name) (at hostState, apex zone.Name) {
-	for p := range m.Zones().Platforms() {
+func standing(m state.State, host zone.Name) (at hostState, apex zone.Name) {
+	for p := range m.PlatformConfig().AllZones() {
 		if !host.In(p.Apex) {
 			continue
 		}
 		if host != p.Apex && host.Parent() == p.Apex {
-			if _, ok := m.Zones().NameServer(host.Label()); ok {
+			if _, ok := m.PlatformConfig().NameServer(host.FirstLabel()); ok {
 				return hostAddressed, p.Apex
 			}
 		}
@@ -109,7 +109,7 @@ func standing(m state.Machine, host zone.Name) (at hostState, apex zone.Name) {
 // standingIn is standing in one zone: by records of the name's own, or of a wildcard
 // above it. A wildcard that another name hides (RFC 4592 section 2.2.1) counts too:
 // better no warning than a wrong one.
-func standingIn(p *platform.Platform, host zone.Name) hostState {
+func standingIn(p *platform.Zone, host zone.Name) hostState {
 	at := hostBare
 	for i := range p.Records {
 		r := &p.Records[i]
@@ -117,7 +117,7 @@ func standingIn(p *platform.Platform, host zone.Name) hostState {
 		switch own := r.Owner == host; {
 		case r.Type == zone.TypeNS && r.Owner != p.Apex && host.In(r.Owner):
 			return hostElsewhere
-		case !own && (r.Owner.Label() != "*" || host == above || !host.In(above)):
+		case !own && (r.Owner.FirstLabel() != "*" || host == above || !host.In(above)):
 		case r.Type == zone.TypeA || r.Type == zone.TypeAAAA:
 			at = hostAddressed
 		case r.Type == zone.TypeCNAME && at == hostBare:
@@ -128,9 +128,9 @@ func standingIn(p *platform.Platform, host zone.Name) hostState {
 }
 
 // Faults are the faults of pools that a change brings. Those of pools that the change is about are in its reply.
-func Faults(was, is state.Machine, commands []state.Command) (list []string) {
-	for p := range is.Zones().Pools() {
-		before, ok := was.Zones().Pool(p.ID)
+func NewPoolWarnings(was, is state.State, commands []state.Command) (list []string) {
+	for p := range is.PlatformConfig().Pools() {
+		before, ok := was.PlatformConfig().Pool(p.ID)
 		if !ok || slices.ContainsFunc(commands, func(c state.Command) bool { put, is := c.(platform.PutPool); return is && put.ID == p.ID }) {
 			continue
 		}

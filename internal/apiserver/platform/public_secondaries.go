@@ -20,23 +20,23 @@ import (
 type askServers func(ctx context.Context, addresses []netip.Addr) (silent []string)
 
 // beforeHiding refuses to hide the nodes while a secondary does not answer.
-func (ask askServers) beforeHiding(ctx context.Context, m state.Machine) error {
-	for _, secondary := range m.Zones().PublicSecondaries() {
+func (ask askServers) beforeHiding(ctx context.Context, m state.State) error {
+	for _, secondary := range m.PlatformConfig().PublicSecondaries() {
 		if silent := ask(ctx, secondary.Addresses); len(silent) > 0 {
-			return request.Problem(http.StatusConflict, api.CodeConflict, "hidden_nodes", "resolvers would ask the secondary %s, and %s: repair it first, or take it out with authd server off", secondary.Name, strings.Join(silent, "; "))
+			return request.Errorf(http.StatusConflict, api.CodeConflict, "hidden_nodes", "resolvers would ask the secondary %s, and %s: repair it first, or take it out with authd server off", secondary.Name, strings.Join(silent, "; "))
 		}
 	}
 	return nil
 }
 
 // lastThatAnswers refuses to take away a name server or secondary if resolvers have no other one that answers.
-func (ask askServers) lastThatAnswers(ctx context.Context, m state.Machine, name string) error {
+func (ask askServers) lastThatAnswers(ctx context.Context, m state.State, name string) error {
 	all := make(map[string][]netip.Addr) // whom resolvers ask for all customers
-	for s := range m.Zones().PublicServers() {
+	for s := range m.PlatformConfig().PublicServers() {
 		all[s.Label] = s.Addresses
 	}
-	if m.Zones().Hidden() {
-		for _, secondary := range m.Zones().PublicSecondaries() {
+	if m.PlatformConfig().NodesHidden() {
+		for _, secondary := range m.PlatformConfig().PublicSecondaries() {
 			all[secondary.Name] = secondary.Addresses
 		}
 	}
@@ -52,5 +52,5 @@ func (ask askServers) lastThatAnswers(ctx context.Context, m state.Machine, name
 		}
 		warnings = append(warnings, silent...)
 	}
-	return request.Problem(http.StatusConflict, api.CodeConflict, "name", "%s is the only name server that answers resolvers for all customers: first repair another one. %s", name, strings.Join(warnings, "; "))
+	return request.Errorf(http.StatusConflict, api.CodeConflict, "name", "%s is the only name server that answers resolvers for all customers: first repair another one. %s", name, strings.Join(warnings, "; "))
 }

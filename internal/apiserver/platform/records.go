@@ -16,7 +16,7 @@ import (
 type (
 	recordReply struct {
 		ETag string `header:"ETag" doc:"Of the TTL and the values; for If-Match."`
-		Body api.RecordRR
+		Body api.RRset
 	}
 	recordsReply struct{ Body api.RecordList }
 	RecordPath   struct {
@@ -34,23 +34,23 @@ func (h *records) Register(to *request.Routes) {
 	h.registerDomain(to, "/v1/domains/{domain}/records")
 }
 
-func listRecords(ctx context.Context, of holding, in RecordListing) (*recordsReply, error) {
-	o, err := of.holder(request.From(ctx), request.From(ctx).Machine)
+func listRecords(ctx context.Context, of holding, in ListRecordsParams) (*recordsReply, error) {
+	o, err := of.holder(request.FromContext(ctx), request.FromContext(ctx).State)
 	if err != nil {
 		return nil, err
 	}
 	if in.Served {
 		return &recordsReply{api.RecordList{Items: viewRecords(o.served(), zone.Root)}}, nil
 	}
-	if request.From(ctx).ForHistory { // for the history, with whole names
+	if request.FromContext(ctx).StateOnly { // for the history, with whole names
 		o.apex = zone.Root
 	}
 	return &recordsReply{api.RecordList{Items: viewRecords(o.records, o.apex)}}, nil
 }
 
 // changeRecords sets several RRsets in one step, and removes those without values.
-func (h *records) changeRecords(ctx context.Context, of holding, in RecordsChange) (*recordsReply, error) {
-	o, err := of.holder(request.From(ctx), request.From(ctx).Machine)
+func (h *records) changeRecords(ctx context.Context, of holding, in ChangeRecordsParams) (*recordsReply, error) {
+	o, err := of.holder(request.FromContext(ctx), request.FromContext(ctx).State)
 	if err != nil {
 		return nil, err
 	}
@@ -61,16 +61,16 @@ func (h *records) changeRecords(ctx context.Context, of holding, in RecordsChang
 		if len(one.Values) == 0 {
 			spec = nil
 		}
-		set, err := RecordPath{one.Name, one.Type}.Read(o.apex, spec)
+		set, err := RecordPath{one.Name, one.Type}.ParseRRset(o.apex, spec)
 		if err != nil {
 			return nil, inItem(i, err)
 		}
 		c.Sets = append(c.Sets, set)
 	}
-	if _, err := h.Write(ctx, in.Wait, in.Reason.Reason, c); err != nil {
+	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, c); err != nil {
 		return nil, inItem(rejectedItem(c.Sets, err), err)
 	}
-	if o, err = of.holder(request.From(ctx), h.Replica.Machine()); err != nil {
+	if o, err = of.holder(request.FromContext(ctx), h.Replica.State()); err != nil {
 		return nil, err
 	}
 	return &recordsReply{api.RecordList{Items: viewRecords(o.records, o.apex)}}, nil
@@ -79,65 +79,65 @@ func (h *records) changeRecords(ctx context.Context, of holding, in RecordsChang
 // rejectedItem returns the index of the RRset for which the state machine rejected a batch, or -1
 // if err concerns none of them.
 func rejectedItem(sets []zone.RRset, err error) int {
-	p, ok := errors.AsType[*request.Failure](err)
-	if !ok || p.Refusal() == nil {
+	p, ok := errors.AsType[*request.Error](err)
+	if !ok || p.Rejection() == nil {
 		return -1
 	}
-	r := p.Refusal()
+	r := p.Rejection()
 	return slices.IndexFunc(sets, func(s zone.RRset) bool { return s.Owner == r.Owner && s.Type == r.Type })
 }
 
 // inItem qualifies the field of err with item i of a batch, as in "items[2].ttl". It returns err
 // unchanged if i is negative.
 func inItem(i int, err error) error {
-	if p, ok := errors.AsType[*request.Failure](err); ok && i >= 0 {
-		p.Field = request.Indexed("items", i) + "." + p.Field
+	if p, ok := errors.AsType[*request.Error](err); ok && i >= 0 {
+		p.Field = request.IndexedField("items", i) + "." + p.Field
 	}
 	return err
 }
 
-func (h *records) putRecord(ctx context.Context, of holding, in RecordReplacement) (*recordReply, error) {
-	o, err := of.holder(request.From(ctx), request.From(ctx).Machine)
+func (h *records) putRecord(ctx context.Context, of holding, in PutRecordParams) (*recordReply, error) {
+	o, err := of.holder(request.FromContext(ctx), request.FromContext(ctx).State)
 	if err != nil {
 		return nil, err
 	}
-	set, err := in.Read(o.apex, &in.Body)
+	set, err := in.ParseRRset(o.apex, &in.Body)
 	if err != nil {
 		// That a name is managed is worth more than what is wrong with the value.
-		if managed := zone.CheckManaged(o.apex, set); o.domain != (state.ID{}) && set.Owner != "" && managed != nil {
+		if managed := zone.CheckManagedConflict(o.apex, set); o.domain != (state.ID{}) && set.Owner != "" && managed != nil {
 			return nil, request.Invalid("values", "%s", managed)
 		}
 		return nil, err
 	}
 	c := state.SetRecords{}
-	if in.Only {
-		c.Replace = state.AllOfName
+	if in.ReplaceAllTypes {
+		c.Replace = state.ReplaceAllTypes
 	}
-	if err := h.setRecord(ctx, o, c, set, in.Wait, in.Reason); err != nil {
+	if err := h.setRecord(ctx, o, c, set, in.WaitParam, in.ReasonParam); err != nil {
 		return nil, err
 	}
 	return recordOf(set, o.apex), nil
 }
 
-func (h *records) dropRecord(ctx context.Context, of holding, in RecordRemoval) error {
-	o, err := of.holder(request.From(ctx), request.From(ctx).Machine)
+func (h *records) dropRecord(ctx context.Context, of holding, in DeleteRecordParams) error {
+	o, err := of.holder(request.FromContext(ctx), request.FromContext(ctx).State)
 	if err != nil {
 		return err
 	}
-	set, err := in.Read(o.apex, nil)
+	set, err := in.ParseRRset(o.apex, nil)
 	if err != nil {
 		return err
 	}
-	if _, done, err := h.Again(ctx, in.Wait); done {
+	if _, done, err := h.PreviousResult(ctx, in.WaitParam); done {
 		return err
 	}
-	if !Holds(o.records, set) {
+	if !ContainsRRset(o.records, set) {
 		return noRecord(set, o.apex)
 	}
-	return h.setRecord(ctx, o, state.SetRecords{}, set, in.Wait, in.Reason)
+	return h.setRecord(ctx, o, state.SetRecords{}, set, in.WaitParam, in.ReasonParam)
 }
 
-func (h *records) setRecord(ctx context.Context, o holder, c state.SetRecords, set zone.RRset, w request.Wait, why request.Reason) error {
+func (h *records) setRecord(ctx context.Context, o holder, c state.SetRecords, set zone.RRset, w request.WaitParam, why request.ReasonParam) error {
 	c.Sets = []zone.RRset{set}
 	c.Apex, c.Domain = o.in()
 	_, err := h.Write(ctx, w, why.Reason, c)
@@ -146,8 +146,8 @@ func (h *records) setRecord(ctx context.Context, o holder, c state.SetRecords, s
 
 // Read makes the RRset of a path and a body; without a body an empty one, which
 // removes. With an error about values it has owner, type and TTL.
-func (in RecordPath) Read(apex zone.Name, spec *api.RecordSpec) (zone.RRset, error) {
-	name, err := request.Owner("name", in.Name, apex)
+func (in RecordPath) ParseRRset(apex zone.Name, spec *api.RecordSpec) (zone.RRset, error) {
+	name, err := request.ParseOwner("name", in.Name, apex)
 	if err != nil {
 		return zone.RRset{}, err
 	}
@@ -163,8 +163,8 @@ func (in RecordPath) Read(apex zone.Name, spec *api.RecordSpec) (zone.RRset, err
 	}
 	for i, v := range spec.Values {
 		if target := relativeTarget(kind, v); target != "" {
-			return zone.RRset{}, request.Invalid(request.Indexed("values", i), "%q: names in values are absolute; write %s, or a final dot where the name has one label",
-				request.Bounded(v), inside(target, apex))
+			return zone.RRset{}, request.Invalid(request.IndexedField("values", i), "%q: names in values are absolute; write %s, or a final dot where the name has one label",
+				request.Truncate(v), inside(target, apex))
 		}
 	}
 	ttl := cmp.Or(spec.TTL, newTTL(name, kind, apex))
@@ -207,11 +207,11 @@ func inside(label string, apex zone.Name) string {
 	if label == "@" {
 		return apex.String()
 	}
-	return request.Bounded(label) + "." + apex.String()
+	return request.Truncate(label) + "." + apex.String()
 }
 
 // Holds says whether one of several sets has the name, the type and the values of another.
-func Holds(sets []zone.RRset, like zone.RRset) bool {
+func ContainsRRset(sets []zone.RRset, like zone.RRset) bool {
 	for _, s := range sets {
 		if s.Owner == like.Owner && s.Type == like.Type {
 			return true
@@ -220,18 +220,18 @@ func Holds(sets []zone.RRset, like zone.RRset) bool {
 	return false
 }
 
-func noRecord(set zone.RRset, apex zone.Name) *request.Failure {
-	return request.NotFound("name", "%s has no extra %s records at %q", apex.Host(), set.Type, request.Relative(set.Owner, apex))
+func noRecord(set zone.RRset, apex zone.Name) *request.Error {
+	return request.NotFound("name", "%s has no extra %s records at %q", apex.Host(), set.Type, request.RelativeName(set.Owner, apex))
 }
 
-func viewRecords(sets []zone.RRset, apex zone.Name) []api.RecordRR {
-	out := []api.RecordRR{}
+func viewRecords(sets []zone.RRset, apex zone.Name) []api.RRset {
+	out := []api.RRset{}
 	for _, s := range sets {
 		out = append(out, viewRecord(s, apex))
 	}
 	return out
 }
 
-func viewRecord(s zone.RRset, apex zone.Name) api.RecordRR {
-	return api.RecordRR{Name: request.Relative(s.Owner, apex), Type: s.Type.String(), TTL: s.TTL, Values: s.Values()}
+func viewRecord(s zone.RRset, apex zone.Name) api.RRset {
+	return api.RRset{Name: request.RelativeName(s.Owner, apex), Type: s.Type.String(), TTL: s.TTL, Values: s.Values()}
 }

@@ -14,7 +14,7 @@ import (
 // What nobody could ask for, or use, is refused with what to write instead.
 func TestRecordsThatNobodyCanUseAreRefusedWithARemedy(t *testing.T) {
 	h := newHouse(t)
-	h.Live("acme", "send.customer.example")
+	h.AddDelegatedDomain("acme", "send.customer.example")
 	for _, c := range []struct{ owner, kind, value, field, message string }{
 		{"w ww", "A", "192.0.2.7", "name", "leave it out"},
 		{"https://www", "A", "192.0.2.7", "name", "write www"},
@@ -28,8 +28,8 @@ func TestRecordsThatNobodyCanUseAreRefusedWithARemedy(t *testing.T) {
 		{"_dmarc", "TXT", "v=DMARC1", "values", "managed"},
 	} {
 		path := "/v1/domains/send.customer.example/records/" + url.PathEscape(c.owner) + "/" + c.kind
-		a := h.Ask("PUT", path, servertest.JSONText(t, api.RecordSpec{TTL: 300, Values: []string{c.value}}))
-		if p := servertest.Read[api.Problem](h, a); a.Code != http.StatusUnprocessableEntity || p.Field != c.field || !strings.Contains(p.Detail, c.message) {
+		a := h.Do("PUT", path, servertest.MustJSON(t, api.RecordSpec{TTL: 300, Values: []string{c.value}}))
+		if p := servertest.Decode[api.Problem](h, a); a.Code != http.StatusUnprocessableEntity || p.Field != c.field || !strings.Contains(p.Detail, c.message) {
 			t.Errorf("%q %s %q: %d, field %q: %s; want field %q, …%s…", c.owner, c.kind, c.value, a.Code, p.Field, p.Detail, c.field, c.message)
 		}
 	}
@@ -44,7 +44,7 @@ func TestRecordsWithoutATTL(t *testing.T) {
 			ttl           uint32
 		}{{"@/TXT", "site-verification=1", 3600}, {"www/TXT", "text", 300}, {"@/CAA", `0 issue \"ca.example\"`, 300}, {"www/A", "192.0.2.7", 300}} {
 			body := `"values":["` + c.value + `"]}`
-			if got := servertest.Read[api.RecordRR](h, h.Must(http.StatusOK, "PUT", records+c.record, "{"+body)); got.TTL != c.ttl {
+			if got := servertest.Decode[api.RRset](h, h.MustDo(http.StatusOK, "PUT", records+c.record, "{"+body)); got.TTL != c.ttl {
 				h.Errorf("%s has TTL %d, not %d", c.record, got.TTL, c.ttl)
 			}
 		}
@@ -54,7 +54,7 @@ func TestRecordsWithoutATTL(t *testing.T) {
 // Text is pasted from pages, shells and exports. The reply shows what it was taken for.
 func TestPastedTextIsReadAsItWasMeant(t *testing.T) {
 	h := newHouse(t)
-	h.Live("acme", "send.customer.example")
+	h.AddDelegatedDomain("acme", "send.customer.example")
 	for value, want := range map[string]string{
 		"token\n":                            `"token"`,
 		"  token\t":                          `"token"`,
@@ -70,12 +70,12 @@ func TestPastedTextIsReadAsItWasMeant(t *testing.T) {
 		`he said "yes"`:                      `"he said \"yes\""`,
 		`"a\\b"`:                             `"a\\b"`,
 	} {
-		a := h.Ask("PUT", "/v1/domains/send.customer.example/records/x/TXT", servertest.JSONText(t, api.RecordSpec{TTL: 300, Values: []string{value}}))
+		a := h.Do("PUT", "/v1/domains/send.customer.example/records/x/TXT", servertest.MustJSON(t, api.RecordSpec{TTL: 300, Values: []string{value}}))
 		if a.Code != http.StatusOK {
 			t.Errorf("%q: %d %s", value, a.Code, a.Body)
 			continue
 		}
-		if got := servertest.Read[api.RecordRR](h, a).Values; len(got) != 1 || got[0] != want {
+		if got := servertest.Decode[api.RRset](h, a).Values; len(got) != 1 || got[0] != want {
 			t.Errorf("%q is stored as %q, want %s", value, got, want)
 		}
 	}
@@ -88,8 +88,8 @@ func TestPastedTextIsReadAsItWasMeant(t *testing.T) {
 		"v=spf1 v=spf1 -all": "version already",
 		" \n":                "empty",
 	} {
-		a := h.Ask("PUT", "/v1/domains/send.customer.example/records/x/TXT", servertest.JSONText(t, api.RecordSpec{TTL: 300, Values: []string{value}}))
-		if p := servertest.Read[api.Problem](h, a); a.Code != http.StatusUnprocessableEntity || !strings.Contains(p.Detail, message) {
+		a := h.Do("PUT", "/v1/domains/send.customer.example/records/x/TXT", servertest.MustJSON(t, api.RecordSpec{TTL: 300, Values: []string{value}}))
+		if p := servertest.Decode[api.Problem](h, a); a.Code != http.StatusUnprocessableEntity || !strings.Contains(p.Detail, message) {
 			t.Errorf("%q: %d %s; want …%s…", value, a.Code, p.Detail, message)
 		}
 	}
@@ -97,16 +97,16 @@ func TestPastedTextIsReadAsItWasMeant(t *testing.T) {
 
 func TestANullMXIsAcceptedAlone(t *testing.T) {
 	h := newHouse(t)
-	h.Live("acme", "send.customer.example")
+	h.AddDelegatedDomain("acme", "send.customer.example")
 	path := "/v1/domains/send.customer.example/records/x/MX"
-	h.Must(http.StatusOK, "PUT", path, `{"ttl":300,"values":["0 ."]}`)
-	h.Must(http.StatusUnprocessableEntity, "PUT", path, `{"ttl":300,"values":["0 .","10 mx.other.example."]}`)
-	pool := servertest.Read[api.Pool](h, h.Must(http.StatusOK, "PATCH", "/v1/pools/silent", `{"spf":["ip4:192.0.2.0/24"],"mx":[{"preference":0,"host":"."}]}`))
+	h.MustDo(http.StatusOK, "PUT", path, `{"ttl":300,"values":["0 ."]}`)
+	h.MustDo(http.StatusUnprocessableEntity, "PUT", path, `{"ttl":300,"values":["0 .","10 mx.other.example."]}`)
+	pool := servertest.Decode[api.Pool](h, h.MustDo(http.StatusOK, "PATCH", "/v1/pools/silent", `{"spf":["ip4:192.0.2.0/24"],"mx":[{"preference":0,"host":"."}]}`))
 	if len(pool.MX) != 1 || pool.MX[0].Host != "." || len(pool.Warnings) != 1 || !strings.Contains(pool.Warnings[0], "null MX") {
 		t.Errorf("a pool with a null MX: %+v, warnings %q", pool.MX, pool.Warnings)
 	}
-	h.Must(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/silent", `{"mx":[{"preference":0,"host":"."},{"preference":10,"host":"mx.other.example"}]}`)
-	h.Must(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/silent", `{"mx":[{"preference":10,"host":"."}]}`)
+	h.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/silent", `{"mx":[{"preference":0,"host":"."},{"preference":10,"host":"mx.other.example"}]}`)
+	h.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/silent", `{"mx":[{"preference":10,"host":"."}]}`)
 }
 
 func TestContactsAreMailAddresses(t *testing.T) {

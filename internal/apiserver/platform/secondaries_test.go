@@ -22,9 +22,9 @@ import (
 func withSecondary(t *testing.T) *house {
 	t.Helper()
 	h := newHouse(t)
-	h.Must(http.StatusOK, "PUT", "/v1/servers/backup1", `{"addresses":["203.0.113.53"]}`)
-	results, _, err := h.Propose(t.Context(), cluster.Actor{ID: "secondaries"}, platformstate.NoteSecondary{Name: "backup1", Listed: new(true)})
-	if err != nil || results[0].Refusal != nil {
+	h.MustDo(http.StatusOK, "PUT", "/v1/servers/backup1", `{"addresses":["203.0.113.53"]}`)
+	results, _, err := h.Propose(t.Context(), cluster.Actor{ID: "secondaries"}, platformstate.RecordSecondaryStatus{Name: "backup1", Listed: new(true)})
+	if err != nil || results[0].Rejection != nil {
 		t.Fatal(err, results)
 	}
 	return h
@@ -32,12 +32,12 @@ func withSecondary(t *testing.T) *house {
 
 func TestSecondaryIsAddedWithAKeyThatStays(t *testing.T) {
 	h := newHouse(t)
-	one := servertest.Read[api.Secondary](h, h.Must(http.StatusOK, "PUT", "/v1/servers/backup1", `{"addresses":["203.0.113.53"]}`))
+	one := servertest.Decode[api.Secondary](h, h.MustDo(http.StatusOK, "PUT", "/v1/servers/backup1", `{"addresses":["203.0.113.53"]}`))
 	if one.State != "new" || !slices.Equal(one.Names, []string{"backup1.p-dns.test."}) || one.ListedAt != nil {
 		t.Errorf("%+v", one)
 	}
 	config := func() api.SecondaryConfig {
-		return servertest.Read[api.SecondaryConfig](h, h.Must(http.StatusOK, "GET", "/v1/servers/backup1/config", ""))
+		return servertest.Decode[api.SecondaryConfig](h, h.MustDo(http.StatusOK, "GET", "/v1/servers/backup1/config", ""))
 	}
 	c := config()
 	if secret, err := base64.StdEncoding.DecodeString(string(c.Secret)); err != nil || len(secret) != platform.SecondaryKeySize {
@@ -46,22 +46,22 @@ func TestSecondaryIsAddedWithAKeyThatStays(t *testing.T) {
 	if c.Key != "authd-backup1" || !slices.Equal(c.Primaries, []string{"192.0.2.53", "2001:db8::53", "198.51.100.53"}) || !slices.Equal(c.Zones, []string{"p-dns.test"}) {
 		t.Errorf("%q %q %q", c.Key, c.Primaries, c.Zones)
 	}
-	h.Must(http.StatusOK, "PUT", "/v1/servers/backup1", `{"addresses":["203.0.113.54"]}`)
+	h.MustDo(http.StatusOK, "PUT", "/v1/servers/backup1", `{"addresses":["203.0.113.54"]}`)
 	if again := config(); again.Secret != c.Secret {
 		t.Error("another address changed the key: the secondary would copy nothing any more")
 	}
-	h.Must(http.StatusNoContent, "DELETE", "/v1/servers/backup1", "")
-	h.Must(http.StatusNotFound, "GET", "/v1/servers/backup1/config", "")
-	h.Must(http.StatusNotFound, "PATCH", "/v1/servers/backup1", `{"off":true}`)
+	h.MustDo(http.StatusNoContent, "DELETE", "/v1/servers/backup1", "")
+	h.MustDo(http.StatusNotFound, "GET", "/v1/servers/backup1/config", "")
+	h.MustDo(http.StatusNotFound, "PATCH", "/v1/servers/backup1", `{"off":true}`)
 }
 
 func TestSecondaryKeepsTheDelegatedZonesWhenItsAddressesChange(t *testing.T) {
 	h := newHouse(t)
 	for _, body := range []string{`{"addresses":["203.0.113.53"],"delegated":true}`, `{"addresses":["203.0.113.54"]}`} {
-		one := servertest.Read[api.Secondary](h, h.Must(http.StatusOK, "PUT", "/v1/servers/backup1", body))
-		c := servertest.Read[api.SecondaryConfig](h, h.Must(http.StatusOK, "GET", "/v1/servers/backup1/config", ""))
-		if !one.Delegated || c.Catalog != "catalog.authd.invalid" {
-			t.Errorf("after %s: delegated %t, catalog %q", body, one.Delegated, c.Catalog)
+		one := servertest.Decode[api.Secondary](h, h.MustDo(http.StatusOK, "PUT", "/v1/servers/backup1", body))
+		c := servertest.Decode[api.SecondaryConfig](h, h.MustDo(http.StatusOK, "GET", "/v1/servers/backup1/config", ""))
+		if !one.ServesDelegated || c.Catalog != "catalog.authd.invalid" {
+			t.Errorf("after %s: delegated %t, catalog %q", body, one.ServesDelegated, c.Catalog)
 		}
 	}
 }
@@ -77,53 +77,53 @@ func TestSecondaryHearsOfChangesAtAnotherAddress(t *testing.T) {
 		{`{"addresses":["203.0.113.54"]}`, []string{"203.0.113.99"}},
 		{`{"addresses":["203.0.113.54"],"notify":[]}`, nil},
 	} {
-		if one := servertest.Read[api.Secondary](h, h.Must(http.StatusOK, "PUT", "/v1/servers/backup1", c.body)); !slices.Equal(one.Notify, c.want) {
+		if one := servertest.Decode[api.Secondary](h, h.MustDo(http.StatusOK, "PUT", "/v1/servers/backup1", c.body)); !slices.Equal(one.Notify, c.want) {
 			t.Errorf("after %s: %q", c.body, one.Notify)
 		}
 	}
-	h.Must(http.StatusUnprocessableEntity, "PUT", "/v1/servers/backup1", `{"addresses":["203.0.113.54"],"notify":["203.0.113.99","notify.example"]}`)
+	h.MustDo(http.StatusUnprocessableEntity, "PUT", "/v1/servers/backup1", `{"addresses":["203.0.113.54"],"notify":["203.0.113.99","notify.example"]}`)
 }
 
 // It may lack the keys that sign now, or the signatures that resolvers want.
 func TestSecondaryIsPutBackWhenNothingIsWrongWithIt(t *testing.T) {
 	h := withSecondary(t)
-	h.Must(http.StatusOK, "PATCH", "/v1/servers/backup1", `{"off":true}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/servers/backup1", `{"off":true}`)
 	one := leader.SecondaryState{Name: "backup1", Zone: servertest.MustName("p-dns.test"), Problem: "it gives no valid signature"}
-	h.Copies = []leader.SecondaryState{one}
-	if a := h.Ask("PATCH", "/v1/servers/backup1", `{"off":false}`); a.Code != http.StatusConflict || !strings.Contains(a.Body.String(), one.Problem) {
+	h.SecondaryStates = []leader.SecondaryState{one}
+	if a := h.Do("PATCH", "/v1/servers/backup1", `{"off":false}`); a.Code != http.StatusConflict || !strings.Contains(a.Body.String(), one.Problem) {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
-	h.Copies[0].Problem = ""
-	h.Must(http.StatusOK, "PATCH", "/v1/servers/backup1", `{"off":false}`)
+	h.SecondaryStates[0].Problem = ""
+	h.MustDo(http.StatusOK, "PATCH", "/v1/servers/backup1", `{"off":false}`)
 }
 
 func TestSecondaryThatServesLeavesFirst(t *testing.T) {
 	h := withSecondary(t)
 	state := func() string {
-		return servertest.Read[api.Secondary](h, h.Must(http.StatusOK, "GET", "/v1/servers/backup1", "")).State
+		return servertest.Decode[api.Secondary](h, h.MustDo(http.StatusOK, "GET", "/v1/servers/backup1", "")).State
 	}
 	if state() != "serving" {
 		t.Errorf("it is %s", state())
 	}
-	h.Must(http.StatusNoContent, "DELETE", "/v1/servers/backup1", "")
+	h.MustDo(http.StatusNoContent, "DELETE", "/v1/servers/backup1", "")
 	if state() != "leaving" {
 		t.Errorf("it is %s", state())
 	}
-	h.Must(http.StatusOK, "PATCH", "/v1/servers/backup1", `{"off":true}`)
-	h.Must(http.StatusNoContent, "DELETE", "/v1/servers/backup1", "")
-	h.Must(http.StatusNotFound, "GET", "/v1/servers/backup1", "")
+	h.MustDo(http.StatusOK, "PATCH", "/v1/servers/backup1", `{"off":true}`)
+	h.MustDo(http.StatusNoContent, "DELETE", "/v1/servers/backup1", "")
+	h.MustDo(http.StatusNotFound, "GET", "/v1/servers/backup1", "")
 }
 
 func TestRevokedKeyIsSaidToCountUntilEachSecondaryHasTheChange(t *testing.T) {
 	h := withSecondary(t)
-	d := h.Claim("acme", "send.customer.example", "cname")
-	old := servertest.Stages(d)["active"][0]
-	h.Confirm(d.ID)
-	h.Rotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`)
+	d := h.AddDomain("acme", "send.customer.example", "cname")
+	old := servertest.SelectorsByStage(d)["active"][0]
+	h.ConfirmStandbys(d.ID)
+	h.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked"}`)
 	apex := servertest.MustName("p-dns.test")
 	waits := func() (nodes []string) {
-		for _, k := range servertest.Read[api.Domain](h, h.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")).Keys {
-			for _, w := range k.Waiting {
+		for _, k := range servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")).Keys {
+			for _, w := range k.WaitingFor {
 				if k.Selector == old {
 					nodes = append(nodes, w.Node)
 				}
@@ -131,17 +131,17 @@ func TestRevokedKeyIsSaidToCountUntilEachSecondaryHasTheChange(t *testing.T) {
 		}
 		return nodes
 	}
-	p, _ := h.Machine().Zones().Platform(apex)
-	h.Copies = []leader.SecondaryState{{Name: "backup1", Zone: apex, Serial: p.Serial - 1, Want: p.Serial, BehindSince: h.Machine().Time() - 600, HasUntil: h.Machine().Time() - 600}}
+	p, _ := h.State().PlatformConfig().ZoneByApex(apex)
+	h.SecondaryStates = []leader.SecondaryState{{Name: "backup1", Zone: apex, Serial: p.Serial - 1, PrimarySerial: p.Serial, BehindSince: h.State().Time() - 600, SyncedUntil: h.State().Time() - 600}}
 	if !slices.Equal(waits(), []string{"secondary backup1"}) {
 		t.Errorf("the secondary lacks the revocation, and the key waits for %q", waits())
 	}
-	r := h.Rotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked again"}`)
+	r := h.EmergencyRotate(d.ID, `{"emergency":true,"old":"revoke","reason":"leaked again"}`)
 	if !strings.Contains(r.Emergency.MailAtRisk, "do not reach the secondaries backup1") || r.Emergency.ExposureEndsAt != nil {
 		t.Errorf("the outcome does not name the secondary: %+v", r.Emergency)
 	}
-	p, _ = h.Machine().Zones().Platform(apex)
-	h.Copies[0].Serial, h.Copies[0].BehindSince = p.Serial, 0
+	p, _ = h.State().PlatformConfig().ZoneByApex(apex)
+	h.SecondaryStates[0].Serial, h.SecondaryStates[0].BehindSince = p.Serial, 0
 	if len(waits()) != 0 {
 		t.Errorf("the secondary has the revocation, and the key waits for %q", waits())
 	}
@@ -156,7 +156,7 @@ func TestSecondaryNeedsANameAndAddressesOfItsOwn(t *testing.T) {
 		{"backup1", `{"addresses":[]}`, "addresses"},
 		{"-", `{"addresses":["203.0.113.53"]}`, "name"},
 	} {
-		a := h.Ask("PUT", "/v1/servers/"+c[0], c[1])
+		a := h.Do("PUT", "/v1/servers/"+c[0], c[1])
 		if a.Code < 400 || a.Code >= 500 || !strings.Contains(a.Body.String(), c[2]) {
 			t.Errorf("%s %s: %d %s", c[0], c[1], a.Code, a.Body)
 		}
@@ -166,16 +166,16 @@ func TestSecondaryNeedsANameAndAddressesOfItsOwn(t *testing.T) {
 // While a parent zone has a DS record, resolvers refuse answers without signatures.
 func TestSignaturesDoNotEndBeforeTheDSRecord(t *testing.T) {
 	h := newHouse(t)
-	h.Must(http.StatusOK, "PUT", "/v1/servers/signer1", `{"addresses":["203.0.113.53"],"signs":true}`)
-	h.Must(http.StatusOK, "PUT", "/v1/servers/face1", `{"addresses":["203.0.113.54"]}`)
+	h.MustDo(http.StatusOK, "PUT", "/v1/servers/signer1", `{"addresses":["203.0.113.53"],"signs":true}`)
+	h.MustDo(http.StatusOK, "PUT", "/v1/servers/face1", `{"addresses":["203.0.113.54"]}`)
 	config := func(name string) api.SecondaryConfig {
-		return servertest.Read[api.SecondaryConfig](h, h.Must(http.StatusOK, "GET", "/v1/servers/"+name+"/config", ""))
+		return servertest.Decode[api.SecondaryConfig](h, h.MustDo(http.StatusOK, "GET", "/v1/servers/"+name+"/config", ""))
 	}
 	signer, face := config("signer1"), config("face1")
-	if !signer.Signs || signer.Signer != nil || !slices.Equal(signer.Followers, []string{"203.0.113.54"}) {
+	if !signer.SignsZones || signer.Signer != nil || !slices.Equal(signer.Followers, []string{"203.0.113.54"}) {
 		t.Errorf("the one that signs: %+v", signer)
 	}
-	if face.Signs || face.Signer == nil || face.Signer.Secret != signer.Secret || !slices.Equal(face.Signer.Addresses, []string{"203.0.113.53"}) {
+	if face.SignsZones || face.Signer == nil || face.Signer.Secret != signer.Secret || !slices.Equal(face.Signer.Addresses, []string{"203.0.113.53"}) {
 		t.Errorf("the one that copies: %+v", face)
 	}
 	const end = `{"addresses":["203.0.113.53"],"signs":false}`
@@ -185,18 +185,18 @@ func TestSignaturesDoNotEndBeforeTheDSRecord(t *testing.T) {
 	}{
 		{leader.ParentCheck{Status: "same", Servers: []zone.ParentServer{{DS: []string{"1 13 2 AB"}}}}, "remove it at the registrar"},
 		{leader.ParentCheck{Status: "unknown", Detail: "no reply"}, "no reply"},
-		{leader.ParentCheck{Status: "same", DSUntil: time.Date(2026, 8, 3, 0, 0, 0, 0, time.UTC)}, "try again after 2026-08-03T00:00:00Z"},
+		{leader.ParentCheck{Status: "same", DSCachedUntil: time.Date(2026, 8, 3, 0, 0, 0, 0, time.UTC)}, "try again after 2026-08-03T00:00:00Z"},
 	} {
-		h.ParentZone = c.above
-		for _, a := range []servertest.Answer{h.Ask("PUT", "/v1/servers/signer1", end), h.Ask("DELETE", "/v1/servers/signer1", "")} {
+		h.ParentCheck = c.above
+		for _, a := range []servertest.Response{h.Do("PUT", "/v1/servers/signer1", end), h.Do("DELETE", "/v1/servers/signer1", "")} {
 			if a.Code != http.StatusConflict || !strings.Contains(a.Body.String(), c.message) {
 				t.Errorf("%+v: %d %s", c.above, a.Code, a.Body)
 			}
 		}
 	}
-	h.Must(http.StatusOK, "PUT", "/v1/servers/signer1", `{"addresses":["203.0.113.55"]}`) // it still signs
-	h.ParentZone = leader.ParentCheck{Status: "same"}
-	if one := servertest.Read[api.Secondary](h, h.Must(http.StatusOK, "PUT", "/v1/servers/signer1", end)); one.Signs {
+	h.MustDo(http.StatusOK, "PUT", "/v1/servers/signer1", `{"addresses":["203.0.113.55"]}`) // it still signs
+	h.ParentCheck = leader.ParentCheck{Status: "same"}
+	if one := servertest.Decode[api.Secondary](h, h.MustDo(http.StatusOK, "PUT", "/v1/servers/signer1", end)); one.SignsZones {
 		t.Error("it signs still")
 	}
 }
@@ -204,44 +204,44 @@ func TestSignaturesDoNotEndBeforeTheDSRecord(t *testing.T) {
 // A mistake while the nodes are hidden, or about to be, must not leave resolvers with servers that are silent.
 func TestHiddenNodesNeedSecondariesThatAnswer(t *testing.T) {
 	h := newHouse(t)
-	h.ChecksDNS(true)
+	h.SetVerification(true)
 	for _, s := range []string{"face1 203.0.113.61", "face2 203.0.113.62"} {
 		name, address, _ := strings.Cut(s, " ")
-		h.Must(http.StatusOK, "PUT", "/v1/servers/"+name, `{"addresses":["`+address+`"],"delegated":true}`)
-		h.Apply(platformstate.NoteSecondary{Name: name, Listed: new(true)})
+		h.MustDo(http.StatusOK, "PUT", "/v1/servers/"+name, `{"addresses":["`+address+`"],"delegated":true}`)
+		h.MustApply(platformstate.RecordSecondaryStatus{Name: name, Listed: new(true)})
 	}
 	refused := func(method, path, body, message string) {
 		t.Helper()
-		if a := h.Ask(method, path, body); a.Code != http.StatusConflict || !strings.Contains(a.Problem.Detail, message) {
+		if a := h.Do(method, path, body); a.Code != http.StatusConflict || !strings.Contains(a.Problem.Detail, message) {
 			t.Errorf("%s %s: %d %s", method, path, a.Code, a.Body)
 		}
 	}
 	face1 := []netip.Addr{netip.MustParseAddr("203.0.113.61")}
-	h.Replica.Silent = face1
+	h.Replica.UnreachableAddrs = face1
 	refused("PATCH", "/v1/cluster/settings", `{"hidden_nodes":true}`, "face1, and no name server answers at 203.0.113.61")
-	h.Replica.Silent = nil
-	h.Must(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_nodes":true}`)
-	h.Replica.Silent = face1
-	h.Must(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_nodes":true,"brand":"acme"}`) // they are hidden already
+	h.Replica.UnreachableAddrs = nil
+	h.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_nodes":true}`)
+	h.Replica.UnreachableAddrs = face1
+	h.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_nodes":true,"brand":"acme"}`) // they are hidden already
 	refused("PATCH", "/v1/servers/face2", `{"off":true}`, "face2 is the only name server that answers resolvers")
 	refused("DELETE", "/v1/servers/face2", "", "face2 is the only name server that answers resolvers")
-	h.Must(http.StatusOK, "PATCH", "/v1/servers/face1", `{"off":true}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/servers/face1", `{"off":true}`)
 	refused("DELETE", "/v1/servers/face2", "", "show the nodes again")
 }
 
 func TestSecondaryThatResolversAskSaysWhereItMoves(t *testing.T) {
 	h := newHouse(t)
-	h.Must(http.StatusOK, "PUT", "/v1/servers/signer1", `{"addresses":["203.0.113.53"],"signs":true}`)
-	h.Must(http.StatusOK, "PUT", "/v1/servers/face1", `{"addresses":["203.0.113.54"]}`)
-	h.Apply(platformstate.NoteSecondary{Name: "signer1", Listed: new(true)})
-	h.Apply(platformstate.NoteSecondary{Name: "face1", Listed: new(true)})
-	h.Must(http.StatusOK, "PUT", "/v1/servers/face1", `{"addresses":["203.0.113.64"]}`)
-	one := servertest.Read[api.Secondary](h, h.Must(http.StatusOK, "PUT", "/v1/servers/signer1", `{"addresses":["203.0.113.63"]}`))
-	if one.State != "serving" || !slices.Equal(one.Addresses, []string{"203.0.113.53"}) || !slices.Equal(one.Next, []string{"203.0.113.63"}) {
+	h.MustDo(http.StatusOK, "PUT", "/v1/servers/signer1", `{"addresses":["203.0.113.53"],"signs":true}`)
+	h.MustDo(http.StatusOK, "PUT", "/v1/servers/face1", `{"addresses":["203.0.113.54"]}`)
+	h.MustApply(platformstate.RecordSecondaryStatus{Name: "signer1", Listed: new(true)})
+	h.MustApply(platformstate.RecordSecondaryStatus{Name: "face1", Listed: new(true)})
+	h.MustDo(http.StatusOK, "PUT", "/v1/servers/face1", `{"addresses":["203.0.113.64"]}`)
+	one := servertest.Decode[api.Secondary](h, h.MustDo(http.StatusOK, "PUT", "/v1/servers/signer1", `{"addresses":["203.0.113.63"]}`))
+	if one.State != "serving" || !slices.Equal(one.Addresses, []string{"203.0.113.53"}) || !slices.Equal(one.NextAddresses, []string{"203.0.113.63"}) {
 		t.Errorf("%+v", one)
 	}
 	config := func(name string) api.SecondaryConfig {
-		return servertest.Read[api.SecondaryConfig](h, h.Must(http.StatusOK, "GET", "/v1/servers/"+name+"/config", ""))
+		return servertest.Decode[api.SecondaryConfig](h, h.MustDo(http.StatusOK, "GET", "/v1/servers/"+name+"/config", ""))
 	}
 	if c := config("face1"); !slices.Equal(c.Signer.Addresses, []string{"203.0.113.63"}) {
 		t.Errorf("the others go on copying from %s", c.Signer.Addresses)
@@ -254,18 +254,18 @@ func TestSecondaryThatResolversAskSaysWhereItMoves(t *testing.T) {
 // Nodes may move to private addresses while they are hidden. Then resolvers must not be sent there.
 func TestNodesWithPrivateAddressesStayHidden(t *testing.T) {
 	h := newHouse(t)
-	h.ChecksDNS(true)
-	h.Replica.Silent = []netip.Addr{netip.MustParseAddr("10.0.0.11")}
+	h.SetVerification(true)
+	h.Replica.UnreachableAddrs = []netip.Addr{netip.MustParseAddr("10.0.0.11")}
 	for _, s := range []string{"face1 203.0.113.61", "face2 203.0.113.62"} {
 		name, address, _ := strings.Cut(s, " ")
-		h.Must(http.StatusOK, "PUT", "/v1/servers/"+name, `{"addresses":["`+address+`"],"delegated":true}`)
-		h.Apply(platformstate.NoteSecondary{Name: name, Listed: new(true)})
+		h.MustDo(http.StatusOK, "PUT", "/v1/servers/"+name, `{"addresses":["`+address+`"],"delegated":true}`)
+		h.MustApply(platformstate.RecordSecondaryStatus{Name: name, Listed: new(true)})
 	}
-	h.Must(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_nodes":true}`)
-	h.Must(http.StatusOK, "PUT", "/v1/servers/ns1", `{"addresses":["10.0.0.11"]}`)
-	if a := h.Ask("PATCH", "/v1/cluster/settings", `{"hidden_nodes":false}`); a.Code != http.StatusConflict || !strings.Contains(a.Problem.Detail, "ns1 has the address 10.0.0.11") {
+	h.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_nodes":true}`)
+	h.MustDo(http.StatusOK, "PUT", "/v1/servers/ns1", `{"addresses":["10.0.0.11"]}`)
+	if a := h.Do("PATCH", "/v1/cluster/settings", `{"hidden_nodes":false}`); a.Code != http.StatusConflict || !strings.Contains(a.Problem.Detail, "ns1 has the address 10.0.0.11") {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
-	h.Must(http.StatusOK, "PUT", "/v1/servers/ns1", `{"addresses":["192.0.2.53"]}`)
-	h.Must(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_nodes":false}`)
+	h.MustDo(http.StatusOK, "PUT", "/v1/servers/ns1", `{"addresses":["192.0.2.53"]}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_nodes":false}`)
 }

@@ -27,21 +27,21 @@ type (
 	}
 	newServer struct {
 		ServerPath
-		request.Wait
-		request.Reason
+		request.WaitParam
+		request.ReasonParam
 		Force bool `query:"force" doc:"For names of the nodes: take addresses at which no name server of this cluster answers yet."`
 		Body  api.ServerSpec
 	}
 	serverChange struct {
 		ServerPath
-		request.Wait
-		request.Reason
+		request.WaitParam
+		request.ReasonParam
 		Body api.ServerChange
 	}
 	oldServer struct {
 		ServerPath
-		request.Wait
-		request.Reason
+		request.WaitParam
+		request.ReasonParam
 	}
 )
 
@@ -60,30 +60,30 @@ func (h *servers) Register(to *request.Routes) {
 	at := func(method, path, id, summary, description string) huma.Operation {
 		return huma.Operation{OperationID: id, Method: method, Path: "/v1/servers" + path, Tags: []string{"Platform"}, Summary: summary, Description: description}
 	}
-	request.Add(to, at("GET", "", "list-servers", "List the name servers of the platform zones",
-		"ns1 to ns99 are names of the nodes. All others are secondaries: name servers that other software runs, with copies of the zones."), request.Reader, h.listServers)
-	request.Add(to, at("GET", "/{server}", "show-server", "Show a name server, and how far a secondary's copies are", ""), request.Reader,
+	request.Register(to, at("GET", "", "list-servers", "List the name servers of the platform zones",
+		"ns1 to ns99 are names of the nodes. All others are secondaries: name servers that other software runs, with copies of the zones."), request.AccessRead, h.listServers)
+	request.Register(to, at("GET", "/{server}", "show-server", "Show a name server, and how far a secondary's copies are", ""), request.AccessRead,
 		func(ctx context.Context, in *ServerPath) (*serverReply, error) {
 			if platform.IsServerLabel(in.Name) {
-				return serverOf(request.From(ctx).Machine, in.Name)
+				return serverOf(request.FromContext(ctx).State, in.Name)
 			}
 			return h.secondary(ctx, in.Name)
 		})
-	request.Add(to, at("PUT", "/{server}", "put-server", "Add a name server, or change its addresses",
+	request.Register(to, at("PUT", "/{server}", "put-server", "Add a name server, or change its addresses",
 		"New addresses of the nodes are asked first, and refused if no name server of this cluster answers there. "+
 			"A new secondary gets a TSIG key, and a host name in each platform zone. It gets into the NS records when it answers all zones. If it is there already, other addresses are in next_addresses until it answers all zones there."),
-		request.Admin|request.Conditional, func(ctx context.Context, in *newServer) (*serverReply, error) {
+		request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *newServer) (*serverReply, error) {
 			if platform.IsServerLabel(in.Name) {
 				return h.putNameServer(ctx, in)
 			}
 			return h.putSecondary(ctx, in)
 		})
-	request.Add(to, at("GET", "/{server}/config", "show-server-config", "Show what a secondary needs to copy the zones, its TSIG key included", ""), request.Admin, h.secondaryConfig)
-	request.Add(to, at("PATCH", "/{server}", "change-server", "State that a secondary is off, or on again",
-		"New keys wait for each secondary that resolvers may ask for them. Only an operator can say that one is off."), request.Admin, h.switchSecondary)
-	request.Add(to, at("DELETE", "/{server}", "drop-server", "Remove a name server",
+	request.Register(to, at("GET", "/{server}/config", "show-server-config", "Show what a secondary needs to copy the zones, its TSIG key included", ""), request.AccessAdmin, h.secondaryConfig)
+	request.Register(to, at("PATCH", "/{server}", "change-server", "State that a secondary is off, or on again",
+		"New keys wait for each secondary that resolvers may ask for them. Only an operator can say that one is off."), request.AccessAdmin, h.switchSecondary)
+	request.Register(to, at("DELETE", "/{server}", "drop-server", "Remove a name server",
 		"A name of the nodes can go if no domain was given it. A secondary leaves the NS records at once, and ends when resolvers have forgotten it. Until then it must run."),
-		request.Admin|request.Conditional, func(ctx context.Context, in *oldServer) (*struct{}, error) {
+		request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *oldServer) (*struct{}, error) {
 			if platform.IsServerLabel(in.Name) {
 				return h.dropNameServer(ctx, in)
 			}
@@ -98,29 +98,29 @@ type listed struct {
 }
 
 func (h *servers) listServers(ctx context.Context, in *struct {
-	request.Page
+	request.PageParams
 	Kind string `query:"kind" enum:"nodes,secondaries" doc:"Only names of the nodes, or only secondaries."`
 }) (*struct{ Body api.ServerList }, error) {
-	m := request.From(ctx).Machine
+	m := request.FromContext(ctx).State
 	var copies []leader.SecondaryState
 	if in.Kind != "nodes" {
 		copies, _ = h.copies(ctx)
 	}
 	var out struct{ Body api.ServerList }
 	var err error
-	out.Body.Items, out.Body.Next, err = request.Paged(in.Page, allServers(m, in.Kind, copies), func(l *listed) string { return l.place }, func(l *listed) api.Server { return l.view() })
+	out.Body.Items, out.Body.Next, err = request.Paginate(in.PageParams, allServers(m, in.Kind, copies), func(l *listed) string { return l.place }, func(l *listed) api.Server { return l.view() })
 	return &out, err
 }
 
 // allServers walks the names of the nodes, ns2 before ns10, and then the secondaries.
-func allServers(m state.Machine, kind string, copies []leader.SecondaryState) iter.Seq[*listed] {
+func allServers(m state.State, kind string, copies []leader.SecondaryState) iter.Seq[*listed] {
 	return func(yield func(*listed) bool) {
-		for s := range m.Zones().NameServers() {
+		for s := range m.PlatformConfig().NameServers() {
 			if kind != "secondaries" && !yield(&listed{fmt.Sprintf("0 %03d%s", len(s.Label), s.Label), func() api.Server { return viewServer(m, s) }}) {
 				return
 			}
 		}
-		for s := range m.Zones().Secondaries() {
+		for s := range m.PlatformConfig().Secondaries() {
 			if kind != "nodes" && !yield(&listed{"1 " + s.Name, func() api.Server { return api.Server{Secondary: viewSecondary(m, s, copies)} }}) {
 				return
 			}
@@ -129,10 +129,10 @@ func allServers(m state.Machine, kind string, copies []leader.SecondaryState) it
 }
 
 func (h *servers) putNameServer(ctx context.Context, in *newServer) (*serverReply, error) {
-	if in.Body.Delegated != nil || in.Body.Signs != nil || in.Body.Notify != nil {
+	if in.Body.ServesDelegated != nil || in.Body.SignsZones != nil || in.Body.Notify != nil {
 		return nil, request.Invalid("server", "%s is a name of the nodes, which has only addresses: a secondary has another name, such as backup1", in.Name)
 	}
-	all, err := request.Addresses("addresses", in.Body.Addresses)
+	all, err := request.ParseAddresses("addresses", in.Body.Addresses)
 	if err != nil {
 		return nil, err
 	}
@@ -141,22 +141,22 @@ func (h *servers) putNameServer(ctx context.Context, in *newServer) (*serverRepl
 			return nil, err
 		}
 	}
-	result, err := h.Write(ctx, in.Wait, in.Reason.Reason, platform.PutNameServer{Label: in.Name, Addresses: all})
+	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, platform.PutNameServer{Label: in.Name, Addresses: all})
 	if err != nil {
 		return nil, err
 	}
-	out, err := serverOf(h.Replica.Machine(), in.Name)
+	out, err := serverOf(h.Replica.State(), in.Name)
 	if err == nil {
-		out.ETag = request.ETag(result.Tag)
+		out.ETag = request.FormatETag(result.ETag)
 	}
 	return out, err
 }
 
 func (h *servers) dropNameServer(ctx context.Context, in *oldServer) (*struct{}, error) {
-	if err := h.ask.lastThatAnswers(ctx, request.From(ctx).Machine, in.Name); err != nil {
+	if err := h.ask.lastThatAnswers(ctx, request.FromContext(ctx).State, in.Name); err != nil {
 		return nil, err
 	}
-	_, err := h.Write(ctx, in.Wait, in.Reason.Reason, platform.DropNameServer{Label: in.Name})
+	_, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, platform.RemoveNameServer{Label: in.Name})
 	return nil, err
 }
 
@@ -164,12 +164,12 @@ func (h *servers) dropNameServer(ctx context.Context, in *oldServer) (*struct{},
 // registrar.
 func (h *servers) answering(ctx context.Context, label string, all []netip.Addr) error {
 	fresh := slices.Clone(all)
-	for s := range request.From(ctx).Machine.Zones().NameServers() {
+	for s := range request.FromContext(ctx).State.PlatformConfig().NameServers() {
 		if s.Label == label {
 			fresh = slices.DeleteFunc(fresh, func(a netip.Addr) bool { return slices.Contains(s.Addresses, a) })
 		}
 	}
-	if request.From(ctx).Machine.Zones().Hidden() { // secondaries reach private addresses, and nobody else has to
+	if request.FromContext(ctx).State.PlatformConfig().NodesHidden() { // secondaries reach private addresses, and nobody else has to
 		fresh = slices.DeleteFunc(fresh, netip.Addr.IsPrivate)
 	}
 	if len(fresh) == 0 {
@@ -181,17 +181,17 @@ func (h *servers) answering(ctx context.Context, label string, all []netip.Addr)
 	return nil
 }
 
-func serverOf(m state.Machine, label string) (*serverReply, error) {
-	s, ok := m.Zones().NameServer(label)
+func serverOf(m state.State, label string) (*serverReply, error) {
+	s, ok := m.PlatformConfig().NameServer(label)
 	if !ok {
-		return nil, request.NotFound("server", "there is no name server %q", request.Bounded(label))
+		return nil, request.NotFound("server", "there is no name server %q", request.Truncate(label))
 	}
-	return &serverReply{request.ETag(s.Tag()), viewServer(m, s)}, nil
+	return &serverReply{request.FormatETag(s.ETag()), viewServer(m, s)}, nil
 }
 
-func viewServer(m state.Machine, s *platform.NameServer) api.Server {
-	out := api.Server{Nodes: true, Secondary: api.Secondary{Name: s.Label, Addresses: request.Texts(s.Addresses), Names: []string{}, State: "serving", Zones: []api.SecondaryZone{}}}
-	for p := range m.Zones().Platforms() {
+func viewServer(m state.State, s *platform.NameServer) api.Server {
+	out := api.Server{ServedByNodes: true, Secondary: api.Secondary{Name: s.Label, Addresses: request.Strings(s.Addresses), Names: []string{}, State: "serving", Zones: []api.SecondaryZone{}}}
+	for p := range m.PlatformConfig().AllZones() {
 		out.Names = append(out.Names, s.Label+"."+p.Apex.String())
 	}
 	return out

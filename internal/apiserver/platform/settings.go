@@ -25,62 +25,62 @@ type settings struct {
 
 // Register adds the operations.
 func (h *settings) Register(to *request.Routes) {
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "show-settings", Method: http.MethodGet, Path: "/v1/cluster/settings", Tags: []string{"Operating"}, Summary: "Show the cluster's settings",
-	}, request.Reader, func(ctx context.Context, _ *struct{}) (*struct{ Body api.Settings }, error) {
-		return &struct{ Body api.Settings }{request.Settings(request.From(ctx).Machine.Settings())}, nil
+	}, request.AccessRead, func(ctx context.Context, _ *struct{}) (*struct{ Body api.Settings }, error) {
+		return &struct{ Body api.Settings }{request.ViewSettings(request.FromContext(ctx).State.Settings())}, nil
 	})
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "patch-settings", Method: http.MethodPatch, Path: "/v1/cluster/settings", Tags: []string{"Operating"},
 		Summary:     "Change the cluster's settings",
 		Description: "A field that is left out stays as it is. The schema of the reply says what each one means.",
-	}, request.Admin, h.patchSettings)
+	}, request.AccessAdmin, h.patchSettings)
 }
 
 // reachable refuses to show nodes that moved to private addresses while they were hidden.
 func (h *settings) reachable(ctx context.Context) error {
-	for s := range request.From(ctx).Machine.Zones().NameServers() {
+	for s := range request.FromContext(ctx).State.PlatformConfig().NameServers() {
 		private := slices.DeleteFunc(slices.Clone(s.Addresses), func(a netip.Addr) bool { return !a.IsPrivate() })
 		if len(private) > 0 && len(h.servers(ctx, private)) > 0 {
-			return request.Problem(http.StatusConflict, api.CodeConflict, "hidden_nodes", "%s has the address %s, which resolvers can't reach: first give it public addresses again, with authd server set", s.Label, private[0])
+			return request.Errorf(http.StatusConflict, api.CodeConflict, "hidden_nodes", "%s has the address %s, which resolvers can't reach: first give it public addresses again, with authd server set", s.Label, private[0])
 		}
 	}
 	return nil
 }
 
 func (h *settings) patchSettings(ctx context.Context, in *struct {
-	request.Wait
-	request.Reason
+	request.WaitParam
+	request.ReasonParam
 	Body api.SettingsChange
 }) (*struct{ Body api.Settings }, error) {
 	all, err := h.read(ctx, &in.Body)
 	if err != nil {
 		return nil, err
 	}
-	commands, err := strictAbove(request.From(ctx).Machine, all.RewriteBelow)
+	commands, err := strictAbove(request.FromContext(ctx).State, all.FallbackParent)
 	if err != nil {
 		return nil, err
 	}
-	commands = slices.Insert(commands, 0, state.Command(state.SetSettings{Settings: all, Was: new(request.From(ctx).Machine.Settings())}))
+	commands = slices.Insert(commands, 0, state.Command(state.SetSettings{Settings: all, Base: new(request.FromContext(ctx).State.Settings())}))
 	if len(commands) > 1 {
-		if err := request.Try(request.From(ctx).Machine, commands); err != nil {
+		if err := request.DryRun(request.FromContext(ctx).State, commands); err != nil {
 			return nil, err
 		}
 	}
-	if _, err := h.WriteAll(ctx, in.Wait, in.Reason.Reason, commands...); err != nil {
+	if _, err := h.WriteAll(ctx, in.WaitParam, in.ReasonParam.Reason, commands...); err != nil {
 		return nil, err
 	}
-	return &struct{ Body api.Settings }{request.Settings(h.Replica.Machine().Settings())}, nil
+	return &struct{ Body api.Settings }{request.ViewSettings(h.Replica.State().Settings())}, nil
 }
 
 // read makes the settings after a change.
 func (h *settings) read(ctx context.Context, in *api.SettingsChange) (all state.Settings, err error) {
-	all = request.From(ctx).Machine.Settings()
-	if off := in.VerificationOff; off != nil {
-		if *off && !all.VerificationOff && !h.lab {
+	all = request.FromContext(ctx).State.Settings()
+	if off := in.VerificationDisabled; off != nil {
+		if *off && !all.VerificationDisabled && !h.lab {
 			return all, request.Invalid("verification_off", "verification cannot be switched off: to try authd without it, start a new cluster with authd dev")
 		}
-		all.VerificationOff = *off
+		all.VerificationDisabled = *off
 	}
 	if in.Brand != nil {
 		all.Brand = *in.Brand
@@ -95,18 +95,18 @@ func (h *settings) read(ctx context.Context, in *api.SettingsChange) (all state.
 		field string
 		given *string
 		to    *zone.Name
-	}{{"rewrite_below", in.RewriteBelow, &all.RewriteBelow}, {"reports", in.Reports, &all.Reports}} {
+	}{{"rewrite_below", in.FallbackDomain, &all.FallbackParent}, {"reports", in.DMARCReportHost, &all.DMARCReportHost}} {
 		if one.given == nil {
 			continue
 		}
 		if *one.to = ""; *one.given != "" {
-			if *one.to, err = request.Host(one.field, *one.given); err != nil {
+			if *one.to, err = request.ParseHost(one.field, *one.given); err != nil {
 				return all, err
 			}
 		}
 	}
-	if in.ACME != nil {
-		all.ACME, err = directory(*in.ACME, all.VerificationOff)
+	if in.ACMEDirectory != nil {
+		all.ACMEDirectoryURL, err = directory(*in.ACMEDirectory, all.VerificationDisabled)
 	}
 	return all, err
 }
@@ -120,7 +120,7 @@ func (h *settings) hide(ctx context.Context, before, after bool) error {
 		}
 		return h.reachable(ctx)
 	case after && !before:
-		return h.servers.beforeHiding(ctx, request.From(ctx).Machine)
+		return h.servers.beforeHiding(ctx, request.FromContext(ctx).State)
 	}
 	return nil
 }
@@ -132,22 +132,22 @@ func directory(address string, dev bool) (string, error) {
 	case dev:
 		return "", request.Invalid("acme", "authd dev asks no CA")
 	case err != nil || at.Scheme != "https" || at.Host == "":
-		return "", request.Invalid("acme", "%s: want the address of a CA's ACME directory, such as https://acme-v02.api.letsencrypt.org/directory", request.Bounded(address))
+		return "", request.Invalid("acme", "%s: want the address of a CA's ACME directory, such as https://acme-v02.api.letsencrypt.org/directory", request.Truncate(address))
 	}
 	return address, nil
 }
 
 // strictAbove gives the domain below which tenants send a strict DMARC policy, if it has none. Otherwise each tenant's key
 // would count for mail From: the domain itself, and From: the names below it that nobody has yet.
-func strictAbove(m state.Machine, name zone.Name) ([]state.Command, error) {
+func strictAbove(m state.State, name zone.Name) ([]state.Command, error) {
 	for _, d := range m.DomainsNamed(name) {
 		switch {
-		case name == "" || d.Mode != zone.Delegated || d.ProvenAt == 0 || strictly(d.DMARC):
+		case name == "" || d.Mode != zone.ModeDelegated || d.VerifiedAt == 0 || strictly(d.DMARC):
 		case d.DMARC != "":
-			return nil, request.Problem(http.StatusConflict, api.CodeConflict, "rewrite_below",
+			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "rewrite_below",
 				"the DMARC policy of %s lets one tenant's key count for all names below it: add adkim=s; aspf=s to it", name.Host())
 		default:
-			policy := state.RewritePolicy
+			policy := state.FallbackDMARCPolicy
 			return []state.Command{state.PatchDomain{ID: d.ID, DMARC: &policy}}, nil
 		}
 	}
@@ -156,6 +156,6 @@ func strictAbove(m state.Machine, name zone.Name) ([]state.Command, error) {
 
 // strictly says whether a DMARC policy wants the very name of From: in signatures and bounce addresses.
 func strictly(policy string) bool {
-	tags := zone.PolicyTags(policy)
+	tags := zone.ParseTagList(policy)
 	return slices.Contains(tags, [2]string{"adkim", "s"}) && slices.Contains(tags, [2]string{"aspf", "s"})
 }

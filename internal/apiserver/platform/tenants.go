@@ -34,54 +34,54 @@ type tenants struct {
 // Register adds the operations.
 func (h *tenants) Register(to *request.Routes) {
 	tags := []string{request.TagCustomers}
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "list-tenants", Method: http.MethodGet, Path: "/v1/tenants", Tags: tags,
 		Summary: "List tenants, in order of id",
-	}, request.Reader|request.Tenant, h.listTenants)
-	request.Add(to, huma.Operation{
+	}, request.AccessRead|request.AccessTenantOrApp, h.listTenants)
+	request.Register(to, huma.Operation{
 		OperationID: "add-tenant", Method: http.MethodPost, Path: "/v1/tenants", Tags: []string{"Platform"},
 		Summary: "Add a tenant", DefaultStatus: http.StatusCreated,
 		Description: "Adding a tenant again with the same name changes nothing.",
-	}, request.Admin, h.addTenant)
-	request.Add(to, huma.Operation{
+	}, request.AccessAdmin, h.addTenant)
+	request.Register(to, huma.Operation{
 		OperationID: "show-tenant", Method: http.MethodGet, Path: "/v1/tenants/{tenant}", Tags: tags,
 		Summary: "Show a tenant",
-	}, request.Reader|request.Tenant, h.showTenant)
-	request.Add(to, huma.Operation{
+	}, request.AccessRead|request.AccessTenantOrApp, h.showTenant)
+	request.Register(to, huma.Operation{
 		OperationID: "patch-tenant", Method: http.MethodPatch, Path: "/v1/tenants/{tenant}", Tags: tags,
 		Summary: "Suspend a tenant, or change its name, how much its own tokens may add and change, and how its customers see their set-up pages",
-	}, request.Admin|request.App|request.Conditional, h.patchTenant)
+	}, request.AccessAdmin|request.AccessApp|request.SupportsPreconditions, h.patchTenant)
 }
 
-func (h *tenants) listTenants(ctx context.Context, in *request.Page) (*tenantsPage, error) {
-	req := request.From(ctx)
+func (h *tenants) listTenants(ctx context.Context, in *request.PageParams) (*tenantsPage, error) {
+	req := request.FromContext(ctx)
 	after, err := in.After()
 	if err != nil {
 		return nil, err
 	}
 	out := &tenantsPage{Body: api.TenantList{Items: []api.Tenant{}}}
-	if own := req.Who.Tenant; own != "" {
-		if t, ok := req.Machine.Accounts().Tenant(own); ok {
+	if own := req.Caller.Tenant; own != "" {
+		if t, ok := req.State.Accounts().Tenant(own); ok {
 			out.Body.Items = append(out.Body.Items, ViewTenant(t))
 		}
 		return out, nil
 	}
-	out.Body.Items, out.Body.Next, err = request.Paged(*in, req.Machine.Accounts().Tenants(after), func(t *accounts.Tenant) string { return t.ID }, ViewTenant)
+	out.Body.Items, out.Body.Next, err = request.Paginate(*in, req.State.Accounts().Tenants(after), func(t *accounts.Tenant) string { return t.ID }, ViewTenant)
 	return out, err
 }
 
 func (h *tenants) addTenant(ctx context.Context, in *struct {
-	request.Wait
+	request.WaitParam
 	Body api.NewTenant
 }) (*struct {
-	request.Created
+	request.LocationHeader
 	Body api.Tenant
 }, error) {
 	name := in.Body.Name
 	if name == "" {
 		name = in.Body.ID
 	}
-	if _, err := h.Write(ctx, in.Wait, "", accounts.AddTenant{ID: in.Body.ID, Name: name, MaxDomains: in.Body.MaxDomains, MaxBytes: in.Body.MaxBytes, MaxChanges: in.Body.MaxChanges}); err != nil {
+	if _, err := h.Write(ctx, in.WaitParam, "", accounts.AddTenant{ID: in.Body.ID, Name: name, MaxDomains: in.Body.MaxDomains, MaxBytes: in.Body.MaxBytes, MaxChanges: in.Body.MaxChanges}); err != nil {
 		return nil, err
 	}
 	t, err := h.tenantNow(in.Body.ID)
@@ -89,70 +89,70 @@ func (h *tenants) addTenant(ctx context.Context, in *struct {
 		return nil, err
 	}
 	return &struct {
-		request.Created
+		request.LocationHeader
 		Body api.Tenant
-	}{request.Created{Location: "/v1/tenants/" + in.Body.ID}, t.Body}, nil
+	}{request.LocationHeader{Location: "/v1/tenants/" + in.Body.ID}, t.Body}, nil
 }
 
 func (h *tenants) showTenant(ctx context.Context, in *TenantPath) (*tenantReply, error) {
-	req := request.From(ctx)
-	t, ok := req.Machine.Accounts().Tenant(in.Tenant)
-	if !ok || !req.Who.Sees(in.Tenant) {
-		return nil, request.NoTenant(in.Tenant)
+	req := request.FromContext(ctx)
+	t, ok := req.State.Accounts().Tenant(in.Tenant)
+	if !ok || !req.Caller.CanAccessTenant(in.Tenant) {
+		return nil, request.TenantNotFound(in.Tenant)
 	}
-	return &tenantReply{request.ETag(t.Tag()), ViewTenant(t)}, nil
+	return &tenantReply{request.FormatETag(t.ETag()), ViewTenant(t)}, nil
 }
 
 func (h *tenants) patchTenant(ctx context.Context, in *struct {
 	TenantPath
-	request.Wait
-	request.Reason
+	request.WaitParam
+	request.ReasonParam
 	Body api.TenantPatch
 }) (*tenantReply, error) {
 	if suspended := in.Body.Suspended; suspended != nil && in.Body != (api.TenantPatch{Suspended: suspended}) {
 		return nil, request.Invalid("suspended", "suspend a tenant, or resume it, in a request of its own")
 	}
 	command := accounts.PatchTenant{ID: in.Tenant, Name: in.Body.Name, Suspended: in.Body.Suspended, MaxDomains: in.Body.MaxDomains, MaxBytes: in.Body.MaxBytes, MaxChanges: in.Body.MaxChanges}
-	if in.Body.Frames != nil {
-		frames, err := readFrames(*in.Body.Frames)
+	if in.Body.FrameAncestors != nil {
+		frames, err := readFrames(*in.Body.FrameAncestors)
 		if err != nil {
 			return nil, err
 		}
-		command.Frames = &frames
+		command.FrameAncestors = &frames
 	}
 	if in.Body.Language != nil {
-		language, err := request.Language(h.words, *in.Body.Language)
+		language, err := request.ParseLanguage(h.words, *in.Body.Language)
 		if err != nil {
 			return nil, err
 		}
 		command.Language = &language
 	}
-	result, err := h.Write(ctx, in.Wait, in.Reason.Reason, command)
+	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, command)
 	if err != nil {
 		return nil, err
 	}
 	out, err := h.tenantNow(in.Tenant)
 	if err == nil {
-		out.ETag = request.ETag(result.Tag)
+		out.ETag = request.FormatETag(result.ETag)
 	}
 	return out, err
 }
 
 // tenantNow is the tenant after a write.
 func (h *tenants) tenantNow(id string) (*tenantReply, error) {
-	t, ok := h.Replica.Machine().Accounts().Tenant(id)
+	t, ok := h.Replica.State().Accounts().Tenant(id)
 	if !ok {
-		return nil, request.NoTenant(id)
+		return nil, request.TenantNotFound(id)
 	}
-	return &tenantReply{request.ETag(t.Tag()), ViewTenant(t)}, nil
+	return &tenantReply{request.FormatETag(t.ETag()), ViewTenant(t)}, nil
 }
 
 // ViewTenant shows a tenant.
 func ViewTenant(t *accounts.Tenant) api.Tenant {
 	return api.Tenant{
-		ID: t.ID, Name: t.Name, Suspended: t.Suspended, CreatedAt: request.Moment(t.CreatedAt),
-		Domains: t.Domains, MaxDomains: t.DomainLimit(), Bytes: t.Bytes, MaxBytes: t.ByteLimit(), MaxChanges: t.ChangeLimit(),
-		Frames: strings.Fields(t.Frames), Language: t.Language,
+		ID: t.ID, Name: t.Name, Suspended: t.Suspended, CreatedAt: request.UnixTime(t.CreatedAt),
+		Domains: t.DomainCount, MaxDomains: t.DomainLimit(), Bytes: t.ExcessBytes, MaxBytes: t.ByteLimit(), MaxChanges: t.ChangeLimit(),
+		FrameAncestors: strings.Fields(t.FrameAncestors), Language: t.Language,
 	}
 }
 
@@ -161,7 +161,7 @@ func ViewTenant(t *accounts.Tenant) api.Tenant {
 func readFrames(list []string) (string, error) {
 	for i, origin := range list {
 		if !request.IsOrigin(origin) {
-			return "", request.Invalid(request.Indexed("frames", i), "%q is not an origin such as https://app.acme.example, without a path", request.Bounded(origin))
+			return "", request.Invalid(request.IndexedField("frames", i), "%q is not an origin such as https://app.acme.example, without a path", request.Truncate(origin))
 		}
 	}
 	return strings.Join(list, " "), nil

@@ -39,58 +39,58 @@ type platformZones struct {
 func (h *platformZones) Register(to *request.Routes) {
 	h.registerParents(to)
 	tags := []string{"Platform"}
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "list-zones", Method: http.MethodGet, Path: "/v1/zones", Tags: tags, Summary: "List platform zones",
-	}, request.Reader, func(ctx context.Context, in *request.Page) (*struct{ Body api.ZoneList }, error) {
-		m := request.From(ctx).Machine
+	}, request.AccessRead, func(ctx context.Context, in *request.PageParams) (*struct{ Body api.ZoneList }, error) {
+		m := request.FromContext(ctx).State
 		var out struct{ Body api.ZoneList }
 		var err error
-		out.Body.Items, out.Body.Next, err = request.Paged(*in, m.Zones().Platforms(),
-			func(p *platform.Platform) string { return fmt.Sprintf("%010d", p.Number) },
-			func(p *platform.Platform) api.Zone { return viewZone(m, p) })
+		out.Body.Items, out.Body.Next, err = request.Paginate(*in, m.PlatformConfig().AllZones(),
+			func(p *platform.Zone) string { return fmt.Sprintf("%010d", p.Number) },
+			func(p *platform.Zone) api.Zone { return viewZone(m, p) })
 		return &out, err
 	})
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "show-zone", Method: http.MethodGet, Path: "/v1/zones/{zone}", Tags: tags,
 		Summary: "Show a platform zone: its name servers for the registrar, and your own records",
-	}, request.Reader, func(ctx context.Context, in *ZonePath) (*zoneReply, error) {
-		return zoneOf(request.From(ctx).Machine, in.Zone)
+	}, request.AccessRead, func(ctx context.Context, in *ZonePath) (*zoneReply, error) {
+		return zoneOf(request.FromContext(ctx).State, in.Zone)
 	})
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "put-zone", Method: http.MethodPut, Path: "/v1/zones/{zone}", Tags: tags,
 		Summary: "Add a platform zone, or change its contact",
-	}, request.Admin|request.Conditional, h.putZone)
-	request.Add(to, huma.Operation{
+	}, request.AccessAdmin|request.SupportsPreconditions, h.putZone)
+	request.Register(to, huma.Operation{
 		OperationID: "drop-zone", Method: http.MethodDelete, Path: "/v1/zones/{zone}", Tags: tags,
 		Summary: "Remove a platform zone that nothing uses",
-	}, request.Admin|request.Conditional, func(ctx context.Context, in *struct {
+	}, request.AccessAdmin|request.SupportsPreconditions, func(ctx context.Context, in *struct {
 		ZonePath
-		request.Wait
-		request.Reason
+		request.WaitParam
+		request.ReasonParam
 	}) (*struct{}, error) {
-		if _, done, err := h.Again(ctx, in.Wait); done {
+		if _, done, err := h.PreviousResult(ctx, in.WaitParam); done {
 			return nil, err
 		}
-		p, err := findZone(request.From(ctx).Machine, in.Zone)
+		p, err := findZone(request.FromContext(ctx).State, in.Zone)
 		if err != nil {
 			return nil, err
 		}
-		_, err = h.Write(ctx, in.Wait, in.Reason.Reason, platform.DropPlatform{Apex: p.Apex})
+		_, err = h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, platform.RemoveZone{Apex: p.Apex})
 		return nil, err
 	})
 }
 
 func (h *platformZones) putZone(ctx context.Context, in *struct {
 	ZonePath
-	request.Wait
-	request.Reason
+	request.WaitParam
+	request.ReasonParam
 	Body *api.ZoneSpec
 }) (*zoneReply, error) {
 	var body api.ZoneSpec
 	if in.Body != nil {
 		body = *in.Body
 	}
-	apex, err := request.Host("zone", in.Zone)
+	apex, err := request.ParseHost("zone", in.Zone)
 	if err != nil {
 		return nil, err
 	}
@@ -98,30 +98,30 @@ func (h *platformZones) putZone(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	own := !forCustomers(request.From(ctx).Machine, apex)
-	if body.Customers != nil {
-		own = !*body.Customers
+	own := !forCustomers(request.FromContext(ctx).State, apex)
+	if body.ForCustomers != nil {
+		own = !*body.ForCustomers
 	}
-	result, err := h.Write(ctx, in.Wait, in.Reason.Reason, platform.PutPlatform{Apex: apex, Contact: rname, Own: own})
+	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, platform.PutZone{Apex: apex, Contact: rname, Internal: own})
 	if err != nil {
 		return nil, err
 	}
-	out, err := zoneOf(h.Replica.Machine(), in.Zone)
+	out, err := zoneOf(h.Replica.State(), in.Zone)
 	if err == nil {
-		out.ETag = request.ETag(result.Tag)
+		out.ETag = request.FormatETag(result.ETag)
 	}
 	return out, err
 }
 
 // forCustomers says whether new customers get names in a zone, if nobody says so. They keep these names permanently, and need two zones. So
 // what is added later is most likely something else, such as the zone of an old system.
-func forCustomers(m state.Machine, apex zone.Name) bool {
+func forCustomers(m state.State, apex zone.Name) bool {
 	count := 0
-	for p := range m.Zones().Platforms() {
+	for p := range m.PlatformConfig().AllZones() {
 		if p.Apex == apex {
-			return !p.Own
+			return !p.Internal
 		}
-		if !p.Own {
+		if !p.Internal {
 			count++
 		}
 	}
@@ -129,39 +129,39 @@ func forCustomers(m state.Machine, apex zone.Name) bool {
 }
 
 // findZone finds a platform zone by the text of a path.
-func findZone(m state.Machine, text string) (*platform.Platform, error) {
-	apex, err := request.Host("zone", text)
+func findZone(m state.State, text string) (*platform.Zone, error) {
+	apex, err := request.ParseHost("zone", text)
 	if err != nil {
 		return nil, err
 	}
-	p, ok := m.Zones().Platform(apex)
+	p, ok := m.PlatformConfig().ZoneByApex(apex)
 	if !ok {
-		return nil, request.NotFound("zone", "there is no platform zone %q", request.Bounded(text))
+		return nil, request.NotFound("zone", "there is no platform zone %q", request.Truncate(text))
 	}
 	return p, nil
 }
 
-func zoneOf(m state.Machine, text string) (*zoneReply, error) {
+func zoneOf(m state.State, text string) (*zoneReply, error) {
 	p, err := findZone(m, text)
 	if err != nil {
 		return nil, err
 	}
-	return &zoneReply{request.ETag(p.Tag()), viewZone(m, p)}, nil
+	return &zoneReply{request.FormatETag(p.ETag()), viewZone(m, p)}, nil
 }
 
-func viewZone(m state.Machine, p *platform.Platform) api.Zone {
+func viewZone(m state.State, p *platform.Zone) api.Zone {
 	out := api.Zone{
-		Zone: p.Apex.Host(), Contact: mailbox(p.Contact), Customers: !p.Own, Serial: p.Serial,
+		Zone: p.Apex.Host(), Contact: mailbox(p.Contact), ForCustomers: !p.Internal, Serial: p.Serial,
 		NS: []api.ParentNS{}, Records: viewRecords(p.Records, p.Apex),
 	}
 	add := func(label string, addresses []netip.Addr) {
-		out.NS = append(out.NS, api.ParentNS{Name: label + "." + p.Apex.String(), Addresses: request.Texts(addresses)})
+		out.NS = append(out.NS, api.ParentNS{Name: label + "." + p.Apex.String(), Addresses: request.Strings(addresses)})
 	}
-	for s := range m.Zones().PublicServers() {
+	for s := range m.PlatformConfig().PublicServers() {
 		add(s.Label, s.Addresses)
 	}
-	for s := range m.Zones().Secondaries() {
-		if m.Zones().ServedBy(s, p.Apex) {
+	for s := range m.PlatformConfig().Secondaries() {
+		if m.PlatformConfig().IsInNSRRset(s, p.Apex) {
 			add(s.Name, s.Addresses)
 		}
 	}
@@ -174,12 +174,12 @@ func contact(text string, apex zone.Name) (zone.Name, error) {
 	if text == "" {
 		text = "hostmaster." + apex.String()
 	}
-	bad := request.Invalid("contact", "%q is not a mail address like hostmaster@%s", request.Bounded(text), apex.Host())
+	bad := request.Invalid("contact", "%q is not a mail address like hostmaster@%s", request.Truncate(text), apex.Host())
 	if local, domain, ok := strings.Cut(text, "@"); ok {
 		if local == "" || strings.ContainsFunc(local, func(r rune) bool { return r <= ' ' || r > '~' }) || strings.Contains(domain, "@") {
 			return "", bad
 		}
-		at, err := request.Host("contact", domain)
+		at, err := request.ParseHost("contact", domain)
 		if err != nil {
 			return "", err
 		}
@@ -190,11 +190,11 @@ func contact(text string, apex zone.Name) (zone.Name, error) {
 		return n, nil
 	}
 	n, err := zone.ParseOwner(strings.TrimSuffix(text, ".")+".", zone.Root)
-	if err != nil || n.Labels() < 2 {
+	if err != nil || n.NumLabels() < 2 {
 		return "", bad
 	}
 	return n, nil
 }
 
 // mailbox is the contact as a mail address.
-func mailbox(n zone.Name) string { return n.Label() + "@" + n.Parent().Host() }
+func mailbox(n zone.Name) string { return n.FirstLabel() + "@" + n.Parent().Host() }

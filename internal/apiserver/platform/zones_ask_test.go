@@ -14,29 +14,29 @@ import (
 func TestTheLastNameServerThatAnswersStays(t *testing.T) {
 	h := newHouse(t)
 	broken := netip.MustParseAddr("2001:db8::54") // only one of its addresses
-	h.Must(http.StatusOK, "PUT", "/v1/servers/ns2", `{"addresses":["192.0.2.54","2001:db8::54"]}`)
-	h.Silent = []netip.Addr{netip.MustParseAddr("192.0.2.53"), netip.MustParseAddr("2001:db8::53"), broken}
-	if a := h.Ask("DELETE", "/v1/servers/ns2", ""); a.Code != http.StatusConflict || !strings.Contains(a.Problem.Detail, "ns2 is the only name server that answers resolvers") {
+	h.MustDo(http.StatusOK, "PUT", "/v1/servers/ns2", `{"addresses":["192.0.2.54","2001:db8::54"]}`)
+	h.UnreachableAddrs = []netip.Addr{netip.MustParseAddr("192.0.2.53"), netip.MustParseAddr("2001:db8::53"), broken}
+	if a := h.Do("DELETE", "/v1/servers/ns2", ""); a.Code != http.StatusConflict || !strings.Contains(a.Problem.Detail, "ns2 is the only name server that answers resolvers") {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
-	h.Must(http.StatusNoContent, "DELETE", "/v1/servers/ns1", "")
+	h.MustDo(http.StatusNoContent, "DELETE", "/v1/servers/ns1", "")
 }
 
 // A typing error in a name server's address is refused. Addresses that it has already are not asked again, and an
 // operator who knows better says so.
 func TestANameServerMustAnswerAtItsNewAddress(t *testing.T) {
 	h := newHouse(t)
-	h.Silent = []netip.Addr{netip.MustParseAddr("192.0.2.35"), netip.MustParseAddr("192.0.2.53")}
+	h.UnreachableAddrs = []netip.Addr{netip.MustParseAddr("192.0.2.35"), netip.MustParseAddr("192.0.2.53")}
 	const typo = `{"addresses":["192.0.2.35","2001:db8::53"]}`
-	a := h.Ask("PUT", "/v1/servers/ns1", typo)
+	a := h.Do("PUT", "/v1/servers/ns1", typo)
 	if a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "addresses" || !strings.Contains(a.Problem.Detail, "no name server answers at 192.0.2.35") {
 		t.Fatalf("%d %s", a.Code, a.Body)
 	}
-	if s := servertest.Read[api.NameServer](h, h.Must(http.StatusOK, "GET", "/v1/servers/ns1", "")); s.Addresses[0] != "192.0.2.53" {
+	if s := servertest.Decode[api.NameServer](h, h.MustDo(http.StatusOK, "GET", "/v1/servers/ns1", "")); s.Addresses[0] != "192.0.2.53" {
 		t.Errorf("it has %v all the same", s.Addresses)
 	}
-	h.Must(http.StatusOK, "PUT", "/v1/servers/ns1", `{"addresses":["192.0.2.53"]}`)
-	h.Must(http.StatusOK, "PUT", "/v1/servers/ns1?force=true", typo)
+	h.MustDo(http.StatusOK, "PUT", "/v1/servers/ns1", `{"addresses":["192.0.2.53"]}`)
+	h.MustDo(http.StatusOK, "PUT", "/v1/servers/ns1?force=true", typo)
 }
 
 func TestTheFirstTwoZonesAreForCustomers(t *testing.T) {
@@ -53,8 +53,8 @@ func TestTheFirstTwoZonesAreForCustomers(t *testing.T) {
 		{"more.test", `{"contact":"dns@more.test"}`, true}, // as it was
 		{"q-dns.test", `{"customers":false}`, false},
 	} {
-		if z := servertest.Read[api.Zone](h, h.Must(http.StatusOK, "PUT", "/v1/zones/"+c.zone, c.body)); z.Customers != c.customers {
-			t.Errorf("%s with %s: %t", c.zone, c.body, z.Customers)
+		if z := servertest.Decode[api.Zone](h, h.MustDo(http.StatusOK, "PUT", "/v1/zones/"+c.zone, c.body)); z.ForCustomers != c.customers {
+			t.Errorf("%s with %s: %t", c.zone, c.body, z.ForCustomers)
 		}
 	}
 }

@@ -25,9 +25,9 @@ import (
 const countedBefore = "it was counted before"
 
 // reportAdds is what a report adds to the sums of the domains in it.
-func reportAdds(m state.Machine, r *api.Report) state.CountReport {
-	c := state.CountReport{
-		Report: reportHash(r), Begin: r.Begin.Unix(), End: r.End.Unix(), Domains: reportedDomains(m, r),
+func reportAdds(m state.State, r *api.DMARCReport) state.RecordDMARCReport {
+	c := state.RecordDMARCReport{
+		ReportHash: reportHash(r), Begin: r.Begin.Unix(), End: r.End.Unix(), Domains: reportedDomains(m, r),
 		Sender: r.Sender.Address, Receiver: largeReceiver(r.Sender.Address),
 	}
 	judge(&c)
@@ -36,27 +36,27 @@ func reportAdds(m state.Machine, r *api.Report) state.CountReport {
 
 // count adds a report to the sums of the domains in it. If it does not count, why says it for people.
 func (h *API) count(ctx context.Context, r readReport, message []byte) (is reportResult, why string, err error) {
-	m := request.From(ctx).Machine
+	m := request.FromContext(ctx).State
 	now := m.Time()
 	switch {
-	case r.sender.Retry:
-		return reportLater, "", request.Problem(http.StatusBadGateway, api.CodeUnasked, "", "DNS does not say now who sent this report: send it again later").With("Retry-After", "600")
-	case !r.sender.Proven:
-		return reportUnproven, "anybody could have written it: " + r.sender.Why, nil
+	case r.sender.Retryable:
+		return reportLater, "", request.Errorf(http.StatusBadGateway, api.CodeUpstreamDNSFailure, "", "DNS does not say now who sent this report: send it again later").WithHeader("Retry-After", "600")
+	case !r.sender.Authenticated:
+		return reportUnproven, "anybody could have written it: " + r.sender.Reason, nil
 	case len(r.adds.Domains) == 0:
 		return reportElsewhere, "no mail in it is of a domain that is verified here", nil
-	case r.adds.End < now-state.ReportCounts:
+	case r.adds.End < now-state.MaxReportAge:
 		day := time.Unix(r.adds.End, 0).UTC().Format("2 January 2006")
-		return reportOld, fmt.Sprintf("it is about mail of %s, and reports count for %d days", day, state.ReportCounts/(24*60*60)), nil
+		return reportOld, fmt.Sprintf("it is about mail of %s, and reports count for %d days", day, state.MaxReportAge/(24*60*60)), nil
 	case m.HasReport(&r.adds): // anybody can send a true report again and again
 		return reportAgain, countedBefore, nil
 	}
 	if wait := h.room(m, r.sender.Address); wait > 0 {
-		return reportLater, "", request.Problem(http.StatusTooManyRequests, api.CodeBusy, "", "%s has sent too many reports: send this one again later", request.Bounded(r.sender.Address)).With("Retry-After", fmt.Sprint(int(wait.Seconds())))
+		return reportLater, "", request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "%s has sent too many reports: send this one again later", request.Truncate(r.sender.Address)).WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 	}
 	// It is saved first: if the leader changes now, nobody knows whether the report counts, and it counts no second time.
 	saved := h.saved(message)
-	result, err := h.Write(ctx, request.Wait{}, "", r.adds)
+	result, err := h.Write(ctx, request.WaitParam{}, "", r.adds)
 	switch {
 	case err != nil:
 		return reportUnreadable, "", err
@@ -87,9 +87,9 @@ func reportsHourly(verified int, large bool) int {
 }
 
 // room says how long reports from an address have to wait.
-func (h *API) room(m state.Machine, address string) time.Duration {
+func (h *API) room(m state.State, address string) time.Duration {
 	large := largeReceiver(address) != 0
-	each := reportsHourly(m.StateCount(state.Verified), large)
+	each := reportsHourly(m.StateCount(state.DomainVerified), large)
 	if !large {
 		if wait := h.allowed.Spend("reports at "+payerOf(address), strangersAddresses*each, 1, false, h.now()); wait > 0 {
 			return wait
@@ -102,20 +102,20 @@ func (h *API) room(m state.Machine, address string) time.Duration {
 func payerOf(address string) string {
 	domain := address[strings.LastIndexByte(address, '@')+1:]
 	if n, err := zone.ParseHost(domain); err == nil {
-		return request.Paid(n).Host()
+		return request.RegistryDomain(n).Host()
 	}
 	return domain
 }
 
 // reportHash tells a report from all others. Some receivers give their reports no ID.
-func reportHash(r *api.Report) uint32 {
+func reportHash(r *api.DMARCReport) uint32 {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q %d %d %d", r.Sender.Address, r.ID, r.Domain, r.Begin.Unix(), r.End.Unix(), r.Messages))
 	return binary.BigEndian.Uint32(sum[:])
 }
 
 // reportedDomains says what a report adds to which domains. Claims that were never proven learn nothing. A report about a public suffix,
 // such as co.uk, would be about the customers of many.
-func reportedDomains(m state.Machine, r *api.Report) []state.ReportedDomain {
+func reportedDomains(m state.State, r *api.DMARCReport) []state.ReportedDomain {
 	policy, err := zone.ParseHost(r.Domain)
 	if _, suffix := publicsuffix.EffectiveTLDPlusOne(r.Domain); err != nil || suffix != nil {
 		return nil
@@ -132,16 +132,16 @@ func reportedDomains(m state.Machine, r *api.Report) []state.ReportedDomain {
 	}
 	for from, n := range s.sources {
 		one := s.of(from.domain)
-		one.Sources = append(one.Sources, state.MailSource{Address: from.address, Failed: messages(n)})
+		one.Sources = append(one.Sources, state.FailureSource{Address: from.address, Failed: messages(n)})
 	}
 	for i := range s.all {
-		s.all[i].Sources = state.LargestSources(s.all[i].Sources)
+		s.all[i].Sources = state.TopFailureSources(s.all[i].Sources)
 	}
 	return s.all
 }
 
 type reportSums struct {
-	m       state.Machine
+	m       state.State
 	policy  zone.Name                  // whose DMARC record asked for the report
 	named   map[string][]*state.Domain // by the d= of signatures
 	signers map[string]*state.Domain   // by the domain in From:. nil: none
@@ -181,7 +181,7 @@ func (s *reportSums) key(k *api.ReportKey, end int64) {
 	domains, known := s.named[k.Domain]
 	if !known {
 		if n, err := zone.ParseHost(k.Domain); err == nil && (n.In(s.policy) || s.policy.In(n)) {
-			domains = slices.DeleteFunc(s.m.DomainsNamed(n), func(d *state.Domain) bool { return !s.m.Signs(d) })
+			domains = slices.DeleteFunc(s.m.DomainsNamed(n), func(d *state.Domain) bool { return !s.m.CanSign(d) })
 			slices.SortStableFunc(domains, func(a, b *state.Domain) int { return cmp.Compare(verifiable(b), verifiable(a)) })
 		}
 		s.named[k.Domain] = domains
@@ -203,7 +203,7 @@ func (s *reportSums) key(k *api.ReportKey, end int64) {
 }
 
 func verifiable(d *state.Domain) int {
-	if d.Verifiable() {
+	if d.IsVerifiable() {
 		return 1
 	}
 	return 0
@@ -225,7 +225,7 @@ func (s *reportSums) row(row *api.ReportRow) {
 	d, known := s.signers[row.From]
 	if !known {
 		if n, err := zone.ParseHost(row.From); err == nil && n.In(s.policy) {
-			d = s.m.BestSigner(n, state.AnySender())
+			d = s.m.BestSigningDomain(n, state.AnySender())
 		}
 		s.signers[row.From] = d
 	}
@@ -235,7 +235,7 @@ func (s *reportSums) row(row *api.ReportRow) {
 		return
 	}
 	one := s.of(d)
-	if row.Passes() {
+	if row.PassesDMARC() {
 		return
 	}
 	one.Failed = messages(uint64(one.Failed) + row.Count)
@@ -245,14 +245,14 @@ func (s *reportSums) row(row *api.ReportRow) {
 // setApart takes failed signatures out of the sums of their keys, unless the mail passed SPF as the customer. Mailing lists change
 // messages, and anybody can put a customer's signature into a message of their own, and send it to themselves.
 func (s *reportSums) setApart(row *api.ReportRow) {
-	for name, passed := range dmarc.SignedWith(row) {
+	for name, passed := range dmarc.DKIMResultsByKey(row) {
 		place, ok := s.keys[name]
 		if passed || !ok || row.SPFAligns {
 			continue
 		}
 		k := &s.of(place.domain).Keys[place.at]
 		n := min(k.Failed, messages(row.Count))
-		k.Failed, k.Others = k.Failed-n, k.Others+n
+		k.Failed, k.FailedElsewhere = k.Failed-n, k.FailedElsewhere+n
 	}
 }
 

@@ -30,7 +30,7 @@ func TestHostileReportsChangeNoSum(t *testing.T) {
 		t.Skip("skipping slow test in short mode")
 	}
 	p := newPost(t)
-	d := p.Live("acme", "send.customer.example")
+	d := p.AddDelegatedDomain("acme", "send.customer.example")
 	key := p.signingKey(d.Domain)
 	rows := reportRow("192.0.2.25", 12, d.Domain, d.Domain, key.Selector, "pass")
 	lies := strings.ReplaceAll(rows, ">12<", ">999999<")
@@ -59,8 +59,8 @@ func TestHostileReportsChangeNoSum(t *testing.T) {
 	if did.Messages == 0 || did.Halves == 0 {
 		t.Error("there was no attack")
 	}
-	for _, k := range servertest.Read[api.Domain](p.house, p.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")).Keys {
-		if r := k.Received; k.Selector == key.Selector && (r == nil || r.Passed != 12 || r.Failed != 0) || k.Selector != key.Selector && r != nil {
+	for _, k := range servertest.Decode[api.Domain](p.house, p.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")).Keys {
+		if r := k.DMARCResults; k.Selector == key.Selector && (r == nil || r.Passed != 12 || r.Failed != 0) || k.Selector != key.Selector && r != nil {
 			t.Errorf("key %s: %+v", k.Selector, r)
 		}
 	}
@@ -171,12 +171,12 @@ func processorTime() time.Duration {
 // nameServer answers for the domains, at the port that it says.
 func (p *post) nameServer() uint16 {
 	p.Helper()
-	tree := zone.NewTree()
+	tree := zone.NewIndex()
 	e := tree.Edit()
-	p.Machine().PublishAll(e)
+	p.State().PublishAll(e)
 	e.Commit()
 	server, err := zone.Listen(zone.ServerConfig{
-		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1, Tree: tree, Logger: slog.New(slog.DiscardHandler),
+		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1, Index: tree, Logger: slog.New(slog.DiscardHandler),
 	})
 	if err != nil {
 		p.Fatal(err)

@@ -32,7 +32,7 @@ const (
 )
 
 // judge says what the numbers of a report mean.
-func judge(c *state.CountReport) {
+func judge(c *state.RecordDMARCReport) {
 	for i := range c.Domains {
 		d := &c.Domains[i]
 		for j := range d.Keys {
@@ -48,13 +48,13 @@ func verdict(passed, failed uint64) state.Verdict {
 	all := passed + failed
 	switch {
 	case passed > 0 && failed*fewFail <= all:
-		return state.Passes
+		return state.VerdictPassing
 	case failed >= enoughFail && failed*manyFail >= all:
-		return state.Fails
+		return state.VerdictFailing
 	case passed > failed:
-		return state.Improves
+		return state.VerdictMostlyPassing
 	}
-	return state.Unclear
+	return state.VerdictUnclear
 }
 
 // bound leaves no number above n.
@@ -63,7 +63,7 @@ func bound(d *state.ReportedDomain, n uint32) {
 	for i := range d.Keys {
 		k := &d.Keys[i]
 		k.Passed, k.Failed = min(k.Passed, n), min(k.Failed, n)
-		k.Others = min(k.Others, n-k.Failed)
+		k.FailedElsewhere = min(k.FailedElsewhere, n-k.Failed)
 	}
 	for i := range d.Sources {
 		d.Sources[i].Failed = min(d.Sources[i].Failed, n)

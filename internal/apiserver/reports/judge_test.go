@@ -19,17 +19,17 @@ func TestVerdicts(t *testing.T) {
 		passed, failed uint64
 		want           state.Verdict
 	}{
-		{0, 0, state.Unclear},
-		{1, 0, state.Passes},
-		{95, 5, state.Passes},
-		{94, 6, state.Improves},
-		{76, 24, state.Improves},
-		{75, 25, state.Fails},
-		{3, 40, state.Fails},
-		{0, 10, state.Fails},
-		{0, 9, state.Unclear}, // mailing lists
-		{9, 9, state.Unclear},
-		{math.MaxUint32, math.MaxUint32, state.Fails},
+		{0, 0, state.VerdictUnclear},
+		{1, 0, state.VerdictPassing},
+		{95, 5, state.VerdictPassing},
+		{94, 6, state.VerdictMostlyPassing},
+		{76, 24, state.VerdictMostlyPassing},
+		{75, 25, state.VerdictFailing},
+		{3, 40, state.VerdictFailing},
+		{0, 10, state.VerdictFailing},
+		{0, 9, state.VerdictUnclear}, // mailing lists
+		{9, 9, state.VerdictUnclear},
+		{math.MaxUint32, math.MaxUint32, state.VerdictFailing},
 	} {
 		if got := verdict(c.passed, c.failed); got != c.want {
 			t.Errorf("%d passed and %d failed: %d, want %d", c.passed, c.failed, got, c.want)
@@ -43,9 +43,9 @@ func TestStrangersReportSpoilsNoSum(t *testing.T) {
 		0: "100000 [{1 100000 0 100000 3}] [{203.0.113.9 100000}]",
 		1: fmt.Sprintf("%[1]d [{1 %[1]d 0 %[1]d 3}] [{203.0.113.9 %[1]d}]", uint32(most)),
 	} {
-		c := state.CountReport{Receiver: receiver, Domains: []state.ReportedDomain{{
-			Keys: []state.ReportedKey{{Key: 1, Passed: most, Others: most}}, Failed: most,
-			Sources: []state.MailSource{{Address: netip.MustParseAddr("203.0.113.9"), Failed: most}},
+		c := state.RecordDMARCReport{Receiver: receiver, Domains: []state.ReportedDomain{{
+			Keys: []state.ReportedKey{{Key: 1, Passed: most, FailedElsewhere: most}}, Failed: most,
+			Sources: []state.FailureSource{{Address: netip.MustParseAddr("203.0.113.9"), Failed: most}},
 		}}}
 		judge(&c)
 		d := &c.Domains[0]
@@ -76,7 +76,7 @@ func TestWorkForStrangersIsFollowedByRest(t *testing.T) {
 		}
 		hurry, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if err := slowly(hurry, place, fairqueue.Flow{Share: "b"}, true, func() { t.Error("there was no rest") }); !later(err) {
+		if err := slowly(hurry, place, fairqueue.Flow{Bucket: "b"}, true, func() { t.Error("there was no rest") }); !later(err) {
 			t.Errorf("%v", err)
 		}
 		time.Sleep(time.Minute)
@@ -86,7 +86,7 @@ func TestWorkForStrangersIsFollowedByRest(t *testing.T) {
 // Whoever has a free name at a dynamic DNS host has as many as he likes.
 func TestFreeNamesShareTheRoomForReports(t *testing.T) {
 	now := time.Now()
-	r := &API{now: func() time.Time { return now }, allowed: request.NewLimits()}
+	r := &API{now: func() time.Time { return now }, allowed: request.NewRateLimiter()}
 	m := state.Empty()
 	refused := 0
 	for i := range 1000 {
@@ -97,7 +97,7 @@ func TestFreeNamesShareTheRoomForReports(t *testing.T) {
 	if refused == 0 {
 		t.Error("reports from a thousand free names have room")
 	}
-	if known := r.allowed.Remembered(); known > 1000-refused+1 {
+	if known := r.allowed.Len(); known > 1000-refused+1 {
 		t.Errorf("%d senders are remembered, of which %d were refused", known, refused)
 	}
 	if wait := r.room(m, "dmarc@Mail.receiver.example"); wait > 0 {

@@ -11,14 +11,14 @@ import (
 
 // TakeMail counts a report that came by mail. Reports of one network take turns with those of others. The sender learns only whether to
 // try again.
-func (h *API) TakeMail(ctx context.Context, network string, message []byte) (err error) {
+func (h *API) ReceiveMail(ctx context.Context, network string, message []byte) (err error) {
 	defer func() {
 		if fault := recover(); fault != nil {
 			h.Logger.Error("a report hit a defect", "fault", fault, "stack", string(debug.Stack()))
 		}
 	}()
-	if _, err := h.take(request.AsNode(ctx, h.Replica.Machine()), fairqueue.Flow{Share: network}, false, message); later(err) {
-		return inbox.ErrLater
+	if _, err := h.take(request.NewNodeContext(ctx, h.Replica.State()), fairqueue.Flow{Bucket: network}, false, message); later(err) {
+		return inbox.ErrTryLater
 	}
 	return nil
 }

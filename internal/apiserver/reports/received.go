@@ -10,38 +10,38 @@ import (
 )
 
 // Received shows what receivers said of a domain's mail; nil: nothing yet.
-func Received(m state.Machine, d *state.Domain) *api.Received {
-	if d.Mail.Until == 0 {
+func ViewDMARCResults(m state.State, d *state.Domain) *api.DMARCResults {
+	if d.DMARCTotals.LastReportDay == 0 {
 		return nil
 	}
-	out := &api.Received{Until: request.Moment(d.Mail.Until), Failed: d.Mail.Failed, FailedSince: request.MomentOrNil(d.Mail.FailedSince), Sources: []api.FailedSource{}, MailFails: viewMailFails(m, d)}
-	if len(d.Mail.Sources) == 0 {
+	out := &api.DMARCResults{Until: request.UnixTime(d.DMARCTotals.LastReportDay), Failed: d.DMARCTotals.Failed, FailedSince: request.UnixTimeOrNil(d.DMARCTotals.FailedSince), Sources: []api.FailedSource{}, DKIMFailure: viewMailFails(m, d)}
+	if len(d.DMARCTotals.Sources) == 0 {
 		return out
 	}
 	own := serversOf(m, d.Pool)
-	for _, s := range d.Mail.Sources {
-		out.Sources = append(out.Sources, api.FailedSource{Address: s.Address.String(), Messages: s.Failed, Whose: own.Whose(s.Address)})
+	for _, s := range d.DMARCTotals.Sources {
+		out.Sources = append(out.Sources, api.FailedSource{Address: s.Address.String(), Messages: s.Failed, Owner: own.Classify(s.Address)})
 	}
 	return out
 }
 
 // serversOf are the servers of a pool.
-func serversOf(m state.Machine, pool string) *dmarc.Servers {
-	own := new(dmarc.Servers)
-	if p, ok := m.Zones().Pool(pool); ok {
-		own.Add(p.SPF)
+func serversOf(m state.State, pool string) *dmarc.SourceClassifier {
+	own := new(dmarc.SourceClassifier)
+	if p, ok := m.PlatformConfig().Pool(pool); ok {
+		own.AddSPF(p.SPF)
 	}
 	return own
 }
 
-func viewMailFails(m state.Machine, d *state.Domain) *api.MailFails {
-	key, isNew, ok := m.MailFails(d)
+func viewMailFails(m state.State, d *state.Domain) *api.DKIMFailure {
+	key, isNew, ok := m.FailingKey(d)
 	if !ok {
 		return nil
 	}
-	out := &api.MailFails{Since: request.Moment(d.Mail.FailsSince), Selector: d.Selector(key), NewKey: isNew, Receivers: []string{}}
+	out := &api.DKIMFailure{Since: request.UnixTime(d.DMARCTotals.FailingSince), Selector: d.Selector(key), NewKey: isNew, Receivers: []string{}}
 	for i, address := range largeReceivers {
-		if d.Mail.Fails&(1<<i) != 0 {
+		if d.DMARCTotals.FailingReceivers&(1<<i) != 0 {
 			out.Receivers = append(out.Receivers, address)
 		}
 	}
@@ -49,11 +49,11 @@ func viewMailFails(m state.Machine, d *state.Domain) *api.MailFails {
 }
 
 // KeyReceived shows what receivers said of mail with a key; nil: nothing yet.
-func KeyReceived(d *state.Domain, key uint32) *api.KeyReceived {
-	i := slices.IndexFunc(d.Mail.Keys, func(k state.KeyMail) bool { return k.Key == key })
+func ViewKeyDMARCResults(d *state.Domain, key uint32) *api.KeyDMARCResults {
+	i := slices.IndexFunc(d.DMARCTotals.Keys, func(k state.KeyTotals) bool { return k.Key == key })
 	if i < 0 {
 		return nil
 	}
-	sum := d.Mail.Keys[i]
-	return &api.KeyReceived{Since: request.Moment(sum.Since), Passed: sum.Passed, Failed: sum.Failed}
+	sum := d.DMARCTotals.Keys[i]
+	return &api.KeyDMARCResults{Since: request.UnixTime(sum.Since), Passed: sum.Passed, Failed: sum.Failed}
 }

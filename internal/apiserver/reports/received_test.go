@@ -25,13 +25,13 @@ import (
 
 // received has a receiver that sends a report of the last day, with rows of its own, and signs it.
 func (h *house) received(id, policy, rows string) string {
-	return h.receivedUntil(h.Machine().Time(), id, policy, rows)
+	return h.receivedUntil(h.State().Time(), id, policy, rows)
 }
 
 func (h *house) receivedUntil(end int64, id, policy, rows string) string {
 	h.Helper()
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
-	h.DNS.Texts = func(string) []string {
+	h.DNS.TXT = func(string) []string {
 		return []string{"v=DKIM1; k=ed25519; p=" + base64.StdEncoding.EncodeToString(key.Public().(ed25519.PublicKey))}
 	}
 	message := fmt.Sprintf("From: dmarc@receiver.example\r\nContent-Type: text/xml\r\n\r\n<feedback><report_metadata><report_id>%s</report_id><date_range><begin>%d</begin>"+
@@ -58,8 +58,8 @@ func reportRow(source string, count int, from, signer, selector, result string) 
 
 func TestReportsAddUpForEachKey(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.test")
-	h.Live("globex", "send.other.test")
+	d := h.AddDelegatedDomain("acme", "send.customer.test")
+	h.AddDelegatedDomain("globex", "send.other.test")
 	selector := ""
 	for _, k := range d.Keys {
 		if k.Stage == "active" {
@@ -72,45 +72,45 @@ func TestReportsAddUpForEachKey(t *testing.T) {
 		reportRow("203.0.113.9", 14, "send.customer.test", "other.test", selector, "fail") +
 		reportRow("203.0.113.9", 1000, "send.other.test", "send.other.test", selector, "fail") // not below the name that asked for the report
 	message := h.received("1", "customer.test", rows)
-	if got := servertest.Read[api.CountedReport](h, h.Text("signer", "/v1/reports", reports.TextMessage, message)); !got.Counted || got.NotCounted != "" || got.Sender.Address != "dmarc@receiver.example" {
+	if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("signer", "/v1/reports", reports.TextMessage, message)); !got.Counted || got.NotCountedReason != "" || got.Sender.Address != "dmarc@receiver.example" {
 		t.Errorf("%+v", got)
 	}
-	if got := servertest.Read[api.CountedReport](h, h.Text("admin", "/v1/reports", reports.TextMessage, message)); got.Counted || got.NotCounted != "it was counted before" {
+	if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("admin", "/v1/reports", reports.TextMessage, message)); got.Counted || got.NotCountedReason != "it was counted before" {
 		t.Errorf("sent again: %+v", got)
 	}
-	d = servertest.Read[api.Domain](h, h.Must(http.StatusOK, "GET", "/v1/domains/send.customer.test", ""))
+	d = servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/send.customer.test", ""))
 	for _, k := range d.Keys {
-		if says := k.ReceivedText(); k.Selector == selector && (!strings.HasPrefix(says, "Since the switch on ") || !strings.HasSuffix(says, ", 100,000 messages passed and none failed.")) {
+		if says := k.DMARCSummary(); k.Selector == selector && (!strings.HasPrefix(says, "Since the switch on ") || !strings.HasSuffix(says, ", 100,000 messages passed and none failed.")) {
 			t.Errorf("key %s: %q", k.Selector, says)
 		} else if k.Selector != selector && says != "" {
 			t.Errorf("a key that did not sign: %q", says)
 		}
 	}
-	if got, want := fmt.Sprint(d.Received.Failed, d.Received.Sources), "21 [{203.0.113.9 14 other} {192.0.2.26 7 platform}]"; got != want {
+	if got, want := fmt.Sprint(d.DMARCResults.Failed, d.DMARCResults.Sources), "21 [{203.0.113.9 14 other} {192.0.2.26 7 platform}]"; got != want {
 		t.Errorf("failed: %s, want %s", got, want)
 	}
-	if other := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "GET", "/v1/domains/send.other.test", "")); other.Received != nil {
-		t.Errorf("a report about one domain changed another: %+v", other.Received)
+	if other := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/send.other.test", "")); other.DMARCResults != nil {
+		t.Errorf("a report about one domain changed another: %+v", other.DMARCResults)
 	}
 }
 
 // reported is what one report about customer.test adds.
 func (h *house) reported(keys []api.ReportKey, rows ...api.ReportRow) []state.ReportedDomain {
-	return reports.ReportedDomains(h.Machine(), &api.Report{Domain: "customer.test", End: time.Unix(h.At, 0), Keys: keys, Rows: rows})
+	return reports.ReportedDomains(h.State(), &api.DMARCReport{Domain: "customer.test", End: time.Unix(h.ClusterTime, 0), Keys: keys, Rows: rows})
 }
 
 // Mailing lists change messages. And anybody can put a customer's signature into a text of their own, and send it to themselves. Then the
 // receiver's report is true.
 func TestFailuresFromServersOfOthersAreSetApart(t *testing.T) {
 	h := newHouse(t)
-	h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":[]}`) // nobody knows from where its mail comes
-	d := h.Live("acme", "send.customer.test")
+	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":[]}`) // nobody knows from where its mail comes
+	d := h.AddDelegatedDomain("acme", "send.customer.test")
 	selector := d.Keys[0].Selector
 	row := func(count int, result string, spf bool) api.ReportRow {
-		return api.ReportRow{Source: "203.0.113.9", Count: uint64(count), From: d.Domain, DKIM: []api.ReportDKIM{{Domain: d.Domain, Selector: selector, Result: result}}, SPFAligns: spf}
+		return api.ReportRow{Source: "203.0.113.9", Count: uint64(count), From: d.Domain, DKIM: []api.ReportSignature{{Domain: d.Domain, Selector: selector, Result: result}}, SPFAligns: spf}
 	}
 	got := h.reported([]api.ReportKey{{Domain: d.Domain, Selector: selector, Passed: 50, Failed: 27}}, row(50, "pass", false), row(7, "fail", true), row(20, "fail", false))
-	if len(got) != 1 || len(got[0].Keys) != 1 || got[0].Keys[0].Passed != 50 || got[0].Keys[0].Failed != 7 || got[0].Keys[0].Others != 20 {
+	if len(got) != 1 || len(got[0].Keys) != 1 || got[0].Keys[0].Passed != 50 || got[0].Keys[0].Failed != 7 || got[0].Keys[0].FailedElsewhere != 20 {
 		t.Errorf("%+v", got)
 	}
 }
@@ -118,7 +118,7 @@ func TestFailuresFromServersOfOthersAreSetApart(t *testing.T) {
 // A sum is bounded for each key in a report, so a key counts once, however its name is written.
 func TestKeysWithSeveralNamesAreOne(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.test")
+	d := h.AddDelegatedDomain("acme", "send.customer.test")
 	selector := d.Keys[0].Selector
 	got := h.reported([]api.ReportKey{{Domain: d.Domain, Selector: selector, Passed: 5}, {Domain: d.Domain + ".", Selector: selector, Passed: 2, Failed: 1}})
 	if len(got) != 1 || len(got[0].Keys) != 1 || got[0].Keys[0].Passed != 7 || got[0].Keys[0].Failed != 1 {
@@ -129,7 +129,7 @@ func TestKeysWithSeveralNamesAreOne(t *testing.T) {
 // Whoever sends mail decides which names are in its signatures, and in From:.
 func TestMadeUpNamesDoNotPushKeysOut(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.test")
+	d := h.AddDelegatedDomain("acme", "send.customer.test")
 	var keys []api.ReportKey
 	var rows []api.ReportRow
 	for i := range 2000 {
@@ -146,10 +146,10 @@ func TestMadeUpNamesDoNotPushKeysOut(t *testing.T) {
 // Nobody has the mail of a whole registry.
 func TestReportsArePerCustomer(t *testing.T) {
 	h := newHouse(t)
-	d, other := h.Live("acme", "send.customer.co.uk"), h.Live("globex", "send.other.co.uk")
+	d, other := h.AddDelegatedDomain("acme", "send.customer.co.uk"), h.AddDelegatedDomain("globex", "send.other.co.uk")
 	keys := []api.ReportKey{{Domain: d.Domain, Selector: d.Keys[0].Selector, Failed: 1}, {Domain: other.Domain, Selector: other.Keys[0].Selector, Failed: 1}}
 	for policy, want := range map[string]int{"customer.co.uk": 1, "co.uk": 0, "uk": 0} {
-		if got := reports.ReportedDomains(h.Machine(), &api.Report{Domain: policy, End: time.Unix(h.At, 0), Keys: keys}); len(got) != want {
+		if got := reports.ReportedDomains(h.State(), &api.DMARCReport{Domain: policy, End: time.Unix(h.ClusterTime, 0), Keys: keys}); len(got) != want {
 			t.Errorf("a report about %s adds to %d domains, want %d", policy, len(got), want)
 		}
 	}
@@ -157,7 +157,7 @@ func TestReportsArePerCustomer(t *testing.T) {
 
 func TestReportsThatDoNotCount(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.test")
+	d := h.AddDelegatedDomain("acme", "send.customer.test")
 	row := reportRow("192.0.2.25", 5, "send.customer.test", "send.customer.test", d.Keys[0].Selector, "pass")
 	before := h.Snapshot()
 	good := h.received("1", "send.customer.test", row)
@@ -168,20 +168,20 @@ func TestReportsThatDoNotCount(t *testing.T) {
 		"no name":           {h.received("1", "a..b", row), "no mail in it"},
 		"an unknown sender": {h.received("1", "send.customer.test", strings.ReplaceAll(row, "send.customer", "x.send.stranger")), "no mail in it"},
 	} {
-		if got := servertest.Read[api.CountedReport](h, h.Text("signer", "/v1/reports", reports.TextMessage, c.message)); got.Counted || !strings.Contains(got.NotCounted, c.want) {
+		if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("signer", "/v1/reports", reports.TextMessage, c.message)); got.Counted || !strings.Contains(got.NotCountedReason, c.want) {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}
 	h.DNS.Err = http.ErrServerClosed
-	if a := h.Text("signer", "/v1/reports", reports.TextMessage, good); a.Code != http.StatusBadGateway || a.Header().Get("Retry-After") == "" {
+	if a := h.PostAs("signer", "/v1/reports", reports.TextMessage, good); a.Code != http.StatusBadGateway || a.Header().Get("Retry-After") == "" {
 		t.Errorf("DNS is silent: %d %s", a.Code, a.Body)
 	}
-	h.DNS.Err, h.DNS.Ends = nil, true
-	if a := h.Text("signer", "/v1/reports", reports.TextMessage, good); a.Code != http.StatusBadGateway {
+	h.DNS.Err, h.DNS.TargetsUnreachable = nil, true
+	if a := h.PostAs("signer", "/v1/reports", reports.TextMessage, good); a.Code != http.StatusBadGateway {
 		t.Errorf("DNS is silent behind the CNAME of the key: %d %s", a.Code, a.Body)
 	}
-	h.DNS.Ends = false
-	if a := h.Text("signer", "/v1/reports", reports.TextMessage, h.receivedUntil(h.Machine().Time()+3*86400, "1", "send.customer.test", row)); a.Code != http.StatusUnprocessableEntity {
+	h.DNS.TargetsUnreachable = false
+	if a := h.PostAs("signer", "/v1/reports", reports.TextMessage, h.receivedUntil(h.State().Time()+3*86400, "1", "send.customer.test", row)); a.Code != http.StatusUnprocessableEntity {
 		t.Errorf("about days to come: %d %s", a.Code, a.Body)
 	}
 	if !bytes.Equal(before, h.Snapshot()) {
@@ -190,9 +190,9 @@ func TestReportsThatDoNotCount(t *testing.T) {
 	if text := h.As("metrics", "GET", "/metrics", "").Body.String(); !strings.Contains(text, `authd_reports_total{result="counted"} 0`) {
 		t.Error("the metric says that one counted")
 	}
-	h.At += 8 * 86400
-	h.Must(http.StatusOK, "PATCH", "/v1/domains/send.customer.test", `{"labels":{"a":"b"}}`) // the cluster's time moves with changes
-	if got := servertest.Read[api.CountedReport](h, h.Text("signer", "/v1/reports", reports.TextMessage, good)); got.Counted || !strings.Contains(got.NotCounted, "reports count for 5 days") {
+	h.ClusterTime += 8 * 86400
+	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/send.customer.test", `{"labels":{"a":"b"}}`) // the cluster's time moves with changes
+	if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("signer", "/v1/reports", reports.TextMessage, good)); got.Counted || !strings.Contains(got.NotCountedReason, "reports count for 5 days") {
 		t.Errorf("a week later: %+v", got)
 	}
 }
@@ -200,29 +200,29 @@ func TestReportsThatDoNotCount(t *testing.T) {
 func TestReportsHostIsASetting(t *testing.T) {
 	h := newHouse(t)
 	const settings = "/v1/cluster/settings"
-	if s := servertest.Read[api.Settings](h, h.Must(http.StatusOK, "PATCH", settings, `{"reports":"reports.p-dns.test"}`)); s.Reports == nil || *s.Reports != "reports.p-dns.test" {
+	if s := servertest.Decode[api.Settings](h, h.MustDo(http.StatusOK, "PATCH", settings, `{"reports":"reports.p-dns.test"}`)); s.DMARCReportHost == nil || *s.DMARCReportHost != "reports.p-dns.test" {
 		t.Errorf("%+v", s)
 	}
 	for name, value := range map[string]string{"elsewhere": "reports.example", "the zone itself": "p-dns.test", "no name": "a b"} {
-		if a := h.Ask("PATCH", settings, `{"reports":"`+value+`"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "reports" {
+		if a := h.Do("PATCH", settings, `{"reports":"`+value+`"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "reports" {
 			t.Errorf("%s: %d %s", name, a.Code, a.Body)
 		}
 	}
-	if s := servertest.Read[api.Settings](h, h.Must(http.StatusOK, "PATCH", settings, `{"reports":""}`)); s.Reports != nil {
+	if s := servertest.Decode[api.Settings](h, h.MustDo(http.StatusOK, "PATCH", settings, `{"reports":""}`)); s.DMARCReportHost != nil {
 		t.Errorf("%+v", s)
 	}
 }
 
 func TestReportsThatCameByMailCount(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.test")
+	d := h.AddDelegatedDomain("acme", "send.customer.test")
 	row := reportRow("192.0.2.26", 5, "send.customer.test", "send.customer.test", d.Keys[0].Selector, "fail")
 	message := []byte(h.received("1", "send.customer.test", row))
 	take := func(message []byte) error {
-		return h.Handler.Reports().TakeMail(t.Context(), "198.51.100.0/24", message)
+		return h.Handler.Reports().ReceiveMail(t.Context(), "198.51.100.0/24", message)
 	}
 	h.DNS.Err = http.ErrServerClosed
-	if err := take(message); !errors.Is(err, inbox.ErrLater) {
+	if err := take(message); !errors.Is(err, inbox.ErrTryLater) {
 		t.Errorf("DNS is silent: %v", err)
 	}
 	h.DNS.Err = nil
@@ -234,8 +234,8 @@ func TestReportsThatCameByMailCount(t *testing.T) {
 	if err := take([]byte("From: a@b.example\r\n\r\nBuy this!")); err != nil {
 		t.Errorf("a sender would try again for days: %v", err)
 	}
-	if d = servertest.Read[api.Domain](h, h.Must(http.StatusOK, "GET", "/v1/domains/send.customer.test", "")); d.Received == nil || d.Received.Failed != 5 {
-		t.Errorf("%+v", d.Received)
+	if d = servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/send.customer.test", "")); d.DMARCResults == nil || d.DMARCResults.Failed != 5 {
+		t.Errorf("%+v", d.DMARCResults)
 	}
 }
 
@@ -250,19 +250,19 @@ func TestReportsThatCountAreSaved(t *testing.T) {
 			return full
 		}
 	})
-	selector := h.Live("acme", "send.customer.test").Keys[0].Selector
+	selector := h.AddDelegatedDomain("acme", "send.customer.test").Keys[0].Selector
 	report := func(id string) string {
 		return h.received(id, "customer.test", reportRow(ownServer, 5, "send.customer.test", "send.customer.test", selector, "pass"))
 	}
 	first, second := report("1"), report("2")
-	h.Text("signer", "/v1/reports", reports.TextMessage, first)
-	h.Text("signer", "/v1/reports", reports.TextMessage, first)
-	h.Refuse, h.Lost = cluster.ErrUnknown, true
-	if err := h.Handler.Reports().TakeMail(t.Context(), "198.51.100.0/24", []byte(second)); !errors.Is(err, inbox.ErrLater) {
+	h.PostAs("signer", "/v1/reports", reports.TextMessage, first)
+	h.PostAs("signer", "/v1/reports", reports.TextMessage, first)
+	h.ProposeErr, h.ApplyBeforeErr = cluster.ErrOutcomeUnknown, true
+	if err := h.Handler.Reports().ReceiveMail(t.Context(), "198.51.100.0/24", []byte(second)); !errors.Is(err, inbox.ErrTryLater) {
 		t.Errorf("the leader is gone: %v", err)
 	}
-	h.Refuse, h.Lost = nil, false
-	if err := h.Handler.Reports().TakeMail(t.Context(), "198.51.100.0/24", []byte(second)); err != nil {
+	h.ProposeErr, h.ApplyBeforeErr = nil, false
+	if err := h.Handler.Reports().ReceiveMail(t.Context(), "198.51.100.0/24", []byte(second)); err != nil {
 		t.Error(err)
 	}
 	if !slices.Equal(saved, []string{first, second}) {
@@ -270,11 +270,11 @@ func TestReportsThatCountAreSaved(t *testing.T) {
 	}
 	full = errors.New("no room")
 	for i := range 5 {
-		if got := servertest.Read[api.CountedReport](h, h.Text("signer", "/v1/reports", reports.TextMessage, report(fmt.Sprint("more", i)))); !got.Counted {
+		if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("signer", "/v1/reports", reports.TextMessage, report(fmt.Sprint("more", i)))); !got.Counted {
 			t.Errorf("%+v", got)
 		}
 	}
-	if n := strings.Count(h.Logged.String(), "no room"); n != 1 {
+	if n := strings.Count(h.LogBuffer.String(), "no room"); n != 1 {
 		t.Errorf("the log says it %d times", n)
 	}
 	if text := h.As("metrics", "GET", "/metrics", "").Body.String(); !strings.Contains(text, `authd_reports_total{result="unsaved"} 5`) {
@@ -285,11 +285,11 @@ func TestReportsThatCountAreSaved(t *testing.T) {
 // Whoever has a registered domain can send reports that are proven.
 func TestOneOrganisationCannotFillTheLogWithReports(t *testing.T) {
 	h := newHouse(t)
-	h.Live("acme", "send.customer.test")
+	h.AddDelegatedDomain("acme", "send.customer.test")
 	rows := reportRow("203.0.113.9", 1, "send.customer.test", "other.test", "x", "fail")
-	counted, last := 0, servertest.Answer{}
+	counted, last := 0, servertest.Response{}
 	for i := range 1000 {
-		if last = h.Text("signer", "/v1/reports", reports.TextMessage, h.received(fmt.Sprint(i), "customer.test", rows)); last.Code != http.StatusOK {
+		if last = h.PostAs("signer", "/v1/reports", reports.TextMessage, h.received(fmt.Sprint(i), "customer.test", rows)); last.Code != http.StatusOK {
 			break
 		}
 		counted++
@@ -297,8 +297,8 @@ func TestOneOrganisationCannotFillTheLogWithReports(t *testing.T) {
 	if last.Code != http.StatusTooManyRequests || last.Header().Get("Retry-After") == "" || counted < 50 {
 		t.Errorf("after %d reports: %d %s", counted, last.Code, last.Body)
 	}
-	h.Later(10 * time.Hour)
-	if a := h.Text("signer", "/v1/reports", reports.TextMessage, h.received("later", "customer.test", rows)); a.Code != http.StatusOK {
+	h.AdvanceTime(10 * time.Hour)
+	if a := h.PostAs("signer", "/v1/reports", reports.TextMessage, h.received("later", "customer.test", rows)); a.Code != http.StatusOK {
 		t.Errorf("later: %d %s", a.Code, a.Body)
 	}
 }
@@ -306,13 +306,13 @@ func TestOneOrganisationCannotFillTheLogWithReports(t *testing.T) {
 // Anybody who has one true report can send it again and again. That uses up nothing that the receiver's next report needs.
 func TestReportsSentAgainCostTheReceiverNothing(t *testing.T) {
 	h := newHouse(t)
-	selector := h.Live("acme", "send.customer.test").Keys[0].Selector
+	selector := h.AddDelegatedDomain("acme", "send.customer.test").Keys[0].Selector
 	row := reportRow("192.0.2.25", 5, "send.customer.test", "send.customer.test", selector, "pass")
 	first := h.received("1", "customer.test", row)
 	for range 300 {
-		h.Text("admin", "/v1/reports", reports.TextMessage, first)
+		h.PostAs("admin", "/v1/reports", reports.TextMessage, first)
 	}
-	if got := servertest.Read[api.CountedReport](h, h.Text("admin", "/v1/reports", reports.TextMessage, h.received("2", "customer.test", row))); !got.Counted {
+	if got := servertest.Decode[api.SubmitReportResponse](h, h.PostAs("admin", "/v1/reports", reports.TextMessage, h.received("2", "customer.test", row))); !got.Counted {
 		t.Errorf("the next report: %+v", got)
 	}
 }

@@ -27,9 +27,9 @@ import (
 // API takes requests about reports. It reads the reports that receivers send, and counts what they say of the domains here.
 type API struct {
 	*request.Writer
-	ask     askTXT
-	allowed *request.Limits
-	Results *prometheus.CounterVec // what became of reports, for the metrics
+	ask           askTXT
+	allowed       *request.RateLimiter
+	ResultCounter *prometheus.CounterVec // what became of reports, for the metrics
 	// Strangers write reports, and may make them costly. So one at a time is proven, and then one of a large receiver is read, and one of others.
 	proofs, large, strangers *fairqueue.Queue
 	save                     func(message []byte) error // nil: nobody wants them
@@ -67,18 +67,18 @@ func newReportCounter() *prometheus.CounterVec {
 }
 
 // New reads and counts reports. ask asks DNS for TXT records, and save may be nil.
-func New(w *request.Writer, ask askTXT, allowed *request.Limits, save func(message []byte) error, now func() time.Time) *API {
+func New(w *request.Writer, ask askTXT, allowed *request.RateLimiter, save func(message []byte) error, now func() time.Time) *API {
 	return &API{
-		Writer: w, ask: ask, allowed: allowed, save: save, now: now, Results: newReportCounter(),
+		Writer: w, ask: ask, allowed: allowed, save: save, now: now, ResultCounter: newReportCounter(),
 		proofs: fairqueue.New(1), large: fairqueue.New(1), strangers: fairqueue.New(1),
 	}
 }
 
-type askTXT = func(ctx context.Context, by dnsprobe.Party, name string) (texts []string, err error)
+type askTXT = func(ctx context.Context, by dnsprobe.Requester, name string) (texts []string, err error)
 
 // later says whether an error ends when the report comes again.
 func later(err error) bool {
-	var p *request.Failure
+	var p *request.Error
 	return errors.As(err, &p) && (p.Status == http.StatusTooManyRequests || p.Status >= http.StatusInternalServerError)
 }
 
@@ -86,7 +86,7 @@ const textMessage = "message/rfc822"
 
 // Register adds the operation.
 func (h *API) Register(to *request.Routes) {
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "count-report", Method: http.MethodPost, Path: "/v1/reports", Tags: []string{"Signing"},
 		Summary: "Count a DMARC report",
 		Description: "The body is the raw message with which a receiver sent an aggregate report (RFC 7489, RFC 9990). The numbers in it are " +
@@ -96,59 +96,59 @@ func (h *API) Register(to *request.Routes) {
 		RequestBody: &huma.RequestBody{Required: true, Content: map[string]*huma.MediaType{
 			textMessage: {Schema: &huma.Schema{Type: huma.TypeString}},
 		}},
-	}, request.Signer, h.post)
+	}, request.AccessSigner, h.post)
 }
 
 // post takes a report from a mail server of the platform, which does not wait for those that strangers send to this node.
-func (h *API) post(ctx context.Context, in *struct{ RawBody []byte }) (*struct{ Body api.CountedReport }, error) {
-	out, err := h.take(ctx, request.From(ctx).Who.Flow(), true, in.RawBody)
+func (h *API) post(ctx context.Context, in *struct{ RawBody []byte }) (*struct{ Body api.SubmitReportResponse }, error) {
+	out, err := h.take(ctx, request.FromContext(ctx).Caller.Flow(), true, in.RawBody)
 	if err != nil {
 		return nil, err
 	}
-	return &struct{ Body api.CountedReport }{out}, nil
+	return &struct{ Body api.SubmitReportResponse }{out}, nil
 }
 
 // take counts a report. Reports of the same flow wait for each other, and those of others don't.
-func (h *API) take(ctx context.Context, of fairqueue.Flow, first bool, message []byte) (out api.CountedReport, err error) {
+func (h *API) take(ctx context.Context, of fairqueue.Flow, first bool, message []byte) (out api.SubmitReportResponse, err error) {
 	r, err := h.read(ctx, of, first, message)
 	result := reportUnreadable
 	if err == nil {
-		result, out.NotCounted, err = h.count(ctx, r, message)
+		result, out.NotCountedReason, err = h.count(ctx, r, message)
 	}
 	if later(err) {
 		result = reportLater
 	}
-	h.Results.WithLabelValues(string(result)).Inc()
-	out.Sender, out.Counted = r.sender, err == nil && out.NotCounted == ""
+	h.ResultCounter.WithLabelValues(string(result)).Inc()
+	out.Sender, out.Counted = r.sender, err == nil && out.NotCountedReason == ""
 	return out, err
 }
 
 // readReport is what is kept of a report once it is read. The whole one may take a hundred times as much memory as its message.
 type readReport struct {
 	sender api.ReportSender
-	adds   state.CountReport // empty if the sender is not proven
+	adds   state.RecordDMARCReport // empty if the sender is not proven
 }
 
 // read asks DNS who sent a report, proves it, and reads the report. No turn waits for DNS: strangers choose whose name servers are asked.
 func (h *API) read(ctx context.Context, of fairqueue.Flow, first bool, message []byte) (out readReport, err error) {
 	asking, cancel := context.WithTimeout(ctx, reportProofTime)
 	defer cancel()
-	asking, asked := dnsprobe.Begin(asking, dnsprobe.Rest) // DNS checks go first
-	defer asked.End()
-	keys := dmarc.AskKeys(asking, message, func(ctx context.Context, name string) ([]string, error) { return h.texts(ctx, of, name) })
+	asking, asked := dnsprobe.WithQueryBudget(asking, dnsprobe.PriorityLow) // DNS checks go first
+	defer asked.Release()
+	keys := dmarc.PrefetchKeys(asking, message, func(ctx context.Context, name string) ([]string, error) { return h.texts(ctx, of, name) })
 	waiting, cancel := context.WithTimeout(ctx, reportTurnTime)
 	defer cancel()
-	if err := slowly(waiting, h.proofs, of, first, func() { out.sender = dmarc.Prove(ctx, message, keys) }); err != nil || !out.sender.Proven {
+	if err := slowly(waiting, h.proofs, of, first, func() { out.sender = dmarc.Authenticate(ctx, message, keys) }); err != nil || !out.sender.Authenticated {
 		return out, err
 	}
-	m := request.From(ctx).Machine
+	m := request.FromContext(ctx).State
 	place, most := h.strangers, strangersText
 	if largeReceiver(out.sender.Address) != 0 {
-		place, most = h.large, dmarc.MaxText
+		place, most = h.large, dmarc.MaxReportSize
 	}
-	busy := slowly(waiting, place, fairqueue.Flow{Share: payerOf(out.sender.Address)}, first, func() {
-		var report api.Report
-		if report, err = dmarc.Read(out.sender, message, most); err == nil {
+	busy := slowly(waiting, place, fairqueue.Flow{Bucket: payerOf(out.sender.Address)}, first, func() {
+		var report api.DMARCReport
+		if report, err = dmarc.ReadReport(out.sender, message, most); err == nil {
 			out.adds = reportAdds(m, &report)
 		}
 	})
@@ -169,18 +169,18 @@ const (
 
 // slowly does some work in its turn, and then lets the place rest.
 func slowly(ctx context.Context, place *fairqueue.Queue, of fairqueue.Flow, first bool, work func()) error {
-	if place.Take(ctx, of, first) != nil {
-		return request.Problem(http.StatusTooManyRequests, api.CodeBusy, "", "other reports are being read: try again").With("Retry-After", "10")
+	if place.Acquire(ctx, of, first) != nil {
+		return request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "other reports are being read: try again").WithHeader("Retry-After", "10")
 	}
 	began := time.Now()
-	defer func() { time.AfterFunc(min(reportRest*time.Since(began), longestRest), place.Give) }()
+	defer func() { time.AfterFunc(min(reportRest*time.Since(began), longestRest), place.Release) }()
 	work()
 	return nil
 }
 
 // texts asks for the key of a signature. If nobody answers, the sender may be proven later.
 func (h *API) texts(ctx context.Context, of fairqueue.Flow, name string) ([]string, error) {
-	texts, err := h.ask(ctx, dnsprobe.Party{Tenant: cmp.Or(of.Account, of.Share)}, name)
+	texts, err := h.ask(ctx, dnsprobe.Requester{Tenant: cmp.Or(of.Account, of.Bucket)}, name)
 	if err != nil {
 		return nil, &net.DNSError{Err: err.Error(), Name: name, IsTemporary: true}
 	}

@@ -17,11 +17,11 @@ const reportMessage = "From: dmarc@receiver.example\r\nContent-Type: text/xml\r\
 // Strangers can send messages that are signed by domains whose name servers are silent.
 func TestReportsDoNotWaitForTheDNSOfOthers(t *testing.T) {
 	h := newHouse(t)
-	selector := h.Live("acme", "send.customer.test").Keys[0].Selector
+	selector := h.AddDelegatedDomain("acme", "send.customer.test").Keys[0].Selector
 	good := h.received("1", "customer.test", reportRow(ownServer, 5, "send.customer.test", "send.customer.test", selector, "pass"))
-	answers := h.DNS.Texts
+	answers := h.DNS.TXT
 	asked, answer := make(chan struct{}), make(chan struct{})
-	h.DNS.Texts = func(name string) []string {
+	h.DNS.TXT = func(name string) []string {
 		if strings.HasSuffix(name, ".silent.example") {
 			asked <- struct{}{}
 			<-answer
@@ -34,7 +34,7 @@ func TestReportsDoNotWaitForTheDNSOfOthers(t *testing.T) {
 		domain := fmt.Sprintf("n%d.silent.example", i)
 		message := "DKIM-Signature: v=1; a=ed25519-sha256; d=" + domain + "; s=s1; h=from; bh=; b=\r\n" + strings.Replace(reportMessage, "receiver.example", domain, 1)
 		sent.Go(func() {
-			if err := h.Handler.Reports().TakeMail(t.Context(), "203.0.113.0/24", []byte(message)); err != nil {
+			if err := h.Handler.Reports().ReceiveMail(t.Context(), "203.0.113.0/24", []byte(message)); err != nil {
 				t.Error(err)
 			}
 		})
@@ -42,7 +42,7 @@ func TestReportsDoNotWaitForTheDNSOfOthers(t *testing.T) {
 	for range strangers {
 		<-asked
 	}
-	if a := h.Text("signer", "/v1/reports", reports.TextMessage, good); a.Code != http.StatusOK || !strings.Contains(a.Body.String(), `"counted":true`) {
+	if a := h.PostAs("signer", "/v1/reports", reports.TextMessage, good); a.Code != http.StatusOK || !strings.Contains(a.Body.String(), `"counted":true`) {
 		t.Errorf("while other reports wait for DNS: %d %s", a.Code, a.Body)
 	}
 	close(answer)

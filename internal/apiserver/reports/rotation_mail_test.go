@@ -39,15 +39,15 @@ const reportsHost = "reports.p-dns.test"
 
 func newPost(t *testing.T) *post {
 	p := &post{house: newHouse(t), key: ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)), saw: map[[2]string]string{}, sent: map[[2]string][2]uint{}}
-	p.DNS.Texts = func(string) []string {
+	p.DNS.TXT = func(string) []string {
 		return []string{"v=DKIM1; k=ed25519; p=" + base64.StdEncoding.EncodeToString(p.key.Public().(ed25519.PublicKey))}
 	}
-	p.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"dkim":{"algorithms":["ed25519"]}}`) // RSA keys take long to make
+	p.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"dkim":{"algorithms":["ed25519"]}}`) // RSA keys take long to make
 	server, err := inbox.Listen(inbox.Config{
 		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Host: func() string { return reportsHost },
-		Take: func(ctx context.Context, network string, message []byte) error {
+		HandleMessage: func(ctx context.Context, network string, message []byte) error {
 			p.mails.Add(1)
-			return p.Handler.Reports().TakeMail(ctx, network, message)
+			return p.Handler.Reports().ReceiveMail(ctx, network, message)
 		},
 	})
 	if err != nil {
@@ -65,7 +65,7 @@ func newPost(t *testing.T) *post {
 // lookUp asks the nodes for a key, as receivers do.
 func (p *post) keyOf(name string) (texts []string, err error) {
 	selector, domain, _ := strings.Cut(name, "._domainkey.")
-	for _, s := range p.Machine().Served(p.Named(domain)) {
+	for _, s := range p.State().ServedRRsets(p.DomainByName(domain)) {
 		if s.Type != zone.TypeTXT || s.Owner.Host() != selector+"._domainkey."+domain {
 			continue
 		}
@@ -82,11 +82,11 @@ func (p *post) keyOf(name string) (texts []string, err error) {
 }
 
 func (p *post) signingKey(domain string) api.SigningKey {
-	return p.Signing("signer", "/v1/tenants/acme/dkim/"+domain).Selectors[0]
+	return p.GetSigningKeys("signer", "/v1/tenants/acme/dkim/"+domain).Selectors[0]
 }
 
 // send has a mail server send a message to 12 people at each receiver, which verifies it.
-func (p *post) send(domain string, selector string, private api.PrivateText) {
+func (p *post) send(domain string, selector string, private api.SecretString) {
 	p.Helper()
 	seed, err := base64.StdEncoding.DecodeString(string(private))
 	if err != nil {
@@ -118,7 +118,7 @@ func (p *post) send(domain string, selector string, private api.PrivateText) {
 // signedReport is what a receiver says of the last day, signed by somebody.
 func (p *post) signedReport(receiver, signer, domain, rows string) []byte {
 	return p.sign(signer, fmt.Sprintf("From: %s\r\nContent-Type: text/xml\r\n\r\n<feedback><report_metadata><date_range><begin>%d</begin><end>%d</end></date_range></report_metadata>"+
-		"<policy_published><domain>%s</domain><p>none</p></policy_published>%s</feedback>\r\n", receiver, p.At-86400, p.At, domain, rows))
+		"<policy_published><domain>%s</domain><p>none</p></policy_published>%s</feedback>\r\n", receiver, p.ClusterTime-86400, p.ClusterTime, domain, rows))
 }
 
 func (p *post) sign(signer, message string) []byte {
@@ -152,7 +152,7 @@ func isLater(err error) bool {
 // report lets a day end: each receiver sends a report about each domain.
 func (p *post) report() {
 	p.Helper()
-	p.Later(24 * time.Hour)
+	p.AdvanceTime(24 * time.Hour)
 	client, err := smtp.Dial(p.inbox)
 	if err != nil {
 		p.Fatal(err)
@@ -170,7 +170,7 @@ func (p *post) report() {
 			}
 			return err == nil
 		})
-		p.Later(10 * time.Minute)
+		p.AdvanceTime(10 * time.Minute)
 	}
 	clear(p.saw)
 }
@@ -184,10 +184,10 @@ func TestReceiversSeeARotation(t *testing.T) {
 	var domains []string
 	old := map[string]api.SigningKey{}
 	for i := range 200 {
-		d := p.Live("acme", fmt.Sprintf("send.c%d.example", i))
+		d := p.AddDelegatedDomain("acme", fmt.Sprintf("send.c%d.example", i))
 		domains = append(domains, d.Domain)
 		old[d.Domain] = p.signingKey(d.Domain)
-		p.Confirm(d.ID)
+		p.ConfirmStandbys(d.ID)
 	}
 	for _, domain := range domains {
 		p.send(domain, old[domain].Selector, old[domain].Key)
@@ -195,7 +195,7 @@ func TestReceiversSeeARotation(t *testing.T) {
 	p.report()
 	const spoilt = 77
 	for i, domain := range domains {
-		p.Must(http.StatusOK, "POST", "/v1/domains/"+domain+"/rotate", `{}`)
+		p.MustDo(http.StatusOK, "POST", "/v1/domains/"+domain+"/rotate", `{}`)
 		is := p.signingKey(domain)
 		if is.Selector == old[domain].Selector {
 			t.Fatalf("%s signs with its old key", domain)
@@ -208,7 +208,7 @@ func TestReceiversSeeARotation(t *testing.T) {
 	p.report()
 
 	var told []string
-	for e := range p.Machine().Audit().After(0) {
+	for e := range p.State().AuditLog().EventsAfter(0) {
 		if e.Type == "domain.mail_fails" {
 			told = append(told, e.Domain)
 		}
@@ -216,18 +216,18 @@ func TestReceiversSeeARotation(t *testing.T) {
 	if !slices.Equal(told, domains[spoilt:spoilt+1]) {
 		t.Errorf("told on the day of the first reports: %v", told)
 	}
-	list := servertest.Read[api.DomainList](p.house, p.Must(http.StatusOK, "GET", "/v1/domains?mail_fails=true", ""))
-	if len(list.Items) != 1 || !strings.Contains(list.Items[0].Received.Message(), "mail with the new key "+p.signingKey(domains[spoilt]).Selector+" fails where it passed before, says noreply-dmarc-support@google.com") {
+	list := servertest.Decode[api.DomainList](p.house, p.MustDo(http.StatusOK, "GET", "/v1/domains?mail_fails=true", ""))
+	if len(list.Items) != 1 || !strings.Contains(list.Items[0].DMARCResults.FailureMessage(), "mail with the new key "+p.signingKey(domains[spoilt]).Selector+" fails where it passed before, says noreply-dmarc-support@google.com") {
 		t.Errorf("listed: %+v", list.Items)
 	}
-	if wrong := p.Must(http.StatusOK, "GET", "/v1/wrong", "").Body.String(); !slices.Contains(p.ListWrong(), "soon new_key_fails") || !strings.Contains(wrong, "1 domain ("+domains[spoilt]+")") {
+	if wrong := p.MustDo(http.StatusOK, "GET", "/v1/wrong", "").Body.String(); !slices.Contains(p.ListIssues(), "soon new_key_fails") || !strings.Contains(wrong, "1 domain ("+domains[spoilt]+")") {
 		t.Errorf("the list does not name the domain: %s", wrong)
 	}
 	for _, domain := range domains {
-		for _, k := range servertest.Read[api.Domain](p.house, p.Must(http.StatusOK, "GET", "/v1/domains/"+domain, "")).Keys {
+		for _, k := range servertest.Decode[api.Domain](p.house, p.MustDo(http.StatusOK, "GET", "/v1/domains/"+domain, "")).Keys {
 			got := [2]uint{}
-			if k.Received != nil {
-				got = [2]uint{uint(k.Received.Passed), uint(k.Received.Failed)}
+			if k.DMARCResults != nil {
+				got = [2]uint{uint(k.DMARCResults.Passed), uint(k.DMARCResults.Failed)}
 			}
 			if want := p.sent[[2]string{domain, k.Selector}]; got != want {
 				t.Errorf("%s, key %s: receivers counted %v, sent were %v", domain, k.Selector, got, want)

@@ -18,7 +18,7 @@ const (
 )
 
 // ETag is a tag as a header has it; empty for none.
-func ETag(t apply.Tag) string {
+func FormatETag(t apply.ETag) string {
 	if t == 0 {
 		return ""
 	}
@@ -30,9 +30,9 @@ func documentConditions(op *huma.Operation) {
 	header := func(name, doc string) {
 		op.Parameters = append(op.Parameters, &huma.Param{Name: name, In: "header", Description: doc, Schema: &huma.Schema{Type: huma.TypeString}})
 	}
-	header(state.IfField, ifDoc)
+	header(state.IfMatchField, ifDoc)
 	if adds(op) {
-		header(state.IfNoneField, ifNoneDoc)
+		header(state.IfNoneMatchField, ifNoneDoc)
 	}
 }
 
@@ -43,8 +43,8 @@ func adds(op *huma.Operation) bool {
 
 // condition reads the conditions of a request. If-None-Match of a GET is ignored here:
 // nothing here may be cached, so the whole reply is always right.
-func condition(r *http.Request, to route) (c state.Condition, p *Failure) {
-	given, none := r.Header.Values(state.IfField), r.Header.Values(state.IfNoneField)
+func condition(r *http.Request, to route) (c state.Condition, p *Error) {
+	given, none := r.Header.Values(state.IfMatchField), r.Header.Values(state.IfNoneMatchField)
 	if !IsWrite(r.Method) {
 		none = nil
 	}
@@ -52,15 +52,15 @@ func condition(r *http.Request, to route) (c state.Condition, p *Failure) {
 		return c, nil
 	}
 	if !to.ifMatch {
-		field := state.IfField
+		field := state.IfMatchField
 		if len(given) == 0 {
-			field = state.IfNoneField
+			field = state.IfNoneMatchField
 		}
-		return c, NotYet(field, "this request takes no condition; send it without")
+		return c, NotImplemented(field, "this request takes no condition; send it without")
 	}
 	if len(none) > 0 {
 		if c.Absent = strings.Join(none, ",") == "*"; !c.Absent {
-			return c, NotYet(state.IfNoneField, "only * is taken here; to change what you have read, send its ETag in If-Match")
+			return c, NotImplemented(state.IfNoneMatchField, "only * is taken here; to change what you have read, send its ETag in If-Match")
 		}
 	}
 	if len(given) == 0 {
@@ -70,13 +70,13 @@ func condition(r *http.Request, to route) (c state.Condition, p *Failure) {
 	if c.Exists = text == "*"; c.Exists {
 		return c, nil
 	}
-	c.Tags, p = readTags(text)
+	c.ETags, p = readTags(text)
 	return c, p
 }
 
 // readTags reads a list of entity tags (RFC 9110 section 8.8.3). One that is weak, or
 // was not made here, becomes 0, which matches nothing (section 13.1.1).
-func readTags(text string) (tags []apply.Tag, p *Failure) {
+func readTags(text string) (tags []apply.ETag, p *Error) {
 	for rest := text; ; {
 		rest = strings.TrimLeft(rest, " \t,")
 		if rest == "" {
@@ -86,16 +86,16 @@ func readTags(text string) (tags []apply.Tag, p *Failure) {
 		opaque, after, closed := strings.Cut(strings.TrimPrefix(strong, `"`), `"`)
 		after = strings.TrimLeft(after, " \t")
 		if !strings.HasPrefix(strong, `"`) || !closed || after != "" && after[0] != ',' {
-			return nil, Invalid(state.IfField, "%s is not an ETag: send it with its quotes, as the reply had it", Bounded(text))
+			return nil, Invalid(state.IfMatchField, "%s is not an ETag: send it with its quotes, as the reply had it", Truncate(text))
 		}
-		tag, ok := apply.ParseTag(opaque)
+		tag, ok := apply.ParseETag(opaque)
 		if weak || !ok {
 			tag = 0
 		}
 		tags, rest = append(tags, tag), after
 	}
-	if len(tags) == 0 || len(tags) > state.MaxTags {
-		return nil, Invalid(state.IfField, "%d ETags: want 1 to %d", len(tags), state.MaxTags)
+	if len(tags) == 0 || len(tags) > state.MaxETags {
+		return nil, Invalid(state.IfMatchField, "%d ETags: want 1 to %d", len(tags), state.MaxETags)
 	}
 	return tags, nil
 }

@@ -18,8 +18,8 @@ type DomainPath struct {
 }
 
 // Domain finds the domain that the maker of a request means.
-func (r *Request) Domain(text string) (*state.Domain, error) {
-	return FindDomain(r.Machine, r.Who, text)
+func (r *Request) FindDomain(text string) (*state.Domain, error) {
+	return FindDomain(r.State, r.Caller, text)
 }
 
 // maxMeant is how many domains a refusal names if any of them may be meant.
@@ -30,22 +30,22 @@ const maxMeant = 20
 //
 // Each tenant's closest domain counts. If several tenants have one, only an ID says which is meant: otherwise a stranger who
 // claims a customer's name would take the customer's place.
-func FindDomain(m state.Machine, who Identity, text string) (*state.Domain, error) {
+func FindDomain(m state.State, who Identity, text string) (*state.Domain, error) {
 	if id, err := state.ParseID(text); err == nil || !strings.Contains(text, ".") {
-		if d, ok := m.Domain(id); ok && who.Sees(d.Tenant) {
+		if d, ok := m.Domain(id); ok && who.CanAccessTenant(d.Tenant) {
 			return d, nil
 		}
-		return nil, NotFound("domain", "there is no domain with the ID %q", Bounded(text))
+		return nil, NotFound("domain", "there is no domain with the ID %q", Truncate(text))
 	}
-	n, err := Host("domain", text)
+	n, err := ParseHost("domain", text)
 	if err != nil {
 		return nil, err
 	}
 	var found []*state.Domain
-	for _, name := range NamesFor(n) {
+	for _, name := range CandidateNames(n) {
 		closer := found
 		for _, d := range m.DomainsNamed(name) {
-			if who.Sees(d.Tenant) && !slices.ContainsFunc(closer, func(c *state.Domain) bool { return c.Tenant == d.Tenant && c.State != state.Leaving }) {
+			if who.CanAccessTenant(d.Tenant) && !slices.ContainsFunc(closer, func(c *state.Domain) bool { return c.Tenant == d.Tenant && c.State != state.DomainDeleting }) {
 				found = append(found, d)
 			}
 		}
@@ -61,20 +61,20 @@ func FindDomain(m state.Machine, who Identity, text string) (*state.Domain, erro
 		ids = append(ids, d.ID.String())
 		choices = append(choices, fmt.Sprintf("%s (%s of the tenant %s, %s)", d.ID, d.Name.Host(), d.Tenant, d.State))
 	}
-	p := Problem(http.StatusConflict, api.CodeAmbiguous, "domain", "%s may be any of %d domains. Give the ID of the one that you mean: %s", n.Host(), len(found), strings.Join(choices, ", "))
+	p := Errorf(http.StatusConflict, api.CodeAmbiguous, "domain", "%s may be any of %d domains. Give the ID of the one that you mean: %s", n.Host(), len(found), strings.Join(choices, ", "))
 	p.Conflicts = ids
 	return nil, p
 }
 
 // NamesFor lists the names that a customer's domain can have if the customer typed a name, the closest first. Whoever looks
 // for the domain may type the same.
-func NamesFor(n zone.Name) []zone.Name {
+func CandidateNames(n zone.Name) []zone.Name {
 	all := []zone.Name{n}
-	if Registered(n) != n && n.Label() == "www" {
+	if RegisteredDomain(n) != n && n.FirstLabel() == "www" {
 		n = n.Parent()
 		all = append(all, n)
 	}
-	if below, r := new(platform.PoolSpec).NameFor(n, Registered(n), zone.Delegated); r == nil && below != n {
+	if below, r := new(platform.PoolSpec).SetupNameFor(n, RegisteredDomain(n), zone.ModeDelegated); r == nil && below != n {
 		all = append(all, below)
 	}
 	return all

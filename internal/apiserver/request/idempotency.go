@@ -41,7 +41,7 @@ func withoutIdempotency(pattern string) bool {
 // readKey reads the Idempotency-Key of a write, and with it the body, and looks
 // whether the request was made before. Whether it happens is decided by the
 // machine in any case: this only spares keys and refusals of what was done.
-func (req *Request) readKey(w http.ResponseWriter, r *http.Request, pattern string, to route) *Failure {
+func (req *Request) readKey(w http.ResponseWriter, r *http.Request, pattern string, to route) *Error {
 	given := r.Header.Values(state.IdempotencyField)
 	if len(given) == 0 || !IsWrite(r.Method) {
 		return nil
@@ -51,7 +51,7 @@ func (req *Request) readKey(w http.ResponseWriter, r *http.Request, pattern stri
 		return Invalid(state.IdempotencyField, "want one key of 1 to %d printable ASCII characters, such as a UUID", maxIdempotencyKey)
 	}
 	if withoutIdempotency(pattern) {
-		return NotYet(state.IdempotencyField, "this call takes no Idempotency-Key: it may be repeated as it is; send it without")
+		return NotImplemented(state.IdempotencyField, "this call takes no Idempotency-Key: it may be repeated as it is; send it without")
 	}
 	if to.bulk {
 		return nil // an import finds what it added before by tenant, name and mode
@@ -59,20 +59,20 @@ func (req *Request) readKey(w http.ResponseWriter, r *http.Request, pattern stri
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, to.limit))
 	if err != nil {
 		if _, large := errors.AsType[*http.MaxBytesError](err); large {
-			return Problem(http.StatusRequestEntityTooLarge, api.CodeTooLarge, "", "the body has more than %d bytes", to.limit).With("Connection", "close")
+			return Errorf(http.StatusRequestEntityTooLarge, api.CodeTooLarge, "", "the body has more than %d bytes", to.limit).WithHeader("Connection", "close")
 		}
-		return Problem(http.StatusBadRequest, api.CodeMalformed, "", "the body could not be read")
+		return Errorf(http.StatusBadRequest, api.CodeMalformed, "", "the body could not be read")
 	}
 	r.Body = io.NopCloser(bytes.NewReader(body))
 	query := r.URL.Query()
 	query.Del("wait") // which does not change what is done
-	req.Idempotency = state.NewIdempotency(req.Who.ID, key, []byte(r.Method), []byte(r.URL.EscapedPath()), []byte(query.Encode()), body)
-	first, ok := req.Machine.ResultOf(req.Idempotency)
+	req.Idempotency = state.NewIdempotency(req.Caller.ID, key, []byte(r.Method), []byte(r.URL.EscapedPath()), []byte(query.Encode()), body)
+	first, ok := req.State.PreviousResult(req.Idempotency)
 	switch {
-	case ok && first.Refusal != nil:
-		return Refused(first.Refusal)
+	case ok && first.Rejection != nil:
+		return FromRejection(first.Rejection)
 	case ok:
-		req.First = &first
+		req.Previous = &first
 	}
 	return nil
 }
@@ -93,41 +93,41 @@ func (req *Request) NewID() string {
 
 // Again is what the same request did before; false where it is the first. Calls
 // whose checks would not pass a second time ask it.
-func (wr *Writer) Again(ctx context.Context, w Wait) (state.Result, bool, error) {
-	first := From(ctx).First
+func (wr *Writer) PreviousResult(ctx context.Context, w WaitParam) (state.Result, bool, error) {
+	first := FromContext(ctx).Previous
 	if first == nil {
 		return state.Result{}, false, nil
 	}
-	return *first, true, wr.MarkRepeated(ctx, w, *first)
+	return *first, true, wr.MarkReplayed(ctx, w, *first)
 }
 
 // MarkRepeated marks the reply to a request that was done before, and waits where the caller asked for it.
-func (wr *Writer) MarkRepeated(ctx context.Context, w Wait, first state.Result) error {
-	req := From(ctx)
+func (wr *Writer) MarkReplayed(ctx context.Context, w WaitParam, first state.Result) error {
+	req := FromContext(ctx)
 	req.repeated(first)
 	var questions []zone.Question
 	if w.Wait != "" {
-		questions = state.DomainShown(state.Empty(), req.Machine, first.ID)
+		questions = state.ChangedDomainQuestions(state.Empty(), req.State, first.ID)
 	}
-	return wr.WaitServed(ctx, w, first.First, questions...)
+	return wr.WaitIfRequested(ctx, w, first.OriginalIndex, questions...)
 }
 
 // AgainEach is again for a request of several commands: where only some were
 // done it goes on, and the machine does the others.
-func (wr *Writer) AgainEach(ctx context.Context, w Wait, commands int) (bool, error) {
-	req := From(ctx)
+func (wr *Writer) AlreadyApplied(ctx context.Context, w WaitParam, commands int) (bool, error) {
+	req := FromContext(ctx)
 	for i := range commands {
-		if r, known := req.Machine.ResultOf(req.Idempotency.At(i)); !known || r.Refusal != nil {
+		if r, known := req.State.PreviousResult(req.Idempotency.ForCommand(i)); !known || r.Rejection != nil {
 			return false, nil
 		}
 	}
-	_, done, err := wr.Again(ctx, w)
+	_, done, err := wr.PreviousResult(ctx, w)
 	return done, err
 }
 
 // repeated marks the reply to a request that was done before.
 func (r *Request) repeated(result state.Result) {
-	if result.First != 0 {
+	if result.OriginalIndex != 0 {
 		r.writer.Header().Set(headReplayed, "true")
 	}
 }

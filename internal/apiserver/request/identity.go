@@ -19,85 +19,85 @@ import (
 type Access uint16
 
 const (
-	Admin       Access = 0         // scope admin alone
-	Reader      Access = 1 << iota // scopes read and support
-	Support                        // scope support
-	OwnTenant                      // scope tenant:<id>; handlers check whose things
-	Signer                         // scope signer
-	Backup                         // scope backup
-	Edge                           // scope edge
-	Metrics                        // scope metrics
-	Anyone                         // no token asked for; an operator's may get more
-	Customer                       // whoever has a link to a domain's set-up page, and nobody else
-	Conditional                    // If-Match and If-None-Match are honoured; no scope
-	App                            // scope app
-	Connector                      // scope vendor:<vendor>
+	AccessAdmin           Access = 0         // scope admin alone
+	AccessRead            Access = 1 << iota // scopes read and support
+	AccessSupport                            // scope support
+	AccessOwnTenant                          // scope tenant:<id>; handlers check whose things
+	AccessSigner                             // scope signer
+	AccessBackup                             // scope backup
+	AccessEdge                               // scope edge
+	AccessMetrics                            // scope metrics
+	AccessPublic                             // no token asked for; an operator's may get more
+	AccessSetupLink                          // whoever has a link to a domain's set-up page, and nobody else
+	SupportsPreconditions                    // If-Match and If-None-Match are honoured; no scope
+	AccessApp                                // scope app
+	AccessVendor                             // scope vendor:<vendor>
 )
 
 // Tenant is what a tenant does for itself, and the platform's application for all tenants.
-const Tenant = OwnTenant | App
+const AccessTenantOrApp = AccessOwnTenant | AccessApp
 
 // Allows says whether somebody may enter a route.
 func (need Access) Allows(who Identity) bool {
 	switch {
-	case need&Anyone != 0:
+	case need&AccessPublic != 0:
 		return true
-	case need&Customer != 0, who.Link != nil: // also an admin's token says of no domain which one is meant
-		return need&Customer != 0 && who.Link != nil
+	case need&AccessSetupLink != 0, who.SetupLink != nil: // also an admin's token says of no domain which one is meant
+		return need&AccessSetupLink != 0 && who.SetupLink != nil
 	case who.IsAdmin():
 		return true
 	case who.Tenant != "":
-		return need&OwnTenant != 0
+		return need&AccessOwnTenant != 0
 	case who.Scope == accounts.ScopeApp:
-		return need&App != 0
+		return need&AccessApp != 0
 	case who.Scope == accounts.ScopeRead:
-		return need&Reader != 0
+		return need&AccessRead != 0
 	case who.Scope == accounts.ScopeSupport:
-		return need&(Reader|Support) != 0
+		return need&(AccessRead|AccessSupport) != 0
 	case who.Scope == accounts.ScopeSigner:
-		return need&Signer != 0
+		return need&AccessSigner != 0
 	case who.Scope == accounts.ScopeBackup:
-		return need&Backup != 0
+		return need&AccessBackup != 0
 	case who.Scope == accounts.ScopeEdge:
-		return need&Edge != 0
+		return need&AccessEdge != 0
 	case who.Scope == accounts.ScopeMetrics:
-		return need&Metrics != 0
+		return need&AccessMetrics != 0
 	case who.Scope == accounts.ScopeVendor:
-		return need&Connector != 0
+		return need&AccessVendor != 0
 	}
 	return false
 }
 
 // Link is what the secret of a link to a set-up page says.
-type Link struct {
-	Domain state.ID
-	Ends   int64 // seconds since 1970
+type SetupLink struct {
+	Domain    state.ID
+	ExpiresAt int64 // seconds since 1970
 }
 
 // LocalID is who asks through the local socket without a token, in the audit.
-const LocalID = "local"
+const LocalActorID = "local"
 
 // LinkActor begins the name by which events call whoever had a link to a domain.
-const LinkActor = "link:"
+const SetupLinkActorPrefix = "link:"
 
 // Identity is who makes a request, as its token says.
 type Identity struct {
-	ID      string
-	Scope   accounts.Scope
-	Tenant  string       // of scope tenant:<id>
-	MadeFor state.Sender // the domains for which it acts
-	Source  string       // client address
-	Signer  keyusage.Signer
-	Token   *accounts.AccessToken // nil: the local socket, or a link
-	Link    *Link                 // to a set-up page; nil: no link
-	Share   string                // Tenant.Share of the tenant
+	ID        string
+	Scope     accounts.Scope
+	Tenant    string       // of scope tenant:<id>
+	ActsFor   state.Sender // the domains for which it acts
+	Source    string       // client address
+	Signer    keyusage.Signer
+	Token     *accounts.AccessToken // nil: the local socket, or a link
+	SetupLink *SetupLink            // to a set-up page; nil: no link
+	Bucket    string                // Tenant.Share of the tenant
 }
 
 // IsAdmin says whether this may do everything.
 func (i Identity) IsAdmin() bool { return i.Scope == accounts.ScopeAdmin }
 
 // WithoutKeys says whether private keys stay on the nodes, which sign for this mail server.
-func (i Identity) WithoutKeys() bool { return i.Token != nil && i.Token.WithoutKeys }
+func (i Identity) SignsRemotely() bool { return i.Token != nil && i.Token.RemoteSigningOnly }
 
 // IsStaff says whether this is the platform's own staff, who may know its network.
 func (i Identity) IsStaff() bool {
@@ -105,7 +105,7 @@ func (i Identity) IsStaff() bool {
 }
 
 // Reason is why a node does not answer. Tenants do not read that: it has addresses of the platform's own network.
-func (i Identity) Reason(text string) string {
+func (i Identity) RedactDetail(text string) string {
 	if i.Tenant != "" {
 		return ""
 	}
@@ -113,7 +113,7 @@ func (i Identity) Reason(text string) string {
 }
 
 // Nodes are the names of nodes, as far as this identity may know them.
-func (i Identity) Nodes(names []string) []string {
+func (i Identity) RedactNodes(names []string) []string {
 	if i.Tenant != "" && len(names) > 0 {
 		return []string{"a node of the platform"}
 	}
@@ -121,7 +121,7 @@ func (i Identity) Nodes(names []string) []string {
 }
 
 // TenantScope begins the scope of a tenant's own token.
-const TenantScope = "tenant:"
+const TenantScopePrefix = "tenant:"
 
 // maxSecret is longer than any token we make; longer ones are not hashed.
 const maxSecret = 256
@@ -130,39 +130,39 @@ const maxSecret = 256
 // 256 random bits can be looked up: how long that takes says nothing about the
 // bits. An expired token, one used from elsewhere and an unknown one look alike.
 // A node that has no state yet cannot tell, and says that instead.
-func Identify(m state.Machine, r *http.Request, at time.Time) (Identity, *Failure) {
+func Authenticate(m state.State, r *http.Request, at time.Time) (Identity, *Error) {
 	address := ClientAddress(r)
 	source := address.String()
 	if IsLocal(r) {
-		source = LocalID
+		source = LocalActorID
 	}
-	hash := sha256.Sum256([]byte(Secret(r)))
+	hash := sha256.Sum256([]byte(BearerToken(r)))
 	access, ok := m.Accounts().TokenByHash(hash)
 	if !ok {
 		access = &accounts.AccessToken{} // compared all the same
 	}
 	same := subtle.ConstantTimeCompare(access.Hash[:], hash[:]) == 1
-	if IsLocal(r) && Secret(r) == "" {
-		return Identity{ID: LocalID, Scope: accounts.ScopeAdmin, MadeFor: state.AnySender(), Source: LocalID, Signer: keyusage.Signer{Token: LocalID}}, nil
+	if IsLocal(r) && BearerToken(r) == "" {
+		return Identity{ID: LocalActorID, Scope: accounts.ScopeAdmin, ActsFor: state.AnySender(), Source: LocalActorID, Signer: keyusage.Signer{Token: LocalActorID}}, nil
 	}
-	if !m.Founded() {
-		return Identity{}, Problem(http.StatusServiceUnavailable, api.CodeNoLeader, "",
+	if !m.Bootstrapped() {
+		return Identity{}, Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "",
 			"this node has no state yet, so it knows no token: it waits until a majority of the founding nodes is up, or until it is added (authd node add); /ready says what it waits for").
-			With("Retry-After", "1")
+			WithHeader("Retry-After", "1")
 	}
-	if Secret(r) == "" {
+	if BearerToken(r) == "" {
 		return Identity{}, refusedEntry("this request has no token: send the header Authorization: Bearer authd_…, or for /v1/setup the secret of a set-up link")
 	}
 	if !usable(access, source, at) || !same || !ok {
 		return Identity{}, Unauthorized()
 	}
-	who := Identity{ID: access.ID, Scope: access.Scope, Source: source, Token: access, MadeFor: state.TokenSender(access)}
-	if id, of := strings.CutPrefix(string(access.Scope), TenantScope); of {
-		who.Tenant, who.Share = id, ShareOf(m, id)
+	who := Identity{ID: access.ID, Scope: access.Scope, Source: source, Token: access, ActsFor: state.TokenSender(access)}
+	if id, of := strings.CutPrefix(string(access.Scope), TenantScopePrefix); of {
+		who.Tenant, who.Bucket = id, TenantBucket(m, id)
 	}
-	from := keyusage.SignerAt(access.ID, address)
+	from := keyusage.SignerFromAddr(access.ID, address)
 	from.Tenant = who.Tenant
-	var bad *Failure
+	var bad *Error
 	if who.Signer, bad = signerOf(r, from); bad != nil {
 		return Identity{}, bad
 	}
@@ -171,26 +171,26 @@ func Identify(m state.Machine, r *http.Request, at time.Time) (Identity, *Failur
 
 // Renew has a request go by the newest data, if its token is still valid. The request may have begun long ago, because its sender can hold back the
 // body.
-func (r *Request) Renew(m state.Machine, at time.Time) error {
-	r.Machine = m
-	if access, ok := m.Accounts().TokenByHash(r.Who.Token.Hash); !ok || !usable(access, r.Who.Source, at) {
+func (r *Request) Reauthenticate(m state.State, at time.Time) error {
+	r.State = m
+	if access, ok := m.Accounts().TokenByHash(r.Caller.Token.Hash); !ok || !usable(access, r.Caller.Source, at) {
 		return Unauthorized()
 	}
 	return nil
 }
 
 // Unauthorized is the one reply to all tokens and links that are not valid.
-func Unauthorized() *Failure {
+func Unauthorized() *Error {
 	return refusedEntry("this token or set-up link is not valid: it is unknown, expired or revoked, or may not be used from your address. Ask the operator for a new one")
 }
 
-func refusedEntry(detail string) *Failure {
-	return Problem(http.StatusUnauthorized, api.CodeUnauthorized, "Authorization", "%s", detail).With("WWW-Authenticate", `Bearer realm="authd"`)
+func refusedEntry(detail string) *Error {
+	return Errorf(http.StatusUnauthorized, api.CodeUnauthorized, "Authorization", "%s", detail).WithHeader("WWW-Authenticate", `Bearer realm="authd"`)
 }
 
 // Secret is the token of a request, from Authorization or, as Vault's clients
 // send it, X-Vault-Token; empty where there is none or it cannot be one.
-func Secret(r *http.Request) string {
+func BearerToken(r *http.Request) string {
 	text := r.Header.Get("X-Vault-Token")
 	if given := r.Header.Get("Authorization"); given != "" {
 		scheme, rest, _ := strings.Cut(given, " ")
@@ -216,7 +216,7 @@ func usable(t *accounts.AccessToken, source string, at time.Time) bool {
 			return true
 		}
 	}
-	return len(t.Subnets) == 0 || source == LocalID
+	return len(t.Subnets) == 0 || source == LocalActorID
 }
 
 // ClientAddress is the address of the connection. Forwarding headers can be
@@ -236,14 +236,14 @@ func IsLocal(r *http.Request) bool {
 }
 
 // signerOf is the mail server that makes a request: by its name if it says one, otherwise by its address.
-func signerOf(r *http.Request, address keyusage.Signer) (keyusage.Signer, *Failure) {
+func signerOf(r *http.Request, address keyusage.Signer) (keyusage.Signer, *Error) {
 	names := r.Header.Values(api.SignerHeader)
 	if len(names) == 0 {
 		return address, nil
 	}
 	name := names[0]
 	if name == "" || len(names) > 1 {
-		return address, Problem(http.StatusBadRequest, api.CodeMalformed, api.SignerHeader,
+		return address, Errorf(http.StatusBadRequest, api.CodeMalformed, api.SignerHeader,
 			"the header is empty or repeated: send one name, such as mx-1, or omit the header")
 	}
 	return keyusage.Signer{Token: address.Token, Name: name, Tenant: address.Tenant}, CheckSignerName(api.SignerHeader, name)
@@ -253,11 +253,11 @@ func signerOf(r *http.Request, address keyusage.Signer) (keyusage.Signer, *Failu
 const maxSignerName = 64
 
 // CheckSignerName refuses what cannot be the name of a mail server.
-func CheckSignerName(field, name string) *Failure {
+func CheckSignerName(field, name string) *Error {
 	if name != "" && len(name) <= maxSignerName && strings.Trim(name, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789.-_") == "" {
 		return nil
 	}
-	return Invalid(field, "%q cannot be the name of a mail server: want 1 to %d letters, digits, dots, hyphens and underscores", Bounded(name), maxSignerName)
+	return Invalid(field, "%q cannot be the name of a mail server: want 1 to %d letters, digits, dots, hyphens and underscores", Truncate(name), maxSignerName)
 }
 
 // ViewSigner shows a mail server. A tenant doesn't see where the platform's own are.
@@ -265,5 +265,5 @@ func (i Identity) ViewSigner(s keyusage.Signer) api.Signer {
 	if i.Tenant != "" && s.Tenant != i.Tenant {
 		return api.Signer{Name: "a mail server of the platform"}
 	}
-	return api.Signer{Name: s.Name, Token: s.Token, Address: s.From()}
+	return api.Signer{Name: s.Name, Token: s.Token, Address: s.AddressString()}
 }

@@ -40,7 +40,7 @@ const (
 )
 
 // Limits are those of the tenants that made changes of late.
-type Limits struct {
+type RateLimiter struct {
 	mu     sync.Mutex // guards what follows
 	by     map[string]*limiter
 	tidyAt int // how many there are when some are forgotten
@@ -54,12 +54,12 @@ type limiter struct {
 }
 
 // NewLimits has none yet.
-func NewLimits() *Limits {
-	return &Limits{by: map[string]*limiter{}, tidyAt: fewLimiters}
+func NewRateLimiter() *RateLimiter {
+	return &RateLimiter{by: map[string]*limiter{}, tidyAt: fewLimiters}
 }
 
 // Spend takes changes from what a tenant has saved up, or says how long there will be none.
-func (a *Limits) Spend(tenant string, hourly int, cost float64, emergency bool, at time.Time) (wait time.Duration) {
+func (a *RateLimiter) Spend(tenant string, hourly int, cost float64, emergency bool, at time.Time) (wait time.Duration) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	own, ok := a.by[tenant]
@@ -95,32 +95,32 @@ const (
 // there is for each change that the tenant may make.
 //
 // Anybody may have hundreds of accounts. So new tenants with the same share make no more changes together than one, besides a few for each.
-func (a *Limits) Pay(kind string, each int, of *accounts.Tenant, cost float64, emergency bool, at time.Time) (wait time.Duration) {
+func (a *RateLimiter) SpendTenant(kind string, each int, of *accounts.Tenant, cost float64, emergency bool, at time.Time) (wait time.Duration) {
 	wait = a.Spend(kind+of.ID, each*of.ChangeLimit(), cost, emergency, at)
-	if wait > 0 || !of.New() || a.Spend(kind+firstOf+of.ID, each*firstChanges, cost, emergency, at) == 0 {
+	if wait > 0 || !of.IsNew() || a.Spend(kind+firstOf+of.ID, each*firstChanges, cost, emergency, at) == 0 {
 		return wait
 	}
-	return a.Spend(kind+shareOfAll+of.Share(), each*shareLimit(of), cost, emergency, at)
+	return a.Spend(kind+shareOfAll+of.QuotaBucket(), each*shareLimit(of), cost, emergency, at)
 }
 
 // shareLimit is how many changes an hour all new tenants with the same share make together. Those who never proved a domain are many.
 func shareLimit(of *accounts.Tenant) int {
-	if of.Share() == "" {
+	if of.QuotaBucket() == "" {
 		return accounts.DefaultTenantChanges
 	}
 	return of.ChangeLimit()
 }
 
 // Owe takes more for what was let in, and turned out to be larger.
-func (a *Limits) Owe(kind string, each int, of *accounts.Tenant, cost float64) {
+func (a *RateLimiter) ChargeTenant(kind string, each int, of *accounts.Tenant, cost float64) {
 	a.charge(kind+of.ID, each*of.ChangeLimit(), cost)
-	if of.New() {
-		a.charge(kind+shareOfAll+of.Share(), each*shareLimit(of), cost)
+	if of.IsNew() {
+		a.charge(kind+shareOfAll+of.QuotaBucket(), each*shareLimit(of), cost)
 	}
 }
 
 // charge takes more for a change that was let in, and turned out to be larger.
-func (a *Limits) charge(tenant string, hourly int, cost float64) {
+func (a *RateLimiter) charge(tenant string, hourly int, cost float64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if own, ok := a.by[tenant]; ok {
@@ -135,14 +135,14 @@ func earned(hourly int) (quickly, slowly float64) {
 }
 
 // Remembered is how many have a limit now.
-func (a *Limits) Remembered() int {
+func (a *RateLimiter) Len() int {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return len(a.by)
 }
 
 // tidy forgets who made no change for so long that all is saved up again.
-func (a *Limits) tidy(at time.Time) {
+func (a *RateLimiter) tidy(at time.Time) {
 	if len(a.by) < a.tidyAt {
 		return
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 // changes has a tenant make changes in each second, and counts those that it was let.
-func changes(a *Limits, hourly int, from time.Time, seconds, each int) (made int) {
+func changes(a *RateLimiter, hourly int, from time.Time, seconds, each int) (made int) {
 	for s := range seconds {
 		for range each {
 			if a.Spend("acme", hourly, 1, false, from.Add(time.Duration(s)*time.Second)) != 0 {
@@ -22,7 +22,7 @@ func changes(a *Limits, hourly int, from time.Time, seconds, each int) (made int
 }
 
 func TestATenantMakesAsManyChangesAsItMay(t *testing.T) {
-	a, at := NewLimits(), time.Unix(1_800_000_000, 0)
+	a, at := NewRateLimiter(), time.Unix(1_800_000_000, 0)
 	if n := changes(a, 3600, at, 1, 1000); n != quickSeconds*quickChanges {
 		t.Errorf("%d at once", n)
 	}
@@ -60,9 +60,9 @@ func TestATenantMakesAsManyChangesAsItMay(t *testing.T) {
 // so they must not change more than a few tenants do. A new customer's first changes do not wait for them, nor does an agency
 // for which an admin has set a bound.
 func TestNewTenantsMakeFewChangesTogether(t *testing.T) {
-	a, at := NewLimits(), time.Unix(1_800_000_000, 0)
+	a, at := NewRateLimiter(), time.Unix(1_800_000_000, 0)
 	make := func(of *accounts.Tenant, most int) (made int) {
-		for made < most && a.Pay("", 1, of, 1, false, at) == 0 {
+		for made < most && a.SpendTenant("", 1, of, 1, false, at) == 0 {
 			made++
 		}
 		return made
@@ -90,7 +90,7 @@ func TestNewTenantsMakeFewChangesTogether(t *testing.T) {
 
 // Whoever took a token may use up its changes; keys can be replaced all the same.
 func TestKeysThatMustGoHaveChangesOfTheirOwn(t *testing.T) {
-	a, at := NewLimits(), time.Unix(1_800_000_000, 0)
+	a, at := NewRateLimiter(), time.Unix(1_800_000_000, 0)
 	changes(a, 3600, at, 3600, 100)
 	at = at.Add(3599 * time.Second)
 	if a.Spend("acme", 3600, 1, false, at) == 0 {
@@ -110,7 +110,7 @@ func TestKeysThatMustGoHaveChangesOfTheirOwn(t *testing.T) {
 }
 
 func TestAClockThatGoesBackGivesNoChangesAndTakesNone(t *testing.T) {
-	a, at := NewLimits(), time.Unix(1_800_000_000, 0)
+	a, at := NewRateLimiter(), time.Unix(1_800_000_000, 0)
 	changes(a, 3600, at, 1, 1000)
 	if a.Spend("acme", 3600, 1, false, at.Add(-time.Hour)) == 0 {
 		t.Error("going back gave changes")
@@ -121,7 +121,7 @@ func TestAClockThatGoesBackGivesNoChangesAndTakesNone(t *testing.T) {
 }
 
 func TestLimitersOfTheIdleAreForgotten(t *testing.T) {
-	a, at := NewLimits(), time.Unix(1_800_000_000, 0)
+	a, at := NewRateLimiter(), time.Unix(1_800_000_000, 0)
 	for i := range fewLimiters {
 		a.Spend(fmt.Sprint("early", i), 3600, 1, false, at)
 	}

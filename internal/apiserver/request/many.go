@@ -26,44 +26,44 @@ const maxDescribed = 10
 
 // parseAskFrom returns the number in [api.AskHeader], or nil if the request has no such header.
 // Ignoring a malformed value would make the change that the caller wanted to confirm first.
-func parseAskFrom(h http.Header) (*int, *Failure) {
-	values := h.Values(api.AskHeader)
+func parseAskFrom(h http.Header) (*int, *Error) {
+	values := h.Values(api.ConfirmThresholdHeader)
 	if len(values) == 0 {
 		return nil, nil
 	}
 	text := strings.Join(values, ", ")
 	n, err := strconv.ParseUint(text, 10, 31)
 	if err != nil {
-		return nil, Problem(http.StatusBadRequest, api.CodeMalformed, api.AskHeader,
-			"%q is not a number of domains: send one number, such as 10, or omit the header", Bounded(text))
+		return nil, Errorf(http.StatusBadRequest, api.CodeMalformed, api.ConfirmThresholdHeader,
+			"%q is not a number of domains: send one number, such as 10, or omit the header", Truncate(text))
 	}
 	return new(int(n)), nil
 }
 
 // askFirst refuses a change that concerns as many domains as the caller wants to be asked about. undo is the request that would undo it. broke is
 // what the change breaks, apart from what is in the reply.
-func (wr *Writer) askFirst(req *Request, commands []state.Command, undo *api.Undo) (broke []string, _ *Failure) {
-	if req.askFrom == nil || req.Who.Tenant != "" || req.wrote {
+func (wr *Writer) askFirst(req *Request, commands []state.Command, undo *api.UndoRequest) (broke []string, _ *Error) {
+	if req.askFrom == nil || req.Caller.Tenant != "" || req.wrote {
 		return nil, nil
 	}
-	m := wr.Replica.Machine()
+	m := wr.Replica.State()
 	after := machineAfter(m, commands)
-	touched, tenants := m.Touched(after), map[string]bool{}
+	touched, tenants := m.AffectedDomains(after), map[string]bool{}
 	for _, tenant := range touched {
 		tenants[tenant] = true
 	}
-	broke = wr.Faults(m, after, commands)
+	broke = wr.Warnings(m, after, commands)
 	if len(touched) == 0 || len(touched) < *req.askFrom {
 		return broke, nil
 	}
 	var message []string
-	seq, _ := m.Audit().Head()
-	for e := range after.Audit().After(seq) {
+	seq, _ := m.AuditLog().Head()
+	for e := range after.AuditLog().EventsAfter(seq) {
 		if len(message) == maxDescribed {
 			break
 		}
 		text, event := "", api.Event(*e)
-		for _, word := range event.Words() {
+		for _, word := range event.MessageParts() {
 			text += word.Text
 		}
 		message = append(message, text)
@@ -75,8 +75,8 @@ func (wr *Writer) askFirst(req *Request, commands []state.Command, undo *api.Und
 	for _, text := range broke {
 		message = append(message, "warning: "+text)
 	}
-	return nil, Problem(http.StatusConflict, api.CodeMany, "", "this concerns %s of %s:\n  %s",
-		Counted(uint32(len(touched)), "domain"), Counted(uint32(len(tenants)), "tenant"), strings.Join(message, "\n  "))
+	return nil, Errorf(http.StatusConflict, api.CodeConfirmationRequired, "", "this concerns %s of %s:\n  %s",
+		Pluralize(uint32(len(touched)), "domain"), Pluralize(uint32(len(tenants)), "tenant"), strings.Join(message, "\n  "))
 }
 
 // plain writes a value of JSON for people.

@@ -13,11 +13,11 @@ import (
 )
 
 // Host reads a name that somebody claims or points at.
-func Host(field, text string) (zone.Name, error) {
+func ParseHost(field, text string) (zone.Name, error) {
 	if text == "" {
 		return "", Invalid(field, "a name is missing")
 	}
-	n, err := zone.ReadHost(text)
+	n, err := zone.ParseHostInput(text)
 	if err != nil {
 		return "", Invalid(field, "%s", err)
 	}
@@ -25,8 +25,8 @@ func Host(field, text string) (zone.Name, error) {
 }
 
 // MailDomain reads a name from which mail is to be sent.
-func MailDomain(field, text string) (zone.Name, error) {
-	n, err := Host(field, text)
+func ParseMailDomain(field, text string) (zone.Name, error) {
+	n, err := ParseHost(field, text)
 	if err != nil {
 		return "", err
 	}
@@ -37,21 +37,21 @@ func MailDomain(field, text string) (zone.Name, error) {
 }
 
 // CheckPolicy refuses a DMARC policy that receivers would not read; empty is none.
-func CheckPolicy(text string) error {
+func CheckDMARCPolicy(text string) error {
 	if text == "" {
 		return nil
 	}
-	if err := zone.CheckPolicy(text); err != nil {
+	if err := zone.CheckDMARCPolicy(text); err != nil {
 		return Invalid("dmarc", "%s", err)
 	}
 	return nil
 }
 
 // Hosts reads several.
-func Hosts(field string, texts []string) ([]zone.Name, error) {
+func ParseHosts(field string, texts []string) ([]zone.Name, error) {
 	var names []zone.Name
 	for i, text := range texts {
-		n, err := Host(Indexed(field, i), text)
+		n, err := ParseHost(IndexedField(field, i), text)
 		if err != nil {
 			return nil, err
 		}
@@ -61,7 +61,7 @@ func Hosts(field string, texts []string) ([]zone.Name, error) {
 }
 
 // Owner reads the name of a record within a zone.
-func Owner(field, text string, apex zone.Name) (zone.Name, error) {
+func ParseOwner(field, text string, apex zone.Name) (zone.Name, error) {
 	n, err := zone.ParseOwner(text, apex)
 	if err != nil {
 		return "", Invalid(field, "%s", err)
@@ -70,7 +70,7 @@ func Owner(field, text string, apex zone.Name) (zone.Name, error) {
 }
 
 // Relative is Owner's opposite, for replies.
-func Relative(n, apex zone.Name) string {
+func RelativeName(n, apex zone.Name) string {
 	if n == apex {
 		return "@"
 	}
@@ -78,12 +78,12 @@ func Relative(n, apex zone.Name) string {
 }
 
 // Addresses reads several IP addresses.
-func Addresses(field string, texts []string) ([]netip.Addr, error) {
+func ParseAddresses(field string, texts []string) ([]netip.Addr, error) {
 	var all []netip.Addr
 	for i, text := range texts {
 		a, err := netip.ParseAddr(text)
 		if err != nil || a.Zone() != "" || a.Is4In6() {
-			return nil, Invalid(Indexed(field, i), "%q is not an IP address", Bounded(text))
+			return nil, Invalid(IndexedField(field, i), "%q is not an IP address", Truncate(text))
 		}
 		all = append(all, a)
 	}
@@ -92,7 +92,7 @@ func Addresses(field string, texts []string) ([]netip.Addr, error) {
 
 // Registrable is what this binary's public suffix list knows of a name. It
 // travels in the command, because nodes of two releases have two lists.
-func Registrable(n zone.Name) (of zone.Name, suffix bool) {
+func LookupRegistrableDomain(n zone.Name) (of zone.Name, suffix bool) {
 	text := n.Host()
 	if list, _ := publicsuffix.PublicSuffix(text); list == text {
 		return n, true
@@ -109,8 +109,8 @@ func Registrable(n zone.Name) (of zone.Name, suffix bool) {
 }
 
 // Registered is the registrable domain that a name is in; empty: the name is a public suffix.
-func Registered(n zone.Name) zone.Name {
-	of, suffix := Registrable(n)
+func RegisteredDomain(n zone.Name) zone.Name {
+	of, suffix := LookupRegistrableDomain(n)
 	if suffix {
 		return ""
 	}
@@ -119,10 +119,10 @@ func Registered(n zone.Name) zone.Name {
 
 // Paid is the domain that a name is in and for which somebody pays a registry. Below the suffixes of private companies,
 // such as free DNS hosts, it is theirs.
-func Paid(n zone.Name) zone.Name {
+func RegistryDomain(n zone.Name) zone.Name {
 	for above := n.Parent(); above != zone.Root; above = above.Parent() {
 		list, registry := publicsuffix.PublicSuffix(above.Host())
-		if list == above.Host() && (registry || above.Labels() == 1) {
+		if list == above.Host() && (registry || above.NumLabels() == 1) {
 			break
 		}
 		n = above
@@ -131,30 +131,30 @@ func Paid(n zone.Name) zone.Name {
 }
 
 // Indexed names an element of a list: mx[0].
-func Indexed(field string, i int) string { return field + "[" + strconv.Itoa(i) + "]" }
+func IndexedField(field string, i int) string { return field + "[" + strconv.Itoa(i) + "]" }
 
 // IsOrigin says whether a text is a scheme, a host and perhaps a port, in the form in which browsers compare
 // them.
 func IsOrigin(text string) bool {
-	u := WebAddress(text)
+	u := ParseWebURL(text)
 	return u != nil && u.Scheme+"://"+u.Host == text && strings.ToLower(text) == text && !strings.HasSuffix(u.Host, ":")
 }
 
 // Language finds the name of a language as the pages have it. Empty: nobody chose one.
-func Language(all *i18n.Catalog, tag string) (string, error) {
+func ParseLanguage(all *i18n.Catalog, tag string) (string, error) {
 	if tag == "" {
 		return "", nil
 	}
 	l := all.Find(tag)
 	if l == nil {
-		return "", Invalid("language", "there are no pages in the language %q, only in %s", Bounded(tag), strings.Join(all.Tags(), ", "))
+		return "", Invalid("language", "there are no pages in the language %q, only in %s", Truncate(tag), strings.Join(all.Tags(), ", "))
 	}
 	return l.Tag, nil
 }
 
 // WebAddress reads the address of a page that a link may point to; nil: it is none. Plain http is for
 // loopback, where people try authd.
-func WebAddress(text string) *url.URL {
+func ParseWebURL(text string) *url.URL {
 	u, err := url.Parse(text)
 	if err != nil || u.Host == "" || u.User != nil || u.Opaque != "" || strings.ContainsAny(text, " \"'<>\\") {
 		return nil

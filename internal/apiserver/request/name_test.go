@@ -18,7 +18,7 @@ func TestWhatSomebodyPaysARegistryFor(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := Paid(n).Host(); got != want {
+		if got := RegistryDomain(n).Host(); got != want {
 			t.Errorf("%s is in %s, want %s", name, got, want)
 		}
 	}

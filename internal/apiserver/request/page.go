@@ -7,14 +7,14 @@ import (
 )
 
 // Page is the query of a list: how many, and from where on.
-type Page struct {
+type PageParams struct {
 	Limit  int    `query:"limit" default:"100" minimum:"1" maximum:"1000" doc:"Maximum number of items."`
 	Cursor string `query:"cursor" maxLength:"400" doc:"The value of next from the previous page; opaque."`
 }
 
 // MaxWalk bounds how many objects one page goes through, so that a filter that
 // matches little cannot hold a core: the page is then short and has a next.
-const MaxWalk = 20_000
+const MaxScanPerPage = 20_000
 
 // cursorPrefix makes a cursor recognisable, and one of another format refusable.
 const cursorPrefix = "1:"
@@ -25,21 +25,21 @@ func CursorAfter(id string) string {
 }
 
 // After is the id that the page before ended with; empty on the first page.
-func (p Page) After() (string, error) {
+func (p PageParams) After() (string, error) {
 	if p.Cursor == "" {
 		return "", nil
 	}
 	plain, err := base64.RawURLEncoding.DecodeString(p.Cursor)
 	id, ok := strings.CutPrefix(string(plain), cursorPrefix)
 	if err != nil || !ok {
-		return "", Invalid("cursor", "cursor %q is unknown: use the value of next from the last reply, or leave it out", Bounded(p.Cursor))
+		return "", Invalid("cursor", "cursor %q is unknown: use the value of next from the last reply, or leave it out", Truncate(p.Cursor))
 	}
 	return id, nil
 }
 
 // Paged takes one page of a walk. key gives each object's place: the walk is in
 // order of keys.
-func Paged[S, T any](p Page, walk iter.Seq[*S], key func(*S) string, view func(*S) T) (items []T, next string, err error) {
+func Paginate[S, T any](p PageParams, walk iter.Seq[*S], key func(*S) string, view func(*S) T) (items []T, next string, err error) {
 	after, err := p.After()
 	if err != nil {
 		return nil, "", err

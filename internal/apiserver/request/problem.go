@@ -20,62 +20,62 @@ import (
 )
 
 // Failure is an error that answers a request: a Problem and the headers that go with it.
-type Failure struct {
+type Error struct {
 	api.Problem
 	headers http.Header
-	refusal *apply.Refusal
+	refusal *apply.Rejection
 }
 
 // Refusal returns the state machine's refusal that caused p, or nil if p has another cause.
-func (p *Failure) Refusal() *apply.Refusal { return p.refusal }
+func (p *Error) Rejection() *apply.Rejection { return p.refusal }
 
 // Error is the detail.
-func (p *Failure) Error() string { return p.Detail }
+func (p *Error) Error() string { return p.Detail }
 
 // GetStatus implements huma.StatusError.
-func (p *Failure) GetStatus() int { return p.Status }
+func (p *Error) GetStatus() int { return p.Status }
 
 // GetHeaders implements huma.HeadersError.
-func (p *Failure) GetHeaders() http.Header { return p.headers }
+func (p *Error) GetHeaders() http.Header { return p.headers }
 
 // ContentType implements huma.ContentTypeFilter.
-func (p *Failure) ContentType(string) string { return "application/problem+json" }
+func (p *Error) ContentType(string) string { return "application/problem+json" }
 
 // Problem makes a failure. field is what of the request it is about; empty: all of it.
-func Problem(status int, code, field, format string, args ...any) *Failure {
-	return &Failure{Problem: api.Problem{
+func Errorf(status int, code, field, format string, args ...any) *Error {
+	return &Error{Problem: api.Problem{
 		Type: "about:blank", Title: http.StatusText(status), Status: status,
 		Code: code, Field: field, Detail: fmt.Sprintf(format, args...),
 	}}
 }
 
 // Invalid refuses what a field says.
-func Invalid(field, format string, args ...any) *Failure {
-	return Problem(http.StatusUnprocessableEntity, api.CodeInvalid, field, format, args...)
+func Invalid(field, format string, args ...any) *Error {
+	return Errorf(http.StatusUnprocessableEntity, api.CodeInvalid, field, format, args...)
 }
 
 // NotFound says that there is nothing of that name.
-func NotFound(field, format string, args ...any) *Failure {
-	return Problem(http.StatusNotFound, api.CodeNotFound, field, format, args...)
+func NotFound(field, format string, args ...any) *Error {
+	return Errorf(http.StatusNotFound, api.CodeNotFound, field, format, args...)
 }
 
 // NoTenant says that there is no such tenant.
-func NoTenant(id string) *Failure {
-	return NotFound("tenant", "there is no tenant %q", Bounded(id))
+func TenantNotFound(id string) *Error {
+	return NotFound("tenant", "there is no tenant %q", Truncate(id))
 }
 
 // Forbidden refuses what the sender may not do.
-func Forbidden(field, format string, args ...any) *Failure {
-	return Problem(http.StatusForbidden, api.CodeForbidden, field, format, args...)
+func Forbidden(field, format string, args ...any) *Error {
+	return Errorf(http.StatusForbidden, api.CodeForbidden, field, format, args...)
 }
 
 // NotYet refuses what this node cannot do.
-func NotYet(field, what string) *Failure {
-	return Problem(http.StatusNotImplemented, api.CodeNotYet, field, "%s", what)
+func NotImplemented(field, what string) *Error {
+	return Errorf(http.StatusNotImplemented, api.CodeNotImplemented, field, "%s", what)
 }
 
 // With adds a header to the reply that carries the problem.
-func (p *Failure) With(name, value string) *Failure {
+func (p *Error) WithHeader(name, value string) *Error {
 	if p.headers == nil {
 		p.headers = http.Header{}
 	}
@@ -84,7 +84,7 @@ func (p *Failure) With(name, value string) *Failure {
 }
 
 // Write sends the problem outside huma.
-func (p *Failure) Write(w http.ResponseWriter) {
+func (p *Error) Write(w http.ResponseWriter) {
 	for name, values := range p.headers {
 		w.Header()[name] = values
 	}
@@ -95,15 +95,15 @@ func (p *Failure) Write(w http.ResponseWriter) {
 }
 
 // Refused turns a refusal of the machine into a problem.
-func Refused(r *apply.Refusal) *Failure {
-	kinds := map[apply.Kind]struct {
+func FromRejection(r *apply.Rejection) *Error {
+	kinds := map[apply.RejectionKind]struct {
 		status int
 		code   string
 	}{
 		apply.KindInvalid:   {http.StatusUnprocessableEntity, api.CodeInvalid},
 		apply.KindNotFound:  {http.StatusNotFound, api.CodeNotFound},
 		apply.KindConflict:  {http.StatusConflict, api.CodeConflict},
-		apply.KindStale:     {http.StatusPreconditionFailed, api.CodeStale},
+		apply.KindStale:     {http.StatusPreconditionFailed, api.CodePreconditionFailed},
 		apply.KindTooEarly:  {http.StatusConflict, api.CodeTooEarly},
 		apply.KindForbidden: {http.StatusForbidden, api.CodeForbidden},
 	}
@@ -111,11 +111,11 @@ func Refused(r *apply.Refusal) *Failure {
 	if !ok {
 		k.status, k.code = http.StatusInternalServerError, api.CodeInternal
 	}
-	p := Problem(k.status, k.code, r.Field, "%s", r.Message)
+	p := Errorf(k.status, k.code, r.Field, "%s", r.Message)
 	p.refusal = r
 	p.Conflicts = r.Conflicts
-	if p.ReadyAt = MomentOrNil(r.At); p.ReadyAt != nil {
-		p.With("Retry-After", p.ReadyAt.Format(http.TimeFormat))
+	if p.ReadyAt = UnixTimeOrNil(r.RetryAt); p.ReadyAt != nil {
+		p.WithHeader("Retry-After", p.ReadyAt.Format(http.TimeFormat))
 	}
 	return p
 }
@@ -123,47 +123,47 @@ func Refused(r *apply.Refusal) *Failure {
 // Unwritten turns what Propose returned into a problem. "Not committed" and
 // "unknown" stay apart: only the first may be tried again blindly. The texts speak of this
 // attempt: an earlier one with the same Idempotency-Key may have been carried out.
-func Unwritten(err error) *Failure {
+func FromProposeError(err error) *Error {
 	switch {
-	case errors.Is(err, cluster.ErrUnknown): // whatever else it is: a part may have happened
+	case errors.Is(err, cluster.ErrOutcomeUnknown): // whatever else it is: a part may have happened
 	case errors.Is(err, cluster.ErrNoLeader):
-		return Problem(http.StatusServiceUnavailable, api.CodeNoLeader, "",
-			"there is no leader to take the write; this attempt changed nothing; try again").With("Retry-After", "1")
-	case errors.Is(err, cluster.ErrStopped):
-		return Problem(http.StatusServiceUnavailable, api.CodeStopped, "", "this attempt changed nothing: %s", err).With("Retry-After", "60")
+		return Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "",
+			"there is no leader to take the write; this attempt changed nothing; try again").WithHeader("Retry-After", "1")
+	case errors.Is(err, cluster.ErrWritesStopped):
+		return Errorf(http.StatusServiceUnavailable, api.CodeWritesStopped, "", "this attempt changed nothing: %s", err).WithHeader("Retry-After", "60")
 	case errors.Is(err, cluster.ErrBusy):
-		return Problem(http.StatusTooManyRequests, api.CodeBusy, "", "this attempt changed nothing: %s", err).With("Retry-After", "1")
+		return Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "this attempt changed nothing: %s", err).WithHeader("Retry-After", "1")
 	case errors.Is(err, cluster.ErrStorageVersion):
-		return Problem(http.StatusNotImplemented, api.CodeNotYet, "", "this attempt changed nothing: %s", err)
+		return Errorf(http.StatusNotImplemented, api.CodeNotImplemented, "", "this attempt changed nothing: %s", err)
 	case errors.Is(err, cluster.ErrNotCommitted):
-		return Problem(http.StatusServiceUnavailable, api.CodeNotCommitted, "",
-			"the write was not committed; this attempt changed nothing; try again").With("Retry-After", "1")
+		return Errorf(http.StatusServiceUnavailable, api.CodeNotCommitted, "",
+			"the write was not committed; this attempt changed nothing; try again").WithHeader("Retry-After", "1")
 	}
-	return Problem(http.StatusServiceUnavailable, api.CodeUnknown, "",
+	return Errorf(http.StatusServiceUnavailable, api.CodeOutcomeUnknown, "",
 		"it is not known whether the change happened: if this request had an Idempotency-Key, send it again with the same key, and the change happens only once; if not, read the object before you send the request again")
 }
 
 // AsFailure is the problem for any error a handler returned; nil where the error
 // is a fault of ours, which belongs into the log and not into a reply.
-func AsFailure(err error) *Failure {
-	var p *Failure
+func AsError(err error) *Error {
+	var p *Error
 	if errors.As(err, &p) {
 		return p
 	}
-	var r *apply.Refusal
+	var r *apply.Rejection
 	if errors.As(err, &r) {
-		return Refused(r)
+		return FromRejection(r)
 	}
-	var early *keys.NotReady
+	var early *keys.NotReadyError
 	if errors.As(err, &early) {
-		return Refused(&apply.Refusal{Kind: apply.KindTooEarly, Field: "keys", At: early.At, Message: early.Error()})
+		return FromRejection(&apply.Rejection{Kind: apply.KindTooEarly, Field: "keys", RetryAt: early.ReadyAt, Message: early.Error()})
 	}
 	if errors.Is(err, keyring.ErrWrongKEK) {
-		return Problem(http.StatusServiceUnavailable, api.CodeNoKeys, "", "this attempt changed nothing: %s", err)
+		return Errorf(http.StatusServiceUnavailable, api.CodeNoKeys, "", "this attempt changed nothing: %s", err)
 	}
-	for _, known := range []error{cluster.ErrNoLeader, cluster.ErrNotCommitted, cluster.ErrUnknown} {
+	for _, known := range []error{cluster.ErrNoLeader, cluster.ErrNotCommitted, cluster.ErrOutcomeUnknown} {
 		if errors.Is(err, known) {
-			return Unwritten(err)
+			return FromProposeError(err)
 		}
 	}
 	return nil
@@ -182,14 +182,14 @@ func (s schemas) fromHuma(ctx huma.Context, _ string, v any) (any, error) {
 	}
 	codes := map[int]string{
 		http.StatusBadRequest: api.CodeMalformed, http.StatusRequestEntityTooLarge: api.CodeTooLarge,
-		http.StatusRequestTimeout: api.CodeMalformed, http.StatusUnsupportedMediaType: api.CodeMediaType,
+		http.StatusRequestTimeout: api.CodeMalformed, http.StatusUnsupportedMediaType: api.CodeUnsupportedMediaType,
 		http.StatusUnprocessableEntity: api.CodeInvalid,
 	}
 	code, known := codes[m.Status]
 	if !known {
 		code = api.CodeInternal
 	}
-	p := Problem(m.Status, code, "", "%s", m.Detail)
+	p := Errorf(m.Status, code, "", "%s", m.Detail)
 	for _, e := range m.Errors {
 		if e == nil {
 			continue
@@ -291,25 +291,25 @@ func fieldError(e *huma.ErrorDetail) api.FieldError {
 		if field != "" {
 			member = field + "." + member
 		}
-		return api.FieldError{Field: member, Detail: fmt.Sprintf("%q", Bounded(member)) + isMissing}
+		return api.FieldError{Field: member, Detail: fmt.Sprintf("%q", Truncate(member)) + isMissing}
 	}
 	if e.Message == unexpected {
-		return api.FieldError{Field: field, Detail: fmt.Sprintf("unknown field %q", Bounded(field))}
+		return api.FieldError{Field: field, Detail: fmt.Sprintf("unknown field %q", Truncate(field))}
 	}
 	if field == "" {
-		return api.FieldError{Detail: Bounded(e.Message)}
+		return api.FieldError{Detail: Truncate(e.Message)}
 	}
 	if e.Message == "expected string" {
-		return api.FieldError{Field: field, Detail: fmt.Sprintf("%q must be a string, in quotation marks", Bounded(field))}
+		return api.FieldError{Field: field, Detail: fmt.Sprintf("%q must be a string, in quotation marks", Truncate(field))}
 	}
-	return api.FieldError{Field: field, Detail: fmt.Sprintf("%q: %s", Bounded(field), Bounded(e.Message))}
+	return api.FieldError{Field: field, Detail: fmt.Sprintf("%q: %s", Truncate(field), Truncate(e.Message))}
 }
 
 // maxQuoted bounds what is quoted of an input.
 const maxQuoted = 256
 
 // Bounded is as much of a text as a message quotes.
-func Bounded(text string) string {
+func Truncate(text string) string {
 	if len(text) <= maxQuoted {
 		return text
 	}
@@ -317,6 +317,6 @@ func Bounded(text string) string {
 }
 
 // Internal is the reply after a fault of ours, which is in the log.
-func Internal() *Failure {
-	return Problem(http.StatusInternalServerError, api.CodeInternal, "", "a bug in authd; the node's log says more")
+func InternalServerError() *Error {
+	return Errorf(http.StatusInternalServerError, api.CodeInternal, "", "a bug in authd; the node's log says more")
 }

@@ -13,39 +13,39 @@ import (
 
 // Request is what travels with a request's context.
 type Request struct {
-	Who         Identity
-	Machine     state.Machine // as it was when the request came
-	writer      http.ResponseWriter
-	Language    string            // Accept-Language
-	Idempotency state.Idempotency // of a write with an Idempotency-Key
-	First       *state.Result     // what the same request did before; nil: it is the first
+	Caller         Identity
+	State          state.State // as it was when the request came
+	writer         http.ResponseWriter
+	AcceptLanguage string            // Accept-Language
+	Idempotency    state.Idempotency // of a write with an Idempotency-Key
+	Previous       *state.Result     // what the same request did before; nil: it is the first
 	// Condition of a write, for the object that it changes.
-	Condition state.Condition
-	askFrom   *int // the value of api.AskHeader, or nil
+	Precondition state.Condition
+	askFrom      *int // the value of api.AskHeader, or nil
 	// undoable is set on routes that only an admin may use. An admin replays an undo with full
 	// rights, so it must contain nothing that another scope could have written.
 	undoable bool
 	// findUndo finds the request that undoes a change of the machine; nil: there is none.
-	findUndo func(before, after state.Machine) *api.Undo
+	findUndo func(before, after state.State) *api.UndoRequest
 	// Undo is that request, where GET doesn't say it. It is ignored unless the route is undoable.
-	Undo *api.Undo
+	Undo *api.UndoRequest
 	// ForHistory is set if only the replicated data count, and nothing else is asked: see undo.go.
-	ForHistory bool
-	wrote      bool // a part of what it asks for is in the log
+	StateOnly bool
+	wrote     bool // a part of what it asks for is in the log
 }
 
 type requestKey struct{}
 
 // From is the request that a context is of.
-func From(ctx context.Context) *Request { return ctx.Value(requestKey{}).(*Request) }
+func FromContext(ctx context.Context) *Request { return ctx.Value(requestKey{}).(*Request) }
 
 func (r *Request) in(ctx context.Context) context.Context {
 	return context.WithValue(ctx, requestKey{}, r)
 }
 
 // AsNode lets this node do something by itself, as if somebody had asked for it.
-func AsNode(ctx context.Context, m state.Machine) context.Context {
-	return (&Request{Who: Identity{ID: LocalID, MadeFor: state.AnySender(), Source: LocalID}, Machine: m, writer: NewRecorder()}).in(ctx)
+func NewNodeContext(ctx context.Context, m state.State) context.Context {
+	return (&Request{Caller: Identity{ID: LocalActorID, ActsFor: state.AnySender(), Source: LocalActorID}, State: m, writer: NewRecorder()}).in(ctx)
 }
 
 // SetIndex puts the index of a write on the reply.
@@ -57,7 +57,7 @@ func (r *Request) SetIndex(index uint64) {
 func (r *Request) Warn(text string) { r.writer.Header().Add(api.WarningHeader, text) }
 
 // Reply remembers the status that was sent.
-type Reply struct {
+type StatusWriter struct {
 	http.ResponseWriter
 	Status int
 	// shared is set for HTTP/2, whose connection has other requests too: to net/http
@@ -66,15 +66,15 @@ type Reply struct {
 }
 
 // NewReply sends a reply to a request.
-func NewReply(w http.ResponseWriter, r *http.Request) *Reply {
-	return &Reply{ResponseWriter: w, shared: r.ProtoMajor == 2}
+func NewStatusWriter(w http.ResponseWriter, r *http.Request) *StatusWriter {
+	return &StatusWriter{ResponseWriter: w, shared: r.ProtoMajor == 2}
 }
 
 // Unwrap lets http.ResponseController reach the connection.
-func (w *Reply) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+func (w *StatusWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // WriteHeader implements http.ResponseWriter.
-func (w *Reply) WriteHeader(status int) {
+func (w *StatusWriter) WriteHeader(status int) {
 	if w.Status == 0 {
 		w.Status = status
 	}
@@ -85,7 +85,7 @@ func (w *Reply) WriteHeader(status int) {
 }
 
 // Write implements http.ResponseWriter.
-func (w *Reply) Write(b []byte) (int, error) {
+func (w *StatusWriter) Write(b []byte) (int, error) {
 	if w.Status == 0 {
 		w.Status = http.StatusOK
 	}
@@ -121,7 +121,7 @@ func (w *Recorder) Write(b []byte) (int, error) {
 
 // WriteJSON sends a document outside huma, in one piece: net/http would send a longer one
 // in chunks, each with a record of TLS and a system call of its own.
-func WriteJSON(w http.ResponseWriter, status int, v any) { writeBody(w, status, Encode(v)) }
+func WriteJSON(w http.ResponseWriter, status int, v any) { writeBody(w, status, EncodeJSON(v)) }
 
 func writeBody(w http.ResponseWriter, status int, parts ...[]byte) {
 	length := 0
@@ -137,7 +137,7 @@ func writeBody(w http.ResponseWriter, status int, parts ...[]byte) {
 }
 
 // Encode gives a document as JSON with a line end.
-func Encode(v any) []byte {
+func EncodeJSON(v any) []byte {
 	var body bytes.Buffer
 	e := json.NewEncoder(&body)
 	e.SetEscapeHTML(false)

@@ -13,15 +13,15 @@ func TestRequestTurnedAwayForItsBodyHoldsNothing(t *testing.T) {
 	if _, full := a.enter(Identity{ID: "acme"}, maxBodies+1); full != "bodies" {
 		t.Fatalf("full: %q", full)
 	}
-	if a.Requests.Free() != maxRequests || a.Bodies.Free() != maxBodies {
-		t.Errorf("%d requests and %d bytes are free", a.Requests.Free(), a.Bodies.Free())
+	if a.Requests.Available() != maxRequests || a.Bodies.Available() != maxBodies {
+		t.Errorf("%d requests and %d bytes are free", a.Requests.Available(), a.Bodies.Available())
 	}
 	leave, full := a.enter(Identity{ID: "acme"}, 7)
-	if full != "" || a.Requests.Free() != maxRequests-1 || a.Bodies.Free() != maxBodies-7 {
+	if full != "" || a.Requests.Available() != maxRequests-1 || a.Bodies.Available() != maxBodies-7 {
 		t.Fatalf("%q, %+v, %+v", full, a.Requests, a.Bodies)
 	}
-	if leave(); a.Requests.Free() != maxRequests || a.Bodies.Free() != maxBodies {
-		t.Errorf("%d requests and %d bytes are free", a.Requests.Free(), a.Bodies.Free())
+	if leave(); a.Requests.Available() != maxRequests || a.Bodies.Available() != maxBodies {
+		t.Errorf("%d requests and %d bytes are free", a.Requests.Available(), a.Bodies.Available())
 	}
 }
 
@@ -44,7 +44,7 @@ func TestManyTenantsLeaveRoomForThePlatform(t *testing.T) {
 func TestManyCustomersLeaveRoomForThePlatform(t *testing.T) {
 	rooms := newRooms(1)
 	for i := range maxRequests {
-		who := Identity{ID: fmt.Sprint("link:", i), Tenant: "acme", Link: &Link{}}
+		who := Identity{ID: fmt.Sprint("link:", i), Tenant: "acme", SetupLink: &SetupLink{}}
 		rooms.enter(who, 0)
 	}
 	if _, full := rooms.enter(Identity{ID: "signer"}, 0); full != "" {

@@ -24,25 +24,25 @@ import (
 
 // Routes are the API's operations, with their documentation. Each subject registers its own.
 type Routes struct {
-	config RoutesConfig
-	Rooms  *Rooms
-	mux    *http.ServeMux
-	API    huma.API
-	by     map[string]route // by pattern of mux
+	config           RoutesConfig
+	AdmissionControl *AdmissionControl
+	mux              *http.ServeMux
+	API              huma.API
+	by               map[string]route // by pattern of mux
 	// Documents are what describes the operations in OpenAPI, by path, once all routes are there.
-	Documents map[string]func() []byte
+	OpenAPIDocuments map[string]func() []byte
 	// omitted maps the name of a schema to the properties that the documents leave out.
 	omitted map[string][]string
 }
 
 // RoutesConfig is what NewRoutes needs.
 type RoutesConfig struct {
-	Processors int           // that may decode large bodies
-	BodyTime   time.Duration // for a body that is not bulk
-	Allowed    *Limits
-	Refused    func(reason string) // counts what is turned away
-	Now        func() time.Time
-	Logger     *slog.Logger
+	MaxConcurrentDecodes int           // that may decode large bodies
+	BodyReadTimeout      time.Duration // for a body that is not bulk
+	RateLimiter          *RateLimiter
+	OnReject             func(reason string) // counts what is turned away
+	Now                  func() time.Time
+	Logger               *slog.Logger
 }
 
 // bulkTime is how long imports and snapshots may take, which extend the server's timeout.
@@ -88,8 +88,8 @@ func forOperators() []chapter {
 
 // NewRoutes has none yet.
 func NewRoutes(c RoutesConfig) *Routes {
-	to := &Routes{config: c, Rooms: newRooms(c.Processors), mux: http.NewServeMux(), by: map[string]route{}, omitted: map[string][]string{}}
-	to.API = humago.New(to.mux, describe((&strict{to.Rooms.Decoding}).decodeInTurn))
+	to := &Routes{config: c, AdmissionControl: newRooms(c.MaxConcurrentDecodes), mux: http.NewServeMux(), by: map[string]route{}, omitted: map[string][]string{}}
+	to.API = humago.New(to.mux, describe((&strict{to.AdmissionControl.Decoding}).decodeInTurn))
 	to.API.OpenAPI().Components.Responses = map[string]*huma.Response{"Problem": {
 		Description: "Problem", Content: map[string]*huma.MediaType{"application/problem+json": {Schema: to.Schema(api.Problem{})}},
 	}}
@@ -97,7 +97,7 @@ func NewRoutes(c RoutesConfig) *Routes {
 }
 
 // All are the patterns of the routes, with who may enter each.
-func (to *Routes) All() map[string]Access {
+func (to *Routes) AccessByPattern() map[string]Access {
 	list := map[string]Access{}
 	for pattern, r := range to.by {
 		list[pattern] = r.need
@@ -127,7 +127,7 @@ func describe(decode func(data []byte, v any) error) huma.Config {
 
 // Add registers an operation: scope and limits for ServeHTTP, decoding and
 // documentation through huma, and errors as problems.
-func Add[I, O any](to *Routes, op huma.Operation, need Access, handle func(context.Context, *I) (*O, error)) {
+func Register[I, O any](to *Routes, op huma.Operation, need Access, handle func(context.Context, *I) (*O, error)) {
 	to.prepare(&op, need)
 	r := to.by[op.Method+" "+op.Path]
 	r.noBody = op.RequestBody == nil && !slices.ContainsFunc(reflect.VisibleFields(reflect.TypeFor[I]()), func(f reflect.StructField) bool { return f.Name == "Body" || f.Name == "RawBody" })
@@ -137,16 +137,16 @@ func Add[I, O any](to *Routes, op huma.Operation, need Access, handle func(conte
 		if err == nil {
 			return out, nil
 		}
-		if p := AsFailure(err); p != nil {
+		if p := AsError(err); p != nil {
 			return nil, p
 		}
 		to.config.Logger.Error("a request was not carried out", "operation", op.OperationID, "error", err)
-		return nil, Internal()
+		return nil, InternalServerError()
 	})
 }
 
 // AddRaw registers an operation that huma documents and does not serve.
-func (to *Routes) AddRaw(op huma.Operation, need Access, handle http.HandlerFunc) {
+func (to *Routes) RegisterRaw(op huma.Operation, need Access, handle http.HandlerFunc) {
 	to.prepare(&op, need)
 	to.mux.HandleFunc(op.Method+" "+op.Path, handle)
 	op.Path = strings.ReplaceAll(op.Path, "...}", "}") // OpenAPI knows no rest of a path
@@ -161,7 +161,7 @@ func (to *Routes) AddRaw(op huma.Operation, need Access, handle http.HandlerFunc
 }
 
 func (to *Routes) prepare(op *huma.Operation, need Access) {
-	r := route{need: need, limit: api.MaxBody, ifMatch: need&Conditional != 0}
+	r := route{need: need, limit: api.MaxBodySize, ifMatch: need&SupportsPreconditions != 0}
 	if op.RequestBody != nil {
 		for media := range op.RequestBody.Content {
 			r.media = media // the only one
@@ -172,18 +172,18 @@ func (to *Routes) prepare(op *huma.Operation, need Access) {
 	}
 	// huma refuses a body of exactly MaxBodyBytes.
 	op.MaxBodyBytes = r.limit + 1
-	op.BodyReadTimeout = to.config.BodyTime
+	op.BodyReadTimeout = to.config.BodyReadTimeout
 	if r.bulk {
 		op.BodyReadTimeout = bulkTime
 	}
 	op.Security = []map[string][]string{} // none is needed
-	if need != Anyone {
+	if need != AccessPublic {
 		op.Security = append(op.Security, map[string][]string{"token": {}})
 	}
-	if IsWrite(op.Method) && need&^(Conditional|App) == Admin {
-		op.Parameters = append(op.Parameters, &huma.Param{Name: api.AskHeader, In: "header", Description: askDoc, Schema: &huma.Schema{Type: huma.TypeInteger}})
+	if IsWrite(op.Method) && need&^(SupportsPreconditions|AccessApp) == AccessAdmin {
+		op.Parameters = append(op.Parameters, &huma.Param{Name: api.ConfirmThresholdHeader, In: "header", Description: askDoc, Schema: &huma.Schema{Type: huma.TypeInteger}})
 	}
-	if IsWrite(op.Method) && need != Anyone && !withoutIdempotency(op.Method+" "+op.Path) {
+	if IsWrite(op.Method) && need != AccessPublic && !withoutIdempotency(op.Method+" "+op.Path) {
 		most := maxIdempotencyKey
 		op.Parameters = append(op.Parameters, &huma.Param{
 			Name: state.IdempotencyField, In: "header", Description: idempotencyDoc, Schema: &huma.Schema{Type: huma.TypeString, MaxLength: &most},
@@ -208,7 +208,7 @@ func (to *Routes) Schema(v any) *huma.Schema {
 }
 
 // Omit leaves properties of v's schema out of the OpenAPI documents. Requests may still have them.
-func (to *Routes) Omit(v any, properties ...string) {
+func (to *Routes) OmitProperties(v any, properties ...string) {
 	to.omitted[reflect.TypeOf(v).Name()] = properties
 }
 
@@ -223,7 +223,7 @@ func (to *Routes) documented(name string) *huma.Schema {
 }
 
 // Also is another reply that an operation has.
-func (to *Routes) Also(status int, description string, body any) map[string]*huma.Response {
+func (to *Routes) ExtraResponse(status int, description string, body any) map[string]*huma.Response {
 	return map[string]*huma.Response{strconv.Itoa(status): {Description: description, Content: JSONContent(to.Schema(body))}}
 }
 
@@ -234,7 +234,7 @@ func JSONContent(s *huma.Schema) map[string]*huma.MediaType {
 
 // Finish adds the routes of the OpenAPI documents. Then there are no more routes.
 func (to *Routes) Finish() {
-	to.Documents = map[string]func() []byte{}
+	to.OpenAPIDocuments = map[string]func() []byte{}
 	for _, d := range []struct {
 		id, path, summary string
 		chapters          []chapter
@@ -243,11 +243,11 @@ func (to *Routes) Finish() {
 		{"openapi-operators", "/openapi-operators.json", "Describe all other operations", forOperators()},
 	} {
 		text := sync.OnceValue(func() []byte { return to.describeChapters(d.chapters) }) // few ask for it
-		to.Documents[d.path] = text
-		to.AddRaw(huma.Operation{
+		to.OpenAPIDocuments[d.path] = text
+		to.RegisterRaw(huma.Operation{
 			OperationID: d.id, Method: http.MethodGet, Path: d.path, Tags: []string{"Operating"}, Summary: d.summary,
 			Responses: map[string]*huma.Response{"200": {Description: "OpenAPI 3.1", Content: JSONContent(&huma.Schema{Type: huma.TypeObject})}},
-		}, Anyone, func(w http.ResponseWriter, _ *http.Request) {
+		}, AccessPublic, func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", "application/json")
 			// The client may be gone; there is nobody else to tell.
 			_, _ = w.Write(text())

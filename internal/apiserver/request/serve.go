@@ -16,26 +16,26 @@ import (
 const seeDocuments = "/openapi.json has what applications use, and /openapi-operators.json all else"
 
 // NoPath refuses a request for what is not there.
-func NoPath() *Failure { return NotFound("", "there is nothing at this path: %s", seeDocuments) }
+func PathNotFound() *Error { return NotFound("", "there is nothing at this path: %s", seeDocuments) }
 
 // Find is the pattern of the route that takes a request. If there is none, the reply tells an unknown path from a method that a
 // known path does not have.
-func (to *Routes) Find(r *http.Request) (pattern string, _ *Failure) {
+func (to *Routes) Match(r *http.Request) (pattern string, _ *Error) {
 	if _, pattern = to.mux.Handler(r); pattern != "" {
 		return pattern, nil
 	}
 	asked := NewRecorder()
 	to.mux.ServeHTTP(asked, r)
 	if asked.Status == http.StatusMethodNotAllowed {
-		return "", Problem(http.StatusMethodNotAllowed, api.CodeMethod, "", "this path has no method %s: "+seeDocuments, Bounded(r.Method)).
-			With("Allow", asked.header.Get("Allow"))
+		return "", Errorf(http.StatusMethodNotAllowed, api.CodeMethodNotAllowed, "", "this path has no method %s: "+seeDocuments, Truncate(r.Method)).
+			WithHeader("Allow", asked.header.Get("Allow"))
 	}
-	return "", NoPath()
+	return "", PathNotFound()
 }
 
 // Serve carries out a request, or says why it does not begin. m is the data as they are now.
-func (to *Routes) Serve(w http.ResponseWriter, r *http.Request, pattern string, m state.Machine, who Identity) *Failure {
-	req := &Request{Machine: m, Who: who, writer: w, Language: r.Header.Get("Accept-Language")}
+func (to *Routes) Serve(w http.ResponseWriter, r *http.Request, pattern string, m state.State, who Identity) *Error {
+	req := &Request{State: m, Caller: who, writer: w, AcceptLanguage: r.Header.Get("Accept-Language")}
 	at := to.by[pattern]
 	if p := at.enter(w, r, req); p != nil {
 		return p
@@ -54,7 +54,7 @@ func (to *Routes) Serve(w http.ResponseWriter, r *http.Request, pattern string, 
 	if p := req.readKey(w, r, pattern, at); p != nil {
 		return p
 	}
-	if IsWrite(r.Method) && at.need&^Conditional == Admin {
+	if IsWrite(r.Method) && at.need&^SupportsPreconditions == AccessAdmin {
 		req.undoable = true
 		req.findUndo = to.undoes(r, pattern, who)
 	}
@@ -63,34 +63,34 @@ func (to *Routes) Serve(w http.ResponseWriter, r *http.Request, pattern string, 
 }
 
 // enter checks what depends on the route: scope, conditions, size and type of the body.
-func (to route) enter(w http.ResponseWriter, r *http.Request, req *Request) (p *Failure) {
-	if !to.need.Allows(req.Who) {
-		p := Forbidden("", "the token's scope %q does not allow %s", req.Who.Scope, r.Method+" "+Bounded(r.URL.Path))
+func (to route) enter(w http.ResponseWriter, r *http.Request, req *Request) (p *Error) {
+	if !to.need.Allows(req.Caller) {
+		p := Forbidden("", "the token's scope %q does not allow %s", req.Caller.Scope, r.Method+" "+Truncate(r.URL.Path))
 		if r.URL.Path == "/v1/setup" {
 			p.Detail += ": send the secret of a set-up link instead"
 		}
-		if req.Who.Scope == accounts.ScopeApp && to.need&OwnTenant != 0 {
+		if req.Caller.Scope == accounts.ScopeApp && to.need&AccessOwnTenant != 0 {
 			p.Detail += ": this needs an admin token, or the tenant's own token"
 		}
 		return p
 	}
-	if req.Condition, p = condition(r, to); p != nil {
+	if req.Precondition, p = condition(r, to); p != nil {
 		return p
 	}
 	if req.askFrom, p = parseAskFrom(r.Header); p != nil {
 		return p
 	}
 	if r.ContentLength > to.limit {
-		return Problem(http.StatusRequestEntityTooLarge, api.CodeTooLarge, "",
-			"the body has %d bytes; at most %d are taken", r.ContentLength, to.limit).With("Connection", "close")
+		return Errorf(http.StatusRequestEntityTooLarge, api.CodeTooLarge, "",
+			"the body has %d bytes; at most %d are taken", r.ContentLength, to.limit).WithHeader("Connection", "close")
 	}
 	if given := r.Header.Get("Content-Type"); given != "" && r.ContentLength != 0 && !to.takes(given) {
 		want := "JSON and say so: Content-Type: application/json"
 		if to.media != "" {
 			want = "Content-Type: " + to.media
 		}
-		return Problem(http.StatusUnsupportedMediaType, api.CodeMediaType, "Content-Type",
-			"a body of type %q is not accepted; send %s", Bounded(given), want)
+		return Errorf(http.StatusUnsupportedMediaType, api.CodeUnsupportedMediaType, "Content-Type",
+			"a body of type %q is not accepted; send %s", Truncate(given), want)
 	}
 	if to.bulk {
 		until := time.Now().Add(bulkTime)
@@ -112,14 +112,14 @@ func isJSON(contentType string) bool {
 }
 
 // withoutBody refuses a body with something in it where none is taken: nobody would do what it says. Many clients always send {}.
-func withoutBody(r *http.Request, to route) *Failure {
+func withoutBody(r *http.Request, to route) *Error {
 	if !to.noBody || r.ContentLength == 0 {
 		return nil
 	}
 	const empty = 16 // bytes that are enough for {} or null, with spaces
 	text, err := io.ReadAll(io.LimitReader(r.Body, empty))
 	if err != nil {
-		return Problem(http.StatusBadRequest, api.CodeMalformed, "", "the body could not be read")
+		return Errorf(http.StatusBadRequest, api.CodeMalformed, "", "the body could not be read")
 	}
 	if body := strings.TrimSpace(string(text)); body != "" && body != "{}" && body != "null" {
 		return Invalid("", "this call takes no body. What it takes is in its address, such as ?name=value: "+seeDocuments)
@@ -129,8 +129,8 @@ func withoutBody(r *http.Request, to route) *Failure {
 
 // admit finds a request its place among those under way. What says how the node is needs no place: it must say so also
 // in a flood.
-func (to *Routes) admit(r *http.Request, of route, who Identity) (leave func(), p *Failure) {
-	if of.need&Anyone != 0 || r.URL.Path == "/metrics" {
+func (to *Routes) admit(r *http.Request, of route, who Identity) (leave func(), p *Error) {
+	if of.need&AccessPublic != 0 || r.URL.Path == "/metrics" {
 		return func() {}, nil
 	}
 	size := r.ContentLength
@@ -140,13 +140,13 @@ func (to *Routes) admit(r *http.Request, of route, who Identity) (leave func(), 
 	if of.limit > maxBodies {
 		size = 0 // streamed, never in memory
 	}
-	leave, full := to.Rooms.enter(who, size)
+	leave, full := to.AdmissionControl.enter(who, size)
 	if full == "" {
 		return leave, nil
 	}
-	to.config.Refused(full)
-	return nil, Problem(http.StatusTooManyRequests, api.CodeBusy, "",
-		"this token or its tenant has too many requests in progress: this attempt changed nothing; try again when some have finished").With("Retry-After", "1")
+	to.config.OnReject(full)
+	return nil, Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "",
+		"this token or its tenant has too many requests in progress: this attempt changed nothing; try again when some have finished").WithHeader("Retry-After", "1")
 }
 
 // refusedRest is how long a refused request waits for its answer, so that a client that
@@ -155,8 +155,8 @@ const refusedRest = 100 * time.Millisecond
 
 // afford charges a change to the tenant whose own token asks for it. Other tokens are
 // the platform's, and not bound.
-func (to *Routes) afford(r *http.Request, pattern string, m state.Machine, who Identity) *Failure {
-	if who.Tenant == "" || who.Link != nil || !IsWrite(r.Method) { // for customers, see affordChange
+func (to *Routes) afford(r *http.Request, pattern string, m state.State, who Identity) *Error {
+	if who.Tenant == "" || who.SetupLink != nil || !IsWrite(r.Method) { // for customers, see affordChange
 		return nil
 	}
 	of, ok := m.Accounts().Tenant(who.Tenant)
@@ -165,25 +165,25 @@ func (to *Routes) afford(r *http.Request, pattern string, m state.Machine, who I
 	}
 	size := max(0, r.ContentLength)
 	if r.ContentLength < 0 {
-		r.Body = &measured{ReadCloser: r.Body, charge: func(changes float64) { to.config.Allowed.Owe("", 1, of, changes) }}
+		r.Body = &measured{ReadCloser: r.Body, charge: func(changes float64) { to.config.RateLimiter.ChargeTenant("", 1, of, changes) }}
 	}
-	wait := to.config.Allowed.Pay("", 1, of, float64(1+size/changeSize+int64(len(r.URL.RawQuery)/querySize)), emergencyRoute(pattern), to.config.Now())
+	wait := to.config.RateLimiter.SpendTenant("", 1, of, float64(1+size/changeSize+int64(len(r.URL.RawQuery)/querySize)), emergencyRoute(pattern), to.config.Now())
 	if wait == 0 {
 		return nil
 	}
-	to.config.Refused("changes")
+	to.config.OnReject("changes")
 	select {
 	case <-time.After(refusedRest):
 	case <-r.Context().Done():
 	}
-	return Problem(http.StatusTooManyRequests, api.CodeBusy, "",
+	return Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "",
 		"this attempt changed nothing: the tokens of tenant %q have reached their limit of changes, %d an hour on average%s; try again in %s, or ask the operator for more",
-		of.ID, of.ChangeLimit(), sharing(of), wait).With("Retry-After", fmt.Sprint(int(wait.Seconds())))
+		of.ID, of.ChangeLimit(), sharing(of), wait).WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 }
 
 // sharing says why a new tenant may wait although it made few changes.
 func sharing(of *accounts.Tenant) string {
-	if of.New() {
+	if of.IsNew() {
 		return ", and fewer while many other new tenants make some"
 	}
 	return ""

@@ -52,7 +52,7 @@ func (s *strict) decode(data []byte, v any) error {
 		case errors.Is(err, io.ErrUnexpectedEOF):
 			return errors.New("the body ends in the middle of a JSON value")
 		}
-		return fmt.Errorf("the body is not JSON: %s", Bounded(wrong.Error()))
+		return fmt.Errorf("the body is not JSON: %s", Truncate(wrong.Error()))
 	}
 	return err
 }
@@ -105,12 +105,12 @@ func fault(at jsontext.Pointer, format string, args ...any) error {
 		if path.Len() > 0 {
 			path.WriteByte('.')
 		}
-		path.WriteString(Bounded(name))
+		path.WriteString(Truncate(name))
 	}
 	if path.Len() == 0 {
 		return fmt.Errorf("the body "+format, args...)
 	}
-	return errors.New(fieldPrefix + strconv.Quote(Bounded(path.String())) + " " + fmt.Sprintf(format, args...))
+	return errors.New(fieldPrefix + strconv.Quote(Truncate(path.String())) + " " + fmt.Sprintf(format, args...))
 }
 
 // cutField takes the field off the text of such an error.

@@ -130,7 +130,7 @@ func TestBodyOfMistakesCostsLittle(t *testing.T) {
 		var m runtime.MemStats
 		runtime.ReadMemStats(&m)
 		before := m.TotalAlloc
-		if err := new(strict).decode([]byte(text), new(api.Import)); err == nil {
+		if err := new(strict).decode([]byte(text), new(api.ImportRequest)); err == nil {
 			t.Errorf("%s: taken", name)
 		}
 		runtime.ReadMemStats(&m)

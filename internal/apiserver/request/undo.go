@@ -18,7 +18,7 @@ import (
 // before and after it: nobody lists fields. The event of the change has that request.
 
 // undoes finds out how to undo a request; nil: nobody can.
-func (to *Routes) undoes(r *http.Request, pattern string, who Identity) func(before, after state.Machine) *api.Undo {
+func (to *Routes) undoes(r *http.Request, pattern string, who Identity) func(before, after state.State) *api.UndoRequest {
 	method, at, _ := strings.Cut(pattern, " ")
 	path := r.URL.EscapedPath()
 	if method == http.MethodPost {
@@ -42,8 +42,8 @@ func (to *Routes) undoes(r *http.Request, pattern string, who Identity) func(bef
 	if len(query) > 0 {
 		path += "?" + query.Encode()
 	}
-	message := func(m state.Machine) (out map[string]any) {
-		req := &Request{Who: who, Machine: m, writer: NewRecorder(), ForHistory: true}
+	message := func(m state.State) (out map[string]any) {
+		req := &Request{Caller: who, State: m, writer: NewRecorder(), StateOnly: true}
 		ask, err := http.NewRequestWithContext(req.in(r.Context()), http.MethodGet, path, nil)
 		if err != nil {
 			return nil
@@ -54,27 +54,27 @@ func (to *Routes) undoes(r *http.Request, pattern string, who Identity) func(bef
 		}
 		return out
 	}
-	return func(before, after state.Machine) *api.Undo {
+	return func(before, after state.State) *api.UndoRequest {
 		was, is := message(before), message(after)
 		if reflect.DeepEqual(was, is) {
 			return nil
 		}
 		if records && was != nil && is != nil {
-			return UndoWith(http.MethodPatch, path, map[string]any{"items": otherRecords(was["items"].([]any), is["items"].([]any))})
+			return NewUndo(http.MethodPatch, path, map[string]any{"items": otherRecords(was["items"].([]any), is["items"].([]any))})
 		}
 		return to.undoOf(item, path, was, is)
 	}
 }
 
 // undoOf is for an object that GET says is now otherwise, there for the first time, or gone.
-func (to *Routes) undoOf(item *huma.PathItem, path string, was, is map[string]any) *api.Undo {
+func (to *Routes) undoOf(item *huma.PathItem, path string, was, is map[string]any) *api.UndoRequest {
 	op := item.Put
 	if op == nil {
 		op = item.Patch
 	}
 	switch {
 	case was == nil && item.Delete != nil:
-		return UndoByRemoving(path)
+		return NewDeleteUndo(path)
 	case was == nil, is == nil && !adds(op):
 		return nil
 	}
@@ -82,16 +82,18 @@ func (to *Routes) undoOf(item *huma.PathItem, path string, was, is map[string]an
 	if len(body) == 0 {
 		return nil
 	}
-	return UndoWith(op.Method, path, body)
+	return NewUndo(op.Method, path, body)
 }
 
 // UndoWith is the request that undoes another one.
-func UndoWith(method, path string, body any) *api.Undo {
-	return &api.Undo{Method: method, Path: path, Body: bytes.TrimSpace(Encode(body))}
+func NewUndo(method, path string, body any) *api.UndoRequest {
+	return &api.UndoRequest{Method: method, Path: path, Body: bytes.TrimSpace(EncodeJSON(body))}
 }
 
 // UndoByRemoving is the request that undoes the addition of an object.
-func UndoByRemoving(path string) *api.Undo { return &api.Undo{Method: http.MethodDelete, Path: path} }
+func NewDeleteUndo(path string) *api.UndoRequest {
+	return &api.UndoRequest{Method: http.MethodDelete, Path: path}
+}
 
 // differing are the fields of an object as they were that are otherwise now, and those that a request must have. takes is what the request may have.
 func (to *Routes) differing(was, is map[string]any, takes *huma.Schema) map[string]any {

@@ -15,90 +15,90 @@ import (
 )
 
 // Wait is the query parameter of every write.
-type Wait struct {
+type WaitParam struct {
 	Wait string `query:"wait" enum:"served" doc:"served: reply only once every serving node answers with the change."`
 }
 
 // Reason is the query parameter of calls without a body that want one.
-type Reason struct {
+type ReasonParam struct {
 	Reason string `query:"reason" maxLength:"500" doc:"Why, for the audit."`
 }
 
 // Times that a request may take. They lie below the server's write timeout, so that
 // a client gets an answer and not a closed connection.
 const (
-	ProposeTime = 8 * time.Second
-	waitTime    = 12 * time.Second // ?wait=served, after the proposal
+	ProposeTimeout = 8 * time.Second
+	waitTime       = 12 * time.Second // ?wait=served, after the proposal
 	// NodesTime is how long a request waits for other nodes to say what they saw, such as who has a key.
-	NodesTime = 2 * time.Second
+	PeerQueryTimeout = 2 * time.Second
 	// CatchUpTime is how long a reader waits for a node that has not applied yet what the reader has seen on another one.
-	CatchUpTime = 5 * time.Second
+	CatchUpTimeout = 5 * time.Second
 )
 
 // Created is the header of a reply that says where the new object is.
-type Created struct {
+type LocationHeader struct {
 	Location string `header:"Location"`
 }
 
 // Writer changes the cluster's data for a request. Each subject that changes something has it.
 type Writer struct {
 	Replica interface {
-		Machine() state.Machine
+		State() state.State
 		Propose(ctx context.Context, who cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error)
 	}
-	Await   func(ctx context.Context, index uint64, questions ...zone.Question) error // see cluster.Serving.Wait
-	Faults  func(before, after state.Machine, commands []state.Command) []string      // what a change breaks, apart from what its reply says
-	Refused func(reason string)                                                       // counts what is turned away
-	Logger  *slog.Logger
+	WaitPropagated func(ctx context.Context, index uint64, questions ...zone.Question) error // see cluster.Serving.Wait
+	Warnings       func(before, after state.State, commands []state.Command) []string        // what a change breaks, apart from what its reply says
+	OnReject       func(reason string)                                                       // counts what is turned away
+	Logger         *slog.Logger
 }
 
 // Propose replicates commands as one batch and gives their results, refusals
 // among them. The reply then carries the index.
 func (wr *Writer) Propose(ctx context.Context, reason string, commands ...state.Command) ([]state.Result, uint64, error) {
-	return wr.ProposeFor(ctx, From(ctx).Who.Actor(reason), commands...)
+	return wr.ProposeAs(ctx, FromContext(ctx).Caller.Actor(reason), commands...)
 }
 
 // Actor returns the identity as the log records it. The state machine authorizes it again.
 func (i Identity) Actor(reason string) cluster.Actor {
 	kind := state.ActorToken
 	switch {
-	case i.Link != nil:
-		kind = state.ActorLink
-	case i.Token == nil && i.ID == LocalID:
+	case i.SetupLink != nil:
+		kind = state.ActorSetupLink
+	case i.Token == nil && i.ID == LocalActorID:
 		kind = state.ActorNode
 	}
 	return cluster.Actor{ID: i.ID, Kind: kind, Source: i.Source, Reason: reason}
 }
 
 // ProposeFor is Propose for somebody else than the caller.
-func (wr *Writer) ProposeFor(ctx context.Context, who cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error) {
-	req := From(ctx)
+func (wr *Writer) ProposeAs(ctx context.Context, who cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error) {
+	req := FromContext(ctx)
 	undo := wr.undo(req, commands)
 	broke, many := wr.askFirst(req, commands, undo)
 	if many != nil {
 		return nil, 0, many
 	}
 	if undo != nil {
-		who.Undo = bytes.TrimSpace(Encode(undo))
+		who.Undo = bytes.TrimSpace(EncodeJSON(undo))
 	}
-	if len(who.Undo) > state.MaxUndo {
+	if len(who.Undo) > state.MaxUndoSize {
 		who.Undo, broke = nil, append(broke, "this change cannot be undone: what it replaced is too long for the audit log")
 	}
-	bounded, cancel := context.WithTimeout(ctx, ProposeTime)
+	bounded, cancel := context.WithTimeout(ctx, ProposeTimeout)
 	defer cancel()
-	who.Idempotency, who.If = req.Idempotency, req.Condition
+	who.Idempotency, who.Precondition = req.Idempotency, req.Precondition
 	results, index, err := wr.Replica.Propose(bounded, who, commands...)
 	if err != nil {
-		p := Unwritten(err)
-		if p.Code == api.CodeBusy {
-			wr.Refused("queue")
+		p := FromProposeError(err)
+		if p.Code == api.CodeTooManyRequests {
+			wr.OnReject("queue")
 		}
-		if req.Who.Tenant != "" && slices.Contains([]string{api.CodeBusy, api.CodeStopped, api.CodeNotYet}, p.Code) {
+		if req.Caller.Tenant != "" && slices.Contains([]string{api.CodeTooManyRequests, api.CodeWritesStopped, api.CodeNotImplemented}, p.Code) {
 			p.Detail = "this attempt changed nothing: the platform takes no changes for now"
 		}
 		wr.Logger.Warn("a write was not confirmed", "code", p.Code, "error", err)
-		if req.wrote && p.Code != api.CodeUnknown {
-			p = Problem(http.StatusServiceUnavailable, api.CodeUnknown, "",
+		if req.wrote && p.Code != api.CodeOutcomeUnknown {
+			p = Errorf(http.StatusServiceUnavailable, api.CodeOutcomeUnknown, "",
 				"a part of this request was carried out, and the rest was not: send it again, and only the rest is done")
 		}
 		return nil, 0, p
@@ -115,19 +115,19 @@ func (wr *Writer) ProposeFor(ctx context.Context, who cluster.Actor, commands ..
 }
 
 // undo is the request that undoes commands; nil: there is none.
-func (wr *Writer) undo(req *Request, commands []state.Command) *api.Undo {
+func (wr *Writer) undo(req *Request, commands []state.Command) *api.UndoRequest {
 	if !req.undoable {
 		return nil
 	}
 	if req.Undo != nil || req.findUndo == nil || req.wrote {
 		return req.Undo
 	}
-	m := wr.Replica.Machine()
+	m := wr.Replica.State()
 	return req.findUndo(m, machineAfter(m, commands))
 }
 
 // machineAfter is the machine as commands would make it.
-func machineAfter(m state.Machine, commands []state.Command) state.Machine {
+func machineAfter(m state.State, commands []state.Command) state.State {
 	entries := make([]state.Entry, len(commands))
 	for i, c := range commands {
 		entries[i] = state.Entry{At: m.Time(), Reason: "tried", Command: c}
@@ -138,7 +138,7 @@ func machineAfter(m state.Machine, commands []state.Command) state.Machine {
 
 // Write replicates one command, and waits where the caller asked for it. A
 // refusal is the error.
-func (wr *Writer) Write(ctx context.Context, w Wait, reason string, command state.Command) (state.Result, error) {
+func (wr *Writer) Write(ctx context.Context, w WaitParam, reason string, command state.Command) (state.Result, error) {
 	results, err := wr.WriteAll(ctx, w, reason, command)
 	if err != nil {
 		return state.Result{}, err
@@ -148,29 +148,29 @@ func (wr *Writer) Write(ctx context.Context, w Wait, reason string, command stat
 
 // WriteAll replicates several commands as one batch. The first refusal is the
 // error; the commands beside it may have been done.
-func (wr *Writer) WriteAll(ctx context.Context, w Wait, reason string, commands ...state.Command) ([]state.Result, error) {
+func (wr *Writer) WriteAll(ctx context.Context, w WaitParam, reason string, commands ...state.Command) ([]state.Result, error) {
 	results, index, err := wr.Propose(ctx, reason, commands...)
 	if err != nil {
 		return nil, err
 	}
 	for _, r := range results {
-		if r.Refusal != nil {
-			return nil, Refused(r.Refusal)
+		if r.Rejection != nil {
+			return nil, FromRejection(r.Rejection)
 		}
 	}
-	return results, wr.WaitServed(ctx, w, index, wr.QuestionsFor(ctx, w, commands, results)...)
+	return results, wr.WaitIfRequested(ctx, w, index, wr.PropagationQuestions(ctx, w, commands, results)...)
 }
 
 // Try applies a batch to a copy of the data, and returns the first refusal. Call it before WriteAll if half of the batch would do harm.
-func Try(m state.Machine, batch []state.Command) error {
+func DryRun(m state.State, batch []state.Command) error {
 	entries := make([]state.Entry, len(batch))
 	for i, c := range batch {
 		entries[i] = state.Entry{At: m.Time(), Command: c}
 	}
 	_, results, _ := m.Apply(m.Index()+1, entries)
 	for _, r := range results {
-		if r.Refusal != nil {
-			return Refused(r.Refusal)
+		if r.Rejection != nil {
+			return FromRejection(r.Rejection)
 		}
 	}
 	return nil
@@ -181,13 +181,13 @@ func Try(m state.Machine, batch []state.Command) error {
 const maxShown = 32
 
 // QuestionsFor lists what DNS is asked, where the caller waits, to see what commands did.
-func (wr *Writer) QuestionsFor(ctx context.Context, w Wait, commands []state.Command, results []state.Result) (list []zone.Question) {
+func (wr *Writer) PropagationQuestions(ctx context.Context, w WaitParam, commands []state.Command, results []state.Result) (list []zone.Question) {
 	if w.Wait == "" {
 		return nil
 	}
-	now := wr.Replica.Machine()
+	now := wr.Replica.State()
 	for i, c := range commands {
-		if list = append(list, state.Shown(From(ctx).Machine, now, c, results[i])...); len(list) >= maxShown {
+		if list = append(list, state.ChangedQuestions(FromContext(ctx).State, now, c, results[i])...); len(list) >= maxShown {
 			return list[:maxShown]
 		}
 	}
@@ -196,15 +196,15 @@ func (wr *Writer) QuestionsFor(ctx context.Context, w Wait, commands []state.Com
 
 // WaitServed waits until every serving node answers with an index, and its listener
 // what was changed as this node does.
-func (wr *Writer) WaitServed(ctx context.Context, w Wait, index uint64, questions ...zone.Question) error {
+func (wr *Writer) WaitIfRequested(ctx context.Context, w WaitParam, index uint64, questions ...zone.Question) error {
 	if w.Wait == "" {
 		return nil
 	}
 	bounded, cancel := context.WithTimeout(ctx, waitTime)
 	defer cancel()
-	if err := wr.Await(bounded, index, questions...); err != nil {
-		return Problem(http.StatusGatewayTimeout, api.CodeNotServed, "wait",
-			"the change is committed at index %d, but not every serving node has confirmed it%s", index, From(ctx).Who.Reason(": "+err.Error()))
+	if err := wr.WaitPropagated(bounded, index, questions...); err != nil {
+		return Errorf(http.StatusGatewayTimeout, api.CodePropagationTimeout, "wait",
+			"the change is committed at index %d, but not every serving node has confirmed it%s", index, FromContext(ctx).Caller.RedactDetail(": "+err.Error()))
 	}
 	return nil
 }

@@ -32,26 +32,26 @@ import (
 
 // House is an API with its replica, platform zone, name servers, pools, two
 // tenants and a token of each scope.
-type House struct {
+type Env struct {
 	*testing.T
 	*Replica
-	Handler *apiserver.Handler
-	Config  apiserver.Config // change it with Configure
-	DNS     *Customers       // what the customers' name servers answer
-	Logged  *bytes.Buffer
-	Now     time.Time // change it with SetTime
-	clock   atomic.Pointer[time.Time]
-	Tokens  map[string]string // secret by scope
+	Handler   *apiserver.Handler
+	Config    apiserver.Config // change it with Configure
+	DNS       *FakeCustomerDNS // what the customers' name servers answer
+	LogBuffer *bytes.Buffer
+	Now       time.Time // change it with SetTime
+	clock     atomic.Pointer[time.Time]
+	Tokens    map[string]string // secret by scope
 }
 
 // SetTime sets the clock. Some work of the server goes on after a reply.
-func (h *House) SetTime(at time.Time) {
+func (h *Env) SetTime(at time.Time) {
 	h.Now = at
 	h.clock.Store(&at)
 }
 
 // AllWords are the sentences that authd has for customers.
-func AllWords(t testing.TB) *i18n.Catalog {
+func LoadCatalog(t testing.TB) *i18n.Catalog {
 	t.Helper()
 	all, err := i18n.Load("")
 	if err != nil {
@@ -61,19 +61,19 @@ func AllWords(t testing.TB) *i18n.Catalog {
 }
 
 // open returns a house that serves the data of r.
-func open(t *testing.T, r *Replica, changes []func(*apiserver.Config)) *House {
+func open(t *testing.T, r *Replica, changes []func(*apiserver.Config)) *Env {
 	t.Helper()
-	h := &House{T: t, Replica: r, DNS: &Customers{}, Logged: &bytes.Buffer{}, Tokens: map[string]string{}}
-	h.SetTime(time.Unix(h.At, 0))
+	h := &Env{T: t, Replica: r, DNS: &FakeCustomerDNS{}, LogBuffer: &bytes.Buffer{}, Tokens: map[string]string{}}
+	h.SetTime(time.Unix(h.ClusterTime, 0))
 	h.Config = apiserver.Config{
-		ConfirmWait: time.Millisecond,
-		Replica:     h.Replica, Members: h.Replica, Serving: h.Replica, Certificates: h.Replica, Snapshots: h.Replica, Reads: h.Replica, Material: h.Replica, Signatures: h.Replica, Usage: h.Replica, Leader: h.Replica, Customers: h.DNS, Allow: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}, Logger: slog.New(slog.NewTextHandler(h.Logged, nil)),
+		ConfirmTimeout: time.Millisecond,
+		Replica:        h.Replica, Members: h.Replica, Propagation: h.Replica, Certificates: h.Replica, Snapshots: h.Replica, KeyAccessLog: h.Replica, Keyring: h.Replica, DigestSigner: h.Replica, KeyUsage: h.Replica, Leader: h.Replica, CustomerDNS: h.DNS, AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}, Logger: slog.New(slog.NewTextHandler(h.LogBuffer, nil)),
 		NodeID: "node-1", Version: "test", Now: func() time.Time { return *h.clock.Load() },
 		Webhooks: apiserver.NewWebhooks(webhook.New([]netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}, time.Now), h.Replica.DerivedKey, time.Now),
-		Words:    AllWords(t),
+		Catalog:  LoadCatalog(t),
 		DNSStats: func() zone.Stats {
 			return zone.Stats{Queries: map[string]uint64{"udp/ipv4/TXT": 3}, Responses: map[string]uint64{"udp/NOERROR": 3},
-				Limited: map[string]uint64{"answer": 1}, Durations: map[string]zone.Durations{"udp": {
+				RateLimited: map[string]uint64{"answer": 1}, Durations: map[string]zone.DurationHistogram{"udp": {
 					Bounds: []time.Duration{2 * time.Microsecond, 4 * time.Microsecond}, Counts: []uint64{1, 1, 1}, Sum: 10 * time.Microsecond,
 				}}}
 		},
@@ -87,11 +87,11 @@ func open(t *testing.T, r *Replica, changes []func(*apiserver.Config)) *House {
 
 // Clone returns a house that starts with the data, time and tokens of h, but has its own API
 // server. It takes new keys from source, which must not return a key that h has.
-func (h *House) Clone(t *testing.T, source keys.Source, changes ...func(*apiserver.Config)) *House {
+func (h *Env) Clone(t *testing.T, source keys.PairSource, changes ...func(*apiserver.Config)) *Env {
 	t.Helper()
 	r := newReplica()
-	r.Data, r.At = h.Machine(), h.At
-	r.Drawn, r.minted = h.Drawn, h.minted
+	r.CurrentState, r.ClusterTime = h.State(), h.ClusterTime
+	r.NumIDs, r.minted = h.NumIDs, h.minted
 	r.source = source
 	clone := open(t, r, changes)
 	maps.Copy(clone.Tokens, h.Tokens)
@@ -99,33 +99,33 @@ func (h *House) Clone(t *testing.T, source keys.Source, changes ...func(*apiserv
 }
 
 // New opens a house, with a configuration that is changed so.
-func New(t *testing.T, changes ...func(*apiserver.Config)) *House {
+func New(t *testing.T, changes ...func(*apiserver.Config)) *Env {
 	t.Helper()
 	h := open(t, newReplica(), changes)
 	for _, scope := range []string{"admin", "read", "support", "signer", "backup", "edge", "metrics", "app"} {
-		h.Grant(accounts.AccessToken{Scope: accounts.Scope(scope), ChecksFrom: scope == "signer"})
+		h.AddToken(accounts.AccessToken{Scope: accounts.Scope(scope), EnforcesFrom: scope == "signer"})
 	}
-	founded := state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.KnownStorageVersion}}
-	if results, _, err := h.Propose(context.Background(), cluster.Actor{ID: "test"}, founded); err != nil || results[0].Refusal != nil {
+	founded := state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.MaxStorageVersion}}
+	if results, _, err := h.Propose(context.Background(), cluster.Actor{ID: "test"}, founded); err != nil || results[0].Rejection != nil {
 		h.Fatal(err, results)
 	}
-	h.ChecksDNS(false)
-	h.Must(http.StatusOK, "PUT", "/v1/servers/ns1", `{"addresses":["192.0.2.53","2001:db8::53"]}`)
-	h.Must(http.StatusOK, "PUT", "/v1/servers/ns2", `{"addresses":["198.51.100.53"]}`)
-	h.Must(http.StatusOK, "PUT", "/v1/zones/p-dns.test", `{"contact":"host.master@p-dns.test"}`)
-	h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"spf_all":"~all","mx":[{"preference":10,"host":"mx1.p-dns.test."}],
+	h.SetVerification(false)
+	h.MustDo(http.StatusOK, "PUT", "/v1/servers/ns1", `{"addresses":["192.0.2.53","2001:db8::53"]}`)
+	h.MustDo(http.StatusOK, "PUT", "/v1/servers/ns2", `{"addresses":["198.51.100.53"]}`)
+	h.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test", `{"contact":"host.master@p-dns.test"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"spf_all":"~all","mx":[{"preference":10,"host":"mx1.p-dns.test."}],
 		"click":{"a":["192.0.2.80"],"aaaa":["2001:db8::80"],"cname":""},"dmarc":"","dkim":{"algorithms":["rsa2048"],"period":"2160h"}}`)
-	h.Must(http.StatusOK, "PATCH", "/v1/pools/both", `{"spf":["ip4:198.51.100.0/24"],"dkim":{"algorithms":["rsa2048","ed25519"]}}`)
-	h.Must(http.StatusCreated, "POST", "/v1/tenants", `{"id":"acme","name":"Acme"}`)
-	h.Must(http.StatusCreated, "POST", "/v1/tenants", `{"id":"globex","name":"Globex"}`)
-	h.Grant(accounts.AccessToken{Scope: accounts.ScopeVendor, Vendor: "postmark", Pools: []string{"default"}})
-	h.Grant(accounts.AccessToken{Scope: "tenant:acme"})
-	h.Grant(accounts.AccessToken{Scope: "tenant:globex"})
+	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/both", `{"spf":["ip4:198.51.100.0/24"],"dkim":{"algorithms":["rsa2048","ed25519"]}}`)
+	h.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"acme","name":"Acme"}`)
+	h.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"globex","name":"Globex"}`)
+	h.AddToken(accounts.AccessToken{Scope: accounts.ScopeVendor, Vendor: "postmark", Pools: []string{"default"}})
+	h.AddToken(accounts.AccessToken{Scope: "tenant:acme"})
+	h.AddToken(accounts.AccessToken{Scope: "tenant:globex"})
 	return h
 }
 
 // Configure serves the API with another configuration from now on.
-func (h *House) Configure(change func(*apiserver.Config)) {
+func (h *Env) Configure(change func(*apiserver.Config)) {
 	h.Helper()
 	change(&h.Config)
 	var err error
@@ -135,20 +135,20 @@ func (h *House) Configure(change func(*apiserver.Config)) {
 }
 
 // ChecksDNS says whether the customers' DNS decides. Without, all of their records count as found.
-func (h *House) ChecksDNS(decide bool) {
+func (h *Env) SetVerification(decide bool) {
 	h.Helper()
-	s := state.Settings{ClusterID: "test", Brand: "k", VerificationOff: !decide}
-	if results, _, err := h.Propose(context.Background(), cluster.Actor{ID: "test"}, state.SetSettings{Settings: s}); err != nil || results[0].Refusal != nil {
+	s := state.Settings{ClusterID: "test", Brand: "k", VerificationDisabled: !decide}
+	if results, _, err := h.Propose(context.Background(), cluster.Actor{ID: "test"}, state.SetSettings{Settings: s}); err != nil || results[0].Rejection != nil {
 		h.Fatal(err, results)
 	}
 }
 
 // Grant adds a token beside the API.
-func (h *House) Grant(access accounts.AccessToken) string {
+func (h *Env) AddToken(access accounts.AccessToken) string {
 	h.Helper()
-	secret := tokens.Mint(&access)
-	results, _, err := h.Propose(context.Background(), cluster.Actor{ID: "test"}, accounts.AddAccessToken{Access: access})
-	if err != nil || results[0].Refusal != nil {
+	secret := tokens.GenerateSecret(&access)
+	results, _, err := h.Propose(context.Background(), cluster.Actor{ID: "test"}, accounts.AddAccessToken{Token: access})
+	if err != nil || results[0].Rejection != nil {
 		h.Fatal(err, results)
 	}
 	h.Tokens[string(access.Scope)] = secret
@@ -156,19 +156,19 @@ func (h *House) Grant(access accounts.AccessToken) string {
 }
 
 // Answer is a reply with its body read.
-type Answer struct {
+type Response struct {
 	*httptest.ResponseRecorder
 	Problem api.Problem // where it is one
 }
 
 // Ask sends a request as admin.
-func (h *House) Ask(method, path, body string) Answer {
+func (h *Env) Do(method, path, body string) Response {
 	h.Helper()
 	return h.As("admin", method, path, body)
 }
 
 // As sends a request with the token of a scope.
-func (h *House) As(scope, method, path, body string) Answer {
+func (h *Env) As(scope, method, path, body string) Response {
 	h.Helper()
 	r := httptest.NewRequest(method, path, strings.NewReader(body))
 	r.Header.Set("Content-Type", "application/json")
@@ -179,14 +179,14 @@ func (h *House) As(scope, method, path, body string) Answer {
 }
 
 // Send sends a request as it is.
-func (h *House) Send(r *http.Request) Answer {
+func (h *Env) Send(r *http.Request) Response {
 	h.Helper()
 	w := httptest.NewRecorder()
 	h.Handler.ServeHTTP(w, r)
-	for began := time.Now(); h.Handler.Setup().Busy() && time.Since(began) < 200*time.Millisecond; { // with what asks the test's own DNS
+	for began := time.Now(); h.Handler.Setup().HasRunningPreflights() && time.Since(began) < 200*time.Millisecond; { // with what asks the test's own DNS
 		time.Sleep(100 * time.Microsecond)
 	}
-	out := Answer{ResponseRecorder: w}
+	out := Response{ResponseRecorder: w}
 	if w.Header().Get("X-Authd-Index") == "" {
 		h.Errorf("%s %s: the reply has no X-Authd-Index", r.Method, r.URL)
 	}
@@ -202,17 +202,17 @@ func (h *House) Send(r *http.Request) Answer {
 }
 
 // Must sends a request as admin that has to come to a status.
-func (h *House) Must(status int, method, path, body string) Answer {
+func (h *Env) MustDo(status int, method, path, body string) Response {
 	h.Helper()
-	a := h.Ask(method, path, body)
+	a := h.Do(method, path, body)
 	if a.Code != status {
-		h.Fatalf("%s %s: %d, not %d\n%s\n%s", method, path, a.Code, status, a.Body, h.Logged)
+		h.Fatalf("%s %s: %d, not %d\n%s\n%s", method, path, a.Code, status, a.Body, h.LogBuffer)
 	}
 	return a
 }
 
 // Read decodes a reply into T.
-func Read[T any](t testing.TB, a Answer) (v T) {
+func Decode[T any](t testing.TB, a Response) (v T) {
 	t.Helper()
 	if err := json.Unmarshal(a.Body.Bytes(), &v); err != nil {
 		t.Fatalf("%v in %s", err, a.Body)
@@ -222,10 +222,10 @@ func Read[T any](t testing.TB, a Answer) (v T) {
 
 // image is the machine as bytes but for its index, which a refused command
 // advances too: to see whether anything changed.
-func (h *House) Snapshot() []byte {
+func (h *Env) Snapshot() []byte {
 	h.Helper()
 	var b bytes.Buffer
-	m, _, _ := h.Machine().Apply(0, nil)
+	m, _, _ := h.State().Apply(0, nil)
 	if err := m.WriteSnapshot(&b); err != nil {
 		h.Fatal(err)
 	}
@@ -233,25 +233,25 @@ func (h *House) Snapshot() []byte {
 }
 
 // Claim adds a domain and gives it as the API shows it, with public keys.
-func (h *House) Claim(tenant, domain, mode string) api.Domain {
+func (h *Env) AddDomain(tenant, domain, mode string) api.Domain {
 	h.Helper()
 	body := api.NewDomain{Tenant: tenant, Domain: domain, Mode: mode, Pool: "default"}
-	if mode == "cname" && len(h.Machine().DomainsNamed(MustName(domain))) == 0 { // short ones, for the tests to name
-		body.Names = &api.Names{DKIM: []string{"k1", "k2", "k3"}, Bounce: "k-bounce", Click: "links"}
+	if mode == "cname" && len(h.State().DomainsNamed(MustName(domain))) == 0 { // short ones, for the tests to name
+		body.Names = &api.CNAMELabels{DKIM: []string{"k1", "k2", "k3"}, Bounce: "k-bounce", Tracking: "links"}
 	}
-	return h.WithKeys(Read[api.Domain](h, h.Must(http.StatusCreated, "POST", "/v1/domains", JSONText(h.T, body))))
+	return h.GetDomainWithKeys(Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", MustJSON(h.T, body))))
 }
 
 // WithKeys is a domain with its public keys, which other replies do not have.
-func (h *House) WithKeys(d api.Domain) api.Domain {
+func (h *Env) GetDomainWithKeys(d api.Domain) api.Domain {
 	h.Helper()
-	return Read[api.Domain](h, h.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID+"?keys=true", ""))
+	return Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"?keys=true", ""))
 }
 
 // Live adds a delegated domain that is verified.
-func (h *House) Live(tenant, domain string) api.Domain {
+func (h *Env) AddDelegatedDomain(tenant, domain string) api.Domain {
 	h.Helper()
-	return h.Claim(tenant, domain, "delegated")
+	return h.AddDomain(tenant, domain, "delegated")
 }
 
 // MustName reads a name that a test wrote.
@@ -264,7 +264,7 @@ func MustName(text string) zone.Name {
 }
 
 // JSONText is a value as JSON.
-func JSONText(t *testing.T, v any) string {
+func MustJSON(t *testing.T, v any) string {
 	t.Helper()
 	b, err := json.Marshal(v)
 	if err != nil {
@@ -279,17 +279,17 @@ func NewRequest(method, path, body string) *http.Request {
 }
 
 // ContextWithoutTime is one whose time is over.
-func ContextWithoutTime() (context.Context, context.CancelFunc) {
+func ExpiredContext() (context.Context, context.CancelFunc) {
 	return context.WithDeadline(context.Background(), time.Unix(0, 0))
 }
 
 // In is the same house for a test within its test.
-func (h *House) In(t *testing.T) *House {
-	return &House{T: t, Replica: h.Replica, Handler: h.Handler, Logged: h.Logged, Tokens: h.Tokens}
+func (h *Env) ForSubtest(t *testing.T) *Env {
+	return &Env{T: t, Replica: h.Replica, Handler: h.Handler, LogBuffer: h.LogBuffer, Tokens: h.Tokens}
 }
 
 // Within sends a request as admin with a context.
-func (h *House) Within(ctx context.Context, method, path, body string) Answer {
+func (h *Env) DoContext(ctx context.Context, method, path, body string) Response {
 	h.Helper()
 	r := NewRequest(method, path, body).WithContext(ctx)
 	r.Header.Set("Authorization", "Bearer "+h.Tokens["admin"])
@@ -297,7 +297,7 @@ func (h *House) Within(ctx context.Context, method, path, body string) Answer {
 }
 
 // Text sends zone text with the token of a scope.
-func (h *House) Text(scope, path, media, body string) Answer {
+func (h *Env) PostAs(scope, path, media, body string) Response {
 	h.Helper()
 	r := httptest.NewRequest("POST", path, strings.NewReader(body))
 	r.Header.Set("Content-Type", media)
@@ -306,56 +306,56 @@ func (h *House) Text(scope, path, media, body string) Answer {
 }
 
 // Named is the first domain with a name.
-func (h *House) Named(domain string) *state.Domain {
+func (h *Env) DomainByName(domain string) *state.Domain {
 	h.Helper()
-	return h.Machine().DomainsNamed(MustName(domain + "."))[0]
+	return h.State().DomainsNamed(MustName(domain + "."))[0]
 }
 
 // Apply has the leader carry out a command, which must not be refused.
-func (h *House) Apply(c state.Command) {
+func (h *Env) MustApply(c state.Command) {
 	h.Helper()
 	results, _, err := h.Propose(h.Context(), cluster.Actor{ID: "leader"}, c)
-	if err != nil || results[0].Refusal != nil {
+	if err != nil || results[0].Rejection != nil {
 		h.Fatal(err, results)
 	}
 }
 
 // Sees commits what a DNS check found, for each record.
-func (h *House) Sees(d api.Domain, records ...state.RecordStatus) {
+func (h *Env) ObserveRecords(d api.Domain, records ...state.RecordStatus) {
 	h.Helper()
 	id, err := state.ParseID(d.ID)
 	if err != nil {
 		h.Fatal(err)
 	}
-	known, _ := h.Machine().Domain(id)
-	c := state.NoteDNSCheck{ID: id, Records: make([]state.SeenRecord, known.SeenCount())}
+	known, _ := h.State().Domain(id)
+	c := state.RecordDNSCheck{ID: id, Records: make([]state.ObservedRecord, known.ObservedCount())}
 	for i := range c.Records {
-		c.Records[i] = state.SeenRecord{Status: records[min(i, len(records)-1)], Proves: i == 0}
+		c.Records[i] = state.ObservedRecord{Status: records[min(i, len(records)-1)], ProvesOwnership: i == 0}
 	}
-	if results, _, err := h.Propose(context.Background(), cluster.Actor{ID: "test"}, c); err != nil || results[0].Refusal != nil {
+	if results, _, err := h.Propose(context.Background(), cluster.Actor{ID: "test"}, c); err != nil || results[0].Rejection != nil {
 		h.Fatal(err, results)
 	}
 }
 
 // Later lets some time pass, also for the cluster.
-func (h *House) Later(d time.Duration) {
-	h.At += int64(d / time.Second)
-	h.SetTime(time.Unix(h.At, 0))
+func (h *Env) AdvanceTime(d time.Duration) {
+	h.ClusterTime += int64(d / time.Second)
+	h.SetTime(time.Unix(h.ClusterTime, 0))
 }
 
 // Confirm does what the rotator does once every node answers the standbys.
-func (h *House) Confirm(token string) {
+func (h *Env) ConfirmStandbys(token string) {
 	h.Helper()
 	id, err := state.ParseID(token)
 	if err != nil {
 		h.Fatal(err)
 	}
-	d, _ := h.Machine().Domain(id)
+	d, _ := h.State().Domain(id)
 	var commands []state.Command
 	ring := d.Ring()
 	for _, k := range ring.Keys {
-		if ring.Unconfirmed(k) {
-			commands = append(commands, state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: k.Algorithm, Key: k.ID}})
+		if ring.NeedsConfirmation(k) {
+			commands = append(commands, state.StepKey{Domain: id, Step: keys.Step{Kind: keys.StepConfirm, Algorithm: k.Algorithm, KeyID: k.ID}})
 		}
 	}
 	results, _, err := h.Propose(h.Context(), cluster.Actor{ID: "rotator"}, commands...)
@@ -363,43 +363,43 @@ func (h *House) Confirm(token string) {
 		h.Fatal(err)
 	}
 	for _, r := range results {
-		if r.Refusal != nil {
-			h.Fatal(r.Refusal)
+		if r.Rejection != nil {
+			h.Fatal(r.Rejection)
 		}
 	}
 }
 
 // Signing is what a mail server gets at a path with keys.
-func (h *House) Signing(scope, path string) api.Signing {
+func (h *Env) GetSigningKeys(scope, path string) api.SigningDocument {
 	h.Helper()
 	a := h.As(scope, "GET", path, "")
 	if a.Code != http.StatusOK {
-		h.Fatalf("%s: %d %s\n%s", path, a.Code, a.Body, h.Logged)
+		h.Fatalf("%s: %d %s\n%s", path, a.Code, a.Body, h.LogBuffer)
 	}
-	return Read[api.Secret](h, a).Data
+	return Decode[api.VaultSigningReply](h, a).Data
 }
 
 // ListWrong is what the list has, but for what a platform has never had, and the mail servers that most tests lack.
-func (h *House) ListWrong() (list []string) {
+func (h *Env) ListIssues() (list []string) {
 	h.Helper()
-	for _, w := range Read[api.WrongList](h, h.Must(http.StatusOK, "GET", "/v1/wrong", "")).Items {
-		if w.Message == "" || w.Do == "" || w.Who == "" {
+	for _, w := range Decode[api.IssueList](h, h.MustDo(http.StatusOK, "GET", "/v1/wrong", "")).Items {
+		if w.Message == "" || w.Remedy == "" || w.Responsible == "" {
 			h.Errorf("nobody knows what to do: %+v", w)
 		}
-		if w.Urgency != api.Later && w.Code != "no_mail_server" {
-			list = append(list, strings.TrimSpace(w.Urgency+" "+w.Code+" "+w.Of))
+		if w.Urgency != api.UrgencyLater && w.Code != "no_mail_server" {
+			list = append(list, strings.TrimSpace(w.Urgency+" "+w.Code+" "+w.Subject))
 		}
 	}
 	return list
 }
 
 // Metric says whether the metrics have a line.
-func (h *House) Metric(line string) bool {
+func (h *Env) HasMetric(line string) bool {
 	return strings.Contains(h.As("metrics", "GET", "/metrics", "").Body.String(), "\n"+line+"\n")
 }
 
 // Stages are the selectors of a domain by stage.
-func Stages(d api.Domain) map[string][]string {
+func SelectorsByStage(d api.Domain) map[string][]string {
 	by := map[string][]string{}
 	for _, k := range d.Keys {
 		by[k.Stage] = append(by[k.Stage], k.Selector)
@@ -408,9 +408,9 @@ func Stages(d api.Domain) map[string][]string {
 }
 
 // Rotate replaces the keys of a domain in an emergency.
-func (h *House) Rotate(token, body string) api.Rotated {
+func (h *Env) EmergencyRotate(token, body string) api.RotateResponse {
 	h.Helper()
-	r := Read[api.Rotated](h, h.Must(http.StatusOK, "POST", "/v1/domains/"+token+"/rotate", body))
+	r := Decode[api.RotateResponse](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+token+"/rotate", body))
 	if r.Emergency == nil || r.ID != token {
 		h.Fatalf("no emergency in the reply: %+v", r)
 	}

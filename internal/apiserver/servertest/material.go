@@ -21,23 +21,23 @@ import (
 func (r *Replica) NewID() (state.ID, error) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
-	r.Drawn++
-	return state.ID{0: byte(r.Drawn), 1: byte(r.Drawn >> 8), 15: 1}, nil
+	r.NumIDs++
+	return state.ID{0: byte(r.NumIDs), 1: byte(r.NumIDs >> 8), 15: 1}, nil
 }
 
 func (r *Replica) NewDomainID(zone.Name, string) (state.ID, error) { return r.NewID() }
 
 // Proves takes the first byte of an ID for the proof.
-func (r *Replica) Proves(id state.ID, _ zone.Name, _ string) keyring.Proof {
-	return keyring.Proof(id[0] % 3)
+func (r *Replica) VerifyDomainID(id state.ID, _ zone.Name, _ string) keyring.IDProof {
+	return keyring.IDProof(id[0] % 3)
 }
 
 func (r *Replica) DerivedKey(purpose string) (key [32]byte, err error) {
-	return sha256.Sum256([]byte(purpose)), r.NoKey
+	return sha256.Sum256([]byte(purpose)), r.DerivedKeyErr
 }
 
 func (r *Replica) OpenSecret(name string) ([]byte, error) {
-	s, ok := r.Machine().Nodes().Secret(name)
+	s, ok := r.State().Nodes().Secret(name)
 	if !ok {
 		return nil, keyring.ErrNoSecret
 	}
@@ -48,15 +48,15 @@ func (r *Replica) SealSecret(name string, plain []byte) (nodes.Secret, error) {
 	return nodes.Secret{Name: name, Sealed: append(make([]byte, keys.SealedOverhead), plain...)}, nil
 }
 
-func (r *Replica) FirstKeys(ctx context.Context, _ fairqueue.Flow, t state.ID, mode keys.RingMode, algorithms []keys.Algorithm) (active, standby []keys.Material, err error) {
-	if r.Starved {
+func (r *Replica) GenerateInitialKeys(ctx context.Context, _ fairqueue.Flow, t state.ID, mode keys.SelectorMode, algorithms []keys.Algorithm) (active, standby []keys.Material, err error) {
+	if r.KeySourceBlocked {
 		<-ctx.Done()
 		return nil, nil, fmt.Errorf("taking a key: %w", ctx.Err())
 	}
 	id := uint32(1)
 	for _, list := range []*[]keys.Material{&active, &standby} {
 		for _, a := range algorithms {
-			pair, err := r.source.Take(ctx, a)
+			pair, err := r.source.TakePair(ctx, a)
 			if err != nil {
 				return nil, nil, err
 			}
@@ -64,7 +64,7 @@ func (r *Replica) FirstKeys(ctx context.Context, _ fairqueue.Flow, t state.ID, m
 			if list == &standby {
 				selector = keys.SlotLabel(a, 2)
 			}
-			if mode == keys.Minted {
+			if mode == keys.UniqueSelectors {
 				selector = r.mint()
 			}
 			m, err := r.seal(t, id, selector, pair)
@@ -85,27 +85,27 @@ func (r *Replica) mint() string {
 }
 
 func (r *Replica) seal(t state.ID, id uint32, selector string, p *keys.Pair) (keys.Material, error) {
-	sealed, err := r.KEKs.Seal(rand.Reader, keys.Binding{Owner: t.String(), Selector: selector, KeyID: id}, p.Compact())
+	sealed, err := r.KEKs.Seal(rand.Reader, keys.SealBinding{Owner: t.String(), Selector: selector, KeyID: id}, p.CompactPrivateKey())
 	return keys.Material{Algorithm: p.Algorithm(), Selector: selector, Sealed: sealed, Payload: p.Payload(), ID: id}, err
 }
 
-func (r *Replica) NextKeys(ctx context.Context, _ fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error) {
-	d, ok := r.Machine().Domain(id)
+func (r *Replica) GenerateNextKeys(ctx context.Context, _ fairqueue.Flow, id state.ID, algorithms []keys.Algorithm) ([]keys.Material, error) {
+	d, ok := r.State().Domain(id)
 	if !ok {
 		return nil, errors.New("no such domain")
 	}
 	ring := d.Ring()
 	var list []keys.Material
 	for i, a := range algorithms {
-		pair, err := r.source.Take(ctx, a)
+		pair, err := r.source.TakePair(ctx, a)
 		if err != nil {
 			return nil, err
 		}
-		place, err := ring.Place(a, r.At)
+		place, err := ring.NextPlacement(a, r.ClusterTime)
 		if err != nil {
 			return nil, err
 		}
-		if ring.Mode == keys.Minted {
+		if ring.Mode == keys.UniqueSelectors {
 			place.Selector = r.mint()
 		}
 		m, err := r.seal(id, place.ID+uint32(i), place.Selector, pair)
@@ -117,7 +117,7 @@ func (r *Replica) NextKeys(ctx context.Context, _ fairqueue.Flow, id state.ID, a
 	return list, nil
 }
 
-func (r *Replica) Import(t state.ID, id uint32, selector string, p *keys.Pair) (keys.Material, error) {
+func (r *Replica) SealImportedKey(t state.ID, id uint32, selector string, p *keys.Pair) (keys.Material, error) {
 	if selector == "" {
 		selector = r.mint()
 	}
@@ -127,13 +127,13 @@ func (r *Replica) Import(t state.ID, id uint32, selector string, p *keys.Pair) (
 }
 
 func (r *Replica) OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error) {
-	if r.Closed {
+	if r.FailReads {
 		return nil, errors.New("no such key-encryption key")
 	}
-	r.Openings++
-	compact, err := r.KEKs.Open(keys.Binding{Owner: d.ID.String(), Selector: k.Selector, KeyID: k.ID}, k.Sealed)
+	r.NumKeyOpens++
+	compact, err := r.KEKs.Open(keys.SealBinding{Owner: d.ID.String(), Selector: k.Selector, KeyID: k.ID}, k.Sealed)
 	if err != nil {
 		return nil, err
 	}
-	return keys.Restore(k.Payload, compact)
+	return keys.PairFromCompact(k.Payload, compact)
 }

@@ -11,13 +11,13 @@ import (
 )
 
 // Received is a message as a receiver got it.
-type Received struct {
+type WebhookRequest struct {
 	Header http.Header
 	Body   []byte
 }
 
 // Message is what the body says.
-func (r Received) Message(t *testing.T) (m api.WebhookMessage) {
+func (r WebhookRequest) Message(t *testing.T) (m api.WebhookMessage) {
 	t.Helper()
 	if err := json.Unmarshal(r.Body, &m); err != nil {
 		t.Fatalf("%v in %s", err, r.Body)
@@ -26,24 +26,24 @@ func (r Received) Message(t *testing.T) (m api.WebhookMessage) {
 }
 
 // Receiver is a webhook's receiver on loopback, which answers with a status.
-func Receiver(t *testing.T, status int) (url string, got func() Received) {
+func NewWebhookReceiver(t *testing.T, status int) (url string, got func() WebhookRequest) {
 	t.Helper()
-	inbox := make(chan Received, 1)
+	inbox := make(chan WebhookRequest, 1)
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
-		inbox <- Received{r.Header, body}
+		inbox <- WebhookRequest{r.Header, body}
 		w.WriteHeader(status)
 		_, _ = io.WriteString(w, "thank you")
 	}))
 	t.Cleanup(s.Close)
-	return s.URL, func() Received {
+	return s.URL, func() WebhookRequest {
 		t.Helper()
 		select {
 		case r := <-inbox:
 			return r
 		default:
 			t.Fatal("nothing arrived")
-			return Received{}
+			return WebhookRequest{}
 		}
 	}
 }

@@ -14,19 +14,19 @@ import (
 )
 
 // SigningCustomer is a customer whose mail is signed, and a mail server that signs it.
-func (h *House) SigningCustomer(domain, mode string) api.Domain {
+func (h *Env) AddSigningDomain(domain, mode string) api.Domain {
 	h.Helper()
-	d := h.Claim("acme", domain, mode)
-	h.ChecksDNS(true)
-	h.Points(d, "")
+	d := h.AddDomain("acme", domain, mode)
+	h.SetVerification(true)
+	h.SetCustomerRecords(d, "")
 	h.AddMailServers()
 	return d
 }
 
 // AddMailServers has a mail server for each signer token. Each just asked for keys.
-func (h *House) AddMailServers() {
+func (h *Env) AddMailServers() {
 	h.Helper()
-	for token := range h.Machine().Accounts().Tokens() {
+	for token := range h.State().Accounts().Tokens() {
 		if token.Scope == accounts.ScopeSigner {
 			h.AddMailServer(h.Now, token.ID)
 		}
@@ -35,36 +35,36 @@ func (h *House) AddMailServers() {
 
 // AddMailServer is one that asked for keys at a time.
 // AddMailServer has a mail server that last asked for keys at a time.
-func (h *House) AddMailServer(at time.Time, token string) keyusage.Signer {
-	s := keyusage.SignerAt(token, netip.MustParseAddr("192.0.2.25"))
-	h.MailServers = append(h.MailServers, keyusage.SignerState{Signer: s, SignerLife: keyusage.SignerLife{SeenAt: at.Unix()}})
+func (h *Env) AddMailServer(at time.Time, token string) keyusage.Signer {
+	s := keyusage.SignerFromAddr(token, netip.MustParseAddr("192.0.2.25"))
+	h.SignerStatuses = append(h.SignerStatuses, keyusage.SignerStatus{Signer: s, SignerActivity: keyusage.SignerActivity{LastSeenAt: at.Unix()}})
 	return s
 }
 
 // Explain asks why mail from an address fails.
-func (h *House) Explain(query string) api.Explanation {
+func (h *Env) Explain(query string) api.Explanation {
 	h.Helper()
-	return Read[api.Explanation](h, h.Must(http.StatusOK, "GET", "/v1/explain/"+query, ""))
+	return Decode[api.Explanation](h, h.MustDo(http.StatusOK, "GET", "/v1/explain/"+query, ""))
 }
 
 // Link makes a link to a domain's set-up page, and gives its secret.
-func (h *House) Link(domain string) string {
+func (h *Env) AddSetupLink(domain string) string {
 	h.Helper()
-	return string(Read[api.Link](h, h.Must(http.StatusCreated, "POST", "/v1/domains/"+domain+"/links", `{}`)).Secret)
+	return string(Decode[api.SetupLink](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+domain+"/links", `{}`)).Secret)
 }
 
 // Visit asks for the set-up page with the secret of a link.
-func (h *House) Visit(secret string) Answer {
+func (h *Env) RequestSetup(secret string) Response {
 	h.Helper()
 	h.Tokens["link"] = secret
 	return h.As("link", "GET", "/v1/setup", "")
 }
 
 // AdvanceRotations does what the leader does for rotations of many domains.
-func (h *House) AdvanceRotations() {
+func (h *Env) AdvanceRotations() {
 	h.Helper()
 	for range 100 {
-		due := h.Machine().Rotations().Due(h.At)
+		due := h.State().Rotations().DueIDs(h.ClusterTime)
 		if len(due) == 0 {
 			return
 		}
@@ -76,42 +76,42 @@ func (h *House) AdvanceRotations() {
 }
 
 // Customer opens the page of a new domain.
-func (h *House) Customer(tenant, domain, mode string) api.Domain {
+func (h *Env) AddDomainWithLink(tenant, domain, mode string) api.Domain {
 	h.Helper()
-	h.ChecksDNS(true)
-	d := h.Claim(tenant, domain, mode)
-	h.Tokens["link"] = h.Link(d.ID)
+	h.SetVerification(true)
+	d := h.AddDomain(tenant, domain, mode)
+	h.Tokens["link"] = h.AddSetupLink(d.ID)
 	return d
 }
 
 // SetupPage is the set-up page as the customer sees it now.
-func (h *House) SetupPage() api.Setup {
+func (h *Env) GetSetup() api.Setup {
 	h.Helper()
 	a := h.As("link", "GET", "/v1/setup", "")
 	if a.Code != http.StatusOK {
 		h.Fatalf("the page: %d %s", a.Code, a.Body)
 	}
-	return Read[api.Setup](h, a)
+	return Decode[api.Setup](h, a)
 }
 
 // FindRecords has a DNS check find all records of a tenant's domain, in the DNS zone of its registered domain.
-func (h *House) FindRecords(domain, tenant string) {
+func (h *Env) ObserveAllRecords(domain, tenant string) {
 	h.Helper()
-	for _, d := range h.Machine().DomainsNamed(MustName(domain)) {
+	for _, d := range h.State().DomainsNamed(MustName(domain)) {
 		if d.Tenant != tenant {
 			continue
 		}
-		news := state.NoteDNSCheck{ID: d.ID, Records: make([]state.SeenRecord, d.SeenCount()), Reach: uint8(d.Registrable.Labels())}
+		news := state.RecordDNSCheck{ID: d.ID, Records: make([]state.ObservedRecord, d.ObservedCount()), ScopeLabels: uint8(d.RegisteredDomain.NumLabels())}
 		for i := range news.Records {
-			news.Records[i] = state.SeenRecord{Status: state.Found, Proves: i < max(1, len(d.Targets.Keys))}
+			news.Records[i] = state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: i < max(1, len(d.Targets.Keys))}
 		}
-		h.Apply(news)
+		h.MustApply(news)
 	}
 }
 
 // OneClick asks for the link with which the DNS provider adds the records of a domain.
-func (h *House) OneClick(d api.Domain) api.OneClick {
+func (h *Env) GetOneClick(d api.Domain) api.OneClickSetup {
 	h.Helper()
-	h.Must(http.StatusOK, "PATCH", "/v1/tenants/"+d.Tenant, `{"frames":["https://app.acme.example"]}`)
-	return Read[api.OneClick](h, h.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/one-click?return="+url.QueryEscape("https://app.acme.example/?a=b"), ""))
+	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/"+d.Tenant, `{"frames":["https://app.acme.example"]}`)
+	return Decode[api.OneClickSetup](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/one-click?return="+url.QueryEscape("https://app.acme.example/?a=b"), ""))
 }

@@ -27,12 +27,12 @@ import (
 var AnyPort = netip.MustParseAddrPort("127.0.0.1:0")
 
 // Listening starts a server that answers what it was asked.
-func Listening(t *testing.T, c listen.Config) (*listen.Server, string) {
+func StartServer(t *testing.T, c listen.Config) (*listen.Server, string) {
 	t.Helper()
 	if c.Handler == nil {
 		c.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.URL.Path) })
 	}
-	c.Listen, c.Logger = []netip.AddrPort{AnyPort, AnyPort}, slog.New(slog.DiscardHandler)
+	c.Addrs, c.Logger = []netip.AddrPort{AnyPort, AnyPort}, slog.New(slog.DiscardHandler)
 	s, err := listen.Open(c)
 	if err != nil {
 		t.Fatal(err)
@@ -46,10 +46,10 @@ func Listening(t *testing.T, c listen.Config) (*listen.Server, string) {
 }
 
 // Spaces is a body of spaces without end.
-type Spaces struct{}
+type InfiniteSpaces struct{}
 
 // Read implements io.Reader.
-func (Spaces) Read(b []byte) (int, error) {
+func (InfiniteSpaces) Read(b []byte) (int, error) {
 	for i := range b {
 		b[i] = ' '
 	}
@@ -64,14 +64,14 @@ func Dial(t *testing.T, addr string) net.Conn {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() })
-	if err := c.SetDeadline(time.Now().Add(Ample)); err != nil {
+	if err := c.SetDeadline(time.Now().Add(WaitTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	return c
 }
 
 // Served sends a request, and waits for the reply.
-func Served(t *testing.T, c net.Conn) {
+func RoundTrip(t *testing.T, c net.Conn) {
 	t.Helper()
 	fmt.Fprint(c, "GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 	reply, err := http.ReadResponse(bufio.NewReader(c), nil)
@@ -108,12 +108,12 @@ func WriteCertificate(t *testing.T, certFile, keyFile, name string) {
 }
 
 // Ample is how long a busy machine may need for anything. Nobody waits for longer than it takes.
-const Ample = 2 * time.Minute
+const WaitTimeout = 2 * time.Minute
 
 // Eventually waits until something is so.
 func Eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
-	for end := time.Now().Add(Ample); !ok(); time.Sleep(5 * time.Millisecond) {
+	for end := time.Now().Add(WaitTimeout); !ok(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("waited in vain for %s", what)
 		}

@@ -26,7 +26,7 @@ import (
 )
 
 // Material is what this package needs of a *keyring.Maker; see there for the contracts.
-type Material interface {
+type Keyring interface {
 	DerivedKey(purpose string) ([32]byte, error)
 	OpenSecret(name string) ([]byte, error)
 	SealSecret(name string, plain []byte) (nodes.Secret, error)
@@ -34,59 +34,61 @@ type Material interface {
 
 // Config is what New needs.
 type Config struct {
-	Domains  *domains.API
-	Limits   *request.Limits
-	Material Material
-	Allow    []netip.Prefix // networks in which DNS providers are called, although their addresses are not public
-	Words    *i18n.Catalog
-	Now      func() time.Time
+	Domains         *domains.API
+	RateLimiter     *request.RateLimiter
+	Keyring         Keyring
+	AllowedNetworks []netip.Prefix // networks in which DNS providers are called, although their addresses are not public
+	Catalog         *i18n.Catalog
+	Now             func() time.Time
 }
 
 // API answers the requests of this package.
 type API struct {
 	*request.Writer
-	dnsChecks *domains.DNSChecks
+	dnsChecks *domains.DNSChecker
 	oneClick  *oneClick
 	domains   *domains.API
 	visits    *visits
 	links     *links
-	allowed   *request.Limits
+	allowed   *request.RateLimiter
 	words     *i18n.Catalog
 	now       func() time.Time
 }
 
 // New makes the API.
 func New(c Config) (*API, error) {
-	w, checks := c.Domains.Writer, c.Domains.DNSChecks()
-	finder, err := domainconnect.New(domainconnect.Config{TXT: checks.TXT, Allow: c.Allow})
+	w, checks := c.Domains.Writer, c.Domains.DNSChecker()
+	finder, err := domainconnect.NewFinder(domainconnect.Config{LookupTXT: checks.LookupTXT, AllowedNetworks: c.AllowedNetworks})
 	if err != nil {
 		return nil, err
 	}
-	click := &oneClick{Writer: w, material: c.Material, dnsChecks: checks, finder: finder, words: c.Words}
-	visits := &visits{dnsChecks: checks, oneClick: click, now: c.Now, patience: preflightPatience, flights: fairqueue.NewRoom(maxPreflights)}
-	links := &links{Writer: w, material: c.Material, visits: visits, words: c.Words, now: c.Now}
-	return &API{Writer: w, dnsChecks: checks, oneClick: click, domains: c.Domains, visits: visits, links: links, allowed: c.Limits, words: c.Words, now: c.Now}, nil
+	click := &oneClick{Writer: w, material: c.Keyring, dnsChecks: checks, finder: finder, words: c.Catalog}
+	visits := &visits{dnsChecks: checks, oneClick: click, now: c.Now, patience: preflightPatience, flights: fairqueue.NewSemaphore(maxPreflights)}
+	links := &links{Writer: w, material: c.Keyring, visits: visits, words: c.Catalog, now: c.Now}
+	return &API{Writer: w, dnsChecks: checks, oneClick: click, domains: c.Domains, visits: visits, links: links, allowed: c.RateLimiter, words: c.Catalog, now: c.Now}, nil
 }
 
 // Link makes a link to a domain's set-up page, which is valid until ends (Unix time).
-func (h *API) Link(ctx context.Context, m state.Machine, d *state.Domain, ends int64, language string) (api.Link, error) {
+func (h *API) NewSetupLink(ctx context.Context, m state.State, d *state.Domain, ends int64, language string) (api.SetupLink, error) {
 	return h.links.to(ctx, m, d, ends, language)
 }
 
 // Visitor says who makes a request with the secret of a link.
-func (h *API) Visitor(m state.Machine, r *http.Request, secret string) (request.Identity, *request.Failure) {
+func (h *API) AuthenticateSetupLink(m state.State, r *http.Request, secret string) (request.Identity, *request.Error) {
 	return h.links.visitor(m, r, secret)
 }
 
 // Busy says whether a pre-flight goes on that an earlier request has begun.
-func (h *API) Busy() bool { return h.visits.flights.Free() < h.visits.flights.Limit() }
+func (h *API) HasRunningPreflights() bool {
+	return h.visits.flights.Available() < h.visits.flights.Limit()
+}
 
 // WebhookLink is the address of a domain's set-up page for the message of a webhook. The same time gives the same link. The address is
 // empty if there is none. key is Material.DerivedKey.
-func WebhookLink(key func(purpose string) ([32]byte, error), m state.Machine, d *state.Domain, made time.Time) string {
+func SetupURLForWebhook(key func(purpose string) ([32]byte, error), m state.State, d *state.Domain, made time.Time) string {
 	sealing, err := key(linkPurpose)
 	if err != nil {
 		return ""
 	}
-	return linkAddress(m, d, sealLink(sealing, d, made.Add(domains.LinkLife).Unix()), "")
+	return linkAddress(m, d, sealLink(sealing, d, made.Add(domains.DefaultSetupLinkTTL).Unix()), "")
 }

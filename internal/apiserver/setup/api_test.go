@@ -8,7 +8,7 @@ import (
 )
 
 // house is an API with its replica, and what the tests here do with it.
-type house struct{ *servertest.House }
+type house struct{ *servertest.Env }
 
 func newHouse(t *testing.T, changes ...func(*apiserver.Config)) *house {
 	t.Helper()

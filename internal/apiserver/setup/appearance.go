@@ -24,43 +24,43 @@ type AppearanceOwner struct {
 
 func (h *API) registerAppearance(to *request.Routes) {
 	tags := []string{"Platform"}
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "appearance", Method: http.MethodGet, Path: "/v1/appearance", Tags: tags,
 		Summary:     "How the platform looks to its customers",
 		Description: "With a tenant's token, or the secret of a set-up link, it is what the tenant's customers see.",
-	}, request.Anyone, func(ctx context.Context, in *AppearanceOwner) (*appearanceReply, error) {
-		m, who := request.From(ctx).Machine, request.From(ctx).Who
+	}, request.AccessPublic, func(ctx context.Context, in *AppearanceOwner) (*appearanceReply, error) {
+		m, who := request.FromContext(ctx).State, request.FromContext(ctx).Caller
 		if in.Tenant == "" {
 			return &appearanceReply{appearanceOf(m, who.Tenant)}, nil
 		}
 		t, ok := m.Accounts().Tenant(in.Tenant)
-		if !ok || !(request.Reader | request.Tenant).Allows(who) || !who.Sees(in.Tenant) {
-			return nil, request.NoTenant(in.Tenant)
+		if !ok || !(request.AccessRead | request.AccessTenantOrApp).Allows(who) || !who.CanAccessTenant(in.Tenant) {
+			return nil, request.TenantNotFound(in.Tenant)
 		}
-		if request.From(ctx).ForHistory { // not what the tenant takes over from the platform
+		if request.FromContext(ctx).StateOnly { // not what the tenant takes over from the platform
 			return &appearanceReply{viewAppearance(t.Appearance)}, nil
 		}
 		return &appearanceReply{appearanceOf(m, in.Tenant)}, nil
 	})
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "change-appearance", Method: http.MethodPatch, Path: "/v1/appearance", Tags: tags,
 		Summary: "Change how the platform looks to its customers, or give a tenant a look of its own",
 		Description: "A field that is left out stays as it is. An empty text removes one. If a tenant has a name there, its customers see nothing of the platform's " +
 			"look but its address. An empty name removes the tenant's look.",
-	}, request.Admin, h.changeAppearance)
+	}, request.AccessAdmin, h.changeAppearance)
 }
 
 func (h *API) changeAppearance(ctx context.Context, in *struct {
 	AppearanceOwner
-	request.Wait
-	request.Reason
+	request.WaitParam
+	request.ReasonParam
 	Body api.AppearanceChange
 }) (*appearanceReply, error) {
-	before := appearance(request.From(ctx).Machine)
+	before := appearance(request.FromContext(ctx).State)
 	if in.Tenant != "" {
-		t, ok := request.From(ctx).Machine.Accounts().Tenant(in.Tenant)
+		t, ok := request.FromContext(ctx).State.Accounts().Tenant(in.Tenant)
 		if !ok {
-			return nil, request.NoTenant(in.Tenant)
+			return nil, request.TenantNotFound(in.Tenant)
 		}
 		before = viewAppearance(t.Appearance)
 	}
@@ -75,17 +75,17 @@ func (h *API) changeAppearance(ctx context.Context, in *struct {
 	if in.Tenant != "" && after.Address != "" {
 		return nil, request.Invalid("address", "the set-up pages of all tenants have one address: authd settings --address")
 	}
-	if _, err := h.Write(ctx, in.Wait, in.Reason.Reason, accounts.SetAppearance{Appearance: after, Tenant: in.Tenant, Was: &was}); err != nil {
+	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, accounts.SetAppearance{Appearance: after, Tenant: in.Tenant, Base: &was}); err != nil {
 		return nil, err
 	}
-	return &appearanceReply{appearanceOf(h.Replica.Machine(), in.Tenant)}, nil
+	return &appearanceReply{appearanceOf(h.Replica.State(), in.Tenant)}, nil
 }
 
 // usualColor fills the main button if nobody chose another.
 const usualColor = "#1d56c9"
 
 // appearance is how the platform looks. Its name is the platform's word if nobody chose another.
-func appearance(m state.Machine) api.Appearance {
+func appearance(m state.State) api.Appearance {
 	a := m.Accounts().Appearance()
 	if a.Name == "" {
 		word := m.Brand()
@@ -98,25 +98,25 @@ func appearance(m state.Machine) api.Appearance {
 }
 
 // appearanceOf is what a tenant's customers see.
-func appearanceOf(m state.Machine, tenant string) api.Appearance {
+func appearanceOf(m state.State, tenant string) api.Appearance {
 	platform := appearance(m)
 	t, ok := m.Accounts().Tenant(tenant)
 	if !ok || t.Appearance.Name == "" {
 		return platform
 	}
 	own := viewAppearance(t.Appearance)
-	own.Address, own.Color, own.OfTenant = platform.Address, cmp.Or(own.Color, usualColor), true
+	own.Address, own.Color, own.TenantSpecific = platform.Address, cmp.Or(own.Color, usualColor), true
 	return own
 }
 
 func viewAppearance(a accounts.Appearance) api.Appearance {
-	return api.Appearance{Name: a.Name, Color: a.Color, Logo: a.Logo, Home: a.Home, Return: a.Return, Help: a.Help, Lead: a.Lead, LeadLanguage: a.LeadLanguage, Address: a.Address}
+	return api.Appearance{Name: a.Name, Color: a.Color, Logo: a.Logo, HomeURL: a.HomeURL, ReturnURL: a.ReturnURL, Help: a.Help, Tagline: a.Tagline, TaglineLanguage: a.TaglineLanguage, Address: a.Address}
 }
 
 func changedAppearance(a api.Appearance, c api.AppearanceChange) api.Appearance {
 	for _, text := range []struct{ given, to *string }{
-		{c.Name, &a.Name}, {c.Color, &a.Color}, {c.Logo, &a.Logo}, {c.Home, &a.Home},
-		{c.Return, &a.Return}, {c.Help, &a.Help}, {c.Lead, &a.Lead}, {c.LeadLanguage, &a.LeadLanguage}, {c.Address, &a.Address},
+		{c.Name, &a.Name}, {c.Color, &a.Color}, {c.Logo, &a.Logo}, {c.HomeURL, &a.HomeURL},
+		{c.ReturnURL, &a.ReturnURL}, {c.Help, &a.Help}, {c.Tagline, &a.Tagline}, {c.TaglineLanguage, &a.TaglineLanguage}, {c.Address, &a.Address},
 	} {
 		if text.given != nil {
 			*text.to = *text.given
@@ -129,28 +129,28 @@ func changedAppearance(a api.Appearance, c api.AppearanceChange) api.Appearance 
 func (h *API) readAppearance(in api.Appearance) (accounts.Appearance, error) {
 	in.Address = strings.TrimSuffix(in.Address, "/")
 	out := accounts.Appearance{
-		Name: strings.TrimSpace(in.Name), Color: in.Color, Logo: in.Logo, Home: in.Home, Return: in.Return, Help: in.Help, Lead: in.Lead, Address: in.Address,
+		Name: strings.TrimSpace(in.Name), Color: in.Color, Logo: in.Logo, HomeURL: in.HomeURL, ReturnURL: in.ReturnURL, Help: in.Help, Tagline: in.Tagline, Address: in.Address,
 	}
 	if out.Name == "" {
 		return out, request.Invalid("name", "it needs a name that customers know")
 	}
-	for _, of := range [...][2]string{{"home", in.Home}, {"return", in.Return}} {
-		if of[1] != "" && request.WebAddress(of[1]) == nil {
-			return out, request.Invalid(of[0], "%q is not the address of a page: it begins with https://", request.Bounded(of[1]))
+	for _, of := range [...][2]string{{"home", in.HomeURL}, {"return", in.ReturnURL}} {
+		if of[1] != "" && request.ParseWebURL(of[1]) == nil {
+			return out, request.Invalid(of[0], "%q is not the address of a page: it begins with https://", request.Truncate(of[1]))
 		}
 	}
 	if in.Address != "" && !request.IsOrigin(in.Address) {
-		return out, request.Invalid("address", "%q: want https:// and a host name, and nothing after it", request.Bounded(in.Address))
+		return out, request.Invalid("address", "%q: want https:// and a host name, and nothing after it", request.Truncate(in.Address))
 	}
-	if in.Help != "" && request.WebAddress(in.Help) == nil && !isMailbox(in.Help) {
-		return out, request.Invalid("help", "%q is neither an e-mail address nor the address of a page", request.Bounded(in.Help))
+	if in.Help != "" && request.ParseWebURL(in.Help) == nil && !isMailbox(in.Help) {
+		return out, request.Invalid("help", "%q is neither an e-mail address nor the address of a page", request.Truncate(in.Help))
 	}
-	if in.Lead != "" {
-		l := h.words.Find(in.LeadLanguage)
+	if in.Tagline != "" {
+		l := h.words.Find(in.TaglineLanguage)
 		if l == nil {
 			return out, request.Invalid("lead_language", "say in which language the sentence in lead is: %s. Customers who read another one do not see it", strings.Join(h.words.Tags(), ", "))
 		}
-		out.LeadLanguage = l.Tag
+		out.TaglineLanguage = l.Tag
 	}
 	return out, checkLogo(in.Logo)
 }
@@ -166,7 +166,7 @@ func checkLogo(text string) error {
 	if text == "" {
 		return nil
 	}
-	if _, err := api.ReadLogo(text); err != nil {
+	if _, err := api.ParseLogo(text); err != nil {
 		return request.Invalid("logo", "%s", err)
 	}
 	return nil

@@ -13,18 +13,18 @@ import (
 // Customers of some tenants have never heard of the platform.
 func TestCustomersSeeTheAppearanceOfTheirTenant(t *testing.T) {
 	h := newHouse(t)
-	h.Must(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Platform","help":"help@platform.example","home":"https://platform.example/","address":"https://setup.platform.example"}`)
-	d := h.Claim("acme", "send.customer.example", "delegated")
+	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Platform","help":"help@platform.example","home":"https://platform.example/","address":"https://setup.platform.example"}`)
+	d := h.AddDomain("acme", "send.customer.example", "delegated")
 	seen := func() api.Appearance {
 		t.Helper()
-		link := servertest.Read[api.Link](h, h.Must(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/links", `{}`))
+		link := servertest.Decode[api.SetupLink](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/links", `{}`))
 		h.Tokens["link"] = string(link.Secret)
-		shown := servertest.Read[api.Setup](h, h.As("link", "GET", "/v1/setup", "")).Appearance
-		if is := servertest.Read[api.Appearance](h, h.Ask("GET", "/v1/appearance?tenant=acme", "")); is != shown {
+		shown := servertest.Decode[api.Setup](h, h.As("link", "GET", "/v1/setup", "")).Appearance
+		if is := servertest.Decode[api.Appearance](h, h.Do("GET", "/v1/appearance?tenant=acme", "")); is != shown {
 			t.Errorf("the tenant looks like %+v, and its customers see %+v", is, shown)
 		}
-		h.passes(domains.LinkLife)
-		if is := servertest.Read[api.Appearance](h, h.As("link", "GET", "/v1/appearance", "")); is != shown {
+		h.passes(domains.DefaultSetupLinkTTL)
+		if is := servertest.Decode[api.Appearance](h, h.As("link", "GET", "/v1/appearance", "")); is != shown {
 			t.Errorf("the page of the expired link looks like %+v", is)
 		}
 		return shown
@@ -33,24 +33,24 @@ func TestCustomersSeeTheAppearanceOfTheirTenant(t *testing.T) {
 	for field, change := range map[string]string{
 		"name": `{"help":"help@acme.example"}`, "address": `{"name":"Acme","address":"https://setup.acme.example"}`, "home": `{"name":"Acme","home":"javascript:x"}`,
 	} {
-		if a := h.Ask("PATCH", "/v1/appearance?tenant=acme", change); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != field {
+		if a := h.Do("PATCH", "/v1/appearance?tenant=acme", change); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != field {
 			t.Errorf("%s: %d %s", change, a.Code, a.Body)
 		}
 	}
-	h.Must(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"name":"Acme","home":"https://acme.example/"}`)
-	h.Must(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"color":"#00ff00"}`)
-	if shown, want := seen(), (api.Appearance{Name: "Acme", Home: "https://acme.example/", Color: "#00ff00", Address: "https://setup.platform.example", OfTenant: true}); shown != want {
+	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"name":"Acme","home":"https://acme.example/"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"color":"#00ff00"}`)
+	if shown, want := seen(), (api.Appearance{Name: "Acme", HomeURL: "https://acme.example/", Color: "#00ff00", Address: "https://setup.platform.example", TenantSpecific: true}); shown != want {
 		t.Errorf("customers see %+v, want %+v", shown, want)
 	}
-	steps := servertest.Read[api.Snippet](h, h.Ask("GET", "/v1/domains/"+d.ID+"/snippet", ""))
+	steps := servertest.Decode[api.Snippet](h, h.Do("GET", "/v1/domains/"+d.ID+"/snippet", ""))
 	if !strings.Contains(steps.Text, "Acme") || strings.Contains(strings.ToLower(steps.Text), "help@platform") {
 		t.Errorf("the steps are not the tenant's:\n%s", steps.Text)
 	}
-	h.Must(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"name":""}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance?tenant=acme", `{"name":""}`)
 	if shown := seen(); shown != platforms {
 		t.Errorf("without a look of the tenant's own, customers see %+v", shown)
 	}
-	if a := h.Ask("PATCH", "/v1/appearance?tenant=nobody", `{"name":"x"}`); a.Code != http.StatusNotFound {
+	if a := h.Do("PATCH", "/v1/appearance?tenant=nobody", `{"name":"x"}`); a.Code != http.StatusNotFound {
 		t.Errorf("a tenant that is not there: %d", a.Code)
 	}
 }

@@ -21,5 +21,5 @@ var (
 
 // LimitSurveys makes room for n pre-flights, for which pages wait so long.
 func (h *API) LimitSurveys(n int64, patience time.Duration) {
-	h.visits.flights, h.visits.patience = fairqueue.NewRoom(n), patience
+	h.visits.flights, h.visits.patience = fairqueue.NewSemaphore(n), patience
 }

@@ -16,12 +16,12 @@ import (
 // A platform's own page passes the header of the customer's browser on.
 func TestAdviceIsInTheLanguageThatWasAskedFor(t *testing.T) {
 	h := newHouse(t)
-	h.Customer("acme", "send.customer.example", "delegated")
-	records := h.SetupPage().Domain.Records
-	advice := i18n.Tell("name-doubled", "zone", "customer.example", "wrong", "send.customer.example", "name", "send")
-	found := leader.DNSCheckState{At: h.Now.Unix() + 60, Next: h.Now.Unix() + 120, Notes: []i18n.Message{i18n.Tell("mx-none", "name", "customer.example")}}
+	h.AddDomainWithLink("acme", "send.customer.example", "delegated")
+	records := h.GetSetup().Domain.Records
+	advice := i18n.NewMessage("name-doubled", "zone", "customer.example", "wrong", "send.customer.example", "name", "send")
+	found := leader.DNSCheckStatus{CheckedAt: h.Now.Unix() + 60, NextCheckAt: h.Now.Unix() + 120, Notes: []i18n.Message{i18n.NewMessage("mx-none", "name", "customer.example")}}
 	for _, r := range records {
-		found.Records = append(found.Records, leader.CheckedRecord{Status: state.Missing, Name: r.Name, Value: r.Value, Advice: advice})
+		found.Records = append(found.Records, leader.CheckedRecord{Status: state.StatusMissing, Name: r.Name, Value: r.Value, Advice: advice})
 	}
 	h.Mutex.Lock()
 	h.LastCheck = found
@@ -37,7 +37,7 @@ func TestAdviceIsInTheLanguageThatWasAskedFor(t *testing.T) {
 			r.Header.Set("Authorization", "Bearer "+h.Tokens["link"])
 			r.Header.Set("Accept-Language", language)
 			r.Header.Set("Content-Type", "application/json")
-			d := servertest.Read[api.Setup](h, h.Send(r)).Domain
+			d := servertest.Decode[api.Setup](h, h.Send(r)).Domain
 			if one := d.Records[0]; !strings.HasPrefix(one.Advice, want[0]) || one.AdviceData.Code != advice.Code || one.Remedy == "" || one.Remedy == one.Advice || !strings.HasSuffix(one.Advice, one.Remedy) || len(d.Notes) != 1 || !strings.HasPrefix(d.Notes[0], want[1]) {
 				t.Errorf("%s in %q: %+v, notes %q", r.Method, language, one, d.Notes)
 			}
@@ -47,13 +47,13 @@ func TestAdviceIsInTheLanguageThatWasAskedFor(t *testing.T) {
 
 func TestALinkHasALanguage(t *testing.T) {
 	h := newHouse(t)
-	d := h.Claim("acme", "send.customer.example", "delegated")
-	h.Must(http.StatusOK, "PATCH", "/v1/appearance", `{"address":"https://setup.acme.example"}`)
-	l := servertest.Read[api.Link](h, h.Ask("POST", "/v1/domains/"+d.ID+"/links", `{"language":"pt-br"}`))
+	d := h.AddDomain("acme", "send.customer.example", "delegated")
+	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"address":"https://setup.acme.example"}`)
+	l := servertest.Decode[api.SetupLink](h, h.Do("POST", "/v1/domains/"+d.ID+"/links", `{"language":"pt-br"}`))
 	if !strings.HasSuffix(l.URL, string(l.Secret)+"?language=pt-BR") {
 		t.Errorf("the link is %s", l.URL)
 	}
-	if a := h.Ask("POST", "/v1/domains/"+d.ID+"/links", `{"language":"tlh"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "language" || !strings.Contains(a.Problem.Detail, "en, de, es, fr, ja, pt-BR") {
+	if a := h.Do("POST", "/v1/domains/"+d.ID+"/links", `{"language":"tlh"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "language" || !strings.Contains(a.Problem.Detail, "en, de, es, fr, ja, pt-BR") {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
 }
@@ -61,9 +61,9 @@ func TestALinkHasALanguage(t *testing.T) {
 // The platform knows which language a tenant's customers speak. A link may still have another one.
 func TestLinksHaveTheLanguageOfTheTenant(t *testing.T) {
 	h := newHouse(t)
-	d := h.Claim("acme", "send.customer.example", "delegated")
-	h.Must(http.StatusOK, "PATCH", "/v1/appearance", `{"address":"https://setup.acme.example"}`)
-	if a := h.Ask("PATCH", "/v1/tenants/acme", `{"language":"tlh"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "language" || !strings.Contains(a.Problem.Detail, "en, de, es, fr, ja, pt-BR") {
+	d := h.AddDomain("acme", "send.customer.example", "delegated")
+	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"address":"https://setup.acme.example"}`)
+	if a := h.Do("PATCH", "/v1/tenants/acme", `{"language":"tlh"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "language" || !strings.Contains(a.Problem.Detail, "en, de, es, fr, ja, pt-BR") {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
 	for _, step := range [][3]string{
@@ -72,8 +72,8 @@ func TestLinksHaveTheLanguageOfTheTenant(t *testing.T) {
 		{`{}`, `{"language":"fr"}`, "?language=fr"},
 		{`{"language":""}`, `{}`, ""},
 	} {
-		h.Must(http.StatusOK, "PATCH", "/v1/tenants/acme", step[0])
-		l := servertest.Read[api.Link](h, h.Ask("POST", "/v1/domains/"+d.ID+"/links", step[1]))
+		h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", step[0])
+		l := servertest.Decode[api.SetupLink](h, h.Do("POST", "/v1/domains/"+d.ID+"/links", step[1]))
 		if !strings.HasSuffix(l.URL, string(l.Secret)+step[2]) {
 			t.Errorf("after %s, a link with %s is %s", step[0], step[1], l.URL)
 		}

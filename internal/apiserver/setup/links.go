@@ -31,7 +31,7 @@ import (
 // links lead customers to the set-up pages of their domains.
 type links struct {
 	*request.Writer
-	material Material
+	material Keyring
 	visits   *visits
 	words    *i18n.Catalog
 	now      func() time.Time
@@ -44,7 +44,7 @@ const (
 	linkSize    = linkSigned + 16
 	// LinkLength is that of the secret: 58 characters of a-z and 2-7, without any that mail programs
 	// break or that people take for another. An access token is never so long, and has a prefix.
-	LinkLength = (linkSize*8 + 4) / 5
+	LinkSecretLength = (linkSize*8 + 4) / 5
 )
 
 // linkText is the alphabet of IDs.
@@ -59,14 +59,14 @@ func sealLink(key [32]byte, d *state.Domain, ends int64) string {
 func signLink(key [32]byte, signed []byte, d *state.Domain) []byte {
 	mac := hmac.New(sha256.New, key[:])
 	mac.Write(signed)
-	mac.Write(binary.BigEndian.AppendUint32(nil, d.LinksRevoked))
+	mac.Write(binary.BigEndian.AppendUint32(nil, d.LinkGeneration))
 	mac.Write([]byte(d.Tenant))
 	return mac.Sum(nil)[:linkSize-linkSigned]
 }
 
 // readLink reads a secret that need not be valid; false if it cannot be one.
-func readLink(text string) (l request.Link, raw []byte, ok bool) {
-	if len(text) != LinkLength {
+func readLink(text string) (l request.SetupLink, raw []byte, ok bool) {
+	if len(text) != LinkSecretLength {
 		return l, nil, false
 	}
 	raw, err := linkText.DecodeString(text)
@@ -74,13 +74,13 @@ func readLink(text string) (l request.Link, raw []byte, ok bool) {
 		return l, nil, false
 	}
 	copy(l.Domain[:], raw)
-	l.Ends = int64(binary.BigEndian.Uint32(raw[linkEnds:]))
+	l.ExpiresAt = int64(binary.BigEndian.Uint32(raw[linkEnds:]))
 	return l, raw, true
 }
 
 // openLink says what a link is for. One that is forged or revoked, and one of a domain that left or moved
 // to another tenant, look alike. Only who had a valid link learns that it has expired, and for what it was.
-func openLink(key [32]byte, m state.Machine, text string, at time.Time) (request.Link, *state.Domain, *request.Failure) {
+func openLink(key [32]byte, m state.State, text string, at time.Time) (request.SetupLink, *state.Domain, *request.Error) {
 	l, raw, ok := readLink(text)
 	d, known := m.Domain(l.Domain)
 	if !known {
@@ -91,13 +91,13 @@ func openLink(key [32]byte, m state.Machine, text string, at time.Time) (request
 	}
 	same := hmac.Equal(raw[linkSigned:], signLink(key, raw[:linkSigned], d))
 	switch {
-	case !same || !ok || !known || d.State == state.Leaving:
+	case !same || !ok || !known || d.State == state.DomainDeleting:
 		return l, nil, request.Unauthorized()
-	case at.Unix() >= l.Ends:
+	case at.Unix() >= l.ExpiresAt:
 		p := request.Unauthorized()
-		p.Code, p.Detail = api.CodeLinkExpired, "this set-up link has expired: ask the sender for another"
-		p.CanAskForLink = slices.ContainsFunc(m.Accounts().Webhooks(), func(h accounts.Webhook) bool {
-			return h.Disabled == "" && h.Wants(d.Tenant, "domain.link_wanted")
+		p.Code, p.Detail = api.CodeSetupLinkExpired, "this set-up link has expired: ask the sender for another"
+		p.CanRequestLink = slices.ContainsFunc(m.Accounts().Webhooks(), func(h accounts.Webhook) bool {
+			return h.DisabledReason == "" && h.MatchesEvent(d.Tenant, "domain.link_wanted")
 		})
 		return l, d, p
 	}
@@ -105,22 +105,22 @@ func openLink(key [32]byte, m state.Machine, text string, at time.Time) (request
 }
 
 // visitor is who makes a request with a link.
-func (h *links) visitor(m state.Machine, r *http.Request, text string) (request.Identity, *request.Failure) {
+func (h *links) visitor(m state.State, r *http.Request, text string) (request.Identity, *request.Error) {
 	key, err := h.material.DerivedKey(linkPurpose)
 	if err != nil {
 		h.Logger.Error("nobody can use a set-up link", "error", err)
-		return request.Identity{}, request.Problem(http.StatusServiceUnavailable, api.CodeNoLeader, "", "this node cannot check set-up links now: try again").With("Retry-After", "1")
+		return request.Identity{}, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "this node cannot check set-up links now: try again").WithHeader("Retry-After", "1")
 	}
 	l, d, p := openLink(key, m, text, h.now())
-	if p != nil && (p.Code != api.CodeLinkExpired || !slices.Contains(expiredCalls, r.Method+" "+r.URL.Path)) {
+	if p != nil && (p.Code != api.CodeSetupLinkExpired || !slices.Contains(expiredCalls, r.Method+" "+r.URL.Path)) {
 		return request.Identity{}, p
 	}
 	if t, ok := m.Accounts().Tenant(d.Tenant); ok && t.Suspended && r.URL.Path != "/v1/appearance" {
-		return request.Identity{}, request.Problem(http.StatusForbidden, api.CodeSuspended, "", "this account may not send now, so there is nothing to set up: ask %s", appearanceOf(m, d.Tenant).Name)
+		return request.Identity{}, request.Errorf(http.StatusForbidden, api.CodeSuspended, "", "this account may not send now, so there is nothing to set up: ask %s", appearanceOf(m, d.Tenant).Name)
 	}
 	address := request.ClientAddress(r)
-	id := request.LinkActor + l.Domain.String()
-	return request.Identity{ID: id, Scope: "set-up link", Tenant: d.Tenant, MadeFor: state.TenantSender(d.Tenant), Share: request.ShareOf(m, d.Tenant), Source: address.String(), Signer: keyusage.SignerAt(id, address), Link: &l}, nil
+	id := request.SetupLinkActorPrefix + l.Domain.String()
+	return request.Identity{ID: id, Scope: "set-up link", Tenant: d.Tenant, ActsFor: state.TenantSender(d.Tenant), Bucket: request.TenantBucket(m, d.Tenant), Source: address.String(), Signer: keyusage.SignerFromAddr(id, address), SetupLink: &l}, nil
 }
 
 const wantLinkPath = "/v1/setup/link"
@@ -129,74 +129,74 @@ const wantLinkPath = "/v1/setup/link"
 var expiredCalls = []string{"POST " + wantLinkPath, "GET /v1/appearance"}
 
 func (h *links) Register(to *request.Routes) {
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "add-link", Method: http.MethodPost, Path: "/v1/domains/{domain}/links", Tags: []string{request.TagCustomers}, DefaultStatus: http.StatusCreated,
 		Summary:     "Make a secret link to a domain's set-up page, for the customer",
 		Description: "Links that were made before stay valid.",
-	}, request.Tenant|request.Support, h.addLink)
-	request.Add(to, huma.Operation{
+	}, request.AccessTenantOrApp|request.AccessSupport, h.addLink)
+	request.Register(to, huma.Operation{
 		OperationID: "revoke-links", Method: http.MethodDelete, Path: "/v1/domains/{domain}/links", Tags: []string{"Domains"},
 		Summary: "End all links to a domain's set-up page",
-	}, request.Tenant, func(ctx context.Context, in *struct {
+	}, request.AccessTenantOrApp, func(ctx context.Context, in *struct {
 		request.DomainPath
-		request.Wait
-		request.Reason
+		request.WaitParam
+		request.ReasonParam
 	}) (*struct{}, error) {
-		d, err := request.From(ctx).Domain(in.Domain)
+		d, err := request.FromContext(ctx).FindDomain(in.Domain)
 		if err != nil {
 			return nil, err
 		}
-		_, err = h.Write(ctx, in.Wait, in.Reason.Reason, state.RevokeLinks{Domain: d.ID})
+		_, err = h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, state.RevokeSetupLinks{Domain: d.ID})
 		return nil, err
 	})
 }
 
 func (h *links) addLink(ctx context.Context, in *struct {
 	request.DomainPath
-	request.Wait
-	request.Reason
-	Body api.NewLink
-}) (*struct{ Body api.Link }, error) {
-	d, err := request.From(ctx).Domain(in.Domain)
+	request.WaitParam
+	request.ReasonParam
+	Body api.NewSetupLink
+}) (*struct{ Body api.SetupLink }, error) {
+	d, err := request.FromContext(ctx).FindDomain(in.Domain)
 	if err != nil {
 		return nil, err
 	}
-	command := state.AddLink{Domain: d.ID} // it ends by the cluster's time, because this node's clock may be wrong
+	command := state.AddSetupLink{Domain: d.ID} // it ends by the cluster's time, because this node's clock may be wrong
 	if ends, now := in.Body.ExpiresAt, h.now(); ends != nil {
-		if last := now.Add(state.MaxLinkLife * time.Second); !ends.After(now) || ends.After(last) {
+		if last := now.Add(state.MaxSetupLinkTTL * time.Second); !ends.After(now) || ends.After(last) {
 			return nil, request.Invalid("expires_at", "%s is in the past, or too far ahead: a link ends by %s at the latest", ends.UTC().Format(time.RFC3339), last.UTC().Format(time.RFC3339))
 		}
 		command.ExpiresAt = ends.Unix()
 	}
-	language, err := request.Language(h.words, in.Body.Language)
+	language, err := request.ParseLanguage(h.words, in.Body.Language)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := h.Write(ctx, in.Wait, in.Reason.Reason, command); err != nil {
+	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, command); err != nil {
 		return nil, err
 	}
-	m := h.Replica.Machine()
+	m := h.Replica.State()
 	if d, _ = m.Domain(d.ID); d == nil {
 		return nil, request.NotFound("domain", "the domain was removed by another request")
 	}
-	link, err := h.to(ctx, m, d, cmp.Or(command.ExpiresAt, m.Time()+state.LinkLife), language)
-	return &struct{ Body api.Link }{link}, err
+	link, err := h.to(ctx, m, d, cmp.Or(command.ExpiresAt, m.Time()+state.DefaultSetupLinkTTL), language)
+	return &struct{ Body api.SetupLink }{link}, err
 }
 
 // to makes a link to a domain's set-up page.
-func (h *links) to(ctx context.Context, m state.Machine, d *state.Domain, ends int64, language string) (api.Link, error) {
+func (h *links) to(ctx context.Context, m state.State, d *state.Domain, ends int64, language string) (api.SetupLink, error) {
 	key, err := h.material.DerivedKey(linkPurpose)
 	if err != nil {
-		return api.Link{}, err
+		return api.SetupLink{}, err
 	}
 	h.visits.prepare(ctx, d)
 	secret := sealLink(key, d, ends)
-	return api.Link{Secret: api.PrivateText(secret), ExpiresAt: request.Moment(ends), URL: linkAddress(m, d, secret, language)}, nil
+	return api.SetupLink{Secret: api.SecretString(secret), ExpiresAt: request.UnixTime(ends), URL: linkAddress(m, d, secret, language)}, nil
 }
 
 // linkAddress is where a customer opens the set-up page, in the language of the link or else of the tenant. Empty: nobody
 // said where the pages are.
-func linkAddress(m state.Machine, d *state.Domain, secret, language string) string {
+func linkAddress(m state.State, d *state.Domain, secret, language string) string {
 	address := appearance(m).Address
 	if address == "" {
 		return ""

@@ -18,27 +18,27 @@ import (
 
 func TestALinkOpensItsOwnPageUntilItEnds(t *testing.T) {
 	h := newHouse(t)
-	h.ChecksDNS(true)
-	d, other := h.Claim("acme", "send.customer.example", "delegated"), h.Claim("globex", "send.customer.example", "delegated")
-	first, second := h.Link(d.ID), h.Link(d.ID)
+	h.SetVerification(true)
+	d, other := h.AddDomain("acme", "send.customer.example", "delegated"), h.AddDomain("globex", "send.customer.example", "delegated")
+	first, second := h.AddSetupLink(d.ID), h.AddSetupLink(d.ID)
 	if len(first) > 64 || strings.Trim(first, "abcdefghijklmnopqrstuvwxyz234567") != "" {
 		t.Errorf("%s does not survive copying", first)
 	}
 	for _, secret := range []string{first, second} {
-		a := h.Visit(secret)
-		s := servertest.Read[api.Setup](h, a)
-		if a.Code != http.StatusOK || s.Domain.ID != d.ID || s.Account != "Acme" || s.Zone != "customer.example" || len(s.Domain.Records) != 2 || s.Other {
+		a := h.RequestSetup(secret)
+		s := servertest.Decode[api.Setup](h, a)
+		if a.Code != http.StatusOK || s.Domain.ID != d.ID || s.Account != "Acme" || s.Zone != "customer.example" || len(s.Domain.Records) != 2 || s.HasOtherAccount {
 			t.Errorf("%d %s", a.Code, a.Body)
 		}
 	}
-	h.passes(domains.LinkLife)
-	if a := h.Visit(first); a.Code != http.StatusUnauthorized || a.Problem.Code != api.CodeLinkExpired {
+	h.passes(domains.DefaultSetupLinkTTL)
+	if a := h.RequestSetup(first); a.Code != http.StatusUnauthorized || a.Problem.Code != api.CodeSetupLinkExpired {
 		t.Errorf("an expired link: %d %s", a.Code, a.Body)
 	}
-	if a := h.Visit(h.Link(other.ID)); a.Code != http.StatusOK || servertest.Read[api.Setup](h, a).Domain.ID != other.ID {
+	if a := h.RequestSetup(h.AddSetupLink(other.ID)); a.Code != http.StatusOK || servertest.Decode[api.Setup](h, a).Domain.ID != other.ID {
 		t.Errorf("another tenant's link: %d %s", a.Code, a.Body)
 	}
-	if strings.Contains(h.Logged.String(), first) {
+	if strings.Contains(h.LogBuffer.String(), first) {
 		t.Error("the log has the secret")
 	}
 }
@@ -46,14 +46,14 @@ func TestALinkOpensItsOwnPageUntilItEnds(t *testing.T) {
 // Somebody may revoke the last token, because it was stolen. Then customers still set up their domains.
 func TestALinkNeedsNoTokenInTheCluster(t *testing.T) {
 	h := newHouse(t)
-	secret := h.Link(h.Live("acme", "send.customer.example").ID)
-	for token := range h.Machine().Accounts().Tokens() {
-		h.Apply(accounts.DropAccessToken{ID: token.ID})
+	secret := h.AddSetupLink(h.AddDelegatedDomain("acme", "send.customer.example").ID)
+	for token := range h.State().Accounts().Tokens() {
+		h.MustApply(accounts.RevokeAccessToken{ID: token.ID})
 	}
-	if a := h.Visit(secret); a.Code != http.StatusOK {
+	if a := h.RequestSetup(secret); a.Code != http.StatusOK {
 		t.Errorf("a set-up link: %d %s", a.Code, a.Body)
 	}
-	if a := h.Ask("GET", "/v1/cluster", ""); a.Code != http.StatusUnauthorized {
+	if a := h.Do("GET", "/v1/cluster", ""); a.Code != http.StatusUnauthorized {
 		t.Errorf("a revoked token: %d %s", a.Code, a.Body)
 	}
 }
@@ -61,13 +61,13 @@ func TestALinkNeedsNoTokenInTheCluster(t *testing.T) {
 // An old e-mail must not be a dead end. Whoever has it can ask as often as they like, and the platform hears it once a day.
 func TestAnExpiredLinkAsksForANewOne(t *testing.T) {
 	h := newHouse(t)
-	d := h.Claim("acme", "send.customer.example", "delegated")
-	h.Tokens["link"] = h.Link(d.ID)
-	h.passes(domains.LinkLife)
+	d := h.AddDomain("acme", "send.customer.example", "delegated")
+	h.Tokens["link"] = h.AddSetupLink(d.ID)
+	h.passes(domains.DefaultSetupLinkTTL)
 	wishes := func() (count int) {
-		last, _ := h.Machine().Audit().Head()
+		last, _ := h.State().AuditLog().Head()
 		for seq := range last {
-			if e, ok := h.Machine().Audit().Event(seq + 1); ok && e.Type == "domain.link_wanted" && e.DomainID == d.ID && e.Tenant == "acme" {
+			if e, ok := h.State().AuditLog().Event(seq + 1); ok && e.Type == "domain.link_wanted" && e.DomainID == d.ID && e.Tenant == "acme" {
 				count++
 			}
 		}
@@ -78,13 +78,13 @@ func TestAnExpiredLinkAsksForANewOne(t *testing.T) {
 		want  int
 	}{{0, 1}, {0, 1}, {23 * time.Hour, 1}, {time.Hour, 2}} {
 		h.SetTime(h.Now.Add(step.after))
-		h.At = h.Now.Unix()
+		h.ClusterTime = h.Now.Unix()
 		if a := h.As("link", "POST", "/v1/setup/link", ""); a.Code != http.StatusNoContent || wishes() != step.want {
 			t.Errorf("%d %s, and %d events, want %d", a.Code, a.Body, wishes(), step.want)
 		}
 	}
 	for _, call := range [][3]string{{"GET", "/v1/setup", ""}, {"POST", "/v1/setup/check", ""}, {"PUT", "/v1/setup/way", `{"mode":"cname"}`}, {"GET", "/v1/domains", ""}} {
-		if a := h.As("link", call[0], call[1], call[2]); a.Problem.Code != api.CodeLinkExpired {
+		if a := h.As("link", call[0], call[1], call[2]); a.Problem.Code != api.CodeSetupLinkExpired {
 			t.Errorf("%s %s with an expired link: %d %s", call[0], call[1], a.Code, a.Body)
 		}
 	}
@@ -93,9 +93,9 @@ func TestAnExpiredLinkAsksForANewOne(t *testing.T) {
 // The page of an expired link offers to ask only where somebody hears it.
 func TestAnExpiredLinkSaysWhetherAnybodyHears(t *testing.T) {
 	h := newHouse(t)
-	secret := h.Link(h.Claim("acme", "send.customer.example", "delegated").ID)
-	h.Claim("globex", "send.globex.example", "delegated")
-	h.passes(domains.LinkLife)
+	secret := h.AddSetupLink(h.AddDomain("acme", "send.customer.example", "delegated").ID)
+	h.AddDomain("globex", "send.globex.example", "delegated")
+	h.passes(domains.DefaultSetupLinkTTL)
 	for _, step := range []struct {
 		webhook string
 		asks    bool
@@ -106,9 +106,9 @@ func TestAnExpiredLinkSaysWhetherAnybodyHears(t *testing.T) {
 		{`{"url":"https://hooks.example/3","tenant":"acme","types":["domain.*"]}`, true},
 	} {
 		if step.webhook != "" {
-			h.Must(http.StatusCreated, "POST", "/v1/webhooks", step.webhook)
+			h.MustDo(http.StatusCreated, "POST", "/v1/webhooks", step.webhook)
 		}
-		if a := h.Visit(secret); a.Problem.Code != api.CodeLinkExpired || a.Problem.CanAskForLink != step.asks {
+		if a := h.RequestSetup(secret); a.Problem.Code != api.CodeSetupLinkExpired || a.Problem.CanRequestLink != step.asks {
 			t.Errorf("with the webhook %s: %d %s", step.webhook, a.Code, a.Body)
 		}
 	}
@@ -117,18 +117,18 @@ func TestAnExpiredLinkSaysWhetherAnybodyHears(t *testing.T) {
 // What is forged, guessed or revoked gets the answer of any bad token.
 func TestLinksThatAreNotValidGetTheSameAnswer(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
-	bad := h.Visit("unknown").Body.String()
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	bad := h.RequestSetup("unknown").Body.String()
 	refused := func(what, secret string) {
 		t.Helper()
-		if a := h.Visit(secret); a.Code != http.StatusUnauthorized || a.Body.String() != bad {
+		if a := h.RequestSetup(secret); a.Code != http.StatusUnauthorized || a.Body.String() != bad {
 			t.Errorf("%s: %d %s", what, a.Code, a.Body)
 		}
 		if a := h.As("link", "POST", "/v1/setup/link", ""); a.Code != http.StatusUnauthorized || a.Body.String() != bad {
 			t.Errorf("%s asks for a new link: %d %s", what, a.Code, a.Body)
 		}
 	}
-	good := h.Link(d.ID)
+	good := h.AddSetupLink(d.ID)
 	for i := range len(good) {
 		changed := []byte(good)
 		changed[i] = "ab"[min(1, strings.IndexByte("a", good[i])+1)]
@@ -136,67 +136,67 @@ func TestLinksThatAreNotValidGetTheSameAnswer(t *testing.T) {
 	}
 	refused("cut short", good[1:])
 	refused("longer", good+"a")
-	refused("a line end", good[:setup.LinkLength-1]+"\n")
+	refused("a line end", good[:setup.LinkSecretLength-1]+"\n")
 	refused("capitals", strings.ToUpper(good))
 	refused("of no domain", setup.SealLink([32]byte{}, &state.Domain{ID: state.ID{9}}, 1<<31))
-	refused("the ID alone", d.ID+strings.Repeat("a", setup.LinkLength-len(d.ID)))
+	refused("the ID alone", d.ID+strings.Repeat("a", setup.LinkSecretLength-len(d.ID)))
 
-	h.Must(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"/links", "")
+	h.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"/links", "")
 	refused("revoked", good)
-	good = h.Link(d.ID) // in the same second
-	if a := h.Visit(good); a.Code != http.StatusOK {
+	good = h.AddSetupLink(d.ID) // in the same second
+	if a := h.RequestSetup(good); a.Code != http.StatusOK {
 		t.Errorf("a link after the others were revoked: %d %s", a.Code, a.Body)
 	}
-	h.Must(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"globex"}`)
 	refused("of a domain that moved", good)
-	h.Must(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"acme"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"tenant":"acme"}`)
 	refused("of a domain that moved, and came back", good)
-	good = h.Link(d.ID)
-	h.Must(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, "")
+	good = h.AddSetupLink(d.ID)
+	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, "")
 	refused("of a domain that is leaving", good)
-	if a := h.Ask("POST", "/v1/domains/"+d.ID+"/links", `{}`); a.Code != http.StatusConflict {
+	if a := h.Do("POST", "/v1/domains/"+d.ID+"/links", `{}`); a.Code != http.StatusConflict {
 		t.Errorf("a link to a domain that is leaving: %d %s", a.Code, a.Body)
 	}
-	h.Must(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=x", "")
+	h.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=x", "")
 	refused("of a domain that is gone", good)
-	if !strings.Contains(h.Logged.String(), "no such set-up link") {
-		t.Errorf("the log does not tell of bad links: %s", h.Logged)
+	if !strings.Contains(h.LogBuffer.String(), "no such set-up link") {
+		t.Errorf("the log does not tell of bad links: %s", h.LogBuffer)
 	}
 }
 
 // Whoever has the link of a suspended tenant must not go on, and must know whom to ask.
 func TestLinksOfASuspendedTenantRest(t *testing.T) {
 	h := newHouse(t)
-	h.ChecksDNS(true)
-	good := h.Link(h.Claim("acme", "send.customer.example", "delegated").ID)
-	other := h.Link(h.Claim("globex", "send.customer.example", "delegated").ID)
-	h.Must(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
+	h.SetVerification(true)
+	good := h.AddSetupLink(h.AddDomain("acme", "send.customer.example", "delegated").ID)
+	other := h.AddSetupLink(h.AddDomain("globex", "send.customer.example", "delegated").ID)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
 	for _, call := range [][3]string{{"GET", "/v1/setup", ""}, {"POST", "/v1/setup/check", ""}, {"PUT", "/v1/setup/way", `{"mode":"cname"}`}} {
 		h.Tokens["link"] = good
 		if a := h.As("link", call[0], call[1], call[2]); a.Code != http.StatusForbidden || a.Problem.Code != api.CodeSuspended || !strings.Contains(a.Problem.Detail, "ask K") {
 			t.Errorf("%s %s: %d %s", call[0], call[1], a.Code, a.Body)
 		}
 	}
-	if a := h.Visit(other); a.Code != http.StatusOK {
+	if a := h.RequestSetup(other); a.Code != http.StatusOK {
 		t.Errorf("another tenant's link: %d %s", a.Code, a.Body)
 	}
-	h.Must(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":false}`)
-	if a := h.Visit(good); a.Code != http.StatusOK {
+	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":false}`)
+	if a := h.RequestSetup(good); a.Code != http.StatusOK {
 		t.Errorf("after the tenant was resumed: %d %s", a.Code, a.Body)
 	}
 }
 
 func TestLinksEndWithinReason(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	for _, at := range []time.Time{h.Now, h.Now.Add(-time.Hour), h.Now.Add(91 * 24 * time.Hour), time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC)} {
-		if a := h.Ask("POST", "/v1/domains/"+d.ID+"/links", fmt.Sprintf(`{"expires_at":%q}`, at.UTC().Format(time.RFC3339))); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "expires_at" {
+		if a := h.Do("POST", "/v1/domains/"+d.ID+"/links", fmt.Sprintf(`{"expires_at":%q}`, at.UTC().Format(time.RFC3339))); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "expires_at" {
 			t.Errorf("%s: %d %s", at, a.Code, a.Body)
 		}
 	}
-	good := h.Link(d.ID)
-	h.NoKey = errors.New("no root secret")
-	if a := h.Visit(good); a.Code != http.StatusServiceUnavailable {
+	good := h.AddSetupLink(d.ID)
+	h.DerivedKeyErr = errors.New("no root secret")
+	if a := h.RequestSetup(good); a.Code != http.StatusServiceUnavailable {
 		t.Errorf("without the key: %d %s", a.Code, a.Body)
 	}
 }
@@ -204,14 +204,14 @@ func TestLinksEndWithinReason(t *testing.T) {
 func FuzzReadLink(f *testing.F) {
 	d := &state.Domain{ID: state.ID{1, 2, 3}, Tenant: "acme"}
 	f.Add(setup.SealLink([32]byte{1}, d, 1_800_000_000))
-	f.Add(strings.Repeat("a", setup.LinkLength))
-	f.Add(strings.Repeat("a", setup.LinkLength-8) + "\r\n======")
+	f.Add(strings.Repeat("a", setup.LinkSecretLength))
+	f.Add(strings.Repeat("a", setup.LinkSecretLength-8) + "\r\n======")
 	f.Fuzz(func(t *testing.T, text string) {
 		l, raw, ok := setup.ReadLink(text)
 		if !ok {
 			return
 		}
-		if setup.LinkText.EncodeToString(raw) != text || l.Ends < 0 {
+		if setup.LinkText.EncodeToString(raw) != text || l.ExpiresAt < 0 {
 			t.Errorf("%q is read as %v", text, l)
 		}
 	})
@@ -222,16 +222,16 @@ func TestANodeWithAWrongClockAddsADomainWithALinkThatWorks(t *testing.T) {
 	const decade = 10 * 365 * 24 * time.Hour
 	for _, wrong := range []time.Duration{-decade, decade} {
 		h := newHouse(t)
-		h.Must(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Platform","address":"https://setup.platform.example"}`)
+		h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Platform","address":"https://setup.platform.example"}`)
 		right := h.Now
 		h.SetTime(right.Add(wrong))
-		added := servertest.Read[api.AddedDomain](h, h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"customer.example"}`))
+		added := servertest.Decode[api.AddedDomain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"customer.example"}`))
 		_, secret, _ := strings.Cut(string(added.SetupURL), "/s/")
-		another := servertest.Read[api.Link](h, h.Must(http.StatusCreated, "POST", "/v1/domains/"+added.ID+"/links", `{}`))
-		for after, want := range map[time.Duration]int{0: http.StatusOK, domains.LinkLife + time.Hour: http.StatusUnauthorized} {
+		another := servertest.Decode[api.SetupLink](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+added.ID+"/links", `{}`))
+		for after, want := range map[time.Duration]int{0: http.StatusOK, domains.DefaultSetupLinkTTL + time.Hour: http.StatusUnauthorized} {
 			h.SetTime(right.Add(after))
 			for i, secret := range []string{secret, string(another.Secret)} {
-				if a := h.Visit(secret); a.Code != want {
+				if a := h.RequestSetup(secret); a.Code != want {
 					t.Errorf("link %d: the clock was wrong by %s; after %s: %d %s", i, wrong, after, a.Code, a.Body)
 				}
 			}
@@ -242,5 +242,5 @@ func TestANodeWithAWrongClockAddsADomainWithALinkThatWorks(t *testing.T) {
 // passes lets time pass for this node and for the cluster.
 func (h *house) passes(d time.Duration) {
 	h.SetTime(h.Now.Add(d))
-	h.At += int64(d / time.Second)
+	h.ClusterTime += int64(d / time.Second)
 }

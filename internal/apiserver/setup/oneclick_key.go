@@ -52,21 +52,21 @@ func (k connectKey) view() api.DomainConnect {
 
 func (h *oneClick) registerKey(to *request.Routes) {
 	tags := []string{"Platform"}
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "domain-connect", Method: http.MethodGet, Path: "/v1/domain-connect", Tags: tags,
 		Summary: "How customers' DNS providers know the platform",
-	}, request.Reader, func(context.Context, *struct{}) (*struct{ Body api.DomainConnect }, error) {
+	}, request.AccessRead, func(context.Context, *struct{}) (*struct{ Body api.DomainConnect }, error) {
 		k, err := h.connectKey()
 		if err != nil {
 			return nil, err
 		}
 		return &struct{ Body api.DomainConnect }{k.view()}, nil
 	})
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "set-domain-connect", Method: http.MethodPut, Path: "/v1/domain-connect", Tags: tags,
 		Summary:     "Make a new key that signs links to customers' DNS providers",
 		Description: "Its public key is put into a platform zone. The last key stays there, and those before it go.",
-	}, request.Admin, h.setDomainConnect)
+	}, request.AccessAdmin, h.setDomainConnect)
 }
 
 // connectKey decrypts the key. If there is none, the error is a problem.
@@ -87,20 +87,20 @@ func (h *oneClick) connectKey() (connectKey, error) {
 }
 
 func (h *oneClick) setDomainConnect(ctx context.Context, in *struct {
-	request.Wait
-	request.Reason
+	request.WaitParam
+	request.ReasonParam
 	Body api.DomainConnect
 }) (*struct{ Body api.DomainConnect }, error) {
-	provider, err := request.Host("provider", in.Body.Provider)
+	provider, err := request.ParseHost("provider", in.Body.Provider)
 	if err != nil {
 		return nil, err
 	}
 	if len(provider.Host()) > maxProvider {
-		return nil, request.Invalid("provider", "%s is longer than %d characters", request.Bounded(provider.Host()), maxProvider)
+		return nil, request.Invalid("provider", "%s is longer than %d characters", request.Truncate(provider.Host()), maxProvider)
 	}
-	done, err := h.AgainEach(ctx, in.Wait, 2)
+	done, err := h.AlreadyApplied(ctx, in.WaitParam, 2)
 	if err == nil && !done {
-		err = h.newConnectKey(ctx, in.Wait, in.Reason.Reason, provider.Host())
+		err = h.newConnectKey(ctx, in.WaitParam, in.ReasonParam.Reason, provider.Host())
 	}
 	if err != nil {
 		return nil, err
@@ -113,27 +113,27 @@ func (h *oneClick) setDomainConnect(ctx context.Context, in *struct {
 }
 
 // newConnectKey makes a key and publishes it.
-func (h *oneClick) newConnectKey(ctx context.Context, w request.Wait, reason, provider string) error {
+func (h *oneClick) newConnectKey(ctx context.Context, w request.WaitParam, reason, provider string) error {
 	k := connectKey{Provider: provider, Number: 1}
 	last, err := h.connectKey()
 	if err == nil {
 		k.Number = last.Number + 1
-	} else if _, ok := errors.AsType[*request.Failure](err); !ok {
+	} else if _, ok := errors.AsType[*request.Error](err); !ok {
 		return err
 	}
-	for p := range request.From(ctx).Machine.Zones().Platforms() {
+	for p := range request.FromContext(ctx).State.PlatformConfig().AllZones() {
 		k.Zone = p.Apex
 		break
 	}
 	if k.Zone == "" {
-		return request.Problem(http.StatusConflict, api.CodeConflict, "", "there is no platform zone yet, where the key would be: add one first")
+		return request.Errorf(http.StatusConflict, api.CodeConflict, "", "there is no platform zone yet, where the key would be: add one first")
 	}
 	pair, err := keys.Generate(rand.Reader, keys.RSA2048)
 	if err != nil {
 		return fmt.Errorf("making a key for Domain Connect: %w", err)
 	}
-	k.Public, k.Private = pair.Payload(), pair.Compact()
-	texts, err := domainconnect.Texts(pair.Signer().Public())
+	k.Public, k.Private = pair.Payload(), pair.CompactPrivateKey()
+	texts, err := domainconnect.PublicKeyRecords(pair.Signer().Public())
 	if err != nil {
 		return err
 	}
@@ -152,11 +152,11 @@ func (h *oneClick) newConnectKey(ctx context.Context, w request.Wait, reason, pr
 	}
 	commands := []state.Command{nodes.PutSecret{Secret: sealed, Replace: true}, state.SetRecords{Apex: k.Zone, Sets: []zone.RRset{set}}}
 	if old, err := connectRecord(last.Zone, k.Number-2, nil); err == nil {
-		if p, ok := request.From(ctx).Machine.Zones().Platform(last.Zone); ok && platform.Holds(p.Records, old) {
+		if p, ok := request.FromContext(ctx).State.PlatformConfig().ZoneByApex(last.Zone); ok && platform.ContainsRRset(p.Records, old) {
 			commands = append(commands, state.SetRecords{Apex: last.Zone, Sets: []zone.RRset{old}})
 		}
 	}
-	if err := request.Try(request.From(ctx).Machine, commands); err != nil { // otherwise links would be signed with a key that is not published
+	if err := request.DryRun(request.FromContext(ctx).State, commands); err != nil { // otherwise links would be signed with a key that is not published
 		return err
 	}
 	_, err = h.WriteAll(ctx, w, reason, commands...)

@@ -21,8 +21,8 @@ import (
 
 // provider is the DNS provider of customer.example, who knows one template.
 type provider struct {
-	*domainconnect.Provider
-	known api.Template
+	*domainconnect.FakeProvider
+	known api.DomainConnectTemplate
 	added []api.Record
 }
 
@@ -30,19 +30,19 @@ func (h *house) provider() *provider {
 	p := &provider{}
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { p.ServeHTTP(w, r) }))
 	h.Cleanup(s.Close)
-	h.DNS.Texts = func(name string) []string {
+	h.DNS.TXT = func(name string) []string {
 		if name == "_domainconnect.customer.example" {
 			return []string{strings.TrimPrefix(s.URL, "http://")}
 		}
 		return nil
 	}
-	p.Provider = &domainconnect.Provider{
+	p.FakeProvider = &domainconnect.FakeProvider{
 		Name: "Example DNS", URL: s.URL, Zone: "customer.example",
-		Template: func(_ context.Context, path string) (api.Template, bool) {
+		LookupTemplate: func(_ context.Context, path string) (api.DomainConnectTemplate, bool) {
 			return p.known, strings.HasSuffix(path, "/"+p.known.ProviderID+"/services/"+p.known.ServiceID)
 		},
 		// TXT is what our own name servers answer.
-		TXT: func(_ context.Context, name string) (texts []string, err error) {
+		LookupTXT: func(_ context.Context, name string) (texts []string, err error) {
 			for _, r := range h.served("p-dns.test") {
 				if r.Name == name && r.Type == "TXT" {
 					for _, v := range r.Values {
@@ -52,14 +52,14 @@ func (h *house) provider() *provider {
 			}
 			return texts, nil
 		},
-		Add: func(records []api.Record) error { p.added = append(p.added, records...); return nil },
+		AddRecords: func(records []api.Record) error { p.added = append(p.added, records...); return nil },
 	}
 	return p
 }
 
 // served is what DNS answers for a platform zone, with whole names.
-func (h *house) served(apex string) (all []api.RecordRR) {
-	for _, r := range servertest.Read[api.RecordList](h, h.Must(http.StatusOK, "GET", "/v1/zones/"+apex+"/records?served=true", "")).Items {
+func (h *house) served(apex string) (all []api.RRset) {
+	for _, r := range servertest.Decode[api.RecordList](h, h.MustDo(http.StatusOK, "GET", "/v1/zones/"+apex+"/records?served=true", "")).Items {
 		r.Name = strings.TrimSuffix(r.Name, ".")
 		all = append(all, r)
 	}
@@ -68,22 +68,22 @@ func (h *house) served(apex string) (all []api.RecordRR) {
 
 func TestOneClickAddsTheRecords(t *testing.T) {
 	h := newHouse(t)
-	h.ChecksDNS(true)
+	h.SetVerification(true)
 	p := h.provider()
 	for i, mode := range []string{"delegated", "cname"} {
-		d := h.Claim("acme", "send.customer.example", mode)
-		h.Must(map[int]int{0: http.StatusNotFound, 1: http.StatusOK}[i], "GET", "/v1/domain-connect", "")
+		d := h.AddDomain("acme", "send.customer.example", mode)
+		h.MustDo(map[int]int{0: http.StatusNotFound, 1: http.StatusOK}[i], "GET", "/v1/domain-connect", "")
 		if i == 0 {
-			h.Must(http.StatusNotFound, "GET", "/v1/domains/"+d.ID+"/one-click", "")
+			h.MustDo(http.StatusNotFound, "GET", "/v1/domains/"+d.ID+"/one-click", "")
 		}
-		h.Must(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
-		if o := h.OneClick(d); o.URL != "" || !strings.Contains(o.Detail, "Example DNS does not have the template acme.example.mail-") {
+		h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
+		if o := h.GetOneClick(d); o.URL != "" || !strings.Contains(o.Detail, "Example DNS does not have the template acme.example.mail-") {
 			t.Errorf("%s: %+v", mode, o)
 		}
-		p.known = servertest.Read[api.Template](h, h.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/template", ""))
-		before := h.OneClick(d)
-		h.Must(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`) // a new key
-		for _, link := range []string{before.URL, h.OneClick(d).URL} {
+		p.known = servertest.Decode[api.DomainConnectTemplate](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/template", ""))
+		before := h.GetOneClick(d)
+		h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`) // a new key
+		for _, link := range []string{before.URL, h.GetOneClick(d).URL} {
 			p.added = nil
 			r, err := http.PostForm(link, url.Values{"agree": {"yes"}})
 			if err == nil {
@@ -105,12 +105,12 @@ func TestOneClickAddsTheRecords(t *testing.T) {
 
 func TestOneClickIsNotOfferedWhereItWouldDeleteSomething(t *testing.T) {
 	h := newHouse(t)
-	h.ChecksDNS(true)
+	h.SetVerification(true)
 	h.provider()
-	h.Must(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
-	d := h.Claim("acme", "send.customer.example", "delegated")
+	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
+	d := h.AddDomain("acme", "send.customer.example", "delegated")
 	h.DNS.NS = []zone.Name{servertest.MustName("ns1.other.example")}
-	if o := h.OneClick(d); o.URL != "" || !strings.Contains(o.Detail, "would delete the records at send.customer.example") {
+	if o := h.GetOneClick(d); o.URL != "" || !strings.Contains(o.Detail, "would delete the records at send.customer.example") {
 		t.Errorf("%+v", o)
 	}
 }
@@ -118,13 +118,13 @@ func TestOneClickIsNotOfferedWhereItWouldDeleteSomething(t *testing.T) {
 // The platform signs where the customer comes back to, so nobody may choose a stranger's page.
 func TestCustomersComeBackToKnownPagesAlone(t *testing.T) {
 	h := newHouse(t)
-	h.ChecksDNS(true)
+	h.SetVerification(true)
 	h.provider()
-	h.Must(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
-	h.Must(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Acme","color":"#1d56c9","address":"https://setup.acme.example","return":"https://www.acme.example/mail"}`)
-	h.Must(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"frames":["https://crm.initech.example:8443"]}`)
-	h.Must(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"frames":["https://globex.example"]}`)
-	d := h.Claim("acme", "send.customer.example", "delegated")
+	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Acme","color":"#1d56c9","address":"https://setup.acme.example","return":"https://www.acme.example/mail"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"frames":["https://crm.initech.example:8443"]}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"frames":["https://globex.example"]}`)
+	d := h.AddDomain("acme", "send.customer.example", "delegated")
 	for address, want := range map[string]int{
 		"": http.StatusOK, "https://setup.acme.example/done?x=1": http.StatusOK, "https://www.acme.example/": http.StatusOK, "https://crm.initech.example:8443/x": http.StatusOK,
 		"https://globex.example/":               http.StatusUnprocessableEntity, // another tenant's
@@ -136,7 +136,7 @@ func TestCustomersComeBackToKnownPagesAlone(t *testing.T) {
 		"//www.acme.example/":                   http.StatusUnprocessableEntity,
 		"javascript:alert(1)":                   http.StatusUnprocessableEntity,
 	} {
-		if a := h.Ask("GET", "/v1/domains/"+d.ID+"/one-click?return="+url.QueryEscape(address), ""); a.Code != want || want != http.StatusOK && a.Problem.Field != "return" {
+		if a := h.Do("GET", "/v1/domains/"+d.ID+"/one-click?return="+url.QueryEscape(address), ""); a.Code != want || want != http.StatusOK && a.Problem.Field != "return" {
 			t.Errorf("%q: %d %s", address, a.Code, a.Body)
 		}
 	}
@@ -145,32 +145,32 @@ func TestCustomersComeBackToKnownPagesAlone(t *testing.T) {
 // The customer's DNS says where their provider is. Why nobody answers there may name what only the nodes see.
 func TestNobodyReadsWhereAProviderLed(t *testing.T) {
 	h := newHouse(t)
-	h.ChecksDNS(true)
+	h.SetVerification(true)
 	h.provider()
-	h.Must(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
-	d := h.Claim("acme", "send.customer.example", "delegated")
+	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
+	d := h.AddDomain("acme", "send.customer.example", "delegated")
 	said := map[string]bool{}
 	for _, at := range []string{"127.0.0.1:1", "10.1.2.3", "localhost", "db.corp.example", "none.invalid", "a b"} {
-		h.DNS.Texts = func(name string) []string {
+		h.DNS.TXT = func(name string) []string {
 			if name == "_domainconnect.customer.example" {
 				return []string{at}
 			}
 			return nil
 		}
-		o := h.OneClick(d)
+		o := h.GetOneClick(d)
 		if said[o.Detail] = true; o.URL != "" || strings.Contains(o.Detail, at) {
 			t.Errorf("%s: %+v", at, o)
 		}
 	}
-	if len(said) != 1 || !strings.Contains(h.Logged.String(), "127.0.0.1:1") {
-		t.Errorf("it says %v, and the operator reads %s", said, h.Logged)
+	if len(said) != 1 || !strings.Contains(h.LogBuffer.String(), "127.0.0.1:1") {
+		t.Errorf("it says %v, and the operator reads %s", said, h.LogBuffer)
 	}
 }
 
 func TestKeysOfLinksAreReplacedWithoutAGap(t *testing.T) {
 	h := newHouse(t)
 	for i := range 4 {
-		got := servertest.Read[api.DomainConnect](h, h.Must(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"Acme.example"}`))
+		got := servertest.Decode[api.DomainConnect](h, h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"Acme.example"}`))
 		if got.Provider != "acme.example" || got.Key != fmt.Sprintf("_dck%d.p-dns.test", i+1) {
 			t.Errorf("%+v", got)
 		}
@@ -185,7 +185,7 @@ func TestKeysOfLinksAreReplacedWithoutAGap(t *testing.T) {
 		}
 	}
 	for _, bad := range []string{`{}`, `{"provider":""}`, `{"provider":"acme"}`, `{"provider":"a b.example"}`, `{"provider":"` + strings.Repeat("a", 60) + `.example"}`} {
-		h.Must(http.StatusUnprocessableEntity, "PUT", "/v1/domain-connect", bad)
+		h.MustDo(http.StatusUnprocessableEntity, "PUT", "/v1/domain-connect", bad)
 	}
 	for _, scope := range []string{"read", "tenant:acme", "signer"} {
 		if a := h.As(scope, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`); a.Code != http.StatusForbidden {
@@ -198,27 +198,29 @@ func TestKeysOfLinksAreReplacedWithoutAGap(t *testing.T) {
 // are missing.
 func TestSetUpPageOffersOneClick(t *testing.T) {
 	h := newHouse(t)
-	h.ChecksDNS(true)
+	h.SetVerification(true)
 	p := h.provider()
-	h.Must(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
-	h.Must(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Acme","color":"#1d56c9","address":"https://setup.acme.example"}`)
-	p.known = servertest.Read[api.Template](h, h.Must(http.StatusOK, "GET", "/v1/domains/"+h.Claim("acme", "send.globex.example", "delegated").ID+"/template", ""))
+	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider":"acme.example"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Acme","color":"#1d56c9","address":"https://setup.acme.example"}`)
+	p.known = servertest.Decode[api.DomainConnectTemplate](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+h.AddDomain("acme", "send.globex.example", "delegated").ID+"/template", ""))
 	if p.known.ProviderName != "Acme" || p.known.SyncRedirectDomain != "setup.acme.example" {
 		t.Errorf("%+v", p.known)
 	}
 	// The tenant has asked so much a moment ago that the pre-flight has to wait. It begins as soon as it may, not half a minute later.
-	acme, _ := h.Machine().Accounts().Tenant("acme")
-	hourly := domains.QuestionsForChange * acme.ChangeLimit()
-	h.Handler.Limits().Spend(domains.QuestionsOf+"acme", hourly, 700, false, h.Now)
-	time.AfterFunc(100*time.Millisecond, func() { h.Handler.Limits().Owe(domains.QuestionsOf, domains.QuestionsForChange, acme, -700) })
-	d := h.Claim("acme", "send.customer.example", "delegated")
-	secret := h.Link(d.ID)
+	acme, _ := h.State().Accounts().Tenant("acme")
+	hourly := domains.QueriesPerChange * acme.ChangeLimit()
+	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", hourly, 700, false, h.Now)
+	time.AfterFunc(100*time.Millisecond, func() {
+		h.Handler.RateLimiter().ChargeTenant(domains.QueryLimitKeyPrefix, domains.QueriesPerChange, acme, -700)
+	})
+	d := h.AddDomain("acme", "send.customer.example", "delegated")
+	secret := h.AddSetupLink(d.ID)
 	page := func() string {
 		t.Helper()
 		r := httptest.NewRequest(http.MethodGet, "/v1/setup", nil)
 		r.Header.Set("Authorization", "Bearer "+secret)
 		r.Header.Set("Accept-Language", "de-AT, en;q=0.5")
-		return servertest.Read[api.Setup](h, h.Send(r)).OneClick
+		return servertest.Decode[api.Setup](h, h.Send(r)).OneClickURL
 	}
 	for began := time.Now(); page() == "" && time.Since(began) < time.Minute; {
 		time.Sleep(10 * time.Millisecond)
@@ -232,13 +234,13 @@ func TestSetUpPageOffersOneClick(t *testing.T) {
 		status  state.RecordStatus
 		offered bool
 	}{
-		{"the records are there", state.Found, false},
-		{"they were deleted", state.Missing, true},
-		{"they are there again", state.Found, false},
-		{"somebody changed them", state.Wrong, true},
+		{"the records are there", state.StatusFound, false},
+		{"they were deleted", state.StatusMissing, true},
+		{"they are there again", state.StatusFound, false},
+		{"somebody changed them", state.StatusWrong, true},
 	} {
-		news := state.NoteDNSCheck{ID: id, Reach: 2, Records: []state.SeenRecord{{Status: c.status, Proves: c.status == state.Found}}}
-		h.Apply(news)
+		news := state.RecordDNSCheck{ID: id, ScopeLabels: 2, Records: []state.ObservedRecord{{Status: c.status, ProvesOwnership: c.status == state.StatusFound}}}
+		h.MustApply(news)
 		if offered := page() != ""; offered != c.offered {
 			t.Errorf("%s: one click is offered: %t", c.name, offered)
 		}
@@ -248,16 +250,16 @@ func TestSetUpPageOffersOneClick(t *testing.T) {
 // These requests write several commands. If the cluster refuses one of them, the others must not stay.
 func TestARefusedRequestOfSeveralCommandsChangesNothing(t *testing.T) {
 	h := newHouse(t)
-	h.Live("acme", "send.notify.example")
-	h.Ask("PUT", "/v1/zones/p-dns.test/records/_dck1/CNAME", `{"ttl":300,"values":["elsewhere.example."]}`)
+	h.AddDelegatedDomain("acme", "send.notify.example")
+	h.Do("PUT", "/v1/zones/p-dns.test/records/_dck1/CNAME", `{"ttl":300,"values":["elsewhere.example."]}`)
 	for _, r := range [][3]string{
 		{"PUT", "/v1/domain-connect", `{"provider":"acme.example"}`},
 		{"PATCH", "/v1/cluster/settings", `{"brand":"a b","rewrite_below":"send.notify.example"}`},
 		{"POST", "/v1/domains", `{"tenant":"acme","tenant_name":"a\u0007","from":"customer.example"}`},
 	} {
-		before := h.Machine().Index()
-		if a := h.Ask(r[0], r[1], r[2]); a.Code/100 != 4 || h.Machine().Index() != before {
-			t.Errorf("%s %s: %d %s; the log went from %d to %d", r[0], r[1], a.Code, a.Body, before, h.Machine().Index())
+		before := h.State().Index()
+		if a := h.Do(r[0], r[1], r[2]); a.Code/100 != 4 || h.State().Index() != before {
+			t.Errorf("%s %s: %d %s; the log went from %d to %d", r[0], r[1], a.Code, a.Body, before, h.State().Index())
 		}
 	}
 }

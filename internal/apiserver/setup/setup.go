@@ -31,24 +31,24 @@ func (h *API) Register(to *request.Routes) {
 	op := func(id, method, path, summary, doc string) huma.Operation {
 		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: []string{request.TagSetup}, Summary: summary, Description: doc}
 	}
-	request.Add(to, op("setup", http.MethodGet, "/v1/setup", "Everything that a set-up page shows. The token is the secret of a link",
-		"While somebody calls this, authd checks the customer's DNS every minute."), request.Customer,
+	request.Register(to, op("setup", http.MethodGet, "/v1/setup", "Everything that a set-up page shows. The token is the secret of a link",
+		"While somebody calls this, authd checks the customer's DNS every minute."), request.AccessSetupLink,
 		func(ctx context.Context, in *AcceptLanguage) (*setupReply, error) {
 			return in.translate(h.words)(h.setup(ctx))
 		})
-	request.Add(to, op("setup-check", http.MethodPost, "/v1/setup/check", "Check the customer's DNS now",
-		"If authd checked a few seconds ago, the reply has what it found then."), request.Customer,
+	request.Register(to, op("setup-check", http.MethodPost, "/v1/setup/check", "Check the customer's DNS now",
+		"If authd checked a few seconds ago, the reply has what it found then."), request.AccessSetupLink,
 		func(ctx context.Context, in *AcceptLanguage) (*setupReply, error) {
 			return in.translate(h.words)(h.setupCheck(ctx))
 		})
-	request.Add(to, op("want-link", http.MethodPost, wantLinkPath, "Ask the platform for a new link. The token is the secret of a link that has expired",
-		"The platform gets the event domain.link_wanted, once a day at most for each domain."), request.Customer,
+	request.Register(to, op("want-link", http.MethodPost, wantLinkPath, "Ask the platform for a new link. The token is the secret of a link that has expired",
+		"The platform gets the event domain.link_wanted, once a day at most for each domain."), request.AccessSetupLink,
 		func(ctx context.Context, _ *struct{}) (*struct{}, error) { return nil, h.wantLink(ctx) })
-	request.Add(to, op("setup-way", http.MethodPut, "/v1/setup/way", "Choose between one delegation and CNAMEs, until the domain is first verified",
-		"This changes the records to add, so the customer should choose first."), request.Customer,
+	request.Register(to, op("setup-way", http.MethodPut, "/v1/setup/way", "Choose between one delegation and CNAMEs, until the domain is first verified",
+		"This changes the records to add, so the customer should choose first."), request.AccessSetupLink,
 		func(ctx context.Context, in *struct {
 			AcceptLanguage
-			Body api.SetupWay
+			Body api.SetupMode
 		}) (*setupReply, error) {
 			return in.translate(h.words)(h.setupWay(ctx, in.Body.Mode))
 		})
@@ -62,7 +62,7 @@ type AcceptLanguage struct {
 // translate puts the sentences of a reply into the language.
 func (in *AcceptLanguage) translate(all *i18n.Catalog) func(*setupReply, error) (*setupReply, error) {
 	return func(out *setupReply, err error) (*setupReply, error) {
-		l := all.Choose("", in.Language)
+		l := all.Negotiate("", in.Language)
 		if err != nil || l == i18n.English() {
 			return out, err
 		}
@@ -70,8 +70,8 @@ func (in *AcceptLanguage) translate(all *i18n.Catalog) func(*setupReply, error) 
 		for i := range d.Records {
 			if r := &d.Records[i]; r.AdviceData != nil {
 				m := i18n.Message{Code: r.AdviceData.Code, Values: r.AdviceData.Values, Text: r.Advice}
-				r.Advice = l.Say(m)
-				_, r.Remedy = l.Parts(m)
+				r.Advice = l.Format(m)
+				_, r.Remedy = l.FormatParts(m)
 			}
 		}
 		d.Notes = translateAll(l, d.Notes, d.NotesData)
@@ -87,68 +87,68 @@ func (in *AcceptLanguage) translate(all *i18n.Catalog) func(*setupReply, error) 
 func translateAll(l *i18n.Language, notes []string, data []api.AdviceData) []string {
 	out := make([]string, len(notes))
 	for i, text := range notes {
-		out[i] = l.Say(i18n.Message{Code: data[i].Code, Values: data[i].Values, Text: text})
+		out[i] = l.Format(i18n.Message{Code: data[i].Code, Values: data[i].Values, Text: text})
 	}
 	return out
 }
 
 // setup is the page of the domain whose link the caller has.
 func (h *API) setup(ctx context.Context) (*setupReply, error) {
-	m, link := h.Replica.Machine(), request.From(ctx).Who.Link
+	m, link := h.Replica.State(), request.FromContext(ctx).Caller.SetupLink
 	d, ok := m.Domain(link.Domain)
 	if !ok {
-		return nil, domains.RemovedMeanwhile(link.Domain)
+		return nil, domains.ConcurrentDeletionError(link.Domain)
 	}
 	out := api.Setup{
-		Appearance: appearanceOf(m, d.Tenant), Domain: domains.ViewWithKeys(m, d), Ways: []string{}, Other: sentByOther(m, d), ExpiresAt: request.Moment(link.Ends),
+		Appearance: appearanceOf(m, d.Tenant), Domain: domains.ViewDomainWithKeys(m, d), Modes: []string{}, HasOtherAccount: sentByOther(m, d), ExpiresAt: request.UnixTime(link.ExpiresAt),
 	}
-	for _, mode := range m.Modes(d) {
-		out.Ways = append(out.Ways, domains.ModeName(mode))
+	for _, mode := range m.AvailableModes(d) {
+		out.Modes = append(out.Modes, domains.ModeName(mode))
 	}
 	if t, ok := m.Accounts().Tenant(d.Tenant); ok {
-		out.Account, out.Frames = accountName(m, t.ID), strings.Fields(t.Frames)
+		out.Account, out.FrameAncestors = accountName(m, t.ID), strings.Fields(t.FrameAncestors)
 	}
-	if at := request.WebAddress(m.Accounts().Appearance().Return); at != nil { // the platform's own site, for all tenants
-		if origin := at.Scheme + "://" + at.Host; !slices.Contains(out.Frames, origin) {
-			out.Frames = append(out.Frames, origin)
+	if at := request.ParseWebURL(m.Accounts().Appearance().ReturnURL); at != nil { // the platform's own site, for all tenants
+		if origin := at.Scheme + "://" + at.Host; !slices.Contains(out.FrameAncestors, origin) {
+			out.FrameAncestors = append(out.FrameAncestors, origin)
 		}
 	}
-	if policy := m.OfferedPolicy(d); policy != "" {
+	if policy := m.OfferedDMARCTarget(d); policy != "" {
 		out.DMARCPolicy = policy.Host()
 	}
 	seen := h.seenLately(ctx, d, &out.Domain)
-	out.Domain.Done = out.Domain.AllSet()
-	if s := h.surveyed(ctx, d, &out); out.Preflight != nil && !domains.AnsweredElsewhere(&out.Domain) {
-		out.OneClick = h.oneClick.link(ctx, d, s.found.Zone, s.offer)
+	out.Domain.SetupDone = out.Domain.IsSetupComplete()
+	if s := h.surveyed(ctx, d, &out); out.Preflight != nil && !domains.HasRecordsInOtherZone(&out.Domain) {
+		out.OneClickURL = h.oneClick.link(ctx, d, s.found.Zone, s.offer)
 	}
-	out.Sends = d.ProvenAt != 0 && h.domains.Mail(ctx, m, d, seen).Ready()
-	out.Domain.Labels, out.Domain.Pool, out.Domain.Keys, out.Domain.Vendors, out.Domain.RepliesLost = map[string]string{}, "", []api.Key{}, nil, false // the platform's own business
+	out.CanSend = d.VerifiedAt != 0 && h.domains.MailStatus(ctx, m, d, seen).Ready()
+	out.Domain.Labels, out.Domain.Pool, out.Domain.Keys, out.Domain.Vendors, out.Domain.NoReplyHost = map[string]string{}, "", []api.Key{}, nil, false // the platform's own business
 	return &setupReply{out}, nil
 }
 
 // seenLately adds what the leader saw, and has it check every minute.
-func (h *API) seenLately(ctx context.Context, d *state.Domain, out *api.Domain) leader.DNSCheckState {
+func (h *API) seenLately(ctx context.Context, d *state.Domain, out *api.Domain) leader.DNSCheckStatus {
 	ctx, cancel := context.WithTimeout(ctx, leaderTime)
 	defer cancel()
 	if h.visits.may(visitOpen, d.ID, time.Minute, h.now()) {
-		h.dnsChecks.Soon(ctx, d.ID)
+		h.dnsChecks.CheckSoon(ctx, d.ID)
 	}
-	seen := h.dnsChecks.Last(ctx, d, out)
+	seen := h.dnsChecks.FillLastCheck(ctx, d, out)
 	showNow(seen, out.Records)
 	return seen
 }
 
 // showNow gives records the status that they had in the last DNS check. The domain's own status follows bad news only
 // after a second check, but somebody who edits DNS wants to see what is there now.
-func showNow(seen leader.DNSCheckState, records []api.Record) {
+func showNow(seen leader.DNSCheckStatus, records []api.Record) {
 	for i := range records {
-		r, now := &records[i], state.Unknown
+		r, now := &records[i], state.StatusUnknown
 		if i < len(seen.Records) {
 			now = seen.Records[i].Status
 		}
 		switch {
-		case seen.At == 0, r.Since != nil && r.Since.Unix() > seen.At: // the status is newer
-		case now == state.Unknown && r.Status == state.Found.String(): // it was found, and nobody says otherwise
+		case seen.CheckedAt == 0, r.Since != nil && r.Since.Unix() > seen.CheckedAt: // the status is newer
+		case now == state.StatusUnknown && r.Status == state.StatusFound.String(): // it was found, and nobody says otherwise
 		case now.String() != r.Status:
 			r.Status, r.Since = now.String(), nil
 		}
@@ -161,20 +161,20 @@ const leaderTime = 300 * time.Millisecond
 // surveyed adds what the pre-flight found: where the customer adds records, and what would stop. If the customer's DNS is slow,
 // the reply has what is most likely.
 func (h *API) surveyed(ctx context.Context, d *state.Domain, out *api.Setup) survey {
-	in := d.Zone()
+	in := d.CustomerZone()
 	s := h.visits.survey(ctx, d)
 	if found := s.found; found != nil {
 		if n, err := zone.ParseHost(found.Zone); err == nil && d.ZoneLabels == 0 {
 			in = n // the DNS checks may not have come to it yet
 		}
-		out.Provider, out.FinalDot, out.Panel = found.Provider, found.FinalDot, found.Panel
-		if !out.Domain.Done { // records are missing for the first time, or again
+		out.Provider, out.NeedsTrailingDot, out.ProviderHints = found.Provider, found.NeedsTrailingDot, found.ProviderHints
+		if !out.Domain.SetupDone { // records are missing for the first time, or again
 			out.Preflight = found
 		}
 	}
-	domains.SetZone(&out.Domain, in)
-	out.Zone, out.SendsAs = in.Host(), d.WillSignUpTo(in).Host()
-	if pool, ok := h.Replica.Machine().Zones().Pool(d.Pool); ok && pool.OwnFrom {
+	domains.SetCustomerZone(&out.Domain, in)
+	out.Zone, out.SendsAs = in.Host(), d.ExpectedSigningScope(in).Host()
+	if pool, ok := h.Replica.State().PlatformConfig().Pool(d.Pool); ok && pool.RequiresExactFrom {
 		out.SendsAs = d.Name.Host()
 	}
 	return s
@@ -182,24 +182,24 @@ func (h *API) surveyed(ctx context.Context, d *state.Domain, out *api.Setup) sur
 
 // sentByOther says whether another tenant sends from the same addresses. Tenants can open this page too. So it is translated
 // once the customer's DNS has shown that the customer let the tenant in: a claim learns of nobody else.
-func sentByOther(m state.Machine, d *state.Domain) bool {
-	return d.ProvenAt != 0 && m.SentByOther(d)
+func sentByOther(m state.State, d *state.Domain) bool {
+	return d.VerifiedAt != 0 && m.OverlapsOtherTenant(d)
 }
 
 // setupCheck checks the customer's DNS now. It shows the page also if nobody could be asked: the page says so.
 func (h *API) setupCheck(ctx context.Context) (*setupReply, error) {
-	id := request.From(ctx).Who.Link.Domain
+	id := request.FromContext(ctx).Caller.SetupLink.Domain
 	if !h.visits.may(visitCheck, id, checkPause, h.now()) {
 		return h.setup(ctx)
 	}
 	input := domains.VerifyInput{DomainPath: request.DomainPath{Domain: id.String()}}
 	found, err := h.dnsChecks.Verify(ctx, &input)
-	if p, ok := errors.AsType[*request.Failure](err); ok && p.Code != api.CodeUnasked && p.Status != http.StatusTooManyRequests {
+	if p, ok := errors.AsType[*request.Error](err); ok && p.Code != api.CodeUpstreamDNSFailure && p.Status != http.StatusTooManyRequests {
 		return nil, err
 	} else if err != nil && !ok {
 		return nil, err
 	}
-	m := h.Replica.Machine()
+	m := h.Replica.State()
 	if d, ok := m.Domain(id); ok {
 		h.visits.recheck(ctx, m, d)
 	}
@@ -211,9 +211,9 @@ func (h *API) setupCheck(ctx context.Context) (*setupReply, error) {
 		if out.Body.Domain.DNSCheck == nil {
 			out.Body.Domain.DNSCheck = &api.DNSCheck{}
 		}
-		out.Body.Domain.DNSCheck.At, out.Body.Domain.DNSCheck.Silent = &at, found.Body.Silent
-		if out.Body.Domain.Done = out.Body.Domain.AllSet(); out.Body.Domain.Done {
-			out.Body.Preflight, out.Body.OneClick = nil, ""
+		out.Body.Domain.DNSCheck.At, out.Body.Domain.DNSCheck.UnreachableServers = &at, found.Body.UnreachableServers
+		if out.Body.Domain.SetupDone = out.Body.Domain.IsSetupComplete(); out.Body.Domain.SetupDone {
+			out.Body.Preflight, out.Body.OneClickURL = nil, ""
 		}
 	}
 	return out, err
@@ -226,19 +226,19 @@ const (
 )
 
 func (h *API) setupWay(ctx context.Context, mode string) (*setupReply, error) {
-	d, ok := request.From(ctx).Machine.Domain(request.From(ctx).Who.Link.Domain)
+	d, ok := request.FromContext(ctx).State.Domain(request.FromContext(ctx).Caller.SetupLink.Domain)
 	if !ok {
-		return nil, domains.RemovedMeanwhile(request.From(ctx).Who.Link.Domain)
+		return nil, domains.ConcurrentDeletionError(request.FromContext(ctx).Caller.SetupLink.Domain)
 	}
 	if mode != domains.ModeName(d.Mode) {
 		if !h.visits.may(visitWay, d.ID, wayPause, h.now()) {
-			return nil, request.Problem(http.StatusTooManyRequests, api.CodeBusy, "mode", "it was changed a moment ago: try again in %s", wayPause).With("Retry-After", "5")
+			return nil, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "mode", "it was changed a moment ago: try again in %s", wayPause).WithHeader("Retry-After", "5")
 		}
-		if wait := h.affordChange(request.From(ctx).Machine, d.Tenant); wait > 0 {
-			return nil, request.Problem(http.StatusTooManyRequests, api.CodeBusy, "mode", "too many customers change it at the same time: try again in %s", wait).
-				With("Retry-After", fmt.Sprint(int(wait.Seconds())))
+		if wait := h.affordChange(request.FromContext(ctx).State, d.Tenant); wait > 0 {
+			return nil, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "mode", "too many customers change it at the same time: try again in %s", wait).
+				WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 		}
-		if err := h.domains.ChangeMode(ctx, request.Wait{}, "chosen on the set-up page", d, mode); err != nil {
+		if err := h.domains.ChangeMode(ctx, request.WaitParam{}, "chosen on the set-up page", d, mode); err != nil {
 			return nil, err
 		}
 	}
@@ -247,18 +247,18 @@ func (h *API) setupWay(ctx context.Context, mode string) (*setupReply, error) {
 
 // wantLink tells the platform that a customer needs a new link.
 func (h *API) wantLink(ctx context.Context) error {
-	d, ok := request.From(ctx).Machine.Domain(request.From(ctx).Who.Link.Domain)
+	d, ok := request.FromContext(ctx).State.Domain(request.FromContext(ctx).Caller.SetupLink.Domain)
 	if !ok {
-		return domains.RemovedMeanwhile(request.From(ctx).Who.Link.Domain)
+		return domains.ConcurrentDeletionError(request.FromContext(ctx).Caller.SetupLink.Domain)
 	}
-	if d.WantsLink(h.now().Unix()) {
+	if d.RequestedLinkRecently(h.now().Unix()) {
 		return nil
 	}
-	if wait := h.affordChange(request.From(ctx).Machine, d.Tenant); wait > 0 {
-		return request.Problem(http.StatusTooManyRequests, api.CodeBusy, "", "too many customers ask at the same time: try again in %s", wait).
-			With("Retry-After", fmt.Sprint(int(wait.Seconds())))
+	if wait := h.affordChange(request.FromContext(ctx).State, d.Tenant); wait > 0 {
+		return request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "too many customers ask at the same time: try again in %s", wait).
+			WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 	}
-	_, err := h.Write(ctx, request.Wait{}, "asked for on the set-up page", state.WantLink{Domain: d.ID})
+	_, err := h.Write(ctx, request.WaitParam{}, "asked for on the set-up page", state.RequestSetupLink{Domain: d.ID})
 	return err
 }
 
@@ -266,10 +266,10 @@ const changesOfCustomers = "customers of "
 
 // affordChange charges a change to all customers of a tenant together, or says how long there will be none. Each change is
 // kept, and needs new keys. The tenant can make a link for each of its domains, so a pace for each is not enough.
-func (h *API) affordChange(m state.Machine, tenant string) (wait time.Duration) {
+func (h *API) affordChange(m state.State, tenant string) (wait time.Duration) {
 	of, ok := m.Accounts().Tenant(tenant)
 	if !ok {
 		return 0
 	}
-	return h.allowed.Pay(changesOfCustomers, 1, of, 1, false, h.now())
+	return h.allowed.SpendTenant(changesOfCustomers, 1, of, 1, false, h.now())
 }

@@ -28,29 +28,29 @@ import (
 func TestThePageSaysWhoWillSendAsWhat(t *testing.T) {
 	h := newHouse(t)
 	h.DNS.Server = "ns1.dns-parking.com"
-	d := h.Customer("acme", "send.customer.example", "delegated")
-	h.Must(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"labels":{"plan":"secret"}}`)
-	h.Must(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"frames":["https://app.acme.example"]}`)
-	s := h.SetupPage()
+	d := h.AddDomainWithLink("acme", "send.customer.example", "delegated")
+	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"labels":{"plan":"secret"}}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"frames":["https://app.acme.example"]}`)
+	s := h.GetSetup()
 	if s.Preflight == nil || s.Preflight.Zone != "customer.example" {
 		t.Errorf("the pre-flight on the first page: %+v", s.Preflight)
 	}
 	if s.Account != "Acme" || s.SendsAs != "customer.example" || s.Zone != "customer.example" ||
-		!slices.Equal(s.Ways, []string{"delegated", "cname"}) || !slices.Equal(s.Frames, []string{"https://app.acme.example"}) || len(s.Domain.Labels) > 0 || s.Domain.Pool != "" {
+		!slices.Equal(s.Modes, []string{"delegated", "cname"}) || !slices.Equal(s.FrameAncestors, []string{"https://app.acme.example"}) || len(s.Domain.Labels) > 0 || s.Domain.Pool != "" {
 		t.Errorf("%+v", s)
 	}
-	if id, _ := state.ParseID(d.ID); !slices.Contains(h.Soon, id) {
+	if id, _ := state.ParseID(d.ID); !slices.Contains(h.RequestedChecks, id) {
 		t.Error("nobody checks the customer's DNS")
 	}
-	soon := len(h.Soon)
+	soon := len(h.RequestedChecks)
 	for range 5 {
-		s = h.SetupPage()
+		s = h.GetSetup()
 	}
-	if len(h.Soon) != soon {
+	if len(h.RequestedChecks) != soon {
 		t.Error("each request asks the leader for a DNS check")
 	}
-	if s.Provider != "Hostinger" || s.Panel == nil || s.Panel.Help == "" || s.Panel.Fields["CNAME"] != "Target" || !s.Panel.NoDelegation {
-		t.Errorf("the provider: %q, %+v", s.Provider, s.Panel)
+	if s.Provider != "Hostinger" || s.ProviderHints == nil || s.ProviderHints.HelpURL == "" || s.ProviderHints.FieldLabels["CNAME"] != "Target" || !s.ProviderHints.NoDelegation {
+		t.Errorf("the provider: %q, %+v", s.Provider, s.ProviderHints)
 	}
 }
 
@@ -69,16 +69,16 @@ func TestAClaimLearnsOfNobodyElse(t *testing.T) {
 	} {
 		t.Run(c.name+" beside "+c.other, func(t *testing.T) {
 			h := newHouse(t)
-			h.Customer("acme", c.name, "cname")
-			before := h.SetupPage()
-			h.Claim("globex", c.other, "cname")
-			h.FindRecords(c.other, "globex")
-			if s := h.SetupPage(); s.Other || !slices.EqualFunc(s.Domain.Records, before.Domain.Records, func(a, b api.Record) bool { return a.Name == b.Name && a.Value == b.Value }) && c.name != c.other {
+			h.AddDomainWithLink("acme", c.name, "cname")
+			before := h.GetSetup()
+			h.AddDomain("globex", c.other, "cname")
+			h.ObserveAllRecords(c.other, "globex")
+			if s := h.GetSetup(); s.HasOtherAccount || !slices.EqualFunc(s.Domain.Records, before.Domain.Records, func(a, b api.Record) bool { return a.Name == b.Name && a.Value == b.Value }) && c.name != c.other {
 				t.Errorf("before: %+v\nafter another tenant's domain was verified: %+v", before, s)
 			}
-			h.FindRecords(c.name, "acme")
-			if s := h.SetupPage(); s.Other != c.same {
-				t.Errorf("both are verified, and the page says of another account: %t", s.Other)
+			h.ObserveAllRecords(c.name, "acme")
+			if s := h.GetSetup(); s.HasOtherAccount != c.same {
+				t.Errorf("both are verified, and the page says of another account: %t", s.HasOtherAccount)
 			}
 		})
 	}
@@ -87,30 +87,30 @@ func TestAClaimLearnsOfNobodyElse(t *testing.T) {
 // TestThePageShowsWhatIsThereNow has DNS checks whose bad news the domain's status does not follow yet.
 func TestThePageShowsWhatIsThereNow(t *testing.T) {
 	h := newHouse(t)
-	h.Customer("acme", "send.customer.example", "delegated")
-	records := h.SetupPage().Domain.Records
-	check := leader.DNSCheckState{At: h.Now.Unix() + 60, Next: h.Now.Unix() + 120}
+	h.AddDomainWithLink("acme", "send.customer.example", "delegated")
+	records := h.GetSetup().Domain.Records
+	check := leader.DNSCheckStatus{CheckedAt: h.Now.Unix() + 60, NextCheckAt: h.Now.Unix() + 120}
 	check.Records = slices.Grow(check.Records, 2)[:2]
-	check.Records[0].Status, check.Records[0].Name, check.Records[0].Value = state.Found, records[0].Name, records[0].Value
+	check.Records[0].Status, check.Records[0].Name, check.Records[0].Value = state.StatusFound, records[0].Name, records[0].Value
 	check.Records[1].Name, check.Records[1].Value = records[1].Name, records[1].Value
 	other := check
 	other.Records = slices.Clone(check.Records)
 	other.Records[1].Value = "k1.p-dns.test."
-	check.Records[1].Status, check.Records[1].Fix, check.Records[1].Advice = state.Wrong, "value", i18n.Message{Text: "Change it."}
+	check.Records[1].Status, check.Records[1].Fix, check.Records[1].Advice = state.StatusWrong, "value", i18n.Message{Text: "Change it."}
 	for name, c := range map[string]struct {
-		check leader.DNSCheckState
+		check leader.DNSCheckStatus
 		want  [2]string
 	}{
 		"one right, one wrong":    {check, [2]string{"found", "wrong"}},
-		"nobody answers":          {leader.DNSCheckState{At: check.At, Next: check.Next, Silent: []string{"ns1.customer.example"}}, [2]string{"unknown", "unknown"}},
+		"nobody answers":          {leader.DNSCheckStatus{CheckedAt: check.CheckedAt, NextCheckAt: check.NextCheckAt, UnreachableServers: []string{"ns1.customer.example"}}, [2]string{"unknown", "unknown"}},
 		"another kind of records": {other, [2]string{"unknown", "unknown"}},
 	} {
 		h.Mutex.Lock()
 		h.LastCheck = c.check
 		h.Mutex.Unlock()
-		if r := h.SetupPage().Domain.Records; r[0].Status != c.want[0] || r[1].Status != c.want[1] || (r[1].Fix == "value") != (r[1].Status == "wrong") {
+		if r := h.GetSetup().Domain.Records; r[0].Status != c.want[0] || r[1].Status != c.want[1] || (r[1].Fix == "value") != (r[1].Status == "wrong") {
 			t.Errorf("%s: %+v", name, r)
-		} else if silent := c.check.Silent != nil; silent != strings.Contains(r[0].Advice, "ask your DNS provider") {
+		} else if silent := c.check.UnreachableServers != nil; silent != strings.Contains(r[0].Advice, "ask your DNS provider") {
 			t.Errorf("%s: the customer reads %q", name, r[0].Advice)
 		}
 	}
@@ -118,9 +118,9 @@ func TestThePageShowsWhatIsThereNow(t *testing.T) {
 
 func TestTheCustomerChoosesTheWay(t *testing.T) {
 	h := newHouse(t)
-	d := h.Customer("acme", "send.customer.example", "delegated")
+	d := h.AddDomainWithLink("acme", "send.customer.example", "delegated")
 	a := h.As("link", "PUT", "/v1/setup/way", `{"mode":"cname"}`)
-	if s := servertest.Read[api.Setup](h, a); a.Code != http.StatusOK || s.Domain.Mode != "cname" || s.Domain.ID != d.ID || s.Domain.Records[0].Type != "CNAME" {
+	if s := servertest.Decode[api.Setup](h, a); a.Code != http.StatusOK || s.Domain.Mode != "cname" || s.Domain.ID != d.ID || s.Domain.Records[0].Type != "CNAME" {
 		t.Fatalf("%d %s", a.Code, a.Body)
 	}
 	if a := h.As("link", "PUT", "/v1/setup/way", `{"mode":"delegated"}`); a.Code != http.StatusTooManyRequests {
@@ -138,19 +138,19 @@ func TestTheCustomerChoosesTheWay(t *testing.T) {
 		}
 	}
 	// The platform changes it by the API.
-	if a := h.As("tenant:acme", "PATCH", "/v1/domains/"+d.ID, `{"mode":"delegated"}`); a.Code != http.StatusOK || servertest.Read[api.Domain](h, a).Mode != "delegated" {
+	if a := h.As("tenant:acme", "PATCH", "/v1/domains/"+d.ID, `{"mode":"delegated"}`); a.Code != http.StatusOK || servertest.Decode[api.Domain](h, a).Mode != "delegated" {
 		t.Errorf("by PATCH: %d %s", a.Code, a.Body)
 	}
-	if a := h.Ask("PATCH", "/v1/domains/"+d.ID, `{"mode":"cname","pool":"both"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "mode" {
+	if a := h.Do("PATCH", "/v1/domains/"+d.ID, `{"mode":"cname","pool":"both"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "mode" {
 		t.Errorf("with another change: %d %s", a.Code, a.Body)
 	}
-	h.Customer("acme", "whole.example", "cname")
-	if s := h.SetupPage(); !slices.Equal(s.Ways, []string{"delegated", "cname"}) {
-		t.Errorf("a registered domain can be set up as %v", s.Ways)
+	h.AddDomainWithLink("acme", "whole.example", "cname")
+	if s := h.GetSetup(); !slices.Equal(s.Modes, []string{"delegated", "cname"}) {
+		t.Errorf("a registered domain can be set up as %v", s.Modes)
 	}
-	h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses","own_from":true}`)
-	if s := h.SetupPage(); !slices.Equal(s.Ways, []string{"cname"}) {
-		t.Errorf("the vendor refuses mail from a name above the delegated one, and the page offers %v", s.Ways)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"vendor":"ses","own_from":true}`)
+	if s := h.GetSetup(); !slices.Equal(s.Modes, []string{"cname"}) {
+		t.Errorf("the vendor refuses mail from a name above the delegated one, and the page offers %v", s.Modes)
 	}
 	if a := h.As("link", "PUT", "/v1/setup/way", `{"mode":"delegated"}`); a.Code != http.StatusUnprocessableEntity {
 		t.Errorf("the customer delegates a name all the same: %d %s", a.Code, a.Body)
@@ -159,14 +159,14 @@ func TestTheCustomerChoosesTheWay(t *testing.T) {
 
 func TestADNSCheckFindsTheRecordsAndHasAPace(t *testing.T) {
 	h := newHouse(t)
-	d := h.Customer("acme", "send.customer.example", "delegated")
+	d := h.AddDomainWithLink("acme", "send.customer.example", "delegated")
 	check := func() api.Setup {
 		t.Helper()
 		a := h.As("link", "POST", "/v1/setup/check", "")
 		if a.Code != http.StatusOK {
 			t.Fatalf("%d %s", a.Code, a.Body)
 		}
-		return servertest.Read[api.Setup](h, a)
+		return servertest.Decode[api.Setup](h, a)
 	}
 	if s := check(); s.Domain.State != "pending" || s.Domain.Records[0].Status != "missing" || s.Domain.DNSCheck == nil {
 		t.Errorf("nothing is there: %+v", s.Domain)
@@ -178,7 +178,7 @@ func TestADNSCheckFindsTheRecordsAndHasAPace(t *testing.T) {
 		t.Error("a second check came at once")
 	}
 	h.SetTime(h.Now.Add(setup.CheckPause))
-	if s := check(); s.Domain.State != "verified" || s.Domain.Records[0].Status != "found" || !slices.Equal(s.Ways, []string{"delegated"}) || s.Preflight != nil {
+	if s := check(); s.Domain.State != "verified" || s.Domain.Records[0].Status != "found" || !slices.Equal(s.Modes, []string{"delegated"}) || s.Preflight != nil {
 		t.Errorf("the records are there: %+v", s)
 	}
 	h.Now, h.DNS.Err = h.Now.Add(setup.CheckPause), fmt.Errorf("time-out")
@@ -196,37 +196,37 @@ func TestThePageAsksForTheRestOfAVerifiedDomain(t *testing.T) {
 	}{{"delegated", 2}, {"cname", 5}} {
 		t.Run(c.mode, func(t *testing.T) {
 			h := newHouse(t)
-			records := h.Customer("acme", "send.customer.example", c.mode).Records
+			records := h.AddDomainWithLink("acme", "send.customer.example", c.mode).Records
 			if len(records) != c.count {
 				t.Fatalf("%+v", records)
 			}
-			h.DNS.Aliases = map[string]string{}
+			h.DNS.CNAMEs = map[string]string{}
 			for i, r := range records {
 				if c.mode == "cname" {
-					h.DNS.Aliases[r.Name] = r.Value
+					h.DNS.CNAMEs[r.Name] = r.Value
 				} else {
 					h.DNS.NS = append(h.DNS.NS, servertest.MustName(r.Value))
 				}
 				h.SetTime(h.Now.Add(setup.CheckPause))
-				checked := servertest.Read[api.Setup](h, h.As("link", "POST", "/v1/setup/check", ""))
+				checked := servertest.Decode[api.Setup](h, h.As("link", "POST", "/v1/setup/check", ""))
 				told := 0
-				for _, e := range servertest.Read[api.Timeline](h, h.Must(http.StatusOK, "GET", "/v1/domains/"+checked.Domain.ID+"/timeline", "")).Changes {
+				for _, e := range servertest.Decode[api.Timeline](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+checked.Domain.ID+"/timeline", "")).Changes {
 					if e.Type == "domain.verified" || e.Type == "domain.dns_changed" {
 						told++
 					}
 				}
-				if now := servertest.Read[api.Domain](h, h.Must(http.StatusOK, "GET", "/v1/domains/"+checked.Domain.ID, "")); told != i+1 || now.Done != (i+1 == len(records)) {
-					t.Errorf("%d records are there: %d events, done %t", i+1, told, now.Done)
+				if now := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+checked.Domain.ID, "")); told != i+1 || now.SetupDone != (i+1 == len(records)) {
+					t.Errorf("%d records are there: %d events, done %t", i+1, told, now.SetupDone)
 				}
-				for what, s := range map[string]api.Setup{"the check": checked, "the page after it": h.SetupPage()} {
+				for what, s := range map[string]api.Setup{"the check": checked, "the page after it": h.GetSetup()} {
 					found := 0
 					for _, r := range s.Domain.Records {
 						if r.Status == "found" {
 							found++
 						}
 					}
-					if s.Domain.State != "verified" || found != i+1 || s.Domain.Done != (found == len(records)) {
-						t.Errorf("%d records are there: %s says %s, %d found, done %t", i+1, what, s.Domain.State, found, s.Domain.Done)
+					if s.Domain.State != "verified" || found != i+1 || s.Domain.SetupDone != (found == len(records)) {
+						t.Errorf("%d records are there: %s says %s, %d found, done %t", i+1, what, s.Domain.State, found, s.Domain.SetupDone)
 					}
 				}
 			}
@@ -239,12 +239,12 @@ func TestTheStepsAreThoseOfThePage(t *testing.T) {
 	for _, mode := range []string{"delegated", "cname"} {
 		h := newHouse(t)
 		h.DNS.Server = "ns1.gandi.net"
-		d := h.Customer("acme", "send.customer.example", mode)
-		want, err := snippet.Write(h.SetupPage(), "text", snippet.Options{})
+		d := h.AddDomainWithLink("acme", "send.customer.example", mode)
+		want, err := snippet.Render(h.GetSetup(), "text", snippet.Options{})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := servertest.Read[api.Snippet](h, h.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet", "")).Text; got != want || !strings.Contains(got, "send mail as customer.example\n") {
+		if got := servertest.Decode[api.Snippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet", "")).Text; got != want || !strings.Contains(got, "send mail as customer.example\n") {
 			t.Errorf("%s: the page has\n%s\nand the API\n%s", mode, want, got)
 		}
 	}
@@ -255,11 +255,11 @@ func TestAdviceHasAFinalDotOnlyWhereTheProviderNeedsIt(t *testing.T) {
 	for server, dot := range map[string]bool{"ns1.gandi.net": true, "ns1.dns-parking.com": false} {
 		h := newHouse(t)
 		h.DNS.Server = server
-		h.Customer("acme", "send.customer.example", "delegated")
-		s := servertest.Read[api.Setup](h, h.As("link", "POST", "/v1/setup/check", ""))
+		h.AddDomainWithLink("acme", "send.customer.example", "delegated")
+		s := servertest.Decode[api.Setup](h, h.As("link", "POST", "/v1/setup/check", ""))
 		for _, r := range s.Domain.Records {
-			if value := r.AdviceData.Values["value"]; strings.HasSuffix(value, ".") != dot || !strings.HasSuffix(r.Advice, value) || s.FinalDot != dot {
-				t.Errorf("%s: final_dot is %t, and the customer reads %q", server, s.FinalDot, r.Advice)
+			if value := r.AdviceData.Values["value"]; strings.HasSuffix(value, ".") != dot || !strings.HasSuffix(r.Advice, value) || s.NeedsTrailingDot != dot {
+				t.Errorf("%s: final_dot is %t, and the customer reads %q", server, s.NeedsTrailingDot, r.Advice)
 			}
 		}
 	}
@@ -267,7 +267,7 @@ func TestAdviceHasAFinalDotOnlyWhereTheProviderNeedsIt(t *testing.T) {
 
 func TestAppearanceIsCheckedBeforeCustomersSeeIt(t *testing.T) {
 	h := newHouse(t)
-	if a := servertest.Read[api.Appearance](h, h.As("", "GET", "/v1/appearance", "")); a.Name != "K" || a.Color != setup.UsualColor {
+	if a := servertest.Decode[api.Appearance](h, h.As("", "GET", "/v1/appearance", "")); a.Name != "K" || a.Color != setup.UsualColor {
 		t.Errorf("before anybody chose: %+v", a)
 	}
 	logo := func(width, height int) string {
@@ -275,24 +275,24 @@ func TestAppearanceIsCheckedBeforeCustomersSeeIt(t *testing.T) {
 		if err := png.Encode(&b, image.NewGray(image.Rect(0, 0, width, height))); err != nil {
 			t.Fatal(err)
 		}
-		return api.LogoPNG + base64.StdEncoding.EncodeToString(b.Bytes())
+		return api.LogoPNGPrefix + base64.StdEncoding.EncodeToString(b.Bytes())
 	}
 	good := api.Appearance{
-		Name: "Acmé", Color: "#1d56c9", Logo: logo(64, 64), Home: "https://acme.example/", Return: "https://app.acme.example/mail?x=1", Help: "help@acme.example",
-		Lead: "It is yours.", LeadLanguage: "en", Address: "https://setup.acme.example/",
+		Name: "Acmé", Color: "#1d56c9", Logo: logo(64, 64), HomeURL: "https://acme.example/", ReturnURL: "https://app.acme.example/mail?x=1", Help: "help@acme.example",
+		Tagline: "It is yours.", TaglineLanguage: "en", Address: "https://setup.acme.example/",
 	}
-	h.Must(http.StatusOK, "PATCH", "/v1/appearance", servertest.JSONText(t, good))
-	is := servertest.Read[api.Appearance](h, h.As("", "GET", "/v1/appearance", ""))
+	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", servertest.MustJSON(t, good))
+	is := servertest.Decode[api.Appearance](h, h.As("", "GET", "/v1/appearance", ""))
 	if good.Address = "https://setup.acme.example"; is != good {
 		t.Errorf("got %+v", is)
 	}
-	h.Must(http.StatusOK, "PATCH", "/v1/appearance", `{"lead":""}`) // a client knows only some fields
-	is = servertest.Read[api.Appearance](h, h.As("", "GET", "/v1/appearance", ""))
-	if good.Lead, good.LeadLanguage = "", ""; is != good {
+	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"lead":""}`) // a client knows only some fields
+	is = servertest.Decode[api.Appearance](h, h.As("", "GET", "/v1/appearance", ""))
+	if good.Tagline, good.TaglineLanguage = "", ""; is != good {
 		t.Errorf("one text was removed: %+v", is)
 	}
-	d := h.Live("acme", "send.customer.example")
-	made := servertest.Read[map[string]any](h, h.Must(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/links", `{}`))
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	made := servertest.Decode[map[string]any](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/links", `{}`))
 	if url := made["url"].(string); url != "https://setup.acme.example/s/"+made["secret"].(string) {
 		t.Errorf("the link is %s", url)
 	}
@@ -304,22 +304,22 @@ func TestAppearanceIsCheckedBeforeCustomersSeeIt(t *testing.T) {
 		{"name", func(a *api.Appearance) { a.Name = "a\nb" }},
 		{"color", func(a *api.Appearance) { a.Color = "red" }},
 		{"color", func(a *api.Appearance) { a.Color = "#1d56c9;}" }},
-		{"home", func(a *api.Appearance) { a.Home = "javascript:alert(1)" }},
-		{"home", func(a *api.Appearance) { a.Home = "http://acme.example/" }},
-		{"return", func(a *api.Appearance) { a.Return = "https://user@acme.example/" }},
-		{"return", func(a *api.Appearance) { a.Return = "//acme.example/" }},
+		{"home", func(a *api.Appearance) { a.HomeURL = "javascript:alert(1)" }},
+		{"home", func(a *api.Appearance) { a.HomeURL = "http://acme.example/" }},
+		{"return", func(a *api.Appearance) { a.ReturnURL = "https://user@acme.example/" }},
+		{"return", func(a *api.Appearance) { a.ReturnURL = "//acme.example/" }},
 		{"help", func(a *api.Appearance) { a.Help = "help@acme.example?bcc=x@y.example" }},
 		{"help", func(a *api.Appearance) { a.Help = "ask us" }},
 		{"address", func(a *api.Appearance) { a.Address = "https://acme.example/setup" }},
 		{"address", func(a *api.Appearance) { a.Address = "acme.example" }},
-		{"lead_language", func(a *api.Appearance) { a.Lead, a.LeadLanguage = "It is yours.", "" }},
-		{"lead_language", func(a *api.Appearance) { a.Lead, a.LeadLanguage = "It is yours.", "tlh" }},
+		{"lead_language", func(a *api.Appearance) { a.Tagline, a.TaglineLanguage = "It is yours.", "" }},
+		{"lead_language", func(a *api.Appearance) { a.Tagline, a.TaglineLanguage = "It is yours.", "tlh" }},
 		{"logo", func(a *api.Appearance) { a.Logo = "https://acme.example/logo.png" }},
 		{"logo", func(a *api.Appearance) { a.Logo = logo(32, 64) }},
 	} {
 		a := good
 		bad.change(&a)
-		if r := h.Ask("PATCH", "/v1/appearance", servertest.JSONText(t, a)); r.Code != http.StatusUnprocessableEntity || r.Problem.Field != bad.field {
+		if r := h.Do("PATCH", "/v1/appearance", servertest.MustJSON(t, a)); r.Code != http.StatusUnprocessableEntity || r.Problem.Field != bad.field {
 			t.Errorf("%+v: %d %s", a, r.Code, r.Body)
 		}
 	}
@@ -331,13 +331,13 @@ func TestFramesAreOriginsAndNothingElse(t *testing.T) {
 		"", "*", "'none'", "https:", "https://", "https://*.acme.example", "https://acme.example/", "https://acme.example; script-src *", "https://acme.example https://b.example",
 		"http://acme.example", "https://ACME.example", "https://acme.example:", "https://u@acme.example", "https://acme.example?x", "https://acme.example,b",
 	} {
-		if a := h.Ask("PATCH", "/v1/tenants/acme", servertest.JSONText(t, map[string]any{"frames": []string{"https://good.example", bad}})); a.Code != http.StatusUnprocessableEntity || !strings.HasPrefix(a.Problem.Field, "frames") {
+		if a := h.Do("PATCH", "/v1/tenants/acme", servertest.MustJSON(t, map[string]any{"frames": []string{"https://good.example", bad}})); a.Code != http.StatusUnprocessableEntity || !strings.HasPrefix(a.Problem.Field, "frames") {
 			t.Errorf("%q: %d %s", bad, a.Code, a.Body)
 		}
 	}
 	good := []string{"https://app.acme.example", "https://app.acme.example:8443", "http://127.0.0.1:3000", "http://localhost:3000"}
-	a := h.Must(http.StatusOK, "PATCH", "/v1/tenants/acme", servertest.JSONText(t, map[string]any{"frames": good}))
-	if got := servertest.Read[api.Tenant](h, a).Frames; !slices.Equal(got, good) {
+	a := h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", servertest.MustJSON(t, map[string]any{"frames": good}))
+	if got := servertest.Decode[api.Tenant](h, a).FrameAncestors; !slices.Equal(got, good) {
 		t.Errorf("frames %q", got)
 	}
 }
@@ -345,11 +345,11 @@ func TestFramesAreOriginsAndNothingElse(t *testing.T) {
 // Nobody has to allow the platform's own site for each tenant.
 func TestThePlatformsSiteShowsThePagesOfAllTenants(t *testing.T) {
 	h := newHouse(t)
-	h.Must(http.StatusOK, "PATCH", "/v1/appearance", `{"return":"https://app.p-dns.test/domains?from=authd"}`)
-	h.Must(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"frames":["https://app.globex.example","https://app.p-dns.test"]}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"return":"https://app.p-dns.test/domains?from=authd"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"frames":["https://app.globex.example","https://app.p-dns.test"]}`)
 	for tenant, want := range map[string]string{"acme": "https://app.p-dns.test", "globex": "https://app.globex.example https://app.p-dns.test"} {
-		h.Claim(tenant, tenant+".example", "cname")
-		if got := strings.Join(servertest.Read[api.Setup](h, h.Visit(h.Link(tenant+".example"))).Frames, " "); got != want {
+		h.AddDomain(tenant, tenant+".example", "cname")
+		if got := strings.Join(servertest.Decode[api.Setup](h, h.RequestSetup(h.AddSetupLink(tenant+".example"))).FrameAncestors, " "); got != want {
 			t.Errorf("%s: %s", tenant, got)
 		}
 	}
@@ -357,16 +357,16 @@ func TestThePlatformsSiteShowsThePagesOfAllTenants(t *testing.T) {
 
 // slowFor is a customer's DNS that keeps the questions of one tenant waiting.
 type slowFor struct {
-	*servertest.Customers
+	*servertest.FakeCustomerDNS
 	tenant string
 	end    chan struct{}
 }
 
-func (s slowFor) Trace(ctx context.Context, r dnsprobe.Request) ([]dnsprobe.Trace, error) {
+func (s slowFor) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
 	if r.Tenant == s.tenant {
 		<-s.end
 	}
-	return s.Customers.Trace(ctx, r)
+	return s.FakeCustomerDNS.Trace(ctx, r)
 }
 
 func TestATenantWithSlowNameServersHidesNoWarningFromOthers(t *testing.T) {
@@ -375,40 +375,40 @@ func TestATenantWithSlowNameServersHidesNoWarningFromOthers(t *testing.T) {
 	}
 	h := newHouse(t)
 	slow := slowFor{h.DNS, "acme", make(chan struct{})}
-	h.Configure(func(c *apiserver.Config) { c.Customers = slow })
+	h.Configure(func(c *apiserver.Config) { c.CustomerDNS = slow })
 	defer close(slow.end)
 	few := int64(16)
 	h.Handler.Setup().LimitSurveys(few, time.Millisecond)
 	for i := range few + 4 {
-		h.Customer("acme", fmt.Sprintf("send%d.customer.example", i), "delegated")
-		h.SetupPage()
+		h.AddDomainWithLink("acme", fmt.Sprintf("send%d.customer.example", i), "delegated")
+		h.GetSetup()
 	}
-	h.Customer("globex", "mail.customer.example", "delegated")
-	servertest.Eventually(t, "the pre-flight of another tenant's customer", func() bool { return h.SetupPage().Preflight != nil })
+	h.AddDomainWithLink("globex", "mail.customer.example", "delegated")
+	servertest.Eventually(t, "the pre-flight of another tenant's customer", func() bool { return h.GetSetup().Preflight != nil })
 }
 
 func BenchmarkSetup(b *testing.B) {
 	h := newHouse(&testing.T{})
-	h.Customer("acme", "send.customer.example", "cname")
+	h.AddDomainWithLink("acme", "send.customer.example", "cname")
 	for b.Loop() {
-		h.SetupPage()
+		h.GetSetup()
 	}
 }
 
 // A tenant can make a link for each of its domains. So all its customers together have one share.
 func TestLinksGiveATenantNoMoreThanItsTokens(t *testing.T) {
 	h := newHouse(t)
-	m := h.Machine()
+	m := h.State()
 	acme, _ := m.Accounts().Tenant("acme")
-	h.Handler.Limits().Spend(setup.ChangesOfCustomers+"acme", acme.ChangeLimit(), float64(10*acme.ChangeLimit()), false, h.Now) // by its other customers
-	h.Customer("acme", "send.customer.example", "delegated")
+	h.Handler.RateLimiter().Spend(setup.ChangesOfCustomers+"acme", acme.ChangeLimit(), float64(10*acme.ChangeLimit()), false, h.Now) // by its other customers
+	h.AddDomainWithLink("acme", "send.customer.example", "delegated")
 	if a := h.As("link", "PUT", "/v1/setup/way", `{"mode":"cname"}`); a.Code != http.StatusTooManyRequests {
 		t.Errorf("after many changes by other customers of the tenant: %d %s", a.Code, a.Body)
 	}
 	if a := h.As("tenant:acme", "POST", "/v1/domains", `{"tenant":"acme","domain":"more.customer.example","mode":"cname"}`); a.Code != http.StatusCreated {
 		t.Errorf("the tenant's own token: %d %s", a.Code, a.Body)
 	}
-	h.Customer("globex", "mail.customer.example", "delegated")
+	h.AddDomainWithLink("globex", "mail.customer.example", "delegated")
 	if a := h.As("link", "PUT", "/v1/setup/way", `{"mode":"cname"}`); a.Code != http.StatusOK {
 		t.Errorf("a customer of another tenant: %d %s", a.Code, a.Body)
 	}
@@ -418,14 +418,14 @@ func TestLinksGiveATenantNoMoreThanItsTokens(t *testing.T) {
 func TestThePageChecksAgainWhatWasInTheWay(t *testing.T) {
 	h := newHouse(t)
 	h.DNS.NS = []zone.Name{servertest.MustName("ns1.old-host.example")}
-	h.Customer("acme", "send.customer.example", "delegated")
+	h.AddDomainWithLink("acme", "send.customer.example", "delegated")
 	var s api.Setup
-	servertest.Eventually(t, "the pre-flight", func() bool { s = h.SetupPage(); return s.Preflight != nil })
-	if len(s.Preflight.InTheWay) != 1 {
+	servertest.Eventually(t, "the pre-flight", func() bool { s = h.GetSetup(); return s.Preflight != nil })
+	if len(s.Preflight.ConflictingRecords) != 1 {
 		t.Fatalf("the pre-flight: %+v", s.Preflight)
 	}
 	h.DNS.NS = nil
-	if s = servertest.Read[api.Setup](h, h.As("link", "POST", "/v1/setup/check", "")); s.Preflight == nil || len(s.Preflight.InTheWay) > 0 {
+	if s = servertest.Decode[api.Setup](h, h.As("link", "POST", "/v1/setup/check", "")); s.Preflight == nil || len(s.Preflight.ConflictingRecords) > 0 {
 		t.Errorf("the customer deleted it, and the page says: %+v", s.Preflight)
 	}
 }

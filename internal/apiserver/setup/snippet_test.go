@@ -14,8 +14,8 @@ import (
 func TestSnippetOfAZoneFileHasTheRecords(t *testing.T) {
 	h := newHouse(t)
 	for _, mode := range []string{"delegated", "cname"} {
-		d := h.Claim("acme", "send.initech.example", mode)
-		text := servertest.Read[api.Snippet](h, h.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet?format=zone", "")).Text
+		d := h.AddDomain("acme", "send.initech.example", mode)
+		text := servertest.Decode[api.Snippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet?format=zone", "")).Text
 		var got, want []string
 		for line := range strings.Lines(text) {
 			if f := strings.SplitN(strings.Join(strings.Fields(line), " "), " ", 5); len(f) == 5 && !strings.HasPrefix(line, ";") {
@@ -35,27 +35,27 @@ func TestSnippetOfAZoneFileHasTheRecords(t *testing.T) {
 
 func TestSnippetsAreForWhoSeesTheDomain(t *testing.T) {
 	h := newHouse(t)
-	id := h.Claim("acme", "send.initech.example", "delegated").ID
+	id := h.AddDomain("acme", "send.initech.example", "delegated").ID
 	for scope, status := range map[string]int{"read": 200, "tenant:acme": 200, "tenant:globex": 404, "signer": 403, "backup": 403} {
 		if a := h.As(scope, "GET", "/v1/domains/"+id+"/snippet", ""); a.Code != status {
 			t.Errorf("%s: %d, not %d: %s", scope, a.Code, status, a.Body)
 		}
 	}
-	h.Must(http.StatusUnprocessableEntity, "GET", "/v1/domains/"+id+"/snippet?format=bind", "")
+	h.MustDo(http.StatusUnprocessableEntity, "GET", "/v1/domains/"+id+"/snippet?format=bind", "")
 }
 
 func TestStepsAreInTheLanguageOfTheTenant(t *testing.T) {
 	h := newHouse(t)
-	d := h.Claim("acme", "send.initech.example", "delegated")
+	d := h.AddDomain("acme", "send.initech.example", "delegated")
 	for _, step := range [][3]string{
 		{"", "", "Let K send"}, {"", "?language=fr", "Autoriser K"}, {"de", "", "Erlauben Sie K"}, {"de", "?language=en", "Let K send"},
 	} {
-		h.Must(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"language":"`+step[0]+`"}`)
-		if text := servertest.Read[api.Snippet](h, h.Must(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet"+step[1], "")).Text; !strings.HasPrefix(text, step[2]) {
+		h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"language":"`+step[0]+`"}`)
+		if text := servertest.Decode[api.Snippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/snippet"+step[1], "")).Text; !strings.HasPrefix(text, step[2]) {
 			t.Errorf("%v: %s", step, text)
 		}
 	}
-	if a := h.Ask("GET", "/v1/domains/"+d.ID+"/snippet?language=tlh", ""); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "language" {
+	if a := h.Do("GET", "/v1/domains/"+d.ID+"/snippet?language=tlh", ""); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "language" {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
 }

@@ -18,7 +18,7 @@ import (
 // visits is what a node remembers of set-up pages that are open: what the pre-flight found, and when somebody
 // last asked for a DNS check. Customers decide how often their page is loaded, so each domain has its pace.
 type visits struct {
-	dnsChecks *domains.DNSChecks
+	dnsChecks *domains.DNSChecker
 	oneClick  *oneClick
 	now       func() time.Time
 	patience  time.Duration // how long a page waits for its pre-flight; usually preflightPatience
@@ -26,7 +26,7 @@ type visits struct {
 	mu      sync.Mutex // guards what follows
 	last    map[visit]time.Time
 	surveys map[surveyed]*survey
-	flights *fairqueue.Room // the customers' name servers decide how long a pre-flight takes
+	flights *fairqueue.Semaphore // the customers' name servers decide how long a pre-flight takes
 }
 
 // visit is what somebody asks for a domain.
@@ -124,7 +124,7 @@ func (v *visits) survey(ctx context.Context, d *state.Domain) survey {
 // prepare begins the pre-flight of a link that was just made: many customers open it at once. A tenant that makes thousands of links has one
 // pre-flight at a time, because most of these links are opened much later.
 func (v *visits) prepare(ctx context.Context, d *state.Domain) {
-	if v.flights.Of(cmp.Or(request.ShareOf(v.dnsChecks.Replica.Machine(), d.Tenant), d.Tenant)) == 0 {
+	if v.flights.HeldBy(cmp.Or(request.TenantBucket(v.dnsChecks.Replica.State(), d.Tenant), d.Tenant)) == 0 {
 		v.begin(ctx, d)
 	}
 }
@@ -143,11 +143,11 @@ func (v *visits) begin(ctx context.Context, d *state.Domain) survey {
 		s = &survey{}
 		v.surveys[key] = s
 	}
-	m, ctx := v.dnsChecks.Replica.Machine(), context.WithoutCancel(ctx)
+	m, ctx := v.dnsChecks.Replica.State(), context.WithoutCancel(ctx)
 	_, may := m.Nodes().Secret(connectSecret)
-	share := request.ShareOf(m, d.Tenant)
-	share, kept := request.PartOf(share, share, d.Tenant)
-	if now.Before(s.next) && may == s.key || !v.flights.TakeBut(kept*v.flights.Limit()/4, share, 1) {
+	share := request.TenantBucket(m, d.Tenant)
+	share, kept := request.TenantQuota(share, share, d.Tenant)
+	if now.Before(s.next) && may == s.key || !v.flights.TryAcquireReserving(kept*v.flights.Limit()/4, share, 1) {
 		return *s
 	}
 	s.next, s.key = now.Add(surveyTime), may
@@ -167,8 +167,8 @@ func (v *visits) begin(ctx context.Context, d *state.Domain) survey {
 			s.offer = o
 		}
 		defer v.mu.Unlock()
-		v.flights.Give(share, 1)
-		if s.next = v.now().Add(surveyAgain); err == nil && found.Clear() { // who deletes what is in the way wants to see that
+		v.flights.Release(share, 1)
+		if s.next = v.now().Add(surveyAgain); err == nil && found.IsConflictFree() { // who deletes what is in the way wants to see that
 			s.next = v.now().Add(surveyLife)
 		}
 	}()
@@ -176,16 +176,16 @@ func (v *visits) begin(ctx context.Context, d *state.Domain) survey {
 }
 
 // recheck takes the pre-flight again, if the last one found records in the way: the customer may have deleted them.
-func (v *visits) recheck(ctx context.Context, m state.Machine, d *state.Domain) {
+func (v *visits) recheck(ctx context.Context, m state.State, d *state.Domain) {
 	key := surveyed{d.ID, d.Mode}
 	v.mu.Lock()
 	s := v.surveys[key]
-	clear := s == nil || s.found == nil || s.found.Clear()
+	clear := s == nil || s.found == nil || s.found.IsConflictFree()
 	v.mu.Unlock()
 	if clear {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, domains.ProbeTime)
+	ctx, cancel := context.WithTimeout(ctx, domains.DNSCheckTimeout)
 	defer cancel()
 	if found, err := v.surveyNow(ctx, m, d); err == nil {
 		v.mu.Lock()
@@ -195,10 +195,10 @@ func (v *visits) recheck(ctx context.Context, m state.Machine, d *state.Domain) 
 }
 
 // surveySoon takes a pre-flight for a page, once the tenant may ask customers' DNS again.
-func (v *visits) surveySoon(ctx context.Context, m state.Machine, d *state.Domain) (api.Preflight, error) {
+func (v *visits) surveySoon(ctx context.Context, m state.State, d *state.Domain) (api.Preflight, error) {
 	for {
 		found, err := v.surveyNow(ctx, m, d)
-		if p, ok := errors.AsType[*request.Failure](err); !ok || p.Code != api.CodeBusy {
+		if p, ok := errors.AsType[*request.Error](err); !ok || p.Code != api.CodeTooManyRequests {
 			return found, err
 		}
 		select {
@@ -210,8 +210,8 @@ func (v *visits) surveySoon(ctx context.Context, m state.Machine, d *state.Domai
 }
 
 // surveyNow takes a pre-flight for a page.
-func (v *visits) surveyNow(ctx context.Context, m state.Machine, d *state.Domain) (api.Preflight, error) {
-	ctx, asked, err := v.dnsChecks.Begin(ctx, m, d.Tenant, d.ProvenAt != 0)
+func (v *visits) surveyNow(ctx context.Context, m state.State, d *state.Domain) (api.Preflight, error) {
+	ctx, asked, err := v.dnsChecks.AcquireBudget(ctx, m, d.Tenant, d.VerifiedAt != 0)
 	if err != nil {
 		return api.Preflight{}, err
 	}

@@ -14,7 +14,7 @@ import (
 // This file has the platform's accounts at mail vendors. All customers' mail may depend on one.
 
 // MayNotSend says whether a vendor takes no mail from the account, whatever the domain.
-func MayNotSend(v *state.Vendor) bool {
+func IsSendingBlocked(v *state.Vendor) bool {
 	return v.Account.Problem == api.AccountSuspended || v.Account.Problem == api.AccountSandbox
 }
 
@@ -25,17 +25,17 @@ const vendorSilence = 300
 // vendorSilent says whether a vendor's connector stopped reporting, so that nobody knows how its domains stand now.
 func vendorSilent(v *state.Vendor, now int64) bool { return now >= v.ReportedAt+vendorSilence }
 
-func listVendors(m state.Machine, now int64) []api.Vendor {
+func listVendors(m state.State, now int64) []api.Vendor {
 	list := []api.Vendor{}
 	for v := range m.Vendors() {
 		counts := countAtVendor(v, now)
 		one := api.Vendor{
-			Name: v.Name, ReportedAt: request.Moment(v.ReportedAt),
+			Name: v.Name, ReportedAt: request.UnixTime(v.ReportedAt),
 			Ready: counts[api.MailReady], Waiting: counts[api.MailWaiting], Failed: counts[api.MailFailed], Unknown: counts[api.MailUnknown],
-			Silent: vendorSilent(v, now), Account: api.VendorAccount(v.Account), Since: request.MomentOrNil(v.AccountSince),
+			ConnectorUnresponsive: vendorSilent(v, now), Account: api.VendorAccount(v.Account), Since: request.UnixTimeOrNil(v.AccountSince),
 		}
 		if v.Queue.Domains > 0 {
-			one.Queue = &api.VendorQueue{Domains: int(v.Queue.Domains), DoneAt: request.Moment(v.Queue.DoneAt)}
+			one.Queue = &api.VendorQueue{Domains: int(v.Queue.Domains), DoneAt: request.UnixTime(v.Queue.DoneAt)}
 		}
 		list = append(list, one)
 	}
@@ -45,13 +45,13 @@ func listVendors(m state.Machine, now int64) []api.Vendor {
 
 // VendorTrouble is what concerns all domains of an account, and one that stands there in a way. nil: nothing. A vendor signs on for domains
 // that are ready if it only refuses to talk to the connector.
-func VendorTrouble(v *state.Vendor, is state.VendorState, domain string, now int64, who request.Identity) *api.Cause {
+func DiagnoseVendor(v *state.Vendor, is state.VendorState, domain string, now int64, who request.Identity) *api.Diagnosis {
 	why := accountTrouble(v, now, who)
 	switch {
-	case why == nil || why.Code != "connector_silent" && is == state.VendorReady && !MayNotSend(v):
+	case why == nil || why.Code != "connector_silent" && is == state.VendorReady && !IsSendingBlocked(v):
 		return nil
 	case why.Code == "connector_silent" && is == state.VendorReady:
-		why.Message = fmt.Sprintf("The mail vendor %s signed for %s when its connector last reported, at %s. Nobody knows whether it still does.", v.Name, domain, request.Moment(v.ReportedAt).Format(time.RFC3339))
+		why.Message = fmt.Sprintf("The mail vendor %s signed for %s when its connector last reported, at %s. Nobody knows whether it still does.", v.Name, domain, request.UnixTime(v.ReportedAt).Format(time.RFC3339))
 	case why.Code == "connector_silent":
 		why.Message += " So nobody knows whether the vendor signs for " + domain + "."
 	}
@@ -59,29 +59,29 @@ func VendorTrouble(v *state.Vendor, is state.VendorState, domain string, now int
 }
 
 // accountTrouble is what is wrong with a whole account at a mail vendor: its connector is silent, or it has a problem. nil: nothing.
-func accountTrouble(v *state.Vendor, now int64, who request.Identity) *api.Cause {
+func accountTrouble(v *state.Vendor, now int64, who request.Identity) *api.Diagnosis {
 	if vendorSilent(v, now) {
-		return request.Cause("connector_silent", api.WhoOperator, "Start the connector again: systemctl status authd-dns-connector, where it runs, says what is wrong. "+api.LeaveVendor(v.Name),
-			"The connector of the mail vendor %s has been silent since %s.", v.Name, request.Moment(v.ReportedAt).Format(time.RFC3339))
+		return request.Diagnosisf("connector_silent", api.ResponsibleOperator, "Start the connector again: systemctl status authd-dns-connector, where it runs, says what is wrong. "+api.VendorExitAdvice(v.Name),
+			"The connector of the mail vendor %s has been silent since %s.", v.Name, request.UnixTime(v.ReportedAt).Format(time.RFC3339))
 	}
 	problem := v.Account.Problem
 	if problem == "" {
 		return nil
 	}
-	about, do := api.AccountProblem(problem)
+	about, do := api.DescribeAccountProblem(problem)
 	if problem == api.ConnectorStopped {
-		do += " " + api.LeaveVendor(v.Name)
+		do += " " + api.VendorExitAdvice(v.Name)
 	}
 	words := ""
 	if v.Account.Message != "" {
-		words = who.Reason(": " + v.Account.Message) // it may name the platform's account
+		words = who.RedactDetail(": " + v.Account.Message) // it may name the platform's account
 	}
-	return request.Cause("vendor_account", api.WhoOperator, do, "The mail vendor %s %s%s.", v.Name, about, words)
+	return request.Diagnosisf("vendor_account", api.ResponsibleOperator, do, "The mail vendor %s %s%s.", v.Name, about, words)
 }
 
 // NoConnector is why nobody gives a mail vendor its keys.
-func NoConnector(kind string) *api.Cause {
-	return request.Cause("no_connector", api.WhoOperator, "Start the connector: docs/vendors.md, Start the connector.",
+func NoConnectorDiagnosis(kind string) *api.Diagnosis {
+	return request.Diagnosisf("no_connector", api.ResponsibleOperator, "Start the connector: docs/vendors.md, Start the connector.",
 		"Customers send through the mail vendor %s, and no connector has reported from there. So nobody gives the vendor their keys.", kind)
 }
 
@@ -90,26 +90,26 @@ func countAtVendor(v *state.Vendor, now int64) map[string]int {
 	counts := map[string]int{api.MailReady: 0, api.MailWaiting: 0, api.MailFailed: 0, api.MailUnknown: 0}
 	for s := state.VendorReady; s <= state.VendorFailed; s++ {
 		is := s.String()
-		if wrong := VendorTrouble(v, s, "", now, request.Identity{}); wrong != nil {
+		if wrong := DiagnoseVendor(v, s, "", now, request.Identity{}); wrong != nil {
 			is = api.MailFailed
 			if wrong.Code == "connector_silent" {
 				is = api.MailUnknown
 			}
 		}
-		counts[is] += v.Domains[s]
+		counts[is] += v.DomainCounts[s]
 	}
 	return counts
 }
 
 // unattended are the kinds of mail vendors that customers send through, and from which no connector has reported. A pool without
 // domains waits for nobody.
-func unattended(m state.Machine) (kinds []string) {
+func unattended(m state.State) (kinds []string) {
 	hasConnector := map[string]bool{"": true}
 	for v := range m.Vendors() {
 		hasConnector[v.Account.Kind] = true
 	}
-	for p := range m.Zones().Pools() {
-		if !hasConnector[p.Vendor] && p.Domains() > 0 {
+	for p := range m.PlatformConfig().Pools() {
+		if !hasConnector[p.Vendor] && p.DomainCount() > 0 {
 			kinds, hasConnector[p.Vendor] = append(kinds, p.Vendor), true
 		}
 	}
@@ -117,15 +117,15 @@ func unattended(m state.Machine) (kinds []string) {
 }
 
 // WrongAccounts is what is wrong with whole accounts at mail vendors.
-func WrongAccounts(m state.Machine, now int64) (list []api.Wrong) {
+func VendorAccountIssues(m state.State, now int64) (list []api.Issue) {
 	for _, kind := range unattended(m) {
-		list = append(list, api.Wrong{Cause: *NoConnector(kind), Of: kind, Urgency: api.Soon})
+		list = append(list, api.Issue{Diagnosis: *NoConnectorDiagnosis(kind), Subject: kind, Urgency: api.UrgencySoon})
 	}
 	for v := range m.Vendors() {
 		if why := accountTrouble(v, now, request.Identity{}); why != nil {
-			w := api.Wrong{Cause: *why, Of: v.Name, Urgency: api.Soon}
-			if v.Account.Problem == api.AccountSuspended && v.Domains[state.VendorReady] > 0 {
-				w.Urgency = api.Now // otherwise, the vendor goes on signing
+			w := api.Issue{Diagnosis: *why, Subject: v.Name, Urgency: api.UrgencySoon}
+			if v.Account.Problem == api.AccountSuspended && v.DomainCounts[state.VendorReady] > 0 {
+				w.Urgency = api.UrgencyNow // otherwise, the vendor goes on signing
 			}
 			list = append(list, w)
 		}

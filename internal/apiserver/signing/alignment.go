@@ -18,13 +18,13 @@ type alignment struct {
 }
 
 func (h *alignment) Register(to *request.Routes) {
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "check-alignment", Method: http.MethodGet, Path: "/v1/alignment", Tags: []string{"Signing"},
 		Summary: "Check whether a tenant may send a message with these sender domains",
 		Description: "Tenants share SPF addresses, so an unsigned message can pass DMARC as another customer. " +
 			"Ask before you accept a tenant's message, and delay the message if no node answers. " +
 			"The domains of all tenants are protected, even if the token is limited to a tenant or to pools.",
-	}, request.Signer, h.check)
+	}, request.AccessSigner, h.check)
 }
 
 type alignmentQuery struct {
@@ -39,7 +39,7 @@ func (h *alignment) check(ctx context.Context, in *alignmentQuery) (*struct{ Bod
 	if mail.From, err = zone.ParseMailDomain(in.From); err != nil {
 		return nil, request.Invalid("from", "%s", err)
 	}
-	mail.FromOrg, _ = request.Registrable(mail.From)
+	mail.FromOrg, _ = request.LookupRegistrableDomain(mail.From)
 	if in.MailFrom != "" {
 		if mail.MailFrom, err = zone.ParseMailDomain(in.MailFrom); err != nil {
 			return nil, request.Invalid("mail_from", "%s", err)
@@ -47,35 +47,35 @@ func (h *alignment) check(ctx context.Context, in *alignmentQuery) (*struct{ Bod
 	}
 
 	// A domain that this node has not heard of would count as unknown, and could be forged.
-	req := request.From(ctx)
+	req := request.FromContext(ctx)
 	reason := h.behind()
-	if _, ok := req.Machine.Zones().First(); !ok {
+	if _, ok := req.State.PlatformConfig().FirstZone(); !ok {
 		reason = "the cluster has no data yet"
 	}
 	if reason != "" {
-		return nil, request.Problem(http.StatusServiceUnavailable, api.CodeNoLeader, "",
-			"this node may not know the newest domains, so ask another node: %s", reason).With("Retry-After", "5")
+		return nil, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "",
+			"this node may not know the newest domains, so ask another node: %s", reason).WithHeader("Retry-After", "5")
 	}
 
 	tenant := in.Tenant
-	sender, ok := req.Who.SenderOf(tenant)
+	sender, ok := req.Caller.SenderFor(tenant)
 	if !ok {
 		tenant = ""
 	}
 	out := api.Alignment{Result: api.AlignmentForeignFrom}
-	switch req.Machine.CheckAlignment(tenant, mail) {
-	case state.ForeignFrom:
-	case state.ForeignMailFrom:
+	switch req.State.CheckAlignment(tenant, mail) {
+	case state.AlignmentForeignFrom:
+	case state.AlignmentForeignMailFrom:
 		out.Result = api.AlignmentForeignMailFrom
-	case state.OwnFrom:
+	case state.AlignmentOwnFrom:
 		out.Result = api.AlignmentOwn
-	case state.UnknownFrom:
+	case state.AlignmentUnknownFrom:
 		out.Result = api.AlignmentUnknown
 		if tenant == "" {
 			break
 		}
 		// Mail from the tenant's own pending domain waits for its signature.
-		if _, why := req.Machine.SignerFor(mail.From, sender); why != state.NoSigner {
+		if _, why := req.State.SigningDomainFor(mail.From, sender); why != state.UnsignedNoDomain {
 			out.Result = api.AlignmentOwn
 		}
 	}

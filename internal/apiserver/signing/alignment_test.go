@@ -15,15 +15,15 @@ func checkAlignment(t *testing.T, h *house, tenant, from, mailFrom string, want 
 	t.Helper()
 	path := "/v1/alignment?" + url.Values{"tenant": {tenant}, "from": {from}, "mail_from": {mailFrom}}.Encode()
 	a := h.As("signer", "GET", path, "")
-	if a.Code != http.StatusOK || servertest.Read[api.Alignment](t, a).Result != want {
+	if a.Code != http.StatusOK || servertest.Decode[api.Alignment](t, a).Result != want {
 		t.Errorf("GET %s = %d %s, want %s", path, a.Code, a.Body, want)
 	}
 }
 
 func TestAlignmentNormalizesNames(t *testing.T) {
 	h := newHouse(t)
-	h.Live("acme", "send.xn--bcher-kva.example")
-	h.Live("acme", "send.bank.co.uk")
+	h.AddDelegatedDomain("acme", "send.xn--bcher-kva.example")
+	h.AddDelegatedDomain("acme", "send.bank.co.uk")
 	for _, domain := range []string{"xn--bcher-kva.example", "BÜCHER.example", "news.bücher.example.", "bücher。example", "Bank.CO.uk"} {
 		checkAlignment(t, h, "globex", domain, "", api.AlignmentForeignFrom)
 		checkAlignment(t, h, "globex", "unknown.example", domain, api.AlignmentForeignMailFrom)
@@ -38,17 +38,17 @@ func TestAlignmentNormalizesNames(t *testing.T) {
 
 func TestAlignmentIgnoresTokenLimits(t *testing.T) {
 	h := newHouse(t)
-	h.Live("acme", "send.customer.example")
+	h.AddDelegatedDomain("acme", "send.customer.example")
 	for _, tt := range []struct {
 		token accounts.AccessToken
 		owner api.AlignmentResult
 	}{
 		{accounts.AccessToken{Tenant: "globex"}, api.AlignmentForeignFrom},
-		{accounts.AccessToken{Pools: []string{"both"}, ChecksFrom: true}, api.AlignmentOwn},
+		{accounts.AccessToken{Pools: []string{"both"}, EnforcesFrom: true}, api.AlignmentOwn},
 	} {
 		h.Tokens = map[string]string{}
 		tt.token.Scope = accounts.ScopeSigner
-		h.Grant(tt.token)
+		h.AddToken(tt.token)
 		checkAlignment(t, h, "globex", "customer.example", "", api.AlignmentForeignFrom)
 		checkAlignment(t, h, "", "customer.example", "", api.AlignmentForeignFrom)
 		checkAlignment(t, h, "acme", "send.customer.example", "", tt.owner)
@@ -57,21 +57,21 @@ func TestAlignmentIgnoresTokenLimits(t *testing.T) {
 
 func TestAlignmentOfRewritesAndClaims(t *testing.T) {
 	h := notifies(t)
-	h.Signing("signer", "/v1/tenants/acme/dkim/shop.example") // creates acme.notify.example
+	h.GetSigningKeys("signer", "/v1/tenants/acme/dkim/shop.example") // creates acme.notify.example
 	checkAlignment(t, h, "acme", "acme.notify.example", "acme.notify.example", api.AlignmentOwn)
 	checkAlignment(t, h, "acme", "notify.example", "acme.notify.example", api.AlignmentForeignFrom)
 	checkAlignment(t, h, "acme", "globex.notify.example", "acme.notify.example", api.AlignmentForeignFrom)
 	checkAlignment(t, h, "globex", "acme.notify.example", "", api.AlignmentForeignFrom)
 
 	checkAlignment(t, h, "acme", "shop.example", "", api.AlignmentUnknown)
-	h.Claim("acme", "shop.example", "cname")
+	h.AddDomain("acme", "shop.example", "cname")
 	checkAlignment(t, h, "acme", "shop.example", "", api.AlignmentOwn)
 	checkAlignment(t, h, "globex", "shop.example", "", api.AlignmentUnknown)
 }
 
 func TestAlignmentNeedsCurrentData(t *testing.T) {
 	h := newHouse(t)
-	h.Faults = []cluster.Wrong{{Code: "leader", Message: "there is no leader"}}
+	h.NodeIssues = []cluster.Issue{{Code: "leader", Message: "there is no leader"}}
 	if a := h.As("signer", "GET", "/v1/alignment?tenant=acme&from=new.example", ""); a.Code != http.StatusServiceUnavailable {
 		t.Errorf("GET /v1/alignment without a leader = %d %s, want 503", a.Code, a.Body)
 	}

@@ -65,7 +65,7 @@ func signerNode(b *testing.B) (n *cluster.Node, secret string, c *tls.Config) {
 		ClientAuth: tls.RequireAndVerifyClientCert, MinVersion: tls.VersionTLS13}
 	n, err = cluster.Open(cluster.Config{
 		ID: "node-1", DataDir: b.TempDir(), Bind: "127.0.0.1:0", Bootstrap: []cluster.Member{{ID: "node-1", Address: "127.0.0.1:1", Voter: true}},
-		TLS: c, KEKs: keys.NewMemoryKEKs([32]byte{1}), Source: keystest.Source(), Logger: slog.New(slog.DiscardHandler), Now: time.Now, Random: rand.Reader,
+		TLS: c, KEKs: keys.NewMemoryKEKs([32]byte{1}), KeySource: keystest.NewSource(), Logger: slog.New(slog.DiscardHandler), Now: time.Now, Random: rand.Reader,
 	})
 	must(err)
 	must(n.Start())
@@ -76,28 +76,28 @@ func signerNode(b *testing.B) (n *cluster.Node, secret string, c *tls.Config) {
 		time.Sleep(10 * time.Millisecond)
 	}
 	domain, apex := benchName(b, "customer.example"), benchName(b, "p-dns.example")
-	id, err := n.Material.NewID()
+	id, err := n.Keyring.NewID()
 	must(err)
-	active, _, err := n.Material.FirstKeys(ctx, fairqueue.Flow{Share: "acme"}, id, keys.Slots, []keys.Algorithm{keys.RSA2048})
+	active, _, err := n.Keyring.GenerateInitialKeys(ctx, fairqueue.Flow{Bucket: "acme"}, id, keys.FixedSlots, []keys.Algorithm{keys.RSA2048})
 	must(err)
 	secret = "authd_" + strings.Repeat("a", 43)
-	found := state.NoteDNSCheck{ID: id, Records: make([]state.SeenRecord, 5)} // three keys, bounces and links
+	found := state.RecordDNSCheck{ID: id, Records: make([]state.ObservedRecord, 5)} // three keys, bounces and links
 	for i := range found.Records {
-		found.Records[i] = state.SeenRecord{Status: state.Found, Proves: i < 3}
+		found.Records[i] = state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: i < 3}
 	}
 	for _, command := range []state.Command{
 		state.SetSettings{Settings: state.Settings{ClusterID: "bench"}},
-		platform.PutPlatform{Apex: apex, Contact: apex},
+		platform.PutZone{Apex: apex, Contact: apex},
 		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", Policy: keys.DefaultPolicy()}},
 		accounts.AddTenant{ID: "acme", Name: "Acme"},
-		state.AddDomain{ID: id, Name: domain, Mode: zone.CNAME, Tenant: "acme", Pool: "default", Registrable: domain, Active: active},
-		accounts.AddAccessToken{Access: accounts.AccessToken{ID: "mta", Hash: sha256.Sum256([]byte(secret)), Scope: accounts.ScopeSigner, ChecksFrom: true}},
+		state.AddDomain{ID: id, Name: domain, Mode: zone.ModeCNAME, Tenant: "acme", Pool: "default", RegisteredDomain: domain, Active: active},
+		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "mta", Hash: sha256.Sum256([]byte(secret)), Scope: accounts.ScopeSigner, EnforcesFrom: true}},
 		found,
 	} {
 		results, _, err := n.Propose(ctx, cluster.Actor{ID: "bench"}, command)
 		must(err)
-		if results[0].Refusal != nil {
-			b.Fatalf("%T: %v", command, results[0].Refusal)
+		if results[0].Rejection != nil {
+			b.Fatalf("%T: %v", command, results[0].Rejection)
 		}
 	}
 	return n, secret, c
@@ -115,8 +115,8 @@ func benchName(b *testing.B, text string) zone.Name {
 func signerHandler(b *testing.B) (h *apiserver.Handler, secret string, c *tls.Config) {
 	b.Helper()
 	n, secret, c := signerNode(b)
-	h, err := apiserver.New(apiserver.Config{Replica: n, Members: n.Members, Serving: n.Serving, Certificates: n.Certificates, Snapshots: n.Backups, Reads: n.Reads, Material: n.Material, Signatures: noSignatures{}, Usage: n.Usage, Leader: noLeader{}, Logger: slog.New(slog.DiscardHandler), NodeID: "node-1",
-		Now: time.Now, Words: servertest.AllWords(b), Webhooks: apiserver.NewWebhooks(webhook.New(nil, time.Now), n.Material.DerivedKey, time.Now)})
+	h, err := apiserver.New(apiserver.Config{Replica: n, Members: n.Members, Propagation: n.Serving, Certificates: n.Certificates, Snapshots: n.Backups, KeyAccessLog: n.KeyAccessLog, Keyring: n.Keyring, DigestSigner: noSignatures{}, KeyUsage: n.KeyUsage, Leader: noLeader{}, Logger: slog.New(slog.DiscardHandler), NodeID: "node-1",
+		Now: time.Now, Catalog: servertest.LoadCatalog(b), Webhooks: apiserver.NewWebhooks(webhook.New(nil, time.Now), n.Keyring.DerivedKey, time.Now)})
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -124,7 +124,7 @@ func signerHandler(b *testing.B) (h *apiserver.Handler, secret string, c *tls.Co
 }
 
 type (
-	noSignatures struct{ apiserver.Signatures }
+	noSignatures struct{ apiserver.DigestSigner }
 	noLeader     struct{ apiserver.Leader }
 )
 
@@ -297,7 +297,7 @@ func listenTLS(b *testing.B, h http.Handler, c *tls.Config) (*listen.Server, *x5
 			b.Fatal(err)
 		}
 	}
-	s, err := listen.Open(listen.Config{Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, CertFile: filepath.Join(dir, "cert"),
+	s, err := listen.Open(listen.Config{Addrs: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, CertFile: filepath.Join(dir, "cert"),
 		KeyFile: filepath.Join(dir, "key"), Handler: h, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		b.Fatal(err)

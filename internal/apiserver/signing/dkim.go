@@ -31,7 +31,7 @@ type documents struct {
 	replica  Replica
 	give     func(auditlog.KeyRead) error
 	openKey  func(*state.Domain, keys.Key) (*keys.Pair, error)
-	uses     Usage
+	uses     KeyUsage
 	behind   func() string
 	open     *openKeys
 	rewrites *rewrites
@@ -40,14 +40,14 @@ type documents struct {
 }
 
 func (h *documents) Register(to *request.Routes) {
-	document := to.Schema(api.Secret{})
+	document := to.Schema(api.VaultSigningReply{})
 	responses := map[string]*huma.Response{
 		"200": {Description: "Keys. Without selectors: none signs yet, so delay the message", Content: request.JSONContent(document)},
 		"403": {Description: "No token, or not for this", Content: request.JSONContent(to.Schema(api.VaultErrors{}))},
 		"404": {Description: "If the error begins with no_signer: nobody may sign for this name, so refuse the message", Content: request.JSONContent(to.Schema(api.VaultErrors{}))},
 		"503": {Description: "This node cannot say it now: ask another one, or delay the message", Content: request.JSONContent(to.Schema(api.VaultErrors{}))},
 	}
-	to.AddRaw(huma.Operation{
+	to.RegisterRaw(huma.Operation{
 		OperationID: "signing-keys", Method: http.MethodGet, Path: "/v1/dkim/{domain}", Tags: []string{"Signing"},
 		Summary: "The keys that a message From: a domain is signed with now (HashiCorp Vault KV version 1)",
 		Description: "From this node's own state; any node answers, also without a quorum. The customer's DNS decides which domain signs. " +
@@ -55,19 +55,19 @@ func (h *documents) Register(to *request.Routes) {
 			"Refuse a message only if the reply is 404 and its error begins with " + api.CodeNoSigner + ": nobody may sign for this name. Delay it after every other reply " +
 			"without keys, and if there is no reply: the customer's DNS may not have the records yet, or a setting is wrong. The token may also come in X-Vault-Token.",
 		Responses: responses,
-	}, request.Signer|request.OwnTenant, func(w http.ResponseWriter, r *http.Request) { h.document(w, r, r.PathValue("domain"), "") })
-	to.AddRaw(huma.Operation{
+	}, request.AccessSigner|request.AccessOwnTenant, func(w http.ResponseWriter, r *http.Request) { h.document(w, r, r.PathValue("domain"), "") })
+	to.RegisterRaw(huma.Operation{
 		OperationID: "signing-keys-of-tenant", Method: http.MethodGet, Path: "/v1/tenants/{tenant}/dkim/{domain}", Tags: []string{"Signing"},
 		Summary:   "The same for a message that a tenant sends",
 		Responses: responses,
-	}, request.Signer|request.OwnTenant, func(w http.ResponseWriter, r *http.Request) { h.document(w, r, r.PathValue("domain"), "") })
+	}, request.AccessSigner|request.AccessOwnTenant, func(w http.ResponseWriter, r *http.Request) { h.document(w, r, r.PathValue("domain"), "") })
 	h.registerVault(to)
 }
 
 // senderOf says whose domains may sign for a request, or refuses it.
 func (h *documents) senderOf(w http.ResponseWriter, r *http.Request) (s state.Sender, ok bool) {
 	named := r.PathValue("tenant")
-	if s, ok = request.From(r.Context()).Who.SenderOf(named); !ok && named != "" {
+	if s, ok = request.FromContext(r.Context()).Caller.SenderFor(named); !ok && named != "" {
 		api.WriteVaultErrors(w, http.StatusNotFound) // other tenants do not exist for it
 	} else if !ok {
 		api.WriteVaultErrors(w, http.StatusForbidden, senderless)
@@ -84,19 +84,19 @@ const reasonAwaited = "the customer's DNS does not have the domain's records"
 
 // noSigner tells a mail server that it can refuse a message: nobody may sign it. A node that may not know the newest
 // domains does not say so.
-func (h *documents) noSigner(w http.ResponseWriter, who request.Identity, why state.Unsigned) {
+func (h *documents) noSigner(w http.ResponseWriter, who request.Identity, why state.UnsignedReason) {
 	if reason := h.behind(); reason != "" {
 		w.Header().Set("Retry-After", "5")
-		api.WriteVaultErrors(w, http.StatusServiceUnavailable, "this node may not know the newest domains; ask another node"+who.Reason(". "+reason))
+		api.WriteVaultErrors(w, http.StatusServiceUnavailable, "this node may not know the newest domains; ask another node"+who.RedactDetail(". "+reason))
 		return
 	}
-	if _, any := h.replica.Machine().Zones().First(); !any {
+	if _, any := h.replica.State().PlatformConfig().FirstZone(); !any {
 		w.Header().Set("Retry-After", "5")
 		api.WriteVaultErrors(w, http.StatusServiceUnavailable, "this cluster has no data yet: perhaps somebody restores a backup")
 		return
 	}
-	if why == state.Silenced {
-		api.WriteVaultErrors(w, http.StatusNotFound, api.NoSignerSuspended+": the tenant that has this name may not send now")
+	if why == state.UnsignedSuspended {
+		api.WriteVaultErrors(w, http.StatusNotFound, api.SuspendedDetailPrefix+": the tenant that has this name may not send now")
 		return
 	}
 	api.WriteVaultErrors(w, http.StatusNotFound, api.CodeNoSigner+": no domain here signs for this name")
@@ -104,16 +104,16 @@ func (h *documents) noSigner(w http.ResponseWriter, who request.Identity, why st
 
 // mailHosts adds the hosts for bounces and links that work now. SPF is for the bounce host, so it aligns if
 // that is the customer's (RFC 7489 section 3.1.2).
-func mailHosts(out *api.Signing, d *state.Domain) {
-	if out.Bounce, out.SPFAligns = d.UsedHost(state.PurposeBounce); out.SPFAligns && d.Sender != "" {
-		out.Bounce = d.Name.Host() // its DMARC policy is strict
+func mailHosts(out *api.SigningDocument, d *state.Domain) {
+	if out.BounceHost, out.SPFAligns = d.EffectiveHost(state.PurposeBounce); out.SPFAligns && d.SendingTenant != "" {
+		out.BounceHost = d.Name.Host() // its DMARC policy is strict
 	}
-	out.Link, _ = d.UsedHost(state.PurposeClick)
+	out.TrackingHost, _ = d.EffectiveHost(state.PurposeTracking)
 }
 
 // sign fills the document of a domain that signs: its keys, and the hosts to use. since is when the latest of the keys
 // began to sign.
-func (h *documents) sign(req *keyRequest, out *api.Signing, d *state.Domain) error {
+func (h *documents) sign(req *keyRequest, out *api.SigningDocument, d *state.Domain) error {
 	out.Domain = d.Name.Host()
 	ring := d.Ring()
 	if err := h.fill(req, out, d, ring); err != nil {
@@ -126,19 +126,19 @@ func (h *documents) sign(req *keyRequest, out *api.Signing, d *state.Domain) err
 	mailHosts(out, d)
 	out.Imported = signsWithImported(ring)
 	out.Replaced = replacedOf(d)
-	out.HoldSeconds = int64(req.Machine.Policy(d).SignerHold.Seconds())
-	out.Unverifiable = !d.VerifiableAt(ring, request.TimeOf(req.Machine, h.now()))
-	out.DKIMAligns = !out.Unverifiable && canSign(req.Machine, req.Who, d)
+	out.CacheSeconds = int64(req.State.Policy(d).SignerCacheTTL.Seconds())
+	out.Unverifiable = !d.IsVerifiableAt(ring, request.ClusterTime(req.State, h.now()))
+	out.DKIMAligns = !out.Unverifiable && canSign(req.State, req.Caller, d)
 	return nil
 }
 
 // alsoSign adds the key of the platform's own domain, if the pool has one: complaints about mail go to the owner of a domain that signs it.
-func (h *documents) alsoSign(req *keyRequest, out *api.Signing, d *state.Domain) {
-	platform := alsoSigning(req.Machine, req.Who, d)
+func (h *documents) alsoSign(req *keyRequest, out *api.SigningDocument, d *state.Domain) {
+	platform := alsoSigning(req.State, req.Caller, d)
 	if platform == nil || len(out.Selectors) == 0 {
 		return
 	}
-	for _, k := range platform.Ring().Signing() {
+	for _, k := range platform.Ring().SigningKeys() {
 		if one, err := h.signingKey(req, platform, k); err == nil { // signingKey logged it: the customer's signature counts more
 			out.Selectors = append(out.Selectors, one.SigningKey)
 		}
@@ -149,8 +149,8 @@ func (h *documents) alsoSign(req *keyRequest, out *api.Signing, d *state.Domain)
 //
 // If the token may not use one of them, fill adds none and sets the reason. Otherwise a domain with
 // an imported RSA key would sign only with Ed25519, which most receivers ignore.
-func (h *documents) fill(req *keyRequest, out *api.Signing, d *state.Domain, ring keys.Ring) error {
-	signing := ring.Signing()
+func (h *documents) fill(req *keyRequest, out *api.SigningDocument, d *state.Domain, ring keys.Ring) error {
+	signing := ring.SigningKeys()
 	for i := range signing {
 		if _, err := h.openedKey(req.Request, d, &signing[i]); errors.Is(err, errKeyDenied) {
 			req.withheld = true
@@ -179,7 +179,7 @@ func (h *documents) fill(req *keyRequest, out *api.Signing, d *state.Domain, rin
 // released is a key as it leaves this node.
 type released struct {
 	api.SigningKey
-	PEM api.PrivateText `json:"-"`
+	PEM api.SecretString `json:"-"`
 }
 
 // errKeyDenied is wrapped by the error that openedKey returns if the caller may not use the key.
@@ -196,13 +196,13 @@ func keyDenied(d *state.Domain, k *keys.Key) error {
 
 // canSign reports whether who may use every key with which d signs now. It only shapes lists:
 // openedKey enforces the policy.
-func canSign(m state.Machine, who request.Identity, d *state.Domain) bool {
-	return !slices.ContainsFunc(d.Ring().Signing(), func(k keys.Key) bool { return !who.CanUseKey(m, d, &k) })
+func canSign(m state.State, who request.Identity, d *state.Domain) bool {
+	return !slices.ContainsFunc(d.Ring().SigningKeys(), func(k keys.Key) bool { return !who.CanUseKey(m, d, &k) })
 }
 
 // signsWithImported reports whether a key that signs now was imported.
 func signsWithImported(ring keys.Ring) bool {
-	return slices.ContainsFunc(ring.Signing(), func(k keys.Key) bool { return k.Imported })
+	return slices.ContainsFunc(ring.SigningKeys(), func(k keys.Key) bool { return k.Imported })
 }
 
 // signingKey opens one key for the maker of a request, and has it written down.
@@ -216,7 +216,7 @@ func (h *documents) signingKey(req *keyRequest, d *state.Domain, k keys.Key) (on
 		h.logger.Error("opening a signing key", "domain", d.Name.String(), "selector", k.Selector, "error", err)
 		return released{}, err
 	}
-	if req.Who.WithoutKeys() { // it stays here
+	if req.Caller.SignsRemotely() { // it stays here
 		one.Key, one.PEM = "", ""
 		return one, nil
 	}
@@ -231,20 +231,20 @@ func (h *documents) signingKey(req *keyRequest, d *state.Domain, k keys.Key) (on
 // release writes down who gets a key. Every private key that leaves a node does so after this.
 func (h *documents) release(req *request.Request, k givenKey) error {
 	err := h.give(auditlog.KeyRead{
-		Token: req.Who.ID, Source: req.Who.Source, DomainID: k.id, Domain: k.name, Selector: k.selector, Key: k.key,
+		Token: req.Caller.ID, Source: req.Caller.Source, DomainID: k.id, Domain: k.name, Selector: k.selector, Key: k.key,
 	})
 	if err != nil {
 		h.logger.Error("a signing key was not given", "domain", k.name, "selector", k.selector, "error", err)
 		return err
 	}
-	h.uses.HandedOut(k.domain, k.key, req.Who.Signer)
+	h.uses.RecordDelivery(k.domain, k.key, req.Caller.Signer)
 	return nil
 }
 
 // openedKey decrypts k, a key of d, if the caller of req may use it. It is the only place that
 // opens a key, whether for export or for a signature on this node.
 func (h *documents) openedKey(req *request.Request, d *state.Domain, k *keys.Key) (released, error) {
-	if !req.Who.CanUseKey(req.Machine, d, k) {
+	if !req.Caller.CanUseKey(req.State, d, k) {
 		return released{}, keyDenied(d, k)
 	}
 	if one, ok := h.open.get(d.ID, k); ok {
@@ -254,10 +254,10 @@ func (h *documents) openedKey(req *request.Request, d *state.Domain, k *keys.Key
 	if err != nil {
 		return released{}, err
 	}
-	pem := api.PrivateText(pair.PKCS8())
+	pem := api.SecretString(pair.PKCS8())
 	one := api.SigningKey{Selector: d.Selector(*k), Domain: d.Name.Host(), Key: pem, Algorithm: "rsa", PublicKey: publicHalf(k.Payload)}
 	if k.Algorithm == keys.Ed25519 {
-		one.Key, one.Algorithm, one.Bits = api.PrivateText(pair.Seed()), "ed25519", 256
+		one.Key, one.Algorithm, one.Bits = api.SecretString(pair.SeedBase64()), "ed25519", 256
 	} else if public, ok := pair.Signer().Public().(*rsa.PublicKey); ok {
 		one.Bits = public.N.BitLen()
 	}
@@ -272,7 +272,7 @@ func (h *documents) unreadable(w http.ResponseWriter, err error) {
 		api.WriteVaultErrors(w, http.StatusForbidden, err.Error())
 		return
 	}
-	if errors.Is(err, auditlog.ErrJournal) {
+	if errors.Is(err, auditlog.ErrKeyAccessLog) {
 		w.Header().Set("Retry-After", "5")
 		api.WriteVaultErrors(w, http.StatusServiceUnavailable,
 			"this node cannot write down who reads the key, so it gives this token only keys that it has read before; ask another node. Its /health says why")
@@ -292,11 +292,11 @@ func publicHalf(payload string) string {
 }
 
 // alsoSigning is the platform's own domain that signs the mail of a domain too; nil: there is none, or the token does not get its keys.
-func alsoSigning(m state.Machine, who request.Identity, d *state.Domain) *state.Domain {
-	pool, ok := m.Zones().Pool(d.Pool)
-	if !ok || pool.AlsoSigns == d.Name || !who.MadeFor.AnyTenant {
+func alsoSigning(m state.State, who request.Identity, d *state.Domain) *state.Domain {
+	pool, ok := m.PlatformConfig().Pool(d.Pool)
+	if !ok || pool.CosigningDomain == d.Name || !who.ActsFor.AnyTenant {
 		return nil
 	}
-	platform, _ := m.PlatformSigner(pool) // if there is none, the pool's warnings say so
+	platform, _ := m.CosigningDomain(pool) // if there is none, the pool's warnings say so
 	return platform
 }

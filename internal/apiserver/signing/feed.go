@@ -35,22 +35,22 @@ const (
 
 // signingFeed tells mail servers which keys sign.
 type signingFeed struct {
-	*request.Walks
+	*request.ScanLimiter
 	replica Replica
-	uses    Usage
+	uses    KeyUsage
 	now     func() time.Time
 	ended   <-chan struct{} // closed when the server stops
 }
 
 func (h *signingFeed) Register(to *request.Routes) {
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "follow-signing", Method: http.MethodGet, Path: feedPath, Tags: []string{"Signing"},
 		Summary: "Follow which keys sign: all From: domains first, then each change",
 		Description: "Ask without after, then again and again with next of the last reply, at any node. If there is nothing new, the node waits, " +
 			"and then replies with no items. Each item replaces what was said of its From: domain. 410 says that the changes after that place are not " +
 			"remembered any more: begin again without after. The reply has no private keys: read the document of a From: domain " +
 			"that an item names. If that document has other selectors, the node is behind: ask it again.",
-	}, request.Signer|request.OwnTenant|request.Connector, h.followSigning)
+	}, request.AccessSigner|request.AccessOwnTenant|request.AccessVendor, h.followSigning)
 }
 
 // feedPlace is where a client is in the feed.
@@ -100,8 +100,8 @@ func parseFeedPlace(text string) (p feedPlace, ok bool) {
 }
 
 // placeAt is the place after an event; false if the machine does not remember it.
-func placeAt(m state.Machine, seq uint64) (feedPlace, bool) {
-	hash, ok := m.Audit().HashAt(seq)
+func placeAt(m state.State, seq uint64) (feedPlace, bool) {
+	hash, ok := m.AuditLog().HashAt(seq)
 	return feedPlace{seq: seq, hash: hex.EncodeToString(hash[:])[:placeHash]}, ok
 }
 
@@ -110,18 +110,18 @@ func (h *signingFeed) followSigning(ctx context.Context, in *struct {
 	Wait  int    `query:"wait" default:"20" minimum:"0" maximum:"20" doc:"For how many seconds the node waits if there is nothing new."`
 	Limit int    `query:"limit" default:"1000" minimum:"1" maximum:"10000" doc:"Approximate maximum number of items."`
 }) (*struct{ Body api.SigningChanges }, error) {
-	req := request.From(ctx)
+	req := request.FromContext(ctx)
 	place, err := h.feedStart(ctx, in.After)
 	if err != nil {
 		return nil, err
 	}
-	if current := currentAt(h.replica.Machine(), place, h.now().Unix()); current != 0 && req.Who.Scope == accounts.ScopeSigner {
-		h.uses.NoteSigner(req.Who.Signer, current)
+	if current := currentAt(h.replica.State(), place, h.now().Unix()); current != 0 && req.Caller.Scope == accounts.ScopeSigner {
+		h.uses.RecordSignerRequest(req.Caller.Signer, current)
 	}
 	until := time.Now().Add(time.Duration(in.Wait) * time.Second)
 	for {
-		m := h.replica.Machine()
-		f := newFeed(m, req.Who, in.Limit)
+		m := h.replica.State()
+		f := newFeed(m, req.Caller, in.Limit)
 		if place, err = h.readFeed(ctx, f, place); err != nil {
 			return nil, err
 		}
@@ -137,11 +137,11 @@ func (h *signingFeed) followSigning(ctx context.Context, in *struct {
 }
 
 // currentAt is until when a client that asks from a place on knows all changes; 0: it has not read the first list yet.
-func currentAt(m state.Machine, p feedPlace, now int64) int64 {
+func currentAt(m state.State, p feedPlace, now int64) int64 {
 	if p.walk == walkFirst {
 		return 0
 	}
-	if missed, ok := m.Audit().Event(p.seq + 1); ok {
+	if missed, ok := m.AuditLog().Event(p.seq + 1); ok {
 		return missed.Time.Unix()
 	}
 	return now
@@ -150,7 +150,7 @@ func currentAt(m state.Machine, p feedPlace, now int64) int64 {
 // readFeed reads a part. Lists wait for their turn, as all long lists do.
 func (h *signingFeed) readFeed(ctx context.Context, f *feed, from feedPlace) (feedPlace, error) {
 	if from.walk != walkNone {
-		done, err := h.Walk(ctx)
+		done, err := h.Acquire(ctx)
 		if err != nil {
 			return from, err
 		}
@@ -162,8 +162,8 @@ func (h *signingFeed) readFeed(ctx context.Context, f *feed, from feedPlace) (fe
 // feedStart is the place where a request goes on.
 func (h *signingFeed) feedStart(ctx context.Context, after string) (feedPlace, error) {
 	if after == "" {
-		m := h.replica.Machine()
-		head, _ := m.Audit().Head()
+		m := h.replica.State()
+		head, _ := m.AuditLog().Head()
 		p, _ := placeAt(m, head)
 		p.walk = walkFirst
 		return p, nil
@@ -173,10 +173,10 @@ func (h *signingFeed) feedStart(ctx context.Context, after string) (feedPlace, e
 		return p, feedForgotten() // perhaps a node of another release gave it
 	}
 	// Another node may have told what this one has not applied yet.
-	ctx, cancel := context.WithTimeout(ctx, request.CatchUpTime)
+	ctx, cancel := context.WithTimeout(ctx, request.CatchUpTimeout)
 	defer cancel()
-	for m := h.replica.Machine(); ; m = h.replica.Machine() {
-		if head, _ := m.Audit().Head(); p.seq <= head || h.replica.WaitApplied(ctx, m.Index()+1) != nil {
+	for m := h.replica.State(); ; m = h.replica.State() {
+		if head, _ := m.AuditLog().Head(); p.seq <= head || h.replica.WaitApplied(ctx, m.Index()+1) != nil {
 			return p, nil
 		}
 	}

@@ -32,7 +32,7 @@ func TestTheFeedOfManyDomains(t *testing.T) {
 	h := newHouse(t)
 	fill(h, domains)
 	ask := func(after string) (part api.SigningChanges, size int) {
-		r := h.Must(http.StatusOK, "GET", "/v1/dkim/changes?wait=0&limit=10000&after="+after, "")
+		r := h.MustDo(http.StatusOK, "GET", "/v1/dkim/changes?wait=0&limit=10000&after="+after, "")
 		if err := json.Unmarshal(r.Body.Bytes(), &part); err != nil {
 			t.Fatal(err)
 		}
@@ -61,7 +61,7 @@ func TestTheFeedOfManyDomains(t *testing.T) {
 	if items != 2*domains {
 		t.Fatalf("%d From: domains, want %d", items, 2*domains)
 	}
-	h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"send.last.example","mode":"delegated"}`)
+	h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"send.last.example","mode":"delegated"}`)
 	asked := time.Now()
 	part, _ := ask(after)
 	t.Logf("one change after that: %s", time.Since(asked).Round(10*time.Microsecond))
@@ -73,7 +73,7 @@ func TestTheFeedOfManyDomains(t *testing.T) {
 // fill adds many domains that sign, all with one key.
 func fill(h *house, domains int) {
 	h.Helper()
-	active, _, err := h.FirstKeys(h.Context(), fairqueue.Flow{Share: "acme"}, state.ID{}, keys.Minted, []keys.Algorithm{keys.RSA2048})
+	active, _, err := h.GenerateInitialKeys(h.Context(), fairqueue.Flow{Bucket: "acme"}, state.ID{}, keys.UniqueSelectors, []keys.Algorithm{keys.RSA2048})
 	if err != nil {
 		h.Fatal(err)
 	}
@@ -83,11 +83,11 @@ func fill(h *house, domains int) {
 		for n := begin; n < min(begin+batch, domains); n++ {
 			id := state.ID{0: 0xff, 1: byte(n), 2: byte(n >> 8), 3: byte(n >> 16)} // others are drawn below
 			registered := fmt.Sprintf("customer-%d.example.", n)
-			commands = append(commands, state.AddDomain{ID: id, Name: servertest.MustName("send." + registered), Registrable: servertest.MustName(registered), Mode: zone.Delegated, Tenant: "acme", Pool: "default", Active: active})
+			commands = append(commands, state.AddDomain{ID: id, Name: servertest.MustName("send." + registered), RegisteredDomain: servertest.MustName(registered), Mode: zone.ModeDelegated, Tenant: "acme", Pool: "default", Active: active})
 		}
 		results, _, err := h.Propose(h.Context(), cluster.Actor{ID: "test"}, commands...)
-		if err != nil || results[0].Refusal != nil {
-			h.Fatal(err, results[0].Refusal)
+		if err != nil || results[0].Rejection != nil {
+			h.Fatal(err, results[0].Rejection)
 		}
 	}
 }

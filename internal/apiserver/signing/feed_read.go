@@ -17,7 +17,7 @@ import (
 
 // feed reads one part of what a client follows, from one machine.
 type feed struct {
-	m      state.Machine
+	m      state.State
 	who    request.Identity
 	sender state.Sender // who.madeFor
 	named  bool         // the client's requests for keys name the tenant
@@ -26,7 +26,7 @@ type feed struct {
 	platform map[fromOf]bool
 
 	seen  map[fromOf]bool // what the part has already
-	items []api.SignedFrom
+	items []api.FromDomainKeys
 	more  bool // there is more to read at once
 }
 
@@ -36,12 +36,12 @@ type fromOf struct {
 	tenant string
 }
 
-func newFeed(m state.Machine, who request.Identity, limit int) *feed {
-	f := &feed{m: m, who: who, sender: who.MadeFor, named: !who.KnowsSender(), limit: limit, seen: map[fromOf]bool{}, items: []api.SignedFrom{}, platform: map[fromOf]bool{}}
-	if who.MadeFor.AnyTenant {
-		for p := range m.Zones().Pools() {
-			if p.AlsoSigns != "" && who.MadeFor.AllowsPool(p.ID) {
-				f.platform[fromOf{p.AlsoSigns, p.AlsoSignsTenant}] = true
+func newFeed(m state.State, who request.Identity, limit int) *feed {
+	f := &feed{m: m, who: who, sender: who.ActsFor, named: !who.IdentifiesSender(), limit: limit, seen: map[fromOf]bool{}, items: []api.FromDomainKeys{}, platform: map[fromOf]bool{}}
+	if who.ActsFor.AnyTenant {
+		for p := range m.PlatformConfig().Pools() {
+			if p.CosigningDomain != "" && who.ActsFor.AllowsPool(p.ID) {
+				f.platform[fromOf{p.CosigningDomain, p.CosigningTenant}] = true
 			}
 		}
 	}
@@ -57,7 +57,7 @@ func (f *feed) read(p feedPlace) (feedPlace, error) {
 		return f.walk(p), nil
 	}
 	last, walked := p.seq, 0
-	for e := range f.m.Audit().After(p.seq) {
+	for e := range f.m.AuditLog().EventsAfter(p.seq) {
 		if e.Type == "cluster.restored" {
 			return p, feedForgotten()
 		}
@@ -66,7 +66,7 @@ func (f *feed) read(p feedPlace) (feedPlace, error) {
 				f.more = true // what was before it is told first
 				break
 			}
-			if d := f.m.RewriteOf(e.Tenant); d != nil && f.sender.Allows(d) {
+			if d := f.m.ExistingFallback(e.Tenant); d != nil && f.sender.Allows(d) {
 				f.tell(d.Name, d.Name, d.Tenant) // it is a domain of the platform's own tenant
 			}
 			p, _ = placeAt(f.m, e.Seq)
@@ -84,15 +84,15 @@ func (f *feed) read(p feedPlace) (feedPlace, error) {
 	return p, nil
 }
 
-func feedForgotten() *request.Failure {
-	return request.Problem(http.StatusGone, api.CodeGone, "after", "the changes after this position are not remembered here: start over without after")
+func feedForgotten() *request.Error {
+	return request.Errorf(http.StatusGone, api.CodeGone, "after", "the changes after this position are not remembered here: start over without after")
 }
 
 // concernsMany says whether an event may change what signs for many domains.
 func (f *feed) concernsMany(e *audit.Event) bool {
 	switch e.Type {
 	case "tenant.suspended", "tenant.resumed":
-		return f.who.Sees(e.Tenant)
+		return f.who.CanAccessTenant(e.Tenant)
 	case "zone.unresolvable", "zone.resolvable":
 		return true
 	case "pool.also_signs_changed":
@@ -119,7 +119,7 @@ func changesSigning(event string) bool {
 
 // event tells what signs now for the names that an event concerns.
 func (f *feed) event(e *audit.Event) {
-	if e.DomainID == "" || !changesSigning(e.Type) || !f.who.Sees(e.Tenant) {
+	if e.DomainID == "" || !changesSigning(e.Type) || !f.who.CanAccessTenant(e.Tenant) {
 		return
 	}
 	name, err := zone.ParseHost(e.Domain)
@@ -133,12 +133,12 @@ func (f *feed) event(e *audit.Event) {
 // knows any more, but it was no higher than the registrable domain.
 func (f *feed) top(e *audit.Event, name zone.Name) zone.Name {
 	id, err := state.ParseID(e.DomainID)
-	if d, ok := f.m.Domain(id); err == nil && ok && name.In(d.Registrable) {
-		return d.Registrable
+	if d, ok := f.m.Domain(id); err == nil && ok && name.In(d.RegisteredDomain) {
+		return d.RegisteredDomain
 	}
 	var was api.DomainEvent
 	if json.Unmarshal(e.Data, &was) == nil {
-		if top, err := zone.ParseHost(was.SignsUpTo); err == nil && name.In(top) {
+		if top, err := zone.ParseHost(was.SigningScope); err == nil && name.In(top) {
 			return top
 		}
 	}
@@ -149,15 +149,15 @@ func (f *feed) top(e *audit.Event, name zone.Name) zone.Name {
 func (f *feed) walk(p feedPlace) feedPlace {
 	walked := 0
 	for d := range f.concerned(p) {
-		if len(f.items) >= f.limit || walked == request.MaxWalk {
+		if len(f.items) >= f.limit || walked == request.MaxScanPerPage {
 			p.from, f.more = d.ID, true
 			return p
 		}
 		walked++
 		switch {
-		case !f.who.Sees(d.Tenant): // its pool does not matter: see IsSilenced
+		case !f.who.CanAccessTenant(d.Tenant): // its pool does not matter: see IsSilenced
 		case p.walk == walkEvent:
-			f.tell(d.Name, d.WillSignUpTo(d.Registrable), d.Tenant)
+			f.tell(d.Name, d.ExpectedSigningScope(d.RegisteredDomain), d.Tenant)
 		default:
 			f.list(d)
 		}
@@ -168,12 +168,12 @@ func (f *feed) walk(p feedPlace) feedPlace {
 
 // concerned walks the domains that a walk is about, from its place on.
 func (f *feed) concerned(p feedPlace) iter.Seq[*state.Domain] {
-	e, ok := f.m.Audit().Event(p.seq)
+	e, ok := f.m.AuditLog().Event(p.seq)
 	if ok && p.walk == walkEvent && (e.Type == "tenant.suspended" || e.Type == "tenant.resumed") && !f.hasPlatform(e.Tenant) {
-		return f.m.DomainsOf(e.Tenant, p.from)
+		return f.m.DomainsOfTenant(e.Tenant, p.from)
 	}
 	if !f.sender.AnyTenant {
-		return f.m.DomainsOf(f.sender.Tenant, p.from)
+		return f.m.DomainsOfTenant(f.sender.Tenant, p.from)
 	}
 	return f.m.Domains(p.from)
 }
@@ -190,7 +190,7 @@ func (f *feed) hasPlatform(tenant string) bool {
 
 // list tells the names that a domain signs for, or will. Where another one signs, the name is listed with that one.
 func (f *feed) list(d *state.Domain) {
-	for n, top := d.Name, d.WillSignUpTo(d.Registrable); ; n = n.Parent() {
+	for n, top := d.Name, d.ExpectedSigningScope(d.RegisteredDomain); ; n = n.Parent() {
 		if item := f.item(n, d.Tenant); item.by != nil && item.by.ID == d.ID || item.NoKey != "" {
 			f.add(n, d.Tenant, item)
 		}
@@ -212,7 +212,7 @@ func (f *feed) tell(n, top zone.Name, tenant string) {
 
 // feedItem is an item with the domain that signs; nil: none.
 type feedItem struct {
-	api.SignedFrom
+	api.FromDomainKeys
 	by *state.Domain
 }
 
@@ -224,26 +224,26 @@ func (f *feed) item(n zone.Name, tenant string) (i feedItem) {
 		sender, i.Tenant = sender.ForTenant(tenant), tenant
 	}
 	i.From, i.Selectors = n.Host(), []api.SigningSelector{}
-	if f.m.IsSilenced(n, sender) {
-		i.NoKey = api.NoKeyRefuse
+	if f.m.IsBlockedBySuspension(n, sender) {
+		i.NoKey = api.NoKeyReject
 		return i
 	}
-	if i.by = f.m.BestSigner(n, sender); i.by == nil || !i.by.Name.In(n) {
-		if i.by = nil; f.m.Awaits(n, sender) {
+	if i.by = f.m.BestSigningDomain(n, sender); i.by == nil || !i.by.Name.In(n) {
+		if i.by = nil; f.m.HasPendingSigningDomain(n, sender) {
 			i.NoKey = api.NoKeyDelay
 		}
 		return i
 	}
-	i.Domain, i.Delegated = i.by.Name.Host(), i.by.Mode == zone.Delegated
-	if i.by.Paid != "" && i.by.Paid != n {
-		i.Registered = i.by.Paid.Host()
+	i.Domain, i.Delegated = i.by.Name.Host(), i.by.Mode == zone.ModeDelegated
+	if i.by.PaidDomain != "" && i.by.PaidDomain != n {
+		i.RegisteredDomain = i.by.PaidDomain.Host()
 	}
-	if i.Selectors = f.selectorsOf(i.Selectors, i.by); len(i.Selectors) == 0 && len(i.by.Ring().Signing()) > 0 {
+	if i.Selectors = f.selectorsOf(i.Selectors, i.by); len(i.Selectors) == 0 && len(i.by.Ring().SigningKeys()) > 0 {
 		i.NoKey = api.NoKeyDelay
 	}
 	i.Imported = signsWithImported(i.by.Ring())
 	i.Replaced = replacedOf(i.by)
-	i.AtVendors = f.atVendors(i.by)
+	i.VendorKeys = f.atVendors(i.by)
 	if platform := alsoSigning(f.m, f.who, i.by); platform != nil && len(i.Selectors) > 0 {
 		i.Selectors = f.selectorsOf(i.Selectors, platform)
 	}
@@ -257,17 +257,17 @@ func (f *feed) add(n zone.Name, tenant string, item feedItem) {
 	}
 	if key := (fromOf{n, tenant}); !f.seen[key] {
 		f.seen[key] = true
-		f.items = append(f.items, item.SignedFrom)
+		f.items = append(f.items, item.FromDomainKeys)
 	}
 }
 
 // atVendors is what the connectors of mail vendors said last of a domain.
-func (f *feed) atVendors(d *state.Domain) (list []api.KeysAtVendor) {
-	if !f.who.Sees("") {
+func (f *feed) atVendors(d *state.Domain) (list []api.VendorKeys) {
+	if !f.who.CanAccessTenant("") {
 		return nil
 	}
-	for v, at := range f.m.AtVendors(d) {
-		one := api.KeysAtVendor{Name: v.Name, AtVendor: api.AtVendor{State: at.State.String(), Reason: at.Reason}, Keys: []api.SigningSelector{}}
+	for v, at := range f.m.VendorStatuses(d) {
+		one := api.VendorKeys{Name: v.Name, VendorStatus: api.VendorStatus{State: at.State.String(), Reason: at.Reason}, Keys: []api.SigningSelector{}}
 		for _, k := range d.Ring().Keys {
 			if slices.Contains(at.Keys, k.ID) {
 				one.Keys = append(one.Keys, selectorOf(d, k))
@@ -283,7 +283,7 @@ func (f *feed) selectorsOf(list []api.SigningSelector, d *state.Domain) []api.Si
 	if f.who.Scope != accounts.ScopeVendor && !canSign(f.m, f.who, d) {
 		return list
 	}
-	for _, k := range d.Ring().Signing() {
+	for _, k := range d.Ring().SigningKeys() {
 		list = append(list, selectorOf(d, k))
 	}
 	return list
@@ -294,15 +294,15 @@ func selectorOf(d *state.Domain, k keys.Key) api.SigningSelector {
 	if k.Algorithm == keys.Ed25519 {
 		algorithm = "ed25519"
 	}
-	return api.SigningSelector{Selector: d.Selector(k), Domain: d.Name.Host(), Algorithm: algorithm, Sum: api.KeySum(publicHalf(k.Payload))}
+	return api.SigningSelector{Selector: d.Selector(k), Domain: d.Name.Host(), Algorithm: algorithm, Checksum: api.KeyChecksum(publicHalf(k.Payload))}
 }
 
 // replacedOf are the sums of the keys of a domain with which a mail vendor may go on.
 func replacedOf(d *state.Domain) (list []string) {
 	ring := d.Ring()
 	for _, k := range ring.Keys {
-		if ring.MayGoOn(k) {
-			list = append(list, api.KeySum(publicHalf(k.Payload)))
+		if ring.VendorMayKeepSigning(k) {
+			list = append(list, api.KeyChecksum(publicHalf(k.Payload)))
 		}
 	}
 	return list

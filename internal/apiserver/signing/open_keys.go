@@ -35,7 +35,7 @@ type openKeys struct {
 	texts map[signingQuestion]*signingText
 	armed bool // a sweep will come
 	// machine is the state that mail servers were last answered from, and turn counts such states.
-	machine state.Machine
+	machine state.State
 	turn    uint64
 }
 
@@ -45,7 +45,7 @@ type signingQuestion struct{ token, tenant, from string }
 // signingText is the document that answers a question.
 type signingText struct {
 	turn uint64 // the state that it was made from
-	of   api.Signing
+	of   api.SigningDocument
 	body []byte
 	keys []givenKey
 }
@@ -103,7 +103,7 @@ func (o *openKeys) put(id state.ID, k *keys.Key, r released) {
 }
 
 // reply finds the reply to a question that was asked before, if nothing in the cluster has changed since.
-func (o *openKeys) reply(m state.Machine, q signingQuestion) *signingText {
+func (o *openKeys) reply(m state.State, q signingQuestion) *signingText {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if old := o.texts[q]; old != nil && old.turn == o.turnOf(m) {
@@ -113,7 +113,7 @@ func (o *openKeys) reply(m state.Machine, q signingQuestion) *signingText {
 }
 
 // turnOf numbers a state. The caller holds mu.
-func (o *openKeys) turnOf(m state.Machine) uint64 {
+func (o *openKeys) turnOf(m state.State) uint64 {
 	if m != o.machine {
 		o.machine, o.turn = m, o.turn+1
 	}
@@ -122,7 +122,7 @@ func (o *openKeys) turnOf(m state.Machine) uint64 {
 
 // encode makes the reply to a question, and keeps it. To write keys as JSON costs more than all else, so a document that says
 // the same as before keeps its text.
-func (o *openKeys) encode(m state.Machine, q signingQuestion, doc *api.Signing, given []givenKey) *signingText {
+func (o *openKeys) encode(m state.State, q signingQuestion, doc *api.SigningDocument, given []givenKey) *signingText {
 	text := &signingText{of: *doc, keys: given}
 	o.mu.Lock()
 	old := o.texts[q]
@@ -130,7 +130,7 @@ func (o *openKeys) encode(m state.Machine, q signingQuestion, doc *api.Signing, 
 	if old != nil && reflect.DeepEqual(old.of, *doc) {
 		text.body = old.body
 	} else {
-		text.body = bytes.TrimSpace(request.Encode(doc))
+		text.body = bytes.TrimSpace(request.EncodeJSON(doc))
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -147,7 +147,7 @@ func (o *openKeys) sweep() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	clear(o.texts)
-	o.machine = state.Machine{} // it may be an old one, which nobody else needs
+	o.machine = state.State{} // it may be an old one, which nobody else needs
 	for key, k := range o.keys {
 		if !k.used {
 			delete(o.keys, key)

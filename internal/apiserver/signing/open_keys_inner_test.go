@@ -58,8 +58,8 @@ func TestOpenKeysAreBoundedAndForgotten(t *testing.T) {
 // The text that is kept is never that of a document that says something else.
 func TestDocumentOfKeysIsWrittenAnewWhenItChanges(t *testing.T) {
 	o, q := newOpenKeys(), signingQuestion{"mta", "", "customer.example"}
-	doc := api.Signing{Selectors: []api.SigningKey{{Selector: "a", PublicKey: "MII", Key: "one"}}, Selector: "a", Key: "one", Domain: "send.customer.example"}
-	before, _, _ := state.Machine{}.Apply(1, nil)
+	doc := api.SigningDocument{Selectors: []api.SigningKey{{Selector: "a", PublicKey: "MII", Key: "one"}}, Selector: "a", Key: "one", Domain: "send.customer.example"}
+	before, _, _ := state.State{}.Apply(1, nil)
 	after, _, _ := before.Apply(2, nil)
 	first := o.encode(before, q, &doc, nil)
 	if o.reply(before, q) != first || o.reply(after, q) != nil || o.reply(after, signingQuestion{"other", "", q.from}) != nil {
@@ -68,14 +68,16 @@ func TestDocumentOfKeysIsWrittenAnewWhenItChanges(t *testing.T) {
 	if same := o.encode(after, q, &doc, nil); &same.body[0] != &first.body[0] {
 		t.Error("the same document is written twice")
 	}
-	for what, change := range map[string]func(*api.Signing){
-		"another host for bounces": func(s *api.Signing) { s.Bounce = "b.example" },
-		"unverifiable":             func(s *api.Signing) { s.Unverifiable = true },
-		"another selector":         func(s *api.Signing) { s.Selectors = []api.SigningKey{{Selector: "b", PublicKey: "MII", Key: "one"}} },
+	for what, change := range map[string]func(*api.SigningDocument){
+		"another host for bounces": func(s *api.SigningDocument) { s.BounceHost = "b.example" },
+		"unverifiable":             func(s *api.SigningDocument) { s.Unverifiable = true },
+		"another selector": func(s *api.SigningDocument) {
+			s.Selectors = []api.SigningKey{{Selector: "b", PublicKey: "MII", Key: "one"}}
+		},
 	} {
 		other := doc
 		change(&other)
-		if got, want := string(o.encode(after, q, &other, nil).body), string(bytes.TrimSpace(request.Encode(other))); got != want {
+		if got, want := string(o.encode(after, q, &other, nil).body), string(bytes.TrimSpace(request.EncodeJSON(other))); got != want {
 			t.Errorf("%s: %s, want %s", what, got, want)
 		}
 	}

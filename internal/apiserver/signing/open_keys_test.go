@@ -13,10 +13,10 @@ import (
 // because it was open.
 func TestKeyIsOpenedOnceAndEachReleaseWrittenDown(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
-	get := func() api.Secret {
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	get := func() api.VaultSigningReply {
 		t.Helper()
-		return servertest.Read[api.Secret](h, h.Must(http.StatusOK, "GET", "/v1/dkim/send.customer.example", ""))
+		return servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/send.customer.example", ""))
 	}
 	first := get()
 	for range 2 {
@@ -24,26 +24,26 @@ func TestKeyIsOpenedOnceAndEachReleaseWrittenDown(t *testing.T) {
 			t.Error("an open key differs")
 		}
 	}
-	if h.Openings != 1 || len(h.Reads) != 3 || len(h.Handed) != 3 {
-		t.Errorf("opened %d times, written down %d times, noted %d times", h.Openings, len(h.Reads), len(h.Handed))
+	if h.NumKeyOpens != 1 || len(h.KeyReads) != 3 || len(h.KeyUsageLog) != 3 {
+		t.Errorf("opened %d times, written down %d times, noted %d times", h.NumKeyOpens, len(h.KeyReads), len(h.KeyUsageLog))
 	}
-	h.Unwritable = errors.New("disk full")
-	if a := h.Ask("GET", "/v1/dkim/send.customer.example", ""); a.Code == http.StatusOK {
+	h.KeyReadErr = errors.New("disk full")
+	if a := h.Do("GET", "/v1/dkim/send.customer.example", ""); a.Code == http.StatusOK {
 		t.Error("an open key leaves though that cannot be written down")
 	}
-	h.Unwritable = nil
+	h.KeyReadErr = nil
 
-	h.Confirm(d.ID)
-	h.Must(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
-	if after := get(); after.Data.Key == first.Data.Key || h.Openings != 2 {
-		t.Errorf("after a rotation the old key is given: %t; opened %d times", after.Data.Key == first.Data.Key, h.Openings)
+	h.ConfirmStandbys(d.ID)
+	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", "")
+	if after := get(); after.Data.Key == first.Data.Key || h.NumKeyOpens != 2 {
+		t.Errorf("after a rotation the old key is given: %t; opened %d times", after.Data.Key == first.Data.Key, h.NumKeyOpens)
 	}
-	h.Must(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/"+first.Data.Selector+"/revoke", `{"reason":"leaked"}`)
-	if a := h.Ask("GET", "/v1/dkim/send.customer.example/"+first.Data.Selector, ""); a.Code != http.StatusNotFound {
+	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/keys/"+first.Data.Selector+"/revoke", `{"reason":"leaked"}`)
+	if a := h.Do("GET", "/v1/dkim/send.customer.example/"+first.Data.Selector, ""); a.Code != http.StatusNotFound {
 		t.Errorf("a revoked key is given: %d", a.Code)
 	}
-	h.Must(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
-	if a := h.Ask("GET", "/v1/dkim/send.customer.example", ""); a.Code != http.StatusNotFound {
+	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
+	if a := h.Do("GET", "/v1/dkim/send.customer.example", ""); a.Code != http.StatusNotFound {
 		t.Errorf("a suspended tenant's key is given: %d", a.Code)
 	}
 }

@@ -36,8 +36,8 @@ func TestSecretsAreNeverPrintedNorLogged(t *testing.T) {
 		t.Fatal(err)
 	}
 	join := cluster.JoinToken{Secret: [16]byte(kek[:16])}
-	pem := api.PrivateText(pair.PKCS8())
-	secret := api.PrivateText("authd_" + base64.RawURLEncoding.EncodeToString(kek[:]))
+	pem := api.SecretString(pair.PKCS8())
+	secret := api.SecretString("authd_" + base64.RawURLEncoding.EncodeToString(kek[:]))
 	for name, c := range map[string]struct {
 		value   any
 		travels bool
@@ -51,14 +51,14 @@ func TestSecretsAreNeverPrintedNorLogged(t *testing.T) {
 		"join tokens":           {[]cluster.JoinToken{join}, false},
 		"a secret":              {secret, true},
 		"a domain's key":        {api.NewDomain{Keys: []api.NewKey{{PrivateKey: pem}}}, true},
-		"a key to bring":        {api.BroughtKey{PrivateKey: pem}, true},
+		"a key to bring":        {api.ImportedKey{PrivateKey: pem}, true},
 		"an import":             {api.ImportItem{NewDomain: api.NewDomain{Keys: []api.NewKey{{PrivateKey: pem}}}}, true},
-		"a signing document":    {api.Secret{Data: api.Signing{Key: pem, Selectors: []api.SigningKey{{Key: pem}}}}, true},
+		"a signing document":    {api.VaultSigningReply{Data: api.SigningDocument{Key: pem, Selectors: []api.SigningKey{{Key: pem}}}}, true},
 		"a key's document":      {api.KeyDocument{SigningKey: api.SigningKey{Key: pem}}, true},
 		"a key on its way":      {released{api.SigningKey{Key: pem}, pem}, true},
-		"a CA":                  {api.NewAuthority{Key: pem}, true},
-		"a token":               {api.MadeToken{Token: secret}, true},
-		"an invitation":         {api.MadeInvitation{Token: api.PrivateText(join.Text())}, true},
+		"a CA":                  {api.ClusterCA{Key: pem}, true},
+		"a token":               {api.CreatedToken{Token: secret}, true},
+		"an invitation":         {api.CreatedInvitation{Token: api.SecretString(join.Text())}, true},
 	} {
 		var out bytes.Buffer
 		for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%q", "%x", "%X", "%d"} {
@@ -74,7 +74,7 @@ func TestSecretsAreNeverPrintedNorLogged(t *testing.T) {
 		} else if held := bytes.Contains(text, []byte("PRIVATE KEY")) || bytes.Contains(text, []byte("authd_")) || bytes.Contains(text, []byte(join.Text())); !held {
 			t.Errorf("%s does not travel: %.80s", name, text)
 		}
-		for _, secret := range append(forms(pair.Compact()), append(forms(kek[:20]), string(pem[60:100]), string(secret[10:40]))...) {
+		for _, secret := range append(forms(pair.CompactPrivateKey()), append(forms(kek[:20]), string(pem[60:100]), string(secret[10:40]))...) {
 			if strings.Contains(out.String(), secret) || strings.Contains(strings.ToLower(out.String()), hex.EncodeToString([]byte(secret))) {
 				t.Errorf("%s shows its secret as %.20q…", name, secret)
 			}

@@ -16,53 +16,53 @@ import (
 // notifies is a house whose platform has a domain below which tenants send. Customers' DNS decides.
 func notifies(t *testing.T) *house {
 	h := newHouse(t)
-	h.Must(http.StatusCreated, "POST", "/v1/tenants", `{"id":"platform","name":"The platform itself"}`)
-	h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"platform","domain":"notify.example","mode":"delegated","override":true}`)
-	h.Must(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":false,"brand":"k","rewrite_below":"notify.example"}`)
+	h.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"platform","name":"The platform itself"}`)
+	h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"platform","domain":"notify.example","mode":"delegated","override":true}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":false,"brand":"k","rewrite_below":"notify.example"}`)
 	return h
 }
 
 func TestTenantCanSendAsANameOfItsOwn(t *testing.T) {
 	h := notifies(t)
-	s := h.Signing("signer", "/v1/tenants/acme/dkim/shop.example")
+	s := h.GetSigningKeys("signer", "/v1/tenants/acme/dkim/shop.example")
 	other := s.RewriteFrom
 	if s.Reason == "" || len(s.Selectors) != 0 || other == nil || other.Domain != "acme.notify.example" || len(other.Selectors) != 1 ||
-		other.Selectors[0].Domain != "acme.notify.example" || other.Bounce != "acme.notify.example" || !other.DKIMAligns || !other.SPFAligns {
-		t.Fatalf("%+v, to send as: %+v\n%s", s, other, h.Logged)
+		other.Selectors[0].Domain != "acme.notify.example" || other.BounceHost != "acme.notify.example" || !other.DKIMAligns || !other.SPFAligns {
+		t.Fatalf("%+v, to send as: %+v\n%s", s, other, h.LogBuffer)
 	}
-	domains := h.Machine().DomainCount()
+	domains := h.State().DomainCount()
 	for path, want := range map[string]string{
 		"/v1/tenants/acme/dkim/unknown.example":       "acme.notify.example", // the name is made once
 		"/v1/tenants/acme/dkim/notify.example":        "acme.notify.example",
 		"/v1/tenants/acme/dkim/globex.notify.example": "acme.notify.example",
 	} {
-		if s := h.Signing("signer", path); len(s.Selectors) != 0 || s.RewriteFrom == nil || s.RewriteFrom.Domain != want {
+		if s := h.GetSigningKeys("signer", path); len(s.Selectors) != 0 || s.RewriteFrom == nil || s.RewriteFrom.Domain != want {
 			t.Errorf("%s: %+v", path, s)
 		}
 	}
-	if n := h.Machine().DomainCount(); n != domains {
+	if n := h.State().DomainCount(); n != domains {
 		t.Errorf("%d domains, and then %d", domains, n)
 	}
 	// A mail server may write the new name into From: first, and then ask for the key.
-	if s := h.Signing("signer", "/v1/tenants/acme/dkim/acme.notify.example"); s.Key != other.Key || s.RewriteFrom != nil || s.Bounce != "acme.notify.example" {
+	if s := h.GetSigningKeys("signer", "/v1/tenants/acme/dkim/acme.notify.example"); s.Key != other.Key || s.RewriteFrom != nil || s.BounceHost != "acme.notify.example" {
 		t.Errorf("%+v", s)
 	}
-	if d := h.Named("acme.notify.example"); d.Tenant != "platform" || d.DMARC != state.RewritePolicy || d.State != state.Verified {
+	if d := h.DomainByName("acme.notify.example"); d.Tenant != "platform" || d.DMARC != state.FallbackDMARCPolicy || d.State != state.DomainVerified {
 		t.Errorf("%+v", d)
 	}
 	// A customer's records are there, and nothing else is needed.
-	h.Claim("acme", "send.customer.example", "cname")
-	h.Saw("send.customer.example", state.SeenRecord{Status: state.Found, Proves: true})
-	if s := h.Signing("signer", "/v1/tenants/acme/dkim/send.customer.example"); len(s.Selectors) != 1 || s.RewriteFrom != nil {
+	h.AddDomain("acme", "send.customer.example", "cname")
+	h.ObserveDKIMRecords("send.customer.example", state.ObservedRecord{Status: state.StatusFound, ProvesOwnership: true})
+	if s := h.GetSigningKeys("signer", "/v1/tenants/acme/dkim/send.customer.example"); len(s.Selectors) != 1 || s.RewriteFrom != nil {
 		t.Errorf("%+v", s)
 	}
 }
 
 func TestNameToSendAsIsGivenToNobodyElse(t *testing.T) {
 	h := notifies(t)
-	h.Signing("signer", "/v1/tenants/acme/dkim/shop.example")
-	h.Apply(accounts.PatchTenant{ID: "globex", Suspended: new(true)})
-	domains := h.Machine().DomainCount()
+	h.GetSigningKeys("signer", "/v1/tenants/acme/dkim/shop.example")
+	h.MustApply(accounts.PatchTenant{ID: "globex", Suspended: new(true)})
+	domains := h.State().DomainCount()
 	for what, c := range map[string]struct{ scope, path string }{
 		"the tenant's own token":   {"tenant:acme", "/v1/dkim/shop.example"},
 		"its own name":             {"tenant:acme", "/v1/dkim/acme.notify.example"},
@@ -75,11 +75,11 @@ func TestNameToSendAsIsGivenToNobodyElse(t *testing.T) {
 			t.Errorf("%s: %d %s", what, a.Code, a.Body)
 		}
 	}
-	bulk := h.Grant(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme", Pools: []string{"both"}})
+	bulk := h.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme", Pools: []string{"both"}})
 	if a := h.As("signer", "GET", "/v1/dkim/shop.example", ""); bulk == "" || a.Code != http.StatusNotFound {
 		t.Errorf("a token for another pool: %d %s", a.Code, a.Body)
 	}
-	if n := h.Machine().DomainCount(); n != domains {
+	if n := h.State().DomainCount(); n != domains {
 		t.Errorf("%d domains, and then %d", domains, n)
 	}
 }
@@ -87,20 +87,20 @@ func TestNameToSendAsIsGivenToNobodyElse(t *testing.T) {
 // Requests for keys go on while nothing can be written, and try to write only now and then.
 func TestNameToSendAsThatCannotBeMade(t *testing.T) {
 	h := notifies(t)
-	h.Refuse = errors.New("no majority")
+	h.ProposeErr = errors.New("no majority")
 	before := len(h.Actors)
 	for range 10 {
-		if s := h.Signing("signer", "/v1/tenants/acme/dkim/shop.example"); s.RewriteFrom != nil || !strings.Contains(s.Reason, "ask again") {
+		if s := h.GetSigningKeys("signer", "/v1/tenants/acme/dkim/shop.example"); s.RewriteFrom != nil || !strings.Contains(s.Reason, "ask again") {
 			t.Errorf("%+v", s)
 		}
 	}
 	if n := len(h.Actors) - before; n != 1 {
 		t.Errorf("ten requests tried to write %d times", n)
 	}
-	h.Refuse = nil
-	h.Later(time.Minute)
-	if s := h.Signing("signer", "/v1/tenants/acme/dkim/shop.example"); s.RewriteFrom == nil {
-		t.Errorf("%+v\n%s", s, h.Logged)
+	h.ProposeErr = nil
+	h.AdvanceTime(time.Minute)
+	if s := h.GetSigningKeys("signer", "/v1/tenants/acme/dkim/shop.example"); s.RewriteFrom == nil {
+		t.Errorf("%+v\n%s", s, h.LogBuffer)
 	}
 }
 
@@ -108,25 +108,25 @@ func TestNameToSendAsThatCannotBeMade(t *testing.T) {
 // keys, nor takes its place in DNS.
 func TestNameOfThePlatformsIsNobodysToSendAs(t *testing.T) {
 	h := notifies(t)
-	h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"platform","domain":"billing.notify.example","mode":"delegated"}`)
+	h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"platform","domain":"billing.notify.example","mode":"delegated"}`)
 	for path, address := range map[string]string{"www": "192.0.2.80", "a.shop": "192.0.2.81"} {
-		h.Must(http.StatusOK, "PUT", "/v1/domains/notify.example/records/"+path+"/A", `{"ttl":300,"values":["`+address+`"]}`)
+		h.MustDo(http.StatusOK, "PUT", "/v1/domains/notify.example/records/"+path+"/A", `{"ttl":300,"values":["`+address+`"]}`)
 	}
-	domains := h.Machine().DomainCount()
+	domains := h.State().DomainCount()
 	for _, id := range []string{"billing", "bounce", "click", "www", "shop"} {
-		h.Must(http.StatusCreated, "POST", "/v1/tenants", `{"id":"`+id+`","name":"A stranger"}`)
+		h.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"`+id+`","name":"A stranger"}`)
 		if a := h.As("signer", "GET", "/v1/tenants/"+id+"/dkim/victim.example", ""); a.Code != http.StatusNotFound {
 			t.Errorf("%s: %d %s", id, a.Code, a.Body)
 		}
-		h.Must(http.StatusOK, "PATCH", "/v1/tenants/"+id+"", `{"suspended":true}`)
+		h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/"+id+"", `{"suspended":true}`)
 	}
-	if n := h.Machine().DomainCount(); n != domains {
+	if n := h.State().DomainCount(); n != domains {
 		t.Errorf("%d domains, and then %d", domains, n)
 	}
-	if s := h.Signing("signer", "/v1/tenants/platform/dkim/billing.notify.example"); s.Domain != "billing.notify.example" || s.Bounce != "bounce.billing.notify.example" {
+	if s := h.GetSigningKeys("signer", "/v1/tenants/platform/dkim/billing.notify.example"); s.Domain != "billing.notify.example" || s.BounceHost != "bounce.billing.notify.example" {
 		t.Errorf("the platform's own name, while a tenant with its label is suspended: %+v", s)
 	}
-	if s := h.Signing("signer", "/v1/tenants/acme/dkim/victim.example"); s.RewriteFrom == nil || s.RewriteFrom.Domain != "acme.notify.example" {
+	if s := h.GetSigningKeys("signer", "/v1/tenants/acme/dkim/victim.example"); s.RewriteFrom == nil || s.RewriteFrom.Domain != "acme.notify.example" {
 		t.Errorf("another tenant: %+v", s)
 	}
 }
@@ -134,7 +134,7 @@ func TestNameOfThePlatformsIsNobodysToSendAs(t *testing.T) {
 func TestDomainToSendBelowMustBeVerifiedHere(t *testing.T) {
 	h := newHouse(t)
 	for value, code := range map[string]int{"notify.example": http.StatusConflict, "no name": http.StatusUnprocessableEntity} {
-		a := h.Ask("PATCH", "/v1/cluster/settings", `{"verification_off":false,"rewrite_below":"`+value+`"}`)
+		a := h.Do("PATCH", "/v1/cluster/settings", `{"verification_off":false,"rewrite_below":"`+value+`"}`)
 		if a.Code != code || a.Problem.Field != "rewrite_below" {
 			t.Errorf("%q: %d %s", value, a.Code, a.Body)
 		}
@@ -144,20 +144,20 @@ func TestDomainToSendBelowMustBeVerifiedHere(t *testing.T) {
 // A suspended tenant's mail gets no key of its name either, whichever way a mail server asks.
 func TestNameToSendAsOfASuspendedTenant(t *testing.T) {
 	h := notifies(t)
-	h.Signing("signer", "/v1/tenants/acme/dkim/shop.example")
-	f := h.feedReader(accounts.AccessToken{Scope: accounts.ScopeSigner, ChecksFrom: true})
+	h.GetSigningKeys("signer", "/v1/tenants/acme/dkim/shop.example")
+	f := h.feedReader(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true})
 	f.catchUp()
 	const path = "/v1/dkim/acme.notify.example"
-	if s := h.Signing("signer", path); s.Domain != "acme.notify.example" {
+	if s := h.GetSigningKeys("signer", path); s.Domain != "acme.notify.example" {
 		t.Fatalf("%+v", s)
 	}
 	for _, suspended := range []bool{true, false} {
-		h.Apply(accounts.PatchTenant{ID: "acme", Suspended: new(suspended)})
+		h.MustApply(accounts.PatchTenant{ID: "acme", Suspended: new(suspended)})
 		f.catchUp()
 		if a := h.As("signer", "GET", path, ""); (a.Code == http.StatusNotFound) != suspended || !suspended && !strings.Contains(a.Body.String(), `"domain":"acme.notify.example"`) {
 			t.Errorf("suspended: %t, and mail servers get %d %s", suspended, a.Code, a.Body)
 		}
-		if known := f.known[" acme.notify.example"]; (known.NoKey == api.NoKeyRefuse) != suspended || !suspended && known.Domain != "acme.notify.example" {
+		if known := f.known[" acme.notify.example"]; (known.NoKey == api.NoKeyReject) != suspended || !suspended && known.Domain != "acme.notify.example" {
 			t.Errorf("suspended: %t, and mail servers that follow know %+v", suspended, f.known)
 		}
 	}
@@ -166,17 +166,17 @@ func TestNameToSendAsOfASuspendedTenant(t *testing.T) {
 // The registration of the platform's domain ended, and a tenant registered it. It must not get the keys of others.
 func TestNobodySendsBelowADomainThatATenantTookOver(t *testing.T) {
 	h := notifies(t)
-	h.Signing("signer", "/v1/tenants/acme/dkim/shop.example")
-	d := servertest.Read[api.Domain](h, h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"globex","domain":"notify.example","mode":"delegated","override":true}`))
+	h.GetSigningKeys("signer", "/v1/tenants/acme/dkim/shop.example")
+	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"globex","domain":"notify.example","mode":"delegated","override":true}`))
 	id, err := state.ParseID(d.ID)
 	if err != nil {
 		t.Fatal(err)
 	}
-	h.Apply(state.NoteDNSCheck{ID: id, Records: []state.SeenRecord{{Status: state.Found, Proves: true}}})
-	if d, _ := h.Machine().Domain(id); d.State != state.Verified {
+	h.MustApply(state.RecordDNSCheck{ID: id, Records: []state.ObservedRecord{{Status: state.StatusFound, ProvesOwnership: true}}})
+	if d, _ := h.State().Domain(id); d.State != state.DomainVerified {
 		t.Fatalf("the new owner's domain is %s", d.State)
 	}
-	h.Must(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":false,"brand":"other","rewrite_below":"notify.example"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_off":false,"brand":"other","rewrite_below":"notify.example"}`)
 	for _, tenant := range []string{"acme", "globex"} {
 		if a := h.As("signer", "GET", "/v1/tenants/"+tenant+"/dkim/shop.example", ""); a.Code != http.StatusNotFound {
 			t.Errorf("%s: %d %s", tenant, a.Code, a.Body)
@@ -186,9 +186,9 @@ func TestNobodySendsBelowADomainThatATenantTookOver(t *testing.T) {
 
 func TestInternationalNamesAreFoundInEitherForm(t *testing.T) {
 	h := newHouse(t)
-	h.Claim("acme", "send.xn--bcher-kva.example", "delegated")
+	h.AddDomain("acme", "send.xn--bcher-kva.example", "delegated")
 	for _, from := range []string{"send.xn--bcher-kva.example", "send.b%C3%BCcher.example", "Send.B%C3%9CCHER.example", "send.bu%CC%88cher.example"} {
-		if s := h.Signing("signer", "/v1/tenants/acme/dkim/"+from); s.Domain != "send.xn--bcher-kva.example" || len(s.Selectors) != 1 {
+		if s := h.GetSigningKeys("signer", "/v1/tenants/acme/dkim/"+from); s.Domain != "send.xn--bcher-kva.example" || len(s.Selectors) != 1 {
 			t.Errorf("%s: %+v", from, s)
 		}
 	}
@@ -200,7 +200,7 @@ func TestInternationalNamesAreFoundInEitherForm(t *testing.T) {
 // A tenant's key must not count for mail From: the platform's domain, or From: a name below it that nobody has yet.
 func TestDomainToSendBelowHasAStrictPolicy(t *testing.T) {
 	h := notifies(t)
-	if d := h.Named("notify.example"); d.DMARC != state.RewritePolicy {
+	if d := h.DomainByName("notify.example"); d.DMARC != state.FallbackDMARCPolicy {
 		t.Errorf("the policy is %q", d.DMARC)
 	}
 	const settings = `{"verification_off":false,"brand":"k","rewrite_below":"notify.example"}`
@@ -209,8 +209,8 @@ func TestDomainToSendBelowHasAStrictPolicy(t *testing.T) {
 		"v=DMARC1; p=none; adkim=s":                http.StatusConflict,
 		"v=DMARC1; p=quarantine; aspf=s;adkim = s": http.StatusOK,
 	} {
-		h.Must(http.StatusOK, "PATCH", "/v1/domains/notify.example", `{"dmarc":"`+policy+`"}`)
-		if a := h.Ask("PATCH", "/v1/cluster/settings", settings); a.Code != status || h.Named("notify.example").DMARC != policy {
+		h.MustDo(http.StatusOK, "PATCH", "/v1/domains/notify.example", `{"dmarc":"`+policy+`"}`)
+		if a := h.Do("PATCH", "/v1/cluster/settings", settings); a.Code != status || h.DomainByName("notify.example").DMARC != policy {
 			t.Errorf("%s: %d %s", policy, a.Code, a.Body)
 		}
 	}

@@ -12,7 +12,7 @@ import (
 func TestTokenThatSeveralTenantsShareDoesNotSayWhoSends(t *testing.T) {
 	const from, named = "/v1/dkim/send.customer.example", "/v1/tenants/acme/dkim/send.customer.example"
 	h := newHouse(t)
-	h.Live("acme", "send.customer.example")
+	h.AddDelegatedDomain("acme", "send.customer.example")
 	for what, c := range map[string]struct {
 		limit             accounts.AccessToken
 		alone, withTenant int
@@ -22,13 +22,13 @@ func TestTokenThatSeveralTenantsShareDoesNotSayWhoSends(t *testing.T) {
 		"another tenant":        {accounts.AccessToken{Tenant: "globex"}, http.StatusNotFound, http.StatusNotFound},
 		"a pool":                {accounts.AccessToken{Pools: []string{"default"}}, http.StatusForbidden, http.StatusOK},
 		"another pool":          {accounts.AccessToken{Pools: []string{"both"}}, http.StatusForbidden, http.StatusNotFound},
-		"a pool, checked From:": {accounts.AccessToken{Pools: []string{"default"}, ChecksFrom: true}, http.StatusOK, http.StatusOK},
+		"a pool, checked From:": {accounts.AccessToken{Pools: []string{"default"}, EnforcesFrom: true}, http.StatusOK, http.StatusOK},
 	} {
 		t.Run(what, func(t *testing.T) {
 			h := h.in(t)
 			h.Tokens = map[string]string{}
 			c.limit.Scope = accounts.ScopeSigner
-			h.Grant(c.limit)
+			h.AddToken(c.limit)
 			if a := h.As("signer", "GET", from, ""); a.Code != c.alone {
 				t.Errorf("without a tenant: %d %s", a.Code, a.Body)
 			}

@@ -21,10 +21,10 @@ import (
 // A mail server whose keys stay on the nodes has messages signed, and gets no private key in any way.
 func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
-	other := h.Live("globex", "send.other.example")
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	other := h.AddDelegatedDomain("globex", "send.other.example")
 	reads := h.Tokens["signer"]
-	h.Tokens["keyless"] = h.Grant(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme", WithoutKeys: true})
+	h.Tokens["keyless"] = h.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme", RemoteSigningOnly: true})
 	h.Tokens["signer"] = reads
 	for _, path := range []string{"/v1/dkim/customer.example", "/v1/dkim/" + d.Domain + "/" + d.Keys[0].Selector, "/v1/tenants/acme/dkim/customer.example"} {
 		for range 2 { // the second reply is one that is kept
@@ -33,24 +33,24 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 			}
 		}
 	}
-	if len(h.Reads) > 0 {
-		t.Errorf("these keys are said to have left: %v", h.Reads)
+	if len(h.KeyReads) > 0 {
+		t.Errorf("these keys are said to have left: %v", h.KeyReads)
 	}
 
 	digest := sha256.Sum256([]byte("a message"))
-	question := api.ToSign{From: "customer.example", Domain: d.Domain, Selector: d.Keys[0].Selector, Digest: digest[:]}
-	signs := func(token string, change func(*api.ToSign)) servertest.Answer {
+	question := api.SignRequest{From: "customer.example", Domain: d.Domain, Selector: d.Keys[0].Selector, Digest: digest[:]}
+	signs := func(token string, change func(*api.SignRequest)) servertest.Response {
 		q := question
 		change(&q)
-		return h.As(token, "POST", "/v1/signatures", servertest.JSONText(t, q))
+		return h.As(token, "POST", "/v1/signatures", servertest.MustJSON(t, q))
 	}
-	same := func(*api.ToSign) {}
+	same := func(*api.SignRequest) {}
 	a := signs("keyless", same)
-	var out api.Signed
+	var out api.SignResponse
 	if err := json.Unmarshal(a.Body.Bytes(), &out); err != nil || a.Code != http.StatusOK {
 		t.Fatal(a.Code, a.Body, err)
 	}
-	document := servertest.Read[api.Secret](h, h.As("keyless", "GET", "/v1/dkim/customer.example", ""))
+	document := servertest.Decode[api.VaultSigningReply](h, h.As("keyless", "GET", "/v1/dkim/customer.example", ""))
 	public, err := base64.StdEncoding.DecodeString(document.Data.Selectors[0].PublicKey)
 	if err != nil {
 		t.Fatal(err)
@@ -65,15 +65,17 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 
 	for name, c := range map[string]struct {
 		token  string
-		change func(*api.ToSign)
+		change func(*api.SignRequest)
 		want   int
 	}{
-		"another tenant's key":      {"keyless", func(q *api.ToSign) { q.From, q.Domain, q.Selector = other.Domain, other.Domain, other.Keys[0].Selector }, http.StatusConflict},
-		"another tenant's selector": {"keyless", func(q *api.ToSign) { q.Domain, q.Selector = other.Domain, other.Keys[0].Selector }, http.StatusConflict},
-		"the next key":              {"keyless", func(q *api.ToSign) { q.Selector = d.Keys[1].Selector }, http.StatusConflict},
-		"no such key":               {"keyless", func(q *api.ToSign) { q.Selector = "x" }, http.StatusConflict},
-		"a whole message":           {"keyless", func(q *api.ToSign) { q.Digest = []byte("From: a@customer.example") }, http.StatusUnprocessableEntity},
-		"no domain":                 {"keyless", func(q *api.ToSign) { q.From = "a b" }, http.StatusUnprocessableEntity},
+		"another tenant's key": {"keyless", func(q *api.SignRequest) {
+			q.From, q.Domain, q.Selector = other.Domain, other.Domain, other.Keys[0].Selector
+		}, http.StatusConflict},
+		"another tenant's selector": {"keyless", func(q *api.SignRequest) { q.Domain, q.Selector = other.Domain, other.Keys[0].Selector }, http.StatusConflict},
+		"the next key":              {"keyless", func(q *api.SignRequest) { q.Selector = d.Keys[1].Selector }, http.StatusConflict},
+		"no such key":               {"keyless", func(q *api.SignRequest) { q.Selector = "x" }, http.StatusConflict},
+		"a whole message":           {"keyless", func(q *api.SignRequest) { q.Digest = []byte("From: a@customer.example") }, http.StatusUnprocessableEntity},
+		"no domain":                 {"keyless", func(q *api.SignRequest) { q.From = "a b" }, http.StatusUnprocessableEntity},
 		"a token that reads keys":   {"signer", same, http.StatusForbidden},
 		"an application":            {"app", same, http.StatusForbidden},
 	} {
@@ -81,7 +83,7 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 			t.Errorf("%s: %d %s", name, a.Code, a.Body)
 		}
 	}
-	if list := servertest.Read[api.SignedMail](h, h.Must(http.StatusOK, "GET", "/v1/tokens/any/signatures", "")); len(list.Items) != 1 || list.Items[0].Domain != d.Domain || list.Items[0].Signatures != 1 {
+	if list := servertest.Decode[api.SignatureCountList](h, h.MustDo(http.StatusOK, "GET", "/v1/tokens/any/signatures", "")); len(list.Items) != 1 || list.Items[0].Domain != d.Domain || list.Items[0].Signatures != 1 {
 		t.Errorf("signed is %+v", list)
 	}
 	h.Lag = 9 * time.Second
@@ -93,7 +95,7 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 		t.Errorf("cut off: %d %s", a.Code, a.Body)
 	}
 	h.Lag = 0
-	limited := h.Grant(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme", WithoutKeys: true, Rate: 2})
+	limited := h.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme", RemoteSigningOnly: true, MaxSignaturesPerMinute: 2})
 	h.Tokens["limited"], h.Tokens["signer"] = limited, reads
 	for i, want := range []int{http.StatusOK, http.StatusOK, http.StatusTooManyRequests} {
 		if a := signs("limited", same); a.Code != want {
@@ -110,12 +112,12 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 
 	// Whoever holds back the end of a request gains nothing.
 	revoke := func() {
-		h.Must(http.StatusNoContent, "DELETE", "/v1/tokens/"+servertest.Read[api.Token](h, h.As("keyless", "GET", "/v1/tokens/self", "")).ID, "")
+		h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+servertest.Decode[api.Token](h, h.As("keyless", "GET", "/v1/tokens/self", "")).ID, "")
 	}
 	late := servertest.NewRequest("POST", "/v1/signatures", "")
 	late.Header.Set("Authorization", "Bearer "+h.Tokens["keyless"])
 	late.Header.Set("Content-Type", "application/json")
-	late.Body = io.NopCloser(io.MultiReader(lateReader(revoke), strings.NewReader(servertest.JSONText(t, question))))
+	late.Body = io.NopCloser(io.MultiReader(lateReader(revoke), strings.NewReader(servertest.MustJSON(t, question))))
 	if a := h.Send(late); a.Code != http.StatusUnauthorized {
 		t.Errorf("a token that was revoked during the request: %d %s", a.Code, a.Body)
 	}

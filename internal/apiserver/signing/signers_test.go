@@ -22,10 +22,10 @@ import (
 
 func TestMailServerSaysWhichKeysItUses(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
-	h.Live("globex", "mail.other.example")
-	token := h.Grant(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"})
-	c, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: token, Signer: "mx-1", Transport: h.Handler.InProcess("192.0.2.1:1")})
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	h.AddDelegatedDomain("globex", "mail.other.example")
+	token := h.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Tenant: "acme"})
+	c, err := api.NewClient(api.Config{Nodes: []string{"http://127.0.0.1"}, Token: token, SignerName: "mx-1", Transport: h.Handler.InProcessTransport("192.0.2.1:1")})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -33,7 +33,7 @@ func TestMailServerSaysWhichKeysItUses(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	noted, err := c.ReportInUse(t.Context(), api.KeysInUse{Items: []api.DomainInUse{
+	noted, err := c.ReportKeyUsage(t.Context(), api.KeyUsageReport{Items: []api.DomainKeyUsage{
 		{Domain: "send.customer.example", Selectors: []string{keys.Selector}},
 		{Domain: "mail.other.example", Selectors: []string{"x"}},
 		{Domain: "gone.example", Selectors: []string{}},
@@ -41,13 +41,13 @@ func TestMailServerSaysWhichKeysItUses(t *testing.T) {
 	if err != nil || !slices.Equal(noted.Unknown, []string{"mail.other.example", "gone.example"}) {
 		t.Errorf("%+v %v", noted, err)
 	}
-	if _, err := c.ReportInUse(t.Context(), api.KeysInUse{Items: []api.DomainInUse{{Domain: "send.customer.example", Selectors: []string{}}}}); err != nil {
+	if _, err := c.ReportKeyUsage(t.Context(), api.KeyUsageReport{Items: []api.DomainKeyUsage{{Domain: "send.customer.example", Selectors: []string{}}}}); err != nil {
 		t.Error(err)
 	}
 	of := d.ID + "/1"
 	for i, want := range []string{of + " to mx-1", of + " to mx-1", of + " dropped by mx-1"} {
-		if i >= len(h.Handed) || !strings.HasPrefix(h.Handed[i], want) {
-			t.Errorf("noted %q, want %q at %d", h.Handed, want, i)
+		if i >= len(h.KeyUsageLog) || !strings.HasPrefix(h.KeyUsageLog[i], want) {
+			t.Errorf("noted %q, want %q at %d", h.KeyUsageLog, want, i)
 		}
 	}
 }
@@ -55,43 +55,43 @@ func TestMailServerSaysWhichKeysItUses(t *testing.T) {
 // The list has each mail server with its last request, the changes that it knows, and the keys that it should not have.
 func TestMailServersAreListed(t *testing.T) {
 	h := newHouse(t)
-	h.Live("acme", "send.customer.example")
-	f := h.feedReader(accounts.AccessToken{Scope: accounts.ScopeSigner, ChecksFrom: true, Note: "outbound"})
+	h.AddDelegatedDomain("acme", "send.customer.example")
+	f := h.feedReader(accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true, Note: "outbound"})
 	f.read(1)
-	if len(h.Noted) != 1 || slices.Collect(maps.Values(h.Noted))[0] != 0 {
-		t.Errorf("before it has the first list: %v", h.Noted)
+	if len(h.RecordedSigners) != 1 || slices.Collect(maps.Values(h.RecordedSigners))[0] != 0 {
+		t.Errorf("before it has the first list: %v", h.RecordedSigners)
 	}
 	f.catchUp()
-	known := slices.Collect(maps.Values(h.Noted))[0]
+	known := slices.Collect(maps.Values(h.RecordedSigners))[0]
 	if now := h.Now.Unix(); known != now {
 		t.Errorf("it knows the changes until %d, and it is %d", known, now)
 	}
-	h.Later(time.Hour)
-	h.Live("acme", "news.customer.example")
+	h.AdvanceTime(time.Hour)
+	h.AddDelegatedDomain("acme", "news.customer.example")
 	f.read(1)
-	if again := slices.Collect(maps.Values(h.Noted))[0]; again < known+3600 {
+	if again := slices.Collect(maps.Values(h.RecordedSigners))[0]; again < known+3600 {
 		t.Errorf("it knew the changes until the last one, an hour after %d, and not until %d", known, again)
 	}
 
 	now := h.Now.Unix()
-	one := slices.Collect(maps.Keys(h.Noted))[0]
+	one := slices.Collect(maps.Keys(h.RecordedSigners))[0]
 	old, gone, long := keyusage.Signer{Token: "revoked", Name: "mx-2"}, keyusage.Signer{Token: "x", Name: "mx-3"}, keyusage.Signer{Token: "x", Name: "mx-4"}
 	const week = 7 * 24 * 3600
-	h.MailServers = []keyusage.SignerState{
-		{Signer: one, SignerLife: keyusage.SignerLife{SeenAt: now, CurrentAt: now - 5}}, {Signer: old, SignerLife: keyusage.SignerLife{SeenAt: now - 600}},
-		{Signer: keyusage.Signer{Token: "free", Name: "mx-1", Tenant: "globex"}, SignerLife: keyusage.SignerLife{SeenAt: now}},
-		{Signer: gone, SignerLife: keyusage.SignerLife{SeenAt: now - week - 1}}, {Signer: long, SignerLife: keyusage.SignerLife{SeenAt: now - week - 1}},
+	h.SignerStatuses = []keyusage.SignerStatus{
+		{Signer: one, SignerActivity: keyusage.SignerActivity{LastSeenAt: now, SyncedAt: now - 5}}, {Signer: old, SignerActivity: keyusage.SignerActivity{LastSeenAt: now - 600}},
+		{Signer: keyusage.Signer{Token: "free", Name: "mx-1", Tenant: "globex"}, SignerActivity: keyusage.SignerActivity{LastSeenAt: now}},
+		{Signer: gone, SignerActivity: keyusage.SignerActivity{LastSeenAt: now - week - 1}}, {Signer: long, SignerActivity: keyusage.SignerActivity{LastSeenAt: now - week - 1}},
 	}
-	h.Ended = []leader.EndedUse{{Signer: old, Keys: 3, Since: now - 300}, {Signer: long, Keys: 1, Since: now - 300}}
-	list := servertest.Read[api.SignerList](h, h.Must(http.StatusOK, "GET", "/v1/signers", ""))
+	h.RevokedUses = []leader.RevokedKeyUse{{Signer: old, NumKeys: 3, Since: now - 300}, {Signer: long, NumKeys: 1, Since: now - 300}}
+	list := servertest.Decode[api.SignerList](h, h.MustDo(http.StatusOK, "GET", "/v1/signers", ""))
 	if len(list.Items) != 3 || !list.OldKeysKnown {
 		t.Fatalf("%+v", list)
 	}
 	first, second := list.Items[0], list.Items[1]
-	if first.TokenNote != "outbound" || !first.TokenValid || first.CurrentAt.Unix() != now-5 || first.OldKeys != 0 || first.OldSince != nil {
+	if first.TokenNote != "outbound" || !first.TokenValid || first.SyncedAt.Unix() != now-5 || first.OldKeys != 0 || first.OldKeysSince != nil {
 		t.Errorf("%+v", first)
 	}
-	if second.Name != "mx-2" || second.TokenValid || second.CurrentAt != nil || second.OldKeys != 3 || second.OldSince.Unix() != now-300 {
+	if second.Name != "mx-2" || second.TokenValid || second.SyncedAt != nil || second.OldKeys != 3 || second.OldKeysSince.Unix() != now-300 {
 		t.Errorf("%+v", second)
 	}
 	if a := h.As("signer", "GET", "/v1/signers", ""); a.Code != http.StatusForbidden {
@@ -128,11 +128,11 @@ func TestReportsOfMailServersThatMakeNoSense(t *testing.T) {
 // A tenant's own mail servers are told apart from the platform's, whatever they call themselves.
 func TestMailServersOfATenantAreItsOwn(t *testing.T) {
 	h := newHouse(t)
-	h.Live("acme", "send.customer.example")
+	h.AddDelegatedDomain("acme", "send.customer.example")
 	r := httptest.NewRequest("GET", "/v1/dkim/send.customer.example", nil)
-	r.Header.Set("Authorization", "Bearer "+h.Grant(accounts.AccessToken{Scope: "tenant:acme"}))
+	r.Header.Set("Authorization", "Bearer "+h.AddToken(accounts.AccessToken{Scope: "tenant:acme"}))
 	r.Header.Set(api.SignerHeader, "mx-1")
-	who, bad := request.Identify(h.Machine(), r, h.Now)
+	who, bad := request.Authenticate(h.State(), r, h.Now)
 	if bad != nil || who.Signer.Name != "mx-1" || who.Signer.Tenant != "acme" {
 		t.Errorf("%+v %v", who.Signer, bad)
 	}

@@ -29,64 +29,64 @@ import (
 
 // API answers these requests. Its fields are what it needs.
 type API struct {
-	Writer    *request.Writer
-	Walks     *request.Walks
-	Replica   Replica
-	Usage     Usage
-	Customers dnscheck.Prober // asks customers' DNS; nil: this node cannot ask
-	Now       func() time.Time
-	Ended     <-chan struct{} // closed when the server stops
+	Writer      *request.Writer
+	ScanLimiter *request.ScanLimiter
+	Replica     Replica
+	KeyUsage    KeyUsage
+	CustomerDNS dnscheck.Prober // asks customers' DNS; nil: this node cannot ask
+	Now         func() time.Time
+	Shutdown    <-chan struct{} // closed when the server stops
 
 	// OpenKey decrypts a key. Release writes down who gets one, and Sign signs a digest in a process of its own.
-	OpenKey func(*state.Domain, keys.Key) (*keys.Pair, error)
-	Release func(auditlog.KeyRead) error
-	Sign    func(ctx context.Context, who string, private, digest []byte) ([]byte, error)
+	OpenKey       func(*state.Domain, keys.Key) (*keys.Pair, error)
+	RecordKeyRead func(auditlog.KeyRead) error
+	Sign          func(ctx context.Context, who string, private, digest []byte) ([]byte, error)
 
 	// EndedUses are the keys that mail servers use although they ended. See leader.Leader.
-	EndedUses func(context.Context) ([]leader.EndedUse, bool)
+	RevokedKeyUses func(context.Context) ([]leader.RevokedKeyUse, bool)
 	// CurrentAt is when this node last knew all changes, and Behind says why it may not know the newest domains. Empty: it knows them.
-	CurrentAt func(context.Context) time.Time
-	Behind    func() string
+	LastCaughtUp func(context.Context) time.Time
+	StaleReason  func() string
 	// Keyed gives a new domain an ID and keys.
-	Keyed func(context.Context, state.AddDomain, []keys.Algorithm) (state.AddDomain, error)
+	GenerateInitialKeys func(context.Context, state.AddDomain, []keys.Algorithm) (state.AddDomain, error)
 }
 
 // Replica is what signing needs of a *cluster.Node; see there for the contracts.
 type Replica interface {
-	Machine() state.Machine
+	State() state.State
 	WaitApplied(ctx context.Context, index uint64) error
 }
 
 // Usage is what signing needs of a *keyusage.Record; see there for the contracts.
-type Usage interface {
-	HandedOut(id state.ID, key uint32, to keyusage.Signer)
-	Dropped(id state.ID, key uint32, by keyusage.Signer)
-	Signed(id state.ID, key uint32, by keyusage.Signer)
-	SignedBy(ctx context.Context, token string, made int64) (list []keyusage.SignedFor, silent []string)
-	NoteSigner(s keyusage.Signer, current int64)
-	Signers(ctx context.Context) (list []keyusage.SignerState, silent []string)
+type KeyUsage interface {
+	RecordDelivery(id state.ID, key uint32, to keyusage.Signer)
+	RecordKeyDropped(id state.ID, key uint32, by keyusage.Signer)
+	RecordSignature(id state.ID, key uint32, by keyusage.Signer)
+	SignatureCounts(ctx context.Context, token string, made int64) (list []keyusage.SignatureCount, silent []string)
+	RecordSignerRequest(s keyusage.Signer, current int64)
+	Signers(ctx context.Context) (list []keyusage.SignerStatus, silent []string)
 }
 
 // Register adds the operations.
 func (h *API) Register(to *request.Routes) {
 	documents := &documents{
-		replica: h.Replica, give: h.Release, openKey: h.OpenKey, uses: h.Usage, behind: h.Behind, open: newOpenKeys(),
-		rewrites: &rewrites{Writer: h.Writer, keyed: h.Keyed, now: h.Now}, now: h.Now, logger: h.Writer.Logger,
+		replica: h.Replica, give: h.RecordKeyRead, openKey: h.OpenKey, uses: h.KeyUsage, behind: h.StaleReason, open: newOpenKeys(),
+		rewrites: &rewrites{Writer: h.Writer, keyed: h.GenerateInitialKeys, now: h.Now}, now: h.Now, logger: h.Writer.Logger,
 	}
 	documents.Register(to)
-	(&signatures{documents: documents, made: h.Sign, current: h.CurrentAt}).Register(to)
-	(&signingFeed{h.Walks, h.Replica, h.Usage, h.Now, h.Ended}).Register(to)
-	(&alignment{behind: h.Behind}).Register(to)
+	(&signatures{documents: documents, made: h.Sign, current: h.LastCaughtUp}).Register(to)
+	(&signingFeed{h.ScanLimiter, h.Replica, h.KeyUsage, h.Now, h.Shutdown}).Register(to)
+	(&alignment{behind: h.StaleReason}).Register(to)
 	h.signers().Register(to)
-	(&vendorRecords{Writer: h.Writer, customers: h.Customers, now: h.Now}).Register(to)
+	(&vendorRecords{Writer: h.Writer, customers: h.CustomerDNS, now: h.Now}).Register(to)
 }
 
-func (h *API) signers() *signers { return &signers{h.Writer, h.Usage, h.EndedUses, h.Now} }
+func (h *API) signers() *signers { return &signers{h.Writer, h.KeyUsage, h.RevokedKeyUses, h.Now} }
 
 // Sightings asks all nodes about mail servers.
-func (h *API) Sightings(ctx context.Context) Sightings { return h.signers().sightings(ctx) }
+func (h *API) SignerActivity(ctx context.Context) SignerActivity { return h.signers().sightings(ctx) }
 
 // Signers lists the mail servers that get the keys of a domain.
-func (h *API) Signers(ctx context.Context, all Sightings, m state.Machine, d *state.Domain) api.SignerList {
+func (h *API) SignersForDomain(ctx context.Context, all SignerActivity, m state.State, d *state.Domain) api.SignerList {
 	return h.signers().among(ctx, all, func(s keyusage.Signer) bool { return mayGet(m, s, d) })
 }

@@ -16,9 +16,9 @@ import (
 // addImported adds a verified domain that signs with an imported key under the selector "old".
 func (h *house) addImported(tenant, domain, pool string, key int) {
 	h.Helper()
-	k := api.NewKey{PrivateKey: api.PrivateText(keystest.Pair(key).PKCS8()), Selector: "old"}
+	k := api.NewKey{PrivateKey: api.SecretString(keystest.Pair(key).PKCS8()), Selector: "old"}
 	in := api.NewDomain{Tenant: tenant, Domain: domain, Mode: "delegated", Pool: pool, Keys: []api.NewKey{k}}
-	h.Must(http.StatusCreated, "POST", "/v1/domains", servertest.JSONText(h.T, in))
+	h.MustDo(http.StatusCreated, "POST", "/v1/domains", servertest.MustJSON(h.T, in))
 }
 
 // usesKey reports whether any route gives the caller the key of d= domain, or a signature with it,
@@ -27,7 +27,7 @@ func (h *house) usesKey(caller, tenant, from, domain, selector string) bool {
 	h.Helper()
 	for _, path := range []string{"/v1/dkim/" + from, "/v1/tenants/" + tenant + "/dkim/" + from} {
 		if a := h.As(caller, "GET", path, ""); a.Code == http.StatusOK {
-			for _, k := range servertest.Read[api.Secret](h, a).Data.Selectors {
+			for _, k := range servertest.Decode[api.VaultSigningReply](h, a).Data.Selectors {
 				if k.Domain == domain && k.Selector == selector && k.Key != "" {
 					return true
 				}
@@ -38,24 +38,24 @@ func (h *house) usesKey(caller, tenant, from, domain, selector string) bool {
 		return true
 	}
 	digest := sha256.Sum256([]byte("a message"))
-	in := api.ToSign{Tenant: tenant, From: from, Domain: domain, Selector: selector, Digest: digest[:]}
-	return h.As(caller, "POST", "/v1/signatures", servertest.JSONText(h.T, in)).Code == http.StatusOK
+	in := api.SignRequest{Tenant: tenant, From: from, Domain: domain, Selector: selector, Digest: digest[:]}
+	return h.As(caller, "POST", "/v1/signatures", servertest.MustJSON(h.T, in)).Code == http.StatusOK
 }
 
 func TestWhoCanUseWhichKey(t *testing.T) {
 	h := newHouse(t)
-	h.Must(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"spf":["ip4:192.0.2.0/24"]}`)
-	own := h.Live("acme", "send.customer.example")
-	other := h.Live("globex", "send.other.example")
-	h.Must(http.StatusCreated, "POST", "/v1/tenants", `{"id":"house"}`)
-	platform := h.Live("house", "mail.platform.example")
-	h.Must(http.StatusOK, "PATCH", "/v1/domains/"+platform.ID, `{"pool":"bulk"}`)
-	h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"also_signs":"mail.platform.example"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"spf":["ip4:192.0.2.0/24"]}`)
+	own := h.AddDelegatedDomain("acme", "send.customer.example")
+	other := h.AddDelegatedDomain("globex", "send.other.example")
+	h.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"house"}`)
+	platform := h.AddDelegatedDomain("house", "mail.platform.example")
+	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+platform.ID, `{"pool":"bulk"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"also_signs":"mail.platform.example"}`)
 	h.addImported("acme", "send.imported.example", "default", 0)
 
 	selector := func(name string) string {
-		d := h.Named(name)
-		return d.Selector(d.Ring().Signing()[0])
+		d := h.DomainByName(name)
+		return d.Selector(d.Ring().SigningKeys()[0])
 	}
 	uses := []struct{ name, tenant, from, domain string }{
 		{"own", "acme", own.Domain, own.Domain},
@@ -63,7 +63,7 @@ func TestWhoCanUseWhichKey(t *testing.T) {
 		{"platform", "acme", own.Domain, platform.Domain},
 		{"imported", "acme", "send.imported.example", "send.imported.example"},
 	}
-	if d := h.Named(own.Domain); h.Machine().CanUseKey(nil, d, &d.Ring().Signing()[0]) {
+	if d := h.DomainByName(own.Domain); h.State().CanUseKey(nil, d, &d.Ring().SigningKeys()[0]) {
 		t.Error("CanUseKey(nil) = true, want false")
 	}
 	const signer = accounts.ScopeSigner
@@ -73,9 +73,9 @@ func TestWhoCanUseWhichKey(t *testing.T) {
 	}{
 		{accounts.AccessToken{Scope: accounts.ScopeAdmin}, "own other platform imported"},
 		{accounts.AccessToken{Scope: signer}, "own other platform imported"},
-		{accounts.AccessToken{Scope: signer, ChecksFrom: true}, "own other platform imported"},
-		{accounts.AccessToken{Scope: signer, ChecksFrom: true, Pools: []string{"default"}}, "own other platform"},
-		{accounts.AccessToken{Scope: signer, ChecksFrom: true, Pools: []string{"both"}}, ""},
+		{accounts.AccessToken{Scope: signer, EnforcesFrom: true}, "own other platform imported"},
+		{accounts.AccessToken{Scope: signer, EnforcesFrom: true, Pools: []string{"default"}}, "own other platform"},
+		{accounts.AccessToken{Scope: signer, EnforcesFrom: true, Pools: []string{"both"}}, ""},
 		{accounts.AccessToken{Scope: signer, Tenant: "acme"}, "own"},
 		{accounts.AccessToken{Scope: signer, Tenant: "acme", Pools: []string{"default"}}, "own"},
 		{accounts.AccessToken{Scope: signer, Tenant: "acme", Pools: []string{"bulk"}}, ""},
@@ -86,16 +86,16 @@ func TestWhoCanUseWhichKey(t *testing.T) {
 	} {
 		for _, onNodes := range []bool{false, true} {
 			token := c.token
-			token.WithoutKeys = onNodes && token.Scope == signer
-			h.Tokens["caller"] = h.Grant(token)
+			token.RemoteSigningOnly = onNodes && token.Scope == signer
+			h.Tokens["caller"] = h.AddToken(token)
 			for _, u := range uses {
 				what := fmt.Sprintf("scope %s, tenant %q, pools %v, keys on nodes %v: the %s key", token.Scope, token.Tenant, token.Pools, onNodes, u.name)
 				want := strings.Contains(c.want, u.name)
 				if got := h.usesKey("caller", u.tenant, u.from, u.domain, selector(u.domain)); got != want {
 					t.Errorf("%s: usable through the API = %v, want %v", what, got, want)
 				}
-				d := h.Named(u.domain)
-				if got := h.Machine().CanUseKey(&token, d, &d.Ring().Signing()[0]); got != want {
+				d := h.DomainByName(u.domain)
+				if got := h.State().CanUseKey(&token, d, &d.Ring().SigningKeys()[0]); got != want {
 					t.Errorf("%s: CanUseKey = %v, want %v", what, got, want)
 				}
 			}
@@ -112,7 +112,7 @@ func TestLimitedSignerIsToldWhyItGetsNoImportedKey(t *testing.T) {
 	if item := feed.known[" "+domain]; !item.Imported || item.NoKey != api.NoKeyDelay || len(item.Selectors) > 0 {
 		t.Errorf("feed item = %+v, want imported, delayed and without selectors", item)
 	}
-	doc := h.Signing("signer", "/v1/dkim/"+domain)
+	doc := h.GetSigningKeys("signer", "/v1/dkim/"+domain)
 	if !doc.Imported || len(doc.Selectors) > 0 || doc.DKIMAligns || !strings.Contains(doc.Reason, "authd rotate "+domain) {
 		t.Errorf("document = %+v, want no keys and the remedy", doc)
 	}
@@ -123,22 +123,22 @@ func TestLimitedSignerIsToldWhyItGetsNoImportedKey(t *testing.T) {
 func TestAlsoSignsNeverReachesAnotherTenantsKey(t *testing.T) {
 	const name, from = "platform.example", "send.customer.example"
 	h := newHouse(t)
-	h.Live("acme", from)
-	h.Must(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"spf":["ip4:192.0.2.0/24"]}`)
-	h.Must(http.StatusCreated, "POST", "/v1/tenants", `{"id":"house"}`)
-	platform := h.Claim("house", name, "cname")
-	h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"also_signs":"`+name+`"}`)
+	h.AddDelegatedDomain("acme", from)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"spf":["ip4:192.0.2.0/24"]}`)
+	h.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"house"}`)
+	platform := h.AddDomain("house", name, "cname")
+	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"also_signs":"`+name+`"}`)
 	body := `{"tenant":"globex","domain":"` + name + `","mode":"cname","pool":"bulk"}`
-	h.Must(http.StatusCreated, "POST", "/v1/domains", body)
-	h.Must(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/bulk", `{"also_signs":"`+name+`"}`)
-	h.Must(http.StatusOK, "PATCH", "/v1/pools/default", `{"labels":{"a":"b"}}`)
-	h.Must(http.StatusNoContent, "DELETE", "/v1/domains/"+platform.ID+"?now=true&reason=expired", "")
+	h.MustDo(http.StatusCreated, "POST", "/v1/domains", body)
+	h.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/bulk", `{"also_signs":"`+name+`"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"labels":{"a":"b"}}`)
+	h.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+platform.ID+"?now=true&reason=expired", "")
 
-	token := accounts.AccessToken{Scope: accounts.ScopeSigner, ChecksFrom: true, Pools: []string{"default"}}
-	h.Tokens["caller"] = h.Grant(token)
-	d := h.Named(name)
-	k := d.Ring().Signing()[0]
-	if h.usesKey("caller", "acme", from, name, d.Selector(k)) || h.Machine().CanUseKey(&token, d, &k) {
+	token := accounts.AccessToken{Scope: accounts.ScopeSigner, EnforcesFrom: true, Pools: []string{"default"}}
+	h.Tokens["caller"] = h.AddToken(token)
+	d := h.DomainByName(name)
+	k := d.Ring().SigningKeys()[0]
+	if h.usesKey("caller", "acme", from, name, d.Selector(k)) || h.State().CanUseKey(&token, d, &k) {
 		t.Errorf("a token for the pool default can use the key of %s of the tenant %s", name, d.Tenant)
 	}
 }

@@ -31,7 +31,7 @@ func isVault(path string) bool {
 
 // WriteProblem sends a problem in the shape that the path's clients read. Vault
 // knows no 401.
-func WriteProblem(w http.ResponseWriter, path string, p *request.Failure) {
+func WriteError(w http.ResponseWriter, path string, p *request.Error) {
 	if !isVault(path) {
 		p.Write(w)
 		return
@@ -47,15 +47,15 @@ func WriteProblem(w http.ResponseWriter, path string, p *request.Failure) {
 }
 
 func (h *documents) registerVault(to *request.Routes) {
-	to.AddRaw(huma.Operation{
+	to.RegisterRaw(huma.Operation{
 		OperationID: "signing-key", Method: http.MethodGet, Path: "/v1/dkim/{domain}/{selector}", Tags: []string{"Signing"},
 		Summary: "One selector's key, while signers may use it (HashiCorp Vault KV version 1)",
 		Responses: map[string]*huma.Response{
-			"200": {Description: "The document", Content: request.JSONContent(to.Schema(api.KeySecret{}))},
+			"200": {Description: "The document", Content: request.JSONContent(to.Schema(api.VaultKeyReply{}))},
 			"403": {Description: "No token, or not for this", Content: request.JSONContent(to.Schema(api.VaultErrors{}))},
 			"404": {Description: "Nothing there", Content: request.JSONContent(to.Schema(api.VaultErrors{}))},
 		},
-	}, request.Signer|request.OwnTenant, func(w http.ResponseWriter, r *http.Request) {
+	}, request.AccessSigner|request.AccessOwnTenant, func(w http.ResponseWriter, r *http.Request) {
 		h.document(w, r, r.PathValue("domain"), r.PathValue("selector"))
 	})
 }
@@ -63,7 +63,7 @@ func (h *documents) registerVault(to *request.Routes) {
 // answered sends the reply to a question that was asked before, if it is still true. Each time, it is written down who gets
 // the keys.
 func (h *documents) answered(w http.ResponseWriter, req *request.Request, q signingQuestion) bool {
-	text := h.open.reply(req.Machine, q)
+	text := h.open.reply(req.State, q)
 	if text == nil {
 		return false
 	}
@@ -72,14 +72,14 @@ func (h *documents) answered(w http.ResponseWriter, req *request.Request, q sign
 			return false // what follows says why
 		}
 	}
-	api.WriteVault(w, text.body)
+	api.WriteVaultReply(w, text.body)
 	return true
 }
 
 // document answers with the document of a domain, or of one of its selectors; empty: of all that sign.
 func (h *documents) document(w http.ResponseWriter, r *http.Request, domain, selector string) {
-	req := &keyRequest{Request: request.From(r.Context())}
-	question := signingQuestion{req.Who.ID, r.PathValue("tenant"), domain}
+	req := &keyRequest{Request: request.FromContext(r.Context())}
+	question := signingQuestion{req.Caller.ID, r.PathValue("tenant"), domain}
 	if selector == "" && h.answered(w, req.Request, question) {
 		return
 	}
@@ -89,11 +89,11 @@ func (h *documents) document(w http.ResponseWriter, r *http.Request, domain, sel
 	}
 	n, err := zone.ParseMailDomain(domain)
 	if err != nil {
-		h.noSigner(w, req.Who, state.NoSigner)
+		h.noSigner(w, req.Caller, state.UnsignedNoDomain)
 		return
 	}
-	d, why := req.Machine.SignerFor(n, sender)
-	own, rewrites := senderName(req.Request, req.Machine, sender)
+	d, why := req.State.SigningDomainFor(n, sender)
+	own, rewrites := senderName(req.Request, req.State, sender)
 	if d == nil && rewrites && own.Domain != nil && own.Name == n {
 		d = own.Domain // the message has that name in From: already
 	}
@@ -102,8 +102,8 @@ func (h *documents) document(w http.ResponseWriter, r *http.Request, domain, sel
 	case d == nil && selector != "":
 		api.WriteVaultErrors(w, http.StatusNotFound)
 		return
-	case d == nil && why != state.Awaited && !rewrites:
-		h.noSigner(w, req.Who, why)
+	case d == nil && why != state.UnsignedAwaitingRecords && !rewrites:
+		h.noSigner(w, req.Caller, why)
 		return
 	case selector != "":
 		k, ok := readable(d, d.Ring(), selector, h.now().Unix())
@@ -119,7 +119,7 @@ func (h *documents) document(w http.ResponseWriter, r *http.Request, domain, sel
 		one.Key = one.PEM // a document of one key has it as every client reads it
 		data = api.KeyDocument{SigningKey: one.SigningKey, Stage: k.Stage.String()}
 	default:
-		out := api.Signing{Selectors: []api.SigningKey{}, Domain: n.Host()}
+		out := api.SigningDocument{Selectors: []api.SigningKey{}, Domain: n.Host()}
 		if d == nil {
 			out.Reason = reasonAwaited
 		} else if err := h.sign(req, &out, d); err != nil {
@@ -130,8 +130,8 @@ func (h *documents) document(w http.ResponseWriter, r *http.Request, domain, sel
 		data = out
 	}
 	// That a key can be verified stays true. Anything else may change with time.
-	if doc, is := data.(api.Signing); is && doc.DKIMAligns && !req.withheld {
-		api.WriteVault(w, h.open.encode(req.Machine, question, &doc, req.given).body)
+	if doc, is := data.(api.SigningDocument); is && doc.DKIMAligns && !req.withheld {
+		api.WriteVaultReply(w, h.open.encode(req.State, question, &doc, req.given).body)
 		return
 	}
 	request.WriteJSON(w, http.StatusOK, api.NewVaultReply(data))
@@ -145,7 +145,7 @@ const lateRead = 15 * time.Minute
 
 // readable finds a key that a signer may fetch by its selector at a time.
 func readable(d *state.Domain, ring keys.Ring, selector string, at int64) (keys.Key, bool) {
-	k, ok := d.KeyAt(ring, selector)
+	k, ok := d.KeyBySelector(ring, selector)
 	if !ok || k.PublicOnly {
 		return k, false
 	}

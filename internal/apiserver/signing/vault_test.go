@@ -44,8 +44,8 @@ func (h *house) vault(method, path string) (int, vaultDoc) {
 
 func TestKVVersion1HasEveryMemberThatClientsNeed(t *testing.T) {
 	h := newHouse(t)
-	h.Live("acme", "send.customer.example")
-	first := servertest.Read[api.Secret](h, h.Must(http.StatusOK, "GET", "/v1/dkim/send.customer.example", "")).Data
+	h.AddDelegatedDomain("acme", "send.customer.example")
+	first := servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/send.customer.example", "")).Data
 	ids := map[string]bool{}
 	for _, path := range []string{"/v1/dkim/send.customer.example", "/v1/dkim/send.customer.example/" + first.Selector, "/v1/dkim//send.customer.example/" + first.Selector} {
 		r := servertest.NewRequest("GET", path, "")
@@ -74,8 +74,8 @@ func TestKVVersion1HasEveryMemberThatClientsNeed(t *testing.T) {
 // TestVaultErrorsHaveVaultsShape: never 5xx for what is not there.
 func TestVaultErrorsHaveVaultsShape(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
-	standby := servertest.Stages(d)["standby"][0]
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	standby := servertest.SelectorsByStage(d)["standby"][0]
 	for path, want := range map[string]int{
 		"/v1/dkim/nobody.example": 404, "/v1/dkim/No_Such..name": 404, "/v1/dkim/nobody.example/s1": 404,
 		"/v1/dkim/send.customer.example/nope":       404,
@@ -104,22 +104,22 @@ func TestVaultErrorsHaveVaultsShape(t *testing.T) {
 // selector just before a rotation may still fetch its key, and no later.
 func TestSelectorDocumentLastsAMomentLongerThanTheSelector(t *testing.T) {
 	h := newHouse(t)
-	h.Claim("acme", "customer.example", "cname")
-	h.Confirm(h.Claim("globex", "customer.test", "cname").ID)
-	h.Must(http.StatusOK, "POST", "/v1/domains/customer.test/rotate", "")
+	h.AddDomain("acme", "customer.example", "cname")
+	h.ConfirmStandbys(h.AddDomain("globex", "customer.test", "cname").ID)
+	h.MustDo(http.StatusOK, "POST", "/v1/domains/customer.test/rotate", "")
 	for _, c := range []struct {
 		after  int64
 		status int
 	}{{0, 200}, {14 * 60, 200}, {15 * 60, 404}} {
-		h.SetTime(time.Unix(h.At+c.after, 0))
+		h.SetTime(time.Unix(h.ClusterTime+c.after, 0))
 		status, doc := h.vault("GET", "/v1/dkim/customer.test/k1")
 		if status != c.status || status == http.StatusOK && doc.Data.Stage != "retired" {
 			t.Errorf("after %d s: %d %+v", c.after, status, doc.Data.Stage)
 		}
 	}
-	id, _ := state.ParseID(servertest.Read[api.Domain](h, h.Must(http.StatusOK, "GET", "/v1/domains/customer.test", "")).ID)
-	d, _ := h.Machine().Domain(id)
-	if k, ok := d.Ring().Active(keys.RSA2048); !ok || k.Selector != "k2" {
+	id, _ := state.ParseID(servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/customer.test", "")).ID)
+	d, _ := h.State().Domain(id)
+	if k, ok := d.Ring().ActiveKey(keys.RSA2048); !ok || k.Selector != "k2" {
 		t.Errorf("%+v", k)
 	}
 	if status, _ := h.vault("GET", "/v1/dkim/customer.test/k2"); status != http.StatusOK {
@@ -131,27 +131,27 @@ func TestSelectorDocumentLastsAMomentLongerThanTheSelector(t *testing.T) {
 // told once a key; where that cannot be written no key leaves.
 func TestEveryReleaseIsNotedBeforeItLeaves(t *testing.T) {
 	h := newHouse(t)
-	h.Must(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"both.example","mode":"cname","names":{"dkim":["k1","k2","k3","k-ed1","k-ed2","k-ed3"]},"pool":"both"}`)
+	h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"both.example","mode":"cname","names":{"dkim":["k1","k2","k3","k-ed1","k-ed2","k-ed3"]},"pool":"both"}`)
 	paths := map[string]int{"/v1/dkim/both.example": 2, "/v1/dkim/both.example/k1": 1, "/v1/dkim/both.example/k-ed1": 1}
 	for path, keys := range paths {
-		h.Reads = nil
-		if status, _ := h.vault("GET", path); status != http.StatusOK || len(h.Reads) != keys {
-			t.Errorf("%s: %d, %d noted", path, status, len(h.Reads))
+		h.KeyReads = nil
+		if status, _ := h.vault("GET", path); status != http.StatusOK || len(h.KeyReads) != keys {
+			t.Errorf("%s: %d, %d noted", path, status, len(h.KeyReads))
 		}
-		for _, r := range h.Reads {
+		for _, r := range h.KeyReads {
 			if r.Token == "" || r.Source == "" || r.Domain != "both.example." || r.Selector == "" || r.Key == 0 || len(r.DomainID) != 26 {
 				t.Errorf("%s: %+v", path, r)
 			}
 		}
 	}
 	for _, path := range []string{"/v1/dkim/both.example/k2", "/v1/dkim/both.example/nope"} {
-		h.Reads = nil
+		h.KeyReads = nil
 		h.vault("GET", path)
-		if len(h.Reads) > 0 {
-			t.Errorf("%s: noted %+v", path, h.Reads)
+		if len(h.KeyReads) > 0 {
+			t.Errorf("%s: noted %+v", path, h.KeyReads)
 		}
 	}
-	h.Unwritable = fmt.Errorf("%w: no space left on device", auditlog.ErrJournal)
+	h.KeyReadErr = fmt.Errorf("%w: no space left on device", auditlog.ErrKeyAccessLog)
 	for path := range paths {
 		r := servertest.NewRequest("GET", path, "")
 		r.Header.Set("X-Vault-Token", h.Tokens["signer"])
@@ -165,10 +165,10 @@ func TestEveryReleaseIsNotedBeforeItLeaves(t *testing.T) {
 // A cluster without zones may be about to get its backup. So mail waits, and does not leave without a signature.
 func TestMailWaitsForABackup(t *testing.T) {
 	h := newHouse(t)
-	for _, p := range servertest.Read[api.PoolList](h, h.Must(http.StatusOK, "GET", "/v1/pools", "")).Items {
-		h.Must(http.StatusNoContent, "DELETE", "/v1/pools/"+p.ID, "")
+	for _, p := range servertest.Decode[api.PoolList](h, h.MustDo(http.StatusOK, "GET", "/v1/pools", "")).Items {
+		h.MustDo(http.StatusNoContent, "DELETE", "/v1/pools/"+p.ID, "")
 	}
-	h.Must(http.StatusNoContent, "DELETE", "/v1/zones/p-dns.test", "")
+	h.MustDo(http.StatusNoContent, "DELETE", "/v1/zones/p-dns.test", "")
 	if a := h.As("signer", "GET", "/v1/dkim/customer.example", ""); a.Code != http.StatusServiceUnavailable || a.Header().Get("Retry-After") == "" {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}

@@ -29,7 +29,7 @@ import (
 // If it changes the keys of unusually many domains, all further changes wait until staff allow them. It never removes the last key of a domain.
 
 // OwnKeys reports whether a mail vendor signs with its own keys.
-func OwnKeys(vendor string) bool { return slices.Contains(state.VendorsWithKeys(), vendor) }
+func VendorUsesOwnKeys(vendor string) bool { return slices.Contains(state.VendorsWithKeys(), vendor) }
 
 const (
 	// usualKeys is for how many registered domains a node takes new keys from a token within a day, or removes some, before staff have to allow more. With many
@@ -50,21 +50,21 @@ type vendorRecords struct {
 }
 
 func (h *vendorRecords) Register(to *request.Routes) {
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "put-vendor-records", Method: http.MethodPut, Path: "/v1/signers/{name}/records/{domain}", Tags: []string{"Signing"},
 		Summary: "Publish the records that a mail vendor wants for a domain",
 		Description: "For a token with the scope vendor:postmark. It takes only names and types that Postmark's documentation has. Other records of the domain stay. " +
 			"For a customer with CNAMEs, it publishes one key, through *._domainkey, and no other record. " +
 			"With wait=served, the reply comes when every serving node answers with the records, even if authd had them already.",
-	}, request.Connector, h.put)
-	request.Add(to, huma.Operation{
+	}, request.AccessVendor, h.put)
+	request.Register(to, huma.Operation{
 		OperationID: "drop-vendor-records", Method: http.MethodDelete, Path: "/v1/signers/{name}/records/{domain}", Tags: []string{"Signing"},
 		Summary: "Remove the records of a mail vendor from a domain",
-	}, request.Admin, h.drop)
-	request.Add(to, huma.Operation{
+	}, request.AccessAdmin, h.drop)
+	request.Register(to, huma.Operation{
 		OperationID: "allow-vendor-keys", Method: http.MethodPost, Path: "/v1/signers/{name}/allow", Tags: []string{"Signing"},
 		Summary: "Let a mail vendor's connector publish any number of new keys for a day",
-	}, request.Admin, h.allow)
+	}, request.AccessAdmin, h.allow)
 }
 
 // VendorPath names a mail vendor and a domain.
@@ -75,52 +75,52 @@ type VendorPath struct {
 
 func (h *vendorRecords) put(ctx context.Context, in *struct {
 	VendorPath
-	request.Wait
+	request.WaitParam
 	Body api.VendorRecords
 }) (*struct{}, error) {
-	req := request.From(ctx)
+	req := request.FromContext(ctx)
 	if p := request.CheckSignerName("name", in.Name); p != nil {
 		return nil, p
 	}
-	if req.Who.Scope != accounts.ScopeVendor {
+	if req.Caller.Scope != accounts.ScopeVendor {
 		return nil, request.Forbidden("", "this is for a mail vendor's connector, whose token has a scope such as vendor:postmark. To set other records: PUT /v1/domains/{domain}/records/{name}/{type}")
 	}
-	if err := req.Renew(h.Replica.Machine(), h.now()); err != nil {
+	if err := req.Reauthenticate(h.Replica.State(), h.now()); err != nil {
 		return nil, err
 	}
-	if err := speaksForVendor(req, in.Name, req.Who.Token.Vendor); err != nil {
+	if err := speaksForVendor(req, in.Name, req.Caller.Token.Vendor); err != nil {
 		return nil, err
 	}
 	d, err := signedFor(req, in.Domain)
 	if err != nil {
 		return nil, err
 	}
-	sets, risky, err := changedRecords(d, req.Who.Token.Vendor, in.Body.Items)
+	sets, risky, err := changedRecords(d, req.Caller.Token.Vendor, in.Body.Items)
 	if err != nil {
 		return nil, err
 	}
-	if d.Mode == zone.CNAME {
-		return nil, h.putBehind(ctx, in.Wait, in.Name, d, in.Body.Items)
+	if d.Mode == zone.ModeCNAME {
+		return nil, h.putBehind(ctx, in.WaitParam, in.Name, d, in.Body.Items)
 	}
-	if takesLastKey(d, req.Who.Token.Vendor, sets) {
+	if takesLastKey(d, req.Caller.Token.Vendor, sets) {
 		return nil, request.Forbidden("items", "without this key, receivers refuse all mail from %s: bring the next one first. If you have left the vendor, an admin removes its keys: authd signer forget %s", d.Name.Host(), in.Name)
 	}
 	if len(sets) == 0 { // another node may still lack them
-		return nil, h.WaitServed(ctx, in.Wait, req.Machine.Index(), questionsFor(d, in.Body.Items)...)
+		return nil, h.WaitIfRequested(ctx, in.WaitParam, req.State.Index(), questionsFor(d, in.Body.Items)...)
 	}
 	if risky {
 		if err := h.mayChangeKey(ctx, in.Name, d); err != nil {
 			return nil, err
 		}
 	}
-	_, err = h.Write(ctx, in.Wait, "the mail vendor "+in.Name+" wants it", state.SetRecords{Domain: d.ID, Sets: sets})
+	_, err = h.Write(ctx, in.WaitParam, "the mail vendor "+in.Name+" wants it", state.SetRecords{Domain: d.ID, Sets: sets})
 	return nil, err
 }
 
 // putBehind publishes the key of a mail vendor behind the customer's *._domainkey. That answers any selector with one key. Vendors name the key
 // that signs first. If somebody has the vendor make another one, the vendor wants to see it before it signs with it. So the first key stays, and
 // goes on signing, for as long as the vendor names it.
-func (h *vendorRecords) putBehind(ctx context.Context, w request.Wait, vendor string, d *state.Domain, items []api.VendorRecord) error {
+func (h *vendorRecords) putBehind(ctx context.Context, w request.WaitParam, vendor string, d *state.Domain, items []api.VendorRecord) error {
 	var texts, selectors []string
 	for _, item := range items {
 		if _, err := keys.ParsePublic(item.Value); item.Type == zone.TypeTXT.String() && err == nil {
@@ -132,15 +132,15 @@ func (h *vendorRecords) putBehind(ctx context.Context, w request.Wait, vendor st
 	}
 	r, ok := d.WildcardRecord()
 	if !ok {
-		return request.Problem(http.StatusConflict, api.CodeConflict, "domain", "%s chooses the selector itself, and the customer has CNAMEs for other ones: have the customer delegate a name", vendor)
+		return request.Errorf(http.StatusConflict, api.CodeConflict, "domain", "%s chooses the selector itself, and the customer has CNAMEs for other ones: have the customer delegate a name", vendor)
 	}
 	if err := h.checkWildcard(ctx, vendor, d, r, selectors[0]); err != nil {
 		return err
 	}
 	ring := d.Ring()
-	switch k, used := ring.BySelector(d.SlotLabel(r)); {
+	switch k, used := ring.KeyBySelector(d.SlotLabel(r)); {
 	case used && k.PublicOnly && k.Stage != keys.Revoked && slices.Contains(texts, k.Payload):
-		return h.WaitServed(ctx, w, request.From(ctx).Machine.Index(), zone.Question{Name: r.Target, Type: zone.TypeTXT})
+		return h.WaitIfRequested(ctx, w, request.FromContext(ctx).State.Index(), zone.Question{Name: r.Target, Type: zone.TypeTXT})
 	case used && k.PublicOnly && k.Stage != keys.Revoked: // the vendor has forgotten it
 		if err := h.mayChangeKey(ctx, vendor, d); err != nil {
 			return err
@@ -149,7 +149,7 @@ func (h *vendorRecords) putBehind(ctx context.Context, w request.Wait, vendor st
 			return err
 		}
 	case used && k.Stage == keys.Active:
-		return request.Problem(http.StatusConflict, api.CodeConflict, "domain", "authd's own key signs at the selector where %s needs its key: authd rotate %s, and wait until the old key is revoked", vendor, d.Name.Host())
+		return request.Errorf(http.StatusConflict, api.CodeConflict, "domain", "authd's own key signs at the selector where %s needs its key: authd rotate %s, and wait until the old key is revoked", vendor, d.Name.Host())
 	}
 	if err := h.mayChangeKey(ctx, vendor, d); err != nil {
 		return err
@@ -158,7 +158,7 @@ func (h *vendorRecords) putBehind(ctx context.Context, w request.Wait, vendor st
 	if err != nil {
 		return request.Invalid("items", "%s", err)
 	}
-	_, err = h.Write(ctx, w, "the mail vendor "+vendor+" wants it", state.BringKey{Domain: d.ID, Material: keys.Material{
+	_, err = h.Write(ctx, w, "the mail vendor "+vendor+" wants it", state.ImportKey{Domain: d.ID, Material: keys.Material{
 		Algorithm: public.Algorithm, Selector: d.SlotLabel(r), Payload: texts[0], PublicOnly: true, Imported: true,
 	}})
 	return err
@@ -167,8 +167,8 @@ func (h *vendorRecords) putBehind(ctx context.Context, w request.Wait, vendor st
 // checkWildcard returns an error if the vendor cannot find its key at host through r, the domain's
 // wildcard. A domain that is about to move to the vendor is still in a pool that may not ask for
 // the record. In that case only the customer's DNS can show that the customer agreed to it.
-func (h *vendorRecords) checkWildcard(ctx context.Context, vendor string, d *state.Domain, r state.Record, host string) error {
-	has, err := dnscheck.Has(ctx, h.customers, request.From(ctx).Machine, d, r, host)
+func (h *vendorRecords) checkWildcard(ctx context.Context, vendor string, d *state.Domain, r state.CustomerRecord, host string) error {
+	has, err := dnscheck.HasRecordAt(ctx, h.customers, request.FromContext(ctx).State, d, r, host)
 	if has || err != nil && d.NeedsWildcard() {
 		return nil
 	}
@@ -180,16 +180,16 @@ func (h *vendorRecords) checkWildcard(ctx context.Context, vendor string, d *sta
 	if !d.NeedsWildcard() {
 		remedy = fmt.Sprintf(". To have the set-up page ask for it, run: authd pool set %s --wildcard", d.Pool)
 	}
-	return request.Problem(http.StatusConflict, api.CodeConflict, "domain", "%s the record %s CNAME %s, through which %s finds its key%s", problem, r.Owner.Host(), r.Value, vendor, remedy)
+	return request.Errorf(http.StatusConflict, api.CodeConflict, "domain", "%s the record %s CNAME %s, through which %s finds its key%s", problem, r.Owner.Host(), r.Value, vendor, remedy)
 }
 
 // signedFor finds the domain with a name in the pools of a vendor's token.
 func signedFor(r *request.Request, text string) (*state.Domain, error) {
-	n, err := request.Host("domain", text)
+	n, err := request.ParseHost("domain", text)
 	if err != nil {
 		return nil, err
 	}
-	if d := r.Machine.BestSigner(n, r.Who.MadeFor); d != nil && d.Name == n {
+	if d := r.State.BestSigningDomain(n, r.Caller.ActsFor); d != nil && d.Name == n {
 		return d, nil
 	}
 	return nil, request.NotFound("domain", "there is no verified domain %q in the pools of this token", n.Host())
@@ -200,21 +200,21 @@ func takesLastKey(d *state.Domain, vendor string, sets []zone.RRset) bool {
 	isKey := func(s zone.RRset) bool {
 		return len(s.Data) > 0 && s.Type == zone.TypeTXT && state.IsVendorRecord(vendor, d, s)
 	}
-	stays := func(s zone.RRset) bool { return isKey(s) && !platform.Holds(sets, s) }
+	stays := func(s zone.RRset) bool { return isKey(s) && !platform.ContainsRRset(sets, s) }
 	return slices.ContainsFunc(d.Records, isKey) && !slices.ContainsFunc(d.Records, stays) && !slices.ContainsFunc(sets, isKey)
 }
 
 // changedRecords are the records that differ from those of the domain. risky: one of them is a key that the domain did not have, or is removed.
 func changedRecords(d *state.Domain, vendor string, items []api.VendorRecord) (sets []zone.RRset, risky bool, err error) {
 	for i, item := range items {
-		field := request.Indexed("items", i)
+		field := request.IndexedField("items", i)
 		path := platform.RecordPath{Name: item.Name, Type: item.Type}
-		set, err := path.Read(d.Name, nil)
+		set, err := path.ParseRRset(d.Name, nil)
 		if err != nil || !state.IsVendorRecord(vendor, d, set) {
-			return nil, false, request.Forbidden(field, "%s %s: the vendor's documentation has no such record", request.Bounded(item.Name), request.Bounded(item.Type))
+			return nil, false, request.Forbidden(field, "%s %s: the vendor's documentation has no such record", request.Truncate(item.Name), request.Truncate(item.Type))
 		}
 		if item.Value == "" {
-			if platform.Holds(d.Records, set) {
+			if platform.ContainsRRset(d.Records, set) {
 				sets, risky = append(sets, set), true
 			}
 			continue
@@ -225,11 +225,11 @@ func changedRecords(d *state.Domain, vendor string, items []api.VendorRecord) (s
 				return nil, false, request.Invalid(field+".value", "%s", err)
 			}
 		}
-		if set, err = path.Read(d.Name, &api.RecordSpec{Values: []string{item.Value}}); err != nil {
+		if set, err = path.ParseRRset(d.Name, &api.RecordSpec{Values: []string{item.Value}}); err != nil {
 			return nil, false, err
 		}
 		if !state.IsVendorRecord(vendor, d, set) {
-			return nil, false, request.Invalid(field+".value", "%s: the vendor's documentation has another value for %s", request.Bounded(item.Value), request.Bounded(item.Name))
+			return nil, false, request.Invalid(field+".value", "%s: the vendor's documentation has another value for %s", request.Truncate(item.Value), request.Truncate(item.Name))
 		}
 		if !slices.ContainsFunc(d.Records, func(s zone.RRset) bool {
 			return s.Owner == set.Owner && s.Type == set.Type && slices.EqualFunc(s.Data, set.Data, bytes.Equal)
@@ -243,7 +243,7 @@ func changedRecords(d *state.Domain, vendor string, items []api.VendorRecord) (s
 // questionsFor asks DNS for records that changedRecords has accepted.
 func questionsFor(d *state.Domain, items []api.VendorRecord) (list []zone.Question) {
 	for _, item := range items {
-		if set, err := (platform.RecordPath{Name: item.Name, Type: item.Type}).Read(d.Name, nil); err == nil {
+		if set, err := (platform.RecordPath{Name: item.Name, Type: item.Type}).ParseRRset(d.Name, nil); err == nil {
 			list = append(list, zone.Question{Name: set.Owner, Type: set.Type})
 		}
 	}
@@ -253,27 +253,27 @@ func questionsFor(d *state.Domain, items []api.VendorRecord) (list []zone.Questi
 // mayChangeKey counts a domain that gets a new key, or loses one, and says whether it may. If not, staff read it at the vendor's account, and no
 // connector changes a key until they allow it.
 func (h *vendorRecords) mayChangeKey(ctx context.Context, name string, d *state.Domain) error {
-	req, now := request.From(ctx), h.now()
-	if v, ok := req.Machine.Vendor(name); ok && v.KeysUntil > now.Unix() {
+	req, now := request.FromContext(ctx), h.now()
+	if v, ok := req.State.Vendor(name); ok && v.UnlimitedKeysUntil > now.Unix() {
 		return nil
 	}
-	waits := request.Problem(http.StatusConflict, api.CodeConfirm, "", "changes of keys wait for staff, because there are unusually many. To let them in for a day: authd signer allow %s", name)
-	for v := range req.Machine.Vendors() {
-		if v.Account.Problem == api.AccountManyKeys {
+	waits := request.Errorf(http.StatusConflict, api.CodeConfirmCountRequired, "", "changes of keys wait for staff, because there are unusually many. To let them in for a day: authd signer allow %s", name)
+	for v := range req.State.Vendors() {
+		if v.Account.Problem == api.AccountTooManyKeys {
 			return waits
 		}
 	}
 	usual := 0
-	for _, pool := range req.Who.MadeFor.Pools {
-		if p, ok := req.Machine.Zones().Pool(pool); ok {
-			usual += p.Domains() / usualShare
+	for _, pool := range req.Caller.ActsFor.Pools {
+		if p, ok := req.State.PlatformConfig().Pool(pool); ok {
+			usual += p.DomainCount() / usualShare
 		}
 	}
-	if h.count(req.Who.ID, d, now) <= max(usual, usualKeys) {
+	if h.count(req.Caller.ID, d, now) <= max(usual, usualKeys) {
 		return nil
 	}
-	account := state.VendorAccount{Kind: req.Who.Token.Vendor, Problem: api.AccountManyKeys}
-	if _, err := h.Write(ctx, request.Wait{}, "", state.NoteVendor{Name: name, Token: req.Who.ID, Account: &account}); err != nil {
+	account := state.VendorAccount{Kind: req.Caller.Token.Vendor, Problem: api.AccountTooManyKeys}
+	if _, err := h.Write(ctx, request.WaitParam{}, "", state.RecordVendorStatus{Name: name, Token: req.Caller.ID, Account: &account}); err != nil {
 		return err
 	}
 	return waits
@@ -295,41 +295,41 @@ func (h *vendorRecords) count(token string, d *state.Domain, now time.Time) int 
 	if h.keyed[token] == nil {
 		h.keyed[token] = map[keyedFor]bool{}
 	}
-	h.keyed[token][keyedFor{d.Tenant, cmp.Or(d.Paid, d.Registrable, d.Name)}] = true
+	h.keyed[token][keyedFor{d.Tenant, cmp.Or(d.PaidDomain, d.RegisteredDomain, d.Name)}] = true
 	return len(h.keyed[token])
 }
 
 func (h *vendorRecords) allow(ctx context.Context, in *struct {
 	Name string `path:"name" maxLength:"64" example:"postmark"`
-	request.Reason
+	request.ReasonParam
 }) (*struct{}, error) {
-	v, err := reported(request.From(ctx).Machine, in.Name)
+	v, err := reported(request.FromContext(ctx).State, in.Name)
 	if err != nil {
 		return nil, err
 	}
-	c := state.NoteVendor{Name: in.Name, KeysUntil: h.now().Add(keysDay).Unix()}
-	if v.Account.Problem == api.AccountManyKeys {
+	c := state.RecordVendorStatus{Name: in.Name, UnlimitedKeysUntil: h.now().Add(keysDay).Unix()}
+	if v.Account.Problem == api.AccountTooManyKeys {
 		c.Account = &state.VendorAccount{Kind: v.Account.Kind}
 	}
-	_, err = h.Write(ctx, request.Wait{}, in.Reason.Reason, c)
+	_, err = h.Write(ctx, request.WaitParam{}, in.ReasonParam.Reason, c)
 	return nil, err
 }
 
 // reported finds a mail vendor whose connector has reported.
-func reported(m state.Machine, name string) (*state.Vendor, error) {
+func reported(m state.State, name string) (*state.Vendor, error) {
 	if v, ok := m.Vendor(name); ok {
 		return v, nil
 	}
-	return nil, request.NotFound("name", "no mail vendor %q has reported: authd signer list shows them", request.Bounded(name))
+	return nil, request.NotFound("name", "no mail vendor %q has reported: authd signer list shows them", request.Truncate(name))
 }
 
 // drop removes what a vendor's connector published. Another account at the same vendor may still need its records.
 func (h *vendorRecords) drop(ctx context.Context, in *struct {
 	VendorPath
-	request.Reason
+	request.ReasonParam
 }) (*struct{}, error) {
-	m := request.From(ctx).Machine
-	d, err := request.FindDomain(m, request.From(ctx).Who, in.Domain)
+	m := request.FromContext(ctx).State
+	d, err := request.FindDomain(m, request.FromContext(ctx).Caller, in.Domain)
 	if err != nil {
 		return nil, err
 	}
@@ -337,15 +337,15 @@ func (h *vendorRecords) drop(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	for other := range m.AtVendors(d) {
+	for other := range m.VendorStatuses(d) {
 		if other != v && other.Account.Kind == v.Account.Kind {
-			return nil, request.Problem(http.StatusConflict, api.CodeConflict, "name", "%s is at %s too, which may need the same records: remove them yourself (authd record list %s)", d.Name.Host(), other.Name, d.Name.Host())
+			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "name", "%s is at %s too, which may need the same records: remove them yourself (authd record list %s)", d.Name.Host(), other.Name, d.Name.Host())
 		}
 	}
 	if r, ok := d.WildcardRecord(); ok {
-		k, used := d.Ring().BySelector(d.SlotLabel(r))
-		if used && k.PublicOnly && OwnKeys(v.Account.Kind) {
-			_, err := h.Write(ctx, request.Wait{}, in.Reason.Reason, state.RevokeKey{Domain: d.ID, Selector: k.Selector})
+		k, used := d.Ring().KeyBySelector(d.SlotLabel(r))
+		if used && k.PublicOnly && VendorUsesOwnKeys(v.Account.Kind) {
+			_, err := h.Write(ctx, request.WaitParam{}, in.ReasonParam.Reason, state.RevokeKey{Domain: d.ID, Selector: k.Selector})
 			return nil, err
 		}
 	}
@@ -358,6 +358,6 @@ func (h *vendorRecords) drop(ctx context.Context, in *struct {
 	if len(sets) == 0 {
 		return nil, nil
 	}
-	_, err = h.Write(ctx, request.Wait{}, in.Reason.Reason, state.SetRecords{Domain: d.ID, Sets: sets})
+	_, err = h.Write(ctx, request.WaitParam{}, in.ReasonParam.Reason, state.SetRecords{Domain: d.ID, Sets: sets})
 	return nil, err
 }

@@ -18,24 +18,24 @@ var vendorStates = map[string]state.VendorState{api.VendorReady: state.VendorRea
 
 // vendorReport is what a report of keys in use says of a mail vendor.
 type vendorReport struct {
-	state.NoteVendor
-	m      state.Machine
+	state.RecordVendorStatus
+	m      state.State
 	sender state.Sender
 	vendor *state.Vendor // nil: nobody has heard of it
 }
 
-func newVendorReport(req *request.Request, name string, in *api.KeysInUse) *vendorReport {
-	m := req.Machine
-	r := &vendorReport{NoteVendor: state.NoteVendor{Name: name}, m: m, sender: req.Who.MadeFor}
+func newVendorReport(req *request.Request, name string, in *api.KeyUsageReport) *vendorReport {
+	m := req.State
+	r := &vendorReport{RecordVendorStatus: state.RecordVendorStatus{Name: name}, m: m, sender: req.Caller.ActsFor}
 	r.vendor, _ = m.Vendor(name)
 	if q := in.Queue; q != nil {
 		r.Queue = &state.VendorQueue{Domains: uint32(q.Domains), DoneAt: max(q.DoneAt.Unix(), 0)}
 	}
 	if a := in.Account; a != nil {
 		r.Account = &state.VendorAccount{Kind: a.Kind, Problem: a.Problem}
-		if r.vendor != nil && r.vendor.Account.Problem == api.AccountManyKeys { // only staff end this
+		if r.vendor != nil && r.vendor.Account.Problem == api.AccountTooManyKeys { // only staff end this
 			*r.Account = r.vendor.Account
-		} else if a.Problem == api.AccountManyKeys {
+		} else if a.Problem == api.AccountTooManyKeys {
 			r.Account.Problem = ""
 		} else if a.Problem != "" {
 			r.Account.Message = plainReason(a.Message)
@@ -46,13 +46,13 @@ func newVendorReport(req *request.Request, name string, in *api.KeysInUse) *vend
 
 // add takes what is said of one name. The vendor has it once, and several tenants may have claimed it. So that counts for the
 // domain that signs as this name, and for one that the vendor had before, such as one that is leaving.
-func (r *vendorReport) add(d *state.Domain, item *api.DomainInUse) {
+func (r *vendorReport) add(d *state.Domain, item *api.DomainKeyUsage) {
 	before := r.before(d)
-	if before.State == state.VendorGone {
+	if before.State == state.VendorRemoved {
 		if item.Vendor == nil {
 			return // it is a mail server
 		}
-		if signs := r.m.BestSigner(d.Name, r.sender); signs == nil || signs.ID != d.ID {
+		if signs := r.m.BestSigningDomain(d.Name, r.sender); signs == nil || signs.ID != d.ID {
 			return
 		}
 	}
@@ -63,12 +63,12 @@ func (r *vendorReport) add(d *state.Domain, item *api.DomainInUse) {
 	case len(item.Selectors) > 0:
 		reported.State, reported.Reason = before.State, before.Reason
 	}
-	same := func(o state.DomainAtVendor) bool { return o.Domain == d.ID }
-	r.Domains = append(slices.DeleteFunc(r.Domains, same), state.DomainAtVendor{Domain: d.ID, VendorReport: reported})
+	same := func(o state.VendorDomainReport) bool { return o.Domain == d.ID }
+	r.Domains = append(slices.DeleteFunc(r.Domains, same), state.VendorDomainReport{Domain: d.ID, VendorReport: reported})
 }
 
 func (r *vendorReport) before(d *state.Domain) (reported state.VendorReport) {
-	for v, at := range r.m.AtVendors(d) {
+	for v, at := range r.m.VendorStatuses(d) {
 		if v == r.vendor {
 			return at.VendorReport
 		}
@@ -78,9 +78,9 @@ func (r *vendorReport) before(d *state.Domain) (reported state.VendorReport) {
 
 // keysNamed are the keys that mail servers may have, and that a report names. A new key may have the selector of a stolen one, so
 // the sum counts too.
-func keysNamed(d *state.Domain, in *api.DomainInUse) (ids []uint32) {
+func keysNamed(d *state.Domain, in *api.DomainKeyUsage) (ids []uint32) {
 	for _, k := range d.Ring().Keys {
-		named := slices.Contains(in.Selectors, d.Selector(k)) && (len(in.Sums) == 0 || slices.Contains(in.Sums, api.KeySum(publicHalf(k.Payload))))
+		named := slices.Contains(in.Selectors, d.Selector(k)) && (len(in.Checksums) == 0 || slices.Contains(in.Checksums, api.KeyChecksum(publicHalf(k.Payload))))
 		if !k.PublicOnly && (k.Stage == keys.Active || k.Stage == keys.Retired) && named {
 			ids = append(ids, k.ID)
 		}
@@ -92,25 +92,25 @@ func keysNamed(d *state.Domain, in *api.DomainInUse) (ids []uint32) {
 // plainReason is a vendor's words in one line, cut to what is kept.
 func plainReason(text string) string {
 	text = strings.Join(strings.FieldsFunc(strings.ToValidUTF8(text, "?"), func(c rune) bool { return c < ' ' || c == 0x7f }), " ")
-	return strings.ToValidUTF8(text[:min(len(text), state.MaxVendorReason)], "")
+	return strings.ToValidUTF8(text[:min(len(text), state.MaxVendorReasonLen)], "")
 }
 
 // noteVendor keeps what is new in a report.
 func (h *signers) noteVendor(ctx context.Context, r *vendorReport) error {
-	news, is := r.m.VendorNews(r.NoteVendor, h.now().Unix())
+	news, is := r.m.DiffVendorReport(r.RecordVendorStatus, h.now().Unix())
 	if !is {
 		return nil
 	}
-	_, err := h.Write(ctx, request.Wait{}, "", news)
+	_, err := h.Write(ctx, request.WaitParam{}, "", news)
 	return err
 }
 
 func (h *signers) forgetVendor(ctx context.Context, in *struct {
 	Name string `path:"name" maxLength:"64" example:"ses-eu-west-1"`
-	request.Wait
-	request.Reason
+	request.WaitParam
+	request.ReasonParam
 }) (*struct{}, error) {
-	_, err := h.Write(ctx, in.Wait, in.Reason.Reason, state.DropVendor{Name: in.Name})
+	_, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, state.ForgetVendor{Name: in.Name})
 	return nil, err
 }
 
@@ -120,19 +120,19 @@ func (h *signers) forgetVendor(ctx context.Context, in *struct {
 // All customers' mail may depend on the account. So a token that is limited to a tenant speaks for no account. A token that is limited to pools
 // speaks for accounts at the vendors of these pools, but not for one that another token has reported, if that token is for more.
 func speaksForVendor(r *request.Request, name, kind string) error {
-	if !r.Who.Sees("") {
+	if !r.Caller.CanAccessTenant("") {
 		return request.Forbidden("vendor", "a token that is limited to a tenant cannot say how domains stand at a mail vendor: use a token with the scope signer that is limited to pools")
 	}
-	pools := r.Who.MadeFor.Pools
-	if r.Who.MadeFor.AnyPool {
+	pools := r.Caller.ActsFor.Pools
+	if r.Caller.ActsFor.AnyPool {
 		return nil
 	}
 	var own []string
-	if r.Who.Scope == accounts.ScopeVendor {
-		own = []string{r.Who.Token.Vendor}
+	if r.Caller.Scope == accounts.ScopeVendor {
+		own = []string{r.Caller.Token.Vendor}
 	} else {
 		for _, id := range pools {
-			if pool, ok := r.Machine.Zones().Pool(id); ok && pool.Vendor != "" && !slices.Contains(own, pool.Vendor) {
+			if pool, ok := r.State.PlatformConfig().Pool(id); ok && pool.Vendor != "" && !slices.Contains(own, pool.Vendor) {
 				own = append(own, pool.Vendor)
 			}
 		}
@@ -140,7 +140,7 @@ func speaksForVendor(r *request.Request, name, kind string) error {
 	if len(own) == 0 {
 		return request.Forbidden("vendor", "no mail vendor sends for the pools of this token. If one does: authd pool set %s --vendor VENDOR", pools[0])
 	}
-	v, known := r.Machine.Vendor(name)
+	v, known := r.State.Vendor(name)
 	switch {
 	case known && !slices.Contains(own, v.Account.Kind):
 		return request.Forbidden("name", "%s is an account at %s, and this token is for %s", name, cmp.Or(v.Account.Kind, "another vendor"), strings.Join(own, " and "))
@@ -149,7 +149,7 @@ func speaksForVendor(r *request.Request, name, kind string) error {
 	case !known:
 		return nil
 	}
-	if by, valid := r.Machine.Accounts().Token(v.Token); valid && !r.Who.MadeFor.Covers(state.TokenSender(by)) {
+	if by, valid := r.State.Accounts().Token(v.Token); valid && !r.Caller.ActsFor.Covers(state.TokenSender(by)) {
 		return request.Forbidden("name", "the token %s reports for %s, and covers pools that this token does not. If this one takes its place: authd token revoke %s", by.ID, name, by.ID)
 	}
 	return nil

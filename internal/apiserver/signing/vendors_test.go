@@ -24,42 +24,42 @@ func message(domain, state, reason string, selectors ...string) string {
 
 func TestDomainSaysHowItStandsAtMailVendors(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
-	h.Live("acme", "send.other.example")
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	h.AddDelegatedDomain("acme", "send.other.example")
 	selector := d.Keys[0].Selector
 	h.As("signer", "POST", atSES, message(d.Domain, "waiting", "SES says\nPENDING", selector))
 	before := h.Now.Unix()
-	h.Later(time.Hour)
+	h.AdvanceTime(time.Hour)
 	a := h.As("signer", "POST", atSES, strings.TrimSuffix(message(d.Domain, "ready", "", selector), "}")+`,"queue":{"domains":3,"done_at":"2030-01-01T00:00:00Z"}}`)
 	if a.Code != http.StatusOK {
 		t.Fatal(a.Body)
 	}
-	got := h.DomainOf("tenant:acme", d.Domain).Vendors
+	got := h.GetDomainAs("tenant:acme", d.Domain).Vendors
 	if len(got) != 1 || got[0].Name != "ses-eu" || got[0].State != api.VendorReady || got[0].Reason != "" || got[0].Since.Unix() != before+3600 {
 		t.Errorf("%+v", got)
 	}
-	if other := h.DomainOf("admin", "send.other.example"); other.Vendors != nil {
+	if other := h.GetDomainAs("admin", "send.other.example"); other.Vendors != nil {
 		t.Errorf("%+v", other.Vendors)
 	}
-	index := h.Machine().Index()
-	if h.As("signer", "POST", atSES, message(d.Domain, "ready", "", selector)); h.Machine().Index() != index {
+	index := h.State().Index()
+	if h.As("signer", "POST", atSES, message(d.Domain, "ready", "", selector)); h.State().Index() != index {
 		t.Error("the same report twice makes an entry in the log")
 	}
-	list := servertest.Read[api.SignerList](h, h.Must(http.StatusOK, "GET", "/v1/signers", "")).Vendors
+	list := servertest.Decode[api.SignerList](h, h.MustDo(http.StatusOK, "GET", "/v1/signers", "")).Vendors
 	if len(list) != 1 || list[0].Name != "ses-eu" || list[0].Ready != 1 || list[0].Waiting+list[0].Failed != 0 || list[0].Queue.Domains != 3 || list[0].Queue.DoneAt.Year() != 2030 {
 		t.Errorf("%+v", list)
 	}
 
 	h.As("signer", "POST", atSES, fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[]}]}`, d.Domain))
-	if got := h.DomainOf("admin", d.Domain).Vendors; got != nil {
+	if got := h.GetDomainAs("admin", d.Domain).Vendors; got != nil {
 		t.Errorf("the vendor does not have it any more: %+v", got)
 	}
-	h.Must(http.StatusNoContent, "DELETE", "/v1/signers/ses-eu", "")
-	if a := h.Must(http.StatusNotFound, "DELETE", "/v1/signers/ses-eu", ""); !strings.Contains(a.Body.String(), "authd signer list") {
+	h.MustDo(http.StatusNoContent, "DELETE", "/v1/signers/ses-eu", "")
+	if a := h.MustDo(http.StatusNotFound, "DELETE", "/v1/signers/ses-eu", ""); !strings.Contains(a.Body.String(), "authd signer list") {
 		t.Error(a.Body)
 	}
 	var told []string
-	for e := range h.Machine().Audit().After(0) {
+	for e := range h.State().AuditLog().EventsAfter(0) {
 		if e.Type == "domain.vendor_changed" || e.Type == "vendor.removed" {
 			told = append(told, string(e.Data))
 		}
@@ -72,14 +72,14 @@ func TestDomainSaysHowItStandsAtMailVendors(t *testing.T) {
 // After a move, the old vendor's report is the last event of a domain. It must not look as if the domain's mail had ended.
 func TestLastEventOfAMoveSaysWhereMailGoesNow(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "mail.customer.example")
+	d := h.AddDelegatedDomain("acme", "mail.customer.example")
 	for _, vendor := range []string{atSES, "/v1/signers/mailgun-eu/in-use"} {
 		h.As("signer", "POST", vendor, message(d.Domain, "ready", "", d.Keys[0].Selector))
 	}
-	h.Must(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"pool":"both"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"pool":"both"}`)
 	h.As("signer", "POST", atSES, fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[]}]}`, d.Domain))
 	last := ""
-	for e := range h.Machine().Audit().After(0) {
+	for e := range h.State().AuditLog().EventsAfter(0) {
 		last = e.Type + " " + string(e.Data)
 	}
 	if want := `domain.vendor_changed {"vendor":"ses-eu","state":"removed","ready_at":["mailgun-eu"]}`; last != want {
@@ -91,24 +91,24 @@ func TestLastEventOfAMoveSaysWhereMailGoesNow(t *testing.T) {
 // the vendor has.
 func TestAgentHearsWhichKeysItsVendorHas(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
-	heard := func(scope string) api.SignedFrom {
-		list := servertest.Read[api.SigningChanges](h, h.As(scope, "GET", "/v1/dkim/changes", "")).Items
-		i := slices.IndexFunc(list, func(item api.SignedFrom) bool { return item.From == d.Domain })
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	heard := func(scope string) api.FromDomainKeys {
+		list := servertest.Decode[api.SigningChanges](h, h.As(scope, "GET", "/v1/dkim/changes", "")).Items
+		i := slices.IndexFunc(list, func(item api.FromDomainKeys) bool { return item.From == d.Domain })
 		if i < 0 {
 			t.Fatalf("%s does not hear of the domain: %+v", scope, list)
 		}
 		return list[i]
 	}
 	signs := heard("signer").Selectors
-	for sum, keys := range map[string][]api.SigningSelector{signs[0].Sum: signs[:1], "another-key-sum1": {}} {
+	for sum, keys := range map[string][]api.SigningSelector{signs[0].Checksum: signs[:1], "another-key-sum1": {}} {
 		report := strings.Replace(message(d.Domain, "ready", "", signs[0].Selector), `"vendor"`, fmt.Sprintf(`"sums":[%q],"vendor"`, sum), 1)
 		h.As("signer", "POST", atSES, report)
-		if at := heard("signer").AtVendors; len(at) != 1 || at[0].Name != "ses-eu" || at[0].State != api.VendorReady || !slices.Equal(at[0].Keys, keys) {
+		if at := heard("signer").VendorKeys; len(at) != 1 || at[0].Name != "ses-eu" || at[0].State != api.VendorReady || !slices.Equal(at[0].Keys, keys) {
 			t.Errorf("with the sum %s: %+v, want the keys %+v", sum, at, keys)
 		}
 	}
-	if at := heard("tenant:acme").AtVendors; at != nil {
+	if at := heard("tenant:acme").VendorKeys; at != nil {
 		t.Errorf("a tenant hears of the platform's vendors: %+v", at)
 	}
 }
@@ -117,17 +117,17 @@ func TestAgentHearsWhichKeysItsVendorHas(t *testing.T) {
 // that was removed and comes back, perhaps with another tenant, is another one.
 func TestOnlyTheDomainThatSignsIsAtAVendor(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
-	h.ChecksDNS(true)
-	claim := h.Claim("globex", "send.customer.example", "cname")
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	h.SetVerification(true)
+	claim := h.AddDomain("globex", "send.customer.example", "cname")
 	report := message(d.Domain, "ready", "", d.Keys[0].Selector)
 	h.As("signer", "POST", atSES, report)
-	if own, others := h.DomainOf("tenant:acme", d.ID), h.DomainOf("tenant:globex", claim.ID); len(own.Vendors) != 1 || others.Vendors != nil {
+	if own, others := h.GetDomainAs("tenant:acme", d.ID), h.GetDomainAs("tenant:globex", claim.ID); len(own.Vendors) != 1 || others.Vendors != nil {
 		t.Errorf("%+v, and a claim of another tenant %+v", own.Vendors, others.Vendors)
 	}
-	h.Must(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=test", "")
+	h.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=test", "")
 	h.As("signer", "POST", atSES, report)
-	if others := h.DomainOf("tenant:globex", claim.ID); others.Vendors != nil {
+	if others := h.GetDomainAs("tenant:globex", claim.ID); others.Vendors != nil {
 		t.Errorf("a claim of another tenant after the domain ended: %+v", others.Vendors)
 	}
 }
@@ -135,11 +135,11 @@ func TestOnlyTheDomainThatSignsIsAtAVendor(t *testing.T) {
 // Platforms send for as long as a domain is ready, and the vendor does not know what receivers refuse.
 func TestDomainIsNotReadyWhileReceiversRefuseItsKeys(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	h.As("signer", "POST", atSES, message(d.Domain, "ready", "", d.Keys[0].Selector))
 	for _, x := range []struct{ suspended, want string }{{"true", api.VendorFailed}, {"false", api.VendorReady}} {
-		h.Must(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":`+x.suspended+`}`)
-		if got := h.DomainOf("admin", d.Domain).Vendors; len(got) != 1 || got[0].State != x.want {
+		h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":`+x.suspended+`}`)
+		if got := h.GetDomainAs("admin", d.Domain).Vendors; len(got) != 1 || got[0].State != x.want {
 			t.Errorf("suspended is %s: %+v, want %s", x.suspended, got, x.want)
 		}
 	}
@@ -149,24 +149,24 @@ func TestDomainIsNotReadyWhileReceiversRefuseItsKeys(t *testing.T) {
 // somebody's mail server, or of another vendor's connector, says nothing there.
 func TestLimitedTokensSpeakForTheirVendorsAlone(t *testing.T) {
 	h := newHouse(t)
-	own, other := h.Live("acme", "send.customer.example").Domain, h.Live("globex", "mail.other.example").Domain
+	own, other := h.AddDelegatedDomain("acme", "send.customer.example").Domain, h.AddDelegatedDomain("globex", "mail.other.example").Domain
 	for _, pool := range []string{"ses", "mailgun"} {
-		h.Must(http.StatusOK, "PATCH", "/v1/pools/"+pool, `{"vendor":"`+pool+`"}`)
+		h.MustDo(http.StatusOK, "PATCH", "/v1/pools/"+pool, `{"vendor":"`+pool+`"}`)
 	}
-	h.AtVendor(own, "ses-eu", state.VendorReady, "")
-	h.AtVendor(other, "ses-eu", state.VendorReady, "")
-	h.ConnectorReports("ses-eu", "")
+	h.ReportVendorState(own, "ses-eu", state.VendorReady, "")
+	h.ReportVendorState(other, "ses-eu", state.VendorReady, "")
+	h.ReportVendorAccount("ses-eu", "")
 	limited := map[string]accounts.AccessToken{
 		"a tenant's own":                     {Scope: "tenant:acme"},
 		"one tenant's mail servers":          {Scope: accounts.ScopeSigner, Tenant: "acme"},
 		"a tenant's mail servers at SES":     {Scope: accounts.ScopeSigner, Tenant: "acme", Pools: []string{"ses"}},
-		"mail servers of a pool":             {Scope: accounts.ScopeSigner, Pools: []string{"default"}, ChecksFrom: true},
-		"another vendor's connector":         {Scope: accounts.ScopeSigner, Pools: []string{"default", "mailgun"}, ChecksFrom: true},
+		"mail servers of a pool":             {Scope: accounts.ScopeSigner, Pools: []string{"default"}, EnforcesFrom: true},
+		"another vendor's connector":         {Scope: accounts.ScopeSigner, Pools: []string{"default", "mailgun"}, EnforcesFrom: true},
 		"a connector that publishes records": {Scope: accounts.ScopeVendor, Vendor: "postmark", Pools: []string{"default", "ses"}},
 	}
 	for who, token := range limited {
-		h.Tokens["limited"] = h.Grant(token)
-		index := h.Machine().Index()
+		h.Tokens["limited"] = h.AddToken(token)
+		index := h.State().Index()
 		for _, at := range []string{atSES, "/v1/signers/new/in-use"} {
 			for _, domain := range []string{own, other} {
 				for _, body := range []string{
@@ -183,35 +183,35 @@ func TestLimitedTokensSpeakForTheirVendorsAlone(t *testing.T) {
 		if a := h.As("limited", "PUT", "/v1/signers/ses-eu/records/"+own, postmarkWants(23)); a.Code != http.StatusForbidden {
 			t.Errorf("%s publishes records: %d %s", who, a.Code, a.Body)
 		}
-		if h.Machine().Index() != index {
+		if h.State().Index() != index {
 			t.Errorf("%s has changed something", who)
 		}
 	}
 
-	h.Tokens["limited"] = h.Grant(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"ses"}, ChecksFrom: true})
+	h.Tokens["limited"] = h.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"ses"}, EnforcesFrom: true})
 	ready := strings.TrimSuffix(message(own, "ready", "", "x"), "}") + `,"account":{"kind":"ses"}}`
 	if a := h.As("limited", "POST", "/v1/signers/ses-us/in-use", ready); a.Code != http.StatusOK || !strings.Contains(a.Body.String(), own) {
 		t.Errorf("the connector of a pool at SES says something of another pool's domain: %d %s", a.Code, a.Body)
 	}
-	if _, known := h.Machine().Vendor("ses-us"); !known || len(h.DomainOf("admin", own).Vendors) != 1 {
-		t.Errorf("its account is known: %v. The domain is at %+v", known, h.DomainOf("admin", own).Vendors)
+	if _, known := h.State().Vendor("ses-us"); !known || len(h.GetDomainAs("admin", own).Vendors) != 1 {
+		t.Errorf("its account is known: %v. The domain is at %+v", known, h.GetDomainAs("admin", own).Vendors)
 	}
 
 	// The connector of another pool at SES reports for this account only when the first one's token is revoked.
-	h.Must(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"vendor":"ses"}`)
-	h.Tokens["bulk"] = h.Grant(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"bulk"}, ChecksFrom: true})
-	first, _ := h.Machine().Vendor("ses-us")
+	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"vendor":"ses"}`)
+	h.Tokens["bulk"] = h.AddToken(accounts.AccessToken{Scope: accounts.ScopeSigner, Pools: []string{"bulk"}, EnforcesFrom: true})
+	first, _ := h.State().Vendor("ses-us")
 	for _, want := range []int{http.StatusForbidden, http.StatusOK} {
 		if a := h.As("bulk", "POST", "/v1/signers/ses-us/in-use", `{"items":[],"account":{"kind":"ses"}}`); a.Code != want {
 			t.Errorf("%d, not %d: %s", a.Code, want, a.Body)
 		}
-		h.Ask("DELETE", "/v1/tokens/"+first.Token, "")
+		h.Do("DELETE", "/v1/tokens/"+first.Token, "")
 	}
 }
 
 func TestReportsOfMailVendorsThatMakeNoSense(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example").Domain
+	d := h.AddDelegatedDomain("acme", "send.customer.example").Domain
 	for what, c := range map[string]struct{ path, body, field string }{
 		"no such state":     {atSES, message(d, "perhaps", "", "x"), "items[0].vendor.state"},
 		"no state":          {atSES, fmt.Sprintf(`{"items":[{"domain":%q,"selectors":[],"vendor":{}}]}`, d), "items[0].vendor.state"},
@@ -227,7 +227,7 @@ func TestReportsOfMailVendorsThatMakeNoSense(t *testing.T) {
 	if a := h.As("signer", "POST", atSES, message(d, "failed", strings.Repeat("é", 300), "x")); a.Code != http.StatusOK {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
-	if got := h.DomainOf("admin", d).Vendors; len(got) != 1 || got[0].Reason != strings.Repeat("é", 150) {
+	if got := h.GetDomainAs("admin", d).Vendors; len(got) != 1 || got[0].Reason != strings.Repeat("é", 150) {
 		t.Errorf("%+v", got)
 	}
 }
@@ -235,19 +235,19 @@ func TestReportsOfMailVendorsThatMakeNoSense(t *testing.T) {
 // A vendor that takes one call a second needs hours after the domains have switched.
 func TestRotationEndsWhenTheLastVendorHasTheNewKeys(t *testing.T) {
 	h := newHouse(t)
-	h.Confirm(h.Live("acme", "send.customer.example").ID)
-	r := servertest.Read[api.FleetRotation](h, h.Must(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true}}`))
+	h.ConfirmStandbys(h.AddDelegatedDomain("acme", "send.customer.example").ID)
+	r := servertest.Decode[api.BulkRotation](h, h.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"scope":{"all":true}}`))
 	for name, done := range map[string]string{"ses-eu": "2030-01-01", "ses-us": "2031-01-01", "mailgun": "2032-01-01"} {
 		if a := h.As("signer", "POST", "/v1/signers/"+name+"/in-use", `{"items":[],"queue":{"domains":1,"done_at":"`+done+`T00:00:00Z"}}`); a.Code != http.StatusOK {
 			t.Fatal(a.Body)
 		}
 	}
-	h.Fleet = keyusage.FleetSigners{At: h.Now, OnOld: []keyusage.Signer{{Token: "t", Name: "ses-us"}, {Token: "t", Name: "ses-eu"}, {Token: "a", Name: "mailgun", Tenant: "acme"}}}
-	if r = h.Rotation(r.ID); r.Vendor != "ses-us" || r.ETA == nil || r.ETA.Year() != 2031 {
+	h.RotationSignersResult = keyusage.RotationSigners{At: h.Now, OnOldKeys: []keyusage.Signer{{Token: "t", Name: "ses-us"}, {Token: "t", Name: "ses-eu"}, {Token: "a", Name: "mailgun", Tenant: "acme"}}}
+	if r = h.GetRotation(r.ID); r.Vendor != "ses-us" || r.ETA == nil || r.ETA.Year() != 2031 {
 		t.Errorf("it ends at %v, for %q", r.ETA, r.Vendor)
 	}
-	h.Fleet.OnOld = nil
-	if r = h.Rotation(r.ID); r.Vendor != "" || r.ETA != nil && r.ETA.Year() > 2029 {
+	h.RotationSignersResult.OnOldKeys = nil
+	if r = h.GetRotation(r.ID); r.Vendor != "" || r.ETA != nil && r.ETA.Year() > 2029 {
 		t.Errorf("no vendor has an old key: %v, for %q", r.ETA, r.Vendor)
 	}
 }
@@ -255,17 +255,17 @@ func TestRotationEndsWhenTheLastVendorHasTheNewKeys(t *testing.T) {
 // An old key may be in DNS for months if the connector of a vendor is off. People see why.
 func TestOldKeySaysWhichVendorHasIt(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "send.customer.example")
-	h.Confirm(d.ID)
+	d := h.AddDelegatedDomain("acme", "send.customer.example")
+	h.ConfirmStandbys(d.ID)
 	for _, k := range d.Keys {
 		if k.Stage == "active" {
 			h.As("signer", "POST", atSES, message(d.Domain, "ready", "", k.Selector))
 		}
 	}
-	h.Must(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"reason":"exercise"}`)
-	for _, k := range h.DomainOf("admin", d.ID).Keys {
-		if waits := k.Stage == "retired" && len(k.Waiting) == 1 && k.Waiting[0].Signer != nil && k.Waiting[0].Signer.Name == "ses-eu"; waits != (k.Stage == "retired") {
-			t.Errorf("%s %s waits for %+v", k.Stage, k.Selector, k.Waiting)
+	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/rotate", `{"reason":"exercise"}`)
+	for _, k := range h.GetDomainAs("admin", d.ID).Keys {
+		if waits := k.Stage == "retired" && len(k.WaitingFor) == 1 && k.WaitingFor[0].Signer != nil && k.WaitingFor[0].Signer.Name == "ses-eu"; waits != (k.Stage == "retired") {
+			t.Errorf("%s %s waits for %+v", k.Stage, k.Selector, k.WaitingFor)
 		}
 	}
 }
@@ -273,18 +273,18 @@ func TestOldKeySaysWhichVendorHasIt(t *testing.T) {
 // A domain moves to a pool that the connector's token is not for. What the connector says of it still counts, or it would be ready there for ever.
 func TestVendorSaysThatADomainHasLeftItsPool(t *testing.T) {
 	h := newHouse(t)
-	d := h.Live("acme", "mail.customer.example")
+	d := h.AddDelegatedDomain("acme", "mail.customer.example")
 	report := func(state string) string {
 		return `{"items":[{"domain":"` + d.Domain + `","selectors":[],"vendor":{"state":"` + state + `"}}],"account":{"kind":"postmark"}}`
 	}
 	h.As("vendor", "POST", atPostmark+"in-use", report("ready"))
-	h.Must(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"pool":"both"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"pool":"both"}`)
 	h.As("vendor", "POST", atPostmark+"in-use", report("waiting"))
-	if got := h.DomainOf("admin", d.ID).Vendors; len(got) != 1 || got[0].State != api.VendorWaiting {
+	if got := h.GetDomainAs("admin", d.ID).Vendors; len(got) != 1 || got[0].State != api.VendorWaiting {
 		t.Errorf("%+v", got)
 	}
 	h.As("vendor", "POST", "/v1/signers/other/in-use", report("ready"))
-	if got := h.DomainOf("admin", d.ID).Vendors; len(got) != 1 {
+	if got := h.GetDomainAs("admin", d.ID).Vendors; len(got) != 1 {
 		t.Errorf("another account, which never had it, says that it is ready there: %+v", got)
 	}
 }

@@ -23,7 +23,7 @@ import (
 )
 
 // AdminLife is how long an admin token is valid where nobody says.
-const AdminLife = 90 * 24 * time.Hour
+const DefaultAdminTTL = 90 * 24 * time.Hour
 
 // lastYear is the last one that RFC 3339 can write.
 const lastYear = 9999
@@ -41,93 +41,93 @@ type API struct {
 	// Vendors are the mail vendors whose connectors have a scope of their own, such as vendor:postmark, in order.
 	Vendors []string
 	// AdminMade is called for each new admin token.
-	AdminMade func()
+	OnAdminCreated func()
 }
 
 // Register adds the operations.
 func (h *API) Register(to *request.Routes) {
 	tags := []string{"Operating"}
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "list-tokens", Method: http.MethodGet, Path: "/v1/tokens", Tags: tags, Summary: "List access tokens",
-	}, request.Support, func(ctx context.Context, in *request.Page) (*struct{ Body api.TokenList }, error) {
+	}, request.AccessSupport, func(ctx context.Context, in *request.PageParams) (*struct{ Body api.TokenList }, error) {
 		var out struct{ Body api.TokenList }
 		var err error
-		out.Body.Items, out.Body.Next, err = request.Paged(*in, request.From(ctx).Machine.Accounts().Tokens(), func(t *accounts.AccessToken) string { return t.ID }, viewToken)
+		out.Body.Items, out.Body.Next, err = request.Paginate(*in, request.FromContext(ctx).State.Accounts().Tokens(), func(t *accounts.AccessToken) string { return t.ID }, viewToken)
 		return &out, err
 	})
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "show-own-token", Method: http.MethodGet, Path: "/v1/tokens/self", Tags: tags, Summary: "Show the token of this request, without its secret",
-	}, request.Reader|request.Tenant|request.Signer|request.Backup|request.Edge|request.Metrics|request.Connector, func(ctx context.Context, _ *struct{}) (*struct{ Body api.Token }, error) {
-		who := request.From(ctx).Who
+	}, request.AccessRead|request.AccessTenantOrApp|request.AccessSigner|request.AccessBackup|request.AccessEdge|request.AccessMetrics|request.AccessVendor, func(ctx context.Context, _ *struct{}) (*struct{ Body api.Token }, error) {
+		who := request.FromContext(ctx).Caller
 		if who.Token == nil { // the local socket
 			return &struct{ Body api.Token }{api.Token{ID: who.ID, Scope: string(who.Scope), Subnets: []string{}}}, nil
 		}
 		return &struct{ Body api.Token }{viewToken(who.Token)}, nil
 	})
-	request.Add(to, huma.Operation{
+	request.Register(to, huma.Operation{
 		OperationID: "add-token", Method: http.MethodPost, Path: "/v1/tokens", Tags: tags, DefaultStatus: http.StatusCreated,
 		Summary: "Make an access token; the reply is the only place that shows it",
-	}, request.Admin, h.addToken)
-	request.Add(to, huma.Operation{
+	}, request.AccessAdmin, h.addToken)
+	request.Register(to, huma.Operation{
 		OperationID: "drop-token", Method: http.MethodDelete, Path: "/v1/tokens/{id}", Tags: tags, Summary: "Revoke an access token",
-	}, request.Admin, func(ctx context.Context, in *struct {
+	}, request.AccessAdmin, func(ctx context.Context, in *struct {
 		ID string `path:"id" maxLength:"64"`
-		request.Wait
-		request.Reason
+		request.WaitParam
+		request.ReasonParam
 	}) (*struct{}, error) {
-		_, err := h.Write(ctx, in.Wait, in.Reason.Reason, accounts.DropAccessToken{ID: in.ID})
+		_, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, accounts.RevokeAccessToken{ID: in.ID})
 		return nil, err
 	})
 }
 
 func (h *API) addToken(ctx context.Context, in *struct {
-	request.Wait
-	request.Reason
+	request.WaitParam
+	request.ReasonParam
 	Body api.NewToken
 }) (*struct {
-	request.Created
-	Body api.MadeToken
+	request.LocationHeader
+	Body api.CreatedToken
 }, error) {
-	req := request.From(ctx)
-	if req.First != nil {
+	req := request.FromContext(ctx)
+	if req.Previous != nil {
 		return nil, secretGone(req.NewID())
 	}
-	access, err := h.readToken(req.Machine, in.Body)
+	access, err := h.readToken(req.State, in.Body)
 	if err != nil {
 		return nil, err
 	}
-	secret := Mint(&access)
+	secret := GenerateSecret(&access)
 	access.ID = req.NewID()
-	req.Undo = request.UndoByRemoving("/v1/tokens/" + access.ID)
-	results, err := h.WriteAll(ctx, in.Wait, in.Reason.Reason, accounts.AddAccessToken{Access: access})
-	made := api.MadeToken{Token: api.PrivateText(secret), Access: viewToken(&access)}
-	if late, ok := errors.AsType[*request.Failure](err); ok && late.Code == api.CodeNotServed {
+	req.Undo = request.NewDeleteUndo("/v1/tokens/" + access.ID)
+	results, err := h.WriteAll(ctx, in.WaitParam, in.ReasonParam.Reason, accounts.AddAccessToken{Token: access})
+	made := api.CreatedToken{Token: api.SecretString(secret), Details: viewToken(&access)}
+	if late, ok := errors.AsType[*request.Error](err); ok && late.Code == api.CodePropagationTimeout {
 		made.Warning = late.Detail
 	} else if err != nil {
 		return nil, err
 	}
-	if results[0].First != 0 {
+	if results[0].OriginalIndex != 0 {
 		return nil, secretGone(req.NewID())
 	}
-	if access.Scope == accounts.ScopeAdmin && !(req.Who.ID == request.LocalID && strings.HasSuffix(access.Note, api.ByAccount)) { // else staff log in every day
-		h.AdminMade()
+	if access.Scope == accounts.ScopeAdmin && !(req.Caller.ID == request.LocalActorID && strings.HasSuffix(access.Note, api.LoginNoteSuffix)) { // else staff log in every day
+		h.OnAdminCreated()
 	}
 	return &struct {
-		request.Created
-		Body api.MadeToken
-	}{request.Created{Location: "/v1/tokens/" + access.ID}, made}, nil
+		request.LocationHeader
+		Body api.CreatedToken
+	}{request.LocationHeader{Location: "/v1/tokens/" + access.ID}, made}, nil
 }
 
 // secretGone answers the repetition of a request that made a token: its secret is
 // kept nowhere, and a reply without one would be taken for a token.
-func secretGone(id string) *request.Failure {
-	return request.Problem(http.StatusConflict, api.CodeConflict, state.IdempotencyField,
+func secretGone(id string) *request.Error {
+	return request.Errorf(http.StatusConflict, api.CodeConflict, state.IdempotencyField,
 		"this request made the token %s before, and its secret was in that reply alone; revoke %s and make another with a new key", id, id)
 }
 
 // Mint draws the secret and the id of an access token: 256 random bits
 // behind a recognisable prefix. Only the hash enters the log.
-func Mint(access *accounts.AccessToken) string {
+func GenerateSecret(access *accounts.AccessToken) string {
 	var b [32 + 8]byte
 	rand.Read(b[:]) // never fails
 	secret := secretPrefix + base64.RawURLEncoding.EncodeToString(b[:32])
@@ -136,16 +136,16 @@ func Mint(access *accounts.AccessToken) string {
 	return secret
 }
 
-func (h *API) readToken(m state.Machine, in api.NewToken) (accounts.AccessToken, error) {
+func (h *API) readToken(m state.State, in api.NewToken) (accounts.AccessToken, error) {
 	at := h.Now()
 	out := accounts.AccessToken{
 		Scope: accounts.Scope(in.Scope), Note: in.Note, CreatedAt: at.Unix(),
-		Tenant: in.Tenant, Pools: in.Pools, ChecksFrom: in.ChecksFrom, WithoutKeys: in.Keys != "", Rate: in.Rate,
+		Tenant: in.Tenant, Pools: in.Pools, EnforcesFrom: in.EnforcesFrom, RemoteSigningOnly: in.KeyLocation != "", MaxSignaturesPerMinute: in.SignaturesPerMinute,
 	}
 	if kind, of := strings.CutPrefix(in.Scope, vendorScope); of {
 		out.Scope, out.Vendor = accounts.ScopeVendor, kind
 		if !slices.Contains(h.Vendors, kind) {
-			return out, request.Invalid("scope", "%q: want vendor:%s. Other vendors get authd's keys, so their connectors need the scope signer", request.Bounded(in.Scope), strings.Join(h.Vendors, " or vendor:"))
+			return out, request.Invalid("scope", "%q: want vendor:%s. Other vendors get authd's keys, so their connectors need the scope signer", request.Truncate(in.Scope), strings.Join(h.Vendors, " or vendor:"))
 		}
 		if len(in.Pools) == 0 {
 			return out, request.Invalid("pools", "name the pools whose domains the vendor sends for")
@@ -154,32 +154,32 @@ func (h *API) readToken(m state.Machine, in api.NewToken) (accounts.AccessToken,
 	for _, limit := range []struct {
 		field string
 		given bool
-	}{{"tenant", in.Tenant != ""}, {"pools", len(in.Pools) > 0 && out.Vendor == ""}, {"checks_from", in.ChecksFrom}, {"keys", in.Keys != ""}} {
+	}{{"tenant", in.Tenant != ""}, {"pools", len(in.Pools) > 0 && out.Vendor == ""}, {"checks_from", in.EnforcesFrom}, {"keys", in.KeyLocation != ""}} {
 		if limit.given && out.Scope != accounts.ScopeSigner {
-			return out, request.Invalid(limit.field, "%s is for tokens with the scope signer, and has no effect with the scope %s. A token with the scope tenant:ID is for one tenant", limit.field, request.Bounded(in.Scope))
+			return out, request.Invalid(limit.field, "%s is for tokens with the scope signer, and has no effect with the scope %s. A token with the scope tenant:ID is for one tenant", limit.field, request.Truncate(in.Scope))
 		}
 	}
 	if _, ok := m.Accounts().Tenant(in.Tenant); in.Tenant != "" && !ok {
-		return out, request.Invalid("tenant", "there is no tenant %q: name exactly one tenant from authd tenant list", request.Bounded(in.Tenant))
+		return out, request.Invalid("tenant", "there is no tenant %q: name exactly one tenant from authd tenant list", request.Truncate(in.Tenant))
 	}
-	if in.Keys != "" && !in.ChecksFrom && in.Tenant == "" {
+	if in.KeyLocation != "" && !in.EnforcesFrom && in.Tenant == "" {
 		return out, request.Invalid("keys", "nodes have to know who is sending: set checks_from if your mail servers let each tenant use only its own From: domains, or limit the token to one tenant")
 	}
-	if in.Rate > 0 && in.Keys == "" {
+	if in.SignaturesPerMinute > 0 && in.KeyLocation == "" {
 		return out, request.Invalid("rate", "rate is for tokens with keys=nodes: a server that has the keys can sign without limit")
 	}
-	if id, of := strings.CutPrefix(in.Scope, request.TenantScope); of {
+	if id, of := strings.CutPrefix(in.Scope, request.TenantScopePrefix); of {
 		if _, ok := m.Accounts().Tenant(id); !ok {
-			return out, request.Invalid("scope", "there is no tenant %q", request.Bounded(id))
+			return out, request.Invalid("scope", "there is no tenant %q", request.Truncate(id))
 		}
 	}
 	for i, text := range in.Subnets {
 		p, err := netip.ParsePrefix(text)
 		if err != nil {
-			return out, request.Invalid(request.Indexed("subnets", i), "%q is not a subnet such as 192.0.2.0/24", request.Bounded(text))
+			return out, request.Invalid(request.IndexedField("subnets", i), "%q is not a subnet such as 192.0.2.0/24", request.Truncate(text))
 		}
 		if p != p.Masked() {
-			return out, request.Invalid(request.Indexed("subnets", i), "%s has host bits set; write %s", p, p.Masked())
+			return out, request.Invalid(request.IndexedField("subnets", i), "%s has host bits set; write %s", p, p.Masked())
 		}
 		out.Subnets = append(out.Subnets, p)
 	}
@@ -187,7 +187,7 @@ func (h *API) readToken(m state.Machine, in api.NewToken) (accounts.AccessToken,
 	case in.ExpiresAt != nil && in.NeverExpires:
 		return out, request.Invalid("never_expires", "give either expires_at (%s) or never_expires", in.ExpiresAt.Format(time.RFC3339))
 	case in.ExpiresAt == nil && !in.NeverExpires && out.Scope == accounts.ScopeAdmin:
-		out.ExpiresAt = at.Add(AdminLife).Unix()
+		out.ExpiresAt = at.Add(DefaultAdminTTL).Unix()
 	}
 	if in.ExpiresAt != nil {
 		if !in.ExpiresAt.After(at) {
@@ -203,11 +203,11 @@ func (h *API) readToken(m state.Machine, in api.NewToken) (accounts.AccessToken,
 
 func viewToken(t *accounts.AccessToken) api.Token {
 	out := api.Token{
-		ID: t.ID, Scope: t.ScopeText(), Subnets: []string{}, ExpiresAt: request.MomentOrNil(t.ExpiresAt),
-		CreatedAt: request.Moment(t.CreatedAt), Note: t.Note, Tenant: t.Tenant, Pools: t.Pools, ChecksFrom: t.ChecksFrom, Rate: t.Rate,
+		ID: t.ID, Scope: t.ScopeString(), Subnets: []string{}, ExpiresAt: request.UnixTimeOrNil(t.ExpiresAt),
+		CreatedAt: request.UnixTime(t.CreatedAt), Note: t.Note, Tenant: t.Tenant, Pools: t.Pools, EnforcesFrom: t.EnforcesFrom, SignaturesPerMinute: t.MaxSignaturesPerMinute,
 	}
-	if t.WithoutKeys {
-		out.Keys = "nodes"
+	if t.RemoteSigningOnly {
+		out.KeyLocation = "nodes"
 	}
 	for _, s := range t.Subnets {
 		out.Subnets = append(out.Subnets, s.String())

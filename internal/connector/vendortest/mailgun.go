@@ -23,7 +23,7 @@ type Mailgun struct {
 	Service
 
 	key     string
-	txt     Lookup
+	txt     LookupFunc
 	domains []*mailgunDomain // the oldest first
 }
 
@@ -50,7 +50,7 @@ const (
 )
 
 // NewMailgun gives a Mailgun account without domains.
-func NewMailgun(key string, txt Lookup) *Mailgun {
+func NewMailgun(key string, txt LookupFunc) *Mailgun {
 	return &Mailgun{Service: newService(), key: key, txt: txt}
 }
 
@@ -63,7 +63,7 @@ func (m *Mailgun) Send(from string, message []byte) ([]byte, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	d := m.named(from)
-	if m.trouble.Closed || d == nil || d.state != "active" {
+	if m.trouble.AccountClosed || d == nil || d.state != "active" {
 		return nil, fmt.Errorf("mailgun: the domain %s is not allowed to send", from)
 	}
 	var ready []*mailgunKey
@@ -79,14 +79,14 @@ func (m *Mailgun) Send(from string, message []byte) ([]byte, error) {
 	return ready[d.turn%len(ready)].sign(d.authority.name, message)
 }
 
-func (m *Mailgun) answer(r *http.Request, t Trouble) reply {
+func (m *Mailgun) answer(r *http.Request, t Faults) reply {
 	user, key, _ := r.BasicAuth()
 	switch {
 	case t.Down:
 		return mailgunReply(http.StatusInternalServerError, "Internal Server Error")
-	case t.Busy:
+	case t.RateLimited:
 		return mailgunReply(http.StatusTooManyRequests, "Too many requests")
-	case t.Closed || user != "api" || key != m.key:
+	case t.AccountClosed || user != "api" || key != m.key:
 		return mailgunReply(http.StatusUnauthorized, "Forbidden")
 	}
 	if err := r.ParseMultipartForm(1 << 20); err != nil && !errors.Is(err, http.ErrNotMultipart) {

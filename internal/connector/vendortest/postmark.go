@@ -19,14 +19,14 @@ type Postmark struct {
 	Service
 
 	// Bits is the length of new keys. Postmark's have 1024.
-	Bits int
+	KeyBits int
 	// Keep is how long the record of a replaced key is still needed. Not documented: the support articles say "a few days".
-	Keep time.Duration
+	RevokedKeyRetention time.Duration
 	// NotFound is the status for an unknown ID. The list of error codes says 422, the list of statuses says 404.
-	NotFound int
+	NotFoundStatus int
 
 	token      string
-	txt, cname Lookup
+	txt, cname LookupFunc
 	domains    map[int]*postmarkDomain
 	last       int // the ID that was given last
 }
@@ -44,9 +44,9 @@ type postmarkDomain struct {
 
 // NewPostmark gives a Postmark account without domains. cname gives the target of the CNAME record at a name itself.
 // Whether Postmark follows more than one CNAME record is not documented, so a return path must point to it directly.
-func NewPostmark(token string, txt, cname Lookup) *Postmark {
+func NewPostmark(token string, txt, cname LookupFunc) *Postmark {
 	return &Postmark{
-		Service: newService(), Bits: 1024, Keep: 7 * 24 * time.Hour, NotFound: http.StatusUnprocessableEntity,
+		Service: newService(), KeyBits: 1024, RevokedKeyRetention: 7 * 24 * time.Hour, NotFoundStatus: http.StatusUnprocessableEntity,
 		token: token, txt: txt, cname: cname, domains: map[int]*postmarkDomain{}, last: 36734,
 	}
 }
@@ -59,28 +59,28 @@ func (p *Postmark) Send(from string, message []byte) ([]byte, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	d := p.named(from)
-	if p.trouble.Closed || d == nil || !d.verified {
+	if p.trouble.AccountClosed || d == nil || !d.verified {
 		return nil, fmt.Errorf("postmark: the From address is not a Sender Signature on your account: %s", from)
 	}
 	return d.active.sign(d.name, message)
 }
 
 // Exists says that somebody added a domain on Postmark's pages, with a return path or "".
-func (p *Postmark) Exists(domain, returnPath string) {
+func (p *Postmark) AddDomain(domain, returnPath string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.add(domain, returnPath)
 }
 
 // RotateByItself says that somebody asked for a new key on Postmark's pages. The new key signs after its record was found.
-func (p *Postmark) RotateByItself(domain string) {
+func (p *Postmark) RotateKey(domain string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.rotate(p.named(domain))
 }
 
 // CheckByItself looks for all records that Postmark waits for. Postmark does so within 48 hours, without a request.
-func (p *Postmark) CheckByItself() {
+func (p *Postmark) VerifyAll() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, d := range p.domains {
@@ -89,14 +89,14 @@ func (p *Postmark) CheckByItself() {
 	}
 }
 
-func (p *Postmark) answer(r *http.Request, t Trouble) reply {
+func (p *Postmark) answer(r *http.Request, t Faults) reply {
 	path := strings.Split(strings.Trim(strings.ToLower(r.URL.Path), "/"), "/") // the pages write verifyDkim and verifydkim
 	switch {
 	case t.Down:
 		return postmarkError(http.StatusInternalServerError, 101, "An internal error occurred.")
-	case t.Busy:
+	case t.RateLimited:
 		return reply{status: http.StatusTooManyRequests} // its body is not documented
-	case t.Closed || r.Header.Get("X-Postmark-Account-Token") != p.token:
+	case t.AccountClosed || r.Header.Get("X-Postmark-Account-Token") != p.token:
 		return postmarkError(http.StatusUnauthorized, 10, "No Account token, or not a valid one.")
 	case r.Header.Get("Accept") != "application/json":
 		return reply{status: http.StatusUnsupportedMediaType}
@@ -112,7 +112,7 @@ func (p *Postmark) answer(r *http.Request, t Trouble) reply {
 	id, err := strconv.Atoi(path[1])
 	d := p.domains[id]
 	if err != nil || d == nil {
-		return postmarkError(p.NotFound, 510, "This domain was not found.")
+		return postmarkError(p.NotFoundStatus, 510, "This domain was not found.")
 	}
 	return p.one(r, d, strings.Join(path[2:], ""))
 }
@@ -257,7 +257,7 @@ func (p *Postmark) rotate(d *postmarkDomain) {
 	for d.active != nil && selector() <= d.active.selector {
 		at = at.Add(time.Second)
 	}
-	d.pending = &dkimKey{selector: selector(), bits: p.Bits}
+	d.pending = &dkimKey{selector: selector(), bits: p.KeyBits}
 }
 
 // verifyKey begins to sign with the new key if its record is in DNS. The record must have exactly Postmark's text, but
@@ -320,7 +320,7 @@ func (p *Postmark) keys(d *postmarkDomain) map[string]any {
 		"DKIMHost": postmarkHost(d.active, d), "DKIMTextValue": postmarkText(d.active),
 		"DKIMPendingHost": postmarkHost(d.pending, d), "DKIMPendingTextValue": postmarkText(d.pending),
 		"DKIMRevokedHost": postmarkHost(d.revoked, d), "DKIMRevokedTextValue": postmarkText(d.revoked),
-		"SafeToRemoveRevokedKeyFromDNS": d.revoked != nil && p.Now().Sub(d.revokedAt) >= p.Keep,
+		"SafeToRemoveRevokedKeyFromDNS": d.revoked != nil && p.Now().Sub(d.revokedAt) >= p.RevokedKeyRetention,
 	}
 }
 

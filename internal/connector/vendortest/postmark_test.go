@@ -21,7 +21,7 @@ func postmark(t *testing.T, p *Postmark, method, path, body string) (int, map[st
 
 func TestPostmarkRefusesWhatItsPagesDoNotAllow(t *testing.T) {
 	p := NewPostmark("secret", records{}.lookup, records{}.lookup)
-	p.Exists("shop.test", "")
+	p.AddDomain("shop.test", "")
 	for _, c := range []struct {
 		method, path, body string
 		status, code       int
@@ -111,7 +111,7 @@ func TestPostmarkSignsWithANewKeyWhenItsRecordIsFound(t *testing.T) {
 	if s := mustSign(t, p, "shop.test", txt.lookup); s+"._domainkey.shop.test" != second {
 		t.Errorf("signed with %s, not with the new key", s)
 	}
-	now.advance(p.Keep)
+	now.advance(p.RevokedKeyRetention)
 	delete(txt, second.(string))
 	_, d = postmark(t, p, "GET", at, "")
 	expect("a week later", map[string]any{"DKIMRevokedHost": first, "SafeToRemoveRevokedKeyFromDNS": true, "DKIMVerified": true})
@@ -127,18 +127,18 @@ func TestPostmarkSignsWithANewKeyWhenItsRecordIsFound(t *testing.T) {
 func TestPostmarkChangesWithoutARequest(t *testing.T) {
 	txt := records{}
 	p := NewPostmark("secret", txt.lookup, records{}.lookup)
-	p.Exists("shop.test", "mail.shop.test")
+	p.AddDomain("shop.test", "mail.shop.test")
 	turn := func() string {
 		_, d := postmark(t, p, "GET", "/domains/36735", "")
 		if d["ReturnPathDomain"] != "mail.shop.test" {
 			t.Errorf("the return path is %v", d["ReturnPathDomain"])
 		}
 		txt[d["DKIMPendingHost"].(string)] = []string{d["DKIMPendingTextValue"].(string)}
-		p.CheckByItself()
+		p.VerifyAll()
 		return mustSign(t, p, "shop.test", txt.lookup)
 	}
 	first := turn()
-	p.RotateByItself("shop.test")
+	p.RotateKey("shop.test")
 	if second := turn(); second <= first {
 		t.Errorf("the key did not change: %s, then %s", first, second)
 	}
@@ -147,7 +147,7 @@ func TestPostmarkChangesWithoutARequest(t *testing.T) {
 func TestPostmarkGivesDomainsInPages(t *testing.T) {
 	p := NewPostmark("secret", records{}.lookup, records{}.lookup)
 	for i := range 1001 {
-		p.Exists(fmt.Sprintf("shop%04d.test", i), "")
+		p.AddDomain(fmt.Sprintf("shop%04d.test", i), "")
 	}
 	for _, c := range []struct{ offset, want int }{{0, 500}, {500, 500}, {1000, 1}, {1500, 0}} {
 		_, got := postmark(t, p, "GET", fmt.Sprintf("/domains?count=500&offset=%d", c.offset), "")

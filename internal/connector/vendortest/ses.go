@@ -30,11 +30,11 @@ import (
 type SES struct {
 	Service
 
-	Gap   time.Duration // the least time between two requests. Amazon allows one a second
-	Every time.Duration // how often SES asks DNS. Not documented
+	MinRequestInterval time.Duration // the least time between two requests. Amazon allows one a second
+	DNSCheckInterval   time.Duration // how often SES asks DNS. Not documented
 
 	keyID, secret, region string
-	txt                   Lookup
+	txt                   LookupFunc
 	identities            map[string]*sesIdentity
 	last                  time.Time // when the last request came that was not too early
 }
@@ -53,9 +53,9 @@ type sesIdentity struct {
 const sesPatience = 72 * time.Hour
 
 // NewSES gives an account at Amazon SES without identities, in one region.
-func NewSES(keyID, secret, region string, txt Lookup) *SES {
+func NewSES(keyID, secret, region string, txt LookupFunc) *SES {
 	return &SES{
-		Service: newService(), Gap: time.Second, Every: 30 * time.Second,
+		Service: newService(), MinRequestInterval: time.Second, DNSCheckInterval: 30 * time.Second,
 		keyID: keyID, secret: secret, region: region, txt: txt, identities: map[string]*sesIdentity{},
 	}
 }
@@ -76,7 +76,7 @@ func (s *SES) Send(from string, message []byte) ([]byte, error) {
 	if i != nil {
 		s.check(domain, i)
 	}
-	if s.trouble.Closed || i == nil || !i.verified {
+	if s.trouble.AccountClosed || i == nil || !i.verified {
 		return nil, fmt.Errorf("ses: MessageRejected: the identity is not verified: %s", from)
 	}
 	if i.status != "SUCCESS" {
@@ -85,17 +85,17 @@ func (s *SES) Send(from string, message []byte) ([]byte, error) {
 	return i.key.sign(domain, message)
 }
 
-func (s *SES) answer(r *http.Request, t Trouble) reply {
+func (s *SES) answer(r *http.Request, t Faults) reply {
 	body, err := io.ReadAll(r.Body)
-	early := s.Now().Sub(s.last) < s.Gap
+	early := s.Now().Sub(s.last) < s.MinRequestInterval
 	switch {
 	case t.Down:
 		return sesError(http.StatusInternalServerError, "InternalFailure", "An internal error occurred.")
 	case err != nil || !s.isSigned(r, body):
 		return sesError(http.StatusForbidden, "InvalidSignatureException", "The request signature does not match.")
-	case t.Closed:
+	case t.AccountClosed:
 		return sesError(http.StatusForbidden, "UnrecognizedClientException", "The security token included in the request is invalid.")
-	case t.Busy || early:
+	case t.RateLimited || early:
 		return sesError(http.StatusTooManyRequests, "TooManyRequestsException", "Too many requests have been made to the operation.")
 	}
 	s.last = s.Now()
@@ -238,7 +238,7 @@ func (s *SES) setKey(i *sesIdentity, in sesKey) bool {
 		return false
 	}
 	i.key, i.status = &dkimKey{selector: in.DomainSigningSelector, private: private}, "PENDING"
-	i.since, i.next = s.Now(), s.Now().Add(s.Every)
+	i.since, i.next = s.Now(), s.Now().Add(s.DNSCheckInterval)
 	return true
 }
 
@@ -247,7 +247,7 @@ func (s *SES) check(domain string, i *sesIdentity) {
 	if i.key == nil || i.status == "FAILED" || s.Now().Before(i.next) {
 		return
 	}
-	i.next = s.Now().Add(s.Every)
+	i.next = s.Now().Add(s.DNSCheckInterval)
 	switch found := i.key.isIn(s.resolve(s.txt, "TXT", i.key.host(domain))); {
 	case found:
 		i.status, i.verified = "SUCCESS", true

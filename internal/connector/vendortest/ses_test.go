@@ -55,7 +55,7 @@ func sesCode(err error) string {
 func TestSESSignsOnceItFoundTheRecord(t *testing.T) {
 	now, txt, ctx := newClock(), records{}, t.Context()
 	s := NewSES("AKIDEXAMPLE", "secret", "eu-central-1", txt.lookup)
-	s.Now, s.Gap = now.now, 0
+	s.Now, s.MinRequestInterval = now.now, 0
 	c := sesClient(t, s, "secret")
 	status := func() types.DkimStatus {
 		t.Helper()

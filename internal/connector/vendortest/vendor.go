@@ -35,17 +35,17 @@ type Vendor interface {
 
 // Lookup asks DNS for the records of one type at a name, which has no final dot. Each TXT record is one string.
 // A name without such records gives no strings, with or without an error.
-type Lookup func(name string) ([]string, error)
+type LookupFunc func(name string) ([]string, error)
 
 // Trouble is what can go wrong at a vendor. The zero value is a vendor without problems. Cut and Lost need a real
 // HTTP server, such as httptest.NewServer gives.
-type Trouble struct {
-	Slow   time.Duration // it does what is asked at once, and replies so much later
-	Busy   bool          // it has had too many requests
-	Down   bool          // it replies that it has an internal error, and does nothing
-	Cut    bool          // it closes each connection without a reply, and does nothing
-	Lost   bool          // it does what is asked, and then closes the connection without a reply
-	Closed bool          // it has closed the account: it refuses all requests and all mail
+type Faults struct {
+	ReplyDelay    time.Duration // it does what is asked at once, and replies so much later
+	RateLimited   bool          // it has had too many requests
+	Down          bool          // it replies that it has an internal error, and does nothing
+	DropRequest   bool          // it closes each connection without a reply, and does nothing
+	DropReply     bool          // it does what is asked, and then closes the connection without a reply
+	AccountClosed bool          // it has closed the account: it refuses all requests and all mail
 }
 
 // Call is a request that a vendor got.
@@ -56,21 +56,21 @@ type Call struct {
 
 // Service is what all stand-ins have in common. Change its exported fields only before the first request.
 type Service struct {
-	Now    func() time.Time // the vendor's clock
-	Forget time.Duration    // how long the vendor remembers that a name had no record
+	Now         func() time.Time // the vendor's clock
+	NegativeTTL time.Duration    // how long the vendor remembers that a name had no record
 
 	mu      sync.Mutex // guards all below, and all data of the vendor. The exported methods take it
-	trouble Trouble
+	trouble Faults
 	calls   []Call
 	missing map[string]time.Time // names without a record, and until when the vendor remembers it
 }
 
 func newService() Service {
-	return Service{Now: time.Now, Forget: time.Minute, missing: map[string]time.Time{}}
+	return Service{Now: time.Now, NegativeTTL: time.Minute, missing: map[string]time.Time{}}
 }
 
 // Set replaces all troubles of the vendor.
-func (s *Service) Set(t Trouble) {
+func (s *Service) SetFaults(t Faults) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.trouble = t
@@ -91,15 +91,15 @@ type reply struct {
 }
 
 // serve answers a request, with the vendor's troubles.
-func (s *Service) serve(w http.ResponseWriter, r *http.Request, answer func(*http.Request, Trouble) reply) {
+func (s *Service) serve(w http.ResponseWriter, r *http.Request, answer func(*http.Request, Faults) reply) {
 	out, t := s.record(r, answer)
-	if t.Slow > 0 {
+	if t.ReplyDelay > 0 {
 		select {
-		case <-time.After(t.Slow):
+		case <-time.After(t.ReplyDelay):
 		case <-r.Context().Done():
 		}
 	}
-	if t.Cut || t.Lost {
+	if t.DropRequest || t.DropReply {
 		panic(http.ErrAbortHandler) // the way in which a handler closes its connection
 	}
 	for name, value := range out.header {
@@ -114,18 +114,18 @@ func (s *Service) serve(w http.ResponseWriter, r *http.Request, answer func(*htt
 	_ = json.NewEncoder(w).Encode(out.body) // the client may be gone
 }
 
-func (s *Service) record(r *http.Request, answer func(*http.Request, Trouble) reply) (reply, Trouble) {
+func (s *Service) record(r *http.Request, answer func(*http.Request, Faults) reply) (reply, Faults) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.calls = append(s.calls, Call{Method: r.Method, Path: r.URL.Path, Query: r.URL.RawQuery, At: s.Now()})
-	if s.trouble.Cut {
+	if s.trouble.DropRequest {
 		return reply{}, s.trouble
 	}
 	return answer(r, s.trouble), s.trouble
 }
 
 // resolve asks DNS through a resolver that remembers missing records, as the vendors' resolvers do.
-func (s *Service) resolve(ask Lookup, kind, name string) []string {
+func (s *Service) resolve(ask LookupFunc, kind, name string) []string {
 	question := kind + " " + strings.ToLower(name)
 	if s.Now().Before(s.missing[question]) {
 		return nil
@@ -133,7 +133,7 @@ func (s *Service) resolve(ask Lookup, kind, name string) []string {
 	found, err := ask(name)
 	var failure *net.DNSError
 	if unknown := errors.As(err, &failure) && !failure.IsNotFound; len(found) == 0 && !unknown {
-		s.missing[question] = s.Now().Add(s.Forget)
+		s.missing[question] = s.Now().Add(s.NegativeTTL)
 	}
 	return found
 }

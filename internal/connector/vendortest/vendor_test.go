@@ -52,7 +52,7 @@ func call(t *testing.T, v Vendor, method, path, body string, header ...string) (
 }
 
 // mustSign sends the message, checks its signature with DNS, and gives the selector.
-func mustSign(t *testing.T, v Vendor, domain string, txt Lookup) string {
+func mustSign(t *testing.T, v Vendor, domain string, txt LookupFunc) string {
 	t.Helper()
 	sent, err := v.Send(domain, []byte(message))
 	if err != nil {
@@ -90,20 +90,20 @@ func TestTroublesOfAVendor(t *testing.T) {
 	}
 	for _, c := range []struct {
 		name    string
-		trouble Trouble
+		trouble Faults
 		status  int // 0: no reply
 		done    bool
 	}{
-		{"fine", Trouble{}, 200, true},
-		{"slow", Trouble{Slow: time.Minute}, 0, true},
-		{"busy", Trouble{Busy: true}, 429, false},
-		{"down", Trouble{Down: true}, 500, false},
-		{"cut", Trouble{Cut: true}, 0, false},
-		{"lost", Trouble{Lost: true}, 0, true},
-		{"closed", Trouble{Closed: true}, 401, false},
+		{"fine", Faults{}, 200, true},
+		{"slow", Faults{ReplyDelay: time.Minute}, 0, true},
+		{"busy", Faults{RateLimited: true}, 429, false},
+		{"down", Faults{Down: true}, 500, false},
+		{"cut", Faults{DropRequest: true}, 0, false},
+		{"lost", Faults{DropReply: true}, 0, true},
+		{"closed", Faults{AccountClosed: true}, 401, false},
 	} {
 		before := len(p.Calls())
-		p.Set(c.trouble)
+		p.SetFaults(c.trouble)
 		status, err := add(c.name + ".test")
 		if status != c.status || (err != nil) != (c.status == 0) {
 			t.Errorf("%s: status %d, %v; want %d", c.name, status, err, c.status)

@@ -28,7 +28,7 @@ import (
 )
 
 // ErrLater says that a message could not be taken now. The sender tries again.
-var ErrLater = errors.New("try again later")
+var ErrTryLater = errors.New("try again later")
 
 // Config is what Listen needs.
 type Config struct {
@@ -38,7 +38,7 @@ type Config struct {
 	Host func() string
 	// Take gets each message, with the network that it came from: a /24, or a /48 with IPv6. ErrLater: the sender shall try again. After any other error, the
 	// message is dropped: if it were refused, servers on its way would return it to a sender who may be forged.
-	Take func(ctx context.Context, network string, message []byte) error
+	HandleMessage func(ctx context.Context, network string, message []byte) error
 	// Certificate is for senders that encrypt. They don't check whose it is. nil: nobody can encrypt.
 	Certificate func() *tls.Certificate
 
@@ -69,7 +69,7 @@ type Server struct {
 	sockets []net.Listener
 	serving sync.WaitGroup
 
-	memory *fairqueue.Room
+	memory *fairqueue.Semaphore
 	// pieces has one place, and networks take turns. So clients take little of the processors, however many they are and whatever they send.
 	pieces *fairqueue.Queue
 
@@ -82,7 +82,7 @@ func Listen(c Config) (*Server, error) {
 	if c.bounds == (bounds{}) {
 		c.bounds = usualBounds
 	}
-	s := &Server{Config: c, memory: fairqueue.NewRoom(c.bounds.memory), pieces: fairqueue.New(1), open: map[*visit]struct{}{}}
+	s := &Server{Config: c, memory: fairqueue.NewSemaphore(c.bounds.memory), pieces: fairqueue.New(1), open: map[*visit]struct{}{}}
 	s.smtp = smtp.NewServer(smtp.BackendFunc(func(c *smtp.Conn) (smtp.Session, error) {
 		return &session{server: s, network: networkOf(c.Conn().RemoteAddr()).String()}, nil
 	}))
@@ -165,7 +165,7 @@ var errBusy = &smtp.SMTPError{Code: 451, EnhancedCode: smtp.EnhancedCode{4, 3, 2
 
 func (s *session) Data(from io.Reader) error {
 	in := &counted{from: from, memory: s.server.memory, network: s.network}
-	defer func() { in.memory.Give(s.network, in.size) }()
+	defer func() { in.memory.Release(s.network, in.size) }()
 	message, err := io.ReadAll(in)
 	if refusal := (*smtp.SMTPError)(nil); errors.As(err, &refusal) {
 		return refusal
@@ -175,7 +175,7 @@ func (s *session) Data(from io.Reader) error {
 	s.begun.Store(false)
 	ctx, cancel := context.WithTimeout(context.Background(), s.server.bounds.quiet)
 	defer cancel()
-	if err := s.server.Take(ctx, s.network, message); errors.Is(err, ErrLater) {
+	if err := s.server.HandleMessage(ctx, s.network, message); errors.Is(err, ErrTryLater) {
 		return errBusy
 	}
 	return nil
@@ -184,14 +184,14 @@ func (s *session) Data(from io.Reader) error {
 // counted counts the memory that a message takes.
 type counted struct {
 	from    io.Reader
-	memory  *fairqueue.Room
+	memory  *fairqueue.Semaphore
 	network string
 	size    int64
 }
 
 func (c *counted) Read(to []byte) (int, error) {
 	n, err := c.from.Read(to)
-	if !c.memory.Take(c.network, int64(n)) {
+	if !c.memory.TryAcquire(c.network, int64(n)) {
 		return n, errBusy
 	}
 	c.size += int64(n)
@@ -224,7 +224,7 @@ func (s *Server) enter(v *visit) (gone *visit) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if int64(len(s.open)) >= s.bounds.connections {
-		gone = fairqueue.Leaves(maps.Keys(s.open), func(v *visit) (string, int64) { return v.network, v.lastReceived.Load() })
+		gone = fairqueue.ChooseVictim(maps.Keys(s.open), func(v *visit) (string, int64) { return v.network, v.lastReceived.Load() })
 		delete(s.open, gone)
 	}
 	s.open[v] = struct{}{}
@@ -277,8 +277,8 @@ func (v *visit) Write(reply []byte) (int, error) {
 
 // wait waits for the turn of a piece.
 func (v *visit) wait() {
-	if v.server.pieces.Take(context.Background(), fairqueue.Flow{Share: v.network}, false) == nil {
-		time.AfterFunc(v.server.bounds.every, v.server.pieces.Give)
+	if v.server.pieces.Acquire(context.Background(), fairqueue.Flow{Bucket: v.network}, false) == nil {
+		time.AfterFunc(v.server.bounds.every, v.server.pieces.Release)
 	}
 }
 

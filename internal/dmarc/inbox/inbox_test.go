@@ -27,8 +27,8 @@ func open(t *testing.T, change func(*Config)) (address string, taken chan string
 	taken = make(chan string, 10)
 	c := Config{
 		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Host: func() string { return host },
-		Take:   func(_ context.Context, _ string, message []byte) error { taken <- string(message); return nil },
-		bounds: usualBounds,
+		HandleMessage: func(_ context.Context, _ string, message []byte) error { taken <- string(message); return nil },
+		bounds:        usualBounds,
 	}
 	change(&c)
 	s, err := Listen(c)
@@ -49,7 +49,7 @@ func open(t *testing.T, change func(*Config)) (address string, taken chan string
 func (s *Server) used() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(s.open) > 0 || s.memory.Free() != s.bounds.memory
+	return len(s.open) > 0 || s.memory.Available() != s.bounds.memory
 }
 
 func certificate(t *testing.T) *tls.Certificate {
@@ -143,10 +143,10 @@ func TestHostileMailIsRefused(t *testing.T) {
 		"with a long line":           {nil, []string{"EHLO " + strings.Repeat("x", 70_000)}, "500"},
 		"that is no mail":            {nil, []string{"GET / HTTP/1.1", "Host: x", "a", "b", "c"}, "5"},
 		"with a log-in":              {nil, []string{"EHLO x", "AUTH PLAIN AGEAYg=="}, "5"},
-		"that cannot be counted now": {func(c *Config) { c.Take = func(context.Context, string, []byte) error { return ErrLater } }, []string{"EHLO x", mail, rcpt, "DATA", "."}, "451 4.3.2"},
+		"that cannot be counted now": {func(c *Config) { c.HandleMessage = func(context.Context, string, []byte) error { return ErrTryLater } }, []string{"EHLO x", mail, rcpt, "DATA", "."}, "451 4.3.2"},
 		// If it were refused, servers on its way would return it to a forged sender.
 		"that is no report": {func(c *Config) {
-			c.Take = func(context.Context, string, []byte) error { return errors.New("no report") }
+			c.HandleMessage = func(context.Context, string, []byte) error { return errors.New("no report") }
 		}, []string{"EHLO x", mail, rcpt, "DATA", "."}, "250"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -306,7 +306,7 @@ func FuzzConversation(f *testing.F) {
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		address, _ := open(t, func(c *Config) {
 			c.bounds.quiet = time.Second
-			c.Take = func(_ context.Context, _ string, message []byte) error {
+			c.HandleMessage = func(_ context.Context, _ string, message []byte) error {
 				if !bytes.Contains(raw, []byte(host)) {
 					t.Errorf("mail for nobody was taken: %q", message)
 				}

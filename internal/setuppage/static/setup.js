@@ -1,11 +1,12 @@
 // Messages to a platform's page that embeds the set-up page in a frame.
 // This file is appended to the shared script of package webui.
 //
-//   body[data-around]     the origins of pages that may show this one in a frame, and hear what happens here
-//   main[data-done]       all is set up
-//   a[data-closes]        ends the set-up: the page around may close the frame, or else the link is followed
+//   body[data-around]     the origins that may embed this page and receive its messages
+//   main[data-done]       setup is complete
+//   a[data-closes]        ends the setup; the link is followed unless the parent page closes the frame
 
-// The browser gives a message only to the origin that it is for. Some browsers say which one is there.
+// The browser delivers a message only if its target origin matches the parent's, so it is safe to
+// post to all allowed origins. Some browsers expose the actual one in ancestorOrigins.
 const around = parent === window ? [] : (document.body.dataset.around?.split(" ") ?? [])
   .filter((origin) => origin === (location.ancestorOrigins?.[0] ?? origin));
 
@@ -20,7 +21,7 @@ function tellDone() {
 if (around.length) {
   new ResizeObserver(() => {
     const height = Math.ceil(document.documentElement.getBoundingClientRect().height);
-    if (height) tell({ type: "authd:height", height }); // none: the frame is hidden, and must be as high as before when it comes back
+    if (height) tell({ type: "authd:height", height }); // 0 means that the frame is hidden and must keep its last height
   }).observe(document.documentElement);
   tellDone();
   document.addEventListener("viewchange", tellDone);
@@ -32,7 +33,7 @@ if (around.length) {
     tell({ type: "authd:closed" });
     setTimeout(() => {
       const shown = document.documentElement.getClientRects().length > 0;
-      if (shown) open(link.href, "_top"); // the page around did not listen
+      if (shown) open(link.href, "_top"); // the parent page did not close the frame
     }, 1000);
   });
 }

@@ -1,27 +1,27 @@
-// What pages do beyond HTML: they copy, their times count on, and news come without a reload.
+// Progressive enhancements: copy buttons, ticking relative times, and live updates without a reload.
 // All pages work without this script.
 //
 //   data-copy="TEXT"      on a button: copies the text
-//   time[data-counts]     a moment, shown as "20 seconds ago"; ="down": "in 40 seconds", and then "in a moment"
-//   body[data-refresh]    how often to look for news, in seconds
-//   [data-live][id]       a part that news may replace; ="WORDS": said when they change
-//   form[data-live]       is sent without a reload, and the reply is news
-//   main[data-view]       what the page is about; if that changes, the whole page does
+//   time[data-counts]     shown as "20 seconds ago"; with the value "down", as "in 40 seconds" and then "in a moment"
+//   body[data-refresh]    the polling interval for live updates, in seconds
+//   [data-live][id]       an element that updates may replace; its value is announced when it changes
+//   form[data-live]       submitted without a reload; the response is applied as an update
+//   main[data-view]       identifies the view; if it changes, the whole main element is replaced
 //
 // The scripts of the set-up page and the console are appended when this file is served. The
 // document receives a "viewchange" event after a refresh has replaced the main element.
 "use strict";
 
-// == Saying ==
+// == Announcements ==
 
 let silence;
 
-// say has a few words read out, and shows them if the page does not.
+// say announces text to screen readers. If shown is true, it also displays the text as a toast.
 function say(text, shown) {
   const line = document.querySelector(".says");
   if (!line) return;
   clearTimeout(silence);
-  line.textContent = ""; // without a change, nothing is read out
+  line.textContent = ""; // screen readers announce only changes
   line.classList.toggle("spoken", !shown);
   silence = setTimeout(() => {
     line.textContent = text;
@@ -29,15 +29,15 @@ function say(text, shown) {
   }, 50);
 }
 
-// == Copying ==
+// == Clipboard ==
 
 async function copy(text) {
-  const tooLate = new Promise((_, reject) => setTimeout(reject, 1000)); // some browsers wait for a permission
+  const tooLate = new Promise((_, reject) => setTimeout(reject, 1000)); // some browsers block on a permission prompt
   try {
     await Promise.race([navigator.clipboard.writeText(text), tooLate]);
     return true;
   } catch {
-    return copySelected(text); // plain http, or a frame that may not use the clipboard
+    return copySelected(text); // the Clipboard API is unavailable over plain HTTP and in some frames
   }
 }
 
@@ -61,9 +61,9 @@ document.addEventListener("click", async (event) => {
   say(await copy(text) ? texts.copied.replace("{text}", () => short) : texts.uncopied, true);
 });
 
-// == Times ==
+// == Relative times ==
 
-let ahead = 0; // of the server's clock, in milliseconds
+let ahead = 0; // how far the server's clock is ahead of the browser's, in milliseconds
 
 function setClock(page) {
   const now = Date.parse(page.querySelector("meta[name=time]")?.content);
@@ -73,7 +73,7 @@ function setClock(page) {
 const texts = document.documentElement.dataset;
 const relative = new Intl.RelativeTimeFormat(document.documentElement.lang, { numeric: "always" });
 
-// moment says in how many seconds something is, in its largest unit.
+// moment formats an offset in seconds as a relative time, in the largest unit that fits.
 function moment(seconds) {
   const units = [[86400, "day"], [3600, "hour"], [60, "minute"], [1, "second"]];
   const [length, name] = units.find(([length]) => Math.abs(seconds) >= length) ?? units[3];
@@ -92,9 +92,10 @@ function countOn(page) {
 setClock(document);
 setInterval(() => { if (!document.hidden) countOn(document); }, 1000);
 
-// == News ==
+// == Live updates ==
 
-// load gets a page. The policy forbids to parse text as HTML, and lets a request do it.
+// load fetches and parses a page. It uses XMLHttpRequest because the Content Security Policy
+// forbids parsing strings as HTML.
 function load(method, address, body) {
   return new Promise((resolve, reject) => {
     const request = new XMLHttpRequest();
@@ -107,13 +108,13 @@ function load(method, address, body) {
   });
 }
 
-// show takes over what changed. Nothing else moves, and the focus stays where it is.
+// show updates the document from page. It replaces only the elements that changed, and keeps the focus.
 function show(page) {
   setClock(page);
   countOn(page);
   const main = document.querySelector("main"), next = page.querySelector("main");
   document.title = page.title;
-  // The provider may answer late that it can make the change. Whoever is copying records goes on.
+  // If one-click setup becomes available late, keep the view, because the user may be copying records.
   if (next.dataset.view !== main.dataset.view && next.dataset.view !== main.dataset.view + "-click") {
     document.body.dataset.refresh = page.body.dataset.refresh ?? "";
     main.replaceWith(next);
@@ -160,7 +161,7 @@ async function refresh() {
     show(await load("GET", location.href));
     failures = 0;
   } catch {
-    failures++; // the page stays as it is, and its times show how old it is
+    failures++; // keep the page; its relative times show that it is stale
   }
   plan();
 }

@@ -21,9 +21,9 @@ import (
 
 // A FakeAPI is a transport that replies with canned JSON. It rejects unknown calls with status 401.
 type FakeAPI struct {
-	Answers map[string]any // by "METHOD /path"; an *api.Problem is sent as an error
-	Calls   []string       // the calls received, with their bodies
-	Tokens  []string       // the bearer token of each call
+	Responses map[string]any // by "METHOD /path"; an *api.Problem is sent as an error
+	Calls     []string       // the calls received, with their bodies
+	Tokens    []string       // the bearer token of each call
 }
 
 // RoundTrip implements [http.RoundTripper].
@@ -35,7 +35,7 @@ func (f *FakeAPI) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	f.Calls = append(f.Calls, strings.TrimSpace(call+" "+string(body)))
 	f.Tokens = append(f.Tokens, strings.TrimPrefix(r.Header.Get("Authorization"), "Bearer "))
-	answer, known := f.Answers[call]
+	answer, known := f.Responses[call]
 	if !known {
 		answer = &api.Problem{Status: http.StatusUnauthorized, Code: api.CodeUnauthorized, Title: "Unauthorized", Detail: "this token is not valid"}
 	}
@@ -65,10 +65,10 @@ func Config(t testing.TB, f *FakeAPI) webui.Config {
 		t.Fatal(err)
 	}
 	return webui.Config{
-		API:    func(string) http.RoundTripper { return f },
-		Logger: slog.New(slog.DiscardHandler),
-		Words:  words,
-		Now:    Now,
+		API:     func(string) http.RoundTripper { return f },
+		Logger:  slog.New(slog.DiscardHandler),
+		Catalog: words,
+		Now:     Now,
 	}
 }
 

@@ -9,37 +9,37 @@ import (
 )
 
 // World is the apply.Writer of a subject's rules.
-type World struct {
+type Env struct {
 	T testing.TB
 	// Apply calls the subject's rule for a command.
-	Apply func(w *World, command any) (changed bool, r *apply.Refusal)
+	Apply func(w *Env, command any) (changed bool, r *apply.Rejection)
 	// Sum changes with the subject's data; nil: they have none.
-	Sum    func() apply.Sum
-	At     int64    // seconds since 1970
-	Why    string   // the reason of commands
-	Events []string // types of events
+	Checksum    func() apply.Checksum
+	Now         int64    // seconds since 1970
+	EntryReason string   // the reason of commands
+	Events      []string // types of events
 }
 
 // Start is a time at which a world can begin.
-const Start = 1_790_000_000
+const StartTime = 1_790_000_000
 
 // Time is At.
-func (w *World) Time() int64 { return w.At }
+func (w *Env) Time() int64 { return w.Now }
 
 // StorageVersion is the first one.
-func (w *World) StorageVersion() uint16 { return 1 }
+func (w *Env) StorageVersion() uint16 { return 1 }
 
 // Reason is Why.
-func (w *World) Reason() string { return w.Why }
+func (w *Env) Reason() string { return w.EntryReason }
 
 // LastEvent counts Told.
-func (w *World) LastEvent() uint64 { return uint64(len(w.Events)) }
+func (w *Env) LastEventSeq() uint64 { return uint64(len(w.Events)) }
 
 // Tell keeps the type of an event.
-func (w *World) Tell(kind, _ string, _ *apply.Facts) { w.Events = append(w.Events, kind) }
+func (w *Env) Emit(kind, _ string, _ *apply.EventData) { w.Events = append(w.Events, kind) }
 
 // Must applies a command that must not be refused, and says whether it changed anything.
-func (w *World) Must(command any) (changed bool) {
+func (w *Env) MustApply(command any) (changed bool) {
 	w.T.Helper()
 	changed, r := w.Apply(w, command)
 	if r != nil {
@@ -49,11 +49,11 @@ func (w *World) Must(command any) (changed bool) {
 }
 
 // Refuse applies a command that must be refused for a field, say certain things, and leave no trace.
-func (w *World) Refuse(command any, kind apply.Kind, field string, texts ...string) *apply.Refusal {
+func (w *Env) MustReject(command any, kind apply.RejectionKind, field string, texts ...string) *apply.Rejection {
 	w.T.Helper()
-	sum := func() apply.Sum { return 0 }
-	if w.Sum != nil {
-		sum = w.Sum
+	sum := func() apply.Checksum { return 0 }
+	if w.Checksum != nil {
+		sum = w.Checksum
 	}
 	events, before := len(w.Events), sum()
 	changed, r := w.Apply(w, command)
